@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use command::failure::Failure;
-use kontiki_cluster::config::files::Settings;
+use kontiki_cluster::config::files::HostSettings;
 
 mod about;
 mod access;
@@ -64,68 +64,68 @@ mod witness;
 #[command(name = "kontiki", version = kontiki_cluster::skew::VERSION, propagate_version = true, arg_required_else_help = true)]
 pub struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    verb: CliVerb,
     #[command(flatten)]
     log: log::LogFlags,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum CliVerb {
     /// Run an API server, controllers and a scheduler without root, for tests of operators.
-    Dev(Box<dev::Dev>),
+    Dev(Box<dev::DevArgs>),
     /// Run a control-plane replica, and a worker node unless --no-agent is given.
-    Server(Box<server::Server>),
+    Server(Box<server::ServerArgs>),
     /// Check whether this host can run a server, a worker node or a witness, or whether the network of the cluster works.
-    Check(Box<check::Check>),
+    Check(Box<check::CheckArgs>),
     /// Install Kontiki on this host as a systemd service.
     Install {
         #[command(subcommand)]
-        verb: install::Install,
+        verb: install::InstallVerb,
     },
     /// Remove Kontiki from this host, with its pods, network rules and data.
-    Uninstall(install::Uninstall),
+    Uninstall(install::UninstallArgs),
     /// Run a worker node that joins the cluster of a server.
-    Agent(Box<agent::Agent>),
+    Agent(Box<agent::AgentArgs>),
     /// Run a witness: a third vote that lets a cluster of two servers tolerate the loss of one.
-    Witness(Box<witness::Witness>),
+    Witness(Box<witness::WitnessArgs>),
     /// Run only the controllers, in the place of kube-controller-manager.
-    Controllers(Box<separate::Controllers>),
+    Controllers(Box<separate::ControllersArgs>),
     /// Run only the scheduler, in the place of kube-scheduler.
-    Scheduler(separate::Scheduler),
+    Scheduler(separate::SchedulerArgs),
     /// Run only the service proxy, in the place of kube-proxy.
-    Proxy(Box<separate::Proxy>),
+    Proxy(Box<separate::ProxyArgs>),
     /// Manage the tokens with which hosts join.
     Token {
         #[command(subcommand)]
-        verb: token::Token,
+        verb: token::TokenVerb,
     },
     /// List and rotate the certificates of the server or worker node on this host, and the CAs of the cluster.
     Cert {
         #[command(subcommand)]
-        verb: cert::Cert,
+        verb: cert::CertVerb,
     },
     /// List, remove and replace the servers and witnesses of a cluster.
     Member {
         #[command(subcommand)]
-        verb: member::Member,
+        verb: member::MemberVerb,
     },
     /// Make a new cluster from the data of one stopped server or witness, after the majority of the servers was lost.
-    Recover(recover::Recover),
+    Recover(recover::RecoverArgs),
     /// Show whether the cluster is healthy, and what to do if it is not.
-    Status(status::Status),
+    Status(status::StatusArgs),
     /// Test the receivers to which the cluster sends its findings.
     Notify {
         #[command(subcommand)]
-        verb: notify::Notify,
+        verb: notify::NotifyVerb,
     },
     /// Create, schedule and verify backups of a running cluster.
-    Backup(backup::Backup),
+    Backup(backup::BackupCommandArgs),
     /// Restore an object, a namespace or a lost cluster to a time or a revision.
-    Restore(restore::Restore),
+    Restore(restore::RestoreArgs),
     /// List the built-in volumes, move them to other nodes, and recover those of a lost node.
     Volume {
         #[command(subcommand)]
-        verb: volume::Volume,
+        verb: volume::VolumeVerb,
     },
     /// Push images to the cluster without a registry, and list and remove them.
     Image {
@@ -133,61 +133,61 @@ enum Verb {
         verb: image::ImageVerb,
     },
     /// Create the data of a first server from a cluster of kubeadm, k3s, RKE2 or k0s.
-    Import(Box<import::Import>),
+    Import(Box<import::ImportArgs>),
     /// Write the cluster for upstream's control plane, or namespaces as manifests.
     Export {
         #[command(subcommand)]
-        verb: export::Export,
+        verb: export::ExportVerb,
     },
     /// Create kubeconfigs for other users.
     Kubeconfig {
         #[command(subcommand)]
-        verb: kubeconfig::Kubeconfig,
+        verb: kubeconfig::KubeconfigVerb,
     },
     /// Rotate the key that encrypts Secrets, and encrypt further resources.
-    Secrets(secrets::Secrets),
+    Secrets(secrets::SecretsArgs),
     /// List the changes of an object: when, by whom, and in which fields.
-    History(history::History),
+    History(history::HistoryArgs),
     /// Compare an object at two times, or list everything that has changed between them.
-    Diff(history::Diff),
+    Diff(history::DiffArgs),
     /// Show the last writer of each field of an object.
-    Blame(history::Blame),
+    Blame(history::BlameArgs),
     /// Show objects as they were at a time or a revision.
-    Get(get::Get),
+    Get(get::GetArgs),
     /// Revert an object to the content that it had at a time or a revision.
-    Revert(revert::Revert),
+    Revert(revert::RevertArgs),
     /// Create a deleted object again, or a deleted namespace with its contents.
-    Undelete(apply::Undelete),
+    Undelete(apply::UndeleteArgs),
     /// Apply the objects in files as one transaction: all of them, or none.
-    Apply(apply::Apply),
+    Apply(apply::ApplyArgs),
     /// Show what uses the store and the server.
-    Top(top::Top),
+    Top(top::TopArgs),
     /// Print a link that opens the web UI as the user of the kubeconfig.
-    Ui(ui::Ui),
+    Ui(ui::UiArgs),
     /// Export alerts and a dashboard.
     Monitoring {
         #[command(subcommand)]
-        verb: monitoring::Monitoring,
+        verb: monitoring::MonitoringVerb,
     },
     /// Show the settings of the server on this host, and change those of the running cluster.
     Config {
         #[command(subcommand)]
-        verb: config::Config,
+        verb: config::ConfigVerb,
     },
     /// Upgrade a cluster to a new version, or roll back.
     Upgrade {
         #[command(subcommand)]
-        verb: upgrade::Upgrade,
+        verb: upgrade::UpgradeVerb,
     },
     /// Manage clusters on this machine that run in network namespaces.
     Local {
         #[command(subcommand)]
-        verb: local::Local,
+        verb: local::LocalVerb,
     },
     /// Print the versions of kontiki and of Kubernetes.
-    Version(about::Version),
+    Version(about::VersionArgs),
     /// Print a script that completes commands and flags in a shell.
-    Completion(about::Completion),
+    Completion(about::CompletionArgs),
 }
 
 impl Cli {
@@ -221,47 +221,47 @@ impl Cli {
     /// The failure of the command, with its exit code.
     pub fn run(self) -> Result<(), Failure> {
         self.log.start()?;
-        let progress = command::progress::Progress::new(self.log.quiet);
+        let progress = command::progress::ProgressReporter::new(self.log.quiet);
         match self.verb {
-            Verb::Dev(dev) => dev.run(),
-            Verb::Server(server) => server.run(),
-            Verb::Check(check) => check.run(&built(), &progress),
-            Verb::Install { verb } => verb.run(&built(), &progress),
-            Verb::Uninstall(uninstall) => uninstall.run(&built(), &progress),
-            Verb::Agent(agent) => agent.run(),
-            Verb::Witness(witness) => witness.run(),
-            Verb::Controllers(controllers) => controllers.run(),
-            Verb::Scheduler(scheduler) => scheduler.run(),
-            Verb::Proxy(proxy) => proxy.run(),
-            Verb::Token { verb } => verb.run(&progress),
-            Verb::Cert { verb } => verb.run(&progress),
-            Verb::Member { verb } => verb.run(),
-            Verb::Recover(recover) => recover.run(),
-            Verb::Status(status) => status.run(),
-            Verb::Notify { verb } => verb.run(),
-            Verb::Backup(backup) => backup.run(&progress),
-            Verb::Restore(restore) => restore.run(&progress),
-            Verb::Volume { verb } => verb.run(&progress),
-            Verb::Image { verb } => verb.run(&progress),
-            Verb::Import(import) => import.run(&progress),
-            Verb::Export { verb } => verb.run(),
-            Verb::Kubeconfig { verb } => verb.run(),
-            Verb::Secrets(secrets) => secrets.run(),
-            Verb::History(history) => history.run(),
-            Verb::Diff(diff) => diff.run(),
-            Verb::Blame(blame) => blame.run(),
-            Verb::Get(get) => get.run(),
-            Verb::Revert(revert) => revert.run(),
-            Verb::Undelete(undelete) => undelete.run(),
-            Verb::Apply(apply) => apply.run(),
-            Verb::Top(top) => top.run(),
-            Verb::Ui(ui) => ui.run(&progress),
-            Verb::Monitoring { verb } => verb.run(),
-            Verb::Config { verb } => verb.run(&built()),
-            Verb::Upgrade { verb } => verb.run(&progress),
-            Verb::Local { verb } => verb.run(&progress),
-            Verb::Version(version) => version.run(),
-            Verb::Completion(completion) => completion.run(Self::command()),
+            CliVerb::Dev(dev) => dev.run(),
+            CliVerb::Server(server) => server.run(),
+            CliVerb::Check(check) => check.run(&built(), &progress),
+            CliVerb::Install { verb } => verb.run(&built(), &progress),
+            CliVerb::Uninstall(uninstall) => uninstall.run(&built(), &progress),
+            CliVerb::Agent(agent) => agent.run(),
+            CliVerb::Witness(witness) => witness.run(),
+            CliVerb::Controllers(controllers) => controllers.run(),
+            CliVerb::Scheduler(scheduler) => scheduler.run(),
+            CliVerb::Proxy(proxy) => proxy.run(),
+            CliVerb::Token { verb } => verb.run(&progress),
+            CliVerb::Cert { verb } => verb.run(&progress),
+            CliVerb::Member { verb } => verb.run(),
+            CliVerb::Recover(recover) => recover.run(),
+            CliVerb::Status(status) => status.run(),
+            CliVerb::Notify { verb } => verb.run(),
+            CliVerb::Backup(backup) => backup.run(&progress),
+            CliVerb::Restore(restore) => restore.run(&progress),
+            CliVerb::Volume { verb } => verb.run(&progress),
+            CliVerb::Image { verb } => verb.run(&progress),
+            CliVerb::Import(import) => import.run(&progress),
+            CliVerb::Export { verb } => verb.run(),
+            CliVerb::Kubeconfig { verb } => verb.run(),
+            CliVerb::Secrets(secrets) => secrets.run(),
+            CliVerb::History(history) => history.run(),
+            CliVerb::Diff(diff) => diff.run(),
+            CliVerb::Blame(blame) => blame.run(),
+            CliVerb::Get(get) => get.run(),
+            CliVerb::Revert(revert) => revert.run(),
+            CliVerb::Undelete(undelete) => undelete.run(),
+            CliVerb::Apply(apply) => apply.run(),
+            CliVerb::Top(top) => top.run(),
+            CliVerb::Ui(ui) => ui.run(&progress),
+            CliVerb::Monitoring { verb } => verb.run(),
+            CliVerb::Config { verb } => verb.run(&built()),
+            CliVerb::Upgrade { verb } => verb.run(&progress),
+            CliVerb::Local { verb } => verb.run(&progress),
+            CliVerb::Version(version) => version.run(),
+            CliVerb::Completion(completion) => completion.run(Self::command()),
         }
     }
 
@@ -275,7 +275,8 @@ impl Cli {
 fn configured(name: &str, given: &ArgMatches) -> Result<Vec<OsString>, Failure> {
     let root = built();
     let command = root.find_subcommand(name).expect("the command exists");
-    let settings = Settings::of_command(command, given.get_one::<PathBuf>("config").map(PathBuf::as_path))?;
+    let settings =
+        HostSettings::of_command(command, given.get_one::<PathBuf>("config").map(PathBuf::as_path))?;
     settings.arguments(&root, command, Some(given))
 }
 
@@ -311,9 +312,9 @@ fn is_configuration_private() -> bool {
 }
 
 /// The settings of the server on this host.
-fn server_settings() -> Result<Settings, Failure> {
+fn server_settings() -> Result<HostSettings, Failure> {
     let file = std::env::var_os("KONTIKI_CONFIG").map(PathBuf::from);
-    Settings::of_command(server::command(&built()), file.as_deref())
+    HostSettings::of_command(server::command(&built()), file.as_deref())
 }
 
 /// The command line, with the flags that all commands share.

@@ -1,6 +1,6 @@
 //! Composes a server from the components of this workspace: the store, the API server, the controllers and the
 //! scheduler while this member leads, and on a worker node the node agent and the service proxy. It decides which
-//! identity each component's API client has. [`Agent`] is a worker node without a control plane, and [`separate`] runs
+//! identity each component's API client has. [`AgentHandle`] is a worker node without a control plane, and [`separate`] runs
 //! one component against any API server.
 
 mod acme;
@@ -35,32 +35,32 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use access::authn::Anonymous;
-use access::{Mode, UserInfo, groups, users};
-use apiserver::{ApiServer, Remotes, RequestHeader};
-use command::failure::{Code, Failure, Step};
+use access::authn::AnonymousAuthConfig;
+use access::{AuthorizationMode, UserInfo, groups, users};
+use apiserver::{ApiServer, ExternalAuthenticators, RequestHeaderConfig};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::{STOP_MAX, signalled};
+use controller_runtime::panics::{restarting, retrying};
 use futures::FutureExt as _;
 use jiff::SignedDuration;
 use kontiki_cluster::config::cluster::{ClusterSettings, RequestedSettings};
-use kontiki_cluster::config::features::Features;
+use kontiki_cluster::config::features::EnabledComponents;
 use kontiki_cluster::flag_settings::FlagSettings;
 use kontiki_cluster::keys::sealing::KmsEndpoint;
-use kontiki_cluster::keys::signing::{Adoption, Signing};
-use kontiki_cluster::peers::{Peers, PeersConfig};
-use kontiki_cluster::witness::Supervision;
+use kontiki_cluster::keys::signing::{AdoptKeys, SigningRotator};
+use kontiki_cluster::peers::{ClusterPeers, PeersConfig};
+use kontiki_cluster::witness::WitnessSupervisor;
 use kontiki_cluster::{client, manifests, succession};
 use raft_store::Store;
-use runtime::panics::{restarting, retrying};
 use tokio_util::sync::CancellationToken;
 
-use prepared::Prepared;
+use prepared::PreparedServer;
 
-pub use addressing::{Addressing, NodePortAddresses};
-pub use agent::{Agent, AgentConfig};
-pub use audit::Audit;
+pub use addressing::{NodeAddressing, NodePortAddresses};
+pub use agent::{AgentConfig, AgentHandle};
+pub use audit::AuditConfig;
 pub use for_tests::TestServer;
-pub use node::{Node, Profile};
+pub use node::{NodeConfig, NodeProfile};
 
 /// The configuration of a server.
 pub struct ServerConfig {
@@ -76,26 +76,26 @@ pub struct ServerConfig {
     pub advertise: SocketAddr,
     /// The name of the context in the kubeconfig.
     pub context: String,
-    pub audit: Audit,
+    pub audit: AuditConfig,
     /// The worker node in this process, if any.
-    pub node: Option<Node>,
+    pub node: Option<NodeConfig>,
     /// The parts of the network that run; `None` for a server that never has nodes.
-    pub features: Option<Features>,
+    pub features: Option<EnabledComponents>,
     /// The wanted settings of a new cluster.
     pub cluster: RequestedSettings,
     /// Names in the serving certificate in addition to those that every cluster has.
     pub extra_names: Vec<String>,
     /// Authentication and authorization of requests.
-    pub access: Access,
+    pub access: AccessConfig,
     /// The source of the administrator's permissions.
-    pub administrator: Administrator,
+    pub administrator: AdminPermissions,
     /// Whether the server starts without a key that stored Secrets need. They can then only be listed and deleted.
     pub accept_unreadable_secrets: bool,
-    pub extras: Extras,
+    pub extras: ServerExtras,
     /// Time without a report after which a node is not ready; the default if `None`.
     pub node_grace: Option<SignedDuration>,
     /// The profiles and extenders of the scheduler; the defaults if `None`.
-    pub scheduler: Option<controllers::scheduler::Config>,
+    pub scheduler: Option<controllers::scheduler::SchedulerConfig>,
     /// Connections to other servers; `None` for a server that never gets any. Requires a data directory.
     pub peers: Option<PeersConfig>,
     /// What another program has prepared for a server that only it uses.
@@ -104,7 +104,7 @@ pub struct ServerConfig {
 
 /// Optional parts of a server.
 #[derive(Default)]
-pub struct Extras {
+pub struct ServerExtras {
     /// The name under which commands show a server that has no node.
     pub name: Option<String>,
     /// The addresses at which clients outside the cluster reach this server.
@@ -114,12 +114,12 @@ pub struct Extras {
     /// The provider that is to hold the encryption keys; `None` keeps them as they are.
     pub holder: Option<KmsEndpoint>,
     /// The receiver of traces.
-    pub collector: Option<apiserver::Collector>,
+    pub collector: Option<apiserver::TraceCollector>,
     pub is_without_page: bool,
     /// Whether this server runs no controllers while it leads.
     pub is_without_controllers: bool,
     /// The limits and rates of the controllers while this server leads.
-    pub controllers: controllers::Settings,
+    pub controllers: controllers::ControllerSettings,
     /// Settings of the running cluster from the flags of this server.
     pub given: FlagSettings,
     /// Set for a server for tests.
@@ -134,25 +134,25 @@ pub struct DevOptions {
 }
 
 /// Authentication and authorization of requests.
-pub struct Access {
+pub struct AccessConfig {
     /// Whether requests without credentials are accepted.
-    pub anonymous: Anonymous,
+    pub anonymous: AnonymousAuthConfig,
     /// Authenticators for tokens that the cluster did not issue.
-    pub remotes: Remotes,
+    pub remotes: ExternalAuthenticators,
     /// The authorizers, in the order in which they are asked.
-    pub authorizers: Vec<Mode>,
+    pub authorizers: Vec<AuthorizationMode>,
     /// The webhooks among them.
     pub webhooks: std::sync::Arc<apiserver::AuthorizationWebhooks>,
     /// The proxies in front of this server that name the user of a request.
-    pub request_header: Option<RequestHeader>,
+    pub request_header: Option<RequestHeaderConfig>,
 }
 
-impl Default for Access {
+impl Default for AccessConfig {
     fn default() -> Self {
         Self {
-            anonymous: Anonymous::default(),
-            remotes: Remotes::default(),
-            authorizers: Mode::DEFAULT.to_vec(),
+            anonymous: AnonymousAuthConfig::default(),
+            remotes: ExternalAuthenticators::default(),
+            authorizers: AuthorizationMode::DEFAULT.to_vec(),
             webhooks: Default::default(),
             request_header: None,
         }
@@ -161,7 +161,7 @@ impl Default for Access {
 
 /// The source of the administrator's permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Administrator {
+pub enum AdminPermissions {
     /// Membership in `system:masters`, which bypasses RBAC and cannot be revoked: for short-lived clusters.
     Privileged,
     /// Membership in a group that is bound to cluster-admin; deleting the binding revokes the permissions.
@@ -169,7 +169,7 @@ pub enum Administrator {
 }
 
 /// A running server.
-pub struct Server {
+pub struct ServerHandle {
     /// `None` without a worker node.
     shutdown: Option<host_shutdown::HostShutdown>,
     api: ApiServer,
@@ -185,7 +185,7 @@ pub struct Server {
     pod_ranges: Vec<String>,
 }
 
-impl Server {
+impl ServerHandle {
     /// Starts all components; returns once the API is ready.
     ///
     /// # Errors
@@ -204,7 +204,7 @@ impl Server {
     async fn compose(config: ServerConfig) -> Result<Self, Failure> {
         let ports =
             config.peers.iter().map(|peers| peers.address.port()).chain([config.advertise.port()]).collect();
-        let mut prepared = Prepared::new(config).await?;
+        let mut prepared = PreparedServer::new(config).await?;
         note_address(&prepared);
         let (api, store) = (prepared.api.clone(), prepared.store.clone());
         let (stop, mut tasks) = (CancellationToken::new(), tokio::task::JoinSet::new());
@@ -223,7 +223,7 @@ impl Server {
         prepared.config.extras.given.apply_after(bootstrapping, (&api, &store), dir).await?;
         volumes::spawn(&mut tasks, &prepared, &stop);
         let adoptions = spawn_keys(&mut tasks, &mut prepared, &stop);
-        let Prepared { config, cluster, material, mut renewal, peers, metrics, .. } = prepared;
+        let PreparedServer { config, cluster, material, mut renewal, peers, metrics, .. } = prepared;
         renewal.kubeconfig.write(&material)?;
         let leader = leading::ControllerInputs {
             issuer: users.issuer(),
@@ -260,7 +260,7 @@ impl Server {
         }
         let mut shutdown = None;
         if let Some(node) = config.node {
-            let (mut clients, serving) = node::Clients::of_server(&api, &material, &node, renewal.dir())?;
+            let (mut clients, serving) = node::NodeClients::of_server(&api, &material, &node, renewal.dir())?;
             clients.volume_disk = config.data_dir.as_deref().map(disks::of_volumes);
             renewal.add_node(serving);
             shutdown = Some(node::spawn(&mut tasks, clients, (node, &cluster, &metrics), &stop, sender)?);
@@ -276,7 +276,7 @@ impl Server {
     }
 
     /// Holds an address while this server leads, and checks otherwise that the API responds there at `port`.
-    pub fn hold(&mut self, vip: netproxy::Vip, port: u16) {
+    pub fn hold(&mut self, vip: netproxy::VirtualIp, port: u16) {
         let checking = vip_check::run((vip.address(), port).into(), self.store.clone());
         self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(checking).map(drop));
         self.tasks.spawn(vip::keep(vip, self.store.clone(), self.stop.clone()));
@@ -347,7 +347,7 @@ impl Server {
 }
 
 /// Lets commands on this host find a member of a cluster, whose port may come from a flag.
-fn note_address(Prepared { config, peers, .. }: &Prepared) {
+fn note_address(PreparedServer { config, peers, .. }: &PreparedServer) {
     if let (Some(dir), Some(_)) = (&config.data_dir, peers) {
         kontiki_cluster::config::own_url::note(
             dir,
@@ -370,7 +370,7 @@ fn spawn_routes(
     }
     let client = client::local(api, UserInfo::authenticated(users::PROXY, &[]), "kontiki-routes", None);
     let pod_cidrs = cluster.cluster_cidr.texts();
-    let options = netproxy::routes::Options {
+    let options = netproxy::routes::RouteOptions {
         node: None,
         address: config.advertise.ip(),
         pod_cidrs,
@@ -390,19 +390,19 @@ fn spawn_content(
 ) {
     let node = config.node.as_ref().map(|node| node.name.clone());
     if let Some(name) = node.clone() {
-        let client = runtime::Client::new(client::local(api, administrator(), "kontiki", None));
+        let client = controller_runtime::Client::new(client::local(api, administrator(), "kontiki", None));
         let labelling = retrying("node-role", move || conventions::label_node(client.clone(), name.clone()));
         tasks.spawn(stop.clone().run_until_cancelled_owned(labelling).map(drop));
     }
     let is_wanted = config.features.is_some() && !config.extras.is_without_controllers;
     let Some(dir) = config.data_dir.as_ref().filter(|_| is_wanted) else { return };
     let user = UserInfo::authenticated(manifests::USER, &[groups::MASTERS]);
-    let client = runtime::Client::new(client::local(api, user, "kontiki-manifests", None));
+    let client = controller_runtime::Client::new(client::local(api, user, "kontiki-manifests", None));
     let name = node.or(config.extras.name.clone()).unwrap_or_default();
     let (name, folder) = (format!("{name} ({})", config.advertise.ip()), dir.join(manifests::FOLDER));
     let store = store.clone();
     let applying = retrying("manifests", move || {
-        manifests::Manifests::new(client.clone(), store.clone(), name.clone(), folder.clone()).run()
+        manifests::ManifestController::new(client.clone(), store.clone(), name.clone(), folder.clone()).run()
     });
     tasks.spawn(stop.clone().run_until_cancelled_owned(applying).map(drop));
 }
@@ -420,22 +420,27 @@ fn observer() -> UserInfo {
 /// Lets a member of a cluster take part in the rotations of keys, also for the witnesses. Returns the steps that it has to take.
 fn spawn_keys(
     tasks: &mut tokio::task::JoinSet<()>,
-    prepared: &mut Prepared,
+    prepared: &mut PreparedServer,
     stop: &CancellationToken,
-) -> tokio::sync::mpsc::Receiver<Adoption> {
+) -> tokio::sync::mpsc::Receiver<AdoptKeys> {
     let (adoptions, steps) = tokio::sync::mpsc::channel(1);
     if let Some(peers) = &prepared.peers {
         let client = client::local(&prepared.api, administrator(), "kontiki", None);
-        let supervision = Supervision::new(peers, prepared.store.clone(), client);
+        let supervision = WitnessSupervisor::new(peers, prepared.store.clone(), client);
         let supervising = retrying("witnesses", move || supervision.clone().run());
         tasks.spawn(stop.clone().run_until_cancelled_owned(supervising).map(drop));
     }
     if let Some((keys, requests)) = prepared.keys.take() {
-        let signing = Signing {
+        let signing = SigningRotator {
             pki: keys.dir.join("pki"),
             keyring: keys.keyring.clone(),
             store: prepared.store.clone(),
-            client: runtime::Client::new(client::local(&prepared.api, administrator(), "kontiki", None)),
+            client: controller_runtime::Client::new(client::local(
+                &prepared.api,
+                administrator(),
+                "kontiki",
+                None,
+            )),
             api: prepared.api.clone(),
             signer: prepared.tokens.clone(),
             node: prepared.config.node.as_ref().map(|node| node.name.clone()),
@@ -466,7 +471,7 @@ fn serve(
 
 /// Creates the objects of every cluster. This waits for a leader, which never comes if the cluster was recovered without
 /// this server.
-async fn bootstrap(api: &ApiServer, store: &Store, peers: Option<&Peers>) -> Result<(), Failure> {
+async fn bootstrap(api: &ApiServer, store: &Store, peers: Option<&ClusterPeers>) -> Result<(), Failure> {
     let excluded = async {
         match peers {
             Some(peers) => peers.excluded(store).await,
@@ -479,19 +484,19 @@ async fn bootstrap(api: &ApiServer, store: &Store, peers: Option<&Peers>) -> Res
     }
 }
 
-async fn run_backups(backups: kontiki_backup::schedule::Backups, stop: CancellationToken) {
+async fn run_backups(backups: kontiki_backup::schedule::BackupRunner, stop: CancellationToken) {
     restarting("backups", stop, |stop| backups.run(stop)).await.unwrap_or(());
 }
 
 /// Reports when the cluster has excluded this server, which then ends.
-async fn report_exclusion(peers: Peers, store: Store, failed: tokio::sync::mpsc::Sender<Failure>) {
+async fn report_exclusion(peers: ClusterPeers, store: Store, failed: tokio::sync::mpsc::Sender<Failure>) {
     let failure = retrying("peer-exclusion", || peers.excluded(&store)).await;
     // The server may already be shutting down.
     let _ = failed.send(failure).await;
 }
 
-fn panicked(failed: raft_store::Failed) -> Failure {
-    Failure::new(Code::Other, "the store stopped after a panic")
+fn panicked(failed: raft_store::StorePanic) -> Failure {
+    Failure::new(FailureCode::Other, "the store stopped after a panic")
         .why(format!("{failed}; the log above shows the location"))
         .fix("start the server again, acknowledged writes are on disk; please report the panic")
 }

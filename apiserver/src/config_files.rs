@@ -3,8 +3,8 @@
 //!
 //! Upstream: `pkg/kubeapiserver/options`, `k8s.io/apiserver/pkg/apis/apiserver/load`.
 
-use crate::resources::settings::{PodSecurity, read_required_quotas};
-use access::Authorizers;
+use crate::resources::settings::{PodSecuritySettings, read_required_quotas};
+use access::AuthorizerSettings;
 use access::authn::TokenFile;
 use access::authn::configuration::{AuthenticationConfiguration, ConfigurationError};
 use access::text_file::{self, TextFileError};
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 /// Why a configuration file cannot be used.
 #[allow(missing_docs, reason = "the messages describe the fields")]
 #[derive(Debug, thiserror::Error)]
-pub enum FileError {
+pub enum ConfigFileError {
     /// Reading the file failed, or it does not contain text.
     #[error(transparent)]
     Text(#[from] TextFileError),
@@ -39,21 +39,21 @@ pub enum FileError {
 }
 
 /// Reads an `AuthenticationConfiguration`.
-pub fn read_authentication(path: &Path) -> Result<AuthenticationConfiguration, FileError> {
+pub fn read_authentication(path: &Path) -> Result<AuthenticationConfiguration, ConfigFileError> {
     AuthenticationConfiguration::read(&read_yaml(path)?, &[DEFAULT_ISSUER])
-        .map_err(|source| FileError::Refused { path: path.to_owned(), source })
+        .map_err(|source| ConfigFileError::Refused { path: path.to_owned(), source })
 }
 
 /// Reads a token file.
-pub fn read_token_file(path: &Path) -> Result<TokenFile, FileError> {
-    let content = |why: String| FileError::Content { path: path.to_owned(), why };
+pub fn read_token_file(path: &Path) -> Result<TokenFile, ConfigFileError> {
+    let content = |why: String| ConfigFileError::Content { path: path.to_owned(), why };
     TokenFile::read(&text_file::read(path)?).map_err(content)
 }
 
 /// Reads an `AuthorizationConfiguration`.
-pub fn read_authorizers(path: &Path) -> Result<Authorizers, FileError> {
+pub fn read_authorizers(path: &Path) -> Result<AuthorizerSettings, ConfigFileError> {
     access::authorizers(&read_yaml(path)?)
-        .map_err(|source| FileError::Refused { path: path.to_owned(), source })
+        .map_err(|source| ConfigFileError::Refused { path: path.to_owned(), source })
 }
 
 /// What an `AdmissionConfiguration` says.
@@ -68,8 +68,8 @@ pub struct AdmissionFile {
 }
 
 /// Reads an `AdmissionConfiguration`, or a `PodSecurityConfiguration` alone.
-pub fn read_admission(path: &Path) -> Result<AdmissionFile, FileError> {
-    let content = |why: String| FileError::Content { path: path.to_owned(), why };
+pub fn read_admission(path: &Path) -> Result<AdmissionFile, ConfigFileError> {
+    let content = |why: String| ConfigFileError::Content { path: path.to_owned(), why };
     let (tree, mut file) = (read_yaml(path)?, AdmissionFile::default());
     if tree["kind"] == "PodSecurityConfiguration" {
         file.add("PodSecurity", tree, path).map_err(content)?;
@@ -112,7 +112,7 @@ impl AdmissionFile {
             Ok((!name.is_empty()).then(|| path.with_file_name("").join(name)))
         };
         let setting = match plugin {
-            "PodSecurity" => PodSecurity::read(&tree).map(|_| "pod-security")?,
+            "PodSecurity" => PodSecuritySettings::read(&tree).map(|_| "pod-security")?,
             "ResourceQuota" => read_required_quotas(&tree).map(|_| "required-quotas")?,
             "MutatingAdmissionWebhook" => return kubeconfig().map(|found| self.mutating = found),
             "ValidatingAdmissionWebhook" => return kubeconfig().map(|found| self.validating = found),
@@ -130,8 +130,8 @@ impl AdmissionFile {
 ///
 /// # Errors
 /// The file cannot be read or is invalid.
-pub fn read_yaml(path: &Path) -> Result<Tree, FileError> {
-    let content = |why: String| FileError::Content { path: path.to_owned(), why };
+pub fn read_yaml(path: &Path) -> Result<Tree, ConfigFileError> {
+    let content = |why: String| ConfigFileError::Content { path: path.to_owned(), why };
     let (tree, duplicates) = schema::decode::yaml(text_file::read(path)?.as_bytes())
         .map_err(|error| content(error.to_string()))?;
     match duplicates.is_empty() {

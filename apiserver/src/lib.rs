@@ -30,27 +30,30 @@ pub mod transfer;
 pub mod untrusted;
 
 pub use config_files::{
-    AdmissionFile, FileError, read_admission, read_authentication, read_authorizers, read_token_file,
+    AdmissionFile, ConfigFileError, read_admission, read_authentication, read_authorizers, read_token_file,
     read_yaml,
 };
-pub use filters::audit::{Audit, AuditError, AuditLimits, AuditWebhook, read_audit_policy};
-pub use filters::authentication::{PageRegistration, Remotes, RemotesError, RequestHeader, TokenWebhook};
+pub use filters::audit::{AuditError, AuditLimits, AuditWebhook, Auditor, read_audit_policy};
+pub use filters::authentication::{
+    AuthenticatorConfigError, ExternalAuthenticators, OidcRegistration, RequestHeaderConfig, TokenWebhook,
+};
 pub use filters::authorization::AuthorizationWebhooks;
 pub use filters::metrics::memory::memory_limit_of_host;
-pub use filters::traces::Collector;
+pub use filters::traces::TraceCollector;
 pub use handlers::connect::node_stream::{NodeStream, NodeStreamError};
-pub use handlers::history::reach::{Lineage, lineage};
+pub use handlers::history::reach::{NamespaceLineage, lineage};
 pub use kinds::coordination::until_renewal;
-pub use remote::{Client, Kubelet, WebhookCredentials, tunnel};
-pub use resources::manifests::{Support, documents, has_resource, support};
+pub use remote::{KubeletCredentials, RemoteApiClient, WebhookCredentials, tunnel};
+pub use resources::manifests::{VersionSupport, documents, has_resource, support};
 pub use resources::settings::{DEFAULTS as SETTINGS, NAME as SETTINGS_NAME, check_setting, receivers};
 pub use resources::status::failure as failure_status;
 pub use schema::selectors::names as label_names;
-pub use server::{ApiServer, Census, Endpoints, ServeError, proxy};
+pub use server::{ApiServeError, ApiServer, ObjectCensus, PublishedEndpoints, proxy};
 pub use state::config::{
-    Advertised, Authorized, ComponentMetrics, Config, Host, OWN_PAGES, OwnPageResponse, OwnPages, Tls,
+    AdvertisedAddresses, ApiServerConfig, AuthorizedRequest, ComponentMetrics, EmbeddingProgram, OWN_PAGES,
+    OwnPageResponse, OwnPages, ServingTls,
 };
 pub use state::context::Fence;
 pub use state::images::{ImageEndpoints, ImageRequest};
-pub use state::local::Local;
-pub use state::switches::{AdmissionPlugins, Notice, PluginError, Standalone, Switches};
+pub use state::local::LoopbackClient;
+pub use state::options::{AdmissionPlugins, FlagNotice, PluginError, ServerOptions, StandaloneOptions};

@@ -40,7 +40,7 @@ impl ServerNames {
 
 /// A parsed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
+pub struct CsrToSign {
     /// Common name of the subject.
     pub common_name: String,
     /// Whether a node agent requests its client certificate in the form that is approved automatically.
@@ -54,17 +54,17 @@ pub struct Request {
 }
 
 /// The id of the key that has signed a request.
-pub(crate) fn key_id(request: &request::Request) -> String {
+pub(crate) fn key_id(request: &request::VerifiedCsr) -> String {
     access::pki::RequestKey::id_in(&request.der).expect("the request was parsed before")
 }
 
 /// Parses the request of a CertificateSigningRequest and verifies that its sender has the private key.
-pub fn read(csr: &Tree) -> Result<Request, String> {
+pub fn read(csr: &Tree) -> Result<CsrToSign, String> {
     let parsed = request::parse(csr)?;
     let usages = tree::strings_at(csr, "spec.usages");
     let signer = tree::str_at(csr, "spec.signerName");
     let addresses = parsed.addresses.iter().map(ToString::to_string);
-    Ok(Request {
+    Ok(CsrToSign {
         names: parsed.dns_names.iter().cloned().chain(addresses).collect(),
         common_name: parsed.common_name.clone(),
         is_kubelet_client: signer == signers::KUBELET_CLIENT && signers::is_kubelet_client(&parsed, &usages),

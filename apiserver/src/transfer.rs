@@ -5,14 +5,14 @@
 
 mod versions;
 
-use crate::resources::catalog::{Catalog, DEFINITIONS, Kind};
+use crate::resources::catalog::{Catalog, DEFINITIONS, ServedKind};
 use crate::resources::encoding::protobuf;
-use crate::resources::storage::codec::Codec;
+use crate::resources::storage::codec::StorageCodec;
 use access::seal::Keyring;
-use kinds::Gates;
-use kinds::apiextensions::{CustomStrategy, Definition, DefinitionLoader};
+use kinds::FeatureGates;
+use kinds::apiextensions::{CustomDefinition, CustomStrategy, DefinitionLoader};
 use kinds::tree::{list_at_mut, str_at};
-use mvcc::{Key, Object};
+use mvcc::{Key, StoredObject};
 use schema::Tree;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -55,15 +55,15 @@ pub enum TransferError {
 }
 
 /// An object in the version in which the store keeps it.
-pub struct Decoded {
+pub struct DecodedObject {
     /// The object with the defaults of this release.
     pub tree: Tree,
     /// The paths of fields that this release does not know. The tree lacks them.
     pub unknown: Vec<String>,
-    kind: Arc<Kind>,
+    kind: Arc<ServedKind>,
 }
 
-impl Decoded {
+impl DecodedObject {
     /// The name of its resource in the store, such as `deployments.apps`.
     pub fn resource(&self) -> &str {
         &self.kind.stored_as
@@ -78,19 +78,20 @@ impl Decoded {
 }
 
 /// Converts the objects of one cluster.
-pub struct Converter {
+pub struct StorageConverter {
     catalog: Catalog,
-    codec: Codec,
+    codec: StorageCodec,
     /// The definitions that were decoded, without their schemas, by group and kind.
     definitions: HashMap<(String, String), Tree>,
     /// The kinds of custom resources that were needed, by API version and kind.
-    custom: HashMap<(String, String), Arc<Kind>>,
+    custom: HashMap<(String, String), Arc<ServedKind>>,
 }
 
-impl Converter {
+impl StorageConverter {
     /// A converter that encrypts and decrypts the objects of the store with these keys.
     pub fn new(keyring: Arc<Keyring>) -> Self {
-        let (catalog, codec) = (Catalog::built_in().with_gates(Gates::ALL), Codec::new(Some(keyring), false));
+        let (catalog, codec) =
+            (Catalog::built_in().with_gates(FeatureGates::ALL), StorageCodec::new(Some(keyring), false));
         Self { catalog, codec, definitions: HashMap::new(), custom: HashMap::new() }
     }
 
@@ -103,7 +104,7 @@ impl Converter {
     ///
     /// # Errors
     /// The object was not made by this converter.
-    pub fn resealed(&self, object: &Object) -> Result<Option<Object>, TransferError> {
+    pub fn resealed(&self, object: &StoredObject) -> Result<Option<StoredObject>, TransferError> {
         let is_due = object.sealing.is_none() && self.codec.is_stale(object);
         is_due.then(|| self.codec.resealed(object).map_err(invalid)).transpose()
     }
@@ -112,7 +113,7 @@ impl Converter {
     ///
     /// # Errors
     /// The value is malformed, or of a kind or version that is not served.
-    pub fn decode(&mut self, value: &[u8]) -> Result<Decoded, TransferError> {
+    pub fn decode(&mut self, value: &[u8]) -> Result<DecodedObject, TransferError> {
         if !value.starts_with(&schema::protobuf::MAGIC) {
             return self.adopt(json_tree::parse(value).map_err(invalid)?);
         }
@@ -132,7 +133,7 @@ impl Converter {
     ///
     /// # Errors
     /// The object is malformed, or of a kind or version that is not served.
-    pub fn adopt(&mut self, mut tree: Tree) -> Result<Decoded, TransferError> {
+    pub fn adopt(&mut self, mut tree: Tree) -> Result<DecodedObject, TransferError> {
         if !tree.is_object() || !tree["metadata"].is_object() {
             return Err(invalid("it has no metadata"));
         }
@@ -142,14 +143,14 @@ impl Converter {
             return self.complete(kind, tree);
         }
         let kind = self.custom(api_version, name).ok_or_else(|| unserved(api_version, name))?;
-        Ok(Decoded { tree, unknown: Vec::new(), kind })
+        Ok(DecodedObject { tree, unknown: Vec::new(), kind })
     }
 
     /// Encodes an object for the store.
     ///
     /// # Errors
     /// The object has no name or no uid, or is too deep.
-    pub fn object(&self, decoded: &Decoded) -> Result<Object, TransferError> {
+    pub fn object(&self, decoded: &DecodedObject) -> Result<StoredObject, TransferError> {
         let key = decoded.key();
         if key.name.is_empty() || str_at(&decoded.tree, "metadata.uid").is_empty() {
             return Err(invalid("it has no name or no uid"));
@@ -164,7 +165,7 @@ impl Converter {
     ///
     /// # Errors
     /// The key that has encrypted it is missing.
-    pub fn tree(&self, object: &Object) -> Result<Tree, TransferError> {
+    pub fn tree(&self, object: &StoredObject) -> Result<Tree, TransferError> {
         json_tree::parse(&self.codec.plain(object).map_err(invalid)?).map_err(invalid)
     }
 
@@ -172,7 +173,7 @@ impl Converter {
     ///
     /// # Errors
     /// The key that has encrypted it is missing.
-    pub fn etcd_value(&self, object: &Object) -> Result<Vec<u8>, TransferError> {
+    pub fn etcd_value(&self, object: &StoredObject) -> Result<Vec<u8>, TransferError> {
         let (json, resource) = (self.codec.plain(object).map_err(invalid)?, &*object.key.resource);
         let Some(kind) = self.catalog.stored_as(resource).filter(|_| !EXTENSIONS.contains(&resource)) else {
             // Upstream takes a write for a change if Go prints other bytes: sorted keys, its escapes, and a line break.
@@ -199,12 +200,12 @@ impl Converter {
     }
 
     /// The built-in kind whose schema decodes an object; `None` if no version of the kind is built in.
-    fn built_in(&self, api_version: &str, name: &str) -> Result<Option<Arc<Kind>>, TransferError> {
+    fn built_in(&self, api_version: &str, name: &str) -> Result<Option<Arc<ServedKind>>, TransferError> {
         if let Some(kind) = self.catalog.of_object(api_version, name) {
             return Ok(Some(kind.clone()).filter(|kind| kind.is_stored()));
         }
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
-        let is_same = |kind: &&Arc<Kind>| {
+        let is_same = |kind: &&Arc<ServedKind>| {
             kind.resource.kind == name && (kind.resource.group == group || group == "extensions")
         };
         match self.catalog.kinds().iter().find(is_same) {
@@ -215,7 +216,7 @@ impl Converter {
     }
 
     /// Does what upstream does when it reads an object of a built-in kind.
-    fn complete(&mut self, kind: Arc<Kind>, mut tree: Tree) -> Result<Decoded, TransferError> {
+    fn complete(&mut self, kind: Arc<ServedKind>, mut tree: Tree) -> Result<DecodedObject, TransferError> {
         versions::upgrade_slice(&mut tree);
         tree["apiVersion"] = kind.api_version.as_str().into();
         tree["kind"] = kind.resource.kind.as_str().into();
@@ -227,7 +228,7 @@ impl Converter {
             DEFINITIONS => self.define(tree.clone()),
             _ => {}
         }
-        Ok(Decoded { tree, unknown, kind })
+        Ok(DecodedObject { tree, unknown, kind })
     }
 
     fn define(&mut self, mut definition: Tree) {
@@ -239,7 +240,7 @@ impl Converter {
     }
 
     /// A kind that stores its objects unchanged in this version. Only a webhook might be able to convert them.
-    fn custom(&mut self, api_version: &str, name: &str) -> Option<Arc<Kind>> {
+    fn custom(&mut self, api_version: &str, name: &str) -> Option<Arc<ServedKind>> {
         let id = (api_version.to_owned(), name.to_owned());
         if let Some(kind) = self.custom.get(&id) {
             return Some(kind.clone());
@@ -247,12 +248,15 @@ impl Converter {
         let (group, version) = api_version.split_once('/')?;
         let no_schemas: DefinitionLoader = Arc::new(Tree::default);
         let mut definition =
-            Definition::read(self.definitions.get(&(group.to_owned(), name.to_owned()))?, &no_schemas)?;
+            CustomDefinition::read(self.definitions.get(&(group.to_owned(), name.to_owned()))?, &no_schemas)?;
         let place = definition.storage;
         version.clone_into(&mut definition.versions[place].name);
         (definition.converted_by_webhook, definition.is_original) = (false, false);
-        let kind =
-            Arc::new(Kind::custom(Arc::new(CustomStrategy::new(Arc::new(definition), place, String::new()))));
+        let kind = Arc::new(ServedKind::custom(Arc::new(CustomStrategy::new(
+            Arc::new(definition),
+            place,
+            String::new(),
+        ))));
         self.custom.insert(id, kind.clone());
         Some(kind)
     }

@@ -6,28 +6,28 @@
 //! the schema crate, which is public.
 
 use crate::handlers::registry::ContinueToken;
-use crate::resources::encoding::negotiate::{self, Offer};
+use crate::resources::encoding::negotiate::{self, OfferedMedia};
 use crate::resources::encoding::yaml;
 use crate::resources::request;
 use crate::resources::request::options::{DeleteOptions, ListOptions, WriteOptions, WriteVerb};
-use crate::resources::request::query::Query;
+use crate::resources::request::query::QueryParams;
 use crate::resources::status::ApiError;
 use schema::Tree;
 
 /// Parses a query string.
 pub fn query(raw: &str) -> Vec<(String, String)> {
-    Query::parse(raw).pairs().to_vec()
+    QueryParams::parse(raw).pairs().to_vec()
 }
 
 /// The target of a request line: verb, group, version, namespace, resource, name, subresource.
 pub fn request(method: &str, path: &str, raw_query: &str) -> [String; 7] {
-    let info = request::info::parse(method, path, &Query::parse(raw_query)).attributes;
+    let info = request::info::parse(method, path, &QueryParams::parse(raw_query)).attributes;
     [info.verb, info.group, info.version, info.namespace, info.resource, info.name, info.subresource]
 }
 
 /// Parses the options of all verbs, and returns the errors as Statuses.
 pub fn options(raw_query: &str, body: &[u8], content_type: &str) -> Vec<Tree> {
-    let query = Query::parse(raw_query);
+    let query = QueryParams::parse(raw_query);
     let format = || negotiate::body_format(content_type);
     let patch = negotiate::patch_type(content_type).map(WriteVerb::Patch);
     let writes = [Some(WriteVerb::Create), Some(WriteVerb::Update), patch.as_ref().ok().copied()];
@@ -41,7 +41,7 @@ pub fn options(raw_query: &str, body: &[u8], content_type: &str) -> Vec<Tree> {
 
 /// The media type chosen for an Accept header; `None` if none is acceptable.
 pub fn accepted(accept: &str) -> Option<&'static str> {
-    let offer = Offer { table: true, partial: true, partial_list: true, watch: true };
+    let offer = OfferedMedia { table: true, partial: true, partial_list: true, watch: true };
     negotiate::route_accepts(accept, true).ok()?;
     negotiate::negotiate(accept, offer).ok().map(|accepted| accepted.format.media_type())
 }

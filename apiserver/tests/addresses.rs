@@ -1,14 +1,14 @@
 //! The IPAddress objects of Services, and objects that the server restores. Every
 //! test runs a whole server over an in-memory store.
 
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient};
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use std::collections::BTreeSet;
 use tower::ServiceExt;
 
@@ -18,13 +18,14 @@ const RANGES: &str = "/apis/networking.k8s.io/v1/servicecidrs";
 
 struct Cluster {
     api: ApiServer,
-    admin: Local,
+    admin: LoopbackClient,
 }
 
 impl Cluster {
     async fn start() -> Self {
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-        let api = ApiServer::new(Config::new(Signer::generate()), store);
+        let store =
+            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+        let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
         api.bootstrap().await;
         let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
         Self { api, admin }

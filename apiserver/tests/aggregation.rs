@@ -2,16 +2,16 @@
 //! and what discovery shows.
 
 use crate::loopback::{Loopback, client, client_of, must, send};
-use access::pki::{Authority, Generation, Lineage, Roots};
-use access::tokens::Signer;
+use access::pki::{CertificateAuthority, KeyGeneration, KeyLineage, TrustedRoots};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient};
 use axum::body::Body;
 use http::Request;
 use http::header::{ACCEPT, AUTHORIZATION};
 use http_body_util::BodyExt as _;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tower::ServiceExt as _;
@@ -52,7 +52,7 @@ fn answer(parts: &http::request::Parts, body: &Value) -> (u16, Value) {
     }
 }
 
-async fn register(client: &Local, sea: &Loopback) {
+async fn register(client: &LoopbackClient, sea: &Loopback) {
     let service =
         json!({"metadata": {"name": "hook"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
     must(client, 201, "POST", "/api/v1/namespaces/default/services", &service).await;
@@ -63,7 +63,7 @@ async fn register(client: &Local, sea: &Loopback) {
 }
 
 /// Waits until the answer to a GET fulfils a condition.
-async fn until(client: &Local, path: &str, holds: impl Fn(u16, &Value) -> bool) -> Value {
+async fn until(client: &LoopbackClient, path: &str, holds: impl Fn(u16, &Value) -> bool) -> Value {
     loop {
         let (code, answer) = send(client, "GET", path, &Value::Null).await;
         if holds(code, &answer) {
@@ -74,7 +74,7 @@ async fn until(client: &Local, path: &str, holds: impl Fn(u16, &Value) -> bool) 
 }
 
 /// The first version of a group in aggregated discovery.
-async fn discovered(client: &Local, group: &str) -> Value {
+async fn discovered(client: &LoopbackClient, group: &str) -> Value {
     let media = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let request = Request::get("/apis").header(ACCEPT, media).body(Body::empty()).expect("a request");
     let reply = client.clone().oneshot(request).await.expect("never fails");
@@ -133,21 +133,22 @@ async fn requests_are_forwarded_with_the_identity_of_the_user() {
 #[tokio::test]
 async fn the_other_server_accepts_this_one_whichever_authority_of_a_rotation_it_trusts() {
     let now = jiff::Timestamp::now();
-    let mut lineage = Lineage::new(Generation::of(Authority::create("old", now).unwrap().issued()));
-    let store = Store::open(Options::in_memory(), Seams::system()).await.unwrap();
-    let api = ApiServer::new(Config::new(Signer::generate()), store);
+    let mut lineage =
+        KeyLineage::new(KeyGeneration::of(CertificateAuthority::create("old", now).unwrap().issued()));
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
+    let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     api.trust(&lineage, &lineage);
     api.bootstrap().await;
     let (client, roots) = (
         api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test"),
-        Roots::new(&lineage.roots()),
+        TrustedRoots::new(&lineage.roots()),
     );
     let sea = Loopback::start_for(answer, Some(roots.clone())).await;
     register(&client, &sea).await;
     until(&client, SEA, |code, _| code == 200).await;
     lineage.introduce(lineage.signing.successor("new", now).unwrap());
     // The other server first misses the new authority, and then trusts only that.
-    for step in [Lineage::switch, Lineage::finish] {
+    for step in [KeyLineage::switch, KeyLineage::finish] {
         step(&mut lineage);
         if lineage.trusted().count() == 1 {
             roots.replace(&lineage.roots());
@@ -162,7 +163,7 @@ async fn the_other_server_accepts_this_one_whichever_authority_of_a_rotation_it_
 /// The API server measures nodes itself, until another server is registered for the group.
 #[tokio::test]
 async fn metrics_server_replaces_the_metrics_of_the_cluster() {
-    let mut config = Config::new(Signer::generate());
+    let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
     config.resource_metrics = true;
     let client = client_of(config).await;
     let metrics = "/apis/metrics.k8s.io/v1beta1";

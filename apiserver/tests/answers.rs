@@ -4,17 +4,17 @@
 //! A step is `METHOD PATH BODY | CODE PLACE=VALUE ...`. BODY may be left out. A PLACE is a JSON pointer into the answer,
 //! VALUE its JSON, or `-` for what must be absent. A path with the prefix `NAME@` is requested as that user.
 
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups, users};
-use apiserver::{ApiServer, Config};
+use apiserver::{ApiServer, ApiServerConfig};
 use axum::body::Body;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use json_tree::Value;
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use tower::Service as _;
 
-struct Step<'a> {
+struct ExpectedAnswer<'a> {
     user: &'a str,
     method: &'a str,
     path: &'a str,
@@ -23,7 +23,7 @@ struct Step<'a> {
     places: Vec<(&'a str, &'a str)>,
 }
 
-impl<'a> Step<'a> {
+impl<'a> ExpectedAnswer<'a> {
     fn parse(line: &'a str) -> Self {
         let (request, answer) = line.split_once(" | ").expect("a request and an answer");
         let mut words = request.trim().splitn(3, ' ');
@@ -47,7 +47,7 @@ impl<'a> Step<'a> {
     }
 }
 
-async fn ask(api: &ApiServer, step: &Step<'_>) -> (u16, Value) {
+async fn ask(api: &ApiServer, step: &ExpectedAnswer<'_>) -> (u16, Value) {
     let group = match step.user {
         users::ADMIN => groups::MASTERS,
         user if user.starts_with("system:node:") => "system:nodes",
@@ -70,11 +70,11 @@ fn check(steps: &str) {
         .build()
         .expect("a runtime");
     runtime.block_on(async {
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a store");
-        let api = ApiServer::new(Config::new(Signer::generate()), store.clone());
+        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store");
+        let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store.clone());
         api.bootstrap().await;
         for line in steps.lines().map(str::trim).filter(|line| !line.is_empty()) {
-            let step = Step::parse(line);
+            let step = ExpectedAnswer::parse(line);
             let (code, body) = ask(&api, &step).await;
             assert_eq!(code, step.code, "{line}\n{body}");
             for (place, wanted) in &step.places {

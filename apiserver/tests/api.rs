@@ -2,15 +2,15 @@
 //! the content of the store, access. Every test runs a whole server over an
 //! in-memory store.
 
-use access::seal::{Keyring, SystemRandom};
-use access::tokens::Signer;
+use access::seal::{Keyring, OsRandom};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Fence, Local};
+use apiserver::{ApiServer, ApiServerConfig, Fence, LoopbackClient};
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tower::ServiceExt;
@@ -19,14 +19,15 @@ use tower::ServiceExt;
 struct Cluster {
     api: ApiServer,
     store: Store,
-    admin: Local,
+    admin: LoopbackClient,
 }
 
 impl Cluster {
     async fn start() -> Self {
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-        let mut config = Config::new(Signer::generate());
-        config.keyring = Some(Arc::new(Keyring::generate(&mut SystemRandom)));
+        let store =
+            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+        let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
+        config.keyring = Some(Arc::new(Keyring::generate(&mut OsRandom)));
         let api = ApiServer::new(config, store.clone());
         api.bootstrap().await;
         let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
@@ -45,7 +46,7 @@ impl Cluster {
     }
 }
 
-async fn ask(client: Local, method: &str, path: &str, body: Value) -> (u16, Value) {
+async fn ask(client: LoopbackClient, method: &str, path: &str, body: Value) -> (u16, Value) {
     send(client, request(method, path, body)).await
 }
 
@@ -60,7 +61,7 @@ fn request(method: &str, path: &str, body: Value) -> Request<Body> {
         .expect("a valid request")
 }
 
-async fn send(client: Local, request: Request<Body>) -> (u16, Value) {
+async fn send(client: LoopbackClient, request: Request<Body>) -> (u16, Value) {
     let reply = client.oneshot(request).await.expect("the service never fails");
     let code = reply.status().as_u16();
     let bytes = reply.into_body().collect().await.expect("a whole body").to_bytes();

@@ -2,7 +2,7 @@
 //! one cannot stop.
 
 use crate::loopback::{Loopback, client, must, send};
-use apiserver::Local;
+use apiserver::LoopbackClient;
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
@@ -51,7 +51,7 @@ fn convert_spec(spec: &mut json_tree::Map) {
     }
 }
 
-async fn define(client: &Local, hook: &Loopback) {
+async fn define(client: &LoopbackClient, hook: &Loopback) {
     let version = |name: &str, storage: bool, spec: Value, selectable: &str| {
         json!({"name": name, "served": true, "storage": storage,
             "selectableFields": [{"jsonPath": selectable}],
@@ -75,7 +75,7 @@ fn conversion(hook: &Loopback, path: &str) -> Value {
 }
 
 /// Waits until a GET has a status code.
-async fn until(client: &Local, path: &str, code: u16) -> Value {
+async fn until(client: &LoopbackClient, path: &str, code: u16) -> Value {
     loop {
         let (got, answer) = send(client, "GET", path, &Value::Null).await;
         if got == code {

@@ -2,16 +2,16 @@
 
 use access::authn::TokenFile;
 use access::tokens::legacy::SecretClaims;
-use access::tokens::{Reference, Signer};
+use access::tokens::{BoundObjectRef, ServiceAccountSigner};
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Local, Remotes};
+use apiserver::{ApiServer, ApiServerConfig, ExternalAuthenticators, LoopbackClient};
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt as _;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use tower::ServiceExt as _;
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
@@ -19,17 +19,18 @@ const ACCOUNT: &str = "/api/v1/namespaces/default/serviceaccounts/robot";
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 
 struct Server {
-    admin: Local,
-    signer: Signer,
+    admin: LoopbackClient,
+    signer: ServiceAccountSigner,
 }
 
 impl Server {
     async fn start() -> Self {
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-        let signer = Signer::generate();
-        let mut config = Config::new(signer.clone());
+        let store =
+            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+        let signer = ServiceAccountSigner::generate();
+        let mut config = ApiServerConfig::new(signer.clone());
         let file = TokenFile::read("a-token,jane,7,\"a,b\"").expect("a file of tokens");
-        config.remotes = Remotes::default().with_file(file);
+        config.remotes = ExternalAuthenticators::default().with_file(file);
         let api = ApiServer::new(config, store);
         api.bootstrap().await;
         let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
@@ -59,7 +60,7 @@ impl Server {
         let account = json!({"metadata": {"name": "robot"}});
         let (_, account) = self.send("POST", "/api/v1/namespaces/default/serviceaccounts", &account).await;
         let uid = account["metadata"]["uid"].as_str().expect("a uid").to_owned();
-        let reference = Reference { name: "robot".to_owned(), uid };
+        let reference = BoundObjectRef { name: "robot".to_owned(), uid };
         let key = self.signer.key().expect("waited for");
         let token = key.sign_legacy(&SecretClaims::new("default", &reference, "robot-token"));
         let secret = json!({
@@ -142,9 +143,9 @@ async fn a_token_of_the_token_file_identifies_its_user() {
 /// The signing key is generated while the server starts. Requests for it wait and are not refused.
 #[tokio::test]
 async fn requests_wait_for_the_signing_key() {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-    let signer = Signer::generate();
-    let api = ApiServer::new(Config::new(signer.clone()), store);
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let signer = ServiceAccountSigner::generate();
+    let api = ApiServer::new(ApiServerConfig::new(signer.clone()), store);
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     let server = Server { admin, signer };
 

@@ -1,10 +1,10 @@
 //! Graceful shutdown: the server reports that it is not ready, accepts no new
 //! connections, ends watches regularly, and answers requests in flight.
 
-use access::pki::{Authority, RenewableCertificate};
-use access::tokens::Signer;
+use access::pki::{CertificateAuthority, RenewableCertificate};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Tls};
+use apiserver::{ApiServer, ApiServerConfig, ServingTls};
 use axum::body::Body;
 use bytes::Bytes;
 use http::Request;
@@ -12,7 +12,7 @@ use http_body_util::BodyExt as _;
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use json_tree::json;
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use std::convert::Infallible;
@@ -37,12 +37,12 @@ struct Server {
 impl Server {
     async fn start() -> Self {
         let now = jiff::Timestamp::now();
-        let authority = Authority::create("kubernetes", now).expect("an authority");
+        let authority = CertificateAuthority::create("kubernetes", now).expect("an authority");
         let own = authority.server("localhost", &["127.0.0.1".to_owned()], now).expect("a certificate");
         let admin = authority.client("admin", Some(groups::MASTERS), now).expect("a certificate");
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a store");
-        let mut config = Config::new(Signer::generate());
-        config.tls = Some(Tls {
+        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store");
+        let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
+        config.tls = Some(ServingTls {
             certificate: RenewableCertificate::of(&own).expect("a certificate with its key"),
             client_roots: vec![authority.certificate().clone()],
         });

@@ -3,18 +3,18 @@
 //! they differ. The objects come from recorded requests that upstream accepted, so
 //! new kinds are tested without a change here.
 
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient};
 use axum::body::Body;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::BodyExt;
 use json_tree::{Value, json};
-use kinds::{Resource, Strategy};
-use raft_store::{Options, Seams, Store};
+use kinds::{ResourceDescriptor, Strategy};
+use raft_store::{Env, Store, StoreOptions};
 use schema::Schema;
-use tests::recorded::{self, Collection, Created};
+use tests::recorded::{self, Collection, RecordedCreate};
 use tower::ServiceExt;
 
 const JSON: &str = "application/json";
@@ -40,7 +40,7 @@ impl Reply {
 
 /// One object and its path.
 struct Specimen<'a> {
-    client: &'a Local,
+    client: &'a LoopbackClient,
     kind: &'static dyn Strategy,
     schema: &'static Schema,
     collection: String,
@@ -48,10 +48,10 @@ struct Specimen<'a> {
 }
 
 /// The description of a failure.
-type Step<T> = Result<T, String>;
+type CheckResult<T> = Result<T, String>;
 
 impl Specimen<'_> {
-    fn resource(&self) -> &'static Resource {
+    fn resource(&self) -> &'static ResourceDescriptor {
         self.kind.resource()
     }
 
@@ -87,7 +87,7 @@ impl Specimen<'_> {
         path: &str,
         headers: (&str, &str),
         body: Vec<u8>,
-    ) -> Step<Reply> {
+    ) -> CheckResult<Reply> {
         let reply = self.ask(method, path, headers, body).await;
         if reply.code == code {
             return Ok(reply);
@@ -96,16 +96,16 @@ impl Specimen<'_> {
         Err(format!("{method} {path} as {}: {} {text}", headers.1, reply.code))
     }
 
-    async fn read(&self) -> Step<Value> {
+    async fn read(&self) -> CheckResult<Value> {
         Ok(self.must(200, "GET", &self.path(), (JSON, JSON), Vec::new()).await?.json())
     }
 
-    fn as_protobuf(&self, tree: &Value) -> Step<Vec<u8>> {
+    fn as_protobuf(&self, tree: &Value) -> CheckResult<Vec<u8>> {
         let raw = schema::protobuf::encode(&self.schema.name, tree).map_err(|error| error.to_string())?;
         Ok(schema::protobuf::wrap(&self.resource().api_version(), &self.resource().kind, &raw))
     }
 
-    fn read_protobuf(&self, reply: &Reply) -> Step<Value> {
+    fn read_protobuf(&self, reply: &Reply) -> CheckResult<Value> {
         same("media type", &json!(reply.media), &json!(PROTOBUF))?;
         let envelope = schema::protobuf::unwrap(&reply.bytes).map_err(|error| error.to_string())?;
         let mut tree =
@@ -117,7 +117,7 @@ impl Specimen<'_> {
         Ok(tree)
     }
 
-    async fn live(&self, body: &Value) -> Step<()> {
+    async fn live(&self, body: &Value) -> CheckResult<()> {
         self.create(body).await?;
         self.is_settled().await?;
         self.read_in_every_encoding().await?;
@@ -138,7 +138,7 @@ impl Specimen<'_> {
     }
 
     /// Creates the object in protobuf as a dry run and in JSON. Both answers must contain the same object.
-    async fn create(&self, body: &Value) -> Step<()> {
+    async fn create(&self, body: &Value) -> CheckResult<()> {
         let dry = format!("{}?dryRun=All", self.collection);
         let reply = self.must(201, "POST", &dry, (PROTOBUF, PROTOBUF), self.as_protobuf(body)?).await?;
         let dry = self.read_protobuf(&reply)?;
@@ -157,7 +157,7 @@ impl Specimen<'_> {
     }
 
     /// Waits until the server has written the status of a new object, which would conflict with an update.
-    async fn is_settled(&self) -> Step<()> {
+    async fn is_settled(&self) -> CheckResult<()> {
         for _ in 0..3000 {
             let object = self.read().await?;
             let conditions = kinds::tree::list_at(&object, "status.conditions");
@@ -178,7 +178,7 @@ impl Specimen<'_> {
     }
 
     /// Reads again if the server has changed the object in the meantime, as it does to report a status.
-    async fn read_in_every_encoding(&self) -> Step<()> {
+    async fn read_in_every_encoding(&self) -> CheckResult<()> {
         loop {
             let plain = self.read().await?;
             let result = self.compare_encodings(&plain).await;
@@ -188,7 +188,7 @@ impl Specimen<'_> {
         }
     }
 
-    async fn compare_encodings(&self, plain: &Value) -> Step<()> {
+    async fn compare_encodings(&self, plain: &Value) -> CheckResult<()> {
         let reply = self.must(200, "GET", &self.path(), (PROTOBUF, JSON), Vec::new()).await?;
         let message = self.read_protobuf(&reply)?;
         same("protobuf", &message, plain)?;
@@ -220,7 +220,7 @@ impl Specimen<'_> {
         self.list(plain).await
     }
 
-    async fn list(&self, plain: &Value) -> Step<()> {
+    async fn list(&self, plain: &Value) -> CheckResult<()> {
         if !self.has("list") {
             return Ok(());
         }
@@ -242,7 +242,7 @@ impl Specimen<'_> {
     }
 
     /// Sets a label in each encoding. A patch without a change must keep the revision.
-    async fn update(&self) -> Step<()> {
+    async fn update(&self) -> CheckResult<()> {
         for media in [JSON, YAML, PROTOBUF] {
             let mut tree = self.read().await?;
             tree["metadata"]["labels"]["life/update"] = media.rsplit(['/', '.']).next().into();
@@ -258,7 +258,7 @@ impl Specimen<'_> {
         Ok(())
     }
 
-    async fn patch(&self) -> Step<()> {
+    async fn patch(&self) -> CheckResult<()> {
         let annotate = |key: &str| json!({"metadata": {"annotations": {key: "1"}}});
         let patches = [
             ("application/merge-patch+json", "life/merge", annotate("life/merge")),
@@ -277,7 +277,7 @@ impl Specimen<'_> {
         Ok(())
     }
 
-    async fn apply(&self) -> Step<()> {
+    async fn apply(&self) -> CheckResult<()> {
         let path = format!("{}?fieldManager=life", self.path());
         let configuration = json!({
             "apiVersion": self.resource().api_version(),
@@ -331,7 +331,7 @@ fn strip_drawn(tree: &mut Value) {
 }
 
 /// Whether two objects are equal if empty values count as absent: protobuf has no empty lists, and Go prints many as null.
-fn same(what: &str, got: &Value, wanted: &Value) -> Step<()> {
+fn same(what: &str, got: &Value, wanted: &Value) -> CheckResult<()> {
     let (got, wanted) = (bare(got), bare(wanted));
     if got == wanted { Ok(()) } else { Err(format!("{what}: {got}\n  not {wanted}")) }
 }
@@ -355,15 +355,15 @@ fn bare(tree: &Value) -> Value {
 
 /// Runs all steps with the first body that can be created. Returns the last failure if none can.
 async fn live(
-    client: &Local,
+    client: &LoopbackClient,
     kind: &'static dyn Strategy,
     collection: &Collection,
-    bodies: &[Created],
-) -> Step<()> {
+    bodies: &[RecordedCreate],
+) -> CheckResult<()> {
     let resource = kind.resource();
     let schema = schema::kind(&resource.group, &resource.version, &resource.kind).ok_or("no schema")?;
     let mut last = "no recorded request creates one".to_owned();
-    for Created { namespace, body } in bodies.iter().take(TRIES_MAX) {
+    for RecordedCreate { namespace, body } in bodies.iter().take(TRIES_MAX) {
         let collection = collection.path(if resource.namespaced { namespace } else { "" });
         let mut body = Value::of(body);
         body["apiVersion"] = resource.api_version().into();
@@ -393,7 +393,7 @@ async fn settle(specimen: &Specimen<'_>, namespace: &str) {
 }
 
 /// Enables the feature gates that add kinds.
-async fn enable_gates(client: &Local) {
+async fn enable_gates(client: &LoopbackClient) {
     let send = async |request: http::request::Builder, body: Body| {
         let request = request.header("content-type", JSON).body(body).expect("a request");
         client.clone().oneshot(request).await.expect("never fails").status()
@@ -409,8 +409,8 @@ async fn enable_gates(client: &Local) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_supports_every_operation_in_every_encoding() {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-    let api = ApiServer::new(Config::new(Signer::generate()), store.clone());
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store.clone());
     api.bootstrap().await;
     let client = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "life/1");
     let mut corpus = recorded::created();

@@ -1,15 +1,15 @@
 //! Tests of large lists and expired continue tokens.
 
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient};
 use axum::body::Body;
 use flate2::read::GzDecoder;
 use http::Request;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use http_body_util::BodyExt as _;
 use json_tree::{Value, json};
-use raft_store::{Limits, Options, Seams, Store};
+use raft_store::{Env, Store, StoreLimits, StoreOptions};
 use std::io::Read as _;
 use tower::ServiceExt as _;
 
@@ -18,14 +18,14 @@ const JSON: &str = "application/json";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const PARTIAL_LIST: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
 
-async fn admin(options: Options) -> Local {
-    let store = Store::open(options, Seams::system()).await.expect("a memory store opens");
-    let api = ApiServer::new(Config::new(Signer::generate()), store);
+async fn admin(options: StoreOptions) -> LoopbackClient {
+    let store = Store::open(options, Env::system()).await.expect("a memory store opens");
+    let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     api.bootstrap().await;
     api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test")
 }
 
-async fn create(client: &Local, name: &str, bytes: usize) {
+async fn create(client: &LoopbackClient, name: &str, bytes: usize) {
     let body = json!({"metadata": {"name": name}, "data": {"text": "x".repeat(bytes)}});
     let request = Request::post(CONFIG_MAPS).header(CONTENT_TYPE, JSON).body(Body::from(body.to_string()));
     let reply = client.clone().oneshot(request.expect("a request")).await.expect("never fails");
@@ -33,7 +33,7 @@ async fn create(client: &Local, name: &str, bytes: usize) {
 }
 
 /// Returns the status code and body of a response, and the number of chunks.
-async fn get(client: &Local, path: &str, accept: &str, encoding: &str) -> (u16, Value, usize) {
+async fn get(client: &LoopbackClient, path: &str, accept: &str, encoding: &str) -> (u16, Value, usize) {
     let request = Request::get(path).header(ACCEPT, accept).header(ACCEPT_ENCODING, encoding);
     let request = request.body(Body::empty()).expect("a request");
     let reply = client.clone().oneshot(request).await.expect("never fails");
@@ -55,7 +55,7 @@ async fn get(client: &Local, path: &str, accept: &str, encoding: &str) -> (u16, 
 
 #[tokio::test]
 async fn a_large_list_is_sent_in_chunks_with_the_same_content() {
-    let client = admin(Options::in_memory()).await;
+    let client = admin(StoreOptions::in_memory()).await;
     for index in 0..9 {
         create(&client, &format!("map-{index}"), 200_000).await;
     }
@@ -83,9 +83,9 @@ async fn a_large_list_is_sent_in_chunks_with_the_same_content() {
 /// With an expired token a client can start again, or continue with the current objects, as upstream.
 #[tokio::test]
 async fn the_refusal_of_an_expired_token_contains_a_new_one() {
-    let options = Options::in_memory();
-    let limits = Limits { history_changes_max: 16, ..options.limits };
-    let client = admin(Options { limits, ..options }).await;
+    let options = StoreOptions::in_memory();
+    let limits = StoreLimits { history_changes_max: 16, ..options.limits };
+    let client = admin(StoreOptions { limits, ..options }).await;
     for name in ["a", "b", "c", "d"] {
         create(&client, name, 1).await;
     }
@@ -120,7 +120,7 @@ async fn the_refusal_of_an_expired_token_contains_a_new_one() {
 /// A list of all namespaces with a field selector for one namespace reads only that namespace.
 #[tokio::test]
 async fn a_namespace_can_be_selected_by_field() {
-    let client = admin(Options::in_memory()).await;
+    let client = admin(StoreOptions::in_memory()).await;
     create(&client, "here", 1).await;
     let names = async |selector: &str| {
         let path = format!("/api/v1/configmaps?fieldSelector={selector}");

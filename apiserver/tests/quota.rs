@@ -1,14 +1,14 @@
 //! Quotas under concurrent writers: together they never exceed the quota, and no
 //! write is refused while there is quota left.
 
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups, users};
-use apiserver::{ApiServer, Config};
+use apiserver::{ApiServer, ApiServerConfig};
 use axum::body::Body;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use tower::Service as _;
 
 /// Number of concurrent writers.
@@ -38,8 +38,8 @@ async fn ask(api: &ApiServer, method: &str, path: &str, body: Value) -> (u16, Va
 
 /// A server with a namespace and a quota with a calculated usage, as no controller runs here.
 async fn crowd(hard: Value, used: Value) -> ApiServer {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a store");
-    let api = ApiServer::new(Config::new(Signer::generate()), store);
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store");
+    let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     api.bootstrap().await;
     ask(&api, "POST", "/api/v1/namespaces", json!({"metadata": {"name": "crowd"}})).await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});

@@ -1,12 +1,12 @@
 //! Tokens of external authenticators: an issuer and a webhook, both on loopback
 //! over TLS. The tested server is reached over TLS, too.
 
-use access::authn::Anonymous;
+use access::authn::AnonymousAuthConfig;
 use access::authn::configuration::AuthenticationConfiguration;
-use access::pki::{Authority, IssuedCertificate, RenewableCertificate};
-use access::tokens::Signer;
+use access::pki::{CertificateAuthority, IssuedCertificate, RenewableCertificate};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Remotes, Tls, TokenWebhook};
+use apiserver::{ApiServer, ApiServerConfig, ExternalAuthenticators, ServingTls, TokenWebhook};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use axum::body::Body;
@@ -17,7 +17,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::sync::{Arc, Mutex};
@@ -26,17 +26,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tower::ServiceExt;
 
-fn authority() -> Authority {
-    Authority::create("outside", jiff::Timestamp::now()).expect("an authority")
+fn authority() -> CertificateAuthority {
+    CertificateAuthority::create("outside", jiff::Timestamp::now()).expect("an authority")
 }
 
-fn serving(authority: &Authority) -> IssuedCertificate {
+fn serving(authority: &CertificateAuthority) -> IssuedCertificate {
     authority.server("localhost", &["127.0.0.1".to_owned()], jiff::Timestamp::now()).expect("a certificate")
 }
 
 /// Starts a server that answers every request with `answer` of its path and body. Returns the port.
 async fn outside(
-    authority: &Authority,
+    authority: &CertificateAuthority,
     answer: impl Fn(&str, &Value) -> (u16, Value) + Send + Sync + 'static,
 ) -> u16 {
     outside_as(&serving(authority), answer).await
@@ -85,24 +85,28 @@ async fn outside_as(
 }
 
 /// An API server with TLS.
-pub struct Server {
+pub struct TlsApiServer {
     pub api: ApiServer,
     store: Store,
     port: u16,
     connector: TlsConnector,
 }
 
-impl Server {
-    pub async fn start(remotes: Remotes, anonymous: Anonymous) -> Self {
+impl TlsApiServer {
+    pub async fn start(remotes: ExternalAuthenticators, anonymous: AnonymousAuthConfig) -> Self {
         Self::start_with(remotes, anonymous, |_| ()).await
     }
 
-    async fn start_with(remotes: Remotes, anonymous: Anonymous, prepare: impl Fn(&ApiServer)) -> Self {
+    async fn start_with(
+        remotes: ExternalAuthenticators,
+        anonymous: AnonymousAuthConfig,
+        prepare: impl Fn(&ApiServer),
+    ) -> Self {
         let own = authority();
         let issued = serving(&own);
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a store");
-        let mut config = Config::new(Signer::generate());
-        config.tls = Some(Tls {
+        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store");
+        let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
+        config.tls = Some(ServingTls {
             certificate: RenewableCertificate::of(&issued).expect("a certificate with its key"),
             client_roots: vec![own.certificate().clone()],
         });
@@ -243,8 +247,8 @@ async fn tokens_of_an_issuer_are_accepted_also_after_a_key_rotation() {
     let address = format!("https://127.0.0.1:{port}");
     url.lock().expect("no panic").clone_from(&address);
     let file = issuer_file(&address, &outside_authority.certificate_pem());
-    let remotes = Remotes::new(&file.jwt, None).expect("usable");
-    let server = Server::start(remotes, Anonymous::default()).await;
+    let remotes = ExternalAuthenticators::new(&file.jwt, None).expect("usable");
+    let server = TlsApiServer::start(remotes, AnonymousAuthConfig::default()).await;
 
     let expires = jiff::Timestamp::now().as_second() + 600;
     let claims = json!({"iss": address, "aud": "kontiki", "sub": "jane", "groups": ["dev"], "exp": expires});
@@ -289,7 +293,11 @@ async fn an_issuer_may_have_a_self_signed_certificate() {
     let address = format!("https://127.0.0.1:{port}");
     url.lock().expect("no panic").clone_from(&address);
     let file = issuer_file(&address, &certificate.certificate_pem());
-    let server = Server::start(Remotes::new(&file.jwt, None).expect("usable"), Anonymous::default()).await;
+    let server = TlsApiServer::start(
+        ExternalAuthenticators::new(&file.jwt, None).expect("usable"),
+        AnonymousAuthConfig::default(),
+    )
+    .await;
     let expires = jiff::Timestamp::now().as_second() + 600;
     let token = key.token(&json!({"iss": address, "aud": "kontiki", "sub": "jane", "exp": expires}));
     eventually(async || server.get("/api", &token).await == 200).await;
@@ -319,8 +327,8 @@ async fn the_answer_of_a_webhook_is_cached() {
     );
     std::fs::write(&kubeconfig, text).expect("written");
     let webhook = TokenWebhook { kubeconfig, version: "v1".to_owned(), cache_ttl: Duration::from_secs(120) };
-    let remotes = Remotes::new(&[], Some(&webhook)).expect("usable");
-    let server = Server::start(remotes, Anonymous::default()).await;
+    let remotes = ExternalAuthenticators::new(&[], Some(&webhook)).expect("usable");
+    let server = TlsApiServer::start(remotes, AnonymousAuthConfig::default()).await;
 
     assert_eq!(server.get("/api", "good").await, 200);
     assert_eq!(server.get("/api", "good").await, 200);
@@ -338,17 +346,17 @@ async fn the_answer_of_a_webhook_is_cached() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn anonymous_requests_reach_only_the_configured_paths() {
-    let anonymous: Anonymous =
+    let anonymous: AnonymousAuthConfig =
         json_tree::from_value(json!({"enabled": true, "conditions": [{"path": "/livez"}]}))
             .expect("its shape");
-    let server = Server::start(Remotes::default(), anonymous).await;
+    let server = TlsApiServer::start(ExternalAuthenticators::default(), anonymous).await;
     assert_eq!(server.get("/livez", "").await, 200);
     assert_eq!(server.get("/readyz", "").await, 401);
     assert_eq!(server.get("/version", "").await, 401);
     server.stop().await;
 
-    let disabled = Anonymous { enabled: false, ..Anonymous::default() };
-    let server = Server::start(Remotes::default(), disabled).await;
+    let disabled = AnonymousAuthConfig { enabled: false, ..AnonymousAuthConfig::default() };
+    let server = TlsApiServer::start(ExternalAuthenticators::default(), disabled).await;
     assert_eq!(server.get("/livez", "").await, 401);
     server.stop().await;
 }
@@ -384,9 +392,10 @@ async fn only_hosts_outside_the_cluster_are_reached_through_the_proxy() {
     let certificate = authority.server("issuer", &name, jiff::Timestamp::now()).expect("a certificate");
     let document = json!({"issuer": url, "jwks_uri": format!("{url}/keys"), "keys": [key.public()]});
     let proxy = proxy_to(outside_as(&certificate, move |_, _| (200, document.clone())).await).await;
-    let remotes = Remotes::new(&issuer_file(url, &authority.certificate_pem()).jwt, None).expect("usable");
+    let remotes = ExternalAuthenticators::new(&issuer_file(url, &authority.certificate_pem()).jwt, None)
+        .expect("usable");
     let set = |api: &ApiServer| apiserver::proxy::set(api, proxy.parse().ok(), ".svc".to_owned());
-    let server = Server::start_with(remotes, Anonymous::default(), set).await;
+    let server = TlsApiServer::start_with(remotes, AnonymousAuthConfig::default(), set).await;
     let expires = jiff::Timestamp::now().as_second() + 600;
     let token = key.token(&json!({"iss": url, "aud": "kontiki", "sub": "jane", "exp": expires}));
     eventually(async || server.get("/api", &token).await == 200).await;

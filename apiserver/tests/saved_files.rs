@@ -1,10 +1,11 @@
 //! Every file that a user writes for the server, in the forms in which editors, Windows and spreadsheets save it. Each form
 //! gives the same result, or an error that names the file and the fix.
 
-use access::pki::{Authority, IssuedCertificate, JoinToken};
+use access::pki::{CertificateAuthority, IssuedCertificate, JoinToken};
 use access::text_file;
 use apiserver::{
-    Remotes, TokenWebhook, read_audit_policy, read_authentication, read_authorizers, read_token_file,
+    ExternalAuthenticators, TokenWebhook, read_audit_policy, read_authentication, read_authorizers,
+    read_token_file,
 };
 use std::error::Error;
 use std::fmt::Write as _;
@@ -86,7 +87,7 @@ users:
 fn webhook(path: &Path) -> Result<String, Box<dyn Error>> {
     let kubeconfig = path.with_file_name("hook.yaml");
     let webhook = TokenWebhook { kubeconfig, version: "v1".to_owned(), cache_ttl: Duration::ZERO };
-    Remotes::new(&[], Some(&webhook))?;
+    ExternalAuthenticators::new(&[], Some(&webhook))?;
     Ok("a webhook".to_owned())
 }
 
@@ -100,13 +101,13 @@ fn authority(path: &Path) -> Result<String, Box<dyn Error>> {
     text_file::read(path)?;
     let read = |name: &str| std::fs::read(path.with_file_name(name));
     let issued = IssuedCertificate::from_pem(&read("own.crt")?, &read("own.key")?).ok_or("not PEM")?;
-    Ok(Authority::from_issued(issued)?.pin()?)
+    Ok(CertificateAuthority::from_issued(issued)?.pin()?)
 }
 
 #[test]
 fn files_are_read_in_the_forms_in_which_people_save_them() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let own = Authority::create("own", jiff::Timestamp::now()).expect("an authority");
+    let own = CertificateAuthority::create("own", jiff::Timestamp::now()).expect("an authority");
     let client = own.client("me", None, jiff::Timestamp::now()).expect("a certificate");
     let token = JoinToken::generate(&own).expect("a token");
     let files: [(&str, String, Reader); 12] = [

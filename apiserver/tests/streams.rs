@@ -1,10 +1,10 @@
 //! Requests that the API server forwards: the log of a pod, and the pages of an application behind the proxy
 //! of a node. The node agent and the application are mocks on loopback.
 
-use access::pki::{Authority, RenewableCertificate};
-use access::tokens::Signer;
+use access::pki::{CertificateAuthority, RenewableCertificate};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Kubelet, Local};
+use apiserver::{ApiServer, ApiServerConfig, KubeletCredentials, LoopbackClient};
 use axum::body::Body;
 use futures::StreamExt as _;
 use http::header::{CONTENT_TYPE, HOST, LOCATION, SEC_WEBSOCKET_PROTOCOL};
@@ -14,7 +14,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use rustls::ServerConfig;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ fn page(request: &Request<Incoming>) -> Response<String> {
 }
 
 /// Starts a mock node agent, which has the log of one container. Returns its port.
-async fn agent(authority: &Authority) -> u16 {
+async fn agent(authority: &CertificateAuthority) -> u16 {
     let now = jiff::Timestamp::now();
     let issued = authority.server("n", &["127.0.0.1".to_owned()], now).expect("a certificate");
     let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
@@ -105,22 +105,22 @@ fn log(request: &Request<Incoming>) -> Response<String> {
     Response::builder().status(code).body(text.to_owned()).expect("a response")
 }
 
-async fn client() -> Local {
+async fn client() -> LoopbackClient {
     client_of(true).await
 }
 
 /// An API server with one node on loopback and a pod on it.
-async fn client_of(proxies_to_loopback: bool) -> Local {
-    let authority = Authority::create("agents", jiff::Timestamp::now()).expect("an authority");
+async fn client_of(proxies_to_loopback: bool) -> LoopbackClient {
+    let authority = CertificateAuthority::create("agents", jiff::Timestamp::now()).expect("an authority");
     let port = agent(&authority).await;
     let own = authority.client("apiserver", None, jiff::Timestamp::now()).expect("a certificate");
-    let mut config = Config::new(Signer::generate());
+    let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
     config.proxies_to_loopback = proxies_to_loopback;
-    config.kubelet = Some(Kubelet {
+    config.kubelet = Some(KubeletCredentials {
         certificate: RenewableCertificate::of(&own).expect("a certificate with its key"),
         roots: vec![authority.certificate().clone()],
     });
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
     let api = ApiServer::new(config, store);
     api.bootstrap().await;
     let client = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
@@ -140,7 +140,7 @@ async fn client_of(proxies_to_loopback: bool) -> Local {
     client
 }
 
-async fn send(client: &Local, method: &str, path: &str, body: &Value) -> (u16, HeaderMap, String) {
+async fn send(client: &LoopbackClient, method: &str, path: &str, body: &Value) -> (u16, HeaderMap, String) {
     let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, "application/json");
     let request = request.header(HOST, "localhost:8001").header("authorization", "Bearer secret");
     let request = request.body(Body::from(body.to_string())).expect("a request");
@@ -221,7 +221,7 @@ async fn an_upgrade_carries_no_credential_and_is_not_redirected() {
 
 /// Reads the log over a WebSocket: the messages, or the status code of a refusal.
 async fn socket_log(
-    client: &Local,
+    client: &LoopbackClient,
     query: &str,
     protocols: Option<&'static str>,
 ) -> Result<Vec<Message>, u16> {

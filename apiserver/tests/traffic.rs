@@ -1,13 +1,13 @@
 //! The audit log and the metrics of requests.
 
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Audit, AuditLimits, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, AuditLimits, Auditor, LoopbackClient};
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use std::path::PathBuf;
 use tower::ServiceExt as _;
 
@@ -17,7 +17,7 @@ const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
 struct Server {
     api: ApiServer,
-    admin: Local,
+    admin: LoopbackClient,
     folder: PathBuf,
 }
 
@@ -25,9 +25,10 @@ impl Server {
     async fn start(name: &str, policy: Option<&str>) -> Self {
         let folder = std::env::temp_dir().join(format!("kontiki-traffic-{name}-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&folder);
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-        let mut config = Config::new(Signer::generate());
-        let audit = Audit::open(policy, &folder.join("audit.log"), AuditLimits::default());
+        let store =
+            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+        let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
+        let audit = Auditor::open(policy, &folder.join("audit.log"), AuditLimits::default());
         config.audit = Some(audit.expect("an audit log"));
         let api = ApiServer::new(config, store);
         api.bootstrap().await;
@@ -331,8 +332,8 @@ async fn a_watch_releases_its_seats_and_adds_to_the_cost_of_writes() {
 
 #[tokio::test]
 async fn health_checks_fail_until_their_parts_have_started_and_are_counted() {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-    let api = ApiServer::new(Config::new(Signer::generate()), store);
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     let get = async |path: &str| {
         let reply = admin.clone().oneshot(Request::get(path).body(Body::empty()).unwrap()).await.unwrap();

@@ -2,9 +2,9 @@
 //! cannot stop.
 
 use crate::loopback::{Loopback, client, client_of, must};
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups, users};
-use apiserver::{ApiServer, Audit, AuditLimits, Config, Local, WebhookCredentials};
+use apiserver::{ApiServer, ApiServerConfig, AuditLimits, Auditor, LoopbackClient, WebhookCredentials};
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +12,7 @@ use http::request::Parts;
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt as _;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use std::sync::atomic::Ordering;
 use tower::ServiceExt as _;
 
@@ -114,7 +114,7 @@ fn answer(parts: &Parts, review: &Value) -> (u16, Value) {
 }
 
 /// Like [`crate::loopback::send`], with the headers of the answer.
-async fn send(client: &Local, method: &str, path: &str, body: &Value) -> (u16, HeaderMap, Value) {
+async fn send(client: &LoopbackClient, method: &str, path: &str, body: &Value) -> (u16, HeaderMap, Value) {
     let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
     let request = Request::builder().method(method).uri(path).header("content-type", media);
     let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
@@ -124,7 +124,7 @@ async fn send(client: &Local, method: &str, path: &str, body: &Value) -> (u16, H
     (parts.status.as_u16(), parts.headers, serde_json::from_slice(&bytes).unwrap_or_default())
 }
 
-async fn configure(client: &Local, kind: &str, name: &str, hooks: Vec<Value>) {
+async fn configure(client: &LoopbackClient, kind: &str, name: &str, hooks: Vec<Value>) {
     let body = json!({"metadata": {"name": name}, "webhooks": hooks});
     must(client, 201, "POST", &format!("{CONFIGURATIONS}/{kind}webhookconfigurations"), &body).await;
 }
@@ -351,8 +351,8 @@ async fn a_webhook_refuses_before_a_taken_name_and_before_a_quota() {
 
 #[tokio::test]
 async fn the_pod_of_a_broken_webhook_gets_what_it_needs_and_no_other_does() {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-    let api = ApiServer::new(Config::new(Signer::generate()), store);
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     api.bootstrap().await;
     let user = |name: &str| UserInfo::authenticated(name, &[groups::MASTERS]);
     let [admin, controller] = ["admin", users::CONTROLLER_MANAGER].map(|name| api.local(user(name), "test"));
@@ -427,7 +427,7 @@ async fn a_webhook_gets_the_credentials_of_its_plugin_and_no_other_server_does()
     for (name, content) in [("users", users), ("admission", file)] {
         std::fs::write(folder.path().join(name), content.to_string()).unwrap();
     }
-    let mut config = Config::new(Signer::generate());
+    let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
     let file = apiserver::read_admission(&folder.path().join("admission")).unwrap();
     config.webhook_credentials = WebhookCredentials::read(&file).unwrap();
     let client = client_of(config).await;
@@ -447,9 +447,10 @@ async fn the_audit_log_has_patches_from_the_level_request_on_and_without_tokens(
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], rules: [
         {level: Request, users: [admin], resources: [{resources: [secrets]}]},
         {level: Metadata, users: [admin], resources: [{resources: [configmaps]}]}]}";
-    let (mut config, log) = (Config::new(Signer::generate()), folder.path().join("audit.log"));
-    config.audit = Some(Audit::open(Some(policy), &log, AuditLimits::default()).unwrap());
-    let api = ApiServer::new(config, Store::open(Options::in_memory(), Seams::system()).await.unwrap());
+    let (mut config, log) =
+        (ApiServerConfig::new(ServiceAccountSigner::generate()), folder.path().join("audit.log"));
+    config.audit = Some(Auditor::open(Some(policy), &log, AuditLimits::default()).unwrap());
+    let api = ApiServer::new(config, Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap());
     api.bootstrap().await;
     let client = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     let all = ["secrets", "configmaps"];

@@ -1,8 +1,8 @@
 //! Watches over a WebSocket, with a real handshake on an in-memory connection.
 
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient};
 use axum::body::Body;
 use futures::{SinkExt as _, StreamExt as _};
 use http::header::{ACCEPT, HeaderValue, ORIGIN, SEC_WEBSOCKET_PROTOCOL};
@@ -11,7 +11,7 @@ use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use tokio::io::DuplexStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
@@ -20,15 +20,15 @@ use tower::ServiceExt as _;
 
 const WATCH: &str = "/api/v1/namespaces/default/configmaps?watch=true&fieldSelector=metadata.name%3Da";
 
-async fn admin() -> Local {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-    let api = ApiServer::new(Config::new(Signer::generate()), store);
+async fn admin() -> LoopbackClient {
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     api.bootstrap().await;
     api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test")
 }
 
 async fn connect(
-    client: Local,
+    client: LoopbackClient,
     path: &str,
     headers: &[(http::HeaderName, &'static str)],
 ) -> Result<(WebSocketStream<DuplexStream>, Response<Option<Vec<u8>>>), Error> {
@@ -43,14 +43,14 @@ async fn connect(
     tokio_tungstenite::client_async(request, near).await
 }
 
-async fn write(client: &Local, method: &str, path: &str, body: Value) {
+async fn write(client: &LoopbackClient, method: &str, path: &str, body: Value) {
     let request = Request::builder().method(method).uri(path).header("content-type", "application/json");
     let request = request.body(Body::from(body.to_string())).expect("a request");
     let reply = client.clone().oneshot(request).await.expect("never fails");
     assert!(reply.status().is_success(), "{method} {path}: {}", reply.status());
 }
 
-async fn config_map(client: &Local) {
+async fn config_map(client: &LoopbackClient) {
     let body = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}});
     write(client, "POST", "/api/v1/namespaces/default/configmaps", body).await;
 }

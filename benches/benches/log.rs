@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use nix::sys::resource::{UsageWho, getrusage};
-use raft_store::log::{DiskLog, LogBackend, Op, Record};
+use raft_store::log::{DiskLog, LogBackend, LogOp, LogRecord};
 
 /// Size of a stored ConfigMap with 1 KiB of data.
 const RECORD_BYTES: usize = 1500;
@@ -30,12 +30,12 @@ fn measure(name: &str, records: u64, mut log: Box<dyn LogBackend>) {
     let (began, before) = (Instant::now(), usage());
     for batch in 0..batches {
         let first = batch * records;
-        let record = |index| Record { index, bytes: Bytes::from(vec![b'r'; RECORD_BYTES]) };
-        let append = Op::Append((first..first + records).map(record).collect());
-        log.commit(vec![append, Op::Committed(Bytes::from_static(b"position"))])
+        let record = |index| LogRecord { index, bytes: Bytes::from(vec![b'r'; RECORD_BYTES]) };
+        let append = LogOp::Append((first..first + records).map(record).collect());
+        log.commit(vec![append, LogOp::Committed(Bytes::from_static(b"position"))])
             .expect("a writable directory");
         if batch % 1000 == 999 {
-            let purge = Op::Purge { through: first / 2, marker: Bytes::from_static(b"position") };
+            let purge = LogOp::Purge { through: first / 2, marker: Bytes::from_static(b"position") };
             log.commit(vec![purge]).expect("a writable directory");
         }
     }

@@ -5,18 +5,19 @@ use std::sync::Arc;
 
 use criterion::{BatchSize, Criterion, Throughput};
 use mvcc::{
-    Command, CommandBody, Key, Object, Operation, Precondition, ProposalId, State, Term, Transaction,
+    Command, CommandBody, Key, Precondition, ProposalId, StoreState, StoredObject, Term, Transaction,
+    WriteOperation,
 };
 
 const OBJECTS: usize = 5000;
 const TERM: Term = Term(1);
 
-fn object(index: usize, filler: &str) -> Object {
+fn object(index: usize, filler: &str) -> StoredObject {
     let prefix = r#"{"kind":"ConfigMap","apiVersion":"v1","metadata":"#;
     let metadata = format!(r#"{{"name":"cm-{index:05}","namespace":"bench","labels":{{"app":"bench"}}}}"#);
     let start = u32::try_from(prefix.len()).expect("a short prefix");
     let end = start + u32::try_from(metadata.len()).expect("short metadata");
-    Object {
+    StoredObject {
         key: Key::new("configmaps", "bench", format!("cm-{index:05}")),
         uid: format!("00000000-0000-0000-0000-{index:012}").into(),
         version: "v1".into(),
@@ -30,14 +31,17 @@ fn object(index: usize, filler: &str) -> Object {
     }
 }
 
-fn put(object: Object, preconditions: Vec<Precondition>) -> Command {
-    let transaction =
-        Transaction { preconditions, operations: vec![Operation::Put(object)], ..Transaction::default() };
+fn put(object: StoredObject, preconditions: Vec<Precondition>) -> Command {
+    let transaction = Transaction {
+        preconditions,
+        operations: vec![WriteOperation::Put(object)],
+        ..Transaction::default()
+    };
     Command { proposal: ProposalId(1), feature_level: 0, body: CommandBody::Transact(transaction) }
 }
 
-fn loaded(filler: &str) -> State {
-    let mut state = State::default();
+fn loaded(filler: &str) -> StoreState {
+    let mut state = StoreState::default();
     for index in 0..OBJECTS {
         black_box(state.apply(&put(object(index, filler), Vec::new()), TERM));
     }

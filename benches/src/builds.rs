@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::table::{Table, line, median, rounded};
-use crate::turn::Turn;
-use crate::{Options, cases};
+use crate::table::{ResultTable, line, median, rounded};
+use crate::turn::BuildTurn;
+use crate::{BenchArgs, cases};
 
 /// A row that is worse by more than this factor is listed at the end.
 const WORSE_MAX: f64 = 1.1;
@@ -14,29 +14,29 @@ const WRITES_DIFFER: f64 = 0.2;
 
 /// The results of one build in one row, run by run.
 #[derive(Default)]
-struct Runs {
+struct RunResults {
     values: Vec<f64>,
     writes: Vec<f64>,
 }
 
 /// Prints the medians of the rows that both builds have.
-pub async fn compare(options: &Options, old: &Path) -> anyhow::Result<()> {
-    let run = async |kontiki: &Path, turn: Turn| {
+pub async fn compare(options: &BenchArgs, old: &Path) -> anyhow::Result<()> {
+    let run = async |kontiki: &Path, turn: BuildTurn| {
         let (mut table, build) =
-            (Table::silent(), Options { kontiki: kontiki.to_owned(), turn, ..options.clone() });
+            (ResultTable::silent(), BenchArgs { kontiki: kontiki.to_owned(), turn, ..options.clone() });
         let ended = cases::run(&build, &mut table).await;
         build.turn.end();
         ended.map(|()| table)
     };
-    let mut rows = BTreeMap::<(String, usize), [Runs; 2]>::new();
+    let mut rows = BTreeMap::<(String, usize), [RunResults; 2]>::new();
     for number in 0..options.runs.get() {
         eprintln!("run {} of {}", number + 1, options.runs);
         // Neither build is always the first.
-        let mut turns = Turn::pair();
+        let mut turns = BuildTurn::pair();
         turns.rotate_left(number % 2);
         let [of_old, of_new] = turns;
         let tables = tokio::try_join!(run(old, of_old), run(&options.kontiki, of_new))?;
-        for (index, table) in <[Table; 2]>::from(tables).into_iter().enumerate() {
+        for (index, table) in <[ResultTable; 2]>::from(tables).into_iter().enumerate() {
             for (row, value, writes) in table.values() {
                 let runs = &mut rows.entry(row).or_default()[index];
                 runs.values.push(value);
@@ -57,7 +57,7 @@ pub async fn compare(options: &Options, old: &Path) -> anyhow::Result<()> {
 }
 
 /// The factor between the medians of a row, and its columns. `None` if a build lacks the row.
-fn compared(old: Runs, new: Runs) -> Option<(f64, String)> {
+fn compared(old: RunResults, new: RunResults) -> Option<(f64, String)> {
     let factors = || old.values.iter().zip(&new.values).map(|(old, new)| new / old);
     let (least, most) = (factors().reduce(f64::min)?, factors().reduce(f64::max)?);
     let writes = match [old.writes, new.writes].map(|runs| (!runs.is_empty()).then(|| median(runs))) {
@@ -78,10 +78,13 @@ mod tests {
 
     #[test]
     fn a_row_shows_medians_and_further_writes() {
-        let old = Runs { values: vec![2.0, 9.0, 1.0], writes: vec![1.0; 3] };
-        let new = Runs { values: vec![3.0, 9.0, 2.0], writes: vec![3.0; 3] };
+        let old = RunResults { values: vec![2.0, 9.0, 1.0], writes: vec![1.0; 3] };
+        let new = RunResults { values: vec![3.0, 9.0, 2.0], writes: vec![3.0; 3] };
         let text = "     2.00      3.00    1.50   1.00 to 2.00   3.0 writes instead of 1.0";
         assert_eq!(compared(old, new), Some((1.5, text.to_owned())));
-        assert_eq!(compared(Runs::default(), Runs { values: vec![1.0], writes: Vec::new() }), None);
+        assert_eq!(
+            compared(RunResults::default(), RunResults { values: vec![1.0], writes: Vec::new() }),
+            None
+        );
     }
 }

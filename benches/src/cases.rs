@@ -18,24 +18,24 @@ mod writes;
 
 use std::path::Path;
 
-use crate::client::{Call, Connection, Target};
-use crate::process::Kontiki;
-use crate::table::Table;
-use crate::turn::Turn;
-use crate::{Options, kubeconfig, objects};
+use crate::client::{EncodedRequest, LoadConnection, LoadTarget};
+use crate::process::KontikiProcess;
+use crate::table::ResultTable;
+use crate::turn::BuildTurn;
+use crate::{BenchArgs, kubeconfig, objects};
 
 /// The server under load, which may be any API server, and the amount of load.
-pub struct Subject {
-    target: Target,
+pub struct ServerUnderTest {
+    target: LoadTarget,
     pids: Vec<u32>,
     quick: bool,
-    turn: Turn,
+    turn: BuildTurn,
     /// Stops the server when the subject is dropped. `None` for a server that was already running.
-    _process: Option<Kontiki>,
+    _process: Option<KontikiProcess>,
 }
 
 /// Runs all cases that the options select. A failed case prints a row and does not stop the others.
-pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
+pub async fn run(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
     if options.kubeconfig.is_none() {
         case(table, options, &["dev_ready"], async |table| start::dev_ready(options, table).await).await;
         case(table, options, &reset::RESETS, async |table| reset::resets(options, table).await).await;
@@ -45,7 +45,7 @@ pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
         case(table, options, &cluster, async |table| start::cluster(options, table).await).await;
         case(table, options, &["witness_rss"], async |table| start::witness(options, table).await).await;
         case(table, options, &["idle_rss", "idle_cpu"], async |table| {
-            idle::idle(&Subject::start(options)?, table).await
+            idle::idle(&ServerUnderTest::start(options)?, table).await
         })
         .await;
         case(table, options, &[instructions::CASE], async |table| instructions::run(options, table).await)
@@ -62,18 +62,18 @@ pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
         return Ok(());
     }
     options.turn.next_case().await;
-    loads(&Subject::start(options)?, options, table).await
+    loads(&ServerUnderTest::start(options)?, options, table).await
 }
 
 /// Applies the same load to upstream's servers, and stops them afterwards so that they use no resources during our
 /// cases.
-pub async fn run_upstream(options: &Options, binaries: &Path) -> anyhow::Result<Table> {
-    let mut table = Table::silent();
+pub async fn run_upstream(options: &BenchArgs, binaries: &Path) -> anyhow::Result<ResultTable> {
+    let mut table = ResultTable::silent();
     scheduler::run(options, Some(binaries), &mut table).await;
-    let upstream = tests::upstream::Upstream::start(binaries)?;
+    let upstream = tests::upstream::UpstreamControlPlane::start(binaries)?;
     table.value("dev_ready", upstream.ready_after.as_secs_f64(), "s");
-    let subject = Subject {
-        target: Target::new(&kubeconfig::read(&upstream.kubeconfig)?)?,
+    let subject = ServerUnderTest {
+        target: LoadTarget::new(&kubeconfig::read(&upstream.kubeconfig)?)?,
         pids: upstream.serving(),
         quick: options.quick,
         turn: options.turn.clone(),
@@ -88,7 +88,11 @@ pub async fn run_upstream(options: &Options, binaries: &Path) -> anyhow::Result<
 }
 
 /// Runs the cases that share one server, up to the last selected one: each case uses the objects of those before it.
-async fn loads(subject: &Subject, options: &Options, table: &mut Table) -> anyhow::Result<()> {
+async fn loads(
+    subject: &ServerUnderTest,
+    options: &BenchArgs,
+    table: &mut ResultTable,
+) -> anyhow::Result<()> {
     subject.prepare().await?;
     case(table, options, &LOADS[0..3], async |table| writes::config_maps(subject, table).await).await;
     let pods = &LOADS[3..12];
@@ -100,7 +104,7 @@ async fn loads(subject: &Subject, options: &Options, table: &mut Table) -> anyho
     case(table, options, &LOADS[11..12], async |table| writes::pod_status(subject, table).await).await;
     case(table, options, &LOADS[12..13], async |table| watch::fan_out(subject, table).await).await;
     case(table, options, &LOADS[13..14], async |table| table.memory("loaded_rss", &subject.pids)).await;
-    let deployments = async |table: &mut Table| deployments::deployments(subject, table).await;
+    let deployments = async |table: &mut ResultTable| deployments::deployments(subject, table).await;
     case(table, options, &LOADS[14..18], deployments).await;
     case(table, options, &LOADS[18..19], async |table| kinds::kinds(subject, options, table).await).await;
     case(table, options, &LOADS[19..22], async |table| custom::objects(subject, table).await).await;
@@ -138,10 +142,10 @@ const LOADS: [&str; 25] = [
 ];
 
 async fn case(
-    table: &mut Table,
-    options: &Options,
+    table: &mut ResultTable,
+    options: &BenchArgs,
     names: &[&str],
-    run: impl AsyncFnOnce(&mut Table) -> anyhow::Result<()>,
+    run: impl AsyncFnOnce(&mut ResultTable) -> anyhow::Result<()>,
 ) {
     if !names.iter().any(|name| options.wants(name)) {
         return;
@@ -152,17 +156,17 @@ async fn case(
     }
 }
 
-impl Subject {
-    fn start(options: &Options) -> anyhow::Result<Self> {
+impl ServerUnderTest {
+    fn start(options: &BenchArgs) -> anyhow::Result<Self> {
         let Some(path) = &options.kubeconfig else {
-            return Self::of(Kontiki::server(&options.kontiki, &[])?, options);
+            return Self::of(KontikiProcess::server(&options.kontiki, &[])?, options);
         };
-        let (target, pids) = (Target::new(&kubeconfig::read(path)?)?, options.pids.clone());
+        let (target, pids) = (LoadTarget::new(&kubeconfig::read(path)?)?, options.pids.clone());
         Ok(Self { target, pids, quick: options.quick, turn: options.turn.clone(), _process: None })
     }
 
-    fn of(process: Kontiki, options: &Options) -> anyhow::Result<Self> {
-        let (target, pids) = (Target::new(&kubeconfig::read(&process.kubeconfig)?)?, vec![process.pid()]);
+    fn of(process: KontikiProcess, options: &BenchArgs) -> anyhow::Result<Self> {
+        let (target, pids) = (LoadTarget::new(&kubeconfig::read(&process.kubeconfig)?)?, vec![process.pid()]);
         Ok(Self { target, pids, quick: options.quick, turn: options.turn.clone(), _process: Some(process) })
     }
 
@@ -187,7 +191,7 @@ impl Subject {
         const AS_MUCH: f64 = 0.9;
         let mut used: Vec<f64> = Vec::new();
         while (used.len() as f64) * LOOK.as_secs_f64() < WAIT_MAX {
-            let meter = tests::meter::Meter::start(&self.pids)?;
+            let meter = tests::meter::CpuMeter::start(&self.pids)?;
             tokio::time::sleep(LOOK).await;
             let reading = meter.read()?;
             used.push(reading.cpu_ms / reading.wall.as_secs_f64() / 1e3);
@@ -205,7 +209,8 @@ impl Subject {
         let mut connection = self.target.connect().await?;
         for name in [objects::NAMESPACE, objects::WATCHED_NAMESPACE] {
             let body = objects::namespace(name);
-            let call = Call::with_body(http::Method::POST, "/api/v1/namespaces", "application/json", body);
+            let call =
+                EncodedRequest::with_body(http::Method::POST, "/api/v1/namespaces", "application/json", body);
             connection.send(&call).await?;
             account(&mut connection, name).await?;
         }
@@ -214,10 +219,10 @@ impl Subject {
 }
 
 /// Waits for the service account that admission assigns to pods.
-async fn account(connection: &mut Connection, namespace: &str) -> anyhow::Result<()> {
+async fn account(connection: &mut LoadConnection, namespace: &str) -> anyhow::Result<()> {
     /// Number of attempts, 0.1 s apart.
     const TRIES_MAX: u32 = 200;
-    let call = Call::get(format!("{}/default", objects::collection(namespace, "serviceaccounts")));
+    let call = EncodedRequest::get(format!("{}/default", objects::collection(namespace, "serviceaccounts")));
     for _ in 0..TRIES_MAX {
         if connection.send(&call).await.is_ok() {
             return Ok(());

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::kubeconfig::Access;
+use crate::kubeconfig::KubeconfigAccess;
 
 /// Flow control windows as large as those of Go's client, so that the server never waits for an update.
 const STREAM_WINDOW: u32 = 4 << 20;
@@ -26,7 +26,7 @@ const HEAD_BYTES: usize = 2048;
 
 /// One request, encoded before the measurement begins.
 #[derive(Debug, Clone)]
-pub struct Call {
+pub struct EncodedRequest {
     pub method: Method,
     /// The path with the query.
     pub path: String,
@@ -36,7 +36,7 @@ pub struct Call {
     pub body: Bytes,
 }
 
-impl Call {
+impl EncodedRequest {
     /// A GET that accepts JSON.
     pub fn get(path: impl Into<String>) -> Self {
         Self::with_body(Method::GET, path, "", Bytes::new())
@@ -62,7 +62,7 @@ impl Call {
 
 /// The kept part of an answer.
 #[derive(Debug)]
-pub struct Answer {
+pub struct ResponseSummary {
     /// Length of the body.
     pub bytes: usize,
     /// Beginning of the body.
@@ -71,7 +71,7 @@ pub struct Answer {
 
 /// A server and the credentials for it.
 #[derive(Clone)]
-pub struct Target {
+pub struct LoadTarget {
     address: String,
     tls: Arc<rustls::ClientConfig>,
     name: ServerName<'static>,
@@ -80,8 +80,8 @@ pub struct Target {
     impersonated: Option<&'static str>,
 }
 
-impl Target {
-    pub fn new(access: &Access) -> anyhow::Result<Self> {
+impl LoadTarget {
+    pub fn new(access: &KubeconfigAccess) -> anyhow::Result<Self> {
         let address = access.server.trim_start_matches("https://").trim_end_matches('/').to_owned();
         let host =
             address.rsplit_once(':').context("the server has no port")?.0.trim_matches(['[', ']']).to_owned();
@@ -129,16 +129,16 @@ impl Target {
     }
 
     /// Opens a connection with HTTP/1.1, which carries one request at a time.
-    pub async fn connect_http1(&self) -> anyhow::Result<Connection> {
+    pub async fn connect_http1(&self) -> anyhow::Result<LoadConnection> {
         let mut config = rustls::ClientConfig::clone(&self.tls);
         config.alpn_protocols.clear();
         let (sender, connection) = http1::handshake(TokioIo::new(self.dial(Arc::new(config)).await?)).await?;
         tokio::spawn(connection);
-        Ok(Connection { sender: Sender::Http1(Arc::new(sender.into())), target: self.clone() })
+        Ok(LoadConnection { sender: RequestSender::Http1(Arc::new(sender.into())), target: self.clone() })
     }
 
     /// Opens a connection with HTTP/2.
-    pub async fn connect(&self) -> anyhow::Result<Connection> {
+    pub async fn connect(&self) -> anyhow::Result<LoadConnection> {
         let tls = self.dial(self.tls.clone()).await?;
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
@@ -149,31 +149,31 @@ impl Target {
             // If the connection breaks, the requests on it fail.
             let _ = connection.await;
         });
-        Ok(Connection { sender: Sender::Http2(sender), target: self.clone() })
+        Ok(LoadConnection { sender: RequestSender::Http2(sender), target: self.clone() })
     }
 }
 
 /// An open connection. Clones share it.
 #[derive(Clone)]
-pub struct Connection {
-    sender: Sender,
-    target: Target,
+pub struct LoadConnection {
+    sender: RequestSender,
+    target: LoadTarget,
 }
 
 #[derive(Clone)]
-enum Sender {
+enum RequestSender {
     Http1(Arc<tokio::sync::Mutex<http1::SendRequest<Full<Bytes>>>>),
     Http2(http2::SendRequest<Full<Bytes>>),
 }
 
-impl Connection {
+impl LoadConnection {
     /// Sends the next requests as another administrator, or again as the user of the connection.
     pub fn impersonate(&mut self, user: Option<&'static str>) {
         self.target.impersonated = user;
     }
 
     /// Sends a request and reads the complete answer. Fails if the status is 400 or higher.
-    pub async fn send(&mut self, call: &Call) -> anyhow::Result<Answer> {
+    pub async fn send(&mut self, call: &EncodedRequest) -> anyhow::Result<ResponseSummary> {
         let response = self.open(call).await?;
         let status = response.status();
         let answer = read(response.into_body()).await?;
@@ -184,14 +184,14 @@ impl Connection {
     }
 
     /// Sends a request and returns the status and the whole body.
-    pub async fn fetch(&mut self, call: &Call) -> anyhow::Result<(u16, Bytes)> {
+    pub async fn fetch(&mut self, call: &EncodedRequest) -> anyhow::Result<(u16, Bytes)> {
         let response = self.open(call).await?;
         Ok((response.status().as_u16(), response.into_body().collect().await?.to_bytes()))
     }
 
     /// Repeats a write while the server is busy or has no leader. An object that exists or is gone counts as success, because an
     /// earlier attempt may have had an effect.
-    pub async fn settle(&mut self, call: &Call) -> anyhow::Result<()> {
+    pub async fn settle(&mut self, call: &EncodedRequest) -> anyhow::Result<()> {
         loop {
             match self.fetch(call).await? {
                 (200..300 | 404 | 409, _) => return Ok(()),
@@ -204,7 +204,7 @@ impl Connection {
     }
 
     /// Sends a request and returns the answer before its body is read.
-    pub async fn open(&mut self, call: &Call) -> anyhow::Result<Response<Incoming>> {
+    pub async fn open(&mut self, call: &EncodedRequest) -> anyhow::Result<Response<Incoming>> {
         let mut request = Request::builder()
             .method(&call.method)
             .header(header::ACCEPT, call.accept)
@@ -223,13 +223,13 @@ impl Connection {
         }
         let (address, body) = (&self.target.address, Full::new(call.body.clone()));
         match &mut self.sender {
-            Sender::Http1(sender) => {
+            RequestSender::Http1(sender) => {
                 let request = request.uri(&call.path).header(header::HOST, address).body(body)?;
                 let mut sender = sender.lock().await;
                 sender.ready().await?;
                 Ok(sender.send_request(request).await?)
             }
-            Sender::Http2(sender) => {
+            RequestSender::Http2(sender) => {
                 sender.ready().await?;
                 Ok(sender
                     .send_request(request.uri(format!("https://{address}{}", call.path)).body(body)?)
@@ -239,8 +239,8 @@ impl Connection {
     }
 }
 
-async fn read(mut body: Incoming) -> anyhow::Result<Answer> {
-    let mut answer = Answer { bytes: 0, head: Vec::new() };
+async fn read(mut body: Incoming) -> anyhow::Result<ResponseSummary> {
+    let mut answer = ResponseSummary { bytes: 0, head: Vec::new() };
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { continue };
         let wanted = HEAD_BYTES.saturating_sub(answer.head.len()).min(data.len());

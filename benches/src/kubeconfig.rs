@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 
 /// The address of a server and the credentials for it.
 #[derive(Debug)]
-pub struct Access {
+pub struct KubeconfigAccess {
     /// `https://HOST:PORT`.
     pub server: String,
     /// Trusted certificates, PEM.
@@ -18,15 +18,15 @@ pub struct Access {
     pub token: Option<String>,
 }
 
-pub fn read(path: &Path) -> anyhow::Result<Access> {
+pub fn read(path: &Path) -> anyhow::Result<KubeconfigAccess> {
     let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
     parse(&text).with_context(|| format!("in {}", path.display()))
 }
 
-fn parse(text: &str) -> anyhow::Result<Access> {
+fn parse(text: &str) -> anyhow::Result<KubeconfigAccess> {
     let certificate = decoded(text, "client-certificate-data")?;
     let key = decoded(text, "client-key-data")?;
-    Ok(Access {
+    Ok(KubeconfigAccess {
         server: value(text, "server").context("no server")?.to_owned(),
         authority: decoded(text, "certificate-authority-data")?.context("no certificate-authority-data")?,
         client: certificate.zip(key),

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::client::{Call, Connection, Target};
-use ::tests::meter::{Meter, Reading};
+use crate::client::{EncodedRequest, LoadConnection, LoadTarget};
+use ::tests::meter::{CpuMeter, MeterReading};
 
 /// The result of a load.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct LoadResult {
     /// CPU time of the server and elapsed time.
-    pub reading: Reading,
+    pub reading: MeterReading,
     /// Delays of all requests, sorted.
     pub delays: Vec<Duration>,
     /// Total length of all answers.
@@ -18,38 +18,38 @@ pub struct Outcome {
 
 /// Sends the calls over `clients` connections, which are open before the measurement begins.
 pub async fn closed_loop(
-    target: &Target,
+    target: &LoadTarget,
     pids: &[u32],
     clients: usize,
-    calls: Vec<Call>,
-) -> anyhow::Result<Outcome> {
-    let mut connections = Clients::connect(target, clients).await?;
-    let meter = Meter::start(pids)?;
+    calls: Vec<EncodedRequest>,
+) -> anyhow::Result<LoadResult> {
+    let mut connections = LoadClients::connect(target, clients).await?;
+    let meter = CpuMeter::start(pids)?;
     connections.send(calls).await?;
     Ok(connections.outcome(meter.read()?))
 }
 
 /// Open connections, and what they have received so far.
-pub struct Clients {
-    connections: Vec<Connection>,
+pub struct LoadClients {
+    connections: Vec<LoadConnection>,
     delays: Vec<Duration>,
     bytes: usize,
 }
 
-impl Clients {
+impl LoadClients {
     /// Opens `count` connections and uses each of them once.
-    pub async fn connect(target: &Target, count: usize) -> anyhow::Result<Self> {
+    pub async fn connect(target: &LoadTarget, count: usize) -> anyhow::Result<Self> {
         let mut connections = Vec::with_capacity(count);
         for _ in 0..count {
             let mut connection = target.connect().await?;
-            connection.send(&Call::get("/version")).await?;
+            connection.send(&EncodedRequest::get("/version")).await?;
             connections.push(connection);
         }
         Ok(Self { connections, delays: Vec::new(), bytes: 0 })
     }
 
     /// Deals the calls out to the connections and waits for all answers.
-    pub async fn send(&mut self, calls: Vec<Call>) -> anyhow::Result<()> {
+    pub async fn send(&mut self, calls: Vec<EncodedRequest>) -> anyhow::Result<()> {
         let mut shares = vec![Vec::new(); self.connections.len()];
         for (index, call) in calls.into_iter().enumerate() {
             shares[index % self.connections.len()].push(call);
@@ -76,9 +76,9 @@ impl Clients {
     }
 
     /// Closes the connections and returns the result of all calls.
-    pub fn outcome(mut self, reading: Reading) -> Outcome {
+    pub fn outcome(mut self, reading: MeterReading) -> LoadResult {
         self.delays.sort_unstable();
-        Outcome { reading, delays: self.delays, bytes: self.bytes }
+        LoadResult { reading, delays: self.delays, bytes: self.bytes }
     }
 }
 

@@ -24,7 +24,7 @@ use clap::Parser;
 
 #[derive(Debug, Clone, Parser)]
 #[command(about = "Measures the cost of operations and compares it with upstream")]
-pub(crate) struct Options {
+pub(crate) struct BenchArgs {
     /// Run only the cases whose name contains one of these words, and the earlier cases whose objects they use.
     /// `kinds:pods` selects one resource of the case `kinds`. `scale` runs the scale test instead of the cases.
     #[arg(value_delimiter = ',')]
@@ -61,12 +61,12 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with = "old")]
     profiles: Option<PathBuf>,
     #[command(flatten)]
-    size: scale::Size,
+    size: scale::ClusterSize,
     #[arg(skip)]
-    turn: turn::Turn,
+    turn: turn::BuildTurn,
 }
 
-impl Options {
+impl BenchArgs {
     /// The same options without a filter.
     fn all(&self) -> Self {
         Self { filter: Vec::new(), ..self.clone() }
@@ -88,7 +88,7 @@ impl Options {
 }
 
 fn main() -> anyhow::Result<()> {
-    let options = Options::parse();
+    let options = BenchArgs::parse();
     if options.filter == ["scale"] {
         anyhow::ensure!(
             options.kubeconfig.is_none() && options.old.is_none() && !options.quick,
@@ -104,10 +104,10 @@ fn main() -> anyhow::Result<()> {
         return runtime.block_on(builds::compare(&options, old));
     }
     let peer = match &options.upstream {
-        None => table::Table::silent(),
+        None => table::ResultTable::silent(),
         Some(folder) => runtime.block_on(cases::run_upstream(&options, folder))?,
     };
-    let mut table = table::Table::beside(peer);
+    let mut table = table::ResultTable::beside(peer);
     runtime.block_on(cases::run(&options, &mut table))?;
     table.finish()
 }

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 const STOP_MAX: Duration = Duration::from_secs(10);
 
 /// A running kontiki.
-pub struct Kontiki {
+pub struct KontikiProcess {
     child: Child,
     /// The path of its kubeconfig.
     pub kubeconfig: PathBuf,
@@ -25,7 +25,7 @@ pub struct Kontiki {
     _folder: TempDir,
 }
 
-impl Kontiki {
+impl KontikiProcess {
     /// Starts `kontiki dev` and waits until it prints the path of its kubeconfig.
     pub fn dev(program: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         let folder = TempDir::new()?;
@@ -81,7 +81,7 @@ impl Kontiki {
     }
 }
 
-impl Drop for Kontiki {
+impl Drop for KontikiProcess {
     fn drop(&mut self) {
         stop(&mut self.child);
     }

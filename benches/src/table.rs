@@ -3,25 +3,25 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
-use crate::load::{Outcome, percentile};
+use crate::load::{LoadResult, percentile};
 use crate::reference;
 
 /// A row whose result exceeds the target by more than this factor is listed at the end.
 const MISS_FACTOR: f64 = 3.0;
 
 /// Prints rows, or keeps them for comparison with those of another table.
-pub struct Table {
+pub struct ResultTable {
     missed: Vec<String>,
     failed: usize,
     /// The results by case and number of clients.
-    measured: BTreeMap<(String, usize), Shown>,
+    measured: BTreeMap<(String, usize), FormattedRow>,
     /// Upstream's results from this run. `None` in the table that collects them.
-    peer: Option<BTreeMap<(String, usize), Shown>>,
+    peer: Option<BTreeMap<(String, usize), FormattedRow>>,
 }
 
 /// The results of a row as they are printed.
 #[derive(Debug, Clone, Default)]
-struct Shown {
+struct FormattedRow {
     /// The value before it was rounded.
     exact: f64,
     /// Number of writes to the store per operation, where it was counted.
@@ -31,8 +31,8 @@ struct Shown {
     delay: String,
 }
 
-impl Table {
-    /// Creates a table that keeps its rows for [`Table::beside`].
+impl ResultTable {
+    /// Creates a table that keeps its rows for [`ResultTable::beside`].
     pub fn silent() -> Self {
         Self { missed: Vec::new(), failed: 0, measured: BTreeMap::new(), peer: None }
     }
@@ -63,12 +63,12 @@ impl Table {
 
     /// Adds to a silent table the CPU time in ms and the number of writes that follow from one create.
     pub fn with_writes(&mut self, name: &str, create: f64, writes: f64) {
-        self.row(name, 0, create, "ms", Shown { writes: Some(writes), ..Shown::default() });
+        self.row(name, 0, create, "ms", FormattedRow { writes: Some(writes), ..FormattedRow::default() });
     }
 
     /// Adds a single value.
     pub fn value(&mut self, case: &str, value: f64, unit: &str) {
-        self.row(case, 0, value, unit, Shown::default());
+        self.row(case, 0, value, unit, FormattedRow::default());
     }
 
     /// Adds the resident memory of processes, and its allocated and mapped parts.
@@ -81,7 +81,7 @@ impl Table {
     }
 
     /// Adds the result of a load: the CPU time in ms per operation.
-    pub fn load(&mut self, case: &str, clients: usize, outcome: &Outcome, operations: usize) {
+    pub fn load(&mut self, case: &str, clients: usize, outcome: &LoadResult, operations: usize) {
         let count = f64::from(u32::try_from(operations).unwrap_or(u32::MAX));
         let rate = count / outcome.reading.wall.as_secs_f64();
         let [p50, p99] = [50, 99].map(|percent| percentile(&outcome.delays, percent).as_secs_f64() * 1e3);
@@ -92,7 +92,7 @@ impl Table {
             clients,
             outcome.reading.cpu_ms / count,
             "ms",
-            Shown { rate, delay, ..Shown::default() },
+            FormattedRow { rate, delay, ..FormattedRow::default() },
         );
     }
 
@@ -100,12 +100,12 @@ impl Table {
     pub fn kind(&mut self, name: &str, create: f64, read: Option<f64>) {
         let [create, read] = [Some(create), read].map(|value| value.map(rounded).unwrap_or_default());
         let key = (name.to_owned(), 0);
-        let shown = Shown { value: create.clone(), delay: read.clone(), ..Shown::default() };
+        let shown = FormattedRow { value: create.clone(), delay: read.clone(), ..FormattedRow::default() };
         let Some(peer) = &self.peer else {
             self.measured.insert(key, shown);
             return;
         };
-        let Shown { value, delay, .. } = peer.get(&key).cloned().unwrap_or_default();
+        let FormattedRow { value, delay, .. } = peer.get(&key).cloned().unwrap_or_default();
         line(format_args!("{name:<60} create {create:>8} ms {value:>8}   get {read:>8} ms {delay:>8}"));
     }
 
@@ -137,10 +137,10 @@ impl Table {
         Ok(())
     }
 
-    fn row(&mut self, case: &str, clients: usize, value: f64, unit: &str, shown: Shown) {
+    fn row(&mut self, case: &str, clients: usize, value: f64, unit: &str, shown: FormattedRow) {
         let key = (case.to_owned(), clients);
         let Some(peer) = &self.peer else {
-            self.measured.insert(key, Shown { exact: value, value: rounded(value), ..shown });
+            self.measured.insert(key, FormattedRow { exact: value, value: rounded(value), ..shown });
             return;
         };
         let (recorded, aim) = reference::of(case, clients);

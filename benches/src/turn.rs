@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 /// How far a build has come.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Position {
+struct BuildProgress {
     case: usize,
     step: usize,
 }
@@ -15,12 +15,12 @@ struct Position {
 /// The right of one build to load the machine: it belongs to the build that is behind. Clones belong to the same build.
 /// The default is the turn of a build that has the machine to itself.
 #[derive(Debug, Clone, Default)]
-pub struct Turn {
-    positions: Option<Arc<watch::Sender<[Position; 2]>>>,
+pub struct BuildTurn {
+    positions: Option<Arc<watch::Sender<[BuildProgress; 2]>>>,
     build: usize,
 }
 
-impl Turn {
+impl BuildTurn {
     /// The turns of two builds. The first one does each step first.
     pub fn pair() -> [Self; 2] {
         let positions = Some(Arc::new(watch::Sender::default()));
@@ -34,27 +34,27 @@ impl Turn {
 
     /// Returns when this build may begin its next case. The builds meet here, also if one of them has skipped steps.
     pub async fn next_case(&self) {
-        self.advance(|position| Position { case: position.case + 1, step: 0 });
+        self.advance(|position| BuildProgress { case: position.case + 1, step: 0 });
         self.wait().await;
     }
 
     /// Returns when this build may do the next step of its case.
     pub async fn pass(&self) {
-        self.advance(|position| Position { step: position.step.saturating_add(1), ..position });
+        self.advance(|position| BuildProgress { step: position.step.saturating_add(1), ..position });
         self.wait().await;
     }
 
     /// Leaves the machine to the other build for the rest of the case.
     pub fn leave(&self) {
-        self.advance(|position| Position { step: usize::MAX, ..position });
+        self.advance(|position| BuildProgress { step: usize::MAX, ..position });
     }
 
     /// Leaves the machine to the other build for all further cases.
     pub fn end(&self) {
-        self.advance(|position| Position { case: usize::MAX, ..position });
+        self.advance(|position| BuildProgress { case: usize::MAX, ..position });
     }
 
-    fn advance(&self, next: impl FnOnce(Position) -> Position) {
+    fn advance(&self, next: impl FnOnce(BuildProgress) -> BuildProgress) {
         if let Some(positions) = &self.positions {
             positions.send_modify(|both| both[self.build] = next(both[self.build]));
         }
@@ -62,7 +62,7 @@ impl Turn {
 
     async fn wait(&self) {
         if let Some(positions) = &self.positions {
-            let is_behind = |[first, second]: &[Position; 2]| usize::from(second < first) == self.build;
+            let is_behind = |[first, second]: &[BuildProgress; 2]| usize::from(second < first) == self.build;
             positions.subscribe().wait_for(is_behind).await.map(drop).expect("this turn holds the sender");
         }
     }
@@ -77,7 +77,7 @@ mod tests {
     /// The order of the steps of two builds. A word is a case, and a letter is a step.
     async fn order(first: &str, second: &str) -> String {
         let order = RefCell::new(String::new());
-        let run = async |turn: Turn, cases: &str| {
+        let run = async |turn: BuildTurn, cases: &str| {
             for case in cases.split(' ') {
                 turn.next_case().await;
                 for step in case.chars() {
@@ -88,7 +88,7 @@ mod tests {
             }
             turn.end();
         };
-        let [one, other] = Turn::pair();
+        let [one, other] = BuildTurn::pair();
         tokio::join!(run(other, second), run(one, first));
         order.into_inner()
     }

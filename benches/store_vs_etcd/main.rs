@@ -45,7 +45,7 @@ fn main() -> Result<()> {
         let mut results = sides.map(|_| Vec::new());
         for _ in 0..ROUNDS {
             for ((_, program, history), results) in sides.iter().zip(&mut results) {
-                results.push(Cluster::start(program, history)?.measure(clients)?);
+                results.push(BenchCluster::start(program, history)?.measure(clients)?);
             }
         }
         let medians = results.map(|mut rounds| {
@@ -60,12 +60,12 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-struct Cluster {
+struct BenchCluster {
     members: Vec<(Child, BufReader<ChildStdout>)>,
     folder: tempfile::TempDir,
 }
 
-impl Cluster {
+impl BenchCluster {
     fn start(program: &Path, history: &str) -> Result<Self> {
         // The directory for temporary files may be in memory, where a sync costs nothing.
         let mut cluster =
@@ -123,7 +123,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for BenchCluster {
     fn drop(&mut self) {
         for (child, _) in &mut self.members {
             // It may have ended already.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, bail};
-use mvcc::{Key, Object, Operation, Origin, Transaction};
-use raft_store::past::Retention;
-use raft_store::peers::grpc::{Grpc, PEER_NAME, serve};
-use raft_store::peers::{Begin, Peering};
-use raft_store::{MemberId, Options, Seams, Store};
+use mvcc::{Key, StoredObject, Transaction, WriteOperation, WriteOrigin};
+use raft_store::history::HistoryRetention;
+use raft_store::peers::grpc::{GrpcTransport, PEER_NAME, serve};
+use raft_store::peers::{BootstrapMode, PeerConfig};
+use raft_store::{Env, MemberId, Store, StoreOptions};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -42,9 +42,10 @@ pub fn run(arguments: &[String], has_history: bool) -> Result<()> {
     let [dir, own, addresses @ ..] = arguments else { bail!("expected DIRECTORY OWN_ADDRESS ADDRESS…") };
     let runtime = tokio::runtime::Runtime::new()?;
     let store = runtime.block_on(start(Path::new(dir), own, addresses))?;
-    store
-        .past()
-        .retain(Retention { age: Duration::from_secs(7 * 86_400), bytes: u64::from(has_history) << 30 });
+    store.past().retain(HistoryRetention {
+        age: Duration::from_secs(7 * 86_400),
+        bytes: u64::from(has_history) << 30,
+    });
     println!("ready");
     for line in std::io::stdin().lines() {
         let numbers = line?.split(' ').map(str::parse).collect::<Result<Vec<usize>, _>>()?;
@@ -68,17 +69,19 @@ async fn start(dir: &Path, own: &str, addresses: &[String]) -> Result<Store> {
     let Some((member, _)) = members().find(|(_, address)| *address == own) else {
         bail!("{own} is not a member")
     };
-    let begin = if member == MemberId(1) { Begin::NewCluster } else { Begin::Join };
-    let peering = Peering {
+    let begin = if member == MemberId(1) { BootstrapMode::NewCluster } else { BootstrapMode::Join };
+    let peering = PeerConfig {
         cluster: "bench".into(),
         address: own.into(),
-        transport: Arc::new(Grpc::new(client)),
+        transport: Arc::new(GrpcTransport::new(client)),
         begin,
         is_witness: false,
     };
-    let store =
-        Store::open(Options { member, peering: Some(peering), ..Options::in_dir(dir) }, Seams::system())
-            .await?;
+    let store = Store::open(
+        StoreOptions { member, peering: Some(peering), ..StoreOptions::in_dir(dir) },
+        Env::system(),
+    )
+    .await?;
     let listener = tokio::net::TcpListener::bind(own).await?;
     tokio::spawn(serve(
         store.clone(),
@@ -108,9 +111,11 @@ async fn write(store: Store, client: usize, bytes: usize, end: Instant) -> Resul
     while Instant::now() < end {
         let time_us = i64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_micros())?;
         let origin =
-            Origin { time_us, user: "bench".into(), client: "bench".into(), request: "update".into() };
-        let operations =
-            vec![Operation::Put(Object { bytes: object.bytes.read().into_owned().into(), ..object.clone() })];
+            WriteOrigin { time_us, user: "bench".into(), client: "bench".into(), request: "update".into() };
+        let operations = vec![WriteOperation::Put(StoredObject {
+            bytes: object.bytes.read().into_owned().into(),
+            ..object.clone()
+        })];
         store
             .propose(Transaction { operations, origin: Some(Arc::new(origin)), ..Transaction::default() })
             .await?;
@@ -119,11 +124,11 @@ async fn write(store: Store, client: usize, bytes: usize, end: Instant) -> Resul
     Ok(count)
 }
 
-fn object(client: usize, bytes: usize) -> Object {
+fn object(client: usize, bytes: usize) -> StoredObject {
     let mut json = br#"{"metadata":{"name":"client"},"data":""#.to_vec();
     json.resize(bytes - 2, b'x');
     json.extend(b"\"}");
-    Object {
+    StoredObject {
         key: Key::new("configmaps", "default", format!("client-{client}")),
         uid: format!("00000000-0000-0000-0000-{client:012}").into(),
         version: "v1".into(),

@@ -7,30 +7,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use raft_store::{
-    Compacted, MemberId, MemberInfo, MembershipError, Outcome, ProposeError, ReadError, Revision, Store,
-    View, WatchEnd, Watcher,
+    CommandOutcome, Compacted, MemberId, MemberInfo, MembershipError, ProposeError, Revision, Store,
+    StoreReadError, StoreWatcher, View, WatchEnd,
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::bugs::Bug;
+use crate::bugs::StoreBug;
 use crate::translate;
-use crate::types::{Action, CallError, ObjectKey, Response, Scope, Version, WatchEvent, Write};
+use crate::types::{
+    SimCallError, SimKey, SimRequest, SimResponse, SimScope, SimTransaction, SimVersion, SimWatchEvent,
+};
 
 /// A running store. Clones share its state.
 #[derive(Debug, Clone)]
-pub struct Api {
+pub struct SimStore {
     store: Store,
     power: CancellationToken,
     /// Number of earlier starts of its computer.
     starts: u64,
     /// Number of writes that it has acknowledged.
     acknowledged: Arc<AtomicU64>,
-    bug: Option<Bug>,
+    bug: Option<StoreBug>,
 }
 
-impl Api {
+impl SimStore {
     /// Wraps a store that runs until `power` is cancelled.
-    pub fn new(store: Store, power: CancellationToken, starts: u64, bug: Option<Bug>) -> Self {
+    pub fn new(store: Store, power: CancellationToken, starts: u64, bug: Option<StoreBug>) -> Self {
         Self { store, power, starts, acknowledged: Arc::default(), bug }
     }
 
@@ -92,7 +94,7 @@ impl Api {
     }
 
     /// Once snapshots may contain edits, most objects are large enough to be stored as such.
-    fn transaction(&self, call: u32, write: &Write) -> raft_store::Transaction {
+    fn transaction(&self, call: u32, write: &SimTransaction) -> raft_store::Transaction {
         let padding = if self.store.has(raft_store::Feature::CompactState) { 400 } else { 0 };
         translate::transaction(call, write, padding)
     }
@@ -112,87 +114,87 @@ impl Api {
     }
 
     /// Makes a call, which ends with an answer, at the deadline, or when the power is cut.
-    pub async fn call(&self, call: u32, action: &Action, deadline: Duration) -> Response {
+    pub async fn call(&self, call: u32, action: &SimRequest, deadline: Duration) -> SimResponse {
         let unanswered = |why| match action {
-            Action::Write(_) => Response::Unknown,
-            _ => Response::Failed(why),
+            SimRequest::Write(_) => SimResponse::Unknown,
+            _ => SimResponse::Failed(why),
         };
         let answer = tokio::select! {
             biased;
-            () = self.power.cancelled() => unanswered(CallError::PowerLost),
+            () = self.power.cancelled() => unanswered(SimCallError::PowerLost),
             answer = tokio::time::timeout(deadline, self.answer(call, action)) => {
-                answer.unwrap_or_else(|_| unanswered(CallError::Deadline))
+                answer.unwrap_or_else(|_| unanswered(SimCallError::Deadline))
             }
         };
         match (answer, action, self.bug) {
-            (Response::Unknown, _, Some(Bug::UnknownDenied)) => Response::NotAppended("stopped"),
-            (Response::Unknown, Action::Write(write), Some(Bug::UnknownRepeated)) => {
+            (SimResponse::Unknown, _, Some(StoreBug::UnknownDenied)) => SimResponse::NotAppended("stopped"),
+            (SimResponse::Unknown, SimRequest::Write(write), Some(StoreBug::UnknownRepeated)) => {
                 self.repeat(self.transaction(call, write));
-                Response::Unknown
+                SimResponse::Unknown
             }
             (answer, ..) => answer,
         }
     }
 
-    async fn answer(&self, call: u32, action: &Action) -> Response {
+    async fn answer(&self, call: u32, action: &SimRequest) -> SimResponse {
         match action {
-            Action::Write(write) => self.write(call, write).await,
-            Action::Read(key) => match self.newest().await {
+            SimRequest::Write(write) => self.write(call, write).await,
+            SimRequest::Read(key) => match self.newest().await {
                 Ok(view) => found(&view, key),
-                Err(why) => Response::Failed(why),
+                Err(why) => SimResponse::Failed(why),
             },
-            Action::List(resource) => match self.newest().await {
+            SimRequest::List(resource) => match self.newest().await {
                 Ok(view) => self.halved(listed(&view, resource)),
-                Err(why) => Response::Failed(why),
+                Err(why) => SimResponse::Failed(why),
             },
-            Action::ListAt(resource, at) => self.list_at(resource, Revision(*at)).await,
-            Action::Compact(at) => match self.store.compact(Revision(*at)).await {
-                Ok(()) => Response::Done,
-                Err(_) => Response::Failed(CallError::Compaction),
+            SimRequest::ListAt(resource, at) => self.list_at(resource, Revision(*at)).await,
+            SimRequest::Compact(at) => match self.store.compact(Revision(*at)).await {
+                Ok(()) => SimResponse::Done,
+                Err(_) => SimResponse::Failed(SimCallError::Compaction),
             },
-            Action::Snapshot => match self.store.snapshot().await {
-                Ok(()) => Response::Done,
-                Err(_) => Response::Failed(CallError::Snapshot),
+            SimRequest::Snapshot => match self.store.snapshot().await {
+                Ok(()) => SimResponse::Done,
+                Err(_) => SimResponse::Failed(SimCallError::Snapshot),
             },
         }
     }
 
     /// Lists the objects at a revision that some member has reported, so this member will reach it.
-    async fn list_at(&self, resource: &str, at: Revision) -> Response {
+    async fn list_at(&self, resource: &str, at: Revision) -> SimResponse {
         if self.store.at_least(at).await.is_err() {
-            return Response::Failed(CallError::Stopped);
+            return SimResponse::Failed(SimCallError::Stopped);
         }
         match self.store.view_at(at) {
             Ok(view) => self.halved(listed(&view, resource)),
-            Err(Compacted { oldest }) => Response::Compacted { oldest: oldest.0 },
+            Err(Compacted { oldest }) => SimResponse::Compacted { oldest: oldest.0 },
         }
     }
 
-    async fn write(&self, call: u32, write: &Write) -> Response {
+    async fn write(&self, call: u32, write: &SimTransaction) -> SimResponse {
         let mut transaction = self.transaction(call, write);
         match self.bug {
-            Some(Bug::GuardsIgnored) => transaction.preconditions.clear(),
-            Some(Bug::FenceIgnored) => transaction.fence = None,
-            Some(Bug::RefusesWrongly) if call.is_multiple_of(50) && !write.guards.is_empty() => {
-                return Response::Refused { guard: 0 };
+            Some(StoreBug::GuardsIgnored) => transaction.preconditions.clear(),
+            Some(StoreBug::FenceIgnored) => transaction.fence = None,
+            Some(StoreBug::RefusesWrongly) if call.is_multiple_of(50) && !write.guards.is_empty() => {
+                return SimResponse::Refused { guard: 0 };
             }
             _ => {}
         }
         match self.store.propose(transaction).await {
-            Ok(Outcome::Applied { first, last, entries }) => {
+            Ok(CommandOutcome::Applied { first, last, entries }) => {
                 let is_first = self.acknowledged.fetch_add(1, Ordering::Relaxed) == 0;
-                let reuses = self.bug == Some(Bug::RevisionReused) && self.starts > 0;
+                let reuses = self.bug == Some(StoreBug::RevisionReused) && self.starts > 0;
                 let lag = u64::from(reuses && is_first && first.0 > 1);
-                let mut versions: Vec<Version> =
+                let mut versions: Vec<SimVersion> =
                     entries.iter().map(|entry| translate::version(entry)).collect();
                 versions.iter_mut().for_each(|version| version.revision -= lag);
-                Response::Applied { first: first.0 - lag, last: last.0 - lag, versions }
+                SimResponse::Applied { first: first.0 - lag, last: last.0 - lag, versions }
             }
-            Ok(Outcome::Refused { precondition, .. }) => Response::Refused { guard: precondition },
-            Err(ProposeError::Unknown) => Response::Unknown,
-            Err(ProposeError::NotLeader { .. }) => Response::NotAppended("not the leader"),
-            Err(ProposeError::TooLarge { .. }) => Response::NotAppended("too large"),
-            Err(ProposeError::Stopped) => Response::NotAppended("stopped"),
+            Ok(CommandOutcome::Refused { precondition, .. }) => SimResponse::Refused { guard: precondition },
+            Err(ProposeError::Unknown) => SimResponse::Unknown,
+            Err(ProposeError::NotLeader { .. }) => SimResponse::NotAppended("not the leader"),
+            Err(ProposeError::TooLarge { .. }) => SimResponse::NotAppended("too large"),
+            Err(ProposeError::Stopped) => SimResponse::NotAppended("stopped"),
         }
     }
 
@@ -210,19 +212,19 @@ impl Api {
         tokio::spawn(self.power.clone().run_until_cancelled_owned(again));
     }
 
-    async fn newest(&self) -> Result<View, CallError> {
-        if self.bug == Some(Bug::ReadsNeedDisk) && self.store.term().is_none() {
-            return Err(CallError::DiskFailed);
+    async fn newest(&self) -> Result<View, SimCallError> {
+        if self.bug == Some(StoreBug::ReadsNeedDisk) && self.store.term().is_none() {
+            return Err(SimCallError::DiskFailed);
         }
-        if self.bug == Some(Bug::FollowerReadsStale) && self.store.term().is_none() {
+        if self.bug == Some(StoreBug::FollowerReadsStale) && self.store.term().is_none() {
             return Ok(self.store.view());
         }
         let view = self.store.linearizable().await.map_err(|error| match error {
-            ReadError::NoLeader => CallError::NoLeader,
-            ReadError::Wrong => CallError::WrongState,
-            ReadError::Stopped => CallError::Stopped,
+            StoreReadError::NoLeader => SimCallError::NoLeader,
+            StoreReadError::Wrong => SimCallError::WrongState,
+            StoreReadError::Stopped => SimCallError::Stopped,
         })?;
-        if self.bug == Some(Bug::ReadsStale) {
+        if self.bug == Some(StoreBug::ReadsStale) {
             let before = Revision(view.revision().0.saturating_sub(1));
             return Ok(self.store.view_at(before).unwrap_or(view));
         }
@@ -230,19 +232,19 @@ impl Api {
     }
 
     /// Removes the last step of a transaction from a list that shows it.
-    fn halved(&self, answer: Response) -> Response {
+    fn halved(&self, answer: SimResponse) -> SimResponse {
         match answer {
-            Response::Listed { at, mut items } if self.bug == Some(Bug::ListsHalf) => {
-                let step = |items: &[(ObjectKey, Version)], revision| {
+            SimResponse::Listed { at, mut items } if self.bug == Some(StoreBug::ListsHalf) => {
+                let step = |items: &[(SimKey, SimVersion)], revision| {
                     items.iter().position(|(_, version)| version.revision == revision)
                 };
                 let (last, before) = (step(&items, at), step(&items, at.saturating_sub(1)));
                 match (last, before) {
                     (Some(last), Some(before)) if items[last].1.id.call == items[before].1.id.call => {
                         items.remove(last);
-                        Response::Listed { at: at - 1, items }
+                        SimResponse::Listed { at: at - 1, items }
                     }
-                    _ => Response::Listed { at, items },
+                    _ => SimResponse::Listed { at, items },
                 }
             }
             other => other,
@@ -250,33 +252,33 @@ impl Api {
     }
 
     /// Begins a watch. Fails with the oldest available revision.
-    pub fn watch(&self, scope: &Scope, after: u64) -> Result<Watch, u64> {
-        if self.bug == Some(Bug::HistoryDenied) && after > 0 && after.is_multiple_of(5) {
+    pub fn watch(&self, scope: &SimScope, after: u64) -> Result<SimWatch, u64> {
+        if self.bug == Some(StoreBug::HistoryDenied) && after > 0 && after.is_multiple_of(5) {
             return Err(after + 1);
         }
         let begins = match self.bug {
-            Some(Bug::WatchRepeats) => after.saturating_sub(1),
+            Some(StoreBug::WatchRepeats) => after.saturating_sub(1),
             _ => after,
         };
         let watch = self.store.watch(translate::interest(scope), Revision(begins));
         let watcher = watch.map_err(|compacted| compacted.oldest.0)?;
-        let skips = self.bug == Some(Bug::WatchSkips) && after > 0;
-        Ok(Watch { watcher, power: self.power.clone(), bug: self.bug, skips })
+        let skips = self.bug == Some(StoreBug::WatchSkips) && after > 0;
+        Ok(SimWatch { watcher, power: self.power.clone(), bug: self.bug, skips })
     }
 }
 
 /// A watch, which ends when the power is cut.
 #[derive(Debug)]
-pub struct Watch {
-    watcher: Watcher,
+pub struct SimWatch {
+    watcher: StoreWatcher,
     power: CancellationToken,
-    bug: Option<Bug>,
+    bug: Option<StoreBug>,
     skips: bool,
 }
 
-impl Watch {
+impl SimWatch {
     /// Waits for the next changes. Fails with the reason why the watch has ended. Cancelling loses no changes.
-    pub async fn next(&mut self) -> Result<Vec<WatchEvent>, &'static str> {
+    pub async fn next(&mut self) -> Result<Vec<SimWatchEvent>, &'static str> {
         let delivered = tokio::select! {
             biased;
             () = self.power.cancelled() => return Err("power"),
@@ -287,12 +289,12 @@ impl Watch {
             WatchEnd::Gone { .. } => "gone",
             WatchEnd::Stopped => "stopped",
         })?;
-        let mut changes: Vec<WatchEvent> =
+        let mut changes: Vec<SimWatchEvent> =
             changes.iter().map(|change| translate::watch_event(change)).collect();
         if std::mem::take(&mut self.skips) {
             changes.remove(0);
         }
-        if self.bug == Some(Bug::WatchReorders) && changes.len() > 1 {
+        if self.bug == Some(StoreBug::WatchReorders) && changes.len() > 1 {
             changes.swap(0, 1);
         }
         Ok(changes)
@@ -300,18 +302,18 @@ impl Watch {
 
     /// All changes up to this revision have been delivered.
     pub fn progress(&self) -> u64 {
-        self.watcher.progress().0 + if self.bug == Some(Bug::ProgressAhead) { 2 } else { 0 }
+        self.watcher.progress().0 + if self.bug == Some(StoreBug::ProgressAhead) { 2 } else { 0 }
     }
 }
 
-fn found(view: &View, key: &ObjectKey) -> Response {
+fn found(view: &View, key: &SimKey) -> SimResponse {
     let entry: Option<Arc<_>> = view.get(&translate::store_key(key));
-    Response::Found { at: view.revision().0, version: entry.as_deref().map(translate::version) }
+    SimResponse::Found { at: view.revision().0, version: entry.as_deref().map(translate::version) }
 }
 
-fn listed(view: &View, resource: &str) -> Response {
+fn listed(view: &View, resource: &str) -> SimResponse {
     let items = view.list(resource, None, None);
     let items =
         items.map(|entry| (translate::object_key(&entry.object.key), translate::version(entry))).collect();
-    Response::Listed { at: view.revision().0, items }
+    SimResponse::Listed { at: view.revision().0, items }
 }

@@ -5,7 +5,7 @@
 
 /// A deliberate bug. The comment of a variant says what a store with the bug does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub enum Bug {
+pub enum StoreBug {
     /// Never syncs its log.
     SyncSkipped,
     /// Never saves its vote. An assertion of openraft finds that before the member can repeat a term.
@@ -58,7 +58,7 @@ pub enum Bug {
     WitnessNeverLeads,
 }
 
-impl Bug {
+impl StoreBug {
     /// Whether the bug shows only in a run with a witness.
     pub fn needs_witness(self) -> bool {
         matches!(self, Self::WitnessVotesBlindly | Self::WitnessNeverLeads)

@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::Api;
-use crate::cluster::Cluster;
-use crate::plan::Plan;
-use crate::seed::Stream;
-use crate::trace::{Event, Recorder};
-use crate::types::{Action, Response};
-use crate::workload::{self, Knowledge};
+use crate::api::SimStore;
+use crate::cluster::SimCluster;
+use crate::plan::SimPlan;
+use crate::seed::RandomStream;
+use crate::trace::{TraceEvent, TraceRecorder};
+use crate::types::{SimRequest, SimResponse};
+use crate::workload::{self, ClientKnowledge};
 
 /// The usual time that a client waits for an answer.
 const DEADLINE: Duration = Duration::from_secs(8);
@@ -26,11 +26,11 @@ const CALM_TRIES_MAX: u32 = 8;
 
 /// The state that the clients and watchers of a run share.
 #[derive(Debug, Clone)]
-pub struct World {
-    pub cluster: Cluster,
-    pub recorder: Recorder,
-    pub plan: Arc<Plan>,
-    pub seed: Stream,
+pub struct SimWorld {
+    pub cluster: SimCluster,
+    pub recorder: TraceRecorder,
+    pub plan: Arc<SimPlan>,
+    pub seed: RandomStream,
     /// Cancelled when the faults are over.
     pub calm: CancellationToken,
     /// Numbers calls.
@@ -40,21 +40,21 @@ pub struct World {
 }
 
 #[derive(Debug)]
-pub struct Client {
-    world: World,
+pub struct SimClient {
+    world: SimWorld,
     number: u64,
-    draw: Stream,
-    knowledge: Knowledge,
+    draw: RandomStream,
+    knowledge: ClientKnowledge,
     /// The computer that it calls.
     at: usize,
 }
 
-impl Client {
+impl SimClient {
     /// Creates a client that knows nothing yet.
-    pub fn new(world: &World, number: u64) -> Self {
+    pub fn new(world: &SimWorld, number: u64) -> Self {
         let mut draw = world.seed.named("client", number);
         let at = world.any_computer(&mut draw);
-        Self { world: world.clone(), number, draw, knowledge: Knowledge::default(), at }
+        Self { world: world.clone(), number, draw, knowledge: ClientKnowledge::default(), at }
     }
 
     /// Makes random calls until the faults are over, then a few writes that must succeed.
@@ -84,31 +84,37 @@ impl Client {
         for _ in 0..CALM_TRIES_MAX {
             let call = self.world.next_call();
             let write = workload::plain_write(&mut self.draw, call);
-            let answer = self.call(call, &Action::Write(write), DEADLINE).await;
-            if matches!(answer, Response::Applied { .. }) {
+            let answer = self.call(call, &SimRequest::Write(write), DEADLINE).await;
+            if matches!(answer, SimResponse::Applied { .. }) {
                 return;
             }
             self.move_on(&answer);
             sleep(Duration::from_secs(1)).await;
         }
         let what = format!("client {} gets no answer to its writes after the faults", self.number);
-        self.world.recorder.record(Event::Overdue(what));
+        self.world.recorder.record(TraceEvent::Overdue(what));
     }
 
     /// Calls the store of its computer, or the next one that runs, and remembers the answer.
-    pub async fn call(&mut self, call: u32, action: &Action, deadline: Duration) -> Response {
+    pub async fn call(&mut self, call: u32, action: &SimRequest, deadline: Duration) -> SimResponse {
         let (at, api) = self.world.cluster.api(self.at).await;
         self.at = at;
         self.call_on(&api, call, action, deadline).await
     }
 
     /// Calls the given store, which runs on the computer that the client is at.
-    pub async fn call_on(&mut self, api: &Api, call: u32, action: &Action, deadline: Duration) -> Response {
+    pub async fn call_on(
+        &mut self,
+        api: &SimStore,
+        call: u32,
+        action: &SimRequest,
+        deadline: Duration,
+    ) -> SimResponse {
         let recorder = &self.world.recorder;
         let (client, computer) = (self.number, self.at);
-        recorder.record(Event::Called { call, client, computer, action: action.clone() });
+        recorder.record(TraceEvent::Called { call, client, computer, action: action.clone() });
         let answer = api.call(call, action, deadline).await;
-        recorder.record(Event::Answered { call, answer: answer.clone() });
+        recorder.record(TraceEvent::Answered { call, answer: answer.clone() });
         self.knowledge.learn(action, &answer);
         answer
     }
@@ -119,8 +125,9 @@ impl Client {
     }
 
     /// Often moves to another computer after a bad answer, and sometimes without a reason.
-    fn move_on(&mut self, answer: &Response) {
-        let bad = matches!(answer, Response::Unknown | Response::NotAppended(_) | Response::Failed(_));
+    fn move_on(&mut self, answer: &SimResponse) {
+        let bad =
+            matches!(answer, SimResponse::Unknown | SimResponse::NotAppended(_) | SimResponse::Failed(_));
         if self.draw.percent(if bad { 70 } else { 5 }) {
             self.at = self.world.any_computer(&mut self.draw);
         }
@@ -132,9 +139,9 @@ impl Client {
     }
 }
 
-impl World {
+impl SimWorld {
     /// The number of a random computer that serves clients.
-    pub fn any_computer(&self, draw: &mut Stream) -> usize {
+    pub fn any_computer(&self, draw: &mut RandomStream) -> usize {
         let last = self.cluster.servers().len() as u64 - 1;
         usize::try_from(draw.within(0..=last)).expect("an index into memory")
     }

@@ -7,14 +7,14 @@ use std::time::Duration;
 use raft_store::{MemberId, MemberInfo};
 use tokio::time::sleep;
 
-use crate::api::Api;
-use crate::bugs::Bug;
-use crate::computer::{self, Computer};
-use crate::network::Network;
-use crate::plan::{FaultTarget, Plan};
-use crate::seed::Stream;
+use crate::api::SimStore;
+use crate::bugs::StoreBug;
+use crate::computer::{self, SimComputer};
+use crate::network::SimNetwork;
+use crate::plan::{FaultTarget, SimPlan};
+use crate::seed::RandomStream;
 use crate::tally::{MEMBERS, TIMES};
-use crate::trace::{Event, Recorder};
+use crate::trace::{TraceEvent, TraceRecorder};
 
 /// Pause between two checks of the operator.
 const LOOK_INTERVAL: Duration = Duration::from_millis(150);
@@ -27,11 +27,11 @@ const RUNNING_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The computers. Clones share their state.
 #[derive(Debug, Clone)]
-pub struct Cluster {
-    computers: Arc<Vec<Computer>>,
-    network: Network,
-    recorder: Recorder,
-    seed: Stream,
+pub struct SimCluster {
+    computers: Arc<Vec<SimComputer>>,
+    network: SimNetwork,
+    recorder: TraceRecorder,
+    seed: RandomStream,
     wanted: Arc<Mutex<DesiredMembers>>,
 }
 
@@ -45,13 +45,18 @@ struct DesiredMembers {
     is_removed_first: bool,
 }
 
-impl Cluster {
+impl SimCluster {
     /// Creates computers that are off.
-    pub fn new(recorder: &Recorder, plan: &Arc<Plan>, seed: &Stream, bug: Option<Bug>) -> Self {
-        let network = Network::new(seed, plan.network_ms, recorder, bug);
+    pub fn new(
+        recorder: &TraceRecorder,
+        plan: &Arc<SimPlan>,
+        seed: &RandomStream,
+        bug: Option<StoreBug>,
+    ) -> Self {
+        let network = SimNetwork::new(seed, plan.network_ms, recorder, bug);
         let computers = (0..plan.members)
-            .map(|number| Computer::new(number, &network, recorder.clone(), plan.clone(), seed, bug));
-        let computers: Arc<Vec<Computer>> = Arc::new(computers.collect());
+            .map(|number| SimComputer::new(number, &network, recorder.clone(), plan.clone(), seed, bug));
+        let computers: Arc<Vec<SimComputer>> = Arc::new(computers.collect());
         let members = computers.iter().map(|computer| (computer.member(), computer.number())).collect();
         let next = plan.members as u64 + 1;
         let wanted = Arc::new(Mutex::new(DesiredMembers { members, next, is_removed_first: false }));
@@ -68,21 +73,21 @@ impl Cluster {
         }
     }
 
-    pub fn computers(&self) -> &[Computer] {
+    pub fn computers(&self) -> &[SimComputer] {
         &self.computers
     }
 
     /// The computers that serve clients. A witness is the last computer.
-    pub fn servers(&self) -> &[Computer] {
+    pub fn servers(&self) -> &[SimComputer] {
         &self.computers[..self.computers.partition_point(|computer| !computer.is_witness())]
     }
 
-    pub fn network(&self) -> &Network {
+    pub fn network(&self) -> &SimNetwork {
         &self.network
     }
 
     /// The computers that a fault affects.
-    pub fn targets(&self, of: FaultTarget) -> Vec<&Computer> {
+    pub fn targets(&self, of: FaultTarget) -> Vec<&SimComputer> {
         match of {
             FaultTarget::One(number) => self.computers.get(number).into_iter().collect(),
             FaultTarget::Leader => {
@@ -93,7 +98,7 @@ impl Cluster {
     }
 
     /// The store that leads in the newest term, and the number of its computer.
-    pub fn leader(&self) -> Option<(usize, Api)> {
+    pub fn leader(&self) -> Option<(usize, SimStore)> {
         let running = self.computers.iter().filter_map(|computer| {
             let api = computer.running()?;
             Some((api.term()?, computer.number(), api))
@@ -107,7 +112,7 @@ impl Cluster {
     }
 
     /// A running store: that of the given server, or of the next one that has a running store.
-    pub async fn api(&self, from: usize) -> (usize, Api) {
+    pub async fn api(&self, from: usize) -> (usize, SimStore) {
         loop {
             for step in 0..self.servers().len() {
                 let number = (from + step) % self.servers().len();
@@ -133,7 +138,8 @@ impl Cluster {
         wanted.members.remove(&old);
         wanted.members.insert(member, number);
         self.computers[number].replace(member);
-        self.recorder.record(Event::DesiredMembers { members: wanted.members.keys().copied().collect() });
+        self.recorder
+            .record(TraceEvent::DesiredMembers { members: wanted.members.keys().copied().collect() });
         true
     }
 
@@ -161,13 +167,14 @@ impl Cluster {
             Some(number) => wanted.members.insert(member, number),
             None => wanted.members.remove(&member),
         };
-        self.recorder.record(Event::DesiredMembers { members: wanted.members.keys().copied().collect() });
+        self.recorder
+            .record(TraceEvent::DesiredMembers { members: wanted.members.keys().copied().collect() });
     }
 
     /// Whether the cluster can bear the loss of a disk: its members are the wanted ones, and no log contains an
     /// incomplete change of the members, which would need an additional quorum.
     pub fn is_settled(&self) -> bool {
-        let is_settled = |computer: &Computer| computer.running().is_some_and(|api| api.is_settled());
+        let is_settled = |computer: &SimComputer| computer.running().is_some_and(|api| api.is_settled());
         self.is_complete() && self.computers.iter().all(is_settled)
     }
 
@@ -189,29 +196,31 @@ impl Cluster {
             sleep(LOOK_INTERVAL).await;
             let Some((leader, api)) = self.leader() else { continue };
             let Some(change) = self.wanted().next_change(&api.members()) else { continue };
-            self.recorder.record(Event::Operator(format!("{change:?}")));
-            let is_witness = matches!(change, Change::Admit(member) if self.is_witness(member));
+            self.recorder.record(TraceEvent::Operator(format!("{change:?}")));
+            let is_witness = matches!(change, MembershipStep::Admit(member) if self.is_witness(member));
             if is_witness && !api.raise_feature_level().await {
                 continue;
             }
             let answer = match change {
                 // A joining server requests its admission over the network.
-                Change::Admit(member) if draw.percent(ASK_PERCENT) => {
+                MembershipStep::Admit(member) if draw.percent(ASK_PERCENT) => {
                     let whom = self.computers[leader].member();
                     self.network.ask_to_admit(member, computer::address(member), whom).await
                 }
-                Change::Admit(member) => api.admit(member, computer::address(member), is_witness).await,
-                Change::Remove(member) => api.remove(member).await,
+                MembershipStep::Admit(member) => {
+                    api.admit(member, computer::address(member), is_witness).await
+                }
+                MembershipStep::Remove(member) => api.remove(member).await,
             };
             let what = match (change, answer) {
-                (Change::Admit(_), Ok(())) => "admitted",
-                (Change::Remove(_), Ok(())) => "removed",
-                (Change::Admit(_), Err(_)) => "not admitted",
-                (Change::Remove(_), Err(_)) => "not removed",
+                (MembershipStep::Admit(_), Ok(())) => "admitted",
+                (MembershipStep::Remove(_), Ok(())) => "removed",
+                (MembershipStep::Admit(_), Err(_)) => "not admitted",
+                (MembershipStep::Remove(_), Err(_)) => "not removed",
             };
             self.recorder.count(MEMBERS, what, TIMES);
             let answer = answer.err().unwrap_or("done");
-            self.recorder.record(Event::Operator(format!("{change:?}: {answer}")));
+            self.recorder.record(TraceEvent::Operator(format!("{change:?}: {answer}")));
         }
     }
 
@@ -226,17 +235,17 @@ impl Cluster {
 
 /// A step of the operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Change {
+enum MembershipStep {
     Admit(u64),
     Remove(u64),
 }
 
 impl DesiredMembers {
-    fn next_change(&self, members: &[MemberInfo]) -> Option<Change> {
+    fn next_change(&self, members: &[MemberInfo]) -> Option<MembershipStep> {
         let is_voter = |id| members.iter().any(|member| member.id == MemberId(id) && member.is_voter);
-        let missing = self.members.keys().copied().find(|id| !is_voter(*id)).map(Change::Admit);
+        let missing = self.members.keys().copied().find(|id| !is_voter(*id)).map(MembershipStep::Admit);
         let others = members.iter().map(|member| member.id.0).find(|id| !self.members.contains_key(id));
-        let others = others.map(Change::Remove);
+        let others = others.map(MembershipStep::Remove);
         if self.is_removed_first { others.or(missing) } else { missing.or(others) }
     }
 }

@@ -7,30 +7,30 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
-use suite::bugs::Bug;
-use suite::plan::{Fault, Plan, Scenario, in_turn, schedule};
-use suite::workload::Workload;
+use suite::bugs::ClusterBug;
+use suite::plan::{ChaosPlan, ClusterFault, Scenario, in_turn, schedule};
+use suite::workload::ChaosWorkload;
 use suite::{check, report};
 
-use crate::sim::Seeds;
+use crate::sim::SeedArgs;
 
 const TIME_MAX: jiff::SignedDuration = jiff::SignedDuration::from_hours(12);
 /// The workloads that by default run alone. Other ones would cause findings, and `records` needs most of a small machine.
-const ALONE: [(Scenario, Workload); 3] = [
-    (Scenario::Status, Workload::Status),
-    (Scenario::Outages, Workload::Outages),
-    (Scenario::Volumes, Workload::Records),
+const ALONE: [(Scenario, ChaosWorkload); 3] = [
+    (Scenario::Status, ChaosWorkload::Status),
+    (Scenario::Outages, ChaosWorkload::Outages),
+    (Scenario::Volumes, ChaosWorkload::Records),
 ];
 
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum SuiteCommand {
     /// Runs workloads and faults on a new cluster of `kontiki local`, and checks the history. Needs root.
-    Run(Run),
+    Run(SuiteRunArgs),
     /// Runs the plan.json of an earlier run again.
     Replay {
         plan: PathBuf,
         #[command(flatten)]
-        folders: Folders,
+        folders: FolderArgs,
     },
     /// Removes faults and workloads from the plan.json of a failing run as long as the same promise breaks.
     Shrink {
@@ -39,20 +39,20 @@ pub enum Command {
         #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
         tries: u8,
         #[command(flatten)]
-        folders: Folders,
+        folders: FolderArgs,
     },
     /// Runs the whole control plane with injected faults in virtual time, once for each seed.
     Plane {
         #[command(flatten)]
-        seeds: Seeds,
+        seeds: SeedArgs,
         /// Add a deliberate bug, to see a check fail.
         #[arg(long, value_enum)]
-        bug: Option<Bug>,
+        bug: Option<ClusterBug>,
     },
 }
 
 #[derive(Debug, Args)]
-pub struct Run {
+pub struct SuiteRunArgs {
     #[arg(value_enum)]
     scenario: Scenario,
     /// How long faults are installed, for example 90s or 30m. For `status` and `outages`, the time before the first fault.
@@ -72,19 +72,19 @@ pub struct Run {
     agents: u8,
     /// Only these workloads.
     #[arg(long, value_enum, value_delimiter = ',')]
-    workloads: Vec<Workload>,
+    workloads: Vec<ChaosWorkload>,
     /// These faults instead of those of the scenario.
     #[arg(long, value_enum, value_delimiter = ',')]
-    faults: Vec<Fault>,
+    faults: Vec<ClusterFault>,
     /// Add a deliberate bug, to see a check fail.
     #[arg(long, value_enum)]
-    bug: Option<Bug>,
+    bug: Option<ClusterBug>,
     #[command(flatten)]
-    folders: Folders,
+    folders: FolderArgs,
 }
 
 #[derive(Debug, Args)]
-pub struct Folders {
+pub struct FolderArgs {
     /// The folder for the report, the history, the plan and the logs.
     #[arg(long, default_value = "target/chaos")]
     out: PathBuf,
@@ -100,7 +100,7 @@ fn millis(text: &str) -> Result<u64> {
     Ok(time.as_millis() as u64)
 }
 
-impl Command {
+impl SuiteCommand {
     /// Returns whether all promises held. A plan that was shrunk counts as a success.
     pub fn run(self) -> Result<bool> {
         match self {
@@ -116,18 +116,18 @@ impl Command {
     }
 }
 
-impl Run {
-    fn plan(&self) -> Result<Plan> {
+impl SuiteRunArgs {
+    fn plan(&self) -> Result<ChaosPlan> {
         let Self { agents, time, bug, .. } = *self;
         let has_witness = self.witness || self.scenario == Scenario::Witness;
         let servers = self.servers.unwrap_or(3 - u8::from(has_witness));
         ensure!(
-            bug != Some(Bug::FenceIgnored),
+            bug != Some(ClusterBug::FenceIgnored),
             "this bug exists only in the simulator: chaos plane --bug fence-ignored"
         );
         let seed = self.seed.unwrap_or_else(|| tests::random::seed() % 1_000_000_000);
         let faults = if self.faults.is_empty() { self.scenario.faults() } else { self.faults.clone() };
-        let mut workloads = Workload::all();
+        let mut workloads = ChaosWorkload::all();
         let of_scenario = ALONE.iter().find(|(scenario, workload)| {
             self.scenario == *scenario || bug.is_some_and(|bug| bug.breaks().0 == *workload)
         });
@@ -135,20 +135,28 @@ impl Run {
             true => ALONE.iter().find(|(_, alone)| alone == workload) == of_scenario,
             false => self.workloads.contains(workload),
         });
-        let mut plan =
-            Plan { seed, servers, has_witness, agents, time_ms: time, workloads, bug, steps: Vec::new() };
+        let mut plan = ChaosPlan {
+            seed,
+            servers,
+            has_witness,
+            agents,
+            time_ms: time,
+            workloads,
+            bug,
+            steps: Vec::new(),
+        };
         plan.steps = if plan.is_in_turn() { in_turn(&faults, seed) } else { schedule(&faults, time, seed) };
         Ok(plan)
     }
 }
 
-fn read(plan: &Path) -> Result<Plan> {
+fn read(plan: &Path) -> Result<ChaosPlan> {
     let text = access::text_file::read(plan)?;
     serde_json::from_str(&text).with_context(|| format!("{} is not the plan.json of a run", plan.display()))
 }
 
-impl Folders {
-    fn play(&self, plan: &Plan) -> Result<bool> {
+impl FolderArgs {
+    fn play(&self, plan: &ChaosPlan) -> Result<bool> {
         println!("seed {}", plan.seed);
         let run = suite::run::run(plan, self.upstream.as_deref(), &self.out);
         let (verdicts, summary) = run.with_context(|| format!("seed {}", plan.seed))?;
@@ -156,10 +164,10 @@ impl Folders {
         Ok(check::broken(&verdicts).is_empty())
     }
 
-    fn shrink(&self, plan: Plan, tries: u8) -> Result<()> {
+    fn shrink(&self, plan: ChaosPlan, tries: u8) -> Result<()> {
         let (attempt, smallest) = (self.out.join("attempt"), self.out.join("smallest"));
         let mut promise = None;
-        let mut fails = |plan: &Plan| {
+        let mut fails = |plan: &ChaosPlan| {
             for _ in 0..tries {
                 let broken = match suite::run::run(plan, self.upstream.as_deref(), &attempt) {
                     Err(error) if error.is::<suite::run::NotExercised>() => Vec::new(),
@@ -188,9 +196,9 @@ impl Folders {
     }
 }
 
-fn simulate(seeds: &Seeds, bug: Option<Bug>) -> bool {
+fn simulate(seeds: &SeedArgs, bug: Option<ClusterBug>) -> bool {
     let (mut passed, mut failed, mut checked) = (0, 0, BTreeMap::<&str, u64>::new());
-    let take = |run: crate::plane::Run| {
+    let take = |run: crate::control_plane::ControlPlaneRun| {
         run.verdicts
             .iter()
             .for_each(|verdict| *checked.entry(verdict.promise).or_default() += verdict.checked);
@@ -203,7 +211,7 @@ fn simulate(seeds: &Seeds, bug: Option<Bug>) -> bool {
             println!("{}{}", report::violations(&run.verdicts), run.failures.join("\n"));
         }
     };
-    crate::sim::each_seed(seeds.seeds.clone(), seeds.jobs, |seed| crate::plane::run(seed, bug), take);
+    crate::sim::each_seed(seeds.seeds.clone(), seeds.jobs, |seed| crate::control_plane::run(seed, bug), take);
     checked.iter().for_each(|(promise, count)| println!("{promise:<32}{count:>10} checked"));
     println!("{passed} passed, {failed} failed");
     failed == 0

@@ -7,21 +7,22 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use raft_store::peers::{Begin, Peering};
+use raft_store::peers::{BootstrapMode, PeerConfig};
 use raft_store::{
-    Clock, HashSeed, Medium, MemberId, MemorySnapshot, OpenError, Options, Random, Seams, Store, Term,
+    Clock, Env, HashSeed, MemberId, MemorySnapshot, OpenError, RaftStorage, RandomSource, Store,
+    StoreOptions, Term,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::Api;
-use crate::bugs::Bug;
-use crate::disk::Disk;
-use crate::network::{CLUSTER, Network};
-use crate::plan::Plan;
-use crate::seed::Stream;
-use crate::trace::{Event, Recorder};
+use crate::api::SimStore;
+use crate::bugs::StoreBug;
+use crate::disk::SimDisk;
+use crate::network::{CLUSTER, SimNetwork};
+use crate::plan::SimPlan;
+use crate::seed::RandomStream;
+use crate::trace::{TraceEvent, TraceRecorder};
 use crate::types::BootError;
 
 /// Pause between two attempts to open a store.
@@ -32,16 +33,16 @@ pub const MORNING: Duration = Duration::from_secs(1_000_000);
 
 /// A computer. Clones share its state.
 #[derive(Debug, Clone)]
-pub struct Computer {
+pub struct SimComputer {
     number: usize,
-    recorder: Recorder,
-    plan: Arc<Plan>,
-    seed: Stream,
-    bug: Option<Bug>,
-    network: Network,
+    recorder: TraceRecorder,
+    plan: Arc<SimPlan>,
+    seed: RandomStream,
+    bug: Option<StoreBug>,
+    network: SimNetwork,
     setup: Arc<Mutex<MemberSetup>>,
     clock: Arc<VirtualClock>,
-    running: Arc<watch::Sender<Option<Api>>>,
+    running: Arc<watch::Sender<Option<SimStore>>>,
     restart: Arc<Notify>,
 }
 
@@ -49,14 +50,20 @@ pub struct Computer {
 #[derive(Debug, Clone)]
 struct MemberSetup {
     member: u64,
-    begin: Begin,
-    disk: Disk,
+    begin: BootstrapMode,
+    disk: SimDisk,
     snapshot: MemorySnapshot,
 }
 
 impl MemberSetup {
-    fn new(member: u64, begin: Begin, plan: &Plan, recorder: &Recorder, bug: Option<Bug>) -> Self {
-        let disk = Disk::new(Duration::from_millis(plan.disk_ms), recorder, bug);
+    fn new(
+        member: u64,
+        begin: BootstrapMode,
+        plan: &SimPlan,
+        recorder: &TraceRecorder,
+        bug: Option<StoreBug>,
+    ) -> Self {
+        let disk = SimDisk::new(Duration::from_millis(plan.disk_ms), recorder, bug);
         Self { member, begin, disk, snapshot: MemorySnapshot::default() }
     }
 }
@@ -66,17 +73,17 @@ pub fn address(member: u64) -> String {
     format!("member-{member}")
 }
 
-impl Computer {
+impl SimComputer {
     /// Creates a computer that is off. The member of the first one founds the cluster.
     pub fn new(
         number: usize,
-        network: &Network,
-        recorder: Recorder,
-        plan: Arc<Plan>,
-        seed: &Stream,
-        bug: Option<Bug>,
+        network: &SimNetwork,
+        recorder: TraceRecorder,
+        plan: Arc<SimPlan>,
+        seed: &RandomStream,
+        bug: Option<StoreBug>,
     ) -> Self {
-        let begin = if number == 0 { Begin::NewCluster } else { Begin::Join };
+        let begin = if number == 0 { BootstrapMode::NewCluster } else { BootstrapMode::Join };
         let setup = Arc::new(Mutex::new(MemberSetup::new(number as u64 + 1, begin, &plan, &recorder, bug)));
         let clock = Arc::new(VirtualClock { began: Instant::now(), ahead_ms: AtomicI64::new(0) });
         Self {
@@ -101,7 +108,7 @@ impl Computer {
         self.plan.witness() == Some(self.number)
     }
 
-    pub fn disk(&self) -> Disk {
+    pub fn disk(&self) -> SimDisk {
         self.setup().disk.clone()
     }
 
@@ -125,7 +132,7 @@ impl Computer {
 
     /// Removes the member and its disk permanently. A new member without data starts in its place.
     pub fn replace(&self, member: u64) {
-        let setup = MemberSetup::new(member, Begin::Join, &self.plan, &self.recorder, self.bug);
+        let setup = MemberSetup::new(member, BootstrapMode::Join, &self.plan, &self.recorder, self.bug);
         let old = std::mem::replace(&mut *self.setup(), setup);
         self.network.leave(old.member);
         self.running.send_replace(None);
@@ -134,12 +141,12 @@ impl Computer {
 
     /// The running store, if there is one. A store that has just lost its power does not count, even if that is not
     /// recorded yet.
-    pub fn running(&self) -> Option<Api> {
+    pub fn running(&self) -> Option<SimStore> {
         self.running.borrow().clone().filter(|api| !api.power().is_cancelled())
     }
 
     /// Waits for a running store.
-    pub async fn booted(&self) -> Api {
+    pub async fn booted(&self) -> SimStore {
         let mut changes = self.running.subscribe();
         loop {
             if let Some(api) = self.running() {
@@ -161,11 +168,11 @@ impl Computer {
                 opened = self.open(start, &setup, &power) => Some(opened),
             };
             match opened {
-                None => self.record(Event::PowerLost { computer: self.number }),
+                None => self.record(TraceEvent::PowerLost { computer: self.number }),
                 Some(Ok(store)) => self.serve(start, &setup, store, power).await,
                 Some(Err(error)) => {
                     let why = reason(&error);
-                    self.record(Event::BootFailed { computer: self.number, why });
+                    self.record(TraceEvent::BootFailed { computer: self.number, why });
                     tokio::time::sleep(BOOT_PAUSE).await;
                 }
             }
@@ -180,7 +187,7 @@ impl Computer {
         power: &CancellationToken,
     ) -> Result<Store, OpenError> {
         let seams = self.seams("seams", start);
-        let peering = (self.plan.members > 1).then(|| Peering {
+        let peering = (self.plan.members > 1).then(|| PeerConfig {
             cluster: CLUSTER.into(),
             address: address(setup.member).into(),
             transport: Arc::new(self.network.port(self.number, power.clone())),
@@ -188,21 +195,21 @@ impl Computer {
             is_witness: self.is_witness(),
         });
         let member = MemberId(setup.member);
-        let options = Options { data_dir: None, member, peering, limits: self.plan.limits };
+        let options = StoreOptions { data_dir: None, member, peering, limits: self.plan.limits };
         let (disk, snapshot, power) = (setup.disk.clone(), setup.snapshot.clone(), power.clone());
-        Store::open_on(move || Ok(Medium::new(disk.open(&power)?, &snapshot)), options, seams).await
+        Store::open_on(move || Ok(RaftStorage::new(disk.open(&power)?, &snapshot)), options, seams).await
     }
 
     /// Serves until the power is cut or a restart is requested.
     async fn serve(&self, start: u64, setup: &MemberSetup, store: Store, power: CancellationToken) {
         let (computer, member) = (self.number, setup.member);
-        self.record(Event::Booted { computer, member, revision: store.view().revision().0 });
+        self.record(TraceEvent::Booted { computer, member, revision: store.view().revision().0 });
         let mut leadership = store.leadership();
         self.record_term(*leadership.borrow_and_update());
         let follower = self.clone().follow(leadership);
         tokio::spawn(power.clone().run_until_cancelled_owned(follower));
         self.network.join(member, computer, store.clone(), power.clone());
-        self.running.send_replace(Some(Api::new(store.clone(), power.clone(), start, self.bug)));
+        self.running.send_replace(Some(SimStore::new(store.clone(), power.clone(), start, self.bug)));
         let lost = tokio::select! {
             biased;
             () = power.cancelled() => true,
@@ -219,7 +226,7 @@ impl Computer {
         }
         self.network.leave(member);
         if power.is_cancelled() {
-            self.record(Event::PowerLost { computer });
+            self.record(TraceEvent::PowerLost { computer });
         }
         power.cancel();
     }
@@ -234,11 +241,14 @@ impl Computer {
     fn record_term(&self, term: Option<Term>) {
         let computer = self.number;
         self.record(
-            term.map_or(Event::LeadsNot { computer }, |term| Event::Leads { computer, term: term.0 }),
+            term.map_or(TraceEvent::LeadsNot { computer }, |term| TraceEvent::Leads {
+                computer,
+                term: term.0,
+            }),
         );
     }
 
-    fn record(&self, event: Event) {
+    fn record(&self, event: TraceEvent) {
         self.recorder.record(event);
     }
 
@@ -247,11 +257,11 @@ impl Computer {
     }
 
     /// The clock of this computer, and random numbers for one start of one program.
-    pub fn seams(&self, program: &str, start: u64) -> Seams {
+    pub fn seams(&self, program: &str, start: u64) -> Env {
         let seed = self.seed.named(program, start);
         let hash_seed = HashSeed(seed.clone().draw());
         let random = Mutex::new(seed.named("random", 0));
-        Seams { clock: self.clock.clone(), random: Arc::new(Seeded(random)), hash_seed }
+        Env { clock: self.clock.clone(), random: Arc::new(SimRandom(random)), hash_seed }
     }
 }
 
@@ -280,9 +290,9 @@ impl Clock for VirtualClock {
     }
 }
 
-struct Seeded(Mutex<Stream>);
+struct SimRandom(Mutex<RandomStream>);
 
-impl Random for Seeded {
+impl RandomSource for SimRandom {
     fn next(&self) -> u64 {
         self.0.lock().expect("no panic while the lock is held").draw()
     }

@@ -5,21 +5,23 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use raft_store::log::{Fault, FaultyBackend, FaultyDisk, LogBackend, LogStats, Op, Record, Recovered};
+use raft_store::log::{
+    CommitFault, FaultyBackend, FaultyDisk, LogBackend, LogOp, LogRecord, LogStats, RecoveredLog,
+};
 use tokio_util::sync::CancellationToken;
 
-use crate::bugs::Bug;
+use crate::bugs::StoreBug;
 use crate::forgery;
 use crate::tally::{DISKS, TIMES};
-use crate::trace::Recorder;
+use crate::trace::TraceRecorder;
 
 /// The disk. Clones share its state.
 #[derive(Debug, Clone)]
-pub struct Disk {
+pub struct SimDisk {
     faulty: FaultyDisk,
     settings: Arc<Mutex<DiskSettings>>,
-    recorder: Recorder,
-    bug: Option<Bug>,
+    recorder: TraceRecorder,
+    bug: Option<StoreBug>,
 }
 
 #[derive(Debug)]
@@ -32,9 +34,9 @@ struct DiskSettings {
     failed_once: bool,
 }
 
-impl Disk {
+impl SimDisk {
     /// Creates an empty disk without power.
-    pub fn new(pause: Duration, recorder: &Recorder, bug: Option<Bug>) -> Self {
+    pub fn new(pause: Duration, recorder: &TraceRecorder, bug: Option<StoreBug>) -> Self {
         let power = CancellationToken::new();
         power.cancel();
         let settings = DiskSettings { power, pause, cut_in_commit: None, failed_once: false };
@@ -77,7 +79,7 @@ impl Disk {
 
     /// Fails the next commit between its write and its sync.
     pub fn fail_sync(&self) {
-        self.faulty.inject(Fault::InputOutput);
+        self.faulty.inject(CommitFault::InputOutput);
     }
 
     /// Sets how long a commit takes.
@@ -97,12 +99,12 @@ impl Disk {
         if power.is_cancelled() {
             return Err(io::Error::other("the power is off"));
         }
-        if self.bug == Some(Bug::NeverRecovers) && self.settings().failed_once {
+        if self.bug == Some(StoreBug::NeverRecovers) && self.settings().failed_once {
             return Err(io::Error::other("the disk has failed once"));
         }
-        let skips = matches!(self.bug, Some(Bug::SyncSkipped | Bug::TermRepeated));
+        let skips = matches!(self.bug, Some(StoreBug::SyncSkipped | StoreBug::TermRepeated));
         let open = if skips { FaultyBackend::open_without_sync } else { FaultyBackend::open };
-        Ok(Box::new(Backend { disk: self.clone(), inner: open(&self.faulty), power: power.clone() }))
+        Ok(Box::new(SimLogBackend { disk: self.clone(), inner: open(&self.faulty), power: power.clone() }))
     }
 
     fn count(&self, what: &'static str) {
@@ -114,20 +116,20 @@ impl Disk {
     }
 }
 
-struct Backend {
-    disk: Disk,
+struct SimLogBackend {
+    disk: SimDisk,
     inner: FaultyBackend,
     power: CancellationToken,
 }
 
-impl LogBackend for Backend {
-    fn commit(&mut self, ops: Vec<Op>) -> io::Result<()> {
+impl LogBackend for SimLogBackend {
+    fn commit(&mut self, ops: Vec<LogOp>) -> io::Result<()> {
         if self.power.is_cancelled() {
             return Err(io::Error::other("the power is off"));
         }
-        let mut ops: Vec<Op> = ops.into_iter().flat_map(split).collect();
-        if self.disk.bug == Some(Bug::VoteForgotten) {
-            ops.retain(|op| !matches!(op, Op::Vote(_)));
+        let mut ops: Vec<LogOp> = ops.into_iter().flat_map(split).collect();
+        if self.disk.bug == Some(StoreBug::VoteForgotten) {
+            ops.retain(|op| !matches!(op, LogOp::Vote(_)));
         }
         let cut = self.disk.settings().cut_in_commit.take();
         let Some(torn) = cut else {
@@ -147,16 +149,16 @@ impl LogBackend for Backend {
         committed
     }
 
-    fn load(&mut self) -> io::Result<Recovered> {
+    fn load(&mut self) -> io::Result<RecoveredLog> {
         let mut recovered = self.inner.load()?;
         self.disk.count("log read");
-        if matches!(self.disk.bug, Some(Bug::ReplayUnguarded | Bug::StatesNotCompared)) {
+        if matches!(self.disk.bug, Some(StoreBug::ReplayUnguarded | StoreBug::StatesNotCompared)) {
             recovered.records = recovered.records.into_iter().map(forgery::unguarded).collect();
         }
         Ok(recovered)
     }
 
-    fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<Record>> {
+    fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<LogRecord>> {
         if self.power.is_cancelled() {
             return Err(io::Error::other("the power is off"));
         }
@@ -178,9 +180,9 @@ impl LogBackend for Backend {
 }
 
 /// Splits an operation into one per record, so that a commit can be torn between any two records.
-fn split(op: Op) -> Vec<Op> {
+fn split(op: LogOp) -> Vec<LogOp> {
     match op {
-        Op::Append(records) => records.into_iter().map(|record| Op::Append(vec![record])).collect(),
+        LogOp::Append(records) => records.into_iter().map(|record| LogOp::Append(vec![record])).collect(),
         other => vec![other],
     }
 }

@@ -5,11 +5,11 @@
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use prost::Message as _;
 use proto::store as wire;
-use raft_store::log::Record;
+use raft_store::log::LogRecord;
 use raft_store::peers::{PeerReply, PeerRequest, SnapshotBody, message};
 use sha2::{Digest as _, Sha256};
 
-use crate::bugs::Bug;
+use crate::bugs::StoreBug;
 
 /// Length of the magic number and the format version before the first record of a snapshot.
 const SNAPSHOT_HEAD: usize = 9;
@@ -17,22 +17,22 @@ const SNAPSHOT_HEAD: usize = 9;
 const SNAPSHOT_CHECKSUM: usize = 32;
 
 /// The reply that a buggy network invents for a member that it did not reach.
-pub fn append_reply(bug: Option<Bug>, request: &PeerRequest) -> Option<PeerReply> {
+pub fn append_reply(bug: Option<StoreBug>, request: &PeerRequest) -> Option<PeerReply> {
     let PeerRequest::Append(_) = request else { return None };
-    (bug == Some(Bug::VisibleBeforeCommit)).then(|| {
+    (bug == Some(StoreBug::VisibleBeforeCommit)).then(|| {
         let reply = Some(message::append_reply::Reply::Success(true));
         PeerReply::Append(message::AppendReply { reply, marks: Vec::new() })
     })
 }
 
 /// The request that arrives.
-pub fn request(bug: Option<Bug>, request: PeerRequest) -> PeerRequest {
+pub fn request(bug: Option<StoreBug>, request: PeerRequest) -> PeerRequest {
     match request {
-        PeerRequest::Snapshot(offer, body) if bug == Some(Bug::SnapshotForgets) => {
+        PeerRequest::Snapshot(offer, body) if bug == Some(StoreBug::SnapshotForgets) => {
             let bytes = body.bytes().expect("a snapshot in memory");
             PeerRequest::Snapshot(offer, SnapshotBody::from(without_history(bytes)))
         }
-        PeerRequest::Append(request) if bug == Some(Bug::StatesNotCompared) => {
+        PeerRequest::Append(request) if bug == Some(StoreBug::StatesNotCompared) => {
             PeerRequest::Append(message::AppendRequest { agreed: None, ..request })
         }
         other => other,
@@ -40,11 +40,18 @@ pub fn request(bug: Option<Bug>, request: PeerRequest) -> PeerRequest {
 }
 
 /// The request for a vote that arrives, if its sender or its receiver is a witness.
-pub fn vote(bug: Option<Bug>, mut request: PeerRequest, from_witness: bool, to_witness: bool) -> PeerRequest {
+pub fn vote(
+    bug: Option<StoreBug>,
+    mut request: PeerRequest,
+    from_witness: bool,
+    to_witness: bool,
+) -> PeerRequest {
     if let PeerRequest::Vote(vote) | PeerRequest::PreVote(vote) = &mut request {
         match (bug, &mut vote.last) {
-            (Some(Bug::WitnessVotesBlindly), Some(last)) if to_witness => last.index += 1 << 20,
-            (Some(Bug::WitnessVotesBlindly | Bug::WitnessNeverLeads), last) if from_witness => *last = None,
+            (Some(StoreBug::WitnessVotesBlindly), Some(last)) if to_witness => last.index += 1 << 20,
+            (Some(StoreBug::WitnessVotesBlindly | StoreBug::WitnessNeverLeads), last) if from_witness => {
+                *last = None
+            }
             _ => {}
         }
     }
@@ -52,9 +59,9 @@ pub fn vote(bug: Option<Bug>, mut request: PeerRequest, from_witness: bool, to_w
 }
 
 /// The reply that arrives.
-pub fn reply(bug: Option<Bug>, reply: PeerReply) -> PeerReply {
+pub fn reply(bug: Option<StoreBug>, reply: PeerReply) -> PeerReply {
     match reply {
-        PeerReply::Append(reply) if bug == Some(Bug::StatesNotCompared) => {
+        PeerReply::Append(reply) if bug == Some(StoreBug::StatesNotCompared) => {
             PeerReply::Append(message::AppendReply { marks: Vec::new(), ..reply })
         }
         other => other,
@@ -94,7 +101,7 @@ fn without_history(snapshot: Bytes) -> Bytes {
 }
 
 /// Removes the preconditions from the command of a log record.
-pub fn unguarded(record: Record) -> Record {
+pub fn unguarded(record: LogRecord) -> LogRecord {
     let format = record.bytes[0];
     let mut entry = wire::LogEntry::decode(record.bytes.slice(1..)).expect("the store wrote it");
     if let Some(wire::log_entry::Payload::Command(command)) = &mut entry.payload
@@ -104,5 +111,5 @@ pub fn unguarded(record: Record) -> Record {
     }
     let mut bytes = BytesMut::from(&[format][..]);
     entry.encode(&mut bytes).expect("the buffer grows");
-    Record { index: record.index, bytes: bytes.freeze() }
+    LogRecord { index: record.index, bytes: bytes.freeze() }
 }

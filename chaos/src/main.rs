@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
-use chaos::bugs::Bug;
-use chaos::sim::{self, Run, Seeds};
-use chaos::tally::Tally;
+use chaos::bugs::StoreBug;
+use chaos::sim::{self, SeedArgs, SimRun};
+use chaos::tally::SimTally;
 use chaos::trace;
 use clap::{Parser, Subcommand};
 
@@ -21,27 +21,27 @@ const TAIL: usize = 60;
 #[command(name = "chaos")]
 struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    verb: ChaosCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum ChaosCommand {
     /// Runs the store with injected faults in virtual time, once for each seed.
     Sim {
         #[command(flatten)]
-        seeds: Seeds,
+        seeds: SeedArgs,
         /// Add a deliberate bug, to see a check fail.
         #[arg(long, value_enum)]
-        bug: Option<Bug>,
+        bug: Option<StoreBug>,
     },
     #[command(flatten)]
-    Cluster(chaos::commands::Command),
+    Cluster(chaos::commands::SuiteCommand),
 }
 
 fn main() -> ExitCode {
     match Arguments::parse().verb {
-        Verb::Sim { seeds, bug } => simulate(seeds, bug),
-        Verb::Cluster(command) => match command.run() {
+        ChaosCommand::Sim { seeds, bug } => simulate(seeds, bug),
+        ChaosCommand::Cluster(command) => match command.run() {
             Ok(holds) => ExitCode::from(u8::from(!holds)),
             Err(error) => {
                 eprintln!("error: {error:#}");
@@ -52,10 +52,10 @@ fn main() -> ExitCode {
 }
 
 #[expect(clippy::print_stdout, reason = "the report is the output of this program")]
-fn simulate(Seeds { seeds, trace, jobs }: Seeds, bug: Option<Bug>) -> ExitCode {
+fn simulate(SeedArgs { seeds, trace, jobs }: SeedArgs, bug: Option<StoreBug>) -> ExitCode {
     let began = Instant::now();
     let (mut passed, mut failed) = (0_u64, 0_u64);
-    let mut tally = Tally::default();
+    let mut tally = SimTally::default();
     sim::run_all(seeds, bug, jobs, |run| {
         tally.merge(&run.tally);
         if run.passed() {
@@ -73,7 +73,7 @@ fn simulate(Seeds { seeds, trace, jobs }: Seeds, bug: Option<Bug>) -> ExitCode {
 }
 
 /// The report of a run. It is empty if the run passed and its trace was not requested.
-fn report(run: &Run, trace: bool) -> String {
+fn report(run: &SimRun, trace: bool) -> String {
     let shown = match (trace, run.passed()) {
         (true, _) => &run.trace[..],
         (false, true) => &[],

@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use raft_store::peers::{PeerReply, PeerRequest, Transport, TransportError, admission, message};
+use raft_store::peers::{PeerReply, PeerRequest, PeerTransport, TransportError, admission, message};
 use raft_store::{MemberId, Store};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::bugs::Bug;
+use crate::bugs::StoreBug;
 use crate::forgery;
-use crate::seed::Stream;
+use crate::seed::RandomStream;
 use crate::tally::{ANSWERED, CUT_OFF, LOST, MESSAGES, REPLY_LOST, RESET, SENT, TIMES, TWICE, WITNESSES};
-use crate::trace::{Event, Recorder};
+use crate::trace::{TraceEvent, TraceRecorder};
 
 /// The name of the cluster.
 pub const CLUSTER: &str = "sim";
@@ -46,7 +46,7 @@ const LATE_MS: u64 = 60;
 
 /// A fault of the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Condition {
+pub enum NetworkFault {
     /// Messages from one computer to another do not arrive.
     Cut {
         from: usize,
@@ -64,25 +64,25 @@ pub enum Condition {
 
 /// The network. Clones share its state.
 #[derive(Clone)]
-pub struct Network {
-    wires: Arc<Mutex<Wires>>,
-    recorder: Recorder,
-    bug: Option<Bug>,
+pub struct SimNetwork {
+    wires: Arc<Mutex<SimNetworkState>>,
+    recorder: TraceRecorder,
+    bug: Option<StoreBug>,
 }
 
-struct Wires {
-    draw: Stream,
+struct SimNetworkState {
+    draw: RandomStream,
     network_ms: u64,
     /// By member.
-    nodes: BTreeMap<u64, Node>,
-    conditions: BTreeMap<u64, Vec<Condition>>,
+    nodes: BTreeMap<u64, NetworkNode>,
+    conditions: BTreeMap<u64, Vec<NetworkFault>>,
     installed: u64,
-    /// Whether snapshots are disturbed, until [`Network::heal`].
+    /// Whether snapshots are disturbed, until [`SimNetwork::heal`].
     is_rough: bool,
 }
 
 #[derive(Clone)]
-struct Node {
+struct NetworkNode {
     computer: usize,
     store: Store,
     power: CancellationToken,
@@ -99,7 +99,7 @@ struct Delivery {
 
 /// The state of the connection between two computers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wire {
+enum LinkState {
     Open,
     Refuses,
     Swallows,
@@ -107,28 +107,33 @@ enum Wire {
 
 /// The connection of one computer to the network, for one start of its store.
 #[derive(Clone)]
-pub struct Port {
-    network: Network,
+pub struct SimTransport {
+    network: SimNetwork,
     computer: usize,
     power: CancellationToken,
 }
 
-impl Network {
+impl SimNetwork {
     /// Creates a network without faults and members.
-    pub fn new(seed: &Stream, network_ms: u64, recorder: &Recorder, bug: Option<Bug>) -> Self {
+    pub fn new(
+        seed: &RandomStream,
+        network_ms: u64,
+        recorder: &TraceRecorder,
+        bug: Option<StoreBug>,
+    ) -> Self {
         let (draw, nodes, conditions) = (seed.named("network", 0), BTreeMap::new(), BTreeMap::new());
-        let wires = Wires { draw, network_ms, nodes, conditions, installed: 0, is_rough: true };
+        let wires = SimNetworkState { draw, network_ms, nodes, conditions, installed: 0, is_rough: true };
         Self { wires: Arc::new(Mutex::new(wires)), recorder: recorder.clone(), bug }
     }
 
     /// The connection of a computer while it has power.
-    pub fn port(&self, computer: usize, power: CancellationToken) -> Port {
-        Port { network: self.clone(), computer, power }
+    pub fn port(&self, computer: usize, power: CancellationToken) -> SimTransport {
+        SimTransport { network: self.clone(), computer, power }
     }
 
     /// Makes a member reachable.
     pub fn join(&self, member: u64, computer: usize, store: Store, power: CancellationToken) {
-        self.wires().nodes.insert(member, Node { computer, store, power });
+        self.wires().nodes.insert(member, NetworkNode { computer, store, power });
     }
 
     /// Makes a member unreachable.
@@ -149,8 +154,8 @@ impl Network {
         Arc::strong_count(&self.wires)
     }
 
-    /// Installs faults until [`Network::mend`] is called with the returned number.
-    pub fn spoil(&self, conditions: Vec<Condition>) -> u64 {
+    /// Installs faults until [`SimNetwork::mend`] is called with the returned number.
+    pub fn spoil(&self, conditions: Vec<NetworkFault>) -> u64 {
         let mut wires = self.wires();
         wires.installed += 1;
         let number = wires.installed;
@@ -190,13 +195,13 @@ impl Network {
         }
     }
 
-    fn wires(&self) -> MutexGuard<'_, Wires> {
+    fn wires(&self) -> MutexGuard<'_, SimNetworkState> {
         self.wires.lock().expect("no panic while the lock is held")
     }
 }
 
-impl Wires {
-    fn conditions(&self) -> impl Iterator<Item = Condition> {
+impl SimNetworkState {
+    fn conditions(&self) -> impl Iterator<Item = NetworkFault> {
         self.conditions.values().flatten().copied()
     }
 
@@ -205,12 +210,12 @@ impl Wires {
         let (mut slow_ms, mut lossy, mut doubling) = (0, 0, 0);
         for condition in self.conditions() {
             match condition {
-                Condition::Slow { computer, delay_ms } if computer == from || computer == to => {
+                NetworkFault::Slow { computer, delay_ms } if computer == from || computer == to => {
                     slow_ms = slow_ms.max(delay_ms);
                 }
-                Condition::Lossy(percent) => lossy = lossy.max(percent),
-                Condition::Doubling(percent) => doubling = doubling.max(percent),
-                Condition::Slow { .. } | Condition::Cut { .. } => {}
+                NetworkFault::Lossy(percent) => lossy = lossy.max(percent),
+                NetworkFault::Doubling(percent) => doubling = doubling.max(percent),
+                NetworkFault::Slow { .. } | NetworkFault::Cut { .. } => {}
             }
         }
         if is_snapshot && self.is_rough {
@@ -235,15 +240,15 @@ impl Wires {
         }
     }
 
-    fn wire(&self, from: usize, to: usize) -> Wire {
-        let mut wire = Wire::Open;
+    fn wire(&self, from: usize, to: usize) -> LinkState {
+        let mut wire = LinkState::Open;
         for condition in self.conditions() {
             match condition {
-                Condition::Cut { from: cut, to: off, is_silent } if (cut, off) == (from, to) => {
+                NetworkFault::Cut { from: cut, to: off, is_silent } if (cut, off) == (from, to) => {
                     if is_silent {
-                        return Wire::Swallows;
+                        return LinkState::Swallows;
                     }
-                    wire = Wire::Refuses;
+                    wire = LinkState::Refuses;
                 }
                 _ => {}
             }
@@ -252,7 +257,7 @@ impl Wires {
     }
 }
 
-impl Transport for Port {
+impl PeerTransport for SimTransport {
     fn call(
         &self,
         to: MemberId,
@@ -277,14 +282,14 @@ impl Transport for Port {
     }
 }
 
-type Reply = oneshot::Sender<Result<PeerReply, TransportError>>;
+type PeerResult = oneshot::Sender<Result<PeerReply, TransportError>>;
 
 /// An answer, an error that the sender gets, or `None` if the sender gets nothing.
 type CallResult = Option<Result<PeerReply, TransportError>>;
 
-impl Port {
+impl SimTransport {
     /// Carries a request to its receiver and the reply back. If `reply` is dropped, the caller gets no answer.
-    async fn carry(self, to: u64, request: PeerRequest, reply: Reply) {
+    async fn carry(self, to: u64, request: PeerRequest, reply: PeerResult) {
         let kind = kind(&request);
         let is_snapshot = matches!(request, PeerRequest::Snapshot(..));
         let delivery = self.network.wires().delivery(self.computer, to, is_snapshot);
@@ -392,7 +397,7 @@ impl Port {
         if let (PeerRequest::Transfer(transfer), Some(to)) = (request, heir)
             && transfer.to == addressee
         {
-            self.network.recorder.record(Event::Transfers { from: self.computer, to });
+            self.network.recorder.record(TraceEvent::Transfers { from: self.computer, to });
         }
     }
 
@@ -400,17 +405,17 @@ impl Port {
     fn cut_off(
         &self,
         kind: &'static str,
-        wire: Wire,
+        wire: LinkState,
         reason: &str,
         may_have_arrived: bool,
     ) -> Option<CallResult> {
-        if wire != Wire::Open {
+        if wire != LinkState::Open {
             self.count(kind, CUT_OFF);
         }
         match wire {
-            Wire::Open => None,
-            Wire::Swallows => Some(None),
-            Wire::Refuses => Some(Some(Err(unreached(reason, may_have_arrived)))),
+            LinkState::Open => None,
+            LinkState::Swallows => Some(None),
+            LinkState::Refuses => Some(Some(Err(unreached(reason, may_have_arrived)))),
         }
     }
 
@@ -442,13 +447,13 @@ fn unreached(reason: &str, may_have_arrived: bool) -> TransportError {
     TransportError { reason: reason.to_owned(), may_have_arrived }
 }
 
-impl fmt::Debug for Network {
+impl fmt::Debug for SimNetwork {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("Network")
     }
 }
 
-impl fmt::Debug for Port {
+impl fmt::Debug for SimTransport {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "Port of {}", self.computer)
     }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use raft_store::Limits;
+use raft_store::StoreLimits;
 
-use crate::bugs::Bug;
-use crate::seed::Stream;
+use crate::bugs::StoreBug;
+use crate::seed::RandomStream;
 
 /// Number of members of a cluster with more than one.
 pub const MEMBERS: usize = 3;
@@ -21,7 +21,7 @@ const LOSS_PERCENT: u64 = 50;
 
 /// The server that a cluster with a witness loses before the other faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Loss {
+pub enum ServerLoss {
     Follower,
     Leader,
     /// The leader, after a write that only it and the witness have.
@@ -42,7 +42,7 @@ pub enum FaultTarget {
 
 /// The shape of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum PartitionShape {
     /// One computer neither sends nor receives.
     Alone(FaultTarget),
     /// One computer does not receive.
@@ -59,7 +59,7 @@ pub enum Shape {
 
 /// A fault that the nemesis injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum SimFault {
     /// Cuts the power. Of the operations that are written but not synced, `torn` survive.
     Cut { of: FaultTarget, torn: usize },
     /// Cuts the power in the middle of the next commit, of which `torn` operations survive.
@@ -76,7 +76,7 @@ pub enum Fault {
     ClockJump { of: FaultTarget, by_ms: i64 },
     /// Cuts connections between computers.
     Partition {
-        shape: Shape,
+        shape: PartitionShape,
         /// Whether the sender gets no error.
         is_silent: bool,
         for_ms: u64,
@@ -99,7 +99,7 @@ pub enum Fault {
     Retire { of: FaultTarget, for_ms: u64 },
 }
 
-impl Fault {
+impl SimFault {
     /// The name under which it is counted.
     pub fn name(&self) -> &'static str {
         match self {
@@ -113,12 +113,12 @@ impl Fault {
             Self::ClockJump { by_ms, .. } if *by_ms < 0 => "clock set back",
             Self::ClockJump { .. } => "clock set forward",
             Self::Partition { shape, .. } => match shape {
-                Shape::Alone(_) => "partition: one alone",
-                Shape::Deaf(_) => "partition: one deaf",
-                Shape::Mute(_) => "partition: one mute",
-                Shape::Bridge(_) => "partition: a bridge",
-                Shape::OneWay { .. } => "partition: one way",
-                Shape::Islands => "partition: islands",
+                PartitionShape::Alone(_) => "partition: one alone",
+                PartitionShape::Deaf(_) => "partition: one deaf",
+                PartitionShape::Mute(_) => "partition: one mute",
+                PartitionShape::Bridge(_) => "partition: a bridge",
+                PartitionShape::OneWay { .. } => "partition: one way",
+                PartitionShape::Islands => "partition: islands",
             },
             Self::Lose { .. } => "messages lost",
             Self::Double { .. } => "messages twice",
@@ -133,13 +133,13 @@ impl Fault {
 
 /// The plan of a run.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct SimPlan {
     /// Number of computers, each with one member.
     pub members: usize,
     /// Whether the last computer is a witness.
     pub has_witness: bool,
     /// The loss of a server with which the run begins.
-    pub loss: Option<Loss>,
+    pub loss: Option<ServerLoss>,
     pub clients: u64,
     /// Longest pause of a client between two calls.
     pub think_ms: u64,
@@ -152,24 +152,28 @@ pub struct Plan {
     /// Longest transmission time of a message without a fault.
     pub network_ms: u64,
     /// Limits that are small enough for the run to reach them.
-    pub limits: Limits,
+    pub limits: StoreLimits,
     /// The faults with their times, in order.
-    pub faults: Vec<(u64, Fault)>,
+    pub faults: Vec<(u64, SimFault)>,
     /// When the feature level is raised from 0 to the highest one, if it is.
     pub raise_ms: Option<u64>,
 }
 
-impl Plan {
+impl SimPlan {
     /// Derives the plan of a run. With a deliberate bug, it has a witness only if the bug needs one.
-    pub fn for_run(seed: &Stream, bug: Option<Bug>) -> Self {
+    pub fn for_run(seed: &RandomStream, bug: Option<StoreBug>) -> Self {
         let (plan, mut draw) = (Self::of(seed), seed.named("witness", 0));
         match bug {
             Some(bug) if bug.needs_witness() => {
-                Self { members: MEMBERS, has_witness: true, loss: Some(Loss::LeaderAhead), ..plan }
+                Self { members: MEMBERS, has_witness: true, loss: Some(ServerLoss::LeaderAhead), ..plan }
             }
             None if plan.members == MEMBERS && draw.percent(WITNESS_PERCENT) => {
-                let loss =
-                    draw.pick(&[Loss::Follower, Loss::Leader, Loss::LeaderAhead, Loss::LeaderFarAhead]);
+                let loss = draw.pick(&[
+                    ServerLoss::Follower,
+                    ServerLoss::Leader,
+                    ServerLoss::LeaderAhead,
+                    ServerLoss::LeaderFarAhead,
+                ]);
                 Self { has_witness: true, loss: draw.percent(LOSS_PERCENT).then_some(loss), ..plan }
             }
             _ => plan,
@@ -182,7 +186,7 @@ impl Plan {
     }
 
     /// Derives the plan of a seed, with servers only.
-    pub fn of(seed: &Stream) -> Self {
+    pub fn of(seed: &RandomStream) -> Self {
         let mut draw = seed.named("plan", 0);
         let members = if draw.percent(SOLE_PERCENT) { 1 } else { MEMBERS };
         // Clients with short pauses conflict more often in less time; long pauses leave time for slow processes.
@@ -191,7 +195,7 @@ impl Plan {
         let longer_ms = if members == 1 { 0 } else { 1_500 };
         let storm_ms = storm_ms + longer_ms + draw.within(0..=1_500);
         let many = draw.within(1..=if members == 1 { 5 } else { 7 });
-        let mut faults: Vec<(u64, Fault)> =
+        let mut faults: Vec<(u64, SimFault)> =
             (0..many).map(|_| (draw.within(50..=storm_ms), fault(&mut draw, members))).collect();
         faults.sort_by_key(|(at_ms, _)| *at_ms);
         let mut raise = seed.named("raise", 0);
@@ -212,7 +216,7 @@ impl Plan {
     }
 }
 
-fn fault(draw: &mut Stream, members: usize) -> Fault {
+fn fault(draw: &mut RandomStream, members: usize) -> SimFault {
     if members > 1 && draw.percent(55) {
         return fault_between(draw, members);
     }
@@ -220,60 +224,60 @@ fn fault(draw: &mut Stream, members: usize) -> Fault {
     match draw.within(0..=12) {
         0 | 1 => {
             let of = if draw.percent(25) { FaultTarget::All } else { of };
-            Fault::Cut { of, torn: index(draw.within(0..=3)) }
+            SimFault::Cut { of, torn: index(draw.within(0..=3)) }
         }
-        2..=4 => Fault::CutInCommit { of, torn: index(draw.within(0..=6)) },
-        5 | 6 => Fault::Fill { of, for_ms: draw.within(1..=3_000) },
-        7 | 8 => Fault::InputOutput { of },
-        9 | 10 => Fault::Slow { of, pause_ms: draw.within(5..=400), for_ms: draw.within(100..=2_000) },
-        11 => Fault::Restart { of },
+        2..=4 => SimFault::CutInCommit { of, torn: index(draw.within(0..=6)) },
+        5 | 6 => SimFault::Fill { of, for_ms: draw.within(1..=3_000) },
+        7 | 8 => SimFault::InputOutput { of },
+        9 | 10 => SimFault::Slow { of, pause_ms: draw.within(5..=400), for_ms: draw.within(100..=2_000) },
+        11 => SimFault::Restart { of },
         _ => {
             let by_ms = i64::try_from(draw.within(0..=3_600_000)).expect("an hour");
-            Fault::ClockJump { of, by_ms: if draw.percent(50) { by_ms } else { -by_ms } }
+            SimFault::ClockJump { of, by_ms: if draw.percent(50) { by_ms } else { -by_ms } }
         }
     }
 }
 
 /// A fault that needs more than one member.
-fn fault_between(draw: &mut Stream, members: usize) -> Fault {
+fn fault_between(draw: &mut RandomStream, members: usize) -> SimFault {
     let of = target(draw, members);
     let for_ms = draw.within(50..=4_000);
     match draw.within(0..=15) {
-        0..=5 => Fault::Partition { shape: shape(draw, members), is_silent: draw.percent(50), for_ms },
-        6 | 7 => Fault::Lose { percent: draw.within(5..=60), for_ms },
-        8 => Fault::Double { percent: draw.within(10..=80), for_ms },
-        9 => Fault::SlowLink { of, delay_ms: draw.within(10..=800), for_ms },
-        10 | 11 => Fault::Transfer,
-        12 | 13 => Fault::Replace { of, is_removed_first: draw.percent(50) },
-        _ => Fault::Retire { of, for_ms },
+        0..=5 => SimFault::Partition { shape: shape(draw, members), is_silent: draw.percent(50), for_ms },
+        6 | 7 => SimFault::Lose { percent: draw.within(5..=60), for_ms },
+        8 => SimFault::Double { percent: draw.within(10..=80), for_ms },
+        9 => SimFault::SlowLink { of, delay_ms: draw.within(10..=800), for_ms },
+        10 | 11 => SimFault::Transfer,
+        12 | 13 => SimFault::Replace { of, is_removed_first: draw.percent(50) },
+        _ => SimFault::Retire { of, for_ms },
     }
 }
 
-fn shape(draw: &mut Stream, members: usize) -> Shape {
+fn shape(draw: &mut RandomStream, members: usize) -> PartitionShape {
     let of = target(draw, members);
     match draw.within(0..=7) {
-        0..=2 => Shape::Alone(of),
-        3 => Shape::Deaf(of),
-        4 => Shape::Mute(of),
-        5 => Shape::Bridge(of),
+        0..=2 => PartitionShape::Alone(of),
+        3 => PartitionShape::Deaf(of),
+        4 => PartitionShape::Mute(of),
+        5 => PartitionShape::Bridge(of),
         6 => {
             let (from, step) = (one(draw, members), index(draw.within(1..=members as u64 - 1)));
-            Shape::OneWay { from, to: (from + step) % members }
+            PartitionShape::OneWay { from, to: (from + step) % members }
         }
-        _ => Shape::Islands,
+        _ => PartitionShape::Islands,
     }
 }
 
-fn target(draw: &mut Stream, members: usize) -> FaultTarget {
+fn target(draw: &mut RandomStream, members: usize) -> FaultTarget {
     if members > 1 && draw.percent(40) { FaultTarget::Leader } else { FaultTarget::One(one(draw, members)) }
 }
 
-fn one(draw: &mut Stream, members: usize) -> usize {
+fn one(draw: &mut RandomStream, members: usize) -> usize {
     index(draw.within(0..=members as u64 - 1))
 }
 
-fn limits(draw: &mut Stream) -> Limits {
-    Limits {
+fn limits(draw: &mut RandomStream) -> StoreLimits {
+    StoreLimits {
         history_bytes_max: 1 << 20,
         history_changes_max: index(draw.pick(&[30, 100, 1_000, 10_000])),
         history_age_max: Duration::from_secs(draw.pick(&[60, 600])),

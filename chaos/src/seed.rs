@@ -7,9 +7,9 @@ use std::ops::RangeInclusive;
 
 /// A stream of random numbers (SplitMix64, whose state is a single number).
 #[derive(Debug, Clone)]
-pub struct Stream(u64);
+pub struct RandomStream(u64);
 
-impl Stream {
+impl RandomStream {
     /// The stream of a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn streams_are_independent_and_repeatable() {
-        let drawn = |seed, name| Stream::new(seed).named(name, 0).draw();
+        let drawn = |seed, name| RandomStream::new(seed).named(name, 0).draw();
         assert_eq!(drawn(1, "client"), drawn(1, "client"));
         assert_ne!(drawn(1, "client"), drawn(2, "client"));
         assert_ne!(drawn(1, "client"), drawn(1, "disk"));
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn a_range_includes_its_ends() {
-        let mut stream = Stream::new(7);
+        let mut stream = RandomStream::new(7);
         let drawn: std::collections::BTreeSet<u64> = (0..100).map(|_| stream.within(3..=5)).collect();
         assert_eq!(drawn.into_iter().collect::<Vec<_>>(), [3, 4, 5]);
     }

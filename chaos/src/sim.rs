@@ -17,17 +17,17 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::bugs::Bug;
-use crate::check::{self, Violation};
-use crate::client::{Client, World};
-use crate::cluster::Cluster;
+use crate::bugs::StoreBug;
+use crate::check::{self, TraceViolation};
+use crate::client::{SimClient, SimWorld};
+use crate::cluster::SimCluster;
 use crate::nemesis;
-use crate::plan::Plan;
-use crate::seed::Stream;
-use crate::tally::{MEMBERS, TIMES, Tally};
-use crate::trace::{Event, Recorder, Timed, count_events};
-use crate::types::{Action, RESOURCES, Response, Scope};
-use crate::watcher::{WatchStyle, Watcher};
+use crate::plan::SimPlan;
+use crate::seed::RandomStream;
+use crate::tally::{MEMBERS, SimTally, TIMES};
+use crate::trace::{TimedEvent, TraceEvent, TraceRecorder, count_events};
+use crate::types::{RESOURCES, SimRequest, SimResponse, SimScope};
+use crate::watcher::{SimWatcher, WatchStyle};
 use crate::{witness, workload};
 
 /// How long everything may take once the faults are over. A failed disk is opened again after 2 s, a failed opening is
@@ -45,14 +45,14 @@ const AUDITOR: u64 = 99;
 
 /// The result of a run.
 #[derive(Debug)]
-pub struct Run {
+pub struct SimRun {
     pub seed: u64,
-    pub trace: Vec<Timed>,
-    pub violations: Vec<Violation>,
-    pub tally: Tally,
+    pub trace: Vec<TimedEvent>,
+    pub violations: Vec<TraceViolation>,
+    pub tally: SimTally,
 }
 
-impl Run {
+impl SimRun {
     /// Whether no promise was broken.
     pub fn passed(&self) -> bool {
         self.violations.is_empty()
@@ -60,15 +60,15 @@ impl Run {
 }
 
 /// Runs a seed, optionally with a deliberate bug.
-pub fn run(seed: u64, bug: Option<Bug>) -> Run {
-    let stream = Stream::new(seed);
-    let plan = Arc::new(Plan::for_run(&stream, bug));
+pub fn run(seed: u64, bug: Option<StoreBug>) -> SimRun {
+    let stream = RandomStream::new(seed);
+    let plan = Arc::new(SimPlan::for_run(&stream, bug));
     let ((trace, mut tally), panics) = simulate(seed, play(stream, plan.clone(), bug));
     count_events(&trace, &mut tally);
     witness::count(&trace, &plan, &mut tally);
     let mut violations = check::all(&trace, &plan, &mut tally);
-    violations.extend(panics.into_iter().map(|text| Violation { promise: "no panic", at: None, text }));
-    Run { seed, trace, violations, tally }
+    violations.extend(panics.into_iter().map(|text| TraceViolation { promise: "no panic", at: None, text }));
+    SimRun { seed, trace, violations, tally }
 }
 
 /// Runs a future and its tasks on this thread in virtual time. Returns its result and the panics of the tasks.
@@ -87,7 +87,7 @@ pub fn simulate<T>(seed: u64, future: impl Future<Output = T>) -> (T, Vec<String
 
 /// The flags that select and show runs.
 #[derive(Debug, clap::Args)]
-pub struct Seeds {
+pub struct SeedArgs {
     /// First and last seed, `A..B`, both included.
     #[arg(long, default_value = "1..300", value_parser = range)]
     pub seeds: RangeInclusive<u64>,
@@ -113,9 +113,9 @@ pub fn range(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
 /// [`each_seed`] for the store.
 pub fn run_all(
     seeds: RangeInclusive<u64>,
-    bug: Option<Bug>,
+    bug: Option<StoreBug>,
     jobs: Option<NonZeroUsize>,
-    take: impl FnMut(Run),
+    take: impl FnMut(SimRun),
 ) {
     each_seed(seeds, jobs, |seed| run(seed, bug), take);
 }
@@ -154,16 +154,16 @@ pub fn each_seed<R: Send>(
     });
 }
 
-async fn play(seed: Stream, plan: Arc<Plan>, bug: Option<Bug>) -> (Vec<Timed>, Tally) {
-    let recorder = Recorder::begin();
-    let cluster = Cluster::new(&recorder, &plan, &seed, bug);
+async fn play(seed: RandomStream, plan: Arc<SimPlan>, bug: Option<StoreBug>) -> (Vec<TimedEvent>, SimTally) {
+    let recorder = TraceRecorder::begin();
+    let cluster = SimCluster::new(&recorder, &plan, &seed, bug);
     cluster.start();
     let calm = CancellationToken::new();
     // Deliberate bugs stay at level 0, whose snapshots they know how to forge.
     if let Some(at_ms) = plan.raise_ms.filter(|_| bug.is_none()) {
         tokio::spawn(calm.clone().run_until_cancelled_owned(raise(cluster.clone(), recorder.clone(), at_ms)));
     }
-    let world = World {
+    let world = SimWorld {
         cluster: cluster.clone(),
         recorder: recorder.clone(),
         plan: plan.clone(),
@@ -174,7 +174,7 @@ async fn play(seed: Stream, plan: Arc<Plan>, bug: Option<Bug>) -> (Vec<Timed>, T
     };
     let watchers = watchers(&world);
     let clients: Vec<JoinHandle<()>> =
-        (0..plan.clients).map(|number| tokio::spawn(Client::new(&world, number).run())).collect();
+        (0..plan.clients).map(|number| tokio::spawn(SimClient::new(&world, number).run())).collect();
     if let Some(loss) = plan.loss {
         witness::lose_server(&world, loss).await;
     }
@@ -183,17 +183,18 @@ async fn play(seed: Stream, plan: Arc<Plan>, bug: Option<Bug>) -> (Vec<Timed>, T
     let mut doing = "clients";
     let settled = timeout(CALM_MAX, settle(&world, clients, watchers, &mut doing)).await;
     if settled.is_err() {
-        recorder
-            .record(Event::Overdue(format!("the run does not end after the faults, it waits for: {doing}")));
+        recorder.record(TraceEvent::Overdue(format!(
+            "the run does not end after the faults, it waits for: {doing}"
+        )));
         nemesis::record_states(&cluster, &recorder);
     }
-    recorder.record(Event::Over);
+    recorder.record(TraceEvent::Over);
     cluster.network().dismantle();
     recorder.take()
 }
 
 /// Raises the feature level from a time on, as soon as the faults allow it.
-async fn raise(cluster: Cluster, recorder: Recorder, at_ms: u64) {
+async fn raise(cluster: SimCluster, recorder: TraceRecorder, at_ms: u64) {
     sleep(Duration::from_millis(at_ms)).await;
     loop {
         if let Some((_, api)) = cluster.leader()
@@ -206,13 +207,13 @@ async fn raise(cluster: Cluster, recorder: Recorder, at_ms: u64) {
 }
 
 /// Starts one diligent watcher for each resource, and the fickle watchers.
-fn watchers(world: &World) -> Vec<watch::Receiver<u64>> {
+fn watchers(world: &SimWorld) -> Vec<watch::Receiver<u64>> {
     let mut draw = world.seed.named("scopes", 0);
-    let diligent = RESOURCES.map(|resource| (Scope::Resource(resource), WatchStyle::Diligent));
+    let diligent = RESOURCES.map(|resource| (SimScope::Resource(resource), WatchStyle::Diligent));
     let fickle = (0..world.plan.watchers).map(|_| (workload::scope(&mut draw), WatchStyle::Fickle));
     let all = diligent.into_iter().chain(fickle).zip(0..);
     let start = |((scope, style), number)| {
-        let (watcher, reached) = Watcher::new(world, number, scope, style);
+        let (watcher, reached) = SimWatcher::new(world, number, scope, style);
         tokio::spawn(watcher.run());
         reached
     };
@@ -222,7 +223,7 @@ fn watchers(world: &World) -> Vec<watch::Receiver<u64>> {
 /// Waits for the clients, cuts the power of all computers once more, writes and reads through every server, and waits
 /// until all members agree and every watcher has reached the newest revision.
 async fn settle(
-    world: &World,
+    world: &SimWorld,
     clients: Vec<JoinHandle<()>>,
     watchers: Vec<watch::Receiver<u64>>,
     doing: &mut &'static str,
@@ -235,21 +236,22 @@ async fn settle(
         computer.disk().cut(0);
     }
     tokio::task::yield_now().await;
-    let mut auditor = Client::new(world, AUDITOR);
+    let mut auditor = SimClient::new(world, AUDITOR);
     let mut draw = world.seed.named("auditor", 0);
     *doing = "writes through every member";
     for number in 0..world.cluster.servers().len() {
-        let write = |call| Action::Write(workload::plain_write(&mut draw, call));
-        until(world, &mut auditor, number, write, |answer| matches!(answer, Response::Applied { .. })).await;
+        let write = |call| SimRequest::Write(workload::plain_write(&mut draw, call));
+        until(world, &mut auditor, number, write, |answer| matches!(answer, SimResponse::Applied { .. }))
+            .await;
     }
     *doing = "reads through every member";
     let mut newest = 0;
     for number in 0..world.cluster.servers().len() {
         for resource in RESOURCES {
-            let list = |_| Action::List(resource);
-            let is_listed = |answer: &Response| matches!(answer, Response::Listed { .. });
+            let list = |_| SimRequest::List(resource);
+            let is_listed = |answer: &SimResponse| matches!(answer, SimResponse::Listed { .. });
             let answer = until(world, &mut auditor, number, list, is_listed).await;
-            if let Response::Listed { at, .. } = answer {
+            if let SimResponse::Listed { at, .. } = answer {
                 newest = newest.max(at);
             }
         }
@@ -267,12 +269,12 @@ async fn settle(
 
 /// Repeats a call to one computer until the answer is good.
 async fn until(
-    world: &World,
-    auditor: &mut Client,
+    world: &SimWorld,
+    auditor: &mut SimClient,
     number: usize,
-    mut action: impl FnMut(u32) -> Action,
-    is_good: fn(&Response) -> bool,
-) -> Response {
+    mut action: impl FnMut(u32) -> SimRequest,
+    is_good: fn(&SimResponse) -> bool,
+) -> SimResponse {
     loop {
         if let Some(api) = world.cluster.computers()[number].running() {
             auditor.go(number);
@@ -287,7 +289,7 @@ async fn until(
 }
 
 /// Whether the cluster has the wanted members, all of them have the same state, and no witness leads.
-fn agree(cluster: &Cluster) -> bool {
+fn agree(cluster: &SimCluster) -> bool {
     let states = cluster.computers().iter().map(|computer| Some(computer.running()?.state()));
     let states: Vec<_> = states.collect();
     let is_alone = states.len() == 1;
@@ -323,8 +325,8 @@ mod tests {
     fn a_dismantled_network_leaves_no_store() {
         for seed in 1..=4 {
             let (network, panics) = simulate(seed, async {
-                let (stream, recorder) = (Stream::new(seed), Recorder::begin());
-                let cluster = Cluster::new(&recorder, &Arc::new(Plan::of(&stream)), &stream, None);
+                let (stream, recorder) = (RandomStream::new(seed), TraceRecorder::begin());
+                let cluster = SimCluster::new(&recorder, &Arc::new(SimPlan::of(&stream)), &stream, None);
                 cluster.start();
                 tokio::time::sleep(Duration::from_secs(5)).await;
                 assert!(cluster.leader().is_some(), "seed {seed}");

@@ -60,14 +60,14 @@ pub const CHECKS: &str = "checks";
 /// Items that a check has examined, such as answers, watches or boots.
 pub const LOOKED_AT: &str = "looked at";
 
-type Name = &'static str;
+type TallyLabel = &'static str;
 
 /// Counts by table, row and column.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tally(BTreeMap<(Name, Name), BTreeMap<Name, u64>>);
+pub struct SimTally(BTreeMap<(TallyLabel, TallyLabel), BTreeMap<TallyLabel, u64>>);
 
-impl Tally {
-    pub fn add(&mut self, table: Name, row: Name, column: Name, times: u64) {
+impl SimTally {
+    pub fn add(&mut self, table: TallyLabel, row: TallyLabel, column: TallyLabel, times: u64) {
         *self.0.entry((table, row)).or_default().entry(column).or_default() += times;
     }
 
@@ -78,12 +78,12 @@ impl Tally {
         }
     }
 
-    pub fn get(&self, table: Name, row: Name, column: Name) -> u64 {
+    pub fn get(&self, table: TallyLabel, row: TallyLabel, column: TallyLabel) -> u64 {
         self.0.get(&(table, row)).and_then(|columns| columns.get(column)).copied().unwrap_or(0)
     }
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for SimTally {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (table, columns) in TABLES {
             write!(formatter, "{table:<32}")?;
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn runs_add_up_and_are_shown_in_columns() {
-        let mut one = Tally::default();
+        let mut one = SimTally::default();
         one.add(FAULTS, "Cut", INSTALLED, 1);
         let mut all = one.clone();
         one.add(FAULTS, "Cut", SKIPPED, 2);

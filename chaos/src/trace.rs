@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
 
-use crate::tally::{ANSWERS, MEMBERS, TIMES, Tally, WATCHES};
-use crate::types::{Action, BootError, Response, Scope, WatchEvent};
+use crate::tally::{ANSWERS, MEMBERS, SimTally, TIMES, WATCHES};
+use crate::types::{BootError, SimRequest, SimResponse, SimScope, SimWatchEvent};
 
 /// An event that is visible outside the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub enum TraceEvent {
     /// The computer runs and its store can be read.
     Booted {
         computer: usize,
@@ -45,22 +45,22 @@ pub enum Event {
     /// The operator changes the members, or gets the result of a change.
     Operator(String),
     /// The nemesis injected a fault.
-    Fault { fault: String, effect: Effect },
+    Fault { fault: String, effect: FaultEffect },
     /// A computer lost its power. Its pending calls get no answer.
     PowerLost { computer: usize },
     /// The faults are over.
     Calm,
     /// A client makes a call.
-    Called { call: u32, client: u64, computer: usize, action: Action },
+    Called { call: u32, client: u64, computer: usize, action: SimRequest },
     /// A client gets an answer, or gives up.
-    Answered { call: u32, answer: Response },
+    Answered { call: u32, answer: SimResponse },
     /// A watch begins.
     WatchOpened {
         /// The number of the watch. A watcher that resumes begins a new watch.
         watch: u32,
         watcher: u64,
         computer: usize,
-        scope: Scope,
+        scope: SimScope,
         /// The revision after which the watch begins.
         after: u64,
     },
@@ -73,7 +73,7 @@ pub enum Event {
         oldest: u64,
     },
     /// A watch delivers changes.
-    Delivered { watch: u32, changes: Vec<WatchEvent> },
+    Delivered { watch: u32, changes: Vec<SimWatchEvent> },
     /// A watch reports its progress.
     Progress {
         watch: u32,
@@ -90,7 +90,7 @@ pub enum Event {
 
 /// The effect of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
+pub enum FaultEffect {
     /// The fault took effect.
     Installed,
     /// The fault had no target.
@@ -99,29 +99,29 @@ pub enum Effect {
 
 /// An event and its time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Timed {
+pub struct TimedEvent {
     /// Virtual milliseconds since the run began.
     pub at_ms: u64,
-    pub event: Event,
+    pub event: TraceEvent,
 }
 
 /// Writes the trace and the counts. Clones write to the same ones.
 #[derive(Debug, Clone)]
-pub struct Recorder {
+pub struct TraceRecorder {
     began: Instant,
-    events: Arc<Mutex<Vec<Timed>>>,
-    tally: Arc<Mutex<Tally>>,
+    events: Arc<Mutex<Vec<TimedEvent>>>,
+    tally: Arc<Mutex<SimTally>>,
 }
 
-impl Recorder {
+impl TraceRecorder {
     /// Begins an empty trace.
     pub fn begin() -> Self {
         Self { began: Instant::now(), events: Arc::default(), tally: Arc::default() }
     }
 
-    pub fn record(&self, event: Event) {
+    pub fn record(&self, event: TraceEvent) {
         let at_ms = u64::try_from(self.began.elapsed().as_millis()).expect("a run is short");
-        self.events.lock().expect("no panic while the lock is held").push(Timed { at_ms, event });
+        self.events.lock().expect("no panic while the lock is held").push(TimedEvent { at_ms, event });
     }
 
     /// Adds to a count, see [`crate::tally`].
@@ -130,7 +130,7 @@ impl Recorder {
     }
 
     /// Takes the trace and the counts. Later events are not kept.
-    pub fn take(&self) -> (Vec<Timed>, Tally) {
+    pub fn take(&self) -> (Vec<TimedEvent>, SimTally) {
         let events = std::mem::take(&mut *self.events.lock().expect("no panic while the lock is held"));
         let tally = std::mem::take(&mut *self.tally.lock().expect("no panic while the lock is held"));
         (events, tally)
@@ -138,51 +138,51 @@ impl Recorder {
 }
 
 /// Prints a trace, one event per line.
-pub fn render(trace: &[Timed]) -> String {
+pub fn render(trace: &[TimedEvent]) -> String {
     trace.iter().map(|timed| format!("{timed}\n")).collect()
 }
 
 /// Adds the events of a trace to a tally.
-pub fn count_events(trace: &[Timed], tally: &mut Tally) {
+pub fn count_events(trace: &[TimedEvent], tally: &mut SimTally) {
     for (table, row) in trace.iter().filter_map(|timed| counted_as(&timed.event)) {
         tally.add(table, row, TIMES, 1);
     }
 }
 
-fn counted_as(event: &Event) -> Option<(&'static str, &'static str)> {
+fn counted_as(event: &TraceEvent) -> Option<(&'static str, &'static str)> {
     Some(match event {
-        Event::Booted { .. } => (MEMBERS, "booted"),
-        Event::BootFailed { .. } => (MEMBERS, "did not boot"),
-        Event::Leads { .. } => (MEMBERS, "began to lead"),
-        Event::Answered { answer, .. } => (
+        TraceEvent::Booted { .. } => (MEMBERS, "booted"),
+        TraceEvent::BootFailed { .. } => (MEMBERS, "did not boot"),
+        TraceEvent::Leads { .. } => (MEMBERS, "began to lead"),
+        TraceEvent::Answered { answer, .. } => (
             ANSWERS,
             match answer {
-                Response::Applied { .. } => "applied",
-                Response::Refused { .. } => "refused",
-                Response::NotAppended(_) => "not appended",
-                Response::Unknown => "unknown",
-                Response::Found { .. } => "found",
-                Response::Listed { .. } => "listed",
-                Response::Compacted { .. } => "compacted",
-                Response::Done => "done",
-                Response::Failed(_) => "failed",
+                SimResponse::Applied { .. } => "applied",
+                SimResponse::Refused { .. } => "refused",
+                SimResponse::NotAppended(_) => "not appended",
+                SimResponse::Unknown => "unknown",
+                SimResponse::Found { .. } => "found",
+                SimResponse::Listed { .. } => "listed",
+                SimResponse::Compacted { .. } => "compacted",
+                SimResponse::Done => "done",
+                SimResponse::Failed(_) => "failed",
             },
         ),
-        Event::WatchOpened { after: 0, .. } => (WATCHES, "begun from nothing"),
-        Event::WatchOpened { .. } => (WATCHES, "resumed"),
-        Event::WatchRefused { .. } => (WATCHES, "refused: history is forgotten"),
-        Event::WatchEnded { why, .. } => (WATCHES, why),
+        TraceEvent::WatchOpened { after: 0, .. } => (WATCHES, "begun from nothing"),
+        TraceEvent::WatchOpened { .. } => (WATCHES, "resumed"),
+        TraceEvent::WatchRefused { .. } => (WATCHES, "refused: history is forgotten"),
+        TraceEvent::WatchEnded { why, .. } => (WATCHES, why),
         _ => return None,
     })
 }
 
-impl fmt::Display for Timed {
+impl fmt::Display for TimedEvent {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{:>7} {}", self.at_ms, self.event)
     }
 }
 
-impl fmt::Display for Event {
+impl fmt::Display for TraceEvent {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Booted { computer, member, revision } => {

@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use raft_store::{
-    Change, ChangeKind, Entry, Interest, Key, Object, Operation, Precondition, Revision, Term, Transaction,
+    Change, ChangeKind, Entry, Interest, Key, Precondition, Revision, StoredObject, Term, Transaction,
+    WriteOperation,
 };
 
 use crate::types::{
-    Content, Guard, Id, Kind, NAMES, NAMESPACES, OWNERS, ObjectKey, PHASES, RESOURCES, Scope, Step, TAGS,
-    Version, WatchEvent, Write,
+    NAMES, NAMESPACES, OWNERS, PHASES, RESOURCES, SimChangeKind, SimContent, SimKey, SimPrecondition,
+    SimScope, SimTransaction, SimVersion, SimWatchEvent, TAGS, WriteId, WriteStep,
 };
 
 /// The name of the indexed attribute.
@@ -19,10 +20,12 @@ fn attribute(resource: &str) -> &'static str {
     if resource == RESOURCES[0] { "status.phase" } else { "spec.nodeName" }
 }
 
-pub fn transaction(call: u32, write: &Write, padding: usize) -> Transaction {
+pub fn transaction(call: u32, write: &SimTransaction, padding: usize) -> Transaction {
     let operations = write.steps.iter().zip(0..).map(|(step, index)| match step {
-        Step::Put(key, content) => Operation::Put(object(key, Id { call, step: index }, content, padding)),
-        Step::Delete(key) => Operation::Delete(store_key(key)),
+        WriteStep::Put(key, content) => {
+            WriteOperation::Put(object(key, WriteId { call, step: index }, content, padding))
+        }
+        WriteStep::Delete(key) => WriteOperation::Delete(store_key(key)),
     });
     Transaction {
         preconditions: write.guards.iter().map(precondition).collect(),
@@ -33,15 +36,15 @@ pub fn transaction(call: u32, write: &Write, padding: usize) -> Transaction {
 }
 
 /// The key of an object in the store.
-pub fn store_key(key: &ObjectKey) -> Key {
+pub fn store_key(key: &SimKey) -> Key {
     Key::new(key.resource, key.namespace, key.name)
 }
 
 /// The bytes of an object are its id and its uid, and padding that varies the size.
-fn object(key: &ObjectKey, id: Id, content: &Content, padding: usize) -> Object {
+fn object(key: &SimKey, id: WriteId, content: &SimContent, padding: usize) -> StoredObject {
     let padding = padding + usize::try_from(id.call % 7).expect("small") * 40;
     let bytes = format!("{id} {} {:padding$}", content.uid, "");
-    Object {
+    StoredObject {
         key: store_key(key),
         uid: content.uid.to_string().into(),
         version: "v1".into(),
@@ -55,54 +58,56 @@ fn object(key: &ObjectKey, id: Id, content: &Content, padding: usize) -> Object 
     }
 }
 
-fn precondition(guard: &Guard) -> Precondition {
+fn precondition(guard: &SimPrecondition) -> Precondition {
     match guard {
-        Guard::Absent(key) => Precondition::Absent(store_key(key)),
-        Guard::Exists(key) => Precondition::Exists(store_key(key)),
-        Guard::At(key, revision) => Precondition::AtRevision(store_key(key), Revision(*revision)),
-        Guard::Uid(key, uid) => Precondition::Uid(store_key(key), uid.to_string().into()),
-        Guard::Tag(key, tag) => Precondition::Attribute {
+        SimPrecondition::Absent(key) => Precondition::Absent(store_key(key)),
+        SimPrecondition::Exists(key) => Precondition::Exists(store_key(key)),
+        SimPrecondition::At(key, revision) => Precondition::AtRevision(store_key(key), Revision(*revision)),
+        SimPrecondition::Uid(key, uid) => Precondition::Uid(store_key(key), uid.to_string().into()),
+        SimPrecondition::Tag(key, tag) => Precondition::Attribute {
             key: store_key(key),
             name: attribute(key.resource).into(),
             value: (*tag).into(),
         },
-        Guard::NamespaceEmpty(namespace) => Precondition::NamespaceEmpty { namespace: (*namespace).into() },
-        Guard::RangeEmpty(resource, namespace) => {
+        SimPrecondition::NamespaceEmpty(namespace) => {
+            Precondition::NamespaceEmpty { namespace: (*namespace).into() }
+        }
+        SimPrecondition::RangeEmpty(resource, namespace) => {
             Precondition::RangeEmpty { resource: (*resource).into(), namespace: Some(Arc::from(*namespace)) }
         }
-        Guard::Unchanged(scope, since) => {
+        SimPrecondition::Unchanged(scope, since) => {
             Precondition::Unchanged { range: interest(scope), since: Revision(*since) }
         }
     }
 }
 
-pub fn interest(scope: &Scope) -> Interest {
+pub fn interest(scope: &SimScope) -> Interest {
     match scope {
-        Scope::Resource(resource) => Interest::Resource((*resource).into()),
-        Scope::Namespace(resource, namespace) => {
+        SimScope::Resource(resource) => Interest::Resource((*resource).into()),
+        SimScope::Namespace(resource, namespace) => {
             Interest::Namespace { resource: (*resource).into(), namespace: (*namespace).into() }
         }
-        Scope::Object(key) => Interest::Object(store_key(key)),
-        Scope::Tag(resource, tag) => Interest::Attribute {
+        SimScope::Object(key) => Interest::Object(store_key(key)),
+        SimScope::Tag(resource, tag) => Interest::Attribute {
             resource: (*resource).into(),
             name: attribute(resource).into(),
             value: (*tag).into(),
         },
-        Scope::Owner(owner) => Interest::Owner((*owner).into()),
+        SimScope::Owner(owner) => Interest::Owner((*owner).into()),
     }
 }
 
 /// The simulator's key for a key of the store.
-pub fn object_key(key: &Key) -> ObjectKey {
+pub fn object_key(key: &Key) -> SimKey {
     let names = [&NAMES[..], &NAMESPACES[..]].concat();
-    ObjectKey {
+    SimKey {
         resource: word(&key.resource, &RESOURCES),
         namespace: if key.namespace.is_empty() { "" } else { word(&key.namespace, &NAMESPACES) },
         name: word(&key.name, &names),
     }
 }
 
-pub fn version(entry: &Entry) -> Version {
+pub fn version(entry: &Entry) -> SimVersion {
     let object = &entry.object;
     let bytes = object.bytes.read();
     let text = std::str::from_utf8(&bytes).expect("the simulator writes text");
@@ -112,17 +117,17 @@ pub fn version(entry: &Entry) -> Version {
     assert_eq!(uid.to_string(), *object.uid, "the uid of the object differs from that in its bytes");
     let tag = object.attribute(attribute(&object.key.resource)).expect("every object has the attribute");
     let tags = [&TAGS[..], &PHASES[..]].concat();
-    let content = Content { tag: word(tag, &tags), uid, owner: word(&object.owners[0], &OWNERS) };
-    Version { revision: entry.revision.0, id, content }
+    let content = SimContent { tag: word(tag, &tags), uid, owner: word(&object.owners[0], &OWNERS) };
+    SimVersion { revision: entry.revision.0, id, content }
 }
 
-pub fn watch_event(change: &Change) -> WatchEvent {
-    WatchEvent {
+pub fn watch_event(change: &Change) -> SimWatchEvent {
+    SimWatchEvent {
         revision: change.revision.0,
         kind: match change.kind {
-            ChangeKind::Created => Kind::Created,
-            ChangeKind::Updated => Kind::Updated,
-            ChangeKind::Deleted => Kind::Deleted,
+            ChangeKind::Created => SimChangeKind::Created,
+            ChangeKind::Updated => SimChangeKind::Updated,
+            ChangeKind::Deleted => SimChangeKind::Deleted,
         },
         key: object_key(change.key()),
         version: version(&change.entry),
@@ -130,11 +135,11 @@ pub fn watch_event(change: &Change) -> WatchEvent {
     }
 }
 
-fn parse(text: &str) -> Id {
+fn parse(text: &str) -> WriteId {
     let parsed = text
         .strip_prefix('#')
         .and_then(|text| text.split_once('.'))
-        .and_then(|(call, step)| Some(Id { call: call.parse().ok()?, step: step.parse().ok()? }));
+        .and_then(|(call, step)| Some(WriteId { call: call.parse().ok()?, step: step.parse().ok()? }));
     parsed.expect("the simulator wrote an id")
 }
 

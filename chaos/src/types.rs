@@ -1,6 +1,6 @@
 //! Calls, answers and changes in the types of the simulator. The checks use these and no type of the store.
 //!
-//! Every written version has an [`Id`], so that a version that is read or watched can be traced to the write that
+//! Every written version has an [`WriteId`], so that a version that is read or watched can be traced to the write that
 //! created it.
 
 use std::fmt;
@@ -19,7 +19,7 @@ pub const OWNERS: [&str; 2] = ["o1", "o2"];
 
 /// The key of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ObjectKey {
+pub struct SimKey {
     /// One of [`RESOURCES`].
     pub resource: &'static str,
     /// One of [`NAMESPACES`], or empty.
@@ -28,7 +28,7 @@ pub struct ObjectKey {
     pub name: &'static str,
 }
 
-impl ObjectKey {
+impl SimKey {
     /// The key of a namespace.
     pub fn of_namespace(name: &'static str) -> Self {
         Self { resource: RESOURCES[0], namespace: "", name }
@@ -48,48 +48,48 @@ impl ObjectKey {
 
 /// Identifies one step of one write, and so one version of one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Id {
+pub struct WriteId {
     pub call: u32,
     pub step: u8,
 }
 
 /// A version of an object as a client sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Version {
+pub struct SimVersion {
     /// The revision that wrote it.
     pub revision: u64,
     /// The step that wrote it.
-    pub id: Id,
-    pub content: Content,
+    pub id: WriteId,
+    pub content: SimContent,
 }
 
 /// The part of an object that its writer chooses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Content {
+pub struct SimContent {
     /// The indexed attribute.
     pub tag: &'static str,
     /// The step that created the object with this identity.
-    pub uid: Id,
+    pub uid: WriteId,
     pub owner: &'static str,
 }
 
 /// A set of objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
+pub enum SimScope {
     /// The objects of a resource.
     Resource(&'static str),
     /// The objects of a resource in a namespace.
     Namespace(&'static str, &'static str),
-    Object(ObjectKey),
+    Object(SimKey),
     /// The objects of a resource with a tag.
     Tag(&'static str, &'static str),
     /// The objects of any resource with an owner.
     Owner(&'static str),
 }
 
-impl Scope {
+impl SimScope {
     /// Whether the set contains an object with this key and content.
-    pub fn covers(&self, key: &ObjectKey, content: &Content) -> bool {
+    pub fn covers(&self, key: &SimKey, content: &SimContent) -> bool {
         match self {
             Self::Resource(resource) => key.resource == *resource,
             Self::Namespace(resource, namespace) => key.resource == *resource && key.namespace == *namespace,
@@ -102,36 +102,36 @@ impl Scope {
 
 /// A precondition of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Guard {
+pub enum SimPrecondition {
     /// The object does not exist.
-    Absent(ObjectKey),
+    Absent(SimKey),
     /// The object exists.
-    Exists(ObjectKey),
+    Exists(SimKey),
     /// The object was last written at this revision.
-    At(ObjectKey, u64),
+    At(SimKey, u64),
     /// The object has this identity.
-    Uid(ObjectKey, Id),
+    Uid(SimKey, WriteId),
     /// The object has this tag.
-    Tag(ObjectKey, &'static str),
+    Tag(SimKey, &'static str),
     /// The namespace contains no object of any resource.
     NamespaceEmpty(&'static str),
     /// The namespace contains no object of the resource.
     RangeEmpty(&'static str, &'static str),
     /// No object of the set has changed since this revision.
-    Unchanged(Scope, u64),
+    Unchanged(SimScope, u64),
 }
 
 /// One step of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum WriteStep {
     /// Creates or replaces.
-    Put(ObjectKey, Content),
+    Put(SimKey, SimContent),
     /// Deletes an object, which must exist.
-    Delete(ObjectKey),
+    Delete(SimKey),
 }
 
-impl Step {
-    pub fn key(&self) -> &ObjectKey {
+impl WriteStep {
+    pub fn key(&self) -> &SimKey {
         match self {
             Self::Put(key, _) | Self::Delete(key) => key,
         }
@@ -140,21 +140,21 @@ impl Step {
 
 /// A transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Write {
+pub struct SimTransaction {
     /// All of them must hold.
-    pub guards: Vec<Guard>,
+    pub guards: Vec<SimPrecondition>,
     /// Applied in order, all or none.
-    pub steps: Vec<Step>,
+    pub steps: Vec<WriteStep>,
     /// The term in which the write is valid.
     pub fence: Option<u64>,
 }
 
 /// A request of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
-    Write(Write),
+pub enum SimRequest {
+    Write(SimTransaction),
     /// Reads one object at the newest revision.
-    Read(ObjectKey),
+    Read(SimKey),
     /// Lists a resource at the newest revision.
     List(&'static str),
     /// Lists a resource at an earlier revision.
@@ -165,15 +165,15 @@ pub enum Action {
     Snapshot,
 }
 
-/// The response to an [`Action`].
+/// The response to an [`SimRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Response {
+pub enum SimResponse {
     /// All steps took effect.
     Applied {
         first: u64,
         last: u64,
         /// One version per step; for a deletion, the deleted one.
-        versions: Vec<Version>,
+        versions: Vec<SimVersion>,
     },
     /// No step took effect because a precondition did not hold. The store defines the numbering.
     Refused { guard: usize },
@@ -186,14 +186,14 @@ pub enum Response {
         /// The revision of the view.
         at: u64,
         /// The object, if there is one.
-        version: Option<Version>,
+        version: Option<SimVersion>,
     },
     /// Every object of a resource.
     Listed {
         /// The revision of the view.
         at: u64,
         /// In the order of the store.
-        items: Vec<(ObjectKey, Version)>,
+        items: Vec<(SimKey, SimVersion)>,
     },
     /// The revision is compacted.
     Compacted {
@@ -203,12 +203,12 @@ pub enum Response {
     /// The operation succeeded and has no result.
     Done,
     /// A read, a compaction or a snapshot failed.
-    Failed(CallError),
+    Failed(SimCallError),
 }
 
 /// The reason why a read, a compaction or a snapshot failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
+pub enum SimCallError {
     #[error("power")]
     PowerLost,
     #[error("deadline")]
@@ -242,43 +242,43 @@ pub enum BootError {
 
 /// A change as a watcher receives it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WatchEvent {
+pub struct SimWatchEvent {
     pub revision: u64,
-    pub kind: Kind,
-    pub key: ObjectKey,
+    pub kind: SimChangeKind,
+    pub key: SimKey,
     /// The new version; for a deletion, the deleted one.
-    pub version: Version,
+    pub version: SimVersion,
     /// The version before the change.
-    pub previous: Option<Version>,
+    pub previous: Option<SimVersion>,
 }
 
 /// The kind of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum SimChangeKind {
     Created,
     Updated,
     Deleted,
 }
 
-impl fmt::Display for ObjectKey {
+impl fmt::Display for SimKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}/{}/{}", self.resource, self.namespace, self.name)
     }
 }
 
-impl fmt::Display for Id {
+impl fmt::Display for WriteId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "#{}.{}", self.call, self.step)
     }
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for SimVersion {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}@{}", self.id, self.revision)
     }
 }
 
-impl fmt::Display for Scope {
+impl fmt::Display for SimScope {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Resource(resource) => write!(formatter, "{resource}"),
@@ -290,7 +290,7 @@ impl fmt::Display for Scope {
     }
 }
 
-impl fmt::Display for Guard {
+impl fmt::Display for SimPrecondition {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Absent(key) => write!(formatter, "absent {key}"),
@@ -305,15 +305,15 @@ impl fmt::Display for Guard {
     }
 }
 
-impl fmt::Display for Write {
+impl fmt::Display for SimTransaction {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, step) in self.steps.iter().enumerate() {
             let comma = if index == 0 { "" } else { ", " };
             match step {
-                Step::Put(key, content) => {
+                WriteStep::Put(key, content) => {
                     write!(formatter, "{comma}put {key}[{} {}]", content.tag, content.owner)?;
                 }
-                Step::Delete(key) => write!(formatter, "{comma}delete {key}")?,
+                WriteStep::Delete(key) => write!(formatter, "{comma}delete {key}")?,
             }
         }
         for (index, guard) in self.guards.iter().enumerate() {
@@ -323,7 +323,7 @@ impl fmt::Display for Write {
     }
 }
 
-impl fmt::Display for Action {
+impl fmt::Display for SimRequest {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Write(write) => write!(formatter, "{write}"),
@@ -336,7 +336,7 @@ impl fmt::Display for Action {
     }
 }
 
-impl fmt::Display for Response {
+impl fmt::Display for SimResponse {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Applied { first, last, versions } => {
@@ -362,7 +362,7 @@ impl fmt::Display for Response {
     }
 }
 
-impl fmt::Display for WatchEvent {
+impl fmt::Display for SimWatchEvent {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} {:?} {} {}", self.revision, self.kind, self.key, self.version)
     }

@@ -5,11 +5,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::api::Watch;
-use crate::client::{Client, World};
-use crate::seed::Stream;
-use crate::trace::Event;
-use crate::types::{Action, Response, Scope};
+use crate::api::SimWatch;
+use crate::client::{SimClient, SimWorld};
+use crate::seed::RandomStream;
+use crate::trace::TraceEvent;
+use crate::types::{SimRequest, SimResponse, SimScope};
 
 /// How often the progress is read while no changes arrive.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,24 +24,29 @@ pub enum WatchStyle {
 }
 
 #[derive(Debug)]
-pub struct Watcher {
-    world: World,
+pub struct SimWatcher {
+    world: SimWorld,
     number: u64,
-    scope: Scope,
+    scope: SimScope,
     style: WatchStyle,
-    draw: Stream,
+    draw: RandomStream,
     /// Lists the objects when a watch cannot resume because its revision is compacted.
-    lister: Client,
+    lister: SimClient,
     reached: watch::Sender<u64>,
     progress: u64,
 }
 
-impl Watcher {
+impl SimWatcher {
     /// Creates a watcher, and a receiver of the newest revision that it has reached.
-    pub fn new(world: &World, number: u64, scope: Scope, style: WatchStyle) -> (Self, watch::Receiver<u64>) {
+    pub fn new(
+        world: &SimWorld,
+        number: u64,
+        scope: SimScope,
+        style: WatchStyle,
+    ) -> (Self, watch::Receiver<u64>) {
         let (reached, follow) = watch::channel(0);
         let (world, draw) = (world.clone(), world.seed.named("watcher", number));
-        let lister = Client::new(&world, 100 + number);
+        let lister = SimClient::new(&world, 100 + number);
         (Self { world, number, scope, style, draw, lister, reached, progress: 0 }, follow)
     }
 
@@ -55,12 +60,12 @@ impl Watcher {
                 Ok(watch) => {
                     let number = self.world.next_watch();
                     let (watcher, scope) = (self.number, self.scope);
-                    self.record(Event::WatchOpened { watch: number, watcher, computer, scope, after });
+                    self.record(TraceEvent::WatchOpened { watch: number, watcher, computer, scope, after });
                     self.progress = after;
                     after = self.follow(watch, number, after).await;
                 }
                 Err(oldest) => {
-                    self.record(Event::WatchRefused { watcher: self.number, computer, after, oldest });
+                    self.record(TraceEvent::WatchRefused { watcher: self.number, computer, after, oldest });
                     after = self.list_again(after).await;
                 }
             }
@@ -72,13 +77,13 @@ impl Watcher {
     }
 
     /// Reads to the end of the watch and returns where to resume.
-    async fn follow(&mut self, mut watch: Watch, number: u32, after: u64) -> u64 {
+    async fn follow(&mut self, mut watch: SimWatch, number: u32, after: u64) -> u64 {
         let mut delivered = after;
         let why = loop {
             match tokio::time::timeout(PROGRESS_INTERVAL, watch.next()).await {
                 Ok(Ok(changes)) => {
                     delivered = changes.last().map_or(delivered, |last| last.revision);
-                    self.record(Event::Delivered { watch: number, changes });
+                    self.record(TraceEvent::Delivered { watch: number, changes });
                 }
                 Ok(Err(why)) => break why,
                 Err(_) => {}
@@ -91,15 +96,15 @@ impl Watcher {
                 }
             }
         };
-        self.record(Event::WatchEnded { watch: number, why });
+        self.record(TraceEvent::WatchEnded { watch: number, why });
         if self.draw.percent(50) { delivered } else { self.progress.max(delivered) }
     }
 
-    fn record_progress(&mut self, watch: &Watch, number: u32) {
+    fn record_progress(&mut self, watch: &SimWatch, number: u32) {
         let revision = watch.progress();
         self.reached.send_replace(revision);
         if revision != self.progress {
-            self.record(Event::Progress { watch: number, revision });
+            self.record(TraceEvent::Progress { watch: number, revision });
             self.progress = revision;
         }
     }
@@ -107,14 +112,14 @@ impl Watcher {
     /// Lists the objects, as a client does when its revision is compacted.
     async fn list_again(&mut self, after: u64) -> u64 {
         let call = self.world.next_call();
-        let action = Action::List(crate::types::RESOURCES[1]);
+        let action = SimRequest::List(crate::types::RESOURCES[1]);
         match self.lister.call(call, &action, Duration::from_secs(8)).await {
-            Response::Listed { at, .. } => at,
+            SimResponse::Listed { at, .. } => at,
             _ => after,
         }
     }
 
-    fn record(&self, event: Event) {
+    fn record(&self, event: TraceEvent) {
         self.world.recorder.record(event);
     }
 }

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::api::Api;
-use crate::client::{Client, World};
-use crate::network::Condition;
-use crate::plan::{Loss, Plan};
-use crate::tally::{TIMES, Tally, WITNESSES};
-use crate::trace::{Event, Timed};
-use crate::types::{Action, Response};
+use crate::api::SimStore;
+use crate::client::{SimClient, SimWorld};
+use crate::network::NetworkFault;
+use crate::plan::{ServerLoss, SimPlan};
+use crate::tally::{SimTally, TIMES, WITNESSES};
+use crate::trace::{TimedEvent, TraceEvent};
+use crate::types::{SimRequest, SimResponse};
 use crate::workload;
 
 /// How long the members may take to join, and the leader to accept a write.
@@ -28,17 +28,19 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE: u64 = 98;
 
 /// Loses a server until the other one leads and has acknowledged a write.
-pub async fn lose_server(world: &World, loss: Loss) {
+pub async fn lose_server(world: &SimWorld, loss: ServerLoss) {
     let (cluster, network) = (&world.cluster, world.cluster.network());
     network.set_rough(false);
     let Ok((lost, partition)) = timeout(READY_MAX, prepare(world, loss)).await else {
-        return world.recorder.record(Event::Overdue("the cluster does not work without a fault".into()));
+        return world
+            .recorder
+            .record(TraceEvent::Overdue("the cluster does not work without a fault".into()));
     };
     let others = (0..cluster.computers().len()).filter(|other| *other != lost);
     // The computer boots again, but nothing reaches it.
     let silence = network.spoil(others.flat_map(|other| cut(lost, other)).collect());
     cluster.computers()[lost].disk().cut(0);
-    world.recorder.record(Event::ServerLost { computer: lost });
+    world.recorder.record(TraceEvent::ServerLost { computer: lost });
     let survivor = 1 - lost;
     let recovered = async {
         let api = write_at(world, survivor).await.0;
@@ -53,7 +55,7 @@ pub async fn lose_server(world: &World, loss: Loss) {
 }
 
 /// Returns the server to lose, and the partition that keeps the other one behind.
-async fn prepare(world: &World, loss: Loss) -> (usize, Option<u64>) {
+async fn prepare(world: &SimWorld, loss: ServerLoss) -> (usize, Option<u64>) {
     let cluster = &world.cluster;
     let leader = loop {
         sleep(LOOK_INTERVAL).await;
@@ -64,13 +66,13 @@ async fn prepare(world: &World, loss: Loss) -> (usize, Option<u64>) {
     };
     let follower = 1 - leader;
     match loss {
-        Loss::Follower => return (follower, None),
-        Loss::Leader => return (leader, None),
-        Loss::LeaderAhead | Loss::LeaderFarAhead => {}
+        ServerLoss::Follower => return (follower, None),
+        ServerLoss::Leader => return (leader, None),
+        ServerLoss::LeaderAhead | ServerLoss::LeaderFarAhead => {}
     }
     let partition = cluster.network().spoil(cut(leader, follower).into());
     let (api, revision) = write_at(world, leader).await;
-    if loss == Loss::LeaderFarAhead {
+    if loss == ServerLoss::LeaderFarAhead {
         let witness = cluster.computers()[cluster.servers().len()].booted().await;
         witness.store().at_least(raft_store::Revision(revision)).await.expect("no fault stops it");
         sleep(LOOK_INTERVAL).await;
@@ -84,33 +86,33 @@ async fn prepare(world: &World, loss: Loss) -> (usize, Option<u64>) {
 }
 
 /// Writes through a server until a write is acknowledged. Returns the store and the revision.
-async fn write_at(world: &World, server: usize) -> (Api, u64) {
-    let (mut client, mut draw) = (Client::new(world, PROBE), world.seed.named("probe", server as u64));
+async fn write_at(world: &SimWorld, server: usize) -> (SimStore, u64) {
+    let (mut client, mut draw) = (SimClient::new(world, PROBE), world.seed.named("probe", server as u64));
     client.go(server);
     loop {
         let (api, call) = (world.cluster.computers()[server].booted().await, world.next_call());
-        let write = Action::Write(workload::plain_write(&mut draw, call));
-        if let Response::Applied { last, .. } = client.call_on(&api, call, &write, ATTEMPT_MAX).await {
+        let write = SimRequest::Write(workload::plain_write(&mut draw, call));
+        if let SimResponse::Applied { last, .. } = client.call_on(&api, call, &write, ATTEMPT_MAX).await {
             return (api, last);
         }
         sleep(LOOK_INTERVAL).await;
     }
 }
 
-fn cut(one: usize, other: usize) -> [Condition; 2] {
-    [(one, other), (other, one)].map(|(from, to)| Condition::Cut { from, to, is_silent: true })
+fn cut(one: usize, other: usize) -> [NetworkFault; 2] {
+    [(one, other), (other, one)].map(|(from, to)| NetworkFault::Cut { from, to, is_silent: true })
 }
 
 /// Counts the elections of a run with a witness.
-pub fn count(trace: &[Timed], plan: &Plan, tally: &mut Tally) {
+pub fn count(trace: &[TimedEvent], plan: &SimPlan, tally: &mut SimTally) {
     let Some(witness) = plan.witness() else { return };
     let mut add = |row| tally.add(WITNESSES, row, TIMES, 1);
     add("runs");
     let (mut newest, mut heir) = (None, None);
     for timed in trace {
         match timed.event {
-            Event::Transfers { from, to } if from == witness => heir = Some(to),
-            Event::Leads { computer, term } => {
+            TraceEvent::Transfers { from, to } if from == witness => heir = Some(to),
+            TraceEvent::Leads { computer, term } => {
                 add(if computer == witness { "began to lead" } else { "a server began to lead" });
                 if heir.take() == Some(computer) && newest == Some((witness, term - 1)) {
                     add("led and handed over");

@@ -1,21 +1,21 @@
 //! The checks that need real nodes and real backups find their bugs.
 
 use clap::ValueEnum as _;
-use suite::bugs::Bug;
+use suite::bugs::ClusterBug;
 use suite::check::broken;
-use suite::plan::{Fault, Plan, in_turn};
-use suite::testbed::local::Kontiki;
+use suite::plan::{ChaosPlan, ClusterFault, in_turn};
+use suite::testbed::local::KontikiProcesses;
 
 #[test]
 fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
-    if let Some(reason) = Kontiki::unfit() {
+    if let Some(reason) = KontikiProcesses::unfit() {
         skipped::report!("bugs on a real cluster ({reason})");
         return;
     }
-    for bug in Bug::value_variants().iter().filter(|bug| bug.breaks().0.needs_hosts()) {
+    for bug in ClusterBug::value_variants().iter().filter(|bug| bug.breaks().0.needs_hosts()) {
         let (workload, promise) = bug.breaks();
         let (workloads, bug) = (vec![workload], Some(*bug));
-        let mut plan = Plan {
+        let mut plan = ChaosPlan {
             seed: 1,
             servers: 3,
             has_witness: false,
@@ -26,10 +26,10 @@ fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
             steps: Vec::new(),
         };
         if plan.judges_outages() {
-            plan.steps = in_turn(&[Fault::HostPowerCut], 1);
+            plan.steps = in_turn(&[ClusterFault::HostPowerCut], 1);
         } else if plan.is_in_turn() {
             // A server can only leave out a fact that another one has.
-            plan.steps = in_turn(&[Fault::FullDisk], 1);
+            plan.steps = in_turn(&[ClusterFault::FullDisk], 1);
         }
         let out = tempfile::tempdir().expect("a temporary directory");
         let (verdicts, summary) = suite::run::run(&plan, None, out.path()).expect("the run has a result");

@@ -7,11 +7,14 @@
 
 use std::sync::Arc;
 
+use controller_runtime::{
+    Action, Cache, Client, LabelSelector, ObjectKey, ObjectMetadata, ObjectView, Reconcile, WatchSource,
+    WorkQueue,
+};
 use json_tree::{Value, json};
-use runtime::{Cache, Client, Key, LabelSelector, Metadata, Next, Queue, Reconcile, Source, View};
 use serde::Deserialize;
 
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 /// The name of the controller, which is also the field manager of the rules.
 const NAME: &str = "clusterrole-aggregation-controller";
@@ -19,7 +22,7 @@ const NAME: &str = "clusterrole-aggregation-controller";
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct ClusterRole {
-    metadata: Metadata,
+    metadata: ObjectMetadata,
     /// Null if there are no rules.
     rules: Option<Vec<Value>>,
     aggregation_rule: Option<AggregationRule>,
@@ -31,8 +34,8 @@ struct AggregationRule {
     cluster_role_selectors: Vec<LabelSelector>,
 }
 
-impl View for ClusterRole {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for ClusterRole {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
@@ -80,29 +83,30 @@ fn applied(name: &str, rules: Vec<Value>) -> Value {
     role
 }
 
-struct Aggregation {
+struct RoleAggregationController {
     client: Client,
     roles: Cache<ClusterRole>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>) {
+pub(crate) fn start(starter: &mut ControllerContext<'_>) {
     // Each of the few roles may aggregate any other, so one key stands for all of them.
-    let queue = Queue::new();
+    let queue = WorkQueue::new();
     let roles = Cache::<ClusterRole>::new();
     let changed = queue.clone();
-    roles.on_change(move |_| changed.add(Key::default()));
-    starter.follow(&roles, Source::all(&resources::CLUSTER_ROLES));
-    let controller = Arc::new(Aggregation { client: starter.client(NAME), roles: roles.clone() });
+    roles.on_change(move |_| changed.add(ObjectKey::default()));
+    starter.follow(&roles, WatchSource::all(&resources::CLUSTER_ROLES));
+    let controller =
+        Arc::new(RoleAggregationController { client: starter.client(NAME), roles: roles.clone() });
     starter.work(controller, queue, 1, vec![roles.synced()]);
 }
 
-impl Reconcile for Aggregation {
+impl Reconcile for RoleAggregationController {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    async fn reconcile(&self, _: &Key) -> Result<Next, kube::Error> {
-        let mut outcome = Ok(Next::Change);
+    async fn reconcile(&self, _: &ObjectKey) -> Result<Action, kube::Error> {
+        let mut outcome = Ok(Action::AwaitChange);
         for (name, rules) in plan(&self.roles.all()) {
             let role = applied(&name, rules);
             // A failure for one role does not prevent the update of the others.

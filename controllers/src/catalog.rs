@@ -4,13 +4,13 @@
 
 use std::borrow::Cow;
 
-use runtime::{Client, Resource, failure};
+use controller_runtime::{Client, ResourceType, failure};
 use serde::Deserialize;
 
 /// A resource of the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServedResource {
-    pub(crate) resource: Resource,
+    pub(crate) resource: ResourceType,
     pub(crate) verbs: Vec<String>,
     /// Whether this is the preferred one of the versions that have the resource. The preferred version of a group may lack it.
     pub(crate) preferred: bool,
@@ -24,19 +24,19 @@ impl ServedResource {
 
 /// All resources of the server without subresources.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Catalog {
+pub(crate) struct ResourceCatalog {
     pub(crate) served: Vec<ServedResource>,
     /// Group versions whose discovery failed, with the reason.
     pub(crate) failed: Vec<(String, String)>,
 }
 
-impl Catalog {
+impl ResourceCatalog {
     /// Reads discovery. A group whose discovery fails is added to `failed` and does not cause an error.
-    pub(crate) async fn read(client: &Client) -> Result<Catalog, kube::Error> {
-        let mut catalog = Catalog::default();
-        let legacy: ResourceList = client.get_path("/api/v1").await?;
+    pub(crate) async fn read(client: &Client) -> Result<ResourceCatalog, kube::Error> {
+        let mut catalog = ResourceCatalog::default();
+        let legacy: ApiResourceList = client.get_path("/api/v1").await?;
         catalog.add("", "v1", 0, legacy);
-        let groups: GroupList = client.get_path("/apis").await?;
+        let groups: ApiGroupList = client.get_path("/apis").await?;
         for group in groups.groups {
             let start = catalog.served.len();
             for version in &group.versions {
@@ -52,7 +52,7 @@ impl Catalog {
     }
 
     /// The resource of a kind in exactly this version.
-    pub(crate) fn find(&self, api_version: &str, kind: &str) -> Option<&Resource> {
+    pub(crate) fn find(&self, api_version: &str, kind: &str) -> Option<&ResourceType> {
         let served = self
             .served
             .iter()
@@ -61,13 +61,13 @@ impl Catalog {
     }
 
     /// Adds the resources of a version. Those of the group begin at `start`, with the preferred version.
-    fn add(&mut self, group: &str, version: &str, start: usize, list: ResourceList) {
+    fn add(&mut self, group: &str, version: &str, start: usize, list: ApiResourceList) {
         for entry in list.resources {
             if entry.name.contains('/') {
                 continue;
             }
             let preferred = !self.served[start..].iter().any(|other| other.resource.plural == entry.name);
-            let resource = Resource {
+            let resource = ResourceType {
                 group: Cow::Owned(group.to_owned()),
                 version: Cow::Owned(version.to_owned()),
                 plural: Cow::Owned(entry.name),
@@ -81,7 +81,7 @@ impl Catalog {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct ResourceList {
+struct ApiResourceList {
     resources: Vec<ResourceEntry>,
 }
 
@@ -96,13 +96,13 @@ struct ResourceEntry {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct GroupList {
-    groups: Vec<Group>,
+struct ApiGroupList {
+    groups: Vec<ApiGroup>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Group {
+struct ApiGroup {
     name: String,
     versions: Vec<GroupVersion>,
 }
@@ -120,13 +120,13 @@ mod tests {
 
     #[test]
     fn a_resource_is_followed_in_the_first_version_that_has_it() {
-        let list = |names: &[&str]| ResourceList {
+        let list = |names: &[&str]| ApiResourceList {
             resources: names
                 .iter()
                 .map(|name| ResourceEntry { name: (*name).to_owned(), ..ResourceEntry::default() })
                 .collect(),
         };
-        let mut catalog = Catalog::default();
+        let mut catalog = ResourceCatalog::default();
         catalog.add("example.com", "v1", 0, list(&["pears", "pears/status"]));
         catalog.add("example.com", "v1beta1", 0, list(&["gates", "pears"]));
         let preferred = catalog.served.iter().filter(|served| served.preferred);

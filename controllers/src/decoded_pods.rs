@@ -1,7 +1,7 @@
 //! The decoded pods of a process. The controllers and the scheduler share them, and a follower keeps them for the time when it leads.
 
+use controller_runtime::{Cache, Client, DecodeCache, WatchSource};
 use futures::future::BoxFuture;
-use runtime::{Cache, Client, Decoded, Source};
 use tokio_util::sync::CancellationToken;
 
 use crate::resources;
@@ -9,7 +9,7 @@ use crate::views::Pod;
 
 /// Decodes each version of a pod once for all clones. They must read from the same cluster.
 #[derive(Debug, Clone, Default)]
-pub struct DecodedPods(Decoded<Pod>);
+pub struct DecodedPods(DecodeCache<Pod>);
 
 impl DecodedPods {
     /// Keeps all pods decoded until cancelled.
@@ -23,6 +23,6 @@ impl DecodedPods {
         client: Client,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        pods.follow_sharing(&self.0, client, Source::all(&resources::PODS), cancel)
+        pods.follow_sharing(&self.0, client, WatchSource::all(&resources::PODS), cancel)
     }
 }

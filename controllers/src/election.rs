@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use controller_runtime::{Client, failure};
 use json_tree::{Value, json};
-use runtime::{Client, failure};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::lease::{self, DURATION_SECONDS, NAMESPACE};
@@ -18,7 +18,7 @@ const RETRY: Duration = Duration::from_secs(2);
 const RENEW_MAX: Duration = Duration::from_secs(10);
 
 /// A candidate for a Lease in kube-system.
-pub struct Election {
+pub struct LeaderElector {
     client: Client,
     name: &'static str,
     identity: String,
@@ -28,7 +28,7 @@ pub struct Election {
     renewed: Instant,
 }
 
-impl Election {
+impl LeaderElector {
     /// `unique` tells the candidates of one host apart.
     pub fn new(client: kube::Client, name: &'static str, unique: &str) -> Self {
         let identity = format!("{}_{unique}", lease::holder());
@@ -88,7 +88,7 @@ impl Election {
     /// Takes or renews the Lease. Returns the holder if it is another one.
     async fn attempt(&mut self) -> Result<Option<String>, kube::Error> {
         let began = Instant::now();
-        let held = |found| lease::renewed(found, &self.identity, runtime::clock::now());
+        let held = |found| lease::renewed(found, &self.identity, controller_runtime::clock::now());
         match self.client.get::<Value>(&LEASES, NAMESPACE, self.name).await {
             Ok(found) => {
                 if self.seen.as_ref().is_none_or(|(spec, _)| *spec != found["spec"]) {

@@ -4,26 +4,26 @@
 
 use std::sync::Arc;
 
-use json_tree::{Value, json};
-use runtime::{
-    Cache, Client, Key, Metadata, Next, OwnerReference, Queue, Reconcile, Recorder, Regarding, Severity,
-    failure,
+use controller_runtime::{
+    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectMetadata, ObjectReference,
+    OwnerReference, Reconcile, WorkQueue, failure,
 };
+use json_tree::{Value, json};
 
-use crate::views::{Binding, Pod, WithTree};
-use crate::{Starter, resources};
+use crate::views::{Pod, StorageBinding, WithTree};
+use crate::{ControllerContext, resources};
 
-type Claim = WithTree<Binding>;
+type CachedClaim = WithTree<StorageBinding>;
 
-struct Claims {
+struct EphemeralVolumeController {
     client: Client,
-    recorder: Recorder,
+    recorder: EventRecorder,
     pods: Cache<Pod>,
-    claims: Cache<Claim>,
+    claims: Cache<CachedClaim>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache<Claim>) {
-    let queue = Queue::new();
+pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, claims: &Cache<CachedClaim>) {
+    let queue = WorkQueue::new();
     let created = queue.clone();
     pods.on_change(move |change| {
         // The volumes of a pod never change.
@@ -39,55 +39,56 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache
         let claim = &change.latest().metadata;
         let owner = claim.controller().filter(|owner| change.new.is_none() && owner.kind == "Pod");
         if let Some(pod) = owner {
-            deleted.add(Key::new(claim.namespace.as_str(), pod.name.as_str()));
+            deleted.add(ObjectKey::new(claim.namespace.as_str(), pod.name.as_str()));
         }
     });
     let client = starter.client("ephemeral-volume-controller");
     let recorder = starter.recorder(&client, "ephemeral_volume");
-    let controller = Claims { client, recorder, pods: pods.clone(), claims: claims.clone() };
+    let controller =
+        EphemeralVolumeController { client, recorder, pods: pods.clone(), claims: claims.clone() };
     starter.work(Arc::new(controller), queue, 1, vec![pods.synced(), claims.synced()]);
 }
 
 /// The name of the claim of an ephemeral volume.
-fn name(pod: &Metadata, volume: &str) -> String {
+fn name(pod: &ObjectMetadata, volume: &str) -> String {
     format!("{}-{volume}", pod.name)
 }
 
 /// An error if a claim has the name of an ephemeral volume's claim, but was not created for this pod.
-pub(crate) fn check_owner(pod: &Metadata, claim: &Metadata) -> Result<(), String> {
+pub(crate) fn check_owner(pod: &ObjectMetadata, claim: &ObjectMetadata) -> Result<(), String> {
     if claim.controller().is_some_and(|owner| owner.uid == pod.uid) {
         return Ok(());
     }
     Err(format!("PVC {} was not created for pod {} (pod is not owner)", claim.key(), pod.key()))
 }
 
-impl Reconcile for Claims {
+impl Reconcile for EphemeralVolumeController {
     fn name(&self) -> &'static str {
         "ephemeral-volume"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(pod) = self.pods.get(key).filter(|pod| !pod.metadata.deleting()) else {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         for volume in &pod.spec.volumes {
             let Some(volume) = volume.ephemeral.map(|_| &volume.name) else { continue };
             if let Err(why) = self.provide(&pod.metadata, volume).await {
-                let regarding = Regarding::new(&resources::PODS, &pod.metadata);
+                let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
                 let text = format!("ephemeral volume {volume}: {why}");
-                self.recorder.event(regarding, Severity::Warning, "FailedBinding", text);
-                return Ok(Next::Retry);
+                self.recorder.event(regarding, EventType::Warning, "FailedBinding", text);
+                return Ok(Action::Retry);
             }
         }
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 }
 
-impl Claims {
+impl EphemeralVolumeController {
     /// Creates the claim of a volume unless it exists.
-    async fn provide(&self, pod: &Metadata, volume: &str) -> Result<(), String> {
+    async fn provide(&self, pod: &ObjectMetadata, volume: &str) -> Result<(), String> {
         let (namespace, name) = (pod.namespace.as_str(), name(pod, volume));
-        if let Some(claim) = self.claims.get(&Key::new(namespace, name.as_str())) {
+        if let Some(claim) = self.claims.get(&ObjectKey::new(namespace, name.as_str())) {
             return check_owner(pod, &claim.metadata);
         }
         // The cache does not contain the templates of claims.
@@ -115,7 +116,7 @@ impl Claims {
 }
 
 /// The claim of a volume. `None` if another pod has the name of the pod now.
-fn claim(tree: &Value, pod: &Metadata, volume: &str) -> Option<Value> {
+fn claim(tree: &Value, pod: &ObjectMetadata, volume: &str) -> Option<Value> {
     if tree["metadata"]["uid"] != pod.uid.as_str() {
         return None;
     }
@@ -145,11 +146,11 @@ mod tests {
 
     #[test]
     fn a_claim_is_made_from_the_template_and_owned_by_its_pod() {
-        let pod = Metadata {
+        let pod = ObjectMetadata {
             name: "web".to_owned(),
             namespace: "a".to_owned(),
             uid: "u".to_owned(),
-            ..Metadata::default()
+            ..ObjectMetadata::default()
         };
         let tree = json!({ "metadata": { "uid": "u" }, "spec": { "volumes": [
             { "name": "other", "emptyDir": {} },
@@ -174,9 +175,9 @@ mod tests {
                 "spec": { "accessModes": ["ReadWriteOnce"] },
             })
         );
-        let made: Binding = json_tree::from_value(made).unwrap();
+        let made: StorageBinding = json_tree::from_value(made).unwrap();
         assert_eq!(check_owner(&pod, &made.metadata), Ok(()));
-        let newer = Metadata { uid: "v".to_owned(), ..pod };
+        let newer = ObjectMetadata { uid: "v".to_owned(), ..pod };
         assert_eq!(claim(&tree, &newer, "data"), None);
         let text = "PVC a/web-data was not created for pod a/web (pod is not owner)";
         assert_eq!(check_owner(&newer, &made.metadata), Err(text.to_owned()));

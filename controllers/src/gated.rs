@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use runtime::{Cache, Object, Resource, Source};
+use controller_runtime::{Cache, ReflectedObject, ResourceType, WatchSource};
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 
-use crate::views::Named;
-use crate::{Starter, resources};
+use crate::views::MetadataOnly;
+use crate::{ControllerContext, resources};
 
 /// The APIServices, which show the served group versions.
 #[derive(Default)]
-pub(crate) struct GatedResources(Cache<Named>);
+pub(crate) struct GatedResources(Cache<MetadataOnly>);
 
 impl GatedResources {
     /// Fills a cache from the moment at which its resource is served.
-    pub(crate) fn follow<T: Object + DeserializeOwned>(
+    pub(crate) fn follow<T: ReflectedObject + DeserializeOwned>(
         &self,
-        starter: &mut Starter<'_>,
+        starter: &mut ControllerContext<'_>,
         cache: &Cache<T>,
-        resource: &Resource,
+        resource: &ResourceType,
     ) {
         let (served, name) = (Arc::new(Notify::new()), format!("{}.{}", resource.version, resource.group));
         let seen = Arc::clone(&served);
@@ -29,7 +29,7 @@ impl GatedResources {
             }
         });
         let cancel = starter.cancel.clone();
-        let follow = cache.follow(starter.reader.clone(), Source::all(resource), cancel.clone());
+        let follow = cache.follow(starter.reader.clone(), WatchSource::all(resource), cancel.clone());
         starter.spawn(Box::pin(async move {
             if cancel.run_until_cancelled(served.notified()).await.is_some() {
                 follow.await;
@@ -38,7 +38,7 @@ impl GatedResources {
     }
 
     /// Starts to watch, after all calls of [`GatedResources::follow`].
-    pub(crate) fn start(self, starter: &mut Starter<'_>) {
-        starter.follow(&self.0, Source::metadata(&resources::API_SERVICES));
+    pub(crate) fn start(self, starter: &mut ControllerContext<'_>) {
+        starter.follow(&self.0, WatchSource::metadata(&resources::API_SERVICES));
     }
 }

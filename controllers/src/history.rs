@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
+use controller_runtime::{
+    Cache, Client, DeleteOptions, Expectations, LabelSelector, ObjectKey, ObjectMetadata, ObjectView,
+    OwnerReference, PatchKind, ResourceType, WorkQueue, failure,
+};
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::{
-    Cache, Client, DeleteOptions, Expectations, Key, LabelSelector, Metadata, OwnerReference, PatchKind,
-    Queue, Resource, View, failure,
-};
 use serde::Deserialize;
 
 use crate::hash::template_hash;
-use crate::ownership::{Claim, Claimer, claim};
+use crate::ownership::{ObjectClaimer, OwnershipDecision, claim};
 use crate::resources;
 use crate::views::pod::{controlled_by, orphans_of};
 
@@ -26,14 +26,14 @@ const PREFIX_MAX: usize = 223;
 /// A ControllerRevision.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Revision {
-    pub(crate) metadata: Metadata,
+pub(crate) struct ControllerRevision {
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) revision: i64,
     pub(crate) data: Value,
 }
 
-impl View for Revision {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for ControllerRevision {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 
@@ -45,7 +45,7 @@ impl View for Revision {
     }
 }
 
-impl Revision {
+impl ControllerRevision {
     /// The pod template of this revision.
     pub(crate) fn template(&self) -> Value {
         let mut template = self.data["spec"]["template"].clone();
@@ -65,7 +65,7 @@ fn data_of(template: &Value) -> Value {
 
 /// What makes the revision with the current template the newest one.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum RevisionAction {
     Nothing,
     /// Give the revision at this index this number.
     Renumber(usize, i64),
@@ -74,17 +74,17 @@ enum Step {
 }
 
 /// `revisions` are in order, the newest last.
-fn step(revisions: &[Arc<Revision>], data: &Value) -> Step {
+fn step(revisions: &[Arc<ControllerRevision>], data: &Value) -> RevisionAction {
     let next = revisions.last().map_or(1, |newest| newest.revision.saturating_add(1));
-    let is_equivalent = |revision: &Arc<Revision>| without_null_times(&revision.data) == *data;
+    let is_equivalent = |revision: &Arc<ControllerRevision>| without_null_times(&revision.data) == *data;
     let exact = revisions.iter().rposition(|revision| revision.data == *data);
     match exact.or_else(|| revisions.iter().rposition(is_equivalent)) {
-        Some(at) if at + 1 == revisions.len() => Step::Nothing,
-        Some(at) => Step::Renumber(at, next),
+        Some(at) if at + 1 == revisions.len() => RevisionAction::Nothing,
+        Some(at) => RevisionAction::Renumber(at, next),
         None if revisions.last().is_some_and(|newest| defaulted(&newest.data) == defaulted(data)) => {
-            Step::Nothing
+            RevisionAction::Nothing
         }
-        None => Step::Create(next),
+        None => RevisionAction::Create(next),
     }
 }
 
@@ -117,10 +117,10 @@ fn without_null_times(value: &Value) -> Value {
 
 /// The oldest revisions that exceed `limit`. Those in use do not count.
 fn expired<'a>(
-    revisions: &'a [Arc<Revision>],
-    in_use: &(dyn Fn(&Revision) -> bool + Sync),
+    revisions: &'a [Arc<ControllerRevision>],
+    in_use: &(dyn Fn(&ControllerRevision) -> bool + Sync),
     limit: usize,
-) -> Vec<&'a Arc<Revision>> {
+) -> Vec<&'a Arc<ControllerRevision>> {
     let mut unused: Vec<_> = revisions.iter().filter(|revision| !in_use(revision)).collect();
     unused.truncate(unused.len().saturating_sub(limit));
     unused
@@ -128,54 +128,54 @@ fn expired<'a>(
 
 /// The revisions of one workload.
 #[derive(Debug)]
-pub(crate) struct Revisions {
+pub(crate) struct WorkloadRevisions {
     /// All revisions in order. The last one has the current template.
-    all: Vec<Arc<Revision>>,
+    all: Vec<Arc<ControllerRevision>>,
     /// How often the name of a revision was taken.
     pub(crate) collisions: i32,
 }
 
-impl Revisions {
+impl WorkloadRevisions {
     /// The revision with the current template.
-    pub(crate) fn newest(&self) -> &Revision {
+    pub(crate) fn newest(&self) -> &ControllerRevision {
         self.all.last().expect("a revision with the current template was added")
     }
 
-    pub(crate) fn named(&self, name: &str) -> Option<&Revision> {
+    pub(crate) fn named(&self, name: &str) -> Option<&ControllerRevision> {
         self.all.iter().map(Arc::as_ref).find(|revision| revision.metadata.name == name)
     }
 
-    pub(crate) fn old(&self) -> impl Iterator<Item = &Revision> {
+    pub(crate) fn old(&self) -> impl Iterator<Item = &ControllerRevision> {
         self.all[..self.all.len() - 1].iter().map(Arc::as_ref)
     }
 }
 
 /// Queues a workload of this kind when one of its revisions is deleted, so that the current one is created again.
-pub(crate) fn queue_on_loss(revisions: &Cache<Revision>, kind: &'static str, queue: Queue) {
+pub(crate) fn queue_on_loss(revisions: &Cache<ControllerRevision>, kind: &'static str, queue: WorkQueue) {
     revisions.on_change(move |change| {
         let metadata = &change.latest().metadata;
         if let Some(owner) = metadata.controller().filter(|owner| change.new.is_none() && owner.kind == kind)
         {
-            queue.add(Key::new(metadata.namespace.clone(), owner.name.clone()));
+            queue.add(ObjectKey::new(metadata.namespace.clone(), owner.name.clone()));
         }
     });
 }
 
 /// The revisions of the workloads of one kind.
-pub(crate) struct History {
+pub(crate) struct ControllerHistory {
     pub(crate) client: Client,
     /// The kind of the workloads.
-    pub(crate) owner: &'static Resource,
+    pub(crate) owner: &'static ResourceType,
     /// The label of a revision that contains its hash.
     pub(crate) hash_label: &'static str,
-    pub(crate) revisions: Cache<Revision>,
+    pub(crate) revisions: Cache<ControllerRevision>,
     /// For each workload, the writes to its revisions.
     pub(crate) written: Expectations,
 }
 
-impl History {
+impl ControllerHistory {
     /// Whether the cache contains all writes to the revisions of a workload.
-    pub(crate) fn fresh(&self, key: &Key, now: Timestamp) -> bool {
+    pub(crate) fn fresh(&self, key: &ObjectKey, now: Timestamp) -> bool {
         self.written.satisfied(key, &self.revisions, now)
     }
 
@@ -184,29 +184,33 @@ impl History {
     pub(crate) async fn of(
         &self,
         workload: &Value,
-        metadata: &Metadata,
+        metadata: &ObjectMetadata,
         selector: &LabelSelector,
         collisions: i32,
-    ) -> Result<Revisions, kube::Error> {
+    ) -> Result<WorkloadRevisions, kube::Error> {
         let mut all = self.claimed(metadata, selector).await?;
         all.sort_by_cached_key(|revision| {
             let metadata = &revision.metadata;
             (revision.revision, metadata.creation_timestamp, metadata.name.clone())
         });
         let data = data_of(&workload["spec"]["template"]);
-        let mut revisions = Revisions { all, collisions };
+        let mut revisions = WorkloadRevisions { all, collisions };
         match step(&revisions.all, &data) {
-            Step::Nothing => {}
-            Step::Renumber(at, number) => {
+            RevisionAction::Nothing => {}
+            RevisionAction::Renumber(at, number) => {
                 let old = revisions.all.remove(at);
                 let path = (metadata.namespace.as_str(), old.metadata.name.as_str(), "");
                 let patch = json!({ "metadata": { "uid": old.metadata.uid }, "revision": number });
                 let kind = &resources::CONTROLLER_REVISIONS;
                 let written = self.client.patch(kind, path, PatchKind::Merge, &patch).await?.metadata;
                 self.wrote(metadata, &written);
-                revisions.all.push(Arc::new(Revision { metadata: written, revision: number, data }));
+                revisions.all.push(Arc::new(ControllerRevision {
+                    metadata: written,
+                    revision: number,
+                    data,
+                }));
             }
-            Step::Create(number) => {
+            RevisionAction::Create(number) => {
                 let created =
                     self.create(workload, metadata, &mut revisions.collisions, (number, data)).await?;
                 revisions.all.push(Arc::new(created));
@@ -218,19 +222,21 @@ impl History {
     /// Deletes the oldest revisions that are not in use until `limit` of them are left.
     pub(crate) async fn truncate(
         &self,
-        owner: &Metadata,
-        revisions: &Revisions,
-        in_use: &(dyn Fn(&Revision) -> bool + Sync),
+        owner: &ObjectMetadata,
+        revisions: &WorkloadRevisions,
+        in_use: &(dyn Fn(&ControllerRevision) -> bool + Sync),
         limit: usize,
     ) -> Result<(), kube::Error> {
         let mut failed = None;
-        for Revision { metadata, .. } in expired(&revisions.all, in_use, limit).into_iter().map(Arc::as_ref) {
+        for ControllerRevision { metadata, .. } in
+            expired(&revisions.all, in_use, limit).into_iter().map(Arc::as_ref)
+        {
             let options = DeleteOptions::of(&metadata.uid);
             let kind = &resources::CONTROLLER_REVISIONS;
             match self.client.delete(kind, &metadata.namespace, &metadata.name, &options).await {
                 Err(error) if !failure::is_not_found(&error) => failed = Some(error),
                 _ => {
-                    let now = runtime::clock::now();
+                    let now = controller_runtime::clock::now();
                     self.written.deleted(&owner.key(), metadata.key(), metadata.uid.clone(), now);
                 }
             }
@@ -240,10 +246,10 @@ impl History {
 
     async fn claimed(
         &self,
-        controller: &Metadata,
+        controller: &ObjectMetadata,
         selector: &LabelSelector,
-    ) -> Result<Vec<Arc<Revision>>, kube::Error> {
-        let claimer = Claimer {
+    ) -> Result<Vec<Arc<ControllerRevision>>, kube::Error> {
+        let claimer = ObjectClaimer {
             client: &self.client,
             owner: self.owner,
             controller,
@@ -254,13 +260,15 @@ impl History {
         let mut owned = Vec::new();
         for revision in candidates {
             let is_ours = match claim(controller, selector, &revision.metadata) {
-                Claim::Foreign => false,
-                Claim::Owned => true,
-                Claim::Release => {
+                OwnershipDecision::Foreign => false,
+                OwnershipDecision::Owned => true,
+                OwnershipDecision::Release => {
                     claimer.release(&revision.metadata).await?;
                     false
                 }
-                Claim::Adopt => claimer.may_adopt().await? && claimer.adopt(&revision.metadata).await?,
+                OwnershipDecision::Adopt => {
+                    claimer.may_adopt().await? && claimer.adopt(&revision.metadata).await?
+                }
             };
             if is_ours {
                 owned.push(revision);
@@ -272,10 +280,10 @@ impl History {
     async fn create(
         &self,
         workload: &Value,
-        owner: &Metadata,
+        owner: &ObjectMetadata,
         collisions: &mut i32,
         (number, data): (i64, Value),
-    ) -> Result<Revision, kube::Error> {
+    ) -> Result<ControllerRevision, kube::Error> {
         let kind = &resources::CONTROLLER_REVISIONS;
         loop {
             let template = &workload["spec"]["template"];
@@ -300,12 +308,12 @@ impl History {
             let error = match self.client.create(kind, (&owner.namespace, "", ""), &revision).await {
                 Ok(created) => {
                     self.wrote(owner, &created.metadata);
-                    return Ok(Revision { metadata: created.metadata, revision: number, data });
+                    return Ok(ControllerRevision { metadata: created.metadata, revision: number, data });
                 }
                 Err(error) if failure::is_already_exists(&error) => error,
                 Err(error) => return Err(error),
             };
-            let taken: Revision = self.client.get(kind, &owner.namespace, &name).await?;
+            let taken: ControllerRevision = self.client.get(kind, &owner.namespace, &name).await?;
             match taken.metadata.controller() {
                 Some(other) if other.uid == owner.uid && taken.data == data => return Ok(taken),
                 // The cache does not show this orphan yet. A revision with another name would replace its pods.
@@ -324,8 +332,8 @@ impl History {
         }
     }
 
-    fn wrote(&self, owner: &Metadata, written: &Metadata) {
-        self.written.wrote(&owner.key(), written.position(), runtime::clock::now());
+    fn wrote(&self, owner: &ObjectMetadata, written: &ObjectMetadata) {
+        self.written.wrote(&owner.key(), written.position(), controller_runtime::clock::now());
     }
 }
 
@@ -333,13 +341,13 @@ impl History {
 mod tests {
     use super::*;
 
-    fn revisions(images: &str) -> Vec<Arc<Revision>> {
+    fn revisions(images: &str) -> Vec<Arc<ControllerRevision>> {
         let revision = |(at, image): (usize, &str)| {
             let number = i64::try_from(at).expect("small") + 1;
-            Arc::new(Revision {
+            Arc::new(ControllerRevision {
                 revision: number,
                 data: data_of(&json!(image_template(image))),
-                ..Revision::default()
+                ..ControllerRevision::default()
             })
         };
         images.split_whitespace().enumerate().map(revision).collect()
@@ -351,13 +359,13 @@ mod tests {
 
     #[test]
     fn going_back_reuses_the_revision_under_a_new_number() {
-        let check = |images: &str, wanted: &str, step_wanted: Step| {
+        let check = |images: &str, wanted: &str, step_wanted: RevisionAction| {
             assert_eq!(step(&revisions(images), &data_of(&image_template(wanted))), step_wanted);
         };
-        check("", "a", Step::Create(1));
-        check("a", "a", Step::Nothing);
-        check("a b", "c", Step::Create(3));
-        check("a b c", "b", Step::Renumber(1, 4));
+        check("", "a", RevisionAction::Create(1));
+        check("a", "a", RevisionAction::Nothing);
+        check("a b", "c", RevisionAction::Create(3));
+        check("a b c", "b", RevisionAction::Renumber(1, 4));
     }
 
     #[test]
@@ -371,7 +379,7 @@ mod tests {
     fn the_oldest_unused_revisions_expire() {
         let all = revisions("a b c d e");
         let check = |limit, wanted: &[i64]| {
-            let in_use = |revision: &Revision| revision.revision == 1 || revision.revision == 5;
+            let in_use = |revision: &ControllerRevision| revision.revision == 1 || revision.revision == 5;
             let found: Vec<i64> =
                 expired(&all, &in_use, limit).iter().map(|revision| revision.revision).collect();
             assert_eq!(found, wanted, "limit {limit}");
@@ -389,18 +397,19 @@ mod tests {
             json!({ "metadata": metadata, "spec": { "volumes": [volume] } })
         };
         let data = data_of(&template(json!({ "creationTimestamp": null })));
-        let mut all = vec![Arc::new(Revision { revision: 1, data, ..Revision::default() })];
-        assert_eq!(step(&all, &data_of(&template(json!({})))), Step::Nothing);
-        all.push(Arc::new(Revision { revision: 2, ..Revision::default() }));
-        assert_eq!(step(&all, &data_of(&template(json!({})))), Step::Renumber(0, 3));
+        let mut all =
+            vec![Arc::new(ControllerRevision { revision: 1, data, ..ControllerRevision::default() })];
+        assert_eq!(step(&all, &data_of(&template(json!({})))), RevisionAction::Nothing);
+        all.push(Arc::new(ControllerRevision { revision: 2, ..ControllerRevision::default() }));
+        assert_eq!(step(&all, &data_of(&template(json!({})))), RevisionAction::Renumber(0, 3));
     }
 
     #[test]
     fn a_new_default_is_no_new_revision() {
         let mut template = image_template("a:1");
         template["spec"]["dnsPolicy"] = "ClusterFirst".into();
-        assert_eq!(step(&revisions("b a:1"), &data_of(&template)), Step::Nothing);
+        assert_eq!(step(&revisions("b a:1"), &data_of(&template)), RevisionAction::Nothing);
         template["spec"]["dnsPolicy"] = "Default".into();
-        assert_eq!(step(&revisions("b a:1"), &data_of(&template)), Step::Create(3));
+        assert_eq!(step(&revisions("b a:1"), &data_of(&template)), RevisionAction::Create(3));
     }
 }

@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
+use controller_runtime::{Client, failure};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use kinds::coordination::until_renewal;
-use runtime::{Client, failure};
 use tokio_util::sync::CancellationToken;
 use values::time;
 
 use crate::resources;
-use crate::uptime::Uptime;
+use crate::uptime::ClusterUptime;
 
 pub(crate) const NAMESPACE: &str = "kube-system";
 /// The annotation with the term of the leader that has written the lease.
@@ -39,18 +39,18 @@ pub(crate) fn keep(
     client: Client,
     name: &'static str,
     term: Option<u64>,
-    uptime: Option<Uptime>,
+    uptime: Option<ClusterUptime>,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let start = move |attempt| renew_all(client.clone(), name, term, uptime.clone(), attempt);
-    runtime::panics::restarting("lease", cancel, start).map(drop).boxed()
+    controller_runtime::panics::restarting("lease", cancel, start).map(drop).boxed()
 }
 
 async fn renew_all(
     client: Client,
     name: &'static str,
     term: Option<u64>,
-    uptime: Option<Uptime>,
+    uptime: Option<ClusterUptime>,
     cancel: CancellationToken,
 ) {
     let holder = holder();
@@ -59,12 +59,12 @@ async fn renew_all(
         let renewed = renew(&client, name, &holder, term, last.take()).await;
         // A policy that forbids this lease must not stop all timers.
         if renewed.as_ref().err().is_none_or(failure::is_refusal) {
-            uptime.iter().for_each(Uptime::confirm);
+            uptime.iter().for_each(ClusterUptime::confirm);
         }
         let pause = match renewed {
             Ok(lease) => {
                 last = Some(lease);
-                until_renewal(runtime::clock::now(), RENEW_EVERY)
+                until_renewal(controller_runtime::clock::now(), RENEW_EVERY)
             }
             Err(error) => {
                 tracing::debug!(%error, name, "failed to renew lease");
@@ -93,7 +93,7 @@ async fn renew(
         if let Some(term) = term {
             lease["metadata"]["annotations"][TERM] = term.to_string().into();
         }
-        renewed(lease, holder, runtime::clock::now())
+        renewed(lease, holder, controller_runtime::clock::now())
     };
     match found {
         Ok(lease) => {

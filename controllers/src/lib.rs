@@ -4,7 +4,7 @@
 //! plans and executes the actions with preconditions. This crate does not depend on the server or the store.
 //! It uses the `kube` clients that the caller provides, and works with any API server. In a server, the
 //! caller runs it only on the leader, and the transport rejects the writes of a former leader. A separate process
-//! holds an [`Election`] first.
+//! holds an [`LeaderElector`] first.
 //!
 //! Upstream: `cmd/kube-controller-manager/app`.
 
@@ -56,20 +56,20 @@ mod workloads;
 #[cfg(test)]
 mod tests;
 
-pub use certificates::{Certificates, RequestFacts};
+pub use certificates::{CsrAuthority, CsrContents};
 pub use decoded_pods::DecodedPods;
-pub use election::Election;
-pub use metrics::Metrics;
-pub use settings::Settings;
-pub use tokens::Tokens;
+pub use election::LeaderElector;
+pub use metrics::ControllerMetrics;
+pub use settings::ControllerSettings;
+pub use tokens::TokenGenerator;
 pub use volumes::local_storage_class;
 
 use std::sync::Arc;
 
+use controller_runtime::events::EventApi;
+use controller_runtime::{Cache, Client, EventRecorder, ReflectedObject, WatchSource, WorkQueue};
 use futures::future::BoxFuture;
-use kinds::gates::Behavior;
-use runtime::events::Style;
-use runtime::{Cache, Client, Object, Queue, Recorder, Source};
+use kinds::gates::GatedBehavior;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -79,7 +79,7 @@ pub const READER: &str = "system:kube-controller-manager";
 
 /// A controller that can be switched on or off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Controller {
+pub enum ControllerName {
     /// Deletes the contents of terminating namespaces.
     Namespace,
     /// Creates the service account `default` in each namespace.
@@ -144,40 +144,40 @@ pub enum Controller {
     StorageVersionMigrator,
 }
 
-impl Controller {
+impl ControllerName {
     /// All controllers.
-    pub const ALL: [Controller; 31] = [
-        Controller::Namespace,
-        Controller::ServiceAccount,
-        Controller::ServiceAccountToken,
-        Controller::RootCa,
-        Controller::ClusterRoleAggregation,
-        Controller::GarbageCollector,
-        Controller::Deployment,
-        Controller::ReplicaSet,
-        Controller::ReplicationController,
-        Controller::StatefulSet,
-        Controller::DaemonSet,
-        Controller::Job,
-        Controller::CronJob,
-        Controller::Disruption,
-        Controller::Endpoints,
-        Controller::NodeLifecycle,
-        Controller::NodeIpam,
-        Controller::PodGc,
-        Controller::ServiceCidr,
-        Controller::Certificates,
-        Controller::ResourceQuota,
-        Controller::StorageProtection,
-        Controller::VolumeBinder,
-        Controller::EphemeralVolume,
-        Controller::AttachDetach,
-        Controller::ResourceClaim,
-        Controller::HorizontalPodAutoscaler,
-        Controller::BootstrapSigner,
-        Controller::TokenCleaner,
-        Controller::PodGroupProtection,
-        Controller::StorageVersionMigrator,
+    pub const ALL: [ControllerName; 31] = [
+        ControllerName::Namespace,
+        ControllerName::ServiceAccount,
+        ControllerName::ServiceAccountToken,
+        ControllerName::RootCa,
+        ControllerName::ClusterRoleAggregation,
+        ControllerName::GarbageCollector,
+        ControllerName::Deployment,
+        ControllerName::ReplicaSet,
+        ControllerName::ReplicationController,
+        ControllerName::StatefulSet,
+        ControllerName::DaemonSet,
+        ControllerName::Job,
+        ControllerName::CronJob,
+        ControllerName::Disruption,
+        ControllerName::Endpoints,
+        ControllerName::NodeLifecycle,
+        ControllerName::NodeIpam,
+        ControllerName::PodGc,
+        ControllerName::ServiceCidr,
+        ControllerName::Certificates,
+        ControllerName::ResourceQuota,
+        ControllerName::StorageProtection,
+        ControllerName::VolumeBinder,
+        ControllerName::EphemeralVolume,
+        ControllerName::AttachDetach,
+        ControllerName::ResourceClaim,
+        ControllerName::HorizontalPodAutoscaler,
+        ControllerName::BootstrapSigner,
+        ControllerName::TokenCleaner,
+        ControllerName::PodGroupProtection,
+        ControllerName::StorageVersionMigrator,
     ];
 }
 
@@ -186,25 +186,25 @@ pub const NODE_GRACE: jiff::SignedDuration = jiff::SignedDuration::from_secs(40)
 
 /// Settings of the controllers.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct ControllerOptions {
     /// The CA certificates with which pods verify the API server, as PEM.
     pub root_ca_pem: String,
     /// The addresses of pods, as one CIDR for each IP family.
     pub cluster_cidrs: Vec<String>,
     /// The certificate authority. Without it, the controller for certificates does not run.
-    pub certificates: Option<Arc<dyn Certificates>>,
+    pub certificates: Option<Arc<dyn CsrAuthority>>,
     /// The signer of service account tokens. Without it, the controller for these tokens does not run.
-    pub tokens: Option<Arc<dyn Tokens>>,
+    pub tokens: Option<Arc<dyn TokenGenerator>>,
     /// The controllers to run.
-    pub controllers: Vec<Controller>,
+    pub controllers: Vec<ControllerName>,
     /// Time without a report after which a node is not ready.
     pub node_grace: jiff::SignedDuration,
     /// Limits and rates.
-    pub settings: Settings,
+    pub settings: ControllerSettings,
     /// The feature gates of the cluster. The caller starts the controllers again when they change.
-    pub gates: kinds::Gates,
+    pub gates: kinds::FeatureGates,
     /// Where the controllers count their work.
-    pub metrics: Metrics,
+    pub metrics: ControllerMetrics,
     /// The term of the leader on which the controllers run. Their Lease shows it.
     pub term: Option<u64>,
     /// Whether the caller holds the Lease after an election. Otherwise the controllers renew it.
@@ -215,19 +215,19 @@ pub struct Options {
     pub pods: DecodedPods,
 }
 
-impl Options {
+impl ControllerOptions {
     /// Settings for all controllers with the default pod addresses.
-    pub fn new(root_ca_pem: String) -> Options {
-        Options {
+    pub fn new(root_ca_pem: String) -> ControllerOptions {
+        ControllerOptions {
             root_ca_pem,
             cluster_cidrs: vec!["10.244.0.0/16".to_owned()],
             certificates: None,
             tokens: None,
-            controllers: Controller::ALL.to_vec(),
+            controllers: ControllerName::ALL.to_vec(),
             node_grace: NODE_GRACE,
-            settings: Settings::default(),
-            gates: kinds::Gates::default(),
-            metrics: Metrics::default(),
+            settings: ControllerSettings::default(),
+            gates: kinds::FeatureGates::default(),
+            metrics: ControllerMetrics::default(),
             term: None,
             is_elected: false,
             registered_until: 0,
@@ -246,7 +246,7 @@ impl Options {
 /// Must be called inside a tokio runtime: the tasks start at the call.
 pub fn run(
     client_for: impl Fn(&str) -> kube::Client,
-    options: Options,
+    options: ControllerOptions,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let ended = wait(start(&client_for, &options, cancel));
@@ -269,10 +269,10 @@ fn wait(mut tasks: JoinSet<()>) -> BoxFuture<'static, ()> {
 
 fn start(
     client_for: &dyn Fn(&str) -> kube::Client,
-    options: &Options,
+    options: &ControllerOptions,
     cancel: CancellationToken,
 ) -> JoinSet<()> {
-    let mut starter = Starter {
+    let mut starter = ControllerContext {
         reader: Client::new(client_for(READER)),
         client_for: Box::new(|name: &str| {
             Client::new(client_for(&format!("system:serviceaccount:kube-system:{name}")))
@@ -281,64 +281,64 @@ fn start(
         tasks: JoinSet::new(),
         metrics: options.metrics.clone(),
         settings: options.settings,
-        uptime: uptime::Uptime::new(),
+        uptime: uptime::ClusterUptime::new(),
     };
     starter.metrics.clear();
     let wanted = |controller| options.controllers.contains(&controller);
     let namespaces = Cache::<views::Namespace>::new();
-    let emptied = namespace::start(&mut starter, &namespaces, wanted(Controller::Namespace));
+    let emptied = namespace::start(&mut starter, &namespaces, wanted(ControllerName::Namespace));
     start_accounts(&mut starter, options, &namespaces, &wanted);
-    if wanted(Controller::ClusterRoleAggregation) {
+    if wanted(ControllerName::ClusterRoleAggregation) {
         aggregation::start(&mut starter);
     }
-    let parts = bootstrap::EnabledControllers {
-        signer: wanted(Controller::BootstrapSigner),
-        cleaner: wanted(Controller::TokenCleaner),
+    let parts = bootstrap::BootstrapControllers {
+        signer: wanted(ControllerName::BootstrapSigner),
+        cleaner: wanted(ControllerName::TokenCleaner),
     };
     bootstrap::start(&mut starter, parts);
     let pods = Cache::<views::Pod>::new();
-    let freed = if wanted(Controller::ResourceQuota) {
+    let freed = if wanted(ControllerName::ResourceQuota) {
         quota::start(&mut starter, &pods)
     } else {
-        quota::UsageListener::default()
+        quota::QuotaUsageListener::default()
     };
-    if wanted(Controller::GarbageCollector) {
+    if wanted(ControllerName::GarbageCollector) {
         garbage::start(&mut starter, emptied, freed);
     }
     let nodes = Cache::<views::Node>::new();
-    let storage = protection::Storage::default();
+    let storage = protection::StorageCaches::default();
     workloads::start(
         &mut starter,
-        &workloads::Caches { pods: &pods, nodes: &nodes, claims: &storage.claims },
+        &workloads::WorkloadCaches { pods: &pods, nodes: &nodes, claims: &storage.claims },
         &wanted,
     );
-    if wanted(Controller::Endpoints) {
+    if wanted(ControllerName::Endpoints) {
         endpoints::start(&mut starter, &pods, &nodes);
     }
     start_nodes(&mut starter, options, (&pods, &nodes), &wanted);
-    if wanted(Controller::ServiceCidr) {
+    if wanted(ControllerName::ServiceCidr) {
         service_cidr::start(&mut starter);
     }
-    if let Some(authority) = options.certificates.clone().filter(|_| wanted(Controller::Certificates)) {
+    if let Some(authority) = options.certificates.clone().filter(|_| wanted(ControllerName::Certificates)) {
         certificates::start(&mut starter, authority);
     }
-    if wanted(Controller::StorageProtection) && options.gates.enables(Behavior::ReportUnusedClaims) {
+    if wanted(ControllerName::StorageProtection) && options.gates.enables(GatedBehavior::ReportUnusedClaims) {
         protection::unused::start(&mut starter, &storage.claims, &pods);
     }
     start_storage(&mut starter, &storage, (&pods, &nodes), &wanted);
-    if wanted(Controller::HorizontalPodAutoscaler) {
+    if wanted(ControllerName::HorizontalPodAutoscaler) {
         autoscaler::start(&mut starter);
     }
     start_gated(&mut starter, options, &pods, &wanted);
     start_uptime(&mut starter, options);
-    starter.follow(&nodes, Source::all(&resources::NODES));
+    starter.follow(&nodes, WatchSource::all(&resources::NODES));
     starter.spawn(options.pods.follow(&pods, starter.reader.clone(), starter.cancel.clone()));
-    starter.follow(&namespaces, Source::all(&resources::NAMESPACES));
+    starter.follow(&namespaces, WatchSource::all(&resources::NAMESPACES));
     starter.tasks
 }
 
 /// The renewals of the Lease show that the server works.
-fn start_uptime(starter: &mut Starter<'_>, options: &Options) {
+fn start_uptime(starter: &mut ControllerContext<'_>, options: &ControllerOptions) {
     let (client, cancel, uptime) = (starter.reader.clone(), starter.cancel.clone(), starter.uptime.clone());
     if options.is_elected {
         starter.spawn(Box::pin(async move {
@@ -350,132 +350,138 @@ fn start_uptime(starter: &mut Starter<'_>, options: &Options) {
 }
 
 fn start_accounts(
-    starter: &mut Starter<'_>,
-    options: &Options,
+    starter: &mut ControllerContext<'_>,
+    options: &ControllerOptions,
     namespaces: &Cache<views::Namespace>,
-    wanted: &dyn Fn(Controller) -> bool,
+    wanted: &dyn Fn(ControllerName) -> bool,
 ) {
-    if wanted(Controller::ServiceAccount) {
+    if wanted(ControllerName::ServiceAccount) {
         serviceaccount::start(starter, namespaces);
     }
-    if let Some(signer) = options.tokens.clone().filter(|_| wanted(Controller::ServiceAccountToken)) {
+    if let Some(signer) = options.tokens.clone().filter(|_| wanted(ControllerName::ServiceAccountToken)) {
         tokens::start(starter, signer, options.root_ca_pem.clone());
     }
-    if wanted(Controller::RootCa) {
+    if wanted(ControllerName::RootCa) {
         rootca::start(starter, namespaces, options.root_ca_pem.clone());
     }
 }
 
 fn start_gated(
-    starter: &mut Starter<'_>,
-    options: &Options,
+    starter: &mut ControllerContext<'_>,
+    options: &ControllerOptions,
     pods: &Cache<views::Pod>,
-    wanted: &dyn Fn(Controller) -> bool,
+    wanted: &dyn Fn(ControllerName) -> bool,
 ) {
     let gated = gated::GatedResources::default();
-    if wanted(Controller::PodGroupProtection) {
+    if wanted(ControllerName::PodGroupProtection) {
         protection::start_groups(starter, &gated, pods);
     }
-    if wanted(Controller::StorageVersionMigrator) {
+    if wanted(ControllerName::StorageVersionMigrator) {
         migration::start(starter, &gated);
     }
-    if wanted(Controller::ResourceClaim) {
+    if wanted(ControllerName::ResourceClaim) {
         claims::start(starter, &gated, pods);
     }
-    if wanted(Controller::Certificates) {
+    if wanted(ControllerName::Certificates) {
         certificates::pods::start(starter, &gated);
     }
-    if wanted(Controller::RootCa) {
+    if wanted(ControllerName::RootCa) {
         certificates::bundle::start(starter, &gated, options.root_ca_pem.clone());
     }
     gated.start(starter);
 }
 
 fn start_nodes(
-    starter: &mut Starter<'_>,
-    options: &Options,
+    starter: &mut ControllerContext<'_>,
+    options: &ControllerOptions,
     (pods, nodes): (&Cache<views::Pod>, &Cache<views::Node>),
-    wanted: &dyn Fn(Controller) -> bool,
+    wanted: &dyn Fn(ControllerName) -> bool,
 ) {
-    let has_lifecycle = wanted(Controller::NodeLifecycle);
-    let ipam = wanted(Controller::NodeIpam)
+    let has_lifecycle = wanted(ControllerName::NodeLifecycle);
+    let ipam = wanted(ControllerName::NodeIpam)
         .then(|| node::start_ipam(starter, (pods, nodes), &options.cluster_cidrs, has_lifecycle));
     if has_lifecycle {
         node::start_lifecycle(starter, (pods, nodes), options, ipam);
     }
-    if wanted(Controller::PodGc) {
+    if wanted(ControllerName::PodGc) {
         node::start_pod_gc(starter, pods, nodes);
     }
 }
 
 fn start_storage(
-    starter: &mut Starter<'_>,
-    storage: &protection::Storage,
+    starter: &mut ControllerContext<'_>,
+    storage: &protection::StorageCaches,
     (pods, nodes): (&Cache<views::Pod>, &Cache<views::Node>),
-    wanted: &dyn Fn(Controller) -> bool,
+    wanted: &dyn Fn(ControllerName) -> bool,
 ) {
-    if wanted(Controller::StorageProtection) {
+    if wanted(ControllerName::StorageProtection) {
         protection::start(starter, storage, pods);
     }
-    if wanted(Controller::VolumeBinder) {
+    if wanted(ControllerName::VolumeBinder) {
         volumes::start(starter, storage, pods);
     }
-    if wanted(Controller::EphemeralVolume) {
+    if wanted(ControllerName::EphemeralVolume) {
         ephemeral::start(starter, pods, &storage.claims);
     }
-    if wanted(Controller::AttachDetach) {
+    if wanted(ControllerName::AttachDetach) {
         attachments::start(starter, storage, pods, nodes);
     }
-    let needs_volumes = wanted(Controller::AttachDetach)
-        || wanted(Controller::StorageProtection)
-        || wanted(Controller::VolumeBinder);
-    if needs_volumes || wanted(Controller::StatefulSet) || wanted(Controller::EphemeralVolume) {
-        starter.follow(&storage.claims, Source::all(&resources::CLAIMS));
+    let needs_volumes = wanted(ControllerName::AttachDetach)
+        || wanted(ControllerName::StorageProtection)
+        || wanted(ControllerName::VolumeBinder);
+    if needs_volumes || wanted(ControllerName::StatefulSet) || wanted(ControllerName::EphemeralVolume) {
+        starter.follow(&storage.claims, WatchSource::all(&resources::CLAIMS));
     }
     if needs_volumes {
-        starter.follow(&storage.volumes, Source::all(&resources::VOLUMES));
+        starter.follow(&storage.volumes, WatchSource::all(&resources::VOLUMES));
     }
 }
 
 /// Starts the tasks of controllers, and gives them what they share.
-struct Starter<'a> {
+struct ControllerContext<'a> {
     /// The client of the reflectors.
     reader: Client,
     client_for: Box<dyn Fn(&str) -> Client + 'a>,
     cancel: CancellationToken,
     tasks: JoinSet<()>,
-    metrics: Metrics,
-    settings: Settings,
-    uptime: uptime::Uptime,
+    metrics: ControllerMetrics,
+    settings: ControllerSettings,
+    uptime: uptime::ClusterUptime,
 }
 
-impl Starter<'_> {
+impl ControllerContext<'_> {
     /// A client with the identity of a controller.
     fn client(&self, controller: &str) -> Client {
         (self.client_for)(controller)
     }
 
     /// A recorder of core/v1 events.
-    fn recorder(&self, client: &Client, component: &str) -> Recorder {
-        Recorder::start(client.clone(), component, Style::Count, self.cancel.clone())
+    fn recorder(&self, client: &Client, component: &str) -> EventRecorder {
+        EventRecorder::start(client.clone(), component, EventApi::Count, self.cancel.clone())
     }
 
     /// Starts to fill a cache. Its listeners must have been added before.
-    fn follow<T: Object + DeserializeOwned>(&mut self, cache: &Cache<T>, source: Source) {
+    fn follow<T: ReflectedObject + DeserializeOwned>(&mut self, cache: &Cache<T>, source: WatchSource) {
         self.spawn(cache.follow(self.reader.clone(), source, self.cancel.clone()));
     }
 
     /// Starts the workers of a controller as soon as the futures in `ready` are done, which wait for its
     /// caches.
-    fn work<R: runtime::Reconcile>(
+    fn work<R: controller_runtime::Reconcile>(
         &mut self,
         controller: Arc<R>,
-        queue: Queue,
+        queue: WorkQueue,
         workers: usize,
         ready: Vec<BoxFuture<'static, ()>>,
     ) {
         self.metrics.add(controller.name(), &queue);
-        self.spawn(runtime::shell::run(controller, queue, workers, ready, self.cancel.clone()));
+        self.spawn(controller_runtime::controller::run(
+            controller,
+            queue,
+            workers,
+            ready,
+            self.cancel.clone(),
+        ));
     }
 
     /// Starts a task. The future is boxed, so that the code of a task is compiled once.

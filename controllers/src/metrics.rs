@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use runtime::Queue;
-use runtime::queue::Counts;
-use values::metrics::{Histogram, MILLISECONDS, Text};
+use controller_runtime::WorkQueue;
+use controller_runtime::queue::WorkQueueMetrics;
+use values::metrics::{Histogram, MILLISECONDS, MetricsPage};
 
-use self::families::Families;
-pub(crate) use self::families::{Family, Samples};
+use self::families::MetricFamilies;
+pub(crate) use self::families::{GaugeSamples, MetricDescriptor};
 
 /// Upper bounds for the time from the creation of a pod to its binding, in seconds.
 const POD_SECONDS: [f64; 20] = [
@@ -25,17 +25,17 @@ const ATTEMPTS_MAX: usize = 15;
 
 /// The metrics of the controllers and the scheduler of one process. They outlive a term of leadership. Clones share them.
 #[derive(Clone, Default)]
-pub struct Metrics(Arc<Inner>);
+pub struct ControllerMetrics(Arc<ControllerMetricsInner>);
 
 #[derive(Default)]
-struct Inner {
+struct ControllerMetricsInner {
     /// The work queues of the running controllers by upstream's names.
-    queues: Mutex<Vec<(&'static str, Queue)>>,
-    families: Families,
-    scheduling: Scheduling,
+    queues: Mutex<Vec<(&'static str, WorkQueue)>>,
+    families: MetricFamilies,
+    scheduling: SchedulerMetrics,
 }
 
-impl std::fmt::Debug for Metrics {
+impl std::fmt::Debug for ControllerMetrics {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Metrics").finish_non_exhaustive()
     }
@@ -43,7 +43,7 @@ impl std::fmt::Debug for Metrics {
 
 /// The result of an attempt to schedule a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Attempt {
+pub(crate) enum AttemptResult {
     Scheduled,
     Unschedulable,
     Error,
@@ -53,13 +53,13 @@ const RESULTS: [&str; 3] = ["scheduled", "unschedulable", "error"];
 
 /// Pods without a node by the reason for which they wait.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Waiting {
+pub(crate) struct PendingPodCounts {
     pub(crate) active: u64,
     pub(crate) backoff: u64,
     pub(crate) unschedulable: u64,
 }
 
-pub(crate) struct Scheduling {
+pub(crate) struct SchedulerMetrics {
     algorithm: Histogram,
     /// Duration of the attempts, by their result.
     attempts: [Histogram; RESULTS.len()],
@@ -68,7 +68,7 @@ pub(crate) struct Scheduling {
     waiting: [AtomicU64; 3],
 }
 
-impl Default for Scheduling {
+impl Default for SchedulerMetrics {
     fn default() -> Self {
         Self {
             algorithm: Histogram::new(&MILLISECONDS),
@@ -79,12 +79,12 @@ impl Default for Scheduling {
     }
 }
 
-impl Scheduling {
+impl SchedulerMetrics {
     pub(crate) fn decided(&self, took: Duration) {
         self.algorithm.observe(took);
     }
 
-    pub(crate) fn ended(&self, result: Attempt, took: Duration) {
+    pub(crate) fn ended(&self, result: AttemptResult, took: Duration) {
         self.attempts[result as usize].observe(took);
     }
 
@@ -94,44 +94,54 @@ impl Scheduling {
         self.pods[attempts - 1].observe(took);
     }
 
-    pub(crate) fn set_waiting(&self, waiting: Waiting) {
-        let Waiting { active, backoff, unschedulable } = waiting;
+    pub(crate) fn set_waiting(&self, waiting: PendingPodCounts) {
+        let PendingPodCounts { active, backoff, unschedulable } = waiting;
         for (gauge, value) in self.waiting.iter().zip([active, backoff, unschedulable]) {
             gauge.store(value, Ordering::Relaxed);
         }
     }
 }
 
-impl Metrics {
-    pub(crate) fn scheduling(&self) -> &Scheduling {
+impl ControllerMetrics {
+    pub(crate) fn scheduling(&self) -> &SchedulerMetrics {
         &self.0.scheduling
     }
 
     /// Adds to a counter. Adding zero makes a series appear.
-    pub(crate) fn count(&self, family: &Family, labels: &[&str], number: usize) {
+    pub(crate) fn count(&self, family: &MetricDescriptor, labels: &[&str], number: usize) {
         self.0.families.record(family, &[], labels, real(number));
     }
 
     /// Adds a value to a histogram with these upper bounds.
-    pub(crate) fn observe(&self, family: &Family, bounds: &'static [f64], labels: &[&str], value: f64) {
+    pub(crate) fn observe(
+        &self,
+        family: &MetricDescriptor,
+        bounds: &'static [f64],
+        labels: &[&str],
+        value: f64,
+    ) {
         self.0.families.record(family, bounds, labels, value);
     }
 
     /// Adds a gauge until the end of the term. Each scrape calls `read`.
-    pub(crate) fn gauge(&self, family: &'static Family, read: impl Fn() -> Samples + Send + Sync + 'static) {
+    pub(crate) fn gauge(
+        &self,
+        family: &'static MetricDescriptor,
+        read: impl Fn() -> GaugeSamples + Send + Sync + 'static,
+    ) {
         self.0.families.add_gauge((family, Arc::new(read)));
     }
 
     /// The page of the controllers.
     #[cfg(test)]
     pub(crate) fn page(&self) -> String {
-        let mut out = Text::default();
+        let mut out = MetricsPage::default();
         self.write_controllers(&mut out);
         out.into_string()
     }
 
     /// Adds the queue of a controller that starts.
-    pub(crate) fn add(&self, controller: &'static str, queue: &Queue) {
+    pub(crate) fn add(&self, controller: &'static str, queue: &WorkQueue) {
         self.queues().push((upstream_name(controller), queue.clone()));
     }
 
@@ -146,12 +156,12 @@ impl Metrics {
         self.0.families.clear_gauges();
     }
 
-    fn queues(&self) -> std::sync::MutexGuard<'_, Vec<(&'static str, Queue)>> {
+    fn queues(&self) -> std::sync::MutexGuard<'_, Vec<(&'static str, WorkQueue)>> {
         self.0.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes the metrics of the controllers: their own, and those of their work queues.
-    pub fn write_controllers(&self, out: &mut Text) {
+    pub fn write_controllers(&self, out: &mut MetricsPage) {
         self.0.families.write(out);
         let visited = "kontiki_cache_visited_objects_total";
         out.family(
@@ -159,15 +169,16 @@ impl Metrics {
             "counter",
             "Number of objects that searches in the caches of this process have looked at.",
         );
-        out.sample(visited, "", runtime::cache::visited());
+        out.sample(visited, "", controller_runtime::cache::visited());
         let queues = self.queues();
-        let counts: Vec<(String, Counts<'_>)> =
+        let counts: Vec<(String, WorkQueueMetrics<'_>)> =
             queues.iter().map(|(name, queue)| (format!("name=\"{name}\""), queue.counts())).collect();
-        let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&Counts<'_>) -> f64| {
-            let name = format!("workqueue_{name}");
-            out.family(&name, kind, help);
-            counts.iter().for_each(|(labels, counts)| out.sample(&name, labels, value(counts)));
-        };
+        let mut family =
+            |name: &str, kind: &str, help: &str, value: &dyn Fn(&WorkQueueMetrics<'_>) -> f64| {
+                let name = format!("workqueue_{name}");
+                out.family(&name, kind, help);
+                counts.iter().for_each(|(labels, counts)| out.sample(&name, labels, value(counts)));
+            };
         family("adds_total", "counter", "Number of keys added to the work queue.", &|queue| {
             whole(queue.adds)
         });
@@ -195,7 +206,7 @@ impl Metrics {
     }
 
     /// Writes the metrics of the scheduler.
-    pub fn write_scheduler(&self, out: &mut Text) {
+    pub fn write_scheduler(&self, out: &mut MetricsPage) {
         let scheduling = self.scheduling();
         let name = "scheduler_scheduling_algorithm_duration_seconds";
         out.family(name, "histogram", "Time to select a node for a pod.");
@@ -263,13 +274,13 @@ mod tests {
 
     #[test]
     fn attempts_and_times_of_pods_are_counted() {
-        let metrics = Metrics::default();
+        let metrics = ControllerMetrics::default();
         let scheduling = metrics.scheduling();
-        scheduling.ended(Attempt::Unschedulable, Duration::from_millis(2));
+        scheduling.ended(AttemptResult::Unschedulable, Duration::from_millis(2));
         scheduling.bound(2, Duration::from_secs(1));
         scheduling.bound(40, Duration::from_secs(1));
-        scheduling.set_waiting(Waiting { active: 1, backoff: 2, unschedulable: 3 });
-        let mut out = Text::default();
+        scheduling.set_waiting(PendingPodCounts { active: 1, backoff: 2, unschedulable: 3 });
+        let mut out = MetricsPage::default();
         metrics.write_scheduler(&mut out);
         let text = out.into_string();
         for line in [

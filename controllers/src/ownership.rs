@@ -1,4 +1,4 @@
-//! Decides which objects a controller owns, adopts or releases. [`Claimer`] executes the decision.
+//! Decides which objects a controller owns, adopts or releases. [`ObjectClaimer`] executes the decision.
 //!
 //! Objects of other controllers are never changed.
 //!
@@ -7,12 +7,13 @@
 use std::sync::Arc;
 
 use api_objects::tree::{list_at, str_at};
-use json_tree::{Value, json};
-use runtime::client::PartialObject;
-use runtime::resource::push_segment;
-use runtime::{
-    Cache, Change, Client, Key, LabelSelector, Metadata, OwnerReference, PatchKind, Resource, View, failure,
+use controller_runtime::client::PartialObject;
+use controller_runtime::resource::push_segment;
+use controller_runtime::{
+    Cache, CacheChange, Client, LabelSelector, ObjectKey, ObjectMetadata, ObjectView, OwnerReference,
+    PatchKind, ResourceType, failure,
 };
+use json_tree::{Value, json};
 
 use crate::resources;
 use crate::views::Pod;
@@ -26,7 +27,7 @@ type OwnedPods = (Vec<Arc<Pod>>, Option<kube::Error>);
 
 /// The relation of an object to a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Claim {
+pub(crate) enum OwnershipDecision {
     /// The object belongs to another controller or to none, and stays so.
     Foreign,
     /// The controller owns the object.
@@ -38,16 +39,20 @@ pub(crate) enum Claim {
 }
 
 /// Decides the relation of a controller to an object of its namespace.
-pub(crate) fn claim(controller: &Metadata, selector: &LabelSelector, object: &Metadata) -> Claim {
+pub(crate) fn claim(
+    controller: &ObjectMetadata,
+    selector: &LabelSelector,
+    object: &ObjectMetadata,
+) -> OwnershipDecision {
     let selected = selector.matches(&object.labels);
     match object.controller() {
-        Some(owner) if owner.uid != controller.uid => Claim::Foreign,
-        Some(_) if selected => Claim::Owned,
+        Some(owner) if owner.uid != controller.uid => OwnershipDecision::Foreign,
+        Some(_) if selected => OwnershipDecision::Owned,
         // The garbage collector handles the objects of a controller that is being deleted.
-        Some(_) if controller.deleting() => Claim::Foreign,
-        Some(_) => Claim::Release,
-        None if controller.deleting() || object.deleting() || !selected => Claim::Foreign,
-        None => Claim::Adopt,
+        Some(_) if controller.deleting() => OwnershipDecision::Foreign,
+        Some(_) => OwnershipDecision::Release,
+        None if controller.deleting() || object.deleting() || !selected => OwnershipDecision::Foreign,
+        None => OwnershipDecision::Adopt,
     }
 }
 
@@ -56,8 +61,8 @@ pub(crate) fn claim(controller: &Metadata, selector: &LabelSelector, object: &Me
 /// A failed adoption is an error, because a plan without that pod would create another one in its place.
 pub(crate) async fn claim_pods(
     client: &Client,
-    owner: &'static Resource,
-    controller: &Metadata,
+    owner: &'static ResourceType,
+    controller: &ObjectMetadata,
     selector: &LabelSelector,
     pods: &Cache<Pod>,
 ) -> Result<Option<OwnedPods>, kube::Error> {
@@ -67,13 +72,13 @@ pub(crate) async fn claim_pods(
 /// Like [`claim_pods`], but owns only pods for which `is_member` holds.
 pub(crate) async fn claim_members(
     client: &Client,
-    owner: &'static Resource,
-    controller: &Metadata,
+    owner: &'static ResourceType,
+    controller: &ObjectMetadata,
     selector: &LabelSelector,
     pods: &Cache<Pod>,
-    is_member: impl Fn(&Metadata) -> bool,
+    is_member: impl Fn(&ObjectMetadata) -> bool,
 ) -> Result<Option<OwnedPods>, kube::Error> {
-    let claimer = Claimer { client, owner, controller, owned: &resources::PODS };
+    let claimer = ObjectClaimer { client, owner, controller, owned: &resources::PODS };
     let mut candidates = pods.group(&controlled_by(&controller.uid));
     candidates.extend(orphans(pods, &controller.namespace, selector));
     // An ended pod matters only where it occupies a name or a node, and to a Job, which counts it.
@@ -82,14 +87,14 @@ pub(crate) async fn claim_members(
     let (mut owned, mut may_adopt, mut unadopted, mut unreleased) = (Vec::new(), false, None, None);
     for pod in candidates {
         match claim(controller, selector, &pod.metadata) {
-            Claim::Foreign => {}
-            Claim::Owned if is_member(&pod.metadata) => owned.push(pod),
-            Claim::Release if pod.terminal() && !adopts_ended => {}
-            Claim::Owned | Claim::Release => {
+            OwnershipDecision::Foreign => {}
+            OwnershipDecision::Owned if is_member(&pod.metadata) => owned.push(pod),
+            OwnershipDecision::Release if pod.terminal() && !adopts_ended => {}
+            OwnershipDecision::Owned | OwnershipDecision::Release => {
                 unreleased = claimer.release(&pod.metadata).await.err().or(unreleased)
             }
-            Claim::Adopt if (pod.terminal() && !adopts_ended) || !is_member(&pod.metadata) => {}
-            Claim::Adopt => {
+            OwnershipDecision::Adopt if (pod.terminal() && !adopts_ended) || !is_member(&pod.metadata) => {}
+            OwnershipDecision::Adopt => {
                 may_adopt = may_adopt || claimer.may_adopt().await?;
                 if !may_adopt {
                     return Ok(None);
@@ -113,14 +118,18 @@ pub(crate) async fn claim_members(
 /// because its caches can show that the garbage collector deletes the pod before they show the deletion of the workload.
 pub(crate) async fn is_alive(
     client: &Client,
-    owner: &'static Resource,
-    controller: &Metadata,
+    owner: &'static ResourceType,
+    controller: &ObjectMetadata,
 ) -> Result<bool, kube::Error> {
-    Claimer { client, owner, controller, owned: &resources::PODS }.may_adopt().await
+    ObjectClaimer { client, owner, controller, owned: &resources::PODS }.may_adopt().await
 }
 
 /// The objects without a controller that a selector may match.
-pub(crate) fn orphans<T: View>(cache: &Cache<T>, namespace: &str, selector: &LabelSelector) -> Vec<Arc<T>> {
+pub(crate) fn orphans<T: ObjectView>(
+    cache: &Cache<T>,
+    namespace: &str,
+    selector: &LabelSelector,
+) -> Vec<Arc<T>> {
     /// So few are found faster without the index of labels.
     const FEW: usize = 16;
     let group = orphans_of(namespace);
@@ -136,16 +145,16 @@ pub(crate) fn orphans<T: View>(cache: &Cache<T>, namespace: &str, selector: &Lab
 
 /// The workloads of a kind that a change of a pod concerns: its owners, or those that select a pod without an
 /// owner.
-pub(crate) fn owners_of<T: View>(
-    change: &Change<'_, Pod>,
+pub(crate) fn owners_of<T: ObjectView>(
+    change: &CacheChange<'_, Pod>,
     kind: &str,
     owners: &Cache<T>,
     selector: impl Fn(&T) -> Option<&LabelSelector>,
-) -> Vec<Key> {
+) -> Vec<ObjectKey> {
     let mut keys = Vec::new();
     for pod in [change.old, change.new].into_iter().flatten() {
         if let Some(owner) = pod.metadata.controller().filter(|owner| owner.kind == kind) {
-            let key = Key::new(pod.metadata.namespace.clone(), owner.name.clone());
+            let key = ObjectKey::new(pod.metadata.namespace.clone(), owner.name.clone());
             let known = owners.get(&key).is_some_and(|known| known.metadata().uid == owner.uid);
             if known && !keys.contains(&key) {
                 keys.push(key);
@@ -164,7 +173,7 @@ pub(crate) fn owners_of<T: View>(
 }
 
 /// The pod that `spec.template` of its owner describes.
-pub(crate) fn pod_of(owner: &Value, resource: &Resource, metadata: &Metadata) -> Value {
+pub(crate) fn pod_of(owner: &Value, resource: &ResourceType, metadata: &ObjectMetadata) -> Value {
     let template = &owner["spec"]["template"];
     let mut pod = json!({
         "apiVersion": "v1",
@@ -187,7 +196,7 @@ pub(crate) fn pod_of(owner: &Value, resource: &Resource, metadata: &Metadata) ->
 /// or `None` if the object was deleted.
 pub(crate) async fn write_status(
     client: &Client,
-    resource: &'static Resource,
+    resource: &'static ResourceType,
     mut wanted: Value,
     status: Value,
 ) -> Result<Option<u64>, kube::Error> {
@@ -215,7 +224,7 @@ pub(crate) async fn resource_of(
     client: &Client,
     api_version: &str,
     kind: &str,
-) -> Result<(Resource, bool), String> {
+) -> Result<(ResourceType, bool), String> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     if let Some(found) = resource_in(client, (group, version), kind).await? {
         return Ok(found);
@@ -239,13 +248,13 @@ async fn resource_in(
     client: &Client,
     (group, version): (&str, &str),
     kind: &str,
-) -> Result<Option<(Resource, bool)>, String> {
+) -> Result<Option<(ResourceType, bool)>, String> {
     let path = if group.is_empty() { vec!["api", version] } else { vec!["apis", group, version] };
     let served = discover(client, &path).await?;
     let served = list_at(&served, "resources");
     let mut plurals = served.iter().filter(|one| str_at(one, "kind") == kind).map(|one| str_at(one, "name"));
     let Some(plural) = plurals.find(|name| !name.contains('/')) else { return Ok(None) };
-    let resource = Resource {
+    let resource = ResourceType {
         group: group.to_owned().into(),
         version: version.to_owned().into(),
         plural: plural.to_owned().into(),
@@ -270,19 +279,19 @@ async fn discover(client: &Client, segments: &[&str]) -> Result<Value, String> {
 }
 
 /// Adopts and releases objects of one kind.
-pub(crate) struct Claimer<'a> {
+pub(crate) struct ObjectClaimer<'a> {
     pub(crate) client: &'a Client,
     /// The kind of the controller.
-    pub(crate) owner: &'static Resource,
-    pub(crate) controller: &'a Metadata,
+    pub(crate) owner: &'static ResourceType,
+    pub(crate) controller: &'a ObjectMetadata,
     /// The kind of the objects.
-    pub(crate) owned: &'static Resource,
+    pub(crate) owned: &'static ResourceType,
 }
 
-impl Claimer<'_> {
+impl ObjectClaimer<'_> {
     /// Whether the controller still exists and is not being deleted, according to the server.
     pub(crate) async fn may_adopt(&self) -> Result<bool, kube::Error> {
-        let Key { namespace, name } = self.controller.key();
+        let ObjectKey { namespace, name } = self.controller.key();
         match self.client.get::<PartialObject>(self.owner, &namespace, &name).await {
             Ok(live) => Ok(live.metadata.uid == self.controller.uid && !live.metadata.deleting()),
             Err(error) if failure::is_not_found(&error) => Ok(false),
@@ -291,11 +300,15 @@ impl Claimer<'_> {
     }
 
     /// Makes the controller the owner of an object. Returns false if the object was deleted.
-    pub(crate) async fn adopt(&self, object: &Metadata) -> Result<bool, kube::Error> {
+    pub(crate) async fn adopt(&self, object: &ObjectMetadata) -> Result<bool, kube::Error> {
         self.adopt_with(object, None).await
     }
 
-    async fn adopt_with(&self, object: &Metadata, finalizer: Option<&str>) -> Result<bool, kube::Error> {
+    async fn adopt_with(
+        &self,
+        object: &ObjectMetadata,
+        finalizer: Option<&str>,
+    ) -> Result<bool, kube::Error> {
         let reference =
             OwnerReference::controlled_by(&self.owner.api_version(), &self.owner.kind, self.controller);
         let mut patch = json!({ "metadata": { "ownerReferences": [reference], "uid": object.uid } });
@@ -311,7 +324,7 @@ impl Claimer<'_> {
     }
 
     /// Removes the controller from the owners of an object.
-    pub(crate) async fn release(&self, object: &Metadata) -> Result<(), kube::Error> {
+    pub(crate) async fn release(&self, object: &ObjectMetadata) -> Result<(), kube::Error> {
         let reference = json!({ "$patch": "delete", "uid": self.controller.uid });
         let patch = json!({ "metadata": { "ownerReferences": [reference], "uid": object.uid } });
         let path = (object.namespace.as_str(), object.name.as_str(), "");
@@ -337,9 +350,9 @@ mod tests {
                      labels: json_tree::Value,
                      owner: &str,
                      deleting: bool,
-                     expect: Claim| {
+                     expect: OwnershipDecision| {
             let time = "2026-01-01T00:00:00Z";
-            let controller: Metadata = json_tree::from_value(if controller_deleting {
+            let controller: ObjectMetadata = json_tree::from_value(if controller_deleting {
                 json!({ "uid": "me", "deletionTimestamp": time })
             } else {
                 json!({ "uid": "me" })
@@ -352,18 +365,18 @@ mod tests {
             if deleting {
                 object["deletionTimestamp"] = time.into();
             }
-            let object: Metadata = json_tree::from_value(object).unwrap();
+            let object: ObjectMetadata = json_tree::from_value(object).unwrap();
             assert_eq!(claim(&controller, &selector, &object), expect);
         };
         let (web, other) = (json!({ "app": "web" }), json!({ "app": "db" }));
-        check(false, web.clone(), "me", false, Claim::Owned);
-        check(false, web.clone(), "me", true, Claim::Owned);
-        check(false, other.clone(), "me", false, Claim::Release);
-        check(true, other.clone(), "me", false, Claim::Foreign);
-        check(false, web.clone(), "you", false, Claim::Foreign);
-        check(false, web.clone(), "", false, Claim::Adopt);
-        check(false, web.clone(), "", true, Claim::Foreign);
-        check(true, web, "", false, Claim::Foreign);
-        check(false, other, "", false, Claim::Foreign);
+        check(false, web.clone(), "me", false, OwnershipDecision::Owned);
+        check(false, web.clone(), "me", true, OwnershipDecision::Owned);
+        check(false, other.clone(), "me", false, OwnershipDecision::Release);
+        check(true, other.clone(), "me", false, OwnershipDecision::Foreign);
+        check(false, web.clone(), "you", false, OwnershipDecision::Foreign);
+        check(false, web.clone(), "", false, OwnershipDecision::Adopt);
+        check(false, web.clone(), "", true, OwnershipDecision::Foreign);
+        check(true, web, "", false, OwnershipDecision::Foreign);
+        check(false, other, "", false, OwnershipDecision::Foreign);
     }
 }

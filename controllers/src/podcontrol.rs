@@ -6,13 +6,13 @@
 use std::borrow::Borrow;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use controller_runtime::{
+    Cache, Client, DeleteOptions, EventRecorder, EventType, Expectations, ObjectKey, ObjectMetadata,
+    ObjectReference, ResourceType, failure,
+};
 use futures::future::{BoxFuture, FutureExt as _, TryFutureExt as _, join_all};
 use jiff::Timestamp;
 use json_tree::Value;
-use runtime::{
-    Cache, Client, DeleteOptions, Expectations, Key, Metadata, Recorder, Regarding, Resource, Severity,
-    failure,
-};
 
 use crate::resources;
 use crate::views::Pod;
@@ -55,9 +55,9 @@ pub(crate) fn burst<P: Borrow<Value>>(pods: impl Iterator<Item = P>) -> Vec<P> {
 /// The pods of the workloads of one kind.
 pub(crate) struct PodControl {
     pub(crate) client: Client,
-    pub(crate) recorder: Recorder,
+    pub(crate) recorder: EventRecorder,
     /// The kind of the workloads.
-    pub(crate) owner: &'static Resource,
+    pub(crate) owner: &'static ResourceType,
     /// For each workload, the writes to its pods.
     written: Expectations,
     texts: EventTexts,
@@ -101,30 +101,34 @@ impl EventTexts {
 }
 
 impl PodControl {
-    pub(crate) fn new(client: Client, recorder: Recorder, owner: &'static Resource) -> PodControl {
+    pub(crate) fn new(client: Client, recorder: EventRecorder, owner: &'static ResourceType) -> PodControl {
         let texts = if owner.kind == "StatefulSet" { EventTexts::StatefulSet } else { EventTexts::Plain };
         PodControl { client, recorder, owner, written: Expectations::default(), texts }
     }
 
     /// Whether the cache contains all writes to the pods of a workload. Until then the workload must not be
     /// planned.
-    pub(crate) fn fresh(&self, key: &Key, pods: &Cache<Pod>, now: Timestamp) -> bool {
+    pub(crate) fn fresh(&self, key: &ObjectKey, pods: &Cache<Pod>, now: Timestamp) -> bool {
         self.written.satisfied(key, pods, now)
     }
 
     /// Drops what is kept for a deleted workload.
-    pub(crate) fn forget(&self, key: &Key) {
+    pub(crate) fn forget(&self, key: &ObjectKey) {
         self.written.forget(key);
     }
 
     /// Records a write to a pod that the controller made itself.
-    pub(crate) fn wrote(&self, key: &Key, written: &Metadata) {
-        self.written.wrote(key, written.position(), runtime::clock::now());
+    pub(crate) fn wrote(&self, key: &ObjectKey, written: &ObjectMetadata) {
+        self.written.wrote(key, written.position(), controller_runtime::clock::now());
     }
 
     /// Creates equal pods and stops after a batch with a failure: the cause, such as a quota, concerns all of them, and
     /// one failed request tells as much as five hundred. Returns the number of new pods.
-    pub(crate) async fn create_all(&self, owner: &Metadata, pods: &[&Value]) -> Result<usize, kube::Error> {
+    pub(crate) async fn create_all(
+        &self,
+        owner: &ObjectMetadata,
+        pods: &[&Value],
+    ) -> Result<usize, kube::Error> {
         let created = AtomicUsize::new(0);
         let count = |is_created: bool| _ = created.fetch_add(is_created.into(), Ordering::Relaxed);
         let requests = pods.iter().map(|pod| self.try_create(owner, pod).map_ok(count).boxed()).collect();
@@ -133,22 +137,26 @@ impl PodControl {
     }
 
     /// Creates pods that differ in their node or index, so that the server may refuse one and accept the next.
-    pub(crate) async fn create_distinct(&self, owner: &Metadata, pods: &[Value]) -> Result<(), kube::Error> {
+    pub(crate) async fn create_distinct(
+        &self,
+        owner: &ObjectMetadata,
+        pods: &[Value],
+    ) -> Result<(), kube::Error> {
         let requests = pods.iter().map(|pod| self.create(owner, pod).boxed()).collect();
         slow_start(requests, FAILURES_MAX).await
     }
 
-    pub(crate) async fn create(&self, owner: &Metadata, pod: &Value) -> Result<(), kube::Error> {
+    pub(crate) async fn create(&self, owner: &ObjectMetadata, pod: &Value) -> Result<(), kube::Error> {
         self.try_create(owner, pod).await.map(drop)
     }
 
     /// Returns false if the pod is no longer needed.
-    async fn try_create(&self, owner: &Metadata, pod: &Value) -> Result<bool, kube::Error> {
+    async fn try_create(&self, owner: &ObjectMetadata, pod: &Value) -> Result<bool, kube::Error> {
         match self.client.create(&resources::PODS, (&owner.namespace, "", ""), pod).await {
             Ok(created) => {
                 self.wrote(&owner.key(), &created.metadata);
                 let text = self.texts.created(&owner.name, &created.metadata.name);
-                self.event(owner, Severity::Normal, "SuccessfulCreate", text);
+                self.event(owner, EventType::Normal, "SuccessfulCreate", text);
                 Ok(true)
             }
             // The workload is about to be deleted as well.
@@ -160,7 +168,7 @@ impl PodControl {
             Err(error) => {
                 let name = pod["metadata"]["name"].as_str().unwrap_or_default();
                 let text = self.texts.not_created(&owner.name, name, &failure::message(&error));
-                self.event(owner, Severity::Warning, "FailedCreate", text);
+                self.event(owner, EventType::Warning, "FailedCreate", text);
                 Err(error)
             }
         }
@@ -169,38 +177,38 @@ impl PodControl {
     /// Deletes pods, given by name and uid.
     pub(crate) async fn delete_all(
         &self,
-        owner: &Metadata,
+        owner: &ObjectMetadata,
         pods: Vec<(String, String)>,
     ) -> Result<(), kube::Error> {
         let answers = pods.into_iter().map(|(name, uid)| self.delete(owner, name, uid));
         join_all(answers).await.into_iter().collect()
     }
 
-    async fn delete(&self, owner: &Metadata, name: String, uid: String) -> Result<(), kube::Error> {
+    async fn delete(&self, owner: &ObjectMetadata, name: String, uid: String) -> Result<(), kube::Error> {
         let answer =
             self.client.delete(&resources::PODS, &owner.namespace, &name, &DeleteOptions::of(&uid)).await;
         match answer {
             Ok(()) => {
                 let text = self.texts.deleted(&owner.name, &name);
-                self.event(owner, Severity::Normal, "SuccessfulDelete", text);
+                self.event(owner, EventType::Normal, "SuccessfulDelete", text);
             }
             // The pod was deleted before. A conflict means that another pod has its name now: only the uid is
             // a precondition.
             Err(error) if failure::is_not_found(&error) || failure::is_conflict(&error) => {}
             Err(error) => {
                 let text = self.texts.not_deleted(&owner.name, &name, &failure::message(&error));
-                self.event(owner, Severity::Warning, "FailedDelete", text);
+                self.event(owner, EventType::Warning, "FailedDelete", text);
                 return Err(error);
             }
         }
-        let pod = Key::new(owner.namespace.clone(), name);
-        self.written.deleted(&owner.key(), pod, uid, runtime::clock::now());
+        let pod = ObjectKey::new(owner.namespace.clone(), name);
+        self.written.deleted(&owner.key(), pod, uid, controller_runtime::clock::now());
         Ok(())
     }
 
     /// Records an event about a workload.
-    pub(crate) fn event(&self, owner: &Metadata, severity: Severity, reason: &str, message: String) {
-        self.recorder.event(Regarding::new(self.owner, owner), severity, reason, message);
+    pub(crate) fn event(&self, owner: &ObjectMetadata, severity: EventType, reason: &str, message: String) {
+        self.recorder.event(ObjectReference::new(self.owner, owner), severity, reason, message);
     }
 }
 

@@ -5,11 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use controller_runtime::{
+    Action, Cache, Client, ObjectKey, ObjectView as _, Reconcile, WatchSource, WorkQueue, failure,
+};
 use json_tree::{Value, json};
-use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Source, View as _, failure};
 
 use crate::views::{ConfigMap, Namespace, WithTree};
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 const NAME: &str = "kube-root-ca.crt";
 const DATA_KEY: &str = "ca.crt";
@@ -17,7 +19,7 @@ const ANNOTATION: &str = "kubernetes.io/description";
 /// Value of the annotation, which is upstream's text.
 const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes clusters.";
 
-struct RootCa {
+struct RootCaPublisher {
     client: Client,
     namespaces: Cache<Namespace>,
     published: Cache<WithTree<ConfigMap>>,
@@ -26,18 +28,18 @@ struct RootCa {
 
 /// The next step for a namespace.
 #[derive(Debug, PartialEq)]
-enum Action {
+enum RootCaAction {
     Nothing,
     Create(Value),
     Update(Value),
 }
 
-fn plan(namespace: &Namespace, published: Option<&WithTree<ConfigMap>>, pem: &str) -> Action {
+fn plan(namespace: &Namespace, published: Option<&WithTree<ConfigMap>>, pem: &str) -> RootCaAction {
     if !namespace.active() {
-        return Action::Nothing;
+        return RootCaAction::Nothing;
     }
     let Some(published) = published else {
-        return Action::Create(json!({
+        return RootCaAction::Create(json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
             "metadata": { "name": NAME, "annotations": { ANNOTATION: DESCRIPTION } },
@@ -47,16 +49,16 @@ fn plan(namespace: &Namespace, published: Option<&WithTree<ConfigMap>>, pem: &st
     let data = BTreeMap::from([(DATA_KEY.to_owned(), pem.to_owned())]);
     let described = published.metadata.annotations.get(ANNOTATION).is_some_and(|text| !text.is_empty());
     if published.data == data && described {
-        return Action::Nothing;
+        return RootCaAction::Nothing;
     }
     let mut tree = published.tree.clone();
     tree["data"] = json!(data);
     tree["metadata"]["annotations"][ANNOTATION] = DESCRIPTION.into();
-    Action::Update(tree)
+    RootCaAction::Update(tree)
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, namespaces: &Cache<Namespace>, pem: String) {
-    let queue = Queue::new();
+pub(crate) fn start(starter: &mut ControllerContext<'_>, namespaces: &Cache<Namespace>, pem: String) {
+    let queue = WorkQueue::new();
     let published = Cache::<WithTree<ConfigMap>>::new();
     let added = queue.clone();
     namespaces.on_change(move |change| {
@@ -66,10 +68,13 @@ pub(crate) fn start(starter: &mut Starter<'_>, namespaces: &Cache<Namespace>, pe
     });
     let touched = queue.clone();
     published.on_change(move |change| {
-        touched.add(Key::new("", change.latest().metadata.namespace.clone()));
+        touched.add(ObjectKey::new("", change.latest().metadata.namespace.clone()));
     });
-    starter.follow(&published, Source::all(&resources::CONFIG_MAPS).fields("metadata.name=kube-root-ca.crt"));
-    let controller = Arc::new(RootCa {
+    starter.follow(
+        &published,
+        WatchSource::all(&resources::CONFIG_MAPS).fields("metadata.name=kube-root-ca.crt"),
+    );
+    let controller = Arc::new(RootCaPublisher {
         client: starter.client("root-ca-cert-publisher"),
         namespaces: namespaces.clone(),
         published: published.clone(),
@@ -78,23 +83,23 @@ pub(crate) fn start(starter: &mut Starter<'_>, namespaces: &Cache<Namespace>, pe
     starter.work(controller, queue, 1, vec![namespaces.synced(), published.synced()]);
 }
 
-impl Reconcile for RootCa {
+impl Reconcile for RootCaPublisher {
     fn name(&self) -> &'static str {
         "root-ca-cert-publisher"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(namespace) = self.namespaces.get(key) else { return Ok(Next::Change) };
-        let published = self.published.get(&Key::new(key.name.clone(), NAME));
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(namespace) = self.namespaces.get(key) else { return Ok(Action::AwaitChange) };
+        let published = self.published.get(&ObjectKey::new(key.name.clone(), NAME));
         let maps = &resources::CONFIG_MAPS;
         let answer = match plan(&namespace, published.as_deref(), &self.pem) {
-            Action::Nothing => return Ok(Next::Change),
-            Action::Create(tree) => self.client.create(maps, (&key.name, "", ""), &tree).await,
-            Action::Update(tree) => self.client.update(maps, (&key.name, NAME, ""), &tree).await,
+            RootCaAction::Nothing => return Ok(Action::AwaitChange),
+            RootCaAction::Create(tree) => self.client.create(maps, (&key.name, "", ""), &tree).await,
+            RootCaAction::Update(tree) => self.client.update(maps, (&key.name, NAME, ""), &tree).await,
         };
         match answer {
             Err(error) if !failure::is_overtaken(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }
@@ -114,21 +119,21 @@ mod tests {
 
     #[test]
     fn the_config_map_is_created_only_in_active_namespaces() {
-        assert!(matches!(plan(&namespace("Active"), None, "PEM"), Action::Create(_)));
-        assert_eq!(plan(&namespace("Terminating"), None, "PEM"), Action::Nothing);
+        assert!(matches!(plan(&namespace("Active"), None, "PEM"), RootCaAction::Create(_)));
+        assert_eq!(plan(&namespace("Terminating"), None, "PEM"), RootCaAction::Nothing);
     }
 
     #[test]
     fn changed_data_is_restored_but_another_description_stays() {
         let fine = published(json!({ "ca.crt": "PEM" }), json!({ ANNOTATION: "mine" }));
-        assert_eq!(plan(&namespace("Active"), Some(&fine), "PEM"), Action::Nothing);
+        assert_eq!(plan(&namespace("Active"), Some(&fine), "PEM"), RootCaAction::Nothing);
         let extra = published(json!({ "ca.crt": "PEM", "x": "y" }), json!({ ANNOTATION: "mine" }));
-        let Action::Update(tree) = plan(&namespace("Active"), Some(&extra), "PEM") else {
+        let RootCaAction::Update(tree) = plan(&namespace("Active"), Some(&extra), "PEM") else {
             panic!("no update")
         };
         assert_eq!(tree["data"], json!({ "ca.crt": "PEM" }));
         let bare = published(json!({ "ca.crt": "PEM" }), json!({}));
-        let Action::Update(tree) = plan(&namespace("Active"), Some(&bare), "PEM") else {
+        let RootCaAction::Update(tree) = plan(&namespace("Active"), Some(&bare), "PEM") else {
             panic!("no update")
         };
         assert_eq!(tree["metadata"]["annotations"][ANNOTATION], DESCRIPTION);

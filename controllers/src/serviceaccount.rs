@@ -4,23 +4,25 @@
 
 use std::sync::Arc;
 
+use controller_runtime::{
+    Action, Cache, Client, ObjectKey, ObjectView as _, Reconcile, WatchSource, WorkQueue, failure,
+};
 use json_tree::json;
-use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Source, View as _, failure};
 
-use crate::views::{Named, Namespace};
-use crate::{Starter, resources};
+use crate::views::{MetadataOnly, Namespace};
+use crate::{ControllerContext, resources};
 
 const NAME: &str = "default";
 
-struct ServiceAccounts {
+struct ServiceAccountController {
     client: Client,
     namespaces: Cache<Namespace>,
-    accounts: Cache<Named>,
+    accounts: Cache<MetadataOnly>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, namespaces: &Cache<Namespace>) {
-    let queue = Queue::new();
-    let accounts = Cache::<Named>::new();
+pub(crate) fn start(starter: &mut ControllerContext<'_>, namespaces: &Cache<Namespace>) {
+    let queue = WorkQueue::new();
+    let accounts = Cache::<MetadataOnly>::new();
     let added = queue.clone();
     namespaces.on_change(move |change| {
         if let Some(namespace) = change.new {
@@ -30,11 +32,11 @@ pub(crate) fn start(starter: &mut Starter<'_>, namespaces: &Cache<Namespace>) {
     let deleted = queue.clone();
     accounts.on_change(move |change| {
         if change.new.is_none() {
-            deleted.add(Key::new("", change.latest().metadata.namespace.clone()));
+            deleted.add(ObjectKey::new("", change.latest().metadata.namespace.clone()));
         }
     });
-    starter.follow(&accounts, Source::all(&resources::SERVICE_ACCOUNTS).fields("metadata.name=default"));
-    let controller = Arc::new(ServiceAccounts {
+    starter.follow(&accounts, WatchSource::all(&resources::SERVICE_ACCOUNTS).fields("metadata.name=default"));
+    let controller = Arc::new(ServiceAccountController {
         client: starter.client("service-account-controller"),
         namespaces: namespaces.clone(),
         accounts: accounts.clone(),
@@ -42,21 +44,21 @@ pub(crate) fn start(starter: &mut Starter<'_>, namespaces: &Cache<Namespace>) {
     starter.work(controller, queue, 1, vec![namespaces.synced(), accounts.synced()]);
 }
 
-impl Reconcile for ServiceAccounts {
+impl Reconcile for ServiceAccountController {
     fn name(&self) -> &'static str {
         "serviceaccount"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let active = self.namespaces.get(key).is_some_and(|namespace| namespace.active());
-        let exists = self.accounts.get(&Key::new(key.name.clone(), NAME)).is_some();
+        let exists = self.accounts.get(&ObjectKey::new(key.name.clone(), NAME)).is_some();
         if !active || exists {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         let account = json!({ "apiVersion": "v1", "kind": "ServiceAccount", "metadata": { "name": NAME } });
         match self.client.create(&resources::SERVICE_ACCOUNTS, (&key.name, "", ""), &account).await {
             Err(error) if !failure::is_overtaken(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }

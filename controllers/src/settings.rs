@@ -6,7 +6,7 @@ use jiff::SignedDuration;
 
 /// The defaults are upstream's.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Settings {
+pub struct ControllerSettings {
     /// Time that a new node has for its first report.
     pub node_startup_grace: SignedDuration,
     /// Failed nodes of a zone per second whose pods are evicted. With zero, none are.
@@ -27,9 +27,9 @@ pub struct Settings {
     pub disable_force_detach: bool,
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
+impl Default for ControllerSettings {
+    fn default() -> ControllerSettings {
+        ControllerSettings {
             node_startup_grace: SignedDuration::from_secs(60),
             node_eviction_rate: 0.1,
             secondary_node_eviction_rate: 0.01,

@@ -9,30 +9,30 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Time between two calls of [`Uptime::confirm`] while the server works.
+/// Time between two calls of [`ClusterUptime::confirm`] while the server works.
 const CONFIRM_EVERY: Duration = Duration::from_secs(10);
 /// A longer time without a confirmation is an outage. One slow renewal of a lease is not.
 const GAP_MAX: Duration = Duration::from_secs(25);
 
 /// Clones share the state.
 #[derive(Clone)]
-pub(crate) struct Uptime(Arc<Mutex<Period>>);
+pub(crate) struct ClusterUptime(Arc<Mutex<UptimePeriod>>);
 
-struct Period {
+struct UptimePeriod {
     began: Instant,
     confirmed: Instant,
 }
 
-impl Uptime {
-    pub(crate) fn new() -> Uptime {
+impl ClusterUptime {
+    pub(crate) fn new() -> ClusterUptime {
         let now = Instant::now();
-        Uptime(Arc::new(Mutex::new(Period { began: now, confirmed: now })))
+        ClusterUptime(Arc::new(Mutex::new(UptimePeriod { began: now, confirmed: now })))
     }
 
     /// Records that the server has answered a write.
     pub(crate) fn confirm(&self) {
         let began = self.began();
-        *self.lock() = Period { began, confirmed: Instant::now() };
+        *self.lock() = UptimePeriod { began, confirmed: Instant::now() };
     }
 
     /// Confirms for as long as the process runs. For the winner of an election, which ends when it has no server.
@@ -54,7 +54,7 @@ impl Uptime {
         start.max(self.began()).elapsed()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Period> {
+    fn lock(&self) -> MutexGuard<'_, UptimePeriod> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,68 +1,77 @@
 //! Starts the controllers of workloads, which share caches.
 
-use runtime::{Cache, Source};
+use controller_runtime::{Cache, WatchSource};
 
-use crate::history::Revision;
+use crate::history::ControllerRevision;
 use crate::views::batch::{CronJob, Job};
-use crate::views::{Binding, Deployment, Node, Pod, ReplicaSet, WithText, WithTree};
+use crate::views::{Deployment, Node, Pod, ReplicaSet, StorageBinding, WithText, WithTree};
 use crate::{
-    Controller, Starter, cronjob, daemonset, deployment, disruption, job, replicaset, resources, statefulset,
+    ControllerContext, ControllerName, cronjob, daemonset, deployment, disruption, job, replicaset,
+    resources, statefulset,
 };
 
 /// The caches that these controllers share with others.
-pub(crate) struct Caches<'a> {
+pub(crate) struct WorkloadCaches<'a> {
     pub(crate) pods: &'a Cache<Pod>,
     pub(crate) nodes: &'a Cache<Node>,
-    pub(crate) claims: &'a Cache<WithTree<Binding>>,
+    pub(crate) claims: &'a Cache<WithTree<StorageBinding>>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, caches: &Caches<'_>, wanted: &dyn Fn(Controller) -> bool) {
+pub(crate) fn start(
+    starter: &mut ControllerContext<'_>,
+    caches: &WorkloadCaches<'_>,
+    wanted: &dyn Fn(ControllerName) -> bool,
+) {
     start_sets(starter, caches, wanted);
     let pods = caches.pods;
     let sets = Cache::<WithText<ReplicaSet>>::new();
     let deployments = Cache::<WithText<Deployment>>::new();
-    if wanted(Controller::ReplicaSet) {
+    if wanted(ControllerName::ReplicaSet) {
         replicaset::start(starter, &replicaset::REPLICA_SETS, &sets, pods);
     }
-    if wanted(Controller::Deployment) {
+    if wanted(ControllerName::Deployment) {
         deployment::start(starter, &deployments, &sets, pods);
-        starter.follow(&deployments, Source::all(&resources::DEPLOYMENTS));
+        starter.follow(&deployments, WatchSource::all(&resources::DEPLOYMENTS));
     }
-    if wanted(Controller::ReplicaSet) || wanted(Controller::Deployment) {
-        starter.follow(&sets, Source::all(&resources::REPLICA_SETS));
+    if wanted(ControllerName::ReplicaSet) || wanted(ControllerName::Deployment) {
+        starter.follow(&sets, WatchSource::all(&resources::REPLICA_SETS));
     }
-    if wanted(Controller::ReplicationController) {
+    if wanted(ControllerName::ReplicationController) {
         let controllers = Cache::<WithText<ReplicaSet>>::new();
         replicaset::start(starter, &replicaset::REPLICATION_CONTROLLERS, &controllers, pods);
-        starter.follow(&controllers, Source::all(&resources::REPLICATION_CONTROLLERS));
+        starter.follow(&controllers, WatchSource::all(&resources::REPLICATION_CONTROLLERS));
     }
     let jobs = Cache::<WithText<Job>>::new();
-    if wanted(Controller::Job) {
+    if wanted(ControllerName::Job) {
         job::start(starter, &jobs, pods);
     }
-    if wanted(Controller::CronJob) {
+    if wanted(ControllerName::CronJob) {
         let cronjobs = Cache::<WithText<CronJob>>::new();
         cronjob::start(starter, &cronjobs, &jobs);
-        starter.follow(&cronjobs, Source::all(&resources::CRON_JOBS));
+        starter.follow(&cronjobs, WatchSource::all(&resources::CRON_JOBS));
     }
-    if wanted(Controller::Job) || wanted(Controller::CronJob) {
-        starter.follow(&jobs, Source::all(&resources::JOBS));
+    if wanted(ControllerName::Job) || wanted(ControllerName::CronJob) {
+        starter.follow(&jobs, WatchSource::all(&resources::JOBS));
     }
-    if wanted(Controller::Disruption) {
+    if wanted(ControllerName::Disruption) {
         disruption::start(starter, pods);
     }
 }
 
 /// Starts the controllers that keep the history of their workloads in ControllerRevisions.
-fn start_sets(starter: &mut Starter<'_>, caches: &Caches<'_>, wanted: &dyn Fn(Controller) -> bool) {
-    let revisions = Cache::<Revision>::new();
-    if wanted(Controller::StatefulSet) {
+fn start_sets(
+    starter: &mut ControllerContext<'_>,
+    caches: &WorkloadCaches<'_>,
+    wanted: &dyn Fn(ControllerName) -> bool,
+) {
+    let revisions = Cache::<ControllerRevision>::new();
+    if wanted(ControllerName::StatefulSet) {
         statefulset::start(starter, caches.pods, caches.claims, &revisions);
     }
-    if wanted(Controller::DaemonSet) {
+    if wanted(ControllerName::DaemonSet) {
         daemonset::start(starter, caches.pods, caches.nodes, &revisions);
     }
-    if wanted(Controller::StatefulSet) || wanted(Controller::DaemonSet) {
-        starter.follow(&revisions, Source::all(&resources::CONTROLLER_REVISIONS));
+    if wanted(ControllerName::StatefulSet) || wanted(ControllerName::DaemonSet) {
+        starter.follow(&revisions, WatchSource::all(&resources::CONTROLLER_REVISIONS));
     }
 }

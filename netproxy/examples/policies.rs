@@ -4,14 +4,14 @@
 
 use std::error::Error;
 
-use netproxy::model::Family;
+use netproxy::model::IpFamily;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let node = std::env::args().nth(1).ok_or("usage: policies NODE")?;
-    let client = runtime::Client::new(kube::Client::try_default().await?);
+    let client = controller_runtime::Client::new(kube::Client::try_default().await?);
 
-    let (_gate, enforcing) = netproxy::policy::enforce(client, node, vec![Family::V4, Family::V6]);
+    let (_gate, enforcing) = netproxy::policy::enforce(client, node, vec![IpFamily::V4, IpFamily::V6]);
     enforcing.await;
     Ok(())
 }

@@ -14,5 +14,5 @@ mod pool;
 mod sharing;
 mod survey;
 
-pub(crate) use announce::{Exposures, TABLE, announce};
+pub(crate) use announce::{ServiceExposures, TABLE, announce};
 pub use assign::{ADDRESS_LOST, assign, check_pool, withdraw};

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::troubles::{self, Trouble};
+use crate::problems::{self, NetworkProblem};
 
 /// Calico is installed after the node has started, and may be removed again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -23,7 +23,7 @@ pub(crate) async fn report_egress_gap() {
             );
         }
 
-        troubles::set(Trouble::EgressPolicyGap, has_calico.then_some("it has Calico and IPVS mode"));
+        problems::set(NetworkProblem::EgressPolicyGap, has_calico.then_some("it has Calico and IPVS mode"));
         had_calico = has_calico;
         tokio::time::sleep(CHECK_INTERVAL).await;
     }

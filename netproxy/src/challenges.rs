@@ -5,11 +5,11 @@ use std::sync::{PoisonError, RwLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use controller_runtime::CacheChange;
 use json_tree::{Value, json};
-use runtime::Change;
 use serde::{Deserialize, Serialize};
 
-use crate::views::Object;
+use crate::views::UntypedObject;
 
 /// The name of the Secret, in the namespace of the ingress proxy.
 pub const SECRET: &str = "acme-challenges";
@@ -19,7 +19,7 @@ const KEY: &str = "challenges.json";
 
 /// One challenge. Nodes of other versions read this format.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Challenge {
+pub struct AcmeChallenge {
     /// The host that the authority validates.
     pub host: String,
     /// The last segment of the path.
@@ -30,17 +30,17 @@ pub struct Challenge {
 
 /// The challenges that a proxy answers.
 #[derive(Debug, Default)]
-pub struct Challenges(RwLock<Vec<Challenge>>);
+pub struct AcmeChallenges(RwLock<Vec<AcmeChallenge>>);
 
 /// The Secret with these challenges.
-pub fn secret(challenges: &[Challenge]) -> Value {
+pub fn secret(challenges: &[AcmeChallenge]) -> Value {
     let encoded = STANDARD.encode(serde_json::to_vec(challenges).expect("plain data"));
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": SECRET}, "data": {KEY: encoded}})
 }
 
-impl Challenges {
+impl AcmeChallenges {
     /// Takes a change of any Secret in the namespace of the ingress proxy.
-    pub fn on_change(&self, change: &Change<'_, Object>) {
+    pub fn on_change(&self, change: &CacheChange<'_, UntypedObject>) {
         if change.latest().metadata.name == SECRET {
             let open = change.new.and_then(|secret| decode(secret)).unwrap_or_default();
             *self.0.write().unwrap_or_else(PoisonError::into_inner) = open;
@@ -55,7 +55,7 @@ impl Challenges {
     }
 }
 
-fn decode(secret: &Object) -> Option<Vec<Challenge>> {
+fn decode(secret: &UntypedObject) -> Option<Vec<AcmeChallenge>> {
     serde_json::from_slice(&STANDARD.decode(secret.data.get(KEY)?).ok()?).ok()
 }
 
@@ -63,22 +63,22 @@ fn decode(secret: &Object) -> Option<Vec<Challenge>> {
 mod tests {
     use std::sync::Arc;
 
-    use runtime::{Cache, Key};
+    use controller_runtime::{Cache, ObjectKey};
 
     use super::*;
 
     #[test]
     fn a_challenge_is_answered_for_its_host_while_it_is_open() {
-        let (secrets, challenges) = (Cache::<Object>::new(), Arc::new(Challenges::default()));
+        let (secrets, challenges) = (Cache::<UntypedObject>::new(), Arc::new(AcmeChallenges::default()));
         let following = challenges.clone();
         secrets.on_change(move |change| following.on_change(change));
-        let open = Challenge { host: "a.example".into(), token: "t".into(), answer: "t.key".into() };
+        let open = AcmeChallenge { host: "a.example".into(), token: "t".into(), answer: "t.key".into() };
         secrets.insert(json_tree::from_value(secret(&[open])).expect("a Secret"));
-        secrets.insert(Object::default());
+        secrets.insert(UntypedObject::default());
         let answer = |host, token| challenges.answer(host, &format!("{PATH}{token}"));
         assert_eq!(answer("a.example", "t").as_deref(), Some("t.key"));
         assert_eq!([answer("b.example", "t"), answer("a.example", "u")], [None, None]);
-        secrets.remove(&Key::new("", SECRET));
+        secrets.remove(&ObjectKey::new("", SECRET));
         assert_eq!(answer("a.example", "t"), None);
     }
 }

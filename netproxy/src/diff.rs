@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use crate::model::{Backends, Family, Frontend, Protocol, ServiceId};
+use crate::model::{Frontend, FrontendBackends, IpFamily, Protocol, ServiceId};
 
 /// Identifies a frontend within its Service.
-pub type FrontendKey = (Family, Protocol, u16);
+pub type FrontendKey = (IpFamily, Protocol, u16);
 
 /// The change of one frontend.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub struct FrontendChange {
     /// The Service that changed.
     pub service: ServiceId,
     /// Its frontend that changed.
@@ -26,27 +26,27 @@ pub struct Change {
 
 /// The frontends that the kernel has accepted.
 #[derive(Debug, Default)]
-pub struct Applied {
+pub struct AppliedFrontends {
     frontends: BTreeMap<(ServiceId, FrontendKey), Frontend>,
 }
 
-impl Applied {
+impl AppliedFrontends {
     /// Returns the changes of those `dirty` Services that differ from what the kernel has; `frontends` computes the new
     /// state of one.
     pub fn changes(
         &self,
         dirty: &BTreeSet<ServiceId>,
         frontends: impl Fn(&ServiceId) -> Vec<Frontend>,
-    ) -> Vec<Change> {
+    ) -> Vec<FrontendChange> {
         dirty.iter().flat_map(|service| self.changes_of(service, frontends(service))).collect()
     }
 
     /// Returns the changes that give one Service these frontends.
-    pub fn changes_of(&self, service: &ServiceId, frontends: Vec<Frontend>) -> Vec<Change> {
+    pub fn changes_of(&self, service: &ServiceId, frontends: Vec<Frontend>) -> Vec<FrontendChange> {
         let mut left: BTreeMap<_, _> = self.of(service).map(|old| (key(old), old)).collect();
         let mut changes = Vec::new();
         let mut add = |key, old: Option<&Frontend>, new| {
-            changes.push(Change { service: service.clone(), key, old: old.cloned(), new });
+            changes.push(FrontendChange { service: service.clone(), key, old: old.cloned(), new });
         };
         for new in frontends {
             let old = left.remove(&key(&new));
@@ -59,8 +59,8 @@ impl Applied {
     }
 
     /// The changes that give an empty kernel these frontends.
-    pub fn all(&self) -> Vec<Change> {
-        let change = |((service, key), new): (&(ServiceId, FrontendKey), &Frontend)| Change {
+    pub fn all(&self) -> Vec<FrontendChange> {
+        let change = |((service, key), new): (&(ServiceId, FrontendKey), &Frontend)| FrontendChange {
             service: service.clone(),
             key: *key,
             old: None,
@@ -70,8 +70,8 @@ impl Applied {
     }
 
     /// Records changes that the kernel has accepted.
-    pub fn record(&mut self, changes: Vec<Change>) {
-        for Change { service, key, old, new } in changes {
+    pub fn record(&mut self, changes: Vec<FrontendChange>) {
+        for FrontendChange { service, key, old, new } in changes {
             let recorded = match new {
                 Some(new) => self.frontends.insert((service, key), new),
                 None => self.frontends.remove(&(service, key)),
@@ -81,7 +81,7 @@ impl Applied {
     }
 
     fn of(&self, service: &ServiceId) -> impl Iterator<Item = &Frontend> {
-        let from = self.frontends.range((service.clone(), (Family::V4, Protocol::Tcp, 0))..);
+        let from = self.frontends.range((service.clone(), (IpFamily::V4, Protocol::Tcp, 0))..);
         from.take_while(move |((owner, _), _)| owner == service).map(|(_, frontend)| frontend)
     }
 }
@@ -96,7 +96,7 @@ pub enum UdpTarget {
     /// An address of a Service.
     Address(SocketAddr),
     /// A port at any address of the node.
-    NodePort(Family, u16),
+    NodePort(IpFamily, u16),
 }
 
 /// The backends at which the flows to each target may end.
@@ -104,7 +104,7 @@ pub type UdpBackends = BTreeMap<UdpTarget, BTreeSet<SocketAddr>>;
 
 /// Returns the targets whose flows need a check. UDP flows have no end, so the kernel would keep sending a client's packets to
 /// a removed backend, or past a Service that has got its first one. After a restart, all targets are new.
-pub fn udp_backends<'a>(changes: impl IntoIterator<Item = &'a Change>) -> UdpBackends {
+pub fn udp_backends<'a>(changes: impl IntoIterator<Item = &'a FrontendChange>) -> UdpBackends {
     let mut old = UdpBackends::new();
     let mut new = UdpBackends::new();
     for change in changes {
@@ -127,7 +127,7 @@ fn add_targets(targets: &mut UdpBackends, frontend: Option<&Frontend>) {
     for (addresses, node_port, backends) in
         [(cluster, None, internal), (external, port.node_port, outside), (external, port.node_port, anywhere)]
     {
-        let Backends::To(backends) = backends else { continue };
+        let FrontendBackends::To(backends) = backends else { continue };
         let addresses =
             addresses.iter().map(|address| UdpTarget::Address(SocketAddr::new(*address, port.port)));
         let node_port = node_port.map(|port| UdpTarget::NodePort(frontend.family, port));

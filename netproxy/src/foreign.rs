@@ -9,16 +9,16 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use runtime::{Change, Client, Metadata, Resource, Source, View};
+use controller_runtime::{CacheChange, Client, ObjectMetadata, ObjectView, ResourceType, WatchSource};
 use serde::Deserialize;
 use tokio::sync::watch;
 
 use crate::compile::nftables::{POD_SET, TABLE, syntax};
 use crate::kernel::Nft;
-use crate::model::Range;
-use crate::views::{Caches, Object, items, text};
+use crate::model::IpRange;
+use crate::views::{CacheGroup, UntypedObject, items, text};
 
-const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
+const PODS: ResourceType = ResourceType::namespaced("", "v1", "pods", "Pod");
 /// How long a container waits for the rules. Without them, only the source address of its connections to Services is wrong.
 const RULES_MAX: Duration = Duration::from_secs(5);
 /// How long a started pod is remembered that the watch does not show. The watch of the node agent can be ahead of it.
@@ -26,12 +26,12 @@ const UNLISTED_MAX: Duration = Duration::from_secs(60);
 
 /// The addresses of such pods. Clones share them.
 #[derive(Debug, Clone)]
-pub struct ForeignPods(Arc<Shared>);
+pub struct ForeignPods(Arc<ForeignPodsInner>);
 
 #[derive(Debug)]
-struct Shared {
+struct ForeignPodsInner {
     /// The ranges of the cluster, one per address family.
-    ranges: Vec<Range>,
+    ranges: Vec<IpRange>,
     by_pod: Mutex<PodAddresses>,
     wanted: watch::Sender<BTreeSet<IpAddr>>,
     /// What the kernel has.
@@ -54,17 +54,17 @@ pub(crate) struct PodSet {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(from = "Object")]
+#[serde(from = "UntypedObject")]
 struct Pod {
-    metadata: Metadata,
+    metadata: ObjectMetadata,
     addresses: Option<Vec<IpAddr>>,
 }
 
 impl ForeignPods {
     /// For a cluster with these ranges of pods, in CIDR notation.
     pub fn outside(pod_cidrs: &[String]) -> Self {
-        Self(Arc::new(Shared {
-            ranges: pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect(),
+        Self(Arc::new(ForeignPodsInner {
+            ranges: pod_cidrs.iter().filter_map(|range| IpRange::parse(range)).collect(),
             by_pod: Mutex::default(),
             wanted: watch::Sender::default(),
             applied: watch::Sender::default(),
@@ -89,9 +89,9 @@ impl ForeignPods {
 
     /// Follows the pods of a node. Never returns.
     pub(crate) async fn follow(&self, client: Client, node: &str) {
-        let mut caches = Caches::new(client);
-        let source = Source::all(&PODS).fields(&format!("spec.nodeName={node}"));
-        let pods = caches.follow(source, |change: &Change<'_, Pod>| {
+        let mut caches = CacheGroup::new(client);
+        let source = WatchSource::all(&PODS).fields(&format!("spec.nodeName={node}"));
+        let pods = caches.follow(source, |change: &CacheChange<'_, Pod>| {
             let [old, new] =
                 [change.old, change.new].map(|pod| pod.map(|pod| (&pod.metadata.uid, &pod.addresses)));
             old != new
@@ -148,7 +148,7 @@ fn is_settled(listed: Option<&[IpAddr]>, started: &[IpAddr]) -> bool {
     listed.is_none_or(|listed| listed == started)
 }
 
-fn is_of_family(range: Range, address: IpAddr) -> bool {
+fn is_of_family(range: IpRange, address: IpAddr) -> bool {
     range.first().is_ipv4() == address.is_ipv4()
 }
 
@@ -171,8 +171,8 @@ impl PodSet {
     }
 }
 
-fn script(ranges: &[Range], addresses: &BTreeSet<IpAddr>) -> String {
-    let of_family = |range: &Range| {
+fn script(ranges: &[IpRange], addresses: &BTreeSet<IpAddr>) -> String {
+    let of_family = |range: &IpRange| {
         let set = format!("{} {TABLE} {POD_SET}", syntax(range.family()).ip);
         let addresses = addresses.iter().filter(|address| is_of_family(*range, **address));
         let elements: Vec<String> =
@@ -182,8 +182,8 @@ fn script(ranges: &[Range], addresses: &BTreeSet<IpAddr>) -> String {
     ranges.iter().map(of_family).collect()
 }
 
-impl From<Object> for Pod {
-    fn from(Object { mut metadata, spec, status, .. }: Object) -> Self {
+impl From<UntypedObject> for Pod {
+    fn from(UntypedObject { mut metadata, spec, status, .. }: UntypedObject) -> Self {
         (metadata.annotations, metadata.owner_references) = Default::default();
         let has_network =
             spec["hostNetwork"] != true && !matches!(text(&status["phase"]), "Succeeded" | "Failed");
@@ -192,8 +192,8 @@ impl From<Object> for Pod {
     }
 }
 
-impl View for Pod {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for Pod {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }

@@ -14,13 +14,13 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use listener::{Connections, Socket};
+use listener::{ConnectionTracker, TrackedStream};
 use tokio_util::task::AbortOnDropHandle;
 use values::http_date::dated;
-use values::metrics::Text;
+use values::metrics::MetricsPage;
 
 use crate::listen;
-use crate::metrics::Metrics;
+use crate::metrics::ProxyMetrics;
 use crate::mode::ProxyMode;
 use crate::model::{OpenRanges, ServiceId};
 
@@ -33,13 +33,13 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
 /// Returns the page with a path.
-type Pages = Arc<dyn Fn(&str) -> Response<String> + Send + Sync>;
+type PageLookup = Arc<dyn Fn(&str) -> Response<String> + Send + Sync>;
 
 /// The open ports. They are closed when this is dropped.
-pub struct Health {
+pub struct HealthServers {
     /// Where the ports of Services answer.
     node_ports: OpenRanges,
-    metrics: Metrics,
+    metrics: ProxyMetrics,
     is_leaving: Arc<AtomicBool>,
     services: BTreeMap<ServiceId, HealthCheckServer>,
     _own: [AbortOnDropHandle<()>; 2],
@@ -51,15 +51,15 @@ struct HealthCheckServer {
     _serving: AbortOnDropHandle<()>,
 }
 
-impl Health {
+impl HealthServers {
     /// Opens the ports of the proxy itself.
-    pub fn serve(mode: ProxyMode, node_ports: OpenRanges, metrics: Metrics) -> Self {
+    pub fn serve(mode: ProxyMode, node_ports: OpenRanges, metrics: ProxyMetrics) -> Self {
         let is_leaving = Arc::new(AtomicBool::new(false));
         let (leaving, synced, counted) = (is_leaving.clone(), metrics.clone(), metrics.clone());
         let health = move |path: &str| proxy_health(&synced, leaving.load(Relaxed), path);
         let own = move |path: &str| match path {
             "/metrics" => {
-                let mut page = Text::default();
+                let mut page = MetricsPage::default();
                 counted.write(&mut page);
                 text(StatusCode::OK, page.into_string())
             }
@@ -106,7 +106,7 @@ impl Health {
     }
 }
 
-fn proxy_health(metrics: &Metrics, is_leaving: bool, path: &str) -> Response<String> {
+fn proxy_health(metrics: &ProxyMetrics, is_leaving: bool, path: &str) -> Response<String> {
     let (is_healthy, at) = metrics.last_sync();
     let at = Timestamp::from_second(at.cast_signed()).unwrap_or_default();
     let is_eligible = !is_leaving;
@@ -133,19 +133,19 @@ fn verdict(is_healthy: bool, body: &Value) -> Response<String> {
 
 /// Uses hyper directly, because `axum::serve` limits neither the number of connections nor their duration.
 /// Without `public`, the port is for this host only.
-fn serve(port: u16, public: Option<OpenRanges>, pages: Pages) -> AbortOnDropHandle<()> {
+fn serve(port: u16, public: Option<OpenRanges>, pages: PageLookup) -> AbortOnDropHandle<()> {
     let start = move || accept(port, public.clone(), pages.clone());
-    AbortOnDropHandle::new(tokio::spawn(runtime::panics::retrying("health-checks", start)))
+    AbortOnDropHandle::new(tokio::spawn(controller_runtime::panics::retrying("health-checks", start)))
 }
 
-async fn accept(port: u16, public: Option<OpenRanges>, pages: Pages) {
+async fn accept(port: u16, public: Option<OpenRanges>, pages: PageLookup) {
     let listener = listen::on(port, public.is_some(), "health checks").await;
     let ranges = public.unwrap_or_default();
-    let connections = Connections::public("health checks", CONNECTIONS_MAX);
+    let connections = ConnectionTracker::public("health checks", CONNECTIONS_MAX);
     loop {
         let ((stream, from), pages) = (listen::accept_within(&listener, &ranges).await, pages.clone());
         let Some(connection) = connections.admit(from.ip()) else { continue };
-        let socket = Socket::new(stream, &connection);
+        let socket = TrackedStream::new(stream, &connection);
         let answer = move |request: Request<_>| {
             std::future::ready(Ok::<_, Infallible>(dated(pages(request.uri().path()), Timestamp::now())))
         };
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_being_removed_fails_healthz_and_passes_livez() {
-        let metrics = Metrics::default();
+        let metrics = ProxyMetrics::default();
         metrics.synced(Duration::ZERO, 0);
 
         assert_eq!(proxy_health(&metrics, false, "/healthz").status(), StatusCode::OK);

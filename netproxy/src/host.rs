@@ -25,40 +25,46 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, OptionFuture};
 
 use crate::kernel::settings;
-use crate::model::Range;
-pub use bridge::Bridge;
-pub use fault::Fault;
-use firewall::{FilterPolicy, Firewall};
+use crate::model::IpRange;
+pub use bridge::PodBridge;
+pub use fault::HostFault;
+use firewall::{FilterPolicy, IptablesFirewall};
 use firewalld::Firewalld;
-use members::{AllowedSources, Members};
-pub use requirements::{Requirements, has_module};
-use ruleset::Ruleset;
-pub(crate) use verdict::Mechanism;
-pub use verdict::Verdict;
+use members::{AllowedSources, ClusterHostWatch};
+pub use requirements::{NetworkRequirements, has_module};
+use ruleset::NftablesFirewall;
+pub(crate) use verdict::NetworkMechanism;
+pub use verdict::NetworkReadiness;
 
 const CHECK: Duration = Duration::from_secs(5);
 
 /// The host in the network namespace of the calling thread.
-pub struct Host {
-    requirements: Requirements,
-    bridge: Option<Bridge>,
+pub struct HostNetwork {
+    requirements: NetworkRequirements,
+    bridge: Option<PodBridge>,
     /// Whether the kernel has everything that the node needs. It does not lose that.
     is_fit: bool,
-    firewalls: Vec<Firewall>,
-    rulesets: Vec<Ruleset>,
+    firewalls: Vec<IptablesFirewall>,
+    rulesets: Vec<NftablesFirewall>,
     firewalld: Firewalld,
     has_firewall: bool,
 }
 
 /// Keeps the host prepared, and reports the result to `verdict`. Never returns.
-pub fn keep(client: kube::Client, mut host: Host, verdict: Verdict) -> BoxFuture<'static, ()> {
+pub fn keep(
+    client: kube::Client,
+    mut host: HostNetwork,
+    verdict: NetworkReadiness,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (mut members, mut logged) = (None::<Members>, Vec::new());
+        let (mut members, mut logged) = (None::<ClusterHostWatch>, Vec::new());
         loop {
             let mut faults = Vec::from_iter(managers::keep_away(host.requirements.connects_pods).await.err());
-            let hosts = members.as_ref().and_then(Members::addresses);
+            let hosts = members.as_ref().and_then(ClusterHostWatch::addresses);
             faults.extend(host.prepare(hosts).await);
-            for Fault { cause, fix, is_fatal, .. } in faults.iter().filter(|fault| !logged.contains(*fault)) {
+            for HostFault { cause, fix, is_fatal, .. } in
+                faults.iter().filter(|fault| !logged.contains(*fault))
+            {
                 if *is_fatal {
                     tracing::error!(cause, fix, "cannot prepare this host for pods, retrying");
                 } else {
@@ -69,23 +75,23 @@ pub fn keep(client: kube::Client, mut host: Host, verdict: Verdict) -> BoxFuture
             logged = faults;
             // Most hosts have no firewall, and need not watch the nodes once more.
             if host.has_firewall && members.is_none() {
-                members = Some(Members::follow(runtime::Client::new(client.clone())));
+                members = Some(ClusterHostWatch::follow(controller_runtime::Client::new(client.clone())));
             }
             tokio::select! {
                 () = tokio::time::sleep(CHECK) => {}
-                Some(()) = OptionFuture::from(members.as_mut().map(Members::changed)) => {}
+                Some(()) = OptionFuture::from(members.as_mut().map(ClusterHostWatch::changed)) => {}
             }
         }
     })
 }
 
 /// The faults that a node would report on this host, without changing the host's settings. Most checks need root.
-pub async fn examine(requirements: &Requirements) -> Vec<Fault> {
+pub async fn examine(requirements: &NetworkRequirements) -> Vec<HostFault> {
     let mut faults = requirements.examine().await;
     if requirements.connects_pods && nix::unistd::geteuid().is_root() {
         let mut firewalld = Firewalld::default();
         let mut in_iptables = None;
-        for firewall in requirements.pods.iter().flat_map(Firewall::both) {
+        for firewall in requirements.pods.iter().flat_map(IptablesFirewall::both) {
             match firewall.examine().await {
                 Ok(FilterPolicy::Firewalld(rules)) => in_iptables = Some(rules),
                 Ok(_) => {}
@@ -106,12 +112,12 @@ pub(crate) async fn restore() -> io::Result<()> {
     managers::remove().await
 }
 
-impl Host {
+impl HostNetwork {
     /// Changes nothing yet.
-    pub fn new(requirements: Requirements, bridge: Option<Bridge>) -> Self {
+    pub fn new(requirements: NetworkRequirements, bridge: Option<PodBridge>) -> Self {
         Self {
-            firewalls: requirements.pods.iter().flat_map(Firewall::both).collect(),
-            rulesets: Ruleset::all(),
+            firewalls: requirements.pods.iter().flat_map(IptablesFirewall::both).collect(),
+            rulesets: NftablesFirewall::all(),
             firewalld: Firewalld::default(),
             has_firewall: false,
             is_fit: false,
@@ -122,14 +128,14 @@ impl Host {
 
     /// Corrects whatever differs, and returns the faults. One of them does not hold up the other corrections. `hosts` are the
     /// addresses of the cluster's hosts; while they are unknown, the firewall stays open for those of the last run.
-    pub async fn prepare(&mut self, hosts: Option<BTreeSet<IpAddr>>) -> Vec<Fault> {
+    pub async fn prepare(&mut self, hosts: Option<BTreeSet<IpAddr>>) -> Vec<HostFault> {
         let mut faults = Vec::new();
         if !self.is_fit {
             self.requirements.load_modules().await;
             faults = self.requirements.missing(requirements::has_bridge_filter()).await;
             self.is_fit = faults.is_empty();
         }
-        for family in self.requirements.pods.iter().copied().map(Range::family) {
+        for family in self.requirements.pods.iter().copied().map(IpRange::family) {
             let filtered = requirements::has_bridge_filter().then(|| settings::filter_bridge(family));
             let errors = filtered.into_iter().chain([settings::forward(family)]).filter_map(Result::err);
             faults.extend(errors.map(|error| self.requirements.unchangeable(&error)));
@@ -143,7 +149,7 @@ impl Host {
         faults
     }
 
-    async fn open_firewalls(&mut self, allowed: &AllowedSources) -> Vec<Fault> {
+    async fn open_firewalls(&mut self, allowed: &AllowedSources) -> Vec<HostFault> {
         let (mut results, mut in_iptables) = (Vec::new(), None);
         for firewall in &mut self.firewalls {
             results.push(firewall.open(allowed).await.map(|found| match found {

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use controller_runtime::ObjectKey;
+use controller_runtime::panics::{self, Quarantine};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use runtime::Key;
-use runtime::panics::{self, Quarantine};
 
-use crate::dns::{self, Resolver, Zone};
-use crate::model::{self, Budgets, Exposure, Frontend, LocalHost, ServiceId, State};
+use crate::dns::{self, DnsResolver, DnsZone};
+use crate::model::{self, Frontend, LocalHost, NamespaceBudgets, ServiceExposure, ServiceId, ServiceModel};
 use crate::node_addresses::NodeAddresses;
 
 /// The name of the proxy in the count of panics.
@@ -20,14 +20,14 @@ pub const COMPONENT: &str = "service-proxy";
 
 /// The state that follows from the watched objects. An object whose conversion panics keeps its earlier state. One that
 /// panics twice while it changes the state counts as absent.
-pub struct Inputs {
-    state: State,
-    resolver: Arc<Resolver>,
+pub struct ProxyInputs {
+    state: ServiceModel,
+    resolver: Arc<DnsResolver>,
     /// The Service of each EndpointSlice. A slice can move to another Service, and a deletion names only the slice.
-    slice_owners: BTreeMap<Key, ServiceId>,
+    slice_owners: BTreeMap<ObjectKey, ServiceId>,
     /// The slices with many ports, which can lose and regain their place in the budget of their namespace.
-    wide_slices: BTreeMap<Key, Arc<EndpointSlice>>,
-    budgets: Budgets,
+    wide_slices: BTreeMap<ObjectKey, Arc<EndpointSlice>>,
+    budgets: NamespaceBudgets,
     uids: BTreeMap<ServiceId, String>,
     /// What the owner of a Service must know about it, under an empty name, or about one of its slices.
     remarks: BTreeMap<(ServiceId, String), &'static str>,
@@ -51,14 +51,14 @@ const SET_ASIDE: &str =
 const SHORTENED: &str = "has too many addresses and ports, and only some addresses are used; use fewer ports";
 const LEFT_OUT: &str = "is not used, because the slices of its namespace together have too many addresses and ports; use fewer ports";
 
-impl Inputs {
-    pub fn new(state: State, resolver: Arc<Resolver>, quarantine: Quarantine) -> Self {
+impl ProxyInputs {
+    pub fn new(state: ServiceModel, resolver: Arc<DnsResolver>, quarantine: Quarantine) -> Self {
         Self {
             state,
             resolver,
             slice_owners: BTreeMap::new(),
             wide_slices: BTreeMap::new(),
-            budgets: Budgets::default(),
+            budgets: NamespaceBudgets::default(),
             uids: BTreeMap::new(),
             remarks: BTreeMap::new(),
             quarantine,
@@ -73,13 +73,13 @@ impl Inputs {
     /// Declares that all existing objects have been added, so that the resolver knows which names do not exist.
     pub fn complete(&mut self) {
         if !self.is_complete {
-            self.resolver.update(Zone::complete);
+            self.resolver.update(DnsZone::complete);
             self.is_complete = true;
         }
     }
 
     /// Adds or replaces a Service; `None` removes it.
-    pub fn set_service(&mut self, key: &Key, service: Option<&Service>) {
+    pub fn set_service(&mut self, key: &ObjectKey, service: Option<&Service>) {
         let id = ServiceId { namespace: key.namespace.clone(), name: key.name.clone() };
         let uid = service.map(|service| service.metadata.uid.clone().unwrap_or_default());
         let is_set_aside = uid.as_ref().is_some_and(|uid| self.quarantine.has(uid));
@@ -98,7 +98,7 @@ impl Inputs {
     }
 
     /// Follows the Node object of this node.
-    pub fn set_node(&mut self, _: &Key, node: Option<&Node>) {
+    pub fn set_node(&mut self, _: &ObjectKey, node: Option<&Node>) {
         let Some(node) = node else { return };
         let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
         self.is_leaving = node.metadata.deletion_timestamp.is_some()
@@ -112,7 +112,7 @@ impl Inputs {
     }
 
     /// Follows the addresses of all nodes.
-    pub fn set_node_addresses(&mut self, key: &Key, node: Option<&NodeAddresses>) {
+    pub fn set_node_addresses(&mut self, key: &ObjectKey, node: Option<&NodeAddresses>) {
         let addresses = node.map(NodeAddresses::all).unwrap_or_default();
         self.changed.extend(self.state.set_node_addresses(&key.name, addresses));
     }
@@ -121,12 +121,12 @@ impl Inputs {
         self.changed.extend(self.state.set_local_host(host));
     }
 
-    pub fn exposure(&self, id: &ServiceId) -> Exposure {
+    pub fn exposure(&self, id: &ServiceId) -> ServiceExposure {
         self.state.exposure(id)
     }
 
     /// Adds or replaces an EndpointSlice; `None` removes it. A slice without a Service counts as removed.
-    pub fn set_slice(&mut self, key: &Key, slice: Option<&EndpointSlice>) {
+    pub fn set_slice(&mut self, key: &ObjectKey, slice: Option<&EndpointSlice>) {
         let cause = slice.and_then(cause).filter(|cause| *cause > self.started);
         self.causes.extend(cause.filter(|_| self.causes.len() < CAUSES_MAX));
         let weight = slice.and_then(model::weight_of_slice);
@@ -134,7 +134,7 @@ impl Inputs {
         self.wide_slices.extend(weight.and(slice).map(|slice| (key.clone(), Arc::new(slice.clone()))));
         if was_wide || weight.is_some() {
             for name in self.budgets.set(&key.namespace, &key.name, weight) {
-                let other = Key::new(&key.namespace, &name);
+                let other = ObjectKey::new(&key.namespace, &name);
                 if let Some(slice) = self.wide_slices.get(&other).filter(|_| other != *key).cloned() {
                     self.apply_slice(&other, Some(&slice));
                 }
@@ -143,7 +143,7 @@ impl Inputs {
         self.apply_slice(key, slice);
     }
 
-    fn apply_slice(&mut self, key: &Key, slice: Option<&EndpointSlice>) {
+    fn apply_slice(&mut self, key: &ObjectKey, slice: Option<&EndpointSlice>) {
         let is_left_out = self.budgets.is_left_out(&key.namespace, &key.name);
         let uid = slice.and_then(|slice| slice.metadata.uid.as_deref()).unwrap_or_default();
         let is_set_aside = slice.is_some() && self.quarantine.has(uid);
@@ -232,7 +232,7 @@ mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
     use super::*;
-    use crate::model::Backends;
+    use crate::model::FrontendBackends;
 
     fn service() -> Service {
         let port = ServicePort { port: 80, ..ServicePort::default() };
@@ -259,24 +259,24 @@ mod tests {
         ObjectMeta { name: Some(name.into()), namespace: Some("ns".into()), ..ObjectMeta::default() }
     }
 
-    fn inputs(quarantine: Quarantine) -> Inputs {
-        Inputs::new(
-            State::default(),
-            Arc::new(Resolver::new(Zone::new("cluster.local"), Vec::new())),
+    fn inputs(quarantine: Quarantine) -> ProxyInputs {
+        ProxyInputs::new(
+            ServiceModel::default(),
+            Arc::new(DnsResolver::new(DnsZone::new("cluster.local"), Vec::new())),
             quarantine,
         )
     }
 
-    fn key(name: &str) -> Key {
-        Key::new("ns", name)
+    fn key(name: &str) -> ObjectKey {
+        ObjectKey::new("ns", name)
     }
 
     /// Checks how many backends the Service has, and which Services have changed.
-    fn check(inputs: &mut Inputs, backends: usize, changed: &str) {
+    fn check(inputs: &mut ProxyInputs, backends: usize, changed: &str) {
         let id = ServiceId { namespace: "ns".into(), name: "web".into() };
         let frontends = inputs.frontends(&id, "node");
         let found = match frontends.first().map(|frontend| &frontend.internal) {
-            Some(Backends::To(found)) => found.len(),
+            Some(FrontendBackends::To(found)) => found.len(),
             _ => 0,
         };
         let names: Vec<String> = inputs.take_changed().into_iter().map(|id| id.name).collect();

@@ -9,11 +9,11 @@ mod nft;
 pub(crate) mod settings;
 mod tables;
 
-pub use addresses::{Device, Watch};
+pub use addresses::{AddressWatch, DeviceIndex};
 pub(crate) use flows::delete_flows;
 pub use ipvs::Ipvs;
 pub use nft::Nft;
 pub(crate) use nft::{feed, tool};
 pub use settings::tune_connection_tracking;
-pub use tables::Tables;
-pub(crate) use tables::{Presence, generation_with};
+pub use tables::NftTables;
+pub(crate) use tables::{TableMonitor, generation_with};

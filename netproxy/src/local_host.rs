@@ -9,9 +9,9 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use tokio::time::Instant;
 
 use crate::compile::ipvs::DEVICE;
-use crate::kernel::addresses::{self, Assignment, Device, Watch};
+use crate::kernel::addresses::{self, AddressWatch, AssignedAddress, DeviceIndex};
 use crate::kernel::netlink::Netlink;
-use crate::model::{Family, LocalHost, Range, SSH_PORT};
+use crate::model::{IpFamily, IpRange, LocalHost, SSH_PORT};
 
 /// Nothing announces a change of the SSH server's configuration.
 const SSH_INTERVAL: Duration = Duration::from_secs(60);
@@ -19,9 +19,9 @@ const SSH_DIRECTORY: &str = "/etc/ssh";
 
 /// The facts about this host, and a subscription to their changes.
 pub(crate) struct LocalHostWatch {
-    addresses: Watch,
+    addresses: AddressWatch,
     /// The device with the addresses of Services, in IPVS mode.
-    dummy: Option<Device>,
+    dummy: Option<DeviceIndex>,
     host: LocalHost,
     next_ssh_check: Instant,
 }
@@ -29,7 +29,7 @@ pub(crate) struct LocalHostWatch {
 impl LocalHostWatch {
     pub(crate) fn open() -> io::Result<Self> {
         let mut watch = Self {
-            addresses: Watch::open(None)?,
+            addresses: AddressWatch::open(None)?,
             dummy: None,
             host: LocalHost::default(),
             next_ssh_check: Instant::now(),
@@ -62,7 +62,7 @@ impl LocalHostWatch {
 
         let dummy = addresses::find_device(&mut route, DEVICE)?;
         if dummy != self.dummy {
-            self.addresses = Watch::open(dummy)?;
+            self.addresses = AddressWatch::open(dummy)?;
             self.dummy = dummy;
         }
 
@@ -81,12 +81,12 @@ impl LocalHostWatch {
 
 /// Tells the addresses of the host from floating ones. A floating address is permanent, has no network, and is not the first
 /// of its device. Rented servers often have a first address without a network.
-fn classify(assignments: &[Assignment]) -> LocalHost {
+fn classify(assignments: &[AssignedAddress]) -> LocalHost {
     let mut host = LocalHost::default();
     let mut devices = BTreeSet::new();
 
     // The kernel lists the newest IPv6 address first.
-    let mut ordered: Vec<&Assignment> = assignments.iter().collect();
+    let mut ordered: Vec<&AssignedAddress> = assignments.iter().collect();
     ordered.sort_by_key(|assignment| assignment.address.is_ipv6() && assignment.is_single());
 
     for assignment in ordered {
@@ -95,7 +95,7 @@ fn classify(assignments: &[Assignment]) -> LocalHost {
             continue;
         }
 
-        let is_first = devices.insert((assignment.device, Family::of(address)));
+        let is_first = devices.insert((assignment.device, IpFamily::of(address)));
         if address.is_loopback() {
             continue;
         }
@@ -104,7 +104,7 @@ fn classify(assignments: &[Assignment]) -> LocalHost {
             host.floating.insert(address);
         } else {
             host.addresses.insert(address);
-            host.networks.insert(Range::around(address, assignment.prefix_bits));
+            host.networks.insert(IpRange::around(address, assignment.prefix_bits));
         }
     }
     host
@@ -156,10 +156,10 @@ mod tests {
 
     use super::*;
 
-    fn permanent(device: u32, text: &str) -> Assignment {
-        let range = Range::parse(text).unwrap();
-        Assignment {
-            device: Device(device),
+    fn permanent(device: u32, text: &str) -> AssignedAddress {
+        let range = IpRange::parse(text).unwrap();
+        AssignedAddress {
+            device: DeviceIndex(device),
             address: range.first(),
             prefix_bits: range.bits(),
             is_permanent: true,
@@ -173,7 +173,8 @@ mod tests {
 
     #[test]
     fn a_single_address_beside_another_one_is_floating() {
-        let lent = Assignment { is_permanent: false, is_deprecated: true, ..permanent(2, "192.0.2.240/32") };
+        let lent =
+            AssignedAddress { is_permanent: false, is_deprecated: true, ..permanent(2, "192.0.2.240/32") };
 
         let host = classify(&[
             permanent(1, "127.0.0.1/8"),

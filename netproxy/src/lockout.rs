@@ -8,10 +8,10 @@ use std::io;
 use std::net::IpAddr;
 
 use crate::balancer;
-use crate::compile::ipvs::{Command, SetElement};
+use crate::compile::ipvs::{IpvsCommand, SetElement};
 use crate::compile::nftables::{CLUSTER_IPS, TABLE, syntax};
 use crate::kernel::{Ipvs, feed, tool};
-use crate::model::Family;
+use crate::model::IpFamily;
 
 /// Removes the addresses of other load balancers that an earlier version has left. A node calls this before it needs the API.
 pub async fn end_lockout() {
@@ -26,11 +26,11 @@ async fn remove_foreign_addresses() -> io::Result<()> {
     }
 
     let mut commands = Vec::new();
-    for family in [Family::V4, Family::V6] {
+    for family in [IpFamily::V4, IpFamily::V6] {
         for address in foreign_addresses(family).await? {
             tracing::info!(%address, "removing the address of a load balancer from kube-ipvs0");
-            commands.push(Command::RemoveAddress(address));
-            commands.push(Command::RemoveElement(SetElement::Service(address)));
+            commands.push(IpvsCommand::RemoveAddress(address));
+            commands.push(IpvsCommand::RemoveElement(SetElement::Service(address)));
         }
     }
 
@@ -40,7 +40,7 @@ async fn remove_foreign_addresses() -> io::Result<()> {
     Ipvs::open()?.execute(&commands)
 }
 
-async fn foreign_addresses(family: Family) -> io::Result<BTreeSet<IpAddr>> {
+async fn foreign_addresses(family: IpFamily) -> io::Result<BTreeSet<IpAddr>> {
     // Only the table of a later version has this set.
     if addresses_in(family, TABLE, "external-ips").await.is_ok() {
         return Ok(BTreeSet::new());
@@ -56,7 +56,7 @@ async fn foreign_addresses(family: Family) -> io::Result<BTreeSet<IpAddr>> {
 }
 
 /// Reads the text form of a set, because `nft` can be built without JSON.
-async fn addresses_in(family: Family, table: &str, set: &str) -> io::Result<BTreeSet<IpAddr>> {
+async fn addresses_in(family: IpFamily, table: &str, set: &str) -> io::Result<BTreeSet<IpAddr>> {
     let listed = feed(tool("nft").args(["list", "set", syntax(family).ip, table, set]), "").await?;
     Ok(listed.split_whitespace().filter_map(|word| word.trim_end_matches(',').parse().ok()).collect())
 }

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
-use values::metrics::{Histogram, MILLISECONDS, Text};
+use values::metrics::{Histogram, MILLISECONDS, MetricsPage};
 
-use crate::dns::Counts;
+use crate::dns::DnsMetrics;
 
 /// Upper bounds for the time from the change of a pod or Service to the rules for it, in seconds: one per second in the
 /// first minute, and then fewer.
@@ -34,9 +34,9 @@ const fn change_seconds() -> [f64; 80] {
 
 /// The metrics of a proxy. Clones share them.
 #[derive(Clone)]
-pub struct Metrics(Arc<Inner>);
+pub struct ProxyMetrics(Arc<ProxyMetricsInner>);
 
-struct Inner {
+struct ProxyMetricsInner {
     syncs: Histogram,
     changes: Histogram,
     services: AtomicU64,
@@ -44,16 +44,16 @@ struct Inner {
     /// Seconds since 1970.
     synced_at: AtomicU64,
     is_applied: AtomicBool,
-    dns: Arc<Counts>,
-    further: OnceLock<Writer>,
+    dns: Arc<DnsMetrics>,
+    further: OnceLock<MetricsSource>,
 }
 
 /// Adds metrics to a page.
-type Writer = Box<dyn Fn(&mut Text) + Send + Sync>;
+type MetricsSource = Box<dyn Fn(&mut MetricsPage) + Send + Sync>;
 
-impl Default for Metrics {
+impl Default for ProxyMetrics {
     fn default() -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(ProxyMetricsInner {
             syncs: Histogram::new(&MILLISECONDS),
             changes: Histogram::new(&CHANGE_SECONDS),
             services: 0.into(),
@@ -66,13 +66,13 @@ impl Default for Metrics {
     }
 }
 
-impl std::fmt::Debug for Metrics {
+impl std::fmt::Debug for ProxyMetrics {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Metrics").finish_non_exhaustive()
     }
 }
 
-impl Metrics {
+impl ProxyMetrics {
     /// Counts a change of the kernel's rules.
     pub(crate) fn synced(&self, took: Duration, services: usize) {
         self.0.syncs.observe(took);
@@ -92,12 +92,12 @@ impl Metrics {
         (self.0.is_applied.load(Relaxed), self.0.synced_at.load(Relaxed))
     }
 
-    pub(crate) fn dns(&self) -> Arc<Counts> {
+    pub(crate) fn dns(&self) -> Arc<DnsMetrics> {
         self.0.dns.clone()
     }
 
     /// Shows the metrics of the ingress proxy on the same page.
-    pub fn include(&self, writer: Writer) {
+    pub fn include(&self, writer: MetricsSource) {
         self.0.further.get_or_init(|| writer);
     }
 
@@ -107,7 +107,7 @@ impl Metrics {
     }
 
     /// Writes the metrics. Each sync applies the rules of both address families, so the label `ip_family` is missing.
-    pub fn write(&self, out: &mut Text) {
+    pub fn write(&self, out: &mut MetricsPage) {
         let name = "kubeproxy_sync_proxy_rules_duration_seconds";
         out.family(name, "histogram", "Time to apply changes to the kernel.");
         self.0.syncs.write(name, "", out);

@@ -52,14 +52,14 @@ impl FromStr for ProxyMode {
 
 /// The selected implementation of Services.
 #[derive(Debug)]
-pub enum Choice<T> {
+pub enum SelectedMode<T> {
     /// IPVS, which `T` gives access to.
     Ipvs(T),
     /// nftables.
     Nftables,
 }
 
-impl<T> Choice<T> {
+impl<T> SelectedMode<T> {
     /// The mode that requests this implementation.
     pub fn mode(&self) -> ProxyMode {
         match self {
@@ -77,19 +77,19 @@ impl<T> Choice<T> {
 pub fn choose<T>(
     requested: ProxyMode,
     open_ipvs: impl FnOnce() -> io::Result<T>,
-) -> io::Result<(Choice<T>, String)> {
+) -> io::Result<(SelectedMode<T>, String)> {
     const REQUESTED: &str = "requested with --proxy-mode";
     if requested == ProxyMode::Nftables {
-        return Ok((Choice::Nftables, REQUESTED.to_owned()));
+        return Ok((SelectedMode::Nftables, REQUESTED.to_owned()));
     }
     if requested == ProxyMode::Iptables {
-        return Ok((Choice::Nftables, "nftables does the work of the mode iptables".to_owned()));
+        return Ok((SelectedMode::Nftables, "nftables does the work of the mode iptables".to_owned()));
     }
     match (open_ipvs(), requested) {
-        (Ok(ipvs), ProxyMode::Auto) => Ok((Choice::Ipvs(ipvs), "the kernel supports IPVS".to_owned())),
-        (Ok(ipvs), _) => Ok((Choice::Ipvs(ipvs), REQUESTED.to_owned())),
+        (Ok(ipvs), ProxyMode::Auto) => Ok((SelectedMode::Ipvs(ipvs), "the kernel supports IPVS".to_owned())),
+        (Ok(ipvs), _) => Ok((SelectedMode::Ipvs(ipvs), REQUESTED.to_owned())),
         (Err(error), ProxyMode::Auto) => {
-            Ok((Choice::Nftables, format!("cannot use IPVS on this kernel: {error}")))
+            Ok((SelectedMode::Nftables, format!("cannot use IPVS on this kernel: {error}")))
         }
         (Err(error), _) => {
             Err(io::Error::new(error.kind(), format!("cannot use IPVS on this kernel: {error}")))
@@ -136,6 +136,6 @@ mod tests {
     #[test]
     fn ipvs_is_not_opened_if_nftables_is_requested() {
         let chosen = choose(ProxyMode::Nftables, || -> io::Result<()> { panic!("IPVS was opened") });
-        assert!(matches!(chosen, Ok((Choice::Nftables, _))));
+        assert!(matches!(chosen, Ok((SelectedMode::Nftables, _))));
     }
 }

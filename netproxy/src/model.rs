@@ -17,13 +17,16 @@ mod state;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-pub use budget::Budgets;
-pub use hosts::{KONTIKI_PORTS, LocalHost, Reservations, SSH_PORT, WIREGUARD_PORT};
-pub use input::{BALANCER_CONDITION, Endpoint, Hints, INGRESS_NAMESPACE, Slice, protocol, service, slice};
+pub use budget::NamespaceBudgets;
+pub use hosts::{HostReservations, KONTIKI_PORTS, LocalHost, SSH_PORT, WIREGUARD_PORT};
+pub use input::{
+    BALANCER_CONDITION, EndpointHints, INGRESS_NAMESPACE, PortEndpoint, SliceEndpoints, protocol, service,
+    slice,
+};
 pub use limits::{limited, weight_of_slice};
-pub use openings::{BALANCER_ADDRESSES, BalancerAddress, OpenRanges, Openings};
-pub use range::Range;
-pub use state::{Exposure, State};
+pub use openings::{BALANCER_ADDRESSES, BalancerAddress, NodeExposure, OpenRanges};
+pub use range::IpRange;
+pub use state::{ServiceExposure, ServiceModel};
 
 /// The namespace and name of a Service.
 #[allow(missing_docs, reason = "the field names say everything")]
@@ -72,12 +75,12 @@ impl Protocol {
 /// An IP address family.
 #[allow(missing_docs, reason = "the names of the variants say everything")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Family {
+pub enum IpFamily {
     V4,
     V6,
 }
 
-impl Family {
+impl IpFamily {
     /// The family of an address.
     pub fn of(address: IpAddr) -> Self {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
@@ -104,9 +107,9 @@ pub struct Service {
     /// The port at which each node says whether it has backends.
     pub health_port: Option<u16>,
     /// The sources that may send to the load balancer's IPs; empty allows all.
-    pub source_ranges: Vec<Range>,
+    pub source_ranges: Vec<IpRange>,
     /// The Service's ports.
-    pub ports: Vec<Port>,
+    pub ports: Vec<ServicePort>,
     /// How long connections of one client go to the same backend; `None` disables affinity.
     pub affinity: Option<Duration>,
     /// `internalTrafficPolicy: Local`: connections to the cluster IPs go only to backends on this node.
@@ -118,7 +121,7 @@ pub struct Service {
 
 /// One port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Port {
+pub struct ServicePort {
     /// The port's name; empty if the Service has a single unnamed port.
     pub name: String,
     /// The transport protocol.
@@ -131,7 +134,7 @@ pub struct Port {
 
 /// What happens to the packets of a frontend.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Backends {
+pub enum FrontendBackends {
     /// They are sent to one of these backends. The list is sorted.
     To(Vec<SocketAddr>),
     /// They are rejected, because the Service has no backend in the cluster.
@@ -143,14 +146,14 @@ pub enum Backends {
 
 /// Restricts the sources that may send to some addresses; packets from others are dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Guard {
+pub struct SourceRestriction {
     /// The restricted addresses.
     pub addresses: Vec<IpAddr>,
     /// The allowed sources.
-    pub sources: Vec<Range>,
+    pub sources: Vec<IpRange>,
 }
 
-impl Guard {
+impl SourceRestriction {
     fn admits(&self, source: IpAddr) -> bool {
         self.sources.iter().any(|range| range.contains(source))
     }
@@ -162,9 +165,9 @@ pub struct Frontend {
     /// The Service's namespace and name.
     pub service: ServiceId,
     /// The Service's port.
-    pub port: Port,
+    pub port: ServicePort,
     /// The family of all addresses in this frontend.
-    pub family: Family,
+    pub family: IpFamily,
     /// The cluster IPs.
     pub cluster: Vec<IpAddr>,
     /// The external IPs and the load balancer's IPs.
@@ -172,16 +175,16 @@ pub struct Frontend {
     /// The addresses among `external` that are from the pool of the built-in load balancer. One node holds each of them.
     pub announced: Vec<IpAddr>,
     /// The source restriction of the load balancer's IPs.
-    pub guard: Option<Guard>,
+    pub guard: Option<SourceRestriction>,
     /// How long connections of one client go to the same backend; `None` disables affinity.
     pub affinity: Option<Duration>,
     /// The backends for connections to the cluster IPs.
-    pub internal: Backends,
+    pub internal: FrontendBackends,
     /// The backends for connections from outside the cluster.
-    pub outside: Backends,
+    pub outside: FrontendBackends,
     /// The backends for pods and this node at the external addresses and node ports, which `externalTrafficPolicy:
     /// Local` does not restrict.
-    pub anywhere: Backends,
+    pub anywhere: FrontendBackends,
     /// `externalTrafficPolicy: Local`: connections from outside keep their source address.
     pub external_local: bool,
 }

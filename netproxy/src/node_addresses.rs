@@ -15,11 +15,11 @@ const ADDRESSES_MAX: usize = 64;
 #[serde(default)]
 pub struct NodeAddresses {
     metadata: ObjectMeta,
-    status: Status,
+    status: NodeStatus,
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct Status {
+struct NodeStatus {
     addresses: Option<Vec<NodeAddress>>,
 }
 

@@ -13,9 +13,9 @@ mod rules;
 mod run;
 mod state;
 
-pub use gate::Gate;
+pub use gate::PolicyGate;
 pub use ingress::connect_as_ingress;
-pub use input::{POLICIES, Pod, Policy};
+pub use input::{NetworkPolicy, POLICIES, Pod};
 pub use rules::{TABLE, base};
 pub use run::enforce;
-pub use state::State;
+pub use state::PolicyState;

@@ -28,20 +28,20 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use controller_runtime::{PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Endpoints, Node};
-use runtime::{Event, PatchKind, Resource, Source, Watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::host::Verdict;
-use crate::kernel::{Nft, Presence};
-use crate::model::{Family, Range};
+use crate::host::NetworkReadiness;
+use crate::kernel::{Nft, TableMonitor};
+use crate::model::{IpFamily, IpRange};
 pub(crate) use masquerade::TABLE as MASQUERADE_TABLE;
-use overlay::{Entry, Overlay};
+use overlay::{VxlanEntry, VxlanOverlay};
 pub(crate) use reach::NETWORKS;
-use reach::{NodeRouting, Route, Transport, View};
-use table::{Devices, Table};
+use reach::{NodeRouting, PodRoute, PodTransport, RoutingView};
+use table::{KernelRouteTable, TunnelDevices};
 use underlay::Underlay;
 use wireguard::WireGuard;
 
@@ -53,9 +53,9 @@ const CHECK: Duration = Duration::from_secs(10);
 
 /// The configuration of the routes.
 #[derive(Clone)]
-pub struct Options {
+pub struct RouteOptions {
     /// The node on this host. A host without pods has none.
-    pub node: Option<OwnNode>,
+    pub node: Option<OwnNodeHandle>,
     /// The address at which the other hosts reach this one.
     pub address: IpAddr,
     /// The ranges of all pods' addresses in the cluster in CIDR notation, one per address family.
@@ -68,25 +68,25 @@ pub struct Options {
 
 /// The Node object of this host.
 #[derive(Clone)]
-pub struct OwnNode {
+pub struct OwnNodeHandle {
     /// Its name.
     pub name: String,
     /// A client that may change it.
     pub client: kube::Client,
     /// Learns whether the kernel accepts routes.
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<NetworkReadiness>,
 }
 
 /// Keeps the routes of this machine up to date until `stop`. They remain afterwards, so that pods can still be reached.
-pub fn run(client: kube::Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, ()> {
+pub fn run(client: kube::Client, options: RouteOptions, stop: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let source = Source::all(&Resource::of::<Node>());
-        let client = runtime::Client::new(client);
-        let nodes = Watch::<Node>::new(client.clone(), source);
-        let source = Source::all(&Resource::of::<Endpoints>())
+        let source = WatchSource::all(&ResourceType::of::<Node>());
+        let client = controller_runtime::Client::new(client);
+        let nodes = TypedWatcher::<Node>::new(client.clone(), source);
+        let source = WatchSource::all(&ResourceType::of::<Endpoints>())
             .fields("metadata.namespace=default,metadata.name=kubernetes");
-        let servers = Watch::<Endpoints>::new(client, source);
-        if let Some(routes) = stop.run_until_cancelled(Routes::open(options)).await.flatten() {
+        let servers = TypedWatcher::<Endpoints>::new(client, source);
+        if let Some(routes) = stop.run_until_cancelled(PodRoutes::open(options)).await.flatten() {
             stop.run_until_cancelled(routes.follow(nodes, servers)).await;
         }
     })
@@ -105,20 +105,20 @@ pub fn mtu(address: IpAddr) -> io::Result<u32> {
 /// # Errors
 /// The kernel rejected a request.
 pub(crate) fn remove() -> io::Result<()> {
-    Overlay::find()?.map(Overlay::remove).transpose()?;
+    VxlanOverlay::find()?.map(VxlanOverlay::remove).transpose()?;
     wireguard::remove()?;
-    replies::route_to(Devices::default(), &BTreeSet::new())?;
-    let mut table = Table::open(Devices::default())?;
+    replies::route_to(TunnelDevices::default(), &BTreeSet::new())?;
+    let mut table = KernelRouteTable::open(TunnelDevices::default())?;
     let present = table.list()?;
     table.change(&present, &[])
 }
 
 /// The routes of this machine.
-pub struct Routes {
-    own: Option<OwnNode>,
+pub struct PodRoutes {
+    own: Option<OwnNodeHandle>,
     underlay: Underlay,
     /// The addresses of all pods.
-    ranges: Vec<Range>,
+    ranges: Vec<IpRange>,
     /// What each Node object asks for.
     nodes: BTreeMap<String, NodeRouting>,
     /// The nodes that get no routes, each with the node that has its range or its key.
@@ -130,7 +130,7 @@ pub struct Routes {
     /// The servers in other networks. Without a node, they send packets to the VXLAN device.
     far_servers: BTreeSet<IpAddr>,
     /// The devices that exist now.
-    devices: Devices,
+    devices: TunnelDevices,
     wireguard: Option<WireGuard>,
     /// Whether the kernel has the routes of `nodes`.
     is_applied: bool,
@@ -140,15 +140,15 @@ pub struct Routes {
     is_published: bool,
 }
 
-impl Routes {
+impl PodRoutes {
     /// Reads the addresses of this machine.
     ///
     /// # Errors
     /// The kernel rejected a request.
-    pub fn new(options: Options) -> io::Result<Self> {
+    pub fn new(options: RouteOptions) -> io::Result<Self> {
         Ok(Self {
             underlay: read_underlay(options.address, options.always_tunnels)?,
-            ranges: options.pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect(),
+            ranges: options.pod_cidrs.iter().filter_map(|range| IpRange::parse(range)).collect(),
             nodes: BTreeMap::new(),
             losers: BTreeMap::new(),
             unreadable: BTreeSet::new(),
@@ -156,7 +156,7 @@ impl Routes {
             encrypts: options.encrypts && options.node.is_some(),
             always_tunnels: options.always_tunnels,
             far_servers: BTreeSet::new(),
-            devices: Devices::default(),
+            devices: TunnelDevices::default(),
             wireguard: None,
             is_applied: false,
             is_partial: false,
@@ -165,23 +165,25 @@ impl Routes {
         })
     }
 
-    async fn follow(mut self, mut nodes: Watch<Node>, mut servers: Watch<Endpoints>) {
+    async fn follow(mut self, mut nodes: TypedWatcher<Node>, mut servers: TypedWatcher<Endpoints>) {
         let (mut pause, mut retry) = (RETRY, Instant::now());
         let mut check = tokio::time::interval(CHECK);
-        let mut table =
-            Presence::of(MASQUERADE_TABLE, self.ranges.first().map_or(Family::V4, |range| range.family()));
+        let mut table = TableMonitor::of(
+            MASQUERADE_TABLE,
+            self.ranges.first().map_or(IpFamily::V4, |range| range.family()),
+        );
         loop {
             let result = tokio::select! {
                 event = nodes.next() => {
-                    if matches!(event, Event::Listed(_)) {
+                    if matches!(event, WatcherEvent::Listed(_)) {
                         self.unreadable = nodes.unreadable().keys().map(|key| key.name.clone()).collect();
                     }
                     self.on(event).await
                 }
                 event = servers.next(), if self.own.is_some() => match event {
-                    Event::Listed(found) => self.set_servers(&found).await,
-                    Event::Applied(found) => self.set_servers(&[found]).await,
-                    Event::Deleted(_) => Ok(()),
+                    WatcherEvent::Listed(found) => self.set_servers(&found).await,
+                    WatcherEvent::Applied(found) => self.set_servers(&[found]).await,
+                    WatcherEvent::Deleted(_) => Ok(()),
                 },
                 _ = table.lost(), if self.own.is_some() && self.is_applied => self.replace_all().await,
                 _ = check.tick(), if self.is_applied && !self.is_partial => self.repair().await.map(drop),
@@ -223,7 +225,7 @@ impl Routes {
             return Ok(false);
         }
         if self.devices.vxlan.is_some() {
-            let Some(mut overlay) = Overlay::find()? else { return Ok(false) };
+            let Some(mut overlay) = VxlanOverlay::find()? else { return Ok(false) };
             if !self.wanted_entries().is_subset(&overlay.list()?.into_iter().collect()) {
                 return Ok(false);
             }
@@ -246,22 +248,22 @@ impl Routes {
     }
 
     /// A server without a node may share its host with a kubelet, whose pods depend on the routes of their network plugin.
-    fn table(&self) -> io::Result<Table> {
-        Ok(Table::open(self.devices)?.sharing(if self.own.is_none() { &self.ranges } else { &[] }))
+    fn table(&self) -> io::Result<KernelRouteTable> {
+        Ok(KernelRouteTable::open(self.devices)?.sharing(if self.own.is_none() { &self.ranges } else { &[] }))
     }
 
-    fn wanted_routes(&self) -> BTreeSet<Route> {
-        let mut wanted: BTreeSet<Route> =
+    fn wanted_routes(&self) -> BTreeSet<PodRoute> {
+        let mut wanted: BTreeSet<PodRoute> =
             self.reached().flat_map(|reach| reach.routes.iter().copied()).collect();
         if self.encrypts {
             // Packets are never sent in plain text: not for nodes without a key, and not while the device is missing.
-            let route = |range: &Range, transport| Route {
+            let route = |range: &IpRange, transport| PodRoute {
                 to: range.first(),
                 prefix: range.bits(),
                 via: None,
                 transport,
             };
-            let transports = [Transport::WireGuard, Transport::Nowhere];
+            let transports = [PodTransport::WireGuard, PodTransport::Nowhere];
             wanted.extend(
                 self.ranges.iter().flat_map(|range| transports.map(|transport| route(range, transport))),
             );
@@ -269,7 +271,7 @@ impl Routes {
         wanted
     }
 
-    fn wanted_entries(&self) -> BTreeSet<Entry> {
+    fn wanted_entries(&self) -> BTreeSet<VxlanEntry> {
         let mut entries = self.server_entries();
         entries.extend(self.reached().flat_map(|reach| reach.entries.iter().copied()));
         entries
@@ -279,10 +281,10 @@ impl Routes {
     ///
     /// # Errors
     /// The kernel rejected a change, or this host could not publish its networks. The next event or
-    /// [`Routes::replace_all`] repeats everything.
-    pub async fn on(&mut self, event: Event<Node>) -> io::Result<()> {
+    /// [`PodRoutes::replace_all`] repeats everything.
+    pub async fn on(&mut self, event: WatcherEvent<Node>) -> io::Result<()> {
         let (name, after) = match event {
-            Event::Listed(nodes) => {
+            WatcherEvent::Listed(nodes) => {
                 self.underlay = read_underlay(self.underlay.address, self.always_tunnels)?;
                 let listed: Vec<_> = nodes.iter().map(|node| self.reach(node)).collect();
                 self.nodes.retain(|name, _| self.unreadable.contains(name));
@@ -290,8 +292,8 @@ impl Routes {
                 self.settle_claims();
                 return self.replace_all().await;
             }
-            Event::Applied(node) => (name_of(&node), Some(self.view().reach(&node))),
-            Event::Deleted(node) => (name_of(&node), None),
+            WatcherEvent::Applied(node) => (name_of(&node), Some(self.view().reach(&node))),
+            WatcherEvent::Deleted(node) => (name_of(&node), None),
         };
         let before = match after.clone() {
             Some(reach) => self.nodes.insert(name.clone(), reach),
@@ -370,9 +372,9 @@ impl Routes {
         std::mem::replace(&mut self.losers, losers) != self.losers
     }
 
-    fn view(&self) -> View<'_> {
+    fn view(&self) -> RoutingView<'_> {
         let own = self.own.as_ref().map(|own| own.name.as_str());
-        View { own, pods: &self.ranges, underlay: &self.underlay, encrypts: self.encrypts }
+        RoutingView { own, pods: &self.ranges, underlay: &self.underlay, encrypts: self.encrypts }
     }
 
     fn reach(&self, node: &Node) -> (String, NodeRouting) {
@@ -393,7 +395,8 @@ impl Routes {
         self.prepare_wireguard().await?;
         let mut table = self.table()?;
         let wanted = yielded(&mut table, self.wanted_routes())?;
-        let stale: Vec<Route> = table.list()?.into_iter().filter(|route| !wanted.contains(route)).collect();
+        let stale: Vec<PodRoute> =
+            table.list()?.into_iter().filter(|route| !wanted.contains(route)).collect();
         rejected = rejected.or(tolerated(table.change(&stale, &Vec::from_iter(wanted)))?);
         if self.own.is_some() {
             replies::route_to(self.devices, &self.far_servers)?;
@@ -411,21 +414,21 @@ impl Routes {
     /// Creates the VXLAN device with its entries, or removes it if it is not needed. Returns why an entry was rejected.
     fn prepare_vxlan(&mut self) -> io::Result<Option<io::Error>> {
         if !self.needs_vxlan() {
-            Overlay::find()?.map(Overlay::remove).transpose()?;
+            VxlanOverlay::find()?.map(VxlanOverlay::remove).transpose()?;
             self.devices.vxlan = None;
             return Ok(None);
         }
         let entries = self.wanted_entries();
-        let mut overlay = Overlay::ensure(&self.underlay, self.first_addresses())?;
-        let present: BTreeSet<Entry> = overlay.list()?.into_iter().collect();
+        let mut overlay = VxlanOverlay::ensure(&self.underlay, self.first_addresses())?;
+        let present: BTreeSet<VxlanEntry> = overlay.list()?.into_iter().collect();
         let [stale, missing] = [present.difference(&entries), entries.difference(&present)]
-            .map(|entries| entries.copied().collect::<Vec<Entry>>());
+            .map(|entries| entries.copied().collect::<Vec<VxlanEntry>>());
         self.devices.vxlan = Some(overlay.index());
         tolerated(overlay.change(&stale, &missing))
     }
 
-    fn server_entries(&self) -> BTreeSet<Entry> {
-        self.far_servers.iter().flat_map(|server| Entry::of_tunnel(*server, *server)).collect()
+    fn server_entries(&self) -> BTreeSet<VxlanEntry> {
+        self.far_servers.iter().flat_map(|server| VxlanEntry::of_tunnel(*server, *server)).collect()
     }
 
     async fn prepare_wireguard(&mut self) -> io::Result<()> {
@@ -455,9 +458,9 @@ impl Routes {
             return Ok(());
         }
         let patch = json_tree::json!({ "metadata": { "annotations": wanted } });
-        let client = runtime::Client::new(own.client.clone());
+        let client = controller_runtime::Client::new(own.client.clone());
         let patched =
-            client.patch(&Resource::of::<Node>(), ("", &own.name, ""), PatchKind::Merge, &patch).await;
+            client.patch(&ResourceType::of::<Node>(), ("", &own.name, ""), PatchKind::Merge, &patch).await;
         patched.map(drop).map_err(|error| {
             io::Error::other(format!("cannot publish the networks of node {}: {error}", own.name))
         })
@@ -470,13 +473,13 @@ impl Routes {
         let servers = self.server_entries();
         let used = self.reached().map(|reach| &reach.entries).chain([&servers]);
         let stale = Vec::from_iter(claims::unused(&before.entries, &after.entries, used));
-        let missing: Vec<Entry> = after.entries.difference(&before.entries).copied().collect();
+        let missing: Vec<VxlanEntry> = after.entries.difference(&before.entries).copied().collect();
         if (!stale.is_empty() || !missing.is_empty())
-            && let Some(mut overlay) = Overlay::find()?
+            && let Some(mut overlay) = VxlanOverlay::find()?
         {
             rejected = tolerated(overlay.change(&stale, &missing))?;
         }
-        let only = |one: &NodeRouting, other: &NodeRouting| -> Vec<Route> {
+        let only = |one: &NodeRouting, other: &NodeRouting| -> Vec<PodRoute> {
             one.routes.iter().filter(|route| !other.routes.contains(route)).copied().collect()
         };
         let mut table = self.table()?;
@@ -527,9 +530,9 @@ impl Routes {
 }
 
 /// Returns the routes that this host may set, and logs that it leaves the others out.
-fn yielded(table: &mut Table, wanted: BTreeSet<Route>) -> io::Result<BTreeSet<Route>> {
+fn yielded(table: &mut KernelRouteTable, wanted: BTreeSet<PodRoute>) -> io::Result<BTreeSet<PodRoute>> {
     let permitted = table.permitted(wanted.clone())?;
-    if let Some(Route { to, prefix, .. }) = wanted.difference(&permitted).next() {
+    if let Some(PodRoute { to, prefix, .. }) = wanted.difference(&permitted).next() {
         let (count, first) = (wanted.len() - permitted.len(), format!("{to}/{prefix}"));
         tracing::warn!(count, %first, "another program has routes to the pods of nodes; keeping them instead of setting others");
     }

@@ -11,45 +11,46 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::panics::{self, Quarantine};
 use futures::future::{BoxFuture, OptionFuture};
 use kube::Client;
-use runtime::panics::{self, Quarantine};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use self::reports::Reports;
-use self::sync::{Outputs, Proxy};
-use crate::balancer::{self, Exposures};
+use self::reports::ServiceReporter;
+use self::sync::{ServiceProxy, SyncOutputs};
+use crate::balancer::{self, ServiceExposures};
 use crate::calico;
-use crate::compile::nftables::Networks;
-use crate::dns::{self, Clients, Resolver, Sockets, Zone};
+use crate::compile::nftables::ClusterNetworks;
+use crate::dns::{self, AllowedClients, DnsResolver, DnsSockets, DnsZone};
 use crate::foreign::ForeignPods;
-use crate::health::Health;
-use crate::host::Verdict;
-use crate::inputs::{COMPONENT, Inputs};
+use crate::health::HealthServers;
+use crate::host::NetworkReadiness;
+use crate::inputs::{COMPONENT, ProxyInputs};
 use crate::kernel::{self, Ipvs};
-use crate::metrics::Metrics;
-use crate::mode::{self, Choice, ProxyMode};
+use crate::metrics::ProxyMetrics;
+use crate::mode::{self, ProxyMode, SelectedMode};
 use crate::model::{
-    Backends, Family, Frontend, Openings, Port, Protocol, Range, Reservations, ServiceId, State,
+    Frontend, FrontendBackends, HostReservations, IpFamily, IpRange, NodeExposure, Protocol, ServiceId,
+    ServiceModel, ServicePort,
 };
-use crate::plane::{IpvsPlane, NftablesPlane};
-use crate::watches::Changes;
+use crate::proxier::{IpvsProxier, NftablesProxier};
+use crate::watches::InputChanges;
 
 /// Pause before the next attempt after the kernel rejected a command.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The configuration of the service proxy.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct ServiceProxyOptions {
     /// The name of this node, which determines the local backends.
     pub node: String,
     /// The addresses of this node, at most one per family.
     pub addresses: Vec<IpAddr>,
     /// Where node ports and the ports of load balancers open.
-    pub openings: Openings,
+    pub openings: NodeExposure,
     /// What no Service may take, besides the addresses and ports that the proxy finds itself.
-    pub reservations: Reservations,
+    pub reservations: HostReservations,
     /// The address and port that this node's DNS resolver listens on.
     pub dns_listen: SocketAddr,
     /// The cluster's DNS address, which is in the resolv.conf of pods. `None` leaves DNS to another program.
@@ -67,16 +68,20 @@ pub struct Options {
     /// The resolvers for names outside the cluster; if empty, those in /etc/resolv.conf.
     pub upstreams: Vec<SocketAddr>,
     /// Where the proxy counts its work.
-    pub metrics: Metrics,
+    pub metrics: ProxyMetrics,
     /// Learns whether the kernel accepts rules. `None` if this process has no node.
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<NetworkReadiness>,
 }
 
 /// Runs the service proxy and the DNS resolver until `stop`.
 ///
 /// # Errors
 /// The resolver cannot listen on its address, or the kernel does not support `options.mode`.
-pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, io::Result<()>> {
+pub fn run(
+    client: Client,
+    options: ServiceProxyOptions,
+    stop: CancellationToken,
+) -> BoxFuture<'static, io::Result<()>> {
     Box::pin(async move {
         let plane = open_plane(&options).await?;
         let upstreams = if options.upstreams.is_empty() {
@@ -84,18 +89,18 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
         } else {
             options.upstreams.clone()
         };
-        let pods = options.pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect();
+        let pods = options.pod_cidrs.iter().filter_map(|range| IpRange::parse(range)).collect();
         let clients = match options.foreign_pods.clone() {
-            Some(foreign) => Clients::Plugged(pods, foreign),
-            None => Clients::Local(pods),
+            Some(foreign) => AllowedClients::Plugged(pods, foreign),
+            None => AllowedClients::Local(pods),
         };
         let resolver = Arc::new(
-            Resolver::new(empty_zone(&options), upstreams)
+            DnsResolver::new(empty_zone(&options), upstreams)
                 .only_for(clients)
                 .counted_in(options.metrics.dns()),
         );
         let resolving = resolve(&options, resolver.clone(), stop.clone())?;
-        let (client, mut first) = (runtime::Client::new(client), Some(plane));
+        let (client, mut first) = (controller_runtime::Client::new(client), Some(plane));
         // The rules stay in the kernel and the resolver answers while the proxy waits for its next attempt.
         let quarantine = Quarantine::default();
         let proxying = panics::retrying(COMPONENT, || {
@@ -110,12 +115,12 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
     })
 }
 
-fn empty_zone(options: &Options) -> Zone {
-    Zone::new(&options.domain).served_at(Vec::from_iter(options.dns_address)).incomplete()
+fn empty_zone(options: &ServiceProxyOptions) -> DnsZone {
+    DnsZone::new(&options.domain).served_at(Vec::from_iter(options.dns_address)).incomplete()
 }
 
-fn empty_state(options: &Options) -> State {
-    let mut state = State::default();
+fn empty_state(options: &ServiceProxyOptions) -> ServiceModel {
+    let mut state = ServiceModel::default();
     state.addresses.clone_from(&options.addresses);
     state.openings.clone_from(&options.openings);
     state.set_reservations(options.reservations.clone());
@@ -125,10 +130,10 @@ fn empty_state(options: &Options) -> State {
 
 /// Fills the zone and the kernel from the beginning. Only the first attempt is given a plane.
 async fn proxy(
-    options: &Options,
-    client: runtime::Client,
-    (resolver, quarantine): (Arc<Resolver>, Quarantine),
-    plane: Option<Choice<IpvsPlane>>,
+    options: &ServiceProxyOptions,
+    client: controller_runtime::Client,
+    (resolver, quarantine): (Arc<DnsResolver>, Quarantine),
+    plane: Option<SelectedMode<IpvsProxier>>,
 ) -> io::Result<()> {
     let plane = match plane {
         Some(plane) => plane,
@@ -138,23 +143,26 @@ async fn proxy(
     let settings =
         options.dns_address.map(|_| dns::follow_settings(client.clone(), resolver.clone(), &options.domain));
     let pods = options.foreign_pods.as_ref().map(|pods| pods.follow(client.clone(), &options.node));
-    let changes = Changes::watch(&client, &options.node);
-    let reports = Reports::new(client.clone(), &options.node);
-    let (mode, exposures) = (plane.mode(), Exposures::default());
+    let changes = InputChanges::watch(&client, &options.node);
+    let reports = ServiceReporter::new(client.clone(), &options.node);
+    let (mode, exposures) = (plane.mode(), ServiceExposures::default());
     let (node, address, exposed) = (options.node.clone(), options.addresses[0], exposures.clone());
     let announce = move || balancer::announce(client.clone(), node.clone(), address, mode, exposed.clone());
     // A task of its own, so that a large change of the rules does not delay its heartbeats.
     let _announcing = AbortOnDropHandle::new(tokio::spawn(panics::retrying("load-balancer", announce)));
     let calico = (mode == ProxyMode::Ipvs).then(calico::report_egress_gap);
-    let serve_health = || Health::serve(mode, options.openings.ranges.clone(), options.metrics.clone());
-    let outputs = Outputs { health: options.has_services.then(serve_health), exposures, reports };
-    let inputs = Inputs::new(empty_state(options), resolver, quarantine);
+    let serve_health =
+        || HealthServers::serve(mode, options.openings.ranges.clone(), options.metrics.clone());
+    let outputs = SyncOutputs { health: options.has_services.then(serve_health), exposures, reports };
+    let inputs = ProxyInputs::new(empty_state(options), resolver, quarantine);
     let proxying = async {
         match plane {
-            Choice::Ipvs(plane) => Proxy::new(options, inputs, plane, outputs).follow(changes).await,
-            Choice::Nftables => {
-                let plane = NftablesPlane::open(networks(options, kernel::Nft.has_slots().await))?;
-                Proxy::new(options, inputs, plane, outputs).follow(changes).await;
+            SelectedMode::Ipvs(plane) => {
+                ServiceProxy::new(options, inputs, plane, outputs).follow(changes).await
+            }
+            SelectedMode::Nftables => {
+                let plane = NftablesProxier::open(networks(options, kernel::Nft.has_slots().await))?;
+                ServiceProxy::new(options, inputs, plane, outputs).follow(changes).await;
             }
         }
         Ok(())
@@ -169,14 +177,14 @@ async fn proxy(
 
 /// Answers DNS queries, unless another program does.
 fn resolve(
-    options: &Options,
-    resolver: Arc<Resolver>,
+    options: &ServiceProxyOptions,
+    resolver: Arc<DnsResolver>,
     stop: CancellationToken,
 ) -> io::Result<BoxFuture<'static, io::Result<()>>> {
     if options.dns_address.is_none() {
         return Ok(Box::pin(std::future::pending()));
     }
-    let (address, mut first) = (options.dns_listen, Some(Sockets::bind(options.dns_listen)?));
+    let (address, mut first) = (options.dns_listen, Some(DnsSockets::bind(options.dns_listen)?));
     Ok(Box::pin(panics::retrying("dns", move || {
         let (resolver, stop) = (resolver.clone(), stop.clone());
         let mut sockets = first.take();
@@ -184,7 +192,7 @@ fn resolve(
             // Queries of the last attempt keep its socket until they are answered.
             while sockets.is_none() {
                 tokio::time::sleep(RETRY).await;
-                sockets = Sockets::bind(address)
+                sockets = DnsSockets::bind(address)
                     .inspect_err(|error| tracing::warn!(%error, "cannot listen for DNS queries, retrying"))
                     .ok();
             }
@@ -206,15 +214,15 @@ pub fn usable(mode: ProxyMode) -> io::Result<()> {
 
 /// Selects how Services are implemented, and removes what an earlier run in the other mode has left in the kernel. The
 /// nftables table is replaced in both modes; IPVS objects are recognized by their dummy device.
-async fn open_plane(options: &Options) -> io::Result<Choice<IpvsPlane>> {
+async fn open_plane(options: &ServiceProxyOptions) -> io::Result<SelectedMode<IpvsProxier>> {
     // The IPVS objects may be those of kube-proxy, which uses the same device.
     if !options.has_services {
-        return Ok(Choice::Nftables);
+        return Ok(SelectedMode::Nftables);
     }
     let has_slots = kernel::Nft.has_slots().await;
-    let (choice, reason) = mode::choose(options.mode, || IpvsPlane::open(networks(options, has_slots)))?;
+    let (choice, reason) = mode::choose(options.mode, || IpvsProxier::open(networks(options, has_slots)))?;
     tracing::info!(requested = %options.mode, mode = %choice.mode(), reason, "selected proxy mode");
-    if matches!(choice, Choice::Nftables) {
+    if matches!(choice, SelectedMode::Nftables) {
         match Ipvs::has_leftovers() {
             Ok(false) => {}
             Ok(true) => {
@@ -230,9 +238,9 @@ async fn open_plane(options: &Options) -> io::Result<Choice<IpvsPlane>> {
 }
 
 /// The address ranges of pods, one per address family.
-fn networks(options: &Options, has_slots: bool) -> Vec<Networks> {
-    let networks = options.pod_cidrs.iter().map(|pods| Networks {
-        family: if pods.contains(':') { Family::V6 } else { Family::V4 },
+fn networks(options: &ServiceProxyOptions, has_slots: bool) -> Vec<ClusterNetworks> {
+    let networks = options.pod_cidrs.iter().map(|pods| ClusterNetworks {
+        family: if pods.contains(':') { IpFamily::V6 } else { IpFamily::V4 },
         pods: pods.clone(),
         has_slots,
         node_ports: options.openings.ranges.clone(),
@@ -242,13 +250,13 @@ fn networks(options: &Options, has_slots: bool) -> Vec<Networks> {
 }
 
 /// The frontends that send DNS queries for the cluster's DNS address to this node's resolver.
-fn dns_frontends(options: &Options) -> Vec<Frontend> {
+fn dns_frontends(options: &ServiceProxyOptions) -> Vec<Frontend> {
     let Some(address) = options.dns_address else { return Vec::new() };
-    let backends = Backends::To(vec![options.dns_listen]);
+    let backends = FrontendBackends::To(vec![options.dns_listen]);
     let frontend = |protocol: Protocol| Frontend {
         service: ServiceId { namespace: "kube-system".to_owned(), name: "node-dns".to_owned() },
-        port: Port { name: "dns".to_owned(), protocol, port: 53, node_port: None },
-        family: Family::of(address),
+        port: ServicePort { name: "dns".to_owned(), protocol, port: 53, node_port: None },
+        family: IpFamily::of(address),
         cluster: vec![address],
         external: Vec::new(),
         announced: Vec::new(),

@@ -1,21 +1,21 @@
 //! Shares memory, slots and threads among namespaces and clients, for the ingress proxy, its controller and the cluster DNS.
 
-mod room;
-mod turns;
+mod capacity;
+mod fair_semaphore;
 
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use room::{Charge, Hold, Room};
-pub use turns::{Turn, Turns};
+pub use capacity::{CapacityHold, CapacityPool, MemoryCharge};
+pub use fair_semaphore::{FairPermit, FairSemaphore};
 
-use crate::model::Range;
+use crate::model::IpRange;
 
 /// The address that a client outside the cluster counts as. A client with IPv6 has a whole network.
 pub fn network(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
         client if client.is_ipv4() => client,
-        client => Range::around(client, 64).first(),
+        client => IpRange::around(client, 64).first(),
     }
 }
 

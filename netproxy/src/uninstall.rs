@@ -6,7 +6,7 @@ use std::io;
 
 use crate::compile::nftables::{TABLE, syntax};
 use crate::kernel::{Ipvs, Nft};
-use crate::model::Family;
+use crate::model::IpFamily;
 use crate::routes::{self, MASQUERADE_TABLE};
 
 /// Removes the rules, virtual servers and addresses of all Services, the routes to pods, their rules in the firewall and
@@ -20,7 +20,7 @@ pub async fn uninstall() -> io::Result<()> {
     }
     routes::remove()?;
     crate::host::restore().await?;
-    let tables = [Family::V4, Family::V6].map(|family| {
+    let tables = [IpFamily::V4, IpFamily::V6].map(|family| {
         let ip = syntax(family).ip;
         // A missing table cannot be deleted, but an existing one can be added.
         let names = [TABLE, MASQUERADE_TABLE, crate::policy::TABLE, crate::balancer::TABLE];

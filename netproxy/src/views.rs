@@ -5,46 +5,46 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use controller_runtime::{Cache, CacheChange, Client, ObjectMetadata, ObjectView, ResourceType, WatchSource};
 use futures::future::BoxFuture;
 use json_tree::Value;
-use runtime::{Cache, Change, Client, Metadata, Resource, Source, View};
 use serde::Deserialize;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::model::{BALANCER_ADDRESSES, Family};
+use crate::model::{BALANCER_ADDRESSES, IpFamily};
 
-pub const NAMESPACES: Resource = Resource::cluster("", "v1", "namespaces", "Namespace");
-pub const NODES: Resource = Resource::cluster("", "v1", "nodes", "Node");
-pub const SERVICES: Resource = Resource::namespaced("", "v1", "services", "Service");
-pub const SLICES: Resource =
-    Resource::namespaced("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice");
+pub const NAMESPACES: ResourceType = ResourceType::cluster("", "v1", "namespaces", "Namespace");
+pub const NODES: ResourceType = ResourceType::cluster("", "v1", "nodes", "Node");
+pub const SERVICES: ResourceType = ResourceType::namespaced("", "v1", "services", "Service");
+pub const SLICES: ResourceType =
+    ResourceType::namespaced("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice");
 
 /// Selects one ConfigMap of kube-system.
-pub fn settings(name: &str) -> Source {
-    let all = Source::all(&Resource::namespaced("", "v1", "configmaps", "ConfigMap"));
+pub fn settings(name: &str) -> WatchSource {
+    let all = WatchSource::all(&ResourceType::namespaced("", "v1", "configmaps", "ConfigMap"));
     all.namespace("kube-system").fields(&format!("metadata.name={name}"))
 }
 
 /// Caches whose changes one loop waits for. They are filled until this is dropped.
-pub struct Caches {
+pub struct CacheGroup {
     client: Client,
     tasks: JoinSet<()>,
     unlisted: Vec<BoxFuture<'static, ()>>,
     changed: Arc<Notify>,
 }
 
-impl Caches {
+impl CacheGroup {
     pub fn new(client: Client) -> Self {
         Self { client, tasks: JoinSet::new(), unlisted: Vec::new(), changed: Arc::default() }
     }
 
     /// Starts a cache. `matters` sees each change, and says whether it ends [`Self::changed`].
-    pub fn follow<T: View>(
+    pub fn follow<T: ObjectView>(
         &mut self,
-        source: Source,
-        matters: impl Fn(&Change<'_, T>) -> bool + Send + Sync + 'static,
+        source: WatchSource,
+        matters: impl Fn(&CacheChange<'_, T>) -> bool + Send + Sync + 'static,
     ) -> Cache<T> {
         let (cache, changed) = (Cache::new(), self.changed.clone());
         cache.on_change(move |change| {
@@ -73,15 +73,15 @@ impl Caches {
 /// An object of any kind.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Object {
-    pub metadata: Metadata,
+pub struct UntypedObject {
+    pub metadata: ObjectMetadata,
     pub spec: Value,
     pub status: Value,
     pub data: BTreeMap<String, String>,
 }
 
-impl View for Object {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for UntypedObject {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
@@ -116,8 +116,8 @@ pub fn condition(
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Slice {
-    pub metadata: Metadata,
+pub struct EndpointSlice {
+    pub metadata: ObjectMetadata,
     pub address_type: String,
     pub ports: Value,
     pub endpoints: Option<Vec<Endpoint>>,
@@ -137,16 +137,16 @@ pub struct EndpointConditions {
     pub serving: Option<bool>,
 }
 
-impl Slice {
+impl EndpointSlice {
     /// The Service that it belongs to.
-    pub fn service(&self) -> runtime::Key {
+    pub fn service(&self) -> controller_runtime::ObjectKey {
         let name = self.metadata.labels.get("kubernetes.io/service-name");
-        runtime::Key::new(&self.metadata.namespace, name.cloned().unwrap_or_default())
+        controller_runtime::ObjectKey::new(&self.metadata.namespace, name.cloned().unwrap_or_default())
     }
 }
 
-impl View for Slice {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for EndpointSlice {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 
@@ -157,15 +157,15 @@ impl View for Slice {
 
 /// A node as load balancers see it.
 #[derive(Debug, Default, Deserialize)]
-#[serde(from = "Object")]
+#[serde(from = "UntypedObject")]
 pub struct Node {
-    pub metadata: Metadata,
+    pub metadata: ObjectMetadata,
     /// Empty if the node is not Ready, or excluded from load balancers.
     pub addresses: Vec<IpAddr>,
 }
 
-impl From<Object> for Node {
-    fn from(Object { metadata, status, .. }: Object) -> Self {
+impl From<UntypedObject> for Node {
+    fn from(UntypedObject { metadata, status, .. }: UntypedObject) -> Self {
         let is_ready = items(&status["conditions"])
             .iter()
             .any(|found| found["type"] == "Ready" && found["status"] == "True");
@@ -182,23 +182,23 @@ impl From<Object> for Node {
 
 impl Node {
     /// The address in a family that load balancers at the addresses of nodes have on this one.
-    pub fn balancer_address(&self, family: Family) -> Option<IpAddr> {
-        let is_of_family = |address: &IpAddr| Family::of(*address) == family;
+    pub fn balancer_address(&self, family: IpFamily) -> Option<IpAddr> {
+        let is_of_family = |address: &IpAddr| IpFamily::of(*address) == family;
         let own = self.addresses.iter().copied().find(is_of_family)?;
         let Some(chosen) = self.metadata.annotations.get(BALANCER_ADDRESSES) else { return Some(own) };
         chosen.split(',').filter_map(|address| address.parse().ok()).find(is_of_family)
     }
 
     /// Whether a change concerns load balancers.
-    pub fn matters(change: &Change<'_, Self>) -> bool {
+    pub fn matters(change: &CacheChange<'_, Self>) -> bool {
         let [old, new] = [change.old, change.new]
             .map(|node| node.map(|node| (&node.addresses, &node.metadata.annotations)));
         old != new
     }
 }
 
-impl View for Node {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for Node {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }

@@ -15,9 +15,9 @@ use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, se
 
 pub(crate) use self::probe::is_answered;
 use crate::compile::ipvs::DEVICE;
-use crate::kernel::addresses::{self, Device, send_one};
+use crate::kernel::addresses::{self, DeviceIndex, send_one};
 use crate::kernel::netlink::Netlink;
-use crate::model::Range;
+use crate::model::IpRange;
 
 /// How long the kernel keeps the address without an extension. It removes the address at most a quarter of a second later.
 const LEASE_SECONDS: u32 = 1;
@@ -32,16 +32,16 @@ const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 /// The address, and the device that gets it.
 #[derive(Debug, Clone)]
-pub struct Vip {
+pub struct VirtualIp {
     address: IpAddr,
-    device: Device,
+    device: DeviceIndex,
     link: LinkAddr,
     hardware: [u8; 6],
     /// It stays open, because closing it blocks for milliseconds. It has no protocol, and receives nothing.
     socket: Arc<OwnedFd>,
 }
 
-impl Vip {
+impl VirtualIp {
     /// Selects the device: that of the network which contains `address`, or else that of `own`, an address of this host.
     ///
     /// # Errors
@@ -133,7 +133,7 @@ fn attached_network(address: IpAddr) -> io::Result<Option<(String, IpAddr)>> {
             IpAddr::V4(mask) => mask.to_bits().leading_ones(),
             IpAddr::V6(mask) => mask.to_bits().leading_ones(),
         };
-        let network = Range::around(assigned, u8::try_from(bits).unwrap_or(u8::MAX));
+        let network = IpRange::around(assigned, u8::try_from(bits).unwrap_or(u8::MAX));
         if !assigned.is_loopback() && found.interface_name != DEVICE && network.contains(address) {
             return Ok(Some((found.interface_name, assigned)));
         }
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn an_own_address_cannot_move() {
         let own = "127.0.0.1".parse().expect("an address");
-        let refused = Vip::prepare(own, own).expect_err("a permanent address");
+        let refused = VirtualIp::prepare(own, own).expect_err("a permanent address");
         assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
     }
 }

@@ -8,15 +8,15 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
+use controller_runtime::{Client, ObjectKey, ResourceType, TypedWatcher, WatchSource, WatcherEvent, panics};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use runtime::{Client, Event, Key, Resource, Source, Watch, panics};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use crate::inputs::{COMPONENT, Inputs};
+use crate::inputs::{COMPONENT, ProxyInputs};
 use crate::local_host::LocalHostWatch;
 use crate::model::LocalHost;
 use crate::node_addresses::NodeAddresses;
@@ -30,18 +30,18 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// The watched resources. Each row names the resource, the field selector (empty selects all objects) and the function
 /// that updates the inputs with one object, or with `None` if the object was deleted.
-fn table(node: &str) -> Vec<Row> {
+fn table(node: &str) -> Vec<WatchStarter> {
     vec![
-        row::<Service>("", Inputs::set_service),
-        row::<EndpointSlice>("", Inputs::set_slice),
-        row::<Node>(&format!("metadata.name={node}"), Inputs::set_node),
-        row::<NodeAddresses>("", Inputs::set_node_addresses),
+        row::<Service>("", ProxyInputs::set_service),
+        row::<EndpointSlice>("", ProxyInputs::set_slice),
+        row::<Node>(&format!("metadata.name={node}"), ProxyInputs::set_node),
+        row::<NodeAddresses>("", ProxyInputs::set_node_addresses),
         Box::new(|_, sender| Box::pin(follow_host(sender))),
     ]
 }
 
 /// The types of `k8s-openapi` that can be watched.
-trait Object:
+trait ProxyResource:
     k8s_openapi::Resource<Scope: 'static>
     + k8s_openapi::Metadata<Ty = ObjectMeta>
     + DeserializeOwned
@@ -51,7 +51,7 @@ trait Object:
 {
 }
 
-impl<K> Object for K where
+impl<K> ProxyResource for K where
     K: k8s_openapi::Resource<Scope: 'static>
         + k8s_openapi::Metadata<Ty = ObjectMeta>
         + DeserializeOwned
@@ -61,26 +61,26 @@ impl<K> Object for K where
 {
 }
 
-type Update<K> = fn(&mut Inputs, &Key, Option<&K>);
-type Row = Box<dyn FnOnce(Client, mpsc::Sender<Change>) -> BoxFuture<'static, ()>>;
+type UpdateInputs<K> = fn(&mut ProxyInputs, &ObjectKey, Option<&K>);
+type WatchStarter = Box<dyn FnOnce(Client, mpsc::Sender<InputChange>) -> BoxFuture<'static, ()>>;
 
-fn row<K: Object>(fields: &str, update: Update<K>) -> Row {
-    let source = Source::all(&Resource::of::<K>()).fields(fields);
+fn row<K: ProxyResource>(fields: &str, update: UpdateInputs<K>) -> WatchStarter {
+    let source = WatchSource::all(&ResourceType::of::<K>()).fields(fields);
     Box::new(move |client, sender| {
         Box::pin(async move {
-            let following = follow(Watch::new(client, source), update, sender.clone());
+            let following = follow(TypedWatcher::new(client, source), update, sender.clone());
             if panics::contained(COMPONENT, "", following).await.is_none() {
                 // The proxy may have ended meanwhile.
-                let _ = sender.send(Change::Panicked).await;
+                let _ = sender.send(InputChange::Panicked).await;
             }
         })
     })
 }
 
 /// A change that one of the watches has received.
-enum Change {
+enum InputChange {
     /// An object was created, changed or deleted; the function updates the inputs.
-    Object((TypeId, Key), Box<dyn FnOnce(&mut Inputs) + Send>),
+    Object((TypeId, ObjectKey), Box<dyn FnOnce(&mut ProxyInputs) + Send>),
     /// The addresses or the SSH ports of this host have changed.
     Host(LocalHost),
     /// The watch has delivered all existing objects for the first time.
@@ -90,13 +90,13 @@ enum Change {
 }
 
 /// The changes of all watched resources.
-pub struct Changes {
-    receiver: mpsc::Receiver<Change>,
+pub struct InputChanges {
+    receiver: mpsc::Receiver<InputChange>,
     /// The number of watches that have not delivered all existing objects yet.
     unlisted: usize,
 }
 
-impl Changes {
+impl InputChanges {
     /// Starts all watches. They end when the result is dropped.
     pub fn watch(client: &Client, node: &str) -> Self {
         let (sender, receiver) = mpsc::channel(CHANGES_MAX);
@@ -114,23 +114,27 @@ impl Changes {
         let (sender, receiver) = mpsc::channel(CHANGES_MAX);
         let send = move |name: &str, service| {
             let (namespace, name) = name.split_once('/').expect("a namespace and a name");
-            assert!(sender.try_send(change(Key::new(namespace, name), service, Inputs::set_service)).is_ok());
+            assert!(
+                sender
+                    .try_send(change(ObjectKey::new(namespace, name), service, ProxyInputs::set_service))
+                    .is_ok()
+            );
         };
         (Self { receiver, unlisted: 0 }, send)
     }
 
     /// Waits for the next change and applies it to `inputs`. Returns `false` if all watches have ended.
-    pub async fn apply_next(&mut self, inputs: &mut Inputs) -> bool {
+    pub async fn apply_next(&mut self, inputs: &mut ProxyInputs) -> bool {
         let change = self.receiver.recv().await;
         change.map(|change| self.apply(change, inputs)).is_some()
     }
 
     /// Applies the changes that have been received. Of several changes of one object, only the last costs work.
-    pub fn apply_waiting(&mut self, inputs: &mut Inputs) {
+    pub fn apply_waiting(&mut self, inputs: &mut ProxyInputs) {
         let mut latest = BTreeMap::new();
         for _ in 0..READ_MAX {
             match self.receiver.try_recv() {
-                Ok(Change::Object(object, update)) => drop(latest.insert(object, update)),
+                Ok(InputChange::Object(object, update)) => drop(latest.insert(object, update)),
                 Ok(other) => self.apply(other, inputs),
                 Err(_) => break,
             }
@@ -143,18 +147,22 @@ impl Changes {
         self.unlisted == 0
     }
 
-    fn apply(&mut self, change: Change, inputs: &mut Inputs) {
+    fn apply(&mut self, change: InputChange, inputs: &mut ProxyInputs) {
         match change {
-            Change::Object(_, update) => update(inputs),
-            Change::Host(host) => inputs.set_local_host(host),
-            Change::Panicked => panic!("a watch of the proxy has ended"),
-            Change::Listed => self.unlisted -= 1,
+            InputChange::Object(_, update) => update(inputs),
+            InputChange::Host(host) => inputs.set_local_host(host),
+            InputChange::Panicked => panic!("a watch of the proxy has ended"),
+            InputChange::Listed => self.unlisted -= 1,
         }
     }
 }
 
 /// Sends the changes of one resource until the receiver is dropped.
-async fn follow<K: Object>(mut watch: Watch<K>, update: Update<K>, sender: mpsc::Sender<Change>) {
+async fn follow<K: ProxyResource>(
+    mut watch: TypedWatcher<K>,
+    update: UpdateInputs<K>,
+    sender: mpsc::Sender<InputChange>,
+) {
     let mut known = BTreeSet::new();
     let mut is_complete = false;
     loop {
@@ -164,21 +172,21 @@ async fn follow<K: Object>(mut watch: Watch<K>, update: Update<K>, sender: mpsc:
         };
         let mut changes = Vec::new();
         match event {
-            Event::Listed(objects) => {
-                let listed: BTreeSet<Key> =
+            WatcherEvent::Listed(objects) => {
+                let listed: BTreeSet<ObjectKey> =
                     objects.iter().map(key_of).chain(watch.unreadable().keys().cloned()).collect();
                 changes.extend(known.difference(&listed).cloned().map(|key| change(key, None, update)));
                 changes
                     .extend(objects.into_iter().map(|object| change(key_of(&object), Some(object), update)));
                 known = listed;
-                changes.extend((!is_complete).then_some(Change::Listed));
+                changes.extend((!is_complete).then_some(InputChange::Listed));
                 is_complete = true;
             }
-            Event::Applied(object) => {
+            WatcherEvent::Applied(object) => {
                 known.insert(key_of(&object));
                 changes.push(change(key_of(&object), Some(object), update));
             }
-            Event::Deleted(object) => {
+            WatcherEvent::Deleted(object) => {
                 known.remove(&key_of(&object));
                 changes.push(change(key_of(&object), None, update));
             }
@@ -192,8 +200,8 @@ async fn follow<K: Object>(mut watch: Watch<K>, update: Update<K>, sender: mpsc:
 }
 
 /// Sends the facts about this host until the receiver is dropped. The proxy changes no rule before it has the first ones.
-async fn follow_host(sender: mpsc::Sender<Change>) {
-    let mut listed = Some(Change::Listed);
+async fn follow_host(sender: mpsc::Sender<InputChange>) {
+    let mut listed = Some(InputChange::Listed);
 
     loop {
         let Err(error) = tokio::select! {
@@ -206,13 +214,13 @@ async fn follow_host(sender: mpsc::Sender<Change>) {
 }
 
 async fn send_host_changes(
-    sender: &mpsc::Sender<Change>,
-    listed: &mut Option<Change>,
+    sender: &mpsc::Sender<InputChange>,
+    listed: &mut Option<InputChange>,
 ) -> io::Result<Infallible> {
     let mut watch = LocalHostWatch::open()?;
 
     loop {
-        for change in [Change::Host(watch.host().clone())].into_iter().chain(listed.take()) {
+        for change in [InputChange::Host(watch.host().clone())].into_iter().chain(listed.take()) {
             // The caller notices that the proxy has ended.
             let _ = sender.send(change).await;
         }
@@ -220,14 +228,14 @@ async fn send_host_changes(
     }
 }
 
-fn change<K: Object>(key: Key, object: Option<K>, update: Update<K>) -> Change {
-    Change::Object(
+fn change<K: ProxyResource>(key: ObjectKey, object: Option<K>, update: UpdateInputs<K>) -> InputChange {
+    InputChange::Object(
         (TypeId::of::<K>(), key.clone()),
         Box::new(move |inputs| update(inputs, &key, object.as_ref())),
     )
 }
 
-fn key_of<K: Object>(object: &K) -> Key {
+fn key_of<K: ProxyResource>(object: &K) -> ObjectKey {
     let metadata = object.metadata();
-    Key::new(metadata.namespace.clone().unwrap_or_default(), metadata.name.clone().unwrap_or_default())
+    ObjectKey::new(metadata.namespace.clone().unwrap_or_default(), metadata.name.clone().unwrap_or_default())
 }

@@ -27,16 +27,16 @@ use std::sync::{Mutex, PoisonError};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::OnceCell;
 
-use crate::model::limits::Limits;
-use crate::model::resources::{self, Host, Qos};
+use crate::model::limits::CgroupLimits;
+use crate::model::resources::{self, HostProperties, QosClass};
 use crate::model::spec;
 pub use freezer::Freezer;
-use names::Names;
-use tree::Tree;
+use names::CgroupNames;
+use tree::CgroupHierarchy;
 
 /// The way in which cgroups are created. The runtime and the agent must use the same driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Driver {
+pub enum CgroupDriver {
     /// The runtime and the agent write to the file system of cgroups.
     Cgroupfs,
     /// systemd creates slices and scopes on request.
@@ -45,7 +45,7 @@ pub enum Driver {
 
 /// The settings and the capacity of the node, as far as its cgroups depend on them.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct CgroupConfig {
     /// The parent of all pods' cgroups. If empty, the agent creates no cgroups.
     pub root: String,
     /// Raises negative OOM scores to zero.
@@ -62,12 +62,12 @@ pub struct Config {
 
 /// The cgroups of all pods of a node.
 pub struct Cgroups {
-    names: Names,
-    tree: Tree,
+    names: CgroupNames,
+    tree: CgroupHierarchy,
     /// What all pods together may use.
-    node: Limits,
+    node: CgroupLimits,
     pod_pids_max: Option<i64>,
-    host: Host,
+    host: HostProperties,
     /// Becomes ready when the cgroups above the pods exist.
     levels: OnceCell<()>,
     /// CPU requests of the Burstable pods in thousandths of a core, by uid.
@@ -76,23 +76,23 @@ pub struct Cgroups {
 
 impl Cgroups {
     /// Describes the cgroups of this host. Creates nothing yet.
-    pub fn new(config: Config, driver: Driver) -> Self {
+    pub fn new(config: CgroupConfig, driver: CgroupDriver) -> Self {
         Self::below(Path::new("/sys/fs/cgroup"), config, driver)
     }
 
-    pub(crate) fn below(mount: &Path, config: Config, driver: Driver) -> Self {
-        let tree = Tree::at(mount);
+    pub(crate) fn below(mount: &Path, config: CgroupConfig, driver: CgroupDriver) -> Self {
+        let tree = CgroupHierarchy::at(mount);
         let pages = config.huge_pages.iter().filter(|_| tree.has("hugetlb"));
         let huge_pages: BTreeMap<String, u64> =
             pages.filter_map(|(name, bytes)| Some((resources::page_size(name)?, *bytes))).collect();
-        let host = Host {
+        let host = HostProperties {
             memory_bytes: config.memory_bytes,
             restrict_oom_score_adj: config.restrict_oom_score_adj,
             is_v2: tree.is_v2(),
             limits_swap: tree.limits_swap(),
             page_sizes: huge_pages.keys().cloned().collect(),
         };
-        let node = Limits {
+        let node = CgroupLimits {
             cpu_shares: Some(resources::shares(config.allocatable_cpu_millis.into())),
             // The threshold for evictions is part of what pods may use: they are evicted before they reach the limit.
             memory: i64::try_from(config.memory_bytes.saturating_sub(config.reserved_memory_bytes)).ok(),
@@ -102,7 +102,7 @@ impl Cgroups {
         };
         // The kernel refuses a limit that is far above its own.
         let pod_pids_max = config.pod_pids_max.map(|limit| limit.min(node.pids.unwrap_or(limit)));
-        let names = Names { root: config.root, driver };
+        let names = CgroupNames { root: config.root, driver };
         Cgroups {
             names,
             tree,
@@ -115,7 +115,7 @@ impl Cgroups {
     }
 
     /// Returns what the limits of containers depend on.
-    pub fn host(&self) -> &Host {
+    pub fn host(&self) -> &HostProperties {
         &self.host
     }
 
@@ -126,7 +126,7 @@ impl Cgroups {
 
     /// Returns the path of the cgroup that contains all pods.
     pub fn all(&self) -> Option<String> {
-        self.is_used().then(|| self.names.level(Qos::Guaranteed))
+        self.is_used().then(|| self.names.level(QosClass::Guaranteed))
     }
 
     /// Returns the path of a pod's cgroup.
@@ -150,7 +150,7 @@ impl Cgroups {
             let directory = self.tree.directory("freezer", &self.names.pod(class, uid))?;
             Some(Freezer { directory, is_v2: self.host.is_v2 }).filter(|freezer| freezer.switch().0.exists())
         };
-        Qos::ALL.into_iter().filter(|_| self.is_used()).find_map(freezer)
+        QosClass::ALL.into_iter().filter(|_| self.is_used()).find_map(freezer)
     }
 
     fn is_used(&self) -> bool {
@@ -169,11 +169,12 @@ impl Cgroups {
         }
         self.levels.get_or_try_init(|| self.create_levels()).await?;
         let class = resources::qos(pod);
-        if class == Qos::Burstable {
+        if class == QosClass::Burstable {
             let request = resources::totals(pod).cpu_request;
             self.weigh_burstable(|pods| pods.insert(spec::uid(pod).to_owned(), request)).await?;
         }
-        let limits = Limits { pids: self.pod_pids_max, ..resources::pod_limits(pod, &self.host.page_sizes) };
+        let limits =
+            CgroupLimits { pids: self.pod_pids_max, ..resources::pod_limits(pod, &self.host.page_sizes) };
         self.apply(&self.names.pod(class, spec::uid(pod)), &limits).await
     }
 
@@ -205,12 +206,12 @@ impl Cgroups {
             return;
         }
         // Only the uid is known of a pod whose object no longer exists, so its class is not.
-        for class in Qos::ALL {
+        for class in QosClass::ALL {
             let path = self.names.pod(class, spec::uid(pod));
             if !self.tree.exists(&path) {
                 continue;
             }
-            if self.names.driver == Driver::Systemd
+            if self.names.driver == CgroupDriver::Systemd
                 && let Err(error) = systemd::stop(names::unit(&path)).await
             {
                 tracing::debug!(%error, path, "failed to stop slice");
@@ -225,7 +226,7 @@ impl Cgroups {
     /// Removes the cgroups of all pods and those above them.
     pub async fn remove_all(&self) {
         let Some(root) = self.all() else { return };
-        if self.names.driver == Driver::Systemd
+        if self.names.driver == CgroupDriver::Systemd
             && let Err(error) = systemd::stop(names::unit(&root)).await
         {
             tracing::debug!(%error, root, "failed to stop slice");
@@ -235,18 +236,20 @@ impl Cgroups {
 
     /// Creates the cgroups above those of the pods.
     async fn create_levels(&self) -> io::Result<()> {
-        let root = self.names.level(Qos::Guaranteed);
-        self.apply(&root, &Limits { cpu_shares: self.node.cpu_shares, ..Limits::default() }).await?;
+        let root = self.names.level(QosClass::Guaranteed);
+        self.apply(&root, &CgroupLimits { cpu_shares: self.node.cpu_shares, ..CgroupLimits::default() })
+            .await?;
         // Pods that already use more than a reduced limit must not keep others from starting.
-        let pages = Limits { huge_pages: self.node.huge_pages.clone(), ..Limits::default() };
-        let others = Limits { huge_pages: BTreeMap::new(), ..self.node.clone() };
+        let pages = CgroupLimits { huge_pages: self.node.huge_pages.clone(), ..CgroupLimits::default() };
+        let others = CgroupLimits { huge_pages: BTreeMap::new(), ..self.node.clone() };
         for limited in [self.apply(&root, &others).await, self.tree.write(&root, &pages)] {
             if let Err(error) = limited {
                 tracing::warn!(%error, "failed to limit the resources of all pods together");
             }
         }
-        for class in [Qos::Burstable, Qos::BestEffort] {
-            let lowest = Limits { cpu_shares: Some(resources::CPU_SHARES_MIN), ..Limits::default() };
+        for class in [QosClass::Burstable, QosClass::BestEffort] {
+            let lowest =
+                CgroupLimits { cpu_shares: Some(resources::CPU_SHARES_MIN), ..CgroupLimits::default() };
             self.apply(&self.names.level(class), &lowest).await?;
         }
         Ok(())
@@ -269,8 +272,8 @@ impl Cgroups {
         }
         // Another pod may change the sum in the meantime. The last writer writes the newest sum.
         loop {
-            let limits = Limits { cpu_shares: Some(shares), ..Limits::default() };
-            self.apply(&self.names.level(Qos::Burstable), &limits).await?;
+            let limits = CgroupLimits { cpu_shares: Some(shares), ..CgroupLimits::default() };
+            self.apply(&self.names.level(QosClass::Burstable), &limits).await?;
             let newest = sum(&self.burstable.lock().unwrap_or_else(PoisonError::into_inner));
             if newest == shares {
                 return Ok(());
@@ -280,8 +283,8 @@ impl Cgroups {
     }
 
     /// Creates a cgroup and its parents if they are missing, and sets its limits.
-    async fn apply(&self, path: &str, limits: &Limits) -> io::Result<()> {
-        let is_slice = self.names.driver == Driver::Systemd;
+    async fn apply(&self, path: &str, limits: &CgroupLimits) -> io::Result<()> {
+        let is_slice = self.names.driver == CgroupDriver::Systemd;
         let limits = if is_slice { &systemd::storable(limits) } else { limits };
 
         if is_slice {
@@ -298,7 +301,7 @@ mod tests {
     use json_tree::{Value, json};
 
     use super::*;
-    use crate::Options;
+    use crate::AgentOptions;
     use crate::host::facts::HostFacts;
 
     /// Creates the cgroups of `pods` in an empty hierarchy, removes those whose name starts with `-`, and returns the files
@@ -313,11 +316,11 @@ mod tests {
             std::fs::create_dir(mount.path().join(controller)).expect("created");
             std::fs::write(mount.path().join(controller).join("cgroup.procs"), "").expect("written");
         }
-        let mut options = Options::new("n", [10, 0, 0, 1].into());
+        let mut options = AgentOptions::new("n", [10, 0, 0, 1].into());
         options.kubelet.pod_pids_limit = 100;
         let huge_pages = [("hugepages-2Mi".to_owned(), 128 << 20)].into();
         let facts = HostFacts { cpu_millis: 4000, memory_bytes: 1 << 30, huge_pages, ..HostFacts::default() };
-        let cgroups = Cgroups::below(mount.path(), facts.cgroup_config(&options), Driver::Cgroupfs);
+        let cgroups = Cgroups::below(mount.path(), facts.cgroup_config(&options), CgroupDriver::Cgroupfs);
         for (name, spec) in pods {
             let uid = name.trim_start_matches('-');
             let pod = json_tree::from_value(json!({"metadata": {"uid": uid}, "spec": spec}));
@@ -392,9 +395,12 @@ mod tests {
         }
         let pods = mount.path().join("unified/kubepods/besteffort");
         std::fs::create_dir_all(pods.join("poda/container")).expect("created");
-        let options = Options::new("n", [10, 0, 0, 1].into());
-        let cgroups =
-            Cgroups::below(mount.path(), HostFacts::default().cgroup_config(&options), Driver::Cgroupfs);
+        let options = AgentOptions::new("n", [10, 0, 0, 1].into());
+        let cgroups = Cgroups::below(
+            mount.path(),
+            HostFacts::default().cgroup_config(&options),
+            CgroupDriver::Cgroupfs,
+        );
         let pod = json!({"metadata": {"uid": "a"}, "spec": pod(&json!({}))});
         let pod: Pod = json_tree::from_value(pod).expect("a valid pod");
         cgroups.set(&pod).await.expect("created");
@@ -439,10 +445,13 @@ mod tests {
     async fn no_pod_starts_if_its_processes_cannot_be_limited() {
         let mount = tempfile::tempdir().expect("a directory");
         std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory").expect("written");
-        let mut options = Options::new("n", [10, 0, 0, 1].into());
+        let mut options = AgentOptions::new("n", [10, 0, 0, 1].into());
         options.kubelet.pod_pids_limit = 100;
-        let cgroups =
-            Cgroups::below(mount.path(), HostFacts::default().cgroup_config(&options), Driver::Cgroupfs);
+        let cgroups = Cgroups::below(
+            mount.path(),
+            HostFacts::default().cgroup_config(&options),
+            CgroupDriver::Cgroupfs,
+        );
         let pod = json!({"metadata": {"uid": "a"}, "spec": pod(&json!({}))});
         let refused = cgroups.set(&json_tree::from_value(pod).expect("a valid pod")).await;
         assert!(refused.expect_err("no controller").to_string().contains("podPidsLimit"));

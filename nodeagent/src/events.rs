@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use ::runtime::{Client, PatchKind, Resource, turns};
+use ::controller_runtime::{Client, PatchKind, ResourceType, fair_queue};
 use jiff::Timestamp;
 use json_tree::json;
 use k8s_openapi::api::core::v1::{Event, Node, ObjectReference, Pod};
@@ -29,36 +29,36 @@ const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 /// The type of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Severity {
+pub enum EventType {
     Normal,
     Warning,
 }
 
 /// Queues events. Clones share one queue.
 #[derive(Clone)]
-pub struct Recorder {
-    queue: turns::Sender<Record>,
+pub struct NodeEventRecorder {
+    queue: fair_queue::FairSender<QueuedEvent>,
     warnings: broadcast::Sender<(String, String)>,
 }
 
-struct Record {
+struct QueuedEvent {
     about: ObjectReference,
-    severity: Severity,
+    severity: EventType,
     reason: String,
     message: String,
     annotations: BTreeMap<String, String>,
     at: Timestamp,
 }
 
-impl Recorder {
+impl NodeEventRecorder {
     /// Starts the task that writes the events.
     pub fn new(client: Client, node_name: String) -> Self {
-        let (queue, mut records) = turns::channel(QUEUE_MAX);
+        let (queue, mut records) = fair_queue::channel(QUEUE_MAX);
         tokio::spawn(async move {
-            let mut attempts = ::runtime::panics::Attempts::of("events");
+            let mut attempts = ::controller_runtime::panics::PanicBackoff::of("events");
             while attempts.run("", write(client.clone(), node_name.clone(), &mut records)).await.is_none() {}
         });
-        Recorder { queue, warnings: broadcast::Sender::new(WARNINGS_MAX) }
+        NodeEventRecorder { queue, warnings: broadcast::Sender::new(WARNINGS_MAX) }
     }
 
     /// Receives the warnings from now on: the uid of the object, and the message.
@@ -67,13 +67,13 @@ impl Recorder {
     }
 
     /// Records an event about a pod.
-    pub fn pod(&self, pod: &Pod, severity: Severity, reason: &str, message: impl Into<String>) {
+    pub fn pod(&self, pod: &Pod, severity: EventType, reason: &str, message: impl Into<String>) {
         self.record(reference(pod, None), severity, reason, message.into());
     }
 
     /// Records a warning about a pod, with annotations for programs.
     pub fn annotated(&self, pod: &Pod, reason: &str, message: String, annotations: BTreeMap<String, String>) {
-        self.queue(reference(pod, None), Severity::Warning, reason, message, annotations);
+        self.queue(reference(pod, None), EventType::Warning, reason, message, annotations);
     }
 
     /// Records an event about a container of a pod.
@@ -81,7 +81,7 @@ impl Recorder {
         &self,
         pod: &Pod,
         container: &str,
-        severity: Severity,
+        severity: EventType,
         reason: &str,
         message: impl Into<String>,
     ) {
@@ -90,7 +90,7 @@ impl Recorder {
     }
 
     /// Records an event about the node.
-    pub fn node(&self, node: &Node, severity: Severity, reason: &str, message: impl Into<String>) {
+    pub fn node(&self, node: &Node, severity: EventType, reason: &str, message: impl Into<String>) {
         let name = node.metadata.name.clone();
         let about = ObjectReference {
             kind: Some("Node".into()),
@@ -102,25 +102,31 @@ impl Recorder {
         self.record(about, severity, reason, message.into());
     }
 
-    fn record(&self, about: ObjectReference, severity: Severity, reason: &str, message: String) {
+    fn record(&self, about: ObjectReference, severity: EventType, reason: &str, message: String) {
         self.queue(about, severity, reason, message, BTreeMap::new());
     }
 
     fn queue(
         &self,
         about: ObjectReference,
-        severity: Severity,
+        severity: EventType,
         reason: &str,
         message: String,
         annotations: BTreeMap<String, String>,
     ) {
         let message = message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned();
-        if severity == Severity::Warning {
+        if severity == EventType::Warning {
             // Usually there is no receiver.
             let _ = self.warnings.send((about.uid.clone().unwrap_or_default(), message.clone()));
         }
-        let record =
-            Record { about, severity, reason: reason.to_owned(), message, annotations, at: Timestamp::now() };
+        let record = QueuedEvent {
+            about,
+            severity,
+            reason: reason.to_owned(),
+            message,
+            annotations,
+            at: Timestamp::now(),
+        };
         if !self.queue.send(&record.about.namespace.clone().unwrap_or_default(), record) {
             tracing::debug!(reason, "event queue is full, dropped an event");
         }
@@ -140,7 +146,7 @@ fn reference(pod: &Pod, field_path: Option<String>) -> ObjectReference {
 }
 
 /// Two events with equal fields are repetitions: uid and field path of the object, severity, reason, message.
-type Identity = (String, String, String, String, String);
+type EventDedupKey = (String, String, String, String, String);
 
 struct RecordedEvent {
     namespace: String,
@@ -150,14 +156,14 @@ struct RecordedEvent {
 }
 
 #[derive(Default)]
-struct History {
-    written: BTreeMap<Identity, RecordedEvent>,
-    order: VecDeque<Identity>,
-    expiry: ::runtime::events::Expiry,
+struct RecordedEvents {
+    written: BTreeMap<EventDedupKey, RecordedEvent>,
+    order: VecDeque<EventDedupKey>,
+    expiry: ::controller_runtime::events::EventExpiry,
 }
 
-impl History {
-    fn remember(&mut self, identity: Identity, written: RecordedEvent) {
+impl RecordedEvents {
+    fn remember(&mut self, identity: EventDedupKey, written: RecordedEvent) {
         if let Some(oldest) = self.expiry.due(written.last) {
             self.written.retain(|_, written| written.last >= oldest);
             self.order.retain(|identity| self.written.contains_key(identity));
@@ -173,9 +179,9 @@ impl History {
     }
 }
 
-async fn write(client: Client, node_name: String, records: &mut turns::Receiver<Record>) {
+async fn write(client: Client, node_name: String, records: &mut fair_queue::FairReceiver<QueuedEvent>) {
     let node_name: Arc<str> = node_name.into();
-    let mut history = History::default();
+    let mut history = RecordedEvents::default();
     while let Some(record) = records.recv().await {
         let identity = (
             record.about.uid.clone().unwrap_or_default(),
@@ -203,10 +209,10 @@ async fn write(client: Client, node_name: String, records: &mut turns::Receiver<
 async fn repeat(client: &Client, written: &RecordedEvent, at: Timestamp) -> Result<(), kube::Error> {
     let patch = json!({ "count": written.count, "lastTimestamp": Time(at) });
     let place = (written.namespace.as_str(), written.name.as_str(), "");
-    client.patch(&Resource::of::<Event>(), place, PatchKind::Strategic, &patch).await.map(drop)
+    client.patch(&ResourceType::of::<Event>(), place, PatchKind::Strategic, &patch).await.map(drop)
 }
 
-async fn create(client: &Client, node_name: &str, record: Record) -> Result<RecordedEvent, kube::Error> {
+async fn create(client: &Client, node_name: &str, record: QueuedEvent) -> Result<RecordedEvent, kube::Error> {
     let namespace = record.about.namespace.clone().unwrap_or_else(|| "default".into());
     let name = format!("{}.{:x}", record.about.name.clone().unwrap_or_default(), record.at.as_nanosecond());
     let mut event = json!({
@@ -227,6 +233,6 @@ async fn create(client: &Client, node_name: &str, record: Record) -> Result<Reco
     if !record.annotations.is_empty() {
         event["metadata"]["annotations"] = json!(record.annotations);
     }
-    client.create(&Resource::of::<Event>(), (&namespace, "", ""), &event).await?;
+    client.create(&ResourceType::of::<Event>(), (&namespace, "", ""), &event).await?;
     Ok(RecordedEvent { namespace, name, count: 1, last: record.at })
 }

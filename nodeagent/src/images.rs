@@ -11,7 +11,6 @@ mod archives;
 mod cluster;
 mod content;
 mod hosts;
-mod keeping;
 mod keyring;
 mod lookups;
 mod names;
@@ -19,6 +18,7 @@ mod peers;
 mod providers;
 mod reference;
 mod registries;
+mod replicas;
 mod sources;
 mod unpack;
 
@@ -32,39 +32,39 @@ use k8s_openapi::api::core::v1::Pod;
 use proto::cri::{AuthConfig, Image};
 use tokio::sync::OnceCell;
 
-pub use content::{Chunks, ContentError};
+pub use content::{BlobStream, ContentStoreError};
 pub use reference::{is_pushed, shown};
-pub use registries::Tls as RegistryTls;
+pub use registries::RegistryTls;
 pub use registries::endpoints::{ImageName, ManifestSource, PullLogin};
 pub use sources::{HOSTS_DIR, ImageFiles, ImageSources, PROVIDERS_DIR};
 
-use self::access::{Access, Ledger};
-use self::archives::Archives;
-use self::cluster::Origin;
-use self::keyring::{Credential, Keyring, Login};
-use self::names::Names;
-use self::peers::Peers;
-use self::registries::Attempt;
-use crate::events::{Recorder, Severity};
+use self::access::{ImageAccess, PullRecords};
+use self::archives::ImageArchives;
+use self::cluster::ImageOrigin;
+use self::keyring::{PullAuth, PullCredential, PullKeyring};
+use self::names::ImageNameStore;
+use self::peers::ImagePeers;
+use self::registries::PullAttempt;
+use crate::events::{EventType, NodeEventRecorder};
 use crate::locks::KeyedLocks;
-use crate::model::backoff::Backoff;
+use crate::model::backoff::RetryBackoff;
 use crate::model::spec;
-use crate::model::waiting::{Pull, Waiting};
-use crate::objects::Objects;
-use crate::runtime::{Runtime, RuntimeError};
-use crate::settings::Kubelet;
-use crate::state::State;
+use crate::model::waiting::{ContainerWaiting, PullState};
+use crate::objects::PodObjectCache;
+use crate::runtime::{ContainerRuntime, RuntimeError};
+use crate::settings::KubeletConfiguration;
+use crate::state::StateDb;
 
 /// Number of different errors that the message of a failed pull contains.
 const ERRORS_MAX: usize = 8;
 
-/// The result of [`Images::ensure`].
+/// The result of [`ImagePuller::ensure`].
 #[derive(Debug)]
 pub enum ImageAvailability {
     /// The node has the image, and the pod may use it.
     Present(Box<Image>),
     /// The pod cannot use the image. `pull` is the new state of the pulls if one has failed just now.
-    Absent { waiting: Waiting, pull: Option<Pull>, retry_at: Option<Timestamp> },
+    Absent { waiting: ContainerWaiting, pull: Option<PullState>, retry_at: Option<Timestamp> },
 }
 
 /// An image that a pod needs.
@@ -83,7 +83,7 @@ pub struct RequiredImage<'a> {
 #[derive(Clone, Copy)]
 pub struct ImageSettings<'a> {
     pub sources: &'a ImageSources,
-    pub kubelet: &'a Kubelet,
+    pub kubelet: &'a KubeletConfiguration,
     pub runtime_endpoint: &'a str,
     /// How users bring an image to this node if it cannot be pulled.
     pub advice: Option<&'a str>,
@@ -93,66 +93,66 @@ pub struct ImageSettings<'a> {
 
 /// Checks and pulls images.
 #[derive(Clone)]
-pub struct Images {
-    pub runtime: Arc<dyn Runtime>,
+pub struct ImagePuller {
+    pub runtime: Arc<dyn ContainerRuntime>,
     /// Source of the pull secrets.
-    pub objects: Objects,
-    pub recorder: Recorder,
+    pub objects: PodObjectCache,
+    pub recorder: NodeEventRecorder,
     /// Who may use the images on the node.
-    ledger: Ledger,
+    ledger: PullRecords,
     /// How users bring an image to this node if it cannot be pulled.
     advice: Option<String>,
     sources: Arc<ImageSources>,
-    pub archives: Archives,
-    pub peers: Option<Arc<Peers>>,
-    names: Names,
+    pub archives: ImageArchives,
+    pub peers: Option<Arc<ImagePeers>>,
+    names: ImageNameStore,
     /// The repositories at aliases of mirrors that are being pulled.
     aliases: Arc<KeyedLocks>,
     /// Whether the runtime is known to read the files for mirrors and TLS.
     reads_hosts: Arc<AtomicBool>,
 }
 
-/// One call of [`Images::ensure`].
-struct Request<'a> {
-    images: &'a Images,
+/// One call of [`ImagePuller::ensure`].
+struct EnsureImageRequest<'a> {
+    images: &'a ImagePuller,
     wanted: RequiredImage<'a>,
     /// The name with a tag.
     full: String,
-    origin: Origin,
+    origin: ImageOrigin,
     /// The pod's credentials for the image. Read when they are needed, at most once.
-    credentials: OnceCell<Vec<Credential>>,
+    credentials: OnceCell<Vec<PullCredential>>,
     /// The same for the logins from credential providers.
-    provided: OnceCell<Vec<Login>>,
+    provided: OnceCell<Vec<PullAuth>>,
 }
 
-impl Images {
+impl ImagePuller {
     /// Continues with the records of an earlier agent.
     pub async fn new(
         settings: ImageSettings<'_>,
-        runtime: Arc<dyn Runtime>,
-        state: State,
-        (objects, recorder): (Objects, Recorder),
+        runtime: Arc<dyn ContainerRuntime>,
+        state: StateDb,
+        (objects, recorder): (PodObjectCache, NodeEventRecorder),
     ) -> Self {
         let ImageSettings { sources, kubelet, runtime_endpoint: endpoint, advice, cluster } = settings;
         let socket = PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
         let peers = |(client, node, architecture): (&kube::Client, &str, &str)| {
-            Arc::new(Peers::new(
+            Arc::new(ImagePeers::new(
                 client.clone(),
                 (node, architecture),
                 (Arc::clone(&runtime), &socket),
                 (state.clone(), kubelet),
             ))
         };
-        Images {
+        ImagePuller {
             peers: cluster.map(peers),
-            ledger: Ledger::new(state.clone(), runtime.as_ref()).await,
+            ledger: PullRecords::new(state.clone(), runtime.as_ref()).await,
             runtime,
             objects,
             recorder,
             advice: advice.map(str::to_owned),
             sources: Arc::new(sources.clone()),
-            names: Names::new(&socket),
-            archives: Archives::new(sources.files.archives.clone(), socket, state),
+            names: ImageNameStore::new(&socket),
+            archives: ImageArchives::new(sources.files.archives.clone(), socket, state),
             aliases: Arc::default(),
             reads_hosts: Arc::default(),
         }
@@ -200,7 +200,7 @@ impl Images {
     pub async fn ensure(
         &self,
         wanted: RequiredImage<'_>,
-        known: Option<Pull>,
+        known: Option<PullState>,
         now: Timestamp,
     ) -> ImageAvailability {
         let image = wanted.image;
@@ -208,24 +208,30 @@ impl Images {
             let message = format!(
                 "Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: invalid reference format"
             );
-            self.record(wanted, Severity::Warning, "InspectFailed", &message);
+            self.record(wanted, EventType::Warning, "InspectFailed", &message);
             return absent("InvalidImageName", message, None, None);
         };
         let (credentials, provided) = (OnceCell::new(), OnceCell::new());
-        let mut request =
-            Request { images: self, wanted, full, origin: Origin::Registry, credentials, provided };
+        let mut request = EnsureImageRequest {
+            images: self,
+            wanted,
+            full,
+            origin: ImageOrigin::Registry,
+            credentials,
+            provided,
+        };
         request.origin = match Box::pin(request.find_origin(now)).await {
             ControlFlow::Continue(origin) => origin,
             ControlFlow::Break(availability) => return availability,
         };
-        if matches!(request.origin, Origin::Pushed(_)) {
+        if matches!(request.origin, ImageOrigin::Pushed(_)) {
             return request.pull(None, known, now).await;
         }
         let present = match self.runtime.image(request.full.clone()).await {
             Ok(present) => present,
             Err(error) => {
                 let message = format!("Failed to inspect image {image:?}: {error}");
-                self.record(wanted, Severity::Warning, "InspectFailed", &message);
+                self.record(wanted, EventType::Warning, "InspectFailed", &message);
                 return absent("ImageInspectError", message, None, None);
             }
         };
@@ -247,7 +253,7 @@ impl Images {
                         let message = format!(
                             "Container image {image:?} is not present with pull policy of Never{hint}"
                         );
-                        self.record(wanted, Severity::Warning, "ErrImageNeverPull", &message);
+                        self.record(wanted, EventType::Warning, "ErrImageNeverPull", &message);
                         absent("ErrImageNeverPull", message, None, None)
                     }
                     None => request.pull(None, known, now).await,
@@ -273,7 +279,7 @@ impl Images {
         }
     }
 
-    fn record(&self, wanted: RequiredImage<'_>, severity: Severity, reason: &str, message: &str) {
+    fn record(&self, wanted: RequiredImage<'_>, severity: EventType, reason: &str, message: &str) {
         match wanted.container {
             Some(container) => self.recorder.container(wanted.pod, container, severity, reason, message),
             None => self.recorder.pod(wanted.pod, severity, reason, message),
@@ -281,12 +287,12 @@ impl Images {
     }
 }
 
-impl Request<'_> {
+impl EnsureImageRequest<'_> {
     fn already_present(&self, image: Image) -> ImageAvailability {
         let name = self.wanted.image;
         let message =
             format!("Container image {name:?} already present on machine and can be accessed by the pod");
-        self.record(Severity::Normal, "Pulled", &message);
+        self.record(EventType::Normal, "Pulled", &message);
         ImageAvailability::Present(Box::new(image))
     }
 
@@ -302,12 +308,14 @@ impl Request<'_> {
             return false;
         }
         match ledger.access(image, &self.full) {
-            Access::Everyone => true,
-            Access::AskRegistry => false,
-            Access::WithCredentials if ledger.admits(image, &self.full, self.credentials().await).await => {
+            ImageAccess::Everyone => true,
+            ImageAccess::AskRegistry => false,
+            ImageAccess::WithCredentials
+                if ledger.admits(image, &self.full, self.credentials().await).await =>
+            {
                 true
             }
-            Access::WithCredentials => {
+            ImageAccess::WithCredentials => {
                 let owners: Vec<_> =
                     self.provided().await.iter().filter_map(|login| login.owner.clone()).collect();
                 ledger.admits(image, &self.full, &owners).await
@@ -316,13 +324,18 @@ impl Request<'_> {
     }
 
     /// Pulls the image, unless an earlier failure was too recent. `present` is what the pod may know of the node's image.
-    async fn pull(&self, present: Option<Image>, known: Option<Pull>, now: Timestamp) -> ImageAvailability {
+    async fn pull(
+        &self,
+        present: Option<Image>,
+        known: Option<PullState>,
+        now: Timestamp,
+    ) -> ImageAvailability {
         let image = self.wanted.image;
         if let Some(pull) = &known
-            && let Some(until) = Backoff::until(Some(pull.backoff), pull.backoff.updated, now)
+            && let Some(until) = RetryBackoff::until(Some(pull.backoff), pull.backoff.updated, now)
         {
             let message = format!("Back-off pulling image {image:?}");
-            self.record(Severity::Normal, "BackOff", &message);
+            self.record(EventType::Normal, "BackOff", &message);
             return absent(
                 "ImagePullBackOff",
                 format!("{message}: {}", pull.error),
@@ -330,7 +343,7 @@ impl Request<'_> {
                 Some(until),
             );
         }
-        self.record(Severity::Normal, "Pulling", &format!("Pulling image {image:?}"));
+        self.record(EventType::Normal, "Pulling", &format!("Pulling image {image:?}"));
         let begun = std::time::Instant::now();
         let failure = match self.pull_now().await {
             Ok(pulled) => {
@@ -340,7 +353,7 @@ impl Request<'_> {
                     "Successfully pulled image {image:?} in {took} ({took} including waiting). Image size: {} bytes.",
                     pulled.size
                 );
-                self.record(Severity::Normal, "Pulled", &message);
+                self.record(EventType::Normal, "Pulled", &message);
                 return ImageAvailability::Present(Box::new(pulled));
             }
             Err(failure) => failure,
@@ -350,30 +363,30 @@ impl Request<'_> {
             None => false,
         };
         let failure = match self.origin {
-            Origin::Pushed(_) => failure,
+            ImageOrigin::Pushed(_) => failure,
             _ => failure + &self.images.hint(is_usable, policy(self.wanted.policy, &self.full)),
         };
         let message = format!("Failed to pull image {image:?}: {failure}");
-        self.record(Severity::Warning, "Failed", &message);
+        self.record(EventType::Warning, "Failed", &message);
         // The pull took time, and the back-off starts at its end.
         let failed = now + jiff::SignedDuration::try_from(begun.elapsed()).unwrap_or_default();
-        let backoff = Backoff::next(known.map(|pull| pull.backoff), failed, failed);
+        let backoff = RetryBackoff::next(known.map(|pull| pull.backoff), failed, failed);
         let reason = pull_reason(&failure);
         let error = format!("{reason}: {failure}");
         let retry_at = Some(failed + jiff::SignedDuration::from_secs(1));
-        absent(reason, failure, Some(Pull { backoff, error }), retry_at)
+        absent(reason, failure, Some(PullState { backoff, error }), retry_at)
     }
 
     /// Pulls the image and records who may use it.
     async fn pull_now(&self) -> Result<Image, String> {
         let (runtime, ledger) = (self.images.runtime.as_ref(), &self.images.ledger);
-        if let (Origin::Pushed(offer), Some(peers)) = (&self.origin, &self.images.peers) {
+        if let (ImageOrigin::Pushed(offer), Some(peers)) = (&self.origin, &self.images.peers) {
             return Box::pin(self.pull_pushed(peers, offer)).await;
         }
         let begun = ledger.begin(&self.full).await;
         let begun = begun.map_err(|error| format!("the pull cannot be recorded: {error}"))?;
         let pulled = match (&self.origin, &self.images.peers) {
-            (Origin::Shared, Some(peers)) => Box::pin(self.pull_shared(peers)).await,
+            (ImageOrigin::Shared, Some(peers)) => Box::pin(self.pull_shared(peers)).await,
             _ => self.pull_with_any().await,
         };
         let result = match pulled {
@@ -391,9 +404,9 @@ impl Request<'_> {
 
     /// Tries mirrors and logins one after the other. Returns the reference of the image, and the credential that other
     /// pods need to use it.
-    async fn pull_with_any(&self) -> Result<(String, Option<Credential>), String> {
+    async fn pull_with_any(&self) -> Result<(String, Option<PullCredential>), String> {
         let mut errors = Vec::new();
-        for Attempt { name, mirror, login } in self.attempts().await? {
+        for PullAttempt { name, mirror, login } in self.attempts().await? {
             let (auth, owner) = login.map_or((None, None), |login| (Some(login.auth), login.owner));
             let pulled = match &mirror {
                 Some(_) => self.pull_alias(&name, auth).await,
@@ -414,20 +427,21 @@ impl Request<'_> {
         Err(errors.join("; "))
     }
 
-    async fn attempts(&self) -> Result<Vec<Attempt>, String> {
-        let of_secret = |owner: &Credential| Login { auth: owner.auth.clone(), owner: Some(owner.clone()) };
-        let mut logins: Vec<Login> = self.credentials().await.iter().map(of_secret).collect();
+    async fn attempts(&self) -> Result<Vec<PullAttempt>, String> {
+        let of_secret =
+            |owner: &PullCredential| PullAuth { auth: owner.auth.clone(), owner: Some(owner.clone()) };
+        let mut logins: Vec<PullAuth> = self.credentials().await.iter().map(of_secret).collect();
         logins.extend_from_slice(self.provided().await);
         let Some(registries) = &self.images.sources.registries else {
             // The mirrors in the runtime's own configuration get pull secrets, as they do from the kubelet.
             let anonymous = logins.is_empty().then_some(None);
-            let attempt = |login| Attempt { name: self.full.clone(), mirror: None, login };
+            let attempt = |login| PullAttempt { name: self.full.clone(), mirror: None, login };
             return Ok(logins.into_iter().map(Some).chain(anonymous).map(attempt).collect());
         };
         if registries.needs_hosts(&self.full)
             && let Some(why) = self.images.ignored_hosts().await.map_err(|error| error.to_string())?
         {
-            self.record(Severity::Warning, "RegistrySettingsIgnored", &why);
+            self.record(EventType::Warning, "RegistrySettingsIgnored", &why);
             return Ok(registries.without_mirrors().attempts(&self.full, &logins));
         }
         Ok(registries.attempts(&self.full, &logins))
@@ -447,7 +461,7 @@ impl Request<'_> {
         names::reported(runtime, &self.full, is_renamed).await.map(|image| image.id)
     }
 
-    async fn provided(&self) -> &[Login] {
+    async fn provided(&self) -> &[PullAuth] {
         let ask = || async {
             let (images, repository) = (self.images, reference::repository(&self.full));
             let providers = &images.sources.providers;
@@ -455,20 +469,20 @@ impl Request<'_> {
             for name in failed {
                 let message =
                     format!("The credential provider {name} failed; the log of the node has the reason.");
-                self.record(Severity::Warning, "CredentialProviderFailed", &message);
+                self.record(EventType::Warning, "CredentialProviderFailed", &message);
             }
             logins
         };
         self.provided.get_or_init(ask).await
     }
 
-    async fn credentials(&self) -> &[Credential] {
+    async fn credentials(&self) -> &[PullCredential] {
         self.credentials.get_or_init(|| self.read_credentials()).await
     }
 
-    async fn read_credentials(&self) -> Vec<Credential> {
+    async fn read_credentials(&self) -> Vec<PullCredential> {
         let pod = self.wanted.pod;
-        let (mut keyring, mut unusable) = (Keyring::default(), Vec::new());
+        let (mut keyring, mut unusable) = (PullKeyring::default(), Vec::new());
         for reference in spec::spec(pod).image_pull_secrets.iter().flatten() {
             let name = &reference.name;
             match self.images.objects.pod_secret((spec::uid(pod), spec::namespace(pod)), name).await {
@@ -487,12 +501,12 @@ impl Request<'_> {
                 unusable.join(", ")
             );
             let recorder = &self.images.recorder;
-            recorder.pod(pod, Severity::Warning, "FailedToRetrieveImagePullSecret", message);
+            recorder.pod(pod, EventType::Warning, "FailedToRetrieveImagePullSecret", message);
         }
         keyring.matching(&reference::repository(&self.full))
     }
 
-    fn record(&self, severity: Severity, reason: &str, message: &str) {
+    fn record(&self, severity: EventType, reason: &str, message: &str) {
         self.images.record(self.wanted, severity, reason, message);
     }
 }
@@ -500,10 +514,14 @@ impl Request<'_> {
 fn absent(
     reason: &str,
     message: String,
-    pull: Option<Pull>,
+    pull: Option<PullState>,
     retry_at: Option<Timestamp>,
 ) -> ImageAvailability {
-    ImageAvailability::Absent { waiting: Waiting { reason: reason.to_owned(), message }, pull, retry_at }
+    ImageAvailability::Absent {
+        waiting: ContainerWaiting { reason: reason.to_owned(), message },
+        pull,
+        retry_at,
+    }
 }
 
 /// The reason of a failed pull. The CRI tells two causes only by the first word of the runtime's message.
@@ -524,7 +542,7 @@ fn policy<'a>(wanted: Option<&'a str>, full: &str) -> &'a str {
 
 /// Whether the runtime reads the files of [`hosts`]. containerd 2 does not report its folder, so the agent asks for
 /// an image of [`hosts::PROBE`]. The error names the address that containerd has tried.
-async fn reads_hosts(runtime: &dyn Runtime) -> Result<bool, RuntimeError> {
+async fn reads_hosts(runtime: &dyn ContainerRuntime) -> Result<bool, RuntimeError> {
     match runtime.pull(format!("{}/probe:1", hosts::PROBE), None).await {
         Err(error) if error.code == tonic::Code::Unavailable => Err(error),
         result => Ok(result.is_err_and(|error| error.message.contains(hosts::PROBE_PATH))),

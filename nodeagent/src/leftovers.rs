@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use proto::cri as api;
 
-use crate::runtime::cri::Cri;
-use crate::runtime::{Inventory, RuntimeError};
-use crate::{Options, grpc, uninstall, volumes};
+use crate::runtime::cri::CriClient;
+use crate::runtime::{RuntimeError, RuntimeInventory};
+use crate::{AgentOptions, grpc, uninstall, volumes};
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Whether an agent with these directories has run on this host since the last uninstallation.
-pub fn has_run(options: &Options) -> bool {
+pub fn has_run(options: &AgentOptions) -> bool {
     uninstall::has_run(options)
 }
 
@@ -28,8 +28,8 @@ pub async fn remove_pods(socket: &Path) -> Result<usize, RuntimeError> {
         grpc::decode(list("/runtime.v1.RuntimeService/ListPodSandbox").await?)?;
     let containers: api::ListContainersResponse =
         grpc::decode(list("/runtime.v1.RuntimeService/ListContainers").await?)?;
-    let inventory = Inventory { sandboxes: sandboxes.items, containers: containers.containers };
-    uninstall::remove(&Cri::new(&socket.to_string_lossy()), &inventory).await
+    let inventory = RuntimeInventory { sandboxes: sandboxes.items, containers: containers.containers };
+    uninstall::remove(&CriClient::new(&socket.to_string_lossy()), &inventory).await
 }
 
 /// Unmounts the images of all built-in volumes, which frees their loop devices. No agent may run.
@@ -37,7 +37,7 @@ pub async fn remove_pods(socket: &Path) -> Result<usize, RuntimeError> {
 /// # Errors
 /// An image cannot be unmounted.
 pub fn unmount_volumes() -> io::Result<()> {
-    volumes::copies::unmount_all().map_err(io::Error::other)
+    volumes::datasets::unmount_all().map_err(io::Error::other)
 }
 
 /// Removes a folder of a stopped runtime, but nothing that is mounted below it. If the folder itself is a mount point or

@@ -24,6 +24,7 @@
 mod cgroups;
 pub mod check;
 mod container;
+mod context;
 mod events;
 pub mod grpc;
 mod hardware;
@@ -37,7 +38,6 @@ mod model;
 mod node;
 mod objects;
 mod options;
-mod orders;
 mod pause;
 mod plugins;
 mod pod;
@@ -50,49 +50,50 @@ pub mod runtime;
 pub mod selinux;
 pub mod server;
 mod settings;
-mod shared;
 mod state;
 mod statics;
 mod tree;
 mod uninstall;
 mod usage;
+mod volume_commands;
 mod volumes;
 
 pub use images::{
     HOSTS_DIR, ImageFiles, ImageName, ImageSources, ManifestSource, PROVIDERS_DIR, PullLogin, RegistryTls,
 };
-pub use metrics::Metrics;
+pub use metrics::AgentMetrics;
 pub use node::cni::NETWORK as CNI_NETWORK;
 pub use options::{
-    Capacity, HostCheck, MAX_PODS, NetworkGate, Options, PodRules, Reserved, ServerTls, VolumeDisk,
+    AgentOptions, CapacityOverrides, HostCheck, MAX_PODS, NetworkGate, PodRules, ReservedResources,
+    ServerTls, VolumeDisk,
 };
 pub use proto::cri::AuthConfig as RegistryLogin;
-pub use settings::{Kubelet, SettingsError};
+pub use settings::{KubeletConfiguration, SettingsError};
 pub use uninstall::{UninstallError, uninstall};
-pub use volumes::copies::obstacle_to_sized_volumes;
-pub use volumes::copies::room::reserve_on;
+pub use volumes::datasets::obstacle_to_sized_volumes;
+pub use volumes::datasets::room::reserve_on;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::runtime::panics::retrying;
+use ::controller_runtime::panics::retrying;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use cgroups::{Cgroups, Driver};
-use events::Recorder;
+use cgroups::{CgroupDriver, Cgroups};
+use context::AgentContext;
+use events::NodeEventRecorder;
 use host::facts::HostFacts;
-use images::{ImageSettings, Images};
-use objects::Objects;
+use images::{ImagePuller, ImageSettings};
+use objects::PodObjectCache;
 use pod::supervisor;
-use pod_table::Pods;
-use runtime::Runtime;
-use shared::Shared;
-use state::State;
+use pod_table::PodTable;
+use runtime::ContainerRuntime;
+use state::StateDb;
 
 /// The reason why the agent could not start.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
+pub enum AgentError {
     /// A directory of the agent could not be created.
     #[error("cannot create directory {path}")]
     #[allow(missing_docs, reason = "the field names say everything")]
@@ -100,20 +101,21 @@ pub enum RunError {
     /// The HTTPS server could not be started.
     #[error("cannot start the HTTPS server on {address}")]
     #[allow(missing_docs, reason = "the field names say everything")]
-    Serve { address: std::net::SocketAddr, source: server::ServeError },
+    Serve { address: std::net::SocketAddr, source: server::AgentServerError },
 }
 
 /// Runs the agent until `shutdown` is cancelled. Unless the host shuts down, containers keep running
 /// afterwards, and the next agent on the same node adopts them.
 pub fn run(
     client: kube::Client,
-    options: Options,
+    options: AgentOptions,
     pod_rules: PodRules,
     shutdown: CancellationToken,
-) -> BoxFuture<'static, Result<(), RunError>> {
+) -> BoxFuture<'static, Result<(), AgentError>> {
     Box::pin(async move {
-        let runtime: Arc<dyn Runtime> =
-            Arc::new(runtime::cri::Cri::new(&options.runtime_endpoint).counting(options.metrics.clone()));
+        let runtime: Arc<dyn ContainerRuntime> = Arc::new(
+            runtime::cri::CriClient::new(&options.runtime_endpoint).counting(options.metrics.clone()),
+        );
         run_with(client, runtime, options, pod_rules, shutdown).await
     })
 }
@@ -121,23 +123,23 @@ pub fn run(
 /// Like [`run`], with another container runtime.
 pub async fn run_with(
     client: kube::Client,
-    runtime: Arc<dyn Runtime>,
-    options: Options,
+    runtime: Arc<dyn ContainerRuntime>,
+    options: AgentOptions,
     pod_rules: PodRules,
     shutdown: CancellationToken,
-) -> Result<(), RunError> {
+) -> Result<(), AgentError> {
     let of_plugins = registration::discovery::DIRECTORIES.map(|name| options.pods_dir.join(name));
     let own = ["pods", hardware::pod_resources::DIRECTORY].map(|name| options.pods_dir.join(name));
     // An administrator may have opened the logs to a collector that does not run as root.
     let logs = Some(options.logs_dir.clone()).filter(|path| !path.exists() || !options.state_dir().exists());
     for path in own.into_iter().chain(logs).chain(of_plugins) {
-        tree::private_directory(&path).map_err(|source| RunError::Directory { path, source })?;
+        tree::private_directory(&path).map_err(|source| AgentError::Directory { path, source })?;
     }
     // Plugins in containers without privileges create their sockets there.
     for name in registration::discovery::DIRECTORIES.iter().filter(|_| options.has_selinux) {
         selinux::label(&options.pods_dir.join(name), "container_file_t");
     }
-    let pods = Pods::default();
+    let pods = PodTable::default();
     options.metrics.set_node(&options.node_name, &pods);
     if let Some(tls) = &options.tls {
         options.metrics.set_certificate(&tls.certificate_pem);
@@ -145,8 +147,8 @@ pub async fn run_with(
     let server = match &options.tls {
         None => None,
         Some(tls) => {
-            let server = server::Server::bind(options.listen, tls).await;
-            let server = server.map_err(|source| RunError::Serve { address: options.listen, source })?;
+            let server = server::AgentServer::bind(options.listen, tls).await;
+            let server = server.map_err(|source| AgentError::Serve { address: options.listen, source })?;
             Some(server.renewing(options.renewed_tls.clone(), options.metrics.clone()))
         }
     };
@@ -173,9 +175,14 @@ pub async fn run_with(
 
 /// Runs all tasks of the agent. Most restart on their own after a panic. A panic in the supervisor, the server or the plugins
 /// ends the agent, because their state is spread over many tasks; the caller then starts a new agent.
-async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>, stop: &CancellationToken) {
-    let port = server.as_ref().map(server::Server::port);
-    let post_hooks = Box::pin(orders::recover(shared));
+async fn work(
+    shared: &Arc<AgentContext>,
+    pods: &PodTable,
+    server: Option<server::AgentServer>,
+    stop: &CancellationToken,
+) {
+    let port = server.as_ref().map(server::AgentServer::port);
+    let post_hooks = Box::pin(volume_commands::recover(shared));
     let serving = async {
         if let Some(server) = server {
             server.run(Arc::clone(shared), pods.clone(), stop.clone()).await;
@@ -200,11 +207,12 @@ async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>,
     };
     // Static pods start while no API server answers.
     let (checking, added) = tokio::sync::watch::channel(statics::Pods::new());
-    let (files, views) = (statics::Files::follow(shared, added, stop), statics::mirror::Views::default());
+    let (files, views) =
+        (statics::Files::follow(shared, added, stop), statics::mirror::SharedMirrorView::default());
     let of_the_pods = async {
         shared.images.prepare().await;
         pause::ensure(shared.runtime.as_ref()).await;
-        let sources = supervisor::Sources { labels: current, files, mirrors: views.clone() };
+        let sources = supervisor::SupervisorSources { labels: current, files, mirrors: views.clone() };
         supervisor::run(Arc::clone(shared), pods.clone(), sources, stop.clone()).await;
     };
     let device_plugins = shared.options.pods_dir.join("device-plugins");
@@ -233,16 +241,16 @@ async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>,
 /// Waits for the runtime and collects what all workers share.
 async fn shared(
     transport: kube::Client,
-    runtime: Arc<dyn Runtime>,
-    options: Options,
+    runtime: Arc<dyn ContainerRuntime>,
+    options: AgentOptions,
     pod_rules: PodRules,
     shutdown: &CancellationToken,
-) -> Shared {
+) -> AgentContext {
     let runtime_name = runtime_name(runtime.as_ref()).await;
-    let client = ::runtime::Client::new(transport.clone());
-    let objects = Objects::new(client.clone(), shutdown.clone());
-    let recorder = Recorder::new(client, options.node_name.clone());
-    let state = State::open(&options.state_dir()).await;
+    let client = ::controller_runtime::Client::new(transport.clone());
+    let objects = PodObjectCache::new(client.clone(), shutdown.clone());
+    let recorder = NodeEventRecorder::new(client, options.node_name.clone());
+    let state = StateDb::open(&options.state_dir()).await;
     let facts = HostFacts::read(&options);
     let settings = ImageSettings {
         cluster: options.has_cluster_images.then_some((
@@ -256,17 +264,18 @@ async fn shared(
         advice: options.image_advice.as_deref(),
     };
     let images =
-        Images::new(settings, Arc::clone(&runtime), state.clone(), (objects.clone(), recorder.clone())).await;
+        ImagePuller::new(settings, Arc::clone(&runtime), state.clone(), (objects.clone(), recorder.clone()))
+            .await;
     let driver = runtime.cgroup_driver().await.unwrap_or_else(|error| {
         tracing::warn!(%error, "the runtime does not say how it creates cgroups, assuming the driver cgroupfs");
-        Driver::Cgroupfs
+        CgroupDriver::Cgroupfs
     });
     let cgroups = Arc::new(Cgroups::new(facts.cgroup_config(&options), driver));
     options.metrics.set_cgroups(Arc::clone(&cgroups));
     // The node's status follows later changes.
     let status = runtime.status().await.unwrap_or_default();
-    let support = std::sync::RwLock::new(runtime::support::Support::of(&status));
-    Shared {
+    let support = std::sync::RwLock::new(runtime::support::RuntimeSupport::of(&status));
+    AgentContext {
         options,
         pod_rules,
         runtime,
@@ -277,7 +286,7 @@ async fn shared(
         facts,
         cgroups,
         support,
-        devices: plugins::devices::Devices::new(state.clone()),
+        devices: plugins::devices::DevicePlugins::new(state.clone()),
         state,
         plugins: Default::default(),
         locks: Default::default(),
@@ -288,7 +297,7 @@ async fn shared(
 }
 
 /// Waits until the runtime answers, because the agent can do nothing without it.
-async fn runtime_name(runtime: &dyn Runtime) -> String {
+async fn runtime_name(runtime: &dyn ContainerRuntime) -> String {
     let mut logged = None;
     loop {
         match runtime.version().await {
@@ -298,7 +307,8 @@ async fn runtime_name(runtime: &dyn Runtime) -> String {
                 return name;
             }
             Err(error) if logged != Some(error.code) => {
-                let cause = runtime::report::Problem::of_error(&error).map(|problem| problem.to_string());
+                let cause =
+                    runtime::report::RuntimeProblem::of_error(&error).map(|problem| problem.to_string());
                 tracing::warn!(%error, cause, "waiting for the container runtime");
                 logged = Some(error.code);
             }

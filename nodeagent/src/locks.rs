@@ -11,9 +11,9 @@ use tokio::sync::watch;
 pub struct KeyedLocks(watch::Sender<BTreeSet<String>>);
 
 /// Releases its lock when it is dropped.
-pub struct KeyedGuard(Arc<Held>);
+pub struct KeyedGuard(Arc<HeldKey>);
 
-struct Held(watch::Sender<BTreeSet<String>>, String);
+struct HeldKey(watch::Sender<BTreeSet<String>>, String);
 
 impl KeyedLocks {
     /// Waits until no other task holds the lock of `name`, and takes it.
@@ -23,7 +23,7 @@ impl KeyedLocks {
             // The sender lives as long as `self`.
             let _ = changes.changed().await;
         }
-        KeyedGuard(Arc::new(Held(self.0.clone(), name.to_owned())))
+        KeyedGuard(Arc::new(HeldKey(self.0.clone(), name.to_owned())))
     }
 
     pub fn is_locked(&self, name: &str) -> bool {
@@ -71,7 +71,7 @@ impl KeyedGuard {
     }
 }
 
-impl Drop for Held {
+impl Drop for HeldKey {
     fn drop(&mut self) {
         self.0.send_if_modified(|busy| busy.remove(&self.1));
     }

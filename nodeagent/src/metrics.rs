@@ -15,19 +15,19 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio_util::sync::CancellationToken;
-use values::metrics::{DEFAULT, Histogram, Text};
+use values::metrics::{DEFAULT, Histogram, MetricsPage};
 
-use self::evictions::{Cause, Evictions};
-use self::probes::{Counts, Results};
+use self::evictions::{EvictionCause, EvictionCounts};
+use self::probes::{ProbeCounts, ProbeMetrics};
 use crate::cgroups::Cgroups;
-use crate::model::observed::State;
-use crate::model::probe::Kind;
-use crate::pod_table::Pods;
+use crate::model::observed::RuntimeContainerState;
+use crate::model::probe::ProbeType;
+use crate::pod_table::PodTable;
 use crate::usage;
-use crate::usage::disk::Sizes;
-use crate::usage::measure::Source;
-use crate::usage::mounted::Mounted;
-use crate::usage::rates::{Demand, Rates};
+use crate::usage::disk::DiskUsageCache;
+use crate::usage::measure::UsageSource;
+use crate::usage::mounted::MountStatsCache;
+use crate::usage::rates::{CpuRates, RecentUsageRequests};
 
 /// Time between two readings of the CPU times. While clients ask for pods, each reads a file per pod and container.
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
@@ -80,14 +80,14 @@ const OPERATIONS: [(&str, &str); 21] = [
 
 /// The metrics of an agent. Clones share them.
 #[derive(Clone)]
-pub struct Metrics(Arc<Inner>);
+pub struct AgentMetrics(Arc<AgentMetricsInner>);
 
-struct Inner {
-    node: OnceLock<Node>,
+struct AgentMetricsInner {
+    node: OnceLock<RunningNode>,
     cgroups: OnceLock<Arc<Cgroups>>,
     /// The end of the serving certificate.
     expiry: Mutex<Option<Timestamp>>,
-    operations: [Operation; OPERATIONS.len()],
+    operations: [OperationMetrics; OPERATIONS.len()],
     lists: Histogram,
     /// The end of the last list that succeeded.
     listed_at: Mutex<Option<Instant>>,
@@ -95,33 +95,33 @@ struct Inner {
     terminations: Mutex<BTreeMap<String, u64>>,
     /// Starts of pods with a user namespace, and failures of such pods.
     user_namespaces: [AtomicU64; 2],
-    rounds: [Histogram; Work::NAMES.len()],
+    rounds: [Histogram; SyncPodType::NAMES.len()],
     starts: Histogram,
-    probes: Counts,
-    evictions: Evictions,
-    rates: Rates,
-    demand: Demand,
+    probes: ProbeMetrics,
+    evictions: EvictionCounts,
+    rates: CpuRates,
+    demand: RecentUsageRequests,
     /// Sizes of volumes and logs.
-    sizes: Sizes,
-    mounted: Mounted,
+    sizes: DiskUsageCache,
+    mounted: MountStatsCache,
     images_dir: Mutex<Option<std::path::PathBuf>>,
     began: Timestamp,
 }
 
 /// The node of a running agent.
-struct Node {
+struct RunningNode {
     name: String,
-    pods: Pods,
+    pods: PodTable,
 }
 
-struct Operation {
+struct OperationMetrics {
     errors: AtomicU64,
     durations: Histogram,
 }
 
 /// The kind of a round of actions for a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Work {
+pub(crate) enum SyncPodType {
     /// Starts a pod.
     Create,
     /// Repairs a pod that has run before.
@@ -130,14 +130,15 @@ pub(crate) enum Work {
     Kill,
 }
 
-impl Work {
+impl SyncPodType {
     const NAMES: [&'static str; 3] = ["create", "sync", "kill"];
 }
 
-impl Default for Metrics {
+impl Default for AgentMetrics {
     fn default() -> Self {
-        let operation = || Operation { errors: AtomicU64::new(0), durations: Histogram::new(&CALL_SECONDS) };
-        Self(Arc::new(Inner {
+        let operation =
+            || OperationMetrics { errors: AtomicU64::new(0), durations: Histogram::new(&CALL_SECONDS) };
+        Self(Arc::new(AgentMetricsInner {
             node: OnceLock::new(),
             cgroups: OnceLock::new(),
             expiry: Mutex::default(),
@@ -148,25 +149,25 @@ impl Default for Metrics {
             user_namespaces: Default::default(),
             rounds: std::array::from_fn(|_| Histogram::new(&DEFAULT)),
             starts: Histogram::new(&START_SECONDS),
-            probes: Counts::default(),
-            evictions: Evictions::default(),
-            rates: Rates::default(),
-            demand: Demand::default(),
-            sizes: Sizes::default(),
-            mounted: Mounted::default(),
+            probes: ProbeMetrics::default(),
+            evictions: EvictionCounts::default(),
+            rates: CpuRates::default(),
+            demand: RecentUsageRequests::default(),
+            sizes: DiskUsageCache::default(),
+            mounted: MountStatsCache::default(),
             images_dir: Mutex::default(),
             began: Timestamp::now(),
         }))
     }
 }
 
-impl std::fmt::Debug for Metrics {
+impl std::fmt::Debug for AgentMetrics {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Metrics").finish_non_exhaustive()
     }
 }
 
-impl Metrics {
+impl AgentMetrics {
     /// The directory in which the runtime keeps its images, once it has named it.
     pub fn images_dir(&self) -> Option<std::path::PathBuf> {
         self.0.images_dir.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
@@ -177,9 +178,9 @@ impl Metrics {
     }
 
     /// Sets the node whose pods are counted.
-    pub(crate) fn set_node(&self, name: &str, pods: &Pods) {
+    pub(crate) fn set_node(&self, name: &str, pods: &PodTable) {
         // Fails only for an agent that is started twice with the same metrics.
-        let _ = self.0.node.set(Node { name: name.to_owned(), pods: pods.clone() });
+        let _ = self.0.node.set(RunningNode { name: name.to_owned(), pods: pods.clone() });
     }
 
     /// Sets the cgroups whose usage is measured.
@@ -255,7 +256,7 @@ impl Metrics {
     }
 
     /// Counts a round of actions for a pod.
-    pub(crate) fn worked(&self, work: Work, took: Duration) {
+    pub(crate) fn worked(&self, work: SyncPodType, took: Duration) {
         self.0.rounds[work as usize].observe(took);
     }
 
@@ -265,12 +266,12 @@ impl Metrics {
     }
 
     /// Counts the eviction of a pod.
-    pub(crate) fn evicted(&self, cause: Cause) {
+    pub(crate) fn evicted(&self, cause: EvictionCause) {
         self.0.evictions.count(cause);
     }
 
     /// Writes the metrics.
-    pub fn write(&self, out: &mut Text) {
+    pub fn write(&self, out: &mut MetricsPage) {
         self.write_node(out);
         self.write_operations(out);
         let name = "kubelet_pleg_relist_duration_seconds";
@@ -278,7 +279,7 @@ impl Metrics {
         self.0.lists.write(name, "", out);
         let name = "kubelet_pod_worker_duration_seconds";
         out.family(name, "histogram", "Time of a round of actions for a pod.");
-        for (work, rounds) in Work::NAMES.iter().zip(&self.0.rounds) {
+        for (work, rounds) in SyncPodType::NAMES.iter().zip(&self.0.rounds) {
             rounds.write(name, &format!("operation_type=\"{work}\""), out);
         }
         let name = "kubelet_pod_start_duration_seconds";
@@ -304,30 +305,30 @@ impl Metrics {
             out.family(name, "counter", help);
             out.sample(name, "", count.load(Ordering::Relaxed));
         }
-        ::runtime::panics::write(out);
+        ::controller_runtime::panics::write(out);
     }
 
     /// Returns where a probe of a container counts its results.
-    pub(crate) fn probe(&self, pod: &Pod, container: &str, kind: Kind) -> Arc<Results> {
+    pub(crate) fn probe(&self, pod: &Pod, container: &str, kind: ProbeType) -> Arc<ProbeCounts> {
         let exists = |uid: &str| self.0.node.get().is_some_and(|node| node.pods.contains(uid));
         self.0.probes.of(pod, container, kind, exists)
     }
 
     /// The figures of the volumes whose files the agent does not count.
-    pub(crate) fn mounted(&self) -> &Mounted {
+    pub(crate) fn mounted(&self) -> &MountStatsCache {
         &self.0.mounted
     }
 
     /// Sizes of volumes and logs that were counted recently.
-    pub(crate) fn sizes(&self) -> &Sizes {
+    pub(crate) fn sizes(&self) -> &DiskUsageCache {
         &self.0.sizes
     }
 
     /// Calls `read` with the cgroups of the node; does nothing before the agent has started.
-    pub(crate) fn usage<T>(&self, read: impl FnOnce(&Source<'_>) -> T) -> Option<T> {
+    pub(crate) fn usage<T>(&self, read: impl FnOnce(&UsageSource<'_>) -> T) -> Option<T> {
         let node = self.0.node.get()?;
         let pods = node.pods.observed();
-        Some(read(&Source { cgroups: self.0.cgroups.get()?, pods: &pods, rates: &self.0.rates }))
+        Some(read(&UsageSource { cgroups: self.0.cgroups.get()?, pods: &pods, rates: &self.0.rates }))
     }
 
     /// Reads the CPU times periodically until `shutdown`. The recent CPU usage is computed from them.
@@ -354,7 +355,7 @@ impl Metrics {
 
     async fn sample_cpu(&self) {
         let (metrics, with_pods) = (self.clone(), self.0.demand.lasts(Instant::now()));
-        let read = move |source: &Source<'_>| {
+        let read = move |source: &UsageSource<'_>| {
             source.rates.update(source.with_pods(with_pods).cpu_times(), Instant::now())
         };
         // A failed reading is repeated with the next tick.
@@ -362,25 +363,25 @@ impl Metrics {
     }
 
     /// Writes the resource usage of the containers, with the names of cAdvisor. Reads several files for each container.
-    pub fn write_containers(&self, out: &mut Text) {
+    pub fn write_containers(&self, out: &mut MetricsPage) {
         self.usage(|source| usage::cadvisor::write(source, out));
     }
 
     /// Writes CPU and memory of the node, pods and containers.
-    pub(crate) fn write_resources(&self, out: &mut Text) {
+    pub(crate) fn write_resources(&self, out: &mut MetricsPage) {
         self.usage(|source| usage::resource::write(&source.read(Timestamp::now()), out));
     }
 
     /// Writes the results of probes.
-    pub(crate) fn write_probes(&self, out: &mut Text) {
+    pub(crate) fn write_probes(&self, out: &mut MetricsPage) {
         let name = "process_start_time_seconds";
         out.family(name, "gauge", "Start of the node agent in seconds since 1970.");
         out.sample(name, "", self.0.began.as_duration().as_secs_f64());
         self.0.probes.write(out);
     }
 
-    fn write_node(&self, out: &mut Text) {
-        let Some(Node { name, pods, .. }) = self.0.node.get() else { return };
+    fn write_node(&self, out: &mut MetricsPage) {
+        let Some(RunningNode { name, pods, .. }) = self.0.node.get() else { return };
         out.family("kubelet_node_name", "gauge", "The name of the node, as a label.");
         out.sample("kubelet_node_name", &format!("node=\"{name}\""), 1);
         let counts = pods.counts();
@@ -388,17 +389,17 @@ impl Metrics {
         out.sample("kubelet_running_pods", "", counts.pods);
         out.family("kubelet_running_containers", "gauge", "Number of containers by their state.");
         for (state, count) in [
-            ("running", counts.of(State::Running)),
-            ("exited", counts.of(State::Exited)),
-            ("created", counts.of(State::Created)),
-            ("unknown", counts.of(State::Unknown)),
+            ("running", counts.of(RuntimeContainerState::Running)),
+            ("exited", counts.of(RuntimeContainerState::Exited)),
+            ("created", counts.of(RuntimeContainerState::Created)),
+            ("unknown", counts.of(RuntimeContainerState::Unknown)),
         ] {
             out.sample("kubelet_running_containers", &format!("container_state=\"{state}\""), count);
         }
     }
 
-    fn write_operations(&self, out: &mut Text) {
-        let used: Vec<(String, &Operation)> = OPERATIONS
+    fn write_operations(&self, out: &mut MetricsPage) {
+        let used: Vec<(String, &OperationMetrics)> = OPERATIONS
             .iter()
             .zip(&self.0.operations)
             .filter(|(_, operation)| operation.durations.count() > 0)
@@ -424,13 +425,13 @@ mod tests {
 
     #[test]
     fn calls_of_the_runtime_have_upstreams_names() {
-        let metrics = Metrics::default();
-        metrics.set_node("a", &Pods::default());
+        let metrics = AgentMetrics::default();
+        metrics.set_node("a", &PodTable::default());
         metrics.called("/runtime.v1.RuntimeService/RunPodSandbox", true, Duration::from_secs(1));
         metrics.called("/runtime.v1.RuntimeService/Unknown", true, Duration::from_secs(1));
-        metrics.worked(Work::Kill, Duration::from_secs(1));
-        metrics.evicted(Cause::VolumeLimit);
-        let mut out = Text::default();
+        metrics.worked(SyncPodType::Kill, Duration::from_secs(1));
+        metrics.evicted(EvictionCause::VolumeLimit);
+        let mut out = MetricsPage::default();
         metrics.write(&mut out);
         let text = out.into_string();
         for line in [
@@ -450,13 +451,13 @@ mod tests {
     /// The metric kept the end of the first certificate, so Prometheus raised an alert for a node that had renewed it.
     #[test]
     fn the_lifetime_is_that_of_the_latest_certificate() {
-        let metrics = Metrics::default();
+        let metrics = AgentMetrics::default();
         for (year, has_expired) in [(2001, true), (3001, false)] {
             let mut params = rcgen::CertificateParams::default();
             params.not_after = rcgen::date_time_ymd(year, 1, 1);
             let key = rcgen::KeyPair::generate().expect("a key");
             metrics.set_certificate(&params.self_signed(&key).expect("a certificate").pem());
-            let mut out = Text::default();
+            let mut out = MetricsPage::default();
             metrics.write(&mut out);
             let text = out.into_string();
             let (_, value) =

@@ -12,17 +12,17 @@ mod watched;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ::runtime::failure::is_not_found;
-use ::runtime::{Cache, Client, Key, Resource, Source, Typed};
+use ::controller_runtime::failure::is_not_found;
+use ::controller_runtime::{Cache, Client, ObjectKey, ResourceType, TypedObject, WatchSource};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::certificates::Certificates;
-use self::trust_bundles::TrustBundles;
-use self::watched::{Content, Watched};
+use self::certificates::PodCertificates;
+use self::trust_bundles::TrustBundleCache;
+use self::watched::{ConfigMapOrSecret, WatchedObjects};
 use crate::request::{LONG, SHORT, within};
 
 /// A token is renewed after this time at the latest, like upstream's.
@@ -44,7 +44,7 @@ pub struct TokenKey {
 }
 
 #[derive(Debug, Clone)]
-struct Token {
+struct IssuedPodToken {
     token: String,
     refresh_at: Timestamp,
     expires_at: Timestamp,
@@ -52,44 +52,44 @@ struct Token {
 
 /// An object that a pod needs is missing or cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot read the {kind} {name:?}: {}", ::runtime::failure::message(.error))]
-pub struct ReadError {
+#[error("cannot read the {kind} {name:?}: {}", ::controller_runtime::failure::message(.error))]
+pub struct ObjectReadError {
     kind: String,
     name: String,
     error: Box<kube::Error>,
 }
 
-impl From<ReadError> for String {
-    fn from(error: ReadError) -> String {
+impl From<ObjectReadError> for String {
+    fn from(error: ObjectReadError) -> String {
         error.to_string()
     }
 }
 
 /// Reads and caches the objects.
 #[derive(Clone)]
-pub struct Objects {
-    pub certificates: Certificates,
-    pub trust_bundles: TrustBundles,
+pub struct PodObjectCache {
+    pub certificates: PodCertificates,
+    pub trust_bundles: TrustBundleCache,
     client: Client,
-    services: Cache<Typed<Service>>,
-    config_maps: Watched<ConfigMap>,
-    secrets: Watched<Secret>,
-    tokens: Arc<Mutex<BTreeMap<TokenKey, Token>>>,
+    services: Cache<TypedObject<Service>>,
+    config_maps: WatchedObjects<ConfigMap>,
+    secrets: WatchedObjects<Secret>,
+    tokens: Arc<Mutex<BTreeMap<TokenKey, IssuedPodToken>>>,
     /// The tokens for credential providers. Unlike those of volumes, they are renewed only when they are used.
-    pull_tokens: Arc<Mutex<BTreeMap<TokenKey, Token>>>,
+    pull_tokens: Arc<Mutex<BTreeMap<TokenKey, IssuedPodToken>>>,
 }
 
-impl Objects {
+impl PodObjectCache {
     /// Starts to watch Services until `shutdown`.
     pub fn new(client: Client, shutdown: CancellationToken) -> Self {
         let services = Cache::new();
-        let config_maps = Watched::new(client.clone(), shutdown.clone());
-        let secrets = Watched::new(client.clone(), shutdown.clone());
-        let source = Source::all(&Resource::of::<Service>());
+        let config_maps = WatchedObjects::new(client.clone(), shutdown.clone());
+        let secrets = WatchedObjects::new(client.clone(), shutdown.clone());
+        let source = WatchSource::all(&ResourceType::of::<Service>());
         tokio::spawn(services.follow(client.clone(), source, shutdown.clone()));
-        Objects {
-            certificates: Certificates::new(client.clone()),
-            trust_bundles: TrustBundles::new(client.clone(), shutdown),
+        PodObjectCache {
+            certificates: PodCertificates::new(client.clone()),
+            trust_bundles: TrustBundleCache::new(client.clone(), shutdown),
             client,
             services,
             config_maps,
@@ -101,7 +101,7 @@ impl Objects {
 
     /// The same objects with the tokens for credential providers.
     pub fn for_pulls(&self) -> Self {
-        Objects { tokens: Arc::clone(&self.pull_tokens), ..self.clone() }
+        PodObjectCache { tokens: Arc::clone(&self.pull_tokens), ..self.clone() }
     }
 
     pub fn client(&self) -> &Client {
@@ -109,17 +109,17 @@ impl Objects {
     }
 
     /// Returns all Services. Waits for the first list.
-    pub async fn services(&self) -> Vec<Arc<Typed<Service>>> {
+    pub async fn services(&self) -> Vec<Arc<TypedObject<Service>>> {
         self.services.synced().await;
         self.services.all()
     }
 
     /// Returns the Services that are known so far, for pods that start without an API server.
-    pub fn known_services(&self) -> Vec<Arc<Typed<Service>>> {
+    pub fn known_services(&self) -> Vec<Arc<TypedObject<Service>>> {
         self.services.all()
     }
 
-    /// Keeps the ConfigMaps and Secrets that a pod reads, until [`Objects::forget`]. The result is notified of their changes.
+    /// Keeps the ConfigMaps and Secrets that a pod reads, until [`PodObjectCache::forget`]. The result is notified of their changes.
     pub fn register(&self, pod_uid: &str) -> Arc<Notify> {
         let changed = Arc::new(Notify::new());
         self.config_maps.register(pod_uid, &changed);
@@ -133,7 +133,7 @@ impl Objects {
         (uid, namespace): PodIdentity<'_>,
         name: &str,
     ) -> Result<Option<ConfigMap>, kube::Error> {
-        self.config_maps.get(uid, &Key::new(namespace, name)).await
+        self.config_maps.get(uid, &ObjectKey::new(namespace, name)).await
     }
 
     /// Returns a Secret of a pod, if it exists.
@@ -142,7 +142,7 @@ impl Objects {
         (uid, namespace): PodIdentity<'_>,
         name: &str,
     ) -> Result<Option<Secret>, kube::Error> {
-        self.secrets.get(uid, &Key::new(namespace, name)).await
+        self.secrets.get(uid, &ObjectKey::new(namespace, name)).await
     }
 
     /// Reads a ConfigMap that a pod will need, unless the pod has read it.
@@ -157,18 +157,18 @@ impl Objects {
 
     /// Reads a ConfigMap from the server, if it exists.
     pub async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, kube::Error> {
-        optional(within(SHORT, self.client.get(&Resource::of::<ConfigMap>(), namespace, name)).await)
+        optional(within(SHORT, self.client.get(&ResourceType::of::<ConfigMap>(), namespace, name)).await)
     }
 
     /// Reads a Secret from the server, if it exists.
     pub async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, kube::Error> {
-        optional(within(SHORT, self.client.get(&Resource::of::<Secret>(), namespace, name)).await)
+        optional(within(SHORT, self.client.get(&ResourceType::of::<Secret>(), namespace, name)).await)
     }
 
     /// Returns an object of any kind, if it exists.
     pub async fn tree(
         &self,
-        resource: &Resource,
+        resource: &ResourceType,
         namespace: &str,
         name: &str,
     ) -> Result<Option<Value>, kube::Error> {
@@ -178,19 +178,19 @@ impl Objects {
     /// Returns an object that a pod needs.
     pub async fn required(
         &self,
-        resource: &Resource,
+        resource: &ResourceType,
         namespace: &str,
         name: &str,
-    ) -> Result<Value, ReadError> {
+    ) -> Result<Value, ObjectReadError> {
         let read = within(SHORT, self.client.get(resource, namespace, name)).await;
-        read.map_err(|error| ReadError {
+        read.map_err(|error| ObjectReadError {
             kind: resource.kind.to_string(),
             name: name.to_owned(),
             error: Box::new(error),
         })
     }
 
-    /// Returns the end of the token that [`Objects::token`] has returned.
+    /// Returns the end of the token that [`PodObjectCache::token`] has returned.
     pub fn token_expiry(&self, key: &TokenKey) -> Option<Timestamp> {
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner).get(key).map(|token| token.expires_at)
     }
@@ -218,7 +218,7 @@ impl Objects {
         }
     }
 
-    async fn request(&self, key: &TokenKey, now: Timestamp) -> Result<Token, kube::Error> {
+    async fn request(&self, key: &TokenKey, now: Timestamp) -> Result<IssuedPodToken, kube::Error> {
         let audiences = Some(&key.audience).filter(|audience| !audience.is_empty());
         let pod = json!({ "apiVersion": "v1", "kind": "Pod", "name": key.pod_name, "uid": key.pod_uid });
         let request = json!({
@@ -233,7 +233,7 @@ impl Objects {
         });
         let place = (key.namespace.as_str(), key.service_account.as_str(), "token");
         let answer =
-            within(LONG, self.client.create_whole(&Resource::of::<ServiceAccount>(), place, &request))
+            within(LONG, self.client.create_whole(&ResourceType::of::<ServiceAccount>(), place, &request))
                 .await?;
         let status = &answer["status"];
         let lifetime = SignedDuration::from_secs(key.expiration_seconds);
@@ -241,7 +241,7 @@ impl Objects {
         let expires_at: Timestamp = expires_at.unwrap_or(now + lifetime);
         let refresh_at = now + (expires_at.duration_since(now) * 4 / 5).min(TOKEN_AGE_MAX);
         let token = status["token"].as_str().unwrap_or_default().to_owned();
-        Ok(Token { token, refresh_at, expires_at })
+        Ok(IssuedPodToken { token, refresh_at, expires_at })
     }
 
     /// Returns the time at which the first of a pod's tokens has to be renewed.
@@ -261,8 +261,12 @@ impl Objects {
     }
 }
 
-async fn keep<K: Content>(objects: &Watched<K>, (uid, namespace): PodIdentity<'_>, name: &str) {
-    let key = Key::new(namespace, name);
+async fn keep<K: ConfigMapOrSecret>(
+    objects: &WatchedObjects<K>,
+    (uid, namespace): PodIdentity<'_>,
+    name: &str,
+) {
+    let key = ObjectKey::new(namespace, name);
     // The API accepts a pull secret without a name.
     if !name.is_empty() && !objects.has(uid, &key) {
         // The start of the container that needs the object reports a failure.
@@ -287,7 +291,7 @@ mod tests {
     use super::*;
 
     /// The tokens of the server are numbered from 0.
-    fn objects(is_down: &Arc<AtomicBool>) -> Objects {
+    fn objects(is_down: &Arc<AtomicBool>) -> PodObjectCache {
         let (is_down, count) = (Arc::clone(is_down), Arc::new(AtomicU32::new(0)));
         let service = tower::service_fn(move |request: http::Request<Body>| {
             let (code, tree) = if request.uri().path().ends_with("/token") && !is_down.load(Relaxed) {
@@ -302,11 +306,11 @@ mod tests {
                 http::Response::builder().status(code).body(Body::from(tree.to_string().into_bytes()));
             std::future::ready(Ok::<_, Infallible>(response.expect("a response")))
         });
-        Objects::new(Client::new(kube::Client::new(service, "a")), CancellationToken::new())
+        PodObjectCache::new(Client::new(kube::Client::new(service, "a")), CancellationToken::new())
     }
 
     /// The token of a pod at a time. Its lifetime and the time are in hours.
-    async fn token(objects: &Objects, pod: &str, lifetime: i64, hour: i64) -> Option<String> {
+    async fn token(objects: &PodObjectCache, pod: &str, lifetime: i64, hour: i64) -> Option<String> {
         let key = TokenKey {
             namespace: "a".into(),
             service_account: "default".into(),

@@ -11,16 +11,16 @@ use k8s_openapi::api::core::v1::Taint;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::Metrics;
+use crate::AgentMetrics;
 use crate::images::ImageSources;
-use crate::settings::Kubelet;
+use crate::settings::KubeletConfiguration;
 
 /// Highest number of pods on a node, unless another one is chosen.
 pub const MAX_PODS: u32 = 110;
 
-/// Settings of one agent. [`Options::new`] returns the defaults of an installed node.
+/// Settings of one agent. [`AgentOptions::new`] returns the defaults of an installed node.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct AgentOptions {
     /// Name of the Node object, and value of the label on every sandbox that the agent owns.
     pub node_name: String,
     /// Address that is reported as InternalIP.
@@ -81,9 +81,9 @@ pub struct Options {
     /// Highest number of pods on the node.
     pub max_pods: u32,
     /// Resources that pods may not request.
-    pub reserved: Reserved,
+    pub reserved: ReservedResources,
     /// Settings with the names of upstream's KubeletConfiguration.
-    pub kubelet: Kubelet,
+    pub kubelet: KubeletConfiguration,
     /// Address of the HTTPS server. Port 0 selects a free port. The Node object contains the port.
     pub listen: SocketAddr,
     /// Certificates of the HTTPS server. Without them the server does not start.
@@ -93,14 +93,14 @@ pub struct Options {
     /// Receives the address that an API server reports after it has moved; `None` if the caller has no use for it.
     pub moved_server: Option<watch::Sender<Option<SocketAddr>>>,
     /// CPU and memory to report instead of the host's, for nodes that share one host.
-    pub capacity: Capacity,
+    pub capacity: CapacityOverrides,
     /// Cancelled when the host shuts down. The agent then ends its pods, and stops.
     pub host_stopping: CancellationToken,
     /// Turns the interval of the lease into the time until its next renewal. In the process of a server, the renewal can
     /// share a sync with those of the server.
     pub until_renewal: fn(Duration) -> Duration,
     /// The metrics that the agent updates.
-    pub metrics: Metrics,
+    pub metrics: AgentMetrics,
 }
 
 /// A function that waits until the NetworkPolicies of a pod apply. It takes the pod's name, uid and addresses; its error says
@@ -108,8 +108,9 @@ pub struct Options {
 #[derive(Clone)]
 pub struct NetworkGate(pub Arc<GateFn>);
 
-type GateFn =
-    dyn Fn(::runtime::Key, String, Vec<IpAddr>) -> BoxFuture<'static, Result<(), String>> + Send + Sync;
+type GateFn = dyn Fn(::controller_runtime::ObjectKey, String, Vec<IpAddr>) -> BoxFuture<'static, Result<(), String>>
+    + Send
+    + Sync;
 
 impl std::fmt::Debug for NetworkGate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -150,7 +151,7 @@ pub struct PodRules {
 
 /// Replacements for the measured capacity.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Capacity {
+pub struct CapacityOverrides {
     /// Thousandths of a core.
     pub cpu_millis: Option<u64>,
     /// Bytes.
@@ -159,7 +160,7 @@ pub struct Capacity {
 
 /// Resources of the node that pods may not request, because the system and Kubernetes need them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Reserved {
+pub struct ReservedResources {
     /// Thousandths of a core.
     pub cpu_millis: u64,
     /// Bytes.
@@ -185,10 +186,10 @@ impl std::fmt::Debug for ServerTls {
     }
 }
 
-impl Options {
+impl AgentOptions {
     /// Returns the defaults of an installed node.
     pub fn new(node_name: impl Into<String>, node_ip: IpAddr) -> Self {
-        Options {
+        AgentOptions {
             node_name: node_name.into(),
             node_ip,
             node_ip_secondary: None,
@@ -218,16 +219,16 @@ impl Options {
             node_labels: Vec::new(),
             node_taints: Vec::new(),
             max_pods: MAX_PODS,
-            reserved: Reserved::default(),
-            kubelet: Kubelet::default(),
+            reserved: ReservedResources::default(),
+            kubelet: KubeletConfiguration::default(),
             listen: SocketAddr::from(([0, 0, 0, 0], 10250)),
             tls: None,
             renewed_tls: None,
             moved_server: None,
-            capacity: Capacity::default(),
+            capacity: CapacityOverrides::default(),
             host_stopping: CancellationToken::new(),
             until_renewal: std::convert::identity,
-            metrics: Metrics::default(),
+            metrics: AgentMetrics::default(),
         }
     }
 

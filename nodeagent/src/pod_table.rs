@@ -7,15 +7,15 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::sync::watch;
 
-use crate::model::ending::Ending;
 use crate::model::failure::PodFailure;
-use crate::model::observed::{Observed, State};
+use crate::model::observed::{RuntimeContainerState, RuntimePod};
 use crate::model::spec;
+use crate::model::termination::PodTermination;
 
 /// The pods that have a worker, by uid. The supervisor adds and removes the entries. Clones share them.
 #[derive(Clone, Default)]
-pub struct Pods {
-    pub(crate) entries: Arc<RwLock<BTreeMap<String, Entry>>>,
+pub struct PodTable {
+    pub(crate) entries: Arc<RwLock<BTreeMap<String, PodTableEntry>>>,
     /// Whether all pods of the node are known.
     pub(crate) is_listed: watch::Sender<bool>,
 }
@@ -25,11 +25,11 @@ const START_MAX: Duration = Duration::from_secs(5);
 
 /// One pod, as its worker sees it.
 #[derive(Clone)]
-pub struct Entry {
+pub struct PodTableEntry {
     /// The desired state.
     pub desired: watch::Sender<DesiredPod>,
     /// The observed state.
-    pub observation: watch::Receiver<Observation>,
+    pub observation: watch::Receiver<PodObservation>,
 }
 
 /// The desired state of the pod.
@@ -45,13 +45,13 @@ pub struct DesiredPod {
     pub refused: Option<PodFailure>,
     /// The reason why the node has not accepted a resize.
     pub deferred: Option<String>,
-    pub ending: Option<Ending>,
+    pub ending: Option<PodTermination>,
 }
 
 /// The observed state of the pod, for other parts of the agent.
 #[derive(Debug, Clone, Default)]
-pub struct Observation {
-    pub observed: Arc<Observed>,
+pub struct PodObservation {
+    pub observed: Arc<RuntimePod>,
     /// The last computed status.
     pub status: Arc<PodStatus>,
 }
@@ -61,21 +61,21 @@ pub struct Observation {
 pub struct RuntimeCounts {
     /// Number of pods with a ready sandbox.
     pub pods: usize,
-    containers: Vec<State>,
+    containers: Vec<RuntimeContainerState>,
 }
 
 impl RuntimeCounts {
     /// Returns the number of containers in a state.
-    pub fn of(&self, state: State) -> usize {
+    pub fn of(&self, state: RuntimeContainerState) -> usize {
         self.containers.iter().filter(|other| **other == state).count()
     }
 }
 
-impl Pods {
+impl PodTable {
     /// Finds a pod by namespace and name. If two pods have the same name, the newer one is returned.
-    pub fn find(&self, namespace: &str, name: &str) -> Option<Entry> {
+    pub fn find(&self, namespace: &str, name: &str) -> Option<PodTableEntry> {
         let pods = self.entries.read().expect("no panic while held");
-        let mut same: Vec<&Entry> = pods
+        let mut same: Vec<&PodTableEntry> = pods
             .values()
             .filter(|entry| {
                 let desired = entry.desired.borrow();
@@ -91,7 +91,7 @@ impl Pods {
 
     /// Finds a pod whose state in the runtime is known. An agent that has just started waits for both, so that it
     /// never answers that a running container does not exist.
-    pub async fn find_observed(&self, namespace: &str, name: &str) -> Option<Entry> {
+    pub async fn find_observed(&self, namespace: &str, name: &str) -> Option<PodTableEntry> {
         let found = async {
             self.listed().await;
             if let Some(mut entry) = self.find(namespace, name) {
@@ -111,8 +111,8 @@ impl Pods {
     }
 
     /// Returns the pods that have not ended and that the node is not ending.
-    pub(crate) fn active(&self) -> Vec<(Arc<Pod>, Arc<Observed>)> {
-        let active = |entry: &Entry| {
+    pub(crate) fn active(&self) -> Vec<(Arc<Pod>, Arc<RuntimePod>)> {
+        let active = |entry: &PodTableEntry| {
             let (desired, observation) = (entry.desired.borrow(), entry.observation.borrow());
             let has_ended =
                 desired.removed || spec::is_finished(&desired.pod) || spec::is_final(&observation.status);
@@ -123,7 +123,7 @@ impl Pods {
     }
 
     /// Ends a pod, and waits until the API shows that.
-    pub(crate) async fn end(&self, uid: &str, ending: Ending) {
+    pub(crate) async fn end(&self, uid: &str, ending: PodTermination) {
         let Some(entry) = self.entries.read().expect("no panic while held").get(uid).cloned() else { return };
         entry.desired.send_modify(|desired| desired.ending = Some(ending));
         // The sender lives as long as `entry`.
@@ -148,7 +148,7 @@ impl Pods {
     /// Returns the running containers with their log files.
     pub fn running_logs(&self) -> Vec<(String, std::path::PathBuf)> {
         let pods = self.entries.read().expect("no panic while held");
-        let logs = |entry: &Entry| {
+        let logs = |entry: &PodTableEntry| {
             let observed = Arc::clone(&entry.observation.borrow().observed);
             observed
                 .running()
@@ -159,9 +159,9 @@ impl Pods {
     }
 
     /// Returns all pods with what the runtime has of them.
-    pub(crate) fn observed(&self) -> Vec<(Arc<Pod>, Arc<Observed>)> {
+    pub(crate) fn observed(&self) -> Vec<(Arc<Pod>, Arc<RuntimePod>)> {
         let pods = self.entries.read().expect("no panic while held");
-        let known = |entry: &Entry| {
+        let known = |entry: &PodTableEntry| {
             (Arc::clone(&entry.desired.borrow().pod), Arc::clone(&entry.observation.borrow().observed))
         };
         pods.values().map(known).collect()

@@ -16,14 +16,16 @@ use json_tree::{Map, Value, json};
 use k8s_openapi::api::core::v1::Taint;
 use serde::Deserialize;
 
-pub(crate) use self::values::{Amount, CpuPolicy, MemoryPolicy, Signal, TopologyPolicy, TopologyScope};
-use self::values::{Bytes, Cpus, NodeMemory, Reservation, Time};
+use self::values::{ByteQuantity, CpuSetSetting, DurationSetting, NodeMemory, ResourceReservation};
+pub(crate) use self::values::{
+    CpuPolicy, EvictionSignal, MemoryPolicy, ThresholdValue, TopologyPolicy, TopologyScope,
+};
 
 /// The settings of the node agent that upstream's kubelet reads from a file, too. docs/reference/kubelet-configuration.md
 /// describes them.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Kubelet {
+pub struct KubeletConfiguration {
     /// Directory with the files of the static pods.
     pub static_pod_path: Option<PathBuf>,
     /// Highest number of pods.
@@ -40,35 +42,35 @@ pub struct Kubelet {
     pub seccomp_default: bool,
     /// Processes and threads that each pod may have, if it is above zero.
     pub pod_pids_limit: i64,
-    kube_reserved: Reservation,
-    system_reserved: Reservation,
+    kube_reserved: ResourceReservation,
+    system_reserved: ResourceReservation,
     pub(crate) allowed_unsafe_sysctls: Vec<String>,
     merge_default_eviction_settings: bool,
-    pub(crate) container_log_max_size: Bytes,
+    pub(crate) container_log_max_size: ByteQuantity,
     pub(crate) container_log_max_files: usize,
-    pub(crate) eviction_hard: BTreeMap<Signal, Amount>,
-    pub(crate) eviction_soft: BTreeMap<Signal, Amount>,
-    pub(crate) eviction_soft_grace_period: BTreeMap<Signal, Time>,
-    pub(crate) eviction_minimum_reclaim: BTreeMap<Signal, Amount>,
+    pub(crate) eviction_hard: BTreeMap<EvictionSignal, ThresholdValue>,
+    pub(crate) eviction_soft: BTreeMap<EvictionSignal, ThresholdValue>,
+    pub(crate) eviction_soft_grace_period: BTreeMap<EvictionSignal, DurationSetting>,
+    pub(crate) eviction_minimum_reclaim: BTreeMap<EvictionSignal, ThresholdValue>,
     pub(crate) eviction_max_pod_grace_period: u32,
-    pub(crate) eviction_pressure_transition_period: Time,
+    pub(crate) eviction_pressure_transition_period: DurationSetting,
     #[serde(rename = "imageGCHighThresholdPercent")]
     pub(crate) image_percent_high: u64,
     #[serde(rename = "imageGCLowThresholdPercent")]
     pub(crate) image_percent_low: u64,
     #[serde(rename = "imageMinimumGCAge")]
-    pub(crate) image_age_min: Time,
+    pub(crate) image_age_min: DurationSetting,
     #[serde(rename = "imageMaximumGCAge")]
-    pub(crate) image_age_max: Time,
+    pub(crate) image_age_max: DurationSetting,
     pub(crate) cpu_manager_policy: CpuPolicy,
     #[serde(rename = "reservedSystemCPUs")]
-    pub(crate) reserved_cpus: Cpus,
+    pub(crate) reserved_cpus: CpuSetSetting,
     pub(crate) memory_manager_policy: MemoryPolicy,
     reserved_memory: Vec<NodeMemory>,
     pub(crate) topology_manager_policy: TopologyPolicy,
     pub(crate) topology_manager_scope: TopologyScope,
-    pub(crate) shutdown_grace_period: Time,
-    pub(crate) shutdown_grace_period_critical_pods: Time,
+    pub(crate) shutdown_grace_period: DurationSetting,
+    pub(crate) shutdown_grace_period_critical_pods: DurationSetting,
     /// The names of the fields in the file that have no effect.
     #[serde(skip)]
     pub without_effect: Vec<String>,
@@ -90,10 +92,10 @@ pub enum SettingsError {
     Content { path: PathBuf, why: String },
 }
 
-impl Default for Kubelet {
+impl Default for KubeletConfiguration {
     fn default() -> Self {
-        let seconds = |seconds| Time(SignedDuration::from_secs(seconds));
-        Kubelet {
+        let seconds = |seconds| DurationSetting(SignedDuration::from_secs(seconds));
+        KubeletConfiguration {
             static_pod_path: None,
             max_pods: None,
             resolv_conf: None,
@@ -102,19 +104,19 @@ impl Default for Kubelet {
             register_with_taints: Vec::new(),
             seccomp_default: false,
             pod_pids_limit: -1,
-            kube_reserved: Reservation::default(),
-            system_reserved: Reservation::default(),
+            kube_reserved: ResourceReservation::default(),
+            system_reserved: ResourceReservation::default(),
             allowed_unsafe_sysctls: Vec::new(),
             merge_default_eviction_settings: false,
             without_effect: Vec::new(),
-            container_log_max_size: Bytes(10 << 20),
+            container_log_max_size: ByteQuantity(10 << 20),
             container_log_max_files: 5,
             eviction_hard: BTreeMap::from([
-                (Signal::Memory, Amount::Units(100 << 20)),
-                (Signal::NodeSpace, Amount::Share(10_000)),
-                (Signal::NodeInodes, Amount::Share(5_000)),
-                (Signal::ImageSpace, Amount::Share(15_000)),
-                (Signal::ImageInodes, Amount::Share(5_000)),
+                (EvictionSignal::Memory, ThresholdValue::Units(100 << 20)),
+                (EvictionSignal::NodeSpace, ThresholdValue::Share(10_000)),
+                (EvictionSignal::NodeInodes, ThresholdValue::Share(5_000)),
+                (EvictionSignal::ImageSpace, ThresholdValue::Share(15_000)),
+                (EvictionSignal::ImageInodes, ThresholdValue::Share(5_000)),
             ]),
             eviction_soft: BTreeMap::new(),
             eviction_soft_grace_period: BTreeMap::new(),
@@ -126,7 +128,7 @@ impl Default for Kubelet {
             image_age_min: seconds(120),
             image_age_max: seconds(0),
             cpu_manager_policy: CpuPolicy::None,
-            reserved_cpus: Cpus::default(),
+            reserved_cpus: CpuSetSetting::default(),
             memory_manager_policy: MemoryPolicy::None,
             reserved_memory: Vec::new(),
             topology_manager_policy: TopologyPolicy::None,
@@ -138,13 +140,13 @@ impl Default for Kubelet {
     }
 }
 
-impl Kubelet {
+impl KubeletConfiguration {
     /// The settings for a node that shares its disk with other programs, and whose images may exist nowhere else. Unless the
     /// file says so, a full disk removes neither pods nor images.
     #[must_use]
     pub fn on_shared_disk(mut self) -> Self {
         if !self.written.contains_key("evictionHard") {
-            self.eviction_hard.retain(|signal, _| *signal == Signal::Memory);
+            self.eviction_hard.retain(|signal, _| *signal == EvictionSignal::Memory);
         }
         if !self.written.contains_key("imageGCHighThresholdPercent") {
             self.image_percent_high = 100;
@@ -190,7 +192,7 @@ impl Kubelet {
         let fields::ClassifiedFields { acting: written, without_effect } = fields::sort(&tree)?;
         // Each field is read alone first, because the message for a wrong value does not name its field.
         let error_of = |(name, value): (&String, &Value)| {
-            json_tree::from_value::<Kubelet>(json!({ name: value }))
+            json_tree::from_value::<KubeletConfiguration>(json!({ name: value }))
                 .err()
                 .map(|error| format!("{name}: {error}"))
         };
@@ -198,10 +200,11 @@ impl Kubelet {
         if !errors.is_empty() {
             return Err(errors.join("; "));
         }
-        let mut settings: Kubelet =
+        let mut settings: KubeletConfiguration =
             json_tree::from_value(written.clone().into()).map_err(|error| error.to_string())?;
         if !written.contains_key("shutdownGracePeriodCriticalPods") {
-            settings.shutdown_grace_period_critical_pods = Time(settings.shutdown_grace_period.0 / 3);
+            settings.shutdown_grace_period_critical_pods =
+                DurationSetting(settings.shutdown_grace_period.0 / 3);
         }
         if settings.merge_default_eviction_settings {
             settings.eviction_hard =
@@ -209,7 +212,7 @@ impl Kubelet {
         }
         settings.check()?;
         settings.allowed_unsafe_sysctls.iter().try_for_each(|pattern| sysctls::check(pattern))?;
-        Ok(Kubelet { written, without_effect, ..settings })
+        Ok(KubeletConfiguration { written, without_effect, ..settings })
     }
 
     fn check(&self) -> Result<(), &'static str> {
@@ -258,9 +261,9 @@ fn is_taint(taint: &Taint) -> bool {
 mod tests {
     use super::*;
 
-    fn parse(fields: &str) -> Result<Kubelet, String> {
+    fn parse(fields: &str) -> Result<KubeletConfiguration, String> {
         let head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
-        Kubelet::parse(format!("{head}{fields}\n").as_bytes())
+        KubeletConfiguration::parse(format!("{head}{fields}\n").as_bytes())
     }
 
     /// The fields that Go writes although they are not set.
@@ -273,7 +276,7 @@ authorization: {mode: Webhook, webhook: {cacheAuthorizedTTL: 0s, cacheUnauthoriz
         imageMinimumGCAge nodeStatusReportFrequency nodeStatusUpdateFrequency runtimeRequestTimeout \
         streamingConnectionIdleTimeout syncFrequency volumeStatsAggPeriod";
 
-    fn generated(time: &str, fields: &str) -> Kubelet {
+    fn generated(time: &str, fields: &str) -> KubeletConfiguration {
         let times: Vec<String> = TIMES.split(' ').map(|name| format!("{name}: {time}")).collect();
         parse(&format!("{ALWAYS}\n{}\n{fields}", times.join("\n"))).expect("valid")
     }
@@ -283,7 +286,7 @@ authorization: {mode: Webhook, webhook: {cacheAuthorizedTTL: 0s, cacheUnauthoriz
         let own =
             "cgroupDriver: systemd\nclusterDNS: [10.96.0.10]\nhealthzPort: 10248\nrotateCertificates: true
 staticPodPath: /etc/kubernetes/manifests\nresolvConf: /run/systemd/resolve/resolv.conf\nfeatureGates: {}";
-        let (settings, default) = (generated("0s", own), Kubelet::default());
+        let (settings, default) = (generated("0s", own), KubeletConfiguration::default());
         assert_eq!(settings.image_age_min, default.image_age_min);
         assert_eq!(settings.eviction_pressure_transition_period, default.eviction_pressure_transition_period);
         assert_eq!(settings.resolv_conf, Some("/run/systemd/resolve/resolv.conf".into()));
@@ -312,8 +315,8 @@ mergeDefaultEvictionSettings: true\nevictionHard: {memory.available: 1Ki}";
         assert_eq!(settings.reserved(), [1100, 1024, 0]);
         assert_eq!(settings.without_effect, ["kubeReserved.pid"]);
         assert_eq!(
-            (settings.eviction_hard.len(), settings.eviction_hard[&Signal::Memory]),
-            (5, Amount::Units(1024))
+            (settings.eviction_hard.len(), settings.eviction_hard[&EvictionSignal::Memory]),
+            (5, ThresholdValue::Units(1024))
         );
     }
 
@@ -346,6 +349,6 @@ mergeDefaultEvictionSettings: true\nevictionHard: {memory.available: 1Ki}";
         check("allowedUnsafeSysctls: [vm.swappiness]", "not known to be namespaced");
         check("registerWithTaints: [{key: a, effect: Never}]", "each entry of registerWithTaints");
         check("staticPodPath: /a\nstaticPodPath: /b", "already set");
-        assert!(Kubelet::parse(b"kind: Pod").is_err());
+        assert!(KubeletConfiguration::parse(b"kind: Pod").is_err());
     }
 }

@@ -33,7 +33,7 @@ const OPEN_PAUSE: Duration = Duration::from_millis(100);
 const QUIET_ATTEMPTS: u32 = 50;
 
 /// A type of record. Its fields are part of the stored format.
-pub trait Record: Serialize + DeserializeOwned + PartialEq + Send + 'static {
+pub trait StateRecord: Serialize + DeserializeOwned + PartialEq + Send + 'static {
     /// The first part of the keys.
     const KIND: &'static str;
 }
@@ -60,9 +60,9 @@ impl From<StateError> for String {
 
 /// The open database. Clones share it.
 #[derive(Clone)]
-pub struct State(Arc<Inner>);
+pub struct StateDb(Arc<StateDbInner>);
 
-struct Inner {
+struct StateDbInner {
     dir: PathBuf,
     /// `None` only while it is dropped.
     database: Option<sled::Db>,
@@ -73,7 +73,7 @@ struct Inner {
 }
 
 /// sled syncs when it is closed and panics if that fails. The sync is not needed.
-impl Drop for Inner {
+impl Drop for StateDbInner {
     fn drop(&mut self) {
         let database = self.database.take();
         if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(database))).is_err() {
@@ -86,7 +86,7 @@ fn codec() -> impl bincode::Options {
     bincode::DefaultOptions::new().with_limit(RECORD_MAX)
 }
 
-impl State {
+impl StateDb {
     /// Opens the database, and creates it if it does not exist. Waits until that is possible, because an agent without
     /// its memory would give pods what belongs to others.
     pub async fn open(dir: &Path) -> Self {
@@ -126,8 +126,9 @@ impl State {
             .segment_size(SEGMENT_BYTES);
         let database = config.open().map_err(|error| failed("open")(error.into()))?;
         let data = File::open(dir.join("db")).map_err(failed("open"))?;
-        let inner = Inner { dir: dir.to_owned(), database: Some(database), data, writing: Mutex::new(()) };
-        let state = State(Arc::new(inner));
+        let inner =
+            StateDbInner { dir: dir.to_owned(), database: Some(database), data, writing: Mutex::new(()) };
+        let state = StateDb(Arc::new(inner));
         match state.read::<u32>(FORMAT_KEY)? {
             Some(FORMAT) => Ok(state),
             Some(found) => Err(StateError::Format { found, path: dir.to_owned() }),
@@ -141,12 +142,12 @@ impl State {
     }
 
     /// Returns a record.
-    pub fn get<T: Record>(&self, key: &str) -> Result<Option<T>, StateError> {
+    pub fn get<T: StateRecord>(&self, key: &str) -> Result<Option<T>, StateError> {
         self.read(&full_key::<T>(key))
     }
 
     /// Returns all records whose keys begin with `prefix`, ordered by key.
-    pub fn all<T: Record>(&self, prefix: &str) -> Result<Vec<(String, T)>, StateError> {
+    pub fn all<T: StateRecord>(&self, prefix: &str) -> Result<Vec<(String, T)>, StateError> {
         let kind = full_key::<T>("");
         let items = self.database().scan_prefix(full_key::<T>(prefix));
         items
@@ -160,7 +161,7 @@ impl State {
     }
 
     /// Replaces a record by the result of `change`, or removes it. Two changes of a record never overlap.
-    pub async fn update<T: Record>(
+    pub async fn update<T: StateRecord>(
         &self,
         key: &str,
         change: impl FnOnce(Option<&T>) -> Option<T> + Send + 'static,
@@ -176,7 +177,7 @@ impl State {
     }
 
     /// Writes or removes a record that only one task changes at a time.
-    pub async fn put<T: Record>(&self, key: &str, record: Option<&T>) -> Result<(), StateError> {
+    pub async fn put<T: StateRecord>(&self, key: &str, record: Option<&T>) -> Result<(), StateError> {
         self.put_encoded(full_key::<T>(key), self.encode(record)?).await
     }
 
@@ -233,7 +234,7 @@ impl State {
     }
 }
 
-fn full_key<T: Record>(key: &str) -> String {
+fn full_key<T: StateRecord>(key: &str) -> String {
     format!("{}/{key}", T::KIND)
 }
 
@@ -260,7 +261,7 @@ mod tests {
     #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
     struct Note(u64);
 
-    impl Record for Note {
+    impl StateRecord for Note {
         const KIND: &'static str = "note";
     }
 
@@ -270,11 +271,11 @@ mod tests {
     #[tokio::test]
     async fn records_are_kept_changed_and_removed() {
         let dir = tempfile::tempdir().expect("a directory");
-        let state = State::open(dir.path()).await;
+        let state = StateDb::open(dir.path()).await;
         state.update("a", |old| old.is_none().then_some(Note(1))).await.expect("written");
         state.update("b", |_| Some(Note(2))).await.expect("written");
         drop(state);
-        let state = State::open(dir.path()).await;
+        let state = StateDb::open(dir.path()).await;
         assert_eq!(state.get("a").expect("readable"), Some(Note(1)));
         state.update::<Note>("a", |old| old.map(|note| Note(note.0 + 9))).await.expect("written");
         let all = [("a".to_owned(), Note(10)), ("b".to_owned(), Note(2))];
@@ -287,12 +288,12 @@ mod tests {
     #[test]
     fn a_newer_format_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
-        let state = State::try_open(dir.path()).expect("a new database");
+        let state = StateDb::try_open(dir.path()).expect("a new database");
         state.write(FORMAT_KEY, Some(&(FORMAT + 1))).expect("written");
         // The lock is released some time after the database was dropped.
         drop(state);
         let error = loop {
-            match State::try_open(dir.path()) {
+            match StateDb::try_open(dir.path()) {
                 Err(StateError::Io { .. }) => std::thread::sleep(OPEN_PAUSE),
                 Err(error) => break error.to_string(),
                 Ok(_) => panic!("a newer format was accepted"),
@@ -326,7 +327,7 @@ mod tests {
                 }
             }
             child.wait().expect("ended");
-            let state = State::try_open(dir.path()).expect("a database that a killed process has left");
+            let state = StateDb::try_open(dir.path()).expect("a database that a killed process has left");
             let found = state.all::<Note>("").expect("readable");
             assert!(
                 found.iter().enumerate().all(|(index, (_, note))| note.0 == index as u64 + 1),
@@ -341,7 +342,7 @@ mod tests {
     #[allow(clippy::print_stdout, reason = "the other process reads it")]
     fn write_until_killed(dir: &Path) {
         let state = loop {
-            match State::try_open(dir) {
+            match StateDb::try_open(dir) {
                 Ok(state) => break state,
                 Err(_) => std::thread::sleep(OPEN_PAUSE),
             }

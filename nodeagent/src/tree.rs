@@ -27,8 +27,8 @@ pub struct WalkEntry<'a> {
     pub depth: usize,
 }
 
-pub trait Visitor {
-    /// Called first. Returns whether the walk visits the content of a directory, and calls [`Visitor::leave`].
+pub trait WalkVisitor {
+    /// Called first. Returns whether the walk visits the content of a directory, and calls [`WalkVisitor::leave`].
     fn enter(&mut self, _found: &WalkEntry<'_>) -> io::Result<bool> {
         Ok(true)
     }
@@ -45,7 +45,7 @@ pub trait Visitor {
 pub struct TooDeep;
 
 /// A directory whose content is being visited.
-struct Level {
+struct WalkLevel {
     dir: Dir,
     name: CString,
     stat: Stat,
@@ -58,7 +58,7 @@ pub fn private_directory(path: &Path) -> io::Result<()> {
 }
 
 /// Visits `top` and everything below it. Files that are deleted or replaced in the meantime are skipped.
-pub fn walk(top: &Path, visitor: &mut dyn Visitor) -> io::Result<()> {
+pub fn walk(top: &Path, visitor: &mut dyn WalkVisitor) -> io::Result<()> {
     let top = CString::new(top.as_os_str().as_bytes())?;
     let mut open = Vec::from_iter(visit(CWD, &top, 0, visitor)?);
     while let Some(mut level) = open.pop() {
@@ -81,8 +81,8 @@ fn visit(
     parent: BorrowedFd<'_>,
     name: &CStr,
     depth: usize,
-    visitor: &mut dyn Visitor,
-) -> io::Result<Option<Level>> {
+    visitor: &mut dyn WalkVisitor,
+) -> io::Result<Option<WalkLevel>> {
     let stat = match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
         Err(Errno::NOENT) if depth > 0 => return Ok(None),
         other => other?,
@@ -100,7 +100,7 @@ fn visit(
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     match openat(parent, name, flags, Mode::empty()) {
         Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
-        other => Ok(Some(Level { dir: Dir::new(other?)?, name: name.to_owned(), stat })),
+        other => Ok(Some(WalkLevel { dir: Dir::new(other?)?, name: name.to_owned(), stat })),
     }
 }
 
@@ -128,7 +128,7 @@ struct Removal<'a> {
     has_moved: bool,
 }
 
-impl Visitor for Removal<'_> {
+impl WalkVisitor for Removal<'_> {
     fn enter(&mut self, found: &WalkEntry<'_>) -> io::Result<bool> {
         if !found.is_directory() || found.depth < REMOVAL_DEPTH_MAX {
             return Ok(true);

@@ -4,12 +4,12 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::Options;
-use crate::cgroups::{Cgroups, Driver};
+use crate::AgentOptions;
+use crate::cgroups::{CgroupDriver, Cgroups};
 use crate::container::NODE_LABEL;
 use crate::host::facts::HostFacts;
 use crate::node::cni;
-use crate::runtime::{Inventory, Runtime, RuntimeError, cri::Cri};
+use crate::runtime::{ContainerRuntime, RuntimeError, RuntimeInventory, cri::CriClient};
 use crate::volumes;
 
 /// How long a container may take to end.
@@ -34,7 +34,7 @@ pub enum UninstallError {
 ///
 /// # Errors
 /// The runtime or the file system refuses to remove something. A later call continues.
-pub async fn uninstall(options: &Options) -> Result<usize, UninstallError> {
+pub async fn uninstall(options: &AgentOptions) -> Result<usize, UninstallError> {
     let network = options.cni_conf_dir.as_ref().map(|directory| directory.join(cni::FILE));
     if !has_run(options) {
         return Ok(0);
@@ -43,9 +43,9 @@ pub async fn uninstall(options: &Options) -> Result<usize, UninstallError> {
     let mut pods = 0;
     // Without a runtime there are no pods.
     if Path::new(socket).exists() {
-        let runtime = Cri::new(&options.runtime_endpoint);
+        let runtime = CriClient::new(&options.runtime_endpoint);
         pods = remove_pods(&runtime, &options.node_name).await?;
-        let driver = runtime.cgroup_driver().await.unwrap_or(Driver::Cgroupfs);
+        let driver = runtime.cgroup_driver().await.unwrap_or(CgroupDriver::Cgroupfs);
         Cgroups::new(HostFacts::read(options).cgroup_config(options), driver).remove_all().await;
     }
     let unmounted = volumes::unmount_below(&options.pods_dir).map_err(io::Error::other);
@@ -65,18 +65,21 @@ pub async fn uninstall(options: &Options) -> Result<usize, UninstallError> {
     Ok(pods)
 }
 
-pub(crate) fn has_run(options: &Options) -> bool {
+pub(crate) fn has_run(options: &AgentOptions) -> bool {
     let has_network =
         options.cni_conf_dir.as_ref().is_some_and(|directory| directory.join(cni::FILE).exists());
     has_network || options.state_dir().exists()
 }
 
-async fn remove_pods(runtime: &dyn Runtime, node: &str) -> Result<usize, RuntimeError> {
+async fn remove_pods(runtime: &dyn ContainerRuntime, node: &str) -> Result<usize, RuntimeError> {
     remove(runtime, &runtime.inventory((NODE_LABEL.to_owned(), node.to_owned())).await?).await
 }
 
 /// Stops and removes pods. Returns their number.
-pub(crate) async fn remove(runtime: &dyn Runtime, inventory: &Inventory) -> Result<usize, RuntimeError> {
+pub(crate) async fn remove(
+    runtime: &dyn ContainerRuntime,
+    inventory: &RuntimeInventory,
+) -> Result<usize, RuntimeError> {
     let stops =
         inventory.containers.iter().map(|container| runtime.stop_container(container.id.clone(), GRACE));
     // A container that does not end is killed with its sandbox.
@@ -118,7 +121,7 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> UninstallError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake::Fake;
+    use crate::runtime::fake::FakeRuntime;
 
     #[test]
     fn only_links_to_logs_of_pods_are_removed() {
@@ -140,7 +143,7 @@ mod tests {
     async fn directories_of_another_agent_stay() {
         let folder = tempfile::tempdir().expect("a directory");
         let at = |name: &str| folder.path().join(name);
-        let mut options = Options::new("a", std::net::Ipv4Addr::LOCALHOST.into());
+        let mut options = AgentOptions::new("a", std::net::Ipv4Addr::LOCALHOST.into());
         options.runtime_endpoint = at("no.sock").display().to_string();
         (options.pods_dir, options.logs_dir) = (at("kubelet"), at("logs"));
         (options.cni_state_dir, options.cni_conf_dir) = (at("networks"), Some(at("net.d")));
@@ -159,7 +162,7 @@ mod tests {
 
     #[tokio::test]
     async fn pods_of_other_nodes_stay() {
-        let runtime = Fake::with_images(&["box:1"]);
+        let runtime = FakeRuntime::with_images(&["box:1"]);
         for node in ["a", "b"] {
             let config = proto::cri::PodSandboxConfig {
                 labels: [(NODE_LABEL.to_owned(), node.to_owned())].into(),

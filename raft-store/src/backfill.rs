@@ -8,8 +8,8 @@ use std::time::Duration;
 use mvcc::Revision;
 use proto::peer::{HistoryReply, HistoryRequest};
 
-use crate::past::{IncomingGeneration, PageOutcome, Past};
-use crate::replica::transport::{PeerReply, PeerRequest, Refused};
+use crate::history::{History, IncomingGeneration, PageOutcome};
+use crate::replica::transport::{PeerRefusal, PeerReply, PeerRequest};
 use crate::replica::{PeerClient, Replica};
 
 /// The pause before the first attempt, in which a new member learns who the others are. It doubles up to the maximum while
@@ -19,7 +19,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 const PAGE_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Completes the history whenever it has begun anew. Never returns.
-pub(crate) async fn keep_complete(past: Arc<Past>, replica: Replica) {
+pub(crate) async fn keep_complete(past: Arc<History>, replica: Replica) {
     loop {
         past.shortened().await;
         let mut pause = PAUSE_MIN;
@@ -34,7 +34,10 @@ pub(crate) async fn keep_complete(past: Arc<Past>, replica: Replica) {
 }
 
 /// Answers the request of another member.
-pub(crate) async fn answer(past: Arc<Past>, request: &HistoryRequest) -> Result<HistoryReply, Refused> {
+pub(crate) async fn answer(
+    past: Arc<History>,
+    request: &HistoryRequest,
+) -> Result<HistoryReply, PeerRefusal> {
     let until = Revision(request.until);
     let page = blocking(move || {
         let reader = past.reader();
@@ -43,11 +46,11 @@ pub(crate) async fn answer(past: Arc<Past>, request: &HistoryRequest) -> Result<
         }
         reader.page(until)
     });
-    page.await.map_err(|error| Refused::History { what: error.to_string() })
+    page.await.map_err(|error| PeerRefusal::History { what: error.to_string() })
 }
 
 /// Returns whether every other member has given what it has.
-async fn ask_all(past: &Arc<Past>, replica: &Replica) -> bool {
+async fn ask_all(past: &Arc<History>, replica: &Replica) -> bool {
     let (before, mut is_done) = (past.oldest().revision, true);
     for other in replica.other_servers() {
         if let Err(error) = copy_from(past, &other).await {
@@ -62,7 +65,7 @@ async fn ask_all(past: &Arc<Past>, replica: &Replica) -> bool {
     is_done
 }
 
-async fn copy_from(past: &Arc<Past>, other: &PeerClient) -> io::Result<()> {
+async fn copy_from(past: &Arc<History>, other: &PeerClient) -> io::Result<()> {
     let mut unfinished = None;
     loop {
         let past = past.clone();

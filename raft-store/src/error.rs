@@ -10,7 +10,7 @@ use crate::member_id::MemberId;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The data cannot be read or written, or it needs a higher feature level than this version supports
-    /// ([`io::ErrorKind::Unsupported`]). The data is not damaged.
+    /// ([`io::EvalErrorKind::Unsupported`]). The data is not damaged.
     #[error(transparent)]
     Medium(#[from] io::Error),
     /// The stored data is damaged. It must be replaced, never repaired in place.
@@ -60,7 +60,7 @@ pub enum ProposeError {
 
 /// The reason why a read returned no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
+pub enum StoreReadError {
     /// No leader confirmed that this member is up to date.
     #[error("no contact with the cluster leader")]
     NoLeader,

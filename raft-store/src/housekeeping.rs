@@ -8,13 +8,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use mvcc::{History, Revision, View};
+use mvcc::{RecentHistory, Revision, View};
 
 /// Limits for history, log and snapshots.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct StoreLimits {
     /// Maximum size of the history. A client resumes a watch without a new list as long as history reaches back to it.
-    /// A large state gets more, see [`Limits::for_state`].
+    /// A large state gets more, see [`StoreLimits::for_state`].
     pub history_bytes_max: usize,
     /// Maximum number of changes in the history. Limits the overhead of many small changes.
     pub history_changes_max: usize,
@@ -35,7 +35,7 @@ pub struct Limits {
     pub log_held_bytes_max: usize,
 }
 
-impl Default for Limits {
+impl Default for StoreLimits {
     fn default() -> Self {
         Self {
             history_bytes_max: 32 << 20,
@@ -50,7 +50,7 @@ impl Default for Limits {
     }
 }
 
-impl Limits {
+impl StoreLimits {
     /// The limits for a state. Each watch needs a bookmark whenever a part of the history has been replaced, so the history grows
     /// with the nodes, which have most watches. The open watches would not do: a server that starts has none yet.
     pub(crate) fn for_state(self, view: &View) -> Self {
@@ -97,13 +97,18 @@ pub(crate) const MARK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Records when revisions were reached, and decides how far to compact.
 #[derive(Debug, Default)]
-pub(crate) struct Retention {
+pub(crate) struct CompactionPlanner {
     marks: VecDeque<(Duration, Revision)>,
 }
 
-impl Retention {
+impl CompactionPlanner {
     /// The compaction that is due, if any.
-    pub(crate) fn plan(&mut self, now: Duration, history: &History, limits: &Limits) -> Option<Revision> {
+    pub(crate) fn plan(
+        &mut self,
+        now: Duration,
+        history: &RecentHistory,
+        limits: &StoreLimits,
+    ) -> Option<Revision> {
         let aged = self.aged(now, history.newest(), limits.history_age_max);
         let over_bytes = history.bytes() > limits.history_bytes_max + limits.history_bytes_max / SLACK;
         let over_changes = history.len() > limits.history_changes_max + limits.history_changes_max / SLACK;
@@ -129,29 +134,41 @@ impl Retention {
 mod tests {
     use std::sync::Arc;
 
-    use mvcc::{Command, CommandBody, Key, Object, Operation, ProposalId, State, Term, Transaction};
+    use mvcc::{
+        Command, CommandBody, Key, ProposalId, StoreState, StoredObject, Term, Transaction, WriteOperation,
+    };
 
     use super::*;
 
     /// A history of this many changes of a kilobyte each.
-    fn history(changes: usize) -> History {
+    fn history(changes: usize) -> RecentHistory {
         let key = Key { resource: "r".into(), namespace: "".into(), name: Arc::from("n") };
         let bytes = vec![0; 1024].into();
         let (metadata, revision_at) = (0..0, 0);
         let (labels, attributes, owners) = (Vec::new(), Vec::new(), Vec::new());
         let (uid, version, sealing) = ("u".into(), "v1".into(), None);
-        let object =
-            Object { key, uid, version, sealing, labels, attributes, owners, metadata, revision_at, bytes };
-        let mut state = State::default();
+        let object = StoredObject {
+            key,
+            uid,
+            version,
+            sealing,
+            labels,
+            attributes,
+            owners,
+            metadata,
+            revision_at,
+            bytes,
+        };
+        let mut state = StoreState::default();
         for _ in 0..changes {
-            let operations = vec![Operation::Put(object.clone())];
+            let operations = vec![WriteOperation::Put(object.clone())];
             let body = CommandBody::Transact(Transaction { operations, ..Transaction::default() });
             state.apply(&Command { proposal: ProposalId(0), feature_level: 0, body }, Term(1));
         }
         state.history().clone()
     }
 
-    const LIMITS: Limits = Limits {
+    const LIMITS: StoreLimits = StoreLimits {
         history_bytes_max: 160 * 1280,
         history_changes_max: 320,
         history_age_max: Duration::from_secs(600),
@@ -162,9 +179,9 @@ mod tests {
         log_held_bytes_max: 2 << 20,
     };
 
-    /// Each row is (seconds, changes so far, expected compaction). All rows use the same [`Retention`].
+    /// Each row is (seconds, changes so far, expected compaction). All rows use the same [`CompactionPlanner`].
     fn check(table: &[(u64, usize, Option<u64>)]) {
-        let mut retention = Retention::default();
+        let mut retention = CompactionPlanner::default();
         for (seconds, changes, due) in table {
             let planned = retention.plan(Duration::from_secs(*seconds), &history(*changes), &LIMITS);
             assert_eq!(planned, due.map(Revision), "after {seconds} s and {changes} changes");
@@ -175,9 +192,9 @@ mod tests {
     #[test]
     fn bookmarks_for_each_written_byte_do_not_grow_with_the_nodes() {
         for nodes in [100, 1000, 5000] {
-            assert!(!Limits::default().for_size(0, nodes).wants_progress(1, nodes * 8000), "{nodes}");
+            assert!(!StoreLimits::default().for_size(0, nodes).wants_progress(1, nodes * 8000), "{nodes}");
         }
-        assert!(Limits::default().for_size(0, 1 << 20).history_bytes_max < 160 << 20);
+        assert!(StoreLimits::default().for_size(0, 1 << 20).history_bytes_max < 160 << 20);
     }
 
     #[test]
@@ -201,8 +218,8 @@ mod tests {
 
     #[test]
     fn history_with_too_many_changes_is_compacted_to_its_limit() {
-        let limits = Limits { history_bytes_max: usize::MAX / 2, ..LIMITS };
-        let due = Retention::default().plan(Duration::ZERO, &history(341), &limits);
+        let limits = StoreLimits { history_bytes_max: usize::MAX / 2, ..LIMITS };
+        let due = CompactionPlanner::default().plan(Duration::ZERO, &history(341), &limits);
         assert_eq!(due, Some(Revision(21)));
     }
 

@@ -16,35 +16,35 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use mvcc::{Change, Interest, Revision};
 use tokio::sync::Notify;
 
+use crate::env::HashSeed;
 use crate::error::WatchEnd;
-use crate::seams::HashSeed;
 
 /// Number of changes that a watcher may lag behind before it is disconnected. At 1 KiB per change this is 4 MiB of
 /// history per watcher; a client that slow should list again.
 pub(crate) const WATCH_BACKLOG_MAX: usize = 4096;
 
 /// The topics, and the revision up to which changes have been dispatched to them.
-pub(crate) struct Hub {
+pub(crate) struct WatchHub {
     topics: Mutex<Topics>,
     /// Every change up to this revision is in the topics that it concerns. Written with the lock held, read without it.
     dispatched: AtomicU64,
 }
 
 struct Topics {
-    by_resource: HashMap<Arc<str>, Indexes, HashSeed>,
-    of_any_resource: Indexes,
+    by_resource: HashMap<Arc<str>, ResourceTopics, HashSeed>,
+    of_any_resource: ResourceTopics,
     stopped: bool,
 }
 
 /// The topics of a resource. No index is empty, and a kind has few attributes.
 #[derive(Default)]
-struct Indexes(Vec<(Index, TopicsByValue)>);
+struct ResourceTopics(Vec<(TopicIndex, TopicsByValue)>);
 
 type TopicsByValue = HashMap<IndexValue, Arc<Topic>, HashSeed>;
 
 /// The property by which a topic selects objects.
 #[derive(Clone, PartialEq)]
-enum Index {
+enum TopicIndex {
     All,
     Namespace,
     Name,
@@ -57,9 +57,9 @@ enum Index {
 type IndexValue = (Arc<str>, Option<Arc<str>>);
 
 /// The changes that a topic contains.
-pub(crate) struct Subject {
+pub(crate) struct TopicKey {
     resource: Option<Arc<str>>,
-    index: Index,
+    index: TopicIndex,
     value: IndexValue,
 }
 
@@ -96,37 +96,39 @@ pub(crate) struct Subscription {
     pub(crate) joined: Revision,
 }
 
-impl Subject {
+impl TopicKey {
     /// A `name` narrows the interest in a whole resource to the objects that have it, in any namespace.
     pub(crate) fn new(interest: &Interest, name: Option<Arc<str>>) -> Self {
         let (resource, index, value) = match (interest.clone(), name) {
-            (Interest::Resource(resource), Some(name)) => (Some(resource), Index::Name, (name, None)),
-            (Interest::Resource(resource), None) => (Some(resource.clone()), Index::All, (resource, None)),
+            (Interest::Resource(resource), Some(name)) => (Some(resource), TopicIndex::Name, (name, None)),
+            (Interest::Resource(resource), None) => {
+                (Some(resource.clone()), TopicIndex::All, (resource, None))
+            }
             (Interest::Namespace { resource, namespace }, _) => {
-                (Some(resource), Index::Namespace, (namespace, None))
+                (Some(resource), TopicIndex::Namespace, (namespace, None))
             }
             (Interest::Object(key), _) => {
-                (Some(key.resource), Index::Object, (key.name, Some(key.namespace)))
+                (Some(key.resource), TopicIndex::Object, (key.name, Some(key.namespace)))
             }
             (Interest::Attribute { resource, name, value }, _) => {
-                (Some(resource), Index::Attribute(name), (value, None))
+                (Some(resource), TopicIndex::Attribute(name), (value, None))
             }
-            (Interest::Owner(uid), _) => (None, Index::Owner, (uid, None)),
+            (Interest::Owner(uid), _) => (None, TopicIndex::Owner, (uid, None)),
         };
         Self { resource, index, value }
     }
 
     /// Whether a change that concerns the interest has the name, if there is one.
     pub(crate) fn admits(&self, change: &Change) -> bool {
-        self.index != Index::Name || self.value.0 == change.key().name
+        self.index != TopicIndex::Name || self.value.0 == change.key().name
     }
 }
 
-impl Hub {
+impl WatchHub {
     pub(crate) fn new(seed: HashSeed, revision: Revision) -> Self {
         let topics = Topics {
             by_resource: HashMap::with_hasher(seed),
-            of_any_resource: Indexes::default(),
+            of_any_resource: ResourceTopics::default(),
             stopped: false,
         };
         Self { topics: Mutex::new(topics), dispatched: AtomicU64::new(revision.0) }
@@ -138,7 +140,7 @@ impl Hub {
     }
 
     /// Subscribes to a subject. No change is lost between `joined` and the first position.
-    pub(crate) fn join(&self, subject: &Subject) -> Subscription {
+    pub(crate) fn join(&self, subject: &TopicKey) -> Subscription {
         let mut topics = lock(&self.topics);
         let (stopped, seed) = (topics.stopped, *topics.by_resource.hasher());
         let indexes = match &subject.resource {
@@ -158,7 +160,7 @@ impl Hub {
     }
 
     /// Ends a subscription. The topic is removed with its last watcher.
-    pub(crate) fn leave(&self, subject: &Subject, topic: &Arc<Topic>) {
+    pub(crate) fn leave(&self, subject: &TopicKey, topic: &Arc<Topic>) {
         let mut topics = lock(&self.topics);
         let mut log = lock(&topic.log);
         assert!(log.watchers > 0, "a watcher leaves its topic once");
@@ -223,9 +225,9 @@ impl Topics {
     }
 }
 
-impl Indexes {
+impl ResourceTopics {
     /// The topic of a subject, which is created if there is none.
-    fn topic(&mut self, subject: &Subject, seed: HashSeed) -> Arc<Topic> {
+    fn topic(&mut self, subject: &TopicKey, seed: HashSeed) -> Arc<Topic> {
         let at = self.0.iter().position(|(index, _)| *index == subject.index).unwrap_or_else(|| {
             self.0.reserve_exact(1);
             self.0.push((subject.index.clone(), HashMap::with_hasher(seed)));
@@ -235,7 +237,7 @@ impl Indexes {
     }
 
     /// Removes a topic, unless another one has taken its place.
-    fn remove(&mut self, subject: &Subject, topic: &Arc<Topic>) {
+    fn remove(&mut self, subject: &TopicKey, topic: &Arc<Topic>) {
         if let Some((_, topics)) = self.0.iter_mut().find(|(index, _)| *index == subject.index)
             && topics.get(&subject.value).is_some_and(|current| Arc::ptr_eq(current, topic))
         {
@@ -253,11 +255,11 @@ impl Indexes {
                 topics.get(&(value.clone(), namespace.cloned())).into_iter().for_each(&mut *visit);
             };
             match index {
-                Index::All => topics.values().for_each(&mut *visit),
-                Index::Namespace => find(&key.namespace, None),
-                Index::Name => find(&key.name, None),
-                Index::Object => find(&key.name, Some(&key.namespace)),
-                Index::Attribute(wanted) => {
+                TopicIndex::All => topics.values().for_each(&mut *visit),
+                TopicIndex::Namespace => find(&key.namespace, None),
+                TopicIndex::Name => find(&key.name, None),
+                TopicIndex::Object => find(&key.name, Some(&key.namespace)),
+                TopicIndex::Attribute(wanted) => {
                     let mut last = None;
                     for (_, value) in
                         versions().flat_map(|object| &object.attributes).filter(|(name, _)| name == wanted)
@@ -267,7 +269,9 @@ impl Indexes {
                         }
                     }
                 }
-                Index::Owner => versions().flat_map(|object| &object.owners).for_each(|uid| find(uid, None)),
+                TopicIndex::Owner => {
+                    versions().flat_map(|object| &object.owners).for_each(|uid| find(uid, None))
+                }
             }
         }
     }

@@ -5,21 +5,21 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
-use crate::log::{self, Damage};
+use crate::log::{self, DamagedStoreFile};
 use crate::replica::{CHECKSUM, HEAD, LOG, SNAPSHOTS, check_head};
 
 /// Inspects the directory of a store that has been opened before.
 ///
 /// # Errors
 /// A file is missing or damaged, and opening the store would fail or lose data.
-pub fn inspect(dir: &Path) -> Result<(), Damage> {
+pub fn inspect(dir: &Path) -> Result<(), DamagedStoreFile> {
     let log = log::inspect(&dir.join(LOG))?;
     let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snapshot");
     match files(&dir.join(SNAPSHOTS)).filter(is_snapshot).max() {
-        Some(path) if is_cut(&path) => return Err(Damage::of(path, "the snapshot ends early")),
+        Some(path) if is_cut(&path) => return Err(DamagedStoreFile::of(path, "the snapshot ends early")),
         None if log.is_some_and(|log| log.is_purged()) => {
             let why = "the log continues a snapshot, and this folder has none";
-            return Err(Damage::of(dir.join(SNAPSHOTS), why));
+            return Err(DamagedStoreFile::of(dir.join(SNAPSHOTS), why));
         }
         _ => {}
     }
@@ -31,12 +31,14 @@ pub fn inspect(dir: &Path) -> Result<(), Damage> {
 ///
 /// # Errors
 /// A file is missing or damaged, and the store would not open again.
-pub fn inspect_running(dir: &Path, has_snapshot: bool) -> Result<(), Damage> {
+pub fn inspect_running(dir: &Path, has_snapshot: bool) -> Result<(), DamagedStoreFile> {
     log::inspect_open(&dir.join(LOG))?;
     let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snapshot");
     match files(&dir.join(SNAPSHOTS)).filter(is_snapshot).max() {
-        Some(path) if is_cut(&path) => Err(Damage::of(path, "the snapshot ends early")),
-        None if has_snapshot => Err(Damage::of(dir.join(SNAPSHOTS), "the last snapshot is missing")),
+        Some(path) if is_cut(&path) => Err(DamagedStoreFile::of(path, "the snapshot ends early")),
+        None if has_snapshot => {
+            Err(DamagedStoreFile::of(dir.join(SNAPSHOTS), "the last snapshot is missing"))
+        }
         _ => Ok(()),
     }
 }
@@ -70,7 +72,7 @@ fn is_cut(path: &Path) -> bool {
 
 /// The file `extent` is written as a whole, after the others. A generation that lacks a file may be one that a crash has
 /// left half written or half removed, and is no reason to refuse the start.
-fn inspect_history(generation: &Path) -> Result<(), Damage> {
+fn inspect_history(generation: &Path) -> Result<(), DamagedStoreFile> {
     let Ok(extent) = fs::read(generation.join("extent")) else { return Ok(()) };
     let is_empty = |name| fs::metadata(generation.join(name)).is_ok_and(|file| file.len() == 0);
     let damaged = match () {
@@ -78,7 +80,7 @@ fn inspect_history(generation: &Path) -> Result<(), Damage> {
         () if is_empty("db") => "db",
         () => return Ok(()),
     };
-    Err(Damage::of(generation.join(damaged), "this part of the history ends early"))
+    Err(DamagedStoreFile::of(generation.join(damaged), "this part of the history ends early"))
 }
 
 #[cfg(test)]
@@ -87,13 +89,13 @@ mod tests {
 
     use super::*;
     use crate::tests::fixture::put;
-    use crate::{Options, Seams, Store};
+    use crate::{Env, Store, StoreOptions};
 
     /// The objects of the test, of which two fill a segment.
     const OBJECTS: usize = 7;
 
     async fn open(dir: &Path) -> Store {
-        Store::open(Options::in_dir(dir), Seams::system()).await.expect("the files are whole")
+        Store::open(StoreOptions::in_dir(dir), Env::system()).await.expect("the files are whole")
     }
 
     fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {

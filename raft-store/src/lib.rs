@@ -24,7 +24,9 @@
 
 mod alarm;
 mod backfill;
+mod env;
 mod error;
+pub mod history;
 mod housekeeping;
 mod hub;
 mod inspection;
@@ -32,11 +34,10 @@ pub mod log;
 mod machine;
 mod maintenance;
 mod member_id;
-pub mod past;
 pub mod peers;
 mod proposal;
+pub mod raft_metrics;
 mod replica;
-mod seams;
 mod space;
 mod store;
 mod summaries;
@@ -44,28 +45,27 @@ mod summaries;
 mod tests;
 mod thread;
 mod unread;
-pub mod vitals;
 mod volume;
 mod watcher;
 
-pub use alarm::Failed;
-pub use error::{OpenError, ProposeError, ReadError, WatchEnd};
-pub use housekeeping::Limits;
+pub use alarm::StorePanic;
+pub use env::{Clock, Env, HashSeed, RandomSource};
+pub use error::{OpenError, ProposeError, StoreReadError, WatchEnd};
+pub use housekeeping::StoreLimits;
 pub use inspection::{inspect, inspect_running};
-pub use log::Damage;
+pub use log::DamagedStoreFile;
 pub use member_id::MemberId;
 pub use mvcc::{
-    Change, ChangeKind, Compacted, Entry, FEATURE_LEVEL_MAX, Feature, HashForm, Interest, Key, Object,
-    ObjectBytes, Operation, Origin, Outcome, Precondition, REFUSED_BY_FENCE, Revision, StateHash, Term,
-    Transaction, View,
+    Change, ChangeKind, CommandOutcome, Compacted, Entry, FEATURE_LEVEL_MAX, Feature, HashForm, Interest,
+    Key, ObjectBytes, Precondition, REFUSED_BY_FENCE, Revision, StateHash, StoredObject, Term, Transaction,
+    View, WriteOperation, WriteOrigin,
 };
 pub use replica::{
-    AnnounceOutcome, Medium, MemberInfo, MemberLevel, MembershipError, MemorySnapshot, Position, RaiseError,
-    StoppedMember, backup, check_unused, untrusted,
+    AnnounceOutcome, LogPosition, MemberInfo, MemberLevel, MembershipError, MemorySnapshot, RaftStorage,
+    RaiseLevelError, StoppedMember, backup, check_unused, untrusted,
 };
-pub use seams::{Clock, HashSeed, Random, Seams};
-pub use space::{FREE_BYTES_MIN, RESERVE_BYTES, Shortage, make_room_to_start};
-pub use store::{Epoch, Options, Rewind, Rewound, Store};
-pub use summaries::{Summaries, SummaryQuestion};
-pub use volume::Volume;
-pub use watcher::Watcher;
+pub use space::{FREE_BYTES_MIN, RESERVE_BYTES, SpaceShortage, make_room_to_start};
+pub use store::{RewindEpoch, RewindGuard, RewindSummary, Store, StoreOptions};
+pub use summaries::{SummaryChannel, SummaryQuery};
+pub use volume::MountedFileSystem;
+pub use watcher::StoreWatcher;

@@ -1,6 +1,6 @@
 //! Applies commands to the state and publishes the result to readers, watchers and proposers.
 //!
-//! Only the apply task owns a [`Machine`]. All other tasks use [`Shared`], which is updated once per batch and only
+//! Only the apply task owns a [`StateMachine`]. All other tasks use [`PublishedState`], which is updated once per batch and only
 //! with committed commands.
 
 use std::collections::{HashMap, VecDeque};
@@ -8,12 +8,12 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::ArcSwap;
-use mvcc::{Change, Command, Compacted, Outcome, ProposalId, Revision, State, Term, View};
+use mvcc::{Change, Command, CommandOutcome, Compacted, ProposalId, Revision, StoreState, Term, View};
 use tokio::sync::{oneshot, watch};
 
-use crate::housekeeping::Limits;
-use crate::hub::Hub;
-use crate::seams::HashSeed;
+use crate::env::HashSeed;
+use crate::housekeeping::StoreLimits;
+use crate::hub::WatchHub;
 use crate::unread::UnreadChanges;
 
 /// Number of old views that are kept for clients that read a list in pages. Each costs the tree nodes that have changed
@@ -25,14 +25,14 @@ const OLD_VIEWS_MAX: usize = 16;
 const CHECKPOINT_INTERVAL: u64 = 8192;
 
 /// The published state, shared by the apply task with readers, watchers and proposers.
-pub(crate) struct Shared {
-    state: ArcSwap<State>,
+pub(crate) struct PublishedState {
+    state: ArcSwap<StoreState>,
     applied: watch::Sender<Revision>,
     /// Changes when watchers should report their progress.
     pub(crate) progress_due: watch::Sender<()>,
-    pub(crate) hub: Hub,
+    pub(crate) hub: WatchHub,
     pub(crate) unread: UnreadChanges,
-    proposals: Mutex<HashMap<ProposalId, oneshot::Sender<Outcome>, HashSeed>>,
+    proposals: Mutex<HashMap<ProposalId, oneshot::Sender<CommandOutcome>, HashSeed>>,
     old_views: Mutex<OldViews>,
 }
 
@@ -73,14 +73,14 @@ impl OldViews {
     }
 }
 
-impl Shared {
-    pub(crate) fn new(state: State, seed: HashSeed) -> Arc<Self> {
+impl PublishedState {
+    pub(crate) fn new(state: StoreState, seed: HashSeed) -> Arc<Self> {
         let revision = state.revision();
         Arc::new(Self {
             state: ArcSwap::from_pointee(state),
             applied: watch::Sender::new(revision),
             progress_due: watch::Sender::new(()),
-            hub: Hub::new(seed, revision),
+            hub: WatchHub::new(seed, revision),
             unread: UnreadChanges::default(),
             proposals: Mutex::new(HashMap::with_hasher(seed)),
             old_views: Mutex::default(),
@@ -88,7 +88,7 @@ impl Shared {
     }
 
     /// The published state.
-    pub(crate) fn state(&self) -> arc_swap::Guard<Arc<State>> {
+    pub(crate) fn state(&self) -> arc_swap::Guard<Arc<StoreState>> {
         self.state.load()
     }
 
@@ -98,7 +98,7 @@ impl Shared {
     }
 
     /// Registers a proposal. Must be called before the proposal is submitted, because it may be applied at once.
-    pub(crate) fn expect_outcome(&self, proposal: ProposalId) -> oneshot::Receiver<Outcome> {
+    pub(crate) fn expect_outcome(&self, proposal: ProposalId) -> oneshot::Receiver<CommandOutcome> {
         let (sender, receiver) = oneshot::channel();
         self.proposals.lock().expect("no panic while the lock is held").insert(proposal, sender);
         receiver
@@ -115,7 +115,7 @@ impl Shared {
         self.proposals.lock().expect("no panic while the lock is held").clear();
     }
 
-    fn resolve(&self, outcomes: Vec<(ProposalId, Outcome)>) {
+    fn resolve(&self, outcomes: Vec<(ProposalId, CommandOutcome)>) {
         let mut proposals = self.proposals.lock().expect("no panic while the lock is held");
         for (proposal, outcome) in outcomes {
             if let Some(waiting) = proposals.remove(&proposal) {
@@ -147,33 +147,33 @@ impl Shared {
 }
 
 /// The state and the batch of commands that is being applied to it.
-pub(crate) struct Machine {
-    state: State,
-    shared: Arc<Shared>,
+pub(crate) struct StateMachine {
+    state: StoreState,
+    shared: Arc<PublishedState>,
     /// Changes and outcomes of the current batch.
     changes: Vec<Arc<Change>>,
-    outcomes: Vec<(ProposalId, Outcome)>,
+    outcomes: Vec<(ProposalId, CommandOutcome)>,
     /// Number and size of the changes since progress was last due.
     unreported: (usize, usize),
 }
 
-impl Machine {
-    pub(crate) fn new(state: State, seed: HashSeed) -> Self {
-        let shared = Shared::new(state.clone(), seed);
+impl StateMachine {
+    pub(crate) fn new(state: StoreState, seed: HashSeed) -> Self {
+        let shared = PublishedState::new(state.clone(), seed);
         Self { state, shared, changes: Vec::new(), outcomes: Vec::new(), unreported: (0, 0) }
     }
 
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<PublishedState> {
         &self.shared
     }
 
-    pub(crate) fn state(&self) -> &State {
+    pub(crate) fn state(&self) -> &StoreState {
         &self.state
     }
 
     /// Replaces the state with that of a snapshot. Watches continue if its history contains the changes that they have
     /// not received yet; otherwise they end.
-    pub(crate) fn replace(&mut self, state: State) {
+    pub(crate) fn replace(&mut self, state: StoreState) {
         let seen = self.shared.hub.dispatched();
         let missed: Option<Vec<_>> =
             state.history().after(seen).ok().map(|changes| changes.cloned().collect());
@@ -193,7 +193,7 @@ impl Machine {
 
     /// Modifies the state without a command, for tests.
     #[cfg(test)]
-    pub(crate) fn spoil(&mut self, spoil: impl FnOnce(&mut State)) {
+    pub(crate) fn spoil(&mut self, spoil: impl FnOnce(&mut StoreState)) {
         spoil(&mut self.state);
         self.publish_state();
     }
@@ -204,7 +204,7 @@ impl Machine {
         self.shared.hub.lose_history(revision, revision);
     }
 
-    /// Applies a committed command. The result is not visible before [`Machine::publish`].
+    /// Applies a committed command. The result is not visible before [`StateMachine::publish`].
     pub(crate) fn apply(&mut self, command: &Command, term: Term) {
         let applied = self.state.apply(command, term);
         self.changes.extend(applied.changes);
@@ -213,7 +213,7 @@ impl Machine {
 
     /// Refuses a committed command whose only precondition does not hold.
     pub(crate) fn refuse(&mut self, command: &Command) {
-        self.outcomes.push((command.proposal, Outcome::Refused { precondition: 0, current: None }));
+        self.outcomes.push((command.proposal, CommandOutcome::Refused { precondition: 0, current: None }));
     }
 
     /// Makes the batch visible: first to readers, then to watchers, then to proposers. A write can therefore be read by
@@ -242,7 +242,9 @@ impl Machine {
         self.shared.hub.dispatch(self.changes.iter(), revision);
         self.unreported.0 += self.changes.len();
         self.unreported.1 += self.changes.iter().map(|change| change.cost()).sum::<usize>();
-        if Limits::default().for_state(self.state.view()).wants_progress(self.unreported.0, self.unreported.1)
+        if StoreLimits::default()
+            .for_state(self.state.view())
+            .wants_progress(self.unreported.0, self.unreported.1)
         {
             self.unreported = (0, 0);
             self.shared.progress_due.send_replace(());
@@ -269,7 +271,7 @@ mod tests {
     #[test]
     fn an_old_view_contains_nothing_of_a_batch_that_is_being_published() {
         let create = |name| Command::new(ProposalId(0), CommandBody::Transact(put(name, "v")));
-        let mut machine = Machine::new(State::default(), HashSeed(0));
+        let mut machine = StateMachine::new(StoreState::default(), HashSeed(0));
         machine.apply(&create("a"), Term(1));
         let first = machine.state().hash();
         machine.apply(&create("b"), Term(1));

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mvcc::{Command, CommandBody, History};
+use mvcc::{Command, CommandBody, RecentHistory};
 use tokio::time::Instant;
 
+use crate::env::Env;
 use crate::error::ProposeError;
-use crate::housekeeping::{Limits, MARK_INTERVAL, Retention};
-use crate::machine::Shared;
+use crate::housekeeping::{CompactionPlanner, MARK_INTERVAL, StoreLimits};
+use crate::machine::PublishedState;
 use crate::proposal::proposal_id;
 use crate::replica::Replica;
-use crate::seams::Seams;
-use crate::space::Space;
+use crate::space::DiskSpace;
 
 /// How long housekeeping waits after a write, so that it handles many writes at once.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(250);
@@ -24,18 +24,18 @@ const PATIENCE_PARTS: u32 = 40;
 const SPACE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The task that compacts the history and takes snapshots.
-pub(crate) struct Maintenance {
+pub(crate) struct StoreMaintenance {
     pub(crate) replica: Replica,
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) space: Option<Arc<Space>>,
+    pub(crate) shared: Arc<PublishedState>,
+    pub(crate) space: Option<Arc<DiskSpace>>,
 }
 
-impl Maintenance {
+impl StoreMaintenance {
     /// Compacts history, takes snapshots and purges the log when that is due. Checks shortly after each write, and at
     /// long intervals otherwise.
-    pub(crate) async fn run(self, seams: Seams, limits: Limits) {
+    pub(crate) async fn run(self, seams: Env, limits: StoreLimits) {
         let Self { replica, shared, space } = self;
-        let mut retention = Retention::default();
+        let mut retention = CompactionPlanner::default();
         let (mut applied, mut snapshot) = (shared.applied(), None::<Instant>);
         loop {
             // Without writes nothing grows. The history still gets older, so it is checked at intervals.
@@ -69,13 +69,13 @@ impl Maintenance {
     }
 }
 
-fn is_crowded(history: &History, limits: &Limits) -> bool {
+fn is_crowded(history: &RecentHistory, limits: &StoreLimits) -> bool {
     history.bytes() > limits.history_bytes_max || history.len() > limits.history_changes_max
 }
 
 /// Finds out whether the disk is full. Checks shortly after each write, at long intervals without writes, and at short
 /// ones while the disk is full. A leader whose disk becomes full transfers its leadership.
-pub(crate) async fn watch_space(space: Arc<Space>, replica: Replica, shared: Arc<Shared>) {
+pub(crate) async fn watch_space(space: Arc<DiskSpace>, replica: Replica, shared: Arc<PublishedState>) {
     let (mut applied, mut was_full, mut checked) = (shared.applied(), false, Instant::now());
     loop {
         if !was_full {

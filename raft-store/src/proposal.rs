@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mvcc::{Command, CommandBody, Operation, ProposalId, Transaction};
+use mvcc::{Command, CommandBody, ProposalId, Transaction, WriteOperation};
 
-use crate::seams::Seams;
+use crate::env::Env;
 
 /// Maximum size of a transaction in bytes. Two objects of the maximum size, 8 MiB, fit.
 pub(crate) const TRANSACTION_BYTES_MAX: usize = 17 << 20;
@@ -19,7 +19,7 @@ const RENEWAL_PATIENCE: Duration = Duration::from_millis(20);
 pub(crate) fn patience(body: &CommandBody) -> Duration {
     let CommandBody::Transact(transaction) = body else { return Duration::ZERO };
     match &transaction.operations[..] {
-        [Operation::Put(object)] if *object.key.resource == *LEASES => RENEWAL_PATIENCE,
+        [WriteOperation::Put(object)] if *object.key.resource == *LEASES => RENEWAL_PATIENCE,
         _ => Duration::ZERO,
     }
 }
@@ -29,8 +29,8 @@ pub(crate) fn transaction_cost(transaction: &Transaction) -> usize {
     /// A key, a revision and their overhead.
     const SMALL: usize = 128;
     let operations = transaction.operations.iter().map(|operation| match operation {
-        Operation::Put(object) => object.cost(),
-        Operation::Delete(_) => SMALL,
+        WriteOperation::Put(object) => object.cost(),
+        WriteOperation::Delete(_) => SMALL,
     });
     operations.sum::<usize>() + transaction.preconditions.len() * SMALL
 }
@@ -43,7 +43,7 @@ pub(crate) fn cost(command: &Command) -> usize {
     }
 }
 
-pub(crate) fn proposal_id(seams: &Seams) -> ProposalId {
+pub(crate) fn proposal_id(seams: &Env) -> ProposalId {
     let (high, low) = (seams.random.next(), seams.random.next());
     ProposalId(u128::from(high) << 64 | u128::from(low))
 }

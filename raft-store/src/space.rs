@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::watch;
 
-use crate::volume::Volume;
+use crate::volume::MountedFileSystem;
 
 /// Size of the reserve: sixteen files of the log, which contain about thirty thousand small writes.
 pub const RESERVE_BYTES: u64 = 64 << 20;
@@ -35,12 +35,12 @@ const RESERVE: &str = "reserve";
 
 /// The disk of a store is full.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shortage {
+pub struct SpaceShortage {
     /// The full file system.
-    pub volume: Volume,
+    pub volume: MountedFileSystem,
 }
 
-impl fmt::Display for Shortage {
+impl fmt::Display for SpaceShortage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "no space left on {}", self.volume)
     }
@@ -48,16 +48,16 @@ impl fmt::Display for Shortage {
 
 /// The space of one data directory.
 #[derive(Debug)]
-pub(crate) struct Space {
+pub(crate) struct DiskSpace {
     dir: PathBuf,
     /// Size that the reserve has had, which it has to reach again. The lock also protects the file.
     whole: Mutex<u64>,
-    shortage: watch::Sender<Option<Arc<Shortage>>>,
+    shortage: watch::Sender<Option<Arc<SpaceShortage>>>,
 }
 
 /// What to do about the current space.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum SpaceAction {
     Nothing,
     /// Refuse writes that are not urgent.
     Refuse,
@@ -68,19 +68,19 @@ enum Step {
 }
 
 /// Decides about the next step. `kept` is the size of the reserve.
-fn next_step(free: u64, kept: u64, whole: u64, is_full: bool) -> Step {
+fn next_step(free: u64, kept: u64, whole: u64, is_full: bool) -> SpaceAction {
     match is_full {
-        _ if kept < RESERVE_BYTES && free >= RESERVE_BYTES - kept + FREE_BYTES_AGAIN => Step::Refill,
-        false if free < FREE_BYTES_MIN => Step::Refuse,
-        true if kept >= whole && free >= FREE_BYTES_AGAIN => Step::Accept,
-        _ => Step::Nothing,
+        _ if kept < RESERVE_BYTES && free >= RESERVE_BYTES - kept + FREE_BYTES_AGAIN => SpaceAction::Refill,
+        false if free < FREE_BYTES_MIN => SpaceAction::Refuse,
+        true if kept >= whole && free >= FREE_BYTES_AGAIN => SpaceAction::Accept,
+        _ => SpaceAction::Nothing,
     }
 }
 
 /// Shortens the reserve in a directory if the disk has no space for the small files that a server writes before its store is
 /// open, such as renewed certificates.
 pub fn make_room_to_start(dir: &Path) {
-    let space = Space::of(dir);
+    let space = DiskSpace::of(dir);
     let is_full = space.free_bytes().is_some_and(|free| free < START_BYTES / 2);
     if is_full
         && space.kept() > 0
@@ -90,7 +90,7 @@ pub fn make_room_to_start(dir: &Path) {
     }
 }
 
-impl Space {
+impl DiskSpace {
     pub(crate) fn of(dir: &Path) -> Self {
         let space = Self { dir: dir.to_owned(), whole: Mutex::default(), shortage: watch::Sender::new(None) };
         *space.whole() = space.kept();
@@ -98,18 +98,18 @@ impl Space {
     }
 
     /// Whether the disk is full.
-    pub(crate) fn shortage(&self) -> Option<Arc<Shortage>> {
+    pub(crate) fn shortage(&self) -> Option<Arc<SpaceShortage>> {
         self.shortage.borrow().clone()
     }
 
     pub(crate) fn free_bytes(&self) -> Option<u64> {
-        Volume::free_bytes(&self.dir).ok()
+        MountedFileSystem::free_bytes(&self.dir).ok()
     }
 
-    /// Whether [`Space::check`] would do nothing. Does not wait for a write.
+    /// Whether [`DiskSpace::check`] would do nothing. Does not wait for a write.
     pub(crate) fn is_settled(&self) -> bool {
         let (Ok(whole), Some(free)) = (self.whole.try_lock(), self.free_bytes()) else { return false };
-        matches!(next_step(free, self.kept(), *whole, self.shortage().is_some()), Step::Nothing)
+        matches!(next_step(free, self.kept(), *whole, self.shortage().is_some()), SpaceAction::Nothing)
     }
 
     /// Compares the free space with the limits, and allocates the reserve if it fits.
@@ -119,10 +119,10 @@ impl Space {
         for _ in 0..2 {
             let Some(free) = self.free_bytes() else { return };
             match next_step(free, self.kept(), *whole, self.shortage().is_some()) {
-                Step::Nothing => return,
-                Step::Refuse => return self.begin(),
-                Step::Accept => return self.end(),
-                Step::Refill => match self.refill() {
+                SpaceAction::Nothing => return,
+                SpaceAction::Refuse => return self.begin(),
+                SpaceAction::Accept => return self.end(),
+                SpaceAction::Refill => match self.refill() {
                     Ok(()) => *whole = RESERVE_BYTES,
                     Err(error) => {
                         // Some file systems cannot allocate space in advance.
@@ -140,7 +140,7 @@ impl Space {
     pub(crate) fn make_room(&self, bytes: u64) -> bool {
         let _whole = self.whole();
         // If the space is unknown, the write itself will show whether there is enough.
-        let Ok(free) = Volume::free_bytes(&self.dir) else { return true };
+        let Ok(free) = MountedFileSystem::free_bytes(&self.dir) else { return true };
         if free >= bytes {
             return true;
         }
@@ -159,7 +159,7 @@ impl Space {
         if self.shortage().is_some() {
             return;
         }
-        let shortage = Shortage { volume: Volume::of(&self.dir) };
+        let shortage = SpaceShortage { volume: MountedFileSystem::of(&self.dir) };
         tracing::error!("{shortage}: accepting only deletions, leases and the status of nodes and pods");
         self.shortage.send_replace(Some(Arc::new(shortage)));
     }
@@ -214,17 +214,17 @@ mod tests {
     fn writes_are_refused_until_the_reserve_is_whole_again() {
         // Free space, size of the reserve and its former size in MiB, and whether the disk counts as full.
         for (free, kept, whole, is_full, step) in [
-            (500, 0, 0, false, Step::Refill),
-            (500, 64, 64, false, Step::Nothing),
-            (20, 64, 64, false, Step::Nothing),
-            (15, 64, 64, false, Step::Refuse),
-            (20, 64, 64, true, Step::Nothing),
-            (40, 64, 64, true, Step::Accept),
-            (39, 56, 64, true, Step::Nothing),
-            (40, 56, 64, true, Step::Refill),
+            (500, 0, 0, false, SpaceAction::Refill),
+            (500, 64, 64, false, SpaceAction::Nothing),
+            (20, 64, 64, false, SpaceAction::Nothing),
+            (15, 64, 64, false, SpaceAction::Refuse),
+            (20, 64, 64, true, SpaceAction::Nothing),
+            (40, 64, 64, true, SpaceAction::Accept),
+            (39, 56, 64, true, SpaceAction::Nothing),
+            (40, 56, 64, true, SpaceAction::Refill),
             // A disk that is too small for the reserve.
-            (31, 0, 0, true, Step::Nothing),
-            (40, 0, 0, true, Step::Accept),
+            (31, 0, 0, true, SpaceAction::Nothing),
+            (40, 0, 0, true, SpaceAction::Accept),
         ] {
             let next = next_step(free * MIB, kept * MIB, whole * MIB, is_full);
             assert_eq!(next, step, "{free} free, {kept} of {whole} reserved, full: {is_full}");
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn the_reserve_is_released_in_parts() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let space = Space::of(dir.path());
+        let space = DiskSpace::of(dir.path());
         if space.refill().is_err() {
             skipped::report!("the file system cannot allocate space in advance");
             return;

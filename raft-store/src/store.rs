@@ -12,53 +12,53 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use mvcc::{
-    Command, CommandBody, Compacted, FEATURE_LEVEL_MAX, Feature, Interest, Outcome, Revision, StateHash,
-    Term, Transaction, View,
+    Command, CommandBody, CommandOutcome, Compacted, FEATURE_LEVEL_MAX, Feature, Interest, Revision,
+    StateHash, Term, Transaction, View,
 };
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::alarm::{Alarm, Failed, Guard};
+use crate::alarm::{PanicAlarm, PanicGuard, StorePanic};
 use crate::backfill;
-use crate::error::{OpenError, ProposeError, ReadError};
-use crate::housekeeping::Limits;
-use crate::machine::Shared;
-use crate::maintenance::{Maintenance, watch_space};
+use crate::env::Env;
+use crate::error::{OpenError, ProposeError, StoreReadError};
+use crate::history::{self, History};
+use crate::housekeeping::StoreLimits;
+use crate::machine::PublishedState;
+use crate::maintenance::{StoreMaintenance, watch_space};
 use crate::member_id::MemberId;
-use crate::past::{self, Past};
 use crate::proposal::{patience, proposal_id};
-use crate::replica::backup::Frozen;
-use crate::replica::transport::{PeerReply, PeerRequest, Peering, Refused, SnapshotReceiver};
-use crate::replica::{Medium, MemberInfo, MemberLevel, Opener, RaiseError, Replica};
-use crate::seams::Seams;
-use crate::space::{Shortage, Space};
+use crate::raft_metrics::{RaftMetrics, RaftProgress};
+use crate::replica::backup::FrozenState;
+use crate::replica::transport::{PeerConfig, PeerRefusal, PeerReply, PeerRequest, SnapshotReceiver};
+use crate::replica::{MediumOpener, MemberInfo, MemberLevel, RaftStorage, RaiseLevelError, Replica};
+use crate::space::{DiskSpace, SpaceShortage};
 use crate::thread::StoreThread;
-use crate::vitals::{Progress, Vitals};
-use crate::watcher::Watcher;
+use crate::watcher::StoreWatcher;
 
-pub use epochs::{Epoch, Rewind, Rewound};
+pub use epochs::{RewindEpoch, RewindGuard, RewindSummary};
 
 /// The configuration of a store.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct StoreOptions {
     /// The directory for the log (`raft/`), the snapshots (`snapshots/`) and older versions (`history/`); `None` keeps them in memory.
     pub data_dir: Option<PathBuf>,
     /// The number of this member. It must stay the same as long as the data exists.
     pub member: MemberId,
     /// The connection to the other members; `None` for a store that never has any.
-    pub peering: Option<Peering>,
+    pub peering: Option<PeerConfig>,
     /// Limits for history, log and snapshots.
-    pub limits: Limits,
+    pub limits: StoreLimits,
 }
 
-impl Default for Options {
+impl Default for StoreOptions {
     fn default() -> Self {
-        Self { data_dir: None, member: MemberId(1), peering: None, limits: Limits::default() }
+        Self { data_dir: None, member: MemberId(1), peering: None, limits: StoreLimits::default() }
     }
 }
 
-impl Options {
+impl StoreOptions {
     /// A store whose data is lost when the process ends.
     pub fn in_memory() -> Self {
         Self::default()
@@ -83,29 +83,29 @@ const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(2);
 /// dropped.
 #[derive(Clone)]
 pub struct Store {
-    inner: Arc<Inner>,
+    inner: Arc<StoreInner>,
 }
 
-struct Inner {
-    shared: Arc<Shared>,
+struct StoreInner {
+    shared: Arc<PublishedState>,
     replica: Replica,
-    seams: Seams,
+    seams: Env,
     leadership: Arc<watch::Sender<Option<Term>>>,
     membership: Arc<watch::Sender<Vec<MemberInfo>>>,
     stopped: AtomicBool,
-    alarm: Alarm,
+    alarm: PanicAlarm,
     tasks: CancellationToken,
     /// The space on the disk; `None` for a store in memory or on a medium of the caller.
-    space: Option<Arc<Space>>,
-    past: Arc<Past>,
+    space: Option<Arc<DiskSpace>>,
+    past: Arc<History>,
     identity: Option<Arc<str>>,
-    epochs: epochs::Epochs,
-    summaries: crate::Summaries,
+    epochs: epochs::EpochCounter,
+    summaries: crate::SummaryChannel,
     /// `None` for a store that runs in the runtime of its caller.
     _thread: Option<StoreThread>,
 }
 
-impl Drop for Inner {
+impl Drop for StoreInner {
     fn drop(&mut self) {
         self.tasks.cancel();
     }
@@ -114,11 +114,11 @@ impl Drop for Inner {
 impl Store {
     /// Opens the store. If this member is the only voter, reads and writes are possible at once; otherwise the first
     /// read or write waits for a leader.
-    pub async fn open(options: Options, seams: Seams) -> Result<Self, OpenError> {
+    pub async fn open(options: StoreOptions, seams: Env) -> Result<Self, OpenError> {
         match options.data_dir.clone() {
-            None => Self::open_on(|| Ok(Medium::in_memory()), options, seams).await,
+            None => Self::open_on(|| Ok(RaftStorage::in_memory()), options, seams).await,
             Some(dir) => {
-                let space = Arc::new(Space::of(&dir));
+                let space = Arc::new(DiskSpace::of(&dir));
                 let (dir, within) = (Arc::<Path>::from(dir), space.clone());
                 let opener = Arc::new(move || opened_aside(dir.clone(), within.clone()));
                 let thread = StoreThread::start().await.map_err(OpenError::Medium)?;
@@ -132,24 +132,24 @@ impl Store {
     /// Opens the store on a medium that the caller provides. `medium` is called again after the medium has failed. It
     /// is called in the caller's runtime and not on another thread, so that a simulation stays on one thread.
     pub async fn open_on(
-        medium: impl Fn() -> io::Result<Medium> + Send + Sync + 'static,
-        options: Options,
-        seams: Seams,
+        medium: impl Fn() -> io::Result<RaftStorage> + Send + Sync + 'static,
+        options: StoreOptions,
+        seams: Env,
     ) -> Result<Self, OpenError> {
         Self::start(Arc::new(move || std::future::ready(medium()).boxed()), None, None, options, seams).await
     }
 
     fn start(
-        opener: Opener,
-        space: Option<Arc<Space>>,
+        opener: MediumOpener,
+        space: Option<Arc<DiskSpace>>,
         thread: Option<StoreThread>,
-        options: Options,
-        seams: Seams,
+        options: StoreOptions,
+        seams: Env,
     ) -> BoxFuture<'static, Result<Self, OpenError>> {
         Box::pin(async move {
             let identity = options.peering.as_ref().map(|peering| peering.cluster.clone());
             let peering = options.peering.map(Arc::new);
-            let alarm = Alarm::default();
+            let alarm = PanicAlarm::default();
             let (id, held) = (options.member, options.limits.log_held_bytes_max);
             let starting = Replica::start(opener, id, peering, held, thread.is_some(), &seams, alarm.clone());
             let (replica, background, shared) = starting.await?;
@@ -166,15 +166,15 @@ impl Store {
                 guarded("the handover", replica.clone().keep_handing_over(leadership.subscribe()).boxed());
             }
             let maintenance =
-                Maintenance { replica: replica.clone(), shared: shared.clone(), space: space.clone() };
+                StoreMaintenance { replica: replica.clone(), shared: shared.clone(), space: space.clone() };
             guarded("housekeeping", maintenance.run(seams.clone(), options.limits).boxed());
             if let Some(space) = &space {
                 let watching = watch_space(space.clone(), replica.clone(), shared.clone());
                 guarded("the check of free space", watching.boxed());
             }
             let has_history = space.is_some() && !replica.is_witness();
-            let dir = options.data_dir.filter(|_| has_history).map(|dir| dir.join(past::FOLDER));
-            let past = Arc::new(Past::open(dir, shared.clone(), seams.clock.clone()));
+            let dir = options.data_dir.filter(|_| has_history).map(|dir| dir.join(history::FOLDER));
+            let past = Arc::new(History::open(dir, shared.clone(), seams.clock.clone()));
             if has_history {
                 guarded("the history on disk", past.clone().keep().boxed());
                 guarded(
@@ -184,7 +184,7 @@ impl Store {
             }
             let stopped = AtomicBool::new(false);
             Ok(Self {
-                inner: Arc::new(Inner {
+                inner: Arc::new(StoreInner {
                     shared,
                     replica,
                     seams,
@@ -196,8 +196,8 @@ impl Store {
                     space,
                     past,
                     identity,
-                    epochs: epochs::Epochs::default(),
-                    summaries: crate::Summaries::default(),
+                    epochs: epochs::EpochCounter::default(),
+                    summaries: crate::SummaryChannel::default(),
                     _thread: thread,
                 }),
             })
@@ -210,8 +210,8 @@ impl Store {
     }
 
     /// The state of [`Store::view`] with its history, for backups.
-    pub fn frozen(&self) -> Frozen {
-        Frozen(mvcc::State::clone(&self.inner.shared.state()))
+    pub fn frozen(&self) -> FrozenState {
+        FrozenState(mvcc::StoreState::clone(&self.inner.shared.state()))
     }
 
     /// The revision of [`Store::view`].
@@ -225,18 +225,18 @@ impl Store {
     }
 
     /// A state that contains every write that was acknowledged before the call.
-    pub async fn linearizable(&self) -> Result<View, ReadError> {
+    pub async fn linearizable(&self) -> Result<View, StoreReadError> {
         if self.inner.stopped.load(Ordering::Acquire) {
-            return Err(ReadError::Stopped);
+            return Err(StoreReadError::Stopped);
         }
         self.inner.replica.confirm().await?;
         Ok(self.view())
     }
 
     /// Waits until a revision is visible on this member. The caller must set a deadline.
-    pub async fn at_least(&self, revision: Revision) -> Result<View, ReadError> {
+    pub async fn at_least(&self, revision: Revision) -> Result<View, StoreReadError> {
         let mut applied = self.inner.shared.applied();
-        applied.wait_for(|applied| *applied >= revision).await.map_err(|_| ReadError::Stopped)?;
+        applied.wait_for(|applied| *applied >= revision).await.map_err(|_| StoreReadError::Stopped)?;
         Ok(self.view())
     }
 
@@ -246,22 +246,22 @@ impl Store {
     }
 
     /// The history of this member, including the changes that are only on disk.
-    pub fn past(&self) -> &Past {
+    pub fn past(&self) -> &History {
         &self.inner.past
     }
 
     /// The durations and elections that this member has observed.
-    pub fn vitals(&self) -> &Vitals {
+    pub fn vitals(&self) -> &RaftMetrics {
         self.inner.replica.vitals()
     }
 
     /// The requests of other members for what this one reports about its own health.
-    pub fn summaries(&self) -> &crate::Summaries {
+    pub fn summaries(&self) -> &crate::SummaryChannel {
         &self.inner.summaries
     }
 
     /// The positions of this member in the log.
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> RaftProgress {
         self.inner.replica.progress()
     }
 
@@ -276,7 +276,7 @@ impl Store {
     }
 
     /// Proposes a transaction and waits for its outcome. Dropping the future does not withdraw a submitted proposal.
-    pub async fn propose(&self, transaction: Transaction) -> Result<Outcome, ProposeError> {
+    pub async fn propose(&self, transaction: Transaction) -> Result<CommandOutcome, ProposeError> {
         self.propose_in(None, transaction).await
     }
 
@@ -306,7 +306,7 @@ impl Store {
     ///
     /// # Errors
     /// A member does not support the level or does not answer, the members changed meanwhile, or there is no leader.
-    pub fn raise_feature_level(&self) -> BoxFuture<'_, Result<u32, RaiseError>> {
+    pub fn raise_feature_level(&self) -> BoxFuture<'_, Result<u32, RaiseLevelError>> {
         Box::pin(async move {
             self.linearizable().await?;
             if self.feature_level() >= FEATURE_LEVEL_MAX {
@@ -316,21 +316,21 @@ impl Store {
             members.iter().try_for_each(|member| member.check(FEATURE_LEVEL_MAX))?;
             let body = CommandBody::RaiseFeatureLevel { level: FEATURE_LEVEL_MAX, membership };
             match self.submit_in(None, body, 0).await? {
-                Outcome::Applied { .. } => {
+                CommandOutcome::Applied { .. } => {
                     tracing::info!(level = FEATURE_LEVEL_MAX, "feature level raised");
                     Ok(FEATURE_LEVEL_MAX)
                 }
-                Outcome::Refused { .. } => Err(RaiseError::MembersChanged),
+                CommandOutcome::Refused { .. } => Err(RaiseLevelError::MembersChanged),
             }
         })
     }
 
     async fn submit_in(
         &self,
-        epoch: Option<Epoch>,
+        epoch: Option<RewindEpoch>,
         body: CommandBody,
         bytes: usize,
-    ) -> Result<Outcome, ProposeError> {
+    ) -> Result<CommandOutcome, ProposeError> {
         let submitter = self.inner.replica.submitter();
         let room = submitter.room(bytes).await?;
         if let Some(refused) = self.inner.epochs.refusal(epoch) {
@@ -368,9 +368,9 @@ impl Store {
     ///
     /// # Errors
     /// The request is not for this member, or the store is not running.
-    pub async fn answer(&self, request: PeerRequest) -> Result<PeerReply, Refused> {
+    pub async fn answer(&self, request: PeerRequest) -> Result<PeerReply, PeerRefusal> {
         if self.inner.stopped.load(Ordering::Acquire) {
-            return Err(Refused::Stopped);
+            return Err(PeerRefusal::Stopped);
         }
         if let PeerRequest::Summary(wanted) = &request {
             self.inner.replica.check_addressee(&request)?;
@@ -381,7 +381,7 @@ impl Store {
         let PeerRequest::History(wanted) = &request else { return self.inner.replica.answer(request).await };
         self.inner.replica.check_addressee(&request)?;
         if !self.inner.replica.is_sound() {
-            return Err(Refused::History { what: "the state of this server is wrong".into() });
+            return Err(PeerRefusal::History { what: "the state of this server is wrong".into() });
         }
         backfill::answer(self.inner.past.clone(), wanted).await.map(PeerReply::History)
     }
@@ -396,7 +396,7 @@ impl Store {
 
     /// Reports that the disk of this member is full. Reads, deletions and a limited number of small writes still
     /// succeed.
-    pub fn full_disk(&self) -> Option<Arc<Shortage>> {
+    pub fn full_disk(&self) -> Option<Arc<SpaceShortage>> {
         self.inner.space.as_ref()?.shortage()
     }
 
@@ -407,7 +407,7 @@ impl Store {
 
     /// Reports that this member should refuse all writes that can wait: its disk is full, and no other member leads.
     /// They would use up the space that deletions need.
-    pub fn refuses_growth(&self) -> Option<Arc<Shortage>> {
+    pub fn refuses_growth(&self) -> Option<Arc<SpaceShortage>> {
         self.full_disk().filter(|_| self.leader().is_none() || self.term().is_some())
     }
 
@@ -418,7 +418,7 @@ impl Store {
     }
 
     /// Returns when a part of the store has panicked. The process should then exit, because the store cannot continue.
-    pub async fn failed(&self) -> Failed {
+    pub async fn failed(&self) -> StorePanic {
         let alarm = self.inner.alarm.clone();
         alarm.raised().await
     }
@@ -431,13 +431,13 @@ impl Store {
 
     /// Modifies the state without a log entry, as a memory error would.
     #[cfg(test)]
-    pub(crate) fn spoil(&self, spoil: impl FnOnce(&mut crate::machine::Machine)) {
+    pub(crate) fn spoil(&self, spoil: impl FnOnce(&mut crate::machine::StateMachine)) {
         self.inner.replica.spoil(spoil);
     }
 
     /// Watches an interest from the first change after a revision, which may lie inside a transaction.
-    pub fn watch(&self, interest: Interest, after: Revision) -> Result<Watcher, Compacted> {
-        Watcher::new(self.inner.shared.clone(), interest, after)
+    pub fn watch(&self, interest: Interest, after: Revision) -> Result<StoreWatcher, Compacted> {
+        StoreWatcher::new(self.inner.shared.clone(), interest, after)
     }
 
     /// The term in which this member leads, if it is the leader.
@@ -451,8 +451,8 @@ impl Store {
     }
 
     /// Takes a snapshot now and purges the log that it replaces.
-    pub async fn snapshot(&self) -> Result<(), ReadError> {
-        self.inner.replica.snapshot(&Limits { log_keep_entries: 0, ..Limits::default() }).await
+    pub async fn snapshot(&self) -> Result<(), StoreReadError> {
+        self.inner.replica.snapshot(&StoreLimits { log_keep_entries: 0, ..StoreLimits::default() }).await
     }
 
     /// Transfers leadership, stops replication, ends every watch and closes the log. Acknowledged writes are kept.
@@ -478,16 +478,16 @@ impl std::fmt::Debug for Store {
 }
 
 /// Opens a directory on another thread, because that blocks on the disk.
-fn opened_aside(dir: Arc<Path>, space: Arc<Space>) -> BoxFuture<'static, io::Result<Medium>> {
+fn opened_aside(dir: Arc<Path>, space: Arc<DiskSpace>) -> BoxFuture<'static, io::Result<RaftStorage>> {
     let opening = tokio::task::spawn_blocking(move || {
         // The reserve exists, and a full disk is known, before the first write.
-        Medium::within(&dir, &space).inspect(|_| space.check())
+        RaftStorage::within(&dir, &space).inspect(|_| space.check())
     });
     async { opening.await.expect("opening does not panic and is not aborted") }.boxed()
 }
 
 /// Runs background work until the store stops. A panic in it raises the alarm.
-async fn guarded(tasks: CancellationToken, guard: Guard, work: BoxFuture<'static, ()>) {
+async fn guarded(tasks: CancellationToken, guard: PanicGuard, work: BoxFuture<'static, ()>) {
     let _guard = guard;
     tasks.run_until_cancelled(work).await;
 }

@@ -13,15 +13,15 @@ use tokio::sync::{mpsc, oneshot};
 const WAITING_MAX: usize = 16;
 
 /// The message of a request, which is usually empty, and the channel for the answer.
-pub type SummaryQuestion = (Bytes, oneshot::Sender<Bytes>);
+pub type SummaryQuery = (Bytes, oneshot::Sender<Bytes>);
 
 /// The channel to the owner of a store.
 #[derive(Debug, Default)]
-pub struct Summaries(Mutex<Option<mpsc::Sender<SummaryQuestion>>>);
+pub struct SummaryChannel(Mutex<Option<mpsc::Sender<SummaryQuery>>>);
 
-impl Summaries {
+impl SummaryChannel {
     /// Returns the requests from now on. The receiver of an earlier call gets no more.
-    pub fn requests(&self) -> mpsc::Receiver<SummaryQuestion> {
+    pub fn requests(&self) -> mpsc::Receiver<SummaryQuery> {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
         receiver

@@ -13,11 +13,11 @@ const BYTES_MAX: usize = 256 << 20;
 const DELETION_BYTES: usize = 256;
 
 /// The changes with their size.
-type Queue = (VecDeque<Arc<Change>>, usize);
+type UnreadQueue = (VecDeque<Arc<Change>>, usize);
 
 /// Keeps nothing until it has a reader.
 #[derive(Default)]
-pub(crate) struct UnreadChanges(Mutex<Option<Queue>>);
+pub(crate) struct UnreadChanges(Mutex<Option<UnreadQueue>>);
 
 fn cost(change: &Change) -> usize {
     if change.kind == ChangeKind::Deleted { DELETION_BYTES } else { change.cost() }
@@ -52,7 +52,7 @@ impl UnreadChanges {
         taken
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Queue>> {
+    fn lock(&self) -> MutexGuard<'_, Option<UnreadQueue>> {
         self.0.lock().expect("no panic while the lock is held")
     }
 }

@@ -9,20 +9,20 @@ use values::mountinfo;
 
 /// A mounted file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Volume {
+pub struct MountedFileSystem {
     /// The device, such as `/dev/sda1`, or the type of a file system without one.
     pub device: String,
     /// Where it is mounted.
     pub mount: PathBuf,
 }
 
-impl fmt::Display for Volume {
+impl fmt::Display for MountedFileSystem {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} (mounted at {})", self.device, self.mount.display())
     }
 }
 
-impl Volume {
+impl MountedFileSystem {
     /// The file system of a path. If the path does not exist, that of its closest existing parent.
     pub fn of(path: &Path) -> Self {
         let existing = path.ancestors().find_map(|path| fs::canonicalize(path).ok());
@@ -46,8 +46,9 @@ impl Volume {
 }
 
 /// The mount with the longest path that contains `path`. Of several at one place, the last one is visible.
-fn found(mounts: &[u8], path: &Path) -> Option<Volume> {
-    mountinfo::containing(mounts, path).map(|mount| Volume { device: mount.source, mount: mount.point })
+fn found(mounts: &[u8], path: &Path) -> Option<MountedFileSystem> {
+    mountinfo::containing(mounts, path)
+        .map(|mount| MountedFileSystem { device: mount.source, mount: mount.point })
 }
 
 #[cfg(test)]

@@ -7,43 +7,47 @@
 
 use std::sync::Arc;
 
-use mvcc::{Change, Compacted, History, Interest, Revision};
+use mvcc::{Change, Compacted, Interest, RecentHistory, Revision};
 
 use crate::error::WatchEnd;
-use crate::hub::{Subject, Subscription};
-use crate::machine::Shared;
+use crate::hub::{Subscription, TopicKey};
+use crate::machine::PublishedState;
 
 /// Maximum number of changes that are returned at once. Large enough that a slow reader catches up with few locks, and
 /// small enough that it can be stopped in between.
 const BATCH_MAX: usize = 256;
 
 /// A watch on an interest. It ends when it is dropped.
-pub struct Watcher {
-    shared: Arc<Shared>,
+pub struct StoreWatcher {
+    shared: Arc<PublishedState>,
     interest: Interest,
-    subject: Subject,
+    subject: TopicKey,
     subscription: Subscription,
     /// The history at the start of the watch. It is read before the topic.
-    backlog: Option<History>,
+    backlog: Option<RecentHistory>,
     /// The revision up to which all changes have been delivered.
     delivered: Revision,
 }
 
-impl Watcher {
-    pub(crate) fn new(shared: Arc<Shared>, interest: Interest, after: Revision) -> Result<Self, Compacted> {
-        Self::start(shared, Subject::new(&interest, None), interest, after)
+impl StoreWatcher {
+    pub(crate) fn new(
+        shared: Arc<PublishedState>,
+        interest: Interest,
+        after: Revision,
+    ) -> Result<Self, Compacted> {
+        Self::start(shared, TopicKey::new(&interest, None), interest, after)
     }
 
     /// Continues a watch of a whole resource only for the objects with this name, in any namespace. Other changes then wake
     /// no task. A watch of another interest continues as it is.
     pub fn named(self, name: &str) -> Result<Self, Compacted> {
-        let subject = Subject::new(&self.interest, Some(name.into()));
+        let subject = TopicKey::new(&self.interest, Some(name.into()));
         Self::start(self.shared.clone(), subject, self.interest.clone(), self.delivered)
     }
 
     fn start(
-        shared: Arc<Shared>,
-        subject: Subject,
+        shared: Arc<PublishedState>,
+        subject: TopicKey,
         interest: Interest,
         after: Revision,
     ) -> Result<Self, Compacted> {
@@ -118,7 +122,7 @@ impl Watcher {
         }
     }
 
-    /// Changes whenever a quarter of the history has been replaced. A client that then learns [`Watcher::progress`] can resume
+    /// Changes whenever a quarter of the history has been replaced. A client that then learns [`StoreWatcher::progress`] can resume
     /// its watch, however long it has had no change.
     pub fn progress_due(&self) -> tokio::sync::watch::Receiver<()> {
         self.shared.progress_due.subscribe()
@@ -166,13 +170,13 @@ impl Watcher {
     }
 }
 
-impl Drop for Watcher {
+impl Drop for StoreWatcher {
     fn drop(&mut self) {
         self.shared.hub.leave(&self.subject, &self.subscription.topic);
     }
 }
 
-impl std::fmt::Debug for Watcher {
+impl std::fmt::Debug for StoreWatcher {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Watcher").field("interest", &self.interest).finish_non_exhaustive()
     }

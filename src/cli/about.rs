@@ -1,20 +1,20 @@
 //! `kontiki version` and `kontiki completion`: facts about this program.
 
 use clap::{Args, Command};
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use command::output::answer;
 use kontiki_cluster::skew::VERSION;
 
-use super::member::Output;
+use super::member::OutputFormat;
 
 #[derive(Debug, Args)]
-pub(super) struct Version {
+pub(super) struct VersionArgs {
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
-impl Version {
+impl VersionArgs {
     pub(super) fn run(&self) -> Result<(), Failure> {
         let own = env!("CARGO_PKG_VERSION");
         let kubernetes = VERSION.split('+').next().unwrap_or(VERSION);
@@ -27,13 +27,13 @@ impl Version {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Completion {
+pub(super) struct CompletionArgs {
     /// The shell to print a completion script for.
     #[arg(value_enum)]
     shell: clap_complete::Shell,
 }
 
-impl Completion {
+impl CompletionArgs {
     pub(super) fn run(&self, mut root: Command) -> Result<(), Failure> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut root, "kontiki", &mut script);

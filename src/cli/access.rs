@@ -6,18 +6,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::access::Mode;
-use ::access::authn::Anonymous;
+use ::access::AuthorizationMode;
+use ::access::authn::AnonymousAuthConfig;
 use apiserver::{
-    AuthorizationWebhooks, PageRegistration, Remotes, RequestHeader, TokenWebhook, read_authentication,
-    read_authorizers, read_token_file,
+    AuthorizationWebhooks, ExternalAuthenticators, OidcRegistration, RequestHeaderConfig, TokenWebhook,
+    read_authentication, read_authorizers, read_token_file,
 };
 use clap::Args;
-use command::failure::{Code, Failure, with_causes};
+use command::failure::{Failure, FailureCode, with_causes};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::compose::Access;
+use crate::compose::AccessConfig;
 
 #[derive(Debug, Args)]
 pub(super) struct AccessFlags {
@@ -73,18 +73,20 @@ pub(super) struct AccessFlags {
 
 impl AccessFlags {
     /// Reads the files that the flags name.
-    pub(super) fn read(&self) -> Result<Access, Failure> {
+    pub(super) fn read(&self) -> Result<AccessConfig, Failure> {
         let refused = |what: &str, why: &dyn std::error::Error| {
-            Failure::new(Code::Usage, format!("cannot use {what}")).why(with_causes(why))
+            Failure::new(FailureCode::Usage, format!("cannot use {what}")).why(with_causes(why))
         };
         let mut issuers = Vec::new();
-        let mut anonymous = self.anonymous_auth.map(|enabled| Anonymous { enabled, ..Anonymous::default() });
+        let mut anonymous = self
+            .anonymous_auth
+            .map(|enabled| AnonymousAuthConfig { enabled, ..AnonymousAuthConfig::default() });
         if let Some(path) = &self.authentication_config {
             let read =
                 read_authentication(path).map_err(|error| refused("--authentication-config", &error))?;
             if read.anonymous.is_some() && anonymous.is_some() {
                 return Err(Failure::new(
-                    Code::Usage,
+                    FailureCode::Usage,
                     "--anonymous-auth flag cannot be set when anonymous field is configured in authentication configuration file",
                 ));
             }
@@ -96,14 +98,14 @@ impl AccessFlags {
             version: self.authentication_token_webhook_version.clone(),
             cache_ttl: self.authentication_token_webhook_cache_ttl,
         });
-        let mut remotes = Remotes::new(&issuers, webhook.as_ref())
+        let mut remotes = ExternalAuthenticators::new(&issuers, webhook.as_ref())
             .map_err(|error| refused("the configured token issuers and webhook", &error))?;
         if let Some(path) = &self.token_auth_file {
             let file = read_token_file(path).map_err(|error| refused("--token-auth-file", &error))?;
             remotes = remotes.with_file(file);
         }
         let (authorizers, webhooks) = match &self.authorization_config {
-            None => (Mode::DEFAULT.to_vec(), Arc::default()),
+            None => (AuthorizationMode::DEFAULT.to_vec(), Arc::default()),
             Some(path) => {
                 let read = read_authorizers(path)
                     .and_then(|read| Ok((read.modes, Arc::new(AuthorizationWebhooks::new(read.webhooks)?))));
@@ -111,7 +113,7 @@ impl AccessFlags {
             }
         };
         let request_header = self.request_header()?;
-        Ok(Access {
+        Ok(AccessConfig {
             anonymous: anonymous.unwrap_or_default(),
             remotes: self.with_page(remotes)?,
             authorizers,
@@ -120,8 +122,9 @@ impl AccessFlags {
         })
     }
 
-    fn with_page(&self, remotes: Remotes) -> Result<Remotes, Failure> {
-        let refused = |flag: &str| Failure::new(Code::Usage, format!("cannot use --ui-oidc-client-{flag}"));
+    fn with_page(&self, remotes: ExternalAuthenticators) -> Result<ExternalAuthenticators, Failure> {
+        let refused =
+            |flag: &str| Failure::new(FailureCode::Usage, format!("cannot use --ui-oidc-client-{flag}"));
         let secret = self.ui_oidc_client_secret_file.as_deref().map(::access::text_file::read).transpose();
         let secret = secret.map_err(|error| refused("secret-file").why(with_causes(&error)))?;
         let Some(id) = &self.ui_oidc_client_id else {
@@ -130,7 +133,7 @@ impl AccessFlags {
         };
         let secret = secret.map(|text| text.trim().to_owned());
         let registration =
-            PageRegistration { client_id: id.clone(), secret, scopes: self.ui_oidc_scopes.clone() };
+            OidcRegistration { client_id: id.clone(), secret, scopes: self.ui_oidc_scopes.clone() };
         remotes.with_page(registration).ok_or_else(|| {
             refused("id")
                 .why(format!("no issuer has the audience {id}, so its tokens would be refused"))
@@ -138,10 +141,10 @@ impl AccessFlags {
         })
     }
 
-    fn request_header(&self) -> Result<Option<RequestHeader>, Failure> {
+    fn request_header(&self) -> Result<Option<RequestHeaderConfig>, Failure> {
         let Some(path) = &self.requestheader_client_ca_file else { return Ok(None) };
         let refused = |why: &dyn std::fmt::Display| {
-            Failure::new(Code::Usage, "cannot use --requestheader-client-ca-file")
+            Failure::new(FailureCode::Usage, "cannot use --requestheader-client-ca-file")
                 .why(format!("{}: {why}", path.display()))
         };
         let pem = std::fs::read(path).map_err(|error| refused(&error))?;
@@ -150,7 +153,7 @@ impl AccessFlags {
         if authorities.is_empty() {
             return Err(refused(&"it contains no certificate"));
         }
-        Ok(Some(RequestHeader {
+        Ok(Some(RequestHeaderConfig {
             authorities,
             allowed_names: self.requestheader_allowed_names.clone(),
             username_headers: self.requestheader_username_headers.clone(),

@@ -5,28 +5,28 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::ArgPredicate;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::process::run;
-use kontiki_cluster::config::address::Host;
+use kontiki_cluster::config::address::HostAddresses;
 use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
-use kontiki_cluster::config::files::Settings;
+use kontiki_cluster::config::files::HostSettings;
 use kontiki_cluster::node::AGENT_PORT;
 use kontiki_cluster::worker::{JoinTarget, TunnelMode};
 use kontiki_host::data_disk::DataDisk;
 use kontiki_host::own_runtime;
-use kontiki_host::role::Role;
+use kontiki_host::role::ServiceRole;
 use netproxy::ProxyMode;
 
 use super::node::{NodeFlags, node_name};
 use super::separate::KubeletFlags;
 use super::server::{listen, with_fix};
 use super::token::TokenFlags;
-use crate::compose::{Agent as Running, AgentConfig};
+use crate::compose::{AgentConfig, AgentHandle};
 
 /// Flags of `kontiki agent`.
 #[derive(Debug, Args)]
 #[command(mut_arg("cni", |cni| cni.default_value_if("kubeconfig", ArgPredicate::IsPresent, "none")))]
-pub(super) struct Agent {
+pub(super) struct AgentArgs {
     /// Configuration file with these flags as keys, without --; by default /etc/kontiki/config.yaml and
     /// /etc/kontiki/config.d/*.yaml are read.
     #[arg(long, env = "KONTIKI_CONFIG", value_name = "FILE")]
@@ -64,7 +64,7 @@ pub(super) struct Agent {
     cluster: ClusterFlags,
 }
 
-impl Agent {
+impl AgentArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.serve().map_err(with_fix)
     }
@@ -72,7 +72,7 @@ impl Agent {
     fn serve(self) -> Result<(), Failure> {
         self.kubelet.check()?;
         if !nix::unistd::geteuid().is_root() {
-            return Err(Failure::new(Code::Permission, "a worker node needs root")
+            return Err(Failure::new(FailureCode::Permission, "a worker node needs root")
                 .why("it creates mounts, cgroups and network rules")
                 .fix("run it with sudo; for tests: kontiki dev"));
         }
@@ -81,23 +81,25 @@ impl Agent {
             None => None,
         };
         if self.kubelet.kubeconfig.is_none() {
-            DataDisk::new(&self.data_dir, Role::Agent, None).wait();
+            DataDisk::new(&self.data_dir, ServiceRole::Agent, None).wait();
         }
-        let address = Host::read().node_address(self.node_ip)?;
+        let address = HostAddresses::read().node_address(self.node_ip)?;
         // Checked before the cluster knows this node. The node agent listens on it later.
         drop(listen(address, AGENT_PORT, None)?);
         let name = node_name(self.name.as_deref())?;
         let mut node = self.worker.node(name, address, &self.runtime_endpoint, self.proxy_mode);
         own_runtime::refresh(&node.runtime_endpoint, node.cni_conf_dir.is_some());
         node.profile.addressing.tunnel = self.tunnel;
-        let cluster =
-            RequestedSettings { flags: self.cluster, file: Settings::read(self.config.as_deref())?.cluster };
+        let cluster = RequestedSettings {
+            flags: self.cluster,
+            file: HostSettings::read(self.config.as_deref())?.cluster,
+        };
         if let Some(kubeconfig) = &self.kubelet.kubeconfig {
             return self.kubelet.run(kubeconfig, node, &cluster);
         }
         let config = AgentConfig { data_dir: self.data_dir.join("agent"), join, node, cluster };
         run(async {
-            let mut agent = Running::start(config).await?;
+            let mut agent = AgentHandle::start(config).await?;
             agent.log_node();
             agent.until_stopped().await
         })

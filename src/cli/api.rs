@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
 use command::shell::quoted;
 use http::{Method, Request, header};
 use hyper::body::Bytes;
 use json_tree::Value;
-use kontiki_cluster::kubeconfig::{ANSWER_MAX, Overrides, Remote, StreamedBody};
+use kontiki_cluster::kubeconfig::{ANSWER_MAX, KubeconfigClient, KubeconfigOverrides, StreamedBody};
 use kontiki_local::ExistingCluster;
 use netproxy::views::{items, text};
 
@@ -33,11 +33,11 @@ pub(super) struct ApiFlags {
     pub(super) local: Option<String>,
 }
 
-pub(super) struct Api(Remote);
+pub(super) struct UserClient(KubeconfigClient);
 
 /// A resource in its preferred version.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Resource {
+pub(super) struct PreferredResource {
     pub(super) group: String,
     pub(super) version: String,
     pub(super) plural: String,
@@ -60,29 +60,29 @@ pub(super) struct ObjectArgs {
 
 /// A resource with a namespace, which is empty for all or none, and a name, which is empty for a list.
 pub(super) struct ObjectRef {
-    pub(super) resource: Resource,
+    pub(super) resource: PreferredResource,
     pub(super) namespace: String,
     pub(super) name: String,
 }
 
 impl ApiFlags {
-    pub(super) fn connect(&self) -> Result<Api, Failure> {
-        self.remote(None).map(Api)
+    pub(super) fn connect(&self) -> Result<UserClient, Failure> {
+        self.remote(None).map(UserClient)
     }
 
     /// The client of the kubeconfig, or of the usual local cluster if there is none. `server` replaces its URL.
-    pub(super) fn remote(&self, server: Option<&str>) -> Result<Remote, Failure> {
+    pub(super) fn remote(&self, server: Option<&str>) -> Result<KubeconfigClient, Failure> {
         let mut files = self.files()?;
         if files.is_empty() {
             files.push(ExistingCluster::usual().map(|local| local.kubeconfig()).ok_or_else(|| {
-                Failure::new(Code::Usage, "cannot use the kubeconfig")
+                Failure::new(FailureCode::Usage, "cannot use the kubeconfig")
                     .why(format!(
                         "KUBECONFIG is not set, and neither ~/.kube/config nor {INSTALLED} can be read"
                     ))
                     .fix("name one with --kubeconfig FILE, or run the command with sudo on a server")
             })?);
         }
-        Remote::read(&files, Overrides { context: self.context.as_deref(), server })
+        KubeconfigClient::read(&files, KubeconfigOverrides { context: self.context.as_deref(), server })
     }
 
     /// The files to merge. Those of KUBECONFIG that do not exist are left out, as in kubectl, unless none exists.
@@ -113,33 +113,38 @@ impl ApiFlags {
     }
 
     /// Runs a command with the connection.
-    pub(super) fn run(&self, command: impl AsyncFnOnce(&Api) -> Result<(), Failure>) -> Result<(), Failure> {
+    pub(super) fn run(
+        &self,
+        command: impl AsyncFnOnce(&UserClient) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let api = self.connect()?;
         let running: std::pin::Pin<Box<dyn Future<Output = Result<(), Failure>>>> = Box::pin(command(&api));
         run(running)
     }
 }
 
-impl Api {
+impl UserClient {
     /// The administrator of the server whose data is in a directory.
     pub(super) fn administrator(url: &str, dir: &std::path::Path) -> Result<Self, Failure> {
         let read = |name| kontiki_cluster::administration::read_key(dir, name);
         let (authority, certificate, key) =
             (read("pki/ca.crt")?, read("pki/admin.crt")?, read("pki/admin.key")?);
-        let remote = Remote::with_keys(url, [&authority, &certificate, &key]);
+        let remote = KubeconfigClient::with_keys(url, [&authority, &certificate, &key]);
         remote.map(Self).step("cannot use the keys of the administrator")
     }
 
-    pub(super) fn of(remote: Remote) -> Self {
+    pub(super) fn of(remote: KubeconfigClient) -> Self {
         Self(remote)
     }
 
     /// The health of the cluster as the server sees it, also without a quorum.
     pub(super) async fn status(&self) -> Result<Value, Failure> {
         self.get("/kontiki/v1/status", &[]).await.map_err(|failure| {
-            match failure.code() == Code::NotFound as u8 {
-                true => Failure::new(Code::NotFound, format!("{} is not a Kontiki server", self.server()))
-                    .fix("select another cluster with --local, --context or --kubeconfig"),
+            match failure.code() == FailureCode::NotFound as u8 {
+                true => {
+                    Failure::new(FailureCode::NotFound, format!("{} is not a Kontiki server", self.server()))
+                        .fix("select another cluster with --local, --context or --kubeconfig")
+                }
                 false => failure,
             }
         })
@@ -188,14 +193,14 @@ impl Api {
         body: StreamedBody,
     ) -> Result<Bytes, Failure> {
         let content_type = if method == Method::PUT { "application/octet-stream" } else { JSON };
-        let request = Request::builder().method(method).uri(apiserver::Client::target(path, query));
+        let request = Request::builder().method(method).uri(apiserver::RemoteApiClient::target(path, query));
         let request = request.header(header::ACCEPT, JSON).header(header::CONTENT_TYPE, content_type);
         let (head, body) =
             self.0.upload(request.body(body).step("cannot encode the request")?).await?.into_parts();
         if !head.status.is_success() {
             return Err(refusal(head.status.as_u16(), &body));
         }
-        for warning in apiserver::Client::warnings(&head.headers) {
+        for warning in apiserver::RemoteApiClient::warnings(&head.headers) {
             eprintln!("warning: {}", safe(&warning));
         }
         Ok(body)
@@ -218,8 +223,9 @@ impl Api {
         accept: &'static str,
         body: Option<Vec<u8>>,
     ) -> Result<(Vec<String>, Vec<u8>), Failure> {
-        let request =
-            Request::builder().uri(apiserver::Client::target(path, query)).header(header::ACCEPT, accept);
+        let request = Request::builder()
+            .uri(apiserver::RemoteApiClient::target(path, query))
+            .header(header::ACCEPT, accept);
         let request = match body {
             Some(body) => request.method(Method::POST).header(header::CONTENT_TYPE, JSON).body(body.into()),
             None => request.body(kube::client::Body::empty()),
@@ -229,22 +235,22 @@ impl Api {
         if !head.status.is_success() {
             return Err(refusal(head.status.as_u16(), &body));
         }
-        Ok((apiserver::Client::warnings(&head.headers), body.into()))
+        Ok((apiserver::RemoteApiClient::warnings(&head.headers), body.into()))
     }
 
     /// Servers of other versions ignore the parameters of the history, and would answer with the present.
     pub(super) async fn need_history(&self) -> Result<(), Failure> {
         let asked = self.get("/kontiki/v1/changes", &[("limit", "1"), ("from", "latest")]).await;
-        asked.map(drop).map_err(|failure| match failure.code() == Code::NotFound as u8 {
-            true => Failure::new(Code::Skew, format!("{} keeps no history", self.server()))
+        asked.map(drop).map_err(|failure| match failure.code() == FailureCode::NotFound as u8 {
+            true => Failure::new(FailureCode::Skew, format!("{} keeps no history", self.server()))
                 .fix("upgrade the server"),
             false => failure,
         })
     }
 
     /// All resources that can be listed, in the order of their priority.
-    pub(super) async fn resources(&self) -> Result<Vec<Resource>, Failure> {
-        let mut all: Vec<Resource> = Vec::new();
+    pub(super) async fn resources(&self) -> Result<Vec<PreferredResource>, Failure> {
+        let mut all: Vec<PreferredResource> = Vec::new();
         for root in ["/api", "/apis"] {
             for group in items(&self.quietly(root, &[], DISCOVERY).await?["items"]) {
                 let first = all.len();
@@ -252,9 +258,9 @@ impl Api {
                     let listed = items(&version["resources"])
                         .iter()
                         .filter(|one| items(&one["verbs"]).contains(&"list".into()));
-                    for one in
-                        listed.map(|one| Resource::of(&group["metadata"]["name"], &version["version"], one))
-                    {
+                    for one in listed.map(|one| {
+                        PreferredResource::of(&group["metadata"]["name"], &version["version"], one)
+                    }) {
                         if all[first..].iter().all(|known| known.plural != one.plural) {
                             all.push(one);
                         }
@@ -283,20 +289,20 @@ fn refusal(code: u16, body: &[u8]) -> Failure {
     let message = status.first().and_then(|status| status["message"].as_str()).unwrap_or(text.trim());
     let message = message.lines().map(safe).collect::<Vec<_>>().join("\n");
     match code {
-        400 | 413 | 422 => Failure::new(Code::Usage, message),
-        401 | 403 => Failure::new(Code::Permission, message),
-        404 => Failure::new(Code::NotFound, message),
-        410 => Failure::new(Code::NotFound, message)
+        400 | 413 | 422 => Failure::new(FailureCode::Usage, message),
+        401 | 403 => Failure::new(FailureCode::Permission, message),
+        404 => Failure::new(FailureCode::NotFound, message),
+        410 => Failure::new(FailureCode::NotFound, message)
             .fix("name that revision as rev:NUMBER, ask another server, or see `kontiki restore --dry-run` for a backup"),
-        409 | 507 => Failure::new(Code::Conflict, message),
-        429 | 502 | 503 => Failure::new(Code::Unavailable, message),
-        504 => Failure::new(Code::TimedOut, message)
+        409 | 507 => Failure::new(FailureCode::Conflict, message),
+        429 | 502 | 503 => Failure::new(FailureCode::Unavailable, message),
+        504 => Failure::new(FailureCode::TimedOut, message)
             .fix("the request may still take effect; look before you repeat it"),
-        _ => Failure::new(Code::Other, message),
+        _ => Failure::new(FailureCode::Other, message),
     }
 }
 
-impl Resource {
+impl PreferredResource {
     fn of(group: &Value, version: &Value, listed: &Value) -> Self {
         let names = [&listed["singularResource"], &listed["responseKind"]["kind"]]
             .into_iter()
@@ -331,20 +337,20 @@ impl Resource {
 
 impl ObjectArgs {
     /// Finds the resource on a server that keeps a history.
-    pub(super) async fn find(&self, api: &Api) -> Result<ObjectRef, Failure> {
+    pub(super) async fn find(&self, api: &UserClient) -> Result<ObjectRef, Failure> {
         let (word, name) = match (self.resource.split_once('/'), &self.name) {
             (Some(both), None) => both,
             (_, name) => (&*self.resource, name.as_deref().unwrap_or_default()),
         };
         if [word, name, self.namespace.as_deref().unwrap_or_default()].iter().any(|part| part.contains('/')) {
-            return Err(Failure::new(Code::Usage, "a name contains a slash")
+            return Err(Failure::new(FailureCode::Usage, "a name contains a slash")
                 .fix("write RESOURCE NAME or RESOURCE/NAME"));
         }
         api.need_history().await?;
         let resource =
             api.resources().await?.into_iter().find(|resource| resource.is_called(&word.to_lowercase()));
         let resource = resource.ok_or_else(|| {
-            Failure::new(Code::NotFound, format!("the cluster has no resource {word}"))
+            Failure::new(FailureCode::NotFound, format!("the cluster has no resource {word}"))
                 .fix("list them with: kubectl api-resources")
         })?;
         let namespace =
@@ -353,9 +359,9 @@ impl ObjectArgs {
     }
 
     /// As [`Self::find`], for a command that needs a name.
-    pub(super) async fn find_one(&self, api: &Api) -> Result<ObjectRef, Failure> {
+    pub(super) async fn find_one(&self, api: &UserClient) -> Result<ObjectRef, Failure> {
         let missing = || {
-            Failure::new(Code::Usage, "the name of the object is missing")
+            Failure::new(FailureCode::Usage, "the name of the object is missing")
                 .fix("write RESOURCE NAME, such as: deployment web")
         };
         Some(self.find(api).await?).filter(|target| !target.name.is_empty()).ok_or_else(missing)

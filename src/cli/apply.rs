@@ -5,14 +5,14 @@ use std::process::Command;
 
 use api_objects::tree::{remove, str_at};
 use clap::Args;
-use command::failure::{Code, Failure, with_causes};
+use command::failure::{Failure, FailureCode, with_causes};
 use json_tree::{Value, json};
-use kontiki_backup::moment::Moment;
+use kontiki_backup::moment::RestoreTarget;
 use kontiki_migrate::export::manifests;
 use netproxy::views::items;
 
-use super::api::{Api, ApiFlags, JSON, ObjectArgs, Resource};
-use super::member::Output;
+use super::api::{ApiFlags, JSON, ObjectArgs, PreferredResource, UserClient};
+use super::member::OutputFormat;
 use super::parts;
 use super::table::{cell, safe};
 
@@ -23,7 +23,7 @@ const FIRST: [&str; 5] = ["Namespace", "PriorityClass", "RuntimeClass", "Service
 const DEPTH_MAX: usize = 32;
 
 #[derive(Debug, Args)]
-pub(super) struct Apply {
+pub(super) struct ApplyArgs {
     /// Commit all objects or none. For anything else, use kubectl apply.
     #[arg(long, required = true)]
     atomic: bool,
@@ -46,11 +46,11 @@ pub(super) struct Apply {
     #[arg(long)]
     force_conflicts: bool,
     #[command(flatten)]
-    commit: Commit,
+    commit: CommitFlags,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Undelete {
+pub(super) struct UndeleteArgs {
     /// Resource, such as deployment or deploy; or RESOURCE/NAME.
     #[arg(required_unless_present = "namespace")]
     resource: Option<String>,
@@ -61,24 +61,24 @@ pub(super) struct Undelete {
     namespace: Option<String>,
     /// A time, "10m ago" or rev:NUMBER; by default just before the last deletion began.
     #[arg(long, value_name = "WHEN")]
-    at: Option<Moment>,
+    at: Option<RestoreTarget>,
     #[command(flatten)]
-    commit: Commit,
+    commit: CommitFlags,
 }
 
 #[derive(Debug, Args)]
-struct Commit {
+struct CommitFlags {
     /// Only show what would happen.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     api: ApiFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
-impl Apply {
+impl ApplyArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let mut objects = Vec::new();
         for path in &self.filename {
@@ -88,7 +88,7 @@ impl Apply {
             parse(dir, &kustomized(dir)?, &mut objects)?;
         }
         if objects.is_empty() {
-            return Err(Failure::new(Code::Usage, "found no objects")
+            return Err(Failure::new(FailureCode::Usage, "found no objects")
                 .fix("name files, or directories with .yaml, .yml or .json files"));
         }
         sort(&mut objects);
@@ -116,7 +116,7 @@ pub(super) fn sort(objects: &mut [Value]) {
 
 /// Prepares the output of `kubectl get`. If this cluster has the object that was read, its uid and resourceVersion stay as
 /// preconditions. If it has none of that name, the object is a copy, and loses what binds it to its origin.
-async fn without_origin(api: &Api, objects: Vec<Value>) -> Result<Vec<Value>, Failure> {
+async fn without_origin(api: &UserClient, objects: Vec<Value>) -> Result<Vec<Value>, Failure> {
     let was_read = |object: &Value| {
         ["uid", "creationTimestamp"].iter().all(|name| object["metadata"][*name].is_string())
     };
@@ -137,7 +137,7 @@ async fn without_origin(api: &Api, objects: Vec<Value>) -> Result<Vec<Value>, Fa
             }
             if stored.is_some() {
                 let name = format!("{}/{}", cell(&object["kind"]), cell(&object["metadata"]["name"]));
-                return Err(Failure::new(Code::Conflict, format!("the cluster has another {name}"))
+                return Err(Failure::new(FailureCode::Conflict, format!("the cluster has another {name}"))
                     .why("its uid is not the one in the file, so it was created anew or the file is from another cluster")
                     .fix("read it again, delete it, or remove uid and resourceVersion from the file to overwrite it"));
             }
@@ -155,7 +155,11 @@ async fn without_origin(api: &Api, objects: Vec<Value>) -> Result<Vec<Value>, Fa
 }
 
 /// The uid of the cluster's object of this name.
-async fn stored_uid(api: &Api, resources: &[Resource], object: &Value) -> Result<Option<Value>, Failure> {
+async fn stored_uid(
+    api: &UserClient,
+    resources: &[PreferredResource],
+    object: &Value,
+) -> Result<Option<Value>, Failure> {
     let group = str_at(object, "apiVersion").split_once('/').map_or("", |(group, _)| group);
     let word = format!("{}.{group}", str_at(object, "kind").to_lowercase());
     let Some(resource) = resources.iter().find(|resource| resource.is_called(&word)) else {
@@ -163,14 +167,14 @@ async fn stored_uid(api: &Api, resources: &[Resource], object: &Value) -> Result
     };
     let (path, name) = (resource.path(str_at(object, "metadata.namespace")), str_at(object, "metadata.name"));
     match api.quietly(&format!("{path}/{name}"), &[], JSON).await {
-        Err(failure) if failure.code() == Code::NotFound as u8 => Ok(None),
+        Err(failure) if failure.code() == FailureCode::NotFound as u8 => Ok(None),
         found => Ok(Some(found?["metadata"]["uid"].take())),
     }
 }
 
 /// The output of the first program that is installed.
 fn kustomized(dir: &Path) -> Result<String, Failure> {
-    let failure = || Failure::new(Code::Usage, format!("cannot build {}", dir.display()));
+    let failure = || Failure::new(FailureCode::Usage, format!("cannot build {}", dir.display()));
     for (program, verb) in [("kubectl", "kustomize"), ("kustomize", "build")] {
         let output = match Command::new(program).args([verb, "--"]).arg(dir).output() {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
@@ -192,7 +196,8 @@ fn kustomized(dir: &Path) -> Result<String, Failure> {
 
 /// Adds the objects of a file, or of the manifests in a folder.
 fn read(path: &Path, depth: usize, objects: &mut Vec<Value>) -> Result<(), Failure> {
-    let invalid = |why: String| Failure::new(Code::Usage, format!("cannot use {}", path.display())).why(why);
+    let invalid =
+        |why: String| Failure::new(FailureCode::Usage, format!("cannot use {}", path.display())).why(why);
     if path.is_dir() {
         let entries = std::fs::read_dir(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
         let mut paths: Vec<PathBuf> =
@@ -206,7 +211,8 @@ fn read(path: &Path, depth: usize, objects: &mut Vec<Value>) -> Result<(), Failu
 }
 
 fn parse(path: &Path, text: &str, objects: &mut Vec<Value>) -> Result<(), Failure> {
-    let invalid = |why: String| Failure::new(Code::Usage, format!("cannot use {}", path.display())).why(why);
+    let invalid =
+        |why: String| Failure::new(FailureCode::Usage, format!("cannot use {}", path.display())).why(why);
     for object in apiserver::documents(text).map_err(invalid)? {
         if ![&object["apiVersion"], &object["kind"], &object["metadata"]["name"]]
             .iter()
@@ -223,7 +229,7 @@ pub(super) fn is_manifest(path: &Path) -> bool {
     matches!(path.extension().and_then(|extension| extension.to_str()), Some("yaml" | "yml" | "json"))
 }
 
-impl Undelete {
+impl UndeleteArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let object = match self.resource {
             Some(resource) => ObjectArgs { resource, name: self.name, namespace: self.namespace },
@@ -245,7 +251,7 @@ impl Undelete {
     }
 }
 
-impl Commit {
+impl CommitFlags {
     fn parameter(&self) -> (&'static str, &'static str) {
         ("dryRun", if self.dry_run { "All" } else { "" })
     }

@@ -10,7 +10,7 @@ use apiserver::AuditWebhook;
 use clap::Args;
 
 use super::access::duration;
-use crate::compose::Audit;
+use crate::compose::AuditConfig;
 
 /// By default, metadata of requests is recorded in the data directory.
 #[derive(Debug, Args)]
@@ -52,8 +52,8 @@ pub(super) struct AuditFlags {
 }
 
 impl AuditFlags {
-    pub(super) fn options(self) -> Audit {
-        Audit {
+    pub(super) fn options(self) -> AuditConfig {
+        AuditConfig {
             disabled: self.no_audit,
             policy_file: self.audit_policy_file,
             log_path: self.audit_log_path,

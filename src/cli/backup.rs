@@ -8,24 +8,24 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
+use controller_runtime::{DeleteOptions, ResourceType};
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 use json_tree::{Value, json};
 use kontiki_backup::boot::boot;
 use kontiki_backup::folder::{self, ArchivePosition};
 use kontiki_backup::history;
-use kontiki_backup::moment::Moment;
-use kontiki_backup::request::{Report, Request};
-use kontiki_backup::schedule::{CONFIG_MAP, EVERY_MIN, Schedule};
-use runtime::{DeleteOptions, Resource};
+use kontiki_backup::moment::RestoreTarget;
+use kontiki_backup::request::{BackupReport, BackupRequest};
+use kontiki_backup::schedule::{BackupSchedule, CONFIG_MAP, EVERY_MIN};
 
-use super::keys::Keys;
-use super::member::{Connection, Output};
-use writing::Inclusion;
+use super::keys::ExportedKeys;
+use super::member::{ConnectionFlags, OutputFormat};
+use writing::VolumeInclusionFlags;
 
-const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 /// The values of a new schedule.
 const EVERY: SignedDuration = SignedDuration::from_hours(6);
 const KEEP: SignedDuration = SignedDuration::from_hours(7 * 24);
@@ -34,25 +34,25 @@ const VERIFY_EVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
 const PASSWORD_WAIT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
-pub(super) struct Backup {
+pub(super) struct BackupCommandArgs {
     #[command(subcommand)]
-    verb: Verb,
+    verb: BackupVerb,
     /// Output format.
-    #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, global = true, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum BackupVerb {
     /// Write one consistent revision of the cluster, the data of its volumes, and its pushed images.
     Create {
         /// Directory on the host of the server, or s3://, gs:// or az://BUCKET/FOLDER.
         #[arg(value_parser = directory)]
         dir: PathBuf,
         #[command(flatten)]
-        inclusion: Inclusion,
+        inclusion: VolumeInclusionFlags,
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
     /// Let every server write backups, and archive all changes between them. Values that are not given stay as they are.
     Schedule {
@@ -75,7 +75,7 @@ enum Verb {
         #[arg(long, conflicts_with = "dir")]
         off: bool,
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
     /// List the backups in a directory, and how far their archives reach.
     List {
@@ -89,14 +89,14 @@ enum Verb {
         #[arg(long, value_name = "FILE")]
         keys: Option<PathBuf>,
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
     /// Count the objects of each resource at the end of a backup.
-    Inspect(BackupArgs),
+    Inspect(BackupLocationArgs),
     /// Check the hashes of a backup and of its archive, and read the data of all volumes and pushed images.
     Verify {
         #[command(flatten)]
-        backup: BackupArgs,
+        backup: BackupLocationArgs,
         /// Also start an API server from it, in a temporary directory, and list every kind.
         #[arg(long)]
         boot: bool,
@@ -107,19 +107,19 @@ enum Verb {
         #[arg(long)]
         no_volumes: bool,
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
     /// Write the keys that the restore of a lost cluster needs. Keep them apart from the backups.
     ExportKeys {
         /// File to write.
         file: PathBuf,
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
 }
 
 #[derive(Debug, Args)]
-struct BackupArgs {
+struct BackupLocationArgs {
     /// Directory or URL with backups.
     #[arg(value_parser = directory)]
     dir: PathBuf,
@@ -162,36 +162,44 @@ fn verification(text: &str) -> Result<VerifyEvery, String> {
     every.map(VerifyEvery).map_err(|expected| expected + ", or never")
 }
 
-impl Backup {
-    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+impl BackupCommandArgs {
+    pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         let (json, text) = match self.verb {
-            Verb::Create { dir, inclusion, connection } => {
+            BackupVerb::Create { dir, inclusion, connection } => {
                 return writing::create(&connection, (&dir, &inclusion), self.output, progress);
             }
-            Verb::Schedule { dir, every, keep, volumes_every, verify_every, connection, off: false } => {
-                run(async {
-                    let report: Report = connection.members()?.backups(&Request::Report).await?;
-                    let wanted = ScheduleChange { directory: dir, every, keep, verify_every }
-                        .applied_to(report.schedule)?;
-                    if let Some(interval) = volumes_every {
-                        writing::set_interval(&connection, &interval).await?;
-                    }
-                    let output = schedule(&connection, &wanted).await?;
-                    writing::describe_schedule(&connection, &wanted.directory, output).await
-                })?
-            }
-            Verb::Schedule { connection, .. } => run(unschedule(&connection))?,
-            Verb::List { dir, volumes, keys, connection } => {
-                let ((json, text), keys) = (list(&dir)?, keys.as_deref().map(Keys::read).transpose()?);
-                let data = reading::VolumeBackups { dir: &dir, keys: keys.as_ref(), connection: &connection };
+            BackupVerb::Schedule {
+                dir,
+                every,
+                keep,
+                volumes_every,
+                verify_every,
+                connection,
+                off: false,
+            } => run(async {
+                let report: BackupReport = connection.members()?.backups(&BackupRequest::Report).await?;
+                let wanted = ScheduleChange { directory: dir, every, keep, verify_every }
+                    .applied_to(report.schedule)?;
+                if let Some(interval) = volumes_every {
+                    writing::set_interval(&connection, &interval).await?;
+                }
+                let output = schedule(&connection, &wanted).await?;
+                writing::describe_schedule(&connection, &wanted.directory, output).await
+            })?,
+            BackupVerb::Schedule { connection, .. } => run(unschedule(&connection))?,
+            BackupVerb::List { dir, volumes, keys, connection } => {
+                let ((json, text), keys) =
+                    (list(&dir)?, keys.as_deref().map(ExportedKeys::read).transpose()?);
+                let data =
+                    reading::VolumeRepositories { dir: &dir, keys: keys.as_ref(), connection: &connection };
                 if volumes { run(data.list())? } else { (json, text + &run(data.summary())?) }
             }
-            Verb::Inspect(one) => one.inspect()?,
-            Verb::Verify { backup, boot, keys, no_volumes, connection } => {
+            BackupVerb::Inspect(one) => one.inspect()?,
+            BackupVerb::Verify { backup, boot, keys, no_volumes, connection } => {
                 backup.verify(boot, keys.as_deref(), (!no_volumes).then_some((&connection, progress)))?
             }
-            Verb::ExportKeys { file, connection } => {
-                Keys::export(&connection.server_dir()?.join("server"), &file, || {
+            BackupVerb::ExportKeys { file, connection } => {
+                ExportedKeys::export(&connection.server_dir()?.join("server"), &file, || {
                     writing::password(&connection)
                 })?;
                 (
@@ -208,14 +216,18 @@ impl Backup {
 }
 
 impl ScheduleChange {
-    fn applied_to(self, present: Option<Schedule>) -> Result<Schedule, Failure> {
-        let new =
-            |directory| Schedule { directory, every: EVERY, keep: KEEP, verify_every: Some(VERIFY_EVERY) };
+    fn applied_to(self, present: Option<BackupSchedule>) -> Result<BackupSchedule, Failure> {
+        let new = |directory| BackupSchedule {
+            directory,
+            every: EVERY,
+            keep: KEEP,
+            verify_every: Some(VERIFY_EVERY),
+        };
         let base = present.or_else(|| self.directory.clone().map(new)).ok_or_else(|| {
-            Failure::new(Code::Usage, "the cluster has no schedule of backups")
+            Failure::new(FailureCode::Usage, "the cluster has no schedule of backups")
                 .fix("name a directory or a bucket: kontiki backup schedule DIR")
         })?;
-        Ok(Schedule {
+        Ok(BackupSchedule {
             directory: self.directory.unwrap_or(base.directory),
             every: self.every.unwrap_or(base.every),
             keep: self.keep.unwrap_or(base.keep),
@@ -225,7 +237,7 @@ impl ScheduleChange {
 }
 
 /// Stores the schedule, and waits for the first backup of the asked server.
-async fn schedule(connection: &Connection, schedule: &Schedule) -> CommandOutput {
+async fn schedule(connection: &ConnectionFlags, schedule: &BackupSchedule) -> CommandOutput {
     /// A failure of the previous schedule can be reported for five seconds.
     const POLLS_BEFORE_FAILURE: u32 = 24;
     const POLLS_MAX: u32 = 1200;
@@ -238,11 +250,11 @@ async fn schedule(connection: &Connection, schedule: &Schedule) -> CommandOutput
         .await
         .step("cannot store the schedule")?;
     for polls in 0..POLLS_MAX {
-        let report: Report = members.backups(&Request::Report).await?;
+        let report: BackupReport = members.backups(&BackupRequest::Report).await?;
         match report.failure {
             Some(failure) if polls >= POLLS_BEFORE_FAILURE => return Err(failure),
             None if report.archives_to.as_ref() == Some(&schedule.directory) => {
-                let Schedule { directory, every, keep, verify_every } = schedule;
+                let BackupSchedule { directory, every, keep, verify_every } = schedule;
                 let verified = verify_every.map_or_else(
                     || "the backups are not verified; add --verify-every 7d".to_owned(),
                     |every| format!("the backups are verified every {every:#}"),
@@ -258,14 +270,15 @@ async fn schedule(connection: &Connection, schedule: &Schedule) -> CommandOutput
             _ => tokio::time::sleep(Duration::from_millis(250)).await,
         }
     }
-    Err(Failure::new(Code::TimedOut, "the first backup is not complete yet").fix("see `kontiki status`"))
+    Err(Failure::new(FailureCode::TimedOut, "the first backup is not complete yet")
+        .fix("see `kontiki status`"))
 }
 
-async fn unschedule(connection: &Connection) -> CommandOutput {
+async fn unschedule(connection: &ConnectionFlags) -> CommandOutput {
     let deleted =
         connection.client()?.delete(&CONFIG_MAPS, "kube-system", CONFIG_MAP, &DeleteOptions::default()).await;
     deleted
-        .or_else(|error| if runtime::failure::is_not_found(&error) { Ok(()) } else { Err(error) })
+        .or_else(|error| if controller_runtime::failure::is_not_found(&error) { Ok(()) } else { Err(error) })
         .step("cannot turn off the schedule")?;
     Ok((Value::Null, "no backups are scheduled; existing ones stay".to_owned()))
 }
@@ -276,7 +289,7 @@ fn list(dir: &Path) -> CommandOutput {
     let mut text = format!("{:width$}  {:20}  {:20}  VERIFIED  VERSION  REVISIONS", "NAME", "FROM", "UNTIL");
     for backup in backups {
         let reach = backup
-            .reach(Moment::Latest)
+            .reach(RestoreTarget::Latest)
             .and_then(ArchivePosition::whole)
             .ok()
             .map(|ArchivePosition { time, revision, .. }| (time, revision));
@@ -294,7 +307,7 @@ fn list(dir: &Path) -> CommandOutput {
     Ok((listed.into(), text))
 }
 
-impl BackupArgs {
+impl BackupLocationArgs {
     fn find(&self) -> Result<folder::Backup, Failure> {
         let mut backups = folder::list(&self.dir)?;
         // The revisions of different clusters cannot be compared.
@@ -306,14 +319,14 @@ impl BackupArgs {
         let found = history::newest(&backups, None).cloned();
         let dir = self.dir.display();
         found.ok_or_else(|| {
-            Failure::new(Code::NotFound, format!("no such backup in {dir}"))
+            Failure::new(FailureCode::NotFound, format!("no such backup in {dir}"))
                 .fix(format!("see: kontiki backup list {dir}"))
         })
     }
 
     fn inspect(&self) -> CommandOutput {
         let backup = self.find()?;
-        let loaded = backup.load(Moment::Latest)?;
+        let loaded = backup.load(RestoreTarget::Latest)?;
         let view = loaded.state.view();
         let counts: BTreeMap<&str, usize> =
             view.resources().map(|resource| (&**resource, view.count(resource, None))).collect();
@@ -331,15 +344,15 @@ impl BackupArgs {
         &self,
         boots: bool,
         keys: Option<&Path>,
-        volumes: Option<(&Connection, &Progress)>,
+        volumes: Option<(&ConnectionFlags, &ProgressReporter)>,
     ) -> CommandOutput {
-        let (mut backup, keys) = (self.find()?, keys.map(Keys::read).transpose()?);
-        let checked = backup.load(Moment::Latest).and_then(|loaded| {
+        let (mut backup, keys) = (self.find()?, keys.map(ExportedKeys::read).transpose()?);
+        let checked = backup.load(RestoreTarget::Latest).and_then(|loaded| {
             keys.as_ref().map(|keys| keys.check(loaded.state.view())).transpose()?;
-            let booting = || run(boot(&loaded.state, keys.as_ref().map(Keys::keyring).transpose()?));
+            let booting = || run(boot(&loaded.state, keys.as_ref().map(ExportedKeys::keyring).transpose()?));
             let census = boots.then(booting).transpose()?;
             let reading = |(connection, progress)| {
-                let data = reading::VolumeBackups { dir: &self.dir, keys: keys.as_ref(), connection };
+                let data = reading::VolumeRepositories { dir: &self.dir, keys: keys.as_ref(), connection };
                 run(data.verify(&backup, loaded.state.view(), progress))
             };
             Ok((loaded.state.view().revision(), census, volumes.map(reading).transpose()?))
@@ -353,7 +366,7 @@ impl BackupArgs {
         let (revision, census, volumes) = checked?;
         let (mut json, mut text) =
             (json!(backup), format!("backup {} is whole up to revision {revision}", backup.name));
-        if let Some(apiserver::Census { kinds, objects, skipped }) = census {
+        if let Some(apiserver::ObjectCensus { kinds, objects, skipped }) = census {
             json["listed"] = json!({"kinds": kinds, "objects": objects, "skipped": skipped});
             text += &format!("\nan API server has listed {objects} objects of {kinds} kinds");
             if !skipped.is_empty() {

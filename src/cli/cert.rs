@@ -6,48 +6,48 @@ use clap::Subcommand;
 use command::failure::Failure;
 use command::output::answer;
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use jiff::{Timestamp, tz::TimeZone};
 use json_tree::{Value, json};
 use kontiki_cluster::certificates;
-use kontiki_cluster::keys::signing::Subject;
+use kontiki_cluster::keys::signing::RotationSubject;
 use netproxy::views::{items, text};
 
-use super::member::{Connection, Output};
-use super::rotate::Rotate;
+use super::member::{ConnectionFlags, OutputFormat};
+use super::rotate::RotateArgs;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Cert {
+pub(super) enum CertVerb {
     /// List the certificates of the server or worker node on this host, of the hosts of a local cluster, or of the server of a
     /// kubeconfig: identity, use, expiry, next renewal and state.
     List {
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
-        output: Output,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
     /// Rotate all certificates of the server or worker node on this host now, or those of the hosts of a local cluster. They
     /// continue to run.
     Rotate {
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
     /// Rotate the CAs of the cluster on all servers and nodes. The old ones stay trusted until --finish.
-    RotateCa(Rotate),
+    RotateCa(RotateArgs),
     /// Rotate the service account signing key. The old one stays trusted until --finish.
-    RotateTokenKey(Rotate),
+    RotateTokenKey(RotateArgs),
 }
 
-impl Cert {
-    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+impl CertVerb {
+    pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         match self {
             Self::List { connection, output } => {
                 let listed = list(&connection)?;
                 output.print(&listed, &table(&listed))
             }
-            Self::RotateCa(rotate) => rotate.run(Subject::Authority),
-            Self::RotateTokenKey(rotate) => rotate.run(Subject::TokenKey),
+            Self::RotateCa(rotate) => rotate.run(RotationSubject::Authority),
+            Self::RotateTokenKey(rotate) => rotate.run(RotationSubject::TokenKey),
             Self::Rotate { connection } => {
                 let hosts = match connection.host_dirs()? {
                     Some(hosts) => hosts,
@@ -68,7 +68,7 @@ impl Cert {
 }
 
 /// The certificates in JSON. Those of a local cluster name their host.
-fn list(connection: &Connection) -> Result<Value, Failure> {
+fn list(connection: &ConnectionFlags) -> Result<Value, Failure> {
     let Some(hosts) = connection.host_dirs()? else {
         return Ok(json!(items(&run(connection.api()?.status())?["certificates"])));
     };

@@ -5,30 +5,30 @@ mod cluster;
 use std::path::PathBuf;
 
 use clap::{Args, Command, Subcommand};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use json_tree::json;
-use kontiki_cluster::config::files::Settings;
-use kontiki_host::check::cis::{ControlResult, Subject, Verdict};
+use kontiki_cluster::config::files::HostSettings;
+use kontiki_host::check::cis::{CisControlResult, CisTarget, CisVerdict};
 use kontiki_host::check::{IntendedUse, check, refusal, repair};
-use kontiki_host::finding::Finding;
-use kontiki_host::role::Role;
+use kontiki_host::finding::HostFinding;
+use kontiki_host::role::ServiceRole;
 
-use super::api::Api;
-use super::member::Output;
+use super::api::UserClient;
+use super::member::OutputFormat;
 use super::table::{cell, table};
 
 /// Flags of `kontiki check`.
 #[derive(Debug, Args)]
 #[command(disable_help_subcommand = true)]
-pub(super) struct Check {
+pub(super) struct CheckArgs {
     #[command(subcommand)]
     other: Option<CheckVerb>,
     /// What the host is to run; by default what is installed, or a server.
     #[arg(value_enum)]
-    role: Option<Role>,
+    role: Option<ServiceRole>,
     /// Load missing kernel modules and set sysctls, now and for the next start of the host.
     #[arg(long)]
     fix: bool,
@@ -51,31 +51,31 @@ pub(super) struct Check {
     #[arg(long, env = "KONTIKI_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 #[derive(Debug, Subcommand)]
 enum CheckVerb {
     /// Check that pods on all nodes start, resolve names, and reach each other and their Services.
-    Cluster(cluster::Cluster),
+    Cluster(cluster::CheckClusterArgs),
 }
 
-impl Check {
-    pub(super) fn run(&self, root: &Command, progress: &Progress) -> Result<(), Failure> {
+impl CheckArgs {
+    pub(super) fn run(&self, root: &Command, progress: &ProgressReporter) -> Result<(), Failure> {
         if let Some(CheckVerb::Cluster(cluster)) = &self.other {
             let given =
                 [self.role.is_some(), self.join.is_some(), self.port.is_some(), self.data_dir.is_some()];
             if self.fix || self.cis || given.contains(&true) {
                 return Err(Failure::new(
-                    Code::Usage,
+                    FailureCode::Usage,
                     "the arguments before `cluster` are for the check of a host",
                 )
                 .fix("see: kontiki check cluster --help"));
             }
             return cluster.run(self.output, progress);
         }
-        let role = self.role.or_else(Role::installed).unwrap_or_default();
+        let role = self.role.or_else(ServiceRole::installed).unwrap_or_default();
         let wanted = self.wanted(root, role)?;
         if self.cis {
             return self.benchmark(root, &wanted);
@@ -83,7 +83,7 @@ impl Check {
         let mut findings = check(&wanted);
         if self.fix {
             if !nix::unistd::geteuid().is_root() {
-                return Err(Failure::new(Code::Permission, "kontiki check --fix needs root")
+                return Err(Failure::new(FailureCode::Permission, "kontiki check --fix needs root")
                     .why("it changes settings of the kernel")
                     .fix("run it with sudo"));
             }
@@ -95,7 +95,7 @@ impl Check {
         if self.output.is_json() {
             answer(&serde_json::to_string_pretty(&findings).step("cannot encode the findings")?)?;
         } else {
-            answer(&findings.iter().map(Finding::to_string).collect::<Vec<_>>().join("\n"))?;
+            answer(&findings.iter().map(HostFinding::to_string).collect::<Vec<_>>().join("\n"))?;
         }
         refusal(&findings, role).map_or(Ok(()), Err)
     }
@@ -105,26 +105,32 @@ impl Check {
             (wanted, self.settings(root, wanted.role)?);
         let own = data_dir.join(role.to_string());
         if let Err(error) = std::fs::read_dir(&own) {
-            let code =
-                if error.kind() == std::io::ErrorKind::NotFound { Code::NotFound } else { Code::Permission };
+            let code = if error.kind() == std::io::ErrorKind::NotFound {
+                FailureCode::NotFound
+            } else {
+                FailureCode::Permission
+            };
             return Err(Failure::new(code, format!("cannot read {}", own.display()))
                 .why(error)
                 .fix("run the command with sudo on an installed host"));
         }
         let extends_tokens = run(async {
-            let api = Api::administrator(&kontiki_cluster::config::own_url::find(data_dir, &settings), &own)?;
+            let api = UserClient::administrator(
+                &kontiki_cluster::config::own_url::find(data_dir, &settings),
+                &own,
+            )?;
             Ok(super::settings::stored(&api).await?.1["data"]["extend-token-expiration"] != "false")
         });
         let extends_tokens = extends_tokens.map_err(|failure| failure.summary());
         let answers =
-            Subject { role: *role, has_node: *has_node, data_dir, settings: &settings, extends_tokens }
+            CisTarget { role: *role, has_node: *has_node, data_dir, settings: &settings, extends_tokens }
                 .answers();
-        let row = |answer: &ControlResult| {
+        let row = |answer: &CisControlResult| {
             let problem = answer.problem.iter().map(|problem| format!(": {problem}")).collect::<String>();
             vec![answer.control.to_owned(), cell(&json!(answer.result)), format!("{}{problem}", answer.text)]
         };
         let [pass, fail, manual, other] =
-            [Verdict::Pass, Verdict::Fail, Verdict::Manual, Verdict::NotApplicable]
+            [CisVerdict::Pass, CisVerdict::Fail, CisVerdict::Manual, CisVerdict::NotApplicable]
                 .map(|verdict| answers.iter().filter(|answer| answer.result == verdict).count());
         let rows = table(&["CONTROL", "RESULT", "SUBJECT"], answers.iter().map(row));
         self.output.print(
@@ -136,18 +142,18 @@ impl Check {
         if fail == 0 {
             Ok(())
         } else {
-            Err(Failure::new(Code::Unfit, format!("this host fails {fail} controls of the benchmark")))
+            Err(Failure::new(FailureCode::Unfit, format!("this host fails {fail} controls of the benchmark")))
         }
     }
 
-    fn settings(&self, root: &Command, role: Role) -> Result<Settings, Failure> {
-        Settings::of_command(
+    fn settings(&self, root: &Command, role: ServiceRole) -> Result<HostSettings, Failure> {
+        HostSettings::of_command(
             root.find_subcommand(role.to_string()).expect("the command exists"),
             self.config.as_deref(),
         )
     }
 
-    fn wanted(&self, root: &Command, role: Role) -> Result<IntendedUse, Failure> {
+    fn wanted(&self, root: &Command, role: ServiceRole) -> Result<IntendedUse, Failure> {
         let settings = self.settings(root, role)?;
         IntendedUse::new(role, |name| {
             let given = match name {

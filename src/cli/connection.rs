@@ -8,25 +8,25 @@ use std::sync::OnceLock;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::shell::quoted;
-use kontiki_cluster::administration::{Administration, read_key};
+use kontiki_cluster::administration::{AdminAccess, read_key};
 use kontiki_cluster::config::own_url;
-use kontiki_cluster::kubeconfig::{COMMAND, Overrides, Remote};
-use kontiki_cluster::peers::{Members, server_of};
-use kontiki_cluster::tokens::Tokens;
+use kontiki_cluster::kubeconfig::{COMMAND, KubeconfigClient, KubeconfigOverrides};
+use kontiki_cluster::peers::{MembersClient, server_of};
+use kontiki_cluster::tokens::TokenAdmin;
 use kontiki_host::data_disk::DataDisk;
-use kontiki_host::role::Role;
+use kontiki_host::role::ServiceRole;
 use kontiki_local::ExistingCluster;
 use kube::config::Kubeconfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::api::{Api, ApiFlags};
+use super::api::{ApiFlags, UserClient};
 
 /// The cluster to ask, and the credentials for it.
 #[derive(Debug, Args)]
-pub(super) struct Connection {
+pub(super) struct ConnectionFlags {
     /// The same as --local.
     #[arg(long = "name", value_name = "NAME", conflicts_with_all = ["local", "kubeconfig", "context", "server", "data_dir"])]
     local_name: Option<String>,
@@ -52,7 +52,7 @@ pub(super) struct Connection {
 #[derive(Default)]
 struct ClusterLocation {
     /// The files of a local cluster can be used also if its kubeconfig cannot.
-    remote: Option<Result<Remote, Failure>>,
+    remote: Option<Result<KubeconfigClient, Failure>>,
     local: Option<ExistingCluster>,
     /// Whether the user of a kubeconfig was asked for, in whose place no token of a server may act.
     is_of_user: bool,
@@ -60,26 +60,29 @@ struct ClusterLocation {
 
 impl std::fmt::Debug for ClusterLocation {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "{:?} {:?}", self.remote.iter().flatten().next().map(Remote::server), self.local)
+        write!(
+            formatter,
+            "{:?} {:?}",
+            self.remote.iter().flatten().next().map(KubeconfigClient::server),
+            self.local
+        )
     }
 }
 
-impl Connection {
+impl ConnectionFlags {
     /// An API client with the permissions of the administrator, or of the user of the kubeconfig.
-    pub(super) fn client(&self) -> Result<runtime::Client, Failure> {
-        Ok(runtime::Client::new(match self.remote()? {
+    pub(super) fn client(&self) -> Result<controller_runtime::Client, Failure> {
+        Ok(controller_runtime::Client::new(match self.remote()? {
             Some(remote) => remote.client(COMMAND),
-            None => {
-                Administration::read(&self.data_dir.join("server"), vec![server_of(&self.url())?])?.client()
-            }
+            None => AdminAccess::read(&self.data_dir.join("server"), vec![server_of(&self.url())?])?.client(),
         }))
     }
 
     /// The same for the commands that use the JSON of the API.
-    pub(super) fn api(&self) -> Result<Api, Failure> {
+    pub(super) fn api(&self) -> Result<UserClient, Failure> {
         match self.remote()? {
-            Some(remote) => Ok(Api::of(remote.clone())),
-            None => Api::administrator(
+            Some(remote) => Ok(UserClient::of(remote.clone())),
+            None => UserClient::administrator(
                 &format!("https://{}", server_of(&self.url())?),
                 &self.data_dir.join("server"),
             ),
@@ -87,24 +90,24 @@ impl Connection {
     }
 
     /// A client for the requests about servers, backups and keys.
-    pub(super) fn members(&self) -> Result<Members, Failure> {
+    pub(super) fn members(&self) -> Result<MembersClient, Failure> {
         let Some(remote) = self.remote()? else {
             let token = self.token_file.clone().unwrap_or_else(|| self.data_dir.join("server/join-token"));
-            return Members::at(&self.url(), &token);
+            return MembersClient::at(&self.url(), &token);
         };
         // Servers of earlier versions accept only the token, which only root can read.
         let local = self.local()?.filter(|_| self.location().is_ok_and(|location| !location.is_of_user));
-        let by_token =
-            local.map(|local| Members::at(remote.server(), &local.server_dir().join("server/join-token")));
-        Ok(by_token.and_then(Result::ok).unwrap_or_else(|| Members::through(remote.clone())))
+        let by_token = local
+            .map(|local| MembersClient::at(remote.server(), &local.server_dir().join("server/join-token")));
+        Ok(by_token.and_then(Result::ok).unwrap_or_else(|| MembersClient::through(remote.clone())))
     }
 
     /// A client for the tokens with which hosts join.
-    pub(super) fn tokens(&self) -> Result<Tokens, Failure> {
-        let with_files = || Tokens::at(self.client()?, &self.server_dir()?.join("server"));
+    pub(super) fn tokens(&self) -> Result<TokenAdmin, Failure> {
+        let with_files = || TokenAdmin::at(self.client()?, &self.server_dir()?.join("server"));
         match self.remote()? {
             Some(remote) => {
-                with_files().or_else(|lack| Ok(Tokens::through(self.client()?, remote.clone(), lack)))
+                with_files().or_else(|lack| Ok(TokenAdmin::through(self.client()?, remote.clone(), lack)))
             }
             None => with_files(),
         }
@@ -161,11 +164,11 @@ impl Connection {
             return None;
         }
         let (settings, role) =
-            (own_url::settings().unwrap_or_default(), Role::installed().unwrap_or_default());
+            (own_url::settings().unwrap_or_default(), ServiceRole::installed().unwrap_or_default());
         let value = |name: &str| settings.node.get(name)?.values.first().map(PathBuf::from);
         let data_dir =
             value("data-dir").filter(|_| self.find_cluster).unwrap_or_else(|| self.data_dir.clone());
-        DataDisk::new(&data_dir, role, value("kubeconfig").filter(|_| role == Role::Server).as_deref())
+        DataDisk::new(&data_dir, role, value("kubeconfig").filter(|_| role == ServiceRole::Server).as_deref())
             .check()
             .err()
     }
@@ -186,7 +189,7 @@ impl Connection {
         if other.iter().any(|certificate| own.contains(certificate)) {
             return Ok(());
         }
-        Err(Failure::new(Code::Usage, "cannot tell which cluster to change")
+        Err(Failure::new(FailureCode::Usage, "cannot tell which cluster to change")
             .why("this host is a server of one cluster, and the kubeconfig has the CA of another")
             .fix(format!(
                 "add --context {} for that of the kubeconfig, or --data-dir {} for that of this host",
@@ -226,7 +229,7 @@ impl Connection {
     }
 
     /// The server of the kubeconfig, unless the command is for that on this host.
-    fn remote(&self) -> Result<Option<&Remote>, Failure> {
+    fn remote(&self) -> Result<Option<&KubeconfigClient>, Failure> {
         let location = self.location()?;
         location.local.as_ref().map(ExistingCluster::need_running).transpose()?;
         location.remote.as_ref().map(|remote| remote.as_ref().map_err(Failure::clone)).transpose()
@@ -252,7 +255,7 @@ impl Connection {
 
     fn find(&self) -> Result<ClusterLocation, Failure> {
         let of_local = |local: ExistingCluster| ClusterLocation {
-            remote: Some(Remote::read(&[local.kubeconfig()], Overrides::default())),
+            remote: Some(KubeconfigClient::read(&[local.kubeconfig()], KubeconfigOverrides::default())),
             local: Some(local),
             is_of_user: false,
         };
@@ -299,8 +302,8 @@ fn current_authority(files: &[PathBuf]) -> Option<(String, Vec<u8>)> {
     Some((name, authority))
 }
 
-fn needs_files(remote: &Remote) -> Failure {
-    Failure::new(Code::Permission, "this command needs the files of a server")
+fn needs_files(remote: &KubeconfigClient) -> Failure {
+    Failure::new(FailureCode::Permission, "this command needs the files of a server")
         .why(format!("a kubeconfig gives no access to the keys of {}", remote.server()))
         .fix("run it with sudo on a server, without --kubeconfig")
 }

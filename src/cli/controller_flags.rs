@@ -35,8 +35,8 @@ pub(super) struct ControllerFlags {
 }
 
 impl ControllerFlags {
-    pub(super) fn settings(&self) -> controllers::Settings {
-        controllers::Settings {
+    pub(super) fn settings(&self) -> controllers::ControllerSettings {
+        controllers::ControllerSettings {
             node_startup_grace: self.node_startup_grace_period,
             node_eviction_rate: self.node_eviction_rate,
             secondary_node_eviction_rate: self.secondary_node_eviction_rate,
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
     use clap::{Command, FromArgMatches as _};
 
-    fn read(flags: &str) -> Option<controllers::Settings> {
+    fn read(flags: &str) -> Option<controllers::ControllerSettings> {
         let command = ControllerFlags::augment_args(Command::new("test").no_binary_name(true));
         let matches = command.try_get_matches_from(flags.split_whitespace()).ok()?;
         Some(ControllerFlags::from_arg_matches(&matches).ok()?.settings())
@@ -77,9 +77,10 @@ mod tests {
 
     #[test]
     fn the_flags_of_the_controllers_have_upstreams_defaults_and_refuse_unusable_values() {
-        let default = controllers::Settings::default();
+        let default = controllers::ControllerSettings::default();
         assert_eq!(read(""), Some(default));
-        let changed = controllers::Settings { node_eviction_rate: 0.0, node_prefix_v4: 26, ..default };
+        let changed =
+            controllers::ControllerSettings { node_eviction_rate: 0.0, node_prefix_v4: 26, ..default };
         assert_eq!(read("--node-eviction-rate=0 --node-cidr-mask-size-ipv4=26"), Some(changed));
         for flag in [
             "--node-eviction-rate=-1",

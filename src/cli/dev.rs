@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::{run, signals};
 use kontiki_cluster::config::cluster::RequestedSettings;
@@ -23,7 +23,9 @@ use kontiki_cluster::config::cluster::RequestedSettings;
 use super::access::AccessFlags;
 use super::api::ApiFlags;
 use super::audit::AuditFlags;
-use crate::compose::{Access, Administrator, Audit, DevOptions, Extras, Server, ServerConfig};
+use crate::compose::{
+    AccessConfig, AdminPermissions, AuditConfig, DevOptions, ServerConfig, ServerExtras, ServerHandle,
+};
 
 pub use assets::named as test_program;
 
@@ -33,9 +35,9 @@ const NODES: &str = "KONTIKI_DEV_NODES";
 /// Flags of `kontiki dev`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub(super) struct Dev {
+pub(super) struct DevArgs {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<DevVerb>,
     /// Address on which the API server listens, such as 0.0.0.0 in a container.
     #[arg(long, env = "KONTIKI_DEV_BIND_ADDRESS", value_name = "ADDRESS", default_value = "127.0.0.1")]
     bind_address: IpAddr,
@@ -56,9 +58,9 @@ pub(super) struct Dev {
     accept_unreadable_secrets: bool,
     /// Profiles and extenders of the scheduler, in a file of upstream's kind KubeSchedulerConfiguration.
     #[arg(long, value_name = "FILE", value_parser = crate::compose::scheduler::read)]
-    scheduler_config: Option<controllers::scheduler::Config>,
+    scheduler_config: Option<controllers::scheduler::SchedulerConfig>,
     #[command(flatten)]
-    from: from::FromBackup,
+    from: from::FromBackupFlags,
     #[command(flatten)]
     extras: super::extras::ExtraFlags,
     #[command(flatten)]
@@ -68,7 +70,7 @@ pub(super) struct Dev {
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum DevVerb {
     /// Print a directory with etcd, kube-apiserver and kubectl for KUBEBUILDER_ASSETS, so that envtest uses kontiki.
     Assets {
         /// Behave as envtest's own API server: no controller runs, and a flag has its effect or is refused.
@@ -76,7 +78,7 @@ enum Verb {
         exact: bool,
     },
     /// Run a command with a cluster of its own, and stop the cluster when the command exits.
-    Run(run::Run),
+    Run(run::DevRunArgs),
     /// Save the state of a running `kontiki dev` in its memory.
     Save(states::StateArgs),
     /// Return a running `kontiki dev` to a saved state; without a name to `default` if it is saved, and otherwise to `start`.
@@ -89,32 +91,32 @@ enum Verb {
     Kubeconfig(kubeconfig::KubeconfigArgs),
 }
 
-impl Dev {
+impl DevArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         match self.verb {
-            Some(Verb::Assets { exact }) => return assets::print(exact),
-            Some(Verb::Run(run)) => return run.run(),
-            Some(Verb::Save(state)) => return state.save(),
-            Some(Verb::Reset(state)) => return state.reset(),
-            Some(Verb::Forget(state)) => return state.forget(),
-            Some(Verb::States(api)) => return states::list(&api),
-            Some(Verb::Kubeconfig(kubeconfig)) => return kubeconfig.print(),
+            Some(DevVerb::Assets { exact }) => return assets::print(exact),
+            Some(DevVerb::Run(run)) => return run.run(),
+            Some(DevVerb::Save(state)) => return state.save(),
+            Some(DevVerb::Reset(state)) => return state.reset(),
+            Some(DevVerb::Forget(state)) => return state.forget(),
+            Some(DevVerb::States(api)) => return states::list(&api),
+            Some(DevVerb::Kubeconfig(kubeconfig)) => return kubeconfig.print(),
             None => {}
         }
         let began = Instant::now();
-        let folder = Folder::new()?;
+        let folder = TemporaryFolder::new()?;
         let path = self.kubeconfig.clone().unwrap_or_else(|| folder.0.join("kubeconfig"));
         let config = ServerConfig {
             data_dir: self.from.prepare(self.data_dir, &folder.0)?,
             audit: self.audit.options(),
             accept_unreadable_secrets: self.accept_unreadable_secrets,
-            extras: Extras { dev: Some(DevOptions { nodes: self.nodes }), ..self.extras.options() },
+            extras: ServerExtras { dev: Some(DevOptions { nodes: self.nodes }), ..self.extras.options() },
             scheduler: self.scheduler_config,
             access: self.access.read()?,
             ..Self::config(SocketAddr::new(self.bind_address, self.port), &path)?
         };
         run(async {
-            let server = Server::start(config).await?;
+            let server = ServerHandle::start(config).await?;
             let stopped = signals()?;
             let ms = began.elapsed().as_millis();
             answer(&format!(
@@ -133,7 +135,7 @@ impl Dev {
                 _ => "choose another port, or use --port 0 for a free one",
             };
             let what = format!("cannot listen on port {} of {}", address.port(), address.ip());
-            Failure::new(Code::Conflict, what).why(error).fix(fix)
+            Failure::new(FailureCode::Conflict, what).why(error).fix(fix)
         })?;
         let mut public: SocketAddr = listener.local_addr().step("cannot read the port of the API server")?;
         if public.ip().is_unspecified() {
@@ -151,7 +153,7 @@ impl Dev {
             public,
             advertise: SocketAddr::new(advertised(), public.port()),
             context: "kontiki-dev".to_owned(),
-            audit: Audit::default(),
+            audit: AuditConfig::default(),
             node: None,
             cluster: RequestedSettings::default(),
             extra_names: Vec::new(),
@@ -159,8 +161,8 @@ impl Dev {
             extras: Default::default(),
             node_grace: None,
             scheduler: None,
-            access: Access::default(),
-            administrator: Administrator::Privileged,
+            access: AccessConfig::default(),
+            administrator: AdminPermissions::Privileged,
             peers: None,
             test: None,
         })
@@ -190,9 +192,9 @@ fn advertised() -> IpAddr {
 }
 
 /// A temporary directory that is removed on exit.
-struct Folder(PathBuf);
+struct TemporaryFolder(PathBuf);
 
-impl Folder {
+impl TemporaryFolder {
     fn new() -> Result<Self, Failure> {
         let path = std::env::temp_dir().join(format!("kontiki-dev-{}", std::process::id()));
         std::fs::create_dir_all(&path).step("cannot create a temporary directory")?;
@@ -200,7 +202,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TemporaryFolder {
     fn drop(&mut self) {
         // Nothing uses the directory any more, so a failure to remove it is not reported.
         let _ = std::fs::remove_dir_all(&self.0);

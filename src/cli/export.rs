@@ -6,19 +6,19 @@ use std::path::PathBuf;
 
 use api_objects::tree::{at, list_at, str_at};
 use clap::Subcommand;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::shell::quoted;
 use json_tree::{Value, json};
 use kontiki_migrate::etcd::client::EtcdFlags;
-use kontiki_migrate::etcd::encryption::Encryption;
-use kontiki_migrate::export::{self, Report, manifests};
+use kontiki_migrate::etcd::encryption::EncryptionConfiguration;
+use kontiki_migrate::export::{self, ExportReport, manifests};
 
-use super::api::{Api, ApiFlags, Resource};
-use super::member::Output;
+use super::api::{ApiFlags, PreferredResource, UserClient};
+use super::member::OutputFormat;
 use super::table::safe;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Export {
+pub(super) enum ExportVerb {
     /// Write the data of a stopped server as a snapshot of etcd, with the CAs and keys.
     Etcd {
         /// Directory to create. It grants full control of the cluster.
@@ -32,8 +32,8 @@ pub(super) enum Export {
         #[command(flatten)]
         running: EtcdFlags,
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
-        output: Output,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
     /// Print the objects of namespaces, with their Secrets, as YAML that another cluster accepts.
     Manifests {
@@ -49,12 +49,15 @@ pub(super) fn namespace(text: &str) -> Result<String, String> {
     apiserver::label_names::subdomain_problems(text).into_iter().next().map_or(Ok(text.to_owned()), Err)
 }
 
-impl Export {
+impl ExportVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
         match self {
             Self::Etcd { dir, data_dir, encryption_config, running, output } => {
-                let encryption =
-                    encryption_config.as_deref().map(Encryption::read).transpose()?.unwrap_or_default();
+                let encryption = encryption_config
+                    .as_deref()
+                    .map(EncryptionConfiguration::read)
+                    .transpose()?
+                    .unwrap_or_default();
                 let dir: PathBuf = dir.components().collect();
                 let report = command::process::run(async {
                     export::to_etcd(&data_dir.join("server"), &dir, &encryption, running.connect().await?)
@@ -71,8 +74,9 @@ impl Export {
     }
 }
 
-fn described(report: &Report, dir: &str) -> String {
-    let Report { objects, revision, endpoint, api_server_flags, controller_manager_flags, warnings } = report;
+fn described(report: &ExportReport, dir: &str) -> String {
+    let ExportReport { objects, revision, endpoint, api_server_flags, controller_manager_flags, warnings } =
+        report;
     let warnings: String = warnings.iter().map(|warning| format!("! {warning}\n")).collect();
     let first = match endpoint {
         Some(url) => format!("use the etcd that has them: --etcd-servers={url}"),
@@ -89,7 +93,7 @@ fn described(report: &Report, dir: &str) -> String {
 }
 
 /// Reports on stderr what is left out.
-async fn documents(api: &Api, namespaces: BTreeSet<String>) -> Result<String, Failure> {
+async fn documents(api: &UserClient, namespaces: BTreeSet<String>) -> Result<String, Failure> {
     let mut resources = api.resources().await?;
     resources.retain(|resource| {
         resource.namespaced && resource.plural != "events" && resource.group != "metrics.k8s.io"
@@ -97,7 +101,7 @@ async fn documents(api: &Api, namespaces: BTreeSet<String>) -> Result<String, Fa
     let (mut objects, mut custom) = (Vec::new(), BTreeSet::<String>::new());
     for namespace in &namespaces {
         let found = api.quietly(&format!("/api/v1/namespaces/{namespace}"), &[], super::api::JSON).await;
-        let is_missing = |failure: &Failure| failure.code() == Code::NotFound as u8;
+        let is_missing = |failure: &Failure| failure.code() == FailureCode::NotFound as u8;
         objects.push(found.map_err(|failure| match is_missing(&failure) {
             true => failure.fix("list them with: kubectl get namespaces"),
             false => failure,
@@ -136,7 +140,11 @@ fn name(object: &Value) -> (String, String) {
 }
 
 /// The objects of a resource, each with its API version and kind.
-async fn list(api: &Api, resource: &Resource, namespace: &str) -> Result<Vec<Value>, Failure> {
+async fn list(
+    api: &UserClient,
+    resource: &PreferredResource,
+    namespace: &str,
+) -> Result<Vec<Value>, Failure> {
     let (mut objects, mut token) = (Vec::new(), String::new());
     loop {
         let query = [("limit", "250"), ("continue", token.as_str())];

@@ -7,7 +7,7 @@ use command::failure::with_causes;
 use kontiki_cluster::flag_settings::FlagSettings;
 use kontiki_cluster::keys::sealing::KmsEndpoint;
 
-use crate::compose::Extras;
+use crate::compose::ServerExtras;
 
 const NODE_PORTS: &str = "service-node-port-range";
 const ISSUER: &str = "service-account-issuer";
@@ -21,7 +21,7 @@ pub(super) struct ExtraFlags {
     kms_endpoint: Option<KmsEndpoint>,
     /// Collector of OpenTelemetry (OTLP over HTTP) for the traces that clients ask for with the header traceparent.
     #[arg(long, value_name = "URL")]
-    tracing_endpoint: Option<apiserver::Collector>,
+    tracing_endpoint: Option<apiserver::TraceCollector>,
     /// Do not serve the web UI at /ui/.
     #[arg(long)]
     no_ui: bool,
@@ -73,8 +73,8 @@ impl ExtraFlags {
         }
     }
 
-    pub(super) fn options(&self) -> Extras {
-        Extras {
+    pub(super) fn options(&self) -> ServerExtras {
+        ServerExtras {
             name: None,
             external: Vec::new(),
             registries: None,

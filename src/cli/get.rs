@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use command::failure::Failure;
 use command::output::answer;
 use json_tree::Value;
-use kontiki_backup::moment::Moment;
+use kontiki_backup::moment::RestoreTarget;
 use netproxy::views::items;
 
 use super::api::{ApiFlags, JSON, ObjectArgs, parse};
@@ -13,12 +13,12 @@ use super::table::{cell, table};
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 
 #[derive(Debug, Args)]
-pub(super) struct Get {
+pub(super) struct GetArgs {
     #[command(flatten)]
     objects: ObjectArgs,
     /// A time, "10m ago", rev:NUMBER or latest.
     #[arg(long, value_name = "WHEN", default_value = "latest")]
-    at: Moment,
+    at: RestoreTarget,
     /// List the objects of all namespaces.
     #[arg(short = 'A', long, conflicts_with_all = ["namespace", "name"])]
     all_namespaces: bool,
@@ -28,19 +28,19 @@ pub(super) struct Get {
     #[command(flatten)]
     api: ApiFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    output: Format,
+    #[arg(short, long, value_enum, default_value_t = GetFormat::Table)]
+    output: GetFormat,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Format {
+enum GetFormat {
     Table,
     Wide,
     Json,
     Yaml,
 }
 
-impl Get {
+impl GetArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
             let mut target = self.objects.find(api).await?;
@@ -48,18 +48,18 @@ impl Get {
                 target.namespace.clear();
             }
             let accept = match self.output {
-                Format::Table | Format::Wide => TABLE,
-                Format::Json => JSON,
-                Format::Yaml => "application/yaml",
+                GetFormat::Table | GetFormat::Wide => TABLE,
+                GetFormat::Json => JSON,
+                GetFormat::Yaml => "application/yaml",
             };
             let query = [("at", &*self.at.to_string()), ("labelSelector", &self.selector)];
             let body = api.send(&target.path(), &query, accept, None).await?;
             answer(&match self.output {
                 // Further white space at the end belongs to the last value.
-                Format::Yaml => {
+                GetFormat::Yaml => {
                     String::from_utf8_lossy(body.strip_suffix(b"\n").unwrap_or(&body)).into_owned()
                 }
-                Format::Json => format!("{:#}", parse(&body)?),
+                GetFormat::Json => format!("{:#}", parse(&body)?),
                 _ => self.rows(&parse(&body)?, self.all_namespaces && target.resource.namespaced),
             })
         })
@@ -68,7 +68,7 @@ impl Get {
     fn rows(&self, found: &Value, has_namespaces: bool) -> String {
         let columns = items(&found["columnDefinitions"]).iter().enumerate();
         let columns: Vec<_> =
-            columns.filter(|(_, column)| self.output == Format::Wide || column["priority"] == 0).collect();
+            columns.filter(|(_, column)| self.output == GetFormat::Wide || column["priority"] == 0).collect();
         let names = columns.iter().map(|(_, column)| cell(&column["name"]).to_uppercase());
         let head: Vec<String> =
             has_namespaces.then(|| "NAMESPACE".to_owned()).into_iter().chain(names).collect();

@@ -3,13 +3,13 @@
 mod changes;
 
 use clap::Args;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use json_tree::Value;
-use kontiki_backup::moment::Moment;
+use kontiki_backup::moment::RestoreTarget;
 use netproxy::views::items;
 
 use super::api::{ApiFlags, ObjectArgs};
-use super::member::Output;
+use super::member::OutputFormat;
 use super::table::{cell, fitted, safe, time};
 
 /// Number of fields that a line of the history names.
@@ -17,7 +17,7 @@ const FIELDS_SHOWN_MAX: usize = 3;
 const VALUE_CHARS_MAX: usize = 40;
 
 #[derive(Debug, Args)]
-pub(super) struct History {
+pub(super) struct HistoryArgs {
     #[command(flatten)]
     object: ObjectArgs,
     /// Number of changes to show, the newest first.
@@ -29,12 +29,12 @@ pub(super) struct History {
     #[command(flatten)]
     api: ApiFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Blame {
+pub(super) struct BlameArgs {
     #[command(flatten)]
     object: ObjectArgs,
     /// Show only the fields that begin with this, such as spec.replicas.
@@ -43,12 +43,12 @@ pub(super) struct Blame {
     #[command(flatten)]
     api: ApiFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Diff {
+pub(super) struct DiffArgs {
     /// Resource, such as deployment or deploy; or RESOURCE/NAME.
     #[arg(required_unless_present = "all")]
     resource: Option<String>,
@@ -62,18 +62,18 @@ pub(super) struct Diff {
     all: bool,
     /// A time, "10m ago" or rev:NUMBER.
     #[arg(long, value_name = "WHEN")]
-    from: Moment,
+    from: RestoreTarget,
     /// The same, or latest.
     #[arg(long, value_name = "WHEN", default_value = "latest")]
-    to: Moment,
+    to: RestoreTarget,
     #[command(flatten)]
     api: ApiFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
-impl History {
+impl HistoryArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
             let automatic = if self.all || self.output.is_json() { "" } else { "false" };
@@ -99,7 +99,7 @@ impl History {
     }
 }
 
-impl Blame {
+impl BlameArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
             let mut report =
@@ -113,7 +113,7 @@ impl Blame {
                     .collect();
             }
             if items(&report["fields"]).is_empty() && more_fields(&report).is_none() {
-                return Err(Failure::new(Code::NotFound, format!("the object has no field {path}"))
+                return Err(Failure::new(FailureCode::NotFound, format!("the object has no field {path}"))
                     .fix("omit --path to see all"));
             }
             let row = |field: &Value| {
@@ -130,7 +130,7 @@ impl Blame {
     }
 }
 
-impl Diff {
+impl DiffArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
             let Some(resource) = self.resource.clone() else { return changes::print(&self, api).await };

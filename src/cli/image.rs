@@ -2,27 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use api_objects::images::{Image, List, PATH};
+use api_objects::images::{PATH, PushedImage, PushedImageList};
 use clap::{Args, Subcommand, ValueEnum};
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use http::Method;
 use hyper::body::Bytes;
 use json_tree::json;
 use kontiki_cluster::kubeconfig::ANSWER_MAX;
-use kontiki_images::upload::{self, Body, Pushed, Server, Stage};
-use kontiki_images::{Archive, Engine};
+use kontiki_images::upload::{self, PushReport, PushStage, PushTransport, UploadBody};
+use kontiki_images::{ContainerEngine, ImageArchive};
 use netproxy::views::items;
 
-use super::api::{Api, ApiFlags, JSON};
-use super::member::Output;
+use super::api::{ApiFlags, JSON, UserClient};
+use super::member::OutputFormat;
 use super::table::{cell, safe, size, table, time};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ImageVerb {
     /// Send images to the cluster, so that the pods of a namespace can run them without a registry.
-    Push(Push),
+    Push(ImagePushArgs),
     /// List the pushed images that the pods of a namespace get.
     #[command(visible_alias = "ls")]
     List {
@@ -30,7 +30,7 @@ pub(super) enum ImageVerb {
         #[arg(short = 'A', long, conflicts_with = "namespace")]
         all_namespaces: bool,
         #[command(flatten)]
-        common: Common,
+        common: ImageCommonFlags,
     },
     /// Remove pushed images. Running containers continue; new ones pull the name from its registry.
     #[command(visible_alias = "rm")]
@@ -42,12 +42,12 @@ pub(super) enum ImageVerb {
         #[arg(short = 'A', long, conflicts_with = "namespace")]
         all_namespaces: bool,
         #[command(flatten)]
-        common: Common,
+        common: ImageCommonFlags,
     },
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Push {
+pub(super) struct ImagePushArgs {
     /// Archives or directories of `docker save`, `podman save` or in OCI layout, - for standard input, or names of images that
     /// Docker, Podman or containerd on this machine has.
     #[arg(required = true, value_name = "SOURCE")]
@@ -65,19 +65,19 @@ pub(super) struct Push {
     #[arg(long, value_name = "COUNT", default_value_t = 6)]
     retries: u32,
     #[command(flatten)]
-    common: Common,
+    common: ImageCommonFlags,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Common {
+pub(super) struct ImageCommonFlags {
     /// Namespace; by default that of the context.
     #[arg(short, long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     namespace: Option<String>,
     #[command(flatten)]
     api: ApiFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -88,37 +88,40 @@ enum EngineFlag {
 }
 
 /// The images of one namespace of a cluster, or with an empty namespace those for all.
-struct Scope {
-    api: Api,
+struct PushedImagesClient {
+    api: UserClient,
     namespace: String,
 }
 
 impl ImageVerb {
-    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+    pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         match self {
             Self::Push(push) => push.run(progress),
             Self::List { all_namespaces, common } => {
                 let scope = common.connect(all_namespaces)?;
-                let list: List = parse(&run(scope.list(&scope.namespace))?)?;
+                let list: PushedImageList = parse(&run(scope.list(&scope.namespace))?)?;
                 common.output.print(&json!(list), &listed(&list.items, &scope))
             }
             Self::Remove { names, all_namespaces, common } => {
                 let (scope, mut removed) = (common.connect(all_namespaces)?, Vec::new());
                 let ended = run(scope.remove(&names, &mut removed));
-                let line = |image: &Image| format!("{} removed from {}", safe(&image.name), scope.name());
+                let line =
+                    |image: &PushedImage| format!("{} removed from {}", safe(&image.name), scope.name());
                 common.print_done(&removed, line, |image| json!(image), ended)
             }
         }
     }
 }
 
-impl Push {
-    fn run(&self, progress: &Progress) -> Result<(), Failure> {
+impl ImagePushArgs {
+    fn run(&self, progress: &ProgressReporter) -> Result<(), Failure> {
         if self.sources.len() > 1 && self.name.is_some() {
-            return Err(Failure::new(Code::Usage, "--name needs a single source").fix("push them one by one"));
+            return Err(
+                Failure::new(FailureCode::Usage, "--name needs a single source").fix("push them one by one")
+            );
         }
         if let Some(name) = self.name.as_ref().filter(|name| name.is_empty() || name.contains('@')) {
-            return Err(Failure::new(Code::Usage, format!("cannot push under the name {name:?}"))
+            return Err(Failure::new(FailureCode::Usage, format!("cannot push under the name {name:?}"))
                 .fix("write --name REPOSITORY:TAG"));
         }
         // Other commands take the name of a local cluster in this flag.
@@ -129,7 +132,7 @@ impl Push {
             && let Some(name) = self.name.as_ref().filter(is_cluster)
         {
             return Err(Failure::new(
-                Code::Usage,
+                FailureCode::Usage,
                 format!("--name names the image, but {name} is a local cluster"),
             )
             .fix(format!(
@@ -141,7 +144,7 @@ impl Push {
             // An export can take minutes, so a cluster that cannot take images is noticed first. A user may push
             // without the permission to list.
             if let Err(failure) = scope.list(&scope.namespace).await
-                && failure.code() != Code::Permission as u8
+                && failure.code() != FailureCode::Permission as u8
             {
                 return Err(failure);
             }
@@ -155,7 +158,7 @@ impl Push {
             }
             Ok(())
         }));
-        let fields = |(done, omitted): &(Pushed, Vec<String>)| {
+        let fields = |(done, omitted): &(PushReport, Vec<String>)| {
             let mut fields = json!(done.image);
             fields["layers"] = json!(done.layers);
             fields["sentLayers"] = json!(done.sent_layers);
@@ -166,19 +169,24 @@ impl Push {
         self.common.print_done(&pushed, |(done, _)| summary(done, &scope), fields, ended)
     }
 
-    fn read(&self, source: &str, progress: &Progress) -> Result<Vec<kontiki_images::Image>, Failure> {
+    fn read(
+        &self,
+        source: &str,
+        progress: &ProgressReporter,
+    ) -> Result<Vec<kontiki_images::VerifiedImage>, Failure> {
         let engine = self.from.map(|flag| match flag {
-            EngineFlag::Docker => Engine::Docker,
-            EngineFlag::Podman => Engine::Podman,
-            EngineFlag::Containerd => Engine::Containerd,
+            EngineFlag::Docker => ContainerEngine::Docker,
+            EngineFlag::Podman => ContainerEngine::Podman,
+            EngineFlag::Containerd => ContainerEngine::Containerd,
         });
         let what = if source == "-" { "standard input" } else { source };
         let mut step = progress.step(&format!("reading {what}"));
         let mut show =
             |verb: &str, bytes: u64| step.update(&format!("{verb} {what}: {}", size(&bytes.into())));
-        let read = Archive::open(source, engine, &mut |bytes| show("reading", bytes)).and_then(|archive| {
-            Ok((archive.images(self.name.as_deref(), &mut |bytes| show("verifying", bytes))?, archive))
-        });
+        let read =
+            ImageArchive::open(source, engine, &mut |bytes| show("reading", bytes)).and_then(|archive| {
+                Ok((archive.images(self.name.as_deref(), &mut |bytes| show("verifying", bytes))?, archive))
+            });
         let ((images, warnings), archive) = match read {
             Ok(read) => read,
             Err(failure) => {
@@ -196,18 +204,18 @@ impl Push {
 
     async fn send(
         &self,
-        scope: &Scope,
-        image: &kontiki_images::Image,
-        progress: &Progress,
-    ) -> Result<Pushed, Failure> {
+        scope: &PushedImagesClient,
+        image: &kontiki_images::VerifiedImage,
+        progress: &ProgressReporter,
+    ) -> Result<PushReport, Failure> {
         let name = format!("sending {}", image.name);
         let mut step = progress.step(&name);
-        let mut report = |stage: Stage<'_>| match stage {
-            Stage::Sending { bytes, total } => {
+        let mut report = |stage: PushStage<'_>| match stage {
+            PushStage::Sending { bytes, total } => {
                 step.update(&format!("{name}: {} of {}", size(&bytes.into()), size(&total.into())));
             }
-            Stage::Copying => step.update(&format!("copying {} to a second node", image.name)),
-            Stage::Retrying(failure) => {
+            PushStage::Copying => step.update(&format!("copying {} to a second node", image.name)),
+            PushStage::Retrying(failure) => {
                 let next = progress.step(&name);
                 std::mem::replace(&mut step, next).failed();
                 warn(&format!("{}; trying again", failure.summary()));
@@ -222,12 +230,12 @@ impl Push {
     }
 }
 
-impl Common {
-    fn connect(&self, all_namespaces: bool) -> Result<Scope, Failure> {
+impl ImageCommonFlags {
+    fn connect(&self, all_namespaces: bool) -> Result<PushedImagesClient, Failure> {
         let api = self.api.connect()?;
         let namespace =
             if all_namespaces { "" } else { self.namespace.as_deref().unwrap_or(api.namespace()) };
-        Ok(Scope { namespace: namespace.to_owned(), api })
+        Ok(PushedImagesClient { namespace: namespace.to_owned(), api })
     }
 
     /// Prints what a command has done, also if it has failed afterwards.
@@ -246,7 +254,7 @@ impl Common {
     }
 }
 
-impl Scope {
+impl PushedImagesClient {
     fn name(&self) -> String {
         match &*self.namespace {
             "" => "all namespaces".to_owned(),
@@ -256,28 +264,29 @@ impl Scope {
 
     async fn list(&self, namespace: &str) -> Result<Vec<u8>, Failure> {
         let listed = self.api.send(PATH, &[("namespace", namespace)], JSON, None).await;
-        let is_not_found = |failure: &Failure| failure.code() == Code::NotFound as u8;
+        let is_not_found = |failure: &Failure| failure.code() == FailureCode::NotFound as u8;
         // Without a namespace, only the endpoint can be missing.
         if listed.as_ref().is_err_and(is_not_found)
             && self.api.get(PATH, &[]).await.as_ref().is_err_and(is_not_found)
         {
-            return Err(Failure::new(Code::Skew, format!("{} takes no images", self.api.server()))
+            return Err(Failure::new(FailureCode::Skew, format!("{} takes no images", self.api.server()))
                 .why("it is an earlier version of Kontiki, or another Kubernetes")
                 .fix("upgrade the cluster, or select another one with --context or --kubeconfig"));
         }
         listed
     }
 
-    async fn remove(&self, names: &[String], removed: &mut Vec<Image>) -> Result<(), Failure> {
+    async fn remove(&self, names: &[String], removed: &mut Vec<PushedImage>) -> Result<(), Failure> {
         let mut missing = None;
         for name in names {
             let (query, body) = ([("name", name.as_str())], upload::whole(Vec::new()));
             let answer =
                 tokio::time::timeout(ANSWER_MAX, self.send(Method::DELETE, PATH, &query, body)).await;
-            let silent = |_| Failure::new(Code::TimedOut, format!("{} does not answer", self.api.server()));
+            let silent =
+                |_| Failure::new(FailureCode::TimedOut, format!("{} does not answer", self.api.server()));
             match answer.map_err(silent)? {
                 Ok(image) => removed.push(parse(&image)?),
-                Err(failure) if failure.code() == Code::NotFound as u8 => {
+                Err(failure) if failure.code() == FailureCode::NotFound as u8 => {
                     if let Some(earlier) = missing.replace(failure) {
                         warn(&earlier.summary());
                     }
@@ -287,14 +296,14 @@ impl Scope {
         }
         let Some(missing) = missing else { return Ok(()) };
         match self.list(&self.namespace).await {
-            Err(skew) if skew.code() == Code::Skew as u8 => Err(skew),
+            Err(skew) if skew.code() == FailureCode::Skew as u8 => Err(skew),
             _ => Err(missing
                 .or_fix("see `kontiki image list`; an image for all namespaces needs --all-namespaces")),
         }
     }
 
     /// Says why a pushed image may be of less use than its user expects.
-    async fn warn(&self, image: &Image) {
+    async fn warn(&self, image: &PushedImage) {
         if let [only] = &image.nodes[..] {
             warn(&format!(
                 "only {only} keeps {}; it is copied as soon as a second node can take it",
@@ -322,13 +331,13 @@ impl Scope {
     }
 }
 
-impl Server for Scope {
+impl PushTransport for PushedImagesClient {
     async fn send(
         &self,
         method: Method,
         path: &str,
         query: &[(&str, &str)],
-        body: Body,
+        body: UploadBody,
     ) -> Result<Bytes, Failure> {
         let scope = if self.namespace.is_empty() {
             ("allNamespaces", "true")
@@ -339,7 +348,10 @@ impl Server for Scope {
     }
 }
 
-fn summary(Pushed { image, layers, sent_layers, sent_bytes }: &Pushed, scope: &Scope) -> String {
+fn summary(
+    PushReport { image, layers, sent_layers, sent_bytes }: &PushReport,
+    scope: &PushedImagesClient,
+) -> String {
     let [sent, whole] = [*sent_bytes, image.size].map(|bytes| size(&bytes.into()));
     let lines = [
         format!("{} pushed to {}", image.name, scope.name()),
@@ -351,7 +363,7 @@ fn summary(Pushed { image, layers, sent_layers, sent_bytes }: &Pushed, scope: &S
     lines.map(|line| safe(&line)).join("\n")
 }
 
-fn listed(images: &[Image], scope: &Scope) -> String {
+fn listed(images: &[PushedImage], scope: &PushedImagesClient) -> String {
     if images.is_empty() {
         return format!(
             "no pushed images in {}",

@@ -3,24 +3,26 @@
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
-use command::failure::{Code, Failure};
-use command::progress::Progress;
+use command::failure::{Failure, FailureCode};
+use command::progress::ProgressReporter;
 use command::shell::quoted;
 use json_tree::json;
 use kontiki_cluster::config::cluster::ClusterFlags;
-use kontiki_cluster::config::k3s::{self, Options};
-use kontiki_cluster::kubeconfig::{Overrides, Remote};
-use kontiki_migrate::etcd::encryption::Encryption;
-use kontiki_migrate::import::{self, Finding, Level, Pki, Report, Request, Source};
+use kontiki_cluster::config::k3s::{self, K3sOptions};
+use kontiki_cluster::kubeconfig::{KubeconfigClient, KubeconfigOverrides};
+use kontiki_migrate::etcd::encryption::EncryptionConfiguration;
+use kontiki_migrate::import::{
+    self, ImportFinding, ImportReport, ImportRequest, ImportSeverity, ImportSource, SourcePki,
+};
 
-use super::member::Output;
+use super::member::OutputFormat;
 use super::table::{safe, table};
 
 const K3S_CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("source").required(true).args(["file", "kubeconfig"])))]
-pub(super) struct Import {
+pub(super) struct ImportArgs {
     /// A snapshot of etcd, or the SQLite file of k3s (server/db/state.db).
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
@@ -54,8 +56,8 @@ pub(super) struct Import {
     #[arg(long, default_value = "/var/lib/kontiki")]
     data_dir: PathBuf,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
@@ -65,12 +67,12 @@ fn setting(text: &str) -> Result<(String, String), String> {
     apiserver::check_setting(name, value).map(|()| (name.to_owned(), value.to_owned()))
 }
 
-impl Import {
-    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+impl ImportArgs {
+    pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         if !self.check {
             import::check_vacant(&self.data_dir)?;
         }
-        let read = import::Import::read(self.request()?, progress)?;
+        let read = import::ImportedCluster::read(self.request()?, progress)?;
         let (mut json, mut text) = (json!(read.report), described(&read.report));
         if let Some(translated) = self.translated(&read.report)? {
             text += &format!(
@@ -79,12 +81,16 @@ impl Import {
             );
             json["configuration"] = translated.into();
         }
-        let losses = read.report.findings.iter().filter(|finding| finding.level == Level::Loss).count();
+        let losses =
+            read.report.findings.iter().filter(|finding| finding.level == ImportSeverity::Loss).count();
         if losses > 0 && !self.accept_losses {
             self.output.print(&json, &text)?;
-            return Err(Failure::new(Code::Conflict, "the import would lose data; nothing was changed")
-                .why(format!("the report has {losses} entries with LOSS"))
-                .fix("resolve them on the source, or pass --accept-losses"));
+            return Err(Failure::new(
+                FailureCode::Conflict,
+                "the import would lose data; nothing was changed",
+            )
+            .why(format!("the report has {losses} entries with LOSS"))
+            .fix("resolve them on the source, or pass --accept-losses"));
         }
         if self.check {
             progress.step("checking").done("the source can be imported; nothing was changed");
@@ -111,25 +117,25 @@ impl Import {
         self.output.print(&json, &text)
     }
 
-    fn request(&self) -> Result<Request, Failure> {
+    fn request(&self) -> Result<ImportRequest, Failure> {
         let source = match (&self.file, &self.kubeconfig) {
-            (Some(file), _) => Source::File(file.clone()),
+            (Some(file), _) => ImportSource::File(file.clone()),
             (None, kubeconfig) => {
-                let overrides = Overrides { context: self.context.as_deref(), server: None };
-                Source::Api(Box::new(Remote::read(kubeconfig.as_slice(), overrides)?))
+                let overrides = KubeconfigOverrides { context: self.context.as_deref(), server: None };
+                ImportSource::Api(Box::new(KubeconfigClient::read(kubeconfig.as_slice(), overrides)?))
             }
         };
-        Ok(Request {
+        Ok(ImportRequest {
             source,
             encryption: self
                 .encryption_config
                 .as_deref()
-                .map(Encryption::read)
+                .map(EncryptionConfiguration::read)
                 .transpose()?
                 .unwrap_or_default(),
-            pki: self.pki.as_deref().map(Pki::read).transpose()?,
+            pki: self.pki.as_deref().map(SourcePki::read).transpose()?,
             k3s: match &self.k3s_config {
-                Some(file) => Some((file.display().to_string(), Options::read(file)?)),
+                Some(file) => Some((file.display().to_string(), K3sOptions::read(file)?)),
                 None => None,
             },
             cluster: self.cluster.clone(),
@@ -138,11 +144,11 @@ impl Import {
     }
 
     /// The configuration of k3s, with the files of its folder `.d`, as one of Kontiki.
-    fn translated(&self, report: &Report) -> Result<Option<String>, Failure> {
+    fn translated(&self, report: &ImportReport) -> Result<Option<String>, Failure> {
         let is_present = |path: &&Path| path.exists() || path.with_added_extension("d").exists();
         let usual = Some(Path::new(K3S_CONFIG)).filter(|_| report.is_k3s).filter(is_present);
         let Some(path) = self.k3s_config.as_deref().or(usual).filter(|_| self.check) else { return Ok(None) };
-        Ok(Some(k3s::translate(&Options::read(path)?).to_string()))
+        Ok(Some(k3s::translate(&K3sOptions::read(path)?).to_string()))
     }
 }
 
@@ -152,8 +158,8 @@ fn for_shell(flag: &str) -> String {
         .map_or_else(|| format!(" {flag}"), |(name, value)| format!(" {name}={}", quoted(value)))
 }
 
-fn described(report: &Report) -> String {
-    let Report { release, source_revision, resources, cluster, settings, findings, .. } = report;
+fn described(report: &ImportReport) -> String {
+    let ImportReport { release, source_revision, resources, cluster, settings, findings, .. } = report;
     let objects: usize = resources.values().sum();
     let head = format!(
         "Kubernetes {release} at revision {source_revision}: {objects} objects of {} resources",
@@ -166,11 +172,11 @@ fn described(report: &Report) -> String {
 }
 
 /// Texts and names contain what users wrote.
-fn finding(Finding { level, topic, text, count, objects, .. }: &Finding) -> String {
+fn finding(ImportFinding { level, topic, text, count, objects, .. }: &ImportFinding) -> String {
     let level = match level {
-        Level::Loss => "LOSS",
-        Level::Action => "ACTION",
-        Level::Note => "note",
+        ImportSeverity::Loss => "LOSS",
+        ImportSeverity::Action => "ACTION",
+        ImportSeverity::Note => "note",
     };
     let more = (*count > objects.len()).then(|| format!("and {} more", count - objects.len()));
     let names = objects.iter().cloned().chain(more).map(|name| format!("\n          {}", safe(&name)));

@@ -3,57 +3,57 @@
 use std::ffi::OsString;
 
 use clap::{Args, Command, Subcommand};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::output::answer;
-use command::progress::Progress;
-use kontiki_cluster::config::files::Settings;
-use kontiki_cluster::peers::Enrolment;
-use kontiki_host::install::{Configuration, Installation};
-use kontiki_host::role::Role;
+use command::progress::ProgressReporter;
+use kontiki_cluster::config::files::HostSettings;
+use kontiki_cluster::peers::WitnessEnrolment;
+use kontiki_host::install::{InstallSettings, Installation};
+use kontiki_host::role::ServiceRole;
 
 use super::{agent, server, witness};
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Install {
+pub(super) enum InstallVerb {
     /// Install a control-plane replica, and a worker node unless --no-agent is given.
     ///
     /// The flags of `kontiki server` are written to /etc/kontiki/config.yaml. Without any, the present configuration stays,
     /// and the binary is replaced by this one.
-    Server(Box<InstallServer>),
+    Server(Box<InstallServerArgs>),
     /// Install a worker node that joins the cluster of a server.
     ///
     /// The flags of `kontiki agent` are written to /etc/kontiki/config.yaml. Without any, the present configuration stays,
     /// and the binary is replaced by this one.
-    Agent(Box<InstallAgent>),
+    Agent(Box<InstallAgentArgs>),
     /// Install a witness: a third vote that lets a cluster of two servers tolerate the loss of one.
     ///
     /// The flags of `kontiki witness` are written to /etc/kontiki/config.yaml. Without any, the present configuration stays,
     /// and the binary is replaced by this one.
-    Witness(Box<InstallWitness>),
+    Witness(Box<InstallWitnessArgs>),
 }
 
 #[derive(Debug, Args)]
-pub(super) struct InstallServer {
+pub(super) struct InstallServerArgs {
     #[command(flatten)]
     how: InstallFlags,
     #[command(flatten)]
-    server: server::Server,
+    server: server::ServerArgs,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct InstallAgent {
+pub(super) struct InstallAgentArgs {
     #[command(flatten)]
     how: InstallFlags,
     #[command(flatten)]
-    agent: agent::Agent,
+    agent: agent::AgentArgs,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct InstallWitness {
+pub(super) struct InstallWitnessArgs {
     #[command(flatten)]
     how: InstallFlags,
     #[command(flatten)]
-    witness: witness::Witness,
+    witness: witness::WitnessArgs,
 }
 
 /// How to install.
@@ -75,7 +75,7 @@ struct InstallFlags {
 
 /// Flags of `kontiki uninstall`.
 #[derive(Debug, Args)]
-pub(super) struct Uninstall {
+pub(super) struct UninstallArgs {
     /// Do not ask before the data is deleted.
     #[arg(short, long)]
     yes: bool,
@@ -84,12 +84,12 @@ pub(super) struct Uninstall {
     keep_data: bool,
 }
 
-impl Install {
-    pub(super) fn run(self, root: &Command, progress: &Progress) -> Result<(), Failure> {
+impl InstallVerb {
+    pub(super) fn run(self, root: &Command, progress: &ProgressReporter) -> Result<(), Failure> {
         let (role, how) = match &self {
-            Self::Server(given) => (Role::Server, &given.how),
-            Self::Agent(given) => (Role::Agent, &given.how),
-            Self::Witness(given) => (Role::Witness, &given.how),
+            Self::Server(given) => (ServiceRole::Server, &given.how),
+            Self::Agent(given) => (ServiceRole::Agent, &given.how),
+            Self::Witness(given) => (ServiceRole::Witness, &given.how),
         };
         // The values of the flags are checked by now. The file gets them as they were typed.
         let words: Vec<OsString> = std::env::args_os().collect();
@@ -99,17 +99,17 @@ impl Install {
             .subcommand_matches("install")
             .and_then(|install| install.subcommand_matches(&name))
             .expect("this command was given");
-        if role == Role::Agent && flags.contains_id("kubeconfig") {
+        if role == ServiceRole::Agent && flags.contains_id("kubeconfig") {
             return Err(Failure::new(
-                Code::Usage,
+                FailureCode::Usage,
                 "cannot install a node agent that takes the place of a kubelet",
             )
             .fix("run `kontiki agent --kubeconfig FILE` in the unit of the kubelet"));
         }
         let command = root.find_subcommand(&name).expect("the command exists");
-        let configuration = Configuration::of_flags(role, command, flags)?;
-        if let (Role::Witness, Some(token)) = (role, &configuration.token) {
-            Enrolment::check_token(token)?;
+        let configuration = InstallSettings::of_flags(role, command, flags)?;
+        if let (ServiceRole::Witness, Some(token)) = (role, &configuration.token) {
+            WitnessEnrolment::check_token(token)?;
         }
         let installation = Installation::plan(&configuration, how.force)?;
         if how.dry_run {
@@ -123,16 +123,16 @@ impl Install {
             return answer("start it with: systemctl enable --now kontiki");
         }
         let next = kontiki_host::install::start(role, progress)?;
-        if !how.no_check && role != Role::Witness {
+        if !how.no_check && role != ServiceRole::Witness {
             kontiki_host::connectivity::after_install(progress)?;
         }
         answer(&next)
     }
 }
 
-impl Uninstall {
-    pub(super) fn run(&self, root: &Command, progress: &Progress) -> Result<(), Failure> {
-        let settings = Settings::of_command(root, None)?;
+impl UninstallArgs {
+    pub(super) fn run(&self, root: &Command, progress: &ProgressReporter) -> Result<(), Failure> {
+        let settings = HostSettings::of_command(root, None)?;
         kontiki_host::install::uninstall(&settings, self.keep_data, self.yes, progress)
     }
 }

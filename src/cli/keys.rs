@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use access::seal::Keyring;
-use command::failure::{Code, Failure, Step, with_causes};
+use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use command::private_file::write_private;
 use kontiki_backup::request::open;
 use kontiki_cluster::config::cluster::{self, ClusterSettings};
 use kontiki_cluster::keys::file::KeyFile;
-use kontiki_volumes::backups::Password;
+use kontiki_volumes::backups::RepositoryPassword;
 use raft_store::View;
 
 /// The authority of the peers is not among them, so that servers of the old cluster cannot talk to a restored one.
@@ -23,15 +23,15 @@ const SUCCESSION: &str = "pki/succession.json";
 const VOLUME_PASSWORD: &str = "volumePassword";
 
 /// The contents of [`FILES`] by name.
-pub(super) struct Keys(BTreeMap<String, String>);
+pub(super) struct ExportedKeys(BTreeMap<String, String>);
 
-impl Keys {
+impl ExportedKeys {
     /// Copies the keys from the directory of a server into a file. `password` is called once they are read. An existing file is
     /// replaced only if it loses nothing.
     pub(super) fn export(
         dir: &Path,
         to: &Path,
-        password: impl FnOnce() -> Option<Password>,
+        password: impl FnOnce() -> Option<RepositoryPassword>,
     ) -> Result<(), Failure> {
         let mut files = BTreeMap::new();
         for name in FILES.into_iter().filter(|name| *name != cluster::FILE) {
@@ -58,7 +58,7 @@ impl Keys {
         let text = format!("{:#}\n", json_tree::json!(files));
         let is_kept = |Self(old): Self| old.iter().all(|(name, content)| files.get(&**name) == Some(content));
         if to.exists() && !existing.is_some_and(is_kept) {
-            return Err(Failure::new(Code::Conflict, format!("{} exists", to.display()))
+            return Err(Failure::new(FailureCode::Conflict, format!("{} exists", to.display()))
                 .why("other backups may need its keys")
                 .fix("choose another file"));
         }
@@ -67,7 +67,7 @@ impl Keys {
 
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let invalid = |why: String| {
-            Failure::new(Code::Usage, format!("cannot use the keys in {}", path.display()))
+            Failure::new(FailureCode::Usage, format!("cannot use the keys in {}", path.display()))
                 .why(why)
                 .fix("pass the file that `kontiki backup export-keys` wrote")
         };
@@ -81,8 +81,8 @@ impl Keys {
         Ok(Self(files))
     }
 
-    pub(super) fn volume_password(&self) -> Option<Password> {
-        self.0.get(VOLUME_PASSWORD).map(|text| Password::new(text))
+    pub(super) fn volume_password(&self) -> Option<RepositoryPassword> {
+        self.0.get(VOLUME_PASSWORD).map(|text| RepositoryPassword::new(text))
     }
 
     /// The ranges and the domain of the cluster.
@@ -101,7 +101,7 @@ impl Keys {
         let Some(entry) = view.entries().find(|entry| open(&entry.object, keyring.as_ref()).is_none()) else {
             return Ok(());
         };
-        Err(Failure::new(Code::Conflict, format!("these keys do not decrypt {}", entry.object.key))
+        Err(Failure::new(FailureCode::Conflict, format!("these keys do not decrypt {}", entry.object.key))
             .fix("pass the keys of the cluster that the data belongs to, exported after its last `kontiki secrets rotate-key`"))
     }
 

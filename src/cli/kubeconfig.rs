@@ -10,14 +10,14 @@ use api_objects::tree::{list_at, str_at};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{ArgGroup, Args, Subcommand};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::private_file::write_private;
 use command::process::run;
 use command::shell::quoted;
+use controller_runtime::{Client, ResourceType, failure};
 use json_tree::{Value, json};
 use kontiki_cluster::kubeconfig::COMMAND;
-use runtime::{Client, Resource, failure};
 
 use super::api::ApiFlags;
 
@@ -30,14 +30,14 @@ const TTL: std::ops::RangeInclusive<Duration> = Duration::from_mins(10)..=Durati
 const SIGNED_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Kubeconfig {
+pub(super) enum KubeconfigVerb {
     /// Give a user a role, and print a kubeconfig with a new certificate.
-    Create(Create),
+    Create(KubeconfigCreateArgs),
 }
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("scope").required(true).args(["namespace", "all_namespaces"])))]
-pub(super) struct Create {
+pub(super) struct KubeconfigCreateArgs {
     /// Name of the user in role bindings, in the audit log and in the history.
     #[arg(value_parser = user)]
     user: String,
@@ -92,19 +92,18 @@ fn url(text: &str) -> Result<String, &'static str> {
     is_valid.then(|| text.to_owned()).ok_or("expected https://HOST:PORT")
 }
 
-impl Kubeconfig {
+impl KubeconfigVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
         let Self::Create(create) = self;
         create.run()
     }
 }
 
-impl Create {
+impl KubeconfigCreateArgs {
     fn run(self) -> Result<(), Failure> {
         if let Some(file) = self.file.as_ref().filter(|file| file.symlink_metadata().is_ok()) {
-            return Err(
-                Failure::new(Code::Conflict, format!("{} exists", file.display())).fix("name a new file")
-            );
+            return Err(Failure::new(FailureCode::Conflict, format!("{} exists", file.display()))
+                .fix("name a new file"));
         }
         let remote = self.api.remote(None)?;
         let issued = run(async {
@@ -133,8 +132,8 @@ impl Create {
 
     /// A binding to a missing role would be accepted, and grant a role of that name later.
     async fn check(&self, client: &Client) -> Result<(), Failure> {
-        let roles = Resource::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
-        let namespaces = Resource::cluster("", "v1", "namespaces", "Namespace");
+        let roles = ResourceType::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
+        let namespaces = ResourceType::cluster("", "v1", "namespaces", "Namespace");
         let needed = self.namespace.iter().map(|name| (&namespaces, name)).chain([(&roles, &self.role)]);
         for (resource, name) in needed {
             let found = client.get::<Value>(resource, "", name).await;
@@ -145,7 +144,7 @@ impl Create {
 
     async fn certificate(&self, client: &Client) -> Result<IssuedCertificate, Failure> {
         const WHAT: &str = "cannot get a certificate";
-        let requests = Resource::cluster(
+        let requests = ResourceType::cluster(
             "certificates.k8s.io",
             "v1",
             "certificatesigningrequests",
@@ -175,11 +174,11 @@ impl Create {
             if let Some(refusal) =
                 list_at(&request, "status.conditions").iter().find(|one| one["type"] != "Approved")
             {
-                return Err(Failure::new(Code::Other, WHAT).why(str_at(refusal, "message")));
+                return Err(Failure::new(FailureCode::Other, WHAT).why(str_at(refusal, "message")));
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        Err(Failure::new(Code::TimedOut, WHAT)
+        Err(Failure::new(FailureCode::TimedOut, WHAT)
             .why(format!("no controller has signed the CertificateSigningRequest {name}"))
             .fix("check that the controllers run: kontiki status"))
     }
@@ -187,10 +186,12 @@ impl Create {
     async fn bind(&self, client: &Client) -> Result<(), Failure> {
         let (resource, namespaces) = match self.all_namespaces {
             true => (
-                Resource::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding"),
+                ResourceType::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding"),
                 &[String::new()][..],
             ),
-            false => (Resource::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"), &self.namespace[..]),
+            false => {
+                (ResourceType::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"), &self.namespace[..])
+            }
         };
         let name = self.binding();
         let binding = json!({
@@ -234,12 +235,12 @@ impl Create {
 fn refused(what: &str, error: &kube::Error) -> Failure {
     let (code, fix) = match error {
         kube::Error::Api(status) if status.code == 404 => {
-            (Code::NotFound, "see: kubectl get namespaces,clusterroles")
+            (FailureCode::NotFound, "see: kubectl get namespaces,clusterroles")
         }
         kube::Error::Api(status) if matches!(status.code, 401 | 403) => {
-            (Code::Permission, "use the kubeconfig of an administrator")
+            (FailureCode::Permission, "use the kubeconfig of an administrator")
         }
-        _ => (Code::Unavailable, "see `kontiki status`, and repeat the command"),
+        _ => (FailureCode::Unavailable, "see `kontiki status`, and repeat the command"),
     };
     Failure::new(code, what).why(failure::message(error)).fix(fix)
 }

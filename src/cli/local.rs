@@ -5,39 +5,39 @@ mod host;
 
 use clap::{Args, Subcommand};
 use command::failure::Failure;
-use command::progress::Progress;
-use kontiki_local::Published;
+use command::progress::ProgressReporter;
+use kontiki_local::PublishedPort;
 use kontiki_local::clusters::DEFAULT_NAME;
 
-use super::member::Output;
+use super::member::OutputFormat;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Local {
+pub(super) enum LocalVerb {
     /// Create a cluster, or start it if it exists and is stopped. A running cluster publishes the given ports.
     Create(create::CreateFlags),
     /// Start a stopped cluster with the settings that it had, and with those that are given.
-    Start(kontiki_local::Start),
+    Start(kontiki_local::StartArgs),
     /// Stop the kontiki process of a cluster; its containers keep running.
-    Stop(Name),
+    Stop(ClusterNameArgs),
     /// Stop a cluster and delete everything that belongs to it.
-    Delete(Name),
+    Delete(ClusterNameArgs),
     /// List the clusters on this machine.
     List {
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
-        output: Output,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
     /// Add hosts to a running cluster, or remove them.
     Node {
         #[command(subcommand)]
-        verb: Node,
+        verb: LocalNodeVerb,
     },
     /// Kill the kontiki process of a host, to test failover; its containers keep running.
     Kill(kontiki_local::FaultScope),
     /// Pause the kontiki process of a host until `resume`, to test failover.
     Pause(kontiki_local::FaultScope),
     /// Resume a paused host.
-    Resume(kontiki_local::OneHost),
+    Resume(kontiki_local::HostArgs),
     /// Stop the kontiki process of a host, and start it again. Also starts a host that was killed.
     Restart {
         #[command(flatten)]
@@ -49,38 +49,38 @@ pub(super) enum Local {
     /// Inject network faults on a host, to test failover.
     Fault {
         #[command(subcommand)]
-        verb: Fault,
+        verb: LocalFaultVerb,
     },
     /// Print the path of a cluster's kubeconfig.
-    Kubeconfig(Name),
+    Kubeconfig(ClusterNameArgs),
     /// Print the log of a host.
-    Logs(kontiki_local::Logs),
+    Logs(kontiki_local::LogsArgs),
     /// Manage the container images of a cluster.
     Image {
         #[command(subcommand)]
-        verb: Image,
+        verb: LocalImageVerb,
     },
     /// Publish Services of a cluster on 127.0.0.1.
     Port {
         #[command(subcommand)]
-        verb: Port,
+        verb: LocalPortVerb,
     },
     /// Aliases of `kubeconfig` and `list` with the names that kind uses.
     #[command(hide = true)]
     Get {
         #[command(subcommand)]
-        verb: Get,
+        verb: LocalGetVerb,
     },
     /// The process that runs one host of a cluster; started by `create`.
     #[command(hide = true)]
-    Host(host::HostProcess),
+    Host(host::HostProcessArgs),
     /// The process that owns the ports of a cluster on this machine; started by `create`.
     #[command(hide = true)]
-    Balancer(kontiki_local::Balancer),
+    Balancer(kontiki_local::BalancerArgs),
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Node {
+pub(super) enum LocalNodeVerb {
     /// Add a host, with the images that the cluster has.
     Add {
         /// What the host runs.
@@ -94,19 +94,19 @@ pub(super) enum Node {
         timeout: u64,
     },
     /// Move the pods of a host to other hosts, and remove it.
-    Remove(kontiki_local::OneHost),
+    Remove(kontiki_local::HostArgs),
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Fault {
+pub(super) enum LocalFaultVerb {
     /// Disconnect a host from the other hosts and from the machine.
-    Partition(kontiki_local::OneHost),
+    Partition(kontiki_local::HostArgs),
     /// Connect a host again.
-    Heal(kontiki_local::OneHost),
+    Heal(kontiki_local::HostArgs),
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Image {
+pub(super) enum LocalImageVerb {
     /// Load images into every host of a cluster.
     Load {
         /// Archives in OCI layout or in the format of `docker save`, - for standard input, or names of images that Docker
@@ -123,18 +123,18 @@ pub(super) enum Image {
         #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
         name: String,
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
-        output: Output,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Port {
+pub(super) enum LocalPortVerb {
     /// Publish further Services.
     Add {
         /// Port of this machine and the Service, for example 8080:web.
         #[arg(required = true, value_name = "HOST_PORT:[NAMESPACE/]SERVICE[:PORT]")]
-        ports: Vec<Published>,
+        ports: Vec<PublishedPort>,
         /// The cluster's name.
         #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
         name: String,
@@ -151,50 +151,52 @@ pub(super) enum Port {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Get {
-    Kubeconfig(Name),
+pub(super) enum LocalGetVerb {
+    Kubeconfig(ClusterNameArgs),
     Clusters,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Name {
+pub(super) struct ClusterNameArgs {
     /// The cluster's name.
     #[arg(default_value = DEFAULT_NAME)]
     name: String,
 }
 
-impl Local {
-    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+impl LocalVerb {
+    pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         match self {
             Self::Create(create) => create.run(progress),
             Self::Start(start) => start.run(progress),
             Self::Stop(name) => kontiki_local::stop(&name.name, progress),
             Self::Delete(name) => kontiki_local::delete(&name.name, progress),
             Self::List { output } => kontiki_local::list(output.is_json()),
-            Self::Get { verb: Get::Clusters } => kontiki_local::list(false),
-            Self::Kubeconfig(name) | Self::Get { verb: Get::Kubeconfig(name) } => {
+            Self::Get { verb: LocalGetVerb::Clusters } => kontiki_local::list(false),
+            Self::Kubeconfig(name) | Self::Get { verb: LocalGetVerb::Kubeconfig(name) } => {
                 kontiki_local::kubeconfig(&name.name)
             }
             Self::Logs(logs) => logs.run(),
             Self::Image { verb } => match verb {
-                Image::Load { images, name } => kontiki_local::load_images(&name, &images, progress),
-                Image::List { name, output } => kontiki_local::list_images(&name, output.is_json()),
+                LocalImageVerb::Load { images, name } => kontiki_local::load_images(&name, &images, progress),
+                LocalImageVerb::List { name, output } => kontiki_local::list_images(&name, output.is_json()),
             },
             Self::Port { verb } => match verb {
-                Port::Add { ports, name } => kontiki_local::add_ports(&name, &ports, progress),
-                Port::Remove { ports, name } => kontiki_local::remove_ports(&name, &ports, progress),
+                LocalPortVerb::Add { ports, name } => kontiki_local::add_ports(&name, &ports, progress),
+                LocalPortVerb::Remove { ports, name } => kontiki_local::remove_ports(&name, &ports, progress),
             },
             Self::Node { verb } => match verb {
-                Node::Add { role, name, timeout } => kontiki_local::add(&name, role, timeout, progress),
-                Node::Remove(host) => kontiki_local::remove(&host, progress),
+                LocalNodeVerb::Add { role, name, timeout } => {
+                    kontiki_local::add(&name, role, timeout, progress)
+                }
+                LocalNodeVerb::Remove(host) => kontiki_local::remove(&host, progress),
             },
             Self::Kill(host) => host.kill(progress),
             Self::Pause(host) => host.pause(progress),
             Self::Resume(host) => kontiki_local::resume(&host, progress),
             Self::Restart { host, timeout } => host.restart(timeout, progress),
             Self::Fault { verb } => match verb {
-                Fault::Partition(host) => kontiki_local::connect(&host, false, progress),
-                Fault::Heal(host) => kontiki_local::connect(&host, true, progress),
+                LocalFaultVerb::Partition(host) => kontiki_local::connect(&host, false, progress),
+                LocalFaultVerb::Heal(host) => kontiki_local::connect(&host, true, progress),
             },
             Self::Host(host) => host.run(),
             Self::Balancer(balancer) => balancer.run(),

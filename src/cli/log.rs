@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 
 use clap::{Args, ValueEnum};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::terminal;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
@@ -54,8 +54,8 @@ pub(super) struct LogFlags {
     #[arg(long, global = true, value_enum, value_name = "WHEN", default_value_t = Color::Auto)]
     color: Color,
     /// Format of the log.
-    #[arg(long, global = true, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
-    log_format: Format,
+    #[arg(long, global = true, value_enum, value_name = "FORMAT", default_value_t = LogFormat::Text)]
+    log_format: LogFormat,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -66,14 +66,14 @@ enum Color {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Format {
+enum LogFormat {
     Text,
     Json,
 }
 
 impl LogFlags {
     pub(super) fn is_json(&self) -> bool {
-        self.log_format == Format::Json
+        self.log_format == LogFormat::Json
     }
 
     /// Starts the log.
@@ -83,7 +83,7 @@ impl LogFlags {
     pub(super) fn start(&self) -> Result<(), Failure> {
         let filter = match std::env::var("KONTIKI_LOG") {
             Ok(given) if !given.is_empty() => EnvFilter::builder().parse(&given).map_err(|error| {
-                Failure::new(Code::Usage, format!("cannot use KONTIKI_LOG={given}"))
+                Failure::new(FailureCode::Usage, format!("cannot use KONTIKI_LOG={given}"))
                     .why(error)
                     .fix("set it to a level or to TARGET=LEVEL, for example raft_store=debug")
             })?,
@@ -93,8 +93,8 @@ impl LogFlags {
         let filter = filter.add_directive("tungstenite=off".parse().expect("a valid directive"));
         let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
         match self.log_format {
-            Format::Json => log.json().flatten_event(true).init(),
-            Format::Text => log.with_ansi(self.has_colours()).fmt_fields(SafeFields).init(),
+            LogFormat::Json => log.json().flatten_event(true).init(),
+            LogFormat::Text => log.with_ansi(self.has_colours()).fmt_fields(SafeFields).init(),
         }
         Ok(())
     }

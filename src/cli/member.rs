@@ -4,30 +4,30 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::run;
-use kontiki_cluster::peers::{ListedMember, Members, Membership, Role};
+use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole, MembersClient};
 
-pub(super) use super::connection::Connection;
+pub(super) use super::connection::ConnectionFlags;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Member {
+pub(super) enum MemberVerb {
     /// List the servers: id, name, address, role, whether and since when they are reachable from --server, and how many log
     /// entries they lack.
     List {
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
-        output: Output,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
     /// Remove a running or lost server or witness from the cluster. Refused if the remaining servers would have no quorum.
     Remove {
         /// Name, id, address or host of the server.
         member: String,
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
     /// Remove a server after a new one has joined and become a voter.
     Replace {
@@ -40,22 +40,22 @@ pub(super) enum Member {
         #[arg(long, default_value_t = 120)]
         timeout: u64,
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
     /// Make another server the leader if --server leads, for example before maintenance.
     TransferLeader {
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(super) enum Output {
+pub(super) enum OutputFormat {
     Table,
     Json,
 }
 
-impl Output {
+impl OutputFormat {
     /// Prints one of the two forms of a result.
     pub(super) fn print(self, json: &json_tree::Value, text: &str) -> Result<(), Failure> {
         if self.is_json() { answer(&format!("{json:#}")) } else { answer(text) }
@@ -66,7 +66,7 @@ impl Output {
     }
 }
 
-impl Member {
+impl MemberVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
         run(async {
             match self {
@@ -85,10 +85,10 @@ impl Member {
                     let leaving = known(&members.list().await?, &member)?;
                     let coming = members.joined(&with, Duration::from_secs(timeout)).await?;
                     if coming.id == leaving.id {
-                        return Err(Failure::new(Code::Usage, "a server cannot replace itself"));
+                        return Err(Failure::new(FailureCode::Usage, "a server cannot replace itself"));
                     }
                     if coming.is_witness && !leaving.is_witness {
-                        return Err(Failure::new(Code::Usage, "a witness cannot replace a server")
+                        return Err(Failure::new(FailureCode::Usage, "a witness cannot replace a server")
                             .why("it serves no API and has no keys")
                             .fix(format!("to have one server less: kontiki member remove {}", leaving.id)));
                     }
@@ -100,7 +100,7 @@ impl Member {
 }
 
 /// The load balancer of a local cluster leads each request to the next server, so it is repeated until it reaches the leader.
-async fn transfer_leader(connection: &Connection) -> Result<bool, Failure> {
+async fn transfer_leader(connection: &ConnectionFlags) -> Result<bool, Failure> {
     const ATTEMPTS_MAX: usize = 30;
     let members = connection.members()?;
     for _ in 0..if connection.local()?.is_some() { ATTEMPTS_MAX } else { 1 } {
@@ -111,29 +111,29 @@ async fn transfer_leader(connection: &Connection) -> Result<bool, Failure> {
     Ok(false)
 }
 
-fn known(membership: &Membership, name: &str) -> Result<ListedMember, Failure> {
+fn known(membership: &MemberList, name: &str) -> Result<ListedMember, Failure> {
     membership.find_one(name)?.cloned().ok_or_else(|| {
-        Failure::new(Code::NotFound, format!("no such server in this cluster: {name}"))
+        Failure::new(FailureCode::NotFound, format!("no such server in this cluster: {name}"))
             .fix("list the servers with: kontiki member list")
     })
 }
 
-async fn list(members: &Members, output: Output) -> Result<(), Failure> {
+async fn list(members: &MembersClient, output: OutputFormat) -> Result<(), Failure> {
     let membership = members.list().await?;
     match output {
-        Output::Table => answer(&table(&membership)),
-        Output::Json => {
+        OutputFormat::Table => answer(&table(&membership)),
+        OutputFormat::Json => {
             answer(&serde_json::to_string_pretty(&membership).step("cannot encode the list of servers")?)
         }
     }
 }
 
-async fn remove(members: &Members, leaving: &ListedMember) -> Result<(), Failure> {
-    let before = members.with_quorum(Code::Conflict).await?;
+async fn remove(members: &MembersClient, leaving: &ListedMember) -> Result<(), Failure> {
+    let before = members.with_quorum(FailureCode::Conflict).await?;
     members.remove(leaving).await?;
     // The asked server may be the one that has left.
     let after =
-        Membership { members: before.members.iter().filter(|one| one.id != leaving.id).cloned().collect() };
+        MemberList { members: before.members.iter().filter(|one| one.id != leaving.id).cloned().collect() };
     if after.voters() == 2 {
         let fix = "join a third server or a witness; to get a token: kontiki token create --role server";
         tracing::warn!(fix, "two voters are left, and the cluster stops if either of them fails");
@@ -150,7 +150,7 @@ async fn remove(members: &Members, leaving: &ListedMember) -> Result<(), Failure
 }
 
 /// What follows the number of the voting servers in a sentence.
-pub(super) fn and_witnesses(membership: &Membership) -> String {
+pub(super) fn and_witnesses(membership: &MemberList) -> String {
     match membership.witnesses() {
         0 => String::new(),
         1 => " and a witness".to_owned(),
@@ -158,13 +158,13 @@ pub(super) fn and_witnesses(membership: &Membership) -> String {
     }
 }
 
-pub(super) fn table(membership: &Membership) -> String {
+pub(super) fn table(membership: &MemberList) -> String {
     let row = |member: &ListedMember| {
         let role = match member.role {
-            Role::Leader | Role::Voter if member.is_witness => "witness",
-            Role::Leader => "leader",
-            Role::Voter => "voter",
-            Role::Learner => "learner",
+            MemberRole::Leader | MemberRole::Voter if member.is_witness => "witness",
+            MemberRole::Leader => "leader",
+            MemberRole::Voter => "voter",
+            MemberRole::Learner => "learner",
         };
         let state = match (member.reachable, member.silent_seconds) {
             (Some(true), _) => "reachable".to_owned(),
@@ -200,11 +200,11 @@ mod tests {
             version: None,
             skew_ms: None,
         };
-        let membership = Membership {
+        let membership = MemberList {
             members: vec![
-                listed("1", 11, Role::Leader, None, Some(0)),
-                listed("906", 13, Role::Learner, Some(71), None),
-                listed("80224", 9, Role::Voter, Some(0), Some(12)),
+                listed("1", 11, MemberRole::Leader, None, Some(0)),
+                listed("906", 13, MemberRole::Learner, Some(71), None),
+                listed("80224", 9, MemberRole::Voter, Some(0), Some(12)),
             ],
         };
         let expected = "\

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use json_tree::json;
 
-use super::member::Output;
+use super::member::OutputFormat;
 
 const FILES: [(&str, &str); 2] = [
     ("kontiki-alerts.yaml", include_str!("../../examples/monitoring/alerts.yaml")),
@@ -14,18 +14,18 @@ const FILES: [(&str, &str); 2] = [
 ];
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Monitoring {
+pub(super) enum MonitoringVerb {
     /// Write the alerting rules for Prometheus and the dashboard for Grafana.
     Export {
         /// Directory for the two files.
         dir: PathBuf,
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
-        output: Output,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
 }
 
-impl Monitoring {
+impl MonitoringVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
         let (Self::Export { dir, output }, mut written) = (self, Vec::new());
         for (name, text) in FILES {

@@ -11,14 +11,14 @@ use std::str::FromStr;
 use access::node::restriction::is_forbidden_label;
 use apiserver::label_names::{key_problems, value_problems};
 use clap::{Args, ValueEnum};
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use k8s::k8s_openapi::api::core::v1::Taint;
-use kontiki_cluster::config::features::{Feature, Features};
+use kontiki_cluster::config::features::{EnabledComponents, OptionalComponent};
 use netproxy::ProxyMode;
-use nodeagent::{Kubelet, MAX_PODS, Reserved};
+use nodeagent::{KubeletConfiguration, MAX_PODS, ReservedResources};
 use values::quantity::Quantity;
 
-use crate::compose::{Node, Profile};
+use crate::compose::{NodeConfig, NodeProfile};
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
@@ -27,8 +27,8 @@ const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 pub(super) struct NodeFlags {
     /// What connects the pods of this node: builtin, vxlan for networks that drop packets with the addresses of pods, or none
     /// for a CNI plugin that is installed separately.
-    #[arg(long, value_enum, default_value_t = Cni::Builtin, value_name = "NETWORK")]
-    cni: Cni,
+    #[arg(long, value_enum, default_value_t = CniFlag::Builtin, value_name = "NETWORK")]
+    cni: CniFlag,
     /// Second address of this node in a cluster with two address families; by default the one that this host sends from.
     #[arg(long, value_name = "ADDRESS")]
     node_ipv6: Option<std::net::Ipv6Addr>,
@@ -36,7 +36,7 @@ pub(super) struct NodeFlags {
     pub(super) addresses: addressing::AddressFlags,
     /// Label of the Node object. May be given more than once.
     #[arg(long = "node-label", value_name = "KEY=VALUE")]
-    labels: Vec<Label>,
+    labels: Vec<LabelFlag>,
     /// Taint that the Node object gets when it is registered for the first time. May be given more than once.
     #[arg(long = "node-taint", value_name = "KEY[=VALUE]:EFFECT", value_parser = taint)]
     taints: Vec<Taint>,
@@ -51,28 +51,28 @@ pub(super) struct NodeFlags {
     seccomp_default: Option<bool>,
     /// Resources that Kubernetes needs and pods may not request, such as cpu=100m,memory=256Mi.
     #[arg(long, value_name = "RESOURCES", value_parser = reserved)]
-    kube_reserved: Option<Reserved>,
+    kube_reserved: Option<ReservedResources>,
     /// Resources that the rest of the system needs and pods may not request.
     #[arg(long, value_name = "RESOURCES", value_parser = reserved)]
-    system_reserved: Option<Reserved>,
+    system_reserved: Option<ReservedResources>,
     /// Further settings of the node in a file of upstream's kind KubeletConfiguration, such as staticPodPath.
     #[arg(long, value_name = "FILE", value_parser = kubelet)]
-    kubelet_config: Option<Kubelet>,
+    kubelet_config: Option<KubeletConfiguration>,
     #[command(flatten)]
     pub(super) images: super::images::ImageFlags,
     #[command(flatten)]
-    features: Features,
+    features: EnabledComponents,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Cni {
+enum CniFlag {
     Builtin,
     Vxlan,
     None,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Label(String, String);
+struct LabelFlag(String, String);
 
 /// The name of this node: the given one, or the host name.
 pub(super) fn node_name(given: Option<&str>) -> Result<String, Failure> {
@@ -85,8 +85,14 @@ pub(super) fn node_name(given: Option<&str>) -> Result<String, Failure> {
 
 impl NodeFlags {
     /// The configuration of an installed node.
-    pub(super) fn node(&self, name: String, address: IpAddr, runtime: &Path, proxy_mode: ProxyMode) -> Node {
-        Node {
+    pub(super) fn node(
+        &self,
+        name: String,
+        address: IpAddr,
+        runtime: &Path,
+        proxy_mode: ProxyMode,
+    ) -> NodeConfig {
+        NodeConfig {
             name,
             address,
             ipv6: self.node_ipv6,
@@ -97,8 +103,8 @@ impl NodeFlags {
             pods_dir: "/var/lib/kubelet".into(),
             logs_dir: "/var/log/pods".into(),
             log_links_dir: Some("/var/log/containers".into()),
-            cni_conf_dir: (self.cni != Cni::None).then(|| "/etc/cni/net.d".into()),
-            always_tunnels: self.cni == Cni::Vxlan,
+            cni_conf_dir: (self.cni != CniFlag::None).then(|| "/etc/cni/net.d".into()),
+            always_tunnels: self.cni == CniFlag::Vxlan,
             cni_data_dir: "/var/lib/cni/networks".into(),
             cgroup_parent: "/kubepods".to_owned(),
             restrict_oom_score_adj: false,
@@ -109,27 +115,27 @@ impl NodeFlags {
     }
 
     /// The parts of the network that run. Another CNI plugin enforces policies itself.
-    pub(super) fn features(&self) -> Features {
+    pub(super) fn features(&self) -> EnabledComponents {
         let mut features = self.features.clone();
-        features.disable.extend((self.cni == Cni::None).then_some(Feature::NetworkPolicy));
+        features.disable.extend((self.cni == CniFlag::None).then_some(OptionalComponent::NetworkPolicy));
         features
     }
 
-    fn profile(&self) -> Profile {
+    fn profile(&self) -> NodeProfile {
         let kube = self.kube_reserved.unwrap_or_default();
         let system = self.system_reserved.unwrap_or_default();
         let mut kubelet = self.kubelet_config.clone().unwrap_or_default();
         kubelet.pod_pids_limit = self.pod_max_pids.unwrap_or(kubelet.pod_pids_limit);
         kubelet.seccomp_default = self.seccomp_default.unwrap_or(kubelet.seccomp_default);
-        Profile {
-            labels: self.labels.iter().map(|Label(key, value)| (key.clone(), value.clone())).collect(),
+        NodeProfile {
+            labels: self.labels.iter().map(|LabelFlag(key, value)| (key.clone(), value.clone())).collect(),
             taints: self.taints.clone(),
             images: self.images.files(),
             pass_proxy: kontiki_host::install::proxy::pass_to_runtime,
             addressing: self.addresses.addressing(),
             max_pods: self.max_pods,
             kubelet,
-            reserved: Reserved {
+            reserved: ReservedResources {
                 cpu_millis: kube.cpu_millis.saturating_add(system.cpu_millis),
                 memory_bytes: kube.memory_bytes.saturating_add(system.memory_bytes),
                 disk_bytes: kube.disk_bytes.saturating_add(system.disk_bytes),
@@ -138,7 +144,7 @@ impl NodeFlags {
     }
 }
 
-impl FromStr for Label {
+impl FromStr for LabelFlag {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -173,12 +179,12 @@ fn taint(text: &str) -> Result<Taint, String> {
     })
 }
 
-fn kubelet(path: &str) -> Result<Kubelet, String> {
-    Kubelet::read(Path::new(path)).map_err(|error| error.to_string())
+fn kubelet(path: &str) -> Result<KubeletConfiguration, String> {
+    KubeletConfiguration::read(Path::new(path)).map_err(|error| error.to_string())
 }
 
-fn reserved(text: &str) -> Result<Reserved, String> {
-    let mut reserved = Reserved::default();
+fn reserved(text: &str) -> Result<ReservedResources, String> {
+    let mut reserved = ReservedResources::default();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (name, amount) = part.split_once('=').ok_or("an example is cpu=100m,memory=256Mi")?;
         let amount = Quantity::parse(amount).map_err(|error| format!("{name}: {error}"))?;
@@ -199,11 +205,11 @@ mod tests {
 
     #[test]
     fn flags_have_the_formats_of_the_kubelet() {
-        assert_eq!("disk=ssd".parse(), Ok(Label("disk".into(), "ssd".into())));
+        assert_eq!("disk=ssd".parse(), Ok(LabelFlag("disk".into(), "ssd".into())));
         for (text, part) in
             [("disk", "no value"), ("disk=a b", "valid label"), ("kubernetes.io/role=db", "may not set")]
         {
-            let why = text.parse::<Label>().expect_err("invalid");
+            let why = text.parse::<LabelFlag>().expect_err("invalid");
             assert!(why.contains(part), "{text}: {why}");
         }
         let parsed = taint("gpu=true:NoSchedule").expect("valid");
@@ -213,7 +219,7 @@ mod tests {
         );
         assert_eq!(taint("gpu:NoExecute").expect("valid").value, None);
         assert!(taint("gpu=true").is_err() && taint("gpu:Never").is_err() && taint(":NoExecute").is_err());
-        let expected = Reserved { cpu_millis: 100, memory_bytes: 256 << 20, disk_bytes: 1 << 30 };
+        let expected = ReservedResources { cpu_millis: 100, memory_bytes: 256 << 20, disk_bytes: 1 << 30 };
         assert_eq!(reserved("cpu=100m,memory=256Mi, ephemeral-storage=1Gi"), Ok(expected));
         assert!(reserved("pods=3").is_err() && reserved("cpu=-1").is_err() && reserved("cpu=x").is_err());
     }

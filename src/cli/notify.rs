@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use apiserver::receivers::{HEARTBEAT, NOTIFY};
 use clap::Subcommand;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use json_tree::{Value, json};
-use kontiki_health::notify::trial::{NAME, Outcome, RESULTS};
+use kontiki_health::notify::trial::{NAME, RESULTS, ReceiverTestResult};
 use netproxy::views::text;
 
-use super::api::{Api, ApiFlags};
+use super::api::{ApiFlags, UserClient};
 use super::apply::TRANSACTIONS;
-use super::member::Output;
+use super::member::OutputFormat;
 use super::settings;
 use super::table::{safe, table};
 
@@ -20,23 +20,23 @@ const ANSWER_MAX: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Notify {
+pub(super) enum NotifyVerb {
     /// Send a test message to notify-url, and call heartbeat-url once.
     Test {
         #[command(flatten)]
         api: ApiFlags,
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
-        output: Output,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
 }
 
-impl Notify {
+impl NotifyVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
         let Self::Test { api, output } = self;
         api.run(async |api| {
             let outcomes = test(api).await?;
-            let row = |Outcome { setting, host, format, error }: &Outcome| {
+            let row = |ReceiverTestResult { setting, host, format, error }: &ReceiverTestResult| {
                 [&**setting, host, format, error.as_deref().unwrap_or("accepted")].map(safe).to_vec()
             };
             output.print(
@@ -44,25 +44,26 @@ impl Notify {
                 &table(&["SETTING", "HOST", "FORMAT", "RESULT"], outcomes.iter().map(row)),
             )?;
             match outcomes.iter().find(|outcome| outcome.error.is_some()) {
-                Some(Outcome { setting, .. }) => {
-                    Err(Failure::new(Code::Unavailable, format!("the receiver in {setting} was not reached"))
-                        .fix("correct the receiver or the setting; see docs/operate/notifications.md"))
-                }
+                Some(ReceiverTestResult { setting, .. }) => Err(Failure::new(
+                    FailureCode::Unavailable,
+                    format!("the receiver in {setting} was not reached"),
+                )
+                .fix("correct the receiver or the setting; see docs/operate/notifications.md")),
                 None => Ok(()),
             }
         })
     }
 }
 
-async fn test(api: &Api) -> Result<Vec<Outcome>, Failure> {
+async fn test(api: &UserClient) -> Result<Vec<ReceiverTestResult>, Failure> {
     let (_, settings) = settings::stored(api).await?;
     if [NOTIFY, HEARTBEAT].iter().all(|name| text(&settings["data"][*name]).trim().is_empty()) {
-        return Err(Failure::new(Code::Usage, "no receiver is set")
+        return Err(Failure::new(FailureCode::Usage, "no receiver is set")
             .fix(format!("kontiki config set {NOTIFY}=URL, or {HEARTBEAT}=URL")));
     }
     let path = format!("/api/v1/namespaces/kube-system/configmaps/{NAME}");
     let verb = match api.get(&path, &[]).await {
-        Err(failure) if failure.code() == Code::NotFound as u8 => "create",
+        Err(failure) if failure.code() == FailureCode::NotFound as u8 => "create",
         found => found.map(|_| "update")?,
     };
     let (metadata, data) =
@@ -74,14 +75,14 @@ async fn test(api: &Api) -> Result<Vec<Outcome>, Failure> {
     // A request that stays is answered once, and the next test replaces it.
     let _ = write("delete").await;
     let answer = answered.map_err(|_| {
-        Failure::new(Code::TimedOut, "no server has answered the test")
+        Failure::new(FailureCode::TimedOut, "no server has answered the test")
             .why("the leader has changed, or this is `kontiki dev`, which sends no notifications")
             .fix("see `kontiki status`, and try again")
     })??;
     serde_json::from_str(text(&answer)).step("cannot read the answer of the server")
 }
 
-async fn answer(api: &Api, path: &str) -> Result<Value, Failure> {
+async fn answer(api: &UserClient, path: &str) -> Result<Value, Failure> {
     loop {
         let results = api.get(path, &[]).await?["data"][RESULTS].take();
         if !results.is_null() {

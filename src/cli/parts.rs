@@ -2,22 +2,22 @@
 
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use restore_plan::Part;
+use restore_plan::RestoreReportRow;
 
 use super::table::table;
 
 /// The table of the parts. `None` without any, as from a server of an earlier version.
-pub(super) fn text(parts: &[Part]) -> Option<String> {
+pub(super) fn text(parts: &[RestoreReportRow]) -> Option<String> {
     (!parts.is_empty()).then(|| at(parts, Timestamp::now()))
 }
 
 /// The same for the field `plan` of a report of the API.
 pub(super) fn in_report(report: &Value) -> Option<String> {
-    text(&json_tree::from_value::<Vec<Part>>(report["plan"].clone()).unwrap_or_default())
+    text(&json_tree::from_value::<Vec<RestoreReportRow>>(report["plan"].clone()).unwrap_or_default())
 }
 
-fn at(parts: &[Part], now: Timestamp) -> String {
-    let row = |Part { part, source, time, replaces }: &Part| {
+fn at(parts: &[RestoreReportRow], now: Timestamp) -> String {
+    let row = |RestoreReportRow { part, source, time, replaces }: &RestoreReportRow| {
         let age = time.map(|time| SignedDuration::from_secs(now.duration_since(time).as_secs().max(0)));
         let cells =
             [time.map(|time| format!("{time:.0}")), age.map(|age| format!("{age:#}")), replaces.clone()];
@@ -33,7 +33,7 @@ mod tests {
 
     #[test]
     fn each_part_has_its_source_its_age_and_what_it_replaces() {
-        let part = |part: &str, source: &str, time: Option<i64>, replaces: Option<&str>| Part {
+        let part = |part: &str, source: &str, time: Option<i64>, replaces: Option<&str>| RestoreReportRow {
             part: part.to_owned(),
             source: source.to_owned(),
             time: time.map(|second| Timestamp::constant(second, 0)),

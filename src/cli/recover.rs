@@ -6,24 +6,24 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use access::pki::{PeerMaterial, cluster_id};
+use access::pki::{PeerCertificates, cluster_id};
 use clap::Args;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use kontiki_cluster::keys::file::KeyFile;
 use kontiki_cluster::peers::FOUNDER;
 use kontiki_cluster::{data_dir, witness};
 use raft_store::peers::grpc::PEER_NAME;
-use raft_store::{MemberId, MemberInfo, Position, StoppedMember};
+use raft_store::{LogPosition, MemberId, MemberInfo, StoppedMember};
 
-use super::keys::Keys;
+use super::keys::ExportedKeys;
 use super::server_dir::create_server_dir;
 
 const SERVER: &str = "server";
 
 /// Flags of `kontiki recover`.
 #[derive(Debug, Args)]
-pub(super) struct Recover {
+pub(super) struct RecoverArgs {
     /// Data directory of the stopped server from which the new cluster is made.
     #[arg(long, default_value = "/var/lib/kontiki")]
     data_dir: PathBuf,
@@ -43,21 +43,23 @@ pub(super) struct Recover {
 }
 
 /// The data of one stopped server or witness.
-struct Server {
+struct MemberDirectory {
     dir: PathBuf,
     id: MemberId,
     data: StoppedMember,
 }
 
-impl Recover {
+impl RecoverArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let witness = self.witness.as_ref().map(|dir| Server::open(dir, witness::FOLDER)).transpose()?;
+        let witness =
+            self.witness.as_ref().map(|dir| MemberDirectory::open(dir, witness::FOLDER)).transpose()?;
         if let (Some(witness), Some(keys)) = (&witness, &self.keys) {
             return self.with_keys(witness, keys);
         }
         let mut survivor = self.survivor()?;
         witness.iter().try_for_each(|witness| survivor.check_witness(witness))?;
-        let text: String = std::iter::once(&survivor).chain(&witness).map(Server::described).collect();
+        let text: String =
+            std::iter::once(&survivor).chain(&witness).map(MemberDirectory::described).collect();
         let newer = witness.filter(|witness| witness.data.last() > survivor.data.last());
         self.check_newest(newer.as_ref().unwrap_or(&survivor), &text)?;
         if let Some(witness) = newer {
@@ -81,23 +83,23 @@ impl Recover {
         self.found(survivor)
     }
 
-    fn survivor(&self) -> Result<Server, Failure> {
+    fn survivor(&self) -> Result<MemberDirectory, Failure> {
         if self.data_dir.join(SERVER).exists()
             || (self.witness.is_none() && role_in(&self.data_dir) == SERVER)
         {
-            return Server::open(&self.data_dir, SERVER);
+            return MemberDirectory::open(&self.data_dir, SERVER);
         }
-        Err(Failure::new(Code::NotFound, format!("{} contains no server of a cluster", self.data_dir.display()))
+        Err(Failure::new(FailureCode::NotFound, format!("{} contains no server of a cluster", self.data_dir.display()))
             .why("a witness has the objects, but none of the keys that a server needs")
             .fix("copy the data directory of the witness to the host of a server, and run there: kontiki recover --witness COPY\n\
                   if no server has its data, add the file of `kontiki backup export-keys`: --keys FILE"))
     }
 
     /// Prints the description of all data, and refuses if one of `--compare` is newer than `used`.
-    fn check_newest(&self, used: &Server, described: &str) -> Result<(), Failure> {
-        let others = self.compare.iter().map(|dir| Server::open(dir, role_in(dir)));
+    fn check_newest(&self, used: &MemberDirectory, described: &str) -> Result<(), Failure> {
+        let others = self.compare.iter().map(|dir| MemberDirectory::open(dir, role_in(dir)));
         let others = others.collect::<Result<Vec<_>, _>>()?;
-        tell(&format!("{described}{}", String::from_iter(others.iter().map(Server::described))))?;
+        tell(&format!("{described}{}", String::from_iter(others.iter().map(MemberDirectory::described))))?;
         let newer = others.iter().filter(|other| other.data.last() > used.data.last());
         // A server is preferred to a witness with the same data.
         let Some(newer) = newer.max_by_key(|other| (other.data.last(), !other.is_witness())) else {
@@ -108,23 +110,23 @@ impl Recover {
             true => format!("use the data of that witness: replace --compare {dir} with --witness {dir}"),
             false => format!("recover that server instead: kontiki recover --data-dir {dir}"),
         };
-        Err(Failure::new(Code::Conflict, format!("{dir} has newer data"))
+        Err(Failure::new(FailureCode::Conflict, format!("{dir} has newer data"))
             .why(format!("writes would be lost that are not in {}", used.data_dir().display()))
             .fix(fix))
     }
 
     /// Creates a first server from the data of a witness and the exported keys.
-    fn with_keys(&self, witness: &Server, keys: &Path) -> Result<(), Failure> {
+    fn with_keys(&self, witness: &MemberDirectory, keys: &Path) -> Result<(), Failure> {
         let dir = self.data_dir.join(SERVER);
         if dir.exists() {
-            return Err(Failure::new(Code::Conflict, format!("{} exists", dir.display()))
+            return Err(Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
                 .why("with --keys, the command creates a server, and never replaces one")
                 .fix(format!(
                     "omit --keys to use that server, or move it away: mv {0} {0}.old",
                     dir.display()
                 )));
         }
-        let keys = Keys::read(keys)?;
+        let keys = ExportedKeys::read(keys)?;
         keys.check(witness.data.view())?;
         self.check_newest(witness, &witness.described())?;
         tell(
@@ -152,20 +154,24 @@ impl Recover {
             return Ok(());
         }
         if !std::io::stdin().is_terminal() {
-            return Err(Failure::new(Code::Conflict, "nothing was changed")
+            return Err(Failure::new(FailureCode::Conflict, "nothing was changed")
                 .why("the command needs a confirmation, and there is no terminal to ask for it")
                 .fix("confirm with --yes"));
         }
         tell("Type yes to continue: ")?;
         let mut typed = String::new();
         std::io::stdin().read_line(&mut typed).step("cannot read the confirmation")?;
-        if typed.trim() == "yes" { Ok(()) } else { Err(Failure::new(Code::Conflict, "nothing was changed")) }
+        if typed.trim() == "yes" {
+            Ok(())
+        } else {
+            Err(Failure::new(FailureCode::Conflict, "nothing was changed"))
+        }
     }
 
     /// The identity is replaced first. If the command is interrupted after that, the server has no quorum and no
     /// contact to the old ones, and the command can be repeated.
-    fn found(&self, survivor: Server) -> Result<(), Failure> {
-        let Server { dir, id, data } = survivor;
+    fn found(&self, survivor: MemberDirectory) -> Result<(), Failure> {
+        let MemberDirectory { dir, id, data } = survivor;
         let address = address_of(id, &data.members());
         let of_witness = match data.members().iter().any(|member| member.is_witness) {
             true => {
@@ -173,7 +179,7 @@ impl Recover {
             }
             false => "",
         };
-        PeerMaterial::replace(&dir.join("pki"), PEER_NAME, jiff::Timestamp::now())
+        PeerCertificates::replace(&dir.join("pki"), PEER_NAME, jiff::Timestamp::now())
             .map_err(|error| data_dir::explained(&dir, "cannot create the new identity", &error))?;
         let revision = data
             .force_new_cluster(id)
@@ -191,15 +197,18 @@ impl Recover {
     }
 }
 
-impl Server {
+impl MemberDirectory {
     /// `role` is the name of the folder in the data directory.
     fn open(data_dir: &Path, role: &str) -> Result<Self, Failure> {
         let dir = data_dir.join(role);
         let member = std::fs::read_to_string(dir.join("member")).map_err(|error| {
             let flag = if role == SERVER { "--data-dir" } else { "--witness" };
-            Failure::new(Code::NotFound, format!("{} contains no {role} of a cluster", data_dir.display()))
-                .why(format!("{}: {error}", dir.join("member").display()))
-                .fix(format!("name the directory that the {role} was started with: {flag} DIR"))
+            Failure::new(
+                FailureCode::NotFound,
+                format!("{} contains no {role} of a cluster", data_dir.display()),
+            )
+            .why(format!("{}: {error}", dir.join("member").display()))
+            .fix(format!("name the directory that the {role} was started with: {flag} DIR"))
         })?;
         let id = member.trim().parse().step(&format!("cannot read the number of the {role}"))?;
         let data = StoppedMember::open(&dir).map_err(|error| {
@@ -225,9 +234,12 @@ impl Server {
         if is_member || (cluster(self).is_some() && cluster(self) == cluster(witness)) {
             return Ok(());
         }
-        Err(Failure::new(Code::Conflict, format!("{} belongs to another cluster", witness.dir.display()))
-            .why("it has another peer CA, and the server does not know it as a member")
-            .fix("name the witness of this server, or omit --witness"))
+        Err(Failure::new(
+            FailureCode::Conflict,
+            format!("{} belongs to another cluster", witness.dir.display()),
+        )
+        .why("it has another peer CA, and the server does not know it as a member")
+        .fix("name the witness of this server, or omit --witness"))
     }
 
     /// Refuses objects that were encrypted after this copy of a server was made. A KMS provider that is away says nothing.
@@ -237,15 +249,18 @@ impl Server {
         let Some((id, count)) = used.find(|(id, count)| *count > 0 && !keyring.contains(id)) else {
             return Ok(());
         };
-        Err(Failure::new(Code::Conflict, "the keys of this server do not decrypt the data of the witness")
-            .why(format!(
-                "{count} objects are encrypted with the key {id}, which is newer than this server's data"
-            ))
-            .fix("move the data of the server away, and pass newer keys with --keys; or omit --witness"))
+        Err(Failure::new(
+            FailureCode::Conflict,
+            "the keys of this server do not decrypt the data of the witness",
+        )
+        .why(format!(
+            "{count} objects are encrypted with the key {id}, which is newer than this server's data"
+        ))
+        .fix("move the data of the server away, and pass newer keys with --keys; or omit --witness"))
     }
 
     fn described(&self) -> String {
-        let Position { term, index } = self.data.last();
+        let LogPosition { term, index } = self.data.last();
         format!(
             "{}: {} {}\n  last log entry {index} of term {term}, revision {}, {} objects\n",
             self.dir.display(),
@@ -266,7 +281,7 @@ fn noun(is_witness: bool) -> &'static str {
     if is_witness { witness::FOLDER } else { SERVER }
 }
 
-fn consequences(survivor: &Server) -> String {
+fn consequences(survivor: &MemberDirectory) -> String {
     let members = survivor.data.members();
     let others = members.iter().filter(|member| member.id != survivor.id);
     let others: Vec<String> = others

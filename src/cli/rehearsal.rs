@@ -6,19 +6,19 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use command::failure::{Failure, Step as _};
+use command::failure::{Failure, FailureContext as _};
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::folder::LoadedState;
-use kontiki_backup::moment::Moment;
+use kontiki_backup::moment::RestoreTarget;
 use kontiki_backup::{history, selection};
-use kontiki_cluster::rehearsal::{ClusterCopy, Original, VolumeData};
-use kontiki_volumes::backups::Password;
-use kontiki_volumes::inventory::StoredObjects;
-use kontiki_volumes::operations::restored::{Restored, VolumeRestore};
+use kontiki_cluster::rehearsal::{ClusterCopy, CopyVolumeMode, OriginalCluster};
+use kontiki_volumes::backups::RepositoryPassword;
+use kontiki_volumes::inventory::DecryptingView;
+use kontiki_volumes::operations::restored::{RestoredClusterMarker, VolumeRestore};
 
 use self::choices::ClusterPlan;
 use super::backup::directory;
-use super::keys::Keys;
+use super::keys::ExportedKeys;
 use super::table::safe;
 
 /// The flags that name the state to copy.
@@ -30,29 +30,29 @@ pub(super) struct CopyFlags {
     from: Option<PathBuf>,
     /// The state to copy: a time, "1d ago", rev:NUMBER, or latest, which is the default.
     #[arg(long, value_name = "WHEN", requires = "from")]
-    at: Option<Moment>,
+    at: Option<RestoreTarget>,
     /// The file from `kontiki backup export-keys`. Without it, the copy has no Secrets and no data in volumes.
     #[arg(long, value_name = "FILE", requires = "from")]
     keys: Option<PathBuf>,
 }
 
 /// A state from a directory of backups.
-pub(super) struct Source {
+pub(super) struct BackupState {
     pub(super) loaded: LoadedState,
     /// The highest revision at which a backup in the directory begins.
     pub(super) highest: raft_store::Revision,
-    pub(super) keys: Option<Keys>,
+    pub(super) keys: Option<ExportedKeys>,
     /// The objects, with the keys that decrypt them.
-    pub(super) state: StoredObjects,
+    pub(super) state: DecryptingView,
     keyring: Option<access::seal::Keyring>,
     from: PathBuf,
-    at: Moment,
+    at: RestoreTarget,
     named: Option<restore_plan::NamedBackup>,
 }
 
 /// What a copy does with the built-in volumes.
 #[derive(Clone, Copy)]
-pub(super) enum Volumes {
+pub(super) enum CopyVolumesFlag {
     /// It has no real nodes.
     Simulated,
     Empty,
@@ -61,7 +61,7 @@ pub(super) enum Volumes {
 }
 
 /// A copy that is ready to be written.
-pub(super) struct Rehearsal {
+pub(super) struct PreparedCopy {
     pub(super) copy: ClusterCopy,
     /// The first line of the report.
     pub(super) summary: String,
@@ -75,20 +75,21 @@ impl CopyFlags {
     }
 
     /// Reads the state, if the flags name one.
-    pub(super) fn read(&self) -> Result<Option<Source>, Failure> {
-        let read = |from| Source::read(from, self.at.unwrap_or(Moment::Latest), self.keys.as_deref());
+    pub(super) fn read(&self) -> Result<Option<BackupState>, Failure> {
+        let read =
+            |from| BackupState::read(from, self.at.unwrap_or(RestoreTarget::Latest), self.keys.as_deref());
         self.from.as_deref().map(read).transpose()
     }
 }
 
-impl Source {
-    pub(super) fn read(from: &Path, at: Moment, keys: Option<&Path>) -> Result<Self, Failure> {
-        let keys = keys.map(Keys::read).transpose()?;
+impl BackupState {
+    pub(super) fn read(from: &Path, at: RestoreTarget, keys: Option<&Path>) -> Result<Self, Failure> {
+        let keys = keys.map(ExportedKeys::read).transpose()?;
         let (loaded, highest) = history::load(from, None, at)?;
         keys.iter().try_for_each(|keys| keys.check(loaded.state.view()))?;
-        let keyring = || keys.as_ref().map(Keys::keyring).transpose();
+        let keyring = || keys.as_ref().map(ExportedKeys::keyring).transpose();
         let (state, keyring) =
-            (StoredObjects::new(loaded.state.view().clone(), keyring()?.map(Into::into)), keyring()?);
+            (DecryptingView::new(loaded.state.view().clone(), keyring()?.map(Into::into)), keyring()?);
         Ok(Self {
             loaded,
             highest,
@@ -101,8 +102,12 @@ impl Source {
         })
     }
 
-    pub(super) fn original(&self) -> Original<'_> {
-        Original { view: self.loaded.state.view(), time: self.loaded.time, keyring: self.keyring.as_ref() }
+    pub(super) fn original(&self) -> OriginalCluster<'_> {
+        OriginalCluster {
+            view: self.loaded.state.view(),
+            time: self.loaded.time,
+            keyring: self.keyring.as_ref(),
+        }
     }
 
     /// What this state makes valid again or runs again, compared with the latest one.
@@ -118,26 +123,28 @@ impl Source {
     }
 
     /// Makes a copy in memory.
-    pub(super) fn copy(&self, volumes: Volumes) -> Result<Rehearsal, Failure> {
+    pub(super) fn copy(&self, volumes: CopyVolumesFlag) -> Result<PreparedCopy, Failure> {
         let restore = match (volumes, &self.keys) {
-            (Volumes::Restored(wait), Some(_)) => {
+            (CopyVolumesFlag::Restored(wait), Some(_)) => {
                 let password = self.password().map(|password| password.text().to_owned());
                 Some(VolumeRestore { password, ..self.volume_restore(wait) })
             }
             _ => None,
         };
-        let plan = if matches!(volumes, Volumes::Simulated) {
+        let plan = if matches!(volumes, CopyVolumesFlag::Simulated) {
             self.plan_of_objects()
         } else {
             self.plan(restore.as_ref())?
         };
         let data = match volumes {
-            Volumes::Simulated => VolumeData::Simulated,
-            Volumes::Empty => VolumeData::Omitted("its backups need --volumes"),
-            Volumes::Restored(_) if restore.is_none() => VolumeData::Omitted("its backups need --keys"),
-            Volumes::Restored(_) => VolumeData::Restored(plan.backed_up()?.clone()),
+            CopyVolumesFlag::Simulated => CopyVolumeMode::Simulated,
+            CopyVolumesFlag::Empty => CopyVolumeMode::Omitted("its backups need --volumes"),
+            CopyVolumesFlag::Restored(_) if restore.is_none() => {
+                CopyVolumeMode::Omitted("its backups need --keys")
+            }
+            CopyVolumesFlag::Restored(_) => CopyVolumeMode::Restored(plan.backed_up()?.clone()),
         };
-        let cluster = self.keys.as_ref().map(Keys::cluster).transpose()?;
+        let cluster = self.keys.as_ref().map(ExportedKeys::cluster).transpose()?;
         let mut copy = ClusterCopy::new(self.original(), cluster, &data)?;
         copy.changes.extend(plan.warnings.iter().cloned());
         let (revision, time) = (self.state.revision(), self.loaded.time);
@@ -145,20 +152,21 @@ impl Source {
             "the copy of revision {revision} of {time:.0} has {} objects, new credentials, and no node of the original",
             copy.objects()
         );
-        Ok(Rehearsal { restore: restore.filter(|_| copy.volumes > 0), copy, summary, plan })
+        Ok(PreparedCopy { restore: restore.filter(|_| copy.volumes > 0), copy, summary, plan })
     }
 
-    fn password(&self) -> Option<Password> {
-        Password::in_state(&self.state).or_else(|| self.keys.as_ref()?.volume_password())
+    fn password(&self) -> Option<RepositoryPassword> {
+        RepositoryPassword::in_state(&self.state).or_else(|| self.keys.as_ref()?.volume_password())
     }
 }
 
-impl Rehearsal {
+impl PreparedCopy {
     /// Fills the empty directory of the first server.
     pub(super) fn write(self, dir: &Path) -> Result<(), Failure> {
         let revision = self.copy.write(dir)?.0;
         self.plan.leave(dir)?;
-        self.restore.map_or(Ok(()), |restore| Restored { revision, volumes: Some(restore) }.leave(dir))
+        self.restore
+            .map_or(Ok(()), |restore| RestoredClusterMarker { revision, volumes: Some(restore) }.leave(dir))
     }
 
     /// Whether the first server restores the data of volumes.

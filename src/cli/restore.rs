@@ -6,27 +6,27 @@ use std::path::{Path, PathBuf};
 
 use api_objects::directories::ROOT;
 use clap::{ArgGroup, Args};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use command::shell::quoted;
 use jiff::SignedDuration;
 use json_tree::json;
 use kontiki_backup::folder::LoadedState;
-use kontiki_backup::moment::Moment;
-use kontiki_backup::request::{Report, Request, RestoreReport};
-use kontiki_backup::selection::{Effect, Selection};
+use kontiki_backup::moment::RestoreTarget;
+use kontiki_backup::request::{BackupReport, BackupRequest, RestoreReport};
+use kontiki_backup::selection::{RestoreEffect, RestoreSelection};
 use kontiki_cluster::data_dir;
 use kontiki_cluster::peers::FOUNDER;
 use kontiki_cluster::rehearsal::effects;
-use kontiki_volumes::inventory::Volume;
+use kontiki_volumes::inventory::BuiltInVolume;
 use kontiki_volumes::operations::objects::{CLAIMS, VOLUMES};
-use kontiki_volumes::operations::record::{self, Record, Search};
-use kontiki_volumes::operations::restored::Restored;
+use kontiki_volumes::operations::record::{self, DataSearch, OperationRecord};
+use kontiki_volumes::operations::restored::RestoredClusterMarker;
 
 use super::backup::{CommandOutput, directory};
-use super::member::{Connection, Output};
-use super::rehearsal::{Source, Volumes, destination, listed};
+use super::member::{ConnectionFlags, OutputFormat};
+use super::rehearsal::{BackupState, CopyVolumesFlag, destination, listed};
 use super::server_dir::create_server_dir;
 use super::{parts, volume};
 use report::report;
@@ -41,7 +41,7 @@ const OPEN_NETWORK: &str = "pods/* have the passwords of the original, and can c
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("what").required(true).multiple(true).args(["object", "namespace", "cluster"])))]
-pub(super) struct Restore {
+pub(super) struct RestoreArgs {
     /// One object, such as deployment/web.
     #[arg(value_name = "RESOURCE/NAME", value_parser = object)]
     object: Option<(String, String)>,
@@ -59,7 +59,7 @@ pub(super) struct Restore {
     keys: Option<PathBuf>,
     /// A time, "10m ago", rev:NUMBER, or latest.
     #[arg(long, value_name = "WHEN")]
-    at: Moment,
+    at: RestoreTarget,
     /// Directory or URL with backups; by default the one that the server writes to. DIR/NAME.json selects one backup.
     #[arg(long, value_name = "DIR", value_parser = directory)]
     from: Option<PathBuf>,
@@ -76,10 +76,10 @@ pub(super) struct Restore {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 fn object(text: &str) -> Result<(String, String), &'static str> {
@@ -92,8 +92,8 @@ fn object(text: &str) -> Result<(String, String), &'static str> {
     Ok((resource, name.to_owned()))
 }
 
-impl Restore {
-    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+impl RestoreArgs {
+    pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         if !self.cluster {
             self.connection.need_one_cluster()?;
         }
@@ -128,7 +128,10 @@ impl Restore {
     ) -> (json_tree::Value, String) {
         let has_replaced_objects = restored.undo_revision == Some(restored.previous_revision)
             && (restored.replaces_image
-                || restored.objects.values().any(|effect| matches!(effect, Effect::Changes | Effect::Goes)));
+                || restored
+                    .objects
+                    .values()
+                    .any(|effect| matches!(effect, RestoreEffect::Updated | RestoreEffect::Deleted)));
         if let Some(revision) = restored.undo_revision.filter(|_| has_replaced_data || has_replaced_objects) {
             let object = self
                 .object
@@ -152,40 +155,48 @@ impl Restore {
     }
 
     async fn objects(&self) -> Result<RestoreReport, Failure> {
-        let selection = Selection {
+        let selection = RestoreSelection {
             namespace: self.namespace().to_owned(),
             object: self.object.clone(),
             with_data: self.volumes,
         };
         let dry_run = self.dry_run || self.into.is_some();
-        let request = Request::Restore { from: self.from.clone(), at: self.at, selection, dry_run };
+        let request = BackupRequest::Restore { from: self.from.clone(), at: self.at, selection, dry_run };
         self.connection.members()?.backups(&request).await
     }
 
     /// Restores the objects and then the data, and prints what was done also if a volume has failed.
-    async fn with_data(&self, progress: &Progress) -> Result<(), Failure> {
+    async fn with_data(&self, progress: &ProgressReporter) -> Result<(), Failure> {
         if self.object.as_ref().is_some_and(|(resource, _)| resource != CLAIMS) {
-            return Err(Failure::new(Code::Usage, "--volumes restores a claim, a namespace or a cluster")
-                .fix("name the claim as pvc/NAME, or only its namespace"));
+            return Err(Failure::new(
+                FailureCode::Usage,
+                "--volumes restores a claim, a namespace or a cluster",
+            )
+            .fix("name the claim as pvc/NAME, or only its namespace"));
         }
-        let session = volume::Session::begin(&self.connection, progress).await?;
+        let session = volume::VolumeSession::begin(&self.connection, progress).await?;
         // The servers know the destination of a schedule.
         let destination = match &self.from {
             Some(from) => Some(destination(from)),
             None => {
-                let Report { schedule, directory, .. } =
-                    self.connection.members()?.backups(&Request::Report).await?;
+                let BackupReport { schedule, directory, .. } =
+                    self.connection.members()?.backups(&BackupRequest::Report).await?;
                 directory.filter(|_| schedule.is_none())
             }
         };
         let restored = self.objects().await?;
         let moment = self.at.for_plan(restored.time, restored.named);
-        let search = Search { destination, undo_revision: restored.undo_revision, ..Search::default() };
-        let request = record::Request::Restore(record::Restore { moment, cluster: None, search });
-        let request = Record { is_dry_run: self.dry_run, ..Record::new(request, self.namespace(), []) };
+        let search =
+            DataSearch { destination, undo_revision: restored.undo_revision, ..DataSearch::default() };
+        let request =
+            record::OperationRequest::Restore(record::RestoreParams { moment, cluster: None, search });
+        let request = OperationRecord {
+            is_dry_run: self.dry_run,
+            ..OperationRecord::new(request, self.namespace(), [])
+        };
         let ended = match (&self.object, restored.claims.first()) {
             (Some((_, name)), None) => {
-                Err(Failure::new(Code::NotFound, format!("the claim {name} had no volume then"))
+                Err(Failure::new(FailureCode::NotFound, format!("the claim {name} had no volume then"))
                     .fix("choose another time with --at; the claims of ephemeral volumes are not restored"))
             }
             _ => session.restore(request, &restored, self.into.as_deref()).await,
@@ -200,7 +211,7 @@ impl Restore {
         }
         lines.extend(parts::text(&parts));
         json["plan"] = json!(parts);
-        let has_replaced = ended.as_ref().is_ok_and(volume::Ended::has_replaced);
+        let has_replaced = ended.as_ref().is_ok_and(volume::OperationResults::has_replaced);
         self.print(self.with_undo((json, lines.join("\n")), &restored, has_replaced)).and(ended?.result())
     }
 
@@ -217,20 +228,21 @@ impl Restore {
                     )
                 }
             };
-            return Err(Failure::new(Code::Conflict, format!("{} exists", dir.display()))
+            return Err(Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
                 .why("a restore never replaces the data of a server")
                 .fix(fix));
         }
-        let source = Source::read(from, self.at, Some(keys))?;
+        let source = BackupState::read(from, self.at, Some(keys))?;
         let output = if self.copy { self.as_copy(&source, &dir) } else { self.as_original(&source, &dir) }?;
         dir.parent().filter(|_| !self.dry_run).map_or(Ok(()), command::disk_identity::consent)?;
         Ok(output)
     }
 
-    fn as_original(&self, source: &Source, dir: &Path) -> CommandOutput {
-        let Source { loaded: LoadedState { state, time }, highest, keys, .. } = source;
+    fn as_original(&self, source: &BackupState, dir: &Path) -> CommandOutput {
+        let BackupState { loaded: LoadedState { state, time }, highest, keys, .. } = source;
         let (revision, objects) = (state.view().revision().0, state.view().len());
-        let (volumes, wait) = (Volume::all(&source.state).count(), self.wait_for_nodes.unwrap_or(NODE_WAIT));
+        let (volumes, wait) =
+            (BuiltInVolume::all(&source.state).count(), self.wait_for_nodes.unwrap_or(NODE_WAIT));
         let mut warnings = effects(source.original());
         let plan = source.plan(self.volumes.then(|| source.volume_restore(wait)).as_ref())?;
         warnings.extend(source.revived().into_iter().chain(plan.warnings.iter().cloned()));
@@ -247,7 +259,7 @@ impl Restore {
                     .create_cluster(dir, FOUNDER)
                     .map_err(|error| data_dir::explained(dir, "cannot write the restored data", &error))?;
                 let volumes = self.volumes.then(|| source.volume_restore(wait));
-                Restored { revision: first.0, volumes }.leave(dir)
+                RestoredClusterMarker { revision: first.0, volumes }.leave(dir)
             })?;
             text += &format!(
                 "\nrestored to {}; start this server without --join, and let the others join it without their data",
@@ -267,10 +279,14 @@ impl Restore {
         Ok((json, text))
     }
 
-    fn as_copy(&self, source: &Source, dir: &Path) -> CommandOutput {
+    fn as_copy(&self, source: &BackupState, dir: &Path) -> CommandOutput {
         check_host(&[Path::new(ROOT), Path::new(PODS_DIR)])?;
         let wait = self.wait_for_nodes.unwrap_or_default();
-        let rehearsal = source.copy(if self.volumes { Volumes::Restored(wait) } else { Volumes::Empty })?;
+        let rehearsal = source.copy(if self.volumes {
+            CopyVolumesFlag::Restored(wait)
+        } else {
+            CopyVolumesFlag::Empty
+        })?;
         let (mut warnings, volumes) = (rehearsal.copy.changes.clone(), rehearsal.copy.volumes);
         warnings.push(OPEN_NETWORK.to_owned());
         let (revision, time, objects) =
@@ -303,7 +319,7 @@ fn check_host(directories: &[&Path]) -> Result<(), Failure> {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             Err(error) => {
                 return Err(Failure::new(
-                    Code::Permission,
+                    FailureCode::Permission,
                     "cannot tell whether this host has pods or volumes",
                 )
                 .why(format!("cannot read {}: {error}", directory.display()))
@@ -312,7 +328,7 @@ fn check_host(directories: &[&Path]) -> Result<(), Failure> {
         };
         if let Some(entry) = entries.iter().find(|entry| entry.file_name() != "lost+found") {
             return Err(Failure::new(
-                Code::Conflict,
+                FailureCode::Conflict,
                 "cannot restore a copy on a host that has pods or volumes",
             )
             .why(format!("the node of the copy would use or remove {}", entry.path().display()))
@@ -336,8 +352,8 @@ mod tests {
         std::fs::create_dir_all(pods.join("lost+found")).expect("a directory");
         assert_eq!(code(&pods), None);
         std::fs::write(pods.join("newer"), "").expect("a file");
-        assert_eq!(code(&pods), Some(Code::Conflict as u8));
-        assert_eq!(code(&pods.join("newer")), Some(Code::Permission as u8), "it cannot be listed");
+        assert_eq!(code(&pods), Some(FailureCode::Conflict as u8));
+        assert_eq!(code(&pods.join("newer")), Some(FailureCode::Permission as u8), "it cannot be listed");
         std::fs::remove_dir_all(&pods).expect("the removal");
     }
 }

@@ -1,39 +1,39 @@
 //! `kontiki revert`: gives an object the content that it had at a time or a revision.
 
 use clap::Args;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::shell::quoted;
 use json_tree::json;
-use kontiki_backup::moment::Moment;
+use kontiki_backup::moment::RestoreTarget;
 use netproxy::views::items;
 
 use super::api::{ApiFlags, ObjectArgs, words};
 use super::history::difference;
-use super::member::Output;
+use super::member::OutputFormat;
 use super::parts;
 use super::table::cell;
 
 #[derive(Debug, Args)]
-pub(super) struct Revert {
+pub(super) struct RevertArgs {
     #[command(flatten)]
     object: ObjectArgs,
     /// A time, "10m ago" or rev:NUMBER.
     #[arg(long, value_name = "WHEN")]
-    to: Moment,
+    to: RestoreTarget,
     /// Refuse if the content has changed since this moment, such as the revision of a dry run.
     #[arg(long, value_name = "WHEN")]
-    from: Option<Moment>,
+    from: Option<RestoreTarget>,
     /// Only show the difference, and whether the update would be accepted.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     api: ApiFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
-impl Revert {
+impl RevertArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
             let object = self.object.find_one(api).await?;
@@ -41,7 +41,7 @@ impl Revert {
             let name = quoted(&format!("{resource}/{}", object.name));
             let namespace = Some(object.namespace.clone()).filter(|namespace| !namespace.is_empty());
             let arguments = format!("{name}{}{}", words([("namespace", namespace)]), self.api.flags());
-            let is_missing = |failure: &Failure| failure.code() == Code::NotFound as u8;
+            let is_missing = |failure: &Failure| failure.code() == FailureCode::NotFound as u8;
             api.get(&object.path(), &[]).await.map_err(|failure| match is_missing(&failure) {
                 true => failure.fix(format!("if it was deleted: kontiki undelete {arguments} --at {to}")),
                 false => failure,
@@ -49,7 +49,7 @@ impl Revert {
             // A server that has the endpoint refuses the method instead.
             if api.get("/kontiki/v1/revert", &[]).await.is_err_and(|failure| is_missing(&failure)) {
                 let what = format!("{} cannot revert objects", api.server());
-                return Err(Failure::new(Code::Skew, what).fix("upgrade the server"));
+                return Err(Failure::new(FailureCode::Skew, what).fix("upgrade the server"));
             }
             let from = self.from.map(|from| from.to_string()).unwrap_or_default();
             let query = [

@@ -1,18 +1,18 @@
 //! `kontiki cert rotate-ca` and `rotate-token-key`: replace the authorities, or the key that signs tokens, on all servers.
 
-use access::pki::Phase;
+use access::pki::RotationPhase;
 use clap::Args;
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use command::process::run;
 use json_tree::json;
-use kontiki_cluster::keys::rotation::Request;
-use kontiki_cluster::keys::signing::{Action, Rotation, Subject};
+use kontiki_cluster::keys::rotation::KeyRequest;
+use kontiki_cluster::keys::signing::{RotationAction, RotationStatus, RotationSubject};
 
-use super::member::{Connection, Output};
+use super::member::{ConnectionFlags, OutputFormat};
 use super::table::{safe, table};
 
 #[derive(Debug, Args)]
-pub(super) struct Rotate {
+pub(super) struct RotateArgs {
     /// Only let the cluster trust the new one. The old one signs until you repeat the command without this flag.
     #[arg(long, group = "step")]
     trust_only: bool,
@@ -29,24 +29,26 @@ pub(super) struct Rotate {
     #[arg(long, group = "step")]
     status: bool,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
-impl Rotate {
-    pub(super) fn run(self, subject: Subject) -> Result<(), Failure> {
+impl RotateArgs {
+    pub(super) fn run(self, subject: RotationSubject) -> Result<(), Failure> {
         let flags = [
-            (self.trust_only, Action::Trust),
-            (self.force, Action::Force),
-            (self.finish, Action::Finish),
-            (self.abort, Action::Abort),
-            (self.status, Action::Status),
+            (self.trust_only, RotationAction::Trust),
+            (self.force, RotationAction::Force),
+            (self.finish, RotationAction::Finish),
+            (self.abort, RotationAction::Abort),
+            (self.status, RotationAction::Status),
         ];
-        let action =
-            flags.into_iter().find(|(is_set, _)| *is_set).map_or(Action::Switch, |(_, action)| action);
-        let report = run(self.connection.members()?.keys(Request::Signing(subject, action)))?;
+        let action = flags
+            .into_iter()
+            .find(|(is_set, _)| *is_set)
+            .map_or(RotationAction::Switch, |(_, action)| action);
+        let report = run(self.connection.members()?.keys(KeyRequest::Signing(subject, action)))?;
         let rotation = report
             .rotation
             .ok_or("it does not contain the rotation")
@@ -55,15 +57,15 @@ impl Rotate {
     }
 }
 
-fn text(subject: Subject, action: Action, rotation: &Rotation, flags: &str) -> String {
+fn text(subject: RotationSubject, action: RotationAction, rotation: &RotationStatus, flags: &str) -> String {
     let (noun, command) = (subject.noun(), format!("{}{flags}", subject.command()));
     let states = match rotation.phase {
-        Phase::Single => ["signs", ""],
-        Phase::Trusted => ["old, signs", "new, trusted"],
-        Phase::Switched => ["new, signs", "old, trusted"],
+        RotationPhase::Single => ["signs", ""],
+        RotationPhase::Trusted => ["old, signs", "new, trusted"],
+        RotationPhase::Switched => ["new, signs", "old, trusted"],
     };
     let rows = rotation.trusted.iter().zip(states).map(|(name, state)| vec![name.clone(), state.to_owned()]);
-    let heading = if subject == Subject::Authority { "AUTHORITY" } else { "KEY" };
+    let heading = if subject == RotationSubject::Authority { "AUTHORITY" } else { "KEY" };
     let mut lines = vec![table(&[heading, "STATE"], rows), String::new()];
     if !rotation.dependents.is_empty() {
         lines.push("not switched yet:".to_owned());
@@ -71,13 +73,15 @@ fn text(subject: Subject, action: Action, rotation: &Rotation, flags: &str) -> S
         lines.push(String::new());
     }
     match rotation.phase {
-        Phase::Single if matches!(action, Action::Finish | Action::Force) => {
+        RotationPhase::Single if matches!(action, RotationAction::Finish | RotationAction::Force) => {
             lines.push(format!("only this {noun} is trusted; export it: kontiki backup export-keys FILE"));
         }
-        Phase::Single => lines.push("no rotation is in progress".to_owned()),
-        Phase::Trusted => lines.extend([format!("next: {command}"), format!("undo: {command} --abort")]),
-        Phase::Switched => {
-            if subject == Subject::Authority {
+        RotationPhase::Single => lines.push("no rotation is in progress".to_owned()),
+        RotationPhase::Trusted => {
+            lines.extend([format!("next: {command}"), format!("undo: {command} --abort")])
+        }
+        RotationPhase::Switched => {
+            if subject == RotationSubject::Authority {
                 lines
                     .push("the servers have written their kubeconfigs again; replace your copies".to_owned());
             }

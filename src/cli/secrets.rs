@@ -1,38 +1,38 @@
 //! `kontiki secrets`: the keys that encrypt Secrets and other chosen resources at rest.
 
 use clap::{Args, Subcommand};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
 use json_tree::json;
-use kontiki_cluster::keys::rotation::{PruneReport, Request};
+use kontiki_cluster::keys::rotation::{KeyRequest, PruneReport};
 
-use super::member::{Connection, Output};
+use super::member::{ConnectionFlags, OutputFormat};
 use super::table::table;
 
 #[derive(Debug, Args)]
-pub(super) struct Secrets {
+pub(super) struct SecretsArgs {
     #[command(subcommand)]
-    verb: Verb,
+    verb: SecretsVerb,
     /// Output format.
-    #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, global = true, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum SecretsVerb {
     /// Show how many objects each key encrypts, and what holds the keys.
-    Status(Connection),
+    Status(ConnectionFlags),
     /// Rotate the encryption key on all servers, and encrypt every encrypted object with the new key. The cluster continues to
     /// work.
-    RotateKey(Connection),
+    RotateKey(ConnectionFlags),
     /// Encrypt or decrypt existing objects as the setting encrypt-resources says, with the current key.
-    Reencrypt(Connection),
+    Reencrypt(ConnectionFlags),
     /// Remove the old keys that no object, no history and no known backup needs, from all servers.
-    PruneKeys(Prune),
+    PruneKeys(PruneKeysArgs),
 }
 
 #[derive(Debug, Args)]
-struct Prune {
+struct PruneKeysArgs {
     /// Remove the keys. Without this flag, the command only shows what needs each one.
     #[arg(short, long)]
     yes: bool,
@@ -40,16 +40,16 @@ struct Prune {
     #[arg(long)]
     ignore_backups: bool,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionFlags,
 }
 
-impl Secrets {
+impl SecretsArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let (request, connection) = match &self.verb {
-            Verb::Status(connection) => (Request::Status, connection),
-            Verb::RotateKey(connection) => (Request::Rotate, connection),
-            Verb::Reencrypt(connection) => (Request::Reencrypt, connection),
-            Verb::PruneKeys(prune) => return prune.run(self.output),
+            SecretsVerb::Status(connection) => (KeyRequest::Status, connection),
+            SecretsVerb::RotateKey(connection) => (KeyRequest::Rotate, connection),
+            SecretsVerb::Reencrypt(connection) => (KeyRequest::Reencrypt, connection),
+            SecretsVerb::PruneKeys(prune) => return prune.run(self.output),
         };
         let mut report = run(connection.members()?.keys(request))?;
         report.objects.entry(report.current.clone()).or_default();
@@ -68,19 +68,19 @@ impl Secrets {
             "{}\n\nthe keys {holder}",
             table(&["KEY", "OBJECTS", "STATE"], report.objects.iter().map(row))
         );
-        if !matches!(request, Request::Status) {
+        if !matches!(request, KeyRequest::Status) {
             text += &format!("\nwrote {} objects again", report.written);
         }
-        if matches!(request, Request::Rotate) {
+        if matches!(request, KeyRequest::Rotate) {
             text += "\nbackups need the new key from now on; export it: kontiki backup export-keys FILE";
         }
         self.output.print(&json!(report), &text)
     }
 }
 
-impl Prune {
-    fn run(&self, output: Output) -> Result<(), Failure> {
-        let request = Request::Prune { removes: self.yes, ignores_backups: self.ignore_backups };
+impl PruneKeysArgs {
+    fn run(&self, output: OutputFormat) -> Result<(), Failure> {
+        let request = KeyRequest::Prune { removes: self.yes, ignores_backups: self.ignore_backups };
         let pruned = run(self.connection.members()?.keys(request))?.pruned;
         let pruned =
             pruned.ok_or("it does not contain the old keys").step("cannot read the answer of the server")?;
@@ -88,14 +88,14 @@ impl Prune {
         let needed = pruned.kept.iter().filter(|(_, needs)| !needs.is_empty());
         let needed: Vec<&str> = needed.map(|(id, _)| id.as_str()).collect();
         if !self.yes && needed.len() < pruned.kept.len() {
-            return Err(Failure::new(Code::Conflict, "nothing was removed")
+            return Err(Failure::new(FailureCode::Conflict, "nothing was removed")
                 .why("backups in other places may need the unused keys")
                 .fix("export the keys for them with `kontiki backup export-keys FILE`, then confirm with --yes"));
         }
         if needed.is_empty() {
             return Ok(());
         }
-        Err(Failure::new(Code::Conflict, format!("these keys are still needed, and stay: {}", needed.join(", ")))
+        Err(Failure::new(FailureCode::Conflict, format!("these keys are still needed, and stay: {}", needed.join(", ")))
             .fix("repeat the command when the history and the backups above have expired; see also --ignore-backups"))
     }
 }

@@ -6,27 +6,27 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
-use access::pki::{Authority, IssuedCertificate};
+use access::pki::{CertificateAuthority, IssuedCertificate};
 use clap::{ArgAction, Args};
-use command::failure::{Code, Failure, with_causes};
+use command::failure::{Failure, FailureCode, with_causes};
 use command::process::run;
-use kontiki_cluster::config::address::Host;
+use kontiki_cluster::config::address::HostAddresses;
 use kontiki_cluster::config::cluster::{ClusterFlags, ClusterSettings, RequestedSettings};
-use kontiki_cluster::config::ranges::Ranges;
+use kontiki_cluster::config::ranges::CidrRanges;
 use netproxy::ProxyMode;
 
 use super::node::node_name;
-use crate::compose::Node;
-use crate::compose::separate::{self, Connection};
+use crate::compose::NodeConfig;
+use crate::compose::separate::{self, KubeconfigClient};
 
 #[derive(Debug, Args)]
-pub(super) struct Controllers {
+pub(super) struct ControllersArgs {
     /// Kubeconfig of the user system:kube-controller-manager.
     #[arg(long, value_name = "FILE")]
     kubeconfig: PathBuf,
     /// CIDR from which nodes get their pod CIDRs; without it, they get none.
     #[arg(long, value_name = "CIDR")]
-    cluster_cidr: Option<Ranges>,
+    cluster_cidr: Option<CidrRanges>,
     /// CA certificates with which pods verify the API server; by default those of the kubeconfig.
     #[arg(long, value_name = "FILE")]
     root_ca_file: Option<PathBuf>,
@@ -51,17 +51,17 @@ pub(super) struct Controllers {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Scheduler {
+pub(super) struct SchedulerArgs {
     /// Kubeconfig of the user system:kube-scheduler.
     #[arg(long, value_name = "FILE")]
     kubeconfig: PathBuf,
     /// Profiles and extenders, in a file of upstream's kind KubeSchedulerConfiguration.
     #[arg(long, value_name = "FILE", value_parser = crate::compose::scheduler::read)]
-    config: Option<controllers::scheduler::Config>,
+    config: Option<controllers::scheduler::SchedulerConfig>,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Proxy {
+pub(super) struct ProxyArgs {
     /// Kubeconfig of a user with the role system:node-proxier.
     #[arg(long, value_name = "FILE")]
     kubeconfig: PathBuf,
@@ -104,26 +104,30 @@ pub(super) struct KubeletFlags {
     tls_private_key_file: Option<PathBuf>,
 }
 
-impl Controllers {
+impl ControllersArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let api = connect(&self.kubeconfig)?;
-        let mut options =
-            controllers::Options::new(authorities(self.root_ca_file.as_deref(), &api, "--root-ca-file")?);
+        let mut options = controllers::ControllerOptions::new(authorities(
+            self.root_ca_file.as_deref(),
+            &api,
+            "--root-ca-file",
+        )?);
         options.node_grace = self.node_monitor_grace_period;
         options.settings = self.limits.settings();
         match self.cluster_cidr {
             Some(ranges) => options.cluster_cidrs = ranges.texts(),
-            None => options.controllers.retain(|one| *one != controllers::Controller::NodeIpam),
+            None => options.controllers.retain(|one| *one != controllers::ControllerName::NodeIpam),
         }
         let signing = self.cluster_signing_cert_file.as_deref().zip(self.cluster_signing_key_file.as_deref());
         let authority = |files: (&Path, &Path)| {
-            Authority::from_issued(issued(files)?).map_err(|error| unusable(files.1, with_causes(&error)))
+            CertificateAuthority::from_issued(issued(files)?)
+                .map_err(|error| unusable(files.1, with_causes(&error)))
         };
         let token_key = |path: &Path| {
-            let key = access::tokens::Key::from_pem(read(path)?.as_bytes());
+            let key = access::tokens::TokenSigningKey::from_pem(read(path)?.as_bytes());
             key.ok_or_else(|| unusable(path, "it contains no private RSA key in PEM"))
         };
-        let wanted = separate::Controllers {
+        let wanted = separate::ControllersConfig {
             options,
             authority: signing.map(authority).transpose()?,
             token_key: self.service_account_private_key_file.as_deref().map(token_key).transpose()?,
@@ -133,23 +137,23 @@ impl Controllers {
     }
 }
 
-impl Scheduler {
+impl SchedulerArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         run(separate::scheduler(connect(&self.kubeconfig)?, self.config.unwrap_or_default()))
     }
 }
 
-impl Proxy {
+impl ProxyArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let api = connect(&self.kubeconfig)?;
         if !nix::unistd::geteuid().is_root() {
-            return Err(Failure::new(Code::Permission, "the service proxy needs root")
+            return Err(Failure::new(FailureCode::Permission, "the service proxy needs root")
                 .why("it creates network rules")
                 .fix("run it with sudo"));
         }
-        let wanted = separate::Proxy {
+        let wanted = separate::ProxyConfig {
             node: node_name(self.name.as_deref())?,
-            address: Host::read().node_address(self.node_ip)?,
+            address: HostAddresses::read().node_address(self.node_ip)?,
             ipv6: self.node_ipv6,
             addressing: self.ports.addressing(),
             mode: self.proxy_mode,
@@ -166,7 +170,7 @@ impl Proxy {
 impl KubeletFlags {
     /// Refuses the flags that have no effect on a node that joins. Settings from files are not known yet when clap checks.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        let refused = |what| Err(Failure::new(Code::Usage, what).fix("see `kontiki agent --help`"));
+        let refused = |what| Err(Failure::new(FailureCode::Usage, what).fix("see `kontiki agent --help`"));
         if self.tls_cert_file.is_some() != self.tls_private_key_file.is_some() {
             return refused("--tls-cert-file and --tls-private-key-file must be given together");
         }
@@ -179,7 +183,7 @@ impl KubeletFlags {
     pub(super) fn run(
         &self,
         kubeconfig: &Path,
-        node: Node,
+        node: NodeConfig,
         cluster: &RequestedSettings,
     ) -> Result<(), Failure> {
         let api = connect(kubeconfig)?;
@@ -190,28 +194,33 @@ impl KubeletFlags {
     }
 }
 
-fn connect(kubeconfig: &Path) -> Result<Connection, Failure> {
-    Connection::read(&[kubeconfig.to_owned()], kontiki_cluster::kubeconfig::Overrides::default())
+fn connect(kubeconfig: &Path) -> Result<KubeconfigClient, Failure> {
+    KubeconfigClient::read(
+        &[kubeconfig.to_owned()],
+        kontiki_cluster::kubeconfig::KubeconfigOverrides::default(),
+    )
 }
 
 /// The certificates in a file, or the authorities of the kubeconfig.
-fn authorities(file: Option<&Path>, api: &Connection, flag: &str) -> Result<String, Failure> {
+fn authorities(file: Option<&Path>, api: &KubeconfigClient, flag: &str) -> Result<String, Failure> {
     let pem = file.map_or_else(|| Ok(api.authority().to_owned()), read)?;
     if pem.contains("BEGIN CERTIFICATE") {
         return Ok(pem);
     }
     Err(match file {
         Some(path) => unusable(path, "it contains no certificate in PEM"),
-        None => {
-            Failure::new(Code::Usage, "the kubeconfig has no CA certificate").fix(format!("pass {flag} FILE"))
-        }
+        None => Failure::new(FailureCode::Usage, "the kubeconfig has no CA certificate")
+            .fix(format!("pass {flag} FILE")),
     })
 }
 
 fn issued((certificate, key): (&Path, &Path)) -> Result<IssuedCertificate, Failure> {
     IssuedCertificate::from_pem(read(certificate)?.as_bytes(), read(key)?.as_bytes()).ok_or_else(|| {
-        Failure::new(Code::Usage, format!("cannot use {} and {}", certificate.display(), key.display()))
-            .why("they must contain a certificate and an unencrypted private key in PEM")
+        Failure::new(
+            FailureCode::Usage,
+            format!("cannot use {} and {}", certificate.display(), key.display()),
+        )
+        .why("they must contain a certificate and an unencrypted private key in PEM")
     })
 }
 
@@ -220,5 +229,5 @@ fn read(path: &Path) -> Result<String, Failure> {
 }
 
 fn unusable(path: &Path, why: impl std::fmt::Display) -> Failure {
-    Failure::new(Code::Usage, format!("cannot use {}", path.display())).why(why)
+    Failure::new(FailureCode::Usage, format!("cannot use {}", path.display())).why(why)
 }

@@ -5,27 +5,27 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 use clap::{Args, Command};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::{run, signals};
-use kontiki_cluster::config::address::{self, Addresses, ListenScope};
+use kontiki_cluster::config::address::{self, ListenScope, ServerAddresses};
 use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
-use kontiki_cluster::config::files::Settings;
-use kontiki_cluster::peers::{Join, PeersConfig};
+use kontiki_cluster::config::files::HostSettings;
+use kontiki_cluster::peers::{JoinClient, PeersConfig};
 use kontiki_host::data_disk::DataDisk;
 use kontiki_host::own_runtime;
-use kontiki_host::role::Role;
-use netproxy::{ProxyMode, Vip};
+use kontiki_host::role::ServiceRole;
+use netproxy::{ProxyMode, VirtualIp};
 
 use super::access::AccessFlags;
 use super::audit::AuditFlags;
 use super::node::{NodeFlags, node_name};
 use super::token::TokenFlags;
-use crate::compose::{Administrator, Extras, Node, Server as Running, ServerConfig};
+use crate::compose::{AdminPermissions, NodeConfig, ServerConfig, ServerExtras, ServerHandle};
 
 /// Flags of `kontiki server`.
 #[derive(Debug, Args)]
-pub(super) struct Server {
+pub(super) struct ServerArgs {
     /// Configuration file with these flags as keys, without --; by default /etc/kontiki/config.yaml and
     /// /etc/kontiki/config.d/*.yaml are read.
     #[arg(long, env = "KONTIKI_CONFIG", value_name = "FILE")]
@@ -85,7 +85,7 @@ pub(super) struct Server {
     node_monitor_grace_period: jiff::SignedDuration,
     /// Profiles and extenders of the scheduler, in a file of upstream's kind KubeSchedulerConfiguration.
     #[arg(long, value_name = "FILE", value_parser = crate::compose::scheduler::read)]
-    scheduler_config: Option<controllers::scheduler::Config>,
+    scheduler_config: Option<controllers::scheduler::SchedulerConfig>,
     #[command(flatten)]
     extras: super::extras::ExtraFlags,
     #[command(flatten)]
@@ -98,7 +98,7 @@ pub(super) struct Server {
     cluster: ClusterFlags,
 }
 
-impl Server {
+impl ServerArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.serve().map_err(with_fix)
     }
@@ -106,16 +106,16 @@ impl Server {
     fn serve(self) -> Result<(), Failure> {
         let join = self.join()?;
         if !self.no_agent && !nix::unistd::geteuid().is_root() {
-            return Err(Failure::new(Code::Permission, "a worker node needs root")
+            return Err(Failure::new(FailureCode::Permission, "a worker node needs root")
                 .why("it creates mounts, cgroups and network rules")
                 .fix("run it with sudo, or without a worker node: --no-agent; for tests: kontiki dev"));
         }
-        DataDisk::new(&self.data_dir, Role::Server, Some(&self.kubeconfig)).wait();
+        DataDisk::new(&self.data_dir, ServiceRole::Server, Some(&self.kubeconfig)).wait();
         let listener = listen(self.bind, self.port, Some("--port"))?;
         let peer_listener = listen(self.bind, self.peer_port, Some("--peer-port"))?;
-        let host = address::Host::read();
+        let host = address::HostAddresses::read();
         let bound = ListenScope::of(&listener)?;
-        let addresses = Addresses::choose(bound, self.advertise_address, self.node_ip, &host)?;
+        let addresses = ServerAddresses::choose(bound, self.advertise_address, self.node_ip, &host)?;
         let vip = self.vip.map(|vip| prepare_vip(vip, bound, &addresses)).transpose()?;
         let port = bound_port(&listener)?;
         let peers = PeersConfig {
@@ -145,11 +145,11 @@ impl Server {
             listeners: vec![listener],
             cluster: RequestedSettings {
                 flags: self.cluster.clone(),
-                file: Settings::read(self.config.as_deref())?.cluster,
+                file: HostSettings::read(self.config.as_deref())?.cluster,
             },
             extra_names,
             accept_unreadable_secrets: self.accept_unreadable_secrets,
-            extras: Extras {
+            extras: ServerExtras {
                 name,
                 external: self.worker.addresses.addressing().external,
                 registries: self.worker.images.files().registries,
@@ -158,11 +158,11 @@ impl Server {
             scheduler: self.scheduler_config.clone(),
             node_grace: Some(self.node_monitor_grace_period),
             access: self.access.read()?,
-            administrator: Administrator::ByRole,
+            administrator: AdminPermissions::ByRole,
             peers: Some(peers),
         };
         run(async {
-            let mut server = Running::start(config).await?;
+            let mut server = ServerHandle::start(config).await?;
             if let Some(vip) = vip {
                 server.hold(vip, port);
             }
@@ -174,7 +174,7 @@ impl Server {
     }
 
     /// The cluster to join, if `--join` is given.
-    fn join(&self) -> Result<Option<Join>, Failure> {
+    fn join(&self) -> Result<Option<JoinClient>, Failure> {
         let Some(url) = &self.join else {
             if self.token.is_given() {
                 tracing::warn!(
@@ -185,16 +185,16 @@ impl Server {
             return Ok(None);
         };
         let token = self.token.read("join-token")?;
-        Join::new(url, &token).map(Some)
+        JoinClient::new(url, &token).map(Some)
     }
 
     /// The names that the flags add to the serving certificate.
-    fn extra_names(&self, addresses: &Addresses) -> impl Iterator<Item = String> {
+    fn extra_names(&self, addresses: &ServerAddresses) -> impl Iterator<Item = String> {
         let addresses = self.vip.into_iter().chain(addresses.inner);
         self.tls_san.iter().cloned().chain(addresses.map(|address| address.to_string()))
     }
 
-    fn node(&self, addresses: &Addresses, ports: [u16; 2]) -> Result<Node, Failure> {
+    fn node(&self, addresses: &ServerAddresses, ports: [u16; 2]) -> Result<NodeConfig, Failure> {
         if addresses.advertise.is_loopback() {
             tracing::warn!(
                 address = %addresses.advertise,
@@ -226,7 +226,7 @@ impl Server {
 
 /// Adds a next step to a failure of a server or an agent that has none of its own.
 pub(super) fn with_fix(failure: Failure) -> Failure {
-    let fix = match failure.code() == Code::Usage as u8 {
+    let fix = match failure.code() == FailureCode::Usage as u8 {
         true => "correct the flag or the file that is named above; --help describes each flag",
         false => "remove the cause above and start again; `kontiki check` tests this host",
     };
@@ -234,19 +234,19 @@ pub(super) fn with_fix(failure: Failure) -> Failure {
 }
 
 /// Checks whether this server can hold the address of `--vip`.
-fn prepare_vip(vip: IpAddr, bound: ListenScope, addresses: &Addresses) -> Result<Vip, Failure> {
+fn prepare_vip(vip: IpAddr, bound: ListenScope, addresses: &ServerAddresses) -> Result<VirtualIp, Failure> {
     let failed = |code| Failure::new(code, format!("this server cannot hold {vip}, the address of --vip"));
     if !bound.accepts_later(vip) {
         let all = if vip.is_ipv4() { "0.0.0.0" } else { "::" };
-        return Err(failed(Code::Usage)
+        return Err(failed(FailureCode::Usage)
             .why("the API server does not listen on this address")
             .fix(format!("listen on all addresses with --bind {all}")));
     }
-    Vip::prepare(vip, addresses.node).map_err(|error| match error.kind() {
-        ErrorKind::PermissionDenied => {
-            failed(Code::Permission).why("only root can assign addresses").fix("run the server with sudo")
-        }
-        _ => failed(Code::Usage)
+    VirtualIp::prepare(vip, addresses.node).map_err(|error| match error.kind() {
+        ErrorKind::PermissionDenied => failed(FailureCode::Permission)
+            .why("only root can assign addresses")
+            .fix("run the server with sudo"),
+        _ => failed(FailureCode::Usage)
             .why(error)
             .fix("pass an address in the network of the servers that no host has"),
     })
@@ -265,10 +265,12 @@ pub(super) fn listen(address: IpAddr, port: u16, flag: Option<&str>) -> Result<T
             Some(user) => format!("{error}: {user}"),
             None => error.to_string(),
         };
-        Failure::new(Code::Conflict, format!("cannot listen on {address}:{port}")).why(why).fix(match flag {
-            Some(flag) => format!("{stop}, or choose another port with {flag}"),
-            None => format!("{stop}; it may be another kontiki or a kubelet"),
-        })
+        Failure::new(FailureCode::Conflict, format!("cannot listen on {address}:{port}")).why(why).fix(
+            match flag {
+                Some(flag) => format!("{stop}, or choose another port with {flag}"),
+                None => format!("{stop}; it may be another kontiki or a kubelet"),
+            },
+        )
     })
 }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use kontiki_cluster::data_dir;
 
 /// The parent may be a folder of the user, so this must differ from the names that people choose.
@@ -17,13 +17,17 @@ pub(super) fn create_server_dir(
     fill: impl FnOnce(&Path) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let dir = std::path::absolute(dir).step("cannot find the data directory")?;
-    let parent = dir.parent().ok_or_else(|| Failure::new(Code::Usage, "/ cannot be a data directory"))?;
+    let parent =
+        dir.parent().ok_or_else(|| Failure::new(FailureCode::Usage, "/ cannot be a data directory"))?;
     let unfinished = dir.with_added_extension(UNFINISHED);
     let failed = |error: io::Error| data_dir::explained(parent, "cannot write the restored data", &error);
     fs::create_dir_all(parent).map_err(failed)?;
     let Some(_lock) = claim(&unfinished).map_err(failed)? else {
-        return Err(Failure::new(Code::Conflict, format!("another command writes to {}", dir.display()))
-            .fix("wait until it has finished"));
+        return Err(Failure::new(
+            FailureCode::Conflict,
+            format!("another command writes to {}", dir.display()),
+        )
+        .fix("wait until it has finished"));
     };
     fill(&unfinished)?;
     fs::rename(&unfinished, &dir).and_then(|()| File::open(parent)?.sync_all()).map_err(failed)

@@ -2,39 +2,39 @@
 
 use apiserver::{SETTINGS, SETTINGS_NAME};
 use clap::Args;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use json_tree::{Value, json};
 
-use super::api::{Api, ApiFlags};
+use super::api::{ApiFlags, UserClient};
 use super::apply::TRANSACTIONS;
-use super::member::Output;
+use super::member::OutputFormat;
 use super::table::{cell, table};
 
 #[derive(Debug, Args)]
-pub(super) struct Get {
+pub(super) struct ConfigGetArgs {
     #[command(flatten)]
     api: ApiFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Set {
+pub(super) struct ConfigSetArgs {
     /// Settings with their values, such as history-age=30d.
     #[arg(required = true, value_name = "NAME=VALUE", value_parser = assignment)]
     settings: Vec<(String, String)>,
     #[command(flatten)]
-    get: Get,
+    get: ConfigGetArgs,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Unset {
+pub(super) struct ConfigUnsetArgs {
     /// Settings to reset to their defaults.
     #[arg(required = true, value_name = "NAME", value_parser = name)]
     settings: Vec<String>,
     #[command(flatten)]
-    get: Get,
+    get: ConfigGetArgs,
 }
 
 fn name(text: &str) -> Result<String, String> {
@@ -50,19 +50,19 @@ fn assignment(text: &str) -> Result<(String, String), String> {
     Ok((name(setting)?, value.to_owned()))
 }
 
-impl Set {
+impl ConfigSetArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.get.run(&self.settings.iter().map(|(name, value)| (&**name, Some(&**value))).collect::<Vec<_>>())
     }
 }
 
-impl Unset {
+impl ConfigUnsetArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.get.run(&self.settings.iter().map(|name| (&**name, None)).collect::<Vec<_>>())
     }
 }
 
-impl Get {
+impl ConfigGetArgs {
     /// Makes the changes, and prints all settings.
     pub(super) fn run(&self, changes: &[(&str, Option<&str>)]) -> Result<(), Failure> {
         self.api.run(async |api| {
@@ -89,9 +89,9 @@ impl Get {
 }
 
 /// The ConfigMap with the settings, and the verb that writes it.
-pub(super) async fn stored(api: &Api) -> Result<(&'static str, Value), Failure> {
+pub(super) async fn stored(api: &UserClient) -> Result<(&'static str, Value), Failure> {
     match api.get(&format!("/api/v1/namespaces/kube-system/configmaps/{SETTINGS_NAME}"), &[]).await {
-        Err(failure) if failure.code() == Code::NotFound as u8 => {
+        Err(failure) if failure.code() == FailureCode::NotFound as u8 => {
             let metadata = json!({"namespace": "kube-system", "name": SETTINGS_NAME});
             Ok(("create", json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata})))
         }

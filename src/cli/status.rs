@@ -1,17 +1,17 @@
 //! `kontiki status`: asks one of the servers of a cluster for its health, and prints the answer.
 
 use clap::Args;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
 use command::terminal::line;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use kontiki_cluster::peers::Membership;
-use kontiki_health::status::{Finding, Health, LOG, Name, RECOVER, RENEW, RESTART};
+use kontiki_cluster::peers::MemberList;
+use kontiki_health::status::{ClusterHealth, FindingName, HealthFinding, LOG, RECOVER, RENEW, RESTART};
 use netproxy::views::{items, text};
 use serde::Deserialize as _;
 
-use super::member::{self, Connection, Output};
+use super::member::{self, ConnectionFlags, OutputFormat};
 use super::table;
 
 const INCIDENTS_SHOWN_MAX: usize = 20;
@@ -32,15 +32,15 @@ const OF_USERS: [&str; 5] =
     ["kubectl ", "kontiki notify ", "kontiki config set ", "kontiki top ", "kontiki history "];
 
 #[derive(Debug, Args)]
-pub(super) struct Status {
+pub(super) struct StatusArgs {
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionFlags,
 }
 
-impl Status {
+impl StatusArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let mut json = run(async {
             // The join token works also when the administrator has lost the access to the API.
@@ -59,9 +59,9 @@ impl Status {
         self.output.print(&json, &page(&json)?)?;
         match text(&json["health"]) {
             "healthy" => Ok(()),
-            "degraded" => Err(Failure::new(Code::Degraded, "the cluster is degraded")),
-            "unknown" => Err(Failure::new(Code::Unknown, "the health of the cluster is unknown")),
-            _ => Err(Failure::new(Code::Unavailable, "the cluster is unavailable")),
+            "degraded" => Err(Failure::new(FailureCode::Degraded, "the cluster is degraded")),
+            "unknown" => Err(Failure::new(FailureCode::Unknown, "the health of the cluster is unknown")),
+            _ => Err(Failure::new(FailureCode::Unavailable, "the cluster is unavailable")),
         }
     }
 
@@ -110,21 +110,21 @@ fn complete(status: &mut Value) {
         return;
     }
     let what = "the asked server has an earlier version, which checks no disks and no other server";
-    let finding = Finding::new(
-        Name::CheckIncomplete,
+    let finding = HealthFinding::new(
+        FindingName::CheckIncomplete,
         "check/servers",
         what,
         "upgrade the servers: kontiki upgrade plan",
     );
-    if status["health"] == Health::Healthy.as_str() {
-        status["health"] = json!(Health::Unknown);
+    if status["health"] == ClusterHealth::Healthy.as_str() {
+        status["health"] = json!(ClusterHealth::Unknown);
     }
     status["findings"] = items(&status["findings"]).iter().cloned().chain([json!(finding)]).collect();
 }
 
 /// The text for a status in JSON. A server of `kontiki dev` has no members.
 fn page(status: &Value) -> Result<String, Failure> {
-    let servers = Membership::deserialize(status).step("cannot read the answer of the server")?;
+    let servers = MemberList::deserialize(status).step("cannot read the answer of the server")?;
     let mut lines = vec![format!("Cluster       {}", line(text(&status["health"])))];
     if !servers.members.is_empty() {
         let tolerance =
@@ -157,7 +157,7 @@ fn incident(findings: &[Value]) -> String {
     let has_next_step = |symptom: &&Value| symptom["cause"]["hasNextStep"] == true;
     let (mut lines, mut others) = (vec![format!("\n{}", head(cause))], 0);
     for (number, symptom) in symptoms.iter().enumerate() {
-        match number < SYMPTOMS_SHOWN_MAX || symptom["name"] == Name::VolumeLost.as_str() {
+        match number < SYMPTOMS_SHOWN_MAX || symptom["name"] == FindingName::VolumeLost.as_str() {
             true => lines.push(format!("  {}", head(symptom))),
             false => others += 1,
         }

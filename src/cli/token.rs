@@ -5,23 +5,23 @@ use std::path::PathBuf;
 
 use access::text_file;
 use clap::{Args, Subcommand};
-use command::failure::{Code, Failure, Step, with_causes};
+use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use command::output::answer;
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use jiff::SignedDuration;
-use kontiki_cluster::tokens::{Invitee, ListedToken};
-use kontiki_host::role::Role;
+use kontiki_cluster::tokens::{InvitedRole, ListedToken};
+use kontiki_host::role::ServiceRole;
 
-use super::member::{Connection, Output};
+use super::member::{ConnectionFlags, OutputFormat};
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Token {
+pub(super) enum TokenVerb {
     /// Create a token with which hosts can join, and print it.
     Create {
         /// What the hosts join as. A token for servers grants full control of the cluster.
-        #[arg(long, value_enum, default_value_t = Role::Agent)]
-        role: Role,
+        #[arg(long, value_enum, default_value_t = ServiceRole::Agent)]
+        role: ServiceRole,
         /// How long nodes can join with it, such as 30m or 24h; 0s for no expiry.
         #[arg(long, default_value = "24h", value_name = "DURATION")]
         ttl: SignedDuration,
@@ -32,15 +32,15 @@ pub(super) enum Token {
         #[arg(long, default_value = "")]
         description: String,
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
     /// List the tokens with which hosts can join, without their secrets.
     List {
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
-        output: Output,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
     /// Rotate the join token of servers, and print the new one.
     ///
@@ -48,33 +48,39 @@ pub(super) enum Token {
     /// Servers and nodes that have joined remain.
     Replace {
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
     /// Revoke a token. Nodes that have joined with it remain. The join token of servers is replaced by a new one.
     Revoke {
         /// The token or its id.
         token: String,
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
     },
 }
 
-impl Token {
-    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+impl TokenVerb {
+    pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         run(async {
             match self {
                 Self::Create { role, ttl, uses, description, connection } => {
                     let tokens = connection.tokens()?;
                     let lifetime = Some(ttl).filter(|ttl| !ttl.is_zero());
                     if ttl.is_negative() {
-                        return Err(Failure::new(Code::Usage, "the lifetime of a token cannot be negative"));
+                        return Err(Failure::new(
+                            FailureCode::Usage,
+                            "the lifetime of a token cannot be negative",
+                        ));
                     }
                     let step = progress.step("token");
                     let token = match role {
-                        Role::Agent => tokens.create(lifetime, uses, &description).await?.to_string(),
-                        Role::Server | Role::Witness => {
-                            let invitee =
-                                if role == Role::Server { Invitee::Server } else { Invitee::Witness };
+                        ServiceRole::Agent => tokens.create(lifetime, uses, &description).await?.to_string(),
+                        ServiceRole::Server | ServiceRole::Witness => {
+                            let invitee = if role == ServiceRole::Server {
+                                InvitedRole::Server
+                            } else {
+                                InvitedRole::Witness
+                            };
                             tokens
                                 .invite(invitee, lifetime, uses.unwrap_or(1), &description)
                                 .await?
@@ -85,7 +91,9 @@ impl Token {
                     step.done(&format!(
                         "on the new host: sudo kontiki install {role} --join {server} --token {token}"
                     ));
-                    if let (Role::Agent, Some(external)) = (role, tokens.external_server(&server).await) {
+                    if let (ServiceRole::Agent, Some(external)) =
+                        (role, tokens.external_server(&server).await)
+                    {
                         progress
                             .step("token")
                             .done(&format!("outside the network of the servers: --join {external}"));
@@ -110,7 +118,7 @@ impl Token {
     }
 }
 
-fn list(tokens: &[ListedToken], output: Output) -> Result<(), Failure> {
+fn list(tokens: &[ListedToken], output: OutputFormat) -> Result<(), Failure> {
     if output.is_json() {
         return answer(&serde_json::to_string_pretty(tokens).step("cannot encode the list of tokens")?);
     }
@@ -169,14 +177,14 @@ impl TokenFlags {
                 let read = text_file::read(path).map_err(|error| with_causes(&error));
                 match read.step("cannot read the join token").map_err(|failure| failure.fix(&fix))? {
                     text if text.trim().is_empty() => {
-                        Err(Failure::new(Code::Usage, "the token is not complete")
+                        Err(Failure::new(FailureCode::Usage, "the token is not complete")
                             .why(format!("{} is empty", path.display()))
                             .fix(fix))
                     }
                     text => Ok(text),
                 }
             }
-            (None, None) => Err(Failure::new(Code::Usage, "--join needs a token").fix(format!(
+            (None, None) => Err(Failure::new(FailureCode::Usage, "--join needs a token").fix(format!(
                 "copy the file {file} from the data directory of a server and pass it with --token-file"
             ))),
         }

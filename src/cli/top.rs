@@ -6,11 +6,11 @@ use json_tree::Value;
 use netproxy::views::items;
 
 use super::api::ApiFlags;
-use super::member::Output;
+use super::member::OutputFormat;
 use super::table::{cell, size, table, time};
 
 #[derive(Debug, Args)]
-pub(super) struct Top {
+pub(super) struct TopArgs {
     #[arg(value_enum)]
     what: TopSubject,
     /// Number of rows of each table.
@@ -19,8 +19,8 @@ pub(super) struct Top {
     #[command(flatten)]
     api: ApiFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -36,9 +36,9 @@ enum TopSubject {
 }
 
 /// The head of a column, its field, and how that is shown.
-type Column = (&'static str, &'static str, fn(&Value) -> String);
+type TopColumn = (&'static str, &'static str, fn(&Value) -> String);
 
-const CLIENTS: [Column; 8] = [
+const CLIENTS: [TopColumn; 8] = [
     ("USER", "user", cell),
     ("REQUESTS", "requests", cell),
     ("ERRORS", "errors", cell),
@@ -48,17 +48,17 @@ const CLIENTS: [Column; 8] = [
     ("WATCHES", "watches", cell),
     ("PROGRAM", "agent", cell),
 ];
-const WATCHES: [Column; 5] = [
+const WATCHES: [TopColumn; 5] = [
     ("USER", "user", cell),
     ("SINCE", "began", time),
     ("LAG SECONDS", "lagSeconds", cell),
     ("QUEUED", "queuedBytes", size),
     ("WATCHES", "target", cell),
 ];
-const WRITES: [Column; 3] =
+const WRITES: [TopColumn; 3] =
     [("RESOURCE", "resource", cell), ("MANAGER", "manager", cell), ("WRITES", "writes", cell)];
 
-impl Top {
+impl TopArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
             let report = api
@@ -71,7 +71,7 @@ impl Top {
                     &[],
                 )
                 .await?;
-            let list = |name: &str, columns: &[Column]| {
+            let list = |name: &str, columns: &[TopColumn]| {
                 let row = |row: &Value| columns.iter().map(|(_, field, show)| show(&row[field])).collect();
                 table(
                     &columns.iter().map(|column| column.0).collect::<Vec<_>>(),

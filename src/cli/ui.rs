@@ -2,24 +2,24 @@
 
 use clap::Args;
 use command::failure::Failure;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use json_tree::json;
 
 use super::api::ApiFlags;
-use super::member::Output;
+use super::member::OutputFormat;
 use super::table::cell;
 
 #[derive(Debug, Args)]
-pub(super) struct Ui {
+pub(super) struct UiArgs {
     #[command(flatten)]
     api: ApiFlags,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
 }
 
-impl Ui {
-    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+impl UiArgs {
+    pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         self.api.run(async |api| {
             let step = progress.step("link");
             let mut report = api.post("/kontiki/v1/sign-in", &[], &json!({})).await?;

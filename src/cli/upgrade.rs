@@ -5,50 +5,50 @@ mod fleet;
 mod survey;
 
 use clap::Subcommand;
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use command::output::answer;
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 
-use super::member::{Connection, Output};
+use super::member::{ConnectionFlags, OutputFormat};
 
 /// Verbs of `kontiki upgrade`.
 #[derive(Debug, Subcommand)]
-pub(super) enum Upgrade {
+pub(super) enum UpgradeVerb {
     /// Check whether the cluster is ready for the version of this binary, and list the steps. Run it with the new binary.
     Plan {
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
-        output: Output,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
     /// Upgrade all hosts over SSH: a backup, the servers one at a time, then the worker nodes. It stops at the first failure,
     /// and continues when it is repeated.
-    Apply(Box<apply::Apply>),
+    Apply(Box<apply::UpgradeApplyArgs>),
     /// Roll all hosts back to the binaries that they had before `kontiki upgrade apply`, unless the upgrade is committed.
     Rollback(Box<fleet::FleetFlags>),
     /// Let the cluster use the features of the new version, once all servers run it. Afterwards no server can roll back to the
     /// old version.
     Commit {
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
-        output: Output,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
     /// Show the feature level that the cluster uses, and the levels that its servers support.
     Status {
         #[command(flatten)]
-        connection: Connection,
+        connection: ConnectionFlags,
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
-        output: Output,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
 }
 
-impl Upgrade {
-    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+impl UpgradeVerb {
+    pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         let (levels, output) = match self {
             Self::Plan { connection, output } => {
                 return run(async { survey::run(&connection, &connection.api()?, output).await });
@@ -63,8 +63,8 @@ impl Upgrade {
             }
         };
         match output {
-            Output::Table => answer(&levels.table()),
-            Output::Json => {
+            OutputFormat::Table => answer(&levels.table()),
+            OutputFormat::Json => {
                 answer(&serde_json::to_string_pretty(&levels).step("cannot encode the feature levels")?)
             }
         }

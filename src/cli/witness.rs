@@ -4,14 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::output::answer;
 use command::process::run;
-use kontiki_cluster::config::address::{Addresses, Host, ListenScope};
-use kontiki_cluster::peers::Enrolment;
+use kontiki_cluster::config::address::{HostAddresses, ListenScope, ServerAddresses};
+use kontiki_cluster::peers::WitnessEnrolment;
 use kontiki_cluster::witness::{self, WitnessConfig};
 use kontiki_host::data_disk::DataDisk;
-use kontiki_host::role::Role;
+use kontiki_host::role::ServiceRole;
 
 use super::node::node_name;
 use super::server::{bound_port, listen, with_fix};
@@ -20,7 +20,7 @@ use super::token::TokenFlags;
 /// Flags of `kontiki witness`.
 #[derive(Debug, Args)]
 #[command(mut_arg("token", |flag| flag.help("Token from `kontiki token create --role witness`")))]
-pub(super) struct Witness {
+pub(super) struct WitnessArgs {
     /// Configuration file with these flags as keys, without --; by default /etc/kontiki/config.yaml and
     /// /etc/kontiki/config.d/*.yaml are read.
     #[arg(long, env = "KONTIKI_CONFIG", value_name = "FILE")]
@@ -47,7 +47,7 @@ pub(super) struct Witness {
     peer_port: u16,
 }
 
-impl Witness {
+impl WitnessArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.config().and_then(|config| run(crate::compose::witness::run(config, answer))).map_err(with_fix)
     }
@@ -56,20 +56,24 @@ impl Witness {
         let dir = self.data_dir.join(witness::FOLDER);
         if self.data_dir.join("server").exists() {
             let what = format!("{} has the data of a server", self.data_dir.display());
-            return Err(Failure::new(Code::Conflict, what)
+            return Err(Failure::new(FailureCode::Conflict, what)
                 .why("a witness beside a server fails together with it, and would not be without its keys")
                 .fix(
                     "run the witness on another host; if this one is no server any more: kontiki uninstall",
                 ));
         }
-        DataDisk::new(&self.data_dir, Role::Witness, None).wait();
+        DataDisk::new(&self.data_dir, ServiceRole::Witness, None).wait();
         let enrolment = match &self.join {
-            Some(url) if !witness::is_enrolled(&dir) => Some(Enrolment::new(url, &self.token()?)?),
+            Some(url) if !witness::is_enrolled(&dir) => Some(WitnessEnrolment::new(url, &self.token()?)?),
             _ => None,
         };
         let listener = listen(self.bind, self.peer_port, Some("--peer-port"))?;
-        let addresses =
-            Addresses::choose(ListenScope::of(&listener)?, self.advertise_address, None, &Host::read())?;
+        let addresses = ServerAddresses::choose(
+            ListenScope::of(&listener)?,
+            self.advertise_address,
+            None,
+            &HostAddresses::read(),
+        )?;
         let address = SocketAddr::new(addresses.advertise, bound_port(&listener)?);
         Ok(WitnessConfig { dir, name: node_name(self.name.as_deref())?, listener, address, enrolment })
     }

@@ -1,7 +1,7 @@
 //! Starts the controller that orders the certificates of Ingresses, on the leader.
 
-use runtime::Client;
-use runtime::panics::restarting;
+use controller_runtime::Client;
+use controller_runtime::panics::restarting;
 use tokio_util::sync::CancellationToken;
 
 /// Runs the controller until `stop`.

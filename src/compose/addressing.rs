@@ -4,16 +4,16 @@
 use std::net::IpAddr;
 
 use kontiki_cluster::annotation;
-use kontiki_cluster::config::address::Host;
+use kontiki_cluster::config::address::HostAddresses;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::worker::TunnelMode;
 use netproxy::model::{
-    BALANCER_ADDRESSES, OpenRanges, Openings, Protocol, Range, Reservations, WIREGUARD_PORT,
+    BALANCER_ADDRESSES, HostReservations, IpRange, NodeExposure, OpenRanges, Protocol, WIREGUARD_PORT,
 };
 
 /// The settings of a node that concern its addresses.
 #[derive(Clone, Debug, Default)]
-pub struct Addressing {
+pub struct NodeAddressing {
     /// The addresses at which clients outside the cluster reach the node. The host need not have them.
     pub external: Vec<IpAddr>,
     /// Where node ports and the ports of load balancers open; everywhere if empty.
@@ -34,45 +34,46 @@ pub enum NodePortAddresses {
     /// The addresses of the node.
     Primary,
     /// The addresses of the host in a range.
-    Within(Range),
+    Within(IpRange),
 }
 
-impl Addressing {
+impl NodeAddressing {
     /// The ranges with open ports on a node that has these addresses.
     pub(super) fn ranges(&self, node: &[IpAddr]) -> OpenRanges {
         OpenRanges::new(self.node_ports.iter().flat_map(|given| match given {
-            NodePortAddresses::Primary => node.iter().copied().map(Range::single).collect(),
+            NodePortAddresses::Primary => node.iter().copied().map(IpRange::single).collect(),
             NodePortAddresses::Within(range) => vec![*range],
         }))
     }
 
     /// What the proxy of a node keeps from Services.
-    pub(super) fn reservations(&self, cluster: &ClusterSettings) -> Reservations {
+    pub(super) fn reservations(&self, cluster: &ClusterSettings) -> HostReservations {
         let mut ports: Vec<_> = self.server_ports.iter().map(|port| (Protocol::Tcp, *port)).collect();
         if cluster.pod_encryption {
             ports.push((Protocol::Udp, WIREGUARD_PORT));
         }
 
-        Reservations {
+        HostReservations {
             ports,
             addresses: self.vip.into_iter().collect(),
             service_ranges: cluster
                 .service_cidr
                 .texts()
                 .iter()
-                .filter_map(|text| Range::parse(text))
+                .filter_map(|text| IpRange::parse(text))
                 .collect(),
             pod_ranges: Vec::new(),
         }
     }
 
     /// Where the proxy of a node with these addresses opens ports.
-    pub(super) fn openings(&self, node: &[IpAddr], cluster: &ClusterSettings) -> Openings {
+    pub(super) fn openings(&self, node: &[IpAddr], cluster: &ClusterSettings) -> NodeExposure {
         let is_of_cluster = |address: IpAddr| {
             cluster.cluster_cidr.all().chain(cluster.service_cidr.all()).any(|range| range.contains(address))
         };
-        let host: Vec<IpAddr> = Host::read().usable().filter(|address| !is_of_cluster(*address)).collect();
-        let mut openings = Openings::new(self.ranges(node), node, &self.external, &host);
+        let host: Vec<IpAddr> =
+            HostAddresses::read().usable().filter(|address| !is_of_cluster(*address)).collect();
+        let mut openings = NodeExposure::new(self.ranges(node), node, &self.external, &host);
         if openings.balancers.as_ref().is_some_and(|balancers| balancers.len() < node.len()) {
             tracing::warn!(
                 fix = "compare --nodeport-addresses with `ip address`; each address family needs a range",
@@ -88,7 +89,7 @@ impl Addressing {
 pub(super) fn publish(
     client: &kube::Client,
     node: &str,
-    openings: &Openings,
+    openings: &NodeExposure,
 ) -> impl Future<Output = ()> + use<> {
     let (client, node, addresses) = (client.clone(), node.to_owned(), openings.annotation());
     async move {
@@ -100,6 +101,6 @@ pub(super) fn publish(
                 None => annotation::remove(client.clone(), &node, BALANCER_ADDRESSES).await,
             }
         };
-        runtime::panics::retrying("balancer-addresses", publishing).await;
+        controller_runtime::panics::retrying("balancer-addresses", publishing).await;
     }
 }

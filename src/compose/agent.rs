@@ -1,4 +1,4 @@
-//! A worker node without a control plane. It joins a cluster as a [`Worker`], and then runs the same components as the node of
+//! A worker node without a control plane. It joins a cluster as a [`JoinedWorker`], and then runs the same components as the node of
 //! a server.
 
 use std::net::SocketAddr;
@@ -10,13 +10,13 @@ use command::process::{STOP_MAX, signalled};
 use futures::FutureExt as _;
 use kontiki_cluster::config::cluster::{ClusterSettings, RequestedSettings};
 use kontiki_cluster::node::AGENT_PORT;
-use kontiki_cluster::worker::{JoinTarget, Worker};
+use kontiki_cluster::worker::{JoinTarget, JoinedWorker};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::metrics::Metrics;
-use super::node::{self, Node};
+use super::metrics::MetricsByComponent;
+use super::node::{self, NodeConfig};
 
 /// The configuration of a worker node without a control plane.
 pub struct AgentConfig {
@@ -24,13 +24,13 @@ pub struct AgentConfig {
     pub data_dir: PathBuf,
     /// The cluster to join. A node that has joined needs none.
     pub join: Option<JoinTarget>,
-    pub node: Node,
+    pub node: NodeConfig,
     /// Settings of the cluster in the configuration of this node. They are only compared.
     pub cluster: RequestedSettings,
 }
 
 /// A running worker node.
-pub struct Agent {
+pub struct AgentHandle {
     name: String,
     socket: PathBuf,
     client: kube::Client,
@@ -40,7 +40,7 @@ pub struct Agent {
     failed: mpsc::Receiver<Failure>,
 }
 
-impl Agent {
+impl AgentHandle {
     /// Joins the cluster if necessary, and starts all components.
     ///
     /// # Errors
@@ -50,13 +50,14 @@ impl Agent {
 
         let node = config.node;
         let worker =
-            Worker::open(&config.data_dir, config.join, (&node.name, node.address), &config.cluster).await?;
+            JoinedWorker::open(&config.data_dir, config.join, (&node.name, node.address), &config.cluster)
+                .await?;
         let (client, (moved_server, moved)) = (worker.client("kubelet"), watch::channel(None));
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         let (sender, failed) = mpsc::channel(4);
         let (name, socket) = (node.name.clone(), node.runtime_endpoint.clone());
         let (serving, renewed) = worker.serving((&node.name, node.address))?;
-        let clients = node::Clients {
+        let clients = node::NodeClients {
             agent: client.clone(),
             proxy: worker.client("kube-proxy"),
             is_separate: false,
@@ -70,8 +71,13 @@ impl Agent {
         let tunnel = (node.profile.addressing.tunnel, SocketAddr::new(node.address, AGENT_PORT));
         let names = node.names();
         tasks.spawn(stop.clone().run_until_cancelled_owned(worker.follow_moves(moved)).map(drop));
-        let shutdown =
-            node::spawn(&mut tasks, clients, (node, worker.cluster(), &Metrics::default()), &stop, sender)?;
+        let shutdown = node::spawn(
+            &mut tasks,
+            clients,
+            (node, worker.cluster(), &MetricsByComponent::default()),
+            &stop,
+            sender,
+        )?;
         let upkeep = worker.keep(client.clone(), names, tunnel, serving);
         tasks.spawn(stop.clone().run_until_cancelled_owned(upkeep).map(drop));
         Ok(Self { name, socket, client, stop, shutdown, tasks, failed })
@@ -82,15 +88,16 @@ impl Agent {
     /// # Errors
     /// The host does not fit the settings.
     pub(super) fn separate(
-        clients: node::Clients,
-        node: Node,
+        clients: node::NodeClients,
+        node: NodeConfig,
         cluster: &ClusterSettings,
     ) -> Result<Self, Failure> {
         let (stop, mut tasks, (sender, failed)) =
             (CancellationToken::new(), JoinSet::new(), mpsc::channel(4));
         let (name, socket, client) =
             (node.name.clone(), node.runtime_endpoint.clone(), clients.agent.clone());
-        let shutdown = node::spawn(&mut tasks, clients, (node, cluster, &Metrics::default()), &stop, sender)?;
+        let shutdown =
+            node::spawn(&mut tasks, clients, (node, cluster, &MetricsByComponent::default()), &stop, sender)?;
         Ok(Self { name, socket, client, stop, shutdown, tasks, failed })
     }
 

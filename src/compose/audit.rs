@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use apiserver::AuditLimits;
-use command::failure::{Code, Failure, with_causes};
+use command::failure::{Failure, FailureCode, with_causes};
 
 /// The configuration of the audit log.
 #[derive(Debug, Default)]
-pub struct Audit {
+pub struct AuditConfig {
     /// Writes no file.
     pub disabled: bool,
     /// File with the audit policy; `None` selects the built-in policy.
@@ -22,19 +22,19 @@ pub struct Audit {
     pub webhook: Option<apiserver::AuditWebhook>,
 }
 
-impl Audit {
-    pub(super) fn open(&self, data_dir: Option<&Path>) -> Result<Option<apiserver::Audit>, Failure> {
+impl AuditConfig {
+    pub(super) fn open(&self, data_dir: Option<&Path>) -> Result<Option<apiserver::Auditor>, Failure> {
         // A broken policy is an error also if nothing is recorded.
         let policy = self.policy_file.as_deref().map(apiserver::read_audit_policy).transpose();
         let policy = policy.map_err(|error| {
-            Failure::new(Code::Usage, "cannot use --audit-policy-file").why(with_causes(&error))
+            Failure::new(FailureCode::Usage, "cannot use --audit-policy-file").why(with_causes(&error))
         })?;
         let log = self.open_log(policy.as_deref(), data_dir)?;
         let Some(webhook) = self.webhook.clone() else { return Ok(log) };
         let refused = |error: &dyn std::error::Error| {
-            Failure::new(Code::Usage, "cannot use --audit-webhook-config-file").why(with_causes(error))
+            Failure::new(FailureCode::Usage, "cannot use --audit-webhook-config-file").why(with_causes(error))
         };
-        let audit = log.map_or_else(|| apiserver::Audit::without_file(policy.as_deref()), Ok);
+        let audit = log.map_or_else(|| apiserver::Auditor::without_file(policy.as_deref()), Ok);
         audit
             .map_err(|error| refused(&error))?
             .with_webhook(webhook)
@@ -46,7 +46,7 @@ impl Audit {
         &self,
         policy: Option<&str>,
         data_dir: Option<&Path>,
-    ) -> Result<Option<apiserver::Audit>, Failure> {
+    ) -> Result<Option<apiserver::Auditor>, Failure> {
         let default = data_dir.map(|dir| dir.join("audit/audit.log"));
         let Some(path) = self.log_path.clone().or(default).filter(|_| !self.disabled) else {
             if policy.is_some() && !self.disabled && self.webhook.is_none() {
@@ -58,9 +58,9 @@ impl Audit {
             0 => AuditLimits::default(),
             file_bytes_max => AuditLimits { file_bytes_max, backups_max: self.backups_max },
         };
-        apiserver::Audit::open(policy, &path, limits).map(Some).map_err(|error| {
+        apiserver::Auditor::open(policy, &path, limits).map(Some).map_err(|error| {
             let text = format!("{}: {error}", path.display());
-            Failure::new(Code::Usage, "cannot open the audit log")
+            Failure::new(FailureCode::Usage, "cannot open the audit log")
                 .why(text)
                 .fix("choose another file with --audit-log-path, or disable the log with --no-audit")
         })

@@ -5,29 +5,29 @@
 use std::fmt;
 use std::sync::Arc;
 
-use access::pki::Authority;
-use access::tokens::Reference;
+use access::pki::CertificateAuthority;
+use access::tokens::BoundObjectRef;
 use access::tokens::legacy::SecretClaims;
 use apiserver::signing;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use controllers::{Certificates, RequestFacts, Tokens};
+use controllers::{CsrAuthority, CsrContents, TokenGenerator};
 use jiff::Timestamp;
 use json_tree::Value;
 
 /// Reads and signs CertificateSigningRequests with the cluster's authority.
-pub(super) struct Signer(pub(super) Arc<Authority>);
+pub(super) struct AuthoritySigner(pub(super) Arc<CertificateAuthority>);
 
-impl fmt::Debug for Signer {
+impl fmt::Debug for AuthoritySigner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Signer")
     }
 }
 
-impl Certificates for Signer {
-    fn read(&self, csr: &Value) -> Result<RequestFacts, String> {
+impl CsrAuthority for AuthoritySigner {
+    fn read(&self, csr: &Value) -> Result<CsrContents, String> {
         let request = signing::read(csr)?;
-        Ok(RequestFacts {
+        Ok(CsrContents {
             common_name: request.common_name,
             is_kubelet_client: request.is_kubelet_client,
             refusal: request.refusal,
@@ -45,7 +45,7 @@ impl Certificates for Signer {
 }
 
 /// Signs tokens of service accounts that are stored in Secrets.
-pub(super) struct TokenSigner(pub(super) access::tokens::Signer);
+pub(super) struct TokenSigner(pub(super) access::tokens::ServiceAccountSigner);
 
 impl fmt::Debug for TokenSigner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -53,9 +53,9 @@ impl fmt::Debug for TokenSigner {
     }
 }
 
-impl Tokens for TokenSigner {
+impl TokenGenerator for TokenSigner {
     fn token(&self, namespace: &str, (name, uid): (&str, &str), secret: &str, id: &str) -> Option<String> {
-        let account = Reference { name: name.to_owned(), uid: uid.to_owned() };
+        let account = BoundObjectRef { name: name.to_owned(), uid: uid.to_owned() };
         let claims = SecretClaims::new(namespace, &account, secret).with_id(id);
         self.0.key().map(|key| key.sign_legacy(&claims))
     }

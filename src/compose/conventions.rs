@@ -4,18 +4,19 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use controller_runtime::failure::{is_already_exists, is_not_found};
+use controller_runtime::{Cache, Client, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::Node;
-use netproxy::views::{self, Caches, Object, SERVICES};
-use runtime::failure::{is_already_exists, is_not_found};
-use runtime::{Cache, Client, Event, PatchKind, Resource, Source, Watch};
+use netproxy::views::{self, CacheGroup, SERVICES, UntypedObject};
 
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The setting of the cluster that adds the classes of k3s.
 const K3S_CLASSES: &str = "k3s-classes";
-const STORAGE_CLASSES: Resource = Resource::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
-const INGRESS_CLASSES: Resource =
-    Resource::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass");
+const STORAGE_CLASSES: ResourceType =
+    ResourceType::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
+const INGRESS_CLASSES: ResourceType =
+    ResourceType::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass");
 const RETRY_MIN: Duration = Duration::from_secs(1);
 /// A policy of the cluster may refuse a write for good.
 const RETRY_MAX: Duration = Duration::from_secs(300);
@@ -30,14 +31,14 @@ pub(super) async fn lead(client: Client, dns: IpAddr, has_ingress: bool) {
 /// Labels the node of this server once after the start, and again if it is registered anew. An administrator may therefore
 /// change the value, which is empty with kubeadm and `true` with k3s.
 pub(super) async fn label_node(client: Client, name: String) {
-    let resource = Resource::of::<Node>();
-    let source = Source::all(&resource).fields(&format!("metadata.name={name}"));
-    let (mut nodes, mut labelled) = (Watch::<Node>::new(client.clone(), source), None);
+    let resource = ResourceType::of::<Node>();
+    let source = WatchSource::all(&resource).fields(&format!("metadata.name={name}"));
+    let (mut nodes, mut labelled) = (TypedWatcher::<Node>::new(client.clone(), source), None);
     loop {
         let node = match nodes.next().await {
-            Event::Listed(mut nodes) => nodes.pop(),
-            Event::Applied(node) => Some(node),
-            Event::Deleted(_) => None,
+            WatcherEvent::Listed(mut nodes) => nodes.pop(),
+            WatcherEvent::Applied(node) => Some(node),
+            WatcherEvent::Deleted(_) => None,
         };
         let Some(metadata) = node.map(|node| node.metadata).filter(|node| node.uid != labelled) else {
             continue;
@@ -48,7 +49,7 @@ pub(super) async fn label_node(client: Client, name: String) {
             while let Err(error) = client.patch(&resource, ("", &name, ""), PatchKind::Merge, &patch).await
                 && !is_not_found(&error)
             {
-                tracing::warn!(error = %runtime::failure::message(&error), "failed to label the node of this server, retrying");
+                tracing::warn!(error = %controller_runtime::failure::message(&error), "failed to label the node of this server, retrying");
                 wait(&mut pause).await;
             }
         }
@@ -80,9 +81,9 @@ fn renamed(mut class: Value, name: &str) -> Value {
 }
 
 /// Keeps the classes while the setting is on.
-async fn follow_setting(client: &Client, classes: &[(Resource, Value)]) {
-    let mut caches = Caches::new(client.clone());
-    let settings = caches.follow::<Object>(views::settings(apiserver::SETTINGS_NAME), |_| true);
+async fn follow_setting(client: &Client, classes: &[(ResourceType, Value)]) {
+    let mut caches = CacheGroup::new(client.clone());
+    let settings = caches.follow::<UntypedObject>(views::settings(apiserver::SETTINGS_NAME), |_| true);
     loop {
         until_setting(&mut caches, &settings, true).await;
         let mut keeping = Vec::new();
@@ -97,7 +98,7 @@ async fn follow_setting(client: &Client, classes: &[(Resource, Value)]) {
 }
 
 /// The caches cannot be shared between threads, so they are borrowed exclusively.
-async fn until_setting(caches: &mut Caches, settings: &Cache<Object>, wanted: bool) {
+async fn until_setting(caches: &mut CacheGroup, settings: &Cache<UntypedObject>, wanted: bool) {
     loop {
         let found = settings.all().pop().unwrap_or_default();
         if found.data.get(K3S_CLASSES).is_some_and(|value| value.trim() == "true") == wanted {
@@ -108,11 +109,11 @@ async fn until_setting(caches: &mut Caches, settings: &Cache<Object>, wanted: bo
 }
 
 /// Creates a class whenever it is missing, so that it takes the place of an imported one that the user deletes.
-async fn keep_class(client: &Client, resource: &Resource, class: &Value) {
+async fn keep_class(client: &Client, resource: &ResourceType, class: &Value) {
     let name = views::text(&class["metadata"]["name"]);
-    let mut caches = Caches::new(client.clone());
-    let source = Source::metadata(resource).fields(&format!("metadata.name={name}"));
-    caches.follow::<Object>(source, |change| change.new.is_none());
+    let mut caches = CacheGroup::new(client.clone());
+    let source = WatchSource::metadata(resource).fields(&format!("metadata.name={name}"));
+    caches.follow::<UntypedObject>(source, |change| change.new.is_none());
     caches.listed().await;
     loop {
         let implementation =
@@ -135,7 +136,7 @@ async fn keep_class(client: &Client, resource: &Resource, class: &Value) {
 }
 
 /// Creates an object. If it exists already, it is returned.
-async fn create(client: &Client, resource: &Resource, object: &Value) -> Option<Value> {
+async fn create(client: &Client, resource: &ResourceType, object: &Value) -> Option<Value> {
     let [namespace, name] = ["namespace", "name"].map(|field| views::text(&object["metadata"][field]));
     let mut pause = RETRY_MIN;
     loop {

@@ -5,14 +5,14 @@ use std::time::Duration;
 use access::{UserInfo, groups, users};
 use api_objects::simulated::LABEL;
 use apiserver::ApiServer;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
+use controller_runtime::panics::restarting;
 use controllers::simulator;
 use kontiki_cluster::client;
 use raft_store::{Store, View};
-use runtime::panics::restarting;
 use tokio_util::sync::CancellationToken;
 
-use super::{DevOptions, Server, ServerConfig};
+use super::{DevOptions, ServerConfig, ServerHandle};
 
 /// Longest time for which the first write of a client waits for the objects of a new cluster.
 const SETTLE_MAX: Duration = Duration::from_secs(5);
@@ -22,25 +22,25 @@ const LEASES: &str = "leases.coordination.k8s.io";
 
 /// The components whose first writes belong to the state `start`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Writers {
+enum InitialWriters {
     ApiServer,
     SomeControllers,
     All,
 }
 
 /// Starts the server. With simulated nodes, it answers clients only after the nodes are ready.
-pub(super) async fn start(mut config: ServerConfig, options: DevOptions) -> Result<Server, Failure> {
+pub(super) async fn start(mut config: ServerConfig, options: DevOptions) -> Result<ServerHandle, Failure> {
     let writers = match &config.test {
-        _ if config.extras.is_without_controllers => Writers::ApiServer,
-        Some(test) if test.is_standalone() => Writers::ApiServer,
-        Some(_) if options.nodes.is_none() => Writers::SomeControllers,
-        _ => Writers::All,
+        _ if config.extras.is_without_controllers => InitialWriters::ApiServer,
+        Some(test) if test.is_standalone() => InitialWriters::ApiServer,
+        Some(_) if options.nodes.is_none() => InitialWriters::SomeControllers,
+        _ => InitialWriters::All,
     };
     let listeners = if options.nodes.is_some() { std::mem::take(&mut config.listeners) } else { Vec::new() };
-    let mut server = Server::compose(config).await?;
+    let mut server = ServerHandle::compose(config).await?;
     let (api, store, stop) = (server.api.clone(), server.store.clone(), server.stop.clone());
     let has_nodes = store.view().list("nodes", None, None).any(|node| node.object.label(LABEL).is_some());
-    if writers == Writers::All && (has_nodes || options.nodes.is_some()) {
+    if writers == InitialWriters::All && (has_nodes || options.nodes.is_some()) {
         server.tasks.spawn(simulate(api.clone(), stop.clone()));
         let populated = populate(&server, options.nodes).await;
         match populated {
@@ -64,13 +64,13 @@ pub(super) async fn start(mut config: ServerConfig, options: DevOptions) -> Resu
     Ok(server)
 }
 
-async fn populate(server: &Server, count: Option<u32>) -> Result<(), Failure> {
+async fn populate(server: &ServerHandle, count: Option<u32>) -> Result<(), Failure> {
     let populating = simulator::populate(simulator_client(&server.api), count, server.pod_ranges.clone());
     let patience = NODES_WAIT.0 + NODES_WAIT.1 * count.unwrap_or(0);
     let (code, why) = match tokio::time::timeout(patience, populating).await {
         Ok(Ok(())) => return Ok(()),
-        Ok(Err(error)) => (Code::Other, runtime::failure::message(&error)),
-        Err(_) => (Code::TimedOut, format!("they are not ready after {} seconds", patience.as_secs())),
+        Ok(Err(error)) => (FailureCode::Other, controller_runtime::failure::message(&error)),
+        Err(_) => (FailureCode::TimedOut, format!("they are not ready after {} seconds", patience.as_secs())),
     };
     Err(Failure::new(code, "cannot start the simulated nodes").why(why).fix(
         "if a webhook or a policy in the data directory refuses their writes, start without --nodes and remove it; otherwise ask \
@@ -97,7 +97,7 @@ fn simulator_client(api: &ApiServer) -> kube::Client {
     client::local(api, user, simulator::USER_AGENT, None)
 }
 
-async fn settled(store: &Store, writers: Writers) {
+async fn settled(store: &Store, writers: InitialWriters) {
     let mut view = store.view();
     while !is_settled(&view, writers) {
         let Ok(next) = store.at_least(view.revision().next()).await else { return };
@@ -107,7 +107,7 @@ async fn settled(store: &Store, writers: Writers) {
 
 /// Whether the objects exist that the components write after their start. If the state `start` lacked them, they would be
 /// missing for a moment after each reset.
-fn is_settled(view: &View, writers: Writers) -> bool {
+fn is_settled(view: &View, writers: InitialWriters) -> bool {
     let has = |resource, namespace, name| view.find(resource, namespace, name).is_some();
     let have_conditions = |resource| {
         let word = b"\"conditions\"";
@@ -127,6 +127,7 @@ fn is_settled(view: &View, writers: Writers) -> bool {
             && ["default", "kube-system", "kube-public", "kube-node-lease"].into_iter().all(is_complete)
     };
     of_api
-        && (writers < Writers::SomeControllers || has(LEASES, "kube-system", "kube-controller-manager"))
-        && (writers < Writers::All || of_all())
+        && (writers < InitialWriters::SomeControllers
+            || has(LEASES, "kube-system", "kube-controller-manager"))
+        && (writers < InitialWriters::All || of_all())
 }

@@ -4,31 +4,35 @@ use std::path::Path;
 use std::sync::Arc;
 
 use api_objects::directories::ROOT;
-use command::disk_identity::Guarded;
+use command::disk_identity::GuardedDirectory;
 use kontiki_backup::destination::KnownDirectory;
-use kontiki_backup::room::share_disks_with_node;
-use kontiki_backup::schedule::Backups;
+use kontiki_backup::free_space::share_disks_with_node;
+use kontiki_backup::schedule::BackupRunner;
 use nodeagent::VolumeDisk;
 use raft_store::Store;
 
 use super::ServerConfig;
 
 /// The backups of a server.
-pub(super) fn backups(config: &ServerConfig, store: &Store) -> Backups {
+pub(super) fn backups(config: &ServerConfig, store: &Store) -> BackupRunner {
     if let Some(node) = &config.node {
         let (settings, pods_dir) = (node.profile.kubelet.clone(), node.pods_dir.clone());
         share_disks_with_node(Box::new(move |capacity| {
             nodeagent::reserve_on(capacity, &settings, &pods_dir)
         }));
     }
-    Backups::new(store.clone(), KnownDirectory::new(config.data_dir.as_deref()))
+    BackupRunner::new(store.clone(), KnownDirectory::new(config.data_dir.as_deref()))
 }
 
 /// The check of the directory of volumes. Its record is in the folder of the server or the agent, and ends with that.
 pub(super) fn of_volumes(own_dir: &Path) -> VolumeDisk {
     let record = own_dir.join("volume-disk.json");
-    let guarded =
-        Guarded { purpose: "the directory of volumes", directory: ROOT.into(), record, is_of_machine: false };
+    let guarded = GuardedDirectory {
+        purpose: "the directory of volumes",
+        directory: ROOT.into(),
+        record,
+        is_of_machine: false,
+    };
     VolumeDisk(Arc::new(move || {
         guarded
             .check()

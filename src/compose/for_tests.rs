@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use access::pki::{IssuedCertificate, RenewableCertificate};
-use access::tokens::Signer;
-use apiserver::{Config, Switches, WebhookCredentials};
-use command::failure::{Failure, Step};
+use access::tokens::ServiceAccountSigner;
+use apiserver::{ApiServerConfig, ServerOptions, WebhookCredentials};
+use command::failure::{Failure, FailureContext};
 use rustls::pki_types::CertificateDer;
 
 /// An API server for the tests of an operator, which make its certificates and write the status of workloads themselves.
@@ -14,9 +14,9 @@ pub struct TestServer {
     pub serving: IssuedCertificate,
     /// Authorities whose client certificates are accepted in addition to the server's own.
     pub client_authorities: Vec<CertificateDer<'static>>,
-    pub switches: Switches,
+    pub switches: ServerOptions,
     /// Replaces the key of the data directory.
-    pub signer: Option<Signer>,
+    pub signer: Option<ServiceAccountSigner>,
     /// Replace the ranges of the cluster's settings, which must fit a network of pods.
     pub service_ranges: Option<Vec<(IpAddr, u8)>>,
     /// What the server presents to admission webhooks.
@@ -30,7 +30,7 @@ impl TestServer {
     }
 
     /// Changes the configuration of an ordinary server.
-    pub(super) fn configure(&mut self, api: &mut Config) -> Result<(), Failure> {
+    pub(super) fn configure(&mut self, api: &mut ApiServerConfig) -> Result<(), Failure> {
         if let Some(tls) = &mut api.tls {
             tls.certificate =
                 RenewableCertificate::of(&self.serving).step("cannot use the serving certificate")?;

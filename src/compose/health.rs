@@ -2,30 +2,30 @@
 
 use std::sync::Arc;
 
-use apiserver::{Host, Local};
+use apiserver::{EmbeddingProgram, LoopbackClient};
 use futures::future::BoxFuture;
 use json_tree::Value;
-use kontiki_backup::schedule::Backups;
-use kontiki_cluster::keys::rotation::Keys;
-use kontiki_cluster::peers::Peers;
-use kontiki_health::status::{Reporter, ServerParts};
+use kontiki_backup::schedule::BackupRunner;
+use kontiki_cluster::keys::rotation::ServerKeys;
+use kontiki_cluster::peers::ClusterPeers;
+use kontiki_health::status::{HealthReporter, ServerParts};
 use kontiki_volumes::backups;
-use kontiki_volumes::inventory::StoredObjects;
-use values::metrics::Text;
+use kontiki_volumes::inventory::DecryptingView;
+use values::metrics::MetricsPage;
 
 use super::ServerConfig;
 
 /// The reports of a server, and the metrics of the volumes in the store of these keys.
-struct WithVolumes(Reporter, Option<Keys>);
+struct VolumeMetricsReporter(HealthReporter, Option<ServerKeys>);
 
 /// Lets the API server report the health of the cluster.
 pub(super) fn report(
     config: &ServerConfig,
-    api: &mut apiserver::Config,
-    backups: &Backups,
-    keys: Option<&Keys>,
-    peers: Option<&Peers>,
-) -> Reporter {
+    api: &mut apiserver::ApiServerConfig,
+    backups: &BackupRunner,
+    keys: Option<&ServerKeys>,
+    peers: Option<&ClusterPeers>,
+) -> HealthReporter {
     let parts = ServerParts {
         backups: backups.clone(),
         dir: config.data_dir.clone(),
@@ -33,20 +33,20 @@ pub(super) fn report(
         hostname: api.hostname.clone(),
         is_without_controllers: config.extras.is_without_controllers,
     };
-    let reporter = Reporter::new(parts, peers);
-    api.host = Some(Arc::new(WithVolumes(reporter.clone(), peers.and(keys).cloned())));
+    let reporter = HealthReporter::new(parts, peers);
+    api.host = Some(Arc::new(VolumeMetricsReporter(reporter.clone(), peers.and(keys).cloned())));
     reporter
 }
 
-impl Host for WithVolumes {
-    fn status(&self, client: Local) -> BoxFuture<'_, Value> {
+impl EmbeddingProgram for VolumeMetricsReporter {
+    fn status(&self, client: LoopbackClient) -> BoxFuture<'_, Value> {
         self.0.status(client)
     }
 
-    fn metrics(&self, out: &mut Text) {
+    fn metrics(&self, out: &mut MetricsPage) {
         self.0.metrics(out);
         if let Some(keys) = &self.1 {
-            backups::write_metrics(&StoredObjects::new(keys.store.view(), Some(keys.keyring.clone())), out);
+            backups::write_metrics(&DecryptingView::new(keys.store.view(), Some(keys.keyring.clone())), out);
         }
     }
 

@@ -1,19 +1,21 @@
 //! Starts the distribution of images, in a server that can have nodes.
 
+use controller_runtime::panics::retrying;
 use futures::FutureExt as _;
 use kontiki_cluster::client;
 use kontiki_cluster::config::proxy;
-use kontiki_distribution::{Cluster, Distribution, Proxies, Resolver};
+use kontiki_distribution::{ClusterAccess, DigestResolver, ImageDistribution, Proxies};
 use nodeagent::ImageFiles;
-use runtime::panics::retrying;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::prepared::Prepared;
+use super::prepared::PreparedServer;
 
 /// Serves the endpoints until `stop`. It precedes the listeners, so that no node takes this server for one without them.
-pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &CancellationToken) {
-    let Prepared { api, backups, config, cluster, keys: Some((keys, _)), .. } = prepared else { return };
+pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &CancellationToken) {
+    let PreparedServer { api, backups, config, cluster, keys: Some((keys, _)), .. } = prepared else {
+        return;
+    };
     if config.features.is_none() {
         return;
     }
@@ -25,10 +27,11 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &Cancell
     let name = node.map_or("localhost", |node| &node.name);
     let proxies =
         Proxies::of_environment().except(proxy::exceptions_of_runtime(cluster, name, config.advertise.ip()));
-    let client = runtime::Client::new(client::local(api, super::administrator(), "kontiki-images", None));
+    let client =
+        controller_runtime::Client::new(client::local(api, super::administrator(), "kontiki-images", None));
     let server =
-        Cluster { store: keys.store.clone(), keyring: keys.keyring.clone(), api: api.clone(), client };
-    let distribution = Distribution::start(server, Resolver::new(sources.ok(), proxies));
+        ClusterAccess { store: keys.store.clone(), keyring: keys.keyring.clone(), api: api.clone(), client };
+    let distribution = ImageDistribution::start(server, DigestResolver::new(sources.ok(), proxies));
     distribution.serve_manual_backups(backups);
     let (own, backups, dir) = (distribution.clone(), backups.clone(), keys.dir.clone());
     let saving = retrying("image-backups", move || own.clone().keep_backups(backups.clone(), dir.clone()));

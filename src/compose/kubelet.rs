@@ -5,8 +5,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use command::failure::{Code, Failure, Step};
-use nodeagent::{MAX_PODS, Options};
+use command::failure::{Failure, FailureCode, FailureContext};
+use nodeagent::{AgentOptions, MAX_PODS};
 
 /// Addresses for pods in a node's /24, without those of the network, the gateway and broadcasts.
 const POD_ADDRESSES: u32 = 253;
@@ -15,7 +15,7 @@ const POD_ADDRESSES: u32 = 253;
 ///
 /// # Errors
 /// The host does not fit the file.
-pub(super) fn apply(options: &mut Options) -> Result<Option<Vec<SocketAddr>>, Failure> {
+pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<Vec<SocketAddr>>, Failure> {
     if !options.kubelet.without_effect.is_empty() {
         let fields = options.kubelet.without_effect.join(", ");
         tracing::warn!(fields, "these fields of the KubeletConfiguration have no effect");
@@ -45,7 +45,8 @@ pub(super) fn apply(options: &mut Options) -> Result<Option<Vec<SocketAddr>>, Fa
 }
 
 fn unfit(why: String) -> Failure {
-    Failure::new(Code::Unfit, "this host does not meet the requirements of the KubeletConfiguration").why(why)
+    Failure::new(FailureCode::Unfit, "this host does not meet the requirements of the KubeletConfiguration")
+        .why(why)
 }
 
 /// `table` has a line of headings, and a line for each swap device. A kernel without swap has none.
@@ -63,7 +64,7 @@ fn check_swap(table: &Path) -> Result<(), Failure> {
 }
 
 /// Further pods would be scheduled to a node that has no address for them.
-fn limit_pods(options: &mut Options) {
+fn limit_pods(options: &mut AgentOptions) {
     let has_range = options.cni_conf_dir.is_some() && options.node_ip.is_ipv4();
     let written = options.kubelet.max_pods.filter(|_| options.max_pods == MAX_PODS);
     let wanted = written.unwrap_or(options.max_pods);
@@ -96,8 +97,8 @@ fn resolvers(path: &Path, own: IpAddr) -> Result<Option<Vec<SocketAddr>>, Failur
 mod tests {
     use super::*;
 
-    fn options() -> Options {
-        Options::new("n", IpAddr::from([192, 0, 2, 1]))
+    fn options() -> AgentOptions {
+        AgentOptions::new("n", IpAddr::from([192, 0, 2, 1]))
     }
 
     fn file(name: &str, text: &str) -> std::path::PathBuf {

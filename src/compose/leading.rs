@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use access::UserInfo;
 use apiserver::ApiServer;
-use controllers::{Controller, DecodedPods};
+use controller_runtime::panics::{restarting, retrying};
+use controllers::{ControllerName, DecodedPods};
 use futures::future::{FutureExt as _, OptionFuture, join_all};
-use kinds::Gates;
+use kinds::FeatureGates;
 use kontiki_cluster::config::cluster::ClusterSettings;
-use kontiki_cluster::config::features::{Feature, Features};
-use kontiki_cluster::succession::Issuer;
+use kontiki_cluster::config::features::{EnabledComponents, OptionalComponent};
+use kontiki_cluster::succession::ControllerIssuer;
 use kontiki_cluster::{client, joining};
 use raft_store::Store;
-use runtime::panics::{restarting, retrying};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::certificates::{Signer, TokenSigner};
+use super::certificates::{AuthoritySigner, TokenSigner};
 use super::{acme, conventions, network, runtime_classes};
 
 /// Time between two warnings of a leader that runs no controllers.
@@ -33,21 +33,21 @@ const HANDOVER: Duration = Duration::from_secs(30);
 /// What the controllers need: the keys that sign certificates and tokens, their metrics, and the settings of the cluster.
 #[derive(Clone)]
 pub(super) struct ControllerInputs {
-    pub(super) issuer: watch::Receiver<Issuer>,
-    pub(super) tokens: access::tokens::Signer,
-    pub(super) metrics: controllers::Metrics,
+    pub(super) issuer: watch::Receiver<ControllerIssuer>,
+    pub(super) tokens: access::tokens::ServiceAccountSigner,
+    pub(super) metrics: controllers::ControllerMetrics,
     /// Whether only the controllers run that tests of an operator rely on.
     pub(super) is_for_tests: bool,
     /// Whether nothing runs, because of `--no-controllers`.
     pub(super) is_paused: bool,
-    pub(super) features: Option<Features>,
+    pub(super) features: Option<EnabledComponents>,
     /// The ports of this server.
     pub(super) ports: Vec<u16>,
     pub(super) cluster: ClusterSettings,
     /// Time without a report after which a node is not ready.
     pub(super) node_grace: jiff::SignedDuration,
-    pub(super) settings: controllers::Settings,
-    pub(super) scheduler: controllers::scheduler::Config,
+    pub(super) settings: controllers::ControllerSettings,
+    pub(super) scheduler: controllers::scheduler::SchedulerConfig,
     /// Names and addresses in the certificates of the servers that every server has, such as those of a load balancer.
     pub(super) server_names: Vec<String>,
 }
@@ -125,7 +125,13 @@ async fn stand_by(client: kube::Client, store: Store, pods: DecodedPods) {
     }
 }
 
-async fn lead(api: ApiServer, term: u64, gates: Gates, parts: ControllerInputs, until: CancellationToken) {
+async fn lead(
+    api: ApiServer,
+    term: u64,
+    gates: FeatureGates,
+    parts: ControllerInputs,
+    until: CancellationToken,
+) {
     if parts.is_paused {
         until.run_until_cancelled(warn_paused()).await;
         return;
@@ -139,8 +145,8 @@ async fn lead(api: ApiServer, term: u64, gates: Gates, parts: ControllerInputs, 
         move |name: &str| client::local(&api, identity(name), "kube-scheduler", Some(term))
     };
     let issuer = parts.issuer.borrow().clone();
-    let mut options = controllers::Options::new(issuer.bundle);
-    options.certificates = Some(Arc::new(Signer(issuer.authority)));
+    let mut options = controllers::ControllerOptions::new(issuer.bundle);
+    options.certificates = Some(Arc::new(AuthoritySigner(issuer.authority)));
     options.tokens = Some(Arc::new(TokenSigner(parts.tokens)));
     options.metrics = parts.metrics.clone();
     options.pods = parts.scheduler.pods.clone();
@@ -151,20 +157,26 @@ async fn lead(api: ApiServer, term: u64, gates: Gates, parts: ControllerInputs, 
     options.gates = gates;
     options.cluster_cidrs = parts.cluster.cluster_cidr.texts();
     if parts.is_for_tests {
-        options.controllers = vec![Controller::Namespace, Controller::GarbageCollector];
+        options.controllers = vec![ControllerName::Namespace, ControllerName::GarbageCollector];
         return controllers::run(manager, options, until).await;
     }
     let approver = UserInfo::authenticated(access::users::CONTROLLER_MANAGER, &[access::groups::MASTERS]);
-    let networker =
-        runtime::Client::new(client::local(&api, approver.clone(), ingress::STATUS_MANAGER, Some(term)));
+    let networker = controller_runtime::Client::new(client::local(
+        &api,
+        approver.clone(),
+        ingress::STATUS_MANAGER,
+        Some(term),
+    ));
     let has = |part| parts.features.as_ref().is_none_or(|features| features.has(part));
-    let controllers = has(Feature::Controllers).then(|| controllers::run(manager, options, until.clone()));
+    let controllers =
+        has(OptionalComponent::Controllers).then(|| controllers::run(manager, options, until.clone()));
     let config = parts.scheduler.with_gates(gates);
-    let scheduling = has(Feature::Scheduler)
+    let scheduling = has(OptionalComponent::Scheduler)
         .then(|| controllers::scheduler::run(scheduler, config, term, parts.metrics, until.clone()));
     let classes = parts.features.as_ref().map(|features| {
-        let client = runtime::Client::new(client::local(&api, approver.clone(), "kontiki", Some(term)));
-        let (dns, has_ingress) = (parts.cluster.cluster_dns, features.has(Feature::Ingress));
+        let client =
+            controller_runtime::Client::new(client::local(&api, approver.clone(), "kontiki", Some(term)));
+        let (dns, has_ingress) = (parts.cluster.cluster_dns, features.has(OptionalComponent::Ingress));
         until.run_until_cancelled(async move {
             tokio::join!(
                 retrying("runtime-classes", || runtime_classes::create(client.clone())),
@@ -172,7 +184,7 @@ async fn lead(api: ApiServer, term: u64, gates: Gates, parts: ControllerInputs, 
             )
         })
     });
-    let ordering = (parts.features.is_some() && has(Feature::Ingress))
+    let ordering = (parts.features.is_some() && has(OptionalComponent::Ingress))
         .then(|| acme::lead(networker.clone(), until.clone()));
     let networking = parts
         .features

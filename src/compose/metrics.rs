@@ -6,13 +6,13 @@ use apiserver::ComponentMetrics;
 
 /// Where the components count their work.
 #[derive(Clone, Default)]
-pub(super) struct Metrics {
-    pub(super) controllers: controllers::Metrics,
-    pub(super) proxy: netproxy::Metrics,
-    pub(super) agent: nodeagent::Metrics,
+pub(super) struct MetricsByComponent {
+    pub(super) controllers: controllers::ControllerMetrics,
+    pub(super) proxy: netproxy::ProxyMetrics,
+    pub(super) agent: nodeagent::AgentMetrics,
 }
 
-impl Metrics {
+impl MetricsByComponent {
     /// The pages of the components. Some of them exist only on a worker node.
     pub(super) fn pages(&self, is_worker: bool) -> ComponentMetrics {
         let metrics = self.clone();
@@ -32,7 +32,7 @@ impl Metrics {
 
 #[cfg(test)]
 mod tests {
-    use values::metrics::Text;
+    use values::metrics::MetricsPage;
 
     use super::*;
 
@@ -61,15 +61,18 @@ mod tests {
 
     #[test]
     fn worker_nodes_have_the_metrics_of_their_dashboards() {
-        let pages = Metrics::default().pages(true);
+        let pages = MetricsByComponent::default().pages(true);
         for (component, names) in METRICS {
-            let mut out = Text::default();
+            let mut out = MetricsPage::default();
             assert!(pages(component, &mut out), "{component}");
             let text = out.into_string();
             for name in names {
                 assert!(text.contains(&format!("# TYPE {name} ")), "{component} has no {name}");
             }
         }
-        assert!(!Metrics::default().pages(false)("kubelet", &mut Text::default()), "no worker node");
+        assert!(
+            !MetricsByComponent::default().pages(false)("kubelet", &mut MetricsPage::default()),
+            "no worker node"
+        );
     }
 }

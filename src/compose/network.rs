@@ -4,18 +4,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
+use controller_runtime::panics::restarting;
+use controller_runtime::{Client, ResourceType, WatchSource};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use json_tree::{Value, json};
-use kontiki_cluster::config::address::Host;
+use kontiki_cluster::config::address::HostAddresses;
 use kontiki_cluster::config::cluster::ClusterSettings;
-use kontiki_cluster::config::features::{Feature, Features};
-use netproxy::model::Family;
+use kontiki_cluster::config::features::{EnabledComponents, OptionalComponent};
+use netproxy::model::IpFamily;
 use netproxy::policy::{self, POLICIES};
-use netproxy::views::{Caches, Object};
-use runtime::panics::restarting;
-use runtime::{Client, Resource, Source};
+use netproxy::views::{CacheGroup, UntypedObject};
 use tokio_util::sync::CancellationToken;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -34,57 +34,59 @@ fn binding(name: &str, role: &str, subjects: &[(&str, &str)]) -> Value {
 }
 
 /// The objects of a cluster that can have nodes.
-pub(super) fn objects(features: &Features) -> Vec<Value> {
+pub(super) fn objects(features: &EnabledComponents) -> Vec<Value> {
     let read = |group: &str, resource: &str| json!({"apiGroups": [group], "resources": [resource], "verbs": ["list", "watch"]});
     let role = |name: &str, rules: &[Value]| json!({"apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules});
     let mut settings = read("", "configmaps");
-    settings["resourceNames"] = json!(["kube-dns", netproxy::dns::Custom::NAME]);
+    settings["resourceNames"] = json!(["kube-dns", netproxy::dns::CustomCorefile::NAME]);
     let mut objects = vec![
         role(ROLE, &[read("", "namespaces"), read("networking.k8s.io", "networkpolicies"), settings]),
         role(PODS_ROLE, &[read("", "pods")]),
         binding(ROLE, ROLE, &[NODES, PROXY]),
         binding(PODS_ROLE, PODS_ROLE, &[PROXY]),
     ];
-    objects.extend(features.has(Feature::Ingress).then(ingress::ingress_class));
+    objects.extend(features.has(OptionalComponent::Ingress).then(ingress::ingress_class));
     objects
 }
 
 /// Runs the controllers until `stop`.
 pub(super) async fn lead(
     client: Client,
-    features: Features,
+    features: EnabledComponents,
     server_ports: Vec<u16>,
     stop: CancellationToken,
 ) {
     let (client, ports) = (&client, &server_ports);
-    let mut tasks = vec![match features.has(Feature::Ingress) {
+    let mut tasks = vec![match features.has(OptionalComponent::Ingress) {
         true => restarting("ingress", stop.clone(), |stop| ingress::control(client.clone(), stop))
             .map(drop)
             .boxed(),
         false => ingress::remove(client.clone(), stop.clone()).boxed(),
     }];
     let assign = |stop| netproxy::balancer::assign(client.clone(), ports.clone(), stop);
-    tasks.push(match features.has(Feature::Servicelb) {
+    tasks.push(match features.has(OptionalComponent::Servicelb) {
         true => restarting("load-balancer", stop.clone(), assign).map(drop).boxed(),
         false => netproxy::balancer::withdraw(client.clone()).boxed(),
     });
-    tasks.extend(features.has(Feature::NetworkPolicy).then(|| let_nodes_read_pods(client.clone()).boxed()));
+    tasks.extend(
+        features.has(OptionalComponent::NetworkPolicy).then(|| let_nodes_read_pods(client.clone()).boxed()),
+    );
     stop.run_until_cancelled(join_all(tasks)).await;
 }
 
 /// Policies select the pods of all nodes. Until a cluster has one, a node may read only its own pods.
 async fn let_nodes_read_pods(client: Client) {
-    let mut caches = Caches::new(client.clone());
-    caches.follow::<Object>(Source::metadata(&POLICIES), |_| true);
+    let mut caches = CacheGroup::new(client.clone());
+    caches.follow::<UntypedObject>(WatchSource::metadata(&POLICIES), |_| true);
     caches.changed().await;
     let (resource, name) = (
-        Resource::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding"),
+        ResourceType::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding"),
         format!("{PODS_ROLE}-nodes"),
     );
     while let Err(error) =
         client.apply(&resource, ("", &name), "kontiki", &binding(&name, PODS_ROLE, &[NODES])).await
     {
-        tracing::warn!(error = %runtime::failure::message(&error), "cannot let nodes read pods for NetworkPolicies, retrying");
+        tracing::warn!(error = %controller_runtime::failure::message(&error), "cannot let nodes read pods for NetworkPolicies, retrying");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
@@ -93,7 +95,7 @@ async fn let_nodes_read_pods(client: Client) {
 pub(super) fn policies(
     client: Client,
     node: &str,
-    families: Vec<Family>,
+    families: Vec<IpFamily>,
 ) -> (BoxFuture<'static, ()>, Option<nodeagent::NetworkGate>) {
     let enforces = !families.is_empty();
     let (gate, enforcing) = policy::enforce(client, node.to_owned(), families);
@@ -115,10 +117,10 @@ pub(super) fn foreign_gate(pods: netproxy::ForeignPods) -> nodeagent::NetworkGat
 /// Checks that a host of a cluster with IPv6 has an address of the primary family. `fix` names the flags that set it.
 pub(super) fn check_family(address: IpAddr, cluster: &ClusterSettings, fix: &str) -> Result<(), Failure> {
     let families = cluster.cluster_cidr.families();
-    if families == [Family::V4] || families[0] == Family::of(address) {
+    if families == [IpFamily::V4] || families[0] == IpFamily::of(address) {
         return Ok(());
     }
-    Err(Failure::new(Code::Usage, format!("{address} cannot be the address of this host"))
+    Err(Failure::new(FailureCode::Usage, format!("{address} cannot be the address of this host"))
         .why(format!("it must have the address family of {}", cluster.cluster_cidr.primary()))
         .fix(fix))
 }
@@ -136,11 +138,11 @@ pub(super) fn addresses(
     let is_of_cluster = |address| {
         cluster.cluster_cidr.all().chain(cluster.service_cidr.all()).any(|range| range.contains(address))
     };
-    let found = Host::read().reachable(|address| {
+    let found = HostAddresses::read().reachable(|address| {
         second.map_or(address.is_ipv6() && !is_of_cluster(address), |second| address == second)
     });
     let found = found.ok_or_else(|| {
-        Failure::new(Code::Unfit, "cannot determine the IPv6 address of this node")
+        Failure::new(FailureCode::Unfit, "cannot determine the IPv6 address of this node")
             .why(format!("the cluster has two address families, and no interface has {}", second.map_or("one".to_owned(), |given| given.to_string())))
             .fix("give this host an IPv6 address that the others reach; select one of several with --node-ipv6")
     })?;

@@ -7,28 +7,28 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use access::pki::Material;
+use access::pki::ServerCertificates;
 use access::{UserInfo, users};
 use apiserver::ApiServer;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
+use controller_runtime::panics::restarting;
+use controller_runtime::{ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use futures::FutureExt as _;
 use k8s::k8s_openapi::api::core::v1 as core;
 use kontiki_cluster::client;
 use kontiki_cluster::config::cluster::ClusterSettings;
-use kontiki_cluster::config::features::{Feature, Features};
+use kontiki_cluster::config::features::{EnabledComponents, OptionalComponent};
 use kontiki_cluster::node::{AGENT_PORT, DNS_PORT, is_ready, unready_message};
-use kontiki_cluster::renewal::{NodeServing, server_tls};
+use kontiki_cluster::renewal::{NodeServingCertificate, server_tls};
 use kontiki_cluster::skew::VERSION;
-use netproxy::model::{Range, Reservations};
-use runtime::panics::restarting;
-use runtime::{Event, Resource, Source, Watch};
+use netproxy::model::{HostReservations, IpRange};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::addressing::{self, Addressing};
+use super::addressing::{self, NodeAddressing};
 use super::host_shutdown::HostShutdown;
-use super::metrics::Metrics;
+use super::metrics::MetricsByComponent;
 use super::network;
 
 /// The API server's defaults and validation of pods, which the node agent applies to static pods.
@@ -46,7 +46,7 @@ const UNREADY_LOGGED_AFTER_MAX: Duration = Duration::from_secs(3600);
 
 /// Labels, taints and resources of a Node object.
 #[derive(Clone, Debug)]
-pub struct Profile {
+pub struct NodeProfile {
     /// Labels in addition to those that every node has.
     pub labels: Vec<(String, String)>,
     /// Taints that the node gets when it is registered for the first time.
@@ -54,34 +54,34 @@ pub struct Profile {
     /// Highest number of pods.
     pub max_pods: u32,
     /// What pods may not request.
-    pub reserved: nodeagent::Reserved,
+    pub reserved: nodeagent::ReservedResources,
     /// Settings with the names of upstream's KubeletConfiguration.
-    pub kubelet: nodeagent::Kubelet,
+    pub kubelet: nodeagent::KubeletConfiguration,
     /// Where the node gets its images.
     pub images: nodeagent::ImageFiles,
     /// Gets the socket of a runtime that does not inherit the environment, and the hosts that it must reach without a proxy.
     pub pass_proxy: fn(&Path, &str),
     /// How the node is reached besides its own address.
-    pub addressing: Addressing,
+    pub addressing: NodeAddressing,
 }
 
-impl Default for Profile {
+impl Default for NodeProfile {
     fn default() -> Self {
         Self {
             labels: Vec::new(),
             taints: Vec::new(),
             max_pods: nodeagent::MAX_PODS,
-            reserved: nodeagent::Reserved::default(),
-            kubelet: nodeagent::Kubelet::default(),
+            reserved: nodeagent::ReservedResources::default(),
+            kubelet: nodeagent::KubeletConfiguration::default(),
             images: nodeagent::ImageFiles::default(),
             pass_proxy: |_, _| (),
-            addressing: Addressing::default(),
+            addressing: NodeAddressing::default(),
         }
     }
 }
 
 /// The configuration of a worker node.
-pub struct Node {
+pub struct NodeConfig {
     /// Name of the Node object.
     pub name: String,
     /// The node's address.
@@ -91,9 +91,9 @@ pub struct Node {
     /// The ranges that the node's pods get addresses from; those that the cluster assigns if empty.
     pub pod_cidrs: Vec<String>,
     /// The parts of the network that run.
-    pub features: Features,
+    pub features: EnabledComponents,
     /// Labels, taints and resources of the Node object.
-    pub profile: Profile,
+    pub profile: NodeProfile,
     /// Socket of the container runtime.
     pub runtime_endpoint: PathBuf,
     /// Directory of the pods' volumes.
@@ -121,14 +121,14 @@ pub struct Node {
     pub image_advice: Option<String>,
 }
 
-impl Node {
-    fn reservations(&self, cluster: &ClusterSettings) -> Reservations {
+impl NodeConfig {
+    fn reservations(&self, cluster: &ClusterSettings) -> HostReservations {
         let mut reservations = self.profile.addressing.reservations(cluster);
 
         // Another CNI plugin may take the addresses of pods from a network that also has load balancers.
         if self.cni_conf_dir.is_some() {
             reservations.pod_ranges =
-                cluster.cluster_cidr.texts().iter().filter_map(|text| Range::parse(text)).collect();
+                cluster.cluster_cidr.texts().iter().filter_map(|text| IpRange::parse(text)).collect();
         }
         reservations
     }
@@ -144,7 +144,7 @@ impl Node {
 }
 
 /// How the components of a node reach the API, and the certificate of the node agent.
-pub(super) struct Clients {
+pub(super) struct NodeClients {
     pub(super) agent: kube::Client,
     pub(super) proxy: kube::Client,
     /// Whether the cluster's DNS and Services are left to other processes.
@@ -162,7 +162,7 @@ pub(super) struct Clients {
     pub(super) volume_disk: Option<nodeagent::VolumeDisk>,
 }
 
-impl Clients {
+impl NodeClients {
     /// For the node in the process of a server. Each component has its own identity. `pki` is the folder for the certificate
     /// of the node agent. The second value renews it.
     ///
@@ -170,10 +170,10 @@ impl Clients {
     /// The agent's certificate cannot be created.
     pub(super) fn of_server(
         api: &ApiServer,
-        material: &Material,
-        node: &Node,
+        material: &ServerCertificates,
+        node: &NodeConfig,
         pki: Option<&Path>,
-    ) -> Result<(Self, NodeServing), Failure> {
+    ) -> Result<(Self, NodeServingCertificate), Failure> {
         let names = [node.names(), vec!["127.0.0.1".to_owned(), "localhost".to_owned()]].concat();
         let serving = material
             .node_server(pki, &node.name, &names, jiff::Timestamp::now())
@@ -191,7 +191,7 @@ impl Clients {
             agent_dir: None,
             volume_disk: None,
         };
-        Ok((clients, NodeServing { node: node.name.clone(), names, used }))
+        Ok((clients, NodeServingCertificate { node: node.name.clone(), names, used }))
     }
 }
 
@@ -202,8 +202,8 @@ impl Clients {
 /// The host does not support the requested proxy mode.
 pub(super) fn spawn(
     tasks: &mut JoinSet<()>,
-    clients: Clients,
-    (node, cluster, metrics): (Node, &ClusterSettings, &Metrics),
+    clients: NodeClients,
+    (node, cluster, metrics): (NodeConfig, &ClusterSettings, &MetricsByComponent),
     stop: &CancellationToken,
     failed: mpsc::Sender<Failure>,
 ) -> Result<HostShutdown, Failure> {
@@ -241,14 +241,14 @@ pub(super) fn spawn(
     if clients.is_separate {
         return Ok(shutdown);
     }
-    let options = netproxy::Options {
+    let options = netproxy::ServiceProxyOptions {
         reservations: node.reservations(cluster),
         node: node.name,
         addresses,
         openings,
         dns_listen: SocketAddr::new(node.address, DNS_PORT),
         dns_address: Some(cluster.cluster_dns),
-        has_services: node.features.has(Feature::Proxy),
+        has_services: node.features.has(OptionalComponent::Proxy),
         domain: cluster.cluster_domain.clone(),
         pod_cidrs,
         foreign_pods,
@@ -264,7 +264,7 @@ pub(super) fn spawn(
 fn spawn_agent(
     tasks: &mut JoinSet<()>,
     client: kube::Client,
-    mut options: nodeagent::Options,
+    mut options: nodeagent::AgentOptions,
     stop: CancellationToken,
     failed: mpsc::Sender<Failure>,
 ) -> HostShutdown {
@@ -276,7 +276,8 @@ fn spawn_agent(
         let _running = running;
         let start = |stop| nodeagent::run(client.clone(), options.clone(), POD_RULES, stop);
         if let Some(Err(error)) = restarting("node-agent", stop, start).await {
-            report(&failed, Failure::new(Code::Other, "the node agent failed").why(causes(&error))).await;
+            report(&failed, Failure::new(FailureCode::Other, "the node agent failed").why(causes(&error)))
+                .await;
         }
     });
     shutdown
@@ -284,13 +285,13 @@ fn spawn_agent(
 
 /// `client` has the permissions of the node agent.
 fn route_options(
-    node: &Node,
+    node: &NodeConfig,
     cluster: &ClusterSettings,
     client: kube::Client,
-    verdict: Option<netproxy::host::Verdict>,
-) -> netproxy::routes::Options {
-    netproxy::routes::Options {
-        node: Some(netproxy::routes::OwnNode { name: node.name.clone(), client, verdict }),
+    verdict: Option<netproxy::host::NetworkReadiness>,
+) -> netproxy::routes::RouteOptions {
+    netproxy::routes::RouteOptions {
+        node: Some(netproxy::routes::OwnNodeHandle { name: node.name.clone(), client, verdict }),
         address: node.address,
         pod_cidrs: cluster.cluster_cidr.texts(),
         encrypts: cluster.pod_encryption,
@@ -300,21 +301,21 @@ fn route_options(
 
 async fn run_proxy(
     client: kube::Client,
-    options: netproxy::Options,
+    options: netproxy::ServiceProxyOptions,
     stop: CancellationToken,
     failed: mpsc::Sender<Failure>,
 ) {
     if let Err(error) = netproxy::run(client, options, stop).await {
-        report(&failed, Failure::new(Code::Other, "the service proxy failed").why(error)).await;
+        report(&failed, Failure::new(FailureCode::Other, "the service proxy failed").why(error)).await;
     }
 }
 
 /// Gives the runtime its proxy and its mirrors.
-fn prepare_pulls(node: &Node, cluster: &ClusterSettings) -> Result<nodeagent::ImageSources, Failure> {
+fn prepare_pulls(node: &NodeConfig, cluster: &ClusterSettings) -> Result<nodeagent::ImageSources, Failure> {
     let exceptions = kontiki_cluster::config::proxy::exceptions_of_runtime(cluster, &node.name, node.address);
     (node.profile.pass_proxy)(&node.runtime_endpoint, &exceptions);
     node.profile.images.apply().map_err(|error| {
-        let failure = Failure::new(Code::Usage, "cannot apply the settings for images");
+        let failure = Failure::new(FailureCode::Usage, "cannot apply the settings for images");
         failure.why(error).fix("correct the file, and start again")
     })
 }
@@ -323,7 +324,7 @@ fn prepare_pulls(node: &Node, cluster: &ClusterSettings) -> Result<nodeagent::Im
 pub(super) fn spawn_routes(
     tasks: &mut JoinSet<()>,
     client: kube::Client,
-    options: netproxy::routes::Options,
+    options: netproxy::routes::RouteOptions,
     stop: &CancellationToken,
 ) {
     let start = move |stop| netproxy::routes::run(client.clone(), options.clone(), stop);
@@ -333,20 +334,22 @@ pub(super) fn spawn_routes(
 /// Checks that the kernel supports a mode of the service proxy.
 pub(super) fn check_mode(mode: netproxy::ProxyMode) -> Result<(), Failure> {
     netproxy::usable(mode).map_err(|error| {
-        Failure::new(Code::Unfit, "cannot start the service proxy").why(error).fix("use --proxy-mode auto")
+        Failure::new(FailureCode::Unfit, "cannot start the service proxy")
+            .why(error)
+            .fix("use --proxy-mode auto")
     })
 }
 
 /// Starts the ingress proxy and NetworkPolicies, and publishes the addresses of load balancers.
 fn spawn_features(
     tasks: &mut JoinSet<()>,
-    clients: &Clients,
-    (node, cluster, metrics): (&Node, &ClusterSettings, &Metrics),
-    (addresses, openings): (&[IpAddr], &netproxy::model::Openings),
+    clients: &NodeClients,
+    (node, cluster, metrics): (&NodeConfig, &ClusterSettings, &MetricsByComponent),
+    (addresses, openings): (&[IpAddr], &netproxy::model::NodeExposure),
     stop: &CancellationToken,
 ) -> Option<nodeagent::NetworkGate> {
-    let client = runtime::Client::new(clients.proxy.clone());
-    let enforces = node.features.has(Feature::NetworkPolicy);
+    let client = controller_runtime::Client::new(clients.proxy.clone());
+    let enforces = node.features.has(OptionalComponent::NetworkPolicy);
     let families = if enforces { cluster.cluster_cidr.families() } else { Vec::new() };
     let (enforcing, gate) = network::policies(client.clone(), &node.name, families);
     let (addresses, logs_requests, metrics) =
@@ -355,7 +358,7 @@ fn spawn_features(
     let serve = move |stop| {
         ingress::serve(
             client.clone(),
-            ingress::Options {
+            ingress::IngressProxyOptions {
                 addresses: addresses.clone(),
                 node_ports: node_ports.clone(),
                 logs_requests,
@@ -364,7 +367,7 @@ fn spawn_features(
             stop,
         )
     };
-    if node.features.has(Feature::Ingress) {
+    if node.features.has(OptionalComponent::Ingress) {
         tasks.spawn(restarting("ingress-proxy", stop.clone(), serve).map(drop));
     }
     for task in [enforcing, addressing::publish(&clients.agent, &node.name, openings).boxed()] {
@@ -389,8 +392,8 @@ fn causes(error: &dyn std::error::Error) -> String {
     text
 }
 
-fn agent_options(node: &Node, cluster: &ClusterSettings) -> nodeagent::Options {
-    let mut options = nodeagent::Options::new(&node.name, node.address);
+fn agent_options(node: &NodeConfig, cluster: &ClusterSettings) -> nodeagent::AgentOptions {
+    let mut options = nodeagent::AgentOptions::new(&node.name, node.address);
     // Without a range, the agent waits for the one that the cluster assigns.
     options.pod_cidrs.clone_from(&node.pod_cidrs);
     options.has_cloud_provider = node.features.cloud_provider.is_some();
@@ -438,10 +441,10 @@ pub(super) async fn log_start(client: kube::Client, name: String, socket: PathBu
 
 /// Why the node is not Ready.
 async fn unready_reason(client: kube::Client, name: &str) -> String {
-    let client = runtime::Client::new(client);
-    match client.get::<core::Node>(&Resource::of::<core::Node>(), "", name).await {
+    let client = controller_runtime::Client::new(client);
+    match client.get::<core::Node>(&ResourceType::of::<core::Node>(), "", name).await {
         Ok(node) => unready_message(&node),
-        Err(error) if runtime::failure::is_not_found(&error) => {
+        Err(error) if controller_runtime::failure::is_not_found(&error) => {
             "the container runtime does not answer, so the node is not registered".to_owned()
         }
         Err(error) => error.to_string(),
@@ -451,20 +454,20 @@ async fn unready_reason(client: kube::Client, name: &str) -> String {
 /// Waits until the node is Ready, at most for `timeout`.
 pub(super) async fn ready_within(client: kube::Client, name: &str, timeout: Duration) -> Result<(), Failure> {
     tokio::time::timeout(timeout, ready(client, name)).await.map_err(|_| {
-        Failure::new(Code::TimedOut, format!("node {name} is not Ready after {timeout:?}"))
+        Failure::new(FailureCode::TimedOut, format!("node {name} is not Ready after {timeout:?}"))
             .fix("see its conditions: kubectl describe node")
     })
 }
 
 /// Waits until the Node object has the condition Ready.
 async fn ready(client: kube::Client, name: &str) {
-    let source = Source::all(&Resource::of::<core::Node>()).fields(&format!("metadata.name={name}"));
-    let mut nodes = Watch::<core::Node>::new(runtime::Client::new(client), source);
+    let source = WatchSource::all(&ResourceType::of::<core::Node>()).fields(&format!("metadata.name={name}"));
+    let mut nodes = TypedWatcher::<core::Node>::new(controller_runtime::Client::new(client), source);
     loop {
         let is_ready = match nodes.next().await {
-            Event::Listed(nodes) => nodes.iter().any(is_ready),
-            Event::Applied(node) => is_ready(&node),
-            Event::Deleted(_) => false,
+            WatcherEvent::Listed(nodes) => nodes.iter().any(is_ready),
+            WatcherEvent::Applied(node) => is_ready(&node),
+            WatcherEvent::Deleted(_) => false,
         };
         if is_ready {
             return;

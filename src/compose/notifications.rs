@@ -1,17 +1,19 @@
 //! Starts the notifier of a server that is a member of a cluster.
 
+use controller_runtime::panics::retrying;
 use futures::FutureExt as _;
 use kontiki_cluster::client;
 use kontiki_health::notify::Notifier;
-use runtime::panics::retrying;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::prepared::Prepared;
+use super::prepared::PreparedServer;
 
 /// Runs it until `stop`.
-pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &CancellationToken) {
-    let Prepared { api, store, reporter, cluster, config, peers: Some(_), .. } = prepared else { return };
+pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &CancellationToken) {
+    let PreparedServer { api, store, reporter, cluster, config, peers: Some(_), .. } = prepared else {
+        return;
+    };
     let Some(dir) = config.data_dir.clone() else { return };
     let client = client::local(api, super::administrator(), "kontiki-notify", None);
     let notifier = Notifier::new(store.clone(), client, reporter.clone(), cluster.clone(), dir);

@@ -5,54 +5,54 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use access::pki::{Identity, Material, RenewableCertificate, client_config, serving_names};
-use access::seal::{Keyring, SystemRandom};
-use access::tokens::Signer;
+use access::pki::{CertificateNames, RenewableCertificate, ServerCertificates, client_config, serving_names};
+use access::seal::{Keyring, OsRandom};
+use access::tokens::ServiceAccountSigner;
 use apiserver::signing::ServerNames;
-use apiserver::{ApiServer, Config, Kubelet, Tls};
-use command::failure::{Failure, Step};
-use kontiki_backup::schedule::Backups;
-use kontiki_cluster::advertising::Advertising;
+use apiserver::{ApiServer, ApiServerConfig, KubeletCredentials, ServingTls};
+use command::failure::{Failure, FailureContext};
+use kontiki_backup::schedule::BackupRunner;
+use kontiki_cluster::advertising::EndpointAdvertiser;
 use kontiki_cluster::config::cluster::ClusterSettings;
-use kontiki_cluster::inventory::{Inventory, ServerStart, last_node};
-use kontiki_cluster::keys::rotation::{Keys, PendingRequest};
+use kontiki_cluster::inventory::{CheckedDataDir, ServerStart, last_node};
+use kontiki_cluster::keys::rotation::{PendingKeyRequest, ServerKeys};
 use kontiki_cluster::keys::sealing;
-use kontiki_cluster::peers::{self, Peers, PeersConfig};
-use kontiki_cluster::renewal::{AdminKubeconfig, Renewal};
+use kontiki_cluster::peers::{self, ClusterPeers, PeersConfig};
+use kontiki_cluster::renewal::{AdminKubeconfig, CertificateRenewer};
 use kontiki_cluster::server_token::AcceptedToken;
 use kontiki_cluster::skew::VERSION;
 use kontiki_cluster::{data_dir, joining, node_name};
-use kontiki_health::status::Reporter;
-use raft_store::{Options, Seams, Store};
+use kontiki_health::status::HealthReporter;
+use raft_store::{Env, Store, StoreOptions};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{Access, Administrator, ServerConfig, health, metrics};
+use super::{AccessConfig, AdminPermissions, ServerConfig, health, metrics};
 
 /// A server whose API is about to answer.
-pub(super) struct Prepared {
+pub(super) struct PreparedServer {
     pub(super) config: ServerConfig,
     pub(super) cluster: ClusterSettings,
-    pub(super) material: Material,
-    pub(super) renewal: Renewal,
+    pub(super) material: ServerCertificates,
+    pub(super) renewal: CertificateRenewer,
     pub(super) store: Store,
-    pub(super) backups: Backups,
-    pub(super) reporter: Reporter,
+    pub(super) backups: BackupRunner,
+    pub(super) reporter: HealthReporter,
     /// The encryption keys of a member of a cluster, with the requests about them.
-    pub(super) keys: Option<(Keys, mpsc::Receiver<PendingRequest>)>,
-    pub(super) peers: Option<Peers>,
+    pub(super) keys: Option<(ServerKeys, mpsc::Receiver<PendingKeyRequest>)>,
+    pub(super) peers: Option<ClusterPeers>,
     /// Ends the connections to other servers.
     pub(super) peering: CancellationToken,
     /// The token that joining servers show.
     pub(super) server_token: Option<AcceptedToken>,
     /// Signs the tokens of service accounts.
-    pub(super) tokens: Signer,
-    pub(super) metrics: metrics::Metrics,
-    pub(super) advertising: Advertising,
+    pub(super) tokens: ServiceAccountSigner,
+    pub(super) metrics: metrics::MetricsByComponent,
+    pub(super) advertising: EndpointAdvertiser,
     pub(super) api: ApiServer,
 }
 
-impl Prepared {
+impl PreparedServer {
     /// Joins or opens the cluster.
     ///
     /// # Errors
@@ -63,8 +63,10 @@ impl Prepared {
         let identity = identity(&config, &cluster);
         let material = material(&config, &identity)?;
         check_node_name(&config, peers.as_ref(), &material).await?;
-        let peers =
-            peers.zip(config.data_dir.as_ref()).map(|(peers, dir)| Peers::load(dir, peers)).transpose()?;
+        let peers = peers
+            .zip(config.data_dir.as_ref())
+            .map(|(peers, dir)| ClusterPeers::load(dir, peers))
+            .transpose()?;
         let store = open_store(config.data_dir.as_deref(), peers.as_ref()).await?;
         let moved_from = compare(&config, inventory.as_ref(), &store, &cluster)?;
         let access = std::mem::take(&mut config.access);
@@ -73,7 +75,7 @@ impl Prepared {
         let keys = config.data_dir.as_deref().map(read).transpose()?;
         let keyring = keys
             .as_ref()
-            .map_or_else(|| Keyring::generate(&mut SystemRandom).into(), |keys| keys.keyring.clone());
+            .map_or_else(|| Keyring::generate(&mut OsRandom).into(), |keys| keys.keyring.clone());
         let mut api_config = api_config(&config, &material, access, keyring)?;
         api_config.service_cidrs =
             cluster.service_cidr.all().map(|range| (range.first(), range.bits())).collect();
@@ -84,17 +86,17 @@ impl Prepared {
         api_config.bootstrap_objects.extend(for_nodes(&config, peers.is_some(), &material, &cluster)?);
         let tokens = api_config.signer.clone();
         let mut advertising =
-            Advertising::new(&store, config.advertise, moved_from, names(&config, &identity));
+            EndpointAdvertiser::new(&store, config.advertise, moved_from, names(&config, &identity));
         let mut renewal = renewal(&config, identity, &material, &api_config);
-        let metrics = metrics::Metrics::default();
+        let metrics = metrics::MetricsByComponent::default();
         api_config.component_metrics = Some(metrics.pages(config.node.is_some()));
         let explainer = config.scheduler.get_or_insert_default().explainer.clone();
         api_config.scheduling = Some(Arc::new(move |namespace, name| explainer.explain(namespace, name)));
         api_config.advertised = advertising.addresses();
         let (backups, (ask_keys, requests)) = (super::disks::backups(&config, &store), mpsc::channel(1));
         let (peering, mut server_token) = (CancellationToken::new(), None);
-        peers.as_ref().map_or(Ok(()), Peers::keep)?;
-        let member = peers.as_ref().map(Peers::member);
+        peers.as_ref().map_or(Ok(()), ClusterPeers::keep)?;
+        let member = peers.as_ref().map(ClusterPeers::member);
         inventory.inspect(|found| found.record(&server_start(&config), (member, &cluster), &tokens));
         let reporter = health::report(&config, &mut api_config, &backups, keys.as_ref(), peers.as_ref());
         if let Some(peers) = &peers {
@@ -132,7 +134,7 @@ impl Prepared {
 /// moved.
 fn compare(
     config: &ServerConfig,
-    inventory: Option<&Inventory>,
+    inventory: Option<&CheckedDataDir>,
     store: &Store,
     cluster: &ClusterSettings,
 ) -> Result<Option<SocketAddr>, Failure> {
@@ -148,20 +150,21 @@ fn compare(
 async fn establish(
     config: &ServerConfig,
     peers: Option<&PeersConfig>,
-) -> Result<(ClusterSettings, Option<Inventory>), Failure> {
+) -> Result<(ClusterSettings, Option<CheckedDataDir>), Failure> {
     if let Some(dir) = &config.data_dir {
         data_dir::check(dir)?;
         kontiki_cluster::succession::settle(dir)?;
     }
     let (start, joins) = (server_start(config), peers.is_some_and(|peers| peers.join.is_some()));
-    let inventory = config.data_dir.as_ref().map(|dir| Inventory::take(dir, &start, joins)).transpose()?;
+    let inventory =
+        config.data_dir.as_ref().map(|dir| CheckedDataDir::take(dir, &start, joins)).transpose()?;
     if let (Some(peers), Some(dir)) = (peers, &config.data_dir) {
-        Peers::prepare(dir, peers).await?;
+        ClusterPeers::prepare(dir, peers).await?;
     }
     let cluster = ClusterSettings::establish(config.data_dir.as_deref(), &config.cluster)?;
     let fix = "choose another one with --advertise-address; for IPv6 also pass --bind ::";
     super::network::check_family(config.advertise.ip(), &cluster, fix)?;
-    inventory.as_ref().map_or(Ok(()), Inventory::mark_if_new)?;
+    inventory.as_ref().map_or(Ok(()), CheckedDataDir::mark_if_new)?;
     config.data_dir.as_deref().into_iter().for_each(super::proxy::note_if_new);
     Ok((cluster, inventory))
 }
@@ -176,21 +179,26 @@ fn server_start(config: &ServerConfig) -> ServerStart<'_> {
 }
 
 /// Renews the certificates of a server that has a data directory and is not for tests.
-fn renewal(config: &ServerConfig, identity: Identity, material: &Material, api: &Config) -> Renewal {
+fn renewal(
+    config: &ServerConfig,
+    identity: CertificateNames,
+    material: &ServerCertificates,
+    api: &ApiServerConfig,
+) -> CertificateRenewer {
     let dir = config.data_dir.as_ref().filter(|_| config.test.is_none()).map(|dir| dir.join("pki"));
     let kubeconfig = AdminKubeconfig {
         path: config.kubeconfig.clone(),
         context: config.context.clone(),
         public: config.public,
     };
-    Renewal::new(dir, kubeconfig, (identity, material), api)
+    CertificateRenewer::new(dir, kubeconfig, (identity, material), api)
 }
 
 /// Refuses a server whose node has the name of another one. A server that has joined before keeps its name.
 async fn check_node_name(
     config: &ServerConfig,
     peers: Option<&PeersConfig>,
-    material: &Material,
+    material: &ServerCertificates,
 ) -> Result<(), Failure> {
     let (Some(node), Some(join)) = (&config.node, peers.and_then(|peers| peers.join.as_ref())) else {
         return Ok(());
@@ -201,7 +209,7 @@ async fn check_node_name(
     }
     let tls = client_config(material.authority.certificate(), Some(&material.admin))
         .step("cannot use the certificate of the administrator")?;
-    let api = runtime::Client::new(kontiki_cluster::transport::client_of_server(
+    let api = controller_runtime::Client::new(kontiki_cluster::transport::client_of_server(
         join.server().to_owned(),
         tls,
         "kontiki",
@@ -219,7 +227,7 @@ async fn check_node_name(
 
 /// The settings with which a cluster is founded. They are stricter than the defaults; older clusters keep their behaviour.
 fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Value> {
-    let is_installed = config.administrator == Administrator::ByRole;
+    let is_installed = config.administrator == AdminPermissions::ByRole;
     let is_founded = config.features.is_some() && store.revision().0 == 0 && store.term().is_some();
     let metadata = json_tree::json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
     let mut data = json_tree::json!({"bind-node-names": "true", "extend-token-expiration": "false"});
@@ -227,7 +235,7 @@ fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Val
         data = json_tree::json!({});
     }
     data["ingress-annotations"] = "apply".into();
-    data[api_objects::copies::SETTING.0] = "true".into();
+    data[api_objects::datasets::SETTING.0] = "true".into();
     data[api_objects::volume_backups::SETTING.0] = "1h".into();
     if let Some(limit) = (is_founded && is_installed).then(apiserver::memory_limit_of_host).flatten() {
         data["memory-limit"] = limit.into();
@@ -241,7 +249,7 @@ fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Val
 fn for_nodes(
     config: &ServerConfig,
     has_peers: bool,
-    material: &Material,
+    material: &ServerCertificates,
     cluster: &ClusterSettings,
 ) -> Result<Vec<json_tree::Value>, Failure> {
     match &config.data_dir {
@@ -252,36 +260,36 @@ fn for_nodes(
     }
 }
 
-async fn open_store(data_dir: Option<&Path>, peers: Option<&Peers>) -> Result<Store, Failure> {
+async fn open_store(data_dir: Option<&Path>, peers: Option<&ClusterPeers>) -> Result<Store, Failure> {
     let mut options = match data_dir {
-        Some(dir) => Options::in_dir(dir),
-        None => Options::in_memory(),
+        Some(dir) => StoreOptions::in_dir(dir),
+        None => StoreOptions::in_memory(),
     };
     if let Some(peers) = peers {
         options.member = peers.member();
         options.peering = Some(peers.peering());
     }
-    let opened = Store::open(options, Seams::system()).await;
+    let opened = Store::open(options, Env::system()).await;
     let store = opened.map_err(|error| data_dir::unopened(data_dir.unwrap_or(Path::new("/")), &error))?;
     data_dir.inspect(|dir| data_dir::note_version(dir));
     Ok(store)
 }
 
 /// What the certificates of this server are issued for.
-fn identity(config: &ServerConfig, cluster: &ClusterSettings) -> Identity {
+fn identity(config: &ServerConfig, cluster: &ClusterSettings) -> CertificateNames {
     let mut own: Vec<String> = config.extra_names.clone();
     own.extend([config.advertise.ip().to_string(), config.public.ip().to_string()]);
     own.extend(config.extras.external.iter().map(ToString::to_string));
     own.extend(config.node.as_ref().map(|node| node.name.clone()));
     let names = serving_names(cluster.service_cidr.address(1), &cluster.cluster_domain, &own);
     match config.administrator {
-        Administrator::Privileged => Identity::privileged(names),
-        Administrator::ByRole => Identity::installed(names),
+        AdminPermissions::Privileged => CertificateNames::privileged(names),
+        AdminPermissions::ByRole => CertificateNames::installed(names),
     }
 }
 
 /// The names that no worker node can have because of this server.
-fn names(config: &ServerConfig, identity: &Identity) -> ServerNames {
+fn names(config: &ServerConfig, identity: &CertificateNames) -> ServerNames {
     let mut names = identity.serving_names.clone();
     names.extend(config.node.iter().map(|node| node.address.to_string()));
     ServerNames {
@@ -291,38 +299,38 @@ fn names(config: &ServerConfig, identity: &Identity) -> ServerNames {
     }
 }
 
-fn material(config: &ServerConfig, identity: &Identity) -> Result<Material, Failure> {
+fn material(config: &ServerConfig, identity: &CertificateNames) -> Result<ServerCertificates, Failure> {
     let now = jiff::Timestamp::now();
     match &config.data_dir {
-        Some(dir) => Material::load_or_create(&dir.join("pki"), identity, now)
+        Some(dir) => ServerCertificates::load_or_create(&dir.join("pki"), identity, now)
             .map_err(|error| data_dir::explained(dir, "cannot prepare the certificates", &error)),
-        None => Material::in_memory(identity, now).step("cannot prepare the certificates"),
+        None => ServerCertificates::in_memory(identity, now).step("cannot prepare the certificates"),
     }
 }
 
 fn api_config(
     config: &ServerConfig,
-    material: &Material,
-    allowed: Access,
+    material: &ServerCertificates,
+    allowed: AccessConfig,
     keyring: Arc<Keyring>,
-) -> Result<Config, Failure> {
+) -> Result<ApiServerConfig, Failure> {
     let signer = match &config.data_dir {
-        Some(dir) => Signer::load_or_generate(&dir.join("pki/service-account.key"))
+        Some(dir) => ServiceAccountSigner::load_or_generate(&dir.join("pki/service-account.key"))
             .step("cannot read the key that signs service account tokens")?,
-        None => Signer::generate(),
+        None => ServiceAccountSigner::generate(),
     };
     let lineage = &material.lineage;
-    let mut api = Config::new(signer);
+    let mut api = ApiServerConfig::new(signer);
     // The authority is part of the chain because a joining server knows only its hash.
     let chain = [vec![material.serving.certificate.clone()], lineage.server_issuers()].concat();
     let serving = RenewableCertificate::new(chain, material.serving.key())
         .step("cannot use the serving certificate")?;
-    let tls = Tls { certificate: serving, client_roots: lineage.roots() };
+    let tls = ServingTls { certificate: serving, client_roots: lineage.roots() };
     api.tls = Some(tls);
     let chain = [vec![material.kubelet_client.certificate.clone()], lineage.client_issuers()].concat();
     let client = RenewableCertificate::new(chain, material.kubelet_client.key())
         .step("cannot use the certificate for node agents")?;
-    api.kubelet = Some(Kubelet { certificate: client, roots: lineage.roots() });
+    api.kubelet = Some(KubeletCredentials { certificate: client, roots: lineage.roots() });
     api.keyring = Some(keyring);
     api.collector.clone_from(&config.extras.collector);
     api.has_real_nodes = config.features.is_some();
@@ -343,13 +351,13 @@ fn api_config(
     api.webhook_credentials = config.extras.given.admission()?.1;
     api.request_header = allowed.request_header.map(Arc::new);
     let url = format!("https://{}", config.advertise);
-    if config.administrator == Administrator::ByRole {
+    if config.administrator == AdminPermissions::ByRole {
         api.bootstrap_objects = access::bootstrap::installed(&url, &api.authority_pem);
     } else if config.node.is_some() {
         api.bootstrap_objects = access::bootstrap::cluster_info(&url, &api.authority_pem);
     }
     // Without nodes, as in `kontiki dev`, nothing could provide a volume or a measurement.
-    if config.node.is_some() || config.administrator == Administrator::ByRole {
+    if config.node.is_some() || config.administrator == AdminPermissions::ByRole {
         api.bootstrap_objects.push(controllers::local_storage_class());
         api.resource_metrics = true;
     }

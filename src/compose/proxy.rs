@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use apiserver::ApiServer;
-use apiserver::proxy::Proxy;
+use apiserver::proxy::EgressProxy;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::config::proxy::{exceptions, variable};
 
@@ -37,7 +37,7 @@ fn is_noted(dir: &Path, with_socks: bool) -> bool {
 
 /// Sets the proxy of the process. A value that cannot be used is no reason to keep the cluster down.
 pub(super) fn apply(api: &ApiServer, dir: Option<&Path>, cluster: &ClusterSettings) {
-    let proxy = variable("HTTPS_PROXY").map(|url| url.parse::<Proxy>());
+    let proxy = variable("HTTPS_PROXY").map(|url| url.parse::<EgressProxy>());
     let is_socks = matches!(&proxy, Some(Ok(proxy)) if proxy.is_socks());
     let follows = proxy.is_none()
         || variable(CONSENT).is_some_and(|value| value == "true")

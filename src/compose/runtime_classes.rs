@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use controller_runtime::failure::is_already_exists;
+use controller_runtime::{Client, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::Node;
 use nodeagent::runtime::report::{HANDLERS, handler_label};
-use runtime::failure::is_already_exists;
-use runtime::{Client, Event, Resource, Source, Watch};
 
-static CLASSES: Resource = Resource::cluster("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass");
+static CLASSES: ResourceType = ResourceType::cluster("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass");
 /// A policy of the cluster may refuse a class for good.
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
@@ -29,7 +29,7 @@ async fn create_one(client: Client, handler: &str) {
     loop {
         match client.create(&CLASSES, ("", "", ""), &class).await {
             Err(error) if !is_already_exists(&error) => {
-                tracing::warn!(error = %runtime::failure::message(&error), handler, "failed to create a RuntimeClass, retrying");
+                tracing::warn!(error = %controller_runtime::failure::message(&error), handler, "failed to create a RuntimeClass, retrying");
             }
             _ => return,
         }
@@ -39,13 +39,13 @@ async fn create_one(client: Client, handler: &str) {
 }
 
 async fn until_a_node_has(client: Client, label: &str) {
-    let source = Source::all(&Resource::of::<Node>()).labels(&format!("{label}=true"));
-    let mut nodes = Watch::<Node>::new(client, source);
+    let source = WatchSource::all(&ResourceType::of::<Node>()).labels(&format!("{label}=true"));
+    let mut nodes = TypedWatcher::<Node>::new(client, source);
     loop {
         match nodes.next().await {
-            Event::Listed(nodes) if nodes.is_empty() => {}
-            Event::Deleted(_) => {}
-            Event::Listed(_) | Event::Applied(_) => return,
+            WatcherEvent::Listed(nodes) if nodes.is_empty() => {}
+            WatcherEvent::Deleted(_) => {}
+            WatcherEvent::Listed(_) | WatcherEvent::Applied(_) => return,
         }
     }
 }

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use apiserver::Client;
-use apiserver::proxy::Route;
+use apiserver::RemoteApiClient;
+use apiserver::proxy::EgressRoute;
 use base64::Engine as _;
-use controllers::scheduler::{Config, Transport};
+use controllers::scheduler::{ExtenderTransport, SchedulerConfig};
 use futures::future::BoxFuture;
 use http::Uri;
 use json_tree::Value;
@@ -19,23 +19,25 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 /// Size limit of an answer, which may contain thousands of Node objects.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
 
-struct Extender(Client);
+struct ExtenderClient(RemoteApiClient);
 
 /// Reads a KubeSchedulerConfiguration. The error is a message for the user.
-pub fn read(path: &str) -> Result<Config, String> {
+pub fn read(path: &str) -> Result<SchedulerConfig, String> {
     let tree =
         apiserver::read_yaml(Path::new(path)).map_err(|error| format!("{:#}", anyhow::Error::from(error)))?;
-    Config::read(&tree, &|entry| match Extender::of(entry) {
+    SchedulerConfig::read(&tree, &|entry| match ExtenderClient::of(entry) {
         Ok(extender) => Ok(Arc::new(extender)),
         Err(error) => Err(format!("{error:#}")),
     })
 }
 
-impl Extender {
-    fn of(entry: &Value) -> Result<Extender> {
+impl ExtenderClient {
+    fn of(entry: &Value) -> Result<ExtenderClient> {
         let url = entry["urlPrefix"].as_str().unwrap_or_default();
         match url.parse::<Uri>().unwrap_or_default().scheme_str() {
-            Some("http") => return Client::plain(url).map(Extender).map_err(anyhow::Error::msg),
+            Some("http") => {
+                return RemoteApiClient::plain(url).map(ExtenderClient).map_err(anyhow::Error::msg);
+            }
             Some("https") => {}
             _ => bail!("urlPrefix must be a URL that starts with http:// or https://"),
         }
@@ -60,8 +62,8 @@ impl Extender {
             }
             roots => access::pki::trusting(roots, client)?,
         };
-        let client = Client::new(url, settings["serverName"].as_str().unwrap_or_default(), config);
-        Ok(Extender(client.map_err(anyhow::Error::msg)?.with_route(Route::of_environment())))
+        let client = RemoteApiClient::new(url, settings["serverName"].as_str().unwrap_or_default(), config);
+        Ok(ExtenderClient(client.map_err(anyhow::Error::msg)?.with_route(EgressRoute::of_environment())))
     }
 
     async fn exchange(&self, verb: &str, body: &Value) -> Result<Value> {
@@ -73,13 +75,13 @@ impl Extender {
 }
 
 /// Without the URL, which may have a password.
-impl std::fmt::Debug for Extender {
+impl std::fmt::Debug for ExtenderClient {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str("Extender")
     }
 }
 
-impl Transport for Extender {
+impl ExtenderTransport for ExtenderClient {
     fn post<'a>(&'a self, verb: &'a str, body: &'a Value) -> BoxFuture<'a, Result<Value, String>> {
         Box::pin(async move { self.exchange(verb, body).await.map_err(|error| format!("{error:#}")) })
     }

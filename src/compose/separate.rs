@@ -6,40 +6,40 @@ mod accounts;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use access::pki::{Authority, IssuedCertificate};
-use command::failure::{Code, Failure, Step};
+use access::pki::{CertificateAuthority, IssuedCertificate};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::{STOP_MAX, signals};
-use controllers::Election;
+use controllers::LeaderElector;
 use futures::future::BoxFuture;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::node::DNS_PORT;
 use tokio_util::sync::CancellationToken;
 
-use super::certificates::{Signer, TokenSigner};
-use super::node::{self, Node};
-use super::{Agent, network};
-use accounts::Accounts;
+use super::certificates::{AuthoritySigner, TokenSigner};
+use super::node::{self, NodeConfig};
+use super::{AgentHandle, network};
+use accounts::AccountClientBuilder;
 
-pub use kontiki_cluster::kubeconfig::Remote as Connection;
+pub use kontiki_cluster::kubeconfig::KubeconfigClient;
 
 const MANAGER: &str = "kube-controller-manager";
 const SCHEDULER: &str = "kube-scheduler";
 
 /// The settings of the controllers, with the keys that they sign with.
-pub struct Controllers {
-    pub options: controllers::Options,
+pub struct ControllersConfig {
+    pub options: controllers::ControllerOptions,
     /// Signs CertificateSigningRequests.
-    pub authority: Option<Authority>,
+    pub authority: Option<CertificateAuthority>,
     /// Signs the tokens in Secrets.
-    pub token_key: Option<access::tokens::Key>,
+    pub token_key: Option<access::tokens::TokenSigningKey>,
     /// Whether each controller acts as its own service account.
     pub uses_accounts: bool,
 }
 
 /// The settings of the service proxy.
-pub struct Proxy {
+pub struct ProxyConfig {
     /// Where node ports open.
-    pub addressing: super::Addressing,
+    pub addressing: super::NodeAddressing,
     pub node: String,
     pub address: IpAddr,
     pub ipv6: Option<Ipv6Addr>,
@@ -53,13 +53,15 @@ pub struct Proxy {
 ///
 /// # Errors
 /// The Lease was lost.
-pub async fn controllers(api: Connection, wanted: Controllers) -> Result<(), Failure> {
+pub async fn controllers(api: KubeconfigClient, wanted: ControllersConfig) -> Result<(), Failure> {
     let (own, mut options) = (api.client(MANAGER), wanted.options);
     options.is_elected = true;
-    options.certificates = wanted.authority.map(|authority| Arc::new(Signer(Arc::new(authority))) as _);
-    options.tokens =
-        wanted.token_key.map(|key| Arc::new(TokenSigner(access::tokens::Signer::with_key(key))) as _);
-    let accounts = Accounts::new(&api, MANAGER);
+    options.certificates =
+        wanted.authority.map(|authority| Arc::new(AuthoritySigner(Arc::new(authority))) as _);
+    options.tokens = wanted
+        .token_key
+        .map(|key| Arc::new(TokenSigner(access::tokens::ServiceAccountSigner::with_key(key))) as _);
+    let accounts = AccountClientBuilder::new(&api, MANAGER);
     let client_for =
         |user: &str| accounts.client(user).filter(|_| wanted.uses_accounts).unwrap_or_else(|| own.clone());
     elected(own.clone(), MANAGER, Box::new(|stop| controllers::run(client_for, options, stop))).await
@@ -69,21 +71,25 @@ pub async fn controllers(api: Connection, wanted: Controllers) -> Result<(), Fai
 ///
 /// # Errors
 /// The Lease was lost.
-pub async fn scheduler(api: Connection, mut config: controllers::scheduler::Config) -> Result<(), Failure> {
+pub async fn scheduler(
+    api: KubeconfigClient,
+    mut config: controllers::scheduler::SchedulerConfig,
+) -> Result<(), Failure> {
     let client = api.client(SCHEDULER);
     config.is_elected = true;
-    let (seed, metrics) = (u64::from(std::process::id()), controllers::Metrics::default());
+    let (seed, metrics) = (u64::from(std::process::id()), controllers::ControllerMetrics::default());
     let work = |stop| controllers::scheduler::run(|_| client.clone(), config, seed, metrics, stop);
     elected(client.clone(), SCHEDULER, Box::new(work)).await
 }
 
-type Work<'a> = Box<dyn FnOnce(CancellationToken) -> BoxFuture<'static, ()> + 'a>;
+type LeaderTask<'a> = Box<dyn FnOnce(CancellationToken) -> BoxFuture<'static, ()> + 'a>;
 
 /// Nothing fences the writes of a former holder here. Therefore the process ends when it loses the Lease, as upstream's does.
-async fn elected(client: kube::Client, lease: &'static str, work: Work<'_>) -> Result<(), Failure> {
+async fn elected(client: kube::Client, lease: &'static str, work: LeaderTask<'_>) -> Result<(), Failure> {
     let mut stopped = std::pin::pin!(signals()?);
     // Processes in containers may have the same host name and the same process id.
-    let mut election = Election::new(client, lease, &format!("{:x}", jiff::Timestamp::now().as_nanosecond()));
+    let mut election =
+        LeaderElector::new(client, lease, &format!("{:x}", jiff::Timestamp::now().as_nanosecond()));
     tokio::select! {
         result = &mut stopped => return result,
         () = election.win() => {}
@@ -92,7 +98,7 @@ async fn elected(client: kube::Client, lease: &'static str, work: Work<'_>) -> R
     let working = tokio::spawn(work(stop.clone()));
     let result = tokio::select! {
         result = stopped => result,
-        why = election.hold() => Err(Failure::new(Code::Unavailable, format!("lost the lease {lease}"))
+        why = election.hold() => Err(Failure::new(FailureCode::Unavailable, format!("lost the lease {lease}"))
             .why(why)
             .fix("start this process again; a service manager should do so")),
     };
@@ -108,13 +114,13 @@ async fn elected(client: kube::Client, lease: &'static str, work: Work<'_>) -> R
 /// # Errors
 /// The host does not fit the settings, or the agent failed.
 pub async fn agent(
-    api: Connection,
-    (node, cluster): (Node, ClusterSettings),
+    api: KubeconfigClient,
+    (node, cluster): (NodeConfig, ClusterSettings),
     serving: Option<IssuedCertificate>,
     client_ca_pem: String,
 ) -> Result<(), Failure> {
     let (now, names) = (jiff::Timestamp::now(), [node.name.clone(), node.address.to_string()]);
-    let own = || Authority::create(&node.name, now)?.node_server(&node.name, &names, now);
+    let own = || CertificateAuthority::create(&node.name, now)?.node_server(&node.name, &names, now);
     let serving = serving.map_or_else(own, Ok).step("cannot create the node agent's certificate")?;
     let tls = nodeagent::ServerTls {
         certificate_pem: serving.certificate_pem(),
@@ -122,7 +128,7 @@ pub async fn agent(
         client_ca_pem,
     };
     let client = api.client("kubelet");
-    let clients = node::Clients {
+    let clients = node::NodeClients {
         agent: client.clone(),
         proxy: client,
         is_separate: true,
@@ -133,7 +139,7 @@ pub async fn agent(
         agent_dir: None,
         volume_disk: None,
     };
-    let mut agent = Agent::separate(clients, node, &cluster)?;
+    let mut agent = AgentHandle::separate(clients, node, &cluster)?;
     agent.log_node();
     agent.until_stopped().await
 }
@@ -142,13 +148,13 @@ pub async fn agent(
 ///
 /// # Errors
 /// The host does not fit the settings, or the proxy failed.
-pub async fn proxy(api: Connection, wanted: Proxy) -> Result<(), Failure> {
+pub async fn proxy(api: KubeconfigClient, wanted: ProxyConfig) -> Result<(), Failure> {
     node::check_mode(wanted.mode)?;
     netproxy::end_lockout().await;
 
     let cluster = &wanted.cluster;
     let addresses = network::addresses(wanted.address, wanted.ipv6, cluster)?;
-    let options = netproxy::Options {
+    let options = netproxy::ServiceProxyOptions {
         openings: wanted.addressing.openings(&addresses, cluster),
         reservations: wanted.addressing.reservations(cluster),
         addresses,
@@ -161,7 +167,7 @@ pub async fn proxy(api: Connection, wanted: Proxy) -> Result<(), Failure> {
         node: wanted.node,
         mode: wanted.mode,
         upstreams: Vec::new(),
-        metrics: netproxy::Metrics::default(),
+        metrics: netproxy::ProxyMetrics::default(),
         verdict: None,
     };
     tokio::select! {

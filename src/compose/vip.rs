@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use kontiki_backup::schedule::is_copy;
-use netproxy::Vip;
+use netproxy::VirtualIp;
 use raft_store::Store;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -20,11 +20,11 @@ const SILENCE_MAX: Duration = Duration::from_millis(700);
 const ANNOUNCED: Duration = Duration::from_secs(3);
 
 /// Holds the address while this server leads, until `stop`.
-pub(super) async fn keep(vip: Vip, store: Store, stop: CancellationToken) {
-    runtime::panics::retrying("vip", || follow(&vip, &store, &stop)).await;
+pub(super) async fn keep(vip: VirtualIp, store: Store, stop: CancellationToken) {
+    controller_runtime::panics::retrying("vip", || follow(&vip, &store, &stop)).await;
 }
 
-async fn follow(vip: &Vip, store: &Store, stop: &CancellationToken) {
+async fn follow(vip: &VirtualIp, store: &Store, stop: &CancellationToken) {
     let mut leadership = store.leadership();
     let (mut since, mut was_copy) = (None, false);
     loop {
@@ -48,12 +48,12 @@ async fn follow(vip: &Vip, store: &Store, stop: &CancellationToken) {
 }
 
 /// Returns since when this server holds the address.
-fn hold(vip: &Vip, since: Option<Instant>) -> Option<Instant> {
+fn hold(vip: &VirtualIp, since: Option<Instant>) -> Option<Instant> {
     let address = vip.address();
     if let Err(error) = vip.hold() {
         tracing::warn!(%address, %error, "cannot hold the address of --vip, retrying");
-        netproxy::troubles::note(
-            netproxy::troubles::Trouble::VirtualAddress,
+        netproxy::problems::note(
+            netproxy::problems::NetworkProblem::VirtualAddress,
             format_args!("it cannot hold {address}: {error}"),
         );
         return None;
@@ -70,7 +70,7 @@ fn hold(vip: &Vip, since: Option<Instant>) -> Option<Instant> {
     Some(began)
 }
 
-fn release(vip: &Vip, since: Option<Instant>) -> Option<Instant> {
+fn release(vip: &VirtualIp, since: Option<Instant>) -> Option<Instant> {
     since?;
     let address = vip.address();
     match vip.release() {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kontiki_backup::schedule::is_copy;
-use netproxy::troubles::{self, Trouble};
+use netproxy::problems::{self, NetworkProblem};
 use raft_store::Store;
 use tokio::net::TcpStream;
 
@@ -22,7 +22,7 @@ pub(super) async fn run(address: SocketAddr, store: Store) {
             continue;
         }
         if !matches!(tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await, Ok(Ok(_))) {
-            troubles::note(Trouble::VirtualAddress, format_args!("no server responds at {address}"));
+            problems::note(NetworkProblem::VirtualAddress, format_args!("no server responds at {address}"));
         }
     }
 }

@@ -3,26 +3,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::panics::restarting;
 use futures::FutureExt as _;
 use kontiki_cluster::client;
-use kontiki_volumes::{Context, Filters, backups, operations};
-use runtime::panics::restarting;
+use kontiki_volumes::{SchedulerFilters, VolumeOpsContext, backups, operations};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::prepared::Prepared;
+use super::prepared::PreparedServer;
 
 /// Another server takes over the backups of one that has been silent for this long. A restart is shorter.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Runs the tasks until `stop`.
-pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &CancellationToken) {
-    let Prepared { api, config, peers: Some(peers), keys: Some((keys, _)), .. } = prepared else { return };
+pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &CancellationToken) {
+    let PreparedServer { api, config, peers: Some(peers), keys: Some((keys, _)), .. } = prepared else {
+        return;
+    };
     if config.features.is_none() {
         return;
     }
-    let client = runtime::Client::new(client::local(api, super::administrator(), "kontiki-volumes", None));
-    let context = Context::new(
+    let client =
+        controller_runtime::Client::new(client::local(api, super::administrator(), "kontiki-volumes", None));
+    let context = VolumeOpsContext::new(
         (keys.store.clone(), keys.keyring.clone(), &keys.dir),
         (api.clone(), client),
         Arc::new(peers.liveness(SILENCE_MAX)),
@@ -33,7 +36,8 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &Cancell
     let dir = keys.dir.clone();
     let explainer =
         config.scheduler.as_ref().map(|scheduler| scheduler.explainer.clone()).unwrap_or_default();
-    let filters: Arc<Filters<'static>> = Arc::new(move |pods, arriving| explainer.rejections(pods, arriving));
+    let filters: Arc<SchedulerFilters<'static>> =
+        Arc::new(move |pods, arriving| explainer.rejections(pods, arriving));
     let start = move |stop| operations::run(context.clone(), filters.clone(), dir.clone(), stop);
     tasks.spawn(restarting("volume-operations", stop.clone(), start).map(drop));
 }

@@ -5,7 +5,7 @@ use command::process::signals;
 use kontiki_cluster::data_dir;
 use kontiki_cluster::witness::{Witness, WitnessConfig};
 use kontiki_health::status::WitnessChecks;
-use raft_store::{Seams, Store};
+use raft_store::{Env, Store};
 use tokio_util::sync::CancellationToken;
 
 /// Runs a witness until SIGINT or SIGTERM. `ready` gets its description once it has a vote.
@@ -18,7 +18,7 @@ pub async fn run(
 ) -> Result<(), Failure> {
     let dir = config.dir.clone();
     let witness = Witness::prepare(config).await?;
-    let store = Store::open(witness.options(), Seams::system()).await;
+    let store = Store::open(witness.options(), Env::system()).await;
     let store = store.map_err(|error| data_dir::unopened(&dir, &error))?;
     let (stopped, peering) = (signals()?, CancellationToken::new());
     let voting = async {

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use tests::cluster::kontiki;
-use tests::local::Local;
+use tests::local::LocalCluster;
 
 /// What a run prints that has broken no guarantee, but was too short for one of its operations.
 const TOO_SHORT: &str = "that began during the faults has completed; raise --time";
@@ -26,7 +26,7 @@ fn volumes_keep_their_records_through_faults() -> Result<()> {
 
 /// Installs the faults of a scenario for some seconds. A slow machine gets more of them instead of a run without a verdict.
 fn run(scenario: &str, seconds: u32, flags: &[&str]) -> Result<()> {
-    if let Some(reason) = Local::unfit() {
+    if let Some(reason) = LocalCluster::unfit() {
         skipped::report!("faults on a real cluster ({reason})");
         return Ok(());
     }

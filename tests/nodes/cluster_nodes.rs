@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use tests::cluster::kubectl;
-use tests::local::Local;
+use tests::local::LocalCluster;
 use tests::server::succeed;
 use tests::wait::Wait;
 
@@ -45,7 +45,7 @@ spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
 "#;
 
 struct Cluster {
-    local: Local,
+    local: LocalCluster,
     kubectl: PathBuf,
     folder: tempfile::TempDir,
 }
@@ -90,7 +90,7 @@ impl Cluster {
 
 #[test]
 fn pods_on_different_nodes_reach_each_other() -> Result<()> {
-    if let Some(reason) = Local::unfit() {
+    if let Some(reason) = LocalCluster::unfit() {
         skipped::report!("pods on different nodes reach each other ({reason})");
         return Ok(());
     }
@@ -98,7 +98,7 @@ fn pods_on_different_nodes_reach_each_other() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let kubectl = kubectl("1.36", folder.path())?.join("kubectl");
     let grace = vec![("KONTIKI_NODE_MONITOR_GRACE_PERIOD", "20s".to_owned())];
-    let local = Local::create_hosts_with("workers", (1, 2), grace)?;
+    let local = LocalCluster::create_hosts_with("workers", (1, 2), grace)?;
     eprintln!("3 nodes are Ready after {:?}", began.elapsed());
     let cluster = Cluster { local, kubectl, folder };
     nodes_have_their_own_pods(&cluster)?;

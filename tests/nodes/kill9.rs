@@ -13,10 +13,10 @@ use anyhow::{Context, Result, bail};
 use base64::Engine as _;
 use http::Method;
 use serde_json::{Value, json};
-use tests::api::{Access, Api};
-use tests::book::{Ledger, Refusal};
-use tests::cluster::{Dev, kontiki};
-use tests::local::Local;
+use tests::api::{ApiAccess, ApiConnection};
+use tests::cluster::{DevServer, kontiki};
+use tests::ledger::{RefusalPolicy, WriteLedger};
+use tests::local::LocalCluster;
 use tests::random::{Random, seed};
 use tests::wait::Wait;
 
@@ -37,14 +37,14 @@ async fn rig(kills: u64, seed: u64) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut random = Random(seed);
     let canary = format!("canary-{:016x}{:016x}", random.draw(), random.draw());
-    let mut ledger = Ledger::new(random.draw());
+    let mut ledger = WriteLedger::new(random.draw());
     for round in 0..kills {
         let dev = start(folder.path())?;
-        let access = Access::read(&dev.kubeconfig)?;
+        let access = ApiAccess::read(&dev.kubeconfig)?;
         let mut api = access.connect().await?;
         ledger.check(&mut api).await.with_context(|| format!("after kill {round}"))?;
         secret(&mut api, &canary, round == 0).await?;
-        let mut shift = ledger.begin(&access, Refusal::Breach);
+        let mut shift = ledger.begin(&access, RefusalPolicy::Fail);
         shift.until_acknowledged().await;
         let life = LIFE_MS.0 + random.below(LIFE_MS.1 - LIFE_MS.0);
         tokio::time::sleep(Duration::from_millis(life)).await;
@@ -53,7 +53,7 @@ async fn rig(kills: u64, seed: u64) -> Result<()> {
         eprintln!("round {round}: killed after {life} ms and {written} acknowledged writes");
     }
     let dev = start(folder.path())?;
-    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     ledger.check(&mut api).await.context("after the last kill")?;
     secret(&mut api, &canary, false).await?;
     drop(dev);
@@ -66,7 +66,7 @@ async fn rig(kills: u64, seed: u64) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_survive_the_death_of_the_node_agent() {
-    if let Some(reason) = Local::unfit() {
+    if let Some(reason) = LocalCluster::unfit() {
         skipped::report!("containers survive the death of the node agent ({reason})");
         return;
     }
@@ -75,9 +75,9 @@ async fn containers_survive_the_death_of_the_node_agent() {
 
 /// Kills the process of a node repeatedly. Afterwards its containers must be the same, without restarts.
 async fn survive(kills: u64) -> Result<()> {
-    let local = Local::create("kill9")?;
+    let local = LocalCluster::create("kill9")?;
     let pods = "/api/v1/namespaces/default/pods";
-    let mut api = Access::read(&local.kubeconfig)?.connect().await?;
+    let mut api = ApiAccess::read(&local.kubeconfig)?.connect().await?;
     let mut random = Random(seed());
     let canary = format!("canary-{:016x}{:016x}", random.draw(), random.draw());
     let control = format!("control-{:016x}", random.draw());
@@ -105,7 +105,7 @@ async fn survive(kills: u64) -> Result<()> {
     for round in 0..kills {
         local.kill()?;
         local.start(&[])?;
-        let mut api = Access::read(&local.kubeconfig)?.connect().await?;
+        let mut api = ApiAccess::read(&local.kubeconfig)?.connect().await?;
         // In this time, an agent that did not recognise its containers would replace them.
         tokio::time::sleep(Duration::from_secs(2)).await;
         let after = running(&mut api, pods).await?;
@@ -117,7 +117,7 @@ async fn survive(kills: u64) -> Result<()> {
 }
 
 /// The ids and restart counts of the containers, once all of them are ready.
-async fn running(api: &mut Api, pods: &str) -> Result<Vec<(String, u64)>> {
+async fn running(api: &mut ApiConnection, pods: &str) -> Result<Vec<(String, u64)>> {
     let mut containers = Vec::new();
     Wait::MINUTE
         .strict()
@@ -143,12 +143,12 @@ fn kills(otherwise: u64) -> u64 {
     std::env::var("KONTIKI_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(otherwise)
 }
 
-fn start(folder: &Path) -> Result<Dev> {
-    Dev::with_data(Command::new(kontiki()?), &folder.join("data"), folder, &["-vv"])
+fn start(folder: &Path) -> Result<DevServer> {
+    DevServer::with_data(Command::new(kontiki()?), &folder.join("data"), folder, &["-vv"])
 }
 
 /// Creates the Secret with the canary value, or reads it.
-async fn secret(api: &mut Api, canary: &str, create: bool) -> Result<()> {
+async fn secret(api: &mut ApiConnection, canary: &str, create: bool) -> Result<()> {
     let encoded = base64::engine::general_purpose::STANDARD.encode(canary);
     let secret =
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "canary"}, "data": {"v": encoded}});

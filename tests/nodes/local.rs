@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 use tests::cluster::kubectl;
-use tests::local::{Local, free_port};
+use tests::local::{LocalCluster, free_port};
 use tests::wait::Wait;
 
 /// A user without an account on this machine, who called sudo.
@@ -26,12 +26,12 @@ fn listens(port: u16) -> bool {
 
 #[test]
 fn a_local_cluster_remembers_its_settings() {
-    if let Some(reason) = Local::unfit() {
+    if let Some(reason) = LocalCluster::unfit() {
         skipped::report!("a local cluster ({reason})");
         return;
     }
     let sudo = vec![("SUDO_UID", CALLER.to_string()), ("SUDO_GID", CALLER.to_string())];
-    let local = Local::create_hosts_with("cli", (1, 0), sudo).expect("kontiki local create");
+    let local = LocalCluster::create_hosts_with("cli", (1, 0), sudo).expect("kontiki local create");
     let command = |verb: &str, flags: &[&str]| {
         let mut command = local.command(verb).expect("kontiki");
         command.args(flags);
@@ -72,7 +72,7 @@ fn a_local_cluster_remembers_its_settings() {
 }
 
 /// With sudo, kubectl of the user who called it can read the kubeconfig, and no other user can.
-fn belongs_to_the_caller(local: &Local) {
+fn belongs_to_the_caller(local: &LocalCluster) {
     let data = local.folder();
     let data = data.ancestors().nth(2).expect("the folder for data");
     std::fs::set_permissions(data, std::fs::Permissions::from_mode(0o755)).expect("permissions");
@@ -89,7 +89,7 @@ fn belongs_to_the_caller(local: &Local) {
 }
 
 /// An image without a tag is pulled even if it was loaded. The pod says what to do instead.
-fn a_missing_image_is_explained(local: &Local) {
+fn a_missing_image_is_explained(local: &LocalCluster) {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let tools = kubectl("1.36", folder.path()).expect("kubectl");
     let kubectl = |arguments: &[&str]| {

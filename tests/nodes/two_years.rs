@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use tests::api::{Access, Api};
+use tests::api::{ApiAccess, ApiConnection};
 use tests::cluster::{faketime, kontiki};
 use tests::hosts::Hosts;
 use tests::local::lock_kubepods;
@@ -130,10 +130,10 @@ impl Dated {
     }
 
     /// A new connection to a server, with the administrator's present kubeconfig.
-    async fn api(&self, host: usize) -> Result<Api> {
+    async fn api(&self, host: usize) -> Result<ApiConnection> {
         let endpoint = &self.cluster[host].endpoint;
         endpoint
-            .connect_as(&Access::read(&endpoint.kubeconfig)?.ahead(Duration::from_secs(self.days * DAY)))
+            .connect_as(&ApiAccess::read(&endpoint.kubeconfig)?.ahead(Duration::from_secs(self.days * DAY)))
             .await
     }
 

@@ -646,7 +646,7 @@ VM = Stage(
         'netproxy/src/kernel',
         'netproxy/src/compile',
         'netproxy/src/model',
-        'netproxy/src/plane',
+        'netproxy/src/proxier',
         'netproxy/tests/packets/',
         'nodeagent/tests/rig/',
     ),

@@ -9,10 +9,10 @@ use http::{Method, StatusCode};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use tests::api::{Access, Api};
+use tests::api::{ApiAccess, ApiConnection};
 use tests::cluster::kontiki;
 use tests::hosts::Hosts;
-use tests::server::{Cluster, Server, succeed};
+use tests::server::{Cluster, ServerProcess, succeed};
 use tests::wait::{Wait, until};
 
 /// The addresses that move between the servers, and the host of the client.
@@ -123,7 +123,7 @@ async fn start(cluster: &mut Cluster, host: usize, vip: &str) -> Result<()> {
     cluster[host].ready().await
 }
 
-fn ip(server: &Server, arguments: &[&str]) -> Result<String> {
+fn ip(server: &ServerProcess, arguments: &[&str]) -> Result<String> {
     succeed(server.command("ip".as_ref()).args(arguments))
 }
 
@@ -154,10 +154,10 @@ fn holders(cluster: &Cluster, vip: &str, among: &[usize]) -> Result<Vec<usize>> 
 async fn answers(cluster: &Cluster, vip: &str) -> Result<Duration> {
     let vip = if vip.contains(':') { format!("[{vip}]") } else { vip.to_owned() };
     let text = std::fs::read_to_string(&cluster[0].endpoint.kubeconfig)?;
-    let own = Access::read(&cluster[0].endpoint.kubeconfig)?.address().to_owned();
+    let own = ApiAccess::read(&cluster[0].endpoint.kubeconfig)?.address().to_owned();
     let copy = cluster.folder.path().join("kubeconfig-vip");
     std::fs::write(&copy, text.replace(&own, &format!("{vip}:6443")))?;
-    let access = Access::read(&copy)?;
+    let access = ApiAccess::read(&copy)?;
     let began = Instant::now();
     let mut connected = None;
     PROMPTLY
@@ -203,14 +203,14 @@ async fn moved(cluster: &Cluster, vip: &str, fault: &str, from: usize) -> Result
     next.context("found above")
 }
 
-async fn create(api: &mut Api, path: &str, object: &Value) -> Result<()> {
+async fn create(api: &mut ApiConnection, path: &str, object: &Value) -> Result<()> {
     let (status, answer) = api.send(Method::POST, path, Some(object)).await?;
     anyhow::ensure!(status == StatusCode::CREATED, "creating {object}: {status} {answer}");
     Ok(())
 }
 
 /// Replaces a field of a status. The controllers may change the object at the same time.
-async fn set_status(api: &mut Api, path: &str, field: &str, value: Value) -> Result<()> {
+async fn set_status(api: &mut ApiConnection, path: &str, field: &str, value: Value) -> Result<()> {
     until(&format!("{path} has {field}"), async || {
         let (_, mut object) = api.send(Method::GET, path, None).await?;
         object["status"][field] = value.clone();

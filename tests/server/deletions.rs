@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 use http::{Request, StatusCode};
 use http_body_util::Full;
 use serde_json::{Value, json};
-use tests::api::{Access, Api};
-use tests::cluster::{Dev, kontiki};
+use tests::api::{ApiAccess, ApiConnection};
+use tests::cluster::{DevServer, kontiki};
 use tests::random::{Random, seed};
 use tests::server::succeed;
 use tests::wait::Wait;
@@ -23,8 +23,8 @@ const NAMESPACES: &str = "/api/v1/namespaces";
 const HOLD: &str = "example.com/hold";
 
 struct Cluster {
-    dev: Dev,
-    api: Api,
+    dev: DevServer,
+    api: ApiConnection,
 }
 
 #[derive(Default)]
@@ -43,8 +43,8 @@ struct Object {
 
 impl Cluster {
     async fn start() -> Result<Self> {
-        let dev = Dev::start(&[])?;
-        Ok(Self { api: Access::read(&dev.kubeconfig)?.connect().await?, dev })
+        let dev = DevServer::start(&[])?;
+        Ok(Self { api: ApiAccess::read(&dev.kubeconfig)?.connect().await?, dev })
     }
 
     async fn send(

@@ -10,11 +10,11 @@ use anyhow::{Context, Result, ensure};
 use http::Method;
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
-use tests::api::{Access, Api};
-use tests::cluster::{Dev, faketime, kontiki};
-use tests::disk::{Disk, build_sick_library};
+use tests::api::{ApiAccess, ApiConnection};
+use tests::cluster::{DevServer, faketime, kontiki};
+use tests::disk::{LoopDisk, build_sick_library};
 use tests::local::free_port;
-use tests::server::{LOOPBACK, Server, succeed};
+use tests::server::{LOOPBACK, ServerProcess, succeed};
 use tests::wait::Wait;
 
 const WAIT: Wait = Wait::seconds(120).every_ms(400);
@@ -23,7 +23,7 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Three servers on the loopback address. Each has a working directory and a disk of its own.
 struct Servers {
-    all: Vec<Server>,
+    all: Vec<ServerProcess>,
     ports: Vec<[u16; 2]>,
     library: PathBuf,
     folder: tempfile::TempDir,
@@ -114,15 +114,15 @@ async fn a_key_is_deleted_and_another_one_rotated(servers: &Servers) -> Result<(
 
 #[tokio::test]
 async fn a_full_disk_is_announced_and_explains_refused_writes() -> Result<()> {
-    if let Some(reason) = Disk::unfit() {
+    if let Some(reason) = LoopDisk::unfit() {
         skipped::report!("the status on a full disk ({reason})");
         return Ok(());
     }
     // Only this thread and its processes see the disk.
     unshare(CloneFlags::CLONE_NEWNS)?;
     succeed(Command::new("mount").args(["--make-rprivate", "/"]))?;
-    let (disk, folder) = (Disk::make(500)?, tempfile::tempdir()?);
-    let mut server = Server::new(folder.path(), "only");
+    let (disk, folder) = (LoopDisk::make(500)?, tempfile::tempdir()?);
+    let mut server = ServerProcess::new(folder.path(), "only");
     server.data = disk.root().join("data");
     server.serve(server.with_flags(&[&LOOPBACK[..], &["--name=s"]].concat())?)?;
     let mut api = server.api().await?;
@@ -152,8 +152,8 @@ async fn a_full_disk_is_announced_and_explains_refused_writes() -> Result<()> {
 
 #[tokio::test]
 async fn a_server_for_tests_names_what_strains_it() -> Result<()> {
-    let dev = Dev::start(&["--no-controllers"])?;
-    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let dev = DevServer::start(&["--no-controllers"])?;
+    let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let (code, said) = status(&["--kubeconfig".as_ref(), &dev.kubeconfig])?;
     ensure!(
         code == 3 && said.contains("warning ControllersPaused") && !said.contains("ackup"),
@@ -196,7 +196,7 @@ impl Servers {
         for number in 0..3 {
             let own = servers.path(number, "");
             fs::create_dir(&own)?;
-            servers.all.push(Server::new(&own, "server"));
+            servers.all.push(ServerProcess::new(&own, "server"));
             servers.ports.push([free_port()?, free_port()?]);
             let command = servers.command(number)?;
             servers.all[number].serve(command)?;
@@ -230,7 +230,7 @@ impl Servers {
 }
 
 /// Waits until the findings above `info` are exactly these.
-async fn becomes(api: &mut Api, expected: &str) -> Result<()> {
+async fn becomes(api: &mut ApiConnection, expected: &str) -> Result<()> {
     WAIT.until(&format!("the findings are [{expected}]"), async || {
         let mut status = fetched(api).await?;
         status["findings"].as_array_mut().context("a list")?.retain(|finding| finding["severity"] != "info");
@@ -247,7 +247,7 @@ async fn becomes(api: &mut Api, expected: &str) -> Result<()> {
     .await
 }
 
-async fn fetched(api: &mut Api) -> Result<Value> {
+async fn fetched(api: &mut ApiConnection) -> Result<Value> {
     let (code, status) = api.send(Method::GET, STATUS, None).await?;
     ensure!(code.is_success(), "{code} {status}");
     Ok(status)

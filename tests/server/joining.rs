@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tests::cluster::{faketime, kontiki};
 use tests::hosts::Hosts;
 use tests::process::Process;
-use tests::server::Server;
+use tests::server::ServerProcess;
 use tests::wait::Wait;
 
 const WAIT: Wait = Wait::MINUTE.strict();
@@ -30,7 +30,7 @@ const AUDIT_LOG: &str = "data/server/audit/audit.log";
 
 /// A server on the first of two hosts.
 struct TwoHosts {
-    server: Server,
+    server: ServerProcess,
     hosts: Hosts,
     folder: tempfile::TempDir,
 }
@@ -42,7 +42,7 @@ impl TwoHosts {
 
     fn start_with(variables: &[(&str, &Path)]) -> Result<Self> {
         let (hosts, folder) = (Hosts::make(2)?, tempfile::tempdir()?);
-        let mut server = Server::on(&hosts, 0, folder.path(), "data");
+        let mut server = ServerProcess::on(&hosts, 0, folder.path(), "data");
         let mut command = server.with_flags(&["--tls-san", "172.31.7.2"])?;
         command.envs(variables.iter().copied());
         server.serve(command)?;
@@ -350,7 +350,7 @@ fn a_token_for_servers_has_a_lifetime_and_a_number_of_uses() -> Result<()> {
     let listed =
         cluster.administer(&["member", "list", "--token-file", &cluster.path("token").display().to_string()]);
     ensure!(listed.is_err(), "the token is accepted for more than a join");
-    let mut second = Server::on(&cluster.hosts, 1, cluster.folder.path(), "second");
+    let mut second = ServerProcess::on(&cluster.hosts, 1, cluster.folder.path(), "second");
     second.serve(second.with_flags(&["--join", &cluster.server.url(), "--token", &token])?)?;
     let lists = cluster
         .administer(&["member", "list"])

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tests::cluster::kontiki;
 use tests::local::free_port;
 use tests::process::Process;
-use tests::server::Server;
+use tests::server::ServerProcess;
 use tests::wait::Wait;
 
 const ALERTMANAGER: &str = "prometheus-alertmanager";
@@ -22,7 +22,7 @@ const WAIT: Wait = Wait::seconds(240).every_ms(500);
 
 /// A server on the loopback address, and the flags with which it starts.
 struct Member {
-    server: Server,
+    server: ServerProcess,
     flags: Vec<String>,
     port: u16,
 }
@@ -40,7 +40,7 @@ impl Member {
             );
         }
         let flags = flags.split(' ').map(str::to_owned).collect();
-        let mut member = Self { server: Server::new(folder, name), flags, port };
+        let mut member = Self { server: ServerProcess::new(folder, name), flags, port };
         member.serve()?;
         Ok(member)
     }

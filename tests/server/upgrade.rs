@@ -13,11 +13,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use tests::api::Api;
-use tests::book::CONFIGMAPS;
+use tests::api::ApiConnection;
 use tests::cluster::kontiki;
 use tests::hosts::Hosts;
-use tests::server::{Cluster, Endpoint};
+use tests::ledger::CONFIGMAPS;
+use tests::server::{AdminEndpoint, Cluster};
 use tests::wait::until;
 
 const PAUSE: Duration = Duration::from_millis(50);
@@ -195,7 +195,7 @@ struct Writes {
 impl Writes {
     fn begin(cluster: &Cluster) -> Self {
         let (acknowledged, stop) = (Arc::<Mutex<BTreeSet<String>>>::default(), Arc::<AtomicBool>::default());
-        let endpoints: Vec<Endpoint> = (0..SERVERS).map(|host| cluster[host].endpoint.clone()).collect();
+        let endpoints: Vec<AdminEndpoint> = (0..SERVERS).map(|host| cluster[host].endpoint.clone()).collect();
         let writer = |host| tokio::spawn(write(host, endpoints.clone(), acknowledged.clone(), stop.clone()));
         let writers = (0..SERVERS).map(writer).collect();
         Self { acknowledged, stop, writers }
@@ -245,11 +245,11 @@ impl Writes {
 /// Creates objects on one server, and on the others while that one does not answer. Fails if a write does.
 async fn write(
     host: usize,
-    endpoints: Vec<Endpoint>,
+    endpoints: Vec<AdminEndpoint>,
     acknowledged: Arc<Mutex<BTreeSet<String>>>,
     stop: Arc<AtomicBool>,
 ) -> Result<()> {
-    let mut apis: Vec<Option<Api>> = endpoints.iter().map(|_| None).collect();
+    let mut apis: Vec<Option<ApiConnection>> = endpoints.iter().map(|_| None).collect();
     for number in (0..).take_while(|_| !stop.load(Ordering::Acquire)) {
         let name = format!("upgrade-{host}-{number}");
         let body =

@@ -23,7 +23,7 @@ use tokio_rustls::client::TlsStream;
 
 /// The address of an API and the credentials for it.
 #[derive(Clone)]
-pub struct Access {
+pub struct ApiAccess {
     address: String,
     config: rustls::ClientConfig,
     /// Used instead of a client certificate.
@@ -31,13 +31,13 @@ pub struct Access {
 }
 
 /// One connection to an API.
-pub struct Api {
+pub struct ApiConnection {
     sender: SendRequest<Full<Bytes>>,
     address: String,
     token: Option<String>,
 }
 
-impl Access {
+impl ApiAccess {
     /// Reads a kubeconfig as kontiki writes it, with one cluster and one user, who has a certificate or a token.
     pub fn read(kubeconfig: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(kubeconfig).context("reading the kubeconfig")?;
@@ -69,13 +69,13 @@ impl Access {
         Ok(Self { address, config, token })
     }
 
-    pub async fn connect(&self) -> Result<Api> {
+    pub async fn connect(&self) -> Result<ApiConnection> {
         self.over(TcpStream::connect(&self.address).await?).await
     }
 
     /// Verifies the server as a client whose clock is ahead of that of this machine.
     pub fn ahead(mut self, ahead: Duration) -> Self {
-        self.config.time_provider = Arc::new(Ahead(ahead));
+        self.config.time_provider = Arc::new(ShiftedClock(ahead));
         self
     }
 
@@ -85,11 +85,11 @@ impl Access {
     }
 
     /// Uses an open TCP connection, for example one from another network namespace.
-    pub async fn over(&self, tcp: TcpStream) -> Result<Api> {
+    pub async fn over(&self, tcp: TcpStream) -> Result<ApiConnection> {
         let (sender, connection) = http1::handshake(TokioIo::new(self.secure(tcp, &[]).await?)).await?;
         // If the connection breaks, the pending request fails.
         tokio::spawn(connection);
-        Ok(Api { sender, address: self.address.clone(), token: self.token.clone() })
+        Ok(ApiConnection { sender, address: self.address.clone(), token: self.token.clone() })
     }
 
     /// Only makes the TLS handshake, in which it offers these protocols.
@@ -104,16 +104,16 @@ impl Access {
 }
 
 #[derive(Debug)]
-struct Ahead(Duration);
+struct ShiftedClock(Duration);
 
-impl TimeProvider for Ahead {
+impl TimeProvider for ShiftedClock {
     fn current_time(&self) -> Option<UnixTime> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?;
         Some(UnixTime::since_unix_epoch(now + self.0))
     }
 }
 
-impl Api {
+impl ApiConnection {
     /// Sends this token with the following requests.
     pub fn with_token(self, token: &str) -> Self {
         Self { token: Some(token.to_owned()), ..self }
@@ -131,7 +131,7 @@ impl Api {
         Ok((status, serde_json::from_slice(&bytes).with_context(not_json)?))
     }
 
-    /// Like [`Api::send`], for an answer that is not JSON.
+    /// Like [`ApiConnection::send`], for an answer that is not JSON.
     pub async fn fetch(
         &mut self,
         method: Method,
@@ -143,12 +143,12 @@ impl Api {
     }
 
     /// Begins a watch, which uses the connection for itself. Fails if the status is not 200.
-    pub async fn watch(mut self, path: &str) -> Result<Watch> {
+    pub async fn watch(mut self, path: &str) -> Result<ApiWatch> {
         let answer = self.begin(Method::GET, path, None).await?;
         if answer.status() != StatusCode::OK {
             bail!("{path}: {}", answer.status());
         }
-        Ok(Watch { _api: self, body: answer.into_body(), buffer: Vec::new() })
+        Ok(ApiWatch { _api: self, body: answer.into_body(), buffer: Vec::new() })
     }
 
     async fn begin(
@@ -184,13 +184,13 @@ impl Api {
 }
 
 /// The events of a watch.
-pub struct Watch {
-    _api: Api,
+pub struct ApiWatch {
+    _api: ApiConnection,
     body: Incoming,
     buffer: Vec<u8>,
 }
 
-impl Watch {
+impl ApiWatch {
     /// Waits for the next event. Returns `None` when the server ends the watch.
     pub async fn next(&mut self) -> Result<Option<Value>> {
         loop {

@@ -56,24 +56,24 @@ pub fn kubectl(version: &str, into: &Path) -> Result<PathBuf> {
 }
 
 /// `kontiki dev`, stopped when dropped.
-pub struct Dev {
+pub struct DevServer {
     child: Child,
     /// The administrator's kubeconfig.
     pub kubeconfig: PathBuf,
 }
 
-impl Dev {
+impl DevServer {
     /// Starts it and waits until it is ready.
     pub fn start(arguments: &[&str]) -> Result<Self> {
         Self::logging(arguments, Stdio::inherit())
     }
 
-    /// Like [`Dev::start`], with another destination for the log.
+    /// Like [`DevServer::start`], with another destination for the log.
     pub fn logging(arguments: &[&str], log: Stdio) -> Result<Self> {
         Self::of(Command::new(kontiki()?), arguments, log)
     }
 
-    /// Like [`Dev::of`], for a server that is started several times with this data directory. `folder` gets the files
+    /// Like [`DevServer::of`], for a server that is started several times with this data directory. `folder` gets the files
     /// `kubeconfig` and `log`.
     pub fn with_data(command: Command, data: &Path, folder: &Path, flags: &[&str]) -> Result<Self> {
         let (kubeconfig, log) = (folder.join("kubeconfig"), folder.join("log"));
@@ -83,7 +83,7 @@ impl Dev {
             .with_context(|| std::fs::read_to_string(log).unwrap_or_default())
     }
 
-    /// Like [`Dev::logging`], with a command that starts the program in a special environment.
+    /// Like [`DevServer::logging`], with a command that starts the program in a special environment.
     pub fn of(mut command: Command, arguments: &[&str], log: Stdio) -> Result<Self> {
         let mut child = command
             .arg("dev")
@@ -113,7 +113,7 @@ impl Dev {
     }
 }
 
-impl Drop for Dev {
+impl Drop for DevServer {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(Some(_))) {
             return;

@@ -1,6 +1,6 @@
 //! A small disk for a test: ext4 on a loop device. Its power can be cut and its space can be used up.
 //!
-//! After [`Disk::cut`], the file system refuses all writes and loses the data that was not synced, like a machine
+//! After [`LoopDisk::cut`], the file system refuses all writes and loses the data that was not synced, like a machine
 //! without power. Mounted again, it shows the data that had reached the disk. The kernel still writes back its cache of
 //! the loop device, so a device with a volatile cache is not simulated.
 
@@ -17,12 +17,12 @@ const PROGRAMS: [(&str, &str); 3] =
     [("/sbin/mkfs.ext4", "e2fsprogs"), ("/sbin/losetup", "mount"), ("/usr/sbin/xfs_io", "xfsprogs")];
 
 /// A file system in a file.
-pub struct Disk {
+pub struct LoopDisk {
     folder: TempDir,
     mounted: bool,
 }
 
-impl Disk {
+impl LoopDisk {
     /// The reason why this host cannot create such a disk, if there is one.
     pub fn unfit() -> Option<String> {
         let root = Command::new("id").arg("-u").output().is_ok_and(|id| id.stdout == b"0\n");
@@ -81,7 +81,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDisk {
     fn drop(&mut self) {
         // The server of a failed test may still be running.
         if self.mounted && self.unmount().is_err() {

@@ -5,10 +5,10 @@
 
 pub mod api;
 pub mod audit;
-pub mod book;
 pub mod cluster;
 pub mod disk;
 pub mod hosts;
+pub mod ledger;
 pub mod local;
 pub mod mask;
 pub mod meter;

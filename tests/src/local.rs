@@ -17,7 +17,7 @@ const CNI_FOLDERS: [&str; 2] = ["/usr/lib/cni", "/opt/cni/bin"];
 const BUSYBOX: &str = "/bin/busybox";
 
 /// A cluster with one server; deleted when dropped.
-pub struct Local {
+pub struct LocalCluster {
     pub name: String,
     /// The administrator's kubeconfig.
     pub kubeconfig: PathBuf,
@@ -32,7 +32,7 @@ pub struct Local {
     limits: Vec<String>,
 }
 
-impl Local {
+impl LocalCluster {
     /// The reason why this machine cannot run a node, if there is one.
     pub fn unfit() -> Option<String> {
         let root = std::fs::metadata("/proc/self").is_ok_and(|me| me.uid() == 0);
@@ -54,17 +54,17 @@ impl Local {
         Self::create_hosts(purpose, 1, 0)
     }
 
-    /// Like [`Local::create`], with several servers and further worker nodes.
+    /// Like [`LocalCluster::create`], with several servers and further worker nodes.
     pub fn create_hosts(purpose: &str, servers: u8, agents: u8) -> Result<Self> {
         Self::create_hosts_with(purpose, (servers, agents), Vec::new())
     }
 
-    /// Like [`Local::create_hosts`], with the host `witness-0`.
+    /// Like [`LocalCluster::create_hosts`], with the host `witness-0`.
     pub fn create_with_witness(purpose: &str, servers: u8, agents: u8) -> Result<Self> {
         Self::create_from(purpose, (servers, agents), true, Vec::new(), &[])
     }
 
-    /// Like [`Local::create_hosts`], with these variables in the environment of the hosts.
+    /// Like [`LocalCluster::create_hosts`], with these variables in the environment of the hosts.
     pub fn create_hosts_with(
         purpose: &str,
         hosts: (u8, u8),
@@ -73,7 +73,7 @@ impl Local {
         Self::create_from(purpose, hosts, false, environment, &[])
     }
 
-    /// Like [`Local::create`], with these options of `prlimit` for all processes of the cluster.
+    /// Like [`LocalCluster::create`], with these options of `prlimit` for all processes of the cluster.
     pub fn create_limited(purpose: &str, limits: &[&str]) -> Result<Self> {
         Self::create_from(purpose, (1, 0), false, Vec::new(), limits)
     }
@@ -143,7 +143,7 @@ impl Local {
         self.local(&[words, &["--name", &self.name]].concat())
     }
 
-    /// Runs [`Local::for_host`].
+    /// Runs [`LocalCluster::for_host`].
     pub fn on_host(&self, verb: &[&str], host: &str) -> Result<()> {
         let output = self.for_host(verb, host)?.output()?;
         if !output.status.success() {
@@ -219,7 +219,7 @@ impl Local {
     }
 }
 
-impl Drop for Local {
+impl Drop for LocalCluster {
     fn drop(&mut self) {
         // If a test has failed, a failure of the deletion adds nothing.
         if let Ok(mut delete) = self.command("delete") {
@@ -247,7 +247,7 @@ fn named_after(folder: &Path, name: &str) -> Vec<String> {
 }
 
 /// Waits until no other test runs a node in the cgroup `kubepods` of the machine, and keeps the others out until the result
-/// is dropped. The nodes of [`Local`] have cgroups of their own.
+/// is dropped. The nodes of [`LocalCluster`] have cgroups of their own.
 pub fn lock_kubepods() -> Result<std::fs::File> {
     let file = std::fs::File::open("/sys/fs/cgroup")?;
     file.lock().context("cannot lock /sys/fs/cgroup")?;

@@ -7,7 +7,7 @@ use nix::time::{clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
 
 /// Measures the CPU time of processes, and the elapsed time, since its start.
-pub struct Meter<'a> {
+pub struct CpuMeter<'a> {
     pids: &'a [u32],
     cpu: Duration,
     began: Instant,
@@ -15,23 +15,23 @@ pub struct Meter<'a> {
 
 /// The result of a measurement.
 #[derive(Debug, Clone, Copy)]
-pub struct Reading {
+pub struct MeterReading {
     /// User and system time of all processes.
     pub cpu_ms: f64,
     /// Elapsed time.
     pub wall: Duration,
 }
 
-impl<'a> Meter<'a> {
+impl<'a> CpuMeter<'a> {
     pub fn start(pids: &'a [u32]) -> anyhow::Result<Self> {
         Ok(Self { pids, cpu: cpu(pids)?, began: Instant::now() })
     }
 
     /// Returns what was used since the start.
-    pub fn read(&self) -> anyhow::Result<Reading> {
+    pub fn read(&self) -> anyhow::Result<MeterReading> {
         let wall = self.began.elapsed();
         let spent = cpu(self.pids)?.saturating_sub(self.cpu);
-        Ok(Reading { cpu_ms: spent.as_secs_f64() * 1e3, wall })
+        Ok(MeterReading { cpu_ms: spent.as_secs_f64() * 1e3, wall })
     }
 }
 
@@ -97,12 +97,12 @@ mod tests {
     #[test]
     fn counts_cpu_time() {
         let pids = [std::process::id()];
-        let meter = Meter::start(&pids).expect("this process");
+        let meter = CpuMeter::start(&pids).expect("this process");
         let mut digits = 0_u64;
         // Until the clock has advanced, which takes an unknown time.
         while meter.read().expect("this process").cpu_ms <= 0.0 {
             digits = std::hint::black_box(digits + 1);
         }
-        assert!(Meter::start(&[u32::MAX]).is_err(), "no such process");
+        assert!(CpuMeter::start(&[u32::MAX]).is_err(), "no such process");
     }
 }

@@ -18,7 +18,7 @@ pub struct Collection {
 
 /// A body with which upstream has created an object.
 #[derive(Debug, Clone)]
-pub struct Created {
+pub struct RecordedCreate {
     /// Empty for cluster-scoped kinds.
     pub namespace: String,
     pub body: Value,
@@ -57,9 +57,9 @@ impl Collection {
 }
 
 /// All recorded bodies. Those of a kind are sorted by size, the largest first.
-pub fn created() -> BTreeMap<Collection, Vec<Created>> {
+pub fn created() -> BTreeMap<Collection, Vec<RecordedCreate>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/recorded/scenarios");
-    let mut found: BTreeMap<Collection, Vec<Created>> = BTreeMap::new();
+    let mut found: BTreeMap<Collection, Vec<RecordedCreate>> = BTreeMap::new();
     for entry in std::fs::read_dir(folder).expect("the recorded requests").flatten() {
         let path = entry.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -75,7 +75,10 @@ pub fn created() -> BTreeMap<Collection, Vec<Created>> {
             let is_whole = step["b"].is_object() && !step["b"].to_string().contains("${");
             let read = Collection::read(step["p"].as_str().unwrap_or_default()).filter(|_| is_whole);
             if let Some((collection, namespace)) = read {
-                found.entry(collection).or_default().push(Created { namespace, body: step["b"].clone() });
+                found
+                    .entry(collection)
+                    .or_default()
+                    .push(RecordedCreate { namespace, body: step["b"].clone() });
             }
         }
     }
@@ -86,7 +89,7 @@ pub fn created() -> BTreeMap<Collection, Vec<Created>> {
 }
 
 /// An object of each kind that needs a feature gate. The recordings have none.
-pub fn gated() -> impl Iterator<Item = (Collection, Vec<Created>)> {
+pub fn gated() -> impl Iterator<Item = (Collection, Vec<RecordedCreate>)> {
     lines(&Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/recorded/gated.jsonl")).into_iter().map(
         |body| {
             let text = |name: &str| body[name].as_str().expect("a type");
@@ -96,7 +99,7 @@ pub fn gated() -> impl Iterator<Item = (Collection, Vec<Created>)> {
                 version: version.into(),
                 plural: text("kind").to_lowercase() + "s",
             };
-            (collection, vec![Created { namespace: "default".into(), body }])
+            (collection, vec![RecordedCreate { namespace: "default".into(), body }])
         },
     )
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use http::{Method, StatusCode};
 use serde_json::Value;
 
-use crate::api::{Access, Api};
+use crate::api::{ApiAccess, ApiConnection};
 use crate::cluster::kontiki;
 use crate::hosts::{self, Hosts};
 use crate::process::Process;
@@ -19,9 +19,9 @@ pub const LOOPBACK: [&str; 4] =
     ["--port=0", "--peer-port=0", "--bind=127.0.0.1", "--advertise-address=127.0.0.1"];
 
 /// The files of a server, and its process while it runs. The process is killed when this value is dropped.
-pub struct Server {
+pub struct ServerProcess {
     pub data: PathBuf,
-    pub endpoint: Endpoint,
+    pub endpoint: AdminEndpoint,
     /// The limit for a start.
     pub wait: Wait,
     address: String,
@@ -33,7 +33,7 @@ pub struct Server {
 
 /// What a client needs to connect to a server as its administrator.
 #[derive(Clone)]
-pub struct Endpoint {
+pub struct AdminEndpoint {
     pub kubeconfig: PathBuf,
     /// The network namespace of the server, unless it is that of the test.
     network: Option<PathBuf>,
@@ -41,17 +41,17 @@ pub struct Endpoint {
 
 /// A server for each of several hosts. None runs at first.
 pub struct Cluster {
-    servers: Vec<Server>,
+    servers: Vec<ServerProcess>,
     pub hosts: Hosts,
     pub folder: tempfile::TempDir,
 }
 
-impl Server {
+impl ServerProcess {
     /// A server in the network of the test. Its files in the folder are `NAME`, `NAME.kubeconfig` and `NAME.log`.
     pub fn new(folder: &Path, name: &str) -> Self {
         Self {
             data: folder.join(name),
-            endpoint: Endpoint { kubeconfig: folder.join(format!("{name}.kubeconfig")), network: None },
+            endpoint: AdminEndpoint { kubeconfig: folder.join(format!("{name}.kubeconfig")), network: None },
             wait: Wait::MINUTE,
             address: "127.0.0.1".to_owned(),
             folder: folder.to_owned(),
@@ -60,7 +60,7 @@ impl Server {
         }
     }
 
-    /// Like [`Server::new`], on a host.
+    /// Like [`ServerProcess::new`], on a host.
     pub fn on(hosts: &Hosts, host: usize, folder: &Path, name: &str) -> Self {
         let mut server = Self::new(folder, name);
         (server.address, server.endpoint.network) = (Hosts::address(host), Some(hosts.entrance(host)));
@@ -72,7 +72,7 @@ impl Server {
         self.spawn(self.member(&kontiki()?, first))
     }
 
-    /// The command of [`Server::start`] for this version of the program.
+    /// The command of [`ServerProcess::start`] for this version of the program.
     pub fn member(&self, program: &Path, first: Option<&Self>) -> Command {
         let mut command = self.command(program);
         command.args(["server", "--no-agent", "--advertise-address", &self.address]);
@@ -96,7 +96,7 @@ impl Server {
         Ok(())
     }
 
-    /// Like [`Server::spawn`], and waits for the kubeconfig, which the server writes when its API is ready.
+    /// Like [`ServerProcess::spawn`], and waits for the kubeconfig, which the server writes when its API is ready.
     pub fn serve(&mut self, command: Command) -> Result<()> {
         let kubeconfig = self.endpoint.kubeconfig.clone();
         // Only an earlier start has left one.
@@ -148,7 +148,7 @@ impl Server {
         format!("https://{}:6443", self.address)
     }
 
-    pub async fn api(&self) -> Result<Api> {
+    pub async fn api(&self) -> Result<ApiConnection> {
         self.endpoint.connect().await
     }
 
@@ -173,25 +173,25 @@ impl Server {
         succeed(self.command(&kontiki()?).args(words.split(' ')))
     }
 
-    /// Like [`Server::run`], with the data directory of the server.
+    /// Like [`ServerProcess::run`], with the data directory of the server.
     pub fn with_data(&self, words: &str) -> Result<String> {
         succeed(self.command(&kontiki()?).args(words.split(' ')).arg("--data-dir").arg(&self.data))
     }
 
-    /// Like [`Server::with_data`], for a command that sends its requests to this server.
+    /// Like [`ServerProcess::with_data`], for a command that sends its requests to this server.
     pub fn ask(&self, words: &str) -> Result<String> {
         self.with_data(&format!("{words} --server {}", self.url()))
     }
 }
 
-impl Endpoint {
+impl AdminEndpoint {
     /// Opens a new connection, with the kubeconfig as it is now.
-    pub async fn connect(&self) -> Result<Api> {
-        self.connect_as(&Access::read(&self.kubeconfig)?).await
+    pub async fn connect(&self) -> Result<ApiConnection> {
+        self.connect_as(&ApiAccess::read(&self.kubeconfig)?).await
     }
 
     /// Opens a new connection from the network of the server.
-    pub async fn connect_as(&self, access: &Access) -> Result<Api> {
+    pub async fn connect_as(&self, access: &ApiAccess) -> Result<ApiConnection> {
         match &self.network {
             Some(network) => access.over(Hosts::connect_through(network, access.address()).await?).await,
             None => access.connect().await,
@@ -202,7 +202,7 @@ impl Endpoint {
 impl Cluster {
     pub fn make(count: usize) -> Result<Self> {
         let (hosts, folder) = (Hosts::make(count)?, tempfile::tempdir()?);
-        let server = |host| Server::on(&hosts, host, folder.path(), &format!("server-{host}"));
+        let server = |host| ServerProcess::on(&hosts, host, folder.path(), &format!("server-{host}"));
         Ok(Self { servers: (0..count).map(server).collect(), hosts, folder })
     }
 
@@ -213,15 +213,15 @@ impl Cluster {
 }
 
 impl Index<usize> for Cluster {
-    type Output = Server;
+    type Output = ServerProcess;
 
-    fn index(&self, host: usize) -> &Server {
+    fn index(&self, host: usize) -> &ServerProcess {
         &self.servers[host]
     }
 }
 
 impl IndexMut<usize> for Cluster {
-    fn index_mut(&mut self, host: usize) -> &mut Server {
+    fn index_mut(&mut self, host: usize) -> &mut ServerProcess {
         &mut self.servers[host]
     }
 }

@@ -29,7 +29,7 @@ const SETTLED: Duration = Duration::from_secs(4);
 
 /// One command with its expected, masked output.
 #[derive(Debug, Clone)]
-pub struct Step {
+pub struct TranscriptStep {
     /// The command line, for a POSIX shell.
     pub command: String,
     /// Whether it is repeated until its output is the expected one.
@@ -40,7 +40,7 @@ pub struct Step {
     pub variants: BTreeMap<String, String>,
 }
 
-impl Step {
+impl TranscriptStep {
     fn expects(&self, version: &str) -> &str {
         self.variants.get(version).unwrap_or(&self.expected)
     }
@@ -67,7 +67,7 @@ pub struct Story {
     /// The cluster that it needs: `dev` or `node`.
     pub on: String,
     header: Vec<String>,
-    pub steps: Vec<Step>,
+    pub steps: Vec<TranscriptStep>,
 }
 
 /// The environment in which commands run.
@@ -140,14 +140,19 @@ impl Story {
     }
 }
 
-fn steps<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<Step> {
-    let mut steps: Vec<Step> = Vec::new();
+fn steps<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<TranscriptStep> {
+    let mut steps: Vec<TranscriptStep> = Vec::new();
     let mut versions: Vec<String> = Vec::new();
     for line in lines {
         if let Some(rest) = line.strip_prefix('$') {
             let settles = rest.starts_with('~');
             let command = rest.trim_start_matches('~').trim().to_owned();
-            steps.push(Step { command, settles, expected: String::new(), variants: BTreeMap::new() });
+            steps.push(TranscriptStep {
+                command,
+                settles,
+                expected: String::new(),
+                variants: BTreeMap::new(),
+            });
             versions.clear();
             continue;
         }

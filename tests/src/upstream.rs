@@ -20,7 +20,7 @@ const UNTHROTTLED: [&str; 2] = ["--kube-api-qps=5000", "--kube-api-burst=5000"];
 pub const TOKEN: &str = "upstream-peer-admin";
 
 /// A running control plane, stopped when dropped.
-pub struct Upstream {
+pub struct UpstreamControlPlane {
     parts: Vec<Process>,
     folder: tempfile::TempDir,
     /// The administrator's kubeconfig.
@@ -35,7 +35,7 @@ pub fn folder() -> Option<PathBuf> {
     std::env::var_os("UPSTREAM").map(PathBuf::from)
 }
 
-impl Upstream {
+impl UpstreamControlPlane {
     /// Starts all components and waits until the API is ready.
     pub fn start(binaries: &Path) -> Result<Self> {
         Self::start_with(binaries, "", &[], &[])

@@ -59,7 +59,7 @@ fn documents_name_verbs_and_stages_that_exist() {
     assert!(verbs.contains(&"lint".to_owned()), "{verbs:?}");
     assert!(stages.contains(&"lint".to_owned()), "{stages:?}");
     let verb = expression(r"\./x ([a-z]\S*)");
-    let stage = expression(r"(?:\./x |\.ci/)test (?:full )?([a-z][a-z0-9-]*)(?:$|[^\w:-])");
+    let stage = expression(r"\./x test (?:full )?([a-z][a-z0-9-]*)(?:$|[^\w:-])");
     check(&|_, line| {
         let spans = line.code();
         [missing_words(&spans, &verb, &verbs), missing_words(&spans, &stage, &stages)].concat()

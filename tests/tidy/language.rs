@@ -1,5 +1,7 @@
 //! Words that plain technical English avoids, in everything that people read.
 
+use std::path::PathBuf;
+
 use regex::Regex;
 
 use crate::{files, read, root, shown};
@@ -27,7 +29,7 @@ fn texts_use_plain_technical_english() {
         file.extension().is_some_and(|kind| EXTENSIONS.iter().any(|known| kind == *known))
     });
     let mut wrong = Vec::new();
-    for file in texts.iter().chain(&files(&root().join(".ci"), &|_| true)) {
+    for file in texts.iter().chain(&scripts()) {
         let name = shown(file);
         if EXEMPT.contains(&&*name) {
             continue;
@@ -42,4 +44,19 @@ fn texts_use_plain_technical_english() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// The files of .ci, and the scripts that `./x` and developers run. Their names have no extension.
+fn scripts() -> Vec<PathBuf> {
+    let mut scripts = files(&root().join(".ci"), &|_| true);
+    scripts.push(root().join("x"));
+
+    for name in ["benches", "examples", "packaging", "tests", "tests/fuzz", "tests/vm"] {
+        let folder = root().join(name);
+        scripts.extend(files(&folder, &|file| {
+            file.extension().is_none() && file.parent() == Some(folder.as_path())
+        }));
+    }
+
+    scripts
 }

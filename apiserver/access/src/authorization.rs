@@ -12,9 +12,9 @@ use values::go::quote;
 
 use crate::Tree;
 use crate::authn::configuration::{ConfigurationError, check_kind, duplicate, invalid, required};
-use crate::chain::Mode;
+use crate::chain::AuthorizationMode;
 use crate::user::is_dns_subdomain;
-pub use webhook::WebhookConfiguration;
+pub use webhook::AuthorizationWebhookConfig;
 
 const SHAPE: &str = "apiVersion kind authorizers{type name webhook{
     timeout authorizedTTL unauthorizedTTL cacheAuthorizedRequests cacheUnauthorizedRequests failurePolicy
@@ -22,22 +22,22 @@ const SHAPE: &str = "apiVersion kind authorizers{type name webhook{
     connectionInfo{type kubeConfigFile} matchConditions{expression}}}";
 
 /// The values of `type` that upstream knows, sorted. Those without a mode are not supported.
-const TYPES: [(&str, Option<Mode>); 6] = [
+const TYPES: [(&str, Option<AuthorizationMode>); 6] = [
     ("ABAC", None),
-    ("AlwaysAllow", Some(Mode::AlwaysAllow)),
-    ("AlwaysDeny", Some(Mode::AlwaysDeny)),
-    ("Node", Some(Mode::Node)),
-    ("RBAC", Some(Mode::Rbac)),
-    ("Webhook", Some(Mode::Webhook(0))),
+    ("AlwaysAllow", Some(AuthorizationMode::AlwaysAllow)),
+    ("AlwaysDeny", Some(AuthorizationMode::AlwaysDeny)),
+    ("Node", Some(AuthorizationMode::Node)),
+    ("RBAC", Some(AuthorizationMode::Rbac)),
+    ("Webhook", Some(AuthorizationMode::Webhook(0))),
 ];
 
 /// The content of the file.
 #[derive(Clone, Debug)]
-pub struct Authorizers {
+pub struct AuthorizerSettings {
     /// The authorizers in the order in which they are asked.
-    pub modes: Vec<Mode>,
+    pub modes: Vec<AuthorizationMode>,
     /// The webhooks among them.
-    pub webhooks: Vec<WebhookConfiguration>,
+    pub webhooks: Vec<AuthorizationWebhookConfig>,
 }
 
 #[derive(Deserialize)]
@@ -63,7 +63,7 @@ struct AuthorizerConfiguration {
 }
 
 /// Reads the authorizers of a configuration file, in its order.
-pub fn authorizers(tree: &Tree) -> Result<Authorizers, ConfigurationError> {
+pub fn authorizers(tree: &Tree) -> Result<AuthorizerSettings, ConfigurationError> {
     check_kind(tree, "AuthorizationConfiguration")?;
     values::keys::check(tree, SHAPE).map_err(ConfigurationError::Shape)?;
     let read = AuthorizationConfiguration::deserialize(tree);
@@ -77,11 +77,11 @@ pub fn authorizers(tree: &Tree) -> Result<Authorizers, ConfigurationError> {
         let path = format!("authorizers[{at}]");
         match mode(authorizer, &format!("{path}.type"), &mut types) {
             Err(error) => errors.push(error),
-            Ok(Mode::Webhook(_)) => {
-                modes.push(Mode::Webhook(webhooks.len()));
+            Ok(AuthorizationMode::Webhook(_)) => {
+                modes.push(AuthorizationMode::Webhook(webhooks.len()));
                 errors.extend(name_error(&authorizer.name, &format!("{path}.name"), &mut names));
                 let path = format!("{path}.webhook");
-                webhooks.extend(WebhookConfiguration::read(
+                webhooks.extend(AuthorizationWebhookConfig::read(
                     &authorizer.name,
                     &authorizer.webhook,
                     &path,
@@ -99,7 +99,7 @@ pub fn authorizers(tree: &Tree) -> Result<Authorizers, ConfigurationError> {
         }
     }
     if errors.is_empty() {
-        Ok(Authorizers { modes, webhooks })
+        Ok(AuthorizerSettings { modes, webhooks })
     } else {
         Err(ConfigurationError::Invalid(errors))
     }
@@ -109,7 +109,7 @@ fn mode<'a>(
     authorizer: &'a AuthorizerConfiguration,
     path: &str,
     seen: &mut BTreeSet<&'a str>,
-) -> Result<Mode, String> {
+) -> Result<AuthorizationMode, String> {
     let kind = authorizer.kind.as_str();
     if kind.is_empty() {
         return Err(required(path, ""));
@@ -147,7 +147,7 @@ mod tests {
     use json_tree::json;
 
     /// Reads a file with the authorizers `TYPE=NAME …`.
-    fn check(list: &str, want: Result<&[Mode], &str>) {
+    fn check(list: &str, want: Result<&[AuthorizationMode], &str>) {
         let authorizers: Vec<Tree> = list
             .split_whitespace()
             .map(|one| one.split_once('=').expect("TYPE=NAME"))
@@ -159,13 +159,16 @@ mod tests {
             "authorizers": authorizers,
         });
         let got = super::authorizers(&tree).map(|read| read.modes).map_err(|error| error.to_string());
-        assert_eq!(got, want.map(<[Mode]>::to_vec).map_err(str::to_owned), "{list}");
+        assert_eq!(got, want.map(<[AuthorizationMode]>::to_vec).map_err(str::to_owned), "{list}");
     }
 
     #[test]
     fn authorizers_are_read_in_the_order_of_the_file() {
-        check("Node=node RBAC=rbac", Ok(&[Mode::Node, Mode::Rbac]));
-        check("AlwaysAllow=a AlwaysDeny=b", Ok(&[Mode::AlwaysAllow, Mode::AlwaysDeny]));
+        check("Node=node RBAC=rbac", Ok(&[AuthorizationMode::Node, AuthorizationMode::Rbac]));
+        check(
+            "AlwaysAllow=a AlwaysDeny=b",
+            Ok(&[AuthorizationMode::AlwaysAllow, AuthorizationMode::AlwaysDeny]),
+        );
         check("", Err("authorizers: Required value: at least one authorization mode must be defined"));
         check("RBAC=a RBAC=b", Err(r#"authorizers[1].type: Duplicate value: "RBAC""#));
         check("Node=a RBAC=a", Err(r#"authorizers[1].name: Duplicate value: "a""#));

@@ -3,13 +3,13 @@
 //!
 //! Upstream: `pkg/kubeapiserver/authorizer`, `k8s.io/apiserver/pkg/authorization/union`.
 
-use crate::node::{self, Graph, Relations};
-use crate::rbac::{self, Attributes, Decision, Forbidden, Roles, Verdict};
+use crate::node::{self, NodeRelations, RelationGraph};
+use crate::rbac::{self, AuthorizationDecision, Forbidden, RequestAttributes, RuleResolver, WebhookVerdict};
 use crate::user::UserInfo;
 
 /// An authorizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum AuthorizationMode {
     /// Allows node agents to read the objects that the pods of their node need.
     Node,
     /// Role-based access control: roles and bindings.
@@ -23,14 +23,14 @@ pub enum Mode {
 }
 
 /// Provides the answers of authorization webhooks.
-pub trait Webhooks {
+pub trait WebhookAuthorizer {
     /// Returns the answer of the webhook at this position.
-    fn ask(&self, at: usize, user: &UserInfo, attributes: &Attributes) -> Verdict;
+    fn ask(&self, at: usize, user: &UserInfo, attributes: &RequestAttributes) -> WebhookVerdict;
 }
 
-impl Mode {
+impl AuthorizationMode {
     /// The authorizers that are used if none are configured.
-    pub const DEFAULT: &'static [Mode] = &[Mode::Node, Mode::Rbac];
+    pub const DEFAULT: &'static [AuthorizationMode] = &[AuthorizationMode::Node, AuthorizationMode::Rbac];
 }
 
 /// Why a request is allowed, from the widest reason to the narrowest.
@@ -48,42 +48,47 @@ pub enum GrantScope {
 
 /// The authorizers of a request, with the pinned view of the store that they read.
 #[derive(Clone, Copy)]
-pub struct Authorizer<'a> {
+pub struct AuthorizerChain<'a> {
     /// The roles and bindings.
-    pub roles: &'a dyn Roles,
+    pub roles: &'a dyn RuleResolver,
     /// The relations between nodes and objects.
-    pub graph: &'a dyn Graph,
+    pub graph: &'a dyn RelationGraph,
     /// The authorizers, in the order in which they are asked.
-    modes: &'a [Mode],
-    webhooks: Option<&'a dyn Webhooks>,
+    modes: &'a [AuthorizationMode],
+    webhooks: Option<&'a dyn WebhookAuthorizer>,
 }
 
-impl<'a> Authorizer<'a> {
+impl<'a> AuthorizerChain<'a> {
     /// Returns the default chain for a view.
-    pub fn new(roles: &'a dyn Roles, graph: &'a dyn Graph) -> Authorizer<'a> {
-        Authorizer { roles, graph, modes: Mode::DEFAULT, webhooks: None }
+    pub fn new(roles: &'a dyn RuleResolver, graph: &'a dyn RelationGraph) -> AuthorizerChain<'a> {
+        AuthorizerChain { roles, graph, modes: AuthorizationMode::DEFAULT, webhooks: None }
     }
 
     /// Replaces the authorizers of the chain.
-    pub fn with_modes(self, modes: &'a [Mode]) -> Authorizer<'a> {
-        Authorizer { modes, ..self }
+    pub fn with_modes(self, modes: &'a [AuthorizationMode]) -> AuthorizerChain<'a> {
+        AuthorizerChain { modes, ..self }
     }
 
     /// Sets the source of the answers of webhooks. Without one, they deny every request.
-    pub fn with_webhooks(self, webhooks: &'a dyn Webhooks) -> Authorizer<'a> {
-        Authorizer { webhooks: Some(webhooks), ..self }
+    pub fn with_webhooks(self, webhooks: &'a dyn WebhookAuthorizer) -> AuthorizerChain<'a> {
+        AuthorizerChain { webhooks: Some(webhooks), ..self }
     }
 
     /// Returns the decision of the first authorizer that allows or denies the request. If none does, the reason contains
     /// the reasons of all authorizers, one per line.
-    pub fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
+    pub fn authorize(&self, user: &UserInfo, attributes: &RequestAttributes) -> AuthorizationDecision {
         if user.is_privileged() {
-            return Decision::Allow(None);
+            return AuthorizationDecision::Allow(None);
         }
         self.first(user, attributes, |_| true)
     }
 
-    fn first(&self, user: &UserInfo, attributes: &Attributes, is_asked: impl Fn(Mode) -> bool) -> Decision {
+    fn first(
+        &self,
+        user: &UserInfo,
+        attributes: &RequestAttributes,
+        is_asked: impl Fn(AuthorizationMode) -> bool,
+    ) -> AuthorizationDecision {
         let (mut reasons, mut errors) = (Vec::new(), Vec::new());
         for mode in self.modes.iter().filter(|mode| is_asked(**mode)) {
             let decision = self.ask(*mode, user, attributes);
@@ -95,26 +100,28 @@ impl<'a> Authorizer<'a> {
         }
         let reason = reasons.join("\n");
         match errors.is_empty() {
-            true => Decision::NoOpinion(reason),
-            false => Decision::Reviewed(Verdict {
+            true => AuthorizationDecision::NoOpinion(reason),
+            false => AuthorizationDecision::Reviewed(WebhookVerdict {
                 reason,
                 error: values::go::aggregate(&errors),
-                ..Verdict::default()
+                ..WebhookVerdict::default()
             }),
         }
     }
 
     /// Returns the widest reason for which the request is allowed; `None` if it is not.
-    pub fn basis(&self, user: &UserInfo, attributes: &Attributes) -> Option<GrantScope> {
-        let is_webhook = |mode: Mode| matches!(mode, Mode::Webhook(_));
+    pub fn basis(&self, user: &UserInfo, attributes: &RequestAttributes) -> Option<GrantScope> {
+        let is_webhook = |mode: AuthorizationMode| matches!(mode, AuthorizationMode::Webhook(_));
         // A webhook may deny in one namespace what a role grants in all.
         let has_webhooks = self.modes.iter().any(|mode| is_webhook(*mode));
         if has_webhooks && !self.authorize(user, attributes).is_allowed() {
             return None;
         }
-        let is_granted = |attributes: &Attributes| {
-            self.first(user, attributes, |mode| mode != Mode::Node && !is_webhook(mode)).is_allowed()
-                || (has_webhooks && self.first(user, attributes, |mode| mode != Mode::Node).is_allowed())
+        let is_granted = |attributes: &RequestAttributes| {
+            self.first(user, attributes, |mode| mode != AuthorizationMode::Node && !is_webhook(mode))
+                .is_allowed()
+                || (has_webhooks
+                    && self.first(user, attributes, |mode| mode != AuthorizationMode::Node).is_allowed())
         };
         if user.is_privileged() || is_granted(&attributes.clone().in_namespace("")) {
             Some(GrantScope::Cluster)
@@ -122,28 +129,35 @@ impl<'a> Authorizer<'a> {
             Some(GrantScope::Namespace)
         } else if !self.authorize(user, attributes).is_allowed() {
             None
-        } else if node::authorize(&Relations::default(), user, attributes).is_allowed() {
+        } else if node::authorize(&NodeRelations::default(), user, attributes).is_allowed() {
             Some(GrantScope::Node)
         } else {
             Some(GrantScope::Relation)
         }
     }
 
-    fn ask(&self, mode: Mode, user: &UserInfo, attributes: &Attributes) -> Decision {
+    fn ask(
+        &self,
+        mode: AuthorizationMode,
+        user: &UserInfo,
+        attributes: &RequestAttributes,
+    ) -> AuthorizationDecision {
         match mode {
-            Mode::Node => node::authorize(self.graph, user, attributes),
-            Mode::Rbac => rbac::authorize(self.roles, user, attributes),
-            Mode::AlwaysAllow => Decision::Allow(None),
-            Mode::AlwaysDeny => Decision::NoOpinion("Everything is forbidden.".to_owned()),
-            Mode::Webhook(at) => Decision::Reviewed(match self.webhooks {
+            AuthorizationMode::Node => node::authorize(self.graph, user, attributes),
+            AuthorizationMode::Rbac => rbac::authorize(self.roles, user, attributes),
+            AuthorizationMode::AlwaysAllow => AuthorizationDecision::Allow(None),
+            AuthorizationMode::AlwaysDeny => {
+                AuthorizationDecision::NoOpinion("Everything is forbidden.".to_owned())
+            }
+            AuthorizationMode::Webhook(at) => AuthorizationDecision::Reviewed(match self.webhooks {
                 Some(webhooks) => webhooks.ask(at, user, attributes),
-                None => Verdict::failed("the authorization webhook is not available"),
+                None => WebhookVerdict::failed("the authorization webhook is not available"),
             }),
         }
     }
 
     /// Returns an error with the message of the 403 response if the request is not allowed.
-    pub fn check(&self, user: &UserInfo, attributes: &Attributes) -> Result<(), Forbidden> {
+    pub fn check(&self, user: &UserInfo, attributes: &RequestAttributes) -> Result<(), Forbidden> {
         self.authorize(user, attributes).demand(user, attributes)
     }
 }

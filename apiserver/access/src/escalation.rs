@@ -11,9 +11,10 @@ use std::collections::BTreeSet;
 use values::go;
 
 use crate::Tree;
-use crate::chain::Authorizer;
+use crate::chain::AuthorizerChain;
 use crate::rbac::{
-    Attributes, BindingItem, Forbidden, GROUP, Roles, Rule, TooLarge, first_missing, missing_role,
+    BindingItem, CoverageTooLarge, Forbidden, GROUP, PolicyRule, RequestAttributes, RuleResolver,
+    first_missing, missing_role,
 };
 use crate::user::UserInfo;
 
@@ -28,7 +29,7 @@ pub struct RoleRef {
 
 /// The reason why a role or binding may not be written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum EscalationError {
     /// The response is 403.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
@@ -45,11 +46,11 @@ pub enum Refusal {
 
 /// Checks whether `user` may write this Role or ClusterRole. `old` is the stored role if it is being updated.
 pub fn check_role(
-    authorizer: &Authorizer<'_>,
+    authorizer: &AuthorizerChain<'_>,
     user: &UserInfo,
     role: &Tree,
     old: Option<&Tree>,
-) -> Result<(), Refusal> {
+) -> Result<(), EscalationError> {
     let is_cluster_role = role["kind"] == "ClusterRole";
     let resource = if is_cluster_role { "clusterroles" } else { "roles" };
     let name = role["metadata"]["name"].as_str().unwrap_or_default();
@@ -63,17 +64,17 @@ pub fn check_role(
     // The name is that of the request, which is empty for a create.
     let request_name = if old.is_some() { name } else { "" };
     let escalate =
-        Attributes::resource("escalate", GROUP, resource).in_namespace(namespace).named(request_name);
+        RequestAttributes::resource("escalate", GROUP, resource).in_namespace(namespace).named(request_name);
     if user.is_privileged() || authorizer.authorize(user, &escalate).is_allowed() {
         return Ok(());
     }
 
-    confirm(authorizer.roles, user, namespace, &Rule::of_role(role))
+    confirm(authorizer.roles, user, namespace, &PolicyRule::of_role(role))
         .map_err(|why| Forbidden::rbac(resource, name, &why))?;
     let aggregates = has_aggregation(role) || old.is_some_and(has_aggregation);
     if is_cluster_role
         && aggregates
-        && confirm(authorizer.roles, user, namespace, &Rule::full_authority()).is_err()
+        && confirm(authorizer.roles, user, namespace, &PolicyRule::full_authority()).is_err()
     {
         let why = "must have cluster-admin privileges to use the aggregationRule";
         return Err(Forbidden::rbac(resource, name, why).into());
@@ -83,11 +84,11 @@ pub fn check_role(
 
 /// Checks whether `user` may write this RoleBinding or ClusterRoleBinding. `old` is the stored binding if it is being updated.
 pub fn check_binding(
-    authorizer: &Authorizer<'_>,
+    authorizer: &AuthorizerChain<'_>,
     user: &UserInfo,
     binding: &Tree,
     old: Option<&Tree>,
-) -> Result<(), Refusal> {
+) -> Result<(), EscalationError> {
     if old.is_some_and(|old| changes_only_collection(binding, old)) {
         return Ok(());
     }
@@ -97,14 +98,16 @@ pub fn check_binding(
     };
     let reference = RoleRef::of_binding(binding);
     let role_resource = if reference.kind == "ClusterRole" { "clusterroles" } else { "roles" };
-    let bind =
-        Attributes::resource("bind", GROUP, role_resource).in_namespace(namespace).named(&reference.name);
+    let bind = RequestAttributes::resource("bind", GROUP, role_resource)
+        .in_namespace(namespace)
+        .named(&reference.name);
     if user.is_privileged() || authorizer.authorize(user, &bind).is_allowed() {
         return Ok(());
     }
 
     let rules = authorizer.roles.role_rules(&reference.kind, &reference.name, namespace);
-    let rules = rules.ok_or_else(|| Refusal::RoleNotFound { resource, name: reference.name.clone() })?;
+    let rules =
+        rules.ok_or_else(|| EscalationError::RoleNotFound { resource, name: reference.name.clone() })?;
     let name = binding["metadata"]["name"].as_str().unwrap_or_default();
     confirm(authorizer.roles, user, namespace, &rules)
         .map_err(|why| Forbidden::rbac(resource, name, &why).into())
@@ -138,7 +141,12 @@ fn has_aggregation(role: &Tree) -> bool {
 }
 
 /// Returns an error with the rules that `user` lacks, one per line.
-fn confirm(roles: &dyn Roles, user: &UserInfo, namespace: &str, wanted: &[Rule]) -> Result<(), String> {
+fn confirm(
+    roles: &dyn RuleResolver,
+    user: &UserInfo,
+    namespace: &str,
+    wanted: &[PolicyRule],
+) -> Result<(), String> {
     let mut held = Vec::new();
     let mut errors = Vec::new();
     roles.visit(user, namespace, &mut |found| {
@@ -148,14 +156,14 @@ fn confirm(roles: &dyn Roles, user: &UserInfo, namespace: &str, wanted: &[Rule])
         }
         true
     });
-    let missing = first_missing(&held, wanted).map_err(|TooLarge| {
+    let missing = first_missing(&held, wanted).map_err(|CoverageTooLarge| {
         "its rules name too many permissions to compare them with those of the user: split the role, or let a user with the verbs escalate and bind write it"
     })?;
     if missing.is_empty() {
         return Ok(());
     }
 
-    let lines: BTreeSet<String> = join_verbs(missing).iter().map(Rule::compact).collect();
+    let lines: BTreeSet<String> = join_verbs(missing).iter().map(PolicyRule::compact).collect();
     let lines: Vec<String> = lines.into_iter().collect();
     let mut why = format!(
         "user {} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
@@ -170,10 +178,10 @@ fn confirm(roles: &dyn Roles, user: &UserInfo, namespace: &str, wanted: &[Rule])
 }
 
 /// Joins rules that differ only in the verb. Rules for paths are not joined, as in upstream's messages.
-fn join_verbs(parts: Vec<Rule>) -> Vec<Rule> {
-    let mut joined: Vec<Rule> = Vec::new();
+fn join_verbs(parts: Vec<PolicyRule>) -> Vec<PolicyRule> {
+    let mut joined: Vec<PolicyRule> = Vec::new();
     for part in parts {
-        let same = |have: &&mut Rule| {
+        let same = |have: &&mut PolicyRule| {
             part.non_resource_urls.is_empty()
                 && have.api_groups == part.api_groups
                 && have.resources == part.resources

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use cel_k8s::{Environment, Program, Type, Value, Variables, limits};
+use cel_k8s::{CelEnvironment, CelType, CelValue, Program, Variables, limits};
 
 use crate::Tree;
 
@@ -19,14 +19,16 @@ pub(crate) enum ExpressionKind {
 
 /// Compiled expressions by their kind and source.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Programs(BTreeMap<ExpressionKind, BTreeMap<String, Program>>);
+pub(crate) struct CompiledExpressions(BTreeMap<ExpressionKind, BTreeMap<String, Program>>);
 
-impl Programs {
+impl CompiledExpressions {
     /// Compiles and keeps an expression. The error says what is wrong with it.
     pub(crate) fn add(&mut self, kind: ExpressionKind, source: &str) -> Result<(), String> {
-        let environment = Environment::new().with(kind.variable(), kind.declared());
+        let environment = CelEnvironment::new().with(kind.variable(), kind.declared());
         let program = environment.compile(source).map_err(|error| error.to_string())?;
-        if kind != ExpressionKind::ClaimMapping && !matches!(program.result_type(), Type::Bool | Type::Dyn) {
+        if kind != ExpressionKind::ClaimMapping
+            && !matches!(program.result_type(), CelType::Bool | CelType::Dyn)
+        {
             return Err("must evaluate to bool".to_owned());
         }
         self.0.entry(kind).or_default().insert(source.to_owned(), program);
@@ -40,9 +42,9 @@ impl Programs {
         // Names such as `a.b` may be written as `a__dot__b`.
         let escaped = source.contains("__").then(|| with_escaped_keys(input));
         let variables =
-            Variables::new().with(kind.variable(), Value::json(escaped.as_ref().unwrap_or(input)));
+            Variables::new().with(kind.variable(), CelValue::json(escaped.as_ref().unwrap_or(input)));
         let result = program.evaluate(&variables, limits::EXPRESSION).result.and_then(|value| match value {
-            Value::Null | Value::Bool(_) | Value::String(_) | Value::List(_) => value.to_json(),
+            CelValue::Null | CelValue::Bool(_) | CelValue::String(_) | CelValue::List(_) => value.to_json(),
             _ => Ok(Tree::Object(json_tree::Map::new())),
         });
         result.map_err(|error| format!("expression '{source}' resulted in error: {error}"))
@@ -58,15 +60,15 @@ impl ExpressionKind {
         }
     }
 
-    fn declared(self) -> Type {
-        let texts = || Type::list(Type::String);
-        let of_user = vec![("groups", texts()), ("extra", Type::map(Type::String, texts()))];
+    fn declared(self) -> CelType {
+        let texts = || CelType::list(CelType::String);
+        let of_user = vec![("groups", texts()), ("extra", CelType::map(CelType::String, texts()))];
         match self {
-            Self::ClaimMapping | Self::ClaimRule => Type::map(Type::String, Type::Dyn),
+            Self::ClaimMapping | Self::ClaimRule => CelType::map(CelType::String, CelType::Dyn),
             Self::UserRule => object("UserInfo", "username uid", of_user),
             Self::MatchCondition => {
                 let requirements =
-                    Type::list(object("SelectorRequirement", "key operator", vec![("values", texts())]));
+                    CelType::list(object("SelectorRequirement", "key operator", vec![("values", texts())]));
                 let selector =
                     |name| object(name, "rawSelector", vec![("requirements", requirements.clone())]);
                 let selectors = vec![
@@ -85,9 +87,9 @@ impl ExpressionKind {
 }
 
 /// A type with text fields, whose names are separated by blanks, and other fields.
-fn object(name: &str, texts: &str, others: Vec<(&str, Type)>) -> Type {
-    let fields = texts.split(' ').map(|name| (name, Type::String)).chain(others);
-    Type::object(format!("kubernetes.{name}"), fields.map(|(name, of)| (name.to_owned(), of)))
+fn object(name: &str, texts: &str, others: Vec<(&str, CelType)>) -> CelType {
+    let fields = texts.split(' ').map(|name| (name, CelType::String)).chain(others);
+    CelType::object(format!("kubernetes.{name}"), fields.map(|(name, of)| (name.to_owned(), of)))
 }
 
 fn with_escaped_keys(tree: &Tree) -> Tree {

@@ -14,6 +14,7 @@ mod authorization;
 pub mod bootstrap;
 mod bootstrap_token;
 mod chain;
+pub mod credential_uses;
 pub mod escalation;
 mod expression;
 pub mod node;
@@ -21,13 +22,12 @@ pub mod pki;
 pub mod private_file;
 pub mod rbac;
 pub mod seal;
-pub mod sightings;
 pub mod text_file;
 pub mod tokens;
 mod user;
 
-pub use authorization::{Authorizers, WebhookConfiguration, authorizers};
-pub use chain::{Authorizer, GrantScope, Mode, Webhooks};
+pub use authorization::{AuthorizationWebhookConfig, AuthorizerSettings, authorizers};
+pub use chain::{AuthorizationMode, AuthorizerChain, GrantScope, WebhookAuthorizer};
 pub use user::{UserInfo, groups, users};
 
 /// One Kubernetes object as a JSON tree.

@@ -24,21 +24,21 @@ const MAGIC: &[u8] = b"kseal1:";
 const KEY_LEN: usize = 32;
 
 /// A source of random bytes.
-pub trait Random {
+pub trait SecureRandom {
     /// Fills the whole buffer.
     fn fill(&mut self, buffer: &mut [u8]);
 }
 
-impl<F: FnMut(&mut [u8])> Random for F {
+impl<F: FnMut(&mut [u8])> SecureRandom for F {
     fn fill(&mut self, buffer: &mut [u8]) {
         self(buffer);
     }
 }
 
 /// The random generator of the operating system.
-pub struct SystemRandom;
+pub struct OsRandom;
 
-impl Random for SystemRandom {
+impl SecureRandom for OsRandom {
     fn fill(&mut self, buffer: &mut [u8]) {
         aws_lc_rs::rand::fill(buffer).expect("the system's random generator does not fail");
     }
@@ -83,35 +83,35 @@ impl AssociatedData<'_> {
     }
 }
 
-struct Key {
+struct EncryptionKey {
     id: String,
     secret: [u8; KEY_LEN],
     cipher: LessSafeKey,
 }
 
-impl Key {
-    fn new(id: String, secret: [u8; KEY_LEN]) -> Key {
+impl EncryptionKey {
+    fn new(id: String, secret: [u8; KEY_LEN]) -> EncryptionKey {
         let unbound = UnboundKey::new(&AES_256_GCM, &secret).expect("the key has the cipher's length");
-        Key { id, secret, cipher: LessSafeKey::new(unbound) }
+        EncryptionKey { id, secret, cipher: LessSafeKey::new(unbound) }
     }
 }
 
 /// The encryption keys. They can be replaced while they are in use.
 pub struct Keyring {
     /// Never empty. The first key encrypts.
-    keys: RwLock<Vec<Key>>,
+    keys: RwLock<Vec<EncryptionKey>>,
 }
 
 impl Keyring {
     /// Returns a keyring with one new key.
-    pub fn generate(random: &mut dyn Random) -> Keyring {
+    pub fn generate(random: &mut dyn SecureRandom) -> Keyring {
         Keyring { keys: vec![new_key(random)].into() }
     }
 
     /// Reads a keyring from the text that [`Keyring::to_text`] returns. Joining servers receive it in this form.
     pub fn parse(content: &[u8]) -> Option<Keyring> {
         let text = std::str::from_utf8(content).ok()?;
-        let keys: Option<Vec<Key>> =
+        let keys: Option<Vec<EncryptionKey>> =
             text.lines().filter(|line| !line.trim().is_empty()).map(parse_key).collect();
         keys.filter(|keys| !keys.is_empty()).map(|keys| Keyring { keys: keys.into() })
     }
@@ -147,10 +147,10 @@ impl Keyring {
     pub fn derived(secret: &[u8], purpose: &str) -> Keyring {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose.as_bytes());
         let secret = tag.as_ref().try_into().expect("SHA-256 has the length of a key");
-        Keyring { keys: vec![Key::new("derived".to_owned(), secret)].into() }
+        Keyring { keys: vec![EncryptionKey::new("derived".to_owned(), secret)].into() }
     }
 
-    fn keys(&self) -> RwLockReadGuard<'_, Vec<Key>> {
+    fn keys(&self) -> RwLockReadGuard<'_, Vec<EncryptionKey>> {
         self.keys.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -172,7 +172,7 @@ impl Keyring {
     }
 
     /// Encrypts an object.
-    pub fn seal(&self, bond: AssociatedData<'_>, plain: &[u8], random: &mut dyn Random) -> Vec<u8> {
+    pub fn seal(&self, bond: AssociatedData<'_>, plain: &[u8], random: &mut dyn SecureRandom) -> Vec<u8> {
         let keys = self.keys();
         let key = &keys[0];
         let mut nonce = [0; NONCE_LEN];
@@ -209,18 +209,18 @@ impl Keyring {
     }
 }
 
-fn new_key(random: &mut dyn Random) -> Key {
+fn new_key(random: &mut dyn SecureRandom) -> EncryptionKey {
     let (mut id, mut secret) = ([0; 8], [0; KEY_LEN]);
     random.fill(&mut id);
     random.fill(&mut secret);
-    Key::new(hex(&id), secret)
+    EncryptionKey::new(hex(&id), secret)
 }
 
-fn parse_key(line: &str) -> Option<Key> {
+fn parse_key(line: &str) -> Option<EncryptionKey> {
     let (id, secret) = line.trim().split_once(' ')?;
     let is_id = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
     let secret = STANDARD.decode(secret).ok()?.try_into().ok()?;
-    is_id.then(|| Key::new(id.to_owned(), secret))
+    is_id.then(|| EncryptionKey::new(id.to_owned(), secret))
 }
 
 #[cfg(test)]

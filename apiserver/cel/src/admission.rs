@@ -6,14 +6,14 @@ use std::sync::LazyLock;
 
 use json_tree::{Value as Tree, json};
 
-use crate::types::Type;
-use crate::types::schema::Schema;
+use crate::types::CelType;
+use crate::types::schema::DeclType;
 
 /// Returns the types of `request` and `namespaceObject`.
-pub(crate) fn types() -> &'static [Type; 2] {
-    static TYPES: LazyLock<[Type; 2]> = LazyLock::new(|| {
+pub(crate) fn types() -> &'static [CelType; 2] {
+    static TYPES: LazyLock<[CelType; 2]> = LazyLock::new(|| {
         [("kubernetes.AdmissionRequest", request()), ("kubernetes.Namespace", namespace())]
-            .map(|(name, schema)| Schema::named(&schema, name).map_or(Type::Dyn, |schema| schema.of))
+            .map(|(name, schema)| DeclType::named(&schema, name).map_or(CelType::Dyn, |schema| schema.of))
     });
     &TYPES
 }

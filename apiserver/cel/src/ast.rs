@@ -10,11 +10,11 @@ pub(crate) struct Expr {
     pub(crate) depth: u16,
     /// The number of nodes on the longest way down.
     pub(crate) height: u16,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ExprKind,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Kind {
+pub(crate) enum ExprKind {
     Literal(Literal),
     Name(String),
     /// `operand.field`, or a test whether the field exists.
@@ -28,13 +28,13 @@ pub(crate) enum Kind {
         function: String,
         arguments: Vec<Expr>,
     },
-    List(Vec<Item>),
-    Map(Vec<Entry>),
+    List(Vec<ListElement>),
+    Map(Vec<MapEntryExpr>),
     Struct {
         name: String,
-        fields: Vec<Member>,
+        fields: Vec<FieldInit>,
     },
-    Fold(Box<Fold>),
+    Fold(Box<Comprehension>),
     /// Evaluates `body` with a variable.
     Bind {
         name: String,
@@ -56,13 +56,13 @@ pub(crate) enum Literal {
 
 /// An element of a list. An optional element is left out if it has no value.
 #[derive(Debug, Clone)]
-pub(crate) struct Item {
+pub(crate) struct ListElement {
     pub(crate) value: Expr,
     pub(crate) optional: bool,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
+pub(crate) struct MapEntryExpr {
     pub(crate) key: Expr,
     pub(crate) value: Expr,
     pub(crate) optional: bool,
@@ -70,7 +70,7 @@ pub(crate) struct Entry {
 
 /// A field of a constructed object.
 #[derive(Debug, Clone)]
-pub(crate) struct Member {
+pub(crate) struct FieldInit {
     pub(crate) id: u32,
     pub(crate) name: String,
     pub(crate) value: Expr,
@@ -79,7 +79,7 @@ pub(crate) struct Member {
 
 /// A loop over a list or map: `all`, `map` and the other macros are written with it.
 #[derive(Debug, Clone)]
-pub(crate) struct Fold {
+pub(crate) struct Comprehension {
     pub(crate) range: Expr,
     /// The variable for the element or key, or for the index or key if there is a second variable.
     pub(crate) first: String,
@@ -117,40 +117,40 @@ impl Expr {
     /// The length of the names and literals of this node, without those of its parts.
     pub(crate) fn text_bytes(&self) -> usize {
         match &self.kind {
-            Kind::Literal(Literal::Bytes(bytes)) => bytes.len(),
-            Kind::Literal(Literal::String(text))
-            | Kind::Name(text)
-            | Kind::Select { field: text, .. }
-            | Kind::Call { function: text, .. }
-            | Kind::Bind { name: text, .. } => text.len(),
-            Kind::Struct { name, fields } => {
+            ExprKind::Literal(Literal::Bytes(bytes)) => bytes.len(),
+            ExprKind::Literal(Literal::String(text))
+            | ExprKind::Name(text)
+            | ExprKind::Select { field: text, .. }
+            | ExprKind::Call { function: text, .. }
+            | ExprKind::Bind { name: text, .. } => text.len(),
+            ExprKind::Struct { name, fields } => {
                 name.len() + fields.iter().map(|field| field.name.len()).sum::<usize>()
             }
-            Kind::Fold(fold) => fold.first.len() + fold.second.as_ref().map_or(0, String::len),
-            Kind::Literal(_) | Kind::List(_) | Kind::Map(_) => 0,
+            ExprKind::Fold(fold) => fold.first.len() + fold.second.as_ref().map_or(0, String::len),
+            ExprKind::Literal(_) | ExprKind::List(_) | ExprKind::Map(_) => 0,
         }
     }
 
     /// Calls a function for every direct part of the expression.
     pub(crate) fn for_each_part<'a>(&'a self, visit: &mut dyn FnMut(&'a Expr)) {
         match &self.kind {
-            Kind::Literal(_) | Kind::Name(_) => {}
-            Kind::Select { operand, .. } => visit(operand),
-            Kind::Call { target, arguments, .. } => {
+            ExprKind::Literal(_) | ExprKind::Name(_) => {}
+            ExprKind::Select { operand, .. } => visit(operand),
+            ExprKind::Call { target, arguments, .. } => {
                 target.iter().for_each(|target| visit(target));
                 arguments.iter().for_each(visit);
             }
-            Kind::List(items) => items.iter().for_each(|item| visit(&item.value)),
-            Kind::Map(entries) => entries.iter().for_each(|entry| {
+            ExprKind::List(items) => items.iter().for_each(|item| visit(&item.value)),
+            ExprKind::Map(entries) => entries.iter().for_each(|entry| {
                 visit(&entry.key);
                 visit(&entry.value);
             }),
-            Kind::Struct { fields, .. } => fields.iter().for_each(|field| visit(&field.value)),
-            Kind::Fold(fold) => {
+            ExprKind::Struct { fields, .. } => fields.iter().for_each(|field| visit(&field.value)),
+            ExprKind::Fold(fold) => {
                 let parts = [&fold.range, &fold.initial, &fold.condition, &fold.step, &fold.result];
                 parts.into_iter().for_each(visit);
             }
-            Kind::Bind { value, body, .. } => {
+            ExprKind::Bind { value, body, .. } => {
                 visit(value);
                 visit(body);
             }
@@ -160,23 +160,23 @@ impl Expr {
     /// Calls a function for every direct part of the expression, which may change it.
     pub(crate) fn for_each_part_mut(&mut self, visit: &mut dyn FnMut(&mut Expr)) {
         match &mut self.kind {
-            Kind::Literal(_) | Kind::Name(_) => {}
-            Kind::Select { operand, .. } => visit(operand),
-            Kind::Call { target, arguments, .. } => {
+            ExprKind::Literal(_) | ExprKind::Name(_) => {}
+            ExprKind::Select { operand, .. } => visit(operand),
+            ExprKind::Call { target, arguments, .. } => {
                 target.iter_mut().for_each(|target| visit(target));
                 arguments.iter_mut().for_each(visit);
             }
-            Kind::List(items) => items.iter_mut().for_each(|item| visit(&mut item.value)),
-            Kind::Map(entries) => entries.iter_mut().for_each(|entry| {
+            ExprKind::List(items) => items.iter_mut().for_each(|item| visit(&mut item.value)),
+            ExprKind::Map(entries) => entries.iter_mut().for_each(|entry| {
                 visit(&mut entry.key);
                 visit(&mut entry.value);
             }),
-            Kind::Struct { fields, .. } => fields.iter_mut().for_each(|field| visit(&mut field.value)),
-            Kind::Fold(fold) => {
-                let Fold { range, initial, condition, step, result, .. } = &mut **fold;
+            ExprKind::Struct { fields, .. } => fields.iter_mut().for_each(|field| visit(&mut field.value)),
+            ExprKind::Fold(fold) => {
+                let Comprehension { range, initial, condition, step, result, .. } = &mut **fold;
                 [range, initial, condition, step, result].into_iter().for_each(visit);
             }
-            Kind::Bind { value, body, .. } => {
+            ExprKind::Bind { value, body, .. } => {
                 visit(value);
                 visit(body);
             }
@@ -186,8 +186,8 @@ impl Expr {
     /// Returns the dotted name that the expression may be: `a.b.c`.
     pub(crate) fn qualified_name(&self) -> Option<String> {
         match &self.kind {
-            Kind::Name(name) => Some(name.clone()),
-            Kind::Select { operand, field, test: false } => {
+            ExprKind::Name(name) => Some(name.clone()),
+            ExprKind::Select { operand, field, test: false } => {
                 Some(format!("{}.{field}", operand.qualified_name()?))
             }
             _ => None,

@@ -6,12 +6,12 @@ use std::collections::HashMap;
 
 use values::compilation;
 
-use crate::ast::{Expr, Fold, Kind, Literal, RESULT, operators};
-use crate::environment::Environment;
-use crate::functions::{self, Function, Overload};
-use crate::issues::Issues;
-use crate::parser::Parsed;
-use crate::types::Type;
+use crate::ast::{Comprehension, Expr, ExprKind, Literal, RESULT, operators};
+use crate::environment::CelEnvironment;
+use crate::functions::{self, FunctionDecl, Overload};
+use crate::issues::CompileIssues;
+use crate::parser::ParsedExpr;
+use crate::types::CelType;
 
 mod unify;
 
@@ -19,17 +19,17 @@ use unify::Unifier;
 
 /// An expression whose names and functions are resolved.
 #[derive(Debug)]
-pub(crate) struct Checked {
+pub(crate) struct CheckedExpr {
     pub(crate) root: Expr,
     pub(crate) places: Vec<u32>,
     /// The type of every node, by its number.
-    pub(crate) types: Vec<Type>,
+    pub(crate) types: Vec<CelType>,
     /// The overloads that each call can mean, by the number of its node.
     pub(crate) calls: HashMap<u32, Vec<&'static Overload>>,
 }
 
-impl Checked {
-    pub(crate) fn type_of(&self, expr: &Expr) -> &Type {
+impl CheckedExpr {
+    pub(crate) fn type_of(&self, expr: &Expr) -> &CelType {
         &self.types[expr.id as usize]
     }
 
@@ -38,68 +38,68 @@ impl Checked {
     }
 }
 
-struct Checker<'e> {
-    environment: &'e Environment,
+struct TypeChecker<'e> {
+    environment: &'e CelEnvironment,
     places: Vec<u32>,
-    types: Vec<Type>,
+    types: Vec<CelType>,
     calls: HashMap<u32, Vec<&'static Overload>>,
     unifier: Unifier,
     /// Variables of loops, innermost last.
-    scope: Vec<(String, Type)>,
-    issues: Issues,
+    scope: Vec<(String, CelType)>,
+    issues: CompileIssues,
 }
 
 /// Checks an expression, or returns all errors.
-pub(crate) fn check(parsed: Parsed, environment: &Environment) -> Result<Checked, Issues> {
-    let mut checker = Checker {
+pub(crate) fn check(parsed: ParsedExpr, environment: &CelEnvironment) -> Result<CheckedExpr, CompileIssues> {
+    let mut checker = TypeChecker {
         environment,
-        types: vec![Type::Error; parsed.places.len()],
+        types: vec![CelType::Error; parsed.places.len()],
         places: parsed.places,
         calls: HashMap::new(),
         unifier: Unifier::default(),
         scope: Vec::new(),
-        issues: Issues::default(),
+        issues: CompileIssues::default(),
     };
     let mut root = parsed.root;
     checker.check(&mut root);
     let types = checker.types.iter().map(|of| checker.unifier.resolve(of, true)).collect();
     // The next call of `Program::compile` fails if the budget is used up.
-    let _ = compilation::spend(checker.unifier.steps() * size_of::<Type>());
+    let _ = compilation::spend(checker.unifier.steps() * size_of::<CelType>());
     if checker.unifier.is_exhausted() {
-        checker.issues = Issues::default();
+        checker.issues = CompileIssues::default();
         checker.issues.report_general("the types of the expression are too large; nest fewer lists and maps");
     }
     if !checker.issues.is_empty() {
         return Err(checker.issues);
     }
-    Ok(Checked { root, places: checker.places, types, calls: checker.calls })
+    Ok(CheckedExpr { root, places: checker.places, types, calls: checker.calls })
 }
 
-impl Checker<'_> {
+impl TypeChecker<'_> {
     fn check(&mut self, expr: &mut Expr) {
         let of = match &mut expr.kind {
-            Kind::Literal(literal) => type_of_literal(literal),
-            Kind::Name(name) => match self.find(name) {
+            ExprKind::Literal(literal) => type_of_literal(literal),
+            ExprKind::Name(name) => match self.find(name) {
                 Some(of) => of,
                 None => {
                     let message = format!("undeclared reference to '{name}' (in container '')");
                     self.report(expr.id, message);
-                    Type::Error
+                    CelType::Error
                 }
             },
-            Kind::Select { .. } => self.check_select(expr),
-            Kind::Call { .. } => self.check_call(expr),
-            Kind::List(items) => {
+            ExprKind::Select { .. } => self.check_select(expr),
+            ExprKind::Call { .. } => self.check_call(expr),
+            ExprKind::List(items) => {
                 let mut item_type = None;
                 for item in items {
                     self.check(&mut item.value);
                     let of = self.element_type(&item.value, item.optional);
                     item_type = Some(self.common(item_type, of));
                 }
-                Type::list(item_type.unwrap_or_else(|| self.unifier.fresh()))
+                CelType::list(item_type.unwrap_or_else(|| self.unifier.fresh()))
             }
-            Kind::Map(entries) => {
-                let mut types: Option<(Type, Type)> = None;
+            ExprKind::Map(entries) => {
+                let mut types: Option<(CelType, CelType)> = None;
                 for entry in entries {
                     self.check(&mut entry.key);
                     self.check(&mut entry.value);
@@ -109,11 +109,11 @@ impl Checker<'_> {
                     types = Some((self.common(keys, key), self.common(values, value)));
                 }
                 let (key, value) = types.unwrap_or_else(|| (self.unifier.fresh(), self.unifier.fresh()));
-                Type::map(key, value)
+                CelType::map(key, value)
             }
-            Kind::Struct { .. } => self.check_struct(expr),
-            Kind::Fold(fold) => self.check_fold(fold),
-            Kind::Bind { name, value, body } => {
+            ExprKind::Struct { .. } => self.check_struct(expr),
+            ExprKind::Fold(fold) => self.check_fold(fold),
+            ExprKind::Bind { name, value, body } => {
                 self.check(value);
                 self.scope.push((name.clone(), self.type_of(value)));
                 self.check(body);
@@ -128,28 +128,28 @@ impl Checker<'_> {
         self.issues.report(self.places[id as usize], message);
     }
 
-    fn report_mismatch(&mut self, id: u32, expected: &Type, found: &Type) {
+    fn report_mismatch(&mut self, id: u32, expected: &CelType, found: &CelType) {
         self.report(id, format!("expected type '{}' but found '{}'", expected.label(), found.label()));
     }
 
-    fn type_of(&self, expr: &Expr) -> Type {
+    fn type_of(&self, expr: &Expr) -> CelType {
         self.types[expr.id as usize].clone()
     }
 
     /// Finds a variable or the name of a type.
-    fn find(&self, name: &str) -> Option<Type> {
+    fn find(&self, name: &str) -> Option<CelType> {
         let local = self.scope.iter().rev().find(|(known, _)| known == name).map(|(_, of)| of.clone());
         local.or_else(|| self.environment.find(name.strip_prefix('.').unwrap_or(name)))
     }
 
     /// Returns the type that an element adds to a list or map.
-    fn element_type(&mut self, value: &Expr, optional: bool) -> Type {
+    fn element_type(&mut self, value: &Expr, optional: bool) -> CelType {
         let of = self.type_of(value);
         match of {
-            Type::Optional(inner) if optional => (*inner).clone(),
+            CelType::Optional(inner) if optional => (*inner).clone(),
             _ => {
-                if optional && of != Type::Dyn {
-                    self.report_mismatch(value.id, &Type::optional(of.clone()), &of);
+                if optional && of != CelType::Dyn {
+                    self.report_mismatch(value.id, &CelType::optional(of.clone()), &of);
                 }
                 of
             }
@@ -157,68 +157,69 @@ impl Checker<'_> {
     }
 
     /// Returns the type of elements with two types. Different types become `dyn`, which a later check refuses.
-    fn common(&mut self, previous: Option<Type>, current: Type) -> Type {
+    fn common(&mut self, previous: Option<CelType>, current: CelType) -> CelType {
         match previous {
             None => current,
-            Some(previous) if !self.unifier.is_assignable(&previous, &current) => Type::Dyn,
+            Some(previous) if !self.unifier.is_assignable(&previous, &current) => CelType::Dyn,
             Some(previous) if unify::is_general(&previous, &current) => previous,
             Some(_) => current,
         }
     }
 
-    fn check_select(&mut self, expr: &mut Expr) -> Type {
+    fn check_select(&mut self, expr: &mut Expr) -> CelType {
         // A name with dots can be a variable.
         if let Some(name) = expr.qualified_name()
             && let Some(of) = self.find(&name)
         {
-            expr.kind = Kind::Name(name);
+            expr.kind = ExprKind::Name(name);
             return of;
         }
-        let Kind::Select { operand, field, test } = &mut expr.kind else { return Type::Error };
+        let ExprKind::Select { operand, field, test } = &mut expr.kind else { return CelType::Error };
         let of = self.check_field(expr.id, operand, field, false);
-        if *test { Type::Bool } else { self.unifier.resolve(&of, false) }
+        if *test { CelType::Bool } else { self.unifier.resolve(&of, false) }
     }
 
-    fn check_field(&mut self, id: u32, operand: &mut Expr, field: &str, optional: bool) -> Type {
+    fn check_field(&mut self, id: u32, operand: &mut Expr, field: &str, optional: bool) -> CelType {
         self.check(operand);
         let of = self.unifier.resolve(&self.type_of(operand), false);
         let (of, is_optional) = match of {
-            Type::Optional(inner) => ((*inner).clone(), true),
+            CelType::Optional(inner) => ((*inner).clone(), true),
             of => (of, optional),
         };
         let found = match &of {
-            Type::Map(entry) => entry.1.clone(),
-            Type::Object(object) => match object.field(field) {
+            CelType::Map(entry) => entry.1.clone(),
+            CelType::Object(object) => match object.field(field) {
                 Some(field) => field.schema.of.clone(),
                 None => {
                     self.report(id, format!("undefined field '{field}'"));
-                    Type::Error
+                    CelType::Error
                 }
             },
-            Type::Open(name) => open_field(name, field).unwrap_or(Type::Dyn),
-            Type::Named(_) if !of.is_opaque() => {
+            CelType::Open(name) => open_field(name, field).unwrap_or(CelType::Dyn),
+            CelType::Named(_) if !of.is_opaque() => {
                 self.report(id, format!("unexpected failed resolution of '{of}'"));
-                Type::Error
+                CelType::Error
             }
-            Type::Parameter(_) => {
-                self.unifier.is_assignable(&Type::Dyn, &of);
-                Type::Dyn
+            CelType::Parameter(_) => {
+                self.unifier.is_assignable(&CelType::Dyn, &of);
+                CelType::Dyn
             }
             _ => {
                 if !of.is_any() {
                     self.report(id, format!("type '{}' does not support field selection", of.label()));
                 }
-                Type::Dyn
+                CelType::Dyn
             }
         };
-        if is_optional { Type::optional(found) } else { found }
+        if is_optional { CelType::optional(found) } else { found }
     }
 
-    fn check_call(&mut self, expr: &mut Expr) -> Type {
+    fn check_call(&mut self, expr: &mut Expr) -> CelType {
         let id = expr.id;
-        let Kind::Call { target, function, arguments } = &mut expr.kind else { return Type::Error };
+        let ExprKind::Call { target, function, arguments } = &mut expr.kind else { return CelType::Error };
         if function == operators::OPTIONAL_SELECT
-            && let [operand, Expr { kind: Kind::Literal(Literal::String(field)), .. }] = &mut arguments[..]
+            && let [operand, Expr { kind: ExprKind::Literal(Literal::String(field)), .. }] =
+                &mut arguments[..]
         {
             let field = field.clone();
             let of = self.check_field(id, operand, &field, true);
@@ -238,35 +239,35 @@ impl Checker<'_> {
         let Some(found) = self.find_function(function) else {
             let message = format!("undeclared reference to '{function}' (in container '')");
             self.report(id, message);
-            return Type::Error;
+            return CelType::Error;
         };
         found.name.clone_into(function);
-        let types: Vec<Type> =
+        let types: Vec<CelType> =
             target.iter().map(|target| &**target).chain(&*arguments).map(|part| self.type_of(part)).collect();
         if [operators::AND, operators::OR].contains(&found.name) {
             for (argument, of) in arguments.iter().zip(&types) {
-                if !self.unifier.is_assignable(of, &Type::Bool) {
-                    self.report_mismatch(argument.id, &Type::Bool, of);
+                if !self.unifier.is_assignable(of, &CelType::Bool) {
+                    self.report_mismatch(argument.id, &CelType::Bool, of);
                 }
             }
-            return Type::Bool;
+            return CelType::Bool;
         }
         let is_member = target.is_some();
         self.resolve_overloads(id, found, is_member, &types)
     }
 
-    fn find_function(&self, name: &str) -> Option<&'static Function> {
+    fn find_function(&self, name: &str) -> Option<&'static FunctionDecl> {
         functions::find(name.strip_prefix('.').unwrap_or(name), self.environment.is_mutation())
     }
 
     fn resolve_overloads(
         &mut self,
         id: u32,
-        function: &'static Function,
+        function: &'static FunctionDecl,
         member: bool,
-        types: &[Type],
-    ) -> Type {
-        let mut result: Option<Type> = None;
+        types: &[CelType],
+    ) -> CelType {
+        let mut result: Option<CelType> = None;
         let mut fitting = Vec::new();
         for overload in function.overloads.iter().filter(|overload| overload.member == member) {
             let (parameters, returned) = self.unifier.instantiate(overload);
@@ -276,7 +277,7 @@ impl Checker<'_> {
             fitting.push(overload);
             let returned = self.unifier.resolve(&returned, false);
             result = Some(match result {
-                Some(previous) if previous != returned => Type::Dyn,
+                Some(previous) if previous != returned => CelType::Dyn,
                 _ => returned,
             });
         }
@@ -291,32 +292,32 @@ impl Checker<'_> {
                 id,
                 format!("found no matching overload for '{}' applied to '{signature}'", function.name),
             );
-            return Type::Error;
+            return CelType::Error;
         };
         self.calls.insert(id, fitting);
         result
     }
 
-    fn check_struct(&mut self, expr: &mut Expr) -> Type {
+    fn check_struct(&mut self, expr: &mut Expr) -> CelType {
         let id = expr.id;
-        let Kind::Struct { name, fields } = &mut expr.kind else { return Type::Error };
+        let ExprKind::Struct { name, fields } = &mut expr.kind else { return CelType::Error };
         let Some(found) = self.find(name) else {
             let message = format!("undeclared reference to '{name}' (in container '')");
             self.report(id, message);
-            return Type::Error;
+            return CelType::Error;
         };
         let of = match &found {
-            Type::Type(Some(of)) => (**of).clone(),
+            CelType::Type(Some(of)) => (**of).clone(),
             other => {
                 let message = format!("'{}' is not a type", other.name());
                 self.report(id, message);
-                return Type::Error;
+                return CelType::Error;
             }
         };
-        let Type::Open(open) = &of else {
+        let CelType::Open(open) = &of else {
             let message = format!("'{}' is not a message type", of.name());
             self.report(id, message);
-            return Type::Error;
+            return CelType::Error;
         };
         for field in fields {
             self.check(&mut field.value);
@@ -335,18 +336,18 @@ impl Checker<'_> {
         of
     }
 
-    fn check_fold(&mut self, fold: &mut Fold) -> Type {
+    fn check_fold(&mut self, fold: &mut Comprehension) -> CelType {
         self.check(&mut fold.range);
         self.check(&mut fold.initial);
         let range = self.unifier.resolve(&self.type_of(&fold.range), false);
         let result_type = self.type_of(&fold.initial);
         let (first, second) = match &range {
-            Type::List(item) if fold.second.is_some() => (Type::Int, (**item).clone()),
-            Type::List(item) => ((**item).clone(), Type::Error),
-            Type::Map(entry) => (entry.0.clone(), entry.1.clone()),
-            Type::Dyn | Type::Error | Type::Parameter(_) => {
-                self.unifier.is_assignable(&Type::Dyn, &range);
-                (Type::Dyn, Type::Dyn)
+            CelType::List(item) if fold.second.is_some() => (CelType::Int, (**item).clone()),
+            CelType::List(item) => ((**item).clone(), CelType::Error),
+            CelType::Map(entry) => (entry.0.clone(), entry.1.clone()),
+            CelType::Dyn | CelType::Error | CelType::Parameter(_) => {
+                self.unifier.is_assignable(&CelType::Dyn, &range);
+                (CelType::Dyn, CelType::Dyn)
             }
             _ => {
                 let message = format!(
@@ -354,14 +355,14 @@ impl Checker<'_> {
                     range.label()
                 );
                 self.report(fold.range.id, message);
-                (Type::Error, Type::Error)
+                (CelType::Error, CelType::Error)
             }
         };
         self.scope.push((RESULT.to_owned(), result_type.clone()));
         let outer = self.scope.len();
         self.scope.push((fold.first.clone(), first));
         self.scope.extend(fold.second.clone().map(|name| (name, second)));
-        for (part, expected) in [(&mut fold.condition, Type::Bool), (&mut fold.step, result_type)] {
+        for (part, expected) in [(&mut fold.condition, CelType::Bool), (&mut fold.step, result_type)] {
             self.check(part);
             let found = self.type_of(part);
             if !self.unifier.is_assignable(&expected, &found) {
@@ -375,24 +376,24 @@ impl Checker<'_> {
     }
 }
 
-fn type_of_literal(literal: &Literal) -> Type {
+fn type_of_literal(literal: &Literal) -> CelType {
     match literal {
-        Literal::Null => Type::Null,
-        Literal::Bool(_) => Type::Bool,
-        Literal::Int(_) => Type::Int,
-        Literal::Uint(_) => Type::Uint,
-        Literal::Double(_) => Type::Double,
-        Literal::String(_) => Type::String,
-        Literal::Bytes(_) => Type::Bytes,
+        Literal::Null => CelType::Null,
+        Literal::Bool(_) => CelType::Bool,
+        Literal::Int(_) => CelType::Int,
+        Literal::Uint(_) => CelType::Uint,
+        Literal::Double(_) => CelType::Double,
+        Literal::String(_) => CelType::String,
+        Literal::Bytes(_) => CelType::Bytes,
     }
 }
 
 /// The type of a field of an object that mutating policies construct.
-fn open_field(object: &str, field: &str) -> Option<Type> {
+fn open_field(object: &str, field: &str) -> Option<CelType> {
     match (object, field) {
-        ("JSONPatch", "op" | "from" | "path") => Some(Type::String),
-        ("JSONPatch", "value") => Some(Type::Dyn),
+        ("JSONPatch", "op" | "from" | "path") => Some(CelType::String),
+        ("JSONPatch", "value") => Some(CelType::Dyn),
         ("JSONPatch", _) => None,
-        _ => Some(Type::Dyn),
+        _ => Some(CelType::Dyn),
     }
 }

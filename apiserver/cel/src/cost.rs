@@ -2,11 +2,11 @@
 //!
 //! Upstream: `github.com/google/cel-go/interpreter`, `k8s.io/apiserver/pkg/cel/library`.
 
-use crate::value::Value;
+use crate::value::CelValue;
 
 /// How the cost of a call is calculated from its arguments.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Charge {
+pub(crate) enum CallCost {
     Fixed(u64),
     /// Every part of the first argument is read.
     Traversal,
@@ -56,7 +56,7 @@ pub(crate) fn scaled(size: u64, factor: f64) -> u64 {
     (size as f64 * factor).ceil() as u64
 }
 
-impl Charge {
+impl CallCost {
     /// Finds how a call is charged. `overload` is empty if it is only known during the evaluation.
     pub(crate) fn of(function: &str, overload: &str) -> Self {
         match (function, overload) {
@@ -129,14 +129,14 @@ impl Charge {
     }
 
     /// Calculates the cost. An argument that failed is represented by `null`.
-    pub(crate) fn cost(self, arguments: &[Value<'_>], result: Option<&Value<'_>>) -> u64 {
-        let size = |index: usize| arguments.get(index).map_or(1, Value::size);
+    pub(crate) fn cost(self, arguments: &[CelValue<'_>], result: Option<&CelValue<'_>>) -> u64 {
+        let size = |index: usize| arguments.get(index).map_or(1, CelValue::size);
         let read = |index: usize| scaled(size(index), CHARACTER);
         match self {
             Self::Fixed(cost) => cost,
-            Self::Traversal => arguments.first().map_or(1, Value::traversal_cost),
+            Self::Traversal => arguments.first().map_or(1, CelValue::traversal_cost),
             Self::Text(factor) => scaled(size(0), factor),
-            Self::Joined => scaled(result.map_or(1, Value::size), 2.0 * CHARACTER),
+            Self::Joined => scaled(result.map_or(1, CelValue::size), 2.0 * CHARACTER),
             Self::Pattern => scaled(size(0) + 1, CHARACTER) * scaled(size(1), PATTERN),
             Self::Contains => read(0) * read(1),
             Self::Range { parses, is_range } => {
@@ -144,7 +144,7 @@ impl Charge {
                 compared + if parses { read(1) } else { 0 }
             }
             Self::Format => match arguments.first() {
-                Some(Value::Format(format)) => {
+                Some(CelValue::Format(format)) => {
                     scaled(size(1) + 1, CHARACTER) * scaled(format.pattern_length, PATTERN)
                 }
                 _ => 1,
@@ -156,18 +156,18 @@ impl Charge {
             Self::Search => size(1),
             Self::Smaller => scaled(size(0).min(size(1)), CHARACTER),
             Self::Sum => scaled(size(0) + size(1), CHARACTER),
-            Self::Output => result.map_or(1, Value::size) + 1 + LIST,
+            Self::Output => result.map_or(1, CelValue::size) + 1 + LIST,
             Self::Flatten => {
-                let depth = if let Some(Value::Int(depth)) = arguments.get(1) { *depth } else { 1 };
+                let depth = if let Some(CelValue::Int(depth)) = arguments.get(1) { *depth } else { 1 };
                 // A negative depth lowers the cost, as in upstream.
                 ((size(0) as f64 * depth as f64) as i64).saturating_add(1 + LIST as i64).max(0) as u64
             }
             Self::SelfCompare(index) => {
                 let first = match arguments.get(index) {
-                    Some(Value::List(list)) => list.get(0).and_then(Result::ok),
+                    Some(CelValue::List(list)) => list.get(0).and_then(Result::ok),
                     _ => None,
                 };
-                let is_text = matches!(first, Some(Value::String(_) | Value::Bytes(_)));
+                let is_text = matches!(first, Some(CelValue::String(_) | CelValue::Bytes(_)));
                 let factor = if is_text { 2.0 + CHARACTER } else { 2.0 };
                 let size = size(index);
                 (size.saturating_mul(size) as f64 * factor) as u64 + 1 + LIST
@@ -178,23 +178,23 @@ impl Charge {
 }
 
 /// The cost of `==` and `!=`.
-pub(crate) fn of_equality(left: &Value<'_>, right: &Value<'_>, negated: bool) -> u64 {
+pub(crate) fn of_equality(left: &CelValue<'_>, right: &CelValue<'_>, negated: bool) -> u64 {
     let is_of_library = matches!(
         left,
-        Value::Quantity(_)
-            | Value::Ip(_)
-            | Value::Cidr(_)
-            | Value::Format(_)
-            | Value::Url(_)
-            | Value::Semver(_)
-            | Value::Access(_)
+        CelValue::Quantity(_)
+            | CelValue::Ip(_)
+            | CelValue::Cidr(_)
+            | CelValue::Format(_)
+            | CelValue::Url(_)
+            | CelValue::Semver(_)
+            | CelValue::Access(_)
     );
     if is_of_library && !negated { 1 } else { scaled(inner_size(left).min(inner_size(right)), CHARACTER) }
 }
 
-fn inner_size(value: &Value<'_>) -> u64 {
+fn inner_size(value: &CelValue<'_>) -> u64 {
     match value {
-        Value::Optional(Some(value)) => inner_size(value),
+        CelValue::Optional(Some(value)) => inner_size(value),
         other => other.size(),
     }
 }

@@ -8,24 +8,24 @@ use std::sync::{Arc, LazyLock};
 use json_tree::{Value as Tree, json};
 use values::quantity::Quantity;
 
-use crate::environment::Environment;
+use crate::environment::CelEnvironment;
 use crate::limits;
 use crate::program::{Program, Variables};
-use crate::types::Type;
-use crate::types::schema::Schema;
-use crate::value::{Key, Map, Semver, Value};
+use crate::types::CelType;
+use crate::types::schema::DeclType;
+use crate::value::{CelMapKey, CelValue, MapValue, Semver};
 
 /// A compiled selector.
 #[derive(Debug, Clone)]
-pub struct Selector(Program);
+pub struct CelDeviceSelector(Program);
 
-impl Selector {
+impl CelDeviceSelector {
     /// Compiles an expression. The error is upstream's message.
     pub fn compile(expression: &str) -> Result<Self, String> {
-        static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(environment);
+        static ENVIRONMENT: LazyLock<CelEnvironment> = LazyLock::new(environment);
         let program = ENVIRONMENT.compile(expression).map_err(|error| error.to_string())?;
         match program.result_type() {
-            Type::Bool | Type::Dyn => Ok(Self(program)),
+            CelType::Bool | CelType::Dyn => Ok(Self(program)),
             other => Err(format!("must evaluate to bool or the unknown type, not {other}")),
         }
     }
@@ -38,14 +38,15 @@ impl Selector {
     /// Evaluates the selector for an entry of `spec.devices` in a ResourceSlice of `driver`.
     pub fn matches(&self, driver: &str, device: &Tree) -> Result<bool, String> {
         let fields = [
-            ("driver", Value::text(driver)),
-            ("allowMultipleAllocations", Value::Bool(device["allowMultipleAllocations"] == true)),
+            ("driver", CelValue::text(driver)),
+            ("allowMultipleAllocations", CelValue::Bool(device["allowMultipleAllocations"] == true)),
             ("attributes", by_domain(driver, &device["attributes"], attribute)),
             ("capacity", by_domain(driver, &device["capacity"], capacity)),
         ];
-        let variables = Variables::new().with("device", Value::Map(Map::Shared(entries(fields.into()))));
+        let variables =
+            Variables::new().with("device", CelValue::Map(MapValue::Shared(entries(fields.into()))));
         match self.0.evaluate(&variables, limits::EXPRESSION).result {
-            Ok(Value::Bool(matches)) => Ok(matches),
+            Ok(CelValue::Bool(matches)) => Ok(matches),
             Ok(other) => {
                 Err(format!("CEL result of type {} could not be converted to bool", other.type_name()))
             }
@@ -54,54 +55,55 @@ impl Selector {
     }
 }
 
-fn environment() -> Environment {
-    let nested = |of| Type::map(Type::String, Type::map(Type::String, of));
+fn environment() -> CelEnvironment {
+    let nested = |of| CelType::map(CelType::String, CelType::map(CelType::String, of));
     let fields = [
-        ("driver", Type::String),
-        ("allowMultipleAllocations", Type::Bool),
-        ("attributes", nested(Type::Dyn)),
-        ("capacity", nested(Type::Named("kubernetes.Quantity"))),
+        ("driver", CelType::String),
+        ("allowMultipleAllocations", CelType::Bool),
+        ("attributes", nested(CelType::Dyn)),
+        ("capacity", nested(CelType::Named("kubernetes.Quantity"))),
     ];
-    let device = Type::object("kubernetes.DRADevice", fields.map(|(name, of)| (name.to_owned(), of)));
+    let device = CelType::object("kubernetes.DRADevice", fields.map(|(name, of)| (name.to_owned(), of)));
     // Values have at most 64 bytes, and the estimation counts four bytes for a character.
     let text = json!({ "type": "string", "maxLength": 16 });
     let map =
         |values: &Tree| json!({ "type": "object", "maxProperties": 32, "additionalProperties": values });
     let domains = map(&map(&text));
     let sizes = json!({ "type": "object", "properties": { "driver": text, "attributes": domains, "capacity": domains } });
-    Environment::with_bindings(Schema::from_openapi(&sizes, false)).with("device", device)
+    CelEnvironment::with_bindings(DeclType::from_openapi(&sizes, false)).with("device", device)
 }
 
 /// Groups values by the domain of their names. A name without a domain belongs to the driver.
-fn by_domain<'a>(driver: &str, named: &'a Tree, read: fn(&'a Tree) -> Option<Value<'a>>) -> Value<'a> {
-    let mut domains = BTreeMap::<&str, Vec<(&str, Value<'a>)>>::new();
+fn by_domain<'a>(driver: &str, named: &'a Tree, read: fn(&'a Tree) -> Option<CelValue<'a>>) -> CelValue<'a> {
+    let mut domains = BTreeMap::<&str, Vec<(&str, CelValue<'a>)>>::new();
     for (name, tree) in named.as_object().into_iter().flatten() {
         let (domain, name) = name.split_once('/').unwrap_or((driver, name));
         domains.entry(domain).or_default().extend(read(tree).map(|value| (name, value)));
     }
-    let domains =
-        domains.into_iter().map(|(domain, values)| (domain, Value::Map(Map::Shared(entries(values)))));
-    Value::Map(Map::Domains(entries(domains.collect())))
+    let domains = domains
+        .into_iter()
+        .map(|(domain, values)| (domain, CelValue::Map(MapValue::Shared(entries(values)))));
+    CelValue::Map(MapValue::Domains(entries(domains.collect())))
 }
 
 #[expect(clippy::mutable_key_type, reason = "a map of JSON only caches its parsed members, and is no key")]
-fn entries<'a>(named: Vec<(&str, Value<'a>)>) -> Arc<BTreeMap<Key<'a>, Value<'a>>> {
+fn entries<'a>(named: Vec<(&str, CelValue<'a>)>) -> Arc<BTreeMap<CelMapKey<'a>, CelValue<'a>>> {
     let mut entries = BTreeMap::new();
     for (name, value) in named {
-        entries.insert(Key::new(Value::text(name)).expect("a text is a key"), value);
+        entries.insert(CelMapKey::new(CelValue::text(name)).expect("a text is a key"), value);
     }
     Arc::new(entries)
 }
 
-fn attribute(tree: &Tree) -> Option<Value<'_>> {
+fn attribute(tree: &Tree) -> Option<CelValue<'_>> {
     match tree["version"].as_str() {
-        Some(version) => Some(Value::Semver(Arc::new(Semver::parse(version).ok()?))),
-        None => tree.as_object()?.values().next().map(Value::json),
+        Some(version) => Some(CelValue::Semver(Arc::new(Semver::parse(version).ok()?))),
+        None => tree.as_object()?.values().next().map(CelValue::json),
     }
 }
 
-fn capacity(tree: &Tree) -> Option<Value<'_>> {
-    Some(Value::Quantity(Arc::new(Quantity::from_tree(&tree["value"]).ok()?)))
+fn capacity(tree: &Tree) -> Option<CelValue<'_>> {
+    Some(CelValue::Quantity(Arc::new(Quantity::from_tree(&tree["value"]).ok()?)))
 }
 
 #[cfg(test)]
@@ -113,7 +115,7 @@ mod tests {
             "attributes": { "model": { "string": "large" }, "other.io/api": { "version": "1.2.3" }, "new": { "bool": true } },
             "capacity": { "memory": { "value": "8Gi" } },
         });
-        let result = Selector::compile(expression).and_then(|selector| {
+        let result = CelDeviceSelector::compile(expression).and_then(|selector| {
             assert!(!selector.is_too_complex(), "{expression}");
             selector.matches("gpu.io", &device)
         });
@@ -136,6 +138,6 @@ mod tests {
 
     #[test]
     fn only_selectors_can_bind_variables() {
-        assert!(Environment::new().compile("cel.bind(a, true, a)").is_err());
+        assert!(CelEnvironment::new().compile("cel.bind(a, true, a)").is_err());
     }
 }

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use crate::types::Type;
-use crate::types::schema::Schema;
+use crate::types::CelType;
+use crate::types::schema::DeclType;
 
 /// The variable that contains the variables of an admission policy.
 const VARIABLES: &str = "variables";
@@ -14,16 +14,16 @@ const AUTHORIZER: &str = "authorizer";
 
 /// The declared variables and functions. Create it once for all expressions with the same variables.
 #[derive(Debug, Clone, Default)]
-pub struct Environment {
-    variables: Vec<(String, Type)>,
+pub struct CelEnvironment {
+    variables: Vec<(String, CelType)>,
     mutation: bool,
     /// Whether the macro `cel.bind` exists.
     pub(crate) bindings: bool,
     /// Describes the sizes of `self` and `oldSelf` for the cost estimation.
-    sizes: Option<Arc<Schema>>,
+    sizes: Option<Arc<DeclType>>,
 }
 
-impl Environment {
+impl CelEnvironment {
     /// An environment without variables.
     pub fn new() -> Self {
         Self::default()
@@ -31,9 +31,9 @@ impl Environment {
 
     /// The environment of `x-kubernetes-validations`: `self` and `oldSelf`. With `optional_old_self`, `oldSelf` is an optional
     /// value, and rules that use it also run when there is no old object.
-    pub fn for_rules(schema: Arc<Schema>, optional_old_self: bool) -> Self {
+    pub fn for_rules(schema: Arc<DeclType>, optional_old_self: bool) -> Self {
         let of = schema.of.clone();
-        let old = if optional_old_self { Type::optional(of.clone()) } else { of.clone() };
+        let old = if optional_old_self { CelType::optional(of.clone()) } else { of.clone() };
         let environment = Self::new().with("self", of).with("oldSelf", old);
         Self { sizes: Some(schema), ..environment }
     }
@@ -44,22 +44,22 @@ impl Environment {
     pub fn for_admission() -> Self {
         let [request, namespace] = crate::admission::types().clone();
         Self::new()
-            .with("object", Type::Dyn)
-            .with("oldObject", Type::Dyn)
+            .with("object", CelType::Dyn)
+            .with("oldObject", CelType::Dyn)
             .with("request", request)
             .with("namespaceObject", namespace)
-            .with("authorizer", Type::Named("kubernetes.authorization.Authorizer"))
-            .with("authorizer.requestResource", Type::Named("kubernetes.authorization.ResourceCheck"))
+            .with("authorizer", CelType::Named("kubernetes.authorization.Authorizer"))
+            .with("authorizer.requestResource", CelType::Named("kubernetes.authorization.ResourceCheck"))
     }
 
     /// An environment with the macro `cel.bind`, for one variable whose sizes the schema describes.
-    pub(crate) fn with_bindings(sizes: Option<Schema>) -> Self {
+    pub(crate) fn with_bindings(sizes: Option<DeclType>) -> Self {
         Self { bindings: true, sizes: sizes.map(Arc::new), ..Self::default() }
     }
 
     /// Declares a variable, or gives a declared one another type. Its name can contain dots.
     #[must_use]
-    pub fn with(mut self, name: impl Into<String>, of: Type) -> Self {
+    pub fn with(mut self, name: impl Into<String>, of: CelType) -> Self {
         let name = name.into();
         match self.position(&name) {
             Some(position) => self.variables[position].1 = of,
@@ -78,15 +78,15 @@ impl Environment {
     /// Declares `variables`, the object that contains the variables of an admission policy.
     #[must_use]
     pub fn composed(self) -> Self {
-        self.with(VARIABLES, Type::object("kubernetes.variables", []))
+        self.with(VARIABLES, CelType::object("kubernetes.variables", []))
     }
 
     /// Adds a field to `variables`, after [`Self::composed`]. Without a type, which an expression that does not compile lacks,
     /// the field can have any.
-    pub fn compose(&mut self, name: &str, of: Option<&Type>) {
-        let of = of.map_or(Type::Dyn, Type::composed);
+    pub fn compose(&mut self, name: &str, of: Option<&CelType>) {
+        let of = of.map_or(CelType::Dyn, CelType::composed);
         if let Some(position) = self.position(VARIABLES)
-            && let Type::Object(fields) = &mut self.variables[position].1
+            && let CelType::Object(fields) = &mut self.variables[position].1
         {
             Arc::make_mut(fields).declare(name, of);
         }
@@ -103,7 +103,7 @@ impl Environment {
         self.mutation
     }
 
-    pub(crate) fn sizes(&self) -> Option<&Schema> {
+    pub(crate) fn sizes(&self) -> Option<&DeclType> {
         self.sizes.as_deref()
     }
 
@@ -113,33 +113,33 @@ impl Environment {
     }
 
     /// Finds the type of a variable, or the type of the name of a type.
-    pub(crate) fn find(&self, name: &str) -> Option<Type> {
+    pub(crate) fn find(&self, name: &str) -> Option<CelType> {
         if let Some(position) = self.position(name) {
             return Some(self.variables[position].1.clone());
         }
-        self.find_type(name).map(Type::of_type)
+        self.find_type(name).map(CelType::of_type)
     }
 
     /// Finds a type by its name.
-    pub(crate) fn find_type(&self, name: &str) -> Option<Type> {
+    pub(crate) fn find_type(&self, name: &str) -> Option<CelType> {
         Some(match name {
-            "bool" => Type::Bool,
-            "bytes" => Type::Bytes,
-            "double" => Type::Double,
-            "int" => Type::Int,
-            "uint" => Type::Uint,
-            "string" => Type::String,
-            "null_type" => Type::Null,
-            "google.protobuf.Timestamp" => Type::Timestamp,
-            "google.protobuf.Duration" => Type::Duration,
-            "list" => Type::list(Type::Dyn),
-            "map" => Type::map(Type::Dyn, Type::Dyn),
-            "optional_type" => Type::optional(Type::Dyn),
-            "type" => Type::Type(None),
-            "net.IP" => Type::Named("net.IP"),
-            "net.CIDR" => Type::Named("net.CIDR"),
-            "JSONPatch" | "Object" if self.mutation => Type::Open(name.into()),
-            _ if self.mutation && name.starts_with("Object.") => Type::Open(name.into()),
+            "bool" => CelType::Bool,
+            "bytes" => CelType::Bytes,
+            "double" => CelType::Double,
+            "int" => CelType::Int,
+            "uint" => CelType::Uint,
+            "string" => CelType::String,
+            "null_type" => CelType::Null,
+            "google.protobuf.Timestamp" => CelType::Timestamp,
+            "google.protobuf.Duration" => CelType::Duration,
+            "list" => CelType::list(CelType::Dyn),
+            "map" => CelType::map(CelType::Dyn, CelType::Dyn),
+            "optional_type" => CelType::optional(CelType::Dyn),
+            "type" => CelType::Type(None),
+            "net.IP" => CelType::Named("net.IP"),
+            "net.CIDR" => CelType::Named("net.CIDR"),
+            "JSONPatch" | "Object" if self.mutation => CelType::Open(name.into()),
+            _ if self.mutation && name.starts_with("Object.") => CelType::Open(name.into()),
             _ => return None,
         })
     }

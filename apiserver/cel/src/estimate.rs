@@ -7,20 +7,20 @@
 
 use std::collections::HashMap;
 
-use crate::ast::{Expr, Fold, Kind, Literal, operators};
-use crate::checker::Checked;
+use crate::ast::{Comprehension, Expr, ExprKind, Literal, operators};
+use crate::checker::CheckedExpr;
 use crate::cost::{CHARACTER, LIST, MAP, PATTERN, REFERENCE, STRUCT};
-use crate::types::Type;
-use crate::types::schema::Schema;
+use crate::types::CelType;
+use crate::types::schema::DeclType;
 
 mod calls;
 mod size;
 
-use size::{Elements, Estimate, Operand, Size};
+use size::{CallEstimate, ElementSizes, OperandEstimate, SizeEstimate};
 
 /// Estimates the highest cost of an expression.
-pub(crate) fn cost_max(checked: &Checked, sizes: Option<&Schema>) -> u64 {
-    let mut estimator = Estimator {
+pub(crate) fn cost_max(checked: &CheckedExpr, sizes: Option<&DeclType>) -> u64 {
+    let mut estimator = CostEstimator {
         checked,
         schema: sizes,
         sizes: HashMap::new(),
@@ -31,56 +31,63 @@ pub(crate) fn cost_max(checked: &Checked, sizes: Option<&Schema>) -> u64 {
     estimator.cost(&checked.root)
 }
 
-struct Estimator<'c> {
-    checked: &'c Checked,
-    schema: Option<&'c Schema>,
+struct CostEstimator<'c> {
+    checked: &'c CheckedExpr,
+    schema: Option<&'c DeclType>,
     /// By the number of the node, like the following.
-    sizes: HashMap<u32, Size>,
-    elements: HashMap<u32, Elements>,
+    sizes: HashMap<u32, SizeEstimate>,
+    elements: HashMap<u32, ElementSizes>,
     paths: HashMap<u32, Vec<String>>,
-    locals: Vec<Local<'c>>,
+    locals: Vec<LocalEstimate<'c>>,
 }
 
 /// A variable of a loop or of a macro.
-struct Local<'c> {
+struct LocalEstimate<'c> {
     name: &'c str,
     path: Vec<String>,
-    size: Option<Size>,
-    elements: Option<Elements>,
+    size: Option<SizeEstimate>,
+    elements: Option<ElementSizes>,
 }
 
-impl<'c> Estimator<'c> {
+impl<'c> CostEstimator<'c> {
     fn cost(&mut self, expr: &'c Expr) -> u64 {
         match &expr.kind {
-            Kind::Literal(_) => 0,
-            Kind::Name(name) => {
+            ExprKind::Literal(_) => 0,
+            ExprKind::Name(name) => {
                 let path = self.local(name).map_or_else(|| vec![name.clone()], |local| local.path.clone());
                 self.paths.insert(expr.id, path);
                 REFERENCE
             }
-            Kind::Select { operand, test: true, .. } => self.cost(operand),
-            Kind::Select { operand, field, .. } => {
+            ExprKind::Select { operand, test: true, .. } => self.cost(operand),
+            ExprKind::Select { operand, field, .. } => {
                 let cost = self.cost(operand);
                 self.extend_path(expr, operand, field);
                 let is_counted = matches!(
                     self.checked.type_of(operand),
-                    Type::Map(_) | Type::Object(_) | Type::Open(_) | Type::Named(_) | Type::Parameter(_)
+                    CelType::Map(_)
+                        | CelType::Object(_)
+                        | CelType::Open(_)
+                        | CelType::Named(_)
+                        | CelType::Parameter(_)
                 );
                 cost.saturating_add(if is_counted { REFERENCE } else { 0 })
             }
-            Kind::Call { .. } => self.cost_of_call(expr),
-            Kind::List(items) => {
-                let mut values = Size { min: if items.is_empty() { 0 } else { u64::MAX }, max: 0 };
+            ExprKind::Call { .. } => self.cost_of_call(expr),
+            ExprKind::List(items) => {
+                let mut values = SizeEstimate { min: if items.is_empty() { 0 } else { u64::MAX }, max: 0 };
                 let mut cost = LIST;
                 for item in items {
                     cost = cost.saturating_add(self.cost(&item.value));
                     values = values.union(self.size_or_unknown(&item.value));
                 }
-                self.elements.insert(expr.id, Elements { is_list: true, key: Size::fixed(1), value: values });
+                self.elements.insert(
+                    expr.id,
+                    ElementSizes { is_list: true, key: SizeEstimate::fixed(1), value: values },
+                );
                 cost
             }
-            Kind::Map(entries) => {
-                let mut keys = Size { min: if entries.is_empty() { 0 } else { u64::MAX }, max: 0 };
+            ExprKind::Map(entries) => {
+                let mut keys = SizeEstimate { min: if entries.is_empty() { 0 } else { u64::MAX }, max: 0 };
                 let mut values = keys;
                 let mut cost = MAP;
                 for entry in entries {
@@ -88,14 +95,14 @@ impl<'c> Estimator<'c> {
                     keys = keys.union(self.size_or_unknown(&entry.key));
                     values = values.union(self.size_or_unknown(&entry.value));
                 }
-                self.elements.insert(expr.id, Elements { is_list: false, key: keys, value: values });
+                self.elements.insert(expr.id, ElementSizes { is_list: false, key: keys, value: values });
                 cost
             }
-            Kind::Struct { fields, .. } => {
+            ExprKind::Struct { fields, .. } => {
                 fields.iter().fold(STRUCT, |cost, field| cost.saturating_add(self.cost(&field.value)))
             }
-            Kind::Fold(fold) => self.cost_of_loop(expr, fold),
-            Kind::Bind { name, value, body } => {
+            ExprKind::Fold(fold) => self.cost_of_loop(expr, fold),
+            ExprKind::Bind { name, value, body } => {
                 // Upstream counts an empty list that its syntax tree contains.
                 let cost = LIST.saturating_add(self.cost(value));
                 self.push(name, value);
@@ -110,17 +117,17 @@ impl<'c> Estimator<'c> {
         }
     }
 
-    fn local(&self, name: &str) -> Option<&Local<'c>> {
+    fn local(&self, name: &str) -> Option<&LocalEstimate<'c>> {
         self.locals.iter().rev().find(|local| local.name == name)
     }
 
     fn push(&mut self, name: &'c str, value: &'c Expr) {
         let (path, size, elements) = (self.path(value), self.size(value), self.elements(value));
-        self.locals.push(Local { name, path, size, elements });
+        self.locals.push(LocalEstimate { name, path, size, elements });
     }
 
     fn path(&self, expr: &Expr) -> Vec<String> {
-        if let Kind::Name(name) = &expr.kind
+        if let ExprKind::Name(name) = &expr.kind
             && let Some(local) = self.local(name)
         {
             return local.path.clone();
@@ -134,52 +141,52 @@ impl<'c> Estimator<'c> {
         self.paths.insert(expr.id, path);
     }
 
-    fn size_or_unknown(&mut self, expr: &Expr) -> Size {
-        self.size(expr).unwrap_or(Size::UNKNOWN)
+    fn size_or_unknown(&mut self, expr: &Expr) -> SizeEstimate {
+        self.size(expr).unwrap_or(SizeEstimate::UNKNOWN)
     }
 
-    fn size(&mut self, expr: &Expr) -> Option<Size> {
+    fn size(&mut self, expr: &Expr) -> Option<SizeEstimate> {
         if let Some(size) = self.sizes.get(&expr.id) {
             return Some(*size);
         }
         let literal = match &expr.kind {
-            Kind::Literal(Literal::String(text)) => Some(text.chars().count()),
-            Kind::Literal(Literal::Bytes(bytes)) => Some(bytes.len()),
-            Kind::Literal(_) => Some(1),
-            Kind::List(items) => Some(items.len()),
-            Kind::Map(entries) => Some(entries.len()),
+            ExprKind::Literal(Literal::String(text)) => Some(text.chars().count()),
+            ExprKind::Literal(Literal::Bytes(bytes)) => Some(bytes.len()),
+            ExprKind::Literal(_) => Some(1),
+            ExprKind::List(items) => Some(items.len()),
+            ExprKind::Map(entries) => Some(entries.len()),
             _ => None,
         };
         if let Some(length) = literal {
-            return Some(Size::fixed(length as u64));
+            return Some(SizeEstimate::fixed(length as u64));
         }
         if let Some(size) = calls::size_at(&self.path(expr), self.schema) {
             self.sizes.insert(expr.id, size);
             return Some(size);
         }
         if self.checked.type_of(expr).is_scalar() {
-            return Some(Size::fixed(1));
+            return Some(SizeEstimate::fixed(1));
         }
         match &expr.kind {
-            Kind::Name(name) => self.local(name).and_then(|local| local.size),
+            ExprKind::Name(name) => self.local(name).and_then(|local| local.size),
             _ => None,
         }
     }
 
-    fn elements(&self, expr: &Expr) -> Option<Elements> {
+    fn elements(&self, expr: &Expr) -> Option<ElementSizes> {
         let of_local = || match &expr.kind {
-            Kind::Name(name) => self.local(name).and_then(|local| local.elements),
+            ExprKind::Name(name) => self.local(name).and_then(|local| local.elements),
             _ => None,
         };
         self.elements.get(&expr.id).copied().or_else(of_local)
     }
 
-    fn part(&mut self, expr: &Expr) -> Operand {
+    fn part(&mut self, expr: &Expr) -> OperandEstimate {
         let integer = match &expr.kind {
-            Kind::Literal(Literal::Int(value)) => Some(*value),
+            ExprKind::Literal(Literal::Int(value)) => Some(*value),
             _ => None,
         };
-        Operand {
+        OperandEstimate {
             path: self.path(expr),
             of: self.checked.type_of(expr).clone(),
             size: self.size(expr),
@@ -188,7 +195,7 @@ impl<'c> Estimator<'c> {
     }
 
     fn cost_of_call(&mut self, expr: &'c Expr) -> u64 {
-        let Kind::Call { target, function, arguments } = &expr.kind else { return 0 };
+        let ExprKind::Call { target, function, arguments } = &expr.kind else { return 0 };
         if let ("dyn", [argument]) = (function.as_str(), &arguments[..]) {
             let cost = self.cost(argument);
             let (size, elements) = (self.size(argument), self.elements(argument));
@@ -206,7 +213,7 @@ impl<'c> Estimator<'c> {
         match function.as_str() {
             // All terms can be evaluated.
             operators::AND | operators::OR => {
-                self.sizes.insert(expr.id, Size::fixed(1));
+                self.sizes.insert(expr.id, SizeEstimate::fixed(1));
                 return sum;
             }
             operators::CONDITIONAL => return self.cost_of_choice(expr, arguments, &costs),
@@ -219,7 +226,7 @@ impl<'c> Estimator<'c> {
             overloads => overloads.iter().map(|overload| overload.id).collect(),
         };
         let mut highest = 0;
-        let mut size: Option<Size> = None;
+        let mut size: Option<SizeEstimate> = None;
         for overload in overloads {
             let estimate = calls::estimate(function, overload, target.as_ref(), &parts, self.schema)
                 .unwrap_or_else(|| self.cost_of_operator(expr, overload, target.as_ref(), arguments, &parts));
@@ -253,34 +260,38 @@ impl<'c> Estimator<'c> {
         &mut self,
         expr: &Expr,
         overload: &str,
-        target: Option<&Operand>,
+        target: Option<&OperandEstimate>,
         arguments: &[Expr],
-        parts: &[Operand],
-    ) -> Estimate {
-        let known = |part: Option<&Operand>| part.and_then(|part| part.size).unwrap_or(Size::UNKNOWN);
+        parts: &[OperandEstimate],
+    ) -> CallEstimate {
+        let known =
+            |part: Option<&OperandEstimate>| part.and_then(|part| part.size).unwrap_or(SizeEstimate::UNKNOWN);
         let (first, second) = (known(parts.first()), known(parts.get(1)));
         match overload {
-            "string_format" => Estimate::of(known(target).cost(CHARACTER)),
+            "string_format" => CallEstimate::of(known(target).cost(CHARACTER)),
             "string_to_bytes" => {
-                let size = Size { min: first.min, max: first.max.wrapping_mul(4) };
-                Estimate::sized(first.cost(CHARACTER), size)
+                let size = SizeEstimate { min: first.min, max: first.max.wrapping_mul(4) };
+                CallEstimate::sized(first.cost(CHARACTER), size)
             }
-            "bytes_to_string" => {
-                Estimate::sized(first.cost(CHARACTER), Size { min: first.min / 4, max: first.max })
-            }
+            "bytes_to_string" => CallEstimate::sized(
+                first.cost(CHARACTER),
+                SizeEstimate { min: first.min / 4, max: first.max },
+            ),
             "strings_quote" => {
-                let size =
-                    Size { min: first.min.wrapping_add(2), max: first.max.wrapping_mul(2).wrapping_add(2) };
-                Estimate::sized(first.cost(CHARACTER), size)
+                let size = SizeEstimate {
+                    min: first.min.wrapping_add(2),
+                    max: first.max.wrapping_mul(2).wrapping_add(2),
+                };
+                CallEstimate::sized(first.cost(CHARACTER), size)
             }
-            "starts_with_string" | "ends_with_string" => Estimate::of(first.cost(CHARACTER)),
-            "in_list" => Estimate::of(second.cost(1.0)),
+            "starts_with_string" | "ends_with_string" => CallEstimate::of(first.cost(CHARACTER)),
+            "in_list" => CallEstimate::of(second.cost(1.0)),
             "matches_string" => {
-                let text = known(target).plus(Size::fixed(1)).cost(CHARACTER);
-                Estimate::of(text.saturating_mul(first.cost(PATTERN)))
+                let text = known(target).plus(SizeEstimate::fixed(1)).cost(CHARACTER);
+                CallEstimate::of(text.saturating_mul(first.cost(PATTERN)))
             }
             "contains_string" => {
-                Estimate::of(known(target).cost(CHARACTER).saturating_mul(first.cost(CHARACTER)))
+                CallEstimate::of(known(target).cost(CHARACTER).saturating_mul(first.cost(CHARACTER)))
             }
             "add_string" | "add_bytes" | "add_list" => {
                 let size = first.plus(second);
@@ -289,7 +300,7 @@ impl<'c> Estimator<'c> {
                 {
                     self.elements.insert(expr.id, left.union(right));
                 }
-                Estimate::sized(if overload == "add_list" { 1 } else { size.cost(CHARACTER) }, size)
+                CallEstimate::sized(if overload == "add_list" { 1 } else { size.cost(CHARACTER) }, size)
             }
             "less_string"
             | "less_equals_string"
@@ -300,22 +311,24 @@ impl<'c> Estimator<'c> {
             | "greater_bytes"
             | "greater_equals_bytes"
             | "equals"
-            | "not_equals" => Estimate::of(Size::fixed(first.max.min(second.max)).cost(CHARACTER)),
-            _ => Estimate::of(1),
+            | "not_equals" => {
+                CallEstimate::of(SizeEstimate::fixed(first.max.min(second.max)).cost(CHARACTER))
+            }
+            _ => CallEstimate::of(1),
         }
     }
 
-    fn cost_of_loop(&mut self, expr: &Expr, fold: &'c Fold) -> u64 {
+    fn cost_of_loop(&mut self, expr: &Expr, fold: &'c Comprehension) -> u64 {
         let before = self.cost(&fold.range).saturating_add(self.cost(&fold.initial));
         let elements = self.elements(&fold.range);
         let is_list = elements.map_or_else(
-            || matches!(self.checked.type_of(&fold.range), Type::List(_)),
+            || matches!(self.checked.type_of(&fold.range), CelType::List(_)),
             |elements| elements.is_list,
         );
         let path = self.path(&fold.range);
         let below = |step: &str| path.iter().cloned().chain([step.to_owned()]).collect::<Vec<_>>();
         self.push(crate::ast::RESULT, &fold.initial);
-        let local = |name, step: &str, size| Local { name, path: below(step), size, elements: None };
+        let local = |name, step: &str, size| LocalEstimate { name, path: below(step), size, elements: None };
         let (keys, values) = (elements.map(|elements| elements.key), elements.map(|elements| elements.value));
         match &fold.second {
             Some(second) => {
@@ -335,8 +348,8 @@ impl<'c> Estimator<'c> {
         let after = self.cost(&fold.result);
         self.locals.pop();
         let count = self.size_or_unknown(&fold.range);
-        if let Kind::Literal(_) = fold.initial.kind {
-            self.sizes.insert(expr.id, Size::fixed(1));
+        if let ExprKind::Literal(_) = fold.initial.kind {
+            self.sizes.insert(expr.id, SizeEstimate::fixed(1));
         } else {
             self.sizes.insert(expr.id, count);
             let of_step = self.elements(&fold.step);

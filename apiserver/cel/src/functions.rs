@@ -5,11 +5,11 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use crate::types::Type;
+use crate::types::CelType;
 
 /// A function with all its overloads.
 #[derive(Debug)]
-pub(crate) struct Function {
+pub(crate) struct FunctionDecl {
     pub(crate) name: &'static str,
     pub(crate) overloads: Vec<Overload>,
 }
@@ -20,8 +20,8 @@ pub(crate) struct Overload {
     pub(crate) id: &'static str,
     /// Whether the first parameter is written before the function: `text.size()`.
     pub(crate) member: bool,
-    pub(crate) parameters: Vec<Type>,
-    pub(crate) result: Type,
+    pub(crate) parameters: Vec<CelType>,
+    pub(crate) result: CelType,
     /// The number of distinct type parameters, which are numbered from 0.
     pub(crate) generics: u32,
 }
@@ -29,16 +29,16 @@ pub(crate) struct Overload {
 /// The function that only mutating policies have.
 const OF_MUTATIONS: &str = "jsonpatch.escapeKey";
 
-static FUNCTIONS: LazyLock<HashMap<&'static str, Function>> =
+static FUNCTIONS: LazyLock<HashMap<&'static str, FunctionDecl>> =
     LazyLock::new(|| read(include_str!("functions.tsv")));
 
 /// Finds a function by its full name.
-pub(crate) fn find(name: &str, mutation: bool) -> Option<&'static Function> {
+pub(crate) fn find(name: &str, mutation: bool) -> Option<&'static FunctionDecl> {
     FUNCTIONS.get(name).filter(|function| mutation || function.name != OF_MUTATIONS)
 }
 
-fn read(table: &'static str) -> HashMap<&'static str, Function> {
-    let mut functions: HashMap<&'static str, Function> = HashMap::new();
+fn read(table: &'static str) -> HashMap<&'static str, FunctionDecl> {
+    let mut functions: HashMap<&'static str, FunctionDecl> = HashMap::new();
     for line in table.lines().filter(|line| !line.starts_with('#')) {
         let mut cells = line.split('\t');
         let mut cell = || cells.next().unwrap_or_default();
@@ -52,43 +52,43 @@ fn read(table: &'static str) -> HashMap<&'static str, Function> {
             Overload { id, member: style == "member", parameters, result, generics: letters.len() as u32 };
         functions
             .entry(name)
-            .or_insert_with(|| Function { name, overloads: Vec::new() })
+            .or_insert_with(|| FunctionDecl { name, overloads: Vec::new() })
             .overloads
             .push(overload);
     }
     functions
 }
 
-fn read_type(text: &'static str, letters: &mut Vec<&'static str>) -> Type {
+fn read_type(text: &'static str, letters: &mut Vec<&'static str>) -> CelType {
     if let Some((outer, inner)) = text.strip_suffix(')').and_then(|text| text.split_once('(')) {
         return match outer {
-            "list" => Type::list(read_type(inner, letters)),
-            "optional_type" => Type::optional(read_type(inner, letters)),
-            "type" => Type::of_type(read_type(inner, letters)),
+            "list" => CelType::list(read_type(inner, letters)),
+            "optional_type" => CelType::optional(read_type(inner, letters)),
+            "type" => CelType::of_type(read_type(inner, letters)),
             _ => {
                 let (key, value) = inner.split_once(", ").unwrap_or((inner, "dyn"));
-                Type::map(read_type(key, letters), read_type(value, letters))
+                CelType::map(read_type(key, letters), read_type(value, letters))
             }
         };
     }
     match text {
-        "dyn" => Type::Dyn,
-        "bool" => Type::Bool,
-        "int" => Type::Int,
-        "uint" => Type::Uint,
-        "double" => Type::Double,
-        "string" => Type::String,
-        "bytes" => Type::Bytes,
-        "timestamp" => Type::Timestamp,
-        "duration" => Type::Duration,
+        "dyn" => CelType::Dyn,
+        "bool" => CelType::Bool,
+        "int" => CelType::Int,
+        "uint" => CelType::Uint,
+        "double" => CelType::Double,
+        "string" => CelType::String,
+        "bytes" => CelType::Bytes,
+        "timestamp" => CelType::Timestamp,
+        "duration" => CelType::Duration,
         _ if text.len() == 1 => {
             let known = letters.iter().position(|letter| *letter == text);
-            Type::Parameter(known.unwrap_or_else(|| {
+            CelType::Parameter(known.unwrap_or_else(|| {
                 letters.push(text);
                 letters.len() - 1
             }) as u32)
         }
-        _ => Type::Named(text),
+        _ => CelType::Named(text),
     }
 }
 
@@ -106,8 +106,8 @@ mod tests {
     fn numbers_type_parameters() {
         let insert = &find("cel.@mapInsert", false).unwrap().overloads[0];
         assert_eq!(insert.generics, 2);
-        assert_eq!(insert.parameters[1], Type::Parameter(0));
-        assert_eq!(insert.result, Type::map(Type::Parameter(0), Type::Parameter(1)));
+        assert_eq!(insert.parameters[1], CelType::Parameter(0));
+        assert_eq!(insert.result, CelType::map(CelType::Parameter(0), CelType::Parameter(1)));
         assert!(find("jsonpatch.escapeKey", false).is_none() && find("jsonpatch.escapeKey", true).is_some());
     }
 }

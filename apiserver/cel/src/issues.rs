@@ -13,29 +13,29 @@ const LINE_MAX: usize = 16_384;
 
 /// The errors that one compilation found.
 #[derive(Debug, Default)]
-pub(crate) struct Issues {
-    kept: Vec<Issue>,
+pub(crate) struct CompileIssues {
+    kept: Vec<CompileIssue>,
     count: usize,
 }
 
 #[derive(Debug)]
-struct Issue {
+struct CompileIssue {
     /// The byte where the error is, or nothing if it concerns the whole expression.
     at: Option<u32>,
     message: String,
 }
 
-impl Issues {
+impl CompileIssues {
     pub(crate) fn report(&mut self, at: u32, message: impl Into<String>) {
-        self.push(Issue { at: Some(at), message: message.into() });
+        self.push(CompileIssue { at: Some(at), message: message.into() });
     }
 
     /// Reports an error that has no place, such as an exceeded limit.
     pub(crate) fn report_general(&mut self, message: impl Into<String>) {
-        self.push(Issue { at: None, message: message.into() });
+        self.push(CompileIssue { at: None, message: message.into() });
     }
 
-    fn push(&mut self, issue: Issue) {
+    fn push(&mut self, issue: CompileIssue) {
         self.count += 1;
         if self.kept.len() < KEPT_MAX {
             self.kept.push(issue);
@@ -59,7 +59,7 @@ impl Issues {
     }
 }
 
-impl Issue {
+impl CompileIssue {
     fn display(&self, source: &str) -> String {
         let Some(at) = self.at else { return format!("ERROR: <input>:-1:0: {}", self.message) };
         if source.is_empty() {
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn marks_the_place_in_its_line() {
-        let mut issues = Issues::default();
+        let mut issues = CompileIssues::default();
         issues.report(7, "second");
         issues.report(0, "first");
         assert_eq!(

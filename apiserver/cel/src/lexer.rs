@@ -2,10 +2,10 @@
 //!
 //! Upstream: `github.com/google/cel-go/parser`.
 
-use crate::issues::Issues;
+use crate::issues::CompileIssues;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Token {
+pub(crate) enum CelToken {
     End,
     Name,
     /// A name in backticks, which Kubernetes does not enable.
@@ -22,7 +22,7 @@ pub(crate) enum Token {
 /// A token and its place in the source.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Lexeme {
-    pub(crate) token: Token,
+    pub(crate) token: CelToken,
     pub(crate) begin: u32,
     pub(crate) end: u32,
 }
@@ -34,8 +34,8 @@ const SYMBOLS: [&str; 24] = [
 ];
 const KEYWORDS: [&str; 4] = ["in", "true", "false", "null"];
 
-/// Returns all tokens, ending with [`Token::End`].
-pub(crate) fn split(source: &str, issues: &mut Issues) -> Vec<Lexeme> {
+/// Returns all tokens, ending with [`CelToken::End`].
+pub(crate) fn split(source: &str, issues: &mut CompileIssues) -> Vec<Lexeme> {
     let mut tokens = Vec::new();
     let mut at = 0;
     while let Some(first) = source[at..].chars().next() {
@@ -59,16 +59,16 @@ pub(crate) fn split(source: &str, issues: &mut Issues) -> Vec<Lexeme> {
             }
         }
     }
-    tokens.push(Lexeme { token: Token::End, begin: source.len() as u32, end: source.len() as u32 });
+    tokens.push(Lexeme { token: CelToken::End, begin: source.len() as u32, end: source.len() as u32 });
     tokens
 }
 
 /// Reads the token at a place, and returns it with its end, or the place of the character that fits no token.
-fn next(source: &str, at: usize) -> Result<(Token, usize), usize> {
+fn next(source: &str, at: usize) -> Result<(CelToken, usize), usize> {
     let rest = &source[at..];
     let first = rest.as_bytes()[0];
     if first == b'"' || first == b'\'' {
-        return text_end(source, at, false).map(|end| (Token::String, end));
+        return text_end(source, at, false).map(|end| (CelToken::String, end));
     }
     if first.is_ascii_alphabetic() || first == b'_' {
         return Ok(prefixed_text(source, at).unwrap_or_else(|| name(source, at)));
@@ -82,32 +82,32 @@ fn next(source: &str, at: usize) -> Result<(Token, usize), usize> {
         let length = rest[1..].find(|letter| !inner(letter)).unwrap_or(rest.len() - 1);
         let end = at + 1 + length;
         return if length > 0 && source[end..].starts_with('`') {
-            Ok((Token::QuotedName, end + 1))
+            Ok((CelToken::QuotedName, end + 1))
         } else {
             Err(end)
         };
     }
     match SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
-        Some(symbol) => Ok((Token::Symbol(symbol), at + symbol.len())),
+        Some(symbol) => Ok((CelToken::Symbol(symbol), at + symbol.len())),
         // These begin a symbol of two characters.
         None if matches!(first, b'=' | b'&' | b'|') => Err(at + 1),
         None => Err(at),
     }
 }
 
-fn name(source: &str, at: usize) -> (Token, usize) {
+fn name(source: &str, at: usize) -> (CelToken, usize) {
     let rest = &source[at..];
     let length =
         rest.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').unwrap_or(rest.len());
     let keyword = KEYWORDS.iter().find(|keyword| **keyword == &rest[..length]);
-    (keyword.map_or(Token::Name, |keyword| Token::Symbol(keyword)), at + length)
+    (keyword.map_or(CelToken::Name, |keyword| CelToken::Symbol(keyword)), at + length)
 }
 
 /// Reads a text with a prefix: `r'raw'`, `b'bytes'` or `br'raw bytes'`.
-fn prefixed_text(source: &str, at: usize) -> Option<(Token, usize)> {
+fn prefixed_text(source: &str, at: usize) -> Option<(CelToken, usize)> {
     let rest = &source[at..];
     let unprefixed = rest.strip_prefix(['b', 'B']);
-    let token = if unprefixed.is_some() { Token::Bytes } else { Token::String };
+    let token = if unprefixed.is_some() { CelToken::Bytes } else { CelToken::String };
     let rest = unprefixed.unwrap_or(rest);
     let unprefixed = rest.strip_prefix(['r', 'R']);
     let quoted = unprefixed.unwrap_or(rest);
@@ -163,14 +163,14 @@ fn escape_end(bytes: &[u8], at: usize) -> Result<usize, usize> {
     }
 }
 
-fn number(source: &str, at: usize) -> (Token, usize) {
+fn number(source: &str, at: usize) -> (CelToken, usize) {
     let bytes = source.as_bytes();
     let digits = |from: usize, is_digit: fn(&u8) -> bool| {
         from + bytes[from.min(bytes.len())..].iter().take_while(|byte| is_digit(byte)).count()
     };
     let unsigned = |end: usize| match bytes.get(end) {
-        Some(b'u' | b'U') => (Token::Uint, end + 1),
-        _ => (Token::Int, end),
+        Some(b'u' | b'U') => (CelToken::Uint, end + 1),
+        _ => (CelToken::Int, end),
     };
     if source[at..].starts_with("0x") {
         let end = digits(at + 2, u8::is_ascii_hexdigit);
@@ -193,7 +193,7 @@ fn number(source: &str, at: usize) -> (Token, usize) {
             end = exponent;
         }
     }
-    if end > whole { (Token::Double, end) } else { unsigned(end) }
+    if end > whole { (CelToken::Double, end) } else { unsigned(end) }
 }
 
 #[cfg(test)]
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     fn tokens(source: &str) -> Vec<&str> {
-        let mut issues = Issues::default();
+        let mut issues = CompileIssues::default();
         let tokens = split(source, &mut issues);
         assert!(issues.is_empty(), "{source}");
         tokens.iter().map(|token| &source[token.begin as usize..token.end as usize]).collect()

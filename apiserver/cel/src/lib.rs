@@ -1,9 +1,9 @@
 //! CEL (Common Expression Language) with the types, functions, costs and error texts of kube-apiserver 1.36.
 //!
-//! Create an [`Environment`] for each use of expressions, compile each expression once, keep the [`Program`],
+//! Create an [`CelEnvironment`] for each use of expressions, compile each expression once, keep the [`Program`],
 //! and evaluate it with a cost limit. Values borrow from the JSON objects. The crate has no effects: it reads no files, no clock
-//! and no network. The caller provides the answers of the authorizer ([`Authorizer`]) and values that are expensive to
-//! calculate ([`Fields`]).
+//! and no network. The caller provides the answers of the authorizer ([`CelAuthorizer`]) and values that are expensive to
+//! calculate ([`ComputedFields`]).
 //!
 //! ```
 //! use std::sync::Arc;
@@ -63,12 +63,12 @@ mod types;
 mod validator;
 mod value;
 
-pub use environment::Environment;
-pub use error::Error;
-pub use program::{CompileError, Evaluation, Program, Variables};
-pub use types::Type;
-pub use types::schema::{ListKind, Object, Schema, escape};
+pub use environment::CelEnvironment;
+pub use error::EvalError;
+pub use program::{CompileError, EvalOutcome, Program, Variables};
+pub use types::CelType;
+pub use types::schema::{DeclType, ListSemantics, ObjectDecl, escape};
 pub use value::{
-    Access, Authorizer, Check, Decision, Fields, Key, List, Map, NamedFormat, Semver, Struct, Text, Time,
-    Url, Value,
+    AuthzCheck, AuthzDecision, AuthzValue, CelAuthorizer, CelMapKey, CelValue, ComputedFields, ListValue,
+    MapValue, NamedFormat, Semver, StringValue, StructValue, TimestampValue, UrlValue,
 };

@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use values::patterns::{Pattern, Syntax};
+use values::patterns::{Pattern, PatternSyntax};
 
-use crate::error::Error;
-use crate::value::Value;
+use crate::error::EvalError;
+use crate::value::CelValue;
 use crate::{memory, pattern, reading};
 
 mod authorizer;
@@ -23,10 +23,10 @@ pub(crate) mod strings;
 pub(crate) mod url;
 
 /// The implementation of a function. It gets the name of the function, because many functions share one implementation.
-pub(crate) type Native = for<'a> fn(&'static str, &[Value<'a>]) -> Result<Value<'a>, Error>;
+pub(crate) type NativeFunction = for<'a> fn(&'static str, &[CelValue<'a>]) -> Result<CelValue<'a>, EvalError>;
 
 /// Finds the implementation of a declared function.
-pub(crate) fn native(function: &str) -> Native {
+pub(crate) fn native(function: &str) -> NativeFunction {
     match function {
         "_+_" => operators::add,
         "_-_" => operators::subtract,
@@ -39,7 +39,7 @@ pub(crate) fn native(function: &str) -> Native {
         "@in" => operators::is_in,
         "size" => operators::size,
         "cel.@mapInsert" => operators::insert,
-        _ if SEARCHES.contains(&function) => |_, _| Err(Error::NO_OVERLOAD),
+        _ if SEARCHES.contains(&function) => |_, _| Err(EvalError::NO_OVERLOAD),
         "join" => |_, arguments| strings::join(arguments),
         "format" => |_, arguments| format::format(arguments),
         "format.named" => |_, arguments| formats::named(arguments),
@@ -47,12 +47,12 @@ pub(crate) fn native(function: &str) -> Native {
         "isGreaterThan" | "isLessThan" | "compareTo" => quantities::compare,
         "sets.contains" | "sets.equivalent" | "sets.intersects" => lists::sets,
         "indexOf" | "lastIndexOf" => |function, arguments| match arguments.first() {
-            Some(Value::List(_)) => lists::call(function, arguments),
+            Some(CelValue::List(_)) => lists::call(function, arguments),
             _ => strings::call(function, arguments),
         },
         _ if function.starts_with("format.") => |function, _| {
             let name = function.trim_start_matches("format.");
-            formats::find(name).map(Value::Format).ok_or(Error::NO_OVERLOAD)
+            formats::find(name).map(CelValue::Format).ok_or(EvalError::NO_OVERLOAD)
         },
         _ => {
             let group = GROUPS.iter().find(|(names, _)| names.contains(&function));
@@ -62,7 +62,7 @@ pub(crate) fn native(function: &str) -> Native {
 }
 
 /// Functions that share an implementation. All others belong to texts.
-const GROUPS: [(&[&str], Native); 9] = [
+const GROUPS: [(&[&str], NativeFunction); 9] = [
     (
         &["type", "dyn", "int", "uint", "double", "string", "bool", "bytes", "timestamp", "duration"],
         conversions::call,
@@ -159,25 +159,25 @@ const GROUPS: [(&[&str], Native); 9] = [
 pub(crate) const SEARCHES: [&str; 3] = ["matches", "find", "findAll"];
 
 /// Compiles a pattern that is only known during the evaluation. Also returns the memory that this took.
-pub(crate) fn pattern_of(function: &str, source: &str) -> (Result<Arc<Pattern>, Error>, usize) {
+pub(crate) fn pattern_of(function: &str, source: &str) -> (Result<Arc<Pattern>, EvalError>, usize) {
     let worded = |error| if function == "matches" { error } else { format!("Illegal regex: {error}") };
-    let (compiled, bytes) = Syntax::Go.compile_plain(source);
-    (compiled.map(Arc::new).map_err(|error| Error::new(worded(pattern::message(&error, source)))), bytes)
+    let (compiled, bytes) = PatternSyntax::Go.compile_plain(source);
+    (compiled.map(Arc::new).map_err(|error| EvalError::new(worded(pattern::message(&error, source)))), bytes)
 }
 
 /// `matches`, `find` and `findAll` with a compiled pattern.
 pub(crate) fn search<'a>(
     function: &str,
     pattern: &Pattern,
-    arguments: &[Value<'a>],
-) -> Result<Value<'a>, Error> {
-    let Some(Value::String(text)) = arguments.first() else { return Err(Error::NO_OVERLOAD) };
+    arguments: &[CelValue<'a>],
+) -> Result<CelValue<'a>, EvalError> {
+    let Some(CelValue::String(text)) = arguments.first() else { return Err(EvalError::NO_OVERLOAD) };
     if function == "matches" {
-        return reading::search(|budget| pattern.matches(text, budget)).map(Value::Bool);
+        return reading::search(|budget| pattern.matches(text, budget)).map(CelValue::Bool);
     }
     let count = match arguments.get(2) {
         _ if function == "find" => 1,
-        Some(Value::Int(count)) => usize::try_from(*count).unwrap_or(usize::MAX),
+        Some(CelValue::Int(count)) => usize::try_from(*count).unwrap_or(usize::MAX),
         _ => usize::MAX,
     };
     let mut found = Vec::new();
@@ -186,6 +186,10 @@ pub(crate) fn search<'a>(
         found.len() < count && found.len() <= memory::ITEMS_MAX
     };
     reading::search(|budget| pattern.find_each(text, budget, keep))?;
-    let mut found = found.into_iter().take(count).map(Value::text);
-    if function == "find" { Ok(found.next().unwrap_or_else(|| Value::text(""))) } else { memory::list(found) }
+    let mut found = found.into_iter().take(count).map(CelValue::text);
+    if function == "find" {
+        Ok(found.next().unwrap_or_else(|| CelValue::text("")))
+    } else {
+        memory::list(found)
+    }
 }

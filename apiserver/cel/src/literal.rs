@@ -3,41 +3,41 @@
 //! Upstream: `github.com/google/cel-go/parser`.
 
 use crate::ast::Literal;
-use crate::lexer::Token;
+use crate::lexer::CelToken;
 
 const UNREADABLE: &str = "unable to unescape string";
 const NO_CODE_POINT: &str = "invalid unicode code point";
 
 /// Reads a literal. `negative` tells whether a minus sign precedes the number.
-pub(crate) fn read(token: Token, text: &str, negative: bool) -> Result<Literal, String> {
+pub(crate) fn read(token: CelToken, text: &str, negative: bool) -> Result<Literal, String> {
     let sign = if negative { "-" } else { "" };
     let integer = |text: &str, wrong: &str| {
         let (digits, base) = text.strip_prefix("0x").map_or((text, 10), |digits| (digits, 16));
         i128::from_str_radix(&format!("{sign}{digits}"), base).map_err(|_| wrong.to_owned())
     };
     match token {
-        Token::Int => {
+        CelToken::Int => {
             let wrong = "invalid int literal";
             Ok(Literal::Int(integer(text, wrong)?.try_into().map_err(|_| wrong)?))
         }
-        Token::Uint => {
+        CelToken::Uint => {
             let wrong = "invalid uint literal";
             Ok(Literal::Uint(integer(&text[..text.len() - 1], wrong)?.try_into().map_err(|_| wrong)?))
         }
-        Token::Double => {
+        CelToken::Double => {
             let number: f64 = format!("{sign}{text}").parse().map_err(|_| "invalid double literal")?;
             if number.is_infinite() {
                 return Err("invalid double literal".to_owned());
             }
             Ok(Literal::Double(number))
         }
-        Token::String => {
+        CelToken::String => {
             let bytes = unescape(text, false)?;
             Ok(Literal::String(String::from_utf8(bytes).map_err(|_| UNREADABLE)?))
         }
-        Token::Bytes => Ok(Literal::Bytes(unescape(&text[1..], true)?)),
-        Token::Symbol("true") => Ok(Literal::Bool(true)),
-        Token::Symbol("false") => Ok(Literal::Bool(false)),
+        CelToken::Bytes => Ok(Literal::Bytes(unescape(&text[1..], true)?)),
+        CelToken::Symbol("true") => Ok(Literal::Bool(true)),
+        CelToken::Symbol("false") => Ok(Literal::Bool(false)),
         _ => Ok(Literal::Null),
     }
 }
@@ -99,16 +99,20 @@ mod tests {
             ("'''a\r\nb'''", "a\nb"),
             ("''", ""),
         ] {
-            assert_eq!(read(Token::String, text, false), Ok(Literal::String(expected.to_owned())), "{text}");
+            assert_eq!(
+                read(CelToken::String, text, false),
+                Ok(Literal::String(expected.to_owned())),
+                "{text}"
+            );
         }
-        assert_eq!(read(Token::Bytes, r"b'\xffé'", false), Ok(Literal::Bytes(vec![255, 0xc3, 0xa9])));
-        assert_eq!(read(Token::String, r"'\ud800'", false), Err(NO_CODE_POINT.to_owned()));
+        assert_eq!(read(CelToken::Bytes, r"b'\xffé'", false), Ok(Literal::Bytes(vec![255, 0xc3, 0xa9])));
+        assert_eq!(read(CelToken::String, r"'\ud800'", false), Err(NO_CODE_POINT.to_owned()));
     }
 
     #[test]
     fn reads_numbers() {
-        assert_eq!(read(Token::Int, "9223372036854775808", true), Ok(Literal::Int(i64::MIN)));
-        assert!(read(Token::Int, "9223372036854775808", false).is_err());
-        assert_eq!(read(Token::Uint, "0xFFu", false), Ok(Literal::Uint(255)));
+        assert_eq!(read(CelToken::Int, "9223372036854775808", true), Ok(Literal::Int(i64::MIN)));
+        assert!(read(CelToken::Int, "9223372036854775808", false).is_err());
+        assert_eq!(read(CelToken::Uint, "0xFFu", false), Ok(Literal::Uint(255)));
     }
 }

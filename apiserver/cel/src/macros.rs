@@ -2,26 +2,26 @@
 //!
 //! Upstream: `github.com/google/cel-go/parser`, `github.com/google/cel-go/ext`.
 
-use crate::ast::{Expr, Fold, Item, Kind, Literal, RESULT, operators};
-use crate::parser::{Parser, Stop};
+use crate::ast::{Comprehension, Expr, ExprKind, ListElement, Literal, RESULT, operators};
+use crate::parser::{ExprParser, ParseAborted};
 
 /// A name that no expression can contain, for the sorted list of `sortBy`.
 const SORTED: &str = "@sorted";
 
-impl Parser<'_> {
+impl ExprParser<'_> {
     /// Creates the call of a function that is not a member, or expands `has`.
     pub(crate) fn global_call(
         &mut self,
         place: u32,
         function: String,
         mut arguments: Vec<Expr>,
-    ) -> Result<Expr, Stop> {
+    ) -> Result<Expr, ParseAborted> {
         if function != "has" || arguments.len() != 1 {
-            return Ok(self.node(place, Kind::Call { target: None, function, arguments }));
+            return Ok(self.node(place, ExprKind::Call { target: None, function, arguments }));
         }
-        let argument = arguments.pop().ok_or(Stop)?;
-        if let Kind::Select { operand, field, .. } = argument.kind {
-            return Ok(self.node(place, Kind::Select { operand, field, test: true }));
+        let argument = arguments.pop().ok_or(ParseAborted)?;
+        if let ExprKind::Select { operand, field, .. } = argument.kind {
+            return Ok(self.node(place, ExprKind::Select { operand, field, test: true }));
         }
         self.report_at(&argument, "invalid argument to has() macro");
         Ok(argument)
@@ -34,7 +34,7 @@ impl Parser<'_> {
         function: String,
         target: Expr,
         arguments: Vec<Expr>,
-    ) -> Result<Expr, Stop> {
+    ) -> Result<Expr, ParseAborted> {
         let depth = arguments.iter().map(|argument| argument.depth).fold(target.depth, u16::max);
         let mut expr = match (function.as_str(), arguments.len()) {
             ("all" | "exists" | "exists_one", 2 | 3) | ("existsOne", 3) => {
@@ -45,13 +45,13 @@ impl Parser<'_> {
                 self.transformation(place, &function, target, arguments)?
             }
             ("optMap" | "optFlatMap", 2) => self.optional(place, &function, target, arguments)?,
-            ("bind", 3) if self.bindings && matches!(&target.kind, Kind::Name(name) if name == "cel") => {
+            ("bind", 3) if self.bindings && matches!(&target.kind, ExprKind::Name(name) if name == "cel") => {
                 self.binding(place, arguments)?
             }
             ("sortBy", 2) => self.sorting(place, target, arguments)?,
             _ => {
                 let target = Some(Box::new(target));
-                return self.counted(place, Kind::Call { target, function, arguments });
+                return self.counted(place, ExprKind::Call { target, function, arguments });
             }
         };
         // Only what is written counts as nested, not what the macro adds.
@@ -66,12 +66,12 @@ impl Parser<'_> {
         function: &str,
         target: Expr,
         mut arguments: Vec<Expr>,
-    ) -> Result<Expr, Stop> {
-        let predicate = arguments.pop().ok_or(Stop)?;
+    ) -> Result<Expr, ParseAborted> {
+        let predicate = arguments.pop().ok_or(ParseAborted)?;
         let Some((first, second)) = self.variables(&arguments, "argument must be a simple name") else {
             return Ok(predicate);
         };
-        let literal = |literal| Kind::Literal(literal);
+        let literal = |literal| ExprKind::Literal(literal);
         let (initial, condition, step, result);
         if function == "all" {
             initial = self.node(place, literal(Literal::Bool(true)));
@@ -98,8 +98,8 @@ impl Parser<'_> {
             let (so_far, one) = (self.result(place), self.node(place, literal(Literal::Int(1))));
             result = self.call(place, operators::EQUALS, vec![so_far, one]);
         }
-        let fold = Fold { range: target, first, second, initial, condition, step, result };
-        Ok(self.node(place, Kind::Fold(Box::new(fold))))
+        let fold = Comprehension { range: target, first, second, initial, condition, step, result };
+        Ok(self.node(place, ExprKind::Fold(Box::new(fold))))
     }
 
     /// Expands `map` and `filter`.
@@ -109,8 +109,8 @@ impl Parser<'_> {
         function: &str,
         target: Expr,
         mut arguments: Vec<Expr>,
-    ) -> Result<Expr, Stop> {
-        let last = arguments.pop().ok_or(Stop)?;
+    ) -> Result<Expr, ParseAborted> {
+        let last = arguments.pop().ok_or(ParseAborted)?;
         let Some((first, _)) = self.variables(&arguments[..1], "argument is not an identifier") else {
             return Ok(last);
         };
@@ -129,8 +129,8 @@ impl Parser<'_> {
         function: &str,
         target: Expr,
         mut arguments: Vec<Expr>,
-    ) -> Result<Expr, Stop> {
-        let element = arguments.pop().ok_or(Stop)?;
+    ) -> Result<Expr, ParseAborted> {
+        let element = arguments.pop().ok_or(ParseAborted)?;
         let Some((first, second)) = self.variables(&arguments[..2], "argument must be a simple name") else {
             return Ok(element);
         };
@@ -138,10 +138,10 @@ impl Parser<'_> {
         if function == "transformList" {
             return self.listing(place, target, (first, second), filter, element);
         }
-        let initial = self.node(place, Kind::Map(Vec::new()));
+        let initial = self.node(place, ExprKind::Map(Vec::new()));
         let mut values = vec![self.result(place)];
         if function == "transformMap" {
-            values.push(self.node(place, Kind::Name(first.clone())));
+            values.push(self.node(place, ExprKind::Name(first.clone())));
         }
         values.push(element);
         let step = self.call(place, operators::INSERT, values);
@@ -149,14 +149,14 @@ impl Parser<'_> {
     }
 
     /// Expands `cel.bind`.
-    fn binding(&mut self, place: u32, mut arguments: Vec<Expr>) -> Result<Expr, Stop> {
-        let (body, value) = (arguments.pop().ok_or(Stop)?, arguments.pop().ok_or(Stop)?);
+    fn binding(&mut self, place: u32, mut arguments: Vec<Expr>) -> Result<Expr, ParseAborted> {
+        let (body, value) = (arguments.pop().ok_or(ParseAborted)?, arguments.pop().ok_or(ParseAborted)?);
         let Some((name, _)) =
             self.variables(&arguments, "cel.bind() variable names must be simple identifiers")
         else {
             return Ok(body);
         };
-        Ok(self.node(place, Kind::Bind { name, value: Box::new(value), body: Box::new(body) }))
+        Ok(self.node(place, ExprKind::Bind { name, value: Box::new(value), body: Box::new(body) }))
     }
 
     /// Expands `optMap` and `optFlatMap`.
@@ -166,9 +166,9 @@ impl Parser<'_> {
         function: &str,
         target: Expr,
         mut arguments: Vec<Expr>,
-    ) -> Result<Expr, Stop> {
-        let body = arguments.pop().ok_or(Stop)?;
-        let Some(Kind::Name(name)) = arguments.first().map(|argument| argument.kind.clone()) else {
+    ) -> Result<Expr, ParseAborted> {
+        let body = arguments.pop().ok_or(ParseAborted)?;
+        let Some(ExprKind::Name(name)) = arguments.first().map(|argument| argument.kind.clone()) else {
             let message = format!("{function}() variable name must be a simple identifier");
             self.report_at(&arguments[0], message);
             return Ok(body);
@@ -176,10 +176,10 @@ impl Parser<'_> {
         let copy = self.copy(&target)?;
         let mut member = |function: &str, target| {
             let target = Some(Box::new(target));
-            self.node(place, Kind::Call { target, function: function.to_owned(), arguments: Vec::new() })
+            self.node(place, ExprKind::Call { target, function: function.to_owned(), arguments: Vec::new() })
         };
         let (has_value, value) = (member("hasValue", target), member("value", copy));
-        let bind = Kind::Bind { name, value: Box::new(value), body: Box::new(body) };
+        let bind = ExprKind::Bind { name, value: Box::new(value), body: Box::new(body) };
         let mut found = self.node(place, bind);
         if function == "optMap" {
             found = self.call(place, "optional.of", vec![found]);
@@ -189,15 +189,15 @@ impl Parser<'_> {
     }
 
     /// Expands `sortBy`.
-    fn sorting(&mut self, place: u32, target: Expr, arguments: Vec<Expr>) -> Result<Expr, Stop> {
+    fn sorting(&mut self, place: u32, target: Expr, arguments: Vec<Expr>) -> Result<Expr, ParseAborted> {
         if !matches!(
             target.kind,
-            Kind::List(_)
-                | Kind::Select { .. }
-                | Kind::Name(_)
-                | Kind::Fold(_)
-                | Kind::Bind { .. }
-                | Kind::Call { .. }
+            ExprKind::List(_)
+                | ExprKind::Select { .. }
+                | ExprKind::Name(_)
+                | ExprKind::Fold(_)
+                | ExprKind::Bind { .. }
+                | ExprKind::Call { .. }
         ) {
             self.report_at(
                 &target,
@@ -205,13 +205,13 @@ impl Parser<'_> {
             );
             return Ok(target);
         }
-        let range = self.node(place, Kind::Name(SORTED.to_owned()));
+        let range = self.node(place, ExprKind::Name(SORTED.to_owned()));
         let keys = self.collection(place, "map", range, arguments)?;
-        let list = self.node(place, Kind::Name(SORTED.to_owned()));
+        let list = self.node(place, ExprKind::Name(SORTED.to_owned()));
         let function = operators::SORT_BY.to_owned();
-        let body =
-            self.node(place, Kind::Call { target: Some(Box::new(list)), function, arguments: vec![keys] });
-        let bind = Kind::Bind { name: SORTED.to_owned(), value: Box::new(target), body: Box::new(body) };
+        let body = self
+            .node(place, ExprKind::Call { target: Some(Box::new(list)), function, arguments: vec![keys] });
+        let bind = ExprKind::Bind { name: SORTED.to_owned(), value: Box::new(target), body: Box::new(body) };
         Ok(self.node(place, bind))
     }
 
@@ -223,10 +223,10 @@ impl Parser<'_> {
         variables: (String, Option<String>),
         filter: Option<Expr>,
         element: Expr,
-    ) -> Result<Expr, Stop> {
-        let initial = self.node(place, Kind::List(Vec::new()));
+    ) -> Result<Expr, ParseAborted> {
+        let initial = self.node(place, ExprKind::List(Vec::new()));
         let so_far = self.result(place);
-        let element = self.node(place, Kind::List(vec![Item { value: element, optional: false }]));
+        let element = self.node(place, ExprKind::List(vec![ListElement { value: element, optional: false }]));
         let step = self.call(place, operators::ADD, vec![so_far, element]);
         self.gathering(place, range, variables, filter, initial, step)
     }
@@ -239,19 +239,19 @@ impl Parser<'_> {
         filter: Option<Expr>,
         initial: Expr,
         mut step: Expr,
-    ) -> Result<Expr, Stop> {
-        let condition = self.node(place, Kind::Literal(Literal::Bool(true)));
+    ) -> Result<Expr, ParseAborted> {
+        let condition = self.node(place, ExprKind::Literal(Literal::Bool(true)));
         if let Some(filter) = filter {
             let so_far = self.result(place);
             step = self.call(place, operators::CONDITIONAL, vec![filter, step, so_far]);
         }
         let result = self.result(place);
-        let fold = Fold { range, first, second, initial, condition, step, result };
-        Ok(self.node(place, Kind::Fold(Box::new(fold))))
+        let fold = Comprehension { range, first, second, initial, condition, step, result };
+        Ok(self.node(place, ExprKind::Fold(Box::new(fold))))
     }
 
     fn result(&mut self, place: u32) -> Expr {
-        self.node(place, Kind::Name(RESULT.to_owned()))
+        self.node(place, ExprKind::Name(RESULT.to_owned()))
     }
 
     /// Returns the names of one or two loop variables, or reports why an argument is none.
@@ -259,7 +259,7 @@ impl Parser<'_> {
         let not_a_name = if arguments.len() == 2 { "argument must be a simple name" } else { not_a_name };
         let mut names: Vec<&String> = Vec::new();
         for argument in arguments {
-            let Kind::Name(name) = &argument.kind else {
+            let ExprKind::Name(name) = &argument.kind else {
                 self.report_at(argument, not_a_name);
                 return None;
             };

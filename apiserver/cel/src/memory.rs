@@ -2,13 +2,13 @@
 //!
 //! Values share their parts, so `[a, a]` doubles a value at a constant cost, and some functions return large values cheaply. An
 //! evaluation therefore also counts the bytes that its values would take without sharing. Parts of JSON values count as one value:
-//! they are borrowed, and [`Value::to_json`] has a budget of its own.
+//! they are borrowed, and [`CelValue::to_json`] has a budget of its own.
 
 use std::sync::Arc;
 
-use crate::error::Error;
+use crate::error::EvalError;
 use crate::reading;
-use crate::value::{Map, Text, Value};
+use crate::value::{CelValue, MapValue, StringValue};
 
 /// The sum of all values that one evaluation creates.
 const BYTES_MAX: usize = 64 << 20;
@@ -21,63 +21,69 @@ pub(crate) const ITEMS_MAX: usize = 500_000;
 
 /// Creating these bytes takes as long as reading a value. Each evaluation has its own memory, so only the cost limits their sum.
 const BYTES_PER_VALUE: usize = 64;
-const VALUE_BYTES: usize = size_of::<Value<'_>>();
+const VALUE_BYTES: usize = size_of::<CelValue<'_>>();
 /// The smallest node of a map.
 const MAP_BYTES: usize = 22 * VALUE_BYTES;
 
 /// The bytes that an evaluation has created.
 #[derive(Default)]
-pub(crate) struct Memory(usize);
+pub(crate) struct MemoryCounter(usize);
 
-impl Memory {
-    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), Error> {
+impl MemoryCounter {
+    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), EvalError> {
         self.0 += bytes;
-        if self.0 > BYTES_MAX { Err(Error::MEMORY) } else { reading::values(bytes.div_ceil(BYTES_PER_VALUE)) }
+        if self.0 > BYTES_MAX {
+            Err(EvalError::MEMORY)
+        } else {
+            reading::values(bytes.div_ceil(BYTES_PER_VALUE))
+        }
     }
 
     /// Counts a value that becomes a part of another one, with everything in it.
-    pub(crate) fn nest(&mut self, value: &Value<'_>) -> Result<(), Error> {
+    pub(crate) fn nest(&mut self, value: &CelValue<'_>) -> Result<(), EvalError> {
         self.walk(value, 0)
     }
 
     /// Counts the result of a function, unless the function only passes on a value that exists.
-    pub(crate) fn result(&mut self, value: &Value<'_>) -> Result<(), Error> {
+    pub(crate) fn result(&mut self, value: &CelValue<'_>) -> Result<(), EvalError> {
         match value {
-            Value::String(Text::Shared(text)) if Arc::strong_count(text) == 1 => self.spend(text.len()),
-            Value::Bytes(bytes) if Arc::strong_count(bytes) == 1 => self.spend(bytes.len()),
-            Value::Optional(Some(inner)) if Arc::strong_count(inner) == 1 => self.nest(inner),
-            Value::Map(Map::Shared(entries)) if Arc::strong_count(entries) == 1 => {
+            CelValue::String(StringValue::Shared(text)) if Arc::strong_count(text) == 1 => {
+                self.spend(text.len())
+            }
+            CelValue::Bytes(bytes) if Arc::strong_count(bytes) == 1 => self.spend(bytes.len()),
+            CelValue::Optional(Some(inner)) if Arc::strong_count(inner) == 1 => self.nest(inner),
+            CelValue::Map(MapValue::Shared(entries)) if Arc::strong_count(entries) == 1 => {
                 entries.values().try_for_each(|value| self.nest(value).and_then(|()| self.result(value)))
             }
-            Value::List(list) if list.is_unique() => {
+            CelValue::List(list) if list.is_unique() => {
                 list.created().iter().try_for_each(|item| self.nest(item).and_then(|()| self.result(item)))
             }
             _ => Ok(()),
         }
     }
 
-    fn walk(&mut self, value: &Value<'_>, depth: usize) -> Result<(), Error> {
+    fn walk(&mut self, value: &CelValue<'_>, depth: usize) -> Result<(), EvalError> {
         if depth > DEPTH_MAX {
-            return Err(Error::MEMORY);
+            return Err(EvalError::MEMORY);
         }
-        self.spend(if matches!(value, Value::Map(Map::Shared(_)) | Value::Struct(_)) {
+        self.spend(if matches!(value, CelValue::Map(MapValue::Shared(_)) | CelValue::Struct(_)) {
             MAP_BYTES
         } else {
             VALUE_BYTES
         })?;
-        let mut below = |part: &Value<'_>| self.walk(part, depth + 1);
+        let mut below = |part: &CelValue<'_>| self.walk(part, depth + 1);
         match value {
-            Value::List(list) => list.created().iter().try_for_each(below),
-            Value::Map(Map::Shared(entries)) => entries.values().try_for_each(below),
-            Value::Struct(object) => object.fields.values().try_for_each(below),
-            Value::Optional(Some(inner)) => below(inner),
+            CelValue::List(list) => list.created().iter().try_for_each(below),
+            CelValue::Map(MapValue::Shared(entries)) => entries.values().try_for_each(below),
+            CelValue::Struct(object) => object.fields.values().try_for_each(below),
+            CelValue::Optional(Some(inner)) => below(inner),
             _ => Ok(()),
         }
     }
 }
 
 /// Collects the elements of a function's result, but stops at [`ITEMS_MAX`].
-pub(crate) fn list<'a>(items: impl Iterator<Item = Value<'a>>) -> Result<Value<'a>, Error> {
+pub(crate) fn list<'a>(items: impl Iterator<Item = CelValue<'a>>) -> Result<CelValue<'a>, EvalError> {
     let items: Vec<_> = items.take(ITEMS_MAX + 1).collect();
-    if items.len() > ITEMS_MAX { Err(Error::MEMORY) } else { Ok(Value::List(items.into())) }
+    if items.len() > ITEMS_MAX { Err(EvalError::MEMORY) } else { Ok(CelValue::List(items.into())) }
 }

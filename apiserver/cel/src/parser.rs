@@ -4,9 +4,9 @@
 
 use values::compilation;
 
-use crate::ast::{Entry, Expr, Item, Kind, Literal, Member, operators};
-use crate::issues::Issues;
-use crate::lexer::{self, Lexeme, Token};
+use crate::ast::{Expr, ExprKind, FieldInit, ListElement, Literal, MapEntryExpr, operators};
+use crate::issues::CompileIssues;
+use crate::lexer::{self, CelToken, Lexeme};
 use crate::literal;
 
 /// Longest expression, in characters.
@@ -45,7 +45,7 @@ const EXPRESSION: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null'
 
 /// A parsed expression.
 #[derive(Debug)]
-pub(crate) struct Parsed {
+pub(crate) struct ParsedExpr {
     pub(crate) root: Expr,
     /// The place of every node in the source, by its number.
     pub(crate) places: Vec<u32>,
@@ -53,9 +53,9 @@ pub(crate) struct Parsed {
 
 /// The parser cannot continue after an error that it has reported.
 #[derive(Debug)]
-pub(crate) struct Stop;
+pub(crate) struct ParseAborted;
 
-pub(crate) struct Parser<'s> {
+pub(crate) struct ExprParser<'s> {
     source: &'s str,
     tokens: Vec<Lexeme>,
     at: usize,
@@ -63,14 +63,14 @@ pub(crate) struct Parser<'s> {
     /// The texts in the nodes that macros have copied. They count as further nodes.
     copied_bytes: usize,
     nesting: u16,
-    issues: Issues,
+    issues: CompileIssues,
     /// Whether `cel.bind` is a macro.
     pub(crate) bindings: bool,
 }
 
 /// Parses an expression, or returns the text of all syntax errors.
-pub(crate) fn parse(source: &str, bindings: bool) -> Result<Parsed, String> {
-    let mut issues = Issues::default();
+pub(crate) fn parse(source: &str, bindings: bool) -> Result<ParsedExpr, String> {
+    let mut issues = CompileIssues::default();
     let length = source.chars().take(LENGTH_MAX + 1).count();
     if length > LENGTH_MAX {
         issues.report_general(format!(
@@ -80,37 +80,45 @@ pub(crate) fn parse(source: &str, bindings: bool) -> Result<Parsed, String> {
         return Err(issues.display(source));
     }
     let tokens = lexer::split(source, &mut issues);
-    let mut parser =
-        Parser { source, tokens, at: 0, places: Vec::new(), copied_bytes: 0, nesting: 0, issues, bindings };
+    let mut parser = ExprParser {
+        source,
+        tokens,
+        at: 0,
+        places: Vec::new(),
+        copied_bytes: 0,
+        nesting: 0,
+        issues,
+        bindings,
+    };
     let parsed = parser.start();
     if parsed.as_ref().is_ok_and(|root| root.height > HEIGHT_MAX) {
         parser.issues.report_general(format!("the expression has more than {HEIGHT_MAX} nested parts"));
     }
     match parsed {
-        Ok(root) if parser.issues.is_empty() => Ok(Parsed { root, places: parser.places }),
+        Ok(root) if parser.issues.is_empty() => Ok(ParsedExpr { root, places: parser.places }),
         _ => Err(parser.issues.display(source)),
     }
 }
 
-impl Parser<'_> {
-    fn start(&mut self) -> Result<Expr, Stop> {
+impl ExprParser<'_> {
+    fn start(&mut self) -> Result<Expr, ParseAborted> {
         let root = self.expression()?;
         match self.token() {
-            Token::End => Ok(root),
-            _ if self.peek(1) == Token::End => Err(self.unexpected("extraneous", "<EOF>")),
+            CelToken::End => Ok(root),
+            _ if self.peek(1) == CelToken::End => Err(self.unexpected("extraneous", "<EOF>")),
             _ => Err(self.unexpected("mismatched", "<EOF>")),
         }
     }
 
     /// Parses a conditional or any simpler expression.
-    pub(crate) fn expression(&mut self) -> Result<Expr, Stop> {
+    pub(crate) fn expression(&mut self) -> Result<Expr, ParseAborted> {
         self.nesting += 1;
         if self.nesting > NESTING_MAX {
             self.issues.report_general(format!("expression recursion limit exceeded: {NESTING_MAX}"));
-            return Err(Stop);
+            return Err(ParseAborted);
         }
         let condition = self.logical(0)?;
-        let result = if self.token() == Token::Symbol("?") {
+        let result = if self.token() == CelToken::Symbol("?") {
             let place = self.advance();
             let then = self.logical(0)?;
             self.require(":")?;
@@ -124,25 +132,25 @@ impl Parser<'_> {
     }
 
     /// Parses terms joined by `||` (level 0) or `&&` (level 1).
-    fn logical(&mut self, level: usize) -> Result<Expr, Stop> {
+    fn logical(&mut self, level: usize) -> Result<Expr, ParseAborted> {
         let Some((symbol, function)) = [("||", operators::OR), ("&&", operators::AND)].get(level) else {
             return self.binary(0);
         };
         let mut terms = vec![self.logical(level + 1)?];
         let mut place = None;
-        while self.token() == Token::Symbol(symbol) {
+        while self.token() == CelToken::Symbol(symbol) {
             let operator = self.advance();
             place.get_or_insert(operator);
             terms.push(self.logical(level + 1)?);
         }
         match place {
             Some(place) => Ok(self.call(place, function, terms)),
-            None => terms.pop().ok_or(Stop),
+            None => terms.pop().ok_or(ParseAborted),
         }
     }
 
     /// Parses operators from the given precedence on: comparisons, then sums, then products.
-    fn binary(&mut self, level: usize) -> Result<Expr, Stop> {
+    fn binary(&mut self, level: usize) -> Result<Expr, ParseAborted> {
         const LEVELS: [&[(&str, &str)]; 3] = [
             &[
                 ("<", "_<_"),
@@ -158,7 +166,7 @@ impl Parser<'_> {
         ];
         let Some(level_operators) = LEVELS.get(level) else { return self.unary() };
         let mut left = self.binary(level + 1)?;
-        while let Token::Symbol(symbol) = self.token() {
+        while let CelToken::Symbol(symbol) = self.token() {
             let Some((_, function)) = level_operators.iter().find(|(known, _)| *known == symbol) else {
                 break;
             };
@@ -169,21 +177,21 @@ impl Parser<'_> {
         Ok(left)
     }
 
-    fn unary(&mut self) -> Result<Expr, Stop> {
+    fn unary(&mut self) -> Result<Expr, ParseAborted> {
         let (symbol, function) = match self.token() {
-            Token::Symbol("!") => ("!", operators::NOT),
-            Token::Symbol("-") if !matches!(self.peek(1), Token::Int | Token::Double) => {
+            CelToken::Symbol("!") => ("!", operators::NOT),
+            CelToken::Symbol("-") if !matches!(self.peek(1), CelToken::Int | CelToken::Double) => {
                 ("-", operators::NEGATE)
             }
             _ => return self.member(),
         };
         let place = self.advance();
         let mut count = 1;
-        while self.token() == Token::Symbol(symbol) {
+        while self.token() == CelToken::Symbol(symbol) {
             self.advance();
             count += 1;
         }
-        if self.token() == Token::End && symbol == "-" {
+        if self.token() == CelToken::End && symbol == "-" {
             self.report("Syntax error: no viable alternative at input '-'");
         }
         let operand = self.member()?;
@@ -191,15 +199,15 @@ impl Parser<'_> {
     }
 
     /// Parses a primary expression with its selections, indexes and member calls.
-    fn member(&mut self) -> Result<Expr, Stop> {
+    fn member(&mut self) -> Result<Expr, ParseAborted> {
         let mut operand = self.primary()?;
         loop {
             operand = match self.token() {
-                Token::Symbol(".") => self.selection(operand)?,
-                Token::Symbol("[") => {
+                CelToken::Symbol(".") => self.selection(operand)?,
+                CelToken::Symbol("[") => {
                     let place = self.advance();
                     let optional = self.accept("?");
-                    if self.token() == Token::End && !optional {
+                    if self.token() == CelToken::End && !optional {
                         return Err(self.unexpected("mismatched", &EXPRESSION.replace("'!'", "'!', '?'")));
                     }
                     let index = self.expression()?;
@@ -212,45 +220,45 @@ impl Parser<'_> {
         }
     }
 
-    fn selection(&mut self, operand: Expr) -> Result<Expr, Stop> {
+    fn selection(&mut self, operand: Expr) -> Result<Expr, ParseAborted> {
         let place = self.advance();
         let optional = self.accept("?");
         let name_place = self.place();
         let name = self.field_name(optional)?;
         if optional {
-            let field = self.node(name_place, Kind::Literal(Literal::String(name)));
+            let field = self.node(name_place, ExprKind::Literal(Literal::String(name)));
             return self.operator(place, operators::OPTIONAL_SELECT, vec![operand, field]);
         }
-        if self.token() == Token::Symbol("(") {
+        if self.token() == CelToken::Symbol("(") {
             let place = self.advance();
             let arguments = self.arguments()?;
             return self.member_call(place, name, operand, arguments);
         }
-        let kind = Kind::Select { operand: Box::new(operand), field: name, test: false };
+        let kind = ExprKind::Select { operand: Box::new(operand), field: name, test: false };
         self.counted(place, kind)
     }
 
-    fn field_name(&mut self, optional: bool) -> Result<String, Stop> {
+    fn field_name(&mut self, optional: bool) -> Result<String, ParseAborted> {
         match self.token() {
-            Token::Name => Ok(self.take_text()),
-            Token::QuotedName => {
+            CelToken::Name => Ok(self.take_text()),
+            CelToken::QuotedName => {
                 self.report("unsupported syntax: '`'");
                 Ok(self.take_text())
             }
             _ if optional => Err(self.unexpected("mismatched", "{IDENTIFIER, ESC_IDENTIFIER}")),
-            Token::Symbol("true" | "false" | "null") => Err(self.unexpected("mismatched", "IDENTIFIER")),
+            CelToken::Symbol("true" | "false" | "null") => Err(self.unexpected("mismatched", "IDENTIFIER")),
             _ => {
                 let text = self.text().to_owned();
                 self.report(format!("Syntax error: no viable alternative at input '.{text}'"));
-                Err(Stop)
+                Err(ParseAborted)
             }
         }
     }
 
-    fn primary(&mut self) -> Result<Expr, Stop> {
+    fn primary(&mut self) -> Result<Expr, ParseAborted> {
         if !self.begins_expression(self.token()) {
             let before = self.at.checked_sub(1).map(|at| self.tokens[at].token);
-            let after_not = self.token() == Token::End && before == Some(Token::Symbol("!"));
+            let after_not = self.token() == CelToken::End && before == Some(CelToken::Symbol("!"));
             if after_not || !self.begins_expression(self.peek(1)) {
                 return Err(self.unexpected(if after_not { "extraneous" } else { "mismatched" }, EXPRESSION));
             }
@@ -260,18 +268,18 @@ impl Parser<'_> {
         }
         let place = self.place();
         match self.token() {
-            Token::Symbol("(") => {
+            CelToken::Symbol("(") => {
                 self.advance();
                 let inner = self.expression()?;
                 self.require(")")?;
                 Ok(inner)
             }
-            Token::Symbol("[") => self.list(),
-            Token::Symbol("{") => self.map(),
-            Token::Symbol(".") | Token::Name => self.name(),
+            CelToken::Symbol("[") => self.list(),
+            CelToken::Symbol("{") => self.map(),
+            CelToken::Symbol(".") | CelToken::Name => self.name(),
             _ => {
                 let literal = self.literal();
-                Ok(self.node(place, Kind::Literal(literal)))
+                Ok(self.node(place, ExprKind::Literal(literal)))
             }
         }
     }
@@ -291,12 +299,12 @@ impl Parser<'_> {
     }
 
     /// Parses a variable, a function call or the construction of an object.
-    fn name(&mut self) -> Result<Expr, Stop> {
+    fn name(&mut self) -> Result<Expr, ParseAborted> {
         let dot = if self.accept(".") { "." } else { "" };
-        if self.token() != Token::Name {
+        if self.token() != CelToken::Name {
             let text = self.text().to_owned();
             self.report(format!("Syntax error: no viable alternative at input '.{text}'"));
-            return Err(Stop);
+            return Err(ParseAborted);
         }
         if self.begins_object() {
             return self.object(dot);
@@ -307,8 +315,8 @@ impl Parser<'_> {
             self.issues.report(place, format!("reserved identifier: {name}"));
         }
         let name = format!("{dot}{name}");
-        if self.token() != Token::Symbol("(") {
-            return Ok(self.node(place, Kind::Name(name)));
+        if self.token() != CelToken::Symbol("(") {
+            return Ok(self.node(place, ExprKind::Name(name)));
         }
         let place = self.advance();
         let arguments = self.arguments()?;
@@ -318,13 +326,13 @@ impl Parser<'_> {
     /// Whether a dotted name followed by `{` begins here.
     fn begins_object(&self) -> bool {
         let mut ahead = 1;
-        while self.peek(ahead) == Token::Symbol(".") && self.peek(ahead + 1) == Token::Name {
+        while self.peek(ahead) == CelToken::Symbol(".") && self.peek(ahead + 1) == CelToken::Name {
             ahead += 2;
         }
-        self.peek(ahead) == Token::Symbol("{")
+        self.peek(ahead) == CelToken::Symbol("{")
     }
 
-    fn object(&mut self, dot: &str) -> Result<Expr, Stop> {
+    fn object(&mut self, dot: &str) -> Result<Expr, ParseAborted> {
         let mut name = format!("{dot}{}", self.take_text());
         while self.accept(".") {
             name.push('.');
@@ -339,41 +347,41 @@ impl Parser<'_> {
             self.require(":")?;
             let id = self.number(colon);
             let value = self.expression()?;
-            fields.push(Member { id, name: field, value, optional });
+            fields.push(FieldInit { id, name: field, value, optional });
         }
-        Ok(self.node(place, Kind::Struct { name, fields }))
+        Ok(self.node(place, ExprKind::Struct { name, fields }))
     }
 
-    fn list(&mut self) -> Result<Expr, Stop> {
+    fn list(&mut self) -> Result<Expr, ParseAborted> {
         let place = self.advance();
         let mut items = Vec::new();
         while self.has_more("]", !items.is_empty())? {
             let optional = self.accept("?");
-            items.push(Item { value: self.expression()?, optional });
+            items.push(ListElement { value: self.expression()?, optional });
         }
-        Ok(self.node(place, Kind::List(items)))
+        Ok(self.node(place, ExprKind::List(items)))
     }
 
-    fn map(&mut self) -> Result<Expr, Stop> {
+    fn map(&mut self) -> Result<Expr, ParseAborted> {
         let place = self.advance();
         let mut entries = Vec::new();
         while self.has_more("}", !entries.is_empty())? {
             let optional = self.accept("?");
             let key = self.expression()?;
             self.require(":")?;
-            entries.push(Entry { key, value: self.expression()?, optional });
+            entries.push(MapEntryExpr { key, value: self.expression()?, optional });
         }
-        Ok(self.node(place, Kind::Map(entries)))
+        Ok(self.node(place, ExprKind::Map(entries)))
     }
 
     /// Moves to the next element of a list or map, or behind its closing bracket. A comma may follow the last element.
-    fn has_more(&mut self, closing: &'static str, after_element: bool) -> Result<bool, Stop> {
+    fn has_more(&mut self, closing: &'static str, after_element: bool) -> Result<bool, ParseAborted> {
         let expected = format!("{{'{closing}', ','}}");
         if after_element
-            && !matches!(self.token(), Token::Symbol(symbol) if symbol == closing || symbol == ",")
+            && !matches!(self.token(), CelToken::Symbol(symbol) if symbol == closing || symbol == ",")
         {
             let next_fits =
-                matches!(self.peek(1), Token::Symbol(symbol) if symbol == closing || symbol == ",");
+                matches!(self.peek(1), CelToken::Symbol(symbol) if symbol == closing || symbol == ",");
             if !next_fits {
                 return Err(self.unexpected("mismatched", &expected));
             }
@@ -381,19 +389,19 @@ impl Parser<'_> {
             self.advance();
         }
         let comma =
-            if after_element || self.peek(1) == Token::Symbol(closing) { self.accept(",") } else { false };
+            if after_element || self.peek(1) == CelToken::Symbol(closing) { self.accept(",") } else { false };
         if self.accept(closing) {
             return Ok(false);
         }
         Ok(after_element == comma || !after_element)
     }
 
-    fn arguments(&mut self) -> Result<Vec<Expr>, Stop> {
+    fn arguments(&mut self) -> Result<Vec<Expr>, ParseAborted> {
         let mut arguments = Vec::new();
         if self.accept(")") {
             return Ok(arguments);
         }
-        if self.token() == Token::End {
+        if self.token() == CelToken::End {
             return Err(self.unexpected("mismatched", &EXPRESSION.replace("'('", "'(', ')'")));
         }
         loop {
@@ -406,12 +414,12 @@ impl Parser<'_> {
     }
 
     /// Skips a symbol that must come here. As upstream does, continues after a single superfluous or missing token.
-    fn require(&mut self, symbol: &'static str) -> Result<(), Stop> {
+    fn require(&mut self, symbol: &'static str) -> Result<(), ParseAborted> {
         if self.accept(symbol) {
             return Ok(());
         }
         let expected = format!("'{symbol}'");
-        if self.peek(1) == Token::Symbol(symbol) {
+        if self.peek(1) == CelToken::Symbol(symbol) {
             let _ = self.unexpected("extraneous", &expected);
             self.at += 2;
             return Ok(());
@@ -424,11 +432,11 @@ impl Parser<'_> {
         Err(self.unexpected("mismatched", &expected))
     }
 
-    fn unexpected(&mut self, how: &str, expected: &str) -> Stop {
+    fn unexpected(&mut self, how: &str, expected: &str) -> ParseAborted {
         let text = self.shown_text();
         let message = format!("Syntax error: {how} input '{text}' expecting {expected}");
         self.report(message);
-        Stop
+        ParseAborted
     }
 
     pub(crate) fn report(&mut self, message: impl Into<String>) {
@@ -440,22 +448,22 @@ impl Parser<'_> {
         self.issues.report(self.places[expr.id as usize], message);
     }
 
-    fn begins_expression(&self, token: Token) -> bool {
+    fn begins_expression(&self, token: CelToken) -> bool {
         match token {
-            Token::End | Token::QuotedName => false,
-            Token::Symbol(symbol) => {
+            CelToken::End | CelToken::QuotedName => false,
+            CelToken::Symbol(symbol) => {
                 ["[", "{", "(", ".", "-", "!", "true", "false", "null"].contains(&symbol)
             }
             _ => true,
         }
     }
 
-    fn token(&self) -> Token {
+    fn token(&self) -> CelToken {
         self.tokens[self.at].token
     }
 
-    fn peek(&self, ahead: usize) -> Token {
-        self.tokens.get(self.at + ahead).map_or(Token::End, |lexeme| lexeme.token)
+    fn peek(&self, ahead: usize) -> CelToken {
+        self.tokens.get(self.at + ahead).map_or(CelToken::End, |lexeme| lexeme.token)
     }
 
     fn place(&self) -> u32 {
@@ -468,7 +476,7 @@ impl Parser<'_> {
     }
 
     fn shown_text(&self) -> &str {
-        if self.token() == Token::End { "<EOF>" } else { self.text() }
+        if self.token() == CelToken::End { "<EOF>" } else { self.text() }
     }
 
     fn take_text(&mut self) -> String {
@@ -485,7 +493,7 @@ impl Parser<'_> {
     }
 
     fn accept(&mut self, symbol: &str) -> bool {
-        let found = matches!(self.token(), Token::Symbol(found) if found == symbol);
+        let found = matches!(self.token(), CelToken::Symbol(found) if found == symbol);
         if found {
             self.advance();
         }
@@ -498,7 +506,7 @@ impl Parser<'_> {
     }
 
     /// Creates a node that does not count as nested.
-    pub(crate) fn node(&mut self, place: u32, kind: Kind) -> Expr {
+    pub(crate) fn node(&mut self, place: u32, kind: ExprKind) -> Expr {
         let (mut depth, mut height) = (0, 0);
         let expr = Expr { id: self.number(place), depth, height, kind };
         expr.for_each_part(&mut |part| {
@@ -509,43 +517,43 @@ impl Parser<'_> {
     }
 
     /// Creates a node that counts as nested in its parts.
-    pub(crate) fn counted(&mut self, place: u32, kind: Kind) -> Result<Expr, Stop> {
+    pub(crate) fn counted(&mut self, place: u32, kind: ExprKind) -> Result<Expr, ParseAborted> {
         let expr = self.node(place, kind);
         self.deepen(expr)
     }
 
     /// Counts a node as nested in its parts.
-    pub(crate) fn deepen(&mut self, mut expr: Expr) -> Result<Expr, Stop> {
+    pub(crate) fn deepen(&mut self, mut expr: Expr) -> Result<Expr, ParseAborted> {
         expr.depth += 1;
         if expr.depth > NESTING_MAX {
             self.issues.report_general("max recursion depth exceeded");
-            return Err(Stop);
+            return Err(ParseAborted);
         }
         Ok(expr)
     }
 
     pub(crate) fn call(&mut self, place: u32, function: &str, arguments: Vec<Expr>) -> Expr {
-        self.node(place, Kind::Call { target: None, function: function.to_owned(), arguments })
+        self.node(place, ExprKind::Call { target: None, function: function.to_owned(), arguments })
     }
 
-    fn operator(&mut self, place: u32, function: &str, arguments: Vec<Expr>) -> Result<Expr, Stop> {
-        self.counted(place, Kind::Call { target: None, function: function.to_owned(), arguments })
+    fn operator(&mut self, place: u32, function: &str, arguments: Vec<Expr>) -> Result<Expr, ParseAborted> {
+        self.counted(place, ExprKind::Call { target: None, function: function.to_owned(), arguments })
     }
 
     /// Copies an expression. The copy has its own numbers.
-    pub(crate) fn copy(&mut self, expr: &Expr) -> Result<Expr, Stop> {
+    pub(crate) fn copy(&mut self, expr: &Expr) -> Result<Expr, ParseAborted> {
         let mut copy = expr.clone();
         self.renumber(&mut copy)?;
         Ok(copy)
     }
 
-    fn renumber(&mut self, expr: &mut Expr) -> Result<(), Stop> {
+    fn renumber(&mut self, expr: &mut Expr) -> Result<(), ParseAborted> {
         self.copied_bytes += expr.text_bytes();
         // The copies are paid for even if the expression is refused. `Program::compile` reports a budget that is used up.
         let _ = compilation::spend(size_of::<Expr>() + expr.text_bytes());
         if self.places.len() + self.copied_bytes / size_of::<Expr>() >= NODES_MAX {
             self.issues.report_general(format!("the expression has more than {NODES_MAX} parts"));
-            return Err(Stop);
+            return Err(ParseAborted);
         }
         expr.id = self.number(self.places[expr.id as usize]);
         let mut result = Ok(());

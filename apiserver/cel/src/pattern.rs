@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use values::patterns::{Pattern, PatternError, Syntax};
+use values::patterns::{Pattern, PatternError, PatternSyntax};
 
 /// Compiles a pattern as Go understands it, or returns Go's error.
 pub(crate) fn compile(source: &str) -> Result<Arc<Pattern>, String> {
-    Syntax::Go.compile(source).map_err(|error| message(&error, source))
+    PatternSyntax::Go.compile(source).map_err(|error| message(&error, source))
 }
 
 /// The text that Go has for an error.

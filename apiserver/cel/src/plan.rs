@@ -8,92 +8,92 @@ use std::sync::Arc;
 
 use values::patterns::Pattern;
 
-use crate::ast::{Entry, Expr, Fold, Item, Kind, Literal, RESULT, operators};
-use crate::checker::Checked;
-use crate::cost::Charge;
-use crate::environment::Environment;
-use crate::error::Error;
+use crate::ast::{Comprehension, Expr, ExprKind, ListElement, Literal, MapEntryExpr, RESULT, operators};
+use crate::checker::CheckedExpr;
+use crate::cost::CallCost;
+use crate::environment::CelEnvironment;
+use crate::error::EvalError;
 use crate::functions::{self, Overload};
-use crate::library::{self, Native};
+use crate::library::{self, NativeFunction};
 use crate::pattern;
-use crate::types::Type;
-use crate::value::{Key, List, Map, Text, Value};
+use crate::types::CelType;
+use crate::value::{CelMapKey, CelValue, ListValue, MapValue, StringValue};
 
 /// A part of an expression that can be evaluated.
 #[derive(Debug)]
-pub(crate) enum Node {
-    Constant(Value<'static>),
-    /// A variable of the caller, by its place in [`Plan::variables`].
+pub(crate) enum PlanNode {
+    Constant(CelValue<'static>),
+    /// A variable of the caller, by its place in [`EvalPlan::variables`].
     Variable(usize),
     /// A variable of a loop.
     Local(usize),
-    Select(Box<Select>),
+    Select(Box<SelectNode>),
     /// A test whether a field exists.
-    Has(Box<Node>, Value<'static>),
-    Conditional(Box<[Node; 3]>),
-    And(Vec<Node>),
-    Or(Vec<Node>),
+    Has(Box<PlanNode>, CelValue<'static>),
+    Conditional(Box<[PlanNode; 3]>),
+    And(Vec<PlanNode>),
+    Or(Vec<PlanNode>),
     Equal {
-        sides: Box<[Node; 2]>,
+        sides: Box<[PlanNode; 2]>,
         negated: bool,
     },
     /// A search in constant values.
-    OneOf(Box<Node>, BTreeSet<Key<'static>>),
-    Call(Box<Call>),
+    OneOf(Box<PlanNode>, BTreeSet<CelMapKey<'static>>),
+    Call(Box<CallNode>),
     /// True unless the value is false. The conditions of loops use it.
-    NotFalse(Box<Node>),
+    NotFalse(Box<PlanNode>),
     /// `or` and `orValue`.
     OrElse {
-        sides: Box<[Node; 2]>,
+        sides: Box<[PlanNode; 2]>,
         unwraps: bool,
     },
-    List(Vec<(Node, bool)>),
-    Map(Vec<(Node, Node, bool)>),
-    Struct(Arc<str>, Vec<(Arc<str>, Node, bool)>),
-    Loop(Box<Loop>),
+    List(Vec<(PlanNode, bool)>),
+    Map(Vec<(PlanNode, PlanNode, bool)>),
+    Struct(Arc<str>, Vec<(Arc<str>, PlanNode, bool)>),
+    Loop(Box<LoopNode>),
     /// Evaluates the last node with a variable, whose value is calculated when it is used.
-    Bind(usize, Box<[Node; 2]>),
+    Bind(usize, Box<[PlanNode; 2]>),
     /// Adds an element to the list, or entries to the map, that a loop creates.
     Gather {
         result: usize,
-        parts: Vec<Node>,
+        parts: Vec<PlanNode>,
         is_list: bool,
     },
 }
 
 /// `operand.field` or `operand[key]`.
 #[derive(Debug)]
-pub(crate) struct Select {
-    pub(crate) operand: Node,
-    pub(crate) key: Node,
+pub(crate) struct SelectNode {
+    pub(crate) operand: PlanNode,
+    pub(crate) key: PlanNode,
     pub(crate) optional: bool,
     /// Whether the first operand is a conditional, which upstream does not charge as a reference.
     pub(crate) is_of_choice: bool,
 }
 
-impl Select {
-    fn node(operand: Node, key: Node, optional: bool) -> Node {
+impl SelectNode {
+    fn node(operand: PlanNode, key: PlanNode, optional: bool) -> PlanNode {
         let is_of_choice = is_of_choice(&operand);
-        Node::Select(Box::new(Self { operand, key, optional, is_of_choice }))
+        PlanNode::Select(Box::new(Self { operand, key, optional, is_of_choice }))
     }
 }
 
 /// Whether a reference begins with a conditional.
-pub(crate) fn is_of_choice(node: &Node) -> bool {
+pub(crate) fn is_of_choice(node: &PlanNode) -> bool {
     match node {
-        Node::Conditional(_) => true,
-        Node::Select(select) => select.is_of_choice,
+        PlanNode::Conditional(_) => true,
+        PlanNode::Select(select) => select.is_of_choice,
         _ => false,
     }
 }
 
 /// A call of a function.
 #[derive(Debug)]
-pub(crate) struct Call {
+pub(crate) struct CallNode {
     pub(crate) function: &'static str,
-    pub(crate) native: Native,
-    pub(crate) arguments: Vec<Node>,
-    pub(crate) charge: Charge,
+    pub(crate) native: NativeFunction,
+    pub(crate) arguments: Vec<PlanNode>,
+    pub(crate) charge: CallCost,
     /// The overloads whose parameters are compared with the arguments. The static types can be wrong, because elements of
     /// dynamic lists get the type that they are used as.
     pub(crate) guard: Vec<&'static Overload>,
@@ -106,89 +106,93 @@ pub(crate) struct Call {
 
 /// A loop over a list or map.
 #[derive(Debug)]
-pub(crate) struct Loop {
-    pub(crate) range: Node,
+pub(crate) struct LoopNode {
+    pub(crate) range: PlanNode,
     pub(crate) first: usize,
     pub(crate) second: Option<usize>,
     pub(crate) result_so_far: usize,
-    pub(crate) initial: Value<'static>,
-    pub(crate) condition: Node,
-    pub(crate) step: Node,
-    pub(crate) result: Node,
+    pub(crate) initial: CelValue<'static>,
+    pub(crate) condition: PlanNode,
+    pub(crate) step: PlanNode,
+    pub(crate) result: PlanNode,
 }
 
 /// An expression that is ready to be evaluated.
 #[derive(Debug)]
-pub(crate) struct Plan {
-    pub(crate) root: Node,
+pub(crate) struct EvalPlan {
+    pub(crate) root: PlanNode,
     /// The variables that the expression uses.
     pub(crate) variables: Vec<String>,
     /// The number of variables of loops.
     pub(crate) locals: usize,
 }
 
-struct Planner<'c> {
-    checked: &'c Checked,
-    environment: &'c Environment,
+struct ExprPlanner<'c> {
+    checked: &'c CheckedExpr,
+    environment: &'c CelEnvironment,
     variables: Vec<String>,
     scope: Vec<(String, usize)>,
     locals: usize,
 }
 
 /// Plans the evaluation. Fails if a constant part of the expression fails.
-pub(crate) fn plan(checked: &Checked, environment: &Environment) -> Result<Plan, Error> {
-    let mut planner = Planner { checked, environment, variables: Vec::new(), scope: Vec::new(), locals: 0 };
+pub(crate) fn plan(checked: &CheckedExpr, environment: &CelEnvironment) -> Result<EvalPlan, EvalError> {
+    let mut planner =
+        ExprPlanner { checked, environment, variables: Vec::new(), scope: Vec::new(), locals: 0 };
     let root = planner.plan(&checked.root)?;
-    Ok(Plan { root, variables: planner.variables, locals: planner.locals })
+    Ok(EvalPlan { root, variables: planner.variables, locals: planner.locals })
 }
 
 /// The value of a literal.
-pub(crate) fn literal(literal: &Literal) -> Value<'static> {
+pub(crate) fn literal(literal: &Literal) -> CelValue<'static> {
     match literal {
-        Literal::Null => Value::Null,
-        Literal::Bool(value) => Value::Bool(*value),
-        Literal::Int(value) => Value::Int(*value),
-        Literal::Uint(value) => Value::Uint(*value),
-        Literal::Double(value) => Value::Double(*value),
-        Literal::String(text) => Value::String(Text::Shared(text.as_str().into())),
-        Literal::Bytes(bytes) => Value::Bytes(bytes.as_slice().into()),
+        Literal::Null => CelValue::Null,
+        Literal::Bool(value) => CelValue::Bool(*value),
+        Literal::Int(value) => CelValue::Int(*value),
+        Literal::Uint(value) => CelValue::Uint(*value),
+        Literal::Double(value) => CelValue::Double(*value),
+        Literal::String(text) => CelValue::String(StringValue::Shared(text.as_str().into())),
+        Literal::Bytes(bytes) => CelValue::Bytes(bytes.as_slice().into()),
     }
 }
 
-impl Planner<'_> {
-    fn plan(&mut self, expr: &Expr) -> Result<Node, Error> {
+impl ExprPlanner<'_> {
+    fn plan(&mut self, expr: &Expr) -> Result<PlanNode, EvalError> {
         Ok(match &expr.kind {
-            Kind::Literal(value) => Node::Constant(literal(value)),
-            Kind::Name(name) => self.plan_name(name),
-            Kind::Select { operand, field, test } => {
-                let key = Value::String(Text::Shared(field.as_str().into()));
+            ExprKind::Literal(value) => PlanNode::Constant(literal(value)),
+            ExprKind::Name(name) => self.plan_name(name),
+            ExprKind::Select { operand, field, test } => {
+                let key = CelValue::String(StringValue::Shared(field.as_str().into()));
                 let operand = self.plan(operand)?;
                 if *test {
-                    Node::Has(Box::new(operand), key)
+                    PlanNode::Has(Box::new(operand), key)
                 } else {
-                    Select::node(operand, Node::Constant(key), false)
+                    SelectNode::node(operand, PlanNode::Constant(key), false)
                 }
             }
-            Kind::Call { target, function, arguments } => {
+            ExprKind::Call { target, function, arguments } => {
                 let parts = target.iter().map(|target| &**target).chain(arguments);
-                let parts: Result<Vec<Node>, Error> = parts.map(|part| self.plan(part)).collect();
+                let parts: Result<Vec<PlanNode>, EvalError> = parts.map(|part| self.plan(part)).collect();
                 self.plan_call(expr, function, parts?)?
             }
-            Kind::List(items) => self.plan_list(items)?,
-            Kind::Map(entries) => self.plan_map(entries)?,
-            Kind::Struct { name, fields } => {
+            ExprKind::List(items) => self.plan_list(items)?,
+            ExprKind::Map(entries) => self.plan_map(entries)?,
+            ExprKind::Struct { name, fields } => {
                 let fields = fields
                     .iter()
                     .map(|field| Ok((field.name.as_str().into(), self.plan(&field.value)?, field.optional)));
-                Node::Struct(name.trim_start_matches('.').into(), fields.collect::<Result<_, Error>>()?)
+                PlanNode::Struct(
+                    name.trim_start_matches('.').into(),
+                    fields.collect::<Result<_, EvalError>>()?,
+                )
             }
-            Kind::Fold(fold) => Node::Loop(Box::new(self.plan_loop(fold)?)),
-            Kind::Bind { name, value, body } => {
+            ExprKind::Fold(fold) => PlanNode::Loop(Box::new(self.plan_loop(fold)?)),
+            ExprKind::Bind { name, value, body } => {
                 let value = self.plan(value)?;
                 let local = self.declare(name);
                 let body = self.plan(body)?;
                 self.scope.pop();
-                Node::Bind(local, Box::new([value, body]))
+                PlanNode::Bind(local, Box::new([value, body]))
             }
         })
     }
@@ -199,56 +203,56 @@ impl Planner<'_> {
         self.locals - 1
     }
 
-    fn plan_name(&mut self, name: &str) -> Node {
+    fn plan_name(&mut self, name: &str) -> PlanNode {
         if let Some((_, local)) = self.scope.iter().rev().find(|(known, _)| known == name) {
-            return Node::Local(*local);
+            return PlanNode::Local(*local);
         }
         let name = name.trim_start_matches('.');
         if self.environment.position(name).is_none() {
             let of = self.environment.find_type(name).map_or_else(|| name.to_owned(), |of| of.name());
-            return Node::Constant(Value::Type(Cow::Owned(of)));
+            return PlanNode::Constant(CelValue::Type(Cow::Owned(of)));
         }
         let known = self.variables.iter().position(|known| known == name);
-        Node::Variable(known.unwrap_or_else(|| {
+        PlanNode::Variable(known.unwrap_or_else(|| {
             self.variables.push(name.to_owned());
             self.variables.len() - 1
         }))
     }
 
-    fn plan_list(&mut self, items: &[Item]) -> Result<Node, Error> {
+    fn plan_list(&mut self, items: &[ListElement]) -> Result<PlanNode, EvalError> {
         let items = items.iter().map(|item| Ok((self.plan(&item.value)?, item.optional)));
-        let items: Vec<(Node, bool)> = items.collect::<Result<_, Error>>()?;
-        let values: Option<Vec<Value<'static>>> =
+        let items: Vec<(PlanNode, bool)> = items.collect::<Result<_, EvalError>>()?;
+        let values: Option<Vec<CelValue<'static>>> =
             items.iter().map(|(item, optional)| constant(item).filter(|_| !optional)).collect();
         Ok(match values {
-            Some(values) => Node::Constant(Value::List(List::from(values))),
-            None => Node::List(items),
+            Some(values) => PlanNode::Constant(CelValue::List(ListValue::from(values))),
+            None => PlanNode::List(items),
         })
     }
 
-    fn plan_map(&mut self, entries: &[Entry]) -> Result<Node, Error> {
+    fn plan_map(&mut self, entries: &[MapEntryExpr]) -> Result<PlanNode, EvalError> {
         let entries = entries
             .iter()
             .map(|entry| Ok((self.plan(&entry.key)?, self.plan(&entry.value)?, entry.optional)));
-        let entries: Vec<(Node, Node, bool)> = entries.collect::<Result<_, Error>>()?;
-        let values: Option<BTreeMap<Key<'static>, Value<'static>>> = entries
+        let entries: Vec<(PlanNode, PlanNode, bool)> = entries.collect::<Result<_, EvalError>>()?;
+        let values: Option<BTreeMap<CelMapKey<'static>, CelValue<'static>>> = entries
             .iter()
             .map(|(key, value, optional)| {
-                let key = constant(key).and_then(Key::new)?;
+                let key = constant(key).and_then(CelMapKey::new)?;
                 Some((key, constant(value).filter(|_| !optional)?))
             })
             .collect();
         Ok(match values {
-            Some(values) => Node::Constant(Value::Map(Map::Shared(Arc::new(values)))),
-            None => Node::Map(entries),
+            Some(values) => PlanNode::Constant(CelValue::Map(MapValue::Shared(Arc::new(values)))),
+            None => PlanNode::Map(entries),
         })
     }
 
-    fn plan_loop(&mut self, fold: &Fold) -> Result<Loop, Error> {
+    fn plan_loop(&mut self, fold: &Comprehension) -> Result<LoopNode, EvalError> {
         let range = self.plan(&fold.range)?;
         let initial = match self.plan(&fold.initial)? {
-            Node::Constant(initial) => initial,
-            _ => return Err(Error::NO_OVERLOAD),
+            PlanNode::Constant(initial) => initial,
+            _ => return Err(EvalError::NO_OVERLOAD),
         };
         let result_so_far = self.declare(RESULT);
         let first = self.declare(&fold.first);
@@ -258,83 +262,93 @@ impl Planner<'_> {
         self.scope.truncate(self.scope.len() - 1 - usize::from(second.is_some()));
         let result = self.plan(&fold.result)?;
         self.scope.pop();
-        Ok(Loop { range, first, second, result_so_far, initial, condition, step, result })
+        Ok(LoopNode { range, first, second, result_so_far, initial, condition, step, result })
     }
 
-    fn plan_call(&mut self, expr: &Expr, function: &str, mut parts: Vec<Node>) -> Result<Node, Error> {
-        let pair = |parts: Vec<Node>| -> Result<Box<[Node; 2]>, Error> {
-            parts.into_boxed_slice().try_into().map_err(|_| Error::NO_OVERLOAD)
+    fn plan_call(
+        &mut self,
+        expr: &Expr,
+        function: &str,
+        mut parts: Vec<PlanNode>,
+    ) -> Result<PlanNode, EvalError> {
+        let pair = |parts: Vec<PlanNode>| -> Result<Box<[PlanNode; 2]>, EvalError> {
+            parts.into_boxed_slice().try_into().map_err(|_| EvalError::NO_OVERLOAD)
         };
         Ok(match function {
-            operators::AND => Node::And(parts),
-            operators::OR => Node::Or(parts),
-            operators::CONDITIONAL => {
-                Node::Conditional(parts.into_boxed_slice().try_into().map_err(|_| Error::NO_OVERLOAD)?)
-            }
+            operators::AND => PlanNode::And(parts),
+            operators::OR => PlanNode::Or(parts),
+            operators::CONDITIONAL => PlanNode::Conditional(
+                parts.into_boxed_slice().try_into().map_err(|_| EvalError::NO_OVERLOAD)?,
+            ),
             operators::EQUALS | operators::NOT_EQUALS => {
-                Node::Equal { sides: pair(parts)?, negated: function == operators::NOT_EQUALS }
+                PlanNode::Equal { sides: pair(parts)?, negated: function == operators::NOT_EQUALS }
             }
-            operators::NOT_FALSE => Node::NotFalse(Box::new(parts.remove(0))),
+            operators::NOT_FALSE => PlanNode::NotFalse(Box::new(parts.remove(0))),
             operators::INDEX | operators::OPTIONAL_INDEX | operators::OPTIONAL_SELECT => {
                 let [operand, key] = *pair(parts)?;
-                Select::node(operand, key, function != operators::INDEX)
+                SelectNode::node(operand, key, function != operators::INDEX)
             }
-            "or" | "orValue" => Node::OrElse { sides: pair(parts)?, unwraps: function == "orValue" },
+            "or" | "orValue" => PlanNode::OrElse { sides: pair(parts)?, unwraps: function == "orValue" },
             operators::ADD | operators::INSERT if self.gathers(function, &parts) => {
-                let Node::Local(result) = parts.remove(0) else { return Err(Error::NO_OVERLOAD) };
+                let PlanNode::Local(result) = parts.remove(0) else { return Err(EvalError::NO_OVERLOAD) };
                 let is_list = function == operators::ADD;
-                if let Some(Node::List(items)) = parts.first_mut().filter(|_| is_list) {
+                if let Some(PlanNode::List(items)) = parts.first_mut().filter(|_| is_list) {
                     parts = items.drain(..).map(|(item, _)| item).collect();
                 }
-                Node::Gather { result, parts, is_list }
+                PlanNode::Gather { result, parts, is_list }
             }
             _ => return self.plan_function(expr, function, parts),
         })
     }
 
     /// Whether a call adds to the result of the innermost loop.
-    fn gathers(&self, function: &str, parts: &[Node]) -> bool {
+    fn gathers(&self, function: &str, parts: &[PlanNode]) -> bool {
         let result = self.scope.iter().rev().find(|(name, _)| name == RESULT).map(|(_, local)| *local);
-        let is_result = matches!(parts.first(), Some(Node::Local(local)) if Some(*local) == result);
-        is_result && (function == operators::INSERT || matches!(parts.get(1), Some(Node::List(_))))
+        let is_result = matches!(parts.first(), Some(PlanNode::Local(local)) if Some(*local) == result);
+        is_result && (function == operators::INSERT || matches!(parts.get(1), Some(PlanNode::List(_))))
     }
 
-    fn plan_function(&mut self, expr: &Expr, function: &str, parts: Vec<Node>) -> Result<Node, Error> {
+    fn plan_function(
+        &mut self,
+        expr: &Expr,
+        function: &str,
+        parts: Vec<PlanNode>,
+    ) -> Result<PlanNode, EvalError> {
         let overloads = self.checked.overloads(expr);
-        let found = functions::find(function, true).ok_or(Error::NO_OVERLOAD)?;
+        let found = functions::find(function, true).ok_or(EvalError::NO_OVERLOAD)?;
         let overload = if let [overload] = overloads { overload.id } else { "" };
         if overload == "in_list"
-            && let Some(Node::Constant(Value::List(list))) = parts.get(1)
+            && let Some(PlanNode::Constant(CelValue::List(list))) = parts.get(1)
             && let Some(choices) = choices(list)
         {
             if choices.is_empty() {
-                return Ok(Node::Constant(Value::Bool(false)));
+                return Ok(PlanNode::Constant(CelValue::Bool(false)));
             }
-            let item = parts.into_iter().next().ok_or(Error::NO_OVERLOAD)?;
-            return Ok(Node::OneOf(Box::new(item), choices));
+            let item = parts.into_iter().next().ok_or(EvalError::NO_OVERLOAD)?;
+            return Ok(PlanNode::OneOf(Box::new(item), choices));
         }
         let native = library::native(found.name);
         if CONVERSIONS.contains(&found.name)
-            && let [Node::Constant(value)] = &parts[..]
+            && let [PlanNode::Constant(value)] = &parts[..]
         {
             let fits = overloads.iter().any(|overload| fits(&overload.parameters[0], value));
             if !fits {
                 return Err(no_overload(found.name, std::slice::from_ref(value)));
             }
-            return native(found.name, std::slice::from_ref(value)).map(Node::Constant);
+            return native(found.name, std::slice::from_ref(value)).map(PlanNode::Constant);
         }
         let mut pattern = None;
         if library::SEARCHES.contains(&found.name)
-            && let Some(Node::Constant(Value::String(source))) = parts.get(1)
+            && let Some(PlanNode::Constant(CelValue::String(source))) = parts.get(1)
         {
-            pattern = Some(pattern::compile(source).map_err(Error::new)?);
+            pattern = Some(pattern::compile(source).map_err(EvalError::new)?);
         }
         let is_operator = !found.name.starts_with(|first: char| first.is_ascii_alphabetic());
         let is_open = is_operator || UNGUARDED.contains(&found.name) || pattern.is_some();
-        Ok(Node::Call(Box::new(Call {
+        Ok(PlanNode::Call(Box::new(CallNode {
             function: found.name,
             native,
-            charge: Charge::of(found.name, overload),
+            charge: CallCost::of(found.name, overload),
             guard: if is_open { Vec::new() } else { overloads.to_vec() },
             overload,
             is_complete: parts.len() <= 2 && pattern.is_none() && (is_operator || !overload.is_empty()),
@@ -352,49 +366,58 @@ const CONVERSIONS: [&str; 10] =
 const UNGUARDED: [&str; 10] =
     ["size", "type", "dyn", "contains", "startsWith", "endsWith", "matches", "sort", "distinct", "flatten"];
 
-fn constant(node: &Node) -> Option<Value<'static>> {
+fn constant(node: &PlanNode) -> Option<CelValue<'static>> {
     match node {
-        Node::Constant(value) => Some(value.clone()),
+        PlanNode::Constant(value) => Some(value.clone()),
         _ => None,
     }
 }
 
 /// Returns the elements of a constant list if all are simple values.
-fn choices(list: &List<'static>) -> Option<BTreeSet<Key<'static>>> {
-    let is_simple = |value: &Value<'static>| {
-        matches!(value, Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::String(_))
+fn choices(list: &ListValue<'static>) -> Option<BTreeSet<CelMapKey<'static>>> {
+    let is_simple = |value: &CelValue<'static>| {
+        matches!(
+            value,
+            CelValue::Bool(_)
+                | CelValue::Int(_)
+                | CelValue::Uint(_)
+                | CelValue::Double(_)
+                | CelValue::String(_)
+        )
     };
-    list.iter().map(|item| item.ok().filter(is_simple).and_then(Key::new)).collect()
+    list.iter().map(|item| item.ok().filter(is_simple).and_then(CelMapKey::new)).collect()
 }
 
 /// The error for arguments that no overload accepts.
-pub(crate) fn no_overload(function: &str, arguments: &[Value<'_>]) -> Error {
-    let types: Vec<&str> = arguments.iter().map(Value::type_name).collect();
-    Error::no_overload(format!("{function}({})", types.join(", ")))
+pub(crate) fn no_overload(function: &str, arguments: &[CelValue<'_>]) -> EvalError {
+    let types: Vec<&str> = arguments.iter().map(CelValue::type_name).collect();
+    EvalError::no_overload(format!("{function}({})", types.join(", ")))
 }
 
 /// Whether a value can be an argument for a parameter. Only the first element of a list is compared.
-pub(crate) fn fits(parameter: &Type, value: &Value<'_>) -> bool {
+pub(crate) fn fits(parameter: &CelType, value: &CelValue<'_>) -> bool {
     match (parameter, value) {
-        (Type::Dyn | Type::Parameter(_), _) => true,
-        (Type::List(item), Value::List(list)) => {
+        (CelType::Dyn | CelType::Parameter(_), _) => true,
+        (CelType::List(item), CelValue::List(list)) => {
             list.get(0).is_none_or(|first| first.is_ok_and(|first| fits(item, &first)))
         }
-        (Type::Map(entry), Value::Map(map)) => map.entries().next().is_none_or(|(key, value)| {
+        (CelType::Map(entry), CelValue::Map(map)) => map.entries().next().is_none_or(|(key, value)| {
             fits(&entry.0, &key) && value.is_ok_and(|value| fits(&entry.1, &value))
         }),
-        (Type::Optional(of), Value::Optional(value)) => value.as_ref().is_none_or(|value| fits(of, value)),
-        (Type::Null, Value::Null)
-        | (Type::Bool, Value::Bool(_))
-        | (Type::Int, Value::Int(_))
-        | (Type::Uint, Value::Uint(_))
-        | (Type::Double, Value::Double(_))
-        | (Type::String, Value::String(_))
-        | (Type::Bytes, Value::Bytes(_))
-        | (Type::Timestamp, Value::Timestamp(_))
-        | (Type::Duration, Value::Duration(_))
-        | (Type::Type(_), Value::Type(_)) => true,
-        (Type::Named(name), value) => *name == value.type_name(),
+        (CelType::Optional(of), CelValue::Optional(value)) => {
+            value.as_ref().is_none_or(|value| fits(of, value))
+        }
+        (CelType::Null, CelValue::Null)
+        | (CelType::Bool, CelValue::Bool(_))
+        | (CelType::Int, CelValue::Int(_))
+        | (CelType::Uint, CelValue::Uint(_))
+        | (CelType::Double, CelValue::Double(_))
+        | (CelType::String, CelValue::String(_))
+        | (CelType::Bytes, CelValue::Bytes(_))
+        | (CelType::Timestamp, CelValue::Timestamp(_))
+        | (CelType::Duration, CelValue::Duration(_))
+        | (CelType::Type(_), CelValue::Type(_)) => true,
+        (CelType::Named(name), value) => *name == value.type_name(),
         _ => false,
     }
 }

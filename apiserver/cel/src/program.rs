@@ -7,15 +7,15 @@ use std::sync::Arc;
 use values::{compilation, work};
 
 use crate::checker;
-use crate::environment::Environment;
-use crate::error::Error;
+use crate::environment::CelEnvironment;
+use crate::error::EvalError;
 use crate::estimate;
-use crate::eval::Machine;
+use crate::eval::Interpreter;
 use crate::parser;
-use crate::plan::{self, Plan};
-use crate::types::Type;
+use crate::plan::{self, EvalPlan};
+use crate::types::CelType;
 use crate::validator;
-use crate::value::Value;
+use crate::value::CelValue;
 
 /// The memory that compiling takes for each part of an expression.
 const NODE_BYTES: usize = 128;
@@ -33,18 +33,18 @@ pub enum CompileError {
 
 /// A compiled expression. Copies are cheap, and several threads can evaluate it at the same time.
 #[derive(Debug, Clone)]
-pub struct Program(Arc<Compiled>);
+pub struct Program(Arc<CompiledExpr>);
 
 #[derive(Debug)]
-struct Compiled {
-    plan: Plan,
-    of: Type,
+struct CompiledExpr {
+    plan: EvalPlan,
+    of: CelType,
     cost_max: u64,
 }
 
 /// The values of variables.
 #[derive(Debug, Clone, Default)]
-pub struct Variables<'a>(Vec<(&'a str, Value<'a>)>);
+pub struct Variables<'a>(Vec<(&'a str, CelValue<'a>)>);
 
 impl<'a> Variables<'a> {
     /// No variables.
@@ -54,7 +54,7 @@ impl<'a> Variables<'a> {
 
     /// Adds a variable.
     #[must_use]
-    pub fn with(mut self, name: &'a str, value: Value<'a>) -> Self {
+    pub fn with(mut self, name: &'a str, value: CelValue<'a>) -> Self {
         self.0.push((name, value));
         self
     }
@@ -62,14 +62,14 @@ impl<'a> Variables<'a> {
 
 /// The result of an evaluation and what it cost.
 #[derive(Debug)]
-pub struct Evaluation<'a> {
+pub struct EvalOutcome<'a> {
     /// The value, or why there is none.
-    pub result: Result<Value<'a>, Error>,
+    pub result: Result<CelValue<'a>, EvalError>,
     /// The cost in upstream's units. Subtract it from the budget of all expressions.
     pub cost: u64,
 }
 
-impl Environment {
+impl CelEnvironment {
     /// Parses and checks an expression.
     pub fn compile(&self, expression: &str) -> Result<Program, CompileError> {
         // Callers keep a program, or its error.
@@ -78,7 +78,7 @@ impl Environment {
 }
 
 impl Program {
-    fn compile(source: &str, environment: &Environment) -> Result<Self, CompileError> {
+    fn compile(source: &str, environment: &CelEnvironment) -> Result<Self, CompileError> {
         let spend =
             |bytes| compilation::spend(bytes).map_err(|error| CompileError::Invalid(error.to_string()));
         spend(0)?;
@@ -94,11 +94,11 @@ impl Program {
             plan::plan(&checked, environment).map_err(|error| CompileError::Constant(error.to_string()))?;
         let cost_max = estimate::cost_max(&checked, environment.sizes());
         let of = checked.type_of(&checked.root).clone();
-        Ok(Self(Arc::new(Compiled { plan, of, cost_max })))
+        Ok(Self(Arc::new(CompiledExpr { plan, of, cost_max })))
     }
 
     /// The static type of the result.
-    pub fn result_type(&self) -> &Type {
+    pub fn result_type(&self) -> &CelType {
         &self.0.of
     }
 
@@ -114,13 +114,13 @@ impl Program {
     }
 
     /// Evaluates the expression. It ends with an error when its cost exceeds the limit.
-    pub fn evaluate<'a>(&self, variables: &Variables<'a>, cost_limit: u64) -> Evaluation<'a> {
+    pub fn evaluate<'a>(&self, variables: &Variables<'a>, cost_limit: u64) -> EvalOutcome<'a> {
         let plan = &self.0.plan;
         let value = |used: &String| {
             variables.0.iter().find(|(name, _)| *name == used.as_str()).map(|(_, value)| value.clone())
         };
-        let mut machine = Machine::new(plan, plan.variables.iter().map(value).collect(), cost_limit);
+        let mut machine = Interpreter::new(plan, plan.variables.iter().map(value).collect(), cost_limit);
         let result = machine.run();
-        Evaluation { result, cost: machine.cost }
+        EvalOutcome { result, cost: machine.cost }
     }
 }

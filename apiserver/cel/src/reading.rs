@@ -9,11 +9,11 @@
 
 use std::cell::Cell;
 
-use values::budget::Size;
-use values::patterns::{MatchBudget, Stopped};
+use values::budget::TreeSize;
+use values::patterns::{MatchBudget, SearchStopped};
 use values::work;
 
-use crate::error::Error;
+use crate::error::EvalError;
 
 /// Values that cost nothing, so that evaluations on objects of usual sizes have exactly upstream's cost.
 const FREE: u64 = 10_000;
@@ -62,44 +62,44 @@ impl Drop for ReadCounter {
 
 /// Counts values. After a failure, the evaluation fails even if a caller ignores the error.
 #[inline]
-pub(crate) fn values(count: usize) -> Result<(), Error> {
+pub(crate) fn values(count: usize) -> Result<(), EvalError> {
     let is_stopped = work::spend(count.saturating_mul(STEPS_PER_VALUE)).is_err();
     take(if is_stopped { u64::MAX } else { count as u64 })
 }
 
 /// Counts steps of [`work`].
-pub(crate) fn steps(count: usize) -> Result<(), Error> {
+pub(crate) fn steps(count: usize) -> Result<(), EvalError> {
     values(count / STEPS_PER_VALUE)
 }
 
 /// Runs the searches of a pattern with what the evaluation has left. Upstream's cost follows the length of the source, and
 /// `.{1000}` is short.
 pub(crate) fn search<T>(
-    searches: impl FnOnce(&mut MatchBudget<'_>) -> Result<T, Stopped>,
-) -> Result<T, Error> {
+    searches: impl FnOnce(&mut MatchBudget<'_>) -> Result<T, SearchStopped>,
+) -> Result<T, EvalError> {
     let before = work::spent();
     let result = work::search(LEFT.get().saturating_mul(STEPS_PER_VALUE as u64), searches);
     take(if result.is_ok() { (work::spent() - before) / STEPS_PER_VALUE as u64 } else { u64::MAX })?;
-    result.map_err(|_| Error::COST)
+    result.map_err(|_| EvalError::COST)
 }
 
 /// Counts a text of this length.
-pub(crate) fn text(bytes: usize) -> Result<(), Error> {
+pub(crate) fn text(bytes: usize) -> Result<(), EvalError> {
     values(bytes / BYTES_PER_VALUE)
 }
 
 /// Counts a JSON value with everything in it.
-pub(crate) fn tree(tree: &json_tree::Value) -> Result<(), Error> {
-    let size = Size::of(tree);
+pub(crate) fn tree(tree: &json_tree::Value) -> Result<(), EvalError> {
+    let size = TreeSize::of(tree);
     values(size.values + size.bytes / BYTES_PER_VALUE)
 }
 
 #[inline]
-fn take(count: u64) -> Result<(), Error> {
+fn take(count: u64) -> Result<(), EvalError> {
     if LEFT.get() == NO_EVALUATION {
         return Ok(());
     }
     let left = LEFT.get().saturating_sub(count);
     LEFT.set(left);
-    if left == 0 { Err(Error::COST) } else { Ok(()) }
+    if left == 0 { Err(EvalError::COST) } else { Ok(()) }
 }

@@ -7,11 +7,11 @@ pub(crate) mod schema;
 use std::fmt;
 use std::sync::Arc;
 
-use schema::Object;
+use schema::ObjectDecl;
 
 /// The type of an expression. Parameterized types share their parameters, so that copies are cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Type {
+pub enum CelType {
     /// Any type; the evaluation checks the values.
     Dyn,
     /// The type of an expression that contains an error. It is compatible with all types.
@@ -35,17 +35,17 @@ pub enum Type {
     /// Signed lengths of time.
     Duration,
     /// Lists with the type of their elements.
-    List(Arc<Type>),
+    List(Arc<CelType>),
     /// Maps with the types of their keys and values.
-    Map(Arc<(Type, Type)>),
+    Map(Arc<(CelType, CelType)>),
     /// A value that may be absent.
-    Optional(Arc<Type>),
+    Optional(Arc<CelType>),
     /// The type of a type.
-    Type(Option<Arc<Type>>),
+    Type(Option<Arc<CelType>>),
     /// A type of the Kubernetes libraries, such as `kubernetes.URL`.
     Named(&'static str),
     /// An object with declared fields.
-    Object(Arc<Object>),
+    Object(Arc<ObjectDecl>),
     /// An object of a mutation, which has any field: `Object` or `Object.spec`, and `JSONPatch`.
     Open(Arc<str>),
     /// A type parameter of a function, or a type that is not known yet.
@@ -55,7 +55,7 @@ pub enum Type {
 /// Types of the Kubernetes libraries that are opaque; all others behave as messages in upstream.
 const OPAQUE: [&str; 2] = ["net.IP", "net.CIDR"];
 
-impl Type {
+impl CelType {
     /// A list with elements of a type.
     pub fn list(item: Self) -> Self {
         Self::List(Arc::new(item))
@@ -73,7 +73,7 @@ impl Type {
 
     /// An object with fields, for example the variables of a policy. [`crate::Fields`] provides their values.
     pub fn object(name: impl Into<String>, fields: impl IntoIterator<Item = (String, Self)>) -> Self {
-        Self::Object(Arc::new(Object::new(name.into(), fields)))
+        Self::Object(Arc::new(ObjectDecl::new(name.into(), fields)))
     }
 
     /// The type of a variable of a policy whose expression has this type. As in upstream, objects and the types of the
@@ -152,8 +152,8 @@ impl Type {
     }
 
     /// The type as messages of the type checker contain it.
-    pub(crate) fn label(&self) -> Label<'_> {
-        Label(self)
+    pub(crate) fn label(&self) -> TypeDisplay<'_> {
+        TypeDisplay(self)
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>, label: bool) -> fmt::Result {
@@ -187,16 +187,16 @@ impl Type {
     }
 }
 
-impl fmt::Display for Type {
+impl fmt::Display for CelType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.write(f, false)
     }
 }
 
 /// Prints a type as the messages of the type checker do.
-pub(crate) struct Label<'a>(&'a Type);
+pub(crate) struct TypeDisplay<'a>(&'a CelType);
 
-impl fmt::Display for Label<'_> {
+impl fmt::Display for TypeDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.write(f, true)
     }

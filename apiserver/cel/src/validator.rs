@@ -2,42 +2,43 @@
 //!
 //! Upstream: `github.com/google/cel-go/cel`.
 
-use crate::ast::{Expr, Item, Kind, Literal};
-use crate::checker::Checked;
-use crate::issues::Issues;
+use crate::ast::{Expr, ExprKind, ListElement, Literal};
+use crate::checker::CheckedExpr;
+use crate::issues::CompileIssues;
 use crate::library::{conversions, format};
 use crate::pattern;
 use crate::plan::literal;
-use crate::types::Type;
+use crate::types::CelType;
 
 /// Reports literals that would always fail.
-pub(crate) fn validate(checked: &Checked) -> Issues {
-    let mut validator = Validator { checked, issues: Issues::default() };
+pub(crate) fn validate(checked: &CheckedExpr) -> CompileIssues {
+    let mut validator = LiteralValidator { checked, issues: CompileIssues::default() };
     validator.visit(&checked.root, false);
     validator.issues
 }
 
-struct Validator<'c> {
-    checked: &'c Checked,
-    issues: Issues,
+struct LiteralValidator<'c> {
+    checked: &'c CheckedExpr,
+    issues: CompileIssues,
 }
 
-impl Validator<'_> {
+impl LiteralValidator<'_> {
     /// `is_formatted` tells whether the part belongs to a call of `format`, whose lists may be mixed.
     fn visit(&mut self, expr: &Expr, mut is_formatted: bool) {
         match &expr.kind {
-            Kind::Call { target, function, arguments } => {
+            ExprKind::Call { target, function, arguments } => {
                 self.check_literal_argument(function, arguments);
                 if function == "format" {
                     is_formatted = true;
-                    if let (Some(target), [Expr { kind: Kind::List(items), .. }]) = (target, &arguments[..])
-                        && let Kind::Literal(Literal::String(template)) = &target.kind
+                    if let (Some(target), [Expr { kind: ExprKind::List(items), .. }]) =
+                        (target, &arguments[..])
+                        && let ExprKind::Literal(Literal::String(template)) = &target.kind
                     {
                         self.check_placeholders(expr, template, items);
                     }
                 }
             }
-            Kind::List(items) if !is_formatted => {
+            ExprKind::List(items) if !is_formatted => {
                 let mut elements =
                     items.iter().map(|item| (&item.value, self.element_type(&item.value, item.optional)));
                 if let Some((_, first)) = elements.next()
@@ -46,14 +47,14 @@ impl Validator<'_> {
                     self.report_mixed(element, &first, &of);
                 }
             }
-            Kind::Map(entries) if !is_formatted => {
+            ExprKind::Map(entries) if !is_formatted => {
                 let types = entries.iter().map(|entry| {
                     (
                         self.checked.type_of(&entry.key).clone(),
                         self.element_type(&entry.value, entry.optional),
                     )
                 });
-                let types: Vec<(Type, Type)> = types.collect();
+                let types: Vec<(CelType, CelType)> = types.collect();
                 for (entry, (key, value)) in entries.iter().zip(&types) {
                     let (first_key, first_value) = &types[0];
                     if key != first_key {
@@ -69,9 +70,9 @@ impl Validator<'_> {
         expr.for_each_part(&mut |part| self.visit(part, is_formatted));
     }
 
-    fn element_type(&self, value: &Expr, optional: bool) -> Type {
+    fn element_type(&self, value: &Expr, optional: bool) -> CelType {
         match self.checked.type_of(value) {
-            Type::Optional(inner) if optional => (**inner).clone(),
+            CelType::Optional(inner) if optional => (**inner).clone(),
             of => of.clone(),
         }
     }
@@ -80,7 +81,7 @@ impl Validator<'_> {
         self.issues.report(self.checked.places[id as usize], message);
     }
 
-    fn report_mixed(&mut self, element: &Expr, expected: &Type, found: &Type) {
+    fn report_mixed(&mut self, element: &Expr, expected: &CelType, found: &CelType) {
         self.report(
             element.id,
             format!("expected type '{}' but found '{}'", expected.label(), found.label()),
@@ -88,7 +89,7 @@ impl Validator<'_> {
     }
 
     fn check_literal_argument(&mut self, function: &str, arguments: &[Expr]) {
-        let Some(Expr { id, kind: Kind::Literal(value), .. }) = arguments.first() else { return };
+        let Some(Expr { id, kind: ExprKind::Literal(value), .. }) = arguments.first() else { return };
         let is_valid = match (function, value) {
             ("duration", _) => conversions::call("duration", &[literal(value)]).is_ok(),
             ("timestamp", _) => conversions::call("timestamp", &[literal(value)]).is_ok(),
@@ -100,7 +101,7 @@ impl Validator<'_> {
         }
     }
 
-    fn check_placeholders(&mut self, call: &Expr, template: &str, items: &[Item]) {
+    fn check_placeholders(&mut self, call: &Expr, template: &str, items: &[ListElement]) {
         let mut rest = template;
         let mut count = 0;
         while let Some(percent) = rest.find('%') {
@@ -139,11 +140,12 @@ impl Validator<'_> {
     fn find_unfit(&self, letter: char, value: &Expr) -> Option<(u32, String)> {
         let of = self.checked.type_of(value);
         let fits = match (letter, of) {
-            (_, Type::Dyn) | ('d' | 'o' | 'b' | 'x' | 'X', Type::Int | Type::Uint) | ('b', Type::Bool) => {
-                true
-            }
-            ('f' | 'e', Type::Double | Type::String) | ('x' | 'X', Type::String | Type::Bytes) => true,
-            ('s', Type::Optional(_) | Type::Named(_) | Type::Object(_) | Type::Open(_)) => false,
+            (_, CelType::Dyn)
+            | ('d' | 'o' | 'b' | 'x' | 'X', CelType::Int | CelType::Uint)
+            | ('b', CelType::Bool) => true,
+            ('f' | 'e', CelType::Double | CelType::String)
+            | ('x' | 'X', CelType::String | CelType::Bytes) => true,
+            ('s', CelType::Optional(_) | CelType::Named(_) | CelType::Object(_) | CelType::Open(_)) => false,
             ('s', _) => true,
             _ => false,
         };
@@ -151,7 +153,7 @@ impl Validator<'_> {
             return Some((value.id, of.name()));
         }
         let mut unfit = None;
-        if letter == 's' && matches!(value.kind, Kind::List(_) | Kind::Map(_)) {
+        if letter == 's' && matches!(value.kind, ExprKind::List(_) | ExprKind::Map(_)) {
             value.for_each_part(&mut |part| {
                 if unfit.is_none() {
                     unfit = self.find_unfit(letter, part);

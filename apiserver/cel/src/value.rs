@@ -13,9 +13,9 @@ use base64::engine::general_purpose::STANDARD;
 use json_tree::Value as Tree;
 use values::cidr::IpNet;
 
-use crate::error::Error;
+use crate::error::EvalError;
 use crate::reading;
-use crate::types::schema::{Schema, Shape};
+use crate::types::schema::{DeclShape, DeclType};
 
 mod access;
 mod convert;
@@ -28,21 +28,21 @@ mod text;
 mod time;
 mod url;
 
-pub(crate) use access::Stage;
-pub use access::{Access, Authorizer, Check, Decision};
+pub(crate) use access::AuthzStage;
+pub use access::{AuthzCheck, AuthzDecision, AuthzValue, CelAuthorizer};
 pub use format::NamedFormat;
-pub use list::List;
-pub use map::{Fields, Key, Map};
+pub use list::ListValue;
+pub use map::{CelMapKey, ComputedFields, MapValue};
 pub(crate) use number::shortest;
 pub use semver::Semver;
-pub use text::Text;
-pub use time::Time;
+pub use text::StringValue;
+pub use time::TimestampValue;
 pub(crate) use time::{duration_text, parse_duration};
-pub use url::Url;
+pub use url::UrlValue;
 
 /// A value. Copies are cheap: large contents are shared or borrowed.
 #[derive(Debug, Clone)]
-pub enum Value<'a> {
+pub enum CelValue<'a> {
     /// `null`.
     Null,
     /// `true` or `false`.
@@ -54,21 +54,21 @@ pub enum Value<'a> {
     /// A floating-point number.
     Double(f64),
     /// A text.
-    String(Text<'a>),
+    String(StringValue<'a>),
     /// A byte sequence.
     Bytes(Arc<[u8]>),
     /// A point in time.
-    Timestamp(Time),
+    Timestamp(TimestampValue),
     /// A length of time in nanoseconds.
     Duration(i64),
     /// A list.
-    List(List<'a>),
+    List(ListValue<'a>),
     /// A map or an object.
-    Map(Map<'a>),
+    Map(MapValue<'a>),
     /// The name of a type.
     Type(Cow<'static, str>),
     /// A value that may be absent.
-    Optional(Option<Arc<Value<'a>>>),
+    Optional(Option<Arc<CelValue<'a>>>),
     /// A resource quantity.
     Quantity(Arc<values::quantity::Quantity>),
     /// An IP address.
@@ -76,77 +76,82 @@ pub enum Value<'a> {
     /// An address range.
     Cidr(IpNet),
     /// A URL.
-    Url(Arc<Url>),
+    Url(Arc<UrlValue>),
     /// A semantic version.
     Semver(Arc<Semver>),
     /// A named format of texts.
     Format(&'static NamedFormat),
     /// An object that the expression constructed: `JSONPatch` or `Object`.
-    Struct(Arc<Struct<'a>>),
+    Struct(Arc<StructValue<'a>>),
     /// The authorizer, a check that is being described, or its decision.
-    Access(Arc<Access<'a>>),
+    Access(Arc<AuthzValue<'a>>),
 }
 
 /// An object that an expression of a mutating policy constructed.
 #[derive(Debug)]
-pub struct Struct<'a> {
+pub struct StructValue<'a> {
     /// `JSONPatch`, `Object`, or `Object.` and the path of a field.
     pub name: Arc<str>,
     /// The fields in the order of their names.
-    pub fields: std::collections::BTreeMap<Arc<str>, Value<'a>>,
+    pub fields: std::collections::BTreeMap<Arc<str>, CelValue<'a>>,
 }
 
-impl<'a> Value<'a> {
+impl<'a> CelValue<'a> {
     /// Reads a JSON value without a schema: objects are maps, and whole numbers are integers.
     pub fn json(tree: &'a Tree) -> Self {
         match tree {
-            Tree::Null => Value::Null,
-            Tree::Bool(value) => Value::Bool(*value),
+            Tree::Null => CelValue::Null,
+            Tree::Bool(value) => CelValue::Bool(*value),
             Tree::Number(number) => match number.as_i64() {
-                Some(number) => Value::Int(number),
-                None => Value::Double(number.as_f64().unwrap_or(f64::NAN)),
+                Some(number) => CelValue::Int(number),
+                None => CelValue::Double(number.as_f64().unwrap_or(f64::NAN)),
             },
-            Tree::String(text) => Value::String(Text::Borrowed(text)),
-            Tree::Array(items) => Value::List(List::json(items, None)),
-            Tree::Object(fields) => Value::Map(Map::Json(fields)),
+            Tree::String(text) => CelValue::String(StringValue::Borrowed(text)),
+            Tree::Array(items) => CelValue::List(ListValue::json(items, None)),
+            Tree::Object(fields) => CelValue::Map(MapValue::Json(fields)),
         }
     }
 
     /// Reads a JSON value as its schema says. Fails if the value does not match the schema.
-    pub fn typed(tree: &'a Tree, schema: &'a Schema) -> Result<Self, Error> {
+    pub fn typed(tree: &'a Tree, schema: &'a DeclType) -> Result<Self, EvalError> {
         if tree.is_null() {
             return if schema.nullable {
-                Ok(Value::Null)
+                Ok(CelValue::Null)
             } else {
-                Err(Error::new("invalid data, got null for schema with nullable=false"))
+                Err(EvalError::new("invalid data, got null for schema with nullable=false"))
             };
         }
         let value = match (&schema.shape, tree) {
-            (Shape::Any, _) => Some(Value::json(tree)),
-            (Shape::IntOrString | Shape::String, Tree::String(text)) => {
-                Some(Value::String(Text::Borrowed(text)))
+            (DeclShape::Any, _) => Some(CelValue::json(tree)),
+            (DeclShape::IntOrString | DeclShape::String, Tree::String(text)) => {
+                Some(CelValue::String(StringValue::Borrowed(text)))
             }
-            (Shape::Int | Shape::IntOrString, Tree::Number(number)) => number.as_i64().map(Value::Int),
-            (Shape::Double, Tree::Number(number)) => number.as_f64().map(Value::Double),
-            (Shape::Bool, Tree::Bool(value)) => Some(Value::Bool(*value)),
-            (Shape::Bytes, Tree::String(text)) => {
-                STANDARD.decode(text).ok().map(|bytes| Value::Bytes(Arc::from(bytes)))
+            (DeclShape::Int | DeclShape::IntOrString, Tree::Number(number)) => {
+                number.as_i64().map(CelValue::Int)
             }
-            (Shape::Duration, Tree::String(text)) => parse_duration(text).map(Value::Duration),
-            (Shape::Date, Tree::String(text)) => Time::parse_date(text).map(Value::Timestamp),
-            (Shape::DateTime, Tree::String(text)) => {
-                Time::parse(text).and_then(Result::ok).map(Value::Timestamp)
+            (DeclShape::Double, Tree::Number(number)) => number.as_f64().map(CelValue::Double),
+            (DeclShape::Bool, Tree::Bool(value)) => Some(CelValue::Bool(*value)),
+            (DeclShape::Bytes, Tree::String(text)) => {
+                STANDARD.decode(text).ok().map(|bytes| CelValue::Bytes(Arc::from(bytes)))
             }
-            (Shape::List(item, kind), Tree::Array(items)) => {
-                Some(Value::List(List::json(items, Some((item, kind)))))
+            (DeclShape::Duration, Tree::String(text)) => parse_duration(text).map(CelValue::Duration),
+            (DeclShape::Date, Tree::String(text)) => {
+                TimestampValue::parse_date(text).map(CelValue::Timestamp)
             }
-            (Shape::Map(_) | Shape::Object(_), Tree::Object(fields)) => {
-                Some(Value::Map(map::typed(fields, schema)))
+            (DeclShape::DateTime, Tree::String(text)) => {
+                TimestampValue::parse(text).and_then(Result::ok).map(CelValue::Timestamp)
+            }
+            (DeclShape::List(item, kind), Tree::Array(items)) => {
+                Some(CelValue::List(ListValue::json(items, Some((item, kind)))))
+            }
+            (DeclShape::Map(_) | DeclShape::Object(_), Tree::Object(fields)) => {
+                Some(CelValue::Map(map::typed(fields, schema)))
             }
             _ => None,
         };
-        value
-            .ok_or_else(|| Error::new(format!("invalid data, expected a value of type {}", schema.of.name())))
+        value.ok_or_else(|| {
+            EvalError::new(format!("invalid data, expected a value of type {}", schema.of.name()))
+        })
     }
 
     /// Wraps a value that may be absent.
@@ -156,7 +161,7 @@ impl<'a> Value<'a> {
 
     /// A text that the expression created.
     pub(crate) fn text(text: impl Into<Arc<str>>) -> Self {
-        Self::String(Text::Shared(text.into()))
+        Self::String(StringValue::Shared(text.into()))
     }
 
     /// Returns the text, if the value is one.
@@ -244,7 +249,7 @@ impl<'a> Value<'a> {
     }
 
     /// Compares two values for equality. Numbers of different types are equal if their values are.
-    pub fn equals(&self, other: &Self) -> Result<bool, Error> {
+    pub fn equals(&self, other: &Self) -> Result<bool, EvalError> {
         reading::values(1)?;
         if matches!(self, Self::Null) || matches!(other, Self::Null) {
             return Ok(matches!((self, other), (Self::Null, Self::Null)));
@@ -276,7 +281,7 @@ impl<'a> Value<'a> {
     }
 
     /// Compares values of the Kubernetes libraries. Another type at the right is an error, as upstream has it.
-    fn equals_of_library(&self, other: &Self) -> Result<bool, Error> {
+    fn equals_of_library(&self, other: &Self) -> Result<bool, EvalError> {
         Ok(match (self, other) {
             (Self::Quantity(left), Self::Quantity(right)) => left == right,
             (Self::Ip(left), Self::Ip(right)) => left == right,
@@ -293,24 +298,24 @@ impl<'a> Value<'a> {
                 | Self::Format(_)
                 | Self::Access(_),
                 _,
-            ) => return Err(Error::NO_OVERLOAD),
+            ) => return Err(EvalError::NO_OVERLOAD),
             _ => false,
         })
     }
 
     /// Orders two values. Fails for types without an order and for different types, except numbers.
-    pub(crate) fn order(&self, other: &Self) -> Result<Ordering, Error> {
+    pub(crate) fn order(&self, other: &Self) -> Result<Ordering, EvalError> {
         match (self, other) {
             (
                 Self::Int(_) | Self::Uint(_) | Self::Double(_),
                 Self::Int(_) | Self::Uint(_) | Self::Double(_),
-            ) => number::compare(self, other).ok_or(Error::new("NaN values cannot be ordered")),
+            ) => number::compare(self, other).ok_or(EvalError::new("NaN values cannot be ordered")),
             (Self::Bool(left), Self::Bool(right)) => Ok(left.cmp(right)),
             (Self::String(left), Self::String(right)) => Ok(left.as_bytes().cmp(right.as_bytes())),
             (Self::Bytes(left), Self::Bytes(right)) => Ok(left.cmp(right)),
             (Self::Timestamp(left), Self::Timestamp(right)) => Ok(left.cmp(right)),
             (Self::Duration(left), Self::Duration(right)) => Ok(left.cmp(right)),
-            _ => Err(Error::NO_OVERLOAD),
+            _ => Err(EvalError::NO_OVERLOAD),
         }
     }
 
@@ -330,8 +335,8 @@ impl<'a> Value<'a> {
     }
 }
 
-impl Struct<'_> {
-    fn equals(&self, other: &Self) -> Result<bool, Error> {
+impl StructValue<'_> {
+    fn equals(&self, other: &Self) -> Result<bool, EvalError> {
         if self.name != other.name || self.fields.len() != other.fields.len() {
             return Ok(false);
         }
@@ -346,7 +351,7 @@ impl Struct<'_> {
 }
 
 /// Prints values as error messages contain them.
-impl fmt::Display for Value<'_> {
+impl fmt::Display for CelValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Null => f.write_str("0"),

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use cel_k8s::{
-    CompileError, Environment, Error, Fields, Map, Program, Schema, Type, Value, Variables, limits,
+    CelEnvironment, CelType, CelValue, CompileError, ComputedFields, DeclType, EvalError, MapValue, Program,
+    Variables, limits,
 };
 use json_tree::json;
 
@@ -16,7 +17,7 @@ fn on_small_stack(run: impl FnOnce() + Send + 'static) {
 }
 
 fn compile(source: &str) -> Result<Program, CompileError> {
-    Environment::new().with("any", Type::Dyn).compile(source)
+    CelEnvironment::new().with("any", CelType::Dyn).compile(source)
 }
 
 fn repeated(before: &str, inner: &str, after: &str, count: usize) -> String {
@@ -49,7 +50,7 @@ fn nested_expressions_fit_on_the_stack() {
             for count in [100, 124, 248, 400, 5000] {
                 let Ok(program) = compile(&repeated(before, inner, after, count)) else { continue };
                 assert!(count < 400, "{before} {count}");
-                let variables = Variables::new().with("any", Value::json(&object));
+                let variables = Variables::new().with("any", CelValue::json(&object));
                 assert!(program.evaluate(&variables, limits::EXPRESSION).cost <= limits::EXPRESSION + 1);
             }
         }
@@ -86,7 +87,7 @@ fn expensive_evaluations_end() {
         &repeated("", "[lists.range(1000)]", ".map(a, a + a)", 15),
     ] {
         let text = json!("x".repeat(100_000));
-        let variables = Variables::new().with("any", Value::json(&text));
+        let variables = Variables::new().with("any", CelValue::json(&text));
         let program = compile(source).unwrap();
         let evaluation = program.evaluate(&variables, limits::EXPRESSION);
         let error = evaluation.result.expect_err(source).to_string();
@@ -100,25 +101,28 @@ fn loops_do_not_copy_their_result() {
     for source in ["lists.range(60000).map(x, x).size()", "lists.range(60000).transformMap(i, v, v).size()"] {
         let program = compile(source).unwrap();
         let result = program.evaluate(&Variables::new(), limits::EXPRESSION).result;
-        assert!(matches!(result, Ok(Value::Int(60_000))), "{source}: {result:?}");
+        assert!(matches!(result, Ok(CelValue::Int(60_000))), "{source}: {result:?}");
     }
 }
 
 #[test]
 fn variables_of_a_policy_are_calculated_when_they_are_used() {
     struct Composed;
-    impl Fields for Composed {
-        fn get(&self, name: &str) -> Option<Result<Value<'_>, Error>> {
+    impl ComputedFields for Composed {
+        fn get(&self, name: &str) -> Option<Result<CelValue<'_>, EvalError>> {
             match name {
-                "count" => Some(Ok(Value::Int(3))),
-                _ => Some(Err(Error::new("failed"))),
+                "count" => Some(Ok(CelValue::Int(3))),
+                _ => Some(Err(EvalError::new("failed"))),
             }
         }
     }
-    let of = Type::object("variables", [("count".to_owned(), Type::Int), ("broken".to_owned(), Type::Bool)]);
-    let environment = Environment::for_admission().with("variables", of);
+    let of = CelType::object(
+        "variables",
+        [("count".to_owned(), CelType::Int), ("broken".to_owned(), CelType::Bool)],
+    );
+    let environment = CelEnvironment::for_admission().with("variables", of);
     let run = |source: &str| {
-        let variables = Variables::new().with("variables", Value::Map(Map::Computed(&Composed)));
+        let variables = Variables::new().with("variables", CelValue::Map(MapValue::Computed(&Composed)));
         let result = environment.compile(source).unwrap().evaluate(&variables, limits::EXPRESSION).result;
         result.map(|value| value.to_string()).map_err(|error| error.to_string())
     };
@@ -130,16 +134,16 @@ fn variables_of_a_policy_are_calculated_when_they_are_used() {
 #[test]
 fn programs_are_shared_between_threads() {
     let schema = json!({"type": "object", "properties": {"n": {"type": "integer"}}});
-    let schema = Arc::new(Schema::from_openapi(&schema, true).unwrap());
-    let program = Environment::for_rules(schema.clone(), false).compile("self.n > 1").unwrap();
+    let schema = Arc::new(DeclType::from_openapi(&schema, true).unwrap());
+    let program = CelEnvironment::for_rules(schema.clone(), false).compile("self.n > 1").unwrap();
     std::thread::scope(|scope| {
         for number in 0..4 {
             let (program, schema) = (&program, &schema);
             scope.spawn(move || {
                 let object = json!({"n": number});
-                let variables = Variables::new().with("self", Value::typed(&object, schema).unwrap());
+                let variables = Variables::new().with("self", CelValue::typed(&object, schema).unwrap());
                 let result = program.evaluate(&variables, limits::EXPRESSION).result;
-                assert!(matches!(result, Ok(Value::Bool(found)) if found == (number > 1)));
+                assert!(matches!(result, Ok(CelValue::Bool(found)) if found == (number > 1)));
             });
         }
     });
@@ -150,7 +154,7 @@ fn programs_are_shared_between_threads() {
 fn reading_a_large_value_again_and_again_has_a_cost() {
     let keys: json_tree::Map = (0..5_000).map(|key| (key.to_string(), json!(1))).collect();
     let object = json!({"list": vec![json!([]); 5_000], "map": keys, "text": "a".repeat(1 << 20)});
-    let variables = Variables::new().with("any", Value::json(&object));
+    let variables = Variables::new().with("any", CelValue::json(&object));
     for step in [
         "[any.list] == [any.list]",
         "[any.text] == [any.text]",
@@ -166,7 +170,7 @@ fn reading_a_large_value_again_and_again_has_a_cost() {
             let program = compile(&format!("lists.range({times}).all(i, {step})")).expect(step);
             program.evaluate(&variables, 10_000)
         };
-        assert!(matches!(run(2).result, Ok(Value::Bool(true))), "{step}");
+        assert!(matches!(run(2).result, Ok(CelValue::Bool(true))), "{step}");
         let often = run(100);
         assert!(often.result.is_err_and(|error| error.is_cost_exceeded()) && often.cost > 10_000, "{step}");
     }
@@ -176,7 +180,7 @@ fn reading_a_large_value_again_and_again_has_a_cost() {
 #[test]
 fn work_that_upstream_does_not_count_has_a_cost() {
     let object = json!({"text": "a".repeat(5_000), "patterns": ["a{999}".repeat(500)]});
-    let variables = Variables::new().with("any", Value::json(&object));
+    let variables = Variables::new().with("any", CelValue::json(&object));
     for source in [
         "any.text.matches('.{1000}.{1000}b')",
         "any.text.findAll('a*b|a') == []",
@@ -194,12 +198,12 @@ fn work_that_upstream_does_not_count_has_a_cost() {
 #[test]
 fn ordinary_patterns_on_long_texts_have_the_cost_of_upstream() {
     let text = json!("word 1234 ".repeat(100_000));
-    let variables = Variables::new().with("any", Value::json(&text));
+    let variables = Variables::new().with("any", CelValue::json(&text));
     for (source, cost) in
         [("any.matches('^[a-z0-9 ]+$')", 300_004), ("any.findAll('[0-9]+').size() == 100000", 200_005)]
     {
         let evaluation = compile(source).unwrap().evaluate(&variables, limits::EXPRESSION);
-        assert!(matches!(evaluation.result, Ok(Value::Bool(true))), "{source}");
+        assert!(matches!(evaluation.result, Ok(CelValue::Bool(true))), "{source}");
         assert_eq!(evaluation.cost, cost, "{source}");
     }
 }

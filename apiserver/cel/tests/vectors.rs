@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cel_k8s::{
-    Authorizer, Check, CompileError, Decision, Environment, Map, Schema, Type, Value, Variables, limits,
+    AuthzCheck, AuthzDecision, CelAuthorizer, CelEnvironment, CelType, CelValue, CompileError, DeclType,
+    MapValue, Variables, limits,
 };
 use json_tree::{Value as Tree, json};
 
@@ -65,7 +66,7 @@ fn expressions_have_the_outcomes_of_upstream() {
 
 /// Data that several expressions share.
 struct Fixture {
-    schema: Option<Arc<Schema>>,
+    schema: Option<Arc<DeclType>>,
     variables: Tree,
     optional_old_self: bool,
     rules: Rules,
@@ -75,7 +76,7 @@ impl Fixture {
     fn new(fixture: &Tree) -> Self {
         let schema = fixture
             .get("schema")
-            .map(|schema| Arc::new(Schema::from_openapi(schema, false).expect("a well-formed vector")));
+            .map(|schema| Arc::new(DeclType::from_openapi(schema, false).expect("a well-formed vector")));
         let mut variables = fixture["vars"].clone();
         if variables.is_null() {
             variables = json!({"self": {}});
@@ -91,10 +92,10 @@ impl Fixture {
     fn outcome(&self, vector: &Tree) -> Tree {
         let environment = match (&self.schema, vector["env"].as_str()) {
             (Some(schema), Some("crd") | None) => {
-                Environment::for_rules(schema.clone(), self.optional_old_self)
+                CelEnvironment::for_rules(schema.clone(), self.optional_old_self)
             }
-            (_, Some("map")) => Environment::for_admission().with("params", Type::Dyn).with_mutations(),
-            _ => Environment::for_admission().with("params", Type::Dyn),
+            (_, Some("map")) => CelEnvironment::for_admission().with("params", CelType::Dyn).with_mutations(),
+            _ => CelEnvironment::for_admission().with("params", CelType::Dyn),
         };
         let program = match environment.compile(vector["expr"].as_str().expect("a well-formed vector")) {
             Ok(program) => program,
@@ -120,10 +121,10 @@ impl Fixture {
                 let value = self
                     .variables
                     .get(name)
-                    .map(|tree| Value::typed(tree, schema).expect("a well-formed vector"));
+                    .map(|tree| CelValue::typed(tree, schema).expect("a well-formed vector"));
                 variables = match value {
                     value if self.optional_old_self && name == "oldSelf" => {
-                        variables.with(name, Value::optional(value))
+                        variables.with(name, CelValue::optional(value))
                     }
                     Some(value) => variables.with(name, value),
                     None => variables,
@@ -132,26 +133,26 @@ impl Fixture {
             return variables;
         }
         for name in ["object", "oldObject", "request", "params", "namespaceObject"] {
-            variables = variables.with(name, Value::json(&self.variables[name]));
+            variables = variables.with(name, CelValue::json(&self.variables[name]));
         }
-        let check = Check {
+        let check = AuthzCheck {
             group: "apps".to_owned(),
             resource: "deployments".to_owned(),
             namespace: "shop".to_owned(),
             name: "web".to_owned(),
-            ..Check::default()
+            ..AuthzCheck::default()
         };
         variables
-            .with("authorizer", Value::authorizer(&self.rules))
-            .with("authorizer.requestResource", Value::request_resource(&self.rules, check))
+            .with("authorizer", CelValue::authorizer(&self.rules))
+            .with("authorizer.requestResource", CelValue::request_resource(&self.rules, check))
     }
 }
 
 /// The rules of the mock authorizer, and the variables, which contain the user.
 struct Rules(Vec<Tree>, Tree);
 
-impl Authorizer for Rules {
-    fn authorize(&self, check: &Check) -> Decision {
+impl CelAuthorizer for Rules {
+    fn authorize(&self, check: &AuthzCheck) -> AuthzDecision {
         let user = match &check.service_account {
             Some((namespace, name)) => format!("system:serviceaccount:{namespace}:{name}"),
             None => self.1["request"]["userInfo"]["username"].as_str().unwrap_or_default().to_owned(),
@@ -172,11 +173,12 @@ impl Authorizer for Rules {
                 .iter()
                 .all(|(key, value)| fields.get(key.as_str()).is_none_or(|field| value == field))
         };
-        let decision = |allowed, reason: &str| Decision { allowed, reason: reason.to_owned(), error: None };
+        let decision =
+            |allowed, reason: &str| AuthzDecision { allowed, reason: reason.to_owned(), error: None };
         match self.0.iter().find(matches) {
             None => decision(false, "no rule"),
             Some(rule) if rule.get("Error").is_some() => {
-                Decision { error: rule["Error"].as_str().map(str::to_owned), ..Decision::default() }
+                AuthzDecision { error: rule["Error"].as_str().map(str::to_owned), ..AuthzDecision::default() }
             }
             Some(rule) => match rule["Deny"].as_str() {
                 Some(reason) => decision(false, reason),
@@ -187,42 +189,42 @@ impl Authorizer for Rules {
 }
 
 /// Writes a value as the vectors do.
-fn shown(value: &Value<'_>) -> Tree {
+fn shown(value: &CelValue<'_>) -> Tree {
     match value {
-        Value::Uint(value) => json!({"$uint": value}),
-        Value::Double(value) if value.is_nan() => json!({"$double": "NaN"}),
-        Value::Double(value) if value.is_infinite() => {
+        CelValue::Uint(value) => json!({"$uint": value}),
+        CelValue::Double(value) if value.is_nan() => json!({"$double": "NaN"}),
+        CelValue::Double(value) if value.is_infinite() => {
             json!({"$double": if *value > 0.0 { "Infinity" } else { "-Infinity" }})
         }
-        Value::Double(value) => json!({"$double": value}),
-        Value::Bytes(_) => json!({"$bytes": value.to_json().expect("a well-formed vector")}),
-        Value::Timestamp(_) => json!({"$timestamp": value.to_json().expect("a well-formed vector")}),
-        Value::Duration(_) => json!({"$duration": value.to_json().expect("a well-formed vector")}),
-        Value::Type(name) => json!({"$type": name}),
-        Value::Optional(None) => json!({"$none": true}),
-        Value::Optional(Some(value)) => json!({"$some": shown(value)}),
-        Value::Quantity(_) => json!({"$quantity": value.to_json().expect("a well-formed vector")}),
-        Value::Ip(_) => json!({"$ip": value.to_json().expect("a well-formed vector")}),
-        Value::Cidr(_) => json!({"$cidr": value.to_json().expect("a well-formed vector")}),
-        Value::Url(_) => json!({"$url": value.to_json().expect("a well-formed vector")}),
-        Value::Semver(_) => json!({"$semver": value.to_json().expect("a well-formed vector")}),
-        Value::Format(format) => json!({"$format": format.title}),
-        Value::List(list) => list.iter().map(|item| shown(&item.expect("a well-formed vector"))).collect(),
-        Value::Map(map) => shown_map(map),
-        Value::Struct(object) if &*object.name == "JSONPatch" => {
+        CelValue::Double(value) => json!({"$double": value}),
+        CelValue::Bytes(_) => json!({"$bytes": value.to_json().expect("a well-formed vector")}),
+        CelValue::Timestamp(_) => json!({"$timestamp": value.to_json().expect("a well-formed vector")}),
+        CelValue::Duration(_) => json!({"$duration": value.to_json().expect("a well-formed vector")}),
+        CelValue::Type(name) => json!({"$type": name}),
+        CelValue::Optional(None) => json!({"$none": true}),
+        CelValue::Optional(Some(value)) => json!({"$some": shown(value)}),
+        CelValue::Quantity(_) => json!({"$quantity": value.to_json().expect("a well-formed vector")}),
+        CelValue::Ip(_) => json!({"$ip": value.to_json().expect("a well-formed vector")}),
+        CelValue::Cidr(_) => json!({"$cidr": value.to_json().expect("a well-formed vector")}),
+        CelValue::Url(_) => json!({"$url": value.to_json().expect("a well-formed vector")}),
+        CelValue::Semver(_) => json!({"$semver": value.to_json().expect("a well-formed vector")}),
+        CelValue::Format(format) => json!({"$format": format.title}),
+        CelValue::List(list) => list.iter().map(|item| shown(&item.expect("a well-formed vector"))).collect(),
+        CelValue::Map(map) => shown_map(map),
+        CelValue::Struct(object) if &*object.name == "JSONPatch" => {
             json!({"$patch": value.to_json().expect("a well-formed vector")})
         }
-        Value::Struct(object) => {
+        CelValue::Struct(object) => {
             json!({"$object": &*object.name, "fields": value.to_json().expect("a well-formed vector")})
         }
-        Value::Access(_) => Tree::Null,
-        Value::Null | Value::Bool(_) | Value::Int(_) | Value::String(_) => {
+        CelValue::Access(_) => Tree::Null,
+        CelValue::Null | CelValue::Bool(_) | CelValue::Int(_) | CelValue::String(_) => {
             value.to_json().expect("a well-formed vector")
         }
     }
 }
 
-fn shown_map(map: &Map<'_>) -> Tree {
+fn shown_map(map: &MapValue<'_>) -> Tree {
     let entries: Vec<(Tree, Tree)> = map
         .entries()
         .map(|(key, value)| (shown(&key), shown(&value.expect("a well-formed vector"))))

@@ -10,7 +10,7 @@ use crate::tree::{at, entries_at, list_at, map_at, str_at, strings_at};
 /// One column of a Table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are those of the API's TableColumnDefinition")]
-pub struct Column {
+pub struct TableColumn {
     pub name: &'static str,
     /// `string`, `integer`, `boolean`, `number` or `date`.
     pub r#type: &'static str,
@@ -21,29 +21,29 @@ pub struct Column {
     pub priority: i32,
 }
 
-impl Column {
+impl TableColumn {
     /// A column of strings.
-    pub const fn text(name: &'static str, description: &'static str) -> Column {
-        Column { name, r#type: "string", format: "", description, priority: 0 }
+    pub const fn text(name: &'static str, description: &'static str) -> TableColumn {
+        TableColumn { name, r#type: "string", format: "", description, priority: 0 }
     }
 
     /// A column of integers.
-    pub const fn integer(name: &'static str, description: &'static str) -> Column {
-        Column { name, r#type: "integer", format: "", description, priority: 0 }
+    pub const fn integer(name: &'static str, description: &'static str) -> TableColumn {
+        TableColumn { name, r#type: "integer", format: "", description, priority: 0 }
     }
 
     /// A column of booleans.
-    pub const fn boolean(name: &'static str, description: &'static str) -> Column {
-        Column { name, r#type: "boolean", format: "", description, priority: 0 }
+    pub const fn boolean(name: &'static str, description: &'static str) -> TableColumn {
+        TableColumn { name, r#type: "boolean", format: "", description, priority: 0 }
     }
 
     /// The same column, shown in wide output only.
-    pub const fn wide(self) -> Column {
-        Column { priority: 1, ..self }
+    pub const fn wide(self) -> TableColumn {
+        TableColumn { priority: 1, ..self }
     }
 
     /// The column of object names.
-    pub const NAME: Column = Column {
+    pub const NAME: TableColumn = TableColumn {
         name: "Name",
         r#type: "string",
         format: "name",
@@ -52,13 +52,13 @@ impl Column {
     };
 
     /// The column of ages.
-    pub(crate) const AGE: Column = Column::text("Age", "Time since the object was created.");
+    pub(crate) const AGE: TableColumn = TableColumn::text("Age", "Time since the object was created.");
 }
 
 /// Columns of a kind that does not define any.
-pub(crate) const PLAIN: &[Column] = &[
-    Column::NAME,
-    Column {
+pub(crate) const PLAIN: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn {
         name: "Created At",
         r#type: "date",
         format: "",

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use json_tree::Value;
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::validate_label_name;
 use crate::names::pattern;
 use crate::tree::{int_at, list_at, str_at};
@@ -19,9 +19,9 @@ const REASON_TEXT: &str = "a condition reason must start with alphabetic charact
 const REASON_EXAMPLES: [&str; 5] = ["my_name", "MY_NAME", "MyName", "ReasonA,ReasonB", "ReasonA:ReasonB"];
 
 /// Validates the conditions of `status`.
-pub(crate) fn validate(status: &Value, path: &Path) -> Errors {
+pub(crate) fn validate(status: &Value, path: &FieldPath) -> FieldErrors {
     let conditions = list_at(status, "conditions");
-    let (mut errors, mut seen) = (Errors::new(), BTreeSet::new());
+    let (mut errors, mut seen) = (FieldErrors::new(), BTreeSet::new());
     for (index, condition) in conditions.iter().enumerate() {
         let path = path.index(index);
         let ty = str_at(condition, "type");
@@ -33,7 +33,7 @@ pub(crate) fn validate(status: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_one(condition: &Value, path: &Path) -> Errors {
+fn validate_one(condition: &Value, path: &FieldPath) -> FieldErrors {
     const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
     let mut errors = validate_label_name(str_at(condition, "type"), &path.child("type"));
     let status = str_at(condition, "status");
@@ -55,11 +55,11 @@ fn validate_one(condition: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn reason_errors(reason: &str, path: &Path) -> Errors {
+fn reason_errors(reason: &str, path: &FieldPath) -> FieldErrors {
     if reason.is_empty() {
         return field::required(path, "").into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let inside = |c: char| c.is_ascii_alphanumeric() || "_,:".contains(c);
     let is_reason = reason.starts_with(|c: char| c.is_ascii_alphabetic())
         && reason.ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn type_status_transition_time_and_reason_are_required() {
         let fields = |conditions: Value| -> Vec<String> {
-            let errors = validate(&json!({"conditions": conditions}), &Path::new("c"));
+            let errors = validate(&json!({"conditions": conditions}), &FieldPath::new("c"));
             errors.into_iter().map(|error| error.field).collect()
         };
         let good = json!({"type": "A", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z", "reason": "R"});

@@ -2,7 +2,7 @@
 //! already pending.
 //!
 //! It checks no preconditions and does not access the store. The caller stores the object of a
-//! [`Deletion::Mark`].
+//! [`DeleteAction::Mark`].
 //!
 //! Upstream: `k8s.io/apiserver/pkg/registry/rest`, `k8s.io/apiserver/pkg/registry/generic/registry`.
 
@@ -15,7 +15,7 @@ use crate::{Strategy, meta};
 
 /// What happens to an object's dependents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Propagation {
+pub enum PropagationPolicy {
     /// They are kept and lose this owner reference.
     Orphan,
     /// They are deleted after the object.
@@ -26,18 +26,18 @@ pub enum Propagation {
 
 /// The options of a DELETE request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Options {
+pub struct DeletionOptions {
     /// Seconds to wait; a negative number means one second.
     pub grace_period_seconds: Option<i64>,
     /// What happens to the dependents.
-    pub propagation: Option<Propagation>,
-    /// The deprecated form of [`Propagation::Orphan`].
+    pub propagation: Option<PropagationPolicy>,
+    /// The deprecated form of [`PropagationPolicy::Orphan`].
     pub orphan_dependents: Option<bool>,
 }
 
 /// What a DELETE does.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Deletion {
+pub enum DeleteAction {
     /// Remove the object. The value is its last state, which may contain a deletion timestamp with a grace
     /// period of zero.
     Remove(Value),
@@ -48,13 +48,13 @@ pub enum Deletion {
 }
 
 /// Decides what deleting `obj` with `options` does at `now`.
-pub fn plan(strategy: &dyn Strategy, obj: &Value, options: Options, now: Timestamp) -> Deletion {
+pub fn plan(strategy: &dyn Strategy, obj: &Value, options: DeletionOptions, now: Timestamp) -> DeleteAction {
     let mut obj = obj.clone();
     let requested = options.grace_period_seconds.map(|seconds| if seconds < 0 { 1 } else { seconds });
     let graceful = match begin(strategy, &mut obj, requested, now) {
-        Grace::Pending => return Deletion::Pending,
-        Grace::None => None,
-        Grace::Seconds(seconds) => Some(seconds),
+        GracePeriod::Pending => return DeleteAction::Pending,
+        GracePeriod::None => None,
+        GracePeriod::Seconds(seconds) => Some(seconds),
     };
 
     if let Some(finalizers) = collector_finalizers(strategy, &obj, options) {
@@ -64,11 +64,11 @@ pub fn plan(strategy: &dyn Strategy, obj: &Value, options: Options, now: Timesta
     match graceful {
         None if finalizers => {
             mark_without_grace(&mut obj, now);
-            Deletion::Mark(obj)
+            DeleteAction::Mark(obj)
         }
-        None => Deletion::Remove(obj),
-        Some(seconds) if finalizers || seconds > 0 => Deletion::Mark(obj),
-        Some(_) => Deletion::Remove(obj),
+        None => DeleteAction::Remove(obj),
+        Some(seconds) if finalizers || seconds > 0 => DeleteAction::Mark(obj),
+        Some(_) => DeleteAction::Remove(obj),
     }
 }
 
@@ -80,7 +80,7 @@ pub fn finished_by_update(new: &Value, old: &Value) -> bool {
     at(old, "metadata.deletionTimestamp").is_some() && !waits() && is_grace_over()
 }
 
-enum Grace {
+enum GracePeriod {
     /// The kind or the object does not support graceful deletion.
     None,
     /// The object is already being deleted, with a grace period no longer than the requested one.
@@ -89,25 +89,25 @@ enum Grace {
     Seconds(i64),
 }
 
-fn begin(strategy: &dyn Strategy, obj: &mut Value, requested: Option<i64>, now: Timestamp) -> Grace {
-    let Some(period) = strategy.graceful_period(obj, requested) else { return Grace::None };
+fn begin(strategy: &dyn Strategy, obj: &mut Value, requested: Option<i64>, now: Timestamp) -> GracePeriod {
+    let Some(period) = strategy.graceful_period(obj, requested) else { return GracePeriod::None };
     if at(obj, "metadata.deletionTimestamp").is_some() {
         return shorten(obj, requested, now);
     }
     set(obj, "metadata.deletionTimestamp", timestamp(now, period));
     set(obj, "metadata.deletionGracePeriodSeconds", period);
     count_generation(obj);
-    Grace::Seconds(period)
+    GracePeriod::Seconds(period)
 }
 
 /// A second DELETE may only shorten the grace period, which starts at the first DELETE.
-fn shorten(obj: &mut Value, requested: Option<i64>, now: Timestamp) -> Grace {
+fn shorten(obj: &mut Value, requested: Option<i64>, now: Timestamp) -> GracePeriod {
     let current = int_at(obj, "metadata.deletionGracePeriodSeconds")
         .map_or(0, |seconds| if seconds < 0 { 1 } else { seconds });
     if current == 0 {
-        return Grace::None;
+        return GracePeriod::None;
     }
-    let Some(mut period) = requested.filter(|period| *period < current) else { return Grace::Pending };
+    let Some(mut period) = requested.filter(|period| *period < current) else { return GracePeriod::Pending };
     let until = str_at(obj, "metadata.deletionTimestamp").parse::<Timestamp>().unwrap_or(now);
     let mut until = until.saturating_sub(SignedDuration::from_secs(current - period)).unwrap_or(now);
     if until < now {
@@ -118,7 +118,7 @@ fn shorten(obj: &mut Value, requested: Option<i64>, now: Timestamp) -> Grace {
     }
     set(obj, "metadata.deletionTimestamp", timestamp(until, 0));
     set(obj, "metadata.deletionGracePeriodSeconds", period);
-    Grace::Seconds(period)
+    GracePeriod::Seconds(period)
 }
 
 fn mark_without_grace(obj: &mut Value, now: Timestamp) {
@@ -139,7 +139,7 @@ fn count_generation(obj: &mut Value) {
 }
 
 /// The finalizers that the object should have, or `None` when they do not change.
-fn collector_finalizers(strategy: &dyn Strategy, obj: &Value, options: Options) -> Option<Value> {
+fn collector_finalizers(strategy: &dyn Strategy, obj: &Value, options: DeletionOptions) -> Option<Value> {
     let before = strings_at(obj, "metadata.finalizers");
     let wanted = if strategy.garbage_collected() {
         let default = strategy.orphans_by_default().then_some(ORPHAN);
@@ -159,7 +159,7 @@ fn collector_finalizers(strategy: &dyn Strategy, obj: &Value, options: Options) 
 /// finalizers, and those over the default of the kind.
 fn collector_finalizer(
     before: &[&str],
-    options: Options,
+    options: DeletionOptions,
     default: Option<&'static str>,
 ) -> Option<&'static str> {
     if let Some(orphan) = options.orphan_dependents {
@@ -167,9 +167,9 @@ fn collector_finalizer(
     }
     if let Some(propagation) = options.propagation {
         return match propagation {
-            Propagation::Orphan => Some(ORPHAN),
-            Propagation::Foreground => Some(FOREGROUND),
-            Propagation::Background => None,
+            PropagationPolicy::Orphan => Some(ORPHAN),
+            PropagationPolicy::Foreground => Some(FOREGROUND),
+            PropagationPolicy::Background => None,
         };
     }
     let present = before.iter().find_map(|finalizer| match *finalizer {
@@ -188,23 +188,23 @@ fn timestamp(start: Timestamp, seconds: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::field::Errors;
-    use crate::{Resource, Subresource};
+    use crate::field::FieldErrors;
+    use crate::{ResourceDescriptor, Subresource};
 
     /// A kind whose default grace period is ten seconds.
     struct Graceful;
 
     impl Strategy for Graceful {
-        fn resource(&self) -> &'static Resource {
+        fn resource(&self) -> &'static ResourceDescriptor {
             crate::resource!("", "v1", "pods")
         }
 
-        fn validate(&self, _obj: &Value) -> Errors {
-            Errors::new()
+        fn validate(&self, _obj: &Value) -> FieldErrors {
+            FieldErrors::new()
         }
 
-        fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
-            Errors::new()
+        fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> FieldErrors {
+            FieldErrors::new()
         }
 
         fn graceful_period(&self, _obj: &Value, requested: Option<i64>) -> Option<i64> {
@@ -214,12 +214,12 @@ mod tests {
 
     const NOW: &str = "2024-01-01T00:00:30Z";
 
-    fn check(strategy: &dyn Strategy, metadata: Value, options: Options, expected: (&str, Value)) {
+    fn check(strategy: &dyn Strategy, metadata: Value, options: DeletionOptions, expected: (&str, Value)) {
         let now = NOW.parse().expect("a timestamp");
         let (verb, metadata) = match plan(strategy, &json!({ "metadata": metadata }), options, now) {
-            Deletion::Remove(obj) => ("remove", obj["metadata"].clone()),
-            Deletion::Mark(obj) => ("mark", obj["metadata"].clone()),
-            Deletion::Pending => ("pending", Value::Null),
+            DeleteAction::Remove(obj) => ("remove", obj["metadata"].clone()),
+            DeleteAction::Mark(obj) => ("mark", obj["metadata"].clone()),
+            DeleteAction::Pending => ("pending", Value::Null),
         };
         assert_eq!((verb, metadata), expected);
     }
@@ -228,22 +228,22 @@ mod tests {
         crate::strategy("", "v1", "configmaps").expect("registered")
     }
 
-    fn grace(seconds: i64) -> Options {
-        Options { grace_period_seconds: Some(seconds), ..Options::default() }
+    fn grace(seconds: i64) -> DeletionOptions {
+        DeletionOptions { grace_period_seconds: Some(seconds), ..DeletionOptions::default() }
     }
 
-    fn propagate(propagation: Propagation) -> Options {
-        Options { propagation: Some(propagation), ..Options::default() }
+    fn propagate(propagation: PropagationPolicy) -> DeletionOptions {
+        DeletionOptions { propagation: Some(propagation), ..DeletionOptions::default() }
     }
 
     #[test]
     fn an_object_without_finalizers_is_removed_immediately() {
-        check(plain(), json!({"name": "a"}), Options::default(), ("remove", json!({"name": "a"})));
+        check(plain(), json!({"name": "a"}), DeletionOptions::default(), ("remove", json!({"name": "a"})));
         check(plain(), json!({"name": "a"}), grace(30), ("remove", json!({"name": "a"})));
         check(
             plain(),
             json!({"finalizers": ["orphan"]}),
-            propagate(Propagation::Background),
+            propagate(PropagationPolicy::Background),
             ("remove", json!({"finalizers": []})),
         );
     }
@@ -254,15 +254,15 @@ mod tests {
         check(
             plain(),
             json!({"generation": 2, "finalizers": ["a/b"]}),
-            Options::default(),
+            DeletionOptions::default(),
             ("mark", marked.clone()),
         );
         // A second DELETE leaves the mark as it is and does not increment the generation.
-        check(plain(), marked.clone(), Options::default(), ("mark", marked));
+        check(plain(), marked.clone(), DeletionOptions::default(), ("mark", marked));
         check(
             plain(),
             json!({}),
-            propagate(Propagation::Foreground),
+            propagate(PropagationPolicy::Foreground),
             (
                 "mark",
                 json!({"finalizers": ["foregroundDeletion"], "deletionTimestamp": NOW, "deletionGracePeriodSeconds": 0}),
@@ -273,18 +273,18 @@ mod tests {
     #[test]
     fn events_get_no_garbage_collector_finalizers() {
         let events = crate::strategy("", "v1", "events").expect("registered");
-        check(events, json!({}), propagate(Propagation::Foreground), ("remove", json!({})));
+        check(events, json!({}), propagate(PropagationPolicy::Foreground), ("remove", json!({})));
     }
 
     #[test]
     fn a_second_delete_can_only_shorten_the_grace_period() {
         let at = |until: &str, seconds: i64| json!({"deletionTimestamp": until, "deletionGracePeriodSeconds": seconds});
-        check(&Graceful, json!({}), Options::default(), ("mark", at("2024-01-01T00:00:40Z", 10)));
+        check(&Graceful, json!({}), DeletionOptions::default(), ("mark", at("2024-01-01T00:00:40Z", 10)));
         check(&Graceful, json!({}), grace(0), ("remove", at(NOW, 0)));
         check(&Graceful, json!({}), grace(-5), ("mark", at("2024-01-01T00:00:31Z", 1)));
 
         let waiting = at("2024-01-01T00:01:00Z", 30);
-        check(&Graceful, waiting.clone(), Options::default(), ("pending", Value::Null));
+        check(&Graceful, waiting.clone(), DeletionOptions::default(), ("pending", Value::Null));
         check(&Graceful, waiting.clone(), grace(60), ("pending", Value::Null));
         check(&Graceful, waiting.clone(), grace(20), ("mark", at("2024-01-01T00:00:50Z", 20)));
         check(&Graceful, waiting, grace(0), ("remove", at(NOW, 0)));
@@ -294,7 +294,7 @@ mod tests {
         check(
             &Graceful,
             at("2024-01-01T00:00:20Z", 0),
-            Options::default(),
+            DeletionOptions::default(),
             ("remove", at("2024-01-01T00:00:20Z", 0)),
         );
     }

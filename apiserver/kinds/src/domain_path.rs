@@ -2,13 +2,13 @@
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/util/validation`.
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{dns_subdomain, pattern};
 
 const PATH: &str = r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+";
 
 /// Validates a domain-prefixed path.
-pub(crate) fn validate(value: &str, at: &Path) -> Errors {
+pub(crate) fn validate(value: &str, at: &FieldPath) -> FieldErrors {
     if value.is_empty() {
         return field::required(at, "").into();
     }
@@ -19,7 +19,7 @@ pub(crate) fn validate(value: &str, at: &Path) -> Errors {
             return field::invalid(at, value, text).into();
         }
     };
-    let mut errors: Errors = field::invalid_each(at, domain, dns_subdomain(domain));
+    let mut errors: FieldErrors = field::invalid_each(at, domain, dns_subdomain(domain));
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte);
     if !path.bytes().all(allowed) {
         errors.push(field::invalid(at, path, pattern("Invalid path", PATH, &[])));
@@ -34,7 +34,7 @@ mod tests {
     #[test]
     fn a_name_needs_a_domain_and_a_path() {
         let details = |value: &str| {
-            let errors = validate(value, &Path::new("x"));
+            let errors = validate(value, &FieldPath::new("x"));
             errors.into_iter().map(|error| error.to_string()).collect::<Vec<_>>()
         };
         assert!(details("acme.io/foo/bar").is_empty());

@@ -2,18 +2,18 @@
 //!
 //! Upstream: `pkg/apis/core/validation`.
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::dns_subdomain;
 
 /// Maximum size of a driver's name.
 const DRIVER_BYTES_MAX: usize = 63;
 
 /// Validates the name of a CSI or DRA driver, which is a short subdomain that may contain upper-case letters.
-pub(crate) fn driver_name(name: &str, path: &Path) -> Errors {
+pub(crate) fn driver_name(name: &str, path: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         return field::required(path, "").into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if name.len() > DRIVER_BYTES_MAX {
         errors.push(field::too_long(path, DRIVER_BYTES_MAX));
     }

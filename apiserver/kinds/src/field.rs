@@ -11,16 +11,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use json_tree::Value;
-use schema::budget::Size;
+use schema::budget::TreeSize;
 
-pub use errors::{Errors, IntoIter};
-pub use path::Path;
+pub use errors::{FieldErrors, IntoIter};
+pub use path::FieldPath;
 pub(crate) use schema::go::is_printable;
 pub use schema::go::{json as go_json, quote};
 
 /// The type of a field error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ErrorType {
+pub enum FieldErrorType {
     /// The value names something that does not exist.
     NotFound,
     /// The value is missing.
@@ -47,49 +47,49 @@ pub enum ErrorType {
     Internal,
 }
 
-impl ErrorType {
+impl FieldErrorType {
     /// The `reason` of a Status cause.
     pub fn reason(self) -> &'static str {
         match self {
-            ErrorType::NotFound => "FieldValueNotFound",
-            ErrorType::Required => "FieldValueRequired",
-            ErrorType::Duplicate => "FieldValueDuplicate",
-            ErrorType::Invalid => "FieldValueInvalid",
-            ErrorType::NotSupported => "FieldValueNotSupported",
-            ErrorType::Forbidden => "FieldValueForbidden",
-            ErrorType::TooLong => "FieldValueTooLong",
-            ErrorType::TooShort => "FieldValueTooShort",
-            ErrorType::TooMany => "FieldValueTooMany",
-            ErrorType::TooFew => "FieldValueTooFew",
-            ErrorType::TypeInvalid => "FieldValueTypeInvalid",
-            ErrorType::Internal => "InternalError",
+            FieldErrorType::NotFound => "FieldValueNotFound",
+            FieldErrorType::Required => "FieldValueRequired",
+            FieldErrorType::Duplicate => "FieldValueDuplicate",
+            FieldErrorType::Invalid => "FieldValueInvalid",
+            FieldErrorType::NotSupported => "FieldValueNotSupported",
+            FieldErrorType::Forbidden => "FieldValueForbidden",
+            FieldErrorType::TooLong => "FieldValueTooLong",
+            FieldErrorType::TooShort => "FieldValueTooShort",
+            FieldErrorType::TooMany => "FieldValueTooMany",
+            FieldErrorType::TooFew => "FieldValueTooFew",
+            FieldErrorType::TypeInvalid => "FieldValueTypeInvalid",
+            FieldErrorType::Internal => "InternalError",
         }
     }
 
     fn title(self) -> &'static str {
         match self {
-            ErrorType::NotFound => "Not found",
-            ErrorType::Required => "Required value",
-            ErrorType::Duplicate => "Duplicate value",
-            ErrorType::Invalid | ErrorType::TypeInvalid => "Invalid value",
-            ErrorType::NotSupported => "Unsupported value",
-            ErrorType::Forbidden => "Forbidden",
-            ErrorType::TooLong => "Too long",
-            ErrorType::TooShort => "Too short",
-            ErrorType::TooMany => "Too many",
-            ErrorType::TooFew => "Too few",
-            ErrorType::Internal => "Internal error",
+            FieldErrorType::NotFound => "Not found",
+            FieldErrorType::Required => "Required value",
+            FieldErrorType::Duplicate => "Duplicate value",
+            FieldErrorType::Invalid | FieldErrorType::TypeInvalid => "Invalid value",
+            FieldErrorType::NotSupported => "Unsupported value",
+            FieldErrorType::Forbidden => "Forbidden",
+            FieldErrorType::TooLong => "Too long",
+            FieldErrorType::TooShort => "Too short",
+            FieldErrorType::TooMany => "Too many",
+            FieldErrorType::TooFew => "Too few",
+            FieldErrorType::Internal => "Internal error",
         }
     }
 
     fn prints_value(self) -> bool {
         !matches!(
             self,
-            ErrorType::Required
-                | ErrorType::Forbidden
-                | ErrorType::TooLong
-                | ErrorType::TooShort
-                | ErrorType::Internal
+            FieldErrorType::Required
+                | FieldErrorType::Forbidden
+                | FieldErrorType::TooLong
+                | FieldErrorType::TooShort
+                | FieldErrorType::Internal
         )
     }
 }
@@ -174,8 +174,8 @@ impl From<Option<&Value>> for BadValue {
 /// An error in one field. `Display` prints upstream's text: `path: Type: value: detail`.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(missing_docs, reason = "the fields are explained by their names and types")]
-pub struct Error {
-    pub ty: ErrorType,
+pub struct FieldError {
+    pub ty: FieldErrorType,
     /// The path as text.
     pub field: String,
     pub bad_value: BadValue,
@@ -183,14 +183,14 @@ pub struct Error {
     pub detail: String,
 }
 
-impl Error {
+impl FieldError {
     /// The memory of its parts.
     fn bytes(&self) -> usize {
         let value = match &self.bad_value {
             BadValue::Omitted => 0,
             BadValue::Text(text) | BadValue::Printed(text) => text.len(),
             BadValue::Json(value) => {
-                let size = Size::of(value);
+                let size = TreeSize::of(value);
                 size.values * size_of::<Value>() + size.bytes
             }
         };
@@ -215,19 +215,19 @@ impl Error {
     }
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for FieldError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.field, self.body())
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for FieldError {}
 
 /// The texts of several errors in one, as they follow `... is invalid: `. A repeated text is printed once.
-pub fn summary(errors: &[Error]) -> String {
+pub fn summary(errors: &[FieldError]) -> String {
     let mut seen = BTreeSet::new();
     let texts: Vec<String> =
-        errors.iter().map(Error::to_string).filter(|text| seen.insert(text.clone())).collect();
+        errors.iter().map(FieldError::to_string).filter(|text| seen.insert(text.clone())).collect();
     match texts.as_slice() {
         [] => String::new(),
         [single] => single.clone(),
@@ -236,74 +236,79 @@ pub fn summary(errors: &[Error]) -> String {
 }
 
 #[cold]
-fn error(ty: ErrorType, field: &Path, bad_value: BadValue, detail: impl Into<String>) -> Error {
-    Error { ty, field: field.text(), bad_value, detail: detail.into() }
+fn error(
+    ty: FieldErrorType,
+    field: &FieldPath,
+    bad_value: BadValue,
+    detail: impl Into<String>,
+) -> FieldError {
+    FieldError { ty, field: field.text(), bad_value, detail: detail.into() }
 }
 
 /// The value names something that does not exist.
-pub fn not_found(field: &Path, value: impl Into<BadValue>) -> Error {
-    error(ErrorType::NotFound, field, value.into(), "")
+pub fn not_found(field: &FieldPath, value: impl Into<BadValue>) -> FieldError {
+    error(FieldErrorType::NotFound, field, value.into(), "")
 }
 
 /// The value is missing.
-pub fn required(field: &Path, detail: impl Into<String>) -> Error {
-    error(ErrorType::Required, field, BadValue::Omitted, detail)
+pub fn required(field: &FieldPath, detail: impl Into<String>) -> FieldError {
+    error(FieldErrorType::Required, field, BadValue::Omitted, detail)
 }
 
 /// The value occurs twice.
-pub fn duplicate(field: &Path, value: impl Into<BadValue>) -> Error {
-    error(ErrorType::Duplicate, field, value.into(), "")
+pub fn duplicate(field: &FieldPath, value: impl Into<BadValue>) -> FieldError {
+    error(FieldErrorType::Duplicate, field, value.into(), "")
 }
 
 /// The value is malformed.
-pub fn invalid(field: &Path, value: impl Into<BadValue>, detail: impl Into<String>) -> Error {
-    error(ErrorType::Invalid, field, value.into(), detail)
+pub fn invalid(field: &FieldPath, value: impl Into<BadValue>, detail: impl Into<String>) -> FieldError {
+    error(FieldErrorType::Invalid, field, value.into(), detail)
 }
 
 /// Returns one error for each text about a value, as the checks in [`crate::names`] return them.
 #[inline]
 pub(crate) fn invalid_each(
-    path: &Path,
+    path: &FieldPath,
     value: &str,
     texts: impl IntoIterator<Item = impl Into<String>>,
-) -> Errors {
+) -> FieldErrors {
     let texts = texts.into_iter();
     if texts.size_hint().1 == Some(0) {
-        return Errors::new();
+        return FieldErrors::new();
     }
     texts.map(|text| invalid(path, value, text)).collect()
 }
 
 /// The value is not one of `supported`, which are printed in the given order.
-pub fn not_supported(field: &Path, value: impl Into<BadValue>, supported: &[&str]) -> Error {
+pub fn not_supported(field: &FieldPath, value: impl Into<BadValue>, supported: &[&str]) -> FieldError {
     let detail = if supported.is_empty() {
         String::new()
     } else {
         let quoted: Vec<String> = supported.iter().map(|value| quote(value)).collect();
         format!("supported values: {}", quoted.join(", "))
     };
-    error(ErrorType::NotSupported, field, value.into(), detail)
+    error(FieldErrorType::NotSupported, field, value.into(), detail)
 }
 
 /// The value may not be set here.
-pub fn forbidden(field: &Path, detail: impl Into<String>) -> Error {
-    error(ErrorType::Forbidden, field, BadValue::Omitted, detail)
+pub fn forbidden(field: &FieldPath, detail: impl Into<String>) -> FieldError {
+    error(FieldErrorType::Forbidden, field, BadValue::Omitted, detail)
 }
 
 /// The value has more than `max` bytes.
-pub fn too_long(field: &Path, max: usize) -> Error {
-    error(ErrorType::TooLong, field, BadValue::Omitted, at_most(max, "byte"))
+pub fn too_long(field: &FieldPath, max: usize) -> FieldError {
+    error(FieldErrorType::TooLong, field, BadValue::Omitted, at_most(max, "byte"))
 }
 
 /// The list has `actual` items, more than `max`.
-pub(crate) fn too_many(field: &Path, actual: usize, max: usize) -> Error {
+pub(crate) fn too_many(field: &FieldPath, actual: usize, max: usize) -> FieldError {
     let unit = if max == 1 { "item" } else { "items" };
-    error(ErrorType::TooMany, field, actual.into(), format!("must have at most {max} {unit}"))
+    error(FieldErrorType::TooMany, field, actual.into(), format!("must have at most {max} {unit}"))
 }
 
 /// The server failed to check the value.
-pub fn internal(field: &Path, detail: impl Into<String>) -> Error {
-    error(ErrorType::Internal, field, BadValue::Omitted, detail)
+pub fn internal(field: &FieldPath, detail: impl Into<String>) -> FieldError {
+    error(FieldErrorType::Internal, field, BadValue::Omitted, detail)
 }
 
 fn at_most(max: usize, unit: &str) -> String {
@@ -316,13 +321,13 @@ mod tests {
 
     use super::*;
 
-    fn check(error: Error, text: &str) {
+    fn check(error: FieldError, text: &str) {
         assert_eq!(error.to_string(), text);
     }
 
     #[test]
     fn texts_match_upstream() {
-        let at = Path::new("spec.x");
+        let at = FieldPath::new("spec.x");
         check(
             invalid(&at, -1i64, "must be greater than or equal to 0"),
             "spec.x: Invalid value: -1: must be greater than or equal to 0",
@@ -349,7 +354,7 @@ mod tests {
 
     #[test]
     fn a_summary_joins_errors_and_drops_repeated_ones() {
-        let (a, b) = (required(&Path::new("a"), ""), required(&Path::new("b"), ""));
+        let (a, b) = (required(&FieldPath::new("a"), ""), required(&FieldPath::new("b"), ""));
         assert_eq!(summary(std::slice::from_ref(&a)), "a: Required value");
         assert_eq!(summary(&[a.clone(), b, a]), "[a: Required value, b: Required value]");
     }

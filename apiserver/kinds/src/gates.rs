@@ -7,10 +7,10 @@ mod table;
 
 use json_tree::Value;
 
-use self::table::Field;
-pub use self::table::{Behavior, GATES, Gate};
-use crate::Resource;
-use crate::field::{BadValue, Errors};
+use self::table::GatedField;
+pub use self::table::{FeatureGate, GATES, GatedBehavior};
+use crate::ResourceDescriptor;
+use crate::field::{BadValue, FieldErrors};
 use crate::members::{change_at, change_items, shares};
 use crate::tree::{at, list_at, remove, set_default};
 
@@ -19,7 +19,7 @@ pub const PREVIEW: &str = "1.37";
 
 /// The enabled gates.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Gates {
+pub struct FeatureGates {
     /// What the setting `feature-gates` says about each of [`GATES`]. It takes precedence over the preview.
     listed: [Option<bool>; GATES.len()],
     /// Whether the gates have the defaults of [`PREVIEW`], and its stable API versions are served.
@@ -27,23 +27,23 @@ pub struct Gates {
 }
 
 /// The gate of a built-in resource, with the version in which its objects are stored.
-pub fn gate_of(group: &str, plural: &str) -> Option<(&'static Gate, &'static str)> {
+pub fn gate_of(group: &str, plural: &str) -> Option<(&'static FeatureGate, &'static str)> {
     GATES.iter().find_map(|gate| {
         let (_, version, _) = gate.resources.iter().find(|own| (own.0, own.2) == (group, plural))?;
         Some((gate, *version))
     })
 }
 
-impl Gates {
+impl FeatureGates {
     /// All gates enabled.
-    pub const ALL: Gates = Gates { listed: [Some(true); GATES.len()], is_preview: true };
+    pub const ALL: FeatureGates = FeatureGates { listed: [Some(true); GATES.len()], is_preview: true };
 
     /// Replaces the listed gates by a list such as `A=true,B=false`.
     ///
     /// # Errors
     /// What is wrong with the list.
-    pub fn with_list(self, text: &str) -> Result<Gates, String> {
-        let mut gates = Gates::default();
+    pub fn with_list(self, text: &str) -> Result<FeatureGates, String> {
+        let mut gates = FeatureGates::default();
         for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
             let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
             let index = GATES.iter().position(|gate| gate.name == name.trim()).ok_or_else(|| {
@@ -58,7 +58,7 @@ impl Gates {
                 return Err(format!("{} and {needed} must be enabled together", gate.name));
             }
         }
-        Ok(Gates { listed: gates.listed, ..self })
+        Ok(FeatureGates { listed: gates.listed, ..self })
     }
 
     fn is_set(self, name: &str) -> bool {
@@ -66,17 +66,17 @@ impl Gates {
         all.any(|(gate, listed)| listed.unwrap_or(self.is_preview && gate.is_in_preview) && gate.name == name)
     }
 
-    fn has(self, gate: &Gate) -> bool {
+    fn has(self, gate: &FeatureGate) -> bool {
         self.is_set(gate.name) && gate.needs.is_none_or(|needed| self.is_set(needed))
     }
 
     /// The rows of the enabled gates.
-    pub fn enabled(self) -> impl Iterator<Item = &'static Gate> {
+    pub fn enabled(self) -> impl Iterator<Item = &'static FeatureGate> {
         GATES.iter().filter(move |gate| self.has(gate))
     }
 
     /// Whether an enabled gate brings this behavior.
-    pub fn enables(self, behavior: Behavior) -> bool {
+    pub fn enables(self, behavior: GatedBehavior) -> bool {
         GATES.iter().any(|gate| gate.behavior == Some(behavior) && self.has(gate))
     }
 
@@ -86,13 +86,13 @@ impl Gates {
     }
 
     /// Whether a built-in resource is served.
-    pub fn serves(self, resource: &Resource) -> bool {
+    pub fn serves(self, resource: &ResourceDescriptor) -> bool {
         gate_of(&resource.group, &resource.plural)
             .is_none_or(|(gate, stored)| self.has(gate) && (self.is_preview || resource.version == stored))
     }
 
     /// Removes the fields of disabled gates, unless the stored object has them, and sets the defaults of enabled ones.
-    pub(crate) fn apply(self, resource: &Resource, new: &mut Value, old: Option<&Value>) {
+    pub(crate) fn apply(self, resource: &ResourceDescriptor, new: &mut Value, old: Option<&Value>) {
         self.set_defaults(resource, new, old);
         let old = old.unwrap_or(&Value::Null);
         if shares(new, old, "spec") {
@@ -109,9 +109,9 @@ impl Gates {
     }
 
     /// Sets the defaults of the enabled gates. The writer of an object owns them only if this precedes the field manager.
-    pub fn set_defaults(self, resource: &Resource, new: &mut Value, old: Option<&Value>) {
+    pub fn set_defaults(self, resource: &ResourceDescriptor, new: &mut Value, old: Option<&Value>) {
         let old = old.unwrap_or(&Value::Null);
-        for (_, Field { path, default, .. }) in fields_of(resource).filter(|(gate, _)| self.has(gate)) {
+        for (_, GatedField { path, default, .. }) in fields_of(resource).filter(|(gate, _)| self.has(gate)) {
             let (parent, name) = path.rsplit_once('.').expect("a field of the spec");
             // An object from before the gate stays as it is, so that a change of its labels is no change of its spec.
             let is_older = at(old, parent).is_some() && at(old, path).is_none();
@@ -133,7 +133,7 @@ impl Gates {
     }
 
     /// Corrects the errors of a validation, which is that without any gate.
-    pub fn relax(self, resource: &Resource, errors: Errors) -> Errors {
+    pub fn relax(self, resource: &ResourceDescriptor, errors: FieldErrors) -> FieldErrors {
         let zeros = || self.enabled().flat_map(|gate| gate.zeros);
         let corrected = errors.into_iter().filter_map(|mut error| {
             if zeros().any(|(owner, path)| *owner == resource.stored_as && *path == error.field) {
@@ -148,13 +148,15 @@ impl Gates {
     }
 }
 
-fn fields_of(resource: &Resource) -> impl Iterator<Item = (&'static Gate, &'static Field)> {
+fn fields_of(
+    resource: &ResourceDescriptor,
+) -> impl Iterator<Item = (&'static FeatureGate, &'static GatedField)> {
     let all = GATES.iter().flat_map(|gate| gate.fields.iter().map(move |field| (gate, field)));
     all.filter(move |(_, field)| field.stored_as == resource.stored_as)
 }
 
 /// The path of the pod's spec in the objects of a resource.
-fn pod_spec(resource: &Resource) -> Option<&'static str> {
+fn pod_spec(resource: &ResourceDescriptor) -> Option<&'static str> {
     match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "pods") => Some("spec"),
         ("", "podtemplates") => Some("template.spec"),
@@ -194,28 +196,37 @@ mod tests {
 
     #[test]
     fn lists_are_checked() {
-        assert_eq!(Gates::default().with_list(" "), Ok(Gates::default()));
+        assert_eq!(FeatureGates::default().with_list(" "), Ok(FeatureGates::default()));
         let all = Vec::from_iter(GATES.iter().map(|gate| format!("{} = true,", gate.name))).concat();
-        assert_eq!(Gates { is_preview: true, ..Gates::default() }.with_list(&all), Ok(Gates::ALL));
+        assert_eq!(
+            FeatureGates { is_preview: true, ..FeatureGates::default() }.with_list(&all),
+            Ok(FeatureGates::ALL)
+        );
         for (text, error) in [
             ("MemoryQoS=true", "the gate MemoryQoS cannot be set"),
             ("StorageVersionMigrator", "must be StorageVersionMigrator=true or"),
             ("GenericWorkload=true", "GenericWorkload and GangScheduling must be enabled together"),
         ] {
-            assert!(Gates::default().with_list(text).is_err_and(|why| why.starts_with(error)), "{text}");
+            assert!(
+                FeatureGates::default().with_list(text).is_err_and(|why| why.starts_with(error)),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn the_list_takes_precedence_over_the_preview() {
-        let preview = Gates { is_preview: true, ..Gates::default() };
-        let served = |gates: Gates| {
+        let preview = FeatureGates { is_preview: true, ..FeatureGates::default() };
+        let served = |gates: FeatureGates| {
             ["v1beta1", "v1"].map(|version| {
-                gates.serves(Resource::known("certificates.k8s.io", version, "clustertrustbundles"))
+                gates.serves(ResourceDescriptor::known("certificates.k8s.io", version, "clustertrustbundles"))
             })
         };
         assert_eq!(served(preview), [true, true]);
-        assert_eq!(served(Gates::default().with_list("ClusterTrustBundle=true").unwrap()), [true, false]);
+        assert_eq!(
+            served(FeatureGates::default().with_list("ClusterTrustBundle=true").unwrap()),
+            [true, false]
+        );
         let without = preview.with_list("ClusterTrustBundle=false").unwrap();
         assert_eq!(served(without), [false, false]);
         assert!(without.enabled().all(|gate| !gate.name.starts_with("ClusterTrustBundle")));
@@ -228,16 +239,16 @@ mod tests {
             "template": {"spec": {"schedulingGroup": {"podGroupName": "a"}}},
         }});
         let bare = json!({"spec": {"updateStrategy": {"rollingUpdate": {}}, "template": {"spec": {}}}});
-        let applied = |gates: Gates, new: &Value, old| {
+        let applied = |gates: FeatureGates, new: &Value, old| {
             let mut new = new.clone();
-            gates.apply(Resource::known("apps", "v1", "statefulsets"), &mut new, old);
+            gates.apply(ResourceDescriptor::known("apps", "v1", "statefulsets"), &mut new, old);
             new
         };
-        assert_eq!(applied(Gates::default(), &whole, None), bare);
-        assert_eq!(applied(Gates::default(), &whole, Some(&whole)), whole);
-        assert_eq!(applied(Gates::ALL, &whole, Some(&bare)), whole);
-        assert_eq!(applied(Gates::ALL, &bare, Some(&bare)), bare);
-        let created = applied(Gates::ALL, &bare, None);
+        assert_eq!(applied(FeatureGates::default(), &whole, None), bare);
+        assert_eq!(applied(FeatureGates::default(), &whole, Some(&whole)), whole);
+        assert_eq!(applied(FeatureGates::ALL, &whole, Some(&bare)), whole);
+        assert_eq!(applied(FeatureGates::ALL, &bare, Some(&bare)), bare);
+        let created = applied(FeatureGates::ALL, &bare, None);
         assert_eq!(created["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"], 1);
     }
 }

@@ -52,9 +52,9 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 pub use api_objects::tree;
-pub use columns::Column;
-pub use gates::Gates;
-pub use resource::{Resource, Subresource};
+pub use columns::TableColumn;
+pub use gates::FeatureGates;
+pub use resource::{ResourceDescriptor, Subresource};
 
 /// An object as a JSON tree, which is its form from decoding to encoding.
 pub type Tree = json_tree::Value;
@@ -66,7 +66,7 @@ pub type Tree = json_tree::Value;
 /// a kind that is defined at run time returns its own.
 pub trait Strategy: Send + Sync {
     /// The resource as discovery names it.
-    fn resource(&self) -> &Resource;
+    fn resource(&self) -> &ResourceDescriptor;
 
     /// The kind and the group that a Status with the reason Invalid names.
     fn error_kind(&self) -> (&str, &str) {
@@ -103,13 +103,13 @@ pub trait Strategy: Send + Sync {
     }
 
     /// Validates a new object, including its metadata.
-    fn validate(&self, obj: &Tree) -> field::Errors;
+    fn validate(&self, obj: &Tree) -> field::FieldErrors;
 
     /// Validates an update from `old` to `new`, including the metadata.
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> field::Errors;
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> field::FieldErrors;
 
     /// Like [`Strategy::validate_update`], with warnings about violations that the update does not introduce.
-    fn review_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> (field::Errors, Vec<String>) {
+    fn review_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> (field::FieldErrors, Vec<String>) {
         (self.validate_update(sub, new, old), Vec::new())
     }
 
@@ -129,7 +129,7 @@ pub trait Strategy: Send + Sync {
     }
 
     /// Columns of the kind's Table.
-    fn columns(&self) -> &[Column] {
+    fn columns(&self) -> &[TableColumn] {
         columns::PLAIN
     }
 
@@ -240,12 +240,12 @@ pub fn all() -> &'static [&'static dyn Strategy] {
 }
 
 /// The strategies with an index by (group, version, plural).
-struct Registry {
+struct StrategyRegistry {
     strategies: Vec<&'static dyn Strategy>,
     by_resource: HashMap<(String, String, String), usize>,
 }
 
-static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
+static REGISTRY: LazyLock<StrategyRegistry> = LazyLock::new(|| {
     let mut strategies = Vec::new();
     strategies.extend(core::strategies());
     strategies.extend(admissionregistration::strategies());
@@ -280,7 +280,7 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
         })
         .collect::<HashMap<_, _>>();
     assert_eq!(by_resource.len(), strategies.len(), "two strategies claim one resource");
-    Registry { strategies, by_resource }
+    StrategyRegistry { strategies, by_resource }
 });
 
 #[cfg(test)]

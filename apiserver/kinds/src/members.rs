@@ -6,16 +6,16 @@ use json_tree::{Map, Value};
 
 use crate::tree::{at, list_at, list_at_mut, set};
 
-/// Number of values that [`Seen`] compares one by one.
+/// Number of values that [`SeenSet`] compares one by one.
 const FEW_MAX: usize = 8;
 
-/// Defines a struct with the [`Member`]s of a map that have the given names. Its function `of` visits the map once.
+/// Defines a struct with the [`OptionalValue`]s of a map that have the given names. Its function `of` visits the map once.
 macro_rules! members {
     ($(#[$doc:meta])* $vis:vis struct $name:ident { $($field:ident: $key:literal,)+ }) => {
         $(#[$doc])*
         #[derive(Default)]
         $vis struct $name<'a> {
-            $($vis $field: $crate::members::Member<'a>,)+
+            $($vis $field: $crate::members::OptionalValue<'a>,)+
         }
 
         impl<'a> $name<'a> {
@@ -27,7 +27,7 @@ macro_rules! members {
                         $($key => &mut found.$field,)+
                         _ => continue,
                     };
-                    *member = $crate::members::Member((!value.is_null()).then_some(value));
+                    *member = $crate::members::OptionalValue((!value.is_null()).then_some(value));
                 }
                 found
             }
@@ -38,9 +38,9 @@ pub(crate) use members;
 
 /// A member of a map. As for the getters of [`crate::tree`], null and a value of another type read as absent.
 #[derive(Clone, Copy, Default, PartialEq)]
-pub(crate) struct Member<'a>(pub(crate) Option<&'a Value>);
+pub(crate) struct OptionalValue<'a>(pub(crate) Option<&'a Value>);
 
-impl<'a> Member<'a> {
+impl<'a> OptionalValue<'a> {
     pub(crate) fn is_set(self) -> bool {
         self.0.is_some()
     }
@@ -124,13 +124,13 @@ fn changed(value: &Value, change: impl FnOnce(&mut Value)) -> Option<Value> {
 }
 
 /// A set that finds repeated values. The first few need no allocation.
-pub(crate) struct Seen<T> {
+pub(crate) struct SeenSet<T> {
     few: [T; FEW_MAX],
     used: usize,
     more: BTreeSet<T>,
 }
 
-impl<T: Copy + Default + Ord> Seen<T> {
+impl<T: Copy + Default + Ord> SeenSet<T> {
     pub(crate) fn new() -> Self {
         Self { few: [T::default(); FEW_MAX], used: 0, more: BTreeSet::new() }
     }
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn seen_answers_like_a_set() {
-        let (mut seen, mut model) = (Seen::new(), BTreeSet::new());
+        let (mut seen, mut model) = (SeenSet::new(), BTreeSet::new());
         for value in (0..200u32).map(|number| number * number % 31) {
             assert_eq!(seen.insert(value), model.insert(value), "{value}");
         }

@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use json_tree::{Map, Value};
 
-use crate::field::{self, BadValue, Error, Errors, Path};
-use crate::members::{Member, members, only_if};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
+use crate::members::{OptionalValue, members, only_if};
 use crate::names::{NameRule, label_rule, label_value, qualified_name};
 use crate::tree::{at, bool_at, carry_over, int_at, list_at, map_at, same, same_at, set, str_at};
 
@@ -41,7 +41,7 @@ pub(crate) const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
 members! {
     /// The metadata of an object.
-    pub(crate) struct Metadata {
+    pub(crate) struct ObjectMeta {
         annotations: "annotations",
         created: "creationTimestamp",
         deleted: "deletionTimestamp",
@@ -60,7 +60,7 @@ members! {
 }
 
 members! {
-    struct Owner {
+    struct OwnerReference {
         api_version: "apiVersion",
         controller: "controller",
         kind: "kind",
@@ -80,9 +80,9 @@ members! {
 
 /// Validates the metadata of a new object by the rules of the built-in groups, which require qualified
 /// finalizer names.
-pub fn validate(obj: &Value, namespaced: bool, name_rule: NameRule) -> Errors {
+pub fn validate(obj: &Value, namespaced: bool, name_rule: NameRule) -> FieldErrors {
     let mut errors = validate_plain(obj, namespaced, name_rule);
-    let path = Path::new("metadata.finalizers");
+    let path = FieldPath::new("metadata.finalizers");
     let finalizers = list_at(obj, "metadata.finalizers").iter().filter_map(Value::as_str).enumerate();
     errors.extend(finalizers.filter_map(|(index, name)| validate_legacy_finalizer(name, &path.index(index))));
     errors
@@ -90,7 +90,7 @@ pub fn validate(obj: &Value, namespaced: bool, name_rule: NameRule) -> Errors {
 
 /// Validates a finalizer's name: one without a domain must be one of the well-known names from before
 /// qualified names.
-pub(crate) fn validate_legacy_finalizer(name: &str, path: &Path) -> Option<Error> {
+pub(crate) fn validate_legacy_finalizer(name: &str, path: &FieldPath) -> Option<FieldError> {
     let is_known = name.contains('/') || ["kubernetes", ORPHAN, FOREGROUND].contains(&name);
     (!is_known).then(|| {
         field::invalid(path, name, "name is neither a standard finalizer name nor is it fully qualified")
@@ -98,22 +98,22 @@ pub(crate) fn validate_legacy_finalizer(name: &str, path: &Path) -> Option<Error
 }
 
 /// Validates the metadata of a new object by the rules that all groups share.
-pub(crate) fn validate_plain(obj: &Value, namespaced: bool, name_rule: NameRule) -> Errors {
+pub(crate) fn validate_plain(obj: &Value, namespaced: bool, name_rule: NameRule) -> FieldErrors {
     validate_at(obj, "metadata", namespaced, name_rule)
 }
 
 /// Like [`validate_plain`], for metadata at another path.
-pub(crate) fn validate_at(obj: &Value, path: &str, namespaced: bool, name_rule: NameRule) -> Errors {
+pub(crate) fn validate_at(obj: &Value, path: &str, namespaced: bool, name_rule: NameRule) -> FieldErrors {
     let meta = at(obj, path).unwrap_or(&Value::Null);
-    let (has, path) = (Metadata::of(meta), Path::new(path));
+    let (has, path) = (ObjectMeta::of(meta), FieldPath::new(path));
     let mut errors = validate_names(&has, &path, name_rule);
     errors.extend(validate_namespace(has.namespace.text(), &path, namespaced));
     errors.extend(only_if(!valid::is_accepted(meta), || validate_content(&has, &path)));
     errors
 }
 
-fn validate_content(has: &Metadata<'_>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_content(has: &ObjectMeta<'_>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if has.generation.int() < 0 {
         errors.push(field::invalid(&path.child("generation"), has.generation.int(), NOT_NEGATIVE));
     }
@@ -123,15 +123,15 @@ fn validate_content(has: &Metadata<'_>, path: &Path) -> Errors {
     errors
 }
 
-fn validate_labels_and_owners(has: &Metadata<'_>, path: &Path) -> Errors {
+fn validate_labels_and_owners(has: &ObjectMeta<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = label_errors(has.labels.map(), &path.child("labels"));
     errors.extend(annotation_errors(has.annotations.map(), &path.child("annotations")));
     errors.extend(validate_owners(has.owners.items(), &path.child("ownerReferences")));
     errors
 }
 
-fn validate_names(has: &Metadata<'_>, path: &Path, name_rule: NameRule) -> Errors {
-    let mut errors = Errors::new();
+fn validate_names(has: &ObjectMeta<'_>, path: &FieldPath, name_rule: NameRule) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let (name, generate_name) = (has.name.text(), has.generate_name.text());
     if !generate_name.is_empty() {
         let at = path.child("generateName");
@@ -146,23 +146,23 @@ fn validate_names(has: &Metadata<'_>, path: &Path, name_rule: NameRule) -> Error
     errors
 }
 
-fn validate_namespace(namespace: &str, path: &Path, namespaced: bool) -> Errors {
+fn validate_namespace(namespace: &str, path: &FieldPath, namespaced: bool) -> FieldErrors {
     let path = path.child("namespace");
     match (namespaced, namespace.is_empty()) {
         (true, true) => field::required(&path, "").into(),
         (true, false) => field::invalid_each(&path, namespace, label_rule(namespace, false)),
-        (false, true) => Errors::new(),
+        (false, true) => FieldErrors::new(),
         (false, false) => field::forbidden(&path, "not allowed on this type").into(),
     }
 }
 
 /// Validates the label map at `name` of `parent`.
-pub(crate) fn validate_labels(parent: &Value, name: &str, path: &Path) -> Errors {
+pub(crate) fn validate_labels(parent: &Value, name: &str, path: &FieldPath) -> FieldErrors {
     label_errors(map_at(parent, name), path)
 }
 
-fn label_errors(labels: Option<&Map>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn label_errors(labels: Option<&Map>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let Some(labels) = labels else { return errors };
     for (key, value) in labels {
         let value = value.as_str().unwrap_or("");
@@ -173,17 +173,17 @@ fn label_errors(labels: Option<&Map>, path: &Path) -> Errors {
 }
 
 /// Validates a label key.
-pub(crate) fn validate_label_name(key: &str, path: &Path) -> Errors {
+pub(crate) fn validate_label_name(key: &str, path: &FieldPath) -> FieldErrors {
     field::invalid_each(path, key, qualified_name(key))
 }
 
 /// Validates the annotations of `meta`.
-pub(crate) fn validate_annotations(meta: &Value, path: &Path) -> Errors {
+pub(crate) fn validate_annotations(meta: &Value, path: &FieldPath) -> FieldErrors {
     annotation_errors(map_at(meta, "annotations"), path)
 }
 
-fn annotation_errors(annotations: Option<&Map>, path: &Path) -> Errors {
-    let (mut errors, mut bytes) = (Errors::new(), 0);
+fn annotation_errors(annotations: Option<&Map>, path: &FieldPath) -> FieldErrors {
+    let (mut errors, mut bytes) = (FieldErrors::new(), 0);
     let Some(annotations) = annotations else { return errors };
     for (key, value) in annotations {
         bytes += key.len() + value.as_str().map_or(0, str::len);
@@ -198,11 +198,11 @@ fn annotation_errors(annotations: Option<&Map>, path: &Path) -> Errors {
     errors
 }
 
-fn validate_owners(owners: &[Value], path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_owners(owners: &[Value], path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let mut controller = None;
     for owner in owners {
-        let has = Owner::of(owner);
+        let has = OwnerReference::of(owner);
         errors.extend(validate_owner(owner, &has, path));
         if !has.controller.is_true() {
             continue;
@@ -222,8 +222,8 @@ fn validate_owners(owners: &[Value], path: &Path) -> Errors {
     errors
 }
 
-fn validate_owner(owner: &Value, has: &Owner<'_>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_owner(owner: &Value, has: &OwnerReference<'_>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let api_version = has.api_version.text();
     // Either `group/version` or `version`. With more than one slash, upstream reads no version.
     let slashes = api_version.bytes().filter(|byte| *byte == b'/').count();
@@ -261,8 +261,8 @@ fn print_owners(owners: &[Value]) -> BadValue {
     BadValue::Printed(format!("[{}]", owners.join(",")))
 }
 
-fn validate_finalizers(finalizers: Member<'_>, path: &Path) -> Errors {
-    let (mut errors, mut orphans, mut waits) = (Errors::new(), false, false);
+fn validate_finalizers(finalizers: OptionalValue<'_>, path: &FieldPath) -> FieldErrors {
+    let (mut errors, mut orphans, mut waits) = (FieldErrors::new(), false, false);
     for finalizer in finalizers.items().iter().filter_map(Value::as_str) {
         errors.extend(validate_label_name(finalizer, path));
         orphans |= finalizer == ORPHAN;
@@ -276,8 +276,8 @@ fn validate_finalizers(finalizers: Member<'_>, path: &Path) -> Errors {
 }
 
 /// The sets of fields are not read.
-fn validate_managed_fields(entries: &[Value], path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_managed_fields(entries: &[Value], path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (index, entry) in entries.iter().map(ManagedEntry::of).enumerate() {
         let path = path.index(index);
         let operation = entry.operation.text();
@@ -297,8 +297,8 @@ fn validate_managed_fields(entries: &[Value], path: &Path) -> Errors {
 }
 
 /// Validates a field manager's name, in an object or in the options of a request.
-pub(crate) fn validate_field_manager(manager: &str, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(crate) fn validate_field_manager(manager: &str, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if manager.len() > FIELD_MANAGER_BYTES_MAX {
         errors.push(field::too_long(path, FIELD_MANAGER_BYTES_MAX));
     }
@@ -351,11 +351,11 @@ fn without_repeated_owners(obj: &mut Value, when: &str) -> Option<String> {
 }
 
 /// Validates replacing the metadata of `old` by that of `new`.
-pub fn validate_update(new: &Value, old: &Value) -> Errors {
+pub fn validate_update(new: &Value, old: &Value) -> FieldErrors {
     let (new, old) = (&new["metadata"], &old["metadata"]);
     only_if(!valid::is_accepted_update(new, old), || {
-        let (has, path) = (Metadata::of(new), Path::new("metadata"));
-        let mut errors = validate_changes(&has, &Metadata::of(old), &path);
+        let (has, path) = (ObjectMeta::of(new), FieldPath::new("metadata"));
+        let mut errors = validate_changes(&has, &ObjectMeta::of(old), &path);
         errors.extend(validate_labels_and_owners(&has, &path));
         errors.extend(validate_managed_fields(has.managed_fields.items(), &path.child("managedFields")));
         errors
@@ -368,20 +368,20 @@ pub(crate) fn validate_plain_update(
     old: &Value,
     namespaced: bool,
     name_rule: NameRule,
-) -> Errors {
-    let (has, path) = (Metadata::of(&new["metadata"]), Path::new("metadata"));
+) -> FieldErrors {
+    let (has, path) = (ObjectMeta::of(&new["metadata"]), FieldPath::new("metadata"));
     let mut errors = validate_names(&has, &path, name_rule);
     errors.extend(validate_namespace(has.namespace.text(), &path, namespaced));
     errors.extend(validate_content(&has, &path));
     if errors.is_empty() {
-        return validate_changes(&has, &Metadata::of(&old["metadata"]), &path);
+        return validate_changes(&has, &ObjectMeta::of(&old["metadata"]), &path);
     }
     errors.extend(validate_update(new, old));
     errors
 }
 
-fn validate_changes(new: &Metadata<'_>, old: &Metadata<'_>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_changes(new: &ObjectMeta<'_>, old: &ObjectMeta<'_>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if old.deleted.is_set() {
         errors.extend(validate_no_new_finalizers(new.finalizers, old.finalizers, &path.child("finalizers")));
     }
@@ -414,12 +414,16 @@ fn validate_changes(new: &Metadata<'_>, old: &Metadata<'_>, path: &Path) -> Erro
     errors
 }
 
-fn validate_no_new_finalizers(new: Member<'_>, old: Member<'_>, path: &Path) -> Errors {
+fn validate_no_new_finalizers(
+    new: OptionalValue<'_>,
+    old: OptionalValue<'_>,
+    path: &FieldPath,
+) -> FieldErrors {
     let before: BTreeSet<&str> = old.items().iter().filter_map(Value::as_str).collect();
     let names = new.items().iter().filter_map(Value::as_str);
     let mut extra: Vec<&str> = names.filter(|finalizer| !before.contains(finalizer)).collect();
     if extra.is_empty() {
-        return Errors::new();
+        return FieldErrors::new();
     }
     extra.sort_unstable();
     extra.dedup();
@@ -429,24 +433,24 @@ fn validate_no_new_finalizers(new: Member<'_>, old: Member<'_>, path: &Path) -> 
 }
 
 /// Returns an error when the number at `name` of `owner` is negative.
-pub(crate) fn not_negative(owner: &Value, name: &str, path: &Path) -> Option<Error> {
+pub(crate) fn not_negative(owner: &Value, name: &str, path: &FieldPath) -> Option<FieldError> {
     let number = int_at(owner, name)?;
     (number < 0).then(|| field::invalid(&path.child(name), number, NOT_NEGATIVE))
 }
 
 /// Returns an error when the value at a path differs between the two objects.
-pub(crate) fn validate_immutable(new: &Value, old: &Value, path: &str) -> Option<Error> {
-    (!same_at(new, old, path)).then(|| field::invalid(&Path::new(path), at(new, path), IMMUTABLE))
+pub(crate) fn validate_immutable(new: &Value, old: &Value, path: &str) -> Option<FieldError> {
+    (!same_at(new, old, path)).then(|| field::invalid(&FieldPath::new(path), at(new, path), IMMUTABLE))
 }
 
 /// Like [`validate_immutable`], for a string field whose absence means the empty string.
-pub(crate) fn validate_immutable_text(new: &Value, old: &Value, path: &str) -> Option<Error> {
-    (!same_at(new, old, path)).then(|| field::invalid(&Path::new(path), str_at(new, path), IMMUTABLE))
+pub(crate) fn validate_immutable_text(new: &Value, old: &Value, path: &str) -> Option<FieldError> {
+    (!same_at(new, old, path)).then(|| field::invalid(&FieldPath::new(path), str_at(new, path), IMMUTABLE))
 }
 
 /// The error for an update without a resourceVersion, for kinds that require one.
-pub fn missing_resource_version() -> Error {
-    let path = Path::new("metadata.resourceVersion");
+pub fn missing_resource_version() -> FieldError {
+    let path = FieldPath::new("metadata.resourceVersion");
     field::invalid(&path, 0i64, "must be specified for an update")
 }
 

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use json_tree::Value;
 use values::cidr::{IpNet, parse_address_sloppy, parse_sloppy};
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{port_name, port_number};
 
 const IP_TEXT: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
@@ -29,22 +29,22 @@ pub(crate) fn is_ipv6(text: &str) -> bool {
 
 /// Which notations of an address a field accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Strictness {
+pub(crate) enum AddressStrictness {
     /// Accepts leading zeros and IPv4-mapped addresses.
     Sloppy,
     /// Rejects leading zeros and IPv4-mapped addresses.
     Strict,
 }
 
-fn parse_ip(path: &Path, value: &str, strictness: Strictness) -> (Option<IpAddr>, Errors) {
+fn parse_ip(path: &FieldPath, value: &str, strictness: AddressStrictness) -> (Option<IpAddr>, FieldErrors) {
     if let Ok(ip) = value.parse::<Ipv4Addr>() {
-        return (Some(ip.into()), Errors::new());
+        return (Some(ip.into()), FieldErrors::new());
     }
     let Some(ip) = parse_address_sloppy(value) else {
         return (None, field::invalid(path, value, IP_TEXT).into());
     };
-    let mut errors = Errors::new();
-    if strictness == Strictness::Strict {
+    let mut errors = FieldErrors::new();
+    if strictness == AddressStrictness::Strict {
         match value.parse::<IpAddr>() {
             Err(_) => errors.push(field::invalid(path, value, "must not have leading 0s")),
             Ok(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some() => {
@@ -58,17 +58,17 @@ fn parse_ip(path: &Path, value: &str, strictness: Strictness) -> (Option<IpAddr>
 
 /// Validates an address in a field that is older than the strict rules. Values in `stored` are accepted.
 pub(crate) fn validate_legacy_ip(
-    path: &Path,
+    path: &FieldPath,
     value: &str,
-    strictness: Strictness,
+    strictness: AddressStrictness,
     stored: &BTreeSet<&str>,
-) -> Errors {
-    if stored.contains(value) { Errors::new() } else { parse_ip(path, value, strictness).1 }
+) -> FieldErrors {
+    if stored.contains(value) { FieldErrors::new() } else { parse_ip(path, value, strictness).1 }
 }
 
 /// Validates an address in a newer field, which requires the canonical notation.
-pub(crate) fn validate_ip(path: &Path, value: &str) -> Errors {
-    let (ip, mut errors) = parse_ip(path, value, Strictness::Strict);
+pub(crate) fn validate_ip(path: &FieldPath, value: &str) -> FieldErrors {
+    let (ip, mut errors) = parse_ip(path, value, AddressStrictness::Strict);
     if let (Some(ip), true) = (ip, errors.is_empty())
         && ip.to_string() != value
     {
@@ -77,13 +77,13 @@ pub(crate) fn validate_ip(path: &Path, value: &str) -> Errors {
     errors
 }
 
-fn parse_cidr(path: &Path, value: &str, strictness: Strictness) -> (Option<IpNet>, Errors) {
+fn parse_cidr(path: &FieldPath, value: &str, strictness: AddressStrictness) -> (Option<IpNet>, FieldErrors) {
     let Some(range) = parse_sloppy(value) else {
         return (None, field::invalid(path, value, CIDR_TEXT).into());
     };
     let cidr = Some(range.trunc());
-    if strictness == Strictness::Sloppy {
-        return (cidr, Errors::new());
+    if strictness == AddressStrictness::Sloppy {
+        return (cidr, FieldErrors::new());
     }
     let (address, digits) = value.split_once('/').expect("parsed above");
     let text = match address.parse::<IpAddr>() {
@@ -95,24 +95,24 @@ fn parse_cidr(path: &Path, value: &str, strictness: Strictness) -> (Option<IpNet
             "must not have an IPv4-mapped IPv6 address"
         }
         Ok(_) if range.trunc() != range => "must not have bits set beyond the prefix length",
-        Ok(_) => return (cidr, Errors::new()),
+        Ok(_) => return (cidr, FieldErrors::new()),
     };
     (cidr, field::invalid(path, value, text).into())
 }
 
 /// Validates a CIDR in a field that is older than the strict rules. Values in `stored` are accepted.
 pub(crate) fn validate_legacy_cidr(
-    path: &Path,
+    path: &FieldPath,
     value: &str,
-    strictness: Strictness,
+    strictness: AddressStrictness,
     stored: &BTreeSet<&str>,
-) -> Errors {
-    if stored.contains(value) { Errors::new() } else { parse_cidr(path, value, strictness).1 }
+) -> FieldErrors {
+    if stored.contains(value) { FieldErrors::new() } else { parse_cidr(path, value, strictness).1 }
 }
 
 /// Validates a CIDR in a newer field, which requires the canonical notation.
-pub(crate) fn validate_cidr(path: &Path, value: &str) -> Errors {
-    let (cidr, mut errors) = parse_cidr(path, value, Strictness::Strict);
+pub(crate) fn validate_cidr(path: &FieldPath, value: &str) -> FieldErrors {
+    let (cidr, mut errors) = parse_cidr(path, value, AddressStrictness::Strict);
     if let (Some(range), true) = (cidr, errors.is_empty())
         && range.to_string() != value
     {
@@ -123,7 +123,7 @@ pub(crate) fn validate_cidr(path: &Path, value: &str) -> Errors {
 }
 
 /// Validates the address of an endpoint: it must not be unspecified, loopback or link-local.
-pub(crate) fn validate_endpoint_ip(path: &Path, value: &str) -> Errors {
+pub(crate) fn validate_endpoint_ip(path: &FieldPath, value: &str) -> FieldErrors {
     let Some(ip) = parse_address_sloppy(value) else {
         return field::invalid(path, value, "must be a valid IP address").into();
     };
@@ -131,7 +131,7 @@ pub(crate) fn validate_endpoint_ip(path: &Path, value: &str) -> Errors {
 }
 
 /// Like [`validate_endpoint_ip`], for the address `ip` that was parsed from `value`.
-pub(crate) fn validate_endpoint_range(path: &Path, value: &str, ip: IpAddr) -> Errors {
+pub(crate) fn validate_endpoint_range(path: &FieldPath, value: &str, ip: IpAddr) -> FieldErrors {
     let (link_local, link_local_multicast) = match ip {
         IpAddr::V4(ip) => (ip.is_link_local(), ip.octets()[..3] == [224, 0, 0]),
         IpAddr::V6(ip) => (ip.is_unicast_link_local(), ip.segments()[0] & 0xff0f == 0xff02),
@@ -145,13 +145,13 @@ pub(crate) fn validate_endpoint_range(path: &Path, value: &str, ip: IpAddr) -> E
     } else if link_local_multicast {
         "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)"
     } else {
-        return Errors::new();
+        return FieldErrors::new();
     };
     field::invalid(path, value, text).into()
 }
 
 /// Validates a port that is given as a number or a name. An absent port is the number 0.
-pub(crate) fn validate_port(port: Option<&Value>, path: &Path) -> Errors {
+pub(crate) fn validate_port(port: Option<&Value>, path: &FieldPath) -> FieldErrors {
     match port.and_then(Value::as_str) {
         Some(name) => field::invalid_each(path, name, port_name(name)),
         None => {
@@ -162,7 +162,7 @@ pub(crate) fn validate_port(port: Option<&Value>, path: &Path) -> Errors {
 }
 
 /// The warning for an address that is not in the canonical notation.
-pub(crate) fn ip_warning(path: &Path, value: &str) -> Option<String> {
+pub(crate) fn ip_warning(path: &FieldPath, value: &str) -> Option<String> {
     match value.parse::<IpAddr>() {
         Ok(IpAddr::V4(_)) => None,
         Ok(IpAddr::V6(address)) if address.to_ipv4_mapped().is_none() => {
@@ -178,7 +178,7 @@ pub(crate) fn ip_warning(path: &Path, value: &str) -> Option<String> {
 }
 
 /// The warnings for a CIDR that is ambiguous or not in the canonical notation.
-pub(crate) fn cidr_warnings(path: &Path, value: &str) -> Vec<String> {
+pub(crate) fn cidr_warnings(path: &FieldPath, value: &str) -> Vec<String> {
     let Some(range) = parse_sloppy(value) else { return Vec::new() };
     let (ip, network, length) = (range.addr(), range.network(), range.prefix_len());
     let mut warnings = Vec::new();
@@ -211,28 +211,33 @@ pub(crate) fn cidr_warnings(path: &Path, value: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn texts(errors: Errors) -> Vec<String> {
+    fn texts(errors: FieldErrors) -> Vec<String> {
         errors.into_iter().map(|error| error.detail).collect()
     }
 
     #[test]
     fn addresses() {
-        let path = Path::new("ip");
+        let path = FieldPath::new("ip");
         assert!(validate_ip(&path, "10.0.0.1").is_empty());
         assert_eq!(texts(validate_ip(&path, "10.0.0")), [IP_TEXT]);
         assert_eq!(texts(validate_ip(&path, "010.0.0.1")), ["must not have leading 0s"]);
         assert_eq!(texts(validate_ip(&path, "::ffff:1.2.3.4")), ["must not be an IPv4-mapped IPv6 address"]);
         assert_eq!(texts(validate_ip(&path, "FE80::1")), ["must be in canonical form (\"fe80::1\")"]);
-        assert!(validate_legacy_ip(&path, "010.0.0.1", Strictness::Sloppy, &BTreeSet::new()).is_empty());
         assert!(
-            validate_legacy_ip(&path, "rubbish", Strictness::Strict, &BTreeSet::from(["rubbish"])).is_empty()
+            validate_legacy_ip(&path, "010.0.0.1", AddressStrictness::Sloppy, &BTreeSet::new()).is_empty()
+        );
+        assert!(
+            validate_legacy_ip(&path, "rubbish", AddressStrictness::Strict, &BTreeSet::from(["rubbish"]))
+                .is_empty()
         );
     }
 
     #[test]
     fn networks() {
-        let path = Path::new("cidr");
-        assert!(validate_legacy_cidr(&path, "10.0.0.1/8", Strictness::Sloppy, &BTreeSet::new()).is_empty());
+        let path = FieldPath::new("cidr");
+        assert!(
+            validate_legacy_cidr(&path, "10.0.0.1/8", AddressStrictness::Sloppy, &BTreeSet::new()).is_empty()
+        );
         assert_eq!(
             cidr_warnings(&path, "10.0.0.1/8"),
             [

@@ -11,7 +11,7 @@ pub(crate) fn of(value: &Value) -> Quantity {
 }
 
 /// The format of plain numbers.
-pub(crate) const DECIMAL: schema::quantity::Format = schema::quantity::Format::DecimalSi;
+pub(crate) const DECIMAL: schema::quantity::QuantityFormat = schema::quantity::QuantityFormat::DecimalSi;
 
 /// Whether the notation alone shows that a value is a whole number, as that of `64Mi` does.
 pub(crate) fn is_plainly_whole(value: &Value) -> bool {

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 /// One served resource, as discovery shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Resource {
+pub struct ResourceDescriptor {
     /// API group, empty for the core group.
     pub group: String,
     /// API version.
@@ -35,25 +35,25 @@ pub struct Resource {
 #[macro_export]
 macro_rules! resource {
     ($group:literal, $version:literal, $plural:literal) => {{
-        static RESOURCE: std::sync::LazyLock<&'static $crate::Resource> =
-            std::sync::LazyLock::new(|| $crate::Resource::known($group, $version, $plural));
+        static RESOURCE: std::sync::LazyLock<&'static $crate::ResourceDescriptor> =
+            std::sync::LazyLock::new(|| $crate::ResourceDescriptor::known($group, $version, $plural));
         *RESOURCE
     }};
 }
 
-impl Resource {
+impl ResourceDescriptor {
     /// The resource of the catalogue with these names.
-    pub fn find(group: &str, version: &str, plural: &str) -> Option<&'static Resource> {
+    pub fn find(group: &str, version: &str, plural: &str) -> Option<&'static ResourceDescriptor> {
         catalogue().iter().find(|resource| {
             resource.plural == plural && resource.group == group && resource.version == version
         })
     }
 
-    /// Like [`Resource::find`], for names written in this crate.
+    /// Like [`ResourceDescriptor::find`], for names written in this crate.
     ///
     /// # Panics
     /// When the catalogue does not have it, which is a spelling error in a strategy.
-    pub fn known(group: &str, version: &str, plural: &str) -> &'static Resource {
+    pub fn known(group: &str, version: &str, plural: &str) -> &'static ResourceDescriptor {
         Self::find(group, version, plural)
             .unwrap_or_else(|| panic!("{plural} of {group}/{version} is not in the catalogue"))
     }
@@ -75,16 +75,16 @@ impl Resource {
 }
 
 /// The resources without their subresources, in discovery order.
-pub fn catalogue() -> &'static [Resource] {
-    static CATALOGUE: LazyLock<Vec<Resource>> =
+pub fn catalogue() -> &'static [ResourceDescriptor] {
+    static CATALOGUE: LazyLock<Vec<ResourceDescriptor>> =
         LazyLock::new(|| k8s::tables::resources().iter().enumerate().map(from_table).collect());
     &CATALOGUE
 }
 
-fn from_table((position, row): (usize, &k8s::tables::Resource)) -> Resource {
+fn from_table((position, row): (usize, &k8s::tables::ResourceRow)) -> ResourceDescriptor {
     let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let stored_as = if row.plural == "events" { row.plural.to_owned() } else { row.qualified() };
-    Resource {
+    ResourceDescriptor {
         group: row.group.to_owned(),
         version: row.version.to_owned(),
         plural: row.plural.to_owned(),
@@ -182,15 +182,15 @@ mod tests {
 
     #[test]
     fn the_catalogue_knows_scope_and_names() {
-        let pods = Resource::known("", "v1", "pods");
+        let pods = ResourceDescriptor::known("", "v1", "pods");
         assert!(pods.namespaced);
         assert_eq!(pods.short_names, ["po"]);
         assert_eq!(pods.qualified(), "pods");
 
-        let roles = Resource::known("rbac.authorization.k8s.io", "v1", "clusterroles");
+        let roles = ResourceDescriptor::known("rbac.authorization.k8s.io", "v1", "clusterroles");
         assert!(!roles.namespaced);
         assert_eq!(roles.stored_as, "clusterroles.rbac.authorization.k8s.io");
-        assert_eq!(Resource::known("events.k8s.io", "v1", "events").stored_as, "events");
+        assert_eq!(ResourceDescriptor::known("events.k8s.io", "v1", "events").stored_as, "events");
     }
 
     #[test]

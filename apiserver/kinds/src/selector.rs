@@ -3,16 +3,16 @@
 //! Upstream: `k8s.io/apimachinery/pkg/apis/meta/v1/validation`.
 
 use json_tree::Value;
-pub use schema::selectors::labels::Selector;
+pub use schema::selectors::labels::ParsedLabelSelector;
 
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta::{validate_label_name, validate_labels};
 use crate::names::label_value;
 use crate::tree::{at, list_at, str_at, strings_at};
 
 /// Which rules for a selector are relaxed.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Leniency {
+pub(crate) struct SelectorValidationOptions {
     /// Accept any text as a value, because the stored selector already contains an invalid value.
     pub(crate) any_values: bool,
     /// Accept unknown operators, because the caller checks them against a larger set.
@@ -20,8 +20,13 @@ pub(crate) struct Leniency {
 }
 
 /// Validates the label selector at `name` of `parent`. An absent selector is valid.
-pub(crate) fn validate_label_selector(parent: &Value, name: &str, leniency: Leniency, path: &Path) -> Errors {
-    let Some(selector) = at(parent, name) else { return Errors::new() };
+pub(crate) fn validate_label_selector(
+    parent: &Value,
+    name: &str,
+    leniency: SelectorValidationOptions,
+    path: &FieldPath,
+) -> FieldErrors {
+    let Some(selector) = at(parent, name) else { return FieldErrors::new() };
     let mut errors = validate_labels(selector, "matchLabels", &path.child("matchLabels"));
     for (index, requirement) in list_at(selector, "matchExpressions").iter().enumerate() {
         let path = path.item("matchExpressions", index);
@@ -31,8 +36,12 @@ pub(crate) fn validate_label_selector(parent: &Value, name: &str, leniency: Leni
 }
 
 /// Validates one entry of `matchExpressions`.
-pub(crate) fn validate_label_requirement(requirement: &Value, leniency: Leniency, path: &Path) -> Errors {
-    let mut errors: Errors = validate_operator(requirement, leniency, path).into_iter().collect();
+pub(crate) fn validate_label_requirement(
+    requirement: &Value,
+    leniency: SelectorValidationOptions,
+    path: &FieldPath,
+) -> FieldErrors {
+    let mut errors: FieldErrors = validate_operator(requirement, leniency, path).into_iter().collect();
     errors.extend(validate_label_name(str_at(requirement, "key"), &path.child("key")));
     if !leniency.any_values {
         for (index, value) in strings_at(requirement, "values").into_iter().enumerate() {
@@ -44,8 +53,12 @@ pub(crate) fn validate_label_requirement(requirement: &Value, leniency: Leniency
 }
 
 /// Validates one requirement of a field selector.
-pub(crate) fn validate_field_requirement(requirement: &Value, leniency: Leniency, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(crate) fn validate_field_requirement(
+    requirement: &Value,
+    leniency: SelectorValidationOptions,
+    path: &FieldPath,
+) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if str_at(requirement, "key").is_empty() {
         errors.push(field::required(&path.child("key"), "must be specified"));
     }
@@ -62,7 +75,11 @@ pub(crate) fn has_invalid_value(parent: &Value, name: &str) -> bool {
         .any(|value| !label_value(value).is_empty())
 }
 
-fn validate_operator(requirement: &Value, leniency: Leniency, path: &Path) -> Option<Error> {
+fn validate_operator(
+    requirement: &Value,
+    leniency: SelectorValidationOptions,
+    path: &FieldPath,
+) -> Option<FieldError> {
     let operator = str_at(requirement, "operator");
     let no_values = list_at(requirement, "values").is_empty();
     let values = path.child("values");
@@ -89,7 +106,8 @@ mod tests {
             {"key": "k", "operator": "In"},
             {"key": "k", "operator": "Exists", "values": ["x"]},
             {"key": "k", "operator": "Near", "values": ["a b"]}]}});
-        let errors = validate_label_selector(&obj, "s", Leniency::default(), &Path::new("s"));
+        let errors =
+            validate_label_selector(&obj, "s", SelectorValidationOptions::default(), &FieldPath::new("s"));
         let fields: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
         assert_eq!(
             fields,

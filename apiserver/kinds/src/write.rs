@@ -8,11 +8,11 @@
 
 use json_tree::Value;
 
-use crate::field::Errors;
-use crate::meta::Metadata;
+use crate::field::FieldErrors;
+use crate::meta::ObjectMeta;
 use crate::names::path_segment_rule;
 use crate::tree::{carry_over, remove, set, str_at};
-use crate::{Gates, Strategy, Subresource, meta};
+use crate::{FeatureGates, Strategy, Subresource, meta};
 
 /// Sets the object's namespace to that of the request's URL (`""` for none), or returns the error text when
 /// the object names a different one.
@@ -32,7 +32,7 @@ pub fn match_namespace(obj: &mut Value, requested: &str) -> Result<(), String> {
 }
 
 /// Prepares a decoded object for validation as a new object.
-pub fn prepare_create(strategy: &dyn Strategy, gates: Gates, obj: &mut Value) {
+pub fn prepare_create(strategy: &dyn Strategy, gates: FeatureGates, obj: &mut Value) {
     for path in ["metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds", "metadata.selfLink"] {
         remove(obj, path);
     }
@@ -42,7 +42,7 @@ pub fn prepare_create(strategy: &dyn Strategy, gates: Gates, obj: &mut Value) {
 
 /// Validates a new object. The rules for the names of all kinds are checked only when the strategy finds no
 /// error.
-pub fn validate_create(strategy: &dyn Strategy, obj: &Value) -> Errors {
+pub fn validate_create(strategy: &dyn Strategy, obj: &Value) -> FieldErrors {
     let (resource, validate) = (strategy.resource(), || compiling(strategy, || strategy.validate(obj)));
     if !resource.is_stored() {
         return validate();
@@ -59,12 +59,18 @@ pub fn validate_create(strategy: &dyn Strategy, obj: &Value) -> Errors {
 /// may set is taken from `old`.
 ///
 /// A resourceVersion or uid in `new` is kept; a missing one is taken from `old`.
-pub fn prepare_update(strategy: &dyn Strategy, gates: Gates, sub: Subresource, new: &mut Value, old: &Value) {
+pub fn prepare_update(
+    strategy: &dyn Strategy,
+    gates: FeatureGates,
+    sub: Subresource,
+    new: &mut Value,
+    old: &Value,
+) {
     carry_over(new, old, "metadata.generation");
     gates.apply(strategy.resource(), new, Some(old));
     strategy.prepare_update(sub, new, old);
 
-    let (has, had) = (Metadata::of(&new["metadata"]), Metadata::of(&old["metadata"]));
+    let (has, had) = (ObjectMeta::of(&new["metadata"]), ObjectMeta::of(&old["metadata"]));
     let restored = [
         ("metadata.uid", has.uid.text().is_empty()),
         ("metadata.resourceVersion", has.resource_version.text().is_empty()),
@@ -81,7 +87,7 @@ pub fn prepare_update(strategy: &dyn Strategy, gates: Gates, sub: Subresource, n
 /// Validates replacing `old` by `new`. As upstream, this reports an error twice when both the common rules
 /// and the strategy find it: [`crate::field::summary`] drops the repetition from the message, and the causes
 /// keep it.
-pub fn validate_update(strategy: &dyn Strategy, sub: Subresource, new: &Value, old: &Value) -> Errors {
+pub fn validate_update(strategy: &dyn Strategy, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
     review_update(strategy, sub, new, old).0
 }
 
@@ -91,7 +97,7 @@ pub fn review_update(
     sub: Subresource,
     new: &Value,
     old: &Value,
-) -> (Errors, Vec<String>) {
+) -> (FieldErrors, Vec<String>) {
     let mut errors = meta::validate_plain_update(new, old, strategy.resource().namespaced, path_segment_rule);
     let review = || compiling(strategy, || strategy.review_update(sub, new, old));
     let (found, warnings) =

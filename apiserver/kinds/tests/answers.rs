@@ -5,7 +5,7 @@
 //! `<any>` matches every value, because the recording masks the original.
 
 use json_tree::{Value, json};
-use kinds::core::service::allocation::{self, Family};
+use kinds::core::service::allocation::{self, ServiceIpFamily};
 use kinds::{Strategy, Subresource, Tree, meta, tree, write};
 
 const NOW: &str = "2020-01-01T00:05:00Z";
@@ -69,24 +69,25 @@ fn run(
     old: Option<&Tree>,
     answer: Option<&Tree>,
 ) -> (Vec<String>, Vec<String>) {
-    let print = |errors: kinds::field::Errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let print =
+        |errors: kinds::field::FieldErrors| errors.iter().map(ToString::to_string).collect::<Vec<_>>();
     if strategy.resource().plural == "services"
         && sub == Subresource::None
         && let Err(refusal) = allocate(object, old, answer)
     {
         return match refusal {
-            allocation::Refusal::Invalid(errors) => (print(errors), Vec::new()),
-            allocation::Refusal::DuplicateNodePort(text) => (vec![text], Vec::new()),
+            allocation::AllocationError::Invalid(errors) => (print(errors), Vec::new()),
+            allocation::AllocationError::DuplicateNodePort(text) => (vec![text], Vec::new()),
         };
     }
     let errors = match old {
         None => {
-            write::prepare_create(strategy, kinds::Gates::default(), object);
+            write::prepare_create(strategy, kinds::FeatureGates::default(), object);
             strategy.stamp(sub, object, None, NOW);
             write::validate_create(strategy, object)
         }
         Some(old) => {
-            write::prepare_update(strategy, kinds::Gates::default(), sub, object, old);
+            write::prepare_update(strategy, kinds::FeatureGates::default(), sub, object, old);
             strategy.stamp(sub, object, Some(old), NOW);
             write::validate_update(strategy, sub, object, old)
         }
@@ -94,8 +95,12 @@ fn run(
     (print(errors), strategy.warnings(object, old))
 }
 
-fn allocate(object: &mut Tree, old: Option<&Tree>, answer: Option<&Tree>) -> Result<(), allocation::Refusal> {
-    let needs = allocation::begin(object, old, &[Family::V4])?;
+fn allocate(
+    object: &mut Tree,
+    old: Option<&Tree>,
+    answer: Option<&Tree>,
+) -> Result<(), allocation::AllocationError> {
+    let needs = allocation::begin(object, old, &[ServiceIpFamily::V4])?;
     for need in &needs.addresses {
         let ip = need.requested.clone().unwrap_or_else(|| "10.96.77.7".to_owned());
         need.assign(object, &ip);

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use json_tree::{Value, json};
-use kinds::field::Error;
-use kinds::{Gates, Strategy, Subresource, tree, write};
+use kinds::field::FieldError;
+use kinds::{FeatureGates, Strategy, Subresource, tree, write};
 
 const RECORDINGS: [&str; 2] =
     [include_str!("../testdata/workloads.jsonl"), include_str!("../testdata/answers.jsonl")];
@@ -48,7 +48,7 @@ fn a_pod_with_any_recorded_field_gets_the_answer_of_all_rules() {
         warned += usize::from(!pods.warnings(&new, None).is_empty());
         let sub = [Subresource::None, Subresource::Status][random(2)];
         pods.default(&mut pod);
-        write::prepare_update(pods, Gates::default(), sub, &mut pod, &old);
+        write::prepare_update(pods, FeatureGates::default(), sub, &mut pod, &old);
         check_update(pods, sub, &pod, &old);
     }
     assert!(refused > 100 && refused < rounds * members.len() - 100 && warned > 10, "{refused}, {warned}");
@@ -96,7 +96,7 @@ fn defaults_and_preparation_leave_an_unchanged_spec_shared() {
             let mut new = old.clone();
             new["metadata"]["labels"]["changed"] = json!("true");
             strategy.default(&mut new);
-            write::prepare_update(strategy, Gates::default(), sub, &mut new, &old);
+            write::prepare_update(strategy, FeatureGates::default(), sub, &mut new, &old);
             let specs = new["spec"].as_object().zip(old["spec"].as_object());
             assert!(specs.is_some_and(|(new, old)| new.is_shared_with(old)), "{}", case["case"]);
             checked += 1;
@@ -115,7 +115,7 @@ fn a_status_update_needs_no_defaults_of_the_spec() {
         strategy.default(&mut all);
         strategy.default_status(&mut few);
         for new in [&mut all, &mut few] {
-            write::prepare_update(strategy, Gates::default(), Subresource::Status, new, &old);
+            write::prepare_update(strategy, FeatureGates::default(), Subresource::Status, new, &old);
         }
         assert_eq!(all, few, "{}", case["case"]);
     }
@@ -159,18 +159,18 @@ fn plain_pod() -> Value {
 
 fn created(strategy: &dyn Strategy, mut object: Value) -> Value {
     strategy.default(&mut object);
-    write::prepare_create(strategy, Gates::default(), &mut object);
+    write::prepare_create(strategy, FeatureGates::default(), &mut object);
     object
 }
 
 /// A strategy that is called directly has no note about accepted metadata.
-fn check_create(strategy: &dyn Strategy, object: &Value) -> Vec<Error> {
+fn check_create(strategy: &dyn Strategy, object: &Value) -> Vec<FieldError> {
     let (errors, own) = (write::validate_create(strategy, object), strategy.validate(object));
     assert!(own.is_empty() || errors == own, "{object}");
     errors.to_vec()
 }
 
-fn check_update(strategy: &dyn Strategy, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+fn check_update(strategy: &dyn Strategy, sub: Subresource, new: &Value, old: &Value) -> Vec<FieldError> {
     let errors = write::validate_update(strategy, sub, new, old);
     assert!(errors.ends_with(&strategy.validate_update(sub, new, old)), "{new}");
     errors.to_vec()

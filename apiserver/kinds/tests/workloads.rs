@@ -11,7 +11,7 @@ use std::collections::HashMap;
 
 use json_tree::{Value, json};
 use kinds::core::pod::admission;
-use kinds::field::{self, Error};
+use kinds::field::{self, FieldError};
 use kinds::{Strategy, Subresource, tree, write};
 
 /// The time of every write. The recorded times are masked.
@@ -84,7 +84,7 @@ fn run(
     sub: Subresource,
     object: &mut Value,
     old: Option<&Value>,
-) -> Result<(Vec<Error>, Vec<String>), String> {
+) -> Result<(Vec<FieldError>, Vec<String>), String> {
     conform(strategy, object)?;
     strategy.default(object);
     let once = object.clone();
@@ -98,11 +98,11 @@ fn run(
             for (name, value) in [("uid", UID), ("creationTimestamp", NOW), ("resourceVersion", "7")] {
                 tree::set(object, &format!("metadata.{name}"), value);
             }
-            write::prepare_create(strategy, kinds::Gates::default(), object);
+            write::prepare_create(strategy, kinds::FeatureGates::default(), object);
             write::validate_create(strategy, object)
         }
         Some(old) => {
-            write::prepare_update(strategy, kinds::Gates::default(), sub, object, old);
+            write::prepare_update(strategy, kinds::FeatureGates::default(), sub, object, old);
             write::validate_update(strategy, sub, object, old)
         }
     };
@@ -134,7 +134,7 @@ fn check_errors(
     strategy: &dyn Strategy,
     case: &Value,
     object: &Value,
-    errors: &[Error],
+    errors: &[FieldError],
 ) -> Result<(), String> {
     let resource = strategy.resource();
     let kind = if resource.group.is_empty() {

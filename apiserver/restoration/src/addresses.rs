@@ -11,9 +11,11 @@ use kinds::core::service::allocation::held;
 use kinds::networking::service_cidr;
 use mvcc::Key;
 
-use crate::lookups::Balancers;
-use crate::state::{ADDRESSES, NODES, SERVICES, State, is_chosen, shown};
-use crate::{Decision, Draft, Planner, Refusal, Request, Way};
+use crate::lookups::LoadBalancerAddresses;
+use crate::state::{ADDRESSES, NODES, SERVICES, StateAtRevision, is_chosen, shown};
+use crate::{
+    ObjectDecision, ObjectDraft, RestorationPlanner, RestorationRefusal, RestorationRequest, RestoreMode,
+};
 
 const INGRESS: &str = "status.loadBalancer.ingress";
 /// The number of addresses at the end of a range that are searched for a free one.
@@ -23,8 +25,8 @@ const SEARCHED_PORT_MIN: u16 = 10_257;
 /// The port of WireGuard between the nodes.
 const TUNNEL_PORT: u16 = 51_820;
 
-impl Balancers {
-    fn of(now: State<'_>) -> Self {
+impl LoadBalancerAddresses {
+    fn of(now: StateAtRevision<'_>) -> Self {
         let mut all = Self::default();
         for (_, node) in now.list(NODES, None) {
             let addresses = list_at(&node, "status.addresses").iter();
@@ -39,8 +41,12 @@ impl Balancers {
     }
 }
 
-impl Planner<'_> {
-    pub(crate) fn assign_addresses(&mut self, draft: &mut Draft<'_>, earlier: &Value) -> Result<(), Refusal> {
+impl RestorationPlanner<'_> {
+    pub(crate) fn assign_addresses(
+        &mut self,
+        draft: &mut ObjectDraft<'_>,
+        earlier: &Value,
+    ) -> Result<(), RestorationRefusal> {
         match &*draft.key.resource {
             SERVICES => {
                 self.assign_cluster_addresses(draft, earlier)?;
@@ -51,7 +57,7 @@ impl Planner<'_> {
                     draft.present.as_ref().is_some_and(|it| it["spec"]["type"] == "LoadBalancer");
                 if was_balanced
                     && draft.object["spec"]["type"] != "LoadBalancer"
-                    && self.request.way == Way::Restore
+                    && self.request.way == RestoreMode::Restore
                 {
                     set(&mut draft.object, "status", json!({"loadBalancer": {}}));
                 }
@@ -62,7 +68,11 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn assign_cluster_addresses(&mut self, draft: &mut Draft<'_>, earlier: &Value) -> Result<(), Refusal> {
+    fn assign_cluster_addresses(
+        &mut self,
+        draft: &mut ObjectDraft<'_>,
+        earlier: &Value,
+    ) -> Result<(), RestorationRefusal> {
         let (key, own) = (draft.key, draft.present.as_ref().map(held).unwrap_or_default().addresses);
         let mut addresses = held(&draft.object).addresses;
         if let Some(present) = draft.present.as_ref().filter(|_| draft.is_continued && !own.is_empty()) {
@@ -92,10 +102,15 @@ impl Planner<'_> {
             };
             self.warn(key, format!("gets another address than {address}, because {why}"));
             *address = match self.request.way {
-                Way::Restore => self.free_address(&ranges, address.contains(':')).ok_or_else(|| Refusal {
-                    what: format!("{} needs another address than {address}, and none is free", shown(key)),
-                    fix: "add a ServiceCIDR, and repeat the command".to_owned(),
-                })?,
+                RestoreMode::Restore => {
+                    self.free_address(&ranges, address.contains(':')).ok_or_else(|| RestorationRefusal {
+                        what: format!(
+                            "{} needs another address than {address}, and none is free",
+                            shown(key)
+                        ),
+                        fix: "add a ServiceCIDR, and repeat the command".to_owned(),
+                    })?
+                }
                 _ => String::new(),
             };
         }
@@ -112,9 +127,13 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn assign_node_ports(&mut self, draft: &mut Draft<'_>, earlier: &Value) -> Result<(), Refusal> {
+    fn assign_node_ports(
+        &mut self,
+        draft: &mut ObjectDraft<'_>,
+        earlier: &Value,
+    ) -> Result<(), RestorationRefusal> {
         let (key, own) = (draft.key, draft.present.as_ref().map(held).unwrap_or_default().ports);
-        let Request { now, then, way, node_ports: (first, last), .. } = self.request;
+        let RestorationRequest { now, then, way, node_ports: (first, last), .. } = self.request;
         for port in held(&draft.object).ports.into_iter().filter(|port| !own.contains(port)) {
             let is_of_check = draft.object["spec"]["healthCheckNodePort"] == port;
             let why = match holder_of_port(now, port).filter(|holder| self.holds_on(holder, key)) {
@@ -137,8 +156,8 @@ impl Planner<'_> {
             });
             self.warn(key, format!("{what} {port}, because {why}"));
             let free = match kept {
-                None if way == Way::Restore => {
-                    Some(self.free_port().map(i64::from).ok_or_else(|| Refusal {
+                None if way == RestoreMode::Restore => {
+                    Some(self.free_port().map(i64::from).ok_or_else(|| RestorationRefusal {
                         what: format!("{} needs another node port than {port}, and none is free", shown(key)),
                         fix: "widen the setting service-node-port-range, and repeat the command".to_owned(),
                     })?)
@@ -157,13 +176,13 @@ impl Planner<'_> {
     }
 
     /// The load balancer serves the older of two Services first, so a restored one would take the address of a running one.
-    fn release_balancer(&mut self, draft: &mut Draft<'_>, earlier: &Value) {
+    fn release_balancer(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
         let (key, now) = (draft.key, self.request.now);
         let addresses = Vec::from_iter(balanced(earlier));
         if draft.is_continued || addresses.is_empty() {
             return;
         }
-        let balancers = self.balancers.take().unwrap_or_else(|| Balancers::of(now));
+        let balancers = self.balancers.take().unwrap_or_else(|| LoadBalancerAddresses::of(now));
         let own_ports = ports(earlier);
         let is_shared = |address: &str| balancers.of_nodes.iter().any(|known| known == address);
         let is_taken = |address: &str| {
@@ -180,14 +199,14 @@ impl Planner<'_> {
                 set(&mut draft.object, "status", json!({"loadBalancer": {}}));
             }
             self.warn(key, format!("may get another load balancer address or none, because another Service uses {address} now"));
-        } else if let Some(address) = own.filter(|_| self.request.way == Way::Undelete)
+        } else if let Some(address) = own.filter(|_| self.request.way == RestoreMode::Undelete)
             && str_at(earlier, "spec.loadBalancerIP").is_empty()
         {
             self.warn(key, format!("may get another load balancer address than {address}; set spec.loadBalancerIP to ask for it"));
         }
     }
 
-    fn release_range(&mut self, draft: &mut Draft<'_>) {
+    fn release_range(&mut self, draft: &mut ObjectDraft<'_>) {
         let own = strings_at(&draft.object, "spec.podCIDRs");
         let mut others = self.request.now.list(NODES, None);
         if others.any(|(_, node)| strings_at(&node, "spec.podCIDRs").iter().any(|range| own.contains(range)))
@@ -203,13 +222,13 @@ impl Planner<'_> {
     /// Whether another Service keeps what it has. One that is restored too gets what it had then, which was not the same.
     fn holds_on(&self, holder: &Key, service: &Key) -> bool {
         holder != service
-            && self.plan.decisions.get(holder).is_none_or(|decision| *decision == Decision::Keep)
+            && self.plan.decisions.get(holder).is_none_or(|decision| *decision == ObjectDecision::Keep)
     }
 
-    fn taken(&self, service: &Key, what: &str, holder: &Key) -> Refusal {
+    fn taken(&self, service: &Key, what: &str, holder: &Key) -> RestorationRefusal {
         let is_visible = (self.request.may_list)(&holder.resource, &holder.namespace);
         let holder = if is_visible { holder.to_string() } else { "another Service".to_owned() };
-        Refusal {
+        RestorationRefusal {
             what: format!("{} had {what}, which {holder} has now", shown(service)),
             fix: "delete that Service, repeat the command, and create it again".to_owned(),
         }
@@ -222,7 +241,7 @@ impl Planner<'_> {
 
     /// The search begins at the end of a range, because users choose addresses at its beginning.
     fn free_address(&mut self, ranges: &[(IpAddr, u8)], is_ipv6: bool) -> Option<String> {
-        let Request { now, then, .. } = self.request;
+        let RestorationRequest { now, then, .. } = self.request;
         let own = ranges.iter().filter(|(base, _)| base.is_ipv6() == is_ipv6);
         let candidates = own.flat_map(|(base, bits)| {
             let range = values::cidr::around(*base, *bits);
@@ -237,7 +256,7 @@ impl Planner<'_> {
     }
 
     fn free_port(&mut self) -> Option<u16> {
-        let Request { now, then, node_ports: (first, last), .. } = self.request;
+        let RestorationRequest { now, then, node_ports: (first, last), .. } = self.request;
         let is_free = |port: &u16| {
             *port != TUNNEL_PORT
                 && [now, then].iter().all(|state| holder_of_port(*state, (*port).into()).is_none())
@@ -247,14 +266,14 @@ impl Planner<'_> {
     }
 }
 
-fn holder_of_address(state: State<'_>, address: &str) -> Option<Key> {
+fn holder_of_address(state: StateAtRevision<'_>, address: &str) -> Option<Key> {
     let held = state.get(&Key::new(ADDRESSES, "", address))?;
     let [resource, namespace, name] =
         ["resource", "namespace", "name"].map(|part| str_at(&held["spec"]["parentRef"], part));
     Some(Key::new(resource, namespace, name))
 }
 
-fn holder_of_port(state: State<'_>, port: i64) -> Option<&Key> {
+fn holder_of_port(state: StateAtRevision<'_>, port: i64) -> Option<&Key> {
     state.view.by_attribute(SERVICES, &format!("held.port.{port}"), "1").next().map(|entry| &entry.object.key)
 }
 

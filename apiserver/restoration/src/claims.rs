@@ -8,7 +8,7 @@ use json_tree::Value;
 use mvcc::Key;
 
 use crate::state::{PODS, STATEFUL_SETS, VOLUMES, shown};
-use crate::{Draft, Obstacle, Planner};
+use crate::{ObjectDraft, RestorationObstacle, RestorationPlanner};
 
 const WHEN_DELETED: &str = "spec.persistentVolumeClaimRetentionPolicy.whenDeleted";
 const WHEN_SCALED: &str = "spec.persistentVolumeClaimRetentionPolicy.whenScaled";
@@ -34,8 +34,12 @@ pub(crate) fn retained<'a>(resource: &'a str, object: &'a Value) -> impl Iterato
     own.map(|(_, path)| path).filter(move |path| str_at(object, path) == "Retain")
 }
 
-impl Planner<'_> {
-    pub(crate) fn spare_claims(&mut self, Draft { key, object, present, .. }: &Draft<'_>, earlier: &Value) {
+impl RestorationPlanner<'_> {
+    pub(crate) fn spare_claims(
+        &mut self,
+        ObjectDraft { key, object, present, .. }: &ObjectDraft<'_>,
+        earlier: &Value,
+    ) {
         let Some(present) = present else { return };
         if retained(&key.resource, present).any(|path| !["Retain", ""].contains(&str_at(earlier, path))) {
             self.warn(
@@ -50,7 +54,7 @@ impl Planner<'_> {
     }
 
     /// A set deletes a pod that it does not need, and with it the claims that it has retained so far.
-    pub(crate) fn check_member(&self, key: &Key) -> Result<(), Obstacle> {
+    pub(crate) fn check_member(&self, key: &Key) -> Result<(), RestorationObstacle> {
         let Some((name, ordinal)) = key.name.rsplit_once('-').filter(|_| &*key.resource == PODS) else {
             return Ok(());
         };
@@ -62,7 +66,7 @@ impl Planner<'_> {
                 && !ordinals(&set).contains(&ordinal)
         });
         match deletes {
-            true => Err(Obstacle::new(
+            true => Err(RestorationObstacle::new(
                 format!("{} would delete it together with its claims", shown(&owner)),
                 "scale that up instead",
             )),
@@ -71,7 +75,7 @@ impl Planner<'_> {
     }
 
     /// A set that returns adopts the pods that a later one has left behind, and deletes those that it does not need.
-    pub(crate) fn spare_adopted_claims(&mut self, draft: &mut Draft<'_>) {
+    pub(crate) fn spare_adopted_claims(&mut self, draft: &mut ObjectDraft<'_>) {
         let key = draft.key;
         if draft.is_continued
             || !has_claims(key, &draft.object)

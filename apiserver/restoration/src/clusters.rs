@@ -5,20 +5,20 @@ use std::collections::BTreeSet;
 use api_objects::tree::str_at;
 use jiff::Timestamp;
 use json_tree::Value;
-use mvcc::{Key, Object};
+use mvcc::{Key, StoredObject};
 
 use crate::selection::DERIVED;
-use crate::state::{ACCOUNTS, CRON_JOBS, JOBS, LEASES, NODES, PODS, SECRETS, State, controller};
+use crate::state::{ACCOUNTS, CRON_JOBS, JOBS, LEASES, NODES, PODS, SECRETS, StateAtRevision, controller};
 use crate::{
-    Decision, Draft, Obstacle, Plan, Planner, Request, Warning, Way, credentials, permissions, records, runs,
-    versions,
+    ObjectDecision, ObjectDraft, RestorationObstacle, RestorationPlan, RestorationPlanner,
+    RestorationRequest, RestorationWarning, RestoreMode, credentials, permissions, records, runs, versions,
 };
 
-/// Checks the objects of an import. Those with the decision [`Decision::Delete`] cannot be imported.
-pub fn imported(state: State<'_>) -> Plan {
+/// Checks the objects of an import. Those with the decision [`ObjectDecision::Delete`] cannot be imported.
+pub fn imported(state: StateAtRevision<'_>) -> RestorationPlan {
     let keys = BTreeSet::new();
-    let mut planner = Planner::new(Request {
-        way: Way::Import,
+    let mut planner = RestorationPlanner::new(RestorationRequest {
+        way: RestoreMode::Import,
         now: state,
         then: state,
         keys: &keys,
@@ -49,8 +49,8 @@ pub fn imported(state: State<'_>) -> Plan {
     planner.finish()
 }
 
-impl Planner<'_> {
-    fn import_version(&mut self, Object { key, version, .. }: &Object) {
+impl RestorationPlanner<'_> {
+    fn import_version(&mut self, StoredObject { key, version, .. }: &StoredObject) {
         let name = version.rsplit('/').next().unwrap_or_default();
         let defined = self.defined(&key.resource);
         if defined.is_none_or(|it| it.definition.versions.iter().any(|known| known.name == name)) {
@@ -58,10 +58,10 @@ impl Planner<'_> {
         }
         let Some(mut object) = self.request.then.get(key) else { return };
         let decision = match self.fit_version(key, &mut object) {
-            Ok(()) => Decision::Write(Some(object)),
-            Err(Obstacle { why, fix }) => {
+            Ok(()) => ObjectDecision::Write(Some(object)),
+            Err(RestorationObstacle { why, fix }) => {
                 self.warn(key, format!("is left out, because {why}; {fix}"));
-                Decision::Delete
+                ObjectDecision::Delete
             }
         };
         self.plan.decisions.insert(key.clone(), decision);
@@ -77,14 +77,14 @@ impl Planner<'_> {
             return self
                 .warn(key, "is deleted by the garbage collector, because the import lacks its owners");
         }
-        let mut draft = Draft { key, object: object.clone(), present: None, is_continued: false };
+        let mut draft = ObjectDraft { key, object: object.clone(), present: None, is_continued: false };
         self.keep_owners(&mut draft, &object);
-        self.plan.decisions.insert(key.clone(), Decision::Write(Some(draft.object)));
+        self.plan.decisions.insert(key.clone(), ObjectDecision::Write(Some(draft.object)));
     }
 }
 
 /// What a restore of the whole cluster makes valid or runs again, compared with a later state.
-pub fn revived(then: State<'_>, later: State<'_>) -> Vec<Warning> {
+pub fn revived(then: StateAtRevision<'_>, later: StateAtRevision<'_>) -> Vec<RestorationWarning> {
     let is_known = |resource: &str| {
         [ACCOUNTS, SECRETS, NODES, JOBS, CRON_JOBS, PODS].contains(&resource)
             || permissions::concerns(resource)
@@ -105,7 +105,7 @@ pub fn revived(then: State<'_>, later: State<'_>) -> Vec<Warning> {
             None => return None,
         };
         let place = if key.namespace.is_empty() { String::new() } else { format!("in {} ", key.namespace) };
-        Some(Warning { key: key.clone(), text: place + &text })
+        Some(RestorationWarning { key: key.clone(), text: place + &text })
     };
     keys.into_iter().filter(|key| then.object(key) != later.object(key)).filter_map(warning).collect()
 }

@@ -7,7 +7,7 @@ use json_tree::Value;
 use mvcc::Key;
 
 use crate::state::{ACCOUNTS, NAMESPACES, NODES, PODS, SECRETS, retain, shown};
-use crate::{Draft, Obstacle, Planner, Request, Way};
+use crate::{ObjectDraft, RestorationObstacle, RestorationPlanner, RestorationRequest, RestoreMode};
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 /// Annotation of a Secret with a token: the uid of its service account. The Secret is deleted if the account has another.
@@ -42,12 +42,12 @@ fn account(key: &Key, secret: &Value) -> Key {
     Key::new(ACCOUNTS, key.namespace.clone(), annotation(secret, ACCOUNT_NAME).unwrap_or_default())
 }
 
-impl Planner<'_> {
+impl RestorationPlanner<'_> {
     /// Chooses the uids of the restored objects that tokens can be bound to.
     pub(crate) fn choose_uids(&mut self) {
-        let Request { now, then, way, new_uid, .. } = self.request;
+        let RestorationRequest { now, then, way, new_uid, .. } = self.request;
         for key in self.written() {
-            if way != Way::Restore || now.uid(&key) == then.uid(&key) {
+            if way != RestoreMode::Restore || now.uid(&key) == then.uid(&key) {
                 continue;
             }
             let has_same_type =
@@ -69,19 +69,19 @@ impl Planner<'_> {
     }
 
     /// The controller deletes the token of a service account that does not exist.
-    pub(crate) fn check_account(&self, key: &Key, object: &Value) -> Result<(), Obstacle> {
+    pub(crate) fn check_account(&self, key: &Key, object: &Value) -> Result<(), RestorationObstacle> {
         let account = account(key, object);
         if !is_token(key, object) || self.uid_after(&account).is_some() {
             return Ok(());
         }
-        Err(Obstacle::new(
+        Err(RestorationObstacle::new(
             format!("it is a token of {}, which is gone", shown(&account)),
             self.then_again(&self.retrieval(&account), key),
         ))
     }
 
-    pub(crate) fn keep_revoked(&mut self, draft: &mut Draft<'_>, earlier: &Value) {
-        let Draft { key, object, present, is_continued } = draft;
+    pub(crate) fn keep_revoked(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
+        let ObjectDraft { key, object, present, is_continued } = draft;
         if &*key.resource == NODES && present.is_none() {
             self.warn(key, "comes back, so its host may join again with the key that it had; delete the node if that was revoked");
         }

@@ -12,7 +12,10 @@ use crate::state::{
     ACCOUNTS, CLAIMS, CONFIG_MAPS, CRON_JOBS, DAEMON_SETS, DEFINITIONS, DEPLOYMENTS, JOBS, NODES, PODS,
     REPLICA_SETS, SECRETS, SERVICES, STATEFUL_SETS, VOLUMES, controller, is_ending, retain, shown,
 };
-use crate::{Decision, Draft, Obstacle, Planner, Request, Way, runs};
+use crate::{
+    ObjectDecision, ObjectDraft, RestorationObstacle, RestorationPlanner, RestorationRequest, RestoreMode,
+    runs,
+};
 
 const STORAGE_CLASSES: &str = "storageclasses.storage.k8s.io";
 const INGRESS_CLASSES: &str = "ingressclasses.networking.k8s.io";
@@ -52,14 +55,14 @@ pub(crate) fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
     list_at(spec, "initContainers").iter().chain(list_at(spec, "containers"))
 }
 
-impl Planner<'_> {
+impl RestorationPlanner<'_> {
     /// One pod without its class must not keep the others from coming back.
-    pub(crate) fn check_classes(&self, key: &Key, object: &Value) -> Result<(), Obstacle> {
+    pub(crate) fn check_classes(&self, key: &Key, object: &Value) -> Result<(), RestorationObstacle> {
         let classes = OF_PODS.map(|(field, resource)| Key::new(resource, "", str_at(&object["spec"], field)));
         let is_missing = |class: &&Key| !class.name.is_empty() && self.uid_after(class).is_none();
         match classes.iter().filter(|_| &*key.resource == PODS).find(is_missing) {
             None => Ok(()),
-            Some(class) => Err(Obstacle::new(
+            Some(class) => Err(RestorationObstacle::new(
                 format!("it needs {}, which does not exist", shown(class)),
                 self.then_again(&self.retrieval(class), key),
             )),
@@ -67,7 +70,10 @@ impl Planner<'_> {
     }
 
     /// A second default class would take the new claims, Ingresses or pods of the whole cluster.
-    pub(crate) fn keep_default_class(&mut self, Draft { key, object, present, .. }: &mut Draft<'_>) {
+    pub(crate) fn keep_default_class(
+        &mut self,
+        ObjectDraft { key, object, present, .. }: &mut ObjectDraft<'_>,
+    ) {
         let mark = DEFAULTS.iter().find(|(resource, _)| **resource == *key.resource).map(|(_, mark)| *mark);
         let is_default = |class: &Value| match mark {
             Some(mark) => annotation(class, mark) == Some("true"),
@@ -87,9 +93,10 @@ impl Planner<'_> {
     }
 
     pub(crate) fn announce_dependencies(&mut self, key: &Key) {
-        let Request { now, way, .. } = self.request;
+        let RestorationRequest { now, way, .. } = self.request;
         // A pod that stays can lose what it uses, and no controller replaces one without an owner.
-        let is_kept_pod = self.plan.decisions.get(key) == Some(&Decision::Keep) && &*key.resource == PODS;
+        let is_kept_pod =
+            self.plan.decisions.get(key) == Some(&ObjectDecision::Keep) && &*key.resource == PODS;
         // A workload does not run without what it needs, also if it is unchanged.
         let is_workload =
             [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, CRON_JOBS, JOBS].contains(&&*key.resource);
@@ -128,7 +135,7 @@ impl Planner<'_> {
         }
         let volume = Key::new(VOLUMES, "", str_at(&object, "spec.volumeName"));
         // Undelete decides afterwards whether a claim gets its volume back.
-        let is_unbound = volume.name.is_empty() || (way == Way::Restore && !now.has(&volume));
+        let is_unbound = volume.name.is_empty() || (way == RestoreMode::Restore && !now.has(&volume));
         if let Some(text) =
             missing_class(now.view, &object).filter(|_| &*key.resource == CLAIMS && is_unbound)
         {

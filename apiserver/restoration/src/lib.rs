@@ -49,11 +49,11 @@ pub use dependencies::missing_class;
 pub use lives::{begin_life, continued};
 pub use records::is_of_servers;
 pub use selection::is_recreated;
-pub use state::{State, shown};
+pub use state::{StateAtRevision, shown};
 
 /// The command that brings objects back. It determines how they are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum RestoreMode {
     /// Writes to the store, without admission. Objects keep their uids unless a rule says otherwise.
     Restore,
     /// Creates new objects through the API.
@@ -66,13 +66,13 @@ pub enum Way {
 
 /// The objects to bring back, and the cluster that they come into.
 #[derive(Clone, Copy)]
-pub struct Request<'a> {
+pub struct RestorationRequest<'a> {
     /// The command.
-    pub way: Way,
+    pub way: RestoreMode,
     /// The present cluster.
-    pub now: State<'a>,
+    pub now: StateAtRevision<'a>,
     /// The earlier state. Only for a restore it has more than the objects of `keys`.
-    pub then: State<'a>,
+    pub then: StateAtRevision<'a>,
     /// The objects that become as they were. One that the earlier state lacks is deleted.
     pub keys: &'a BTreeSet<Key>,
     /// The object that the user has named. If it cannot come back, the request is refused.
@@ -91,18 +91,18 @@ pub struct Request<'a> {
 
 /// What happens to the objects. One without a decision is neither written nor reported.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct RestorationPlan {
     /// The decisions. They can concern dependents that were not selected.
-    pub decisions: BTreeMap<Key, Decision>,
+    pub decisions: BTreeMap<Key, ObjectDecision>,
     /// What the user must know.
-    pub warnings: Vec<Warning>,
+    pub warnings: Vec<RestorationWarning>,
     /// The owners outside the plan that must keep their uids until it is written.
     pub owners: BTreeSet<Key>,
 }
 
 /// What happens to one object.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Decision {
+pub enum ObjectDecision {
     /// The object is written with this content; without one, exactly as it was.
     Write(Option<Value>),
     /// The object is deleted.
@@ -115,7 +115,7 @@ pub enum Decision {
 
 /// A sentence about an object. It is shown after `RESOURCE/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Warning {
+pub struct RestorationWarning {
     /// The subject of the sentence.
     pub key: Key,
     /// The rest of the sentence, with the next step if there is one.
@@ -124,7 +124,7 @@ pub struct Warning {
 
 /// Why nothing is brought back.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct RestorationRefusal {
     /// The object and its obstacle.
     pub what: String,
     /// The next step.
@@ -135,8 +135,8 @@ pub struct Refusal {
 ///
 /// # Errors
 /// The named object cannot come back, or an object needs something that the user must decide about.
-pub fn plan(request: Request<'_>) -> Result<Plan, Refusal> {
-    let mut planner = Planner::new(request);
+pub fn plan(request: RestorationRequest<'_>) -> Result<RestorationPlan, RestorationRefusal> {
+    let mut planner = RestorationPlanner::new(request);
     planner.select()?;
     planner.choose_uids();
     for key in planner.written() {
@@ -148,27 +148,27 @@ pub fn plan(request: Request<'_>) -> Result<Plan, Refusal> {
 }
 
 /// The state of a plan in the making. Each module adds its rules as methods.
-struct Planner<'a> {
-    request: Request<'a>,
-    plan: Plan,
+struct RestorationPlanner<'a> {
+    request: RestorationRequest<'a>,
+    plan: RestorationPlan,
     /// Whether the objects must be confined to a copy of a cluster.
     is_copy: bool,
     /// The uids that differ from those of the earlier state.
     uids: BTreeMap<Key, String>,
     /// Warnings that hold only if their object is written in the end.
     remarks: BTreeMap<Key, Vec<String>>,
-    definitions: lookups::Definitions,
+    definitions: lookups::DefinitionLookup,
     owner_kinds: lookups::OwnerKinds,
     /// The addresses and node ports that the plan has assigned.
     assigned: BTreeSet<String>,
     /// Read when the first Service with a load balancer returns.
-    balancers: Option<lookups::Balancers>,
+    balancers: Option<lookups::LoadBalancerAddresses>,
     /// The pods of the namespace by the names of the ConfigMaps and Secrets that they use. Read when the first of those changes.
     readers: Option<BTreeMap<String, BTreeSet<Key>>>,
 }
 
 /// An object that is being adapted to the present cluster.
-struct Draft<'k> {
+struct ObjectDraft<'k> {
     key: &'k Key,
     object: Value,
     present: Option<Value>,
@@ -177,14 +177,14 @@ struct Draft<'k> {
 }
 
 /// Why an object cannot come back, and the next step.
-struct Obstacle {
+struct RestorationObstacle {
     why: String,
     fix: String,
 }
 
-impl Planner<'_> {
+impl RestorationPlanner<'_> {
     fn warn(&mut self, key: &Key, text: impl Into<String>) {
-        self.plan.warnings.push(Warning { key: key.clone(), text: text.into() });
+        self.plan.warnings.push(RestorationWarning { key: key.clone(), text: text.into() });
     }
 
     fn remark(&mut self, key: &Key, text: impl Into<String>) {
@@ -196,7 +196,7 @@ impl Planner<'_> {
     }
 
     fn is_written(&self, key: &Key) -> bool {
-        matches!(self.plan.decisions.get(key), Some(Decision::Write(_)))
+        matches!(self.plan.decisions.get(key), Some(ObjectDecision::Write(_)))
     }
 
     fn written(&self) -> Vec<Key> {
@@ -206,19 +206,19 @@ impl Planner<'_> {
     /// The object as it is once the plan is written.
     fn after(&self, key: &Key) -> Option<Value> {
         match self.plan.decisions.get(key) {
-            Some(Decision::Write(object)) => object.clone().or_else(|| self.request.then.get(key)),
-            Some(Decision::Delete | Decision::Collect) => None,
-            Some(Decision::Keep) | None => self.request.now.get(key),
+            Some(ObjectDecision::Write(object)) => object.clone().or_else(|| self.request.then.get(key)),
+            Some(ObjectDecision::Delete | ObjectDecision::Collect) => None,
+            Some(ObjectDecision::Keep) | None => self.request.now.get(key),
         }
     }
 
     /// The uid that the object has once the plan is written. An undeleted object counts with its earlier one.
     fn uid_after(&self, key: &Key) -> Option<&str> {
         match self.plan.decisions.get(key) {
-            Some(Decision::Write(_)) if self.request.way != Way::Revert => {
+            Some(ObjectDecision::Write(_)) if self.request.way != RestoreMode::Revert => {
                 self.uids.get(key).map(String::as_str).or_else(|| self.request.then.uid(key))
             }
-            Some(Decision::Delete | Decision::Collect) => None,
+            Some(ObjectDecision::Delete | ObjectDecision::Collect) => None,
             _ => self.request.now.uid(key),
         }
     }
@@ -231,7 +231,7 @@ impl Planner<'_> {
     /// A step, and how an object that was left out comes back afterwards. A namespace cannot be undeleted twice.
     fn then_again(&self, step: &str, key: &Key) -> String {
         match self.request.way {
-            Way::Undelete if !self.is_named(key) => {
+            RestoreMode::Undelete if !self.is_named(key) => {
                 format!("{step}; then run: kontiki undelete {}", state::arguments(key))
             }
             _ => format!("{step}; then repeat the command"),
@@ -240,24 +240,26 @@ impl Planner<'_> {
 
     /// The step that brings back an object that was not selected.
     fn retrieval(&self, key: &Key) -> String {
-        let (Request { way, then, .. }, arguments) = (self.request, state::arguments(key));
+        let (RestorationRequest { way, then, .. }, arguments) = (self.request, state::arguments(key));
         match way {
-            Way::Restore if then.has(key) && !self.request.keys.contains(key) => {
+            RestoreMode::Restore if then.has(key) && !self.request.keys.contains(key) => {
                 format!("restore it with: kontiki restore {arguments} --at rev:{}", then.view.revision())
             }
-            Way::Restore | Way::Import => "create it".to_owned(),
-            Way::Undelete | Way::Revert => format!("create it, or run: kontiki undelete {arguments}"),
+            RestoreMode::Restore | RestoreMode::Import => "create it".to_owned(),
+            RestoreMode::Undelete | RestoreMode::Revert => {
+                format!("create it, or run: kontiki undelete {arguments}")
+            }
         }
     }
 }
 
-impl Obstacle {
+impl RestorationObstacle {
     fn new(why: impl Into<String>, fix: impl Into<String>) -> Self {
         Self { why: why.into(), fix: fix.into() }
     }
 }
 
-impl fmt::Display for Warning {
+impl fmt::Display for RestorationWarning {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} {}", shown(&self.key), self.text)
     }

@@ -10,7 +10,7 @@ use crate::claims::retained;
 use crate::state::{
     DAEMON_SETS, DEPLOYMENTS, JOBS, NAMESPACES, NODES, PODS, REPLICA_SETS, STATEFUL_SETS, retain,
 };
-use crate::{Draft, Planner, Request, Way, versions};
+use crate::{ObjectDraft, RestorationPlanner, RestorationRequest, RestoreMode, versions};
 
 /// The fields that the server and the controllers set for one life of an object.
 const OF_ONE_LIFE: [&str; 7] = [
@@ -111,9 +111,9 @@ fn keep_conditions(node: &mut Value, present: &Value, earlier: &Value) {
     }
 }
 
-impl Planner<'_> {
+impl RestorationPlanner<'_> {
     /// A DaemonSet that returns must not take the pods that another one has left behind for up to date.
-    pub(crate) fn outdate_adopted_pods(&self, draft: &mut Draft<'_>) {
+    pub(crate) fn outdate_adopted_pods(&self, draft: &mut ObjectDraft<'_>) {
         if draft.is_continued || &*draft.key.resource != DAEMON_SETS {
             return;
         }
@@ -126,8 +126,8 @@ impl Planner<'_> {
         }
     }
 
-    pub(crate) fn draft<'k>(&mut self, key: &'k Key, earlier: &Value) -> Draft<'k> {
-        let (Request { now, then, way, .. }, resource) = (self.request, &*key.resource);
+    pub(crate) fn draft<'k>(&mut self, key: &'k Key, earlier: &Value) -> ObjectDraft<'k> {
+        let (RestorationRequest { now, then, way, .. }, resource) = (self.request, &*key.resource);
         let present = now.get(key);
         let is_continued = present.is_some() && !self.goes(key);
         let mut object = earlier.clone();
@@ -139,13 +139,13 @@ impl Planner<'_> {
                 if is_converted {
                     carry_over(&mut object, earlier, "status");
                 }
-                if way == Way::Restore {
+                if way == RestoreMode::Restore {
                     restore_managers(&mut object, present, earlier);
                 } else if now.uid(key) != then.uid(key) {
                     self.warn(key, "gets the content of an earlier object of the same name");
                 }
             }
-            _ if way == Way::Undelete => {
+            _ if way == RestoreMode::Undelete => {
                 begin_life(&mut object);
                 if resource == JOBS {
                     renew_job(&mut object);
@@ -160,7 +160,7 @@ impl Planner<'_> {
                 paths.for_each(|path| set(&mut object, path, "Retain"));
             }
         }
-        Draft { key, object, present, is_continued }
+        ObjectDraft { key, object, present, is_continued }
     }
 }
 
@@ -205,7 +205,9 @@ fn forget_status(resource: &str, object: &mut Value) {
 }
 
 /// Counts the generation as an update through the API would. Returns whether the object differs from the present one.
-pub(crate) fn count_generation(Draft { key, object, present, is_continued }: &mut Draft<'_>) -> bool {
+pub(crate) fn count_generation(
+    ObjectDraft { key, object, present, is_continued }: &mut ObjectDraft<'_>,
+) -> bool {
     let Some(present) = present.as_ref().filter(|_| *is_continued) else { return true };
     let differs = [&*object, present]
         .into_iter()

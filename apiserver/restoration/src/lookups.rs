@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kinds::apiextensions::Definition;
+use kinds::apiextensions::CustomDefinition;
 use mvcc::Key;
 
 /// The present definitions that were needed, by their names.
 #[derive(Default)]
-pub(crate) struct Definitions(pub(crate) BTreeMap<Arc<str>, Option<Arc<Defined>>>);
+pub(crate) struct DefinitionLookup(pub(crate) BTreeMap<Arc<str>, Option<Arc<PresentDefinition>>>);
 
 /// A definition whose kind is served.
-pub(crate) struct Defined {
-    pub(crate) definition: Arc<Definition>,
+pub(crate) struct PresentDefinition {
+    pub(crate) definition: Arc<CustomDefinition>,
     pub(crate) stored_versions: Vec<String>,
     /// Whether it is known to be as it was, so that it still accepts its earlier objects.
     pub(crate) is_unchanged: bool,
@@ -37,7 +37,7 @@ pub(crate) enum OwnerKind {
 
 /// The present addresses of load balancers.
 #[derive(Default)]
-pub(crate) struct Balancers {
+pub(crate) struct LoadBalancerAddresses {
     /// The addresses of the nodes, which Services with different ports share.
     pub(crate) of_nodes: Vec<String>,
     /// The Services at each address, with their ports.

@@ -7,14 +7,15 @@ use mvcc::Key;
 use crate::lookups::OwnerKind;
 use crate::selection::DERIVED;
 use crate::state::{DEFINITIONS, JOBS, PODS, REPLICA_SETS, controller, is_ending, shown};
-use crate::{Decision, Draft, Planner, Request, Way};
+use crate::{ObjectDecision, ObjectDraft, RestorationPlanner, RestorationRequest, RestoreMode};
 
 const REFERENCES: &str = "metadata.ownerReferences";
 
-impl Planner<'_> {
+impl RestorationPlanner<'_> {
     /// The owner that a reference names, if it exists once the plan is written.
     pub(crate) fn living_owner(&mut self, reference: &Value, namespace: &str) -> Option<Key> {
-        let (key, Request { now, then, way, .. }) = (self.owner_key(reference, namespace)?, self.request);
+        let (key, RestorationRequest { now, then, way, .. }) =
+            (self.owner_key(reference, namespace)?, self.request);
         let uid = reference["uid"].as_str();
         let lives = match self.uid_after(&key) {
             None => false,
@@ -24,16 +25,16 @@ impl Planner<'_> {
             // An import keeps a deletion that has begun, which the new cluster completes.
             Some(after) => {
                 Some(after) == uid
-                    && (way == Way::Import || !now.get(&key).is_some_and(|owner| is_ending(&owner)))
+                    && (way == RestoreMode::Import || !now.get(&key).is_some_and(|owner| is_ending(&owner)))
             }
         };
         lives.then_some(key)
     }
 
     /// Leaves an object the references that hold. A revert does not touch them.
-    pub(crate) fn keep_owners(&mut self, draft: &mut Draft<'_>, earlier: &Value) {
+    pub(crate) fn keep_owners(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
         let key = draft.key;
-        if self.request.way == Way::Revert {
+        if self.request.way == RestoreMode::Revert {
             if controller(&draft.object).is_some() {
                 self.warn(key, "has a controller, which may change it again; consider a revert of its owner");
             }
@@ -107,12 +108,13 @@ impl Planner<'_> {
 
     /// Decides about the present dependents of the objects that go.
     pub(crate) fn follow_dependents(&mut self) {
-        let Request { now, then, .. } = self.request;
+        let RestorationRequest { now, then, .. } = self.request;
         let mut open = Vec::from_iter(self.plan.decisions.keys().filter(|key| self.goes(key)).cloned());
         while let Some(owner) = open.pop() {
             for entry in now.view.by_owner(now.uid(&owner).unwrap_or_default()) {
                 let key = &entry.object.key;
-                let is_open = self.plan.decisions.get(key).is_none_or(|decision| *decision == Decision::Keep);
+                let is_open =
+                    self.plan.decisions.get(key).is_none_or(|decision| *decision == ObjectDecision::Keep);
                 let present = is_open.then(|| now.get(key)).flatten();
                 let Some(present) = present.filter(|now| !is_ending(now) && self.is_orphan(key, now)) else {
                     continue;
@@ -122,9 +124,9 @@ impl Planner<'_> {
                 let earlier = then.get(key).filter(|_| !is_derived || then.uid(key) == now.uid(key));
                 // The object was adopted since then, so it gets its earlier owners back.
                 if let Some(earlier) = earlier.filter(|then| !is_derived || !self.is_orphan(key, then)) {
-                    let mut draft = Draft { key, object: present, present: None, is_continued: true };
+                    let mut draft = ObjectDraft { key, object: present, present: None, is_continued: true };
                     self.keep_owners(&mut draft, &earlier);
-                    self.plan.decisions.insert(key.clone(), Decision::Write(Some(draft.object)));
+                    self.plan.decisions.insert(key.clone(), ObjectDecision::Write(Some(draft.object)));
                     if then.uid(key) != now.uid(key) {
                         self.uids.insert(key.clone(), entry.object.uid.to_string());
                         self.warn(key, "was created again since then; it keeps its present content, and only gets its earlier owners");
@@ -139,7 +141,7 @@ impl Planner<'_> {
                     let why = format!("because its owner {} goes", shown(&owner));
                     self.warn(key, format!("{place}is deleted by the garbage collector, {why}"));
                 }
-                self.plan.decisions.insert(key.clone(), Decision::Collect);
+                self.plan.decisions.insert(key.clone(), ObjectDecision::Collect);
                 open.push(key.clone());
             }
         }

@@ -6,7 +6,7 @@ use json_tree::Value;
 use mvcc::Key;
 
 use crate::state::NAMESPACES;
-use crate::{Decision, Planner};
+use crate::{ObjectDecision, RestorationPlanner};
 
 const BINDINGS: [&str; 2] =
     ["rolebindings.rbac.authorization.k8s.io", "clusterrolebindings.rbac.authorization.k8s.io"];
@@ -29,10 +29,10 @@ const NAMED_MAX: usize = 3;
 /// Comparing rules takes the product of their numbers. Beyond this, a rule must be equal to a present one.
 const COMPARISONS_MAX: usize = 10_000;
 
-impl Planner<'_> {
+impl RestorationPlanner<'_> {
     pub(crate) fn announce_permissions(&mut self, key: &Key) {
         if self.request.is_last_state
-            || self.plan.decisions[key] == Decision::Keep
+            || self.plan.decisions[key] == ObjectDecision::Keep
             || !concerns(&key.resource)
         {
             return;

@@ -1,13 +1,13 @@
 //! The objects that record what has happened or what the servers do. They are no desired state, so they do not go back in time.
 
-use api_objects::copies::OPERATION;
+use api_objects::datasets::OPERATION;
 use api_objects::tree::str_at;
 use api_objects::{images, rehearsal, volume_backups};
 use json_tree::Value;
 use mvcc::Key;
 
 use crate::state::{CONFIG_MAPS, LEASES, SECRETS};
-use crate::{Decision, Draft, Obstacle, Planner, Way};
+use crate::{ObjectDecision, ObjectDraft, RestorationObstacle, RestorationPlanner, RestoreMode};
 
 const SYSTEM: &str = "kube-system";
 /// The ConfigMaps of the servers, after `kontiki-`.
@@ -53,15 +53,16 @@ pub(crate) fn is_join_token(key: &Key, object: &Value) -> bool {
 }
 
 /// Why no version of an object is ever written back, if that is so. The schedule of backups can be, if the user names it.
-pub(crate) fn obstacle(key: &Key, object: &Value, is_named: bool) -> Option<Obstacle> {
+pub(crate) fn obstacle(key: &Key, object: &Value, is_named: bool) -> Option<RestorationObstacle> {
     if is_join_token(key, object) {
-        return Some(Obstacle::new(
+        return Some(RestorationObstacle::new(
             "it belongs to a join token, which may have been revoked",
             "get another one with: kontiki token create",
         ));
     }
-    (is_of_servers(key) && !(is_named && &*key.name == "kontiki-backup"))
-        .then(|| Obstacle::new("it is a record of the servers", "use the command of kontiki that writes it"))
+    (is_of_servers(key) && !(is_named && &*key.name == "kontiki-backup")).then(|| {
+        RestorationObstacle::new("it is a record of the servers", "use the command of kontiki that writes it")
+    })
 }
 
 /// Whether a restore leaves an existing object alone, because the cluster depends on its present content.
@@ -83,16 +84,16 @@ fn marks_copy(settings: &Value) -> bool {
 }
 
 /// Whether the request bypasses the admission that keeps a copy of a cluster away from its original.
-pub(crate) fn needs_confinement(request: crate::Request<'_>) -> bool {
+pub(crate) fn needs_confinement(request: crate::RestorationRequest<'_>) -> bool {
     let settings = || request.now.get(&Key::new(CONFIG_MAPS, SYSTEM, SETTINGS));
-    request.way == Way::Restore && settings().is_some_and(|settings| marks_copy(&settings))
+    request.way == RestoreMode::Restore && settings().is_some_and(|settings| marks_copy(&settings))
 }
 
-impl Planner<'_> {
-    pub(crate) fn check_copy(&self, key: &Key, object: &Value) -> Result<(), Obstacle> {
+impl RestorationPlanner<'_> {
+    pub(crate) fn check_copy(&self, key: &Key, object: &Value) -> Result<(), RestorationObstacle> {
         let is_confined = self.is_copy && !rehearsal::is_allowed(object);
         match is_confined.then(|| rehearsal::refusal(&key.resource, object)).flatten() {
-            Some(why) => Err(Obstacle::new(
+            Some(why) => Err(RestorationObstacle::new(
                 format!("this cluster is a copy, and it {why}"),
                 "see docs/operate/rehearsal.md for exceptions",
             )),
@@ -100,7 +101,7 @@ impl Planner<'_> {
         }
     }
 
-    pub(crate) fn confine(&mut self, Draft { key, object, .. }: &mut Draft<'_>) {
+    pub(crate) fn confine(&mut self, ObjectDraft { key, object, .. }: &mut ObjectDraft<'_>) {
         if self.is_copy && !rehearsal::is_allowed(object) {
             for change in rehearsal::confine(&key.resource, object) {
                 self.remark(key, format!("{change} (this cluster is a copy)"));
@@ -110,7 +111,9 @@ impl Planner<'_> {
 
     /// Helm computes an upgrade from its last record. A later one must therefore go with the objects that it describes.
     pub(crate) fn announce_releases(&mut self, key: &Key) {
-        if self.plan.decisions[key] != Decision::Delete || ![SECRETS, CONFIG_MAPS].contains(&&*key.resource) {
+        if self.plan.decisions[key] != ObjectDecision::Delete
+            || ![SECRETS, CONFIG_MAPS].contains(&&*key.resource)
+        {
             return;
         }
         let Some(record) = self.request.now.object(key) else { return };

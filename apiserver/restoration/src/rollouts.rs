@@ -10,14 +10,14 @@ use mvcc::Key;
 use crate::dependencies::containers;
 use crate::permissions::listed;
 use crate::state::{
-    CONFIG_MAPS, DAEMON_SETS, DEPLOYMENTS, PODS, REPLICA_SETS, REVISIONS, SECRETS, STATEFUL_SETS, State,
-    arguments, controller, is_ending, shown,
+    CONFIG_MAPS, DAEMON_SETS, DEPLOYMENTS, PODS, REPLICA_SETS, REVISIONS, SECRETS, STATEFUL_SETS,
+    StateAtRevision, arguments, controller, is_ending, shown,
 };
-use crate::{Decision, Planner, Request, Way, claims, runs};
+use crate::{ObjectDecision, RestorationPlanner, RestorationRequest, RestoreMode, claims, runs};
 
 const TEMPLATE: &str = "spec.template";
 
-impl Planner<'_> {
+impl RestorationPlanner<'_> {
     pub(crate) fn announce_rollout(&mut self, key: &Key) {
         let is_workload = [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS].contains(&&*key.resource);
         let Some(object) = is_workload.then(|| self.after(key)).flatten() else { return };
@@ -56,7 +56,7 @@ impl Planner<'_> {
 
     /// The pods that a set has once the plan is written. It adopts those that have lost their owner.
     fn pods_of(&self, set: &Key) -> Vec<(Key, Value)> {
-        let Request { now, .. } = self.request;
+        let RestorationRequest { now, .. } = self.request;
         let is_member = |name: &str| {
             let ordinal = name.strip_prefix(&*set.name).and_then(|rest| rest.strip_prefix('-'));
             &*set.resource == STATEFUL_SETS && ordinal.is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
@@ -104,21 +104,21 @@ impl Planner<'_> {
 
     /// Whether a pod is known to be the one of the earlier state, with the containers that it had.
     fn existed_then(&self, pod: &Key) -> bool {
-        let Request { now, then, way, .. } = self.request;
+        let RestorationRequest { now, then, way, .. } = self.request;
         let starts = |pod: Value| {
             let statuses = list_at(&pod, "status.containerStatuses").iter();
             Vec::from_iter(
                 statuses.map(|status| (status["restartCount"].clone(), status["containerID"].clone())),
             )
         };
-        way == Way::Restore
+        way == RestoreMode::Restore
             && now.uid(pod) == then.uid(pod)
             && now.get(pod).map(starts) == then.get(pod).map(starts)
     }
 
     /// A container reads its environment and a `subPath` once, and a node does not watch an immutable object.
     pub(crate) fn announce_readers(&mut self, key: &Key) {
-        let Request { now, may_list, .. } = self.request;
+        let RestorationRequest { now, may_list, .. } = self.request;
         let is_read = [CONFIG_MAPS, SECRETS].contains(&&*key.resource) && self.is_written(key);
         let versions = is_read.then(|| now.get(key).and_then(|present| Some((present, self.after(key)?))));
         let Some((present, restored)) = versions.flatten() else { return };
@@ -157,7 +157,7 @@ impl Planner<'_> {
         let owner =
             owner.filter(|owner| [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS].contains(&&*owner.resource));
         owner.is_some_and(|owner| match self.plan.decisions.get(&owner) {
-            Some(Decision::Write(_)) => {
+            Some(ObjectDecision::Write(_)) => {
                 self.after(&owner).is_some_and(|it| self.changes_template(&owner, &it))
             }
             _ => false,
@@ -165,7 +165,7 @@ impl Planner<'_> {
     }
 }
 
-fn readers_by_name(now: State<'_>, namespace: &str) -> BTreeMap<String, BTreeSet<Key>> {
+fn readers_by_name(now: StateAtRevision<'_>, namespace: &str) -> BTreeMap<String, BTreeSet<Key>> {
     let mut index = BTreeMap::<String, BTreeSet<Key>>::new();
     for (key, pod) in now.list(PODS, Some(namespace)) {
         let mut sources: Vec<&Value> = Vec::new();

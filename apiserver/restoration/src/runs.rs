@@ -6,7 +6,7 @@ use json_tree::{Value, json};
 use mvcc::Key;
 
 use crate::state::{CRON_JOBS, JOBS, NODES, PODS, arguments, is_chosen};
-use crate::{Draft, Obstacle, Planner, Request, Way};
+use crate::{ObjectDraft, RestorationObstacle, RestorationPlanner, RestorationRequest, RestoreMode};
 
 const TTL: &str = "spec.ttlSecondsAfterFinished";
 const LAST_RUN: &str = "status.lastScheduleTime";
@@ -29,17 +29,17 @@ fn time_at(object: &Value, path: &str) -> Option<Timestamp> {
     str_at(object, path).parse().ok()
 }
 
-impl Planner<'_> {
+impl RestorationPlanner<'_> {
     /// A restored object that has finished keeps its status. Controllers may delete it for that.
-    pub(crate) fn check_run(&mut self, key: &Key, object: &mut Value) -> Result<(), Obstacle> {
-        let Request { way, now, time, .. } = self.request;
-        if way != Way::Restore || ![JOBS, PODS].contains(&&*key.resource) || !has_finished(object) {
+    pub(crate) fn check_run(&mut self, key: &Key, object: &mut Value) -> Result<(), RestorationObstacle> {
+        let RestorationRequest { way, now, time, .. } = self.request;
+        if way != RestoreMode::Restore || ![JOBS, PODS].contains(&&*key.resource) || !has_finished(object) {
             return Ok(());
         }
         let node = Key::new(NODES, "", str_at(object, "spec.nodeName"));
         if !node.name.is_empty() && !now.has(&node) {
             let why = format!("it had finished on the node {}, which is gone", node.name);
-            return Err(Obstacle::new(why, "create it again if it has to run"));
+            return Err(RestorationObstacle::new(why, "create it again if it has to run"));
         }
         let ended = ending(object).and_then(|condition| time_at(condition, "lastTransitionTime"));
         let ttl = int_at(object, TTL).map(SignedDuration::from_secs);
@@ -47,7 +47,7 @@ impl Planner<'_> {
             return Ok(());
         }
         if !self.is_named(key) {
-            return Err(Obstacle::new(
+            return Err(RestorationObstacle::new(
                 "it had finished, and its ttlSecondsAfterFinished would delete it again",
                 "restore it by its name to keep it",
             ));
@@ -57,7 +57,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    pub(crate) fn limit_runs(&mut self, draft: &mut Draft<'_>, earlier: &Value) {
+    pub(crate) fn limit_runs(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
         match &*draft.key.resource {
             JOBS => self.limit_job(draft, earlier),
             CRON_JOBS => self.limit_cron_job(draft, earlier),
@@ -66,7 +66,11 @@ impl Planner<'_> {
         }
     }
 
-    fn limit_job(&mut self, Draft { key, object, present, is_continued }: &Draft<'_>, earlier: &Value) {
+    fn limit_job(
+        &mut self,
+        ObjectDraft { key, object, present, is_continued }: &ObjectDraft<'_>,
+        earlier: &Value,
+    ) {
         let is_suspended = |job: &Value| bool_at(job, "spec.suspend") == Some(true);
         if let Some(present) = present.as_ref().filter(|_| *is_continued) {
             if has_finished(present) && at(object, TTL).is_some() && !same_at(object, present, TTL) {
@@ -76,7 +80,7 @@ impl Planner<'_> {
             }
         } else if is_suspended(object) {
             self.warn(key, "runs again when it is resumed");
-        } else if self.request.way == Way::Undelete {
+        } else if self.request.way == RestoreMode::Undelete {
             self.warn(key, "runs again");
         } else if !has_finished(earlier) {
             let step = format!("kubectl delete {}", arguments(key));
@@ -85,9 +89,9 @@ impl Planner<'_> {
     }
 
     /// The controller starts the last run that was due since `lastScheduleTime`, or since the creation.
-    fn limit_cron_job(&mut self, draft: &mut Draft<'_>, earlier: &Value) {
-        let (Request { way, time, .. }, key) = (self.request, draft.key);
-        if way == Way::Undelete {
+    fn limit_cron_job(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
+        let (RestorationRequest { way, time, .. }, key) = (self.request, draft.key);
+        if way == RestoreMode::Undelete {
             return;
         }
         let Some(since) = missed_since(&draft.object, time) else { return };
@@ -113,9 +117,9 @@ impl Planner<'_> {
     }
 
     /// A pod that has not finished begins anew. Its address may belong to another pod now, and its node may be full or gone.
-    fn renew_pod(&mut self, Draft { key, object, .. }: &mut Draft<'_>, earlier: &Value) {
-        let Request { way, now, .. } = self.request;
-        if way == Way::Restore && has_finished(earlier) {
+    fn renew_pod(&mut self, ObjectDraft { key, object, .. }: &mut ObjectDraft<'_>, earlier: &Value) {
+        let RestorationRequest { way, now, .. } = self.request;
+        if way == RestoreMode::Restore && has_finished(earlier) {
             return;
         }
         remove(object, "spec.ephemeralContainers");
@@ -127,7 +131,7 @@ impl Planner<'_> {
         if is_pinned && !now.has(&node) {
             self.warn(key, format!("is scheduled anew, because the node {} is gone", node.name));
         }
-        if way == Way::Restore {
+        if way == RestoreMode::Restore {
             set(object, "status", json!({"phase": "Pending"}));
             carry_over(object, earlier, "status.qosClass");
         } else {
@@ -146,6 +150,6 @@ impl Planner<'_> {
 fn missed_since(cron_job: &Value, now: Timestamp) -> Option<Timestamp> {
     let since = time_at(cron_job, LAST_RUN).or_else(|| time_at(cron_job, "metadata.creationTimestamp"))?;
     let zone = cron::zone(cron_job["spec"]["timeZone"].as_str().unwrap_or("UTC")).ok()?;
-    let schedule = cron::Schedule::parse(str_at(cron_job, "spec.schedule")).ok()?;
+    let schedule = cron::CronSchedule::parse(str_at(cron_job, "spec.schedule")).ok()?;
     schedule.next_after(since, &zone).is_some_and(|due| due <= now).then_some(since)
 }

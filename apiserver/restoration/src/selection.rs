@@ -8,7 +8,10 @@ use crate::state::{
     ADDRESSES, CLAIMS, CONFIG_MAPS, DEFINITIONS, JOBS, LEASES, NAMESPACES, NODES, PODS, REPLICA_SETS,
     REVISIONS, SECRETS, SERVICES, SLICES, VOLUMES, controller, is_ending, shown,
 };
-use crate::{Decision, Obstacle, Planner, Refusal, Request, Way, records, runs};
+use crate::{
+    ObjectDecision, RestorationObstacle, RestorationPlanner, RestorationRefusal, RestorationRequest,
+    RestoreMode, records, runs,
+};
 
 const REQUESTS: &str = "certificatesigningrequests.certificates.k8s.io";
 /// Existing objects of these resources stand for something outside the store, or hold other objects.
@@ -36,9 +39,9 @@ pub fn is_recreated(resource: &str, object: &Value) -> bool {
     controller(object).is_some() && !STATEFUL.contains(&resource)
 }
 
-impl Planner<'_> {
-    pub(crate) fn select(&mut self) -> Result<(), Refusal> {
-        let Request { keys, now, then, .. } = self.request;
+impl RestorationPlanner<'_> {
+    pub(crate) fn select(&mut self) -> Result<(), RestorationRefusal> {
+        let RestorationRequest { keys, now, then, .. } = self.request;
         for key in keys.iter().filter(|key| now.object(key) != then.object(key)) {
             self.select_one(key)?;
         }
@@ -54,15 +57,16 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn select_one(&mut self, key: &Key) -> Result<(), Refusal> {
-        let Request { now, then, way, .. } = self.request;
-        let is_record = (&*key.resource == "events" && way != Way::Revert) || records::is_operation(key);
+    fn select_one(&mut self, key: &Key) -> Result<(), RestorationRefusal> {
+        let RestorationRequest { now, then, way, .. } = self.request;
+        let is_record =
+            (&*key.resource == "events" && way != RestoreMode::Revert) || records::is_operation(key);
         if is_record && (!self.is_named(key) || (&*key.resource == "events" && now.has(key))) {
             return Ok(());
         }
         let (earlier, present) = (then.get(key), now.get(key));
         if earlier.is_none() && then.has(key) {
-            return Err(Refusal {
+            return Err(RestorationRefusal {
                 what: format!("the key that encrypts {} is missing", shown(key)),
                 fix: "add it to encryption.key on all servers".to_owned(),
             });
@@ -74,10 +78,11 @@ impl Planner<'_> {
                 return self.leave_out(key, obstacle);
             }
             self.keep(key);
-        } else if way == Way::Restore && present.is_some_and(|present| self.stays(key, &present)) {
+        } else if way == RestoreMode::Restore && present.is_some_and(|present| self.stays(key, &present)) {
             self.keep(key);
         } else {
-            let decision = if earlier.is_some() { Decision::Write(None) } else { Decision::Delete };
+            let decision =
+                if earlier.is_some() { ObjectDecision::Write(None) } else { ObjectDecision::Delete };
             self.plan.decisions.insert(key.clone(), decision);
         }
         Ok(())
@@ -100,7 +105,7 @@ impl Planner<'_> {
             let mut has_changed = false;
             for key in keys {
                 if !self.is_named(key)
-                    && self.plan.decisions.get(key).is_some_and(|decision| *decision != Decision::Keep)
+                    && self.plan.decisions.get(key).is_some_and(|decision| *decision != ObjectDecision::Keep)
                     && self.is_left_to_controller(key)
                 {
                     self.keep(key);
@@ -114,7 +119,7 @@ impl Planner<'_> {
     }
 
     fn is_left_to_controller(&mut self, key: &Key) -> bool {
-        let Request { now, then, way, .. } = self.request;
+        let RestorationRequest { now, then, way, .. } = self.request;
         let Some(stored) = then.object(key).or_else(|| now.object(key)) else { return false };
         // These Endpoints name no owner. The earlier ones would lead to addresses that other pods have now.
         if &*key.resource == "endpoints" && stored.label("endpoints.kubernetes.io/managed-by").is_some() {
@@ -131,10 +136,10 @@ impl Planner<'_> {
         let owner = self.living_owner(reference, &key.namespace);
         let survives = owner.as_ref().is_some_and(|owner| now.has(owner) && !self.goes(owner));
         let is_held =
-            owner.as_ref().is_some_and(|owner| self.plan.decisions.get(owner) == Some(&Decision::Keep));
+            owner.as_ref().is_some_and(|owner| self.plan.decisions.get(owner) == Some(&ObjectDecision::Keep));
         let resource = &*key.resource;
         match way {
-            Way::Undelete => is_recreated(resource, &object),
+            RestoreMode::Undelete => is_recreated(resource, &object),
             // The controller would create it again, for example with another password for the same data.
             _ if is_held && !then.has(key) => true,
             _ if !DERIVED.contains(&resource) => false,
@@ -151,7 +156,7 @@ impl Planner<'_> {
     }
 
     /// Leaves out the written objects that the present cluster cannot take.
-    fn check_needs(&mut self, keys: &[Key]) -> Result<(), Refusal> {
+    fn check_needs(&mut self, keys: &[Key]) -> Result<(), RestorationRefusal> {
         for key in keys {
             let earlier = self.is_written(key).then(|| self.request.then.get(key));
             let Some(earlier) = earlier.flatten() else { continue };
@@ -159,23 +164,26 @@ impl Planner<'_> {
             match self.check_one(key, &mut object) {
                 Err(obstacle) => self.leave_out(key, obstacle)?,
                 Ok(()) if object == earlier => {}
-                Ok(()) => drop(self.plan.decisions.insert(key.clone(), Decision::Write(Some(object)))),
+                Ok(()) => drop(self.plan.decisions.insert(key.clone(), ObjectDecision::Write(Some(object)))),
             }
         }
         Ok(())
     }
 
-    fn check_one(&mut self, key: &Key, object: &mut Value) -> Result<(), Obstacle> {
+    fn check_one(&mut self, key: &Key, object: &mut Value) -> Result<(), RestorationObstacle> {
         let is_absent = !self.request.now.has(key);
         if &*key.resource == REQUESTS && is_absent {
-            return Err(Obstacle::new(
+            return Err(RestorationObstacle::new(
                 "it could get a certificate for a key that is no longer trusted",
                 "let its client send a new request",
             ));
         }
-        if is_ending(object) && self.request.way != Way::Revert {
+        if is_ending(object) && self.request.way != RestoreMode::Revert {
             if !self.is_named(key) && &*key.resource != NAMESPACES {
-                return Err(Obstacle::new("it was already being deleted then", "choose an earlier time"));
+                return Err(RestorationObstacle::new(
+                    "it was already being deleted then",
+                    "choose an earlier time",
+                ));
             }
             let rest = if &*key.resource == NAMESPACES {
                 "; choose an earlier time for all its contents"
@@ -197,9 +205,16 @@ impl Planner<'_> {
         self.check_run(key, object)
     }
 
-    pub(crate) fn leave_out(&mut self, key: &Key, Obstacle { why, fix }: Obstacle) -> Result<(), Refusal> {
+    pub(crate) fn leave_out(
+        &mut self,
+        key: &Key,
+        RestorationObstacle { why, fix }: RestorationObstacle,
+    ) -> Result<(), RestorationRefusal> {
         if self.is_named(key) {
-            return Err(Refusal { what: format!("{} cannot come back, because {why}", shown(key)), fix });
+            return Err(RestorationRefusal {
+                what: format!("{} cannot come back, because {why}", shown(key)),
+                fix,
+            });
         }
         self.keep(key);
         self.warn(key, format!("is left out, because {why}; {fix}"));
@@ -209,7 +224,7 @@ impl Planner<'_> {
     /// An object that does not exist has nothing to keep, and is not reported.
     fn keep(&mut self, key: &Key) {
         match self.request.now.has(key) {
-            true => self.plan.decisions.insert(key.clone(), Decision::Keep),
+            true => self.plan.decisions.insert(key.clone(), ObjectDecision::Keep),
             false => self.plan.decisions.remove(key),
         };
     }

@@ -4,18 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mvcc::Key;
 
-use crate::lookups::{Definitions, OwnerKinds};
-use crate::{Decision, Plan, Planner, Refusal, Request, Way, lives, records};
+use crate::lookups::{DefinitionLookup, OwnerKinds};
+use crate::{
+    ObjectDecision, RestorationPlan, RestorationPlanner, RestorationRefusal, RestorationRequest, RestoreMode,
+    lives, records,
+};
 
-impl<'a> Planner<'a> {
-    pub(crate) fn new(request: Request<'a>) -> Self {
+impl<'a> RestorationPlanner<'a> {
+    pub(crate) fn new(request: RestorationRequest<'a>) -> Self {
         Self {
             request,
-            plan: Plan::default(),
+            plan: RestorationPlan::default(),
             is_copy: records::needs_confinement(request),
             uids: BTreeMap::new(),
             remarks: BTreeMap::new(),
-            definitions: Definitions::default(),
+            definitions: DefinitionLookup::default(),
             owner_kinds: OwnerKinds::default(),
             assigned: BTreeSet::new(),
             balancers: None,
@@ -23,7 +26,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub(crate) fn adapt(&mut self, key: &Key) -> Result<(), Refusal> {
+    pub(crate) fn adapt(&mut self, key: &Key) -> Result<(), RestorationRefusal> {
         let Some(earlier) = self.after(key) else { return Ok(()) };
         let mut draft = self.draft(key, &earlier);
         self.confine(&mut draft);
@@ -36,12 +39,14 @@ impl<'a> Planner<'a> {
         self.outdate_adopted_pods(&mut draft);
         self.keep_default_class(&mut draft);
         self.check_definition(&mut draft)?;
-        if self.request.way == Way::Restore && !lives::count_generation(&mut draft) {
+        if self.request.way == RestoreMode::Restore && !lives::count_generation(&mut draft) {
             self.plan.decisions.remove(key);
             return Ok(());
         }
-        let is_as_it_was = self.plan.decisions[key] == Decision::Write(None) && draft.object == earlier;
-        self.plan.decisions.insert(key.clone(), Decision::Write((!is_as_it_was).then_some(draft.object)));
+        let is_as_it_was = self.plan.decisions[key] == ObjectDecision::Write(None) && draft.object == earlier;
+        self.plan
+            .decisions
+            .insert(key.clone(), ObjectDecision::Write((!is_as_it_was).then_some(draft.object)));
         Ok(())
     }
 
@@ -62,7 +67,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub(crate) fn finish(mut self) -> Plan {
+    pub(crate) fn finish(mut self) -> RestorationPlan {
         for (key, texts) in std::mem::take(&mut self.remarks) {
             if self.is_written(&key) {
                 texts.into_iter().for_each(|text| self.warn(&key, text));

@@ -2,7 +2,7 @@
 
 use api_objects::tree::{at, at_mut, list_at, remove};
 use json_tree::Value;
-use mvcc::{Key, Object, View};
+use mvcc::{Key, StoredObject, View};
 
 pub(crate) const ACCOUNTS: &str = "serviceaccounts";
 pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
@@ -27,14 +27,14 @@ pub(crate) const VOLUMES: &str = "persistentvolumes";
 
 /// The objects of a cluster at one revision.
 #[derive(Clone, Copy)]
-pub struct State<'a> {
+pub struct StateAtRevision<'a> {
     /// The stored objects.
     pub view: &'a View,
     /// Decodes an object, also an encrypted one. `None` if that fails; the object then still counts as existing.
-    pub open: &'a dyn Fn(&Object) -> Option<Value>,
+    pub open: &'a dyn Fn(&StoredObject) -> Option<Value>,
 }
 
-impl<'a> State<'a> {
+impl<'a> StateAtRevision<'a> {
     pub(crate) fn get(self, key: &Key) -> Option<Value> {
         (self.open)(self.object(key)?)
     }
@@ -47,7 +47,7 @@ impl<'a> State<'a> {
         self.object(key).map(|object| &*object.uid)
     }
 
-    pub(crate) fn object(self, key: &Key) -> Option<&'a Object> {
+    pub(crate) fn object(self, key: &Key) -> Option<&'a StoredObject> {
         self.view.entry(key).map(|entry| &entry.object)
     }
 
@@ -55,7 +55,7 @@ impl<'a> State<'a> {
         self,
         resource: &str,
         namespace: Option<&str>,
-    ) -> impl Iterator<Item = &'a Object> + use<'a> {
+    ) -> impl Iterator<Item = &'a StoredObject> + use<'a> {
         self.view.list(resource, namespace, None).map(|entry| &entry.object)
     }
 

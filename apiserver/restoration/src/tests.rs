@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use api_objects::tree::{entries_at, list_at, str_at};
 use json_tree::json;
-use mvcc::{Entry, Object, Revision, View};
+use mvcc::{Entry, Revision, StoredObject, View};
 
 use super::*;
 
@@ -57,7 +57,7 @@ fn view(objects: &[Stored]) -> View {
         let owners = list_at(tree, "metadata.ownerReferences").iter();
         let labels = entries_at(tree, "metadata.labels").into_iter();
         let ports = list_at(tree, "spec.ports").iter().filter_map(|port| port["nodePort"].as_i64());
-        let object = Object {
+        let object = StoredObject {
             key: key.clone(),
             uid: str_at(tree, "metadata.uid").into(),
             version: str_at(tree, "apiVersion").into(),
@@ -74,7 +74,7 @@ fn view(objects: &[Stored]) -> View {
     View::default().rewritten(Revision(7), &objects.iter().map(entry).collect())
 }
 
-fn open(object: &Object) -> Option<Value> {
+fn open(object: &StoredObject) -> Option<Value> {
     json_tree::parse(&object.bytes.read()).ok()
 }
 
@@ -85,46 +85,47 @@ struct Outcome {
 }
 
 /// Brings back one object, or with `*` all objects that have a namespace.
-fn run(way: Way, selection: &str, then: &[Stored], now: &[Stored]) -> Outcome {
+fn run(way: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> Outcome {
     let (named, count) = ((selection != "*").then(|| key(selection)), Cell::new(0));
-    let all = then.iter().chain(now.iter().filter(|_| way == Way::Restore)).map(|(key, _)| key.clone());
+    let all =
+        then.iter().chain(now.iter().filter(|_| way == RestoreMode::Restore)).map(|(key, _)| key.clone());
     let is_selected =
         |key: &Key| named.as_ref().map_or(!["", "other"].contains(&&*key.namespace), |it| it == key);
     let (keys, then, now) = (all.filter(is_selected).collect(), view(then), view(now));
-    let planned = plan(Request {
+    let planned = plan(RestorationRequest {
         way,
-        now: State { view: &now, open: &open },
-        then: State { view: &then, open: &open },
+        now: StateAtRevision { view: &now, open: &open },
+        then: StateAtRevision { view: &then, open: &open },
         keys: &keys,
         named: named.as_ref(),
         is_last_state: false,
         time: NOW.parse().expect("a time"),
         node_ports: (30_000, 30_100),
         new_uid: &|| format!("new-{}", count.replace(count.get() + 1)),
-        may_list: &|_, namespace| way == Way::Restore || namespace == "shop",
+        may_list: &|_, namespace| way == RestoreMode::Restore || namespace == "shop",
     });
     match planned {
         Ok(plan) => Outcome::of(plan, &then, &now),
-        Err(Refusal { what, fix }) => {
+        Err(RestorationRefusal { what, fix }) => {
             Outcome { text: format!("refused: {what}; {fix}"), written: BTreeMap::new() }
         }
     }
 }
 
 impl Outcome {
-    fn of(plan: Plan, then: &View, now: &View) -> Self {
+    fn of(plan: RestorationPlan, then: &View, now: &View) -> Self {
         let short =
             |key: &Key| format!("{}/{}", key.resource.split('.').next().unwrap_or_default(), key.name);
         let (mut lines, mut written) = (Vec::new(), BTreeMap::new());
         for (key, decision) in plan.decisions {
             let sign = match decision {
-                Decision::Write(object) => {
+                ObjectDecision::Write(object) => {
                     written.insert(key.clone(), object.or_else(|| open(&then.entry(&key)?.object)).unwrap());
                     if now.entry(&key).is_some() { '~' } else { '+' }
                 }
-                Decision::Delete => '-',
-                Decision::Collect => 'x',
-                Decision::Keep => '=',
+                ObjectDecision::Delete => '-',
+                ObjectDecision::Collect => 'x',
+                ObjectDecision::Keep => '=',
             };
             lines.push(format!("{sign} {}", short(&key)));
         }

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use api_objects::tree::{at, list_at, list_at_mut, remove, set, str_at, strings_at};
 use json_tree::{Value, json};
 use kinds::Strategy as _;
-use kinds::apiextensions::{CustomStrategy, Definition, DefinitionLoader};
+use kinds::apiextensions::{CustomDefinition, CustomStrategy, DefinitionLoader};
 use mvcc::Key;
 
-use crate::lookups::Defined;
+use crate::lookups::PresentDefinition;
 use crate::state::{DEFINITIONS, arguments, shown};
-use crate::{Draft, Obstacle, Planner, Refusal, Request, Way};
+use crate::{
+    ObjectDraft, RestorationObstacle, RestorationPlanner, RestorationRefusal, RestorationRequest, RestoreMode,
+};
 
 /// The number of fields that a warning names.
 const FIELDS_MAX: usize = 5;
@@ -25,47 +27,49 @@ fn version_of(api_version: &str) -> &str {
     api_version.rsplit('/').next().unwrap_or_default()
 }
 
-impl Planner<'_> {
-    pub(crate) fn defined(&mut self, resource: &Arc<str>) -> Option<Arc<Defined>> {
-        let (Request { now, then, way, .. }, key) =
+impl RestorationPlanner<'_> {
+    pub(crate) fn defined(&mut self, resource: &Arc<str>) -> Option<Arc<PresentDefinition>> {
+        let (RestorationRequest { now, then, way, .. }, key) =
             (self.request, Key::new(DEFINITIONS, "", resource.clone()));
         let read = || {
             let tree = now.get(&key)?;
-            let is_unchanged = way == Way::Import
-                || way == Way::Restore && then.get(&key).is_some_and(|then| then["spec"] == tree["spec"]);
+            let is_unchanged = way == RestoreMode::Import
+                || way == RestoreMode::Restore
+                    && then.get(&key).is_some_and(|then| then["spec"] == tree["spec"]);
             let stored_versions = strings_at(&tree, "status.storedVersions").into_iter().map(str::to_owned);
             let (stored_versions, whole) = (stored_versions.collect(), tree.clone());
             let loader: DefinitionLoader = Arc::new(move || whole.clone());
-            let definition = Arc::new(Definition::read(&tree, &loader)?);
-            Some(Arc::new(Defined { definition, stored_versions, is_unchanged }))
+            let definition = Arc::new(CustomDefinition::read(&tree, &loader)?);
+            Some(Arc::new(PresentDefinition { definition, stored_versions, is_unchanged }))
         };
         self.definitions.0.entry(resource.clone()).or_insert_with(read).clone()
     }
 
-    pub(crate) fn fit_version(&mut self, key: &Key, object: &mut Value) -> Result<(), Obstacle> {
+    pub(crate) fn fit_version(&mut self, key: &Key, object: &mut Value) -> Result<(), RestorationObstacle> {
         let (way, own) = (self.request.way, Key::new(DEFINITIONS, "", key.resource.clone()));
         if !is_custom(&key.resource) {
             return Ok(());
         }
         let Some(defined) = self.defined(&key.resource) else {
             return Err(match self.request.now.has(&own) {
-                true => {
-                    Obstacle::new("its definition is not established", self.then_again("correct that", key))
-                }
-                false => Obstacle::new(
+                true => RestorationObstacle::new(
+                    "its definition is not established",
+                    self.then_again("correct that", key),
+                ),
+                false => RestorationObstacle::new(
                     format!("it needs {}, which is gone", shown(&own)),
                     self.then_again(&self.retrieval(&own), key),
                 ),
             });
         };
         let (definition, by_hand) = (&defined.definition, self.by_hand(key));
-        if definition.terminating && way != Way::Import {
+        if definition.terminating && way != RestoreMode::Import {
             let fix = self.then_again("wait until it is gone, and bring it back", key);
-            return Err(Obstacle::new("its definition is being deleted", fix));
+            return Err(RestorationObstacle::new("its definition is being deleted", fix));
         }
         let is_other = definition.namespaced == key.namespace.is_empty() || object["kind"] != definition.kind;
-        if is_other && way != Way::Import {
-            return Err(Obstacle::new("its definition has another kind or scope now", by_hand));
+        if is_other && way != RestoreMode::Import {
+            return Err(RestorationObstacle::new("its definition has another kind or scope now", by_hand));
         }
         let from = version_of(str_at(object, "apiVersion")).to_owned();
         let places = self.places(key, &defined, &from);
@@ -90,12 +94,12 @@ impl Planner<'_> {
                 Err(reason) => why = reason,
             }
         }
-        Err(Obstacle::new(why, by_hand))
+        Err(RestorationObstacle::new(why, by_hand))
     }
 
     fn by_hand(&self, key: &Key) -> String {
         match self.request.way {
-            Way::Import => "give the definition that version again on the source".to_owned(),
+            RestoreMode::Import => "give the definition that version again on the source".to_owned(),
             _ => format!(
                 "create it from your own manifest, or bring it back in a copy of the cluster (kontiki dev --from) and read it there: kubectl get {}",
                 arguments(key)
@@ -104,21 +108,23 @@ impl Planner<'_> {
     }
 
     /// The positions of the versions in which the object can be written, the best first.
-    fn places(&self, key: &Key, defined: &Defined, from: &str) -> Vec<usize> {
-        let (Definition { versions, storage, converted_by_webhook, .. }, way) =
+    fn places(&self, key: &Key, defined: &PresentDefinition, from: &str) -> Vec<usize> {
+        let (CustomDefinition { versions, storage, converted_by_webhook, .. }, way) =
             (&*defined.definition, self.request.way);
         // An update mixes the earlier object with the present one, which must therefore have the same form.
-        let is_mixed = way == Way::Revert
+        let is_mixed = way == RestoreMode::Revert
             && *converted_by_webhook
             && self.request.now.object(key).is_some_and(|present| version_of(&present.version) != from);
         let is_usable = |place: &usize| match way {
-            Way::Import => true,
+            RestoreMode::Import => true,
             // An administrator may remove any other version from the definition.
-            Way::Restore => place == storage || defined.stored_versions.contains(&versions[*place].name),
-            Way::Undelete | Way::Revert => versions[*place].served && !is_mixed,
+            RestoreMode::Restore => {
+                place == storage || defined.stored_versions.contains(&versions[*place].name)
+            }
+            RestoreMode::Undelete | RestoreMode::Revert => versions[*place].served && !is_mixed,
         };
         let own = versions.iter().position(|version| version.name == from).filter(is_usable);
-        if *converted_by_webhook || (way == Way::Import && own.is_some()) {
+        if *converted_by_webhook || (way == RestoreMode::Import && own.is_some()) {
             return Vec::from_iter(own);
         }
         let current = [*storage].into_iter().chain(0..versions.len()).find(is_usable);
@@ -129,7 +135,7 @@ impl Planner<'_> {
     fn fitted(
         &mut self,
         key: &Key,
-        defined: &Defined,
+        defined: &PresentDefinition,
         place: usize,
         earlier: &Value,
     ) -> Result<Value, String> {
@@ -156,7 +162,7 @@ impl Planner<'_> {
         }
         let defaulted = strategy.revived(object.clone());
         // The API checks an object that the user has named, with the help of its webhooks.
-        if !matches!(self.request.way, Way::Undelete | Way::Revert) || !self.is_named(key) {
+        if !matches!(self.request.way, RestoreMode::Undelete | RestoreMode::Revert) || !self.is_named(key) {
             let mut checked = defaulted.clone();
             if strategy.version().status {
                 remove(&mut checked, "status");
@@ -173,8 +179,8 @@ impl Planner<'_> {
     }
 
     /// A definition must keep the versions in which objects are stored.
-    pub(crate) fn check_definition(&mut self, draft: &mut Draft<'_>) -> Result<(), Refusal> {
-        let Draft { key, object, present, .. } = draft;
+    pub(crate) fn check_definition(&mut self, draft: &mut ObjectDraft<'_>) -> Result<(), RestorationRefusal> {
+        let ObjectDraft { key, object, present, .. } = draft;
         if &*key.resource != DEFINITIONS {
             return Ok(());
         }
@@ -182,7 +188,7 @@ impl Planner<'_> {
         let used: BTreeSet<&str> = now.objects(&key.name, None).map(|one| version_of(&one.version)).collect();
         let versions = list_at(object, "spec.versions");
         if let Some(version) = used.iter().find(|used| versions.iter().all(|known| known["name"] != **used)) {
-            return Err(Refusal {
+            return Err(RestorationRefusal {
                 what: format!("{} had no version {version}, in which objects are stored now", shown(key)),
                 fix: "apply a definition that has both versions".to_owned(),
             });
@@ -193,7 +199,7 @@ impl Planner<'_> {
                 "applies its earlier schema to the existing objects, which lose the fields that it lacks when they are written",
             );
         }
-        if self.request.way == Way::Restore && at(object, "status").is_some() {
+        if self.request.way == RestoreMode::Restore && at(object, "status").is_some() {
             let mut stored = strings_at(object, "status.storedVersions");
             let missing = Vec::from_iter(used.into_iter().filter(|version| !stored.contains(version)));
             stored.extend(missing);

@@ -19,18 +19,18 @@ use std::fmt;
 use std::sync::LazyLock;
 
 use crate::Tree;
-use crate::budget::{Budget, Excess};
+use crate::budget::{TreeBudget, TreeLimitError};
 use crate::default::DefaultsError;
 use crate::go::quote;
 use crate::node::Schema;
 
-pub use empties::Empties;
-use one_pass::Defaults;
-pub use one_pass::Ordinary;
+pub use empties::EmptyCollections;
+pub use one_pass::ConformedObject;
+use one_pass::DefaultsMode;
 
 /// The format of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Syntax {
+pub enum BodySyntax {
     /// JSON.
     Json,
     /// YAML 1.1 with upstream's rules.
@@ -68,7 +68,7 @@ pub enum TypeError {
     Value(String),
     /// The fields that Go always prints make the object too large.
     #[error("the fields that are not set would add {0}")]
-    TooLarge(Excess),
+    TooLarge(TreeLimitError),
 }
 
 /// A value of the wrong type, as Go's message describes it.
@@ -91,7 +91,7 @@ impl fmt::Display for MismatchedValue {
 
 /// A decoded body, with the errors of strict decoding.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Decoded {
+pub struct DecodedTree {
     /// The tree after [`conform`].
     pub tree: Tree,
     /// The errors of strict decoding in upstream's order and wording: `unknown field "spec.foo"`, `duplicate field
@@ -101,11 +101,11 @@ pub struct Decoded {
 
 /// What [`complete`] has removed from a tree.
 #[derive(Debug)]
-pub struct Completed {
+pub struct RemovedFields {
     /// The paths of the unknown fields, as [`conform`] returns them.
     pub unknown: Vec<String>,
     /// The empty lists and maps that were left out.
-    pub empties: Empties,
+    pub empties: EmptyCollections,
 }
 
 /// The reason why [`complete`] refuses a tree.
@@ -121,29 +121,29 @@ pub enum CompleteError {
 
 /// Reads the JSON of a built-in kind, conforms it and sets the defaults of the schema. Returns `None` if anything is unusual,
 /// such as an error or an unknown field; the general steps then have the result or the error.
-pub fn ordinary(schema: &Schema, bytes: &[u8]) -> Option<Ordinary> {
+pub fn ordinary(schema: &Schema, bytes: &[u8]) -> Option<ConformedObject> {
     one_pass::json::read(Some(schema), bytes)
 }
 
-/// Notes the [`Empties`] of a changed object, conforms it and sets the defaults of the schema. Maps that it shares with `old`
+/// Notes the [`EmptyCollections`] of a changed object, conforms it and sets the defaults of the schema. Maps that it shares with `old`
 /// are neither visited nor copied, so `old` must be conformed and have its defaults, or be null.
-pub fn complete(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<Completed, CompleteError> {
+pub fn complete(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<RemovedFields, CompleteError> {
     if schema.custom.is_none()
-        && let Some(ordinary) = one_pass::tree::read(schema, tree, old, Defaults::Set)
+        && let Some(ordinary) = one_pass::tree::read(schema, tree, old, DefaultsMode::Set)
     {
         *tree = ordinary.tree;
-        return Ok(Completed { unknown: Vec::new(), empties: ordinary.empties });
+        return Ok(RemovedFields { unknown: Vec::new(), empties: ordinary.empties });
     }
-    let empties = Empties::of(schema, tree);
+    let empties = EmptyCollections::of(schema, tree);
     let unknown = conform_in_place(schema, tree, old)?;
     crate::default::apply(schema, tree)?;
-    Ok(Completed { unknown, empties })
+    Ok(RemovedFields { unknown, empties })
 }
 
 /// Like [`conform`], with the treatment of `old` that [`complete`] has.
 pub fn conform_changes(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<Vec<String>, TypeError> {
     if schema.custom.is_none()
-        && let Some(ordinary) = one_pass::tree::read(schema, tree, old, Defaults::Leave)
+        && let Some(ordinary) = one_pass::tree::read(schema, tree, old, DefaultsMode::Leave)
     {
         *tree = ordinary.tree;
         return Ok(Vec::new());
@@ -152,10 +152,10 @@ pub fn conform_changes(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<V
 }
 
 /// Decodes a body for a schema.
-pub fn typed(schema: &Schema, syntax: Syntax, bytes: &[u8]) -> Result<Decoded, DecodeError> {
+pub fn typed(schema: &Schema, syntax: BodySyntax, bytes: &[u8]) -> Result<DecodedTree, DecodeError> {
     let (mut tree, duplicates) = match syntax {
-        Syntax::Json => json(bytes)?,
-        Syntax::Yaml => yaml(bytes)?,
+        BodySyntax::Json => json(bytes)?,
+        BodySyntax::Yaml => yaml(bytes)?,
     };
     let mut conformer = conform::Conformer::default();
     conformer.value(schema, &mut tree, None);
@@ -163,16 +163,16 @@ pub fn typed(schema: &Schema, syntax: Syntax, bytes: &[u8]) -> Result<Decoded, D
         return Err(error.into());
     }
     let clean = duplicates.is_empty() && conformer.error.is_none() && conformer.unknown.len() < 2;
-    if syntax == Syntax::Json && !clean {
+    if syntax == BodySyntax::Json && !clean {
         // Go reports errors in the order of the text. The tree is sorted, so that the text has to be read again.
         let strict = order::strict(schema, bytes)?;
-        return Ok(Decoded { tree, strict });
+        return Ok(DecodedTree { tree, strict });
     }
     if let Some(error) = conformer.error {
         return Err(error.into());
     }
     let unknown = conformer.unknown.into_iter().map(|path| unknown_field(&path));
-    Ok(Decoded { tree, strict: duplicates.into_iter().chain(unknown).collect() })
+    Ok(DecodedTree { tree, strict: duplicates.into_iter().chain(unknown).collect() })
 }
 
 /// Reads JSON within [`crate::budget::DOCUMENT`]. Also returns the paths of the first duplicate fields (`data.a`), where the last
@@ -222,9 +222,9 @@ static OBJECT_META: LazyLock<&Schema> =
 
 /// Converts the metadata of an object whose other fields have no Go type. Returns the paths of the unknown fields
 /// (`metadata.foo`).
-fn metadata(tree: &mut Tree, growth: &mut Budget) -> Result<Vec<String>, TypeError> {
+fn metadata(tree: &mut Tree, growth: &mut TreeBudget) -> Result<Vec<String>, TypeError> {
     let mut conformer = conform::Conformer { growth: growth.clone(), ..Default::default() };
-    let place = position::Position { parent: None, step: scan::Step::Key("metadata"), owner: None };
+    let place = position::TypedPath { parent: None, step: scan::PathStep::Key("metadata"), owner: None };
     conformer.value(&OBJECT_META, tree, Some(&place));
     *growth = conformer.growth;
     match conformer.error {

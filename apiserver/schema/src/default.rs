@@ -3,10 +3,10 @@
 //! Most of upstream's defaults depend on other fields and are therefore implemented with the kinds. Static defaults are
 //! constants such as `protocol: TCP` for a container port.
 
-use crate::budget::Excess;
-use crate::node::{Field, Schema, Shape, Struct};
+use crate::budget::TreeLimitError;
+use crate::node::{Schema, SchemaShape, StructField, StructSchema};
 use crate::shared::{is_shared, old_item, old_member};
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// Sets missing fields to their static defaults in the complete tree.
 ///
@@ -37,7 +37,7 @@ pub fn apply_changes(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<(),
 /// The defaults of a definition would make an object too large.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the defaults of the definition would add {0} to the object")]
-pub struct DefaultsError(Excess);
+pub struct DefaultsError(TreeLimitError);
 
 /// Like [`apply`], for a built-in kind. Its defaults are few and small.
 pub fn built_in(schema: &Schema, tree: &mut Tree) {
@@ -45,7 +45,7 @@ pub fn built_in(schema: &Schema, tree: &mut Tree) {
 }
 
 /// Sets the defaults of a field that has a value, and those below it.
-pub(crate) fn of_present(field: &Field, value: &mut Tree, old: Option<&Tree>) {
+pub(crate) fn of_present(field: &StructField, value: &mut Tree, old: Option<&Tree>) {
     if let Some(default) = meaningful(field).filter(|_| counts_as_missing(field, value)) {
         *value = default.clone();
     }
@@ -58,22 +58,22 @@ fn add(schema: &Schema, tree: &mut Tree, old: Option<&Tree>) {
         return;
     }
     match (&schema.shape, tree) {
-        (Shape::Struct(inner), Tree::Object(object)) => structure(inner, object, old),
-        (Shape::Map(map), Tree::Object(object)) => {
+        (SchemaShape::Struct(inner), Tree::Object(object)) => structure(inner, object, old),
+        (SchemaShape::Map(map), Tree::Object(object)) => {
             object.iter_mut().for_each(|(key, value)| add(&map.value, value, old_member(old, key, value)));
         }
-        (Shape::List(list), Tree::Array(items)) => {
+        (SchemaShape::List(list), Tree::Array(items)) => {
             let items = items.iter_mut().enumerate();
             items.for_each(|(index, item)| add(&list.item, item, old_item(old, index, item)));
         }
-        (Shape::Either { object, other }, tree) => {
+        (SchemaShape::Either { object, other }, tree) => {
             add(if tree.is_object() { object } else { other }, tree, old)
         }
         _ => {}
     }
 }
 
-fn structure(inner: &Struct, object: &mut Object, old: Option<&Tree>) {
+fn structure(inner: &StructSchema, object: &mut JsonObject, old: Option<&Tree>) {
     for (key, value) in object.iter_mut() {
         if let Some(field) = inner.field(key) {
             of_present(field, value, old_member(old, key, value));
@@ -92,42 +92,43 @@ fn lacks_default(schema: &Schema, tree: &Tree, old: Option<&Tree>) -> bool {
     let is_nested = |(_, value): &(&String, &Tree)| value.is_object() || value.is_array();
     match (&schema.shape, tree) {
         _ if is_shared(tree, old) => false,
-        (Shape::Struct(inner), Tree::Object(object)) => {
-            let is_missing =
-                |field: &Field| object.get(&field.name).is_none_or(|value| counts_as_missing(field, value));
+        (SchemaShape::Struct(inner), Tree::Object(object)) => {
+            let is_missing = |field: &StructField| {
+                object.get(&field.name).is_none_or(|value| counts_as_missing(field, value))
+            };
             defaulted(inner).any(is_missing)
                 || object.iter().filter(is_nested).any(|(key, value)| {
                     let below =
-                        |field: &Field| lacks_default(&field.child, value, old_member(old, key, value));
+                        |field: &StructField| lacks_default(&field.child, value, old_member(old, key, value));
                     inner.field(key).is_some_and(below)
                 })
         }
-        (Shape::Map(map), Tree::Object(object)) => {
+        (SchemaShape::Map(map), Tree::Object(object)) => {
             let mut nested = object.iter().filter(is_nested);
             nested.any(|(key, value)| lacks_default(&map.value, value, old_member(old, key, value)))
         }
-        (Shape::List(list), Tree::Array(items)) => {
+        (SchemaShape::List(list), Tree::Array(items)) => {
             let mut items = items.iter().enumerate();
             items.any(|(index, item)| lacks_default(&list.item, item, old_item(old, index, item)))
         }
-        (Shape::Either { object, other }, _) => {
+        (SchemaShape::Either { object, other }, _) => {
             lacks_default(if tree.is_object() { object } else { other }, tree, old)
         }
         _ => false,
     }
 }
 
-fn defaulted(inner: &Struct) -> impl Iterator<Item = &Field> {
+fn defaulted(inner: &StructSchema) -> impl Iterator<Item = &StructField> {
     let find = || (0..inner.fields.len()).filter(|at| meaningful(&inner.fields[*at]).is_some()).collect();
     inner.defaulted.get_or_init(find).iter().map(|at| &inner.fields[*at])
 }
 
-fn counts_as_missing(field: &Field, value: &Tree) -> bool {
+fn counts_as_missing(field: &StructField, value: &Tree) -> bool {
     !field.omission.pointer && (value.is_null() || value.as_str() == Some(""))
 }
 
 /// Returns the default of a field, unless it is the value that Go prints anyway.
-pub(crate) fn meaningful(field: &Field) -> Option<&Tree> {
+pub(crate) fn meaningful(field: &StructField) -> Option<&Tree> {
     field.default.as_ref().filter(|default| match default {
         Tree::Null => false,
         Tree::Bool(_) | Tree::Number(_) | Tree::String(_) if field.omission.pointer => true,

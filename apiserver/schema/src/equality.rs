@@ -2,7 +2,7 @@
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/api/equality`.
 
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// Returns whether two conformed trees are equal, where a missing field, `null` and an empty list are the same.
 ///
@@ -24,7 +24,7 @@ fn trees_equal(a: &Tree, b: &Tree) -> bool {
     }
 }
 
-fn objects_equal(a: &Object, b: &Object) -> bool {
+fn objects_equal(a: &JsonObject, b: &JsonObject) -> bool {
     let is_in_b = |(key, value)| match b.get_key(key) {
         Some(other) => trees_equal(value, other),
         None => is_nothing(value),

@@ -4,7 +4,7 @@
 //! {"f:spec": {"f:containers": {"k:{\"name\":\"a\"}": {".": {}, "f:image": {}}}}}
 //! ```
 //!
-//! A [`Set`] is this tree of path elements. [`compare`] returns the paths that a write has added, changed or removed.
+//! A [`FieldSet`] is this tree of path elements. [`compare`] returns the paths that a write has added, changed or removed.
 //! [`update_managers`] records the owner of the fields for a plain write (create, update, patch). [`apply`] implements
 //! server-side apply.
 //!
@@ -19,9 +19,9 @@ mod record;
 mod set;
 mod shape;
 
-pub use compare::{Comparison, compare};
+pub use compare::{FieldComparison, compare};
 pub use element::FieldsError;
 pub use extract::of;
-pub use managers::{Version, Write, update_managers};
-pub use record::{Manager, Operation, decode_managers, encode_managers};
-pub use set::Set;
+pub use managers::{ManagedUpdate, VersionedUpdate, update_managers};
+pub use record::{FieldManager, ManagerOperation, decode_managers, encode_managers};
+pub use set::FieldSet;

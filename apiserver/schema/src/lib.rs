@@ -23,11 +23,14 @@ pub mod structural;
 
 pub use equality::semantic_equal;
 pub use list_kind::ListKind;
-pub use node::{Child, Field, List, Map, PatchStrategy, Schema, Shape, Struct, definition, kind};
+pub use node::{
+    ChildSchema, ListSchema, MapSchema, PatchStrategy, Schema, SchemaShape, StructField, StructSchema,
+    definition, kind,
+};
 pub use values::{budget, compilation, go, quantity, time, work};
 
 /// An object or a part of one.
 pub type Tree = json_tree::Value;
 
 /// The fields of an object.
-pub type Object = json_tree::Map;
+pub type JsonObject = json_tree::Map;

@@ -19,14 +19,14 @@ use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use json_tree::Key;
+use json_tree::JsonKey;
 use k8s::tables::Omission;
 
-use crate::structural::Structural;
+use crate::structural::StructuralSchema;
 use crate::{ListKind, Tree};
 
 pub use builtin::{definition, kind};
-pub(crate) use names::{NAMES_MAX, Names};
+pub(crate) use names::{NAMES_MAX, NameIndex};
 
 /// The name of the definition of object metadata.
 pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
@@ -39,15 +39,15 @@ pub struct Schema {
     /// The Go type of the value in decoding errors (`v1.ObjectMeta`, `[]v1.Container`).
     pub go: Cow<'static, str>,
     /// The form of the value.
-    pub shape: Shape,
+    pub shape: SchemaShape,
     /// The schema of a custom resource, which decides instead of `shape` how an object is decoded and which defaults it gets.
     /// Only the root of such a schema has it.
-    pub custom: Option<Arc<Structural>>,
+    pub custom: Option<Arc<StructuralSchema>>,
 }
 
 /// The form of a value.
 #[derive(Debug)]
-pub enum Shape {
+pub enum SchemaShape {
     /// Any JSON, which is not changed.
     Any,
     /// A complete object of another kind, which is not changed.
@@ -74,25 +74,25 @@ pub enum Shape {
     /// A time with microseconds.
     MicroTime,
     /// An object with known fields.
-    Struct(Struct),
+    Struct(StructSchema),
     /// An object with arbitrary keys and values of one form.
-    Map(Map),
+    Map(MapSchema),
     /// A list with items of one form.
-    List(List),
+    List(ListSchema),
     /// A value that is either an object or something else. Parts of CustomResourceDefinition schemas have this form.
     Either {
         /// The form of an object.
-        object: Child,
+        object: ChildSchema,
         /// The form of other values.
-        other: Child,
+        other: ChildSchema,
     },
 }
 
 /// The known fields of an object.
 #[derive(Debug, Default)]
-pub struct Struct {
+pub struct StructSchema {
     /// The fields in ascending order of their names.
-    pub fields: Vec<Field>,
+    pub fields: Vec<StructField>,
     /// Whether the object is owned and replaced as a whole.
     pub atomic: bool,
     /// Whether unknown fields are kept, which custom resources can request.
@@ -102,14 +102,14 @@ pub struct Struct {
     /// The indexes in `fields` of the fields with a static default that has an effect, found on first use.
     pub(crate) defaulted: OnceLock<Box<[usize]>>,
     /// The index of the names, built on first use.
-    pub(crate) names: OnceLock<Names>,
+    pub(crate) names: OnceLock<NameIndex>,
     /// The fields that get a value if they are missing, found on first use.
-    pub(crate) fills: OnceLock<Box<[Fill]>>,
+    pub(crate) fills: OnceLock<Box<[MissingValue]>>,
 }
 
 /// The value of a missing field.
 #[derive(Debug)]
-pub(crate) struct Fill {
+pub(crate) struct MissingValue {
     /// The index of the field.
     pub(crate) position: usize,
     /// What Go prints, if it prints the field.
@@ -122,13 +122,13 @@ pub(crate) struct Fill {
 
 /// A field of a struct.
 #[derive(Debug)]
-pub struct Field {
+pub struct StructField {
     /// The name in JSON.
     pub name: Box<str>,
     /// The name as the key of a map.
-    pub key: Key,
+    pub key: JsonKey,
     /// The schema of the value.
-    pub child: Child,
+    pub child: ChildSchema,
     /// Whether the published schema requires the field.
     pub required: bool,
     /// The static default.
@@ -158,18 +158,18 @@ pub struct PatchStrategy {
 
 /// An object with arbitrary keys.
 #[derive(Debug)]
-pub struct Map {
+pub struct MapSchema {
     /// The schema of the values.
-    pub value: Child,
+    pub value: ChildSchema,
     /// Whether the map is owned and replaced as a whole.
     pub atomic: bool,
 }
 
 /// A list.
 #[derive(Debug)]
-pub struct List {
+pub struct ListSchema {
     /// The schema of the items.
-    pub item: Child,
+    pub item: ChildSchema,
     /// The identity of the items.
     pub kind: ListKind,
 }
@@ -177,7 +177,7 @@ pub struct List {
 /// A schema below another one. Definitions can contain themselves, so that a definition is referred to by name and
 /// looked up when it is first needed.
 #[derive(Debug)]
-pub enum Child {
+pub enum ChildSchema {
     /// A schema without a name.
     Owned(Box<Schema>),
     /// The name of a definition, and the definition after it was looked up.
@@ -187,13 +187,18 @@ pub enum Child {
 impl Schema {
     /// Returns a schema that accepts any JSON.
     pub const fn any() -> Self {
-        Self { name: Cow::Borrowed(""), go: Cow::Borrowed("interface {}"), shape: Shape::Any, custom: None }
+        Self {
+            name: Cow::Borrowed(""),
+            go: Cow::Borrowed("interface {}"),
+            shape: SchemaShape::Any,
+            custom: None,
+        }
     }
 
     /// Returns the struct if the schema describes one.
-    pub fn as_struct(&self) -> Option<&Struct> {
+    pub fn as_struct(&self) -> Option<&StructSchema> {
         match &self.shape {
-            Shape::Struct(inner) => Some(inner),
+            SchemaShape::Struct(inner) => Some(inner),
             _ => None,
         }
     }
@@ -203,9 +208,9 @@ impl Schema {
     pub fn at(&self, names: &[&str]) -> Option<&Schema> {
         let Some((first, rest)) = names.split_first() else { return Some(self) };
         let child = match &self.shape {
-            Shape::Struct(inner) => &inner.field(first)?.child,
-            Shape::Map(map) => &map.value,
-            Shape::List(list) => &list.item,
+            SchemaShape::Struct(inner) => &inner.field(first)?.child,
+            SchemaShape::Map(map) => &map.value,
+            SchemaShape::List(list) => &list.item,
             _ => return None,
         };
         child.at(rest)
@@ -217,9 +222,9 @@ impl Schema {
     }
 }
 
-impl Struct {
+impl StructSchema {
     /// Returns the field with this name. Names are case sensitive.
-    pub fn field(&self, name: &str) -> Option<&Field> {
+    pub fn field(&self, name: &str) -> Option<&StructField> {
         self.position(name).map(|at| &self.fields[at])
     }
 
@@ -229,19 +234,19 @@ impl Struct {
         if self.fields.len() > NAMES_MAX {
             return self.fields.binary_search_by(|field| (*field.name).cmp(name)).ok();
         }
-        let names = self.names.get_or_init(|| Names::new(self.fields.iter().map(|field| &*field.name)));
+        let names = self.names.get_or_init(|| NameIndex::new(self.fields.iter().map(|field| &*field.name)));
         names.find(name.as_bytes(), |at| &self.fields[at].name)
     }
 }
 
-impl Deref for Child {
+impl Deref for ChildSchema {
     type Target = Schema;
 
     #[inline]
     fn deref(&self) -> &Schema {
         match self {
-            Child::Owned(schema) => schema,
-            Child::Named(name, cell) => {
+            ChildSchema::Owned(schema) => schema,
+            ChildSchema::Named(name, cell) => {
                 cell.get_or_init(|| definition(name).expect("the table names only definitions that it holds"))
             }
         }

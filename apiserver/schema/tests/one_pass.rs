@@ -2,8 +2,8 @@
 //! them. `KONTIKI_FULL` generates fifty times as many.
 
 use json_tree::{Map, json};
-use schema::decode::{self, Empties, Ordinary};
-use schema::{Schema, Shape, Tree, default, protobuf};
+use schema::decode::{self, ConformedObject, EmptyCollections};
+use schema::{Schema, SchemaShape, Tree, default, protobuf};
 
 /// Splitmix64.
 struct Numbers(u64);
@@ -50,24 +50,24 @@ fn entries(numbers: &mut Numbers, mut value: impl FnMut(&mut Numbers) -> Tree) -
 /// A value that the schema accepts. `room` is the number of fields that may still be set.
 fn typed(schema: &Schema, numbers: &mut Numbers, room: &mut usize) -> Tree {
     match &schema.shape {
-        Shape::Any | Shape::Embedded => untyped(numbers, 3),
-        Shape::String => numbers.pick(&TEXTS).into(),
-        Shape::Bytes => numbers.pick(&["", "YQ==", "YR==", "YWI=", "YWJj", "YW\nJj"]).into(),
-        Shape::Boolean => numbers.pick(&[true, false]).into(),
-        Shape::Integer { .. } => numbers.pick(&[0, 0, 7, -3, 8080, i32::MAX]).into(),
-        Shape::Number => numbers.pick(&[json!(0), json!(0.0), json!(2.0), json!(0.5)]),
-        Shape::IntOrString => numbers.pick(&[json!(0), json!(80), json!(""), json!("10%")]),
-        Shape::Quantity => {
+        SchemaShape::Any | SchemaShape::Embedded => untyped(numbers, 3),
+        SchemaShape::String => numbers.pick(&TEXTS).into(),
+        SchemaShape::Bytes => numbers.pick(&["", "YQ==", "YR==", "YWI=", "YWJj", "YW\nJj"]).into(),
+        SchemaShape::Boolean => numbers.pick(&[true, false]).into(),
+        SchemaShape::Integer { .. } => numbers.pick(&[0, 0, 7, -3, 8080, i32::MAX]).into(),
+        SchemaShape::Number => numbers.pick(&[json!(0), json!(0.0), json!(2.0), json!(0.5)]),
+        SchemaShape::IntOrString => numbers.pick(&[json!(0), json!(80), json!(""), json!("10%")]),
+        SchemaShape::Quantity => {
             numbers.pick(&[json!("0"), json!("100m"), json!("1000m"), json!("64Mi"), json!(2), json!(0.5)])
         }
-        Shape::Time => numbers.pick(&["2026-01-31T12:00:00Z", "1969-02-28T23:00:00.5+02:00"]).into(),
-        Shape::MicroTime => {
+        SchemaShape::Time => numbers.pick(&["2026-01-31T12:00:00Z", "1969-02-28T23:00:00.5+02:00"]).into(),
+        SchemaShape::MicroTime => {
             numbers.pick(&["2026-01-31T12:00:00.000001Z", "1969-02-28T23:00:00.500000-01:00"]).into()
         }
-        Shape::Map(map) => entries(numbers, |numbers| typed(&map.value, numbers, room)),
-        Shape::List(list) => (0..numbers.below(3)).map(|_| typed(&list.item, numbers, room)).collect(),
-        Shape::Either { object, other } => typed(numbers.pick(&[object, other]), numbers, room),
-        Shape::Struct(inner) => {
+        SchemaShape::Map(map) => entries(numbers, |numbers| typed(&map.value, numbers, room)),
+        SchemaShape::List(list) => (0..numbers.below(3)).map(|_| typed(&list.item, numbers, room)).collect(),
+        SchemaShape::Either { object, other } => typed(numbers.pick(&[object, other]), numbers, room),
+        SchemaShape::Struct(inner) => {
             let mut object = Map::new();
             for _ in 0..inner.fields.len().min(1 + numbers.below(6)) {
                 let Some(rest) = room.checked_sub(1) else { break };
@@ -137,13 +137,13 @@ fn damaged(bytes: &[u8], numbers: &mut Numbers) -> Vec<u8> {
 }
 
 /// The text of the object, and that of the object that is validated. Texts also show a map that has kept a wrong text.
-fn shown(tree: &Tree, empties: &Empties) -> (String, String) {
+fn shown(tree: &Tree, empties: &EmptyCollections) -> (String, String) {
     (tree.to_string(), empties.put_back(tree).to_string())
 }
 
 /// The result of the general steps, with the unknown fields.
 fn general(schema: &Schema, mut tree: Tree) -> Result<((String, String), Vec<String>), String> {
-    let empties = Empties::of(schema, &tree);
+    let empties = EmptyCollections::of(schema, &tree);
     let unknown = decode::conform(schema, &mut tree).map_err(|error| error.to_string())?;
     default::built_in(schema, &mut tree);
     Ok((shown(&tree, &empties), unknown))
@@ -182,7 +182,7 @@ fn json_has_the_result_of_the_general_steps() {
         let (parsed, lossy) = (scanned(text), String::from_utf8_lossy(text));
         let printed = |(tree, duplicates): (Tree, Vec<String>)| (tree.to_string(), duplicates.len());
         assert_eq!(decode::json(text).ok().map(printed), parsed.clone().map(printed), "{lossy}");
-        let Some(Ordinary { tree, empties }) = decode::ordinary(schema, text) else { return false };
+        let Some(ConformedObject { tree, empties }) = decode::ordinary(schema, text) else { return false };
         let (parsed, duplicates) = parsed.expect("JSON");
         assert_eq!(duplicates, [""; 0], "{lossy}");
         assert_eq!(Ok((shown(&tree, &empties), Vec::new())), general(schema, parsed), "{lossy}");
@@ -200,7 +200,9 @@ fn json_has_the_result_of_the_general_steps() {
 #[test]
 fn protobuf_has_the_result_of_the_general_steps() {
     let check = |schema: &Schema, message: &[u8]| {
-        let Some(Ordinary { tree, empties }) = protobuf::ordinary(schema, message) else { return false };
+        let Some(ConformedObject { tree, empties }) = protobuf::ordinary(schema, message) else {
+            return false;
+        };
         let decoded = protobuf::decode(&schema.name, message).expect("a message");
         assert_eq!(Ok((shown(&tree, &empties), Vec::new())), general(schema, decoded), "{message:?}");
         true
@@ -218,7 +220,7 @@ fn protobuf_has_the_result_of_the_general_steps() {
 /// Changes some maps of a stored object as a patch would, and leaves the others shared.
 fn change(schema: &Schema, tree: &mut Tree, numbers: &mut Numbers) {
     match (&schema.shape, &mut *tree) {
-        (Shape::Struct(inner), Tree::Object(object)) if !inner.fields.is_empty() => {
+        (SchemaShape::Struct(inner), Tree::Object(object)) if !inner.fields.is_empty() => {
             for _ in 0..2 {
                 let present =
                     object.keys().nth(numbers.below(object.len() + 1)).and_then(|key| inner.field(key));
@@ -229,7 +231,7 @@ fn change(schema: &Schema, tree: &mut Tree, numbers: &mut Numbers) {
                 object.insert("unknown".to_owned(), Tree::Null);
             }
         }
-        (Shape::List(list), Tree::Array(items)) if !items.is_empty() => {
+        (SchemaShape::List(list), Tree::Array(items)) if !items.is_empty() => {
             items.rotate_left(1);
             change(&list.item, &mut items[0], numbers);
         }

@@ -2,7 +2,7 @@
 //! when its request has ended, and when it would keep too much in memory.
 
 use crate::filters::bodies::RequestMemory;
-use crate::filters::parties::Slots;
+use crate::filters::parties::FairSlots;
 use crate::resources::status::{ApiError, ApiResult};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -14,14 +14,14 @@ const TENANT_SCANS_MAX: usize = 2;
 const TENANT_DIVISOR: usize = 8;
 const ADMINISTRATOR_DIVISOR: usize = 2;
 
-pub(crate) struct Scans {
-    tenants: Slots,
-    administrators: Slots,
+pub(crate) struct ScanLimiter {
+    tenants: FairSlots,
+    administrators: FairSlots,
     memory_bytes: usize,
 }
 
 /// Whose scan it is.
-pub(crate) struct Scanner<'a> {
+pub(crate) struct ScanRequester<'a> {
     pub(crate) party: &'a str,
     /// Whether the user has every permission.
     pub(crate) is_administrator: bool,
@@ -38,15 +38,15 @@ pub(crate) struct ScanBudget {
     refusal: OnceLock<ApiError>,
 }
 
-impl Scans {
+impl ScanLimiter {
     pub(crate) fn new(memory_bytes: usize) -> Self {
-        Self { tenants: Slots::new(TENANT_SCANS_MAX), administrators: Slots::new(1), memory_bytes }
+        Self { tenants: FairSlots::new(TENANT_SCANS_MAX), administrators: FairSlots::new(1), memory_bytes }
     }
 
     /// Waits for a thread, and runs `work` on it. Returns `None` after a panic.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
-        Scanner { party, is_administrator, memory }: Scanner<'_>,
+        ScanRequester { party, is_administrator, memory }: ScanRequester<'_>,
         work: impl FnOnce(Arc<ScanBudget>) -> ApiResult<T> + Send + 'static,
     ) -> Option<ApiResult<T>> {
         let (slots, divisor) = match is_administrator {
@@ -98,13 +98,13 @@ mod tests {
     use futures::FutureExt as _;
     use tokio::sync::mpsc;
 
-    fn scanner(party: &str) -> Scanner<'_> {
-        Scanner { party, is_administrator: party == "admin", memory: None }
+    fn scanner(party: &str) -> ScanRequester<'_> {
+        ScanRequester { party, is_administrator: party == "admin", memory: None }
     }
 
     #[tokio::test]
     async fn endless_scans_keep_no_administrator_out_and_stop_with_their_requests() {
-        let (scans, (began, mut beginnings)) = (Scans::new(1 << 30), mpsc::unbounded_channel());
+        let (scans, (began, mut beginnings)) = (ScanLimiter::new(1 << 30), mpsc::unbounded_channel());
         let endless = |party: &'static str| {
             let began = began.clone();
             let work = move |budget: Arc<ScanBudget>| -> ApiResult<()> {

@@ -5,12 +5,12 @@
 //! Codes and tokens contain their session, encrypted with a key that is derived from the key of service account tokens. Every
 //! server behind a load balancer therefore accepts them, also without a quorum.
 
-use crate::filters::authentication::Caller;
+use crate::filters::authentication::TransportIdentity;
 use crate::filters::parties::party;
 use access::UserInfo;
-use access::authn::{self, Bearer};
-use access::seal::{AssociatedData, Keyring, Random as _, SystemRandom};
-use access::tokens::Signer;
+use access::authn::{self, BearerCredential};
+use access::seal::{AssociatedData, Keyring, OsRandom, SecureRandom as _};
+use access::tokens::ServiceAccountSigner;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
@@ -35,8 +35,8 @@ const OF_PARTY_MIN: usize = 10;
 const CODE: AssociatedData<'_> = AssociatedData { resource: "code", namespace: "", name: "", uid: "" };
 const TOKEN: AssociatedData<'_> = AssociatedData { resource: "token", ..CODE };
 
-pub(crate) struct Sessions {
-    signer: Signer,
+pub(crate) struct WebSessions {
+    signer: ServiceAccountSigner,
     /// The number of authorities that the cluster has retired.
     retired: AtomicUsize,
     known: Mutex<KnownSessions>,
@@ -59,7 +59,7 @@ struct SessionState {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Session {
+pub(crate) struct WebSession {
     pub(crate) id: String,
     pub(crate) user: UserInfo,
     /// The token with which the user has signed in, as a header; `None` for a client certificate.
@@ -78,8 +78,8 @@ pub(crate) enum SignInError {
     TooMany,
 }
 
-impl Sessions {
-    pub(crate) fn new(signer: Signer) -> Self {
+impl WebSessions {
+    pub(crate) fn new(signer: ServiceAccountSigner) -> Self {
         Self { signer, retired: AtomicUsize::new(0), known: Mutex::default() }
     }
 
@@ -93,8 +93,8 @@ impl Sessions {
         now: Timestamp,
     ) -> Option<String> {
         let mut id = [0; 16];
-        SystemRandom.fill(&mut id);
-        let session = Session {
+        OsRandom.fill(&mut id);
+        let session = WebSession {
             id: format!("{:032x}", u128::from_be_bytes(id)),
             user: user.clone(),
             authorization: token.map(|token| format!("Bearer {token}")),
@@ -106,9 +106,9 @@ impl Sessions {
     }
 
     /// Uses up a code on this server.
-    pub(crate) fn begin(&self, code: &[u8], now: Timestamp) -> Result<Session, SignInError> {
+    pub(crate) fn begin(&self, code: &[u8], now: Timestamp) -> Result<WebSession, SignInError> {
         let coded = self.opened(CODE, code, now).ok_or(SignInError::Invalid)?;
-        let session = Session { ends: until(now + SESSION_LIFE, coded.expiry), ..coded };
+        let session = WebSession { ends: until(now + SESSION_LIFE, coded.expiry), ..coded };
         let mut known = self.known();
         known.sweep(now);
         if known.get(&session).is_some() {
@@ -122,17 +122,17 @@ impl Sessions {
     }
 
     /// The token of a session that [`Self::begin`] or [`Self::resume`] has returned.
-    pub(crate) fn token(&self, session: &Session) -> String {
+    pub(crate) fn token(&self, session: &WebSession) -> String {
         format!("{PREFIX}{}", self.sealed(TOKEN, session).expect("the key has opened the session"))
     }
 
     /// If a request has the token of a session, replaces it with the credential of that session.
     pub(crate) fn resume(
         &self,
-        caller: &mut Caller,
+        caller: &mut TransportIdentity,
         headers: &mut HeaderMap,
         now: Timestamp,
-    ) -> Option<Arc<Session>> {
+    ) -> Option<Arc<WebSession>> {
         // Other tokens are long, so they are not read here.
         let is_own = |value: &HeaderValue| {
             let token = value.as_bytes().trim_ascii_start().get("Bearer ".len()..);
@@ -141,7 +141,7 @@ impl Sessions {
         if !headers.get(AUTHORIZATION).is_some_and(is_own) && !headers.contains_key(UPGRADE) {
             return None;
         }
-        let Ok(Bearer::Token(token)) = authn::bearer(headers) else { return None };
+        let Ok(BearerCredential::Token(token)) = authn::bearer(headers) else { return None };
         let session = self.opened(TOKEN, token.strip_prefix(PREFIX)?.as_bytes(), now)?;
         if self.known().get(&session).is_some_and(|known| known.is_signed_out) {
             return None;
@@ -151,15 +151,15 @@ impl Sessions {
         *caller = match original {
             Some(original) => {
                 headers.insert(AUTHORIZATION, original);
-                Caller::Unknown
+                TransportIdentity::Unknown
             }
-            None => Caller::Known(Arc::new(session.user.clone())),
+            None => TransportIdentity::Known(Arc::new(session.user.clone())),
         };
         Some(Arc::new(session))
     }
 
     /// Refuses the tokens of a session on this server.
-    pub(crate) fn end(&self, session: &Session, now: Timestamp) {
+    pub(crate) fn end(&self, session: &WebSession, now: Timestamp) {
         self.known().insert(session, true, now);
     }
 
@@ -176,14 +176,14 @@ impl Sessions {
         Some(Keyring::derived(self.signer.key()?.to_pem().ok()?.as_bytes(), &purpose))
     }
 
-    fn sealed(&self, bond: AssociatedData<'_>, session: &Session) -> Option<String> {
+    fn sealed(&self, bond: AssociatedData<'_>, session: &WebSession) -> Option<String> {
         let plain = serde_json::to_vec(session).expect("texts and numbers");
-        Some(URL_SAFE_NO_PAD.encode(self.key()?.seal(bond, &plain, &mut SystemRandom)))
+        Some(URL_SAFE_NO_PAD.encode(self.key()?.seal(bond, &plain, &mut OsRandom)))
     }
 
-    fn opened(&self, bond: AssociatedData<'_>, text: &[u8], now: Timestamp) -> Option<Session> {
+    fn opened(&self, bond: AssociatedData<'_>, text: &[u8], now: Timestamp) -> Option<WebSession> {
         let plain = self.key()?.open(bond, &URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
-        serde_json::from_slice(&plain).ok().filter(|session: &Session| session.ends > now)
+        serde_json::from_slice(&plain).ok().filter(|session: &WebSession| session.ends > now)
     }
 
     fn known(&self) -> MutexGuard<'_, KnownSessions> {
@@ -197,7 +197,7 @@ pub(crate) fn until(ends: Timestamp, expiry: Option<Timestamp>) -> Timestamp {
 }
 
 impl KnownSessions {
-    fn get(&self, session: &Session) -> Option<&SessionState> {
+    fn get(&self, session: &WebSession) -> Option<&SessionState> {
         self.parties.get(party(&session.user))?.get(&session.id)
     }
 
@@ -207,7 +207,7 @@ impl KnownSessions {
         own.len() < of_party_max && own.values().filter(|known| known.user == user.name).count() < OF_USER_MAX
     }
 
-    fn insert(&mut self, session: &Session, is_signed_out: bool, now: Timestamp) {
+    fn insert(&mut self, session: &WebSession, is_signed_out: bool, now: Timestamp) {
         self.sweep(now);
         let state = SessionState { user: session.user.name.clone(), ends: session.ends, is_signed_out };
         let own = self.parties.entry(party(&session.user).to_owned()).or_default();
@@ -231,11 +231,11 @@ mod tests {
 
     #[test]
     fn codes_work_once_on_any_server_of_the_cluster_and_everything_ends() {
-        let signer = || Signer::with_key(access::tokens::Key::generate().unwrap());
+        let signer = || ServiceAccountSigner::with_key(access::tokens::TokenSigningKey::generate().unwrap());
         let (shared, start) = (signer(), Timestamp::UNIX_EPOCH);
-        let [first, second, stranger] = [shared.clone(), shared, signer()].map(Sessions::new);
+        let [first, second, stranger] = [shared.clone(), shared, signer()].map(WebSessions::new);
         let code = || first.code(&UserInfo::authenticated("ann", &[]), None, None, start).unwrap();
-        let refusal = |server: &Sessions, code: &str, now| server.begin(code.as_bytes(), now).err();
+        let refusal = |server: &WebSessions, code: &str, now| server.begin(code.as_bytes(), now).err();
         assert_eq!(refusal(&second, &code(), start + CODE_LIFE), Some(SignInError::Invalid));
         assert_eq!(refusal(&stranger, &code(), start), Some(SignInError::Invalid));
         let once = code();
@@ -251,7 +251,7 @@ mod tests {
         let resumes = |token: &str, now| {
             let mut headers =
                 HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {token}").parse().unwrap())]);
-            first.resume(&mut Caller::Unknown, &mut headers, now).is_some()
+            first.resume(&mut TransportIdentity::Unknown, &mut headers, now).is_some()
         };
         assert!(resumes(&token, start));
         assert!(!resumes(&token, start + SESSION_LIFE) && !resumes(&format!("{PREFIX}{}", code()), start));
@@ -273,7 +273,7 @@ mod tests {
         let (mut known, now) = (KnownSessions::default(), Timestamp::UNIX_EPOCH);
         let mut begin = |name: String, id: usize| {
             let (user, ends) = (UserInfo::authenticated(&name, &[]), now + SESSION_LIFE);
-            let session = Session {
+            let session = WebSession {
                 id: id.to_string(),
                 user,
                 authorization: None,

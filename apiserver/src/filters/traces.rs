@@ -3,11 +3,11 @@
 //!
 //! Upstream: `k8s.io/component-base/tracing`.
 
-use crate::remote::{Https, url};
+use crate::remote::{HttpsClient, url};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, Uri};
 use json_tree::json;
-use raft_store::Seams;
+use raft_store::Env;
 use schema::Tree;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -25,37 +25,37 @@ const ERROR: u8 = 2;
 
 /// The receiver of traces.
 #[derive(Clone)]
-pub struct Collector {
+pub struct TraceCollector {
     url: Uri,
-    https: Https,
+    https: HttpsClient,
     sending: Arc<Semaphore>,
 }
 
 /// The steps of one request.
-pub(crate) struct Trace {
+pub(crate) struct RequestTrace {
     id: String,
     /// The span of the client, and that of this request.
     parent: String,
     own: String,
     began: Duration,
-    seams: Seams,
+    seams: Env,
     spans: Mutex<Vec<Tree>>,
 }
 
 /// A step, which ends when this is dropped.
-pub(crate) struct Span {
-    trace: Arc<Trace>,
+pub(crate) struct TraceSpan {
+    trace: Arc<RequestTrace>,
     name: &'static str,
     began: Duration,
 }
 
-impl std::fmt::Debug for Collector {
+impl std::fmt::Debug for TraceCollector {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(&url::without_login(&self.url.to_string()))
     }
 }
 
-impl std::str::FromStr for Collector {
+impl std::str::FromStr for TraceCollector {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -67,7 +67,8 @@ impl std::str::FromStr for Collector {
         let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
         let url =
             url.ok_or("expected the URL of a collector for OTLP over HTTP, such as http://localhost:4318")?;
-        let https = if url.scheme_str() == Some("https") { Https::new("", None) } else { Https::plain() };
+        let https =
+            if url.scheme_str() == Some("https") { HttpsClient::new("", None) } else { HttpsClient::plain() };
         Ok(Self {
             url,
             https: https.map_err(|error| error.to_string())?,
@@ -76,9 +77,16 @@ impl std::str::FromStr for Collector {
     }
 }
 
-impl Collector {
+impl TraceCollector {
     /// Ends a trace and sends it in the background.
-    pub(crate) fn send(&self, trace: &Trace, name: &str, code: u16, attributes: &[(&str, &str)], host: &str) {
+    pub(crate) fn send(
+        &self,
+        trace: &RequestTrace,
+        name: &str,
+        code: u16,
+        attributes: &[(&str, &str)],
+        host: &str,
+    ) {
         let Ok(permit) = self.sending.clone().try_acquire_owned() else { return };
         let mut whole = trace.described(name, trace.began, &trace.own, &trace.parent);
         let code_attribute =
@@ -113,9 +121,9 @@ fn attribute((key, value): &(&str, &str)) -> Tree {
     json!({"key": key, "value": {"stringValue": value}})
 }
 
-impl Trace {
+impl RequestTrace {
     /// Begins a trace if the headers ask for one.
-    pub(crate) fn of(headers: &HeaderMap, seams: &Seams) -> Option<Arc<Self>> {
+    pub(crate) fn of(headers: &HeaderMap, seams: &Env) -> Option<Arc<Self>> {
         let (id, parent) = sampled(headers.get("traceparent")?.to_str().ok()?)?;
         let (own, began) = (span_id(seams), seams.clock.now());
         Some(Arc::new(Self {
@@ -128,8 +136,8 @@ impl Trace {
         }))
     }
 
-    pub(crate) fn span(self: &Arc<Self>, name: &'static str) -> Span {
-        Span { trace: self.clone(), name, began: self.seams.clock.now() }
+    pub(crate) fn span(self: &Arc<Self>, name: &'static str) -> TraceSpan {
+        TraceSpan { trace: self.clone(), name, began: self.seams.clock.now() }
     }
 
     fn described(&self, name: &str, began: Duration, id: &str, parent: &str) -> Tree {
@@ -141,7 +149,7 @@ impl Trace {
     }
 }
 
-impl Drop for Span {
+impl Drop for TraceSpan {
     fn drop(&mut self) {
         let trace = &self.trace;
         let mut spans = trace.spans.lock().expect("no panic while the lock is held");
@@ -151,7 +159,7 @@ impl Drop for Span {
     }
 }
 
-fn span_id(seams: &Seams) -> String {
+fn span_id(seams: &Env) -> String {
     format!("{:016x}", seams.random.next().max(1))
 }
 

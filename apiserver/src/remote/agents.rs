@@ -2,15 +2,15 @@
 //!
 //! Upstream: `pkg/kubelet/client`.
 
-use crate::remote::tunnel::Tunnels;
-use access::pki::{RenewableCertificate, Roots};
+use crate::remote::tunnel::AgentTunnels;
+use access::pki::{RenewableCertificate, TrustedRoots};
 use rustls::pki_types::CertificateDer;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
 /// The credentials for node agents.
 #[derive(Debug)]
-pub struct Kubelet {
+pub struct KubeletCredentials {
     /// The client certificate. The owner of the configuration renews it.
     pub certificate: RenewableCertificate,
     /// CA certificates for the serving certificates of agents.
@@ -18,21 +18,21 @@ pub struct Kubelet {
 }
 
 /// TLS connectors for node agents and, for proxy requests, pods.
-pub(crate) struct Agents {
+pub(crate) struct AgentConnectors {
     /// Verifies the agent's certificate and sends the client certificate. `None` if the server has no client
     /// certificate; then it cannot connect to agents.
     pub(crate) verified: Option<TlsConnector>,
     /// Accepts any certificate.
     pub(crate) unverified: TlsConnector,
     /// The authorities of `verified`.
-    pub(crate) roots: Roots,
+    pub(crate) roots: TrustedRoots,
     /// The connections that nodes have opened to this server.
-    pub(crate) tunnels: Tunnels,
+    pub(crate) tunnels: AgentTunnels,
 }
 
-impl Agents {
-    pub(crate) fn new(kubelet: Option<&Kubelet>) -> Self {
-        let roots = Roots::new(kubelet.map_or(&[], |kubelet| &kubelet.roots));
+impl AgentConnectors {
+    pub(crate) fn new(kubelet: Option<&KubeletCredentials>) -> Self {
+        let roots = TrustedRoots::new(kubelet.map_or(&[], |kubelet| &kubelet.roots));
         let verified = kubelet.and_then(|kubelet| {
             let config = roots.client(&kubelet.certificate);
             let config = config.inspect_err(|error| tracing::error!(%error, "cannot connect to node agents"));
@@ -43,7 +43,7 @@ impl Agents {
             verified,
             unverified: TlsConnector::from(Arc::new(unverified)),
             roots,
-            tunnels: Tunnels::default(),
+            tunnels: AgentTunnels::default(),
         }
     }
 }

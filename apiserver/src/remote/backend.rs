@@ -18,20 +18,20 @@ const CONNECT_MAX: Duration = Duration::from_secs(10);
 const IDLE_MAX: usize = 32;
 
 /// Host and port.
-pub(crate) type Address = (String, u16);
+pub(crate) type BackendAddress = (String, u16);
 
 /// Connections that no request uses, with their address.
-type Idle = Vec<(Address, SendRequest<Body>)>;
+type IdleSenders = Vec<(BackendAddress, SendRequest<Body>)>;
 
 /// A server with its TLS settings.
-pub(crate) struct Backend {
+pub(crate) struct BackendClient {
     connector: TlsConnector,
     /// The name in its certificate.
     name: ServerName<'static>,
-    idle: Arc<Mutex<Idle>>,
+    idle: Arc<Mutex<IdleSenders>>,
 }
 
-impl Backend {
+impl BackendClient {
     /// Trusts the authorities in `bundle` (PEM), those of the host if it is empty, or any server if it is `None`.
     pub(crate) fn new(
         bundle: Option<&str>,
@@ -52,7 +52,7 @@ impl Backend {
     /// Sends a request and returns the head of the response; its body follows as the server sends it.
     pub(crate) async fn send(
         &self,
-        address: &Address,
+        address: &BackendAddress,
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, String> {
         // A connection that changes its protocol does not return.
@@ -80,11 +80,11 @@ impl Backend {
         Ok(response)
     }
 
-    async fn connect(&self, address: &Address) -> Result<SendRequest<Body>, String> {
+    async fn connect(&self, address: &BackendAddress) -> Result<SendRequest<Body>, String> {
         let stream = super::proxy::dial(&address.0, address.1).await.map_err(|error| error.to_string())?;
         let secured = self.connector.connect(self.name.clone(), stream).await;
         let secured = secured.map_err(|error| connect_error(&error))?;
-        let handshake = dialer::http1().handshake(TokioIo::new(dialer::AbruptEnd(secured))).await;
+        let handshake = dialer::http1().handshake(TokioIo::new(dialer::LenientTlsStream(secured))).await;
         let (sender, connection) = handshake.map_err(|error| error.to_string())?;
         // The task ends when the connection is closed, or its sender is dropped.
         tokio::spawn(connection.with_upgrades());
@@ -92,7 +92,7 @@ impl Backend {
     }
 
     /// Takes a connection to an address that is still open.
-    fn kept(&self, address: &Address) -> Option<SendRequest<Body>> {
+    fn kept(&self, address: &BackendAddress) -> Option<SendRequest<Body>> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|(_, sender)| !sender.is_closed());
         let at = idle.iter().rposition(|(known, sender)| known == address && sender.is_ready())?;
@@ -100,7 +100,7 @@ impl Backend {
     }
 
     /// Keeps a connection once its response is read to the end.
-    fn keep(&self, address: &Address, mut sender: SendRequest<Body>) {
+    fn keep(&self, address: &BackendAddress, mut sender: SendRequest<Body>) {
         let (idle, address) = (Arc::downgrade(&self.idle), address.clone());
         tokio::spawn(async move {
             if sender.ready().await.is_err() {

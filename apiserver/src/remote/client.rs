@@ -2,8 +2,8 @@
 //! scheduler extender. They verify the server as upstream's clients do. The caller reads the kubeconfig and
 //! adds the credentials of a request.
 
-use super::https::{Https, authorities};
-use super::proxy::Route;
+use super::https::{HttpsClient, authorities};
+use super::proxy::EgressRoute;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::WARNING;
@@ -16,12 +16,12 @@ use values::percent;
 
 /// The connections to one API server. Clones share them.
 #[derive(Clone)]
-pub struct Client {
+pub struct RemoteApiClient {
     url: String,
-    https: Https,
+    https: HttpsClient,
 }
 
-impl Client {
+impl RemoteApiClient {
     /// TLS settings that trust the authorities in `roots` (PEM), or those of the host if it is empty.
     ///
     /// # Errors
@@ -36,7 +36,7 @@ impl Client {
     /// # Errors
     /// The name is invalid.
     pub fn new(url: &str, server_name: &str, tls: ClientConfig) -> Result<Self, String> {
-        let https = Https::of(tls).with_server_name(server_name).map_err(|error| error.to_string())?;
+        let https = HttpsClient::of(tls).with_server_name(server_name).map_err(|error| error.to_string())?;
         Ok(Self { url: url.trim_end_matches('/').to_owned(), https: https.keeping_connections() })
     }
 
@@ -45,13 +45,13 @@ impl Client {
     /// # Errors
     /// TLS cannot be initialized.
     pub fn plain(url: &str) -> Result<Self, String> {
-        let https = Https::plain().map_err(|error| error.to_string())?;
+        let https = HttpsClient::plain().map_err(|error| error.to_string())?;
         Ok(Self { url: url.trim_end_matches('/').to_owned(), https: https.keeping_connections() })
     }
 
     /// Reaches the server this way instead of directly.
     #[must_use]
-    pub fn with_route(self, route: Route) -> Self {
+    pub fn with_route(self, route: EgressRoute) -> Self {
         Self { https: self.https.with_route(route), ..self }
     }
 

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 
 /// What is sent in the header `Authorization`.
 #[derive(Clone)]
-pub(crate) enum Credential {
+pub(crate) enum HeaderCredential {
     Header(HeaderValue),
     /// A file with a bearer token. It is read for each request, because such tokens are replaced often.
     File(PathBuf),
 }
 
-impl Credential {
+impl HeaderCredential {
     pub(super) async fn value(&self) -> Result<HeaderValue, String> {
         let path = match self {
             Self::Header(value) => return Ok(value.clone()),

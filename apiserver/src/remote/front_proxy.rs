@@ -1,6 +1,6 @@
 //! The client certificate with which this server proves to aggregated API servers that it may name the user of a request.
 
-use access::pki::{ClientIdentity, IssuedCertificate, Lineage};
+use access::pki::{ClientIdentity, IssuedCertificate, KeyLineage};
 use jiff::Timestamp;
 use rustls::pki_types::CertificateDer;
 
@@ -8,16 +8,16 @@ use rustls::pki_types::CertificateDer;
 pub(crate) const NAME: &str = "front-proxy-client";
 
 /// The certificate and its authority.
-pub(crate) struct FrontProxy {
+pub(crate) struct FrontProxyCertificate {
     /// The certificates of the trusted authorities (PEM).
     pub(crate) authority_pem: String,
     client: IssuedCertificate,
     issuers: Vec<CertificateDer<'static>>,
 }
 
-impl FrontProxy {
+impl FrontProxyCertificate {
     /// Issues a certificate. `None` if the authority cannot be used.
-    pub(crate) fn new(lineage: &Lineage, now: Timestamp) -> Option<Self> {
+    pub(crate) fn new(lineage: &KeyLineage, now: Timestamp) -> Option<Self> {
         let client = lineage.signing.authority().ok()?.client(NAME, None, now).ok()?;
         Some(Self { authority_pem: lineage.bundle(), client, issuers: lineage.client_issuers() })
     }

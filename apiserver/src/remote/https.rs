@@ -5,12 +5,12 @@
 
 mod connections;
 
-use super::credential::{self, Credential};
-use super::proxy::Route;
+use super::credential::{self, HeaderCredential};
+use super::proxy::EgressRoute;
 use super::{host_roots, url};
 use access::pki::trusting;
 use bytes::Bytes;
-use connections::{Connections, Destination};
+use connections::{DialTarget, HttpsPool};
 use http::header::{
     ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HOST, HeaderName, HeaderValue,
     LOCATION, RETRY_AFTER, USER_AGENT,
@@ -67,9 +67,9 @@ pub(crate) enum HttpsError {
 
 /// A client with its trusted authorities and credentials.
 #[derive(Clone)]
-pub(crate) struct Https {
-    connections: Connections,
-    credential: Option<Credential>,
+pub(crate) struct HttpsClient {
+    connections: HttpsPool,
+    credential: Option<HeaderCredential>,
     /// Whether it has a client certificate.
     has_certificate: bool,
     /// Size limit of an answer.
@@ -91,7 +91,7 @@ pub(crate) struct HttpsResponse {
 }
 
 /// A request, and the redirects that it follows.
-struct Call<'a> {
+struct HttpsCall<'a> {
     url: &'a str,
     /// Where the server of the URL is, if its name does not say that.
     address: Option<(String, u16)>,
@@ -106,7 +106,7 @@ struct Call<'a> {
     may_get: bool,
 }
 
-impl Https {
+impl HttpsClient {
     /// Trusts the authorities in `roots` (PEM), or those of the host if it is empty. Presents `client` (PEM of certificate
     /// and key), if set. It uses the proxy of the server.
     pub(crate) fn new(roots: &str, client: Option<(&str, &str)>) -> Result<Self, HttpsError> {
@@ -120,7 +120,7 @@ impl Https {
             }
         };
         let config = trusting(authorities(roots)?, client).map_err(|error| wrong(&error))?;
-        Ok(Self::of(config).with_route(Route::OfServer))
+        Ok(Self::of(config).with_route(EgressRoute::ServerProxy))
     }
 
     /// A client for a server without TLS, which it reaches directly. It trusts no authority.
@@ -133,7 +133,7 @@ impl Https {
     pub(super) fn of(config: rustls::ClientConfig) -> Self {
         Self {
             has_certificate: config.client_auth_cert_resolver.has_certs(),
-            connections: Connections::new(TlsConnector::from(Arc::new(config))),
+            connections: HttpsPool::new(TlsConnector::from(Arc::new(config))),
             credential: None,
             answer_max: ANSWER_BYTES_MAX,
             allows_plain: false,
@@ -141,13 +141,13 @@ impl Https {
         }
     }
 
-    pub(super) fn with_route(mut self, route: Route) -> Self {
+    pub(super) fn with_route(mut self, route: EgressRoute) -> Self {
         self.connections.route = route;
         self
     }
 
     /// Adds a credential to each request.
-    pub(super) fn with_credential(self, credential: Option<Credential>) -> Self {
+    pub(super) fn with_credential(self, credential: Option<HeaderCredential>) -> Self {
         Self { credential, ..self }
     }
 
@@ -178,7 +178,7 @@ impl Https {
         let bearer = (!token.is_empty()).then(|| credential::bearer(token)).transpose();
         let bearer = bearer.map_err(|error| failed(&error))?;
         let may_leave = self.is_anonymous();
-        let call = Call { url, address: None, body: None, bearer, may_leave, may_get: true };
+        let call = HttpsCall { url, address: None, body: None, bearer, may_leave, may_get: true };
         within(Duration::from_secs(ANSWER_SECONDS_MAX), self.ask(&call)).await
     }
 
@@ -190,8 +190,14 @@ impl Https {
         body: Bytes,
         timeout: Duration,
     ) -> Result<HttpsResponse, HttpsError> {
-        let call =
-            Call { url, address: None, body: Some(body), bearer: None, may_leave: false, may_get: false };
+        let call = HttpsCall {
+            url,
+            address: None,
+            body: Some(body),
+            bearer: None,
+            may_leave: false,
+            may_get: false,
+        };
         let (began, mut retries) = (Instant::now(), 0);
         let attempts = async {
             loop {
@@ -216,7 +222,7 @@ impl Https {
         body: Bytes,
     ) -> Result<HttpsResponse, HttpsError> {
         let may_leave = self.is_anonymous();
-        self.ask(&Call { url, address, body: Some(body), bearer: None, may_leave, may_get: true }).await
+        self.ask(&HttpsCall { url, address, body: Some(body), bearer: None, may_leave, may_get: true }).await
     }
 
     /// Sends a request to the server of its URL, and returns as soon as the answer begins. The body may last for ever.
@@ -237,7 +243,7 @@ impl Https {
         self.credential.is_none() && !self.has_certificate
     }
 
-    async fn ask(&self, call: &Call<'_>) -> Result<HttpsResponse, HttpsError> {
+    async fn ask(&self, call: &HttpsCall<'_>) -> Result<HttpsResponse, HttpsError> {
         let (mut url, mut body, mut bearer) = (call.url.to_owned(), call.body.clone(), call.bearer.clone());
         for _ in 0..REQUESTS_MAX {
             let address = call.address.clone().filter(|_| url::is_same_origin(call.url, &url));
@@ -291,7 +297,7 @@ impl Https {
     }
 
     /// Turns the URL of a request into its target and its headers, and returns its server.
-    fn prepare<B>(&self, request: &mut Request<B>) -> Result<Destination, HttpsError> {
+    fn prepare<B>(&self, request: &mut Request<B>) -> Result<DialTarget, HttpsError> {
         let uri = std::mem::take(request.uri_mut());
         let is_plain = self.allows_plain && uri.scheme_str() == Some("http");
         let authority = uri.authority().filter(|_| is_plain || uri.scheme_str() == Some("https"));
@@ -308,7 +314,7 @@ impl Https {
         }
         let host = authority.host().trim_matches(['[', ']']).to_owned();
         let port = authority.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
-        Ok(Destination { secured_host: (!is_plain).then(|| host.clone()), address: (host, port) })
+        Ok(DialTarget { secured_host: (!is_plain).then(|| host.clone()), address: (host, port) })
     }
 
     async fn read(&self, response: Response<Incoming>) -> Result<HttpsResponse, HttpsError> {

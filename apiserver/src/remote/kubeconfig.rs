@@ -4,11 +4,11 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/webhook`.
 
-use super::credential::{self, Credential};
-use super::https::{Https, HttpsError};
-use super::proxy::Route;
+use super::credential::{self, HeaderCredential};
+use super::https::{HttpsClient, HttpsError};
+use super::proxy::EgressRoute;
 use super::url;
-use crate::config_files::{AdmissionFile, FileError, read_yaml};
+use crate::config_files::{AdmissionFile, ConfigFileError, read_yaml};
 use access::text_file;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -25,16 +25,16 @@ const UNSUPPORTED_OF_USER: [&str; 6] =
 
 /// The address of a webhook and a client for it.
 #[derive(Clone)]
-pub(crate) struct Remote {
+pub(crate) struct RemoteWebhook {
     pub(crate) url: String,
-    pub(crate) https: Https,
+    pub(crate) https: HttpsClient,
 }
 
 /// Reads a kubeconfig.
-pub(crate) fn read(path: &Path) -> Result<Remote, FileError> {
-    let content = |why: String| FileError::Content { path: path.to_owned(), why };
+pub(crate) fn read(path: &Path) -> Result<RemoteWebhook, ConfigFileError> {
+    let content = |why: String| ConfigFileError::Content { path: path.to_owned(), why };
     let tree = read_yaml(path)?;
-    let file = File { path, tree: &tree };
+    let file = KubeconfigFile { path, tree: &tree };
     let name = text(&tree, "current-context");
     if name.is_empty() {
         return Err(content("current-context is missing".to_owned()));
@@ -44,13 +44,14 @@ pub(crate) fn read(path: &Path) -> Result<Remote, FileError> {
     cluster.refuse(&UNSUPPORTED_OF_CLUSTER)?;
     let url = cluster.url()?;
     let roots = cluster.material("certificate-authority")?;
-    let User { certificate, credential } = match text(context.tree, "user") {
-        "" => User::default(),
+    let KubeconfigUser { certificate, credential } = match text(context.tree, "user") {
+        "" => KubeconfigUser::default(),
         name => file.entry("users", name, "user")?.user()?,
     };
     let wrong = |error: HttpsError| content(error.to_string());
     let client = certificate.as_ref().map(|(chain, key)| (chain.as_str(), key.as_str()));
-    let https = if url.starts_with("http://") { Https::plain() } else { Https::new(&roots, client) };
+    let https =
+        if url.starts_with("http://") { HttpsClient::plain() } else { HttpsClient::new(&roots, client) };
     let mut https =
         https.map_err(wrong)?.with_server_name(text(cluster.tree, "tls-server-name")).map_err(wrong)?;
     match text(cluster.tree, "proxy-url") {
@@ -61,17 +62,17 @@ pub(crate) fn read(path: &Path) -> Result<Remote, FileError> {
         proxy => {
             let proxy =
                 proxy.parse().map_err(|why| cluster.wrong("proxy-url", &format!("is invalid: {why}")))?;
-            https = https.with_route(Route::Through(proxy));
+            https = https.with_route(EgressRoute::Through(proxy));
         }
     }
-    Ok(Remote { url, https: https.with_credential(credential).keeping_connections() })
+    Ok(RemoteWebhook { url, https: https.with_credential(credential).keeping_connections() })
 }
 
 /// The credentials that a server presents to admission webhooks.
 #[derive(Default)]
 pub struct WebhookCredentials {
-    pub(crate) mutating: Users,
-    pub(crate) validating: Users,
+    pub(crate) mutating: KubeconfigUsers,
+    pub(crate) validating: KubeconfigUsers,
 }
 
 impl WebhookCredentials {
@@ -79,32 +80,33 @@ impl WebhookCredentials {
     ///
     /// # Errors
     /// One of them cannot be read or is invalid.
-    pub fn read(file: &AdmissionFile) -> Result<Self, FileError> {
-        let read = |path: Option<&Path>| path.map(Users::read).transpose().map(Option::unwrap_or_default);
+    pub fn read(file: &AdmissionFile) -> Result<Self, ConfigFileError> {
+        let read =
+            |path: Option<&Path>| path.map(KubeconfigUsers::read).transpose().map(Option::unwrap_or_default);
         Ok(Self { mutating: read(file.mutating.as_deref())?, validating: read(file.validating.as_deref())? })
     }
 }
 
 /// The users of a kubeconfig. Their names say for which servers they are.
 #[derive(Clone, Default)]
-pub(crate) struct Users {
-    named: BTreeMap<String, User>,
+pub(crate) struct KubeconfigUsers {
+    named: BTreeMap<String, KubeconfigUser>,
     /// The user of the current context.
     current: String,
 }
 
 /// What a client presents.
 #[derive(Clone, Default)]
-pub(super) struct User {
+pub(super) struct KubeconfigUser {
     /// PEM of the certificate and of its key.
     pub(super) certificate: Option<(String, String)>,
-    pub(super) credential: Option<Credential>,
+    pub(super) credential: Option<HeaderCredential>,
 }
 
-impl Users {
-    fn read(path: &Path) -> Result<Self, FileError> {
+impl KubeconfigUsers {
+    fn read(path: &Path) -> Result<Self, ConfigFileError> {
         let tree = read_yaml(path)?;
-        let (file, mut users) = (File { path, tree: &tree }, Self::default());
+        let (file, mut users) = (KubeconfigFile { path, tree: &tree }, Self::default());
         for name in kinds::tree::list_at(&tree, "users").iter().map(|user| text(user, "name")) {
             users.named.insert(name.to_owned(), file.entry("users", name, "user")?.user()?);
         }
@@ -115,7 +117,7 @@ impl Users {
     }
 
     /// The user for the server at `HOST:PORT`.
-    pub(super) fn of(&self, server: &str) -> Option<&User> {
+    pub(super) fn of(&self, server: &str) -> Option<&KubeconfigUser> {
         self.name_for(server).and_then(|name| self.named.get(&name))
     }
 
@@ -132,31 +134,33 @@ impl Users {
 }
 
 #[derive(Clone, Copy)]
-struct File<'a> {
+struct KubeconfigFile<'a> {
     path: &'a Path,
     tree: &'a Tree,
 }
 
 /// A named cluster, user or context.
-struct Entry<'a> {
-    file: File<'a>,
+struct KubeconfigEntry<'a> {
+    file: KubeconfigFile<'a>,
     /// The place of the entry, for errors, such as `clusters["hook"].cluster`.
     place: String,
     tree: &'a Tree,
 }
 
-impl<'a> File<'a> {
-    fn entry(self, list: &str, name: &str, field: &str) -> Result<Entry<'a>, FileError> {
+impl<'a> KubeconfigFile<'a> {
+    fn entry(self, list: &str, name: &str, field: &str) -> Result<KubeconfigEntry<'a>, ConfigFileError> {
         let entries = self.tree[list].as_array().map(Vec::as_slice).unwrap_or_default();
         let found = entries.iter().find(|entry| text(entry, "name") == name);
         match found.and_then(|entry| entry.get(field)) {
-            Some(tree) => Ok(Entry { file: self, place: format!("{list}[{name:?}].{field}"), tree }),
+            Some(tree) => {
+                Ok(KubeconfigEntry { file: self, place: format!("{list}[{name:?}].{field}"), tree })
+            }
             None => Err(self.wrong(format!("{field} {name:?} does not exist"))),
         }
     }
 
-    fn wrong(self, why: String) -> FileError {
-        FileError::Content { path: self.path.to_owned(), why }
+    fn wrong(self, why: String) -> ConfigFileError {
+        ConfigFileError::Content { path: self.path.to_owned(), why }
     }
 
     /// The path of another file, which is relative to this one.
@@ -165,12 +169,12 @@ impl<'a> File<'a> {
     }
 }
 
-impl Entry<'_> {
-    fn wrong(&self, field: &str, why: &str) -> FileError {
+impl KubeconfigEntry<'_> {
+    fn wrong(&self, field: &str, why: &str) -> ConfigFileError {
         self.file.wrong(format!("{}.{field} {why}", self.place))
     }
 
-    fn refuse(&self, fields: &[&str]) -> Result<(), FileError> {
+    fn refuse(&self, fields: &[&str]) -> Result<(), ConfigFileError> {
         let is_set =
             |field: &&&str| !matches!(self.tree.get(**field), None | Some(Tree::Null | Tree::Bool(false)));
         match fields.iter().find(is_set) {
@@ -179,18 +183,18 @@ impl Entry<'_> {
         }
     }
 
-    fn user(&self) -> Result<User, FileError> {
+    fn user(&self) -> Result<KubeconfigUser, ConfigFileError> {
         self.refuse(&UNSUPPORTED_OF_USER)?;
         let (chain, key) = (self.material("client-certificate")?, self.material("client-key")?);
         let credential = self.credential()?;
         if chain.is_empty() != key.is_empty() {
             return Err(self.file.wrong("client-certificate and client-key must be set together".to_owned()));
         }
-        Ok(User { certificate: (!chain.is_empty()).then_some((chain, key)), credential })
+        Ok(KubeconfigUser { certificate: (!chain.is_empty()).then_some((chain, key)), credential })
     }
 
     /// The address of the server. Credentials are sent there, so it has to use TLS unless it is on this host.
-    fn url(&self) -> Result<String, FileError> {
+    fn url(&self) -> Result<String, ConfigFileError> {
         let url = text(self.tree, "server");
         let parsed = url.parse::<http::Uri>().unwrap_or_default();
         let host = parsed.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -206,7 +210,7 @@ impl Entry<'_> {
     }
 
     /// PEM from the kubeconfig (`NAME-data`) or from another file (`NAME`).
-    fn material(&self, name: &str) -> Result<String, FileError> {
+    fn material(&self, name: &str) -> Result<String, ConfigFileError> {
         let field = format!("{name}-data");
         let inline = text(self.tree, &field);
         if !inline.is_empty() {
@@ -222,7 +226,7 @@ impl Entry<'_> {
 
     /// What is sent in the header `Authorization`. As upstream, a token takes precedence over a password, and a token file
     /// over a token.
-    fn credential(&self) -> Result<Option<Credential>, FileError> {
+    fn credential(&self) -> Result<Option<HeaderCredential>, ConfigFileError> {
         let field = |name: &str| text(self.tree, name);
         let refused = |name: &'static str| {
             move |error: InvalidHeaderValue| self.wrong(name, &format!("cannot be used: {error}"))
@@ -230,17 +234,17 @@ impl Entry<'_> {
         if !field("tokenFile").is_empty() {
             let path = self.file.beside(field("tokenFile"));
             credential::bearer(&text_file::read(&path)?).map_err(refused("tokenFile"))?;
-            return Ok(Some(Credential::File(path)));
+            return Ok(Some(HeaderCredential::File(path)));
         }
         if !field("token").is_empty() {
             return credential::bearer(field("token"))
-                .map(Credential::Header)
+                .map(HeaderCredential::Header)
                 .map(Some)
                 .map_err(refused("token"));
         }
         if !field("username").is_empty() || !field("password").is_empty() {
             let basic = credential::basic(field("username").as_bytes(), field("password").as_bytes());
-            return Ok(Some(Credential::Header(basic)));
+            return Ok(Some(HeaderCredential::Header(basic)));
         }
         Ok(None)
     }
@@ -275,8 +279,8 @@ mod tests {
     #[test]
     fn a_webhook_gets_the_user_with_the_most_specific_name() {
         let names = ["a.b.svc:8443", "a.b.svc", "*.b.svc", "*.svc:443", "me"];
-        let named = names.into_iter().map(|name| (name.to_owned(), User::default())).collect();
-        let mut users = Users { named, current: String::new() };
+        let named = names.into_iter().map(|name| (name.to_owned(), KubeconfigUser::default())).collect();
+        let mut users = KubeconfigUsers { named, current: String::new() };
         for (server, expected) in [
             ("a.b.svc:8443", Some("a.b.svc:8443")),
             ("a.b.svc:443", Some("*.svc:443")),
@@ -290,7 +294,7 @@ mod tests {
         assert_eq!(users.name_for("c.b.svc:443").as_deref(), Some("*.b.svc"));
         users.current = "me".to_owned();
         assert_eq!(users.name_for("other:443").as_deref(), Some("me"));
-        users.named.insert("*".to_owned(), User::default());
+        users.named.insert("*".to_owned(), KubeconfigUser::default());
         assert_eq!(users.name_for("other:443").as_deref(), Some("*"));
     }
 

@@ -1,4 +1,4 @@
-//! Connections to other servers: webhooks, token issuers, aggregated API servers and node agents. [`Client`] is the
+//! Connections to other servers: webhooks, token issuers, aggregated API servers and node agents. [`RemoteApiClient`] is the
 //! command line's connection to an API server.
 //!
 //! Filters and handlers call these modules, which import only `resources` and `config_files`.
@@ -20,19 +20,19 @@ pub mod tunnel;
 pub(crate) mod url;
 mod webhook;
 
-pub(crate) use agents::Agents;
-pub use agents::Kubelet;
-pub(crate) use backend::Backend;
-pub use client::Client;
-pub(crate) use front_proxy::{FrontProxy, NAME as FRONT_PROXY_NAME};
-pub(crate) use https::{ANSWER_BYTES_MAX, Https, HttpsError};
+pub(crate) use agents::AgentConnectors;
+pub use agents::KubeletCredentials;
+pub(crate) use backend::BackendClient;
+pub use client::RemoteApiClient;
+pub(crate) use front_proxy::{FrontProxyCertificate, NAME as FRONT_PROXY_NAME};
+pub(crate) use https::{ANSWER_BYTES_MAX, HttpsClient, HttpsError};
 pub use kubeconfig::WebhookCredentials;
-pub(crate) use kubeconfig::{Remote, Users, read};
-pub(crate) use reach::Reach;
-pub(crate) use registered::{AggregatedServer, ApiService, ApiServices, RemoteDiscovery};
-pub(crate) use services::Services;
-pub(crate) use slice_index::SliceIndex;
-pub(crate) use webhook::{Webhook, WebhookError, decode_review};
+pub(crate) use kubeconfig::{KubeconfigUsers, RemoteWebhook, read};
+pub(crate) use reach::EgressScope;
+pub(crate) use registered::{AggregatedServer, ApiService, RegisteredApiServices, RemoteDiscovery};
+pub(crate) use services::EndpointResolver;
+pub(crate) use slice_index::EndpointSliceIndex;
+pub(crate) use webhook::{WebhookClient, WebhookError, decode_review};
 
 /// How this program names itself to other servers.
 const USER_AGENT: &str = concat!("kontiki/", env!("CARGO_PKG_VERSION"));

@@ -6,12 +6,12 @@ mod route;
 use arc_swap::ArcSwapOption;
 use dialer::proxy::is_direct;
 
-pub use route::{Proxy, Route};
-pub(super) use route::{Stream, dial};
+pub use route::{EgressProxy, EgressRoute};
+pub(super) use route::{EgressStream, dial};
 
-pub(crate) static OF_SERVER: ArcSwapOption<Proxy> = ArcSwapOption::const_empty();
+pub(crate) static OF_SERVER: ArcSwapOption<EgressProxy> = ArcSwapOption::const_empty();
 
 /// The proxy for a host, if it needs one.
-fn for_host(host: &str, port: u16) -> Option<Proxy> {
+fn for_host(host: &str, port: u16) -> Option<EgressProxy> {
     OF_SERVER.load().as_deref().filter(|_| !is_direct(host, port)).cloned()
 }

@@ -2,7 +2,7 @@
 
 /// The servers that the objects of a cluster can make the API server connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reach {
+pub(crate) enum EgressScope {
     /// The cluster is no copy.
     Anywhere,
     /// A copy with nodes.
@@ -11,7 +11,7 @@ pub(crate) enum Reach {
     Nothing,
 }
 
-impl Reach {
+impl EgressScope {
     /// `copy_of` is the value of that setting.
     pub(crate) fn new(copy_of: &str, has_real_nodes: bool) -> Self {
         match (copy_of, has_real_nodes) {

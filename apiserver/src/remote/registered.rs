@@ -1,7 +1,7 @@
 //! The group versions that APIServices register, as this server knows them. Background tasks replace the whole value; each
 //! request uses the one that was current when it came.
 
-use super::backend::Backend;
+use super::backend::BackendClient;
 use arc_swap::ArcSwapOption;
 use mvcc::Revision;
 use schema::Tree;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// All APIServices.
 #[derive(Default)]
-pub(crate) struct ApiServices {
+pub(crate) struct RegisteredApiServices {
     /// Sorted by name.
     pub(crate) services: Vec<Arc<ApiService>>,
     /// Those of other servers.
@@ -39,7 +39,7 @@ pub(crate) struct AggregatedServer {
     pub(crate) port: i64,
     /// The settings of its connections, by which an unchanged APIService keeps them.
     pub(crate) spec: Tree,
-    pub(crate) backend: Result<Arc<Backend>, String>,
+    pub(crate) backend: Result<Arc<BackendClient>, String>,
     /// Whether the condition Available is true.
     pub(crate) is_available: bool,
     /// What the server says about its resources, once it was asked.
@@ -59,7 +59,7 @@ pub(crate) struct RemoteDiscovery {
     pub(crate) hash: String,
 }
 
-impl ApiServices {
+impl RegisteredApiServices {
     /// The APIService of another server for a path: that of a group version or of something below it.
     pub(crate) fn remote(&self, path: &str) -> Option<&Arc<ApiService>> {
         if self.remotes.is_empty() {

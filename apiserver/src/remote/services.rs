@@ -2,14 +2,14 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/proxy`.
 
-use super::reach::Reach;
-use super::slice_index::{SliceIndex, is_slice_of};
+use super::reach::EgressScope;
+use super::slice_index::{EndpointSliceIndex, is_slice_of};
 use crate::resources::catalog::Catalog;
-use crate::resources::storage::codec::Codec;
-use crate::resources::storage::objects::Objects;
+use crate::resources::storage::codec::StorageCodec;
+use crate::resources::storage::objects::StoredObjectView;
 use kinds::tree;
 use mvcc::Entry;
-use raft_store::{Seams, Store};
+use raft_store::{Env, Store};
 use schema::Tree;
 use schema::go::quote;
 use std::sync::Arc;
@@ -19,24 +19,24 @@ const ATTEMPTS_MAX: usize = 5;
 
 /// The Services of the cluster.
 #[derive(Clone, Copy)]
-pub(crate) struct Services<'a> {
+pub(crate) struct EndpointResolver<'a> {
     pub(crate) store: &'a Store,
-    pub(crate) codec: &'a Codec,
+    pub(crate) codec: &'a StorageCodec,
     pub(crate) catalog: &'a Catalog,
-    pub(crate) seams: &'a Seams,
-    pub(crate) slices: &'a SliceIndex,
-    pub(crate) reach: Reach,
+    pub(crate) seams: &'a Env,
+    pub(crate) slices: &'a EndpointSliceIndex,
+    pub(crate) reach: EgressScope,
 }
 
-impl Services<'_> {
+impl EndpointResolver<'_> {
     /// Why a copy does not connect to a Service, if that leads out of the cluster.
     pub(crate) fn refusal(&self, namespace: &str, name: &str) -> Option<&'static str> {
         let why = self.reach.refusal()?;
-        if self.reach == Reach::Nothing {
+        if self.reach == EgressScope::Nothing {
             return Some(why);
         }
         let view = self.store.view();
-        let objects = Objects { codec: self.codec, catalog: self.catalog, view: &view };
+        let objects = StoredObjectView { codec: self.codec, catalog: self.catalog, view: &view };
         let service = objects.core("services", namespace, name)?;
         let has_pod = |port: &Tree| {
             let serving = serving_endpoints(&objects, self.slices, &service, tree::str_at(port, "name"));
@@ -64,26 +64,28 @@ impl Services<'_> {
             return Err(why.to_owned());
         }
         let view = self.store.view();
-        let objects = Objects { codec: self.codec, catalog: self.catalog, view: &view };
+        let objects = StoredObjectView { codec: self.codec, catalog: self.catalog, view: &view };
         let service = objects.core("services", namespace, name);
         let service = service.ok_or_else(|| format!("service {} not found", quote(name)))?;
         let no_port = || format!("no service port {port} found for service {}", quote(name));
-        if tree::str_at(&service, "spec.type") == "ExternalName" && self.reach == Reach::Anywhere {
+        if tree::str_at(&service, "spec.type") == "ExternalName" && self.reach == EgressScope::Anywhere {
             let number = u16::try_from(port).map_err(|_| no_port())?;
             return Ok(vec![(tree::str_at(&service, "spec.externalName").to_owned(), number)]);
         }
         let mut ports = tree::list_at(&service, "spec.ports").iter();
         let found = ports.find(|own| tree::int_at(own, "port") == Some(port)).ok_or_else(no_port)?;
         let mut serving = serving_endpoints(&objects, self.slices, &service, tree::str_at(found, "name"));
-        serving.retain(|endpoint| self.reach == Reach::Anywhere || is_pod(&objects, namespace, endpoint));
+        serving
+            .retain(|endpoint| self.reach == EgressScope::Anywhere || is_pod(&objects, namespace, endpoint));
         if serving.is_empty() {
             return Err(format!("no endpoints available for service {}", quote(name)));
         }
         let at = usize::try_from(self.seams.random.next() % serving.len() as u64).unwrap_or(0);
         serving.rotate_left(at);
         serving.truncate(ATTEMPTS_MAX);
-        let simulation =
-            |endpoint: &Endpoint| objects.simulation(namespace, tree::str_at(&endpoint.target, "name"));
+        let simulation = |endpoint: &ResolvedEndpoint| {
+            objects.simulation(namespace, tree::str_at(&endpoint.target, "name"))
+        };
         let refusal = simulation(&serving[0]);
         serving.retain(|endpoint| simulation(endpoint).is_none());
         match refusal.filter(|_| serving.is_empty()) {
@@ -94,7 +96,7 @@ impl Services<'_> {
 }
 
 /// An endpoint with one of its ports.
-pub(crate) struct Endpoint {
+pub(crate) struct ResolvedEndpoint {
     pub(crate) host: String,
     pub(crate) port: u16,
     /// Its `targetRef`.
@@ -104,22 +106,22 @@ pub(crate) struct Endpoint {
 /// The ready endpoints of a Service that have the named port; those of its first IP family if there are any. `None` if the
 /// Service has neither slices nor Endpoints.
 pub(crate) fn ready_endpoints(
-    objects: &Objects<'_>,
-    slices: &SliceIndex,
+    objects: &StoredObjectView<'_>,
+    slices: &EndpointSliceIndex,
     service: &Tree,
     port_name: &str,
-) -> Option<Vec<Endpoint>> {
+) -> Option<Vec<ResolvedEndpoint>> {
     endpoints(objects, slices, service, port_name, is_ready)
 }
 
 /// The endpoints that the cluster IP leads to, through which upstream connects: the ready ones, or else those that still serve
 /// while they terminate.
 fn serving_endpoints(
-    objects: &Objects<'_>,
-    slices: &SliceIndex,
+    objects: &StoredObjectView<'_>,
+    slices: &EndpointSliceIndex,
     service: &Tree,
     port_name: &str,
-) -> Vec<Endpoint> {
+) -> Vec<ResolvedEndpoint> {
     let ready = ready_endpoints(objects, slices, service, port_name).filter(|ready| !ready.is_empty());
     ready.or_else(|| endpoints(objects, slices, service, port_name, is_draining)).unwrap_or_default()
 }
@@ -134,12 +136,12 @@ fn is_draining(endpoint: &Tree) -> bool {
 }
 
 fn endpoints(
-    objects: &Objects<'_>,
-    slices: &SliceIndex,
+    objects: &StoredObjectView<'_>,
+    slices: &EndpointSliceIndex,
     service: &Tree,
     port_name: &str,
     is_wanted: fn(&Tree) -> bool,
-) -> Option<Vec<Endpoint>> {
+) -> Option<Vec<ResolvedEndpoint>> {
     let [namespace, name, uid] =
         ["metadata.namespace", "metadata.name", "metadata.uid"].map(|path| tree::str_at(service, path));
     let kind = objects.catalog.find("discovery.k8s.io", "v1", "endpointslices")?;
@@ -168,7 +170,7 @@ fn endpoints(
 
 /// Whether an endpoint is a pod of the namespace. Endpoints can be written by hand, and neither the proxy nor a copy of
 /// a cluster may reach other addresses.
-pub(crate) fn is_pod(objects: &Objects<'_>, namespace: &str, endpoint: &Endpoint) -> bool {
+pub(crate) fn is_pod(objects: &StoredObjectView<'_>, namespace: &str, endpoint: &ResolvedEndpoint) -> bool {
     if tree::str_at(&endpoint.target, "namespace") != namespace {
         return false;
     }
@@ -178,7 +180,7 @@ pub(crate) fn is_pod(objects: &Objects<'_>, namespace: &str, endpoint: &Endpoint
     })
 }
 
-fn of_slices(slices: &[Tree], port_name: &str, is_wanted: fn(&Tree) -> bool) -> Vec<Endpoint> {
+fn of_slices(slices: &[Tree], port_name: &str, is_wanted: fn(&Tree) -> bool) -> Vec<ResolvedEndpoint> {
     let mut ready = Vec::new();
     for slice in slices {
         let Some(port) = number_of(slice, port_name) else { continue };
@@ -186,7 +188,11 @@ fn of_slices(slices: &[Tree], port_name: &str, is_wanted: fn(&Tree) -> bool) -> 
             if let Some(host) = endpoint["addresses"][0].as_str()
                 && is_wanted(endpoint)
             {
-                ready.push(Endpoint { host: host.to_owned(), port, target: endpoint["targetRef"].clone() });
+                ready.push(ResolvedEndpoint {
+                    host: host.to_owned(),
+                    port,
+                    target: endpoint["targetRef"].clone(),
+                });
             }
         }
     }
@@ -194,11 +200,11 @@ fn of_slices(slices: &[Tree], port_name: &str, is_wanted: fn(&Tree) -> bool) -> 
 }
 
 /// The ready addresses of an Endpoints object that have the named port.
-pub(crate) fn of_subsets(endpoints: &Tree, port_name: &str) -> Vec<Endpoint> {
+pub(crate) fn of_subsets(endpoints: &Tree, port_name: &str) -> Vec<ResolvedEndpoint> {
     let mut ready = Vec::new();
     for subset in tree::list_at(endpoints, "subsets") {
         let Some(port) = number_of(subset, port_name) else { continue };
-        ready.extend(tree::list_at(subset, "addresses").iter().map(|address| Endpoint {
+        ready.extend(tree::list_at(subset, "addresses").iter().map(|address| ResolvedEndpoint {
             host: tree::str_at(address, "ip").to_owned(),
             port,
             target: address["targetRef"].clone(),
@@ -218,7 +224,7 @@ mod tests {
     use super::*;
     use json_tree::json;
 
-    fn shown(ready: Vec<Endpoint>) -> Vec<String> {
+    fn shown(ready: Vec<ResolvedEndpoint>) -> Vec<String> {
         ready.into_iter().map(|endpoint| format!("{}:{}", endpoint.host, endpoint.port)).collect()
     }
 

@@ -14,7 +14,7 @@ const SLICES: &str = "endpointslices.discovery.k8s.io";
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// The names of the slices of each Service.
-pub(crate) struct SliceIndex {
+pub(crate) struct EndpointSliceIndex {
     store: Store,
     names: Mutex<Option<SliceNames>>,
 }
@@ -28,7 +28,7 @@ struct SliceNames {
     of_service: BTreeMap<ServiceKey, BTreeSet<Arc<str>>>,
 }
 
-impl SliceIndex {
+impl EndpointSliceIndex {
     pub(crate) fn new(store: Store) -> Self {
         Self { store, names: Mutex::default() }
     }

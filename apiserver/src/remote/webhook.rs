@@ -3,10 +3,10 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/webhook`.
 
-use super::https::{Https, HttpsError, HttpsResponse, RETRIES_MAX};
-use super::kubeconfig::{User, Users};
-use super::proxy::Route;
-use super::services::Services;
+use super::https::{HttpsClient, HttpsError, HttpsResponse, RETRIES_MAX};
+use super::kubeconfig::{KubeconfigUser, KubeconfigUsers};
+use super::proxy::EgressRoute;
+use super::services::EndpointResolver;
 use super::url;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -34,51 +34,53 @@ pub(crate) enum WebhookError {
 }
 
 /// A client of one webhook.
-pub(crate) struct Webhook {
+pub(crate) struct WebhookClient {
     /// PEM of the authorities for its certificate; those of the host if empty.
     authorities: String,
-    place: Destination,
+    place: WebhookDestination,
     /// Made for the first call, so that a broken configuration is reported there.
-    https: OnceLock<Result<Https, WebhookError>>,
+    https: OnceLock<Result<HttpsClient, WebhookError>>,
     /// Size limit of its answers in bytes.
     answer_max: usize,
-    user: User,
+    user: KubeconfigUser,
 }
 
-enum Destination {
+enum WebhookDestination {
     Url(String),
     Service { namespace: String, name: String, port: i64, path: String },
 }
 
-impl Webhook {
+impl WebhookClient {
     /// Reads a `clientConfig`.
     pub(crate) fn read(client: &Tree, answer_max: usize) -> Self {
         let text = |name: &str| tree::str_at(client, name).to_owned();
         let authorities = STANDARD.decode(text("caBundle")).unwrap_or_default();
         let place = if tree::at(client, "service").is_some() {
-            Destination::Service {
+            WebhookDestination::Service {
                 namespace: text("service.namespace"),
                 name: text("service.name"),
                 port: tree::int_at(client, "service.port").unwrap_or(DEFAULT_PORT),
                 path: text("service.path"),
             }
         } else {
-            Destination::Url(text("url"))
+            WebhookDestination::Url(text("url"))
         };
         Self {
             authorities: String::from_utf8_lossy(&authorities).into_owned(),
             place,
             https: OnceLock::new(),
             answer_max,
-            user: User::default(),
+            user: KubeconfigUser::default(),
         }
     }
 
     /// Presents the credentials that a kubeconfig has for its server.
-    pub(crate) fn with_credentials(self, users: &Users) -> Self {
+    pub(crate) fn with_credentials(self, users: &KubeconfigUsers) -> Self {
         let server = match &self.place {
-            Destination::Service { namespace, name, port, .. } => format!("{name}.{namespace}.svc:{port}"),
-            Destination::Url(url) => {
+            WebhookDestination::Service { namespace, name, port, .. } => {
+                format!("{name}.{namespace}.svc:{port}")
+            }
+            WebhookDestination::Url(url) => {
                 let Ok(origin) = url::split(url).0.parse::<http::Uri>() else { return self };
                 format!("{}:{}", origin.host().unwrap_or_default(), origin.port_u16().unwrap_or(443))
             }
@@ -89,20 +91,20 @@ impl Webhook {
     /// Namespace and name of the Service, if the webhook has one.
     pub(crate) fn service(&self) -> Option<(&str, &str)> {
         match &self.place {
-            Destination::Service { namespace, name, .. } => Some((namespace, name)),
-            Destination::Url(_) => None,
+            WebhookDestination::Service { namespace, name, .. } => Some((namespace, name)),
+            WebhookDestination::Url(_) => None,
         }
     }
 
     /// Why a copy of a cluster does not call the webhook, if it does not.
-    pub(crate) fn refusal(&self, services: Services<'_>) -> Option<&'static str> {
+    pub(crate) fn refusal(&self, services: EndpointResolver<'_>) -> Option<&'static str> {
         self.service().map_or(services.reach.refusal(), |(namespace, name)| services.refusal(namespace, name))
     }
 
     /// Posts a review and returns the body of the answer.
     pub(crate) async fn post(
         &self,
-        services: Services<'_>,
+        services: EndpointResolver<'_>,
         review: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, WebhookError> {
@@ -112,10 +114,10 @@ impl Webhook {
         let https = self.https.get_or_init(|| self.connector()).as_ref().map_err(Clone::clone)?;
         let seconds = timeout.as_secs();
         let url = match &self.place {
-            Destination::Url(url) => {
+            WebhookDestination::Url(url) => {
                 format!("{}{}?timeout={seconds}s", url::split(url).0, url::clean(url::path(url)))
             }
-            Destination::Service { namespace, name, port, path } => {
+            WebhookDestination::Service { namespace, name, port, path } => {
                 let path = url::clean(path);
                 format!("https://{name}.{namespace}.svc:{port}{path}?timeout={seconds}s")
             }
@@ -140,16 +142,16 @@ impl Webhook {
         Ok(answer.body)
     }
 
-    fn connector(&self) -> Result<Https, WebhookError> {
+    fn connector(&self) -> Result<HttpsClient, WebhookError> {
         let failed = |error: HttpsError| WebhookError::Configuration(error.to_string());
         let client = self.user.certificate.as_ref().map(|(chain, key)| (chain.as_str(), key.as_str()));
-        let https = Https::new(&self.authorities, client).map_err(failed)?;
+        let https = HttpsClient::new(&self.authorities, client).map_err(failed)?;
         let https = https.with_credential(self.user.credential.clone());
         let https = https.keeping_connections().with_answer_max(self.answer_max).with_user_agent(USER_AGENT);
         match &self.place {
-            Destination::Url(_) => Ok(https),
-            Destination::Service { namespace, name, .. } => https
-                .with_route(Route::Direct)
+            WebhookDestination::Url(_) => Ok(https),
+            WebhookDestination::Service { namespace, name, .. } => https
+                .with_route(EgressRoute::Direct)
                 .with_server_name(&format!("{name}.{namespace}.svc"))
                 .map_err(failed),
         }
@@ -159,14 +161,14 @@ impl Webhook {
     /// its connection to the cluster IP instead of choosing an endpoint for each call.
     async fn ask(
         &self,
-        services: Services<'_>,
-        https: &Https,
+        services: EndpointResolver<'_>,
+        https: &HttpsClient,
         url: &str,
         review: &Bytes,
     ) -> Result<HttpsResponse, String> {
         let addresses = match &self.place {
-            Destination::Url(_) => vec![None],
-            Destination::Service { namespace, name, port, .. } => {
+            WebhookDestination::Url(_) => vec![None],
+            WebhookDestination::Service { namespace, name, port, .. } => {
                 services.addresses(namespace, name, *port)?.into_iter().map(Some).collect()
             }
         };

@@ -2,7 +2,7 @@
 //! this module reads either of them for such values.
 
 use jiff::Timestamp;
-use raft_store::Seams;
+use raft_store::Env;
 use std::cell::RefCell;
 use std::time::Duration;
 use uuid::Uuid;
@@ -16,7 +16,7 @@ thread_local! {
 }
 
 /// The current time.
-pub fn now(seams: &Seams) -> Timestamp {
+pub fn now(seams: &Env) -> Timestamp {
     timestamp(seams.clock.now())
 }
 
@@ -55,18 +55,18 @@ fn with_second<T>(second: i64, read: impl FnOnce(&str) -> T) -> T {
 }
 
 /// A random UID (version 4).
-pub fn uid(seams: &Seams) -> String {
+pub fn uid(seams: &Env) -> String {
     String::from(&*uuid(seams).hyphenated().encode_lower(&mut Uuid::encode_buffer()))
 }
 
 /// A version 4 uid as a number.
-pub fn uuid(seams: &Seams) -> Uuid {
+pub fn uuid(seams: &Env) -> Uuid {
     let bits = u128::from(seams.random.next()) << 64 | u128::from(seams.random.next());
     uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid()
 }
 
 /// A random suffix for a generated name.
-pub fn suffix(seams: &Seams, length: usize) -> String {
+pub fn suffix(seams: &Env, length: usize) -> String {
     let mut bits = seams.random.next();
     let mut out = String::with_capacity(length);
     for _ in 0..length {
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn times_are_printed_as_jiff_prints_them() {
-        let random = Seams::seeded(1).random;
+        let random = Env::seeded(1).random;
         for number in 0..1000 {
             // Every second time lies in the first two seconds, so that texts are also found again.
             let since = Duration::from_nanos(random.next() >> (number % 2 * 33));

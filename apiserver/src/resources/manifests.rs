@@ -5,7 +5,7 @@ use schema::Tree;
 
 /// Whether this version serves a resource in an API version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Support {
+pub enum VersionSupport {
     /// It is served, or its group is not built in.
     Served,
     /// It is served with a warning.
@@ -23,14 +23,15 @@ pub fn has_resource(group: &str, version: &str, plural: Option<&str>) -> bool {
 }
 
 /// Says whether this version serves a resource, given by its plural, in a version such as `apps/v1`.
-pub fn support(api_version: &str, plural: &str) -> Support {
+pub fn support(api_version: &str, plural: &str) -> VersionSupport {
     let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
-    let is_it =
-        |known: &kinds::Resource| known.group == group && known.version == version && known.plural == plural;
+    let is_it = |known: &kinds::ResourceDescriptor| {
+        known.group == group && known.version == version && known.plural == plural
+    };
     match kinds::all().iter().find(|strategy| is_it(strategy.resource())) {
-        Some(strategy) if strategy.deprecation().is_some() => Support::Deprecated,
-        None if catalogue().iter().any(|known| known.group == group) => Support::Removed,
-        _ => Support::Served,
+        Some(strategy) if strategy.deprecation().is_some() => VersionSupport::Deprecated,
+        None if catalogue().iter().any(|known| known.group == group) => VersionSupport::Removed,
+        _ => VersionSupport::Served,
     }
 }
 
@@ -82,9 +83,9 @@ mod tests {
 
     #[test]
     fn versions_are_served_deprecated_or_removed() {
-        assert_eq!(support("apps/v1", "deployments"), Support::Served);
-        assert_eq!(support("v1", "endpoints"), Support::Deprecated);
-        assert_eq!(support("batch/v1beta1", "cronjobs"), Support::Removed);
-        assert_eq!(support("example.com/v1", "widgets"), Support::Served);
+        assert_eq!(support("apps/v1", "deployments"), VersionSupport::Served);
+        assert_eq!(support("v1", "endpoints"), VersionSupport::Deprecated);
+        assert_eq!(support("batch/v1beta1", "cronjobs"), VersionSupport::Removed);
+        assert_eq!(support("example.com/v1", "widgets"), VersionSupport::Served);
     }
 }

@@ -6,7 +6,7 @@
 
 use json_tree::{Map, json};
 use schema::Tree;
-use schema::budget::Excess;
+use schema::budget::TreeLimitError;
 use schema::default::DefaultsError;
 use schema::go::quote;
 use std::collections::BTreeSet;
@@ -37,7 +37,7 @@ impl std::fmt::Display for GroupResource {
 
 /// A machine-readable cause in `details.causes`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cause {
+pub struct StatusCause {
     /// For example `FieldValueInvalid`.
     pub reason: String,
     /// The message without the field path.
@@ -48,20 +48,20 @@ pub struct Cause {
 
 /// The `details` of a Status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Details {
+pub struct StatusDetails {
     pub name: String,
     pub group: String,
     /// The plural name of the resource, or the kind for invalid objects.
     pub kind: String,
     pub uid: String,
-    pub causes: Vec<Cause>,
+    pub causes: Vec<StatusCause>,
     /// Seconds after which to retry.
     pub retry_after: u32,
 }
 
 /// Details that name an object, or objects of a resource.
-fn about(group: &str, kind: &str, name: &str) -> Details {
-    Details { name: name.into(), group: group.into(), kind: kind.into(), ..Details::default() }
+fn about(group: &str, kind: &str, name: &str) -> StatusDetails {
+    StatusDetails { name: name.into(), group: group.into(), kind: kind.into(), ..StatusDetails::default() }
 }
 
 /// Why a request failed.
@@ -80,7 +80,7 @@ pub enum ApiError {
         /// The name of the object; can be empty.
         name: String,
         text: String,
-        causes: Vec<Cause>,
+        causes: Vec<StatusCause>,
     },
     /// Refused by the authorizers, with their message.
     #[error(transparent)]
@@ -141,7 +141,7 @@ pub enum ApiError {
         /// All conflicts as one text.
         text: String,
         /// One cause for each conflict.
-        causes: Vec<Cause>,
+        causes: Vec<StatusCause>,
     },
     /// The requested revision was compacted.
     #[error("{text}")]
@@ -162,7 +162,7 @@ pub enum ApiError {
         kind: String,
         /// The name of the object; can be empty.
         name: String,
-        causes: Vec<Cause>,
+        causes: Vec<StatusCause>,
         /// The message, if it differs from the joined causes.
         joined: Option<String>,
     },
@@ -177,7 +177,7 @@ pub enum ApiError {
     Unreadable {
         resource: GroupResource,
         /// One cause for each object, with its path in the storage as field.
-        causes: Vec<Cause>,
+        causes: Vec<StatusCause>,
     },
     /// An error for which upstream returns status 500 without a reason.
     #[error("{0}")]
@@ -197,7 +197,7 @@ pub enum ApiError {
     TooManyRequests {
         /// The reason.
         text: String,
-        causes: Vec<Cause>,
+        causes: Vec<StatusCause>,
         /// Seconds after which to retry; 0 leaves them out.
         retry_after: u32,
     },
@@ -227,7 +227,7 @@ pub fn aggregate(texts: &[String]) -> String {
 }
 
 /// The fields of the first causes. kubectl shows only the message of an error.
-fn listed(causes: &[Cause]) -> String {
+fn listed(causes: &[StatusCause]) -> String {
     let fields: Vec<&str> = causes.iter().map(|cause| cause.field.as_str()).take(LISTED_MAX).collect();
     let rest = causes.len().saturating_sub(LISTED_MAX);
     let rest = if rest > 0 { format!(" and {rest} more") } else { String::new() };
@@ -237,7 +237,7 @@ fn listed(causes: &[Cause]) -> String {
 /// Number of unreadable objects in the message of an error.
 const LISTED_MAX: usize = 10;
 
-fn invalid_text(group: &str, kind: &str, name: &str, causes: &[Cause], joined: Option<&str>) -> String {
+fn invalid_text(group: &str, kind: &str, name: &str, causes: &[StatusCause], joined: Option<&str>) -> String {
     let mut text = String::new();
     let qualified = GroupResource::new(group, kind);
     write!(text, "{qualified} {} is invalid", quote(name)).expect("writing to a string does not fail");
@@ -288,7 +288,7 @@ impl ApiError {
     }
 
     /// The object or the options are invalid.
-    pub fn invalid(group: &str, kind: &str, name: &str, errors: &[kinds::field::Error]) -> Self {
+    pub fn invalid(group: &str, kind: &str, name: &str, errors: &[kinds::field::FieldError]) -> Self {
         Self::Invalid {
             group: group.to_owned(),
             kind: kind.to_owned(),
@@ -299,7 +299,7 @@ impl ApiError {
     }
 
     /// The object exceeds a limit of stored objects.
-    pub fn too_large(excess: Excess) -> Self {
+    pub fn too_large(excess: TreeLimitError) -> Self {
         Self::TooLarge(format!("Request entity too large: the object with its managedFields has {excess}"))
     }
 
@@ -369,51 +369,59 @@ impl ApiError {
         }
     }
 
-    fn details(&self) -> Option<Details> {
+    fn details(&self) -> Option<StatusDetails> {
         match self {
-            Self::Forbidden { resource, name, causes, .. } => {
-                Some(Details { causes: causes.clone(), ..about(&resource.group, &resource.resource, name) })
-            }
+            Self::Forbidden { resource, name, causes, .. } => Some(StatusDetails {
+                causes: causes.clone(),
+                ..about(&resource.group, &resource.resource, name)
+            }),
             Self::Denied(denied) => Some(about(&denied.group, &denied.resource, &denied.name)),
             Self::NotFound { resource, name }
             | Self::AlreadyExists { resource, name }
             | Self::BeingDeleted { resource, name }
             | Self::Conflict { resource, name, .. } => Some(about(&resource.group, &resource.resource, name)),
             Self::ApplyConflict { causes, .. } => {
-                Some(Details { causes: causes.clone(), ..Details::default() })
+                Some(StatusDetails { causes: causes.clone(), ..StatusDetails::default() })
             }
-            Self::Unreadable { resource, causes } => {
-                Some(Details { causes: causes.clone(), ..about(&resource.group, &resource.resource, "list") })
-            }
+            Self::Unreadable { resource, causes } => Some(StatusDetails {
+                causes: causes.clone(),
+                ..about(&resource.group, &resource.resource, "list")
+            }),
             Self::NoFreeName { resource, name } => {
-                Some(Details { retry_after: 1, ..about(&resource.group, &resource.resource, name) })
+                Some(StatusDetails { retry_after: 1, ..about(&resource.group, &resource.resource, name) })
             }
             Self::Invalid { group, kind, name, causes, .. } => {
-                Some(Details { causes: causes.clone(), ..about(group, kind, name) })
+                Some(StatusDetails { causes: causes.clone(), ..about(group, kind, name) })
             }
-            Self::RevisionTooLarge { .. } => Some(Details {
-                causes: vec![Cause {
+            Self::RevisionTooLarge { .. } => Some(StatusDetails {
+                causes: vec![StatusCause {
                     reason: "ResourceVersionTooLarge".into(),
                     message: "Too large resource version".into(),
                     field: String::new(),
                 }],
                 retry_after: 1,
-                ..Details::default()
+                ..StatusDetails::default()
             }),
-            Self::NoLeader => Some(Details { retry_after: 1, ..Details::default() }),
-            Self::TooManyRequests { causes, retry_after, .. } => {
-                Some(Details { causes: causes.clone(), retry_after: *retry_after, ..Details::default() })
-            }
-            Self::Internal(text) => Some(Details {
-                causes: vec![Cause { reason: String::new(), message: text.clone(), field: String::new() }],
-                ..Details::default()
+            Self::NoLeader => Some(StatusDetails { retry_after: 1, ..StatusDetails::default() }),
+            Self::TooManyRequests { causes, retry_after, .. } => Some(StatusDetails {
+                causes: causes.clone(),
+                retry_after: *retry_after,
+                ..StatusDetails::default()
+            }),
+            Self::Internal(text) => Some(StatusDetails {
+                causes: vec![StatusCause {
+                    reason: String::new(),
+                    message: text.clone(),
+                    field: String::new(),
+                }],
+                ..StatusDetails::default()
             }),
             Self::NoSuchResource
             | Self::MethodNotAllowed
             | Self::NoRepresentation(_)
             | Self::UnsupportedPatchType
             | Self::Unprocessable(_)
-            | Self::Timeout(_) => Some(Details::default()),
+            | Self::Timeout(_) => Some(StatusDetails::default()),
             _ => None,
         }
     }
@@ -452,7 +460,7 @@ impl ApiError {
     }
 }
 
-impl Details {
+impl StatusDetails {
     /// The JSON representation, without empty fields.
     pub fn tree(&self) -> Tree {
         let mut map = Map::new();
@@ -464,7 +472,7 @@ impl Details {
             }
         }
         if !self.causes.is_empty() {
-            map.insert("causes".into(), Tree::Array(self.causes.iter().map(Cause::tree).collect()));
+            map.insert("causes".into(), Tree::Array(self.causes.iter().map(StatusCause::tree).collect()));
         }
         if self.retry_after > 0 {
             map.insert("retryAfterSeconds".into(), json!(self.retry_after));
@@ -473,7 +481,7 @@ impl Details {
     }
 }
 
-impl Cause {
+impl StatusCause {
     fn tree(&self) -> Tree {
         let mut map = Map::new();
         for (key, value) in [("reason", &self.reason), ("message", &self.message), ("field", &self.field)] {
@@ -499,13 +507,13 @@ pub fn failure(code: u16, reason: &str, message: &str, details: Option<Tree>) ->
 }
 
 /// The Status of a successful request without an object.
-pub fn success(details: &Details) -> Tree {
+pub fn success(details: &StatusDetails) -> Tree {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details.tree()})
 }
 
 /// Converts a validation error to a cause.
-pub fn cause(error: &kinds::field::Error) -> Cause {
-    Cause { reason: error.ty.reason().to_owned(), message: error.body(), field: error.field.clone() }
+pub fn cause(error: &kinds::field::FieldError) -> StatusCause {
+    StatusCause { reason: error.ty.reason().to_owned(), message: error.body(), field: error.field.clone() }
 }
 
 #[cfg(test)]
@@ -523,7 +531,7 @@ mod tests {
 
     #[test]
     fn several_causes_are_put_in_brackets() {
-        let cause = |field: &str| Cause {
+        let cause = |field: &str| StatusCause {
             reason: "FieldValueRequired".into(),
             message: "Required value".into(),
             field: field.into(),

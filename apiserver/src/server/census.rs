@@ -1,7 +1,7 @@
 //! Lists every kind through the request chain, to show that a stored state can be served. It writes nothing, and calls neither
 //! a webhook nor an aggregated server.
 
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::server::ApiServer;
 use access::{UserInfo, groups, users};
 use axum::body::Body;
@@ -18,7 +18,7 @@ const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadataList;g=met
 
 /// The result of [`ApiServer::census`].
 #[derive(Debug, Default)]
-pub struct Census {
+pub struct ObjectCensus {
     /// The number of kinds. Each version counts.
     pub kinds: usize,
     /// The number of objects.
@@ -33,13 +33,13 @@ impl ApiServer {
     ///
     /// # Errors
     /// A list fails, or lacks objects.
-    pub fn census(&self) -> BoxFuture<'_, Result<Census, String>> {
+    pub fn census(&self) -> BoxFuture<'_, Result<ObjectCensus, String>> {
         Box::pin(async move {
             let view = self.inner.store.view();
             self.inner.apply_settings(&view);
             crate::handlers::custom::load_once(&self.inner);
             let (catalog, mut census, mut listed) =
-                (self.inner.catalog(), Census::default(), BTreeSet::new());
+                (self.inner.catalog(), ObjectCensus::default(), BTreeSet::new());
             for kind in catalog.kinds().iter().filter(|kind| kind.is_stored() && kind.has_verb("list")) {
                 if view.list(&kind.stored_as, None, None).any(|entry| kind.is_foreign(&entry.object)) {
                     continue;
@@ -61,7 +61,7 @@ impl ApiServer {
         })
     }
 
-    async fn count(&self, kind: &Kind, accept: &str) -> Result<usize, String> {
+    async fn count(&self, kind: &ServedKind, accept: &str) -> Result<usize, String> {
         let mut client = self.local(UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]), "kontiki");
         let (path, mut token, mut count) = (path(kind), String::new(), 0);
         let failed = |error: &dyn std::fmt::Display| format!("cannot list {path}: {error}");
@@ -88,7 +88,7 @@ impl ApiServer {
     }
 }
 
-fn path(kind: &Kind) -> String {
+fn path(kind: &ServedKind) -> String {
     let root = if kind.resource.group.is_empty() { "api" } else { "apis" };
     format!("/{root}/{}/{}", kind.api_version, kind.resource.plural)
 }

@@ -7,30 +7,32 @@
 
 use super::costs;
 use super::dispatch::{dispatch, other_server};
-use crate::filters::authentication::{self, Authenticated, ConnectionInfo, Origin, Proof};
+use crate::filters::authentication::{
+    self, AuthenticatedUser, AuthenticationMethod, ConnectionInfo, RequestOrigin,
+};
 use crate::filters::bodies;
 use crate::filters::flow_control::{self, InitialSeats, RejectedRequest};
 use crate::filters::parties::party;
-use crate::filters::traces::Trace;
+use crate::filters::traces::RequestTrace;
 use crate::handlers::connect;
 use crate::handlers::endpoints;
 use crate::handlers::registry;
 use crate::handlers::transaction::InTransaction;
 use crate::polling::{before, in_box};
-use crate::resources::catalog::{Catalog, Kind, TranslationCache};
+use crate::resources::catalog::{Catalog, ConversionCache, ServedKind};
 use crate::resources::clock;
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::request::info::{self, RequestInfo};
-use crate::resources::request::query::{self, Query};
+use crate::resources::request::query::{self, QueryParams};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::empties::SentEmpty;
-use crate::state::State;
+use crate::state::ApiServerState;
 use crate::state::config::{OWN_PAGES, OwnPageResponse};
-use crate::state::context::{self, Annotations, Context, Fence, Sender, Warnings};
-use crate::state::record::{Record, token_use};
+use crate::state::context::{self, AuditAnnotations, Fence, RequestContext, Requester, ResponseWarnings};
+use crate::state::record::{RequestRecord, token_use};
 use access::UserInfo;
-use access::authn::Credentials;
-use access::rbac::{self, Attributes, Decision};
+use access::authn::RequestCredentials;
+use access::rbac::{self, AuthorizationDecision, RequestAttributes};
 use axum::body::Body;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
@@ -68,20 +70,20 @@ const AUDIT_ID_MAX: usize = 64;
 /// The request chain as a function pointer for the shared state. The future is boxed, as it is moved several
 /// times.
 pub(crate) fn boxed(
-    server: Arc<State>,
-    origin: Origin,
+    server: Arc<ApiServerState>,
+    origin: RequestOrigin,
     request: Request<Body>,
-) -> BoxFuture<'static, Result<Reply, Infallible>> {
+) -> BoxFuture<'static, Result<ApiResponse, Infallible>> {
     in_box(|| answer(server, origin, None, request))
 }
 
 /// Answers a request of a connection. Only a write can compute for long without waiting.
 pub(super) fn from_network(
-    server: Arc<State>,
-    origin: Origin,
+    server: Arc<ApiServerState>,
+    origin: RequestOrigin,
     link: ConnectionInfo,
     request: Request<Body>,
-) -> impl Future<Output = Reply> + Send + use<> {
+) -> impl Future<Output = ApiResponse> + Send + use<> {
     let is_read = request.method() == Method::GET;
     let answering: BoxFuture<'static, _> = in_box(|| answer(server, origin, Some(link), request));
     if is_read {
@@ -94,8 +96,8 @@ pub(super) fn from_network(
 }
 
 /// A request as it has arrived. The steps borrow it, because each future that owned it would hold a copy.
-struct Arrival {
-    origin: Origin,
+struct IncomingRequest {
+    origin: RequestOrigin,
     /// `None` for a request of this process and for an item of a transaction.
     link: Option<ConnectionInfo>,
     parts: Parts,
@@ -105,14 +107,14 @@ struct Arrival {
 
 /// Answers one request. Never fails: every failure is an answer.
 async fn answer(
-    server: Arc<State>,
-    origin: Origin,
+    server: Arc<ApiServerState>,
+    origin: RequestOrigin,
     link: Option<ConnectionInfo>,
     request: Request<Body>,
-) -> Result<Reply, Infallible> {
+) -> Result<ApiResponse, Infallible> {
     let (parts, body) = request.into_parts();
     let version = parts.version;
-    let mut arrival = Arrival { origin, link, parts, body: Some(body) };
+    let mut arrival = IncomingRequest { origin, link, parts, body: Some(body) };
     let mut reply = recorded(&server, &mut arrival).await;
     // HTTP/1 cannot skip the rest of a body, so the client must not send another request.
     if let Some(body) = arrival.body.take().filter(|body| !http_body::Body::is_end_stream(body))
@@ -125,11 +127,11 @@ async fn answer(
 }
 
 /// Answers a request and records it.
-async fn recorded(server: &Arc<State>, arrival: &mut Arrival) -> Reply {
+async fn recorded(server: &Arc<ApiServerState>, arrival: &mut IncomingRequest) -> ApiResponse {
     let mut audit_id = audit_id(server, &arrival.parts.headers);
     let accept = context::accept(&arrival.parts.headers);
-    let warnings = Warnings::default();
-    let mut record = Record::new(server.clone(), audit_id.clone());
+    let warnings = ResponseWarnings::default();
+    let mut record = RequestRecord::new(server.clone(), audit_id.clone());
     let uri = arrival.parts.uri.clone();
     let path = uri.path();
     if let Some(page) = own_page(server, arrival) {
@@ -174,7 +176,10 @@ async fn recorded(server: &Arc<State>, arrival: &mut Arrival) -> Reply {
 /// A page of the program around this server, or the path of tunnels, with the user that it has found. It is looked for before
 /// the axum router of the other pages, because no step of the chain applies to it; the comparison of the prefix is all that
 /// it costs other requests.
-fn own_page(server: &Arc<State>, Arrival { origin, link, parts, .. }: &mut Arrival) -> Option<OwnPage> {
+fn own_page(
+    server: &Arc<ApiServerState>,
+    IncomingRequest { origin, link, parts, .. }: &mut IncomingRequest,
+) -> Option<OwnPage> {
     parts.uri.path().strip_prefix(OWN_PAGES)?;
     if let Some(link) = link {
         parts.extensions.insert(link.clone());
@@ -189,20 +194,24 @@ fn own_page(server: &Arc<State>, Arrival { origin, link, parts, .. }: &mut Arriv
     page
 }
 
-type OwnPage = BoxFuture<'static, (Reply, Option<UserInfo>)>;
+type OwnPage = BoxFuture<'static, (ApiResponse, Option<UserInfo>)>;
 
 /// Answers with such a page, and records the request in the audit log.
-async fn answer_own(page: OwnPage, arrival: &mut Arrival, mut record: Box<Record>) -> Reply {
-    let Arrival { origin, parts, .. } = arrival;
+async fn answer_own(
+    page: OwnPage,
+    arrival: &mut IncomingRequest,
+    mut record: Box<RequestRecord>,
+) -> ApiResponse {
+    let IncomingRequest { origin, parts, .. } = arrival;
     let answer = panics::contained("request", parts.uri.path(), page).await;
     let panicked = answer.is_none();
     let (reply, user) = answer.unwrap_or_else(|| (reply::failure(&context::panicked(), ""), None));
-    let info = Arc::new(info::parse(parts.method.as_str(), parts.uri.path(), &Query::default()));
+    let info = Arc::new(info::parse(parts.method.as_str(), parts.uri.path(), &QueryParams::default()));
     record.set_user(&Arc::new(user.unwrap_or_default()), &info, &parts.uri, &parts.headers, origin.peer);
     record.finish(reply, None, panicked).await
 }
 
-fn audit_id(server: &State, headers: &HeaderMap) -> HeaderValue {
+fn audit_id(server: &ApiServerState, headers: &HeaderMap) -> HeaderValue {
     let generated = || {
         let mut text = Uuid::encode_buffer();
         HeaderValue::from_str(clock::uuid(&server.seams).hyphenated().encode_lower(&mut text))
@@ -216,18 +225,19 @@ fn audit_id(server: &State, headers: &HeaderMap) -> HeaderValue {
 }
 
 async fn checked(
-    server: &Arc<State>,
-    Arrival { origin, link, parts, body }: &mut Arrival,
-    record: &mut Record,
+    server: &Arc<ApiServerState>,
+    IncomingRequest { origin, link, parts, body }: &mut IncomingRequest,
+    record: &mut RequestRecord,
     accept: &Arc<str>,
-    warnings: &Warnings,
-) -> ApiResult<Reply> {
-    let query = Query::parse(parts.uri.query().unwrap_or_default());
+    warnings: &ResponseWarnings,
+) -> ApiResult<ApiResponse> {
+    let query = QueryParams::parse(parts.uri.query().unwrap_or_default());
     let info = match query::decode(parts.uri.path(), false) {
         Some(path) => Arc::new(info::parse(parts.method.as_str(), &path, &query)),
         None => return Ok(reply::text(400, "400 Bad Request")),
     };
-    let trace = server.config.collector.as_ref().and_then(|_| Trace::of(&parts.headers, &server.seams));
+    let trace =
+        server.config.collector.as_ref().and_then(|_| RequestTrace::of(&parts.headers, &server.seams));
     let epoch = super::epochs::enter(server, origin, parts).await?;
     let catalog = crate::handlers::custom::current(server, &info).await;
     let kind = catalog.find(&info.group, &info.version, &info.resource).cloned();
@@ -238,7 +248,7 @@ async fn checked(
     let (span, now) = (trace.as_ref().map(|trace| trace.span("authenticate")), clock::now(&server.seams));
     // The token of a session that has ended stays in the request, and no authenticator accepts it.
     let visit = server.sessions.resume(&mut origin.caller, &mut parts.headers, now);
-    let credentials = Credentials { certificate: None, headers: &parts.headers, path: &info.path };
+    let credentials = RequestCredentials { certificate: None, headers: &parts.headers, path: &info.path };
     let (user, proof) = authenticate(server, &catalog, origin, credentials, now, warnings).await;
     drop(span);
     let claimed = user.as_ref().map_or_else(|_| Cow::Owned(Arc::default()), Cow::Borrowed);
@@ -252,7 +262,7 @@ async fn checked(
     let headers = std::mem::take(&mut parts.headers);
     let upgrade =
         parts.extensions.get::<OnUpgrade>().filter(|_| registry::socket::is_asked(&headers)).cloned();
-    let mut context = Context {
+    let mut context = RequestContext {
         server: server.clone(),
         catalog,
         method: parts.method.clone(),
@@ -261,7 +271,7 @@ async fn checked(
         accept: accept.clone(),
         content_type: context::content_type(&headers),
         headers,
-        sender: Sender { user: Some(user.clone()), peer: origin.peer, expiry, proof },
+        sender: Requester { user: Some(user.clone()), peer: origin.peer, expiry, proof },
         user,
         fence: parts.extensions.get::<Fence>().map(|fence| Term(fence.0)),
         epoch,
@@ -270,8 +280,8 @@ async fn checked(
         memory: None,
         scan_budget: None,
         warnings: warnings.clone(),
-        annotations: Annotations::default(),
-        translated: TranslationCache::default(),
+        annotations: AuditAnnotations::default(),
+        translated: ConversionCache::default(),
         empties: SentEmpty::default(),
         sent: OnceLock::new(),
         created: OnceLock::new(),
@@ -288,7 +298,7 @@ async fn checked(
 fn bind(
     link: &ConnectionInfo,
     user: &UserInfo,
-    visit: Option<&crate::filters::sessions::Session>,
+    visit: Option<&crate::filters::sessions::WebSession>,
     now: jiff::Timestamp,
 ) {
     if !user.in_group(access::groups::UNAUTHENTICATED) {
@@ -302,14 +312,14 @@ fn bind(
 
 /// The steps after authentication.
 async fn admitted(
-    context: &mut Context,
-    kind: Option<&Arc<Kind>>,
+    context: &mut RequestContext,
+    kind: Option<&Arc<ServedKind>>,
     limit: Option<Duration>,
     parts: &mut Parts,
     body: &mut Option<Body>,
-    record: &mut Record,
-) -> ApiResult<Reply> {
-    if context.trace.is_some() && context.check(&Attributes::path("post", TRACES)).is_err() {
+    record: &mut RequestRecord,
+) -> ApiResult<ApiResponse> {
+    if context.trace.is_some() && context.check(&RequestAttributes::path("post", TRACES)).is_err() {
         context.trace = None;
     }
     context.trace.iter().for_each(|trace| record.set_trace(trace, &context.info, &context.user));
@@ -358,15 +368,15 @@ async fn admitted(
 
 /// Returns the user before impersonation. Records the use of a token that is stored in a Secret.
 async fn authenticate(
-    server: &Arc<State>,
+    server: &Arc<ApiServerState>,
     catalog: &Catalog,
-    origin: &Origin,
-    credentials: Credentials<'_>,
+    origin: &RequestOrigin,
+    credentials: RequestCredentials<'_>,
     now: jiff::Timestamp,
-    warnings: &Warnings,
-) -> (ApiResult<Arc<UserInfo>>, Proof) {
+    warnings: &ResponseWarnings,
+) -> (ApiResult<Arc<UserInfo>>, AuthenticationMethod) {
     let stored = authentication::TokenObjects { store: &server.store, codec: &server.codec, catalog };
-    let Authenticated { user, secret, proof } =
+    let AuthenticatedUser { user, secret, proof } =
         server.identities.authenticate(origin, credentials, now, stored).await;
     // Boxed, so that this rare case does not enlarge the future of every request.
     match &secret {
@@ -378,7 +388,7 @@ async fn authenticate(
 }
 
 /// Fails unless the state of this server is correct and new enough for the request.
-fn may_answer(server: &State, info: &RequestInfo, query: &Query) -> ApiResult<()> {
+fn may_answer(server: &ApiServerState, info: &RequestInfo, query: &QueryParams) -> ApiResult<()> {
     // A state that has diverged is wrong and not merely old, so it answers no reads at all.
     if info.is_resource && !server.store.is_sound() {
         return Err(ApiError::Unavailable(
@@ -395,17 +405,17 @@ fn may_answer(server: &State, info: &RequestInfo, query: &Query) -> ApiResult<()
 
 /// Whether the request waits for seats. Streams to nodes take none, because they last as long as their user works; a watch
 /// holds them only until its first state is sent. The parts of a transaction use its seat.
-fn takes_seats(Context { info, staging, .. }: &Context) -> bool {
+fn takes_seats(RequestContext { info, staging, .. }: &RequestContext) -> bool {
     staging.is_none() && (!info.is_long_running() || (info.verb == "watch" && info.subresource.is_empty()))
 }
 
 /// Waits for the seats of a request. The task that sends the first state of a watch releases the seats of the watch; the
 /// seats of all other requests are released with their record.
 async fn take_seats(
-    context: &mut Context,
-    kind: Option<&Arc<Kind>>,
+    context: &mut RequestContext,
+    kind: Option<&Arc<ServedKind>>,
     limit: Option<Duration>,
-    record: &mut Record,
+    record: &mut RequestRecord,
 ) -> Result<(), RejectedRequest> {
     let (server, _span) = (&context.server, context.span("wait for a seat"));
     if context.fence.is_some() && context.method != Method::GET && context.info.resource != "leases" {
@@ -427,7 +437,7 @@ async fn take_seats(
 }
 
 /// Replaces the user by the one that it asks to impersonate, if it has the permission.
-async fn impersonate(context: &mut Context, wanted: &UserInfo) -> ApiResult<()> {
+async fn impersonate(context: &mut RequestContext, wanted: &UserInfo) -> ApiResult<()> {
     let server = context.server.clone();
     let snapshot = server.permissions();
     let user = server.identities.impersonate(&context.user, wanted, &snapshot, &attributes(context)).await?;
@@ -436,13 +446,13 @@ async fn impersonate(context: &mut Context, wanted: &UserInfo) -> ApiResult<()> 
 }
 
 /// Fails unless the user has the permission. The decision is recorded with its reason.
-async fn authorize(context: &Context, record: &mut Record) -> ApiResult<()> {
+async fn authorize(context: &RequestContext, record: &mut RequestRecord) -> ApiResult<()> {
     let _span = context.span("authorize");
     endpoints::web::check_read_only(context)?;
     let is_open = endpoints::checks_for_itself(context);
     // A privileged user has every permission, so no role is read.
     if context.user.is_privileged() || (is_open && context.server.config.authorization_webhooks.is_empty()) {
-        record.set_authorization(Decision::Allow(None));
+        record.set_authorization(AuthorizationDecision::Allow(None));
         return Ok(());
     }
     let server = &context.server;
@@ -450,7 +460,8 @@ async fn authorize(context: &Context, record: &mut Record) -> ApiResult<()> {
     let attributes = attributes(context);
     let decision = snapshot.decide(|authorizer| authorizer.authorize(&context.user, &attributes)).await;
     // A webhook can also close an endpoint that needs no permission.
-    let decision = if is_open && !decision.is_denied() { Decision::Allow(None) } else { decision };
+    let decision =
+        if is_open && !decision.is_denied() { AuthorizationDecision::Allow(None) } else { decision };
     let refusal = match decision.error() {
         Some(error) => Err(ApiError::Internal(error.to_owned())),
         None => decision.demand(&context.user, &attributes).map_err(escaped),
@@ -466,7 +477,7 @@ fn escaped(mut refusal: rbac::Forbidden) -> ApiError {
 }
 
 /// Warns about a token after two blanks, which is ignored.
-fn warn_of_spaces(headers: &HeaderMap, warnings: &Warnings) {
+fn warn_of_spaces(headers: &HeaderMap, warnings: &ResponseWarnings) {
     let Some(value) = headers.get(http::header::AUTHORIZATION) else { return };
     let start = value.as_bytes().trim_ascii_start().get(..8);
     if start.is_some_and(|start| start.eq_ignore_ascii_case(b"bearer  ")) && value.to_str().is_ok() {
@@ -477,12 +488,12 @@ fn warn_of_spaces(headers: &HeaderMap, warnings: &Warnings) {
 }
 
 /// Whether a server without contact to the leader may answer: pages about the server itself, and reads that accept old data.
-fn may_be_old(info: &RequestInfo, query: &Query) -> bool {
+fn may_be_old(info: &RequestInfo, query: &QueryParams) -> bool {
     !info.is_resource || (matches!(&*info.verb, "get" | "list") && query.text("resourceVersion") == "0")
 }
 
 /// Time limit of this request; `None` for streams.
-fn deadline(query: &Query, long_running: bool) -> ApiResult<Option<Duration>> {
+fn deadline(query: &QueryParams, long_running: bool) -> ApiResult<Option<Duration>> {
     let most = Duration::from_secs(SECONDS_MAX);
     if long_running {
         return Ok(None);
@@ -500,12 +511,12 @@ fn deadline(query: &Query, long_running: bool) -> ApiResult<Option<Duration>> {
 }
 
 /// The attributes of a request for authorization.
-fn attributes(context: &Context) -> Cow<'_, Attributes> {
+fn attributes(context: &RequestContext) -> Cow<'_, RequestAttributes> {
     let info = &context.info;
     if !info.is_resource || !matches!(info.verb.as_str(), "list" | "watch" | "deletecollection") {
         return Cow::Borrowed(&info.attributes);
     }
-    Cow::Owned(Attributes {
+    Cow::Owned(RequestAttributes {
         fields: rbac::parse_fields(context.query.text("fieldSelector")).unwrap_or_default(),
         labels: rbac::parse_labels(context.query.text("labelSelector")).unwrap_or_default(),
         ..info.attributes.clone()

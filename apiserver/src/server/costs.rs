@@ -1,8 +1,8 @@
 //! Estimates the memory and the work of a request before its handler runs.
 
 use crate::filters::bodies::{self, RequestShape, weight};
-use crate::resources::catalog::Kind;
-use crate::state::context::Context;
+use crate::resources::catalog::ServedKind;
+use crate::state::context::RequestContext;
 use axum::body::Body;
 use http::header::UPGRADE;
 use http::request::Parts;
@@ -16,7 +16,7 @@ const WINDOW_BYTES: u64 = 1 << 20;
 
 /// The shape of a request. `is_aggregated` says that another API server answers it.
 pub(super) fn shape(
-    context: &Context,
+    context: &RequestContext,
     parts: &Parts,
     body: Option<&Body>,
     is_aggregated: impl FnOnce() -> bool,
@@ -38,7 +38,7 @@ pub(super) fn shape(
 }
 
 /// Whether a read may decode much: a large object or a list, in a format that is neither stored nor cached.
-pub(super) fn is_converted(context: &Context, kind: &Kind) -> bool {
+pub(super) fn is_converted(context: &RequestContext, kind: &ServedKind) -> bool {
     let is_large = || {
         let view = context.server.store.view();
         let stored = view.find(&kind.stored_as, context.namespace(), &context.info.path_name);
@@ -56,7 +56,7 @@ pub(super) fn is_converted(context: &Context, kind: &Kind) -> bool {
 }
 
 /// The weight of the body and of the stored object that a write decodes. A collection is deleted one object at a time.
-pub(super) fn weigh(context: &Context, kind: &Kind, body: &[u8]) -> usize {
+pub(super) fn weigh(context: &RequestContext, kind: &ServedKind, body: &[u8]) -> usize {
     if context.method == Method::GET && body.is_empty() {
         return 0;
     }

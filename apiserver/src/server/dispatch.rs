@@ -4,14 +4,14 @@
 
 use super::costs;
 use crate::filters::bodies;
-use crate::handlers::registry::route::Route;
+use crate::handlers::registry::route::RequestRoute;
 use crate::handlers::{admission, connect, discovery, endpoints, registry};
 use crate::remote::ApiService;
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::reply::Reply;
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
-use crate::state::record::Record;
+use crate::state::context::RequestContext;
+use crate::state::record::RequestRecord;
 use axum::body::Body;
 use futures::FutureExt as _;
 use http::Request;
@@ -20,7 +20,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 /// The server that answers for the group version in the path, or for its OpenAPI document, if it is another one.
-pub(super) fn other_server(context: &Context) -> Option<Arc<ApiService>> {
+pub(super) fn other_server(context: &RequestContext) -> Option<Arc<ApiService>> {
     let registered = context.server.registered.load();
     let path = context.info.path.as_str();
     registered.remote(path.strip_prefix("/openapi/v3").unwrap_or(path)).cloned()
@@ -28,12 +28,12 @@ pub(super) fn other_server(context: &Context) -> Option<Arc<ApiService>> {
 
 /// Answers a request. The futures of rare handlers are boxed, so that they do not enlarge that of every request.
 pub(super) async fn dispatch(
-    context: &Context,
-    kind: Option<&Arc<Kind>>,
+    context: &RequestContext,
+    kind: Option<&Arc<ServedKind>>,
     parts: &mut Parts,
     body: &mut Option<Body>,
-    record: &mut Record,
-) -> ApiResult<Reply> {
+    record: &mut RequestRecord,
+) -> ApiResult<ApiResponse> {
     let (info, _span) = (&context.info, context.span("answer"));
     if let Some(service) = other_server(context) {
         let serving = connect::aggregated::serve(context, &service, forwarded(context, parts, body)).boxed();
@@ -62,7 +62,7 @@ pub(super) async fn dispatch(
         });
     };
     let route = registry::route::find(kind, context)?;
-    if let Route::Connect(stream) = route {
+    if let RequestRoute::Connect(stream) = route {
         admission::ask_to_connect(context, kind).boxed().await?;
         let serving =
             connect::serve(context, stream, forwarded(context, parts, body), &mut record.node_stream).boxed();
@@ -79,7 +79,7 @@ pub(super) async fn dispatch(
     record.sends(kind, context.content_type(), &bytes);
     let serving = pin!(async {
         match route {
-            Route::Resource(target) => registry::serve(context, kind, target, bytes).await,
+            RequestRoute::Resource(target) => registry::serve(context, kind, target, bytes).await,
             _ => registry::reviews::serve(context, kind, bytes).boxed().await,
         }
     });
@@ -87,7 +87,7 @@ pub(super) async fn dispatch(
 }
 
 /// Takes the request for another server or a node.
-fn forwarded(context: &Context, parts: &mut Parts, body: &mut Option<Body>) -> Request<Body> {
+fn forwarded(context: &RequestContext, parts: &mut Parts, body: &mut Option<Body>) -> Request<Body> {
     let mut parts = std::mem::replace(parts, Request::new(()).into_parts().0);
     parts.headers = connect::without_credentials(context);
     Request::from_parts(parts, body.take().unwrap_or_default())

@@ -1,6 +1,6 @@
 //! Encodes objects for the components that write to the store themselves.
 
-use mvcc::{Key, Object};
+use mvcc::{Key, StoredObject};
 use schema::Tree;
 
 use super::ApiServer;
@@ -10,7 +10,7 @@ impl ApiServer {
     ///
     /// # Errors
     /// The resource is unknown, or the object cannot be stored.
-    pub fn encode(&self, key: Key, tree: &Tree) -> Result<Object, String> {
+    pub fn encode(&self, key: Key, tree: &Tree) -> Result<StoredObject, String> {
         let catalog = self.inner.catalog();
         let kind = catalog.stored_as(&key.resource).ok_or_else(|| format!("no resource {}", key.resource))?;
         let encoded = self.inner.codec.object(kind, key, tree);

@@ -1,6 +1,6 @@
 //! Tests that lean lists and watches have the content of the usual ones, apart from `managedFields`.
 
-use super::read_costs::{CONFIG_MAPS, JSON, Server};
+use super::read_costs::{CONFIG_MAPS, JSON, MeasuredServer};
 use access::{UserInfo, groups};
 use api_objects::lean::HEADER;
 use axum::body::Body;
@@ -13,7 +13,7 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const PARTIAL: &str = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io";
 const PARTIAL_LIST: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
 
-async fn lean(server: &Server, path: &str, accept: &str) -> Body {
+async fn lean(server: &MeasuredServer, path: &str, accept: &str) -> Body {
     let request = Request::get(path).header("accept", accept).header(HEADER, "true").body(Body::empty());
     let client = server.0.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     let reply = client.oneshot(request.expect("a request")).await.expect("never fails");
@@ -40,7 +40,7 @@ fn make_lean(object: &mut Value, path: &str) {
 /// More events than an outlet has places for, and enough bytes for a list in chunks.
 #[tokio::test]
 async fn lean_responses_lack_only_the_managed_fields() {
-    let server = Server::start().await;
+    let server = MeasuredServer::start().await;
     for (path, count, bytes) in
         [(CONFIG_MAPS, 0, 0), (SECRETS, 2, 4), (CONFIG_MAPS, 2, 4), (CONFIG_MAPS, 12, 100_000)]
     {
@@ -85,7 +85,7 @@ async fn lean_responses_lack_only_the_managed_fields() {
 
 #[tokio::test]
 async fn a_watch_that_its_reader_runs_ends_at_its_time_and_selects_by_name() {
-    let server = Server::start().await;
+    let server = MeasuredServer::start().await;
     let path = "/api/v1/configmaps?watch=true&timeoutSeconds=60&fieldSelector=metadata.name%3Db";
     let mut body = lean(&server, path, JSON).await;
     assert!(futures::poll!(body.frame()).is_pending());

@@ -25,27 +25,27 @@ mod saved_states;
 mod settings;
 mod trust;
 
-pub use background::bootstrap::Endpoints;
-pub use census::Census;
+pub use background::bootstrap::PublishedEndpoints;
+pub use census::ObjectCensus;
 
-use crate::filters::authentication::{Caller, ConnectionInfo, FrontProxies, Origin};
-use crate::handlers::admission::{Policies, Webhooks};
+use crate::filters::authentication::{ConnectionInfo, FrontProxyVerifier, RequestOrigin, TransportIdentity};
+use crate::handlers::admission::{AdmissionPolicies, AdmissionWebhooks};
 use crate::handlers::connect::node_stream::{self, NodeStream, NodeStreamError};
 use crate::resources::clock;
-use crate::state::config::{Config, Tls};
+use crate::state::config::{ApiServerConfig, ServingTls};
 use crate::state::images::ImageEndpoints;
-use crate::state::local::Local;
-use crate::state::{ClientAuthorities, State};
+use crate::state::local::LoopbackClient;
+use crate::state::{ApiServerState, ClientAuthorities};
 use access::UserInfo;
-use access::pki::{Lineage, certificates};
-use access::sightings::Sightings;
+use access::credential_uses::CredentialUses;
+use access::pki::{KeyLineage, certificates};
 use axum::body::Body;
 use background::bootstrap;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
 use jiff::Timestamp;
-use listener::{Connection, Connections, Limits, Socket, share_of_files};
-use raft_store::{Seams, Store};
+use listener::{ConnectionLimits, ConnectionTracker, TrackedConnection, TrackedStream, share_of_files};
+use raft_store::{Env, Store};
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
@@ -63,7 +63,7 @@ const HANDSHAKE_SECONDS_MAX: u64 = 10;
 /// Time that requests in flight get when the server stops.
 const DRAIN_SECONDS_MAX: u64 = 10;
 /// The times and sizes are those of upstream.
-const LIMITS: Limits = Limits {
+const LIMITS: ConnectionLimits = ConnectionLimits {
     first_head: Duration::from_secs(32),
     idle: Duration::from_secs(90),
     head_bytes: 1 << 20,
@@ -81,7 +81,7 @@ const MEMORY_BYTES_A_CONNECTION: usize = 512 << 10;
 
 /// Why the server cannot accept connections.
 #[derive(Debug, thiserror::Error)]
-pub enum ServeError {
+pub enum ApiServeError {
     /// The configuration has no certificate.
     #[error("no serving certificate is configured")]
     NoCertificate,
@@ -96,22 +96,22 @@ pub enum ServeError {
 /// An API server. Clones share its state.
 #[derive(Clone)]
 pub struct ApiServer {
-    pub(crate) inner: Arc<State>,
+    pub(crate) inner: Arc<ApiServerState>,
     /// Set by [`ApiServer::pinned`].
-    pub(crate) epoch: Option<raft_store::Epoch>,
+    pub(crate) epoch: Option<raft_store::RewindEpoch>,
 }
 
 impl ApiServer {
     /// Creates a server with the system's clock and random generator.
-    pub fn new(config: Config, store: Store) -> Self {
-        Self::with_seams(config, store, Seams::system())
+    pub fn new(config: ApiServerConfig, store: Store) -> Self {
+        Self::with_seams(config, store, Env::system())
     }
 
     /// A server with an injected clock and randomness.
-    pub fn with_seams(config: Config, store: Store, seams: Seams) -> Self {
-        let mut state = State::new(config, store, seams, chain::boxed);
-        state.reviewers.push(Arc::new(Policies::default()));
-        state.reviewers.push(Arc::new(Webhooks::new(&state.config.webhook_credentials)));
+    pub fn with_seams(config: ApiServerConfig, store: Store, seams: Env) -> Self {
+        let mut state = ApiServerState::new(config, store, seams, chain::boxed);
+        state.reviewers.push(Arc::new(AdmissionPolicies::default()));
+        state.reviewers.push(Arc::new(AdmissionWebhooks::new(&state.config.webhook_credentials)));
         Self { inner: Arc::new(state), epoch: None }
     }
 
@@ -128,7 +128,7 @@ impl ApiServer {
 
     /// Updates the endpoints of the `kubernetes` Service to the addresses of the servers, if the addresses or the objects
     /// differ from those in `seen`, which the last call set.
-    pub async fn advertise(&self, seen: &mut Option<Endpoints>) {
+    pub async fn advertise(&self, seen: &mut Option<PublishedEndpoints>) {
         bootstrap::advertise(&self.inner, seen).await;
     }
 
@@ -142,12 +142,12 @@ impl ApiServer {
 
     /// Trusts the authorities of `cluster` for clients and node agents, in place of those of the configuration, and shows
     /// aggregated API servers a certificate of `front_proxy`. Connections with a certificate of another authority end.
-    pub fn trust(&self, cluster: &Lineage, front_proxy: &Lineage) {
+    pub fn trust(&self, cluster: &KeyLineage, front_proxy: &KeyLineage) {
         trust::replace(&self.inner, cluster, front_proxy);
     }
 
     /// The client certificates that users have shown.
-    pub fn sightings(&self) -> &Sightings {
+    pub fn sightings(&self) -> &CredentialUses {
         &self.inner.sightings
     }
 
@@ -157,7 +157,7 @@ impl ApiServer {
     }
 
     /// An in-memory client of this server that acts as `identity`.
-    pub fn local(&self, identity: UserInfo, user_agent: &str) -> Local {
+    pub fn local(&self, identity: UserInfo, user_agent: &str) -> LoopbackClient {
         self.inner.client(identity, user_agent).pinned(self.epoch.filter(|_| self.inner.saved.is_some()))
     }
 
@@ -208,14 +208,14 @@ impl ApiServer {
     }
 
     /// Accepts connections until [`ApiServer::stop`].
-    pub fn serve(&self, listener: TcpListener) -> BoxFuture<'_, Result<(), ServeError>> {
+    pub fn serve(&self, listener: TcpListener) -> BoxFuture<'_, Result<(), ApiServeError>> {
         Box::pin(async move {
             listener::widen_backlog(&listener);
             let fitting = self.inner.config.memory_bytes / MEMORY_BYTES_A_CONNECTION;
             let anonymous = share_of_files(ANONYMOUS_MAX.min(fitting / 2), 4);
             let authenticated = share_of_files(AUTHENTICATED_MAX.min(fitting), 2);
             let (connections, tasks) =
-                (Connections::authenticating("API", anonymous, authenticated), TaskTracker::new());
+                (ConnectionTracker::authenticating("API", anonymous, authenticated), TaskTracker::new());
             let accepting =
                 panics::retrying("listener", || accept(&self.inner, &listener, &connections, &tasks));
             self.inner.stopping.run_until_cancelled(accepting).await.transpose()?;
@@ -230,20 +230,20 @@ impl ApiServer {
 
 /// Accepts connections until the TLS settings cannot be used.
 async fn accept(
-    server: &Arc<State>,
+    server: &Arc<ApiServerState>,
     listener: &TcpListener,
-    connections: &Connections,
+    connections: &ConnectionTracker,
     tasks: &TaskTracker,
-) -> Result<Infallible, ServeError> {
-    let mut handshakes = Handshakes::new(server)?;
+) -> Result<Infallible, ApiServeError> {
+    let mut handshakes = HandshakeConfig::new(server)?;
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
                 let Some(connection) = connections.admit(from.ip()) else { continue };
                 if handshakes.trusted.has_changed().unwrap_or(false) {
-                    handshakes = Handshakes::new(server)?;
+                    handshakes = HandshakeConfig::new(server)?;
                 }
-                let (socket, tls) = (Socket::new(stream, &connection), handshakes.clone());
+                let (socket, tls) = (TrackedStream::new(stream, &connection), handshakes.clone());
                 tasks.spawn(converse(server.clone(), socket, (connection, from.ip()), tls));
             }
             // Most likely out of file descriptors: wait for connections to end.
@@ -257,33 +257,34 @@ async fn accept(
 
 /// The TLS settings and the authorities that verify new connections.
 #[derive(Clone)]
-struct Handshakes {
+struct HandshakeConfig {
     acceptor: TlsAcceptor,
-    front_proxies: Option<Arc<FrontProxies>>,
+    front_proxies: Option<Arc<FrontProxyVerifier>>,
     /// It has seen the authorities that the other fields use.
     trusted: watch::Receiver<Option<Arc<ClientAuthorities>>>,
 }
 
-impl Handshakes {
-    fn new(server: &State) -> Result<Self, ServeError> {
-        let tls = server.config.tls.as_ref().ok_or(ServeError::NoCertificate)?;
+impl HandshakeConfig {
+    fn new(server: &ApiServerState) -> Result<Self, ApiServeError> {
+        let tls = server.config.tls.as_ref().ok_or(ApiServeError::NoCertificate)?;
         let mut trusted = server.trusted.subscribe();
         let rotated = trusted.borrow_and_update().as_ref().map(|trusted| certificates(&trusted.pem));
         let users = rotated.as_ref().unwrap_or(&tls.client_roots);
         let request_header = server.config.request_header.clone();
         let proxies = request_header.as_ref().map_or(&[][..], |settings| &settings.authorities);
         let acceptor = TlsAcceptor::from(Arc::new(tls_config(tls, users.iter().chain(proxies))?));
-        let front_proxies = request_header.map(|settings| FrontProxies::new(users, settings)).transpose()?;
+        let front_proxies =
+            request_header.map(|settings| FrontProxyVerifier::new(users, settings)).transpose()?;
         Ok(Self { acceptor, front_proxies: front_proxies.map(Arc::new), trusted })
     }
 }
 
 /// Answers the requests of one connection.
 async fn converse(
-    server: Arc<State>,
-    socket: Socket,
-    (connection, peer): (Connection, IpAddr),
-    Handshakes { acceptor, front_proxies, trusted }: Handshakes,
+    server: Arc<ApiServerState>,
+    socket: TrackedStream,
+    (connection, peer): (TrackedConnection, IpAddr),
+    HandshakeConfig { acceptor, front_proxies, trusted }: HandshakeConfig,
 ) {
     // The state of TLS is boxed, because each future that owns it would have room for a copy as long as the connection is open.
     let handshake = tokio::time::timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), acceptor.accept(socket));
@@ -295,9 +296,9 @@ async fn converse(
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let caller = match &front_proxies {
         Some(front_proxies) => front_proxies.caller(chain),
-        None => Caller::of_certificate(chain.first().map(AsRef::as_ref)),
+        None => TransportIdentity::of_certificate(chain.first().map(AsRef::as_ref)),
     };
-    if let Caller::Known(user) = &caller {
+    if let TransportIdentity::Known(user) = &caller {
         connection.authenticate(crate::filters::parties::party(user));
     }
     let following = trust::follow(&server, (&caller, peer), chain, &connection, trusted);
@@ -305,18 +306,18 @@ async fn converse(
     let link = ConnectionInfo {
         connection: connection.clone(),
         expiry: expiry.and_then(|expiry| expiry.try_into().ok()),
-        is_server: !matches!(caller, Caller::Known(_)) && is_of_server(&server, chain),
+        is_server: !matches!(caller, TransportIdentity::Known(_)) && is_of_server(&server, chain),
     };
     let stopping = server.stopping.clone();
     let answer = move |request: http::Request<hyper::body::Incoming>| {
         following.iter().for_each(|following| following.request(request.uri().path()));
-        let mut origin = Origin { caller: caller.clone(), peer: Some(peer) };
+        let mut origin = RequestOrigin { caller: caller.clone(), peer: Some(peer) };
         if let Some(expiry) = link.expiry {
             let left = expiry.duration_since(clock::now(&server.seams));
             server.metrics.certificate(Duration::try_from(left).unwrap_or_default());
             // The connection closes a little later if the date has jumped.
             if !left.is_positive() {
-                origin.caller = Caller::Unreadable;
+                origin.caller = TransportIdentity::Unreadable;
             }
         }
         chain::from_network(server.clone(), origin, link.clone(), request.map(Body::new))
@@ -326,16 +327,16 @@ async fn converse(
 }
 
 /// Whether a chain is the one for node agents. The handshake alone also accepts the authorities of front proxies.
-fn is_of_server(server: &State, chain: &[CertificateDer<'_>]) -> bool {
+fn is_of_server(server: &ApiServerState, chain: &[CertificateDer<'_>]) -> bool {
     let user = chain.first().and_then(|leaf| access::authn::user_of_certificate(leaf));
     user.is_some_and(|user| user.name == access::users::KUBELET_CLIENT)
         && server.agents.roots.accepts_client(chain)
 }
 
 fn tls_config<'a>(
-    tls: &Tls,
+    tls: &ServingTls,
     clients: impl Iterator<Item = &'a CertificateDer<'static>>,
-) -> Result<ServerConfig, ServeError> {
+) -> Result<ServerConfig, ApiServeError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(clients.cloned());
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

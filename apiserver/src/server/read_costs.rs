@@ -1,19 +1,19 @@
 //! Tests of what a read costs, by the number of decoded objects: stored bytes are
 //! served as they are, and every other representation is made once.
 
-use crate::filters::authentication::{Caller, Origin};
-use crate::resources::encoding::negotiate::Format;
+use crate::filters::authentication::{RequestOrigin, TransportIdentity};
+use crate::resources::encoding::negotiate::MediaFormat;
 use crate::server::chain;
-use crate::{ApiServer, Config};
-use access::seal::{Keyring, SystemRandom};
-use access::tokens::Signer;
+use crate::{ApiServer, ApiServerConfig};
+use access::seal::{Keyring, OsRandom};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
 use axum::body::Body;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::BodyExt as _;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tower::ServiceExt as _;
@@ -26,17 +26,17 @@ const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const PARTIAL: &str = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io";
 const PARTIAL_LIST: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
 
-pub(super) struct Server(pub(super) ApiServer);
+pub(super) struct MeasuredServer(pub(super) ApiServer);
 
-impl Server {
+impl MeasuredServer {
     pub(super) async fn start() -> Self {
-        Self::on(Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens"))
+        Self::on(Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens"))
             .await
     }
 
     pub(super) async fn on(store: Store) -> Self {
-        let mut config = Config::new(Signer::generate());
-        config.keyring = Some(Arc::new(Keyring::generate(&mut SystemRandom)));
+        let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
+        config.keyring = Some(Arc::new(Keyring::generate(&mut OsRandom)));
         let api = ApiServer::new(config, store);
         api.bootstrap().await;
         // APIServices are created and read in the background, that of the core group last.
@@ -81,7 +81,7 @@ impl Server {
 }
 
 /// Creates three objects and returns the revision before the last one.
-async fn create_three(server: &Server, path: &str, body: impl Fn(&str) -> Value) -> u64 {
+async fn create_three(server: &MeasuredServer, path: &str, body: impl Fn(&str) -> Value) -> u64 {
     let mut before = 0;
     for name in ["a", "b", "c"] {
         before = server.0.inner.store.view().revision().0;
@@ -92,7 +92,7 @@ async fn create_three(server: &Server, path: &str, body: impl Fn(&str) -> Value)
 
 #[tokio::test]
 async fn stored_bytes_are_served_without_decoding() {
-    let server = Server::start().await;
+    let server = MeasuredServer::start().await;
     let body = |name: &str| json!({"metadata": {"name": name}, "data": {"k": "v"}});
     let before = create_three(&server, CONFIG_MAPS, body).await;
     let one = format!("{CONFIG_MAPS}/a");
@@ -104,7 +104,7 @@ async fn stored_bytes_are_served_without_decoding() {
             server.get(path, JSON).await;
             server.get(path, PARTIAL_LIST).await;
         }
-        for accept in [JSON, PARTIAL, Format::Protobuf.media_type()] {
+        for accept in [JSON, PARTIAL, MediaFormat::Protobuf.media_type()] {
             server.get(&one, accept).await;
             server.frame(CONFIG_MAPS, accept, before).await;
         }
@@ -114,7 +114,7 @@ async fn stored_bytes_are_served_without_decoding() {
 
 #[tokio::test]
 async fn other_representations_are_made_once() {
-    let server = Server::start().await;
+    let server = MeasuredServer::start().await;
     let event = |name: &str| {
         json!({"metadata": {"name": name}, "reportingController": "x.example/y", "reportingInstance": "z",
             "action": "a", "reason": "r", "type": "Normal", "eventTime": "2026-01-01T00:00:00.000000Z"})
@@ -122,7 +122,7 @@ async fn other_representations_are_made_once() {
     create_three(&server, CONFIG_MAPS, |name| json!({"metadata": {"name": name}})).await;
     create_three(&server, SECRETS, |name| json!({"metadata": {"name": name}, "data": {"k": "dg=="}})).await;
     create_three(&server, EVENTS, event).await;
-    let protobuf = Format::Protobuf.media_type();
+    let protobuf = MediaFormat::Protobuf.media_type();
     // The number is that of objects decoded again after one of the three was changed.
     for (path, accept, anew) in [
         (CONFIG_MAPS, TABLE, 1),
@@ -147,7 +147,7 @@ async fn other_representations_are_made_once() {
     }
 }
 
-async fn patched(server: &Server, path: &str, patch: Value) {
+async fn patched(server: &MeasuredServer, path: &str, patch: Value) {
     let request = Request::builder().method("PATCH").uri(path);
     let request = request.header("content-type", "application/merge-patch+json");
     let request = request.body(Body::from(patch.to_string())).expect("a request");
@@ -158,11 +158,11 @@ async fn patched(server: &Server, path: &str, patch: Value) {
 
 #[tokio::test]
 async fn watches_with_the_same_format_share_events() {
-    let server = Server::start().await;
+    let server = MeasuredServer::start().await;
     let body = |name: &str| json!({"metadata": {"name": name}, "data": {"k": "v"}});
     let before = create_three(&server, CONFIG_MAPS, body).await;
     let protobuf_partial = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;v=v1;g=meta.k8s.io";
-    for accept in [JSON, PARTIAL, Format::Protobuf.media_type(), protobuf_partial] {
+    for accept in [JSON, PARTIAL, MediaFormat::Protobuf.media_type(), protobuf_partial] {
         let (one, other) = tokio::join!(
             server.frame(CONFIG_MAPS, accept, before),
             server.frame(CONFIG_MAPS, accept, before)
@@ -173,7 +173,7 @@ async fn watches_with_the_same_format_share_events() {
 
 #[tokio::test]
 async fn a_token_is_verified_without_a_decode() {
-    let server = Server::start().await;
+    let server = MeasuredServer::start().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let pods = "/api/v1/namespaces/default/pods";
     drop(server.send("POST", accounts, JSON, json!({"metadata": {"name": "robot"}})).await);
@@ -191,7 +191,7 @@ async fn a_token_is_verified_without_a_decode() {
         let request = Request::get(format!("{CONFIG_MAPS}/x"));
         let header = format!("Bearer {}", token.as_str().expect("a token"));
         let request = request.header("authorization", header).body(Body::empty()).expect("a request");
-        let origin = Origin { caller: Caller::Unknown, peer: None };
+        let origin = RequestOrigin { caller: TransportIdentity::Unknown, peer: None };
         chain::boxed(server.0.inner.clone(), origin, request).await.expect("never fails").status()
     };
     // The user is authenticated, but has no permission.
@@ -205,7 +205,7 @@ async fn a_token_is_verified_without_a_decode() {
 #[tokio::test]
 async fn the_permissions_of_a_node_follow_its_pods_and_read_no_others() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
-    let server = Server::start().await;
+    let server = MeasuredServer::start().await;
     let account = json!({"metadata": {"name": "app"}});
     drop(server.send("POST", "/api/v1/namespaces/default/serviceaccounts", JSON, account).await);
     // A pod needs the Secret of its own name.

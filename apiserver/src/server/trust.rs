@@ -2,13 +2,13 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/server/dynamiccertificates`.
 
-use crate::filters::authentication::Caller;
-use crate::remote::FrontProxy;
+use crate::filters::authentication::TransportIdentity;
+use crate::remote::FrontProxyCertificate;
 use crate::resources::clock;
-use crate::state::{ClientAuthorities, State};
-use access::pki::{Lineage, Phase, Roots, issuer_name};
-use access::sightings::{Sighting, Sightings};
-use listener::Connection;
+use crate::state::{ApiServerState, ClientAuthorities};
+use access::credential_uses::{CredentialUse, CredentialUses};
+use access::pki::{KeyLineage, RotationPhase, TrustedRoots, issuer_name};
+use listener::TrackedConnection;
 use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
 use std::sync::{Arc, Once};
@@ -19,26 +19,29 @@ use tokio_util::task::AbortOnDropHandle;
 /// During a rotation, an open connection counts as a sighting of its certificate at this interval.
 const SIGHTING_EVERY: Duration = Duration::from_secs(30);
 
-pub(super) fn replace(server: &State, cluster: &Lineage, front_proxy: &Lineage) {
+pub(super) fn replace(server: &ApiServerState, cluster: &KeyLineage, front_proxy: &KeyLineage) {
     let (pem, roots) = (cluster.bundle(), cluster.roots());
     if server.trusted.borrow().as_ref().is_some_and(|trusted| trusted.pem == pem) {
         return;
     }
-    match FrontProxy::new(front_proxy, clock::now(&server.seams)) {
+    match FrontProxyCertificate::new(front_proxy, clock::now(&server.seams)) {
         Some(front_proxy) => server.front_proxy.store(Some(Arc::new(front_proxy))),
         None => tracing::error!("cannot use the new authority of the front proxy"),
     }
     server.agents.roots.replace(&roots);
     server.sessions.set_retired(cluster.former().len());
-    let trusted =
-        ClientAuthorities { pem, roots: Roots::new(&roots), is_rotating: cluster.phase() != Phase::Single };
+    let trusted = ClientAuthorities {
+        pem,
+        roots: TrustedRoots::new(&roots),
+        is_rotating: cluster.phase() != RotationPhase::Single,
+    };
     server.trusted.send_replace(Some(Arc::new(trusted)));
 }
 
 /// The certificate of an open connection, which is followed until this is dropped.
 pub(super) struct CertificateWatch {
-    sighting: Option<Sighting>,
-    sightings: Sightings,
+    sighting: Option<CredentialUse>,
+    sightings: CredentialUses,
     first_use: Once,
     _task: AbortOnDropHandle<()>,
 }
@@ -57,19 +60,19 @@ impl CertificateWatch {
 
 /// Records the certificate of a user, and closes the connection when its authority is retired, until the result is dropped.
 pub(super) fn follow(
-    server: &State,
-    (caller, peer): (&Caller, IpAddr),
+    server: &ApiServerState,
+    (caller, peer): (&TransportIdentity, IpAddr),
     chain: &[CertificateDer<'static>],
-    connection: &Connection,
+    connection: &TrackedConnection,
     mut trusted: watch::Receiver<Option<Arc<ClientAuthorities>>>,
 ) -> Option<CertificateWatch> {
     let user = match caller {
-        Caller::FrontProxy(own) => &**own,
+        TransportIdentity::FrontProxy(own) => &**own,
         _ => caller,
     };
-    let (Caller::Known(user), Some(leaf)) = (user, chain.first()) else { return None };
+    let (TransportIdentity::Known(user), Some(leaf)) = (user, chain.first()) else { return None };
     // A node reports its certificates in its Node object.
-    let sighting = (!user.name.starts_with("system:node:")).then(|| Sighting {
+    let sighting = (!user.name.starts_with("system:node:")).then(|| CredentialUse {
         client: format!("user {} at {}", user.name, peer.to_canonical()),
         signer: issuer_name(leaf).unwrap_or_default(),
         expires: access::authn::expiry_of_certificate(leaf).unwrap_or(jiff::Timestamp::MAX),

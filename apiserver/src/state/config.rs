@@ -1,15 +1,15 @@
 //! The configuration of an API server, and the callbacks of the program that embeds it.
 
-use crate::filters::audit::Audit;
-use crate::filters::authentication::{Remotes, RequestHeader};
+use crate::filters::audit::Auditor;
+use crate::filters::authentication::{ExternalAuthenticators, RequestHeaderConfig};
 use crate::filters::authorization::AuthorizationWebhooks;
-use crate::remote::{Kubelet, WebhookCredentials};
-use crate::state::switches::Switches;
+use crate::remote::{KubeletCredentials, WebhookCredentials};
+use crate::state::options::ServerOptions;
 use access::Tree;
-use access::authn::Anonymous;
+use access::authn::AnonymousAuthConfig;
 use access::pki::RenewableCertificate;
 use access::seal::Keyring;
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use futures::future::BoxFuture;
 use rustls::pki_types::CertificateDer;
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// Certificates of the HTTPS listener.
 #[derive(Debug)]
-pub struct Tls {
+pub struct ServingTls {
     /// The serving certificate. The owner of the configuration renews it.
     pub certificate: RenewableCertificate,
     /// Authorities that client certificates are accepted from.
@@ -25,11 +25,11 @@ pub struct Tls {
 }
 
 /// Everything that a server needs besides its store.
-pub struct Config {
+pub struct ApiServerConfig {
     /// Certificates for HTTPS; `None` serves in memory only.
-    pub tls: Option<Tls>,
+    pub tls: Option<ServingTls>,
     /// How node agents are reached; `None` answers exec, logs and the like with 503.
-    pub kubelet: Option<Kubelet>,
+    pub kubelet: Option<KubeletCredentials>,
     /// Whether the proxies of nodes and Services connect to loopback addresses, which is only for tests.
     pub proxies_to_loopback: bool,
     /// Encrypts Secrets. Without it, they are stored in plain text, which is only for tests.
@@ -38,12 +38,12 @@ pub struct Config {
     /// them fails.
     pub accepts_lost: bool,
     /// Signs service account tokens.
-    pub signer: Signer,
+    pub signer: ServiceAccountSigner,
     /// The ranges of cluster IPs as address and prefix length. The first one determines the default IP
     /// family.
     pub service_cidrs: Vec<(IpAddr, u8)>,
     /// Returns the current addresses under which clients in the cluster reach the servers.
-    pub advertised: Advertised,
+    pub advertised: AdvertisedAddresses,
     /// The port of the API at the advertised addresses.
     pub port: u16,
     /// Identifies this server in its cluster, also after a restart.
@@ -56,24 +56,24 @@ pub struct Config {
     /// `kube-system/extension-apiserver-authentication`.
     pub authority_pem: String,
     /// The audit log; `None` records nothing.
-    pub audit: Option<Audit>,
+    pub audit: Option<Auditor>,
     /// What requests without credentials may do.
-    pub anonymous: Anonymous,
+    pub anonymous: AnonymousAuthConfig,
     /// Authenticators for tokens that this cluster did not issue.
-    pub remotes: Remotes,
+    pub remotes: ExternalAuthenticators,
     /// The proxies in front of this server that name the user of a request.
-    pub request_header: Option<Arc<RequestHeader>>,
+    pub request_header: Option<Arc<RequestHeaderConfig>>,
     /// Whether the server names users to aggregated API servers. The key for that is not derived from the seams, so a
     /// simulation has none.
     pub is_front_proxy: bool,
     /// Authorizers in the order in which they are asked. Members of `system:masters` have every permission without them.
-    pub authorizers: Vec<access::Mode>,
+    pub authorizers: Vec<access::AuthorizationMode>,
     /// The webhooks among the authorizers.
     pub authorization_webhooks: Arc<AuthorizationWebhooks>,
     /// What the server presents to admission webhooks.
     pub webhook_credentials: WebhookCredentials,
     /// What the flags of a server for tests switch on and off.
-    pub switches: Switches,
+    pub switches: ServerOptions,
     /// Objects that are created at the first start besides those of every cluster.
     pub bootstrap_objects: Vec<Tree>,
     /// Whether the server answers for metrics.k8s.io with what its node agents measure.
@@ -85,7 +85,7 @@ pub struct Config {
     /// Serves the pages under [`OWN_PAGES`].
     pub own_pages: Option<OwnPages>,
     /// Reports about the cluster that this server is a member of.
-    pub host: Option<Arc<dyn Host>>,
+    pub host: Option<Arc<dyn EmbeddingProgram>>,
     /// Asks the scheduler of this process about a pod.
     pub scheduling: Option<SchedulingReport>,
     /// The memory that the server may use, in bytes. The limits for open requests and connections are parts of it.
@@ -95,16 +95,16 @@ pub struct Config {
     /// Whether the web page is served.
     pub has_page: bool,
     /// The receiver of the traces that clients ask for.
-    pub collector: Option<crate::filters::traces::Collector>,
+    pub collector: Option<crate::filters::traces::TraceCollector>,
 }
 
 /// The program that embeds the API server. It reports about its peers, backups and certificates.
-pub trait Host: Send + Sync {
+pub trait EmbeddingProgram: Send + Sync {
     /// The health of the cluster, as `kontiki status -o json` prints it. The client has all permissions.
-    fn status(&self, client: crate::state::local::Local) -> BoxFuture<'_, Tree>;
+    fn status(&self, client: crate::state::local::LoopbackClient) -> BoxFuture<'_, Tree>;
 
     /// Adds metrics to the page of the API server.
-    fn metrics(&self, out: &mut values::metrics::Text);
+    fn metrics(&self, out: &mut values::metrics::MetricsPage);
 
     /// Whether other servers can join this one. Only then does the feature level limit the settings.
     fn has_peers(&self) -> bool {
@@ -114,13 +114,13 @@ pub trait Host: Send + Sync {
 
 /// Writes the metrics of a component, given by upstream's name such as `kube-scheduler`. Returns `false` if this process does
 /// not run it.
-pub type ComponentMetrics = Arc<dyn Fn(&str, &mut values::metrics::Text) -> bool + Send + Sync>;
+pub type ComponentMetrics = Arc<dyn Fn(&str, &mut values::metrics::MetricsPage) -> bool + Send + Sync>;
 
 /// Returns the reason against each node for the pod with a namespace and a name; `None` while no scheduler runs. It may block.
 pub type SchedulingReport = Arc<dyn Fn(&str, &str) -> Option<Tree> + Send + Sync>;
 
 /// Returns the addresses of all servers.
-pub type Advertised = Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>;
+pub type AdvertisedAddresses = Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>;
 
 /// Prefix of the pages of the program that embeds this server. They are no part of the Kubernetes API, and check
 /// credentials and permissions themselves. The audit log records their requests without bodies.
@@ -136,7 +136,7 @@ pub type OwnPages = Arc<
 /// Marks a request whose user the server has authenticated and authorized. If [`OwnPages`] returns `None`, the server checks
 /// the user and calls it again with this extension.
 #[derive(Clone, Copy)]
-pub struct Authorized;
+pub struct AuthorizedRequest;
 
 /// The response of a page under [`OWN_PAGES`].
 pub struct OwnPageResponse {
@@ -148,9 +148,9 @@ pub struct OwnPageResponse {
     pub user: Option<access::UserInfo>,
 }
 
-impl Config {
+impl ApiServerConfig {
     /// The default configuration: cluster IPs 10.96.0.0/16, port 6443.
-    pub fn new(signer: Signer) -> Self {
+    pub fn new(signer: ServiceAccountSigner) -> Self {
         Self {
             tls: None,
             kubelet: None,
@@ -161,14 +161,14 @@ impl Config {
             service_cidrs: vec![(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 0)), 16)],
             advertised: Arc::new(Vec::new),
             audit: None,
-            anonymous: Anonymous::default(),
-            remotes: Remotes::default(),
+            anonymous: AnonymousAuthConfig::default(),
+            remotes: ExternalAuthenticators::default(),
             request_header: None,
             is_front_proxy: true,
-            authorizers: access::Mode::DEFAULT.to_vec(),
+            authorizers: access::AuthorizationMode::DEFAULT.to_vec(),
             authorization_webhooks: Arc::default(),
             webhook_credentials: WebhookCredentials::default(),
-            switches: Switches::default(),
+            switches: ServerOptions::default(),
             bootstrap_objects: Vec::new(),
             resource_metrics: false,
             has_real_nodes: false,

@@ -1,26 +1,26 @@
 //! The context of one request, which all handlers share: its user, resource, options and headers.
 
 use crate::filters::audit::ObjectIdentity;
-use crate::filters::authentication::Proof;
-use crate::filters::bodies::{MemoryShare, Outlet, Pieces, RequestMemory};
+use crate::filters::authentication::AuthenticationMethod;
+use crate::filters::bodies::{MemoryShare, PieceReceiver, RequestMemory, ResponseSender};
 use crate::filters::flow_control::InitialSeats;
 use crate::filters::parties::party;
-use crate::filters::scans::{ScanBudget, Scanner};
-use crate::filters::traces::{Span, Trace};
-use crate::resources::catalog::{Catalog, Kind, TranslationCache};
+use crate::filters::scans::{ScanBudget, ScanRequester};
+use crate::filters::traces::{RequestTrace, TraceSpan};
+use crate::resources::catalog::{Catalog, ConversionCache, ServedKind};
 use crate::resources::clock;
-use crate::resources::encoding::negotiate::{self, Accepted, Format, Offer};
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::negotiate::{self, AcceptedMedia, MediaFormat, OfferedMedia};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::request::info::RequestInfo;
-use crate::resources::request::query::Query;
+use crate::resources::request::query::QueryParams;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::empties::SentEmpty;
-use crate::resources::storage::objects::Objects;
-use crate::resources::storage::staging::Staging;
-use crate::state::State;
+use crate::resources::storage::objects::StoredObjectView;
+use crate::resources::storage::staging::TransactionStaging;
+use crate::state::ApiServerState;
 use access::UserInfo;
-use access::rbac::Attributes;
-use access::tokens::Key;
+use access::rbac::RequestAttributes;
+use access::tokens::TokenSigningKey;
 use bytes::Bytes;
 use flate2::Compression;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, USER_AGENT};
@@ -28,7 +28,7 @@ use http::{HeaderMap, HeaderValue};
 use hyper::upgrade::OnUpgrade;
 use jiff::Timestamp;
 use mvcc::View;
-use raft_store::{Epoch, Term};
+use raft_store::{RewindEpoch, Term};
 use schema::Tree;
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -42,19 +42,19 @@ pub struct Fence(pub u64);
 
 /// The sender of a request, as its connection and its credential identify it.
 #[derive(Clone, Default)]
-pub(crate) struct Sender {
+pub(crate) struct Requester {
     /// The user before impersonation; `None` if there is no request.
     pub(crate) user: Option<Arc<UserInfo>>,
     /// Address of the client; `None` for requests of this process.
     pub(crate) peer: Option<IpAddr>,
     /// When its client certificate expires.
     pub(crate) expiry: Option<Timestamp>,
-    pub(crate) proof: Proof,
+    pub(crate) proof: AuthenticationMethod,
 }
 
 /// The warnings for a response.
 #[derive(Clone, Default)]
-pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
+pub(crate) struct ResponseWarnings(Arc<Mutex<Vec<String>>>);
 
 /// Characters of all warnings above which each is cut short, because clients limit the size of headers. Once the short ones
 /// reach it as well, further ones are dropped, as in upstream.
@@ -66,7 +66,7 @@ const MANAGER_CHARS_MAX: usize = 128;
 /// Characters of a warning that is cut short.
 const WARNING_SHORT: usize = 256;
 
-impl Warnings {
+impl ResponseWarnings {
     /// Adds a warning, unless the same text was added before or there are too many.
     pub(crate) fn add(&self, text: impl Into<String>) {
         let text: String = text.into().chars().take(WARNING_CHARS_MAX + 1).collect();
@@ -93,9 +93,9 @@ impl Warnings {
 
 /// The annotations of admission for the audit log.
 #[derive(Clone, Default)]
-pub(crate) struct Annotations(Arc<Mutex<Vec<(String, String)>>>);
+pub(crate) struct AuditAnnotations(Arc<Mutex<Vec<(String, String)>>>);
 
-impl Annotations {
+impl AuditAnnotations {
     /// Adds annotations. As in upstream, the first value of a key stays.
     pub(crate) fn add(&self, more: Vec<(String, String)>) {
         if more.is_empty() {
@@ -118,14 +118,14 @@ impl Annotations {
 
 /// The state of a request.
 #[derive(Clone)]
-pub(crate) struct Context {
-    pub(crate) server: Arc<State>,
+pub(crate) struct RequestContext {
+    pub(crate) server: Arc<ApiServerState>,
     /// What is served, as it was when the request came.
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) method: http::Method,
     /// The target of the request.
     pub(crate) info: Arc<RequestInfo>,
-    pub(crate) query: Query,
+    pub(crate) query: QueryParams,
     pub(crate) headers: HeaderMap,
     /// The values of all `Accept` headers.
     pub(crate) accept: Arc<str>,
@@ -133,23 +133,23 @@ pub(crate) struct Context {
     pub(crate) content_type: Box<str>,
     /// The sender, or the user that it impersonates.
     pub(crate) user: Arc<UserInfo>,
-    pub(crate) sender: Sender,
+    pub(crate) sender: Requester,
     /// The term of a component in this process that is the leader.
     pub(crate) fence: Option<Term>,
     /// The time between two resets in which the request began, on a server that saves states.
-    pub(crate) epoch: Option<Epoch>,
+    pub(crate) epoch: Option<RewindEpoch>,
     /// The connection of the request, if it asks for a WebSocket.
     pub(crate) upgrade: Option<OnUpgrade>,
     /// The seats of a watch, released when its first state is sent.
     pub(crate) initial_seats: Option<InitialSeats>,
     /// `None` for a request of this process and for an item of a transaction.
     pub(crate) memory: Option<Arc<RequestMemory>>,
-    /// Set in the context that [`Context::scan`] passes to its work.
+    /// Set in the context that [`RequestContext::scan`] passes to its work.
     pub(crate) scan_budget: Option<Arc<ScanBudget>>,
-    pub(crate) warnings: Warnings,
-    pub(crate) annotations: Annotations,
+    pub(crate) warnings: ResponseWarnings,
+    pub(crate) annotations: AuditAnnotations,
     /// What a conversion webhook has answered.
-    pub(crate) translated: TranslationCache,
+    pub(crate) translated: ConversionCache,
     /// Empty lists and maps of the body.
     pub(crate) empties: SentEmpty,
     /// Identity of the object in the body, once the body is read.
@@ -158,11 +158,11 @@ pub(crate) struct Context {
     pub(crate) created: OnceLock<Arc<str>>,
     pub(crate) audit_id: HeaderValue,
     /// The session of the web page that has sent the request.
-    pub(crate) visit: Option<Arc<crate::filters::sessions::Session>>,
+    pub(crate) visit: Option<Arc<crate::filters::sessions::WebSession>>,
     /// The transaction that collects the writes of this request.
-    pub(crate) staging: Option<Arc<Staging>>,
+    pub(crate) staging: Option<Arc<TransactionStaging>>,
     /// The trace that the client has asked for.
-    pub(crate) trace: Option<Arc<Trace>>,
+    pub(crate) trace: Option<Arc<RequestTrace>>,
     /// When the request came.
     pub(crate) now: Timestamp,
 }
@@ -204,30 +204,30 @@ fn manager(agent: &[u8]) -> Cow<'_, str> {
     if name.is_empty() { "unknown".into() } else { name }
 }
 
-impl Context {
+impl RequestContext {
     /// The context of a create request of the API server itself.
-    pub(crate) fn of_server(server: &Arc<State>, info: RequestInfo) -> Self {
+    pub(crate) fn of_server(server: &Arc<ApiServerState>, info: RequestInfo) -> Self {
         let headers = HeaderMap::from_iter([(USER_AGENT, HeaderValue::from_static("kube-apiserver"))]);
         Self {
             server: server.clone(),
             catalog: server.catalog(),
             method: http::Method::POST,
             info: Arc::new(info),
-            query: Query::default(),
+            query: QueryParams::default(),
             accept: Arc::default(),
             content_type: Box::default(),
             headers,
             user: Arc::new(UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS])),
-            sender: Sender::default(),
+            sender: Requester::default(),
             fence: None,
             epoch: None,
             upgrade: None,
             initial_seats: None,
             memory: None,
             scan_budget: None,
-            warnings: Warnings::default(),
-            annotations: Annotations::default(),
-            translated: TranslationCache::default(),
+            warnings: ResponseWarnings::default(),
+            annotations: AuditAnnotations::default(),
+            translated: ConversionCache::default(),
             empties: SentEmpty::default(),
             sent: OnceLock::new(),
             created: OnceLock::new(),
@@ -249,7 +249,7 @@ impl Context {
     }
 
     /// The signing key of service account tokens. It is generated while the server starts; a request waits for it.
-    pub(crate) async fn signing_key(&self) -> ApiResult<Arc<Key>> {
+    pub(crate) async fn signing_key(&self) -> ApiResult<Arc<TokenSigningKey>> {
         self.server.config.signer.wait().await.map_err(|error| ApiError::Unavailable(error.to_string()))
     }
 
@@ -271,7 +271,7 @@ impl Context {
     }
 
     /// The two ends of a response that is encoded while it is sent.
-    pub(crate) fn outlet(&self) -> (Outlet, Pieces) {
+    pub(crate) fn outlet(&self) -> (ResponseSender, PieceReceiver) {
         self.server.bodies.outlet(self.memory.clone())
     }
 
@@ -284,17 +284,17 @@ impl Context {
     }
 
     /// Runs the validation of an object, which stored schemas and rules can make long, without delaying other requests.
-    pub(crate) fn validating<T>(&self, kind: &Kind, validate: impl Fn() -> T) -> ApiResult<T> {
+    pub(crate) fn validating<T>(&self, kind: &ServedKind, validate: impl Fn() -> T) -> ApiResult<T> {
         self.server.bodies.processors.repeatable(party(&self.user), kind.id, validate)
     }
 
     /// Adds a step to the trace, which lasts until the result is dropped.
-    pub(crate) fn span(&self, name: &'static str) -> Option<Span> {
+    pub(crate) fn span(&self, name: &'static str) -> Option<TraceSpan> {
         self.trace.as_ref().map(|trace| trace.span(name))
     }
 
     /// Fails unless the user has a permission.
-    pub(crate) fn check(&self, attributes: &Attributes) -> ApiResult<()> {
+    pub(crate) fn check(&self, attributes: &RequestAttributes) -> ApiResult<()> {
         if !self.user.is_privileged() {
             self.server.permissions().authorizer().check(&self.user, attributes)?;
         }
@@ -303,11 +303,11 @@ impl Context {
 
     /// Fails unless the user has every permission for every resource.
     pub(crate) fn check_administrator(&self) -> ApiResult<()> {
-        self.check(&Attributes::resource("*", "*", "*"))
+        self.check(&RequestAttributes::resource("*", "*", "*"))
     }
 
     /// The origin of a write of this request, for the history.
-    pub(crate) fn origin(&self) -> mvcc::Origin {
+    pub(crate) fn origin(&self) -> mvcc::WriteOrigin {
         let (info, manager) = (&self.info, self.query.text("fieldManager"));
         let is_apply = info.verb == "patch" && self.content_type().starts_with("application/apply-patch");
         let verb = match info.is_resource {
@@ -320,7 +320,7 @@ impl Context {
             let end = beyond.flatten().map_or(text.len(), |(end, _)| end);
             Arc::from(&text[..end])
         };
-        mvcc::Origin {
+        mvcc::WriteOrigin {
             time_us: clock::now(&self.server.seams).as_microsecond(),
             user: clipped(&self.user.name),
             client: if manager.is_empty() { self.user_agent_manager().into() } else { clipped(manager) },
@@ -332,13 +332,14 @@ impl Context {
         }
     }
 
-    /// Runs work that reads the disk or many objects on a thread of its own. The work calls [`Context::spend`] as it goes.
+    /// Runs work that reads the disk or many objects on a thread of its own. The work calls [`RequestContext::spend`] as it goes.
     pub(crate) async fn scan<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Context) -> ApiResult<T> + Send + 'static,
+        work: impl FnOnce(&RequestContext) -> ApiResult<T> + Send + 'static,
     ) -> ApiResult<T> {
         let is_administrator = self.check_administrator().is_ok();
-        let scanner = Scanner { party: party(&self.user), is_administrator, memory: self.memory.clone() };
+        let scanner =
+            ScanRequester { party: party(&self.user), is_administrator, memory: self.memory.clone() };
         let context = self.clone();
         let scanning = self
             .server
@@ -353,8 +354,8 @@ impl Context {
     }
 
     /// Objects of a view.
-    pub(crate) fn objects<'a>(&'a self, view: &'a View) -> Objects<'a> {
-        Objects { codec: &self.server.codec, catalog: &self.catalog, view }
+    pub(crate) fn objects<'a>(&'a self, view: &'a View) -> StoredObjectView<'a> {
+        StoredObjectView { codec: &self.server.codec, catalog: &self.catalog, view }
     }
 
     /// The media type of the request body.
@@ -375,7 +376,7 @@ impl Context {
     }
 
     /// Creates a response in an accepted format. Large bodies are compressed if the client accepts that.
-    pub(crate) fn reply(&self, code: u16, accepted: Accepted, body: Bytes) -> Reply {
+    pub(crate) fn reply(&self, code: u16, accepted: AcceptedMedia, body: Bytes) -> ApiResponse {
         if body.len() < reply::GZIP_FROM || !self.accepts_gzip() {
             return reply::bytes(code, accepted.format.media_type(), body);
         }
@@ -384,9 +385,11 @@ impl Context {
     }
 
     /// Negotiates the format of the response.
-    pub(crate) fn negotiate(&self, offer: Offer) -> ApiResult<Accepted> {
+    pub(crate) fn negotiate(&self, offer: OfferedMedia) -> ApiResult<AcceptedMedia> {
         let mut accepted = negotiate::negotiate(self.accept(), offer)?;
-        if accepted.format == Format::Protobuf && self.is_about_custom() && self.accept().contains("protobuf")
+        if accepted.format == MediaFormat::Protobuf
+            && self.is_about_custom()
+            && self.accept().contains("protobuf")
         {
             accepted = negotiate::negotiate_custom(self.accept(), offer)?;
         }
@@ -426,7 +429,7 @@ mod tests {
 
     #[test]
     fn many_warnings_are_cut_short_and_then_dropped() {
-        let warnings = Warnings::default();
+        let warnings = ResponseWarnings::default();
         (0..1000).for_each(|number| warnings.add(format!("{number} {}", "x".repeat(1000))));
         let lengths: Vec<usize> = warnings.headers().iter().map(String::len).collect();
         assert_eq!(lengths, [WARNING_SHORT + "299 - \"\"".len(); 16]);

@@ -1,8 +1,8 @@
 //! The interface between the server and the code that distributes images.
 
-use crate::filters::parties::Shares;
+use crate::filters::parties::PartyShares;
 use access::UserInfo;
-use access::rbac::Attributes;
+use access::rbac::RequestAttributes;
 use axum::body::Body;
 use futures::future::BoxFuture;
 use http::{Method, Response};
@@ -31,17 +31,17 @@ pub struct ImageRequest {
     pub authorize: Box<Authorize>,
 }
 
-type Authorize = dyn Fn(Attributes) -> BoxFuture<'static, Result<(), String>> + Send + Sync;
+type Authorize = dyn Fn(RequestAttributes) -> BoxFuture<'static, Result<(), String>> + Send + Sync;
 
 /// What a server holds for these requests.
-pub(crate) struct Images {
+pub(crate) struct ImageService {
     /// They hold the server, so it must not hold them.
     pub(crate) endpoints: OnceLock<Weak<dyn ImageEndpoints>>,
-    pub(crate) transfers: Arc<Shares>,
+    pub(crate) transfers: Arc<PartyShares>,
 }
 
-impl Default for Images {
+impl Default for ImageService {
     fn default() -> Self {
-        Self { endpoints: OnceLock::new(), transfers: Shares::new(TRANSFERS_MAX) }
+        Self { endpoints: OnceLock::new(), transfers: PartyShares::new(TRANSFERS_MAX) }
     }
 }

@@ -1,39 +1,40 @@
 //! The API in memory: a tower service whose requests go through the same chain
 //! as those from the network. The identity of the caller is set at creation.
 
-use crate::filters::authentication::{Caller, Origin};
-use crate::filters::metrics::{CountedRequest, Counts};
+use crate::filters::authentication::{RequestOrigin, TransportIdentity};
+use crate::filters::metrics::{ComponentRequests, CountedRequest};
 use access::UserInfo;
 use axum::body::Body;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::{HeaderValue, USER_AGENT};
 use http::{Request, Response};
-use raft_store::Epoch;
+use raft_store::RewindEpoch;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 /// Sends a request through the chain of one server.
-type Handler =
-    dyn Fn(Origin, Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> + Send + Sync;
+type Handler = dyn Fn(RequestOrigin, Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>>
+    + Send
+    + Sync;
 
 /// An in-memory client of the API server. A request may carry a
 /// [`crate::Fence`] in its extensions.
 #[derive(Clone)]
-pub struct Local {
+pub struct LoopbackClient {
     handler: Arc<Handler>,
     identity: Arc<UserInfo>,
     user_agent: HeaderValue,
-    counts: Arc<Counts>,
+    counts: Arc<ComponentRequests>,
     /// The requests are refused after this epoch.
-    epoch: Option<Epoch>,
+    epoch: Option<RewindEpoch>,
 }
 
-impl Local {
+impl LoopbackClient {
     pub(super) fn new(
         handler: Arc<Handler>,
-        counts: Arc<Counts>,
+        counts: Arc<ComponentRequests>,
         identity: UserInfo,
         user_agent: &str,
     ) -> Self {
@@ -41,12 +42,12 @@ impl Local {
         Self { handler, identity: Arc::new(identity), user_agent, counts, epoch: None }
     }
 
-    pub(crate) fn pinned(self, epoch: Option<Epoch>) -> Self {
+    pub(crate) fn pinned(self, epoch: Option<RewindEpoch>) -> Self {
         Self { epoch, ..self }
     }
 }
 
-impl<B> tower::Service<Request<B>> for Local
+impl<B> tower::Service<Request<B>> for LoopbackClient
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -65,7 +66,7 @@ where
         if let Some(epoch) = self.epoch {
             request.extensions_mut().insert(epoch);
         }
-        let origin = Origin { caller: Caller::Known(self.identity.clone()), peer: None };
+        let origin = RequestOrigin { caller: TransportIdentity::Known(self.identity.clone()), peer: None };
         let method = request.method().clone();
         let answer = (self.handler)(origin, request);
         CountedRequest::new(answer, self.counts.clone(), &method)

@@ -1,6 +1,6 @@
 //! The state that filters, handlers and background tasks share.
 //!
-//! - [`State`] belongs to one server. It is built from a [`Config`], and holds the store, the catalog and the filters.
+//! - [`ApiServerState`] belongs to one server. It is built from a [`ApiServerConfig`], and holds the store, the catalog and the filters.
 //! - [`context`] belongs to one request, and is the argument of every handler.
 //! - [`record`] collects the facts about one request for the audit log and the metrics.
 //! - [`reviewers`] defines the admission plugins that wait for a response, which the state holds.
@@ -9,50 +9,52 @@
 //! - [`images`] is the interface to the code that distributes images.
 //! - [`local`] is a client that sends requests to the server in memory.
 //!
-//! Modules whose types are part of [`State`] do not import it. They get the values that they need as arguments.
+//! Modules whose types are part of [`ApiServerState`] do not import it. They get the values that they need as arguments.
 
 pub(crate) mod config;
 pub(crate) mod context;
 pub(crate) mod images;
 pub(crate) mod local;
+pub(crate) mod options;
 pub(crate) mod record;
 pub(crate) mod reviewers;
 pub(crate) mod saved;
-pub(crate) mod switches;
 
-use crate::filters::audit::Audit;
-use crate::filters::authentication::{Identities, Origin};
-use crate::filters::authorization::{Permissions, Snapshot};
-use crate::filters::bodies::Bodies;
+use crate::filters::audit::Auditor;
+use crate::filters::authentication::{RequestAuthenticator, RequestOrigin};
+use crate::filters::authorization::{PermissionCache, PermissionSnapshot};
+use crate::filters::bodies::BodyLimiter;
 use crate::filters::flow_control::FlowControl;
-use crate::filters::metrics::Metrics;
+use crate::filters::metrics::RequestMetrics;
 use crate::filters::parties::NodeStreams;
-use crate::filters::scans::Scans;
-use crate::filters::sessions::Sessions;
-use crate::remote::{Agents, ApiServices, FrontProxy, Reach, SliceIndex};
+use crate::filters::scans::ScanLimiter;
+use crate::filters::sessions::WebSessions;
+use crate::remote::{
+    AgentConnectors, EgressScope, EndpointSliceIndex, FrontProxyCertificate, RegisteredApiServices,
+};
 use crate::resources::catalog::Catalog;
 use crate::resources::clock;
-use crate::resources::encoding::forms::{self, Forms};
-use crate::resources::encoding::frames::{self, Frames};
-use crate::resources::encoding::reply::Reply;
-use crate::resources::encoding::versions::{self, Versions};
-use crate::resources::settings::Settings;
-use crate::resources::storage::ages::Ages;
-use crate::resources::storage::codec::Codec;
+use crate::resources::encoding::forms::{self, FormCache};
+use crate::resources::encoding::frames::{self, FrameCache};
+use crate::resources::encoding::reply::ApiResponse;
+use crate::resources::encoding::versions::{self, VersionCache};
+use crate::resources::settings::LiveSettings;
+use crate::resources::storage::ages::RevisionAges;
+use crate::resources::storage::codec::StorageCodec;
 use crate::resources::storage::locks::WriterLocks;
-use crate::state::config::Config;
-use crate::state::local::Local;
-use crate::state::reviewers::Reviewer;
+use crate::state::config::ApiServerConfig;
+use crate::state::local::LoopbackClient;
+use crate::state::reviewers::AdmissionReviewer;
 use crate::state::saved::SavedStates;
 use access::UserInfo;
-use access::pki::Roots;
-use access::sightings::Sightings;
+use access::credential_uses::CredentialUses;
+use access::pki::TrustedRoots;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use axum::body::Body;
 use futures::future::BoxFuture;
 use http::Request;
 use mvcc::{Revision, View};
-use raft_store::{Seams, Store};
+use raft_store::{Env, Store};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -68,67 +70,70 @@ const CONTACT_SECONDS_MAX: u64 = 5;
 const CROWDED_PERCENT: usize = 90;
 
 /// Handles a request with the whole chain.
-pub(crate) type RequestChain =
-    fn(Arc<State>, Origin, Request<Body>) -> BoxFuture<'static, Result<Reply, Infallible>>;
+pub(crate) type RequestChain = fn(
+    Arc<ApiServerState>,
+    RequestOrigin,
+    Request<Body>,
+) -> BoxFuture<'static, Result<ApiResponse, Infallible>>;
 
 /// The authorities of client certificates.
 pub(crate) struct ClientAuthorities {
     /// Their certificates.
     pub(crate) pem: String,
-    pub(crate) roots: Roots,
+    pub(crate) roots: TrustedRoots,
     /// Whether one of them is about to be retired.
     pub(crate) is_rotating: bool,
 }
 
 /// The shared state of a server.
-pub(crate) struct State {
-    pub(crate) config: Config,
+pub(crate) struct ApiServerState {
+    pub(crate) config: ApiServerConfig,
     pub(crate) store: Store,
-    /// What is served now. A request takes one snapshot with [`State::catalog`] and uses it to its end.
+    /// What is served now. A request takes one snapshot with [`ApiServerState::catalog`] and uses it to its end.
     pub(crate) catalog: ArcSwap<Catalog>,
     /// Held while the catalog is replaced.
     changing_catalog: Mutex<()>,
     /// The revision up to which the catalog contains the CustomResourceDefinitions.
     pub(crate) defined: watch::Sender<Revision>,
-    pub(crate) seams: Seams,
-    pub(crate) codec: Codec,
-    pub(crate) forms: Forms,
-    pub(crate) frames: Frames,
+    pub(crate) seams: Env,
+    pub(crate) codec: StorageCodec,
+    pub(crate) forms: FormCache,
+    pub(crate) frames: FrameCache,
     /// Custom resources in other versions than the stored one.
-    pub(crate) versions: Versions,
-    pub(crate) permissions: Permissions,
-    pub(crate) identities: Identities,
-    pub(crate) agents: Agents,
-    pub(crate) slices: SliceIndex,
+    pub(crate) versions: VersionCache,
+    pub(crate) permissions: PermissionCache,
+    pub(crate) identities: RequestAuthenticator,
+    pub(crate) agents: AgentConnectors,
+    pub(crate) slices: EndpointSliceIndex,
     /// The group versions that APIServices register.
-    pub(crate) registered: ArcSwap<ApiServices>,
+    pub(crate) registered: ArcSwap<RegisteredApiServices>,
     /// Whether this server has registered the built-in group versions.
     pub(crate) has_registered: AtomicBool,
     /// Identifies this server to aggregated API servers; set before the server is ready.
-    pub(crate) front_proxy: ArcSwapOption<FrontProxy>,
+    pub(crate) front_proxy: ArcSwapOption<FrontProxyCertificate>,
     /// Replaces the authorities of the configuration from the first rotation on.
     pub(crate) trusted: watch::Sender<Option<Arc<ClientAuthorities>>>,
     /// The client certificates of users.
-    pub(crate) sightings: Sightings,
-    pub(crate) metrics: Metrics,
+    pub(crate) sightings: CredentialUses,
+    pub(crate) metrics: RequestMetrics,
     pub(crate) turns: WriterLocks,
-    pub(crate) ages: Ages,
+    pub(crate) ages: RevisionAges,
     pub(crate) flow: FlowControl,
-    pub(crate) bodies: Bodies,
-    pub(crate) settings: ArcSwap<Settings>,
+    pub(crate) bodies: BodyLimiter,
+    pub(crate) settings: ArcSwap<LiveSettings>,
     /// Wakes the expiry of Events when the objects come close to the memory limit.
     pub(crate) crowded: Notify,
     /// The users of the web page.
-    pub(crate) sessions: Sessions,
-    pub(crate) scans: Scans,
+    pub(crate) sessions: WebSessions,
+    pub(crate) scans: ScanLimiter,
     /// The streams to each node, by party.
     pub(crate) node_streams: NodeStreams,
-    pub(crate) images: images::Images,
+    pub(crate) images: images::ImageService,
     /// `None` unless the server is for tests.
     pub(crate) saved: Option<SavedStates>,
     pub(crate) stopping: CancellationToken,
     /// Admission plugins that wait for an answer, in the order in which they are asked.
-    pub(crate) reviewers: Vec<Arc<dyn Reviewer>>,
+    pub(crate) reviewers: Vec<Arc<dyn AdmissionReviewer>>,
     /// The request chain. A function pointer, because steps of the chain send requests themselves, for
     /// example to record the use of a token in its Secret, and would otherwise import the module that calls
     /// them.
@@ -138,44 +143,44 @@ pub(crate) struct State {
     pub(crate) has_tasks: AtomicBool,
 }
 
-impl State {
-    pub(crate) fn new(mut config: Config, store: Store, seams: Seams, chain: RequestChain) -> Self {
+impl ApiServerState {
+    pub(crate) fn new(mut config: ApiServerConfig, store: Store, seams: Env, chain: RequestChain) -> Self {
         let remotes = std::mem::take(&mut config.remotes);
         let catalog = Catalog::built_in();
-        let codec = Codec::new(config.keyring.clone(), config.accepts_lost);
+        let codec = StorageCodec::new(config.keyring.clone(), config.accepts_lost);
         let (modes, webhooks) = (config.authorizers.clone(), config.authorization_webhooks.clone());
-        let permissions = Permissions::new(&store, &codec, &catalog, modes, webhooks);
+        let permissions = PermissionCache::new(&store, &codec, &catalog, modes, webhooks);
         let state = Self {
-            settings: ArcSwap::from_pointee(Settings::of(&View::default())),
+            settings: ArcSwap::from_pointee(LiveSettings::of(&View::default())),
             crowded: Notify::new(),
-            sessions: Sessions::new(config.signer.clone()),
-            scans: Scans::new(config.memory_bytes),
+            sessions: WebSessions::new(config.signer.clone()),
+            scans: ScanLimiter::new(config.memory_bytes),
             node_streams: NodeStreams::default(),
-            images: images::Images::default(),
+            images: images::ImageService::default(),
             codec,
             forms: forms::none_yet(),
             frames: frames::none_yet(),
             versions: versions::none_yet(),
             permissions,
-            identities: Identities::new(
+            identities: RequestAuthenticator::new(
                 config.signer.clone(),
                 config.anonymous.clone(),
                 remotes,
                 config.request_header.clone(),
                 config.switches.accepts_bootstrap_tokens,
             ),
-            agents: Agents::new(config.kubelet.as_ref()),
-            slices: SliceIndex::new(store.clone()),
-            registered: ArcSwap::from_pointee(ApiServices::default()),
+            agents: AgentConnectors::new(config.kubelet.as_ref()),
+            slices: EndpointSliceIndex::new(store.clone()),
+            registered: ArcSwap::from_pointee(RegisteredApiServices::default()),
             has_registered: AtomicBool::new(false),
             front_proxy: ArcSwapOption::empty(),
             trusted: watch::Sender::new(None),
-            sightings: Sightings::default(),
-            metrics: Metrics::default(),
+            sightings: CredentialUses::default(),
+            metrics: RequestMetrics::default(),
             turns: WriterLocks::default(),
-            ages: Ages::default(),
+            ages: RevisionAges::default(),
             flow: FlowControl::new(seams.clock.clone()),
-            bodies: Bodies::new(config.memory_bytes),
+            bodies: BodyLimiter::new(config.memory_bytes),
             reviewers: Vec::new(),
             saved: (config.saves_states && store.identity().is_none()).then(SavedStates::new),
             stopping: CancellationToken::new(),
@@ -194,17 +199,17 @@ impl State {
     }
 
     /// An in-memory client of this server that acts as `identity`.
-    pub(crate) fn client(self: &Arc<Self>, identity: UserInfo, user_agent: &str) -> Local {
+    pub(crate) fn client(self: &Arc<Self>, identity: UserInfo, user_agent: &str) -> LoopbackClient {
         let server = self.clone();
         let handler = move |origin, request| (server.chain)(server.clone(), origin, request);
-        Local::new(Arc::new(handler), self.metrics.clients.of(user_agent), identity, user_agent)
+        LoopbackClient::new(Arc::new(handler), self.metrics.clients.of(user_agent), identity, user_agent)
     }
 
     /// Uses the settings in a view from now on.
     pub(crate) fn apply_settings(&self, view: &View) {
         let settings = match &self.config.switches.standalone {
             Some(standalone) => standalone.settings(),
-            None => Settings::of(view),
+            None => LiveSettings::of(view),
         };
         self.codec.encrypt(settings.encrypted.clone());
         self.store.past().retain(settings.history);
@@ -228,8 +233,8 @@ impl State {
     }
 
     /// The origin of a write that this server makes without a request.
-    pub(crate) fn origin(&self, request: &str) -> Option<Arc<mvcc::Origin>> {
-        Some(Arc::new(mvcc::Origin {
+    pub(crate) fn origin(&self, request: &str) -> Option<Arc<mvcc::WriteOrigin>> {
+        Some(Arc::new(mvcc::WriteOrigin {
             time_us: clock::now(&self.seams).as_microsecond(),
             user: access::users::APISERVER.into(),
             client: "kube-apiserver".into(),
@@ -238,8 +243,8 @@ impl State {
     }
 
     /// The servers that objects can make this one connect to.
-    pub(crate) fn reach(&self) -> Reach {
-        Reach::new(&self.settings.load().copy_of, self.config.has_real_nodes)
+    pub(crate) fn reach(&self) -> EgressScope {
+        EgressScope::new(&self.settings.load().copy_of, self.config.has_real_nodes)
     }
 
     /// The revision at which the last return to a saved state ended. Clients have to list again if they come from before it.
@@ -274,12 +279,12 @@ impl State {
     }
 
     /// The permissions after all writes applied so far.
-    pub(crate) fn permissions(&self) -> Arc<Snapshot> {
+    pub(crate) fn permissions(&self) -> Arc<PermissionSnapshot> {
         self.permissions.snapshot(&self.store, &self.codec)
     }
 
     /// Waits until all audit events recorded so far are written. Blocks the thread.
     pub(crate) fn flush_audit(&self) {
-        self.config.audit.iter().for_each(Audit::flush);
+        self.config.audit.iter().for_each(Auditor::flush);
     }
 }

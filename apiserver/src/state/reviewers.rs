@@ -1,27 +1,27 @@
 //! Reviewers: admission plugins that wait for an answer, as webhooks do. Keeps the answers about one write, so that
 //! reviewers are asked again only about an object that has changed. `admission` decides when they are asked.
 
-use crate::filters::authorization::{Permissions, Snapshot};
-use crate::filters::bodies::Processors;
+use crate::filters::authorization::{PermissionCache, PermissionSnapshot};
+use crate::filters::bodies::CpuLimiter;
 use crate::filters::metrics::admission::AdmissionMetrics;
 use crate::filters::parties::party;
-use crate::remote::{Reach, Services, SliceIndex};
-use crate::resources::catalog::{Catalog, Kind};
+use crate::remote::{EgressScope, EndpointResolver, EndpointSliceIndex};
+use crate::resources::catalog::{Catalog, ServedKind};
 use crate::resources::status::ApiResult;
-use crate::resources::storage::codec::Codec;
-use crate::resources::storage::locks::Turn;
-use crate::resources::storage::objects::Objects;
-use crate::state::switches::Switches;
+use crate::resources::storage::codec::StorageCodec;
+use crate::resources::storage::locks::WriterGuard;
+use crate::resources::storage::objects::StoredObjectView;
+use crate::state::options::ServerOptions;
 use access::UserInfo;
 use futures::future::BoxFuture;
 use mvcc::View;
-use raft_store::{Seams, Store};
+use raft_store::{Env, Store};
 use schema::Tree;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The operation of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub(crate) enum AdmissionOperation {
     Create,
     Update,
     Delete,
@@ -29,7 +29,7 @@ pub(crate) enum Operation {
     Connect,
 }
 
-impl Operation {
+impl AdmissionOperation {
     /// The name in AdmissionReviews and in rules.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -43,42 +43,42 @@ impl Operation {
 
 /// The phases of admission in which reviewers are asked.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum AdmissionPhase {
     Mutating,
     Validating,
 }
 
 /// Reads the state of the cluster while a write is reviewed.
 #[derive(Clone, Copy)]
-pub(crate) struct Cluster<'a> {
+pub(crate) struct AdmissionContext<'a> {
     pub(crate) store: &'a Store,
     /// The earlier writes of a transaction.
-    pub(crate) staging: Option<&'a crate::resources::storage::staging::Staging>,
-    pub(crate) codec: &'a Codec,
+    pub(crate) staging: Option<&'a crate::resources::storage::staging::TransactionStaging>,
+    pub(crate) codec: &'a StorageCodec,
     pub(crate) catalog: &'a Catalog,
-    pub(crate) seams: &'a Seams,
-    pub(crate) slices: &'a SliceIndex,
-    pub(crate) reach: Reach,
-    pub(crate) permissions: &'a Permissions,
+    pub(crate) seams: &'a Env,
+    pub(crate) slices: &'a EndpointSliceIndex,
+    pub(crate) reach: EgressScope,
+    pub(crate) permissions: &'a PermissionCache,
     pub(crate) metrics: &'a AdmissionMetrics,
-    pub(crate) switches: &'a Switches,
-    pub(crate) processors: &'a Processors,
+    pub(crate) switches: &'a ServerOptions,
+    pub(crate) processors: &'a CpuLimiter,
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> AdmissionContext<'a> {
     /// The objects as the reviewed write finds them.
     pub(crate) fn view(&self) -> mvcc::View {
         self.staging.map_or_else(|| self.store.view(), |staging| staging.view())
     }
 
     /// The permissions after all writes applied so far.
-    pub(crate) fn permissions(&self) -> Arc<Snapshot> {
+    pub(crate) fn permissions(&self) -> Arc<PermissionSnapshot> {
         self.permissions.snapshot(self.store, self.codec)
     }
 
     /// The Services of the cluster.
-    pub(crate) fn services(&self) -> Services<'a> {
-        Services {
+    pub(crate) fn services(&self) -> EndpointResolver<'a> {
+        EndpointResolver {
             store: self.store,
             codec: self.codec,
             catalog: self.catalog,
@@ -89,21 +89,21 @@ impl<'a> Cluster<'a> {
     }
 
     /// The objects of a view.
-    pub(crate) fn objects(&self, view: &'a View) -> Objects<'a> {
-        Objects { codec: self.codec, catalog: self.catalog, view }
+    pub(crate) fn objects(&self, view: &'a View) -> StoredObjectView<'a> {
+        StoredObjectView { codec: self.codec, catalog: self.catalog, view }
     }
 }
 
 /// The operation and the resource of a write. They decide whether a reviewer is asked at all.
 #[derive(Clone, Copy)]
 pub(crate) struct WriteTarget<'a> {
-    pub(crate) kind: &'a Kind,
+    pub(crate) kind: &'a ServedKind,
     /// The subresource; empty for the object itself.
     pub(crate) sub: &'a str,
-    pub(crate) operation: Operation,
+    pub(crate) operation: AdmissionOperation,
     /// Empty for resources that are in none.
     pub(crate) namespace: &'a str,
-    pub(crate) cluster: Cluster<'a>,
+    pub(crate) cluster: AdmissionContext<'a>,
 }
 
 impl WriteTarget<'_> {
@@ -114,10 +114,10 @@ impl WriteTarget<'_> {
 }
 
 /// Runs the plugins that change an object.
-pub(crate) type Plugins<'a> = dyn Fn(&mut Tree) -> ApiResult<()> + Send + Sync + 'a;
+pub(crate) type RunPlugins<'a> = dyn Fn(&mut Tree) -> ApiResult<()> + Send + Sync + 'a;
 
 /// The attributes of a write that a reviewer gets besides the object.
-pub(crate) struct Write<'a> {
+pub(crate) struct ReviewedWrite<'a> {
     pub(crate) target: WriteTarget<'a>,
     /// The name in the request path.
     pub(crate) name: &'a str,
@@ -125,12 +125,12 @@ pub(crate) struct Write<'a> {
     pub(crate) dry_run: bool,
     /// The options of the request; `null` for connections.
     pub(crate) options: Tree,
-    pub(crate) notes: &'a Notes,
+    pub(crate) notes: &'a ReviewNotes,
     /// Run after a reviewer has changed the object.
-    pub(crate) plugins: &'a Plugins<'a>,
+    pub(crate) plugins: &'a RunPlugins<'a>,
 }
 
-impl Write<'_> {
+impl ReviewedWrite<'_> {
     /// Evaluates stored expressions without delaying other requests. The function may run twice, so it must have no effects.
     pub(crate) fn evaluate<T>(&self, expressions: impl Fn() -> T) -> ApiResult<T> {
         self.target.cluster.processors.repeatable(party(self.user), self.target.kind.id, expressions)
@@ -139,7 +139,7 @@ impl Write<'_> {
 
 /// The warnings and audit annotations that reviewers add.
 #[derive(Default)]
-pub(crate) struct Notes(Mutex<NoteLists>);
+pub(crate) struct ReviewNotes(Mutex<NoteLists>);
 
 /// Warnings for the client and annotations for the audit log.
 #[derive(Default)]
@@ -148,7 +148,7 @@ pub(crate) struct NoteLists {
     pub(crate) annotations: Vec<(String, String)>,
 }
 
-impl Notes {
+impl ReviewNotes {
     pub(crate) fn warn(&self, text: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).warnings.push(text.to_owned());
     }
@@ -170,9 +170,9 @@ impl Notes {
 }
 
 /// An admission plugin that decides by configurations of the cluster, such as webhooks and policies.
-pub(crate) trait Reviewer: Send + Sync {
+pub(crate) trait AdmissionReviewer: Send + Sync {
     /// Whether the reviewer has a configuration for a phase. Without one, it is asked nothing else in that phase.
-    fn is_configured(&self, _view: &View, _phase: Phase) -> bool {
+    fn is_configured(&self, _view: &View, _phase: AdmissionPhase) -> bool {
         true
     }
 
@@ -191,16 +191,16 @@ pub(crate) trait Reviewer: Send + Sync {
     /// Returns the object as it shall be written. `old` is the stored object, absent on create.
     fn mutate<'a>(
         &'a self,
-        write: &'a Write<'a>,
+        write: &'a ReviewedWrite<'a>,
         object: Tree,
         old: Option<&'a Tree>,
-        rounds: &'a mut Rounds,
+        rounds: &'a mut ReinvocationContext,
     ) -> BoxFuture<'a, ApiResult<Tree>>;
 
     /// Accepts or refuses the object as it will be stored; `null` on delete.
     fn validate<'a>(
         &'a self,
-        write: &'a Write<'a>,
+        write: &'a ReviewedWrite<'a>,
         object: &'a Tree,
         old: Option<&'a Tree>,
     ) -> BoxFuture<'a, ApiResult<()>>;
@@ -209,7 +209,7 @@ pub(crate) trait Reviewer: Send + Sync {
 /// Which parts of a reviewer, such as webhooks, change an object in which round. After the first round, parts are repeated that
 /// want to see later changes.
 #[derive(Default)]
-pub(crate) struct Rounds {
+pub(crate) struct ReinvocationContext {
     number: usize,
     /// Whether the object was changed since the reviewer was last asked.
     changed: bool,
@@ -220,7 +220,7 @@ pub(crate) struct Rounds {
     repeated: Vec<String>,
 }
 
-impl Rounds {
+impl ReinvocationContext {
     /// The number of the round: 0 or 1.
     pub(crate) fn number(&self) -> usize {
         self.number
@@ -250,12 +250,13 @@ impl Rounds {
 
 /// Lets all reviewers change an object, one after the other, and those that want it again after later changes.
 async fn change(
-    reviewers: &[&Arc<dyn Reviewer>],
-    write: &Write<'_>,
+    reviewers: &[&Arc<dyn AdmissionReviewer>],
+    write: &ReviewedWrite<'_>,
     mut object: Tree,
     old: Option<&Tree>,
 ) -> ApiResult<Tree> {
-    let mut all: Vec<Rounds> = reviewers.iter().map(|_| Rounds::default()).collect();
+    let mut all: Vec<ReinvocationContext> =
+        reviewers.iter().map(|_| ReinvocationContext::default()).collect();
     for number in [0, 1] {
         for (at, reviewer) in reviewers.iter().enumerate() {
             let rounds = &mut all[at];
@@ -277,7 +278,7 @@ async fn change(
         let before = all.iter().any(|rounds| !rounds.ran.is_empty()).then(|| object.clone());
         (write.plugins)(&mut object)?;
         if before.is_some_and(|before| before != object) {
-            all.iter_mut().for_each(Rounds::repeat);
+            all.iter_mut().for_each(ReinvocationContext::repeat);
         }
     }
     Ok(object)
@@ -286,11 +287,11 @@ async fn change(
 /// What one write keeps while it is tried again: the answers of the reviewers, and its turn among the writers that conflict
 /// with it.
 #[derive(Default)]
-pub(crate) struct Attempts {
+pub(crate) struct WriteAttempts {
     mutated: Option<(ReviewedObjects, Tree)>,
     accepted: Option<ReviewedObjects>,
     /// Given up before every wait for a reviewer: other writers wait for it.
-    pub(crate) turn: Option<Turn>,
+    pub(crate) turn: Option<WriterGuard>,
 }
 
 /// The objects that the reviewers were asked about.
@@ -309,12 +310,12 @@ impl ReviewedObjects {
     }
 }
 
-impl Attempts {
+impl WriteAttempts {
     /// The object as the reviewers change it.
     pub(crate) async fn mutate(
         &mut self,
-        reviewers: &[&Arc<dyn Reviewer>],
-        write: &Write<'_>,
+        reviewers: &[&Arc<dyn AdmissionReviewer>],
+        write: &ReviewedWrite<'_>,
         object: Tree,
         old: Option<&Tree>,
     ) -> ApiResult<Tree> {
@@ -336,8 +337,8 @@ impl Attempts {
     /// Fails if a reviewer refuses the object. Those that do not wait are asked first, and the others at the same time.
     pub(crate) async fn validate(
         &mut self,
-        reviewers: &[&Arc<dyn Reviewer>],
-        write: &Write<'_>,
+        reviewers: &[&Arc<dyn AdmissionReviewer>],
+        write: &ReviewedWrite<'_>,
         object: &Tree,
         old: Option<&Tree>,
     ) -> ApiResult<()> {

@@ -4,8 +4,8 @@
 
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
 use jiff::Timestamp;
-use mvcc::{Origin, Revision, View};
-use raft_store::Rewound;
+use mvcc::{Revision, View, WriteOrigin};
+use raft_store::RewindSummary;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -39,8 +39,8 @@ pub(crate) struct SavedState {
 /// A request to return to a state. It is completed also if its client disconnects.
 pub(crate) struct ResetRequest {
     pub(crate) name: String,
-    pub(crate) origin: Arc<Origin>,
-    pub(crate) answer: oneshot::Sender<ApiResult<(Rewound, Revision)>>,
+    pub(crate) origin: Arc<WriteOrigin>,
+    pub(crate) answer: oneshot::Sender<ApiResult<(RewindSummary, Revision)>>,
 }
 
 impl SavedStates {

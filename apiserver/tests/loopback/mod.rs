@@ -1,9 +1,9 @@
 //! An HTTPS server on loopback that the API server calls, and a client of the API server.
 
-use access::pki::{Authority, Roots};
-use access::tokens::Signer;
+use access::pki::{CertificateAuthority, TrustedRoots};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient};
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +12,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use json_tree::Value;
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use rustls::ServerConfig;
 use rustls::server::{NoClientAuth, danger::ClientCertVerifier};
 use std::convert::Infallible;
@@ -41,13 +41,13 @@ impl Loopback {
     }
 
     /// With `clients`, the server requires a certificate of these authorities.
-    pub async fn start_for(answer: Responder, clients: Option<Roots>) -> Self {
+    pub async fn start_for(answer: Responder, clients: Option<TrustedRoots>) -> Self {
         let clients: Arc<dyn ClientCertVerifier> = match clients {
             Some(roots) => Arc::new(roots),
             None => Arc::new(NoClientAuth),
         };
         let now = jiff::Timestamp::now();
-        let authority = Authority::create("loopback", now).expect("an authority");
+        let authority = CertificateAuthority::create("loopback", now).expect("an authority");
         let names = ["127.0.0.1".to_owned(), "hook.default.svc".to_owned()];
         let issued = authority.server("localhost", &names, now).expect("a certificate");
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -107,20 +107,20 @@ async fn respond(
 }
 
 /// A client with every permission of a new API server.
-pub async fn client() -> Local {
-    client_of(Config::new(Signer::generate())).await
+pub async fn client() -> LoopbackClient {
+    client_of(ApiServerConfig::new(ServiceAccountSigner::generate())).await
 }
 
 /// The same with other settings.
-pub async fn client_of(config: Config) -> Local {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
+pub async fn client_of(config: ApiServerConfig) -> LoopbackClient {
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
     let api = ApiServer::new(config, store);
     api.bootstrap().await;
     api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test")
 }
 
 /// Sends a request whose media type follows from the method: patches are merge patches.
-pub async fn send(client: &Local, method: &str, path: &str, body: &Value) -> (u16, Value) {
+pub async fn send(client: &LoopbackClient, method: &str, path: &str, body: &Value) -> (u16, Value) {
     let media = match method {
         "PATCH" => "application/merge-patch+json",
         "APPLY" => "application/apply-patch+yaml",
@@ -136,7 +136,7 @@ pub async fn send(client: &Local, method: &str, path: &str, body: &Value) -> (u1
 }
 
 /// Like [`send`], for requests that must have this status code.
-pub async fn must(client: &Local, code: u16, method: &str, path: &str, body: &Value) -> Value {
+pub async fn must(client: &LoopbackClient, code: u16, method: &str, path: &str, body: &Value) -> Value {
     let (got, answer) = send(client, method, path, body).await;
     assert_eq!(got, code, "{method} {path}: {answer}");
     answer

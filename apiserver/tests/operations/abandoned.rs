@@ -1,7 +1,7 @@
 //! Work for a client stops when the client has gone.
 
 use super::loopback::must;
-use super::wire::{Wire, request};
+use super::wire::{NetworkedServer, request};
 use super::{MAPS, NONE, until};
 use axum::body::Body;
 use hyper::client::conn::http1;
@@ -11,7 +11,7 @@ use json_tree::json;
 const BINDINGS: usize = 200;
 
 /// Binds a policy many times. Each evaluation takes most of the budget of an expression, and is counted in a metric.
-async fn bind_costly_policy(wire: &Wire) {
+async fn bind_costly_policy(wire: &NetworkedServer) {
     let base = "/apis/admissionregistration.k8s.io/v1";
     let numbers = format!("{:?}", Vec::from_iter(0..50));
     let expression =
@@ -29,7 +29,7 @@ async fn bind_costly_policy(wire: &Wire) {
 }
 
 /// The sum of the metrics whose lines begin with this text.
-async fn sum(wire: &Wire, beginning: &str) -> usize {
+async fn sum(wire: &NetworkedServer, beginning: &str) -> usize {
     let page = must(&wire.admin, 200, "GET", "/metrics", NONE).await;
     let lines = page.as_str().expect("text").lines().filter(|line| line.starts_with(beginning));
     lines.filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok()).sum()
@@ -38,7 +38,7 @@ async fn sum(wire: &Wire, beginning: &str) -> usize {
 /// The policies ran to their end, and the first of them on the only thread that serves requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn policies_stop_when_their_client_has_gone() {
-    let wire = Wire::start(1 << 30).await;
+    let wire = NetworkedServer::start(1 << 30).await;
     let token = wire.account("shop").await;
     bind_costly_policy(&wire).await;
     let evaluations = async || sum(&wire, "apiserver_validating_admission_policy_check_total").await;

@@ -3,7 +3,7 @@
 use super::loopback::{Loopback, must, send};
 use super::{MAPS, NONE, assert_says, object, server, until};
 use access::{UserInfo, groups};
-use apiserver::Local;
+use apiserver::LoopbackClient;
 use json_tree::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -11,7 +11,7 @@ const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const GROUP: &str = "/apis/example.com/v1";
 
 /// Defines a kind, and creates the object `private` of it.
-async fn define(admin: &Local, kind: &str, scope: &str, path: &str) {
+async fn define(admin: &LoopbackClient, kind: &str, scope: &str, path: &str) {
     let plural = format!("{}s", kind.to_lowercase());
     let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
     let spec = json!({"group": "example.com", "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": [version]});

@@ -3,13 +3,13 @@
 
 use super::loopback::{must, send};
 use super::{MAPS, NONE, assert_says, column, limited, map, server, until};
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient};
 use http_body_util::{BodyExt as _, Full};
 use json_tree::{Value, json};
-use mvcc::{Key, Operation, Transaction};
-use raft_store::{Options, Seams, Store};
+use mvcc::{Key, Transaction, WriteOperation};
+use raft_store::{Env, Store, StoreOptions};
 use tower::ServiceExt as _;
 
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
@@ -21,7 +21,13 @@ const JSON: &str = "application/json";
 const YAML: &str = "application/yaml";
 
 /// Sends a text with the media types of request and answer. Returns the code and the text of the answer.
-async fn raw(client: &Local, method: &str, path: &str, media: [&str; 2], body: String) -> (u16, String) {
+async fn raw(
+    client: &LoopbackClient,
+    method: &str,
+    path: &str,
+    media: [&str; 2],
+    body: String,
+) -> (u16, String) {
     let request = http::Request::builder()
         .method(method)
         .uri(path)
@@ -36,7 +42,7 @@ async fn raw(client: &Local, method: &str, path: &str, media: [&str; 2], body: S
     )
 }
 
-async fn refused(client: &Local, request: [&str; 3], body: String, code: u16, why: &str) {
+async fn refused(client: &LoopbackClient, request: [&str; 3], body: String, code: u16, why: &str) {
     let [method, path, media] = request;
     let (got, answer) = raw(client, method, path, [media, JSON], body).await;
     assert!(got == code && answer.contains(why), "{got} {answer:.500}");
@@ -211,9 +217,9 @@ async fn the_deepest_object_that_is_accepted_can_be_read_in_every_form() {
 }
 
 /// The store of a new server, its administrator, and a user whose binding `list` lets it list ConfigMaps.
-async fn with_guest() -> (Store, Local, Local) {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-    let api = ApiServer::new(Config::new(Signer::generate()), store.clone());
+async fn with_guest() -> (Store, LoopbackClient, LoopbackClient) {
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store.clone());
     api.bootstrap().await;
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     let guest = limited(&api, &admin, &["list"]).await;
@@ -231,7 +237,7 @@ async fn store_with(store: &Store, resource: &str, name: &str, old: &str, new: &
     object.bytes = text.replacen(old, new, 1).into();
     let put = Transaction {
         preconditions: Vec::new(),
-        operations: vec![Operation::Put(object)],
+        operations: vec![WriteOperation::Put(object)],
         fence: None,
         origin: None,
     };

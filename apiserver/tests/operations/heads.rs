@@ -1,13 +1,13 @@
 //! Request heads as large as upstream accepts, and refusals before the end of a body.
 
 use super::MAPS;
-use super::wire::{Wire, request, send, whole};
+use super::wire::{NetworkedServer, request, send, whole};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// HTTP/2 allowed 16 KiB, and HTTP/1.1 100 headers.
 #[tokio::test]
 async fn a_user_may_have_many_groups_and_a_long_selector() {
-    let wire = Wire::start(1 << 30).await;
+    let wire = NetworkedServer::start(1 << 30).await;
     let (token, mut client) = (wire.account("proxy").await, wire.http2().await);
     let names: Vec<String> =
         (0..2000).map(|number| format!("0c4e7d52-8f1a-4b6e-9d3c-{number:012}")).collect();
@@ -24,7 +24,7 @@ async fn a_user_may_have_many_groups_and_a_long_selector() {
 /// The client sent its next request on a connection that the server was about to close.
 #[tokio::test]
 async fn a_refusal_leaves_the_connection_usable_or_says_that_it_closes() {
-    let wire = Wire::start(1 << 30).await;
+    let wire = NetworkedServer::start(1 << 30).await;
     let token = wire.account("shop").await;
     for path in [MAPS, super::TRANSACTIONS, "/ui/session"] {
         for (declared, sent, responses) in [(100_000, 100_000, 2), (100 << 20, 10, 1)] {

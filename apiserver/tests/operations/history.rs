@@ -2,18 +2,18 @@
 
 use super::loopback::must;
 use super::{MAPS, NONE, assert_says, column, limited, map, revision, server};
-use apiserver::Local;
+use apiserver::LoopbackClient;
 use json_tree::{Value, json};
 
 const ONE: &str = "/api/v1/namespaces/default/configmaps/one";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const UNDELETE: &str = "/kontiki/v1/undelete?namespace=default";
 
-async fn get(client: &Local, path: &str) -> Value {
+async fn get(client: &LoopbackClient, path: &str) -> Value {
     must(client, 200, "GET", path, NONE).await
 }
 
-async fn set(client: &Local, manager: &str, value: &str) -> Value {
+async fn set(client: &LoopbackClient, manager: &str, value: &str) -> Value {
     must(client, 200, "PATCH", &format!("{ONE}?fieldManager={manager}"), &json!({"data": {"value": value}}))
         .await
 }

@@ -1,7 +1,7 @@
 //! The reports of the history about wide objects stay small, and say what they leave out.
 
 use super::loopback::must;
-use super::wire::Wire;
+use super::wire::NetworkedServer;
 use super::{MAPS, NONE, assert_says, map, revision, server};
 use json_tree::{Value, json};
 
@@ -70,7 +70,7 @@ async fn a_long_key_is_abridged() {
 
 #[tokio::test]
 async fn a_read_of_the_past_that_exceeds_the_memory_is_refused_with_advice() {
-    let wire = Wire::start(4 << 20).await;
+    let wire = NetworkedServer::start(4 << 20).await;
     must(&wire.admin, 201, "POST", "/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let mut last = 0;
     for name in ["a", "b", "c"] {

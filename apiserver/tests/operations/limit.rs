@@ -3,19 +3,19 @@
 use super::loopback::{must, send};
 use super::{MAPS, NONE, assert_says, column, map, object, server, until};
 use access::UserInfo;
-use apiserver::{Local, SETTINGS_NAME};
+use apiserver::{LoopbackClient, SETTINGS_NAME};
 use json_tree::{Value, json};
 
 const EVENTS: &str = "/api/v1/namespaces/default/events";
 
-async fn set(admin: &Local, code: u16, data: Value) -> Value {
+async fn set(admin: &LoopbackClient, code: u16, data: Value) -> Value {
     let path = format!("/api/v1/namespaces/kube-system/configmaps/{SETTINGS_NAME}?fieldManager=test");
     let settings =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": SETTINGS_NAME}, "data": data});
     must(admin, code, "APPLY", &path, &settings).await
 }
 
-async fn limited_to(admin: &Local, bytes: u64) {
+async fn limited_to(admin: &LoopbackClient, bytes: u64) {
     until(async || must(admin, 200, "GET", "/kontiki/v1/store", NONE).await["limitBytes"] == bytes).await;
 }
 
@@ -73,7 +73,7 @@ async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
 }
 
 /// Creates objects until one is refused, and returns their number and the refusal.
-async fn fill(client: &Local, path: &str, mut object: Value) -> (usize, Value) {
+async fn fill(client: &LoopbackClient, path: &str, mut object: Value) -> (usize, Value) {
     object["metadata"] = json!({"generateName": "a-"});
     for count in 0..1000 {
         match send(client, "POST", path, &object).await {

@@ -25,28 +25,28 @@ mod traces;
 mod transactions;
 mod wire;
 
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient};
 use json_tree::{Value, json};
 use loopback::{must, send};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const TRANSACTIONS: &str = "/kontiki/v1/transactions";
 const NONE: &Value = &Value::Null;
 
 /// A new server, and a client with every permission.
-async fn server() -> (ApiServer, Local) {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-    let api = ApiServer::new(Config::new(Signer::generate()), store);
+async fn server() -> (ApiServer, LoopbackClient) {
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     api.bootstrap().await;
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     (api, admin)
 }
 
 /// A client with these verbs for the ConfigMaps of the namespace `default`, and no others.
-async fn limited(api: &ApiServer, admin: &Local, verbs: &[&str]) -> Local {
+async fn limited(api: &ApiServer, admin: &LoopbackClient, verbs: &[&str]) -> LoopbackClient {
     let (base, name) = ("/apis/rbac.authorization.k8s.io/v1/namespaces/default", verbs.join("-"));
     let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": verbs}]);
     must(admin, 201, "POST", &format!("{base}/roles"), &json!({"metadata": {"name": name}, "rules": rules}))

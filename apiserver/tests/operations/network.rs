@@ -5,10 +5,10 @@ mod accepting;
 mod tokens;
 
 use super::{MAPS, TRANSACTIONS, assert_says, limited, map};
-use access::pki::{Authority, IssuedCertificate, RenewableCertificate, trusting};
-use access::tokens::Signer;
+use access::pki::{CertificateAuthority, IssuedCertificate, RenewableCertificate, trusting};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups, users};
-use apiserver::{ApiServer, Audit, AuditLimits, Config, OwnPageResponse, Tls};
+use apiserver::{ApiServer, ApiServerConfig, AuditLimits, Auditor, OwnPageResponse, ServingTls};
 use futures::FutureExt as _;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
@@ -17,7 +17,7 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
@@ -26,7 +26,7 @@ const EVERYTHING: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages
 
 struct Server {
     api: ApiServer,
-    authority: Authority,
+    authority: CertificateAuthority,
     port: u16,
     folder: tempfile::TempDir,
 }
@@ -39,22 +39,22 @@ impl Server {
     }
 
     async fn start_with(policy: &str) -> Self {
-        Self::start_as(Config::new(Signer::generate()), policy).await
+        Self::start_as(ApiServerConfig::new(ServiceAccountSigner::generate()), policy).await
     }
 
-    async fn start_as(mut config: Config, policy: &str) -> Self {
-        let authority = Authority::create("kubernetes", Timestamp::now()).expect("an authority");
+    async fn start_as(mut config: ApiServerConfig, policy: &str) -> Self {
+        let authority = CertificateAuthority::create("kubernetes", Timestamp::now()).expect("an authority");
         let own = authority
             .server("localhost", &["127.0.0.1".to_owned()], Timestamp::now())
             .expect("a certificate");
         let folder = tempfile::tempdir().expect("a folder");
         let client_roots = vec![authority.certificate().clone()];
-        config.tls = Some(Tls {
+        config.tls = Some(ServingTls {
             certificate: RenewableCertificate::of(&own).expect("a certificate with its key"),
             client_roots,
         });
         config.audit = Some(
-            Audit::open(Some(policy), &folder.path().join("log"), AuditLimits::default())
+            Auditor::open(Some(policy), &folder.path().join("log"), AuditLimits::default())
                 .expect("an audit log"),
         );
         config.own_pages = Some(Arc::new(|parts, _| match parts.uri.path() {
@@ -67,7 +67,7 @@ impl Server {
         config.signer.wait().await.expect("a key");
         let api = ApiServer::new(
             config,
-            Store::open(Options::in_memory(), Seams::system()).await.expect("a store"),
+            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store"),
         );
         api.bootstrap().await;
         let (listener, server) = (TcpListener::bind("127.0.0.1:0").await.expect("a port"), api.clone());

@@ -1,16 +1,16 @@
 //! Streams that the server opens to node agents for itself. The agent is a mock on loopback.
 
-use access::pki::{Authority, RenewableCertificate};
-use access::tokens::Signer;
+use access::pki::{CertificateAuthority, RenewableCertificate};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use api_objects::copies::SERVER_HEADER;
-use apiserver::{ApiServer, Config, Kubelet, Local, NodeStreamError};
+use api_objects::datasets::SERVER_HEADER;
+use apiserver::{ApiServer, ApiServerConfig, KubeletCredentials, LoopbackClient, NodeStreamError};
 use axum::body::Body;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use json_tree::json;
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use rustls::ServerConfig;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -41,9 +41,9 @@ async fn echo(request: Request<Incoming>) -> Result<Response<String>, Infallible
 }
 
 /// A server with the nodes `n` and `other`, which both report the address of the agent of `n`.
-async fn start() -> (ApiServer, Local) {
+async fn start() -> (ApiServer, LoopbackClient) {
     let now = jiff::Timestamp::now();
-    let authority = Authority::create("agents", now).expect("an authority");
+    let authority = CertificateAuthority::create("agents", now).expect("an authority");
     let issued = authority.node_server("n", &["127.0.0.1".to_owned()], now).expect("a certificate");
     let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
@@ -67,10 +67,14 @@ async fn start() -> (ApiServer, Local) {
     });
     let own = authority.client("apiserver", None, now).expect("a certificate");
     let certificate = RenewableCertificate::of(&own).expect("a certificate with its key");
-    let kubelet = Some(Kubelet { certificate, roots: vec![authority.certificate().clone()] });
-    let config = Config { kubelet, proxies_to_loopback: true, ..Config::new(Signer::generate()) };
+    let kubelet = Some(KubeletCredentials { certificate, roots: vec![authority.certificate().clone()] });
+    let config = ApiServerConfig {
+        kubelet,
+        proxies_to_loopback: true,
+        ..ApiServerConfig::new(ServiceAccountSigner::generate())
+    };
     let api =
-        ApiServer::new(config, Store::open(Options::in_memory(), Seams::system()).await.expect("a store"));
+        ApiServer::new(config, Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store"));
     api.bootstrap().await;
     let client = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     for name in ["n", "other"] {

@@ -5,7 +5,7 @@ use super::{NONE, assert_says, revision, server, until};
 use access::pki::{CertificateRequest, RequestKey};
 use access::{UserInfo, groups};
 use apiserver::signing::{HOST_KEY, SERVERS, TOKEN_GROUPS};
-use apiserver::{ApiServer, Local};
+use apiserver::{ApiServer, LoopbackClient};
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -33,14 +33,14 @@ fn request(signer: &str, node: &str, key: &RequestKey) -> Value {
     json!({"metadata": {"generateName": "csr-"}, "spec": spec})
 }
 
-fn node(api: &ApiServer, name: &str) -> Local {
+fn node(api: &ApiServer, name: &str) -> LoopbackClient {
     api.local(UserInfo::node(name), "kubelet")
 }
 
 /// Grants verbs for a resource to the group of `user`, and waits until it has them.
 async fn grant(
-    admin: &Local,
-    (user, group): (&Local, &str),
+    admin: &LoopbackClient,
+    (user, group): (&LoopbackClient, &str),
     (api_group, resource): (&str, &str),
     verbs: &[&str],
 ) {
@@ -205,7 +205,7 @@ async fn a_node_sees_only_the_network_facts_of_the_pods_of_others() {
 }
 
 /// Reads a list or a watch until it has shown all pods, and that of the node `a` whole.
-async fn read_pods(client: &Local, query: &str, accept: &str) -> String {
+async fn read_pods(client: &LoopbackClient, query: &str, accept: &str) -> String {
     let request = http::Request::get(format!("{PODS}?{query}")).header("accept", accept).body(Body::empty());
     let reply = client.clone().oneshot(request.expect("a request")).await.expect("never fails");
     let (mut body, mut text) = (reply.into_body(), String::new());

@@ -2,12 +2,12 @@
 
 use super::loopback::{Loopback, must, send};
 use super::{MAPS, NONE, TRANSACTIONS, assert_says, map, until};
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Audit, AuditWebhook, AuthorizationWebhooks, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, AuditWebhook, Auditor, AuthorizationWebhooks, LoopbackClient};
 use axum::body::Body;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,9 +25,9 @@ fn kubeconfig(folder: &Path, hook: &Loopback) -> PathBuf {
     folder.join("hook")
 }
 
-async fn start(config: Config) -> (ApiServer, Local) {
+async fn start(config: ApiServerConfig) -> (ApiServer, LoopbackClient) {
     let api =
-        ApiServer::new(config, Store::open(Options::in_memory(), Seams::system()).await.expect("a store"));
+        ApiServer::new(config, Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store"));
     api.bootstrap().await;
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     (api, admin)
@@ -52,7 +52,7 @@ fn decide(_: &http::request::Parts, review: &Value) -> (u16, Value) {
 }
 
 /// A server that asks the webhook before RBAC, which allows `staff`, `banned` and `skipped` everything.
-async fn guarded(failure_policy: &str, is_cached: bool) -> (Loopback, impl Fn(&str) -> Local) {
+async fn guarded(failure_policy: &str, is_cached: bool) -> (Loopback, impl Fn(&str) -> LoopbackClient) {
     let (hook, folder) = (Loopback::start(decide).await, tempfile::tempdir().expect("a folder"));
     let webhook = json!({
         "timeout": "30s", "subjectAccessReviewVersion": "v1", "failurePolicy": failure_policy,
@@ -67,9 +67,12 @@ async fn guarded(failure_policy: &str, is_cached: bool) -> (Loopback, impl Fn(&s
     let read = access::authorizers(&file).expect("a valid file");
     let authorization_webhooks =
         Arc::new(AuthorizationWebhooks::new(read.webhooks).expect("a valid kubeconfig"));
-    let (api, admin) =
-        start(Config { authorizers: read.modes, authorization_webhooks, ..Config::new(Signer::generate()) })
-            .await;
+    let (api, admin) = start(ApiServerConfig {
+        authorizers: read.modes,
+        authorization_webhooks,
+        ..ApiServerConfig::new(ServiceAccountSigner::generate())
+    })
+    .await;
     let subjects = ["staff", "banned", "skipped"].map(|name| json!({"kind": "User", "name": name}));
     let binding = json!({
         "metadata": {"name": "all"}, "subjects": subjects,
@@ -133,7 +136,7 @@ async fn every_check_of_a_request_asks_the_webhook() {
     must(&staff, 403, "POST", TRANSACTIONS, &transaction).await;
     must(&client("banned"), 403, "GET", "/kontiki/v1/changes", NONE).await;
     must(&client("skipped"), 200, "POST", TRANSACTIONS, &transaction).await;
-    let sees = async |user: &Local| {
+    let sees = async |user: &LoopbackClient| {
         must(user, 200, "GET", "/kontiki/v1/changes", NONE).await.to_string().contains("hidden")
     };
     until(async || sees(&client("skipped")).await).await;
@@ -141,18 +144,19 @@ async fn every_check_of_a_request_asks_the_webhook() {
 }
 
 /// A server whose audit webhook gets the reads of ConfigMaps in batches of two, and has room for three of a party.
-async fn audited(hook: &Loopback, backoff: Duration) -> (ApiServer, Local) {
+async fn audited(hook: &Loopback, backoff: Duration) -> (ApiServer, LoopbackClient) {
     let folder = tempfile::tempdir().expect("a folder");
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], \
         rules: [{level: Metadata, users: [admin, ann], resources: [{resources: [configmaps]}]}]}";
     let (kubeconfig, wait_max) = (kubeconfig(folder.path(), hook), Duration::from_secs(3600));
     let settings = AuditWebhook { kubeconfig, buffer_max: 3, batch_max: 2, wait_max, backoff };
     let audit =
-        Audit::without_file(Some(policy)).expect("a policy").with_webhook(settings).expect("a kubeconfig");
-    start(Config { audit: Some(audit), ..Config::new(Signer::generate()) }).await
+        Auditor::without_file(Some(policy)).expect("a policy").with_webhook(settings).expect("a kubeconfig");
+    start(ApiServerConfig { audit: Some(audit), ..ApiServerConfig::new(ServiceAccountSigner::generate()) })
+        .await
 }
 
-async fn dropped(admin: &Local) -> String {
+async fn dropped(admin: &LoopbackClient) -> String {
     let page = must(admin, 200, "GET", "/metrics", NONE).await;
     let mut lines = page.as_str().expect("a text").lines();
     lines

@@ -3,7 +3,7 @@
 use super::loopback::{must, send};
 use super::{NONE, assert_says, server, until};
 use access::UserInfo;
-use apiserver::{ApiServer, Local};
+use apiserver::{ApiServer, LoopbackClient};
 use base64::Engine as _;
 use jiff::Timestamp;
 use json_tree::{Value, json};
@@ -16,7 +16,7 @@ const REQUESTS: &str = "/apis/certificates.k8s.io/v1/namespaces/default/podcerti
 const BUNDLES: &str = "/apis/certificates.k8s.io/v1/clustertrustbundles";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
-async fn with_preview() -> (ApiServer, Local) {
+async fn with_preview() -> (ApiServer, LoopbackClient) {
     let (api, admin) = server().await;
     must(&admin, 404, "GET", BUNDLES, NONE).await;
     let settings = json!({"metadata": {"name": "kontiki-settings"}, "data": {"preview": "1.37"}});
@@ -27,7 +27,7 @@ async fn with_preview() -> (ApiServer, Local) {
 }
 
 /// A client who may write both kinds, and use one signer.
-async fn signer(api: &ApiServer, admin: &Local, name: &str) -> Local {
+async fn signer(api: &ApiServer, admin: &LoopbackClient, name: &str) -> LoopbackClient {
     let (groups, resources) =
         (["certificates.k8s.io"], ["clustertrustbundles", "podcertificaterequests/status"]);
     let rules = json!([
@@ -50,7 +50,7 @@ async fn signer(api: &ApiServer, admin: &Local, name: &str) -> Local {
 }
 
 /// Creates a node, an account and a pod of this name, and returns the request that the node would send.
-async fn request_of(admin: &Local, name: &str, key: &KeyPair) -> Value {
+async fn request_of(admin: &LoopbackClient, name: &str, key: &KeyPair) -> Value {
     let create = async |path: &str, spec: Value| {
         must(admin, 201, "POST", path, &json!({"metadata": {"name": name}, "spec": spec})).await["metadata"]["uid"].clone()
     };

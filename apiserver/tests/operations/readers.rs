@@ -1,9 +1,9 @@
 //! Reads and streams count against the memory of their party, and a client that does not read delays only its own party.
 
 use super::loopback::must;
-use super::wire::{Wire, request, send, whole};
+use super::wire::{NetworkedServer, request, send, whole};
 use super::{MAPS, NONE, assert_says, column, map, revision, until};
-use apiserver::Local;
+use apiserver::LoopbackClient;
 use axum::body::Body;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -14,7 +14,7 @@ const MIB: usize = 1 << 20;
 const QUEUED: &str = "kontiki_watch_queued_bytes";
 
 /// Writes ConfigMaps of a million bytes. Returns the last revision.
-async fn write(admin: &Local, count: usize, letter: &str) -> u64 {
+async fn write(admin: &LoopbackClient, count: usize, letter: &str) -> u64 {
     let mut last = 0;
     for number in 0..count {
         let path = format!("{MAPS}/m{number:02}?fieldManager=test");
@@ -47,7 +47,7 @@ async fn events(body: &mut Incoming, count: usize) -> String {
 /// Each watch held several encoded objects, and its seats.
 #[tokio::test]
 async fn watches_that_are_not_read_hold_a_position() {
-    let wire = Wire::start(1 << 30).await;
+    let wire = NetworkedServer::start(1 << 30).await;
     let (eve, ann) = (wire.account("eve").await, wire.account("ann").await);
     let last = write(&wire.admin, 2, "a").await;
     let (mut client, mut unread) = (wire.http2().await, Vec::new());
@@ -78,7 +78,7 @@ async fn watches_that_are_not_read_hold_a_position() {
 
 #[tokio::test]
 async fn the_open_requests_of_a_party_take_an_eighth_of_the_memory() {
-    let wire = Wire::start(8 * MIB).await;
+    let wire = NetworkedServer::start(8 * MIB).await;
     let (eve, ann) = (wire.account("eve").await, wire.account("ann").await);
     let (mut client, mut open, path) = (wire.http2().await, Vec::new(), format!("{MAPS}?watch=true"));
     let refused = loop {
@@ -99,7 +99,7 @@ async fn the_open_requests_of_a_party_take_an_eighth_of_the_memory() {
 /// An editor opened a list, replaced all objects, and opened the next. Each list kept its versions in memory.
 #[tokio::test]
 async fn versions_that_only_a_list_keeps_count_for_its_party() {
-    let wire = Wire::start(64 * MIB).await;
+    let wire = NetworkedServer::start(64 * MIB).await;
     let (eve, mut client) = (wire.account("eve").await, wire.http2().await);
     let first = write(&wire.admin, 8, "a").await;
     let mut lists = Vec::new();
@@ -120,7 +120,7 @@ async fn versions_that_only_a_list_keeps_count_for_its_party() {
     assert!(read.iter().any(Result::is_ok), "one list fits");
 }
 
-async fn fetch(admin: &Local, query: &str, accept: &str) -> (bool, Vec<u8>) {
+async fn fetch(admin: &LoopbackClient, query: &str, accept: &str) -> (bool, Vec<u8>) {
     let request = http::Request::get(format!("{MAPS}?{query}")).header("accept", accept).body(Body::empty());
     let Ok(reply) = admin.clone().oneshot(request.expect("a request")).await;
     let is_chunked = http_body::Body::size_hint(reply.body()).exact().is_none();

@@ -1,7 +1,7 @@
 //! A session of the web page ends with its credential.
 
 use super::loopback::must;
-use super::wire::{Wire, request};
+use super::wire::{NetworkedServer, request};
 use super::{MAPS, NONE};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -10,7 +10,7 @@ use http::Request;
 /// The sign-in looked only at the header `Authorization`, and took a token in a subprotocol for a client certificate.
 #[tokio::test]
 async fn a_session_ends_with_its_token_however_that_was_sent() {
-    let wire = Wire::start(1 << 30).await;
+    let wire = NetworkedServer::start(1 << 30).await;
     let token = wire.account("shop").await;
     let protocols = format!(
         "v5.channel.k8s.io, base64url.bearer.authorization.k8s.io.{}",

@@ -3,11 +3,11 @@
 use super::loopback::{must, send};
 use super::{NONE, assert_says, server};
 use access::UserInfo;
-use access::tokens::{DEFAULT_ISSUER, Signer};
-use apiserver::{ApiServer, Config, Host, Local};
+use access::tokens::{DEFAULT_ISSUER, ServiceAccountSigner};
+use apiserver::{ApiServer, ApiServerConfig, EmbeddingProgram, LoopbackClient};
 use futures::future::BoxFuture;
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use std::sync::Arc;
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
@@ -144,19 +144,22 @@ defaults: {enforce: baseline}\nexemptions: {namespaces: [exempt], usernames: [ro
 
 struct Member;
 
-impl Host for Member {
-    fn status(&self, _: Local) -> BoxFuture<'_, Value> {
+impl EmbeddingProgram for Member {
+    fn status(&self, _: LoopbackClient) -> BoxFuture<'_, Value> {
         Box::pin(async { Value::Null })
     }
 
-    fn metrics(&self, _: &mut values::metrics::Text) {}
+    fn metrics(&self, _: &mut values::metrics::MetricsPage) {}
 }
 
 #[tokio::test]
 async fn the_settings_wait_until_no_earlier_version_can_run() {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.unwrap();
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
     let api = ApiServer::new(
-        Config { host: Some(Arc::new(Member)), ..Config::new(Signer::generate()) },
+        ApiServerConfig {
+            host: Some(Arc::new(Member)),
+            ..ApiServerConfig::new(ServiceAccountSigner::generate())
+        },
         store.clone(),
     );
     api.bootstrap().await;

@@ -6,7 +6,7 @@ mod flood;
 use super::loopback::{must, send};
 use super::{NONE, assert_says, column, map, object, revision, server};
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Local};
+use apiserver::{ApiServer, LoopbackClient};
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,7 +22,13 @@ const UNDELETE_ONE: &str = "/kontiki/v1/undelete?namespace=shop&resource=configm
 const UNDELETE_SHOP: &str = "/kontiki/v1/undelete?resource=namespaces&name=shop";
 
 /// Binds a user to a ClusterRole, in the namespace or the cluster that `bindings` belong to.
-async fn bound(api: &ApiServer, admin: &Local, bindings: &str, user: &str, role: &str) -> Local {
+async fn bound(
+    api: &ApiServer,
+    admin: &LoopbackClient,
+    bindings: &str,
+    user: &str,
+    role: &str,
+) -> LoopbackClient {
     let binding = json!({
         "metadata": {"name": user}, "subjects": [{"kind": "User", "name": user}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},
@@ -32,13 +38,13 @@ async fn bound(api: &ApiServer, admin: &Local, bindings: &str, user: &str, role:
 }
 
 /// Creates the namespace for a tenant.
-async fn move_in(api: &ApiServer, admin: &Local, tenant: &str) -> Local {
+async fn move_in(api: &ApiServer, admin: &LoopbackClient, tenant: &str) -> LoopbackClient {
     must(admin, 201, "POST", "/api/v1/namespaces", &object("Namespace", "shop")).await;
     bound(api, admin, "namespaces/shop/rolebindings", tenant, "cluster-admin").await
 }
 
 /// Deletes the namespace, and does the work of its controller.
-async fn move_out(admin: &Local) {
+async fn move_out(admin: &LoopbackClient) {
     let mut namespace = must(admin, 200, "DELETE", SHOP, NONE).await;
     must(admin, 200, "DELETE", MAPS, NONE).await;
     must(admin, 200, "DELETE", &format!("{RBAC}/namespaces/shop/rolebindings"), NONE).await;
@@ -47,14 +53,14 @@ async fn move_out(admin: &Local) {
     must(admin, 404, "GET", SHOP, NONE).await;
 }
 
-async fn write(client: &Local, value: &str) -> u64 {
+async fn write(client: &LoopbackClient, value: &str) -> u64 {
     let (code, written) =
         send(client, "APPLY", &format!("{ONE}?fieldManager={value}&force=true"), &map("one", value)).await;
     assert!(code < 300, "{written}");
     revision(&written)
 }
 
-async fn open(client: &Local, path: &str) -> Body {
+async fn open(client: &LoopbackClient, path: &str) -> Body {
     let request = http::Request::get(path).body(Body::empty()).expect("a request");
     client.clone().oneshot(request).await.expect("never fails").into_body()
 }
@@ -66,7 +72,7 @@ async fn next(body: &mut Body) -> Value {
 }
 
 /// The ways to the ConfigMap `one` at a revision on which the client gets to see a text.
-async fn ways_to(client: &Local, at: u64, text: &str) -> Vec<&'static str> {
+async fn ways_to(client: &LoopbackClient, at: u64, text: &str) -> Vec<&'static str> {
     let token = URL_SAFE_NO_PAD.encode(json!({"v": "meta.k8s.io/v1", "rv": at, "start": "a"}).to_string());
     let list = format!("{MAPS}?fieldSelector=metadata.name=one");
     let exact = format!("{list}&resourceVersion={at}&resourceVersionMatch=Exact");
@@ -227,7 +233,7 @@ async fn an_undelete_is_repeated_with_an_earlier_moment_but_not_into_the_namespa
 
 #[tokio::test]
 async fn pushed_images_come_back_only_with_their_own_namespace() {
-    use api_objects::images::{Record, prefix};
+    use api_objects::images::{PushedImageRecord, prefix};
     let (api, admin) = server().await;
     let uid = async || {
         must(&admin, 200, "GET", SHOP, NONE).await["metadata"]["uid"].as_str().expect("a uid").to_owned()
@@ -235,7 +241,8 @@ async fn pushed_images_come_back_only_with_their_own_namespace() {
     move_in(&api, &admin, "first").await;
     let first = uid().await;
     let (maps, name) = ("/api/v1/namespaces/kube-system/configmaps", prefix("shop") + "a");
-    let record = json!(Record { namespace_uid: first.clone(), ..Record::default() }).to_string();
+    let record =
+        json!(PushedImageRecord { namespace_uid: first.clone(), ..PushedImageRecord::default() }).to_string();
     must(&admin, 201, "POST", maps, &json!({"metadata": {"name": name}, "data": {"record": record}})).await;
     for is_own in [true, false] {
         move_out(&admin).await;
@@ -244,8 +251,8 @@ async fn pushed_images_come_back_only_with_their_own_namespace() {
             move_out(&admin).await;
         }
         must(&admin, 200, "POST", UNDELETE_SHOP, NONE).await;
-        let record =
-            Record::of(&must(&admin, 200, "GET", &format!("{maps}/{name}"), NONE).await).expect("a record");
+        let record = PushedImageRecord::of(&must(&admin, 200, "GET", &format!("{maps}/{name}"), NONE).await)
+            .expect("a record");
         assert_eq!(record.belongs_to(&uid().await), is_own);
         assert!(record.belongs_to(&first), "a restore can bring the first uid back");
     }

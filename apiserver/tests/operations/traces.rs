@@ -2,8 +2,8 @@
 
 use super::loopback::client_of;
 use super::{MAPS, column, map};
-use access::tokens::Signer;
-use apiserver::Config;
+use access::tokens::ServiceAccountSigner;
+use apiserver::ApiServerConfig;
 use axum::body::Body;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
@@ -16,7 +16,7 @@ const PARENT: &str = "00f067aa0ba902b7";
 #[tokio::test]
 async fn only_a_request_that_asks_for_it_is_traced() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut config = Config::new(Signer::generate());
+    let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
     config.collector = Some(format!("http://{}", listener.local_addr().unwrap()).parse().unwrap());
     let client = client_of(config).await;
     for (name, flags) in [("quiet", "00"), ("traced", "01")] {

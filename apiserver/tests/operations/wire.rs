@@ -2,10 +2,10 @@
 
 use super::NONE;
 use super::loopback::must;
-use access::pki::{Authority, RenewableCertificate};
-use access::tokens::Signer;
+use access::pki::{CertificateAuthority, RenewableCertificate};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Local, Tls};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient, ServingTls};
 use axum::body::Body;
 use http::Response;
 use http::request::Builder;
@@ -14,28 +14,29 @@ use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-pub struct Wire {
-    pub admin: Local,
+pub struct NetworkedServer {
+    pub admin: LoopbackClient,
     port: u16,
     connector: TlsConnector,
 }
 
-impl Wire {
+impl NetworkedServer {
     pub async fn start(memory_bytes: usize) -> Self {
         let now = jiff::Timestamp::now();
-        let authority = Authority::create("kubernetes", now).expect("an authority");
+        let authority = CertificateAuthority::create("kubernetes", now).expect("an authority");
         let own = authority.server("localhost", &["127.0.0.1".to_owned()], now).expect("a certificate");
-        let mut config = Config::new(Signer::generate());
+        let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
         let certificate = RenewableCertificate::of(&own).expect("a certificate with its key");
-        config.tls = Some(Tls { certificate, client_roots: vec![authority.certificate().clone()] });
+        config.tls = Some(ServingTls { certificate, client_roots: vec![authority.certificate().clone()] });
         (config.memory_bytes, config.has_page) = (memory_bytes, true);
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
+        let store =
+            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
         let api = ApiServer::new(config, store);
         api.bootstrap().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

@@ -1,20 +1,20 @@
 //! What the clients of the server do with redirects, unusual responses, lost connections and proxies. The tables are those of
 //! docs/reference/outgoing-requests.md.
 
-mod far;
+mod mock_remote;
 
 use crate::loopback::{must, send};
-use crate::remotes::{Server, eventually, issuer_file};
-use access::authn::Anonymous;
+use crate::remotes::{TlsApiServer, eventually, issuer_file};
+use access::authn::AnonymousAuthConfig;
 use access::{UserInfo, groups};
-use apiserver::proxy::Route;
-use apiserver::{Client, Local, Remotes, TokenWebhook};
+use apiserver::proxy::EgressRoute;
+use apiserver::{ExternalAuthenticators, LoopbackClient, RemoteApiClient, TokenWebhook};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use far::Far;
 use http_body_util::BodyExt as _;
 use json_tree::{Value, json};
+use mock_remote::MockRemote;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -25,7 +25,7 @@ const CIRCLE: &str = "stopped after 10 redirects";
 const CLOSED: &str = "connection closed before message completed";
 const PLAIN: &str = "not an https URL";
 
-/// A fault of [`Far`], and what an issuer's client, an admission webhook, a token webhook and an extender make of it: `ok`, or
+/// A fault of [`MockRemote`], and what an issuer's client, an admission webhook, a token webhook and an extender make of it: `ok`, or
 /// a part of the error.
 const ANSWERS: [(&str, [&str; 4]); 18] = [
     ("plain", ["ok"; 4]),
@@ -48,9 +48,9 @@ const ANSWERS: [(&str, [&str; 4]); 18] = [
     ("lost", [CLOSED, CLOSED, "ok", CLOSED]),
 ];
 
-/// An API server whose issuer and token webhook are at [`Far`]. The issuer redirects the requests for its documents. `fields`
+/// An API server whose issuer and token webhook are at [`MockRemote`]. The issuer redirects the requests for its documents. `fields`
 /// replace those of the cluster in the kubeconfig of the webhook.
-async fn server(far: &Far, fields: &Value) -> Server {
+async fn server(far: &MockRemote, fields: &Value) -> TlsApiServer {
     let mut cluster = json!({"server": far.url("/token/review"), "certificate-authority-data": STANDARD.encode(&far.authority)});
     for (name, value) in fields.as_object().into_iter().flatten() {
         cluster[name] = value.clone();
@@ -62,12 +62,13 @@ async fn server(far: &Far, fields: &Value) -> Server {
     std::fs::write(&kubeconfig, file.to_string()).expect("written");
     let webhook = TokenWebhook { kubeconfig, version: "v1".to_owned(), cache_ttl: Duration::ZERO };
     let remotes =
-        Remotes::new(&issuer_file(&far.url("/302"), &far.authority).jwt, Some(&webhook)).expect("usable");
-    Server::start(remotes, Anonymous::default()).await
+        ExternalAuthenticators::new(&issuer_file(&far.url("/302"), &far.authority).jwt, Some(&webhook))
+            .expect("usable");
+    TlsApiServer::start(remotes, AnonymousAuthConfig::default()).await
 }
 
 /// The first group of a token whose groups are behind a fault, or the error.
-async fn claims(server: &Server, far: &Far, fault: &str) -> String {
+async fn claims(server: &TlsApiServer, far: &MockRemote, fault: &str) -> String {
     let source = json!({"endpoint": far.url(&format!("/{fault}/groups")), "access_token": "access"});
     let claims = json!({"iss": far.url("/302"), "aud": "kontiki", "sub": "jane", "exp": jiff::Timestamp::now().as_second() + 600,
         "_claim_names": {"groups": "far"}, "_claim_sources": {"far": source}});
@@ -76,7 +77,7 @@ async fn claims(server: &Server, far: &Far, fault: &str) -> String {
     group.map_or_else(|| status["error"].to_string(), str::to_owned)
 }
 
-async fn admission(client: &Local, far: &Far, fault: &str) -> String {
+async fn admission(client: &LoopbackClient, far: &MockRemote, fault: &str) -> String {
     let hook = json!({
         "name": "far.example.net", "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 30,
         "clientConfig": {"url": far.url(&format!("/{fault}/admission")), "caBundle": STANDARD.encode(&far.authority)},
@@ -91,17 +92,21 @@ async fn admission(client: &Local, far: &Far, fault: &str) -> String {
     answer["message"].as_str().unwrap_or("ok").to_owned()
 }
 
-async fn token(server: &Server, fault: &str) -> String {
+async fn token(server: &TlsApiServer, fault: &str) -> String {
     let status = server.review(fault).await;
     status["user"]["username"].as_str().map_or_else(|| status["error"].to_string(), str::to_owned)
 }
 
-fn client(far: &Far, url: &str) -> Client {
-    Client::new(url, "localhost", Client::trusting(&far.authority).expect("an authority and a name"))
-        .expect("an authority and a name")
+fn client(far: &MockRemote, url: &str) -> RemoteApiClient {
+    RemoteApiClient::new(
+        url,
+        "localhost",
+        RemoteApiClient::trusting(&far.authority).expect("an authority and a name"),
+    )
+    .expect("an authority and a name")
 }
 
-async fn post(client: &Client, path: &str) -> String {
+async fn post(client: &RemoteApiClient, path: &str) -> String {
     match client.post(path, Bytes::from_static(b"\"pod\""), 16 << 20).await {
         Ok((status, body)) if status.is_success() => String::from_utf8_lossy(&body).into_owned(),
         Ok((status, _)) => format!("status {status}"),
@@ -115,7 +120,7 @@ fn expect(found: &str, expected: &str, case: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_client_gives_the_answers_of_the_table() {
-    let far = Far::start().await;
+    let far = MockRemote::start().await;
     let (server, extender) = (server(&far, &Value::Null).await, client(&far, &far.url("")));
     let admin = server.api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     eventually(async || claims(&server, &far, "plain").await == "ok").await;
@@ -139,7 +144,7 @@ async fn each_client_gives_the_answers_of_the_table() {
 
 #[tokio::test]
 async fn a_read_is_sent_again_if_the_server_closes_a_used_connection() {
-    let far = Far::start().await;
+    let far = MockRemote::start().await;
     let client = client(&far, &far.url(""));
     eventually(async || {
         let request = http::Request::get("/stale/head").body(Bytes::new()).unwrap();
@@ -152,7 +157,7 @@ async fn a_read_is_sent_again_if_the_server_closes_a_used_connection() {
 /// The login was once sent in the header `Host`.
 #[tokio::test]
 async fn the_login_of_a_url_becomes_a_header() {
-    let far = Far::start().await;
+    let far = MockRemote::start().await;
     let client = client(&far, &far.url("").replace("//", "//me:a%40b@"));
     let head = post(&client, "/307/head").await;
     assert!(head.contains(&format!("\r\nHost: 127.0.0.1:{}\r\n", far.port)), "{head}");
@@ -207,7 +212,7 @@ async fn admits(client: &mut TcpStream) -> std::io::Result<bool> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxies_speak_http_or_socks() {
-    let far = Far::start().await;
+    let far = MockRemote::start().await;
     let (proxy, count) = proxy_to(far.port).await;
     for (url, expected) in [
         ("me:secret@PROXY", "ok"),
@@ -217,7 +222,7 @@ async fn proxies_speak_http_or_socks() {
         ("socks5h://me:secret@PROXY", "ok"),
         ("socks5://me:hidden@PROXY", "SOCKS error"),
     ] {
-        let route = Route::Through(url.replace("PROXY", &proxy).parse().unwrap());
+        let route = EgressRoute::Through(url.replace("PROXY", &proxy).parse().unwrap());
         let found = post(&client(&far, "https://far.invalid").with_route(route), "/plain/filter").await;
         expect(&found, expected, url);
         assert!(!found.contains("hidden"), "{found}");
@@ -226,7 +231,7 @@ async fn proxies_speak_http_or_socks() {
     // the two requests needs a new connection.
     for (host, asked) in [("127.0.0.1", 0), ("0.0.0.0", 1)] {
         count.store(0, Ordering::Relaxed);
-        let route = Route::Preferring(proxy.parse().unwrap(), Arc::default());
+        let route = EgressRoute::Preferring(proxy.parse().unwrap(), Arc::default());
         let client = client(&far, &format!("https://{host}:{}", far.port)).with_route(route);
         for _ in 0..2 {
             expect(&post(&client, "/unframed/filter").await, "ok", host);

@@ -6,12 +6,12 @@ use ::tests::meter::rss_mb;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::Subject;
+use super::ServerUnderTest;
 use super::writes::{CLIENTS, JSON, row};
-use crate::client::{Call, Connection};
+use crate::client::{EncodedRequest, LoadConnection};
 use crate::load::closed_loop;
 use crate::objects::NAMESPACE;
-use crate::table::Table;
+use crate::table::ResultTable;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// Number of requests of a row.
@@ -24,7 +24,7 @@ const SERVED: usize = 21;
 const MANY: usize = 1000;
 
 /// Creates, reads and lists objects.
-pub(super) async fn objects(subject: &Subject, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn objects(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     let mut connection = subject.target.connect().await?;
     served(&mut connection, "gadgets").await?;
     let path = collection("gadgets");
@@ -35,15 +35,15 @@ pub(super) async fn objects(subject: &Subject, table: &mut Table) -> anyhow::Res
     }
     subject.settle().await?;
     for clients in CLIENTS {
-        let calls = (0..count).map(|index| Call::get(format!("{path}/gadget-1-{index:05}")));
+        let calls = (0..count).map(|index| EncodedRequest::get(format!("{path}/gadget-1-{index:05}")));
         row(subject, table, "get_custom", clients, calls.collect()).await?;
     }
-    let lists = (0..LISTS).map(|_| Call::get(&path));
+    let lists = (0..LISTS).map(|_| EncodedRequest::get(&path));
     row(subject, table, "list_custom", 1, lists.collect()).await
 }
 
 /// Measures the time until a definition is served, and the memory of many definitions. Then creates objects of the last one.
-pub(super) async fn definitions(subject: &Subject, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn definitions(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     let mut connection = subject.target.connect().await?;
     let mut delays = Vec::new();
     for index in 0..SERVED {
@@ -67,22 +67,22 @@ pub(super) async fn definitions(subject: &Subject, table: &mut Table) -> anyhow:
     row(subject, table, "create_custom_of_2000", 16, calls.collect()).await
 }
 
-async fn define_all(subject: &Subject, numbers: std::ops::Range<usize>) -> anyhow::Result<()> {
+async fn define_all(subject: &ServerUnderTest, numbers: std::ops::Range<usize>) -> anyhow::Result<()> {
     let calls = numbers.map(|index| define(&format!("late{index}s"))).collect();
     closed_loop(&subject.target, &subject.pids, 16, calls).await?;
     Ok(())
 }
 
 /// Creates a definition, and returns the time until its objects can be listed.
-pub(super) async fn served(connection: &mut Connection, plural: &str) -> anyhow::Result<Duration> {
+pub(super) async fn served(connection: &mut LoadConnection, plural: &str) -> anyhow::Result<Duration> {
     connection.send(&define(plural)).await?;
     served_now(connection, plural).await
 }
 
-async fn served_now(connection: &mut Connection, plural: &str) -> anyhow::Result<Duration> {
+async fn served_now(connection: &mut LoadConnection, plural: &str) -> anyhow::Result<Duration> {
     /// Time after which a definition counts as not served.
     const WAIT_MAX: Duration = Duration::from_secs(60);
-    let (began, list) = (Instant::now(), Call::get(collection(plural)));
+    let (began, list) = (Instant::now(), EncodedRequest::get(collection(plural)));
     loop {
         match connection.send(&list).await {
             Ok(_) => return Ok(began.elapsed()),
@@ -103,7 +103,7 @@ pub(super) fn collection(plural: &str) -> String {
     format!("/apis/{}/v1/namespaces/{NAMESPACE}/{plural}", group(plural))
 }
 
-fn define(plural: &str) -> Call {
+fn define(plural: &str) -> EncodedRequest {
     let (kind, group) = (plural.trim_end_matches('s'), group(plural));
     let body = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
@@ -118,7 +118,7 @@ fn define(plural: &str) -> Call {
             }],
         },
     });
-    Call::with_body(Method::POST, DEFINITIONS, JSON, body.to_string())
+    EncodedRequest::with_body(Method::POST, DEFINITIONS, JSON, body.to_string())
 }
 
 /// Ten properties and two rules.
@@ -145,7 +145,7 @@ fn spec() -> Value {
     })
 }
 
-pub(super) fn create(plural: &str, name: &str) -> Call {
+pub(super) fn create(plural: &str, name: &str) -> EncodedRequest {
     let kind = plural.trim_end_matches('s');
     let body = json!({
         "apiVersion": format!("{}/v1", group(plural)), "kind": format!("{}{}", kind[..1].to_uppercase(), &kind[1..]),
@@ -156,5 +156,5 @@ pub(super) fn create(plural: &str, name: &str) -> Call {
             "secret": {"name": "keys"},
         },
     });
-    Call::with_body(Method::POST, collection(plural), JSON, body.to_string())
+    EncodedRequest::with_body(Method::POST, collection(plural), JSON, body.to_string())
 }

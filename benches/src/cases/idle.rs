@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::Subject;
-use crate::client::Call;
-use crate::table::Table;
-use ::tests::meter::Meter;
+use super::ServerUnderTest;
+use crate::client::EncodedRequest;
+use crate::table::ResultTable;
+use ::tests::meter::CpuMeter;
 
 /// Time until everything that begins at the start has finished.
 pub(super) const SETTLE: Duration = Duration::from_secs(30);
@@ -15,14 +15,14 @@ const WATCHED: Duration = Duration::from_secs(20);
 pub(super) const QUICK: Duration = Duration::from_secs(2);
 
 /// Measures memory 30 s after /readyz answers, then CPU usage for 20 s.
-pub(super) async fn idle(subject: &Subject, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn idle(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     // The connection is closed again, so that the server has no clients during the measurement.
-    subject.target.connect().await?.send(&Call::get("/readyz")).await?;
+    subject.target.connect().await?.send(&EncodedRequest::get("/readyz")).await?;
     // Two builds are idle at the same time.
     subject.turn.leave();
     tokio::time::sleep(if subject.quick { QUICK } else { SETTLE }).await;
     table.memory("idle_rss", &subject.pids)?;
-    let meter = Meter::start(&subject.pids)?;
+    let meter = CpuMeter::start(&subject.pids)?;
     tokio::time::sleep(if subject.quick { QUICK } else { WATCHED }).await;
     let reading = meter.read()?;
     table.value("idle_cpu", reading.cpu_ms / reading.wall.as_secs_f64() / 10.0, "%");

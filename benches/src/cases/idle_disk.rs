@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use http::Method;
 use serde_json::json;
-use tests::disk::Disk;
+use tests::disk::LoopDisk;
 
-use super::start::{CLUSTER, Cluster, unfit};
+use super::start::{CLUSTER, StartedCluster, unfit};
 use super::writes::JSON;
-use crate::client::{Call, Target};
-use crate::table::Table;
-use crate::{Options, kubeconfig, objects};
+use crate::client::{EncodedRequest, LoadTarget};
+use crate::table::ResultTable;
+use crate::{BenchArgs, kubeconfig, objects};
 
 pub(super) const ROWS: [&str; 2] = ["idle_disk", "idle_disk_process"];
 /// By then the history has written the changes of the start.
@@ -25,16 +25,16 @@ const PODS: usize = 3;
 const DISK_MEBIBYTES: u64 = 4096;
 
 /// All files of the cluster are on a loop device with ext4, whose counter includes the journal of the file system.
-pub(super) async fn run(options: &Options, table: &mut Table) -> Result<()> {
-    if let Some(why) = unfit().map(String::from).or_else(Disk::unfit) {
+pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<()> {
+    if let Some(why) = unfit().map(String::from).or_else(LoopDisk::unfit) {
         table.skipped(ROWS[0], &why);
         return Ok(());
     }
-    let (disk, image) = (Disk::make(DISK_MEBIBYTES)?, tests::local::images()?.join("busybox.tar"));
+    let (disk, image) = (LoopDisk::make(DISK_MEBIBYTES)?, tests::local::images()?.join("busybox.tar"));
     let (cluster, _) =
-        Cluster::create_in(&disk.root(), &options.kontiki, &["--image", &image.to_string_lossy()])?;
+        StartedCluster::create_in(&disk.root(), &options.kontiki, &["--image", &image.to_string_lossy()])?;
     let folder = cluster.data.path().join("kontiki").join(CLUSTER);
-    let target = Target::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?;
+    let target = LoadTarget::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?;
     create_pods(&target).await?;
     tokio::time::sleep(if options.quick { QUICK } else { SETTLE }).await;
     ensure!(running_pods(&target).await? == PODS, "the pods do not run");
@@ -49,22 +49,22 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> Result<()> {
     Ok(())
 }
 
-async fn create_pods(target: &Target) -> Result<()> {
+async fn create_pods(target: &LoadTarget) -> Result<()> {
     let mut connection = target.connect().await?;
     super::account(&mut connection, "default").await?;
     let container = json!({"name": "idle", "image": "busybox:1.36", "command": ["sleep", "86400"]});
     let spec = json!({"containers": [container], "terminationGracePeriodSeconds": 0});
     let pod = serde_json::to_vec(&json!({"metadata": {"generateName": "idle-"}, "spec": spec}))?;
-    let create = Call::with_body(Method::POST, objects::collection("default", "pods"), JSON, pod);
+    let create = EncodedRequest::with_body(Method::POST, objects::collection("default", "pods"), JSON, pod);
     for _ in 0..PODS {
         connection.send(&create).await?;
     }
     Ok(())
 }
 
-async fn running_pods(target: &Target) -> Result<usize> {
+async fn running_pods(target: &LoadTarget) -> Result<usize> {
     let path = format!("{}?fieldSelector=status.phase%3DRunning", objects::collection("default", "pods"));
-    let (_, body) = target.connect().await?.fetch(&Call::get(path)).await?;
+    let (_, body) = target.connect().await?.fetch(&EncodedRequest::get(path)).await?;
     let list: serde_json::Value = serde_json::from_slice(&body)?;
     Ok(list["items"].as_array().map_or(0, Vec::len))
 }

@@ -9,11 +9,11 @@ mod requests;
 
 use std::time::Duration;
 
-use self::callgrind::{Callgrind, Count};
-use self::requests::Client;
-use super::Subject;
-use crate::table::Table;
-use crate::{Options, reference};
+use self::callgrind::{Callgrind, InstructionCount};
+use self::requests::SerialClient;
+use super::ServerUnderTest;
+use crate::table::ResultTable;
+use crate::{BenchArgs, reference};
 
 pub(super) const CASE: &str = "instructions";
 /// Number of requests of a row.
@@ -32,7 +32,7 @@ const IDLE: Duration = Duration::from_secs(10);
 const IDLE_PERIODS_MAX: usize = 12;
 
 /// Measures all rows, in thousands of instructions per request.
-pub(super) async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
     if !callgrind::is_installed() {
         anyhow::ensure!(!options.check, "valgrind is missing: as root, `.ci/deps count` installs it");
         table.skipped(CASE, "valgrind is missing");
@@ -64,11 +64,11 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> anyhow::Result<
 }
 
 /// Counts each row on a new server.
-async fn count_rows(options: &Options) -> anyhow::Result<Vec<f64>> {
+async fn count_rows(options: &BenchArgs) -> anyhow::Result<Vec<f64>> {
     let (mut counter, kontiki) = Callgrind::start(&options.kontiki, options.profiles.as_deref())?;
-    let subject = Subject::of(kontiki, options)?;
+    let subject = ServerUnderTest::of(kontiki, options)?;
     subject.prepare().await?;
-    let mut client = Client::new(&subject.target).await?;
+    let mut client = SerialClient::new(&subject.target).await?;
     counter.begin()?;
     tokio::time::sleep(AFTERMATH).await;
     let idle = count_idle(&mut counter).await?;
@@ -91,7 +91,7 @@ async fn count_rows(options: &Options) -> anyhow::Result<Vec<f64>> {
 }
 
 /// Counts the first period that is about as quiet as the one before. On a busy machine, the work of the start lasts for several.
-async fn count_idle(counter: &mut Callgrind) -> anyhow::Result<Count> {
+async fn count_idle(counter: &mut Callgrind) -> anyhow::Result<InstructionCount> {
     let mut before = counter.count("idle", wait(IDLE)).await?;
     for _ in 1..IDLE_PERIODS_MAX {
         let period = counter.count("idle", wait(IDLE)).await?;

@@ -1,19 +1,19 @@
 //! Measures one create and one read of an object of every kind. The objects are those of recorded requests, created
 //! under many names. The result includes the work of controllers, as upstream's result does.
 
-use ::tests::meter::Meter;
-use ::tests::recorded::{self, Collection, Created};
+use ::tests::meter::CpuMeter;
+use ::tests::recorded::{self, Collection, RecordedCreate};
 use std::net::IpAddr;
 
 use http::Method;
 use serde_json::Value;
 
 use super::watch::revision;
-use super::{Subject, account};
-use crate::client::{Call, Connection};
-use crate::load::{Clients, closed_loop};
-use crate::table::Table;
-use crate::{Options, objects};
+use super::{ServerUnderTest, account};
+use crate::client::{EncodedRequest, LoadConnection};
+use crate::load::{LoadClients, closed_loop};
+use crate::table::ResultTable;
+use crate::{BenchArgs, objects};
 
 const CLIENTS: usize = 16;
 /// Number of objects of a kind.
@@ -28,17 +28,17 @@ const JSON: &str = "application/json";
 const WHY_MAX: usize = 160;
 
 /// An object that can be created any number of times under different names.
-struct Specimen {
+struct SampleObject {
     path: String,
     body: Value,
-    names: Names,
+    names: NamingScheme,
     /// Whether the object can be read after its creation. Reviews are answered but not stored.
     is_kept: bool,
 }
 
 /// How the objects of a kind are named.
 #[derive(Clone, Copy)]
-enum Names {
+enum NamingScheme {
     /// Without a name, which reviews must not have.
     None,
     Words,
@@ -47,7 +47,11 @@ enum Names {
 }
 
 /// Creates and reads objects of every kind that was recorded, and deletes them again.
-pub(super) async fn kinds(subject: &Subject, options: &Options, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn kinds(
+    subject: &ServerUnderTest,
+    options: &BenchArgs,
+    table: &mut ResultTable,
+) -> anyhow::Result<()> {
     let mut connection = subject.target.connect().await?;
     for (collection, bodies) in recorded::created() {
         let Collection { group, version, plural } = &collection;
@@ -75,37 +79,37 @@ pub(super) async fn kinds(subject: &Subject, options: &Options, table: &mut Tabl
 }
 
 /// Returns the CPU time in ms of a create and of a read.
-async fn measure(subject: &Subject, specimen: &Specimen) -> anyhow::Result<(f64, Option<f64>)> {
+async fn measure(subject: &ServerUnderTest, specimen: &SampleObject) -> anyhow::Result<(f64, Option<f64>)> {
     let count = subject.scaled(OPERATIONS);
-    let cost = async |call: fn(&Specimen, usize) -> Call| {
+    let cost = async |call: fn(&SampleObject, usize) -> EncodedRequest| {
         let calls = (0..count).map(|index| call(specimen, index)).collect();
         let outcome = closed_loop(&subject.target, &subject.pids, CLIENTS, calls).await?;
         anyhow::Ok(outcome.reading.cpu_ms / f64::from(u32::try_from(count)?))
     };
-    let create = cost(Specimen::create).await?;
+    let create = cost(SampleObject::create).await?;
     if !specimen.is_kept {
         return Ok((create, None));
     }
     subject.settle().await?;
-    let read = cost(Specimen::get).await?;
-    cost(Specimen::delete).await?;
+    let read = cost(SampleObject::get).await?;
+    cost(SampleObject::delete).await?;
     Ok((create, Some(read)))
 }
 
 /// For a comparison of builds: the CPU time in ms of a create with the work that follows it, and the number of writes
 /// that it causes. A build with a further controller makes more of them.
-async fn in_rounds(subject: &Subject, specimen: &Specimen) -> anyhow::Result<(f64, f64)> {
+async fn in_rounds(subject: &ServerUnderTest, specimen: &SampleObject) -> anyhow::Result<(f64, f64)> {
     let count = subject.scaled(OPERATIONS);
     let mut connection = subject.target.connect().await?;
     let mut revision =
         async || anyhow::Ok(revision(&mut connection, "/api/v1/namespaces").await?.parse::<f64>()?);
-    let mut clients = Clients::connect(&subject.target, CLIENTS).await?;
+    let mut clients = LoadClients::connect(&subject.target, CLIENTS).await?;
     let (mut cpu_ms, mut writes) = (0.0, 0.0);
     for round in 0..ROUNDS {
         let indexes = round * OPERATIONS..round * OPERATIONS + count;
         let calls = indexes.clone().map(|index| specimen.create(index)).collect();
         subject.hand_over().await?;
-        let (before, meter) = (revision().await?, Meter::start(&subject.pids)?);
+        let (before, meter) = (revision().await?, CpuMeter::start(&subject.pids)?);
         clients.send(calls).await?;
         subject.hand_over().await?;
         cpu_ms += meter.read()?.cpu_ms;
@@ -122,17 +126,17 @@ async fn in_rounds(subject: &Subject, specimen: &Specimen) -> anyhow::Result<(f6
 /// Finds the first recorded object that can be created under another name, in a separate namespace for each kind:
 /// quotas and limits of one kind must not affect the objects of the next.
 async fn specimen(
-    connection: &mut Connection,
+    connection: &mut LoadConnection,
     collection: &Collection,
-    bodies: &[Created],
-) -> anyhow::Result<Specimen> {
+    bodies: &[RecordedCreate],
+) -> anyhow::Result<SampleObject> {
     let mut last = anyhow::anyhow!("nothing was recorded");
     for created in bodies.iter().take(TRIES_MAX) {
         let namespace = match created.namespace.as_str() {
             "" => String::new(),
             _ => own_namespace(connection, collection).await?,
         };
-        let mut specimen = Specimen::new(collection, created, &namespace)?;
+        let mut specimen = SampleObject::new(collection, created, &namespace)?;
         match try_out(connection, &mut specimen).await {
             Ok(()) => return Ok(specimen),
             Err(error) => last = error,
@@ -143,7 +147,7 @@ async fn specimen(
 
 /// Creates two objects, because some recorded objects use a value that only one object can have. They are deleted
 /// afterwards. Their names are not used again, because the deletion of some kinds takes a while.
-async fn try_out(connection: &mut Connection, specimen: &mut Specimen) -> anyhow::Result<()> {
+async fn try_out(connection: &mut LoadConnection, specimen: &mut SampleObject) -> anyhow::Result<()> {
     const TRIED: [usize; 2] = [ROUNDS * OPERATIONS, ROUNDS * OPERATIONS + 1];
     let mut tried = Ok(());
     for index in TRIED {
@@ -158,21 +162,21 @@ async fn try_out(connection: &mut Connection, specimen: &mut Specimen) -> anyhow
     tried
 }
 
-async fn own_namespace(connection: &mut Connection, collection: &Collection) -> anyhow::Result<String> {
+async fn own_namespace(connection: &mut LoadConnection, collection: &Collection) -> anyhow::Result<String> {
     let name = format!("bench-{}-{}", collection.plural, collection.group.replace('.', "-"));
     let name = name.trim_end_matches('-').to_owned();
     let path = format!("/api/v1/namespaces/{name}");
-    if connection.send(&Call::get(path)).await.is_err() {
+    if connection.send(&EncodedRequest::get(path)).await.is_err() {
         let body = objects::namespace(&name);
-        connection.send(&Call::with_body(Method::POST, "/api/v1/namespaces", JSON, body)).await?;
+        connection.send(&EncodedRequest::with_body(Method::POST, "/api/v1/namespaces", JSON, body)).await?;
         account(connection, &name).await?;
     }
     Ok(name)
 }
 
-impl Specimen {
+impl SampleObject {
     /// Takes a recorded object and replaces its namespace everywhere.
-    fn new(collection: &Collection, created: &Created, namespace: &str) -> anyhow::Result<Self> {
+    fn new(collection: &Collection, created: &RecordedCreate, namespace: &str) -> anyhow::Result<Self> {
         let mut text = created.body.to_string();
         if !namespace.is_empty() {
             text = text.replace(&format!("{:?}", created.namespace), &format!("{namespace:?}"));
@@ -180,9 +184,9 @@ impl Specimen {
         let mut body: Value = serde_json::from_str(&text)?;
         let metadata = &mut body["metadata"];
         let names = match metadata["name"].as_str() {
-            Some(name) if name.parse::<IpAddr>().is_ok() => Names::Addresses,
-            None if metadata["generateName"].is_null() => Names::None,
-            _ => Names::Words,
+            Some(name) if name.parse::<IpAddr>().is_ok() => NamingScheme::Addresses,
+            None if metadata["generateName"].is_null() => NamingScheme::None,
+            _ => NamingScheme::Words,
         };
         if let Some(metadata) = metadata.as_object_mut() {
             metadata.remove("generateName");
@@ -192,26 +196,26 @@ impl Specimen {
 
     fn name(&self, index: usize) -> String {
         match self.names {
-            Names::Addresses => format!("198.18.{}.{}", index / 256, index % 256),
-            Names::None | Names::Words => format!("bench-{index}"),
+            NamingScheme::Addresses => format!("198.18.{}.{}", index / 256, index % 256),
+            NamingScheme::None | NamingScheme::Words => format!("bench-{index}"),
         }
     }
 
-    fn create(&self, index: usize) -> Call {
+    fn create(&self, index: usize) -> EncodedRequest {
         let mut body = self.body.clone();
-        if !matches!(self.names, Names::None) {
+        if !matches!(self.names, NamingScheme::None) {
             body["metadata"]["name"] = self.name(index).into();
         }
-        Call::with_body(Method::POST, &self.path, JSON, body.to_string())
+        EncodedRequest::with_body(Method::POST, &self.path, JSON, body.to_string())
     }
 
-    fn get(&self, index: usize) -> Call {
-        Call::get(format!("{}/{}", self.path, self.name(index)))
+    fn get(&self, index: usize) -> EncodedRequest {
+        EncodedRequest::get(format!("{}/{}", self.path, self.name(index)))
     }
 
     /// Deletes without a grace period, which a pod would have otherwise.
-    fn delete(&self, index: usize) -> Call {
+    fn delete(&self, index: usize) -> EncodedRequest {
         let path = format!("{}/{}?gracePeriodSeconds=0", self.path, self.name(index));
-        Call { method: Method::DELETE, ..Call::get(path) }
+        EncodedRequest { method: Method::DELETE, ..EncodedRequest::get(path) }
     }
 }

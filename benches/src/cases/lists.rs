@@ -4,12 +4,12 @@ use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 
-use super::Subject;
-use crate::client::{Call, Connection};
-use crate::load::Outcome;
+use super::ServerUnderTest;
+use crate::client::{EncodedRequest, LoadConnection};
+use crate::load::LoadResult;
 use crate::objects::{NAMESPACE, collection};
-use crate::table::Table;
-use ::tests::meter::Meter;
+use crate::table::ResultTable;
+use ::tests::meter::CpuMeter;
 
 /// Number of lists of a row.
 const LISTS: usize = 20;
@@ -20,13 +20,13 @@ const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const PAGES_MAX: usize = 1000;
 
 /// Lists all pods of the load.
-pub(super) async fn pods(subject: &Subject, table: &mut Table) -> anyhow::Result<()> {
-    let plain = Call::get(collection(NAMESPACE, "pods"));
+pub(super) async fn pods(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
+    let plain = EncodedRequest::get(collection(NAMESPACE, "pods"));
     let forms = [
         ("list_pods", plain.clone()),
-        ("list_pods_gzip", Call { gzip: true, ..plain.clone() }),
-        ("list_pods_table", Call { accept: TABLE, ..plain.clone() }),
-        ("list_pods_protobuf", Call { accept: PROTOBUF, ..plain.clone() }),
+        ("list_pods_gzip", EncodedRequest { gzip: true, ..plain.clone() }),
+        ("list_pods_table", EncodedRequest { accept: TABLE, ..plain.clone() }),
+        ("list_pods_protobuf", EncodedRequest { accept: PROTOBUF, ..plain.clone() }),
     ];
     let count = if subject.quick { LISTS_QUICK } else { LISTS };
     for (case, call) in forms {
@@ -44,15 +44,15 @@ pub(super) async fn pods(subject: &Subject, table: &mut Table) -> anyhow::Result
     Ok(())
 }
 
-fn row(table: &mut Table, case: &str, outcome: &Outcome, count: usize) {
+fn row(table: &mut ResultTable, case: &str, outcome: &LoadResult, count: usize) {
     table.load(case, 1, outcome, count);
     table.note(&format!("{} bytes per list", outcome.bytes / count));
 }
 
 /// Follows `continue` to the end of the list, `count` times.
-async fn in_pages(subject: &Subject, path: &str, count: usize) -> anyhow::Result<Outcome> {
+async fn in_pages(subject: &ServerUnderTest, path: &str, count: usize) -> anyhow::Result<LoadResult> {
     let mut connection = subject.target.connect().await?;
-    let meter = Meter::start(&subject.pids)?;
+    let meter = CpuMeter::start(&subject.pids)?;
     let (mut delays, mut bytes) = (Vec::new(), 0);
     for _ in 0..count {
         let sent = Instant::now();
@@ -62,11 +62,11 @@ async fn in_pages(subject: &Subject, path: &str, count: usize) -> anyhow::Result
     }
     let reading = subject.last_reading(&meter).await?;
     delays.sort_unstable();
-    Ok(Outcome { reading, delays, bytes })
+    Ok(LoadResult { reading, delays, bytes })
 }
 
-async fn all_pages(connection: &mut Connection, path: &str) -> anyhow::Result<usize> {
-    let mut call = Call::get(format!("{path}?limit=500"));
+async fn all_pages(connection: &mut LoadConnection, path: &str) -> anyhow::Result<usize> {
+    let mut call = EncodedRequest::get(format!("{path}?limit=500"));
     let mut bytes = 0;
     for _ in 0..PAGES_MAX {
         let answer = connection.send(&call).await?;

@@ -12,12 +12,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use nix::sched::{CloneFlags, setns};
 use serde_json::json;
-use tests::meter::{Meter, Reading};
+use tests::meter::{CpuMeter, MeterReading};
 
-use super::start::{CLUSTER, Cluster, unfit};
-use crate::client::{Call, Connection, Target};
-use crate::table::Table;
-use crate::{Options, kubeconfig};
+use super::start::{CLUSTER, StartedCluster, unfit};
+use crate::client::{EncodedRequest, LoadConnection, LoadTarget};
+use crate::table::ResultTable;
+use crate::{BenchArgs, kubeconfig};
 
 pub(super) const CASES: [&str; 11] = [
     "ingress_request",
@@ -44,7 +44,7 @@ const CLIENTS: u32 = 32;
 const SHARED_HOST: &str = "shared.example";
 const STUB: &str = "127.0.0.1:5353";
 
-pub(super) async fn run(options: &Options, table: &mut Table) -> Result<()> {
+pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<()> {
     let is_missing = ["nginx", "wrk", "h2load", "openssl"]
         .iter()
         .any(|program| Command::new(program).arg("-v").output().is_err());
@@ -54,7 +54,7 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> Result<()> {
         table.skipped(CASES[0], why);
         return Ok(());
     }
-    let (cluster, _) = Cluster::create(&options.kontiki, &[])?;
+    let (cluster, _) = StartedCluster::create(&options.kontiki, &[])?;
     let folder = cluster.data.path().join("kontiki").join(CLUSTER);
     let [outside, host] = ["", "-server-0"].map(|host| format!("/run/netns/kontiki-{CLUSTER}{host}"));
     let _backend = Nginx::start(
@@ -62,7 +62,7 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> Result<()> {
         &folder.join("backend"),
         &format!("server {{ listen 8000; return 200 {}; }}", "x".repeat(1024)),
     )?;
-    let mut api = Target::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?.connect().await?;
+    let mut api = LoadTarget::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?.connect().await?;
     create_objects(&mut api, &folder).await?;
     let nginx = Nginx::start(&host, &folder.join("proxy"), PROXY)?;
     let own = [std::fs::read_to_string(folder.join("server-0/kontiki.pid"))?.trim().parse()?];
@@ -75,7 +75,7 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> Result<()> {
         let sides = [(cases[0], &own, &*urls[0], SHARED_HOST), (cases[1], &other, &*urls[1], SHARED_HOST)];
         compare(table, (&outside, client), &sides, turns)?;
     }
-    let mut api = Target::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?.connect().await?;
+    let mut api = LoadTarget::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?.connect().await?;
     create_ingresses(&mut api, 10..if options.quick { 100 } else { 10_000 }).await?;
     until_quiet(&own).await?;
     let sides = [
@@ -94,16 +94,16 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> Result<()> {
 
 /// Measures cases, each with its process, URL and host. They take turns, because the speed of a shared machine changes.
 fn compare(
-    table: &mut Table,
+    table: &mut ResultTable,
     (network, client): (&str, &str),
     sides: &[(&str, &[u32; 1], &str, &str)],
     turns: u32,
 ) -> Result<()> {
-    let mut sums = vec![(Reading { cpu_ms: 0.0, wall: Duration::ZERO }, 0); sides.len()];
+    let mut sums = vec![(MeterReading { cpu_ms: 0.0, wall: Duration::ZERO }, 0); sides.len()];
     for _ in 0..turns {
         for ((_, pids, url, host), (sum, total)) in sides.iter().zip(&mut sums) {
             let (reading, count) = load(network, *pids, client, (url, host))?;
-            *sum = Reading { cpu_ms: sum.cpu_ms + reading.cpu_ms, wall: sum.wall + reading.wall };
+            *sum = MeterReading { cpu_ms: sum.cpu_ms + reading.cpu_ms, wall: sum.wall + reading.wall };
             *total += count;
         }
     }
@@ -112,7 +112,7 @@ fn compare(
 }
 
 /// Sends requests for two seconds. `h2load` has as many at a time as `wrk`, on fewer connections.
-fn load(network: &str, pids: &[u32], client: &str, (url, host): (&str, &str)) -> Result<(Reading, u32)> {
+fn load(network: &str, pids: &[u32], client: &str, (url, host): (&str, &str)) -> Result<(MeterReading, u32)> {
     let header = format!("Host: {host}");
     let mut ready = inside(network, "curl --noproxy * -ksf --retry 30 --retry-delay 1 --retry-all-errors -H");
     ensure!(ready.args([&header, url]).output()?.stdout.len() == 1024, "{url} does not answer");
@@ -124,7 +124,7 @@ fn load(network: &str, pids: &[u32], client: &str, (url, host): (&str, &str)) ->
             " 2xx, 0 3xx, 0 4xx, 0 5xx",
         ),
     };
-    let meter = Meter::start(pids)?;
+    let meter = CpuMeter::start(pids)?;
     let report = String::from_utf8(inside(network, &words).args([&header, url]).output()?.stdout)?;
     let is_clean = match client {
         "wrk" => !report.contains("Non-2xx") && !report.contains("errors"),
@@ -138,7 +138,7 @@ fn load(network: &str, pids: &[u32], client: &str, (url, host): (&str, &str)) ->
 /// The controller runs in the measured process, and must have compiled all Ingresses.
 async fn until_quiet(pids: &[u32]) -> Result<()> {
     for _ in 0..200 {
-        let meter = Meter::start(pids)?;
+        let meter = CpuMeter::start(pids)?;
         tokio::time::sleep(Duration::from_secs(3)).await;
         if meter.read()?.cpu_ms < 100.0 {
             return Ok(());
@@ -147,12 +147,12 @@ async fn until_quiet(pids: &[u32]) -> Result<()> {
     anyhow::bail!("the server is still busy after ten minutes")
 }
 
-fn show(table: &mut Table, case: &str, (reading, count): (Reading, u32)) {
+fn show(table: &mut ResultTable, case: &str, (reading, count): (MeterReading, u32)) {
     table.value(case, reading.cpu_ms * 1e3 / f64::from(count), "µs");
     table.note(&format!("{:.0} a second", f64::from(count) / reading.wall.as_secs_f64()));
 }
 
-async fn create_objects(api: &mut Connection, folder: &Path) -> Result<()> {
+async fn create_objects(api: &mut LoadConnection, folder: &Path) -> Result<()> {
     let words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out crt -subj /CN=web";
     ensure!(
         Command::new("openssl").args(words.split(' ')).current_dir(folder).output()?.status.success(),
@@ -180,7 +180,7 @@ async fn create_objects(api: &mut Connection, folder: &Path) -> Result<()> {
 }
 
 /// The first one has the certificate for all names.
-async fn create_ingresses(api: &mut Connection, numbers: std::ops::Range<u32>) -> Result<()> {
+async fn create_ingresses(api: &mut LoadConnection, numbers: std::ops::Range<u32>) -> Result<()> {
     for number in numbers {
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
         let http =
@@ -195,14 +195,19 @@ async fn create_ingresses(api: &mut Connection, numbers: std::ops::Range<u32>) -
     Ok(())
 }
 
-async fn create(api: &mut Connection, path: &str, object: &serde_json::Value) -> Result<()> {
-    api.send(&Call::with_body(http::Method::POST, path, "application/json", serde_json::to_vec(object)?))
-        .await?;
+async fn create(api: &mut LoadConnection, path: &str, object: &serde_json::Value) -> Result<()> {
+    api.send(&EncodedRequest::with_body(
+        http::Method::POST,
+        path,
+        "application/json",
+        serde_json::to_vec(object)?,
+    ))
+    .await?;
     Ok(())
 }
 
 /// Enters the host and asks for the address of a name. It answers the first forwarded query itself, and no other.
-fn resolve(host: &str, pids: &[u32], name: &str, count: u32) -> Result<(Reading, u32)> {
+fn resolve(host: &str, pids: &[u32], name: &str, count: u32) -> Result<(MeterReading, u32)> {
     setns(File::open(host)?, CloneFlags::CLONE_NEWNET)?;
     // The resolver recognizes loopback as quickly as the address of a pod.
     let (client, stub, mut packet) = (UdpSocket::bind("127.0.0.1:0")?, UdpSocket::bind(STUB)?, [0; 512]);
@@ -224,7 +229,7 @@ fn resolve(host: &str, pids: &[u32], name: &str, count: u32) -> Result<(Reading,
         )?;
     }
     client.recv(&mut packet)?;
-    let meter = Meter::start(pids)?;
+    let meter = CpuMeter::start(pids)?;
     for sent in 0..count + CLIENTS {
         client.send(&query)?;
         ensure!(sent < CLIENTS || client.recv(&mut packet)? > query.len(), "{name} has no address");

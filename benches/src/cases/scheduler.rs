@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use http_body_util::BodyExt as _;
-use tests::meter::Meter;
-use tests::upstream::Upstream;
+use tests::meter::CpuMeter;
+use tests::upstream::UpstreamControlPlane;
 
-use self::workloads::Workload;
-use super::{Subject, case};
-use crate::client::{Call, Target};
+use self::workloads::SchedulerWorkload;
+use super::{ServerUnderTest, case};
+use crate::client::{EncodedRequest, LoadTarget};
 use crate::load::closed_loop;
-use crate::process::Kontiki;
-use crate::table::Table;
-use crate::{Options, kubeconfig, objects};
+use crate::process::KontikiProcess;
+use crate::table::ResultTable;
+use crate::{BenchArgs, kubeconfig, objects};
 
 const CLIENTS: usize = 16;
 /// Time without a binding after which a case fails.
@@ -26,22 +26,22 @@ const STALL_MAX: Duration = Duration::from_secs(120);
 const FLAGS: [&str; 2] = ["--node-monitor-grace-period=24h", "--cluster-cidr=10.128.0.0/10"];
 
 /// Runs the selected workloads on kontiki, or on upstream's programs in a folder.
-pub(super) async fn run(options: &Options, upstream: Option<&Path>, table: &mut Table) {
+pub(super) async fn run(options: &BenchArgs, upstream: Option<&Path>, table: &mut ResultTable) {
     for workload in workloads::all() {
         let name = workload.name();
         let workload = if options.quick { workload.tenth() } else { workload };
         case(table, options, &[&name], async |table| {
             let (theirs, ours);
             let (pids, path) = if let Some(binaries) = upstream {
-                theirs = Upstream::for_scheduling(binaries)?;
+                theirs = UpstreamControlPlane::for_scheduling(binaries)?;
                 (theirs.processes(), &theirs.kubeconfig)
             } else {
-                ours = Kontiki::server(&options.kontiki, &FLAGS)?;
+                ours = KontikiProcess::server(&options.kontiki, &FLAGS)?;
                 (vec![ours.pid()], &ours.kubeconfig)
             };
-            let subject = Subject {
+            let subject = ServerUnderTest {
                 turn: options.turn.clone(),
-                target: Target::new(&kubeconfig::read(path)?)?,
+                target: LoadTarget::new(&kubeconfig::read(path)?)?,
                 pids,
                 quick: options.quick,
                 _process: None,
@@ -52,14 +52,19 @@ pub(super) async fn run(options: &Options, upstream: Option<&Path>, table: &mut 
     }
 }
 
-async fn measure(subject: &Subject, workload: &Workload, name: &str, table: &mut Table) -> Result<()> {
+async fn measure(
+    subject: &ServerUnderTest,
+    workload: &SchedulerWorkload,
+    name: &str,
+    table: &mut ResultTable,
+) -> Result<()> {
     subject.prepare().await?;
     for calls in workload.cluster() {
         closed_loop(&subject.target, &subject.pids, CLIENTS, calls).await?;
     }
     subject.settle().await?;
     let (pods, count) = (objects::collection(objects::NAMESPACE, "pods"), workload.awaited());
-    let watch = Call::get(format!(
+    let watch = EncodedRequest::get(format!(
         "{pods}?watch=true&resourceVersion=0&labelSelector=measured&fieldSelector=spec.nodeName!%3D"
     ));
     let bound = async {
@@ -74,7 +79,7 @@ async fn measure(subject: &Subject, workload: &Workload, name: &str, table: &mut
         }
         anyhow::Ok(())
     };
-    let (calls, meter) = (workload.pods(), Meter::start(&subject.pids)?);
+    let (calls, meter) = (workload.pods(), CpuMeter::start(&subject.pids)?);
     let (mut outcome, ()) =
         tokio::try_join!(closed_loop(&subject.target, &subject.pids, CLIENTS, calls), bound)?;
     outcome.reading = meter.read()?;
@@ -83,7 +88,7 @@ async fn measure(subject: &Subject, workload: &Workload, name: &str, table: &mut
 }
 
 /// Counts the objects that a watch adds, until there are `count`, or the watch ends or stalls.
-async fn added(subject: &Subject, watch: &Call, count: usize) -> Result<usize> {
+async fn added(subject: &ServerUnderTest, watch: &EncodedRequest, count: usize) -> Result<usize> {
     let mut connection = subject.target.connect().await?;
     let answer = connection.open(watch).await?;
     ensure!(answer.status().is_success(), "the watch of pods was answered with {}", answer.status());

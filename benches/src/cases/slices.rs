@@ -2,25 +2,29 @@
 
 use std::time::Duration;
 
-use tests::meter::{Meter, Reading};
+use tests::meter::{CpuMeter, MeterReading};
 
-use super::Subject;
-use crate::client::Call;
-use crate::load::{Clients, Outcome, closed_loop};
+use super::ServerUnderTest;
+use crate::client::EncodedRequest;
+use crate::load::{LoadClients, LoadResult, closed_loop};
 
 /// Number of slices of a row.
 pub(super) const SLICES: usize = 10;
 
-impl Subject {
+impl ServerUnderTest {
     /// Sends the calls of one row. In a comparison of builds, the CPU time includes the work that follows the answers:
     /// otherwise a build whose controllers fall behind would seem cheaper.
-    pub(super) async fn load(&self, clients: usize, calls: Vec<Call>) -> anyhow::Result<Outcome> {
+    pub(super) async fn load(
+        &self,
+        clients: usize,
+        calls: Vec<EncodedRequest>,
+    ) -> anyhow::Result<LoadResult> {
         if !self.turn.is_shared() {
             return closed_loop(&self.target, &self.pids, clients, calls).await;
         }
-        let mut connections = Clients::connect(&self.target, clients).await?;
+        let mut connections = LoadClients::connect(&self.target, clients).await?;
         self.hand_over().await?;
-        let meter = Meter::start(&self.pids)?;
+        let meter = CpuMeter::start(&self.pids)?;
         for slice in calls.chunks(calls.len().div_ceil(SLICES)) {
             connections.send(slice.to_vec()).await?;
             self.hand_over().await?;
@@ -39,7 +43,7 @@ impl Subject {
             return Ok(());
         }
         for _ in 0..LOOKS_MAX {
-            let meter = Meter::start(&self.pids)?;
+            let meter = CpuMeter::start(&self.pids)?;
             tokio::time::sleep(LOOK).await;
             if meter.read()?.cpu_ms < IDLE {
                 break;
@@ -50,7 +54,7 @@ impl Subject {
     }
 
     /// Ends the measurement of a row. In a comparison of builds, it first waits for work that begins after a delay.
-    pub(super) async fn last_reading(&self, meter: &Meter<'_>) -> anyhow::Result<Reading> {
+    pub(super) async fn last_reading(&self, meter: &CpuMeter<'_>) -> anyhow::Result<MeterReading> {
         if self.turn.is_shared() {
             self.settle().await?;
             self.turn.pass().await;

@@ -7,10 +7,10 @@ use std::time::Instant;
 use anyhow::ensure;
 
 use super::idle;
-use crate::client::{Call, Target};
-use crate::process::Kontiki;
-use crate::table::{Table, median};
-use crate::{Options, kubeconfig};
+use crate::client::{EncodedRequest, LoadTarget};
+use crate::process::KontikiProcess;
+use crate::table::{ResultTable, median};
+use crate::{BenchArgs, kubeconfig};
 
 /// Number of starts. The median is reported.
 const RUNS: usize = 5;
@@ -18,13 +18,13 @@ const RUNS: usize = 5;
 pub(super) const CLUSTER: &str = "kontiki-bench";
 
 /// `kontiki dev`: from the start until /readyz answers.
-pub(super) async fn dev_ready(options: &Options, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn dev_ready(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
     let mut seconds = Vec::new();
     for _ in 0..if options.quick { 1 } else { RUNS } {
         options.turn.pass().await;
-        let kontiki = Kontiki::dev(&options.kontiki, &[])?;
-        let mut connection = Target::new(&kubeconfig::read(&kontiki.kubeconfig)?)?.connect().await?;
-        let answer = connection.send(&Call::get("/readyz")).await?;
+        let kontiki = KontikiProcess::dev(&options.kontiki, &[])?;
+        let mut connection = LoadTarget::new(&kubeconfig::read(&kontiki.kubeconfig)?)?.connect().await?;
+        let answer = connection.send(&EncodedRequest::get("/readyz")).await?;
         ensure!(answer.head == b"ok", "/readyz answers {}", String::from_utf8_lossy(&answer.head));
         seconds.push(kontiki.began.elapsed().as_secs_f64());
     }
@@ -33,7 +33,7 @@ pub(super) async fn dev_ready(options: &Options, table: &mut Table) -> anyhow::R
 }
 
 /// `kontiki local create`: from the start until it reports that the node is Ready.
-pub(super) async fn node_ready(options: &Options, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn node_ready(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
     if let Some(why) = unfit() {
         table.skipped("node_ready", why);
         return Ok(());
@@ -41,19 +41,19 @@ pub(super) async fn node_ready(options: &Options, table: &mut Table) -> anyhow::
     let mut seconds = Vec::new();
     for _ in 0..if options.quick { 1 } else { RUNS } {
         options.turn.pass().await;
-        seconds.push(Cluster::create(&options.kontiki, &[])?.1);
+        seconds.push(StartedCluster::create(&options.kontiki, &[])?.1);
     }
     table.value("node_ready", median(seconds), "s");
     Ok(())
 }
 
 /// The same for three servers and two agents, and the memory of the largest process of each role when they are idle.
-pub(super) async fn cluster(options: &Options, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn cluster(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
     if let Some(why) = unfit() {
         table.skipped("cluster_ready", why);
         return Ok(());
     }
-    let (cluster, seconds) = Cluster::create(&options.kontiki, &["--servers=3", "--agents=2"])?;
+    let (cluster, seconds) = StartedCluster::create(&options.kontiki, &["--servers=3", "--agents=2"])?;
     table.value("cluster_ready", seconds, "s");
     tokio::time::sleep(if options.quick { idle::QUICK } else { idle::SETTLE }).await;
     for (role, count) in [("server", 3), ("agent", 2)] {
@@ -72,12 +72,12 @@ pub(super) async fn cluster(options: &Options, table: &mut Table) -> anyhow::Res
 }
 
 /// The memory of a witness beside two idle servers.
-pub(super) async fn witness(options: &Options, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn witness(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
     if let Some(why) = unfit() {
         table.skipped("witness_rss", why);
         return Ok(());
     }
-    let (cluster, _) = Cluster::create(&options.kontiki, &["--servers=2", "--witness"])?;
+    let (cluster, _) = StartedCluster::create(&options.kontiki, &["--servers=2", "--witness"])?;
     tokio::time::sleep(if options.quick { idle::QUICK } else { idle::SETTLE }).await;
     let file = cluster.data.path().join(format!("kontiki/{CLUSTER}/witness-0/kontiki.pid"));
     let pid = std::fs::read_to_string(file)?.trim().parse()?;
@@ -85,12 +85,12 @@ pub(super) async fn witness(options: &Options, table: &mut Table) -> anyhow::Res
 }
 
 /// A local cluster, deleted when dropped.
-pub(super) struct Cluster<'a> {
+pub(super) struct StartedCluster<'a> {
     kontiki: &'a Path,
     pub(super) data: tempfile::TempDir,
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> StartedCluster<'a> {
     /// Also returns the seconds until all nodes were Ready.
     pub(super) fn create(kontiki: &'a Path, flags: &[&str]) -> anyhow::Result<(Self, f64)> {
         Self::create_in(&std::env::temp_dir(), kontiki, flags)
@@ -112,7 +112,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-impl Drop for Cluster<'_> {
+impl Drop for StartedCluster<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.run("delete", &[]) {
             eprintln!("{error:#}");

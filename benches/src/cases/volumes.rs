@@ -15,14 +15,14 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
-use volume_data::jobs::{BackupVolume, Job, Scratch, Source, Task};
-use volume_data::orders::RepositoryKey;
-use volume_data::server::{Rights, serve_worker};
-use volume_data::storage::Storage;
-use volume_data::worker::Worker;
+use volume_data::jobs::{BackupVolume, RepositoryTask, ScratchSpace, SourceVolume, WorkerJob};
+use volume_data::server::{RepositoryAccess, serve_worker};
+use volume_data::storage::RepositoryStorage;
+use volume_data::volume_commands::RepositoryKey;
+use volume_data::worker::VolumeWorker;
 
-use crate::Options;
-use crate::table::{Table, rounded};
+use crate::BenchArgs;
+use crate::table::{ResultTable, rounded};
 
 /// Name, number of files and size of each.
 pub(super) const VOLUMES: [(&str, usize, usize); 2] =
@@ -35,17 +35,17 @@ const COOLING: Duration = Duration::from_millis(2500);
 
 struct Directory(PathBuf);
 
-struct Cost {
+struct ProcessCost {
     cpu_seconds: f64,
     peak_mb: f64,
 }
 
 /// Produces data that compresses to about half of its size.
-struct Generator(u64);
+struct DataGenerator(u64);
 
 pub(super) async fn backups(
-    options: &Options,
-    table: &mut Table,
+    options: &BenchArgs,
+    table: &mut ResultTable,
     (name, files, bytes): (&str, usize, usize),
 ) -> anyhow::Result<()> {
     let files = (files * options.volume_percent / if options.quick { 1000 } else { 100 }).max(1);
@@ -63,23 +63,32 @@ pub(super) async fn backups(
     }
     let (storage, key) =
         ([Arc::new(Directory(directory.path().join("kontiki"))) as _], RepositoryKey::derive(PASSWORD, name));
-    let init = Job::Maintain { key: key.clone(), task: Task::Init { password: PASSWORD.to_owned() } };
-    serve_worker(Worker::spawn_program(&options.kontiki, &init).await?, &storage, Rights::Full, |_| {})
-        .await?;
-    let source = Source { files: volume.clone(), reflinks: None };
-    let scratch = Scratch { directory: directory.path().to_owned(), bytes_max: 0 };
-    let job = Job::Backup {
+    let init = WorkerJob::Maintain {
+        key: key.clone(),
+        task: RepositoryTask::Init { password: PASSWORD.to_owned() },
+    };
+    serve_worker(
+        VolumeWorker::spawn_program(&options.kontiki, &init).await?,
+        &storage,
+        RepositoryAccess::Full,
+        |_| {},
+    )
+    .await?;
+    let source = SourceVolume { files: volume.clone(), reflinks: None };
+    let scratch = ScratchSpace { directory: directory.path().to_owned(), bytes_max: 0 };
+    let job = WorkerJob::Backup {
         volumes: vec![BackupVolume { source, key, tags: Vec::new() }],
         scratch,
         host: name.to_owned(),
     };
-    let mut generator = Generator(1);
+    let mut generator = DataGenerator(1);
     for (round, step, bytes) in [("first", 1, bytes), ("next", 100, bytes.min(1 << 20))] {
         generator.write(&volume, (0..files).step_by(step), bytes)?;
         tokio::time::sleep(COOLING).await;
-        let worker = Worker::spawn_program(&options.kontiki, &job).await?;
+        let worker = VolumeWorker::spawn_program(&options.kontiki, &job).await?;
         let pid = worker.process.id();
-        let (outcome, ours) = measure(pid, serve_worker(worker, &storage, Rights::Append, |_| {})).await?;
+        let (outcome, ours) =
+            measure(pid, serve_worker(worker, &storage, RepositoryAccess::Append, |_| {})).await?;
         let mut child = restic("backup").arg(&volume).spawn()?;
         let (status, peer) = measure(child.id(), child.wait()).await?;
         anyhow::ensure!(status?.success(), "restic failed");
@@ -97,7 +106,7 @@ pub(super) async fn backups(
 }
 
 /// The cost of a child process and of this one, until the work is done and the child is gone.
-async fn measure<T>(pid: Option<u32>, work: impl Future<Output = T>) -> anyhow::Result<(T, Cost)> {
+async fn measure<T>(pid: Option<u32>, work: impl Future<Output = T>) -> anyhow::Result<(T, ProcessCost)> {
     const INTERVAL: Duration = Duration::from_millis(50);
     let (path, before) = (format!("/proc/{}/status", pid.context("the process has ended")?), cpu_seconds()?);
     let mut peak_kib = 0.0;
@@ -110,7 +119,7 @@ async fn measure<T>(pid: Option<u32>, work: impl Future<Output = T>) -> anyhow::
         }
     };
     let (result, ()) = tokio::join!(work, watch);
-    Ok((result, Cost { cpu_seconds: cpu_seconds()? - before, peak_mb: peak_kib * 1024.0 / 1e6 }))
+    Ok((result, ProcessCost { cpu_seconds: cpu_seconds()? - before, peak_mb: peak_kib * 1024.0 / 1e6 }))
 }
 
 fn cpu_seconds() -> nix::Result<f64> {
@@ -120,7 +129,7 @@ fn cpu_seconds() -> nix::Result<f64> {
     Ok(of(UsageWho::RUSAGE_SELF)? + of(UsageWho::RUSAGE_CHILDREN)?)
 }
 
-impl Generator {
+impl DataGenerator {
     /// Writes the start of the files with these numbers.
     fn write(&mut self, volume: &Path, numbers: impl Iterator<Item = usize>, bytes: usize) -> io::Result<()> {
         let mut content = vec![0; bytes];
@@ -147,7 +156,7 @@ impl Generator {
     }
 }
 
-impl Storage for Directory {
+impl RepositoryStorage for Directory {
     fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
         let mut files = Vec::new();
         fs::create_dir_all(self.0.join(directory))?;

@@ -10,13 +10,13 @@ use http::Method;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 
-use super::Subject;
+use super::ServerUnderTest;
 use super::slices::SLICES;
-use crate::client::{Call, Connection};
-use crate::load::Outcome;
+use crate::client::{EncodedRequest, LoadConnection};
+use crate::load::LoadResult;
 use crate::objects::{self, WATCHED_NAMESPACE, collection};
-use crate::table::Table;
-use ::tests::meter::Meter;
+use crate::table::ResultTable;
+use ::tests::meter::CpuMeter;
 
 const CONNECTIONS: usize = 50;
 const WATCHERS: usize = 500;
@@ -28,18 +28,18 @@ const DRAIN_MAX: Duration = Duration::from_secs(60);
 const JSON: &str = "application/json";
 
 /// Opens the watches, writes, and waits until every watcher has received every write.
-pub(super) async fn fan_out(subject: &Subject, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn fan_out(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     let maps = collection(WATCHED_NAMESPACE, "configmaps");
     let mut writer = subject.target.connect().await?;
     for index in 0..OBJECTS {
         let body = objects::config_map(&format!("w-{index}"), 0);
-        writer.send(&Call::with_body(Method::POST, &maps, JSON, body)).await?;
+        writer.send(&EncodedRequest::with_body(Method::POST, &maps, JSON, body)).await?;
     }
     let revision = revision(&mut writer, &maps).await?;
     let writes = subject.scaled(WRITES);
     let streams = open(subject, &format!("{maps}?watch=true&resourceVersion={revision}")).await?;
     let watchers = streams.len();
-    let meter = Meter::start(&subject.pids)?;
+    let meter = CpuMeter::start(&subject.pids)?;
     let tasks: Vec<_> = streams.into_iter().map(|stream| tokio::spawn(arrivals(stream, writes))).collect();
     let sent = write(subject, &mut writer, &maps, writes).await?;
     let mut delays = Vec::with_capacity(watchers * writes);
@@ -51,11 +51,11 @@ pub(super) async fn fan_out(subject: &Subject, table: &mut Table) -> anyhow::Res
     let reading = meter.read()?;
     delays.sort_unstable();
     let events = delays.len();
-    table.load("watch_event_500", 1, &Outcome { reading, delays, bytes: 0 }, events);
+    table.load("watch_event_500", 1, &LoadResult { reading, delays, bytes: 0 }, events);
     Ok(())
 }
 
-async fn open(subject: &Subject, path: &str) -> anyhow::Result<Vec<Incoming>> {
+async fn open(subject: &ServerUnderTest, path: &str) -> anyhow::Result<Vec<Incoming>> {
     let (connections, watchers) = (subject.scaled(CONNECTIONS), subject.scaled(WATCHERS));
     let mut streams = Vec::with_capacity(watchers);
     for _ in 0..connections {
@@ -67,23 +67,23 @@ async fn open(subject: &Subject, path: &str) -> anyhow::Result<Vec<Incoming>> {
     Ok(streams)
 }
 
-async fn stream(connection: &mut Connection, path: &str) -> anyhow::Result<Incoming> {
-    let response = connection.open(&Call::get(path)).await?;
+async fn stream(connection: &mut LoadConnection, path: &str) -> anyhow::Result<Incoming> {
+    let response = connection.open(&EncodedRequest::get(path)).await?;
     ensure!(response.status() == http::StatusCode::OK, "a watch answers {}", response.status());
     Ok(response.into_body())
 }
 
 async fn write(
-    subject: &Subject,
-    writer: &mut Connection,
+    subject: &ServerUnderTest,
+    writer: &mut LoadConnection,
     maps: &str,
     writes: usize,
 ) -> anyhow::Result<Vec<Instant>> {
-    let calls: Vec<Call> = (0..writes)
+    let calls: Vec<EncodedRequest> = (0..writes)
         .map(|index| {
             let name = format!("w-{}", index % OBJECTS);
             let body = objects::config_map(&name, index + 1);
-            Call::with_body(Method::PUT, format!("{maps}/{name}"), JSON, body)
+            EncodedRequest::with_body(Method::PUT, format!("{maps}/{name}"), JSON, body)
         })
         .collect();
     let mut sent = Vec::with_capacity(writes);
@@ -111,8 +111,8 @@ async fn arrivals(mut stream: Incoming, count: usize) -> anyhow::Result<Vec<Inst
 }
 
 /// The current revision of a collection.
-pub(super) async fn revision(connection: &mut Connection, path: &str) -> anyhow::Result<String> {
-    let answer = connection.send(&Call::get(format!("{path}?limit=1"))).await?;
+pub(super) async fn revision(connection: &mut LoadConnection, path: &str) -> anyhow::Result<String> {
+    let answer = connection.send(&EncodedRequest::get(format!("{path}?limit=1"))).await?;
     let head = String::from_utf8_lossy(&answer.head).into_owned();
     let found = head.split_once("\"resourceVersion\":\"").and_then(|(_, rest)| rest.split('"').next());
     Ok(found.ok_or_else(|| anyhow::anyhow!("a list without resourceVersion: {head}"))?.to_owned())

@@ -11,10 +11,10 @@ use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::node::Node;
-use super::tally::Tally;
-use super::workload::{self, Application, post};
-use crate::client::{Call, Connection, Target};
+use super::node::HollowNode;
+use super::tally::NodeCounters;
+use super::workload::{self, ScaleApplication, post};
+use crate::client::{EncodedRequest, LoadConnection, LoadTarget};
 use crate::objects;
 
 const CLIENTS: usize = 16;
@@ -26,7 +26,7 @@ const STALL_MAX: Duration = Duration::from_secs(300);
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy)]
-pub(super) struct Load {
+pub(super) struct ScaleLoad {
     pub(super) nodes: usize,
     /// The number of pods for each node.
     pub(super) pods: usize,
@@ -34,19 +34,23 @@ pub(super) struct Load {
     pub(super) namespaces: Option<NonZeroUsize>,
 }
 
-pub(super) struct Cluster {
+pub(super) struct SimulatedCluster {
     /// A server that runs, with the administrator's credentials.
-    pub(super) admin: Target,
-    pub(super) tally: Arc<Tally>,
+    pub(super) admin: LoadTarget,
+    pub(super) tally: Arc<NodeCounters>,
     nodes: JoinSet<()>,
-    applications: Vec<Application>,
+    applications: Vec<ScaleApplication>,
     /// The number of applications at the start of that list that are replaced and deleted.
     changing: usize,
 }
 
-impl Cluster {
+impl SimulatedCluster {
     /// Starts the nodes, which share the `servers`, and creates the namespaces.
-    pub(super) async fn start(admin: Target, servers: Arc<[Target]>, load: Load) -> Result<Self> {
+    pub(super) async fn start(
+        admin: LoadTarget,
+        servers: Arc<[LoadTarget]>,
+        load: ScaleLoad,
+    ) -> Result<Self> {
         let nodes = load.nodes;
         let applications = workload::applications(nodes * load.pods);
         let namespaces = applications.chunk_by(|one, next| one.namespace == next.namespace);
@@ -54,7 +58,7 @@ impl Cluster {
         let mut cluster =
             Self { admin, tally: Arc::default(), nodes: JoinSet::new(), applications, changing };
         for number in 0..nodes {
-            cluster.nodes.spawn(Node::new(number, cluster.tally.clone()).run(servers.clone()));
+            cluster.nodes.spawn(HollowNode::new(number, cluster.tally.clone()).run(servers.clone()));
             if (nodes - 1 - number).is_multiple_of(JOINING_MAX) {
                 cluster.watches_open().await?;
             }
@@ -62,7 +66,8 @@ impl Cluster {
         for name in cluster.applications.iter().map(|one| &one.namespace).collect::<BTreeSet<_>>() {
             retry(&cluster.admin, &post("/api/v1/namespaces", &json!({ "metadata": { "name": name } })))
                 .await?;
-            retry(&cluster.admin, &Call::get(objects::collection(name, "serviceaccounts/default"))).await?;
+            retry(&cluster.admin, &EncodedRequest::get(objects::collection(name, "serviceaccounts/default")))
+                .await?;
         }
         Ok(cluster)
     }
@@ -77,14 +82,15 @@ impl Cluster {
 
     /// Creates all Deployments and Services at once, and waits until their pods run. Returns their number.
     pub(super) async fn deploy(&self) -> Result<usize> {
-        self.send(self.applications.iter().flat_map(Application::create).collect()).await?;
+        self.send(self.applications.iter().flat_map(ScaleApplication::create).collect()).await?;
         until("running pods", [self.pods(), 0], || self.running()).await?;
         Ok(self.pods())
     }
 
     /// Replaces pods, and returns their number.
     pub(super) async fn roll_out(&self) -> Result<usize> {
-        self.send(self.applications[..self.changing].iter().map(Application::roll_out).collect()).await?;
+        self.send(self.applications[..self.changing].iter().map(ScaleApplication::roll_out).collect())
+            .await?;
         let replaced = self.pods() - self.lasting_pods();
         until("old and new pods", [self.lasting_pods(), replaced], || self.running()).await?;
         Ok(replaced)
@@ -99,13 +105,14 @@ impl Cluster {
         let names: BTreeSet<_> =
             self.applications[..self.changing].iter().map(|one| &one.namespace).collect();
         let paths = Vec::from_iter(names.into_iter().map(|name| format!("/api/v1/namespaces/{name}")));
-        let delete = |path: &String| Call::with_body(http::Method::DELETE, path, "application/json", "{}");
+        let delete =
+            |path: &String| EncodedRequest::with_body(http::Method::DELETE, path, "application/json", "{}");
         self.send(paths.iter().map(delete).collect()).await?;
         until("pods", [self.lasting_pods(), 0], || self.running()).await?;
         let mut connection = self.connect().await?;
         for path in paths {
             let began = Instant::now();
-            while connection.fetch(&Call::get(&path)).await?.0 != 404 {
+            while connection.fetch(&EncodedRequest::get(&path)).await?.0 != 404 {
                 ensure!(began.elapsed() < STALL_MAX, "{path} still exists");
                 tokio::time::sleep(10 * POLL_EVERY).await;
             }
@@ -116,7 +123,7 @@ impl Cluster {
     /// Creates a Deployment of one pod, and waits until it runs.
     pub(super) async fn add_pod(&self, name: &str) -> Result<()> {
         let [old, new] = self.running();
-        self.send(Application::single(name).create()).await?;
+        self.send(ScaleApplication::single(name).create()).await?;
         until("pods", [old + 1, new], || self.running()).await
     }
 
@@ -128,7 +135,7 @@ impl Cluster {
         {
             let from_now = "watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan";
             let mut changes =
-                connection.open(&Call::get(format!("/{resource}?{from_now}"))).await?.into_body();
+                connection.open(&EncodedRequest::get(format!("/{resource}?{from_now}"))).await?.into_body();
             while let Ok(Some(frame)) = tokio::time::timeout(Duration::from_secs(1), changes.frame()).await {
                 frame?;
             }
@@ -166,14 +173,14 @@ impl Cluster {
     }
 
     /// A connection that has shown its credentials. Until then, a server may close it to make room for those of returning nodes.
-    async fn connect(&self) -> Result<Connection> {
-        Ok(until_answered(&self.admin, &Call::get("/version")).await?.0)
+    async fn connect(&self) -> Result<LoadConnection> {
+        Ok(until_answered(&self.admin, &EncodedRequest::get("/version")).await?.0)
     }
 
-    async fn send(&self, calls: Vec<Call>) -> Result<()> {
+    async fn send(&self, calls: Vec<EncodedRequest>) -> Result<()> {
         let mut clients = JoinSet::new();
         for first in 0..CLIENTS.min(calls.len()) {
-            let share: Vec<Call> = calls.iter().skip(first).step_by(CLIENTS).cloned().collect();
+            let share: Vec<EncodedRequest> = calls.iter().skip(first).step_by(CLIENTS).cloned().collect();
             let mut connection = self.connect().await?;
             clients.spawn(async move {
                 for call in &share {
@@ -186,16 +193,19 @@ impl Cluster {
     }
 }
 
-pub(super) async fn get(server: &Target, path: &str) -> Result<Value> {
-    Ok(serde_json::from_slice(&retry(server, &Call::get(path)).await?)?)
+pub(super) async fn get(server: &LoadTarget, path: &str) -> Result<Value> {
+    Ok(serde_json::from_slice(&retry(server, &EncodedRequest::get(path)).await?)?)
 }
 
 /// Repeats a request until it succeeds, and returns the body of the answer.
-pub(super) async fn retry(server: &Target, call: &Call) -> Result<bytes::Bytes> {
+pub(super) async fn retry(server: &LoadTarget, call: &EncodedRequest) -> Result<bytes::Bytes> {
     Ok(until_answered(server, call).await?.1)
 }
 
-async fn until_answered(server: &Target, call: &Call) -> Result<(Connection, bytes::Bytes)> {
+async fn until_answered(
+    server: &LoadTarget,
+    call: &EncodedRequest,
+) -> Result<(LoadConnection, bytes::Bytes)> {
     let began = Instant::now();
     loop {
         let attempt = async {

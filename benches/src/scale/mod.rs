@@ -17,13 +17,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use serde_json::json;
 use tests::hosts::Hosts;
-use tests::meter::{Meter, mapped_mb, rss_mb};
-use tests::upstream::Upstream;
+use tests::meter::{CpuMeter, mapped_mb, rss_mb};
+use tests::upstream::UpstreamControlPlane;
 
-use self::cluster::{Cluster, Load, get, retry, until};
-use self::servers::Servers;
-use crate::client::{Call, Target};
-use crate::kubeconfig::{self, Access};
+use self::cluster::{ScaleLoad, SimulatedCluster, get, retry, until};
+use self::servers::ServerProcesses;
+use crate::client::{EncodedRequest, LoadTarget};
+use crate::kubeconfig::{self, KubeconfigAccess};
 use crate::objects;
 
 /// What the nodes cost without any pod, mostly by renewing their Leases. It is part of each other measurement.
@@ -35,7 +35,7 @@ const CONTROLLER_METRICS: &str = "/metrics?component=kube-controller-manager";
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Options of the case `scale`")]
-pub(crate) struct Size {
+pub(crate) struct ClusterSize {
     /// Numbers of nodes. Each gets a new cluster, and upstream runs with the first.
     #[arg(long, value_delimiter = ',', default_value = "500", value_parser = clap::value_parser!(u16).range(1..=16_000))]
     nodes: Vec<u16>,
@@ -52,9 +52,9 @@ pub(crate) struct Size {
 
 /// The results of one cluster, in the order of their measurement.
 #[derive(Default)]
-struct Figures(Vec<(String, f64)>);
+struct ScaleResults(Vec<(String, f64)>);
 
-impl Figures {
+impl ScaleResults {
     fn add(&mut self, name: &str, value: f64) {
         eprintln!("{value:>10.1}  {name}");
         self.0.push((name.to_owned(), value));
@@ -66,7 +66,7 @@ impl Figures {
 }
 
 /// Prints a table with a column for each size, and one for upstream.
-pub(crate) fn run(size: &Size, program: &Path, upstream: Option<&Path>) -> Result<()> {
+pub(crate) fn run(size: &ClusterSize, program: &Path, upstream: Option<&Path>) -> Result<()> {
     if let Some(reason) = Hosts::unfit() {
         bail!("cannot run the scale test: {reason}");
     }
@@ -81,7 +81,7 @@ pub(crate) fn run(size: &Size, program: &Path, upstream: Option<&Path>) -> Resul
     let (_, files_max) = nix::sys::resource::getrlimit(files)?;
     nix::sys::resource::setrlimit(files, files_max, files_max)?;
     let mut columns = Vec::new();
-    let load = |nodes: &u16| Load {
+    let load = |nodes: &u16| ScaleLoad {
         nodes: usize::from(*nodes),
         pods: usize::from(size.pods),
         namespaces: size.namespaces,
@@ -92,22 +92,23 @@ pub(crate) fn run(size: &Size, program: &Path, upstream: Option<&Path>) -> Resul
     if let (Some(binaries), Some(nodes)) = (upstream, size.nodes.first()) {
         columns.push((format!("Upstream, {nodes} nodes"), of_upstream(binaries, load(nodes))?));
     }
-    let (titles, figures): (Vec<String>, Vec<Figures>) = columns.into_iter().unzip();
+    let (titles, figures): (Vec<String>, Vec<ScaleResults>) = columns.into_iter().unzip();
     let mut out = std::io::stdout();
     writeln!(out, "| | {} |\n|---|{}", titles.join(" | "), "--:|".repeat(titles.len()))?;
     for (name, _) in &figures[0].0 {
-        let cell = |column: &Figures| column.get(name).map(|value| format!("{value:.1}")).unwrap_or_default();
+        let cell =
+            |column: &ScaleResults| column.get(name).map(|value| format!("{value:.1}")).unwrap_or_default();
         writeln!(out, "| {name} | {} |", figures.iter().map(cell).collect::<Vec<_>>().join(" | "))?;
     }
     Ok(())
 }
 
-fn of_upstream(binaries: &Path, load: Load) -> Result<Figures> {
-    let upstream = Upstream::for_scale(binaries, &node::token_file(load.nodes))?;
+fn of_upstream(binaries: &Path, load: ScaleLoad) -> Result<ScaleResults> {
+    let upstream = UpstreamControlPlane::for_scale(binaries, &node::token_file(load.nodes))?;
     let (admin, anonymous) = targets(kubeconfig::read(&upstream.kubeconfig)?)?;
     runtime()?.block_on(async {
         let (cluster, mut figures) =
-            (Cluster::start(admin, [anonymous].into(), load).await?, Figures::default());
+            (SimulatedCluster::start(admin, [anonymous].into(), load).await?, ScaleResults::default());
         measure(&cluster, &upstream.processes(), "deployment", cluster.deploy(), &mut figures).await?;
         measure(&cluster, &upstream.processes(), "rollout", cluster.roll_out(), &mut figures).await?;
         add_tally(&cluster, &mut figures);
@@ -115,8 +116,8 @@ fn of_upstream(binaries: &Path, load: Load) -> Result<Figures> {
     })
 }
 
-fn of_kontiki(program: &Path, count: usize, load: Load) -> Result<Figures> {
-    let mut servers = Servers::new(program, count + 1, &node::token_file(load.nodes))?;
+fn of_kontiki(program: &Path, count: usize, load: ScaleLoad) -> Result<ScaleResults> {
+    let mut servers = ServerProcesses::new(program, count + 1, &node::token_file(load.nodes))?;
     // A thread of its own, because it stays in the network of the clients.
     let played = std::thread::scope(|scope| {
         scope
@@ -130,17 +131,17 @@ fn of_kontiki(program: &Path, count: usize, load: Load) -> Result<Figures> {
     })
 }
 
-async fn play(servers: &mut Servers, count: usize, load: Load) -> Result<Figures> {
-    let (mut anonymous, mut figures) = (Vec::new(), Figures::default());
+async fn play(servers: &mut ServerProcesses, count: usize, load: ScaleLoad) -> Result<ScaleResults> {
+    let (mut anonymous, mut figures) = (Vec::new(), ScaleResults::default());
     for host in 0..count {
         start(servers, host).await?;
         anonymous.push(servers.targets(host)?.1);
     }
     let has_many_nodes = load.nodes >= 100;
-    let mut cluster = Cluster::start(servers.targets(0)?.0, anonymous.into(), load).await?;
+    let mut cluster = SimulatedCluster::start(servers.targets(0)?.0, anonymous.into(), load).await?;
     let (pids, stored) = (servers.pids(), stored_kb(&cluster).await?);
     if has_many_nodes {
-        let meter = Meter::start(&pids)?;
+        let meter = CpuMeter::start(&pids)?;
         tokio::time::sleep(IDLE_TIME).await;
         let used = meter.read()?;
         figures.add(IDLE, used.cpu_ms / used.wall.as_secs_f64());
@@ -173,20 +174,20 @@ async fn play(servers: &mut Servers, count: usize, load: Load) -> Result<Figures
     Ok(figures)
 }
 
-async fn start(servers: &mut Servers, host: usize) -> Result<()> {
+async fn start(servers: &mut ServerProcesses, host: usize) -> Result<()> {
     servers.start(host)?;
     until("the kubeconfig exists", true, || servers.targets(host).is_ok()).await?;
-    retry(&servers.targets(host)?.0, &Call::get("/readyz")).await.map(drop)
+    retry(&servers.targets(host)?.0, &EncodedRequest::get("/readyz")).await.map(drop)
 }
 
 async fn measure(
-    cluster: &Cluster,
+    cluster: &SimulatedCluster,
     pids: &[u32],
     name: &str,
     step: impl Future<Output = Result<usize>>,
-    figures: &mut Figures,
+    figures: &mut ScaleResults,
 ) -> Result<()> {
-    let (revision, meter) = (cluster.revision().await?, Meter::start(pids)?);
+    let (revision, meter) = (cluster.revision().await?, CpuMeter::start(pids)?);
     let pods = real(step.await?);
     figures.add(&format!("{name}: seconds"), meter.read()?.wall.as_secs_f64());
     cluster.settle().await?;
@@ -198,11 +199,11 @@ async fn measure(
     Ok(())
 }
 
-async fn stored_kb(cluster: &Cluster) -> Result<f64> {
+async fn stored_kb(cluster: &SimulatedCluster) -> Result<f64> {
     Ok(get(&cluster.admin, STORE).await?["bytes"].as_f64().context("the size of the store")? / 1e3)
 }
 
-async fn leader(servers: &Servers) -> Result<usize> {
+async fn leader(servers: &ServerProcesses) -> Result<usize> {
     for host in 0..servers.pids().len() {
         if get(&servers.targets(host)?.0, STORE).await?["isLeader"] == true {
             return Ok(host);
@@ -212,9 +213,9 @@ async fn leader(servers: &Servers) -> Result<usize> {
 }
 
 /// Measures a single change in the full cluster.
-async fn add_one_pod(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
+async fn add_one_pod(cluster: &SimulatedCluster, figures: &mut ScaleResults) -> Result<()> {
     let visited = async || {
-        let page = retry(&cluster.admin, &Call::get(CONTROLLER_METRICS)).await?;
+        let page = retry(&cluster.admin, &EncodedRequest::get(CONTROLLER_METRICS)).await?;
         let sample =
             |line: &str| line.strip_prefix("kontiki_cache_visited_objects_total ")?.parse::<f64>().ok();
         anyhow::Ok(std::str::from_utf8(&page)?.lines().find_map(sample))
@@ -232,7 +233,12 @@ async fn add_one_pod(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
 }
 
 /// Kills the leader. A single server is started again at once.
-async fn kill(servers: &mut Servers, leader: usize, cluster: &Cluster, figures: &mut Figures) -> Result<()> {
+async fn kill(
+    servers: &mut ServerProcesses,
+    leader: usize,
+    cluster: &SimulatedCluster,
+    figures: &mut ScaleResults,
+) -> Result<()> {
     let refused = || real(cluster.tally.refused_renewals.load(Relaxed));
     let (before, began) = (refused(), Instant::now());
     servers.kill(leader)?;
@@ -251,15 +257,18 @@ async fn kill(servers: &mut Servers, leader: usize, cluster: &Cluster, figures: 
     Ok(())
 }
 
-fn add_tally(cluster: &Cluster, figures: &mut Figures) {
+fn add_tally(cluster: &SimulatedCluster, figures: &mut ScaleResults) {
     figures.add("watches that listed again", real(cluster.tally.relists.load(Relaxed)));
     figures.add("lease renewals refused with 429", real(cluster.tally.refused_renewals.load(Relaxed)));
     figures.add("nodes marked as lost", real(cluster.tally.lost.load(Relaxed)));
 }
 
 /// A server with these credentials, and without any.
-fn targets(access: Access) -> Result<(Target, Target)> {
-    Ok((Target::new(&access)?, Target::new(&Access { client: None, token: None, ..access })?))
+fn targets(access: KubeconfigAccess) -> Result<(LoadTarget, LoadTarget)> {
+    Ok((
+        LoadTarget::new(&access)?,
+        LoadTarget::new(&KubeconfigAccess { client: None, token: None, ..access })?,
+    ))
 }
 
 /// One thread, so that the other cores belong to the servers.
@@ -278,7 +287,8 @@ fn the_work_for_a_small_cluster_is_bounded() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
-    let figures = of_kontiki(&tests::cluster::kontiki()?, 1, Load { nodes: 3, pods: 30, namespaces: None })?;
+    let figures =
+        of_kontiki(&tests::cluster::kontiki()?, 1, ScaleLoad { nodes: 3, pods: 30, namespaces: None })?;
     let bounds = [
         ("deployment: writes per pod", 14.0),
         // More than in a large cluster, because all Deployments have only five pods.

@@ -11,10 +11,10 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::tally::Tally;
-use super::watch::Watch;
+use super::tally::NodeCounters;
+use super::watch::ResumingWatch;
 use super::workload::{ROUND, STRATEGIC, post};
-use crate::client::{Call, Connection, Target};
+use crate::client::{EncodedRequest, LoadConnection, LoadTarget};
 use crate::objects;
 
 const RENEW_EVERY: Duration = Duration::from_secs(10);
@@ -25,14 +25,14 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/le
 /// The fields of pods and nodes that a node reads.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Object {
-    metadata: Metadata,
-    status: Status,
+struct PodOrNode {
+    metadata: ObjectMeta,
+    status: PodStatus,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Metadata {
+struct ObjectMeta {
     namespace: String,
     name: String,
     uid: String,
@@ -42,32 +42,32 @@ struct Metadata {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Status {
-    conditions: Vec<Condition>,
+struct PodStatus {
+    conditions: Vec<PodCondition>,
     #[serde(rename = "podIP")]
     pod_ip: Option<String>,
 }
 
 #[derive(Deserialize)]
-struct Condition {
+struct PodCondition {
     r#type: String,
     status: String,
 }
 
-impl Status {
+impl PodStatus {
     fn is_ready(&self) -> bool {
         self.conditions.iter().any(|condition| condition.r#type == "Ready" && condition.status == "True")
     }
 }
 
-pub(super) struct Node {
+pub(super) struct HollowNode {
     number: usize,
     name: String,
-    tally: Arc<Tally>,
+    tally: Arc<NodeCounters>,
 }
 
 /// The uids of the running pods, and the number of pods that have had an address.
-type Pods = (HashSet<String>, usize);
+type RunningPods = (HashSet<String>, usize);
 
 /// The lines of `--token-auth-file` for the nodes.
 pub(super) fn token_file(nodes: usize) -> String {
@@ -76,18 +76,19 @@ pub(super) fn token_file(nodes: usize) -> String {
         .collect()
 }
 
-impl Node {
-    pub(super) fn new(number: usize, tally: Arc<Tally>) -> Self {
+impl HollowNode {
+    pub(super) fn new(number: usize, tally: Arc<NodeCounters>) -> Self {
         Self { number, name: format!("node-{number}"), tally }
     }
 
     /// Runs until it is dropped. After a failure, the node connects to the next server.
-    pub(super) async fn run(self, servers: Arc<[Target]>) {
-        let watch =
-            |selection| Watch::new(format!("/api/v1/{selection}%3D{}", self.name), self.tally.clone());
+    pub(super) async fn run(self, servers: Arc<[LoadTarget]>) {
+        let watch = |selection| {
+            ResumingWatch::new(format!("/api/v1/{selection}%3D{}", self.name), self.tally.clone())
+        };
         let (mut of_pods, mut of_node) =
             (watch("pods?fieldSelector=spec.nodeName"), watch("nodes?fieldSelector=metadata.name"));
-        let (mut pods, mut is_registered) = (Pods::default(), false);
+        let (mut pods, mut is_registered) = (RunningPods::default(), false);
         for server in servers.iter().cycle().skip(self.number % servers.len()) {
             // A failure that lasts stops the progress of the test, which reports it.
             let _: Result<_> = async {
@@ -115,7 +116,7 @@ impl Node {
         period * u32::try_from(self.number * 37 % 1000).expect("below 1000") / 1000
     }
 
-    async fn register(&self, connection: &mut Connection) -> Result<()> {
+    async fn register(&self, connection: &mut LoadConnection) -> Result<()> {
         let zone = format!("zone-{}", self.number % 3);
         let labels = json!({ "kubernetes.io/hostname": self.name, "topology.kubernetes.io/zone": zone });
         let node = json!({ "metadata": { "name": self.name, "labels": labels }, "status": node_status() });
@@ -131,16 +132,19 @@ impl Node {
         })
     }
 
-    async fn renew(&self, mut connection: Connection) -> Result<()> {
+    async fn renew(&self, mut connection: LoadConnection) -> Result<()> {
         let (path, mut version) = (format!("{LEASES}/{}", self.name), Value::Null);
         tokio::time::sleep(self.share_of(RENEW_EVERY)).await;
         loop {
             let is_read = version.is_null();
             let call = match is_read {
-                true => Call::get(&path),
-                false => {
-                    Call::with_body(Method::PUT, &path, "application/json", self.lease(&version).to_string())
-                }
+                true => EncodedRequest::get(&path),
+                false => EncodedRequest::with_body(
+                    Method::PUT,
+                    &path,
+                    "application/json",
+                    self.lease(&version).to_string(),
+                ),
             };
             let (status, body) = connection.fetch(&call).await?;
             if status == 429 {
@@ -156,16 +160,16 @@ impl Node {
         }
     }
 
-    async fn follow_node(&self, mut connection: Connection, watch: &mut Watch) -> Result<()> {
+    async fn follow_node(&self, mut connection: LoadConnection, watch: &mut ResumingWatch) -> Result<()> {
         let mut was_ready = true;
         loop {
-            let is_ready = watch.next::<Object>(&mut connection).await?.status.is_ready();
+            let is_ready = watch.next::<PodOrNode>(&mut connection).await?.status.is_ready();
             if was_ready && !is_ready {
                 self.tally.lost.fetch_add(1, Relaxed);
                 let (path, patch) =
                     (format!("/api/v1/nodes/{}/status", self.name), json!({ "status": node_status() }));
                 connection
-                    .settle(&Call::with_body(Method::PATCH, path, STRATEGIC, patch.to_string()))
+                    .settle(&EncodedRequest::with_body(Method::PATCH, path, STRATEGIC, patch.to_string()))
                     .await?;
             }
             was_ready = is_ready;
@@ -174,21 +178,21 @@ impl Node {
 
     async fn follow_pods(
         &self,
-        mut connection: Connection,
-        watch: &mut Watch,
-        pods: &mut Pods,
+        mut connection: LoadConnection,
+        watch: &mut ResumingWatch,
+        pods: &mut RunningPods,
     ) -> Result<()> {
         let (running, addresses) = pods;
         let report = String::from_utf8(objects::pod_status_patch(0))?;
         loop {
-            let Object { metadata, status } = watch.next(&mut connection).await?;
-            let Metadata { namespace, name, uid, labels, deletion_timestamp } = metadata;
+            let PodOrNode { metadata, status } = watch.next(&mut connection).await?;
+            let ObjectMeta { namespace, name, uid, labels, deletion_timestamp } = metadata;
             let path = format!("{}/{name}", objects::collection(&namespace, "pods"));
             let count = &self.tally.running[usize::from(labels.get(ROUND).is_some_and(|round| round == "1"))];
             if deletion_timestamp.is_some() {
                 let options = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": uid } }).to_string();
                 connection
-                    .settle(&Call::with_body(Method::DELETE, path, "application/json", options))
+                    .settle(&EncodedRequest::with_body(Method::DELETE, path, "application/json", options))
                     .await?;
                 count.fetch_sub(usize::from(running.remove(&uid)), Relaxed);
                 continue;
@@ -205,7 +209,12 @@ impl Node {
                 });
                 let patch = report.replace("10.244.0.9", &address);
                 connection
-                    .settle(&Call::with_body(Method::PATCH, format!("{path}/status"), STRATEGIC, patch))
+                    .settle(&EncodedRequest::with_body(
+                        Method::PATCH,
+                        format!("{path}/status"),
+                        STRATEGIC,
+                        patch,
+                    ))
                     .await?;
             }
             count.fetch_add(usize::from(running.insert(uid)), Relaxed);

@@ -7,21 +7,21 @@ use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 use tests::hosts::Hosts;
 
-use crate::client::Target;
+use crate::client::LoadTarget;
 use crate::kubeconfig;
 
 /// The pod addresses, with a range for each of 16,384 nodes.
 const CLUSTER_CIDR: &str = "--cluster-cidr=10.128.0.0/10";
 
 /// Killed and deleted when dropped.
-pub(super) struct Servers {
+pub(super) struct ServerProcesses {
     program: PathBuf,
     processes: Vec<Option<Child>>,
     hosts: Hosts,
     folder: TempDir,
 }
 
-impl Servers {
+impl ServerProcesses {
     /// Prepares `count` servers, and a further host for their clients.
     pub(super) fn new(program: &Path, count: usize, tokens: &str) -> Result<Self> {
         let folder = TempDir::new()?;
@@ -61,8 +61,8 @@ impl Servers {
     }
 
     /// A server with the administrator's credentials, and without any.
-    pub(super) fn targets(&self, host: usize) -> Result<(Target, Target)> {
-        super::targets(kubeconfig::Access {
+    pub(super) fn targets(&self, host: usize) -> Result<(LoadTarget, LoadTarget)> {
+        super::targets(kubeconfig::KubeconfigAccess {
             server: url(host),
             ..kubeconfig::read(&self.path(0, "kubeconfig"))?
         })
@@ -87,7 +87,7 @@ impl Servers {
     }
 }
 
-impl Drop for Servers {
+impl Drop for ServerProcesses {
     fn drop(&mut self) {
         for host in 0..self.processes.len() {
             // It may not have been started.

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicUsize;
 
 #[derive(Default)]
-pub(super) struct Tally {
+pub(super) struct NodeCounters {
     /// Running pods before and after the rollout.
     pub(super) running: [AtomicUsize; 2],
     /// Watches that are open and have had their initial state.

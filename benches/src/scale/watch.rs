@@ -11,13 +11,13 @@ use hyper::body::Incoming;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::tally::Tally;
-use crate::client::{Call, Connection};
+use super::tally::NodeCounters;
+use crate::client::{EncodedRequest, LoadConnection};
 
-pub(super) struct Watch {
+pub(super) struct ResumingWatch {
     /// The collection with its selector.
     path: String,
-    tally: Arc<Tally>,
+    tally: Arc<NodeCounters>,
     /// Where to resume. `None` until the initial state is complete.
     version: Option<String>,
     /// The version of the object that the caller is working on. The object comes again if the watch is closed meanwhile.
@@ -27,7 +27,7 @@ pub(super) struct Watch {
 }
 
 #[derive(Deserialize)]
-struct Event<T> {
+struct WatchLine<T> {
     r#type: String,
     object: T,
 }
@@ -35,29 +35,29 @@ struct Event<T> {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Versioned {
-    metadata: Version,
+    metadata: VersionMeta,
     code: u16,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Version {
+struct VersionMeta {
     resource_version: String,
 }
 
-impl Watch {
-    pub(super) fn new(path: String, tally: Arc<Tally>) -> Self {
+impl ResumingWatch {
+    pub(super) fn new(path: String, tally: Arc<NodeCounters>) -> Self {
         Self { path, tally, version: None, unconfirmed: None, body: None, unread: Vec::new() }
     }
 
     /// The next object that was added or changed.
-    pub(super) async fn next<T: DeserializeOwned>(&mut self, connection: &mut Connection) -> Result<T> {
+    pub(super) async fn next<T: DeserializeOwned>(&mut self, connection: &mut LoadConnection) -> Result<T> {
         loop {
             if let (Some(confirmed), Some(version)) = (self.unconfirmed.take(), &mut self.version) {
                 *version = confirmed;
             }
             let line = self.line(connection).await?;
-            let Event::<Versioned> { r#type, object } = serde_json::from_slice(&line)?;
+            let WatchLine::<Versioned> { r#type, object } = serde_json::from_slice(&line)?;
             let version = object.metadata.resource_version;
             match r#type.as_str() {
                 "ERROR" => {
@@ -74,7 +74,7 @@ impl Watch {
                 "DELETED" => self.unconfirmed = Some(version),
                 _ => {
                     self.unconfirmed = Some(version);
-                    return Ok(serde_json::from_slice::<Event<T>>(&line)?.object);
+                    return Ok(serde_json::from_slice::<WatchLine<T>>(&line)?.object);
                 }
             }
         }
@@ -88,7 +88,7 @@ impl Watch {
         self.unread.clear();
     }
 
-    async fn line(&mut self, connection: &mut Connection) -> Result<Vec<u8>> {
+    async fn line(&mut self, connection: &mut LoadConnection) -> Result<Vec<u8>> {
         loop {
             if let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') {
                 return Ok(self.unread.drain(..=end).collect());
@@ -103,12 +103,12 @@ impl Watch {
         }
     }
 
-    async fn open(&mut self, connection: &mut Connection) -> Result<()> {
+    async fn open(&mut self, connection: &mut LoadConnection) -> Result<()> {
         let start = match &self.version {
             Some(version) => format!("resourceVersion={version}"),
             None => "sendInitialEvents=true&resourceVersionMatch=NotOlderThan".to_owned(),
         };
-        let call = Call::get(format!("{}&watch=true&allowWatchBookmarks=true&{start}", self.path));
+        let call = EncodedRequest::get(format!("{}&watch=true&allowWatchBookmarks=true&{start}", self.path));
         let answer = connection.open(&call).await?;
         if answer.status() == 429 {
             tokio::time::sleep(Duration::from_secs(1)).await;

@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::client::Call;
+use crate::client::EncodedRequest;
 use crate::objects;
 
 const PODS_A_NAMESPACE: usize = 3000;
@@ -12,7 +12,7 @@ pub(super) const ROUND: &str = "round";
 pub(super) const STRATEGIC: &str = "application/strategic-merge-patch+json";
 
 /// A Deployment, with or without a Service.
-pub(super) struct Application {
+pub(super) struct ScaleApplication {
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) replicas: usize,
@@ -21,13 +21,13 @@ pub(super) struct Application {
 
 /// Divides pods among Deployments as upstream's load test does: a quarter in those of 250, a quarter in those of 30, and the
 /// rest in those of 5.
-pub(super) fn applications(pods: usize) -> Vec<Application> {
+pub(super) fn applications(pods: usize) -> Vec<ScaleApplication> {
     let mut all = Vec::new();
     for (number, first) in (0..pods).step_by(PODS_A_NAMESPACE).enumerate() {
         let pods = PODS_A_NAMESPACE.min(pods - first);
         let mut sizes = [vec![250; pods / 4 / 250], vec![30; pods / 4 / 30]].concat();
         sizes.extend(vec![5; (pods - sizes.iter().sum::<usize>()) / 5]);
-        all.extend(sizes.into_iter().enumerate().map(|(index, replicas)| Application {
+        all.extend(sizes.into_iter().enumerate().map(|(index, replicas)| ScaleApplication {
             namespace: format!("scale-{number}"),
             name: format!("app-{index}"),
             replicas,
@@ -37,13 +37,13 @@ pub(super) fn applications(pods: usize) -> Vec<Application> {
     all
 }
 
-impl Application {
+impl ScaleApplication {
     /// One pod with a Service, in the fullest namespace.
     pub(super) fn single(name: &str) -> Self {
         Self { namespace: "scale-0".to_owned(), name: name.to_owned(), replicas: 1, has_service: true }
     }
 
-    pub(super) fn create(&self) -> Vec<Call> {
+    pub(super) fn create(&self) -> Vec<EncodedRequest> {
         let (name, selector) = (&self.name, json!({ "app": self.name }));
         let pod: Value = serde_json::from_slice(&objects::pod(name)).expect("a pod");
         let template = json!({
@@ -60,9 +60,9 @@ impl Application {
         calls
     }
 
-    pub(super) fn roll_out(&self) -> Call {
+    pub(super) fn roll_out(&self) -> EncodedRequest {
         let patch = json!({ "spec": { "template": { "metadata": { "labels": { ROUND: "1" } } } } });
-        Call::with_body(
+        EncodedRequest::with_body(
             Method::PATCH,
             format!("{}/{}", self.collection(), self.name),
             STRATEGIC,
@@ -75,8 +75,8 @@ impl Application {
     }
 }
 
-pub(super) fn post(path: impl Into<String>, object: &Value) -> Call {
-    Call::with_body(Method::POST, path, "application/json", object.to_string())
+pub(super) fn post(path: impl Into<String>, object: &Value) -> EncodedRequest {
+    EncodedRequest::with_body(Method::POST, path, "application/json", object.to_string())
 }
 
 #[test]

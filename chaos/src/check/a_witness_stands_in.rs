@@ -1,21 +1,21 @@
 //! *a witness stands in*: within three seconds after the loss of one of two servers, the other one acknowledges writes and
 //! leads, even if only the witness had the newest writes. Leadership is never transferred to a witness.
 
-use super::{Evidence, Finding};
-use crate::trace::Event;
-use crate::types::Response;
+use super::{Evidence, TraceFinding};
+use crate::trace::TraceEvent;
+use crate::types::SimResponse;
 
 const INTERRUPTION_MAX_MS: u64 = 3_000;
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let Some(witness) = evidence.plan.witness() else { return Vec::new() };
     let mut findings = Vec::new();
     for (index, timed) in evidence.trace.iter().enumerate() {
         match timed.event {
-            Event::Transfers { from, to } if to == witness => {
+            TraceEvent::Transfers { from, to } if to == witness => {
                 findings.push((index, format!("computer {from} hands over to the witness")));
             }
-            Event::ServerLost { computer } => {
+            TraceEvent::ServerLost { computer } => {
                 evidence.examined();
                 findings.extend(interruption(evidence, index, 1 - computer).map(|text| (index, text)));
             }
@@ -31,12 +31,13 @@ fn interruption(evidence: &Evidence<'_>, lost: usize, survivor: usize) -> Option
     let end = trace.partition_point(|timed| timed.at_ms <= trace[lost].at_ms + INTERRUPTION_MAX_MS);
     let mut calls =
         evidence.timeline.calls.values().filter(|call| call.computer == survivor && call.called > lost);
-    if !calls.any(|call| matches!(call.answer, Some((answered, Response::Applied { .. })) if answered < end))
+    if !calls
+        .any(|call| matches!(call.answer, Some((answered, SimResponse::Applied { .. })) if answered < end))
     {
         return Some(format!("computer {survivor} acknowledges no write within {INTERRUPTION_MAX_MS} ms"));
     }
     let leader = |index: usize| match trace[index].event {
-        Event::Leads { computer, .. } => Some(computer),
+        TraceEvent::Leads { computer, .. } => Some(computer),
         _ => None,
     };
     let mut leaders = (0..lost).rev().find_map(leader).into_iter().chain((lost..end).filter_map(leader));

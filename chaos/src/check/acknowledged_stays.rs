@@ -6,15 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use super::{Evidence, Finding, Timeline};
-use crate::types::{Action, ObjectKey, Response, Step, Version};
+use super::{Evidence, Timeline, TraceFinding};
+use crate::types::{SimKey, SimRequest, SimResponse, SimVersion, WriteStep};
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = Vec::new();
     for (resource, (listed, items)) in last_lists(timeline) {
         for call in timeline.calls.values() {
-            let (Some(write), Some((answered, Response::Applied { first, .. }))) =
+            let (Some(write), Some((answered, SimResponse::Applied { first, .. }))) =
                 (call.write(), &call.answer)
             else {
                 continue;
@@ -29,7 +29,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
                 }
                 evidence.examined();
                 let found = items.iter().find(|(at, _)| at == key).map(|(_, version)| *version);
-                if !stays(timeline, key, matches!(step, Step::Delete(_)), revision, found) {
+                if !stays(timeline, key, matches!(step, WriteStep::Delete(_)), revision, found) {
                     let found = found.map_or("nothing".into(), |found| found.to_string());
                     let text =
                         format!("#{} wrote {key} at {revision}, but the final list has {found}", call.number);
@@ -42,13 +42,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
 }
 
 /// A list, and the position in the trace where it was requested.
-pub(super) type List<'a> = (usize, &'a [(ObjectKey, Version)]);
+pub(super) type RequestedList<'a> = (usize, &'a [(SimKey, SimVersion)]);
 
 /// The last list of each resource.
-pub(super) fn last_lists(timeline: &Timeline) -> BTreeMap<&'static str, List<'_>> {
-    let mut last: BTreeMap<&'static str, List<'_>> = BTreeMap::new();
+pub(super) fn last_lists(timeline: &Timeline) -> BTreeMap<&'static str, RequestedList<'_>> {
+    let mut last: BTreeMap<&'static str, RequestedList<'_>> = BTreeMap::new();
     for call in timeline.calls.values() {
-        let (Action::List(resource), Some((_, Response::Listed { items, .. }))) =
+        let (SimRequest::List(resource), Some((_, SimResponse::Listed { items, .. }))) =
             (&call.action, &call.answer)
         else {
             continue;
@@ -63,10 +63,10 @@ pub(super) fn last_lists(timeline: &Timeline) -> BTreeMap<&'static str, List<'_>
 /// Whether the final list agrees with a write at a revision.
 pub(super) fn stays(
     timeline: &Timeline,
-    key: &ObjectKey,
+    key: &SimKey,
     is_deleted: bool,
     revision: u64,
-    found: Option<Version>,
+    found: Option<SimVersion>,
 ) -> bool {
     match (is_deleted, found) {
         (false, Some(found)) => found.revision >= revision,

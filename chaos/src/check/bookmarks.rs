@@ -3,21 +3,21 @@
 
 use std::collections::BTreeSet;
 
-use super::watches::{Report, Segment};
-use super::{Evidence, Finding};
+use super::watches::{WatchReport, WatchSegment};
+use super::{Evidence, TraceFinding};
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     evidence.segments.iter().flat_map(|segment| watched(evidence, segment)).collect()
 }
 
-fn watched(evidence: &Evidence<'_>, segment: &Segment) -> Vec<Finding> {
+fn watched(evidence: &Evidence<'_>, segment: &WatchSegment) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = Vec::new();
     let mut delivered = BTreeSet::new();
     let mut progress = segment.after;
     for (index, report) in &segment.reports {
         match report {
-            Report::Changes(changes) => {
+            WatchReport::Changes(changes) => {
                 delivered.extend(changes.iter().map(|seen| seen.revision));
                 if let Some(late) = changes.iter().find(|seen| seen.revision <= progress) {
                     let text =
@@ -25,10 +25,10 @@ fn watched(evidence: &Evidence<'_>, segment: &Segment) -> Vec<Finding> {
                     findings.push((*index, text));
                 }
             }
-            Report::Progress(revision) if *revision < progress => {
+            WatchReport::Progress(revision) if *revision < progress => {
                 findings.push((*index, format!("{} reported {progress}, then {revision}", segment.name())));
             }
-            Report::Progress(revision) => {
+            WatchReport::Progress(revision) => {
                 evidence.examined();
                 let missing =
                     timeline.facts.range(progress + 1..=(*revision).max(progress + 1)).find(|(at, fact)| {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{Evidence, Finding};
-use crate::trace::Event;
+use super::{Evidence, TraceFinding};
+use crate::trace::TraceEvent;
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let mut hashes: BTreeMap<u64, (usize, &str)> = BTreeMap::new();
     let mut findings = Vec::new();
     for (index, timed) in evidence.trace.iter().enumerate() {
-        let Event::State { computer, revision, hash, .. } = &timed.event else { continue };
+        let TraceEvent::State { computer, revision, hash, .. } = &timed.event else { continue };
         let (other, expected) = *hashes.entry(*revision).or_insert((*computer, hash));
         if other != *computer {
             evidence.examined();

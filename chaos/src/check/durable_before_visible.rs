@@ -4,10 +4,10 @@
 //! Therefore the final list, after the last power cuts, contains everything that was read or watched, unless it was
 //! overwritten. In addition, a sole member never boots at a revision below one that was read or watched.
 
-use super::{Evidence, Finding, acknowledged_stays};
-use crate::trace::Event;
+use super::{Evidence, TraceFinding, acknowledged_stays};
+use crate::trace::TraceEvent;
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let mut findings = lost(evidence);
     if evidence.is_sole() {
         findings.extend(forgotten_at_boot(evidence));
@@ -15,9 +15,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     findings
 }
 
-fn forgotten_at_boot(evidence: &Evidence<'_>) -> Vec<Finding> {
+fn forgotten_at_boot(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let boots = evidence.trace.iter().enumerate().filter_map(|(index, timed)| match timed.event {
-        Event::Booted { revision, .. } => {
+        TraceEvent::Booted { revision, .. } => {
             evidence.examined();
             Some((index, revision))
         }
@@ -31,7 +31,7 @@ fn forgotten_at_boot(evidence: &Evidence<'_>) -> Vec<Finding> {
 }
 
 /// Versions that were read or watched and that the final list does not contain.
-fn lost(evidence: &Evidence<'_>) -> Vec<Finding> {
+fn lost(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = Vec::new();
     let lists = acknowledged_stays::last_lists(timeline);

@@ -5,19 +5,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Call, Evidence, Finding};
-use crate::trace::Event;
-use crate::types::Response;
+use super::{Evidence, TraceFinding, TracedCall};
+use crate::trace::TraceEvent;
+use crate::types::SimResponse;
 
 /// The position in the trace where a member began to lead, and its term.
-type Leads = (usize, u64);
+type LeadershipStart = (usize, u64);
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let mut findings = Vec::new();
-    let mut terms: Vec<Leads> = Vec::new();
+    let mut terms: Vec<LeadershipStart> = Vec::new();
     let (mut leaders, mut last) = (BTreeMap::new(), BTreeMap::new());
     for (index, timed) in evidence.trace.iter().enumerate() {
-        let Event::Leads { computer, term } = timed.event else { continue };
+        let TraceEvent::Leads { computer, term } = timed.event else { continue };
         evidence.examined();
         if let Some(before) = last.insert(computer, term).filter(|before| *before >= term) {
             findings.push((index, format!("computer {computer} leads in term {term} after {before}")));
@@ -31,15 +31,15 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     findings
 }
 
-fn fenced(evidence: &Evidence<'_>, terms: &[Leads], call: &Call) -> Option<Finding> {
+fn fenced(evidence: &Evidence<'_>, terms: &[LeadershipStart], call: &TracedCall) -> Option<TraceFinding> {
     let (fence, (index, answer)) = (call.write()?.fence?, call.answer.as_ref()?);
     evidence.examined();
     let possible = possible(terms, call.called, *index);
     match answer {
-        Response::Applied { .. } if possible.iter().all(|term| *term != fence) => {
+        SimResponse::Applied { .. } if possible.iter().all(|term| *term != fence) => {
             Some((*index, format!("#{} was applied although its term {fence} is over", call.number)))
         }
-        Response::Refused { guard: usize::MAX } if possible.iter().all(|term| *term == fence) => {
+        SimResponse::Refused { guard: usize::MAX } if possible.iter().all(|term| *term == fence) => {
             Some((*index, format!("#{} was refused by its fence although the term is {fence}", call.number)))
         }
         _ => None,
@@ -48,7 +48,7 @@ fn fenced(evidence: &Evidence<'_>, terms: &[Leads], call: &Call) -> Option<Findi
 
 /// The terms in which a call may have been decided: the newest one when it began, those that began during the call, and
 /// the next one, because the trace shows a term a moment after it has begun.
-fn possible(terms: &[Leads], called: usize, answered: usize) -> Vec<u64> {
+fn possible(terms: &[LeadershipStart], called: usize, answered: usize) -> Vec<u64> {
     let newest = terms.iter().filter(|(index, _)| *index < called).map(|(_, term)| *term).max();
     let later = terms.iter().skip_while(|(index, _)| *index < called);
     let until = later.clone().position(|(index, _)| *index > answered).map_or(usize::MAX, |next| next + 1);

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{Evidence, Finding};
-use crate::trace::Event;
-use crate::types::{Action, Response};
+use super::{Evidence, TraceFinding};
+use crate::trace::TraceEvent;
+use crate::types::{SimRequest, SimResponse};
 
 /// Compaction never splits a transaction, so it may remove up to this many revisions more than requested.
 const STEPS_MAX: u64 = 3;
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = Vec::new();
     // What automatic compaction may have removed by the end of the run.
@@ -19,27 +19,29 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let mut reported: BTreeMap<usize, u64> = BTreeMap::new();
     for (index, timed) in evidence.trace.iter().enumerate() {
         let (computer, requested, oldest) = match &timed.event {
-            Event::Booted { computer, .. } if !evidence.is_sole() => {
+            TraceEvent::Booted { computer, .. } if !evidence.is_sole() => {
                 // After a boot it may receive older history again, or be another member.
                 reported.remove(computer);
                 continue;
             }
             // For a clock that was set forward, all earlier changes are old.
-            Event::Fault { fault, .. } if fault.starts_with("ClockJump") && !fault.contains("by_ms: -") => {
+            TraceEvent::Fault { fault, .. }
+                if fault.starts_with("ClockJump") && !fault.contains("by_ms: -") =>
+            {
                 allowed = allowed.max(timeline.observed_before(index));
                 continue;
             }
-            Event::Called { action: Action::Compact(at), .. } => {
+            TraceEvent::Called { action: SimRequest::Compact(at), .. } => {
                 allowed = allowed.max(*at);
                 continue;
             }
             // The event reports the oldest revision, so a request for the one below it would be refused.
-            Event::State { oldest: 0, .. } => continue,
-            Event::State { computer, oldest, .. } => (*computer, *oldest - 1, *oldest),
-            Event::WatchRefused { computer, after, oldest, .. } => (*computer, *after, *oldest),
-            Event::Answered { call, answer: Response::Compacted { oldest } } => {
+            TraceEvent::State { oldest: 0, .. } => continue,
+            TraceEvent::State { computer, oldest, .. } => (*computer, *oldest - 1, *oldest),
+            TraceEvent::WatchRefused { computer, after, oldest, .. } => (*computer, *after, *oldest),
+            TraceEvent::Answered { call, answer: SimResponse::Compacted { oldest } } => {
                 match timeline.calls.get(call).map(|call| (call.computer, &call.action)) {
-                    Some((computer, Action::ListAt(_, at))) => (computer, *at, *oldest),
+                    Some((computer, SimRequest::ListAt(_, at))) => (computer, *at, *oldest),
                     _ => continue,
                 }
             }

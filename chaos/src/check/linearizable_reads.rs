@@ -1,14 +1,14 @@
 //! *linearizable reads*: a read returns every write that any client knew of before the read began, and for each object
 //! the version at the revision of the view.
 
-use super::{Call, Evidence, Finding};
-use crate::types::{Action, ObjectKey, Response};
+use super::{Evidence, TraceFinding, TracedCall};
+use crate::types::{SimKey, SimRequest, SimResponse};
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     evidence.timeline.calls.values().flat_map(|call| read(evidence, call)).collect()
 }
 
-fn read(evidence: &Evidence<'_>, call: &Call) -> Vec<Finding> {
+fn read(evidence: &Evidence<'_>, call: &TracedCall) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let Some((index, answer)) = &call.answer else { return Vec::new() };
     let mut findings = Vec::new();
@@ -23,15 +23,15 @@ fn read(evidence: &Evidence<'_>, call: &Call) -> Vec<Finding> {
         }
     };
     let disagreements: Vec<String> = match (&call.action, answer) {
-        (Action::Read(key), Response::Found { at, version }) => {
+        (SimRequest::Read(key), SimResponse::Found { at, version }) => {
             old(*at);
             timeline.agrees(key, *at, *version).err().into_iter().collect()
         }
-        (Action::List(resource), Response::Listed { at, items }) => {
+        (SimRequest::List(resource), SimResponse::Listed { at, items }) => {
             old(*at);
             let sorted = items.is_sorted_by_key(|(key, _)| (key.namespace, key.name));
             let unsorted = (!sorted).then(|| format!("#{} is not in order", call.number));
-            let keys = ObjectKey::all().into_iter().filter(|key| key.resource == *resource);
+            let keys = SimKey::all().into_iter().filter(|key| key.resource == *resource);
             let disagreements = keys.filter_map(|key| {
                 let found = items.iter().find(|(here, _)| *here == key).map(|(_, version)| *version);
                 timeline.agrees(&key, *at, found).err()

@@ -25,17 +25,17 @@ mod watches;
 use std::cell::Cell;
 use std::fmt;
 
-pub use timeline::{Call, Fact, ObjectState, Timeline};
+pub use timeline::{RevisionChange, Timeline, TracedCall, TracedObjectState};
 
-use watches::{Segment, segments};
+use watches::{WatchSegment, segments};
 
-use crate::plan::Plan;
-use crate::tally::{CHECKS as TABLE, LOOKED_AT, Tally};
-use crate::trace::Timed;
+use crate::plan::SimPlan;
+use crate::tally::{CHECKS as TABLE, LOOKED_AT, SimTally};
+use crate::trace::TimedEvent;
 
 /// A broken promise.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation {
+pub struct TraceViolation {
     /// The name of the promise.
     pub promise: &'static str,
     /// The line of the trace where it shows, from 0.
@@ -43,7 +43,7 @@ pub struct Violation {
     pub text: String,
 }
 
-impl fmt::Display for Violation {
+impl fmt::Display for TraceViolation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}: {}", self.promise, self.text)?;
         self.at.map_or(Ok(()), |at| write!(formatter, " (line {})", at + 1))
@@ -51,15 +51,15 @@ impl fmt::Display for Violation {
 }
 
 /// A finding of a check: the position in the trace, and what is wrong.
-type Finding = (usize, String);
+type TraceFinding = (usize, String);
 
 /// The input of the checks.
 struct Evidence<'a> {
-    trace: &'a [Timed],
+    trace: &'a [TimedEvent],
     timeline: Timeline,
-    plan: &'a Plan,
+    plan: &'a SimPlan,
     /// All watches with their events.
-    segments: Vec<Segment>,
+    segments: Vec<WatchSegment>,
     /// Number of items that the current check has examined.
     looked_at: Cell<u64>,
 }
@@ -76,9 +76,9 @@ impl Evidence<'_> {
     }
 }
 
-type Check = fn(&Evidence<'_>) -> Vec<Finding>;
+type TraceCheck = fn(&Evidence<'_>) -> Vec<TraceFinding>;
 
-const CHECKS: [(&str, Check); 16] = [
+const CHECKS: [(&str, TraceCheck); 16] = [
     ("durable before visible", durable_before_visible::check),
     ("acknowledged stays", acknowledged_stays::check),
     ("prefix", prefix::check),
@@ -103,13 +103,13 @@ pub fn promises() -> impl Iterator<Item = &'static str> {
 }
 
 /// Runs all checks on a trace.
-pub fn all(trace: &[Timed], plan: &Plan, tally: &mut Tally) -> Vec<Violation> {
+pub fn all(trace: &[TimedEvent], plan: &SimPlan, tally: &mut SimTally) -> Vec<TraceViolation> {
     let (timeline, segments) = (Timeline::of(trace), segments(trace));
     let evidence = Evidence { trace, timeline, plan, segments, looked_at: Cell::new(0) };
     let mut violations = Vec::new();
     for (promise, check) in &CHECKS {
         let findings = check(&evidence).into_iter();
-        violations.extend(findings.map(|(at, text)| Violation { promise, at: Some(at), text }));
+        violations.extend(findings.map(|(at, text)| TraceViolation { promise, at: Some(at), text }));
         tally.add(TABLE, promise, LOOKED_AT, evidence.looked_at.take());
     }
     violations

@@ -1,10 +1,10 @@
 //! *one revision per change*: each change has a separate revision. Revisions have no gaps and grow in real time, also
 //! across restarts. The revisions of a transaction are contiguous.
 
-use super::{Call, Evidence, Finding};
-use crate::types::{RESOURCES, Response, Scope};
+use super::{Evidence, TraceFinding, TracedCall};
+use crate::types::{RESOURCES, SimResponse, SimScope};
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = timeline.conflicts.clone();
     findings.extend(timeline.calls.values().filter_map(|call| acknowledged(evidence, call)));
@@ -12,9 +12,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     findings
 }
 
-fn acknowledged(evidence: &Evidence<'_>, call: &Call) -> Option<Finding> {
+fn acknowledged(evidence: &Evidence<'_>, call: &TracedCall) -> Option<TraceFinding> {
     let (write, (index, answer)) = (call.write()?, call.answer.as_ref()?);
-    let Response::Applied { first, last, versions } = answer else { return None };
+    let SimResponse::Applied { first, last, versions } = answer else { return None };
     let (number, steps) = (call.number, write.steps.len() as u64);
     evidence.examined();
     let before = evidence.timeline.observed_before(call.called);
@@ -31,11 +31,11 @@ fn acknowledged(evidence: &Evidence<'_>, call: &Call) -> Option<Finding> {
 }
 
 /// Revisions without a change, although watches of all resources have passed them.
-fn gaps(evidence: &Evidence<'_>) -> Vec<Finding> {
+fn gaps(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let segments = &evidence.segments;
     let passed = |resource, revision| {
         segments.iter().any(|segment| {
-            segment.scope == Scope::Resource(resource)
+            segment.scope == SimScope::Resource(resource)
                 && segment.after < revision
                 && revision <= segment.reached()
         })

@@ -6,38 +6,41 @@
 
 use std::collections::BTreeMap;
 
-use crate::trace::{Event, Timed};
-use crate::types::{Action, Id, Kind, ObjectKey, Response, Scope, Step, Version, WatchEvent, Write};
+use crate::trace::{TimedEvent, TraceEvent};
+use crate::types::{
+    SimChangeKind, SimKey, SimRequest, SimResponse, SimScope, SimTransaction, SimVersion, SimWatchEvent,
+    WriteId, WriteStep,
+};
 
 /// The change of one revision.
 #[derive(Debug, Clone, Copy)]
-pub struct Fact {
-    pub key: ObjectKey,
+pub struct RevisionChange {
+    pub key: SimKey,
     /// Whether the revision deleted the object.
     pub deleted: bool,
     /// The written version; for a deletion, the deleted one.
-    pub version: Version,
+    pub version: SimVersion,
     /// The position of the first event in the trace that shows it.
     pub seen: usize,
 }
 
 /// A call with its answer.
 #[derive(Debug, Clone)]
-pub struct Call {
+pub struct TracedCall {
     pub number: u32,
     pub computer: usize,
-    pub action: Action,
+    pub action: SimRequest,
     /// The position in the trace where it began.
     pub called: usize,
     /// The position in the trace where it ended, and the answer.
-    pub answer: Option<(usize, Response)>,
+    pub answer: Option<(usize, SimResponse)>,
 }
 
-impl Call {
+impl TracedCall {
     /// The transaction, if it is one.
-    pub fn write(&self) -> Option<&Write> {
+    pub fn write(&self) -> Option<&SimTransaction> {
         match &self.action {
-            Action::Write(write) => Some(write),
+            SimRequest::Write(write) => Some(write),
             _ => None,
         }
     }
@@ -45,8 +48,8 @@ impl Call {
 
 /// The state of an object at a revision, as far as the trace shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ObjectState {
-    Present(Version),
+pub enum TracedObjectState {
+    Present(SimVersion),
     Absent,
     /// The trace does not show it.
     Unclear,
@@ -56,16 +59,16 @@ pub enum ObjectState {
 #[derive(Debug, Default)]
 pub struct Timeline {
     /// By revision.
-    pub facts: BTreeMap<u64, Fact>,
+    pub facts: BTreeMap<u64, RevisionChange>,
     /// Contradictions, with their positions in the trace.
     pub conflicts: Vec<(usize, String)>,
     /// By number.
-    pub calls: BTreeMap<u32, Call>,
+    pub calls: BTreeMap<u32, TracedCall>,
     /// The revisions at which a step was seen; more than one is a bug.
-    pub applied: BTreeMap<Id, Vec<u64>>,
+    pub applied: BTreeMap<WriteId, Vec<u64>>,
     /// For each event, the newest revision that the trace has shown up to it.
     observed: Vec<u64>,
-    by_key: BTreeMap<ObjectKey, Vec<u64>>,
+    by_key: BTreeMap<SimKey, Vec<u64>>,
     blind: Vec<u64>,
     /// The writes that took effect: the position of the call in the trace, and the first revision.
     firsts: Vec<(usize, u64)>,
@@ -73,7 +76,7 @@ pub struct Timeline {
 
 impl Timeline {
     /// Derives the history from a trace.
-    pub fn of(trace: &[Timed]) -> Self {
+    pub fn of(trace: &[TimedEvent]) -> Self {
         let mut timeline = Self::default();
         for (index, timed) in trace.iter().enumerate() {
             timeline.take_call(index, &timed.event);
@@ -115,62 +118,64 @@ impl Timeline {
     }
 
     /// The state of an object at a revision.
-    pub fn state(&self, key: &ObjectKey, at: u64) -> ObjectState {
+    pub fn state(&self, key: &SimKey, at: u64) -> TracedObjectState {
         let revisions = self.by_key.get(key).map_or(&[][..], Vec::as_slice);
         let until = revisions.partition_point(|revision| *revision <= at);
         let last = until.checked_sub(1).map(|index| revisions[index]);
         if self.blind_within(last.unwrap_or(0), at) {
-            return ObjectState::Unclear;
+            return TracedObjectState::Unclear;
         }
         match last.map(|revision| self.facts[&revision]) {
-            Some(fact) if !fact.deleted => ObjectState::Present(fact.version),
-            _ => ObjectState::Absent,
+            Some(fact) if !fact.deleted => TracedObjectState::Present(fact.version),
+            _ => TracedObjectState::Absent,
         }
     }
 
     /// Checks that a reader may have found this version at a revision. Fails with a description of the difference.
-    pub fn agrees(&self, key: &ObjectKey, at: u64, found: Option<Version>) -> Result<(), String> {
+    pub fn agrees(&self, key: &SimKey, at: u64, found: Option<SimVersion>) -> Result<(), String> {
         let (known, shown) = (self.state(key, at), found.map_or("nothing".into(), |found| found.to_string()));
         match (known, found) {
-            (ObjectState::Unclear, _) | (ObjectState::Absent, None) => Ok(()),
-            (ObjectState::Present(known), Some(found)) if known == found => Ok(()),
-            (ObjectState::Present(known), _) => Err(format!("{key} at {at} is {known}, not {shown}")),
-            (ObjectState::Absent, Some(_)) => Err(format!("{key} at {at} is nothing, not {shown}")),
+            (TracedObjectState::Unclear, _) | (TracedObjectState::Absent, None) => Ok(()),
+            (TracedObjectState::Present(known), Some(found)) if known == found => Ok(()),
+            (TracedObjectState::Present(known), _) => Err(format!("{key} at {at} is {known}, not {shown}")),
+            (TracedObjectState::Absent, Some(_)) => Err(format!("{key} at {at} is nothing, not {shown}")),
         }
     }
 
     /// Whether a watch of a set must deliver a revision; `None` if the trace does not show it.
-    pub fn concerns(&self, scope: &Scope, revision: u64, fact: &Fact) -> Option<bool> {
+    pub fn concerns(&self, scope: &SimScope, revision: u64, fact: &RevisionChange) -> Option<bool> {
         if scope.covers(&fact.key, &fact.version.content) {
             return Some(true);
         }
         match self.state(&fact.key, revision - 1) {
-            ObjectState::Present(previous) => Some(scope.covers(&fact.key, &previous.content)),
-            ObjectState::Absent => Some(false),
-            ObjectState::Unclear => None,
+            TracedObjectState::Present(previous) => Some(scope.covers(&fact.key, &previous.content)),
+            TracedObjectState::Absent => Some(false),
+            TracedObjectState::Unclear => None,
         }
     }
 
     /// The revisions of a transaction that took effect, whether it was answered or not.
-    pub fn range(&self, call: &Call) -> Option<(u64, u64)> {
+    pub fn range(&self, call: &TracedCall) -> Option<(u64, u64)> {
         let steps = call.write()?.steps.len() as u64;
-        if let Some((_, Response::Applied { first, last, .. })) = &call.answer {
+        if let Some((_, SimResponse::Applied { first, last, .. })) = &call.answer {
             return Some((*first, *last));
         }
-        let mut ids =
-            self.applied.range(Id { call: call.number, step: 0 }..Id { call: call.number + 1, step: 0 });
+        let mut ids = self
+            .applied
+            .range(WriteId { call: call.number, step: 0 }..WriteId { call: call.number + 1, step: 0 });
         let (id, revisions) = ids.next()?;
         let first = revisions.first()?.checked_sub(u64::from(id.step))?;
         Some((first, first + steps - 1))
     }
 
-    fn take_call(&mut self, index: usize, event: &Event) {
+    fn take_call(&mut self, index: usize, event: &TraceEvent) {
         match event {
-            Event::Called { call, computer, action, .. } => {
+            TraceEvent::Called { call, computer, action, .. } => {
                 let (number, computer, action) = (*call, *computer, action.clone());
-                self.calls.insert(number, Call { number, computer, action, called: index, answer: None });
+                self.calls
+                    .insert(number, TracedCall { number, computer, action, called: index, answer: None });
             }
-            Event::Answered { call, answer } => {
+            TraceEvent::Answered { call, answer } => {
                 if let Some(call) = self.calls.get_mut(call) {
                     call.answer = Some((index, answer.clone()));
                 }
@@ -180,40 +185,40 @@ impl Timeline {
     }
 
     /// Adds what an event shows. Returns the newest revision in it.
-    fn take(&mut self, index: usize, event: &Event) -> u64 {
+    fn take(&mut self, index: usize, event: &TraceEvent) -> u64 {
         match event {
-            Event::Answered { call, answer } => self.take_answer(index, *call, answer),
-            Event::Delivered { changes, .. } => {
+            TraceEvent::Answered { call, answer } => self.take_answer(index, *call, answer),
+            TraceEvent::Delivered { changes, .. } => {
                 changes.iter().for_each(|seen| self.take_seen(index, seen));
                 changes.iter().map(|seen| seen.revision).max().unwrap_or(0)
             }
-            Event::Progress { revision, .. }
-            | Event::Booted { revision, .. }
-            | Event::State { revision, .. } => *revision,
+            TraceEvent::Progress { revision, .. }
+            | TraceEvent::Booted { revision, .. }
+            | TraceEvent::State { revision, .. } => *revision,
             _ => 0,
         }
     }
 
-    fn take_answer(&mut self, index: usize, call: u32, answer: &Response) -> u64 {
+    fn take_answer(&mut self, index: usize, call: u32, answer: &SimResponse) -> u64 {
         match answer {
-            Response::Applied { first, last, versions } => {
-                let write = self.calls.get(&call).and_then(Call::write).cloned();
+            SimResponse::Applied { first, last, versions } => {
+                let write = self.calls.get(&call).and_then(TracedCall::write).cloned();
                 let steps = write.map(|write| write.steps).unwrap_or_default();
                 for ((step, version), revision) in steps.iter().zip(versions).zip(*first..) {
-                    let deleted = matches!(step, Step::Delete(_));
+                    let deleted = matches!(step, WriteStep::Delete(_));
                     self.add(index, revision, *step.key(), deleted, *version);
                 }
                 *last
             }
-            Response::Found { at, version } => {
-                if let (Some(version), Some(Action::Read(key))) =
+            SimResponse::Found { at, version } => {
+                if let (Some(version), Some(SimRequest::Read(key))) =
                     (version, self.calls.get(&call).map(|call| call.action.clone()))
                 {
                     self.add(index, version.revision, key, false, *version);
                 }
                 *at
             }
-            Response::Listed { at, items } => {
+            SimResponse::Listed { at, items } => {
                 for (key, version) in items {
                     self.add(index, version.revision, *key, false, *version);
                 }
@@ -223,15 +228,15 @@ impl Timeline {
         }
     }
 
-    fn take_seen(&mut self, index: usize, seen: &WatchEvent) {
-        let deleted = seen.kind == Kind::Deleted;
+    fn take_seen(&mut self, index: usize, seen: &SimWatchEvent) {
+        let deleted = seen.kind == SimChangeKind::Deleted;
         self.add(index, seen.revision, seen.key, deleted, seen.version);
         if let Some(previous) = seen.previous {
             self.add(index, previous.revision, seen.key, false, previous);
         }
     }
 
-    fn add(&mut self, index: usize, revision: u64, key: ObjectKey, deleted: bool, version: Version) {
+    fn add(&mut self, index: usize, revision: u64, key: SimKey, deleted: bool, version: SimVersion) {
         if deleted {
             self.add(index, version.revision, key, false, version);
         } else {
@@ -245,7 +250,7 @@ impl Timeline {
                 self.conflicts.push((index, text));
             }
         }
-        let fact = Fact { key, deleted, version, seen: index };
+        let fact = RevisionChange { key, deleted, version, seen: index };
         let known = self.facts.entry(revision).or_insert(fact);
         if (known.key, known.deleted, known.version) != (key, deleted, version) {
             let text = format!(
@@ -259,11 +264,11 @@ impl Timeline {
     }
 
     /// Checks that a version has the content that its call has written.
-    fn check_content(&mut self, index: usize, key: &ObjectKey, version: &Version) {
-        let write = self.calls.get(&version.id.call).and_then(Call::write);
+    fn check_content(&mut self, index: usize, key: &SimKey, version: &SimVersion) {
+        let write = self.calls.get(&version.id.call).and_then(TracedCall::write);
         let step = write.and_then(|write| write.steps.get(usize::from(version.id.step)));
         let written =
-            matches!(step, Some(Step::Put(at, content)) if at == key && *content == version.content);
+            matches!(step, Some(WriteStep::Put(at, content)) if at == key && *content == version.content);
         if !written {
             self.conflicts.push((index, format!("no call has written {key} {version} with this content")));
         }

@@ -3,21 +3,21 @@
 
 use std::collections::BTreeSet;
 
-use super::watches::{Report, Segment};
-use super::{Evidence, Finding};
-use crate::types::WatchEvent;
+use super::watches::{WatchReport, WatchSegment};
+use super::{Evidence, TraceFinding};
+use crate::types::SimWatchEvent;
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     evidence.segments.iter().flat_map(|segment| watched(evidence, segment)).collect()
 }
 
-fn watched(evidence: &Evidence<'_>, segment: &Segment) -> Vec<Finding> {
+fn watched(evidence: &Evidence<'_>, segment: &WatchSegment) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = Vec::new();
     let (mut last, mut end) = (segment.after, 0);
     let mut delivered = BTreeSet::new();
     for (index, report) in &segment.reports {
-        let Report::Changes(changes) = report else { continue };
+        let WatchReport::Changes(changes) = report else { continue };
         end = *index;
         for seen in changes {
             evidence.examined();
@@ -41,7 +41,7 @@ fn watched(evidence: &Evidence<'_>, segment: &Segment) -> Vec<Finding> {
     findings
 }
 
-fn concerns(segment: &Segment, seen: &WatchEvent) -> bool {
+fn concerns(segment: &WatchSegment, seen: &SimWatchEvent) -> bool {
     let mut versions = seen.previous.iter().chain([&seen.version]);
     versions.any(|version| segment.scope.covers(&seen.key, &version.content))
 }

@@ -2,24 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use crate::trace::{Event, Timed};
-use crate::types::{Scope, WatchEvent};
+use crate::trace::{TimedEvent, TraceEvent};
+use crate::types::{SimScope, SimWatchEvent};
 
 /// One watch, from its beginning to its end.
-pub(super) struct Segment {
+pub(super) struct WatchSegment {
     pub(super) watch: u32,
-    pub(super) scope: Scope,
+    pub(super) scope: SimScope,
     pub(super) after: u64,
-    pub(super) reports: Vec<(usize, Report)>,
+    pub(super) reports: Vec<(usize, WatchReport)>,
 }
 
 /// An event of a watch.
-pub(super) enum Report {
-    Changes(Vec<WatchEvent>),
+pub(super) enum WatchReport {
+    Changes(Vec<SimWatchEvent>),
     Progress(u64),
 }
 
-impl Segment {
+impl WatchSegment {
     /// The name of the watch in the trace.
     pub(super) fn name(&self) -> String {
         format!("watch ~{} of {} after {}", self.watch, self.scope, self.after)
@@ -28,25 +28,25 @@ impl Segment {
     /// The revision up to which all changes of the set should have been delivered.
     pub(super) fn reached(&self) -> u64 {
         let reached = self.reports.iter().map(|(_, report)| match report {
-            Report::Changes(changes) => changes.iter().map(|seen| seen.revision).max().unwrap_or(0),
-            Report::Progress(revision) => *revision,
+            WatchReport::Changes(changes) => changes.iter().map(|seen| seen.revision).max().unwrap_or(0),
+            WatchReport::Progress(revision) => *revision,
         });
         reached.max().unwrap_or(0).max(self.after)
     }
 }
 
 /// Collects the watches of a trace.
-pub(super) fn segments(trace: &[Timed]) -> Vec<Segment> {
-    let mut segments: BTreeMap<u32, Segment> = BTreeMap::new();
+pub(super) fn segments(trace: &[TimedEvent]) -> Vec<WatchSegment> {
+    let mut segments: BTreeMap<u32, WatchSegment> = BTreeMap::new();
     for (index, timed) in trace.iter().enumerate() {
         let (watch, report) = match &timed.event {
-            Event::WatchOpened { watch, scope, after, .. } => {
+            TraceEvent::WatchOpened { watch, scope, after, .. } => {
                 let (watch, scope, after) = (*watch, *scope, *after);
-                segments.insert(watch, Segment { watch, scope, after, reports: Vec::new() });
+                segments.insert(watch, WatchSegment { watch, scope, after, reports: Vec::new() });
                 continue;
             }
-            Event::Delivered { watch, changes } => (watch, Report::Changes(changes.clone())),
-            Event::Progress { watch, revision } => (watch, Report::Progress(*revision)),
+            TraceEvent::Delivered { watch, changes } => (watch, WatchReport::Changes(changes.clone())),
+            TraceEvent::Progress { watch, revision } => (watch, WatchReport::Progress(*revision)),
             _ => continue,
         };
         segments

@@ -13,12 +13,14 @@ use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::{Commands, DESTINATION, Exit, Reply, Request, SETTINGS, STATUS, Servers};
-use crate::workload::Workload;
+use crate::cluster::{
+    AdminCommands, ApiServers, CommandExit, DESTINATION, SETTINGS, STATUS, ServerReply, WorkloadRequest,
+};
+use crate::workload::ChaosWorkload;
 
 /// The comment of a variant says what a cluster with the bug does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-pub enum Bug {
+pub enum ClusterBug {
     /// Answers some reads from a cache.
     StaleReads,
     /// Acknowledges some creations without storing them.
@@ -67,65 +69,65 @@ pub enum Bug {
     NeverRecovers,
 }
 
-impl Bug {
+impl ClusterBug {
     /// The workload that notices the bug, and the promise that it breaks.
-    pub fn breaks(self) -> (Workload, &'static str) {
+    pub fn breaks(self) -> (ChaosWorkload, &'static str) {
         match self {
-            Self::StaleReads => (Workload::Register, "linearizable objects"),
-            Self::WritesLost => (Workload::Set, "acknowledged stays"),
-            Self::WritesDenied => (Workload::Set, "unknown is said"),
-            Self::UpdatesLost => (Workload::Append, "serializable updates"),
-            Self::EventDropped => (Workload::Watch, "watch loses nothing"),
-            Self::ResumeSkips => (Workload::Watch, "a watch continues anywhere"),
-            Self::BookmarkAhead => (Workload::Watch, "bookmarks"),
-            Self::LeaseUnguarded => (Workload::Lease, "one holder per lease"),
-            Self::FenceIgnored => (Workload::Fencing, "fenced"),
-            Self::GraceIgnored => (Workload::Statefulset, "one pod per identity"),
-            Self::ReplicaTooMany => (Workload::Replicaset, "replicas settle"),
-            Self::QuotaTooWide => (Workload::Quota, "quota holds"),
-            Self::DependentsKept => (Workload::Orphans, "only garbage is collected"),
-            Self::UpdateAtOnce => (Workload::Service, "a service keeps answering"),
-            Self::FinalizerIgnored => (Workload::Finalizer, "finalizers hold"),
-            Self::LatestByClock => (Workload::Backup, "a restore is complete"),
-            Self::RetainIgnored => (Workload::Volume, "a volume keeps its data"),
-            Self::BackupTorn => (Workload::Records, "a backup is a past state"),
-            Self::MoveFromBackup => (Workload::Records, "a move loses nothing"),
-            Self::SecondWriter => (Workload::Records, "a volume has one writer"),
-            Self::OthersLeftOut => (Workload::Status, "status names the cause"),
-            Self::NothingSent => (Workload::Outages, "an outage is sent"),
-            Self::NeverRecovers => (Workload::Set, "recovers by itself"),
+            Self::StaleReads => (ChaosWorkload::Register, "linearizable objects"),
+            Self::WritesLost => (ChaosWorkload::Set, "acknowledged stays"),
+            Self::WritesDenied => (ChaosWorkload::Set, "unknown is said"),
+            Self::UpdatesLost => (ChaosWorkload::Append, "serializable updates"),
+            Self::EventDropped => (ChaosWorkload::Watch, "watch loses nothing"),
+            Self::ResumeSkips => (ChaosWorkload::Watch, "a watch continues anywhere"),
+            Self::BookmarkAhead => (ChaosWorkload::Watch, "bookmarks"),
+            Self::LeaseUnguarded => (ChaosWorkload::Lease, "one holder per lease"),
+            Self::FenceIgnored => (ChaosWorkload::Fencing, "fenced"),
+            Self::GraceIgnored => (ChaosWorkload::Statefulset, "one pod per identity"),
+            Self::ReplicaTooMany => (ChaosWorkload::Replicaset, "replicas settle"),
+            Self::QuotaTooWide => (ChaosWorkload::Quota, "quota holds"),
+            Self::DependentsKept => (ChaosWorkload::Orphans, "only garbage is collected"),
+            Self::UpdateAtOnce => (ChaosWorkload::Service, "a service keeps answering"),
+            Self::FinalizerIgnored => (ChaosWorkload::Finalizer, "finalizers hold"),
+            Self::LatestByClock => (ChaosWorkload::Backup, "a restore is complete"),
+            Self::RetainIgnored => (ChaosWorkload::Volume, "a volume keeps its data"),
+            Self::BackupTorn => (ChaosWorkload::Records, "a backup is a past state"),
+            Self::MoveFromBackup => (ChaosWorkload::Records, "a move loses nothing"),
+            Self::SecondWriter => (ChaosWorkload::Records, "a volume has one writer"),
+            Self::OthersLeftOut => (ChaosWorkload::Status, "status names the cause"),
+            Self::NothingSent => (ChaosWorkload::Outages, "an outage is sent"),
+            Self::NeverRecovers => (ChaosWorkload::Set, "recovers by itself"),
         }
     }
 }
 
 /// Servers with a bug.
 pub struct BuggyServers {
-    inner: Arc<dyn Servers>,
-    bug: Bug,
+    inner: Arc<dyn ApiServers>,
+    bug: ClusterBug,
     requests: AtomicU64,
-    cached: OnceLock<Reply>,
+    cached: OnceLock<ServerReply>,
 }
 
 impl BuggyServers {
-    pub fn new(inner: Arc<dyn Servers>, bug: Bug) -> Self {
+    pub fn new(inner: Arc<dyn ApiServers>, bug: ClusterBug) -> Self {
         Self { inner, bug, requests: AtomicU64::new(1), cached: OnceLock::new() }
     }
 
     fn affects(&self, path: &str) -> bool {
         path.contains(&format!("/namespaces/{}/", self.bug.breaks().0.name()))
-            || (self.bug == Bug::RetainIgnored && path.contains("/persistentvolumes/"))
-            || (self.bug == Bug::OthersLeftOut && path == STATUS)
-            || (self.bug == Bug::NothingSent && path == SETTINGS)
+            || (self.bug == ClusterBug::RetainIgnored && path.contains("/persistentvolumes/"))
+            || (self.bug == ClusterBug::OthersLeftOut && path == STATUS)
+            || (self.bug == ClusterBug::NothingSent && path == SETTINGS)
     }
 
     fn sometimes(&self) -> bool {
         self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(4)
     }
 
-    async fn spoil(&self, server: usize, mut request: Request) -> Reply {
-        let Request { method, path, body } = &mut request;
+    async fn spoil(&self, server: usize, mut request: WorkloadRequest) -> ServerReply {
+        let WorkloadRequest { method, path, body } = &mut request;
         match (self.bug, &*method) {
-            (Bug::StaleReads, &Method::GET) if path.ends_with("/0") && self.sometimes() => {
+            (ClusterBug::StaleReads, &Method::GET) if path.ends_with("/0") && self.sometimes() => {
                 let reply = self.inner.send(server, request).await?;
                 return if reply.0 == 200 {
                     self.cached.get_or_init(|| Ok(reply)).clone()
@@ -133,55 +135,55 @@ impl BuggyServers {
                     Ok(reply)
                 };
             }
-            (Bug::WritesLost, &Method::POST) if self.sometimes() => *path += "?dryRun=All",
-            (Bug::WritesDenied, &Method::POST) if self.sometimes() => {
+            (ClusterBug::WritesLost, &Method::POST) if self.sometimes() => *path += "?dryRun=All",
+            (ClusterBug::WritesDenied, &Method::POST) if self.sometimes() => {
                 return self.inner.send(server, request).await.map(|_| (503, Value::Null));
             }
-            (Bug::UpdatesLost | Bug::LeaseUnguarded, &Method::PUT) => {
-                let (_, current) = self.inner.send(server, Request::get(path)).await?;
+            (ClusterBug::UpdatesLost | ClusterBug::LeaseUnguarded, &Method::PUT) => {
+                let (_, current) = self.inner.send(server, WorkloadRequest::get(path)).await?;
                 body["metadata"]["resourceVersion"] = current["metadata"]["resourceVersion"].clone();
             }
-            (Bug::GraceIgnored, &Method::DELETE) => body["gracePeriodSeconds"] = 0.into(),
-            (Bug::ReplicaTooMany, _) if path.contains("replicasets") && !body.is_null() => {
+            (ClusterBug::GraceIgnored, &Method::DELETE) => body["gracePeriodSeconds"] = 0.into(),
+            (ClusterBug::ReplicaTooMany, _) if path.contains("replicasets") && !body.is_null() => {
                 body["spec"]["replicas"] = body["spec"]["replicas"].as_u64().map(|count| count + 1).into();
             }
-            (Bug::QuotaTooWide, &Method::POST) if path.ends_with("quotas") => {
+            (ClusterBug::QuotaTooWide, &Method::POST) if path.ends_with("quotas") => {
                 let hard = &mut body["spec"]["hard"]["secrets"];
                 *hard = (crate::client::number(hard) + 1).to_string().into();
             }
-            (Bug::DependentsKept, &Method::DELETE) => body["propagationPolicy"] = "Orphan".into(),
-            (Bug::UpdateAtOnce, &Method::POST) if path.ends_with("deployments") => {
+            (ClusterBug::DependentsKept, &Method::DELETE) => body["propagationPolicy"] = "Orphan".into(),
+            (ClusterBug::UpdateAtOnce, &Method::POST) if path.ends_with("deployments") => {
                 body["spec"]["strategy"] = json!({"type": "Recreate"});
             }
-            (Bug::FinalizerIgnored, &Method::DELETE) => {
+            (ClusterBug::FinalizerIgnored, &Method::DELETE) => {
                 self.inner
-                    .send(server, Request::patch(path, json!({"metadata": {"finalizers": []}})))
+                    .send(server, WorkloadRequest::patch(path, json!({"metadata": {"finalizers": []}})))
                     .await?;
             }
-            (Bug::RetainIgnored, &Method::PATCH) => {
+            (ClusterBug::RetainIgnored, &Method::PATCH) => {
                 body["spec"]["persistentVolumeReclaimPolicy"] = "Delete".into()
             }
-            (Bug::SecondWriter, &Method::POST) if path.ends_with("statefulsets") => {
+            (ClusterBug::SecondWriter, &Method::POST) if path.ends_with("statefulsets") => {
                 body["spec"]["replicas"] = 2.into();
             }
-            (Bug::OthersLeftOut, &Method::GET) if path == STATUS => {
+            (ClusterBug::OthersLeftOut, &Method::GET) if path == STATUS => {
                 let (code, status) = self.inner.send(server, request).await?;
                 return Ok((code, without_others(status, server)));
             }
-            (Bug::NothingSent, &Method::PATCH) => *path += "?dryRun=All",
-            (Bug::NeverRecovers, &Method::GET) if server == 0 => return Ok((503, Value::Null)),
+            (ClusterBug::NothingSent, &Method::PATCH) => *path += "?dryRun=All",
+            (ClusterBug::NeverRecovers, &Method::GET) if server == 0 => return Ok((503, Value::Null)),
             _ => {}
         }
         self.inner.send(server, request).await
     }
 }
 
-impl Servers for BuggyServers {
+impl ApiServers for BuggyServers {
     fn count(&self) -> usize {
         self.inner.count()
     }
 
-    fn send(&self, server: usize, request: Request) -> BoxFuture<'_, Reply> {
+    fn send(&self, server: usize, request: WorkloadRequest) -> BoxFuture<'_, ServerReply> {
         if self.affects(&request.path) {
             Box::pin(self.spoil(server, request))
         } else {
@@ -197,8 +199,8 @@ impl Servers for BuggyServers {
         let spoil = move |(index, event): (usize, Value)| {
             futures::stream::iter(match (bug, index) {
                 _ if event["type"] == "ERROR" => vec![event],
-                (Bug::ResumeSkips, 0) | (Bug::EventDropped, 1) => vec![],
-                (Bug::BookmarkAhead, 1) => {
+                (ClusterBug::ResumeSkips, 0) | (ClusterBug::EventDropped, 1) => vec![],
+                (ClusterBug::BookmarkAhead, 1) => {
                     vec![json!({"type": "BOOKMARK", "object": event["object"]}), event]
                 }
                 _ => vec![event],
@@ -216,15 +218,15 @@ impl Servers for BuggyServers {
 /// Commands with a bug.
 pub struct BuggyCommands<C> {
     pub inner: C,
-    pub bug: Option<Bug>,
+    pub bug: Option<ClusterBug>,
 }
 
-impl<C: Commands> Commands for BuggyCommands<C> {
-    fn run<'a>(&'a self, server: usize, words: &'a [&'a str]) -> BoxFuture<'a, Exit> {
+impl<C: AdminCommands> AdminCommands for BuggyCommands<C> {
+    fn run<'a>(&'a self, server: usize, words: &'a [&'a str]) -> BoxFuture<'a, CommandExit> {
         Box::pin(async move {
             let latest = ["restore", "--volumes", "--at", "latest"];
             match (self.bug, words) {
-                (Some(Bug::BackupTorn), ["restore", "--volumes", "--at", _, rest @ ..])
+                (Some(ClusterBug::BackupTorn), ["restore", "--volumes", "--at", _, rest @ ..])
                     if rest.contains(&"pvc/second") =>
                 {
                     self.inner
@@ -232,14 +234,16 @@ impl<C: Commands> Commands for BuggyCommands<C> {
                         .await;
                     self.inner.run(server, &[&latest, rest].concat()).await
                 }
-                (Some(Bug::MoveFromBackup), ["volume", "move", ..]) => {
+                (Some(ClusterBug::MoveFromBackup), ["volume", "move", ..]) => {
                     let exit = self.inner.run(server, words).await;
-                    self.inner.run(server, &[&latest[..], &["-n", &Workload::Records.name()]].concat()).await;
+                    self.inner
+                        .run(server, &[&latest[..], &["-n", &ChaosWorkload::Records.name()]].concat())
+                        .await;
                     exit
                 }
-                (Some(Bug::OthersLeftOut), ["status", ..]) => {
+                (Some(ClusterBug::OthersLeftOut), ["status", ..]) => {
                     let exit = self.inner.run(server, words).await;
-                    Exit { json: without_others(exit.json, server), ..exit }
+                    CommandExit { json: without_others(exit.json, server), ..exit }
                 }
                 _ => self.inner.run(server, words).await,
             }

@@ -11,8 +11,8 @@ use tests::random::Random;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{Request, RequestError, Servers};
-use crate::history::{Entry, Fact, Outcome, Recorder, Revision, Time};
+use crate::cluster::{ApiServers, NoReplyError, WorkloadRequest};
+use crate::history::{EntryOutcome, HistoryEntry, HistoryFact, HistoryRecorder, Revision, RunMicros};
 
 /// How long a client waits for an answer during the load.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -24,9 +24,9 @@ const WATCH_SECONDS: u64 = 4;
 /// Percentage of requests after which a client changes its server without a reason.
 const MOVE_PERCENT: u64 = 10;
 
-pub struct Client {
-    pub servers: Arc<dyn Servers>,
-    pub history: Recorder,
+pub struct WorkloadClient {
+    pub servers: Arc<dyn ApiServers>,
+    pub history: HistoryRecorder,
     /// Cancelled when all faults are healed.
     pub over: CancellationToken,
     pub random: Random,
@@ -38,26 +38,26 @@ pub struct Client {
 
 /// A completed request.
 #[derive(Debug)]
-pub struct Response {
-    pub began: Time,
-    pub ended: Time,
+pub struct RecordedResponse {
+    pub began: RunMicros,
+    pub ended: RunMicros,
     pub server: usize,
-    pub outcome: Outcome,
+    pub outcome: EntryOutcome,
     /// 0 if no answer arrived.
     pub code: u16,
     pub body: Value,
 }
 
-impl Response {
+impl RecordedResponse {
     pub fn is_ok(&self) -> bool {
-        self.outcome == Outcome::Ok
+        self.outcome == EntryOutcome::Ok
     }
 }
 
 /// Objects by their names.
-pub type Objects = BTreeMap<String, Value>;
+pub type ObjectsByName = BTreeMap<String, Value>;
 
-impl Client {
+impl WorkloadClient {
     /// Another client with random numbers of its own.
     pub fn fork(&mut self) -> Self {
         self.server = (self.server + 1) % self.servers.count();
@@ -81,24 +81,24 @@ impl Client {
         self.history.now()
     }
 
-    pub async fn send(&mut self, request: Request) -> Response {
+    pub async fn send(&mut self, request: WorkloadRequest) -> RecordedResponse {
         self.send_within(request, ANSWER_MAX).await
     }
 
-    async fn send_within(&mut self, request: Request, limit: Duration) -> Response {
+    async fn send_within(&mut self, request: WorkloadRequest, limit: Duration) -> RecordedResponse {
         let (began, server) = (self.history.now(), self.server);
         let reply =
-            timeout(limit, self.servers.send(server, request)).await.unwrap_or(Err(RequestError::Unanswered));
+            timeout(limit, self.servers.send(server, request)).await.unwrap_or(Err(NoReplyError::Unanswered));
         let outcome = match reply {
-            Ok((200..300, _)) => Outcome::Ok,
-            Ok((400..500 | 503, _)) | Err(RequestError::NotSent) => Outcome::Failed,
-            _ => Outcome::Unknown,
+            Ok((200..300, _)) => EntryOutcome::Ok,
+            Ok((400..500 | 503, _)) | Err(NoReplyError::NotSent) => EntryOutcome::Failed,
+            _ => EntryOutcome::Unknown,
         };
         let (code, body) = reply.unwrap_or_default();
         if !(200..500).contains(&code) || self.random.below(100) < MOVE_PERCENT {
             self.move_on();
         }
-        Response { began, ended: self.history.now(), server, outcome, code, body }
+        RecordedResponse { began, ended: self.history.now(), server, outcome, code, body }
     }
 
     /// Selects another server.
@@ -107,21 +107,24 @@ impl Client {
         self.server = (self.server + 1 + self.random.below(count.max(2) as u64 - 1) as usize) % count;
     }
 
-    pub fn record(&self, answer: &Response, fact: Fact) {
-        let Response { began, ended, server, outcome, .. } = *answer;
-        self.history.record(Entry { began, ended, server: Some(server), outcome, fact });
+    pub fn record(&self, answer: &RecordedResponse, fact: HistoryFact) {
+        let RecordedResponse { began, ended, server, outcome, .. } = *answer;
+        self.history.record(HistoryEntry { began, ended, server: Some(server), outcome, fact });
     }
 
     /// Sends and records a request that no check looks at.
-    pub async fn drive(&mut self, request: Request) -> Response {
+    pub async fn drive(&mut self, request: WorkloadRequest) -> RecordedResponse {
         let text = format!("{} {}", request.method, request.path);
         let answer = self.send(request).await;
-        self.record(&answer, Fact::Request(format!("{text}: {} at {}", answer.code, revision(&answer.body))));
+        self.record(
+            &answer,
+            HistoryFact::Request(format!("{text}: {} at {}", answer.code, revision(&answer.body))),
+        );
         answer
     }
 
     /// Repeats a request until it succeeds, or until the object that it creates exists. With `only`, no other server is asked.
-    pub async fn insist(&mut self, request: Request, only: Option<usize>) -> Response {
+    pub async fn insist(&mut self, request: WorkloadRequest, only: Option<usize>) -> RecordedResponse {
         loop {
             self.server = only.unwrap_or(self.server);
             let answer = self.send_within(request.clone(), PATIENT_ANSWER_MAX).await;
@@ -130,19 +133,19 @@ impl Client {
             }
             let text =
                 format!("{} {}: {} {}", request.method, request.path, answer.code, answer.body["message"]);
-            self.record(&answer, Fact::Request(text));
+            self.record(&answer, HistoryFact::Request(text));
             sleep(RETRY).await;
         }
     }
 
     pub async fn create(&mut self, collection: &str, object: Value) {
-        self.insist(Request::post(collection, object), None).await;
+        self.insist(WorkloadRequest::post(collection, object), None).await;
     }
 
     /// Reads something until it is as wanted, and returns it.
     pub async fn until(&mut self, path: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
         loop {
-            let answer = self.insist(Request::get(path), None).await;
+            let answer = self.insist(WorkloadRequest::get(path), None).await;
             if is_wanted(&answer.body) {
                 return answer.body;
             }
@@ -161,10 +164,10 @@ impl Client {
     }
 
     /// Passes every state of a collection to `see`. Never returns. States are skipped only if a watch cannot resume.
-    pub async fn follow(mut self, collection: &str, mut see: impl FnMut(&Objects)) {
+    pub async fn follow(mut self, collection: &str, mut see: impl FnMut(&ObjectsByName)) {
         loop {
-            let list = self.insist(Request::get(collection), None).await.body;
-            let mut objects: Objects =
+            let list = self.insist(WorkloadRequest::get(collection), None).await.body;
+            let mut objects: ObjectsByName =
                 items(&list).iter().map(|item| (name(item).to_owned(), item.clone())).collect();
             let mut after = revision(&list);
             see(&objects);

@@ -10,16 +10,16 @@ use http::{Method, header};
 use http_body_util::Full;
 use serde_json::Value;
 
-use crate::history::Outcome;
+use crate::history::EntryOutcome;
 
 #[derive(Debug, Clone)]
-pub struct Request {
+pub struct WorkloadRequest {
     pub method: Method,
     pub path: String,
     pub body: Value,
 }
 
-impl Request {
+impl WorkloadRequest {
     pub fn get(path: &str) -> Self {
         Self { method: Method::GET, path: path.to_owned(), body: Value::Null }
     }
@@ -52,18 +52,18 @@ impl Request {
 
 /// Why a request has no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RequestError {
+pub enum NoReplyError {
     NotSent,
     Unanswered,
 }
 
 /// The status code and the body.
-pub type Reply = Result<(u16, Value), RequestError>;
+pub type ServerReply = Result<(u16, Value), NoReplyError>;
 
 /// The API of a cluster. No method repeats a request or limits its time.
-pub trait Servers: Send + Sync {
+pub trait ApiServers: Send + Sync {
     fn count(&self) -> usize;
-    fn send(&self, server: usize, request: Request) -> BoxFuture<'_, Reply>;
+    fn send(&self, server: usize, request: WorkloadRequest) -> BoxFuture<'_, ServerReply>;
     /// The events of a watch; `None` if it cannot be opened.
     fn watch(&self, server: usize, path: String) -> BoxFuture<'_, Option<BoxStream<'static, Value>>>;
 }
@@ -78,13 +78,13 @@ pub const NODE_PORT: u16 = 30080;
 pub const IDENTITY: &str = "chaos-identity";
 
 /// Observes the nodes directly, independently of the API.
-pub trait Nodes: Send + Sync {
+pub trait NodeObserver: Send + Sync {
     /// The sorted names of the pods of the workload `statefulset` whose containers run now.
     fn identities(&self) -> Vec<String>;
     /// Sends one request to the Service. Different attempts use different nodes, beginning with the servers.
-    fn visit(&self, attempt: u64) -> BoxFuture<'_, Outcome>;
+    fn visit(&self, attempt: u64) -> BoxFuture<'_, EntryOutcome>;
     /// The command line, if the nodes are real hosts of Kontiki.
-    fn commands(&self) -> Option<Arc<dyn Commands>> {
+    fn commands(&self) -> Option<Arc<dyn AdminCommands>> {
         None
     }
     /// A new port of a client, which the servers reach if they are real hosts.
@@ -101,16 +101,16 @@ pub const DESTINATION: &str = "destination";
 pub const VOLUME_HOST: &str = "agent-0";
 
 /// The program `kontiki`, as an administrator uses it.
-pub trait Commands: Send + Sync {
+pub trait AdminCommands: Send + Sync {
     /// Runs a command against a server, for a limited time.
-    fn run<'a>(&'a self, server: usize, words: &'a [&'a str]) -> BoxFuture<'a, Exit>;
+    fn run<'a>(&'a self, server: usize, words: &'a [&'a str]) -> BoxFuture<'a, CommandExit>;
     /// A path that the machine and all hosts see.
     fn shared(&self, name: &str) -> PathBuf;
 }
 
 /// The end of a command.
 #[derive(Debug, Default)]
-pub struct Exit {
+pub struct CommandExit {
     /// `None` if the command did not exit by itself.
     pub code: Option<i32>,
     /// The standard output, if it is JSON.
@@ -119,9 +119,9 @@ pub struct Exit {
     pub text: String,
 }
 
-impl Exit {
+impl CommandExit {
     /// An operation can continue after its command has failed.
-    pub fn outcome(&self) -> Outcome {
-        if self.code == Some(0) { Outcome::Ok } else { Outcome::Unknown }
+    pub fn outcome(&self) -> EntryOutcome {
+        if self.code == Some(0) { EntryOutcome::Ok } else { EntryOutcome::Unknown }
     }
 }

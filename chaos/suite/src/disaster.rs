@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use nix::sys::signal::Signal;
-use tests::api::Access;
+use tests::api::ApiAccess;
 use tests::process::Process;
 use tokio::time::{sleep, timeout};
 
-use crate::bugs::Bug;
+use crate::bugs::ClusterBug;
 use crate::check::ARCHIVE_DELAY;
-use crate::client::{Client, numbered, revision};
-use crate::cluster::Request;
-use crate::history::{Fact, Outcome, SECOND};
+use crate::client::{WorkloadClient, numbered, revision};
+use crate::cluster::WorkloadRequest;
+use crate::history::{EntryOutcome, HistoryFact, SECOND};
 use crate::testbed::Testbed;
-use crate::testbed::local::Kontiki;
-use crate::testbed::remote::Remote;
+use crate::testbed::local::KontikiProcesses;
+use crate::testbed::remote::RemoteServers;
 use crate::testbed::shell::run;
 use crate::workload::backup::{OBJECTS, write};
 
@@ -30,7 +30,7 @@ const STEP_MAX: Duration = Duration::from_secs(120);
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Lets all servers write backups to one directory, and exports the keys.
-pub fn prepare(bed: &Testbed, kontiki: &Kontiki) -> Result<()> {
+pub fn prepare(bed: &Testbed, kontiki: &KontikiProcesses) -> Result<()> {
     let backup = |words: &[&str], file: &str| {
         let mut command = bed.servers[0].command(tests::cluster::kontiki()?);
         command.arg("backup").args(words).arg(kontiki.shared(file));
@@ -41,11 +41,16 @@ pub fn prepare(bed: &Testbed, kontiki: &Kontiki) -> Result<()> {
 }
 
 /// Destroys the cluster, restores it on the spare host, and records what has come back.
-pub async fn inject(bed: &Testbed, kontiki: &Kontiki, mut client: Client, bug: Option<Bug>) -> Result<()> {
+pub async fn inject(
+    bed: &Testbed,
+    kontiki: &KontikiProcesses,
+    mut client: WorkloadClient,
+    bug: Option<ClusterBug>,
+) -> Result<()> {
     let index = client.random.below(bed.servers.len() as u64) as usize;
     let lonely = &bed.servers[index];
     let cut = "add table ip disaster; add chain ip disaster input { type filter hook input priority -300; policy drop; }";
-    let stale = revision(&client.insist(Request::get(OBJECTS), Some(index)).await.body);
+    let stale = revision(&client.insist(WorkloadRequest::get(OBJECTS), Some(index)).await.body);
     run(lonely.command("nft").arg(cut))?;
     timeout(STEP_MAX, write_beyond_the_delay(&mut client)).await.context("the majority accepts no writes")?;
     let lost = client.history.now();
@@ -53,18 +58,19 @@ pub async fn inject(bed: &Testbed, kontiki: &Kontiki, mut client: Client, bug: O
     sleep(Duration::from_secs(1)).await;
     bed.nodes().try_for_each(|host| bed.kill(host))?;
 
-    let at = if bug == Some(Bug::LatestByClock) { format!("rev:{stale}") } else { "latest".to_owned() };
+    let at =
+        if bug == Some(ClusterBug::LatestByClock) { format!("rev:{stale}") } else { "latest".to_owned() };
     let _server = restore(bed, kontiki, &at)?;
     let (from, to) = (&bed.clients[..1], std::slice::from_ref(&bed.spare));
-    client.servers = Arc::new(Remote::new(Access::read(&bed.kubeconfig())?, from, to));
-    let list = timeout(STEP_MAX, client.insist(Request::get(OBJECTS), Some(0))).await;
+    client.servers = Arc::new(RemoteServers::new(ApiAccess::read(&bed.kubeconfig())?, from, to));
+    let list = timeout(STEP_MAX, client.insist(WorkloadRequest::get(OBJECTS), Some(0))).await;
     let list = list.context("the restored server does not answer")?;
-    client.history.since(lost, Outcome::Ok, Fact::Restored(numbered(&list.body, "")));
+    client.history.since(lost, EntryOutcome::Ok, HistoryFact::Restored(numbered(&list.body, "")));
     Ok(())
 }
 
 /// Writes until some writes are older than the delay of the archive.
-async fn write_beyond_the_delay(client: &mut Client) {
+async fn write_beyond_the_delay(client: &mut WorkloadClient) {
     while !write(client).await {
         sleep(WRITE_PAUSE).await;
     }
@@ -75,7 +81,7 @@ async fn write_beyond_the_delay(client: &mut Client) {
     }
 }
 
-fn restore(bed: &Testbed, kontiki: &Kontiki, at: &str) -> Result<Process> {
+fn restore(bed: &Testbed, kontiki: &KontikiProcesses, at: &str) -> Result<Process> {
     let data = kontiki.file(&bed.spare, "restored");
     std::fs::create_dir_all(&data)?;
     let mut restore = Command::new(tests::cluster::kontiki()?);

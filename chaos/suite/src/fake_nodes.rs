@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Client, Objects, items, name};
-use crate::cluster::{Nodes, Request};
-use crate::history::Outcome;
+use crate::client::{ObjectsByName, WorkloadClient, items, name};
+use crate::cluster::{NodeObserver, WorkloadRequest};
+use crate::history::EntryOutcome;
 
 const NODES: [&str; 2] = ["node-0", "node-1"];
 const HEARTBEAT: Duration = Duration::from_secs(8);
@@ -20,7 +20,7 @@ const SYNC_INTERVAL: Duration = Duration::from_millis(400);
 /// How long a container needs to end.
 const ENDING: Duration = Duration::from_secs(2);
 
-struct Container {
+struct FakeNodeContainer {
     pod: String,
     namespace: String,
     ends: Option<Instant>,
@@ -28,13 +28,13 @@ struct Container {
 
 pub struct FakeNodes {
     /// By the uid of the pod.
-    containers: Mutex<BTreeMap<String, Container>>,
-    client: Mutex<Client>,
+    containers: Mutex<BTreeMap<String, FakeNodeContainer>>,
+    client: Mutex<WorkloadClient>,
 }
 
 impl FakeNodes {
     /// Starts the nodes. They run until the runtime ends.
-    pub fn start(mut client: Client, now: fn() -> Timestamp) -> Arc<Self> {
+    pub fn start(mut client: WorkloadClient, now: fn() -> Timestamp) -> Arc<Self> {
         let nodes = Arc::new(Self { containers: Mutex::default(), client: Mutex::new(client.fork()) });
         for node in NODES {
             tokio::spawn(beat(client.fork(), node, now));
@@ -47,7 +47,7 @@ impl FakeNodes {
         nodes
     }
 
-    fn containers(&self) -> MutexGuard<'_, BTreeMap<String, Container>> {
+    fn containers(&self) -> MutexGuard<'_, BTreeMap<String, FakeNodeContainer>> {
         let mut containers = self.containers.lock().expect("no panic while the lock is held");
         containers.retain(|_, container| container.ends.is_none_or(|ends| ends > Instant::now()));
         containers
@@ -55,8 +55,8 @@ impl FakeNodes {
 
     async fn run(
         self: Arc<Self>,
-        mut client: Client,
-        pods: watch::Receiver<Arc<Objects>>,
+        mut client: WorkloadClient,
+        pods: watch::Receiver<Arc<ObjectsByName>>,
         now: fn() -> Timestamp,
     ) {
         loop {
@@ -77,16 +77,17 @@ impl FakeNodes {
     }
 
     /// Starts the container of a pod, and returns what the API has to learn.
-    fn sync(&self, pod: &Value, now: Timestamp) -> Option<Request> {
+    fn sync(&self, pod: &Value, now: Timestamp) -> Option<WorkloadRequest> {
         pod["spec"]["nodeName"].as_str()?;
         let (uid, namespace) = (pod["metadata"]["uid"].as_str()?, pod["metadata"]["namespace"].as_str()?);
         let path = format!("/api/v1/namespaces/{namespace}/pods/{}", name(pod));
         if is_deleted(pod) {
             let body = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}});
             return (!self.containers().contains_key(uid))
-                .then(|| Request { body, ..Request::delete(&path) });
+                .then(|| WorkloadRequest { body, ..WorkloadRequest::delete(&path) });
         }
-        let container = Container { pod: name(pod).to_owned(), namespace: namespace.to_owned(), ends: None };
+        let container =
+            FakeNodeContainer { pod: name(pod).to_owned(), namespace: namespace.to_owned(), ends: None };
         self.containers().insert(uid.to_owned(), container);
         let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
         if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
@@ -97,7 +98,10 @@ impl FakeNodes {
         let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": format!("{now:.0}")});
         let status =
             json!({"phase": "Running", "podIP": address, "podIPs": [{"ip": address}], "conditions": [ready]});
-        Some(Request::patch(&format!("{path}/status"), json!({"metadata": {"uid": uid}, "status": status})))
+        Some(WorkloadRequest::patch(
+            &format!("{path}/status"),
+            json!({"metadata": {"uid": uid}, "status": status}),
+        ))
     }
 }
 
@@ -105,18 +109,19 @@ fn is_deleted(pod: &Value) -> bool {
     !pod["metadata"]["deletionTimestamp"].is_null()
 }
 
-async fn beat(mut client: Client, node: &str, now: fn() -> Timestamp) {
+async fn beat(mut client: WorkloadClient, node: &str, now: fn() -> Timestamp) {
     client.create("/api/v1/nodes", json!({"metadata": {"name": node}})).await;
     let room = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
     loop {
         let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": format!("{:.0}", now())});
         let patch = json!({"status": {"capacity": room, "allocatable": room, "conditions": [ready]}});
-        let answer = client.send(Request::patch(&format!("/api/v1/nodes/{node}/status"), patch)).await;
+        let answer =
+            client.send(WorkloadRequest::patch(&format!("/api/v1/nodes/{node}/status"), patch)).await;
         sleep(if answer.is_ok() { HEARTBEAT } else { SYNC_INTERVAL }).await;
     }
 }
 
-impl Nodes for FakeNodes {
+impl NodeObserver for FakeNodes {
     fn identities(&self) -> Vec<String> {
         let containers = self.containers();
         let members = containers.values().filter(|container| container.namespace == "statefulset");
@@ -126,13 +131,13 @@ impl Nodes for FakeNodes {
     }
 
     /// Succeeds if the Service has a serving endpoint whose container runs.
-    fn visit(&self, _: u64) -> BoxFuture<'_, Outcome> {
+    fn visit(&self, _: u64) -> BoxFuture<'_, EntryOutcome> {
         let mut client = self.client.lock().expect("no panic while the lock is held").fork();
         Box::pin(async move {
             let path = "/apis/discovery.k8s.io/v1/namespaces/service/endpointslices";
-            let answer = client.send(Request::get(path)).await;
+            let answer = client.send(WorkloadRequest::get(path)).await;
             if !answer.is_ok() {
-                return Outcome::Unknown;
+                return EntryOutcome::Unknown;
             }
             let containers = self.containers();
             let mut endpoints =
@@ -142,7 +147,7 @@ impl Nodes for FakeNodes {
                     endpoint["targetRef"]["uid"].as_str().is_some_and(|uid| containers.contains_key(uid));
                 runs && endpoint["conditions"]["serving"] == true
             };
-            if endpoints.any(serves) { Outcome::Ok } else { Outcome::Failed }
+            if endpoints.any(serves) { EntryOutcome::Ok } else { EntryOutcome::Failed }
         })
     }
 }

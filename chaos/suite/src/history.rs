@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 /// Microseconds since the beginning of the run. No two readings are equal.
-pub type Time = u64;
+pub type RunMicros = u64;
 /// A resourceVersion.
 pub type Revision = u64;
-pub const SECOND: Time = 1_000_000;
+pub const SECOND: RunMicros = 1_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum EntryOutcome {
     Ok,
     /// It certainly had no effect.
     Failed,
@@ -22,7 +22,7 @@ pub enum Outcome {
 
 /// How the installation of a fault ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Effect {
+pub enum InjectionOutcome {
     Installed,
     /// The cluster has nothing that the fault could affect.
     Skipped,
@@ -32,29 +32,29 @@ pub enum Effect {
 
 /// A step of a transaction over lists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Step {
+pub enum ListOperation {
     Read { list: u64, values: Vec<u64> },
     Append { list: u64, value: u64 },
 }
 
 /// An event of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WatchEvent {
+pub enum RecordedWatchEvent {
     Change { revision: Revision, value: u64 },
     Bookmark(Revision),
 }
 
 /// Consecutive records in a file: the writer, and the numbers of the first and the last one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Records(pub u64, pub u64, pub u64);
+pub struct RecordRange(pub u64, pub u64, pub u64);
 
 /// The log and the head of the first volume, and those of the second. A writer puts each record into them in this order. It
 /// appends to a log, and overwrites a head. A line that is no record counts as one of writer 0.
-pub type Contents = [Vec<Records>; 4];
+pub type VolumeContents = [Vec<RecordRange>; 4];
 
 /// A command of `kontiki` for volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Operation {
+pub enum VolumeSubcommand {
     /// A backup, with a unique number.
     Backup(u64),
     Move,
@@ -66,7 +66,7 @@ pub enum Operation {
 
 /// How an administrator asks a server for the status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Interface {
+pub enum StatusInterface {
     /// `kontiki status` with the files of a server.
     Command,
     /// The endpoint that the web page and a command with a kubeconfig read.
@@ -75,29 +75,29 @@ pub enum Interface {
 
 /// What identifies a finding of the status. The subject is empty if the finding is about the whole cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
+pub struct FindingKey {
     pub name: String,
     pub subject: String,
 }
 
 /// What the status of one server has to name while a fault lasts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cause {
+pub struct ExpectedCause {
     pub server: usize,
-    pub any_of: Vec<Finding>,
+    pub any_of: Vec<FindingKey>,
 }
 
 /// What follows from a fault for the status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Diagnosis {
-    pub causes: Vec<Cause>,
+pub struct ExpectedDiagnosis {
+    pub causes: Vec<ExpectedCause>,
     /// The findings that would attribute the fault to a host that does not have it.
-    pub wrong: Vec<Finding>,
+    pub wrong: Vec<FindingKey>,
 }
 
 /// What was done or seen. Results are valid only if the outcome is `Ok`. Written values are unique in a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Fact {
+pub enum HistoryFact {
     /// A read of a register. Its first value is 0.
     Read {
         key: u64,
@@ -118,7 +118,7 @@ pub enum Fact {
     Elements(Vec<u64>),
     Transaction {
         object: u64,
-        steps: Vec<Step>,
+        steps: Vec<ListOperation>,
     },
     /// A write of an object that is watched.
     Published {
@@ -128,12 +128,12 @@ pub enum Fact {
     /// One connection of a watcher.
     Watched {
         after: Revision,
-        events: Vec<WatchEvent>,
+        events: Vec<RecordedWatchEvent>,
     },
     /// A candidate acquires or renews the lease. It acts as the leader from the answer until the given time.
     Leads {
         candidate: u64,
-        until: Time,
+        until: RunMicros,
     },
     /// The instance of the controllers that wrote their Lease.
     Controllers(String),
@@ -177,7 +177,7 @@ pub enum Fact {
     Opened {
         writer: u64,
         node: String,
-        found: Contents,
+        found: VolumeContents,
     },
     /// A writer acknowledges its records up to this number, at some time within the entry.
     Synced {
@@ -185,29 +185,29 @@ pub enum Fact {
         number: u64,
     },
     /// An operation whose command has failed may continue until the next `Settled`.
-    Operated(Operation),
+    Operated(VolumeSubcommand),
     /// No volume is locked, and no move, restore or recovery is unfinished.
     Settled,
     /// What new claims hold after a backup was restored into them.
     Inspected {
         backup: u64,
-        found: Contents,
+        found: VolumeContents,
     },
     /// The status of a server. `text` has the messages of the findings, or the reason why there is no status.
     Reported {
-        interface: Interface,
+        interface: StatusInterface,
         health: String,
-        findings: Vec<Finding>,
+        findings: Vec<FindingKey>,
         text: String,
     },
     /// A fault from the end of its installation until its repair begins, in a run that judges the status.
-    Held(Diagnosis),
+    Held(ExpectedDiagnosis),
     /// A request to the application of the workload `outages`.
     Served,
     /// The text of a notification.
     Notified(String),
     /// A fault until its repair begins, in a run that judges the notifications. Each of the findings names it.
-    Lasted(Vec<Finding>),
+    Lasted(Vec<FindingKey>),
     /// A request that only drives a story.
     Request(String),
     /// A workload ends after the faults. `Failed` if it did not in time.
@@ -218,57 +218,57 @@ pub enum Fact {
     Fault {
         name: String,
         detail: String,
-        effect: Effect,
+        effect: InjectionOutcome,
     },
     /// The time in which the clients work.
     Load,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    pub began: Time,
-    pub ended: Time,
+pub struct HistoryEntry {
+    pub began: RunMicros,
+    pub ended: RunMicros,
     /// The server to which a request was sent. Observations and faults have none.
     pub server: Option<usize>,
-    pub outcome: Outcome,
-    pub fact: Fact,
+    pub outcome: EntryOutcome,
+    pub fact: HistoryFact,
 }
 
-impl Entry {
+impl HistoryEntry {
     pub fn is_ok(&self) -> bool {
-        self.outcome == Outcome::Ok
+        self.outcome == EntryOutcome::Ok
     }
 }
 
 /// Collects the entries in the order in which they end. Clones share them.
 #[derive(Debug, Clone)]
-pub struct Recorder {
+pub struct HistoryRecorder {
     began: Instant,
-    state: Arc<Mutex<(Time, Vec<Entry>)>>,
+    state: Arc<Mutex<(RunMicros, Vec<HistoryEntry>)>>,
 }
 
-impl Recorder {
+impl HistoryRecorder {
     pub fn begin() -> Self {
         Self { began: Instant::now(), state: Arc::default() }
     }
 
-    pub fn now(&self) -> Time {
+    pub fn now(&self) -> RunMicros {
         let mut state = self.state();
-        state.0 = (state.0 + 1).max(self.began.elapsed().as_micros() as Time);
+        state.0 = (state.0 + 1).max(self.began.elapsed().as_micros() as RunMicros);
         state.0
     }
 
-    pub fn record(&self, entry: Entry) {
+    pub fn record(&self, entry: HistoryEntry) {
         self.state().1.push(entry);
     }
 
     /// Records something that is no request and lasted until now.
-    pub fn since(&self, began: Time, outcome: Outcome, fact: Fact) {
-        self.record(Entry { began, ended: self.now(), server: None, outcome, fact });
+    pub fn since(&self, began: RunMicros, outcome: EntryOutcome, fact: HistoryFact) {
+        self.record(HistoryEntry { began, ended: self.now(), server: None, outcome, fact });
     }
 
-    pub fn observe(&self, fact: Fact) {
-        self.since(self.now(), Outcome::Ok, fact);
+    pub fn observe(&self, fact: HistoryFact) {
+        self.since(self.now(), EntryOutcome::Ok, fact);
     }
 
     /// The number of entries so far.
@@ -277,11 +277,11 @@ impl Recorder {
     }
 
     /// The entries after the first `known` ones.
-    pub fn after(&self, known: usize) -> Vec<Entry> {
+    pub fn after(&self, known: usize) -> Vec<HistoryEntry> {
         self.state().1[known..].to_vec()
     }
 
-    fn state(&self) -> MutexGuard<'_, (Time, Vec<Entry>)> {
+    fn state(&self) -> MutexGuard<'_, (RunMicros, Vec<HistoryEntry>)> {
         self.state.lock().expect("no panic while the lock is held")
     }
 }

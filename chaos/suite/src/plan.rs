@@ -4,8 +4,8 @@ use ::tests::random::Random;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use crate::bugs::Bug;
-use crate::workload::Workload;
+use crate::bugs::ClusterBug;
+use crate::workload::ChaosWorkload;
 
 /// Longest time at the beginning without faults, in which the calm rate of operations is measured.
 const CALM_MAX_MS: u64 = 60_000;
@@ -16,23 +16,27 @@ const VOLUMES_INTERVAL_MS: u64 = 18_000;
 /// The shortest duration of a fault.
 const FOR_MIN_MS: u64 = 2_000;
 /// The faults of other scenarios that `volumes` includes.
-const ALSO_FOR_VOLUMES: [Fault; 7] = [
-    Fault::PartitionLeader,
-    Fault::Kill,
-    Fault::Pause,
-    Fault::FullDisk,
-    Fault::LostWrites,
-    Fault::AgentKilled,
-    Fault::PacketLoss,
+const ALSO_FOR_VOLUMES: [ClusterFault; 7] = [
+    ClusterFault::PartitionLeader,
+    ClusterFault::Kill,
+    ClusterFault::Pause,
+    ClusterFault::FullDisk,
+    ClusterFault::LostWrites,
+    ClusterFault::AgentKilled,
+    ClusterFault::PacketLoss,
 ];
 /// The faults that last, and hit the host of an application.
-const FOR_OUTAGES: [Fault; 4] =
-    [Fault::AgentKilled, Fault::HostCutOff, Fault::HostPowerCut, Fault::FullVolumeDisk];
+const FOR_OUTAGES: [ClusterFault; 4] = [
+    ClusterFault::AgentKilled,
+    ClusterFault::HostCutOff,
+    ClusterFault::HostPowerCut,
+    ClusterFault::FullVolumeDisk,
+];
 
 /// The files of [`crate::nemesis`] describe the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum Fault {
+pub enum ClusterFault {
     PartitionMajority,
     PartitionMinority,
     PartitionBridge,
@@ -96,7 +100,7 @@ pub enum Scenario {
     Calm,
 }
 
-impl Fault {
+impl ClusterFault {
     pub fn name(self) -> String {
         self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
     }
@@ -129,8 +133,8 @@ impl Fault {
 }
 
 impl Scenario {
-    pub fn faults(self) -> Vec<Fault> {
-        let belongs = |fault: &Fault| match (self, fault.scenario()) {
+    pub fn faults(self) -> Vec<ClusterFault> {
+        let belongs = |fault: &ClusterFault| match (self, fault.scenario()) {
             (Self::Status | Self::Mixed, Self::Witness) => false,
             (Self::Status, _) => true,
             (Self::Outages, _) => FOR_OUTAGES.contains(fault),
@@ -139,23 +143,23 @@ impl Scenario {
             (Self::Volumes, _) if ALSO_FOR_VOLUMES.contains(fault) => true,
             (_, other) => self == other,
         };
-        Fault::value_variants().iter().copied().filter(belongs).collect()
+        ClusterFault::value_variants().iter().copied().filter(belongs).collect()
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
+pub struct ScheduledFault {
     /// The earliest time, counted from the beginning of the load.
     pub at_ms: u64,
     pub for_ms: u64,
-    pub fault: Fault,
+    pub fault: ClusterFault,
     /// Selects the victims.
     pub seed: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Plan {
+pub struct ChaosPlan {
     pub seed: u64,
     pub servers: u8,
     #[serde(default)]
@@ -163,35 +167,41 @@ pub struct Plan {
     pub agents: u8,
     /// No fault is installed later. If the faults come in turn, none is installed earlier.
     pub time_ms: u64,
-    pub workloads: Vec<Workload>,
-    pub bug: Option<Bug>,
-    pub steps: Vec<Step>,
+    pub workloads: Vec<ChaosWorkload>,
+    pub bug: Option<ClusterBug>,
+    pub steps: Vec<ScheduledFault>,
 }
 
-impl Plan {
+impl ChaosPlan {
     /// Whether the faults come one at a time, and last until the status or a notification names them.
     pub fn is_in_turn(&self) -> bool {
-        self.workloads.contains(&Workload::Status) || self.judges_outages()
+        self.workloads.contains(&ChaosWorkload::Status) || self.judges_outages()
     }
 
     pub fn judges_outages(&self) -> bool {
-        self.workloads.contains(&Workload::Outages)
+        self.workloads.contains(&ChaosWorkload::Outages)
     }
 }
 
 /// Schedules each fault once, in random order. The loss of a host comes last, because it moves the volume to another one.
-pub fn in_turn(faults: &[Fault], seed: u64) -> Vec<Step> {
+pub fn in_turn(faults: &[ClusterFault], seed: u64) -> Vec<ScheduledFault> {
     let mut random = Random(seed);
-    let step = |fault: &Fault| Step { at_ms: 0, for_ms: FOR_MIN_MS, fault: *fault, seed: random.draw() };
-    let mut steps: Vec<Step> = faults.iter().map(step).collect();
-    steps.sort_by_key(|step| (step.fault == Fault::HostLost, step.seed));
+    let step = |fault: &ClusterFault| ScheduledFault {
+        at_ms: 0,
+        for_ms: FOR_MIN_MS,
+        fault: *fault,
+        seed: random.draw(),
+    };
+    let mut steps: Vec<ScheduledFault> = faults.iter().map(step).collect();
+    steps.sort_by_key(|step| (step.fault == ClusterFault::HostLost, step.seed));
     steps
 }
 
 /// Schedules the faults in rounds of random order, so that each is installed equally often.
-pub fn schedule(faults: &[Fault], time_ms: u64, seed: u64) -> Vec<Step> {
+pub fn schedule(faults: &[ClusterFault], time_ms: u64, seed: u64) -> Vec<ScheduledFault> {
     let (mut random, mut steps) = (Random(seed), Vec::new());
-    let (mild, severe): (Vec<Fault>, Vec<Fault>) = faults.iter().partition(|fault| fault.is_mild());
+    let (mild, severe): (Vec<ClusterFault>, Vec<ClusterFault>) =
+        faults.iter().partition(|fault| fault.is_mild());
     let interval_ms =
         if faults.iter().any(|fault| fault.stops_a_host()) { VOLUMES_INTERVAL_MS } else { INTERVAL_MS };
     for lane in [severe, mild].iter().filter(|lane| !lane.is_empty()) {
@@ -204,7 +214,12 @@ pub fn schedule(faults: &[Fault], time_ms: u64, seed: u64) -> Vec<Step> {
             // Some outlast the time limits of the servers, which are 5 and 8 seconds.
             let for_ms =
                 FOR_MIN_MS + if random.below(6) == 0 { random.below(12_000) } else { random.below(3_000) };
-            steps.push(Step { at_ms: slot_ms + random.below(2_000), for_ms, fault, seed: random.draw() });
+            steps.push(ScheduledFault {
+                at_ms: slot_ms + random.below(2_000),
+                for_ms,
+                fault,
+                seed: random.draw(),
+            });
         }
     }
     steps.sort_by_key(|step| step.at_ms);
@@ -227,9 +242,9 @@ mod tests {
     #[test]
     fn the_status_is_judged_on_every_fault_once() {
         let steps = in_turn(&Scenario::Status.faults(), 7);
-        let count = |fault: &Fault| steps.iter().filter(|step| step.fault == *fault).count();
-        let expected = |fault: &Fault| usize::from(fault.scenario() != Scenario::Witness);
-        assert!(Fault::value_variants().iter().all(|fault| count(fault) == expected(fault)));
-        assert_eq!(steps.last().map(|step| step.fault), Some(Fault::HostLost));
+        let count = |fault: &ClusterFault| steps.iter().filter(|step| step.fault == *fault).count();
+        let expected = |fault: &ClusterFault| usize::from(fault.scenario() != Scenario::Witness);
+        assert!(ClusterFault::value_variants().iter().all(|fault| count(fault) == expected(fault)));
+        assert_eq!(steps.last().map(|step| step.fault), Some(ClusterFault::HostLost));
     }
 }

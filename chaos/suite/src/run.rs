@@ -6,23 +6,23 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use tests::api::Access;
+use tests::api::ApiAccess;
 use tokio_util::sync::CancellationToken;
 
 use crate::bugs::BuggyCommands;
-use crate::check::{self, Verdict};
-use crate::cluster::Nodes;
+use crate::check::{self, CheckVerdict};
+use crate::cluster::NodeObserver;
 use crate::disaster;
 use crate::fake_nodes::FakeNodes;
-use crate::history::{Entry, Outcome, Recorder, SECOND};
+use crate::history::{EntryOutcome, HistoryEntry, HistoryRecorder, SECOND};
 use crate::nemesis::Nemesis;
-use crate::plan::{Fault, Plan};
+use crate::plan::{ChaosPlan, ClusterFault};
 use crate::play::{first_client, play};
 use crate::report;
 use crate::testbed::Testbed;
-use crate::testbed::containers::Containers;
-use crate::testbed::remote::Remote;
-use crate::workload::Workload;
+use crate::testbed::containers::ContainerObserver;
+use crate::testbed::remote::RemoteServers;
+use crate::workload::ChaosWorkload;
 
 /// How long the workloads may take to end after Ctrl-C, when the faults are healed.
 const INTERRUPTED_MAX: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ impl std::fmt::Display for NotExercised {
 
 /// Runs a plan, on upstream's programs if their folder is given. Writes plan.json, history.jsonl, report.html and the logs
 /// into `out`, and returns the verdicts and a summary.
-pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verdict>, String)> {
+pub fn run(plan: &ChaosPlan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<CheckVerdict>, String)> {
     check_plan(plan, upstream.is_some())?;
     let has = |workload| plan.workloads.contains(&workload);
     std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
@@ -53,8 +53,8 @@ pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verd
     let interrupted = stop.clone();
     runtime.spawn(async move { tokio::signal::ctrl_c().await.map(|()| interrupted.cancel()) });
     let bed = Arc::new(Testbed::create(plan.servers, plan.has_witness, plan.agents, upstream)?);
-    let with_records = bed.kontiki().filter(|_| has(Workload::Records));
-    let with_volumes = bed.kontiki().filter(|_| has(Workload::Records) || plan.is_in_turn());
+    let with_records = bed.kontiki().filter(|_| has(ChaosWorkload::Records));
+    let with_volumes = bed.kontiki().filter(|_| has(ChaosWorkload::Records) || plan.is_in_turn());
     let equipped = with_volumes.map_or(Ok(()), |kontiki| bed.add_volume_disks(kontiki));
     let history = equipped.and_then(|()| runtime.block_on(load(&bed, plan, &stop)));
     drop(runtime);
@@ -81,7 +81,7 @@ pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verd
     Ok((verdicts, summary))
 }
 
-fn check_plan(plan: &Plan, is_upstream: bool) -> Result<()> {
+fn check_plan(plan: &ChaosPlan, is_upstream: bool) -> Result<()> {
     let voters = u16::from(plan.servers) + u16::from(plan.has_witness);
     ensure!(
         [3, 5].contains(&voters),
@@ -90,7 +90,7 @@ fn check_plan(plan: &Plan, is_upstream: bool) -> Result<()> {
     );
     let has = |workload| plan.workloads.contains(&workload);
     ensure!(
-        !has(Workload::Records) || !(has(Workload::Backup) || has(Workload::Volume)),
+        !has(ChaosWorkload::Records) || !(has(ChaosWorkload::Backup) || has(ChaosWorkload::Volume)),
         "the workload records cannot run with backup or volume, because it sets the schedule and recovers all volumes of a node"
     );
     ensure!(
@@ -102,17 +102,17 @@ fn check_plan(plan: &Plan, is_upstream: bool) -> Result<()> {
         "a run with a witness can neither test upstream nor have the workload status or outages"
     );
     ensure!(
-        has(Workload::Set) || plan.steps.iter().all(|step| step.fault != Fault::WitnessAhead),
+        has(ChaosWorkload::Set) || plan.steps.iter().all(|step| step.fault != ClusterFault::WitnessAhead),
         "the fault witness-ahead needs the workload set, whose final reads look for its write"
     );
     Ok(())
 }
 
-async fn load(bed: &Arc<Testbed>, plan: &Plan, stop: &CancellationToken) -> Result<Vec<Entry>> {
-    let servers = Remote::new(Access::read(&bed.kubeconfig())?, &bed.clients, &bed.servers);
+async fn load(bed: &Arc<Testbed>, plan: &ChaosPlan, stop: &CancellationToken) -> Result<Vec<HistoryEntry>> {
+    let servers = RemoteServers::new(ApiAccess::read(&bed.kubeconfig())?, &bed.clients, &bed.servers);
     let mut client = first_client(Arc::new(servers), plan.seed, plan.bug);
-    let nodes: Arc<dyn Nodes> = match bed.kontiki() {
-        Some(kontiki) => Arc::new(Containers {
+    let nodes: Arc<dyn NodeObserver> = match bed.kontiki() {
+        Some(kontiki) => Arc::new(ContainerObserver {
             cluster: kontiki.name().to_owned(),
             client: bed.clients[0].clone(),
             nodes: bed.nodes().cloned().collect(),
@@ -120,11 +120,11 @@ async fn load(bed: &Arc<Testbed>, plan: &Plan, stop: &CancellationToken) -> Resu
         }),
         None => FakeNodes::start(client.fork(), jiff::Timestamp::now),
     };
-    let active = Arc::<Mutex<Vec<Fault>>>::default();
+    let active = Arc::<Mutex<Vec<ClusterFault>>>::default();
     tokio::spawn(show(client.history.clone(), active.clone()));
     let mut workloads = plan.workloads.clone();
     workloads.retain(|workload| bed.kontiki().is_some() || !workload.needs_hosts());
-    let backed_up = bed.kontiki().filter(|_| workloads.contains(&Workload::Backup));
+    let backed_up = bed.kontiki().filter(|_| workloads.contains(&ChaosWorkload::Backup));
     backed_up.map(|kontiki| disaster::prepare(bed, kontiki)).transpose()?;
     let nemesis = {
         let (bed, plan, history, stop) = (bed.clone(), plan.clone(), client.history.clone(), stop.clone());
@@ -153,7 +153,7 @@ async fn load(bed: &Arc<Testbed>, plan: &Plan, stop: &CancellationToken) -> Resu
 }
 
 /// Shows the recent operations and the present faults: in place on a terminal, otherwise as a line every ten seconds.
-async fn show(history: Recorder, active: Arc<Mutex<Vec<Fault>>>) {
+async fn show(history: HistoryRecorder, active: Arc<Mutex<Vec<ClusterFault>>>) {
     let (seconds, end) = if std::io::stderr().is_terminal() { (1, "\x1b[K\r") } else { (10, "\n") };
     let mut known = 0;
     loop {
@@ -162,7 +162,8 @@ async fn show(history: Recorder, active: Arc<Mutex<Vec<Fault>>>) {
         known += new.len();
         let count =
             |outcome| new.iter().filter(|entry| entry.server.is_some() && entry.outcome == outcome).count();
-        let [ok, failed, unknown] = [Outcome::Ok, Outcome::Failed, Outcome::Unknown].map(count);
+        let [ok, failed, unknown] =
+            [EntryOutcome::Ok, EntryOutcome::Failed, EntryOutcome::Unknown].map(count);
         let faults: Vec<String> = active
             .lock()
             .expect("no panic while the lock is held")

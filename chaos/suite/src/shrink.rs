@@ -2,13 +2,13 @@
 
 use anyhow::Result;
 
-use crate::plan::Plan;
+use crate::plan::ChaosPlan;
 
 /// The load that is kept before, between and after the faults.
 const MARGIN_MS: u64 = 5_000;
 
 /// Returns a plan that still `fails`, and from which no single workload or fault can be removed.
-pub fn shrink(mut plan: Plan, fails: &mut dyn FnMut(&Plan) -> Result<bool>) -> Result<Plan> {
+pub fn shrink(mut plan: ChaosPlan, fails: &mut dyn FnMut(&ChaosPlan) -> Result<bool>) -> Result<ChaosPlan> {
     // Faults first: that makes all further runs short.
     reduce(&mut plan, |plan| &mut plan.steps, 0, fails)?;
     reduce(&mut plan, |plan| &mut plan.workloads, 1, fails)?;
@@ -17,10 +17,10 @@ pub fn shrink(mut plan: Plan, fails: &mut dyn FnMut(&Plan) -> Result<bool>) -> R
 
 /// Removes ever smaller pieces of a list, as in delta debugging.
 fn reduce<T>(
-    plan: &mut Plan,
-    list: fn(&mut Plan) -> &mut Vec<T>,
+    plan: &mut ChaosPlan,
+    list: fn(&mut ChaosPlan) -> &mut Vec<T>,
     length_min: usize,
-    fails: &mut dyn FnMut(&Plan) -> Result<bool>,
+    fails: &mut dyn FnMut(&ChaosPlan) -> Result<bool>,
 ) -> Result<()> {
     let mut size = list(plan).len();
     while size > 0 {
@@ -41,7 +41,7 @@ fn reduce<T>(
 }
 
 /// Shortens the times without faults. Faults that overlap keep their distance.
-fn close_gaps(plan: &mut Plan) {
+fn close_gaps(plan: &mut ChaosPlan) {
     let (mut healed_ms, mut saved_ms) = (0, 0);
     for step in &mut plan.steps {
         saved_ms = saved_ms.max(step.at_ms.saturating_sub(healed_ms + MARGIN_MS));
@@ -54,31 +54,32 @@ fn close_gaps(plan: &mut Plan) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Fault, Scenario, schedule};
-    use crate::workload::Workload;
+    use crate::plan::{ClusterFault, Scenario, schedule};
+    use crate::workload::ChaosWorkload;
 
     #[test]
     fn only_the_causes_remain() {
         let steps = schedule(&Scenario::Mixed.faults(), 600_000, 1);
-        let plan = Plan {
+        let plan = ChaosPlan {
             seed: 1,
             servers: 3,
             has_witness: false,
             agents: 1,
             time_ms: 600_000,
-            workloads: Workload::all(),
+            workloads: ChaosWorkload::all(),
             bug: None,
             steps,
         };
-        let faults = |plan: &Plan| plan.steps.iter().map(|step| step.fault).collect::<Vec<_>>();
-        let mut fails = |plan: &Plan| {
-            let mut after_kill = faults(plan).into_iter().skip_while(|fault| *fault != Fault::Kill);
-            Ok(plan.workloads.contains(&Workload::Quota) && after_kill.any(|fault| fault == Fault::SlowDisk))
+        let faults = |plan: &ChaosPlan| plan.steps.iter().map(|step| step.fault).collect::<Vec<_>>();
+        let mut fails = |plan: &ChaosPlan| {
+            let mut after_kill = faults(plan).into_iter().skip_while(|fault| *fault != ClusterFault::Kill);
+            Ok(plan.workloads.contains(&ChaosWorkload::Quota)
+                && after_kill.any(|fault| fault == ClusterFault::SlowDisk))
         };
         let small = shrink(plan, &mut fails).unwrap();
         assert_eq!(
             (faults(&small), &small.workloads[..]),
-            (vec![Fault::Kill, Fault::SlowDisk], &[Workload::Quota][..])
+            (vec![ClusterFault::Kill, ClusterFault::SlowDisk], &[ChaosWorkload::Quota][..])
         );
         assert!(small.time_ms < 50_000);
     }

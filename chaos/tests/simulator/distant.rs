@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chaos::cluster::Cluster;
-use chaos::network::Condition;
-use chaos::plan::Plan;
-use chaos::seed::Stream;
-use chaos::trace::Recorder;
-use chaos::types::{Action, RESOURCES, Response};
+use chaos::cluster::SimCluster;
+use chaos::network::NetworkFault;
+use chaos::plan::SimPlan;
+use chaos::seed::RandomStream;
+use chaos::trace::TraceRecorder;
+use chaos::types::{RESOURCES, SimRequest, SimResponse};
 use chaos::{sim, workload};
 use tokio::time::sleep;
 
@@ -20,22 +20,25 @@ const IDLE: Duration = Duration::from_secs(5);
 #[test]
 fn a_cluster_works_with_round_trips_of_120_to_240_ms() {
     let ((), panics) = sim::simulate(1, async {
-        let (seed, recorder) = (Stream::new(1), Recorder::begin());
-        let plan = Arc::new(Plan { members: 3, network_ms: 0, faults: Vec::new(), ..Plan::of(&seed) });
-        let cluster = Cluster::new(&recorder, &plan, &seed, None);
+        let (seed, recorder) = (RandomStream::new(1), TraceRecorder::begin());
+        let plan = Arc::new(SimPlan { members: 3, network_ms: 0, faults: Vec::new(), ..SimPlan::of(&seed) });
+        let cluster = SimCluster::new(&recorder, &plan, &seed, None);
         cluster.start();
         sleep(IDLE).await;
         assert!(cluster.is_settled());
         let term = cluster.term();
-        cluster.network().spoil((0..3).map(|computer| Condition::Slow { computer, delay_ms: 120 }).collect());
+        cluster
+            .network()
+            .spoil((0..3).map(|computer| NetworkFault::Slow { computer, delay_ms: 120 }).collect());
         let mut draw = seed.named("writes", 0);
         for (call, computer) in (1..).zip(cluster.computers()) {
             sleep(IDLE).await;
             let api = computer.running().expect("no fault stops it");
-            let written = api.call(call, &Action::Write(workload::plain_write(&mut draw, call)), IDLE).await;
-            assert!(matches!(written, Response::Applied { .. }), "{written:?}");
-            let listed = api.call(call, &Action::List(RESOURCES[0]), IDLE).await;
-            assert!(matches!(listed, Response::Listed { .. }), "{listed:?}");
+            let written =
+                api.call(call, &SimRequest::Write(workload::plain_write(&mut draw, call)), IDLE).await;
+            assert!(matches!(written, SimResponse::Applied { .. }), "{written:?}");
+            let listed = api.call(call, &SimRequest::List(RESOURCES[0]), IDLE).await;
+            assert!(matches!(listed, SimResponse::Listed { .. }), "{listed:?}");
         }
         assert_eq!(cluster.term(), term);
         cluster.network().dismantle();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 
-use chaos::tally::{self, Tally};
+use chaos::tally::{self, SimTally};
 use chaos::{check, sim, trace};
 
 /// Enough seeds to contain every fault in every state. `further_seeds_pass` runs more.
@@ -12,7 +12,7 @@ const SEEDS: std::ops::RangeInclusive<u64> = 1..=200;
 #[test]
 fn the_store_keeps_its_promises() {
     let mut failed = Vec::new();
-    let (mut events, mut tally) = (0, Tally::default());
+    let (mut events, mut tally) = (0, SimTally::default());
     sim::run_all(SEEDS, None, None, |run| {
         events += run.trace.len();
         tally.merge(&run.tally);
@@ -39,7 +39,7 @@ fn further_seeds_pass() {
 }
 
 /// Counts that are zero although every simulation should contain the event.
-fn missing(tally: &Tally) -> Vec<(&'static str, &'static str, &'static str)> {
+fn missing(tally: &SimTally) -> Vec<(&'static str, &'static str, &'static str)> {
     let faults = [
         "power of all",
         "power",
@@ -89,7 +89,7 @@ fn missing(tally: &Tally) -> Vec<(&'static str, &'static str, &'static str)> {
 fn how_many_run_at_a_time_changes_nothing() {
     let traces = |jobs| {
         let mut traces = BTreeMap::new();
-        let take = |run: sim::Run| drop(traces.insert(run.seed, trace::render(&run.trace)));
+        let take = |run: sim::SimRun| drop(traces.insert(run.seed, trace::render(&run.trace)));
         sim::run_all(1..=12, None, NonZeroUsize::new(jobs), take);
         traces
     };

@@ -47,10 +47,10 @@ pub(super) fn is_exclusive(volume: &Value) -> bool {
 
 /// What is known by the names of disks. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Disks(Arc<Mutex<State>>);
+pub(super) struct DiskRegistry(Arc<Mutex<DiskRegistryState>>);
 
 #[derive(Default)]
-struct State {
+struct DiskRegistryState {
     volumes: BTreeMap<String, BTreeSet<String>>,
     busy: BTreeSet<String>,
     /// The disks that Node objects list as attached, each with the name of the node.
@@ -58,9 +58,9 @@ struct State {
 }
 
 /// The right to attach a disk. It ends when it is dropped.
-pub(super) struct AttachPermit<'a>(&'a Disks, &'a BTreeSet<String>);
+pub(super) struct AttachPermit<'a>(&'a DiskRegistry, &'a BTreeSet<String>);
 
-impl Disks {
+impl DiskRegistry {
     /// Follows a change of a volume.
     pub(super) fn update(&self, old: Option<&Value>, new: Option<&Value>) {
         let mut state = self.lock();
@@ -112,7 +112,7 @@ impl Disks {
         Some(AttachPermit(self, names))
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, DiskRegistryState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

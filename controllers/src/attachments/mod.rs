@@ -12,23 +12,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api_objects::tree::str_at;
-use json_tree::{Value, json};
-use runtime::{
-    Cache, Client, DeleteOptions, Expectations, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding,
-    Severity, Source,
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, Expectations, ObjectKey, ObjectReference,
+    PatchKind, Reconcile, WatchSource, WorkQueue,
 };
+use json_tree::{Value, json};
 use tokio::time::Instant;
 use values::csi;
 
-use self::disk::Disks;
-use self::plan::{Attachment, Step};
-use crate::Starter;
-use crate::protection::Storage;
+use self::disk::DiskRegistry;
+use self::plan::{AttachmentAction, AttachmentState};
+use crate::ControllerContext;
+use crate::protection::StorageCaches;
 use crate::resources::{ATTACHMENTS, CSI_DRIVERS, NODES, PODS};
-use crate::uptime::Uptime;
+use crate::uptime::ClusterUptime;
 use crate::views::pod::{on_node, using_claim};
-use crate::views::tree::{Index, Indexed};
-use crate::views::{Binding, Named, Node, Pod, WithTree};
+use crate::views::tree::{IndexedTree, TreeIndexer};
+use crate::views::{MetadataOnly, Node, Pod, StorageBinding, WithTree};
 
 const WORKERS: usize = 4;
 const VOLUME: &str = "spec.source.persistentVolumeName";
@@ -38,48 +38,48 @@ const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 /// Finds attachments by `volume=NAME`, `node=NAME` and `disk=NAME`.
 struct AttachmentIndex;
 
-impl Index for AttachmentIndex {
+impl TreeIndexer for AttachmentIndex {
     fn groups(tree: &Value) -> Vec<String> {
         let ends = [format!("volume={}", str_at(tree, VOLUME)), format!("node={}", node_of(tree))];
         disk::recorded(tree).iter().map(|name| format!("disk={name}")).chain(ends).collect()
     }
 }
 
-type Volume = Arc<WithTree<Binding>>;
+type CachedVolume = Arc<WithTree<StorageBinding>>;
 
 #[derive(Clone)]
-struct Caches {
-    storage: Storage,
+struct AttachDetachCaches {
+    storage: StorageCaches,
     pods: Cache<Pod>,
     nodes: Cache<Node>,
-    drivers: Cache<WithTree<Named>>,
-    attachments: Cache<Indexed<AttachmentIndex>>,
-    disks: Disks,
+    drivers: Cache<WithTree<MetadataOnly>>,
+    attachments: Cache<IndexedTree<AttachmentIndex>>,
+    disks: DiskRegistry,
 }
 
-struct Attacher {
+struct AttachDetachController {
     client: Client,
-    recorder: Recorder,
-    caches: Caches,
+    recorder: EventRecorder,
+    caches: AttachDetachCaches,
     /// Prevents attaching a disk to a second node before the cache has its first attachment. The keys are all its names.
     created: Expectations,
     /// For each attachment by uid: since when no pod needs it and its node is not ready.
     unneeded: Arc<Mutex<BTreeMap<String, Instant>>>,
-    uptime: Uptime,
+    uptime: ClusterUptime,
     /// Whether a volume is detached from a node that cannot confirm that it has unmounted it.
     may_force: bool,
 }
 
 /// The volumes, attachments and nodes of the disk that a queue key names.
-struct Disk<'a> {
+struct CsiDisk<'a> {
     id: &'a str,
     driver: &'a str,
     handle: &'a str,
     names: &'a BTreeSet<String>,
     /// The volumes of the key, each with the pods that need it.
-    volumes: Vec<(Volume, Vec<Arc<Pod>>)>,
+    volumes: Vec<(CachedVolume, Vec<Arc<Pod>>)>,
     /// The attachments of the key, by node.
-    attachments: BTreeMap<String, Arc<Indexed<AttachmentIndex>>>,
+    attachments: BTreeMap<String, Arc<IndexedTree<AttachmentIndex>>>,
     /// The nodes that have the disk under any of its names.
     holders: BTreeSet<String>,
     /// Whether a volume that is needed or attached allows only one node.
@@ -88,23 +88,28 @@ struct Disk<'a> {
 
 /// A disk on a node.
 struct DiskOnNode<'a> {
-    disk: &'a Disk<'a>,
+    disk: &'a CsiDisk<'a>,
     name: &'a str,
     node: Option<Arc<Node>>,
-    attachment: Option<&'a WithTree<Named>>,
+    attachment: Option<&'a WithTree<MetadataOnly>>,
     /// The pods that need the disk there, each with the name of its volume.
     pods: Vec<(&'a Pod, &'a str)>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<Pod>, nodes: &Cache<Node>) {
-    let (queue, client) = (Queue::new(), starter.client("attachdetach-controller"));
-    let caches = Caches {
+pub(crate) fn start(
+    starter: &mut ControllerContext<'_>,
+    storage: &StorageCaches,
+    pods: &Cache<Pod>,
+    nodes: &Cache<Node>,
+) {
+    let (queue, client) = (WorkQueue::new(), starter.client("attachdetach-controller"));
+    let caches = AttachDetachCaches {
         storage: storage.clone(),
         pods: pods.clone(),
         nodes: nodes.clone(),
         drivers: Cache::new(),
         attachments: Cache::new(),
-        disks: Disks::default(),
+        disks: DiskRegistry::default(),
     };
     let unneeded = Arc::<Mutex<BTreeMap<String, Instant>>>::default();
     let timers = Arc::clone(&unneeded);
@@ -114,11 +119,11 @@ pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<P
         }
     });
     caches.listen(&queue);
-    starter.follow(&caches.drivers, Source::all(&CSI_DRIVERS));
-    starter.follow(&caches.attachments, Source::all(&ATTACHMENTS));
+    starter.follow(&caches.drivers, WatchSource::all(&CSI_DRIVERS));
+    starter.follow(&caches.attachments, WatchSource::all(&ATTACHMENTS));
     let mut ready = vec![pods.synced(), nodes.synced(), storage.claims.synced(), storage.volumes.synced()];
     ready.extend([caches.drivers.synced(), caches.attachments.synced()]);
-    let attacher = Attacher {
+    let attacher = AttachDetachController {
         recorder: starter.recorder(&client, "attachdetach-controller"),
         client,
         caches,
@@ -130,23 +135,26 @@ pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<P
     starter.work(Arc::new(attacher), queue, WORKERS, ready);
 }
 
-impl Reconcile for Attacher {
+impl Reconcile for AttachDetachController {
     fn name(&self) -> &'static str {
         "attach-detach"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let caches = &self.caches;
         let volumes = caches.volumes([&key.name]);
         let mut names: BTreeSet<String> =
             volumes.iter().flat_map(|volume| disk::names(&volume.tree)).collect();
         names.insert(key.name.clone());
-        let Some(_turn) = caches.disks.turn(&names) else { return Ok(Next::Retry) };
-        let now = runtime::clock::now();
-        if !names.iter().all(|name| self.created.satisfied(&Key::new("", name), &caches.attachments, now)) {
-            return Ok(Next::Retry);
+        let Some(_turn) = caches.disks.turn(&names) else { return Ok(Action::Retry) };
+        let now = controller_runtime::clock::now();
+        if !names
+            .iter()
+            .all(|name| self.created.satisfied(&ObjectKey::new("", name), &caches.attachments, now))
+        {
+            return Ok(Action::Retry);
         }
-        let Some(disk) = caches.disk(&key.name, &names) else { return Ok(Next::Change) };
+        let Some(disk) = caches.disk(&key.name, &names) else { return Ok(Action::AwaitChange) };
         let pods = disk.volumes.iter().flat_map(|(_, pods)| pods);
         let mut nodes: BTreeSet<&str> = pods.map(|pod| pod.spec.node_name.as_str()).collect();
         let outdated = caches.listing_without_attachment(&disk);
@@ -158,24 +166,28 @@ impl Reconcile for Attacher {
             let place = caches.place(&disk, name);
             let is_taken = disk.is_exclusive && holders.iter().any(|holder| holder != name);
             match plan::plan(&self.view(&place, is_taken)) {
-                Some(Step::Wait(time)) => wait = wait.into_iter().chain([time]).min(),
-                Some(Step::Refuse) => self.refuse(&place, &holders),
-                Some(step) if step != Step::Attach && caches.has_unreadable_user(&place) => retries = true,
+                Some(AttachmentAction::Wait(time)) => wait = wait.into_iter().chain([time]).min(),
+                Some(AttachmentAction::Refuse) => self.refuse(&place, &holders),
+                Some(step) if step != AttachmentAction::Attach && caches.has_unreadable_user(&place) => {
+                    retries = true
+                }
                 Some(step) => {
-                    holders.extend((step == Step::Attach).then(|| name.to_owned()));
+                    holders.extend((step == AttachmentAction::Attach).then(|| name.to_owned()));
                     result = result.and(self.execute(&place, step).await);
                     // Without an attachment, the change of the node does not lead back to this disk.
-                    retries |= step == Step::Unlist;
+                    retries |= step == AttachmentAction::Unlist;
                 }
                 None => self.report_failure(&place),
             }
         }
-        result.map(|()| if retries { Next::Retry } else { wait.map_or(Next::Change, Next::After) })
+        result.map(|()| {
+            if retries { Action::Retry } else { wait.map_or(Action::AwaitChange, Action::RequeueAfter) }
+        })
     }
 }
 
-impl Caches {
-    fn listen(&self, queue: &Queue) {
+impl AttachDetachCaches {
+    fn listen(&self, queue: &WorkQueue) {
         let (all, due) = (self.clone(), queue.clone());
         self.storage.volumes.on_change(move |change| {
             all.disks.update(change.old.map(|old| &old.tree), change.new.map(|new| &new.tree));
@@ -206,7 +218,7 @@ impl Caches {
             let [old, new] =
                 [change.old, change.new].map(|node| node.map(|node| listed(node)).unwrap_or_default());
             all.disks.update_listed(name, &old, &new);
-            new.difference(&old).for_each(|id| due.add(Key::new("", id.as_str())));
+            new.difference(&old).for_each(|id| due.add(ObjectKey::new("", id.as_str())));
             let state = |node: Option<&Arc<Node>>| node.map(|node| (is_managed(node), node.is_ready()));
             if state(change.old) != state(change.new) {
                 all.pods.group(&on_node(name)).iter().for_each(|pod| all.queue_pod(&due, pod));
@@ -215,40 +227,43 @@ impl Caches {
     }
 
     /// Queues all keys of a disk.
-    fn queue_disk(&self, queue: &Queue, names: &[String]) {
+    fn queue_disk(&self, queue: &WorkQueue, names: &[String]) {
         let others =
             self.volumes(names).into_iter().filter_map(|one| disk::names(&one.tree).into_iter().next());
-        others.chain(names.first().cloned()).for_each(|id| queue.add(Key::new("", id)));
+        others.chain(names.first().cloned()).for_each(|id| queue.add(ObjectKey::new("", id)));
     }
 
-    fn queue_volume(&self, queue: &Queue, name: &str) {
-        if let Some(volume) = self.storage.volumes.get(&Key::new("", name)) {
+    fn queue_volume(&self, queue: &WorkQueue, name: &str) {
+        if let Some(volume) = self.storage.volumes.get(&ObjectKey::new("", name)) {
             self.queue_disk(queue, &disk::names(&volume.tree));
         }
     }
 
-    fn queue_attachment(&self, queue: &Queue, attachment: &Value) {
+    fn queue_attachment(&self, queue: &WorkQueue, attachment: &Value) {
         self.queue_disk(queue, &disk::recorded(attachment));
         self.queue_volume(queue, str_at(attachment, VOLUME));
     }
 
-    fn queue_pod(&self, queue: &Queue, pod: &Pod) {
+    fn queue_pod(&self, queue: &WorkQueue, pod: &Pod) {
         for name in pod.claims().filter(|_| !pod.spec.node_name.is_empty()) {
-            if let Some(claim) = self.storage.claims.get(&Key::new(pod.metadata.namespace.as_str(), name)) {
+            if let Some(claim) =
+                self.storage.claims.get(&ObjectKey::new(pod.metadata.namespace.as_str(), name))
+            {
                 self.queue_volume(queue, str_at(&claim.tree, "spec.volumeName"));
             }
         }
     }
 
-    fn volumes<'a>(&self, names: impl IntoIterator<Item = &'a String>) -> Vec<Volume> {
+    fn volumes<'a>(&self, names: impl IntoIterator<Item = &'a String>) -> Vec<CachedVolume> {
         let volumes = self.disks.volumes(names).into_iter();
-        volumes.filter_map(|name| self.storage.volumes.get(&Key::new("", name))).collect()
+        volumes.filter_map(|name| self.storage.volumes.get(&ObjectKey::new("", name))).collect()
     }
 
-    fn disk<'a>(&self, id: &'a str, names: &'a BTreeSet<String>) -> Option<Disk<'a>> {
+    fn disk<'a>(&self, id: &'a str, names: &'a BTreeSet<String>) -> Option<CsiDisk<'a>> {
         let (driver, handle) = disk::ends(id)?;
         let (volumes, attachments, holders) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-        let mut disk = Disk { id, driver, handle, names, volumes, attachments, holders, is_exclusive: false };
+        let mut disk =
+            CsiDisk { id, driver, handle, names, volumes, attachments, holders, is_exclusive: false };
         let mut found: Vec<_> =
             names.iter().flat_map(|name| self.attachments.group(&format!("disk={name}"))).collect();
         let mut running = BTreeSet::new();
@@ -269,8 +284,9 @@ impl Caches {
                 pods.iter().filter(|pod| pod.status.phase == "Running").map(|pod| pod.spec.node_name.clone()),
             );
             if own == id {
-                let named =
-                    |pod: &Arc<Pod>| Key::new("", csi::attachment_name(driver, handle, &pod.spec.node_name));
+                let named = |pod: &Arc<Pod>| {
+                    ObjectKey::new("", csi::attachment_name(driver, handle, &pod.spec.node_name))
+                };
                 found.extend(pods.iter().filter_map(|pod| self.attachments.get(&named(pod))));
                 disk.volumes.push((volume, pods));
             }
@@ -284,25 +300,26 @@ impl Caches {
         }
         // A disk stays mounted when its attachment is deleted.
         if disk.holders.is_empty() {
-            running.retain(|name| self.nodes.get(&Key::new("", name)).is_some_and(|node| node.is_ready()));
+            running
+                .retain(|name| self.nodes.get(&ObjectKey::new("", name)).is_some_and(|node| node.is_ready()));
             disk.holders.extend(running.pop_first());
         }
         Some(disk)
     }
 
     /// The nodes that list the disk although its attachment is gone, for example because another client has removed it.
-    fn listing_without_attachment(&self, disk: &Disk<'_>) -> Vec<String> {
+    fn listing_without_attachment(&self, disk: &CsiDisk<'_>) -> Vec<String> {
         let mut nodes = self.disks.listing(disk.id);
         nodes.retain(|node| {
-            let key = Key::new("", csi::attachment_name(disk.driver, disk.handle, node));
+            let key = ObjectKey::new("", csi::attachment_name(disk.driver, disk.handle, node));
             self.attachments.get(&key).is_none() && !self.attachments.is_unreadable(&key)
         });
         nodes
     }
 
     /// The pods for which the volume must be attached.
-    fn users(&self, volume: &WithTree<Binding>) -> Vec<Arc<Pod>> {
-        let driver = self.drivers.get(&Key::new("", str_at(&volume.tree, "spec.csi.driver")));
+    fn users(&self, volume: &WithTree<StorageBinding>) -> Vec<Arc<Pod>> {
+        let driver = self.drivers.get(&ObjectKey::new("", str_at(&volume.tree, "spec.csi.driver")));
         let key = claim_of(volume);
         let is_bound = self
             .storage
@@ -317,8 +334,8 @@ impl Caches {
         pods
     }
 
-    fn place<'a>(&self, disk: &'a Disk<'a>, name: &'a str) -> DiskOnNode<'a> {
-        let (node, attachment) = (self.nodes.get(&Key::new("", name)), disk.attachments.get(name));
+    fn place<'a>(&self, disk: &'a CsiDisk<'a>, name: &'a str) -> DiskOnNode<'a> {
+        let (node, attachment) = (self.nodes.get(&ObjectKey::new("", name)), disk.attachments.get(name));
         // Pods keep their attachment, and continue to run, when the Node object is deleted.
         let counts = attachment.is_some() || node.as_deref().is_some_and(is_managed);
         let pods = disk
@@ -331,19 +348,19 @@ impl Caches {
 
     /// Whether the disk may only seem unused, because its node, a volume, a claim or a pod cannot be decoded.
     fn has_unreadable_user(&self, place: &DiskOnNode<'_>) -> bool {
-        let is_unreadable = |claim: Key| {
+        let is_unreadable = |claim: ObjectKey| {
             self.storage.claims.is_unreadable(&claim) || self.pods.has_unreadable(&claim.namespace)
         };
-        let source = place.attachment.map(|one| Key::new("", str_at(&one.tree, VOLUME)));
+        let source = place.attachment.map(|one| ObjectKey::new("", str_at(&one.tree, VOLUME)));
         place.pods.is_empty()
-            && (self.nodes.is_unreadable(&Key::new("", place.name))
+            && (self.nodes.is_unreadable(&ObjectKey::new("", place.name))
                 || source.is_some_and(|volume| self.storage.volumes.is_unreadable(&volume))
                 || place.disk.volumes.iter().any(|(volume, _)| is_unreadable(claim_of(volume))))
     }
 }
 
-impl Attacher {
-    fn view(&self, place: &DiskOnNode<'_>, is_taken: bool) -> plan::View {
+impl AttachDetachController {
+    fn view(&self, place: &DiskOnNode<'_>, is_taken: bool) -> plan::AttachmentView {
         let (id, node) = (place.disk.id, place.node.as_deref());
         let (is_node_ready, mut since) = (node.is_some_and(Node::is_ready), Instant::now());
         if let Some(attachment) = place.attachment {
@@ -352,14 +369,14 @@ impl Attacher {
             let waits = place.pods.is_empty() && !is_node_ready;
             unneeded.extend(waits.then(|| (attachment.metadata.uid.clone(), since)));
         }
-        plan::View {
+        plan::AttachmentView {
             attachment: match place.attachment {
-                None => Attachment::Missing,
-                Some(one) if one.metadata.deleting() => Attachment::Deleting,
+                None => AttachmentState::Missing,
+                Some(one) if one.metadata.deleting() => AttachmentState::Deleting,
                 Some(one) if one.tree["status"]["attached"] == true || place.disk.driver == csi::DISKS => {
-                    Attachment::Attached
+                    AttachmentState::Attached
                 }
-                Some(_) => Attachment::Requested,
+                Some(_) => AttachmentState::Requested,
             },
             unneeded: place.pods.is_empty().then(|| self.uptime.elapsed(since)),
             is_taken,
@@ -373,21 +390,23 @@ impl Attacher {
         }
     }
 
-    async fn execute(&self, place: &DiskOnNode<'_>, step: Step) -> Result<(), kube::Error> {
+    async fn execute(&self, place: &DiskOnNode<'_>, step: AttachmentAction) -> Result<(), kube::Error> {
         match (step, &place.node, place.attachment) {
-            (Step::Attach, ..) => self.attach(place).await?,
-            (Step::List | Step::Unlist, Some(node), _) => {
+            (AttachmentAction::Attach, ..) => self.attach(place).await?,
+            (AttachmentAction::List | AttachmentAction::Unlist, Some(node), _) => {
                 let (mut listed, id) = (node.status.volumes_attached.clone(), place.disk.id);
                 listed.retain(|one| one["name"] != id);
-                listed.extend((step == Step::List).then(|| json!({ "name": id, "devicePath": "" })));
+                listed.extend(
+                    (step == AttachmentAction::List).then(|| json!({ "name": id, "devicePath": "" })),
+                );
                 let patch = json!({ "metadata": { "resourceVersion": node.metadata.resource_version }, "status": { "volumesAttached": listed } });
                 self.client.patch(&NODES, ("", place.name, "status"), PatchKind::Merge, &patch).await?;
-                if step == Step::List {
+                if step == AttachmentAction::List {
                     let text = |name: &str| format!("AttachVolume.Attach succeeded for volume {name:?} ");
-                    self.tell(place, Severity::Normal, "SuccessfulAttachVolume", &text);
+                    self.tell(place, EventType::Normal, "SuccessfulAttachVolume", &text);
                 }
             }
-            (Step::Detach, _, Some(one)) => {
+            (AttachmentAction::Detach, _, Some(one)) => {
                 self.client
                     .delete(&ATTACHMENTS, "", &one.metadata.name, &DeleteOptions::of(&one.metadata.uid))
                     .await?
@@ -412,7 +431,11 @@ impl Attacher {
         });
         let created = self.client.create(&ATTACHMENTS, ("", "", ""), &attachment).await?;
         for name in names {
-            self.created.wrote(&Key::new("", name), created.metadata.position(), runtime::clock::now());
+            self.created.wrote(
+                &ObjectKey::new("", name),
+                created.metadata.position(),
+                controller_runtime::clock::now(),
+            );
         }
         Ok(())
     }
@@ -426,10 +449,10 @@ impl Attacher {
             let names: Vec<&str> = near.map(|user| user.metadata.name.as_str()).collect();
             let why = plan::refusal(&names, users.len() - names.len());
             let (regarding, text) = (
-                Regarding::new(&PODS, &pod.metadata),
+                ObjectReference::new(&PODS, &pod.metadata),
                 format!("Multi-Attach error for volume {volume:?} {why}"),
             );
-            self.recorder.event(regarding, Severity::Warning, "FailedAttachVolume", text);
+            self.recorder.event(regarding, EventType::Warning, "FailedAttachVolume", text);
         }
     }
 
@@ -438,14 +461,14 @@ impl Attacher {
             place.attachment.and_then(|one| one.tree["status"]["attachError"]["message"].as_str())
         {
             let text = |name: &str| format!("AttachVolume.Attach failed for volume {name:?} : {why}");
-            self.tell(place, Severity::Warning, "FailedAttachVolume", &text);
+            self.tell(place, EventType::Warning, "FailedAttachVolume", &text);
         }
     }
 
     /// Records an event for each pod. `text` gets the name of its volume.
-    fn tell(&self, place: &DiskOnNode<'_>, severity: Severity, reason: &str, text: &dyn Fn(&str) -> String) {
+    fn tell(&self, place: &DiskOnNode<'_>, severity: EventType, reason: &str, text: &dyn Fn(&str) -> String) {
         for (pod, volume) in &place.pods {
-            self.recorder.event(Regarding::new(&PODS, &pod.metadata), severity, reason, text(volume));
+            self.recorder.event(ObjectReference::new(&PODS, &pod.metadata), severity, reason, text(volume));
         }
     }
 }
@@ -464,6 +487,9 @@ fn node_of(attachment: &Value) -> &str {
     str_at(attachment, "spec.nodeName")
 }
 
-fn claim_of(volume: &WithTree<Binding>) -> Key {
-    Key::new(str_at(&volume.tree, "spec.claimRef.namespace"), str_at(&volume.tree, "spec.claimRef.name"))
+fn claim_of(volume: &WithTree<StorageBinding>) -> ObjectKey {
+    ObjectKey::new(
+        str_at(&volume.tree, "spec.claimRef.namespace"),
+        str_at(&volume.tree, "spec.claimRef.name"),
+    )
 }

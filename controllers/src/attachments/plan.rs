@@ -13,7 +13,7 @@ pub(super) const UNMOUNT_MAX: Duration = Duration::from_mins(6);
 
 /// The state of the VolumeAttachment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Attachment {
+pub(super) enum AttachmentState {
     Missing,
     Requested,
     Attached,
@@ -21,8 +21,8 @@ pub(super) enum Attachment {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct View {
-    pub(super) attachment: Attachment,
+pub(super) struct AttachmentView {
+    pub(super) attachment: AttachmentState,
     /// How long no pod has needed the volume while the node was not ready. `None` if a pod of the node needs it.
     pub(super) unneeded: Option<Duration>,
     /// Whether only one node can have the volume, and another one has it.
@@ -36,7 +36,7 @@ pub(super) struct View {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum AttachmentAction {
     Attach,
     /// Tells the pods that another node has the volume.
     Refuse,
@@ -46,15 +46,25 @@ pub(super) enum Step {
     Wait(Duration),
 }
 
-pub(super) fn plan(view: &View) -> Option<Step> {
+pub(super) fn plan(view: &AttachmentView) -> Option<AttachmentAction> {
     match (view.attachment, view.unneeded) {
-        (Attachment::Missing | Attachment::Deleting, _) if view.is_listed => Some(Step::Unlist),
-        (Attachment::Missing, None) => Some(if view.is_taken { Step::Refuse } else { Step::Attach }),
-        (Attachment::Attached, None) => (!view.is_listed).then_some(Step::List),
-        (Attachment::Missing | Attachment::Deleting, _) | (Attachment::Requested, None) => None,
+        (AttachmentState::Missing | AttachmentState::Deleting, _) if view.is_listed => {
+            Some(AttachmentAction::Unlist)
+        }
+        (AttachmentState::Missing, None) => {
+            Some(if view.is_taken { AttachmentAction::Refuse } else { AttachmentAction::Attach })
+        }
+        (AttachmentState::Attached, None) => (!view.is_listed).then_some(AttachmentAction::List),
+        (AttachmentState::Missing | AttachmentState::Deleting, _) | (AttachmentState::Requested, None) => {
+            None
+        }
         (_, Some(_)) if view.is_in_use && (view.is_node_ready || !view.may_force) => None,
-        (_, Some(time)) if view.is_in_use && time < UNMOUNT_MAX => Some(Step::Wait(UNMOUNT_MAX - time)),
-        (_, Some(_)) => Some(if view.is_listed { Step::Unlist } else { Step::Detach }),
+        (_, Some(time)) if view.is_in_use && time < UNMOUNT_MAX => {
+            Some(AttachmentAction::Wait(UNMOUNT_MAX - time))
+        }
+        (_, Some(_)) => {
+            Some(if view.is_listed { AttachmentAction::Unlist } else { AttachmentAction::Detach })
+        }
     }
 }
 
@@ -76,8 +86,8 @@ mod tests {
     use super::*;
 
     /// `facts` are words; `minutes` is the time for which the volume is not needed.
-    fn check(attachment: Attachment, minutes: Option<u64>, facts: &str, step: Option<Step>) {
-        let view = View {
+    fn check(attachment: AttachmentState, minutes: Option<u64>, facts: &str, step: Option<AttachmentAction>) {
+        let view = AttachmentView {
             attachment,
             unneeded: minutes.map(Duration::from_mins),
             is_taken: facts.contains("taken"),
@@ -91,23 +101,23 @@ mod tests {
 
     #[test]
     fn a_volume_is_attached_to_one_node_and_detached_after_it_is_unmounted() {
-        check(Attachment::Missing, None, "taken", Some(Step::Refuse));
-        check(Attachment::Missing, None, "", Some(Step::Attach));
-        check(Attachment::Requested, None, "", None);
-        check(Attachment::Attached, None, "", Some(Step::List));
-        check(Attachment::Attached, Some(60), "listed mounted", None);
+        check(AttachmentState::Missing, None, "taken", Some(AttachmentAction::Refuse));
+        check(AttachmentState::Missing, None, "", Some(AttachmentAction::Attach));
+        check(AttachmentState::Requested, None, "", None);
+        check(AttachmentState::Attached, None, "", Some(AttachmentAction::List));
+        check(AttachmentState::Attached, Some(60), "listed mounted", None);
         check(
-            Attachment::Attached,
+            AttachmentState::Attached,
             Some(1),
             "listed mounted silent",
-            Some(Step::Wait(Duration::from_mins(5))),
+            Some(AttachmentAction::Wait(Duration::from_mins(5))),
         );
-        check(Attachment::Attached, Some(6), "listed mounted silent", Some(Step::Unlist));
-        check(Attachment::Attached, Some(60), "listed mounted silent patient", None);
-        check(Attachment::Attached, Some(0), "listed silent patient", Some(Step::Unlist));
-        check(Attachment::Attached, Some(0), "listed", Some(Step::Unlist));
-        check(Attachment::Attached, Some(0), "", Some(Step::Detach));
-        check(Attachment::Deleting, None, "", None);
+        check(AttachmentState::Attached, Some(6), "listed mounted silent", Some(AttachmentAction::Unlist));
+        check(AttachmentState::Attached, Some(60), "listed mounted silent patient", None);
+        check(AttachmentState::Attached, Some(0), "listed silent patient", Some(AttachmentAction::Unlist));
+        check(AttachmentState::Attached, Some(0), "listed", Some(AttachmentAction::Unlist));
+        check(AttachmentState::Attached, Some(0), "", Some(AttachmentAction::Detach));
+        check(AttachmentState::Deleting, None, "", None);
     }
 
     #[test]

@@ -2,14 +2,14 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::view::{Behavior, Policy, Rules, Spec};
+use super::view::{AutoscalerSpec, ScalingBehavior, ScalingPolicy, ScalingRules};
 
 /// Time for which the highest recommendation holds, unless the behavior says otherwise.
 const STABILIZATION: SignedDuration = SignedDuration::from_mins(5);
 
 /// What an autoscaler recommended and did in the recent past.
 #[derive(Debug, Clone, Default)]
-pub(super) struct History {
+pub(super) struct ScalingHistory {
     recommendations: Vec<(Timestamp, i32)>,
     /// Number of replicas that were added and removed.
     changes: Vec<(Timestamp, i32)>,
@@ -36,7 +36,7 @@ const TOO_FAST: (&str, &str) =
 const TOO_FAST_DOWN: (&str, &str) =
     ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate");
 
-impl History {
+impl ScalingHistory {
     /// Starts with the number of replicas that the target has, so that a new autoscaler does not remove any at
     /// once.
     pub(super) fn begin(&mut self, replicas: i32, now: Timestamp) {
@@ -46,8 +46,8 @@ impl History {
     }
 
     /// Records that the number of replicas was changed by `by`.
-    pub(super) fn changed(&mut self, by: i32, behavior: Option<&Behavior>, now: Timestamp) {
-        let policies = |rules: &Rules| rules.policies.iter().map(|policy| policy.period_seconds).max();
+    pub(super) fn changed(&mut self, by: i32, behavior: Option<&ScalingBehavior>, now: Timestamp) {
+        let policies = |rules: &ScalingRules| rules.policies.iter().map(|policy| policy.period_seconds).max();
         let longest = behavior
             .map(|behavior| policies(&behavior.scale_up).max(policies(&behavior.scale_down)).unwrap_or(0));
         let Some(longest) = longest else { return };
@@ -58,7 +58,7 @@ impl History {
     /// Applies the limits to a proposed number of replicas.
     pub(super) fn limit(
         &mut self,
-        spec: &Spec,
+        spec: &AutoscalerSpec,
         current: i32,
         proposed: i32,
         now: Timestamp,
@@ -80,8 +80,8 @@ impl History {
         LimitedReplicas { replicas, able, limited: (replicas != stable, reason, message) }
     }
 
-    fn stabilize(&mut self, spec: &Spec, current: i32, proposed: i32, now: Timestamp) -> i32 {
-        let window = |rules: &Rules, default| {
+    fn stabilize(&mut self, spec: &AutoscalerSpec, current: i32, proposed: i32, now: Timestamp) -> i32 {
+        let window = |rules: &ScalingRules, default| {
             rules.stabilization_window_seconds.map_or(default, SignedDuration::from_secs)
         };
         let (up, down) = spec.behavior.as_ref().map_or((SignedDuration::ZERO, STABILIZATION), |behavior| {
@@ -100,8 +100,8 @@ impl History {
 
     fn by_policies(
         &self,
-        spec: &Spec,
-        behavior: &Behavior,
+        spec: &AutoscalerSpec,
+        behavior: &ScalingBehavior,
         (current, wanted): (i32, i32),
         now: Timestamp,
     ) -> (i32, (&'static str, &'static str)) {
@@ -126,8 +126,8 @@ impl History {
     }
 
     /// The number of replicas to which the policies allow a change now.
-    fn fastest(&self, rules: &Rules, (current, grows): (i32, bool), now: Timestamp) -> i32 {
-        let bound = |policy: &Policy| {
+    fn fastest(&self, rules: &ScalingRules, (current, grows): (i32, bool), now: Timestamp) -> i32 {
+        let bound = |policy: &ScalingPolicy| {
             let period = SignedDuration::from_secs(policy.period_seconds);
             let recent = self.changes.iter().filter(|(at, _)| now.duration_since(*at) < period);
             let start = current - recent.map(|(_, by)| by).sum::<i32>();
@@ -155,12 +155,12 @@ fn share(replicas: i32, percent: i64, round: i64) -> i32 {
 }
 
 /// The lowest number of replicas.
-pub(super) fn minimum(spec: &Spec) -> i32 {
+pub(super) fn minimum(spec: &AutoscalerSpec) -> i32 {
     spec.min_replicas.unwrap_or(1)
 }
 
 /// Without a behavior, replicas at most double, or grow to four.
-fn by_default(spec: &Spec, current: i32, wanted: i32) -> (i32, (&'static str, &'static str)) {
+fn by_default(spec: &AutoscalerSpec, current: i32, wanted: i32) -> (i32, (&'static str, &'static str)) {
     let fastest = current.saturating_mul(2).max(4);
     let (most, reason) =
         if spec.max_replicas > fastest { (fastest, TOO_FAST) } else { (spec.max_replicas, TOO_MANY) };

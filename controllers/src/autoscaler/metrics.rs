@@ -5,17 +5,19 @@
 use std::collections::BTreeMap;
 
 use api_objects::tree::{at, list_at, str_at, strings_at};
+use controller_runtime::resource::push_segment;
+use controller_runtime::{Client, ResourceType, failure};
 use json_tree::{Value, json};
-use kinds::selector::Selector;
-use runtime::resource::push_segment;
-use runtime::{Client, Resource, failure};
-use values::quantity::{Format, Quantity};
+use kinds::selector::ParsedLabelSelector;
+use values::quantity::{Quantity, QuantityFormat};
 
 use super::proposal::{
-    Proposal, Tolerance, measured, propose, propose_average, propose_share, propose_total, thousandths,
+    ReplicaProposal, ScalingTolerance, measured, propose, propose_average, propose_share, propose_total,
+    thousandths,
 };
 use super::view::{
-    Identifier, Metric, MetricValue, ObjectReference, OtherMetric, Pod, PodMetrics, ResourceMetric,
+    CrossVersionObjectReference, CustomMetricSource, MetricIdentifier, MetricSpec, MetricValue, Pod,
+    PodMetrics, ResourceMetricSource,
 };
 use crate::{ownership, resources};
 
@@ -33,7 +35,7 @@ pub(super) struct MetricQuery<'a> {
     pub(super) wanted: i32,
     /// The number of replicas that it has.
     pub(super) current: i32,
-    pub(super) tolerance: Tolerance,
+    pub(super) tolerance: ScalingTolerance,
 }
 
 /// The proposal of a metric.
@@ -58,29 +60,32 @@ pub(super) struct MetricError {
 type MetricResult = Result<MetricProposal, MetricError>;
 
 /// The resource of a kind. An error if the server has none.
-pub(super) async fn resource_of(client: &Client, target: &ObjectReference) -> Result<Resource, String> {
+pub(super) async fn resource_of(
+    client: &Client,
+    target: &CrossVersionObjectReference,
+) -> Result<ResourceType, String> {
     Ok(ownership::resource_of(client, &target.api_version, &target.kind).await?.0)
 }
 
 impl MetricQuery<'_> {
-    pub(super) async fn ask(&self, metric: &Metric) -> MetricResult {
+    pub(super) async fn ask(&self, metric: &MetricSpec) -> MetricResult {
         match metric {
-            Metric { resource: Some(source), .. } => self.resource(source, "resource").await,
-            Metric { container_resource: Some(source), .. } => {
+            MetricSpec { resource: Some(source), .. } => self.resource(source, "resource").await,
+            MetricSpec { container_resource: Some(source), .. } => {
                 self.resource(source, "containerResource").await
             }
-            Metric { pods: Some(source), .. } => self.pods(source).await,
-            Metric { object: Some(source), .. } => self.object(source).await,
-            Metric { external: Some(source), .. } => self.external(source).await,
-            Metric { r#type, .. } => {
+            MetricSpec { pods: Some(source), .. } => self.pods(source).await,
+            MetricSpec { object: Some(source), .. } => self.object(source).await,
+            MetricSpec { external: Some(source), .. } => self.external(source).await,
+            MetricSpec { r#type, .. } => {
                 let why = format!("unknown metric source type {type:?}");
                 Err(MetricError { reason: "InvalidMetricSourceType", whole: why.clone(), why })
             }
         }
     }
 
-    async fn resource(&self, source: &ResourceMetric, field: &str) -> MetricResult {
-        let ResourceMetric { name, container, target } = source;
+    async fn resource(&self, source: &ResourceMetricSource, field: &str) -> MetricResult {
+        let ResourceMetricSource { name, container, target } = source;
         let is_average = target.average_value.is_some();
         let proposal = self.usage(source).await.map_err(|why| {
             let kind = if is_average { "usage" } else { "utilization" };
@@ -92,7 +97,7 @@ impl MetricQuery<'_> {
             };
             MetricError { reason, whole: format!("failed to get {what} metric value: {why}"), why }
         })?;
-        let format = if name == "memory" { Format::BinarySi } else { Format::DecimalSi };
+        let format = if name == "memory" { QuantityFormat::BinarySi } else { QuantityFormat::DecimalSi };
         let mut now = json!({ "averageValue": Quantity::new_milli(proposal.average, format).to_string() });
         if let Some(utilization) = proposal.utilization {
             now["averageUtilization"] = json!(utilization);
@@ -113,7 +118,7 @@ impl MetricQuery<'_> {
         Ok(MetricProposal { replicas: proposal.replicas, metric: text, status })
     }
 
-    async fn usage(&self, source: &ResourceMetric) -> Result<Proposal, String> {
+    async fn usage(&self, source: &ResourceMetricSource) -> Result<ReplicaProposal, String> {
         let selector = [("labelSelector", self.selector)];
         let usage = self.client.list::<PodMetrics>(&resources::POD_METRICS, self.namespace, &selector).await;
         let missing = |why: &str| format!("unable to get metrics for resource {}: {why}", source.name);
@@ -128,10 +133,16 @@ impl MetricQuery<'_> {
         if usage.items.is_empty() {
             return Err(missing("no metrics returned from resource metrics API"));
         }
-        propose(source, self.wanted, (self.pods, &usage.items), self.tolerance, runtime::clock::now())
+        propose(
+            source,
+            self.wanted,
+            (self.pods, &usage.items),
+            self.tolerance,
+            controller_runtime::clock::now(),
+        )
     }
 
-    async fn pods(&self, source: &OtherMetric) -> MetricResult {
+    async fn pods(&self, source: &CustomMetricSource) -> MetricResult {
         let name = &source.metric.name;
         let proposed = async {
             let values = self.custom("pods/%2A", &source.metric, self.selector).await;
@@ -151,7 +162,7 @@ impl MetricQuery<'_> {
         Ok(MetricProposal { replicas: proposal.replicas, metric: format!("pods metric {name}"), status })
     }
 
-    async fn object(&self, source: &OtherMetric) -> MetricResult {
+    async fn object(&self, source: &CustomMetricSource) -> MetricResult {
         let (name, target) = (&source.metric.name, &source.target);
         let failed = |why: String, more: &str| MetricError {
             reason: "FailedGetObjectMetric",
@@ -174,13 +185,13 @@ impl MetricQuery<'_> {
             return Err(failed(without_target("object"), ""));
         };
         let mut status = status("object", &source.metric, field, value);
-        let ObjectReference { api_version, kind, name } = &source.described_object;
+        let CrossVersionObjectReference { api_version, kind, name } = &source.described_object;
         status["object"]["describedObject"] =
             json!({ "kind": kind, "name": name, "apiVersion": api_version });
         Ok(MetricProposal { replicas, metric, status })
     }
 
-    async fn external(&self, source: &OtherMetric) -> MetricResult {
+    async fn external(&self, source: &CustomMetricSource) -> MetricResult {
         let (name, target) = (&source.metric.name, &source.target);
         let failed = |why: String, more: &str| MetricError {
             reason: "FailedGetExternalMetric",
@@ -204,7 +215,7 @@ impl MetricQuery<'_> {
         Ok(MetricProposal { replicas, metric: external_name(&source.metric), status })
     }
 
-    async fn object_value(&self, source: &OtherMetric) -> Result<i64, String> {
+    async fn object_value(&self, source: &CustomMetricSource) -> Result<i64, String> {
         let object = &source.described_object;
         let value = async {
             let place = if object.kind == "Namespace" && object.api_version == "v1" {
@@ -236,7 +247,12 @@ impl MetricQuery<'_> {
     }
 
     /// Reads the values of a metric. `place` is the escaped path between the namespace and the metric.
-    async fn custom(&self, place: &str, metric: &Identifier, pods: &str) -> Result<Vec<MetricValue>, String> {
+    async fn custom(
+        &self,
+        place: &str,
+        metric: &MetricIdentifier,
+        pods: &str,
+    ) -> Result<Vec<MetricValue>, String> {
         let version = custom_version(self.client).await.map_err(from_custom)?;
         let plural = format!("{place}/{}", segment(&metric.name));
         let labels = label_selector(metric).map_err(from_custom)?;
@@ -250,7 +266,7 @@ impl MetricQuery<'_> {
     }
 
     /// The sum of the values of an external metric, in thousandths.
-    async fn external_value(&self, metric: &Identifier) -> Result<i64, String> {
+    async fn external_value(&self, metric: &MetricIdentifier) -> Result<i64, String> {
         let name = &metric.name;
         let values = async {
             let labels = label_selector(metric)?;
@@ -275,7 +291,7 @@ impl MetricQuery<'_> {
         query: &[(&str, &str)],
         what: &str,
     ) -> Result<Vec<MetricValue>, String> {
-        let resource = Resource {
+        let resource = ResourceType {
             group: group.into(),
             version: version.into(),
             plural: plural.into(),
@@ -322,22 +338,22 @@ fn segment(text: &str) -> String {
     escaped
 }
 
-fn label_selector(metric: &Identifier) -> Result<String, String> {
-    let selector = Selector::from_tree(metric.selector.as_ref());
+fn label_selector(metric: &MetricIdentifier) -> Result<String, String> {
+    let selector = ParsedLabelSelector::from_tree(metric.selector.as_ref());
     selector.map(|selector| selector.to_string()).map_err(|error| error.to_string())
 }
 
-fn external_name(metric: &Identifier) -> String {
+fn external_name(metric: &MetricIdentifier) -> String {
     format!("external metric {}({})", metric.name, go_selector(metric.selector.as_ref()))
 }
 
 /// The part of the status for a metric that is not a resource. The value is in thousandths.
-fn status(field: &str, metric: &Identifier, kind: &str, value: i64) -> Value {
+fn status(field: &str, metric: &MetricIdentifier, kind: &str, value: i64) -> Value {
     let mut identifier = json!({ "name": metric.name });
     if let Some(selector) = &metric.selector {
         identifier["selector"] = selector.clone();
     }
-    let value = Quantity::new_milli(value, Format::DecimalSi).to_string();
+    let value = Quantity::new_milli(value, QuantityFormat::DecimalSi).to_string();
     let name = format!("{}{}", field[..1].to_uppercase(), &field[1..]);
     json!({ "type": name, field: { "metric": identifier, "current": { kind: value } } })
 }

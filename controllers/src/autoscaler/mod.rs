@@ -19,21 +19,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api_objects::tree::str_at;
-use json_tree::{Value, json};
-use kinds::selector::Selector;
-use runtime::{
-    Cache, Client, Key, Next, Queue, Reconcile, Recorder, Regarding, Resource, Severity, Source, View as _,
-    failure,
+use controller_runtime::{
+    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectReference, ObjectView as _, Reconcile,
+    ResourceType, WatchSource, WorkQueue, failure,
 };
+use json_tree::{Value, json};
+use kinds::selector::ParsedLabelSelector;
 use values::quantity;
 
-use self::limits::{History, minimum};
+use self::limits::{ScalingHistory, minimum};
 use self::metrics::{MetricError, MetricQuery, resource_of};
-use self::proposal::Tolerance;
-use self::status::Status;
-use self::view::{Autoscaler, ObjectReference, Pod, Spec};
+use self::proposal::ScalingTolerance;
+use self::status::AutoscalerStatus;
+use self::view::{AutoscalerSpec, CrossVersionObjectReference, HorizontalPodAutoscaler, Pod};
 use crate::views::WithTree;
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 const WORKERS: usize = 5;
 /// Interval at which the metrics are read.
@@ -43,70 +43,75 @@ const WRITES_MAX: u32 = 5;
 /// Relative difference from the target that causes no change by default.
 const TOLERANCE: f64 = 0.1;
 
-type Scaler = WithTree<Autoscaler>;
+type CachedAutoscaler = WithTree<HorizontalPodAutoscaler>;
 
-struct Autoscalers {
+struct AutoscalerController {
     client: Client,
-    recorder: Recorder,
-    scalers: Cache<Scaler>,
-    histories: Mutex<BTreeMap<Key, History>>,
+    recorder: EventRecorder,
+    scalers: Cache<CachedAutoscaler>,
+    histories: Mutex<BTreeMap<ObjectKey, ScalingHistory>>,
     /// The pod selector of each autoscaler's target. It is known once the autoscaler has needed metrics.
-    selectors: Mutex<BTreeMap<Key, Selector>>,
+    selectors: Mutex<BTreeMap<ObjectKey, ParsedLabelSelector>>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>) {
-    let (scalers, queue) = (Cache::<Scaler>::new(), Queue::with_retry_max(PERIOD));
+pub(crate) fn start(starter: &mut ControllerContext<'_>) {
+    let (scalers, queue) = (Cache::<CachedAutoscaler>::new(), WorkQueue::with_retry_max(PERIOD));
     let changed = queue.clone();
     scalers.on_change(move |change| {
         // The controller's own writes change only the status.
-        let spec = |scaler: &Arc<Scaler>| (scaler.metadata.uid.clone(), scaler.spec.clone());
+        let spec = |scaler: &Arc<CachedAutoscaler>| (scaler.metadata.uid.clone(), scaler.spec.clone());
         if change.old.map(spec) != change.new.map(spec) {
             changed.add(change.latest().metadata().key());
         }
     });
-    starter.follow(&scalers, Source::all(&resources::AUTOSCALERS));
+    starter.follow(&scalers, WatchSource::all(&resources::AUTOSCALERS));
     let client = starter.client("horizontal-pod-autoscaler");
     let recorder = starter.recorder(&client, "horizontal-pod-autoscaler");
     let ready = vec![scalers.synced()];
-    let controller =
-        Autoscalers { client, recorder, scalers, histories: Mutex::default(), selectors: Mutex::default() };
+    let controller = AutoscalerController {
+        client,
+        recorder,
+        scalers,
+        histories: Mutex::default(),
+        selectors: Mutex::default(),
+    };
     starter.work(Arc::new(controller), queue, WORKERS, ready);
 }
 
-impl Reconcile for Autoscalers {
+impl Reconcile for AutoscalerController {
     fn name(&self) -> &'static str {
         "horizontalpodautoscaling"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(scaler) = self.scalers.get(key) else {
             self.histories.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
             self.selectors.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
-        let mut status = Status::of(&scaler.tree);
+        let mut status = AutoscalerStatus::of(&scaler.tree);
         let failed = self.scale(&scaler, &mut status).await.err();
         if let Some(object) = status.into_object(&scaler.tree) {
             let place = (key.namespace.as_str(), key.name.as_str(), "status");
             match self.client.update(&resources::AUTOSCALERS, place, &object).await {
-                Err(error) if failure::is_not_found(&error) => return Ok(Next::Change),
-                Err(error) if failure::is_conflict(&error) => return Ok(Next::Retry),
+                Err(error) if failure::is_not_found(&error) => return Ok(Action::AwaitChange),
+                Err(error) if failure::is_conflict(&error) => return Ok(Action::Retry),
                 Err(error) => {
-                    self.event(&scaler, Severity::Warning, "FailedUpdateStatus", failure::message(&error));
+                    self.event(&scaler, EventType::Warning, "FailedUpdateStatus", failure::message(&error));
                     return Err(error);
                 }
                 Ok(_) => {}
             }
         }
         if let Some((reason, message)) = failed {
-            self.event(&scaler, Severity::Warning, reason, message);
+            self.event(&scaler, EventType::Warning, reason, message);
         }
-        Ok(Next::After(PERIOD))
+        Ok(Action::RequeueAfter(PERIOD))
     }
 }
 
 /// Reason and message of an event.
-type Failure = (&'static str, String);
+type ScalingFailure = (&'static str, String);
 
 /// The number of replicas that all metrics together propose.
 struct CombinedProposal {
@@ -114,17 +119,21 @@ struct CombinedProposal {
     replicas: Option<i32>,
     /// The metric that proposes the most replicas.
     metric: String,
-    failure: Option<Failure>,
+    failure: Option<ScalingFailure>,
 }
 
 impl CombinedProposal {
-    fn failed(failure: Failure) -> CombinedProposal {
+    fn failed(failure: ScalingFailure) -> CombinedProposal {
         CombinedProposal { replicas: None, metric: String::new(), failure: Some(failure) }
     }
 }
 
-impl Autoscalers {
-    async fn scale(&self, scaler: &Scaler, status: &mut Status) -> Result<(), Failure> {
+impl AutoscalerController {
+    async fn scale(
+        &self,
+        scaler: &CachedAutoscaler,
+        status: &mut AutoscalerStatus,
+    ) -> Result<(), ScalingFailure> {
         let (spec, namespace) = (&scaler.spec, scaler.metadata.namespace.as_str());
         let target = self.target(namespace, &spec.scale_target_ref).await;
         let (resource, scale) = target.map_err(|why| {
@@ -136,7 +145,7 @@ impl Autoscalers {
         status.set("AbleToScale", true, "SucceededGetScale", text);
         let current = replicas(&scale, "spec");
         status.forget_metrics();
-        let now = runtime::clock::now();
+        let now = controller_runtime::clock::now();
         self.history(scaler, |history| history.begin(current, now));
         if current == 0 && !zero::is_intended(&scaler.tree) {
             let text = "scaling is disabled since the replica count of the target is zero";
@@ -173,13 +182,17 @@ impl Autoscalers {
         failure.map_or(Ok(()), Err)
     }
 
-    fn history<T>(&self, scaler: &Scaler, change: impl FnOnce(&mut History) -> T) -> T {
+    fn history<T>(&self, scaler: &CachedAutoscaler, change: impl FnOnce(&mut ScalingHistory) -> T) -> T {
         let mut histories = self.histories.lock().unwrap_or_else(PoisonError::into_inner);
         change(histories.entry(scaler.metadata.key()).or_default())
     }
 
     /// Reads the scale of a target.
-    async fn target(&self, namespace: &str, target: &ObjectReference) -> Result<(Resource, Value), String> {
+    async fn target(
+        &self,
+        namespace: &str,
+        target: &CrossVersionObjectReference,
+    ) -> Result<(ResourceType, Value), String> {
         let resource = resource_of(&self.client, target).await?;
         let scale = self.client.get_path(&resource.path(namespace, &target.name, "scale")).await;
         Ok((resource, scale.map_err(|error| failure::message(&error))?))
@@ -187,11 +200,11 @@ impl Autoscalers {
 
     async fn rescale(
         &self,
-        scaler: &Scaler,
-        (resource, scale): (&Resource, &Value),
+        scaler: &CachedAutoscaler,
+        (resource, scale): (&ResourceType, &Value),
         (replicas, reason): (i32, &str),
-        status: &mut Status,
-    ) -> Result<(), Failure> {
+        status: &mut AutoscalerStatus,
+    ) -> Result<(), ScalingFailure> {
         if let Err(error) = self.write_scale(scaler, (resource, scale), replicas).await {
             let why = failure::message(&error);
             let text = format!("the HPA controller was unable to update the target scale: {why}");
@@ -200,9 +213,9 @@ impl Autoscalers {
         }
         let text = format!("the HPA controller was able to update the target scale to {replicas}");
         status.set("AbleToScale", true, "SucceededRescale", &text);
-        status.rescaled(runtime::clock::now());
+        status.rescaled(controller_runtime::clock::now());
         let text = format!("New size: {replicas}; reason: {reason}");
-        self.event(scaler, Severity::Normal, "SuccessfulRescale", text);
+        self.event(scaler, EventType::Normal, "SuccessfulRescale", text);
         Ok(())
     }
 
@@ -210,8 +223,8 @@ impl Autoscalers {
     /// conflict is no failure.
     async fn write_scale(
         &self,
-        scaler: &Scaler,
-        (resource, scale): (&Resource, &Value),
+        scaler: &CachedAutoscaler,
+        (resource, scale): (&ResourceType, &Value),
         replicas: i32,
     ) -> Result<(), kube::Error> {
         let (namespace, name) =
@@ -230,7 +243,12 @@ impl Autoscalers {
     }
 
     /// Evaluates all metrics. If some fail, the others can only add replicas.
-    async fn propose(&self, scaler: &Scaler, scale: &Value, status: &mut Status) -> CombinedProposal {
+    async fn propose(
+        &self,
+        scaler: &CachedAutoscaler,
+        scale: &Value,
+        status: &mut AutoscalerStatus,
+    ) -> CombinedProposal {
         let pods = match self.pods(scaler, scale, status).await {
             Ok(pods) => pods,
             Err(why) => return CombinedProposal::failed(("FailedComputeMetricsReplicas", why)),
@@ -256,7 +274,7 @@ impl Autoscalers {
                     }
                 }
                 Err(problem) => {
-                    self.event(scaler, Severity::Warning, problem.reason, problem.why.clone());
+                    self.event(scaler, EventType::Warning, problem.reason, problem.why.clone());
                     current.push(json!({ "type": "" }));
                     failed.push(problem);
                 }
@@ -282,21 +300,26 @@ impl Autoscalers {
     }
 
     /// The pods of the target. An error if another autoscaler has one of them too.
-    async fn pods(&self, scaler: &Scaler, scale: &Value, status: &mut Status) -> Result<Vec<Pod>, String> {
+    async fn pods(
+        &self,
+        scaler: &CachedAutoscaler,
+        scale: &Value,
+        status: &mut AutoscalerStatus,
+    ) -> Result<Vec<Pod>, String> {
         let text = str_at(scale, "status.selector");
         if text.is_empty() {
             let why = "selector is required";
-            self.event(scaler, Severity::Warning, "SelectorRequired", why.to_owned());
+            self.event(scaler, EventType::Warning, "SelectorRequired", why.to_owned());
             let text = "the HPA target's scale is missing a selector";
             status.set("ScalingActive", false, "InvalidSelector", text);
             return Err(why.to_owned());
         }
         let mut refuse = |reason: &str, why: String| {
-            self.event(scaler, Severity::Warning, reason, why.clone());
+            self.event(scaler, EventType::Warning, reason, why.clone());
             status.set("ScalingActive", false, reason, &why);
             why
         };
-        let selector = Selector::parse(text).map_err(|error| {
+        let selector = ParsedLabelSelector::parse(text).map_err(|error| {
             let what = "couldn't convert selector into a corresponding internal selector object";
             refuse("InvalidSelector", format!("{what}: {error}"))
         })?;
@@ -317,11 +340,11 @@ impl Autoscalers {
     }
 
     /// Keeps the selector of an autoscaler, and returns all autoscalers that select one of the pods.
-    fn select(&self, scaler: Key, selector: Selector, pods: &[Pod]) -> Vec<Key> {
+    fn select(&self, scaler: ObjectKey, selector: ParsedLabelSelector, pods: &[Pod]) -> Vec<ObjectKey> {
         let mut selectors = self.selectors.lock().unwrap_or_else(PoisonError::into_inner);
         let namespace = scaler.namespace.clone();
         selectors.insert(scaler, selector);
-        let selects = |selector: &Selector| {
+        let selects = |selector: &ParsedLabelSelector| {
             let matches =
                 |pod: &Pod| selector.matches(|key| pod.metadata.labels.get(key).map(String::as_str));
             pods.iter().any(matches)
@@ -330,8 +353,8 @@ impl Autoscalers {
         mine.filter(|(_, selector)| selects(selector)).map(|(key, _)| key.clone()).collect()
     }
 
-    fn event(&self, scaler: &Scaler, severity: Severity, reason: &str, message: String) {
-        let regarding = Regarding::new(&resources::AUTOSCALERS, &scaler.metadata);
+    fn event(&self, scaler: &CachedAutoscaler, severity: EventType, reason: &str, message: String) {
+        let regarding = ObjectReference::new(&resources::AUTOSCALERS, &scaler.metadata);
         self.recorder.event(regarding, severity, reason, message);
     }
 }
@@ -341,13 +364,13 @@ fn replicas(scale: &Value, part: &str) -> i32 {
     scale[part]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or(0)
 }
 
-fn tolerance(spec: &Spec) -> Tolerance {
+fn tolerance(spec: &AutoscalerSpec) -> ScalingTolerance {
     let of = |text: Option<&String>| {
         let value = text.and_then(|text| quantity::Quantity::parse(text).ok());
         value.map_or(TOLERANCE, |value| value.as_f64())
     };
     let behavior = spec.behavior.as_ref();
-    Tolerance {
+    ScalingTolerance {
         up: of(behavior.and_then(|behavior| behavior.scale_up.tolerance.as_ref())),
         down: of(behavior.and_then(|behavior| behavior.scale_down.tolerance.as_ref())),
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use values::quantity;
 
-use super::view::{Pod, PodMetrics, ResourceMetric};
+use super::view::{Pod, PodMetrics, ResourceMetricSource};
 
 /// Time after the start of a pod in which its CPU usage counts only once it is ready.
 const INITIALIZATION: SignedDuration = SignedDuration::from_mins(5);
@@ -16,12 +16,12 @@ const NO_PODS: &str = "no pods returned by selector while calculating replica co
 
 /// Relative differences from the target that cause no change.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Tolerance {
+pub(super) struct ScalingTolerance {
     pub(super) up: f64,
     pub(super) down: f64,
 }
 
-impl Tolerance {
+impl ScalingTolerance {
     fn covers(self, ratio: f64) -> bool {
         (1.0 - self.down..=1.0 + self.up).contains(&ratio)
     }
@@ -29,7 +29,7 @@ impl Tolerance {
 
 /// The result for one metric.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Proposal {
+pub(super) struct ReplicaProposal {
     pub(super) replicas: i32,
     /// Usage in percent of the requests, if the target is a utilization.
     pub(super) utilization: Option<i64>,
@@ -47,22 +47,22 @@ enum UsageTarget {
 }
 
 /// The usage of one pod in thousandths.
-struct Sample {
+struct PodSample {
     value: i64,
     timestamp: Timestamp,
     window: SignedDuration,
 }
 
-type Samples<'a> = BTreeMap<&'a str, Sample>;
+type PodSamples<'a> = BTreeMap<&'a str, PodSample>;
 
 /// `current` is the number of replicas, and `pods` are those that the target selects.
 pub(super) fn propose(
-    metric: &ResourceMetric,
+    metric: &ResourceMetricSource,
     current: i32,
     (pods, usage): (&[Pod], &[PodMetrics]),
-    tolerance: Tolerance,
+    tolerance: ScalingTolerance,
     now: Timestamp,
-) -> Result<Proposal, String> {
+) -> Result<ReplicaProposal, String> {
     let target = match (&metric.target.average_value, metric.target.average_utilization) {
         (Some(value), _) => UsageTarget::Average(thousandths(value)),
         (None, Some(percent)) => UsageTarget::Utilization(percent),
@@ -83,9 +83,9 @@ pub(super) fn propose_average(
     target: i64,
     current: i32,
     (pods, values): (&[Pod], &BTreeMap<&str, i64>),
-    tolerance: Tolerance,
-) -> Result<Proposal, String> {
-    let sample = |value| Sample { value, timestamp: Timestamp::MIN, window: SignedDuration::ZERO };
+    tolerance: ScalingTolerance,
+) -> Result<ReplicaProposal, String> {
+    let sample = |value| PodSample { value, timestamp: Timestamp::MIN, window: SignedDuration::ZERO };
     let samples = values.iter().map(|(name, value)| (*name, sample(*value))).collect();
     let none = || Ok(BTreeMap::new());
     compare(samples, (UsageTarget::Average(target), ""), current, (pods, &none), tolerance, Timestamp::MIN)
@@ -97,7 +97,7 @@ pub(super) fn propose_total(
     target: i64,
     current: i32,
     pods: &[Pod],
-    tolerance: Tolerance,
+    tolerance: ScalingTolerance,
 ) -> Result<i32, String> {
     let ratio = ratio(value, target);
     if current == 0 {
@@ -116,7 +116,12 @@ pub(super) fn propose_total(
 }
 
 /// The number of replicas for a value of which each pod should have `target`, and the present share of a pod.
-pub(super) fn propose_share(value: i64, target: i64, replicas: i32, tolerance: Tolerance) -> (i32, i64) {
+pub(super) fn propose_share(
+    value: i64,
+    target: i64,
+    replicas: i32,
+    tolerance: ScalingTolerance,
+) -> (i32, i64) {
     let share = value.div_euclid(i64::from(replicas.max(1)));
     let share = share + i64::from(value.rem_euclid(i64::from(replicas.max(1))) > 0);
     let all = target.saturating_mul(i64::from(replicas));
@@ -124,35 +129,36 @@ pub(super) fn propose_share(value: i64, target: i64, replicas: i32, tolerance: T
     (if same { replicas } else { scaled(ratio(value, target), 1) }, share)
 }
 
-type Requests<'a> = BTreeMap<&'a str, i64>;
+type RequestsByPod<'a> = BTreeMap<&'a str, i64>;
 
 /// `requests` is called only if there are samples.
 fn compare<'a>(
-    mut samples: Samples<'a>,
+    mut samples: PodSamples<'a>,
     (target, resource): (UsageTarget, &str),
     current: i32,
-    (pods, requests): (&'a [Pod], &dyn Fn() -> Result<Requests<'a>, String>),
-    tolerance: Tolerance,
+    (pods, requests): (&'a [Pod], &dyn Fn() -> Result<RequestsByPod<'a>, String>),
+    tolerance: ScalingTolerance,
     now: Timestamp,
-) -> Result<Proposal, String> {
+) -> Result<ReplicaProposal, String> {
     if pods.is_empty() {
         return Err(NO_PODS.to_owned());
     }
-    let groups = Groups::of(pods, &samples, resource, now);
+    let groups = GroupedPods::of(pods, &samples, resource, now);
     samples.retain(|name, _| !groups.ignored.contains(name) && !groups.unready.contains(name));
     if samples.is_empty() {
         return Err("did not receive metrics for targeted pods (pods might be unready)".to_owned());
     }
     let requests = requests()?;
-    let usage = Usage::of(&samples, &requests, target)?;
-    let proposal = |replicas| Proposal { replicas, utilization: usage.utilization, average: usage.average };
+    let usage = MetricUsage::of(&samples, &requests, target)?;
+    let proposal =
+        |replicas| ReplicaProposal { replicas, utilization: usage.utilization, average: usage.average };
     let grows_with_unready = !groups.unready.is_empty() && usage.ratio > 1.0;
     if !grows_with_unready && groups.missing.is_empty() {
         let same = tolerance.covers(usage.ratio);
         return Ok(proposal(if same { current } else { scaled(usage.ratio, groups.ready) }));
     }
     groups.assume(&mut samples, usage.ratio, &requests, target);
-    let assumed = Usage::of(&samples, &requests, target)?.ratio;
+    let assumed = MetricUsage::of(&samples, &requests, target)?.ratio;
     let turns = (usage.ratio < 1.0 && assumed > 1.0) || (usage.ratio > 1.0 && assumed < 1.0);
     let replicas = scaled(assumed, samples.len());
     let contradicts = (assumed < 1.0 && replicas > current) || (assumed > 1.0 && replicas < current);
@@ -183,7 +189,7 @@ fn scaled(ratio: f64, pods: usize) -> i32 {
     (ratio * pods as f64).ceil() as i32
 }
 
-fn samples<'a>(metric: &ResourceMetric, usage: &'a [PodMetrics]) -> Samples<'a> {
+fn samples<'a>(metric: &ResourceMetricSource, usage: &'a [PodMetrics]) -> PodSamples<'a> {
     let sample = |pod: &'a PodMetrics| {
         let counted = pod.containers.iter();
         let counted = counted.filter(|one| metric.container.is_empty() || one.name == metric.container);
@@ -191,14 +197,14 @@ fn samples<'a>(metric: &ResourceMetric, usage: &'a [PodMetrics]) -> Samples<'a> 
         let value = values.filter(|values| !values.is_empty())?.into_iter().fold(0, i64::saturating_add);
         let window = pod.window.parse().unwrap_or(SignedDuration::ZERO);
         let timestamp = pod.timestamp.unwrap_or(Timestamp::MIN);
-        Some((pod.metadata.name.as_str(), Sample { value, timestamp, window }))
+        Some((pod.metadata.name.as_str(), PodSample { value, timestamp, window }))
     };
     usage.iter().filter_map(sample).collect()
 }
 
 /// The pods by whether their usage counts.
 #[derive(Default)]
-struct Groups<'a> {
+struct GroupedPods<'a> {
     ready: usize,
     unready: BTreeSet<&'a str>,
     /// Running pods without metrics.
@@ -206,9 +212,9 @@ struct Groups<'a> {
     ignored: BTreeSet<&'a str>,
 }
 
-impl<'a> Groups<'a> {
-    fn of(pods: &'a [Pod], samples: &Samples<'_>, resource: &str, now: Timestamp) -> Groups<'a> {
-        let mut groups = Groups::default();
+impl<'a> GroupedPods<'a> {
+    fn of(pods: &'a [Pod], samples: &PodSamples<'_>, resource: &str, now: Timestamp) -> GroupedPods<'a> {
+        let mut groups = GroupedPods::default();
         for pod in pods {
             let name = pod.metadata.name.as_str();
             if pod.metadata.deleting() || pod.status.phase == "Failed" {
@@ -229,7 +235,13 @@ impl<'a> Groups<'a> {
     }
 
     /// Adds cautious values for the pods whose usage is unknown, so that they make a change smaller.
-    fn assume(&self, samples: &mut Samples<'a>, ratio: f64, requests: &Requests<'_>, target: UsageTarget) {
+    fn assume(
+        &self,
+        samples: &mut PodSamples<'a>,
+        ratio: f64,
+        requests: &RequestsByPod<'_>,
+        target: UsageTarget,
+    ) {
         let full = |name: &str| match target {
             UsageTarget::Utilization(percent) => {
                 requests.get(name).copied().unwrap_or(0).saturating_mul(percent.max(100)) / 100
@@ -237,7 +249,8 @@ impl<'a> Groups<'a> {
             UsageTarget::Average(value) => value,
         };
         let mut add = |name: &'a str, value| {
-            samples.insert(name, Sample { value, timestamp: Timestamp::MIN, window: SignedDuration::ZERO });
+            samples
+                .insert(name, PodSample { value, timestamp: Timestamp::MIN, window: SignedDuration::ZERO });
         };
         for name in &self.missing {
             if ratio < 1.0 {
@@ -253,7 +266,7 @@ impl<'a> Groups<'a> {
 }
 
 /// Whether the CPU usage of a pod may still be that of its start.
-fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
+fn is_starting(pod: &Pod, sample: &PodSample, now: Timestamp) -> bool {
     let (Some(ready), Some(started)) = (pod.ready_condition(), pod.status.start_time) else { return true };
     let changed = ready.last_transition_time.unwrap_or(Timestamp::MIN);
     if now.duration_since(started) < INITIALIZATION {
@@ -263,15 +276,19 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     }
 }
 
-struct Usage {
+struct MetricUsage {
     /// Usage divided by the target.
     ratio: f64,
     utilization: Option<i64>,
     average: i64,
 }
 
-impl Usage {
-    fn of(samples: &Samples<'_>, requests: &Requests<'_>, target: UsageTarget) -> Result<Usage, String> {
+impl MetricUsage {
+    fn of(
+        samples: &PodSamples<'_>,
+        requests: &RequestsByPod<'_>,
+        target: UsageTarget,
+    ) -> Result<MetricUsage, String> {
         let counted: Vec<(&&str, i64)> = samples.iter().map(|(name, sample)| (name, sample.value)).collect();
         let sum = |values: &[(&&str, i64)]| values.iter().map(|(_, value)| i128::from(*value)).sum::<i128>();
         let mean = |values: &[(&&str, i64)]| {
@@ -280,7 +297,7 @@ impl Usage {
         match target {
             UsageTarget::Average(value) => {
                 let average = mean(&counted);
-                Ok(Usage { ratio: ratio(average, value), utilization: None, average })
+                Ok(MetricUsage { ratio: ratio(average, value), utilization: None, average })
             }
             UsageTarget::Utilization(percent) => {
                 let known: Vec<_> =
@@ -292,14 +309,14 @@ impl Usage {
                 let utilization = saturated(sum(&known) * 100 / requested).min(i64::from(i32::MAX));
                 let average = mean(&known);
                 let ratio = ratio(utilization, percent);
-                Ok(Usage { ratio, utilization: Some(utilization), average })
+                Ok(MetricUsage { ratio, utilization: Some(utilization), average })
             }
         }
     }
 }
 
 /// The requests of each pod in thousandths.
-fn requests<'a>(pods: &'a [Pod], metric: &ResourceMetric) -> Result<Requests<'a>, String> {
+fn requests<'a>(pods: &'a [Pod], metric: &ResourceMetricSource) -> Result<RequestsByPod<'a>, String> {
     let mut all = BTreeMap::new();
     for pod in pods {
         let name = pod.metadata.name.as_str();

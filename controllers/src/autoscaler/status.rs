@@ -7,16 +7,16 @@ use values::time;
 
 use super::limits::ScalingCondition;
 
-pub(super) struct Status(Value);
+pub(super) struct AutoscalerStatus(Value);
 
-impl Status {
+impl AutoscalerStatus {
     /// The status of an object as the start of the new one.
-    pub(super) fn of(tree: &Value) -> Status {
+    pub(super) fn of(tree: &Value) -> AutoscalerStatus {
         let mut status = at(tree, "status").cloned().unwrap_or_else(|| json!({}));
         if !status["conditions"].is_array() {
             status["conditions"] = json!([]);
         }
-        Status(status)
+        AutoscalerStatus(status)
     }
 
     pub(super) fn set(&mut self, kind: &str, is_true: bool, reason: &str, message: &str) {
@@ -25,7 +25,7 @@ impl Status {
         let old = conditions.iter().position(|condition| condition["type"] == kind);
         let changed = match old.map(|at| &conditions[at]) {
             Some(old) if old["status"] == status => old["lastTransitionTime"].clone(),
-            _ => time::format(runtime::clock::now()).into(),
+            _ => time::format(controller_runtime::clock::now()).into(),
         };
         let condition = json!({
             "type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": changed,
@@ -70,7 +70,7 @@ impl Status {
 
     /// The object with the status. `None` if it has it already.
     pub(super) fn into_object(self, tree: &Value) -> Option<Value> {
-        if Status::of(tree).0 == self.0 {
+        if AutoscalerStatus::of(tree).0 == self.0 {
             return None;
         }
         let mut object = tree.clone();

@@ -3,12 +3,12 @@
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 
-use super::limits::History;
+use super::limits::ScalingHistory;
 use super::metrics::MetricQuery;
-use super::proposal::{Proposal, Tolerance, propose};
-use super::view::{Pod, PodMetrics, ResourceMetric, Spec};
+use super::proposal::{ReplicaProposal, ScalingTolerance, propose};
+use super::view::{AutoscalerSpec, Pod, PodMetrics, ResourceMetricSource};
 
-const TOLERANCE: Tolerance = Tolerance { up: 0.1, down: 0.1 };
+const TOLERANCE: ScalingTolerance = ScalingTolerance { up: 0.1, down: 0.1 };
 
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
@@ -38,10 +38,11 @@ fn check(pods: &str, percent: i64, expect: (i32, i64)) {
             })));
         }
     }
-    let metric: ResourceMetric = from(json!({ "name": "cpu", "target": { "averageUtilization": percent } }));
+    let metric: ResourceMetricSource =
+        from(json!({ "name": "cpu", "target": { "averageUtilization": percent } }));
     let current = i32::try_from(all.len()).unwrap();
     let proposal = propose(&metric, current, (&all, &usage), TOLERANCE, at(3600)).unwrap();
-    let Proposal { replicas, utilization, .. } = proposal;
+    let ReplicaProposal { replicas, utilization, .. } = proposal;
     assert_eq!((replicas, utilization.unwrap()), expect, "{pods}");
 }
 
@@ -138,8 +139,8 @@ fn the_overhead_is_added_only_to_the_request_of_a_pod() {
 
 /// Proposals at given seconds, each with the number of replicas that results. The number of replicas follows.
 fn limits(spec: Value, mut current: i32, steps: &[(i64, i32, i32, &str)]) {
-    let spec: Spec = from(spec);
-    let mut history = History::default();
+    let spec: AutoscalerSpec = from(spec);
+    let mut history = ScalingHistory::default();
     history.begin(current, at(0));
     for (second, proposed, expect, reason) in steps {
         let limited = history.limit(&spec, current, *proposed, at(*second));
@@ -212,8 +213,8 @@ fn percentages_the_choice_of_a_policy_and_the_window_for_scaling_up_apply() {
 
 #[test]
 fn the_history_is_short() {
-    let spec: Spec = from(json!({ "maxReplicas": 5 }));
-    let mut history = History::default();
+    let spec: AutoscalerSpec = from(json!({ "maxReplicas": 5 }));
+    let mut history = ScalingHistory::default();
     for second in 0..1000 {
         history.limit(&spec, 1, 1, at(0) + SignedDuration::from_secs(second * 15));
     }
@@ -269,7 +270,7 @@ async fn ask(metric: Value) -> String {
         "status": { "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] },
     }))));
     let question = MetricQuery {
-        client: &runtime::Client::new(kube::Client::new(tower::service_fn(answer), "a")),
+        client: &controller_runtime::Client::new(kube::Client::new(tower::service_fn(answer), "a")),
         namespace: "a",
         selector: "app=web",
         pods: &pods,

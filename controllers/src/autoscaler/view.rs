@@ -2,39 +2,39 @@
 
 use std::collections::BTreeMap;
 
+use controller_runtime::{ObjectMetadata, ObjectView};
 use jiff::Timestamp;
 use json_tree::Value;
-use runtime::{Metadata, View};
 use serde::Deserialize;
 
 use crate::views::pod::{self, Condition};
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Autoscaler {
-    pub(crate) metadata: Metadata,
-    pub(crate) spec: Spec,
+pub(crate) struct HorizontalPodAutoscaler {
+    pub(crate) metadata: ObjectMetadata,
+    pub(crate) spec: AutoscalerSpec,
 }
 
-impl View for Autoscaler {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for HorizontalPodAutoscaler {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Spec {
-    pub(crate) scale_target_ref: ObjectReference,
+pub(crate) struct AutoscalerSpec {
+    pub(crate) scale_target_ref: CrossVersionObjectReference,
     pub(crate) min_replicas: Option<i32>,
     pub(crate) max_replicas: i32,
-    pub(crate) metrics: Vec<Metric>,
-    pub(crate) behavior: Option<Behavior>,
+    pub(crate) metrics: Vec<MetricSpec>,
+    pub(crate) behavior: Option<ScalingBehavior>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ObjectReference {
+pub(crate) struct CrossVersionObjectReference {
     pub(crate) api_version: String,
     pub(crate) kind: String,
     pub(crate) name: String,
@@ -42,28 +42,28 @@ pub(crate) struct ObjectReference {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Metric {
+pub(crate) struct MetricSpec {
     pub(crate) r#type: String,
-    pub(crate) resource: Option<ResourceMetric>,
-    pub(crate) container_resource: Option<ResourceMetric>,
-    pub(crate) pods: Option<OtherMetric>,
-    pub(crate) object: Option<OtherMetric>,
-    pub(crate) external: Option<OtherMetric>,
+    pub(crate) resource: Option<ResourceMetricSource>,
+    pub(crate) container_resource: Option<ResourceMetricSource>,
+    pub(crate) pods: Option<CustomMetricSource>,
+    pub(crate) object: Option<CustomMetricSource>,
+    pub(crate) external: Option<CustomMetricSource>,
 }
 
 /// A metric of pods, of an object, or of a system outside the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct OtherMetric {
-    pub(crate) metric: Identifier,
+pub(crate) struct CustomMetricSource {
+    pub(crate) metric: MetricIdentifier,
     pub(crate) target: MetricTarget,
     /// Only for the metric of an object.
-    pub(crate) described_object: ObjectReference,
+    pub(crate) described_object: CrossVersionObjectReference,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(crate) struct Identifier {
+pub(crate) struct MetricIdentifier {
     pub(crate) name: String,
     /// A `LabelSelector`.
     pub(crate) selector: Option<Value>,
@@ -71,7 +71,7 @@ pub(crate) struct Identifier {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(crate) struct ResourceMetric {
+pub(crate) struct ResourceMetricSource {
     pub(crate) name: String,
     /// Empty for the metric of a whole pod.
     pub(crate) container: String,
@@ -89,24 +89,24 @@ pub(crate) struct MetricTarget {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Behavior {
-    pub(crate) scale_up: Rules,
-    pub(crate) scale_down: Rules,
+pub(crate) struct ScalingBehavior {
+    pub(crate) scale_up: ScalingRules,
+    pub(crate) scale_down: ScalingRules,
 }
 
 /// The server fills in everything except the window for scaling down and the tolerance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Rules {
+pub(crate) struct ScalingRules {
     pub(crate) stabilization_window_seconds: Option<i64>,
     pub(crate) select_policy: String,
-    pub(crate) policies: Vec<Policy>,
+    pub(crate) policies: Vec<ScalingPolicy>,
     pub(crate) tolerance: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Policy {
+pub(crate) struct ScalingPolicy {
     pub(crate) r#type: String,
     pub(crate) value: i32,
     pub(crate) period_seconds: i64,
@@ -115,7 +115,7 @@ pub(crate) struct Policy {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Pod {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: PodSpec,
     pub(crate) status: PodStatus,
 }
@@ -126,7 +126,7 @@ pub(crate) struct PodSpec {
     pub(crate) containers: Vec<Container>,
     pub(crate) init_containers: Vec<Container>,
     pub(crate) overhead: BTreeMap<String, String>,
-    pub(crate) resources: Resources,
+    pub(crate) resources: ResourceRequirements,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -134,12 +134,12 @@ pub(crate) struct PodSpec {
 pub(crate) struct Container {
     pub(crate) name: String,
     pub(crate) restart_policy: String,
-    pub(crate) resources: Resources,
+    pub(crate) resources: ResourceRequirements,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Resources {
+pub(crate) struct ResourceRequirements {
     pub(crate) requests: BTreeMap<String, String>,
 }
 
@@ -148,7 +148,7 @@ pub(crate) struct Resources {
 pub(crate) struct PodStatus {
     pub(crate) phase: String,
     pub(crate) start_time: Option<Timestamp>,
-    pub(crate) conditions: Vec<runtime::Shared<Condition>>,
+    pub(crate) conditions: Vec<controller_runtime::Interned<Condition>>,
 }
 
 impl Pod {
@@ -161,7 +161,7 @@ impl Pod {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct MetricValue {
-    pub(crate) described_object: ObjectReference,
+    pub(crate) described_object: CrossVersionObjectReference,
     pub(crate) value: String,
 }
 
@@ -169,7 +169,7 @@ pub(crate) struct MetricValue {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct PodMetrics {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) timestamp: Option<Timestamp>,
     pub(crate) window: String,
     pub(crate) containers: Vec<ContainerMetrics>,

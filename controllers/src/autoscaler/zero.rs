@@ -6,7 +6,7 @@
 use api_objects::tree::{int_at, list_at};
 use json_tree::Value;
 
-use super::status::Status;
+use super::status::AutoscalerStatus;
 
 const CONDITION: &str = "ScaledToZero";
 
@@ -16,7 +16,7 @@ pub(super) fn is_intended(scaler: &Value) -> bool {
 }
 
 /// Only the autoscalers that use the feature get the condition, so the controller need not know the gate.
-pub(super) fn note(scaler: &Value, wanted: i32, status: &mut Status) {
+pub(super) fn note(scaler: &Value, wanted: i32, status: &mut AutoscalerStatus) {
     if wanted == 0 {
         status.set(CONDITION, true, CONDITION, "the HPA controller scaled the workload to zero");
     } else if int_at(scaler, "spec.minReplicas") == Some(0) || is_intended(scaler) {

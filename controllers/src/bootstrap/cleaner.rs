@@ -2,39 +2,42 @@
 
 use std::sync::Arc;
 
-use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, View as _, failure};
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectView as _, Reconcile, WorkQueue, failure,
+};
 
-use super::secret::{Expiry, NAMESPACE, TokenSecret};
-use crate::{Starter, resources};
+use super::secret::{BootstrapTokenSecret, NAMESPACE, TokenExpiry};
+use crate::{ControllerContext, resources};
 
-struct Cleaner {
+struct BootstrapTokenCleaner {
     client: Client,
-    secrets: Cache<TokenSecret>,
+    secrets: Cache<BootstrapTokenSecret>,
 }
 
-pub(super) fn start(starter: &mut Starter<'_>, secrets: &Cache<TokenSecret>) {
-    let queue = Queue::new();
+pub(super) fn start(starter: &mut ControllerContext<'_>, secrets: &Cache<BootstrapTokenSecret>) {
+    let queue = WorkQueue::new();
     let changed = queue.clone();
     secrets.on_change(move |change| {
         if let Some(secret) = change.new.filter(|secret| secret.metadata.namespace == NAMESPACE) {
             changed.add(secret.metadata().key());
         }
     });
-    let controller = Arc::new(Cleaner { client: starter.client("token-cleaner"), secrets: secrets.clone() });
+    let controller =
+        Arc::new(BootstrapTokenCleaner { client: starter.client("token-cleaner"), secrets: secrets.clone() });
     starter.work(controller, queue, 1, vec![secrets.synced()]);
 }
 
-impl Reconcile for Cleaner {
+impl Reconcile for BootstrapTokenCleaner {
     fn name(&self) -> &'static str {
         "token-cleaner"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(secret) = self.secrets.get(key) else { return Ok(Next::Change) };
-        match secret.expiry(runtime::clock::now()) {
-            Expiry::Never => Ok(Next::Change),
-            Expiry::In(left) => Ok(Next::After(left)),
-            Expiry::Past => {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(secret) = self.secrets.get(key) else { return Ok(Action::AwaitChange) };
+        match secret.expiry(controller_runtime::clock::now()) {
+            TokenExpiry::Never => Ok(Action::AwaitChange),
+            TokenExpiry::In(left) => Ok(Action::RequeueAfter(left)),
+            TokenExpiry::Expired => {
                 let options = DeleteOptions::of(&secret.metadata.uid);
                 let deleted =
                     self.client.delete(&resources::SECRETS, &key.namespace, &key.name, &options).await;
@@ -42,7 +45,7 @@ impl Reconcile for Cleaner {
                     Err(error) if !failure::is_overtaken(&error) && !failure::is_not_found(&error) => {
                         Err(error)
                     }
-                    _ => Ok(Next::Change),
+                    _ => Ok(Action::AwaitChange),
                 }
             }
         }

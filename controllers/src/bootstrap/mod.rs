@@ -8,32 +8,32 @@ mod cleaner;
 mod secret;
 mod signer;
 
-use runtime::{Cache, Source};
+use controller_runtime::{Cache, WatchSource};
 
 use crate::views::WithTree;
-use crate::{Starter, resources};
-use secret::TokenSecret;
+use crate::{ControllerContext, resources};
+use secret::BootstrapTokenSecret;
 
 /// The controllers to start.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct EnabledControllers {
+pub(crate) struct BootstrapControllers {
     pub(crate) signer: bool,
     pub(crate) cleaner: bool,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, parts: EnabledControllers) {
+pub(crate) fn start(starter: &mut ControllerContext<'_>, parts: BootstrapControllers) {
     if !parts.signer && !parts.cleaner {
         return;
     }
-    let secrets = Cache::<TokenSecret>::new();
+    let secrets = Cache::<BootstrapTokenSecret>::new();
     if parts.signer {
         let maps = Cache::<WithTree<crate::views::ConfigMap>>::new();
         signer::start(starter, &secrets, &maps);
-        starter.follow(&maps, Source::all(&resources::CONFIG_MAPS).fields("metadata.name=cluster-info"));
+        starter.follow(&maps, WatchSource::all(&resources::CONFIG_MAPS).fields("metadata.name=cluster-info"));
     }
     if parts.cleaner {
         cleaner::start(starter, &secrets);
     }
     let selector = format!("type={}", secret::TYPE);
-    starter.follow(&secrets, Source::all(&resources::SECRETS).fields(&selector));
+    starter.follow(&secrets, WatchSource::all(&resources::SECRETS).fields(&selector));
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use controller_runtime::{ObjectMetadata, ObjectView};
 use jiff::Timestamp;
-use runtime::{Metadata, View};
 use serde::Deserialize;
 
 /// The type of the Secrets.
@@ -20,39 +20,39 @@ const ID_BYTES: usize = 6;
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct TokenSecret {
-    pub(crate) metadata: Metadata,
+pub(crate) struct BootstrapTokenSecret {
+    pub(crate) metadata: ObjectMetadata,
     data: BTreeMap<String, String>,
 }
 
-impl View for TokenSecret {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for BootstrapTokenSecret {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
 
 /// The time until a token expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Expiry {
+pub(crate) enum TokenExpiry {
     Never,
     In(Duration),
     /// The token has expired, or its expiration is not a time.
-    Past,
+    Expired,
 }
 
-impl TokenSecret {
+impl BootstrapTokenSecret {
     /// A decoded value, or an empty text if it is missing.
     fn value(&self, key: &str) -> String {
         let decoded = self.data.get(key).and_then(|encoded| STANDARD.decode(encoded).ok());
         decoded.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default()
     }
 
-    pub(crate) fn expiry(&self, now: Timestamp) -> Expiry {
+    pub(crate) fn expiry(&self, now: Timestamp) -> TokenExpiry {
         match self.value("expiration").as_str() {
-            "" => Expiry::Never,
+            "" => TokenExpiry::Never,
             text => match text.parse::<Timestamp>().map(|at| Duration::try_from(at.duration_since(now))) {
-                Ok(Ok(left)) if !left.is_zero() => Expiry::In(left),
-                _ => Expiry::Past,
+                Ok(Ok(left)) if !left.is_zero() => TokenExpiry::In(left),
+                _ => TokenExpiry::Expired,
             },
         }
     }
@@ -63,7 +63,8 @@ impl TokenSecret {
         let is_id = named.len() == ID_BYTES
             && named.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
         let (id, secret) = (self.value("token-id"), self.value("token-secret"));
-        let is_allowed = self.value("usage-bootstrap-signing") == "true" && self.expiry(now) != Expiry::Past;
+        let is_allowed =
+            self.value("usage-bootstrap-signing") == "true" && self.expiry(now) != TokenExpiry::Expired;
         (is_id && id == named && !secret.is_empty() && is_allowed).then_some((id, secret))
     }
 }
@@ -74,7 +75,7 @@ pub(super) mod tests {
     use json_tree::json;
 
     /// A Secret from the text `NAME KEY=VALUE …`.
-    pub(crate) fn secret(text: &str) -> TokenSecret {
+    pub(crate) fn secret(text: &str) -> BootstrapTokenSecret {
         let (name, fields) = text.split_once(' ').unwrap_or((text, ""));
         let data: BTreeMap<&str, String> = fields
             .split_whitespace()
@@ -91,14 +92,14 @@ pub(super) mod tests {
 
     #[test]
     fn a_token_expires_at_its_expiration() {
-        let check = |value: &str, want: Expiry| {
+        let check = |value: &str, want: TokenExpiry| {
             assert_eq!(secret(&format!("x expiration={value}")).expiry(now()), want, "{value}");
         };
-        check("", Expiry::Never);
-        check("2026-01-02T03:04:15Z", Expiry::In(Duration::from_secs(10)));
-        check("2026-01-02T03:04:05Z", Expiry::Past);
-        check("2025-01-02T03:04:05Z", Expiry::Past);
-        check("soon", Expiry::Past);
+        check("", TokenExpiry::Never);
+        check("2026-01-02T03:04:15Z", TokenExpiry::In(Duration::from_secs(10)));
+        check("2026-01-02T03:04:05Z", TokenExpiry::Expired);
+        check("2025-01-02T03:04:05Z", TokenExpiry::Expired);
+        check("soon", TokenExpiry::Expired);
     }
 
     #[test]

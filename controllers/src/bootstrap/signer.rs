@@ -7,32 +7,32 @@ use std::sync::Arc;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use controller_runtime::{Action, Cache, Client, ObjectKey, Reconcile, WorkQueue, failure};
 use jiff::Timestamp;
 use json_tree::json;
-use runtime::{Cache, Client, Key, Next, Queue, Reconcile, failure};
 
-use super::secret::{NAMESPACE, TokenSecret};
+use super::secret::{BootstrapTokenSecret, NAMESPACE};
 use crate::views::{ConfigMap, WithTree};
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 const PUBLIC: &str = "kube-public";
 const NAME: &str = "cluster-info";
 const CONTENT: &str = "kubeconfig";
 const SIGNATURE_PREFIX: &str = "jws-kubeconfig-";
 
-struct Signer {
+struct BootstrapSigner {
     client: Client,
-    secrets: Cache<TokenSecret>,
+    secrets: Cache<BootstrapTokenSecret>,
     maps: Cache<WithTree<ConfigMap>>,
 }
 
 pub(super) fn start(
-    starter: &mut Starter<'_>,
-    secrets: &Cache<TokenSecret>,
+    starter: &mut ControllerContext<'_>,
+    secrets: &Cache<BootstrapTokenSecret>,
     maps: &Cache<WithTree<ConfigMap>>,
 ) {
-    let queue = Queue::new();
-    let map_key = || Key::new(PUBLIC, NAME);
+    let queue = WorkQueue::new();
+    let map_key = || ObjectKey::new(PUBLIC, NAME);
     let (by_map, by_secret) = (queue.clone(), queue.clone());
     maps.on_change(move |change| {
         if change.new.is_some_and(|map| map.metadata.key() == map_key()) {
@@ -40,7 +40,7 @@ pub(super) fn start(
         }
     });
     secrets.on_change(move |_| by_secret.add(map_key()));
-    let controller = Arc::new(Signer {
+    let controller = Arc::new(BootstrapSigner {
         client: starter.client("bootstrap-signer"),
         secrets: secrets.clone(),
         maps: maps.clone(),
@@ -48,20 +48,22 @@ pub(super) fn start(
     starter.work(controller, queue, 1, vec![secrets.synced(), maps.synced()]);
 }
 
-impl Reconcile for Signer {
+impl Reconcile for BootstrapSigner {
     fn name(&self) -> &'static str {
         "bootstrap-signer"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(map) = self.maps.get(key) else { return Ok(Next::Change) };
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(map) = self.maps.get(key) else { return Ok(Action::AwaitChange) };
         let secrets = self.secrets.in_namespace(NAMESPACE);
-        let Some(data) = plan(&map.data, &secrets, runtime::clock::now()) else { return Ok(Next::Change) };
+        let Some(data) = plan(&map.data, &secrets, controller_runtime::clock::now()) else {
+            return Ok(Action::AwaitChange);
+        };
         let mut tree = map.tree.clone();
         tree["data"] = json!(data);
         match self.client.update(&resources::CONFIG_MAPS, (PUBLIC, NAME, ""), &tree).await {
             Err(error) if !failure::is_overtaken(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }
@@ -69,7 +71,7 @@ impl Reconcile for Signer {
 /// The data with the right signatures. `None` if it has them or contains no kubeconfig.
 fn plan(
     data: &BTreeMap<String, String>,
-    secrets: &[Arc<TokenSecret>],
+    secrets: &[Arc<BootstrapTokenSecret>],
     now: Timestamp,
 ) -> Option<BTreeMap<String, String>> {
     let content = data.get(CONTENT)?;

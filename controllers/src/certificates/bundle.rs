@@ -6,36 +6,36 @@
 use std::sync::Arc;
 
 use api_objects::tree::str_at;
+use controller_runtime::{Action, Cache, Client, DeleteOptions, ObjectKey, Reconcile, WorkQueue};
 use json_tree::{Value, json};
-use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile};
 use sha2::{Digest as _, Sha256};
 
-use crate::Starter;
+use crate::ControllerContext;
 use crate::gated::GatedResources;
 use crate::resources::TRUST_BUNDLES;
-use crate::views::tree::{Index, Indexed};
+use crate::views::tree::{IndexedTree, TreeIndexer};
 
 const SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
 
 struct BySigner;
 
-impl Index for BySigner {
+impl TreeIndexer for BySigner {
     fn groups(bundle: &Value) -> Vec<String> {
         vec![str_at(bundle, "spec.signerName").to_owned()]
     }
 }
 
-struct Publisher {
+struct TrustBundlePublisher {
     client: Client,
-    bundles: Cache<Indexed<BySigner>>,
+    bundles: Cache<IndexedTree<BySigner>>,
     pem: String,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, gated: &GatedResources, pem: String) {
+pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources, pem: String) {
     let hash =
         Vec::from_iter(Sha256::digest(&pem).iter().take(12).map(|byte| format!("{byte:02x}"))).concat();
-    let (queue, bundles) = (Queue::new(), Cache::new());
-    let (changed, key) = (queue.clone(), Key::new("", format!("{}:{hash}", SIGNER.replace('/', ":"))));
+    let (queue, bundles) = (WorkQueue::new(), Cache::new());
+    let (changed, key) = (queue.clone(), ObjectKey::new("", format!("{}:{hash}", SIGNER.replace('/', ":"))));
     let check = move || changed.add(key.clone());
     let (first, listed) = (check.clone(), starter.cancel.clone().run_until_cancelled_owned(bundles.synced()));
     bundles.on_change(move |_| check());
@@ -46,15 +46,15 @@ pub(crate) fn start(starter: &mut Starter<'_>, gated: &GatedResources, pem: Stri
     }));
     gated.follow(starter, &bundles, &TRUST_BUNDLES);
     let client = starter.client("kube-apiserver-serving-clustertrustbundle-publisher");
-    starter.work(Arc::new(Publisher { client, bundles, pem }), queue, 1, Vec::new());
+    starter.work(Arc::new(TrustBundlePublisher { client, bundles, pem }), queue, 1, Vec::new());
 }
 
-impl Reconcile for Publisher {
+impl Reconcile for TrustBundlePublisher {
     fn name(&self) -> &'static str {
         "kube-apiserver-serving-clustertrustbundle-publisher"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         self.bundles.synced().await;
         let spec = json!({ "signerName": SIGNER, "trustBundle": self.pem });
         match self.bundles.get(key) {
@@ -74,6 +74,6 @@ impl Reconcile for Publisher {
                 self.client.delete(&TRUST_BUNDLES, "", &other.name, &DeleteOptions::of(&other.uid)).await?;
             }
         }
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 }

@@ -1,6 +1,6 @@
 //! Approves, signs and cleans up CertificateSigningRequests.
 //!
-//! The key of the certificate authority is outside of this crate, behind the trait [`Certificates`].
+//! The key of the certificate authority is outside of this crate, behind the trait [`CsrAuthority`].
 //!
 //! Upstream: `pkg/controller/certificates/approver`, `pkg/controller/certificates/signer`,
 //! `pkg/controller/certificates/cleaner`.
@@ -13,20 +13,22 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectView, Reconcile, WatchSource, WorkQueue, failure,
+};
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, Source, View, failure};
 
-pub use plan::RequestFacts;
-use plan::{Action, Rule, SigningRequest, plan};
+pub use plan::CsrContents;
+use plan::{ApprovalRule, CertificateSigningRequest, CsrAction, plan};
 
 use crate::views::WithTree;
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 /// The certificate authority of the cluster.
-pub trait Certificates: fmt::Debug + Send + Sync {
+pub trait CsrAuthority: fmt::Debug + Send + Sync {
     /// Reads the request in a CertificateSigningRequest, or returns why it is invalid.
-    fn read(&self, csr: &Value) -> Result<RequestFacts, String>;
+    fn read(&self, csr: &Value) -> Result<CsrContents, String>;
 
     /// Signs the requested certificate. The result is PEM in base64, as in the status of the object.
     fn sign(&self, csr: &Value, now: Timestamp) -> Result<String, String>;
@@ -34,25 +36,25 @@ pub trait Certificates: fmt::Debug + Send + Sync {
 
 const WORKERS: usize = 2;
 
-impl View for SigningRequest {
-    fn metadata(&self) -> &runtime::Metadata {
+impl ObjectView for CertificateSigningRequest {
+    fn metadata(&self) -> &controller_runtime::ObjectMetadata {
         &self.metadata
     }
 }
 
-struct Controller {
+struct CsrController {
     client: Client,
-    requests: Cache<WithTree<SigningRequest>>,
-    authority: Arc<dyn Certificates>,
+    requests: Cache<WithTree<CertificateSigningRequest>>,
+    authority: Arc<dyn CsrAuthority>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, authority: Arc<dyn Certificates>) {
-    let queue = Queue::new();
-    let requests = Cache::<WithTree<SigningRequest>>::new();
+pub(crate) fn start(starter: &mut ControllerContext<'_>, authority: Arc<dyn CsrAuthority>) {
+    let queue = WorkQueue::new();
+    let requests = Cache::<WithTree<CertificateSigningRequest>>::new();
     let changed = queue.clone();
     requests.on_change(move |change| changed.add(change.latest().metadata().key()));
-    starter.follow(&requests, Source::all(&resources::SIGNING_REQUESTS));
-    let controller = Arc::new(Controller {
+    starter.follow(&requests, WatchSource::all(&resources::SIGNING_REQUESTS));
+    let controller = Arc::new(CsrController {
         client: starter.client("certificate-controller"),
         requests: requests.clone(),
         authority,
@@ -60,26 +62,26 @@ pub(crate) fn start(starter: &mut Starter<'_>, authority: Arc<dyn Certificates>)
     starter.work(controller, queue, WORKERS, vec![requests.synced()]);
 }
 
-impl Reconcile for Controller {
+impl Reconcile for CsrController {
     fn name(&self) -> &'static str {
         "certificates"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(csr) = self.requests.get(key) else { return Ok(Next::Change) };
-        let now = runtime::clock::now();
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(csr) = self.requests.get(key) else { return Ok(Action::AwaitChange) };
+        let now = controller_runtime::clock::now();
         let facts = if csr.is_open() { self.authority.read(&csr.tree).ok() } else { None };
         match plan(&csr, facts.as_ref(), now) {
-            Action::Wait(None) => Ok(Next::Change),
-            Action::Wait(Some(until)) => Ok(Next::After(pause(now, until))),
-            Action::Delete => self.delete(&csr).await,
-            Action::Approve(rules) => self.approve(&csr, &rules).await,
-            Action::Fail(text) => {
+            CsrAction::Wait(None) => Ok(Action::AwaitChange),
+            CsrAction::Wait(Some(until)) => Ok(Action::RequeueAfter(pause(now, until))),
+            CsrAction::Delete => self.delete(&csr).await,
+            CsrAction::Approve(rules) => self.approve(&csr, &rules).await,
+            CsrAction::Fail(text) => {
                 let mut tree = csr.tree.clone();
                 add_condition(&mut tree, "Failed", "SignerValidationFailure", &text);
                 self.write(key, "status", &tree).await
             }
-            Action::Sign => self.sign(&csr, now).await,
+            CsrAction::Sign => self.sign(&csr, now).await,
         }
     }
 }
@@ -98,23 +100,27 @@ fn add_condition(tree: &mut Value, name: &str, reason: &str, message: &str) {
     }
 }
 
-impl Controller {
-    async fn write(&self, key: &Key, part: &str, tree: &Value) -> Result<Next, kube::Error> {
+impl CsrController {
+    async fn write(&self, key: &ObjectKey, part: &str, tree: &Value) -> Result<Action, kube::Error> {
         match self.client.update(&resources::SIGNING_REQUESTS, ("", &key.name, part), tree).await {
             Err(error) if !failure::is_overtaken(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 
-    async fn delete(&self, csr: &SigningRequest) -> Result<Next, kube::Error> {
+    async fn delete(&self, csr: &CertificateSigningRequest) -> Result<Action, kube::Error> {
         let options = DeleteOptions::of(&csr.metadata.uid);
         match self.client.delete(&resources::SIGNING_REQUESTS, "", &csr.metadata.name, &options).await {
             Err(error) if !failure::is_not_found(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 
-    async fn approve(&self, csr: &WithTree<SigningRequest>, rules: &[Rule]) -> Result<Next, kube::Error> {
+    async fn approve(
+        &self,
+        csr: &WithTree<CertificateSigningRequest>,
+        rules: &[ApprovalRule],
+    ) -> Result<Action, kube::Error> {
         for rule in rules {
             if self.is_permitted(&csr.tree, rule).await? {
                 let mut tree = csr.tree.clone();
@@ -123,11 +129,11 @@ impl Controller {
             }
         }
         // The requester may get the permission later.
-        Ok(Next::Retry)
+        Ok(Action::Retry)
     }
 
     /// Whether the requester has the permission of a rule.
-    async fn is_permitted(&self, csr: &Value, rule: &Rule) -> Result<bool, kube::Error> {
+    async fn is_permitted(&self, csr: &Value, rule: &ApprovalRule) -> Result<bool, kube::Error> {
         let spec = &csr["spec"];
         let review = json!({
             "apiVersion": "authorization.k8s.io/v1",
@@ -148,13 +154,17 @@ impl Controller {
         Ok(answer["status"]["allowed"] == true)
     }
 
-    async fn sign(&self, csr: &WithTree<SigningRequest>, now: Timestamp) -> Result<Next, kube::Error> {
+    async fn sign(
+        &self,
+        csr: &WithTree<CertificateSigningRequest>,
+        now: Timestamp,
+    ) -> Result<Action, kube::Error> {
         let certificate = match self.authority.sign(&csr.tree, now) {
             Ok(certificate) => certificate,
             Err(error) => {
                 let name = &csr.metadata.name;
                 tracing::warn!(%name, %error, "failed to sign certificate request");
-                return Ok(Next::Retry);
+                return Ok(Action::Retry);
             }
         };
         let mut tree = csr.tree.clone();

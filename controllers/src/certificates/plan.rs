@@ -1,8 +1,8 @@
 //! Decides the next step for a CertificateSigningRequest. The certificate authority passes the contents of
 //! the request as facts.
 
+use controller_runtime::ObjectMetadata;
 use jiff::{SignedDuration, Timestamp};
-use runtime::Metadata;
 use serde::Deserialize;
 
 /// The signers of this controller. Other signers belong to other components.
@@ -20,36 +20,36 @@ const UNDECIDED: SignedDuration = SignedDuration::from_hours(24);
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct SigningRequest {
-    pub(crate) metadata: Metadata,
-    pub(crate) spec: Spec,
-    pub(crate) status: Status,
+pub(crate) struct CertificateSigningRequest {
+    pub(crate) metadata: ObjectMetadata,
+    pub(crate) spec: CsrSpec,
+    pub(crate) status: CsrStatus,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Spec {
+pub(crate) struct CsrSpec {
     pub(crate) signer_name: String,
     pub(crate) username: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Status {
-    pub(crate) conditions: Vec<Condition>,
+pub(crate) struct CsrStatus {
+    pub(crate) conditions: Vec<CsrCondition>,
     pub(crate) certificate: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Condition {
+pub(crate) struct CsrCondition {
     pub(crate) r#type: String,
     pub(crate) last_update_time: Option<Timestamp>,
 }
 
 /// The contents of a certificate request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RequestFacts {
+pub struct CsrContents {
     /// Common name of the subject.
     pub common_name: String,
     /// Whether it is a valid request for the client certificate of a node agent, which can be approved
@@ -61,38 +61,38 @@ pub struct RequestFacts {
 
 /// A permission of the requester that leads to an automatic approval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Rule {
+pub(crate) struct ApprovalRule {
     /// The subresource of CertificateSigningRequests that the requester must be allowed to create.
     pub(crate) subresource: &'static str,
     /// The message of the approval.
     pub(crate) message: &'static str,
 }
 
-const OWN: Rule = Rule {
+const OWN: ApprovalRule = ApprovalRule {
     subresource: "selfnodeclient",
     message: "Auto approving self kubelet client certificate after SubjectAccessReview.",
 };
-const ANY: Rule = Rule {
+const ANY: ApprovalRule = ApprovalRule {
     subresource: "nodeclient",
     message: "Auto approving kubelet client certificate after SubjectAccessReview.",
 };
 
 /// The next step for a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum CsrAction {
     /// Nothing before this time, at which the request expires.
     Wait(Option<Timestamp>),
     /// The request has expired.
     Delete,
     /// Approve the request if the requester has one of these permissions.
-    Approve(Vec<Rule>),
+    Approve(Vec<ApprovalRule>),
     /// Mark the request as failed with this message.
     Fail(String),
     Sign,
 }
 
-impl SigningRequest {
-    fn condition(&self, name: &str) -> Option<&Condition> {
+impl CertificateSigningRequest {
+    fn condition(&self, name: &str) -> Option<&CsrCondition> {
         self.status.conditions.iter().find(|condition| condition.r#type == name)
     }
 
@@ -112,29 +112,33 @@ impl SigningRequest {
 }
 
 /// The next step for a request. `facts` are missing if its contents are invalid.
-pub(crate) fn plan(csr: &SigningRequest, facts: Option<&RequestFacts>, now: Timestamp) -> Action {
+pub(crate) fn plan(
+    csr: &CertificateSigningRequest,
+    facts: Option<&CsrContents>,
+    now: Timestamp,
+) -> CsrAction {
     let expiry = expiry(csr);
     if expiry.is_some_and(|expiry| now > expiry) {
-        return Action::Delete;
+        return CsrAction::Delete;
     }
-    let wait = Action::Wait(expiry);
+    let wait = CsrAction::Wait(expiry);
     let (true, Some(facts)) = (csr.is_open(), facts) else { return wait };
     if csr.has("Approved") {
         return match &facts.refusal {
             _ if !SIGNERS.contains(&csr.spec.signer_name.as_str()) => wait,
-            Some(text) => Action::Fail(text.clone()),
-            None => Action::Sign,
+            Some(text) => CsrAction::Fail(text.clone()),
+            None => CsrAction::Sign,
         };
     }
     if !facts.is_kubelet_client {
         return wait;
     }
     let is_own = csr.spec.username == facts.common_name;
-    Action::Approve(if is_own { vec![OWN, ANY] } else { vec![ANY] })
+    CsrAction::Approve(if is_own { vec![OWN, ANY] } else { vec![ANY] })
 }
 
 /// The time at which a request is deleted.
-fn expiry(csr: &SigningRequest) -> Option<Timestamp> {
+fn expiry(csr: &CertificateSigningRequest) -> Option<Timestamp> {
     let since = |name: &str, stay: SignedDuration| Some(csr.condition(name)?.last_update_time? + stay);
     let approved = if csr.issued() { DECIDED } else { UNDECIDED };
     let unhandled = csr.status.conditions.is_empty();
@@ -154,7 +158,7 @@ mod tests {
 
     /// The request is `SIGNER CONDITIONS [cert]`. A condition is `TYPE@MINUTES` with its age, and `-` stands
     /// for none.
-    fn check(text: &str, facts: Option<RequestFacts>, expected: Action) {
+    fn check(text: &str, facts: Option<CsrContents>, expected: CsrAction) {
         let words: Vec<&str> = text.split(' ').collect();
         let now: Timestamp = NOW.parse().expect("a time");
         let conditions: Vec<Value> = words[1]
@@ -166,7 +170,7 @@ mod tests {
             })
             .collect();
         let certificate = if words.contains(&"cert") { "Zm9v" } else { "" };
-        let csr: SigningRequest = json_tree::from_value(json!({
+        let csr: CertificateSigningRequest = json_tree::from_value(json!({
             "metadata": { "name": "c", "creationTimestamp": "2026-01-01T12:00:00Z" },
             "spec": { "signerName": format!("kubernetes.io/{}", words[0]), "username": "system:node:a" },
             "status": { "conditions": conditions, "certificate": certificate },
@@ -175,23 +179,23 @@ mod tests {
         assert_eq!(plan(&csr, facts.as_ref(), now), expected, "{text}");
     }
 
-    fn node(name: &str) -> Option<RequestFacts> {
-        Some(RequestFacts { common_name: name.to_owned(), is_kubelet_client: true, refusal: None })
+    fn node(name: &str) -> Option<CsrContents> {
+        Some(CsrContents { common_name: name.to_owned(), is_kubelet_client: true, refusal: None })
     }
 
-    fn other() -> Option<RequestFacts> {
-        Some(RequestFacts::default())
+    fn other() -> Option<CsrContents> {
+        Some(CsrContents::default())
     }
 
-    fn after(hours: i64, minutes: i64) -> Action {
+    fn after(hours: i64, minutes: i64) -> CsrAction {
         let now: Timestamp = NOW.parse().expect("a time");
-        Action::Wait(Some(now + SignedDuration::from_mins(hours * 60 - minutes)))
+        CsrAction::Wait(Some(now + SignedDuration::from_mins(hours * 60 - minutes)))
     }
 
     #[test]
     fn only_client_certificates_of_node_agents_are_approved() {
-        check("kube-apiserver-client-kubelet -", node("system:node:a"), Action::Approve(vec![OWN, ANY]));
-        check("kube-apiserver-client-kubelet -", node("system:node:b"), Action::Approve(vec![ANY]));
+        check("kube-apiserver-client-kubelet -", node("system:node:a"), CsrAction::Approve(vec![OWN, ANY]));
+        check("kube-apiserver-client-kubelet -", node("system:node:b"), CsrAction::Approve(vec![ANY]));
         check("kubelet-serving -", other(), after(12, 0));
         check("kube-apiserver-client-kubelet -", None, after(12, 0));
         check("kube-apiserver-client-kubelet Denied@5", node("system:node:a"), after(1, 5));
@@ -199,10 +203,10 @@ mod tests {
 
     #[test]
     fn approved_requests_are_signed_or_fail() {
-        let refused = || Some(RequestFacts { refusal: Some("no".to_owned()), ..RequestFacts::default() });
-        check("kube-apiserver-client Approved@5", other(), Action::Sign);
-        check("legacy-unknown Approved@5", other(), Action::Sign);
-        check("kubelet-serving Approved@5", refused(), Action::Fail("no".to_owned()));
+        let refused = || Some(CsrContents { refusal: Some("no".to_owned()), ..CsrContents::default() });
+        check("kube-apiserver-client Approved@5", other(), CsrAction::Sign);
+        check("legacy-unknown Approved@5", other(), CsrAction::Sign);
+        check("kubelet-serving Approved@5", refused(), CsrAction::Fail("no".to_owned()));
         check("kubelet-serving Approved@5,Failed@5", refused(), after(1, 5));
         check("kubelet-serving Approved@5 cert", other(), after(1, 5));
         check("other-signer Approved@5", refused(), after(24, 5));
@@ -210,9 +214,9 @@ mod tests {
 
     #[test]
     fn old_requests_are_deleted() {
-        check("kubelet-serving Approved@61 cert", other(), Action::Delete);
+        check("kubelet-serving Approved@61 cert", other(), CsrAction::Delete);
         check("other-signer Approved@61", other(), after(24, 61));
-        check("other-signer Approved@1441", other(), Action::Delete);
-        check("kubelet-serving Denied@61", other(), Action::Delete);
+        check("other-signer Approved@1441", other(), CsrAction::Delete);
+        check("kubelet-serving Denied@61", other(), CsrAction::Delete);
     }
 }

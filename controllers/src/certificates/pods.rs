@@ -5,46 +5,46 @@
 
 use std::sync::Arc;
 
+use controller_runtime::{Action, Cache, Client, DeleteOptions, ObjectKey, Reconcile, WorkQueue};
 use jiff::SignedDuration;
-use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile};
 
-use crate::Starter;
+use crate::ControllerContext;
 use crate::gated::GatedResources;
 use crate::resources::POD_CERTIFICATE_REQUESTS;
-use crate::views::Named;
+use crate::views::MetadataOnly;
 
 const KEPT: SignedDuration = SignedDuration::from_mins(15);
 
-struct Cleaner {
+struct PodCertificateCleaner {
     client: Client,
-    requests: Cache<Named>,
+    requests: Cache<MetadataOnly>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, gated: &GatedResources) {
-    let (queue, requests) = (Queue::new(), Cache::<Named>::new());
+pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources) {
+    let (queue, requests) = (WorkQueue::new(), Cache::<MetadataOnly>::new());
     let changed = queue.clone();
     requests.on_change(move |change| changed.add(change.latest().metadata.key()));
     gated.follow(starter, &requests, &POD_CERTIFICATE_REQUESTS);
     let client = starter.client("podcertificaterequestcleaner");
-    starter.work(Arc::new(Cleaner { client, requests }), queue, 1, Vec::new());
+    starter.work(Arc::new(PodCertificateCleaner { client, requests }), queue, 1, Vec::new());
 }
 
-impl Reconcile for Cleaner {
+impl Reconcile for PodCertificateCleaner {
     fn name(&self) -> &'static str {
         "podcertificaterequest-cleaner"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(request) = self.requests.get(key).filter(|request| !request.metadata.deleting()) else {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
-        let now = runtime::clock::now();
+        let now = controller_runtime::clock::now();
         let left = KEPT - now.duration_since(request.metadata.creation_timestamp.unwrap_or(now));
         if left.is_positive() {
-            return Ok(Next::After(left.unsigned_abs()));
+            return Ok(Action::RequeueAfter(left.unsigned_abs()));
         }
         let options = DeleteOptions::of(&request.metadata.uid);
         self.client.delete(&POD_CERTIFICATE_REQUESTS, &key.namespace, &key.name, &options).await?;
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 }

@@ -8,18 +8,18 @@ mod release;
 mod taints;
 mod templates;
 
-use runtime::{Cache, Source};
+use controller_runtime::{Cache, WatchSource};
 
-use self::plan::Claim;
+use self::plan::IndexedResourceClaim;
 pub(crate) use self::plan::{EXTENDED, FINALIZER, generated_name, owned_by};
 use crate::gated::GatedResources;
 use crate::views::Pod;
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
-pub(crate) fn start(starter: &mut Starter<'_>, gated: &GatedResources, pods: &Cache<Pod>) {
-    let claims = Cache::<Claim>::new();
+pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources, pods: &Cache<Pod>) {
+    let claims = Cache::<IndexedResourceClaim>::new();
     templates::start(starter, pods, &claims);
     release::start(starter, pods, &claims);
     taints::start(starter, gated, pods, &claims);
-    starter.follow(&claims, Source::all(&resources::RESOURCE_CLAIMS));
+    starter.follow(&claims, WatchSource::all(&resources::RESOURCE_CLAIMS));
 }

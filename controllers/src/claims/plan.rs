@@ -1,12 +1,12 @@
 //! Decides which claims are created and released, and when a tainted device evicts its pods.
 
 use api_objects::tree::{at, list_at, str_at, strings_at};
+use controller_runtime::{ObjectMetadata, OwnerReference};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use runtime::{Metadata, OwnerReference};
 
 use crate::views::pod::tolerates_device;
-use crate::views::tree::{Index, Indexed};
+use crate::views::tree::{IndexedTree, TreeIndexer};
 
 /// Keeps an allocated claim until its devices are released.
 pub(crate) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
@@ -18,11 +18,11 @@ pub(super) const NAME_IN_POD: &str = "resource.kubernetes.io/pod-claim-name";
 const PREFIX_MAX: usize = 57;
 
 /// A claim, found by the uid of a pod that owns or uses it, and by [`pool`].
-pub(super) type Claim = Indexed<ClaimIndex>;
+pub(super) type IndexedResourceClaim = IndexedTree<ResourceClaimIndex>;
 
-pub(super) struct ClaimIndex;
+pub(super) struct ResourceClaimIndex;
 
-impl Index for ClaimIndex {
+impl TreeIndexer for ResourceClaimIndex {
     fn groups(tree: &Value) -> Vec<String> {
         let results = list_at(tree, "status.allocation.devices.results").iter();
         let pools = results.map(|result| pool(str_at(result, "driver"), str_at(result, "pool")));
@@ -56,11 +56,11 @@ pub(crate) fn generated_name(pod: &str, claim: &str) -> String {
 }
 
 /// The owners of a claim that is created for a pod. It does not delay the deletion of the pod, which must end first.
-pub(crate) fn owned_by(pod: &Metadata) -> Value {
+pub(crate) fn owned_by(pod: &ObjectMetadata) -> Value {
     json!([OwnerReference { block_owner_deletion: None, ..OwnerReference::controlled_by("v1", "Pod", pod) }])
 }
 
-pub(super) fn from_template(template: &Value, pod: &Metadata, name: &str) -> Value {
+pub(super) fn from_template(template: &Value, pod: &ObjectMetadata, name: &str) -> Value {
     let mut metadata = template["spec"]["metadata"].clone();
     metadata["generateName"] = generated_name(&pod.name, name).into();
     metadata["annotations"][NAME_IN_POD] = name.into();
@@ -70,16 +70,16 @@ pub(super) fn from_template(template: &Value, pod: &Metadata, name: &str) -> Val
 
 /// The next write to release a claim. Its result causes the one after it.
 #[derive(Debug, PartialEq)]
-pub(super) enum Step {
-    Status(Value),
+pub(super) enum ClaimReleaseAction {
+    WriteStatus(Value),
     /// Writes the status, and removes [`FINALIZER`] afterwards.
     Deallocate,
-    Unprotect,
+    RemoveFinalizer,
     Delete,
 }
 
 /// `ended` has the uids of the claim's pods that will not run any more.
-pub(super) fn release(claim: &Value, ended: &[&str]) -> Option<Step> {
+pub(super) fn release(claim: &Value, ended: &[&str]) -> Option<ClaimReleaseAction> {
     let reserved = list_at(claim, "status.reservedFor");
     let remaining: Vec<Value> =
         reserved.iter().filter(|user| !ended.contains(&str_at(user, "uid"))).cloned().collect();
@@ -89,18 +89,18 @@ pub(super) fn release(claim: &Value, ended: &[&str]) -> Option<Step> {
     let is_protected = strings_at(claim, "metadata.finalizers").contains(&FINALIZER);
     if remaining.is_empty() && is_protected && (has_shrunk || is_deleted) {
         return Some(if at(claim, "status.allocation").is_some() {
-            Step::Deallocate
+            ClaimReleaseAction::Deallocate
         } else {
-            Step::Unprotect
+            ClaimReleaseAction::RemoveFinalizer
         });
     }
     if has_shrunk {
         let mut status = claim["status"].clone();
         status["reservedFor"] = remaining.into();
-        return Some(Step::Status(status));
+        return Some(ClaimReleaseAction::WriteStatus(status));
     }
     let is_orphan = owner(claim).is_some_and(|owner| ended.contains(&str_at(owner, "uid")));
-    (remaining.is_empty() && is_orphan && !is_deleted).then_some(Step::Delete)
+    (remaining.is_empty() && is_orphan && !is_deleted).then_some(ClaimReleaseAction::Delete)
 }
 
 /// The device of an allocation in the slices of its pool. Slices of an earlier generation may have outdated taints.
@@ -148,15 +148,17 @@ mod tests {
         assert_eq!(release(&claim, &[]), None);
         assert_eq!(
             release(&claim, &["a"]),
-            Some(Step::Status(json!({ "allocation": {}, "reservedFor": [{ "uid": "b" }] })))
+            Some(ClaimReleaseAction::WriteStatus(
+                json!({ "allocation": {}, "reservedFor": [{ "uid": "b" }] })
+            ))
         );
-        assert_eq!(release(&claim, &["a", "b"]), Some(Step::Deallocate));
+        assert_eq!(release(&claim, &["a", "b"]), Some(ClaimReleaseAction::Deallocate));
         claim["status"] = json!({});
         // The scheduler adds the finalizer before it writes the status.
         assert_eq!(release(&claim, &[]), None);
-        assert_eq!(release(&claim, &["a"]), Some(Step::Delete));
+        assert_eq!(release(&claim, &["a"]), Some(ClaimReleaseAction::Delete));
         claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-        assert_eq!(release(&claim, &[]), Some(Step::Unprotect));
+        assert_eq!(release(&claim, &[]), Some(ClaimReleaseAction::RemoveFinalizer));
     }
 
     #[test]
@@ -198,7 +200,7 @@ mod tests {
         let mut claim = json!({ "status": { "allocation": {}, "reservedFor": [{ "uid": "a" }] } });
         assert_eq!(
             release(&claim, &["a"]),
-            Some(Step::Status(json!({ "allocation": {}, "reservedFor": [] })))
+            Some(ClaimReleaseAction::WriteStatus(json!({ "allocation": {}, "reservedFor": [] })))
         );
         claim["metadata"] = json!({ "finalizers": [FINALIZER], "deletionTimestamp": "2026-01-01T00:00:00Z" });
         assert_eq!(release(&claim, &[]), None);

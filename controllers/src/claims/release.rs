@@ -3,24 +3,28 @@
 use std::sync::Arc;
 
 use api_objects::tree::{str_at, strings_at};
+use controller_runtime::{Action, Cache, Client, DeleteOptions, ObjectKey, Reconcile, WorkQueue, failure};
 use json_tree::{Value, json};
-use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, failure};
 
-use super::plan::{self, Claim, FINALIZER, Step};
-use crate::Starter;
+use super::plan::{self, ClaimReleaseAction, FINALIZER, IndexedResourceClaim};
+use crate::ControllerContext;
 use crate::resources::{PODS, RESOURCE_CLAIMS};
 use crate::views::Pod;
 
 const WORKERS: usize = 8;
 
-struct Release {
+struct ClaimReleaseController {
     client: Client,
     pods: Cache<Pod>,
-    claims: Cache<Claim>,
+    claims: Cache<IndexedResourceClaim>,
 }
 
-pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache<Claim>) {
-    let queue = Queue::new();
+pub(super) fn start(
+    starter: &mut ControllerContext<'_>,
+    pods: &Cache<Pod>,
+    claims: &Cache<IndexedResourceClaim>,
+) {
+    let queue = WorkQueue::new();
     let (changed, all) = (queue.clone(), claims.clone());
     pods.on_change(move |change| {
         let uid = &change.old.unwrap_or(change.latest()).metadata.uid;
@@ -30,7 +34,7 @@ pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache
     });
     let changed = queue.clone();
     claims.on_change(move |change| changed.add(change.latest().metadata.key()));
-    let controller = Release {
+    let controller = ClaimReleaseController {
         client: starter.client("resource-claim-controller"),
         pods: pods.clone(),
         claims: claims.clone(),
@@ -42,34 +46,34 @@ fn is_done(pod: &Pod) -> bool {
     pod.terminal() || (pod.metadata.deleting() && pod.spec.node_name.is_empty())
 }
 
-impl Reconcile for Release {
+impl Reconcile for ClaimReleaseController {
     fn name(&self) -> &'static str {
         "resource_claim"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(claim) = self.claims.get(key) else { return Ok(Next::Change) };
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(claim) = self.claims.get(key) else { return Ok(Action::AwaitChange) };
         let (mut ended, pods): (_, Vec<&Value>) =
             (Vec::new(), plan::users(&claim.tree).chain(plan::owner(&claim.tree)).collect());
         for pod in pods {
             let uid = str_at(pod, "uid");
-            if self.has_ended(&Key::new(key.namespace.as_str(), str_at(pod, "name")), uid).await? {
+            if self.has_ended(&ObjectKey::new(key.namespace.as_str(), str_at(pod, "name")), uid).await? {
                 ended.push(uid);
             }
         }
-        let Some(step) = plan::release(&claim.tree, &ended) else { return Ok(Next::Change) };
+        let Some(step) = plan::release(&claim.tree, &ended) else { return Ok(Action::AwaitChange) };
         let (mut tree, status) = (claim.tree.clone(), (key.namespace.as_str(), key.name.as_str(), "status"));
         match step {
-            Step::Status(new) => {
+            ClaimReleaseAction::WriteStatus(new) => {
                 tree["status"] = new;
                 self.client.update(&RESOURCE_CLAIMS, status, &tree).await?;
             }
-            Step::Deallocate => {
+            ClaimReleaseAction::Deallocate => {
                 tree["status"] = json!({});
                 self.unprotect(key, self.client.update_whole(&RESOURCE_CLAIMS, status, &tree).await?).await?;
             }
-            Step::Unprotect => self.unprotect(key, tree).await?,
-            Step::Delete => {
+            ClaimReleaseAction::RemoveFinalizer => self.unprotect(key, tree).await?,
+            ClaimReleaseAction::Delete => {
                 // The claim may have lost its owner or got another user since the cache read it.
                 let mut options = DeleteOptions::of(&claim.metadata.uid);
                 options.preconditions.get_or_insert_default().resource_version =
@@ -77,13 +81,13 @@ impl Reconcile for Release {
                 self.client.delete(&RESOURCE_CLAIMS, &key.namespace, &key.name, &options).await?
             }
         }
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 }
 
-impl Release {
+impl ClaimReleaseController {
     /// The cache may not have a new pod yet, so that the server is asked before its devices are taken away.
-    async fn has_ended(&self, key: &Key, uid: &str) -> Result<bool, kube::Error> {
+    async fn has_ended(&self, key: &ObjectKey, uid: &str) -> Result<bool, kube::Error> {
         if let Some(pod) = self.pods.get(key).filter(|pod| pod.metadata.uid == uid) {
             return Ok(is_done(&pod));
         }
@@ -93,7 +97,7 @@ impl Release {
         }
     }
 
-    async fn unprotect(&self, key: &Key, mut claim: Value) -> Result<(), kube::Error> {
+    async fn unprotect(&self, key: &ObjectKey, mut claim: Value) -> Result<(), kube::Error> {
         let others = strings_at(&claim, "metadata.finalizers").into_iter().filter(|name| *name != FINALIZER);
         claim["metadata"]["finalizers"] = others.collect();
         self.client.update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, ""), &claim).await.map(drop)

@@ -9,54 +9,54 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api_objects::tree::{list_at, str_at};
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectReference, PatchKind,
+    Reconcile, WatchSource, WorkQueue,
+};
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::{
-    Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity,
-    Source,
-};
 
-use super::plan::{self, Claim};
-use crate::Starter;
+use super::plan::{self, IndexedResourceClaim};
+use crate::ControllerContext;
 use crate::gated::GatedResources;
 use crate::resources::{PODS, RESOURCE_SLICES, TAINT_RULES};
-use crate::uptime::Uptime;
+use crate::uptime::ClusterUptime;
 use crate::views::Pod;
-use crate::views::taint_rule::{self, TaintRule};
-use crate::views::tree::{Index, Indexed};
+use crate::views::taint_rule::{self, DeviceTaintRule};
+use crate::views::tree::{IndexedTree, TreeIndexer};
 
 /// Finds the slices by their pool.
-struct SliceIndex;
+struct ResourceSliceIndex;
 
-impl Index for SliceIndex {
+impl TreeIndexer for ResourceSliceIndex {
     fn groups(slice: &Value) -> Vec<String> {
         vec![plan::pool(str_at(slice, "spec.driver"), str_at(slice, "spec.pool.name"))]
     }
 }
 
 /// By the name of a rule, its uid and the number of pods that it has evicted.
-type Evicted = BTreeMap<String, (String, usize)>;
+type EvictionsByRule = BTreeMap<String, (String, usize)>;
 
-struct Taints {
+struct DeviceTaintController {
     client: Client,
-    recorder: Recorder,
+    recorder: EventRecorder,
     pods: Cache<Pod>,
-    claims: Cache<Claim>,
-    slices: Cache<Indexed<SliceIndex>>,
-    uptime: Uptime,
-    rules: Cache<TaintRule>,
+    claims: Cache<IndexedResourceClaim>,
+    slices: Cache<IndexedTree<ResourceSliceIndex>>,
+    uptime: ClusterUptime,
+    rules: Cache<DeviceTaintRule>,
     /// The rules whose status may have changed.
-    progress: Queue,
-    evicted: Mutex<Evicted>,
+    progress: WorkQueue,
+    evicted: Mutex<EvictionsByRule>,
 }
 
 pub(super) fn start(
-    starter: &mut Starter<'_>,
+    starter: &mut ControllerContext<'_>,
     gated: &GatedResources,
     pods: &Cache<Pod>,
-    claims: &Cache<Claim>,
+    claims: &Cache<IndexedResourceClaim>,
 ) {
-    let (queue, slices) = (Queue::new(), Cache::<Indexed<SliceIndex>>::new());
+    let (queue, slices) = (WorkQueue::new(), Cache::<IndexedTree<ResourceSliceIndex>>::new());
     let (changed, all) = (queue.clone(), claims.clone());
     let on_pool =
         move |group: &String| all.group(group).iter().for_each(|claim| changed.add(claim.metadata.key()));
@@ -66,7 +66,7 @@ pub(super) fn start(
         let is_tainted = list_at(slice, "spec.devices").iter().any(|device| device.get("taints").is_some());
         // Without a deleted slice, an earlier generation may be the latest one.
         if is_tainted || change.new.is_none() {
-            SliceIndex::groups(slice).iter().for_each(&on_pool);
+            ResourceSliceIndex::groups(slice).iter().for_each(&on_pool);
         }
     });
     pods.on_change(move |change| {
@@ -76,13 +76,13 @@ pub(super) fn start(
     });
     let changed = queue.clone();
     claims.on_change(move |change| changed.add(change.latest().metadata.key()));
-    starter.follow(&slices, Source::all(&RESOURCE_SLICES));
+    starter.follow(&slices, WatchSource::all(&RESOURCE_SLICES));
     let client = starter.client("device-taint-eviction-controller");
     let recorder = starter.recorder(&client, "device-taint-eviction-controller");
-    let (rules, progress) = (Cache::<TaintRule>::new(), Queue::new());
+    let (rules, progress) = (Cache::<DeviceTaintRule>::new(), WorkQueue::new());
     let (changed, reported, all) = (queue.clone(), progress.clone(), claims.clone());
     rules.on_change(move |change| {
-        let version = |rule: &Arc<TaintRule>| (rule.metadata.uid.clone(), rule.metadata.generation);
+        let version = |rule: &Arc<DeviceTaintRule>| (rule.metadata.uid.clone(), rule.metadata.generation);
         if change.old.map(version) != change.new.map(version) {
             within_reach(&change.latest().tree, &all)
                 .iter()
@@ -93,33 +93,47 @@ pub(super) fn start(
     gated.follow(starter, &rules, &TAINT_RULES);
     let (pods, claims, uptime, evicted) =
         (pods.clone(), claims.clone(), starter.uptime.clone(), Mutex::default());
-    let taints =
-        Arc::new(Taints { client, recorder, pods, claims, slices, uptime, rules, progress, evicted });
+    let taints = Arc::new(DeviceTaintController {
+        client,
+        recorder,
+        pods,
+        claims,
+        slices,
+        uptime,
+        rules,
+        progress,
+        evicted,
+    });
     let ready = || vec![taints.pods.synced(), taints.claims.synced(), taints.slices.synced()];
     starter.work(taints.clone(), queue, 1, ready());
-    starter.work(Arc::new(progress::Progress(taints.clone())), taints.progress.clone(), 1, ready());
+    starter.work(
+        Arc::new(progress::TaintProgressController(taints.clone())),
+        taints.progress.clone(),
+        1,
+        ready(),
+    );
 }
 
 /// The claims or slices that may have a device which the rule selects.
-fn within_reach<I: Index>(rule: &Value, objects: &Cache<Indexed<I>>) -> Vec<Arc<Indexed<I>>> {
+fn within_reach<I: TreeIndexer>(rule: &Value, objects: &Cache<IndexedTree<I>>) -> Vec<Arc<IndexedTree<I>>> {
     match ["driver", "pool"].map(|part| rule["spec"]["deviceSelector"][part].as_str()) {
         [Some(driver), Some(pool)] => objects.group(&plan::pool(driver, pool)),
         _ => objects.all(),
     }
 }
 
-fn results(claim: &Claim) -> std::slice::Iter<'_, Value> {
+fn results(claim: &IndexedResourceClaim) -> std::slice::Iter<'_, Value> {
     list_at(&claim.tree, "status.allocation.devices.results").iter()
 }
 
-impl Reconcile for Taints {
+impl Reconcile for DeviceTaintController {
     fn name(&self) -> &'static str {
         "device-taint-eviction"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(claim) = self.claims.get(key) else { return Ok(Next::Change) };
-        let now = runtime::clock::now();
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(claim) = self.claims.get(key) else { return Ok(Action::AwaitChange) };
+        let now = controller_runtime::clock::now();
         let outage_ended = now - self.uptime.began().elapsed();
         let (mut times, mut causes) = (Vec::new(), BTreeSet::new());
         for result in results(&claim) {
@@ -134,20 +148,20 @@ impl Reconcile for Taints {
                 times.push(at);
             }
         }
-        let Some(at) = times.into_iter().min() else { return Ok(Next::Change) };
+        let Some(at) = times.into_iter().min() else { return Ok(Action::AwaitChange) };
         if at > now {
-            return Ok(Next::After(at.duration_since(now).unsigned_abs()));
+            return Ok(Action::RequeueAfter(at.duration_since(now).unsigned_abs()));
         }
         // A pod that cannot be deleted does not keep the others on the device.
         let mut evicted = Ok(());
         for pod in self.users(&claim) {
             evicted = evicted.and(self.evict(&pod).await.inspect(|()| self.count_eviction(&causes)));
         }
-        evicted.map(|()| Next::Change)
+        evicted.map(|()| Action::AwaitChange)
     }
 }
 
-impl Taints {
+impl DeviceTaintController {
     fn evict_at(&self, result: &Value, outage_ended: Timestamp) -> Option<Timestamp> {
         let slices = self.slices.group(&plan::pool(str_at(result, "driver"), str_at(result, "pool")));
         let slices: Vec<&Value> = slices.iter().map(|slice| &slice.tree).collect();
@@ -155,9 +169,9 @@ impl Taints {
     }
 
     /// The pods that run with the devices of a claim.
-    fn users(&self, claim: &Claim) -> Vec<Arc<Pod>> {
+    fn users(&self, claim: &IndexedResourceClaim) -> Vec<Arc<Pod>> {
         let users = plan::users(&claim.tree).filter_map(|user| {
-            let pod = self.pods.get(&Key::new(claim.metadata.namespace.as_str(), str_at(user, "name")));
+            let pod = self.pods.get(&ObjectKey::new(claim.metadata.namespace.as_str(), str_at(user, "name")));
             pod.filter(|pod| {
                 user["uid"] == pod.metadata.uid && pod.active() && !pod.spec.node_name.is_empty()
             })
@@ -169,11 +183,11 @@ impl Taints {
         for (name, uid) in rules {
             let before = self.evicted().get(name).filter(|known| known.0 == *uid).map_or(0, |known| known.1);
             self.evicted().insert(name.clone(), (uid.clone(), before + 1));
-            self.progress.add_after(Key::new("", name), progress::PERIOD);
+            self.progress.add_after(ObjectKey::new("", name), progress::PERIOD);
         }
     }
 
-    fn evicted(&self) -> MutexGuard<'_, Evicted> {
+    fn evicted(&self) -> MutexGuard<'_, EvictionsByRule> {
         self.evicted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -184,13 +198,13 @@ impl Taints {
             "status": "True",
             "reason": "DeletionByDeviceTaintManager",
             "message": "Device Taint manager: deleting due to NoExecute taint",
-            "lastTransitionTime": values::time::format(runtime::clock::now()),
+            "lastTransitionTime": values::time::format(controller_runtime::clock::now()),
         });
         let patch = json!({ "metadata": { "uid": pod.uid }, "status": { "conditions": [condition] } });
         self.client.patch(&PODS, (&pod.namespace, &pod.name, "status"), PatchKind::Strategic, &patch).await?;
         self.recorder.event(
-            Regarding::new(&PODS, pod),
-            Severity::Normal,
+            ObjectReference::new(&PODS, pod),
+            EventType::Normal,
             "DeviceTaintManagerEviction",
             "Marking for deletion".to_owned(),
         );

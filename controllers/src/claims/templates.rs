@@ -2,32 +2,36 @@
 
 use std::sync::Arc;
 
-use json_tree::json;
-use runtime::{
-    Cache, Client, Expectations, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity,
-    Source, failure,
+use controller_runtime::{
+    Action, Cache, Client, EventRecorder, EventType, Expectations, ObjectKey, ObjectReference, PatchKind,
+    Reconcile, WatchSource, WorkQueue, failure,
 };
+use json_tree::json;
 
-use super::plan::{self, Claim, NAME_IN_POD};
-use crate::Starter;
+use super::plan::{self, IndexedResourceClaim, NAME_IN_POD};
+use crate::ControllerContext;
 use crate::resources::{CLAIM_TEMPLATES, PODS, RESOURCE_CLAIMS};
-use crate::views::pod::{DeviceClaim, naming_devices};
-use crate::views::{Named, Pod, WithTree};
+use crate::views::pod::{PodResourceClaim, naming_devices};
+use crate::views::{MetadataOnly, Pod, WithTree};
 
 const WORKERS: usize = 32;
 
-struct Templates {
+struct ClaimTemplateController {
     client: Client,
-    recorder: Recorder,
+    recorder: EventRecorder,
     pods: Cache<Pod>,
-    claims: Cache<Claim>,
-    templates: Cache<WithTree<Named>>,
+    claims: Cache<IndexedResourceClaim>,
+    templates: Cache<WithTree<MetadataOnly>>,
     /// Claims have generated names, so that a second attempt must see those of the first.
     created: Expectations,
 }
 
-pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache<Claim>) {
-    let (queue, templates) = (Queue::new(), Cache::<WithTree<Named>>::new());
+pub(super) fn start(
+    starter: &mut ControllerContext<'_>,
+    pods: &Cache<Pod>,
+    claims: &Cache<IndexedResourceClaim>,
+) {
+    let (queue, templates) = (WorkQueue::new(), Cache::<WithTree<MetadataOnly>>::new());
     let changed = queue.clone();
     pods.on_change(move |change| {
         if !change.latest().spec.resource_claims.is_empty() {
@@ -35,7 +39,7 @@ pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache
         }
     });
     let (changed, all) = (queue.clone(), pods.clone());
-    let on_template = move |key: Key| {
+    let on_template = move |key: ObjectKey| {
         all.group(&naming_devices(&key.namespace, &key.name))
             .iter()
             .for_each(|pod| changed.add(pod.metadata.key()))
@@ -43,11 +47,11 @@ pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache
     let on_claim = on_template.clone();
     templates.on_change(move |change| on_template(change.latest().metadata.key()));
     claims.on_change(move |change| on_claim(change.latest().metadata.key()));
-    starter.follow(&templates, Source::all(&CLAIM_TEMPLATES));
+    starter.follow(&templates, WatchSource::all(&CLAIM_TEMPLATES));
     let client = starter.client("resource-claim-controller");
     let recorder = starter.recorder(&client, "resource_claim");
     let ready = vec![pods.synced(), claims.synced(), templates.synced()];
-    let controller = Templates {
+    let controller = ClaimTemplateController {
         client,
         recorder,
         pods: pods.clone(),
@@ -58,25 +62,25 @@ pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache
     starter.work(Arc::new(controller), queue, WORKERS, ready);
 }
 
-impl Reconcile for Templates {
+impl Reconcile for ClaimTemplateController {
     fn name(&self) -> &'static str {
         "resource_claim_templates"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(pod) = self.pods.get(key).filter(|pod| pod.active()) else {
             self.created.forget(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
-        if !self.created.satisfied(key, &self.claims, runtime::clock::now()) {
-            return Ok(Next::Retry);
+        if !self.created.satisfied(key, &self.claims, controller_runtime::clock::now()) {
+            return Ok(Action::Retry);
         }
         // The claims of a pod are independent: one that fails does not delay the others.
-        let (mut statuses, mut next) = (Vec::new(), Ok(Next::Change));
+        let (mut statuses, mut next) = (Vec::new(), Ok(Action::AwaitChange));
         for wanted in &pod.spec.resource_claims {
             if let Some(name) = wanted.resolve(&pod.status.resource_claim_statuses) {
                 let is_generated = wanted.resource_claim_name.is_empty();
-                if let Some(claim) = self.claims.get(&Key::new(key.namespace.as_str(), name)) {
+                if let Some(claim) = self.claims.get(&ObjectKey::new(key.namespace.as_str(), name)) {
                     let is_own =
                         claim.metadata.controller().is_some_and(|owner| owner.uid == pod.metadata.uid);
                     if (is_own || !is_generated)
@@ -95,12 +99,12 @@ impl Reconcile for Templates {
                 Err(why) => {
                     let text = format!("PodResourceClaim {}: {why}", wanted.name);
                     self.recorder.event(
-                        Regarding::new(&PODS, &pod.metadata),
-                        Severity::Warning,
+                        ObjectReference::new(&PODS, &pod.metadata),
+                        EventType::Warning,
                         "FailedResourceClaimCreation",
                         text,
                     );
-                    next = next.map(|_| Next::Retry);
+                    next = next.map(|_| Action::Retry);
                 }
             }
         }
@@ -114,11 +118,11 @@ impl Reconcile for Templates {
     }
 }
 
-impl Templates {
+impl ClaimTemplateController {
     /// Creates the claim unless it exists, and returns its name.
-    async fn provide(&self, pod: &Pod, wanted: &DeviceClaim) -> Result<String, String> {
+    async fn provide(&self, pod: &Pod, wanted: &PodResourceClaim) -> Result<String, String> {
         let pod = &pod.metadata;
-        let is_it = |claim: &Arc<Claim>| {
+        let is_it = |claim: &Arc<IndexedResourceClaim>| {
             claim.metadata.annotations.get(NAME_IN_POD) == Some(&wanted.name)
                 && claim.metadata.controller().is_some_and(|owner| owner.uid == pod.uid)
         };
@@ -126,7 +130,7 @@ impl Templates {
             return Ok(claim.metadata.name.clone());
         }
         let name = wanted.resource_claim_template_name.as_str();
-        let template = self.templates.get(&Key::new(pod.namespace.as_str(), name)).ok_or_else(|| {
+        let template = self.templates.get(&ObjectKey::new(pod.namespace.as_str(), name)).ok_or_else(|| {
             format!(
                 "resource claim template {name:?}: resourceclaimtemplate.resource.k8s.io {name:?} not found"
             )
@@ -135,12 +139,12 @@ impl Templates {
         let created = self.client.create(&RESOURCE_CLAIMS, (&pod.namespace, "", ""), &claim).await;
         let created =
             created.map_err(|error| format!("create ResourceClaim: {}", failure::message(&error)))?.metadata;
-        self.created.wrote(&pod.key(), created.position(), runtime::clock::now());
+        self.created.wrote(&pod.key(), created.position(), controller_runtime::clock::now());
         Ok(created.name)
     }
 
     /// Reserves an allocated claim for a pod that has a node.
-    async fn reserve(&self, pod: &Pod, claim: &Claim) -> Result<(), kube::Error> {
+    async fn reserve(&self, pod: &Pod, claim: &IndexedResourceClaim) -> Result<(), kube::Error> {
         let is_due = !pod.spec.node_name.is_empty()
             && !claim.metadata.deleting()
             && !claim.tree["status"]["allocation"].is_null();

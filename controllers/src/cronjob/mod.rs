@@ -7,19 +7,19 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, Expectations, ObjectKey, ObjectReference,
+    ObjectView as _, OwnerReference, Reconcile, WorkQueue, failure,
+};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use runtime::{
-    Cache, Client, DeleteOptions, Expectations, Key, Next, OwnerReference, Queue, Reconcile, Recorder,
-    Regarding, Severity, View as _, failure,
-};
 
-use self::plan::{SCHEDULED, View};
+use self::plan::{CronJobView, SCHEDULED};
 use crate::ownership::write_status;
 use crate::views::WithText;
 use crate::views::batch::{CronJob, CronJobStatus, Job, JobReference};
 use crate::views::pod::controlled_by;
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 const WORKERS: usize = 5;
 /// Pause until the next attempt if a cache lacks a write of this controller.
@@ -27,34 +27,34 @@ const LAG_PAUSE: Duration = Duration::from_secs(1);
 /// Added to the scheduled time, so that it has passed when the key is reconciled.
 const MARGIN: SignedDuration = SignedDuration::from_millis(100);
 
-struct CronJobs {
+struct CronJobController {
     client: Client,
-    recorder: Recorder,
+    recorder: EventRecorder,
     cronjobs: Cache<WithText<CronJob>>,
     jobs: Cache<WithText<Job>>,
     jobs_written: Expectations,
     cronjob_written: Expectations,
-    queue: Queue,
+    queue: WorkQueue,
 }
 
 pub(crate) fn start(
-    starter: &mut Starter<'_>,
+    starter: &mut ControllerContext<'_>,
     cronjobs: &Cache<WithText<CronJob>>,
     jobs: &Cache<WithText<Job>>,
 ) {
-    let queue = Queue::new();
+    let queue = WorkQueue::new();
     let changed = queue.clone();
     cronjobs.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
     jobs.on_change(move |change| {
         for metadata in [change.old, change.new].into_iter().flatten().map(|job| job.metadata()) {
             if let Some(owner) = metadata.controller().filter(|owner| owner.kind == "CronJob") {
-                touched.add(Key::new(metadata.namespace.clone(), owner.name.clone()));
+                touched.add(ObjectKey::new(metadata.namespace.clone(), owner.name.clone()));
             }
         }
     });
     let client = starter.client("cronjob-controller");
-    let controller = Arc::new(CronJobs {
+    let controller = Arc::new(CronJobController {
         recorder: starter.recorder(&client, "cronjob-controller"),
         client,
         cronjobs: cronjobs.clone(),
@@ -66,26 +66,26 @@ pub(crate) fn start(
     starter.work(controller, queue, WORKERS, vec![cronjobs.synced(), jobs.synced()]);
 }
 
-impl Reconcile for CronJobs {
+impl Reconcile for CronJobController {
     fn name(&self) -> &'static str {
         "cronjob"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = runtime::clock::now();
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let now = controller_runtime::clock::now();
         let Some(cronjob) = self.cronjobs.get(key) else {
             self.jobs_written.forget(key);
             self.cronjob_written.forget(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         let fresh = self.cronjob_written.satisfied(key, &self.cronjobs, now)
             && self.jobs_written.satisfied(key, &self.jobs, now);
         if !fresh {
-            return Ok(Next::After(LAG_PAUSE));
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         let jobs = self.jobs.group(&controlled_by(&cronjob.metadata().uid));
         let released = self.released(&cronjob, &jobs);
-        let view = View {
+        let view = CronJobView {
             cronjob: &cronjob,
             jobs: jobs.iter().map(|job| &***job).collect(),
             released: released.iter().map(|job| &***job).collect(),
@@ -96,15 +96,16 @@ impl Reconcile for CronJobs {
         if let Some(at) = step.wake_at.and_then(|at| at.checked_add(MARGIN).ok()) {
             self.queue.add_after(key.clone(), Duration::try_from(at.duration_since(now)).unwrap_or_default());
         }
-        self.execute(&cronjob, step).await.map(|()| Next::Change)
+        self.execute(&cronjob, step).await.map(|()| Action::AwaitChange)
     }
 }
 
-impl CronJobs {
+impl CronJobController {
     /// The active jobs that have lost their owner. They still run, so the concurrency policy applies to them.
     fn released(&self, cronjob: &CronJob, owned: &[Arc<WithText<Job>>]) -> Vec<Arc<WithText<Job>>> {
         let find = |active: &JobReference| {
-            let job = self.jobs.get(&Key::new(cronjob.metadata.namespace.clone(), active.name.clone()))?;
+            let job =
+                self.jobs.get(&ObjectKey::new(cronjob.metadata.namespace.clone(), active.name.clone()))?;
             let is_owned = owned.iter().any(|owned| owned.metadata.uid == active.uid);
             (job.metadata.uid == active.uid && !is_owned).then_some(job)
         };
@@ -112,9 +113,9 @@ impl CronJobs {
     }
 
     /// The history, the new job and the status do not depend on each other's success.
-    async fn execute(&self, cronjob: &WithText<CronJob>, step: plan::Step) -> Result<(), kube::Error> {
+    async fn execute(&self, cronjob: &WithText<CronJob>, step: plan::CronJobPlan) -> Result<(), kube::Error> {
         let key = cronjob.metadata().key();
-        for plan::Event(severity, reason, message) in step.events {
+        for plan::CronJobEvent(severity, reason, message) in step.events {
             self.event(cronjob, severity, reason, message);
         }
         let mut failed = None;
@@ -129,7 +130,7 @@ impl CronJobs {
             let written =
                 write_status(&self.client, &resources::CRON_JOBS, cronjob.tree(), json!(status)).await?;
             if let Some(position) = written {
-                self.cronjob_written.wrote(&key, position, runtime::clock::now());
+                self.cronjob_written.wrote(&key, position, controller_runtime::clock::now());
             }
         }
         failed.map_or(Ok(()), Err)
@@ -158,13 +159,13 @@ impl CronJobs {
         match self.client.delete(&resources::JOBS, &key.namespace, name, &options).await {
             Err(error) if !failure::is_not_found(&error) && !failure::is_conflict(&error) => {
                 let message = format!("Deleted job: {}", failure::message(&error));
-                self.event(cronjob, Severity::Warning, "FailedDelete", message);
+                self.event(cronjob, EventType::Warning, "FailedDelete", message);
                 Err(error)
             }
             _ => {
-                self.event(cronjob, Severity::Normal, "SuccessfulDelete", format!("Deleted job {name}"));
-                let job = Key::new(key.namespace.clone(), name);
-                self.jobs_written.deleted(&key, job, uid, runtime::clock::now());
+                self.event(cronjob, EventType::Normal, "SuccessfulDelete", format!("Deleted job {name}"));
+                let job = ObjectKey::new(key.namespace.clone(), name);
+                self.jobs_written.deleted(&key, job, uid, controller_runtime::clock::now());
                 Ok(())
             }
         }
@@ -183,13 +184,13 @@ impl CronJobs {
             Err(error) if failure::is_overtaken(&error) => return Ok(None),
             Err(error) => {
                 let message = format!("Error creating job: {}", failure::message(&error));
-                self.event(cronjob, Severity::Warning, "FailedCreate", message);
+                self.event(cronjob, EventType::Warning, "FailedCreate", message);
                 return Err(error);
             }
         };
         let metadata = written.metadata;
-        self.jobs_written.wrote(&key, metadata.position(), runtime::clock::now());
-        self.event(cronjob, Severity::Normal, "SuccessfulCreate", format!("Created job {}", metadata.name));
+        self.jobs_written.wrote(&key, metadata.position(), controller_runtime::clock::now());
+        self.event(cronjob, EventType::Normal, "SuccessfulCreate", format!("Created job {}", metadata.name));
         Ok(Some(JobReference {
             kind: "Job".to_owned(),
             namespace: metadata.namespace,
@@ -200,8 +201,8 @@ impl CronJobs {
         }))
     }
 
-    fn event(&self, cronjob: &WithText<CronJob>, severity: Severity, reason: &str, message: String) {
-        let regarding = Regarding::new(&resources::CRON_JOBS, cronjob.metadata());
+    fn event(&self, cronjob: &WithText<CronJob>, severity: EventType, reason: &str, message: String) {
+        let regarding = ObjectReference::new(&resources::CRON_JOBS, cronjob.metadata());
         self.recorder.event(regarding, severity, reason, message);
     }
 }

@@ -1,9 +1,9 @@
 //! Decides whether a CronJob is due, which of its finished jobs are deleted, and its status.
 
-use cron::Schedule;
+use controller_runtime::EventType;
+use cron::CronSchedule;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use runtime::Severity;
 
 use crate::views::batch::{CronJob, CronJobStatus, Job, JobReference};
 
@@ -13,7 +13,7 @@ const MISSED_MAX: usize = 100;
 pub(super) const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// The input of a plan.
-pub(super) struct View<'a> {
+pub(super) struct CronJobView<'a> {
     pub(super) cronjob: &'a CronJob,
     /// The jobs that it owns.
     pub(super) jobs: Vec<&'a Job>,
@@ -24,11 +24,11 @@ pub(super) struct View<'a> {
 
 /// An event about the CronJob: type, reason and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Event(pub(super) Severity, pub(super) &'static str, pub(super) String);
+pub(super) struct CronJobEvent(pub(super) EventType, pub(super) &'static str, pub(super) String);
 
 /// One step. Jobs are deleted first, then one is created, then the status is written.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Step {
+pub(super) struct CronJobPlan {
     pub(super) status: CronJobStatus,
     /// Names and uids of the finished jobs to delete.
     pub(super) delete: Vec<(String, String)>,
@@ -36,13 +36,13 @@ pub(super) struct Step {
     pub(super) replace: Vec<(String, String)>,
     /// The scheduled time for which a job is created. The status gets it when the job exists.
     pub(super) create: Option<Timestamp>,
-    pub(super) events: Vec<Event>,
+    pub(super) events: Vec<CronJobEvent>,
     pub(super) wake_at: Option<Timestamp>,
 }
 
-pub(super) fn plan(view: &View<'_>) -> Step {
+pub(super) fn plan(view: &CronJobView<'_>) -> CronJobPlan {
     let cronjob = view.cronjob;
-    let mut step = Step { status: cronjob.status.clone(), ..Step::default() };
+    let mut step = CronJobPlan { status: cronjob.status.clone(), ..CronJobPlan::default() };
     review_jobs(view, &mut step);
     if cronjob.metadata.deleting() || cronjob.spec.suspend {
         return step;
@@ -52,7 +52,7 @@ pub(super) fn plan(view: &View<'_>) -> Step {
             "CRON_TZ or TZ used in schedule {:?} is not officially supported, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details",
             cronjob.spec.schedule
         );
-        step.events.push(Event(Severity::Warning, "UnsupportedSchedule", message));
+        step.events.push(CronJobEvent(EventType::Warning, "UnsupportedSchedule", message));
     }
     match due(view) {
         Ok((schedule, zone)) => start(view, &schedule, &zone, &mut step),
@@ -62,7 +62,7 @@ pub(super) fn plan(view: &View<'_>) -> Step {
 }
 
 /// Updates the status with the state of the existing jobs, and selects the finished ones to delete.
-fn review_jobs(view: &View<'_>, step: &mut Step) {
+fn review_jobs(view: &CronJobView<'_>, step: &mut CronJobPlan) {
     let before = std::mem::take(&mut step.status.active);
     let known = || view.jobs.iter().chain(&view.released);
     for job in known().filter(|job| job.finished().is_none()) {
@@ -74,7 +74,7 @@ fn review_jobs(view: &View<'_>, step: &mut Step) {
         } else {
             let message =
                 format!("Saw a job that the controller did not create or forgot: {}", job.metadata.name);
-            step.events.push(Event(Severity::Warning, "UnexpectedJob", message));
+            step.events.push(CronJobEvent(EventType::Warning, "UnexpectedJob", message));
         }
     }
     step.status.active.sort_by(|left, right| left.name.cmp(&right.name));
@@ -83,11 +83,11 @@ fn review_jobs(view: &View<'_>, step: &mut Step) {
         match job.and_then(|job| job.finished()) {
             Some(condition) => {
                 let message = format!("Saw completed job: {}, condition: {}", old.name, condition.r#type);
-                step.events.push(Event(Severity::Normal, "SawCompletedJob", message));
+                step.events.push(CronJobEvent(EventType::Normal, "SawCompletedJob", message));
             }
             None if job.is_none() => {
                 let message = format!("Active job went missing: {}", old.name);
-                step.events.push(Event(Severity::Normal, "MissingJob", message));
+                step.events.push(CronJobEvent(EventType::Normal, "MissingJob", message));
             }
             None => {}
         }
@@ -127,27 +127,27 @@ fn reference(job: &Job) -> JobReference {
     }
 }
 
-fn due(view: &View<'_>) -> Result<(Schedule, TimeZone), Event> {
+fn due(view: &CronJobView<'_>) -> Result<(CronSchedule, TimeZone), CronJobEvent> {
     let spec = &view.cronjob.spec;
     let name = spec.time_zone.as_deref().unwrap_or("UTC");
     let zone = cron::zone(name).map_err(|error| {
         let message = format!("invalid timeZone: {name:?}: {error}");
-        Event(Severity::Warning, "UnknownTimeZone", message)
+        CronJobEvent(EventType::Warning, "UnknownTimeZone", message)
     })?;
-    let schedule = Schedule::parse(&spec.schedule).map_err(|error| {
+    let schedule = CronSchedule::parse(&spec.schedule).map_err(|error| {
         let message = format!("unparseable schedule: {:?} : {error}", spec.schedule);
-        Event(Severity::Warning, "UnparseableSchedule", message)
+        CronJobEvent(EventType::Warning, "UnparseableSchedule", message)
     })?;
     Ok((schedule, zone))
 }
 
-fn start(view: &View<'_>, schedule: &Schedule, zone: &TimeZone, step: &mut Step) {
+fn start(view: &CronJobView<'_>, schedule: &CronSchedule, zone: &TimeZone, step: &mut CronJobPlan) {
     let cronjob = view.cronjob;
     step.wake_at = schedule.next_after(view.now, zone);
     if step.wake_at.is_none() {
         let why = "time difference between two schedules is less than 1 second";
         let message = format!("invalid schedule: {} : {why}", cronjob.spec.schedule);
-        step.events.push(Event(Severity::Warning, "InvalidSchedule", message));
+        step.events.push(CronJobEvent(EventType::Warning, "InvalidSchedule", message));
     }
     let created = cronjob.metadata.creation_timestamp.unwrap_or(view.now);
     let mut since = cronjob.status.last_schedule_time.unwrap_or(created);
@@ -165,14 +165,14 @@ fn start(view: &View<'_>, schedule: &Schedule, zone: &TimeZone, step: &mut Step)
     if too_many_missed(schedule, zone, since, view.now) {
         let message =
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-        step.events.push(Event(Severity::Warning, "TooManyMissedTimes", message.to_owned()));
+        step.events.push(CronJobEvent(EventType::Warning, "TooManyMissedTimes", message.to_owned()));
     }
     let is_running = !step.status.active.is_empty();
     match cronjob.spec.concurrency_policy.as_str() {
         "Forbid" if is_running => {
             let message =
                 "Not starting job because prior execution is running and concurrency policy is Forbid";
-            step.events.push(Event(Severity::Normal, "JobAlreadyActive", message.to_owned()));
+            step.events.push(CronJobEvent(EventType::Normal, "JobAlreadyActive", message.to_owned()));
             return;
         }
         "Replace" if is_running => {
@@ -185,7 +185,7 @@ fn start(view: &View<'_>, schedule: &Schedule, zone: &TimeZone, step: &mut Step)
 
 /// The last scheduled time in `since..=now`. The search goes backwards in steps that double, so that it costs
 /// little even after a long pause.
-fn latest(schedule: &Schedule, zone: &TimeZone, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
+fn latest(schedule: &CronSchedule, zone: &TimeZone, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
     let mut back = SignedDuration::from_secs(60);
     let mut due = loop {
         let from = now.checked_sub(back).unwrap_or(since).max(since);
@@ -201,7 +201,7 @@ fn latest(schedule: &Schedule, zone: &TimeZone, since: Timestamp, now: Timestamp
     Some(due)
 }
 
-fn too_many_missed(schedule: &Schedule, zone: &TimeZone, since: Timestamp, now: Timestamp) -> bool {
+fn too_many_missed(schedule: &CronSchedule, zone: &TimeZone, since: Timestamp, now: Timestamp) -> bool {
     let times =
         std::iter::successors(schedule.next_after(since, zone), |due| schedule.next_after(*due, zone));
     times.take_while(|due| *due <= now).take(MISSED_MAX + 1).count() > MISSED_MAX
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     /// The step at `now` for a CronJob that runs every ten minutes and was last scheduled at 00:00.
-    fn step(spec: Value, jobs: Value, now: &str) -> Step {
+    fn step(spec: Value, jobs: Value, now: &str) -> CronJobPlan {
         let mut whole = json!({"schedule": "*/10 * * * *", "concurrencyPolicy": "Allow",
             "successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 0});
         whole.as_object_mut().expect("an object").extend(spec.as_object().expect("an object").clone());
@@ -223,7 +223,7 @@ mod tests {
             "spec": whole, "status": {"lastScheduleTime": "2026-01-01T00:00:00Z"}}))
         .expect("a cron job");
         let jobs: Vec<Job> = json_tree::from_value(jobs).expect("jobs");
-        plan(&View {
+        plan(&CronJobView {
             cronjob: &cronjob,
             jobs: jobs.iter().collect(),
             released: Vec::new(),

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use controller_runtime::ObjectMetadata;
 use jiff::{SignedDuration, Timestamp};
-use runtime::Metadata;
 
 const FIRST: SignedDuration = SignedDuration::from_secs(1);
 const MAX: SignedDuration = SignedDuration::from_mins(15);
 
 #[derive(Debug, Clone, Copy)]
-struct Pause {
+struct ReplacementPause {
     since: Timestamp,
     length: SignedDuration,
 }
@@ -20,28 +20,28 @@ struct Pause {
 type SetOnNode = (String, i64, String);
 
 #[derive(Debug, Default)]
-pub(super) struct FailureBackoff(Mutex<BTreeMap<SetOnNode, Pause>>);
+pub(super) struct FailureBackoff(Mutex<BTreeMap<SetOnNode, ReplacementPause>>);
 
 impl FailureBackoff {
     /// The end of the pause on a node.
-    pub(super) fn end(&self, set: &Metadata, node: &str) -> Option<Timestamp> {
+    pub(super) fn end(&self, set: &ObjectMetadata, node: &str) -> Option<Timestamp> {
         let pauses = self.lock();
         let pause = pauses.get(&(set.uid.clone(), set.generation, node.to_owned()))?;
         pause.since.checked_add(pause.length).ok()
     }
 
     /// Begins a pause after a failed pod was deleted.
-    pub(super) fn begin(&self, set: &Metadata, node: &str, now: Timestamp) {
+    pub(super) fn begin(&self, set: &ObjectMetadata, node: &str, now: Timestamp) {
         let mut pauses = self.lock();
         pauses.retain(|_, pause| now.duration_since(pause.since) <= MAX * 2);
-        let next = Pause { since: now, length: FIRST };
+        let next = ReplacementPause { since: now, length: FIRST };
         pauses
             .entry((set.uid.clone(), set.generation, node.to_owned()))
-            .and_modify(|pause| *pause = Pause { since: now, length: (pause.length * 2).min(MAX) })
+            .and_modify(|pause| *pause = ReplacementPause { since: now, length: (pause.length * 2).min(MAX) })
             .or_insert(next);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<SetOnNode, Pause>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<SetOnNode, ReplacementPause>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn pauses_grow_until_the_pods_have_run_for_long() {
-        let (pauses, set) = (FailureBackoff::default(), Metadata::default());
+        let (pauses, set) = (FailureBackoff::default(), ObjectMetadata::default());
         let at = |second| Timestamp::from_second(second).expect("a time");
         assert_eq!(pauses.end(&set, "node"), None);
         let check = |now: i64, end: i64| {
@@ -68,6 +68,6 @@ mod tests {
         check(200, 1100);
         check(10_000, 10_001);
         assert_eq!(pauses.end(&set, "other"), None);
-        assert_eq!(pauses.end(&Metadata { generation: 2, ..set }, "node"), None);
+        assert_eq!(pauses.end(&ObjectMetadata { generation: 2, ..set }, "node"), None);
     }
 }

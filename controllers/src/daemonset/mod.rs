@@ -12,21 +12,22 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::{
+    Action, Cache, CacheChange, EventType, Expectations, ObjectKey, ObjectView as _, PatchKind, Reconcile,
+    WatchSource, WorkQueue,
+};
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::{
-    Cache, Change, Expectations, Key, Next, PatchKind, Queue, Reconcile, Severity, Source, View as _,
-};
 
 use self::backoff::FailureBackoff;
 use self::placement::HASH;
-use self::plan::{EndedPod, Plan, View};
-use crate::history::{self, History, Revision, Revisions};
+use self::plan::{DaemonSetPlan, DaemonSetView, EndedPod};
+use crate::history::{self, ControllerHistory, ControllerRevision, WorkloadRevisions};
 use crate::ownership::{claim_pods, is_alive, owners_of, write_status};
 use crate::podcontrol::{self, PodControl};
 use crate::views::pod::on_node;
 use crate::views::{DaemonSet, Node, Pod, WithText};
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 const WORKERS: usize = 2;
 /// Pause until the next attempt if the cache lacks a write of this controller.
@@ -40,29 +41,29 @@ const HISTORY_DEFAULT: i32 = 10;
 /// Number of nodes that cause the pause of one pod: 200 ms at 5,000 nodes, and none in a small cluster.
 const NODES_A_PAUSE: usize = 100;
 
-type Set = WithText<DaemonSet>;
+type CachedDaemonSet = WithText<DaemonSet>;
 
-struct DaemonSets {
+struct DaemonSetController {
     control: PodControl,
-    history: History,
-    sets: Cache<Set>,
+    history: ControllerHistory,
+    sets: Cache<CachedDaemonSet>,
     pods: Cache<Pod>,
     nodes: Cache<Node>,
     pauses: FailureBackoff,
     /// A plan reads all nodes, so one plan serves many changes of a burst.
-    pace: runtime::Pace,
+    pace: controller_runtime::WritePacer,
     /// The writes to the status of a set.
     set_written: Expectations,
 }
 
 pub(crate) fn start(
-    starter: &mut Starter<'_>,
+    starter: &mut ControllerContext<'_>,
     pods: &Cache<Pod>,
     nodes: &Cache<Node>,
-    revisions: &Cache<Revision>,
+    revisions: &Cache<ControllerRevision>,
 ) {
-    let sets = Cache::<Set>::new();
-    let queue = Queue::new();
+    let sets = Cache::<CachedDaemonSet>::new();
+    let queue = WorkQueue::new();
     let changed = queue.clone();
     sets.on_change(move |change| changed.add(change.latest().metadata().key()));
     let (touched, owners) = (queue.clone(), sets.clone());
@@ -80,8 +81,8 @@ pub(crate) fn start(
     history::queue_on_loss(revisions, "DaemonSet", queue.clone());
     let client = starter.client(IDENTITY);
     let recorder = starter.recorder(&client, COMPONENT);
-    let controller = Arc::new(DaemonSets {
-        history: History {
+    let controller = Arc::new(DaemonSetController {
+        history: ControllerHistory {
             client: client.clone(),
             owner: &resources::DAEMON_SETS,
             hash_label: HASH,
@@ -93,16 +94,16 @@ pub(crate) fn start(
         pods: pods.clone(),
         nodes: nodes.clone(),
         pauses: FailureBackoff::default(),
-        pace: runtime::Pace::default(),
+        pace: controller_runtime::WritePacer::default(),
         set_written: Expectations::default(),
     });
     let ready = vec![sets.synced(), pods.synced(), nodes.synced(), revisions.synced()];
     starter.work(controller, queue, WORKERS, ready);
-    starter.follow(&sets, Source::all(&resources::DAEMON_SETS));
+    starter.follow(&sets, WatchSource::all(&resources::DAEMON_SETS));
 }
 
 /// Whether a change of a node can concern DaemonSets. Most changes are reports of its status.
-fn has_moved(change: &Change<'_, Node>) -> bool {
+fn has_moved(change: &CacheChange<'_, Node>) -> bool {
     match (change.old, change.new) {
         (Some(old), Some(new)) => {
             old.metadata.labels != new.metadata.labels || old.spec.taints != new.spec.taints
@@ -113,7 +114,11 @@ fn has_moved(change: &Change<'_, Node>) -> bool {
 
 /// The DaemonSets that a change of a node concerns. As in upstream, a taint that only keeps new pods away queues none:
 /// their status shows it after the next other change.
-fn concerned(change: &Change<'_, Node>, sets: &Cache<Set>, pods: &Cache<Pod>) -> Vec<Key> {
+fn concerned(
+    change: &CacheChange<'_, Node>,
+    sets: &Cache<CachedDaemonSet>,
+    pods: &Cache<Pod>,
+) -> Vec<ObjectKey> {
     let mut sets = sets.all();
     if let Some(node) = change.new {
         let running = pods.group(&on_node(&node.metadata.name));
@@ -128,60 +133,60 @@ fn concerned(change: &Change<'_, Node>, sets: &Cache<Set>, pods: &Cache<Pod>) ->
     sets.iter().map(|set| set.metadata().key()).collect()
 }
 
-impl Reconcile for DaemonSets {
+impl Reconcile for DaemonSetController {
     fn name(&self) -> &'static str {
         "daemonset"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = runtime::clock::now();
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let now = controller_runtime::clock::now();
         let Some(set) = self.sets.get(key) else {
             self.control.forget(key);
             self.history.written.forget(key);
             self.set_written.forget(key);
             self.pace.forget(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         let metadata = set.metadata();
         let Some(selector) = set.spec.selector.as_ref().filter(|selector| !selector.is_empty()) else {
             let text = "This daemon set is selecting all pods. A non-empty selector is required.";
-            self.control.event(metadata, Severity::Warning, "SelectingAll", text.to_owned());
-            return Ok(Next::Change);
+            self.control.event(metadata, EventType::Warning, "SelectingAll", text.to_owned());
+            return Ok(Action::AwaitChange);
         };
         // The garbage collector may have deleted the revisions of a set that is being deleted.
         if metadata.deleting() {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         let fresh = self.set_written.satisfied(key, &self.sets, now)
             && self.control.fresh(key, &self.pods, now)
             && self.history.fresh(key, now);
         if !fresh {
-            return Ok(Next::After(LAG_PAUSE));
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         if let Some(pause) = self.pace.pause(key) {
-            return Ok(Next::After(pause));
+            return Ok(Action::RequeueAfter(pause));
         }
         self.pace.wrote(key, self.nodes.count() / NODES_A_PAUSE);
         let (client, kind) = (&self.control.client, &resources::DAEMON_SETS);
         let claimed = claim_pods(client, kind, metadata, selector, &self.pods).await?;
-        let Some((owned, unclaimed)) = claimed else { return Ok(Next::Change) };
+        let Some((owned, unclaimed)) = claimed else { return Ok(Action::AwaitChange) };
         let tree = set.tree();
         let collisions = set.status.collision_count.unwrap_or(0);
         let revisions = self.history.of(&tree, metadata, selector, collisions).await?;
         if self.relabel(key, &owned, &revisions).await? {
-            return Ok(Next::After(LAG_PAUSE));
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         let hash = hash_of(revisions.newest()).to_owned();
         let plan = self.plan(&set, &owned, (&hash, revisions.collisions), now);
         let may_replace = !plan.create.is_empty() && owned.iter().any(|pod| pod.metadata.deleting());
         if may_replace && !is_alive(client, kind, metadata).await? {
-            return Ok(Next::After(LAG_PAUSE));
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         let failed = self.execute(&set, &tree, &hash, &plan).await.err();
         if set.status != plan.status {
             let written = write_status(client, kind, tree, json!(plan.status)).await?;
             if let Some(position) = written {
-                self.set_written.wrote(key, position, runtime::clock::now());
+                self.set_written.wrote(key, position, controller_runtime::clock::now());
             }
         }
         self.truncate_history(&set, &owned, &revisions).await?;
@@ -189,31 +194,31 @@ impl Reconcile for DaemonSets {
             return Err(error);
         }
         Ok(match plan.wake_at {
-            Some(at) => Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()),
-            None => Next::Change,
+            Some(at) => Action::RequeueAfter(Duration::try_from(at.duration_since(now)).unwrap_or_default()),
+            None => Action::AwaitChange,
         })
     }
 }
 
 /// A revision without the label has its name as the hash, as upstream.
-fn hash_of(revision: &Revision) -> &str {
+fn hash_of(revision: &ControllerRevision) -> &str {
     revision.metadata.labels.get(HASH).unwrap_or(&revision.metadata.name)
 }
 
 /// Whether a revision has the same template as the newest one.
-fn is_duplicate(revision: &Revision, revisions: &Revisions) -> bool {
+fn is_duplicate(revision: &ControllerRevision, revisions: &WorkloadRevisions) -> bool {
     let newest = revisions.newest();
     revision.metadata.name != newest.metadata.name && revision.data == newest.data
 }
 
-impl DaemonSets {
+impl DaemonSetController {
     /// Gives the pods of duplicate revisions the hash of the newest one, so that they are not replaced. Returns whether
     /// there were any.
     async fn relabel(
         &self,
-        key: &Key,
+        key: &ObjectKey,
         owned: &[Arc<Pod>],
-        revisions: &Revisions,
+        revisions: &WorkloadRevisions,
     ) -> Result<bool, kube::Error> {
         let hash = hash_of(revisions.newest());
         let duplicates = revisions.old().filter(|old| is_duplicate(old, revisions));
@@ -232,9 +237,15 @@ impl DaemonSets {
         Ok(has_written)
     }
 
-    fn plan(&self, set: &Set, owned: &[Arc<Pod>], (hash, collisions): (&str, i32), now: Timestamp) -> Plan {
+    fn plan(
+        &self,
+        set: &CachedDaemonSet,
+        owned: &[Arc<Pod>],
+        (hash, collisions): (&str, i32),
+        now: Timestamp,
+    ) -> DaemonSetPlan {
         let retry_at = |node: &str| self.pauses.end(set.metadata(), node);
-        plan::plan(&View {
+        plan::plan(&DaemonSetView {
             set,
             nodes: &self.nodes.all(),
             pods: owned.iter().map(Arc::as_ref).collect(),
@@ -245,17 +256,23 @@ impl DaemonSets {
         })
     }
 
-    async fn execute(&self, set: &Set, tree: &Value, hash: &str, plan: &Plan) -> Result<(), kube::Error> {
+    async fn execute(
+        &self,
+        set: &CachedDaemonSet,
+        tree: &Value,
+        hash: &str,
+        plan: &DaemonSetPlan,
+    ) -> Result<(), kube::Error> {
         let metadata = set.metadata();
         for EndedPod { node, pod, has_failed } in &plan.ended {
             let pod = format!("{}/{pod}", metadata.namespace);
             let (severity, reason, text) = if *has_failed {
-                self.pauses.begin(metadata, node, runtime::clock::now());
+                self.pauses.begin(metadata, node, controller_runtime::clock::now());
                 let text = format!("Found failed daemon pod {pod} on node {node}, will try to kill it");
-                (Severity::Warning, "FailedDaemonPod", text)
+                (EventType::Warning, "FailedDaemonPod", text)
             } else {
                 let text = format!("Found succeeded daemon pod {pod} on node {node}, will try to delete it");
-                (Severity::Normal, "SucceededDaemonPod", text)
+                (EventType::Normal, "SucceededDaemonPod", text)
             };
             self.control.event(metadata, severity, reason, text);
         }
@@ -267,21 +284,21 @@ impl DaemonSets {
     /// Deletes duplicates, and in the next step old revisions. As upstream, those that pods still have count towards the limit.
     async fn truncate_history(
         &self,
-        set: &Set,
+        set: &CachedDaemonSet,
         owned: &[Arc<Pod>],
-        revisions: &Revisions,
+        revisions: &WorkloadRevisions,
     ) -> Result<(), kube::Error> {
         if revisions.old().any(|old| is_duplicate(old, revisions)) {
-            let is_distinct = |revision: &Revision| !is_duplicate(revision, revisions);
+            let is_distinct = |revision: &ControllerRevision| !is_duplicate(revision, revisions);
             return self.history.truncate(set.metadata(), revisions, &is_distinct, 0).await;
         }
         let limit = set.spec.revision_history_limit.unwrap_or(HISTORY_DEFAULT);
         let Ok(limit) = usize::try_from(limit) else { return Ok(()) };
-        let has_pods = |revision: &Revision| {
+        let has_pods = |revision: &ControllerRevision| {
             owned.iter().any(|pod| pod.labels().get(HASH).is_some_and(|hash| hash == hash_of(revision)))
         };
         let newest = &revisions.newest().metadata.name;
-        let in_use = |revision: &Revision| revision.metadata.name == *newest || has_pods(revision);
+        let in_use = |revision: &ControllerRevision| revision.metadata.name == *newest || has_pods(revision);
         let limit = limit.saturating_sub(revisions.old().filter(|revision| has_pods(revision)).count());
         self.history.truncate(set.metadata(), revisions, &in_use, limit).await
     }

@@ -6,7 +6,7 @@ use json_tree::{Value, json};
 use crate::ownership::pod_of;
 use crate::resources;
 use crate::views::node::Taint;
-use crate::views::sets::Placement;
+use crate::views::sets::DaemonPodSpec;
 use crate::views::{DaemonSet, Node};
 
 /// Label with the hash of a pod's revision.
@@ -30,27 +30,27 @@ const NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSche
 
 /// The relation of a DaemonSet to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Fit {
+pub(super) struct NodeFit {
     /// A pod must be created.
     pub(super) runs: bool,
     /// An existing pod stays.
     pub(super) stays: bool,
 }
 
-pub(super) fn fit(pod: &Placement, node: &Node) -> Fit {
+pub(super) fn fit(pod: &DaemonPodSpec, node: &Node) -> NodeFit {
     let is_named = pod.node_name.is_empty() || pod.node_name == node.metadata.name;
     let identity = NodeIdentity { name: &node.metadata.name, labels: &node.metadata.labels };
     let is_selected = pod.affinity.node_affinity.allows(&pod.node_selector, identity);
     if !is_named || !is_selected {
-        return Fit { runs: false, stays: false };
+        return NodeFit { runs: false, stays: false };
     }
     let repels =
         |effect: &str| node.spec.taints.iter().any(|taint| taint.effect == effect && !tolerates(pod, taint));
     let stays = !repels("NoExecute");
-    Fit { runs: stays && !repels("NoSchedule"), stays }
+    NodeFit { runs: stays && !repels("NoSchedule"), stays }
 }
 
-fn tolerates(pod: &Placement, taint: &Taint) -> bool {
+fn tolerates(pod: &DaemonPodSpec, taint: &Taint) -> bool {
     let is_default =
         tolerated(pod.host_network).any(|known| known == (taint.key.as_str(), taint.effect.as_str()));
     let own = &pod.tolerations;

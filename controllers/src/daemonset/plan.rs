@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
-use super::placement::{Fit, GENERATION, HASH, fit, generation};
+use super::placement::{GENERATION, HASH, NodeFit, fit, generation};
 use crate::views::sets::DaemonSetStatus;
 use crate::views::workload::share_of;
 use crate::views::{DaemonSet, Node, Pod};
@@ -16,7 +16,7 @@ use crate::views::{DaemonSet, Node, Pod};
 const BURST_MAX: usize = 250;
 
 /// The input of a plan.
-pub(super) struct View<'a> {
+pub(super) struct DaemonSetView<'a> {
     pub(super) set: &'a DaemonSet,
     pub(super) nodes: &'a [Arc<Node>],
     /// The pods that the set owns.
@@ -38,7 +38,7 @@ pub(super) struct EndedPod {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Plan {
+pub(super) struct DaemonSetPlan {
     /// The nodes for which pods are created.
     pub(super) create: Vec<String>,
     /// Names and uids of pods that are deleted.
@@ -48,9 +48,10 @@ pub(super) struct Plan {
     pub(super) wake_at: Option<Timestamp>,
 }
 
-pub(super) fn plan(view: &View<'_>) -> Plan {
+pub(super) fn plan(view: &DaemonSetView<'_>) -> DaemonSetPlan {
     let nodes = NodePods::of(view);
-    let mut plan = Plan { status: status(view, &nodes), wake_at: wake_at(view), ..Plan::default() };
+    let mut plan =
+        DaemonSetPlan { status: status(view, &nodes), wake_at: wake_at(view), ..DaemonSetPlan::default() };
     for (name, node) in &nodes {
         plan_node(view, name, node, &mut plan);
     }
@@ -66,13 +67,13 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
 /// A node with its pods, the oldest first.
 struct NodePods<'a> {
     /// `None` if the node does not exist.
-    fit: Option<Fit>,
+    fit: Option<NodeFit>,
     pods: Vec<&'a Pod>,
 }
 
 impl<'a> NodePods<'a> {
     /// All nodes, and the names of other nodes that pods are bound to.
-    fn of(view: &View<'a>) -> BTreeMap<&'a str, NodePods<'a>> {
+    fn of(view: &DaemonSetView<'a>) -> BTreeMap<&'a str, NodePods<'a>> {
         let template = &view.set.spec.template.spec;
         let known = view.nodes.iter().map(|node| {
             (node.metadata.name.as_str(), NodePods { fit: Some(fit(template, node)), pods: Vec::new() })
@@ -97,7 +98,7 @@ impl<'a> NodePods<'a> {
     }
 }
 
-impl View<'_> {
+impl DaemonSetView<'_> {
     fn is_available(&self, pod: &Pod) -> bool {
         pod.available_at(self.set.spec.min_ready_seconds).is_some_and(|at| at <= self.now)
     }
@@ -117,20 +118,20 @@ impl View<'_> {
     }
 }
 
-impl Plan {
+impl DaemonSetPlan {
     fn delete(&mut self, pod: &Pod) {
         self.delete.push((pod.metadata.name.clone(), pod.metadata.uid.clone()));
     }
 }
 
-fn plan_node(view: &View<'_>, name: &str, node: &NodePods<'_>, plan: &mut Plan) {
+fn plan_node(view: &DaemonSetView<'_>, name: &str, node: &NodePods<'_>, plan: &mut DaemonSetPlan) {
     let pods = node.pods.iter().copied().filter(|pod| !pod.metadata.deleting());
     match node.fit {
         // The scheduler never places these pods. Others are deleted by the pod garbage collector.
         None => pods.filter(|pod| pod.spec.node_name.is_empty()).for_each(|pod| plan.delete(pod)),
-        Some(Fit { runs: true, .. }) if node.pods.is_empty() => plan.create.push(name.to_owned()),
-        Some(Fit { stays: false, .. }) => pods.for_each(|pod| plan.delete(pod)),
-        Some(Fit { runs, .. }) => {
+        Some(NodeFit { runs: true, .. }) if node.pods.is_empty() => plan.create.push(name.to_owned()),
+        Some(NodeFit { stays: false, .. }) => pods.for_each(|pod| plan.delete(pod)),
+        Some(NodeFit { runs, .. }) => {
             let running: Vec<&Pod> = pods.filter(|pod| !replace_ended(view, name, pod, plan)).collect();
             if view.surge(1) == 0 {
                 running.iter().skip(1).for_each(|pod| plan.delete(pod));
@@ -145,7 +146,7 @@ fn plan_node(view: &View<'_>, name: &str, node: &NodePods<'_>, plan: &mut Plan) 
 
 /// Deletes a pod that has ended, but failed ones only after a pause: a node may reject all pods. Returns whether the pod
 /// has ended.
-fn replace_ended(view: &View<'_>, node: &str, pod: &Pod, plan: &mut Plan) -> bool {
+fn replace_ended(view: &DaemonSetView<'_>, node: &str, pod: &Pod, plan: &mut DaemonSetPlan) -> bool {
     let has_failed = pod.status.phase == "Failed";
     if has_failed && let Some(at) = (view.retry_at)(node).filter(|at| *at > view.now) {
         plan.wake_at = Some(plan.wake_at.map_or(at, |earlier| earlier.min(at)));
@@ -159,7 +160,7 @@ fn replace_ended(view: &View<'_>, node: &str, pod: &Pod, plan: &mut Plan) -> boo
 }
 
 /// With a surge, a node may have one old and one new pod until the new one is available.
-fn prune(view: &View<'_>, running: &[&Pod], plan: &mut Plan) {
+fn prune(view: &DaemonSetView<'_>, running: &[&Pod], plan: &mut DaemonSetPlan) {
     if running.len() < 2 {
         return;
     }
@@ -173,7 +174,7 @@ fn prune(view: &View<'_>, running: &[&Pod], plan: &mut Plan) {
     }
 }
 
-fn status(view: &View<'_>, nodes: &BTreeMap<&str, NodePods<'_>>) -> DaemonSetStatus {
+fn status(view: &DaemonSetView<'_>, nodes: &BTreeMap<&str, NodePods<'_>>) -> DaemonSetStatus {
     let count = |fits: &dyn Fn(&NodePods<'_>) -> bool| {
         i32::try_from(nodes.values().filter(|node| node.fit.is_some() && fits(node)).count())
             .unwrap_or(i32::MAX)
@@ -198,7 +199,7 @@ fn status(view: &View<'_>, nodes: &BTreeMap<&str, NodePods<'_>>) -> DaemonSetSta
 }
 
 /// The time at which the next ready pod becomes available.
-fn wake_at(view: &View<'_>) -> Option<Timestamp> {
+fn wake_at(view: &DaemonSetView<'_>) -> Option<Timestamp> {
     let seconds = view.set.spec.min_ready_seconds;
     view.pods.iter().filter_map(|pod| pod.available_at(seconds)).filter(|at| *at > view.now).min()
 }

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use json_tree::{Value, json};
 
 use super::placement::{self, GENERATION, HASH};
-use super::plan::{Plan, View, plan};
+use super::plan::{DaemonSetPlan, DaemonSetView, plan};
 use crate::views::{DaemonSet, Node, Pod};
 
 const NOW: i64 = 1000;
@@ -80,12 +80,12 @@ fn pod(at: usize, word: &str) -> Pod {
 }
 
 /// `SET | NODES | PODS`. Failed pods on the node `w` are not replaced yet.
-fn planned(given: &str) -> Plan {
+fn planned(given: &str) -> DaemonSetPlan {
     let parts: Vec<&str> = given.split('|').collect();
     let set = set(parts[0]);
     let nodes: Vec<Arc<Node>> = parts[1].split_whitespace().map(node).collect();
     let pods: Vec<Pod> = parts[2].split_whitespace().enumerate().map(|(at, word)| pod(at, word)).collect();
-    plan(&View {
+    plan(&DaemonSetView {
         set: &set,
         nodes: &nodes,
         pods: pods.iter().collect(),
@@ -164,7 +164,11 @@ fn placement_follows_selectors_and_tolerations() {
     let check = |template: Value, node: Value, runs: bool, stays: bool| {
         let template = json_tree::from_value(template.clone()).expect("a template");
         let node: Node = json_tree::from_value(node.clone()).expect("a node");
-        assert_eq!(placement::fit(&template, &node), placement::Fit { runs, stays }, "{template:?} {node:?}");
+        assert_eq!(
+            placement::fit(&template, &node),
+            placement::NodeFit { runs, stays },
+            "{template:?} {node:?}"
+        );
     };
     let labelled = json!({ "metadata": { "name": "a", "labels": { "disk": "ssd" } } });
     check(json!({ "nodeSelector": { "disk": "ssd" } }), labelled.clone(), true, true);

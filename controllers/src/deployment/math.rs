@@ -6,16 +6,16 @@ use crate::views::workload::{DeploymentSpec, share_of};
 
 /// How far the number of pods may differ from `replicas` during a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Bounds {
+pub(super) struct RolloutBounds {
     pub(super) max_surge: i32,
     pub(super) max_unavailable: i32,
 }
 
 /// Computes the bounds. If both are 0 after rounding, one pod may be unavailable, because a rollout could not
 /// start otherwise.
-pub(super) fn bounds(spec: &DeploymentSpec) -> Bounds {
+pub(super) fn bounds(spec: &DeploymentSpec) -> RolloutBounds {
     if spec.strategy.r#type != "RollingUpdate" {
-        return Bounds { max_surge: 0, max_unavailable: 0 };
+        return RolloutBounds { max_surge: 0, max_unavailable: 0 };
     }
     let rolling = spec.strategy.rolling_update.as_ref();
     let max_surge = share_of(rolling.and_then(|rolling| rolling.max_surge.as_ref()), spec.replicas, true);
@@ -26,7 +26,7 @@ pub(super) fn bounds(spec: &DeploymentSpec) -> Bounds {
     }
     // Any number is a valid surge, and callers add the replicas to it.
     let max_surge = max_surge.min(i32::MAX.saturating_sub(spec.replicas));
-    Bounds { max_surge, max_unavailable: max_unavailable.min(spec.replicas) }
+    RolloutBounds { max_surge, max_unavailable: max_unavailable.min(spec.replicas) }
 }
 
 /// Replicas of the new set. `total` is the number of replicas of all sets, and `new` that of the new set
@@ -41,7 +41,7 @@ pub(super) fn new_set_replicas(spec: &DeploymentSpec, total: i32, new: i32) -> i
 
 /// A set in proportional scaling.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Share {
+pub(super) struct ReplicaSetShare {
     pub(super) replicas: i32,
     /// The upper bound for the deployment's pods when this set was last scaled, or 0 if unknown.
     pub(super) max_before: i32,
@@ -49,7 +49,11 @@ pub(super) struct Share {
 
 /// Distributes the difference to the allowed number of pods over the sets in proportion to their sizes. The
 /// first set also gets what remains after rounding.
-pub(super) fn proportional(spec: &DeploymentSpec, status_replicas: i32, sets: &[Share]) -> Vec<i32> {
+pub(super) fn proportional(
+    spec: &DeploymentSpec,
+    status_replicas: i32,
+    sets: &[ReplicaSetShare],
+) -> Vec<i32> {
     let max_now = spec.replicas + bounds(spec).max_surge;
     let allowed = if spec.replicas > 0 { max_now } else { 0 };
     let total: i32 = sets.iter().map(|set| set.replicas).sum();
@@ -74,7 +78,7 @@ pub(super) fn proportional(spec: &DeploymentSpec, status_replicas: i32, sets: &[
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "replicas are small and the quotient is rounded")]
-fn fraction(spec: &DeploymentSpec, max_now: i32, status_replicas: i32, set: Share) -> i32 {
+fn fraction(spec: &DeploymentSpec, max_now: i32, status_replicas: i32, set: ReplicaSetShare) -> i32 {
     if spec.replicas == 0 {
         return -set.replicas;
     }
@@ -132,8 +136,8 @@ mod tests {
     #[test]
     fn scaling_keeps_proportions_and_the_first_set_gets_the_remainder() {
         let check = |replicas, sets: &[(i32, i32)], expect: &[i32]| {
-            let shares: Vec<Share> =
-                sets.iter().map(|&(replicas, max_before)| Share { replicas, max_before }).collect();
+            let shares: Vec<ReplicaSetShare> =
+                sets.iter().map(|&(replicas, max_before)| ReplicaSetShare { replicas, max_before }).collect();
             assert_eq!(
                 proportional(&spec(replicas, 3.into(), 2.into()), 13, &shares),
                 expect,

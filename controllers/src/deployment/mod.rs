@@ -14,27 +14,27 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use json_tree::{Value, json};
-use runtime::{
-    Cache, Change, Client, DeleteOptions, Expectations, Key, LabelSelector, Next, Queue, Reconcile, Recorder,
-    Regarding, Severity, View as _, failure,
+use controller_runtime::{
+    Action, Cache, CacheChange, Client, DeleteOptions, EventRecorder, EventType, Expectations, LabelSelector,
+    ObjectKey, ObjectReference, ObjectView as _, Reconcile, WorkQueue, failure,
 };
+use json_tree::{Value, json};
 
-use self::plan::{Action, NameTaken, Plan, View};
+use self::plan::{DeploymentAction, DeploymentPlan, DeploymentView, NameConflict};
 use self::revision::REVISION;
-use crate::ownership::{Claim, Claimer, claim, orphans};
+use crate::ownership::{ObjectClaimer, OwnershipDecision, claim, orphans};
 use crate::views::pod::controlled_by;
 use crate::views::workload::DeploymentStatus;
 use crate::views::{Deployment, Pod, ReplicaSet, WithText};
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 const WORKERS: usize = 5;
 /// Pause until the next attempt if a cache lacks a write of this controller.
 const LAG_PAUSE: Duration = Duration::from_secs(1);
 
-struct Deployments {
+struct DeploymentController {
     client: Client,
-    recorder: Recorder,
+    recorder: EventRecorder,
     deployments: Cache<WithText<Deployment>>,
     sets: Cache<WithText<ReplicaSet>>,
     pods: Cache<Pod>,
@@ -43,12 +43,12 @@ struct Deployments {
 }
 
 pub(crate) fn start(
-    starter: &mut Starter<'_>,
+    starter: &mut ControllerContext<'_>,
     deployments: &Cache<WithText<Deployment>>,
     sets: &Cache<WithText<ReplicaSet>>,
     pods: &Cache<Pod>,
 ) {
-    let queue = Queue::new();
+    let queue = WorkQueue::new();
     let changed = queue.clone();
     deployments.on_change(move |change| changed.add(change.latest().metadata().key()));
     let (touched, owners) = (queue.clone(), deployments.clone());
@@ -64,7 +64,7 @@ pub(crate) fn start(
         }
     });
     let client = starter.client("deployment-controller");
-    let controller = Arc::new(Deployments {
+    let controller = Arc::new(DeploymentController {
         recorder: starter.recorder(&client, "deployment-controller"),
         client,
         deployments: deployments.clone(),
@@ -77,14 +77,14 @@ pub(crate) fn start(
 }
 
 fn owners_of(
-    change: &Change<'_, WithText<ReplicaSet>>,
+    change: &CacheChange<'_, WithText<ReplicaSet>>,
     deployments: &Cache<WithText<Deployment>>,
-) -> Vec<Key> {
+) -> Vec<ObjectKey> {
     let mut keys = Vec::new();
     for set in [change.old, change.new].into_iter().flatten() {
         let metadata = set.metadata();
         if let Some(owner) = metadata.controller().filter(|owner| owner.kind == "Deployment") {
-            let key = Key::new(metadata.namespace.clone(), owner.name.clone());
+            let key = ObjectKey::new(metadata.namespace.clone(), owner.name.clone());
             let same = deployments.get(&key).is_some_and(|owned| owned.metadata().uid == owner.uid);
             if same && !keys.contains(&key) {
                 keys.push(key);
@@ -104,16 +104,16 @@ fn owners_of(
 /// The Deployment that waits for the end of a pod. With the strategy `Recreate`, it starts new pods only
 /// after that.
 fn waiting_for_pod(
-    change: &Change<'_, Pod>,
+    change: &CacheChange<'_, Pod>,
     deployments: &Cache<WithText<Deployment>>,
     sets: &Cache<WithText<ReplicaSet>>,
-) -> Option<Key> {
+) -> Option<ObjectKey> {
     let gone = change.new.is_none_or(|pod| pod.terminal());
     let pod = change.old.filter(|_| gone)?;
     let set = pod.metadata.controller()?;
-    let set = sets.get(&Key::new(pod.metadata.namespace.clone(), set.name.clone()))?;
+    let set = sets.get(&ObjectKey::new(pod.metadata.namespace.clone(), set.name.clone()))?;
     let owner = set.metadata().controller()?;
-    let key = Key::new(pod.metadata.namespace.clone(), owner.name.clone());
+    let key = ObjectKey::new(pod.metadata.namespace.clone(), owner.name.clone());
     deployments.get(&key).filter(|owner| owner.spec.strategy.r#type == "Recreate").map(|_| key)
 }
 
@@ -122,47 +122,47 @@ fn selector(deployment: &Deployment) -> Option<&LabelSelector> {
     deployment.spec.selector.as_ref().filter(|selector| !selector.is_empty())
 }
 
-impl Reconcile for Deployments {
+impl Reconcile for DeploymentController {
     fn name(&self) -> &'static str {
         "deployment"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = runtime::clock::now();
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let now = controller_runtime::clock::now();
         let Some(deployment) = self.deployments.get(key) else {
             self.sets_written.forget(key);
             self.deployment_written.forget(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         let fresh = self.sets_written.satisfied(key, &self.sets, now)
             && self.deployment_written.satisfied(key, &self.deployments, now);
         if !fresh {
-            return Ok(Next::After(LAG_PAUSE));
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         let Some(selector) = selector(&deployment) else {
             return self.selects_everything(key, &deployment).await;
         };
-        let Some(sets) = self.claim(&deployment, selector).await? else { return Ok(Next::Change) };
+        let Some(sets) = self.claim(&deployment, selector).await? else { return Ok(Action::AwaitChange) };
         if let Some(rollback::Rollback { tree, event: (severity, reason, text) }) =
             rollback::plan(&deployment, &sets)
         {
             let path = (key.namespace.as_str(), key.name.as_str(), "");
             let written = self.client.update(&resources::DEPLOYMENTS, path, &tree).await?;
-            self.deployment_written.wrote(key, written.metadata.position(), runtime::clock::now());
+            self.deployment_written.wrote(key, written.metadata.position(), controller_runtime::clock::now());
             self.event(&deployment, severity, reason, text);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         // Only the strategy Recreate waits for the end of pods.
         let pods = self.running_pods(if deployment.spec.strategy.r#type == "Recreate" { &sets } else { &[] });
-        let view = View { deployment: &deployment, sets: &sets, pods: &pods, now };
+        let view = DeploymentView { deployment: &deployment, sets: &sets, pods: &pods, now };
         let plan = plan::plan(&view);
         let mut undeleted = None;
         for action in &plan.actions {
             match self.execute(key, &deployment, action).await {
                 Ok(true) => {}
-                Ok(false) => return Ok(Next::Change),
+                Ok(false) => return Ok(Action::AwaitChange),
                 // Nothing depends on the deletion of an empty set. Each other write relies on those before it.
-                Err(error) if matches!(action, Action::Delete { .. }) => undeleted = Some(error),
+                Err(error) if matches!(action, DeploymentAction::Delete { .. }) => undeleted = Some(error),
                 Err(error) => return Err(error),
             }
         }
@@ -171,26 +171,26 @@ impl Reconcile for Deployments {
             return Err(error);
         }
         Ok(match plan.wake_at {
-            Some(at) => Next::After(Duration::try_from(at.duration_since(now)).unwrap_or(LAG_PAUSE)),
-            None => Next::Change,
+            Some(at) => Action::RequeueAfter(Duration::try_from(at.duration_since(now)).unwrap_or(LAG_PAUSE)),
+            None => Action::AwaitChange,
         })
     }
 }
 
-impl Deployments {
+impl DeploymentController {
     async fn selects_everything(
         &self,
-        key: &Key,
+        key: &ObjectKey,
         deployment: &WithText<Deployment>,
-    ) -> Result<Next, kube::Error> {
+    ) -> Result<Action, kube::Error> {
         let text = "This deployment is selecting all pods. A non-empty selector is required.";
-        self.event(deployment, Severity::Warning, "SelectingAll", text.to_owned());
+        self.event(deployment, EventType::Warning, "SelectingAll", text.to_owned());
         if deployment.status.observed_generation < deployment.metadata.generation {
             let mut status = deployment.status.clone();
             status.observed_generation = deployment.metadata.generation;
             self.put_status(key, deployment, &status, None).await?;
         }
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 
     /// Adopts and releases sets. Returns `None` if the deployment is being deleted, which its cache does not show yet.
@@ -200,7 +200,7 @@ impl Deployments {
         selector: &LabelSelector,
     ) -> Result<Option<Vec<Arc<WithText<ReplicaSet>>>>, kube::Error> {
         let metadata = deployment.metadata();
-        let claimer = Claimer {
+        let claimer = ObjectClaimer {
             client: &self.client,
             owner: &resources::DEPLOYMENTS,
             controller: metadata,
@@ -211,13 +211,13 @@ impl Deployments {
         let (mut owned, mut may_adopt) = (Vec::new(), false);
         for set in candidates {
             let ours = match claim(metadata, selector, set.metadata()) {
-                Claim::Foreign => false,
-                Claim::Owned => true,
-                Claim::Release => {
+                OwnershipDecision::Foreign => false,
+                OwnershipDecision::Owned => true,
+                OwnershipDecision::Release => {
                     claimer.release(set.metadata()).await?;
                     false
                 }
-                Claim::Adopt => {
+                OwnershipDecision::Adopt => {
                     may_adopt = may_adopt || claimer.may_adopt().await?;
                     if !may_adopt {
                         return Ok(None);
@@ -242,36 +242,36 @@ impl Deployments {
     /// planned again.
     async fn execute(
         &self,
-        key: &Key,
+        key: &ObjectKey,
         deployment: &WithText<Deployment>,
-        action: &Action,
+        action: &DeploymentAction,
     ) -> Result<bool, kube::Error> {
         let sets = &resources::REPLICA_SETS;
         let (answer, event) = match action {
-            Action::Create { name, tree, event } => {
+            DeploymentAction::Create { name, tree, event } => {
                 match self.client.create(sets, (&key.namespace, "", ""), tree).await {
                     Err(error) => return self.not_created(key, deployment, name, error).await,
                     answer => (answer, event),
                 }
             }
-            Action::Update { name, tree, event } => {
+            DeploymentAction::Update { name, tree, event } => {
                 (self.client.update(sets, (&key.namespace, name, ""), tree).await, event)
             }
-            Action::Delete { name, uid } => {
+            DeploymentAction::Delete { name, uid } => {
                 let options = DeleteOptions::of(uid);
                 return match self.client.delete(sets, &key.namespace, name, &options).await {
                     Err(error) if !failure::is_not_found(&error) => Err(error),
                     _ => {
-                        let set = Key::new(key.namespace.clone(), name.clone());
-                        self.sets_written.deleted(key, set, uid.clone(), runtime::clock::now());
+                        let set = ObjectKey::new(key.namespace.clone(), name.clone());
+                        self.sets_written.deleted(key, set, uid.clone(), controller_runtime::clock::now());
                         Ok(true)
                     }
                 };
             }
         };
-        self.sets_written.wrote(key, answer?.metadata.position(), runtime::clock::now());
+        self.sets_written.wrote(key, answer?.metadata.position(), controller_runtime::clock::now());
         if let Some(event) = event {
-            self.event(deployment, Severity::Normal, "ScalingReplicaSet", event.clone());
+            self.event(deployment, EventType::Normal, "ScalingReplicaSet", event.clone());
         }
         Ok(true)
     }
@@ -279,7 +279,7 @@ impl Deployments {
     /// Handles a failed creation of the new set, with the same result as `execute`.
     async fn not_created(
         &self,
-        key: &Key,
+        key: &ObjectKey,
         deployment: &WithText<Deployment>,
         name: &str,
         error: kube::Error,
@@ -291,29 +291,29 @@ impl Deployments {
             let taken: WithText<ReplicaSet> =
                 self.client.get(&resources::REPLICA_SETS, &key.namespace, name).await?;
             return match plan::name_taken(deployment, &taken) {
-                NameTaken::NewSet => {
-                    self.sets_written.wrote(key, taken.metadata.position(), runtime::clock::now());
+                NameConflict::NewSet => {
+                    self.sets_written.wrote(key, taken.metadata.position(), controller_runtime::clock::now());
                     Ok(false)
                 }
-                NameTaken::Collision(status) => {
+                NameConflict::Collision(status) => {
                     self.put_status(key, deployment, &status, None).await?;
                     Err(error)
                 }
             };
         }
         let text = format!("Failed to create new replica set \"{name}\": {}", failure::message(&error));
-        if let Some(status) = plan::creation_failed(deployment, &text, runtime::clock::now()) {
+        if let Some(status) = plan::creation_failed(deployment, &text, controller_runtime::clock::now()) {
             self.put_status(key, deployment, &status, None).await?;
         }
-        self.event(deployment, Severity::Warning, "ReplicaSetCreateError", text);
+        self.event(deployment, EventType::Warning, "ReplicaSetCreateError", text);
         Err(error)
     }
 
     async fn write_status(
         &self,
-        key: &Key,
+        key: &ObjectKey,
         deployment: &WithText<Deployment>,
-        plan: &Plan,
+        plan: &DeploymentPlan,
     ) -> Result<(), kube::Error> {
         let shown = deployment.metadata.annotations.get(REVISION);
         let revised = plan.revision.as_ref().filter(|revision| shown != Some(revision));
@@ -326,7 +326,7 @@ impl Deployments {
     /// Updates the status, and the annotation with the revision in the same request, as upstream does.
     async fn put_status(
         &self,
-        key: &Key,
+        key: &ObjectKey,
         deployment: &WithText<Deployment>,
         status: &DeploymentStatus,
         revision: Option<&str>,
@@ -339,7 +339,11 @@ impl Deployments {
         let path = (key.namespace.as_str(), key.name.as_str(), "status");
         match self.client.update(&resources::DEPLOYMENTS, path, &tree).await {
             Ok(written) => {
-                self.deployment_written.wrote(key, written.metadata.position(), runtime::clock::now());
+                self.deployment_written.wrote(
+                    key,
+                    written.metadata.position(),
+                    controller_runtime::clock::now(),
+                );
                 Ok(())
             }
             Err(error) if failure::is_not_found(&error) => Ok(()),
@@ -347,8 +351,8 @@ impl Deployments {
         }
     }
 
-    fn event(&self, deployment: &Deployment, severity: Severity, reason: &str, message: String) {
-        let regarding = Regarding::new(&resources::DEPLOYMENTS, &deployment.metadata);
+    fn event(&self, deployment: &Deployment, severity: EventType, reason: &str, message: String) {
+        let regarding = ObjectReference::new(&resources::DEPLOYMENTS, &deployment.metadata);
         self.recorder.event(regarding, severity, reason, message);
     }
 }

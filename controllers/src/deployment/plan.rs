@@ -10,11 +10,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use controller_runtime::OwnerReference;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::OwnerReference;
 
-use super::math::{Share, bounds, new_set_replicas, proportional};
+use super::math::{ReplicaSetShare, bounds, new_set_replicas, proportional};
 use super::revision::{
     DESIRED, HASH_LABEL, MAX, REVISION, equivalent_template, inherit, revision, same_template, set_size, size,
 };
@@ -27,7 +27,7 @@ use crate::views::{Deployment, ReplicaSet, WithText};
 const NAME_MAX: usize = 253;
 
 /// The input of a plan.
-pub(crate) struct View<'a> {
+pub(crate) struct DeploymentView<'a> {
     pub(crate) deployment: &'a WithText<Deployment>,
     /// The sets that the deployment owns.
     pub(crate) sets: &'a [Arc<WithText<ReplicaSet>>],
@@ -38,7 +38,7 @@ pub(crate) struct View<'a> {
 
 /// One write. The event is recorded if the write succeeds.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Action {
+pub(crate) enum DeploymentAction {
     /// Create the new set.
     Create { name: String, tree: Value, event: Option<String> },
     /// Update a set.
@@ -49,8 +49,8 @@ pub(crate) enum Action {
 
 /// A step of a rollout.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Plan {
-    pub(crate) actions: Vec<Action>,
+pub(crate) struct DeploymentPlan {
+    pub(crate) actions: Vec<DeploymentAction>,
     pub(crate) status: DeploymentStatus,
     /// The revision for the deployment's annotation, if it is known.
     pub(crate) revision: Option<String>,
@@ -59,7 +59,7 @@ pub(crate) struct Plan {
 
 /// A set in the draft.
 #[derive(Debug, Clone)]
-pub(crate) struct SetState<'a> {
+pub(crate) struct ReplicaSetDraft<'a> {
     /// The original. `None` for a set that will be created.
     from: Option<&'a WithText<ReplicaSet>>,
     name: String,
@@ -79,9 +79,9 @@ static NO_STATUS: ReplicaSetStatus = ReplicaSetStatus {
     conditions: Vec::new(),
 };
 
-impl<'a> SetState<'a> {
-    fn of(set: &'a WithText<ReplicaSet>) -> SetState<'a> {
-        SetState {
+impl<'a> ReplicaSetDraft<'a> {
+    fn of(set: &'a WithText<ReplicaSet>) -> ReplicaSetDraft<'a> {
+        ReplicaSetDraft {
             from: Some(set),
             name: set.metadata.name.clone(),
             tree: Value::Null,
@@ -113,14 +113,14 @@ impl<'a> SetState<'a> {
         (self.from.and_then(|set| set.metadata.creation_timestamp), &self.name)
     }
 
-    fn action(&self) -> Option<Action> {
+    fn action(&self) -> Option<DeploymentAction> {
         let Some(from) = self.from else {
             let event = (self.replicas > 0)
                 .then(|| format!("Scaled up replica set {} from 0 to {}", self.name, self.replicas));
             let mut tree = self.tree.clone();
             tree["metadata"]["annotations"] = json!(self.annotations);
             tree["spec"]["replicas"] = self.replicas.into();
-            return Some(Action::Create { name: self.name.clone(), tree, event });
+            return Some(DeploymentAction::Create { name: self.name.clone(), tree, event });
         };
         let unchanged = from.spec.replicas == self.replicas
             && from.metadata.annotations == self.annotations
@@ -139,23 +139,23 @@ impl<'a> SetState<'a> {
         let event = (before != self.replicas).then(|| {
             format!("Scaled {direction} replica set {} from {before} to {}", self.name, self.replicas)
         });
-        Some(Action::Update { name: self.name.clone(), tree, event })
+        Some(DeploymentAction::Update { name: self.name.clone(), tree, event })
     }
 }
 
-struct Draft<'a> {
-    view: &'a View<'a>,
-    new: Option<SetState<'a>>,
+struct RolloutDraft<'a> {
+    view: &'a DeploymentView<'a>,
+    new: Option<ReplicaSetDraft<'a>>,
     /// The other sets, ordered from old to new.
-    old: Vec<SetState<'a>>,
+    old: Vec<ReplicaSetDraft<'a>>,
     status: DeploymentStatus,
     revision: Option<String>,
-    deletions: Vec<Action>,
+    deletions: Vec<DeploymentAction>,
 }
 
 /// The next step of a rollout.
-pub(crate) fn plan(view: &View<'_>) -> Plan {
-    let mut draft = Draft::take(view);
+pub(crate) fn plan(view: &DeploymentView<'_>) -> DeploymentPlan {
+    let mut draft = RolloutDraft::take(view);
     let deployment = view.deployment;
     if deployment.metadata.deleting() {
         draft.sync_new_set();
@@ -183,9 +183,10 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
     draft.finish_rollout()
 }
 
-impl<'a> Draft<'a> {
-    fn take(view: &'a View<'a>) -> Draft<'a> {
-        let mut sets: Vec<SetState<'a>> = view.sets.iter().map(|set| SetState::of(set)).collect();
+impl<'a> RolloutDraft<'a> {
+    fn take(view: &'a DeploymentView<'a>) -> RolloutDraft<'a> {
+        let mut sets: Vec<ReplicaSetDraft<'a>> =
+            view.sets.iter().map(|set| ReplicaSetDraft::of(set)).collect();
         sets.sort_by(|left, right| left.age_order().cmp(&right.age_order()));
         // The text of the deployment is parsed only if there are sets to compare with.
         let template = if sets.is_empty() { Value::Null } else { template_of(view.deployment) };
@@ -195,7 +196,7 @@ impl<'a> Draft<'a> {
         };
         let at = find(same_template).or_else(|| find(equivalent_template));
         let new = at.map(|at| sets.remove(at));
-        Draft {
+        RolloutDraft {
             view,
             new,
             old: sets,
@@ -245,12 +246,12 @@ impl<'a> Draft<'a> {
         self.new = Some(new);
     }
 
-    fn set_size_on(&self, set: &mut SetState<'_>) {
+    fn set_size_on(&self, set: &mut ReplicaSetDraft<'_>) {
         let spec = self.spec();
         set_size(&mut set.annotations, spec.replicas, spec.replicas + bounds(spec).max_surge);
     }
 
-    fn all(&self) -> impl Iterator<Item = &SetState<'a>> {
+    fn all(&self) -> impl Iterator<Item = &ReplicaSetDraft<'a>> {
         self.old.iter().chain(&self.new)
     }
 
@@ -321,7 +322,7 @@ impl<'a> Draft<'a> {
 
     /// An outdated size in the annotations is corrected even if the replicas do not change, because each later plan would scale
     /// the set again otherwise.
-    fn resized(&self, mut set: SetState<'a>, replicas: i32) -> SetState<'a> {
+    fn resized(&self, mut set: ReplicaSetDraft<'a>, replicas: i32) -> ReplicaSetDraft<'a> {
         let is_outdated =
             replicas > 0 && size(&set.annotations, DESIRED).is_some_and(|size| size != replicas);
         if set.replicas != replicas || is_outdated {
@@ -344,16 +345,19 @@ impl<'a> Draft<'a> {
     fn scale_in_proportion(&mut self) {
         let spec = self.spec();
         let allowed = if spec.replicas > 0 { spec.replicas + bounds(spec).max_surge } else { 0 };
-        let mut sets: Vec<SetState<'a>> = self.all().filter(|set| set.replicas > 0).cloned().collect();
+        let mut sets: Vec<ReplicaSetDraft<'a>> = self.all().filter(|set| set.replicas > 0).cloned().collect();
         // Larger sets come first. Of equal ones, the newer grows first and the older shrinks first.
         sets.sort_by(|left, right| left.age_order().cmp(&right.age_order()));
         if allowed > self.total() {
             sets.reverse();
         }
         sets.sort_by_key(|set| Reverse(set.replicas));
-        let shares: Vec<Share> = sets
+        let shares: Vec<ReplicaSetShare> = sets
             .iter()
-            .map(|set| Share { replicas: set.replicas, max_before: size(&set.annotations, MAX).unwrap_or(0) })
+            .map(|set| ReplicaSetShare {
+                replicas: set.replicas,
+                max_before: size(&set.annotations, MAX).unwrap_or(0),
+            })
             .collect();
         let replicas = proportional(spec, self.view.deployment.status.replicas, &shares);
         for (mut set, replicas) in sets.into_iter().zip(replicas) {
@@ -386,7 +390,7 @@ impl<'a> Draft<'a> {
         let Some(new) = &self.new else { return false };
         // The status of a set that was scaled down and up again may include deleted pods. Upstream counts
         // them as available and can fall below the bound.
-        if !self.all().all(SetState::is_status_current) {
+        if !self.all().all(ReplicaSetDraft::is_status_current) {
             return false;
         }
         let old_total: i32 = self.old.iter().map(|set| set.replicas).sum();
@@ -407,7 +411,7 @@ impl<'a> Draft<'a> {
                 unhealthy_removed += victims;
             }
         }
-        let available: i32 = self.all().map(SetState::available).sum();
+        let available: i32 = self.all().map(ReplicaSetDraft::available).sum();
         let spare = available - min_available;
         let mut removed = 0;
         for at in 0..self.old.len() {
@@ -449,7 +453,7 @@ impl<'a> Draft<'a> {
         let Some(limit) = self.spec().revision_history_limit.filter(|limit| *limit != i32::MAX) else {
             return;
         };
-        let mut existing: Vec<&SetState<'a>> =
+        let mut existing: Vec<&ReplicaSetDraft<'a>> =
             self.old.iter().filter(|set| set.from.is_some_and(|from| !from.metadata.deleting())).collect();
         let surplus = existing.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         existing.sort_by_key(|set| revision(&set.annotations));
@@ -459,42 +463,47 @@ impl<'a> Draft<'a> {
                 set.from.is_some_and(|from| from.metadata.generation <= from.status.observed_generation);
             set.status().replicas == 0 && set.replicas == 0 && is_current
         });
-        let deletions: Vec<Action> =
-            empty.map(|set| Action::Delete { name: set.name.clone(), uid: set.uid().to_owned() }).collect();
+        let deletions: Vec<DeploymentAction> = empty
+            .map(|set| DeploymentAction::Delete { name: set.name.clone(), uid: set.uid().to_owned() })
+            .collect();
         self.deletions = deletions;
     }
 
     fn counted(&self) -> DeploymentStatus {
-        let all: Vec<&SetState<'_>> = self.all().collect();
+        let all: Vec<&ReplicaSetDraft<'_>> = self.all().collect();
         status::counted(self.view.deployment, &self.status, &all, self.new.as_ref(), self.view.now)
     }
 
-    fn finish_counting(self) -> Plan {
+    fn finish_counting(self) -> DeploymentPlan {
         let status = self.counted();
         self.finish(status)
     }
 
-    fn finish_rollout(self) -> Plan {
+    fn finish_rollout(self) -> DeploymentPlan {
         let mut status = self.counted();
         let deployment = self.view.deployment;
         let name = self.new.as_ref().map(|set| set.name.as_str());
         status::update_progress(deployment, &self.status, &mut status, name, self.view.now);
-        let all: Vec<&SetState<'_>> = self.all().collect();
+        let all: Vec<&ReplicaSetDraft<'_>> = self.all().collect();
         status::copy_failure(&mut status, &all, self.new.as_ref());
         self.finish(status)
     }
 
-    fn finish(self, status: DeploymentStatus) -> Plan {
+    fn finish(self, status: DeploymentStatus) -> DeploymentPlan {
         let deleted = |name: &str| {
-            self.deletions
-                .iter()
-                .any(|action| matches!(action, Action::Delete { name: deleted, .. } if deleted == name))
+            self.deletions.iter().any(
+                |action| matches!(action, DeploymentAction::Delete { name: deleted, .. } if deleted == name),
+            )
         };
-        let writes =
-            self.new.iter().chain(&self.old).filter(|set| !deleted(&set.name)).filter_map(SetState::action);
-        let actions: Vec<Action> = writes.chain(self.deletions.iter().cloned()).collect();
+        let writes = self
+            .new
+            .iter()
+            .chain(&self.old)
+            .filter(|set| !deleted(&set.name))
+            .filter_map(ReplicaSetDraft::action);
+        let actions: Vec<DeploymentAction> = writes.chain(self.deletions.iter().cloned()).collect();
         let wake_at = status::wake_at(self.view.deployment, &status);
-        Plan { actions, status, revision: self.revision, wake_at }
+        DeploymentPlan { actions, status, revision: self.revision, wake_at }
     }
 }
 
@@ -504,7 +513,7 @@ fn template_of<T>(object: &WithText<T>) -> Value {
 }
 
 /// A set for a template that no set has yet.
-fn new_set<'a>(deployment: &WithText<Deployment>, collisions: Option<i32>) -> SetState<'a> {
+fn new_set<'a>(deployment: &WithText<Deployment>, collisions: Option<i32>) -> ReplicaSetDraft<'a> {
     let mut source = deployment.tree();
     let mut template = source["spec"]["template"].take();
     let hash = template_hash(&template, collisions);
@@ -529,12 +538,12 @@ fn new_set<'a>(deployment: &WithText<Deployment>, collisions: Option<i32>) -> Se
     if min_ready_seconds != 0 {
         tree["spec"]["minReadySeconds"] = min_ready_seconds.into();
     }
-    SetState { from: None, name, tree, annotations: BTreeMap::new(), replicas: 0, min_ready_seconds }
+    ReplicaSetDraft { from: None, name, tree, annotations: BTreeMap::new(), replicas: 0, min_ready_seconds }
 }
 
 /// The kind of a set that already has the name of the new one.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum NameTaken {
+pub(crate) enum NameConflict {
     /// The new set itself, which the cache does not contain yet.
     NewSet,
     /// A set with another template and the same hash. Another attempt with this status uses another hash.
@@ -542,14 +551,14 @@ pub(crate) enum NameTaken {
 }
 
 /// Compares the deployment with the set that has the name of the new one.
-pub(crate) fn name_taken(deployment: &WithText<Deployment>, taken: &WithText<ReplicaSet>) -> NameTaken {
+pub(crate) fn name_taken(deployment: &WithText<Deployment>, taken: &WithText<ReplicaSet>) -> NameConflict {
     let is_owned = taken.metadata.controller().is_some_and(|owner| owner.uid == deployment.metadata.uid);
     if is_owned && same_template(&template_of(taken), &template_of(deployment)) {
-        return NameTaken::NewSet;
+        return NameConflict::NewSet;
     }
     let mut status = deployment.status.clone();
     status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
-    NameTaken::Collision(status)
+    NameConflict::Collision(status)
 }
 
 /// The status of a deployment whose new set could not be created.

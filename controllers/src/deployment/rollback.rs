@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use controller_runtime::EventType;
 use json_tree::{Value, json};
-use runtime::Severity;
 
 use super::revision::{OWN, ROLLBACK, revision, same_template, without_hash};
 use crate::views::{Deployment, ReplicaSet, WithText};
@@ -12,7 +12,7 @@ use crate::views::{Deployment, ReplicaSet, WithText};
 /// An update of a deployment that answers the request, and the event about it.
 pub(super) struct Rollback {
     pub(super) tree: Value,
-    pub(super) event: (Severity, &'static str, String),
+    pub(super) event: (EventType, &'static str, String),
 }
 
 /// The revision to restore. 0 means the one before the current template.
@@ -43,12 +43,12 @@ pub(super) fn plan(
     let event = match set {
         None => {
             let what = if number == 0 { "last revision" } else { "the revision to rollback to" };
-            (Severity::Warning, "DeploymentRollbackRevisionNotFound", format!("Unable to find {what}."))
+            (EventType::Warning, "DeploymentRollbackRevisionNotFound", format!("Unable to find {what}."))
         }
         Some(set) if is_current(set) => {
             let text =
                 format!("The rollback revision contains the same template as current deployment {name:?}");
-            (Severity::Warning, "DeploymentRollbackTemplateUnchanged", text)
+            (EventType::Warning, "DeploymentRollbackTemplateUnchanged", text)
         }
         Some(set) => {
             // The set would inherit the annotations of the later revision otherwise, such as its change cause.
@@ -57,7 +57,7 @@ pub(super) fn plan(
                 .extend(set.metadata.annotations.iter().filter(|(key, _)| !OWN.contains(&key.as_str())));
             let text = format!("Rolled back deployment {name:?} to revision {}", number_of(set));
             tree["spec"]["template"] = without_hash(&set.tree()["spec"]["template"]);
-            (Severity::Normal, "DeploymentRollback", text)
+            (EventType::Normal, "DeploymentRollback", text)
         }
     };
     tree["metadata"]["annotations"] = json!(annotations);

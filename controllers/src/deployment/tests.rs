@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use json_tree::{Value, json};
 use proptest::prelude::*;
 
-use super::plan::{Action, NameTaken, Plan, View, name_taken, plan};
+use super::plan::{DeploymentAction, DeploymentPlan, DeploymentView, NameConflict, name_taken, plan};
 use super::revision::{DESIRED, MAX, REVISION};
 use crate::views::{Deployment, ReplicaSet, WithText};
 
@@ -68,7 +68,7 @@ fn check(given: &str, expect: &str) {
     });
     let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
     let now = Timestamp::from_second(5000).unwrap();
-    let plan = plan(&View { deployment: &deployment, sets: &sets, pods: &pods, now });
+    let plan = plan(&DeploymentView { deployment: &deployment, sets: &sets, pods: &pods, now });
     let mut done: Vec<String> = plan.actions.iter().map(|action| word(action, &sets)).collect();
     let progress = plan.status.conditions.iter().find(|condition| condition.r#type == "Progressing");
     done.push(format!("; {}", progress.map_or("-", |condition| condition.reason.as_str())));
@@ -104,14 +104,14 @@ fn set_of(text: &str, at: usize, desired: i32, surge: i32) -> Value {
     })
 }
 
-fn word(action: &Action, sets: &[Arc<WithText<ReplicaSet>>]) -> String {
+fn word(action: &DeploymentAction, sets: &[Arc<WithText<ReplicaSet>>]) -> String {
     match action {
-        Action::Create { tree, .. } => format!("new={}", tree["spec"]["replicas"]),
-        Action::Update { name, tree, .. } => {
+        DeploymentAction::Create { tree, .. } => format!("new={}", tree["spec"]["replicas"]),
+        DeploymentAction::Update { name, tree, .. } => {
             let before = sets.iter().find(|set| set.metadata.name == *name).unwrap().spec.replicas;
             format!("{name}:{before}>{}", tree["spec"]["replicas"])
         }
-        Action::Delete { name, .. } => format!("{name}:deleted"),
+        DeploymentAction::Delete { name, .. } => format!("{name}:deleted"),
     }
 }
 
@@ -144,9 +144,14 @@ fn recreate_waits_for_terminating_pods_and_for_a_current_status() {
         set["metadata"]["generation"] = generation.into();
         let sets = [Arc::new(json_tree::from_value(set).unwrap())];
         let pods = BTreeMap::from([("a".to_owned(), pods)]);
-        plan(&View { deployment: &deployment, sets: &sets, pods: &pods, now: Timestamp::UNIX_EPOCH })
-            .actions
-            .len()
+        plan(&DeploymentView {
+            deployment: &deployment,
+            sets: &sets,
+            pods: &pods,
+            now: Timestamp::UNIX_EPOCH,
+        })
+        .actions
+        .len()
     };
     assert_eq!([writes(1, 0), writes(1, 1), writes(2, 0)], [1, 0, 0]);
 }
@@ -171,7 +176,7 @@ fn sets_beyond_the_history_limit_are_deleted() {
         .collect();
     let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
     let now = Timestamp::from_second(5000).unwrap();
-    let plan = plan(&View { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now });
+    let plan = plan(&DeploymentView { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now });
     let words: Vec<String> = plan.actions.iter().map(|action| word(action, &sets)).collect();
     assert_eq!(words, ["a:deleted", "b:deleted"]);
 }
@@ -187,7 +192,7 @@ fn lack_of_progress_is_a_failure_after_the_deadline() {
     let sets = [Arc::new(json_tree::from_value(set_of("z 3/0", 0, 3, 1)).unwrap())];
     let at = |second| {
         let now = Timestamp::from_second(second).unwrap();
-        plan(&View { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now })
+        plan(&DeploymentView { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now })
     };
     let early = at(100);
     assert_eq!(early.wake_at, Some(Timestamp::from_second(601).unwrap()));
@@ -200,18 +205,18 @@ fn lack_of_progress_is_a_failure_after_the_deadline() {
     );
 }
 
-fn planned(deployment: &Value, sets: &[Value], second: i64) -> Plan {
+fn planned(deployment: &Value, sets: &[Value], second: i64) -> DeploymentPlan {
     let deployment: WithText<Deployment> = json_tree::from_value(deployment.clone()).unwrap();
     let sets: Vec<_> = sets.iter().map(|set| Arc::new(json_tree::from_value(set.clone()).unwrap())).collect();
     let now = Timestamp::from_second(second).unwrap();
-    plan(&View { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now })
+    plan(&DeploymentView { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now })
 }
 
 /// The set that the first action writes.
-fn written(plan: &Plan) -> Value {
+fn written(plan: &DeploymentPlan) -> Value {
     match &plan.actions[0] {
-        Action::Create { tree, .. } | Action::Update { tree, .. } => tree.clone(),
-        Action::Delete { name, .. } => panic!("{name} is deleted"),
+        DeploymentAction::Create { tree, .. } | DeploymentAction::Update { tree, .. } => tree.clone(),
+        DeploymentAction::Delete { name, .. } => panic!("{name} is deleted"),
     }
 }
 
@@ -244,8 +249,8 @@ fn the_new_set_has_a_valid_free_name_and_follows_min_ready_seconds() {
 
     let deployment: WithText<Deployment> = json_tree::from_value(tree.clone()).unwrap();
     let taken = |set: Value| name_taken(&deployment, &json_tree::from_value(set).unwrap());
-    assert_eq!(taken(created.clone()), NameTaken::NewSet);
-    let NameTaken::Collision(status) = taken(set_of("a 0/0", 0, 3, 1)) else { panic!("no collision") };
+    assert_eq!(taken(created.clone()), NameConflict::NewSet);
+    let NameConflict::Collision(status) = taken(set_of("a 0/0", 0, 3, 1)) else { panic!("no collision") };
     assert_eq!(status.collision_count, Some(1));
     tree["status"] = json!(status);
     assert_ne!(written(&planned(&tree, &[], 0))["metadata"]["name"], created["metadata"]["name"]);
@@ -259,7 +264,7 @@ fn a_set_is_recognized_without_labels_and_by_the_amounts_of_its_resources() {
     let sets = [written(&planned(&tree, &[], 0))];
     for (memory, is_new) in [("1Ki", false), ("1024", false), ("1k", true)] {
         tree["spec"]["template"] = container(memory);
-        let creates = |action: &Action| matches!(action, Action::Create { .. });
+        let creates = |action: &DeploymentAction| matches!(action, DeploymentAction::Create { .. });
         assert_eq!(planned(&tree, &sets, 0).actions.iter().any(creates), is_new, "{memory}");
     }
 }
@@ -306,7 +311,7 @@ impl Cluster {
             self.sets.iter().map(|set| Arc::new(json_tree::from_value(set.clone()).unwrap())).collect();
         let pods = self.pods.iter().map(|(uid, pods)| (uid.clone(), pods.len())).collect();
         let now = Timestamp::from_second(self.clock).unwrap();
-        let plan = plan(&View { deployment: &deployment, sets: &sets, pods: &pods, now });
+        let plan = plan(&DeploymentView { deployment: &deployment, sets: &sets, pods: &pods, now });
         for action in &plan.actions {
             self.apply(action);
         }
@@ -315,9 +320,9 @@ impl Cluster {
         changed
     }
 
-    fn apply(&mut self, action: &Action) {
+    fn apply(&mut self, action: &DeploymentAction) {
         match action {
-            Action::Create { name, tree, .. } => {
+            DeploymentAction::Create { name, tree, .. } => {
                 let mut tree = tree.clone();
                 assert!(
                     self.sets.iter().all(|set| set["metadata"]["name"] != name.as_str()),
@@ -331,14 +336,14 @@ impl Cluster {
                 self.sets.push(tree);
                 self.pods.insert(name.clone(), Vec::new());
             }
-            Action::Update { name, tree, .. } => {
+            DeploymentAction::Update { name, tree, .. } => {
                 let set = self.sets.iter_mut().find(|set| set["metadata"]["name"] == name.as_str()).unwrap();
                 let generation = set["metadata"]["generation"].as_i64().unwrap();
                 let moved = i64::from(set["spec"] != tree["spec"]);
                 *set = tree.clone();
                 set["metadata"]["generation"] = (generation + moved).into();
             }
-            Action::Delete { name, .. } => {
+            DeploymentAction::Delete { name, .. } => {
                 assert!(self.pods[name].is_empty(), "deleted a set with pods");
                 self.sets.retain(|set| set["metadata"]["name"] != name.as_str());
                 self.pods.remove(name);

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use controller_runtime::{LabelSelector, ObjectMetadata, ObjectView};
 use jiff::{SignedDuration, Timestamp};
-use runtime::{LabelSelector, Metadata, View as CacheView};
 use serde::{Deserialize, Serialize};
 
 use crate::views::Pod;
@@ -14,15 +14,15 @@ const EVICTION_AGE_MAX: SignedDuration = SignedDuration::from_mins(2);
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Budget {
-    pub(super) metadata: Metadata,
-    pub(super) spec: BudgetSpec,
-    pub(super) status: BudgetStatus,
+pub(crate) struct PodDisruptionBudget {
+    pub(super) metadata: ObjectMetadata,
+    pub(super) spec: DisruptionBudgetSpec,
+    pub(super) status: DisruptionBudgetStatus,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct BudgetSpec {
+pub(super) struct DisruptionBudgetSpec {
     pub(super) min_available: Option<IntOrPercent>,
     pub(super) max_unavailable: Option<IntOrPercent>,
     pub(super) selector: Option<LabelSelector>,
@@ -30,7 +30,7 @@ pub(super) struct BudgetSpec {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct BudgetStatus {
+pub(super) struct DisruptionBudgetStatus {
     #[serde(skip_serializing_if = "zero")]
     pub(super) observed_generation: i64,
     /// Pods whose eviction was allowed, with the time of that.
@@ -41,12 +41,12 @@ pub(super) struct BudgetStatus {
     pub(super) desired_healthy: i32,
     pub(super) expected_pods: i32,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) conditions: Vec<BudgetCondition>,
+    pub(super) conditions: Vec<DisruptionBudgetCondition>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct BudgetCondition {
+pub(super) struct DisruptionBudgetCondition {
     pub(super) r#type: String,
     pub(super) status: String,
     #[serde(skip_serializing_if = "zero")]
@@ -61,17 +61,17 @@ fn zero(number: &i64) -> bool {
     *number == 0
 }
 
-impl CacheView for Budget {
-    fn required_labels(&self) -> Option<&runtime::Labels> {
+impl ObjectView for PodDisruptionBudget {
+    fn required_labels(&self) -> Option<&controller_runtime::Labels> {
         Some(&self.spec.selector.as_ref()?.match_labels)
     }
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
 
-impl Budget {
+impl PodDisruptionBudget {
     pub(super) fn selects(&self, pod: &Pod) -> bool {
         self.spec.selector.as_ref().is_some_and(|selector| selector.matches(pod.labels()))
     }
@@ -88,8 +88,8 @@ impl Budget {
 }
 
 /// The input of a plan.
-pub(super) struct View<'a> {
-    pub(super) budget: &'a Budget,
+pub(super) struct DisruptionBudgetView<'a> {
+    pub(super) budget: &'a PodDisruptionBudget,
     /// The pods that the budget selects.
     pub(super) pods: Vec<&'a Pod>,
     /// The sum of the replicas of the pods' workloads.
@@ -98,7 +98,7 @@ pub(super) struct View<'a> {
 }
 
 /// Returns the current status, and the time at which the next allowed eviction expires.
-pub(super) fn plan(view: &View<'_>) -> (BudgetStatus, Option<Timestamp>) {
+pub(super) fn plan(view: &DisruptionBudgetView<'_>) -> (DisruptionBudgetStatus, Option<Timestamp>) {
     let budget = view.budget;
     let evictions = pending_evictions(view);
     let healthy = view
@@ -112,7 +112,7 @@ pub(super) fn plan(view: &View<'_>) -> (BudgetStatus, Option<Timestamp>) {
     let wake_at = evictions.values().min().and_then(|at| at.checked_add(EVICTION_AGE_MAX).ok());
     let (state, reason) =
         if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
-    let status = BudgetStatus {
+    let status = DisruptionBudgetStatus {
         observed_generation: budget.metadata.generation,
         disrupted_pods: evictions,
         disruptions_allowed: allowed,
@@ -125,13 +125,13 @@ pub(super) fn plan(view: &View<'_>) -> (BudgetStatus, Option<Timestamp>) {
 }
 
 /// The status of a budget whose expected pods cannot be counted. It allows no eviction and keeps its other numbers.
-pub(super) fn failed(budget: &Budget, why: &str, now: Timestamp) -> BudgetStatus {
+pub(super) fn failed(budget: &PodDisruptionBudget, why: &str, now: Timestamp) -> DisruptionBudgetStatus {
     let conditions = conditions(budget, budget.status.observed_generation, ["False", "SyncFailed", why], now);
-    BudgetStatus { disruptions_allowed: 0, conditions, ..budget.status.clone() }
+    DisruptionBudgetStatus { disruptions_allowed: 0, conditions, ..budget.status.clone() }
 }
 
 /// The allowed evictions that have not expired and whose pods are not being deleted yet.
-fn pending_evictions(view: &View<'_>) -> BTreeMap<String, Timestamp> {
+fn pending_evictions(view: &DisruptionBudgetView<'_>) -> BTreeMap<String, Timestamp> {
     let is_pending = |name: &str, at: &Timestamp| {
         let exists = view.pods.iter().any(|pod| pod.metadata.name == name && !pod.metadata.deleting());
         exists && at.checked_add(EVICTION_AGE_MAX).is_ok_and(|until| until > view.now)
@@ -141,7 +141,7 @@ fn pending_evictions(view: &View<'_>) -> BTreeMap<String, Timestamp> {
 }
 
 /// The expected number of pods, and how many of them must be healthy.
-fn expectation(view: &View<'_>) -> (i32, i32) {
+fn expectation(view: &DisruptionBudgetView<'_>) -> (i32, i32) {
     let spec = &view.budget.spec;
     let pods = i32::try_from(view.pods.len()).unwrap_or(i32::MAX);
     match (&spec.max_unavailable, &spec.min_available) {
@@ -164,16 +164,16 @@ fn share(amount: &IntOrPercent, whole: i32) -> i32 {
 }
 
 fn conditions(
-    budget: &Budget,
+    budget: &PodDisruptionBudget,
     observed_generation: i64,
     [status, reason, message]: [&str; 3],
     now: Timestamp,
-) -> Vec<BudgetCondition> {
+) -> Vec<DisruptionBudgetCondition> {
     const TYPE: &str = "DisruptionAllowed";
     let mut conditions = budget.status.conditions.clone();
     let before = conditions.iter().find(|condition| condition.r#type == TYPE);
     let since = before.filter(|condition| condition.status == status);
-    let condition = BudgetCondition {
+    let condition = DisruptionBudgetCondition {
         r#type: TYPE.to_owned(),
         status: status.to_owned(),
         observed_generation,
@@ -208,11 +208,12 @@ mod tests {
                 .expect("a pod")
             })
             .collect();
-        let budget: Budget =
+        let budget: PodDisruptionBudget =
             json_tree::from_value(json!({"spec": spec, "status": {"disruptedPods": evictions}}))
                 .expect("a budget");
         let now = "2026-01-01T00:01:00Z".parse().expect("a time");
-        let (status, _) = plan(&View { budget: &budget, pods: pods.iter().collect(), scale, now });
+        let (status, _) =
+            plan(&DisruptionBudgetView { budget: &budget, pods: pods.iter().collect(), scale, now });
         let numbers = [
             status.disruptions_allowed,
             status.current_healthy,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runtime::{Client, Metadata, OwnerReference, Resource, failure};
+use controller_runtime::{Client, ObjectMetadata, OwnerReference, ResourceType, failure};
 use serde::Deserialize;
 
 use crate::ownership::resource_of;
@@ -12,8 +12,8 @@ use crate::views::Pod;
 /// The fields that a workload and its scale subresource share.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Workload {
-    metadata: Metadata,
+struct ScalableWorkload {
+    metadata: ObjectMetadata,
     spec: WorkloadSpec,
 }
 
@@ -45,7 +45,7 @@ async fn workload(
     client: &Client,
     namespace: &str,
     owner: &OwnerReference,
-) -> Result<Option<Workload>, String> {
+) -> Result<Option<ScalableWorkload>, String> {
     if names(owner, &resources::REPLICA_SETS) {
         let Some(set) = read(client, (&resources::REPLICA_SETS, ""), namespace, owner).await? else {
             return Ok(None);
@@ -70,7 +70,7 @@ async fn workload(
     read(client, (&resource, "scale"), namespace, owner).await
 }
 
-fn names(owner: &OwnerReference, resource: &Resource) -> bool {
+fn names(owner: &OwnerReference, resource: &ResourceType) -> bool {
     let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
     resource.kind == owner.kind && resource.group == group
 }
@@ -78,11 +78,11 @@ fn names(owner: &OwnerReference, resource: &Resource) -> bool {
 /// `None` if the owner is gone, also if a later object has its name.
 async fn read(
     client: &Client,
-    (resource, subresource): (&Resource, &str),
+    (resource, subresource): (&ResourceType, &str),
     namespace: &str,
     owner: &OwnerReference,
-) -> Result<Option<Workload>, String> {
-    match client.get_path::<Workload>(&resource.path(namespace, &owner.name, subresource)).await {
+) -> Result<Option<ScalableWorkload>, String> {
+    match client.get_path::<ScalableWorkload>(&resource.path(namespace, &owner.name, subresource)).await {
         Ok(workload) => Ok((workload.metadata.uid == owner.uid).then_some(workload)),
         Err(error) if failure::is_not_found(&error) => Ok(None),
         Err(error) => Err(failure::message(&error)),

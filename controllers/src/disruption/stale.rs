@@ -4,31 +4,36 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::{Action, Cache, Client, ObjectKey, PatchKind, Reconcile, WorkQueue, failure};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::json;
-use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, failure};
 
 use crate::views::Pod;
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 const CONDITION: &str = "DisruptionTarget";
 /// Time within which the component that has set the condition deletes the pod, as upstream.
 const AGE_MAX: SignedDuration = SignedDuration::from_mins(2);
 
-struct StaleConditions {
+struct StaleDisruptionController {
     client: Client,
     pods: Cache<Pod>,
 }
 
-pub(super) fn start(starter: &mut Starter<'_>, client: Client, pods: &Cache<Pod>) {
-    let queue = Queue::new();
+pub(super) fn start(starter: &mut ControllerContext<'_>, client: Client, pods: &Cache<Pod>) {
+    let queue = WorkQueue::new();
     let marked = queue.clone();
     pods.on_change(move |change| {
         if let Some(pod) = change.new.filter(|pod| stale_at(pod).is_some()) {
             marked.add(pod.metadata.key());
         }
     });
-    starter.work(Arc::new(StaleConditions { client, pods: pods.clone() }), queue, 1, vec![pods.synced()]);
+    starter.work(
+        Arc::new(StaleDisruptionController { client, pods: pods.clone() }),
+        queue,
+        1,
+        vec![pods.synced()],
+    );
 }
 
 /// A node that ends a pod does not delete it, so its condition stays.
@@ -38,17 +43,17 @@ fn stale_at(pod: &Pod) -> Option<Timestamp> {
     condition.last_transition_time.filter(|_| expires)?.checked_add(AGE_MAX).ok()
 }
 
-impl Reconcile for StaleConditions {
+impl Reconcile for StaleDisruptionController {
     fn name(&self) -> &'static str {
         "stale_pod_disruption"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = runtime::clock::now();
-        let Some(pod) = self.pods.get(key) else { return Ok(Next::Change) };
-        let Some(at) = stale_at(&pod) else { return Ok(Next::Change) };
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let now = controller_runtime::clock::now();
+        let Some(pod) = self.pods.get(key) else { return Ok(Action::AwaitChange) };
+        let Some(at) = stale_at(&pod) else { return Ok(Action::AwaitChange) };
         if at > now {
-            return Ok(Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()));
+            return Ok(Action::RequeueAfter(Duration::try_from(at.duration_since(now)).unwrap_or_default()));
         }
         let condition = json!({
             "type": CONDITION, "status": "False", "reason": null, "message": null,
@@ -61,7 +66,7 @@ impl Reconcile for StaleConditions {
         let path = (key.namespace.as_str(), key.name.as_str(), "status");
         match self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await {
             Err(error) if !failure::is_not_found(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use controller_runtime::{ObjectMetadata, OwnerReference};
 use json_tree::{Value, json};
-use runtime::{Metadata, OwnerReference};
 
 use super::TRIGGER_TIME;
-use super::slices::{Action, MANAGED_BY};
+use super::slices::{EndpointSliceAction, MANAGED_BY};
 use crate::views::service::SERVICE_NAME;
 use crate::views::{EndpointSlice, Endpoints, Service, WithTree};
 
@@ -29,8 +29,8 @@ const PREFIX_MAX: usize = 252;
 
 /// The writes, and the number of addresses that are not mirrored.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Plan {
-    pub(super) actions: Vec<Action>,
+pub(super) struct MirrorPlan {
+    pub(super) actions: Vec<EndpointSliceAction>,
     /// Addresses beyond the limit per subset.
     pub(super) skipped: usize,
     /// Addresses that are not valid IP addresses.
@@ -38,7 +38,7 @@ pub(super) struct Plan {
 }
 
 /// Whether this controller manages a slice.
-pub(super) fn is_managed(slice: &Metadata) -> bool {
+pub(super) fn is_managed(slice: &ObjectMetadata) -> bool {
     slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
 }
 
@@ -47,14 +47,17 @@ pub(super) fn plan(
     endpoints: Option<&Endpoints>,
     service: Option<&Service>,
     slices: &[Arc<WithTree<EndpointSlice>>],
-) -> Plan {
+) -> MirrorPlan {
     let wanted = endpoints.filter(|endpoints| {
         is_mirrored(endpoints) && service.is_some_and(|service| service.spec.selector.is_empty())
     });
     let Some(endpoints) = wanted else {
-        return Plan { actions: slices.iter().map(|slice| delete(slice)).collect(), ..Plan::default() };
+        return MirrorPlan {
+            actions: slices.iter().map(|slice| delete(slice)).collect(),
+            ..MirrorPlan::default()
+        };
     };
-    let mut plan = Plan::default();
+    let mut plan = MirrorPlan::default();
     let wanted = wanted_slices(endpoints, &mut plan);
     let mut spare: Vec<&Arc<WithTree<EndpointSlice>>> = Vec::new();
     let mut kept: BTreeMap<String, &Arc<WithTree<EndpointSlice>>> = BTreeMap::new();
@@ -93,7 +96,7 @@ struct DesiredSlice {
     endpoints: BTreeMap<String, Value>,
 }
 
-fn wanted_slices(endpoints: &Endpoints, plan: &mut Plan) -> BTreeMap<String, DesiredSlice> {
+fn wanted_slices(endpoints: &Endpoints, plan: &mut MirrorPlan) -> BTreeMap<String, DesiredSlice> {
     let mut slices = BTreeMap::<String, DesiredSlice>::new();
     for (ports, mut addresses) in subsets(endpoints, plan) {
         // The limit is for ready addresses first.
@@ -126,11 +129,11 @@ fn wanted_slices(endpoints: &Endpoints, plan: &mut Plan) -> BTreeMap<String, Des
 }
 
 /// Addresses with their readiness.
-type Addresses<'a> = Vec<(&'a Value, bool)>;
+type MirroredAddresses<'a> = Vec<(&'a Value, bool)>;
 
 /// Merges subsets with the same addresses, so that each set of addresses has all its ports. An address is
 /// ready for a port unless a subset with the port contains it as not ready.
-fn subsets<'a>(endpoints: &'a Endpoints, plan: &mut Plan) -> Vec<(Vec<Value>, Addresses<'a>)> {
+fn subsets<'a>(endpoints: &'a Endpoints, plan: &mut MirrorPlan) -> Vec<(Vec<Value>, MirroredAddresses<'a>)> {
     let all = endpoints.subsets.as_deref().unwrap_or_default();
     let list = |at: usize, field: &str| all[at][field].as_array().map_or(&[][..], Vec::as_slice);
     let mut by_port = BTreeMap::<String, (Option<Value>, Vec<usize>)>::new();
@@ -145,7 +148,8 @@ fn subsets<'a>(endpoints: &'a Endpoints, plan: &mut Plan) -> Vec<(Vec<Value>, Ad
     for (port, subsets) in by_port.into_values() {
         by_subsets.entry(subsets).or_default().extend(port);
     }
-    let (mut by_addresses, mut room) = (BTreeMap::<String, (Vec<Value>, Addresses<'a>)>::new(), MERGED_MAX);
+    let (mut by_addresses, mut room) =
+        (BTreeMap::<String, (Vec<Value>, MirroredAddresses<'a>)>::new(), MERGED_MAX);
     for (subsets, ports) in by_subsets {
         let mut addresses = BTreeMap::new();
         for (at, (field, ready)) in subsets
@@ -227,7 +231,7 @@ fn write(
     endpoints: &Endpoints,
     wanted: &DesiredSlice,
     old: Option<&WithTree<EndpointSlice>>,
-) -> Option<Action> {
+) -> Option<EndpointSliceAction> {
     let (labels, annotations) = labels_and_annotations(endpoints);
     let owner = OwnerReference::controlled_by("v1", "Endpoints", &endpoints.metadata);
     if let Some(old) = old {
@@ -263,8 +267,8 @@ fn write(
     tree["endpoints"] = wanted.endpoints.values().cloned().collect();
     tree["ports"] = json!(wanted.ports);
     Some(match old {
-        Some(old) => Action::Update { name: old.metadata.name.clone(), tree },
-        None => Action::Create(tree),
+        Some(old) => EndpointSliceAction::Update { name: old.metadata.name.clone(), tree },
+        None => EndpointSliceAction::Create(tree),
     })
 }
 
@@ -272,8 +276,8 @@ fn prefix(name: &str) -> String {
     if name.len() > PREFIX_MAX { name.to_owned() } else { format!("{name}-") }
 }
 
-fn delete(slice: &WithTree<EndpointSlice>) -> Action {
-    Action::Delete { name: slice.metadata.name.clone(), uid: slice.metadata.uid.clone() }
+fn delete(slice: &WithTree<EndpointSlice>) -> EndpointSliceAction {
+    EndpointSliceAction::Delete { name: slice.metadata.name.clone(), uid: slice.metadata.uid.clone() }
 }
 
 #[cfg(test)]
@@ -302,9 +306,9 @@ mod tests {
         Arc::new(json_tree::from_value(tree).expect("a slice"))
     }
 
-    fn created(plan: &Plan) -> Vec<&Value> {
+    fn created(plan: &MirrorPlan) -> Vec<&Value> {
         let trees = plan.actions.iter().map(|action| match action {
-            Action::Create(tree) => tree,
+            EndpointSliceAction::Create(tree) => tree,
             other => panic!("no creation: {other:?}"),
         });
         trees.collect()
@@ -332,7 +336,7 @@ mod tests {
         assert_eq!(trees[0]["metadata"]["labels"]["a"], "b");
         assert_eq!(trees[0]["metadata"]["generateName"], "s-");
         let slices = [stored(trees[0], "x"), stored(trees[1], "y")];
-        assert_eq!(plan(Some(&endpoints), Some(&plain()), &slices), Plan::default());
+        assert_eq!(plan(Some(&endpoints), Some(&plain()), &slices), MirrorPlan::default());
         assert!(is_managed(&slices[0].metadata));
     }
 
@@ -341,7 +345,7 @@ mod tests {
         let (some, skipped) = (endpoints(json!({}), subset()), endpoints(json!({ SKIP: "true" }), subset()));
         let tree = created(&plan(Some(&some), Some(&plain()), &[]))[0].clone();
         let slices = [stored(&tree, "x")];
-        let deleted = vec![Action::Delete { name: "x".to_owned(), uid: "x".to_owned() }];
+        let deleted = vec![EndpointSliceAction::Delete { name: "x".to_owned(), uid: "x".to_owned() }];
         let selecting = service(json!({ "a": "b" }));
         for (endpoints, service) in [
             (Some(&some), Some(&selecting)),
@@ -359,7 +363,7 @@ mod tests {
         lock.metadata.annotations.insert(LEADER.to_owned(), String::new());
         deleted.metadata.deletion_timestamp = Some(jiff::Timestamp::UNIX_EPOCH);
         for endpoints in [lock, deleted] {
-            assert_eq!(plan(Some(&endpoints), Some(&plain()), &[]), Plan::default());
+            assert_eq!(plan(Some(&endpoints), Some(&plain()), &[]), MirrorPlan::default());
         }
     }
 
@@ -385,7 +389,7 @@ mod tests {
         let first = plan(Some(&old), Some(&plain()), &[]);
         let slices = [stored(created(&first)[0], "x")];
         let second = plan(Some(&new), Some(&plain()), &slices);
-        let [Action::Update { name, tree }] = &second.actions[..] else { panic!("{second:?}") };
+        let [EndpointSliceAction::Update { name, tree }] = &second.actions[..] else { panic!("{second:?}") };
         assert_eq!((name.as_str(), &tree["ports"][0]["port"]), ("x", &json!(81)));
     }
 

@@ -17,18 +17,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use runtime::{
-    Cache, Change, Client, DeleteOptions, Expectations, Key, Metadata, Next, Pace, Queue, Reconcile,
-    Recorder, Regarding, Severity, Source, View as _, failure,
+use controller_runtime::{
+    Action, Cache, CacheChange, Client, DeleteOptions, EventRecorder, EventType, Expectations, ObjectKey,
+    ObjectMetadata, ObjectReference, ObjectView as _, Reconcile, WatchSource, WorkQueue, WritePacer, failure,
 };
+use futures::future::BoxFuture;
 
 use self::hints::{ZoneCpus, ZoneShares};
-use self::report::Reporter;
-use self::trigger::Triggers;
+use self::report::SliceReporter;
+use self::trigger::TriggerTimeTracker;
 use crate::views::service::{SERVICE_NAME, SliceMetadata, slices_of};
-use crate::views::{EndpointSlice, Endpoints, Named, Node, Pod, Service, WithText, WithTree};
-use crate::{Starter, resources};
+use crate::views::{EndpointSlice, Endpoints, MetadataOnly, Node, Pod, Service, WithText, WithTree};
+use crate::{ControllerContext, resources};
 
 /// Annotation with the time of the change that caused the last write.
 const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
@@ -39,26 +39,30 @@ const LAG_PAUSE: Duration = Duration::from_secs(1);
 
 /// The caches that the controllers share.
 #[derive(Clone)]
-struct Sources {
+struct EndpointCaches {
     services: Cache<Service>,
     pods: Cache<Pod>,
     nodes: Cache<Node>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
-    let sources = Sources { services: Cache::new(), pods: pods.clone(), nodes: nodes.clone() };
+pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
+    let sources = EndpointCaches { services: Cache::new(), pods: pods.clone(), nodes: nodes.clone() };
     let slices = Cache::<WithText<SliceMetadata>>::new();
-    let endpoints = Cache::<WithText<Named>>::new();
+    let endpoints = Cache::<WithText<MetadataOnly>>::new();
     start_slices(starter, &sources, &slices);
     start_endpoints(starter, &sources, &endpoints);
     start_mirror(starter, &sources, &slices, &endpoints);
-    starter.follow(&slices, Source::all(&resources::ENDPOINT_SLICES));
-    starter.follow(&endpoints, Source::all(&resources::ENDPOINTS));
-    starter.follow(&sources.services, Source::all(&resources::SERVICES));
+    starter.follow(&slices, WatchSource::all(&resources::ENDPOINT_SLICES));
+    starter.follow(&endpoints, WatchSource::all(&resources::ENDPOINTS));
+    starter.follow(&sources.services, WatchSource::all(&resources::SERVICES));
 }
 
-fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<WithText<SliceMetadata>>) {
-    let queue = Queue::new();
+fn start_slices(
+    starter: &mut ControllerContext<'_>,
+    sources: &EndpointCaches,
+    slices: &Cache<WithText<SliceMetadata>>,
+) {
+    let queue = WorkQueue::new();
     let pace = sources.feed(&queue);
     let touched = queue.clone();
     slices.on_change(move |change| {
@@ -67,7 +71,7 @@ fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<Wit
         {
             if let Some(service) = slice.metadata.labels.get(SERVICE_NAME) {
                 let is_copy = change.old.is_none() && slice.metadata.owner_references.is_empty();
-                add(&touched, Key::new(slice.metadata.namespace.clone(), service.clone()), is_copy);
+                add(&touched, ObjectKey::new(slice.metadata.namespace.clone(), service.clone()), is_copy);
             }
         }
     });
@@ -84,11 +88,11 @@ fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<Wit
     });
     let client = starter.client("endpointslice-controller");
     let recorder = starter.recorder(&client, "endpoint-slice-controller");
-    let controller = Arc::new(SliceController {
+    let controller = Arc::new(EndpointSliceController {
         writer: SliceWriter { client, written: Expectations::default() },
-        triggers: Triggers::default(),
+        triggers: TriggerTimeTracker::default(),
         pace,
-        reporter: Reporter::new(starter.metrics.clone(), recorder, slices.clone()),
+        reporter: SliceReporter::new(starter.metrics.clone(), recorder, slices.clone()),
         cpus,
         sources: sources.clone(),
         slices: slices.clone(),
@@ -96,8 +100,12 @@ fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<Wit
     starter.work(controller, queue, WORKERS, sources.synced_and(slices.synced()));
 }
 
-fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cache<WithText<Named>>) {
-    let queue = Queue::new();
+fn start_endpoints(
+    starter: &mut ControllerContext<'_>,
+    sources: &EndpointCaches,
+    endpoints: &Cache<WithText<MetadataOnly>>,
+) {
+    let queue = WorkQueue::new();
     let pace = sources.feed(&queue);
     let (touched, services) = (queue.clone(), sources.services.clone());
     endpoints.on_change(move |change| {
@@ -113,7 +121,7 @@ fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cac
     let written = Expectations::default();
     let controller = Arc::new(EndpointsController {
         client,
-        triggers: Triggers::default(),
+        triggers: TriggerTimeTracker::default(),
         pace,
         recorder,
         sources: sources.clone(),
@@ -125,17 +133,17 @@ fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cac
 
 /// Velero restores copies of our objects, and patches each right after it has created it. If the copy were deleted at once, every
 /// restore would warn of each Service. Upstream waits a second for slices, and leaves such Endpoints until it restarts.
-fn add(queue: &Queue, key: Key, is_copy: bool) {
+fn add(queue: &WorkQueue, key: ObjectKey, is_copy: bool) {
     if is_copy { queue.add_after(key, LAG_PAUSE) } else { queue.add(key) }
 }
 
 fn start_mirror(
-    starter: &mut Starter<'_>,
-    sources: &Sources,
+    starter: &mut ControllerContext<'_>,
+    sources: &EndpointCaches,
     slices: &Cache<WithText<SliceMetadata>>,
-    endpoints: &Cache<WithText<Named>>,
+    endpoints: &Cache<WithText<MetadataOnly>>,
 ) {
-    let queue = Queue::new();
+    let queue = WorkQueue::new();
     let changed = queue.clone();
     sources.services.on_change(move |change| changed.add(change.latest().metadata().key()));
     let changed = queue.clone();
@@ -146,7 +154,7 @@ fn start_mirror(
             [change.old, change.new].into_iter().flatten().filter(|slice| mirror::is_managed(&slice.metadata))
         {
             if let Some(service) = slice.metadata.labels.get(SERVICE_NAME) {
-                touched.add(Key::new(slice.metadata.namespace.clone(), service.clone()));
+                touched.add(ObjectKey::new(slice.metadata.namespace.clone(), service.clone()));
             }
         }
     });
@@ -167,15 +175,15 @@ fn start_mirror(
     );
 }
 
-impl Sources {
+impl EndpointCaches {
     fn synced_and(&self, written: BoxFuture<'static, ()>) -> Vec<BoxFuture<'static, ()>> {
         vec![self.services.synced(), self.pods.synced(), self.nodes.synced(), written]
     }
 
     /// Queues the Services whose endpoints a change may affect. Returns the pace of their writes, which delays neither a change
     /// of the Service nor the loss of a ready endpoint.
-    fn feed(&self, queue: &Queue) -> Arc<Pace> {
-        let pace = Arc::<Pace>::default();
+    fn feed(&self, queue: &WorkQueue) -> Arc<WritePacer> {
+        let pace = Arc::<WritePacer>::default();
         let (changed, hurried) = (queue.clone(), Arc::clone(&pace));
         self.services.on_change(move |change| {
             let key = change.latest().metadata().key();
@@ -211,7 +219,8 @@ impl Sources {
     }
 
     fn zones(&self, pods: &[Arc<Pod>]) -> BTreeMap<String, String> {
-        let zone = |name: &str| Some(self.nodes.get(&Key::new("", name))?.metadata.labels.get(ZONE)?.clone());
+        let zone =
+            |name: &str| Some(self.nodes.get(&ObjectKey::new("", name))?.metadata.labels.get(ZONE)?.clone());
         let names = pods.iter().map(|pod| pod.spec.node_name.clone());
         names
             .filter_map(|name| zone(&name).filter(|zone| !zone.is_empty()).map(|zone| (name, zone)))
@@ -219,12 +228,12 @@ impl Sources {
     }
 }
 
-fn selecting(services: &Cache<Service>, pod: &Pod) -> Vec<Key> {
+fn selecting(services: &Cache<Service>, pod: &Pod) -> Vec<ObjectKey> {
     let selecting = services.selecting(&pod.metadata.namespace, pod.labels());
     selecting.iter().filter(|service| service.selects()).map(|service| service.metadata().key()).collect()
 }
 
-fn services_of(change: &Change<'_, Pod>, services: &Cache<Service>) -> Vec<Key> {
+fn services_of(change: &CacheChange<'_, Pod>, services: &Cache<Service>) -> Vec<ObjectKey> {
     fn shown(pod: &Pod) -> impl PartialEq {
         let (spec, life) = (&pod.spec, (pod.ready(), pod.metadata.deleting(), pod.terminal()));
         (pod.addresses(), life, &spec.node_name, &spec.hostname, &spec.subdomain, pod.labels())
@@ -243,8 +252,8 @@ fn services_of(change: &Change<'_, Pod>, services: &Cache<Service>) -> Vec<Key> 
 /// The slices of a Service that one controller manages.
 fn managed_slices(
     cache: &Cache<WithText<SliceMetadata>>,
-    key: &Key,
-    is_managed: fn(&Metadata) -> bool,
+    key: &ObjectKey,
+    is_managed: fn(&ObjectMetadata) -> bool,
 ) -> Vec<Arc<WithTree<EndpointSlice>>> {
     let all = cache.group(&slices_of(&key.namespace, &key.name));
     all.iter()
@@ -253,43 +262,43 @@ fn managed_slices(
         .collect()
 }
 
-struct SliceController {
+struct EndpointSliceController {
     writer: SliceWriter,
-    triggers: Triggers,
-    pace: Arc<Pace>,
-    reporter: Reporter,
+    triggers: TriggerTimeTracker,
+    pace: Arc<WritePacer>,
+    reporter: SliceReporter,
     cpus: Arc<Mutex<ZoneCpus>>,
-    sources: Sources,
+    sources: EndpointCaches,
     slices: Cache<WithText<SliceMetadata>>,
 }
 
-impl Reconcile for SliceController {
+impl Reconcile for EndpointSliceController {
     fn name(&self) -> &'static str {
         "endpointslice"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(service) = self.sources.services.get(key) else {
             self.writer.written.forget(key);
             self.triggers.forget(key);
             self.pace.forget(key);
             self.reporter.forget(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         if !service.selects() {
             self.reporter.forget(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
-        if !self.writer.written.satisfied(key, &self.slices, runtime::clock::now()) {
+        if !self.writer.written.satisfied(key, &self.slices, controller_runtime::clock::now()) {
             self.reporter.synced("stale");
-            return Ok(Next::After(LAG_PAUSE));
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         if let Some(pause) = self.pace.pause(key) {
-            return Ok(Next::After(pause));
+            return Ok(Action::RequeueAfter(pause));
         }
         let pods = self.sources.selected_pods(&service);
         let slices = managed_slices(&self.slices, key, slices::is_managed);
-        let view = slices::View {
+        let view = slices::EndpointSliceView {
             service: &service,
             pods: &pods,
             zones: &self.sources.zones(&pods),
@@ -309,13 +318,13 @@ impl Reconcile for SliceController {
             self.pace.wrote(key, pods.len());
         }
         let (result, next) = match outcome {
-            Ok(()) => ("success", Ok(Next::Change)),
-            Err(error) if failure::is_namespace_terminating(&error) => ("success", Ok(Next::Change)),
-            Err(error) if is_outdated(&error) => ("stale", Ok(Next::Retry)),
+            Ok(()) => ("success", Ok(Action::AwaitChange)),
+            Err(error) if failure::is_namespace_terminating(&error) => ("success", Ok(Action::AwaitChange)),
+            Err(error) if is_outdated(&error) => ("stale", Ok(Action::Retry)),
             Err(error) => {
                 let text =
                     format!("Error updating Endpoint Slices for Service {key}: {}", failure::message(&error));
-                self.reporter.event(&service, Severity::Warning, "FailedToUpdateEndpointSlices", text);
+                self.reporter.event(&service, EventType::Warning, "FailedToUpdateEndpointSlices", text);
                 ("error", Err(error))
             }
         };
@@ -324,7 +333,7 @@ impl Reconcile for SliceController {
     }
 }
 
-impl SliceController {
+impl EndpointSliceController {
     fn shares(&self, service: &Service) -> ZoneShares {
         if !service.wants_zone_hints() {
             return ZoneShares::new();
@@ -332,7 +341,11 @@ impl SliceController {
         self.cpus.lock().unwrap_or_else(PoisonError::into_inner).shares()
     }
 
-    async fn execute(&self, key: &Key, actions: &[slices::Action]) -> Result<(), kube::Error> {
+    async fn execute(
+        &self,
+        key: &ObjectKey,
+        actions: &[slices::EndpointSliceAction],
+    ) -> Result<(), kube::Error> {
         for action in actions {
             self.writer.execute(key, action).await?;
             self.reporter.wrote(action);
@@ -348,37 +361,41 @@ struct SliceWriter {
 }
 
 impl SliceWriter {
-    async fn execute(&self, key: &Key, action: &slices::Action) -> Result<(), kube::Error> {
+    async fn execute(
+        &self,
+        key: &ObjectKey,
+        action: &slices::EndpointSliceAction,
+    ) -> Result<(), kube::Error> {
         let resource = &resources::ENDPOINT_SLICES;
         let answer = match action {
-            slices::Action::Create(tree) => {
+            slices::EndpointSliceAction::Create(tree) => {
                 self.client.create(resource, (&key.namespace, "", ""), tree).await?
             }
-            slices::Action::Update { name, tree } => {
+            slices::EndpointSliceAction::Update { name, tree } => {
                 self.client.update(resource, (&key.namespace, name, ""), tree).await?
             }
-            slices::Action::Delete { name, uid } => {
+            slices::EndpointSliceAction::Delete { name, uid } => {
                 let answer =
                     self.client.delete(resource, &key.namespace, name, &DeleteOptions::of(uid)).await;
-                let slice = Key::new(key.namespace.clone(), name.clone());
-                self.written.deleted(key, slice, uid.clone(), runtime::clock::now());
+                let slice = ObjectKey::new(key.namespace.clone(), name.clone());
+                self.written.deleted(key, slice, uid.clone(), controller_runtime::clock::now());
                 return match answer {
                     Err(error) if !failure::is_not_found(&error) => Err(error),
                     _ => Ok(()),
                 };
             }
         };
-        self.written.wrote(key, answer.metadata.position(), runtime::clock::now());
+        self.written.wrote(key, answer.metadata.position(), controller_runtime::clock::now());
         Ok(())
     }
 }
 
 struct MirrorController {
     writer: SliceWriter,
-    recorder: Recorder,
+    recorder: EventRecorder,
     services: Cache<Service>,
     slices: Cache<WithText<SliceMetadata>>,
-    endpoints: Cache<WithText<Named>>,
+    endpoints: Cache<WithText<MetadataOnly>>,
 }
 
 impl Reconcile for MirrorController {
@@ -386,18 +403,18 @@ impl Reconcile for MirrorController {
         "endpointslicemirroring"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         if self.endpoints.is_unreadable(key) || self.services.is_unreadable(key) {
-            return Ok(Next::Retry);
+            return Ok(Action::Retry);
         }
         let (endpoints, service) = (self.endpoints.get(key), self.services.get(key));
         let slices = managed_slices(&self.slices, key, mirror::is_managed);
         if endpoints.is_none() && slices.is_empty() {
             self.writer.written.forget(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
-        if !self.writer.written.satisfied(key, &self.slices, runtime::clock::now()) {
-            return Ok(Next::After(LAG_PAUSE));
+        if !self.writer.written.satisfied(key, &self.slices, controller_runtime::clock::now()) {
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         // Most Services have a selector, and their Endpoints need not be parsed.
         let may_be_mirrored = service.as_ref().is_some_and(|service| service.spec.selector.is_empty());
@@ -408,11 +425,11 @@ impl Reconcile for MirrorController {
         }
         for action in &plan.actions {
             match self.writer.execute(key, action).await {
-                Err(error) if failure::is_namespace_terminating(&error) => return Ok(Next::Change),
+                Err(error) if failure::is_namespace_terminating(&error) => return Ok(Action::AwaitChange),
                 outcome => outcome?,
             }
         }
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 }
 
@@ -423,10 +440,10 @@ fn is_outdated(error: &kube::Error) -> bool {
 
 impl MirrorController {
     /// Records events about addresses that are not mirrored.
-    fn record_events(&self, endpoints: &Endpoints, plan: &mirror::Plan) {
+    fn record_events(&self, endpoints: &Endpoints, plan: &mirror::MirrorPlan) {
         let record = |reason, text| {
-            let regarding = Regarding::new(&resources::ENDPOINTS, &endpoints.metadata);
-            self.recorder.event(regarding, Severity::Warning, reason, text);
+            let regarding = ObjectReference::new(&resources::ENDPOINTS, &endpoints.metadata);
+            self.recorder.event(regarding, EventType::Warning, reason, text);
         };
         let (invalid, skipped, max) = (plan.invalid, plan.skipped, mirror::ADDRESSES_MAX);
         if invalid > 0 {
@@ -449,11 +466,11 @@ impl MirrorController {
 
 struct EndpointsController {
     client: Client,
-    triggers: Triggers,
-    pace: Arc<Pace>,
-    recorder: Recorder,
-    sources: Sources,
-    endpoints: Cache<WithText<Named>>,
+    triggers: TriggerTimeTracker,
+    pace: Arc<WritePacer>,
+    recorder: EventRecorder,
+    sources: EndpointCaches,
+    endpoints: Cache<WithText<MetadataOnly>>,
     written: Expectations,
 }
 
@@ -462,9 +479,9 @@ impl Reconcile for EndpointsController {
         "endpoints"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         if self.sources.services.is_unreadable(key) {
-            return Ok(Next::Retry);
+            return Ok(Action::Retry);
         }
         let current = self.endpoints.get(key);
         let Some(service) = self.sources.services.get(key) else {
@@ -474,24 +491,24 @@ impl Reconcile for EndpointsController {
             return self.remove(key, current.as_deref()).await;
         };
         if !service.selects() {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
-        if !self.written.satisfied(key, &self.endpoints, runtime::clock::now()) {
-            return Ok(Next::After(LAG_PAUSE));
+        if !self.written.satisfied(key, &self.endpoints, controller_runtime::clock::now()) {
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         if let Some(pause) = self.pace.pause(key) {
-            return Ok(Next::After(pause));
+            return Ok(Action::RequeueAfter(pause));
         }
         let pods = self.sources.selected_pods(&service);
         let trigger = self.triggers.next(&service, &pods);
         let (resource, current) = (&resources::ENDPOINTS, current.map(|cached| Endpoints::of(&cached)));
         let (answer, reason, what) = match subsets::plan(&service, &pods, current.as_ref(), trigger) {
-            None => return Ok(Next::Change),
-            Some(subsets::Action::Create(tree)) => {
+            None => return Ok(Action::AwaitChange),
+            Some(subsets::EndpointsAction::Create(tree)) => {
                 let answer = self.client.create(resource, (&key.namespace, "", ""), &tree).await;
                 (answer, "FailedToCreateEndpoint", format!("Failed to create endpoint for service {key}"))
             }
-            Some(subsets::Action::Update(tree)) => {
+            Some(subsets::EndpointsAction::Update(tree)) => {
                 let answer = self.client.update(resource, (&key.namespace, &key.name, ""), &tree).await;
                 (answer, "FailedToUpdateEndpoint", format!("Failed to update endpoint {key}"))
             }
@@ -499,18 +516,18 @@ impl Reconcile for EndpointsController {
         match answer.inspect_err(|_| self.pace.hurry(key)) {
             Ok(written) => {
                 self.pace.wrote(key, pods.len());
-                self.written.wrote(key, written.metadata.position(), runtime::clock::now());
-                Ok(Next::Change)
+                self.written.wrote(key, written.metadata.position(), controller_runtime::clock::now());
+                Ok(Action::AwaitChange)
             }
-            Err(error) if failure::is_namespace_terminating(&error) => Ok(Next::Change),
-            Err(error) if is_outdated(&error) => Ok(Next::Retry),
+            Err(error) if failure::is_namespace_terminating(&error) => Ok(Action::AwaitChange),
+            Err(error) if is_outdated(&error) => Ok(Action::Retry),
             Err(error) => {
                 let text = format!("{what}: {}", failure::message(&error));
-                let mut regarding = Regarding::new(resource, &service.metadata);
+                let mut regarding = ObjectReference::new(resource, &service.metadata);
                 if let Some(current) = &current {
-                    regarding = Regarding::new(resource, &current.metadata);
+                    regarding = ObjectReference::new(resource, &current.metadata);
                 }
-                self.recorder.event(regarding, Severity::Warning, reason, text);
+                self.recorder.event(regarding, EventType::Warning, reason, text);
                 Err(error)
             }
         }
@@ -519,12 +536,16 @@ impl Reconcile for EndpointsController {
 
 impl EndpointsController {
     /// Deletes the Endpoints object of a deleted Service.
-    async fn remove(&self, key: &Key, current: Option<&WithText<Named>>) -> Result<Next, kube::Error> {
-        let Some(current) = current else { return Ok(Next::Change) };
+    async fn remove(
+        &self,
+        key: &ObjectKey,
+        current: Option<&WithText<MetadataOnly>>,
+    ) -> Result<Action, kube::Error> {
+        let Some(current) = current else { return Ok(Action::AwaitChange) };
         let options = DeleteOptions::of(&current.metadata.uid);
         match self.client.delete(&resources::ENDPOINTS, &key.namespace, &key.name, &options).await {
             Err(error) if !failure::is_not_found(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }

@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use controller_runtime::{ObjectMetadata, OwnerReference};
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::{Metadata, OwnerReference};
 
 use super::TRIGGER_TIME;
 use super::hints::{self, ZoneShares};
@@ -27,7 +27,7 @@ pub(super) const MANAGER: &str = "endpointslice-controller.k8s.io";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
 /// The input of a plan.
-pub(crate) struct View<'a> {
+pub(crate) struct EndpointSliceView<'a> {
     pub(crate) service: &'a Service,
     /// The pods that the Service selects.
     pub(crate) pods: &'a [Arc<Pod>],
@@ -42,7 +42,7 @@ pub(crate) struct View<'a> {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Action {
+pub(crate) enum EndpointSliceAction {
     Create(Value),
     Update { name: String, tree: Value },
     Delete { name: String, uid: String },
@@ -55,7 +55,7 @@ pub(crate) type HintOutcome = Result<(), String>;
 #[derive(Debug, Default)]
 pub(crate) struct FamilyPlan {
     pub(crate) family: &'static str,
-    pub(crate) actions: Vec<Action>,
+    pub(crate) actions: Vec<EndpointSliceAction>,
     /// `None` if the Service does not ask for them.
     pub(crate) hints: Option<HintOutcome>,
     /// Number of endpoints after the writes, and of those that come and go.
@@ -70,12 +70,12 @@ pub(crate) struct FamilyPlan {
 type DesiredEndpoints = BTreeMap<String, Value>;
 
 /// Whether this controller manages a slice.
-pub(super) fn is_managed(slice: &Metadata) -> bool {
+pub(super) fn is_managed(slice: &ObjectMetadata) -> bool {
     slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
 }
 
 /// The writes that update the slices.
-pub(crate) fn plan(view: &View<'_>) -> Vec<FamilyPlan> {
+pub(crate) fn plan(view: &EndpointSliceView<'_>) -> Vec<FamilyPlan> {
     let is_wanted = |family: &str| view.service.spec.ip_families.iter().any(|have| have == family);
     let mut plans: Vec<FamilyPlan> =
         ["IPv4", "IPv6"].into_iter().filter(|one| is_wanted(one)).map(|one| plan_family(view, one)).collect();
@@ -88,31 +88,31 @@ pub(crate) fn plan(view: &View<'_>) -> Vec<FamilyPlan> {
 }
 
 /// Whether the Service owns a slice. The garbage collector deletes those of an earlier Service with this name.
-fn is_own(view: &View<'_>, slice: &EndpointSlice) -> bool {
+fn is_own(view: &EndpointSliceView<'_>, slice: &EndpointSlice) -> bool {
     slice.metadata.owner_references.iter().any(|owner| owner.uid == view.service.metadata.uid)
 }
 
 /// Makes one update of each pair of a creation and a deletion. No client then sees the old slice beside the new one.
-fn reused(view: &View<'_>, actions: Vec<Action>) -> Vec<Action> {
-    let (mut deletions, mut writes): (Vec<Action>, Vec<Action>) =
-        actions.into_iter().partition(|action| matches!(action, Action::Delete { .. }));
-    let mut creations = writes.iter_mut().filter(|action| matches!(action, Action::Create(_)));
+fn reused(view: &EndpointSliceView<'_>, actions: Vec<EndpointSliceAction>) -> Vec<EndpointSliceAction> {
+    let (mut deletions, mut writes): (Vec<EndpointSliceAction>, Vec<EndpointSliceAction>) =
+        actions.into_iter().partition(|action| matches!(action, EndpointSliceAction::Delete { .. }));
+    let mut creations = writes.iter_mut().filter(|action| matches!(action, EndpointSliceAction::Create(_)));
     deletions.retain(|deletion| {
         let old = view.slices.iter().find(|slice| is_own(view, slice) && delete(slice) == *deletion);
         let Some((old, creation)) = old.and_then(|old| Some((old, creations.next()?))) else { return true };
-        let Action::Create(new) = creation else { return true };
+        let EndpointSliceAction::Create(new) = creation else { return true };
         let mut tree = old.tree.clone();
         tree["metadata"]["labels"] = new["metadata"]["labels"].take();
         (tree["endpoints"], tree["ports"]) = (new["endpoints"].take(), new["ports"].take());
         set_trigger(view, &mut tree);
-        *creation = Action::Update { name: old.metadata.name.clone(), tree };
+        *creation = EndpointSliceAction::Update { name: old.metadata.name.clone(), tree };
         false
     });
     writes.append(&mut deletions);
     writes
 }
 
-fn plan_family(view: &View<'_>, family: &'static str) -> FamilyPlan {
+fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan {
     let (mut groups, mut actions) = (wanted(view, family == "IPv6"), Vec::new());
     let slices: Vec<&WithTree<EndpointSlice>> = view
         .slices
@@ -150,7 +150,9 @@ fn plan_family(view: &View<'_>, family: &'static str) -> FamilyPlan {
     );
     let mut actions = reused(view, actions);
     // A Service with a finalizer still has clients, but a new slice would prolong its deletion.
-    actions.retain(|action| !(view.service.metadata.deleting() && matches!(action, Action::Create(_))));
+    actions.retain(|action| {
+        !(view.service.metadata.deleting() && matches!(action, EndpointSliceAction::Create(_)))
+    });
     let (added, removed) = (endpoints - kept, before.len().saturating_sub(kept));
     FamilyPlan { family, actions, hints, endpoints, added, removed, slices_needed: slices_needed.max(1) }
 }
@@ -165,7 +167,7 @@ fn served_zones<'a>(slices: &[&'a WithTree<EndpointSlice>]) -> BTreeMap<&'a str,
 }
 
 /// The endpoints of an IP family, grouped by the ports of their pods.
-fn wanted(view: &View<'_>, ipv6: bool) -> BTreeMap<String, (Vec<Value>, DesiredEndpoints)> {
+fn wanted(view: &EndpointSliceView<'_>, ipv6: bool) -> BTreeMap<String, (Vec<Value>, DesiredEndpoints)> {
     let mut groups = BTreeMap::<Vec<Option<i32>>, DesiredEndpoints>::new();
     let (service, mut is_complete) = (view.service, true);
     for pod in view.pods.iter().filter(|pod| is_endpoint(pod, true)) {
@@ -211,7 +213,7 @@ fn key_of(ports: &[Value]) -> String {
     keys.join(",")
 }
 
-fn endpoint(view: &View<'_>, pod: &Pod, address: &str) -> Value {
+fn endpoint(view: &EndpointSliceView<'_>, pod: &Pod, address: &str) -> Value {
     let (serving, terminating) = (pod.ready(), pod.metadata.deleting());
     let ready = view.service.spec.publish_not_ready_addresses || (serving && !terminating);
     let metadata = &pod.metadata;
@@ -243,21 +245,22 @@ fn endpoint(view: &View<'_>, pod: &Pod, address: &str) -> Value {
     endpoint
 }
 
-struct Draft<'a> {
+struct SliceDraft<'a> {
     slice: &'a WithTree<EndpointSlice>,
     endpoints: Vec<Value>,
     changed: bool,
 }
 
 fn plan_group(
-    view: &View<'_>,
+    view: &EndpointSliceView<'_>,
     family: &str,
     ports: &[Value],
     mut wanted: DesiredEndpoints,
     slices: &[&WithTree<EndpointSlice>],
-    actions: &mut Vec<Action>,
+    actions: &mut Vec<EndpointSliceAction>,
 ) {
-    let mut drafts: Vec<Draft<'_>> = slices.iter().map(|slice| draft(view, slice, &mut wanted)).collect();
+    let mut drafts: Vec<SliceDraft<'_>> =
+        slices.iter().map(|slice| draft(view, slice, &mut wanted)).collect();
     // Slices that must be written anyway are filled first, beginning with the fullest.
     drafts.sort_by_key(|draft| (!draft.changed, usize::MAX - draft.endpoints.len()));
     let mut rest: Vec<Value> = wanted.into_values().collect();
@@ -290,10 +293,10 @@ fn plan_group(
 
 /// Updates the endpoints of a slice and removes them from `wanted`.
 fn draft<'a>(
-    view: &View<'_>,
+    view: &EndpointSliceView<'_>,
     slice: &'a WithTree<EndpointSlice>,
     wanted: &mut DesiredEndpoints,
-) -> Draft<'a> {
+) -> SliceDraft<'a> {
     let mut changed = slice.metadata.labels != labels(view.service);
     let mut endpoints = Vec::new();
     for old in slice.endpoints.iter().flatten() {
@@ -306,7 +309,7 @@ fn draft<'a>(
             None => changed = true,
         }
     }
-    Draft { slice, endpoints, changed }
+    SliceDraft { slice, endpoints, changed }
 }
 
 fn labels(service: &Service) -> BTreeMap<String, String> {
@@ -320,7 +323,12 @@ fn labels(service: &Service) -> BTreeMap<String, String> {
     labels
 }
 
-fn create(view: &View<'_>, family: &str, ports: &[Value], endpoints: &[Value]) -> Action {
+fn create(
+    view: &EndpointSliceView<'_>,
+    family: &str,
+    ports: &[Value],
+    endpoints: &[Value],
+) -> EndpointSliceAction {
     let service = &view.service.metadata;
     let mut tree = json!({
         "apiVersion": "discovery.k8s.io/v1",
@@ -336,18 +344,18 @@ fn create(view: &View<'_>, family: &str, ports: &[Value], endpoints: &[Value]) -
     });
     tree["endpoints"] = endpoints.to_vec().into();
     set_trigger(view, &mut tree);
-    Action::Create(tree)
+    EndpointSliceAction::Create(tree)
 }
 
-fn update(view: &View<'_>, draft: &Draft<'_>) -> Action {
+fn update(view: &EndpointSliceView<'_>, draft: &SliceDraft<'_>) -> EndpointSliceAction {
     let mut tree = draft.slice.tree.clone();
     tree["metadata"]["labels"] = json!(labels(view.service));
     tree["endpoints"] = draft.endpoints.clone().into();
     set_trigger(view, &mut tree);
-    Action::Update { name: draft.slice.metadata.name.clone(), tree }
+    EndpointSliceAction::Update { name: draft.slice.metadata.name.clone(), tree }
 }
 
-fn set_trigger(view: &View<'_>, tree: &mut Value) {
+fn set_trigger(view: &EndpointSliceView<'_>, tree: &mut Value) {
     if let Some(trigger) = view.trigger {
         tree["metadata"]["annotations"][TRIGGER_TIME] = values::time::format(trigger).into();
     } else if let Some(annotations) = tree["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
@@ -355,6 +363,6 @@ fn set_trigger(view: &View<'_>, tree: &mut Value) {
     }
 }
 
-fn delete(slice: &WithTree<EndpointSlice>) -> Action {
-    Action::Delete { name: slice.metadata.name.clone(), uid: slice.metadata.uid.clone() }
+fn delete(slice: &WithTree<EndpointSlice>) -> EndpointSliceAction {
+    EndpointSliceAction::Delete { name: slice.metadata.name.clone(), uid: slice.metadata.uid.clone() }
 }

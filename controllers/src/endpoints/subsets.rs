@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use controller_runtime::ObjectMetadata;
 use jiff::Timestamp;
 use json_tree::{Map, Value, json};
-use runtime::Metadata;
 
 use super::TRIGGER_TIME;
 use super::ports::{PORTS_MAX, address_of, has_hostname, is_endpoint, numbers};
@@ -23,13 +23,13 @@ const MANAGER: &str = "endpoint-controller";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Action {
+pub(crate) enum EndpointsAction {
     Create(Value),
     Update(Value),
 }
 
 /// Whether this controller manages an object.
-pub(super) fn is_managed(endpoints: &Metadata) -> bool {
+pub(super) fn is_managed(endpoints: &ObjectMetadata) -> bool {
     endpoints.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn plan(
     pods: &[Arc<Pod>],
     current: Option<&WithTree<Endpoints>>,
     trigger: Option<Timestamp>,
-) -> Option<Action> {
+) -> Option<EndpointsAction> {
     let (subsets, truncated) = truncated(service, pods);
     let labels = labels(service);
     if let Some(current) = current {
@@ -60,7 +60,7 @@ pub(crate) fn plan(
     tree["metadata"]["labels"] = json!(labels);
     tree["subsets"] = subsets.into();
     annotate(&mut tree, truncated, trigger);
-    Some(if current.is_some() { Action::Update(tree) } else { Action::Create(tree) })
+    Some(if current.is_some() { EndpointsAction::Update(tree) } else { EndpointsAction::Create(tree) })
 }
 
 fn annotate(tree: &mut Value, truncated: bool, trigger: Option<Timestamp>) {
@@ -87,14 +87,14 @@ fn labels(service: &Service) -> BTreeMap<String, String> {
 }
 
 /// The position of a port in the Service and its number on a pod. A headless Service without ports has `None`.
-type Port = Option<(usize, i32)>;
+type SubsetPort = Option<(usize, i32)>;
 
 /// The ports of each subset, and the positions of its pods. Ports with the same pods belong to one subset.
-fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<(Vec<Port>, Vec<usize>)> {
+fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<(Vec<SubsetPort>, Vec<usize>)> {
     // Pods with the same ports form a group, so that no list has an entry for each pod and port.
     let mut groups = Vec::<Vec<usize>>::new();
-    let mut known = BTreeMap::<Vec<Port>, usize>::new();
-    let (mut order, mut by_port, mut count) = (Vec::new(), BTreeMap::<Port, Vec<usize>>::new(), 0);
+    let mut known = BTreeMap::<Vec<SubsetPort>, usize>::new();
+    let (mut order, mut by_port, mut count) = (Vec::new(), BTreeMap::<SubsetPort, Vec<usize>>::new(), 0);
     for (at, pod) in pods.iter().enumerate() {
         let ports = ports_of(service, pod);
         if let Some(group) = known.get(&ports) {
@@ -109,7 +109,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<(Vec<Port>, Vec<usize>)>
             groups.push(vec![at]);
         }
     }
-    let (mut merged, mut places) = (Vec::<(Vec<Port>, Vec<usize>)>::new(), BTreeMap::new());
+    let (mut merged, mut places) = (Vec::<(Vec<SubsetPort>, Vec<usize>)>::new(), BTreeMap::new());
     for port in order {
         let place = *places.entry(&by_port[&port]).or_insert_with(|| {
             merged.push((
@@ -123,7 +123,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<(Vec<Port>, Vec<usize>)>
     merged
 }
 
-fn ports_of(service: &Service, pod: &Pod) -> Vec<Port> {
+fn ports_of(service: &Service, pod: &Pod) -> Vec<SubsetPort> {
     if service.spec.ports.is_empty() {
         return if service.headless() { vec![None] } else { Vec::new() };
     }

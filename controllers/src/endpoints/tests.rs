@@ -51,19 +51,19 @@ fn pods(words: &str) -> Vec<Arc<Pod>> {
 
 /// Applies a plan to slices, and returns the number of writes.
 fn apply(slices: &mut BTreeMap<String, Value>, plans: Vec<slices::FamilyPlan>) -> usize {
-    let actions: Vec<slices::Action> = plans.into_iter().flat_map(|plan| plan.actions).collect();
+    let actions: Vec<slices::EndpointSliceAction> = plans.into_iter().flat_map(|plan| plan.actions).collect();
     let count = actions.len();
     for action in actions {
         match action {
-            slices::Action::Create(mut tree) => {
+            slices::EndpointSliceAction::Create(mut tree) => {
                 let name = (0..).map(|n| format!("s{n:03}")).find(|name| !slices.contains_key(name)).unwrap();
                 tree["metadata"]["name"] = name.as_str().into();
                 slices.insert(name, tree);
             }
-            slices::Action::Update { name, tree } => {
+            slices::EndpointSliceAction::Update { name, tree } => {
                 slices.insert(name, tree);
             }
-            slices::Action::Delete { name, .. } => {
+            slices::EndpointSliceAction::Delete { name, .. } => {
                 slices.remove(&name);
             }
         }
@@ -75,7 +75,7 @@ fn run(service: &Service, words: &str, slices: &mut BTreeMap<String, Value>) -> 
     let pods = pods(words);
     let old: Vec<Arc<WithTree<EndpointSlice>>> =
         slices.values().map(|tree| Arc::new(json_tree::from_value(tree.clone()).unwrap())).collect();
-    let view = slices::View {
+    let view = slices::EndpointSliceView {
         service,
         pods: &pods,
         zones: &BTreeMap::new(),
@@ -218,13 +218,13 @@ fn an_endpoint_has_the_hostname_the_port_of_a_sidecar_and_the_family_of_the_serv
             "status": { "podIPs": [{ "ip": "10.1.0.1" }, { "ip": "fd00::1" }] },
         });
         let pods: [Arc<Pod>; 1] = [Arc::new(json_tree::from_value(pod).unwrap())];
-        let Some(subsets::Action::Create(tree)) = subsets::plan(&service, &pods, None, None) else {
+        let Some(subsets::EndpointsAction::Create(tree)) = subsets::plan(&service, &pods, None, None) else {
             panic!("no object")
         };
         let address = &tree["subsets"][0]["notReadyAddresses"][0];
         assert_eq!((&address["ip"], &address["hostname"]), (&json!("fd00::1"), &hostname));
         assert_eq!(tree["subsets"][0]["ports"][0]["port"], 3);
-        let view = slices::View {
+        let view = slices::EndpointSliceView {
             service: &service,
             pods: &pods,
             zones: &BTreeMap::new(),
@@ -242,7 +242,8 @@ fn an_endpoint_has_the_hostname_the_port_of_a_sidecar_and_the_family_of_the_serv
 fn each_subset_keeps_its_share_of_a_thousand_addresses() {
     let named = service(json!({ "ports": [{ "port": 80, "protocol": "TCP", "targetPort": "http" }] }));
     let words: String = (0..1250).map(|at| format!("{at}!:{} ", if at < 1000 { 81 } else { 82 })).collect();
-    let Some(subsets::Action::Create(tree)) = subsets::plan(&named, &pods(&(words + "1250:81")), None, None)
+    let Some(subsets::EndpointsAction::Create(tree)) =
+        subsets::plan(&named, &pods(&(words + "1250:81")), None, None)
     else {
         panic!("no object")
     };
@@ -255,7 +256,8 @@ fn each_subset_keeps_its_share_of_a_thousand_addresses() {
 #[test]
 fn subsets_group_ports_with_the_same_addresses() {
     let check = |service: &Service, words: &str, expect: Value| {
-        let Some(subsets::Action::Create(tree)) = subsets::plan(service, &pods(words), None, None) else {
+        let Some(subsets::EndpointsAction::Create(tree)) = subsets::plan(service, &pods(words), None, None)
+        else {
             panic!("no object")
         };
         let lines: Vec<Value> = tree["subsets"]
@@ -307,12 +309,12 @@ fn ports_and_pods_do_not_multiply() {
     };
     for (numbers, expected) in [(1, (5000, 25)), (25, (100_000, 20))] {
         let pods: Vec<_> = (0..25).map(|at| pod(&format!("{at}!:{}", 1 + at % numbers))).collect();
-        let Some(subsets::Action::Create(tree)) = subsets::plan(&service, &pods, None, None) else {
+        let Some(subsets::EndpointsAction::Create(tree)) = subsets::plan(&service, &pods, None, None) else {
             panic!("a new object")
         };
         let subsets = tree["subsets"].as_array().unwrap();
         assert_eq!((count(subsets, "ports"), count(subsets, "addresses")), expected);
-        let view = slices::View {
+        let view = slices::EndpointSliceView {
             service: &service,
             pods: &pods,
             zones: &BTreeMap::new(),

@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use controller_runtime::ObjectKey;
 use jiff::Timestamp;
-use runtime::Key;
 
 use crate::views::{Pod, Service};
 
 /// The changes that earlier writes contain, by Service.
 #[derive(Default)]
-pub(super) struct Triggers(Mutex<BTreeMap<Key, ChangeTimes>>);
+pub(super) struct TriggerTimeTracker(Mutex<BTreeMap<ObjectKey, ChangeTimes>>);
 
 #[derive(Default)]
 struct ChangeTimes {
@@ -21,7 +21,7 @@ struct ChangeTimes {
     pods: BTreeMap<String, Timestamp>,
 }
 
-impl Triggers {
+impl TriggerTimeTracker {
     /// The time of the first new change: the creation of the Service, or a change of a pod's readiness. Other
     /// changes, such as the deletion of a pod, do not say when they happened.
     pub(super) fn next(&self, service: &Service, pods: &[Arc<Pod>]) -> Option<Timestamp> {
@@ -40,7 +40,7 @@ impl Triggers {
     }
 
     /// Drops what is kept for a deleted Service.
-    pub(super) fn forget(&self, key: &Key) {
+    pub(super) fn forget(&self, key: &ObjectKey) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
     }
 }
@@ -62,7 +62,7 @@ mod tests {
             let tree = json!({ "metadata": { "name": name }, "status": { "conditions": [ready] } });
             Arc::new(json_tree::from_value(tree).unwrap())
         };
-        let triggers = Triggers::default();
+        let triggers = TriggerTimeTracker::default();
         let next = |pods: &[Arc<Pod>]| triggers.next(&service, pods).map(|at| at.as_second() % 60);
         let (a, b) = (pod("a", "2026-01-01T00:00:03Z"), pod("b", "2026-01-01T00:00:09Z"));
         assert_eq!(next(&[Arc::clone(&a)]), Some(3));

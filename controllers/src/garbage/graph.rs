@@ -15,18 +15,18 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
-use runtime::metadata::position;
-use runtime::{Object as _, OwnerReference};
+use controller_runtime::metadata::position;
+use controller_runtime::{OwnerReference, ReflectedObject as _};
 
 use super::late::LateDependents;
-use super::ownership::Ownership;
+use super::ownership::OwnershipMetadata;
 
 /// Number of absent owners that are remembered, as in upstream's cache.
 const ABSENT_MAX: usize = 500;
 
 /// Identifies an object and its place in the API.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Identity {
+pub(crate) struct GcObjectId {
     pub(crate) api_version: String,
     pub(crate) kind: String,
     pub(crate) namespace: String,
@@ -36,7 +36,7 @@ pub(crate) struct Identity {
 
 /// A task for the workers. The text is the uid of an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Work {
+pub(crate) enum GcTask {
     /// Check whether the object must be deleted.
     Collect(String),
     /// Remove the references of the object's dependents to it.
@@ -45,7 +45,7 @@ pub(crate) enum Work {
 
 /// The kind of objects, which all objects of a kind share.
 #[derive(Debug)]
-pub(crate) struct Kind {
+pub(crate) struct VersionedKind {
     pub(crate) api_version: String,
     pub(crate) kind: String,
 }
@@ -54,17 +54,17 @@ pub(crate) struct Kind {
 /// cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct GraphNode {
-    kind: Arc<Kind>,
-    object: Arc<Ownership>,
+    kind: Arc<VersionedKind>,
+    object: Arc<OwnershipMetadata>,
 }
 
 impl GraphNode {
-    pub(crate) fn new(kind: &Arc<Kind>, object: &Arc<Ownership>) -> GraphNode {
+    pub(crate) fn new(kind: &Arc<VersionedKind>, object: &Arc<OwnershipMetadata>) -> GraphNode {
         GraphNode { kind: Arc::clone(kind), object: Arc::clone(object) }
     }
 
-    pub(crate) fn identity(&self) -> Identity {
-        Identity {
+    pub(crate) fn identity(&self) -> GcObjectId {
+        GcObjectId {
             api_version: self.kind.api_version.clone(),
             kind: self.kind.kind.clone(),
             namespace: self.namespace().to_owned(),
@@ -166,31 +166,31 @@ impl std::hash::Hash for GraphNode {
 
 /// A reference to an owner in another namespace, which is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct WrongNamespace {
-    pub(crate) dependent: Identity,
+pub(crate) struct CrossNamespaceOwner {
+    pub(crate) dependent: GcObjectId,
     pub(crate) reference: OwnerReference,
 }
 
 /// The consequences of an observation.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Effects {
-    pub(crate) work: Vec<Work>,
-    pub(crate) wrong: Vec<WrongNamespace>,
+pub(crate) struct GraphEffects {
+    pub(crate) work: Vec<GcTask>,
+    pub(crate) wrong: Vec<CrossNamespaceOwner>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Graph {
+pub(crate) struct OwnerGraph {
     /// Nothing iterates over them.
     items: HashSet<GraphNode>,
     /// The objects that cause panics. They have no edges.
     aside: BTreeSet<GraphNode>,
     dependents: BTreeMap<String, BTreeSet<String>>,
-    absent: BTreeSet<Identity>,
-    absent_order: VecDeque<Identity>,
+    absent: BTreeSet<GcObjectId>,
+    absent_order: VecDeque<GcObjectId>,
     late: LateDependents,
 }
 
-impl Graph {
+impl OwnerGraph {
     pub(crate) fn get(&self, uid: &str) -> Option<&GraphNode> {
         self.items.get(uid)
     }
@@ -201,8 +201,8 @@ impl Graph {
         uids.filter_map(|uid| self.get(uid)).collect()
     }
 
-    /// The observed dependents of an orphaning owner. Those that are observed later get it in [`Graph::late_owners`].
-    pub(crate) fn start_orphaning(&mut self, owner: &GraphNode) -> Vec<Identity> {
+    /// The observed dependents of an orphaning owner. Those that are observed later get it in [`OwnerGraph::late_owners`].
+    pub(crate) fn start_orphaning(&mut self, owner: &GraphNode) -> Vec<GcObjectId> {
         self.late.orphaning(owner.uid(), owner.position());
         self.dependents(owner.uid()).iter().map(|item| item.identity()).collect()
     }
@@ -240,8 +240,8 @@ impl Graph {
     }
 
     /// Records an object that was created or changed.
-    pub(crate) fn observe(&mut self, item: GraphNode) -> Effects {
-        let mut found = Effects::default();
+    pub(crate) fn observe(&mut self, item: GraphNode) -> GraphEffects {
+        let mut found = GraphEffects::default();
         let uid = item.uid();
         self.aside.remove(uid);
         let old = self.items.replace(item.clone());
@@ -264,7 +264,7 @@ impl Graph {
             is_doubtful |= self.is_doubtful(&item, reference, &mut found);
         }
         if is_doubtful {
-            found.work.push(Work::Collect(uid.to_owned()));
+            found.work.push(GcTask::Collect(uid.to_owned()));
         }
         if old.is_none() {
             self.check_dependents(&item, &mut found);
@@ -274,19 +274,19 @@ impl Graph {
     }
 
     /// Removes an object after its deletion was observed, or after the server did not find it.
-    pub(crate) fn remove(&mut self, uid: &str) -> Effects {
-        let mut found = Effects::default();
+    pub(crate) fn remove(&mut self, uid: &str) -> GraphEffects {
+        let mut found = GraphEffects::default();
         self.aside.remove(uid);
         self.late.remove(uid);
         let Some(item) = self.items.take(uid) else { return found };
         for reference in item.owners() {
             self.unlink(&reference.uid, uid);
             if self.get(&reference.uid).is_some_and(GraphNode::foreground) {
-                found.work.push(Work::Collect(reference.uid.clone()));
+                found.work.push(GcTask::Collect(reference.uid.clone()));
             }
         }
         if let Some(dependents) = self.dependents.get(uid) {
-            found.work.extend(dependents.iter().cloned().map(Work::Collect));
+            found.work.extend(dependents.iter().cloned().map(GcTask::Collect));
             self.remember_absent(item.identity());
         }
         found
@@ -304,7 +304,7 @@ impl Graph {
         self.remember_absent(referenced(reference, namespace));
     }
 
-    fn remember_absent(&mut self, identity: Identity) {
+    fn remember_absent(&mut self, identity: GcObjectId) {
         if self.absent.insert(identity.clone()) {
             self.absent_order.push_back(identity);
         }
@@ -316,11 +316,16 @@ impl Graph {
     }
 
     /// Whether an owner reference may be invalid, so that the server must be asked.
-    fn is_doubtful(&self, dependent: &GraphNode, reference: &OwnerReference, found: &mut Effects) -> bool {
+    fn is_doubtful(
+        &self,
+        dependent: &GraphNode,
+        reference: &OwnerReference,
+        found: &mut GraphEffects,
+    ) -> bool {
         let Some(owner) = self.get(&reference.uid).filter(|owner| *owner != dependent) else { return true };
         if owner.is_in_other_namespace(dependent) {
             let (dependent, reference) = (dependent.identity(), reference.clone());
-            found.wrong.push(WrongNamespace { dependent, reference });
+            found.wrong.push(CrossNamespaceOwner { dependent, reference });
             return true;
         }
         // A dependent that arrives during a foreground deletion would block it for ever.
@@ -328,42 +333,42 @@ impl Graph {
     }
 
     /// Checks the references to an owner that was observed after its dependents.
-    fn check_dependents(&self, owner: &GraphNode, found: &mut Effects) {
+    fn check_dependents(&self, owner: &GraphNode, found: &mut GraphEffects) {
         for dependent in self.dependents(owner.uid()).into_iter().filter(|dependent| *dependent != owner) {
             let references = dependent.owners().iter().filter(|reference| reference.uid == owner.uid());
             for reference in references {
                 let is_invalid = owner.is_in_other_namespace(dependent);
                 if is_invalid {
                     let (dependent, reference) = (dependent.identity(), reference.clone());
-                    found.wrong.push(WrongNamespace { dependent, reference });
+                    found.wrong.push(CrossNamespaceOwner { dependent, reference });
                 }
                 if is_invalid || !owner.matches(reference) {
-                    found.work.push(Work::Collect(dependent.uid().to_owned()));
+                    found.work.push(GcTask::Collect(dependent.uid().to_owned()));
                 }
             }
         }
     }
 
     /// Adds the owners that no longer have to wait for this dependent.
-    fn unblock(&self, old_owners: &[OwnerReference], item: &GraphNode, found: &mut Effects) {
+    fn unblock(&self, old_owners: &[OwnerReference], item: &GraphNode, found: &mut GraphEffects) {
         for reference in old_owners.iter().filter(|reference| reference.block_owner_deletion == Some(true)) {
             let known = reference.uid != item.uid() && self.items.contains(reference.uid.as_str());
             if known && !item.blocks(&reference.uid) {
-                found.work.push(Work::Collect(reference.uid.clone()));
+                found.work.push(GcTask::Collect(reference.uid.clone()));
             }
         }
     }
 
-    fn transitions(&self, old: Option<&GraphNode>, item: &GraphNode, found: &mut Effects) {
+    fn transitions(&self, old: Option<&GraphNode>, item: &GraphNode, found: &mut GraphEffects) {
         let uid = item.uid();
         if item.orphaning() && !old.is_some_and(GraphNode::orphaning) {
-            found.work.push(Work::Orphan(uid.to_owned()));
+            found.work.push(GcTask::Orphan(uid.to_owned()));
             return;
         }
         if item.foreground() && !old.is_some_and(GraphNode::foreground) {
             let dependents = self.dependents.get(uid).into_iter().flatten();
-            found.work.extend(dependents.cloned().map(Work::Collect));
-            found.work.push(Work::Collect(uid.to_owned()));
+            found.work.extend(dependents.cloned().map(GcTask::Collect));
+            found.work.push(GcTask::Collect(uid.to_owned()));
         }
     }
 
@@ -377,8 +382,8 @@ impl Graph {
     }
 }
 
-fn referenced(reference: &OwnerReference, namespace: &str) -> Identity {
-    Identity {
+fn referenced(reference: &OwnerReference, namespace: &str) -> GcObjectId {
+    GcObjectId {
         api_version: reference.api_version.clone(),
         kind: reference.kind.clone(),
         namespace: namespace.to_owned(),
@@ -398,7 +403,7 @@ mod tests {
     /// (`<!OWNER` if it blocks the owner's deletion), `?` for a foreground deletion or `~` for an orphaning
     /// one, and `@NAMESPACE`. `-UID` removes it.
     fn check(steps: &[(&str, &str)]) {
-        let mut graph = Graph::default();
+        let mut graph = OwnerGraph::default();
         for (step, expect) in steps {
             let found = match step.strip_prefix('-') {
                 Some(uid) => graph.remove(uid),
@@ -408,8 +413,8 @@ mod tests {
                 .work
                 .iter()
                 .map(|work| match work {
-                    Work::Collect(uid) => uid.clone(),
-                    Work::Orphan(uid) => format!("orphan:{uid}"),
+                    GcTask::Collect(uid) => uid.clone(),
+                    GcTask::Orphan(uid) => format!("orphan:{uid}"),
                 })
                 .collect();
             words.extend(found.wrong.iter().map(|wrong| format!("wrong:{}", wrong.dependent.uid)));
@@ -432,7 +437,7 @@ mod tests {
             "deletionTimestamp": deleting_with.map(|_| "2026-01-01T00:00:00Z"),
             "ownerReferences": Vec::from_iter(parts.map(reference)),
         }});
-        let kind = Kind { api_version: "v1".to_owned(), kind: "Thing".to_owned() };
+        let kind = VersionedKind { api_version: "v1".to_owned(), kind: "Thing".to_owned() };
         GraphNode::new(&Arc::new(kind), &Arc::new(json_tree::from_value(object).expect("an object")))
     }
 
@@ -450,7 +455,7 @@ mod tests {
 
     #[test]
     fn only_dependents_of_observed_and_lasting_owners_need_no_request() {
-        let mut graph = Graph::default();
+        let mut graph = OwnerGraph::default();
         for owner in ["o", "p", "going?", "far@b", "gone"] {
             graph.observe(item(owner));
         }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use runtime::OwnerReference;
+use controller_runtime::OwnerReference;
 
 /// Number of orphaning owners that are remembered.
 const OWNERS_MAX: usize = 1000;

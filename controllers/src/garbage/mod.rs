@@ -17,23 +17,23 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use controller_runtime::client::{PartialObject, Preconditions};
+use controller_runtime::panics::Quarantine;
+use controller_runtime::{
+    Action, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectMetadata, ObjectReference,
+    OwnerReference, PatchKind, Reconcile, ResourceType, WorkQueue, failure, panics,
+};
 use futures::{FutureExt as _, StreamExt};
 use json_tree::{Value, json};
-use runtime::client::{PartialObject, Preconditions};
-use runtime::panics::Quarantine;
-use runtime::{
-    Client, DeleteOptions, Key, Metadata, Next, OwnerReference, PatchKind, Queue, Reconcile, Recorder,
-    Regarding, Resource, Severity, failure, panics,
-};
 use tokio_util::sync::CancellationToken;
 
-use self::graph::{Effects, Graph, GraphNode, Identity, Work};
-use self::monitors::{Listeners, Monitors};
+use self::graph::{GcObjectId, GcTask, GraphEffects, GraphNode, OwnerGraph};
+use self::monitors::{MonitorListeners, ResourceMonitors};
 use self::ownership::{FOREGROUND, ORPHAN};
-use self::plan::{Decision, Dependents, Finalizers, OwnerState};
-use crate::Starter;
+use self::plan::{DependentsState, GcDecision, GcFinalizers, OwnerState};
+use crate::ControllerContext;
 use crate::namespace::DeletionListener;
-use crate::quota::UsageListener;
+use crate::quota::QuotaUsageListener;
 
 const NAME: &str = "garbage-collector";
 const WORKERS: usize = 20;
@@ -49,22 +49,26 @@ const SET_ASIDE: &str = "the garbage collector has set this object aside because
 /// The graph, the queue for its work, and the recorder for invalid references.
 #[derive(Clone)]
 struct SharedGraph {
-    graph: Arc<Mutex<Graph>>,
+    graph: Arc<Mutex<OwnerGraph>>,
     /// Keys are made by [`SharedGraph::add`].
-    queue: Queue,
-    recorder: Recorder,
+    queue: WorkQueue,
+    recorder: EventRecorder,
     quarantine: Quarantine,
     /// Ends the collector, which then starts with an empty graph.
     attempt: CancellationToken,
 }
 
-struct Collector {
+struct GarbageCollector {
     client: Client,
     known: SharedGraph,
-    monitors: Arc<Monitors>,
+    monitors: Arc<ResourceMonitors>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, emptied: DeletionListener, freed: UsageListener) {
+pub(crate) fn start(
+    starter: &mut ControllerContext<'_>,
+    emptied: DeletionListener,
+    freed: QuotaUsageListener,
+) {
     let client = starter.client("generic-garbage-collector");
     let recorder = starter.recorder(&client, "garbage-collector-controller");
     let (reader, metrics) = (starter.reader.clone(), starter.metrics.clone());
@@ -73,21 +77,22 @@ pub(crate) fn start(starter: &mut Starter<'_>, emptied: DeletionListener, freed:
     let start = move |attempt: CancellationToken| {
         let known = SharedGraph {
             graph: Arc::default(),
-            queue: Queue::new(),
+            queue: WorkQueue::new(),
             recorder: recorder.clone(),
             quarantine: quarantine.clone(),
             attempt: attempt.clone(),
         };
-        let listeners = Listeners { known: known.clone(), emptied: emptied.clone(), freed: freed.clone() };
-        let monitors = Monitors::new(reader.clone(), client.clone(), listeners, attempt.clone());
+        let listeners =
+            MonitorListeners { known: known.clone(), emptied: emptied.clone(), freed: freed.clone() };
+        let monitors = ResourceMonitors::new(reader.clone(), client.clone(), listeners, attempt.clone());
         let (ready, queue) = (Arc::clone(&monitors).synced(), known.queue.clone());
         let collector =
-            Arc::new(Collector { client: client.clone(), known, monitors: Arc::clone(&monitors) });
+            Arc::new(GarbageCollector { client: client.clone(), known, monitors: Arc::clone(&monitors) });
         metrics.remove(NAME);
         metrics.add(NAME, &queue);
         futures::future::join(
             monitors.run(),
-            runtime::shell::run(collector, queue, WORKERS, vec![ready], attempt),
+            controller_runtime::controller::run(collector, queue, WORKERS, vec![ready], attempt),
         )
     };
     starter.spawn(panics::restarting(NAME, starter.cancel.clone(), start).map(drop).boxed());
@@ -98,7 +103,7 @@ impl SharedGraph {
         if self.quarantine.has(item.uid()) {
             self.recorder.event(
                 regarding(&item.identity()),
-                Severity::Warning,
+                EventType::Warning,
                 "SetAside",
                 SET_ASIDE.to_owned(),
             );
@@ -119,16 +124,16 @@ impl SharedGraph {
     }
 
     /// The key of the work has the namespace of its object, so that namespaces take turns.
-    fn add(&self, work: &Work) {
+    fn add(&self, work: &GcTask) {
         let (kind, uid) = match work {
-            Work::Collect(uid) => (COLLECT, uid),
-            Work::Orphan(uid) => (ORPHAN, uid),
+            GcTask::Collect(uid) => (COLLECT, uid),
+            GcTask::Orphan(uid) => (ORPHAN, uid),
         };
-        let key = self.lock().get(uid).map(|item| Key::new(item.namespace(), format!("{kind}/{uid}")));
+        let key = self.lock().get(uid).map(|item| ObjectKey::new(item.namespace(), format!("{kind}/{uid}")));
         key.into_iter().for_each(|key| self.queue.add(key));
     }
 
-    fn follow_up(&self, found: Effects) {
+    fn follow_up(&self, found: GraphEffects) {
         found.work.iter().for_each(|work| self.add(work));
         for wrong in found.wrong {
             let owner = &wrong.reference;
@@ -141,20 +146,20 @@ impl SharedGraph {
             let message = format!("ownerRef {described} does not exist in namespace \"{namespace}\"");
             self.recorder.event(
                 regarding(&wrong.dependent),
-                Severity::Warning,
+                EventType::Warning,
                 "OwnerRefInvalidNamespace",
                 message,
             );
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Graph> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, OwnerGraph> {
         panics::intact(self.graph.lock(), &self.attempt)
     }
 }
 
-fn regarding(identity: &Identity) -> Regarding {
-    Regarding {
+fn regarding(identity: &GcObjectId) -> ObjectReference {
+    ObjectReference {
         api_version: identity.api_version.clone(),
         kind: identity.kind.clone(),
         namespace: identity.namespace.clone(),
@@ -164,19 +169,19 @@ fn regarding(identity: &Identity) -> Regarding {
     }
 }
 
-impl Reconcile for Collector {
+impl Reconcile for GarbageCollector {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let (kind, uid) = key.name.split_once('/').expect("a key has the kind of its work");
         if kind == ORPHAN { self.orphan(uid).await } else { self.collect(uid).await }
     }
 }
 
 /// The result of a request for an owner.
-enum Owner {
+enum OwnerLookup {
     State(OwnerState, /* observed by a watch */ bool),
     /// Discovery does not contain the kind, or not yet.
     UnknownKind,
@@ -184,20 +189,20 @@ enum Owner {
     Invalid,
 }
 
-impl Collector {
-    async fn collect(&self, uid: &str) -> Result<Next, kube::Error> {
-        let Some(item) = self.known.lock().get(uid).cloned() else { return Ok(Next::Change) };
+impl GarbageCollector {
+    async fn collect(&self, uid: &str) -> Result<Action, kube::Error> {
+        let Some(item) = self.known.lock().get(uid).cloned() else { return Ok(Action::AwaitChange) };
         // Nothing can stop the deletion, and its end queues the dependents.
         if item.deleting() && !item.foreground() {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         // At a start, every object that is listed before its owner is queued.
         let solid = self.known.lock().solid_owners(&item);
         if solid.is_some_and(|owners| owners.iter().all(|owner| self.is_followed(owner))) {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         let identity = item.identity();
-        let Some(resource) = self.resource(&identity) else { return Ok(Next::Retry) };
+        let Some(resource) = self.resource(&identity) else { return Ok(Action::Retry) };
         let late_owners = self.known.lock().late_owners(uid);
         if !late_owners.is_empty() {
             self.remove_owners(&resource, &identity, &late_owners).await?;
@@ -206,7 +211,7 @@ impl Collector {
             Some(latest) => latest,
             None => {
                 self.known.remove(uid);
-                return Ok(Next::Change);
+                return Ok(Action::AwaitChange);
             }
         };
         if item.foreground() {
@@ -223,32 +228,32 @@ impl Collector {
 
     async fn check(
         &self,
-        resource: &Resource,
-        identity: &Identity,
-        latest: &Metadata,
-    ) -> Result<Next, kube::Error> {
+        resource: &ResourceType,
+        identity: &GcObjectId,
+        latest: &ObjectMetadata,
+    ) -> Result<Action, kube::Error> {
         let mut owners = Vec::new();
-        let mut next = Next::Change;
+        let mut next = Action::AwaitChange;
         for reference in &latest.owner_references {
             match self.owner(reference, &identity.namespace).await? {
-                Owner::State(state, observed) => {
+                OwnerLookup::State(state, observed) => {
                     owners.push((reference, state));
                     if state != OwnerState::Dangling && !observed {
                         // No watch reports the deletion of an owner that none has reported before.
-                        next = Next::After(OBSERVE_PAUSE);
+                        next = Action::RequeueAfter(OBSERVE_PAUSE);
                     }
                 }
-                Owner::UnknownKind => return Ok(Next::Retry),
-                Owner::Invalid => return Ok(Next::Change),
+                OwnerLookup::UnknownKind => return Ok(Action::Retry),
+                OwnerLookup::Invalid => return Ok(Action::AwaitChange),
             }
         }
         let dependents = self.dependents(&identity.uid);
         let has = |name: &str| latest.finalizers.iter().any(|finalizer| finalizer == name);
-        let finalizers = Finalizers { orphan: has(ORPHAN), foreground: has(FOREGROUND) };
+        let finalizers = GcFinalizers { orphan: has(ORPHAN), foreground: has(FOREGROUND) };
         match plan::plan(&owners, finalizers, dependents) {
-            Decision::Keep => return Ok(next),
-            Decision::RemoveOwners(uids) => self.remove_owners(resource, identity, &uids).await?,
-            Decision::DeleteForeground { unblock } => {
+            GcDecision::Keep => return Ok(next),
+            GcDecision::RemoveOwners(uids) => self.remove_owners(resource, identity, &uids).await?,
+            GcDecision::DeleteForeground { unblock } => {
                 if unblock {
                     self.unblock(resource, identity, &latest.owner_references).await?;
                     // The patch changed the resource version, which therefore cannot be a precondition.
@@ -256,13 +261,17 @@ impl Collector {
                 }
                 return self.delete(resource, identity, Some(latest), "Foreground").await;
             }
-            Decision::Delete(policy) => return self.delete(resource, identity, Some(latest), policy).await,
+            GcDecision::Delete(policy) => return self.delete(resource, identity, Some(latest), policy).await,
         }
         Ok(next)
     }
 
     /// Removes the finalizer of an object without blocking dependents, or queues these dependents.
-    async fn await_dependents(&self, resource: &Resource, identity: &Identity) -> Result<Next, kube::Error> {
+    async fn await_dependents(
+        &self,
+        resource: &ResourceType,
+        identity: &GcObjectId,
+    ) -> Result<Action, kube::Error> {
         let find_blocking = || -> Vec<(String, bool)> {
             let graph = self.known.lock();
             let items = graph.blocking(&identity.uid);
@@ -278,17 +287,17 @@ impl Collector {
         }
         for (uid, foreground) in blocking {
             if !foreground {
-                self.known.add(&Work::Collect(uid));
+                self.known.add(&GcTask::Collect(uid));
             }
         }
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 
-    async fn orphan(&self, uid: &str) -> Result<Next, kube::Error> {
+    async fn orphan(&self, uid: &str) -> Result<Action, kube::Error> {
         self.monitors.caught_up().await;
-        let Some(item) = self.known.lock().get(uid).cloned() else { return Ok(Next::Change) };
+        let Some(item) = self.known.lock().get(uid).cloned() else { return Ok(Action::AwaitChange) };
         let identity = item.identity();
-        let Some(resource) = self.resource(&identity) else { return Ok(Next::Retry) };
+        let Some(resource) = self.resource(&identity) else { return Ok(Action::Retry) };
         let dependents = self.known.lock().start_orphaning(&item);
         let owner = [uid.to_owned()];
         let each = futures::stream::iter(dependents).map(|dependent| {
@@ -302,7 +311,7 @@ impl Collector {
             each.buffer_unordered(ORPHANING_CONCURRENCY).collect().await;
         for answer in answers {
             if !answer? {
-                return Ok(Next::Retry);
+                return Ok(Action::Retry);
             }
         }
         self.release(&resource, &identity, ORPHAN).await
@@ -311,27 +320,27 @@ impl Collector {
     /// Lets an owner go whose dependents are done, unless one of them was set aside.
     async fn release(
         &self,
-        resource: &Resource,
-        identity: &Identity,
+        resource: &ResourceType,
+        identity: &GcObjectId,
         finalizer: &str,
-    ) -> Result<Next, kube::Error> {
+    ) -> Result<Action, kube::Error> {
         if self.known.lock().has_set_aside(&identity.uid) {
-            return Ok(Next::After(OBSERVE_PAUSE));
+            return Ok(Action::RequeueAfter(OBSERVE_PAUSE));
         }
-        self.remove_finalizer(resource, identity, finalizer).await.map(|()| Next::Change)
+        self.remove_finalizer(resource, identity, finalizer).await.map(|()| Action::AwaitChange)
     }
 
-    async fn owner(&self, reference: &OwnerReference, namespace: &str) -> Result<Owner, kube::Error> {
+    async fn owner(&self, reference: &OwnerReference, namespace: &str) -> Result<OwnerLookup, kube::Error> {
         let Some(resource) = self.monitors.find(&reference.api_version, &reference.kind) else {
             // Otherwise the server is always asked, because a restore brings deleted owners back.
             if self.known.lock().is_absent(reference, namespace) {
-                return Ok(Owner::State(OwnerState::Dangling, true));
+                return Ok(OwnerLookup::State(OwnerState::Dangling, true));
             }
             self.monitors.refresh();
-            return Ok(Owner::UnknownKind);
+            return Ok(OwnerLookup::UnknownKind);
         };
         if namespace.is_empty() && resource.namespaced {
-            return Ok(Owner::Invalid);
+            return Ok(OwnerLookup::Invalid);
         }
         let namespace = if resource.namespaced { namespace } else { "" };
         let owner = match self.client.get_metadata(&resource, namespace, &reference.name).await {
@@ -340,38 +349,38 @@ impl Collector {
             // A version that is no longer served says nothing about an owner whose deletion no watch has reported.
             Err(error) if failure::is_unserved(&error) && self.known.lock().get(&reference.uid).is_some() => {
                 self.monitors.refresh();
-                return Ok(Owner::UnknownKind);
+                return Ok(OwnerLookup::UnknownKind);
             }
             _ => {
                 self.known.lock().add_absent(reference, namespace);
-                return Ok(Owner::State(OwnerState::Dangling, true));
+                return Ok(OwnerLookup::State(OwnerState::Dangling, true));
             }
         };
         let waiting = owner.deleting() && owner.finalizers.iter().any(|name| name == FOREGROUND);
         let state = if waiting { OwnerState::Waiting } else { OwnerState::Solid };
         let followed = self.monitors.follows(&resource);
         let observed = !followed || self.known.lock().get(&reference.uid).is_some();
-        Ok(Owner::State(state, observed))
+        Ok(OwnerLookup::State(state, observed))
     }
 
-    fn dependents(&self, uid: &str) -> Dependents {
+    fn dependents(&self, uid: &str) -> DependentsState {
         let graph = self.known.lock();
         let items = graph.dependents(uid);
         match items.iter().any(|item| item.foreground()) {
-            true => Dependents::SomeWaiting,
-            false if items.is_empty() => Dependents::None,
-            false => Dependents::Some,
+            true => DependentsState::SomeWaiting,
+            false if items.is_empty() => DependentsState::None,
+            false => DependentsState::Some,
         }
     }
 
-    fn resource(&self, identity: &Identity) -> Option<Resource> {
+    fn resource(&self, identity: &GcObjectId) -> Option<ResourceType> {
         self.monitors.find(&identity.api_version, &identity.kind)
     }
 
     async fn read(
         &self,
-        resource: &Resource,
-        identity: &Identity,
+        resource: &ResourceType,
+        identity: &GcObjectId,
     ) -> Result<Option<PartialObject>, kube::Error> {
         match self.client.get_metadata(resource, &identity.namespace, &identity.name).await {
             Ok(object) if object.metadata.uid == identity.uid => Ok(Some(object)),
@@ -385,11 +394,11 @@ impl Collector {
     /// deletion, because an object that changes often would never be deleted.
     async fn delete(
         &self,
-        resource: &Resource,
-        identity: &Identity,
-        checked: Option<&Metadata>,
+        resource: &ResourceType,
+        identity: &GcObjectId,
+        checked: Option<&ObjectMetadata>,
         policy: &'static str,
-    ) -> Result<Next, kube::Error> {
+    ) -> Result<Action, kube::Error> {
         let mut options = DeleteOptions {
             propagation_policy: Some(policy),
             preconditions: Some(Preconditions {
@@ -411,18 +420,18 @@ impl Collector {
         match answer {
             Err(error) if failure::is_not_found(&error) => {
                 self.known.remove(&identity.uid);
-                Ok(Next::Change)
+                Ok(Action::AwaitChange)
             }
             Err(error) => Err(error),
-            Ok(_) => Ok(Next::Change),
+            Ok(_) => Ok(Action::AwaitChange),
         }
     }
 
     /// Removes the references to owners with these uids.
     async fn remove_owners(
         &self,
-        resource: &Resource,
-        identity: &Identity,
+        resource: &ResourceType,
+        identity: &GcObjectId,
         owners: &[String],
     ) -> Result<(), kube::Error> {
         let removed: Vec<Value> =
@@ -437,8 +446,8 @@ impl Collector {
 
     async fn unblock(
         &self,
-        resource: &Resource,
-        identity: &Identity,
+        resource: &ResourceType,
+        identity: &GcObjectId,
         references: &[OwnerReference],
     ) -> Result<(), kube::Error> {
         let blocking = references.iter().filter(|reference| reference.block_owner_deletion == Some(true));
@@ -458,8 +467,8 @@ impl Collector {
     /// resources do not support it and get a merge patch with the changed references.
     async fn patch_owners(
         &self,
-        resource: &Resource,
-        identity: &Identity,
+        resource: &ResourceType,
+        identity: &GcObjectId,
         strategic: &Value,
         change: impl FnOnce(&mut Vec<OwnerReference>),
     ) -> Result<(), kube::Error> {
@@ -482,8 +491,8 @@ impl Collector {
 
     async fn remove_finalizer(
         &self,
-        resource: &Resource,
-        identity: &Identity,
+        resource: &ResourceType,
+        identity: &GcObjectId,
         finalizer: &str,
     ) -> Result<(), kube::Error> {
         let Some(latest) = self.read(resource, identity).await? else { return Ok(()) };

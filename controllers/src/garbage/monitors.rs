@@ -5,18 +5,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
+use controller_runtime::{Cache, Client, ReflectedObject as _, ResourceType, WatchSource};
 use futures::future::BoxFuture;
-use runtime::{Cache, Client, Object as _, Resource, Source};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::SharedGraph;
-use super::graph::{GraphNode, Kind};
-use super::ownership::Ownership;
-use crate::catalog::Catalog;
+use super::graph::{GraphNode, VersionedKind};
+use super::ownership::OwnershipMetadata;
+use crate::catalog::ResourceCatalog;
 use crate::namespace::DeletionListener;
-use crate::quota::UsageListener;
+use crate::quota::QuotaUsageListener;
 
 /// Resources whose objects define other resources.
 const DEFINITIONS: [&str; 2] = ["customresourcedefinitions", "apiservices"];
@@ -32,26 +32,26 @@ const SYNC_MAX: Duration = Duration::from_secs(30);
 
 /// The receivers of changes.
 #[derive(Clone)]
-pub(super) struct Listeners {
+pub(super) struct MonitorListeners {
     pub(super) known: SharedGraph,
     pub(super) emptied: DeletionListener,
-    pub(super) freed: UsageListener,
+    pub(super) freed: QuotaUsageListener,
 }
 
 /// The watch of one resource.
-struct Monitor {
-    cache: Cache<Ownership>,
+struct ResourceMonitor {
+    cache: Cache<OwnershipMetadata>,
     cancel: CancellationToken,
     started: Instant,
 }
 
 /// The followed resources.
-pub(super) struct Monitors {
+pub(super) struct ResourceMonitors {
     reader: Client,
     discovery: Client,
-    listeners: Listeners,
-    catalog: RwLock<Catalog>,
-    followed: Mutex<BTreeMap<Resource, Monitor>>,
+    listeners: MonitorListeners,
+    catalog: RwLock<ResourceCatalog>,
+    followed: Mutex<BTreeMap<ResourceType, ResourceMonitor>>,
     stale: Arc<Notify>,
     /// The number of observed changes of definitions.
     changes: Arc<AtomicU64>,
@@ -60,14 +60,14 @@ pub(super) struct Monitors {
     cancel: CancellationToken,
 }
 
-impl Monitors {
+impl ResourceMonitors {
     pub(super) fn new(
         reader: Client,
         discovery: Client,
-        listeners: Listeners,
+        listeners: MonitorListeners,
         cancel: CancellationToken,
-    ) -> Arc<Monitors> {
-        Arc::new(Monitors {
+    ) -> Arc<ResourceMonitors> {
+        Arc::new(ResourceMonitors {
             reader,
             discovery,
             listeners,
@@ -92,7 +92,7 @@ impl Monitors {
     async fn refresh_all(&self) {
         loop {
             let changes = self.changes.load(Ordering::SeqCst);
-            let pause = match Catalog::read(&self.discovery).await {
+            let pause = match ResourceCatalog::read(&self.discovery).await {
                 Ok(catalog) => {
                     let pause = (!catalog.failed.is_empty()).then_some(RETRY_GROUP);
                     self.adopt(catalog);
@@ -150,19 +150,19 @@ impl Monitors {
     }
 
     /// The resource of a kind.
-    pub(super) fn find(&self, api_version: &str, kind: &str) -> Option<Resource> {
+    pub(super) fn find(&self, api_version: &str, kind: &str) -> Option<ResourceType> {
         self.catalog.read().unwrap_or_else(PoisonError::into_inner).find(api_version, kind).cloned()
     }
 
     /// Whether the graph contains the objects of a resource.
-    pub(super) fn follows(&self, resource: &Resource) -> bool {
+    pub(super) fn follows(&self, resource: &ResourceType) -> bool {
         self.lock()
             .keys()
             .any(|followed| followed.group == resource.group && followed.plural == resource.plural)
     }
 
-    fn adopt(&self, catalog: Catalog) {
-        let wanted: Vec<Resource> = catalog
+    fn adopt(&self, catalog: ResourceCatalog) {
+        let wanted: Vec<ResourceType> = catalog
             .served
             .iter()
             .filter(|served| {
@@ -194,14 +194,15 @@ impl Monitors {
         }
     }
 
-    fn follow(&self, resource: Resource) -> Monitor {
-        let cache = Cache::<Ownership>::new();
+    fn follow(&self, resource: ResourceType) -> ResourceMonitor {
+        let cache = Cache::<OwnershipMetadata>::new();
         let changes = Arc::clone(&self.changes);
         let (listeners, stale) = (self.listeners.clone(), Arc::clone(&self.stale));
         let (group, plural) = (resource.group.to_string(), resource.plural.to_string());
         // Updates of these resources can reduce the usage that quotas count.
         let varies = group.is_empty() && ["services", "persistentvolumeclaims"].contains(&plural.as_str());
-        let kind = Arc::new(Kind { api_version: resource.api_version(), kind: resource.kind.to_string() });
+        let kind =
+            Arc::new(VersionedKind { api_version: resource.api_version(), kind: resource.kind.to_string() });
         let defines = DEFINITIONS.contains(&&*resource.plural);
         cache.on_change(move |change| {
             // Another uid under the same name means that the old object was deleted between two lists.
@@ -222,11 +223,11 @@ impl Monitors {
             }
         });
         let cancel = self.cancel.child_token();
-        tokio::spawn(cache.follow(self.reader.clone(), Source::metadata(&resource), cancel.clone()));
-        Monitor { cache, cancel, started: Instant::now() }
+        tokio::spawn(cache.follow(self.reader.clone(), WatchSource::metadata(&resource), cancel.clone()));
+        ResourceMonitor { cache, cancel, started: Instant::now() }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Resource, Monitor>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<ResourceType, ResourceMonitor>> {
         self.followed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

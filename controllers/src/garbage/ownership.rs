@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
+use controller_runtime::{Interned, Labels, ObjectKey, OwnerReference, ReflectedObject};
 use jiff::Timestamp;
-use runtime::{Key, Labels, Object, OwnerReference, Shared};
 use serde::{Deserialize, Deserializer};
 
 /// Finalizer of an owner that is deleted after its blocking dependents.
@@ -12,25 +12,25 @@ pub(crate) const FOREGROUND: &str = "foregroundDeletion";
 pub(crate) const ORPHAN: &str = "orphan";
 
 #[derive(Debug)]
-pub(crate) struct Ownership {
+pub(crate) struct OwnershipMetadata {
     /// The uid, the namespace, the name and the resource version.
     texts: Box<str>,
     /// The ends of the first three.
     ends: [u32; 3],
-    pub(super) owners: Shared<Vec<OwnerReference>>,
-    pub(super) deletion: Option<Deletion>,
+    pub(super) owners: Interned<Vec<OwnerReference>>,
+    pub(super) deletion: Option<PendingDeletion>,
 }
 
 /// The finalizers of an object whose deletion was requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Deletion {
+pub(super) struct PendingDeletion {
     pub(super) is_foreground: bool,
     pub(super) is_orphaning: bool,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Fields<'a> {
+struct OwnershipFields<'a> {
     #[serde(borrow)]
     metadata: MetadataFields<'a>,
 }
@@ -46,12 +46,12 @@ struct MetadataFields<'a> {
     name: Cow<'a, str>,
     #[serde(borrow)]
     resource_version: Cow<'a, str>,
-    owner_references: Shared<Vec<OwnerReference>>,
+    owner_references: Interned<Vec<OwnerReference>>,
     finalizers: Vec<String>,
     deletion_timestamp: Option<Timestamp>,
 }
 
-impl<'de> Deserialize<'de> for Ownership {
+impl<'de> Deserialize<'de> for OwnershipMetadata {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let MetadataFields {
             uid,
@@ -61,20 +61,20 @@ impl<'de> Deserialize<'de> for Ownership {
             owner_references,
             finalizers,
             deletion_timestamp,
-        } = Fields::deserialize(deserializer)?.metadata;
+        } = OwnershipFields::deserialize(deserializer)?.metadata;
         let has = |wanted: &str| finalizers.iter().any(|finalizer| finalizer == wanted);
         let ends = [uid.len(), uid.len() + namespace.len(), uid.len() + namespace.len() + name.len()];
-        Ok(Ownership {
+        Ok(OwnershipMetadata {
             texts: [&*uid, &namespace, &name, &resource_version].concat().into(),
             ends: ends.map(|end| u32::try_from(end).expect("objects are small")),
             owners: owner_references,
             deletion: deletion_timestamp
-                .map(|_| Deletion { is_foreground: has(FOREGROUND), is_orphaning: has(ORPHAN) }),
+                .map(|_| PendingDeletion { is_foreground: has(FOREGROUND), is_orphaning: has(ORPHAN) }),
         })
     }
 }
 
-impl Ownership {
+impl OwnershipMetadata {
     pub(super) fn namespace(&self) -> &str {
         &self.texts[self.ends[0] as usize..self.ends[1] as usize]
     }
@@ -84,9 +84,9 @@ impl Ownership {
     }
 }
 
-impl Object for Ownership {
-    fn key(&self) -> Key {
-        Key::new(self.namespace(), self.name())
+impl ReflectedObject for OwnershipMetadata {
+    fn key(&self) -> ObjectKey {
+        ObjectKey::new(self.namespace(), self.name())
     }
 
     fn uid(&self) -> &str {

@@ -1,6 +1,6 @@
 //! Decides whether an object is deleted, from the live state of its owners.
 
-use runtime::OwnerReference;
+use controller_runtime::OwnerReference;
 
 /// The state of an owner on the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,14 +15,14 @@ pub(crate) enum OwnerState {
 
 /// The finalizers of the object that choose how its dependents are treated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Finalizers {
+pub(crate) struct GcFinalizers {
     pub(crate) orphan: bool,
     pub(crate) foreground: bool,
 }
 
 /// The object's own dependents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Dependents {
+pub(crate) enum DependentsState {
     None,
     Some,
     /// One of them waits for its own dependents, so there may be a cycle.
@@ -31,7 +31,7 @@ pub(crate) enum Dependents {
 
 /// The decision about the object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub(crate) enum GcDecision {
     Keep,
     /// Remove the references to the owners with these uids.
     RemoveOwners(Vec<String>),
@@ -47,25 +47,25 @@ pub(crate) enum Decision {
 /// Decides about one object.
 pub(crate) fn plan(
     owners: &[(&OwnerReference, OwnerState)],
-    finalizers: Finalizers,
-    dependents: Dependents,
-) -> Decision {
+    finalizers: GcFinalizers,
+    dependents: DependentsState,
+) -> GcDecision {
     let has = |state| owners.iter().any(|(_, have)| *have == state);
     if owners.is_empty() {
-        return Decision::Keep;
+        return GcDecision::Keep;
     }
     if has(OwnerState::Solid) {
         let lost = owners.iter().filter(|(_, state)| *state != OwnerState::Solid);
         let uids: Vec<String> = lost.map(|(reference, _)| reference.uid.clone()).collect();
-        return if uids.is_empty() { Decision::Keep } else { Decision::RemoveOwners(uids) };
+        return if uids.is_empty() { GcDecision::Keep } else { GcDecision::RemoveOwners(uids) };
     }
-    if has(OwnerState::Waiting) && dependents != Dependents::None {
-        return Decision::DeleteForeground { unblock: dependents == Dependents::SomeWaiting };
+    if has(OwnerState::Waiting) && dependents != DependentsState::None {
+        return GcDecision::DeleteForeground { unblock: dependents == DependentsState::SomeWaiting };
     }
     match finalizers {
-        Finalizers { orphan: true, .. } => Decision::Delete("Orphan"),
-        Finalizers { foreground: true, .. } => Decision::Delete("Foreground"),
-        Finalizers { .. } => Decision::Delete("Background"),
+        GcFinalizers { orphan: true, .. } => GcDecision::Delete("Orphan"),
+        GcFinalizers { foreground: true, .. } => GcDecision::Delete("Foreground"),
+        GcFinalizers { .. } => GcDecision::Delete("Background"),
     }
 }
 
@@ -75,7 +75,7 @@ mod tests {
 
     /// `owners` has a letter per owner: `s` solid, `d` dangling, `w` waiting. The uid of an owner is its
     /// index.
-    fn check(owners: &str, dependents: Dependents, finalizers: Finalizers, expect: &Decision) {
+    fn check(owners: &str, dependents: DependentsState, finalizers: GcFinalizers, expect: &GcDecision) {
         let references: Vec<OwnerReference> = (0..owners.len())
             .map(|at| OwnerReference { uid: at.to_string(), ..OwnerReference::default() })
             .collect();
@@ -96,20 +96,20 @@ mod tests {
 
     #[test]
     fn live_owners_keep_an_object() {
-        let (none, orphan) = (Finalizers::default(), Finalizers { orphan: true, foreground: true });
-        check("", Dependents::None, none, &Decision::Keep);
-        check("ss", Dependents::Some, none, &Decision::Keep);
-        check("sdw", Dependents::Some, none, &Decision::RemoveOwners(vec!["1".into(), "2".into()]));
-        check("dw", Dependents::Some, none, &Decision::DeleteForeground { unblock: false });
-        check("w", Dependents::SomeWaiting, none, &Decision::DeleteForeground { unblock: true });
-        check("w", Dependents::None, none, &Decision::Delete("Background"));
-        check("dd", Dependents::SomeWaiting, none, &Decision::Delete("Background"));
-        check("d", Dependents::None, orphan, &Decision::Delete("Orphan"));
+        let (none, orphan) = (GcFinalizers::default(), GcFinalizers { orphan: true, foreground: true });
+        check("", DependentsState::None, none, &GcDecision::Keep);
+        check("ss", DependentsState::Some, none, &GcDecision::Keep);
+        check("sdw", DependentsState::Some, none, &GcDecision::RemoveOwners(vec!["1".into(), "2".into()]));
+        check("dw", DependentsState::Some, none, &GcDecision::DeleteForeground { unblock: false });
+        check("w", DependentsState::SomeWaiting, none, &GcDecision::DeleteForeground { unblock: true });
+        check("w", DependentsState::None, none, &GcDecision::Delete("Background"));
+        check("dd", DependentsState::SomeWaiting, none, &GcDecision::Delete("Background"));
+        check("d", DependentsState::None, orphan, &GcDecision::Delete("Orphan"));
         check(
             "d",
-            Dependents::None,
-            Finalizers { orphan: false, foreground: true },
-            &Decision::Delete("Foreground"),
+            DependentsState::None,
+            GcFinalizers { orphan: false, foreground: true },
+            &GcDecision::Delete("Foreground"),
         );
     }
 }

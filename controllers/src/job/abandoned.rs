@@ -2,30 +2,30 @@
 
 use std::sync::Arc;
 
+use controller_runtime::{Action, Cache, Client, ObjectKey, PatchKind, Reconcile, WorkQueue, failure};
 use json_tree::json;
-use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, failure};
 
 use super::plan::{FINALIZER, is_external, tracked};
 use crate::views::batch::Job;
 use crate::views::pod::controlled_by;
 use crate::views::{Pod, WithText};
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 const WORKERS: usize = 5;
 
-struct AbandonedPods {
+struct AbandonedPodController {
     client: Client,
     jobs: Cache<WithText<Job>>,
     pods: Cache<Pod>,
 }
 
 pub(super) fn start(
-    starter: &mut Starter<'_>,
+    starter: &mut ControllerContext<'_>,
     client: Client,
     jobs: &Cache<WithText<Job>>,
     pods: &Cache<Pod>,
 ) {
-    let queue = Queue::new();
+    let queue = WorkQueue::new();
     let (changed, owners) = (queue.clone(), jobs.clone());
     pods.on_change(move |change| {
         if let Some(pod) = change.new.filter(|pod| is_abandoned(pod, &owners)) {
@@ -42,7 +42,7 @@ pub(super) fn start(
             pods.iter().filter(|pod| tracked(pod)).for_each(|pod| left.add(pod.metadata.key()));
         }
     });
-    let controller = Arc::new(AbandonedPods { client, jobs: jobs.clone(), pods: pods.clone() });
+    let controller = Arc::new(AbandonedPodController { client, jobs: jobs.clone(), pods: pods.clone() });
     starter.work(controller, queue, WORKERS, vec![jobs.synced(), pods.synced()]);
 }
 
@@ -56,23 +56,24 @@ pub(super) fn is_abandoned(pod: &Pod, jobs: &Cache<WithText<Job>>) -> bool {
     if owner.kind != "Job" || owner.api_version != "batch/v1" {
         return false;
     }
-    let job = jobs.get(&Key::new(pod.metadata.namespace.clone(), owner.name.clone()));
+    let job = jobs.get(&ObjectKey::new(pod.metadata.namespace.clone(), owner.name.clone()));
     let job = job.filter(|job| job.metadata.uid == owner.uid);
     job.is_none_or(|job| job.finished().is_some() && !is_external(&job))
 }
 
-impl Reconcile for AbandonedPods {
+impl Reconcile for AbandonedPodController {
     fn name(&self) -> &'static str {
         "job_orphan_pod"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(pod) = self.pods.get(key).filter(|pod| is_abandoned(pod, &self.jobs)) else {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
-        let job = pod.metadata.controller().map(|owner| Key::new(key.namespace.clone(), owner.name.clone()));
+        let job =
+            pod.metadata.controller().map(|owner| ObjectKey::new(key.namespace.clone(), owner.name.clone()));
         if job.is_some_and(|job| self.jobs.is_unreadable(&job)) {
-            return Ok(Next::Retry);
+            return Ok(Action::Retry);
         }
         // The resource version keeps the finalizer of a pod that a job has just adopted.
         let others: Vec<&String> =
@@ -82,7 +83,7 @@ impl Reconcile for AbandonedPods {
         let path = (key.namespace.as_str(), key.name.as_str(), "");
         match self.client.patch(&resources::PODS, path, PatchKind::Merge, &patch).await {
             Err(error) if !failure::is_not_found(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }

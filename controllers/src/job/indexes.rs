@@ -6,12 +6,12 @@ use std::fmt;
 
 /// The first and the last index of intervals that neither overlap nor touch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Indexes(BTreeMap<i32, i32>);
+pub(super) struct CompletionIndexes(BTreeMap<i32, i32>);
 
-impl Indexes {
+impl CompletionIndexes {
     /// Reads a set. Invalid parts of the text are ignored.
-    pub(super) fn parse(text: &str) -> Indexes {
-        let mut indexes = Indexes::default();
+    pub(super) fn parse(text: &str) -> CompletionIndexes {
+        let mut indexes = CompletionIndexes::default();
         for part in text.split(',') {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             if let (Ok(first), Ok(last)) = (first.parse(), last.parse()) {
@@ -47,13 +47,13 @@ impl Indexes {
     }
 
     /// The indexes below `end`.
-    pub(super) fn below(&self, end: i32) -> Indexes {
-        Indexes(self.0.range(..end).map(|(first, last)| (*first, (*last).min(end - 1))).collect())
+    pub(super) fn below(&self, end: i32) -> CompletionIndexes {
+        CompletionIndexes(self.0.range(..end).map(|(first, last)| (*first, (*last).min(end - 1))).collect())
     }
 
     /// The indexes that `other` lacks.
-    pub(super) fn without(&self, other: &Indexes) -> Indexes {
-        let mut rest = Indexes::default();
+    pub(super) fn without(&self, other: &CompletionIndexes) -> CompletionIndexes {
+        let mut rest = CompletionIndexes::default();
         for (&first, &last) in &self.0 {
             let before = other.0.range(..first).next_back();
             let mut next = Some(first);
@@ -68,8 +68,8 @@ impl Indexes {
     }
 
     /// All indexes of a job with this number of completions.
-    pub(super) fn all(completions: i32) -> Indexes {
-        let mut all = Indexes::default();
+    pub(super) fn all(completions: i32) -> CompletionIndexes {
+        let mut all = CompletionIndexes::default();
         all.add(0, completions.saturating_sub(1));
         all
     }
@@ -81,7 +81,7 @@ impl Indexes {
 }
 
 /// An interval of two is written as two numbers, as upstream.
-impl fmt::Display for Indexes {
+impl fmt::Display for CompletionIndexes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (first, last)) in self.0.iter().enumerate() {
             f.write_str(if at == 0 { "" } else { "," })?;
@@ -102,10 +102,10 @@ mod tests {
     #[test]
     fn parsed_text_is_printed_unchanged() {
         for text in ["", "0", "0,1", "0-2,5,7-9", "0-2147483647"] {
-            assert_eq!(Indexes::parse(text).to_string(), text);
+            assert_eq!(CompletionIndexes::parse(text).to_string(), text);
         }
-        assert_eq!(Indexes::parse("x,3").to_string(), "3");
-        assert_eq!(Indexes::parse("7-9,1,5-2,0-3,4-6").to_string(), "0-9");
+        assert_eq!(CompletionIndexes::parse("x,3").to_string(), "3");
+        assert_eq!(CompletionIndexes::parse("7-9,1,5-2,0-3,4-6").to_string(), "0-9");
     }
 
     /// Compares all pairs of sets of six indexes with their bits.
@@ -113,7 +113,7 @@ mod tests {
     fn intervals_behave_as_sets() {
         let members = |bits: u32| (0..6).filter(move |index| bits >> index & 1 == 1);
         let set = |bits: u32| {
-            let mut set = Indexes::default();
+            let mut set = CompletionIndexes::default();
             members(bits).for_each(|index| set.insert(index));
             set
         };

@@ -14,22 +14,22 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use controller_runtime::client::Preconditions;
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, Expectations, LabelSelector, ObjectKey, ObjectView as _, PatchKind,
+    Reconcile, WorkQueue, failure,
+};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use runtime::client::Preconditions;
-use runtime::{
-    Cache, Client, DeleteOptions, Expectations, Key, LabelSelector, Next, PatchKind, Queue, Reconcile,
-    View as _, failure,
-};
 
-use self::plan::backoff::Backoff;
+use self::plan::backoff::JobBackoff;
 use self::plan::index_limits::{FAILURES, IGNORED};
-use self::plan::{FINALIZER, INDEX, NewPod, View};
+use self::plan::{FINALIZER, INDEX, JobView, NewJobPod};
 use crate::ownership::{claim_pods, owners_of, pod_of, write_status};
 use crate::podcontrol::{self, PodControl};
 use crate::views::batch::Job;
 use crate::views::{Pod, WithText};
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 const WORKERS: usize = 5;
 /// Pause until the next attempt if a cache lacks a write of this controller.
@@ -39,7 +39,7 @@ const PREFIX_MAX: usize = 58;
 
 type JobWithText = WithText<Job>;
 
-struct Jobs {
+struct JobController {
     control: PodControl,
     /// A client with the permission to delete jobs.
     cleaner: Client,
@@ -47,12 +47,12 @@ struct Jobs {
     pods: Cache<Pod>,
     job_written: Expectations,
     /// For each job that runs, its uid and its recent failures.
-    backoffs: Mutex<BTreeMap<Key, (String, Backoff)>>,
-    queue: Queue,
+    backoffs: Mutex<BTreeMap<ObjectKey, (String, JobBackoff)>>,
+    queue: WorkQueue,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, jobs: &Cache<JobWithText>, pods: &Cache<Pod>) {
-    let queue = Queue::new();
+pub(crate) fn start(starter: &mut ControllerContext<'_>, jobs: &Cache<JobWithText>, pods: &Cache<Pod>) {
+    let queue = WorkQueue::new();
     let changed = queue.clone();
     jobs.on_change(move |change| changed.add(change.latest().metadata().key()));
     let (touched, owners) = (queue.clone(), jobs.clone());
@@ -64,7 +64,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, jobs: &Cache<JobWithText>, pods: 
     let client = starter.client("job-controller");
     abandoned::start(starter, client.clone(), jobs, pods);
     let recorder = starter.recorder(&client, "job-controller");
-    let controller = Arc::new(Jobs {
+    let controller = Arc::new(JobController {
         control: PodControl::new(client, recorder, &resources::JOBS),
         cleaner: starter.client("ttl-after-finished-controller"),
         jobs: jobs.clone(),
@@ -76,39 +76,39 @@ pub(crate) fn start(starter: &mut Starter<'_>, jobs: &Cache<JobWithText>, pods: 
     starter.work(controller, queue, WORKERS, vec![jobs.synced(), pods.synced()]);
 }
 
-impl Reconcile for Jobs {
+impl Reconcile for JobController {
     fn name(&self) -> &'static str {
         "job"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = runtime::clock::now();
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let now = controller_runtime::clock::now();
         let Some(job) = self.jobs.get(key) else {
             self.control.forget(key);
             self.job_written.forget(key);
             self.backoffs().remove(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         if let Some(condition) = job.finished() {
             self.backoffs().remove(key);
             return self.clean_up(&job, condition.last_transition_time, now).await;
         }
         if plan::is_external(&job) {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         let fresh =
             self.job_written.satisfied(key, &self.jobs, now) && self.control.fresh(key, &self.pods, now);
         if !fresh {
-            return Ok(Next::After(LAG_PAUSE));
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         let none = LabelSelector::default();
         let selector = job.spec.selector.as_ref().unwrap_or(&none);
         let client = &self.control.client;
         let claimed = claim_pods(client, &resources::JOBS, job.metadata(), selector, &self.pods).await?;
-        let Some((owned, unclaimed)) = claimed else { return Ok(Next::Change) };
+        let Some((owned, unclaimed)) = claimed else { return Ok(Action::AwaitChange) };
         let before = self.backoffs().remove(key).filter(|(uid, _)| *uid == job.metadata.uid);
         let backoff = before.unwrap_or_default().1;
-        let view = View { job: &job, pods: owned.iter().map(Arc::as_ref).collect(), backoff, now };
+        let view = JobView { job: &job, pods: owned.iter().map(Arc::as_ref).collect(), backoff, now };
         let step = plan::plan(&view);
         self.backoffs().insert(key.clone(), (job.metadata.uid.clone(), step.backoff.clone()));
         // The deadline of the job does not wait for the pause after a failed step.
@@ -116,24 +116,24 @@ impl Reconcile for Jobs {
             self.queue.add_after(key.clone(), Duration::try_from(at.duration_since(now)).unwrap_or_default());
         }
         self.execute(&job, step).await?;
-        unclaimed.map_or(Ok(Next::Change), Err)
+        unclaimed.map_or(Ok(Action::AwaitChange), Err)
     }
 }
 
-impl Jobs {
-    fn backoffs(&self) -> MutexGuard<'_, BTreeMap<Key, (String, Backoff)>> {
+impl JobController {
+    fn backoffs(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, (String, JobBackoff)>> {
         self.backoffs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Executes a step. The status is written first, because it must contain the terminal pods before their
     /// finalizers are removed.
-    async fn execute(&self, job: &JobWithText, step: plan::Step) -> Result<(), kube::Error> {
+    async fn execute(&self, job: &JobWithText, step: plan::JobPlan) -> Result<(), kube::Error> {
         let key = job.metadata().key();
         if step.status != job.status {
             let written =
                 write_status(&self.control.client, &resources::JOBS, job.tree(), json!(step.status)).await?;
             if let Some(position) = written {
-                self.job_written.wrote(&key, position, runtime::clock::now());
+                self.job_written.wrote(&key, position, controller_runtime::clock::now());
             }
         }
         for event in step.events {
@@ -153,7 +153,7 @@ impl Jobs {
         self.create(job, &step.create).await.and(deleted).and(released)
     }
 
-    async fn create(&self, job: &JobWithText, new: &[NewPod]) -> Result<(), kube::Error> {
+    async fn create(&self, job: &JobWithText, new: &[NewJobPod]) -> Result<(), kube::Error> {
         if new.is_empty() {
             return Ok(());
         }
@@ -166,7 +166,7 @@ impl Jobs {
     }
 
     /// Removes the finalizer of a pod that has been counted.
-    async fn release(&self, key: &Key, name: &str) -> Result<(), kube::Error> {
+    async fn release(&self, key: &ObjectKey, name: &str) -> Result<(), kube::Error> {
         let patch = json!({ "metadata": { "$deleteFromPrimitiveList/finalizers": [FINALIZER] } });
         let path = (key.namespace.as_str(), name, "");
         match self.control.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await {
@@ -185,16 +185,16 @@ impl Jobs {
         job: &JobWithText,
         finished: Option<Timestamp>,
         now: Timestamp,
-    ) -> Result<Next, kube::Error> {
+    ) -> Result<Action, kube::Error> {
         let seconds = job.spec.ttl_seconds_after_finished.filter(|_| !job.metadata().deleting());
         let (Some(seconds), Some(finished)) = (seconds, finished) else {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         let at = finished.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX);
         if at > now {
-            return Ok(Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()));
+            return Ok(Action::RequeueAfter(Duration::try_from(at.duration_since(now)).unwrap_or_default()));
         }
-        let Key { namespace, name } = job.metadata().key();
+        let ObjectKey { namespace, name } = job.metadata().key();
         // The time to live may have been extended since the job was cached.
         let preconditions = Some(Preconditions {
             uid: Some(job.metadata.uid.clone()),
@@ -207,7 +207,7 @@ impl Jobs {
         };
         match self.cleaner.delete(&resources::JOBS, &namespace, &name, &options).await {
             Err(error) if !failure::is_not_found(&error) && !failure::is_conflict(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }
@@ -223,7 +223,7 @@ fn common_pod(job: &JobWithText) -> Value {
 }
 
 /// A pod of a job, with its index if the job is indexed.
-fn pod(mut pod: Value, job: &JobWithText, new: &NewPod) -> Value {
+fn pod(mut pod: Value, job: &JobWithText, new: &NewJobPod) -> Value {
     let Some(index) = new.index else { return pod };
     let (name, suffix) = (&job.metadata().name, format!("-{index}-"));
     let prefix: String = name.chars().take(PREFIX_MAX - suffix.len()).collect();

@@ -12,13 +12,13 @@ pub(super) mod index_limits;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use controller_runtime::EventType;
 use jiff::{SignedDuration, Timestamp};
-use runtime::Severity;
 
-use self::backoff::Backoff;
-use self::index_limits::IndexLimits;
-use super::indexes::Indexes;
-use super::policy::{self, Failure};
+use self::backoff::JobBackoff;
+use self::index_limits::IndexFailures;
+use super::indexes::CompletionIndexes;
+use super::policy::{self, PodFailureAction};
 use crate::views::Pod;
 use crate::views::batch::{Job, JobCondition, JobStatus};
 
@@ -38,18 +38,18 @@ const BACKOFF: SignedDuration = SignedDuration::from_secs(10);
 const BACKOFF_MAX: SignedDuration = SignedDuration::from_secs(600);
 
 /// The input of a plan.
-pub(super) struct View<'a> {
+pub(super) struct JobView<'a> {
     pub(super) job: &'a Job,
     /// The pods that the job owns, including terminal ones.
     pub(super) pods: Vec<&'a Pod>,
     /// That of the previous step.
-    pub(super) backoff: Backoff,
+    pub(super) backoff: JobBackoff,
     pub(super) now: Timestamp,
 }
 
 /// A pod to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct NewPod {
+pub(super) struct NewJobPod {
     /// The index of the pod, if the job is indexed.
     pub(super) index: Option<i32>,
     /// The previous failures of the index that count towards its limit. `None` if indexes have no limit.
@@ -60,37 +60,37 @@ pub(super) struct NewPod {
 
 /// An event about the job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Event {
-    pub(super) severity: Severity,
+pub(super) struct JobEvent {
+    pub(super) severity: EventType,
     pub(super) reason: String,
     pub(super) message: String,
 }
 
 /// One step. The status is written first, then finalizers are removed, then pods are deleted and created.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Step {
+pub(super) struct JobPlan {
     pub(super) status: JobStatus,
     /// Names of pods whose finalizer is removed.
     pub(super) release: Vec<String>,
-    pub(super) create: Vec<NewPod>,
+    pub(super) create: Vec<NewJobPod>,
     /// Names and uids of the pods to delete.
     pub(super) delete: Vec<(String, String)>,
-    pub(super) events: Vec<Event>,
+    pub(super) events: Vec<JobEvent>,
     /// The result of the job is known, so that the deletion of a pod cannot change it.
     pub(super) has_outcome: bool,
-    pub(super) backoff: Backoff,
+    pub(super) backoff: JobBackoff,
     pub(super) wake_at: Option<Timestamp>,
 }
 
 /// The next step of a job that is not finished.
-pub(super) fn plan(view: &View<'_>) -> Step {
-    let tally = Tally::new(view);
+pub(super) fn plan(view: &JobView<'_>) -> JobPlan {
+    let tally = JobPodCounts::new(view);
     let outcome = end::outcome(view, &tally);
-    let mut step = Step {
+    let mut step = JobPlan {
         status: view.job.status.clone(),
         has_outcome: outcome.is_some(),
-        backoff: Backoff::of(view),
-        ..Step::default()
+        backoff: JobBackoff::of(view),
+        ..JobPlan::default()
     };
     tally.count(view, outcome.as_ref(), &mut step);
     let deleting = view.job.metadata.deleting();
@@ -105,21 +105,21 @@ pub(super) fn plan(view: &View<'_>) -> Step {
 }
 
 /// The pods of a job by their state, and the numbers counted so far.
-pub(super) struct Tally<'a> {
+pub(super) struct JobPodCounts<'a> {
     pub(super) active: Vec<&'a Pod>,
     pub(super) terminating: usize,
     /// Failed pods that have not been counted, with the consequence of their failure.
-    pub(super) newly_failed: Vec<(&'a Pod, Failure)>,
+    pub(super) newly_failed: Vec<(&'a Pod, PodFailureAction)>,
     pub(super) succeeded: i32,
     pub(super) failed: i32,
-    pub(super) succeeded_indexes: Indexes,
-    pub(super) failed_indexes: Indexes,
+    pub(super) succeeded_indexes: CompletionIndexes,
+    pub(super) failed_indexes: CompletionIndexes,
     /// The failures of each index. `None` if indexes have no limit.
-    limits: Option<IndexLimits<'a>>,
+    limits: Option<IndexFailures<'a>>,
 }
 
-impl<'a> Tally<'a> {
-    fn new(view: &View<'a>) -> Tally<'a> {
+impl<'a> JobPodCounts<'a> {
+    fn new(view: &JobView<'a>) -> JobPodCounts<'a> {
         let (job, status) = (view.job, &view.job.status);
         let uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
         let is_new = |pod: &Pod| {
@@ -129,15 +129,15 @@ impl<'a> Tally<'a> {
         };
         let new_pods = || view.pods.iter().copied().filter(|pod| is_new(pod));
         let newly_succeeded: Vec<&Pod> = new_pods().filter(|pod| pod.status.phase == "Succeeded").collect();
-        let newly_failed: Vec<(&Pod, Failure)> = new_pods()
+        let newly_failed: Vec<(&Pod, PodFailureAction)> = new_pods()
             .filter(|pod| has_failed(job, pod) && in_range(job, pod))
             .map(|pod| (pod, policy::failure(job, pod)))
             .collect();
-        let counts = |failure: &Failure| *failure != Failure::Ignored;
+        let counts = |failure: &PodFailureAction| *failure != PodFailureAction::Ignore;
         let failed = status.failed
             + number(uncounted.failed.len())
             + number(newly_failed.iter().filter(|(_, failure)| counts(failure)).count());
-        let mut succeeded_indexes = Indexes::parse(&status.completed_indexes);
+        let mut succeeded_indexes = CompletionIndexes::parse(&status.completed_indexes);
         newly_succeeded
             .iter()
             .filter_map(|pod| index_of(pod))
@@ -150,19 +150,19 @@ impl<'a> Tally<'a> {
         } else {
             status.succeeded + number(uncounted.succeeded.len() + newly_succeeded.len())
         };
-        let mut tally = Tally {
+        let mut tally = JobPodCounts {
             active: view.pods.iter().copied().filter(|pod| pod.active()).collect(),
             terminating: view.pods.iter().filter(|pod| pod.metadata.deleting() && !pod.terminal()).count(),
             newly_failed,
             succeeded,
             failed,
             succeeded_indexes,
-            failed_indexes: Indexes::default(),
+            failed_indexes: CompletionIndexes::default(),
             limits: None,
         };
         if let Some(limit) = job.spec.backoff_limit_per_index {
-            let before = Indexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
-            let limits = IndexLimits::new(view, limit, before, &tally.succeeded_indexes);
+            let before = CompletionIndexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
+            let limits = IndexFailures::new(view, limit, before, &tally.succeeded_indexes);
             tally.failed_indexes.clone_from(&limits.failed);
             tally.limits = Some(limits);
         }
@@ -170,7 +170,7 @@ impl<'a> Tally<'a> {
     }
 
     /// Advances the count of each terminal pod by one of the three writes.
-    fn count(&self, view: &View<'_>, outcome: Option<&end::Outcome>, step: &mut Step) {
+    fn count(&self, view: &JobView<'_>, outcome: Option<&end::JobOutcome>, step: &mut JobPlan) {
         let tracked_uids: BTreeSet<&str> =
             view.pods.iter().filter(|pod| tracked(pod)).map(|pod| pod.metadata.uid.as_str()).collect();
         let status = &mut step.status;
@@ -206,7 +206,10 @@ impl<'a> Tally<'a> {
                 if !is_indexed(view.job) {
                     uncounted.succeeded.push(uid.clone());
                 }
-            } else if fails && in_range(view.job, pod) && policy::failure(view.job, pod) != Failure::Ignored {
+            } else if fails
+                && in_range(view.job, pod)
+                && policy::failure(view.job, pod) != PodFailureAction::Ignore
+            {
                 uncounted.failed.push(uid.clone());
             }
         }
@@ -214,7 +217,7 @@ impl<'a> Tally<'a> {
 }
 
 /// Creates or deletes pods of a job that continues.
-fn manage(view: &View<'_>, tally: &Tally<'_>, step: &mut Step) {
+fn manage(view: &JobView<'_>, tally: &JobPodCounts<'_>, step: &mut JobPlan) {
     let job = view.job;
     if job.spec.suspend {
         step.delete = all(&tally.active);
@@ -245,17 +248,17 @@ fn manage(view: &View<'_>, tally: &Tally<'_>, step: &mut Step) {
             .filter(|pod| pod.active() || (waits_for_end && pod.metadata.deleting() && !pod.terminal()))
             .filter_map(|pod| index_of(pod))
             .collect();
-        let all = Indexes::all(job.spec.completions.unwrap_or(0));
+        let all = CompletionIndexes::all(job.spec.completions.unwrap_or(0));
         let left = all.without(&tally.succeeded_indexes).without(&tally.failed_indexes);
         let open = left.iter().filter(|index| !occupied.contains(index));
         open_indexes(view, tally, open, lacking, &mut step.wake_at)
     } else {
-        vec![NewPod { index: None, failures: None, ignored: None }; lacking]
+        vec![NewJobPod { index: None, failures: None, ignored: None }; lacking]
     };
 }
 
 /// Removes the finalizers of the pods that the job no longer wants, so that they do not count as failed.
-fn release_deleted(view: &View<'_>, step: &mut Step) {
+fn release_deleted(view: &JobView<'_>, step: &mut JobPlan) {
     let unwanted = |pod: &&&Pod| step.delete.iter().any(|(_, uid)| *uid == pod.metadata.uid) && tracked(pod);
     let released: Vec<String> =
         view.pods.iter().filter(unwanted).map(|pod| pod.metadata.name.clone()).collect();
@@ -264,14 +267,14 @@ fn release_deleted(view: &View<'_>, step: &mut Step) {
 
 /// Up to `lacking` pods for open indexes. If indexes have limits, each has its own pause after failures.
 fn open_indexes(
-    view: &View<'_>,
-    tally: &Tally<'_>,
+    view: &JobView<'_>,
+    tally: &JobPodCounts<'_>,
     open: impl Iterator<Item = i32>,
     lacking: usize,
     wake_at: &mut Option<Timestamp>,
-) -> Vec<NewPod> {
+) -> Vec<NewJobPod> {
     let Some(limits) = &tally.limits else {
-        let plain = |index| NewPod { index: Some(index), failures: None, ignored: None };
+        let plain = |index| NewJobPod { index: Some(index), failures: None, ignored: None };
         return open.take(lacking).map(plain).collect();
     };
     let mut ready = Vec::new();
@@ -286,7 +289,7 @@ fn open_indexes(
 }
 
 /// The desired number of running pods.
-fn wanted(job: &Job, tally: &Tally<'_>, active: i32) -> i32 {
+fn wanted(job: &Job, tally: &JobPodCounts<'_>, active: i32) -> i32 {
     let parallelism = job.spec.parallelism;
     match job.spec.completions {
         // One successful pod means that the work queue is empty. The other pods may finish.
@@ -300,7 +303,7 @@ fn wanted(job: &Job, tally: &Tally<'_>, active: i32) -> i32 {
 }
 
 /// The pods to delete: first duplicates of an index and pods of unneeded indexes, then the least useful ones.
-fn surplus(job: &Job, tally: &Tally<'_>, count: usize) -> Vec<(String, String)> {
+fn surplus(job: &Job, tally: &JobPodCounts<'_>, count: usize) -> Vec<(String, String)> {
     let mut seen = BTreeSet::new();
     let mut ranked: Vec<(bool, &Pod)> = tally.active.iter().map(|pod| (true, *pod)).collect();
     if is_indexed(job) {
@@ -341,7 +344,7 @@ pub(super) fn ended_at(pod: &Pod) -> Option<Timestamp> {
     ended.or(pod.metadata.deletion_timestamp).or(pod.metadata.creation_timestamp)
 }
 
-fn write_numbers(view: &View<'_>, tally: &Tally<'_>, step: &mut Step) {
+fn write_numbers(view: &JobView<'_>, tally: &JobPodCounts<'_>, step: &mut JobPlan) {
     let deleted = step.delete.len();
     let status = &mut step.status;
     let ready = tally.active.iter().filter(|pod| pod.ready()).count();

@@ -1,25 +1,25 @@
 //! Evaluates the policies of a job: the consequence of a failed pod, and whether enough indexes have
 //! succeeded.
 
-use super::indexes::Indexes;
+use super::indexes::CompletionIndexes;
 use crate::views::Pod;
-use crate::views::batch::{ConditionPattern, ExitCodes, Job};
+use crate::views::batch::{ConditionPattern, ExitCodesRequirement, Job};
 
 /// The consequence of a failed pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum PodFailureAction {
     /// The failure counts towards the limit.
-    Counts,
+    Count,
     /// The failure does not count, and the pod is replaced.
-    Ignored,
+    Ignore,
     /// The index has failed.
-    FailsIndex,
+    FailIndex,
     /// The job has failed, with this message.
-    FailsJob(String),
+    FailJob(String),
 }
 
 /// Applies the first matching rule. Without one, the failure counts.
-pub(super) fn failure(job: &Job, pod: &Pod) -> Failure {
+pub(super) fn failure(job: &Job, pod: &Pod) -> PodFailureAction {
     let rules = job.spec.pod_failure_policy.as_ref().map_or(&[][..], |policy| &policy.rules);
     for (index, rule) in rules.iter().enumerate() {
         let cause = match &rule.on_exit_codes {
@@ -28,19 +28,19 @@ pub(super) fn failure(job: &Job, pod: &Pod) -> Failure {
         };
         let Some(cause) = cause else { continue };
         match rule.action.as_str() {
-            "Ignore" => return Failure::Ignored,
-            "FailIndex" if job.spec.backoff_limit_per_index.is_some() => return Failure::FailsIndex,
+            "Ignore" => return PodFailureAction::Ignore,
+            "FailIndex" if job.spec.backoff_limit_per_index.is_some() => return PodFailureAction::FailIndex,
             "FailJob" => {
-                return Failure::FailsJob(format!("{cause} matching FailJob rule at index {index}"));
+                return PodFailureAction::FailJob(format!("{cause} matching FailJob rule at index {index}"));
             }
-            _ => return Failure::Counts,
+            _ => return PodFailureAction::Count,
         }
     }
-    Failure::Counts
+    PodFailureAction::Count
 }
 
 /// Describes the container that matches a rule about exit codes, if there is one.
-fn on_exit_codes(codes: &ExitCodes, pod: &Pod) -> Option<String> {
+fn on_exit_codes(codes: &ExitCodesRequirement, pod: &Pod) -> Option<String> {
     let statuses = pod.status.container_statuses.iter().chain(&pod.status.init_container_statuses);
     for status in statuses {
         if codes.container_name.as_ref().is_some_and(|name| *name != status.name) {
@@ -71,12 +71,12 @@ fn on_conditions(patterns: &[ConditionPattern], pod: &Pod) -> Option<String> {
 }
 
 /// The message about the first rule that the succeeded indexes fulfill, if there is one.
-pub(super) fn success(job: &Job, succeeded: &Indexes) -> Option<String> {
+pub(super) fn success(job: &Job, succeeded: &CompletionIndexes) -> Option<String> {
     let policy = job.spec.success_policy.as_ref()?;
     policy.rules.iter().enumerate().find_map(|(at, rule)| {
         let is_met = match (&rule.succeeded_indexes, rule.succeeded_count) {
             (Some(text), count) => {
-                let wanted = Indexes::parse(text);
+                let wanted = CompletionIndexes::parse(text);
                 let have = wanted.len() - wanted.without(succeeded).len();
                 have >= count.map_or(wanted.len(), |count| usize::try_from(count).unwrap_or(0))
             }

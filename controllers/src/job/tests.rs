@@ -1,13 +1,13 @@
 //! The steps of jobs for given specs and pods.
 
+use controller_runtime::Cache;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::Cache;
 
 use super::abandoned::is_abandoned;
-use super::plan::backoff::Backoff;
+use super::plan::backoff::JobBackoff;
 use super::plan::index_limits::FAILURES;
-use super::plan::{FINALIZER, INDEX, NewPod, Step, View, plan};
+use super::plan::{FINALIZER, INDEX, JobPlan, JobView, NewJobPod, plan};
 use crate::views::Pod;
 use crate::views::batch::{Job, JobStatus};
 
@@ -58,19 +58,19 @@ fn job(spec: Value, status: Value) -> Job {
     .expect("a job")
 }
 
-fn step(job: &Job, pods: &str) -> Step {
+fn step(job: &Job, pods: &str) -> JobPlan {
     let pods: Vec<Pod> = pods.split_whitespace().map(pod).collect();
-    plan(&View {
+    plan(&JobView {
         job,
         pods: pods.iter().collect(),
-        backoff: Backoff::default(),
+        backoff: JobBackoff::default(),
         now: NOW.parse().expect("a time"),
     })
 }
 
 /// A step as text: `+N` for created pods or `+#I` for an index, `-NAME` for a deletion, `!NAME` for a removed
 /// finalizer, and the true conditions.
-fn print(step: &Step) -> String {
+fn print(step: &JobPlan) -> String {
     let mut words: Vec<String> = Vec::new();
     let plain = step.create.iter().filter(|new| new.index.is_none()).count();
     if plain > 0 {
@@ -141,7 +141,8 @@ fn failures_cause_pauses_and_finally_fail_the_job() {
     recent.status.container_statuses[0].state.terminated.as_mut().expect("ended").finished_at =
         Some("2026-01-01T00:59:55Z".parse().expect("a time"));
     let job = job(json!({}), json!({}));
-    let waiting = plan(&View { job: &job, pods: vec![&recent], backoff: Backoff::default(), now: now() });
+    let waiting =
+        plan(&JobView { job: &job, pods: vec![&recent], backoff: JobBackoff::default(), now: now() });
     assert!(waiting.create.is_empty());
     assert_eq!(waiting.wake_at, Some("2026-01-01T01:00:05Z".parse().expect("a time")));
 }
@@ -184,7 +185,8 @@ fn the_last_failed_pod_of_an_index_stays_until_its_replacement_exists() {
     recent.status.container_statuses[0].state.terminated.as_mut().expect("ended").finished_at =
         Some("2026-01-01T00:59:55Z".parse().expect("a time"));
     let job = job(ignoring, json!({}));
-    let waiting = plan(&View { job: &job, pods: vec![&recent], backoff: Backoff::default(), now: now() });
+    let waiting =
+        plan(&JobView { job: &job, pods: vec![&recent], backoff: JobBackoff::default(), now: now() });
     assert_eq!(print(&waiting), "+#1");
     assert_eq!(waiting.wake_at, Some("2026-01-01T01:00:15Z".parse().expect("a time")));
 }
@@ -245,10 +247,10 @@ fn the_pods_with_the_least_progress_are_deleted() {
         for (pod, second) in pods.iter_mut().zip([2, 1, 3]) {
             pod.metadata.creation_timestamp = Timestamp::from_second(second).ok();
         }
-        print(&plan(&View {
+        print(&plan(&JobView {
             job: &job(spec, json!({})),
             pods: pods.iter().collect(),
-            backoff: Backoff::default(),
+            backoff: JobBackoff::default(),
             now: now(),
         }))
     };
@@ -264,10 +266,10 @@ fn an_ignored_failure_causes_a_pause() {
     let rule = json!({"action": "Ignore", "onExitCodes": {"operator": "In", "values": [42]}});
     let (job, failed) = (job(json!({"podFailurePolicy": {"rules": [rule]}}), json!({})), pod("a-=42"));
     let at = |now: &str| {
-        print(&plan(&View {
+        print(&plan(&JobView {
             job: &job,
             pods: vec![&failed],
-            backoff: Backoff::default(),
+            backoff: JobBackoff::default(),
             now: now.parse().expect("a time"),
         }))
     };
@@ -280,8 +282,11 @@ fn a_pod_has_its_index_and_one_finalizer() {
     let template = json!({"metadata": {"finalizers": [FINALIZER]}, "spec": {"containers": [{}]}});
     let job = json_tree::from_value(json!({"metadata": {"name": name}, "spec": {"template": template}}))
         .expect("a job");
-    let pod =
-        super::pod(super::common_pod(&job), &job, &NewPod { index: Some(12), failures: None, ignored: None });
+    let pod = super::pod(
+        super::common_pod(&job),
+        &job,
+        &NewJobPod { index: Some(12), failures: None, ignored: None },
+    );
     assert_eq!(pod["metadata"]["generateName"], format!("{}-12-", &name[..54]));
     assert_eq!(pod["spec"]["hostname"], format!("{name}-12"));
     assert_eq!(pod["metadata"]["finalizers"], json!([FINALIZER]));
@@ -327,7 +332,7 @@ fn a_rule_matches_the_type_and_status_of_a_condition() {
         pod.status.conditions =
             json_tree::from_value(json!([{"type": "DisruptionTarget", "status": status}]))
                 .expect("conditions");
-        let view = View { job: &job, pods: vec![&pod], backoff: Backoff::default(), now: now() };
+        let view = JobView { job: &job, pods: vec![&pod], backoff: JobBackoff::default(), now: now() };
         assert_eq!(print(&plan(&view)), expected);
     }
 }
@@ -338,7 +343,7 @@ fn a_pod_that_a_client_deletes_causes_a_pause_and_one_that_the_job_deletes_does_
     for (word, expected) in [("a~", "!a"), ("a~.", "+1")] {
         let (pod, now) = (pod(word), "2026-01-01T00:58:30Z".parse().expect("a time"));
         assert_eq!(
-            print(&plan(&View { job: &job, pods: vec![&pod], backoff: Backoff::default(), now })),
+            print(&plan(&JobView { job: &job, pods: vec![&pod], backoff: JobBackoff::default(), now })),
             expected
         );
     }

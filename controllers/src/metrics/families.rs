@@ -1,25 +1,25 @@
 //! The metrics that a controller has besides those of its queue.
 //!
-//! A controller declares each as a constant [`Family`]. It adds to counters and histograms when something happens. A
+//! A controller declares each as a constant [`MetricDescriptor`]. It adds to counters and histograms when something happens. A
 //! gauge is a function that is called for each scrape, so that it cannot drift from the state that it shows.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use values::metrics::{Text, label};
+use values::metrics::{MetricsPage, label};
 
 /// Series of one family. Later ones are not counted, because a label such as a namespace has no bound of its own.
 const SERIES_MAX: usize = 1000;
 
 /// The description of a metric.
-pub(crate) struct Family {
+pub(crate) struct MetricDescriptor {
     pub(crate) name: &'static str,
     pub(crate) help: &'static str,
     /// Names of the labels, in alphabetical order. Each use gives their values in this order.
     pub(crate) labels: &'static [&'static str],
 }
 
-impl Family {
+impl MetricDescriptor {
     fn series(&self, values: &[impl AsRef<str>]) -> String {
         debug_assert_eq!(values.len(), self.labels.len(), "labels of {}", self.name);
         let pairs = self.labels.iter().zip(values).map(|(name, value)| label(name, value.as_ref()));
@@ -28,36 +28,42 @@ impl Family {
 }
 
 /// The values of the labels, and the value, of each series of a gauge.
-pub(crate) type Samples = Vec<(Vec<String>, f64)>;
+pub(crate) type GaugeSamples = Vec<(Vec<String>, f64)>;
 
-type Gauge = (&'static Family, Arc<dyn Fn() -> Samples + Send + Sync>);
+type GaugeSampler = (&'static MetricDescriptor, Arc<dyn Fn() -> GaugeSamples + Send + Sync>);
 
 /// The counters, histograms and gauges of all controllers.
 #[derive(Default)]
-pub(super) struct Families {
-    counted: Mutex<BTreeMap<&'static str, Counted>>,
-    gauges: Mutex<Vec<Gauge>>,
+pub(super) struct MetricFamilies {
+    counted: Mutex<BTreeMap<&'static str, CumulativeFamily>>,
+    gauges: Mutex<Vec<GaugeSampler>>,
 }
 
 /// A counter, or a histogram if it has bounds.
-struct Counted {
+struct CumulativeFamily {
     help: &'static str,
     bounds: &'static [f64],
-    series: BTreeMap<String, Series>,
+    series: BTreeMap<String, CumulativeSeries>,
 }
 
 #[derive(Default)]
-struct Series {
+struct CumulativeSeries {
     sum: f64,
     count: u64,
     /// For each bound, the number of values up to it.
     buckets: Vec<u64>,
 }
 
-impl Families {
-    pub(super) fn record(&self, family: &Family, bounds: &'static [f64], labels: &[&str], value: f64) {
+impl MetricFamilies {
+    pub(super) fn record(
+        &self,
+        family: &MetricDescriptor,
+        bounds: &'static [f64],
+        labels: &[&str],
+        value: f64,
+    ) {
         let (labels, mut counted) = (family.series(labels), lock(&self.counted));
-        let new = || Counted { help: family.help, bounds, series: BTreeMap::new() };
+        let new = || CumulativeFamily { help: family.help, bounds, series: BTreeMap::new() };
         let all = &mut counted.entry(family.name).or_insert_with(new).series;
         if all.len() >= SERIES_MAX && !all.contains_key(&labels) {
             return;
@@ -71,7 +77,7 @@ impl Families {
         }
     }
 
-    pub(super) fn add_gauge(&self, gauge: Gauge) {
+    pub(super) fn add_gauge(&self, gauge: GaugeSampler) {
         let mut gauges = lock(&self.gauges);
         gauges.retain(|(family, _)| family.name != gauge.0.name);
         gauges.push(gauge);
@@ -82,7 +88,7 @@ impl Families {
         lock(&self.gauges).clear();
     }
 
-    pub(super) fn write(&self, out: &mut Text) {
+    pub(super) fn write(&self, out: &mut MetricsPage) {
         for (name, counted) in lock(&self.counted).iter() {
             counted.write(name, out);
         }
@@ -96,8 +102,8 @@ impl Families {
     }
 }
 
-impl Counted {
-    fn write(&self, name: &str, out: &mut Text) {
+impl CumulativeFamily {
+    fn write(&self, name: &str, out: &mut MetricsPage) {
         if self.bounds.is_empty() {
             out.family(name, "counter", self.help);
             self.series.iter().for_each(|(labels, series)| out.sample(name, labels, series.sum));
@@ -118,15 +124,15 @@ fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Metrics;
+    use crate::ControllerMetrics;
 
-    const COUNTER: Family = Family { name: "c", help: "C.", labels: &["a", "b"] };
-    const HISTOGRAM: Family = Family { name: "h", help: "H.", labels: &[] };
-    const GAUGE: Family = Family { name: "g", help: "G.", labels: &["a"] };
+    const COUNTER: MetricDescriptor = MetricDescriptor { name: "c", help: "C.", labels: &["a", "b"] };
+    const HISTOGRAM: MetricDescriptor = MetricDescriptor { name: "h", help: "H.", labels: &[] };
+    const GAUGE: MetricDescriptor = MetricDescriptor { name: "g", help: "G.", labels: &["a"] };
 
     #[test]
     fn counters_are_bounded_and_outlive_the_gauges_of_a_term() {
-        let metrics = Metrics::default();
+        let metrics = ControllerMetrics::default();
         (0..=SERIES_MAX).for_each(|number| metrics.count(&COUNTER, &["\"", &number.to_string()], 1));
         metrics.count(&COUNTER, &["\"", "0"], 2);
         [1.0, 3.0].into_iter().for_each(|value| metrics.observe(&HISTOGRAM, &[1.0, 2.5], &[], value));

@@ -8,25 +8,28 @@ mod plan;
 use std::sync::Arc;
 
 use api_objects::tree::str_at;
+use controller_runtime::client::PartialObject;
+use controller_runtime::{
+    Action, Cache, Client, ObjectKey, ObjectView as _, PatchKind, Reconcile, ResourceType, WorkQueue, clock,
+    failure,
+};
 use futures::StreamExt as _;
 use jiff::SignedDuration;
 use json_tree::{Value, json};
 use kinds::storage::migration::{is, resource_of};
-use runtime::client::PartialObject;
-use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Resource, View as _, clock, failure};
 
-use crate::catalog::Catalog;
+use crate::catalog::ResourceCatalog;
 use crate::gated::GatedResources;
-use crate::views::{Named, WithTree};
-use crate::{Starter, resources};
+use crate::views::{MetadataOnly, WithTree};
+use crate::{ControllerContext, resources};
 
 /// Number of patches at the same time.
 const PATCHES_MAX: usize = 8;
 /// How long a migration waits for its resource, whose definition may be created with it.
 const UNKNOWN_MAX: SignedDuration = SignedDuration::from_mins(1);
 
-pub(crate) fn start(starter: &mut Starter<'_>, gated: &GatedResources) {
-    let (queue, migrations) = (Queue::new(), Cache::<WithTree<Named>>::new());
+pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources) {
+    let (queue, migrations) = (WorkQueue::new(), Cache::<WithTree<MetadataOnly>>::new());
     let touched = queue.clone();
     migrations.on_change(move |change| {
         if let Some(new) = change.new.filter(|new| !plan::has_ended(&new.tree)) {
@@ -35,33 +38,33 @@ pub(crate) fn start(starter: &mut Starter<'_>, gated: &GatedResources) {
     });
     gated.follow(starter, &migrations, &resources::MIGRATIONS);
     let client = starter.client("storage-version-migrator-controller");
-    starter.work(Arc::new(Migrator { client, migrations }), queue, 1, Vec::new());
+    starter.work(Arc::new(StorageVersionMigrator { client, migrations }), queue, 1, Vec::new());
 }
 
-struct Migrator {
+struct StorageVersionMigrator {
     client: Client,
-    migrations: Cache<WithTree<Named>>,
+    migrations: Cache<WithTree<MetadataOnly>>,
 }
 
-impl Reconcile for Migrator {
+impl Reconcile for StorageVersionMigrator {
     fn name(&self) -> &'static str {
         "storage-version-migrator"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(known) = self.migrations.get(key).filter(|known| !plan::has_ended(&known.tree)) else {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         let mut migration = known.tree.clone();
         let name = resource_of(&migration);
-        let catalog = Catalog::read(&self.client).await?;
+        let catalog = ResourceCatalog::read(&self.client).await?;
         let (group, plural) =
             (str_at(&known.tree, "spec.resource.group"), &known.tree["spec"]["resource"]["resource"]);
         let served =
             catalog.served.iter().find(|one| one.resource.group == group && *plural == *one.resource.plural);
         let created = known.metadata().creation_timestamp;
         if served.is_none() && created.is_some_and(|created| clock::now() < created + UNKNOWN_MAX) {
-            return Ok(Next::Retry);
+            return Ok(Action::Retry);
         }
         if !is(&migration, "Running") {
             self.change_definition(&name, &|one| plan::begin_definition(one, &key.name, clock::now()))
@@ -82,19 +85,19 @@ impl Reconcile for Migrator {
         self.change_definition(&name, &|one| plan::end_definition(one, failure.is_some(), clock::now()))
             .await?;
         plan::end(&mut migration, failure.as_deref(), clock::now());
-        self.write(key, &migration).await.map(|_| Next::Change)
+        self.write(key, &migration).await.map(|_| Action::AwaitChange)
     }
 }
 
-impl Migrator {
-    async fn write(&self, key: &Key, migration: &Value) -> Result<Value, kube::Error> {
+impl StorageVersionMigrator {
+    async fn write(&self, key: &ObjectKey, migration: &Value) -> Result<Value, kube::Error> {
         self.client.update_whole(&resources::MIGRATIONS, ("", &key.name, "status"), migration).await
     }
 
     /// Rewrites all objects. Returns the reason for a permanent failure, or an error if a retry may succeed.
     async fn migrate(
         &self,
-        resource: &Resource,
+        resource: &ResourceType,
         migration: &mut Value,
     ) -> Result<Option<String>, kube::Error> {
         let list = self.client.list_metadata(resource, "").await?;

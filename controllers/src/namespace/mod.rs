@@ -10,17 +10,20 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::client::{ObjectList, PartialObject};
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectView as _, Reconcile, ResourceType, WorkQueue,
+    failure,
+};
 use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use runtime::client::{List, PartialObject};
-use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, Resource, View as _, failure};
 use serde::Deserialize;
 
-use self::plan::{DeletionAttempt, FINALIZER, RemainingObjects, Step};
-use crate::catalog::{Catalog, ServedResource};
+use self::plan::{DeletionAttempt, FINALIZER, NamespaceAction, RemainingObjects};
+use crate::catalog::{ResourceCatalog, ServedResource};
 use crate::views::Namespace;
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 /// Longest pause between two attempts for a namespace that cannot be emptied.
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -29,7 +32,7 @@ const CONCURRENCY: usize = 8;
 /// Pause after the deletion of an object, so that one reconcile serves many deletions.
 const SETTLE: Duration = Duration::from_millis(100);
 
-struct Namespaces {
+struct NamespaceController {
     client: Client,
     namespaces: Cache<Namespace>,
 }
@@ -37,13 +40,13 @@ struct Namespaces {
 /// Tells the controller about deleted objects.
 #[derive(Clone)]
 pub(crate) struct DeletionListener {
-    queue: Queue,
+    queue: WorkQueue,
     namespaces: Cache<Namespace>,
 }
 
 impl DeletionListener {
     pub(crate) fn object_deleted(&self, namespace: &str) {
-        let key = Key::new("", namespace);
+        let key = ObjectKey::new("", namespace);
         if self.namespaces.get(&key).is_some_and(|namespace| namespace.metadata.deleting()) {
             self.queue.add_after(key, SETTLE);
         }
@@ -51,11 +54,11 @@ impl DeletionListener {
 }
 
 pub(crate) fn start(
-    starter: &mut Starter<'_>,
+    starter: &mut ControllerContext<'_>,
     namespaces: &Cache<Namespace>,
     enabled: bool,
 ) -> DeletionListener {
-    let queue = Queue::with_retry_max(RETRY_MAX);
+    let queue = WorkQueue::with_retry_max(RETRY_MAX);
     let emptied = DeletionListener { queue: queue.clone(), namespaces: namespaces.clone() };
     if !enabled {
         return emptied;
@@ -67,7 +70,7 @@ pub(crate) fn start(
             deleted.add(namespace.metadata().key());
         }
     });
-    let controller = Arc::new(Namespaces {
+    let controller = Arc::new(NamespaceController {
         client: starter.client("namespace-controller"),
         namespaces: namespaces.clone(),
     });
@@ -75,60 +78,62 @@ pub(crate) fn start(
     emptied
 }
 
-impl Reconcile for Namespaces {
+impl Reconcile for NamespaceController {
     fn name(&self) -> &'static str {
         "namespace"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         if self.namespaces.get(key).is_none() {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         match self.terminate(&key.name).await {
             // The namespace was deleted in the meantime.
-            Err(error) if failure::is_not_found(&error) => Ok(Next::Change),
+            Err(error) if failure::is_not_found(&error) => Ok(Action::AwaitChange),
             answer => answer,
         }
     }
 }
 
-impl Namespaces {
-    async fn terminate(&self, name: &str) -> Result<Next, kube::Error> {
+impl NamespaceController {
+    async fn terminate(&self, name: &str) -> Result<Action, kube::Error> {
         let mut namespace: Value = self.client.get(&resources::NAMESPACES, "", name).await?;
         let deleted_at =
             namespace["metadata"]["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
-        let Some(deleted_at) = deleted_at else { return Ok(Next::Change) };
+        let Some(deleted_at) = deleted_at else { return Ok(Action::AwaitChange) };
         if namespace["status"]["phase"] != "Terminating" {
             namespace["status"]["phase"] = "Terminating".into();
             namespace =
                 self.client.update_whole(&resources::NAMESPACES, ("", name, "status"), &namespace).await?;
         }
         if !finalizers(&namespace).contains(&FINALIZER.to_owned()) {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         let round = self.empty(name, deleted_at).await?;
         let old = namespace["status"]["conditions"].as_array().cloned().unwrap_or_default();
-        if let Some(conditions) = plan::conditions(&old, &round, runtime::clock::now()) {
+        if let Some(conditions) = plan::conditions(&old, &round, controller_runtime::clock::now()) {
             namespace["status"]["conditions"] = conditions.into();
             namespace =
                 self.client.update_whole(&resources::NAMESPACES, ("", name, "status"), &namespace).await?;
         }
         match plan::next_step(&round) {
-            Step::Wait(seconds) => Ok(Next::After(Duration::from_secs(seconds.unsigned_abs()))),
-            Step::Retry => Ok(Next::Retry),
-            Step::Finalize => {
+            NamespaceAction::Wait(seconds) => {
+                Ok(Action::RequeueAfter(Duration::from_secs(seconds.unsigned_abs())))
+            }
+            NamespaceAction::Retry => Ok(Action::Retry),
+            NamespaceAction::Finalize => {
                 let rest: Vec<String> =
                     finalizers(&namespace).into_iter().filter(|name| name != FINALIZER).collect();
                 namespace["spec"] = json!({ "finalizers": rest });
                 self.client.update(&resources::NAMESPACES, ("", name, "finalize"), &namespace).await?;
-                Ok(Next::Change)
+                Ok(Action::AwaitChange)
             }
         }
     }
 
     /// Deletes the pods, and everything else if none of them is left.
     async fn empty(&self, namespace: &str, deleted_at: Timestamp) -> Result<DeletionAttempt, kube::Error> {
-        let catalog = Catalog::read(&self.client).await?;
+        let catalog = ResourceCatalog::read(&self.client).await?;
         let mut round =
             DeletionAttempt { discovery_error: discovery_error(&catalog), ..DeletionAttempt::default() };
         let served = catalog
@@ -159,7 +164,7 @@ impl Namespaces {
         served: Vec<ServedResource>,
         namespace: &str,
         deleted_at: Timestamp,
-    ) -> Vec<(Resource, RemainingObjects, Option<String>)> {
+    ) -> Vec<(ResourceType, RemainingObjects, Option<String>)> {
         let each = futures::stream::iter(served).map(|served| async move {
             let (left, error) = match self.empty_one(&served, namespace, deleted_at).await {
                 Ok(left) => plan::check(&served.resource, namespace, left),
@@ -224,17 +229,22 @@ impl Namespaces {
         Ok(())
     }
 
-    async fn list(&self, resource: &Resource, namespace: &str) -> Result<Vec<PartialObject>, kube::Error> {
+    async fn list(
+        &self,
+        resource: &ResourceType,
+        namespace: &str,
+    ) -> Result<Vec<PartialObject>, kube::Error> {
         Ok(self.client.list_metadata(resource, namespace).await?.items)
     }
 
     /// The longest grace period of the running pods in seconds, or 0 if it is over.
     async fn pods_estimate(&self, namespace: &str, deleted_at: Timestamp) -> Result<i64, kube::Error> {
-        let pods: List<GracefulPod> = self.client.list(&resources::PODS, namespace, &[]).await?;
+        let pods: ObjectList<GracefulPod> = self.client.list(&resources::PODS, namespace, &[]).await?;
         let running =
             pods.items.iter().filter(|pod| pod.status.phase != "Succeeded" && pod.status.phase != "Failed");
         let grace = running.filter_map(|pod| pod.spec.termination_grace_period_seconds).max().unwrap_or(0);
-        let over = runtime::clock::now().duration_since(deleted_at) >= SignedDuration::from_secs(grace);
+        let over =
+            controller_runtime::clock::now().duration_since(deleted_at) >= SignedDuration::from_secs(grace);
         Ok(if over { 0 } else { grace })
     }
 }
@@ -244,7 +254,7 @@ fn finalizers(namespace: &Value) -> Vec<String> {
     listed.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect()
 }
 
-fn discovery_error(catalog: &Catalog) -> Option<String> {
+fn discovery_error(catalog: &ResourceCatalog) -> Option<String> {
     if catalog.failed.is_empty() {
         return None;
     }

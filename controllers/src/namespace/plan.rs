@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use controller_runtime::ResourceType;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::Resource;
 use values::time;
 
 /// The finalizer of this controller.
@@ -25,7 +25,7 @@ pub(crate) struct RemainingObjects {
 /// The result of one attempt to empty a namespace.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DeletionAttempt {
-    pub(crate) left: Vec<(Resource, RemainingObjects)>,
+    pub(crate) left: Vec<(ResourceType, RemainingObjects)>,
     pub(crate) delete_errors: Vec<String>,
     pub(crate) discovery_error: Option<String>,
     /// Pods remain, and therefore no other resource was deleted.
@@ -34,7 +34,7 @@ pub(crate) struct DeletionAttempt {
 
 /// The step after a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum NamespaceAction {
     /// Remove the finalizer, because the namespace is empty.
     Finalize,
     /// Repeat the round after this many seconds, or when an object is deleted.
@@ -46,7 +46,7 @@ pub(crate) enum Step {
 /// Estimates the time for the remaining objects of a resource. Returns an error if there is no known reason
 /// why they remain.
 pub(crate) fn check(
-    resource: &Resource,
+    resource: &ResourceType,
     namespace: &str,
     mut left: RemainingObjects,
 ) -> (RemainingObjects, Option<String>) {
@@ -69,19 +69,19 @@ pub(crate) fn check(
     (left, Some(error))
 }
 
-fn group_version(resource: &Resource) -> String {
+fn group_version(resource: &ResourceType) -> String {
     format!("{}/{}", resource.group, resource.version)
 }
 
 /// The step after a round.
-pub(crate) fn next_step(round: &DeletionAttempt) -> Step {
+pub(crate) fn next_step(round: &DeletionAttempt) -> NamespaceAction {
     if !round.delete_errors.is_empty() || round.discovery_error.is_some() {
-        return Step::Retry;
+        return NamespaceAction::Retry;
     }
     match round.left.iter().map(|(_, left)| left.estimate).max().unwrap_or(0) {
-        0 if round.stopped_at_pods => Step::Retry,
-        0 => Step::Finalize,
-        seconds => Step::Wait(seconds / 2 + 1),
+        0 if round.stopped_at_pods => NamespaceAction::Retry,
+        0 => NamespaceAction::Finalize,
+        seconds => NamespaceAction::Wait(seconds / 2 + 1),
     }
 }
 
@@ -120,20 +120,20 @@ pub(crate) fn conditions(old: &[Value], round: &DeletionAttempt, now: Timestamp)
     changed.then_some(conditions)
 }
 
-struct State {
+struct DeletionCondition {
     failing: bool,
     reason: &'static str,
     message: String,
 }
 
-fn state(failing: Option<(&'static str, String)>, fine: (&'static str, &str)) -> State {
+fn state(failing: Option<(&'static str, String)>, fine: (&'static str, &str)) -> DeletionCondition {
     match failing {
-        Some((reason, message)) => State { failing: true, reason, message },
-        None => State { failing: false, reason: fine.0, message: fine.1.to_owned() },
+        Some((reason, message)) => DeletionCondition { failing: true, reason, message },
+        None => DeletionCondition { failing: false, reason: fine.0, message: fine.1.to_owned() },
     }
 }
 
-fn states(round: &DeletionAttempt) -> [(&'static str, State); 5] {
+fn states(round: &DeletionAttempt) -> [(&'static str, DeletionCondition); 5] {
     let discovery = round.discovery_error.clone().map(|error| ("DiscoveryFailed", error));
     let mut errors = round.delete_errors.clone();
     errors.sort();
@@ -181,7 +181,7 @@ fn totals(round: &DeletionAttempt) -> (Option<String>, Option<String>) {
     let mut remaining = Vec::new();
     let mut finalizers = BTreeMap::<&str, usize>::new();
     for (resource, left) in round.left.iter().filter(|(_, left)| left.remaining > 0) {
-        let Resource { plural, group, .. } = resource;
+        let ResourceType { plural, group, .. } = resource;
         remaining.push(format!("{plural}.{group} has {} resource instances", left.remaining));
         for (finalizer, count) in &left.finalizers {
             *finalizers.entry(finalizer).or_default() += count;
@@ -202,8 +202,8 @@ fn totals(round: &DeletionAttempt) -> (Option<String>, Option<String>) {
 mod tests {
     use super::*;
 
-    static MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
-    static DEPLOYMENTS: Resource = Resource::namespaced("apps", "v1", "deployments", "Deployment");
+    static MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
+    static DEPLOYMENTS: ResourceType = ResourceType::namespaced("apps", "v1", "deployments", "Deployment");
 
     fn left(remaining: usize, finalizers: &[&str]) -> RemainingObjects {
         let finalizers = finalizers.iter().map(|name| ((*name).to_owned(), 1)).collect();
@@ -211,7 +211,7 @@ mod tests {
     }
 
     /// Compares the estimate or error for one resource.
-    fn assert_check(resource: &Resource, rest: RemainingObjects, expect: &str) {
+    fn assert_check(resource: &ResourceType, rest: RemainingObjects, expect: &str) {
         let (left, error) = check(resource, "a", rest);
         let text = match error {
             Some(error) => format!("error {error}"),
@@ -241,7 +241,7 @@ mod tests {
         let now = Timestamp::UNIX_EPOCH;
         let mut held = DeletionAttempt::default();
         held.left.push((MAPS.clone(), check(&MAPS, "a", left(1, &["example.com/hold"])).0));
-        assert_eq!(next_step(&held), Step::Wait(8));
+        assert_eq!(next_step(&held), NamespaceAction::Wait(8));
         let first = conditions(&[], &held, now).expect("conditions are new");
         let lines: Vec<String> = first
             .iter()
@@ -267,6 +267,6 @@ mod tests {
         assert_eq!(conditions(&first, &held, now), None);
         let free = conditions(&first, &DeletionAttempt::default(), now).expect("nothing remains");
         assert_eq!(free[3]["reason"], "ContentRemoved");
-        assert_eq!(next_step(&DeletionAttempt::default()), Step::Finalize);
+        assert_eq!(next_step(&DeletionAttempt::default()), NamespaceAction::Finalize);
     }
 }

@@ -5,8 +5,8 @@
 
 use std::ops::RangeInclusive;
 
+use controller_runtime::ObjectMetadata;
 use json_tree::{Map, Value, json};
-use runtime::Metadata;
 
 /// Labels with their old names.
 const LABELS: [(&str, &str); 2] =
@@ -18,7 +18,7 @@ const TTLS: [(&str, RangeInclusive<usize>); 5] =
     [("0", 0..=100), ("15", 90..=500), ("30", 450..=1000), ("60", 900..=2000), ("300", 1800..=usize::MAX)];
 
 /// The patch for a node in a cluster of this size. `None` if it needs none.
-pub(super) fn patch(node: &Metadata, nodes: usize) -> Option<Value> {
+pub(super) fn patch(node: &ObjectMetadata, nodes: usize) -> Option<Value> {
     let mut labels = Map::new();
     for (name, old) in LABELS {
         if let Some(value) = node.labels.get(name).filter(|value| node.labels.get(old) != Some(value)) {
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn a_new_node_gets_what_is_missing() {
-        let node = |tree: Value| json_tree::from_value::<Metadata>(tree).unwrap();
+        let node = |tree: Value| json_tree::from_value::<ObjectMetadata>(tree).unwrap();
         let new = node(json!({ "name": "a", "uid": "u", "labels": { "kubernetes.io/os": "linux" } }));
         let expect = json!({ "metadata": {
             "uid": "u", "labels": { "beta.kubernetes.io/os": "linux" }, "annotations": { TTL: "15" },
@@ -63,7 +63,7 @@ mod tests {
             ("300", 1800, None),
             ("soon", 1, Some("0")),
         ] {
-            let node: Metadata =
+            let node: ObjectMetadata =
                 json_tree::from_value(json!({ "name": "a", "annotations": { TTL: present } })).unwrap();
             let written = patch(&node, nodes).unwrap_or_default();
             assert_eq!(written["metadata"]["annotations"][TTL].as_str(), expect, "{present} {nodes}");

@@ -7,17 +7,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use controller_runtime::client::PartialObject;
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectView as _, PatchKind, Reconcile, WorkQueue,
+    failure,
+};
 use json_tree::json;
-use runtime::client::PartialObject;
-use runtime::{Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, View as _, failure};
 use tokio::time::Instant;
 use values::time;
 
 use super::metrics::{GC_DELETIONS, GC_ERRORS};
-use crate::uptime::Uptime;
+use crate::uptime::ClusterUptime;
 use crate::views::pod::on_node;
 use crate::views::{Node, Pod};
-use crate::{Metrics, Starter, resources};
+use crate::{ControllerContext, ControllerMetrics, resources};
 
 /// Time in which a deleted node may be created again before its pods are deleted.
 const QUARANTINE: Duration = Duration::from_secs(40);
@@ -26,15 +29,15 @@ const QUARANTINE: Duration = Duration::from_secs(40);
 const COUNT_PAUSE: Duration = Duration::from_secs(20);
 
 /// A key is a pod, a node (without a namespace), or all terminal pods (the empty key).
-struct PodGc {
+struct PodGcController {
     client: Client,
     nodes: Cache<Node>,
     pods: Cache<Pod>,
     missing: MissingNodes,
-    uptime: Uptime,
+    uptime: ClusterUptime,
     /// Number of terminal pods that are kept. With zero, all are.
     terminal_max: usize,
-    metrics: Metrics,
+    metrics: ControllerMetrics,
 }
 
 /// Since when the nodes that still have pods do not exist, by name.
@@ -44,8 +47,8 @@ fn lock(missing: &MissingNodes) -> MutexGuard<'_, BTreeMap<String, Instant>> {
     missing.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
-    let queue = Queue::with_retry_max(COUNT_PAUSE);
+pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
+    let queue = WorkQueue::with_retry_max(COUNT_PAUSE);
     let missing = MissingNodes::default();
     let (deleted, all, absent) = (queue.clone(), pods.clone(), Arc::clone(&missing));
     nodes.on_change(move |change| {
@@ -63,7 +66,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
     let (changed, known) = (queue.clone(), nodes.clone());
     pods.on_change(move |change| {
         let Some(pod) = change.new else { return };
-        let node = Key::new("", pod.spec.node_name.clone());
+        let node = ObjectKey::new("", pod.spec.node_name.clone());
         if is_stranded(pod, &known) {
             let pause = if node.name.is_empty() { COUNT_PAUSE } else { Duration::ZERO };
             changed.add_after(pod.metadata.key(), pause);
@@ -71,10 +74,10 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
             changed.add(node);
         }
         if pod.terminal() && change.old.is_none_or(|old| !old.terminal()) {
-            changed.add_after(Key::default(), COUNT_PAUSE);
+            changed.add_after(ObjectKey::default(), COUNT_PAUSE);
         }
     });
-    let controller = Arc::new(PodGc {
+    let controller = Arc::new(PodGcController {
         client: starter.client("pod-garbage-collector"),
         nodes: nodes.clone(),
         pods: pods.clone(),
@@ -90,7 +93,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
 fn is_stranded(pod: &Pod, nodes: &Cache<Node>) -> bool {
     let is_off = |node: Arc<Node>| node.is_out_of_service() && !node.is_ready();
     let name = pod.spec.node_name.as_str();
-    pod.metadata.deleting() && (name.is_empty() || nodes.get(&Key::new("", name)).is_some_and(is_off))
+    pod.metadata.deleting() && (name.is_empty() || nodes.get(&ObjectKey::new("", name)).is_some_and(is_off))
 }
 
 /// The terminal pods beyond the limit: those that their node has evicted first, and then the oldest.
@@ -107,15 +110,15 @@ fn is_evicted(pod: &Pod) -> bool {
     pod.status.phase == "Failed" && &*pod.status.reason == "Evicted"
 }
 
-impl Reconcile for PodGc {
+impl Reconcile for PodGcController {
     fn name(&self) -> &'static str {
         "pod-gc"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         if key.name.is_empty() {
             if self.terminal_max == 0 || self.pods.count_group(Pod::TERMINAL) <= self.terminal_max {
-                return Ok(Next::Change);
+                return Ok(Action::AwaitChange);
             }
             let pods = self.pods.group(Pod::TERMINAL);
             let mut outcome = Ok(());
@@ -131,24 +134,24 @@ impl Reconcile for PodGc {
             let reason = if pod.spec.node_name.is_empty() { "unscheduled" } else { "out-of-service" };
             self.collect(&pod, reason, None).await?;
         }
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 }
 
-impl PodGc {
-    async fn collect_orphans(&self, node: &Key) -> Result<Next, kube::Error> {
+impl PodGcController {
+    async fn collect_orphans(&self, node: &ObjectKey) -> Result<Action, kube::Error> {
         let pods = self.pods.group(&on_node(&node.name));
         if self.nodes.get(node).is_some() || pods.is_empty() {
             lock(&self.missing).remove(&node.name);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         let since = *lock(&self.missing).entry(node.name.clone()).or_insert_with(Instant::now);
         let left = QUARANTINE.saturating_sub(self.uptime.elapsed(since));
         if !left.is_zero() {
-            return Ok(Next::After(left));
+            return Ok(Action::RequeueAfter(left));
         }
         match self.client.get_metadata(&resources::NODES, "", &node.name).await {
-            Ok(PartialObject { .. }) => return Ok(Next::Change),
+            Ok(PartialObject { .. }) => return Ok(Action::AwaitChange),
             Err(error) if !failure::is_not_found(&error) => return Err(error),
             Err(_) => {}
         }
@@ -158,7 +161,7 @@ impl PodGc {
         }
         outcome?;
         // The next pass forgets the node if it has no pods left.
-        Ok(Next::After(QUARANTINE))
+        Ok(Action::RequeueAfter(QUARANTINE))
     }
 
     /// Deletes a pod, and counts the attempt with a reason.
@@ -188,7 +191,7 @@ impl PodGc {
                     "observedGeneration": metadata.generation,
                     "reason": "DeletionByPodGC",
                     "message": message,
-                    "lastTransitionTime": time::format(runtime::clock::now()),
+                    "lastTransitionTime": time::format(controller_runtime::clock::now()),
                 }]);
             }
             let path = (namespace, name, "status");

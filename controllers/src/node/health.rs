@@ -13,7 +13,7 @@ const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
 /// The state of one node.
-pub(crate) struct View<'a> {
+pub(crate) struct NodeHealthView<'a> {
     pub(crate) node: &'a Node,
     /// The time of the last report by this process's clock, because the node's clock may be wrong.
     pub(crate) reported: Timestamp,
@@ -28,7 +28,7 @@ pub(crate) struct View<'a> {
 
 /// The status of the condition `Ready`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Readiness {
+pub(crate) enum ReadyStatus {
     Ready,
     NotReady,
     Unknown,
@@ -36,23 +36,23 @@ pub(crate) enum Readiness {
 
 /// The changes to write.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Plan {
+pub(crate) struct NodeHealthPlan {
     /// The conditions that change.
     pub(crate) conditions: Vec<Value>,
     /// All taints of the node, if any of them changes.
     pub(crate) taints: Option<Vec<Taint>>,
-    pub(crate) readiness: Readiness,
+    pub(crate) readiness: ReadyStatus,
     pub(crate) wake_at: Option<Timestamp>,
 }
 
 /// Decides the conditions and taints of one node.
-pub(crate) fn plan(view: &View<'_>) -> Plan {
+pub(crate) fn plan(view: &NodeHealthView<'_>) -> NodeHealthPlan {
     let node = view.node;
     let grace = if node.condition("Ready").is_some() { view.grace } else { view.startup_grace };
     let deadline = view.reported + grace;
     let is_silent = view.now >= deadline;
-    let readiness = if is_silent { Readiness::Unknown } else { readiness(node) };
-    Plan {
+    let readiness = if is_silent { ReadyStatus::Unknown } else { readiness(node) };
+    NodeHealthPlan {
         conditions: if is_silent { unknown_conditions(view) } else { Vec::new() },
         taints: taints(view, readiness),
         readiness,
@@ -61,15 +61,15 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
 }
 
 /// The readiness that the node last reported.
-pub(crate) fn readiness(node: &Node) -> Readiness {
+pub(crate) fn readiness(node: &Node) -> ReadyStatus {
     match node.condition("Ready").map(|condition| condition.status.as_str()) {
-        Some("True") => Readiness::Ready,
-        Some("False") => Readiness::NotReady,
-        _ => Readiness::Unknown,
+        Some("True") => ReadyStatus::Ready,
+        Some("False") => ReadyStatus::NotReady,
+        _ => ReadyStatus::Unknown,
     }
 }
 
-fn unknown_conditions(view: &View<'_>) -> Vec<Value> {
+fn unknown_conditions(view: &NodeHealthView<'_>) -> Vec<Value> {
     let mut changed = Vec::new();
     for kind in ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"] {
         let (reason, message) = match view.node.condition(kind) {
@@ -94,7 +94,7 @@ fn unknown_conditions(view: &View<'_>) -> Vec<Value> {
     changed
 }
 
-fn taints(view: &View<'_>, readiness: Readiness) -> Option<Vec<Taint>> {
+fn taints(view: &NodeHealthView<'_>, readiness: ReadyStatus) -> Option<Vec<Taint>> {
     let wanted = wanted(view, readiness);
     let mut taints: Vec<Taint> = view
         .node
@@ -130,7 +130,7 @@ fn is_managed(taint: &Taint) -> bool {
     }
 }
 
-fn wanted(view: &View<'_>, readiness: Readiness) -> Vec<Taint> {
+fn wanted(view: &NodeHealthView<'_>, readiness: ReadyStatus) -> Vec<Taint> {
     let taint = |key: &str, effect: &str| Taint {
         key: key.to_owned(),
         value: String::new(),
@@ -139,9 +139,9 @@ fn wanted(view: &View<'_>, readiness: Readiness) -> Vec<Taint> {
     };
     let mut wanted = Vec::new();
     let key = match readiness {
-        Readiness::Ready => None,
-        Readiness::NotReady => Some(NOT_READY),
-        Readiness::Unknown => Some(UNREACHABLE),
+        ReadyStatus::Ready => None,
+        ReadyStatus::NotReady => Some(NOT_READY),
+        ReadyStatus::Unknown => Some(UNREACHABLE),
     };
     if let Some(key) = key {
         wanted.push(taint(key, "NoSchedule"));
@@ -191,7 +191,7 @@ mod tests {
         };
         let node = node(ready, before.iter().map(taint).collect());
         let now = Timestamp::from_second(1000).unwrap();
-        let view = View {
+        let view = NodeHealthView {
             node: &node,
             reported: Timestamp::from_second(1000 - silent).unwrap(),
             grace: SignedDuration::from_secs(50),

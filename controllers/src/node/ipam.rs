@@ -10,18 +10,19 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use json_tree::{Value, json};
-use runtime::{
-    Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity, View as _, failure,
+use controller_runtime::{
+    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectReference, ObjectView as _, PatchKind,
+    Reconcile, WorkQueue, failure,
 };
+use json_tree::{Value, json};
 use tokio::time::Instant;
 use values::cidr::IpNet;
 
 use super::metrics::{RANGES_MAX, RANGES_USED};
-use crate::uptime::Uptime;
+use crate::uptime::ClusterUptime;
 use crate::views::pod::on_node;
 use crate::views::{Node, Pod};
-use crate::{Metrics, Settings, Starter, resources};
+use crate::{ControllerContext, ControllerMetrics, ControllerSettings, resources};
 
 /// Time that the lifecycle controller has to write the ranges of a new node together with its taints and labels.
 const LIFECYCLE_PAUSE: Duration = Duration::from_secs(2);
@@ -32,7 +33,7 @@ const RESERVED_FOR: Duration = Duration::from_secs(60);
 
 /// The addresses of all pods in one IP family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Pool {
+struct CidrPool {
     base: u128,
     prefix: u32,
     ipv6: bool,
@@ -40,30 +41,30 @@ struct Pool {
     node_prefix: u32,
 }
 
-impl Pool {
-    fn parse(text: &str) -> Option<Pool> {
-        values::cidr::parse(text).ok().map(Pool::of)
+impl CidrPool {
+    fn parse(text: &str) -> Option<CidrPool> {
+        values::cidr::parse(text).ok().map(CidrPool::of)
     }
 
-    fn of(range: IpNet) -> Pool {
+    fn of(range: IpNet) -> CidrPool {
         let (base, ipv6) = match range.addr() {
             IpAddr::V4(address) => (address.to_bits().into(), false),
             IpAddr::V6(address) => (address.to_bits(), true),
         };
         let prefix = range.prefix_len().into();
-        Pool { base, prefix, ipv6, node_prefix: prefix }
+        CidrPool { base, prefix, ipv6, node_prefix: prefix }
     }
 
     /// A pool that is divided into ranges of the size in the settings.
-    fn divided(cidr: &str, settings: &Settings) -> Option<Pool> {
-        let pool = Pool::parse(cidr)?;
+    fn divided(cidr: &str, settings: &ControllerSettings) -> Option<CidrPool> {
+        let pool = CidrPool::parse(cidr)?;
         let length =
             if pool.ipv6 { settings.node_prefix_v6.min(128) } else { settings.node_prefix_v4.min(32) };
-        Some(Pool { node_prefix: length.max(pool.prefix), ..pool })
+        Some(CidrPool { node_prefix: length.max(pool.prefix), ..pool })
     }
 
     /// Whether `other` is a part of this range.
-    fn contains(self, other: Pool) -> bool {
+    fn contains(self, other: CidrPool) -> bool {
         let unused = if self.ipv6 { 0 } else { 96 };
         self.ipv6 == other.ipv6
             && self.prefix <= other.prefix
@@ -71,7 +72,7 @@ impl Pool {
     }
 
     /// Whether a range is in this pool, but not one of those that are assigned from it.
-    fn is_odd(self, range: Pool) -> bool {
+    fn is_odd(self, range: CidrPool) -> bool {
         let host_bits = if self.ipv6 { 128 } else { 32 } - range.prefix.min(self.node_prefix);
         self.contains(range) && (range.prefix != self.node_prefix || range.base.trailing_zeros() < host_bits)
     }
@@ -79,7 +80,7 @@ impl Pool {
     /// The range for a node that contains this address of a pod. `None` if the address is not in this pool.
     fn range_of(self, address: &str) -> Option<String> {
         let bits = if self.ipv6 { 128 } else { 32 };
-        let address = address.parse::<IpAddr>().ok().map(|address| Pool::of(address.into()));
+        let address = address.parse::<IpAddr>().ok().map(|address| CidrPool::of(address.into()));
         let address = address.filter(|address| self.contains(*address))?;
         let at = address.base.checked_sub(self.base)?.checked_shr(bits - self.node_prefix).unwrap_or(0);
         self.range_at(at)
@@ -111,7 +112,7 @@ struct AssignedRanges {
     /// For each pool, the position before which no range is free.
     searched: BTreeMap<usize, u128>,
     /// The ranges of another size that nodes have from elsewhere. A new range must not overlap them.
-    odd: BTreeMap<String, Vec<Pool>>,
+    odd: BTreeMap<String, Vec<CidrPool>>,
     /// When the nodes were deleted whose ranges are reserved.
     deleted: BTreeMap<String, Instant>,
 }
@@ -122,7 +123,7 @@ impl AssignedRanges {
     fn allocate(
         &mut self,
         (node, addresses): (&str, &[&str]),
-        pools: &[Pool],
+        pools: &[CidrPool],
         is_taken: &dyn Fn(&str) -> bool,
     ) -> Option<Vec<String>> {
         match self.by_node.get(node) {
@@ -134,7 +135,7 @@ impl AssignedRanges {
         for (number, pool) in pools.iter().enumerate() {
             let from = self.searched.entry(number).or_default();
             let overlapping = |range: &str| {
-                let range = Pool::parse(range)?;
+                let range = CidrPool::parse(range)?;
                 self.odd.values().flatten().find(|odd| odd.contains(range) || range.contains(**odd))
             };
             let is_free = |range: &str| {
@@ -163,9 +164,10 @@ impl AssignedRanges {
     }
 
     /// Records the ranges that a node has now.
-    fn observe(&mut self, node: &str, pools: &[Pool], ranges: &[String]) {
-        let ranges = ranges.iter().filter_map(|range| Pool::parse(range));
-        let odd: Vec<Pool> = ranges.filter(|range| pools.iter().any(|pool| pool.is_odd(*range))).collect();
+    fn observe(&mut self, node: &str, pools: &[CidrPool], ranges: &[String]) {
+        let ranges = ranges.iter().filter_map(|range| CidrPool::parse(range));
+        let odd: Vec<CidrPool> =
+            ranges.filter(|range| pools.iter().any(|pool| pool.is_odd(*range))).collect();
         if odd.is_empty() {
             self.odd.remove(node);
         } else {
@@ -193,28 +195,28 @@ impl AssignedRanges {
 }
 
 /// Assigns the ranges. The lifecycle controller asks it for those of a new node.
-pub(crate) struct Ipam {
+pub(crate) struct NodeIpamController {
     client: Client,
-    recorder: Recorder,
+    recorder: EventRecorder,
     nodes: Cache<Node>,
     pods: Cache<Pod>,
-    uptime: Uptime,
-    pools: Vec<Pool>,
+    uptime: ClusterUptime,
+    pools: Vec<CidrPool>,
     assigned: Arc<Mutex<AssignedRanges>>,
 }
 
 pub(crate) fn start(
-    starter: &mut Starter<'_>,
+    starter: &mut ControllerContext<'_>,
     (pods, nodes): (&Cache<Pod>, &Cache<Node>),
     cidrs: &[String],
     has_lifecycle: bool,
-) -> Arc<Ipam> {
-    let queue = Queue::new();
-    let named: Vec<(String, Pool)> = cidrs
+) -> Arc<NodeIpamController> {
+    let queue = WorkQueue::new();
+    let named: Vec<(String, CidrPool)> = cidrs
         .iter()
-        .filter_map(|cidr| Some((cidr.clone(), Pool::divided(cidr, &starter.settings)?)))
+        .filter_map(|cidr| Some((cidr.clone(), CidrPool::divided(cidr, &starter.settings)?)))
         .collect();
-    let pools: Vec<Pool> = named.iter().map(|(_, pool)| *pool).collect();
+    let pools: Vec<CidrPool> = named.iter().map(|(_, pool)| *pool).collect();
     export(&starter.metrics, named, nodes.clone());
     let pause = if has_lifecycle { LIFECYCLE_PAUSE } else { Duration::ZERO };
     let assigned = Arc::<Mutex<AssignedRanges>>::default();
@@ -240,7 +242,7 @@ pub(crate) fn start(
         }
     });
     let client = starter.client("node-controller");
-    let controller = Arc::new(Ipam {
+    let controller = Arc::new(NodeIpamController {
         recorder: starter.recorder(&client, "cidrAllocator"),
         client,
         nodes: nodes.clone(),
@@ -253,16 +255,17 @@ pub(crate) fn start(
     controller
 }
 
-fn export(metrics: &Metrics, pools: Vec<(String, Pool)>, nodes: Cache<Node>) {
+fn export(metrics: &ControllerMetrics, pools: Vec<(String, CidrPool)>, nodes: Cache<Node>) {
     // The number of ranges with this prefix in the pool.
-    let parts = |pool: &Pool, prefix: u32| (f64::from(prefix) - f64::from(pool.prefix)).exp2();
+    let parts = |pool: &CidrPool, prefix: u32| (f64::from(prefix) - f64::from(pool.prefix)).exp2();
     let sizes: Vec<_> =
         pools.iter().map(|(name, pool)| (vec![name.clone()], parts(pool, pool.node_prefix))).collect();
     metrics.gauge(&RANGES_MAX, move || sizes.clone());
     metrics.gauge(&RANGES_USED, move || {
         let nodes = nodes.all();
-        let ranges = || nodes.iter().flat_map(|node| &node.spec.pod_cidrs).filter_map(|one| Pool::parse(one));
-        let used = |pool: &Pool| {
+        let ranges =
+            || nodes.iter().flat_map(|node| &node.spec.pod_cidrs).filter_map(|one| CidrPool::parse(one));
+        let used = |pool: &CidrPool| {
             let within = ranges().filter(|range| pool.contains(*range));
             within.fold(0.0, |sum, range| sum + parts(pool, range.prefix).recip())
         };
@@ -270,29 +273,29 @@ fn export(metrics: &Metrics, pools: Vec<(String, Pool)>, nodes: Cache<Node>) {
     });
 }
 
-impl Reconcile for Ipam {
+impl Reconcile for NodeIpamController {
     fn name(&self) -> &'static str {
         "node-ipam"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(node) = self.nodes.get(key) else {
             let mut assigned = lock(&self.assigned);
             let deleted = assigned.deleted.get(&key.name).map(|at| self.uptime.elapsed(*at));
             if let Some(time) = deleted.filter(|time| *time < RESERVED_FOR) {
-                return Ok(Next::After(RESERVED_FOR - time));
+                return Ok(Action::RequeueAfter(RESERVED_FOR - time));
             }
             if !self.nodes.is_unreadable(key) {
                 assigned.release(&key.name);
             }
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         if !self.needs_ranges(&node) {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         let Some(spec) = self.missing_spec(&node) else {
             self.event(&node, "CIDRNotAvailable");
-            return Ok(Next::After(FULL_PAUSE));
+            return Ok(Action::RequeueAfter(FULL_PAUSE));
         };
         let patch = json!({ "metadata": { "uid": node.metadata.uid }, "spec": spec });
         match self.client.patch(&resources::NODES, ("", &key.name, ""), PatchKind::Strategic, &patch).await {
@@ -300,12 +303,12 @@ impl Reconcile for Ipam {
                 self.event(&node, "CIDRAssignmentFailed");
                 Err(error)
             }
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }
 
-impl Ipam {
+impl NodeIpamController {
     /// The fields of the node's spec with its new ranges. `None` if it needs none, or if none is free. The ranges stay
     /// reserved for the node, whether or not a write succeeds.
     pub(super) fn missing_spec(&self, node: &Node) -> Option<Value> {
@@ -320,8 +323,8 @@ impl Ipam {
 
     fn event(&self, node: &Node, reason: &str) {
         let text = format!("Node {} status is now: {reason}", node.metadata.name);
-        let regarding = Regarding::new(&resources::NODES, &node.metadata);
-        self.recorder.event(regarding, Severity::Normal, reason, text);
+        let regarding = ObjectReference::new(&resources::NODES, &node.metadata);
+        self.recorder.event(regarding, EventType::Normal, reason, text);
     }
 
     fn ranges_for(&self, node: &Node) -> Option<Vec<String>> {
@@ -342,12 +345,12 @@ fn lock(assigned: &Mutex<AssignedRanges>) -> std::sync::MutexGuard<'_, AssignedR
 mod tests {
     use super::*;
 
-    fn pool(cidr: &str) -> Pool {
-        Pool::divided(cidr, &Settings::default()).unwrap()
+    fn pool(cidr: &str) -> CidrPool {
+        CidrPool::divided(cidr, &ControllerSettings::default()).unwrap()
     }
 
     fn check(cidrs: &[&str], taken: &[&str], expect: Option<&[&str]>) {
-        let pools: Vec<Pool> = cidrs.iter().map(|cidr| pool(cidr)).collect();
+        let pools: Vec<CidrPool> = cidrs.iter().map(|cidr| pool(cidr)).collect();
         let expect =
             expect.map(|ranges| ranges.iter().map(|range| (*range).to_owned()).collect::<Vec<String>>());
         let (mut assigned, is_taken) = (AssignedRanges::default(), |range: &str| taken.contains(&range));
@@ -372,8 +375,9 @@ mod tests {
 
     #[test]
     fn the_size_of_a_range_is_a_setting_that_can_change() {
-        let settings = Settings { node_prefix_v4: 23, node_prefix_v6: 112, ..Settings::default() };
-        let pools = ["10.244.0.0/16", "fd00::/56"].map(|cidr| Pool::divided(cidr, &settings).unwrap());
+        let settings =
+            ControllerSettings { node_prefix_v4: 23, node_prefix_v6: 112, ..ControllerSettings::default() };
+        let pools = ["10.244.0.0/16", "fd00::/56"].map(|cidr| CidrPool::divided(cidr, &settings).unwrap());
         let mut assigned = AssignedRanges::default();
         assigned.observe("old", &pools, &["10.244.1.0/24".to_owned(), "fd00::/64".to_owned()]);
         let ranges = assigned.allocate(("a", &[]), &pools, &|_| false);

@@ -7,26 +7,26 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectMetadata,
+    ObjectReference, ObjectView as _, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use runtime::{
-    Cache, Client, DeleteOptions, Key, Metadata, Next, PatchKind, Queue, Reconcile, Recorder, Regarding,
-    Severity, Source, View as _, failure,
-};
 use tokio::time::Instant;
 use values::time;
 
 use super::eviction::{self, TolerationTimers};
-use super::health::{self, Plan, Readiness, View};
-use super::ipam::Ipam;
-use super::zones::{self, NodeCount, Pace, Zones};
+use super::health::{self, NodeHealthPlan, NodeHealthView, ReadyStatus};
+use super::ipam::NodeIpamController;
+use super::zones::{self, EvictionRate, NodeCount, ZoneHealth};
 use super::{enrollment, metrics};
-use crate::metrics::{Family, real};
-use crate::uptime::Uptime;
+use crate::metrics::{MetricDescriptor, real};
+use crate::uptime::ClusterUptime;
 use crate::views::node::Taint;
 use crate::views::pod::on_node;
 use crate::views::{Lease, Node, Pod};
-use crate::{Metrics, Options, Starter, resources};
+use crate::{ControllerContext, ControllerMetrics, ControllerOptions, resources};
 
 /// Time for which the other nodes must permit an eviction before it begins, so that nodes which fail or return
 /// together are judged together. Upstream judges all nodes every five seconds.
@@ -48,13 +48,13 @@ enum EvictionHold {
 }
 
 /// The node of a zone whose eviction began last, and when.
-type Turns = BTreeMap<String, (String, Instant)>;
+type LastEvictionByZone = BTreeMap<String, (String, Instant)>;
 
-type Outcome = Result<(), kube::Error>;
+type ApiWriteResult = Result<(), kube::Error>;
 
 /// The last sign of life of a node.
 #[derive(Debug, Clone, PartialEq)]
-struct Report {
+struct LastHeartbeat {
     uid: String,
     /// Renewal of its lease, and heartbeat of its condition `Ready`.
     times: (Option<Timestamp>, Option<Timestamp>),
@@ -70,41 +70,41 @@ struct Report {
     written: Option<(u64, Instant)>,
 }
 
-struct Lifecycle {
+struct NodeLifecycleController {
     client: Client,
     /// The role of `client` does not include leases.
     reader: Client,
-    recorder: Recorder,
+    recorder: EventRecorder,
     /// Records evictions in the name of upstream's separate controller.
-    evictions: Recorder,
+    evictions: EventRecorder,
     nodes: Cache<Node>,
     leases: Cache<Lease>,
     pods: Cache<Pod>,
-    reports: Mutex<BTreeMap<String, Report>>,
+    reports: Mutex<BTreeMap<String, LastHeartbeat>>,
     /// By name of the node. Nodes without a NoExecute taint have no entry.
     waits: Mutex<BTreeMap<String, TolerationTimers>>,
-    turns: Mutex<Turns>,
-    zones: Arc<Mutex<Zones>>,
+    turns: Mutex<LastEvictionByZone>,
+    zones: Arc<Mutex<ZoneHealth>>,
     /// If it runs, the first write of a node contains its ranges.
-    ipam: Option<Arc<Ipam>>,
+    ipam: Option<Arc<NodeIpamController>>,
     /// Time without a report after which a node is not ready.
     grace: SignedDuration,
     startup_grace: SignedDuration,
     registered_until: u64,
-    uptime: Uptime,
-    metrics: Metrics,
+    uptime: ClusterUptime,
+    metrics: ControllerMetrics,
 }
 
 pub(crate) fn start(
-    starter: &mut Starter<'_>,
+    starter: &mut ControllerContext<'_>,
     (pods, nodes): (&Cache<Pod>, &Cache<Node>),
-    options: &Options,
-    ipam: Option<Arc<Ipam>>,
+    options: &ControllerOptions,
+    ipam: Option<Arc<NodeIpamController>>,
 ) {
-    let queue = Queue::with_retry_max(RETRY_MAX);
+    let queue = WorkQueue::with_retry_max(RETRY_MAX);
     let leases = Cache::<Lease>::new();
     let changed = queue.clone();
-    let zones = Arc::new(Mutex::new(Zones::new(starter.settings)));
+    let zones = Arc::new(Mutex::new(ZoneHealth::new(starter.settings)));
     export(&starter.metrics, &zones);
     let (others, counted) = (nodes.clone(), Arc::clone(&zones));
     nodes.on_change(move |change| {
@@ -118,11 +118,11 @@ pub(crate) fn start(
         }
     });
     let renewed = queue.clone();
-    leases.on_change(move |change| renewed.add(Key::new("", change.latest().metadata.name.clone())));
+    leases.on_change(move |change| renewed.add(ObjectKey::new("", change.latest().metadata.name.clone())));
     let (placed, tainted) = (queue.clone(), nodes.clone());
     pods.on_change(move |change| {
         let Some(pod) = change.new.filter(|pod| !pod.spec.node_name.is_empty()) else { return };
-        let key = Key::new("", pod.spec.node_name.clone());
+        let key = ObjectKey::new("", pod.spec.node_name.clone());
         let executes = tainted
             .get(&key)
             .is_some_and(|node| node.spec.taints.iter().any(|taint| taint.effect == "NoExecute"));
@@ -131,9 +131,9 @@ pub(crate) fn start(
         }
     });
     let namespace = format!("metadata.namespace={LEASE_NAMESPACE}");
-    starter.follow(&leases, Source::all(&resources::LEASES).fields(&namespace));
+    starter.follow(&leases, WatchSource::all(&resources::LEASES).fields(&namespace));
     let client = starter.client("node-controller");
-    let controller = Arc::new(Lifecycle {
+    let controller = Arc::new(NodeLifecycleController {
         recorder: starter.recorder(&client, "node-controller"),
         evictions: starter.recorder(&client, "taint-eviction-controller"),
         client,
@@ -155,8 +155,8 @@ pub(crate) fn start(
     starter.work(controller, queue, 4, vec![nodes.synced(), pods.synced(), leases.synced()]);
 }
 
-fn export(metrics: &Metrics, zones: &Arc<Mutex<Zones>>) {
-    let gauge = |family: &'static Family, value: fn(NodeCount) -> f64| {
+fn export(metrics: &ControllerMetrics, zones: &Arc<Mutex<ZoneHealth>>) {
+    let gauge = |family: &'static MetricDescriptor, value: fn(NodeCount) -> f64| {
         let zones = Arc::clone(zones);
         metrics.gauge(family, move || {
             let zones = zones.lock().unwrap_or_else(PoisonError::into_inner);
@@ -169,16 +169,16 @@ fn export(metrics: &Metrics, zones: &Arc<Mutex<Zones>>) {
     metrics.count(&metrics::TAINT_DELETIONS, &[], 0);
 }
 
-impl Reconcile for Lifecycle {
+impl Reconcile for NodeLifecycleController {
     fn name(&self) -> &'static str {
         "node-lifecycle"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = runtime::clock::now();
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let now = controller_runtime::clock::now();
         let Some(node) = self.nodes.get(key) else {
             self.forget(&key.name);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         if !self.lock().contains_key(&key.name) {
             if !(1..=self.registered_until).contains(&node.metadata.position()) {
@@ -193,10 +193,10 @@ impl Reconcile for Lifecycle {
             && node.metadata.position() < position
             && at.elapsed() < LAG_MAX
         {
-            return Ok(Next::After(LAG_MAX.saturating_sub(at.elapsed())));
+            return Ok(Action::RequeueAfter(LAG_MAX.saturating_sub(at.elapsed())));
         }
         let hold = self.hold(&node);
-        let view = View {
+        let view = NodeHealthView {
             node: &node,
             reported: report.at,
             grace: self.grace,
@@ -206,7 +206,7 @@ impl Reconcile for Lifecycle {
         };
         let plan = health::plan(&view);
         if !plan.conditions.is_empty() && self.has_unseen_renewal(&key.name, &report).await? {
-            return Ok(Next::After(LAG_MAX));
+            return Ok(Action::RequeueAfter(LAG_MAX));
         }
         let version = self.write_conditions(&node, &plan).await?;
         // From here on, a step that fails does not prevent those that do not depend on it.
@@ -221,30 +221,30 @@ impl Reconcile for Lifecycle {
         };
         let until = |at: Timestamp| Duration::try_from(at.duration_since(now)).unwrap_or_default();
         let pause = [plan.wake_at.map(until), evicted?, turn].into_iter().flatten().min();
-        Ok(pause.map_or(Next::Change, Next::After))
+        Ok(pause.map_or(Action::AwaitChange, Action::RequeueAfter))
     }
 }
 
-impl Lifecycle {
+impl NodeLifecycleController {
     /// Forgets a deleted node.
     fn forget(&self, name: &str) {
         self.waits.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
         let Some(report) = self.lock().remove(name) else { return };
-        let metadata = Metadata { name: name.to_owned(), uid: report.uid, ..Metadata::default() };
+        let metadata = ObjectMetadata { name: name.to_owned(), uid: report.uid, ..ObjectMetadata::default() };
         let text = format!("Node {name} event: Removing Node {name} from Controller");
-        let regarding = Regarding::new(&resources::NODES, &metadata);
-        self.recorder.event(regarding, Severity::Normal, "RemovingNode", text);
+        let regarding = ObjectReference::new(&resources::NODES, &metadata);
+        self.recorder.event(regarding, EventType::Normal, "RemovingNode", text);
     }
 
     fn node_event(&self, node: &Node, reason: &'static str, text: String) {
-        let regarding = Regarding::new(&resources::NODES, &node.metadata);
-        self.recorder.event(regarding, Severity::Normal, reason, text);
+        let regarding = ObjectReference::new(&resources::NODES, &node.metadata);
+        self.recorder.event(regarding, EventType::Normal, reason, text);
     }
 
     /// Updates the time of the node's last report. It is the time of this process, because the node's clock
     /// may be wrong.
-    fn report(&self, node: &Node, now: Timestamp) -> Report {
-        let lease = self.leases.get(&Key::new(LEASE_NAMESPACE, node.metadata.name.clone()));
+    fn report(&self, node: &Node, now: Timestamp) -> LastHeartbeat {
+        let lease = self.leases.get(&ObjectKey::new(LEASE_NAMESPACE, node.metadata.name.clone()));
         let ready = node.condition("Ready");
         // Conditions that this controller writes keep the heartbeat, so that they do not count as a report.
         let times = (
@@ -252,7 +252,7 @@ impl Lifecycle {
             ready.and_then(|ready| ready.last_heartbeat_time),
         );
         let mut all = self.lock();
-        let report = all.entry(node.metadata.name.clone()).or_insert_with(|| Report {
+        let report = all.entry(node.metadata.name.clone()).or_insert_with(|| LastHeartbeat {
             uid: node.metadata.uid.clone(),
             times,
             arrived: Instant::now(),
@@ -274,8 +274,8 @@ impl Lifecycle {
 
     /// Whether the server has a renewal that the cache lacked. The caches of an overloaded process can lag for longer than the
     /// grace period.
-    async fn has_unseen_renewal(&self, node: &str, report: &Report) -> Result<bool, kube::Error> {
-        if self.leases.is_unreadable(&Key::new(LEASE_NAMESPACE, node)) {
+    async fn has_unseen_renewal(&self, node: &str, report: &LastHeartbeat) -> Result<bool, kube::Error> {
+        if self.leases.is_unreadable(&ObjectKey::new(LEASE_NAMESPACE, node)) {
             return Ok(false);
         }
         // Upstream's role for the caches may list leases, but not get them.
@@ -293,7 +293,7 @@ impl Lifecycle {
     }
 
     /// Marks a silent node, unless it has reported since it was read. Returns its resource version.
-    async fn write_conditions(&self, node: &Node, plan: &Plan) -> Result<String, kube::Error> {
+    async fn write_conditions(&self, node: &Node, plan: &NodeHealthPlan) -> Result<String, kube::Error> {
         let (name, version) = (node.metadata.name.as_str(), &node.metadata.resource_version);
         if plan.conditions.is_empty() {
             return Ok(version.clone());
@@ -308,7 +308,12 @@ impl Lifecycle {
 
     /// Writes the taints, and the labels, annotation and ranges that every node gets, with one request. Returns the outcome
     /// for the taints, which are written alone if that request fails, and the outcome for the rest.
-    async fn write_node(&self, node: &Node, plan: &Plan, version: &str) -> (Outcome, Outcome) {
+    async fn write_node(
+        &self,
+        node: &Node,
+        plan: &NodeHealthPlan,
+        version: &str,
+    ) -> (ApiWriteResult, ApiWriteResult) {
         let mut rest = enrollment::patch(&node.metadata, self.nodes.count());
         if let Some(ranges) = self.ipam.as_ref().and_then(|ipam| ipam.missing_spec(node)) {
             rest.get_or_insert_with(|| json!({ "metadata": { "uid": node.metadata.uid } }))["spec"] = ranges;
@@ -331,7 +336,13 @@ impl Lifecycle {
 
     /// Adds the planned taints to a patch and sends it. They have the resource version as a precondition, because all of them
     /// are replaced.
-    async fn write_taints(&self, node: &Node, plan: &Plan, version: &str, mut patch: Value) -> Outcome {
+    async fn write_taints(
+        &self,
+        node: &Node,
+        plan: &NodeHealthPlan,
+        version: &str,
+        mut patch: Value,
+    ) -> ApiWriteResult {
         if let Some(taints) = &plan.taints {
             patch["metadata"]["resourceVersion"] = version.into();
             patch["spec"]["taints"] = json!(taints);
@@ -371,10 +382,10 @@ impl Lifecycle {
         let Some(report) = reports.get_mut(name) else { return EvictionHold::ForCluster };
         let since = report.evictable_since.take().unwrap_or(now);
         let pause = match pace {
-            None | Some(Pace::Cancelled) => return EvictionHold::ForCluster,
+            None | Some(EvictionRate::Cancelled) => return EvictionHold::ForCluster,
             Some(_) if health::is_evicting(&node.spec.taints) => return EvictionHold::No,
-            Some(Pace::Stopped) => return EvictionHold::ForCluster,
-            Some(Pace::Every(pause)) => pause,
+            Some(EvictionRate::Stopped) => return EvictionHold::ForCluster,
+            Some(EvictionRate::Every(pause)) => pause,
         };
         report.evictable_since = Some(since);
         drop(reports);
@@ -395,10 +406,15 @@ impl Lifecycle {
     /// Marks the pods of a node whose state is unknown as not ready, so that they are no longer endpoints. While the
     /// node reports, this happens once, and its agent has the last word. An agent that says that its node is not ready
     /// also knows the state of its pods.
-    async fn mark_pods(&self, node: &Node, plan: &Plan, report: &Report) -> Result<(), kube::Error> {
+    async fn mark_pods(
+        &self,
+        node: &Node,
+        plan: &NodeHealthPlan,
+        report: &LastHeartbeat,
+    ) -> Result<(), kube::Error> {
         let (name, is_silent) = (node.metadata.name.as_str(), plan.wake_at.is_none());
         let has_failed =
-            is_silent || (plan.readiness == Readiness::Unknown && node.condition("Ready").is_some());
+            is_silent || (plan.readiness == ReadyStatus::Unknown && node.condition("Ready").is_some());
         if has_failed && (is_silent || !report.are_pods_marked) {
             let mut outcome = Ok(());
             for pod in self.pods.group(&on_node(name)).iter().filter(|pod| pod.ready()) {
@@ -416,13 +432,13 @@ impl Lifecycle {
         let condition = json!({
             "type": "Ready",
             "status": "False",
-            "lastTransitionTime": time::format(runtime::clock::now()),
+            "lastTransitionTime": time::format(controller_runtime::clock::now()),
         });
         // The agent may be back, and have written a newer status.
         let unchanged = json!({ "resourceVersion": pod.metadata.resource_version });
         self.patch_pod(pod, unchanged, condition).await?;
-        let regarding = Regarding::new(&resources::PODS, &pod.metadata);
-        self.recorder.event(regarding, Severity::Warning, "NodeNotReady", "Node is not ready".to_owned());
+        let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
+        self.recorder.event(regarding, EventType::Warning, "NodeNotReady", "Node is not ready".to_owned());
         Ok(())
     }
 
@@ -470,7 +486,7 @@ impl Lifecycle {
             "observedGeneration": pod.metadata.generation,
             "reason": eviction::REASON,
             "message": "Taint manager: deleting due to NoExecute taint",
-            "lastTransitionTime": time::format(runtime::clock::now()),
+            "lastTransitionTime": time::format(controller_runtime::clock::now()),
         });
         self.patch_pod(pod, json!({ "uid": pod.metadata.uid }), condition).await?;
         if pod.metadata.deleting() {
@@ -488,8 +504,8 @@ impl Lifecycle {
     }
 
     fn taint_event(&self, pod: &Pod, text: String) {
-        let regarding = Regarding::new(&resources::PODS, &pod.metadata);
-        self.evictions.event(regarding, Severity::Normal, "TaintManagerEviction", text);
+        let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
+        self.evictions.event(regarding, EventType::Normal, "TaintManagerEviction", text);
     }
 
     async fn patch_pod(&self, pod: &Pod, precondition: Value, condition: Value) -> Result<(), kube::Error> {
@@ -502,11 +518,11 @@ impl Lifecycle {
         }
     }
 
-    fn zones(&self) -> std::sync::MutexGuard<'_, Zones> {
+    fn zones(&self) -> std::sync::MutexGuard<'_, ZoneHealth> {
         self.zones.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Report>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, LastHeartbeat>> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::Settings;
+use crate::ControllerSettings;
 use crate::metrics::real;
 use crate::views::Node;
 
@@ -16,7 +16,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// How fast the nodes of a zone that are not ready get the taint that evicts their pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pace {
+pub(super) enum EvictionRate {
     /// One node at a time, with this pause between two.
     Every(Duration),
     /// No further node gets the taint.
@@ -35,17 +35,17 @@ pub(super) struct NodeCount {
 
 /// The health of all zones. No method reads all nodes.
 #[derive(Debug, Default)]
-pub(super) struct Zones {
-    settings: Settings,
+pub(super) struct ZoneHealth {
+    settings: ControllerSettings,
     /// The zone of each node that counts, and whether the node is down.
     nodes: BTreeMap<String, (String, bool)>,
     zones: BTreeMap<String, NodeCount>,
     cluster: NodeCount,
 }
 
-impl Zones {
-    pub(super) fn new(settings: Settings) -> Zones {
-        Zones { settings, ..Zones::default() }
+impl ZoneHealth {
+    pub(super) fn new(settings: ControllerSettings) -> ZoneHealth {
+        ZoneHealth { settings, ..ZoneHealth::default() }
     }
 
     /// Records the state of a node, or its deletion. Returns whether the pace of a zone has changed.
@@ -56,7 +56,8 @@ impl Zones {
             return false;
         }
         let old = self.nodes.remove(name);
-        let paces = |zones: &Zones| [&old, &new].map(|side| side.as_ref().map(|(zone, _)| zones.pace(zone)));
+        let paces =
+            |zones: &ZoneHealth| [&old, &new].map(|side| side.as_ref().map(|(zone, _)| zones.pace(zone)));
         let before = paces(self);
         if let Some((zone, is_down)) = &old {
             for count in [self.zones.entry(zone.clone()).or_default(), &mut self.cluster] {
@@ -77,9 +78,9 @@ impl Zones {
         before != paces(self)
     }
 
-    pub(super) fn pace(&self, zone: &str) -> Pace {
+    pub(super) fn pace(&self, zone: &str) -> EvictionRate {
         if self.cluster.down > 0 && self.cluster.down == self.cluster.total {
-            return Pace::Cancelled;
+            return EvictionRate::Cancelled;
         }
         let (settings, NodeCount { total, down }) =
             (&self.settings, self.zones.get(zone).copied().unwrap_or_default());
@@ -88,9 +89,9 @@ impl Zones {
         let rate = match is_disrupted {
             false => settings.node_eviction_rate,
             true if total > settings.large_zone_size => settings.secondary_node_eviction_rate,
-            true => return Pace::Stopped,
+            true => return EvictionRate::Stopped,
         };
-        pause(rate).map_or(Pace::Stopped, Pace::Every)
+        pause(rate).map_or(EvictionRate::Stopped, EvictionRate::Every)
     }
 
     /// The time for which the begin of an eviction can delay another one.
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
     use json_tree::json;
 
-    const NORMAL: Pace = Pace::Every(Duration::from_secs(10));
+    const NORMAL: EvictionRate = EvictionRate::Every(Duration::from_secs(10));
 
     fn node(ready: &str, label: &str) -> Node {
         let status = json!({ "conditions": [{ "type": "Ready", "status": ready }] });
@@ -135,8 +136,8 @@ mod tests {
     }
 
     /// Each group is a number of nodes, their readiness and a label. The result is for the zone of the first group.
-    fn pace(settings: Settings, groups: &[(usize, &str, &str)]) -> Pace {
-        let mut zones = Zones::new(settings);
+    fn pace(settings: ControllerSettings, groups: &[(usize, &str, &str)]) -> EvictionRate {
+        let mut zones = ZoneHealth::new(settings);
         for (group, (count, ready, label)) in groups.iter().enumerate() {
             for number in 0..*count {
                 // Nothing remains of an earlier state.
@@ -150,35 +151,38 @@ mod tests {
 
     #[test]
     fn the_pace_of_evictions_depends_on_the_other_nodes() {
-        let check = |groups: &[(usize, &str, &str)], expect: Pace| {
-            assert_eq!(pace(Settings::default(), groups), expect, "{groups:?}");
+        let check = |groups: &[(usize, &str, &str)], expect: EvictionRate| {
+            assert_eq!(pace(ControllerSettings::default(), groups), expect, "{groups:?}");
         };
-        check(&[(1, "Unknown", "")], Pace::Cancelled);
+        check(&[(1, "Unknown", "")], EvictionRate::Cancelled);
         check(&[(1, "Unknown", ""), (1, "True", "")], NORMAL);
         check(&[(2, "False", ""), (1, "True", "")], NORMAL);
-        check(&[(3, "Unknown", ""), (2, "True", "")], Pace::Stopped);
-        check(&[(11, "Unknown", ""), (9, "True", "")], Pace::Stopped);
-        check(&[(60, "Unknown", ""), (40, "True", "")], Pace::Every(Duration::from_secs(100)));
+        check(&[(3, "Unknown", ""), (2, "True", "")], EvictionRate::Stopped);
+        check(&[(11, "Unknown", ""), (9, "True", "")], EvictionRate::Stopped);
+        check(&[(60, "Unknown", ""), (40, "True", "")], EvictionRate::Every(Duration::from_secs(100)));
         for zone in ["topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone"] {
             check(&[(3, "Unknown", zone), (1, "True", "")], NORMAL);
-            check(&[(3, "Unknown", zone), (1, "True", zone), (9, "True", "")], Pace::Stopped);
+            check(&[(3, "Unknown", zone), (1, "True", zone), (9, "True", "")], EvictionRate::Stopped);
         }
-        check(&[(2, "Unknown", ""), (1, "True", EXCLUDED)], Pace::Cancelled);
+        check(&[(2, "Unknown", ""), (1, "True", EXCLUDED)], EvictionRate::Cancelled);
         check(&[(1, "Unknown", ""), (3, "Unknown", EXCLUDED), (1, "True", "")], NORMAL);
         check(&[(1, "Unknown", EXCLUDED)], NORMAL);
     }
 
     #[test]
     fn the_rates_and_thresholds_are_settings() {
-        let (default, groups) = (Settings::default(), [(3, "Unknown", ""), (2, "True", "")]);
-        let healthy = Settings { unhealthy_zone_share: 0.7, ..default };
-        let large = Settings { large_zone_size: 4, secondary_node_eviction_rate: 0.5, ..default };
+        let (default, groups) = (ControllerSettings::default(), [(3, "Unknown", ""), (2, "True", "")]);
+        let healthy = ControllerSettings { unhealthy_zone_share: 0.7, ..default };
+        let large = ControllerSettings { large_zone_size: 4, secondary_node_eviction_rate: 0.5, ..default };
         for (settings, expect) in [
             (healthy, NORMAL),
-            (Settings { node_eviction_rate: 4.0, ..healthy }, Pace::Every(Duration::from_millis(250))),
-            (Settings { node_eviction_rate: 0.0, ..healthy }, Pace::Stopped),
-            (large, Pace::Every(Duration::from_secs(2))),
-            (Settings { secondary_node_eviction_rate: 1e-18, ..large }, Pace::Stopped),
+            (
+                ControllerSettings { node_eviction_rate: 4.0, ..healthy },
+                EvictionRate::Every(Duration::from_millis(250)),
+            ),
+            (ControllerSettings { node_eviction_rate: 0.0, ..healthy }, EvictionRate::Stopped),
+            (large, EvictionRate::Every(Duration::from_secs(2))),
+            (ControllerSettings { secondary_node_eviction_rate: 1e-18, ..large }, EvictionRate::Stopped),
         ] {
             assert_eq!(pace(settings, &groups), expect, "{settings:?}");
         }
@@ -186,7 +190,7 @@ mod tests {
 
     #[test]
     fn the_failure_of_a_thousand_nodes_changes_the_pace_twice() {
-        let mut zones = Zones::default();
+        let mut zones = ZoneHealth::default();
         let mut changes =
             |node: Option<&Node>| (0..1000).filter(|number| zones.observe(&number.to_string(), node)).count();
         assert_eq!([changes(Some(&node("True", ""))), changes(Some(&node("False", "")))], [0, 2]);

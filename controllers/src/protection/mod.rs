@@ -13,26 +13,29 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api_objects::directories;
 use api_objects::tree::str_at;
+use controller_runtime::client::ObjectList;
+use controller_runtime::{
+    Action, Cache, Client, ObjectKey, ObjectView as _, Reconcile, ResourceType, WatchSource, WorkQueue,
+    failure,
+};
 use json_tree::Value;
-use runtime::client::List;
-use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Resource, Source, View as _, failure};
 
 use self::plan::FinalizerChange;
 use crate::gated::GatedResources;
 use crate::views::pod::using_claim;
-use crate::views::{Binding, Pod, WithTree};
-use crate::{Starter, resources};
+use crate::views::{Pod, StorageBinding, WithTree};
+use crate::{ControllerContext, resources};
 
-type Object = WithTree<Binding>;
+type ProtectedObject = WithTree<StorageBinding>;
 
 /// The caches that these controllers share with the volume binder.
 #[derive(Clone, Default)]
-pub(crate) struct Storage {
-    pub(crate) claims: Cache<Object>,
-    pub(crate) volumes: Cache<Object>,
+pub(crate) struct StorageCaches {
+    pub(crate) claims: Cache<ProtectedObject>,
+    pub(crate) volumes: Cache<ProtectedObject>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<Pod>) {
+pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches, pods: &Cache<Pod>) {
     start_claims(starter, storage, pods);
     start_volumes(starter, storage);
     start_classes(starter, storage);
@@ -46,9 +49,9 @@ pub(crate) fn unprotected(volume: &Value) -> Option<Value> {
     is_protected.then(|| plan::without_finalizer(volume, plan::VOLUME_FINALIZER))
 }
 
-fn start_claims(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<Pod>) {
-    let queue = Queue::new();
-    let deleted = Deleted::default();
+fn start_claims(starter: &mut ControllerContext<'_>, storage: &StorageCaches, pods: &Cache<Pod>) {
+    let queue = WorkQueue::new();
+    let deleted = TerminatingClaims::default();
     let known = deleted.clone();
     storage.claims.on_change(move |change| {
         let (key, mut known) = (change.latest().metadata().key(), known.lock());
@@ -63,37 +66,37 @@ fn start_claims(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<Pod>)
     pods.on_change(move |change| {
         // The old pod is another one if a new list has replaced it.
         for pod in change.old.iter().chain(&change.new) {
-            let used = pod.claims().map(|name| Key::new(pod.metadata.namespace.as_str(), name));
+            let used = pod.claims().map(|name| ObjectKey::new(pod.metadata.namespace.as_str(), name));
             let deleting =
                 used.filter(|key| claims.get(key).is_some_and(|claim| claim.metadata().deleting()));
             deleting.for_each(|key| touched.add(key));
         }
     });
-    let protection = Protection {
+    let protection = ProtectionFinalizer {
         client: starter.client("pvc-protection-controller"),
         resource: &resources::CLAIMS,
         finalizer: plan::CLAIM_FINALIZER,
         objects: storage.claims.clone(),
     };
-    let claims = Claims { protection, pods: pods.clone(), deleted };
+    let claims = ClaimProtectionController { protection, pods: pods.clone(), deleted };
     starter.work(Arc::new(claims), queue, 1, vec![storage.claims.synced()]);
 }
 
-fn start_volumes(starter: &mut Starter<'_>, storage: &Storage) {
-    let queue = Queue::new();
+fn start_volumes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
+    let queue = WorkQueue::new();
     queue_on_change(&storage.volumes, &queue, plan::VOLUME_FINALIZER);
-    let protection = Protection {
+    let protection = ProtectionFinalizer {
         client: starter.client("pv-protection-controller"),
         resource: &resources::VOLUMES,
         finalizer: plan::VOLUME_FINALIZER,
         objects: storage.volumes.clone(),
     };
-    starter.work(Arc::new(Volumes(protection)), queue, 1, vec![storage.volumes.synced()]);
+    starter.work(Arc::new(VolumeProtectionController(protection)), queue, 1, vec![storage.volumes.synced()]);
 }
 
-fn start_classes(starter: &mut Starter<'_>, storage: &Storage) {
-    let queue = Queue::new();
-    let classes = Cache::<Object>::new();
+fn start_classes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
+    let queue = WorkQueue::new();
+    let classes = Cache::<ProtectedObject>::new();
     queue_on_change(&classes, &queue, plan::CLASS_FINALIZER);
     for users in [&storage.claims, &storage.volumes] {
         let (touched, classes) = (queue.clone(), classes.clone());
@@ -102,19 +105,24 @@ fn start_classes(starter: &mut Starter<'_>, storage: &Storage) {
             deleting.for_each(|class| touched.add(class.metadata().key()));
         });
     }
-    starter.follow(&classes, Source::all(&resources::ATTRIBUTES_CLASSES));
-    let protection = Protection {
+    starter.follow(&classes, WatchSource::all(&resources::ATTRIBUTES_CLASSES));
+    let protection = ProtectionFinalizer {
         client: starter.client("volumeattributesclass-protection-controller"),
         resource: &resources::ATTRIBUTES_CLASSES,
         finalizer: plan::CLASS_FINALIZER,
         objects: classes.clone(),
     };
     let ready = vec![classes.synced(), storage.claims.synced(), storage.volumes.synced()];
-    starter.work(Arc::new(Classes { protection, storage: storage.clone() }), queue, 1, ready);
+    starter.work(
+        Arc::new(ClassProtectionController { protection, storage: storage.clone() }),
+        queue,
+        1,
+        ready,
+    );
 }
 
-pub(crate) fn start_groups(starter: &mut Starter<'_>, gated: &GatedResources, pods: &Cache<Pod>) {
-    let (queue, groups) = (Queue::new(), Cache::<Object>::new());
+pub(crate) fn start_groups(starter: &mut ControllerContext<'_>, gated: &GatedResources, pods: &Cache<Pod>) {
+    let (queue, groups) = (WorkQueue::new(), Cache::<ProtectedObject>::new());
     let finalizer = kinds::scheduling::pod_group::FINALIZER;
     queue_on_change(&groups, &queue, finalizer);
     let touched = queue.clone();
@@ -126,11 +134,12 @@ pub(crate) fn start_groups(starter: &mut Starter<'_>, gated: &GatedResources, po
     });
     gated.follow(starter, &groups, &resources::POD_GROUPS);
     let client = starter.client("podgroup-protection-controller");
-    let protection = Protection { client, resource: &resources::POD_GROUPS, finalizer, objects: groups };
-    starter.work(Arc::new(Groups(protection, pods.clone())), queue, 1, Vec::new());
+    let protection =
+        ProtectionFinalizer { client, resource: &resources::POD_GROUPS, finalizer, objects: groups };
+    starter.work(Arc::new(PodGroupProtectionController(protection, pods.clone())), queue, 1, Vec::new());
 }
 
-fn queue_on_change(objects: &Cache<Object>, queue: &Queue, finalizer: &'static str) {
+fn queue_on_change(objects: &Cache<ProtectedObject>, queue: &WorkQueue, finalizer: &'static str) {
     let queue = queue.clone();
     objects.on_change(move |change| {
         if let Some(object) =
@@ -143,22 +152,26 @@ fn queue_on_change(objects: &Cache<Object>, queue: &Queue, finalizer: &'static s
 
 /// When to look at an object again that a pod of its namespace uses. A cache that lists again may never have that pod, and
 /// then does not report its end.
-fn await_end(pods: &Cache<Pod>, used: &Key, pod: &str) -> Next {
-    if pods.get(&Key::new(used.namespace.as_str(), pod)).is_some() { Next::Change } else { Next::Retry }
+fn await_end(pods: &Cache<Pod>, used: &ObjectKey, pod: &str) -> Action {
+    if pods.get(&ObjectKey::new(used.namespace.as_str(), pod)).is_some() {
+        Action::AwaitChange
+    } else {
+        Action::Retry
+    }
 }
 
 /// Adds and removes the finalizer of one kind.
-struct Protection {
+struct ProtectionFinalizer {
     client: Client,
-    resource: &'static Resource,
+    resource: &'static ResourceType,
     finalizer: &'static str,
-    objects: Cache<Object>,
+    objects: Cache<ProtectedObject>,
 }
 
-impl Protection {
+impl ProtectionFinalizer {
     /// Returns the object if it is being deleted and has the finalizer. Adds the finalizer to an object that
     /// lacks it.
-    async fn candidate(&self, key: &Key) -> Result<Option<Arc<Object>>, kube::Error> {
+    async fn candidate(&self, key: &ObjectKey) -> Result<Option<Arc<ProtectedObject>>, kube::Error> {
         let Some(object) = self.objects.get(key) else { return Ok(None) };
         match plan::need(&object.tree, self.finalizer) {
             FinalizerChange::Nothing => Ok(None),
@@ -169,11 +182,13 @@ impl Protection {
         }
     }
 
-    async fn release(&self, key: &Key, object: &Object) -> Result<Next, kube::Error> {
-        self.write(key, plan::without_finalizer(&object.tree, self.finalizer)).await.map(|()| Next::Change)
+    async fn release(&self, key: &ObjectKey, object: &ProtectedObject) -> Result<Action, kube::Error> {
+        self.write(key, plan::without_finalizer(&object.tree, self.finalizer))
+            .await
+            .map(|()| Action::AwaitChange)
     }
 
-    async fn write(&self, key: &Key, object: Value) -> Result<(), kube::Error> {
+    async fn write(&self, key: &ObjectKey, object: Value) -> Result<(), kube::Error> {
         let place = (key.namespace.as_str(), key.name.as_str(), "");
         match self.client.update(self.resource, place, &object).await {
             Err(error) if !failure::is_not_found(&error) => Err(error),
@@ -182,40 +197,41 @@ impl Protection {
     }
 }
 
-struct Claims {
-    protection: Protection,
+struct ClaimProtectionController {
+    protection: ProtectionFinalizer,
     pods: Cache<Pod>,
-    deleted: Deleted,
+    deleted: TerminatingClaims,
 }
 
 /// The claims that are being deleted, and whose finalizer this controller has not removed yet.
 #[derive(Clone, Default)]
-struct Deleted(Arc<Mutex<BTreeMap<Key, Arc<Object>>>>);
+struct TerminatingClaims(Arc<Mutex<BTreeMap<ObjectKey, Arc<ProtectedObject>>>>);
 
-impl Deleted {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<Object>>> {
+impl TerminatingClaims {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, Arc<ProtectedObject>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn of(&self, namespace: &str) -> Vec<(Key, Arc<Object>)> {
+    fn of(&self, namespace: &str) -> Vec<(ObjectKey, Arc<ProtectedObject>)> {
         let all = self.lock();
-        let own = all.range(Key::new(namespace, "")..).take_while(|(key, _)| key.namespace == namespace);
+        let own =
+            all.range(ObjectKey::new(namespace, "")..).take_while(|(key, _)| key.namespace == namespace);
         own.map(|(key, claim)| (key.clone(), Arc::clone(claim))).collect()
     }
 }
 
-impl Claims {
+impl ClaimProtectionController {
     /// Whether the cache has a pod that certainly uses the claim. A change of that pod queues the claim.
-    fn has_cached_user(&self, key: &Key, claim: &Object) -> bool {
+    fn has_cached_user(&self, key: &ObjectKey, claim: &ProtectedObject) -> bool {
         self.pods.group(&using_claim(&key.namespace, &key.name)).iter().any(|pod| {
-            let names_it = |(claim, is_ephemeral): (Key, bool)| !is_ephemeral && claim.name == key.name;
+            let names_it = |(claim, is_ephemeral): (ObjectKey, bool)| !is_ephemeral && claim.name == key.name;
             let owns_it = claim.metadata.controller().is_some_and(|owner| owner.uid == pod.metadata.uid);
             !pod.spec.node_name.is_empty()
                 && (pod.volume_claims().any(names_it) || (owns_it && !pod.metadata.deleting()))
         })
     }
 
-    async fn release(&self, key: &Key, claim: &Arc<Object>) -> Result<(), kube::Error> {
+    async fn release(&self, key: &ObjectKey, claim: &Arc<ProtectedObject>) -> Result<(), kube::Error> {
         self.protection.release(key, claim).await?;
         let mut deleted = self.deleted.lock();
         if deleted.get(key).is_some_and(|known| Arc::ptr_eq(known, claim)) {
@@ -225,27 +241,28 @@ impl Claims {
     }
 }
 
-impl Reconcile for Claims {
+impl Reconcile for ClaimProtectionController {
     fn name(&self) -> &'static str {
         "pvc-protection"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(claim) = self.protection.candidate(key).await? else { return Ok(Next::Change) };
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(claim) = self.protection.candidate(key).await? else { return Ok(Action::AwaitChange) };
         if !self.deleted.lock().contains_key(key) || self.has_cached_user(key, &claim) {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         // The server is asked, because a pod that the cache does not contain yet would lose its volume. Its answer holds
         // for all claims of the namespace that were deleted before.
         let claims = self.deleted.of(&key.namespace);
-        let pods: List<Value> = self.protection.client.list(&resources::PODS, &key.namespace, &[]).await?;
-        let mut result = Ok(Next::Change);
+        let pods: ObjectList<Value> =
+            self.protection.client.list(&resources::PODS, &key.namespace, &[]).await?;
+        let mut result = Ok(Action::AwaitChange);
         for (other, claim) in
             claims.iter().filter(|(other, claim)| other == key || !self.has_cached_user(other, claim))
         {
             let next = match pods.items.iter().find(|pod| plan::pod_uses(pod, &claim.tree)) {
                 Some(user) => Ok(await_end(&self.pods, other, str_at(user, "metadata.name"))),
-                None => self.release(other, claim).await.map(|()| Next::Change),
+                None => self.release(other, claim).await.map(|()| Action::AwaitChange),
             };
             // Each other claim is in the queue, or waits for a pod whose end queues it.
             if other == key {
@@ -256,16 +273,16 @@ impl Reconcile for Claims {
     }
 }
 
-struct Groups(Protection, Cache<Pod>);
+struct PodGroupProtectionController(ProtectionFinalizer, Cache<Pod>);
 
-impl Reconcile for Groups {
+impl Reconcile for PodGroupProtectionController {
     fn name(&self) -> &'static str {
         "podgroup-protection"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(group) = self.0.candidate(key).await? else { return Ok(Next::Change) };
-        let pods: List<Pod> = self.0.client.list(&resources::PODS, &key.namespace, &[]).await?;
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(group) = self.0.candidate(key).await? else { return Ok(Action::AwaitChange) };
+        let pods: ObjectList<Pod> = self.0.client.list(&resources::PODS, &key.namespace, &[]).await?;
         let is_member =
             |pod: &Pod| pod.spec.scheduling_group.as_ref().is_some_and(|own| own.key(&pod.metadata) == *key);
         if let Some(member) = pods.items.iter().find(|pod| is_member(pod) && !pod.terminal()) {
@@ -275,48 +292,48 @@ impl Reconcile for Groups {
     }
 }
 
-struct Volumes(Protection);
+struct VolumeProtectionController(ProtectionFinalizer);
 
-impl Reconcile for Volumes {
+impl Reconcile for VolumeProtectionController {
     fn name(&self) -> &'static str {
         "pv-protection"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         // The binder removes the finalizer of such a volume when the node has answered, whichever object was deleted first.
-        let is_for_binder = |volume: &Object| directories::goes_with_claim(&volume.tree);
+        let is_for_binder = |volume: &ProtectedObject| directories::goes_with_claim(&volume.tree);
         if self
             .0
             .objects
             .get(key)
             .is_some_and(|volume| is_for_binder(&volume) && directories::is_marked(&volume.tree))
         {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         match self.0.candidate(key).await? {
             Some(volume) if !plan::is_bound(&volume.tree) && !is_for_binder(&volume) => {
                 self.0.release(key, &volume).await
             }
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }
 
-struct Classes {
-    protection: Protection,
-    storage: Storage,
+struct ClassProtectionController {
+    protection: ProtectionFinalizer,
+    storage: StorageCaches,
 }
 
-impl Reconcile for Classes {
+impl Reconcile for ClassProtectionController {
     fn name(&self) -> &'static str {
         "volumeattributesclass-protection"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(class) = self.protection.candidate(key).await? else { return Ok(Next::Change) };
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(class) = self.protection.candidate(key).await? else { return Ok(Action::AwaitChange) };
         let users = [self.storage.claims.all(), self.storage.volumes.all()];
         if users.iter().flatten().any(|user| plan::has_class(&user.tree, &key.name)) {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         self.protection.release(key, &class).await
     }

@@ -8,25 +8,25 @@
 use std::sync::Arc;
 
 use api_objects::tree::{list_at, set};
+use controller_runtime::{Action, Cache, Client, ObjectKey, Reconcile, WorkQueue, failure};
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::{Cache, Client, Key, Next, Queue, Reconcile, failure};
 
-use super::Object;
+use super::ProtectedObject;
 use crate::views::Pod;
 use crate::views::pod::using_claim;
-use crate::{Starter, ephemeral, resources};
+use crate::{ControllerContext, ephemeral, resources};
 
 const CONDITION: &str = "Unused";
 
-struct Reporter {
+struct UnusedClaimController {
     client: Client,
-    claims: Cache<Object>,
+    claims: Cache<ProtectedObject>,
     pods: Cache<Pod>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, claims: &Cache<Object>, pods: &Cache<Pod>) {
-    let queue = Queue::new();
+pub(crate) fn start(starter: &mut ControllerContext<'_>, claims: &Cache<ProtectedObject>, pods: &Cache<Pod>) {
+    let queue = WorkQueue::new();
     let changed = queue.clone();
     claims.on_change(move |change| change.new.iter().for_each(|claim| changed.add(claim.metadata.key())));
     let touched = queue.clone();
@@ -37,29 +37,29 @@ pub(crate) fn start(starter: &mut Starter<'_>, claims: &Cache<Object>, pods: &Ca
         }
     });
     let client = starter.client("pvc-protection-controller");
-    let reporter = Reporter { client, claims: claims.clone(), pods: pods.clone() };
+    let reporter = UnusedClaimController { client, claims: claims.clone(), pods: pods.clone() };
     starter.work(Arc::new(reporter), queue, 1, vec![claims.synced(), pods.synced()]);
 }
 
-impl Reconcile for Reporter {
+impl Reconcile for UnusedClaimController {
     fn name(&self) -> &'static str {
         "pvc-unused"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(claim) = self.claims.get(key).filter(|claim| !claim.metadata.deleting()) else {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         let pods = self.pods.group(&using_claim(&key.namespace, &key.name));
         let is_used = pods.iter().any(|pod| uses(pod, &claim));
-        let Some(changed) = with_condition(&claim.tree, is_used, runtime::clock::now()) else {
-            return Ok(Next::Change);
+        let Some(changed) = with_condition(&claim.tree, is_used, controller_runtime::clock::now()) else {
+            return Ok(Action::AwaitChange);
         };
         let status = (key.namespace.as_str(), key.name.as_str(), "status");
         match self.client.update(&resources::CLAIMS, status, &changed).await {
             // The newer version of the claim queues it again.
             Err(error) if !failure::is_not_found(&error) && !failure::is_conflict(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }
@@ -72,7 +72,7 @@ fn may_use_claims(pod: &Pod) -> bool {
         && (!pod.metadata.deleting() || containers.any(|container| container.state.running.is_some()))
 }
 
-fn uses(pod: &Pod, claim: &Object) -> bool {
+fn uses(pod: &Pod, claim: &ProtectedObject) -> bool {
     let is_own = || ephemeral::check_owner(&pod.metadata, &claim.metadata).is_ok();
     may_use_claims(pod)
         && pod

@@ -5,23 +5,27 @@ use std::sync::Arc;
 
 use api_objects::directories::{self, USED};
 use api_objects::tree::str_at;
+use controller_runtime::{Action, Cache, Client, ObjectKey, Reconcile, WorkQueue, failure};
 use jiff::Timestamp;
-use runtime::{Cache, Client, Key, Next, Queue, Reconcile, failure};
 
-use crate::views::{Binding, Pod, WithTree};
-use crate::{Starter, resources};
+use crate::views::{Pod, StorageBinding, WithTree};
+use crate::{ControllerContext, resources};
 
-type Objects = Cache<WithTree<Binding>>;
+type StorageCache = Cache<WithTree<StorageBinding>>;
 
-struct Marker {
+struct UsedVolumeController {
     client: Client,
     pods: Cache<Pod>,
-    claims: Objects,
-    volumes: Objects,
+    claims: StorageCache,
+    volumes: StorageCache,
 }
 
-pub(super) fn start(starter: &mut Starter<'_>, (claims, volumes): (&Objects, &Objects), pods: &Cache<Pod>) {
-    let queue = Queue::new();
+pub(super) fn start(
+    starter: &mut ControllerContext<'_>,
+    (claims, volumes): (&StorageCache, &StorageCache),
+    pods: &Cache<Pod>,
+) {
+    let queue = WorkQueue::new();
     let started = queue.clone();
     pods.on_change(move |change| {
         let Some(pod) = change.new.filter(|pod| pod.claims().next().is_some() && has_run(pod)) else {
@@ -33,7 +37,8 @@ pub(super) fn start(starter: &mut Starter<'_>, (claims, volumes): (&Objects, &Ob
     });
     let client = starter.client("pv-protection-controller");
     let ready = vec![claims.synced(), volumes.synced()];
-    let marker = Marker { client, pods: pods.clone(), claims: claims.clone(), volumes: volumes.clone() };
+    let marker =
+        UsedVolumeController { client, pods: pods.clone(), claims: claims.clone(), volumes: volumes.clone() };
     starter.work(Arc::new(marker), queue, 1, ready);
 }
 
@@ -48,24 +53,25 @@ fn has_run(pod: &Pod) -> bool {
         })
 }
 
-impl Reconcile for Marker {
+impl Reconcile for UsedVolumeController {
     fn name(&self) -> &'static str {
         "volume-use"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(pod) = self.pods.get(key).filter(|pod| has_run(pod)) else { return Ok(Next::Change) };
-        let claims: Vec<Key> = pod.claims().map(|name| Key::new(key.namespace.as_str(), name)).collect();
-        let (mut next, mut result) = (Next::Change, Ok(()));
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(pod) = self.pods.get(key).filter(|pod| has_run(pod)) else { return Ok(Action::AwaitChange) };
+        let claims: Vec<ObjectKey> =
+            pod.claims().map(|name| ObjectKey::new(key.namespace.as_str(), name)).collect();
+        let (mut next, mut result) = (Action::AwaitChange, Ok(()));
         for key in claims {
             let claim = self.claims.get(&key);
-            let volume = claim
-                .as_ref()
-                .and_then(|claim| self.volumes.get(&Key::new("", str_at(&claim.tree, "spec.volumeName"))));
+            let volume = claim.as_ref().and_then(|claim| {
+                self.volumes.get(&ObjectKey::new("", str_at(&claim.tree, "spec.volumeName")))
+            });
             let Some((claim, volume)) = claim.zip(volume) else {
                 // These caches may lag behind that of the pods, and only the start of a pod queues it.
                 if !pod.terminal() {
-                    next = Next::Retry;
+                    next = Action::Retry;
                 }
                 continue;
             };
@@ -79,7 +85,7 @@ impl Reconcile for Marker {
             marked["metadata"]["annotations"][USED] = "yes".into();
             directories::record_owner(&mut marked, &claim.metadata.uid);
             match self.client.update(&resources::VOLUMES, ("", name, ""), &marked).await {
-                Err(error) if failure::is_conflict(&error) => next = Next::Retry,
+                Err(error) if failure::is_conflict(&error) => next = Action::Retry,
                 Err(error) if !failure::is_not_found(&error) => result = Err(error),
                 _ => {}
             }

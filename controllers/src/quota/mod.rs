@@ -10,14 +10,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::client::{ObjectList, PartialObject};
+use controller_runtime::{
+    Action, Cache, Client, ObjectKey, ObjectView as _, Reconcile, ResourceType, WatchSource, WorkQueue,
+    failure,
+};
 use json_tree::Value;
 use kinds::quota::{self, CountedObjects};
-use runtime::client::{List, PartialObject};
-use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Resource, Source, View as _, failure};
 use serde::Deserialize;
 
-use crate::views::{Named, Pod, WithTree};
-use crate::{Starter, resources};
+use crate::views::{MetadataOnly, Pod, WithTree};
+use crate::{ControllerContext, resources};
 
 /// Longest time between two counts of a quota.
 const RESYNC: Duration = Duration::from_secs(300);
@@ -27,16 +30,16 @@ const RESYNC_UNKNOWN: Duration = Duration::from_secs(30);
 const SETTLE: Duration = Duration::from_millis(100);
 const WORKERS: usize = 5;
 
-type Quota = WithTree<Named>;
+type CachedQuota = WithTree<MetadataOnly>;
 
 /// Tells the controller about deletions and about objects that use less.
 #[derive(Clone, Default)]
-pub(crate) struct UsageListener {
-    queue: Queue,
-    quotas: Cache<Quota>,
+pub(crate) struct QuotaUsageListener {
+    queue: WorkQueue,
+    quotas: Cache<CachedQuota>,
 }
 
-impl UsageListener {
+impl QuotaUsageListener {
     /// An object of this resource was deleted or uses less.
     pub(crate) fn reduced(&self, group: &str, plural: &str, namespace: &str) {
         if namespace.is_empty() {
@@ -51,20 +54,20 @@ impl UsageListener {
     }
 }
 
-struct Quotas {
+struct QuotaController {
     client: Client,
 }
 
 /// Counts the quotas that refuse writes until they are counted. They have their own workers, so that they do not wait behind
 /// the others, for example after a change of the leader.
-struct UncountedQuotas {
-    quotas: Arc<Quotas>,
+struct UncountedQuotaController {
+    quotas: Arc<QuotaController>,
     /// The queue for all later counts.
-    later: Queue,
+    later: WorkQueue,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) -> UsageListener {
-    let (freed, urgent) = (UsageListener::default(), Queue::new());
+pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> QuotaUsageListener {
+    let (freed, urgent) = (QuotaUsageListener::default(), WorkQueue::new());
     let (counted, uncounted) = (freed.queue.clone(), urgent.clone());
     freed.quotas.on_change(move |change| {
         let Some(quota) = change.new else { return };
@@ -86,9 +89,9 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) -> UsageListen
             ended.reduced("", "pods", &new.metadata.namespace);
         }
     });
-    starter.follow(&freed.quotas, Source::all(&resources::RESOURCE_QUOTAS));
-    let controller = Arc::new(Quotas { client: starter.client("resourcequota-controller") });
-    let first = Arc::new(UncountedQuotas { quotas: controller.clone(), later: freed.queue.clone() });
+    starter.follow(&freed.quotas, WatchSource::all(&resources::RESOURCE_QUOTAS));
+    let controller = Arc::new(QuotaController { client: starter.client("resourcequota-controller") });
+    let first = Arc::new(UncountedQuotaController { quotas: controller.clone(), later: freed.queue.clone() });
     starter.work(first, urgent, WORKERS, vec![freed.quotas.synced()]);
     starter.work(controller, freed.queue.clone(), WORKERS, vec![freed.quotas.synced()]);
     freed
@@ -101,63 +104,64 @@ fn is_counted(quota: &Value) -> bool {
         && hard.as_object().into_iter().flatten().all(|(name, _)| !status["used"][name].is_null())
 }
 
-impl Reconcile for UncountedQuotas {
+impl Reconcile for UncountedQuotaController {
     fn name(&self) -> &'static str {
         "resourcequota_priority"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         match self.quotas.reconcile(key).await? {
-            Next::After(pause) => {
+            Action::RequeueAfter(pause) => {
                 self.later.add_after(key.clone(), pause);
-                Ok(Next::Change)
+                Ok(Action::AwaitChange)
             }
             next => Ok(next),
         }
     }
 }
 
-impl Reconcile for Quotas {
+impl Reconcile for QuotaController {
     fn name(&self) -> &'static str {
         "resourcequota"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(mut quota) = self.read(key).await? else { return Ok(Next::Change) };
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(mut quota) = self.read(key).await? else { return Ok(Action::AwaitChange) };
         let found = self.count_all(key, &quota).await;
-        let status = quota::recount(&quota, &found, runtime::clock::now());
+        let status = quota::recount(&quota, &found, controller_runtime::clock::now());
         if status != quota["status"] {
             quota["status"] = status;
             let place = (key.namespace.as_str(), key.name.as_str(), "status");
             match self.client.update(&resources::RESOURCE_QUOTAS, place, &quota).await {
-                Err(error) if failure::is_conflict(&error) => return Ok(Next::Retry),
-                Err(error) if failure::is_not_found(&error) => return Ok(Next::Change),
+                Err(error) if failure::is_conflict(&error) => return Ok(Action::Retry),
+                Err(error) if failure::is_not_found(&error) => return Ok(Action::AwaitChange),
                 answer => answer.map(drop)?,
             }
         }
         let is_complete = found.counts.iter().all(|(_, count)| count.is_some());
-        found.error.map_or(Ok(Next::After(if is_complete { RESYNC } else { RESYNC_UNKNOWN })), Err)
+        found.error.map_or(Ok(Action::RequeueAfter(if is_complete { RESYNC } else { RESYNC_UNKNOWN })), Err)
     }
 }
 
-impl Quotas {
+impl QuotaController {
     /// The current quota. Upstream's role allows the controller to list quotas but not to get one.
-    async fn read(&self, key: &Key) -> Result<Option<Value>, kube::Error> {
+    async fn read(&self, key: &ObjectKey) -> Result<Option<Value>, kube::Error> {
         let selector = format!("metadata.name={}", key.name);
         let query = [("fieldSelector", selector.as_str())];
-        let list: List<Value> = self.client.list(&resources::RESOURCE_QUOTAS, &key.namespace, &query).await?;
+        let list: ObjectList<Value> =
+            self.client.list(&resources::RESOURCE_QUOTAS, &key.namespace, &query).await?;
         Ok(list.items.into_iter().next())
     }
 
     /// Lists everything that the quota limits. The quota must have been read before. A resource that cannot be listed does
     /// not stop the count of the others.
-    async fn count_all(&self, key: &Key, quota: &Value) -> NamespaceObjects {
+    async fn count_all(&self, key: &ObjectKey, quota: &Value) -> NamespaceObjects {
         let mut found = NamespaceObjects::default();
         let names: Vec<&String> =
             quota["spec"]["hard"].as_object().into_iter().flatten().map(|(name, _)| name).collect();
         for (group, plural) in quota::measured() {
             if names.iter().any(|name| quota::tracks(group, plural, name)) {
-                let resource = Resource::namespaced(group, "v1", plural, "");
+                let resource = ResourceType::namespaced(group, "v1", plural, "");
                 if let Err(error) = self.list(&resource, key, &mut found).await {
                     found.fail((group.to_owned(), plural.to_owned()), error);
                 }
@@ -175,14 +179,14 @@ impl Quotas {
     /// Adds the objects of a resource, and for ResourceClaims the classes that name their extended resources.
     async fn list(
         &self,
-        resource: &Resource,
-        key: &Key,
+        resource: &ResourceType,
+        key: &ObjectKey,
         found: &mut NamespaceObjects,
     ) -> Result<(), kube::Error> {
-        let name = |resource: &Resource| (resource.group.to_string(), resource.plural.to_string());
-        let list: List<Value> = self.client.list(resource, &key.namespace, &[]).await?;
+        let name = |resource: &ResourceType| (resource.group.to_string(), resource.plural.to_string());
+        let list: ObjectList<Value> = self.client.list(resource, &key.namespace, &[]).await?;
         if !list.items.is_empty() && name(resource) == name(&resources::RESOURCE_CLAIMS) {
-            let classes: List<Value> = self.client.list(&resources::DEVICE_CLASSES, "", &[]).await?;
+            let classes: ObjectList<Value> = self.client.list(&resources::DEVICE_CLASSES, "", &[]).await?;
             found.objects.push((name(&resources::DEVICE_CLASSES), classes.items));
         }
         found.objects.push((name(resource), list.items));
@@ -190,17 +194,17 @@ impl Quotas {
     }
 
     /// The number of objects. A list with one object contains the number of the remaining ones.
-    async fn count(&self, key: &Key, group: &str, plural: &str) -> Result<Option<u64>, kube::Error> {
+    async fn count(&self, key: &ObjectKey, group: &str, plural: &str) -> Result<Option<u64>, kube::Error> {
         // Not every version of a group has every resource.
         for version in self.versions(group).await? {
-            let resource = Resource {
+            let resource = ResourceType {
                 group: group.to_owned().into(),
                 version: version.into(),
                 plural: plural.to_owned().into(),
                 kind: "".into(),
                 namespaced: true,
             };
-            let list: Result<List<PartialObject>, kube::Error> =
+            let list: Result<ObjectList<PartialObject>, kube::Error> =
                 self.client.list(&resource, &key.namespace, &[("limit", "1")]).await;
             match list {
                 Err(error) if failure::is_not_found(&error) || failure::is_method_not_allowed(&error) => {}
@@ -224,7 +228,7 @@ impl Quotas {
         if group.is_empty() {
             return Ok(vec!["v1".to_owned()]);
         }
-        match self.client.get_path::<Group>(&format!("/apis/{group}")).await {
+        match self.client.get_path::<ApiGroup>(&format!("/apis/{group}")).await {
             Ok(group) => Ok(group.versions.into_iter().map(|version| version.version).collect()),
             Err(error) if failure::is_not_found(&error) => Ok(Vec::new()),
             Err(error) => Err(error),
@@ -234,13 +238,13 @@ impl Quotas {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Group {
-    versions: Vec<Version>,
+struct ApiGroup {
+    versions: Vec<ApiGroupVersion>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Version {
+struct ApiGroupVersion {
     version: String,
 }
 

@@ -8,61 +8,67 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use json_tree::json;
-use runtime::{
-    Cache, Expectations, Key, LabelSelector, Next, Pace, Queue, Reconcile, Resource, View as _, failure,
+use controller_runtime::{
+    Action, Cache, Expectations, LabelSelector, ObjectKey, ObjectView as _, Reconcile, ResourceType,
+    WorkQueue, WritePacer, failure,
 };
+use json_tree::json;
 
-use self::plan::{Action, View};
+use self::plan::{ReplicaSetAction, ReplicaSetView};
 use crate::ownership::{claim_pods, is_alive, owners_of, pod_of, write_status};
 use crate::podcontrol::{self, PodControl};
 use crate::views::pod::controlled_by;
 use crate::views::workload::ReplicaSetStatus;
 use crate::views::{Pod, ReplicaSet, WithText};
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 const WORKERS: usize = 5;
 /// Pause until the next attempt if the cache lacks a write of this controller.
 const LAG_PAUSE: Duration = Duration::from_secs(1);
 
-type Set = WithText<ReplicaSet>;
+type CachedReplicaSet = WithText<ReplicaSet>;
 
 /// One of the two kinds, which have the same fields and the same plan.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Kind {
+pub(crate) struct ReplicaSetKind {
     name: &'static str,
-    resource: &'static Resource,
+    resource: &'static ResourceType,
     /// Name of the controller in its identity and in events.
     controller: &'static str,
     /// Whether the status contains the number of pods that are being deleted.
     counts_terminating: bool,
 }
 
-pub(crate) static REPLICA_SETS: Kind = Kind {
+pub(crate) static REPLICA_SETS: ReplicaSetKind = ReplicaSetKind {
     name: "replicaset",
     resource: &resources::REPLICA_SETS,
     controller: "replicaset-controller",
     counts_terminating: true,
 };
-pub(crate) static REPLICATION_CONTROLLERS: Kind = Kind {
+pub(crate) static REPLICATION_CONTROLLERS: ReplicaSetKind = ReplicaSetKind {
     name: "replicationcontroller",
     resource: &resources::REPLICATION_CONTROLLERS,
     controller: "replication-controller",
     counts_terminating: false,
 };
 
-struct ReplicaSets {
-    kind: &'static Kind,
+struct ReplicaSetController {
+    kind: &'static ReplicaSetKind,
     control: PodControl,
-    sets: Cache<Set>,
+    sets: Cache<CachedReplicaSet>,
     pods: Cache<Pod>,
     /// The writes to the status of a set.
     set_written: Expectations,
-    pace: Pace,
+    pace: WritePacer,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, kind: &'static Kind, sets: &Cache<Set>, pods: &Cache<Pod>) {
-    let queue = Queue::new();
+pub(crate) fn start(
+    starter: &mut ControllerContext<'_>,
+    kind: &'static ReplicaSetKind,
+    sets: &Cache<CachedReplicaSet>,
+    pods: &Cache<Pod>,
+) {
+    let queue = WorkQueue::new();
     let changed = queue.clone();
     sets.on_change(move |change| changed.add(change.latest().metadata().key()));
     let (touched, owners) = (queue.clone(), sets.clone());
@@ -73,13 +79,13 @@ pub(crate) fn start(starter: &mut Starter<'_>, kind: &'static Kind, sets: &Cache
     });
     let client = starter.client(kind.controller);
     let recorder = starter.recorder(&client, kind.controller);
-    let controller = Arc::new(ReplicaSets {
+    let controller = Arc::new(ReplicaSetController {
         kind,
         control: PodControl::new(client, recorder, kind.resource),
         sets: sets.clone(),
         pods: pods.clone(),
         set_written: Expectations::default(),
-        pace: Pace::default(),
+        pace: WritePacer::default(),
     });
     starter.work(controller, queue, WORKERS, vec![sets.synced(), pods.synced()]);
 }
@@ -89,41 +95,41 @@ fn selector(set: &ReplicaSet) -> Option<&LabelSelector> {
     set.spec.selector.as_ref().filter(|selector| !selector.is_empty())
 }
 
-impl Reconcile for ReplicaSets {
+impl Reconcile for ReplicaSetController {
     fn name(&self) -> &'static str {
         self.kind.name
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = runtime::clock::now();
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let now = controller_runtime::clock::now();
         let Some(set) = self.sets.get(key) else {
             self.control.forget(key);
             self.set_written.forget(key);
             self.pace.forget(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
-        let Some(selector) = selector(&set) else { return Ok(Next::Change) };
+        let Some(selector) = selector(&set) else { return Ok(Action::AwaitChange) };
         // The deployment controller relies on the status, so nothing is counted while the cache lacks writes
         // of this controller.
         let fresh =
             self.set_written.satisfied(key, &self.sets, now) && self.control.fresh(key, &self.pods, now);
         if !fresh {
-            return Ok(Next::After(LAG_PAUSE));
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
         let claimed =
             claim_pods(&self.control.client, self.kind.resource, set.metadata(), selector, &self.pods);
-        let Some((owned, unclaimed)) = claimed.await? else { return Ok(Next::Change) };
+        let Some((owned, unclaimed)) = claimed.await? else { return Ok(Action::AwaitChange) };
         let terminating = owned.iter().filter(|pod| pod.metadata.deleting() && !pod.terminal()).count();
         let active: Vec<&Pod> = owned.iter().filter(|pod| pod.active()).map(Arc::as_ref).collect();
         let has_surplus = active.len() > usize::try_from(set.spec.replicas).unwrap_or(0);
         let related_on_node = if has_surplus { self.related_on_node(&set) } else { BTreeMap::new() };
-        let view = View { set: &set, active, terminating, related_on_node, now };
+        let view = ReplicaSetView { set: &set, active, terminating, related_on_node, now };
         let created = match plan::plan(&view) {
-            Some(Action::Create(_))
+            Some(ReplicaSetAction::Create(_))
                 if terminating > 0
                     && !is_alive(&self.control.client, self.kind.resource, set.metadata()).await? =>
             {
-                return Ok(Next::After(LAG_PAUSE));
+                return Ok(Action::RequeueAfter(LAG_PAUSE));
             }
             Some(action) => self.execute(&set, action).await,
             None => Ok(0),
@@ -142,12 +148,12 @@ impl Reconcile for ReplicaSets {
         }
         let wake =
             plan::wake_at(&view).map(|at| Duration::try_from(at.duration_since(now)).unwrap_or_default());
-        Ok(pause.or(wake).map_or(Next::Change, Next::After))
+        Ok(pause.or(wake).map_or(Action::AwaitChange, Action::RequeueAfter))
     }
 }
 
-impl ReplicaSets {
-    fn related_on_node(&self, set: &Set) -> BTreeMap<String, usize> {
+impl ReplicaSetController {
+    fn related_on_node(&self, set: &CachedReplicaSet) -> BTreeMap<String, usize> {
         let siblings = match set.metadata().controller() {
             Some(owner) => self.sets.group(&controlled_by(&owner.uid)),
             None => Vec::new(),
@@ -166,22 +172,27 @@ impl ReplicaSets {
     }
 
     /// Returns the number of new pods.
-    async fn execute(&self, set: &Set, action: Action) -> Result<usize, kube::Error> {
+    async fn execute(&self, set: &CachedReplicaSet, action: ReplicaSetAction) -> Result<usize, kube::Error> {
         let metadata = set.metadata();
         match action {
-            Action::Create(count) => {
+            ReplicaSetAction::Create(count) => {
                 let pod = pod_of(&set.tree(), self.kind.resource, metadata);
                 self.control.create_all(metadata, &podcontrol::burst(std::iter::repeat_n(&pod, count))).await
             }
-            Action::Delete(pods) => self.control.delete_all(metadata, pods).await.map(|()| 0),
+            ReplicaSetAction::Delete(pods) => self.control.delete_all(metadata, pods).await.map(|()| 0),
         }
     }
 
-    async fn write_status(&self, key: &Key, set: &Set, status: &ReplicaSetStatus) -> Result<(), kube::Error> {
+    async fn write_status(
+        &self,
+        key: &ObjectKey,
+        set: &CachedReplicaSet,
+        status: &ReplicaSetStatus,
+    ) -> Result<(), kube::Error> {
         let written =
             write_status(&self.control.client, self.kind.resource, set.tree(), json!(status)).await?;
         if let Some(position) = written {
-            self.set_written.wrote(key, position, runtime::clock::now());
+            self.set_written.wrote(key, position, controller_runtime::clock::now());
         }
         Ok(())
     }

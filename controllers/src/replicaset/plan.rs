@@ -15,7 +15,7 @@ const BURST_MAX: usize = 500;
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// The input of a plan.
-pub(crate) struct View<'a> {
+pub(crate) struct ReplicaSetView<'a> {
     pub(crate) set: &'a ReplicaSet,
     /// Owned pods that are neither terminal nor being deleted.
     pub(crate) active: Vec<&'a Pod>,
@@ -28,7 +28,7 @@ pub(crate) struct View<'a> {
 
 /// A step towards the desired number of pods.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum ReplicaSetAction {
     /// Create this many pods.
     Create(usize),
     /// Delete these pods, by name and uid.
@@ -36,24 +36,24 @@ pub(crate) enum Action {
 }
 
 /// The step towards `spec.replicas`, if one is needed.
-pub(crate) fn plan(view: &View<'_>) -> Option<Action> {
+pub(crate) fn plan(view: &ReplicaSetView<'_>) -> Option<ReplicaSetAction> {
     let have = view.active.len();
     let want = usize::try_from(view.set.spec.replicas).unwrap_or(0);
     if view.set.metadata.deleting() || have == want {
         return None;
     }
     if have < want {
-        return Some(Action::Create((want - have).min(BURST_MAX)));
+        return Some(ReplicaSetAction::Create((want - have).min(BURST_MAX)));
     }
     let mut victims = view.active.clone();
     victims.sort_by_cached_key(|pod| rank(view, pod));
     victims.truncate((have - want).min(BURST_MAX));
     let named = victims.iter().map(|pod| (pod.metadata.name.clone(), pod.metadata.uid.clone()));
-    Some(Action::Delete(named.collect()))
+    Some(ReplicaSetAction::Delete(named.collect()))
 }
 
 /// The order in which pods are deleted, as upstream: the less a pod contributes, the earlier.
-fn rank(view: &View<'_>, pod: &Pod) -> impl Ord + use<> {
+fn rank(view: &ReplicaSetView<'_>, pod: &Pod) -> impl Ord + use<> {
     let phase = match pod.status.phase.as_str() {
         "Pending" => 0,
         "Running" => 2,
@@ -72,14 +72,14 @@ fn rank(view: &View<'_>, pod: &Pod) -> impl Ord + use<> {
 
 /// The order of magnitude of an age. Pods of a similar age count as equal, so that a scale-down does not
 /// always delete the pods that were created together and therefore often run in the same place.
-fn age_class(view: &View<'_>, since: Option<Timestamp>) -> i64 {
+fn age_class(view: &ReplicaSetView<'_>, since: Option<Timestamp>) -> i64 {
     let Some(since) = since else { return -1 };
     let age = view.now.duration_since(since).as_nanos();
     if age > 0 { i64::from(age.ilog2()) } else { -1 }
 }
 
 /// The status after a step. `failure` is the message if the step failed.
-pub(crate) fn status(view: &View<'_>, failure: Option<&str>) -> ReplicaSetStatus {
+pub(crate) fn status(view: &ReplicaSetView<'_>, failure: Option<&str>) -> ReplicaSetStatus {
     let set = view.set;
     let ready = view.active.iter().filter(|pod| pod.ready());
     let available = ready
@@ -118,7 +118,7 @@ pub(crate) fn may_wait(set: &ReplicaSet, new: &ReplicaSetStatus) -> bool {
         && new.available_replicas >= old.available_replicas
 }
 
-fn conditions(view: &View<'_>, failure: Option<&str>) -> Vec<WorkloadCondition> {
+fn conditions(view: &ReplicaSetView<'_>, failure: Option<&str>) -> Vec<WorkloadCondition> {
     const KIND: &str = "ReplicaFailure";
     let mut conditions = view.set.status.conditions.clone();
     let is_present = conditions.iter().any(|condition| condition.r#type == KIND);
@@ -141,7 +141,7 @@ fn conditions(view: &View<'_>, failure: Option<&str>) -> Vec<WorkloadCondition> 
 }
 
 /// The time at which the next ready pod becomes available.
-pub(crate) fn wake_at(view: &View<'_>) -> Option<Timestamp> {
+pub(crate) fn wake_at(view: &ReplicaSetView<'_>) -> Option<Timestamp> {
     let seconds = view.set.spec.min_ready_seconds;
     view.active.iter().filter_map(|pod| pod.available_at(seconds)).filter(|at| *at > view.now).min()
 }
@@ -196,7 +196,7 @@ mod tests {
         for pod in &pods {
             *related_on_node.entry(pod.spec.node_name.clone()).or_default() += 1;
         }
-        let view = View {
+        let view = ReplicaSetView {
             set: &set,
             active: pods.iter().collect(),
             terminating: 0,
@@ -205,8 +205,8 @@ mod tests {
         };
         let done = match plan(&view) {
             None => String::new(),
-            Some(Action::Create(count)) => format!("+{count}"),
-            Some(Action::Delete(victims)) => {
+            Some(ReplicaSetAction::Create(count)) => format!("+{count}"),
+            Some(ReplicaSetAction::Delete(victims)) => {
                 victims.iter().map(|(name, _)| format!("-{name}")).collect::<Vec<_>>().join(" ")
             }
         };
@@ -241,7 +241,7 @@ mod tests {
         .unwrap();
         let pods = [pod("a!", 0), pod("b", 1)];
         let now = Timestamp::from_second(2000).unwrap();
-        let view = View {
+        let view = ReplicaSetView {
             set: &set,
             active: pods.iter().collect(),
             terminating: 1,
@@ -267,7 +267,7 @@ mod tests {
         let failed =
             json!({ "status": { "conditions": [{ "type": "ReplicaFailure" }, { "type": "Other" }] } });
         let set: ReplicaSet = json_tree::from_value(failed).unwrap();
-        let view = View {
+        let view = ReplicaSetView {
             set: &set,
             active: Vec::new(),
             terminating: 0,

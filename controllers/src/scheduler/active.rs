@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 /// The priority of a pod, when it was queued, and its uid.
-pub(crate) type Turn = (Reverse<i32>, Timestamp, String);
+pub(crate) type PodOrderKey = (Reverse<i32>, Timestamp, String);
 /// The priority of the first pod of a namespace, the steps of the namespace, when that pod was queued, and the namespace.
-type Rank = (Reverse<i32>, u64, Timestamp, String);
+type NamespaceRank = (Reverse<i32>, u64, Timestamp, String);
 
 #[derive(Debug, Default)]
-pub(crate) struct Active {
-    shares: BTreeMap<String, Share>,
+pub(crate) struct ActiveQueue {
+    shares: BTreeMap<String, NamespaceQueue>,
     /// The namespaces that have pods.
-    ranks: BTreeSet<Rank>,
+    ranks: BTreeSet<NamespaceRank>,
     /// The other namespaces, by their steps. They are forgotten when `clock` has reached these.
     idle: BTreeSet<(u64, String)>,
     /// The steps at which the latest attempt began. No namespace saves up steps from before it.
@@ -24,17 +24,17 @@ pub(crate) struct Active {
 }
 
 #[derive(Debug, Default)]
-struct Share {
-    pods: BTreeSet<Turn>,
+struct NamespaceQueue {
+    pods: BTreeSet<PodOrderKey>,
     steps: u64,
 }
 
-impl Active {
-    pub(crate) fn insert(&mut self, namespace: &str, turn: Turn) {
+impl ActiveQueue {
+    pub(crate) fn insert(&mut self, namespace: &str, turn: PodOrderKey) {
         self.change(namespace, |share| _ = share.pods.insert(turn));
     }
 
-    pub(crate) fn remove(&mut self, namespace: &str, turn: &Turn) {
+    pub(crate) fn remove(&mut self, namespace: &str, turn: &PodOrderKey) {
         self.change(namespace, |share| _ = share.pods.remove(turn));
     }
 
@@ -42,7 +42,7 @@ impl Active {
     pub(crate) fn first(&mut self) -> Option<String> {
         let Some((_, steps, _, namespace)) = self.ranks.first() else {
             // The work so far has delayed no pod that is still to come.
-            *self = Active::default();
+            *self = ActiveQueue::default();
             return None;
         };
         self.clock = self.clock.max(*steps);
@@ -63,8 +63,8 @@ impl Active {
         self.count
     }
 
-    fn change(&mut self, namespace: &str, change: impl FnOnce(&mut Share)) {
-        let new = || Share { pods: BTreeSet::new(), steps: self.clock };
+    fn change(&mut self, namespace: &str, change: impl FnOnce(&mut NamespaceQueue)) {
+        let new = || NamespaceQueue { pods: BTreeSet::new(), steps: self.clock };
         let share = self.shares.entry(namespace.to_owned()).or_insert_with(new);
         match share.rank(namespace) {
             Some(rank) => self.ranks.remove(&rank),
@@ -80,8 +80,8 @@ impl Active {
     }
 }
 
-impl Share {
-    fn rank(&self, namespace: &str) -> Option<Rank> {
+impl NamespaceQueue {
+    fn rank(&self, namespace: &str) -> Option<NamespaceRank> {
         self.pods.first().map(|(priority, queued, _)| (*priority, self.steps, *queued, namespace.to_owned()))
     }
 }

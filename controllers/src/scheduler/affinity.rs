@@ -8,38 +8,38 @@
 
 use super::filter::IncomingPod;
 use super::node_state::PlacedPod;
-use super::plugin::{Plugin, Rejection};
-use super::rules::{Tally, Term, TooMany};
-use super::snapshot::Snapshot;
-use super::spread::Spread;
+use super::plugin::{NodeRejection, SchedulerPlugin};
+use super::rules::{AffinityTerm, DomainCounts, TooManyTerms};
+use super::snapshot::SchedulerSnapshot;
+use super::spread::TopologySpread;
 use super::view::Node;
 
 /// The rules between one pod and the others, with the counts of a snapshot.
 #[derive(Default)]
-pub(crate) struct Affinities {
+pub(crate) struct AffinityFilterState {
     /// Pods that match all terms of the affinity.
-    near: Tally,
+    near: DomainCounts,
     /// Whether the pod matches its own affinity, so that it may be the first in any domain.
     may_be_first: bool,
     /// Pods that the anti-affinity selects.
-    avoided: Tally,
+    avoided: DomainCounts,
     /// Pods whose anti-affinity selects this pod.
-    avoiding: Tally,
-    spread: Vec<Spread>,
+    avoiding: DomainCounts,
+    spread: Vec<TopologySpread>,
 }
 
-impl Affinities {
-    pub(crate) fn of(incoming: &IncomingPod, snapshot: &Snapshot) -> Affinities {
+impl AffinityFilterState {
+    pub(crate) fn of(incoming: &IncomingPod, snapshot: &SchedulerSnapshot) -> AffinityFilterState {
         let rules = &incoming.rules;
         let may_be_first =
             rules.affinity.iter().all(|term| term.selects(&incoming.pod, snapshot.namespaces()));
-        let mut all = Affinities { may_be_first, ..Affinities::default() };
+        let mut all = AffinityFilterState { may_be_first, ..AffinityFilterState::default() };
         let count = |other| all.shift(incoming, snapshot, other, 1);
         snapshot
             .related(&incoming.pod, incoming.affordable(rules.affinity.iter().chain(&*rules.anti), snapshot))
             .for_each(count);
-        if incoming.profile.filters.has(Plugin::PodTopologySpread) {
-            all.spread = Spread::all(incoming, snapshot, true);
+        if incoming.profile.filters.has(SchedulerPlugin::PodTopologySpread) {
+            all.spread = TopologySpread::all(incoming, snapshot, true);
         }
         all
     }
@@ -48,7 +48,7 @@ impl Affinities {
     pub(crate) fn shift(
         &mut self,
         incoming: &IncomingPod,
-        snapshot: &Snapshot,
+        snapshot: &SchedulerSnapshot,
         (placed, node): (&PlacedPod, &Node),
         by: i64,
     ) {
@@ -63,8 +63,8 @@ impl Affinities {
             self.avoided.add(&term.key, node, by);
         }
         if let Some(theirs) = &placed.rules {
-            let avoid = |term: &Term| self.avoiding.add(&term.key, node, by);
-            if let Err(TooMany(keys)) =
+            let avoid = |term: &AffinityTerm| self.avoiding.add(&term.key, node, by);
+            if let Err(TooManyTerms(keys)) =
                 theirs.anti.selecting((&incoming.pod, &incoming.marks), namespaces, avoid)
             {
                 // A term that is not compared counts as one that selects the pod.
@@ -72,7 +72,7 @@ impl Affinities {
                 keys.for_each(|key| self.avoiding.add(key, node, by));
             }
         }
-        Spread::shift_all(&mut self.spread, incoming, (other, node), by);
+        TopologySpread::shift_all(&mut self.spread, incoming, (other, node), by);
     }
 
     /// Whether no rule can reject a node.
@@ -84,20 +84,20 @@ impl Affinities {
     }
 
     /// Returns the first reason against a node.
-    pub(crate) fn reject(&self, incoming: &IncomingPod, node: &Node) -> Option<Rejection> {
+    pub(crate) fn reject(&self, incoming: &IncomingPod, node: &Node) -> Option<NodeRejection> {
         for spread in &self.spread {
             let Some(domain) = spread.domain(node) else {
                 let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
-                return Some(Rejection::new(Plugin::PodTopologySpread, reason, true));
+                return Some(NodeRejection::new(SchedulerPlugin::PodTopologySpread, reason, true));
             };
             if spread.skew(domain) > spread.constraint.max_skew {
                 let reason = "node(s) didn't match pod topology spread constraints";
-                return Some(Rejection::new(Plugin::PodTopologySpread, reason, false));
+                return Some(NodeRejection::new(SchedulerPlugin::PodTopologySpread, reason, false));
             }
         }
         let is_first = self.may_be_first && self.near.is_empty();
         let mut terms = incoming.rules.affinity.iter();
-        let (reason, unresolvable) = if !incoming.profile.filters.has(Plugin::InterPodAffinity) {
+        let (reason, unresolvable) = if !incoming.profile.filters.has(SchedulerPlugin::InterPodAffinity) {
             return None;
         } else if !terms.all(|term| self.near.get(&term.key, node).is_some_and(|pods| pods > 0 || is_first)) {
             ("node(s) didn't match pod affinity rules", true)
@@ -108,6 +108,6 @@ impl Affinities {
         } else {
             return None;
         };
-        Some(Rejection::new(Plugin::InterPodAffinity, reason, unresolvable))
+        Some(NodeRejection::new(SchedulerPlugin::InterPodAffinity, reason, unresolvable))
     }
 }

@@ -1,41 +1,42 @@
 //! One pod with everything that the filters and scores need to know about it.
 
 use super::devices::claims::DeviceClaims;
+use super::equivalence::EquivalenceClass;
 use super::filter::filter;
-use super::memo::Class;
 use super::node_state::{NodeState, PlacedPod};
-use super::plugin::{Plugin, Rejection};
+use super::plugin::{NodeRejection, SchedulerPlugin};
 use super::score::{MAX, NodeScores, normalized};
-use super::snapshot::Snapshot;
-use super::storage::Claims;
+use super::snapshot::SchedulerSnapshot;
+use super::storage::PodVolumeClaims;
 use super::view::{Node, Pod};
 
-pub(crate) struct Attempt<'a> {
+pub(crate) struct SchedulingAttempt<'a> {
     pub(crate) pod: &'a Pod,
-    pub(crate) snapshot: &'a Snapshot,
-    /// Its affinities count pods as [`Attempt::with`] and [`Attempt::without`] left them.
-    pub(crate) class: &'a mut Class,
-    pub(crate) claims: Claims<'a>,
+    pub(crate) snapshot: &'a SchedulerSnapshot,
+    /// Its affinities count pods as [`SchedulingAttempt::with`] and [`SchedulingAttempt::without`] left them.
+    pub(crate) class: &'a mut EquivalenceClass,
+    pub(crate) claims: PodVolumeClaims<'a>,
     pub(crate) devices: DeviceClaims<'a>,
     /// Whether only a node and its own pods decide if it is suitable, equally for all pods of the class.
     pub(crate) is_local: bool,
 }
 
-impl<'a> Attempt<'a> {
+impl<'a> SchedulingAttempt<'a> {
     /// An error if a plugin finds that no node can be suitable.
     pub(crate) fn new(
         pod: &'a Pod,
-        class: &'a mut Class,
-        snapshot: &'a Snapshot,
-    ) -> Result<Attempt<'a>, (Plugin, String)> {
+        class: &'a mut EquivalenceClass,
+        snapshot: &'a SchedulerSnapshot,
+    ) -> Result<SchedulingAttempt<'a>, (SchedulerPlugin, String)> {
         if !class.incoming.meter.spend(snapshot.storage.steps_to_find(pod)) {
-            return Err((Plugin::VolumeBinding, class.incoming.meter.refusal()));
+            return Err((SchedulerPlugin::VolumeBinding, class.incoming.meter.refusal()));
         }
-        let claims = Claims::of(pod, &snapshot.storage).map_err(|why| (Plugin::VolumeBinding, why))?;
+        let claims = PodVolumeClaims::of(pod, &snapshot.storage)
+            .map_err(|why| (SchedulerPlugin::VolumeBinding, why))?;
         let devices = DeviceClaims::of(pod, &class.incoming.by_devices, &snapshot.devices);
-        let devices = devices.map_err(|why| (Plugin::DynamicResources, why))?;
+        let devices = devices.map_err(|why| (SchedulerPlugin::DynamicResources, why))?;
         let is_local = claims.is_empty() && devices.is_empty() && class.affinities.is_empty(&class.incoming);
-        Ok(Attempt { pod, snapshot, class, claims, devices, is_local })
+        Ok(SchedulingAttempt { pod, snapshot, class, claims, devices, is_local })
     }
 
     /// Adds a pod to a copy of the state of a node.
@@ -61,10 +62,10 @@ impl<'a> Attempt<'a> {
     }
 
     /// Returns the first reason against a node of the snapshot.
-    pub(crate) fn reject(&mut self, node: &Node, state: &NodeState) -> Option<Rejection> {
+    pub(crate) fn reject(&mut self, node: &Node, state: &NodeState) -> Option<NodeRejection> {
         if self.snapshot.has_uncounted(&node.metadata.name) {
             let reason = "node(s) had a pod that the scheduler has set aside";
-            return Some(Rejection::new(Plugin::NodeUnschedulable, reason, true));
+            return Some(NodeRejection::new(SchedulerPlugin::NodeUnschedulable, reason, true));
         }
         if !self.shares(state) {
             return self.reject_changed(node, state);
@@ -86,7 +87,7 @@ impl<'a> Attempt<'a> {
 
     /// Returns the first reason against a node in any state. Room that is kept for nominated pods of at least the same
     /// priority is not available, but such a pod does not help others either before it runs.
-    pub(crate) fn reject_changed(&mut self, node: &Node, state: &NodeState) -> Option<Rejection> {
+    pub(crate) fn reject_changed(&mut self, node: &Node, state: &NodeState) -> Option<NodeRejection> {
         let pod = self.pod;
         let others = state
             .nominated
@@ -109,16 +110,16 @@ impl<'a> Attempt<'a> {
         self.reject_plainly(node, state)
     }
 
-    fn reject_plainly(&self, node: &Node, state: &NodeState) -> Option<Rejection> {
+    fn reject_plainly(&self, node: &Node, state: &NodeState) -> Option<NodeRejection> {
         filter(&self.class.incoming, node, state).or_else(|| self.reject_by_cluster(node, state))
     }
 
     /// The reasons that depend on more than the node and its pods.
-    fn reject_by_cluster(&self, node: &Node, state: &NodeState) -> Option<Rejection> {
+    fn reject_by_cluster(&self, node: &Node, state: &NodeState) -> Option<NodeRejection> {
         if !self.class.incoming.spend_on(node)
             || !self.class.incoming.meter.spend(self.claims.steps_on(state))
         {
-            return Some(Rejection::unexamined());
+            return Some(NodeRejection::unexamined());
         }
         let filters = self.class.incoming.profile.filters;
         let original = self.snapshot.slot(state.slot).map_or(state, |(_, original)| original);
@@ -127,14 +128,14 @@ impl<'a> Attempt<'a> {
             .or_else(|| self.class.affinities.reject(&self.class.incoming, node))
             .or_else(|| {
                 filters
-                    .has(Plugin::DynamicResources)
+                    .has(SchedulerPlugin::DynamicResources)
                     .then(|| self.devices.reject(node, &state.allocatable))?
             })
     }
 
     /// The weighted score of each node, in the order of `fitting`.
     pub(crate) fn score(&mut self, fitting: &[(&Node, &NodeState)]) -> Vec<i64> {
-        let Class { incoming, preferences, rows, .. } = &mut *self.class;
+        let EquivalenceClass { incoming, preferences, rows, .. } = &mut *self.class;
         if !fitting.iter().all(|(node, _)| incoming.spend_on(node)) {
             return vec![0; fitting.len()];
         }
@@ -163,12 +164,15 @@ impl<'a> Attempt<'a> {
             .map(|(node, _)| self.claims.score(node, shape));
         let mut sums: Vec<i64> = locals.iter().map(|local| local.weighted).collect();
         for (plugin, scores) in [
-            (Plugin::TaintToleration, taints.into_iter().map(|score| MAX - score).collect()),
-            (Plugin::NodeAffinity, normalized(locals.iter().map(|local| local.preference).collect())),
-            (Plugin::InterPodAffinity, preferences.neighbors(fitting)),
-            (Plugin::PodTopologySpread, preferences.spread(incoming, self.snapshot, fitting)),
-            (Plugin::DynamicResources, normalized(devices.collect())),
-            (Plugin::VolumeBinding, storage.collect()),
+            (SchedulerPlugin::TaintToleration, taints.into_iter().map(|score| MAX - score).collect()),
+            (
+                SchedulerPlugin::NodeAffinity,
+                normalized(locals.iter().map(|local| local.preference).collect()),
+            ),
+            (SchedulerPlugin::InterPodAffinity, preferences.neighbors(fitting)),
+            (SchedulerPlugin::PodTopologySpread, preferences.spread(incoming, self.snapshot, fitting)),
+            (SchedulerPlugin::DynamicResources, normalized(devices.collect())),
+            (SchedulerPlugin::VolumeBinding, storage.collect()),
         ] {
             let weight = incoming.profile.weight(plugin);
             sums.iter_mut().zip(scores).for_each(|(sum, score)| *sum += weight * score);

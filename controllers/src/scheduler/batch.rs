@@ -1,9 +1,9 @@
 //! Sends the bindings that become ready while earlier ones are under way as one transaction.
 
 use api_objects::tree::str_at;
+use controller_runtime::Client;
+use controller_runtime::panics::PanicBackoff;
 use json_tree::{Value, json};
-use runtime::Client;
-use runtime::panics::Attempts;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{BINDINGS_MAX, COMPONENT};
@@ -14,25 +14,25 @@ const TRANSACTIONS: &str = "/kontiki/v1/transactions";
 /// A binding and the receiver of its result. The binding is returned if its transaction has failed.
 type QueuedBinding = (Value, oneshot::Sender<Result<Result<(), kube::Error>, Value>>);
 
-pub(super) struct Batches {
+pub(super) struct BindingBatcher {
     client: Client,
     waiting: Option<mpsc::Sender<QueuedBinding>>,
 }
 
-impl Batches {
+impl BindingBatcher {
     /// Without `has_transactions`, each binding is a request of its own. The task ends when this value is dropped.
-    pub(super) fn start(client: Client, has_transactions: bool) -> Batches {
+    pub(super) fn start(client: Client, has_transactions: bool) -> BindingBatcher {
         let waiting = has_transactions.then(|| {
             let (sender, mut receiver) = mpsc::channel(BINDINGS_MAX);
             let client = client.clone();
             tokio::spawn(async move {
                 // The pods of an interrupted batch get an error and are tried again.
-                let mut attempts = Attempts::of(COMPONENT);
+                let mut attempts = PanicBackoff::of(COMPONENT);
                 while attempts.run("", run(&client, &mut receiver)).await.is_none() {}
             });
             sender
         });
-        Batches { client, waiting }
+        BindingBatcher { client, waiting }
     }
 
     pub(super) async fn bind(&self, binding: Value) -> Result<(), kube::Error> {

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use api_objects::provisioning::SELECTED_NODE;
 use api_objects::tree::at;
-use runtime::{View as _, failure};
+use controller_runtime::{ObjectView as _, failure};
 
 use super::Scheduler;
-use super::storage::{Object, VolumeChoice, selected_node};
+use super::storage::{StorageObject, VolumeChoice, selected_node};
 use super::view::Pod;
 use crate::resources;
 use crate::volumes::plan;
@@ -54,14 +54,14 @@ impl Scheduler {
     }
 
     /// Asks the provisioner of a claim for a volume on the node.
-    async fn select_node(&self, node: &str, claim: &Object) -> Result<u64, kube::Error> {
+    async fn select_node(&self, node: &str, claim: &StorageObject) -> Result<u64, kube::Error> {
         let error = match self.annotate(node, claim).await {
             Err(error) if failure::is_conflict(&error) => error,
             written => return written,
         };
         // Another pod of a shared claim may have made the same request. And a new pod changes the condition `Unused` of its
         // claim at this very moment, which does not affect the choice.
-        let present: Object =
+        let present: StorageObject =
             self.client.get(&resources::CLAIMS, &claim.metadata.namespace, &claim.metadata.name).await?;
         let is_same = ["spec", "metadata.uid", "metadata.annotations", "metadata.deletionTimestamp"]
             .iter()
@@ -73,7 +73,7 @@ impl Scheduler {
         }
     }
 
-    async fn annotate(&self, node: &str, claim: &Object) -> Result<u64, kube::Error> {
+    async fn annotate(&self, node: &str, claim: &StorageObject) -> Result<u64, kube::Error> {
         if selected_node(claim) == Some(node) {
             return Ok(claim.metadata.position());
         }

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 use json_tree::Value;
-use kinds::Gates;
-use kinds::gates::Behavior;
+use kinds::FeatureGates;
+use kinds::gates::GatedBehavior;
 use serde::de::DeserializeOwned;
 
-use super::extender::{Connect, Extender};
-use super::plugin::{Plugin, Plugins};
-use super::profile::{LEAST_USED, Profile};
-use super::queue::Backoff;
+use super::extender::{ExtenderConnector, SchedulerExtender};
+use super::plugin::{SchedulerPlugin, SchedulerPlugins};
+use super::profile::{LEAST_USED, SchedulerProfile};
+use super::queue::SchedulingBackoff;
 
 /// Settings of upstream's process. Here, the scheduler runs in the leading server.
 const OF_PROCESS: &str = "leaderElection clientConnection parallelism enableProfiling enableContentionProfiling delayCacheUntilActive";
@@ -30,49 +30,51 @@ const WEIGHTS: RangeInclusive<i64> = 0..=1_000_000;
 
 /// The settings of the scheduler.
 #[derive(Debug, Clone)]
-pub struct Config {
-    pub(super) profiles: Vec<Arc<Profile>>,
-    pub(super) extenders: Vec<Extender>,
-    pub(super) backoff: Backoff,
+pub struct SchedulerConfig {
+    pub(super) profiles: Vec<Arc<SchedulerProfile>>,
+    pub(super) extenders: Vec<SchedulerExtender>,
+    pub(super) backoff: SchedulingBackoff,
     /// Whether the caller holds the Lease after an election. Otherwise the scheduler renews it.
     pub is_elected: bool,
     /// The pods that other parts of this process have decoded.
     pub pods: crate::DecodedPods,
     /// Gives other parts of this process the reasons for which a pod waits.
-    pub explainer: super::Explainer,
+    pub explainer: super::SchedulingExplainer,
 }
 
-impl Default for Config {
+impl Default for SchedulerConfig {
     fn default() -> Self {
-        Config {
+        SchedulerConfig {
             profiles: vec![Arc::default()],
             extenders: Vec::new(),
-            backoff: Backoff::default(),
+            backoff: SchedulingBackoff::default(),
             is_elected: false,
             pods: crate::DecodedPods::default(),
-            explainer: super::Explainer::default(),
+            explainer: super::SchedulingExplainer::default(),
         }
     }
 }
 
-impl Config {
+impl SchedulerConfig {
     /// Reads a KubeSchedulerConfiguration. The error names the field that is invalid or not supported.
-    pub fn read(tree: &Value, connect: &Connect) -> Result<Config, String> {
+    pub fn read(tree: &Value, connect: &ExtenderConnector) -> Result<SchedulerConfig, String> {
         if tree["apiVersion"] != "kubescheduler.config.k8s.io/v1"
             || tree["kind"] != "KubeSchedulerConfiguration"
         {
             let head = "apiVersion: kubescheduler.config.k8s.io/v1 and kind: KubeSchedulerConfiguration";
             return Err(format!("it must begin with {head}"));
         }
-        let file = Field { path: String::new(), tree };
+        let file = ConfigField { path: String::new(), tree };
         check_keys(&file)?;
         let first = file.get("podInitialBackoffSeconds").number(1..=86_400, 1)?;
         let max = file.get("podMaxBackoffSeconds").number(first..=86_400, first.max(10))?;
-        let backoff =
-            Backoff { first: SignedDuration::from_secs(first), max: SignedDuration::from_secs(max) };
+        let backoff = SchedulingBackoff {
+            first: SignedDuration::from_secs(first),
+            max: SignedDuration::from_secs(max),
+        };
         let sample_percent = file.get("percentageOfNodesToScore").count(100, 0)?;
-        let mut base = Profile { sample_percent, ..Profile::default() };
-        let mut config = Config { profiles: Vec::new(), backoff, ..Config::default() };
+        let mut base = SchedulerProfile { sample_percent, ..SchedulerProfile::default() };
+        let mut config = SchedulerConfig { profiles: Vec::new(), backoff, ..SchedulerConfig::default() };
         for field in file.get("extenders").items()? {
             config.extenders.push(extender(&field, connect, &mut base.ignored)?);
         }
@@ -93,9 +95,9 @@ impl Config {
     }
 
     /// These settings with the defaults that the feature gates bring.
-    pub fn with_gates(mut self, gates: Gates) -> Config {
-        let is_due = |profile: &&mut Arc<Profile>| {
-            gates.enables(Behavior::ScoreStorage) && profile.storage_shape.is_empty()
+    pub fn with_gates(mut self, gates: FeatureGates) -> SchedulerConfig {
+        let is_due = |profile: &&mut Arc<SchedulerProfile>| {
+            gates.enables(GatedBehavior::ScoreStorage) && profile.storage_shape.is_empty()
         };
         for profile in self.profiles.iter_mut().filter(is_due) {
             Arc::make_mut(profile).storage_shape = LEAST_USED.to_vec();
@@ -105,7 +107,7 @@ impl Config {
 }
 
 /// Fails with all keys that are unknown or not supported.
-fn check_keys(file: &Field<'_>) -> Result<(), String> {
+fn check_keys(file: &ConfigField<'_>) -> Result<(), String> {
     let points =
         POINTS.map(|point| format!("{point}{{enabled{{name weight}} disabled{{name weight}}}}")).join(" ");
     let shape = format!(
@@ -115,8 +117,10 @@ fn check_keys(file: &Field<'_>) -> Result<(), String> {
     let mut unknown = values::keys::unknown(file.tree, &shape, "");
     for profile in file.get("profiles").items()? {
         for entry in profile.get("pluginConfig").items()? {
-            let (args, known) =
-                (entry.get("args"), entry.get("name").required::<Plugin>().ok().and_then(shape_of_arguments));
+            let (args, known) = (
+                entry.get("args"),
+                entry.get("name").required::<SchedulerPlugin>().ok().and_then(shape_of_arguments),
+            );
             if let Some(known) = known {
                 unknown.extend(values::keys::unknown(
                     args.tree,
@@ -129,28 +133,28 @@ fn check_keys(file: &Field<'_>) -> Result<(), String> {
     if unknown.is_empty() { Ok(()) } else { Err(unknown.join("; ")) }
 }
 
-fn shape_of_arguments(plugin: Plugin) -> Option<&'static str> {
+fn shape_of_arguments(plugin: SchedulerPlugin) -> Option<&'static str> {
     Some(match plugin {
-        Plugin::NodeResourcesFit => {
+        SchedulerPlugin::NodeResourcesFit => {
             "ignoredResources ignoredResourceGroups
             scoringStrategy{type resources{name weight} requestedToCapacityRatio{shape{utilization score}}}"
         }
-        Plugin::NodeResourcesBalancedAllocation => "resources{name weight}",
-        Plugin::NodeAffinity => {
+        SchedulerPlugin::NodeResourcesBalancedAllocation => "resources{name weight}",
+        SchedulerPlugin::NodeAffinity => {
             "addedAffinity{requiredDuringSchedulingIgnoredDuringExecution preferredDuringSchedulingIgnoredDuringExecution}"
         }
-        Plugin::InterPodAffinity => "hardPodAffinityWeight ignorePreferredTermsOfExistingPods",
-        Plugin::PodTopologySpread => {
+        SchedulerPlugin::InterPodAffinity => "hardPodAffinityWeight ignorePreferredTermsOfExistingPods",
+        SchedulerPlugin::PodTopologySpread => {
             "defaultingType defaultConstraints{maxSkew topologyKey whenUnsatisfiable minDomains nodeAffinityPolicy nodeTaintsPolicy}"
         }
-        Plugin::DefaultPreemption => "minCandidateNodesPercentage minCandidateNodesAbsolute",
-        Plugin::VolumeBinding => "bindTimeoutSeconds shape{utilization score}",
-        Plugin::DynamicResources => "bindingTimeout",
+        SchedulerPlugin::DefaultPreemption => "minCandidateNodesPercentage minCandidateNodesAbsolute",
+        SchedulerPlugin::VolumeBinding => "bindTimeoutSeconds shape{utilization score}",
+        SchedulerPlugin::DynamicResources => "bindingTimeout",
         _ => return None,
     })
 }
 
-fn profile(field: &Field<'_>, mut profile: Profile) -> Result<Profile, String> {
+fn profile(field: &ConfigField<'_>, mut profile: SchedulerProfile) -> Result<SchedulerProfile, String> {
     field.expect_object()?;
     profile.name = field.get("schedulerName").or(profile.name)?;
     profile.sample_percent = field.get("percentageOfNodesToScore").count(100, profile.sample_percent)?;
@@ -173,12 +177,25 @@ fn profile(field: &Field<'_>, mut profile: Profile) -> Result<Profile, String> {
 }
 
 /// Enables or disables a plugin at an extension point. `*` disables all.
-fn switch(profile: &mut Profile, point: &str, entry: &Field<'_>, is_on: bool) -> Result<(), String> {
+fn switch(
+    profile: &mut SchedulerProfile,
+    point: &str,
+    entry: &ConfigField<'_>,
+    is_on: bool,
+) -> Result<(), String> {
     entry.expect_object()?;
     let name = entry.get("name");
-    let plugin: Option<Plugin> = if name.tree == "*" && !is_on { None } else { Some(name.required()?) };
+    let plugin: Option<SchedulerPlugin> =
+        if name.tree == "*" && !is_on { None } else { Some(name.required()?) };
     if !is_on
-        && matches!(plugin, Some(Plugin::SchedulingGates | Plugin::PrioritySort | Plugin::DefaultBinder))
+        && matches!(
+            plugin,
+            Some(
+                SchedulerPlugin::SchedulingGates
+                    | SchedulerPlugin::PrioritySort
+                    | SchedulerPlugin::DefaultBinder
+            )
+        )
     {
         return Err(name.wrong("this plugin cannot be disabled"));
     }
@@ -186,10 +203,10 @@ fn switch(profile: &mut Profile, point: &str, entry: &Field<'_>, is_on: bool) ->
     if is_at("filter") {
         match plugin {
             Some(plugin) => profile.filters.set(plugin, is_on),
-            None => profile.filters = Plugins::NONE,
+            None => profile.filters = SchedulerPlugins::NONE,
         }
     }
-    if is_at("postFilter") && plugin.is_none_or(|plugin| plugin == Plugin::DefaultPreemption) {
+    if is_at("postFilter") && plugin.is_none_or(|plugin| plugin == SchedulerPlugin::DefaultPreemption) {
         profile.preempts = is_on;
     }
     if is_at("score") {
@@ -200,40 +217,44 @@ fn switch(profile: &mut Profile, point: &str, entry: &Field<'_>, is_on: bool) ->
     Ok(())
 }
 
-fn arguments(profile: &mut Profile, plugin: Plugin, args: &Field<'_>) -> Result<(), String> {
+fn arguments(
+    profile: &mut SchedulerProfile,
+    plugin: SchedulerPlugin,
+    args: &ConfigField<'_>,
+) -> Result<(), String> {
     match plugin {
-        Plugin::NodeResourcesFit => {
+        SchedulerPlugin::NodeResourcesFit => {
             for name in ["ignoredResources", "ignoredResourceGroups"] {
                 profile.ignored.extend(args.get(name).or(Vec::<String>::new())?);
             }
             strategy(profile, &args.get("scoringStrategy"))?;
         }
-        Plugin::NodeResourcesBalancedAllocation => {
+        SchedulerPlugin::NodeResourcesBalancedAllocation => {
             resources(&args.get("resources"), &mut profile.balanced)?;
         }
-        Plugin::NodeAffinity => {
+        SchedulerPlugin::NodeAffinity => {
             let added = args.get("addedAffinity");
             added.expect_object()?;
             profile.added_affinity = added.or(Default::default())?;
         }
-        Plugin::InterPodAffinity => {
+        SchedulerPlugin::InterPodAffinity => {
             profile.hard_affinity_weight = args.get("hardPodAffinityWeight").number(0..=100, 1)?;
             profile.ignores_preferences_of_others =
                 args.get("ignorePreferredTermsOfExistingPods").or(false)?;
         }
-        Plugin::PodTopologySpread => {
+        SchedulerPlugin::PodTopologySpread => {
             default_spread(profile, args)?;
         }
-        Plugin::DefaultPreemption => {
+        SchedulerPlugin::DefaultPreemption => {
             profile.candidates_percent = args.get("minCandidateNodesPercentage").count(100, 10)?;
             profile.candidates_min = args.get("minCandidateNodesAbsolute").count(1_000_000, 100)?;
         }
-        Plugin::VolumeBinding => {
+        SchedulerPlugin::VolumeBinding => {
             let seconds = args.get("bindTimeoutSeconds").number(0..=86_400, 600)?;
             profile.volumes_max = Duration::from_secs(seconds.unsigned_abs());
             profile.storage_shape = points(&args.get("shape"))?;
         }
-        Plugin::DynamicResources => {
+        SchedulerPlugin::DynamicResources => {
             profile.devices_max = args.get("bindingTimeout").duration(profile.devices_max)?;
         }
         _ => return Err(args.wrong("this plugin has no arguments")),
@@ -241,7 +262,7 @@ fn arguments(profile: &mut Profile, plugin: Plugin, args: &Field<'_>) -> Result<
     args.expect_object()
 }
 
-fn default_spread(profile: &mut Profile, args: &Field<'_>) -> Result<(), String> {
+fn default_spread(profile: &mut SchedulerProfile, args: &ConfigField<'_>) -> Result<(), String> {
     let (kind, constraints) = (args.get("defaultingType"), args.get("defaultConstraints").items()?);
     match kind.or("System".to_owned())?.as_str() {
         "System" if constraints.is_empty() => return Ok(()),
@@ -261,7 +282,7 @@ fn default_spread(profile: &mut Profile, args: &Field<'_>) -> Result<(), String>
     Ok(())
 }
 
-fn strategy(profile: &mut Profile, field: &Field<'_>) -> Result<(), String> {
+fn strategy(profile: &mut SchedulerProfile, field: &ConfigField<'_>) -> Result<(), String> {
     field.expect_object()?;
     resources(&field.get("resources"), &mut profile.scored)?;
     match field.get("type").or("LeastAllocated".to_owned())?.as_str() {
@@ -283,7 +304,7 @@ fn strategy(profile: &mut Profile, field: &Field<'_>) -> Result<(), String> {
     Ok(())
 }
 
-fn points(shape: &Field<'_>) -> Result<Vec<(i64, i64)>, String> {
+fn points(shape: &ConfigField<'_>) -> Result<Vec<(i64, i64)>, String> {
     let mut points: Vec<(i64, i64)> = Vec::new();
     for point in shape.items()? {
         point.expect_object()?;
@@ -294,7 +315,7 @@ fn points(shape: &Field<'_>) -> Result<Vec<(i64, i64)>, String> {
     Ok(points)
 }
 
-fn resources(field: &Field<'_>, into: &mut Vec<(String, i64)>) -> Result<(), String> {
+fn resources(field: &ConfigField<'_>, into: &mut Vec<(String, i64)>) -> Result<(), String> {
     for (at, resource) in field.items()?.iter().enumerate() {
         resource.expect_object()?;
         into.truncate(at);
@@ -303,7 +324,11 @@ fn resources(field: &Field<'_>, into: &mut Vec<(String, i64)>) -> Result<(), Str
     Ok(())
 }
 
-fn extender(field: &Field<'_>, connect: &Connect, ignored: &mut Vec<String>) -> Result<Extender, String> {
+fn extender(
+    field: &ConfigField<'_>,
+    connect: &ExtenderConnector,
+    ignored: &mut Vec<String>,
+) -> Result<SchedulerExtender, String> {
     field.expect_object()?;
     field.get("tlsConfig").expect_object()?;
     let mut resources = Vec::new();
@@ -314,7 +339,7 @@ fn extender(field: &Field<'_>, connect: &Connect, ignored: &mut Vec<String>) -> 
         resources.push(name);
     }
     let verb = |name: &str| field.get(name).or(String::new());
-    Ok(Extender {
+    Ok(SchedulerExtender {
         url: without_login(field.get("urlPrefix").required()?),
         transport: connect(field.tree).map_err(|why| field.wrong(&why))?,
         filter: verb("filterVerb")?,
@@ -339,14 +364,14 @@ fn without_login(mut url: String) -> String {
 }
 
 /// A part of the file with its path. It is null if the file does not have it.
-struct Field<'a> {
+struct ConfigField<'a> {
     path: String,
     tree: &'a Value,
 }
 
-impl<'a> Field<'a> {
-    fn get(&self, name: &str) -> Field<'a> {
-        Field { path: format!("{}.{name}", self.path), tree: &self.tree[name] }
+impl<'a> ConfigField<'a> {
+    fn get(&self, name: &str) -> ConfigField<'a> {
+        ConfigField { path: format!("{}.{name}", self.path), tree: &self.tree[name] }
     }
 
     fn wrong(&self, why: &str) -> String {
@@ -362,7 +387,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    fn items(&self) -> Result<Vec<Field<'a>>, String> {
+    fn items(&self) -> Result<Vec<ConfigField<'a>>, String> {
         if self.tree.is_null() {
             return Ok(Vec::new());
         }
@@ -370,7 +395,7 @@ impl<'a> Field<'a> {
         Ok(items
             .iter()
             .enumerate()
-            .map(|(at, tree)| Field { path: format!("{}[{at}]", self.path), tree })
+            .map(|(at, tree)| ConfigField { path: format!("{}[{at}]", self.path), tree })
             .collect())
     }
 

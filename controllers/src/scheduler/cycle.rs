@@ -3,33 +3,33 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::attempt::Attempt;
-use super::devices::claims::{Reservation, are_present, left_over};
-use super::devices::inventory::Object;
+use super::attempt::SchedulingAttempt;
+use super::devices::claims::{ClaimReservation, are_present, left_over};
+use super::devices::inventory::DeviceObject;
+use super::equivalence::EquivalenceClass;
 use super::filter::named_nodes;
-use super::memo::Class;
 use super::node_state::NodeState;
-use super::plugin::{Plugin, Reasons, Rejection, available};
-use super::preempt::{Preemption, RejectedNode, candidates};
-use super::snapshot::Snapshot;
+use super::plugin::{NodeRejection, RejectionReasons, SchedulerPlugin, available};
+use super::preempt::{PreemptionResult, RejectedNode, candidates};
+use super::snapshot::SchedulerSnapshot;
 use super::storage::VolumeChoice;
-use super::victims::Victims;
+use super::victims::PreemptionVictims;
 use super::view::{Node, Pod};
 
 /// The result of a scheduling cycle.
 #[derive(Debug)]
-pub(crate) enum Decision {
-    Node(Assignment),
+pub(crate) enum ScheduleResult {
+    Node(NodeAssignment),
     /// No node is suitable.
     Unschedulable {
         /// The message for events and conditions.
         message: String,
         /// The plugins that rejected nodes. Only a change that concerns one of them can help.
-        plugins: BTreeSet<Plugin>,
+        plugins: BTreeSet<SchedulerPlugin>,
         /// Whether pods of a lower priority are evicted.
-        preemption: Preemption,
+        preemption: PreemptionResult,
         /// A claim that gives up its devices, so that others can be chosen.
-        misplaced: Option<Arc<Object>>,
+        misplaced: Option<Arc<DeviceObject>>,
     },
     /// A ResourceClaim of the pod does not exist yet. Nothing is reported.
     Wait,
@@ -39,30 +39,30 @@ pub(crate) enum Decision {
 
 /// The node of a pod, with volumes for its unbound claims and with its devices.
 #[derive(Debug)]
-pub(crate) struct Assignment {
+pub(crate) struct NodeAssignment {
     pub(crate) node: String,
     pub(crate) volumes: Vec<VolumeChoice>,
-    pub(crate) devices: Vec<Reservation>,
+    pub(crate) devices: Vec<ClaimReservation>,
 }
 
 /// What a cycle would choose from: suitable nodes, or possible evictions if there is none.
 #[derive(Default)]
-pub(crate) struct Candidates {
+pub(crate) struct CandidateNodes {
     pub(crate) nodes: Vec<String>,
-    pub(crate) victims: Vec<Arc<Victims>>,
+    pub(crate) victims: Vec<Arc<PreemptionVictims>>,
 }
 
-/// What extenders said about a [`Candidates`].
+/// What extenders said about a [`CandidateNodes`].
 pub(crate) struct ExtenderResults {
     /// The accepted nodes with their additional points.
     pub(crate) scores: BTreeMap<String, i64>,
     /// The other nodes with the reason.
     pub(crate) rejected: BTreeMap<String, String>,
-    pub(crate) victims: Vec<Arc<Victims>>,
+    pub(crate) victims: Vec<Arc<PreemptionVictims>>,
 }
 
 #[derive(Default)]
-struct Filtered<'a> {
+struct FilteredNodes<'a> {
     fitting: Vec<(&'a Node, &'a NodeState)>,
     rejected: Vec<RejectedNode<'a>>,
 }
@@ -70,34 +70,34 @@ struct Filtered<'a> {
 /// Chooses a node for a pod. `tie` selects the sample of nodes, and one of several nodes with the best score.
 pub(crate) fn schedule(
     pod: &Pod,
-    class: &mut Class,
-    snapshot: &Snapshot,
+    class: &mut EquivalenceClass,
+    snapshot: &SchedulerSnapshot,
     advice: Option<&ExtenderResults>,
     tie: usize,
-) -> Decision {
+) -> ScheduleResult {
     let decision = decide(pod, class, snapshot, advice, tie);
     if !class.incoming.meter.is_exceeded() {
         return decision;
     }
-    let (message, preemption) = (class.incoming.meter.refusal(), Preemption::Useless(String::new()));
-    Decision::Unschedulable { message, plugins: BTreeSet::new(), preemption, misplaced: None }
+    let (message, preemption) = (class.incoming.meter.refusal(), PreemptionResult::NotHelpful(String::new()));
+    ScheduleResult::Unschedulable { message, plugins: BTreeSet::new(), preemption, misplaced: None }
 }
 
 fn decide(
     pod: &Pod,
-    class: &mut Class,
-    snapshot: &Snapshot,
+    class: &mut EquivalenceClass,
+    snapshot: &SchedulerSnapshot,
     advice: Option<&ExtenderResults>,
     tie: usize,
-) -> Decision {
+) -> ScheduleResult {
     if !are_present(pod, &snapshot.devices) {
-        return Decision::Wait;
+        return ScheduleResult::Wait;
     }
     if let Some(claim) = left_over(pod, &snapshot.devices) {
         let message = "waiting for the deletion of the ResourceClaim of an earlier attempt".to_owned();
-        return without_eviction(message, [Plugin::DynamicResources].into(), Some(claim));
+        return without_eviction(message, [SchedulerPlugin::DynamicResources].into(), Some(claim));
     }
-    let mut attempt = match Attempt::new(pod, class, snapshot) {
+    let mut attempt = match SchedulingAttempt::new(pod, class, snapshot) {
         Ok(attempt) => attempt,
         Err((plugin, why)) => return impossible(snapshot, plugin, &why),
     };
@@ -107,9 +107,9 @@ fn decide(
     {
         return assigned(&attempt, node, state);
     }
-    let Filtered { fitting, rejected } = filtered(&mut attempt, advice, tie);
+    let FilteredNodes { fitting, rejected } = filtered(&mut attempt, advice, tie);
     if let Some(why) = attempt.devices.failure.take() {
-        return Decision::Failed(format!("running \"DynamicResources\" filter plugin: {why}"));
+        return ScheduleResult::Failed(format!("running \"DynamicResources\" filter plugin: {why}"));
     }
     if fitting.is_empty() {
         return unschedulable(&mut attempt, &rejected, advice, tie);
@@ -127,27 +127,38 @@ fn decide(
 }
 
 /// The first half of [`schedule`], for extenders.
-pub(crate) fn survey(pod: &Pod, class: &mut Class, snapshot: &Snapshot, tie: usize) -> Candidates {
-    let Ok(mut attempt) = Attempt::new(pod, class, snapshot) else { return Candidates::default() };
-    let Filtered { fitting, rejected } = filtered(&mut attempt, None, tie);
+pub(crate) fn survey(
+    pod: &Pod,
+    class: &mut EquivalenceClass,
+    snapshot: &SchedulerSnapshot,
+    tie: usize,
+) -> CandidateNodes {
+    let Ok(mut attempt) = SchedulingAttempt::new(pod, class, snapshot) else {
+        return CandidateNodes::default();
+    };
+    let FilteredNodes { fitting, rejected } = filtered(&mut attempt, None, tie);
     let victims = fitting.is_empty().then(|| candidates(&mut attempt, &rejected, tie).unwrap_or_default());
-    Candidates {
+    CandidateNodes {
         nodes: fitting.iter().map(|(node, _)| node.metadata.name.clone()).collect(),
         victims: victims.unwrap_or_default(),
     }
 }
 
 /// Examines nodes until enough of them are suitable.
-fn filtered<'a>(attempt: &mut Attempt<'a>, advice: Option<&ExtenderResults>, tie: usize) -> Filtered<'a> {
+fn filtered<'a>(
+    attempt: &mut SchedulingAttempt<'a>,
+    advice: Option<&ExtenderResults>,
+    tie: usize,
+) -> FilteredNodes<'a> {
     let (snapshot, profile) = (attempt.snapshot, &attempt.class.incoming.profile);
     let enough = profile.sample(snapshot.count());
     let nodes: &mut dyn Iterator<Item = _> =
-        match named_nodes(attempt.pod).filter(|_| profile.filters.has(Plugin::NodeAffinity)) {
+        match named_nodes(attempt.pod).filter(|_| profile.filters.has(SchedulerPlugin::NodeAffinity)) {
             Some(names) => &mut names.into_iter().filter_map(|name| snapshot.node(name)),
             None if snapshot.count() <= enough => &mut snapshot.nodes(),
             None => &mut snapshot.scattered(tie),
         };
-    let mut all = Filtered::default();
+    let mut all = FilteredNodes::default();
     for (node, state) in nodes {
         match attempt.reject(node, state).or_else(|| advice?.reject(node)) {
             Some(rejection) => all.rejected.push((node, state, rejection)),
@@ -161,20 +172,20 @@ fn filtered<'a>(attempt: &mut Attempt<'a>, advice: Option<&ExtenderResults>, tie
 }
 
 impl ExtenderResults {
-    fn reject(&self, node: &Node) -> Option<Rejection> {
+    fn reject(&self, node: &Node) -> Option<NodeRejection> {
         let name = &node.metadata.name;
         let reasons = match self.rejected.get(name) {
-            Some(reason) => Reasons::Written([reason.clone()].into()),
+            Some(reason) => RejectionReasons::Written([reason.clone()].into()),
             None if self.scores.contains_key(name) => return None,
-            None => Reasons::Fixed("node(s) were not in the sample for the extenders"),
+            None => RejectionReasons::Fixed("node(s) were not in the sample for the extenders"),
         };
-        Some(Rejection { plugin: Plugin::Extender, reasons, unresolvable: true })
+        Some(NodeRejection { plugin: SchedulerPlugin::Extender, reasons, unresolvable: true })
     }
 }
 
-fn assigned(attempt: &Attempt<'_>, node: &Node, state: &NodeState) -> Decision {
+fn assigned(attempt: &SchedulingAttempt<'_>, node: &Node, state: &NodeState) -> ScheduleResult {
     // There is no choice if the profile has disabled the filter.
-    Decision::Node(Assignment {
+    ScheduleResult::Node(NodeAssignment {
         node: node.metadata.name.clone(),
         volumes: attempt.claims.choose(node).unwrap_or_default(),
         devices: attempt.devices.choose(node, &state.allocatable).unwrap_or_default(),
@@ -182,34 +193,43 @@ fn assigned(attempt: &Attempt<'_>, node: &Node, state: &NodeState) -> Decision {
 }
 
 /// A pod that no node can run, and for which evictions cannot help. No room is kept for it.
-fn impossible(snapshot: &Snapshot, plugin: Plugin, why: &str) -> Decision {
+fn impossible(snapshot: &SchedulerSnapshot, plugin: SchedulerPlugin, why: &str) -> ScheduleResult {
     let total = snapshot.count();
     // The end of the message is that of upstream's plugin for devices.
     let end = match plugin {
-        Plugin::DynamicResources => format!(
+        SchedulerPlugin::DynamicResources => format!(
             "no new claims to deallocate, preemption: {}",
             available(total, &[], super::preempt::NOT_HELPFUL)
         ),
         _ => "not found".to_owned(),
     };
-    Decision::Unschedulable {
+    ScheduleResult::Unschedulable {
         message: format!("0/{total} nodes are available: {why}. {end}"),
         plugins: [plugin].into(),
-        preemption: Preemption::Useless(String::new()),
+        preemption: PreemptionResult::NotHelpful(String::new()),
         misplaced: None,
     }
 }
 
-fn without_eviction(message: String, plugins: BTreeSet<Plugin>, misplaced: Option<Arc<Object>>) -> Decision {
-    Decision::Unschedulable { message, plugins, preemption: Preemption::NotNow(String::new()), misplaced }
+fn without_eviction(
+    message: String,
+    plugins: BTreeSet<SchedulerPlugin>,
+    misplaced: Option<Arc<DeviceObject>>,
+) -> ScheduleResult {
+    ScheduleResult::Unschedulable {
+        message,
+        plugins,
+        preemption: PreemptionResult::NotEligible(String::new()),
+        misplaced,
+    }
 }
 
 fn unschedulable(
-    attempt: &mut Attempt<'_>,
+    attempt: &mut SchedulingAttempt<'_>,
     rejected: &[RejectedNode<'_>],
     advice: Option<&ExtenderResults>,
     tie: usize,
-) -> Decision {
+) -> ScheduleResult {
     let total = attempt.snapshot.count();
     if total == 0 {
         // Without plugins the pod waits for a new node, and only that can help.
@@ -217,8 +237,9 @@ fn unschedulable(
     }
     let mut plugins = BTreeSet::new();
     plugins.extend(rejected.iter().map(|(_, _, rejection)| rejection.plugin));
-    plugins.extend((total > rejected.len()).then_some(Plugin::NodeAffinity));
-    let reasons: Vec<&Reasons> = rejected.iter().map(|(_, _, rejection)| &rejection.reasons).collect();
+    plugins.extend((total > rejected.len()).then_some(SchedulerPlugin::NodeAffinity));
+    let reasons: Vec<&RejectionReasons> =
+        rejected.iter().map(|(_, _, rejection)| &rejection.reasons).collect();
     let available = available(total, &reasons, "node(s) didn't satisfy plugin(s) [NodeAffinity]");
     if let Some(claim) = attempt.devices.misplaced.take() {
         return without_eviction(
@@ -230,7 +251,7 @@ fn unschedulable(
     let devices =
         if attempt.devices.is_empty() { "no new claims to deallocate" } else { "still not schedulable" };
     let of_volumes = attempt.claims.advice(rejected.iter().map(|(node, _, rejection)| (*node, rejection)));
-    plugins.extend(of_volumes.is_some().then_some(Plugin::VolumeBinding));
+    plugins.extend(of_volumes.is_some().then_some(SchedulerPlugin::VolumeBinding));
     let end = of_volumes.map(|text| format!(" {text}")).unwrap_or_default();
     if !attempt.class.incoming.profile.preempts {
         return without_eviction(format!("{available} {devices}{end}"), plugins, None);
@@ -238,15 +259,15 @@ fn unschedulable(
     let preemption = candidates(attempt, rejected, tie).map_or_else(std::convert::identity, |all| {
         let best = advice.map_or(&all, |advice| &advice.victims).iter().min_by_key(|victims| victims.cost());
         best.map_or_else(
-            || Preemption::NotNow("no candidate node for preemption".to_owned()),
-            |best| Preemption::Evict(Arc::clone(best)),
+            || PreemptionResult::NotEligible("no candidate node for preemption".to_owned()),
+            |best| PreemptionResult::Evict(Arc::clone(best)),
         )
     });
     let message = match &preemption {
-        Preemption::Evict(_) => available,
-        Preemption::Useless(why) | Preemption::NotNow(why) => {
+        PreemptionResult::Evict(_) => available,
+        PreemptionResult::NotHelpful(why) | PreemptionResult::NotEligible(why) => {
             format!("{available} {devices}, preemption: {why}{end}")
         }
     };
-    Decision::Unschedulable { message, plugins, preemption, misplaced: None }
+    ScheduleResult::Unschedulable { message, plugins, preemption, misplaced: None }
 }

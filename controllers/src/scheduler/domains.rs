@@ -14,23 +14,23 @@ pub(crate) const NONE: usize = 0;
 
 /// The snapshot empties it when a node is added or its labels change.
 #[derive(Debug, Default)]
-pub(crate) struct Topologies(RefCell<BTreeMap<String, Domains>>);
+pub(crate) struct TopologyIndex(RefCell<BTreeMap<String, TopologyDomains>>);
 
 /// The values of one label among the nodes that were asked about.
 #[derive(Debug, Default)]
-pub(crate) struct Domains {
+pub(crate) struct TopologyDomains {
     by_slot: Vec<u32>,
     /// They count from one.
     numbers: BTreeMap<String, u32>,
 }
 
-impl Topologies {
+impl TopologyIndex {
     /// Passes the number of each node, which is given with its slot, to `read`.
     pub(crate) fn read<'a, T>(
         &self,
         key: &str,
         nodes: impl Iterator<Item = (&'a Node, usize)>,
-        read: impl FnOnce(Vec<usize>, &Domains) -> T,
+        read: impl FnOnce(Vec<usize>, &TopologyDomains) -> T,
     ) -> T {
         let mut all = self.0.borrow_mut();
         if all.len() == KEYS_MAX && !all.contains_key(key) {
@@ -42,7 +42,7 @@ impl Topologies {
     }
 }
 
-impl Domains {
+impl TopologyDomains {
     /// All numbers are below this one.
     pub(crate) fn bound(&self) -> usize {
         self.numbers.len() + 1

@@ -4,18 +4,22 @@
 
 use std::sync::Arc;
 
+use controller_runtime::{DeleteOptions, PatchKind, failure};
 use json_tree::{Value, json};
-use runtime::{DeleteOptions, PatchKind, failure};
 use values::time;
 
 use super::Scheduler;
 use super::preempt::REASON;
-use super::victims::Victims;
+use super::victims::PreemptionVictims;
 use super::view::Pod;
 use crate::resources;
 
 impl Scheduler {
-    pub(super) async fn evict_all(&self, preemptor: &Pod, victims: &Victims) -> Result<(), kube::Error> {
+    pub(super) async fn evict_all(
+        &self,
+        preemptor: &Pod,
+        victims: &PreemptionVictims,
+    ) -> Result<(), kube::Error> {
         // Pods of a lower priority that were nominated for the node look for another one, unless they belong to the same gang.
         let displaced: Vec<Arc<Pod>> = {
             let mut state = self.lock();
@@ -60,7 +64,7 @@ impl Scheduler {
             "reason": REASON,
             "message": format!("{}: preempting to accommodate a higher priority pod", preemptor.spec.scheduler_name),
             "observedGeneration": metadata.generation,
-            "lastTransitionTime": time::format(runtime::clock::now()),
+            "lastTransitionTime": time::format(controller_runtime::clock::now()),
         });
         // Without the condition, the Job of the pod would count the eviction as a failure of the program.
         self.try_patch_status(pod, json!({ "status": { "conditions": [condition] } })).await?;

@@ -6,19 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::tree::list_at;
+use controller_runtime::{EventType, ObjectKey, ObjectReference, failure, panics};
 use json_tree::{Value, json};
-use runtime::{Key, Regarding, Severity, failure, panics};
 use values::time;
 
-use super::cycle::{Assignment, Decision};
+use super::cycle::{NodeAssignment, ScheduleResult};
 use super::devices::claims::ReservedClaim;
-use super::preempt::Preemption;
-use super::profile::Profile;
+use super::preempt::PreemptionResult;
+use super::profile::SchedulerProfile;
 use super::queue::ClusterEvent;
-use super::reserve::Deallocate;
+use super::reserve::DeallocationScope;
 use super::view::Pod;
 use super::{AttemptContext, COMPONENT, Scheduler, contained};
-use crate::metrics::Attempt;
+use crate::metrics::AttemptResult;
 use crate::resources;
 
 /// Length limit of the message of an event in events.k8s.io/v1.
@@ -44,7 +44,7 @@ impl Scheduler {
     pub(super) async fn execute(
         self: &Arc<Self>,
         pod: Arc<Pod>,
-        decision: Decision,
+        decision: ScheduleResult,
         attempt: AttemptContext,
     ) {
         let permit = Arc::clone(&self.bindings).acquire_owned().await.expect("never closed");
@@ -53,18 +53,18 @@ impl Scheduler {
         let executing = async move {
             let ended = |result| scheduler.metrics.scheduling().ended(result, attempt.began.elapsed());
             match decision {
-                Decision::Node(assignment) => {
+                ScheduleResult::Node(assignment) => {
                     // Provisioners and drivers may take minutes, in which other pods are bound.
                     if !assignment.volumes.is_empty() || has_device_with(&assignment, "bindingConditions") {
                         drop(permit);
                     }
                     scheduler.assign(&pod, &assignment, &attempt).await;
                 }
-                Decision::Unschedulable { message, preemption, misplaced, .. } => {
-                    ended(Attempt::Unschedulable);
-                    let acts = misplaced.is_some() || matches!(preemption, Preemption::Evict(_));
+                ScheduleResult::Unschedulable { message, preemption, misplaced, .. } => {
+                    ended(AttemptResult::Unschedulable);
+                    let acts = misplaced.is_some() || matches!(preemption, PreemptionResult::Evict(_));
                     if let Some(claim) = misplaced {
-                        scheduler.give_up(&pod, &claim.tree, Deallocate::Any).await;
+                        scheduler.give_up(&pod, &claim.tree, DeallocationScope::Any).await;
                     }
                     if attempt.attempts == 1 && !acts && pod.group().is_none() {
                         scheduler.warn_unless_helped(Arc::clone(&pod), message.clone());
@@ -72,7 +72,7 @@ impl Scheduler {
                         scheduler.warn(&pod, &message);
                     }
                     let reported = contained(&pod, scheduler.report(&pod, &message, &preemption)).await;
-                    if matches!(preemption, Preemption::Evict(_)) {
+                    if matches!(preemption, PreemptionResult::Evict(_)) {
                         scheduler.lock().evicting.remove(&pod.metadata.uid);
                     }
                     if reported.is_err() {
@@ -80,12 +80,12 @@ impl Scheduler {
                         scheduler.changed.notify_one();
                     }
                 }
-                Decision::Failed(why) => {
-                    ended(Attempt::Error);
+                ScheduleResult::Failed(why) => {
+                    ended(AttemptResult::Error);
                     scheduler.warn(&pod, &why);
                     scheduler.write_condition(&pod, ("SchedulerError", &why), None).await;
                 }
-                Decision::Wait => {}
+                ScheduleResult::Wait => {}
             }
         };
         let cancel = self.cancel.clone();
@@ -118,10 +118,10 @@ impl Scheduler {
     /// Tells the owner of a pod that the scheduler leaves it out.
     pub(super) fn report_set_aside(self: &Arc<Self>, pod: &Arc<Pod>) {
         let (_, recorder) = &self.profiles[0];
-        let regarding = Regarding::new(&resources::PODS, &pod.metadata);
+        let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
         recorder.event_of_action(
             regarding,
-            Severity::Warning,
+            EventType::Warning,
             ("SetAside", "Scheduling"),
             SET_ASIDE.to_owned(),
         );
@@ -134,14 +134,14 @@ impl Scheduler {
     }
 
     /// Writes why the pod waits, and evicts pods for it.
-    async fn report(&self, pod: &Pod, message: &str, preemption: &Preemption) {
+    async fn report(&self, pod: &Pod, message: &str, preemption: &PreemptionResult) {
         let nominated = match preemption {
-            Preemption::Evict(victims) => Some(victims.node.as_str()),
-            Preemption::Useless(_) => Some(""),
-            Preemption::NotNow(_) => None,
+            PreemptionResult::Evict(victims) => Some(victims.node.as_str()),
+            PreemptionResult::NotHelpful(_) => Some(""),
+            PreemptionResult::NotEligible(_) => None,
         };
         self.write_condition(pod, ("Unschedulable", message), nominated).await;
-        if let Preemption::Evict(victims) = preemption
+        if let PreemptionResult::Evict(victims) = preemption
             && let Err(error) = self.evict_all(pod, victims).await
         {
             let what = failure::message(&error);
@@ -151,7 +151,7 @@ impl Scheduler {
         }
     }
 
-    async fn assign(&self, pod: &Pod, assignment: &Assignment, attempt: &AttemptContext) {
+    async fn assign(&self, pod: &Pod, assignment: &NodeAssignment, attempt: &AttemptContext) {
         let mut reserved = Vec::new();
         let may_wait = !(assignment.volumes.is_empty() && assignment.devices.is_empty());
         if may_wait && pod.status.nominated_node_name != assignment.node {
@@ -168,11 +168,13 @@ impl Scheduler {
             self.release(assignment, true);
         }
         let scheduling = self.metrics.scheduling();
-        scheduling
-            .ended(if bound.is_ok() { Attempt::Scheduled } else { Attempt::Error }, attempt.began.elapsed());
+        scheduling.ended(
+            if bound.is_ok() { AttemptResult::Scheduled } else { AttemptResult::Error },
+            attempt.began.elapsed(),
+        );
         if let Err(error) = bound {
             for claim in &reserved {
-                self.give_up(pod, claim, Deallocate::Scheduled).await;
+                self.give_up(pod, claim, DeallocationScope::Scheduled).await;
             }
             if may_wait {
                 // The next attempt would otherwise prefer the node on which this one has failed.
@@ -180,7 +182,7 @@ impl Scheduler {
             }
             return self.unbind(pod, error).await;
         }
-        let waited = runtime::clock::now().duration_since(attempt.queued);
+        let waited = controller_runtime::clock::now().duration_since(attempt.queued);
         scheduling.bound(attempt.attempts, Duration::try_from(waited).unwrap_or_default());
         let text = format!("Successfully assigned {} to {}", pod.metadata.key(), assignment.node);
         self.single_event(pod, pod, ("Scheduled", "Binding"), text).await;
@@ -198,8 +200,8 @@ impl Scheduler {
     async fn prepare(
         &self,
         pod: &Pod,
-        assignment: &Assignment,
-        profile: &Profile,
+        assignment: &NodeAssignment,
+        profile: &SchedulerProfile,
         reserved: &mut Vec<Value>,
     ) -> Result<(), String> {
         if !assignment.volumes.is_empty() {
@@ -214,11 +216,11 @@ impl Scheduler {
 
     /// Stops keeping volumes and devices for a pod: their objects say so now, or will not. That `frees` devices if they were
     /// not written, or if their shares were counted twice.
-    fn release(&self, assignment: &Assignment, frees: bool) {
+    fn release(&self, assignment: &NodeAssignment, frees: bool) {
         if assignment.volumes.is_empty() && assignment.devices.is_empty() {
             return;
         }
-        let (mut state, now) = (self.lock(), runtime::clock::now());
+        let (mut state, now) = (self.lock(), controller_runtime::clock::now());
         state.snapshot.storage.release(&assignment.volumes);
         for reservation in &assignment.devices {
             reservation.release(&mut state.snapshot.devices);
@@ -259,8 +261,8 @@ impl Scheduler {
     /// Returns a pod to the queue, and reports the error unless the pod was deleted.
     async fn unbind(&self, pod: &Pod, error: BindError) {
         let uid = &pod.metadata.uid;
-        let now = runtime::clock::now();
-        let key = Key::new(pod.metadata.namespace.clone(), pod.metadata.name.clone());
+        let now = controller_runtime::clock::now();
+        let key = ObjectKey::new(pod.metadata.namespace.clone(), pod.metadata.name.clone());
         let live = self.pods.get(&key).filter(|live| live.metadata.uid == *uid);
         let is_done = {
             let mut state = self.lock();
@@ -303,7 +305,7 @@ impl Scheduler {
             "lastProbeTime": Value::Null,
         });
         if old.is_none_or(|old| old.status != "False") {
-            condition["lastTransitionTime"] = time::format(runtime::clock::now()).into();
+            condition["lastTransitionTime"] = time::format(controller_runtime::clock::now()).into();
         }
         let mut status = json!({ "conditions": [condition] });
         if let Some(node) = nominated {
@@ -314,10 +316,10 @@ impl Scheduler {
 
     fn warn(&self, pod: &Pod, message: &str) {
         let Some((_, recorder)) = self.profile(pod) else { return };
-        let regarding = Regarding::new(&resources::PODS, &pod.metadata);
+        let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
         recorder.event_of_action(
             regarding,
-            Severity::Warning,
+            EventType::Warning,
             ("FailedScheduling", "Scheduling"),
             shortened(message),
         );
@@ -326,13 +328,13 @@ impl Scheduler {
     /// Writes an event about `pod` in the name of the scheduler of `scheduled`.
     pub(super) async fn single_event(&self, scheduled: &Pod, pod: &Pod, why: (&str, &str), message: String) {
         if let Some((_, recorder)) = self.profile(scheduled) {
-            recorder.write_single(Regarding::new(&resources::PODS, &pod.metadata), why, message).await;
+            recorder.write_single(ObjectReference::new(&resources::PODS, &pod.metadata), why, message).await;
         }
     }
 }
 
 /// Whether the allocation of one of the devices has this field.
-fn has_device_with(assignment: &Assignment, field: &str) -> bool {
+fn has_device_with(assignment: &NodeAssignment, field: &str) -> bool {
     let mut allocations = assignment.devices.iter().map(|reservation| match &reservation.claim {
         ReservedClaim::Existing(claim) if reservation.allocation.is_null() => {
             &claim.tree["status"]["allocation"]

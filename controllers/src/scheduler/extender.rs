@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::tree::str_at;
+use controller_runtime::{Client, failure};
 use futures::future::BoxFuture;
 use json_tree::{Value, json};
-use runtime::{Client, failure};
 
-use super::cycle::{Candidates, ExtenderResults};
-use super::victims::Victims;
+use super::cycle::{CandidateNodes, ExtenderResults};
+use super::victims::PreemptionVictims;
 use super::view::Pod;
 use crate::resources;
 
@@ -18,19 +18,19 @@ use crate::resources;
 const SCORE_MAX: i64 = 10;
 
 /// The connection to one extender.
-pub trait Transport: std::fmt::Debug + Send + Sync {
+pub trait ExtenderTransport: std::fmt::Debug + Send + Sync {
     /// Posts a JSON document to the path `verb` below the extender's URL, and returns the answer.
     fn post<'a>(&'a self, verb: &'a str, body: &'a Value) -> BoxFuture<'a, Result<Value, String>>;
 }
 
 /// Creates the transport for an entry of `extenders` in the configuration.
-pub type Connect = dyn Fn(&Value) -> Result<Arc<dyn Transport>, String>;
+pub type ExtenderConnector = dyn Fn(&Value) -> Result<Arc<dyn ExtenderTransport>, String>;
 
 /// An extender. The verb of a call that it does not offer is empty.
 #[derive(Debug, Clone)]
-pub(super) struct Extender {
+pub(super) struct SchedulerExtender {
     pub(super) url: String,
-    pub(super) transport: Arc<dyn Transport>,
+    pub(super) transport: Arc<dyn ExtenderTransport>,
     pub(super) filter: String,
     pub(super) prioritize: String,
     pub(super) preempt: String,
@@ -47,10 +47,10 @@ pub(super) struct Extender {
 
 /// Asks the extenders, in their order, about what the scheduler would choose from.
 pub(super) async fn advise(
-    extenders: &[&Extender],
+    extenders: &[&SchedulerExtender],
     client: &Client,
     pod: &Pod,
-    survey: Candidates,
+    survey: CandidateNodes,
 ) -> Result<ExtenderResults, String> {
     let mut advice = ExtenderResults {
         scores: survey.nodes.into_iter().map(|node| (node, 0)).collect(),
@@ -79,7 +79,7 @@ pub(super) async fn advise(
     Ok(advice)
 }
 
-impl Extender {
+impl SchedulerExtender {
     pub(super) fn is_interested(&self, pod: &Pod) -> bool {
         let mut containers = pod.spec.init_containers.iter().chain(&pod.spec.containers);
         self.resources.is_empty()
@@ -132,7 +132,7 @@ impl Extender {
         &self,
         client: &Client,
         pod: &Value,
-        candidates: &mut Vec<Arc<Victims>>,
+        candidates: &mut Vec<Arc<PreemptionVictims>>,
     ) -> Result<(), String> {
         if self.preempt.is_empty() || candidates.is_empty() {
             return Ok(());

@@ -11,44 +11,48 @@ use std::sync::Arc;
 use api_objects::node_affinity::NAME_FIELD;
 use api_objects::unschedulable::{INSUFFICIENT, NODE_AFFINITY};
 
-use super::meter::{self, Meter};
+use super::meter::{self, StepMeter};
 use super::node_state::{HostPort, NodeState, host_ports};
-use super::plugin::{Plugin, Reasons, Rejection};
-use super::profile::Profile;
-use super::request::Request;
-use super::rules::{Marks, Rules, Term};
-use super::snapshot::Snapshot;
+use super::plugin::{NodeRejection, RejectionReasons, SchedulerPlugin};
+use super::profile::SchedulerProfile;
+use super::request::PodRequests;
+use super::rules::{AffinityRules, AffinityTerm, TermKeys};
+use super::snapshot::SchedulerSnapshot;
 use super::view::{Node, Pod};
 use crate::views::node::Taint;
 
 /// The pod that is being scheduled, with the values that filters and scores need for each node.
 pub(crate) struct IncomingPod {
     pub(crate) pod: Arc<Pod>,
-    pub(crate) profile: Arc<Profile>,
-    pub(crate) request: Request,
-    pub(crate) rules: Arc<Rules>,
+    pub(crate) profile: Arc<SchedulerProfile>,
+    pub(crate) request: PodRequests,
+    pub(crate) rules: Arc<AffinityRules>,
     /// The requested extended resources that a DeviceClass provides.
     pub(crate) by_devices: Vec<String>,
     /// For each image of the pod that a node has: its name with the tag, and the number of these nodes.
     pub(crate) images: Vec<(String, usize)>,
-    pub(crate) marks: Marks,
+    pub(crate) marks: TermKeys,
     /// The work of the present attempt.
-    pub(crate) meter: Meter,
+    pub(crate) meter: StepMeter,
     ports: Arc<[HostPort]>,
     /// The steps to examine a node without taints and pods.
     node_steps: usize,
 }
 
 impl IncomingPod {
-    pub(crate) fn new(pod: &Arc<Pod>, profile: &Arc<Profile>, snapshot: &Snapshot) -> IncomingPod {
-        let request = Request::of(pod);
+    pub(crate) fn new(
+        pod: &Arc<Pod>,
+        profile: &Arc<SchedulerProfile>,
+        snapshot: &SchedulerSnapshot,
+    ) -> IncomingPod {
+        let request = PodRequests::of(pod);
         let by_devices = request
             .exact
             .others()
             .filter(|(name, _)| snapshot.devices.class_of(name).is_some())
             .map(|(name, _)| name.to_owned())
             .collect();
-        let rules = Rules::of(pod).unwrap_or_default();
+        let rules = AffinityRules::of(pod).unwrap_or_default();
         let (spec, images) = (&pod.spec, present_images(pod, snapshot));
         let lists = spec.topology_spread_constraints.len() + spec.volumes.len() + images.len();
         IncomingPod {
@@ -57,7 +61,7 @@ impl IncomingPod {
                 + rules.affinity.len()
                 + request.exact.others().count()
                 + meter::of_node_affinity(pod),
-            marks: Marks::of(pod),
+            marks: TermKeys::of(pod),
             meter: snapshot.meter(),
             pod: Arc::clone(pod),
             profile: Arc::clone(profile),
@@ -77,9 +81,9 @@ impl IncomingPod {
     /// The terms for which the nodes with selected pods may still be searched.
     pub(crate) fn affordable<'a>(
         &self,
-        terms: impl Iterator<Item = &'a Term>,
-        snapshot: &Snapshot,
-    ) -> impl Iterator<Item = &'a Term> {
+        terms: impl Iterator<Item = &'a AffinityTerm>,
+        snapshot: &SchedulerSnapshot,
+    ) -> impl Iterator<Item = &'a AffinityTerm> {
         terms.take_while(|term| self.meter.spend(term.steps() + snapshot.count()))
     }
 
@@ -91,7 +95,7 @@ impl IncomingPod {
 }
 
 /// See [`IncomingPod::images`].
-fn present_images(pod: &Pod, snapshot: &Snapshot) -> Vec<(String, usize)> {
+fn present_images(pod: &Pod, snapshot: &SchedulerSnapshot) -> Vec<(String, usize)> {
     let of_containers =
         pod.spec.init_containers.iter().chain(&pod.spec.containers).map(|container| &container.image);
     let counted = |image: &String| (tagged(image), snapshot.nodes_with_image(&tagged(image)));
@@ -105,14 +109,14 @@ fn tagged(image: &str) -> String {
 }
 
 /// Returns the first reason against a node that depends only on the node and its pods.
-pub(crate) fn filter(incoming: &IncomingPod, node: &Node, state: &NodeState) -> Option<Rejection> {
+pub(crate) fn filter(incoming: &IncomingPod, node: &Node, state: &NodeState) -> Option<NodeRejection> {
     if !incoming.spend_on(node) {
-        return Some(Rejection::unexamined());
+        return Some(NodeRejection::unexamined());
     }
     let (pod, profile) = (&*incoming.pod, &incoming.profile);
     let check = |plugin, rejects: bool, reason| {
         (rejects && profile.filters.has(plugin))
-            .then(|| Rejection::new(plugin, reason, plugin != Plugin::NodePorts))
+            .then(|| NodeRejection::new(plugin, reason, plugin != SchedulerPlugin::NodePorts))
     };
     let is_cordoned =
         node.spec.unschedulable && !tolerated(pod, "node.kubernetes.io/unschedulable", "", "NoSchedule");
@@ -125,26 +129,36 @@ pub(crate) fn filter(incoming: &IncomingPod, node: &Node, state: &NodeState) -> 
             !incoming.meter.spend(incoming.ports.len())
                 || incoming.ports.iter().any(|port| port.collides(taken))
         });
-    check(Plugin::NodeUnschedulable, is_cordoned, "node(s) were unschedulable")
-        .or_else(|| check(Plugin::NodeName, is_other, "node(s) didn't match the requested node name"))
+    check(SchedulerPlugin::NodeUnschedulable, is_cordoned, "node(s) were unschedulable")
+        .or_else(|| {
+            check(SchedulerPlugin::NodeName, is_other, "node(s) didn't match the requested node name")
+        })
         .or_else(|| {
             check(
-                Plugin::TaintToleration,
+                SchedulerPlugin::TaintToleration,
                 untolerated(pod, node).is_some(),
                 "node(s) had untolerated taint(s)",
             )
         })
         .or_else(|| {
-            check(Plugin::NodeAffinity, is_excluded, "node(s) didn't match scheduler-enforced node affinity")
+            check(
+                SchedulerPlugin::NodeAffinity,
+                is_excluded,
+                "node(s) didn't match scheduler-enforced node affinity",
+            )
         })
-        .or_else(|| check(Plugin::NodeAffinity, !node_matches(pod, node), NODE_AFFINITY))
+        .or_else(|| check(SchedulerPlugin::NodeAffinity, !node_matches(pod, node), NODE_AFFINITY))
         .or_else(|| {
-            check(Plugin::NodePorts, collides, "node(s) didn't have free ports for the requested pod ports")
+            check(
+                SchedulerPlugin::NodePorts,
+                collides,
+                "node(s) didn't have free ports for the requested pod ports",
+            )
         })
-        .or_else(|| fit(incoming, state).filter(|_| profile.filters.has(Plugin::NodeResourcesFit)))
+        .or_else(|| fit(incoming, state).filter(|_| profile.filters.has(SchedulerPlugin::NodeResourcesFit)))
         .or_else(|| {
             let reason = "node(s) didn't match Pod's required features";
-            check(Plugin::NodeDeclaredFeatures, lacks_feature(pod, node), reason)
+            check(SchedulerPlugin::NodeDeclaredFeatures, lacks_feature(pod, node), reason)
         })
 }
 
@@ -156,7 +170,7 @@ fn lacks_feature(pod: &Pod, node: &Node) -> bool {
         && !declared.iter().any(|feature| feature == "RestartAllContainersOnContainerExits")
 }
 
-fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<Rejection> {
+fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<NodeRejection> {
     let mut reasons = Vec::new();
     let mut unresolvable = false;
     let pods = i64::try_from(state.pods.len()).unwrap_or(i64::MAX);
@@ -174,9 +188,9 @@ fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<Rejection> {
             unresolvable |= requested > allocatable;
         }
     }
-    (!reasons.is_empty()).then(|| Rejection {
-        plugin: Plugin::NodeResourcesFit,
-        reasons: Reasons::Written(reasons.into()),
+    (!reasons.is_empty()).then(|| NodeRejection {
+        plugin: SchedulerPlugin::NodeResourcesFit,
+        reasons: RejectionReasons::Written(reasons.into()),
         unresolvable,
     })
 }

@@ -7,27 +7,27 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use api_objects::tree::list_at;
+use controller_runtime::{ObjectKey, PatchKind, failure};
 use json_tree::json;
-use runtime::{Key, PatchKind, failure};
 use values::time;
 
-use super::cycle::Decision;
+use super::cycle::ScheduleResult;
 use super::groups::{UNSCHEDULABLE, settle};
-use super::plugin::Plugin;
-use super::preempt::Preemption;
+use super::plugin::SchedulerPlugin;
+use super::preempt::PreemptionResult;
 use super::view::Pod;
-use super::{AttemptContext, Scheduler, State, UNINTERRUPTED_STEPS_MAX};
+use super::{AttemptContext, Scheduler, SchedulerState, UNINTERRUPTED_STEPS_MAX};
 use crate::resources;
 
 /// The pods of a gang are tried until they have spent the steps of this many attempts, because no other pod has a turn meanwhile.
 const ATTEMPTS_MAX: usize = 10;
 
 /// A pod of a group with its attempt.
-type Member = (Arc<Pod>, AttemptContext);
+type GangMember = (Arc<Pod>, AttemptContext);
 
 impl Scheduler {
     /// Schedules a pod that was taken from the queue, with the other pods of its group if they need each other.
-    pub(super) async fn schedule_group(self: &Arc<Self>, group: Key, first: Member) {
+    pub(super) async fn schedule_group(self: &Arc<Self>, group: ObjectKey, first: GangMember) {
         let Some((missing, pods)) = self.gather(&group, first) else { return };
         let (mut tried, mut spent) = (Vec::new(), 0_usize);
         let steps_max = ATTEMPTS_MAX * self.lock().snapshot.meter().max();
@@ -52,7 +52,7 @@ impl Scheduler {
             }
         }
         let refusal = {
-            let (state, now) = (&mut *self.lock(), runtime::clock::now());
+            let (state, now) = (&mut *self.lock(), controller_runtime::clock::now());
             // A pod may have been deleted or bound while an extender was asked.
             tried.retain(|(pod, decision, _)| state.let_go(pod, decision));
             let mut decisions: Vec<_> = tried.iter_mut().map(|(_, decision, _)| decision).collect();
@@ -60,7 +60,7 @@ impl Scheduler {
             tried.iter().for_each(|(pod, decision, _)| state.assume(pod, decision, now));
             refusal
         };
-        let is_placed = tried.iter().any(|(_, decision, _)| matches!(decision, Decision::Node(_)));
+        let is_placed = tried.iter().any(|(_, decision, _)| matches!(decision, ScheduleResult::Node(_)));
         for (pod, decision, attempt) in tried {
             self.execute(pod, decision, attempt).await;
         }
@@ -68,10 +68,10 @@ impl Scheduler {
     }
 
     /// Returns the number of pods that must get a node in this cycle, and the pods to try. `None` if the group waits.
-    fn gather(&self, group: &Key, first: Member) -> Option<(usize, Vec<Member>)> {
-        let (state, now) = (&mut *self.lock(), runtime::clock::now());
+    fn gather(&self, group: &ObjectKey, first: GangMember) -> Option<(usize, Vec<GangMember>)> {
+        let (state, now) = (&mut *self.lock(), controller_runtime::clock::now());
         let Some(quorum) = state.groups.quorum(group) else {
-            state.pending.unschedulable(&first.0.metadata.uid, [Plugin::GangScheduling].into(), now);
+            state.pending.unschedulable(&first.0.metadata.uid, [SchedulerPlugin::GangScheduling].into(), now);
             return None;
         };
         let placed = state.groups.members(group).filter(|uid| state.snapshot.placed(uid).is_some());
@@ -90,7 +90,7 @@ impl Scheduler {
     }
 
     /// Writes the condition `PodGroupScheduled`, which stays true once it is.
-    async fn report_group(&self, group: &Key, refusal: Option<String>) {
+    async fn report_group(&self, group: &ObjectKey, refusal: Option<String>) {
         let Some(object) = self.lock().groups.objects.get(group).cloned() else { return };
         let old =
             list_at(&object.tree, "status.conditions").iter().find(|one| one["type"] == "PodGroupScheduled");
@@ -101,7 +101,7 @@ impl Scheduler {
             if refusal.is_some() { ("False", "Unschedulable") } else { ("True", "Scheduled") };
         let condition = json!({
             "type": "PodGroupScheduled", "status": status, "reason": reason, "message": refusal.unwrap_or_default(),
-            "lastTransitionTime": time::format(runtime::clock::now()),
+            "lastTransitionTime": time::format(controller_runtime::clock::now()),
         });
         let mut patch =
             json!({"metadata": {"uid": object.metadata.uid}, "status": {"conditions": [condition]}});
@@ -124,22 +124,22 @@ impl Scheduler {
     }
 }
 
-impl State {
+impl SchedulerState {
     /// Keeps the room of a decision from the other pods of the gang. No waiting pod is woken.
-    fn hold(&mut self, pod: &Arc<Pod>, decision: &Decision) {
+    fn hold(&mut self, pod: &Arc<Pod>, decision: &ScheduleResult) {
         match decision {
-            Decision::Node(assignment) => self.place(pod, assignment),
-            Decision::Unschedulable { preemption: Preemption::Evict(victims), .. } => {
+            ScheduleResult::Node(assignment) => self.place(pod, assignment),
+            ScheduleResult::Unschedulable { preemption: PreemptionResult::Evict(victims), .. } => {
                 self.snapshot.nominate(pod, &victims.node);
             }
             _ => {}
         }
     }
 
-    /// Undoes [`State::hold`]. Returns whether the pod still needs a node.
-    fn let_go(&mut self, pod: &Pod, decision: &Decision) -> bool {
+    /// Undoes [`SchedulerState::hold`]. Returns whether the pod still needs a node.
+    fn let_go(&mut self, pod: &Pod, decision: &ScheduleResult) -> bool {
         let is_pending = self.pending.history(&pod.metadata.uid).is_some();
-        if let Decision::Node(assignment) = decision {
+        if let ScheduleResult::Node(assignment) = decision {
             self.snapshot.storage.release(&assignment.volumes);
             assignment.devices.iter().for_each(|reservation| reservation.release(&mut self.snapshot.devices));
             let placed = self.snapshot.placed(&pod.metadata.uid);

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_objects::tree::int_at;
-use runtime::Key;
+use controller_runtime::ObjectKey;
 
-use super::cycle::Decision;
-use super::plugin::Plugin;
-use super::preempt::Preemption;
-use super::storage::Object;
-use super::victims::Victims;
+use super::cycle::ScheduleResult;
+use super::plugin::SchedulerPlugin;
+use super::preempt::PreemptionResult;
+use super::storage::StorageObject;
+use super::victims::PreemptionVictims;
 use super::view::Pod;
 
 /// The message of a group that has too few pods with a node.
@@ -21,29 +21,29 @@ const TOO_FEW: &str = "waiting for minCount pods from a gang to be scheduled, on
 const EVICTING: &str = "pod group is waiting for preemption to complete";
 
 #[derive(Debug, Default)]
-pub(crate) struct Groups {
-    pub(crate) objects: BTreeMap<Key, Arc<Object>>,
+pub(crate) struct PodGroups {
+    pub(crate) objects: BTreeMap<ObjectKey, Arc<StorageObject>>,
     /// The uids of the pods that have not ended, by their group.
-    members: BTreeMap<Key, BTreeSet<String>>,
+    members: BTreeMap<ObjectKey, BTreeSet<String>>,
 }
 
-impl Groups {
-    pub(crate) fn add(&mut self, group: Key, pod: &Pod) {
+impl PodGroups {
+    pub(crate) fn add(&mut self, group: ObjectKey, pod: &Pod) {
         self.members.entry(group).or_default().insert(pod.metadata.uid.clone());
     }
 
-    pub(crate) fn remove(&mut self, group: &Key, pod: &Pod) {
+    pub(crate) fn remove(&mut self, group: &ObjectKey, pod: &Pod) {
         if self.members.get_mut(group).is_some_and(|all| all.remove(&pod.metadata.uid) && all.is_empty()) {
             self.members.remove(group);
         }
     }
 
-    pub(crate) fn members(&self, group: &Key) -> impl Iterator<Item = &String> {
+    pub(crate) fn members(&self, group: &ObjectKey) -> impl Iterator<Item = &String> {
         self.members.get(group).into_iter().flatten()
     }
 
     /// The number of pods that must get a node together. `None` until the group and that many pods exist.
-    pub(crate) fn quorum(&self, group: &Key) -> Option<usize> {
+    pub(crate) fn quorum(&self, group: &ObjectKey) -> Option<usize> {
         let count = int_at(&self.objects.get(group)?.tree, "spec.schedulingPolicy.gang.minCount");
         usize::try_from(count.unwrap_or(1))
             .ok()
@@ -53,24 +53,25 @@ impl Groups {
 
 /// Changes the decisions for the pods of a gang so that at least `missing` of them get a node, or none. Returns the
 /// message for the group in the second case.
-pub(crate) fn settle(decisions: &mut [&mut Decision], missing: usize) -> Option<String> {
-    let count = |is: fn(&Decision) -> bool| decisions.iter().filter(|decision| is(decision)).count();
-    let fitting = count(|decision| matches!(decision, Decision::Node(_)));
+pub(crate) fn settle(decisions: &mut [&mut ScheduleResult], missing: usize) -> Option<String> {
+    let count = |is: fn(&ScheduleResult) -> bool| decisions.iter().filter(|decision| is(decision)).count();
+    let fitting = count(|decision| matches!(decision, ScheduleResult::Node(_)));
     if fitting >= missing {
         return None;
     }
-    let evicting =
-        count(|one| matches!(one, Decision::Unschedulable { preemption: Preemption::Evict(_), .. }));
+    let evicting = count(|one| {
+        matches!(one, ScheduleResult::Unschedulable { preemption: PreemptionResult::Evict(_), .. })
+    });
     let evicts = fitting + evicting >= missing;
     // What helps one of the pods may help the gang.
-    let mut all = BTreeSet::from([Plugin::GangScheduling]);
+    let mut all = BTreeSet::from([SchedulerPlugin::GangScheduling]);
     for decision in &*decisions {
-        if let Decision::Unschedulable { plugins, .. } = decision {
+        if let ScheduleResult::Unschedulable { plugins, .. } = decision {
             all.extend(plugins);
         }
     }
     let message = format!("{UNSCHEDULABLE}, {}", if evicts { EVICTING } else { TOO_FEW });
-    let waits = |preemption| Decision::Unschedulable {
+    let waits = |preemption| ScheduleResult::Unschedulable {
         message: message.clone(),
         plugins: all.clone(),
         preemption,
@@ -78,13 +79,15 @@ pub(crate) fn settle(decisions: &mut [&mut Decision], missing: usize) -> Option<
     };
     for decision in decisions {
         match &**decision {
-            Decision::Node(assignment) if evicts => {
-                **decision = waits(Preemption::Evict(Arc::new(Victims::none(&assignment.node))))
+            ScheduleResult::Node(assignment) if evicts => {
+                **decision =
+                    waits(PreemptionResult::Evict(Arc::new(PreemptionVictims::none(&assignment.node))))
             }
-            Decision::Node(_) | Decision::Unschedulable { preemption: Preemption::Evict(_), .. }
+            ScheduleResult::Node(_)
+            | ScheduleResult::Unschedulable { preemption: PreemptionResult::Evict(_), .. }
                 if !evicts =>
             {
-                **decision = waits(Preemption::Useless(String::new()));
+                **decision = waits(PreemptionResult::NotHelpful(String::new()));
             }
             _ => {}
         }

@@ -6,21 +6,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use super::node_state::PlacedPod;
-use super::rules::Selection;
+use super::rules::PodSelection;
 use super::view::Pod;
 
 /// The hash of a namespace and a label. A collision only adds candidates.
-type Mark = u64;
+type LabelHash = u64;
 /// The mark of the rules that require no label, or apply to namespaces by their labels.
-const ANY: Mark = 0;
+const ANY: LabelHash = 0;
 /// Number of requirements of a selector among which the index chooses.
 const REQUIREMENTS_MAX: usize = 8;
 
 /// For each mark, the number of its pods by the slot of their node.
 #[derive(Debug, Default)]
-pub(crate) struct LabelIndex(BTreeMap<Mark, BTreeMap<usize, i64>>);
+pub(crate) struct PodLabelIndex(BTreeMap<LabelHash, BTreeMap<usize, i64>>);
 
-impl LabelIndex {
+impl PodLabelIndex {
     /// Counts a pod `by` times more under its labels.
     pub(crate) fn count_labels(&mut self, pod: &Pod, slot: usize, by: i64) {
         marks(pod).for_each(|mark| self.count(mark, slot, by));
@@ -35,8 +35,8 @@ impl LabelIndex {
     }
 
     /// In an index of labels, the nodes that may have selected pods. `None` if any node may.
-    pub(crate) fn selected(&self, selection: Selection<'_>) -> Option<BTreeSet<usize>> {
-        let size = |marks: &Vec<Mark>| {
+    pub(crate) fn selected(&self, selection: PodSelection<'_>) -> Option<BTreeSet<usize>> {
+        let size = |marks: &Vec<LabelHash>| {
             marks.iter().filter_map(|mark| self.0.get(mark)).map(BTreeMap::len).sum::<usize>()
         };
         Some(self.slots(selection.requirements().into_iter().min_by_key(size)?))
@@ -47,11 +47,11 @@ impl LabelIndex {
         self.slots(marks(pod).chain([ANY]))
     }
 
-    fn slots(&self, marks: impl IntoIterator<Item = Mark>) -> BTreeSet<usize> {
+    fn slots(&self, marks: impl IntoIterator<Item = LabelHash>) -> BTreeSet<usize> {
         marks.into_iter().filter_map(|mark| self.0.get(&mark)).flat_map(BTreeMap::keys).copied().collect()
     }
 
-    fn count(&mut self, mark: Mark, slot: usize, by: i64) {
+    fn count(&mut self, mark: LabelHash, slot: usize, by: i64) {
         let slots = self.0.entry(mark).or_default();
         let count = slots.entry(slot).or_default();
         *count += by;
@@ -64,9 +64,9 @@ impl LabelIndex {
     }
 }
 
-impl Selection<'_> {
+impl PodSelection<'_> {
     /// A selected pod has one mark of each list.
-    fn requirements(self) -> Vec<Vec<Mark>> {
+    fn requirements(self) -> Vec<Vec<LabelHash>> {
         let Some(selector) = self.selector else { return vec![Vec::new()] };
         let Some(namespaces) = self.namespaces else { return Vec::new() };
         let equal = selector.match_labels.iter().map(|(key, value)| (key, std::slice::from_ref(value)));
@@ -83,10 +83,10 @@ impl Selection<'_> {
     }
 }
 
-fn marks(pod: &Pod) -> impl Iterator<Item = Mark> {
+fn marks(pod: &Pod) -> impl Iterator<Item = LabelHash> {
     pod.metadata.labels.iter().map(|(key, value)| mark(&pod.metadata.namespace, key, value))
 }
 
-fn mark(namespace: &str, key: &str, value: &str) -> Mark {
+fn mark(namespace: &str, key: &str, value: &str) -> LabelHash {
     BuildHasherDefault::<DefaultHasher>::default().hash_one((namespace, key, value))
 }

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 
 use api_objects::node_affinity::NodeSelectorTerm;
-use api_objects::selector::{LabelSelector, Requirement};
+use api_objects::selector::{LabelSelector, LabelSelectorRequirement};
 
 use super::view::Pod;
 
@@ -18,14 +18,14 @@ const STEPS_A_POD: usize = 200;
 /// Comparisons of texts that count as one step.
 const TEXTS_A_STEP: usize = 4;
 
-pub(crate) struct Meter {
+pub(crate) struct StepMeter {
     max: usize,
     spent: Cell<usize>,
 }
 
-impl Meter {
-    pub(crate) fn new(nodes: usize, pods: usize) -> Meter {
-        Meter { max: STEPS_MIN + nodes * STEPS_A_NODE + pods * STEPS_A_POD, spent: Cell::new(0) }
+impl StepMeter {
+    pub(crate) fn new(nodes: usize, pods: usize) -> StepMeter {
+        StepMeter { max: STEPS_MIN + nodes * STEPS_A_NODE + pods * STEPS_A_POD, spent: Cell::new(0) }
     }
 
     /// Returns false if the work must not be done. Every result of the attempt is then void.
@@ -79,6 +79,6 @@ pub(crate) fn of_texts(texts: &[String]) -> usize {
     1 + texts.len() / TEXTS_A_STEP
 }
 
-fn of_requirements(requirements: &[Requirement]) -> usize {
+fn of_requirements(requirements: &[LabelSelectorRequirement]) -> usize {
     requirements.iter().map(|requirement| of_texts(&requirement.values)).sum()
 }

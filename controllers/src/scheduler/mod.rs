@@ -18,6 +18,7 @@ mod config;
 mod cycle;
 mod devices;
 mod domains;
+mod equivalence;
 mod evict;
 mod execute;
 mod explain;
@@ -26,7 +27,6 @@ mod filter;
 mod gang;
 mod groups;
 mod label_index;
-mod memo;
 mod meter;
 mod node_state;
 mod plugin;
@@ -55,30 +55,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use controller_runtime::events::EventApi;
+use controller_runtime::panics::Quarantine;
+use controller_runtime::{Cache, CacheChange, Client, EventRecorder, panics};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use runtime::events::Style;
-use runtime::panics::Quarantine;
-use runtime::{Cache, Change, Client, Recorder, panics};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub use self::config::Config;
-use self::cycle::{Assignment, Decision, ExtenderResults, schedule, survey};
-pub use self::explain::Explainer;
-use self::extender::Extender;
-pub use self::extender::{Connect, Transport};
-use self::memo::Memo;
-use self::plugin::Plugin;
-use self::preempt::Preemption;
-use self::profile::Profile;
-use self::queue::{ClusterEvent, Pending};
-use self::snapshot::Snapshot;
+pub use self::config::SchedulerConfig;
+use self::cycle::{ExtenderResults, NodeAssignment, ScheduleResult, schedule, survey};
+use self::equivalence::EquivalenceCache;
+pub use self::explain::SchedulingExplainer;
+use self::extender::SchedulerExtender;
+pub use self::extender::{ExtenderConnector, ExtenderTransport};
+use self::plugin::SchedulerPlugin;
+use self::preempt::PreemptionResult;
+use self::profile::SchedulerProfile;
+use self::queue::{ClusterEvent, SchedulingQueue};
+use self::snapshot::SchedulerSnapshot;
 use self::view::{Node, Pod};
 use crate::lease;
-use crate::metrics::Metrics;
+use crate::metrics::ControllerMetrics;
 
 /// User name of the scheduler's client.
 pub const IDENTITY: &str = "system:kube-scheduler";
@@ -93,36 +93,36 @@ const UNINTERRUPTED_STEPS_MAX: usize = 100_000;
 
 /// The state that the listeners of the caches write and the loop reads.
 #[derive(Default)]
-struct State {
-    snapshot: Snapshot,
-    pending: Pending,
+struct SchedulerState {
+    snapshot: SchedulerSnapshot,
+    pending: SchedulingQueue,
     /// Uids of pods that have been assigned, while the cache still has them without a node.
     assumed: BTreeSet<String>,
     /// The assumed pods whose volumes and devices are not ready yet, by uid, with the reason to stop waiting for them.
     preparing: BTreeMap<String, Option<&'static str>>,
     /// Uids of the pods for which evictions are under way.
     evicting: BTreeSet<String>,
-    groups: groups::Groups,
+    groups: groups::PodGroups,
     decisions: u64,
-    memo: Memo,
+    memo: EquivalenceCache,
     /// The snapshot has the ResourceClaims up to this position in the history of the server.
     claims_position: u64,
 }
 
 struct Scheduler {
     client: Client,
-    profiles: Vec<(Arc<Profile>, Recorder)>,
-    extenders: Vec<Extender>,
+    profiles: Vec<(Arc<SchedulerProfile>, EventRecorder)>,
+    extenders: Vec<SchedulerExtender>,
     pods: Cache<Pod>,
-    state: Mutex<State>,
+    state: Mutex<SchedulerState>,
     changed: Notify,
-    /// Changed with everything that a pod in [`State::preparing`] may wait for.
+    /// Changed with everything that a pod in [`SchedulerState::preparing`] may wait for.
     claims_changed: watch::Sender<()>,
     /// Notified when a pod names a PodGroup. The scheduler watches PodGroups only from then on.
     has_groups: Arc<Notify>,
     bindings: Arc<Semaphore>,
-    batches: batch::Batches,
-    metrics: Metrics,
+    batches: batch::BindingBatcher,
+    metrics: ControllerMetrics,
     quarantine: Quarantine,
     /// Ends this scheduler. Another one starts, unless the caller of [`run`] has cancelled.
     cancel: CancellationToken,
@@ -130,7 +130,7 @@ struct Scheduler {
 
 /// The profile, random number and times of one attempt to schedule a pod.
 struct AttemptContext {
-    profile: Arc<Profile>,
+    profile: Arc<SchedulerProfile>,
     /// A random number for the choices between nodes.
     tie: usize,
     began: Instant,
@@ -145,9 +145,9 @@ struct AttemptContext {
 /// varies the choice between nodes with equal scores. Must be called inside a tokio runtime.
 pub fn run(
     client_for: impl Fn(&str) -> kube::Client,
-    config: Config,
+    config: SchedulerConfig,
     seed: u64,
-    metrics: Metrics,
+    metrics: ControllerMetrics,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let client = Client::new(client_for(IDENTITY));
@@ -158,19 +158,19 @@ pub fn run(
 
 fn start(
     client: Client,
-    config: Config,
+    config: SchedulerConfig,
     seed: u64,
-    (metrics, quarantine): (Metrics, Quarantine),
+    (metrics, quarantine): (ControllerMetrics, Quarantine),
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let holder = lease::holder();
     let profiles = config.profiles.into_iter().map(|profile| {
-        let style = Style::Series { instance: format!("{}-{holder}", profile.name) };
-        let recorder = Recorder::start(client.clone(), &profile.name, style, cancel.clone());
+        let style = EventApi::Series { instance: format!("{}-{holder}", profile.name) };
+        let recorder = EventRecorder::start(client.clone(), &profile.name, style, cancel.clone());
         (profile, recorder)
     });
     let profiles = profiles.collect();
-    let mut state = State { decisions: seed, ..State::default() };
+    let mut state = SchedulerState { decisions: seed, ..SchedulerState::default() };
     state.pending.backoff = config.backoff;
     let lease = (!config.is_elected)
         .then(|| tokio::spawn(lease::keep(client.clone(), "kube-scheduler", None, None, cancel.clone())));
@@ -185,7 +185,7 @@ fn start(
         bindings: Arc::new(Semaphore::new(BINDINGS_MAX)),
         has_groups: Arc::default(),
         // A scheduler in a process of its own may have any API server.
-        batches: batch::Batches::start(client.clone(), !config.is_elected),
+        batches: batch::BindingBatcher::start(client.clone(), !config.is_elected),
         metrics,
         quarantine,
         cancel: cancel.clone(),
@@ -211,7 +211,7 @@ fn start(
 
 impl Scheduler {
     /// The profile that the pod names, with its recorder. `None` if the pod is for another scheduler.
-    fn profile(&self, pod: &Pod) -> Option<&(Arc<Profile>, Recorder)> {
+    fn profile(&self, pod: &Pod) -> Option<&(Arc<SchedulerProfile>, EventRecorder)> {
         self.profiles.iter().find(|(profile, _)| profile.name == pod.spec.scheduler_name)
     }
 
@@ -225,10 +225,10 @@ impl Scheduler {
             && !pod.terminal()
     }
 
-    fn pod_changed(self: &Arc<Self>, change: &Change<'_, Pod>) {
+    fn pod_changed(self: &Arc<Self>, change: &CacheChange<'_, Pod>) {
         let (metadata, mut state) = (&change.latest().metadata, self.lock());
         let aside = change.new.filter(|new| !new.terminal() && self.quarantine.has(&new.metadata.uid));
-        let change = Change { old: change.old, new: change.new.filter(|_| aside.is_none()) };
+        let change = CacheChange { old: change.old, new: change.new.filter(|_| aside.is_none()) };
         let name = format_args!("{}/{}", metadata.namespace, metadata.name);
         self.quarantine.blaming(&metadata.uid, name, || self.count_pod(&mut state, &change));
         if let Some(pod) = aside {
@@ -239,8 +239,8 @@ impl Scheduler {
         self.changed.notify_one();
     }
 
-    fn count_pod(&self, state: &mut State, change: &Change<'_, Pod>) {
-        let now = runtime::clock::now();
+    fn count_pod(&self, state: &mut SchedulerState, change: &CacheChange<'_, Pod>) {
+        let now = controller_runtime::clock::now();
         #[cfg(test)]
         assert!(change.new.is_none_or(|new| new.metadata.name != "panicking"), "an injected fault");
         if let Some(old) = change.old {
@@ -294,8 +294,8 @@ impl Scheduler {
         }
     }
 
-    fn node_changed(&self, change: &Change<'_, Node>) {
-        let now = runtime::clock::now();
+    fn node_changed(&self, change: &CacheChange<'_, Node>) {
+        let now = controller_runtime::clock::now();
         let (metadata, mut state) = (&change.latest().metadata, self.lock());
         let new = change.new.filter(|_| !self.quarantine.has(&metadata.uid));
         self.quarantine.blaming(&metadata.uid, &metadata.name, || {
@@ -314,7 +314,7 @@ impl Scheduler {
     }
 
     /// Ends the wait of a pod for its volumes and devices. Returns false if the pod does not wait for them.
-    fn interrupt(&self, state: &mut State, uid: &str, reason: &'static str) -> bool {
+    fn interrupt(&self, state: &mut SchedulerState, uid: &str, reason: &'static str) -> bool {
         let Some(interrupted) = state.preparing.get_mut(uid) else { return false };
         *interrupted = Some(reason);
         self.claims_changed.send_replace(());
@@ -344,7 +344,7 @@ impl Scheduler {
 
     fn next(&self) -> Option<(Arc<Pod>, AttemptContext)> {
         let mut state = self.lock();
-        let now = runtime::clock::now();
+        let now = controller_runtime::clock::now();
         let mut next = state.pending.next(now);
         // Another attempt would not see the evictions yet, and might evict the pods of a second node.
         while let Some(pod) = next.take_if(|pod| state.evicting.contains(&pod.metadata.uid)) {
@@ -355,7 +355,7 @@ impl Scheduler {
         self.attempt(&mut state, next?)
     }
 
-    fn attempt(&self, state: &mut State, pod: Arc<Pod>) -> Option<(Arc<Pod>, AttemptContext)> {
+    fn attempt(&self, state: &mut SchedulerState, pod: Arc<Pod>) -> Option<(Arc<Pod>, AttemptContext)> {
         let (queued, attempts) = state.pending.history(&pod.metadata.uid)?;
         state.decisions = state.decisions.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let tie = usize::try_from(state.decisions >> 33).expect("31 bits fit");
@@ -369,13 +369,13 @@ impl Scheduler {
         pod: &Arc<Pod>,
         attempt: &AttemptContext,
     ) -> Result<Option<ExtenderResults>, String> {
-        let extenders: Vec<&Extender> =
+        let extenders: Vec<&SchedulerExtender> =
             self.extenders.iter().filter(|extender| extender.is_interested(pod)).collect();
         if extenders.is_empty() {
             return Ok(None);
         }
         let survey = {
-            let State { memo, snapshot, .. } = &mut *self.lock();
+            let SchedulerState { memo, snapshot, .. } = &mut *self.lock();
             with_memo(pod, memo, |memo| {
                 survey(pod, memo.class(pod, &attempt.profile, snapshot), snapshot, attempt.tie)
             })?
@@ -389,23 +389,23 @@ impl Scheduler {
         pod: &Arc<Pod>,
         attempt: &AttemptContext,
         advice: Result<Option<ExtenderResults>, String>,
-    ) -> Option<Decision> {
+    ) -> Option<ScheduleResult> {
         let state = &mut *self.lock();
         let decision = self.choose(state, pod, attempt, advice)?;
-        let assume = || state.assume(pod, &decision, runtime::clock::now());
+        let assume = || state.assume(pod, &decision, controller_runtime::clock::now());
         self.quarantine.blaming(&pod.metadata.uid, &pod.metadata.name, assume);
         Some(decision)
     }
 
     fn choose(
         &self,
-        state: &mut State,
+        state: &mut SchedulerState,
         pod: &Arc<Pod>,
         attempt: &AttemptContext,
         advice: Result<Option<ExtenderResults>, String>,
-    ) -> Option<Decision> {
+    ) -> Option<ScheduleResult> {
         state.pending.history(&pod.metadata.uid)?;
-        let State { memo, snapshot, pending, .. } = state;
+        let SchedulerState { memo, snapshot, pending, .. } = state;
         let decision = advice.and_then(|advice| {
             with_memo(pod, memo, |memo| {
                 schedule(
@@ -419,14 +419,15 @@ impl Scheduler {
         });
         pending.charge(pod, memo.spent());
         self.metrics.scheduling().decided(attempt.began.elapsed());
-        Some(decision.unwrap_or_else(Decision::Failed))
+        Some(decision.unwrap_or_else(ScheduleResult::Failed))
     }
 
     async fn wait(&self) {
         let wake_at = self.lock().pending.wake_at();
         match wake_at {
             Some(at) => {
-                let pause = Duration::try_from(at.duration_since(runtime::clock::now())).unwrap_or_default();
+                let pause = Duration::try_from(at.duration_since(controller_runtime::clock::now()))
+                    .unwrap_or_default();
                 tokio::select! {
                     () = self.changed.notified() => {}
                     () = tokio::time::sleep(pause) => {}
@@ -436,12 +437,12 @@ impl Scheduler {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, SchedulerState> {
         panics::intact(self.state.lock(), &self.cancel)
     }
 }
 
-impl State {
+impl SchedulerState {
     /// Stops counting a pod on its node, and retries the pods for which there may be room now.
     fn remove_placed(&mut self, uid: &str, now: Timestamp) {
         if let Some(node) = self.snapshot.unplace(uid) {
@@ -451,7 +452,8 @@ impl State {
 
     /// Counts the new state of a pod that has a node. A pod that has shrunk leaves room for others.
     fn update_placed(&mut self, pod: &Arc<Pod>, now: Timestamp) {
-        let request = |snapshot: &Snapshot| snapshot.placed(&pod.metadata.uid).map(|one| one.request.clone());
+        let request =
+            |snapshot: &SchedulerSnapshot| snapshot.placed(&pod.metadata.uid).map(|one| one.request.clone());
         let before = request(&self.snapshot);
         if self.snapshot.place(Arc::clone(pod), &pod.spec.node_name) {
             self.pending.on_event(ClusterEvent::PodPlaced, now);
@@ -472,7 +474,7 @@ impl State {
     }
 
     /// Counts a pod on its node, with its volumes and devices.
-    fn place(&mut self, pod: &Arc<Pod>, Assignment { node, volumes, devices }: &Assignment) {
+    fn place(&mut self, pod: &Arc<Pod>, NodeAssignment { node, volumes, devices }: &NodeAssignment) {
         self.snapshot.nominate(pod, "");
         self.snapshot.place(Arc::clone(pod), node);
         self.snapshot.storage.reserve(volumes);
@@ -480,9 +482,9 @@ impl State {
     }
 
     /// Acts on a decision before the server knows about it.
-    fn assume(&mut self, pod: &Arc<Pod>, decision: &Decision, now: Timestamp) {
+    fn assume(&mut self, pod: &Arc<Pod>, decision: &ScheduleResult, now: Timestamp) {
         match decision {
-            Decision::Node(assignment) => {
+            ScheduleResult::Node(assignment) => {
                 self.place(pod, assignment);
                 self.assumed.insert(pod.metadata.uid.clone());
                 if !(assignment.volumes.is_empty() && assignment.devices.is_empty()) {
@@ -491,30 +493,34 @@ impl State {
                 // Affinity to this pod may help others before the cache has its binding.
                 self.pending.on_event(ClusterEvent::PodPlaced, now);
             }
-            Decision::Unschedulable { preemption, plugins, .. } => {
+            ScheduleResult::Unschedulable { preemption, plugins, .. } => {
                 match preemption {
-                    Preemption::Evict(victims) => {
+                    PreemptionResult::Evict(victims) => {
                         self.snapshot.nominate(pod, &victims.node);
                         self.evicting.insert(pod.metadata.uid.clone());
                     }
-                    Preemption::Useless(_) => self.snapshot.nominate(pod, ""),
-                    Preemption::NotNow(_) => {}
+                    PreemptionResult::NotHelpful(_) => self.snapshot.nominate(pod, ""),
+                    PreemptionResult::NotEligible(_) => {}
                 }
                 self.pending.unschedulable(&pod.metadata.uid, plugins.clone(), now);
             }
-            Decision::Wait => {
-                self.pending.unschedulable(&pod.metadata.uid, [Plugin::DynamicResources].into(), now)
+            ScheduleResult::Wait => {
+                self.pending.unschedulable(&pod.metadata.uid, [SchedulerPlugin::DynamicResources].into(), now)
             }
-            Decision::Failed(_) => self.pending.failed(&pod.metadata.uid),
+            ScheduleResult::Failed(_) => self.pending.failed(&pod.metadata.uid),
         }
     }
 }
 
 /// Runs a computation for a pod that changes nothing except the memo, which is emptied after a panic.
-fn with_memo<T>(pod: &Pod, memo: &mut Memo, work: impl FnOnce(&mut Memo) -> T) -> Result<T, String> {
+fn with_memo<T>(
+    pod: &Pod,
+    memo: &mut EquivalenceCache,
+    work: impl FnOnce(&mut EquivalenceCache) -> T,
+) -> Result<T, String> {
     let result = panics::contain(COMPONENT, pod.metadata.key(), || work(memo));
     result.ok_or_else(|| {
-        *memo = Memo::default();
+        *memo = EquivalenceCache::default();
         PANICKED.to_owned()
     })
 }
@@ -535,7 +541,7 @@ fn events_of(old: Option<&Node>, new: &Node) -> Vec<ClusterEvent> {
         list.push(ClusterEvent::NodeTaints);
     }
     let [space_before, space] =
-        [old, new].map(|node| node.metadata.annotations.get(api_objects::copies::SPACE));
+        [old, new].map(|node| node.metadata.annotations.get(api_objects::datasets::SPACE));
     if old.status.allocatable != new.status.allocatable || space_before != space {
         list.push(ClusterEvent::NodeCapacity);
     }

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::request::{Amounts, Request};
-use super::rules::Rules;
+use super::request::{PodRequests, ResourceAmounts};
+use super::rules::AffinityRules;
 use super::view::{Node, Pod};
 
 /// A port that a pod uses on its node.
@@ -48,17 +48,17 @@ pub(crate) fn host_ports(pod: &Pod) -> Arc<[HostPort]> {
 #[derive(Debug, Clone)]
 pub(crate) struct PlacedPod {
     pub(crate) pod: Arc<Pod>,
-    pub(crate) request: runtime::Shared<Request>,
+    pub(crate) request: controller_runtime::Interned<PodRequests>,
     pub(crate) ports: Arc<[HostPort]>,
-    pub(crate) rules: Option<Arc<Rules>>,
+    pub(crate) rules: Option<Arc<AffinityRules>>,
 }
 
 impl PlacedPod {
     /// The `similar` pods spare the computation of the request if one has the same.
     pub(crate) fn new<'a>(pod: Arc<Pod>, similar: impl IntoIterator<Item = &'a PlacedPod>) -> PlacedPod {
-        let like = similar.into_iter().find(|other| Request::has_same_causes(&other.pod, &pod));
-        let request = like.map_or_else(|| Request::of(&pod).into(), |like| like.request.clone());
-        PlacedPod { request, ports: host_ports(&pod), rules: Rules::of(&pod), pod }
+        let like = similar.into_iter().find(|other| PodRequests::has_same_causes(&other.pod, &pod));
+        let request = like.map_or_else(|| PodRequests::of(&pod).into(), |like| like.request.clone());
+        PlacedPod { request, ports: host_ports(&pod), rules: AffinityRules::of(&pod), pod }
     }
 
     pub(crate) fn uid(&self) -> &str {
@@ -71,9 +71,9 @@ impl PlacedPod {
 pub(crate) struct NodeState {
     /// `None` if pods are assigned to a node that does not exist.
     pub(crate) node: Option<Arc<Node>>,
-    pub(crate) allocatable: Amounts,
-    pub(crate) requested: Amounts,
-    pub(crate) nonzero: Amounts,
+    pub(crate) allocatable: ResourceAmounts,
+    pub(crate) requested: ResourceAmounts,
+    pub(crate) nonzero: ResourceAmounts,
     /// Number of claims that the pods refer to.
     pub(crate) volumes: usize,
     /// Pods by uid.
@@ -93,7 +93,7 @@ impl NodeState {
     }
 
     /// Whether a pod fits if pods of a lower priority are evicted.
-    pub(crate) fn has_room(&self, priority: i32, request: &Request) -> bool {
+    pub(crate) fn has_room(&self, priority: i32, request: &PodRequests) -> bool {
         let lower = self.pods.values().filter(|placed| placed.pod.spec.priority < priority);
         let mut used = self.requested.clone();
         lower.for_each(|placed| used.subtract(&placed.request.exact));

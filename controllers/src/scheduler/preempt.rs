@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
-use super::attempt::Attempt;
+use super::attempt::SchedulingAttempt;
 use super::meter;
 use super::node_state::{NodeState, PlacedPod};
-use super::plugin::{Reasons, Rejection, available};
-use super::snapshot::Snapshot;
-use super::victims::Victims;
-use super::view::{Budget, Node, Pod};
+use super::plugin::{NodeRejection, RejectionReasons, available};
+use super::snapshot::SchedulerSnapshot;
+use super::victims::PreemptionVictims;
+use super::view::{Node, Pod, PodDisruptionBudget};
 
 /// Condition reason of an evicted pod.
 pub(crate) const REASON: &str = "PreemptionByScheduler";
@@ -25,27 +25,27 @@ pub(crate) const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 const BUDGET_STEPS_MAX: usize = 2000;
 
 /// A node with the reason against it.
-pub(crate) type RejectedNode<'a> = (&'a Node, &'a NodeState, Rejection);
+pub(crate) type RejectedNode<'a> = (&'a Node, &'a NodeState, NodeRejection);
 
 /// The result for a pod that no node accepts.
 #[derive(Debug, Clone)]
-pub(crate) enum Preemption {
+pub(crate) enum PreemptionResult {
     /// These pods of a node must go. The waiting pod is nominated for the node.
-    Evict(Arc<Victims>),
+    Evict(Arc<PreemptionVictims>),
     /// No eviction helps, for this reason. The pod is nominated for no node.
-    Useless(String),
+    NotHelpful(String),
     /// The pod may not evict others now, for this reason. Its nomination stays.
-    NotNow(String),
+    NotEligible(String),
 }
 
 /// The evictions to choose from, or the reason why there is none. `random` selects the first of the nodes to examine.
 pub(crate) fn candidates(
-    attempt: &mut Attempt<'_>,
+    attempt: &mut SchedulingAttempt<'_>,
     rejected: &[RejectedNode<'_>],
     random: usize,
-) -> Result<Vec<Arc<Victims>>, Preemption> {
+) -> Result<Vec<Arc<PreemptionVictims>>, PreemptionResult> {
     if let Some(reason) = ineligible(attempt, rejected) {
-        return Err(Preemption::NotNow(reason.to_owned()));
+        return Err(PreemptionResult::NotEligible(reason.to_owned()));
     }
     let helpful: Vec<_> = rejected.iter().filter(|(_, _, rejection)| !rejection.unresolvable).collect();
     let profile = &attempt.class.incoming.profile;
@@ -62,14 +62,17 @@ pub(crate) fn candidates(
         }
     }
     if candidates.is_empty() {
-        let reasons: Vec<&Reasons> = reasons.iter().collect();
-        return Err(Preemption::Useless(available(attempt.snapshot.count(), &reasons, NOT_HELPFUL)));
+        let reasons: Vec<&RejectionReasons> = reasons.iter().collect();
+        return Err(PreemptionResult::NotHelpful(available(attempt.snapshot.count(), &reasons, NOT_HELPFUL)));
     }
     Ok(candidates)
 }
 
 /// The reason why the pod may not evict others.
-fn ineligible(attempt: &Attempt<'_>, rejected: &[(&Node, &NodeState, Rejection)]) -> Option<&'static str> {
+fn ineligible(
+    attempt: &SchedulingAttempt<'_>,
+    rejected: &[(&Node, &NodeState, NodeRejection)],
+) -> Option<&'static str> {
     let pod = attempt.pod;
     if pod.spec.preemption_policy == "Never" {
         return Some("not eligible due to preemptionPolicy=Never.");
@@ -88,10 +91,10 @@ fn ineligible(attempt: &Attempt<'_>, rejected: &[(&Node, &NodeState, Rejection)]
 
 /// Like [`victims`], with the result of an earlier pod of the class if only the node decides it.
 fn shared_victims(
-    attempt: &mut Attempt<'_>,
+    attempt: &mut SchedulingAttempt<'_>,
     node: &Node,
     state: &NodeState,
-) -> Result<Arc<Victims>, Reasons> {
+) -> Result<Arc<PreemptionVictims>, RejectionReasons> {
     if !attempt.is_local || !attempt.shares(state) || attempt.snapshot.has_budgets() {
         return victims(attempt, node, state);
     }
@@ -101,12 +104,16 @@ fn shared_victims(
 }
 
 /// The pods that must go from a node, or the reasons why no eviction helps.
-fn victims(attempt: &mut Attempt<'_>, node: &Node, state: &NodeState) -> Result<Arc<Victims>, Reasons> {
+fn victims(
+    attempt: &mut SchedulingAttempt<'_>,
+    node: &Node,
+    state: &NodeState,
+) -> Result<Arc<PreemptionVictims>, RejectionReasons> {
     let priority = attempt.pod.spec.priority;
     let mut lower: Vec<&PlacedPod> =
         state.pods.values().filter(|placed| placed.pod.spec.priority < priority).collect();
     if lower.is_empty() {
-        return Err(Reasons::Fixed("No preemption victims found for incoming pod"));
+        return Err(RejectionReasons::Fixed("No preemption victims found for incoming pod"));
     }
     let mut left = state.clone();
     for placed in &lower {
@@ -135,7 +142,7 @@ fn victims(attempt: &mut Attempt<'_>, node: &Node, state: &NodeState) -> Result<
     }
     victims.sort_by_key(|placed| importance(&placed.pod));
     let pods = victims.into_iter().map(|placed| Arc::clone(&placed.pod)).collect();
-    Ok(Arc::new(Victims { node: node.metadata.name.clone(), pods, violations }))
+    Ok(Arc::new(PreemptionVictims { node: node.metadata.name.clone(), pods, violations }))
 }
 
 /// The most important pod is the smallest. Of equal priorities, it is the one that has run the longest.
@@ -144,7 +151,10 @@ fn importance(pod: &Pod) -> (Reverse<i32>, bool, Option<Timestamp>) {
 }
 
 /// Separates the pods whose eviction a disruption budget does not allow.
-fn by_budget<'a>(pods: &[&'a PlacedPod], snapshot: &Snapshot) -> (Vec<&'a PlacedPod>, Vec<&'a PlacedPod>) {
+fn by_budget<'a>(
+    pods: &[&'a PlacedPod],
+    snapshot: &SchedulerSnapshot,
+) -> (Vec<&'a PlacedPod>, Vec<&'a PlacedPod>) {
     let mut namespaces = BTreeMap::new();
     pods.iter().copied().partition(|placed| {
         let pod = &placed.pod.metadata;
@@ -169,7 +179,10 @@ fn by_budget<'a>(pods: &[&'a PlacedPod], snapshot: &Snapshot) -> (Vec<&'a Placed
 }
 
 /// The budgets of a namespace with the disruptions that each allows. `None` if they take too many steps.
-fn budgets_in<'a>(snapshot: &'a Snapshot, namespace: &str) -> Option<Vec<(&'a Budget, i64)>> {
+fn budgets_in<'a>(
+    snapshot: &'a SchedulerSnapshot,
+    namespace: &str,
+) -> Option<Vec<(&'a PodDisruptionBudget, i64)>> {
     let mut steps = 0;
     let counted = snapshot.budgets_in(namespace).map(|budget| {
         steps += 1 + meter::of_selector(budget.spec.selector.as_ref());

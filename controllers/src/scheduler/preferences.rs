@@ -6,34 +6,34 @@ use super::domains::NONE;
 use super::filter::IncomingPod;
 use super::node_state::{NodeState, PlacedPod};
 use super::profile::HOSTNAME;
-use super::rules::{Tally, Term};
-use super::snapshot::Snapshot;
-use super::spread::Spread;
+use super::rules::{AffinityTerm, DomainCounts};
+use super::snapshot::SchedulerSnapshot;
+use super::spread::TopologySpread;
 use super::view::Node;
 
 const MAX: i64 = 100;
 
 /// The preferences between one pod and the others, with the counts of a snapshot.
-pub(crate) struct Preferences {
-    points: Tally,
-    spread: Vec<Spread>,
+pub(crate) struct AffinityScoreState {
+    points: DomainCounts,
+    spread: Vec<TopologySpread>,
 }
 
-impl Preferences {
-    pub(crate) fn of(incoming: &IncomingPod, snapshot: &Snapshot) -> Preferences {
-        let mut all = Preferences { points: Tally::default(), spread: Vec::new() };
+impl AffinityScoreState {
+    pub(crate) fn of(incoming: &IncomingPod, snapshot: &SchedulerSnapshot) -> AffinityScoreState {
+        let mut all = AffinityScoreState { points: DomainCounts::default(), spread: Vec::new() };
         let count = |other| all.shift(incoming, snapshot, other, 1);
         snapshot
             .related(&incoming.pod, incoming.affordable(incoming.rules.preferred.iter(), snapshot))
             .for_each(count);
-        Preferences { spread: Spread::all(incoming, snapshot, false), ..all }
+        AffinityScoreState { spread: TopologySpread::all(incoming, snapshot, false), ..all }
     }
 
     /// Counts a pod of a node `by` times more.
     pub(crate) fn shift(
         &mut self,
         incoming: &IncomingPod,
-        snapshot: &Snapshot,
+        snapshot: &SchedulerSnapshot,
         (placed, node): (&PlacedPod, &Node),
         by: i64,
     ) {
@@ -41,7 +41,7 @@ impl Preferences {
         if !incoming.meter.spend(own.steps + incoming.marks.steps()) {
             return;
         }
-        Spread::shift_all(&mut self.spread, incoming, (&placed.pod, node), by);
+        TopologySpread::shift_all(&mut self.spread, incoming, (&placed.pod, node), by);
         for term in own.iter().filter(|term| term.selects(&placed.pod, snapshot.namespaces())) {
             self.points.add(&term.key, node, by * term.weight);
         }
@@ -49,7 +49,8 @@ impl Preferences {
         let Some(theirs) = placed.rules.as_ref().filter(|_| !is_ignored) else { return };
         let required = (&theirs.affinity, Some(incoming.profile.hard_affinity_weight));
         for (terms, weight) in [required, (&theirs.preferred, None)] {
-            let add = |term: &Term| self.points.add(&term.key, node, by * weight.unwrap_or(term.weight));
+            let add =
+                |term: &AffinityTerm| self.points.add(&term.key, node, by * weight.unwrap_or(term.weight));
             // These terms restrict no other pod, so too many of them only lose their effect on the scores.
             let _ = terms.selecting((&incoming.pod, &incoming.marks), snapshot.namespaces(), add);
         }
@@ -77,7 +78,7 @@ impl Preferences {
     pub(crate) fn spread(
         &self,
         incoming: &IncomingPod,
-        snapshot: &Snapshot,
+        snapshot: &SchedulerSnapshot,
         nodes: &[(&Node, &NodeState)],
     ) -> Vec<i64> {
         if self.spread.is_empty() {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use api_objects::node_affinity::NodeAffinity;
 
-use super::plugin::{Plugin, Plugins};
-use super::view::SpreadConstraint;
+use super::plugin::{SchedulerPlugin, SchedulerPlugins};
+use super::view::TopologySpreadConstraint;
 
 /// The scheduler of pods that name none.
 pub(crate) const DEFAULT_NAME: &str = "default-scheduler";
@@ -19,14 +19,14 @@ const SAMPLE_MIN: usize = 100;
 pub(super) const LEAST_USED: [(i64, i64); 2] = [(0, 100), (100, 0)];
 
 #[derive(Debug, Clone)]
-pub(crate) struct Profile {
+pub(crate) struct SchedulerProfile {
     pub(crate) name: String,
     /// Share of all nodes after which the search for suitable ones ends. With zero, it depends on their number.
     pub(crate) sample_percent: usize,
-    pub(crate) filters: Plugins,
+    pub(crate) filters: SchedulerPlugins,
     pub(crate) preempts: bool,
     /// The plugins that score nodes.
-    pub(crate) weights: BTreeMap<Plugin, i64>,
+    pub(crate) weights: BTreeMap<SchedulerPlugin, i64>,
     /// Extended resources, and domains of them, that need not fit.
     pub(crate) ignored: Vec<String>,
     /// The score of a node by the percentage of a resource that is requested; linear between these points.
@@ -45,7 +45,7 @@ pub(crate) struct Profile {
     pub(crate) hard_affinity_weight: i64,
     pub(crate) ignores_preferences_of_others: bool,
     /// For replicas without constraints.
-    pub(crate) default_spread: Vec<SpreadConstraint>,
+    pub(crate) default_spread: Vec<TopologySpreadConstraint>,
     /// Whether these are the built-in constraints, which also score the nodes that lack one of their labels.
     pub(crate) is_system_spread: bool,
     /// Number and percentage of the nodes on which evictions are compared at least.
@@ -56,29 +56,29 @@ pub(crate) struct Profile {
     pub(crate) devices_max: Duration,
 }
 
-impl Default for Profile {
+impl Default for SchedulerProfile {
     fn default() -> Self {
         let usual = || vec![("cpu".to_owned(), 1), ("memory".to_owned(), 1)];
-        let spread = |key: &str, max_skew| SpreadConstraint {
+        let spread = |key: &str, max_skew| TopologySpreadConstraint {
             topology_key: key.to_owned(),
             max_skew,
             ..Default::default()
         };
-        Profile {
+        SchedulerProfile {
             name: DEFAULT_NAME.to_owned(),
             sample_percent: 0,
-            filters: Plugins::ALL,
+            filters: SchedulerPlugins::ALL,
             preempts: true,
             weights: BTreeMap::from([
-                (Plugin::TaintToleration, 3),
-                (Plugin::NodeAffinity, 2),
-                (Plugin::InterPodAffinity, 2),
-                (Plugin::PodTopologySpread, 2),
-                (Plugin::DynamicResources, 2),
-                (Plugin::NodeResourcesFit, 1),
-                (Plugin::NodeResourcesBalancedAllocation, 1),
-                (Plugin::ImageLocality, 1),
-                (Plugin::VolumeBinding, 1),
+                (SchedulerPlugin::TaintToleration, 3),
+                (SchedulerPlugin::NodeAffinity, 2),
+                (SchedulerPlugin::InterPodAffinity, 2),
+                (SchedulerPlugin::PodTopologySpread, 2),
+                (SchedulerPlugin::DynamicResources, 2),
+                (SchedulerPlugin::NodeResourcesFit, 1),
+                (SchedulerPlugin::NodeResourcesBalancedAllocation, 1),
+                (SchedulerPlugin::ImageLocality, 1),
+                (SchedulerPlugin::VolumeBinding, 1),
             ]),
             ignored: Vec::new(),
             shape: LEAST_USED.to_vec(),
@@ -99,8 +99,8 @@ impl Default for Profile {
     }
 }
 
-impl Profile {
-    pub(crate) fn weight(&self, plugin: Plugin) -> i64 {
+impl SchedulerProfile {
+    pub(crate) fn weight(&self, plugin: SchedulerPlugin) -> i64 {
         self.weights.get(&plugin).copied().unwrap_or(0)
     }
 

@@ -7,15 +7,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use controller_runtime::ObjectKey;
 use jiff::{SignedDuration, Timestamp};
-use runtime::Key;
 
-use super::active::{Active, Turn};
+use super::active::{ActiveQueue, PodOrderKey};
 use super::node_state::NodeState;
-use super::plugin::Plugin;
-use super::request::Request;
+use super::plugin::SchedulerPlugin;
+use super::request::PodRequests;
 use super::view::Pod;
-use crate::metrics::Waiting;
+use crate::metrics::PendingPodCounts;
 
 /// A pod is retried after this time even if no change could have helped it, as upstream does.
 const WAITING_MAX: SignedDuration = SignedDuration::from_mins(5);
@@ -24,14 +24,14 @@ const ATTEMPT_STEPS: usize = 10_000;
 
 /// The pause after the first failed attempt, and the longest one. Each further attempt doubles it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Backoff {
+pub(crate) struct SchedulingBackoff {
     pub(crate) first: SignedDuration,
     pub(crate) max: SignedDuration,
 }
 
-impl Default for Backoff {
+impl Default for SchedulingBackoff {
     fn default() -> Self {
-        Backoff { first: SignedDuration::from_secs(1), max: SignedDuration::from_secs(10) }
+        SchedulingBackoff { first: SignedDuration::from_secs(1), max: SignedDuration::from_secs(10) }
     }
 }
 
@@ -70,73 +70,82 @@ pub(crate) enum ClusterEvent {
 
 impl ClusterEvent {
     /// Whether a node that this plugin rejected may now be accepted.
-    fn helps(self, plugin: Plugin) -> bool {
+    fn helps(self, plugin: SchedulerPlugin) -> bool {
         match self {
             ClusterEvent::NodeAdded => true,
             // The reasons of an extender are unknown.
-            _ if plugin == Plugin::Extender => true,
-            ClusterEvent::NodeFeatures => plugin == Plugin::NodeDeclaredFeatures,
-            ClusterEvent::Devices => plugin == Plugin::DynamicResources,
+            _ if plugin == SchedulerPlugin::Extender => true,
+            ClusterEvent::NodeFeatures => plugin == SchedulerPlugin::NodeDeclaredFeatures,
+            ClusterEvent::Devices => plugin == SchedulerPlugin::DynamicResources,
             ClusterEvent::NodeLabels => {
                 matches!(
                     plugin,
-                    Plugin::NodeAffinity
-                        | Plugin::PodTopologySpread
-                        | Plugin::InterPodAffinity
-                        | Plugin::VolumeBinding
-                        | Plugin::VolumeZone
-                        | Plugin::DynamicResources
+                    SchedulerPlugin::NodeAffinity
+                        | SchedulerPlugin::PodTopologySpread
+                        | SchedulerPlugin::InterPodAffinity
+                        | SchedulerPlugin::VolumeBinding
+                        | SchedulerPlugin::VolumeZone
+                        | SchedulerPlugin::DynamicResources
                 )
             }
             ClusterEvent::NodeTaints => {
                 matches!(
                     plugin,
-                    Plugin::TaintToleration | Plugin::NodeUnschedulable | Plugin::PodTopologySpread
+                    SchedulerPlugin::TaintToleration
+                        | SchedulerPlugin::NodeUnschedulable
+                        | SchedulerPlugin::PodTopologySpread
                 )
             }
-            ClusterEvent::NodeCapacity if plugin == Plugin::VolumeBinding => true,
+            ClusterEvent::NodeCapacity if plugin == SchedulerPlugin::VolumeBinding => true,
             ClusterEvent::NodeCapacity | ClusterEvent::DeviceClass => {
-                matches!(plugin, Plugin::NodeResourcesFit | Plugin::DynamicResources)
+                matches!(plugin, SchedulerPlugin::NodeResourcesFit | SchedulerPlugin::DynamicResources)
             }
             ClusterEvent::PodRemoved => matches!(
                 plugin,
-                Plugin::NodeResourcesFit
-                    | Plugin::NodePorts
-                    | Plugin::VolumeRestrictions
-                    | Plugin::NodeVolumeLimits
-                    | Plugin::PodTopologySpread
-                    | Plugin::InterPodAffinity
+                SchedulerPlugin::NodeResourcesFit
+                    | SchedulerPlugin::NodePorts
+                    | SchedulerPlugin::VolumeRestrictions
+                    | SchedulerPlugin::NodeVolumeLimits
+                    | SchedulerPlugin::PodTopologySpread
+                    | SchedulerPlugin::InterPodAffinity
             ),
             ClusterEvent::PodPlaced | ClusterEvent::NodeRemoved => {
-                matches!(plugin, Plugin::PodTopologySpread | Plugin::InterPodAffinity)
+                matches!(plugin, SchedulerPlugin::PodTopologySpread | SchedulerPlugin::InterPodAffinity)
             }
             ClusterEvent::Claim => {
-                matches!(plugin, Plugin::VolumeBinding | Plugin::NodeVolumeLimits | Plugin::DynamicResources)
+                matches!(
+                    plugin,
+                    SchedulerPlugin::VolumeBinding
+                        | SchedulerPlugin::NodeVolumeLimits
+                        | SchedulerPlugin::DynamicResources
+                )
             }
-            ClusterEvent::Volume => matches!(plugin, Plugin::VolumeBinding | Plugin::VolumeZone),
-            ClusterEvent::Drivers => plugin == Plugin::NodeVolumeLimits,
-            ClusterEvent::Namespace => plugin == Plugin::InterPodAffinity,
+            ClusterEvent::Volume => {
+                matches!(plugin, SchedulerPlugin::VolumeBinding | SchedulerPlugin::VolumeZone)
+            }
+            ClusterEvent::Drivers => plugin == SchedulerPlugin::NodeVolumeLimits,
+            ClusterEvent::Namespace => plugin == SchedulerPlugin::InterPodAffinity,
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum QueueState {
+enum QueuedPodState {
     /// Ready to be scheduled.
     Active,
     /// Ready at this time.
     Backoff(Timestamp),
     /// Unschedulable until an event helps one of the plugins that rejected nodes.
-    Waiting { plugins: BTreeSet<Plugin>, since: Timestamp },
+    Unschedulable { plugins: BTreeSet<SchedulerPlugin>, since: Timestamp },
     /// Being scheduled. `changed` is set if an event occurred in the meantime.
-    Trying { changed: bool },
+    InFlight { changed: bool },
 }
 
 #[derive(Debug, Clone)]
-struct Entry {
+struct QueuedPod {
     pod: Arc<Pod>,
-    request: Request,
-    place: QueueState,
+    request: PodRequests,
+    place: QueuedPodState,
     attempts: u32,
     queued: Timestamp,
     /// The end of the pause after the last attempt.
@@ -146,32 +155,38 @@ struct Entry {
 /// The pods without a node. Each query uses an ordered set or an index, so that thousands of waiting pods
 /// cost nothing until an event helps them.
 #[derive(Debug, Default)]
-pub(crate) struct Pending {
-    entries: BTreeMap<String, Entry>,
-    active: Active,
+pub(crate) struct SchedulingQueue {
+    entries: BTreeMap<String, QueuedPod>,
+    active: ActiveQueue,
     /// Pods that are ready at a known time.
     timed: BTreeSet<(Timestamp, String)>,
     /// Waiting pods by the plugins that rejected nodes. `None` has the pods that only a new node can help.
-    waiting: BTreeMap<Option<Plugin>, BTreeSet<String>>,
+    waiting: BTreeMap<Option<SchedulerPlugin>, BTreeSet<String>>,
     /// The pods that are being scheduled and have not seen an event since.
     trying: BTreeSet<String>,
     /// Waiting pods by the keys of their claims.
-    claiming: BTreeSet<(Key, String)>,
-    pub(crate) backoff: Backoff,
+    claiming: BTreeSet<(ObjectKey, String)>,
+    pub(crate) backoff: SchedulingBackoff,
     /// Number of entries in the place `Waiting`.
     unschedulable: usize,
-    /// The time of the last call of [`Pending::next`].
+    /// The time of the last call of [`SchedulingQueue::next`].
     polled: Timestamp,
 }
 
-impl Pending {
+impl SchedulingQueue {
     /// Adds a pod, or replaces it by its new state.
     pub(crate) fn put(&mut self, pod: Arc<Pod>, now: Timestamp) {
         let uid = pod.metadata.uid.clone();
         let Some(mut entry) = self.take(&uid) else {
-            let request = Request::of(&pod);
-            let entry =
-                Entry { pod, request, place: QueueState::Active, attempts: 0, queued: now, rested: now };
+            let request = PodRequests::of(&pod);
+            let entry = QueuedPod {
+                pod,
+                request,
+                place: QueuedPodState::Active,
+                attempts: 0,
+                queued: now,
+                rested: now,
+            };
             return self.keep(uid, entry);
         };
         let matters = entry.pod.metadata.generation != pod.metadata.generation
@@ -179,7 +194,7 @@ impl Pending {
             || entry.pod.device_claims().ne(pod.device_claims());
         entry.pod = pod;
         if matters {
-            entry.request = Request::of(&entry.pod);
+            entry.request = PodRequests::of(&entry.pod);
             entry.retry(now);
         }
         self.keep(uid, entry);
@@ -198,13 +213,13 @@ impl Pending {
     /// Retries the pods that may use the room that a pod left on a node. `left` is the state of the node.
     pub(crate) fn on_removal(&mut self, left: Option<&NodeState>, now: Timestamp) {
         self.retry_if(ClusterEvent::PodRemoved, now, &|entry, plugin| {
-            plugin != Plugin::NodeResourcesFit
+            plugin != SchedulerPlugin::NodeResourcesFit
                 || left.is_none_or(|left| left.has_room(entry.pod.spec.priority, &entry.request))
         });
     }
 
     /// Retries the pods that use a claim.
-    pub(crate) fn on_claim(&mut self, claim: &Key, now: Timestamp) {
+    pub(crate) fn on_claim(&mut self, claim: &ObjectKey, now: Timestamp) {
         let users = self.claiming.range((claim.clone(), String::new())..).take_while(|(key, _)| key == claim);
         let retried: Vec<String> = users.map(|(_, uid)| uid).chain(&self.trying).cloned().collect();
         for uid in retried {
@@ -212,8 +227,13 @@ impl Pending {
         }
     }
 
-    fn retry_if(&mut self, event: ClusterEvent, now: Timestamp, may: &dyn Fn(&Entry, Plugin) -> bool) {
-        let helped = |plugin: &Option<Plugin>| match plugin {
+    fn retry_if(
+        &mut self,
+        event: ClusterEvent,
+        now: Timestamp,
+        may: &dyn Fn(&QueuedPod, SchedulerPlugin) -> bool,
+    ) {
+        let helped = |plugin: &Option<SchedulerPlugin>| match plugin {
             None => event == ClusterEvent::NodeAdded,
             Some(plugin) => event.helps(*plugin),
         };
@@ -237,7 +257,7 @@ impl Pending {
         while let Some((at, uid)) = self.timed.first().cloned()
             && (at <= now || is_set_back)
         {
-            self.change(&uid, |entry| entry.place = QueueState::Active);
+            self.change(&uid, |entry| entry.place = QueuedPodState::Active);
         }
         let uid = self.active.first()?;
         self.begin(&uid, now)
@@ -245,9 +265,9 @@ impl Pending {
 
     /// Takes a pod to schedule it, wherever it is.
     pub(crate) fn begin(&mut self, uid: &str, now: Timestamp) -> Option<Arc<Pod>> {
-        let Backoff { first, max } = self.backoff;
+        let SchedulingBackoff { first, max } = self.backoff;
         self.change(uid, |entry| {
-            entry.place = QueueState::Trying { changed: false };
+            entry.place = QueuedPodState::InFlight { changed: false };
             entry.attempts += 1;
             entry.rested = now + (first * (1 << (entry.attempts - 1).min(20))).min(max);
         });
@@ -267,10 +287,10 @@ impl Pending {
     }
 
     /// Returns a pod for which no node is suitable.
-    pub(crate) fn unschedulable(&mut self, uid: &str, plugins: BTreeSet<Plugin>, now: Timestamp) {
+    pub(crate) fn unschedulable(&mut self, uid: &str, plugins: BTreeSet<SchedulerPlugin>, now: Timestamp) {
         self.change(uid, |entry| {
-            let changed = entry.place == (QueueState::Trying { changed: true });
-            entry.place = QueueState::Waiting { plugins, since: now };
+            let changed = entry.place == (QueuedPodState::InFlight { changed: true });
+            entry.place = QueuedPodState::Unschedulable { plugins, since: now };
             if changed {
                 // The attempt used a snapshot from before the change.
                 entry.retry(now);
@@ -280,7 +300,7 @@ impl Pending {
 
     /// Returns a pod whose attempt failed for another reason.
     pub(crate) fn failed(&mut self, uid: &str) {
-        self.change(uid, |entry| entry.place = QueueState::Backoff(entry.rested));
+        self.change(uid, |entry| entry.place = QueuedPodState::Backoff(entry.rested));
     }
 
     /// The next time at which a pod becomes ready without an event.
@@ -296,22 +316,24 @@ impl Pending {
     /// Whether a pod was tried once, and no change has helped it since.
     pub(crate) fn waits_since_first_attempt(&self, uid: &str) -> bool {
         let entry = self.entries.get(uid);
-        entry.is_some_and(|entry| entry.attempts == 1 && matches!(entry.place, QueueState::Waiting { .. }))
+        entry.is_some_and(|entry| {
+            entry.attempts == 1 && matches!(entry.place, QueuedPodState::Unschedulable { .. })
+        })
     }
 
     /// The number of pods by the reason for which they wait. The indexes know it without a search.
-    pub(crate) fn waiting(&self) -> Waiting {
+    pub(crate) fn waiting(&self) -> PendingPodCounts {
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         // Waiting pods are in `timed` as well, and those with several plugins are in several sets of `waiting`.
         let backoff = self.timed.len() - self.unschedulable;
-        Waiting {
+        PendingPodCounts {
             active: number(self.active.count()),
             backoff: number(backoff),
             unschedulable: number(self.unschedulable),
         }
     }
 
-    fn change(&mut self, uid: &str, change: impl FnOnce(&mut Entry)) {
+    fn change(&mut self, uid: &str, change: impl FnOnce(&mut QueuedPod)) {
         if let Some(mut entry) = self.take(uid) {
             change(&mut entry);
             self.keep(uid.to_owned(), entry);
@@ -319,22 +341,22 @@ impl Pending {
     }
 
     /// Removes an entry from the map and from every index.
-    fn take(&mut self, uid: &str) -> Option<Entry> {
+    fn take(&mut self, uid: &str) -> Option<QueuedPod> {
         let entry = self.entries.remove(uid)?;
         match &entry.place {
-            QueueState::Active => {
+            QueuedPodState::Active => {
                 self.active.remove(&entry.pod.metadata.namespace, &entry.turn(uid));
             }
-            QueueState::Trying { .. } => {
+            QueuedPodState::InFlight { .. } => {
                 self.trying.remove(uid);
             }
-            QueueState::Waiting { .. } => {
+            QueuedPodState::Unschedulable { .. } => {
                 self.unschedulable -= 1;
                 for claim in entry.claims() {
                     self.claiming.remove(&(claim, uid.to_owned()));
                 }
             }
-            QueueState::Backoff(_) => {}
+            QueuedPodState::Backoff(_) => {}
         }
         for plugin in entry.refused_by() {
             if let Some(uids) = self.waiting.get_mut(&plugin) {
@@ -347,19 +369,19 @@ impl Pending {
         Some(entry)
     }
 
-    fn keep(&mut self, uid: String, entry: Entry) {
+    fn keep(&mut self, uid: String, entry: QueuedPod) {
         match &entry.place {
-            QueueState::Active => {
+            QueuedPodState::Active => {
                 self.active.insert(&entry.pod.metadata.namespace, entry.turn(&uid));
             }
-            QueueState::Trying { changed: false } => {
+            QueuedPodState::InFlight { changed: false } => {
                 self.trying.insert(uid.clone());
             }
-            QueueState::Waiting { .. } => {
+            QueuedPodState::Unschedulable { .. } => {
                 self.unschedulable += 1;
                 self.claiming.extend(entry.claims().map(|claim| (claim, uid.clone())));
             }
-            QueueState::Backoff(_) | QueueState::Trying { changed: true } => {}
+            QueuedPodState::Backoff(_) | QueuedPodState::InFlight { changed: true } => {}
         }
         for plugin in entry.refused_by() {
             self.waiting.entry(plugin).or_default().insert(uid.clone());
@@ -371,40 +393,42 @@ impl Pending {
     }
 }
 
-impl Entry {
-    fn turn(&self, uid: &str) -> Turn {
+impl QueuedPod {
+    fn turn(&self, uid: &str) -> PodOrderKey {
         (Reverse(self.pod.spec.priority), self.queued, uid.to_owned())
     }
 
-    fn refused_by(&self) -> Vec<Option<Plugin>> {
+    fn refused_by(&self) -> Vec<Option<SchedulerPlugin>> {
         match &self.place {
-            QueueState::Waiting { plugins, .. } if plugins.is_empty() => vec![None],
-            QueueState::Waiting { plugins, .. } => plugins.iter().copied().map(Some).collect(),
-            QueueState::Active | QueueState::Backoff(_) | QueueState::Trying { .. } => Vec::new(),
+            QueuedPodState::Unschedulable { plugins, .. } if plugins.is_empty() => vec![None],
+            QueuedPodState::Unschedulable { plugins, .. } => plugins.iter().copied().map(Some).collect(),
+            QueuedPodState::Active | QueuedPodState::Backoff(_) | QueuedPodState::InFlight { .. } => {
+                Vec::new()
+            }
         }
     }
 
-    fn claims(&self) -> impl Iterator<Item = Key> {
+    fn claims(&self) -> impl Iterator<Item = ObjectKey> {
         self.pod.claim_keys().chain(self.pod.device_claims().map(|(claim, _)| claim))
     }
 
     /// Makes the pod ready as soon as the pause after its last attempt is over.
     fn retry(&mut self, now: Timestamp) {
         match self.place {
-            QueueState::Waiting { .. } => {
+            QueuedPodState::Unschedulable { .. } => {
                 let at = self.rested;
-                self.place = if at > now { QueueState::Backoff(at) } else { QueueState::Active };
+                self.place = if at > now { QueuedPodState::Backoff(at) } else { QueuedPodState::Active };
             }
-            QueueState::Trying { .. } => self.place = QueueState::Trying { changed: true },
-            QueueState::Active | QueueState::Backoff(_) => {}
+            QueuedPodState::InFlight { .. } => self.place = QueuedPodState::InFlight { changed: true },
+            QueuedPodState::Active | QueuedPodState::Backoff(_) => {}
         }
     }
 
     fn due_at(&self) -> Option<Timestamp> {
         match &self.place {
-            QueueState::Backoff(at) => Some(*at),
-            QueueState::Waiting { since, .. } => Some(*since + WAITING_MAX),
-            QueueState::Active | QueueState::Trying { .. } => None,
+            QueuedPodState::Backoff(at) => Some(*at),
+            QueuedPodState::Unschedulable { since, .. } => Some(*since + WAITING_MAX),
+            QueuedPodState::Active | QueuedPodState::InFlight { .. } => None,
         }
     }
 }
@@ -428,7 +452,7 @@ mod tests {
 
     #[test]
     fn pods_are_ordered_by_priority_and_then_by_age() {
-        let mut pending = Pending::default();
+        let mut pending = SchedulingQueue::default();
         pending.put(pod("a", 0), at(0));
         pending.put(pod("b", 5), at(1));
         pending.put(pod("c", 0), at(2));
@@ -439,7 +463,7 @@ mod tests {
 
     #[test]
     fn namespaces_share_the_work_within_a_priority() {
-        let mut pending = Pending::default();
+        let mut pending = SchedulingQueue::default();
         let pods = "a1 a2 a3 a4 b1 b2 b3 b4 b5 c1 a!".split(' ');
         for (uid, second) in pods.zip(0..) {
             let (metadata, priority) =
@@ -457,11 +481,11 @@ mod tests {
 
     #[test]
     fn an_unschedulable_pod_waits_for_a_helpful_event_and_for_its_pause() {
-        let mut pending = Pending::default();
+        let mut pending = SchedulingQueue::default();
         pending.put(pod("a", 0), at(0));
         assert!(pending.next(at(0)).is_some());
-        pending.unschedulable("a", [Plugin::NodeResourcesFit].into(), at(0));
-        assert_eq!(pending.waiting(), Waiting { unschedulable: 1, ..Waiting::default() });
+        pending.unschedulable("a", [SchedulerPlugin::NodeResourcesFit].into(), at(0));
+        assert_eq!(pending.waiting(), PendingPodCounts { unschedulable: 1, ..PendingPodCounts::default() });
         assert_eq!(pending.history("a"), Some((at(0), 1)));
         pending.on_event(ClusterEvent::NodeTaints, at(0));
         assert_eq!(pending.wake_at(), Some(at(300)));
@@ -471,7 +495,7 @@ mod tests {
         assert!(pending.next(at(1)).is_some());
         // An event during the attempt.
         pending.on_event(ClusterEvent::PodRemoved, at(1));
-        pending.unschedulable("a", [Plugin::NodeResourcesFit].into(), at(1));
+        pending.unschedulable("a", [SchedulerPlugin::NodeResourcesFit].into(), at(1));
         assert_eq!(pending.wake_at(), Some(at(3)));
         assert!(pending.next(at(3)).is_some());
         pending.failed("a");
@@ -479,8 +503,8 @@ mod tests {
     }
 
     /// A queue with the pod `a`, which a plugin has rejected at the second 100.
-    fn rejected_by(plugin: Plugin) -> Pending {
-        let mut pending = Pending::default();
+    fn rejected_by(plugin: SchedulerPlugin) -> SchedulingQueue {
+        let mut pending = SchedulingQueue::default();
         pending.put(pod("a", 0), at(100));
         assert!(pending.next(at(100)).is_some());
         pending.unschedulable("a", [plugin].into(), at(100));
@@ -491,19 +515,22 @@ mod tests {
     fn an_event_retries_only_the_pods_that_it_can_help() {
         use ClusterEvent::*;
         for (plugin, helpful) in [
-            (Plugin::NodeUnschedulable, &[NodeTaints][..]),
-            (Plugin::TaintToleration, &[NodeTaints]),
-            (Plugin::NodeAffinity, &[NodeLabels]),
-            (Plugin::NodePorts, &[PodRemoved]),
-            (Plugin::NodeDeclaredFeatures, &[NodeFeatures]),
-            (Plugin::NodeResourcesFit, &[NodeCapacity, PodRemoved, DeviceClass]),
-            (Plugin::VolumeRestrictions, &[PodRemoved]),
-            (Plugin::NodeVolumeLimits, &[PodRemoved, Drivers]),
-            (Plugin::VolumeBinding, &[NodeLabels, NodeCapacity, Volume]),
-            (Plugin::VolumeZone, &[NodeLabels, Volume]),
-            (Plugin::PodTopologySpread, &[NodeRemoved, NodeLabels, NodeTaints, PodRemoved, PodPlaced]),
-            (Plugin::InterPodAffinity, &[NodeRemoved, NodeLabels, PodRemoved, PodPlaced, Namespace]),
-            (Plugin::DynamicResources, &[NodeLabels, NodeCapacity, Devices, DeviceClass]),
+            (SchedulerPlugin::NodeUnschedulable, &[NodeTaints][..]),
+            (SchedulerPlugin::TaintToleration, &[NodeTaints]),
+            (SchedulerPlugin::NodeAffinity, &[NodeLabels]),
+            (SchedulerPlugin::NodePorts, &[PodRemoved]),
+            (SchedulerPlugin::NodeDeclaredFeatures, &[NodeFeatures]),
+            (SchedulerPlugin::NodeResourcesFit, &[NodeCapacity, PodRemoved, DeviceClass]),
+            (SchedulerPlugin::VolumeRestrictions, &[PodRemoved]),
+            (SchedulerPlugin::NodeVolumeLimits, &[PodRemoved, Drivers]),
+            (SchedulerPlugin::VolumeBinding, &[NodeLabels, NodeCapacity, Volume]),
+            (SchedulerPlugin::VolumeZone, &[NodeLabels, Volume]),
+            (
+                SchedulerPlugin::PodTopologySpread,
+                &[NodeRemoved, NodeLabels, NodeTaints, PodRemoved, PodPlaced],
+            ),
+            (SchedulerPlugin::InterPodAffinity, &[NodeRemoved, NodeLabels, PodRemoved, PodPlaced, Namespace]),
+            (SchedulerPlugin::DynamicResources, &[NodeLabels, NodeCapacity, Devices, DeviceClass]),
         ] {
             let of_nodes = [NodeAdded, NodeRemoved, NodeLabels, NodeTaints, NodeCapacity, NodeFeatures];
             let others = [PodRemoved, PodPlaced, Volume, Drivers, Namespace, Devices, DeviceClass];
@@ -528,7 +555,7 @@ mod tests {
                 true,
             ),
         ] {
-            let mut pending = rejected_by(Plugin::DynamicResources);
+            let mut pending = rejected_by(SchedulerPlugin::DynamicResources);
             changed["metadata"]["uid"] = "a".into();
             pending.put(json_tree::from_value(changed.clone()).unwrap(), at(110));
             assert_eq!(pending.next(at(110)).is_some(), expected, "{changed}");
@@ -538,7 +565,11 @@ mod tests {
     #[test]
     fn a_pod_is_retried_after_five_minutes_or_when_the_clock_was_set_back() {
         for (second, expected) in [(399, false), (400, true), (50, true)] {
-            assert_eq!(rejected_by(Plugin::NodePorts).next(at(second)).is_some(), expected, "{second}");
+            assert_eq!(
+                rejected_by(SchedulerPlugin::NodePorts).next(at(second)).is_some(),
+                expected,
+                "{second}"
+            );
         }
     }
 }

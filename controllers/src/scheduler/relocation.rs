@@ -3,33 +3,34 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::attempt::Attempt;
-use super::memo::Memo;
+use super::attempt::SchedulingAttempt;
+use super::equivalence::EquivalenceCache;
 use super::node_state::{NodeState, PlacedPod};
-use super::profile::Profile;
-use super::snapshot::Snapshot;
+use super::profile::SchedulerProfile;
+use super::snapshot::SchedulerSnapshot;
 use super::view::Pod;
 
 /// Pods that leave their nodes.
-pub(super) struct Relocation {
+pub(super) struct PodRelocation {
     /// Those that need one new node together.
     pub(super) pods: Vec<Arc<Pod>>,
     /// Those of other moves, each with its new node.
     pub(super) arriving: Vec<(Arc<Pod>, String)>,
 }
 
-impl Relocation {
+impl PodRelocation {
     /// The reason against each node that cannot take the pod with this index after the pods before it.
     pub(super) fn rejections(
         &self,
         index: usize,
-        profile: &Arc<Profile>,
-        snapshot: &Snapshot,
+        profile: &Arc<SchedulerProfile>,
+        snapshot: &SchedulerSnapshot,
     ) -> BTreeMap<String, String> {
         let pod = successor(&self.pods[index]);
         // The counts of this class describe a cluster that does not exist yet, so no cycle may reuse them.
-        let mut memo = Memo::default();
-        let Ok(mut attempt) = Attempt::new(&pod, memo.class(&pod, profile, snapshot), snapshot) else {
+        let mut memo = EquivalenceCache::default();
+        let Ok(mut attempt) = SchedulingAttempt::new(&pod, memo.class(&pod, profile, snapshot), snapshot)
+        else {
             return BTreeMap::new();
         };
         let mut changed = self.anticipate(&mut attempt, snapshot);
@@ -59,7 +60,11 @@ impl Relocation {
     }
 
     /// Takes all pods off their nodes, and counts the arriving ones on their new nodes. Returns the nodes that differ.
-    fn anticipate(&self, attempt: &mut Attempt<'_>, snapshot: &Snapshot) -> BTreeMap<String, NodeState> {
+    fn anticipate(
+        &self,
+        attempt: &mut SchedulingAttempt<'_>,
+        snapshot: &SchedulerSnapshot,
+    ) -> BTreeMap<String, NodeState> {
         let mut changed = BTreeMap::new();
         for pod in self.pods.iter().chain(self.arriving.iter().map(|(pod, _)| pod)) {
             if let Some(placed) = snapshot.placed(&pod.metadata.uid)

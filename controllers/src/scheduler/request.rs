@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use api_objects::pod_resources::{self, InitContainer};
+use api_objects::pod_resources::{self, InitContainerResources};
 use values::quantity;
 
-use super::view::{Container, ContainerStatus, Pod, Resizable, ResourceList};
+use super::view::{Container, ContainerStatus, Pod, ResizableResources, ResourceList};
 
 /// CPU in thousandths that the scores assume for a container without a request.
 const DEFAULT_CPU: i64 = 100;
@@ -20,24 +20,24 @@ const COMMON: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pods"];
 
 /// Amounts of resources by name. CPU is in thousandths, everything else in whole units.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Amounts {
+pub(crate) struct ResourceAmounts {
     /// In the order of [`COMMON`]. They are read for hundreds of nodes for each pod.
     common: [i64; COMMON.len()],
-    others: ByName,
+    others: AmountsByName,
 }
 
-type ByName = BTreeMap<String, i64>;
+type AmountsByName = BTreeMap<String, i64>;
 
-impl From<ByName> for Amounts {
-    fn from(mut all: ByName) -> Amounts {
+impl From<AmountsByName> for ResourceAmounts {
+    fn from(mut all: AmountsByName) -> ResourceAmounts {
         let common = COMMON.map(|name| all.remove(name).unwrap_or(0));
         // A map keeps its memory after the last removal.
-        Amounts { common, others: if all.is_empty() { ByName::new() } else { all } }
+        ResourceAmounts { common, others: if all.is_empty() { AmountsByName::new() } else { all } }
     }
 }
 
-impl Amounts {
-    pub(crate) fn of(list: &ResourceList) -> Amounts {
+impl ResourceAmounts {
+    pub(crate) fn of(list: &ResourceList) -> ResourceAmounts {
         by_name(list).into()
     }
 
@@ -62,15 +62,15 @@ impl Amounts {
     }
 
     /// Thousands of the largest pods can name one node. The sum then wraps, and is right again when they are subtracted.
-    pub(crate) fn add(&mut self, other: &Amounts) {
+    pub(crate) fn add(&mut self, other: &ResourceAmounts) {
         self.combine(other, i64::wrapping_add);
     }
 
-    pub(crate) fn subtract(&mut self, other: &Amounts) {
+    pub(crate) fn subtract(&mut self, other: &ResourceAmounts) {
         self.combine(other, i64::wrapping_sub);
     }
 
-    fn combine(&mut self, other: &Amounts, with: impl Fn(i64, i64) -> i64) {
+    fn combine(&mut self, other: &ResourceAmounts, with: impl Fn(i64, i64) -> i64) {
         self.common = std::array::from_fn(|at| with(self.common[at], other.common[at]));
         for (name, amount) in &other.others {
             let mine = self.others.entry(name.clone()).or_default();
@@ -81,27 +81,27 @@ impl Amounts {
 
 /// The requests of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Request {
-    pub(crate) exact: Amounts,
+pub(crate) struct PodRequests {
+    pub(crate) exact: ResourceAmounts,
     /// CPU and memory with defaults for containers without requests, as used by the scores.
-    pub(crate) nonzero: Amounts,
+    pub(crate) nonzero: ResourceAmounts,
 }
 
-impl runtime::Part for Request {
+impl controller_runtime::Internable for PodRequests {
     fn empty() -> &'static Self {
-        static EMPTY: LazyLock<Request> = LazyLock::new(Request::default);
+        static EMPTY: LazyLock<PodRequests> = LazyLock::new(PodRequests::default);
         &EMPTY
     }
 }
 
-impl Request {
+impl PodRequests {
     /// During a resize, the node holds the old amounts until its status has the new ones. The larger ones count.
-    pub(crate) fn of(pod: &Pod) -> Request {
-        Request { exact: total(pod, std::convert::identity), nonzero: total(pod, with_defaults) }
+    pub(crate) fn of(pod: &Pod) -> PodRequests {
+        PodRequests { exact: total(pod, std::convert::identity), nonzero: total(pod, with_defaults) }
     }
 
     /// Whether two pods have the same request because they agree in all that it depends on. Their parts are mostly shared, so this
-    /// costs much less than [`Request::of`].
+    /// costs much less than [`PodRequests::of`].
     pub(crate) fn has_same_causes(one: &Pod, other: &Pod) -> bool {
         fn causes(pod: &Pod) -> impl PartialEq {
             let (spec, status) = (&pod.spec, &pod.status);
@@ -114,7 +114,7 @@ impl Request {
     }
 
     /// Whether any amount is less than in `other`.
-    pub(crate) fn is_below(&self, other: &Request) -> bool {
+    pub(crate) fn is_below(&self, other: &PodRequests) -> bool {
         other.exact.iter().any(|(name, amount)| self.exact.get(name) < amount)
     }
 }
@@ -128,18 +128,18 @@ fn amount(name: &str, text: &str) -> i64 {
     amount.unwrap_or(0)
 }
 
-fn by_name(list: &ResourceList) -> ByName {
+fn by_name(list: &ResourceList) -> AmountsByName {
     list.iter().map(|(name, text)| (name.clone(), amount(name, text))).collect()
 }
 
-fn with_defaults(requests: ByName) -> ByName {
+fn with_defaults(requests: AmountsByName) -> AmountsByName {
     let or = |name: &str, default| requests.get(name).copied().unwrap_or(default);
     let pair = [("cpu", or("cpu", DEFAULT_CPU)), ("memory", or("memory", DEFAULT_MEMORY))];
     pair.map(|(name, amount)| (name.to_owned(), amount)).into()
 }
 
 /// The requests of the whole pod. `adjusted` is applied to those of each container.
-fn total(pod: &Pod, adjusted: fn(ByName) -> ByName) -> Amounts {
+fn total(pod: &Pod, adjusted: fn(AmountsByName) -> AmountsByName) -> ResourceAmounts {
     let (spec, status) = (&pod.spec, &pod.status);
     let requests = |container: &Container, statuses: &[ContainerStatus]| {
         let mut requests = by_name(&container.resources.requests);
@@ -154,7 +154,7 @@ fn total(pod: &Pod, adjusted: fn(ByName) -> ByName) -> Amounts {
     let init_containers = spec.init_containers.iter().map(|container| {
         let is_sidecar = container.restart_policy == "Always";
         let statuses = if is_sidecar { status.init_container_statuses.as_slice() } else { &[] };
-        InitContainer { amounts: requests(container, statuses), is_sidecar }
+        InitContainerResources { amounts: requests(container, statuses), is_sidecar }
     });
     let mut pod_level = by_name(&spec.resources.requests);
     if let Some(applied) = status.resources.as_ref().filter(|_| !pod_level.is_empty()) {
@@ -172,7 +172,7 @@ fn total(pod: &Pod, adjusted: fn(ByName) -> ByName) -> Amounts {
 }
 
 /// Raises requests to the amounts that the node reports. Only those count if the node has refused the resize for good.
-fn raise_to_held(requests: &mut ByName, pod: &Pod, reported: [&Resizable; 2]) {
+fn raise_to_held(requests: &mut AmountsByName, pod: &Pod, reported: [&ResizableResources; 2]) {
     for (name, texts) in [("cpu", reported.map(|one| &one.cpu)), ("memory", reported.map(|one| &one.memory))]
     {
         let wanted = requests.remove(name).filter(|_| !is_infeasible(pod));
@@ -193,7 +193,7 @@ mod tests {
 
     fn check(spec: Value, cpu: i64) {
         let pod: Pod = json_tree::from_value(json!({ "spec": spec })).unwrap();
-        assert_eq!(Request::of(&pod).exact.get("cpu"), cpu, "{spec}");
+        assert_eq!(PodRequests::of(&pod).exact.get("cpu"), cpu, "{spec}");
     }
 
     #[test]
@@ -228,8 +228,8 @@ mod tests {
         let (pods, mut same) = (Vec::from_iter((0..512).map(pod)), 0);
         for (at, bit) in (0..pods.len()).flat_map(|at| (0..9).map(move |bit| (at, bit))) {
             let (one, other) = (&pods[at], &pods[at ^ (1 << bit)]);
-            if Request::has_same_causes(one, other) {
-                assert_eq!(Request::of(one), Request::of(other), "{at} {bit}");
+            if PodRequests::has_same_causes(one, other) {
+                assert_eq!(PodRequests::of(one), PodRequests::of(other), "{at} {bit}");
                 same += 1;
             }
         }
@@ -258,7 +258,7 @@ mod tests {
                 json!({ "spec": spec, "status": status }),
             ] {
                 pod["status"]["conditions"] = json!([{ "type": "PodResizePending", "reason": reason }]);
-                let request = Request::of(&json_tree::from_value(pod.clone()).unwrap());
+                let request = PodRequests::of(&json_tree::from_value(pod.clone()).unwrap());
                 assert_eq!(
                     (request.exact.get("cpu"), request.nonzero.get("cpu")),
                     (expected, expected),

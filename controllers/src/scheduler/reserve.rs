@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use api_objects::tree::{list_at, str_at, strings_at};
+use controller_runtime::{DeleteOptions, ObjectKey, PatchKind, failure};
 use json_tree::{Value, json};
-use runtime::{DeleteOptions, Key, PatchKind, failure};
 
 use super::Scheduler;
-use super::devices::claims::{Reservation, ReservedClaim};
+use super::devices::claims::{ClaimReservation, ReservedClaim};
 use super::view::Pod;
 use crate::claims::{EXTENDED, FINALIZER, generated_name, owned_by};
 use crate::resources::{PODS, RESOURCE_CLAIMS};
@@ -19,7 +19,7 @@ const WRITES_MAX: usize = super::BINDINGS_MAX + 1;
 
 /// Which allocations end together with the last reservation of their claim.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Deallocate {
+pub(super) enum DeallocationScope {
     Any,
     /// Only those of a scheduler, which have its finalizer.
     Scheduled,
@@ -31,7 +31,7 @@ impl Scheduler {
     pub(super) async fn reserve(
         &self,
         pod: &Pod,
-        all: &[Reservation],
+        all: &[ClaimReservation],
         written: &mut Vec<Value>,
         patience: Duration,
     ) -> Result<(), String> {
@@ -95,7 +95,7 @@ impl Scheduler {
         if !allocation.is_null() {
             claim["status"]["allocation"] = allocation.clone();
             claim["status"]["allocation"]["allocationTimestamp"] =
-                values::time::format(runtime::clock::now()).into();
+                values::time::format(controller_runtime::clock::now()).into();
         }
         let mut users = other_users(claim, pod);
         users.push(json!({ "resource": "pods", "name": pod.metadata.name, "uid": pod.metadata.uid }));
@@ -134,7 +134,9 @@ impl Scheduler {
     fn is_ready(&self, pod: &Pod, written: &Value) -> Result<bool, String> {
         let (state, key) = (self.lock(), key_of(written));
         state.check_preparing(pod)?;
-        if state.claims_position < runtime::metadata::position(str_at(written, "metadata.resourceVersion")) {
+        if state.claims_position
+            < controller_runtime::metadata::position(str_at(written, "metadata.resourceVersion"))
+        {
             return Ok(false);
         }
         let claim =
@@ -166,7 +168,7 @@ impl Scheduler {
     }
 
     /// Ends the reservation of a claim for a pod, and frees its devices unless other pods use them.
-    pub(super) async fn give_up(&self, pod: &Pod, claim: &Value, deallocate: Deallocate) {
+    pub(super) async fn give_up(&self, pod: &Pod, claim: &Value, deallocate: DeallocationScope) {
         let (key, uid) = (key_of(claim), &claim["metadata"]["uid"]);
         let write = async {
             // A binding without an answer may have succeeded.
@@ -178,7 +180,7 @@ impl Scheduler {
             if claim["metadata"]["uid"] != *uid {
                 return Ok(());
             }
-            let frees = deallocate == Deallocate::Any
+            let frees = deallocate == DeallocationScope::Any
                 || strings_at(&claim, "metadata.finalizers").contains(&FINALIZER);
             match other_users(&claim, pod) {
                 users if users.is_empty() && frees => claim["status"] = json!({}),
@@ -204,8 +206,8 @@ impl Scheduler {
     }
 }
 
-fn key_of(claim: &Value) -> Key {
-    Key::new(str_at(claim, "metadata.namespace"), str_at(claim, "metadata.name"))
+fn key_of(claim: &Value) -> ObjectKey {
+    ObjectKey::new(str_at(claim, "metadata.namespace"), str_at(claim, "metadata.name"))
 }
 
 fn other_users(claim: &Value, pod: &Pod) -> Vec<Value> {

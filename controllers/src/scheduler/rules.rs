@@ -7,19 +7,19 @@ mod terms;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use api_objects::selector::{LabelSelector, Requirement};
+use api_objects::selector::{LabelSelector, LabelSelectorRequirement};
 
-use self::terms::Terms;
-pub(crate) use self::terms::{Marks, TooMany};
+use self::terms::AffinityTerms;
+pub(crate) use self::terms::{TermKeys, TooManyTerms};
 use super::meter;
 use super::view::{Node, Pod, PodAffinityTerm};
 
 /// The labels of each namespace.
-pub(crate) type Namespaces = BTreeMap<String, BTreeMap<String, String>>;
+pub(crate) type NamespaceLabels = BTreeMap<String, BTreeMap<String, String>>;
 
 /// The pods that a rule selects.
 #[derive(Clone, Copy)]
-pub(crate) struct Selection<'a> {
+pub(crate) struct PodSelection<'a> {
     /// `None` for any namespace.
     pub(crate) namespaces: Option<&'a [String]>,
     /// `None` selects no pod.
@@ -28,7 +28,7 @@ pub(crate) struct Selection<'a> {
 
 /// One term of an affinity. It selects pods, and applies to the nodes with the same value of a label.
 #[derive(Debug, Clone)]
-pub(crate) struct Term {
+pub(crate) struct AffinityTerm {
     pub(crate) key: String,
     /// Negative for a preferred anti-affinity.
     pub(crate) weight: i64,
@@ -37,14 +37,14 @@ pub(crate) struct Term {
     namespace_selector: Option<LabelSelector>,
 }
 
-impl Term {
-    fn of(term: &PodAffinityTerm, owner: &Pod, weight: i64) -> Term {
+impl AffinityTerm {
+    fn of(term: &PodAffinityTerm, owner: &Pod, weight: i64) -> AffinityTerm {
         let mut namespaces = term.namespaces.clone();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
             namespaces.push(owner.metadata.namespace.clone());
         }
         let (same, different) = (&term.match_label_keys, &term.mismatch_label_keys);
-        Term {
+        AffinityTerm {
             key: term.topology_key.clone(),
             weight,
             selector: with_label_keys(term.label_selector.as_ref(), same, different, owner),
@@ -53,19 +53,19 @@ impl Term {
         }
     }
 
-    pub(crate) fn selection(&self) -> Selection<'_> {
+    pub(crate) fn selection(&self) -> PodSelection<'_> {
         let namespaces = self.namespace_selector.is_none().then_some(&self.namespaces[..]);
-        Selection { namespaces, selector: self.selector.as_ref() }
+        PodSelection { namespaces, selector: self.selector.as_ref() }
     }
 
-    /// The steps of [`Term::selects`].
+    /// The steps of [`AffinityTerm::selects`].
     pub(crate) fn steps(&self) -> usize {
         let selectors =
             [&self.selector, &self.namespace_selector].map(|one| meter::of_selector(one.as_ref()));
         meter::of_texts(&self.namespaces) + selectors[0] + selectors[1]
     }
 
-    pub(crate) fn selects(&self, other: &Pod, namespaces: &Namespaces) -> bool {
+    pub(crate) fn selects(&self, other: &Pod, namespaces: &NamespaceLabels) -> bool {
         let namespace = &other.metadata.namespace;
         let applies = self.namespaces.contains(namespace)
             || self.namespace_selector.as_ref().is_some_and(|selector| {
@@ -78,29 +78,30 @@ impl Term {
 
 /// The affinity and anti-affinity of one pod.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Rules {
-    pub(crate) affinity: Terms,
-    pub(crate) anti: Terms,
-    pub(crate) preferred: Terms,
+pub(crate) struct AffinityRules {
+    pub(crate) affinity: AffinityTerms,
+    pub(crate) anti: AffinityTerms,
+    pub(crate) preferred: AffinityTerms,
 }
 
-impl Rules {
-    pub(crate) fn terms(&self) -> impl Iterator<Item = &Term> {
+impl AffinityRules {
+    pub(crate) fn terms(&self) -> impl Iterator<Item = &AffinityTerm> {
         self.affinity.iter().chain(&*self.anti).chain(&*self.preferred)
     }
 
     /// `None` if the pod has no rules, as most pods.
-    pub(crate) fn of(pod: &Pod) -> Option<Arc<Rules>> {
+    pub(crate) fn of(pod: &Pod) -> Option<Arc<AffinityRules>> {
         let (near, apart) = (&pod.spec.affinity.pod_affinity, &pod.spec.affinity.pod_anti_affinity);
-        let required = |terms: &[PodAffinityTerm]| terms.iter().map(|term| Term::of(term, pod, 0)).collect();
+        let required =
+            |terms: &[PodAffinityTerm]| terms.iter().map(|term| AffinityTerm::of(term, pod, 0)).collect();
         let liked = near.preferred.iter().map(|term| (term, 1));
         let avoided = apart.preferred.iter().map(|term| (term, -1));
-        let rules = Rules {
+        let rules = AffinityRules {
             affinity: required(&near.required),
             anti: required(&apart.required),
             preferred: liked
                 .chain(avoided)
-                .map(|(term, sign)| Term::of(&term.pod_affinity_term, pod, sign * term.weight))
+                .map(|(term, sign)| AffinityTerm::of(&term.pod_affinity_term, pod, sign * term.weight))
                 .collect(),
         };
         let empty = rules.affinity.is_empty() && rules.anti.is_empty() && rules.preferred.is_empty();
@@ -120,7 +121,7 @@ pub(crate) fn with_label_keys(
     for (keys, operator) in [(same, "In"), (different, "NotIn")] {
         for key in keys {
             if let Some(value) = pod.metadata.labels.get(key) {
-                selector.match_expressions.push(Requirement {
+                selector.match_expressions.push(LabelSelectorRequirement {
                     key: key.clone(),
                     operator: operator.to_owned(),
                     values: vec![value.clone()],
@@ -133,9 +134,9 @@ pub(crate) fn with_label_keys(
 
 /// A number for each domain, by the key and the value of a node label. Domains with zero have no entry.
 #[derive(Debug, Default)]
-pub(crate) struct Tally(Vec<(String, HashMap<String, i64>)>);
+pub(crate) struct DomainCounts(Vec<(String, HashMap<String, i64>)>);
 
-impl Tally {
+impl DomainCounts {
     pub(crate) fn add(&mut self, key: &str, node: &Node, by: i64) {
         let Some(value) = node.metadata.labels.get(key) else { return };
         let at = self.0.iter().position(|(known, _)| known == key).unwrap_or_else(|| {

@@ -8,9 +8,9 @@ use api_objects::pod_resources::is_huge_page;
 use super::devices::claims::supply;
 use super::filter::IncomingPod;
 use super::node_state::NodeState;
-use super::plugin::Plugin;
+use super::plugin::SchedulerPlugin;
 use super::shape::{shaped, stepped};
-use super::snapshot::Snapshot;
+use super::snapshot::SchedulerSnapshot;
 use super::view::Node;
 
 pub(crate) const MAX: i64 = 100;
@@ -31,7 +31,7 @@ pub(crate) struct NodeScores {
 }
 
 /// One resource of a node.
-struct Usage {
+struct NodeResourceUsage {
     allocatable: i64,
     /// What the pods of the node request, and what the new pod adds.
     before: i64,
@@ -41,32 +41,32 @@ struct Usage {
 impl NodeScores {
     pub(crate) fn of(
         incoming: &IncomingPod,
-        snapshot: &Snapshot,
+        snapshot: &SchedulerSnapshot,
         node: &Node,
         state: &NodeState,
     ) -> NodeScores {
         let weight = |plugin| incoming.profile.weight(plugin);
-        let usage = |name: &str| Usage::of(name, incoming, snapshot, node, state);
+        let usage = |name: &str| NodeResourceUsage::of(name, incoming, snapshot, node, state);
         NodeScores {
             avoided_taints: avoided_taints(incoming, node),
             preference: preference(incoming, node),
-            weighted: weight(Plugin::NodeResourcesFit) * allocated(incoming, state, &usage)
-                + weight(Plugin::NodeResourcesBalancedAllocation) * balanced(incoming, &usage)
-                + weight(Plugin::ImageLocality) * images(incoming, node, snapshot.count()),
+            weighted: weight(SchedulerPlugin::NodeResourcesFit) * allocated(incoming, state, &usage)
+                + weight(SchedulerPlugin::NodeResourcesBalancedAllocation) * balanced(incoming, &usage)
+                + weight(SchedulerPlugin::ImageLocality) * images(incoming, node, snapshot.count()),
         }
     }
 }
 
-impl Usage {
+impl NodeResourceUsage {
     /// `None` if the resource does not count: the node lacks it, or it is a special one that the pod does not request.
     #[inline]
     fn of(
         name: &str,
         incoming: &IncomingPod,
-        snapshot: &Snapshot,
+        snapshot: &SchedulerSnapshot,
         node: &Node,
         state: &NodeState,
-    ) -> Option<Usage> {
+    ) -> Option<NodeResourceUsage> {
         let added = incoming.request.exact.get(name);
         if added == 0 && (name.contains('/') || is_huge_page(name)) {
             return None;
@@ -75,7 +75,7 @@ impl Usage {
             0 => supply(&snapshot.devices, name, node)?,
             allocatable => (allocatable, state.requested.get(name)),
         };
-        (allocatable > 0).then_some(Usage { allocatable, before, added })
+        (allocatable > 0).then_some(NodeResourceUsage { allocatable, before, added })
     }
 }
 
@@ -104,10 +104,14 @@ fn preference(incoming: &IncomingPod, node: &Node) -> i64 {
 }
 
 /// The profile's score for the share of the resources that would be requested with the pod.
-fn allocated(incoming: &IncomingPod, state: &NodeState, usage: &impl Fn(&str) -> Option<Usage>) -> i64 {
+fn allocated(
+    incoming: &IncomingPod,
+    state: &NodeState,
+    usage: &impl Fn(&str) -> Option<NodeResourceUsage>,
+) -> i64 {
     let (profile, mut sum, mut weights) = (&incoming.profile, 0, 0);
     for (name, weight) in &profile.scored {
-        let Some(Usage { allocatable, before, added }) = usage(name) else { continue };
+        let Some(NodeResourceUsage { allocatable, before, added }) = usage(name) else { continue };
         let requested = match name.as_str() {
             "cpu" | "memory" => state.nonzero.get(name) + incoming.request.nonzero.get(name),
             _ => before + added,
@@ -126,14 +130,14 @@ fn allocated(incoming: &IncomingPod, state: &NodeState, usage: &impl Fn(&str) ->
 }
 
 /// Higher if the pod makes the usage of the resources more balanced.
-fn balanced(incoming: &IncomingPod, usage: &impl Fn(&str) -> Option<Usage>) -> i64 {
+fn balanced(incoming: &IncomingPod, usage: &impl Fn(&str) -> Option<NodeResourceUsage>) -> i64 {
     let (exact, names) = (&incoming.request.exact, incoming.profile.balanced.iter().map(|(name, _)| name));
     if names.clone().all(|name| exact.get(name) == 0) {
         return 0;
     }
-    let usages: Vec<Usage> = names.filter_map(|name| usage(name)).collect();
+    let usages: Vec<NodeResourceUsage> = names.filter_map(|name| usage(name)).collect();
     let evenness = |pods: i64| {
-        let share = |one: &Usage| ratio(one.before + pods * one.added, one.allocatable).min(1.0);
+        let share = |one: &NodeResourceUsage| ratio(one.before + pods * one.added, one.allocatable).min(1.0);
         percent(
             1.0 - match &usages[..] {
                 // The same value as below, without the rounding errors that would cost a point.

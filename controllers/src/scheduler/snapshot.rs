@@ -6,17 +6,17 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use api_objects::selector::includes;
-use runtime::{Key, LabelSelector};
+use controller_runtime::{LabelSelector, ObjectKey};
 
-use super::devices::inventory::Inventory;
-use super::domains::Topologies;
-use super::label_index::LabelIndex;
-use super::meter::Meter;
+use super::devices::inventory::DeviceInventory;
+use super::domains::TopologyIndex;
+use super::label_index::PodLabelIndex;
+use super::meter::StepMeter;
 use super::node_state::{NodeState, PlacedPod};
-use super::request::{Amounts, Request};
-use super::rules::{Namespaces, Selection, Term};
-use super::storage::Storage;
-use super::view::{Budget, Node, Pod};
+use super::request::{PodRequests, ResourceAmounts};
+use super::rules::{AffinityTerm, NamespaceLabels, PodSelection};
+use super::storage::StorageInventory;
+use super::view::{Node, Pod, PodDisruptionBudget};
 
 /// Number of moves that the journal keeps. A class that was not used for longer counts its pods again.
 const JOURNAL_MAX: usize = 1024;
@@ -31,7 +31,7 @@ pub(crate) struct PlacementChange {
 
 /// All nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Snapshot {
+pub(crate) struct SchedulerSnapshot {
     /// By slot. Those in `free` are empty.
     states: Vec<NodeState>,
     free: Vec<usize>,
@@ -48,23 +48,23 @@ pub(crate) struct Snapshot {
     pub(crate) uncounted: BTreeMap<String, String>,
     /// Number of nodes that have an image, by its name.
     images: BTreeMap<String, usize>,
-    by_rules: LabelIndex,
+    by_rules: PodLabelIndex,
     /// Built for the first pod that has rules.
-    by_labels: OnceLock<LabelIndex>,
+    by_labels: OnceLock<PodLabelIndex>,
     /// For each controlling owner, the number of its pods on each node.
     owned: BTreeMap<String, BTreeMap<String, i64>>,
     /// Node of each nominated pod, by uid.
     nominated: BTreeMap<String, String>,
     /// The selectors of Services.
-    services: BTreeMap<Key, BTreeMap<String, String>>,
-    pub(crate) devices: Inventory,
-    namespaces: Namespaces,
-    budgets: BTreeMap<Key, Arc<Budget>>,
-    pub(crate) storage: Storage,
-    pub(crate) topologies: Topologies,
+    services: BTreeMap<ObjectKey, BTreeMap<String, String>>,
+    pub(crate) devices: DeviceInventory,
+    namespaces: NamespaceLabels,
+    budgets: BTreeMap<ObjectKey, Arc<PodDisruptionBudget>>,
+    pub(crate) storage: StorageInventory,
+    pub(crate) topologies: TopologyIndex,
 }
 
-impl Snapshot {
+impl SchedulerSnapshot {
     /// The existing nodes, by name.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = (&Node, &NodeState)> {
         self.slots.values().filter_map(|slot| self.slot(*slot))
@@ -97,8 +97,8 @@ impl Snapshot {
     }
 
     /// The steps for one attempt in a cluster of this size.
-    pub(crate) fn meter(&self) -> Meter {
-        Meter::new(self.count, self.placed.len())
+    pub(crate) fn meter(&self) -> StepMeter {
+        StepMeter::new(self.count, self.placed.len())
     }
 
     pub(crate) fn has_uncounted(&self, node: &str) -> bool {
@@ -134,7 +134,7 @@ impl Snapshot {
     }
 
     /// Counted pods with their nodes, among which are all that are selected.
-    pub(crate) fn selected(&self, selection: Selection<'_>) -> impl Iterator<Item = (&PlacedPod, &Node)> {
+    pub(crate) fn selected(&self, selection: PodSelection<'_>) -> impl Iterator<Item = (&PlacedPod, &Node)> {
         self.pods_in(self.slots_of(selection))
     }
 
@@ -142,16 +142,16 @@ impl Snapshot {
     pub(crate) fn related<'a>(
         &self,
         pod: &Pod,
-        terms: impl Iterator<Item = &'a Term>,
+        terms: impl Iterator<Item = &'a AffinityTerm>,
     ) -> impl Iterator<Item = (&PlacedPod, &Node)> {
         let mut slots = self.by_rules.selecting(pod);
         slots.extend(terms.flat_map(|term| self.slots_of(term.selection())));
         self.pods_in(slots)
     }
 
-    fn slots_of(&self, selection: Selection<'_>) -> BTreeSet<usize> {
+    fn slots_of(&self, selection: PodSelection<'_>) -> BTreeSet<usize> {
         let index = self.by_labels.get_or_init(|| {
-            let mut index = LabelIndex::default();
+            let mut index = PodLabelIndex::default();
             for state in &self.states {
                 state.pods.values().for_each(|placed| index.count_labels(&placed.pod, state.slot, 1));
             }
@@ -194,7 +194,7 @@ impl Snapshot {
     }
 
     /// Replaces the selector of a Service. An empty one removes it.
-    pub(crate) fn set_service(&mut self, key: Key, selector: BTreeMap<String, String>) {
+    pub(crate) fn set_service(&mut self, key: ObjectKey, selector: BTreeMap<String, String>) {
         if self.services.remove(&key).unwrap_or_default() != selector {
             self.invalidate();
         }
@@ -204,8 +204,10 @@ impl Snapshot {
     /// Selects the pods that are endpoints of all Services of this pod. `None` if it has no Service.
     pub(crate) fn services_selector(&self, pod: &Pod) -> Option<LabelSelector> {
         let namespace = pod.metadata.namespace.as_str();
-        let services =
-            self.services.range(Key::new(namespace, "")..).take_while(|(key, _)| key.namespace == namespace);
+        let services = self
+            .services
+            .range(ObjectKey::new(namespace, "")..)
+            .take_while(|(key, _)| key.namespace == namespace);
         let mut all = LabelSelector::default();
         for (_, selector) in services.filter(|(_, selector)| includes(&pod.metadata.labels, selector)) {
             all.match_labels.extend(selector.clone());
@@ -213,7 +215,7 @@ impl Snapshot {
         (!all.is_empty()).then_some(all)
     }
 
-    pub(crate) fn namespaces(&self) -> &Namespaces {
+    pub(crate) fn namespaces(&self) -> &NamespaceLabels {
         &self.namespaces
     }
 
@@ -230,13 +232,13 @@ impl Snapshot {
         !self.budgets.is_empty()
     }
 
-    pub(crate) fn budgets_in<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Budget> {
-        let from_first = self.budgets.range(Key::new(namespace, "")..);
+    pub(crate) fn budgets_in<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a PodDisruptionBudget> {
+        let from_first = self.budgets.range(ObjectKey::new(namespace, "")..);
         from_first.take_while(move |(key, _)| key.namespace == namespace).map(|(_, budget)| &**budget)
     }
 
     /// Replaces a disruption budget, or removes it.
-    pub(crate) fn set_budget(&mut self, key: Key, budget: Option<Arc<Budget>>) {
+    pub(crate) fn set_budget(&mut self, key: ObjectKey, budget: Option<Arc<PodDisruptionBudget>>) {
         match budget {
             Some(budget) => self.budgets.insert(key, budget),
             None => self.budgets.remove(&key),
@@ -257,11 +259,11 @@ impl Snapshot {
             self.invalidate();
         }
         if self.node(&name).is_none_or(|(old, _)| old.metadata.labels != node.metadata.labels) {
-            self.topologies = Topologies::default();
+            self.topologies = TopologyIndex::default();
         }
         self.count_node(&name, false);
         let slot = self.slot_for(&name);
-        self.states[slot].allocatable = Amounts::of(&node.status.allocatable);
+        self.states[slot].allocatable = ResourceAmounts::of(&node.status.allocatable);
         self.states[slot].node = Some(node);
         self.count_node(&name, true);
     }
@@ -305,7 +307,7 @@ impl Snapshot {
         let known = self.slots.get(node).and_then(|slot| self.states[*slot].pods.get_mut(&uid));
         if let Some(known) = known
             && compared(&known.pod) == compared(&pod)
-            && (Request::has_same_causes(&known.pod, &pod) || *known.request == Request::of(&pod))
+            && (PodRequests::has_same_causes(&known.pod, &pod) || *known.request == PodRequests::of(&pod))
         {
             known.pod = pod;
             return false;

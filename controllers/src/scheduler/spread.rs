@@ -4,22 +4,22 @@
 
 use std::collections::BTreeMap;
 
-use runtime::LabelSelector;
+use controller_runtime::LabelSelector;
 
 use super::domains::NONE;
 use super::filter::{IncomingPod, node_matches, untolerated};
 use super::meter;
 use super::node_state::NodeState;
-use super::rules::{Selection, with_label_keys};
-use super::snapshot::Snapshot;
-use super::view::{Node, Pod, SpreadConstraint};
+use super::rules::{PodSelection, with_label_keys};
+use super::snapshot::SchedulerSnapshot;
+use super::view::{Node, Pod, TopologySpreadConstraint};
 
 /// The owners whose pods are spread by default.
 const OWNERS: [&str; 3] = ["ReplicaSet", "ReplicationController", "StatefulSet"];
 
-pub(crate) struct Spread {
-    pub(crate) constraint: SpreadConstraint,
-    members: Members,
+pub(crate) struct TopologySpread {
+    pub(crate) constraint: TopologySpreadConstraint,
+    members: SpreadPods,
     /// Number of pods by value of the label. For a hard constraint, empty domains have an entry too.
     counts: BTreeMap<String, i64>,
     /// Number of domains by their number of pods.
@@ -32,49 +32,55 @@ pub(crate) struct Spread {
 
 /// The pods that are spread.
 #[derive(Clone)]
-enum Members {
+enum SpreadPods {
     Selected(Option<LabelSelector>),
     /// The pods with the controller of this uid.
     Owned(String),
 }
 
-impl Spread {
+impl TopologySpread {
     /// The hard or the soft constraints of a pod. Without any, the replicas of an owner and the endpoints of a Service get
     /// those of the profile.
-    pub(crate) fn all(incoming: &IncomingPod, snapshot: &Snapshot, hard: bool) -> Vec<Spread> {
+    pub(crate) fn all(
+        incoming: &IncomingPod,
+        snapshot: &SchedulerSnapshot,
+        hard: bool,
+    ) -> Vec<TopologySpread> {
         let pod = &*incoming.pod;
         let own = &pod.spec.topology_spread_constraints;
-        let members = |constraint: &SpreadConstraint| {
+        let members = |constraint: &TopologySpreadConstraint| {
             if !own.is_empty() {
                 let selector = constraint.label_selector.as_ref();
                 let selector = with_label_keys(selector, &constraint.match_label_keys, &[], pod);
                 // Unlike elsewhere in the API, an empty selector selects no pod here.
-                return Some(Members::Selected(selector.filter(|selector| !selector.is_empty())));
+                return Some(SpreadPods::Selected(selector.filter(|selector| !selector.is_empty())));
             }
             match pod.metadata.controller().filter(|owner| OWNERS.contains(&owner.kind.as_str())) {
-                Some(owner) => Some(Members::Owned(owner.uid.clone())),
-                None => snapshot.services_selector(pod).map(|selector| Members::Selected(Some(selector))),
+                Some(owner) => Some(SpreadPods::Owned(owner.uid.clone())),
+                None => snapshot.services_selector(pod).map(|selector| SpreadPods::Selected(Some(selector))),
             }
         };
         let constraints = if own.is_empty() { &incoming.profile.default_spread } else { own };
         let constraints = constraints.iter().filter(|constraint| constraint.is_hard() == hard);
         constraints
             .take_while(|_| incoming.meter.spend(snapshot.count()))
-            .filter_map(|constraint| Some(Spread::new(constraint, members(constraint)?, incoming, snapshot)))
+            .filter_map(|constraint| {
+                Some(TopologySpread::new(constraint, members(constraint)?, incoming, snapshot))
+            })
             .collect()
     }
 
     fn new(
-        constraint: &SpreadConstraint,
-        members: Members,
+        constraint: &TopologySpreadConstraint,
+        members: SpreadPods,
         incoming: &IncomingPod,
-        snapshot: &Snapshot,
-    ) -> Spread {
+        snapshot: &SchedulerSnapshot,
+    ) -> TopologySpread {
         let pod = &*incoming.pod;
-        let mut spread = Spread {
+        let mut spread = TopologySpread {
             steps: match &members {
-                Members::Selected(selector) => 1 + meter::of_selector(selector.as_ref()),
-                Members::Owned(_) => 1,
+                SpreadPods::Selected(selector) => 1 + meter::of_selector(selector.as_ref()),
+                SpreadPods::Owned(_) => 1,
             },
             constraint: constraint.clone(),
             selects_itself: members.include(pod, pod),
@@ -86,13 +92,13 @@ impl Spread {
             snapshot.nodes().for_each(|(node, _)| spread.add(incoming, node, 0));
         }
         match members {
-            Members::Owned(uid) => {
+            SpreadPods::Owned(uid) => {
                 snapshot.owned(&uid).for_each(|(node, pods)| spread.add(incoming, node, pods))
             }
-            Members::Selected(selector) => {
+            SpreadPods::Selected(selector) => {
                 let namespaces = Some(std::slice::from_ref(&pod.metadata.namespace));
                 snapshot
-                    .selected(Selection { namespaces, selector: selector.as_ref() })
+                    .selected(PodSelection { namespaces, selector: selector.as_ref() })
                     .for_each(|(placed, node)| spread.shift(incoming, &placed.pod, node, 1))
             }
         }
@@ -101,7 +107,7 @@ impl Spread {
 
     /// Counts `other` on a node `by` times more.
     pub(crate) fn shift_all(
-        all: &mut [Spread],
+        all: &mut [TopologySpread],
         incoming: &IncomingPod,
         (other, node): (&Pod, &Node),
         by: i64,
@@ -140,7 +146,7 @@ impl Spread {
     /// For each node, the number of its domain and the pods in that. Without the label, they are [`NONE`] and zero.
     pub(crate) fn counts_near(
         &self,
-        snapshot: &Snapshot,
+        snapshot: &SchedulerSnapshot,
         nodes: &[(&Node, &NodeState)],
     ) -> Vec<(usize, i64)> {
         let slots = nodes.iter().map(|(node, state)| (*node, state.slot));
@@ -171,13 +177,13 @@ impl Spread {
     }
 }
 
-impl Members {
+impl SpreadPods {
     fn include(&self, pod: &Pod, other: &Pod) -> bool {
         let other = &other.metadata;
         !other.deleting()
             && match self {
-                Members::Owned(uid) => other.controller().is_some_and(|owner| owner.uid == *uid),
-                Members::Selected(selector) => {
+                SpreadPods::Owned(uid) => other.controller().is_some_and(|owner| owner.uid == *uid),
+                SpreadPods::Selected(selector) => {
                     other.namespace == pod.metadata.namespace
                         && selector.as_ref().is_some_and(|selector| selector.matches(&other.labels))
                 }
@@ -186,7 +192,7 @@ impl Members {
 }
 
 /// Whether a node and its pods count for a constraint.
-fn eligible(constraint: &SpreadConstraint, pod: &Pod, node: &Node) -> bool {
+fn eligible(constraint: &TopologySpreadConstraint, pod: &Pod, node: &Node) -> bool {
     let honors_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
     let honors_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
     let constraints = pod.spec.topology_spread_constraints.iter();

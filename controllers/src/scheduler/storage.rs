@@ -11,26 +11,26 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use api_objects::copies::{self, LOCK};
+use api_objects::datasets::{self, LOCK};
 use api_objects::directories::{self, PROVISIONER, annotation};
 use api_objects::node_affinity::NodeSelector;
 use api_objects::provisioning::{SELECTED_NODE, refusal, volume_name};
 use api_objects::tree::{at, list_at, str_at, strings_at};
 use api_objects::unschedulable::VOLUME_AFFINITY;
+use controller_runtime::{LabelSelector, ObjectKey, ObjectView as _};
 use json_tree::Value;
-use runtime::{Key, LabelSelector, View as _};
 use values::quantity;
 
 use super::node_state::NodeState;
-use super::plugin::{Plugin, Plugins, Reasons, Rejection};
-use super::space::{self, Taken};
-use super::view::{Attachment, Node, Pod, Volume};
+use super::plugin::{NodeRejection, RejectionReasons, SchedulerPlugin, SchedulerPlugins};
+use super::space::{self, AllocatedSpace};
+use super::view::{Node, Pod, Volume, VolumeAttachment};
 use crate::ephemeral;
-use crate::views::{Named, WithTree};
+use crate::views::{MetadataOnly, WithTree};
 use crate::volumes::plan;
 
 /// A claim, volume, storage class or CSINode.
-pub(crate) type Object = WithTree<Named>;
+pub(crate) type StorageObject = WithTree<MetadataOnly>;
 
 const NO_ROOM: &str = "node(s) did not have enough free storage";
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -45,13 +45,13 @@ const ZONE_LABELS: [(&str, &str); 4] = [
 
 /// The storage objects of the cluster.
 #[derive(Debug, Default)]
-pub(crate) struct Storage {
-    pub(crate) claims: BTreeMap<Key, Arc<Object>>,
-    pub(crate) volumes: BTreeMap<Key, Arc<Object>>,
-    pub(crate) classes: BTreeMap<Key, Arc<Object>>,
-    pub(crate) drivers: BTreeMap<Key, Arc<Object>>,
+pub(crate) struct StorageInventory {
+    pub(crate) claims: BTreeMap<ObjectKey, Arc<StorageObject>>,
+    pub(crate) volumes: BTreeMap<ObjectKey, Arc<StorageObject>>,
+    pub(crate) classes: BTreeMap<ObjectKey, Arc<StorageObject>>,
+    pub(crate) drivers: BTreeMap<ObjectKey, Arc<StorageObject>>,
     /// The free space that drivers report.
-    pub(crate) capacities: BTreeMap<Key, Arc<Object>>,
+    pub(crate) capacities: BTreeMap<ObjectKey, Arc<StorageObject>>,
     /// For each node, its drivers with the number of volumes that they allow.
     limits: HashMap<String, Vec<(String, usize)>>,
     /// For each node, the name of the volume by the name of its VolumeAttachment.
@@ -59,16 +59,16 @@ pub(crate) struct Storage {
     /// The node of each VolumeAttachment.
     attachments: HashMap<String, String>,
     /// Number of assigned pods that use a claim.
-    users: BTreeMap<Key, usize>,
+    users: BTreeMap<ObjectKey, usize>,
     /// Names of volumes that were chosen for a claim which does not refer to them yet.
-    reserved: BTreeMap<String, Key>,
+    reserved: BTreeMap<String, ObjectKey>,
     /// The nodes that were chosen for claims whose volumes a provisioner creates. The claims may not name them yet.
-    requested: BTreeMap<Key, String>,
+    requested: BTreeMap<ObjectKey, String>,
 }
 
-impl Storage {
+impl StorageInventory {
     /// Replaces or removes the CSINode of a node.
-    pub(crate) fn set_limits(&mut self, node: String, object: Option<&Object>) {
+    pub(crate) fn set_limits(&mut self, node: String, object: Option<&StorageObject>) {
         self.limits.remove(&node);
         let drivers = object.into_iter().flat_map(|object| list_at(&object.tree, "spec.drivers"));
         for driver in drivers {
@@ -79,13 +79,13 @@ impl Storage {
     }
 
     /// Replaces or removes a VolumeAttachment.
-    pub(crate) fn set_attachment(&mut self, name: String, attachment: Option<&Attachment>) {
+    pub(crate) fn set_attachment(&mut self, name: String, attachment: Option<&VolumeAttachment>) {
         if let Some(node) = self.attachments.remove(&name)
             && self.attached.get_mut(&node).is_some_and(|all| all.remove(&name).is_some() && all.is_empty())
         {
             self.attached.remove(&node);
         }
-        if let Some(Attachment { spec, .. }) = attachment {
+        if let Some(VolumeAttachment { spec, .. }) = attachment {
             self.attachments.insert(name.clone(), spec.node_name.clone());
             let volume = spec.source.persistent_volume_name.clone();
             self.attached.entry(spec.node_name.clone()).or_default().insert(name, volume);
@@ -93,17 +93,17 @@ impl Storage {
     }
 
     /// The driver of a claim's volume and the name of the volume. A volume that is not known yet has the claim's uid.
-    fn handle<'a>(&'a self, claim: &'a Object) -> Option<(&'a str, &'a str)> {
-        match self.volumes.get(&Key::new("", str_at(&claim.tree, "spec.volumeName"))) {
+    fn handle<'a>(&'a self, claim: &'a StorageObject) -> Option<(&'a str, &'a str)> {
+        match self.volumes.get(&ObjectKey::new("", str_at(&claim.tree, "spec.volumeName"))) {
             Some(volume) => handle_of(volume),
             None => Some((str_at(&self.class(claim)?.tree, "provisioner"), &claim.metadata.uid)),
         }
     }
 
     /// The nodes on which the driver has room for a claim, with their free bytes. `None` if the driver does not report that.
-    fn room(&self, claim: &Object) -> Option<Vec<(LabelSelector, i64)>> {
+    fn room(&self, claim: &StorageObject) -> Option<Vec<(LabelSelector, i64)>> {
         let class = self.class(claim)?;
-        let driver = self.drivers.get(&Key::new("", str_at(&class.tree, "provisioner")))?;
+        let driver = self.drivers.get(&ObjectKey::new("", str_at(&class.tree, "provisioner")))?;
         let size = bytes(&claim.tree, "spec.resources.requests.storage");
         let enough = self.capacities.values().map(|capacity| &capacity.tree).filter(|capacity| {
             let field =
@@ -126,7 +126,7 @@ impl Storage {
         }
     }
 
-    /// Keeps chosen volumes for their claims until [`Storage::release`].
+    /// Keeps chosen volumes for their claims until [`StorageInventory::release`].
     pub(crate) fn reserve(&mut self, choices: &[VolumeChoice]) {
         for choice in choices {
             let claim = choice.claim.metadata().key();
@@ -147,26 +147,26 @@ impl Storage {
     }
 
     /// The node on which a provisioner may already be creating the volume of a claim.
-    fn selected<'a>(&'a self, claim: &'a Object) -> Option<&'a str> {
+    fn selected<'a>(&'a self, claim: &'a StorageObject) -> Option<&'a str> {
         selected_node(claim).or_else(|| self.requested.get(&claim.metadata().key()).map(String::as_str))
     }
 
     /// The size of the volume that the built-in provisioner has yet to create for an unbound claim.
-    fn needed(&self, claim: &Object) -> u64 {
+    fn needed(&self, claim: &StorageObject) -> u64 {
         let is_local = self.class(claim).is_some_and(|class| {
             class.tree["provisioner"] == PROVISIONER && refusal(&claim.tree, &class.tree).is_none()
         });
-        if !is_local || self.volumes.contains_key(&Key::new("", volume_name(&claim.tree))) {
+        if !is_local || self.volumes.contains_key(&ObjectKey::new("", volume_name(&claim.tree))) {
             return 0;
         }
         u64::try_from(bytes(&claim.tree, "spec.resources.requests.storage")).unwrap_or(0)
     }
 
     /// What the built-in volumes take, without those that are yet to be created for the claims `own`.
-    fn taken<'a>(&'a self, own: &[UnboundClaim<'_>]) -> Taken<'a> {
-        let mut taken = Taken::default();
+    fn taken<'a>(&'a self, own: &[UnboundClaim<'_>]) -> AllocatedSpace<'a> {
+        let mut taken = AllocatedSpace::default();
         for volume in self.volumes.values().filter(|volume| directories::is_own(&volume.tree)) {
-            taken.add_volume(directories::hostname(&volume.tree), copies::bytes(&volume.tree));
+            taken.add_volume(directories::hostname(&volume.tree), datasets::bytes(&volume.tree));
         }
         let waiting = self.claims.values().filter(|claim| str_at(&claim.tree, "spec.volumeName").is_empty());
         for claim in waiting.filter(|claim| !own.iter().any(|unbound| Arc::ptr_eq(unbound.claim, claim))) {
@@ -176,10 +176,10 @@ impl Storage {
     }
 
     /// Whether the volume of a bound claim is known. An error if the node cannot use it.
-    pub(super) fn is_usable(&self, claim: &Object, node: &Node) -> Result<bool, String> {
+    pub(super) fn is_usable(&self, claim: &StorageObject, node: &Node) -> Result<bool, String> {
         let name = str_at(&claim.tree, "spec.volumeName");
-        match self.volumes.get(&Key::new("", name)) {
-            Some(volume) if !Candidate::of(volume).usable(node) => Err(format!(
+        match self.volumes.get(&ObjectKey::new("", name)) {
+            Some(volume) if !CandidateVolume::of(volume).usable(node) => Err(format!(
                 "pv {name:?} node affinity doesn't match node {:?}: no matching NodeSelectorTerms",
                 node.metadata.name
             )),
@@ -188,7 +188,7 @@ impl Storage {
     }
 
     /// An error if a volume that was chosen for a claim has been deleted, or no longer refers to the claim.
-    pub(super) fn check_chosen(&self, chosen: &Object, claim: &Object) -> Result<(), String> {
+    pub(super) fn check_chosen(&self, chosen: &StorageObject, claim: &StorageObject) -> Result<(), String> {
         let name = &chosen.metadata.name;
         let volume = self.volumes.get(&chosen.metadata.key());
         let volume = volume.ok_or_else(|| format!("persistentvolume {name:?} was deleted"))?;
@@ -199,32 +199,32 @@ impl Storage {
         Ok(())
     }
 
-    fn class(&self, claim: &Object) -> Option<&Arc<Object>> {
-        self.classes.get(&Key::new("", plan::class_of(&claim.tree)))
+    fn class(&self, claim: &StorageObject) -> Option<&Arc<StorageObject>> {
+        self.classes.get(&ObjectKey::new("", plan::class_of(&claim.tree)))
     }
 }
 
 /// How an unbound claim gets its volume.
 #[derive(Debug, Clone)]
 pub(crate) struct VolumeChoice {
-    pub(crate) claim: Arc<Object>,
+    pub(crate) claim: Arc<StorageObject>,
     /// `None` if a provisioner creates the volume.
-    pub(crate) volume: Option<Arc<Object>>,
+    pub(crate) volume: Option<Arc<StorageObject>>,
     node: String,
 }
 
 /// A volume with the nodes that can use it.
-struct Candidate<'a> {
-    volume: &'a Arc<Object>,
+struct CandidateVolume<'a> {
+    volume: &'a Arc<StorageObject>,
     nodes: Option<NodeSelector>,
 }
 
-impl Candidate<'_> {
-    fn of(volume: &Arc<Object>) -> Candidate<'_> {
+impl CandidateVolume<'_> {
+    fn of(volume: &Arc<StorageObject>) -> CandidateVolume<'_> {
         let required = at(&volume.tree, "spec.nodeAffinity.required");
         // A selector that cannot be read allows no node.
         let nodes = required.map(|nodes| json_tree::from_value(nodes.clone()).unwrap_or_default());
-        Candidate { volume, nodes }
+        CandidateVolume { volume, nodes }
     }
 
     /// Upstream ignores `matchFields` here, and so starts a pod on a node that does not have its data.
@@ -235,21 +235,21 @@ impl Candidate<'_> {
 
 /// An unbound claim whose volume is chosen together with the node.
 struct UnboundClaim<'a> {
-    claim: &'a Arc<Object>,
-    class: Option<&'a Arc<Object>>,
+    claim: &'a Arc<StorageObject>,
+    class: Option<&'a Arc<StorageObject>>,
     /// The node on which a provisioner may already be creating the volume. No other node is suitable then.
     selected: Option<&'a str>,
     /// The matching free volumes, best first.
-    candidates: Vec<Candidate<'a>>,
-    /// See [`Storage::room`].
+    candidates: Vec<CandidateVolume<'a>>,
+    /// See [`StorageInventory::room`].
     room: Option<Vec<(LabelSelector, i64)>>,
-    /// See [`Storage::needed`].
+    /// See [`StorageInventory::needed`].
     needed: u64,
 }
 
 impl<'a> UnboundClaim<'a> {
     /// The best volume on a node that is not one of the `choices`.
-    fn free(&self, node: &Node, choices: &[VolumeChoice]) -> Option<&Candidate<'a>> {
+    fn free(&self, node: &Node, choices: &[VolumeChoice]) -> Option<&CandidateVolume<'a>> {
         self.candidates.iter().find(|candidate| {
             let name = &candidate.volume.metadata.name;
             let mut chosen = choices.iter().filter_map(|choice| choice.volume.as_ref());
@@ -259,30 +259,30 @@ impl<'a> UnboundClaim<'a> {
 }
 
 /// The claims of one pod.
-pub(crate) struct Claims<'a> {
-    storage: &'a Storage,
-    bound: Vec<Candidate<'a>>,
+pub(crate) struct PodVolumeClaims<'a> {
+    storage: &'a StorageInventory,
+    bound: Vec<CandidateVolume<'a>>,
     /// A claim refers to a volume that does not exist.
     is_lost: bool,
     unbound: Vec<UnboundClaim<'a>>,
     /// Claims that only one pod may use.
-    exclusive: Vec<Key>,
+    exclusive: Vec<ObjectKey>,
     /// The disks that the pod names without a claim.
     disks: Vec<&'a Volume>,
-    /// See [`Storage::handle`].
+    /// See [`StorageInventory::handle`].
     handles: Vec<(&'a str, &'a str)>,
     /// The drivers of the handles that have `preventPodSchedulingIfMissing`.
     required_drivers: BTreeSet<&'a str>,
     /// Empty if the pod needs no new volume of the built-in provisioner.
-    taken: Taken<'a>,
+    taken: AllocatedSpace<'a>,
     /// A bound volume that an operation has locked, with the id of that.
-    locked: Option<(&'a Object, &'a str)>,
+    locked: Option<(&'a StorageObject, &'a str)>,
 }
 
-impl<'a> Claims<'a> {
+impl<'a> PodVolumeClaims<'a> {
     /// An error if the pod can run on no node.
-    pub(crate) fn of(pod: &'a Pod, storage: &'a Storage) -> Result<Claims<'a>, String> {
-        let mut all = Claims {
+    pub(crate) fn of(pod: &'a Pod, storage: &'a StorageInventory) -> Result<PodVolumeClaims<'a>, String> {
+        let mut all = PodVolumeClaims {
             storage,
             bound: Vec::new(),
             is_lost: false,
@@ -291,7 +291,7 @@ impl<'a> Claims<'a> {
             disks: pod.spec.volumes.iter().filter(|volume| volume.is_disk()).collect(),
             handles: Vec::new(),
             required_drivers: BTreeSet::new(),
-            taken: Taken::default(),
+            taken: AllocatedSpace::default(),
             locked: None,
         };
         let mut seen = BTreeSet::new();
@@ -323,7 +323,7 @@ impl<'a> Claims<'a> {
             all.add(claim)?;
         }
         let is_required = |name: &&str| {
-            let driver = storage.drivers.get(&Key::new("", *name));
+            let driver = storage.drivers.get(&ObjectKey::new("", *name));
             driver.is_some_and(|driver| driver.tree["spec"]["preventPodSchedulingIfMissing"] == true)
         };
         all.required_drivers = all.handles.iter().map(|(driver, _)| *driver).filter(is_required).collect();
@@ -348,11 +348,11 @@ impl<'a> Claims<'a> {
         new > 0 && self.taken.free(node).is_some_and(|free| free < new)
     }
 
-    fn add(&mut self, claim: &'a Arc<Object>) -> Result<(), String> {
+    fn add(&mut self, claim: &'a Arc<StorageObject>) -> Result<(), String> {
         let volume = str_at(&claim.tree, "spec.volumeName");
         if !volume.is_empty() && !plan::is_waiting(&claim.tree) {
-            match self.storage.volumes.get(&Key::new("", volume)) {
-                Some(volume) => self.bound.push(Candidate::of(volume)),
+            match self.storage.volumes.get(&ObjectKey::new("", volume)) {
+                Some(volume) => self.bound.push(CandidateVolume::of(volume)),
                 None => self.is_lost = true,
             }
             return Ok(());
@@ -373,7 +373,7 @@ impl<'a> Claims<'a> {
         if matching.first().is_some_and(|volume| at(&volume.tree, "spec.claimRef").is_some()) {
             matching.truncate(1);
         }
-        let candidates = matching.into_iter().map(Candidate::of).collect();
+        let candidates = matching.into_iter().map(CandidateVolume::of).collect();
         self.unbound.push(UnboundClaim {
             claim,
             class,
@@ -393,39 +393,60 @@ impl<'a> Claims<'a> {
     /// counted as users of their claims.
     pub(crate) fn reject(
         &self,
-        filters: Plugins,
+        filters: SchedulerPlugins,
         node: &Node,
         state: &NodeState,
         original: &NodeState,
-    ) -> Option<Rejection> {
+    ) -> Option<NodeRejection> {
         if self.is_empty() {
             return None;
         }
         let taken = || state.pods.values().flat_map(|placed| &placed.pod.spec.volumes);
-        if filters.has(Plugin::VolumeRestrictions)
+        if filters.has(SchedulerPlugin::VolumeRestrictions)
             && self.disks.iter().any(|disk| taken().any(|other| disk.conflicts(other)))
         {
-            return Some(Rejection::new(Plugin::VolumeRestrictions, "node(s) had no available disk", false));
+            return Some(NodeRejection::new(
+                SchedulerPlugin::VolumeRestrictions,
+                "node(s) had no available disk",
+                false,
+            ));
         }
-        if filters.has(Plugin::VolumeRestrictions)
+        if filters.has(SchedulerPlugin::VolumeRestrictions)
             && self.exclusive.iter().any(|claim| self.in_use(claim, state, original))
         {
             let reason = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
-            return Some(Rejection::new(Plugin::VolumeRestrictions, reason, false));
+            return Some(NodeRejection::new(SchedulerPlugin::VolumeRestrictions, reason, false));
         }
-        if let Some(driver) = self.missing_driver(node).filter(|_| filters.has(Plugin::NodeVolumeLimits)) {
-            let reasons =
-                Reasons::Written([format!("{driver} CSI driver is not installed on the node")].into());
-            return Some(Rejection { plugin: Plugin::NodeVolumeLimits, reasons, unresolvable: false });
+        if let Some(driver) =
+            self.missing_driver(node).filter(|_| filters.has(SchedulerPlugin::NodeVolumeLimits))
+        {
+            let reasons = RejectionReasons::Written(
+                [format!("{driver} CSI driver is not installed on the node")].into(),
+            );
+            return Some(NodeRejection {
+                plugin: SchedulerPlugin::NodeVolumeLimits,
+                reasons,
+                unresolvable: false,
+            });
         }
-        if filters.has(Plugin::NodeVolumeLimits) && self.is_too_many(node, state) {
-            return Some(Rejection::new(Plugin::NodeVolumeLimits, "node(s) exceed max volume count", false));
+        if filters.has(SchedulerPlugin::NodeVolumeLimits) && self.is_too_many(node, state) {
+            return Some(NodeRejection::new(
+                SchedulerPlugin::NodeVolumeLimits,
+                "node(s) exceed max volume count",
+                false,
+            ));
         }
-        if let Some(reason) = self.cannot_bind(node).filter(|_| filters.has(Plugin::VolumeBinding)) {
-            return Some(Rejection::new(Plugin::VolumeBinding, reason, true));
+        if let Some(reason) = self.cannot_bind(node).filter(|_| filters.has(SchedulerPlugin::VolumeBinding)) {
+            return Some(NodeRejection::new(SchedulerPlugin::VolumeBinding, reason, true));
         }
-        if filters.has(Plugin::VolumeZone) && !self.bound.iter().all(|volume| in_zone(volume.volume, node)) {
-            return Some(Rejection::new(Plugin::VolumeZone, "node(s) had no available volume zone", true));
+        if filters.has(SchedulerPlugin::VolumeZone)
+            && !self.bound.iter().all(|volume| in_zone(volume.volume, node))
+        {
+            return Some(NodeRejection::new(
+                SchedulerPlugin::VolumeZone,
+                "node(s) had no available volume zone",
+                true,
+            ));
         }
         None
     }
@@ -449,23 +470,23 @@ impl<'a> Claims<'a> {
     /// What the user can do about a built-in volume, given the reasons against the nodes.
     pub(crate) fn advice<'n>(
         &self,
-        rejected: impl Iterator<Item = (&'n Node, &'n Rejection)>,
+        rejected: impl Iterator<Item = (&'n Node, &'n NodeRejection)>,
     ) -> Option<String> {
-        let claim = |volume: &Object| str_at(&volume.tree, "spec.claimRef.name").to_owned();
+        let claim = |volume: &StorageObject| str_at(&volume.tree, "spec.claimRef.name").to_owned();
         if let Some((volume, operation)) = self.locked {
             let claim = claim(volume);
             return Some(format!(
                 "The operation {operation} has locked the volume of the claim {claim}; see: kontiki volume list"
             ));
         }
-        let own: Vec<&Object> =
+        let own: Vec<&StorageObject> =
             self.bound.iter().map(|one| &**one.volume).filter(|one| directories::is_own(&one.tree)).collect();
         let mut largest = None;
         for (node, rejection) in rejected.filter(|_| !self.is_empty()) {
             let name = &node.metadata.name;
             let mut here = own.iter().filter(|one| directories::hostname(&one.tree) == space::hostname(node));
             if node.spec.unschedulable
-                && rejection.plugin == Plugin::NodeUnschedulable
+                && rejection.plugin == SchedulerPlugin::NodeUnschedulable
                 && let Some(volume) = here.next()
             {
                 let claim = claim(volume);
@@ -479,13 +500,13 @@ impl<'a> Claims<'a> {
         }
         let needed = self.unbound.iter().map(|unbound| unbound.needed).fold(0, u64::saturating_add);
         let (free, node) = largest.filter(|(free, _)| *free < needed)?;
-        let [needed, free] = [needed, free].map(copies::quantity);
+        let [needed, free] = [needed, free].map(datasets::quantity);
         Some(format!(
             "The new volumes need {needed}, and the most room is {free}, on {node}; request less, or free space"
         ))
     }
 
-    fn in_use(&self, claim: &Key, state: &NodeState, original: &NodeState) -> bool {
+    fn in_use(&self, claim: &ObjectKey, state: &NodeState, original: &NodeState) -> bool {
         let on = |state: &NodeState| {
             state.pods.values().filter(|placed| placed.pod.claim_keys().any(|used| used == *claim)).count()
         };
@@ -513,8 +534,8 @@ impl<'a> Claims<'a> {
             let claims = state.pods.values().flat_map(|placed| placed.pod.claim_keys());
             let used = claims.filter_map(|claim| storage.handle(storage.claims.get(&claim)?));
             let volumes = attached.into_iter().flat_map(BTreeMap::values);
-            let volumes =
-                volumes.filter_map(|name| handle_of(storage.volumes.get(&Key::new("", name.as_str()))?));
+            let volumes = volumes
+                .filter_map(|name| handle_of(storage.volumes.get(&ObjectKey::new("", name.as_str()))?));
             let mut all: BTreeSet<_> = used.chain(volumes).filter(|(name, _)| name == driver).collect();
             let before = all.len();
             all.extend(new);
@@ -545,12 +566,12 @@ impl<'a> Claims<'a> {
 }
 
 /// The node that a claim names for its new volume.
-pub(super) fn selected_node(claim: &Object) -> Option<&str> {
+pub(super) fn selected_node(claim: &StorageObject) -> Option<&str> {
     annotation(&claim.tree, SELECTED_NODE)
 }
 
 /// The driver of a volume and its name for the volume.
-fn handle_of(volume: &Object) -> Option<(&str, &str)> {
+fn handle_of(volume: &StorageObject) -> Option<(&str, &str)> {
     let source = at(&volume.tree, "spec.csi")?;
     Some((str_at(source, "driver"), str_at(source, "volumeHandle")))
 }
@@ -577,7 +598,7 @@ fn provisions(class: &Value, node: &Node) -> bool {
 }
 
 /// Whether the zone labels of a volume allow the node. Several zones are separated by `__`.
-fn in_zone(volume: &Object, node: &Node) -> bool {
+fn in_zone(volume: &StorageObject, node: &Node) -> bool {
     let labels = &node.metadata.labels;
     if volume.metadata.labels.is_empty() || !ZONE_LABELS.iter().any(|(key, _)| labels.contains_key(*key)) {
         return true;

@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 use json_tree::{Value, json};
 
-use super::attempt::Attempt;
-use super::cycle::{Decision, schedule};
-use super::memo::Memo;
-use super::plugin::Plugin;
-use super::preempt::Preemption;
-use super::profile::Profile;
-use super::snapshot::Snapshot;
+use super::attempt::SchedulingAttempt;
+use super::cycle::{ScheduleResult, schedule};
+use super::equivalence::EquivalenceCache;
+use super::plugin::SchedulerPlugin;
+use super::preempt::PreemptionResult;
+use super::profile::SchedulerProfile;
+use super::snapshot::SchedulerSnapshot;
 use super::view::{Node, Pod};
 
 fn node(name: &str, change: Value) -> Arc<Node> {
@@ -60,7 +60,7 @@ fn cpu(amount: &str) -> Value {
 /// Schedules `pod` on `nodes`, with the pods in `placed` already assigned. The result is the name of a node,
 /// or the message why there is none.
 fn check(nodes: &[Arc<Node>], placed: &[(Arc<Pod>, &str)], pod: &Pod, expect: &str) {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     for node in nodes {
         snapshot.put_node(Arc::clone(node));
     }
@@ -71,31 +71,41 @@ fn check(nodes: &[Arc<Node>], placed: &[(Arc<Pod>, &str)], pod: &Pod, expect: &s
 }
 
 /// The name of a node, the victims of an eviction, or the message why there is none.
-fn result(pod: &Pod, snapshot: &Snapshot) -> String {
-    result_with(&mut Memo::default(), &Arc::default(), pod, snapshot)
+fn result(pod: &Pod, snapshot: &SchedulerSnapshot) -> String {
+    result_with(&mut EquivalenceCache::default(), &Arc::default(), pod, snapshot)
 }
 
-fn result_with(memo: &mut Memo, profile: &Arc<Profile>, pod: &Pod, snapshot: &Snapshot) -> String {
+fn result_with(
+    memo: &mut EquivalenceCache,
+    profile: &Arc<SchedulerProfile>,
+    pod: &Pod,
+    snapshot: &SchedulerSnapshot,
+) -> String {
     match schedule(pod, memo.class(&Arc::new(pod.clone()), profile, snapshot), snapshot, None, 0) {
-        Decision::Node(assignment) => assignment.node,
-        Decision::Wait => "waits".to_owned(),
-        Decision::Unschedulable { preemption: Preemption::Evict(victims), .. } => {
+        ScheduleResult::Node(assignment) => assignment.node,
+        ScheduleResult::Wait => "waits".to_owned(),
+        ScheduleResult::Unschedulable { preemption: PreemptionResult::Evict(victims), .. } => {
             let names: Vec<&str> = victims.pods.iter().map(|pod| pod.metadata.name.as_str()).collect();
             format!("{}: -{}", victims.node, names.join(" -"))
         }
-        Decision::Unschedulable { message, .. } | Decision::Failed(message) => message,
+        ScheduleResult::Unschedulable { message, .. } | ScheduleResult::Failed(message) => message,
     }
 }
 
 /// The weighted scores of all nodes, by their names.
-fn scores_with(memo: &mut Memo, profile: &Arc<Profile>, pod: &Arc<Pod>, snapshot: &Snapshot) -> Vec<i64> {
+fn scores_with(
+    memo: &mut EquivalenceCache,
+    profile: &Arc<SchedulerProfile>,
+    pod: &Arc<Pod>,
+    snapshot: &SchedulerSnapshot,
+) -> Vec<i64> {
     let nodes: Vec<_> = snapshot.nodes().collect();
-    Attempt::new(pod, memo.class(pod, profile, snapshot), snapshot).unwrap().score(&nodes)
+    SchedulingAttempt::new(pod, memo.class(pod, profile, snapshot), snapshot).unwrap().score(&nodes)
 }
 
 /// A profile in which one plugin scores.
-fn only(plugin: Plugin) -> Profile {
-    Profile { weights: [(plugin, 1)].into(), ..Profile::default() }
+fn only(plugin: SchedulerPlugin) -> SchedulerProfile {
+    SchedulerProfile { weights: [(plugin, 1)].into(), ..SchedulerProfile::default() }
 }
 
 #[test]
@@ -252,7 +262,7 @@ fn the_fewest_and_least_important_pods_make_room() {
 
 #[test]
 fn disruption_budgets_are_respected_if_possible() {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     for name in ["a1", "b1"] {
         snapshot.put_node(node(name, json!({})));
     }
@@ -263,7 +273,10 @@ fn disruption_budgets_are_respected_if_possible() {
         "spec": { "selector": { "matchLabels": { "app": "x" } } },
         "status": { "disruptionsAllowed": 0 },
     });
-    snapshot.set_budget(runtime::Key::new("a", "x"), Some(json_tree::from_value(budget).unwrap()));
+    snapshot.set_budget(
+        controller_runtime::ObjectKey::new("a", "x"),
+        Some(json_tree::from_value(budget).unwrap()),
+    );
     assert_eq!(result(&ranked("w", 9, 1), &snapshot), "b1: -y");
     snapshot.remove_node("b1");
     assert_eq!(result(&ranked("w", 9, 1), &snapshot), "a1: -x");
@@ -271,7 +284,7 @@ fn disruption_budgets_are_respected_if_possible() {
 
 #[test]
 fn room_is_kept_for_a_nominated_pod() {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     snapshot.put_node(node("a1", json!({})));
     let waiting = ranked("w", 9, 4);
     snapshot.nominate(&waiting, "a1");
@@ -307,7 +320,7 @@ fn preferences_for_pods_and_domains() {
 
 #[test]
 fn affinity_selects_namespaces_by_their_labels() {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     for name in ["a1", "b1"] {
         snapshot.put_node(node(name, json!({})));
     }
@@ -327,7 +340,7 @@ fn affinity_selects_namespaces_by_their_labels() {
 
 #[test]
 fn claims_choose_the_node_of_their_volume() {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     for name in ["a1", "b1"] {
         snapshot
             .put_node(node(name, json!({ "status": { "allocatable": { "ephemeral-storage": "10Gi" } } })));
@@ -338,7 +351,7 @@ fn claims_choose_the_node_of_their_volume() {
         result(&waiting, &snapshot),
         "0/2 nodes are available: persistentvolumeclaim \"c\" not found. not found"
     );
-    let key = |name: &str| runtime::Key::new("", name);
+    let key = |name: &str| controller_runtime::ObjectKey::new("", name);
     let object = |tree: Value| Arc::new(json_tree::from_value(tree).unwrap());
     let claim = |size: &str| {
         object(json!({
@@ -350,7 +363,7 @@ fn claims_choose_the_node_of_their_volume() {
         }))
     };
     let storage = &mut snapshot.storage;
-    storage.claims.insert(runtime::Key::new("a", "c"), claim("1Gi"));
+    storage.claims.insert(controller_runtime::ObjectKey::new("a", "c"), claim("1Gi"));
     let class = |provisioner: &str| {
         object(json!({
             "metadata": { "name": "s" },
@@ -376,7 +389,7 @@ fn claims_choose_the_node_of_their_volume() {
     );
     snapshot.storage.classes.insert(key("s"), class(api_objects::directories::PROVISIONER));
     assert_eq!(result(&waiting, &snapshot), "a1");
-    snapshot.storage.claims.insert(runtime::Key::new("a", "c"), claim("11Gi"));
+    snapshot.storage.claims.insert(controller_runtime::ObjectKey::new("a", "c"), claim("11Gi"));
     assert!(result(&waiting, &snapshot).contains("2 node(s) did not have enough free storage"));
 }
 
@@ -385,7 +398,7 @@ fn claims_choose_the_node_of_their_volume() {
 fn huge_requests_do_not_overflow() {
     let container = json!({ "image": "web", "resources": { "requests": { "memory": "5E", "cpu": "5E" } } });
     let (huge, nodes) = (pod("h", json!({ "containers": [container, container] })), [node("a1", json!({}))]);
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     snapshot.put_node(Arc::clone(&nodes[0]));
     assert!(result(&huge, &snapshot).contains("1 Insufficient cpu, 1 Insufficient memory"));
     snapshot.place(huge, "a1");

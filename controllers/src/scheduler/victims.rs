@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use super::view::Pod;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Victims {
+pub(crate) struct PreemptionVictims {
     pub(crate) node: String,
     /// The most important pod first.
     pub(crate) pods: Vec<Arc<Pod>>,
@@ -16,10 +16,10 @@ pub(crate) struct Victims {
     pub(crate) violations: usize,
 }
 
-impl Victims {
+impl PreemptionVictims {
     /// For a pod that fits a node as it is, and is nominated for it while others of its gang make room.
-    pub(crate) fn none(node: &str) -> Victims {
-        Victims { node: node.to_owned(), pods: Vec::new(), violations: 0 }
+    pub(crate) fn none(node: &str) -> PreemptionVictims {
+        PreemptionVictims { node: node.to_owned(), pods: Vec::new(), violations: 0 }
     }
 
     /// Order of the candidates. The best one is the smallest.

@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 
 use api_objects::node_affinity::NodeIdentity;
-use runtime::{Key, LabelSelector, Metadata, View};
+use controller_runtime::{LabelSelector, ObjectKey, ObjectMetadata, ObjectView};
 use serde::Deserialize;
 
 use crate::views::node::Taint;
 pub(crate) use crate::views::pod::Pod;
 use crate::views::pod::PodSpec;
-pub(crate) use crate::views::pod::container::{Container, ContainerStatus, Resizable, ResourceList};
-pub(crate) use crate::views::pod::placement::{PodAffinityTerm, SpreadConstraint};
+pub(crate) use crate::views::pod::container::{Container, ContainerStatus, ResizableResources, ResourceList};
+pub(crate) use crate::views::pod::placement::{PodAffinityTerm, TopologySpreadConstraint};
 pub(crate) use crate::views::pod::volume::Volume;
 
 impl Pod {
     /// The key of the pod's PodGroup.
-    pub(crate) fn group(&self) -> Option<Key> {
+    pub(crate) fn group(&self) -> Option<ObjectKey> {
         self.spec.scheduling_group.as_ref().map(|group| group.key(&self.metadata))
     }
 
@@ -65,10 +65,13 @@ impl Pod {
     }
 
     /// The ResourceClaims of the pod, and whether each was created for it.
-    pub(crate) fn device_claims(&self) -> impl Iterator<Item = (Key, bool)> {
+    pub(crate) fn device_claims(&self) -> impl Iterator<Item = (ObjectKey, bool)> {
         self.spec.resource_claims.iter().filter_map(|claim| {
             let name = claim.resolve(&self.status.resource_claim_statuses).filter(|name| !name.is_empty())?;
-            Some((Key::new(self.metadata.namespace.as_str(), name), claim.resource_claim_name.is_empty()))
+            Some((
+                ObjectKey::new(self.metadata.namespace.as_str(), name),
+                claim.resource_claim_name.is_empty(),
+            ))
         })
     }
 }
@@ -76,26 +79,26 @@ impl Pod {
 /// A VolumeAttachment.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Attachment {
-    pub(crate) metadata: Metadata,
-    pub(crate) spec: AttachmentSpec,
+pub(crate) struct VolumeAttachment {
+    pub(crate) metadata: ObjectMetadata,
+    pub(crate) spec: VolumeAttachmentSpec,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct AttachmentSpec {
+pub(crate) struct VolumeAttachmentSpec {
     pub(crate) node_name: String,
-    pub(crate) source: AttachmentSource,
+    pub(crate) source: VolumeAttachmentSource,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct AttachmentSource {
+pub(crate) struct VolumeAttachmentSource {
     pub(crate) persistent_volume_name: String,
 }
 
-impl View for Attachment {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for VolumeAttachment {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
@@ -103,27 +106,27 @@ impl View for Attachment {
 /// A disruption budget.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Budget {
-    pub(crate) metadata: Metadata,
-    pub(crate) spec: BudgetSpec,
-    pub(crate) status: BudgetStatus,
+pub(crate) struct PodDisruptionBudget {
+    pub(crate) metadata: ObjectMetadata,
+    pub(crate) spec: DisruptionBudgetSpec,
+    pub(crate) status: DisruptionBudgetStatus,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct BudgetSpec {
+pub(crate) struct DisruptionBudgetSpec {
     pub(crate) selector: Option<LabelSelector>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct BudgetStatus {
+pub(crate) struct DisruptionBudgetStatus {
     pub(crate) disruptions_allowed: i64,
     pub(crate) disrupted_pods: BTreeMap<String, serde::de::IgnoredAny>,
 }
 
-impl View for Budget {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for PodDisruptionBudget {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
@@ -131,7 +134,7 @@ impl View for Budget {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Node {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: NodeSpec,
     pub(crate) status: NodeStatus,
 }
@@ -148,12 +151,12 @@ pub(crate) struct NodeSpec {
 pub(crate) struct NodeStatus {
     pub(crate) declared_features: Vec<String>,
     pub(crate) allocatable: ResourceList,
-    pub(crate) images: Vec<Image>,
+    pub(crate) images: Vec<ContainerImage>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Image {
+pub(crate) struct ContainerImage {
     pub(crate) names: Vec<String>,
     pub(crate) size_bytes: i64,
 }
@@ -165,8 +168,8 @@ impl Node {
     }
 }
 
-impl View for Node {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for Node {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }

@@ -8,36 +8,36 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use json_tree::json;
-use runtime::{
-    Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity, Source, View,
-    failure,
+use controller_runtime::{
+    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectReference, ObjectView, PatchKind,
+    Reconcile, WatchSource, WorkQueue, failure,
 };
+use json_tree::json;
 
-use crate::views::Named;
-use crate::{Starter, resources};
-use plan::{Action, FINALIZER, ServiceCidr, plan};
+use crate::views::MetadataOnly;
+use crate::{ControllerContext, resources};
+use plan::{FINALIZER, ServiceCidr, ServiceCidrAction, plan};
 
 /// Label and value of the IPAddresses that belong to Services.
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 const ALLOCATOR: &str = "ipallocator.k8s.io";
 
-impl View for ServiceCidr {
-    fn metadata(&self) -> &runtime::Metadata {
+impl ObjectView for ServiceCidr {
+    fn metadata(&self) -> &controller_runtime::ObjectMetadata {
         &self.metadata
     }
 }
 
-struct Controller {
+struct ServiceCidrController {
     client: Client,
-    recorder: Recorder,
+    recorder: EventRecorder,
     ranges: Cache<ServiceCidr>,
-    addresses: Cache<Named>,
+    addresses: Cache<MetadataOnly>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>) {
-    let queue = Queue::new();
-    let (ranges, addresses) = (Cache::<ServiceCidr>::new(), Cache::<Named>::new());
+pub(crate) fn start(starter: &mut ControllerContext<'_>) {
+    let queue = WorkQueue::new();
+    let (ranges, addresses) = (Cache::<ServiceCidr>::new(), Cache::<MetadataOnly>::new());
     // A new range may contain the addresses that prevent the deletion of another.
     let (changed, all) = (queue.clone(), ranges.clone());
     ranges.on_change(move |change| {
@@ -50,10 +50,10 @@ pub(crate) fn start(starter: &mut Starter<'_>) {
             add_deleting(&freed, &all);
         }
     });
-    starter.follow(&ranges, Source::all(&resources::SERVICE_CIDRS));
-    starter.follow(&addresses, Source::metadata(&resources::IP_ADDRESSES));
+    starter.follow(&ranges, WatchSource::all(&resources::SERVICE_CIDRS));
+    starter.follow(&addresses, WatchSource::metadata(&resources::IP_ADDRESSES));
     let client = starter.client("service-cidrs-controller");
-    let controller = Arc::new(Controller {
+    let controller = Arc::new(ServiceCidrController {
         recorder: starter.recorder(&client, "service-cidr-controller"),
         client,
         ranges: ranges.clone(),
@@ -62,20 +62,20 @@ pub(crate) fn start(starter: &mut Starter<'_>) {
     starter.work(controller, queue, 1, vec![ranges.synced(), addresses.synced()]);
 }
 
-fn add_deleting(queue: &Queue, ranges: &Cache<ServiceCidr>) {
+fn add_deleting(queue: &WorkQueue, ranges: &Cache<ServiceCidr>) {
     for range in ranges.all().iter().filter(|range| range.metadata.deleting()) {
         queue.add(range.metadata.key());
     }
 }
 
-impl Reconcile for Controller {
+impl Reconcile for ServiceCidrController {
     fn name(&self) -> &'static str {
         "service-cidrs"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(range) = self.ranges.get(key) else { return Ok(Next::Change) };
-        let now = runtime::clock::now();
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(range) = self.ranges.get(key) else { return Ok(Action::AwaitChange) };
+        let now = controller_runtime::clock::now();
         let all = self.ranges.all();
         let others: Vec<&ServiceCidr> =
             all.iter().map(Arc::as_ref).filter(|other| other.metadata.name != key.name).collect();
@@ -86,41 +86,46 @@ impl Reconcile for Controller {
             .filter(|address| address.metadata.labels.get(MANAGED_BY).is_some_and(|by| by == ALLOCATOR))
             .map(|address| address.metadata.name.clone());
         for action in plan(&range, &others, assigned, now) {
-            if let Action::WaitUntil(until) = action {
+            if let ServiceCidrAction::WaitUntil(until) = action {
                 let left = Duration::try_from(until.duration_since(now)).unwrap_or_default();
-                return Ok(Next::After(left));
+                return Ok(Action::RequeueAfter(left));
             }
             match self.execute(&range, &action).await {
                 Err(error) if !failure::is_overtaken(&error) => {
-                    if matches!(action, Action::Conditions(_)) && !range.metadata.deleting() {
-                        let regarding = Regarding::new(&resources::SERVICE_CIDRS, &range.metadata);
+                    if matches!(action, ServiceCidrAction::Conditions(_)) && !range.metadata.deleting() {
+                        let regarding = ObjectReference::new(&resources::SERVICE_CIDRS, &range.metadata);
                         let text = "The ServiceCIDR Status can not be set to Ready=True".to_owned();
-                        self.recorder.event(regarding, Severity::Warning, "KubernetesServiceCIDRError", text);
+                        self.recorder.event(
+                            regarding,
+                            EventType::Warning,
+                            "KubernetesServiceCIDRError",
+                            text,
+                        );
                     }
                     return Err(error);
                 }
                 _ => {}
             }
         }
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 }
 
-impl Controller {
-    async fn execute(&self, range: &ServiceCidr, action: &Action) -> Result<(), kube::Error> {
+impl ServiceCidrController {
+    async fn execute(&self, range: &ServiceCidr, action: &ServiceCidrAction) -> Result<(), kube::Error> {
         let (name, uid) = (range.metadata.name.as_str(), range.metadata.uid.as_str());
         let (part, kind, patch) = match action {
-            Action::WaitUntil(_) => return Ok(()),
-            Action::AddFinalizer => {
+            ServiceCidrAction::WaitUntil(_) => return Ok(()),
+            ServiceCidrAction::AddFinalizer => {
                 let patch = json!({ "metadata": { "uid": uid, "finalizers": [FINALIZER] } });
                 ("", PatchKind::Strategic, patch)
             }
-            Action::RemoveFinalizer => {
+            ServiceCidrAction::RemoveFinalizer => {
                 let patch =
                     json!({ "metadata": { "uid": uid, "$deleteFromPrimitiveList/finalizers": [FINALIZER] } });
                 ("", PatchKind::Strategic, patch)
             }
-            Action::Conditions(conditions) => {
+            ServiceCidrAction::Conditions(conditions) => {
                 let patch = json!({ "metadata": { "uid": uid }, "status": { "conditions": conditions } });
                 ("status", PatchKind::Merge, patch)
             }

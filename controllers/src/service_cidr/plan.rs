@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
+use controller_runtime::ObjectMetadata;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use runtime::Metadata;
 use serde::Deserialize;
 use values::cidr::{self, IpNet};
 
@@ -23,26 +23,26 @@ const STILL_USED: &str =
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ServiceCidr {
-    pub(crate) metadata: Metadata,
-    pub(crate) spec: Spec,
-    pub(crate) status: Status,
+    pub(crate) metadata: ObjectMetadata,
+    pub(crate) spec: ServiceCidrSpec,
+    pub(crate) status: ServiceCidrStatus,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Spec {
+pub(crate) struct ServiceCidrSpec {
     pub(crate) cidrs: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Status {
+pub(crate) struct ServiceCidrStatus {
     pub(crate) conditions: Vec<Value>,
 }
 
 /// A step for a range.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Action {
+pub(super) enum ServiceCidrAction {
     AddFinalizer,
     RemoveFinalizer,
     /// Write these conditions into the status.
@@ -66,12 +66,12 @@ pub(super) fn plan(
     others: &[&ServiceCidr],
     addresses: impl IntoIterator<Item = String>,
     now: Timestamp,
-) -> Vec<Action> {
+) -> Vec<ServiceCidrAction> {
     let is_protected = range.metadata.finalizers.iter().any(|name| name == FINALIZER);
     let Some(since) = range.metadata.deletion_timestamp else {
         let mut actions = Vec::new();
         if !is_protected {
-            actions.push(Action::AddFinalizer);
+            actions.push(ServiceCidrAction::AddFinalizer);
         }
         let is_default = range.metadata.name == DEFAULT;
         // The API server writes the condition of the default range, so a present one is not changed.
@@ -85,8 +85,8 @@ pub(super) fn plan(
         return condition(range, ("False", "Terminating", STILL_USED), now).into_iter().collect();
     }
     match since + GRACE {
-        until if until > now => vec![Action::WaitUntil(until)],
-        _ if is_protected => vec![Action::RemoveFinalizer],
+        until if until > now => vec![ServiceCidrAction::WaitUntil(until)],
+        _ if is_protected => vec![ServiceCidrAction::RemoveFinalizer],
         _ => Vec::new(),
     }
 }
@@ -120,7 +120,7 @@ fn condition(
     range: &ServiceCidr,
     (status, reason, message): (&str, &str, &str),
     now: Timestamp,
-) -> Option<Action> {
+) -> Option<ServiceCidrAction> {
     let is_ready = |condition: &&Value| condition["type"] == "Ready";
     let old = range.status.conditions.iter().find(is_ready);
     let text = |name: &str| old.map_or("", |old| old[name].as_str().unwrap_or_default());
@@ -133,7 +133,7 @@ fn condition(
         "type": "Ready", "status": status, "reason": reason, "message": message,
         "lastTransitionTime": values::time::format(now),
     }));
-    Some(Action::Conditions(conditions))
+    Some(ServiceCidrAction::Conditions(conditions))
 }
 
 #[cfg(test)]
@@ -169,10 +169,10 @@ mod tests {
         let addresses = addresses.iter().map(|address| (*address).to_owned());
         let actions = plan(&range(own), &others, addresses, NOW.parse().expect("a time"));
         let words = actions.iter().map(|action| match action {
-            Action::AddFinalizer => "protect".to_owned(),
-            Action::RemoveFinalizer => "release".to_owned(),
-            Action::WaitUntil(until) => format!("wait {until}"),
-            Action::Conditions(conditions) => conditions
+            ServiceCidrAction::AddFinalizer => "protect".to_owned(),
+            ServiceCidrAction::RemoveFinalizer => "release".to_owned(),
+            ServiceCidrAction::WaitUntil(until) => format!("wait {until}"),
+            ServiceCidrAction::Conditions(conditions) => conditions
                 .iter()
                 .map(|condition| format!("{}={}", condition["type"], condition["status"]).replace('"', ""))
                 .collect::<Vec<_>>()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use runtime::{Cache, Key};
+use controller_runtime::{Cache, ObjectKey};
 use values::cidr::IpNet;
 
 use super::views::Pod;
@@ -15,14 +15,14 @@ const USED_MAX: u32 = 4096;
 
 /// The addresses that the cache of pods may not show yet.
 #[derive(Default)]
-pub(super) struct Addresses {
-    by_pod: BTreeMap<Key, (String, Vec<String>)>,
+pub(super) struct PodAddressAllocator {
+    by_pod: BTreeMap<ObjectKey, (String, Vec<String>)>,
     reserved: BTreeSet<String>,
     /// Counts the allocations, so that the successor of a pod gets another address.
     turn: u32,
 }
 
-impl Addresses {
+impl PodAddressAllocator {
     /// One address of each range; the same ones until they are released. `None` if a range is full.
     pub(super) fn reserve(&mut self, pods: &Cache<Pod>, pod: &Pod, ranges: &[IpNet]) -> Option<Vec<String>> {
         let key = pod.metadata.key();
@@ -39,7 +39,7 @@ impl Addresses {
     }
 
     /// Called when the cache shows the addresses of a pod, or that it is gone.
-    pub(super) fn release(&mut self, pod: &Key) {
+    pub(super) fn release(&mut self, pod: &ObjectKey) {
         for address in self.by_pod.remove(pod).into_iter().flat_map(|(_, addresses)| addresses) {
             self.reserved.remove(&address);
         }

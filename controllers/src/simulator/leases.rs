@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::{
+    Action, Cache, Client, ObjectKey, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+};
 use json_tree::json;
-use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Source, failure};
 use tokio::time::Instant;
 use values::time;
 
 use super::WORKERS;
 use super::views::{Node, is_simulated};
 use crate::views::Lease;
-use crate::{NODE_GRACE, Starter, resources};
+use crate::{ControllerContext, NODE_GRACE, resources};
 
 pub(super) const NAMESPACE: &str = "kube-node-lease";
 /// Half of the time after which a silent node is not ready. The renewals are all the work of idle nodes.
@@ -20,15 +22,15 @@ const RENEW_EVERY: Duration = Duration::from_secs(20);
 /// for each node.
 const SPREAD_SECONDS: u64 = 15;
 
-struct Renewer {
+struct SimulatedLeaseController {
     client: Client,
     nodes: Cache<Node>,
     leases: Cache<Lease>,
     began: Instant,
 }
 
-pub(super) fn start(starter: &mut Starter<'_>, nodes: &Cache<Node>) {
-    let (queue, leases) = (Queue::with_retry_max(Duration::from_secs(5)), Cache::<Lease>::new());
+pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
+    let (queue, leases) = (WorkQueue::with_retry_max(Duration::from_secs(5)), Cache::<Lease>::new());
     let due = queue.clone();
     nodes.on_change(move |change| {
         if let Some(node) = change.new.filter(|node| is_simulated(node)) {
@@ -38,27 +40,31 @@ pub(super) fn start(starter: &mut Starter<'_>, nodes: &Cache<Node>) {
     let due = queue.clone();
     leases.on_change(move |change| {
         if change.new.is_none() {
-            due.add(Key::new("", change.latest().metadata.name.as_str()));
+            due.add(ObjectKey::new("", change.latest().metadata.name.as_str()));
         }
     });
-    starter.follow(&leases, Source::all(&resources::LEASES).namespace(NAMESPACE));
+    starter.follow(&leases, WatchSource::all(&resources::LEASES).namespace(NAMESPACE));
     let ready = vec![nodes.synced(), leases.synced()];
-    let renewer =
-        Renewer { client: starter.reader.clone(), nodes: nodes.clone(), leases, began: Instant::now() };
+    let renewer = SimulatedLeaseController {
+        client: starter.reader.clone(),
+        nodes: nodes.clone(),
+        leases,
+        began: Instant::now(),
+    };
     starter.work(Arc::new(renewer), queue, WORKERS, ready);
 }
 
-impl Reconcile for Renewer {
+impl Reconcile for SimulatedLeaseController {
     fn name(&self) -> &'static str {
         "simulated-leases"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(node) = self.nodes.get(key).filter(|node| is_simulated(node)) else {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
-        let (name, now) = (key.name.as_str(), runtime::clock::now());
-        let stored = self.leases.get(&Key::new(NAMESPACE, name));
+        let (name, now) = (key.name.as_str(), controller_runtime::clock::now());
+        let stored = self.leases.get(&ObjectKey::new(NAMESPACE, name));
         if let Some(lease) = &stored {
             let age = lease
                 .spec
@@ -68,7 +74,7 @@ impl Reconcile for Renewer {
             let left = RENEW_EVERY.saturating_sub(age.unwrap_or(RENEW_EVERY));
             let left = left.max(turn.saturating_sub(self.began.elapsed()));
             if !left.is_zero() {
-                return Ok(Next::After(left));
+                return Ok(Action::RequeueAfter(left));
             }
         }
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.metadata.uid});
@@ -88,7 +94,7 @@ impl Reconcile for Renewer {
         };
         match written {
             Err(error) if !failure::is_already_exists(&error) => Err(error),
-            _ => Ok(Next::After(RENEW_EVERY)),
+            _ => Ok(Action::RequeueAfter(RENEW_EVERY)),
         }
     }
 }

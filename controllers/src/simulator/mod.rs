@@ -13,13 +13,13 @@ mod population;
 mod views;
 mod volumes;
 
+use controller_runtime::{Cache, Client, WatchSource};
 use futures::future::BoxFuture;
-use runtime::{Cache, Client, Source};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use self::population::{NODES_MAX, populate};
-use crate::{Metrics, Settings, Starter, resources, uptime};
+use crate::{ControllerContext, ControllerMetrics, ControllerSettings, resources, uptime};
 
 /// The user agent that the client of the simulator needs. As the field manager, it tells the simulator's writes from those of a
 /// test.
@@ -32,20 +32,20 @@ const WORKERS: usize = 16;
 /// Runs the simulated nodes until cancelled. Must be called inside a tokio runtime: the tasks start at the call.
 pub fn run(client: kube::Client, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     let client = Client::new(client);
-    let mut starter = Starter {
+    let mut starter = ControllerContext {
         reader: client.clone(),
         client_for: Box::new(move |_: &str| client.clone()),
         cancel,
         tasks: JoinSet::new(),
-        metrics: Metrics::default(),
-        settings: Settings::default(),
-        uptime: uptime::Uptime::new(),
+        metrics: ControllerMetrics::default(),
+        settings: ControllerSettings::default(),
+        uptime: uptime::ClusterUptime::new(),
     };
     let nodes = Cache::new();
     node::start(&mut starter, &nodes);
     leases::start(&mut starter, &nodes);
     pod::start(&mut starter, &nodes);
     volumes::start(&mut starter);
-    starter.follow(&nodes, Source::all(&resources::NODES));
+    starter.follow(&nodes, WatchSource::all(&resources::NODES));
     crate::wait(starter.tasks)
 }

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use api_objects::simulated::{GENERATED, LABEL};
 use api_objects::tree::{list_at, str_at};
+use controller_runtime::{Cache, Client, DeleteOptions, ObjectKey, WatchSource};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
-use runtime::{Cache, Client, DeleteOptions, Key, Source};
 use tokio_util::sync::CancellationToken;
 
 use super::node::plan;
 use super::views::{Node, is_simulated};
 use super::{WORKERS, leases, volumes};
 use crate::resources;
-use crate::views::Named;
+use crate::views::MetadataOnly;
 
 /// The size of the largest supported cluster.
 pub const NODES_MAX: u32 = 5000;
@@ -39,10 +39,10 @@ pub fn populate(
         if let Some(count) = count {
             resize(&client, count, &cluster_cidrs).await?;
         }
-        let (nodes, leases) = (Cache::<Node>::new(), Cache::<Named>::new());
-        let of_nodes = Source::metadata(&resources::LEASES).namespace(leases::NAMESPACE);
+        let (nodes, leases) = (Cache::<Node>::new(), Cache::<MetadataOnly>::new());
+        let of_nodes = WatchSource::metadata(&resources::LEASES).namespace(leases::NAMESPACE);
         tokio::select! {
-            () = nodes.follow(client.clone(), Source::all(&resources::NODES), CancellationToken::new()) => {}
+            () = nodes.follow(client.clone(), WatchSource::all(&resources::NODES), CancellationToken::new()) => {}
             () = leases.follow(client.clone(), of_nodes, CancellationToken::new()) => {}
             () = until_ready(&nodes, &leases) => {}
         }
@@ -62,18 +62,18 @@ async fn resize(client: &Client, count: u32, cluster_cidrs: &[String]) -> Result
     let names: BTreeSet<String> = present.into_iter().map(|node| node.metadata.name).collect();
     let missing: Vec<u32> = (0..count).filter(|number| !names.contains(&plan::name(*number))).collect();
     let create = |number| {
-        let node = plan::generated(number, &cluster, runtime::clock::now());
+        let node = plan::generated(number, &cluster, controller_runtime::clock::now());
         client.create(&resources::NODES, ("", "", ""), &node)
     };
     let created = futures::stream::iter(missing).map(create).buffer_unordered(WORKERS);
     created.try_for_each(|_| std::future::ready(Ok(()))).await
 }
 
-async fn until_ready(nodes: &Cache<Node>, leases: &Cache<Named>) {
+async fn until_ready(nodes: &Cache<Node>, leases: &Cache<MetadataOnly>) {
     nodes.synced().await;
-    let keys: Vec<Key> = nodes.all().iter().map(|node| node.metadata.key()).collect();
+    let keys: Vec<ObjectKey> = nodes.all().iter().map(|node| node.metadata.key()).collect();
     for key in keys {
-        let lease = Key::new(leases::NAMESPACE, key.name.as_str());
+        let lease = ObjectKey::new(leases::NAMESPACE, key.name.as_str());
         let is_awaited =
             |node: &Node| is_simulated(node) && (leases.get(&lease).is_none() || is_starting(node));
         while nodes.get(&key).is_some_and(|node| is_awaited(&node)) {
@@ -88,5 +88,5 @@ fn is_starting(node: &Node) -> bool {
     let is_ready = conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
     let is_tainted =
         list_at(&node.tree, "spec.taints").iter().any(|taint| TAINTS.contains(&str_at(taint, "key")));
-    (is_ready && is_tainted) || plan::status(&node.tree, runtime::clock::now()).is_some()
+    (is_ready && is_tainted) || plan::status(&node.tree, controller_runtime::clock::now()).is_some()
 }

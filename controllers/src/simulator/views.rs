@@ -2,13 +2,13 @@
 
 use api_objects::simulated::LABEL;
 use api_objects::tree::{at, list_at, list_at_mut, str_at};
+use controller_runtime::{ObjectMetadata, ObjectView};
 use json_tree::Value;
-use runtime::{Metadata, View};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
 use crate::views::pod::on_node;
-use crate::views::{Named, WithTree};
+use crate::views::{MetadataOnly, WithTree};
 
 /// The field managers that write the status of pods in a cluster. The statuses in a copy of a cluster are those of its agents.
 const COMPONENTS: [&str; 4] = [super::USER_AGENT, "kube-controller-manager", "kube-scheduler", "kubelet"];
@@ -19,14 +19,14 @@ const CONDITIONS: [&str; 3] =
 /// The fields of a container that its status depends on.
 const OF_CONTAINER: [&str; 5] = ["name", "image", "resources", "resizePolicy", "restartPolicy"];
 
-pub(super) type Node = WithTree<Named>;
+pub(super) type Node = WithTree<MetadataOnly>;
 
 pub(super) fn is_simulated(node: &Node) -> bool {
     node.metadata.labels.contains_key(LABEL)
 }
 
 pub(super) struct Pod {
-    pub(super) metadata: Metadata,
+    pub(super) metadata: ObjectMetadata,
     pub(super) spec: Value,
     pub(super) status: Value,
     /// Whether a deletion has no grace period left.
@@ -54,8 +54,8 @@ impl Pod {
     }
 }
 
-impl View for Pod {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for Pod {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 
@@ -74,7 +74,7 @@ impl<'de> Deserialize<'de> for Pod {
             }
         }
         Ok(Self {
-            metadata: Metadata::deserialize(&tree["metadata"]).map_err(D::Error::custom)?,
+            metadata: ObjectMetadata::deserialize(&tree["metadata"]).map_err(D::Error::custom)?,
             is_removed: tree["metadata"]["deletionGracePeriodSeconds"].as_i64() == Some(0),
             is_taken_over: list_at(&tree, "metadata.managedFields").iter().any(takes_over),
             spec: tree["spec"].take(),

@@ -7,23 +7,25 @@ use std::sync::Arc;
 use api_objects::directories::{PROVISIONED_BY, annotation};
 use api_objects::provisioning;
 use api_objects::tree::str_at;
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, ObjectKey, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+};
 use json_tree::{Value, json};
-use runtime::{Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, Source, failure};
 use values::quantity;
 
 use super::WORKERS;
-use crate::views::{Named, WithTree};
-use crate::{Starter, resources};
+use crate::views::{MetadataOnly, WithTree};
+use crate::{ControllerContext, resources};
 
 const PROVISIONER: &str = "kontiki.local/simulated";
 /// Annotation of a claim: the binder waits for this provisioner.
 const AWAITED: &str = "volume.kubernetes.io/storage-provisioner";
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
-struct Provisioner {
+struct SimulatedProvisioner {
     client: Client,
-    claims: Cache<WithTree<Named>>,
-    volumes: Cache<WithTree<Named>>,
+    claims: Cache<WithTree<MetadataOnly>>,
+    volumes: Cache<WithTree<MetadataOnly>>,
 }
 
 /// Creates the class unless it exists. It is the default one if the cluster has none.
@@ -45,10 +47,10 @@ pub(super) async fn create_class(client: &Client) -> Result<(), kube::Error> {
     client.create(&resources::STORAGE_CLASSES, ("", "", ""), &class).await.map(drop)
 }
 
-pub(super) fn start(starter: &mut Starter<'_>) {
-    let queue = Queue::new();
+pub(super) fn start(starter: &mut ControllerContext<'_>) {
+    let queue = WorkQueue::new();
     let provisioner =
-        Provisioner { client: starter.reader.clone(), claims: Cache::new(), volumes: Cache::new() };
+        SimulatedProvisioner { client: starter.reader.clone(), claims: Cache::new(), volumes: Cache::new() };
     for (cache, resource, mark) in [
         (&provisioner.claims, &resources::CLAIMS, AWAITED),
         (&provisioner.volumes, &resources::VOLUMES, PROVISIONED_BY),
@@ -60,18 +62,18 @@ pub(super) fn start(starter: &mut Starter<'_>) {
                 due.add(own.metadata.key());
             }
         });
-        starter.follow(cache, Source::all(resource));
+        starter.follow(cache, WatchSource::all(resource));
     }
     let ready = vec![provisioner.claims.synced(), provisioner.volumes.synced()];
     starter.work(Arc::new(provisioner), queue, WORKERS, ready);
 }
 
-impl Reconcile for Provisioner {
+impl Reconcile for SimulatedProvisioner {
     fn name(&self) -> &'static str {
         "simulated-volumes"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let outcome = match (self.claims.get(key), self.volumes.get(key)) {
             (Some(claim), _) if claim.metadata.deleting() => Ok(()),
             (Some(claim), _) if str_at(&claim.tree, "spec.volumeName").is_empty() => {
@@ -83,12 +85,12 @@ impl Reconcile for Provisioner {
         };
         match outcome {
             Err(error) if !failure::is_already_exists(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }
 
-impl Provisioner {
+impl SimulatedProvisioner {
     async fn provision(&self, claim: &Value) -> Result<(), kube::Error> {
         let (name, spec) = (provisioning::volume_name(claim), &claim["spec"]);
         let class = crate::volumes::plan::class_of(claim);
@@ -110,7 +112,7 @@ impl Provisioner {
         self.client.create(&resources::VOLUMES, ("", "", ""), &volume).await.map(drop)
     }
 
-    async fn enlarge(&self, key: &Key, claim: &Value) -> Result<(), kube::Error> {
+    async fn enlarge(&self, key: &ObjectKey, claim: &Value) -> Result<(), kube::Error> {
         let (wanted, name) =
             (str_at(claim, "spec.resources.requests.storage"), str_at(claim, "spec.volumeName"));
         let present = quantity::whole(str_at(claim, "status.capacity.storage"));
@@ -124,7 +126,7 @@ impl Provisioner {
         self.client.patch(&resources::CLAIMS, place, PatchKind::Merge, &patch).await.map(drop)
     }
 
-    async fn reclaim(&self, volume: &WithTree<Named>) -> Result<(), kube::Error> {
+    async fn reclaim(&self, volume: &WithTree<MetadataOnly>) -> Result<(), kube::Error> {
         let is_unused = str_at(&volume.tree, "status.phase") == "Released"
             && str_at(&volume.tree, "spec.persistentVolumeReclaimPolicy") == "Delete";
         if !is_unused || volume.metadata.deleting() {

@@ -1,7 +1,7 @@
 //! The names, labels and volumes that a pod of a StatefulSet keeps when it is replaced.
 
+use controller_runtime::{ObjectMetadata, OwnerReference};
 use json_tree::{Map, Value, json};
-use runtime::{Metadata, OwnerReference};
 
 use crate::ownership::pod_of;
 use crate::resources;
@@ -89,12 +89,12 @@ pub(super) fn claim(set: &StatefulSet, template: &Value, ordinal: i64) -> Value 
 /// deleted with its owner: with the set, or with its pod if the set is scaled down.
 pub(super) fn claim_owners(
     set: &StatefulSet,
-    pod: &Metadata,
+    pod: &ObjectMetadata,
     is_condemned: bool,
-    claim: &Metadata,
+    claim: &ObjectMetadata,
 ) -> Option<Vec<OwnerReference>> {
     let (sets, pods) = (&resources::STATEFUL_SETS, &resources::PODS);
-    let names = |owner: &OwnerReference, kind: &str, version: &str, object: &Metadata| {
+    let names = |owner: &OwnerReference, kind: &str, version: &str, object: &ObjectMetadata| {
         owner.kind == kind && owner.api_version == version && owner.name == object.name
     };
     let is_set = |owner: &OwnerReference| names(owner, &sets.kind, &sets.api_version(), &set.metadata);

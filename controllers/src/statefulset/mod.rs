@@ -11,20 +11,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::{
+    Action, Cache, EventType, Expectations, ObjectKey, ObjectMetadata, ObjectView as _, OwnerReference,
+    PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+};
 use futures::FutureExt as _;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::{
-    Cache, Expectations, Key, Metadata, Next, OwnerReference, PatchKind, Queue, Reconcile, Severity, Source,
-    View as _, failure,
-};
 
-use self::plan::{Action, Plan, View};
-use crate::history::{self, History, Revision, Revisions};
+use self::plan::{StatefulSetAction, StatefulSetPlan, StatefulSetView};
+use crate::history::{self, ControllerHistory, ControllerRevision, WorkloadRevisions};
 use crate::ownership::{claim_members, owners_of, write_status};
 use crate::podcontrol::{self, PodControl};
-use crate::views::{Binding, Pod, StatefulSet, WithText, WithTree};
-use crate::{Starter, resources};
+use crate::views::{Pod, StatefulSet, StorageBinding, WithText, WithTree};
+use crate::{ControllerContext, resources};
 
 const WORKERS: usize = 5;
 /// Pause until the next attempt if the cache lacks a write of this controller.
@@ -34,27 +34,27 @@ const NAME: &str = "statefulset-controller";
 /// The API's default for the number of old revisions.
 const HISTORY_DEFAULT: i32 = 10;
 
-type Set = WithText<StatefulSet>;
-type Claim = WithTree<Binding>;
+type CachedStatefulSet = WithText<StatefulSet>;
+type CachedClaim = WithTree<StorageBinding>;
 
-struct StatefulSets {
+struct StatefulSetController {
     control: PodControl,
-    history: History,
-    sets: Cache<Set>,
+    history: ControllerHistory,
+    sets: Cache<CachedStatefulSet>,
     pods: Cache<Pod>,
-    claims: Cache<Claim>,
+    claims: Cache<CachedClaim>,
     /// The writes to the status of a set.
     set_written: Expectations,
 }
 
 pub(crate) fn start(
-    starter: &mut Starter<'_>,
+    starter: &mut ControllerContext<'_>,
     pods: &Cache<Pod>,
-    claims: &Cache<Claim>,
-    revisions: &Cache<Revision>,
+    claims: &Cache<CachedClaim>,
+    revisions: &Cache<ControllerRevision>,
 ) {
-    let sets = Cache::<Set>::new();
-    let queue = Queue::new();
+    let sets = Cache::<CachedStatefulSet>::new();
+    let queue = WorkQueue::new();
     let changed = queue.clone();
     sets.on_change(move |change| changed.add(change.latest().metadata().key()));
     let (touched, owners) = (queue.clone(), sets.clone());
@@ -65,7 +65,7 @@ pub(crate) fn start(
     });
     let (affected, owners) = (queue.clone(), sets.clone());
     claims.on_change(move |change| {
-        let has_same_owners = |(old, new): (&Arc<Claim>, &Arc<Claim>)| {
+        let has_same_owners = |(old, new): (&Arc<CachedClaim>, &Arc<CachedClaim>)| {
             let (old, new) = (old.metadata(), new.metadata());
             old.uid == new.uid && old.owner_references == new.owner_references
         };
@@ -73,14 +73,15 @@ pub(crate) fn start(
             return;
         }
         let claim = change.latest().metadata();
-        let keys = identity::sets_of_claim(&claim.name).map(|set| Key::new(claim.namespace.clone(), set));
+        let keys =
+            identity::sets_of_claim(&claim.name).map(|set| ObjectKey::new(claim.namespace.clone(), set));
         keys.filter(|key| owners.get(key).is_some()).for_each(|key| affected.add(key));
     });
     history::queue_on_loss(revisions, "StatefulSet", queue.clone());
     let client = starter.client(NAME);
     let recorder = starter.recorder(&client, NAME);
-    let controller = Arc::new(StatefulSets {
-        history: History {
+    let controller = Arc::new(StatefulSetController {
+        history: ControllerHistory {
             client: client.clone(),
             owner: &resources::STATEFUL_SETS,
             hash_label: "controller.kubernetes.io/hash",
@@ -95,35 +96,35 @@ pub(crate) fn start(
     });
     let ready = vec![sets.synced(), pods.synced(), claims.synced(), revisions.synced()];
     starter.work(controller, queue, WORKERS, ready);
-    starter.follow(&sets, Source::all(&resources::STATEFUL_SETS));
+    starter.follow(&sets, WatchSource::all(&resources::STATEFUL_SETS));
 }
 
-impl Reconcile for StatefulSets {
+impl Reconcile for StatefulSetController {
     fn name(&self) -> &'static str {
         "statefulset"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = runtime::clock::now();
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let now = controller_runtime::clock::now();
         let Some(set) = self.sets.get(key) else {
             self.control.forget(key);
             self.history.written.forget(key);
             self.set_written.forget(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         let selector = set.spec.selector.as_ref().filter(|selector| !selector.is_empty());
-        let Some(selector) = selector else { return Ok(Next::Change) };
+        let Some(selector) = selector else { return Ok(Action::AwaitChange) };
         let fresh = self.set_written.satisfied(key, &self.sets, now)
             && self.control.fresh(key, &self.pods, now)
             && self.history.fresh(key, now);
         if !fresh {
-            return Ok(Next::After(LAG_PAUSE));
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
-        let is_member = |pod: &Metadata| identity::ordinal(&key.name, &pod.name).is_some();
+        let is_member = |pod: &ObjectMetadata| identity::ordinal(&key.name, &pod.name).is_some();
         let kind = &resources::STATEFUL_SETS;
         let client = &self.control.client;
         let claimed = claim_members(client, kind, set.metadata(), selector, &self.pods, is_member).await?;
-        let Some((owned, unclaimed)) = claimed else { return Ok(Next::Change) };
+        let Some((owned, unclaimed)) = claimed else { return Ok(Action::AwaitChange) };
         let collisions = set.status.collision_count.unwrap_or(0);
         if set.metadata().deleting() {
             // The garbage collector may have deleted the revisions, and reading the history would create them again.
@@ -139,7 +140,7 @@ impl Reconcile for StatefulSets {
         let names = (current.metadata.name.as_str(), update.metadata.name.as_str());
         let mut plan = self.plan(&set, &owned, names, revisions.collisions, now);
         for (reason, text) in &plan.warnings {
-            self.control.event(set.metadata(), Severity::Warning, reason, text.clone());
+            self.control.event(set.metadata(), EventType::Warning, reason, text.clone());
         }
         let failed = self.execute(&set, &tree, &revisions, &plan).await.err();
         if failed.is_some() {
@@ -154,29 +155,29 @@ impl Reconcile for StatefulSets {
     }
 }
 
-fn next(plan: &Plan, now: Timestamp) -> Next {
+fn next(plan: &StatefulSetPlan, now: Timestamp) -> Action {
     match plan.wake_at {
-        _ if plan.waits_for_claim => Next::Retry,
-        Some(at) => Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()),
-        None => Next::Change,
+        _ if plan.waits_for_claim => Action::Retry,
+        Some(at) => Action::RequeueAfter(Duration::try_from(at.duration_since(now)).unwrap_or_default()),
+        None => Action::AwaitChange,
     }
 }
 
-impl StatefulSets {
+impl StatefulSetController {
     fn plan(
         &self,
-        set: &Set,
+        set: &CachedStatefulSet,
         owned: &[Arc<Pod>],
         (current, update): (&str, &str),
         collisions: i32,
         now: Timestamp,
-    ) -> Plan {
+    ) -> StatefulSetPlan {
         let namespace = &set.metadata().namespace;
         let claim = |name: &str| {
-            let claim = self.claims.get(&Key::new(namespace.clone(), name))?;
+            let claim = self.claims.get(&ObjectKey::new(namespace.clone(), name))?;
             Some(claim.metadata().clone())
         };
-        plan::plan(&View {
+        plan::plan(&StatefulSetView {
             set,
             pods: owned.iter().map(Arc::as_ref).collect(),
             claim: &claim,
@@ -188,13 +189,13 @@ impl StatefulSets {
     }
 
     /// Writes the planned status if it differs.
-    async fn report(&self, set: &Set, plan: &Plan) -> Result<(), kube::Error> {
+    async fn report(&self, set: &CachedStatefulSet, plan: &StatefulSetPlan) -> Result<(), kube::Error> {
         if set.status == plan.status {
             return Ok(());
         }
         let (client, kind) = (&self.control.client, &resources::STATEFUL_SETS);
         if let Some(position) = write_status(client, kind, set.tree(), json!(plan.status)).await? {
-            self.set_written.wrote(&set.metadata().key(), position, runtime::clock::now());
+            self.set_written.wrote(&set.metadata().key(), position, controller_runtime::clock::now());
         }
         Ok(())
     }
@@ -202,34 +203,36 @@ impl StatefulSets {
     /// A failure delays only the later actions for the same ordinal, and the deletion of pods that still run.
     async fn execute(
         &self,
-        set: &Set,
+        set: &CachedStatefulSet,
         tree: &Value,
-        revisions: &Revisions,
-        plan: &Plan,
+        revisions: &WorkloadRevisions,
+        plan: &StatefulSetPlan,
     ) -> Result<(), kube::Error> {
         let (mut created, mut ended, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
         let mut claims = BTreeMap::<i64, Vec<usize>>::new();
         let (mut failed, mut unowned) = (None, BTreeSet::new());
         for action in &plan.actions {
             match action {
-                Action::Create { ordinal, revision } => created.push((*ordinal, revision)),
-                Action::CreateClaim { ordinal, template } => {
+                StatefulSetAction::Create { ordinal, revision } => created.push((*ordinal, revision)),
+                StatefulSetAction::CreateClaim { ordinal, template } => {
                     claims.entry(*ordinal).or_default().push(*template)
                 }
                 // The claim may still be owned by the pod, and would be deleted with it.
-                Action::DeleteEnded { ordinal, .. } if unowned.contains(ordinal) => {}
-                Action::DeleteEnded { name, uid, .. } => ended.push((name.clone(), uid.clone())),
-                Action::Delete { name, uid } => deleted.push((name.clone(), uid.clone())),
-                Action::Own { ordinal, claim, owners } => match self.own(set, claim, owners).await {
-                    Ok(true) => {}
-                    // The cache is about to get the present set, which is planned for then.
-                    Ok(false) => return Ok(()),
-                    Err(error) => {
-                        unowned.insert(*ordinal);
-                        failed = Some(error);
+                StatefulSetAction::DeleteEnded { ordinal, .. } if unowned.contains(ordinal) => {}
+                StatefulSetAction::DeleteEnded { name, uid, .. } => ended.push((name.clone(), uid.clone())),
+                StatefulSetAction::Delete { name, uid } => deleted.push((name.clone(), uid.clone())),
+                StatefulSetAction::SetClaimOwners { ordinal, claim, owners } => {
+                    match self.own(set, claim, owners).await {
+                        Ok(true) => {}
+                        // The cache is about to get the present set, which is planned for then.
+                        Ok(false) => return Ok(()),
+                        Err(error) => {
+                            unowned.insert(*ordinal);
+                            failed = Some(error);
+                        }
                     }
-                },
-                Action::Label { pod, ordinal } => {
+                }
+                StatefulSetAction::Label { pod, ordinal } => {
                     failed = self.label(set, pod, *ordinal).await.err().or(failed)
                 }
             }
@@ -261,7 +264,7 @@ impl StatefulSets {
     /// Creates the claims of an ordinal from the templates with these indexes, and its pod if all of them exist.
     async fn create(
         &self,
-        set: &Set,
+        set: &CachedStatefulSet,
         tree: &Value,
         (ordinal, templates): (i64, Vec<usize>),
         pod: Option<&Value>,
@@ -275,7 +278,7 @@ impl StatefulSets {
         }
     }
 
-    async fn label(&self, set: &Set, pod: &str, ordinal: i64) -> Result<(), kube::Error> {
+    async fn label(&self, set: &CachedStatefulSet, pod: &str, ordinal: i64) -> Result<(), kube::Error> {
         let patch = json!({ "metadata": { "labels": identity::labels(&set.metadata().name, ordinal) } });
         let path = (set.metadata().namespace.as_str(), pod, "");
         let written = self.control.client.patch(&resources::PODS, path, PatchKind::Merge, &patch).await?;
@@ -283,7 +286,12 @@ impl StatefulSets {
         Ok(())
     }
 
-    async fn create_claim(&self, set: &Set, ordinal: i64, template: &Value) -> Result<(), kube::Error> {
+    async fn create_claim(
+        &self,
+        set: &CachedStatefulSet,
+        ordinal: i64,
+        template: &Value,
+    ) -> Result<(), kube::Error> {
         let metadata = set.metadata();
         let claim = identity::claim(set, template, ordinal);
         let place = (metadata.namespace.as_str(), "", "");
@@ -293,7 +301,7 @@ impl StatefulSets {
             Ok(_) => {
                 let text =
                     format!("Create Claim {claim_name} Pod {pod} in StatefulSet {} success", metadata.name);
-                self.control.event(metadata, Severity::Normal, "SuccessfulCreate", text);
+                self.control.event(metadata, EventType::Normal, "SuccessfulCreate", text);
                 Ok(())
             }
             Err(error) if failure::is_overtaken(&error) => Ok(()),
@@ -303,7 +311,7 @@ impl StatefulSets {
                     metadata.name,
                     failure::message(&error)
                 );
-                self.control.event(metadata, Severity::Warning, "FailedCreate", text);
+                self.control.event(metadata, EventType::Warning, "FailedCreate", text);
                 Err(error)
             }
         }
@@ -313,10 +321,17 @@ impl StatefulSets {
     ///
     /// A restore replaces a set and the owners of its claims at once, and the cache of claims may learn of that first. With a
     /// reference to the replaced set, the garbage collector would delete the claim.
-    async fn own(&self, set: &Set, claim: &str, owners: &[OwnerReference]) -> Result<bool, kube::Error> {
+    async fn own(
+        &self,
+        set: &CachedStatefulSet,
+        claim: &str,
+        owners: &[OwnerReference],
+    ) -> Result<bool, kube::Error> {
         let (planned, client) = (set.metadata(), &self.control.client);
         let namespace = &planned.namespace;
-        let Some(cached) = self.claims.get(&Key::new(namespace.clone(), claim)) else { return Ok(true) };
+        let Some(cached) = self.claims.get(&ObjectKey::new(namespace.clone(), claim)) else {
+            return Ok(true);
+        };
         if !owners.is_empty() {
             match client.get_metadata(&resources::STATEFUL_SETS, namespace, &planned.name).await {
                 Ok(live)
@@ -336,16 +351,16 @@ impl StatefulSets {
 
     async fn truncate_history(
         &self,
-        set: &Set,
+        set: &CachedStatefulSet,
         owned: &[Arc<Pod>],
-        revisions: &Revisions,
-        plan: &Plan,
+        revisions: &WorkloadRevisions,
+        plan: &StatefulSetPlan,
     ) -> Result<(), kube::Error> {
         let limit = set.spec.revision_history_limit.unwrap_or(HISTORY_DEFAULT);
         let Ok(limit) = usize::try_from(limit) else { return Ok(()) };
         let status =
             [&set.status.current_revision, &plan.status.current_revision, &plan.status.update_revision];
-        let in_use = |revision: &Revision| {
+        let in_use = |revision: &ControllerRevision| {
             let name = &revision.metadata.name;
             status.contains(&name)
                 || owned.iter().any(|pod| pod.labels().get(identity::REVISION) == Some(name))

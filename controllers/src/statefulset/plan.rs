@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use controller_runtime::{ObjectMetadata, OwnerReference};
 use jiff::Timestamp;
-use runtime::{Metadata, OwnerReference};
 
 use super::identity::{self, POD_NAME, REVISION, claim_name, claim_owners, ordinal};
 use crate::views::sets::StatefulSetStatus;
@@ -17,12 +17,12 @@ const BURST_MAX: usize = 500;
 const CLAIMS_MAX: usize = 5000;
 
 /// The input of a plan.
-pub(super) struct View<'a> {
+pub(super) struct StatefulSetView<'a> {
     pub(super) set: &'a StatefulSet,
     /// The pods that the set owns.
     pub(super) pods: Vec<&'a Pod>,
     /// Returns the metadata of a claim, if it exists.
-    pub(super) claim: &'a dyn Fn(&str) -> Option<Metadata>,
+    pub(super) claim: &'a dyn Fn(&str) -> Option<ObjectMetadata>,
     /// The revision of the pods below the partition.
     pub(super) current: &'a str,
     /// The revision with the current template.
@@ -32,11 +32,11 @@ pub(super) struct View<'a> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum StatefulSetAction {
     /// Create the claim of the template with this index for a pod.
     CreateClaim { ordinal: i64, template: usize },
     /// Replace the owners of a claim.
-    Own { ordinal: i64, claim: String, owners: Vec<OwnerReference> },
+    SetClaimOwners { ordinal: i64, claim: String, owners: Vec<OwnerReference> },
     /// Restore the labels with the identity of a pod.
     Label { pod: String, ordinal: i64 },
     /// Create a pod of this revision.
@@ -48,8 +48,8 @@ pub(super) enum Action {
 }
 
 #[derive(Debug)]
-pub(super) struct Plan {
-    pub(super) actions: Vec<Action>,
+pub(super) struct StatefulSetPlan {
+    pub(super) actions: Vec<StatefulSetAction>,
     pub(super) status: StatefulSetStatus,
     /// Number of pods that the status no longer counts as current, because the actions delete them.
     pub(super) replaced: i32,
@@ -61,14 +61,14 @@ pub(super) struct Plan {
     pub(super) warnings: Vec<(&'static str, String)>,
 }
 
-pub(super) fn plan(view: &View<'_>) -> Plan {
+pub(super) fn plan(view: &StatefulSetView<'_>) -> StatefulSetPlan {
     let seconds = view.set.spec.min_ready_seconds;
     let available_at = view.pods.iter().filter_map(|pod| pod.available_at(seconds));
-    let mut planner = Planner {
+    let mut planner = StatefulSetPlanner {
         view,
         is_ordered: view.set.spec.pod_management_policy != "Parallel",
         created: 0,
-        plan: Plan {
+        plan: StatefulSetPlan {
             actions: Vec::new(),
             status: status(view),
             wake_at: available_at.filter(|at| *at > view.now).min(),
@@ -85,15 +85,15 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
 }
 
 /// A step ends with `Break` if the later ones have to wait.
-struct Planner<'a> {
-    view: &'a View<'a>,
+struct StatefulSetPlanner<'a> {
+    view: &'a StatefulSetView<'a>,
     /// Pods are created, deleted and replaced one after the other.
     is_ordered: bool,
     created: usize,
-    plan: Plan,
+    plan: StatefulSetPlan,
 }
 
-impl<'a> Planner<'a> {
+impl<'a> StatefulSetPlanner<'a> {
     /// The ordinals that the set must have.
     fn ordinals(&self) -> std::ops::Range<i64> {
         let spec = &self.view.set.spec;
@@ -155,7 +155,7 @@ impl<'a> Planner<'a> {
         if pod.terminal() {
             if !pod.metadata.deleting() {
                 let (name, uid) = (pod.metadata.name.clone(), pod.metadata.uid.clone());
-                self.plan.actions.push(Action::DeleteEnded { ordinal, name, uid });
+                self.plan.actions.push(StatefulSetAction::DeleteEnded { ordinal, name, uid });
             }
             return self.wait();
         }
@@ -166,7 +166,7 @@ impl<'a> Planner<'a> {
             return ControlFlow::Break(());
         }
         if pod.labels().get(POD_NAME) != Some(&pod.metadata.name) {
-            self.plan.actions.push(Action::Label { pod: pod.metadata.name.clone(), ordinal });
+            self.plan.actions.push(StatefulSetAction::Label { pod: pod.metadata.name.clone(), ordinal });
         }
         ControlFlow::Continue(())
     }
@@ -182,7 +182,7 @@ impl<'a> Planner<'a> {
         }
         self.created += 1;
         let revision = self.revision_of_new(ordinal).to_owned();
-        self.plan.actions.push(Action::Create { ordinal, revision });
+        self.plan.actions.push(StatefulSetAction::Create { ordinal, revision });
         self.wait()
     }
 
@@ -205,7 +205,7 @@ impl<'a> Planner<'a> {
         for (template, claim) in set.spec.volume_claim_templates.iter().enumerate() {
             let name = claim_name(&claim.metadata.name, &set.metadata.name, ordinal);
             match (self.view.claim)(&name) {
-                None => missing.push(Action::CreateClaim { ordinal, template }),
+                None => missing.push(StatefulSetAction::CreateClaim { ordinal, template }),
                 Some(claim) if claim.deleting() || self.goes_with_predecessor(ordinal, &claim) => {
                     self.plan.waits_for_claim = true;
                     let pod = identity::pod_name(&set.metadata.name, ordinal);
@@ -224,7 +224,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Reports a claim that the retention policy would delete if it did not have another controller.
-    fn warn_of_controller(&mut self, ordinal: i64, name: &str, claim: &Metadata) {
+    fn warn_of_controller(&mut self, ordinal: i64, name: &str, claim: &ObjectMetadata) {
         let set = self.view.set;
         let pod = identity::pod_name(&set.metadata.name, ordinal);
         let is_ours = |owner: &OwnerReference| {
@@ -240,7 +240,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn goes_with_predecessor(&self, ordinal: i64, claim: &Metadata) -> bool {
+    fn goes_with_predecessor(&self, ordinal: i64, claim: &ObjectMetadata) -> bool {
         let set = self.view.set;
         let name = identity::pod_name(&set.metadata.name, ordinal);
         let exists = |uid: &str| self.view.pods.iter().any(|pod| pod.metadata.uid == uid);
@@ -258,14 +258,14 @@ impl<'a> Planner<'a> {
             let Some(claim) = (self.view.claim)(&name) else { continue };
             if let Some(owners) = claim_owners(set, &pod.metadata, is_condemned, &claim) {
                 self.warn_of_controller(ordinal, &name, &claim);
-                self.plan.actions.push(Action::Own { ordinal, claim: name, owners });
+                self.plan.actions.push(StatefulSetAction::SetClaimOwners { ordinal, claim: name, owners });
             }
         }
     }
 
     fn delete(&mut self, pod: &Pod) {
         let (name, uid) = (pod.metadata.name.clone(), pod.metadata.uid.clone());
-        self.plan.actions.push(Action::Delete { name, uid });
+        self.plan.actions.push(StatefulSetAction::Delete { name, uid });
     }
 
     /// Deletes pods with an old revision, so that the next step creates them anew.
@@ -318,11 +318,11 @@ fn revision(pod: &Pod) -> &str {
     pod.labels().get(REVISION).map_or("", String::as_str)
 }
 
-fn is_available(view: &View<'_>, pod: &Pod) -> bool {
+fn is_available(view: &StatefulSetView<'_>, pod: &Pod) -> bool {
     pod.available_at(view.set.spec.min_ready_seconds).is_some_and(|at| at <= view.now)
 }
 
-fn status(view: &View<'_>) -> StatefulSetStatus {
+fn status(view: &StatefulSetView<'_>) -> StatefulSetStatus {
     let count = |fits: &dyn Fn(&Pod) -> bool| {
         i32::try_from(view.pods.iter().filter(|pod| fits(pod)).count()).unwrap_or(i32::MAX)
     };

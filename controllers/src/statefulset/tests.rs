@@ -1,11 +1,11 @@
 //! Plans for small sets.
 
+use controller_runtime::ObjectMetadata;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::Metadata;
 
 use super::identity::{self, POD_NAME, REVISION};
-use super::plan::{Action, Plan, View, plan};
+use super::plan::{StatefulSetAction, StatefulSetPlan, StatefulSetView, plan};
 use crate::views::{Pod, StatefulSet};
 
 const NOW: i64 = 1000;
@@ -68,14 +68,14 @@ fn pod(word: &str) -> Pod {
     .expect("a pod")
 }
 
-fn planned(words: &str, pods: &str, claims: &Value) -> Plan {
+fn planned(words: &str, pods: &str, claims: &Value) -> StatefulSetPlan {
     let set = set(words);
     let pods: Vec<Pod> = pods.split_whitespace().map(pod).collect();
     let claim = |name: &str| {
         let metadata = claims.get(name)?.clone();
-        Some(json_tree::from_value::<Metadata>(metadata).expect("metadata"))
+        Some(json_tree::from_value::<ObjectMetadata>(metadata).expect("metadata"))
     };
-    plan(&View {
+    plan(&StatefulSetView {
         set: &set,
         pods: pods.iter().collect(),
         claim: &claim,
@@ -86,20 +86,20 @@ fn planned(words: &str, pods: &str, claims: &Value) -> Plan {
     })
 }
 
-fn shown(plan: &Plan) -> String {
+fn shown(plan: &StatefulSetPlan) -> String {
     let texts = plan.actions.iter().map(|action| match action {
-        Action::Create { ordinal, revision } => {
+        StatefulSetAction::Create { ordinal, revision } => {
             format!("+{ordinal}{}", if revision == "new" { "'" } else { "" })
         }
-        Action::Delete { name, .. } | Action::DeleteEnded { name, .. } => {
+        StatefulSetAction::Delete { name, .. } | StatefulSetAction::DeleteEnded { name, .. } => {
             format!("-{}", &name["web-".len()..])
         }
-        Action::CreateClaim { ordinal, .. } => format!("claim {ordinal}"),
-        Action::Own { claim, owners, .. } => {
+        StatefulSetAction::CreateClaim { ordinal, .. } => format!("claim {ordinal}"),
+        StatefulSetAction::SetClaimOwners { claim, owners, .. } => {
             let owners: Vec<&str> = owners.iter().map(|owner| owner.uid.as_str()).collect();
             format!("{claim} of {}", owners.join(","))
         }
-        Action::Label { pod, .. } => format!("label {pod}"),
+        StatefulSetAction::Label { pod, .. } => format!("label {pod}"),
     });
     texts.collect::<Vec<_>>().join(" ")
 }

@@ -12,21 +12,21 @@ use kube::client::Body;
 use tokio::sync::watch;
 
 #[derive(Clone)]
-pub(super) struct Api(watch::Sender<State>);
+pub(super) struct FakeApi(watch::Sender<FakeApiState>);
 
 #[derive(Default)]
-struct State {
+struct FakeApiState {
     objects: BTreeMap<(String, String), Value>,
     /// The resource and the event of each change. The number of changes is the resource version.
     changes: Vec<(String, Value)>,
     has_no_quorum: bool,
 }
 
-impl Api {
+impl FakeApi {
     /// Also lets the wall clock follow the paused time.
-    pub(super) fn new() -> Api {
-        runtime::clock::simulate("2026-01-01T00:00:00Z".parse().unwrap());
-        Api(watch::Sender::default())
+    pub(super) fn new() -> FakeApi {
+        controller_runtime::clock::simulate("2026-01-01T00:00:00Z".parse().unwrap());
+        FakeApi(watch::Sender::default())
     }
 
     pub(super) fn client(&self) -> kube::Client {
@@ -138,7 +138,7 @@ impl Api {
     /// Ends after the next changes. The client pauses after a watch that ends at once.
     async fn watch(&self, resource: &str, from: usize) -> String {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let lines = |state: &State| -> String {
+        let lines = |state: &FakeApiState| -> String {
             let changes = state.changes[from..].iter().filter(|(kind, _)| kind == resource);
             changes.map(|(_, event)| event.to_string() + "\n").collect()
         };

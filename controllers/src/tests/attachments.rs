@@ -4,10 +4,10 @@ use api_objects::tree::str_at;
 use json_tree::{Value, json};
 
 use super::volumes::{Faults, has_event};
-use super::{Api, add_node, lead, pass, using};
-use crate::Controller;
+use super::{FakeApi, add_node, lead, pass, using};
+use crate::ControllerName;
 
-const CONTROLLERS: [Controller; 2] = [Controller::AttachDetach, Controller::PodGc];
+const CONTROLLERS: [ControllerName; 2] = [ControllerName::AttachDetach, ControllerName::PodGc];
 const ID: &str = "kubernetes.io/csi/disks.example^one";
 
 fn of_driver() -> Value {
@@ -15,7 +15,7 @@ fn of_driver() -> Value {
 }
 
 /// Creates a volume, a claim and a pod of this name.
-fn add_user(api: &Api, name: &str, node: &str, source: Value) {
+fn add_user(api: &FakeApi, name: &str, node: &str, source: Value) {
     let spec = json!({ "accessModes": ["ReadWriteOnce"], "claimRef": { "namespace": "a", "name": name } });
     api.merge("persistentvolumes", name, json!({ "spec": spec }));
     api.merge("persistentvolumes", name, json!({ "spec": source }));
@@ -25,14 +25,14 @@ fn add_user(api: &Api, name: &str, node: &str, source: Value) {
     api.merge("pods", name, json!({ "spec": spec }));
 }
 
-fn cluster() -> Api {
-    let api = Api::new();
+fn cluster() -> FakeApi {
+    let api = FakeApi::new();
     ["one", "two"].into_iter().for_each(|name| add_node(&api, name));
     api
 }
 
 /// The nodes of all attachments.
-fn attached(api: &Api) -> String {
+fn attached(api: &FakeApi) -> String {
     let mut nodes: Vec<String> =
         api.all("volumeattachments").iter().map(|one| str_at(one, "spec.nodeName").to_owned()).collect();
     nodes.sort();
@@ -40,7 +40,7 @@ fn attached(api: &Api) -> String {
 }
 
 /// Starts the pod `db` with the disk of the driver. Returns the name of its attachment.
-async fn mount(api: &Api, node: &str) -> String {
+async fn mount(api: &FakeApi, node: &str) -> String {
     add_user(api, "db", node, of_driver());
     pass(2).await;
     let name = str_at(&api.all("volumeattachments")[0], "metadata.name").to_owned();
@@ -178,7 +178,7 @@ async fn a_node_stops_listing_a_disk_whose_attachment_is_gone() {
     assert_eq!(api.get("nodes", "one")["status"]["volumesAttached"], json!([]));
 }
 
-fn add_pod(api: &Api, name: &str, node: &str, mut spec: Value) {
+fn add_pod(api: &FakeApi, name: &str, node: &str, mut spec: Value) {
     spec["nodeName"] = node.into();
     api.merge("pods", name, json!({ "spec": spec }));
 }
@@ -207,7 +207,7 @@ async fn a_shared_disk_reaches_each_node_although_one_fails() {
     add_user(&api, "db", "one", json!({ "accessModes": ["ReadWriteMany"], "fc": { "wwids": ["a"] } }));
     add_pod(&api, "far", "two", using("db"));
     faults.refuse(Some("PATCH /api/v1/nodes/one/status"));
-    let _leading = faults.lead(&api, Controller::AttachDetach);
+    let _leading = faults.lead(&api, ControllerName::AttachDetach);
     pass(10).await;
     assert_eq!(attached(&api), "one two");
     let is_listed = ["one", "two"].map(|node| api.get("nodes", node)["status"]["volumesAttached"].is_array());

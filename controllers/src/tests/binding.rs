@@ -10,18 +10,18 @@ use json_tree::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::proxy::{Fault, Proxy};
-use super::{Api, add_node, pass, using};
-use crate::scheduler::{Config, run};
+use super::{FakeApi, add_node, pass, using};
+use crate::scheduler::{SchedulerConfig, run};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 
 /// Starts the scheduler for two nodes and the pod `db`, whose claim `data` waits for a provisioner.
-fn schedule(api: &Api, annotations: Value) -> DropGuard {
+fn schedule(api: &FakeApi, annotations: Value) -> DropGuard {
     add_waiting_pod(api, annotations);
     start_scheduler(api)
 }
 
-fn add_waiting_pod(api: &Api, annotations: Value) {
+fn add_waiting_pod(api: &FakeApi, annotations: Value) {
     ["east", "west"].into_iter().for_each(|name| add_node(api, name));
     let class = json!({ "provisioner": "disks.example", "volumeBindingMode": "WaitForFirstConsumer" });
     api.merge("storageclasses", "late", class);
@@ -32,18 +32,18 @@ fn add_waiting_pod(api: &Api, annotations: Value) {
     api.merge("pods", "db", json!({ "spec": spec }));
 }
 
-fn start_scheduler(api: &Api) -> DropGuard {
-    start_with(&api.client(), Config::default())
+fn start_scheduler(api: &FakeApi) -> DropGuard {
+    start_with(&api.client(), SchedulerConfig::default())
 }
 
-fn start_with(client: &kube::Client, config: Config) -> DropGuard {
+fn start_with(client: &kube::Client, config: SchedulerConfig) -> DropGuard {
     let cancel = CancellationToken::new();
-    tokio::spawn(run(|_| client.clone(), config, 0, crate::Metrics::default(), cancel.clone()));
+    tokio::spawn(run(|_| client.clone(), config, 0, crate::ControllerMetrics::default(), cancel.clone()));
     cancel.drop_guard()
 }
 
 /// Binds the claim to a volume in a zone. The scheduler sees the claim first.
-async fn provision(api: &Api, zone: &str) {
+async fn provision(api: &FakeApi, zone: &str) {
     let bound = json!({ "annotations": { "pv.kubernetes.io/bind-completed": "yes" } });
     api.merge(CLAIMS, "data", json!({ "metadata": bound, "spec": { "volumeName": "made" } }));
     pass(2).await;
@@ -56,7 +56,7 @@ async fn provision(api: &Api, zone: &str) {
 #[tokio::test(start_paused = true)]
 async fn a_claim_keeps_its_selected_node() {
     for node in ["east", "west"] {
-        let api = Api::new();
+        let api = FakeApi::new();
         let _scheduling = schedule(&api, json!({ SELECTED_NODE: node }));
         let before = api.get(CLAIMS, "data");
         pass(5).await;
@@ -68,7 +68,7 @@ async fn a_claim_keeps_its_selected_node() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_follows_a_volume_that_was_created_in_another_zone() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let _scheduling = schedule(&api, json!({}));
     pass(5).await;
     let other = match api.get(CLAIMS, "data")["metadata"]["annotations"][SELECTED_NODE].as_str().unwrap() {
@@ -81,7 +81,7 @@ async fn a_pod_follows_a_volume_that_was_created_in_another_zone() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_stops_waiting_for_its_volume_when_the_node_is_deleted() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let _scheduling = schedule(&api, json!({ SELECTED_NODE: "east" }));
     pass(5).await;
     assert_eq!(api.get("pods", "db")["status"], json!({ "nominatedNodeName": "east" }));
@@ -93,7 +93,7 @@ async fn a_pod_stops_waiting_for_its_volume_when_the_node_is_deleted() {
 #[tokio::test(start_paused = true)]
 async fn another_volume_is_chosen_when_the_first_is_deleted_or_taken() {
     for is_deleted in [true, false] {
-        let api = Api::new();
+        let api = FakeApi::new();
         let free = json!({ "spec": { "storageClassName": "late" }, "status": { "phase": "Available" } });
         for name in ["one", "two"] {
             api.merge("persistentvolumes", name, free.clone());
@@ -119,10 +119,10 @@ async fn another_volume_is_chosen_when_the_first_is_deleted_or_taken() {
 #[tokio::test(start_paused = true)]
 async fn the_wait_for_a_volume_ends_with_its_reason_and_without_a_nomination() {
     for (seconds, expected) in [(5, "was deleted"), (5, "provisioning failed"), (600, "timed out waiting")] {
-        let api = Api::new();
+        let api = FakeApi::new();
         add_waiting_pod(&api, json!({}));
         let proxy = Proxy::to(&api);
-        let _scheduling = start_with(&proxy.client(), Config::default());
+        let _scheduling = start_with(&proxy.client(), SchedulerConfig::default());
         pass(5).await;
         let selected = api.get(CLAIMS, "data")["metadata"]["annotations"][SELECTED_NODE].clone();
         assert_eq!(
@@ -146,7 +146,7 @@ async fn the_wait_for_a_volume_ends_with_its_reason_and_without_a_nomination() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_is_deleted_while_it_waits_for_its_volume_is_not_bound() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let _scheduling = schedule(&api, json!({ SELECTED_NODE: "east" }));
     pass(5).await;
     api.merge("pods", "db", json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
@@ -160,11 +160,11 @@ async fn only_a_change_of_the_status_of_a_claim_leaves_its_choice_valid() {
     let unused = json!({ "status": { "conditions": [{ "type": "Unused", "status": "False" }] } });
     let larger = json!({ "spec": { "resources": { "requests": { "storage": "9Gi" } } } });
     for (change, is_valid) in [(unused, true), (larger, false)] {
-        let api = Api::new();
+        let api = FakeApi::new();
         add_waiting_pod(&api, json!({}));
         let proxy = Proxy::to(&api);
         proxy.fail("PUT persistentvolumeclaims/data", Fault::Late);
-        let _scheduling = start_with(&proxy.client(), Config::default());
+        let _scheduling = start_with(&proxy.client(), SchedulerConfig::default());
         pass(5).await;
         proxy.repair();
         api.merge(CLAIMS, "data", change);

@@ -4,22 +4,22 @@ use api_objects::tree::{list_at, str_at};
 use json_tree::{Value, json};
 
 use super::spy::{Spy, only, refusal};
-use super::{Api, add_node, pass};
-use crate::Controller;
+use super::{FakeApi, add_node, pass};
+use crate::ControllerName;
 
 const MODE: &str = "service.kubernetes.io/topology-mode";
 
 /// The controllers, and a Service that selects the pods of [`add_pod`].
-fn start(api: &Api) -> Spy {
+fn start(api: &FakeApi) -> Spy {
     let spec = json!({
         "clusterIP": "10.96.0.9", "ipFamilies": ["IPv4"], "selector": { "app": "web" },
         "ports": [{ "port": 80, "protocol": "TCP", "targetPort": 80 }],
     });
     api.merge("services", "web", json!({ "metadata": { "namespace": "a" }, "spec": spec }));
-    Spy::lead(api, only(&[Controller::Endpoints]))
+    Spy::lead(api, only(&[ControllerName::Endpoints]))
 }
 
-fn add_pod(api: &Api, number: u8, node: &str) {
+fn add_pod(api: &FakeApi, number: u8, node: &str) {
     let pod = json!({
         "metadata": { "uid": number.to_string(), "labels": { "app": "web" } },
         "spec": { "nodeName": node },
@@ -32,7 +32,7 @@ fn add_pod(api: &Api, number: u8, node: &str) {
 }
 
 /// The only slice of the controller.
-fn slice(api: &Api) -> Value {
+fn slice(api: &FakeApi) -> Value {
     let mut slices = api.all("endpointslices");
     slices.retain(|slice| slice["metadata"]["name"] != "foreign");
     assert_eq!(slices.len(), 1, "{slices:?}");
@@ -41,7 +41,7 @@ fn slice(api: &Api) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn what_another_client_changes_or_deletes_is_restored() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let labels =
         json!({ "kubernetes.io/service-name": "web", "endpointslice.kubernetes.io/managed-by": "mesh" });
     let foreign = json!({ "metadata": { "namespace": "a", "labels": labels }, "addressType": "IPv4" });
@@ -74,7 +74,7 @@ async fn what_another_client_changes_or_deletes_is_restored() {
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_planned_from_a_cache_that_lacks_the_last_write() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let spy = start(&api);
     spy.freeze(&["endpoints", "endpointslices"]);
     pass(1).await;
@@ -90,7 +90,7 @@ async fn nothing_is_planned_from_a_cache_that_lacks_the_last_write() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_write_causes_an_event_unless_the_namespace_terminates() {
     for (cause, expect) in [("Other", 1), ("NamespaceTerminating", 0)] {
-        let api = Api::new();
+        let api = FakeApi::new();
         let spy = start(&api);
         let (code, mut status) = refusal(403, "Forbidden");
         status["details"] = json!({ "causes": [{ "reason": cause }] });
@@ -106,7 +106,7 @@ async fn a_failed_write_causes_an_event_unless_the_namespace_terminates() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failure_in_one_family_does_not_hold_back_the_other() {
-    let api = Api::new();
+    let api = FakeApi::new();
     add_pod(&api, 1, "n");
     let spy = start(&api);
     api.merge("services", "web", json!({ "spec": { "ipFamilies": ["IPv4", "IPv6"] } }));
@@ -117,12 +117,12 @@ async fn a_failure_in_one_family_does_not_hold_back_the_other() {
 
 #[tokio::test(start_paused = true)]
 async fn addresses_that_are_not_mirrored_cause_events() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let ips = (0..=1000).map(|number| format!("fd00::{number}")).chain(["none".to_owned()]);
     let subset = json!({ "addresses": Vec::from_iter(ips.map(|ip| json!({ "ip": ip }))) });
     api.merge("services", "db", json!({ "metadata": { "namespace": "a" } }));
     api.merge("endpoints", "db", json!({ "metadata": { "namespace": "a" }, "subsets": [subset] }));
-    let spy = Spy::lead(&api, only(&[Controller::Endpoints]));
+    let spy = Spy::lead(&api, only(&[ControllerName::Endpoints]));
     pass(1).await;
     let invalid = spy.events("InvalidIPAddress");
     assert_eq!(invalid, ["Skipped 1 invalid IP addresses when mirroring to EndpointSlices"]);
@@ -131,7 +131,7 @@ async fn addresses_that_are_not_mirrored_cause_events() {
 
 #[tokio::test(start_paused = true)]
 async fn hints_follow_the_annotation_and_the_cpus_of_the_zones() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let set_node = |name: &str, cpu: &str| {
         add_node(&api, name);
         let labels = json!({ "topology.kubernetes.io/zone": name });
@@ -171,7 +171,7 @@ async fn hints_follow_the_annotation_and_the_cpus_of_the_zones() {
 
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_new_pods_is_combined_and_a_lost_pod_is_not() {
-    let api = Api::new();
+    let api = FakeApi::new();
     (1..230).for_each(|number| add_pod(&api, number, "n"));
     let spy = start(&api);
     let shown = async || {

@@ -5,16 +5,16 @@ use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
 use super::nodes::{failure, lead_with};
-use super::{Api, pass};
-use crate::Controller;
+use super::{FakeApi, pass};
+use crate::ControllerName;
 
 const VERSION: &str = "/apis/example.com/v1";
 
 /// Runs the collector with a server whose only group has the version [`VERSION`].
-fn collect(api: &Api, answer: impl Fn(&str) -> Option<(u16, Value)> + Send + 'static) -> DropGuard {
+fn collect(api: &FakeApi, answer: impl Fn(&str) -> Option<(u16, Value)> + Send + 'static) -> DropGuard {
     let group =
         json!({ "name": "example.com", "versions": [{ "groupVersion": "example.com/v1", "version": "v1" }] });
-    lead_with(api, Controller::GarbageCollector, move |path| match path {
+    lead_with(api, ControllerName::GarbageCollector, move |path| match path {
         "/api/v1" => Some((200, json!({}))),
         "/apis" => Some((200, json!({ "groups": [group] }))),
         _ => answer(path),
@@ -27,7 +27,7 @@ fn resource(name: &str) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn a_resource_that_is_not_served_is_neither_forgotten_nor_taken_for_deleted() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let (unserved, now_unserved) = watch::channel(VERSION.to_owned());
     // The resource has the name of the built-in ones that are not followed.
     let resource = json!({ "name": "events", "kind": "Event", "verbs": ["delete", "list", "watch"] });
@@ -56,7 +56,7 @@ async fn a_resource_that_is_not_served_is_neither_forgotten_nor_taken_for_delete
 
 #[tokio::test(start_paused = true)]
 async fn an_object_that_breaks_the_graph_is_set_aside_and_keeps_its_owner() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let resource = json!({ "name": "pots", "kind": "Pot", "verbs": ["delete", "list", "watch"] });
     let owned_by = |uid: &str| {
         let owner = json!({ "apiVersion": "example.com/v1", "kind": "Pot", "name": uid, "uid": uid });
@@ -80,7 +80,7 @@ async fn an_object_that_breaks_the_graph_is_set_aside_and_keeps_its_owner() {
 #[tokio::test(start_paused = true)]
 async fn an_owner_waits_for_a_new_resource_but_not_for_later_definitions_or_for_ever() {
     const DEFINITIONS: &str = "customresourcedefinitions";
-    let api = Api::new();
+    let api = FakeApi::new();
     let (has_lids, now_has_lids) = watch::channel(false);
     let _leading = collect(&api, move |path| match path {
         VERSION => {
@@ -120,7 +120,7 @@ async fn an_owner_waits_for_a_new_resource_but_not_for_later_definitions_or_for_
 
 #[tokio::test(start_paused = true)]
 async fn a_dependent_is_orphaned_although_its_watch_reports_it_after_the_owner_has_gone() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let (is_stalled, now_is_stalled) = watch::channel(false);
     let _leading = collect(&api, move |path| match path {
         VERSION => Some((200, json!({ "resources": [resource("pots"), resource("lids")] }))),

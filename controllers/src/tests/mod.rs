@@ -20,13 +20,13 @@ use std::time::Duration;
 use json_tree::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::api::Api;
-use crate::{Controller, Options};
+use self::api::FakeApi;
+use crate::{ControllerName, ControllerOptions};
 
 /// Runs controllers until the result is dropped.
-fn lead(api: &Api, controllers: &[Controller]) -> DropGuard {
+fn lead(api: &FakeApi, controllers: &[ControllerName]) -> DropGuard {
     let (options, cancel) = (
-        Options { controllers: controllers.to_vec(), ..Options::new(String::new()) },
+        ControllerOptions { controllers: controllers.to_vec(), ..ControllerOptions::new(String::new()) },
         CancellationToken::new(),
     );
     tokio::spawn(crate::run(|_| api.client(), options, cancel.clone()));
@@ -38,7 +38,7 @@ async fn pass(seconds: u64) {
 }
 
 /// Registers a node that is ready.
-fn add_node(api: &Api, name: &str) {
+fn add_node(api: &FakeApi, name: &str) {
     let managed = json!({ "volumes.kubernetes.io/controller-managed-attach-detach": "true" });
     let node = json!({
         "metadata": { "labels": { "zone": name }, "annotations": managed },

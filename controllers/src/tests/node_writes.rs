@@ -5,26 +5,26 @@ use std::time::Duration;
 use json_tree::{Value, json};
 
 use super::spy::{Spy, only, refusal};
-use super::{Api, add_node, pass};
-use crate::Controller::{NodeIpam, NodeLifecycle, PodGc};
-use crate::{Options, Settings};
+use super::{FakeApi, add_node, pass};
+use crate::ControllerName::{NodeIpam, NodeLifecycle, PodGc};
+use crate::{ControllerOptions, ControllerSettings};
 
-fn report(api: &Api, node: &str, ready: &str, heartbeat: &str) {
+fn report(api: &FakeApi, node: &str, ready: &str, heartbeat: &str) {
     let condition = json!({ "type": "Ready", "status": ready, "lastHeartbeatTime": heartbeat });
     api.merge("nodes", node, json!({ "status": { "conditions": [condition] } }));
 }
 
-fn renew(api: &Api, node: &str, time: &str) {
+fn renew(api: &FakeApi, node: &str, time: &str) {
     let lease = json!({ "metadata": { "namespace": "kube-node-lease" }, "spec": { "renewTime": time } });
     api.merge("leases", node, lease);
 }
 
-fn readiness(api: &Api, node: &str) -> Value {
+fn readiness(api: &FakeApi, node: &str) -> Value {
     api.get("nodes", node)["status"]["conditions"][0]["status"].clone()
 }
 
 /// Registers a ready node with the taint that admission gives it.
-fn register(api: &Api, name: &str) {
+fn register(api: &FakeApi, name: &str) {
     add_node(api, name);
     let taints = json!([{ "key": "node.kubernetes.io/not-ready", "effect": "NoSchedule" }]);
     let labels = json!({ "kubernetes.io/os": "linux" });
@@ -35,7 +35,7 @@ const PAST: &str = "2001-01-01T00:00:00Z";
 
 #[tokio::test(start_paused = true)]
 async fn a_new_node_costs_one_write() {
-    let api = Api::new();
+    let api = FakeApi::new();
     register(&api, "n");
     let spy = Spy::lead(&api, only(&[NodeLifecycle, NodeIpam]));
     // The lease queues the node again before the cache shows the write.
@@ -54,7 +54,7 @@ async fn a_new_node_costs_one_write() {
 
 #[tokio::test(start_paused = true)]
 async fn refused_labels_hold_back_neither_the_taints_nor_the_range() {
-    let api = Api::new();
+    let api = FakeApi::new();
     register(&api, "n");
     let spy = Spy::lead(&api, only(&[NodeLifecycle, NodeIpam]));
     spy.answer(|call| {
@@ -69,7 +69,7 @@ async fn refused_labels_hold_back_neither_the_taints_nor_the_range() {
 #[tokio::test(start_paused = true)]
 async fn the_work_for_a_failed_node_does_not_grow_with_the_failed_nodes() {
     const NODES: usize = 60;
-    let api = Api::new();
+    let api = FakeApi::new();
     (0..NODES).for_each(|number| add_node(&api, &format!("n{number}")));
     let spy = Spy::lead(&api, only(&[NodeLifecycle]));
     for number in 0..NODES {
@@ -87,7 +87,7 @@ async fn the_work_for_a_failed_node_does_not_grow_with_the_failed_nodes() {
 
 #[tokio::test(start_paused = true)]
 async fn neither_the_clock_of_a_node_nor_the_deletion_of_its_lease_changes_its_grace_period() {
-    let api = Api::new();
+    let api = FakeApi::new();
     for (name, clock) in [("behind", PAST), ("ahead", "2099-01-01T00:00:00Z")] {
         report(&api, name, "True", clock);
         renew(&api, name, clock);
@@ -102,7 +102,7 @@ async fn neither_the_clock_of_a_node_nor_the_deletion_of_its_lease_changes_its_g
 
 #[tokio::test(start_paused = true)]
 async fn a_report_that_the_cache_lacks_saves_a_node() {
-    let api = Api::new();
+    let api = FakeApi::new();
     report(&api, "n", "True", PAST);
     let spy = Spy::lead(&api, only(&[NodeLifecycle]));
     pass(30).await;
@@ -115,7 +115,7 @@ async fn a_report_that_the_cache_lacks_saves_a_node() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_is_bound_to_a_tainted_node_is_evicted_and_counted() {
-    let api = Api::new();
+    let api = FakeApi::new();
     add_node(&api, "n");
     api.merge("nodes", "n", json!({ "spec": { "taints": [{ "key": "own", "effect": "NoExecute" }] } }));
     let spy = Spy::lead(&api, only(&[NodeLifecycle]));
@@ -131,7 +131,7 @@ async fn a_pod_that_is_bound_to_a_tainted_node_is_evicted_and_counted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_terminating_pod_on_a_tainted_node_is_marked_once() {
-    let api = Api::new();
+    let api = FakeApi::new();
     add_node(&api, "n");
     api.merge("nodes", "n", json!({ "spec": { "taints": [{ "key": "own", "effect": "NoExecute" }] } }));
     api.merge("pods", "p", json!({ "metadata": { "deletionTimestamp": PAST }, "spec": { "nodeName": "n" } }));
@@ -147,11 +147,14 @@ async fn a_terminating_pod_on_a_tainted_node_is_marked_once() {
 
 #[tokio::test(start_paused = true)]
 async fn the_health_of_zones_and_the_removal_of_a_node_are_reported() {
-    let api = Api::new();
+    let api = FakeApi::new();
     report(&api, "good", "True", PAST);
     api.merge("nodes", "new", json!({}));
-    let settings = Settings { node_startup_grace: jiff::SignedDuration::from_secs(5), ..Settings::default() };
-    let spy = Spy::lead(&api, Options { settings, ..only(&[NodeLifecycle]) });
+    let settings = ControllerSettings {
+        node_startup_grace: jiff::SignedDuration::from_secs(5),
+        ..ControllerSettings::default()
+    };
+    let spy = Spy::lead(&api, ControllerOptions { settings, ..only(&[NodeLifecycle]) });
     pass(15).await;
     spy.assert_metrics(&[
         "node_collector_zone_size{zone=\"\"} 2",
@@ -166,7 +169,7 @@ async fn the_health_of_zones_and_the_removal_of_a_node_are_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn the_pods_of_a_node_that_only_the_cache_lacks_stay() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let spy = Spy::lead(&api, only(&[PodGc]));
     spy.freeze(&["nodes"]);
     pass(1).await;
@@ -181,12 +184,12 @@ async fn the_pods_of_a_node_that_only_the_cache_lacks_stay() {
 #[tokio::test(start_paused = true)]
 async fn the_number_of_terminal_pods_is_a_setting() {
     for (terminal_pods_max, expect) in [(1, 1), (0, 3)] {
-        let api = Api::new();
+        let api = FakeApi::new();
         for name in ["a", "b", "c"] {
             api.merge("pods", name, json!({ "status": { "phase": "Succeeded" } }));
         }
-        let settings = Settings { terminal_pods_max, ..Settings::default() };
-        let _spy = Spy::lead(&api, Options { settings, ..only(&[PodGc]) });
+        let settings = ControllerSettings { terminal_pods_max, ..ControllerSettings::default() };
+        let _spy = Spy::lead(&api, ControllerOptions { settings, ..only(&[PodGc]) });
         pass(25).await;
         assert_eq!(api.all("pods").len(), expect);
     }
@@ -194,10 +197,10 @@ async fn the_number_of_terminal_pods_is_a_setting() {
 
 #[tokio::test(start_paused = true)]
 async fn a_range_stays_reserved_after_a_failed_write_and_a_node_without_one_waits() {
-    let api = Api::new();
-    let settings = Settings { node_prefix_v4: 25, ..Settings::default() };
+    let api = FakeApi::new();
+    let settings = ControllerSettings { node_prefix_v4: 25, ..ControllerSettings::default() };
     let cluster_cidrs = vec!["10.0.0.0/24".to_owned()];
-    let spy = Spy::lead(&api, Options { settings, cluster_cidrs, ..only(&[NodeIpam]) });
+    let spy = Spy::lead(&api, ControllerOptions { settings, cluster_cidrs, ..only(&[NodeIpam]) });
     spy.answer(|call| call.path.ends_with("/nodes/a").then(|| refusal(504, "Timeout")));
     api.merge("nodes", "leaving", json!({ "metadata": { "deletionTimestamp": PAST } }));
     for name in ["a", "b", "c"] {
@@ -225,7 +228,7 @@ async fn a_range_stays_reserved_after_a_failed_write_and_a_node_without_one_wait
 
 #[tokio::test(start_paused = true)]
 async fn a_node_stays_ready_while_the_cache_lacks_its_renewals() {
-    let api = Api::new();
+    let api = FakeApi::new();
     report(&api, "n", "True", PAST);
     renew(&api, "n", PAST);
     let spy = Spy::lead(&api, only(&[NodeLifecycle]));

@@ -7,17 +7,17 @@ use json_tree::{Value, json};
 use kube::client::Body;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Api, add_node, lead, pass};
-use crate::{Controller, Options};
+use super::{FakeApi, add_node, lead, pass};
+use crate::{ControllerName, ControllerOptions};
 
-fn report(api: &Api, node: &str, ready: &str) {
-    let now = values::time::format(runtime::clock::now());
+fn report(api: &FakeApi, node: &str, ready: &str) {
+    let now = values::time::format(controller_runtime::clock::now());
     let condition = json!({ "type": "Ready", "status": ready, "lastHeartbeatTime": now });
     api.merge("nodes", node, json!({ "status": { "conditions": [condition] } }));
 }
 
 /// Lets time pass, in which the node `good` reports that it is ready, and `bad` that it is not.
-async fn pass_reporting(api: &Api, seconds: u64) {
+async fn pass_reporting(api: &FakeApi, seconds: u64) {
     for _ in 0..seconds / 5 {
         report(api, "good", "True");
         report(api, "bad", "False");
@@ -26,7 +26,7 @@ async fn pass_reporting(api: &Api, seconds: u64) {
 }
 
 /// Creates a ready pod. It tolerates no taint, or every taint for some seconds.
-fn add_pod(api: &Api, name: &str, node: &str, seconds: Option<u64>) {
+fn add_pod(api: &FakeApi, name: &str, node: &str, seconds: Option<u64>) {
     let tolerations: Vec<Value> =
         seconds.iter().map(|seconds| json!({ "operator": "Exists", "tolerationSeconds": seconds })).collect();
     let status = json!({ "conditions": [{ "type": "Ready", "status": "True" }] });
@@ -37,14 +37,14 @@ fn add_pod(api: &Api, name: &str, node: &str, seconds: Option<u64>) {
     );
 }
 
-fn is_ready(api: &Api, pod: &str) -> bool {
+fn is_ready(api: &FakeApi, pod: &str) -> bool {
     api.get("pods", pod)["status"]["conditions"][0]["status"] == "True"
 }
 
 /// Runs a controller with a server that answers itself for the paths for which `answer` has a code and a body.
 pub(super) fn lead_with(
-    api: &Api,
-    controller: Controller,
+    api: &FakeApi,
+    controller: ControllerName,
     answer: impl Fn(&str) -> Option<(u16, Value)> + Send + 'static,
 ) -> DropGuard {
     let client = api.client();
@@ -56,7 +56,8 @@ pub(super) fn lead_with(
         }
     });
     let (client, cancel) = (kube::Client::new(service, "default"), CancellationToken::new());
-    let options = Options { controllers: vec![controller], ..Options::new(String::new()) };
+    let options =
+        ControllerOptions { controllers: vec![controller], ..ControllerOptions::new(String::new()) };
     tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
     cancel.drop_guard()
 }
@@ -67,13 +68,13 @@ pub(super) fn failure(code: u16) -> (u16, Value) {
 }
 
 /// Runs a controller with a server that refuses the requests whose path contains `refused`.
-fn lead_refused(api: &Api, controller: Controller, refused: &'static str) -> DropGuard {
+fn lead_refused(api: &FakeApi, controller: ControllerName, refused: &'static str) -> DropGuard {
     lead_with(api, controller, move |path| path.contains(refused).then(|| failure(403)))
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_zone_has_its_own_turn_and_a_disruption_cancels_no_eviction() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let add = |name: &str, zone: &str, ready: &str| {
         report(&api, name, ready);
         api.merge(
@@ -86,7 +87,7 @@ async fn each_zone_has_its_own_turn_and_a_disruption_cancels_no_eviction() {
     add("a0", "a", "True");
     add("a1", "a", "False");
     add("b1", "b", "False");
-    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    let _leading = lead(&api, &[ControllerName::NodeLifecycle]);
     pass(5).await;
     add("a2", "a", "False");
     add("a3", "a", "False");
@@ -100,10 +101,10 @@ async fn each_zone_has_its_own_turn_and_a_disruption_cancels_no_eviction() {
 
 #[tokio::test(start_paused = true)]
 async fn pods_stay_ready_when_the_server_has_hung_for_longer_than_the_grace_period() {
-    let api = Api::new();
+    let api = FakeApi::new();
     report(&api, "n", "True");
     add_pod(&api, "p", "n", None);
-    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    let _leading = lead(&api, &[ControllerName::NodeLifecycle]);
     pass(5).await;
     tokio::time::advance(Duration::from_secs(45)).await;
     pass(35).await;
@@ -114,12 +115,12 @@ async fn pods_stay_ready_when_the_server_has_hung_for_longer_than_the_grace_peri
 
 #[tokio::test(start_paused = true)]
 async fn no_pod_is_evicted_when_all_nodes_fall_silent() {
-    let api = Api::new();
+    let api = FakeApi::new();
     for name in ["a", "b", "c"] {
         report(&api, name, "True");
         add_pod(&api, name, name, None);
     }
-    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    let _leading = lead(&api, &[ControllerName::NodeLifecycle]);
     pass(100).await;
     assert!(["a", "b", "c"].iter().all(|name| !is_ready(&api, name)));
     assert_eq!(api.all("pods").len(), 3);
@@ -127,12 +128,12 @@ async fn no_pod_is_evicted_when_all_nodes_fall_silent() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_nodes_lose_their_pods_one_after_the_other() {
-    let api = Api::new();
+    let api = FakeApi::new();
     for name in ["a", "b"] {
         report(&api, name, "True");
         add_pod(&api, name, name, None);
     }
-    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    let _leading = lead(&api, &[ControllerName::NodeLifecycle]);
     for (seconds, pods) in [(30, 2), (17, 1), (10, 0)] {
         report(&api, "good", "True");
         pass(seconds).await;
@@ -142,9 +143,9 @@ async fn silent_nodes_lose_their_pods_one_after_the_other() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_never_ready_loses_its_pods() {
-    let api = Api::new();
+    let api = FakeApi::new();
     add_pod(&api, "p", "bad", Some(30));
-    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    let _leading = lead(&api, &[ControllerName::NodeLifecycle]);
     for state in ["False", "Unknown", "False", "Unknown"] {
         assert!(!api.get("pods", "p").is_null());
         report(&api, "good", "True");
@@ -156,10 +157,10 @@ async fn a_node_that_is_never_ready_loses_its_pods() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_node_keeps_its_pods_until_its_first_report_is_overdue() {
-    let api = Api::new();
+    let api = FakeApi::new();
     api.merge("nodes", "new", json!({}));
     add_pod(&api, "p", "new", None);
-    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    let _leading = lead(&api, &[ControllerName::NodeLifecycle]);
     for is_there in [true, true, false] {
         report(&api, "good", "True");
         pass(25).await;
@@ -169,10 +170,10 @@ async fn a_new_node_keeps_its_pods_until_its_first_report_is_overdue() {
 
 #[tokio::test(start_paused = true)]
 async fn the_agent_of_a_node_that_reports_has_the_last_word_on_its_pods() {
-    let api = Api::new();
+    let api = FakeApi::new();
     report(&api, "n", "True");
     add_pod(&api, "p", "n", None);
-    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    let _leading = lead(&api, &[ControllerName::NodeLifecycle]);
     for expect in [false, true] {
         pass(1).await;
         add_pod(&api, "p", "n", None);
@@ -184,10 +185,10 @@ async fn the_agent_of_a_node_that_reports_has_the_last_word_on_its_pods() {
 
 #[tokio::test(start_paused = true)]
 async fn pods_stay_ready_while_their_node_reports_that_it_is_not() {
-    let api = Api::new();
+    let api = FakeApi::new();
     report(&api, "bad", "True");
     add_pod(&api, "p", "bad", Some(300));
-    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    let _leading = lead(&api, &[ControllerName::NodeLifecycle]);
     pass(1).await;
     pass_reporting(&api, 20).await;
     assert!(is_ready(&api, "p"));
@@ -197,10 +198,10 @@ async fn pods_stay_ready_while_their_node_reports_that_it_is_not() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_cannot_be_written_does_not_hold_back_the_others() {
-    for controller in [Controller::NodeLifecycle, Controller::PodGc] {
-        let api = Api::new();
+    for controller in [ControllerName::NodeLifecycle, ControllerName::PodGc] {
+        let api = FakeApi::new();
         ["guarded", "plain"].into_iter().for_each(|name| add_pod(&api, name, "n", None));
-        if controller == Controller::NodeLifecycle {
+        if controller == ControllerName::NodeLifecycle {
             report(&api, "n", "Unknown");
         }
         let _leading = lead_refused(&api, controller, "/pods/guarded");
@@ -214,7 +215,7 @@ async fn a_pod_that_cannot_be_written_does_not_hold_back_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_pod_that_no_agent_ends_is_failed_and_removed() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let off = json!({ "taints": [{ "key": "node.kubernetes.io/out-of-service", "effect": "NoExecute" }] });
     for (name, ready) in [("off", "Unknown"), ("on", "True")] {
         report(&api, name, ready);
@@ -225,20 +226,20 @@ async fn a_deleted_pod_that_no_agent_ends_is_failed_and_removed() {
         api.merge("pods", name, json!({ "metadata": deleted, "spec": { "nodeName": node } }));
     }
     // The status is written first, so a refusal of it keeps the pods.
-    let leading = lead_refused(&api, Controller::PodGc, "/status");
+    let leading = lead_refused(&api, ControllerName::PodGc, "/status");
     pass(25).await;
     assert_eq!(api.all("pods").len(), 3);
     drop(leading);
-    let _leading = lead(&api, &[Controller::PodGc]);
+    let _leading = lead(&api, &[ControllerName::PodGc]);
     pass(25).await;
     assert_eq!(api.all("pods"), [api.get("pods", "on")]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_old_labels_of_a_node_follow_the_new_ones() {
-    let api = Api::new();
+    let api = FakeApi::new();
     add_node(&api, "n");
-    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    let _leading = lead(&api, &[ControllerName::NodeLifecycle]);
     for arch in ["amd64", "arm64"] {
         api.merge("nodes", "n", json!({ "metadata": { "labels": { "kubernetes.io/arch": arch } } }));
         pass(1).await;
@@ -249,7 +250,7 @@ async fn the_old_labels_of_a_node_follow_the_new_ones() {
 #[tokio::test(start_paused = true)]
 async fn a_toleration_begins_again_after_an_outage() {
     for outage in ["stopped", "paused", "without a quorum"] {
-        let api = Api::new();
+        let api = FakeApi::new();
         let toleration = json!({ "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 60 });
         api.merge("pods", "p", json!({ "spec": { "nodeName": "bad", "tolerations": [toleration] } }));
         // With this annotation, the first write of the controller is the taint.
@@ -258,14 +259,14 @@ async fn a_toleration_begins_again_after_an_outage() {
             "bad",
             json!({ "metadata": { "annotations": { "node.alpha.kubernetes.io/ttl": "0" } } }),
         );
-        let mut leading = vec![lead(&api, &[Controller::NodeLifecycle])];
+        let mut leading = vec![lead(&api, &[ControllerName::NodeLifecycle])];
         pass_reporting(&api, 30).await;
         assert_eq!(api.get("nodes", "bad")["spec"]["taints"][1]["effect"], "NoExecute");
         match outage {
             "stopped" => {
                 leading.clear();
                 pass(600).await;
-                leading.push(lead(&api, &[Controller::NodeLifecycle]));
+                leading.push(lead(&api, &[ControllerName::NodeLifecycle]));
             }
             "paused" => tokio::time::advance(Duration::from_secs(600)).await,
             _ => {
@@ -286,9 +287,9 @@ async fn a_toleration_begins_again_after_an_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_node_has_forty_seconds_with_a_server_each_time() {
-    let api = Api::new();
+    let api = FakeApi::new();
     api.merge("pods", "p", json!({ "spec": { "nodeName": "n" } }));
-    let _leading = lead(&api, &[Controller::PodGc]);
+    let _leading = lead(&api, &[ControllerName::PodGc]);
     for _ in 0..3 {
         add_node(&api, "n");
         pass(25).await;
@@ -306,13 +307,13 @@ async fn a_deleted_node_has_forty_seconds_with_a_server_each_time() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_registers_again_gets_the_range_of_its_pods() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let register = async |name: &str| {
         add_node(&api, name);
         pass(2).await;
         api.get("nodes", name)["spec"]["podCIDR"].clone()
     };
-    let leading = lead(&api, &[Controller::NodeIpam]);
+    let leading = lead(&api, &[ControllerName::NodeIpam]);
     assert_eq!([register("a").await, register("b").await], ["10.244.0.0/24", "10.244.1.0/24"]);
     ["a", "b"].into_iter().for_each(|name| api.delete("nodes", name));
     pass(30).await;
@@ -323,6 +324,6 @@ async fn a_node_that_registers_again_gets_the_range_of_its_pods() {
     drop(leading);
     api.merge("pods", "p", json!({ "spec": { "nodeName": "new" }, "status": { "podIP": "10.244.2.7" } }));
     ["later", "new"].into_iter().for_each(|name| api.delete("nodes", name));
-    let _leading = lead(&api, &[Controller::NodeIpam]);
+    let _leading = lead(&api, &[ControllerName::NodeIpam]);
     assert_eq!(register("new").await, "10.244.2.0/24");
 }

@@ -3,8 +3,8 @@
 use json_tree::{Value, json};
 
 use super::spy::{Call, Spy, only, refusal};
-use super::{Api, add_node, pass};
-use crate::Controller;
+use super::{FakeApi, add_node, pass};
+use crate::ControllerName;
 
 const GROUP: &str = "/apis/example.com/v1";
 
@@ -24,8 +24,8 @@ fn discovery(call: &Call) -> Option<(u16, Value)> {
     Some((200, body))
 }
 
-fn collect(api: &Api) -> Spy {
-    let spy = Spy::lead(api, only(&[Controller::GarbageCollector]));
+fn collect(api: &FakeApi) -> Spy {
+    let spy = Spy::lead(api, only(&[ControllerName::GarbageCollector]));
     spy.answer(discovery);
     spy
 }
@@ -40,24 +40,24 @@ fn unknown_kind() -> Value {
 }
 
 /// Creates or changes an object whose uid is its name.
-fn put(api: &Api, resource: &str, name: &str, owners: &[Value]) {
+fn put(api: &FakeApi, resource: &str, name: &str, owners: &[Value]) {
     let namespace = if resource == "nodes" { "" } else { "a" };
     let metadata = json!({ "namespace": namespace, "uid": name, "ownerReferences": owners });
     api.merge(resource, name, json!({ "metadata": metadata }));
 }
 
-fn delete_with(api: &Api, secret: &str, finalizer: &str) {
+fn delete_with(api: &FakeApi, secret: &str, finalizer: &str) {
     let metadata = json!({ "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [finalizer] });
     api.merge("secrets", secret, json!({ "metadata": metadata }));
 }
 
-fn names(api: &Api, resource: &str) -> Vec<Value> {
+fn names(api: &FakeApi, resource: &str) -> Vec<Value> {
     api.all(resource).iter().map(|object| object["metadata"]["name"].clone()).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_server_decides_about_an_object_and_its_owners() {
-    let api = Api::new();
+    let api = FakeApi::new();
     put(&api, "secrets", "leaving", &[]);
     put(&api, "configmaps", "released", &[secret("leaving")]);
     api.merge("secrets", "replaced", json!({ "metadata": { "namespace": "a", "uid": "another" } }));
@@ -77,7 +77,7 @@ async fn the_server_decides_about_an_object_and_its_owners() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_change_of_its_owners_saves_an_object_after_the_check() {
-    let api = Api::new();
+    let api = FakeApi::new();
     put(&api, "secrets", "living", &[]);
     ["adopted", "busy"].into_iter().for_each(|name| put(&api, "configmaps", name, &[secret("gone")]));
     let (spy, writer) = (collect(&api), api.clone());
@@ -94,7 +94,7 @@ async fn only_a_change_of_its_owners_saves_an_object_after_the_check() {
 
 #[tokio::test(start_paused = true)]
 async fn an_owner_that_cannot_be_looked_up_keeps_its_dependent() {
-    let api = Api::new();
+    let api = FakeApi::new();
     put(&api, "configmaps", "kept", &[secret("gone"), unknown_kind()]);
     put(&api, "configmaps", "stray", &[secret("gone")]);
     put(&api, "nodes", "n", &[secret("gone")]);
@@ -105,7 +105,7 @@ async fn an_owner_that_cannot_be_looked_up_keeps_its_dependent() {
 
 #[tokio::test(start_paused = true)]
 async fn a_dependent_that_cannot_be_orphaned_keeps_the_owner_and_no_other_dependent() {
-    let api = Api::new();
+    let api = FakeApi::new();
     put(&api, "secrets", "owner", &[]);
     put(&api, "configmaps", "guarded", &[secret("owner")]);
     put(&api, "widgets", "widget", &[secret("owner")]);
@@ -126,7 +126,7 @@ async fn a_dependent_that_cannot_be_orphaned_keeps_the_owner_and_no_other_depend
 
 #[tokio::test(start_paused = true)]
 async fn the_dependents_in_a_group_whose_discovery_fails_still_block_their_owner() {
-    let api = Api::new();
+    let api = FakeApi::new();
     ["blocked", "free"].into_iter().for_each(|name| put(&api, "secrets", name, &[]));
     let spy = collect(&api);
     pass(2).await;
@@ -144,7 +144,7 @@ async fn the_dependents_in_a_group_whose_discovery_fails_still_block_their_owner
 
 #[tokio::test(start_paused = true)]
 async fn collection_waits_thirty_seconds_for_a_resource_that_cannot_be_listed() {
-    let api = Api::new();
+    let api = FakeApi::new();
     put(&api, "configmaps", "stray", &[secret("gone")]);
     let spy = collect(&api);
     spy.answer(|call| if call.path.ends_with("/widgets") { Some(refusal(500, "")) } else { discovery(call) });
@@ -160,7 +160,7 @@ async fn a_namespace_stays_until_all_its_resources_are_known_and_deleted() {
         (GROUP, "NamespaceDeletionDiscoveryFailure"),
         ("/apis/example.com/v1/namespaces/a/widgets/widget", "NamespaceDeletionContentFailure"),
     ] {
-        let api = Api::new();
+        let api = FakeApi::new();
         let namespace = json!({
             "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" },
             "spec": { "finalizers": ["kubernetes", "example.com/own"] },
@@ -168,7 +168,7 @@ async fn a_namespace_stays_until_all_its_resources_are_known_and_deleted() {
         api.merge("namespaces", "a", namespace);
         put(&api, "configmaps", "plain", &[]);
         put(&api, "widgets", "widget", &[]);
-        let spy = Spy::lead(&api, only(&[Controller::Namespace]));
+        let spy = Spy::lead(&api, only(&[ControllerName::Namespace]));
         let echo = |call: &Call| {
             let is_of_namespace = call.method == "PUT" && call.path.contains("/namespaces/a/");
             is_of_namespace.then(|| (200, call.body.clone())).or_else(|| discovery(call))
@@ -191,7 +191,7 @@ async fn a_namespace_stays_until_all_its_resources_are_known_and_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_is_deleted_with_its_set_is_not_replaced() {
-    let (api, labels) = (Api::new(), json!({ "app": "web" }));
+    let (api, labels) = (FakeApi::new(), json!({ "app": "web" }));
     let spec = json!({ "replicas": 1, "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels } } });
     api.merge("replicasets", "web", json!({ "metadata": { "namespace": "a", "uid": "web" }, "spec": spec }));
     let owner = json!({ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "web", "controller": true });
@@ -200,7 +200,7 @@ async fn a_pod_that_is_deleted_with_its_set_is_not_replaced() {
         "web-1",
         json!({ "metadata": { "namespace": "a", "labels": labels, "ownerReferences": [owner] } }),
     );
-    let spy = Spy::lead(&api, only(&[Controller::ReplicaSet]));
+    let spy = Spy::lead(&api, only(&[ControllerName::ReplicaSet]));
     pass(2).await;
     assert_eq!(api.get("replicasets", "web")["status"]["replicas"], 1);
     spy.freeze(&["replicasets"]);
@@ -217,7 +217,7 @@ async fn a_pod_that_is_deleted_with_its_set_is_not_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_is_deleted_with_its_surging_daemon_set_is_not_replaced() {
-    let (api, labels) = (Api::new(), json!({ "app": "web" }));
+    let (api, labels) = (FakeApi::new(), json!({ "app": "web" }));
     add_node(&api, "one");
     let spec = json!({
         "selector": { "matchLabels": labels },
@@ -225,7 +225,7 @@ async fn a_pod_that_is_deleted_with_its_surging_daemon_set_is_not_replaced() {
         "updateStrategy": { "type": "RollingUpdate", "rollingUpdate": { "maxSurge": 1, "maxUnavailable": 0 } },
     });
     api.merge("daemonsets", "web", json!({ "metadata": { "namespace": "a", "uid": "web" }, "spec": spec }));
-    let spy = Spy::lead(&api, only(&[Controller::DaemonSet]));
+    let spy = Spy::lead(&api, only(&[ControllerName::DaemonSet]));
     pass(2).await;
     let [pod] = &names(&api, "pods")[..] else { panic!("the node has one pod") };
     spy.freeze(&["daemonsets"]);

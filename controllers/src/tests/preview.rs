@@ -3,24 +3,26 @@
 use json_tree::{Value, json};
 
 use super::spy::{Spy, only};
-use super::{Api, lead, pass};
-use crate::{Controller, Options};
+use super::{FakeApi, lead, pass};
+use crate::{ControllerName, ControllerOptions};
 
 const BUNDLES: &str = "clustertrustbundles";
 
-fn serve_certificates(api: &Api) {
+fn serve_certificates(api: &FakeApi) {
     api.merge("apiservices", "v1beta1.certificates.k8s.io", json!({}));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_bundle_of_the_server_follows_its_ca_and_leaves_other_signers_alone() {
-    let api = Api::new();
+    let api = FakeApi::new();
     api.merge(BUNDLES, "a.io:b:c", json!({ "spec": { "signerName": "a.io/b", "trustBundle": "foreign" } }));
     let contents =
         || Vec::from_iter(api.all(BUNDLES).iter().map(|bundle| bundle["spec"]["trustBundle"].clone()));
     for pem in ["old", "new"] {
-        let _leading =
-            Spy::lead(&api, Options { root_ca_pem: pem.to_owned(), ..only(&[Controller::RootCa]) });
+        let _leading = Spy::lead(
+            &api,
+            ControllerOptions { root_ca_pem: pem.to_owned(), ..only(&[ControllerName::RootCa]) },
+        );
         pass(5).await;
         serve_certificates(&api);
         pass(5).await;
@@ -34,11 +36,11 @@ async fn the_bundle_of_the_server_follows_its_ca_and_leaves_other_signers_alone(
 
 #[tokio::test(start_paused = true)]
 async fn a_request_for_a_pod_certificate_is_deleted_after_15_minutes() {
-    let api = Api::new();
+    let api = FakeApi::new();
     serve_certificates(&api);
     let metadata = json!({ "namespace": "a", "creationTimestamp": "2026-01-01T00:00:00Z" });
     api.merge("podcertificaterequests", "r", json!({ "metadata": metadata }));
-    let _leading = lead(&api, &[Controller::Certificates]);
+    let _leading = lead(&api, &[ControllerName::Certificates]);
     for (seconds, left) in [(14 * 60, 1), (2 * 60, 0)] {
         pass(seconds).await;
         assert_eq!(api.all("podcertificaterequests").len(), left);
@@ -47,7 +49,7 @@ async fn a_request_for_a_pod_certificate_is_deleted_after_15_minutes() {
 
 #[tokio::test(start_paused = true)]
 async fn an_autoscaler_wakes_only_the_workload_that_it_has_scaled_to_zero() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let metric =
         json!({ "metric": { "name": "queued" }, "target": { "type": "AverageValue", "averageValue": "5" } });
     let spec = json!({
@@ -56,7 +58,7 @@ async fn an_autoscaler_wakes_only_the_workload_that_it_has_scaled_to_zero() {
     });
     api.merge("horizontalpodautoscalers", "h", json!({ "metadata": { "namespace": "a" }, "spec": spec }));
     api.merge("deployments", "d", json!({ "spec": { "replicas": 1 }, "status": { "selector": "a=b" } }));
-    let spy = Spy::lead(&api, only(&[Controller::HorizontalPodAutoscaler]));
+    let spy = Spy::lead(&api, only(&[ControllerName::HorizontalPodAutoscaler]));
     let resources = ["deployments", "deployments/scale"]
         .map(|name| json!({ "name": name, "kind": "Deployment", "namespaced": true }));
     spy.answer(move |call| (call.path == "/apis/apps/v1").then(|| (200, json!({ "resources": resources }))));
@@ -76,7 +78,7 @@ async fn an_autoscaler_wakes_only_the_workload_that_it_has_scaled_to_zero() {
 
 #[tokio::test(start_paused = true)]
 async fn a_claim_says_since_when_no_pod_uses_it() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let resizing = json!({ "type": "Resizing", "status": "True" });
     let claim = json!({ "metadata": { "namespace": "a" }, "status": { "conditions": [resizing] } });
     api.merge("persistentvolumeclaims", "c", claim);
@@ -84,12 +86,14 @@ async fn a_claim_says_since_when_no_pod_uses_it() {
         pass(5).await;
         api.get("persistentvolumeclaims", "c")["status"]["conditions"].clone()
     };
-    let without_gate = lead(&api, &[Controller::StorageProtection]);
+    let without_gate = lead(&api, &[ControllerName::StorageProtection]);
     assert_eq!(conditions().await, json!([resizing]));
     drop(without_gate);
 
-    let _leading =
-        Spy::lead(&api, Options { gates: kinds::Gates::ALL, ..only(&[Controller::StorageProtection]) });
+    let _leading = Spy::lead(
+        &api,
+        ControllerOptions { gates: kinds::FeatureGates::ALL, ..only(&[ControllerName::StorageProtection]) },
+    );
     let first = conditions().await;
     assert_eq!((&first[0], &first[1]["reason"]), (&resizing, &json!("NoPodsUsingPVC")));
     let spec = json!({ "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "c" } }] });

@@ -10,22 +10,22 @@ use kube::client::Body;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::nodes::{failure, lead_with};
-use super::{Api, lead, pass};
-use crate::{Controller, Options};
+use super::{FakeApi, lead, pass};
+use crate::{ControllerName, ControllerOptions};
 
 const QUOTAS: &str = "resourcequotas";
 
-fn limit(api: &Api, hard: &Value) {
+fn limit(api: &FakeApi, hard: &Value) {
     api.merge(QUOTAS, "q", json!({ "metadata": { "namespace": "a" }, "spec": { "hard": hard } }));
 }
 
-fn used(api: &Api) -> Value {
+fn used(api: &FakeApi) -> Value {
     api.get(QUOTAS, "q")["status"]["used"].clone()
 }
 
 /// Runs the controller and the garbage collector, which discovers Services and claims. Requests for the namespace `slow` get no
 /// answer.
-fn lead_with_collector(api: &Api) -> DropGuard {
+fn lead_with_collector(api: &FakeApi) -> DropGuard {
     let client = api.client();
     let service = tower::service_fn(move |request: Request<Body>| {
         let client = client.clone();
@@ -43,18 +43,18 @@ fn lead_with_collector(api: &Api) -> DropGuard {
         }
     });
     let (client, cancel) = (kube::Client::new(service, "default"), CancellationToken::new());
-    let controllers = vec![Controller::ResourceQuota, Controller::GarbageCollector];
-    let options = Options { controllers, ..Options::new(String::new()) };
+    let controllers = vec![ControllerName::ResourceQuota, ControllerName::GarbageCollector];
+    let options = ControllerOptions { controllers, ..ControllerOptions::new(String::new()) };
     tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
     cancel.drop_guard()
 }
 
 #[tokio::test(start_paused = true)]
 async fn limits_are_copied_and_a_periodic_count_writes_only_differences() {
-    let api = Api::new();
+    let api = FakeApi::new();
     api.merge("pods", "p", json!({}));
     limit(&api, &json!({ "pods": "5" }));
-    let _leading = lead(&api, &[Controller::ResourceQuota]);
+    let _leading = lead(&api, &[ControllerName::ResourceQuota]);
     pass(5).await;
     limit(&api, &json!({ "pods": "0" }));
     pass(5).await;
@@ -70,7 +70,7 @@ async fn limits_are_copied_and_a_periodic_count_writes_only_differences() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_releases_usage_when_it_shrinks_leaves_the_scope_or_ends() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let cpu = |amount: &str| json!([{ "name": "c", "resources": { "requests": { "cpu": amount } } }]);
     for name in ["resized", "limited", "ended"] {
         let status = json!({ "phase": "Running", "containerStatuses": cpu("2") });
@@ -82,7 +82,7 @@ async fn a_pod_releases_usage_when_it_shrinks_leaves_the_scope_or_ends() {
     }
     limit(&api, &json!({ "cpu": "9" }));
     api.merge(QUOTAS, "q", json!({ "spec": { "scopes": ["NotTerminating"] } }));
-    let _leading = lead(&api, &[Controller::ResourceQuota]);
+    let _leading = lead(&api, &[ControllerName::ResourceQuota]);
     pass(5).await;
     for (name, patch, expected) in [
         ("resized", json!({ "metadata": { "generation": 2 }, "spec": { "containers": cpu("1") } }), "6"),
@@ -98,7 +98,7 @@ async fn a_pod_releases_usage_when_it_shrinks_leaves_the_scope_or_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn a_changed_service_or_claim_releases_usage() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let storage = |amount: &str| json!({ "spec": { "resources": { "requests": { "storage": amount } } } });
     api.merge(
         "services",
@@ -120,7 +120,7 @@ async fn a_changed_service_or_claim_releases_usage() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_quota_does_not_wait_behind_counted_ones() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let hard = json!({ "pods": "1" });
     for number in 0..20 {
         let quota = json!({ "metadata": { "namespace": "slow" }, "spec": { "hard": hard }, "status": { "hard": hard, "used": hard } });
@@ -135,10 +135,10 @@ async fn a_new_quota_does_not_wait_behind_counted_ones() {
 
 #[tokio::test(start_paused = true)]
 async fn a_resource_that_is_defined_after_its_quota_is_counted_soon() {
-    let (api, is_defined) = (Api::new(), Arc::new(AtomicBool::new(false)));
+    let (api, is_defined) = (FakeApi::new(), Arc::new(AtomicBool::new(false)));
     limit(&api, &json!({ "count/pots.example.com": "1" }));
     let defined = is_defined.clone();
-    let _leading = lead_with(&api, Controller::ResourceQuota, move |path| match path {
+    let _leading = lead_with(&api, ControllerName::ResourceQuota, move |path| match path {
         "/apis/example.com" if defined.load(Ordering::Relaxed) => {
             Some((200, json!({ "versions": [{ "version": "v1" }] })))
         }

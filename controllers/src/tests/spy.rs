@@ -9,8 +9,8 @@ use kube::client::Body;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::Api;
-use crate::{Controller, Metrics, Options};
+use super::FakeApi;
+use crate::{ControllerMetrics, ControllerName, ControllerOptions};
 
 #[derive(Debug, Clone)]
 pub(super) struct Call {
@@ -25,13 +25,13 @@ type Answer = Box<dyn Fn(&Call) -> Option<(u16, Value)> + Send>;
 
 /// The controllers run until it is dropped. They make their first request when the test waits.
 pub(super) struct Spy {
-    pub(super) metrics: Metrics,
-    state: Arc<State>,
+    pub(super) metrics: ControllerMetrics,
+    state: Arc<SpyState>,
     _leading: DropGuard,
 }
 
 #[derive(Default)]
-struct State {
+struct SpyState {
     calls: Mutex<Vec<Call>>,
     answer: Mutex<Option<Answer>>,
     /// The resources whose watches deliver nothing.
@@ -39,8 +39,8 @@ struct State {
 }
 
 /// The default options for these controllers.
-pub(super) fn only(controllers: &[Controller]) -> Options {
-    Options { controllers: controllers.to_vec(), ..Options::new(String::new()) }
+pub(super) fn only(controllers: &[ControllerName]) -> ControllerOptions {
+    ControllerOptions { controllers: controllers.to_vec(), ..ControllerOptions::new(String::new()) }
 }
 
 /// The answer for a request that has failed.
@@ -49,8 +49,8 @@ pub(super) fn refusal(code: u16, reason: &str) -> (u16, Value) {
 }
 
 impl Spy {
-    pub(super) fn lead(api: &Api, options: Options) -> Spy {
-        let state = Arc::<State>::default();
+    pub(super) fn lead(api: &FakeApi, options: ControllerOptions) -> Spy {
+        let state = Arc::<SpyState>::default();
         let (shared, server) = (Arc::clone(&state), api.client());
         let service = tower::service_fn(move |request: Request<Body>| {
             let (state, server) = (Arc::clone(&shared), server.clone());
@@ -93,7 +93,7 @@ impl Spy {
     }
 }
 
-impl State {
+impl SpyState {
     async fn pass_on(&self, server: &kube::Client, request: Request<Body>) -> kube::Result<Response<Body>> {
         let (parts, body) = request.into_parts();
         let content_type = parts.headers.get("content-type").map_or("", |value| value.to_str().unwrap());

@@ -2,15 +2,15 @@
 
 use std::sync::{Arc, Mutex};
 
-use api_objects::copies::{self, VolumeCopy};
+use api_objects::datasets::{self, Dataset};
 use api_objects::directories::{PROVISIONED_BY, PROVISIONER, USED};
 use api_objects::provisioning::SELECTED_NODE;
 use api_objects::tree::str_at;
 use json_tree::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Api, lead, pass, using};
-use crate::{Controller, Options};
+use super::{FakeApi, lead, pass, using};
+use crate::{ControllerName, ControllerOptions};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
@@ -40,7 +40,7 @@ impl Faults {
         self.0.lock().unwrap().requests.iter().filter(|one| *one == request).count()
     }
 
-    pub(super) fn lead(&self, api: &Api, controller: Controller) -> DropGuard {
+    pub(super) fn lead(&self, api: &FakeApi, controller: ControllerName) -> DropGuard {
         let (client, faults, cancel) = (api.client(), self.clone(), CancellationToken::new());
         let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
             let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
@@ -67,10 +67,11 @@ impl Faults {
                     .unwrap())
             }
         });
-        let (client, options) = (kube::Client::new(service, "default"), Options::new(String::new()));
+        let (client, options) =
+            (kube::Client::new(service, "default"), ControllerOptions::new(String::new()));
         tokio::spawn(crate::run(
             |_| client.clone(),
-            Options { controllers: vec![controller], ..options },
+            ControllerOptions { controllers: vec![controller], ..options },
             cancel.clone(),
         ));
         cancel.drop_guard()
@@ -78,28 +79,28 @@ impl Faults {
 }
 
 /// Whether an event about an object of this name has a message that contains the text.
-pub(super) fn has_event(api: &Api, name: &str, text: &str) -> bool {
+pub(super) fn has_event(api: &FakeApi, name: &str, text: &str) -> bool {
     api.all("events")
         .iter()
         .any(|event| event["involvedObject"]["name"] == name && str_at(event, "message").contains(text))
 }
 
-fn add_claim(api: &Api, name: &str) {
+fn add_claim(api: &FakeApi, name: &str) {
     api.merge(CLAIMS, name, json!({ "spec": { "resources": { "requests": { "storage": "1Gi" } } } }));
 }
 
-fn add_volume(api: &Api, name: &str) {
+fn add_volume(api: &FakeApi, name: &str) {
     api.merge(VOLUMES, name, json!({ "spec": { "capacity": { "storage": "1Gi" } } }));
 }
 
-fn phase(api: &Api, resource: &str, name: &str) -> Value {
+fn phase(api: &FakeApi, resource: &str, name: &str) -> Value {
     api.get(resource, name)["status"]["phase"].take()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_bound_claim_notices_every_change_of_its_volume() {
-    let api = Api::new();
-    let _leading = lead(&api, &[Controller::VolumeBinder]);
+    let api = FakeApi::new();
+    let _leading = lead(&api, &[ControllerName::VolumeBinder]);
     add_claim(&api, "data");
     add_volume(&api, "disk");
     pass(10).await;
@@ -124,7 +125,7 @@ async fn a_bound_claim_notices_every_change_of_its_volume() {
 
 #[tokio::test(start_paused = true)]
 async fn a_volume_is_released_when_its_claim_goes_before_the_binding_is_complete() {
-    let api = Api::new();
+    let api = FakeApi::new();
     add_claim(&api, "data");
     // The volume is too small, so that the claim never refers to it.
     let reference =
@@ -134,7 +135,7 @@ async fn a_volume_is_released_when_its_claim_goes_before_the_binding_is_complete
         "disk",
         json!({ "spec": { "capacity": { "storage": "1Mi" }, "claimRef": reference } }),
     );
-    let _leading = lead(&api, &[Controller::VolumeBinder]);
+    let _leading = lead(&api, &[ControllerName::VolumeBinder]);
     pass(10).await;
     api.delete(CLAIMS, "data");
     pass(10).await;
@@ -143,8 +144,8 @@ async fn a_volume_is_released_when_its_claim_goes_before_the_binding_is_complete
 
 #[tokio::test(start_paused = true)]
 async fn a_volume_is_marked_as_used_although_it_arrives_after_its_pod() {
-    let api = Api::new();
-    let _leading = lead(&api, &[Controller::StorageProtection]);
+    let api = FakeApi::new();
+    let _leading = lead(&api, &[ControllerName::StorageProtection]);
     api.merge("pods", "db", json!({ "spec": using("data"), "status": { "phase": "Running" } }));
     pass(2).await;
     let claim = api.merge(CLAIMS, "data", json!({ "spec": { "volumeName": "disk" } }));
@@ -157,9 +158,9 @@ async fn a_volume_is_marked_as_used_although_it_arrives_after_its_pod() {
 
 #[tokio::test(start_paused = true)]
 async fn a_volume_stays_bound_to_a_claim_that_only_the_server_has() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let _leading =
-        Faults::stalling("WATCH /api/v1/persistentvolumeclaims").lead(&api, Controller::VolumeBinder);
+        Faults::stalling("WATCH /api/v1/persistentvolumeclaims").lead(&api, ControllerName::VolumeBinder);
     pass(2).await;
     let claim = api.merge(CLAIMS, "data", json!({ "spec": { "volumeName": "kept" } }));
     for (name, uid) in [("kept", claim["metadata"]["uid"].clone()), ("old", json!("earlier"))] {
@@ -175,15 +176,15 @@ async fn a_volume_stays_bound_to_a_claim_that_only_the_server_has() {
 
 #[tokio::test(start_paused = true)]
 async fn a_claim_says_which_pod_or_which_mode_it_waits_for() {
-    let api = Api::new();
+    let api = FakeApi::new();
     api.merge("storageclasses", "late", json!({ "volumeBindingMode": "WaitForFirstConsumer" }));
     api.merge(CLAIMS, "data", json!({ "spec": { "storageClassName": "late" } }));
     let claim = api.merge(CLAIMS, "raw", json!({ "spec": { "volumeMode": "Block" } }));
     let reference = json!({ "namespace": "a", "name": "raw", "uid": claim["metadata"]["uid"] });
     api.merge(VOLUMES, "disk", json!({ "spec": { "claimRef": reference } }));
-    let _leading = lead(&api, &[Controller::VolumeBinder]);
+    let _leading = lead(&api, &[ControllerName::VolumeBinder]);
     pass(2).await;
-    let metadata = json!({ "creationTimestamp": runtime::clock::now() });
+    let metadata = json!({ "creationTimestamp": controller_runtime::clock::now() });
     api.merge("pods", "db", json!({ "metadata": metadata, "spec": using("data") }));
     pass(10).await;
     assert!(has_event(&api, "data", "first consumer") && !has_event(&api, "data", "pod db"));
@@ -194,10 +195,10 @@ async fn a_claim_says_which_pod_or_which_mode_it_waits_for() {
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_is_created_and_enlarged_within_the_room_of_its_node() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let offer = |gibibytes: u64| {
         let space = json!({ "bytes": gibibytes << 30, "hasImages": true }).to_string();
-        api.merge("nodes", "n", json!({ "metadata": { "annotations": { copies::SPACE: space } } }));
+        api.merge("nodes", "n", json!({ "metadata": { "annotations": { datasets::SPACE: space } } }));
     };
     let request = |name: &str, size: &str| {
         let spec = json!({ "storageClassName": "local", "resources": { "requests": { "storage": size } } });
@@ -211,40 +212,40 @@ async fn a_copy_is_created_and_enlarged_within_the_room_of_its_node() {
     offer(4);
     api.merge("storageclasses", "local", crate::local_storage_class());
     let settings =
-        json!({ "metadata": { "namespace": "kube-system" }, "data": { copies::SETTING.0: "true" } });
+        json!({ "metadata": { "namespace": "kube-system" }, "data": { datasets::SETTING.0: "true" } });
     api.merge("configmaps", "kontiki-settings", settings);
-    let _leading = lead(&api, &[Controller::VolumeBinder]);
+    let _leading = lead(&api, &[ControllerName::VolumeBinder]);
     ["data", "other"].into_iter().for_each(|name| request(name, "2Gi"));
     pass(10).await;
-    assert_eq!(VolumeCopy::of(&volume()).and_then(|place| place.copy).as_deref(), Some(copies::FIRST));
+    assert_eq!(Dataset::of(&volume()).and_then(|place| place.copy).as_deref(), Some(datasets::FIRST));
 
     request("data", "3Gi");
     pass(10).await;
     assert!(has_event(&api, "data", "the node n has room for 2Gi"));
-    assert_eq!(copies::bytes(&volume()), 2 << 30);
+    assert_eq!(datasets::bytes(&volume()), 2 << 30);
     offer(5);
     pass(40).await;
     let status = api.get(CLAIMS, "data")["status"].take();
-    assert_eq!(copies::bytes(&volume()), 3 << 30);
+    assert_eq!(datasets::bytes(&volume()), 3 << 30);
     assert_eq!(
         [&status["capacity"]["storage"], &status["conditions"][0]["type"]],
         ["2Gi", "FileSystemResizePending"]
     );
-    assert!(api.get("nodes", "n")["metadata"]["annotations"][copies::RESIZED].is_string());
+    assert!(api.get("nodes", "n")["metadata"]["annotations"][datasets::RESIZED].is_string());
 }
 
 const LIST_PODS: &str = "GET /api/v1/namespaces/a/pods";
 
-fn add_deleted_claim(api: &Api, name: &str) {
+fn add_deleted_claim(api: &FakeApi, name: &str) {
     let metadata = json!({ "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["kubernetes.io/pvc-protection"] });
     api.merge(CLAIMS, name, json!({ "metadata": metadata }));
 }
 
-fn is_protected(api: &Api, claim: &str) -> bool {
+fn is_protected(api: &FakeApi, claim: &str) -> bool {
     api.get(CLAIMS, claim)["metadata"]["finalizers"] != json!([])
 }
 
-fn add_user(api: &Api, name: &str, claim: &str) {
+fn add_user(api: &FakeApi, name: &str, claim: &str) {
     let mut spec = using(claim);
     spec["nodeName"] = "one".into();
     api.merge("pods", name, json!({ "spec": spec }));
@@ -252,8 +253,8 @@ fn add_user(api: &Api, name: &str, claim: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn a_claim_stays_for_a_pod_that_only_the_server_has() {
-    let api = Api::new();
-    let _leading = Faults::stalling("WATCH /api/v1/pods").lead(&api, Controller::StorageProtection);
+    let api = FakeApi::new();
+    let _leading = Faults::stalling("WATCH /api/v1/pods").lead(&api, ControllerName::StorageProtection);
     pass(2).await;
     add_user(&api, "db", "data");
     add_deleted_claim(&api, "data");
@@ -266,9 +267,9 @@ async fn a_claim_stays_for_a_pod_that_only_the_server_has() {
 
 #[tokio::test(start_paused = true)]
 async fn deleted_claims_share_a_list_of_pods_and_need_none_while_they_are_used() {
-    let (api, faults) = (Api::new(), Faults::default());
+    let (api, faults) = (FakeApi::new(), Faults::default());
     add_user(&api, "db", "used");
-    let _leading = faults.lead(&api, Controller::StorageProtection);
+    let _leading = faults.lead(&api, ControllerName::StorageProtection);
     pass(2).await;
     add_deleted_claim(&api, "used");
     pass(2).await;
@@ -286,9 +287,9 @@ async fn deleted_claims_share_a_list_of_pods_and_need_none_while_they_are_used()
 
 #[tokio::test(start_paused = true)]
 async fn an_ephemeral_claim_exists_for_as_long_as_its_pod_is_not_deleted() {
-    let (api, faults) = (Api::new(), Faults::default());
+    let (api, faults) = (FakeApi::new(), Faults::default());
     faults.refuse(Some("POST /api/v1/namespaces/a/persistentvolumeclaims"));
-    let _leading = faults.lead(&api, Controller::EphemeralVolume);
+    let _leading = faults.lead(&api, ControllerName::EphemeralVolume);
     let volume = json!({ "name": "v", "ephemeral": { "volumeClaimTemplate": { "spec": {} } } });
     api.merge("pods", "db", json!({ "spec": { "volumes": [volume] } }));
     let exists = || !api.get(CLAIMS, "db-v").is_null();

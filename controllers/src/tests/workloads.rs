@@ -12,10 +12,10 @@ use json_tree::{Value, json};
 use kube::client::Body;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::api::Api;
+use super::api::FakeApi;
 use super::pass;
 use crate::ownership::JOB_TRACKING;
-use crate::{Controller, Options};
+use crate::{ControllerName, ControllerOptions};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const BUDGETS: &str = "poddisruptionbudgets";
@@ -25,7 +25,7 @@ const REPLACED: [&str; 4] = ["deployments", "jobs", "cronjobs", BUDGETS];
 
 /// One controller on an API that also has two custom kinds, of which `Herd` has a scale.
 struct Cluster {
-    api: Api,
+    api: FakeApi,
     /// The method and the name or resource of each request that the server refuses. `WATCH RESOURCE` delays its changes,
     /// `CONFLICT NAME` fails one update, and `TERMINATING` lets the namespace be deleted.
     refused: Arc<Mutex<Vec<&'static str>>>,
@@ -37,15 +37,15 @@ struct Cluster {
 /// The part of a [`Cluster`] that answers requests.
 #[derive(Clone)]
 struct Server {
-    api: Api,
+    api: FakeApi,
     inner: kube::Client,
     refused: Arc<Mutex<Vec<&'static str>>>,
     requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl Cluster {
-    fn start(controller: Controller, refused: &[&'static str]) -> Cluster {
-        let (api, refused) = (Api::new(), Arc::new(Mutex::new(refused.to_vec())));
+    fn start(controller: ControllerName, refused: &[&'static str]) -> Cluster {
+        let (api, refused) = (FakeApi::new(), Arc::new(Mutex::new(refused.to_vec())));
         let requests = Arc::new(Mutex::new(Vec::new()));
         let server = Server {
             api: api.clone(),
@@ -55,7 +55,8 @@ impl Cluster {
         };
         let service = tower::service_fn(move |request: Request<Body>| server.clone().answer(request));
         let client = kube::Client::new(service, "a");
-        let options = Options { controllers: vec![controller], ..Options::new(String::new()) };
+        let options =
+            ControllerOptions { controllers: vec![controller], ..ControllerOptions::new(String::new()) };
         let cancel = CancellationToken::new();
         tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
         Cluster { api, refused, requests, _running: cancel.drop_guard() }
@@ -202,7 +203,7 @@ fn parallel_set(replicas: i32) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_claim_or_pod_delays_no_other_ordinal() {
-    let cluster = Cluster::start(Controller::StatefulSet, &["POST db-1", "POST data-db-2"]);
+    let cluster = Cluster::start(ControllerName::StatefulSet, &["POST db-1", "POST data-db-2"]);
     cluster.put("statefulsets", "db", parallel_set(4));
     pass(3).await;
     assert_eq!(cluster.names("pods"), "db-0 db-3");
@@ -215,7 +216,7 @@ async fn a_refused_claim_or_pod_delays_no_other_ordinal() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_not_scaled_away_before_its_claim_has_the_right_owner() {
-    let cluster = Cluster::start(Controller::StatefulSet, &["PUT data-db-0"]);
+    let cluster = Cluster::start(ControllerName::StatefulSet, &["PUT data-db-0"]);
     cluster.put("statefulsets", "db", parallel_set(1));
     pass(2).await;
     let spec = json!({ "replicas": 0, "persistentVolumeClaimRetentionPolicy": { "whenScaled": "Delete" } });
@@ -230,7 +231,7 @@ async fn a_pod_is_not_scaled_away_before_its_claim_has_the_right_owner() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_claim_of_a_pending_pod_and_a_lost_revision_return() {
-    let cluster = Cluster::start(Controller::StatefulSet, &[]);
+    let cluster = Cluster::start(ControllerName::StatefulSet, &[]);
     cluster.put("statefulsets", "db", parallel_set(1));
     pass(2).await;
     cluster.api.merge("pods", "db-0", json!({ "status": { "phase": "Pending" } }));
@@ -246,7 +247,7 @@ async fn a_lost_claim_of_a_pending_pod_and_a_lost_revision_return() {
 
 #[tokio::test(start_paused = true)]
 async fn an_ended_orphan_does_not_block_its_ordinal() {
-    let cluster = Cluster::start(Controller::StatefulSet, &[]);
+    let cluster = Cluster::start(ControllerName::StatefulSet, &[]);
     cluster.put(
         "pods",
         "db-0",
@@ -260,7 +261,7 @@ async fn an_ended_orphan_does_not_block_its_ordinal() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_cannot_be_adopted_is_not_replaced() {
-    let cluster = Cluster::start(Controller::ReplicaSet, &["PATCH alone"]);
+    let cluster = Cluster::start(ControllerName::ReplicaSet, &["PATCH alone"]);
     cluster.add_pod("alone", "db", Value::Null);
     cluster.put("replicasets", "db", workload(1));
     pass(3).await;
@@ -272,7 +273,7 @@ async fn a_pod_that_cannot_be_adopted_is_not_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn an_old_set_that_cannot_be_deleted_does_not_hide_the_status() {
-    let cluster = Cluster::start(Controller::Deployment, &["DELETE old"]);
+    let cluster = Cluster::start(ControllerName::Deployment, &["DELETE old"]);
     let mut set = workload(0);
     set["metadata"] =
         json!({ "labels": { "app": "db" }, "ownerReferences": owner("apps/v1", "Deployment", "web") });
@@ -298,7 +299,7 @@ fn budget(cluster: &Cluster) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn a_budget_follows_the_scale_of_any_owner_and_allows_nothing_without_one() {
-    let cluster = Cluster::start(Controller::Disruption, &[]);
+    let cluster = Cluster::start(ControllerName::Disruption, &[]);
     cluster.put("herds", "herd", workload(2));
     cluster.put("deployments", "web", workload(2));
     let set = json!({ "metadata": { "ownerReferences": owner("apps/v1", "Deployment", "web") } });
@@ -336,10 +337,10 @@ async fn a_budget_follows_the_scale_of_any_owner_and_allows_nothing_without_one(
 
 #[tokio::test(start_paused = true)]
 async fn a_disruption_that_did_not_happen_is_withdrawn() {
-    let cluster = Cluster::start(Controller::Disruption, &[]);
+    let cluster = Cluster::start(ControllerName::Disruption, &[]);
     let reasons = ["EvictionByEvictionAPI", "TerminationByKubelet"];
     for reason in reasons {
-        let since = values::time::format(runtime::clock::now());
+        let since = values::time::format(controller_runtime::clock::now());
         let condition = json!({ "type": "DisruptionTarget", "status": "True", "reason": reason, "lastTransitionTime": since });
         cluster.put("pods", reason, json!({ "status": { "conditions": [condition] } }));
     }
@@ -352,13 +353,13 @@ async fn a_disruption_that_did_not_happen_is_withdrawn() {
 }
 
 fn complete() -> Value {
-    let since = values::time::format(runtime::clock::now());
+    let since = values::time::format(controller_runtime::clock::now());
     json!({ "conditions": [{ "type": "Complete", "status": "True", "lastTransitionTime": since }] })
 }
 
 #[tokio::test(start_paused = true)]
 async fn history_that_cannot_be_deleted_does_not_stop_a_schedule() {
-    let cluster = Cluster::start(Controller::CronJob, &["DELETE old"]);
+    let cluster = Cluster::start(ControllerName::CronJob, &["DELETE old"]);
     let metadata = json!({ "ownerReferences": owner("batch/v1", "CronJob", "tick") });
     cluster.put("jobs", "old", json!({ "metadata": metadata, "status": complete() }));
     let spec =
@@ -375,7 +376,7 @@ async fn history_that_cannot_be_deleted_does_not_stop_a_schedule() {
 
 #[tokio::test(start_paused = true)]
 async fn a_finished_job_of_any_manager_expires_and_its_pods_lose_their_finalizer() {
-    let cluster = Cluster::start(Controller::Job, &["PATCH first"]);
+    let cluster = Cluster::start(ControllerName::Job, &["PATCH first"]);
     let spec = json!({ "managedBy": "example.com/queue", "ttlSecondsAfterFinished": 10 });
     cluster.put("jobs", "work", json!({ "spec": spec, "status": complete() }));
     let metadata =
@@ -392,7 +393,7 @@ async fn a_finished_job_of_any_manager_expires_and_its_pods_lose_their_finalizer
 
 #[tokio::test(start_paused = true)]
 async fn a_job_adopts_with_its_finalizer_and_ends_although_the_finalizer_stays() {
-    let cluster = Cluster::start(Controller::Job, &[]);
+    let cluster = Cluster::start(ControllerName::Job, &[]);
     cluster.add_pod("alone", "db", Value::Null);
     let spec = json!({ "parallelism": 1, "activeDeadlineSeconds": 10, "selector": { "matchLabels": { "app": "db" } } });
     cluster.put("jobs", "work", json!({ "spec": spec }));

@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
+use controller_runtime::client::{ObjectList, PatchKind};
+use controller_runtime::{Client, DeleteOptions, ObjectKey, ObjectView as _, failure};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use runtime::client::{List, PatchKind};
-use runtime::{Client, DeleteOptions, Key, View as _, failure};
 
-use super::Caches;
-use super::plan::{self, CleanupAction, Secret};
+use super::TokenCaches;
+use super::plan::{self, Secret, TokenCleanupAction};
 use crate::views::ConfigMap;
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 /// Time between two checks.
 const PERIOD: Duration = Duration::from_secs(24 * 3600);
@@ -20,29 +20,31 @@ const UNUSED_MAX: SignedDuration = SignedDuration::from_hours(365 * 24);
 /// The ConfigMap with the day from which on the API server records the use of tokens.
 const TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
 
-struct Cleaner {
+struct LegacyTokenCleaner {
     client: Client,
     /// May read everything.
     reader: Client,
-    caches: Caches,
+    caches: TokenCaches,
 }
 
-pub(super) fn start(starter: &mut Starter<'_>, caches: &Caches) {
+pub(super) fn start(starter: &mut ControllerContext<'_>, caches: &TokenCaches) {
     let client = starter.client("legacy-service-account-token-cleaner");
-    let cleaner = Cleaner { client, reader: starter.reader.clone(), caches: caches.clone() };
+    let cleaner = LegacyTokenCleaner { client, reader: starter.reader.clone(), caches: caches.clone() };
     let cancel = starter.cancel.clone();
     starter.spawn(Box::pin(async move {
-        cancel.run_until_cancelled(runtime::panics::retrying("token-cleaner", || cleaner.run())).await;
+        cancel
+            .run_until_cancelled(controller_runtime::panics::retrying("token-cleaner", || cleaner.run()))
+            .await;
     }));
 }
 
-impl Cleaner {
+impl LegacyTokenCleaner {
     async fn run(&self) {
         self.caches.synced().await;
         let mut ticks = tokio::time::interval(PERIOD);
         loop {
             ticks.tick().await;
-            if let Err(error) = self.clean(runtime::clock::now()).await {
+            if let Err(error) = self.clean(controller_runtime::clock::now()).await {
                 tracing::warn!(%error, "failed to clean up unused tokens of service accounts");
             }
         }
@@ -64,22 +66,22 @@ impl Cleaner {
 
     async fn clean_one(&self, secret: &Secret, now: Timestamp) -> Result<(), kube::Error> {
         let metadata = secret.metadata();
-        let account = self.caches.accounts.get(&Key::new(metadata.namespace.clone(), secret.account()));
+        let account = self.caches.accounts.get(&ObjectKey::new(metadata.namespace.clone(), secret.account()));
         let account = account.as_ref().map(|account| &***account);
         // The pods are listed only if the token would be marked or deleted otherwise.
         let mut fate = plan::fate(secret, account, false, now, UNUSED_MAX);
-        if fate != CleanupAction::Keep && self.is_mounted(&metadata.namespace, &metadata.name).await? {
-            fate = CleanupAction::Keep;
+        if fate != TokenCleanupAction::Keep && self.is_mounted(&metadata.namespace, &metadata.name).await? {
+            fate = TokenCleanupAction::Keep;
         }
         match fate {
-            CleanupAction::Keep => {}
-            CleanupAction::Mark(day) => {
+            TokenCleanupAction::Keep => {}
+            TokenCleanupAction::Mark(day) => {
                 let label = json!({"metadata": {"uid": metadata.uid, "labels": {plan::INVALID_SINCE: day}}});
                 let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
                 let answer = self.client.patch(&resources::SECRETS, place, PatchKind::Merge, &label).await;
                 ignore_outdated(answer.map(drop))?;
             }
-            CleanupAction::Delete => {
+            TokenCleanupAction::Delete => {
                 let mut options = DeleteOptions::of(&metadata.uid);
                 if let Some(preconditions) = &mut options.preconditions {
                     preconditions.resource_version = Some(metadata.resource_version.clone());
@@ -93,7 +95,7 @@ impl Cleaner {
 
     /// Whether a pod of the namespace uses the Secret.
     async fn is_mounted(&self, namespace: &str, secret: &str) -> Result<bool, kube::Error> {
-        let pods: List<Value> = self.reader.list(&resources::PODS, namespace, &[]).await?;
+        let pods: ObjectList<Value> = self.reader.list(&resources::PODS, namespace, &[]).await?;
         Ok(pods.items.iter().any(|pod| plan::names_secret(&pod["spec"], secret)))
     }
 }

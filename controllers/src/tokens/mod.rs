@@ -1,7 +1,7 @@
 //! Manages the Secrets with tokens of service accounts: writes the token into a new Secret, deletes Secrets
 //! of deleted accounts, and removes tokens that were not used for a long time ([`cleaner`]).
 //!
-//! The signing key is outside of this crate, behind the trait [`Tokens`].
+//! The signing key is outside of this crate, behind the trait [`TokenGenerator`].
 //!
 //! Upstream: `pkg/controller/serviceaccount`.
 
@@ -12,14 +12,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, Source, View, failure};
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectView, Reconcile, WatchSource, WorkQueue, failure,
+};
 
-use self::plan::{Account, Action, Secret};
+use self::plan::{Secret, ServiceAccount, TokenAction};
 use crate::views::WithTree;
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 /// Signs the tokens of service accounts.
-pub trait Tokens: fmt::Debug + Send + Sync {
+pub trait TokenGenerator: fmt::Debug + Send + Sync {
     /// Returns the token for a Secret of an account, given by name and uid. `None` if there is no key yet.
     /// The same arguments give the same token, so one that replaces a revoked token has an `id`.
     fn token(&self, namespace: &str, account: (&str, &str), secret: &str, id: &str) -> Option<String>;
@@ -34,12 +36,12 @@ const WORKERS: usize = 5;
 
 /// The caches that controller and cleaner share.
 #[derive(Clone, Default)]
-struct Caches {
+struct TokenCaches {
     secrets: Cache<WithTree<Secret>>,
-    accounts: Cache<WithTree<Account>>,
+    accounts: Cache<WithTree<ServiceAccount>>,
 }
 
-impl Caches {
+impl TokenCaches {
     async fn synced(&self) {
         self.secrets.synced().await;
         self.accounts.synced().await;
@@ -47,22 +49,22 @@ impl Caches {
 }
 
 /// The deleted Secrets that their account may still list.
-type DeletedSecrets = Mutex<BTreeMap<Key, Arc<WithTree<Secret>>>>;
+type DeletedSecrets = Mutex<BTreeMap<ObjectKey, Arc<WithTree<Secret>>>>;
 
-fn lock(deleted: &DeletedSecrets) -> MutexGuard<'_, BTreeMap<Key, Arc<WithTree<Secret>>>> {
+fn lock(deleted: &DeletedSecrets) -> MutexGuard<'_, BTreeMap<ObjectKey, Arc<WithTree<Secret>>>> {
     deleted.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-struct Controller {
+struct TokenController {
     deleted: Arc<DeletedSecrets>,
     client: Client,
-    caches: Caches,
-    signer: Arc<dyn Tokens>,
+    caches: TokenCaches,
+    signer: Arc<dyn TokenGenerator>,
     root_ca: String,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, signer: Arc<dyn Tokens>, root_ca: String) {
-    let (queue, caches) = (Queue::new(), Caches::default());
+pub(crate) fn start(starter: &mut ControllerContext<'_>, signer: Arc<dyn TokenGenerator>, root_ca: String) {
+    let (queue, caches) = (WorkQueue::new(), TokenCaches::default());
     let deleted = Arc::<DeletedSecrets>::default();
     let (changed, gone) = (queue.clone(), Arc::clone(&deleted));
     caches.secrets.on_change(move |change| {
@@ -81,7 +83,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, signer: Arc<dyn Tokens>, root_ca:
         secrets.for_each(|secret| touched.add(secret.metadata().key()));
     });
     cleaner::start(starter, &caches);
-    let controller = Arc::new(Controller {
+    let controller = Arc::new(TokenController {
         deleted,
         client: starter.reader.clone(),
         caches: caches.clone(),
@@ -90,37 +92,37 @@ pub(crate) fn start(starter: &mut Starter<'_>, signer: Arc<dyn Tokens>, root_ca:
     });
     starter.work(controller, queue, WORKERS, vec![caches.secrets.synced(), caches.accounts.synced()]);
     let selector = format!("type={}", plan::TYPE);
-    starter.follow(&caches.secrets, Source::all(&resources::SECRETS).fields(&selector));
-    starter.follow(&caches.accounts, Source::all(&resources::SERVICE_ACCOUNTS));
+    starter.follow(&caches.secrets, WatchSource::all(&resources::SECRETS).fields(&selector));
+    starter.follow(&caches.accounts, WatchSource::all(&resources::SERVICE_ACCOUNTS));
 }
 
-impl Reconcile for Controller {
+impl Reconcile for TokenController {
     fn name(&self) -> &'static str {
         "serviceaccount-token"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(secret) = self.caches.secrets.get(key) else {
             self.unlist(key).await?;
             lock(&self.deleted).remove(key);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
-        let account = self.caches.accounts.get(&Key::new(key.namespace.clone(), secret.account()));
+        let account = self.caches.accounts.get(&ObjectKey::new(key.namespace.clone(), secret.account()));
         match plan::plan(&secret, account.as_deref(), &self.root_ca) {
-            Action::Nothing if self.is_retired(&secret) => self.fill(&secret, account.as_deref()).await,
-            Action::Nothing => Ok(Next::Change),
-            Action::CheckAccount => self.check_account(&secret).await,
-            Action::Fill => self.fill(&secret, account.as_deref()).await,
+            TokenAction::Nothing if self.is_retired(&secret) => self.fill(&secret, account.as_deref()).await,
+            TokenAction::Nothing => Ok(Action::AwaitChange),
+            TokenAction::CheckAccount => self.check_account(&secret).await,
+            TokenAction::Fill => self.fill(&secret, account.as_deref()).await,
         }
     }
 }
 
-impl Controller {
+impl TokenController {
     /// Removes the name of a deleted Secret from its account. A later Secret with this name would otherwise count as
     /// created automatically, and be cleaned up.
-    async fn unlist(&self, key: &Key) -> Result<(), kube::Error> {
+    async fn unlist(&self, key: &ObjectKey) -> Result<(), kube::Error> {
         let Some(secret) = lock(&self.deleted).get(key).cloned() else { return Ok(()) };
-        let account = self.caches.accounts.get(&Key::new(key.namespace.clone(), secret.account()));
+        let account = self.caches.accounts.get(&ObjectKey::new(key.namespace.clone(), secret.account()));
         let Some(account) = account.filter(|account| secret.is_of(account) && account.lists(&key.name))
         else {
             return Ok(());
@@ -146,9 +148,9 @@ impl Controller {
 
     /// Deletes the Secret if its account does not exist. The server is asked, because the cache may lag
     /// behind.
-    async fn check_account(&self, secret: &WithTree<Secret>) -> Result<Next, kube::Error> {
+    async fn check_account(&self, secret: &WithTree<Secret>) -> Result<Action, kube::Error> {
         let metadata = secret.metadata();
-        let read: Result<WithTree<Account>, _> =
+        let read: Result<WithTree<ServiceAccount>, _> =
             self.client.get(&resources::SERVICE_ACCOUNTS, &metadata.namespace, secret.account()).await;
         match read {
             Ok(account) if secret.is_of(&account) => self.fill(secret, Some(&account)).await,
@@ -167,9 +169,9 @@ impl Controller {
     async fn fill(
         &self,
         secret: &WithTree<Secret>,
-        account: Option<&WithTree<Account>>,
-    ) -> Result<Next, kube::Error> {
-        let Some(account) = account else { return Ok(Next::Change) };
+        account: Option<&WithTree<ServiceAccount>>,
+    ) -> Result<Action, kube::Error> {
+        let Some(account) = account else { return Ok(Action::AwaitChange) };
         let metadata = secret.metadata();
         let named = (account.metadata().name.as_str(), account.metadata().uid.as_str());
         let token = || self.signer.token(&metadata.namespace, named, &metadata.name, secret.token_id());
@@ -177,7 +179,7 @@ impl Controller {
         let emptied = self.is_retired(secret).then(|| plan::without_token(secret)).flatten();
         let Some(filled) = plan::filled(emptied.as_ref().unwrap_or(secret), account, &self.root_ca, token)
         else {
-            return Ok(Next::Retry);
+            return Ok(Action::Retry);
         };
         let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
         ignore_outdated(self.client.update(&resources::SECRETS, place, &filled).await.map(drop))
@@ -185,7 +187,7 @@ impl Controller {
 }
 
 /// Ignores failures because another client changed or deleted the object. That change queues the key again.
-fn ignore_outdated(answer: Result<(), kube::Error>) -> Result<Next, kube::Error> {
+fn ignore_outdated(answer: Result<(), kube::Error>) -> Result<Action, kube::Error> {
     match answer {
         Err(error)
             if !failure::is_overtaken(&error)
@@ -194,6 +196,6 @@ fn ignore_outdated(answer: Result<(), kube::Error>) -> Result<Next, kube::Error>
         {
             Err(error)
         }
-        _ => Ok(Next::Change),
+        _ => Ok(Action::AwaitChange),
     }
 }

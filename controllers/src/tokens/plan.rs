@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use controller_runtime::{ObjectMetadata, ObjectView};
 use jiff::civil::Date;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use runtime::{Metadata, View};
 use serde::Deserialize;
 
 use crate::views::WithTree;
@@ -28,36 +28,36 @@ const TOKEN: &str = "token";
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Secret {
-    metadata: Metadata,
+    metadata: ObjectMetadata,
     data: BTreeMap<String, String>,
 }
 
-impl View for Secret {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for Secret {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Account {
-    metadata: Metadata,
-    secrets: Vec<Reference>,
+pub(super) struct ServiceAccount {
+    metadata: ObjectMetadata,
+    secrets: Vec<SecretReference>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-struct Reference {
+struct SecretReference {
     name: String,
 }
 
-impl View for Account {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for ServiceAccount {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
 
-impl Account {
+impl ServiceAccount {
     /// Whether the account refers to a Secret. Older versions added each token that they created
     /// automatically.
     pub(super) fn lists(&self, secret: &str) -> bool {
@@ -72,7 +72,7 @@ impl Secret {
     }
 
     /// Whether the Secret belongs to this account. A Secret without a uid belongs to any account of the name.
-    pub(super) fn is_of(&self, account: &Account) -> bool {
+    pub(super) fn is_of(&self, account: &ServiceAccount) -> bool {
         let uid = self.annotation(ACCOUNT_UID);
         account.metadata.name == self.account() && (uid.is_empty() || uid == account.metadata.uid)
     }
@@ -105,7 +105,7 @@ impl Secret {
 
 /// The next step for a Secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum TokenAction {
     Nothing,
     /// The cache does not contain the account. Ask the server.
     CheckAccount,
@@ -113,17 +113,21 @@ pub(super) enum Action {
     Fill,
 }
 
-pub(super) fn plan(secret: &Secret, account: Option<&WithTree<Account>>, root_ca: &str) -> Action {
+pub(super) fn plan(
+    secret: &Secret,
+    account: Option<&WithTree<ServiceAccount>>,
+    root_ca: &str,
+) -> TokenAction {
     match account {
-        _ if secret.account().is_empty() => Action::Nothing,
+        _ if secret.account().is_empty() => TokenAction::Nothing,
         Some(account) if secret.is_of(account) => {
             if secret.lacks(root_ca) {
-                Action::Fill
+                TokenAction::Fill
             } else {
-                Action::Nothing
+                TokenAction::Nothing
             }
         }
-        _ => Action::CheckAccount,
+        _ => TokenAction::CheckAccount,
     }
 }
 
@@ -137,7 +141,7 @@ pub(super) fn without_token(secret: &WithTree<Secret>) -> Option<WithTree<Secret
 /// The Secret with its missing data. `None` if no token can be created yet.
 pub(super) fn filled(
     secret: &WithTree<Secret>,
-    account: &Account,
+    account: &ServiceAccount,
     root_ca: &str,
     token: impl FnOnce() -> Option<String>,
 ) -> Option<Value> {
@@ -159,7 +163,7 @@ pub(super) fn filled(
 
 /// The decision about a token that may be unused.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum CleanupAction {
+pub(super) enum TokenCleanupAction {
     Keep,
     /// Mark it as invalid from this day on.
     Mark(String),
@@ -170,11 +174,11 @@ pub(super) enum CleanupAction {
 /// compared as text, as upstream does.
 pub(super) fn fate(
     secret: &Secret,
-    account: Option<&Account>,
+    account: Option<&ServiceAccount>,
     mounted: bool,
     now: Timestamp,
     unused_max: SignedDuration,
-) -> CleanupAction {
+) -> TokenCleanupAction {
     let day = |time: Timestamp| time.strftime("%Y-%m-%d").to_string();
     let edge = day(now - unused_max);
     let label = |name: &str| secret.metadata.labels.get(name).map(String::as_str);
@@ -184,12 +188,12 @@ pub(super) fn fate(
     let is_listed =
         account.is_some_and(|account| secret.is_of(account) && account.lists(&secret.metadata.name));
     if !is_old || is_used || secret.metadata.deleting() || !is_listed || mounted {
-        return CleanupAction::Keep;
+        return TokenCleanupAction::Keep;
     }
     match label(INVALID_SINCE).filter(|since| is_day(since)) {
-        None => CleanupAction::Mark(day(now)),
-        Some(since) if since >= edge.as_str() => CleanupAction::Keep,
-        Some(_) => CleanupAction::Delete,
+        None => TokenCleanupAction::Mark(day(now)),
+        Some(since) if since >= edge.as_str() => TokenCleanupAction::Keep,
+        Some(_) => TokenCleanupAction::Delete,
     }
 }
 
@@ -232,7 +236,7 @@ mod tests {
         json_tree::from_value(json!({"metadata": metadata, "data": data})).expect("a Secret")
     }
 
-    fn account(uid: &str) -> WithTree<Account> {
+    fn account(uid: &str) -> WithTree<ServiceAccount> {
         let metadata = json!({"name": "a", "namespace": "ns", "uid": uid});
         json_tree::from_value(json!({"metadata": metadata, "secrets": [{"name": "s"}]})).expect("an account")
     }
@@ -240,17 +244,17 @@ mod tests {
     #[test]
     fn a_secret_is_filled_once_and_checked_without_its_account() {
         let bare = secret(json!({ACCOUNT_NAME: "a"}), json!({}));
-        assert_eq!(plan(&bare, Some(&account("1")), "CA"), Action::Fill);
-        assert_eq!(plan(&bare, None, "CA"), Action::CheckAccount);
-        assert_eq!(plan(&secret(json!({}), json!({})), None, "CA"), Action::Nothing);
+        assert_eq!(plan(&bare, Some(&account("1")), "CA"), TokenAction::Fill);
+        assert_eq!(plan(&bare, None, "CA"), TokenAction::CheckAccount);
+        assert_eq!(plan(&secret(json!({}), json!({})), None, "CA"), TokenAction::Nothing);
         let filled = filled(&bare, &account("1"), "CA", || Some("T".to_owned())).expect("a token");
         assert_eq!(filled["data"], json!({"ca.crt": "Q0E=", "namespace": "bnM=", "token": "VA=="}));
         let done: WithTree<Secret> = json_tree::from_value(filled).expect("a Secret");
-        assert_eq!(plan(&done, Some(&account("1")), "CA"), Action::Nothing);
-        assert_eq!(plan(&done, Some(&account("1")), "other"), Action::Fill);
+        assert_eq!(plan(&done, Some(&account("1")), "CA"), TokenAction::Nothing);
+        assert_eq!(plan(&done, Some(&account("1")), "other"), TokenAction::Fill);
         assert_eq!(
             plan(&done, Some(&account("2")), "CA"),
-            Action::CheckAccount,
+            TokenAction::CheckAccount,
             "another account of the same name"
         );
         assert_eq!(super::filled(&done, &account("1"), "CA", || None).as_ref(), Some(&done.tree));
@@ -261,7 +265,7 @@ mod tests {
     fn an_unused_token_is_marked_and_later_deleted() {
         let now: Timestamp = "2026-06-15T12:00:00Z".parse().expect("a time");
         let year = SignedDuration::from_hours(365 * 24);
-        let check = |labels: Value, created: &str, listed: bool, mounted: bool, want: CleanupAction| {
+        let check = |labels: Value, created: &str, listed: bool, mounted: bool, want: TokenCleanupAction| {
             let metadata = json!({
                 "name": "s", "namespace": "ns", "labels": labels, "creationTimestamp": created,
                 "annotations": {ACCOUNT_NAME: "a"},
@@ -272,17 +276,17 @@ mod tests {
             assert_eq!(fate(&secret, account, mounted, now, year), want, "{labels} {created}");
         };
         let (old, new) = ("2024-01-01T00:00:00Z", "2025-07-01T00:00:00Z");
-        let marked = CleanupAction::Mark("2026-06-15".to_owned());
+        let marked = TokenCleanupAction::Mark("2026-06-15".to_owned());
         check(json!({}), old, true, false, marked.clone());
-        check(json!({}), new, true, false, CleanupAction::Keep);
-        check(json!({}), old, false, false, CleanupAction::Keep);
-        check(json!({}), old, true, true, CleanupAction::Keep);
-        check(json!({LAST_USED: "2025-06-15"}), old, true, false, CleanupAction::Keep);
+        check(json!({}), new, true, false, TokenCleanupAction::Keep);
+        check(json!({}), old, false, false, TokenCleanupAction::Keep);
+        check(json!({}), old, true, true, TokenCleanupAction::Keep);
+        check(json!({LAST_USED: "2025-06-15"}), old, true, false, TokenCleanupAction::Keep);
         check(json!({LAST_USED: "2025-06-14"}), old, true, false, marked.clone());
-        check(json!({LAST_USED: "lately"}), old, true, false, CleanupAction::Keep);
+        check(json!({LAST_USED: "lately"}), old, true, false, TokenCleanupAction::Keep);
         check(json!({INVALID_SINCE: "whenever"}), old, true, false, marked);
-        check(json!({INVALID_SINCE: "2025-06-15"}), old, true, false, CleanupAction::Keep);
-        check(json!({INVALID_SINCE: "2025-06-14"}), old, true, false, CleanupAction::Delete);
+        check(json!({INVALID_SINCE: "2025-06-15"}), old, true, false, TokenCleanupAction::Keep);
+        check(json!({INVALID_SINCE: "2025-06-14"}), old, true, false, TokenCleanupAction::Delete);
     }
 
     #[test]

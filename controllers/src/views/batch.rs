@@ -1,7 +1,7 @@
 //! Jobs and CronJobs. Controllers update whole objects of both, so caches keep them as [`super::WithText`].
 
+use controller_runtime::{LabelSelector, ObjectMetadata, ObjectView};
 use jiff::Timestamp;
-use runtime::{LabelSelector, Metadata, View};
 use serde::{Deserialize, Serialize};
 
 use super::pod::controlled_by;
@@ -10,7 +10,7 @@ use super::workload::whole_seconds;
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Job {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: JobSpec,
     pub(crate) status: JobStatus,
 }
@@ -25,45 +25,45 @@ pub(crate) struct JobSpec {
     pub(crate) backoff_limit: i32,
     pub(crate) backoff_limit_per_index: Option<i32>,
     pub(crate) max_failed_indexes: Option<i32>,
-    pub(crate) pod_failure_policy: Option<Rules<FailureRule>>,
-    pub(crate) success_policy: Option<Rules<SuccessRule>>,
+    pub(crate) pod_failure_policy: Option<JobPolicy<PodFailurePolicyRule>>,
+    pub(crate) success_policy: Option<JobPolicy<SuccessPolicyRule>>,
     pub(crate) pod_replacement_policy: String,
     pub(crate) managed_by: Option<String>,
     pub(crate) selector: Option<LabelSelector>,
     pub(crate) suspend: bool,
     pub(crate) ttl_seconds_after_finished: Option<i64>,
-    pub(crate) template: JobTemplate,
+    pub(crate) template: JobPodTemplate,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct JobTemplate {
-    pub(crate) spec: JobTemplateSpec,
+pub(crate) struct JobPodTemplate {
+    pub(crate) spec: JobPodSpec,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct JobTemplateSpec {
+pub(crate) struct JobPodSpec {
     pub(crate) restart_policy: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Rules<T> {
+pub(crate) struct JobPolicy<T> {
     pub(crate) rules: Vec<T>,
 }
 
 /// A rule of `podFailurePolicy`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct FailureRule {
+pub(crate) struct PodFailurePolicyRule {
     pub(crate) action: String,
-    pub(crate) on_exit_codes: Option<ExitCodes>,
+    pub(crate) on_exit_codes: Option<ExitCodesRequirement>,
     pub(crate) on_pod_conditions: Vec<ConditionPattern>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ExitCodes {
+pub(crate) struct ExitCodesRequirement {
     pub(crate) container_name: Option<String>,
     pub(crate) operator: String,
     pub(crate) values: Vec<i32>,
@@ -79,7 +79,7 @@ pub(crate) struct ConditionPattern {
 /// A rule of `successPolicy`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct SuccessRule {
+pub(crate) struct SuccessPolicyRule {
     pub(crate) succeeded_indexes: Option<String>,
     pub(crate) succeeded_count: Option<i32>,
 }
@@ -108,13 +108,13 @@ pub(crate) struct JobStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) failed_indexes: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) uncounted_terminated_pods: Option<Uncounted>,
+    pub(crate) uncounted_terminated_pods: Option<UncountedTerminatedPods>,
 }
 
 /// Uids of pods that have ended and that the counters of the status do not include yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Uncounted {
+pub(crate) struct UncountedTerminatedPods {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) succeeded: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -151,7 +151,7 @@ impl Job {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct CronJob {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: CronJobSpec,
     pub(crate) status: CronJobStatus,
 }
@@ -194,12 +194,12 @@ fn zero(number: &i32) -> bool {
     *number == 0
 }
 
-impl View for Job {
-    fn required_labels(&self) -> Option<&runtime::Labels> {
+impl ObjectView for Job {
+    fn required_labels(&self) -> Option<&controller_runtime::Labels> {
         Some(&self.spec.selector.as_ref()?.match_labels)
     }
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 
@@ -208,8 +208,8 @@ impl View for Job {
     }
 }
 
-impl View for CronJob {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for CronJob {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }

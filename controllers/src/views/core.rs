@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use runtime::{Metadata, View};
+use controller_runtime::{ObjectMetadata, ObjectView};
 use serde::Deserialize;
 
 /// An object of any kind of which only the metadata is read.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Named {
-    pub(crate) metadata: Metadata,
+pub(crate) struct MetadataOnly {
+    pub(crate) metadata: ObjectMetadata,
 }
 
-impl View for Named {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for MetadataOnly {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
@@ -21,7 +21,7 @@ impl View for Named {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Namespace {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) status: NamespaceStatus,
 }
 
@@ -37,8 +37,8 @@ impl Namespace {
     }
 }
 
-impl View for Namespace {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for Namespace {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
@@ -46,12 +46,12 @@ impl View for Namespace {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ConfigMap {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) data: BTreeMap<String, String>,
 }
 
-impl View for ConfigMap {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for ConfigMap {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }

@@ -13,8 +13,8 @@ mod with_text;
 mod with_tree;
 pub(crate) mod workload;
 
-pub(crate) use self::binding::Binding;
-pub(crate) use self::core::{ConfigMap, Named, Namespace};
+pub(crate) use self::binding::StorageBinding;
+pub(crate) use self::core::{ConfigMap, MetadataOnly, Namespace};
 pub(crate) use self::node::{Lease, Node};
 pub(crate) use self::pod::Pod;
 pub(crate) use self::service::{EndpointSlice, Endpoints, Service};

@@ -1,7 +1,7 @@
 //! The fields of nodes and their leases that the node controllers read.
 
+use controller_runtime::{Interned, ObjectMetadata, ObjectView};
 use jiff::Timestamp;
-use runtime::{Metadata, Shared, View};
 use serde::{Deserialize, Serialize};
 
 use super::pod::{self, Condition};
@@ -9,7 +9,7 @@ use super::pod::{self, Condition};
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Node {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: NodeSpec,
     pub(crate) status: NodeStatus,
 }
@@ -46,15 +46,15 @@ impl Taint {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct NodeStatus {
-    pub(crate) allocatable: Allocatable,
-    pub(crate) conditions: Vec<Shared<Condition>>,
+    pub(crate) allocatable: NodeAllocatable,
+    pub(crate) conditions: Vec<Interned<Condition>>,
     pub(crate) volumes_in_use: Vec<String>,
     pub(crate) volumes_attached: Vec<json_tree::Value>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Allocatable {
+pub(crate) struct NodeAllocatable {
     /// A quantity, or null.
     pub(crate) cpu: json_tree::Value,
 }
@@ -77,7 +77,7 @@ impl Node {
     }
 }
 
-impl View for Node {
+impl ObjectView for Node {
     fn groups(&self) -> Vec<String> {
         self.spec
             .pod_cidrs
@@ -87,7 +87,7 @@ impl View for Node {
             .collect()
     }
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
@@ -95,7 +95,7 @@ impl View for Node {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Lease {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: LeaseSpec,
 }
 
@@ -105,8 +105,8 @@ pub(crate) struct LeaseSpec {
     pub(crate) renew_time: Option<Timestamp>,
 }
 
-impl View for Lease {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for Lease {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }

@@ -8,21 +8,21 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use api_objects::tree::str_at;
+use controller_runtime::{Internable, Interned, Labels, ObjectKey, ObjectMetadata, ObjectView};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use runtime::{Key, Labels, Metadata, Part, Shared, View};
 use serde::Deserialize;
 
-use self::container::{AppliedResources, Resizable, ResourceList, Resources};
+use self::container::{AppliedResources, ResizableResources, ResourceList, ResourceRequirements};
 pub(crate) use self::container::{Container, ContainerStatus};
 pub(crate) use self::placement::{Affinity, Toleration};
-use self::placement::{Gate, SpreadConstraint};
+use self::placement::{PodSchedulingGate, TopologySpreadConstraint};
 use self::volume::Volume;
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Pod {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: PodSpec,
     pub(crate) status: PodStatus,
 }
@@ -36,18 +36,18 @@ pub(crate) struct PodSpec {
     pub(crate) scheduler_name: String,
     pub(crate) priority: i32,
     pub(crate) preemption_policy: String,
-    pub(crate) node_selector: Shared<Labels>,
-    pub(crate) affinity: Shared<Affinity>,
-    pub(crate) tolerations: Shared<Vec<Toleration>>,
-    pub(crate) containers: Shared<Vec<Container>>,
-    pub(crate) init_containers: Shared<Vec<Container>>,
+    pub(crate) node_selector: Interned<Labels>,
+    pub(crate) affinity: Interned<Affinity>,
+    pub(crate) tolerations: Interned<Vec<Toleration>>,
+    pub(crate) containers: Interned<Vec<Container>>,
+    pub(crate) init_containers: Interned<Vec<Container>>,
     pub(crate) overhead: ResourceList,
-    pub(crate) resources: Resources,
-    pub(crate) scheduling_gates: Vec<Gate>,
-    pub(crate) topology_spread_constraints: Shared<Vec<SpreadConstraint>>,
+    pub(crate) resources: ResourceRequirements,
+    pub(crate) scheduling_gates: Vec<PodSchedulingGate>,
+    pub(crate) topology_spread_constraints: Interned<Vec<TopologySpreadConstraint>>,
     #[serde(deserialize_with = "volume::relevant")]
     pub(crate) volumes: Box<[Volume]>,
-    pub(crate) resource_claims: Box<[DeviceClaim]>,
+    pub(crate) resource_claims: Box<[PodResourceClaim]>,
     pub(crate) scheduling_group: Option<Box<SchedulingGroup>>,
 }
 
@@ -59,23 +59,23 @@ pub(crate) struct SchedulingGroup {
 
 impl SchedulingGroup {
     /// The key of the PodGroup of a pod.
-    pub(crate) fn key(&self, pod: &Metadata) -> Key {
-        Key::new(pod.namespace.clone(), self.pod_group_name.clone())
+    pub(crate) fn key(&self, pod: &ObjectMetadata) -> ObjectKey {
+        ObjectKey::new(pod.namespace.clone(), self.pod_group_name.clone())
     }
 }
 
 /// A reference to a ResourceClaim in the specification or the status of a pod.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct DeviceClaim {
+pub(crate) struct PodResourceClaim {
     pub(crate) name: String,
     pub(crate) resource_claim_name: String,
     pub(crate) resource_claim_template_name: String,
 }
 
-impl DeviceClaim {
+impl PodResourceClaim {
     /// The name of the ResourceClaim; empty if none is needed, and `None` until it was created from its template.
-    pub(crate) fn resolve<'a>(&'a self, statuses: &'a [DeviceClaim]) -> Option<&'a str> {
+    pub(crate) fn resolve<'a>(&'a self, statuses: &'a [PodResourceClaim]) -> Option<&'a str> {
         let named = if self.resource_claim_name.is_empty() {
             statuses.iter().find(|status| status.name == self.name)?
         } else {
@@ -90,20 +90,20 @@ impl DeviceClaim {
 pub(crate) struct PodStatus {
     pub(crate) phase: String,
     pub(crate) reason: Box<str>,
-    pub(crate) resource_claim_statuses: Box<[DeviceClaim]>,
-    #[serde(deserialize_with = "runtime::exact")]
-    pub(crate) conditions: Vec<Shared<Condition>>,
+    pub(crate) resource_claim_statuses: Box<[PodResourceClaim]>,
+    #[serde(deserialize_with = "controller_runtime::exact")]
+    pub(crate) conditions: Vec<Interned<Condition>>,
     #[serde(rename = "podIP")]
     pub(crate) pod_ip: String,
-    #[serde(rename = "podIPs", deserialize_with = "runtime::exact")]
+    #[serde(rename = "podIPs", deserialize_with = "controller_runtime::exact")]
     pub(crate) pod_ips: Vec<PodIp>,
-    pub(crate) container_statuses: Shared<Vec<ContainerStatus>>,
-    pub(crate) init_container_statuses: Shared<Vec<ContainerStatus>>,
+    pub(crate) container_statuses: Interned<Vec<ContainerStatus>>,
+    pub(crate) init_container_statuses: Interned<Vec<ContainerStatus>>,
     pub(crate) nominated_node_name: String,
     pub(crate) start_time: Option<Timestamp>,
-    pub(crate) extended_resource_claim_status: Option<Box<DeviceClaim>>,
+    pub(crate) extended_resource_claim_status: Option<Box<PodResourceClaim>>,
     pub(crate) resources: Option<AppliedResources>,
-    pub(crate) allocated_resources: Resizable,
+    pub(crate) allocated_resources: ResizableResources,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -124,7 +124,7 @@ pub(crate) struct Condition {
     pub(crate) last_heartbeat_time: Option<Timestamp>,
 }
 
-impl Part for Condition {
+impl Internable for Condition {
     fn empty() -> &'static Self {
         static EMPTY: LazyLock<Condition> = LazyLock::new(Condition::default);
         &EMPTY
@@ -141,13 +141,13 @@ impl Pod {
     }
 
     /// The claims that the pod's volumes refer to.
-    pub(crate) fn claim_keys(&self) -> impl Iterator<Item = Key> {
+    pub(crate) fn claim_keys(&self) -> impl Iterator<Item = ObjectKey> {
         self.volume_claims().map(|(claim, _)| claim)
     }
 
     /// The claims that the pod's volumes refer to, and whether the volume is ephemeral. Such a claim has a derived
     /// name.
-    pub(crate) fn volume_claims(&self) -> impl Iterator<Item = (Key, bool)> {
+    pub(crate) fn volume_claims(&self) -> impl Iterator<Item = (ObjectKey, bool)> {
         let (namespace, pod) = (&self.metadata.namespace, &self.metadata.name);
         self.spec.volumes.iter().filter_map(move |volume| {
             let (name, is_ephemeral) = match (&volume.persistent_volume_claim, &volume.ephemeral) {
@@ -155,7 +155,7 @@ impl Pod {
                 (None, Some(_)) => (format!("{pod}-{}", volume.name), true),
                 (None, None) => return None,
             };
-            Some((Key::new(namespace.clone(), name), is_ephemeral))
+            Some((ObjectKey::new(namespace.clone(), name), is_ephemeral))
         })
     }
 
@@ -229,7 +229,7 @@ pub(crate) fn is_terminal(phase: &str) -> bool {
 }
 
 /// The condition of a type.
-pub(crate) fn condition<'a>(conditions: &'a [Shared<Condition>], kind: &str) -> Option<&'a Condition> {
+pub(crate) fn condition<'a>(conditions: &'a [Interned<Condition>], kind: &str) -> Option<&'a Condition> {
     conditions.iter().map(|condition| &**condition).find(|condition| condition.r#type == kind)
 }
 
@@ -269,8 +269,8 @@ pub(crate) fn on_node(name: &str) -> String {
     ["node=", name].concat()
 }
 
-impl View for Pod {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for Pod {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 

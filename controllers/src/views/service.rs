@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use controller_runtime::{ObjectMetadata, ObjectView};
 use json_tree::Value;
-use runtime::{Metadata, View};
 use serde::Deserialize;
 
-use super::{Named, WithText, WithTree};
+use super::{MetadataOnly, WithText, WithTree};
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Service {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: ServiceSpec,
 }
 
@@ -60,8 +60,8 @@ impl Service {
     }
 }
 
-impl View for Service {
-    fn required_labels(&self) -> Option<&runtime::Labels> {
+impl ObjectView for Service {
+    fn required_labels(&self) -> Option<&controller_runtime::Labels> {
         Some(&self.spec.selector)
     }
 
@@ -69,7 +69,7 @@ impl View for Service {
         self.wants_zone_hints().then(|| Service::ZONE_HINTS.to_owned()).into_iter().collect()
     }
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
@@ -91,7 +91,7 @@ pub(crate) fn managed_by(manager: &str) -> String {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct EndpointSlice {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) address_type: String,
     pub(crate) endpoints: Option<Vec<Value>>,
     pub(crate) ports: Option<Vec<Value>>,
@@ -101,7 +101,7 @@ pub(crate) struct EndpointSlice {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct SliceMetadata {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
 }
 
 impl EndpointSlice {
@@ -117,8 +117,8 @@ impl EndpointSlice {
     }
 }
 
-impl View for SliceMetadata {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for SliceMetadata {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 
@@ -134,12 +134,12 @@ impl View for SliceMetadata {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Endpoints {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) subsets: Option<Vec<Value>>,
 }
 
 impl Endpoints {
-    pub(crate) fn of(cached: &WithText<Named>) -> WithTree<Endpoints> {
+    pub(crate) fn of(cached: &WithText<MetadataOnly>) -> WithTree<Endpoints> {
         let tree = cached.tree();
         let endpoints =
             Endpoints { metadata: cached.metadata.clone(), subsets: tree["subsets"].as_array().cloned() };

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use controller_runtime::{LabelSelector, ObjectMetadata, ObjectView};
 use json_tree::Value;
-use runtime::{LabelSelector, Metadata, View};
 use serde::{Deserialize, Serialize};
 
 use super::pod::{Affinity, Toleration};
-use super::workload::{IntOrPercent, Strategy};
+use super::workload::{IntOrPercent, UpdateStrategy};
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct StatefulSet {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: StatefulSetSpec,
     pub(crate) status: StatefulSetStatus,
 }
@@ -24,24 +24,24 @@ pub(crate) struct StatefulSetSpec {
     pub(crate) selector: Option<LabelSelector>,
     pub(crate) min_ready_seconds: i64,
     pub(crate) pod_management_policy: String,
-    pub(crate) update_strategy: OrdinalStrategy,
+    pub(crate) update_strategy: StatefulSetUpdateStrategy,
     pub(crate) revision_history_limit: Option<i32>,
-    pub(crate) ordinals: Ordinals,
+    pub(crate) ordinals: StatefulSetOrdinals,
     #[serde(rename = "persistentVolumeClaimRetentionPolicy")]
-    pub(crate) retention: Retention,
+    pub(crate) retention: ClaimRetentionPolicy,
     pub(crate) volume_claim_templates: Vec<ClaimTemplate>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct OrdinalStrategy {
+pub(crate) struct StatefulSetUpdateStrategy {
     pub(crate) r#type: String,
-    pub(crate) rolling_update: Option<OrdinalUpdate>,
+    pub(crate) rolling_update: Option<StatefulSetRollingUpdate>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct OrdinalUpdate {
+pub(crate) struct StatefulSetRollingUpdate {
     /// Pods below this index keep the old template.
     pub(crate) partition: i32,
     pub(crate) max_unavailable: Option<IntOrPercent>,
@@ -49,14 +49,14 @@ pub(crate) struct OrdinalUpdate {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Ordinals {
+pub(crate) struct StatefulSetOrdinals {
     pub(crate) start: i32,
 }
 
 /// `Retain` or `Delete`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Retention {
+pub(crate) struct ClaimRetentionPolicy {
     pub(crate) when_deleted: String,
     pub(crate) when_scaled: String,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Retention {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ClaimTemplate {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -90,7 +90,7 @@ pub(crate) struct StatefulSetStatus {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct DaemonSet {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: DaemonSetSpec,
     pub(crate) status: DaemonSetStatus,
 }
@@ -100,21 +100,21 @@ pub(crate) struct DaemonSet {
 pub(crate) struct DaemonSetSpec {
     pub(crate) selector: Option<LabelSelector>,
     pub(crate) min_ready_seconds: i64,
-    pub(crate) update_strategy: Strategy,
+    pub(crate) update_strategy: UpdateStrategy,
     pub(crate) revision_history_limit: Option<i32>,
-    pub(crate) template: PlacedTemplate,
+    pub(crate) template: DaemonPodTemplate,
 }
 
 /// The fields of a pod template that determine the nodes of its pods.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
-pub(crate) struct PlacedTemplate {
-    pub(crate) spec: Placement,
+pub(crate) struct DaemonPodTemplate {
+    pub(crate) spec: DaemonPodSpec,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Placement {
+pub(crate) struct DaemonPodSpec {
     pub(crate) node_name: String,
     pub(crate) node_selector: BTreeMap<String, String>,
     pub(crate) affinity: Affinity,
@@ -139,22 +139,22 @@ pub(crate) struct DaemonSetStatus {
     pub(crate) conditions: Vec<Value>,
 }
 
-impl View for StatefulSet {
-    fn required_labels(&self) -> Option<&runtime::Labels> {
+impl ObjectView for StatefulSet {
+    fn required_labels(&self) -> Option<&controller_runtime::Labels> {
         Some(&self.spec.selector.as_ref()?.match_labels)
     }
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
 
-impl View for DaemonSet {
-    fn required_labels(&self) -> Option<&runtime::Labels> {
+impl ObjectView for DaemonSet {
+    fn required_labels(&self) -> Option<&controller_runtime::Labels> {
         Some(&self.spec.selector.as_ref()?.match_labels)
     }
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use controller_runtime::Cache;
 use json_tree::Value;
-use runtime::Cache;
 
-use super::tree::{Index, Indexed};
+use super::tree::{IndexedTree, TreeIndexer};
 
-pub(crate) type TaintRule = Indexed<BySelector>;
+pub(crate) type DeviceTaintRule = IndexedTree<TaintRuleIndex>;
 
 /// The driver, the pool and the name of a device.
 pub(crate) type DeviceId<'a> = [&'a str; 3];
@@ -16,9 +16,9 @@ const PARTS: [&str; 3] = ["driver", "pool", "device"];
 /// No name has this character.
 const ANY: &str = "*";
 
-pub(crate) struct BySelector;
+pub(crate) struct TaintRuleIndex;
 
-impl Index for BySelector {
+impl TreeIndexer for TaintRuleIndex {
     fn groups(rule: &Value) -> Vec<String> {
         Vec::from_iter(selector(rule).map(|parts| parts.join(" ")))
     }
@@ -41,7 +41,7 @@ pub(crate) fn selects(rule: &Value, device: DeviceId<'_>) -> bool {
 }
 
 /// The rules that select a device.
-pub(crate) fn of_device(rules: &Cache<TaintRule>, device: DeviceId<'_>) -> Vec<Arc<TaintRule>> {
+pub(crate) fn of_device(rules: &Cache<DeviceTaintRule>, device: DeviceId<'_>) -> Vec<Arc<DeviceTaintRule>> {
     if rules.count() == 0 {
         return Vec::new();
     }
@@ -63,7 +63,7 @@ fn a_rule_selects_the_devices_that_have_all_its_names() {
     ] {
         let (rule, rules) =
             (json!({ "metadata": { "name": "r" }, "spec": { "deviceSelector": selector } }), Cache::new());
-        rules.insert(runtime::client::decode::<TaintRule>(&rule.to_string()).unwrap());
+        rules.insert(controller_runtime::client::decode::<DeviceTaintRule>(&rule.to_string()).unwrap());
         let device = ["d", "p", "a"];
         assert_eq!(
             (selects(&rule, device), of_device(&rules, device).len()),

@@ -3,35 +3,35 @@
 use std::marker::PhantomData;
 use std::ops::Deref;
 
+use controller_runtime::{ObjectMetadata, ObjectView};
 use json_tree::Value;
-use runtime::{Metadata, View};
 use serde::{Deserialize, Deserializer};
 
-use super::{Named, WithTree};
+use super::{MetadataOnly, WithTree};
 
 /// Computes the groups of an object.
-pub(crate) trait Index: Send + Sync + 'static {
+pub(crate) trait TreeIndexer: Send + Sync + 'static {
     fn groups(tree: &Value) -> Vec<String>;
 }
 
-pub(crate) struct Indexed<I>(WithTree<Named>, PhantomData<I>);
+pub(crate) struct IndexedTree<I>(WithTree<MetadataOnly>, PhantomData<I>);
 
-impl<I> Deref for Indexed<I> {
-    type Target = WithTree<Named>;
+impl<I> Deref for IndexedTree<I> {
+    type Target = WithTree<MetadataOnly>;
 
-    fn deref(&self) -> &WithTree<Named> {
+    fn deref(&self) -> &WithTree<MetadataOnly> {
         &self.0
     }
 }
 
-impl<'de, I> Deserialize<'de> for Indexed<I> {
+impl<'de, I> Deserialize<'de> for IndexedTree<I> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        WithTree::deserialize(deserializer).map(|whole| Indexed(whole, PhantomData))
+        WithTree::deserialize(deserializer).map(|whole| IndexedTree(whole, PhantomData))
     }
 }
 
-impl<I: Index> View for Indexed<I> {
-    fn metadata(&self) -> &Metadata {
+impl<I: TreeIndexer> ObjectView for IndexedTree<I> {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.0.metadata
     }
 

@@ -3,8 +3,8 @@
 
 use std::ops::Deref;
 
+use controller_runtime::{ObjectMetadata, ObjectView, RawJson};
 use json_tree::Value;
-use runtime::{Metadata, Text, View};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 
@@ -38,18 +38,18 @@ impl<T> Deref for WithText<T> {
 
 impl<'de, T: DeserializeOwned> Deserialize<'de> for WithText<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Text(text) = Text::deserialize(deserializer)?;
+        let RawJson(text) = RawJson::deserialize(deserializer)?;
         // The view skips unknown fields at any depth, but the tree has them.
         if json_tree::is_deeper_than(text.as_bytes(), DEPTH_MAX) {
             return Err(D::Error::custom("recursion limit exceeded"));
         }
-        let view = runtime::client::decode(&text).map_err(D::Error::custom)?;
+        let view = controller_runtime::client::decode(&text).map_err(D::Error::custom)?;
         Ok(WithText { text, view })
     }
 }
 
-impl<T: View> View for WithText<T> {
-    fn metadata(&self) -> &Metadata {
+impl<T: ObjectView> ObjectView for WithText<T> {
+    fn metadata(&self) -> &ObjectMetadata {
         self.view.metadata()
     }
 
@@ -57,7 +57,7 @@ impl<T: View> View for WithText<T> {
         self.view.groups()
     }
 
-    fn required_labels(&self) -> Option<&runtime::Labels> {
+    fn required_labels(&self) -> Option<&controller_runtime::Labels> {
         self.view.required_labels()
     }
 }
@@ -78,7 +78,7 @@ mod tests {
                 "[".repeat(levels - 1),
                 "]".repeat(levels - 1)
             );
-            runtime::client::decode::<WithText<Deployment>>(&text)
+            controller_runtime::client::decode::<WithText<Deployment>>(&text)
         };
         assert!(nested(DEPTH_MAX).expect("a Deployment").tree().is_object());
         assert!(nested(DEPTH_MAX + 1).is_err());

@@ -3,8 +3,8 @@
 
 use std::ops::Deref;
 
+use controller_runtime::{ObjectMetadata, ObjectView};
 use json_tree::Value;
-use runtime::{Metadata, View};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 
@@ -42,8 +42,8 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for WithTree<T> {
     }
 }
 
-impl<T: View> View for WithTree<T> {
-    fn metadata(&self) -> &Metadata {
+impl<T: ObjectView> ObjectView for WithTree<T> {
+    fn metadata(&self) -> &ObjectMetadata {
         self.view.metadata()
     }
 
@@ -51,7 +51,7 @@ impl<T: View> View for WithTree<T> {
         self.view.groups()
     }
 
-    fn required_labels(&self) -> Option<&runtime::Labels> {
+    fn required_labels(&self) -> Option<&controller_runtime::Labels> {
         self.view.required_labels()
     }
 }

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use controller_runtime::{LabelSelector, ObjectMetadata, ObjectView};
 use jiff::Timestamp;
-use runtime::{LabelSelector, Metadata, View};
 use serde::{Deserialize, Serialize};
 
 use super::pod::{controlled_by, orphans_of};
@@ -12,7 +12,7 @@ use super::pod::{controlled_by, orphans_of};
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ReplicaSet {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: ReplicaSetSpec,
     pub(crate) status: ReplicaSetStatus,
 }
@@ -33,13 +33,13 @@ fn selector_or_labels<'de, D: serde::Deserializer<'de>>(
 ) -> Result<Option<LabelSelector>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
-    enum Form {
+    enum SelectorForm {
         Labels(BTreeMap<String, String>),
         Selector(LabelSelector),
     }
     Ok(Option::deserialize(deserializer)?.map(|form| match form {
-        Form::Labels(match_labels) => LabelSelector { match_labels, ..LabelSelector::default() },
-        Form::Selector(selector) => selector,
+        SelectorForm::Labels(match_labels) => LabelSelector { match_labels, ..LabelSelector::default() },
+        SelectorForm::Selector(selector) => selector,
     }))
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct ReplicaSetStatus {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Deployment {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) spec: DeploymentSpec,
     pub(crate) status: DeploymentStatus,
 }
@@ -87,7 +87,7 @@ pub(crate) struct Deployment {
 pub(crate) struct DeploymentSpec {
     pub(crate) replicas: i32,
     pub(crate) selector: Option<LabelSelector>,
-    pub(crate) strategy: Strategy,
+    pub(crate) strategy: UpdateStrategy,
     pub(crate) min_ready_seconds: i64,
     pub(crate) revision_history_limit: Option<i32>,
     pub(crate) paused: bool,
@@ -96,7 +96,7 @@ pub(crate) struct DeploymentSpec {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Strategy {
+pub(crate) struct UpdateStrategy {
     pub(crate) r#type: String,
     pub(crate) rolling_update: Option<RollingUpdate>,
 }
@@ -198,12 +198,12 @@ pub(crate) mod whole_seconds {
     }
 }
 
-impl View for ReplicaSet {
-    fn required_labels(&self) -> Option<&runtime::Labels> {
+impl ObjectView for ReplicaSet {
+    fn required_labels(&self) -> Option<&controller_runtime::Labels> {
         Some(&self.spec.selector.as_ref()?.match_labels)
     }
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 
@@ -215,12 +215,12 @@ impl View for ReplicaSet {
     }
 }
 
-impl View for Deployment {
-    fn required_labels(&self) -> Option<&runtime::Labels> {
+impl ObjectView for Deployment {
+    fn required_labels(&self) -> Option<&controller_runtime::Labels> {
         Some(&self.spec.selector.as_ref()?.match_labels)
     }
 
-    fn metadata(&self) -> &Metadata {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }

@@ -2,31 +2,33 @@
 
 use std::time::Duration;
 
-use api_objects::copies::{self, VolumeCopy};
+use api_objects::datasets::{self, Dataset};
 use api_objects::directories::{self, HOSTNAME};
 use api_objects::provisioning::{self, SELECTED_NODE};
 use api_objects::tree::{set, str_at};
+use controller_runtime::{
+    Action, EventType, ObjectKey, ObjectReference, ObjectView as _, PatchKind, failure,
+};
 use json_tree::{Value, json};
-use runtime::{Key, Next, PatchKind, Regarding, Severity, View as _, failure};
 
 use super::event::warning;
-use super::growth::{self, Growth};
-use super::provision::{self, Facts, Provision};
-use super::{Binder, Object, SETTINGS, plan};
+use super::expansion::{self, ExpansionAction};
+use super::provision::{self, ProvisionAction, ProvisionView};
+use super::{ClaimOrVolume, SETTINGS, VolumeBinder, plan};
 use crate::resources;
-use crate::views::Binding;
+use crate::views::StorageBinding;
 
 /// Interval at which a claim that waits for room or for data is examined again. The controller does not watch nodes.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
-impl Binder {
+impl VolumeBinder {
     /// Creates the volume of a claim on a node. The claim is bound when the cache has the volume.
-    pub(super) async fn provision(&self, claim: &Object, node: &str) -> Result<Next, kube::Error> {
-        let class = self.classes.get(&Key::new("", plan::class_of(&claim.tree)));
+    pub(super) async fn provision(&self, claim: &ClaimOrVolume, node: &str) -> Result<Action, kube::Error> {
+        let class = self.classes.get(&ObjectKey::new("", plan::class_of(&claim.tree)));
         let node = self.node(&format!("metadata.name={node}"), "fieldSelector").await?;
-        let Some(class) = class else { return Ok(Next::Change) };
+        let Some(class) = class else { return Ok(Action::AwaitChange) };
         let (own, source) = (provisioning::volume_name(&claim.tree), self.source(claim));
-        let facts = Facts {
+        let facts = ProvisionView {
             class: &class.tree,
             node: node.as_ref(),
             taken: node.as_ref().map_or(0, |node| self.taken(provisioning::hostname(node), &own)),
@@ -34,80 +36,91 @@ impl Binder {
             source: source.as_ref(),
         };
         match provision::step(&claim.tree, &facts) {
-            Provision::Create(volume) => {
+            ProvisionAction::Create(volume) => {
                 self.create(claim, &volume).await?;
                 let note = provisioning::ignored_parameter(&class.tree, &volume)
                     .map(|text| warning("UnknownParameter", text));
                 self.event(&resources::CLAIMS, claim, note.as_ref());
             }
-            Provision::Reschedule(note) => {
+            ProvisionAction::Reschedule(note) => {
                 let mut free = claim.tree.clone();
                 free["metadata"]["annotations"].as_object_mut().map(|all| all.remove(SELECTED_NODE));
                 self.write(&resources::CLAIMS, &free, "").await?;
                 self.event(&resources::CLAIMS, claim, note.as_ref());
             }
-            Provision::Wait(note) => {
+            ProvisionAction::Wait(note) => {
                 self.event(&resources::CLAIMS, claim, Some(&note));
-                return Ok(Next::After(RETRY_PAUSE));
+                return Ok(Action::RequeueAfter(RETRY_PAUSE));
             }
         }
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 
-    async fn create(&self, claim: &Object, volume: &Value) -> Result<(), kube::Error> {
+    async fn create(&self, claim: &ClaimOrVolume, volume: &Value) -> Result<(), kube::Error> {
         match self.client.create(&resources::VOLUMES, ("", "", ""), volume).await {
             Err(error) if failure::is_already_exists(&error) => return Ok(()),
             created => created?,
         };
         let text = format!("Successfully provisioned volume {}", str_at(volume, "metadata.name"));
-        let regarding = Regarding::new(&resources::CLAIMS, claim.metadata());
-        self.recorder.event(regarding, Severity::Normal, "ProvisioningSucceeded", text);
+        let regarding = ObjectReference::new(&resources::CLAIMS, claim.metadata());
+        self.recorder.event(regarding, EventType::Normal, "ProvisioningSucceeded", text);
         Ok(())
     }
 
     /// Enlarges a built-in volume. One of the type hostPath has no size of its own.
     pub(super) async fn enlarge(
         &self,
-        claim: &Object,
+        claim: &ClaimOrVolume,
         (mut tree, mut volume): (Value, Value),
         size: &str,
-    ) -> Result<Next, kube::Error> {
-        if VolumeCopy::of(&volume).is_some_and(|place| place.copy.is_some()) {
+    ) -> Result<Action, kube::Error> {
+        if Dataset::of(&volume).is_some_and(|place| place.copy.is_some()) {
             return self.enlarge_copy(claim, &tree, &volume).await;
         }
         set(&mut volume, "spec.capacity.storage", size);
         self.write(&resources::VOLUMES, &volume, "").await?;
         set(&mut tree, "status.capacity.storage", size);
         self.write(&resources::CLAIMS, &tree, "status").await?;
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 
-    async fn enlarge_copy(&self, claim: &Object, tree: &Value, volume: &Value) -> Result<Next, kube::Error> {
-        if !growth::is_due(tree, volume) {
-            return Ok(Next::Change);
+    async fn enlarge_copy(
+        &self,
+        claim: &ClaimOrVolume,
+        tree: &Value,
+        volume: &Value,
+    ) -> Result<Action, kube::Error> {
+        if !expansion::is_due(tree, volume) {
+            return Ok(Action::AwaitChange);
         }
         let (host, name) = (directories::hostname(volume), str_at(volume, "metadata.name"));
         let node = self.node(&format!("{HOSTNAME}={host}"), "labelSelector").await?;
-        let regarding = Regarding::new(&resources::CLAIMS, claim.metadata());
-        match growth::step(tree, volume, node.as_ref(), self.taken(host, name), runtime::clock::now()) {
-            Growth::Begin { volume, claim } => {
+        let regarding = ObjectReference::new(&resources::CLAIMS, claim.metadata());
+        match expansion::step(
+            tree,
+            volume,
+            node.as_ref(),
+            self.taken(host, name),
+            controller_runtime::clock::now(),
+        ) {
+            ExpansionAction::Begin { volume, claim } => {
                 if let Some(volume) = volume {
                     self.write(&resources::VOLUMES, &volume, "").await?;
                 }
                 self.write(&resources::CLAIMS, &claim, "status").await?;
                 let text = "Require file system resize of volume on node".to_owned();
-                self.expander.event(regarding, Severity::Normal, "FileSystemResizeRequired", text);
+                self.expander.event(regarding, EventType::Normal, "FileSystemResizeRequired", text);
                 if let Some(node) = node {
                     self.announce(&node, name, str_at(&claim, "status.allocatedResources.storage")).await;
                 }
-                Ok(Next::Change)
+                Ok(Action::AwaitChange)
             }
-            Growth::Refuse { claim, message } => {
+            ExpansionAction::Refuse { claim, message } => {
                 if let Some(claim) = claim {
                     self.write(&resources::CLAIMS, &claim, "status").await?;
-                    self.expander.event(regarding, Severity::Warning, "VolumeResizeFailed", message);
+                    self.expander.event(regarding, EventType::Warning, "VolumeResizeFailed", message);
                 }
-                Ok(Next::After(RETRY_PAUSE))
+                Ok(Action::RequeueAfter(RETRY_PAUSE))
             }
         }
     }
@@ -116,7 +129,7 @@ impl Binder {
     async fn announce(&self, node: &Value, volume: &str, size: &str) {
         let bytes = values::quantity::whole(size).unwrap_or(0);
         let patch =
-            json!({ "metadata": { "annotations": { copies::RESIZED: format!("{volume}/{bytes}") } } });
+            json!({ "metadata": { "annotations": { datasets::RESIZED: format!("{volume}/{bytes}") } } });
         let place = ("", str_at(node, "metadata.name"), "");
         if let Err(error) = self.nodes.patch(&resources::NODES, place, PatchKind::Merge, &patch).await {
             tracing::warn!(volume, error = %failure::message(&error), "cannot tell a node about an enlarged volume");
@@ -125,23 +138,24 @@ impl Binder {
 
     /// The size of the built-in volumes of a host, apart from one.
     fn taken(&self, host: &str, except: &str) -> u64 {
-        let volumes = self.storage.volumes.group(&Binding::on_host(host));
+        let volumes = self.storage.volumes.group(&StorageBinding::on_host(host));
         let others =
             volumes.iter().filter(|one| one.metadata.name != except && directories::is_own(&one.tree));
-        others.map(|volume| copies::bytes(&volume.tree)).fold(0, u64::saturating_add)
+        others.map(|volume| datasets::bytes(&volume.tree)).fold(0, u64::saturating_add)
     }
 
     /// The volume of the claim that a claim wants to clone.
-    fn source(&self, claim: &Object) -> Option<Value> {
+    fn source(&self, claim: &ClaimOrVolume) -> Option<Value> {
         let name = provisioning::clone_source(&claim.tree)?;
-        let source = self.storage.claims.get(&Key::new(claim.metadata.namespace.as_str(), name))?;
-        let volume = self.storage.volumes.get(&Key::new("", str_at(&source.tree, "spec.volumeName")))?;
+        let source = self.storage.claims.get(&ObjectKey::new(claim.metadata.namespace.as_str(), name))?;
+        let volume =
+            self.storage.volumes.get(&ObjectKey::new("", str_at(&source.tree, "spec.volumeName")))?;
         (directories::claim_uid(&volume.tree) == source.metadata.uid).then(|| volume.tree.clone())
     }
 
     fn is_sized(&self) -> bool {
-        let settings = self.settings.get(&Key::new(SETTINGS.0, SETTINGS.1));
+        let settings = self.settings.get(&ObjectKey::new(SETTINGS.0, SETTINGS.1));
         settings
-            .is_some_and(|map| map.tree["data"][copies::SETTING.0].as_str().map(str::trim) == Some("true"))
+            .is_some_and(|map| map.tree["data"][datasets::SETTING.0].as_str().map(str::trim) == Some("true"))
     }
 }

@@ -7,7 +7,7 @@
 
 mod built_in;
 mod event;
-mod growth;
+mod expansion;
 pub(crate) mod plan;
 mod provision;
 mod reclaim;
@@ -17,22 +17,22 @@ use std::time::Duration;
 
 use api_objects::directories;
 use api_objects::tree::{at, str_at};
-use json_tree::Value;
-use runtime::{
-    Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Resource,
-    Severity, Source, View as _, failure,
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectReference,
+    ObjectView as _, PatchKind, Reconcile, ResourceType, WatchSource, WorkQueue, failure,
 };
+use json_tree::Value;
 
-use self::event::Event;
-use self::plan::{ClaimStep, Objects, VolumeStep};
+use self::event::VolumeEvent;
+use self::plan::{ClaimSyncAction, ClaimView, VolumeSyncAction};
 pub use self::provision::storage_class as local_storage_class;
-use self::reclaim::Reclaim;
-use crate::protection::{self, Storage};
+use self::reclaim::ReclaimAction;
+use crate::protection::{self, StorageCaches};
 use crate::views::pod::using_claim;
-use crate::views::{Binding, Named, Pod, WithTree};
-use crate::{Starter, resources};
+use crate::views::{MetadataOnly, Pod, StorageBinding, WithTree};
+use crate::{ControllerContext, resources};
 
-type Object = WithTree<Binding>;
+type ClaimOrVolume = WithTree<StorageBinding>;
 
 /// The namespace and the name of the ConfigMap with the settings of the cluster.
 const SETTINGS: (&str, &str) = ("kube-system", "kontiki-settings");
@@ -43,45 +43,45 @@ const RECLAIM_PAUSE: Duration = Duration::from_secs(2);
 /// Time after which a claim names a pod that has no node; the period of upstream's binder. Most pods get one sooner.
 const SCHEDULING_MAX: Duration = Duration::from_secs(15);
 
-struct Binder {
+struct VolumeBinder {
     client: Client,
     /// Patches Node objects.
     nodes: Client,
-    recorder: Recorder,
+    recorder: EventRecorder,
     /// Records events in the name of upstream's controller that expands volumes.
-    expander: Recorder,
-    storage: Storage,
-    classes: Cache<Object>,
-    settings: Cache<WithTree<Named>>,
+    expander: EventRecorder,
+    storage: StorageCaches,
+    classes: Cache<ClaimOrVolume>,
+    settings: Cache<WithTree<MetadataOnly>>,
     pods: Cache<Pod>,
     /// Claims and volumes. Only claims have a namespace.
-    queue: Queue,
+    queue: WorkQueue,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<Pod>) {
-    let queue = Queue::new();
-    let classes = Cache::<Object>::new();
+pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches, pods: &Cache<Pod>) {
+    let queue = WorkQueue::new();
+    let classes = Cache::<ClaimOrVolume>::new();
     listen(storage, &classes, &queue);
     let (due, claims) = (queue.clone(), storage.claims.clone());
     pods.on_change(move |change| {
         let Some(pod) = change.new.filter(|pod| change.old.is_none() && pod.spec.node_name.is_empty()) else {
             return;
         };
-        let keys = pod.claims().map(|name| Key::new(pod.metadata.namespace.as_str(), name));
+        let keys = pod.claims().map(|name| ObjectKey::new(pod.metadata.namespace.as_str(), name));
         for key in keys.filter(|key| claims.get(key).is_none_or(|claim| plan::is_waiting(&claim.tree))) {
             due.add_after(key, SCHEDULING_MAX + Duration::from_secs(1));
         }
     });
-    starter.follow(&classes, Source::all(&resources::STORAGE_CLASSES));
-    let settings = Cache::<WithTree<Named>>::new();
+    starter.follow(&classes, WatchSource::all(&resources::STORAGE_CLASSES));
+    let settings = Cache::<WithTree<MetadataOnly>>::new();
     let selector = format!("metadata.namespace={},metadata.name={}", SETTINGS.0, SETTINGS.1);
-    starter.follow(&settings, Source::all(&resources::CONFIG_MAPS).fields(&selector));
+    starter.follow(&settings, WatchSource::all(&resources::CONFIG_MAPS).fields(&selector));
     let client = starter.client("persistent-volume-binder");
     let recorder = starter.recorder(&client, "persistentvolume-controller");
     let ready = vec![storage.claims.synced(), storage.volumes.synced(), classes.synced(), settings.synced()];
     let expander = starter.recorder(&client, "volume_expand");
     let nodes = starter.client("node-controller");
-    let binder = Binder {
+    let binder = VolumeBinder {
         nodes,
         expander,
         client,
@@ -96,18 +96,18 @@ pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<P
     starter.work(Arc::new(binder), queue, 1, ready);
 }
 
-fn listen(storage: &Storage, classes: &Cache<Object>, queue: &Queue) {
+fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQueue) {
     let (changed, volumes) = (queue.clone(), storage.volumes.clone());
     storage.claims.on_change(move |change| {
         let (claim, key) = (change.latest(), change.latest().metadata().key());
         changed.add(key.clone());
         let volume = str_at(&claim.tree, "spec.volumeName");
         if !volume.is_empty() {
-            changed.add(Key::new("", volume));
+            changed.add(ObjectKey::new("", volume));
         }
         // A claim need not refer back.
         volumes
-            .group(&Binding::referring_to(&key))
+            .group(&StorageBinding::referring_to(&key))
             .iter()
             .for_each(|volume| changed.add(volume.metadata.key()));
     });
@@ -116,7 +116,7 @@ fn listen(storage: &Storage, classes: &Cache<Object>, queue: &Queue) {
         let volume = change.latest();
         let [old, new] = [change.old, change.new].map(|volume| {
             let (namespace, name) = plan::claim_key(&volume?.tree)?;
-            Some(Key::new(namespace, name))
+            Some(ObjectKey::new(namespace, name))
         });
         // A claim whose volume has lost the reference takes it back before another claim can have it.
         old.clone().filter(|_| old != new).into_iter().for_each(|claim| changed.add(claim));
@@ -134,60 +134,62 @@ fn listen(storage: &Storage, classes: &Cache<Object>, queue: &Queue) {
 }
 
 /// Queues the claims that name a free volume, also lost ones, and then those that wait for any volume.
-fn queue_waiting(claims: &Cache<Object>, queue: &Queue, volume: Option<&str>) {
-    let naming = volume.map(|name| claims.group(&Binding::referring_to(&Key::new("", name))));
-    let waiting = claims.group(Binding::UNBOUND);
+fn queue_waiting(claims: &Cache<ClaimOrVolume>, queue: &WorkQueue, volume: Option<&str>) {
+    let naming = volume.map(|name| claims.group(&StorageBinding::referring_to(&ObjectKey::new("", name))));
+    let waiting = claims.group(StorageBinding::UNBOUND);
     naming.iter().flatten().chain(&waiting).for_each(|claim| queue.add(claim.metadata().key()));
 }
 
-impl Reconcile for Binder {
+impl Reconcile for VolumeBinder {
     fn name(&self) -> &'static str {
         "persistent-volume-binder"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let outcome = if key.namespace.is_empty() { self.volume(key).await } else { self.claim(key).await };
         match outcome {
             // The cache lags behind, or another client changed or deleted an object.
-            Err(error) if failure::is_conflict(&error) || failure::is_not_found(&error) => Ok(Next::Retry),
+            Err(error) if failure::is_conflict(&error) || failure::is_not_found(&error) => Ok(Action::Retry),
             outcome => outcome,
         }
     }
 }
 
-impl Binder {
-    async fn claim(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(claim) = self.storage.claims.get(key) else { return Ok(Next::Change) };
+impl VolumeBinder {
+    async fn claim(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(claim) = self.storage.claims.get(key) else { return Ok(Action::AwaitChange) };
         if claim.metadata().deleting() && plan::is_waiting(&claim.tree) {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         let volumes = match str_at(&claim.tree, "spec.volumeName") {
             "" => self.candidates(key),
             // The claim would count as lost.
-            name if self.storage.volumes.is_unreadable(&Key::new("", name)) => return Ok(Next::Change),
-            name => self.storage.volumes.get(&Key::new("", name)).into_iter().collect(),
+            name if self.storage.volumes.is_unreadable(&ObjectKey::new("", name)) => {
+                return Ok(Action::AwaitChange);
+            }
+            name => self.storage.volumes.get(&ObjectKey::new("", name)).into_iter().collect(),
         };
         let trees: Vec<&Value> = volumes.iter().map(|volume| &volume.tree).collect();
         let classes: Vec<Value> = self.classes.all().iter().map(|class| class.tree.clone()).collect();
         let unscheduled = &self.unscheduled(key);
-        match plan::claim_step(&claim.tree, &Objects { volumes: &trees, classes: &classes, unscheduled }) {
-            ClaimStep::Bind(name) => {
+        match plan::claim_step(&claim.tree, &ClaimView { volumes: &trees, classes: &classes, unscheduled }) {
+            ClaimSyncAction::Bind(name) => {
                 if let Some(volume) = trees.iter().find(|volume| str_at(volume, "metadata.name") == name) {
                     return self.bind(&claim, volume).await;
                 }
             }
-            ClaimStep::Write(tree, note) => {
+            ClaimSyncAction::Write(tree, note) => {
                 self.write(&resources::CLAIMS, &tree, "").await?;
                 self.event(&resources::CLAIMS, &claim, note.as_ref());
             }
-            ClaimStep::Provision(node) => return self.provision(&claim, &node).await,
-            ClaimStep::Wait(note) => {
+            ClaimSyncAction::Provision(node) => return self.provision(&claim, &node).await,
+            ClaimSyncAction::Wait(note) => {
                 if let Some(status) = plan::claim_status(&claim.tree, "Pending", None) {
                     self.write(&resources::CLAIMS, &status, "status").await?;
                 }
                 self.event(&resources::CLAIMS, &claim, note.as_ref());
             }
-            ClaimStep::Lost(note) => {
+            ClaimSyncAction::Lost(note) => {
                 if let Some(status) = plan::claim_status(&claim.tree, "Lost", None)
                     && !self.has_volume(&claim).await?
                 {
@@ -196,22 +198,22 @@ impl Binder {
                 }
             }
         }
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 
     /// The volumes that refer to a claim, and the free ones. The free ones are read first, so that a volume which gets the
     /// reference in between is not missed.
-    fn candidates(&self, claim: &Key) -> Vec<Arc<Object>> {
-        let mut free = self.storage.volumes.group(Binding::UNBOUND);
-        let mut referring = self.storage.volumes.group(&Binding::referring_to(claim));
+    fn candidates(&self, claim: &ObjectKey) -> Vec<Arc<ClaimOrVolume>> {
+        let mut free = self.storage.volumes.group(StorageBinding::UNBOUND);
+        let mut referring = self.storage.volumes.group(&StorageBinding::referring_to(claim));
         free.retain(|volume| referring.iter().all(|other| other.metadata.name != volume.metadata.name));
         referring.append(&mut free);
         referring
     }
 
     /// The names of the pods of a claim that have waited for a node for some time.
-    fn unscheduled(&self, claim: &Key) -> Vec<String> {
-        let latest = runtime::clock::now() - SCHEDULING_MAX;
+    fn unscheduled(&self, claim: &ObjectKey) -> Vec<String> {
+        let latest = controller_runtime::clock::now() - SCHEDULING_MAX;
         let mut pods = self.pods.group(&using_claim(&claim.namespace, &claim.name));
         pods.retain(|pod| {
             pod.spec.node_name.is_empty()
@@ -222,7 +224,7 @@ impl Binder {
     }
 
     /// Reads from the server, because a claim and its volume that are restored together reach their caches one after the other.
-    async fn has_volume(&self, claim: &Object) -> Result<bool, kube::Error> {
+    async fn has_volume(&self, claim: &ClaimOrVolume) -> Result<bool, kube::Error> {
         let name = str_at(&claim.tree, "spec.volumeName");
         let volume = if name.is_empty() { None } else { self.read(&resources::VOLUMES, "", name).await? };
         Ok(volume.is_some_and(|volume| directories::claim_uid(&volume) == claim.metadata.uid))
@@ -231,7 +233,7 @@ impl Binder {
     /// Writes the volume's reference to the claim, the volume's phase, the claim's reference to the volume
     /// and the claim's status, in this order. Completed steps are skipped, so that a later call continues an
     /// interrupted binding.
-    async fn bind(&self, claim: &Object, volume: &Value) -> Result<Next, kube::Error> {
+    async fn bind(&self, claim: &ClaimOrVolume, volume: &Value) -> Result<Action, kube::Error> {
         let mut volume = volume.clone();
         if let Some(bound) = plan::volume_side(&volume, &claim.tree) {
             volume = self.write(&resources::VOLUMES, &bound, "").await?;
@@ -246,14 +248,14 @@ impl Binder {
         if let Some(status) = plan::claim_status(&tree, "Bound", Some(&volume)) {
             tree = self.write(&resources::CLAIMS, &status, "status").await?;
         }
-        let Some(size) = plan::growth(&tree) else { return Ok(Next::Change) };
+        let Some(size) = plan::growth(&tree) else { return Ok(Action::AwaitChange) };
         if directories::is_own(&volume) {
             return self.enlarge(claim, (tree, volume), &size).await;
         }
-        let regarding = Regarding::new(&resources::CLAIMS, claim.metadata());
+        let regarding = ObjectReference::new(&resources::CLAIMS, claim.metadata());
         let text = "waiting for an external controller to expand this PVC".to_owned();
-        self.expander.event(regarding, Severity::Normal, "ExternalExpanding", text);
-        Ok(Next::Change)
+        self.expander.event(regarding, EventType::Normal, "ExternalExpanding", text);
+        Ok(Action::AwaitChange)
     }
 
     /// The node that a selector finds.
@@ -263,7 +265,7 @@ impl Binder {
     }
 
     /// Takes a step to delete a volume of the built-in provisioner, or to spare it. It relies on no cache.
-    async fn reclaim(&self, name: &str) -> Result<Next, kube::Error> {
+    async fn reclaim(&self, name: &str) -> Result<Action, kube::Error> {
         let volume: Value = self.client.get(&resources::VOLUMES, "", name).await?;
         let hostname = format!("{}={}", directories::HOSTNAME, directories::hostname(&volume));
         let node = self.node(&hostname, "labelSelector").await?;
@@ -274,18 +276,18 @@ impl Binder {
             None => None,
         };
         match reclaim::step(&volume, claim.as_ref(), node.as_ref(), jiff::Timestamp::now()) {
-            Reclaim::Write { node: patch, volume } => {
+            ReclaimAction::Write { node: patch, volume } => {
                 if let Some((patch, node)) = patch.zip(node) {
                     let place = ("", str_at(&node, "metadata.name"), "");
                     self.nodes.patch(&resources::NODES, place, PatchKind::Merge, &patch).await?;
                 }
                 self.write(&resources::VOLUMES, &volume, "").await?;
             }
-            Reclaim::Wait => return Ok(Next::After(RECLAIM_PAUSE)),
-            Reclaim::Delete => self.delete(volume).await?,
-            Reclaim::Nothing => {}
+            ReclaimAction::Wait => return Ok(Action::RequeueAfter(RECLAIM_PAUSE)),
+            ReclaimAction::Delete => self.delete(volume).await?,
+            ReclaimAction::Nothing => {}
         }
-        Ok(Next::Change)
+        Ok(Action::AwaitChange)
     }
 
     /// Removes the finalizer first, so that the volume never is Terminating when an undelete or a restore finds it.
@@ -302,34 +304,35 @@ impl Binder {
         self.client.delete(&resources::VOLUMES, "", str_at(&volume, "metadata.name"), &options).await
     }
 
-    async fn volume(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(volume) = self.storage.volumes.get(key) else { return Ok(Next::Change) };
+    async fn volume(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        let Some(volume) = self.storage.volumes.get(key) else { return Ok(Action::AwaitChange) };
         let claim = self.claim_of(&volume.tree).await?;
         if directories::is_marked(&volume.tree) || reclaim::is_unused(&volume.tree, claim.as_ref()) {
             return self.reclaim(&key.name).await;
         }
-        self.step(&volume, claim).await.map(|()| Next::Change)
+        self.step(&volume, claim).await.map(|()| Action::AwaitChange)
     }
 
-    async fn step(&self, volume: &Object, claim: Option<Value>) -> Result<(), kube::Error> {
+    async fn step(&self, volume: &ClaimOrVolume, claim: Option<Value>) -> Result<(), kube::Error> {
         match plan::volume_step(&volume.tree, claim.as_ref()) {
-            VolumeStep::Nothing => Ok(()),
-            VolumeStep::QueueClaim => {
+            VolumeSyncAction::Nothing => Ok(()),
+            VolumeSyncAction::QueueClaim => {
                 if let Some((namespace, name)) = plan::claim_key(&volume.tree) {
-                    self.queue.add(Key::new(namespace, name));
+                    self.queue.add(ObjectKey::new(namespace, name));
                 }
                 Ok(())
             }
-            VolumeStep::Mismatch([of_volume, of_claim]) => {
+            VolumeSyncAction::Mismatch([of_volume, of_claim]) => {
                 self.event(&resources::VOLUMES, volume, Some(&of_volume));
-                let key = plan::claim_key(&volume.tree).map(|(namespace, name)| Key::new(namespace, name));
+                let key =
+                    plan::claim_key(&volume.tree).map(|(namespace, name)| ObjectKey::new(namespace, name));
                 if let Some(claim) = key.and_then(|key| self.storage.claims.get(&key)) {
                     self.event(&resources::CLAIMS, &claim, Some(&of_claim));
                 }
                 Ok(())
             }
-            VolumeStep::Unbind(tree) => self.write(&resources::VOLUMES, &tree, "").await.map(drop),
-            VolumeStep::Phase(phase, note) => {
+            VolumeSyncAction::Unbind(tree) => self.write(&resources::VOLUMES, &tree, "").await.map(drop),
+            VolumeSyncAction::Phase(phase, note) => {
                 if let Some(status) = plan::volume_status(&volume.tree, phase, note.as_ref()) {
                     self.write(&resources::VOLUMES, &status, "status").await?;
                     self.event(&resources::VOLUMES, volume, note.as_ref());
@@ -344,7 +347,7 @@ impl Binder {
     async fn claim_of(&self, volume: &Value) -> Result<Option<Value>, kube::Error> {
         let Some((namespace, name)) = plan::claim_key(volume) else { return Ok(None) };
         let uid = str_at(volume, "spec.claimRef.uid");
-        let known = self.storage.claims.get(&Key::new(namespace.as_str(), name.as_str()));
+        let known = self.storage.claims.get(&ObjectKey::new(namespace.as_str(), name.as_str()));
         if let Some(claim) = known.filter(|claim| claim.metadata.uid == uid) {
             return Ok(Some(claim.tree.clone()));
         }
@@ -356,7 +359,7 @@ impl Binder {
 
     async fn read(
         &self,
-        resource: &Resource,
+        resource: &ResourceType,
         namespace: &str,
         name: &str,
     ) -> Result<Option<Value>, kube::Error> {
@@ -369,7 +372,7 @@ impl Binder {
 
     async fn write(
         &self,
-        resource: &'static Resource,
+        resource: &'static ResourceType,
         tree: &Value,
         subresource: &str,
     ) -> Result<Value, kube::Error> {
@@ -377,9 +380,9 @@ impl Binder {
         self.client.update_whole(resource, place, tree).await
     }
 
-    fn event(&self, resource: &'static Resource, object: &Object, note: Option<&Event>) {
+    fn event(&self, resource: &'static ResourceType, object: &ClaimOrVolume, note: Option<&VolumeEvent>) {
         if let Some(note) = note {
-            let regarding = Regarding::new(resource, object.metadata());
+            let regarding = ObjectReference::new(resource, object.metadata());
             self.recorder.event(regarding, note.severity, note.reason, note.message.clone());
         }
     }

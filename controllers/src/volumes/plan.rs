@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use api_objects::directories::{PROVISIONED_BY, annotation};
 use api_objects::provisioning::{self, SELECTED_NODE, reference, wants_data};
 use api_objects::tree::{at, carry_over, map_at, remove, set, str_at, strings_at};
+use controller_runtime::LabelSelector;
 use json_tree::{Value, json};
 use kinds::core::claims;
-use runtime::LabelSelector;
 use values::quantity;
 
-use super::event::{Event, normal, warning};
+use super::event::{VolumeEvent, normal, warning};
 use super::provision;
 use crate::views::binding::COMPLETED;
 
@@ -25,28 +25,28 @@ const PROVISIONERS: [&str; 2] =
 
 /// The next step for a claim.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum ClaimStep {
+pub(super) enum ClaimSyncAction {
     /// Bind the claim to the volume of this name.
     Bind(String),
     /// Update the claim, which gets a storage class or the name of a provisioner.
-    Write(Value, Option<Event>),
+    Write(Value, Option<VolumeEvent>),
     /// The built-in provisioner provides the claim's volume on this node.
     Provision(String),
     /// The claim stays pending.
-    Wait(Option<Event>),
+    Wait(Option<VolumeEvent>),
     /// The volume was deleted or belongs to another claim.
-    Lost(Event),
+    Lost(VolumeEvent),
 }
 
 /// The objects that the step of a claim depends on.
-pub(super) struct Objects<'a> {
+pub(super) struct ClaimView<'a> {
     pub(super) volumes: &'a [&'a Value],
     pub(super) classes: &'a [Value],
     /// The names of the pods of the claim that wait for a node.
     pub(super) unscheduled: &'a [String],
 }
 
-impl Objects<'_> {
+impl ClaimView<'_> {
     fn volume(&self, name: &str) -> Option<&Value> {
         self.volumes.iter().copied().find(|volume| str_at(volume, "metadata.name") == name)
     }
@@ -56,7 +56,7 @@ impl Objects<'_> {
     }
 }
 
-pub(super) fn claim_step(claim: &Value, objects: &Objects<'_>) -> ClaimStep {
+pub(super) fn claim_step(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAction {
     let name = str_at(claim, "spec.volumeName");
     match (annotation(claim, COMPLETED).is_some(), name.is_empty()) {
         (true, _) => bound_claim(claim, objects),
@@ -66,9 +66,9 @@ pub(super) fn claim_step(claim: &Value, objects: &Objects<'_>) -> ClaimStep {
 }
 
 /// A claim whose binding was completed before.
-fn bound_claim(claim: &Value, objects: &Objects<'_>) -> ClaimStep {
+fn bound_claim(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAction {
     let name = str_at(claim, "spec.volumeName");
-    let lost = |what: &str| ClaimStep::Lost(warning("ClaimLost", what));
+    let lost = |what: &str| ClaimSyncAction::Lost(warning("ClaimLost", what));
     if name.is_empty() {
         return lost("Bound claim has lost reference to PersistentVolume. Data on the volume is lost!");
     }
@@ -77,28 +77,28 @@ fn bound_claim(claim: &Value, objects: &Objects<'_>) -> ClaimStep {
     };
     let uid = str_at(volume, "spec.claimRef.uid");
     if at(volume, "spec.claimRef").is_none() || uid == str_at(claim, "metadata.uid") {
-        return ClaimStep::Bind(name.to_owned());
+        return ClaimSyncAction::Bind(name.to_owned());
     }
     let text = "Two claims are bound to the same volume, this one is bound incorrectly";
-    ClaimStep::Lost(warning("ClaimMisbound", text))
+    ClaimSyncAction::Lost(warning("ClaimMisbound", text))
 }
 
 /// A claim whose author chose the volume.
-fn claim_for(claim: &Value, volume: Option<&Value>) -> ClaimStep {
-    let Some(volume) = volume else { return ClaimStep::Wait(None) };
+fn claim_for(claim: &Value, volume: Option<&Value>) -> ClaimSyncAction {
+    let Some(volume) = volume else { return ClaimSyncAction::Wait(None) };
     let name = str_at(volume, "metadata.name");
     if is_bound_to(volume, claim) {
-        return ClaimStep::Bind(name.to_owned());
+        return ClaimSyncAction::Bind(name.to_owned());
     }
     if at(volume, "spec.claimRef").is_some() {
         let text = format!("volume {name:?} already bound to a different claim.");
-        return ClaimStep::Wait(Some(warning("FailedBinding", text)));
+        return ClaimSyncAction::Wait(Some(warning("FailedBinding", text)));
     }
     match mismatch(volume, claim) {
-        None => ClaimStep::Bind(name.to_owned()),
+        None => ClaimSyncAction::Bind(name.to_owned()),
         Some(why) => {
             let text = format!("Cannot bind to requested volume {name:?}: {why}");
-            ClaimStep::Wait(Some(warning("VolumeMismatch", text)))
+            ClaimSyncAction::Wait(Some(warning("VolumeMismatch", text)))
         }
     }
 }
@@ -118,22 +118,22 @@ fn mismatch(volume: &Value, claim: &Value) -> Option<String> {
 }
 
 /// A claim that accepts any matching volume.
-fn free_claim(claim: &Value, objects: &Objects<'_>) -> ClaimStep {
+fn free_claim(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAction {
     let class = objects.class(class_of(claim));
     let waits_for_pod =
         class.is_some_and(|class| str_at(class, "volumeBindingMode") == "WaitForFirstConsumer");
     if let Some(volume) = best_match(claim, objects.volumes, waits_for_pod) {
-        return ClaimStep::Bind(str_at(volume, "metadata.name").to_owned());
+        return ClaimSyncAction::Bind(str_at(volume, "metadata.name").to_owned());
     }
     if let (None, Some(default)) =
         (claims::class(claim), kinds::storage::storageclass::choose_default(objects.classes))
     {
         let mut claim = claim.clone();
         set(&mut claim, "spec.storageClassName", str_at(default, "metadata.name"));
-        return ClaimStep::Write(claim, None);
+        return ClaimSyncAction::Write(claim, None);
     }
     if waits_for_pod && annotation(claim, SELECTED_NODE).is_none() {
-        return ClaimStep::Wait(Some(match objects.unscheduled {
+        return ClaimSyncAction::Wait(Some(match objects.unscheduled {
             [] => normal("WaitForFirstConsumer", "waiting for first consumer to be created before binding"),
             [pod] => normal("WaitForPodScheduled", format!("waiting for pod {pod} to be scheduled")),
             pods => {
@@ -144,7 +144,7 @@ fn free_claim(claim: &Value, objects: &Objects<'_>) -> ClaimStep {
     match class_of(claim) {
         "" => {
             let text = "no persistent volumes available for this claim and no storage class is set";
-            ClaimStep::Wait(Some(normal("FailedBinding", text)))
+            ClaimSyncAction::Wait(Some(normal("FailedBinding", text)))
         }
         name => provision(claim, name, class),
     }
@@ -152,8 +152,8 @@ fn free_claim(claim: &Value, objects: &Objects<'_>) -> ClaimStep {
 
 /// Writes the provisioner into the claim. The provisioner, which is an external component, creates the
 /// volume.
-fn provision(claim: &Value, name: &str, class: Option<&Value>) -> ClaimStep {
-    let failed = |text: String| ClaimStep::Wait(Some(warning("ProvisioningFailed", text)));
+fn provision(claim: &Value, name: &str, class: Option<&Value>) -> ClaimSyncAction {
+    let failed = |text: String| ClaimSyncAction::Wait(Some(warning("ProvisioningFailed", text)));
     let Some(class) = class else {
         let fix = if name == "local-path" { "; `kontiki config set k3s-classes=true` adds it" } else { "" };
         return failed(format!("storageclass.storage.k8s.io {name:?} not found{fix}"));
@@ -161,7 +161,7 @@ fn provision(claim: &Value, name: &str, class: Option<&Value>) -> ClaimStep {
     if let Some(node) = provision::node_of(claim, class) {
         return match provisioning::refusal(claim, class) {
             Some(why) => failed(format!("failed to provision volume with StorageClass {name:?}: {why}")),
-            None => ClaimStep::Provision(node.to_owned()),
+            None => ClaimSyncAction::Provision(node.to_owned()),
         };
     }
     let provisioner = str_at(class, "provisioner");
@@ -175,11 +175,11 @@ fn provision(claim: &Value, name: &str, class: Option<&Value>) -> ClaimStep {
         ),
     );
     if PROVISIONERS.iter().all(|key| annotation(claim, key) == Some(provisioner)) {
-        return ClaimStep::Wait(Some(note));
+        return ClaimSyncAction::Wait(Some(note));
     }
     let mut claim = claim.clone();
     PROVISIONERS.iter().for_each(|key| annotate(&mut claim, key, provisioner));
-    ClaimStep::Write(claim, Some(note))
+    ClaimSyncAction::Write(claim, Some(note))
 }
 
 /// The volume that refers to the claim, or else the best free one: it has the fewest access modes, and then
@@ -232,7 +232,7 @@ fn labels(object: &Value) -> std::collections::BTreeMap<String, String> {
     entries.map(|(key, value)| (key.clone(), value.as_str().unwrap_or("").to_owned())).collect()
 }
 
-fn size(volume: &Value) -> kinds::quota::Amount {
+fn size(volume: &Value) -> kinds::quota::QuotaAmount {
     claims::capacity(volume)
 }
 
@@ -332,24 +332,24 @@ pub(super) fn growth(claim: &Value) -> Option<String> {
 
 /// The next step for a volume.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum VolumeStep {
+pub(super) enum VolumeSyncAction {
     /// Set the phase, with an event if there is one.
-    Phase(&'static str, Option<Event>),
+    Phase(&'static str, Option<VolumeEvent>),
     /// Update the volume, which no longer refers to the claim, or only by its name.
     Unbind(Value),
     /// Reconcile the claim.
     QueueClaim,
     /// The claim for which the volume is reserved has another volumeMode. The events are for the volume and the claim.
-    Mismatch([Event; 2]),
+    Mismatch([VolumeEvent; 2]),
     Nothing,
 }
 
 /// `claim` is the claim that the volume refers to, if it exists.
-pub(super) fn volume_step(volume: &Value, claim: Option<&Value>) -> VolumeStep {
+pub(super) fn volume_step(volume: &Value, claim: Option<&Value>) -> VolumeSyncAction {
     let reference = at(volume, "spec.claimRef");
     let uid = str_at(volume, "spec.claimRef.uid");
     if reference.is_none() || uid.is_empty() {
-        return VolumeStep::Phase("Available", None);
+        return VolumeSyncAction::Phase("Available", None);
     }
     let claim = claim.filter(|claim| str_at(claim, "metadata.uid") == uid);
     let name = str_at(volume, "metadata.name");
@@ -364,14 +364,14 @@ pub(super) fn volume_step(volume: &Value, claim: Option<&Value>) -> VolumeStep {
             let event = |ends| {
                 warning("VolumeMismatch", format!("Cannot bind {ends} due to incompatible volumeMode."))
             };
-            VolumeStep::Mismatch(ends.map(event))
+            VolumeSyncAction::Mismatch(ends.map(event))
         }
-        Some((_, "")) => VolumeStep::QueueClaim,
-        Some((_, bound)) if bound == name => VolumeStep::Phase("Bound", None),
+        Some((_, "")) => VolumeSyncAction::QueueClaim,
+        Some((_, bound)) if bound == name => VolumeSyncAction::Phase("Bound", None),
         Some(_) if annotation(volume, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => {
             released(volume)
         }
-        Some(_) => VolumeStep::Unbind(unbound(volume)),
+        Some(_) => VolumeSyncAction::Unbind(unbound(volume)),
     }
 }
 
@@ -381,10 +381,10 @@ fn policy(volume: &Value) -> &str {
 
 /// The step for a volume whose claim was deleted. An external provisioner deletes the volumes that it
 /// created, and those of its storage driver. Other volumes cannot be deleted or recycled, and fail if their policy requires that.
-fn released(volume: &Value) -> VolumeStep {
+fn released(volume: &Value) -> VolumeSyncAction {
     let was = str_at(volume, "status.phase");
     if !matches!(was, "Released" | "Failed") {
-        return VolumeStep::Phase("Released", None);
+        return VolumeSyncAction::Phase("Released", None);
     }
     let note = match policy(volume) {
         "Recycle" => warning("VolumeFailedRecycle", "No recycler plugin found for the volume!"),
@@ -394,9 +394,9 @@ fn released(volume: &Value) -> VolumeStep {
                 format!("error getting deleter volume plugin for volume {name:?}: no volume plugin matched");
             warning("VolumeFailedDelete", text)
         }
-        _ => return VolumeStep::Nothing,
+        _ => return VolumeSyncAction::Nothing,
     };
-    if was == "Failed" { VolumeStep::Nothing } else { VolumeStep::Phase("Failed", Some(note)) }
+    if was == "Failed" { VolumeSyncAction::Nothing } else { VolumeSyncAction::Phase("Failed", Some(note)) }
 }
 
 fn unbound(volume: &Value) -> Value {
@@ -411,7 +411,7 @@ fn unbound(volume: &Value) -> Value {
 }
 
 /// The volume with a phase and a message. `None` if it has the phase.
-pub(super) fn volume_status(volume: &Value, phase: &str, note: Option<&Event>) -> Option<Value> {
+pub(super) fn volume_status(volume: &Value, phase: &str, note: Option<&VolumeEvent>) -> Option<Value> {
     if str_at(volume, "status.phase") == phase {
         return None;
     }

@@ -1,13 +1,13 @@
 //! Decides about the volume of a claim of the built-in provisioner, after the scheduler has chosen the node. Pure functions
 //! over JSON trees.
 
-use api_objects::copies::{self, Space, VolumeCopy};
+use api_objects::datasets::{self, Dataset, VolumeSpace};
 use api_objects::directories::{PROVISIONER, annotation};
 use api_objects::provisioning::{self, FILLED_BY, SELECTED_NODE};
 use api_objects::tree::str_at;
 use json_tree::{Value, json};
 
-use super::event::{Event, normal, warning};
+use super::event::{VolumeEvent, normal, warning};
 
 /// The default storage class of clusters whose nodes provide the volumes.
 pub fn storage_class() -> Value {
@@ -26,7 +26,7 @@ pub fn storage_class() -> Value {
 }
 
 /// What the volume of a claim depends on.
-pub(super) struct Facts<'a> {
+pub(super) struct ProvisionView<'a> {
     pub(super) class: &'a Value,
     /// The node that the scheduler chose, unless it was deleted.
     pub(super) node: Option<&'a Value>,
@@ -40,13 +40,13 @@ pub(super) struct Facts<'a> {
 
 /// The next step for a claim without a volume.
 #[derive(Debug, PartialEq)]
-pub(super) enum Provision {
+pub(super) enum ProvisionAction {
     /// Create this volume.
     Create(Value),
     /// Remove the choice of the scheduler, which accepts no other node until then.
-    Reschedule(Option<Event>),
+    Reschedule(Option<VolumeEvent>),
     /// An operation creates the volume, once it has the data.
-    Wait(Event),
+    Wait(VolumeEvent),
 }
 
 /// The node that the scheduler chose for a claim, if this provisioner creates its volume.
@@ -54,31 +54,31 @@ pub(super) fn node_of<'a>(claim: &'a Value, class: &Value) -> Option<&'a str> {
     annotation(claim, SELECTED_NODE).filter(|_| str_at(class, "provisioner") == PROVISIONER)
 }
 
-pub(super) fn step(claim: &Value, facts: &Facts<'_>) -> Provision {
-    let Some(node) = facts.node else { return Provision::Reschedule(None) };
-    let space = Space::of(node).filter(|_| facts.is_sized);
-    let copy = space.map(|_| copies::FIRST);
+pub(super) fn step(claim: &Value, facts: &ProvisionView<'_>) -> ProvisionAction {
+    let Some(node) = facts.node else { return ProvisionAction::Reschedule(None) };
+    let space = VolumeSpace::of(node).filter(|_| facts.is_sized);
+    let copy = space.map(|_| datasets::FIRST);
     let volume = provisioning::volume(claim, facts.class, provisioning::hostname(node), copy);
     // Also for a claim that waits for data: the scheduler keeps its size free as long as it names the node.
     if let Some(free) =
-        space.map(|space| space.free(facts.taken)).filter(|free| *free < copies::bytes(&volume))
+        space.map(|space| space.free(facts.taken)).filter(|free| *free < datasets::bytes(&volume))
     {
-        let (node, free) = (str_at(node, "metadata.name"), copies::quantity(free));
+        let (node, free) = (str_at(node, "metadata.name"), datasets::quantity(free));
         let text = format!("the node {node} has only {free} for volumes; the scheduler chooses again");
-        return Provision::Reschedule(Some(warning("ProvisioningFailed", text)));
+        return ProvisionAction::Reschedule(Some(warning("ProvisioningFailed", text)));
     }
     if let Some(operation) = annotation(claim, FILLED_BY) {
         let text = format!("waiting for the operation {operation} to restore the data");
-        return Provision::Wait(normal("Provisioning", text));
+        return ProvisionAction::Wait(normal("Provisioning", text));
     }
     match provisioning::clone_source(claim) {
-        Some(name) => Provision::Wait(of_clone(name, facts.source)),
-        None => Provision::Create(volume),
+        Some(name) => ProvisionAction::Wait(of_clone(name, facts.source)),
+        None => ProvisionAction::Create(volume),
     }
 }
 
-fn of_clone(name: &str, source: Option<&Value>) -> Event {
-    let why = match source.map(VolumeCopy::of) {
+fn of_clone(name: &str, source: Option<&Value>) -> VolumeEvent {
+    let why = match source.map(Dataset::of) {
         Some(Some(_)) => return normal("Provisioning", format!("waiting for a copy of the claim {name}")),
         Some(None) => "its volume is not a built-in one; use its storage class, or copy the files",
         None => "it does not exist or is not bound yet",
@@ -90,15 +90,15 @@ fn of_clone(name: &str, source: Option<&Value>) -> Event {
 mod tests {
     use super::*;
 
-    fn outcome(claim: &Value, facts: &Facts<'_>) -> String {
+    fn outcome(claim: &Value, facts: &ProvisionView<'_>) -> String {
         match step(claim, facts) {
-            Provision::Create(volume) => {
-                format!("create {}", VolumeCopy::of(&volume).expect("valid").directory())
+            ProvisionAction::Create(volume) => {
+                format!("create {}", Dataset::of(&volume).expect("valid").directory())
             }
-            Provision::Reschedule(event) => {
+            ProvisionAction::Reschedule(event) => {
                 format!("again: {}", event.map_or(String::new(), |one| one.message))
             }
-            Provision::Wait(event) => format!("wait: {}", event.message),
+            ProvisionAction::Wait(event) => format!("wait: {}", event.message),
         }
     }
 
@@ -110,7 +110,7 @@ mod tests {
     fn a_copy_needs_the_setting_and_a_node_with_room() {
         let space = format!(r#"{{"bytes": {}, "hasImages": true}}"#, 3_u64 << 30);
         let (old, new) =
-            (json!({}), json!({"metadata": {"name": "n", "annotations": {copies::SPACE: space}}}));
+            (json!({}), json!({"metadata": {"name": "n", "annotations": {datasets::SPACE: space}}}));
         for (node, is_sized, taken, expected) in [
             (Some(&new), true, 1 << 30, "create pvc-u_first"),
             (Some(&new), true, 2 << 30, "again: the node n has only 1Gi for volumes"),
@@ -118,7 +118,7 @@ mod tests {
             (Some(&old), true, 0, "create pvc-u"),
             (None, true, 0, "again: "),
         ] {
-            let facts = Facts { class: &storage_class(), node, taken, is_sized, source: None };
+            let facts = ProvisionView { class: &storage_class(), node, taken, is_sized, source: None };
             assert_eq!(outcome(&claim(), &facts).split(';').next(), Some(expected));
             let mut waiting = claim();
             waiting["metadata"]["annotations"] = json!({FILLED_BY: "a1"});
@@ -138,7 +138,8 @@ mod tests {
             (&clone, None, "wait: cannot clone the claim old: it does not exist"),
             (&restored, None, "wait: waiting for the operation a1"),
         ] {
-            let facts = Facts { class: &class, node: Some(&foreign), taken: 0, is_sized: true, source };
+            let facts =
+                ProvisionView { class: &class, node: Some(&foreign), taken: 0, is_sized: true, source };
             assert!(outcome(claim, &facts).starts_with(expected), "{expected}");
         }
     }

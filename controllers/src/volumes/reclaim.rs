@@ -3,7 +3,7 @@
 //!
 //! Each step follows from the volume's present reference and policy, and each write requires the version that was read.
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 use api_objects::directories::{self, RECLAIMING, RELEASED, UNUSED, annotation};
 use api_objects::tree::str_at;
 use jiff::{SignedDuration, Timestamp};
@@ -14,7 +14,7 @@ const NODE_PATIENCE: SignedDuration = SignedDuration::from_secs(30);
 
 /// The next step for a volume that is unused or was so.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Reclaim {
+pub(super) enum ReclaimAction {
     /// Patch the Node if there is a patch, and then update the volume.
     Write { node: Option<Value>, volume: Value },
     /// The node has not set the data aside yet.
@@ -37,35 +37,44 @@ pub(super) fn is_unused(volume: &Value, claim: Option<&Value>) -> bool {
 }
 
 /// `node` is missing if it was deleted. The data then stays where it is.
-pub(super) fn step(volume: &Value, claim: Option<&Value>, node: Option<&Value>, now: Timestamp) -> Reclaim {
+pub(super) fn step(
+    volume: &Value,
+    claim: Option<&Value>,
+    node: Option<&Value>,
+    now: Timestamp,
+) -> ReclaimAction {
     let (name, mut next) = (str_at(volume, "metadata.name"), volume.clone());
     directories::unmark(&mut next);
     if !is_unused(volume, claim) {
         let node = node.and_then(|node| listed(node, name, false));
-        return if next == *volume { Reclaim::Nothing } else { Reclaim::Write { node, volume: next } };
+        return if next == *volume {
+            ReclaimAction::Nothing
+        } else {
+            ReclaimAction::Write { node, volume: next }
+        };
     }
     let Some(node) = node else {
         let released = str_at(volume, "status.lastPhaseTransitionTime").parse();
         let is_recent = released.is_ok_and(|at| now.duration_since(at).abs() < NODE_PATIENCE);
-        return if is_recent { Reclaim::Wait } else { Reclaim::Delete };
+        return if is_recent { ReclaimAction::Wait } else { ReclaimAction::Delete };
     };
     // A volume with another name or path has no directory that the node would delete.
-    if VolumeCopy::of(volume).is_none() {
-        return Reclaim::Delete;
+    if Dataset::of(volume).is_none() {
+        return ReclaimAction::Delete;
     }
     let release = directories::release(volume, str_at(node, "metadata.name"));
     next["metadata"]["annotations"][RELEASED] = release.as_str().into();
     if annotation(volume, RELEASED) != Some(release.as_str()) {
         directories::record_owner(&mut next, directories::claim_uid(volume));
-        return Reclaim::Write { node: None, volume: next };
+        return ReclaimAction::Write { node: None, volume: next };
     }
     // A Node object that was created again has lost the list.
     let uid = str_at(node, "metadata.uid");
     if annotation(volume, RECLAIMING) != Some(uid) {
         next["metadata"]["annotations"][RECLAIMING] = uid.into();
-        return Reclaim::Write { node: listed(node, name, true), volume: next };
+        return ReclaimAction::Write { node: listed(node, name, true), volume: next };
     }
-    if unused(node).any(|listed| listed == name) { Reclaim::Wait } else { Reclaim::Delete }
+    if unused(node).any(|listed| listed == name) { ReclaimAction::Wait } else { ReclaimAction::Delete }
 }
 
 fn unused(node: &Value) -> impl Iterator<Item = &str> {
@@ -91,7 +100,7 @@ mod tests {
 
     use super::*;
 
-    fn step(volume: &Value, claim: Option<&Value>, node: Option<&Value>) -> Reclaim {
+    fn step(volume: &Value, claim: Option<&Value>, node: Option<&Value>) -> ReclaimAction {
         super::step(volume, claim, node, Timestamp::constant(60, 0))
     }
 
@@ -108,7 +117,7 @@ mod tests {
     /// The list that the step gives the node, and the volume after it.
     fn written(volume: &Value, claim: Option<&Value>, node: &Value) -> (Option<Value>, Value) {
         match step(volume, claim, Some(node)) {
-            Reclaim::Write { node, volume } => {
+            ReclaimAction::Write { node, volume } => {
                 assert!(node.iter().all(|patch| patch["metadata"]["resourceVersion"] == "7"));
                 (node.map(|patch| patch["metadata"]["annotations"][UNUSED].clone()), volume)
             }
@@ -130,11 +139,11 @@ mod tests {
         assert!(directories::is_released(&volume, "n"));
         assert!(!directories::is_released(&volume, "other"));
         set(&mut volume, "metadata.deletionTimestamp", "2026-01-01T00:00:00Z");
-        assert_eq!(step(&volume, None, Some(&node("1", "pvc-b,pvc-a"))), Reclaim::Wait);
-        assert_eq!(step(&volume, None, Some(&node("1", ""))), Reclaim::Delete);
+        assert_eq!(step(&volume, None, Some(&node("1", "pvc-b,pvc-a"))), ReclaimAction::Wait);
+        assert_eq!(step(&volume, None, Some(&node("1", ""))), ReclaimAction::Delete);
         assert_eq!(written(&volume, None, &node("2", "")).0, Some(json!("pvc-a")));
         for (released, wanted) in
-            [("1970-01-01T00:00:31Z", Reclaim::Wait), ("1970-01-01T00:00:30Z", Reclaim::Delete)]
+            [("1970-01-01T00:00:31Z", ReclaimAction::Wait), ("1970-01-01T00:00:30Z", ReclaimAction::Delete)]
         {
             set(&mut volume, "status.lastPhaseTransitionTime", released);
             assert_eq!(step(&volume, None, None), wanted);
@@ -144,11 +153,11 @@ mod tests {
     #[test]
     fn the_node_is_told_about_a_copy_but_not_about_a_foreign_path() {
         let mut volume = released();
-        VolumeCopy::parse("pvc-a_a1").unwrap().assign(&mut volume, "n");
+        Dataset::parse("pvc-a_a1").unwrap().assign(&mut volume, "n");
         let (_, marked) = written(&volume, None, &node("1", ""));
         assert_eq!(written(&marked, None, &node("1", "")).0, Some(json!("pvc-a")));
         set(&mut volume, "spec.local.path", "/data");
-        assert_eq!(step(&volume, None, Some(&node("1", ""))), Reclaim::Delete);
+        assert_eq!(step(&volume, None, Some(&node("1", ""))), ReclaimAction::Delete);
     }
 
     #[test]
@@ -162,7 +171,7 @@ mod tests {
         ] {
             let [mut fresh, mut told] = [released(), told()];
             [&mut fresh, &mut told].into_iter().for_each(|volume| set(volume, path, value.clone()));
-            assert_eq!(step(&fresh, claim.as_ref(), Some(&node("1", ""))), Reclaim::Nothing, "{path}");
+            assert_eq!(step(&fresh, claim.as_ref(), Some(&node("1", ""))), ReclaimAction::Nothing, "{path}");
             assert!(!directories::is_released(&told, "n"), "{path}");
             let (list, spared) = written(&told, claim.as_ref(), &node("1", "pvc-a"));
             assert_eq!(list, Some(Value::Null), "{path}");

@@ -48,13 +48,13 @@ const WORD_BYTES_MAX: usize = 100;
 
 /// The state of the data of a deleted volume, according to its Node object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Data {
+pub enum DeletedDataState {
     /// The node has it.
     Kept,
     /// The node has removed it, or never had it.
     Gone,
     /// The node has data that a later claim has written.
-    OfAnother,
+    Overwritten,
     /// The node has more deleted volumes than it lists.
     Unknown,
 }
@@ -80,7 +80,7 @@ pub fn is_name(name: &str) -> bool {
     name.starts_with("pvc-") && is_plain(name)
 }
 
-/// The name of the directory in [`ROOT`] of a volume of the type hostPath. `copies::VolumeCopy::of` accepts all built-in volumes.
+/// The name of the directory in [`ROOT`] of a volume of the type hostPath. `copies::Dataset::of` accepts all built-in volumes.
 pub fn directory(volume: &Value) -> Option<&str> {
     let name = str_at(volume, "metadata.name");
     let is_there = str_at(volume, "spec.hostPath.path") == format!("{ROOT}/{name}");
@@ -181,17 +181,17 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Str
 }
 
 /// Returns whether a node still has the data of a deleted volume.
-pub fn data(node: &Value, volume: &Value) -> Data {
+pub fn data(node: &Value, volume: &Value) -> DeletedDataState {
     let (listed, name) = (annotation(node, KEPT).unwrap_or(""), str_at(volume, "metadata.name"));
     let pairs = listed
         .split(',')
         .filter_map(|item| item.split_once('/').or(Some(item).zip(item.strip_prefix("pvc-"))));
     let owners: Vec<&str> = pairs.filter(|(listed, _)| *listed == name).map(|(_, owner)| owner).collect();
     match owners.iter().any(|owner| may_have(volume, owner)) {
-        true => Data::Kept,
-        false if !owners.is_empty() => Data::OfAnother,
-        false if listed.ends_with(MORE) => Data::Unknown,
-        false => Data::Gone,
+        true => DeletedDataState::Kept,
+        false if !owners.is_empty() => DeletedDataState::Overwritten,
+        false if listed.ends_with(MORE) => DeletedDataState::Unknown,
+        false => DeletedDataState::Gone,
     }
 }
 

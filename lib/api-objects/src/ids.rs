@@ -50,7 +50,7 @@ id! {
 
 id! {
     /// Tells the sets of data of one volume apart; see [`crate::copies`].
-    CopyId
+    DatasetId
 }
 
 id! {

@@ -38,7 +38,7 @@ const FORMER_UIDS_MAX: usize = 16;
 
 /// A manifest, a configuration or a layer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Blob {
+pub struct ImageBlob {
     /// `sha256:` and 64 hexadecimal digits.
     pub digest: String,
     /// Its size in bytes.
@@ -47,14 +47,14 @@ pub struct Blob {
 
 /// The request that begins a push, and the one that makes a node keep an image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Begin {
+pub struct PushRequest {
     /// All blobs of the image.
-    pub blobs: Vec<Blob>,
+    pub blobs: Vec<ImageBlob>,
 }
 
-/// The response to [`Begin`].
+/// The response to [`PushRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Upload {
+pub struct PushResponse {
     /// The name with its registry and its tag.
     pub name: String,
     /// The node that takes the blobs.
@@ -66,7 +66,7 @@ pub struct Upload {
 /// A pushed image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Image {
+pub struct PushedImage {
     /// The namespace whose pods get it; empty for all namespaces.
     pub namespace: String,
     /// The name with its registry and its tag.
@@ -87,17 +87,17 @@ pub struct Image {
 
 /// The response with the pushed images.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct List {
+pub struct PushedImageList {
     /// The images, ordered by namespace and name.
-    pub items: Vec<Image>,
+    pub items: Vec<PushedImage>,
 }
 
 /// What the servers store about a pushed image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Record {
+pub struct PushedImageRecord {
     /// What users see.
-    pub image: Image,
+    pub image: PushedImage,
     /// The uid of the namespace. A later namespace of the same name does not get the image.
     pub namespace_uid: String,
     /// The uids that the namespace had before it was undeleted, the latest first. A restore gives it one of them again.
@@ -107,18 +107,18 @@ pub struct Record {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orphaned: Option<Timestamp>,
     /// All its blobs.
-    pub blobs: Vec<Blob>,
+    pub blobs: Vec<ImageBlob>,
     /// The directory or URL of backups that have all its blobs. If no node has the image, a server takes it from there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<PathBuf>,
     /// What the name meant before the last restores, the latest first. The nodes keep these for an undo.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub replaced: Vec<Replaced>,
+    pub replaced: Vec<ReplacedImage>,
 }
 
 /// An image whose name a restore has given to an earlier one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replaced {
+pub struct ReplacedImage {
     /// The digest of its manifest or index.
     pub digest: String,
     /// The nodes that keep it.
@@ -129,7 +129,7 @@ pub struct Replaced {
 
 /// An image that other nodes have, as a server describes it to a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offer {
+pub struct ImageOffer {
     /// The digest of its manifest or index.
     pub digest: String,
     /// The nodes to ask, in this order.
@@ -143,16 +143,16 @@ pub struct Offer {
 /// What a server says about the image of a pod before a container starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Lookup {
+pub struct ImageLookup {
     /// The pushed image that the name means.
-    pub pushed: Option<Offer>,
+    pub pushed: Option<ImageOffer>,
     /// Whether the cluster has any pushed image.
     pub has_pushed: bool,
     /// Whether nodes share the images of registries.
     pub is_sharing: bool,
 }
 
-impl Record {
+impl PushedImageRecord {
     /// Reads a ConfigMap. `None` if it is no record.
     pub fn of(map: &Value) -> Option<Self> {
         map["metadata"]["name"].as_str()?.strip_prefix(PUSHED)?;
@@ -181,7 +181,7 @@ impl Record {
 
     /// Its namespace and name, for a message.
     pub fn label(&self) -> String {
-        let Image { namespace, name, .. } = &self.image;
+        let PushedImage { namespace, name, .. } = &self.image;
         format!("{}/{name}", if namespace.is_empty() { "*" } else { namespace })
     }
 

@@ -7,13 +7,13 @@ use jiff::Timestamp;
 use json_tree::Value;
 use serde::{Deserialize, Serialize};
 
-use crate::copies::{STRAY, VolumeCopy};
+use crate::datasets::{Dataset, STRAY};
 use crate::directories::{self, annotation};
-use crate::ids::CopyId;
+use crate::ids::DatasetId;
 
 /// Annotation of a Node, as [`listing`] writes it.
 pub const COPIES: &str = "kontiki.local/kept-copies";
-/// Annotation of a volume: [`Lineage::former`] in JSON.
+/// Annotation of a volume: [`DatasetLineage::former`] in JSON.
 pub const FORMER: &str = "kontiki.local/former-copies";
 
 /// Copies in [`COPIES`]. They add about 7 KiB to the Node object.
@@ -23,30 +23,30 @@ const FORMER_MAX: usize = 32;
 
 /// One copy of a volume on one host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct CopyAt {
+pub struct HostDataset {
     /// The host name label of the node.
     pub host: String,
-    /// As in [`VolumeCopy`].
-    pub copy: Option<CopyId>,
+    /// As in [`Dataset`].
+    pub copy: Option<DatasetId>,
 }
 
 /// The copies that one version of a volume has had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lineage {
+pub struct DatasetLineage {
     /// The copy that it names.
-    pub named: CopyAt,
+    pub named: HostDataset,
     /// The earlier ones, the newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub former: Vec<FormerCopy>,
+    pub former: Vec<FormerDataset>,
 }
 
 /// A copy that a move, a restore or a recovery has replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct FormerCopy {
+pub struct FormerDataset {
     /// Where it was.
     #[serde(flatten)]
-    pub at: CopyAt,
+    pub at: HostDataset,
     /// When the volume switched to the next copy.
     pub until: Timestamp,
     /// The instant whose data the next copy began with. `None` after a move, which loses nothing.
@@ -57,28 +57,28 @@ pub struct FormerCopy {
     pub undo_revision: Option<u64>,
 }
 
-impl Lineage {
+impl DatasetLineage {
     /// `None` if the volume is no built-in one.
     pub fn of(volume: &Value) -> Option<Self> {
         let named =
-            CopyAt { host: directories::hostname(volume).to_owned(), copy: VolumeCopy::of(volume)?.copy };
+            HostDataset { host: directories::hostname(volume).to_owned(), copy: Dataset::of(volume)?.copy };
         Some(Self { named, former: former(volume) })
     }
 }
 
 /// Adds the newest of the former copies to a volume.
-pub fn record_former(volume: &mut Value, newest: FormerCopy) {
+pub fn record_former(volume: &mut Value, newest: FormerDataset) {
     let all = Vec::from_iter([newest].into_iter().chain(former(volume)).take(FORMER_MAX));
     volume["metadata"]["annotations"][FORMER] = serde_json::to_string(&all).expect("plain data").into();
 }
 
-fn former(volume: &Value) -> Vec<FormerCopy> {
+fn former(volume: &Value) -> Vec<FormerDataset> {
     annotation(volume, FORMER).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
 /// The value of [`COPIES`] for copies with the times of their last changes, the newest first.
-pub fn listing<'a>(kept: impl Iterator<Item = (&'a VolumeCopy, Timestamp)>) -> Option<String> {
-    let item = |(place, changed): (&VolumeCopy, Timestamp)| {
+pub fn listing<'a>(kept: impl Iterator<Item = (&'a Dataset, Timestamp)>) -> Option<String> {
+    let item = |(place, changed): (&Dataset, Timestamp)| {
         format!("{}={}", place.directory(), changed.as_millisecond())
     };
     let items = Vec::from_iter(kept.take(LISTED_MAX).map(item));
@@ -86,14 +86,14 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a VolumeCopy, Timestamp)>) -> O
 }
 
 /// The time after which no file of a copy has changed; `None` if the node does not list it.
-pub fn last_change(node: &Value, place: &VolumeCopy) -> Option<Timestamp> {
+pub fn last_change(node: &Value, place: &Dataset) -> Option<Timestamp> {
     let prefix = format!("{}=", place.directory());
     let milliseconds = annotation(node, COPIES)?.split(',').find_map(|item| item.strip_prefix(&prefix))?;
     Timestamp::from_millisecond(milliseconds.parse().ok()?).ok()
 }
 
 /// Whether a node has a copy that was replaced while the node was away.
-pub fn is_stray(node: &Value, place: &VolumeCopy) -> bool {
+pub fn is_stray(node: &Value, place: &Dataset) -> bool {
     let directory = place.directory();
     annotation(node, STRAY).is_some_and(|all| all.split(',').any(|one| one == directory))
 }

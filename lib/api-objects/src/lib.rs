@@ -3,7 +3,7 @@
 //!
 //! Every function is pure. The defaults and the validation of a kind belong to the crate `kinds`.
 
-pub mod copies;
+pub mod datasets;
 pub mod directories;
 pub mod ids;
 pub mod images;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::selector::{Requirement, includes};
+use crate::selector::{LabelSelectorRequirement, includes};
 
 /// The only field of a node that a term can select by.
 pub const NAME_FIELD: &str = "metadata.name";
@@ -45,8 +45,8 @@ pub struct NodeSelector {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeSelectorTerm {
-    pub match_expressions: Vec<Requirement>,
-    pub match_fields: Vec<Requirement>,
+    pub match_expressions: Vec<LabelSelectorRequirement>,
+    pub match_fields: Vec<LabelSelectorRequirement>,
 }
 
 /// Adds its weight to the score of the nodes that match the term.
@@ -81,7 +81,8 @@ impl NodeSelector {
 impl NodeSelectorTerm {
     /// Whether the term has requirements, and the node fulfills all of them.
     pub fn matches(&self, node: NodeIdentity<'_>) -> bool {
-        let has_field = |field: &Requirement| field.accepts((field.key == NAME_FIELD).then_some(node.name));
+        let has_field =
+            |field: &LabelSelectorRequirement| field.accepts((field.key == NAME_FIELD).then_some(node.name));
         !(self.match_expressions.is_empty() && self.match_fields.is_empty())
             && self.match_expressions.iter().all(|requirement| requirement.matches(node.labels))
             && self.match_fields.iter().all(has_field)

@@ -15,7 +15,7 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 
 /// One block.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Block {
+pub struct PemBlock {
     /// The type of the block, such as `CERTIFICATE`.
     pub label: String,
     /// Whether the block has `Name: value` lines before its content.
@@ -25,7 +25,7 @@ pub struct Block {
 }
 
 /// The block without its headers.
-impl fmt::Display for Block {
+impl fmt::Display for PemBlock {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "-----BEGIN {}-----", self.label)?;
         self.bytes.chunks(48).try_for_each(|line| writeln!(out, "{}", LENIENT.encode(line)))?;
@@ -34,7 +34,7 @@ impl fmt::Display for Block {
 }
 
 /// The blocks of a text, in order.
-pub fn blocks(text: &[u8]) -> Vec<Block> {
+pub fn blocks(text: &[u8]) -> Vec<PemBlock> {
     let text = String::from_utf8_lossy(text);
     let mut blocks = Vec::new();
     let mut lines = text.lines();
@@ -59,11 +59,11 @@ fn between<'a>(line: &'a str, begin: &str) -> Option<&'a str> {
     line.trim_end().strip_prefix(begin)?.strip_suffix("-----")
 }
 
-fn block(label: &str, body: &[&str]) -> Option<Block> {
+fn block(label: &str, body: &[&str]) -> Option<PemBlock> {
     let headers = body.iter().take_while(|line| line.contains(':')).count();
     let content: String = body[headers..].iter().flat_map(|line| line.split_whitespace()).collect();
     let bytes = LENIENT.decode(content).ok()?;
-    Some(Block { label: label.to_owned(), has_headers: headers > 0, bytes })
+    Some(PemBlock { label: label.to_owned(), has_headers: headers > 0, bytes })
 }
 
 #[cfg(test)]
@@ -74,7 +74,7 @@ mod tests {
     fn malformed_blocks_are_skipped() {
         let text = "noise\n-----BEGIN A-----\n?\n-----END A-----\n-----BEGIN B-----\nX: y\n\nAAEC\n-----END B-----\n-----BEGIN C-----\nAAEC\n";
         let found = blocks(text.as_bytes());
-        assert_eq!(found, [Block { label: "B".to_owned(), has_headers: true, bytes: vec![0, 1, 2] }]);
+        assert_eq!(found, [PemBlock { label: "B".to_owned(), has_headers: true, bytes: vec![0, 1, 2] }]);
         assert!(blocks(b"nope").is_empty());
     }
 }

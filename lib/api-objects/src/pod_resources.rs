@@ -19,7 +19,7 @@ use values::quantity::Quantity;
 pub type ResourceList<A> = BTreeMap<String, A>;
 
 /// An amount of one resource.
-pub trait Amount: Clone + Ord {
+pub trait ResourceAmount: Clone + Ord {
     /// Returns the sum. It never overflows.
     #[must_use]
     fn plus(&self, other: &Self) -> Self;
@@ -30,7 +30,7 @@ pub trait Amount: Clone + Ord {
 
 /// The requests or the limits of an init container.
 #[derive(Debug, Clone)]
-pub struct InitContainer<A> {
+pub struct InitContainerResources<A> {
     /// The requests or the limits.
     pub amounts: ResourceList<A>,
     /// Whether the container keeps running beside all later ones (`restartPolicy: Always`).
@@ -42,16 +42,16 @@ pub struct InitContainer<A> {
 /// ```text
 /// init 3, sidecar 1, init 4, container 2  ->  max(3, 1 + 4, 1 + 2) = 5
 /// ```
-pub fn aggregate<A: Amount>(
+pub fn aggregate<A: ResourceAmount>(
     containers: impl IntoIterator<Item = ResourceList<A>>,
-    init_containers: impl IntoIterator<Item = InitContainer<A>>,
+    init_containers: impl IntoIterator<Item = InitContainerResources<A>>,
 ) -> ResourceList<A> {
     let mut total = ResourceList::new();
     for amounts in containers {
         add(&mut total, &amounts);
     }
     let (mut sidecars, mut peak) = (ResourceList::new(), ResourceList::new());
-    for InitContainer { mut amounts, is_sidecar } in init_containers {
+    for InitContainerResources { mut amounts, is_sidecar } in init_containers {
         if is_sidecar {
             add(&mut total, &amounts);
             add(&mut sidecars, &amounts);
@@ -66,7 +66,7 @@ pub fn aggregate<A: Amount>(
 }
 
 /// Returns the requests of a pod. Pod-level requests replace the [`aggregate`] of the containers, and the overhead is added.
-pub fn requests<A: Amount>(
+pub fn requests<A: ResourceAmount>(
     of_containers: ResourceList<A>,
     pod_level: ResourceList<A>,
     overhead: &ResourceList<A>,
@@ -77,7 +77,7 @@ pub fn requests<A: Amount>(
 }
 
 /// Returns the limits of a pod, like [`requests`]. The overhead does not give a limit to a resource that has none.
-pub fn limits<A: Amount>(
+pub fn limits<A: ResourceAmount>(
     of_containers: ResourceList<A>,
     pod_level: ResourceList<A>,
     overhead: &ResourceList<A>,
@@ -107,7 +107,7 @@ pub fn is_huge_page(name: &str) -> bool {
 }
 
 /// Adds the amounts of `more` to `total`.
-pub fn add<A: Amount>(total: &mut ResourceList<A>, more: &ResourceList<A>) {
+pub fn add<A: ResourceAmount>(total: &mut ResourceList<A>, more: &ResourceList<A>) {
     for (name, amount) in more {
         match total.get_mut(name) {
             Some(sum) => *sum = sum.plus(amount),
@@ -117,7 +117,7 @@ pub fn add<A: Amount>(total: &mut ResourceList<A>, more: &ResourceList<A>) {
 }
 
 /// Raises the amounts in `total` to at least those in `at_least`.
-fn raise<A: Amount>(total: &mut ResourceList<A>, at_least: &ResourceList<A>) {
+fn raise<A: ResourceAmount>(total: &mut ResourceList<A>, at_least: &ResourceList<A>) {
     for (name, amount) in at_least {
         if total.get(name).is_none_or(|present| present < amount) {
             total.insert(name.clone(), amount.clone());
@@ -125,7 +125,7 @@ fn raise<A: Amount>(total: &mut ResourceList<A>, at_least: &ResourceList<A>) {
     }
 }
 
-impl Amount for Quantity {
+impl ResourceAmount for Quantity {
     fn plus(&self, other: &Self) -> Self {
         Quantity::plus(self, other)
     }
@@ -135,7 +135,7 @@ impl Amount for Quantity {
     }
 }
 
-impl Amount for i64 {
+impl ResourceAmount for i64 {
     fn plus(&self, other: &Self) -> Self {
         self.saturating_add(*other)
     }
@@ -145,7 +145,7 @@ impl Amount for i64 {
     }
 }
 
-impl Amount for i128 {
+impl ResourceAmount for i128 {
     fn plus(&self, other: &Self) -> Self {
         self.saturating_add(*other)
     }

@@ -5,9 +5,9 @@
 
 use json_tree::{Value, json};
 
-use crate::copies::{FILE_SYSTEM, RECOVER, VolumeCopy};
+use crate::datasets::{Dataset, FILE_SYSTEM, RECOVER};
 use crate::directories::{HOSTNAME, PROVISIONED_BY, PROVISIONER, annotation};
-use crate::ids::{CopyId, VolumeName};
+use crate::ids::{DatasetId, VolumeName};
 use crate::tree::{at, entries_at, set, str_at, strings_at};
 
 /// The options that belong to a mount and not to its file system, so that a node can give them to each pod.
@@ -105,7 +105,7 @@ pub fn hostname(node: &Value) -> &str {
 pub fn take_size(claim: &mut Value, volume: &Value) -> bool {
     const REQUEST: &str = "spec.resources.requests.storage";
     let size = str_at(volume, "spec.capacity.storage");
-    let is_larger = VolumeCopy::of(volume).is_some()
+    let is_larger = Dataset::of(volume).is_some()
         && values::quantity::whole(size) > values::quantity::whole(str_at(claim, REQUEST));
     if is_larger {
         set(claim, REQUEST, size);
@@ -132,7 +132,7 @@ pub fn volume_name(claim: &Value) -> String {
 
 /// The volume for a claim. Without a copy, it is a directory of the type hostPath.
 pub fn volume(claim: &Value, class: &Value, hostname: &str, copy: Option<&str>) -> Value {
-    let place = VolumeCopy { volume: VolumeName::new(volume_name(claim)), copy: copy.map(CopyId::new) };
+    let place = Dataset { volume: VolumeName::new(volume_name(claim)), copy: copy.map(DatasetId::new) };
     let policy = at(class, "reclaimPolicy").and_then(Value::as_str).unwrap_or("Delete");
     let mut volume = json!({
         "apiVersion": "v1",

@@ -5,7 +5,7 @@
 
 use json_tree::Value;
 
-use crate::copies::VolumeCopy;
+use crate::datasets::Dataset;
 use crate::directories::{PROVISIONER, annotation};
 use crate::tree::{bool_at, list_at, list_at_mut, remove, set, str_at};
 
@@ -61,7 +61,7 @@ pub fn refusal(resource: &str, object: &Value) -> Option<String> {
                 _ => return None,
             }
         }
-        "persistentvolumes" if VolumeCopy::of(object).is_none() => "is not a built-in volume",
+        "persistentvolumes" if Dataset::of(object).is_none() => "is not a built-in volume",
         "pods" => return refusal_of_pod(object),
         "volumeattachments.storage.k8s.io" => "attaches a volume of a storage driver",
         "volumesnapshotcontents.snapshot.storage.k8s.io"

@@ -12,14 +12,14 @@ use serde::Deserialize;
 #[serde(rename_all = "camelCase", default)]
 pub struct LabelSelector {
     pub match_labels: BTreeMap<String, String>,
-    pub match_expressions: Vec<Requirement>,
+    pub match_expressions: Vec<LabelSelectorRequirement>,
 }
 
 /// A requirement for one label.
 #[allow(missing_docs, reason = "the fields are named as in the API")]
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(default)]
-pub struct Requirement {
+pub struct LabelSelectorRequirement {
     pub key: String,
     /// `In`, `NotIn`, `Exists` or `DoesNotExist`. Node selectors also have `Gt` and `Lt`.
     pub operator: String,
@@ -39,7 +39,7 @@ impl LabelSelector {
     }
 }
 
-impl Requirement {
+impl LabelSelectorRequirement {
     /// Whether the labels fulfill the requirement. An unknown operator matches nothing.
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         self.accepts(labels.get(&self.key).map(String::as_str))

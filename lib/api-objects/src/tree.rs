@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use json_tree::{Key, Map, Value};
+use json_tree::{JsonKey, Map, Value};
 
 /// The value at a dotted path, or `None` when it is absent or null.
 pub fn at<'a>(tree: &'a Value, path: &str) -> Option<&'a Value> {
@@ -129,7 +129,7 @@ pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
         (Some(only), None) | (None, Some(only)) => is_empty(only),
         (Some(Value::Object(left)), Some(Value::Object(right))) => {
             // Each key once: comparing the common keys twice would double the work at every level.
-            let same_in_right = |(key, left): (&Key, &Value)| {
+            let same_in_right = |(key, left): (&JsonKey, &Value)| {
                 let (left, right) = (Some(left), right.get_key(key));
                 same(left, right) || (holds_quantities(key) && same_quantities(left, right))
             };

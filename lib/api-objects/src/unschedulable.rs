@@ -12,9 +12,9 @@ pub const INSUFFICIENT: &str = "Insufficient";
 
 /// A kind of reason for which nodes were rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum UnschedulableReason {
     /// A volume of the pod is on a node that cannot take it.
-    PlaceOfVolume,
+    VolumeAffinity,
     /// A claim is missing, unbound, or in use.
     Claim,
     /// The labels of nodes do not fit.
@@ -25,11 +25,11 @@ pub enum Obstacle {
     Taints,
 }
 
-impl Obstacle {
+impl UnschedulableReason {
     /// Whether a message names this obstacle. It can name one for each node.
     pub fn is_in(self, message: &str) -> bool {
         let texts: &[&str] = match self {
-            Self::PlaceOfVolume => &[VOLUME_AFFINITY, "VolumeBinding"],
+            Self::VolumeAffinity => &[VOLUME_AFFINITY, "VolumeBinding"],
             Self::Claim => &["PersistentVolumeClaim", "persistentvolumeclaim"],
             Self::Labels => &[NODE_AFFINITY],
             Self::Resources => &[INSUFFICIENT],
@@ -41,7 +41,7 @@ impl Obstacle {
 
 #[cfg(test)]
 mod tests {
-    use super::Obstacle::{Claim, Labels, PlaceOfVolume, Resources, Taints};
+    use super::UnschedulableReason::{Claim, Labels, Resources, Taints, VolumeAffinity};
 
     #[test]
     fn a_message_names_its_obstacles() {
@@ -49,11 +49,11 @@ mod tests {
             ("1 Insufficient cpu, 2 node(s) had untolerated taint(s).", &[Resources, Taints][..]),
             ("pod has unbound immediate PersistentVolumeClaims.", &[Claim]),
             (r#"persistentvolumeclaim "tainted" not found"#, &[Claim]),
-            (r#"running PreBind plugin "VolumeBinding": binding volumes: timed out"#, &[PlaceOfVolume]),
-            (super::VOLUME_AFFINITY, &[PlaceOfVolume]),
+            (r#"running PreBind plugin "VolumeBinding": binding volumes: timed out"#, &[VolumeAffinity]),
+            (super::VOLUME_AFFINITY, &[VolumeAffinity]),
             (super::NODE_AFFINITY, &[Labels]),
         ] {
-            let found = [PlaceOfVolume, Claim, Labels, Resources, Taints]
+            let found = [VolumeAffinity, Claim, Labels, Resources, Taints]
                 .into_iter()
                 .filter(|one| one.is_in(message));
             assert_eq!(Vec::from_iter(found), expected, "{message}");

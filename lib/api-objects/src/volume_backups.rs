@@ -13,7 +13,7 @@ use crate::tree::list_at;
 pub const SETTING: (&str, &str) = ("volume-backup-interval", NEVER);
 /// Annotation of a claim: its own interval.
 pub const INTERVAL: &str = "kontiki.local/backup-interval";
-/// Annotation of a volume, a [`Status`] in JSON.
+/// Annotation of a volume, a [`VolumeBackupStatus`] in JSON.
 pub const STATUS: &str = "kontiki.local/backup";
 /// The Secret in kube-system with the password of the repositories.
 pub const SECRET: &str = "kontiki-volume-backups";
@@ -23,27 +23,27 @@ pub const NEVER: &str = "never";
 /// The shortest interval.
 pub const INTERVAL_MIN: Duration = Duration::from_mins(1);
 
-/// The time between two writes of [`Status::running`]. A shorter backup writes none.
+/// The time between two writes of [`VolumeBackupStatus::running`]. A shorter backup writes none.
 pub const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 /// The backups of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Status {
+pub struct VolumeBackupStatus {
     /// The newest complete backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last: Option<Completed>,
+    pub last: Option<CompletedBackup>,
     /// Why the attempts since then have failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// A backup that takes long. Its server may have died, so readers use [`Status::progress`].
+    /// A backup that takes long. Its server may have died, so readers use [`VolumeBackupStatus::progress`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub running: Option<Running>,
+    pub running: Option<BackupProgress>,
 }
 
 /// How far a backup has come, with all volumes that it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Running {
+pub struct BackupProgress {
     /// When this was written.
     pub updated: Timestamp,
     /// The bytes that are done.
@@ -55,7 +55,7 @@ pub struct Running {
 /// A complete backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Completed {
+pub struct CompletedBackup {
     /// The instant that it shows.
     pub time: Timestamp,
     /// The directory or URL of the schedule.
@@ -73,14 +73,14 @@ pub struct Completed {
     pub bytes: u64,
 }
 
-impl Status {
+impl VolumeBackupStatus {
     /// The status in a volume; empty if it has none.
     pub fn of(volume: &Value) -> Self {
         annotation(volume, STATUS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
     /// The backup that runs at this time.
-    pub fn progress(&self, now: Timestamp) -> Option<Running> {
+    pub fn progress(&self, now: Timestamp) -> Option<BackupProgress> {
         self.running.filter(|running| now.duration_since(running.updated).unsigned_abs() < 3 * PROGRESS_EVERY)
     }
 }

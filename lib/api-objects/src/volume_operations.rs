@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use json_tree::Value;
 use serde::{Deserialize, Serialize};
 
-use crate::copies::OPERATION;
+use crate::datasets::OPERATION;
 use crate::tree::str_at;
 
 /// The label of the ConfigMaps in kube-system that are operations.
@@ -13,7 +13,7 @@ pub const LABEL: &str = "kontiki.local/volume-operation";
 /// The part of a record that describes its state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Summary {
+pub struct OperationSummary {
     /// The name of the ConfigMap without its prefix.
     #[serde(skip_deserializing)]
     pub id: String,
@@ -26,14 +26,14 @@ pub struct Summary {
     pub namespace: String,
     /// The claims.
     #[serde(skip_serializing)]
-    pub claims: Vec<Claim>,
+    pub claims: Vec<ClaimSummary>,
     /// Whether it only reports what it would do.
     #[serde(skip_serializing)]
     pub is_dry_run: bool,
     /// The last sign of life.
     pub updated: Option<Timestamp>,
     /// How much is copied.
-    pub progress: Progress,
+    pub progress: OperationProgress,
     /// Why it waits or has failed.
     pub message: String,
 }
@@ -41,7 +41,7 @@ pub struct Summary {
 /// A claim of an operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Claim {
+pub struct ClaimSummary {
     /// The name of the claim.
     pub name: String,
 }
@@ -49,14 +49,14 @@ pub struct Claim {
 /// How far an operation has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Progress {
+pub struct OperationProgress {
     /// Bytes that are done.
     pub bytes: u64,
     /// All bytes; 0 while they are unknown.
     pub total: u64,
 }
 
-impl Summary {
+impl OperationSummary {
     /// Reads a ConfigMap. `None` if it is no record, or that of a dry run.
     pub fn of(map: &Value) -> Option<Self> {
         let id = str_at(map, "metadata.name").strip_prefix(OPERATION)?.to_owned();

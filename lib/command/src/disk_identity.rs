@@ -15,7 +15,7 @@ use std::time::SystemTime;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 use serde::{Deserialize, Serialize};
 
-use crate::failure::{Code, Failure, Step as _};
+use crate::failure::{Failure, FailureCode, FailureContext as _};
 use crate::shell::quoted;
 use crate::{machine, private_file};
 
@@ -26,7 +26,7 @@ const MARK: &str = ".kontiki-disk-";
 
 /// A directory that must not be taken for empty while its disk is missing. All methods block.
 #[derive(Clone, Debug)]
-pub struct Guarded {
+pub struct GuardedDirectory {
     /// What the directory is for, such as "the data directory".
     pub purpose: &'static str,
     /// The directory.
@@ -38,11 +38,11 @@ pub struct Guarded {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
+struct MarkRecord {
     directory: PathBuf,
     mark: String,
     mount: PathBuf,
-    /// See [`Guarded::parent`].
+    /// See [`GuardedDirectory::parent`].
     #[serde(default)]
     parent: Option<(u64, SystemTime)>,
 }
@@ -55,13 +55,13 @@ pub fn consent(directory: &Path) -> Result<(), Failure> {
     File::create(directory.join(CONSENT)).map(drop).step(&format!("cannot write to {}", directory.display()))
 }
 
-impl Guarded {
+impl GuardedDirectory {
     /// Writes nothing. A directory that has no record passes.
     ///
     /// # Errors
     /// The directory is not the recorded one.
     pub fn check(&self) -> Result<(), Failure> {
-        let Some(Record { mark, mount, .. }) = self.read() else { return Ok(()) };
+        let Some(MarkRecord { mark, mount, .. }) = self.read() else { return Ok(()) };
         // This comes first, because it triggers an automount.
         let found = self.reach(&self.directory.join(&mark)).and_then(|path| path.metadata());
         let (directory, is_mounted) = (self.directory.display(), self.is_mount(&mount));
@@ -80,7 +80,7 @@ impl Guarded {
             quoted(&directory.to_string()),
             quoted(&self.directory.join(CONSENT).to_string_lossy())
         );
-        Err(Failure::new(Code::Unavailable, format!("{} {directory} is missing", self.purpose))
+        Err(Failure::new(FailureCode::Unavailable, format!("{} {directory} is missing", self.purpose))
             .why(why)
             .fix(format!("mount its disk; to start anew with what is there now: {anew}")))
     }
@@ -114,7 +114,7 @@ impl Guarded {
             Some(before) if !has_consent && !self.is_mount(&before.mount) => return Ok(()),
             _ => self.mount(),
         };
-        let record = Record { directory: self.directory.clone(), mark, mount, parent: self.parent() };
+        let record = MarkRecord { directory: self.directory.clone(), mark, mount, parent: self.parent() };
         if before.as_ref() != Some(&record) {
             let written =
                 private_file::write_private(&self.record, &(serde_json::to_string(&record)? + "\n"));
@@ -162,8 +162,8 @@ impl Guarded {
         folders.find(|folder| self.is_mount(folder)).unwrap_or(Path::new("/")).to_owned()
     }
 
-    fn read(&self) -> Option<Record> {
-        let record: Record = serde_json::from_slice(&fs::read(&self.record).ok()?).ok()?;
+    fn read(&self) -> Option<MarkRecord> {
+        let record: MarkRecord = serde_json::from_slice(&fs::read(&self.record).ok()?).ok()?;
         (record.directory == self.directory).then_some(record)
     }
 
@@ -191,8 +191,8 @@ impl Guarded {
 mod tests {
     use super::*;
 
-    fn guarded(top: &Path, name: &str) -> Guarded {
-        Guarded {
+    fn guarded(top: &Path, name: &str) -> GuardedDirectory {
+        GuardedDirectory {
             purpose: "the data",
             directory: top.join(name),
             record: top.join("record"),
@@ -228,7 +228,8 @@ mod tests {
     #[test]
     fn a_deletion_is_told_from_another_disk_also_if_the_record_is_on_another_file_system() {
         let (top, records) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
-        let data = Guarded { record: records.path().join("record"), ..guarded(top.path(), "disk/data") };
+        let data =
+            GuardedDirectory { record: records.path().join("record"), ..guarded(top.path(), "disk/data") };
         data.adopt().unwrap();
         assert!(!data.was_deleted());
         fs::remove_dir_all(&data.directory).unwrap();
@@ -247,7 +248,7 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let data = guarded(top.path(), "data");
         data.adopt().unwrap();
-        let record = Record { mount: data.directory.clone(), ..data.read().unwrap() };
+        let record = MarkRecord { mount: data.directory.clone(), ..data.read().unwrap() };
         fs::write(&data.record, serde_json::to_vec(&record).unwrap()).unwrap();
         data.adopt().unwrap();
         let expected = format!("nothing is mounted at {}", data.directory.display());

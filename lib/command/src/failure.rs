@@ -11,7 +11,7 @@ use crate::terminal;
 /// Exit codes are a stable interface: see docs/reference/cli.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
-pub enum Code {
+pub enum FailureCode {
     /// Any failure without a more specific code.
     Other = 1,
     /// The command line, or a file that it names, is invalid.
@@ -43,7 +43,7 @@ pub enum Code {
 /// A failure as the user sees it. A process passes it to the command that started it as JSON.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Failure {
-    code: Code,
+    code: FailureCode,
     what: String,
     why: Option<String>,
     fix: Option<String>,
@@ -51,7 +51,7 @@ pub struct Failure {
 
 impl Failure {
     /// `what` names the failed operation, in lower case and without a full stop.
-    pub fn new(code: Code, what: impl Into<String>) -> Self {
+    pub fn new(code: FailureCode, what: impl Into<String>) -> Self {
         Self { code, what: what.into(), why: None, fix: None }
     }
 
@@ -121,17 +121,17 @@ impl fmt::Display for Failure {
 impl std::error::Error for Failure {}
 
 /// Turns the cause of a failed step into a [`Failure`] that names the step.
-pub trait Step<T> {
+pub trait FailureContext<T> {
     /// Names the failed operation, in the form "cannot …".
     ///
     /// # Errors
-    /// A [`Failure`] with [`Code::Other`] that has the original error as its cause.
+    /// A [`Failure`] with [`FailureCode::Other`] that has the original error as its cause.
     fn step(self, what: &str) -> Result<T, Failure>;
 }
 
-impl<T, E: fmt::Display> Step<T> for Result<T, E> {
+impl<T, E: fmt::Display> FailureContext<T> for Result<T, E> {
     fn step(self, what: &str) -> Result<T, Failure> {
-        self.map_err(|error| Failure::new(Code::Other, what).why(error))
+        self.map_err(|error| Failure::new(FailureCode::Other, what).why(error))
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_failure_shows_operation_cause_and_fix() {
-        let failure = Failure::new(Code::Permission, "kontiki local needs root")
+        let failure = Failure::new(FailureCode::Permission, "kontiki local needs root")
             .why("it creates namespaces")
             .fix("run it with sudo");
         assert_eq!(
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn what_a_server_has_answered_is_shown_as_text() {
-        let failure = Failure::new(Code::Other, "a\x1b[2J\nerror: b").why("c\rd").fix("e\u{9b}");
+        let failure = Failure::new(FailureCode::Other, "a\x1b[2J\nerror: b").why("c\rd").fix("e\u{9b}");
         assert_eq!(
             failure.to_string(),
             "error: a\\u001b[2J\n        error: b\n  why   c\\u000dd\n  fix   e\\u009b"

@@ -15,9 +15,9 @@ use std::sync::OnceLock;
 /// The limit of the kernel for the links in one path.
 const LINKS_MAX: usize = 40;
 
-static MACHINE: OnceLock<Machine> = OnceLock::new();
+static MACHINE: OnceLock<UserMachine> = OnceLock::new();
 
-struct Machine {
+struct UserMachine {
     root: File,
     /// The directory of the cluster, which all its hosts share.
     cluster: PathBuf,
@@ -33,7 +33,7 @@ struct Machine {
 /// It or the directory of the cluster cannot be opened.
 pub fn remember(cluster: &Path, shared: Vec<PathBuf>) -> io::Result<()> {
     let (root, owner) = (File::open("/")?, std::fs::metadata(cluster)?);
-    MACHINE.get_or_init(|| Machine {
+    MACHINE.get_or_init(|| UserMachine {
         root,
         cluster: cluster.to_owned(),
         owner: (owner.uid(), owner.gid()),
@@ -68,7 +68,7 @@ pub fn create_directory(dir: &Path) -> io::Result<()> {
 
 /// Gives a new file to the owner of the cluster, who can then read it without sudo.
 pub fn give(path: &Path) {
-    if let Some(Machine { owner: (user, group), .. }) = MACHINE.get() {
+    if let Some(UserMachine { owner: (user, group), .. }) = MACHINE.get() {
         // Some file systems have no owners.
         let _ = lchown(path, Some(*user), Some(*group));
     }

@@ -1,6 +1,6 @@
 //! Prints the result of a command.
 
-use crate::failure::{Code, Failure};
+use crate::failure::{Failure, FailureCode};
 
 /// Prints the result of a command to stdout, with control characters as escape sequences of JSON.
 ///
@@ -11,7 +11,7 @@ pub fn answer(text: &str) -> Result<(), Failure> {
     match writeln!(std::io::stdout(), "{}", crate::terminal::lines(text)) {
         // The reader, for example `head`, has all that it wants.
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(Failure::new(Code::Other, "cannot write to stdout").why(error))
+            Err(Failure::new(FailureCode::Other, "cannot write to stdout").why(error))
         }
         _ => Ok(()),
     }

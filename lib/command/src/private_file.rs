@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::failure::{Code, Failure};
+use crate::failure::{Failure, FailureCode};
 
 /// Atomically writes a file that only its owner can read. The owner is that of the directory: with sudo, the kubeconfig
 /// belongs to the user who called sudo.
@@ -34,9 +34,9 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
             return Ok(());
         }
         let folder = path.parent().unwrap_or(path).display();
-        Err(Failure::new(Code::Other, format!("cannot write {}", path.display())).why(error).fix(format!(
-            "see the free space and the owner of its directory: df -h {folder}; ls -ld {folder}"
-        )))
+        Err(Failure::new(FailureCode::Other, format!("cannot write {}", path.display())).why(error).fix(
+            format!("see the free space and the owner of its directory: df -h {folder}; ls -ld {folder}"),
+        ))
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::failure::{Failure, Step};
+use crate::failure::{Failure, FailureContext};
 
 /// How long the components may take to shut down.
 pub const STOP_MAX: Duration = Duration::from_secs(10);

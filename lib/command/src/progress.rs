@@ -15,30 +15,30 @@ const TICK: Duration = Duration::from_millis(80);
 const LINE_EVERY: Duration = Duration::from_secs(5);
 
 /// Reports the steps of one command.
-pub struct Progress {
+pub struct ProgressReporter {
     started: Instant,
     terminal: bool,
     quiet: bool,
 }
 
-/// A running step; it ends with [`Running::done`] or [`Running::failed`].
-pub struct Running<'a> {
-    progress: &'a Progress,
+/// A running step; it ends with [`RunningStep::done`] or [`RunningStep::failed`].
+pub struct RunningStep<'a> {
+    progress: &'a ProgressReporter,
     name: String,
     began: Instant,
-    /// When [`Running::update`] last printed a line, and its text.
+    /// When [`RunningStep::update`] last printed a line, and its text.
     printed: (Instant, String),
     bar: Option<ProgressBar>,
 }
 
-impl Progress {
+impl ProgressReporter {
     /// Starts the clock. If `quiet` is set, nothing is printed.
     pub fn new(quiet: bool) -> Self {
         Self { started: Instant::now(), terminal: std::io::stderr().is_terminal(), quiet }
     }
 
     /// Begins a step; `name` is shown while it runs.
-    pub fn step(&self, name: &str) -> Running<'_> {
+    pub fn step(&self, name: &str) -> RunningStep<'_> {
         let bar = (self.terminal && !self.quiet).then(|| {
             let bar = ProgressBar::new_spinner().with_message(terminal::line(name));
             bar.set_style(
@@ -48,7 +48,7 @@ impl Progress {
             bar
         });
         let began = Instant::now();
-        Running { progress: self, name: name.to_owned(), began, printed: (began, String::new()), bar }
+        RunningStep { progress: self, name: name.to_owned(), began, printed: (began, String::new()), bar }
     }
 
     fn print(&self, mark: char, text: &str, took: Duration) {
@@ -66,7 +66,7 @@ impl Progress {
     }
 }
 
-impl Running<'_> {
+impl RunningStep<'_> {
     /// Shows how far a long step is: beside the spinner, or else in a line every few seconds while the text changes.
     pub fn update(&mut self, text: &str) {
         if let Some(bar) = &self.bar {

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use crate::failure::{Code, Failure, Step};
+use crate::failure::{Failure, FailureCode, FailureContext};
 
 /// Runs a command line, which is split at spaces, and returns its output.
 ///
@@ -36,7 +36,7 @@ pub fn run_for(what: &str, parts: &[&str]) -> Result<String, Failure> {
 /// As [`run`].
 pub fn run_with(what: &str, parts: &[&str], input: Stdio) -> Result<String, Failure> {
     let (program, arguments) = parts.split_first().expect("a command has a name");
-    let failed = |why: String| Failure::new(Code::Other, what).why(why);
+    let failed = |why: String| Failure::new(FailureCode::Other, what).why(why);
     let output = Command::new(program)
         .args(arguments)
         .env("PATH", path())

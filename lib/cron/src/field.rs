@@ -4,25 +4,25 @@
 pub(crate) const STAR: u64 = 1 << 63;
 
 /// The range of a field, with the names of its numbers.
-pub(crate) struct Bounds {
+pub(crate) struct FieldBounds {
     pub(crate) min: u64,
     pub(crate) max: u64,
     /// The names of the numbers, starting with `min`.
     names: &'static [&'static str],
 }
 
-pub(crate) const MINUTES: Bounds = Bounds { min: 0, max: 59, names: &[] };
-pub(crate) const HOURS: Bounds = Bounds { min: 0, max: 23, names: &[] };
-pub(crate) const DAYS: Bounds = Bounds { min: 1, max: 31, names: &[] };
-pub(crate) const MONTHS: Bounds = Bounds {
+pub(crate) const MINUTES: FieldBounds = FieldBounds { min: 0, max: 59, names: &[] };
+pub(crate) const HOURS: FieldBounds = FieldBounds { min: 0, max: 23, names: &[] };
+pub(crate) const DAYS: FieldBounds = FieldBounds { min: 1, max: 31, names: &[] };
+pub(crate) const MONTHS: FieldBounds = FieldBounds {
     min: 1,
     max: 12,
     names: &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"],
 };
-pub(crate) const WEEKDAYS: Bounds =
-    Bounds { min: 0, max: 6, names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"] };
+pub(crate) const WEEKDAYS: FieldBounds =
+    FieldBounds { min: 0, max: 6, names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"] };
 
-impl Bounds {
+impl FieldBounds {
     /// Returns all numbers, as for `*`.
     pub(crate) fn all(&self) -> u64 {
         bits(self.min, self.max, 1) | STAR

@@ -19,7 +19,7 @@ const YEARS_MAX: i16 = 5;
 
 /// A parsed schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Schedule {
+pub struct CronSchedule {
     due: Recurrence,
     /// The time zone in the schedule, which takes precedence over that of the caller.
     zone: Option<TimeZone>,
@@ -28,14 +28,14 @@ pub struct Schedule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Recurrence {
     /// The times whose parts are all in these sets.
-    Fields(Fields),
+    Fields(CronFields),
     /// Repeatedly, with this interval.
     Every(SignedDuration),
 }
 
 /// Sets of numbers with one bit per number. See [`field::STAR`] for the highest bit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Fields {
+struct CronFields {
     minutes: u64,
     hours: u64,
     days: u64,
@@ -43,9 +43,9 @@ struct Fields {
     weekdays: u64,
 }
 
-impl Schedule {
+impl CronSchedule {
     /// Parses a schedule. The error has upstream's message.
-    pub fn parse(text: &str) -> Result<Schedule, String> {
+    pub fn parse(text: &str) -> Result<CronSchedule, String> {
         parse::schedule(text)
     }
 
@@ -64,7 +64,7 @@ impl Schedule {
     }
 }
 
-impl Fields {
+impl CronFields {
     /// Returns the first matching time at or after `start`.
     fn next_from(&self, start: &Zoned) -> Option<Zoned> {
         let zone = start.time_zone().clone();

@@ -4,15 +4,15 @@ use jiff::tz::TimeZone;
 use values::duration;
 
 use crate::field::{DAYS, HOURS, MINUTES, MONTHS, WEEKDAYS};
-use crate::{Fields, Recurrence, Schedule};
+use crate::{CronFields, CronSchedule, Recurrence};
 
-pub(crate) fn schedule(text: &str) -> Result<Schedule, String> {
+pub(crate) fn schedule(text: &str) -> Result<CronSchedule, String> {
     if text.is_empty() {
         return Err("empty spec string".to_owned());
     }
     let (zone, rest) = leading_zone(text)?;
     let due = if rest.starts_with('@') { word(rest)? } else { Recurrence::Fields(fields(rest)?) };
-    Ok(Schedule { due, zone })
+    Ok(CronSchedule { due, zone })
 }
 
 /// Splits a `TZ=` or `CRON_TZ=` prefix from the rest of the schedule.
@@ -47,13 +47,13 @@ fn built_in(name: &str) -> Option<TimeZone> {
     TimeZone::tzif(spelled, data).ok().filter(|_| spelled == name)
 }
 
-fn fields(text: &str) -> Result<Fields, String> {
+fn fields(text: &str) -> Result<CronFields, String> {
     let parts: Vec<&str> = text.split_whitespace().collect();
     let [minute, hour, day, month, weekday] = parts.as_slice() else {
         let count = parts.len();
         return Err(format!("expected exactly 5 fields, found {count}: [{}]", parts.join(" ")));
     };
-    Ok(Fields {
+    Ok(CronFields {
         minutes: MINUTES.parse(minute)?,
         hours: HOURS.parse(hour)?,
         days: DAYS.parse(day)?,
@@ -63,18 +63,18 @@ fn fields(text: &str) -> Result<Fields, String> {
 }
 
 fn word(text: &str) -> Result<Recurrence, String> {
-    let hourly = Fields {
+    let hourly = CronFields {
         minutes: MINUTES.first(),
         hours: HOURS.all(),
         days: DAYS.all(),
         months: MONTHS.all(),
         weekdays: WEEKDAYS.all(),
     };
-    let daily = Fields { hours: HOURS.first(), ..hourly };
+    let daily = CronFields { hours: HOURS.first(), ..hourly };
     Ok(Recurrence::Fields(match text {
-        "@yearly" | "@annually" => Fields { days: DAYS.first(), months: MONTHS.first(), ..daily },
-        "@monthly" => Fields { days: DAYS.first(), ..daily },
-        "@weekly" => Fields { weekdays: WEEKDAYS.first(), ..daily },
+        "@yearly" | "@annually" => CronFields { days: DAYS.first(), months: MONTHS.first(), ..daily },
+        "@monthly" => CronFields { days: DAYS.first(), ..daily },
+        "@weekly" => CronFields { weekdays: WEEKDAYS.first(), ..daily },
         "@daily" | "@midnight" => daily,
         "@hourly" => hourly,
         _ => return every(text),

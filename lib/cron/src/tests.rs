@@ -3,7 +3,7 @@
 use super::*;
 
 fn refuse(text: &str, error: &str) {
-    assert_eq!(Schedule::parse(text), Err(error.to_owned()), "{text}");
+    assert_eq!(CronSchedule::parse(text), Err(error.to_owned()), "{text}");
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn malformed_schedules_are_refused_with_the_message_of_upstream() {
 
 /// Checks the first matching times after `start` in a time zone.
 fn check(text: &str, zone: &str, start: &str, due: &[&str]) {
-    let schedule = Schedule::parse(text).expect(text);
+    let schedule = CronSchedule::parse(text).expect(text);
     let zone = super::zone(zone).expect(zone);
     let mut time: Timestamp = start.parse().expect(start);
     for expected in due {
@@ -57,7 +57,7 @@ fn schedules_match_if_all_fields_match() {
     check("@monthly", "UTC", start, &["2026-02-01T00:00:00Z", "2026-03-01T00:00:00Z"]);
     check("@every 90s", "UTC", "2026-01-01T00:00:00.5Z", &["2026-01-01T00:01:30Z", "2026-01-01T00:03:00Z"]);
     check("@every -5m", "UTC", start, &["2026-01-01T00:00:01Z"]);
-    let never = Schedule::parse("0 0 30 2 *").expect("a schedule");
+    let never = CronSchedule::parse("0 0 30 2 *").expect("a schedule");
     assert_eq!(never.next_after(start.parse().expect("a time"), &TimeZone::UTC), None);
 }
 

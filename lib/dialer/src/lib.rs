@@ -79,9 +79,9 @@ pub fn http1() -> Builder {
 
 /// A TLS connection that the server may close without the alert `close_notify`, as Python's servers do. HTTP still detects a
 /// truncated body if the response has a length or chunks.
-pub struct AbruptEnd<S>(pub S);
+pub struct LenientTlsStream<S>(pub S);
 
-impl<S: AsyncRead + Unpin> AsyncRead for AbruptEnd<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for LenientTlsStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -94,7 +94,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AbruptEnd<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for AbruptEnd<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for LenientTlsStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

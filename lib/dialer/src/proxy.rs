@@ -22,19 +22,19 @@ pub const NO_PROXY: &str = "NO_PROXY";
 pub const LOCAL: &str =
     "localhost,127.0.0.0/8,::1,169.254.0.0/16,fe80::/10,fd00:ec2::254,metadata.google.internal";
 
-static OF_SERVER: ArcSwapOption<Exceptions> = ArcSwapOption::const_empty();
+static OF_SERVER: ArcSwapOption<NoProxy> = ArcSwapOption::const_empty();
 
 /// The hosts that a server reaches directly.
-pub struct Exceptions {
+pub struct NoProxy {
     /// In the format of `NO_PROXY`.
     pub listed: String,
     /// Returns what the cluster consists of at present.
-    pub cluster: Box<dyn Fn() -> Arc<Cluster> + Send + Sync>,
+    pub cluster: Box<dyn Fn() -> Arc<ClusterAddresses> + Send + Sync>,
 }
 
 /// The hosts and networks of the cluster.
 #[derive(Default)]
-pub struct Cluster {
+pub struct ClusterAddresses {
     /// Names and addresses of nodes and servers.
     pub hosts: BTreeSet<String>,
     /// The ranges of Services, as CIDRs.
@@ -55,7 +55,7 @@ pub struct Proxies {
 #[error("{0} of the server is not a URL")]
 pub struct InvalidProxy(&'static str);
 
-impl Exceptions {
+impl NoProxy {
     /// Makes these the exceptions of the process, in place of `NO_PROXY`.
     pub fn install(self) {
         OF_SERVER.store(Some(Arc::new(self)));

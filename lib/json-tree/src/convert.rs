@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde_json::Number;
 
-use crate::{Key, Map, Value};
+use crate::{JsonKey, Map, Value};
 
 macro_rules! from {
     ($($source:ty),* => $make:expr) => {$(
@@ -57,7 +57,7 @@ impl<T: Into<Value>> FromIterator<T> for Value {
     }
 }
 
-impl<K: Into<Key>, V: Into<Value>> FromIterator<(K, V)> for Value {
+impl<K: Into<JsonKey>, V: Into<Value>> FromIterator<(K, V)> for Value {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(members: I) -> Self {
         let mut map = Map::new();
         for (key, value) in members {

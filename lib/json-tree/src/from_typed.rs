@@ -3,36 +3,36 @@
 use serde::ser::{self, Error as _, Serialize};
 use serde_json::{Error, Result};
 
-use crate::{Key, Map, Value};
+use crate::{JsonKey, Map, Value};
 
 /// The tree of a typed value.
 ///
 /// # Errors
 /// A map has a key that is no scalar, or the value refuses to be serialized.
 pub fn to_value<T: Serialize>(typed: T) -> Result<Value> {
-    typed.serialize(Builder)
+    typed.serialize(ValueSerializer)
 }
 
 impl Value {
     /// Like [`to_value`], for types that cannot fail.
     pub fn of<T: Serialize + ?Sized>(typed: &T) -> Value {
-        typed.serialize(Builder).expect("the type has a form in JSON")
+        typed.serialize(ValueSerializer).expect("the type has a form in JSON")
     }
 }
 
-struct Builder;
+struct ValueSerializer;
 
 /// The items of a list or the members of a map, which may be the content of a variant.
-struct Parts<T> {
+struct CompoundSerializer<T> {
     variant: Option<&'static str>,
     parts: Vec<T>,
 }
 
-type Items = Parts<Value>;
-type Members = Parts<(Key, Value)>;
+type SeqSerializer = CompoundSerializer<Value>;
+type MapSerializer = CompoundSerializer<(JsonKey, Value)>;
 
-fn parts<T>(variant: Option<&'static str>, length: usize) -> Result<Parts<T>> {
-    Ok(Parts { variant, parts: Vec::with_capacity(length) })
+fn parts<T>(variant: Option<&'static str>, length: usize) -> Result<CompoundSerializer<T>> {
+    Ok(CompoundSerializer { variant, parts: Vec::with_capacity(length) })
 }
 
 fn tagged(variant: Option<&str>, content: Value) -> Result<Value> {
@@ -50,16 +50,16 @@ macro_rules! scalars {
     )*};
 }
 
-impl ser::Serializer for Builder {
+impl ser::Serializer for ValueSerializer {
     type Ok = Value;
     type Error = Error;
-    type SerializeSeq = Items;
-    type SerializeTuple = Items;
-    type SerializeTupleStruct = Items;
-    type SerializeTupleVariant = Items;
-    type SerializeMap = Members;
-    type SerializeStruct = Members;
-    type SerializeStructVariant = Members;
+    type SerializeSeq = SeqSerializer;
+    type SerializeTuple = SeqSerializer;
+    type SerializeTupleStruct = SeqSerializer;
+    type SerializeTupleVariant = SeqSerializer;
+    type SerializeMap = MapSerializer;
+    type SerializeStruct = MapSerializer;
+    type SerializeStructVariant = MapSerializer;
 
     scalars!(serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64, serialize_f32: f32);
     scalars!(serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64, serialize_f64: f64);
@@ -113,27 +113,33 @@ impl ser::Serializer for Builder {
         tagged(Some(variant), content.serialize(self)?)
     }
 
-    fn serialize_seq(self, length: Option<usize>) -> Result<Items> {
+    fn serialize_seq(self, length: Option<usize>) -> Result<SeqSerializer> {
         parts(None, length.unwrap_or(0))
     }
 
-    fn serialize_tuple(self, length: usize) -> Result<Items> {
+    fn serialize_tuple(self, length: usize) -> Result<SeqSerializer> {
         parts(None, length)
     }
 
-    fn serialize_tuple_struct(self, _: &str, length: usize) -> Result<Items> {
+    fn serialize_tuple_struct(self, _: &str, length: usize) -> Result<SeqSerializer> {
         parts(None, length)
     }
 
-    fn serialize_tuple_variant(self, _: &str, _: u32, variant: &'static str, length: usize) -> Result<Items> {
+    fn serialize_tuple_variant(
+        self,
+        _: &str,
+        _: u32,
+        variant: &'static str,
+        length: usize,
+    ) -> Result<SeqSerializer> {
         parts(Some(variant), length)
     }
 
-    fn serialize_map(self, length: Option<usize>) -> Result<Members> {
+    fn serialize_map(self, length: Option<usize>) -> Result<MapSerializer> {
         parts(None, length.unwrap_or(0))
     }
 
-    fn serialize_struct(self, name: &str, length: usize) -> Result<Members> {
+    fn serialize_struct(self, name: &str, length: usize) -> Result<MapSerializer> {
         if name.starts_with('$') {
             return Err(Error::custom("unparsed JSON cannot be a part of a tree"));
         }
@@ -146,19 +152,19 @@ impl ser::Serializer for Builder {
         _: u32,
         variant: &'static str,
         length: usize,
-    ) -> Result<Members> {
+    ) -> Result<MapSerializer> {
         parts(Some(variant), length)
     }
 }
 
 macro_rules! lists {
     ($($form:ident: $method:ident),*) => {$(
-        impl ser::$form for Items {
+        impl ser::$form for SeqSerializer {
             type Ok = Value;
             type Error = Error;
 
             fn $method<T: Serialize + ?Sized>(&mut self, item: &T) -> Result<()> {
-                item.serialize(Builder).map(|item| self.parts.push(item))
+                item.serialize(ValueSerializer).map(|item| self.parts.push(item))
             }
 
             fn end(self) -> Result<Value> {
@@ -173,12 +179,12 @@ lists!(SerializeTupleStruct: serialize_field, SerializeTupleVariant: serialize_f
 
 macro_rules! structs {
     ($($form:ident),*) => {$(
-        impl ser::$form for Members {
+        impl ser::$form for MapSerializer {
             type Ok = Value;
             type Error = Error;
 
             fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<()> {
-                value.serialize(Builder).map(|value| self.parts.push((name.into(), value)))
+                value.serialize(ValueSerializer).map(|value| self.parts.push((name.into(), value)))
             }
 
             fn end(self) -> Result<Value> {
@@ -190,16 +196,16 @@ macro_rules! structs {
 
 structs!(SerializeStruct, SerializeStructVariant);
 
-impl ser::SerializeMap for Members {
+impl ser::SerializeMap for MapSerializer {
     type Ok = Value;
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<()> {
-        key_of(key.serialize(Builder)?).map(|key| self.parts.push((key, Value::Null)))
+        key_of(key.serialize(ValueSerializer)?).map(|key| self.parts.push((key, Value::Null)))
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
-        self.parts.last_mut().expect("a value follows its key").1 = value.serialize(Builder)?;
+        self.parts.last_mut().expect("a value follows its key").1 = value.serialize(ValueSerializer)?;
         Ok(())
     }
 
@@ -208,7 +214,7 @@ impl ser::SerializeMap for Members {
     }
 }
 
-fn key_of(value: Value) -> Result<Key> {
+fn key_of(value: Value) -> Result<JsonKey> {
     match value {
         Value::String(text) => Ok(text.into()),
         Value::Bool(_) | Value::Number(_) => Ok(value.to_string().into()),

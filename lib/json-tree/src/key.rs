@@ -22,40 +22,40 @@ const PROBES: usize = 6;
 /// Size of the block in which a name is printed. Nearly all names fit.
 const PRINTED_BYTES: usize = 32;
 
-static NAMES: [OnceLock<Box<Name>>; NAMES_MAX] = [const { OnceLock::new() }; NAMES_MAX];
-static NO_NAME: Name = Name { text: String::new(), head: Head(0), printed: [0; PRINTED_BYTES] };
+static NAMES: [OnceLock<Box<KeyText>>; NAMES_MAX] = [const { OnceLock::new() }; NAMES_MAX];
+static NO_NAME: KeyText = KeyText { text: String::new(), head: KeyPrefix(0), printed: [0; PRINTED_BYTES] };
 
 /// A key of a [`Map`](crate::Map).
 #[derive(Clone)]
-pub struct Key(Form);
+pub struct JsonKey(KeyRepr);
 
 /// A text has the same form for the life of the process. Both forms repeat `head`, so that a key has 16 bytes.
 #[derive(Clone)]
 #[repr(u32)]
-enum Form {
-    Interned { head: Head, name: &'static Name },
-    Allocated { head: Head, text: Arc<String> },
+enum KeyRepr {
+    Interned { head: KeyPrefix, name: &'static KeyText },
+    Allocated { head: KeyPrefix, text: Arc<String> },
 }
 
-struct Name {
+struct KeyText {
     text: String,
-    head: Head,
+    head: KeyPrefix,
     /// The start of `"text":`. A block of a fixed size is copied without a call.
     printed: [u8; PRINTED_BYTES],
 }
 
 /// The first four bytes of a key, filled with zeros. The first byte is the lowest.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Head(u32);
+pub(crate) struct KeyPrefix(u32);
 
-impl Name {
+impl KeyText {
     #[inline]
-    fn key(&'static self) -> Key {
-        Key(Form::Interned { head: self.head, name: self })
+    fn key(&'static self) -> JsonKey {
+        JsonKey(KeyRepr::Interned { head: self.head, name: self })
     }
 }
 
-impl Head {
+impl KeyPrefix {
     #[inline]
     pub(crate) fn of(text: &[u8]) -> Self {
         let byte = |at: usize| u32::from(text[at]) << (8 * at);
@@ -85,15 +85,15 @@ impl Head {
     }
 }
 
-impl Key {
+impl JsonKey {
     /// The key of a free place in a map. It is never compared or printed.
-    pub(crate) const NONE: Self = Self(Form::Interned { head: Head(0), name: &NO_NAME });
+    pub(crate) const NONE: Self = Self(KeyRepr::Interned { head: KeyPrefix(0), name: &NO_NAME });
 
     /// Appends the key as a string of JSON, and a colon.
     #[inline]
     pub fn write(&self, out: &mut Vec<u8>) {
         match self.0 {
-            Form::Interned { name, .. } if name.text.len() + 3 <= PRINTED_BYTES => {
+            KeyRepr::Interned { name, .. } if name.text.len() + 3 <= PRINTED_BYTES => {
                 let end = out.len() + name.text.len() + 3;
                 out.extend_from_slice(&name.printed);
                 out.truncate(end);
@@ -108,7 +108,7 @@ impl Key {
     /// The position after the colon, if the key is a short name that a text has at `at`.
     #[inline]
     pub(crate) fn after_name(&self, text: &[u8], at: usize) -> Option<usize> {
-        let Form::Interned { name, .. } = self.0 else {
+        let KeyRepr::Interned { name, .. } = self.0 else {
             return None;
         };
         let (block, length) = (text.get(at..)?.first_chunk::<PRINTED_BYTES>()?, name.text.len() + 3);
@@ -121,8 +121,8 @@ impl Key {
     }
 
     #[inline]
-    pub(crate) fn head(&self) -> Head {
-        let (Form::Interned { head, .. } | Form::Allocated { head, .. }) = self.0;
+    pub(crate) fn head(&self) -> KeyPrefix {
+        let (KeyRepr::Interned { head, .. } | KeyRepr::Allocated { head, .. }) = self.0;
         head
     }
 
@@ -137,24 +137,24 @@ impl Key {
     pub(crate) fn length_in(&self, path: &[u8]) -> Option<usize> {
         match &self.0 {
             // The only interned name with a dot starts with it, and so has another head.
-            Form::Interned { name, .. } => {
+            KeyRepr::Interned { name, .. } => {
                 let (first, rest) = path.split_at_checked(name.text.len())?;
                 let is_whole = matches!(rest, [] | [b'.', ..]);
                 (is_whole && same_after_head(name.text.as_bytes(), first)).then_some(first.len())
             }
-            Form::Allocated { text, .. } => is_first_name(text.as_bytes(), path).then_some(text.len()),
+            KeyRepr::Allocated { text, .. } => is_first_name(text.as_bytes(), path).then_some(text.len()),
         }
     }
 
     pub(crate) fn into_string(self) -> String {
         match self.0 {
-            Form::Interned { name, .. } => name.text.clone(),
-            Form::Allocated { text, .. } => Arc::unwrap_or_clone(text),
+            KeyRepr::Interned { name, .. } => name.text.clone(),
+            KeyRepr::Allocated { text, .. } => Arc::unwrap_or_clone(text),
         }
     }
 
     fn allocated(text: String) -> Self {
-        Self(Form::Allocated { head: Head::of(text.as_bytes()), text: Arc::new(text) })
+        Self(KeyRepr::Allocated { head: KeyPrefix::of(text.as_bytes()), text: Arc::new(text) })
     }
 }
 
@@ -191,12 +191,12 @@ fn first_place(text: &[u8]) -> usize {
 }
 
 #[inline]
-fn interned(text: &str) -> Option<Key> {
+fn interned(text: &str) -> Option<JsonKey> {
     let bytes = text.as_bytes();
     if bytes.len() > NAME_BYTES_MAX {
         return None;
     }
-    let (first, head) = (first_place(bytes), Head::of(bytes));
+    let (first, head) = (first_place(bytes), KeyPrefix::of(bytes));
     for place in first..first + PROBES {
         let Some(name) = NAMES[place % NAMES_MAX].get() else {
             return intern(text);
@@ -210,14 +210,14 @@ fn interned(text: &str) -> Option<Key> {
 
 /// Gives the name of a field a free place, unless another thread is faster.
 #[inline(never)]
-fn intern(text: &str) -> Option<Key> {
+fn intern(text: &str) -> Option<JsonKey> {
     if !is_field_name(text) {
         return None;
     }
     let new = || {
         let mut printed = [0; PRINTED_BYTES];
         printed.iter_mut().zip(format!("\"{text}\":").bytes()).for_each(|(place, byte)| *place = byte);
-        Box::new(Name { text: text.to_owned(), head: Head::of(text.as_bytes()), printed })
+        Box::new(KeyText { text: text.to_owned(), head: KeyPrefix::of(text.as_bytes()), printed })
     };
     let first = first_place(text.as_bytes());
     let mut names = (first..first + PROBES).map(|place| NAMES[place % NAMES_MAX].get_or_init(new));
@@ -230,26 +230,26 @@ fn is_field_name(text: &str) -> bool {
         || text.strip_prefix("f:").unwrap_or(text).bytes().all(|byte| byte.is_ascii_alphabetic())
 }
 
-impl From<&str> for Key {
+impl From<&str> for JsonKey {
     fn from(text: &str) -> Self {
         interned(text).unwrap_or_else(|| Self::allocated(text.to_owned()))
     }
 }
 
-impl From<String> for Key {
+impl From<String> for JsonKey {
     fn from(text: String) -> Self {
         interned(&text).unwrap_or_else(|| Self::allocated(text))
     }
 }
 
-impl From<&String> for Key {
+impl From<&String> for JsonKey {
     #[inline]
     fn from(text: &String) -> Self {
         text.as_str().into()
     }
 }
 
-impl From<Cow<'_, str>> for Key {
+impl From<Cow<'_, str>> for JsonKey {
     #[inline]
     fn from(text: Cow<'_, str>) -> Self {
         match text {
@@ -259,47 +259,47 @@ impl From<Cow<'_, str>> for Key {
     }
 }
 
-impl From<&Key> for Key {
+impl From<&JsonKey> for JsonKey {
     #[inline]
-    fn from(key: &Key) -> Self {
+    fn from(key: &JsonKey) -> Self {
         key.clone()
     }
 }
 
-impl Deref for Key {
+impl Deref for JsonKey {
     type Target = String;
 
     #[inline]
     fn deref(&self) -> &String {
         match &self.0 {
-            Form::Interned { name, .. } => &name.text,
-            Form::Allocated { text, .. } => text,
+            KeyRepr::Interned { name, .. } => &name.text,
+            KeyRepr::Allocated { text, .. } => text,
         }
     }
 }
 
-impl Borrow<str> for Key {
+impl Borrow<str> for JsonKey {
     fn borrow(&self) -> &str {
         self
     }
 }
 
-impl PartialEq for Key {
+impl PartialEq for JsonKey {
     #[inline]
     fn eq(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
-            (Form::Interned { name: one, .. }, Form::Interned { name: other, .. }) => {
+            (KeyRepr::Interned { name: one, .. }, KeyRepr::Interned { name: other, .. }) => {
                 std::ptr::eq(*one, *other)
             }
-            (Form::Allocated { text: one, .. }, Form::Allocated { text: other, .. }) => one == other,
+            (KeyRepr::Allocated { text: one, .. }, KeyRepr::Allocated { text: other, .. }) => one == other,
             _ => false,
         }
     }
 }
 
-impl Eq for Key {}
+impl Eq for JsonKey {}
 
-impl Ord for Key {
+impl Ord for JsonKey {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         self.head().0.swap_bytes().cmp(&other.head().0.swap_bytes()).then_with(|| {
@@ -309,26 +309,26 @@ impl Ord for Key {
     }
 }
 
-impl PartialOrd for Key {
+impl PartialOrd for JsonKey {
     #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Hash for Key {
+impl Hash for JsonKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.as_str().hash(state);
     }
 }
 
-impl fmt::Debug for Key {
+impl fmt::Debug for JsonKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self.as_str(), formatter)
     }
 }
 
-impl fmt::Display for Key {
+impl fmt::Display for JsonKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.pad(self)
     }
@@ -336,15 +336,15 @@ impl fmt::Display for Key {
 
 #[test]
 fn names_are_interned_until_the_table_is_full() {
-    let is_interned = |key: &Key| matches!(key.0, Form::Interned { .. });
-    assert!(std::ptr::eq::<String>(&*Key::from("f:metadata"), &*Key::from("f:metadata".to_owned())));
+    let is_interned = |key: &JsonKey| matches!(key.0, KeyRepr::Interned { .. });
+    assert!(std::ptr::eq::<String>(&*JsonKey::from("f:metadata"), &*JsonKey::from("f:metadata".to_owned())));
     assert!(["pod-1", "a\"b", &"a".repeat(100)].into_iter().all(|text| !is_interned(&text.into())));
     let name =
         |number: usize| String::from_iter(number.to_string().bytes().map(|digit| char::from(digit + 49)));
-    let keys: Vec<Key> = (0..3 * NAMES_MAX).map(|number| name(number).into()).collect();
+    let keys: Vec<JsonKey> = (0..3 * NAMES_MAX).map(|number| name(number).into()).collect();
     assert!(
         keys.iter().enumerate().all(|(number, key)| **key == name(number) && *key == name(number).into())
     );
     assert!((NAMES_MAX / 2..NAMES_MAX).contains(&keys.iter().filter(|key| is_interned(key)).count()));
-    assert_eq!(size_of::<Key>(), 16);
+    assert_eq!(size_of::<JsonKey>(), 16);
 }

@@ -11,7 +11,7 @@ use crate::text::{read_number, string_end, unescape};
 
 /// What a tree may contain. Both figures are upper bounds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Outline {
+pub struct TreeOutline {
     /// Levels of maps and lists.
     pub depth: usize,
     /// Whether there may be a list without items.
@@ -20,7 +20,7 @@ pub struct Outline {
 
 /// A map or a list that is not empty. The spans of a text are in the order in which they start.
 #[derive(Clone, Copy, Default, PartialEq)]
-pub(crate) struct Span {
+pub(crate) struct ContainerSpan {
     /// The position after the closing bracket.
     pub(crate) end: u32,
     /// The index of the first span that starts after this one has ended.
@@ -30,36 +30,37 @@ pub(crate) struct Span {
 }
 
 /// The spans and the outline of a text, if it is accepted. A text whose outline is deeper than `depth_max` is not.
-pub(crate) fn check(text: &str, depth_max: usize) -> Option<(Vec<Span>, Outline)> {
+pub(crate) fn check(text: &str, depth_max: usize) -> Option<(Vec<ContainerSpan>, TreeOutline)> {
     u32::try_from(text.len()).ok()?;
     let spans = room_for_spans(text);
-    let mut checker = Checker { text, spans, depth_max, level_max: 0, has_empty_list: false, disorders: 0 };
+    let mut checker =
+        OutlineScanner { text, spans, depth_max, level_max: 0, has_empty_list: false, disorders: 0 };
     let end = checker.value(text.as_bytes(), 0, 0)?;
     // The last level may contain empty maps and lists.
-    let outline = Outline { depth: checker.level_max + 1, has_empty_list: checker.has_empty_list };
+    let outline = TreeOutline { depth: checker.level_max + 1, has_empty_list: checker.has_empty_list };
     matches!(&text.as_bytes()[end..], [] | [b'\n']).then_some((checker.spans, outline))
 }
 
 /// What [`check`] returns for a text that this crate has printed.
-pub(crate) fn trust(text: &str) -> (Vec<Span>, Outline) {
+pub(crate) fn trust(text: &str) -> (Vec<ContainerSpan>, TreeOutline) {
     assert!(u32::try_from(text.len()).is_ok(), "the text is too long");
     let (mut spans, text) = (room_for_spans(text), text.as_bytes());
     let (mut open, mut count, mut level, mut outline) =
-        (0, 0, 1, Outline { depth: 1, has_empty_list: false });
+        (0, 0, 1, TreeOutline { depth: 1, has_empty_list: false });
     let _ = punctuation::<true, ()>(text, |at, byte| {
         if byte == b',' {
             count += 1;
         } else if byte | 0x20 == b'{' {
             if text[at + 1] | 0x20 != b'}' {
                 // Until it is closed, a span keeps the state of the one around it.
-                spans.push(Span { end: 0, next: open, count });
+                spans.push(ContainerSpan { end: 0, next: open, count });
                 (open, count, level) = (spans.len() as u32 - 1, 1, level + 1);
                 outline.depth = outline.depth.max(level);
             }
         } else if text[at - 1] | 0x20 == b'{' {
             outline.has_empty_list |= byte == b']';
         } else {
-            let span = Span { end: at as u32 + 1, next: spans.len() as u32, count };
+            let span = ContainerSpan { end: at as u32 + 1, next: spans.len() as u32, count };
             let around = std::mem::replace(&mut spans[open as usize], span);
             (open, count, level) = (around.next, around.count, level - 1);
         }
@@ -69,14 +70,14 @@ pub(crate) fn trust(text: &str) -> (Vec<Span>, Outline) {
 }
 
 /// Objects of the API have about one span in 50 bytes.
-fn room_for_spans(text: &str) -> Vec<Span> {
+fn room_for_spans(text: &str) -> Vec<ContainerSpan> {
     Vec::with_capacity((text.len() / 48 + 4).min(256))
 }
 
 /// Each method takes the position of a value, and returns the position after it.
-struct Checker<'a> {
+struct OutlineScanner<'a> {
     text: &'a str,
-    spans: Vec<Span>,
+    spans: Vec<ContainerSpan>,
     depth_max: usize,
     level_max: usize,
     has_empty_list: bool,
@@ -84,7 +85,7 @@ struct Checker<'a> {
     disorders: usize,
 }
 
-impl Checker<'_> {
+impl OutlineScanner<'_> {
     #[expect(
         clippy::inline_always,
         reason = "most values are short strings, for which a call costs as much as the check"
@@ -159,13 +160,13 @@ impl Checker<'_> {
     #[inline]
     fn open(&mut self, level: usize) -> Option<usize> {
         self.level_max = self.level_max.max(level);
-        self.spans.push(Span::default());
+        self.spans.push(ContainerSpan::default());
         (level < self.depth_max).then(|| self.spans.len() - 1)
     }
 
     #[inline]
     fn close(&mut self, index: usize, bracket: usize, count: u32) -> usize {
-        self.spans[index] = Span { end: bracket as u32 + 1, next: self.spans.len() as u32, count };
+        self.spans[index] = ContainerSpan { end: bracket as u32 + 1, next: self.spans.len() as u32, count };
         bracket + 1
     }
 }

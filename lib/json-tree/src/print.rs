@@ -5,14 +5,14 @@ use std::fmt;
 use serde::{Serialize, Serializer};
 
 use crate::text::write_str;
-use crate::{Key, Map, Members, Outline, Value};
+use crate::{JsonKey, Map, MemberIter, TreeOutline, Value};
 
 /// Appends parts of a tree to a text, and notes what they contain. `level` is the number of maps and lists around a value.
-pub struct Printer<'a> {
+pub struct JsonPrinter<'a> {
     /// The text.
     pub out: &'a mut Vec<u8>,
     /// What has been printed.
-    pub outline: Outline,
+    pub outline: TreeOutline,
     /// Whether `-0.0` has been printed. It equals a number with another text, so no map that contains it may keep its text.
     pub has_negative_zero: bool,
 }
@@ -20,26 +20,26 @@ pub struct Printer<'a> {
 impl Value {
     /// Appends the JSON of the value.
     pub fn write(&self, out: &mut Vec<u8>) {
-        Printer::new(out).value(self, 0);
+        JsonPrinter::new(out).value(self, 0);
     }
 }
 
 impl Map {
     /// Appends the JSON of the map.
     pub fn write(&self, out: &mut Vec<u8>) {
-        Printer::new(out).map(self, 0);
+        JsonPrinter::new(out).map(self, 0);
     }
 }
 
-impl<'a> Printer<'a> {
+impl<'a> JsonPrinter<'a> {
     /// A printer that has printed nothing.
     #[inline]
     pub fn new(out: &'a mut Vec<u8>) -> Self {
-        Self { out, outline: Outline::default(), has_negative_zero: false }
+        Self { out, outline: TreeOutline::default(), has_negative_zero: false }
     }
 
     /// Prints a key, a colon and a value.
-    pub fn member(&mut self, key: &Key, value: &Value, level: usize) {
+    pub fn member(&mut self, key: &JsonKey, value: &Value, level: usize) {
         key.write(self.out);
         self.value(value, level);
     }
@@ -97,14 +97,14 @@ impl<'a> Printer<'a> {
         let mut before = b'{';
         match map.members() {
             members if members.len() == 0 => self.out.push(before),
-            Members::Few(members) => {
+            MemberIter::Few(members) => {
                 for (key, value) in members {
                     self.out.push(std::mem::replace(&mut before, b','));
                     key.write(self.out);
                     self.value(value, level + 1);
                 }
             }
-            members @ Members::Many(_) => {
+            members @ MemberIter::Many(_) => {
                 for (key, value) in members {
                     self.out.push(std::mem::replace(&mut before, b','));
                     self.member(key, value, level + 1);

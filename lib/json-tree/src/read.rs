@@ -8,9 +8,9 @@ use bytes::Bytes;
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use crate::outline::{check, trust};
-use crate::value::map::Member;
+use crate::value::map::MapMember;
 use crate::value::map::lazy::{lazy_tree, whole_tree};
-use crate::{Key, Map, Value};
+use crate::{JsonKey, Map, Value};
 
 /// The levels that `serde_json` reads.
 const DEPTH_MAX: usize = 127;
@@ -54,7 +54,7 @@ fn parse_within(text: Bytes, depth_max: usize) -> serde_json::Result<(Value, boo
     Ok((lazy_tree(text, spans, outline), is_printed))
 }
 
-/// Like [`parse_lazily`], without a check. The text must be what a [`Printer`](crate::Printer) has written, without a negative
+/// Like [`parse_lazily`], without a check. The text must be what a [`JsonPrinter`](crate::Printer) has written, without a negative
 /// zero. Only the keys of the outermost map may be in any order. Any other text gives a wrong tree or a panic.
 pub fn parse_printed(text: Bytes) -> Value {
     let text = String::from_utf8(text.into()).expect("a printer writes UTF-8");
@@ -90,7 +90,7 @@ impl Map {
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        Reader(&mut Vec::new()).deserialize(source)
+        ValueVisitor(&mut Vec::new()).deserialize(source)
     }
 }
 
@@ -103,9 +103,9 @@ impl<'de> Deserialize<'de> for Map {
     }
 }
 
-struct Reader<'a>(&'a mut Vec<Member>);
+struct ValueVisitor<'a>(&'a mut Vec<MapMember>);
 
-impl<'de> DeserializeSeed<'de> for Reader<'_> {
+impl<'de> DeserializeSeed<'de> for ValueVisitor<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Value, D::Error> {
@@ -121,7 +121,7 @@ macro_rules! scalars {
     )*};
 }
 
-impl<'de> Visitor<'de> for Reader<'_> {
+impl<'de> Visitor<'de> for ValueVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -136,7 +136,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut source: A) -> Result<Value, A::Error> {
         let mut items = Vec::new();
-        while let Some(item) = source.next_element_seed(Reader(self.0))? {
+        while let Some(item) = source.next_element_seed(ValueVisitor(self.0))? {
             items.push(item);
         }
         Ok(Value::Array(items))
@@ -145,23 +145,23 @@ impl<'de> Visitor<'de> for Reader<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut source: A) -> Result<Value, A::Error> {
         let first = self.0.len();
         while let Some(key) = source.next_key()? {
-            let value = source.next_value_seed(Reader(self.0))?;
+            let value = source.next_value_seed(ValueVisitor(self.0))?;
             self.0.push((key, value));
         }
         Ok(Value::Object(Map::split_off(self.0, first)))
     }
 }
 
-impl<'de> Deserialize<'de> for Key {
+impl<'de> Deserialize<'de> for JsonKey {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        source.deserialize_str(KeyReader)
+        source.deserialize_str(KeyVisitor)
     }
 }
 
-struct KeyReader;
+struct KeyVisitor;
 
-impl Visitor<'_> for KeyReader {
-    type Value = Key;
+impl Visitor<'_> for KeyVisitor {
+    type Value = JsonKey;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("a key")

@@ -71,10 +71,10 @@ impl<'de> IntoDeserializer<'de, Error> for &'de Value {
 }
 
 /// The key of a map, which may stand for a number.
-struct Name<'de>(&'de str);
+struct KeyDeserializer<'de>(&'de str);
 
-fn named<'de>((key, value): (&'de String, &'de Value)) -> (Name<'de>, &'de Value) {
-    (Name(key), value)
+fn named<'de>((key, value): (&'de String, &'de Value)) -> (KeyDeserializer<'de>, &'de Value) {
+    (KeyDeserializer(key), value)
 }
 
 macro_rules! numbers {
@@ -85,7 +85,7 @@ macro_rules! numbers {
     )*};
 }
 
-impl<'de> Deserializer<'de> for Name<'de> {
+impl<'de> Deserializer<'de> for KeyDeserializer<'de> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -109,7 +109,7 @@ impl<'de> Deserializer<'de> for Name<'de> {
     }
 }
 
-impl<'de> IntoDeserializer<'de, Error> for Name<'de> {
+impl<'de> IntoDeserializer<'de, Error> for KeyDeserializer<'de> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {

@@ -1,7 +1,7 @@
 //! Trees that keep their text, and the searches in texts, beside `serde_json`.
 
 use json_tree::{
-    Map, Printer, Value, is_deeper_than, json, nested_length, parse, parse_checked, parse_lazily,
+    JsonPrinter, Map, Value, is_deeper_than, json, nested_length, parse, parse_checked, parse_lazily,
     parse_printed,
 };
 use proptest::collection::{btree_map, vec};
@@ -107,7 +107,7 @@ proptest! {
         let (printed, mut out) = (model.to_string(), Vec::new());
         let pointer = at.get(&pointers(&model)).clone();
         let text = disordered(&model, &pointer, exchanged, repeats);
-        let mut printer = Printer::new(&mut out);
+        let mut printer = JsonPrinter::new(&mut out);
         printer.member(&"a".into(), &plain(&printed), 1);
         let (checked, is_printed) = parse_checked(text.clone().into())?;
         prop_assert_eq!(is_printed, !printer.has_negative_zero && (pointer.is_empty() || text == printed));
@@ -188,7 +188,7 @@ proptest! {
         prop_assert!(levels == 0 || is_deeper_than(text.as_bytes(), levels - 1));
         let has_empty_list = pointers(&model).iter().any(|at| model.pointer(at) == Some(&Model::Array(Vec::new())));
         let mut out = Vec::new();
-        let mut printer = Printer::new(&mut out);
+        let mut printer = JsonPrinter::new(&mut out);
         printer.member(&"a".into(), &lazy(&text), 1);
         prop_assert!(printer.outline.depth > levels || levels == 0);
         prop_assert_eq!(printer.outline.has_empty_list, has_empty_list);

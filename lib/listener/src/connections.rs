@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::pool::{Admission, Owner, Pool};
+use crate::pool::{ConnectionOwner, ConnectionPool, PoolAdmission};
 
 /// Timers do not follow the date when it is set or the host is suspended, so an expiry is checked at this interval.
 const EXPIRY_CHECK: Duration = Duration::from_secs(10);
@@ -29,39 +29,39 @@ const WITH_LARGE_HEAD_MAX: usize = 32;
 
 /// The connections of one listener. Clones share them.
 #[derive(Clone)]
-pub struct Connections(Arc<Mutex<Pools>>);
+pub struct ConnectionTracker(Arc<Mutex<Pools>>);
 
 /// An open connection. It counts until all clones are dropped.
 #[derive(Clone)]
-pub struct Connection(Arc<Registration>);
+pub struct TrackedConnection(Arc<ConnectionRegistration>);
 
 /// Marks a connection as busy with a request until it is dropped.
-pub struct Busy(Arc<Activity>);
+pub struct BusyGuard(Arc<ConnectionActivity>);
 
 struct Pools {
     purpose: &'static str,
-    anonymous: Pool<Arc<Activity>>,
+    anonymous: ConnectionPool<Arc<ConnectionActivity>>,
     /// Has no places if the listener does not authenticate its clients.
-    protected: Pool<Arc<Activity>>,
+    protected: ConnectionPool<Arc<ConnectionActivity>>,
     /// The anonymous and the authenticated connections with a large head. They are in one of the other pools as well.
-    with_large_head: [Pool<Arc<Activity>>; 2],
+    with_large_head: [ConnectionPool<Arc<ConnectionActivity>>; 2],
     /// `None` if the listener does not authenticate its clients.
-    authenticated: Option<Pool<Arc<Activity>>>,
+    authenticated: Option<ConnectionPool<Arc<ConnectionActivity>>>,
     accepted: u64,
     warned: Option<Instant>,
 }
 
-struct Registration {
-    connections: Connections,
+struct ConnectionRegistration {
+    connections: ConnectionTracker,
     number: u64,
-    owner: Mutex<Owner>,
+    owner: Mutex<ConnectionOwner>,
     is_authenticated: AtomicBool,
     expiry: Mutex<Option<(SystemTime, AbortOnDropHandle<()>)>>,
-    activity: Arc<Activity>,
+    activity: Arc<ConnectionActivity>,
 }
 
 /// What the pool, the socket and the requests of a connection share.
-pub(crate) struct Activity {
+pub(crate) struct ConnectionActivity {
     opened: Instant,
     requests: AtomicUsize,
     /// Milliseconds from `opened` to the end of the latest request, plus one; zero before the first has ended.
@@ -79,38 +79,39 @@ pub fn share_of_files(count_max: usize, parts: usize) -> usize {
     count_max.min(files.unwrap_or(usize::MAX) / parts)
 }
 
-impl Connections {
+impl ConnectionTracker {
     /// For a listener that does not authenticate its clients. `purpose` names it in the log.
     pub fn public(purpose: &'static str, count_max: usize) -> Self {
-        let anonymous = Pool::new(count_max);
+        let anonymous = ConnectionPool::new(count_max);
         Self(Arc::new(Mutex::new(Pools {
             purpose,
             anonymous,
-            protected: Pool::new(0),
-            with_large_head: [(); 2].map(|()| Pool::new(WITH_LARGE_HEAD_MAX)),
+            protected: ConnectionPool::new(0),
+            with_large_head: [(); 2].map(|()| ConnectionPool::new(WITH_LARGE_HEAD_MAX)),
             authenticated: None,
             accepted: 0,
             warned: None,
         })))
     }
 
-    /// For a listener that calls [`Connection::authenticate`]. A new connection is never refused: an older anonymous one
+    /// For a listener that calls [`TrackedConnection::authenticate`]. A new connection is never refused: an older anonymous one
     /// makes room, busy or not, because the new client has had no chance to show its credentials.
     pub fn authenticating(purpose: &'static str, anonymous_max: usize, authenticated_max: usize) -> Self {
         let connections = Self::public(purpose, anonymous_max.div_ceil(2));
         let mut pools = locked(&connections.0);
-        pools.protected = Pool::new(anonymous_max / 2);
-        pools.authenticated = Some(Pool::new(authenticated_max));
+        pools.protected = ConnectionPool::new(anonymous_max / 2);
+        pools.authenticated = Some(ConnectionPool::new(authenticated_max));
         drop(pools);
         connections
     }
 
     /// Counts a new connection, and closes another one if the limit is reached. `None` if the new one has to be closed.
-    pub fn admit(&self, from: IpAddr) -> Option<Connection> {
-        let (owner, activity, mut pools) = (Owner::of(from), Arc::new(Activity::new()), locked(&self.0));
+    pub fn admit(&self, from: IpAddr) -> Option<TrackedConnection> {
+        let (owner, activity, mut pools) =
+            (ConnectionOwner::of(from), Arc::new(ConnectionActivity::new()), locked(&self.0));
         let spares_busy = pools.authenticated.is_none();
         let mut room = pools.protected.make_room(&owner, |other| other.is_beginning());
-        let is_protected = !matches!(room, Admission::Refused);
+        let is_protected = !matches!(room, PoolAdmission::Refused);
         if !is_protected {
             let Pools { anonymous, protected, .. } = &mut *pools;
             room = anonymous.make_room_beside(protected, &owner, |other| spares_busy && other.is_busy());
@@ -122,7 +123,7 @@ impl Connections {
         let number = pools.accepted;
         let pool = if is_protected { &mut pools.protected } else { &mut pools.anonymous };
         pool.insert(owner.clone(), number, activity.clone());
-        Some(Connection(Arc::new(Registration {
+        Some(TrackedConnection(Arc::new(ConnectionRegistration {
             connections: self.clone(),
             number,
             owner: Mutex::new(owner),
@@ -135,34 +136,35 @@ impl Connections {
 
 impl Pools {
     /// Closes the connection that makes room. Returns whether there is room now.
-    fn clear(&mut self, room: Admission<Arc<Activity>>, client: &Owner) -> bool {
-        if !matches!(room, Admission::Free) && self.warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
+    fn clear(&mut self, room: PoolAdmission<Arc<ConnectionActivity>>, client: &ConnectionOwner) -> bool {
+        if !matches!(room, PoolAdmission::Free) && self.warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE)
+        {
             self.warned = Some(Instant::now());
             tracing::warn!(listener = self.purpose, ?client, "too many connections, closing some");
         }
-        if let Admission::Made(other) = &room {
+        if let PoolAdmission::Evicted(other) = &room {
             other.close();
         }
-        !matches!(room, Admission::Refused)
+        !matches!(room, PoolAdmission::Refused)
     }
 
-    fn with_large_head(&mut self, owner: &Owner) -> &mut Pool<Arc<Activity>> {
-        &mut self.with_large_head[usize::from(matches!(owner, Owner::User(_)))]
+    fn with_large_head(&mut self, owner: &ConnectionOwner) -> &mut ConnectionPool<Arc<ConnectionActivity>> {
+        &mut self.with_large_head[usize::from(matches!(owner, ConnectionOwner::User(_)))]
     }
 
     /// Counts a connection among those with a large head, or closes it. An anonymous one makes room even if it is busy.
-    fn add_large_head(&mut self, owner: &Owner, number: u64, activity: Arc<Activity>) {
-        let (pool, spares_busy) = (self.with_large_head(owner), matches!(owner, Owner::User(_)));
+    fn add_large_head(&mut self, owner: &ConnectionOwner, number: u64, activity: Arc<ConnectionActivity>) {
+        let (pool, spares_busy) = (self.with_large_head(owner), matches!(owner, ConnectionOwner::User(_)));
         let room = pool.make_room(owner, |other| spares_busy && other.is_busy());
         match room {
-            Admission::Refused => activity.close(),
+            PoolAdmission::Refused => activity.close(),
             _ => pool.insert(owner.clone(), number, activity),
         }
         self.clear(room, owner);
     }
 }
 
-impl Connection {
+impl TrackedConnection {
     /// Counts the connection against a user from now on. Only the first call has an effect. If the limit is reached, it
     /// closes a connection of the user that has the most, which can be this one.
     pub fn authenticate(&self, user: &str) {
@@ -170,14 +172,14 @@ impl Connection {
         if place.is_authenticated.swap(true, SeqCst) {
             return;
         }
-        let (user, mut guard) = (Owner::User(user.into()), locked(&place.connections.0));
+        let (user, mut guard) = (ConnectionOwner::User(user.into()), locked(&place.connections.0));
         let (pools, mut owner) = (&mut *guard, locked(&place.owner));
         let Some(authenticated) = &mut pools.authenticated else { return };
         let found = pools.protected.remove(&owner, place.number);
         let Some(activity) = found.or_else(|| pools.anonymous.remove(&owner, place.number)) else { return };
         let room = authenticated.make_room(&user, |other| other.is_busy());
         match room {
-            Admission::Refused => activity.close(),
+            PoolAdmission::Refused => activity.close(),
             _ => authenticated.insert(user.clone(), place.number, activity),
         }
         pools.clear(room, &user);
@@ -210,17 +212,17 @@ impl Connection {
     }
 
     /// Marks the connection as busy: it is not idle, and others make room before it does.
-    pub fn busy(&self) -> Busy {
+    pub fn busy(&self) -> BusyGuard {
         self.0.activity.requests.fetch_add(1, SeqCst);
-        Busy(self.0.activity.clone())
+        BusyGuard(self.0.activity.clone())
     }
 
-    pub(crate) fn activity(&self) -> &Activity {
+    pub(crate) fn activity(&self) -> &ConnectionActivity {
         &self.0.activity
     }
 }
 
-impl Activity {
+impl ConnectionActivity {
     fn new() -> Self {
         Self {
             opened: Instant::now(),
@@ -261,7 +263,7 @@ impl Activity {
     }
 }
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         let used_ms = u64::try_from(self.0.opened.elapsed().as_millis() + 1).unwrap_or(u64::MAX);
         self.0.used_ms.store(used_ms, SeqCst);
@@ -269,13 +271,13 @@ impl Drop for Busy {
     }
 }
 
-impl Drop for Registration {
+impl Drop for ConnectionRegistration {
     fn drop(&mut self) {
         let (mut pools, owner) = (locked(&self.connections.0), locked(&self.owner));
         pools.protected.remove(&owner, self.number);
         pools.with_large_head(&owner).remove(&owner, self.number);
         match (&*owner, &mut pools.authenticated) {
-            (Owner::User(_), Some(authenticated)) => authenticated.remove(&owner, self.number),
+            (ConnectionOwner::User(_), Some(authenticated)) => authenticated.remove(&owner, self.number),
             _ => pools.anonymous.remove(&owner, self.number),
         };
     }

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::Connection;
+use crate::TrackedConnection;
 
 /// Size of a head that every connection may send. A request line of the longest URL fits.
 const LARGE_BYTES: usize = 72 << 10;
@@ -23,23 +23,23 @@ const CONTINUATION: u8 = 9;
 const FRAME_START_BYTES: usize = 9;
 
 /// The decrypted stream of a connection.
-pub(crate) struct Measured<S> {
+pub(crate) struct MeteredStream<S> {
     stream: S,
-    connection: Connection,
+    connection: TrackedConnection,
     /// `None` if no head can be large.
-    meter: Option<Meter>,
+    meter: Option<HeadMeter>,
     is_counted: bool,
 }
 
 #[derive(Default)]
-struct Meter {
-    position: Position,
+struct HeadMeter {
+    position: StreamPosition,
     /// The size of the latest head so far.
     head_bytes: usize,
     burst_bytes: usize,
 }
 
-enum Position {
+enum StreamPosition {
     /// This many bytes have been those with which HTTP/2 begins.
     Preface(usize),
     /// With the end of the response before the present head.
@@ -49,41 +49,45 @@ enum Position {
     Content(usize),
 }
 
-impl Default for Position {
+impl Default for StreamPosition {
     fn default() -> Self {
         Self::Preface(0)
     }
 }
 
-impl<S> Measured<S> {
+impl<S> MeteredStream<S> {
     /// `bytes_max` is the size of the largest head that the listener accepts.
-    pub(crate) fn new(stream: S, connection: &Connection, bytes_max: usize) -> Self {
-        let meter = (bytes_max > LARGE_BYTES).then(Meter::default);
+    pub(crate) fn new(stream: S, connection: &TrackedConnection, bytes_max: usize) -> Self {
+        let meter = (bytes_max > LARGE_BYTES).then(HeadMeter::default);
         Self { stream, connection: connection.clone(), meter, is_counted: false }
     }
 }
 
-impl Meter {
-    fn read(&mut self, mut bytes: &[u8], connection: &Connection) {
+impl HeadMeter {
+    fn read(&mut self, mut bytes: &[u8], connection: &TrackedConnection) {
         while let Some((&first, rest)) = bytes.split_first() {
             match &mut self.position {
-                Position::Preface(at) if PREFACE[*at] != first => self.position = Position::Http1(None),
-                Position::Preface(at) if *at + 1 < PREFACE.len() => (*at, bytes) = (*at + 1, rest),
-                Position::Preface(_) => (self.position, bytes) = (Position::Content(0), rest),
+                StreamPosition::Preface(at) if PREFACE[*at] != first => {
+                    self.position = StreamPosition::Http1(None)
+                }
+                StreamPosition::Preface(at) if *at + 1 < PREFACE.len() => (*at, bytes) = (*at + 1, rest),
+                StreamPosition::Preface(_) => (self.position, bytes) = (StreamPosition::Content(0), rest),
                 // What arrives during a request is its body, or belongs to a tunnel.
-                Position::Http1(used) => {
+                StreamPosition::Http1(used) => {
                     let activity = connection.activity();
                     let earlier = if *used == activity.used() { self.head_bytes } else { 0 };
                     self.head_bytes = if activity.is_busy() { 0 } else { earlier + bytes.len() };
                     *used = activity.used();
                     return;
                 }
-                Position::Content(0) => self.position = Position::FrameStart([0; FRAME_START_BYTES], 0),
-                Position::Content(left) => {
+                StreamPosition::Content(0) => {
+                    self.position = StreamPosition::FrameStart([0; FRAME_START_BYTES], 0)
+                }
+                StreamPosition::Content(left) => {
                     let skipped = bytes.len().min(*left);
                     (*left, bytes) = (*left - skipped, &bytes[skipped..]);
                 }
-                Position::FrameStart(start, at) => {
+                StreamPosition::FrameStart(start, at) => {
                     (start[*at], bytes) = (first, rest);
                     *at += 1;
                     if *at == FRAME_START_BYTES {
@@ -96,7 +100,7 @@ impl Meter {
     }
 
     fn begin_frame(&mut self, kind: u8, bytes: usize) {
-        self.position = Position::Content(bytes);
+        self.position = StreamPosition::Content(bytes);
         if kind == HEADERS && self.head_bytes <= LARGE_BYTES {
             self.head_bytes = 0;
         }
@@ -107,7 +111,7 @@ impl Meter {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Measured<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for MeteredStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -130,7 +134,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Measured<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Measured<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for MeteredStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

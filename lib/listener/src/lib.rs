@@ -1,7 +1,7 @@
 //! The limits that all listening sockets share.
 //!
-//! [`Connections`] limits the number of connections and decides which one makes room for a new one. A [`Socket`] fails as
-//! soon as its [`Connection`] is closed, whichever task and protocol use it by then. [`serve`] limits the time and size of
+//! [`ConnectionTracker`] limits the number of connections and decides which one makes room for a new one. A [`TrackedStream`] fails as
+//! soon as its [`TrackedConnection`] is closed, whichever task and protocol use it by then. [`serve`] limits the time and size of
 //! what a client sends over HTTP. [`relay()`] and [`linger`] end an upgraded connection after its last byte. The crate
 //! knows neither routes nor permissions.
 
@@ -15,9 +15,9 @@ mod socket;
 mod tests;
 mod tls;
 
-pub use connections::{Busy, Connection, Connections, share_of_files};
+pub use connections::{BusyGuard, ConnectionTracker, TrackedConnection, share_of_files};
 pub use pool::client_network;
 pub use relay::{linger, relay, relay_to_server};
-pub use serving::{Limits, serve, serve_http1, serve_with};
-pub use socket::{Socket, widen_backlog};
+pub use serving::{ConnectionLimits, serve, serve_http1, serve_with};
+pub use socket::{TrackedStream, widen_backlog};
 pub use tls::{common_name, expiry, forbid_resumption};

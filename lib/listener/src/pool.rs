@@ -7,28 +7,28 @@ use std::sync::Arc;
 
 /// The client that a connection counts against.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Owner {
+pub(crate) enum ConnectionOwner {
     Address(IpAddr),
     User(Arc<str>),
 }
 
 /// The connections by owner and number. An older connection has a lower number.
-pub(crate) struct Pool<T> {
+pub(crate) struct ConnectionPool<T> {
     count_max: usize,
     count: usize,
-    owned: BTreeMap<Owner, BTreeMap<u64, T>>,
-    ranking: BTreeMap<Rank, Owner>,
+    owned: BTreeMap<ConnectionOwner, BTreeMap<u64, T>>,
+    ranking: BTreeMap<OwnerRank, ConnectionOwner>,
 }
 
 /// Orders owners by the number of their connections, and then by the age of the oldest.
-type Rank = (usize, Reverse<u64>);
+type OwnerRank = (usize, Reverse<u64>);
 
 /// What a new connection needs.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Admission<T> {
+pub(crate) enum PoolAdmission<T> {
     Free,
     /// This connection was removed, and has to be closed.
-    Made(T),
+    Evicted(T),
     Refused,
 }
 
@@ -40,20 +40,24 @@ pub fn client_network(address: IpAddr) -> IpAddr {
     }
 }
 
-impl Owner {
+impl ConnectionOwner {
     pub(crate) fn of(address: IpAddr) -> Self {
         Self::Address(client_network(address))
     }
 }
 
-impl<T> Pool<T> {
+impl<T> ConnectionPool<T> {
     pub(crate) fn new(count_max: usize) -> Self {
         Self { count_max, count: 0, owned: BTreeMap::new(), ranking: BTreeMap::new() }
     }
 
     /// Makes room for a connection of `owner` at the expense of the owner that has the most: its oldest connection that is
     /// not busy is removed. A busy one is removed only for an owner that has fewer even with the new connection.
-    pub(crate) fn make_room(&mut self, owner: &Owner, is_busy: impl Fn(&T) -> bool) -> Admission<T> {
+    pub(crate) fn make_room(
+        &mut self,
+        owner: &ConnectionOwner,
+        is_busy: impl Fn(&T) -> bool,
+    ) -> PoolAdmission<T> {
         self.make_room_beside(&Self::new(0), owner, is_busy)
     }
 
@@ -61,13 +65,13 @@ impl<T> Pool<T> {
     pub(crate) fn make_room_beside(
         &mut self,
         other: &Self,
-        owner: &Owner,
+        owner: &ConnectionOwner,
         is_busy: impl Fn(&T) -> bool,
-    ) -> Admission<T> {
+    ) -> PoolAdmission<T> {
         if self.count < self.count_max {
-            return Admission::Free;
+            return PoolAdmission::Free;
         }
-        let count = |owner: &Owner| {
+        let count = |owner: &ConnectionOwner| {
             [&*self, other].iter().filter_map(|pool| pool.owned.get(owner)).map(BTreeMap::len).sum::<usize>()
         };
         // The last of several with the same count makes room.
@@ -78,14 +82,16 @@ impl<T> Pool<T> {
             .chain([owner]);
         let largest =
             candidates.filter(|owner| self.owned.contains_key(owner)).max_by_key(|owner| count(owner));
-        let Some(largest) = largest.cloned() else { return Admission::Refused };
+        let Some(largest) = largest.cloned() else { return PoolAdmission::Refused };
         let (theirs, most, own) = (&self.owned[&largest], count(&largest), count(owner));
         let idle = theirs.iter().find(|(_, connection)| !is_busy(connection));
         let number = idle.or(theirs.first_key_value().filter(|_| own + 1 < most)).map(|(number, _)| *number);
-        number.and_then(|number| self.remove(&largest, number)).map_or(Admission::Refused, Admission::Made)
+        number
+            .and_then(|number| self.remove(&largest, number))
+            .map_or(PoolAdmission::Refused, PoolAdmission::Evicted)
     }
 
-    pub(crate) fn insert(&mut self, owner: Owner, number: u64, connection: T) {
+    pub(crate) fn insert(&mut self, owner: ConnectionOwner, number: u64, connection: T) {
         let own = self.owned.entry(owner.clone()).or_default();
         self.ranking.remove(&rank(own));
         own.insert(number, connection);
@@ -93,7 +99,7 @@ impl<T> Pool<T> {
         self.count += 1;
     }
 
-    pub(crate) fn remove(&mut self, owner: &Owner, number: u64) -> Option<T> {
+    pub(crate) fn remove(&mut self, owner: &ConnectionOwner, number: u64) -> Option<T> {
         let own = self.owned.get_mut(owner)?;
         let before = rank(own);
         let connection = own.remove(&number)?;
@@ -108,7 +114,7 @@ impl<T> Pool<T> {
     }
 }
 
-fn rank<T>(own: &BTreeMap<u64, T>) -> Rank {
+fn rank<T>(own: &BTreeMap<u64, T>) -> OwnerRank {
     (own.len(), Reverse(own.first_key_value().map_or(0, |(number, _)| *number)))
 }
 
@@ -118,28 +124,29 @@ mod tests {
 
     /// Each word is a connection, the oldest first: the letter of its owner, a digit, and `!` if it is busy.
     #[track_caller]
-    fn check(open: &'static str, new: &str, expected: &Admission<&str>) {
-        let (mut pool, owner) = (Pool::new(4), |word: &str| Owner::User(word[..1].into()));
+    fn check(open: &'static str, new: &str, expected: &PoolAdmission<&str>) {
+        let (mut pool, owner) =
+            (ConnectionPool::new(4), |word: &str| ConnectionOwner::User(word[..1].into()));
         (0..).zip(open.split(' ')).for_each(|(number, word)| pool.insert(owner(word), number, word));
         assert_eq!(&pool.make_room(&owner(new), |word| word.ends_with('!')), expected);
     }
 
     #[test]
     fn the_owner_with_the_most_connections_makes_room() {
-        check("a1 b1 b2", "b", &Admission::Free);
-        check("a1 b1 b2 b3", "c", &Admission::Made("b1"));
-        check("a1 b1 b2 b3", "b", &Admission::Made("b1"));
-        check("b1 a1 d1 c1", "e", &Admission::Made("b1"));
-        check("b1 a1 d1 c1", "d", &Admission::Made("d1"));
-        check("a1 b1! b2 b3", "a", &Admission::Made("b2"));
-        check("a1 b1! b2! b3!", "a", &Admission::Made("b1!"));
-        check("a1 b1! b2! b3!", "b", &Admission::Refused);
-        check("a1! b1! c1! d1!", "e", &Admission::Refused);
+        check("a1 b1 b2", "b", &PoolAdmission::Free);
+        check("a1 b1 b2 b3", "c", &PoolAdmission::Evicted("b1"));
+        check("a1 b1 b2 b3", "b", &PoolAdmission::Evicted("b1"));
+        check("b1 a1 d1 c1", "e", &PoolAdmission::Evicted("b1"));
+        check("b1 a1 d1 c1", "d", &PoolAdmission::Evicted("d1"));
+        check("a1 b1! b2 b3", "a", &PoolAdmission::Evicted("b2"));
+        check("a1 b1! b2! b3!", "a", &PoolAdmission::Evicted("b1!"));
+        check("a1 b1! b2! b3!", "b", &PoolAdmission::Refused);
+        check("a1! b1! c1! d1!", "e", &PoolAdmission::Refused);
     }
 
     #[test]
     fn an_ipv6_network_is_one_owner() {
-        let owner = |text: &str| Owner::of(text.parse().unwrap());
+        let owner = |text: &str| ConnectionOwner::of(text.parse().unwrap());
         assert_eq!(owner("2001:db8::1"), owner("2001:db8::2:3"));
         assert_ne!(owner("2001:db8::1"), owner("2001:db8:0:1::1"));
         assert_ne!(owner("::ffff:192.0.2.1"), owner("::ffff:192.0.2.2"));

@@ -22,8 +22,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::connections::{Activity, Busy, Connection};
-use crate::heads::Measured;
+use crate::connections::{BusyGuard, ConnectionActivity, TrackedConnection};
+use crate::heads::MeteredStream;
 
 /// The end of the last response can still be in the buffers of an idle connection. It stays open while some of it is
 /// written in each such period, for this number of periods at most.
@@ -39,11 +39,11 @@ const RESETS_PERIOD: Duration = Duration::from_secs(10);
 const HEADER_BYTES: usize = 64;
 const HEADERS_MAX: usize = 4096;
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The limits of one connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct ConnectionLimits {
     /// Time until the head of the first request is complete.
     pub first_head: Duration,
     /// Time from the end of the last response until the head of the next request is complete.
@@ -56,7 +56,7 @@ pub struct Limits {
     pub streams: u32,
 }
 
-impl Limits {
+impl ConnectionLimits {
     fn headers(self) -> usize {
         (self.head_bytes / HEADER_BYTES).min(HEADERS_MAX)
     }
@@ -65,14 +65,14 @@ impl Limits {
 /// Serves HTTP/1 or HTTP/2, as the client chooses. After `stop`, it returns once the requests in progress are answered.
 pub async fn serve<S, F, B>(
     stream: S,
-    connection: &Connection,
-    limits: Limits,
+    connection: &TrackedConnection,
+    limits: ConnectionLimits,
     stop: &CancellationToken,
     answer: impl Fn(Request<Incoming>) -> F + Send + 'static,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Future<Output = Response<B>> + Send + 'static,
-    B: Body<Data = Bytes, Error: Into<Failure>> + Unpin + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static,
 {
     serve_with(auto::Builder::new(TokioExecutor::new()), stream, connection, limits, stop, answer).await;
 }
@@ -81,17 +81,18 @@ pub async fn serve<S, F, B>(
 pub async fn serve_with<S, F, B>(
     mut builder: auto::Builder<TokioExecutor>,
     stream: S,
-    connection: &Connection,
-    limits: Limits,
+    connection: &TrackedConnection,
+    limits: ConnectionLimits,
     stop: &CancellationToken,
     answer: impl Fn(Request<Incoming>) -> F + Send + 'static,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Future<Output = Response<B>> + Send + 'static,
-    B: Body<Data = Bytes, Error: Into<Failure>> + Unpin + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static,
 {
-    let requests = Requests::of(connection);
-    let stream = Measured::new(stream, connection, limits.head_bytes.max(limits.http2_head_bytes as usize));
+    let requests = RequestCounter::of(connection);
+    let stream =
+        MeteredStream::new(stream, connection, limits.head_bytes.max(limits.http2_head_bytes as usize));
     builder.http1().max_buf_size(limits.head_bytes).max_headers(limits.headers());
     builder.http2().max_concurrent_streams(limits.streams).max_header_list_size(limits.http2_head_bytes);
     let service = service_fn(move |request| requests.count(answer(request)));
@@ -102,17 +103,17 @@ pub async fn serve_with<S, F, B>(
 /// Like [`serve`], for HTTP/1 only.
 pub async fn serve_http1<S, F, B>(
     stream: S,
-    connection: &Connection,
-    limits: Limits,
+    connection: &TrackedConnection,
+    limits: ConnectionLimits,
     stop: &CancellationToken,
     answer: impl Fn(Request<Incoming>) -> F + Send + 'static,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Future<Output = Response<B>> + Send + 'static,
-    B: Body<Data = Bytes, Error: Into<Failure>> + Unpin + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static,
 {
-    let (mut builder, requests) = (http1::Builder::new(), Requests::of(connection));
-    let stream = Measured::new(stream, connection, limits.head_bytes);
+    let (mut builder, requests) = (http1::Builder::new(), RequestCounter::of(connection));
+    let stream = MeteredStream::new(stream, connection, limits.head_bytes);
     builder.max_buf_size(limits.head_bytes).max_headers(limits.headers());
     let service = service_fn(move |request| requests.count(answer(request)));
     let serving = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
@@ -122,8 +123,8 @@ pub async fn serve_http1<S, F, B>(
 async fn supervise<C: Future<Output = Result<(), E>>, E: std::fmt::Display>(
     mut serving: Pin<&mut C>,
     shut_down: fn(Pin<&mut C>),
-    activity: &Activity,
-    limits: Limits,
+    activity: &ConnectionActivity,
+    limits: ConnectionLimits,
     stop: &CancellationToken,
 ) {
     // The set polls these only after they were woken. Each takes a lock, and that of `stop` belongs to all connections.
@@ -156,7 +157,7 @@ async fn supervise<C: Future<Output = Result<(), E>>, E: std::fmt::Display>(
 }
 
 /// Waits until the connection has been without a request for too long. Returns whether it ever had one.
-async fn idleness(activity: &Activity, limits: Limits) -> bool {
+async fn idleness(activity: &ConnectionActivity, limits: ConnectionLimits) -> bool {
     sleep(limits.first_head).await;
     loop {
         match (activity.is_busy(), activity.used()) {
@@ -169,7 +170,7 @@ async fn idleness(activity: &Activity, limits: Limits) -> bool {
 }
 
 /// Waits until a connection that accepts no more requests has had enough time to send its last response.
-async fn lingering(activity: &Activity) {
+async fn lingering(activity: &ConnectionActivity) {
     let mut periods = 0;
     while periods < LINGERS_MAX {
         let was_busy = activity.is_busy();
@@ -182,23 +183,23 @@ async fn lingering(activity: &Activity) {
 }
 
 /// Counts the requests of a connection.
-struct Requests {
-    connection: Connection,
+struct RequestCounter {
+    connection: TrackedConnection,
     /// The beginning of the period, and the number of requests that were cancelled in it.
     resets: Mutex<(Instant, u32)>,
 }
 
 /// A request without a response so far. Dropping it counts as a reset.
-struct PendingRequest(Option<Arc<Requests>>);
+struct ResetGuard(Option<Arc<RequestCounter>>);
 
 /// A response body that keeps its connection busy.
 struct BusyBody<B> {
     body: B,
-    _busy: Busy,
+    _busy: BusyGuard,
 }
 
-impl Requests {
-    fn of(connection: &Connection) -> Arc<Self> {
+impl RequestCounter {
+    fn of(connection: &TrackedConnection) -> Arc<Self> {
         Arc::new(Self { connection: connection.clone(), resets: Mutex::new((Instant::now(), 0)) })
     }
 
@@ -206,7 +207,7 @@ impl Requests {
         self: &Arc<Self>,
         answer: F,
     ) -> impl Future<Output = Result<Response<BusyBody<B>>, Infallible>> + use<F, B> {
-        let (busy, mut unanswered) = (self.connection.busy(), PendingRequest(Some(self.clone())));
+        let (busy, mut unanswered) = (self.connection.busy(), ResetGuard(Some(self.clone())));
         answer.map(move |response| {
             unanswered.dismiss();
             Ok(response.map(|body| BusyBody { body, _busy: busy }))
@@ -214,13 +215,13 @@ impl Requests {
     }
 }
 
-impl PendingRequest {
+impl ResetGuard {
     fn dismiss(&mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for PendingRequest {
+impl Drop for ResetGuard {
     fn drop(&mut self) {
         let Some(requests) = &self.0 else { return };
         let mut resets = requests.resets.lock().unwrap_or_else(PoisonError::into_inner);

@@ -11,7 +11,7 @@ use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::Connection;
+use crate::TrackedConnection;
 
 /// Silence after which the kernel tests whether the client's host still exists, as in upstream.
 const PROBE_AFTER: Duration = Duration::from_secs(180);
@@ -28,14 +28,14 @@ pub fn widen_backlog(listener: &tokio::net::TcpListener) {
 }
 
 /// A stream that fails once its connection is closed, and keeps it counted until then.
-pub struct Socket<S = TcpStream> {
+pub struct TrackedStream<S = TcpStream> {
     stream: S,
-    connection: Connection,
+    connection: TrackedConnection,
 }
 
-impl Socket {
+impl TrackedStream {
     /// Prepares an accepted stream.
-    pub fn new(stream: TcpStream, connection: &Connection) -> Self {
+    pub fn new(stream: TcpStream, connection: &TrackedConnection) -> Self {
         // These fail only if the client has already left, which the first read reports.
         let _ = stream.set_nodelay(true);
         let _ = sockopt::set_tcp_keepidle(&stream, PROBE_AFTER);
@@ -43,19 +43,23 @@ impl Socket {
         Self::over(stream, connection)
     }
 
-    /// Like [`Socket::new`], once the first byte has arrived.
+    /// Like [`TrackedStream::new`], once the first byte has arrived.
     ///
     /// # Errors
     /// The client has sent nothing in time, or the connection was closed.
-    pub async fn opened(stream: TcpStream, connection: &Connection, within: Duration) -> io::Result<Self> {
+    pub async fn opened(
+        stream: TcpStream,
+        connection: &TrackedConnection,
+        within: Duration,
+    ) -> io::Result<Self> {
         let waiting = connection.activity().closing.run_until_cancelled(stream.readable());
         tokio::time::timeout(within, waiting).await?.ok_or(io::ErrorKind::ConnectionAborted)??;
         Ok(Self::new(stream, connection))
     }
 }
 
-impl<S> Socket<S> {
-    pub(crate) fn over(stream: S, connection: &Connection) -> Self {
+impl<S> TrackedStream<S> {
+    pub(crate) fn over(stream: S, connection: &TrackedConnection) -> Self {
         Self { stream, connection: connection.clone() }
     }
 
@@ -69,7 +73,7 @@ impl<S> Socket<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -80,7 +84,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }

@@ -11,9 +11,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{Connection, Connections, Limits, Socket, serve};
+use super::{ConnectionLimits, ConnectionTracker, TrackedConnection, TrackedStream, serve};
 
-const LIMITS: Limits = Limits {
+const LIMITS: ConnectionLimits = ConnectionLimits {
     first_head: Duration::from_secs(32),
     idle: Duration::from_secs(90),
     head_bytes: 16 << 10,
@@ -42,27 +42,27 @@ async fn answer(mut request: Request<Incoming>) -> Response<String> {
     response
 }
 
-fn admit(connections: &Connections, host: u8) -> Connection {
+fn admit(connections: &ConnectionTracker, host: u8) -> TrackedConnection {
     connections.admit(IpAddr::from([192, 0, 2, host])).expect("there is room")
 }
 
-fn is_closed(connection: &Connection) -> bool {
+fn is_closed(connection: &TrackedConnection) -> bool {
     connection.activity().closing.cancelled().now_or_never().is_some()
 }
 
-fn connect_as(connection: Connection) -> DuplexStream {
+fn connect_as(connection: TrackedConnection) -> DuplexStream {
     connect_with(connection, LIMITS)
 }
 
-fn connect_with(connection: Connection, limits: Limits) -> DuplexStream {
+fn connect_with(connection: TrackedConnection, limits: ConnectionLimits) -> DuplexStream {
     let (near, far) = tokio::io::duplex(64 << 10);
-    let socket = Socket::over(far, &connection);
+    let socket = TrackedStream::over(far, &connection);
     tokio::spawn(async move { serve(socket, &connection, limits, &CancellationToken::new(), answer).await });
     near
 }
 
 fn connect() -> DuplexStream {
-    connect_as(admit(&Connections::public("test", 1), 1))
+    connect_as(admit(&ConnectionTracker::public("test", 1), 1))
 }
 
 /// Sends bytes, and returns the seconds until the server closes the connection and the beginning of what it has sent.
@@ -111,7 +111,7 @@ async fn a_head_has_a_size_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn a_tunnel_may_be_silent_but_ends_with_its_credential() {
-    let (connection, mut piece) = (admit(&Connections::public("test", 1), 1), [0; 1024]);
+    let (connection, mut piece) = (admit(&ConnectionTracker::public("test", 1), 1), [0; 1024]);
     let mut stream = connect_as(connection.clone());
     stream.write_all(UPGRADE).await.unwrap();
     assert!(stream.read(&mut piece).await.unwrap() > 0);
@@ -139,7 +139,7 @@ async fn a_client_that_resets_its_streams_loses_its_connection() {
 
 #[tokio::test]
 async fn anonymous_clients_displace_only_each_other() {
-    let connections = Connections::authenticating("test", 3, 2);
+    let connections = ConnectionTracker::authenticating("test", 3, 2);
     let (ann, arriving) = (admit(&connections, 1), admit(&connections, 2));
     ann.authenticate("ann");
     let flood: Vec<_> = (0..10).map(|_| admit(&connections, 1)).map(|one| (one.busy(), one)).collect();
@@ -160,9 +160,10 @@ async fn anonymous_clients_displace_only_each_other() {
 #[tokio::test(start_paused = true)]
 async fn some_handshakes_end_however_fast_clients_retry_and_a_new_client_is_never_refused() {
     for host in [|_| 1, |number| number] {
-        let connections = Connections::authenticating("test", 8, 8);
+        let connections = ConnectionTracker::authenticating("test", 8, 8);
         let all: Vec<_> = (0..100).map(|number| admit(&connections, host(number))).collect();
-        let open = |all: &[Connection]| Vec::from_iter((0..all.len()).filter(|at| !is_closed(&all[*at])));
+        let open =
+            |all: &[TrackedConnection]| Vec::from_iter((0..all.len()).filter(|at| !is_closed(&all[*at])));
         assert_eq!(open(&all), [0, 1, 2, 3, 96, 97, 98, 99]);
         sleep(Duration::from_secs(10)).await;
         let _later = admit(&connections, host(100));
@@ -182,14 +183,14 @@ async fn a_refused_head_says_that_the_connection_closes() {
 
 #[tokio::test(start_paused = true)]
 async fn few_connections_hold_a_large_head() {
-    let limits = Limits { head_bytes: 1 << 20, http2_head_bytes: 1 << 20, ..LIMITS };
+    let limits = ConnectionLimits { head_bytes: 1 << 20, http2_head_bytes: 1 << 20, ..LIMITS };
     // A frame of 16 KiB that does not end the head of stream 1. It has 4,096 headers `a` with an empty value.
     let frame = |kind: u8| [&[0, 64, 0, kind, 0, 0, 0, 0, 1][..], &b"\0\x01a\0".repeat(4096)].concat();
     let http2 = [PREFACE.to_vec(), frame(1), frame(9).repeat(4)].concat();
     let http1 = format!("GET / HTTP/1.1\r\na: {}", "x".repeat(80 << 10)).into_bytes();
     let body = format!("POST /slow HTTP/1.1\r\ncontent-length: 100000\r\n\r\n{}", "x".repeat(60_000));
     for (sent, expected) in [(http1, 33), (http2, 33), (body.into_bytes(), 41)] {
-        let (connections, mut all) = (Connections::authenticating("test", 100, 100), Vec::new());
+        let (connections, mut all) = (ConnectionTracker::authenticating("test", 100, 100), Vec::new());
         for number in 0..41 {
             let connection = admit(&connections, 1);
             if number == 0 {

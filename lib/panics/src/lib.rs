@@ -21,7 +21,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use values::metrics::{Text, label};
+use values::metrics::{MetricsPage, label};
 
 pub use quarantine::{Quarantine, set_aside};
 
@@ -39,12 +39,12 @@ static COUNTS: Mutex<BTreeMap<&str, u64>> = Mutex::new(BTreeMap::new());
 static SERIES: Mutex<BTreeMap<&str, (u64, Instant)>> = Mutex::new(BTreeMap::new());
 
 /// The back-off of one task.
-pub struct Attempts {
+pub struct PanicBackoff {
     component: &'static str,
     failures: u32,
 }
 
-impl Attempts {
+impl PanicBackoff {
     /// A task that has not failed yet.
     pub fn of(component: &'static str) -> Self {
         Self { component, failures: 0 }
@@ -85,7 +85,7 @@ pub fn contained<T>(
 
 /// Runs a task, and starts it again after each panic.
 pub async fn retrying<F: Future>(component: &'static str, mut start: impl FnMut() -> F) -> F::Output {
-    let mut attempts = Attempts::of(component);
+    let mut attempts = PanicBackoff::of(component);
     loop {
         if let Some(result) = attempts.run("", async { start().await }).await {
             return result;
@@ -102,7 +102,7 @@ pub async fn restarting<F: Future>(
     stop: CancellationToken,
     mut start: impl FnMut(CancellationToken) -> F,
 ) -> Option<F::Output> {
-    let mut attempts = Attempts::of(component);
+    let mut attempts = PanicBackoff::of(component);
     loop {
         let (attempt, began) = (stop.child_token(), Instant::now());
         let ending = attempt.clone().drop_guard();
@@ -145,7 +145,7 @@ pub fn series() -> Vec<(&'static str, u64)> {
 }
 
 /// Writes the metric with the panics of this process.
-pub fn write(out: &mut Text) {
+pub fn write(out: &mut MetricsPage) {
     let name = "kontiki_panics_total";
     out.family(name, "counter", "Panics that ended a piece of work in this process.");
     for (component, count) in counts().iter() {
@@ -196,7 +196,7 @@ mod tests {
         });
         assert_eq!(result.await, "done");
         assert_eq!(starts, [0, 1, 3, 7, 15, 31, 63, 123, 183, 784]);
-        let mut page = Text::default();
+        let mut page = MetricsPage::default();
         write(&mut page);
         assert!(page.into_string().contains("kontiki_panics_total{component=\"doubling\"} 9\n"));
     }

@@ -14,14 +14,14 @@ const PANICS_MAX: u32 = 2;
 /// Number of objects that are remembered. The one whose last panic is the oldest is forgotten first.
 const OBJECTS_MAX: usize = 4096;
 
-type Objects = Mutex<BTreeMap<String, Panics>>;
+type PanicsByUid = Mutex<BTreeMap<String, Panics>>;
 
 /// The quarantines of this process that have set an object aside.
-static IN_USE: Mutex<Vec<Weak<Objects>>> = Mutex::new(Vec::new());
+static IN_USE: Mutex<Vec<Weak<PanicsByUid>>> = Mutex::new(Vec::new());
 
 /// The objects that caused panics in one component, by their uids. Clones share them.
 #[derive(Clone, Default)]
-pub struct Quarantine(Arc<Objects>);
+pub struct Quarantine(Arc<PanicsByUid>);
 
 struct Panics {
     count: u32,

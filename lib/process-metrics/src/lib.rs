@@ -3,13 +3,13 @@
 pub mod memory;
 
 use k8s::version::{MAJOR, MINOR};
-use values::metrics::Text;
+use values::metrics::MetricsPage;
 
 /// USER_HZ, which is 100 on Linux independent of the kernel's timer frequency.
 const TICKS_A_SECOND: f64 = 100.0;
 
 /// Writes the metrics of the process. Without procfs, only some of them are written.
-pub fn write(version: &str, out: &mut Text) {
+pub fn write(version: &str, out: &mut MetricsPage) {
     out.family("kubernetes_build_info", "gauge", "Version of this program.");
     out.sample(
         "kubernetes_build_info",
@@ -20,7 +20,7 @@ pub fn write(version: &str, out: &mut Text) {
         out.family("go_goroutines", "gauge", "Number of tasks, which correspond to goroutines.");
         out.sample("go_goroutines", "", runtime.metrics().num_alive_tasks());
     }
-    let Some(usage) = Usage::now() else { return };
+    let Some(usage) = ProcessUsage::now() else { return };
     out.family("process_cpu_seconds_total", "counter", "User and system CPU time.");
     out.sample("process_cpu_seconds_total", "", usage.cpu_seconds);
     out.family("process_resident_memory_bytes", "gauge", "Resident memory.");
@@ -36,7 +36,7 @@ pub fn write(version: &str, out: &mut Text) {
 }
 
 /// The resource usage of a process.
-struct Usage {
+struct ProcessUsage {
     cpu_seconds: f64,
     resident_bytes: u64,
     virtual_bytes: u64,
@@ -45,7 +45,7 @@ struct Usage {
     started_seconds: f64,
 }
 
-impl Usage {
+impl ProcessUsage {
     /// The usage of this process; `None` without procfs.
     fn now() -> Option<Self> {
         let read = |file: &str| std::fs::read_to_string(format!("/proc/self/{file}")).ok();
@@ -106,6 +106,6 @@ mod tests {
         let limits =
             "Limit Soft Limit Hard Limit Units\nMax open files            1024      4096     files\n";
         assert_eq!(descriptors_max(limits), Some(1024));
-        assert!(Usage::now().is_some_and(|usage| usage.resident_bytes > 0 && usage.descriptors > 2));
+        assert!(ProcessUsage::now().is_some_and(|usage| usage.resident_bytes > 0 && usage.descriptors > 2));
     }
 }

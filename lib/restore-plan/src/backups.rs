@@ -1,12 +1,12 @@
 //! Decides which backup of a volume is the best one for a moment.
 
-use api_objects::ids::{CopyId, SnapshotId, VolumeName};
+use api_objects::ids::{DatasetId, SnapshotId, VolumeName};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// One backup of one volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Backup {
+pub struct BackupCandidate {
     /// Its id in the repository.
     pub id: SnapshotId,
     /// The instant that it shows, by the clock of the node.
@@ -14,7 +14,7 @@ pub struct Backup {
     /// Why it was made.
     pub kind: BackupKind,
     /// The copy that was read.
-    pub copy: Option<CopyId>,
+    pub copy: Option<DatasetId>,
     /// The other volumes that were backed up at this instant.
     pub partners: Vec<VolumeName>,
 }
@@ -42,13 +42,17 @@ pub struct NamedBackup {
 }
 
 /// The backups that are not after `at`, and that are a part of the named backup or precede it.
-pub(crate) fn eligible(all: &[Backup], at: Option<Timestamp>, named: Option<NamedBackup>) -> Vec<&Backup> {
+pub(crate) fn eligible(
+    all: &[BackupCandidate],
+    at: Option<Timestamp>,
+    named: Option<NamedBackup>,
+) -> Vec<&BackupCandidate> {
     let early = all.iter().filter(|backup| at.is_none_or(|at| backup.time <= at));
     let Some(NamedBackup { end, manual_until }) = named else { return early.collect() };
     let is_tagged = all.iter().any(|one| one.kind == BackupKind::Manual(Some(end)));
     let untagged = all.iter().filter(|one| !is_tagged && one.kind == BackupKind::Manual(None));
     let own = untagged.map(|one| one.time).filter(|time| (end..manual_until).contains(time)).min();
-    let counts = |one: &&Backup| match one.kind {
+    let counts = |one: &&BackupCandidate| match one.kind {
         // The time of the backup is by the clock of a node, and this one by that of the server.
         BackupKind::Manual(Some(of_objects)) => of_objects <= end,
         BackupKind::Manual(None) | BackupKind::Scheduled => one.time <= end || Some(one.time) == own,

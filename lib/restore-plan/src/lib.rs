@@ -2,10 +2,10 @@
 //!
 //! The state of an application is in four places: the history, the data that nodes keep, the backups, and the pushed images. A
 //! command that looks at only some of them restores older data than necessary, or replaces newer data. So no command chooses by
-//! itself. It describes what exists in an [`Inventory`], and executes the result of [`plan`], which is pure.
+//! itself. It describes what exists in an [`RestoreInventory`], and executes the result of [`plan`], which is pure.
 //!
 //! No process sees everything at once: each server has its own directory of backups, and only a node knows its files. The
-//! server that restores the objects therefore plans without the backups of volumes, and may get [`Data::Undecided`]. The
+//! server that restores the objects therefore plans without the backups of volumes, and may get [`DataChoice::Undecided`]. The
 //! operation on these volumes then collects the rest, and plans again.
 //!
 //! | Module | Responsibility |
@@ -28,27 +28,27 @@ mod volumes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use backups::{Backup, BackupKind, NamedBackup};
+pub use backups::{BackupCandidate, BackupKind, NamedBackup};
 pub use groups::{groups, linked};
-pub use images::{ImageChoice, ImageSource, ImageStates, Obstacle};
-pub use objects::{ObjectSource, ObjectState};
-pub use report::Part;
-pub use volumes::{Data, Held, Present, VolumeStates};
+pub use images::{BlobLocation, ImageChoice, ImageObstacle, ImageStates};
+pub use objects::{ObjectSource, ObjectsAtRevision};
+pub use report::RestoreReportRow;
+pub use volumes::{CurrentVolume, DataChoice, HeldDataset, VolumeStates};
 
 /// What a user has asked for.
 #[derive(Clone, Copy, Debug)]
-pub struct Request {
+pub struct RestoreRequest {
     /// Decides which sources may be used, and what may be replaced.
-    pub command: Command,
+    pub command: RestoreCommand,
     /// What comes back.
-    pub scope: Scope,
+    pub scope: RestoreScope,
     /// No later state is chosen.
-    pub moment: Moment,
+    pub moment: RestorePoint,
 }
 
 /// The ways back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum RestoreCommand {
     /// Creates what was deleted, and replaces nothing.
     Undelete,
     /// Changes one object, and nothing else.
@@ -63,7 +63,7 @@ pub enum Command {
 
 /// How much comes back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum RestoreScope {
     /// One object or claim. Other workloads may use its images.
     Object,
     /// A namespace or a cluster.
@@ -72,7 +72,7 @@ pub enum Scope {
 
 /// The value of `--at`, and the backup that `--from` names. The default is the latest state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Moment {
+pub struct RestorePoint {
     /// The time, or that of the revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
@@ -86,9 +86,9 @@ pub struct Moment {
 
 /// Everything that exists of a scope, as far as the caller knows it.
 #[derive(Clone, Debug, Default)]
-pub struct Inventory {
+pub struct RestoreInventory {
     /// The latest state up to the moment in each source.
-    pub objects: Vec<ObjectState>,
+    pub objects: Vec<ObjectsAtRevision>,
     /// The volumes, in groups that share pods.
     pub volumes: Vec<Vec<VolumeStates>>,
     /// The images that were pushed at the moment.
@@ -97,11 +97,11 @@ pub struct Inventory {
 
 /// The choices, in the order of the inventory.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Plan {
+pub struct RestorePlan {
     /// `None` if no source has the objects.
-    pub objects: Option<ObjectState>,
+    pub objects: Option<ObjectsAtRevision>,
     /// The data for each volume, by the name of its claim.
-    pub volumes: Vec<(String, Data)>,
+    pub volumes: Vec<(String, DataChoice)>,
     /// What each name of an image means afterwards.
     pub images: Vec<ImageChoice>,
     /// Whether the moment undoes a restore or a recovery.
@@ -109,15 +109,15 @@ pub struct Plan {
 }
 
 /// Chooses the latest state that is not after the moment, for the objects, each volume and each image.
-pub fn plan(request: &Request, inventory: &Inventory) -> Plan {
-    let is_undo = request.command == Command::RestoreData
+pub fn plan(request: &RestoreRequest, inventory: &RestoreInventory) -> RestorePlan {
+    let is_undo = request.command == RestoreCommand::RestoreData
         && inventory.volumes.iter().flatten().any(|volume| volume.undone(request.moment).is_some());
     let of_group = |group: &Vec<VolumeStates>| {
         let chosen = volumes::choose(request, group, is_undo);
         assert_eq!(chosen.len(), group.len(), "each volume has one choice");
         Vec::from_iter(group.iter().map(|volume| volume.claim.clone()).zip(chosen))
     };
-    Plan {
+    RestorePlan {
         objects: objects::choose(&inventory.objects),
         volumes: inventory.volumes.iter().flat_map(of_group).collect(),
         images: inventory.images.iter().map(|image| images::choose(request, image)).collect(),
@@ -125,11 +125,11 @@ pub fn plan(request: &Request, inventory: &Inventory) -> Plan {
     }
 }
 
-impl Request {
+impl RestoreRequest {
     /// The time up to which the copies on nodes count. With `latest` or the name of a backup, the user asks for a backup.
     fn bound_on_nodes(&self) -> Option<Timestamp> {
         match self.command {
-            Command::Recover => Some(Timestamp::MAX),
+            RestoreCommand::Recover => Some(Timestamp::MAX),
             _ => self.moment.at.filter(|_| self.moment.named.is_none()),
         }
     }

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 
 /// The objects at one revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ObjectState {
+pub struct ObjectsAtRevision {
     /// Where they are.
     pub source: ObjectSource,
     /// Their revision.
@@ -22,6 +22,6 @@ pub enum ObjectSource {
     Backup,
 }
 
-pub(crate) fn choose(states: &[ObjectState]) -> Option<ObjectState> {
+pub(crate) fn choose(states: &[ObjectsAtRevision]) -> Option<ObjectsAtRevision> {
     states.iter().copied().max_by_key(|state| (state.revision, state.source))
 }

@@ -1,12 +1,12 @@
 //! A plan as all commands report it: each part with its source, the time of its state, and what it replaces.
 
-use api_objects::images::Record;
+use api_objects::images::PushedImageRecord;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::images::{ImageChoice, ImageSource, Obstacle};
-use crate::objects::{ObjectSource, ObjectState};
-use crate::volumes::Data;
+use crate::images::{BlobLocation, ImageChoice, ImageObstacle};
+use crate::objects::{ObjectSource, ObjectsAtRevision};
+use crate::volumes::DataChoice;
 
 /// Digits of an id that tell it from the others of a volume or a name, as restic and containerd shorten them.
 const SNAPSHOT_DIGITS: usize = 8;
@@ -14,7 +14,7 @@ const DIGEST_DIGITS: usize = 12;
 
 /// One row of a report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct RestoreReportRow {
     /// `objects`, `volume NAMESPACE/CLAIM` or `image NAMESPACE/NAME`.
     pub part: String,
     /// Where its state comes from. The first word is `history`, `backup`, `node`, `present` or `none`.
@@ -25,14 +25,14 @@ pub struct Part {
     pub replaces: Option<String>,
 }
 
-impl ObjectState {
+impl ObjectsAtRevision {
     /// The row of the objects. `replaces` is the present revision, if the command changes or deletes any.
-    pub fn part(&self, replaces: Option<u64>) -> Part {
+    pub fn part(&self, replaces: Option<u64>) -> RestoreReportRow {
         let source = match self.source {
             ObjectSource::History => "history",
             ObjectSource::Backup => "backup",
         };
-        Part {
+        RestoreReportRow {
             part: "objects".to_owned(),
             source: format!("{source}, rev:{}", self.revision),
             time: Some(self.time),
@@ -41,9 +41,9 @@ impl ObjectState {
     }
 }
 
-impl Data {
+impl DataChoice {
     /// The row of a claim. `present` is the node of the data that the claim has, if it has any.
-    pub fn part(&self, namespace: &str, claim: &str, present: Option<&str>) -> Part {
+    pub fn part(&self, namespace: &str, claim: &str, present: Option<&str>) -> RestoreReportRow {
         let (source, time) = match self {
             Self::Backup { snapshot, time } => (format!("backup {snapshot:.SNAPSHOT_DIGITS$}"), Some(*time)),
             Self::Kept { at, time, .. } => (format!("node {}, kept data", at.host), Some(*time)),
@@ -57,7 +57,7 @@ impl Data {
             Self::Undecided => ("backup, to be chosen".to_owned(), None),
         };
         let replaces = present.filter(|_| self.time().is_some()).map(|node| format!("its data on {node}"));
-        Part { part: format!("volume {namespace}/{claim}"), source, time, replaces }
+        RestoreReportRow { part: format!("volume {namespace}/{claim}"), source, time, replaces }
     }
 
     /// The rest of a sentence about a claim that comes back with later data than that of `at`.
@@ -71,17 +71,17 @@ impl Data {
 
 impl ImageChoice {
     /// The row of an image. The namespace is empty for one that all namespaces get.
-    pub fn part(&self, namespace: &str) -> Part {
+    pub fn part(&self, namespace: &str) -> RestoreReportRow {
         let source = match &self.source {
             _ if self.record.is_none() => "none".to_owned(),
-            ImageSource::Nodes(nodes) => format!("node {}", nodes.join(", ")),
-            ImageSource::Backup(_) => "backup".to_owned(),
-            ImageSource::Lost => "none".to_owned(),
+            BlobLocation::Nodes(nodes) => format!("node {}", nodes.join(", ")),
+            BlobLocation::Backup(_) => "backup".to_owned(),
+            BlobLocation::Lost => "none".to_owned(),
         };
-        let digest = |record: &Record| {
+        let digest = |record: &PushedImageRecord| {
             format!("sha256:{:.DIGEST_DIGITS$}", record.image.digest.trim_start_matches("sha256:"))
         };
-        Part {
+        RestoreReportRow {
             part: format!("image {}/{}", if namespace.is_empty() { "*" } else { namespace }, self.name),
             source,
             time: self.record.as_ref().map(|record| record.image.pushed),
@@ -95,18 +95,18 @@ impl ImageChoice {
             if namespace.is_empty() { "namespaces/*".to_owned() } else { format!("namespaces/{namespace}") };
         let (name, restore) = (&self.name, format!("kontiki restore -n {namespace} --at rev:{revision}"));
         Some(match (self.obstacle, &self.record) {
-            (Some(Obstacle::Command), None) => format!(
+            (Some(ImageObstacle::Command), None) => format!(
                 "{owner} no longer has the pushed image {name}, so pods ask a registry for it; an administrator gets it back with: {restore}"
             ),
-            (Some(Obstacle::Command), Some(_)) => format!(
+            (Some(ImageObstacle::Command), Some(_)) => format!(
                 "{owner} keeps its later image {name}; an administrator gets the earlier one, with all objects of that moment: {restore}"
             ),
-            (Some(Obstacle::Gone), _) => {
+            (Some(ImageObstacle::Gone), _) => {
                 format!(
                     "{owner} keeps its later image {name}, because no node and no backup has the earlier one"
                 )
             }
-            (None, _) if self.source == ImageSource::Lost => format!(
+            (None, _) if self.source == BlobLocation::Lost => format!(
                 "{owner} lacks its pushed image {name}, which is in no backup and which the nodes may no longer keep; push it again"
             ),
             (None, _) => return None,

@@ -3,8 +3,8 @@
 mod operator;
 mod world;
 
-use api_objects::ids::{CopyId, SnapshotId, VolumeName};
-use api_objects::kept::{CopyAt, FormerCopy, Lineage};
+use api_objects::ids::{DatasetId, SnapshotId, VolumeName};
+use api_objects::kept::{DatasetLineage, FormerDataset, HostDataset};
 
 use super::*;
 
@@ -12,8 +12,8 @@ fn second(second: i64) -> Timestamp {
     Timestamp::constant(second, 0)
 }
 
-fn copy(id: &str) -> CopyAt {
-    CopyAt { host: "n".to_owned(), copy: Some(CopyId::new(id)) }
+fn copy(id: &str) -> HostDataset {
+    HostDataset { host: "n".to_owned(), copy: Some(DatasetId::new(id)) }
 }
 
 /// The volume `a` or `b`, which had the copy `first` at the moment. Each word of its description is one of these:
@@ -25,21 +25,21 @@ fn copy(id: &str) -> CopyAt {
 /// | `deleted`, `moved` | what has become of the volume since |
 /// | `replaced` | a restore has given it another copy, and revision 7 undoes that |
 fn volume(name: &str, other: &str, description: &str) -> VolumeStates {
-    let then = Lineage { named: copy("first"), former: Vec::new() };
-    let (mut present, mut held, mut backups) = (Present::Same(then.clone()), Vec::new(), Vec::new());
+    let then = DatasetLineage { named: copy("first"), former: Vec::new() };
+    let (mut present, mut held, mut backups) = (CurrentVolume::Same(then.clone()), Vec::new(), Vec::new());
     for word in description.split_whitespace() {
         let undo_revision = (word == "replaced").then_some(7);
         let former =
-            vec![FormerCopy { at: copy("first"), until: second(8), rewound_to: None, undo_revision }];
+            vec![FormerDataset { at: copy("first"), until: second(8), rewound_to: None, undo_revision }];
         match (word, word.trim_matches(['~', '+']).parse().map(second)) {
-            ("deleted", _) => present = Present::Deleted(then.clone()),
-            (_, Err(_)) => present = Present::Same(Lineage { named: copy("next"), former }),
+            ("deleted", _) => present = CurrentVolume::Deleted(then.clone()),
+            (_, Err(_)) => present = CurrentVolume::Same(DatasetLineage { named: copy("next"), former }),
             (_, Ok(time)) if word.starts_with('~') => {
-                held.push(Held { at: copy("first"), changed: Some(time) })
+                held.push(HeldDataset { at: copy("first"), changed: Some(time) })
             }
             (_, Ok(time)) => {
                 let partners = Vec::from_iter(word.ends_with('+').then(|| VolumeName::new(other)));
-                backups.push(Backup {
+                backups.push(BackupCandidate {
                     id: SnapshotId::new(&word[..1]),
                     time,
                     kind: BackupKind::Scheduled,
@@ -59,13 +59,13 @@ fn volume(name: &str, other: &str, description: &str) -> VolumeStates {
     }
 }
 
-fn chosen(moment: Moment, group: Vec<VolumeStates>) -> String {
-    let request = Request { command: Command::RestoreData, scope: Scope::Whole, moment };
+fn chosen(moment: RestorePoint, group: Vec<VolumeStates>) -> String {
+    let request = RestoreRequest { command: RestoreCommand::RestoreData, scope: RestoreScope::Whole, moment };
     let word = |(_, data)| match data {
-        Data::Backup { snapshot, .. } => snapshot.to_string(),
+        DataChoice::Backup { snapshot, .. } => snapshot.to_string(),
         other => format!("{other:?}").chars().take_while(char::is_ascii_alphabetic).collect(),
     };
-    let plan = plan(&request, &Inventory { volumes: vec![group], ..Inventory::default() });
+    let plan = plan(&request, &RestoreInventory { volumes: vec![group], ..RestoreInventory::default() });
     Vec::from_iter(plan.volumes.into_iter().map(word)).join(" ")
 }
 
@@ -90,7 +90,7 @@ fn the_volumes_of_a_pod_show_one_instant() {
         ("an undo leaves other claims alone", "1+ replaced ~6", "1+ ~6", "Kept Left"),
         ("an undo comes too late", "1+ replaced ~6", "1+ replaced", "1 1"),
     ] {
-        let moment = Moment { at: Some(second(5)), revision: Some(7), named: None };
+        let moment = RestorePoint { at: Some(second(5)), revision: Some(7), named: None };
         assert_eq!(chosen(moment, vec![volume("a", "b", a), volume("b", "a", b)]), expected, "{case}");
     }
 }
@@ -100,9 +100,9 @@ fn the_latest_backup_is_one_of_the_present_copy_if_that_has_any() {
     for (present, at, expected) in [("", None, "1"), ("moved", None, "2"), ("", Some(second(9)), "2")] {
         let mut states = volume("a", "", &format!("1 2 {present}"));
         for (backup, id) in states.backups.iter_mut().flatten().zip(["first", "trial"]) {
-            backup.copy = Some(CopyId::new(id));
+            backup.copy = Some(DatasetId::new(id));
         }
-        assert_eq!(chosen(Moment { at, ..Moment::default() }, vec![states]), expected);
+        assert_eq!(chosen(RestorePoint { at, ..RestorePoint::default() }, vec![states]), expected);
     }
 }
 
@@ -117,7 +117,13 @@ fn a_named_backup_has_its_own_data_and_no_later_one() {
             "m" => BackupKind::Manual(None),
             second => BackupKind::Manual(Some(time(second))),
         };
-        Backup { id: SnapshotId::new(word), time: time(&word[..1]), kind, copy: None, partners: Vec::new() }
+        BackupCandidate {
+            id: SnapshotId::new(word),
+            time: time(&word[..1]),
+            kind,
+            copy: None,
+            partners: Vec::new(),
+        }
     };
     for (case, all, manual_until, expected) in [
         ("a later backup", "2s 43 5s 76", "6", "2s 43"),

@@ -9,16 +9,16 @@
 //! For 12:15, `c` has changed since, and `b` has the data of 12:00. Without `b`, the backup of 09:00 is next. The backup of 10:00
 //! and the copy `a` are later, but have what the restore of 11:00 has discarded.
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 use api_objects::ids::{SnapshotId, VolumeName};
-use api_objects::kept::{self, CopyAt, FormerCopy, Lineage};
+use api_objects::kept::{self, DatasetLineage, FormerDataset, HostDataset};
 use api_objects::tree::list_at;
 use jiff::Timestamp;
 use json_tree::Value;
 use serde::{Deserialize, Serialize};
 
-use crate::backups::{self, Backup};
-use crate::{Command, Moment, Request};
+use crate::backups::{self, BackupCandidate};
+use crate::{RestoreCommand, RestorePoint, RestoreRequest};
 
 /// What exists of the volume that a claim had at the moment.
 #[derive(Clone, Debug)]
@@ -28,31 +28,31 @@ pub struct VolumeStates {
     /// The name of that volume.
     pub name: VolumeName,
     /// Its copies until the moment. Without them, only backups count.
-    pub then: Option<Lineage>,
+    pub then: Option<DatasetLineage>,
     /// What the claim has now.
-    pub present: Present,
+    pub present: CurrentVolume,
     /// The copies that nodes have confirmed.
-    pub held: Vec<Held>,
+    pub held: Vec<HeldDataset>,
     /// `None` until the servers have listed them.
-    pub backups: Option<Vec<Backup>>,
+    pub backups: Option<Vec<BackupCandidate>>,
 }
 
 /// The volume that a claim has now.
 #[derive(Clone, Debug)]
-pub enum Present {
+pub enum CurrentVolume {
     /// The one that it had at the moment.
-    Same(Lineage),
+    Same(DatasetLineage),
     /// That one was deleted, and comes back with the objects. This is its last version.
-    Deleted(Lineage),
+    Deleted(DatasetLineage),
     /// Another one, or none.
     Other,
 }
 
 /// A copy that a node has.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct HeldDataset {
     /// The copy.
-    pub at: CopyAt,
+    pub at: HostDataset,
     /// No file has changed after this time. A node that was away when its copy was replaced does not know it.
     pub changed: Option<Timestamp>,
 }
@@ -60,7 +60,7 @@ pub struct Held {
 /// The data that a claim gets. Each `time` is the last instant at which the volume had that data, up to the moment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Data {
+pub enum DataChoice {
     /// A backup.
     Backup {
         /// Its id.
@@ -71,8 +71,8 @@ pub enum Data {
     /// A copy that the volume no longer names.
     Kept {
         /// The copy.
-        at: CopyAt,
-        /// As in [`Held`]. The copy is not used if that has changed since.
+        at: HostDataset,
+        /// As in [`HeldDataset`]. The copy is not used if that has changed since.
         changed: Option<Timestamp>,
         /// Its instant.
         time: Timestamp,
@@ -80,14 +80,14 @@ pub enum Data {
     /// The copy that the volume names, or named last, has not changed since the moment.
     Unchanged {
         /// The copy.
-        at: CopyAt,
+        at: HostDataset,
         /// Its last change.
         changed: Timestamp,
     },
     /// The command leaves the data as it is, or as it was at its deletion.
     Left {
         /// The copy.
-        at: CopyAt,
+        at: HostDataset,
         /// The last change of a deleted one, if its node has reported it.
         changed: Option<Timestamp>,
     },
@@ -98,10 +98,10 @@ pub enum Data {
 }
 
 /// The times whose data a later restore has discarded, each from after its first instant up to its second.
-struct Discarded(Vec<(Timestamp, Timestamp)>);
+struct DiscardedIntervals(Vec<(Timestamp, Timestamp)>);
 
-pub(crate) fn choose(request: &Request, group: &[VolumeStates], is_undo: bool) -> Vec<Data> {
-    if !matches!(request.command, Command::RestoreData | Command::Recover) {
+pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: bool) -> Vec<DataChoice> {
+    if !matches!(request.command, RestoreCommand::RestoreData | RestoreCommand::Recover) {
         return group.iter().map(VolumeStates::left).collect();
     }
     if is_undo && let Some(undone) = group.iter().map(|one| one.before_restore(request.moment)).collect() {
@@ -109,12 +109,12 @@ pub(crate) fn choose(request: &Request, group: &[VolumeStates], is_undo: bool) -
     }
     let bound = request.bound_on_nodes();
     let on_nodes = Vec::from_iter(group.iter().map(|volume| volume.on_nodes(bound?)));
-    let all = on_nodes.iter().cloned().collect::<Option<Vec<Data>>>().filter(|all| is_one_instant(all));
+    let all = on_nodes.iter().cloned().collect::<Option<Vec<DataChoice>>>().filter(|all| is_one_instant(all));
     // Nothing can be later than the moment itself. Only a volume in use is compared with its backup, as it may be damaged.
-    let is_exact = |(data, volume): (&Data, &VolumeStates)| match data {
-        Data::Kept { time, .. } => Some(*time) == bound,
-        Data::Unchanged { at, .. } => {
-            matches!(volume.present, Present::Deleted(_))
+    let is_exact = |(data, volume): (&DataChoice, &VolumeStates)| match data {
+        DataChoice::Kept { time, .. } => Some(*time) == bound,
+        DataChoice::Unchanged { at, .. } => {
+            matches!(volume.present, CurrentVolume::Deleted(_))
                 && volume.then.as_ref().is_some_and(|then| then.named == *at)
         }
         _ => false,
@@ -123,38 +123,42 @@ pub(crate) fn choose(request: &Request, group: &[VolumeStates], is_undo: bool) -
         return all.clone();
     }
     if group.iter().any(|volume| volume.backups.is_none()) {
-        return vec![Data::Undecided; group.len()];
+        return vec![DataChoice::Undecided; group.len()];
     }
     let saved = Vec::from_iter(group.iter().map(|volume| volume.best_backup(request, group)));
-    let gains = |((data, backup), volume): ((&Data, &Option<&Backup>), &VolumeStates)| {
+    let gains = |((data, backup), volume): ((&DataChoice, &Option<&BackupCandidate>), &VolumeStates)| {
         let time = backup.map(|backup| backup.time).filter(|time| !volume.discarded().contains(*time));
         match data {
-            Data::Unchanged { changed, .. } => backup.is_some() && time.is_none_or(|time| *changed > time),
+            DataChoice::Unchanged { changed, .. } => {
+                backup.is_some() && time.is_none_or(|time| *changed > time)
+            }
             _ => time < data.time(),
         }
     };
     if let Some(all) = all.filter(|all| all.iter().zip(&saved).zip(group).any(gains)) {
         return all;
     }
-    let each = |(backup, on_node): (Option<&Backup>, Option<Data>)| match (backup, on_node) {
-        (Some(Backup { id, time, .. }), _) => Data::Backup { snapshot: id.clone(), time: *time },
-        (None, Some(kept @ Data::Kept { .. })) => kept,
-        (None, _) => Data::Nothing,
+    let each = |(backup, on_node): (Option<&BackupCandidate>, Option<DataChoice>)| match (backup, on_node) {
+        (Some(BackupCandidate { id, time, .. }), _) => {
+            DataChoice::Backup { snapshot: id.clone(), time: *time }
+        }
+        (None, Some(kept @ DataChoice::Kept { .. })) => kept,
+        (None, _) => DataChoice::Nothing,
     };
     saved.into_iter().zip(on_nodes).map(each).collect()
 }
 
 /// The volumes of a pod must show one instant. One that stays in use would get the writes of the stopping pod, so it cannot be
 /// combined with a kept copy.
-fn is_one_instant(all: &[Data]) -> bool {
+fn is_one_instant(all: &[DataChoice]) -> bool {
     all.windows(2).all(|pair| match pair {
-        [Data::Unchanged { .. }, Data::Unchanged { .. }] => true,
-        [Data::Kept { time: one, .. }, Data::Kept { time: other, .. }] => one == other,
+        [DataChoice::Unchanged { .. }, DataChoice::Unchanged { .. }] => true,
+        [DataChoice::Kept { time: one, .. }, DataChoice::Kept { time: other, .. }] => one == other,
         _ => false,
     })
 }
 
-impl Data {
+impl DataChoice {
     /// The instant of data that replaces the present one.
     pub fn time(&self) -> Option<Timestamp> {
         match self {
@@ -168,7 +172,7 @@ impl VolumeStates {
     /// Fills [`Self::held`] from the Node objects. `node_of` finds one by its host name label.
     pub fn with_kept_copies(mut self, node_of: &dyn Fn(&str) -> Option<Value>) -> Self {
         let mut copies = Vec::new();
-        for Lineage { named, former } in self.then.iter().chain(self.lineage()) {
+        for DatasetLineage { named, former } in self.then.iter().chain(self.lineage()) {
             copies.extend(former.iter().map(|former| &former.at).chain([named]).cloned());
         }
         copies.sort();
@@ -178,10 +182,10 @@ impl VolumeStates {
         for of_host in copies.chunk_by(|one, other| one.host == other.host) {
             let Some(node) = node_of(&of_host[0].host).filter(is_ready) else { continue };
             for at in of_host {
-                let place = VolumeCopy { volume: self.name.clone(), copy: at.copy.clone() };
+                let place = Dataset { volume: self.name.clone(), copy: at.copy.clone() };
                 let changed = kept::last_change(&node, &place);
                 if changed.is_some() || kept::is_stray(&node, &place) {
-                    self.held.push(Held { at: at.clone(), changed });
+                    self.held.push(HeldDataset { at: at.clone(), changed });
                 }
             }
         }
@@ -189,51 +193,57 @@ impl VolumeStates {
     }
 
     /// The copy in use, if it would be chosen unless it has changed since the moment. Only its node can tell.
-    pub fn candidate_in_use(&self) -> Option<&CopyAt> {
-        let Lineage { named, former } = self.then.as_ref()?;
+    pub fn candidate_in_use(&self) -> Option<&HostDataset> {
+        let DatasetLineage { named, former } = self.then.as_ref()?;
         self.in_use().filter(|at| named == *at || former.iter().any(|former| former.at == **at))
     }
 
-    pub(crate) fn undone(&self, moment: Moment) -> Option<&FormerCopy> {
+    pub(crate) fn undone(&self, moment: RestorePoint) -> Option<&FormerDataset> {
         let revision = moment.revision.filter(|_| moment.named.is_none())?;
         self.lineage()?.former.iter().find(|former| former.undo_revision == Some(revision))
     }
 
-    fn lineage(&self) -> Option<&Lineage> {
+    fn lineage(&self) -> Option<&DatasetLineage> {
         match &self.present {
-            Present::Same(lineage) | Present::Deleted(lineage) => Some(lineage),
-            Present::Other => None,
+            CurrentVolume::Same(lineage) | CurrentVolume::Deleted(lineage) => Some(lineage),
+            CurrentVolume::Other => None,
         }
     }
 
-    fn in_use(&self) -> Option<&CopyAt> {
-        self.lineage().map(|lineage| &lineage.named).filter(|_| matches!(self.present, Present::Same(_)))
+    fn in_use(&self) -> Option<&HostDataset> {
+        self.lineage()
+            .map(|lineage| &lineage.named)
+            .filter(|_| matches!(self.present, CurrentVolume::Same(_)))
     }
 
-    fn held(&self, at: &CopyAt) -> Option<&Held> {
+    fn held(&self, at: &HostDataset) -> Option<&HeldDataset> {
         // The directory of a volume of the type hostPath can only be named again, on its own node.
         let is_usable = at.copy.is_some() || self.lineage().is_some_and(|now| now.named.host == at.host);
         self.held.iter().find(|held| held.at == *at).filter(|_| is_usable)
     }
 
     /// An earlier version of a volume would name the copy from before a move, so the last one counts.
-    fn left(&self) -> Data {
-        let Some(Lineage { named, .. }) = self.lineage() else { return Data::Nothing };
-        Data::Left { at: named.clone(), changed: self.held(named).and_then(|held| held.changed) }
+    fn left(&self) -> DataChoice {
+        let Some(DatasetLineage { named, .. }) = self.lineage() else { return DataChoice::Nothing };
+        DataChoice::Left { at: named.clone(), changed: self.held(named).and_then(|held| held.changed) }
     }
 
     /// An undo takes the replaced copy with all its changes, because the pods kept writing to it until they were stopped.
     /// `None` if its node no longer has it.
-    fn before_restore(&self, moment: Moment) -> Option<Data> {
-        let is_replaced = |former: &&FormerCopy| self.lineage().is_some_and(|now| now.named != former.at);
+    fn before_restore(&self, moment: RestorePoint) -> Option<DataChoice> {
+        let is_replaced = |former: &&FormerDataset| self.lineage().is_some_and(|now| now.named != former.at);
         let Some(former) = self.undone(moment).filter(is_replaced) else { return Some(self.left()) };
         // After an earlier undo, the volume has had this copy again.
         let last = self.lineage()?.former.iter().find(|last| last.at == former.at)?;
-        Some(Data::Kept { at: former.at.clone(), changed: self.held(&former.at)?.changed, time: last.until })
+        Some(DataChoice::Kept {
+            at: former.at.clone(),
+            changed: self.held(&former.at)?.changed,
+            time: last.until,
+        })
     }
 
     /// The latest state up to `bound` among the copies.
-    fn on_nodes(&self, bound: Timestamp) -> Option<Data> {
+    fn on_nodes(&self, bound: Timestamp) -> Option<DataChoice> {
         let (then, discarded) = (self.then.as_ref()?, self.discarded());
         let former = then.former.iter().map(|former| (&former.at, former.until));
         let beginnings = then.former.iter().map(|former| former.until).chain([Timestamp::MIN]);
@@ -249,21 +259,21 @@ impl VolumeStates {
             let time = returned.unwrap_or(time);
             match self.lineage().is_some_and(|now| now.named == *at) {
                 _ if discarded.contains(time) || !is_same_data => None,
-                true => Some(Data::Unchanged { at: at.clone(), changed }),
-                false => Some(Data::Kept { at: at.clone(), changed: Some(changed), time }),
+                true => Some(DataChoice::Unchanged { at: at.clone(), changed }),
+                false => Some(DataChoice::Kept { at: at.clone(), changed: Some(changed), time }),
             }
         })
     }
 
-    fn discarded(&self) -> Discarded {
+    fn discarded(&self) -> DiscardedIntervals {
         let mut times: Vec<(Timestamp, Timestamp)> = Vec::new();
-        for FormerCopy { until, rewound_to, .. } in self.then.iter().flat_map(|then| &then.former) {
+        for FormerDataset { until, rewound_to, .. } in self.then.iter().flat_map(|then| &then.former) {
             // A restore that was itself discarded has no effect on the present data.
             if times.last().is_none_or(|(start, _)| until < start) {
                 times.extend(rewound_to.map(|start| (start, *until)));
             }
         }
-        Discarded(times)
+        DiscardedIntervals(times)
     }
 
     /// A backup that was made together with another volume of the group counts only if that one has its part too, so the volumes
@@ -272,9 +282,9 @@ impl VolumeStates {
     ///
     /// Without a moment, the backups of the present copy come first. A cluster that was restored for a trial has other copies,
     /// and may write to the same repositories.
-    fn best_backup<'a>(&'a self, request: &Request, group: &[Self]) -> Option<&'a Backup> {
-        let Moment { at, named, .. } = request.moment;
-        let is_whole = |backup: &Backup| {
+    fn best_backup<'a>(&'a self, request: &RestoreRequest, group: &[Self]) -> Option<&'a BackupCandidate> {
+        let RestorePoint { at, named, .. } = request.moment;
+        let is_whole = |backup: &BackupCandidate| {
             let mut partners = group.iter().filter(|other| backup.partners.contains(&other.name));
             partners.all(|other| other.backups.iter().flatten().any(|part| part.time == backup.time))
         };
@@ -287,7 +297,7 @@ impl VolumeStates {
     }
 }
 
-impl Discarded {
+impl DiscardedIntervals {
     fn contains(&self, time: Timestamp) -> bool {
         self.start_before(time).is_some()
     }

@@ -1,6 +1,6 @@
 //! The limits of JSON trees: depth, number of values and bytes.
 //!
-//! Each step that builds a tree from a client's input spends a [`Budget`] *before* it allocates, so that a refusal is cheap.
+//! Each step that builds a tree from a client's input spends a [`TreeBudget`] *before* it allocates, so that a refusal is cheap.
 //! docs/reference/limits.md lists the figures for users.
 //!
 //! The figures describe memory and not text. A value takes about 64 bytes, but a map with members takes several times as much,
@@ -19,7 +19,7 @@ pub const PATH_BYTES_MAX: usize = 1024;
 
 /// The size of a tree, or a limit for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Size {
+pub struct TreeSize {
     /// Levels of maps and lists. A scalar has none.
     pub depth: usize,
     /// Number of values.
@@ -31,18 +31,18 @@ pub struct Size {
 /// Any document that is decoded. The depth is the greatest that `serde_json` reads.
 /// Every pass over a tree is recursive on a stack of 2 MiB, and a list of small maps takes 80 times its length in memory; the
 /// largest published CRDs have about 40 levels and 250,000 values.
-pub const DOCUMENT: Size = Size { depth: 127, values: 1_000_000, bytes: 16 << 20 };
+pub const DOCUMENT: TreeSize = TreeSize { depth: 127, values: 1_000_000, bytes: 16 << 20 };
 /// Levels that a message may put around a stored object. The row of a Table in a watch event has the most.
 const ENVELOPE: usize = 4;
 /// A stored object, with its managedFields. Every reader of documents can read it, also inside of a list or a review.
-pub const OBJECT: Size = Size { depth: DOCUMENT.depth - ENVELOPE, ..DOCUMENT };
+pub const OBJECT: TreeSize = TreeSize { depth: DOCUMENT.depth - ENVELOPE, ..DOCUMENT };
 /// What one step may add to its input: aliases, copies, defaults, the result of an expression. The bytes are upstream's limit for
 /// the copies of a JSON patch.
-pub const GROWTH: Size = Size { values: 250_000, bytes: 3 << 20, ..DOCUMENT };
+pub const GROWTH: TreeSize = TreeSize { values: 250_000, bytes: 3 << 20, ..DOCUMENT };
 
 /// The limit that a tree exceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Excess {
+pub enum TreeLimitError {
     /// It is nested too deeply.
     #[error("more than {0} levels of maps and lists")]
     Depth(usize),
@@ -56,26 +56,26 @@ pub enum Excess {
 
 /// What has been built so far, and the limit for it. After the first excess of values or bytes, every call fails.
 #[derive(Debug, Clone)]
-pub struct Budget {
-    limit: Size,
-    spent: Size,
+pub struct TreeBudget {
+    limit: TreeSize,
+    spent: TreeSize,
 }
 
-impl Size {
+impl TreeSize {
     /// Measures a tree that has been built within a budget, or by `serde_json`.
     pub fn of(tree: &Tree) -> Self {
-        let mut budget = Budget::new(Self { depth: usize::MAX, values: usize::MAX, bytes: usize::MAX });
+        let mut budget = TreeBudget::new(Self { depth: usize::MAX, values: usize::MAX, bytes: usize::MAX });
         budget.tree(tree, 0).expect("there is no limit");
         budget.spent
     }
 
     /// Checks a tree against this limit. A map that has its text is parsed only if the tree is near the limit.
-    pub fn check(self, tree: &Tree) -> Result<(), Excess> {
+    pub fn check(self, tree: &Tree) -> Result<(), TreeLimitError> {
         let mut left = self;
-        left.take_at_most(tree, 0).map_or_else(|| Budget::new(self).tree(tree, 0), Ok)
+        left.take_at_most(tree, 0).map_or_else(|| TreeBudget::new(self).tree(tree, 0), Ok)
     }
 
-    /// Subtracts at least what [`Budget::tree`] spends. Returns `None` if too little is left.
+    /// Subtracts at least what [`TreeBudget::tree`] spends. Returns `None` if too little is left.
     #[inline]
     fn take_at_most(&mut self, tree: &Tree, level: usize) -> Option<()> {
         match tree {
@@ -126,34 +126,38 @@ impl Size {
     }
 }
 
-impl Budget {
+impl TreeBudget {
     /// A budget of which nothing is spent.
-    pub fn new(limit: Size) -> Self {
-        Self { limit, spent: Size::default() }
+    pub fn new(limit: TreeSize) -> Self {
+        Self { limit, spent: TreeSize::default() }
     }
 
     /// Spends values and bytes.
     #[inline]
-    pub fn spend(&mut self, values: usize, bytes: usize) -> Result<(), Excess> {
+    pub fn spend(&mut self, values: usize, bytes: usize) -> Result<(), TreeLimitError> {
         self.spent.values += values;
         self.spent.bytes += bytes;
         if self.spent.values > self.limit.values {
-            return Err(Excess::Values(self.limit.values));
+            return Err(TreeLimitError::Values(self.limit.values));
         }
-        if self.spent.bytes > self.limit.bytes { Err(Excess::Bytes(self.limit.bytes)) } else { Ok(()) }
+        if self.spent.bytes > self.limit.bytes {
+            Err(TreeLimitError::Bytes(self.limit.bytes))
+        } else {
+            Ok(())
+        }
     }
 
     /// Spends a scalar with this many bytes of text. `level` is the number of maps and lists around it.
     #[inline]
-    pub fn scalar(&mut self, level: usize, bytes: usize) -> Result<(), Excess> {
+    pub fn scalar(&mut self, level: usize, bytes: usize) -> Result<(), TreeLimitError> {
         self.spend(1, level + bytes)
     }
 
     /// Spends an empty map or list.
     #[inline]
-    pub fn container(&mut self, level: usize) -> Result<(), Excess> {
+    pub fn container(&mut self, level: usize) -> Result<(), TreeLimitError> {
         if level >= self.limit.depth {
-            return Err(Excess::Depth(self.limit.depth));
+            return Err(TreeLimitError::Depth(self.limit.depth));
         }
         self.spent.depth = self.spent.depth.max(level + 1);
         self.spend(1, level)
@@ -161,12 +165,12 @@ impl Budget {
 
     /// Spends a key of a map, which has this many members so far.
     #[inline]
-    pub fn key(&mut self, key: &str, members: usize) -> Result<(), Excess> {
+    pub fn key(&mut self, key: &str, members: usize) -> Result<(), TreeLimitError> {
         self.spend(if members == 0 { MAP - 1 } else { 0 }, key.len())
     }
 
     /// Spends a whole tree. The time that it takes is limited by the budget.
-    pub fn tree(&mut self, tree: &Tree, level: usize) -> Result<(), Excess> {
+    pub fn tree(&mut self, tree: &Tree, level: usize) -> Result<(), TreeLimitError> {
         match tree {
             Tree::Object(members) => self.members(members, level),
             Tree::Array(items) => {
@@ -179,7 +183,7 @@ impl Budget {
     }
 
     /// Spends a whole map.
-    pub fn members(&mut self, members: &json_tree::Map, level: usize) -> Result<(), Excess> {
+    pub fn members(&mut self, members: &json_tree::Map, level: usize) -> Result<(), TreeLimitError> {
         self.container(level)?;
         members.iter().enumerate().try_for_each(|(before, (key, value))| {
             self.key(key, before)?;
@@ -216,19 +220,25 @@ mod tests {
 
     #[test]
     fn maps_with_members_count_more() {
-        assert_eq!(Size::of(&json!("abc")), Size { depth: 0, values: 1, bytes: 3 });
-        assert_eq!(Size::of(&json!([{}, 1])), Size { depth: 2, values: 3, bytes: 2 });
-        assert_eq!(Size::of(&json!({"ab": {"c": "d"}})), Size { depth: 2, values: 2 * MAP + 1, bytes: 7 });
+        assert_eq!(TreeSize::of(&json!("abc")), TreeSize { depth: 0, values: 1, bytes: 3 });
+        assert_eq!(TreeSize::of(&json!([{}, 1])), TreeSize { depth: 2, values: 3, bytes: 2 });
+        assert_eq!(
+            TreeSize::of(&json!({"ab": {"c": "d"}})),
+            TreeSize { depth: 2, values: 2 * MAP + 1, bytes: 7 }
+        );
     }
 
     #[test]
     fn a_tree_may_reach_each_limit_and_not_exceed_it() {
         let tree = json!({"a": ["text", {"b": 1}]});
-        let size = Size::of(&tree);
+        let size = TreeSize::of(&tree);
         assert_eq!(size.check(&tree), Ok(()));
-        assert_eq!(Size { depth: 2, ..size }.check(&tree), Err(Excess::Depth(2)));
-        assert_eq!(Size { values: 22, ..size }.check(&tree), Err(Excess::Values(22)));
-        assert_eq!(Size { bytes: size.bytes - 1, ..size }.check(&tree), Err(Excess::Bytes(size.bytes - 1)));
+        assert_eq!(TreeSize { depth: 2, ..size }.check(&tree), Err(TreeLimitError::Depth(2)));
+        assert_eq!(TreeSize { values: 22, ..size }.check(&tree), Err(TreeLimitError::Values(22)));
+        assert_eq!(
+            TreeSize { bytes: size.bytes - 1, ..size }.check(&tree),
+            Err(TreeLimitError::Bytes(size.bytes - 1))
+        );
     }
 
     #[test]
@@ -242,20 +252,20 @@ mod tests {
                 [around(r#"{"":"#, inner, "}"), around(r#"[{"":"#, inner, "}]"), format!(r#"{{"":{inner}}}"#)]
             {
                 let lazy = || json_tree::parse_lazily(text.clone().into()).unwrap();
-                let size = Size::of(&serde_json::from_str(&text).unwrap());
-                let Size { depth, values, bytes } = size;
+                let size = TreeSize::of(&serde_json::from_str(&text).unwrap());
+                let TreeSize { depth, values, bytes } = size;
                 assert_eq!(size.check(&lazy()), Ok(()));
                 assert_eq!(
-                    Size { depth: depth - 1, ..DOCUMENT }.check(&lazy()),
-                    Err(Excess::Depth(depth - 1))
+                    TreeSize { depth: depth - 1, ..DOCUMENT }.check(&lazy()),
+                    Err(TreeLimitError::Depth(depth - 1))
                 );
                 assert_eq!(
-                    Size { values: values - 1, ..DOCUMENT }.check(&lazy()),
-                    Err(Excess::Values(values - 1))
+                    TreeSize { values: values - 1, ..DOCUMENT }.check(&lazy()),
+                    Err(TreeLimitError::Values(values - 1))
                 );
                 assert_eq!(
-                    Size { bytes: bytes - 1, ..DOCUMENT }.check(&lazy()),
-                    Err(Excess::Bytes(bytes - 1))
+                    TreeSize { bytes: bytes - 1, ..DOCUMENT }.check(&lazy()),
+                    Err(TreeLimitError::Bytes(bytes - 1))
                 );
             }
         }

@@ -9,7 +9,7 @@ pub use ipnet::IpNet;
 
 /// The reason why a text is not a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ParseError {
+pub enum CidrError {
     /// The text has no slash.
     #[error("the range has no prefix length")]
     NoLength,
@@ -28,11 +28,11 @@ pub enum ParseError {
 ///
 /// # Errors
 /// The text is not a range.
-pub fn parse(text: &str) -> Result<IpNet, ParseError> {
-    let (address, length) = text.split_once('/').ok_or(ParseError::NoLength)?;
-    let address: IpAddr = address.parse().map_err(|_| ParseError::Address)?;
+pub fn parse(text: &str) -> Result<IpNet, CidrError> {
+    let (address, length) = text.split_once('/').ok_or(CidrError::NoLength)?;
+    let address: IpAddr = address.parse().map_err(|_| CidrError::Address)?;
     let range = length.parse().ok().and_then(|length| IpNet::new(address, length).ok());
-    range.ok_or(ParseError::Length { bits_max: IpNet::from(address).max_prefix_len() })
+    range.ok_or(CidrError::Length { bits_max: IpNet::from(address).max_prefix_len() })
 }
 
 /// Parses a range in any notation that the older fields of the API accept. See [`parse_address_sloppy`].
@@ -92,12 +92,12 @@ mod tests {
             ("10.0.0.0/008", Ok("10.0.0.0/8")),
             ("FD00:0::1/64", Ok("fd00::1/64")),
             ("::ffff:10.0.0.0/104", Ok("::ffff:10.0.0.0/104")),
-            ("10.0.0.0", Err(ParseError::NoLength)),
-            ("010.0.0.0/8", Err(ParseError::Address)),
-            (" 10.0.0.0/8", Err(ParseError::Address)),
-            ("10.0.0.0/", Err(ParseError::Length { bits_max: 32 })),
-            ("10.0.0.0/33", Err(ParseError::Length { bits_max: 32 })),
-            ("fd00::/129", Err(ParseError::Length { bits_max: 128 })),
+            ("10.0.0.0", Err(CidrError::NoLength)),
+            ("010.0.0.0/8", Err(CidrError::Address)),
+            (" 10.0.0.0/8", Err(CidrError::Address)),
+            ("10.0.0.0/", Err(CidrError::Length { bits_max: 32 })),
+            ("10.0.0.0/33", Err(CidrError::Length { bits_max: 32 })),
+            ("fd00::/129", Err(CidrError::Length { bits_max: 128 })),
         ] {
             assert_eq!(parse(text).map(|range| range.to_string()), expected.map(str::to_owned), "{text}");
         }

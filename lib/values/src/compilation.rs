@@ -15,44 +15,44 @@ pub const BYTES_MAX: usize = 64 << 20;
 /// The error of [`spend`]: the budget is used up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the patterns and expressions of this object together need more than {} MiB when compiled", BYTES_MAX >> 20)]
-pub struct Exhausted;
+pub struct CompileBudgetExhausted;
 
 #[derive(Default)]
-struct Usage {
+struct CompileUsage {
     bytes: usize,
     /// The sources that [`spend_once`] has counted, with the number of their language.
     sources: BTreeSet<(u8, Box<str>)>,
 }
 
 thread_local! {
-    static SPENT: RefCell<Option<Usage>> = const { RefCell::new(None) };
+    static SPENT: RefCell<Option<CompileUsage>> = const { RefCell::new(None) };
 }
 
 /// Runs `work` with a new budget.
 pub fn within<T>(work: impl FnOnce() -> T) -> T {
     /// Ends the budget, also after a panic.
-    struct Outer(Option<Usage>);
-    impl Drop for Outer {
+    struct BudgetGuard(Option<CompileUsage>);
+    impl Drop for BudgetGuard {
         fn drop(&mut self) {
             SPENT.set(self.0.take());
         }
     }
-    let _outer = Outer(SPENT.replace(Some(Usage::default())));
+    let _outer = BudgetGuard(SPENT.replace(Some(CompileUsage::default())));
     work()
 }
 
 /// Spends bytes of the budget, if there is one. With 0, it only asks whether anything is left.
-pub fn spend(bytes: usize) -> Result<(), Exhausted> {
+pub fn spend(bytes: usize) -> Result<(), CompileBudgetExhausted> {
     SPENT.with_borrow_mut(|spent| {
         let Some(spent) = spent else { return Ok(()) };
         spent.bytes = spent.bytes.saturating_add(bytes);
-        if spent.bytes > BYTES_MAX { Err(Exhausted) } else { Ok(()) }
+        if spent.bytes > BYTES_MAX { Err(CompileBudgetExhausted) } else { Ok(()) }
     })
 }
 
 /// Like [`spend`], for a result that all uses of the same source share.
-pub(crate) fn spend_once(language: u8, source: &str, bytes: usize) -> Result<(), Exhausted> {
-    let is_new = |spent: &mut Usage| spent.sources.insert((language, source.into()));
+pub(crate) fn spend_once(language: u8, source: &str, bytes: usize) -> Result<(), CompileBudgetExhausted> {
+    let is_new = |spent: &mut CompileUsage| spent.sources.insert((language, source.into()));
     spend(if SPENT.with_borrow_mut(|spent| spent.as_mut().is_some_and(is_new)) { bytes } else { 0 })
 }
 
@@ -72,8 +72,8 @@ mod tests {
         within(|| {
             assert_eq!(spend_once(0, "a", BYTES_MAX), Ok(()));
             assert_eq!(spend_once(0, "a", BYTES_MAX), Ok(()));
-            assert_eq!(spend_once(0, "b", 1), Err(Exhausted));
-            assert_eq!(spend(0), Err(Exhausted));
+            assert_eq!(spend_once(0, "b", 1), Err(CompileBudgetExhausted));
+            assert_eq!(spend(0), Err(CompileBudgetExhausted));
         });
         assert_eq!(spend(usize::MAX), Ok(()), "there is no budget outside of a validation");
         assert_eq!(within(|| spend(1)), Ok(()));

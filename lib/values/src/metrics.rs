@@ -22,9 +22,9 @@ pub const DEFAULT: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2
 
 /// A page in the text format of Prometheus.
 #[derive(Debug, Default)]
-pub struct Text(String);
+pub struct MetricsPage(String);
 
-impl Text {
+impl MetricsPage {
     /// Begins a metric. `kind` is `counter`, `gauge` or `histogram`.
     pub fn family(&mut self, name: &str, kind: &str, help: &str) {
         self.push(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
@@ -123,7 +123,7 @@ impl Histogram {
     }
 
     /// Adds the values to a page, unless nothing was counted.
-    pub fn write(&self, name: &str, labels: &str, out: &mut Text) {
+    pub fn write(&self, name: &str, labels: &str, out: &mut MetricsPage) {
         let counts: Vec<u64> = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
         let sum = Duration::from_nanos(self.nanoseconds.load(Ordering::Relaxed));
         let buckets = self.bounds.iter().copied().zip(cumulative(&counts));
@@ -158,13 +158,13 @@ mod tests {
     #[test]
     fn buckets_are_cumulative_and_include_their_bound() {
         let histogram = Histogram::new(&NANOSECONDS);
-        let mut out = Text::default();
+        let mut out = MetricsPage::default();
         histogram.write("h", "", &mut out);
         assert_eq!(out.into_string(), "", "nothing was counted");
         for nanoseconds in [10, 11, 1_000_000_000, 60_000_000_000] {
             histogram.observe(Duration::from_nanos(nanoseconds));
         }
-        let mut out = Text::default();
+        let mut out = MetricsPage::default();
         histogram.write("h", "a=\"b\"", &mut out);
         let text = out.into_string();
         for line in [

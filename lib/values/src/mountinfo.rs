@@ -9,7 +9,7 @@ pub const PATH: &str = "/proc/self/mountinfo";
 
 /// One line of the table, such as `28 1 254:0 / /data rw shared:1 - ext4 /dev/vda rw,seclabel`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mount {
+pub struct MountEntry {
     /// The mount point.
     pub point: PathBuf,
     /// The type of the file system.
@@ -20,7 +20,7 @@ pub struct Mount {
     options: String,
 }
 
-impl Mount {
+impl MountEntry {
     /// Whether the mount or its file system has an option.
     pub fn has_option(&self, wanted: &str) -> bool {
         self.options.split(',').any(|option| option == wanted)
@@ -28,24 +28,24 @@ impl Mount {
 }
 
 /// The mounts in the order of the table. Incomplete lines are skipped.
-pub fn parse(table: &[u8]) -> impl Iterator<Item = Mount> {
+pub fn parse(table: &[u8]) -> impl Iterator<Item = MountEntry> {
     table.split(|byte| *byte == b'\n').filter_map(parse_line)
 }
 
 /// The innermost mount that contains `path`, which must have no links. Of several mounts on one point, the last is visible.
-pub fn containing(table: &[u8], path: &Path) -> Option<Mount> {
+pub fn containing(table: &[u8], path: &Path) -> Option<MountEntry> {
     parse(table)
         .filter(|mount| path.starts_with(&mount.point))
         .max_by_key(|mount| mount.point.as_os_str().len())
 }
 
-fn parse_line(line: &[u8]) -> Option<Mount> {
+fn parse_line(line: &[u8]) -> Option<MountEntry> {
     let mut fields = line.split(|byte| *byte == b' ');
     let (point, mount_options) = (fields.nth(4)?, fields.next()?);
     // The optional fields end with a hyphen. The type of the file system follows, and then the source.
     let (kind, source) = (fields.by_ref().skip_while(|field| *field != b"-").nth(1)?, fields.next()?);
     let options = [mount_options, fields.next_back().unwrap_or_default()].join(&b',');
-    Some(Mount {
+    Some(MountEntry {
         point: OsString::from_vec(unescape(point)).into(),
         kind: String::from_utf8_lossy(kind).into_owned(),
         source: String::from_utf8_lossy(&unescape(source)).into_owned(),

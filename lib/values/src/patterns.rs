@@ -18,10 +18,10 @@ mod budget;
 mod dfa;
 mod error;
 mod go_syntax;
+mod pike_vm;
 mod program;
 mod rust_syntax;
 mod sets;
-mod simulation;
 #[cfg(test)]
 mod tests;
 
@@ -29,11 +29,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use self::alphabet::Alphabet;
-pub use self::budget::{MatchBudget, Stopped};
-use self::dfa::{LazyDfa, Table};
+pub use self::budget::{MatchBudget, SearchStopped};
+use self::dfa::{LazyDfa, TransitionTable};
 pub use self::error::PatternError;
-use self::program::{Builder, Program};
-use self::simulation::Simulation;
+use self::pike_vm::PikeVm;
+use self::program::{Nfa, NfaBuilder};
 use crate::compilation;
 
 /// The memory for compiling one pattern in Go's syntax: 700,000 instructions. Published ones take less than 0.2 MiB.
@@ -44,14 +44,14 @@ const RUST_BYTES_MAX: usize = 2 << 20;
 const LAZY_DFA_BYTES_MIN: usize = 256;
 
 /// The patterns that are in use. An entry lives as long as its pattern, so no party can displace those of another.
-static SHARED: Mutex<BTreeMap<Source, Weak<Pattern>>> = Mutex::new(BTreeMap::new());
+static SHARED: Mutex<BTreeMap<PatternKey, Weak<Pattern>>> = Mutex::new(BTreeMap::new());
 
-type Source = (Syntax, Arc<str>);
+type PatternKey = (PatternSyntax, Arc<str>);
 
 /// The language of a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Syntax {
-    /// That of Go's package `regexp`. Parentheses do not record [`Groups`].
+pub enum PatternSyntax {
+    /// That of Go's package `regexp`. Parentheses do not record [`Captures`].
     Go,
     /// That of the crate `regex`.
     Rust,
@@ -60,34 +60,34 @@ pub enum Syntax {
 /// A compiled pattern.
 #[derive(Debug)]
 pub struct Pattern {
-    source: Source,
-    program: Program,
+    source: PatternKey,
+    program: Nfa,
     alphabet: Alphabet,
     /// The whole deterministic automaton, if it is small.
-    table: Option<Table>,
+    table: Option<TransitionTable>,
     /// An upper bound of the memory that compiling took.
     pub bytes: usize,
 }
 
 /// The parts of a text that the groups of a pattern have matched.
 #[derive(Debug)]
-pub struct Groups<'t> {
+pub struct Captures<'t> {
     text: &'t str,
     /// The start and the end of each group.
     slots: Vec<Option<usize>>,
 }
 
-/// Like [`Syntax::check`], for the syntax of the crate `regex`.
+/// Like [`PatternSyntax::check`], for the syntax of the crate `regex`.
 pub fn check(source: &str) -> Result<(), PatternError> {
-    Syntax::Rust.check(source)
+    PatternSyntax::Rust.check(source)
 }
 
-/// Like [`Syntax::compile`], for the syntax of the crate `regex`.
+/// Like [`PatternSyntax::compile`], for the syntax of the crate `regex`.
 pub fn compile(source: &str) -> Result<Arc<Pattern>, PatternError> {
-    Syntax::Rust.compile(source)
+    PatternSyntax::Rust.compile(source)
 }
 
-impl Syntax {
+impl PatternSyntax {
     /// Checks that a source compiles, and counts it against the budget of [`compilation`]. Definitions repeat a few patterns
     /// hundreds of times, so a source is compiled once for each budget.
     pub fn check(self, source: &str) -> Result<(), PatternError> {
@@ -128,15 +128,15 @@ impl Syntax {
             compilation::spend(parsed + built)?;
         }
         let mut pattern = self.pattern(source.clone(), program?, built);
-        let (table, bytes) = Table::of(&pattern.program, &pattern.alphabet);
+        let (table, bytes) = TransitionTable::of(&pattern.program, &pattern.alphabet);
         // The estimate for parsing is far above what remains of it.
         (pattern.table, pattern.bytes) = (table, parsed.max(pattern.bytes + bytes));
         Ok(pattern)
     }
 
     /// Also returns the memory of the parser, and that of the program.
-    fn read(self, source: &str) -> (Result<Program, PatternError>, usize, usize) {
-        let mut builder = Builder::new(if self == Self::Go { GO_BYTES_MAX } else { RUST_BYTES_MAX });
+    fn read(self, source: &str) -> (Result<Nfa, PatternError>, usize, usize) {
+        let mut builder = NfaBuilder::new(if self == Self::Go { GO_BYTES_MAX } else { RUST_BYTES_MAX });
         let (parsed, read) = match self {
             Self::Go => (0, go_syntax::read(source, &mut builder)),
             Self::Rust => rust_syntax::read(source, &mut builder),
@@ -145,7 +145,7 @@ impl Syntax {
         (read.map(|()| builder.finish()), parsed, built)
     }
 
-    fn pattern(self, source: Arc<str>, program: Program, program_bytes: usize) -> Pattern {
+    fn pattern(self, source: Arc<str>, program: Nfa, program_bytes: usize) -> Pattern {
         let (alphabet, alphabet_bytes) = Alphabet::of(&program);
         let bytes = program_bytes + alphabet_bytes + source.len() + size_of::<Pattern>();
         Pattern { source: (self, source), program, alphabet, table: None, bytes }
@@ -154,11 +154,11 @@ impl Syntax {
 
 impl Pattern {
     /// Whether a part of the text matches.
-    pub fn matches(&self, text: &str, budget: &mut MatchBudget<'_>) -> Result<bool, Stopped> {
+    pub fn matches(&self, text: &str, budget: &mut MatchBudget<'_>) -> Result<bool, SearchStopped> {
         match self.scan(&mut None, text, 0, budget)? {
-            Scan::NoMatch => Ok(false),
-            Scan::MatchFrom(_) => Ok(true),
-            Scan::Undecided => Simulation::new(&self.program, budget)?.matches(text, budget),
+            ScanResult::NoMatch => Ok(false),
+            ScanResult::MatchFrom(_) => Ok(true),
+            ScanResult::Undecided => PikeVm::new(&self.program, budget)?.matches(text, budget),
         }
     }
 
@@ -167,10 +167,10 @@ impl Pattern {
         &self,
         text: &'t str,
         budget: &mut MatchBudget<'_>,
-    ) -> Result<Option<Groups<'t>>, Stopped> {
+    ) -> Result<Option<Captures<'t>>, SearchStopped> {
         let Some(from) = self.scan(&mut None, text, 0, budget)?.earliest_start(0) else { return Ok(None) };
-        let slots = Simulation::new(&self.program, budget)?.groups(text, from, budget)?;
-        Ok(slots.map(|slots| Groups { text, slots }))
+        let slots = PikeVm::new(&self.program, budget)?.groups(text, from, budget)?;
+        Ok(slots.map(|slots| Captures { text, slots }))
     }
 
     /// Passes the matches that do not overlap to `next`, until it returns false. An empty match directly after another match is
@@ -180,8 +180,8 @@ impl Pattern {
         text: &'t str,
         budget: &mut MatchBudget<'_>,
         mut next: impl FnMut(&'t str) -> bool,
-    ) -> Result<(), Stopped> {
-        let (mut lazy, mut simulation) = (None, Simulation::new(&self.program, budget)?);
+    ) -> Result<(), SearchStopped> {
+        let (mut lazy, mut simulation) = (None, PikeVm::new(&self.program, budget)?);
         let (mut at, mut last_end) = (0, None);
         while let Some(from) = self.scan(&mut lazy, text, at, budget)?.earliest_start(at) {
             let Some(found) = simulation.find(text, from, budget)? else { break };
@@ -204,16 +204,16 @@ impl Pattern {
         text: &str,
         at: usize,
         budget: &mut MatchBudget<'_>,
-    ) -> Result<Scan, Stopped> {
+    ) -> Result<ScanResult, SearchStopped> {
         let found = match (&self.table, lazy) {
             (Some(table), _) => table.scan(&self.program, &self.alphabet, text, at, budget)?,
-            (None, _) if text.len() < LAZY_DFA_BYTES_MIN => return Ok(Scan::Undecided),
+            (None, _) if text.len() < LAZY_DFA_BYTES_MIN => return Ok(ScanResult::Undecided),
             (None, Some(lazy)) => lazy.scan(text, at, budget)?,
             (None, lazy) => {
                 lazy.insert(LazyDfa::new(&self.program, &self.alphabet, budget)?).scan(text, at, budget)?
             }
         };
-        Ok(found.map_or(Scan::NoMatch, Scan::MatchFrom))
+        Ok(found.map_or(ScanResult::NoMatch, ScanResult::MatchFrom))
     }
 }
 
@@ -227,7 +227,7 @@ impl Drop for Pattern {
     }
 }
 
-impl<'t> Groups<'t> {
+impl<'t> Captures<'t> {
     /// The text of a group, if the group is a part of the match. Group 0 is the whole match.
     pub fn get(&self, number: usize) -> Option<&'t str> {
         let [start, end] = self.slots.as_chunks().0.get(number)?;
@@ -235,14 +235,14 @@ impl<'t> Groups<'t> {
     }
 }
 
-enum Scan {
+enum ScanResult {
     NoMatch,
     /// There is a match, and none starts before this offset.
     MatchFrom(usize),
     Undecided,
 }
 
-impl Scan {
+impl ScanResult {
     fn earliest_start(self, scanned_from: usize) -> Option<usize> {
         match self {
             Self::NoMatch => None,
@@ -252,6 +252,6 @@ impl Scan {
     }
 }
 
-fn shared() -> MutexGuard<'static, BTreeMap<Source, Weak<Pattern>>> {
+fn shared() -> MutexGuard<'static, BTreeMap<PatternKey, Weak<Pattern>>> {
     SHARED.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -16,7 +16,7 @@ use decimal::Decimal;
 
 /// The family of suffixes that a quantity is printed with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub enum QuantityFormat {
     /// `1e3`.
     DecimalExponent,
     /// `n u m k M G T P E`.
@@ -29,7 +29,7 @@ pub enum Format {
 #[derive(Debug, Clone)]
 pub struct Quantity {
     amount: Decimal,
-    format: Format,
+    format: QuantityFormat,
     /// The text it was read from, if that text is canonical.
     text: Option<Box<str>>,
 }
@@ -66,15 +66,15 @@ pub fn whole(text: &str) -> Option<i64> {
 
 impl Quantity {
     /// Zero, with decimal suffixes.
-    pub const ZERO: Self = Self { amount: Decimal::ZERO, format: Format::DecimalSi, text: None };
+    pub const ZERO: Self = Self { amount: Decimal::ZERO, format: QuantityFormat::DecimalSi, text: None };
 
     /// Returns the quantity of a whole number.
-    pub fn new(value: i64, format: Format) -> Self {
+    pub fn new(value: i64, format: QuantityFormat) -> Self {
         Self { amount: Decimal::new(value.into(), 0), format, text: None }
     }
 
     /// Returns the quantity of a number of thousandths.
-    pub fn new_milli(value: i64, format: Format) -> Self {
+    pub fn new_milli(value: i64, format: QuantityFormat) -> Self {
         Self { amount: Decimal::new(value.into(), -3), format, text: None }
     }
 
@@ -92,8 +92,8 @@ impl Quantity {
         }
         let value = digits.bytes().fold(0, |value, digit| value * 10 + i64::from(digit - b'0'));
         let (amount, format) = match letters(suffix)? {
-            (_, bits, Format::BinarySi) => {
-                (Decimal::new(value.checked_mul(1 << bits)?.into(), 0), Format::BinarySi)
+            (_, bits, QuantityFormat::BinarySi) => {
+                (Decimal::new(value.checked_mul(1 << bits)?.into(), 0), QuantityFormat::BinarySi)
             }
             (_, scale, format) => (Decimal::new(value.into(), scale), format),
         };
@@ -105,9 +105,13 @@ impl Quantity {
             return Err(QuantityError::Format);
         }
         if text == "0" {
-            return Ok(Self { amount: Decimal::ZERO, format: Format::DecimalSi, text: Some("0".into()) });
+            return Ok(Self {
+                amount: Decimal::ZERO,
+                format: QuantityFormat::DecimalSi,
+                text: Some("0".into()),
+            });
         }
-        let parts = Parts::split(text)?;
+        let parts = QuantityParts::split(text)?;
         let (base, exponent, format) = interpret(parts.suffix)?;
         if let Some(quantity) = Self::fast(text, &parts, exponent, format) {
             return quantity;
@@ -129,18 +133,18 @@ impl Quantity {
     /// texts read here count as canonical although there is a shorter one.
     fn fast(
         text: &str,
-        parts: &Parts<'_>,
+        parts: &QuantityParts<'_>,
         exponent: i32,
-        format: Format,
+        format: QuantityFormat,
     ) -> Option<Result<Self, QuantityError>> {
         let (whole, fraction) = (parts.whole.len() as i32, parts.fraction.len() as i32);
         let (precision, scale, mantissa) = match format {
-            Format::BinarySi if exponent >= 0 && fraction == 0 => (
+            QuantityFormat::BinarySi if exponent >= 0 && fraction == 0 => (
                 15 - whole - (exponent as f32 * 3.0 / 10.0) as i32 - 1,
                 0,
                 1_i64.checked_shl(exponent as u32)?,
             ),
-            Format::BinarySi => return None,
+            QuantityFormat::BinarySi => return None,
             _ => (DIGITS_MAX - whole - fraction, exponent, 1),
         };
         let scale = scale - fraction;
@@ -152,7 +156,7 @@ impl Quantity {
         let result = value.checked_mul(mantissa)?;
         let result = if parts.negative { -result } else { result };
         let canonical = match format {
-            Format::BinarySi => exponent % 10 == 0 && value & 7 != 0,
+            QuantityFormat::BinarySi => exponent % 10 == 0 && value & 7 != 0,
             _ => scale % 3 == 0 && !shifted.ends_with("000") && !shifted.starts_with('0'),
         };
         Some(Ok(Self {
@@ -162,7 +166,12 @@ impl Quantity {
         }))
     }
 
-    fn slow(parts: &Parts<'_>, base: i32, exponent: i32, mut format: Format) -> Result<Self, QuantityError> {
+    fn slow(
+        parts: &QuantityParts<'_>,
+        base: i32,
+        exponent: i32,
+        mut format: QuantityFormat,
+    ) -> Result<Self, QuantityError> {
         let digits = format!("{}{}", parts.whole, parts.fraction);
         let mantissa: i128 = digits.parse().map_err(|_| QuantityError::Numeric)?;
         let mut amount = Decimal::new(mantissa, -(parts.fraction.len() as i32));
@@ -174,13 +183,13 @@ impl Quantity {
         }
         // An amount below a billionth becomes a billionth, so that a small request does not turn into no request.
         amount = amount.rounded_up(NANO).0;
-        if format == Format::BinarySi {
+        if format == QuantityFormat::BinarySi {
             let most = Decimal::new(i64::MAX.into(), 0);
             if amount.cmp(&most) == Ordering::Greater {
                 amount = most;
             }
             if amount.mantissa > 0 && amount.cmp(&Decimal::new(1, 0)) == Ordering::Less {
-                format = Format::DecimalSi;
+                format = QuantityFormat::DecimalSi;
             }
         }
         if parts.negative {
@@ -220,7 +229,7 @@ impl Quantity {
     }
 
     /// Returns the family of suffixes that the quantity is printed with.
-    pub fn format(&self) -> Format {
+    pub fn format(&self) -> QuantityFormat {
         self.format
     }
 
@@ -242,7 +251,7 @@ impl Quantity {
         if self.is_zero() {
             return f.write_str("0");
         }
-        if self.format == Format::BinarySi {
+        if self.format == QuantityFormat::BinarySi {
             let small = self.amount.cmp(&Decimal::new(1024, 0)) == Ordering::Less
                 && self.amount.cmp(&Decimal::new(-1024, 0)) == Ordering::Greater;
             let (rounded, exact) = self.amount.rounded_up(0);
@@ -253,7 +262,9 @@ impl Quantity {
         let (mantissa, exponent) = self.amount.in_thousands();
         write!(f, "{mantissa}")?;
         match decimal_suffix(exponent) {
-            Some(suffix) if exponent == 0 || self.format != Format::DecimalExponent => f.write_str(suffix),
+            Some(suffix) if exponent == 0 || self.format != QuantityFormat::DecimalExponent => {
+                f.write_str(suffix)
+            }
             // Above the largest suffix, upstream prints none, which turns `1000E` into `1`.
             _ => write!(f, "e{exponent}"),
         }
@@ -309,7 +320,7 @@ impl Ord for Quantity {
 }
 
 /// The parts of a quantity's text.
-struct Parts<'a> {
+struct QuantityParts<'a> {
     negative: bool,
     /// The digits before the decimal point without leading zeros, or `0` if there are no others.
     whole: &'a str,
@@ -317,7 +328,7 @@ struct Parts<'a> {
     suffix: &'a str,
 }
 
-impl<'a> Parts<'a> {
+impl<'a> QuantityParts<'a> {
     fn split(text: &'a str) -> Result<Self, QuantityError> {
         let negative = text.starts_with('-');
         let rest = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -342,28 +353,28 @@ fn split_digits(text: &str) -> (&str, &str) {
 }
 
 /// Returns the base, the exponent and the family of a suffix.
-fn interpret(suffix: &str) -> Result<(i32, i32, Format), QuantityError> {
+fn interpret(suffix: &str) -> Result<(i32, i32, QuantityFormat), QuantityError> {
     if let Some(known) = letters(suffix) {
         return Ok(known);
     }
     let exponent = suffix.strip_prefix(['e', 'E']).and_then(|digits| digits.parse::<i64>().ok());
     match exponent.and_then(|exponent| i32::try_from(exponent).ok()) {
-        Some(exponent) if exponent.abs() < 1_000_000 => Ok((10, exponent, Format::DecimalExponent)),
+        Some(exponent) if exponent.abs() < 1_000_000 => Ok((10, exponent, QuantityFormat::DecimalExponent)),
         _ => Err(QuantityError::Suffix),
     }
 }
 
 /// The same for a suffix without digits.
-fn letters(suffix: &str) -> Option<(i32, i32, Format)> {
+fn letters(suffix: &str) -> Option<(i32, i32, QuantityFormat)> {
     let step =
         |letter: u8, letters: &[u8]| letters.iter().position(|own| *own == letter).map(|at| at as i32 + 1);
     match *suffix.as_bytes() {
-        [] => Some((10, 0, Format::DecimalSi)),
+        [] => Some((10, 0, QuantityFormat::DecimalSi)),
         [letter] => {
             let thousands = step(letter, b"mun").map(|step| -step).or_else(|| step(letter, b"kMGTPE"))?;
-            Some((10, 3 * thousands, Format::DecimalSi))
+            Some((10, 3 * thousands, QuantityFormat::DecimalSi))
         }
-        [letter, b'i'] => Some((2, 10 * step(letter, b"KMGTPE")?, Format::BinarySi)),
+        [letter, b'i'] => Some((2, 10 * step(letter, b"KMGTPE")?, QuantityFormat::BinarySi)),
         _ => None,
     }
 }

@@ -17,7 +17,7 @@ pub fn parse(text: &str, micro: bool) -> Result<Timestamp, String> {
 }
 
 fn parse_any(text: &str, micro: bool) -> Result<Timestamp, String> {
-    Reader { whole: text, rest: text, layout: if micro { LAYOUT_MICRO } else { LAYOUT } }.time(micro)
+    TimeParser { whole: text, rest: text, layout: if micro { LAYOUT_MICRO } else { LAYOUT } }.time(micro)
 }
 
 /// Reads a valid time in the form in which the API server prints it.
@@ -111,13 +111,13 @@ pub(crate) fn quote(text: &str) -> String {
 }
 
 /// The text that is being read. Messages quote all of it and the rest from the failed part on.
-struct Reader<'a> {
+struct TimeParser<'a> {
     whole: &'a str,
     rest: &'a str,
     layout: &'static str,
 }
 
-impl Reader<'_> {
+impl TimeParser<'_> {
     fn time(&mut self, micro: bool) -> Result<Timestamp, String> {
         let year = self.digits(4, "2006")?;
         self.literal("-")?;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::patterns::MatchBudget;
-pub use crate::patterns::Stopped;
+pub use crate::patterns::SearchStopped;
 
 /// The memory of one search: that of the largest pattern with all of its instructions in progress.
 const SEARCH_BYTES_MAX: usize = 32 << 20;
@@ -24,14 +24,14 @@ thread_local! {
 }
 
 /// Runs a function that may spend this many steps. They also count for the enclosing limits.
-pub fn limited<T>(steps: u64, work: impl FnOnce() -> T) -> Result<T, Stopped> {
+pub fn limited<T>(steps: u64, work: impl FnOnce() -> T) -> Result<T, SearchStopped> {
     let _outer = OuterLimit(LIMIT.replace(LIMIT.get().min(SPENT.get().saturating_add(steps))));
     let result = work();
     spend(0).map(|()| result)
 }
 
 /// Runs a function until another thread sets a flag. The flag must then stay set.
-pub fn cancellable<T>(is_cancelled: &Arc<AtomicBool>, work: impl FnOnce() -> T) -> Result<T, Stopped> {
+pub fn cancellable<T>(is_cancelled: &Arc<AtomicBool>, work: impl FnOnce() -> T) -> Result<T, SearchStopped> {
     let _outer = OuterFlag(CANCELLED.replace(Some(is_cancelled.clone())));
     let result = work();
     spend(0).map(|()| result)
@@ -45,12 +45,12 @@ pub fn uninterrupted<T>(work: impl FnOnce() -> T) -> T {
 
 /// Counts steps. After a failure, every call fails until the function of [`limited`] or [`cancellable`] returns.
 #[inline]
-pub fn spend(steps: usize) -> Result<(), Stopped> {
+pub fn spend(steps: usize) -> Result<(), SearchStopped> {
     SPENT.set(SPENT.get().saturating_add(steps as u64));
     if CANCELLED.with_borrow(|flag| flag.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))) {
-        return Err(Stopped::Cancelled);
+        return Err(SearchStopped::Cancelled);
     }
-    if SPENT.get() > LIMIT.get() { Err(Stopped::Exceeded) } else { Ok(()) }
+    if SPENT.get() > LIMIT.get() { Err(SearchStopped::Exceeded) } else { Ok(()) }
 }
 
 /// Uses up the innermost limit, if there is one.
@@ -68,8 +68,8 @@ pub fn spent() -> u64 {
 /// Runs searches with the steps that are left, but at most `steps_max`, and counts them.
 pub fn search<T>(
     steps_max: u64,
-    searches: impl FnOnce(&mut MatchBudget<'_>) -> Result<T, Stopped>,
-) -> Result<T, Stopped> {
+    searches: impl FnOnce(&mut MatchBudget<'_>) -> Result<T, SearchStopped>,
+) -> Result<T, SearchStopped> {
     let flag = CANCELLED.with_borrow(Clone::clone);
     let is_cancelled = || flag.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed));
     let steps = steps_max.min(LIMIT.get().saturating_sub(SPENT.get()));
@@ -103,12 +103,16 @@ mod tests {
     #[test]
     fn inner_steps_count_for_the_outer_limit() {
         assert_eq!(limited(10, || spend(10)), Ok(Ok(())));
-        assert_eq!(limited(10, || spend(11).is_ok()), Err(Stopped::Exceeded), "the error cannot be ignored");
-        assert_eq!(limited(10, || limited(100, || spend(11))), Err(Stopped::Exceeded));
-        assert_eq!(limited(10, || limited(1, || spend(2))), Ok(Err(Stopped::Exceeded)));
-        assert_eq!(limited(10, exhaust), Err(Stopped::Exceeded));
+        assert_eq!(
+            limited(10, || spend(11).is_ok()),
+            Err(SearchStopped::Exceeded),
+            "the error cannot be ignored"
+        );
+        assert_eq!(limited(10, || limited(100, || spend(11))), Err(SearchStopped::Exceeded));
+        assert_eq!(limited(10, || limited(1, || spend(2))), Ok(Err(SearchStopped::Exceeded)));
+        assert_eq!(limited(10, exhaust), Err(SearchStopped::Exceeded));
         let kept = limited(1, || assert_eq!(uninterrupted(|| spend(2)), Ok(())));
-        assert_eq!(kept, Err(Stopped::Exceeded));
+        assert_eq!(kept, Err(SearchStopped::Exceeded));
         assert_eq!(spend(1000), Ok(()), "there is no limit outside");
     }
 
@@ -117,9 +121,9 @@ mod tests {
         let (pattern, text) = (crate::patterns::compile("b").unwrap(), "a".repeat(1 << 20));
         let run = || search(u64::MAX, |budget| pattern.matches(&text, budget));
         let before = spent();
-        assert_eq!(limited(10_000, run), Err(Stopped::Exceeded));
+        assert_eq!(limited(10_000, run), Err(SearchStopped::Exceeded));
         let flag = Arc::new(AtomicBool::new(true));
-        assert_eq!(cancellable(&flag, run), Err(Stopped::Cancelled));
+        assert_eq!(cancellable(&flag, run), Err(SearchStopped::Cancelled));
         assert!(spent() - before < 30_000);
         assert_eq!(run(), Ok(false));
     }

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use rustic_core::Id;
 
 use crate::link::lock;
-use crate::requests::{Kind, hash, id_of};
-use crate::storage::Storage;
+use crate::requests::{RepositoryFileKind, hash, id_of};
+use crate::storage::RepositoryStorage;
 
 /// The limit for one volume, because a node chooses what it reads. It holds the index of about four terabytes.
 const BYTES_MAX: u64 = 256 << 20;
@@ -25,17 +25,17 @@ const BYTES_MAX: u64 = 256 << 20;
 pub type HasRoom = Box<dyn Fn(u64) -> bool + Send + Sync>;
 
 /// A storage with its cache, for one backup. A cache that cannot be read or written only costs requests.
-pub struct Cached {
-    storage: Arc<dyn Storage>,
+pub struct CachedStorage {
+    storage: Arc<dyn RepositoryStorage>,
     directory: PathBuf,
     has_room: HasRoom,
     /// The size of each file that this backup has used.
     used: Mutex<BTreeMap<Id, u64>>,
 }
 
-impl Cached {
+impl CachedStorage {
     /// The directory belongs to one repository, and need not exist.
-    pub fn new(storage: Arc<dyn Storage>, directory: PathBuf, has_room: HasRoom) -> Self {
+    pub fn new(storage: Arc<dyn RepositoryStorage>, directory: PathBuf, has_room: HasRoom) -> Self {
         Self { storage, directory, has_room, used: Mutex::default() }
     }
 
@@ -65,7 +65,7 @@ impl Cached {
     }
 }
 
-impl Storage for Cached {
+impl RepositoryStorage for CachedStorage {
     fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
         self.storage.list(directory)
     }
@@ -83,7 +83,7 @@ impl Storage for Cached {
     /// The server cannot tell the packs of directories from the others. The next backup downloads them once.
     fn put(&self, path: &str, content: Bytes) -> io::Result<()> {
         self.storage.put(path, content.clone())?;
-        let id = id_of(path).filter(|_| !path.starts_with(Kind::Pack.directory()));
+        let id = id_of(path).filter(|_| !path.starts_with(RepositoryFileKind::Pack.directory()));
         id.into_iter().for_each(|id| self.keep(id, &content));
         Ok(())
     }

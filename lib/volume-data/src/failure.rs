@@ -4,11 +4,11 @@ use std::ffi::OsStr;
 use std::fmt::Display;
 use std::os::unix::ffi::OsStrExt as _;
 
-pub(crate) type Result<T> = std::result::Result<T, Error>;
+pub(crate) type Result<T> = std::result::Result<T, WorkerError>;
 
 /// The texts are complete sentences for the user, with the paths and the next step.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Error {
+pub(crate) enum WorkerError {
     #[error("the connection to the server has ended")]
     Closed,
     /// The server cannot read or write the backups, which says nothing about their content.
@@ -32,7 +32,7 @@ pub(crate) enum Error {
     Crashed,
 }
 
-impl Error {
+impl WorkerError {
     /// Whether a verification that ends with this error has shown that the repository is not whole. rustic reports what it cannot
     /// decode as the failure of an operation.
     pub fn shows_damage(&self) -> bool {
@@ -41,16 +41,19 @@ impl Error {
 }
 
 /// Says which operation an error belongs to.
-pub(crate) trait Context<T> {
+pub(crate) trait ErrorContext<T> {
     fn cannot(self, operation: &str) -> Result<T>;
 
     /// For an operation on a path of a volume.
     fn cannot_at(self, operation: &str, path: &[u8]) -> Result<T>;
 }
 
-impl<T, E: Display> Context<T> for std::result::Result<T, E> {
+impl<T, E: Display> ErrorContext<T> for std::result::Result<T, E> {
     fn cannot(self, operation: &str) -> Result<T> {
-        self.map_err(|error| Error::Operation { operation: operation.to_owned(), cause: error.to_string() })
+        self.map_err(|error| WorkerError::Operation {
+            operation: operation.to_owned(),
+            cause: error.to_string(),
+        })
     }
 
     fn cannot_at(self, operation: &str, path: &[u8]) -> Result<T> {

@@ -6,7 +6,7 @@ use std::io;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use crate::orders::Message;
+use crate::volume_commands::ControlMessage;
 
 /// The largest content. Longer data is sent in several frames, so that control frames need not wait.
 pub const BYTES_MAX: usize = 1 << 20;
@@ -16,14 +16,14 @@ const DATA: u8 = 1;
 
 /// The unit of a stream: a control message, or a piece of data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Frame {
+pub enum VolumeFrame {
     /// A message in JSON.
-    Control(Message),
+    Control(ControlMessage),
     /// The next bytes of the stream that the order uses.
     Data(Bytes),
 }
 
-impl Frame {
+impl VolumeFrame {
     /// Reads the next frame; `None` at the end of the stream. If it is cancelled, the stream cannot be used any more.
     ///
     /// # Errors

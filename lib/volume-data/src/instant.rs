@@ -14,30 +14,30 @@
 //! not every host has. Freezing the file system for a whole copy would make the pause grow with the size of the volume.
 
 mod capture;
+mod listing;
 mod scan;
-mod view;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 
-use self::capture::Capture;
-use self::scan::Mode;
-pub(crate) use self::view::{Content, Record, View};
+use self::capture::JobCapture;
+pub(crate) use self::listing::{ContentState, FileListing, ListedFile};
+use self::scan::ScanMode;
 use crate::failure::Result;
-use crate::jobs::{PAUSE_MAX, Scratch, Source};
-use crate::link::Link;
-use crate::orders::{Message, Stillness};
+use crate::jobs::{PAUSE_MAX, ScratchSpace, SourceVolume};
+use crate::link::WorkerPipes;
 use crate::priority;
-use crate::tree::Root;
+use crate::tree::TreeRoot;
+use crate::volume_commands::{ControlMessage, QuiesceMode};
 
 /// Further passes rarely shorten the pause: what changes during each of them will change during the next.
 const LIVE_PASSES_MAX: usize = 4;
 
 /// The thresholds, which tests lower.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Tuning {
+pub(crate) struct PassThresholds {
     /// How long before a live pass a change makes a file hot. It covers file systems with times in whole seconds, and direct writes
     /// that are still under way.
     pub margin: Duration,
@@ -49,53 +49,53 @@ pub(crate) struct Tuning {
 }
 
 /// Takes the passes of one volume.
-pub(crate) trait Copier: Send {
-    /// Brings the copy from the view of the last call to this one. A file that cannot be read is reported with [`View::miss`].
-    fn copy(&mut self, view: &Arc<View>) -> Result<()>;
+pub(crate) trait PassCopier: Send {
+    /// Brings the copy from the view of the last call to this one. A file that cannot be read is reported with [`FileListing::miss`].
+    fn copy(&mut self, view: &Arc<FileListing>) -> Result<()>;
 }
 
 /// The instant that the copies show.
-pub(crate) struct Taken {
+pub(crate) struct CopiedInstant {
     pub time: Timestamp,
     pause: Duration,
     pub warnings: Vec<String>,
 }
 
-pub(crate) struct Procedure<'a> {
-    pub link: &'a Link,
-    pub tuning: Tuning,
-    pub scratch: &'a Scratch,
-    pub stillness: Stillness,
+pub(crate) struct PointInTimeCopy<'a> {
+    pub link: &'a WorkerPipes,
+    pub tuning: PassThresholds,
+    pub scratch: &'a ScratchSpace,
+    pub stillness: QuiesceMode,
 }
 
 /// A volume after its live passes.
-struct Live {
-    view: Arc<View>,
+struct PrecopiedVolume {
+    view: Arc<FileListing>,
     began: Instant,
     /// What a capture would have to copy, as far as it is known.
     changed_bytes: u64,
 }
 
-impl Default for Tuning {
+impl Default for PassThresholds {
     fn default() -> Self {
         let (margin, quick_pass) = (Duration::from_secs(2), Duration::from_secs(1));
         Self { margin, quick_pass, repeat_bytes: 64 << 20, pause_max: PAUSE_MAX }
     }
 }
 
-impl Taken {
+impl CopiedInstant {
     pub fn pause_ms(&self) -> u64 {
         self.pause.as_millis().try_into().unwrap_or(u64::MAX)
     }
 }
 
-impl Procedure<'_> {
+impl PointInTimeCopy<'_> {
     /// Copies each source with the copier at the same position.
-    pub fn run(&self, sources: &[&Source], copiers: &mut [impl Copier]) -> Result<Taken> {
+    pub fn run(&self, sources: &[&SourceVolume], copiers: &mut [impl PassCopier]) -> Result<CopiedInstant> {
         let lives = priority::lowered(|| self.live_passes(sources, copiers))?;
         let capture = match self.stillness {
-            Stillness::Paused => Some(self.prepare_capture(sources, &lives)?),
-            Stillness::Stopped => None,
+            QuiesceMode::Paused => Some(self.prepare_capture(sources, &lives)?),
+            QuiesceMode::Stopped => None,
         };
         self.link.hold()?;
         let (time, began) = (Timestamp::now(), Instant::now());
@@ -106,19 +106,29 @@ impl Procedure<'_> {
             changed.try_for_each(|(view, copier)| view.check(copier.copy(view)))
         };
         match self.stillness {
-            Stillness::Paused => self.link.say(Message::Release).and_then(|()| priority::lowered(finish))?,
-            Stillness::Stopped => finish()?,
+            QuiesceMode::Paused => {
+                self.link.say(ControlMessage::Release).and_then(|()| priority::lowered(finish))?
+            }
+            QuiesceMode::Stopped => finish()?,
         }
-        Ok(Taken { time, pause, warnings: views.iter().flat_map(|view| view.summary.warning()).collect() })
+        Ok(CopiedInstant {
+            time,
+            pause,
+            warnings: views.iter().flat_map(|view| view.summary.warning()).collect(),
+        })
     }
 
-    fn live_passes(&self, sources: &[&Source], copiers: &mut [impl Copier]) -> Result<Vec<Live>> {
+    fn live_passes(
+        &self,
+        sources: &[&SourceVolume],
+        copiers: &mut [impl PassCopier],
+    ) -> Result<Vec<PrecopiedVolume>> {
         let mut lives = Vec::new();
         for (source, copier) in sources.iter().zip(&mut *copiers) {
             let began = Instant::now();
-            let view = self.live_view(&Arc::new(Root::open(&source.files)?), None)?;
+            let view = self.live_view(&Arc::new(TreeRoot::open(&source.files)?), None)?;
             copier.copy(&view)?;
-            lives.push(Live { changed_bytes: view.summary.hot_bytes, view, began });
+            lives.push(PrecopiedVolume { changed_bytes: view.summary.hot_bytes, view, began });
         }
         for pass in 1..=LIVE_PASSES_MAX {
             let mut is_repeated = false;
@@ -126,7 +136,7 @@ impl Procedure<'_> {
                 if let Some((view, began)) = self.survey(live)?.filter(|_| pass < LIVE_PASSES_MAX) {
                     copier.copy(&view)?;
                     (*live, is_repeated) =
-                        (Live { changed_bytes: view.summary.hot_bytes, view, began }, true);
+                        (PrecopiedVolume { changed_bytes: view.summary.hot_bytes, view, began }, true);
                 }
             }
             if !is_repeated {
@@ -137,7 +147,7 @@ impl Procedure<'_> {
     }
 
     /// Returns a new view if another live pass is worth it. Its sync also spares the pause from writing the files that it clones.
-    fn survey(&self, live: &mut Live) -> Result<Option<(Arc<View>, Instant)>> {
+    fn survey(&self, live: &mut PrecopiedVolume) -> Result<Option<(Arc<FileListing>, Instant)>> {
         /// A file takes as long to capture as this many bytes.
         const BYTES_OF_A_FILE: u64 = 32 << 10;
         /// A move sends only the changed blocks of a hot file. After this many quick passes, these are worth sending.
@@ -149,27 +159,27 @@ impl Procedure<'_> {
         let view = self.live_view(&live.view.root, Some(&live.view))?;
         let summary = &view.summary;
         live.changed_bytes = summary.new_bytes + summary.hot_bytes;
-        let is_long = self.stillness == Stillness::Stopped && lasted > self.tuning.quick_pass * LONG_PASS;
+        let is_long = self.stillness == QuiesceMode::Stopped && lasted > self.tuning.quick_pass * LONG_PASS;
         let gain = summary.new_bytes
             + summary.new_files * BYTES_OF_A_FILE
             + if is_long { summary.hot_bytes } else { 0 };
         Ok((gain >= self.tuning.repeat_bytes).then_some((view, began)))
     }
 
-    fn live_view(&self, root: &Arc<Root>, previous: Option<&View>) -> Result<Arc<View>> {
+    fn live_view(&self, root: &Arc<TreeRoot>, previous: Option<&FileListing>) -> Result<Arc<FileListing>> {
         let hot_since = Timestamp::now() - self.tuning.margin;
         root.sync()?;
         scan::scan(
             root,
             &self.scratch.directory,
             previous,
-            Mode::Live { hot_since, margin: self.tuning.margin },
+            ScanMode::Live { hot_since, margin: self.tuning.margin },
         )
     }
 
     /// Fails before the pause if the capture is known to be too large.
-    fn prepare_capture(&self, sources: &[&Source], lives: &[Live]) -> Result<Capture> {
-        let capture = Capture::new(self.scratch, sources)?;
+    fn prepare_capture(&self, sources: &[&SourceVolume], lives: &[PrecopiedVolume]) -> Result<JobCapture> {
+        let capture = JobCapture::new(self.scratch, sources)?;
         let copied = lives.iter().enumerate().filter(|(volume, _)| !capture.can_clone(*volume));
         capture.check_room(copied.map(|(_, live)| live.changed_bytes).sum())?;
         Ok(capture)
@@ -177,15 +187,15 @@ impl Procedure<'_> {
 
     fn still_views(
         &self,
-        lives: &[Live],
-        mut capture: Option<Capture>,
+        lives: &[PrecopiedVolume],
+        mut capture: Option<JobCapture>,
         began: Instant,
-    ) -> Result<Vec<Arc<View>>> {
+    ) -> Result<Vec<Arc<FileListing>>> {
         let mut views = Vec::new();
         for (volume, live) in lives.iter().enumerate() {
             let mode = match &mut capture {
-                Some(capture) => Mode::Paused(capture.of_volume(volume, began, self.tuning.pause_max)),
-                None => Mode::Stopped,
+                Some(capture) => ScanMode::Paused(capture.of_volume(volume, began, self.tuning.pause_max)),
+                None => ScanMode::Stopped,
             };
             views.push(scan::scan(&live.view.root, &self.scratch.directory, Some(&live.view), mode)?);
         }

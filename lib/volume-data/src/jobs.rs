@@ -6,7 +6,7 @@ use std::time::Duration;
 use api_objects::ids::SnapshotId;
 use serde::{Deserialize, Serialize};
 
-use crate::orders::{RepositoryKey, Stillness};
+use crate::volume_commands::{QuiesceMode, RepositoryKey};
 
 /// The longest pause of an application, after which the job fails. With the default settings, a liveness probe restarts a container
 /// that does not reply for a little longer.
@@ -16,13 +16,13 @@ pub const PRUNE_GRACE: Duration = Duration::from_hours(6);
 
 /// The work of one `Worker`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Job {
+pub enum WorkerJob {
     /// Backs up volumes at one instant.
     Backup {
         /// The volumes, in the order of their repositories.
         volumes: Vec<BackupVolume>,
         /// Room for the files that change during the backup.
-        scratch: Scratch,
+        scratch: ScratchSpace,
         /// The host name in the snapshots.
         host: String,
     },
@@ -35,16 +35,16 @@ pub enum Job {
         /// The id of the snapshot.
         snapshot: SnapshotId,
     },
-    /// Writes the files of a volume for [`Job::Receive`].
+    /// Writes the files of a volume for [`WorkerJob::Receive`].
     Send {
         /// The volume whose files are sent.
-        source: Source,
+        source: SourceVolume,
         /// Room for the files that change during the job.
-        scratch: Scratch,
+        scratch: ScratchSpace,
         /// How the files are kept from changing.
-        stillness: Stillness,
+        stillness: QuiesceMode,
     },
-    /// Fills a directory from the data of [`Job::Send`].
+    /// Fills a directory from the data of [`WorkerJob::Send`].
     Receive {
         /// The empty directory that receives the files.
         files: PathBuf,
@@ -54,7 +54,7 @@ pub enum Job {
         /// The key of repository 0, which opens no other one.
         key: RepositoryKey,
         /// The work to do on the repository.
-        task: Task,
+        task: RepositoryTask,
     },
 }
 
@@ -62,7 +62,7 @@ pub enum Job {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BackupVolume {
     /// The volume whose files are backed up.
-    pub source: Source,
+    pub source: SourceVolume,
     /// The key of this volume's repository, which opens no other one.
     pub key: RepositoryKey,
     /// The tags of the snapshot.
@@ -71,7 +71,7 @@ pub struct BackupVolume {
 
 /// A volume to read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Source {
+pub struct SourceVolume {
     /// The directory that pods see.
     pub files: PathBuf,
     /// A directory on the same file system and outside of `files`, for unnamed clones of files. It must be `None` if a hook may
@@ -81,7 +81,7 @@ pub struct Source {
 
 /// Room on the host for unnamed files, which disappear with the `Worker`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Scratch {
+pub struct ScratchSpace {
     /// The directory in which the unnamed files are created. It must exist.
     pub directory: PathBuf,
     /// The limit for copies of changed files.
@@ -90,7 +90,7 @@ pub struct Scratch {
 
 /// Work on a repository.
 #[derive(Clone, Serialize, Deserialize)]
-pub enum Task {
+pub enum RepositoryTask {
     /// Creates the repository, or what an interrupted attempt has left out. Several servers may do this at once.
     Init {
         /// Opens the repository with restic.
@@ -106,24 +106,24 @@ pub enum Task {
         grace: Duration,
     },
     /// Checks that no snapshot lacks any of its data, reads a share of that data, and lists the snapshots.
-    Verify(Share),
+    Verify(DataSubset),
 }
 
 /// One of several parts of about equal size, into which the ids of packs or blobs divide the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Share {
+pub struct DataSubset {
     /// Counts from 0.
     pub number: u32,
     /// The number of parts.
     pub of: u32,
 }
 
-impl Share {
+impl DataSubset {
     /// All data.
     pub const ALL: Self = Self { number: 0, of: 1 };
 }
 
-impl std::fmt::Debug for Task {
+impl std::fmt::Debug for RepositoryTask {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(match self {
             Self::Init { .. } => "Init",

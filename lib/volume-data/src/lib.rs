@@ -6,9 +6,9 @@
 pub mod cache;
 pub mod frames;
 pub mod jobs;
-pub mod orders;
 pub mod server;
 pub mod storage;
+pub mod volume_commands;
 pub mod worker;
 
 mod failure;

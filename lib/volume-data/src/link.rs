@@ -7,15 +7,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
 use bytes::Bytes;
 
-use crate::failure::{Context as _, Error, Result};
-use crate::frames::{self, Frame};
-use crate::orders::{Message, Progress};
-use crate::requests::{Action, Reply, Request};
+use crate::failure::{ErrorContext as _, Result, WorkerError};
+use crate::frames::{self, VolumeFrame};
+use crate::requests::{StorageOperation, StorageReply, StorageRequest};
+use crate::volume_commands::{CommandProgress, ControlMessage};
 
 /// Data frames that are read ahead.
 const QUEUED_MAX: usize = 4;
 
-pub(crate) struct Link {
+pub(crate) struct WorkerPipes {
     output: Mutex<File>,
     data: Mutex<mpsc::Receiver<Bytes>>,
     held: Mutex<mpsc::Receiver<()>>,
@@ -25,12 +25,12 @@ pub(crate) struct Link {
 }
 
 /// The data frames as one stream of bytes.
-pub(crate) struct Stream<'a> {
-    link: &'a Link,
+pub(crate) struct DataStream<'a> {
+    link: &'a WorkerPipes,
     unread: Bytes,
 }
 
-impl Link {
+impl WorkerPipes {
     /// Starts a thread that reads the input until it ends.
     pub fn new(mut input: File, output: File) -> Arc<Self> {
         let (data_sender, data) = mpsc::sync_channel(QUEUED_MAX);
@@ -39,9 +39,9 @@ impl Link {
             while let Ok(frame) = read_frame(&mut input) {
                 // The input is drained also after the job has ended, so that the parent can go on to read the result.
                 match frame {
-                    Frame::Data(bytes) => drop(data_sender.send(bytes)),
-                    Frame::Control(Message::Held) => drop(held_sender.try_send(())),
-                    Frame::Control(_) => {}
+                    VolumeFrame::Data(bytes) => drop(data_sender.send(bytes)),
+                    VolumeFrame::Control(ControlMessage::Held) => drop(held_sender.try_send(())),
+                    VolumeFrame::Control(_) => {}
                 }
             }
         });
@@ -55,14 +55,14 @@ impl Link {
         })
     }
 
-    pub fn say(&self, message: Message) -> Result<()> {
-        self.write(&Frame::Control(message)).cannot("write to the server")
+    pub fn say(&self, message: ControlMessage) -> Result<()> {
+        self.write(&VolumeFrame::Control(message)).cannot("write to the server")
     }
 
     /// Returns when the files no longer change.
     pub fn hold(&self) -> Result<()> {
-        self.say(Message::Hold)?;
-        lock(&self.held).recv().map_err(|_| Error::Closed)
+        self.say(ControlMessage::Hold)?;
+        lock(&self.held).recv().map_err(|_| WorkerError::Closed)
     }
 
     /// Whether the parent has stopped reading, which cancels the job.
@@ -82,9 +82,9 @@ impl Link {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> CommandProgress {
         let (bytes, total) = (self.bytes.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed));
-        Progress { bytes: if total == 0 { bytes } else { bytes.min(total) }, total }
+        CommandProgress { bytes: if total == 0 { bytes } else { bytes.min(total) }, total }
     }
 
     /// Sends a request, and returns the content of the reply. `None` is a missing file. `operation` describes it in an error.
@@ -92,41 +92,43 @@ impl Link {
         &self,
         operation: &str,
         repository: usize,
-        action: Action,
+        action: StorageOperation,
         content: &[Bytes],
     ) -> Result<Option<Bytes>> {
         // The lock lets one thread at a time have a request under way.
         let data = lock(&self.data);
-        let request = Request { repository, action, bytes: content.iter().map(Bytes::len).sum() };
-        self.write_request(&request, content).map_err(|_| Error::Closed)?;
-        let head = data.recv().map_err(|_| Error::Closed)?;
+        let request = StorageRequest { repository, action, bytes: content.iter().map(Bytes::len).sum() };
+        self.write_request(&request, content).map_err(|_| WorkerError::Closed)?;
+        let head = data.recv().map_err(|_| WorkerError::Closed)?;
         match serde_json::from_slice(&head).cannot("read the reply of the server")? {
-            Reply::Missing => Ok(None),
-            Reply::Failed(reason) => Err(Error::Destination { operation: operation.to_owned(), reason }),
-            Reply::Content(bytes) => {
+            StorageReply::Missing => Ok(None),
+            StorageReply::Failed(reason) => {
+                Err(WorkerError::Destination { operation: operation.to_owned(), reason })
+            }
+            StorageReply::Content(bytes) => {
                 let mut content = Vec::with_capacity(bytes);
                 while content.len() < bytes {
-                    content.extend_from_slice(&data.recv().map_err(|_| Error::Closed)?);
+                    content.extend_from_slice(&data.recv().map_err(|_| WorkerError::Closed)?);
                 }
                 Ok(Some(content.into()))
             }
         }
     }
 
-    pub fn stream(&self) -> Stream<'_> {
-        Stream { link: self, unread: Bytes::new() }
+    pub fn stream(&self) -> DataStream<'_> {
+        DataStream { link: self, unread: Bytes::new() }
     }
 
-    fn write_request(&self, request: &Request, content: &[Bytes]) -> io::Result<()> {
+    fn write_request(&self, request: &StorageRequest, content: &[Bytes]) -> io::Result<()> {
         /// The blobs of small files are joined into frames of this size.
         const JOINED_BYTES: usize = 128 << 10;
-        self.write(&Frame::Data(serde_json::to_vec(request)?.into()))?;
+        self.write(&VolumeFrame::Data(serde_json::to_vec(request)?.into()))?;
         let mut stream = io::BufWriter::with_capacity(JOINED_BYTES.min(request.bytes), self.stream());
         content.iter().try_for_each(|part| stream.write_all(part))?;
         stream.flush()
     }
 
-    fn write(&self, frame: &Frame) -> io::Result<()> {
+    fn write(&self, frame: &VolumeFrame) -> io::Result<()> {
         let (head, content) = frame.encode()?;
         self.write_parts(head, &content)
     }
@@ -138,10 +140,10 @@ impl Link {
     }
 }
 
-impl Read for Stream<'_> {
+impl Read for DataStream<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.unread.is_empty() {
-            self.unread = lock(&self.link.data).recv().map_err(|_| io::Error::other(Error::Closed))?;
+            self.unread = lock(&self.link.data).recv().map_err(|_| io::Error::other(WorkerError::Closed))?;
         }
         let part = self.unread.split_to(self.unread.len().min(buffer.len()));
         buffer[..part.len()].copy_from_slice(&part);
@@ -149,10 +151,10 @@ impl Read for Stream<'_> {
     }
 }
 
-impl Write for Stream<'_> {
+impl Write for DataStream<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let part = &bytes[..bytes.len().min(frames::BYTES_MAX)];
-        self.link.write_parts(Frame::data_head(part.len())?, part).map(|()| part.len())
+        self.link.write_parts(VolumeFrame::data_head(part.len())?, part).map(|()| part.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -165,10 +167,10 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn read_frame(input: &mut File) -> io::Result<Frame> {
+fn read_frame(input: &mut File) -> io::Result<VolumeFrame> {
     let mut head = [0; 5];
     input.read_exact(&mut head)?;
-    let mut content = vec![0; Frame::length(head)?];
+    let mut content = vec![0; VolumeFrame::length(head)?];
     input.read_exact(&mut content)?;
-    Frame::decode(head, content)
+    VolumeFrame::decode(head, content)
 }

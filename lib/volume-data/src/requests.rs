@@ -14,28 +14,28 @@ pub(crate) const FILE_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Request {
+pub(crate) struct StorageRequest {
     pub repository: usize,
-    pub action: Action,
+    pub action: StorageOperation,
     /// The length of the content.
     pub bytes: usize,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Action {
+pub(crate) enum StorageOperation {
     /// The reply has pairs of id and size in JSON.
-    List(Kind),
-    Read(Name, Option<Range<u64>>),
-    Put(Name),
-    Remove(Name),
+    List(RepositoryFileKind),
+    Read(RepositoryFileName, Option<Range<u64>>),
+    Put(RepositoryFileName),
+    Remove(RepositoryFileName),
     /// The content has the snapshots of the outcome in JSON. They may be too many for a control frame.
     Report,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Reply {
+pub(crate) enum StorageReply {
     /// Content of this length follows.
     Content(usize),
     Missing,
@@ -44,7 +44,7 @@ pub(crate) enum Reply {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Kind {
+pub(crate) enum RepositoryFileKind {
     Config,
     Key,
     Snapshot,
@@ -54,12 +54,12 @@ pub(crate) enum Kind {
 
 /// A file of a repository. Except for the configuration, its id is the hash of its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Name {
-    pub kind: Kind,
+pub(crate) struct RepositoryFileName {
+    pub kind: RepositoryFileKind,
     pub id: Id,
 }
 
-impl Kind {
+impl RepositoryFileKind {
     pub fn directory(self) -> &'static str {
         match self {
             Self::Config => "config",
@@ -71,18 +71,20 @@ impl Kind {
     }
 }
 
-impl Name {
+impl RepositoryFileName {
     pub fn path(&self) -> String {
         let (directory, id) = (self.kind.directory(), self.id.to_hex());
         match self.kind {
-            Kind::Config => directory.to_owned(),
-            Kind::Pack => format!("{directory}/{}/{}", &id[..2], &*id),
-            Kind::Key | Kind::Snapshot | Kind::Index => format!("{directory}/{}", &*id),
+            RepositoryFileKind::Config => directory.to_owned(),
+            RepositoryFileKind::Pack => format!("{directory}/{}/{}", &id[..2], &*id),
+            RepositoryFileKind::Key | RepositoryFileKind::Snapshot | RepositoryFileKind::Index => {
+                format!("{directory}/{}", &*id)
+            }
         }
     }
 
     pub fn fits(&self, content: &[u8]) -> bool {
-        self.kind == Kind::Config || self.id == hash(content)
+        self.kind == RepositoryFileKind::Config || self.id == hash(content)
     }
 }
 

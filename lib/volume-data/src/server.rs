@@ -1,4 +1,4 @@
-//! The server's end of an order: replies to a `Worker`'s requests for the files of repositories, as far as its rights go.
+//! The server's end of an order: replies to a `VolumeWorker`'s requests for the files of repositories, as far as its rights go.
 //!
 //! A node is not trusted. It reaches only the offered repositories, and can neither replace nor remove a file. Its snapshots are held
 //! back until the whole order has succeeded.
@@ -14,15 +14,15 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use self::session::Session;
-use crate::frames::{self, Frame};
-use crate::jobs::{Job, Task};
-use crate::orders::{Message, Outcome, Progress, RepositoryKey};
-use crate::requests::{FILE_BYTES_MAX, Reply, Request};
-use crate::storage::Storage;
-use crate::worker::Worker;
+use self::session::RepositorySession;
+use crate::frames::{self, VolumeFrame};
+use crate::jobs::{RepositoryTask, WorkerJob};
+use crate::requests::{FILE_BYTES_MAX, StorageReply, StorageRequest};
+use crate::storage::RepositoryStorage;
+use crate::volume_commands::{CommandProgress, ControlMessage, RepositoryKey, VolumeCommandOutcome};
+use crate::worker::VolumeWorker;
 
-/// After this time without a frame, the connection counts as lost. A `Worker` sends one every second.
+/// After this time without a frame, the connection counts as lost. A `VolumeWorker` sends one every second.
 pub const SILENCE_MAX: Duration = Duration::from_mins(1);
 const ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Frames that wait to be written. They are parts of one reply, so more would gain nothing.
@@ -30,25 +30,25 @@ const QUEUED_MAX: usize = 2;
 
 /// What the other end may do with the offered repositories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rights {
+pub enum RepositoryAccess {
     /// Read all but the key files.
     Read,
     /// Also add packs, index files, and one snapshot to each repository.
     Append,
-    /// Everything. Only for a `Worker` of the server itself.
+    /// Everything. Only for a `VolumeWorker` of the server itself.
     Full,
 }
 
 /// The reason why an order did not succeed. No snapshot of it remains, unless the variant says so.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The `Worker` or its node has reported this reason.
+pub enum SessionError {
+    /// The `VolumeWorker` or its node has reported this reason.
     #[error("{0}")]
     Failed(String),
     /// The repository is not whole.
     #[error("{0}")]
     Damaged(String),
-    /// The process of the `Worker` could not be started.
+    /// The process of the `VolumeWorker` could not be started.
     #[error("cannot start the helper process: {0}")]
     Start(io::Error),
     /// The stream broke, or had an invalid frame.
@@ -77,12 +77,19 @@ pub enum Error {
 /// The order has failed.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin,
-    repositories: &[Arc<dyn Storage>],
-    rights: Rights,
-    mut progress: impl FnMut(Progress) + Send,
-) -> Result<Outcome, Error> {
+    repositories: &[Arc<dyn RepositoryStorage>],
+    rights: RepositoryAccess,
+    mut progress: impl FnMut(CommandProgress) + Send,
+) -> Result<VolumeCommandOutcome, SessionError> {
     let (mut from, mut to) = tokio::io::split(stream);
-    converse(&mut from, &mut to, Session::new(repositories, rights), Holds::Refused, &mut progress).await
+    converse(
+        &mut from,
+        &mut to,
+        RepositorySession::new(repositories, rights),
+        HoldPolicy::Refused,
+        &mut progress,
+    )
+    .await
 }
 
 /// Executes a task in a process of its own.
@@ -90,61 +97,63 @@ pub async fn serve(
 /// # Errors
 /// The task has failed.
 pub async fn run(
-    storage: Arc<dyn Storage>,
+    storage: Arc<dyn RepositoryStorage>,
     key: &RepositoryKey,
-    task: Task,
-    progress: impl FnMut(Progress) + Send,
-) -> Result<Outcome, Error> {
-    let worker = Worker::spawn(&Job::Maintain { key: key.clone(), task }).await.map_err(Error::Start)?;
-    serve_worker(worker, &[storage], Rights::Full, progress).await
+    task: RepositoryTask,
+    progress: impl FnMut(CommandProgress) + Send,
+) -> Result<VolumeCommandOutcome, SessionError> {
+    let worker = VolumeWorker::spawn(&WorkerJob::Maintain { key: key.clone(), task })
+        .await
+        .map_err(SessionError::Start)?;
+    serve_worker(worker, &[storage], RepositoryAccess::Full, progress).await
 }
 
-/// Serves a `Worker` of this host until it has ended. If it asks for a pause, nothing is paused.
+/// Serves a `VolumeWorker` of this host until it has ended. If it asks for a pause, nothing is paused.
 ///
 /// # Errors
 /// The job has failed.
 pub async fn serve_worker(
-    worker: Worker,
-    repositories: &[Arc<dyn Storage>],
-    rights: Rights,
-    mut progress: impl FnMut(Progress) + Send,
-) -> Result<Outcome, Error> {
-    let Worker { mut input, mut output, mut process } = worker;
-    let session = Session::new(repositories, rights);
-    match converse(&mut output, &mut input, session, Holds::Granted, &mut progress).await {
-        Err(Error::Closed) => Err(Error::Failed(process.failure().await)),
+    worker: VolumeWorker,
+    repositories: &[Arc<dyn RepositoryStorage>],
+    rights: RepositoryAccess,
+    mut progress: impl FnMut(CommandProgress) + Send,
+) -> Result<VolumeCommandOutcome, SessionError> {
+    let VolumeWorker { mut input, mut output, mut process } = worker;
+    let session = RepositorySession::new(repositories, rights);
+    match converse(&mut output, &mut input, session, HoldPolicy::Granted, &mut progress).await {
+        Err(SessionError::Closed) => Err(SessionError::Failed(process.failure().await)),
         result => result,
     }
 }
 
-/// A node answers [`Message::Hold`] itself, so only a `Worker` without a node sends it to a server.
+/// A node answers [`ControlMessage::Hold`] itself, so only a `VolumeWorker` without a node sends it to a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Holds {
+enum HoldPolicy {
     Granted,
     Refused,
 }
 
-struct Peer<'a> {
+struct SessionPeer<'a> {
     from: &'a mut (dyn AsyncRead + Send + Unpin),
-    queue: mpsc::Sender<Frame>,
-    holds: Holds,
-    progress: &'a mut (dyn FnMut(Progress) + Send),
+    queue: mpsc::Sender<VolumeFrame>,
+    holds: HoldPolicy,
+    progress: &'a mut (dyn FnMut(CommandProgress) + Send),
 }
 
-enum Received {
+enum ReceivedFrame {
     Data(Bytes),
-    Done(Outcome),
+    Done(VolumeCommandOutcome),
 }
 
 async fn converse(
     from: &mut (dyn AsyncRead + Send + Unpin),
     to: &mut (dyn AsyncWrite + Send + Unpin),
-    session: Session,
-    holds: Holds,
-    progress: &mut (dyn FnMut(Progress) + Send),
-) -> Result<Outcome, Error> {
+    session: RepositorySession,
+    holds: HoldPolicy,
+    progress: &mut (dyn FnMut(CommandProgress) + Send),
+) -> Result<VolumeCommandOutcome, SessionError> {
     let (queue, queued) = mpsc::channel(QUEUED_MAX);
-    let answer = Peer { from, queue, holds, progress }.answer(session);
+    let answer = SessionPeer { from, queue, holds, progress }.answer(session);
     tokio::pin!(answer);
     tokio::select! {
         result = &mut answer => result,
@@ -153,8 +162,8 @@ async fn converse(
     }
 }
 
-async fn write(mut to: &mut (dyn AsyncWrite + Send + Unpin), mut queued: mpsc::Receiver<Frame>) {
-    let alive = Some(Frame::Control(Message::Alive));
+async fn write(mut to: &mut (dyn AsyncWrite + Send + Unpin), mut queued: mpsc::Receiver<VolumeFrame>) {
+    let alive = Some(VolumeFrame::Control(ControlMessage::Alive));
     while let Some(frame) = timeout(ALIVE_INTERVAL, queued.recv()).await.unwrap_or_else(|_| alive.clone()) {
         if frame.write(&mut to).await.is_err() {
             return;
@@ -162,13 +171,13 @@ async fn write(mut to: &mut (dyn AsyncWrite + Send + Unpin), mut queued: mpsc::R
     }
 }
 
-impl Peer<'_> {
-    async fn answer(mut self, mut session: Session) -> Result<Outcome, Error> {
+impl SessionPeer<'_> {
+    async fn answer(mut self, mut session: RepositorySession) -> Result<VolumeCommandOutcome, SessionError> {
         loop {
-            let request: Request = match self.receive().await? {
-                Received::Done(outcome) => return blocking(move || session.finish(outcome)).await?,
-                Received::Data(head) => {
-                    serde_json::from_slice(&head).map_err(|_| Error::Refused("it is invalid"))?
+            let request: StorageRequest = match self.receive().await? {
+                ReceivedFrame::Done(outcome) => return blocking(move || session.finish(outcome)).await?,
+                ReceivedFrame::Data(head) => {
+                    serde_json::from_slice(&head).map_err(|_| SessionError::Refused("it is invalid"))?
                 }
             };
             session.admit(&request)?;
@@ -179,61 +188,71 @@ impl Peer<'_> {
         }
     }
 
-    async fn content(&mut self, bytes: usize) -> Result<Bytes, Error> {
+    async fn content(&mut self, bytes: usize) -> Result<Bytes, SessionError> {
         let mut content = Vec::with_capacity(bytes.min(FILE_BYTES_MAX));
         while content.len() < bytes {
             match self.receive().await? {
-                Received::Data(part) if part.len() <= bytes - content.len() => {
+                ReceivedFrame::Data(part) if part.len() <= bytes - content.len() => {
                     content.extend_from_slice(&part)
                 }
-                _ => return Err(Error::Refused("its content does not have the announced length")),
+                _ => return Err(SessionError::Refused("its content does not have the announced length")),
             }
         }
         Ok(content.into())
     }
 
-    async fn receive(&mut self) -> Result<Received, Error> {
+    async fn receive(&mut self) -> Result<ReceivedFrame, SessionError> {
         loop {
-            let frame = timeout(SILENCE_MAX, Frame::read(&mut self.from)).await.map_err(|_| Error::Silent)?;
+            let frame = timeout(SILENCE_MAX, VolumeFrame::read(&mut self.from))
+                .await
+                .map_err(|_| SessionError::Silent)?;
             let frame = frame.map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => Error::Closed,
-                _ => Error::Stream(error),
+                io::ErrorKind::UnexpectedEof => SessionError::Closed,
+                _ => SessionError::Stream(error),
             })?;
-            match frame.ok_or(Error::Closed)? {
-                Frame::Data(data) => return Ok(Received::Data(data)),
-                Frame::Control(Message::Done(outcome)) => return Ok(Received::Done(outcome)),
-                Frame::Control(Message::Failed(reason)) => return Err(Error::Failed(reason)),
-                Frame::Control(Message::Progress(progress)) => (self.progress)(progress),
-                Frame::Control(Message::Hold) if self.holds == Holds::Granted => {
-                    self.send(Frame::Control(Message::Held)).await?;
+            match frame.ok_or(SessionError::Closed)? {
+                VolumeFrame::Data(data) => return Ok(ReceivedFrame::Data(data)),
+                VolumeFrame::Control(ControlMessage::Done(outcome)) => {
+                    return Ok(ReceivedFrame::Done(outcome));
                 }
-                Frame::Control(Message::Damaged(reason)) => return Err(Error::Damaged(reason)),
-                Frame::Control(Message::Hold) => return Err(Error::Refused("this order has no pause")),
-                Frame::Control(_) => {}
+                VolumeFrame::Control(ControlMessage::Failed(reason)) => {
+                    return Err(SessionError::Failed(reason));
+                }
+                VolumeFrame::Control(ControlMessage::Progress(progress)) => (self.progress)(progress),
+                VolumeFrame::Control(ControlMessage::Hold) if self.holds == HoldPolicy::Granted => {
+                    self.send(VolumeFrame::Control(ControlMessage::Held)).await?;
+                }
+                VolumeFrame::Control(ControlMessage::Damaged(reason)) => {
+                    return Err(SessionError::Damaged(reason));
+                }
+                VolumeFrame::Control(ControlMessage::Hold) => {
+                    return Err(SessionError::Refused("this order has no pause"));
+                }
+                VolumeFrame::Control(_) => {}
             }
         }
     }
 
-    async fn reply(&mut self, result: io::Result<Option<Bytes>>) -> Result<(), Error> {
+    async fn reply(&mut self, result: io::Result<Option<Bytes>>) -> Result<(), SessionError> {
         let (reply, mut content) = match result {
-            Ok(Some(content)) => (Reply::Content(content.len()), content),
-            Ok(None) => (Reply::Missing, Bytes::new()),
-            Err(error) => (Reply::Failed(error.to_string()), Bytes::new()),
+            Ok(Some(content)) => (StorageReply::Content(content.len()), content),
+            Ok(None) => (StorageReply::Missing, Bytes::new()),
+            Err(error) => (StorageReply::Failed(error.to_string()), Bytes::new()),
         };
-        self.send(Frame::Data(serde_json::to_vec(&reply).expect("a reply is JSON").into())).await?;
+        self.send(VolumeFrame::Data(serde_json::to_vec(&reply).expect("a reply is JSON").into())).await?;
         while !content.is_empty() {
-            self.send(Frame::Data(content.split_to(content.len().min(frames::BYTES_MAX)))).await?;
+            self.send(VolumeFrame::Data(content.split_to(content.len().min(frames::BYTES_MAX)))).await?;
         }
         Ok(())
     }
 
     /// If the stream is broken, the next read reports it.
-    async fn send(&mut self, frame: Frame) -> Result<(), Error> {
-        timeout(SILENCE_MAX, self.queue.send(frame)).await.map(drop).map_err(|_| Error::Silent)
+    async fn send(&mut self, frame: VolumeFrame) -> Result<(), SessionError> {
+        timeout(SILENCE_MAX, self.queue.send(frame)).await.map(drop).map_err(|_| SessionError::Silent)
     }
 }
 
 /// The work goes on to its end if the future is dropped.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Error::Stream(error.into()))
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, SessionError> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| SessionError::Stream(error.into()))
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 /// The files of one repository, in restic's default layout: `config`, `keys/ID`, `snapshots/ID`, `index/ID` and `data/XX/ID`.
 ///
 /// The methods may block. They run on the blocking threads of tokio.
-pub trait Storage: Send + Sync + 'static {
+pub trait RepositoryStorage: Send + Sync + 'static {
     /// Returns the name or path and the size of all files below a directory, at any depth. A missing directory is empty.
     ///
     /// # Errors
@@ -18,7 +18,7 @@ pub trait Storage: Send + Sync + 'static {
     /// Reads a file, or a part of it.
     ///
     /// # Errors
-    /// Only a missing file has the kind [`io::ErrorKind::NotFound`].
+    /// Only a missing file has the kind [`io::EvalErrorKind::NotFound`].
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes>;
 
     /// Writes a file atomically and durably, and creates its directories.
@@ -38,12 +38,12 @@ pub trait Storage: Send + Sync + 'static {
 ///
 /// # Errors
 /// The storage cannot be read.
-pub fn is_initialized(storage: &dyn Storage) -> io::Result<bool> {
+pub fn is_initialized(storage: &dyn RepositoryStorage) -> io::Result<bool> {
     let is_key = |(path, _): &(String, u64)| crate::requests::id_of(path).is_some();
     Ok(exists(storage, "config")? && storage.list("keys")?.iter().any(is_key))
 }
 
-pub(crate) fn exists(storage: &dyn Storage, path: &str) -> io::Result<bool> {
+pub(crate) fn exists(storage: &dyn RepositoryStorage, path: &str) -> io::Result<bool> {
     match storage.read(path, Some(0..1)) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

@@ -20,24 +20,26 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::trees::{Description, describe};
-use crate::frames::Frame;
-use crate::instant::Tuning;
-use crate::jobs::{BackupVolume, Job, PAUSE_MAX, Scratch, Share, Source, Task};
-use crate::orders::{Message, Outcome, RepositoryKey};
-use crate::server::{self, Error, Rights};
-use crate::storage::Storage;
-use crate::worker::Worker;
+use crate::frames::VolumeFrame;
+use crate::instant::PassThresholds;
+use crate::jobs::{
+    BackupVolume, DataSubset, PAUSE_MAX, RepositoryTask, ScratchSpace, SourceVolume, WorkerJob,
+};
+use crate::server::{self, RepositoryAccess, SessionError};
+use crate::storage::RepositoryStorage;
+use crate::volume_commands::{ControlMessage, RepositoryKey, VolumeCommandOutcome};
+use crate::worker::VolumeWorker;
 
 const PASSWORD: &str = "correct horse";
 /// One live pass, and a margin of some ticks of the kernel's clock.
-const TUNING: Tuning = Tuning {
+const TUNING: PassThresholds = PassThresholds {
     margin: Duration::from_millis(25),
     quick_pass: Duration::from_hours(1),
     repeat_bytes: 1,
     pause_max: PAUSE_MAX,
 };
 /// As many live passes as possible.
-const REPEATING: Tuning = Tuning { quick_pass: Duration::ZERO, ..TUNING };
+const REPEATING: PassThresholds = PassThresholds { quick_pass: Duration::ZERO, ..TUNING };
 
 type Files = std::collections::BTreeMap<String, Bytes>;
 type Hook = Box<dyn FnMut(&str, &str) -> io::Result<()> + Send>;
@@ -82,7 +84,7 @@ impl Memory {
     }
 }
 
-impl Storage for Memory {
+impl RepositoryStorage for Memory {
     fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
         self.call("list", directory)?;
         let files = self.files().into_iter().filter(|(path, _)| path.starts_with(directory));
@@ -114,7 +116,7 @@ impl Site {
         // The key file takes half a second.
         static EMPTY: LazyLock<Files> = LazyLock::new(|| {
             let repository = Memory::with(Files::new());
-            maintain(&repository, Task::Init { password: PASSWORD.to_owned() }).unwrap();
+            maintain(&repository, RepositoryTask::Init { password: PASSWORD.to_owned() }).unwrap();
             repository.files()
         });
         let directory = tempfile::tempdir().unwrap();
@@ -132,15 +134,15 @@ impl Site {
         tempfile::tempdir_in(&self.directory).unwrap().keep()
     }
 
-    fn scratch(&self) -> Scratch {
-        Scratch { directory: self.directory.path().to_owned(), bytes_max: 1 << 30 }
+    fn scratch(&self) -> ScratchSpace {
+        ScratchSpace { directory: self.directory.path().to_owned(), bytes_max: 1 << 30 }
     }
 
-    fn source(&self) -> Source {
-        Source { files: self.files.clone(), reflinks: self.files.parent().map(Path::to_owned) }
+    fn source(&self) -> SourceVolume {
+        SourceVolume { files: self.files.clone(), reflinks: self.files.parent().map(Path::to_owned) }
     }
 
-    fn job(&self) -> Job {
+    fn job(&self) -> WorkerJob {
         backup_job(&[self], self.scratch())
     }
 
@@ -151,9 +153,10 @@ impl Site {
         (outcome.snapshots[0].id.clone(), describe(&self.files))
     }
 
-    fn restore(&self, snapshot: &str) -> Result<Description, Error> {
+    fn restore(&self, snapshot: &str) -> Result<Description, SessionError> {
         let files = self.empty_directory();
-        let job = Job::Restore { files: files.clone(), key: key(), snapshot: SnapshotId::new(snapshot) };
+        let job =
+            WorkerJob::Restore { files: files.clone(), key: key(), snapshot: SnapshotId::new(snapshot) };
         order(&job, TUNING, &[&self.repository], |_| {}).map(|_| describe(&files))
     }
 
@@ -189,67 +192,75 @@ fn cool_down() {
     std::thread::sleep(2 * TUNING.margin);
 }
 
-fn backup_job(sites: &[&Site], scratch: Scratch) -> Job {
+fn backup_job(sites: &[&Site], scratch: ScratchSpace) -> WorkerJob {
     let volume =
         |site: &&Site| BackupVolume { source: site.source(), key: key(), tags: vec!["claim=a".to_owned()] };
-    Job::Backup { volumes: sites.iter().map(volume).collect(), scratch, host: "node".to_owned() }
+    WorkerJob::Backup { volumes: sites.iter().map(volume).collect(), scratch, host: "node".to_owned() }
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
-fn storages(repositories: &[&Arc<Memory>]) -> Vec<Arc<dyn Storage>> {
-    repositories.iter().map(|memory| Arc::clone(memory) as Arc<dyn Storage>).collect()
+fn storages(repositories: &[&Arc<Memory>]) -> Vec<Arc<dyn RepositoryStorage>> {
+    repositories.iter().map(|memory| Arc::clone(memory) as Arc<dyn RepositoryStorage>).collect()
 }
 
-fn maintain(repository: &Arc<Memory>, task: Task) -> Result<Outcome, Error> {
+fn maintain(repository: &Arc<Memory>, task: RepositoryTask) -> Result<VolumeCommandOutcome, SessionError> {
     block_on(async {
-        let worker = Worker::in_process(&Job::Maintain { key: key(), task }).await.unwrap();
-        server::serve_worker(worker, &storages(&[repository]), Rights::Full, |_| {}).await
+        let worker = VolumeWorker::in_process(&WorkerJob::Maintain { key: key(), task }).await.unwrap();
+        server::serve_worker(worker, &storages(&[repository]), RepositoryAccess::Full, |_| {}).await
     })
 }
 
 /// Plays a node. The callback gets each message of the worker before the node acts on it.
 fn order(
-    job: &Job,
-    tuning: Tuning,
+    job: &WorkerJob,
+    tuning: PassThresholds,
     repositories: &[&Arc<Memory>],
-    on: impl FnMut(&Message),
-) -> Result<Outcome, Error> {
+    on: impl FnMut(&ControlMessage),
+) -> Result<VolumeCommandOutcome, SessionError> {
     order_with(job, tuning, &storages(repositories), on)
 }
 
 fn order_with(
-    job: &Job,
-    tuning: Tuning,
-    storages: &[Arc<dyn Storage>],
-    on: impl FnMut(&Message),
-) -> Result<Outcome, Error> {
-    let rights = if matches!(job, Job::Backup { .. }) { Rights::Append } else { Rights::Read };
+    job: &WorkerJob,
+    tuning: PassThresholds,
+    storages: &[Arc<dyn RepositoryStorage>],
+    on: impl FnMut(&ControlMessage),
+) -> Result<VolumeCommandOutcome, SessionError> {
+    let rights = if matches!(job, WorkerJob::Backup { .. }) {
+        RepositoryAccess::Append
+    } else {
+        RepositoryAccess::Read
+    };
     block_on(async {
         let (server_end, node_end) = tokio::io::duplex(1 << 20);
-        let worker = Worker::tuned(job, tuning).await.unwrap();
+        let worker = VolumeWorker::tuned(job, tuning).await.unwrap();
         tokio::join!(server::serve(server_end, storages, rights, |_| {}), relay(worker, node_end, on)).0
     })
 }
 
-async fn relay(worker: Worker, stream: impl AsyncRead + AsyncWrite, mut on: impl FnMut(&Message)) {
-    let (Worker { input, mut output, .. }, (mut from, mut to)) = (worker, tokio::io::split(stream));
+async fn relay(
+    worker: VolumeWorker,
+    stream: impl AsyncRead + AsyncWrite,
+    mut on: impl FnMut(&ControlMessage),
+) {
+    let (VolumeWorker { input, mut output, .. }, (mut from, mut to)) = (worker, tokio::io::split(stream));
     let input = tokio::sync::Mutex::new(input);
     let down = async {
-        while let Ok(Some(frame)) = Frame::read(&mut from).await {
+        while let Ok(Some(frame)) = VolumeFrame::read(&mut from).await {
             let _ = frame.write(&mut *input.lock().await).await;
         }
     };
     let up = async {
-        while let Ok(Some(frame)) = Frame::read(&mut output).await {
-            if let Frame::Control(message) = &frame {
+        while let Ok(Some(frame)) = VolumeFrame::read(&mut output).await {
+            if let VolumeFrame::Control(message) = &frame {
                 on(message);
             }
             let _ = match frame {
-                Frame::Control(Message::Hold) => {
-                    Frame::Control(Message::Held).write(&mut *input.lock().await).await
+                VolumeFrame::Control(ControlMessage::Hold) => {
+                    VolumeFrame::Control(ControlMessage::Held).write(&mut *input.lock().await).await
                 }
                 frame => frame.write(&mut to).await,
             };

@@ -7,35 +7,39 @@ mod sender;
 use std::io::BufReader;
 use std::path::Path;
 
-use self::sender::Sender;
-use crate::failure::{Context as _, Error, Result};
-use crate::instant::{Procedure, Tuning};
-use crate::jobs::{Scratch, Source};
-use crate::link::Link;
-use crate::orders::{Outcome, Stillness};
-use crate::tree::{FileChange, Writer, decode};
+use self::sender::VolumeSender;
+use crate::failure::{ErrorContext as _, Result, WorkerError};
+use crate::instant::{PassThresholds, PointInTimeCopy};
+use crate::jobs::{ScratchSpace, SourceVolume};
+use crate::link::WorkerPipes;
+use crate::tree::{FileChange, TreeWriter, decode};
+use crate::volume_commands::{QuiesceMode, VolumeCommandOutcome};
 
 /// The version of the stream.
 const VERSION: u8 = 1;
 
 pub(crate) fn send(
-    link: &Link,
-    tuning: Tuning,
-    source: &Source,
-    scratch: &Scratch,
-    stillness: Stillness,
-) -> Result<Outcome> {
-    let mut senders = [Sender::new(link, &scratch.directory, VERSION)?];
-    let taken = Procedure { link, tuning, scratch, stillness }.run(&[source], &mut senders)?;
+    link: &WorkerPipes,
+    tuning: PassThresholds,
+    source: &SourceVolume,
+    scratch: &ScratchSpace,
+    stillness: QuiesceMode,
+) -> Result<VolumeCommandOutcome> {
+    let mut senders = [VolumeSender::new(link, &scratch.directory, VERSION)?];
+    let taken = PointInTimeCopy { link, tuning, scratch, stillness }.run(&[source], &mut senders)?;
     let [sender] = senders;
     sender.finish()?;
-    Ok(Outcome { pause_ms: taken.pause_ms(), warnings: taken.warnings, ..Outcome::default() })
+    Ok(VolumeCommandOutcome {
+        pause_ms: taken.pause_ms(),
+        warnings: taken.warnings,
+        ..VolumeCommandOutcome::default()
+    })
 }
 
-pub(crate) fn receive(link: &Link, files: &Path) -> Result<Outcome> {
-    let (mut writer, mut stream) = (Writer::new(files)?, BufReader::new(link.stream()));
+pub(crate) fn receive(link: &WorkerPipes, files: &Path) -> Result<VolumeCommandOutcome> {
+    let (mut writer, mut stream) = (TreeWriter::new(files)?, BufReader::new(link.stream()));
     if decode::<u8>(&mut stream).cannot("receive the files")? != VERSION {
-        return Err(Error::Invalid(
+        return Err(WorkerError::Invalid(
             "the sending node uses another format; upgrade both nodes to the same version".to_owned(),
         ));
     }
@@ -46,5 +50,5 @@ pub(crate) fn receive(link: &Link, files: &Path) -> Result<Outcome> {
         }
         writer.apply(step)?;
     }
-    Ok(Outcome::default())
+    Ok(VolumeCommandOutcome::default())
 }

@@ -8,8 +8,8 @@ mod reader;
 mod root;
 mod writer;
 
-pub(crate) use self::entry::{Entry, Kind, Stamp, Time, compare, join};
-pub(crate) use self::log::{Log, LogWriter, Records, decode, encode};
-pub(crate) use self::reader::{Contents, Found, Visit, Walk};
-pub(crate) use self::root::Root;
-pub(crate) use self::writer::{FileChange, LinkKey, Writer};
+pub(crate) use self::entry::{FileEntry, FileEntryKind, FileTime, InodeStamp, compare, join};
+pub(crate) use self::log::{SpillLog, SpillLogReader, SpillLogWriter, decode, encode};
+pub(crate) use self::reader::{EntryVisitor, FileContents, FoundEntry, VolumeWalk};
+pub(crate) use self::root::TreeRoot;
+pub(crate) use self::writer::{FileChange, LinkKey, TreeWriter};

@@ -15,14 +15,14 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::unix::pipe;
 
-use crate::failure::{Error, Result};
-use crate::instant::Tuning;
-use crate::jobs::{Job, Task};
-use crate::link::Link;
-use crate::orders::{Message, Outcome};
+use crate::failure::{Result, WorkerError};
+use crate::instant::PassThresholds;
+use crate::jobs::{RepositoryTask, WorkerJob};
+use crate::link::WorkerPipes;
+use crate::volume_commands::{ControlMessage, VolumeCommandOutcome};
 use crate::{frames, priority, repository, transfer};
 
-/// The argument that makes the program a [`Worker`].
+/// The argument that makes the program a [`VolumeWorker`].
 pub const COMMAND: &str = "volume-worker";
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,18 +31,18 @@ const JOB_BYTES_MAX: u32 = 16 << 20;
 
 /// The process that executes one job, with the pipes to it.
 #[derive(Debug)]
-pub struct Worker {
-    /// Takes frames. It must stay open until the `Worker` has sent its last message.
+pub struct VolumeWorker {
+    /// Takes frames. It must stay open until the `VolumeWorker` has sent its last message.
     pub input: pipe::Sender,
-    /// Gives frames. The `Worker` ends within a second after this is closed, and so also after its parent has died.
+    /// Gives frames. The `VolumeWorker` ends within a second after this is closed, and so also after its parent has died.
     pub output: pipe::Receiver,
-    /// Kills the `Worker` when it is dropped.
-    pub process: Process,
+    /// Kills the `VolumeWorker` when it is dropped.
+    pub process: WorkerProcess,
 }
 
 /// The handle of the child process.
 #[derive(Debug)]
-pub struct Process(Option<tokio::process::Child>);
+pub struct WorkerProcess(Option<tokio::process::Child>);
 
 /// Executes the job on standard input. The program must not have started any thread.
 pub fn main() -> ExitCode {
@@ -54,23 +54,23 @@ pub fn main() -> ExitCode {
         return ExitCode::FAILURE;
     };
     limits::watch(&link);
-    if execute(&job, &link, Tuning::default()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if execute(&job, &link, PassThresholds::default()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-impl Worker {
-    /// Starts the running program as a `Worker`, also if its file has been replaced.
+impl VolumeWorker {
+    /// Starts the running program as a `VolumeWorker`, also if its file has been replaced.
     ///
     /// # Errors
     /// The process cannot be started.
-    pub async fn spawn(job: &Job) -> io::Result<Self> {
+    pub async fn spawn(job: &WorkerJob) -> io::Result<Self> {
         Self::spawn_program("/proc/self/exe".as_ref(), job).await
     }
 
-    /// Starts another program as a `Worker`.
+    /// Starts another program as a `VolumeWorker`.
     ///
     /// # Errors
     /// The process cannot be started.
-    pub async fn spawn_program(program: &std::path::Path, job: &Job) -> io::Result<Self> {
+    pub async fn spawn_program(program: &std::path::Path, job: &WorkerJob) -> io::Result<Self> {
         Self::start(job, |input, output| {
             let mut command = tokio::process::Command::new(program);
             // Times in a repository have the offset of the local zone, and must not differ between hosts.
@@ -84,11 +84,11 @@ impl Worker {
     ///
     /// # Errors
     /// The pipes cannot be created.
-    pub async fn in_process(job: &Job) -> io::Result<Self> {
-        Self::tuned(job, Tuning::default()).await
+    pub async fn in_process(job: &WorkerJob) -> io::Result<Self> {
+        Self::tuned(job, PassThresholds::default()).await
     }
 
-    pub(crate) async fn tuned(job: &Job, tuning: Tuning) -> io::Result<Self> {
+    pub(crate) async fn tuned(job: &WorkerJob, tuning: PassThresholds) -> io::Result<Self> {
         Self::start(job, |input, output| {
             std::thread::spawn(move || accept(input, output).map(|(job, link)| execute(&job, &link, tuning)));
             Ok(None)
@@ -97,7 +97,7 @@ impl Worker {
     }
 
     async fn start(
-        job: &Job,
+        job: &WorkerJob,
         launch: impl FnOnce(OwnedFd, OwnedFd) -> io::Result<Option<tokio::process::Child>>,
     ) -> io::Result<Self> {
         let job = serde_json::to_vec(job)?;
@@ -106,20 +106,20 @@ impl Worker {
             // A small pipe only costs more switches between the processes.
             let _ = rustix::pipe::fcntl_setpipe_size(pipe, frames::BYTES_MAX);
         }
-        let process = Process(launch(its_input.into_blocking_fd()?, its_output.into_blocking_fd()?)?);
+        let process = WorkerProcess(launch(its_input.into_blocking_fd()?, its_output.into_blocking_fd()?)?);
         input.write_u32(job.len().try_into().map_err(io::Error::other)?).await?;
         input.write_all(&job).await?;
         Ok(Self { input, output, process })
     }
 }
 
-impl Process {
+impl WorkerProcess {
     /// The id of the process, while it runs.
     pub fn id(&self) -> Option<u32> {
         self.0.as_ref()?.id()
     }
 
-    /// Says why a `Worker` has ended without a result.
+    /// Says why a `VolumeWorker` has ended without a result.
     pub async fn failure(&mut self) -> String {
         /// A process closes its pipes just before it ends.
         const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -132,18 +132,18 @@ impl Process {
     }
 }
 
-fn accept(input: OwnedFd, output: OwnedFd) -> io::Result<(Job, Arc<Link>)> {
+fn accept(input: OwnedFd, output: OwnedFd) -> io::Result<(WorkerJob, Arc<WorkerPipes>)> {
     let mut input = File::from(input);
     let mut length = [0; 4];
     input.read_exact(&mut length)?;
     let mut job = Vec::new();
     (&mut input).take(u32::from_be_bytes(length).min(JOB_BYTES_MAX).into()).read_to_end(&mut job)?;
-    Ok((serde_json::from_slice(&job)?, Link::new(input, output.into())))
+    Ok((serde_json::from_slice(&job)?, WorkerPipes::new(input, output.into())))
 }
 
 /// Returns whether the job has succeeded.
-fn execute(job: &Job, link: &Arc<Link>, tuning: Tuning) -> bool {
-    let report = || link.say(Message::Progress(link.progress()));
+fn execute(job: &WorkerJob, link: &Arc<WorkerPipes>, tuning: PassThresholds) -> bool {
+    let report = || link.say(ControlMessage::Progress(link.progress()));
     let result = std::thread::scope(|scope| {
         let (_running, ended) = mpsc::channel::<()>();
         scope.spawn(move || {
@@ -153,12 +153,12 @@ fn execute(job: &Job, link: &Arc<Link>, tuning: Tuning) -> bool {
         });
         std::panic::catch_unwind(AssertUnwindSafe(|| dispatch(job, link, tuning)))
     });
-    match result.unwrap_or(Err(Error::Crashed)) {
-        Ok(outcome) => report().and_then(|()| link.say(Message::Done(outcome))).is_ok(),
+    match result.unwrap_or(Err(WorkerError::Crashed)) {
+        Ok(outcome) => report().and_then(|()| link.say(ControlMessage::Done(outcome))).is_ok(),
         Err(error) => {
-            let is_damage =
-                matches!(job, Job::Maintain { task: Task::Verify(_), .. }) && error.shows_damage();
-            let message = if is_damage { Message::Damaged } else { Message::Failed };
+            let is_damage = matches!(job, WorkerJob::Maintain { task: RepositoryTask::Verify(_), .. })
+                && error.shows_damage();
+            let message = if is_damage { ControlMessage::Damaged } else { ControlMessage::Failed };
             // If the parent is gone, no other process wants the reason.
             let _ = link.say(message(error.to_string()));
             false
@@ -167,12 +167,20 @@ fn execute(job: &Job, link: &Arc<Link>, tuning: Tuning) -> bool {
 }
 
 /// An application waits for a restore and for the end of a move, so these keep their priority.
-fn dispatch(job: &Job, link: &Arc<Link>, tuning: Tuning) -> Result<Outcome> {
+fn dispatch(
+    job: &WorkerJob,
+    link: &Arc<WorkerPipes>,
+    tuning: PassThresholds,
+) -> Result<VolumeCommandOutcome> {
     match job {
-        Job::Backup { volumes, scratch, host } => repository::back_up(link, tuning, volumes, scratch, host),
-        Job::Restore { files, key, snapshot } => repository::restore(link, files, key, snapshot),
-        Job::Send { source, scratch, stillness } => transfer::send(link, tuning, source, scratch, *stillness),
-        Job::Receive { files } => transfer::receive(link, files),
-        Job::Maintain { key, task } => priority::lowered(|| repository::maintain(link, key, task)),
+        WorkerJob::Backup { volumes, scratch, host } => {
+            repository::back_up(link, tuning, volumes, scratch, host)
+        }
+        WorkerJob::Restore { files, key, snapshot } => repository::restore(link, files, key, snapshot),
+        WorkerJob::Send { source, scratch, stillness } => {
+            transfer::send(link, tuning, source, scratch, *stillness)
+        }
+        WorkerJob::Receive { files } => transfer::receive(link, files),
+        WorkerJob::Maintain { key, task } => priority::lowered(|| repository::maintain(link, key, task)),
     }
 }

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use netproxy::views::Object;
+use netproxy::views::UntypedObject;
 use sha2::{Digest as _, Sha256};
 use x509_parser::extensions::GeneralName;
 
@@ -16,21 +16,21 @@ const DIRECTORY: &str = "kontiki.local/acme-directory";
 
 /// A chain of certificates and its key, in PEM.
 #[derive(Default)]
-pub struct Pair {
+pub struct PemKeyPair {
     pub chain: String,
     pub key: String,
 }
 
 /// What the first certificate of a chain says.
 #[derive(Debug)]
-pub struct Certificate {
+pub struct LeafCertificate {
     pub hosts: BTreeSet<String>,
     /// The end of two thirds of its lifetime.
     pub renewal: Timestamp,
     pub expiry: Timestamp,
 }
 
-impl Pair {
+impl PemKeyPair {
     /// The Secret, which is also the merge patch for an earlier one.
     pub fn secret(&self, name: &str, directory: &str) -> Value {
         json!({
@@ -41,9 +41,9 @@ impl Pair {
     }
 }
 
-impl Certificate {
+impl LeafCertificate {
     /// The certificate of a Secret and the directory of its authority, if this controller has stored it.
-    pub fn stored_in(secret: &Object) -> Option<(Self, &str)> {
+    pub fn stored_in(secret: &UntypedObject) -> Option<(Self, &str)> {
         let (chain, annotations) =
             (STANDARD.decode(secret.data.get("tls.crt")?).ok()?, &secret.metadata.annotations);
         annotations.get(DIGEST).filter(|stored| **stored == digest(&chain))?;

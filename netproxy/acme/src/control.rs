@@ -4,22 +4,25 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use controller_runtime::events::EventApi;
+use controller_runtime::{
+    Action, Client, EventRecorder, EventType, ObjectKey, ObjectReference, PatchKind, Reconcile, WorkQueue,
+    failure,
+};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use instant_acme::Account;
 use jiff::Timestamp;
-use netproxy::views::Caches;
-use runtime::events::Style;
-use runtime::{Client, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity, failure};
+use netproxy::views::CacheGroup;
 use tokio_util::sync::CancellationToken;
 
-use crate::certificate::{Certificate, Pair};
-use crate::inputs::{Authority, INGRESSES, Inputs, SECRETS};
-use crate::ledger::Entry;
-use crate::order::{self, OrderError};
+use crate::certificate::{LeafCertificate, PemKeyPair};
+use crate::inputs::{AcmeAuthority, AcmeInputs, INGRESSES, SECRETS};
+use crate::ledger::OrderRecord;
+use crate::order::{self, AcmeOrderError};
 use crate::plan::{self, SecretView};
-use crate::state::{State, read_secret};
-use crate::transport::{Transport, causes};
+use crate::state::{AcmeState, read_secret};
+use crate::transport::{AcmeTransport, causes};
 
 /// The ledger and the Secret with the challenges have one writer.
 const WORKERS: usize = 1;
@@ -36,41 +39,41 @@ pub fn control(client: Client, stop: CancellationToken) -> BoxFuture<'static, ()
 }
 
 async fn run(client: Client, stop: CancellationToken) {
-    let (mut caches, queue) = (Caches::new(client.clone()), Queue::with_retry_max(RETRY));
-    let inputs = Inputs::follow(&mut caches, &queue).await;
-    let recorder = Recorder::start(client.clone(), "acme", Style::Count, stop.clone());
-    let controller = Controller { client, recorder, inputs, outage: Mutex::default() };
-    runtime::shell::run(Arc::new(controller), queue, WORKERS, Vec::new(), stop).await;
+    let (mut caches, queue) = (CacheGroup::new(client.clone()), WorkQueue::with_retry_max(RETRY));
+    let inputs = AcmeInputs::follow(&mut caches, &queue).await;
+    let recorder = EventRecorder::start(client.clone(), "acme", EventApi::Count, stop.clone());
+    let controller = AcmeController { client, recorder, inputs, outage: Mutex::default() };
+    controller_runtime::controller::run(Arc::new(controller), queue, WORKERS, Vec::new(), stop).await;
 }
 
-struct Controller {
+struct AcmeController {
     client: Client,
-    recorder: Recorder,
-    inputs: Inputs,
-    outage: Mutex<Option<Outage>>,
+    recorder: EventRecorder,
+    inputs: AcmeInputs,
+    outage: Mutex<Option<AccountOutage>>,
 }
 
 /// A failure to open the account. It delays the orders of all Secrets.
 #[derive(Clone)]
-struct Outage {
-    authority: Authority,
+struct AccountOutage {
+    authority: AcmeAuthority,
     until: Timestamp,
     why: String,
 }
 
-impl Reconcile for Controller {
+impl Reconcile for AcmeController {
     fn name(&self) -> &'static str {
         "acme"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let ingresses = &self.inputs.ingresses.group(&key.to_string());
         if ingresses.iter().all(|ingress| ingress.request.is_none()) {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         if self.inputs.is_copy() {
             self.warn(key, "CertificateRefused", "this cluster is a copy, and orders no certificates");
-            return Ok(Next::After(RECHECK));
+            return Ok(Action::RequeueAfter(RECHECK));
         }
         let Some(authority) = self.inputs.authority() else {
             self.warn(
@@ -78,7 +81,7 @@ impl Reconcile for Controller {
                 "CertificateRefused",
                 "the cluster has no authority; run `kontiki config set acme=URL`",
             );
-            return Ok(Next::After(RECHECK));
+            return Ok(Action::RequeueAfter(RECHECK));
         };
         let (secret, now) = (read_secret(&self.client, key).await?, Timestamp::now());
         let view = SecretView {
@@ -93,29 +96,32 @@ impl Reconcile for Controller {
             self.warn(key, "CertificateRefused", why);
         }
         if plan.order.is_empty() {
-            return Ok(plan.renewal.filter(|renewal| now < *renewal).map_or(Next::After(RECHECK), next_at));
+            return Ok(plan
+                .renewal
+                .filter(|renewal| now < *renewal)
+                .map_or(Action::RequeueAfter(RECHECK), next_at));
         }
         let is_renewal = plan.renewal.is_some_and(|renewal| renewal <= now);
         Ok(self.order(&view, &authority, &plan.order, is_renewal).await.unwrap_or_else(|why| {
             tracing::warn!(secret = %key, why, "failed to get a certificate by ACME");
             self.warn(key, "CertificateFailed", &why);
-            Next::After(RETRY)
+            Action::RequeueAfter(RETRY)
         }))
     }
 }
 
-impl Controller {
+impl AcmeController {
     /// Orders and stores a certificate, unless the ledger delays that.
     async fn order(
         &self,
         view: &SecretView<'_>,
-        authority: &Authority,
+        authority: &AcmeAuthority,
         hosts: &BTreeSet<String>,
         is_renewal: bool,
-    ) -> Result<Next, String> {
+    ) -> Result<Action, String> {
         let SecretView { key, directory, .. } = *view;
-        let mut state = State::load(&self.client, directory).await?;
-        let mut entry = Entry::new(&key.namespace, hosts, Timestamp::now());
+        let mut state = AcmeState::load(&self.client, directory).await?;
+        let mut entry = OrderRecord::new(&key.namespace, hosts, Timestamp::now());
         if let Some((until, why)) = state.ledger.delay(&entry, is_renewal) {
             self.warn(key, "CertificateDelayed", &format!("{why}; the next order is at {until:.0}"));
             return Ok(next_at(until));
@@ -124,7 +130,7 @@ impl Controller {
             // A quota or a policy that refuses the Secret would waste the certificate. A webhook may dislike only the empty pair.
             let path = format!("{}?dryRun=All", SECRETS.path(&key.namespace, "", ""));
             if let Err(kube::Error::Api(status)) =
-                self.client.post_path(&path, &Pair::default().secret(&key.name, directory)).await
+                self.client.post_path(&path, &PemKeyPair::default().secret(&key.name, directory)).await
                 && status.code == 403
             {
                 return Err(format!("it cannot be created: {}", status.message));
@@ -134,7 +140,7 @@ impl Controller {
         state.ledger.record(&entry);
         state.save(&self.client, directory).await?;
         let ordered = order::certificate(&self.client, &account, hosts).await;
-        if ordered.as_ref().is_err_and(OrderError::is_unknown_account) {
+        if ordered.as_ref().is_err_and(AcmeOrderError::is_unknown_account) {
             state.account = None;
         }
         entry.retry = transport.retry();
@@ -150,16 +156,16 @@ impl Controller {
 
     async fn connect(
         &self,
-        authority: &Authority,
-        state: &mut State,
-    ) -> Result<(Account, Transport), String> {
+        authority: &AcmeAuthority,
+        state: &mut AcmeState,
+    ) -> Result<(Account, AcmeTransport), String> {
         let outage = self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(outage) =
             outage.filter(|outage| outage.authority == *authority && Timestamp::now() < outage.until)
         {
             return Err(outage.why);
         }
-        let transport = Transport::new(authority.roots.as_deref())?;
+        let transport = AcmeTransport::new(authority.roots.as_deref())?;
         let error = match order::account(&transport, &authority.directory, &mut state.account).await {
             Ok(account) => return Ok((account, transport)),
             Err(error) => error,
@@ -167,7 +173,7 @@ impl Controller {
         let why =
             format!("cannot open an account at the authority of the setting acme: {:.600}", causes(&error));
         let until = transport.retry().unwrap_or_default().max(Timestamp::now() + RETRY);
-        let outage = Outage { authority: authority.clone(), until, why: why.clone() };
+        let outage = AccountOutage { authority: authority.clone(), until, why: why.clone() };
         *self.outage.lock().unwrap_or_else(PoisonError::into_inner) = Some(outage);
         Err(why)
     }
@@ -176,13 +182,13 @@ impl Controller {
     async fn accept(
         &self,
         view: &SecretView<'_>,
-        pair: &Pair,
+        pair: &PemKeyPair,
         hosts: &BTreeSet<String>,
-        entry: &mut Entry,
-    ) -> Result<Next, String> {
+        entry: &mut OrderRecord,
+    ) -> Result<Action, String> {
         let certificate =
-            Certificate::parse(pair.chain.as_bytes()).filter(|certificate| certificate.hosts == *hosts);
-        let Certificate { renewal, expiry, .. } =
+            LeafCertificate::parse(pair.chain.as_bytes()).filter(|certificate| certificate.hosts == *hosts);
+        let LeafCertificate { renewal, expiry, .. } =
             certificate.ok_or("the authority has sent no certificate for exactly the ordered hosts")?;
         entry.renewal = Some(renewal);
         for attempt in 1.. {
@@ -200,7 +206,7 @@ impl Controller {
             "the Secret {} has a certificate until {expiry}; it is renewed at {renewal}",
             view.key.name
         );
-        self.report(view.key, Severity::Normal, "CertificateIssued", &message);
+        self.report(view.key, EventType::Normal, "CertificateIssued", &message);
         if renewal <= Timestamp::now() {
             return Err(
                 "the new certificate is already due; check the clocks of the leader and the authority"
@@ -214,10 +220,10 @@ impl Controller {
     async fn store(
         &self,
         view: &SecretView<'_>,
-        pair: &Pair,
+        pair: &PemKeyPair,
         hosts: &BTreeSet<String>,
     ) -> Result<bool, kube::Error> {
-        let Key { namespace, name } = view.key;
+        let ObjectKey { namespace, name } = view.key;
         let present = read_secret(&self.client, view.key).await?;
         let ingresses = &self.inputs.ingresses.group(&view.key.to_string());
         if !hosts.is_subset(&plan::hosts(&SecretView { ingresses, ..*view }).0) {
@@ -226,7 +232,7 @@ impl Controller {
         let mut secret = pair.secret(name, view.directory);
         match present {
             None => self.client.create(&SECRETS, (namespace, "", ""), &secret).await?,
-            Some(present) if Certificate::stored_in(&present).is_some() => {
+            Some(present) if LeafCertificate::stored_in(&present).is_some() => {
                 secret["metadata"]["resourceVersion"] = present.metadata.resource_version.into();
                 self.client.patch(&SECRETS, (namespace, name, ""), PatchKind::Merge, &secret).await?
             }
@@ -235,21 +241,21 @@ impl Controller {
         Ok(true)
     }
 
-    fn warn(&self, key: &Key, reason: &str, why: &str) {
+    fn warn(&self, key: &ObjectKey, reason: &str, why: &str) {
         self.report(
             key,
-            Severity::Warning,
+            EventType::Warning,
             reason,
             &format!("cannot get a certificate for the Secret {:?}: {why}", key.name),
         );
     }
 
-    fn report(&self, key: &Key, severity: Severity, reason: &str, message: &str) {
+    fn report(&self, key: &ObjectKey, severity: EventType, reason: &str, message: &str) {
         for ingress in
             self.inputs.ingresses.group(&key.to_string()).iter().filter(|ingress| ingress.request.is_some())
         {
             self.recorder.event(
-                Regarding::new(&INGRESSES, &ingress.metadata),
+                ObjectReference::new(&INGRESSES, &ingress.metadata),
                 severity,
                 reason,
                 message.to_owned(),
@@ -258,6 +264,8 @@ impl Controller {
     }
 }
 
-fn next_at(time: Timestamp) -> Next {
-    Next::After(Duration::try_from(time.duration_since(Timestamp::now())).unwrap_or_default().min(RECHECK))
+fn next_at(time: Timestamp) -> Action {
+    Action::RequeueAfter(
+        Duration::try_from(time.duration_since(Timestamp::now())).unwrap_or_default().min(RECHECK),
+    )
 }

@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use controller_runtime::{
+    Cache, ObjectKey, ObjectMetadata, ObjectView, ResourceType, WatchSource, WorkQueue,
+};
 use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::views::{self, Caches, Object, items, text};
-use runtime::{Cache, Key, Metadata, Queue, Resource, Source, View};
+use netproxy::views::{self, CacheGroup, UntypedObject, items, text};
 use serde::Deserialize;
 
-pub const INGRESSES: Resource = Resource::namespaced("networking.k8s.io", "v1", "ingresses", "Ingress");
-pub const SECRETS: Resource = Resource::namespaced("", "v1", "secrets", "Secret");
+pub const INGRESSES: ResourceType =
+    ResourceType::namespaced("networking.k8s.io", "v1", "ingresses", "Ingress");
+pub const SECRETS: ResourceType = ResourceType::namespaced("", "v1", "secrets", "Secret");
 /// The annotation with which an Ingress asks for certificates.
 pub const ANNOTATION: &str = "kontiki.local/acme";
 const CERT_MANAGER: [&str; 2] = ["cert-manager.io/issuer", "cert-manager.io/cluster-issuer"];
@@ -17,9 +20,9 @@ const CERT_MANAGER: [&str; 2] = ["cert-manager.io/issuer", "cert-manager.io/clus
 const SETTLE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Deserialize)]
-#[serde(from = "Object")]
+#[serde(from = "UntypedObject")]
 pub struct Ingress {
-    pub metadata: Metadata,
+    pub metadata: ObjectMetadata,
     /// The value of [`ANNOTATION`], unless it is `false`.
     pub request: Option<String>,
     pub uses_cert_manager: bool,
@@ -29,54 +32,59 @@ pub struct Ingress {
 
 /// The hosts that the ingress controller has given to an Ingress.
 #[derive(Debug, Deserialize)]
-#[serde(from = "Object")]
+#[serde(from = "UntypedObject")]
 pub struct HeldHosts {
-    pub metadata: Metadata,
-    pub ingress: Key,
+    pub metadata: ObjectMetadata,
+    pub ingress: ObjectKey,
     pub hosts: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Authority {
+pub struct AcmeAuthority {
     /// The URL of its directory.
     pub directory: String,
     /// The certificates in PEM that its server is verified with, instead of those of the host.
     pub roots: Option<String>,
 }
 
-pub struct Inputs {
+pub struct AcmeInputs {
     /// Grouped by the keys of their Secrets.
     pub ingresses: Cache<Ingress>,
     /// Grouped by each host, and by the key of the Ingress.
     pub held: Cache<HeldHosts>,
-    settings: Cache<Object>,
-    roots: Cache<Object>,
+    settings: Cache<UntypedObject>,
+    roots: Cache<UntypedObject>,
 }
 
-impl Inputs {
+impl AcmeInputs {
     /// Returns once an Ingress has the annotation. Other clusters do not pay for the further caches.
-    pub async fn follow(caches: &mut Caches, queue: &Queue) -> Self {
+    pub async fn follow(caches: &mut CacheGroup, queue: &WorkQueue) -> Self {
         let due = queue.clone();
-        let ingresses = caches.follow::<Ingress>(Source::all(&INGRESSES), move |change| {
+        let ingresses = caches.follow::<Ingress>(WatchSource::all(&INGRESSES), move |change| {
             let versions = change.old.into_iter().chain(change.new);
             versions.filter(|ingress| ingress.request.is_some()).for_each(|ingress| ingress.enqueue(&due));
             change.latest().request.is_some()
         });
         caches.changed().await;
         let (due, known) = (queue.clone(), ingresses.clone());
-        let held =
-            caches.follow::<HeldHosts>(Source::all(&SECRETS).namespace(INGRESS_NAMESPACE), move |change| {
+        let held = caches.follow::<HeldHosts>(
+            WatchSource::all(&SECRETS).namespace(INGRESS_NAMESPACE),
+            move |change| {
                 known.get(&change.latest().ingress).iter().for_each(|ingress| ingress.enqueue(&due));
                 false
-            });
+            },
+        );
         let due = queue.clone();
-        caches.follow::<Object>(Source::metadata(&SECRETS).fields("type=kubernetes.io/tls"), move |change| {
-            due.add_after(change.latest().metadata.key(), SETTLE);
-            false
-        });
+        caches.follow::<UntypedObject>(
+            WatchSource::metadata(&SECRETS).fields("type=kubernetes.io/tls"),
+            move |change| {
+                due.add_after(change.latest().metadata.key(), SETTLE);
+                false
+            },
+        );
         let [settings, roots] = ["kontiki-settings", "acme-authority"].map(|name| {
             let (due, known) = (queue.clone(), ingresses.clone());
-            caches.follow::<Object>(views::settings(name), move |_| {
+            caches.follow::<UntypedObject>(views::settings(name), move |_| {
                 known.all().iter().for_each(|ingress| ingress.enqueue(&due));
                 false
             })
@@ -90,27 +98,27 @@ impl Inputs {
         self.settings.all().iter().any(|own| own.data.get("copy-of").is_some_and(|of| !of.trim().is_empty()))
     }
 
-    pub fn authority(&self) -> Option<Authority> {
-        let value = |cache: &Cache<Object>, key: &str| {
+    pub fn authority(&self) -> Option<AcmeAuthority> {
+        let value = |cache: &Cache<UntypedObject>, key: &str| {
             Some(cache.all().first()?.data.get(key).map_or("", |value| value.trim()).to_owned())
         };
         let directory = value(&self.settings, "acme").filter(|url| !url.is_empty())?;
-        Some(Authority { directory, roots: value(&self.roots, "ca.crt") })
+        Some(AcmeAuthority { directory, roots: value(&self.roots, "ca.crt") })
     }
 }
 
 impl Ingress {
-    fn secret_keys(&self) -> impl Iterator<Item = Key> {
-        self.secrets.keys().map(|name| Key::new(&self.metadata.namespace, name))
+    fn secret_keys(&self) -> impl Iterator<Item = ObjectKey> {
+        self.secrets.keys().map(|name| ObjectKey::new(&self.metadata.namespace, name))
     }
 
-    fn enqueue(&self, queue: &Queue) {
+    fn enqueue(&self, queue: &WorkQueue) {
         self.secret_keys().for_each(|key| queue.add_after(key, SETTLE));
     }
 }
 
-impl From<Object> for Ingress {
-    fn from(Object { mut metadata, spec, .. }: Object) -> Self {
+impl From<UntypedObject> for Ingress {
+    fn from(UntypedObject { mut metadata, spec, .. }: UntypedObject) -> Self {
         let mut annotations = std::mem::take(&mut metadata.annotations);
         let request = annotations.remove(ANNOTATION).filter(|value| value != "false" && !metadata.deleting());
         let uses_cert_manager = CERT_MANAGER.iter().any(|name| annotations.contains_key(*name));
@@ -130,8 +138,8 @@ impl From<Object> for Ingress {
     }
 }
 
-impl View for Ingress {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for Ingress {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 
@@ -140,15 +148,15 @@ impl View for Ingress {
     }
 }
 
-impl From<Object> for HeldHosts {
-    fn from(secret: Object) -> Self {
+impl From<UntypedObject> for HeldHosts {
+    fn from(secret: UntypedObject) -> Self {
         let (ingress, hosts) = ingress::held_hosts(&secret).unwrap_or_default();
         Self { metadata: secret.metadata, ingress, hosts }
     }
 }
 
-impl View for HeldHosts {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for HeldHosts {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 

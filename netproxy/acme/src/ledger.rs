@@ -20,12 +20,12 @@ const ENTRIES_MAX: usize = 2048;
 
 /// The oldest order is the first. Servers of other versions read this format.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Ledger(Vec<Entry>);
+pub struct OrderLedger(Vec<OrderRecord>);
 
 /// An order is recorded before it is sent, so one that a crash interrupts counts as failed.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Entry {
+pub struct OrderRecord {
     time: Timestamp,
     namespace: String,
     /// A digest of the hosts.
@@ -38,16 +38,16 @@ pub struct Entry {
     pub retry: Option<Timestamp>,
 }
 
-impl Entry {
+impl OrderRecord {
     pub fn new(namespace: &str, hosts: &BTreeSet<String>, time: Timestamp) -> Self {
         let hosts = digest(Vec::from_iter(hosts.iter().map(String::as_str)).join(" ").as_bytes());
         Self { time, namespace: namespace.to_owned(), hosts: format!("{hosts:.16}"), ..Self::default() }
     }
 }
 
-impl Ledger {
+impl OrderLedger {
     /// Until when an order has to wait, and why.
-    pub fn delay(&self, order: &Entry, is_renewal: bool) -> Option<(Timestamp, &'static str)> {
+    pub fn delay(&self, order: &OrderRecord, is_renewal: bool) -> Option<(Timestamp, &'static str)> {
         // An entry from a leader whose clock was far ahead must not stop the renewals.
         let newest = || self.0.iter().rev().filter(|entry| entry.time < order.time + WINDOW);
         let same = || newest().filter(|entry| entry.hosts == order.hosts);
@@ -79,7 +79,7 @@ impl Ledger {
     }
 
     /// Adds an order, or replaces the last one by its outcome.
-    pub fn record(&mut self, order: &Entry) {
+    pub fn record(&mut self, order: &OrderRecord) {
         self.0.pop_if(|last| last.time == order.time && last.hosts == order.hosts);
         self.0.retain(|entry| entry.time.duration_since(order.time).abs() < WEEK);
         while self.0.len() >= ENTRIES_MAX {
@@ -113,13 +113,13 @@ fn pause(failures: usize) -> SignedDuration {
 mod tests {
     use super::*;
 
-    fn order(namespace: &str, host: impl ToString, minute: i64) -> Entry {
-        Entry::new(namespace, &[host.to_string()].into(), Timestamp::from_second(minute * 60).unwrap())
+    fn order(namespace: &str, host: impl ToString, minute: i64) -> OrderRecord {
+        OrderRecord::new(namespace, &[host.to_string()].into(), Timestamp::from_second(minute * 60).unwrap())
     }
 
     /// The minutes of the first orders for a host that is ordered as often as the ledger allows.
-    fn minutes(outcome: impl Fn(&mut Entry)) -> Vec<i64> {
-        let mut ledger = Ledger::default();
+    fn minutes(outcome: impl Fn(&mut OrderRecord)) -> Vec<i64> {
+        let mut ledger = OrderLedger::default();
         let is_sent = |minute: &i64| {
             let mut order = order("shop", "a", *minute);
             let is_allowed = ledger.delay(&order, false).is_none();
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn new_hosts_leave_room_for_other_namespaces_and_for_renewals() {
-        let (mut ledger, mut host) = (Ledger::default(), 0);
+        let (mut ledger, mut host) = (OrderLedger::default(), 0);
         let mut sent = |namespace: &str, minute, is_renewal| {
             let first = host;
             while ledger.delay(&order(namespace, host, minute), is_renewal).is_none() {
@@ -162,8 +162,8 @@ mod tests {
 
     #[test]
     fn a_namespace_cannot_make_the_ledger_forget_the_orders_of_another() {
-        let paused = Entry { retry: Some(Timestamp::UNIX_EPOCH + WEEK), ..order("shop", "a", 0) };
-        let mut ledger = Ledger([vec![paused], vec![order("busy", "b", 1); ENTRIES_MAX - 1]].concat());
+        let paused = OrderRecord { retry: Some(Timestamp::UNIX_EPOCH + WEEK), ..order("shop", "a", 0) };
+        let mut ledger = OrderLedger([vec![paused], vec![order("busy", "b", 1); ENTRIES_MAX - 1]].concat());
         ledger.record(&order("busy", "c", 600));
         assert!(ledger.delay(&order("shop", "a", 601), false).is_some());
     }
@@ -172,7 +172,10 @@ mod tests {
     fn a_full_ledger_fits_into_a_secret() {
         let time = Some(Timestamp::MAX);
         let mut ledger =
-            Ledger(vec![Entry { renewal: time, retry: time, ..order(&"n".repeat(63), "a", 0) }; ENTRIES_MAX]);
+            OrderLedger(vec![
+                OrderRecord { renewal: time, retry: time, ..order(&"n".repeat(63), "a", 0) };
+                ENTRIES_MAX
+            ]);
         ledger.record(&order("shop", "b", 1));
         assert_eq!(ledger.0.len(), ENTRIES_MAX);
         assert!(serde_json::to_vec(&ledger).unwrap().len() < 600_000);

@@ -6,16 +6,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use controller_runtime::{Client, failure};
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, Order, OrderStatus,
     RetryPolicy,
 };
-use netproxy::challenges::Challenge;
-use runtime::{Client, failure};
+use netproxy::challenges::AcmeChallenge;
 
-use crate::certificate::Pair;
+use crate::certificate::PemKeyPair;
 use crate::solver;
-use crate::transport::{Transport, causes};
+use crate::transport::{AcmeTransport, causes};
 
 /// Other orders wait during this time.
 const ORDER_MAX: Duration = Duration::from_secs(300);
@@ -23,7 +23,7 @@ const CLEANUP_MAX: Duration = Duration::from_secs(30);
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
 
 #[derive(Debug, thiserror::Error)]
-pub enum OrderError {
+pub enum AcmeOrderError {
     #[error("{:.600}", causes(.0))]
     Authority(#[from] instant_acme::Error),
     #[error("cannot pass the challenges to the nodes: {}", failure::message(.0))]
@@ -42,7 +42,7 @@ pub enum OrderError {
     Timeout,
 }
 
-impl OrderError {
+impl AcmeOrderError {
     pub fn is_unknown_account(&self) -> bool {
         matches!(self, Self::Authority(instant_acme::Error::Api(problem))
             if problem.r#type.as_deref() == Some("urn:ietf:params:acme:error:accountDoesNotExist"))
@@ -51,7 +51,7 @@ impl OrderError {
 
 /// Opens the account with these credentials. Without any, it registers one and sets them.
 pub async fn account(
-    transport: &Transport,
+    transport: &AcmeTransport,
     directory: &str,
     credentials: &mut Option<String>,
 ) -> Result<Account, instant_acme::Error> {
@@ -70,30 +70,30 @@ pub async fn certificate(
     client: &Client,
     account: &Account,
     hosts: &BTreeSet<String>,
-) -> Result<Pair, OrderError> {
+) -> Result<PemKeyPair, AcmeOrderError> {
     let identifiers = Vec::from_iter(hosts.iter().cloned().map(Identifier::Dns));
     let mut order = account.new_order(&NewOrder::new(&identifiers)).await?;
     let completing = async {
         solver::publish(client, &challenges(&mut order).await?).await.map_err(Box::new)?;
         validate(&mut order).await?;
         let key = order.finalize().await?;
-        Ok(Pair { chain: order.poll_certificate(&POLLING).await?, key })
+        Ok(PemKeyPair { chain: order.poll_certificate(&POLLING).await?, key })
     };
-    let outcome = tokio::time::timeout(ORDER_MAX, completing).await.unwrap_or(Err(OrderError::Timeout));
+    let outcome = tokio::time::timeout(ORDER_MAX, completing).await.unwrap_or(Err(AcmeOrderError::Timeout));
     solver::withdraw(client).await;
     // The next order refuses and deactivates an authorization that remains.
     let _ = tokio::time::timeout(CLEANUP_MAX, deactivate(&mut order)).await;
     outcome
 }
 
-async fn challenges(order: &mut Order) -> Result<Vec<Challenge>, OrderError> {
+async fn challenges(order: &mut Order) -> Result<Vec<AcmeChallenge>, AcmeOrderError> {
     let (mut open, mut authorizations) = (Vec::new(), order.authorizations());
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
         if authorization.status == AuthorizationStatus::Valid {
-            return Err(OrderError::Reused);
+            return Err(AcmeOrderError::Reused);
         }
-        let challenge = authorization.challenge(ChallengeType::Http01).ok_or(OrderError::NoChallenge)?;
-        open.push(Challenge {
+        let challenge = authorization.challenge(ChallengeType::Http01).ok_or(AcmeOrderError::NoChallenge)?;
+        open.push(AcmeChallenge {
             host: challenge.identifier().to_string(),
             token: challenge.token.clone(),
             answer: challenge.key_authorization().as_str().to_owned(),
@@ -102,14 +102,18 @@ async fn challenges(order: &mut Order) -> Result<Vec<Challenge>, OrderError> {
     Ok(open)
 }
 
-async fn validate(order: &mut Order) -> Result<(), OrderError> {
+async fn validate(order: &mut Order) -> Result<(), AcmeOrderError> {
     let mut authorizations = order.authorizations();
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
-        authorization.challenge(ChallengeType::Http01).ok_or(OrderError::NoChallenge)?.set_ready().await?;
+        authorization
+            .challenge(ChallengeType::Http01)
+            .ok_or(AcmeOrderError::NoChallenge)?
+            .set_ready()
+            .await?;
     }
     let failure = match order.poll_ready(&POLLING).await {
         Ok(OrderStatus::Ready) => return Ok(()),
-        Ok(_) => OrderError::Invalid,
+        Ok(_) => AcmeOrderError::Invalid,
         Err(error) => error.into(),
     };
     // Only the challenge says which host has failed, and why.
@@ -119,7 +123,7 @@ async fn validate(order: &mut Order) -> Result<(), OrderError> {
         if let Some(detail) =
             state.challenges.iter().find_map(|challenge| challenge.error.as_ref()?.detail.clone())
         {
-            return Err(OrderError::Validation { host: state.identifier().to_string(), detail });
+            return Err(AcmeOrderError::Validation { host: state.identifier().to_string(), detail });
         }
     }
     Err(failure)

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use controller_runtime::{Cache, ObjectKey};
 use jiff::Timestamp;
-use netproxy::views::Object;
-use runtime::{Cache, Key};
+use netproxy::views::UntypedObject;
 
-use crate::certificate::Certificate;
+use crate::certificate::LeafCertificate;
 use crate::inputs::{ANNOTATION, HeldHosts, Ingress};
 
 /// Hosts in one certificate, as at Let's Encrypt.
@@ -15,8 +15,8 @@ const HOSTS_MAX: usize = 100;
 
 /// What the plan for one Secret depends on.
 pub struct SecretView<'a> {
-    pub key: &'a Key,
-    pub secret: Option<&'a Object>,
+    pub key: &'a ObjectKey,
+    pub secret: Option<&'a UntypedObject>,
     /// The Ingresses that name it.
     pub ingresses: &'a [Arc<Ingress>],
     pub held: &'a Cache<HeldHosts>,
@@ -24,7 +24,7 @@ pub struct SecretView<'a> {
 }
 
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct CertificatePlan {
     /// The hosts of the certificate to order now; none if there is nothing to order.
     pub order: BTreeSet<String>,
     /// When the stored certificate is due.
@@ -33,12 +33,12 @@ pub struct Plan {
     pub refusal: Option<String>,
 }
 
-pub fn plan(view: &SecretView<'_>, now: Timestamp) -> Plan {
-    let refused = |why: &str| Plan { refusal: Some(why.to_owned()), ..Plan::default() };
+pub fn plan(view: &SecretView<'_>, now: Timestamp) -> CertificatePlan {
+    let refused = |why: &str| CertificatePlan { refusal: Some(why.to_owned()), ..CertificatePlan::default() };
     if view.ingresses.iter().any(|ingress| ingress.uses_cert_manager) {
         return refused("an Ingress also asks cert-manager for it; remove one of the two annotations");
     }
-    let stored = view.secret.and_then(Certificate::stored_in);
+    let stored = view.secret.and_then(LeafCertificate::stored_in);
     if view.secret.is_some() && stored.is_none() {
         return refused(
             "it exists, and Kontiki has not stored its content; delete it, or use another secretName",
@@ -60,7 +60,7 @@ pub fn plan(view: &SecretView<'_>, now: Timestamp) -> Plan {
     if renewal.is_none_or(|renewal| now < renewal) && (is_current || refusal.is_some()) {
         hosts.clear();
     }
-    Plan { order: hosts, renewal, refusal }
+    CertificatePlan { order: hosts, renewal, refusal }
 }
 
 /// The hosts that the certificate may have, and the first reason why another one is left out.

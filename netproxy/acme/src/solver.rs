@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use controller_runtime::{Client, DeleteOptions, failure};
 use futures::future::join_all;
-use netproxy::challenges::{self, Challenge, PATH, SECRET};
+use netproxy::challenges::{self, AcmeChallenge, PATH, SECRET};
 use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::views::{Object, SERVICES, items, text};
-use runtime::{Client, DeleteOptions, failure};
+use netproxy::views::{SERVICES, UntypedObject, items, text};
 
 use crate::inputs::SECRETS;
 
@@ -17,7 +17,7 @@ const PROBE_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Replaces the open challenges, and waits until the proxies answer. A failed validation counts against a rate limit.
-pub async fn publish(client: &Client, open: &[Challenge]) -> Result<(), kube::Error> {
+pub async fn publish(client: &Client, open: &[AcmeChallenge]) -> Result<(), kube::Error> {
     client.apply(&SECRETS, (INGRESS_NAMESPACE, SECRET), "kontiki-acme", &challenges::secret(open)).await?;
     let Some(challenge) = open.first() else { return Ok(()) };
     let waiting = async {
@@ -46,8 +46,8 @@ pub async fn withdraw(client: &Client) {
 }
 
 /// Succeeds if all addresses of the Ingresses answer. The host is not resolved, because a user could point it anywhere.
-async fn probe(client: &Client, challenge: &Challenge) -> Option<()> {
-    let entrance: Object = client.get(&SERVICES, INGRESS_NAMESPACE, "ingress").await.ok()?;
+async fn probe(client: &Client, challenge: &AcmeChallenge) -> Option<()> {
+    let entrance: UntypedObject = client.get(&SERVICES, INGRESS_NAMESPACE, "ingress").await.ok()?;
     let http =
         reqwest::Client::builder().no_proxy().tls_certs_only([]).redirect(reqwest::redirect::Policy::none());
     let http = http.timeout(PROBE_MAX).build().ok()?;

@@ -2,14 +2,14 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use controller_runtime::{Client, ObjectKey, failure};
 use json_tree::json;
-use netproxy::views::Object;
-use runtime::{Client, Key, failure};
+use netproxy::views::UntypedObject;
 use serde::{Deserialize, Serialize};
 
 use crate::certificate::digest;
 use crate::inputs::SECRETS;
-use crate::ledger::Ledger;
+use crate::ledger::OrderLedger;
 
 /// Not the namespace of the ingress proxy, whose Secrets every node can read.
 const NAMESPACE: &str = "kube-system";
@@ -18,13 +18,13 @@ const KEY: &str = "account-and-orders";
 /// Servers of other versions read this format.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct State {
+pub struct AcmeState {
     /// The credentials in JSON.
     pub account: Option<String>,
-    pub ledger: Ledger,
+    pub ledger: OrderLedger,
 }
 
-impl State {
+impl AcmeState {
     pub async fn load(client: &Client, directory: &str) -> Result<Self, String> {
         let key = key(directory);
         let secret = read_secret(client, &key).await;
@@ -47,7 +47,7 @@ impl State {
 }
 
 /// Asks the API. A cache could still lack the result of the last order, which would then be repeated.
-pub async fn read_secret(client: &Client, key: &Key) -> Result<Option<Object>, kube::Error> {
+pub async fn read_secret(client: &Client, key: &ObjectKey) -> Result<Option<UntypedObject>, kube::Error> {
     if key.name.is_empty() {
         return Ok(None);
     }
@@ -57,6 +57,6 @@ pub async fn read_secret(client: &Client, key: &Key) -> Result<Option<Object>, k
     }
 }
 
-fn key(directory: &str) -> Key {
-    Key::new(NAMESPACE, format!("kontiki-acme-{:.12}", digest(directory.as_bytes())))
+fn key(directory: &str) -> ObjectKey {
+    ObjectKey::new(NAMESPACE, format!("kontiki-acme-{:.12}", digest(directory.as_bytes())))
 }

@@ -20,12 +20,12 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// The connections of one order.
 #[derive(Clone)]
-pub struct Transport {
+pub struct AcmeTransport {
     client: reqwest::Client,
     retry: Arc<OnceLock<Timestamp>>,
 }
 
-impl Transport {
+impl AcmeTransport {
     pub fn new(roots: Option<&str>) -> Result<Self, String> {
         let mut builder = reqwest::Client::builder().https_only(true).timeout(REQUEST_MAX);
         if let Some(roots) = roots {
@@ -67,7 +67,7 @@ impl Transport {
     }
 }
 
-impl HttpClient for Transport {
+impl HttpClient for AcmeTransport {
     fn request(
         &self,
         request: Request<BodyWrapper<Bytes>>,
@@ -109,7 +109,7 @@ mod tests {
     async fn only_a_refusal_asks_for_a_pause_and_responses_are_limited() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
-        let transport = Transport { client, retry: Arc::default() };
+        let transport = AcmeTransport { client, retry: Arc::default() };
         for (status, size) in [(200, RESPONSE_BYTES_MAX + 1), (429, 2)] {
             let serving = async {
                 let (mut stream, _) = listener.accept().await.unwrap();

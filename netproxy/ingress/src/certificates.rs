@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use netproxy::views::Object;
+use netproxy::views::UntypedObject;
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
@@ -44,7 +44,7 @@ pub fn certified([chain, key]: &[String; 2]) -> Result<Arc<CertifiedKey>, String
 
 /// When a certificate is valid, and for which hosts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Validity {
+pub struct CertificateValidity {
     /// Its beginning.
     pub from: Timestamp,
     /// Its end.
@@ -54,7 +54,7 @@ pub struct Validity {
 }
 
 /// The validity of the first certificate in `tls.crt` of a Secret. Clients may ignore the others.
-pub fn validity(secret: &Object) -> Option<Validity> {
+pub fn validity(secret: &UntypedObject) -> Option<CertificateValidity> {
     let chain = STANDARD.decode(secret.data.get("tls.crt")?).ok()?;
     let first = CertificateDer::pem_slice_iter(&chain).next()?.ok()?;
     let (_, first) = x509_parser::parse_x509_certificate(&first).ok()?;
@@ -67,11 +67,11 @@ pub fn validity(secret: &Object) -> Option<Validity> {
         _ => None,
     });
     let hosts = hosts.collect();
-    Some(Validity { from, until, hosts })
+    Some(CertificateValidity { from, until, hosts })
 }
 
 /// The hosts and wildcards of the first certificate in `tls.crt`: its DNS names, or else its common name, as in ingress-nginx.
-pub fn names(secret: &Object) -> Vec<String> {
+pub fn names(secret: &UntypedObject) -> Vec<String> {
     let common_name = || {
         let chain = STANDARD.decode(secret.data.get("tls.crt")?).ok()?;
         let first = CertificateDer::pem_slice_iter(&chain).next()?.ok()?;
@@ -94,7 +94,7 @@ pub fn names(secret: &Object) -> Vec<String> {
 ///
 /// # Errors
 /// Why it cannot. The text contains no part of the key.
-pub fn check_pair(secret: &Object) -> Result<(), String> {
+pub fn check_pair(secret: &UntypedObject) -> Result<(), String> {
     certified(&["tls.crt", "tls.key"].map(|name| secret.data.get(name).cloned().unwrap_or_default()))
         .map(drop)
 }

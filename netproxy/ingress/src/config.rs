@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use netproxy::views::Object;
-use runtime::Resource;
+use controller_runtime::ResourceType;
+use netproxy::views::UntypedObject;
 use serde::{Deserialize, Serialize};
 
 pub use netproxy::challenges::PATH as ACME_PATH;
 pub use policy::*;
 
-pub const SECRETS: Resource = Resource::namespaced("", "v1", "secrets", "Secret");
+pub const SECRETS: ResourceType = ResourceType::namespaced("", "v1", "secrets", "Secret");
 /// The key of a configuration in its Secret.
 pub const KEY: &str = "part.json";
 /// The annotation with the object that a configuration or an entrance was made for.
@@ -37,9 +37,9 @@ pub type ListenerAddress = (String, u16);
 pub struct CompiledConfig {
     /// The time of creation and the name of the object. Where configurations disagree, the lowest one wins.
     pub age: String,
-    pub listeners: Vec<Listener>,
-    pub certificates: Vec<Certificate>,
-    pub routes: Vec<Route>,
+    pub listeners: Vec<ListenerConfig>,
+    pub certificates: Vec<CertificateConfig>,
+    pub routes: Vec<RouteConfig>,
     /// The hosts that an Ingress names although another namespace has them. It has all other hosts of its configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub contested: Vec<String>,
@@ -48,9 +48,9 @@ pub struct CompiledConfig {
     pub is_exclusive: bool,
     /// The routes of TLS connections that are passed on without being decrypted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub streams: Vec<Route>,
+    pub streams: Vec<RouteConfig>,
     #[serde(skip_serializing_if = "is_default")]
-    pub policy: Policy,
+    pub policy: IngressPolicy,
     #[serde(skip_serializing_if = "is_default")]
     pub settings: ListenerSettings,
     /// Whether the Ingress is served although a protecting annotation is not applied.
@@ -64,7 +64,7 @@ pub struct CompiledConfig {
 /// A host is a name, `*.` and a domain, or empty for all names.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Listener {
+pub struct ListenerConfig {
     #[serde(rename = "door")]
     pub address: ListenerAddress,
     pub host: String,
@@ -73,7 +73,7 @@ pub struct Listener {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Certificate {
+pub struct CertificateConfig {
     #[serde(rename = "door")]
     pub address: ListenerAddress,
     pub hosts: Vec<String>,
@@ -86,28 +86,28 @@ pub struct Certificate {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Route {
+pub struct RouteConfig {
     /// The listeners and hosts for which the rules apply.
-    pub places: Vec<(Listener, String)>,
-    pub rules: Vec<Rule>,
+    pub places: Vec<(ListenerConfig, String)>,
+    pub rules: Vec<RouteRule>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_auth: Option<Arc<ClientAuth>>,
 }
 
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Rule {
-    pub matches: Vec<Match>,
-    pub backends: Vec<Backend>,
+pub struct RouteRule {
+    pub matches: Vec<RouteMatch>,
+    pub backends: Vec<BackendConfig>,
     pub request_headers: HeaderEdits,
     pub response_headers: HeaderEdits,
     pub redirect: Option<UrlChange>,
     pub rewrite: Option<UrlChange>,
     /// How long a backend may take to begin its response; 0 for no limit.
     pub timeout_ms: Option<u64>,
-    /// The backends after [`Rule::withhold`].
+    /// The backends after [`RouteRule::withhold`].
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub withheld: Option<Vec<Backend>>,
+    pub withheld: Option<Vec<BackendConfig>>,
     /// Whether it answers 503, because it cannot be served as its object demands.
     #[serde(skip_serializing_if = "is_default")]
     pub is_closed: bool,
@@ -127,18 +127,18 @@ pub struct Rule {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cors: Option<Box<Cors>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub mirrors: Vec<(Backend, Fraction)>,
+    pub mirrors: Vec<(BackendConfig, Fraction)>,
 }
 
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Match {
+pub struct RouteMatch {
     pub kind: PathKind,
     /// A prefix has no slash at its end.
     pub path: String,
     pub method: Option<String>,
-    pub headers: Vec<Pair>,
-    pub query: Vec<Pair>,
+    pub headers: Vec<ValueMatch>,
+    pub query: Vec<ValueMatch>,
     /// A pattern for the path, and the length of a prefix with the same precedence. It replaces `kind` and `path`, which are then
     /// an approximation for nodes of earlier versions.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -161,7 +161,7 @@ pub enum PathKind {
 }
 
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
-pub struct Pair {
+pub struct ValueMatch {
     pub name: String,
     pub value: String,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -172,8 +172,8 @@ pub struct Pair {
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HeaderEdits {
-    pub set: Vec<Pair>,
-    pub add: Vec<Pair>,
+    pub set: Vec<ValueMatch>,
+    pub add: Vec<ValueMatch>,
     pub remove: Vec<String>,
 }
 
@@ -190,7 +190,7 @@ pub struct UrlChange {
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Backend {
+pub struct BackendConfig {
     /// `NAMESPACE/NAME`, or empty if the reference is invalid.
     pub service: String,
     /// The name of the Service's port.
@@ -204,7 +204,7 @@ pub struct Backend {
     pub external: Option<(String, u16)>,
 }
 
-impl Match {
+impl RouteMatch {
     /// The sources of its patterns.
     pub fn patterns(&self) -> impl Iterator<Item = &String> {
         let pairs = self.headers.iter().chain(&self.query).filter(|pair| pair.is_pattern);
@@ -212,7 +212,7 @@ impl Match {
     }
 }
 
-impl Rule {
+impl RouteRule {
     /// Whether a node that ignores unknown fields would send requests that must not be sent.
     pub fn needs_this_version(&self) -> bool {
         self.is_closed
@@ -223,14 +223,16 @@ impl Rule {
     /// Hides the backends from nodes of earlier versions. These still select the rule, so that no wider one takes its requests,
     /// and answer as for a missing Service.
     pub fn withhold(&mut self) {
-        let backends =
-            std::mem::replace(&mut self.backends, vec![Backend { weight: 1, ..Backend::default() }]);
+        let backends = std::mem::replace(
+            &mut self.backends,
+            vec![BackendConfig { weight: 1, ..BackendConfig::default() }],
+        );
         self.withheld.get_or_insert(backends);
     }
 }
 
 impl CompiledConfig {
-    pub fn of(object: &Object) -> Self {
+    pub fn of(object: &UntypedObject) -> Self {
         let age =
             format!("{} {}", object.metadata.creation_timestamp.unwrap_or_default(), object.metadata.key());
         Self { age, ..Self::default() }
@@ -243,7 +245,7 @@ impl CompiledConfig {
 
     /// The number of entries that its rules take in the table of a proxy: one for each listener, host and match.
     pub fn matches(&self) -> usize {
-        let of_route = |route: &Route| {
+        let of_route = |route: &RouteConfig| {
             route.places.len().saturating_mul(route.rules.iter().map(|rule| rule.matches.len()).sum())
         };
         self.routes.iter().chain(&self.streams).map(of_route).fold(0, usize::saturating_add)
@@ -252,22 +254,22 @@ impl CompiledConfig {
     /// Makes all rules answer 503.
     pub fn closed(mut self) -> Self {
         for rule in self.routes.iter_mut().flat_map(|route| &mut route.rules) {
-            let backends = vec![Backend { weight: 1, ..Backend::default() }];
-            *rule = Rule {
+            let backends = vec![BackendConfig { weight: 1, ..BackendConfig::default() }];
+            *rule = RouteRule {
                 matches: std::mem::take(&mut rule.matches),
                 backends,
                 is_closed: true,
-                ..Rule::default()
+                ..RouteRule::default()
             };
         }
-        Self { streams: Vec::new(), policy: Policy::default(), is_unprotected: false, ..self }
+        Self { streams: Vec::new(), policy: IngressPolicy::default(), is_unprotected: false, ..self }
     }
 
     pub fn encode(&self) -> String {
         STANDARD.encode(serde_json::to_vec(self).expect("plain data"))
     }
 
-    pub fn decode(secret: &Object) -> Option<Self> {
+    pub fn decode(secret: &UntypedObject) -> Option<Self> {
         serde_json::from_slice(&STANDARD.decode(secret.data.get(KEY)?).ok()?).ok()
     }
 }

@@ -25,34 +25,38 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use controller_runtime::events::EventApi;
+use controller_runtime::{
+    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectMetadata, ObjectReference, PatchKind,
+    Reconcile, ResourceType, WatchSource, WorkQueue, failure,
+};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use json_tree::{Value, json};
 use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::shares::Turns;
-use netproxy::views::{Caches, NAMESPACES, Object, SERVICES, items};
-use runtime::events::Style;
-use runtime::{
-    Cache, Client, Key, Metadata, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Resource, Severity,
-    Source, failure,
-};
+use netproxy::shares::FairSemaphore;
+use netproxy::views::{CacheGroup, NAMESPACES, SERVICES, UntypedObject, items};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{CompiledConfig, SECRETS, SOURCE};
 use context::GATEWAY_GROUP;
-pub(crate) use context::{CachedObject, Kind};
+pub(crate) use context::{CachedObject, PlanInputKind};
 pub use ingresses::foreign_because;
 use plan::CLASS;
 pub use plan::CONTROLLER;
 #[cfg(test)]
 pub(crate) use plan::name_of;
-pub(crate) use planner::{ObjectPlan, Planner};
-use withdrawal::Cause;
+pub(crate) use planner::{IngressPlanner, ObjectPlan};
+use withdrawal::WithdrawalCause;
 pub use withdrawal::{NO_LONGER_SERVED, NOT_SERVED_SINCE, STATUS_MANAGER};
-use write::{PROTECTION, Writer};
+use write::{PROTECTION, PlanWriter};
 
-const DEFINITIONS: Resource =
-    Resource::cluster("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition");
+const DEFINITIONS: ResourceType = ResourceType::cluster(
+    "apiextensions.k8s.io",
+    "v1",
+    "customresourcedefinitions",
+    "CustomResourceDefinition",
+);
 const COMPONENT: &str = "ingress-controller";
 const WORKERS: usize = 4;
 /// How often an object that does not fit beside the others of its namespace is planned again.
@@ -78,13 +82,15 @@ pub async fn remove(client: Client, stop: CancellationToken) {
         tracing::debug!(%error, "failed to delete the IngressClass of k3s, retrying");
         tokio::time::sleep(RETRY).await;
     }
-    for (resource, name) in [(NAMESPACES, INGRESS_NAMESPACE), (Kind::IngressClass.resource(), CLASS)] {
+    for (resource, name) in [(NAMESPACES, INGRESS_NAMESPACE), (PlanInputKind::IngressClass.resource(), CLASS)]
+    {
         while let Err(error) = write::delete(&client, &resource, name).await {
             tracing::debug!(%error, name, "failed to delete an object of the ingress controller, retrying");
             tokio::time::sleep(RETRY).await;
         }
     }
-    let (recorder, mut pause) = (Recorder::start(client.clone(), COMPONENT, Style::Count, stop), RETRY);
+    let (recorder, mut pause) =
+        (EventRecorder::start(client.clone(), COMPONENT, EventApi::Count, stop), RETRY);
     while let Err(error) = withdrawal::withdraw_all(&client, &recorder).await {
         tracing::warn!(%error, "failed to remove the addresses of Ingresses and Gateways, retrying");
         tokio::time::sleep(pause).await;
@@ -94,25 +100,25 @@ pub async fn remove(client: Client, stop: CancellationToken) {
 
 /// The chart of Traefik refuses to install while another class has the name of its own, which the setting `k3s-classes` gives us.
 async fn remove_class_of_k3s(client: &Client) -> Result<(), kube::Error> {
-    let (resource, name) = (Kind::IngressClass.resource(), ingresses::TRAEFIK);
-    match client.get::<Object>(&resource, "", name).await {
+    let (resource, name) = (PlanInputKind::IngressClass.resource(), ingresses::TRAEFIK);
+    match client.get::<UntypedObject>(&resource, "", name).await {
         Ok(class) if class.spec["controller"] == plan::CONTROLLER => {
             write::delete(client, &resource, name).await
         }
-        Err(error) if !runtime::failure::is_not_found(&error) => Err(error),
+        Err(error) if !controller_runtime::failure::is_not_found(&error) => Err(error),
         _ => Ok(()),
     }
 }
 
 /// The Ingress of a stored configuration, and its hosts that no other namespace has.
-pub fn held_hosts(secret: &Object) -> Option<(Key, BTreeSet<String>)> {
+pub fn held_hosts(secret: &UntypedObject) -> Option<(ObjectKey, BTreeSet<String>)> {
     Some((ingress_of(&secret.metadata)?, claims::held(&CompiledConfig::decode(secret)?)))
 }
 
 /// What the metadata of a stored configuration says about an Ingress.
-pub struct Compiled {
+pub struct CompiledIngress {
     /// The Ingress.
-    pub ingress: Key,
+    pub ingress: ObjectKey,
     /// Whether it is served without a protection that its annotations ask for.
     pub is_unprotected: bool,
     /// Whether rules return 503, because an annotation or a path cannot be applied.
@@ -123,12 +129,12 @@ pub struct Compiled {
 ///
 /// # Errors
 /// The stored configurations cannot be listed.
-pub async fn compiled(client: &Client) -> Result<Vec<Compiled>, kube::Error> {
+pub async fn compiled(client: &Client) -> Result<Vec<CompiledIngress>, kube::Error> {
     let secrets = client.list_metadata(&SECRETS, INGRESS_NAMESPACE).await?.items;
     let described = secrets.iter().filter_map(|secret| {
         let state = secret.metadata.labels.get(PROTECTION).map(String::as_str);
         let ingress = ingress_of(&secret.metadata)?;
-        Some(Compiled {
+        Some(CompiledIngress {
             ingress,
             is_unprotected: state == Some("ignored"),
             is_closed: state == Some("closed"),
@@ -137,42 +143,49 @@ pub async fn compiled(client: &Client) -> Result<Vec<Compiled>, kube::Error> {
     Ok(described.collect())
 }
 
-fn ingress_of(secret: &Metadata) -> Option<Key> {
+fn ingress_of(secret: &ObjectMetadata) -> Option<ObjectKey> {
     let (namespace, name) = secret.annotations.get(SOURCE)?.strip_prefix("Ingress/")?.split_once('/')?;
-    Some(Key::new(namespace, name))
+    Some(ObjectKey::new(namespace, name))
 }
 
 /// Waits until one of the sources has an object.
-async fn first_of(client: &Client, sources: Vec<Source>) {
-    let mut caches = Caches::new(client.clone());
+async fn first_of(client: &Client, sources: Vec<WatchSource>) {
+    let mut caches = CacheGroup::new(client.clone());
     for source in sources {
-        caches.follow::<Object>(source, |_| true);
+        caches.follow::<UntypedObject>(source, |_| true);
     }
     caches.changed().await;
 }
 
 async fn run(client: Client, stop: CancellationToken) {
-    let defined = Source::metadata(&DEFINITIONS).fields(&format!("metadata.name=gateways.{GATEWAY_GROUP}"));
+    let defined =
+        WatchSource::metadata(&DEFINITIONS).fields(&format!("metadata.name=gateways.{GATEWAY_GROUP}"));
     // A cluster that does not use this controller does not pay for its caches.
     first_of(
         &client,
-        vec![Kind::Ingress.source(), Source::all(&SERVICES).namespace(INGRESS_NAMESPACE), defined.clone()],
+        vec![
+            PlanInputKind::Ingress.source(),
+            WatchSource::all(&SERVICES).namespace(INGRESS_NAMESPACE),
+            defined.clone(),
+        ],
     )
     .await;
-    let queue = Queue::with_retry_max(RETRY * 5);
-    let recorder = Recorder::start(client.clone(), COMPONENT, Style::Count, stop.clone());
-    let undefined = Kind::OPTIONAL.map(|kind| (kind, AtomicBool::new(false))).into();
-    let (planner, turns) = (Arc::new(Planner::new(&queue)), Turns::new(1, 1));
-    let controller = Arc::new(Controller { client: client.clone(), recorder, planner, turns, undefined });
-    let follow =
-        |kind: Kind| controller.planner.caches[&kind].follow(client.clone(), kind.source(), stop.clone());
+    let queue = WorkQueue::with_retry_max(RETRY * 5);
+    let recorder = EventRecorder::start(client.clone(), COMPONENT, EventApi::Count, stop.clone());
+    let undefined = PlanInputKind::OPTIONAL.map(|kind| (kind, AtomicBool::new(false))).into();
+    let (planner, turns) = (Arc::new(IngressPlanner::new(&queue)), FairSemaphore::new(1, 1));
+    let controller =
+        Arc::new(IngressController { client: client.clone(), recorder, planner, turns, undefined });
+    let follow = |kind: PlanInputKind| {
+        controller.planner.caches[&kind].follow(client.clone(), kind.source(), stop.clone())
+    };
     let (shared, follow) = (&*controller, &follow);
-    let follow_optional = |kind: Kind| async move {
+    let follow_optional = |kind: PlanInputKind| async move {
         shared.until_defined(kind).await;
         let authorities = async {
-            if kind == Kind::BackendTlsPolicy {
+            if kind == PlanInputKind::BackendTlsPolicy {
                 first_of(&shared.client, vec![kind.source()]).await;
-                follow(Kind::ConfigMap).await;
+                follow(PlanInputKind::ConfigMap).await;
             }
         };
         tokio::join!(follow(kind), authorities);
@@ -180,17 +193,18 @@ async fn run(client: Client, stop: CancellationToken) {
     let custom = async {
         first_of(&client, vec![defined]).await;
         tokio::join!(
-            join_all(Kind::CUSTOM.map(follow)),
-            join_all(Kind::OPTIONAL.map(follow_optional)),
+            join_all(PlanInputKind::CUSTOM.map(follow)),
+            join_all(PlanInputKind::OPTIONAL.map(follow_optional)),
             create_class(&client)
         );
     };
-    let working = runtime::shell::run(controller.clone(), queue, WORKERS, Vec::new(), stop.clone());
-    tokio::join!(join_all(Kind::BUILT_IN.map(follow)), custom, working);
+    let working =
+        controller_runtime::controller::run(controller.clone(), queue, WORKERS, Vec::new(), stop.clone());
+    tokio::join!(join_all(PlanInputKind::BUILT_IN.map(follow)), custom, working);
 }
 
 async fn create_class(client: &Client) {
-    let resource = Kind::GatewayClass.resource();
+    let resource = PlanInputKind::GatewayClass.resource();
     let class = json!({"apiVersion": resource.api_version(), "kind": resource.kind, "metadata": {"name": CLASS}, "spec": {"controllerName": CONTROLLER}});
     while client
         .create(&resource, ("", "", ""), &class)
@@ -201,21 +215,22 @@ async fn create_class(client: &Client) {
     }
 }
 
-struct Controller {
+struct IngressController {
     client: Client,
-    recorder: Recorder,
-    planner: Arc<Planner>,
+    recorder: EventRecorder,
+    planner: Arc<IngressPlanner>,
     /// Plans run one at a time on another thread, because their patterns and keys can take a second.
-    turns: Turns,
+    turns: FairSemaphore,
     /// Whether the API is known not to serve each optional kind. Plans then do not wait for its cache.
-    undefined: BTreeMap<Kind, AtomicBool>,
+    undefined: BTreeMap<PlanInputKind, AtomicBool>,
 }
 
-impl Controller {
-    async fn until_defined(&self, kind: Kind) {
-        let (resource, mut caches) = (kind.resource(), Caches::new(self.client.clone()));
+impl IngressController {
+    async fn until_defined(&self, kind: PlanInputKind) {
+        let (resource, mut caches) = (kind.resource(), CacheGroup::new(self.client.clone()));
         let name = format!("metadata.name={}.{GATEWAY_GROUP}", resource.plural);
-        let definitions = caches.follow::<Object>(Source::metadata(&DEFINITIONS).fields(&name), |_| true);
+        let definitions =
+            caches.follow::<UntypedObject>(WatchSource::metadata(&DEFINITIONS).fields(&name), |_| true);
         caches.listed().await;
         while let Err(error) = self.client.list_metadata(&resource, INGRESS_NAMESPACE).await {
             self.undefined[&kind].store(failure::is_not_found(&error), SeqCst);
@@ -228,11 +243,16 @@ impl Controller {
     }
 
     /// Withdraws the status of an object that is not served. The cache lacks its managed fields, so it is read again.
-    async fn withdraw(&self, kind: Kind, object: &Object, cause: Cause<'_>) -> Result<(), kube::Error> {
+    async fn withdraw(
+        &self,
+        kind: PlanInputKind,
+        object: &UntypedObject,
+        cause: WithdrawalCause<'_>,
+    ) -> Result<(), kube::Error> {
         if !cause.was_compiled && !has_addresses(object) {
             return Ok(());
         }
-        let Metadata { namespace, name, resource_version, .. } = &object.metadata;
+        let ObjectMetadata { namespace, name, resource_version, .. } = &object.metadata;
         let whole: Value = self.client.get(&kind.resource(), namespace, name).await?;
         // A later version may have a class of Kontiki again. If it has not, its plan comes here too.
         if whole["metadata"]["resourceVersion"] != *resource_version {
@@ -242,8 +262,8 @@ impl Controller {
     }
 
     /// Removes [`NOT_SERVED_SINCE`] from an Ingress that Kontiki or another controller serves again.
-    async fn unmark(&self, plan: &plan::Plan, ingress: &Object) -> Result<(), kube::Error> {
-        let Metadata { namespace, name, annotations, .. } = &ingress.metadata;
+    async fn unmark(&self, plan: &plan::ConfigPlan, ingress: &UntypedObject) -> Result<(), kube::Error> {
+        let ObjectMetadata { namespace, name, annotations, .. } = &ingress.metadata;
         if !annotations.contains_key(NOT_SERVED_SINCE) || (plan.disowned.is_some() && !has_addresses(ingress))
         {
             return Ok(());
@@ -251,16 +271,18 @@ impl Controller {
         let version = &ingress.metadata.resource_version;
         let patch =
             json!({"metadata": {"resourceVersion": version, "annotations": {NOT_SERVED_SINCE: null}}});
-        let resource = Kind::Ingress.resource();
+        let resource = PlanInputKind::Ingress.resource();
         self.client.patch(&resource, (namespace, name, "status"), PatchKind::Merge, &patch).await.map(drop)
     }
 
-    async fn plan(&self, queued: &Key) -> Option<ObjectPlan> {
+    async fn plan(&self, queued: &ObjectKey) -> Option<ObjectPlan> {
         let turn = self.turns.take(&queued.namespace.as_str().into(), [0; 4].into()).await;
-        let is_filled =
-            |(kind, cache): (&Kind, &Cache<CachedObject>)| cache.synced().now_or_never().map(|()| *kind);
+        let is_filled = |(kind, cache): (&PlanInputKind, &Cache<CachedObject>)| {
+            cache.synced().now_or_never().map(|()| *kind)
+        };
         let undefined = self.undefined.iter().filter(|(_, is)| is.load(SeqCst)).map(|(kind, _)| *kind);
-        let filled: Vec<Kind> = self.planner.caches.iter().filter_map(is_filled).chain(undefined).collect();
+        let filled: Vec<PlanInputKind> =
+            self.planner.caches.iter().filter_map(is_filled).chain(undefined).collect();
         let (planner, queued) = (self.planner.clone(), queued.clone());
         let planning = tokio::task::spawn_blocking(move || {
             let _turn = turn;
@@ -274,27 +296,27 @@ impl Controller {
 }
 
 /// Whether the status of an Ingress or a Gateway has addresses.
-fn has_addresses(Object { status, .. }: &Object) -> bool {
+fn has_addresses(UntypedObject { status, .. }: &UntypedObject) -> bool {
     [&status["loadBalancer"]["ingress"], &status["addresses"]].iter().any(|list| !items(list).is_empty())
 }
 
-impl Reconcile for Controller {
+impl Reconcile for IngressController {
     fn name(&self) -> &'static str {
         "ingress"
     }
 
-    async fn reconcile(&self, queued: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, queued: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(ObjectPlan { kind, name, plan, present, is_complete, lacks_room }) = self.plan(queued).await
         else {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         if !is_complete {
-            return Ok(Next::Retry);
+            return Ok(Action::Retry);
         }
         let (source, resource) = (queued.name.clone(), kind.resource());
         let [object, entrance, config] =
             present.each_ref().map(|found| found.as_deref().map(std::ops::Deref::deref));
-        let writer = Writer { client: &self.client, name: &name, source: &source };
+        let writer = PlanWriter { client: &self.client, name: &name, source: &source };
         let written = writer.entrance(&plan, entrance).await.and(writer.config(&plan, config).await);
         if let Some(object) = object {
             // The namespace is missing until the first entrance is created.
@@ -306,20 +328,20 @@ impl Reconcile for Controller {
                 .chain(refused.map(|error| ("SyncFailed", failure::message(error))))
             {
                 self.recorder.event(
-                    Regarding::new(&resource, &object.metadata),
-                    Severity::Warning,
+                    ObjectReference::new(&resource, &object.metadata),
+                    EventType::Warning,
                     reason,
                     message,
                 );
             }
             if let Some(why) = &plan.disowned {
-                self.withdraw(kind, object, Cause { why, was_compiled: config.is_some() }).await?;
+                self.withdraw(kind, object, WithdrawalCause { why, was_compiled: config.is_some() }).await?;
             }
             writer.status(&plan, &resource, object).await?;
-            if kind == Kind::Ingress {
+            if kind == PlanInputKind::Ingress {
                 self.unmark(&plan, object).await?;
             }
         }
-        written.map(|()| if lacks_room { Next::After(CROWDED_RETRY) } else { Next::Change })
+        written.map(|()| if lacks_room { Action::RequeueAfter(CROWDED_RETRY) } else { Action::AwaitChange })
     }
 }

@@ -17,10 +17,10 @@ mod passwords;
 mod proxy;
 mod template;
 
-pub use certificates::{Validity, check_pair, validity};
+pub use certificates::{CertificateValidity, check_pair, validity};
 pub use control::{
-    CONTROLLER, Compiled, NO_LONGER_SERVED, NOT_SERVED_SINCE, STATUS_MANAGER, compiled, control,
+    CONTROLLER, CompiledIngress, NO_LONGER_SERVED, NOT_SERVED_SINCE, STATUS_MANAGER, compiled, control,
     foreign_because, held_hosts, ingress_class, remove,
 };
-pub use offline::{Offline, Outcome};
-pub use proxy::{Options, decode_response, serve};
+pub use offline::{OfflineIngress, ReportedStatus};
+pub use proxy::{IngressProxyOptions, decode_response, serve};

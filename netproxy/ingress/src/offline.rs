@@ -3,47 +3,47 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use controller_runtime::{ObjectKey, ObjectMetadata, WorkQueue};
 use futures::FutureExt as _;
 use json_tree::Value;
 use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::views::{Object, text};
-use runtime::{Key, Metadata, Queue};
+use netproxy::views::{UntypedObject, text};
 use values::patterns::MatchBudget;
 
 use crate::config::{BYTES_MAX, CompiledConfig, INGRESS, KEY};
-use crate::control::{CachedObject, Kind, ObjectPlan, Planner};
+use crate::control::{CachedObject, IngressPlanner, ObjectPlan, PlanInputKind};
 use crate::proxy::effort::POOLED_MAX;
-use crate::proxy::table::{self, Table};
+use crate::proxy::table::{self, RoutingTable};
 
 #[cfg(test)]
 mod tests;
 
 /// Objects, the configurations that they compile to, and a table with these.
-pub struct Offline {
-    planner: Planner,
-    queue: Queue,
-    pub(crate) table: Arc<Table>,
+pub struct OfflineIngress {
+    planner: IngressPlanner,
+    queue: WorkQueue,
+    pub(crate) table: Arc<RoutingTable>,
     revision: u64,
     /// The result of the last plan of each object, by `KIND/NAMESPACE/NAME`.
-    pub outcomes: BTreeMap<String, Outcome>,
+    pub outcomes: BTreeMap<String, ReportedStatus>,
     /// The number of plans so far.
     pub plans: usize,
 }
 
 /// What the controller reports about an object.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct ReportedStatus {
     /// The fields of its status.
     pub status: Value,
     /// The reasons and messages of its events.
     pub warnings: Vec<(&'static str, String)>,
 }
 
-impl Default for Offline {
+impl Default for OfflineIngress {
     fn default() -> Self {
-        let queue = Queue::new();
+        let queue = WorkQueue::new();
         Self {
-            planner: Planner::new(&queue),
+            planner: IngressPlanner::new(&queue),
             queue,
             table: Arc::default(),
             revision: 0,
@@ -53,16 +53,16 @@ impl Default for Offline {
     }
 }
 
-impl Offline {
+impl OfflineIngress {
     /// Creates or replaces an object. It must have the defaults that the API server adds.
     ///
     /// # Panics
     /// The controller does not read its kind, or its metadata is invalid.
     pub fn apply(&mut self, object: &Value) {
-        let decoded = runtime::client::decode(&object.to_string()).expect("an object");
+        let decoded = controller_runtime::client::decode(&object.to_string()).expect("an object");
         match kind(text(&object["kind"])) {
-            Kind::Settings if object["metadata"]["namespace"] != "kube-system" => {
-                self.insert(Kind::ConfigMap, decoded)
+            PlanInputKind::Settings if object["metadata"]["namespace"] != "kube-system" => {
+                self.insert(PlanInputKind::ConfigMap, decoded)
             }
             kind => self.insert(kind, decoded),
         }
@@ -70,7 +70,7 @@ impl Offline {
 
     /// Deletes an object.
     pub fn delete(&mut self, kind_name: &str, namespace: &str, name: &str) {
-        self.planner.caches[&kind(kind_name)].remove(&Key::new(namespace, name));
+        self.planner.caches[&kind(kind_name)].remove(&ObjectKey::new(namespace, name));
     }
 
     /// Executes plans until none is due.
@@ -78,7 +78,7 @@ impl Offline {
     /// # Panics
     /// A configuration is too large for a Secret, or cannot be read back, or the table lacks something of it.
     pub fn settle(&mut self) {
-        let filled: Vec<Kind> = self.planner.caches.keys().copied().collect();
+        let filled: Vec<PlanInputKind> = self.planner.caches.keys().copied().collect();
         while self.queue.depth() > 0 {
             let key = self.queue.next().now_or_never().expect("a key is due");
             let ObjectPlan { name, plan, present: [.., old], .. } =
@@ -86,11 +86,12 @@ impl Offline {
             if !plan.keeps_config {
                 self.store(&name, old.as_deref(), plan.config.as_ref());
             }
-            self.outcomes.insert(key.name.clone(), Outcome { status: plan.status, warnings: plan.warnings });
+            self.outcomes
+                .insert(key.name.clone(), ReportedStatus { status: plan.status, warnings: plan.warnings });
             self.plans += 1;
             self.queue.done(&key);
         }
-        let sizes = self.planner.caches[&Kind::CompiledConfig].all().into_iter().map(|secret| {
+        let sizes = self.planner.caches[&PlanInputKind::CompiledConfig].all().into_iter().map(|secret| {
             let config = CompiledConfig::decode(&secret).expect("it was read before");
             (
                 config.matches(),
@@ -115,7 +116,7 @@ impl Offline {
         Some(rule.backends.first()?.config.service.clone())
     }
 
-    fn insert(&mut self, kind: Kind, mut object: Object) {
+    fn insert(&mut self, kind: PlanInputKind, mut object: UntypedObject) {
         self.revision += 1;
         object.metadata.resource_version = self.revision.to_string();
         self.planner.caches[&kind].insert(object.into());
@@ -128,25 +129,28 @@ impl Offline {
             return;
         }
         let old = old.and_then(|secret| CompiledConfig::decode(secret)).unwrap_or_default();
-        let metadata = Metadata {
+        let metadata = ObjectMetadata {
             namespace: INGRESS_NAMESPACE.to_owned(),
             name: name.to_owned(),
-            ..Metadata::default()
+            ..ObjectMetadata::default()
         };
         let Some(encoded) = encoded else {
             self.table.replace(name, &old, CompiledConfig::default());
-            return self.planner.caches[&Kind::CompiledConfig].remove(&metadata.key());
+            return self.planner.caches[&PlanInputKind::CompiledConfig].remove(&metadata.key());
         };
         assert!(encoded.trim_end_matches('=').len() * 3 / 4 <= BYTES_MAX, "a part fits into a Secret");
-        let secret =
-            Object { metadata, data: BTreeMap::from([(KEY.to_owned(), encoded)]), ..Object::default() };
+        let secret = UntypedObject {
+            metadata,
+            data: BTreeMap::from([(KEY.to_owned(), encoded)]),
+            ..UntypedObject::default()
+        };
         let read = CompiledConfig::decode(&secret).expect("a part can be read back");
         assert!(read.encode() == secret.data[KEY], "a part is read as it was written");
         self.table.replace(name, &old, read);
-        self.insert(Kind::CompiledConfig, secret);
+        self.insert(PlanInputKind::CompiledConfig, secret);
     }
 }
 
-fn kind(name: &str) -> Kind {
-    Kind::all().find(|kind| kind.resource().kind == name).expect("a kind that the controller reads")
+fn kind(name: &str) -> PlanInputKind {
+    PlanInputKind::all().find(|kind| kind.resource().kind == name).expect("a kind that the controller reads")
 }

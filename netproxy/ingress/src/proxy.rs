@@ -42,24 +42,24 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::{Client, WatchSource};
 use futures::future::BoxFuture;
 use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::troubles::{self, Trouble};
-use netproxy::views::{Caches, Object, SERVICES, SLICES, Slice, items, port};
-use runtime::{Client, Source};
+use netproxy::problems::{self, NetworkProblem};
+use netproxy::views::{CacheGroup, EndpointSlice, SERVICES, SLICES, UntypedObject, items, port};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::{ListenerAddress, SECRETS};
 pub use http1::decode_response;
-use loader::Loader;
-use relay::Proxy;
-use workers::Workers;
+use loader::ConfigLoader;
+use relay::IngressProxy;
+use workers::ProxyWorkers;
 
 const PORT_NOTED_EVERY: Duration = Duration::from_secs(2);
 
 /// The configuration of the proxy.
-pub struct Options {
+pub struct IngressProxyOptions {
     /// The addresses of this node. Only backends of their families are used.
     pub addresses: Vec<IpAddr>,
     /// The addresses at which its node ports answer.
@@ -67,43 +67,53 @@ pub struct Options {
     /// Whether each request is logged.
     pub logs_requests: bool,
     /// The page that shows the metrics.
-    pub metrics: netproxy::Metrics,
+    pub metrics: netproxy::ProxyMetrics,
 }
 
 /// What outlasts the watch of the API while the connections are drained.
 #[derive(Default)]
-struct Serving {
+struct ProxyTasks {
     listeners: BTreeMap<(u16, ListenerAddress), AbortOnDropHandle<()>>,
-    workers: Option<Arc<Workers>>,
+    workers: Option<Arc<ProxyWorkers>>,
 }
 
 /// Runs the proxy until `stop`, and then lets the requests in progress finish.
-pub fn serve(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, ()> {
+pub fn serve(
+    client: Client,
+    options: IngressProxyOptions,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (proxy, mut serving) =
-            (Arc::new(Proxy::new(Arc::default(), options.logs_requests)), Serving::default());
+            (Arc::new(IngressProxy::new(Arc::default(), options.logs_requests)), ProxyTasks::default());
         stop.run_until_cancelled(run(client, options, &proxy, &mut serving)).await;
         proxy.drain.run(serving.listeners, drain::DRAIN_MAX).await;
         drop(serving.workers);
     })
 }
 
-async fn run(client: Client, options: Options, proxy: &Arc<Proxy>, serving: &mut Serving) {
-    let mut caches = Caches::new(client);
-    let entrances = caches.follow::<Object>(Source::all(&SERVICES).namespace(INGRESS_NAMESPACE), |_| true);
+async fn run(
+    client: Client,
+    options: IngressProxyOptions,
+    proxy: &Arc<IngressProxy>,
+    serving: &mut ProxyTasks,
+) {
+    let mut caches = CacheGroup::new(client);
+    let entrances =
+        caches.follow::<UntypedObject>(WatchSource::all(&SERVICES).namespace(INGRESS_NAMESPACE), |_| true);
     // Before the first entrance, nodes may not read configurations.
     caches.changed().await;
     let workers = serving.workers.insert(start_workers().await);
     let (counted, configured, located) = (proxy.clone(), proxy.clone(), proxy.clone());
     options.metrics.include(Box::new(move |out| counted.counts.write(out)));
-    let loader = Arc::new(Loader::default());
+    let loader = Arc::new(ConfigLoader::default());
     let loading = loader.clone();
-    caches.follow::<Object>(Source::all(&SECRETS).namespace(INGRESS_NAMESPACE), move |change| {
+    caches.follow::<UntypedObject>(WatchSource::all(&SECRETS).namespace(INGRESS_NAMESPACE), move |change| {
         configured.challenges.on_change(change);
         loading.on_change(change);
         false
     });
-    caches.follow::<Slice>(Source::all(&SLICES), move |change| {
+    caches.follow::<EndpointSlice>(WatchSource::all(&SLICES), move |change| {
         located.endpoints.replace(
             change.old.map(Arc::as_ref),
             change.new.map(Arc::as_ref),
@@ -146,14 +156,14 @@ async fn open_port(port: u16) -> tokio::net::TcpListener {
     loop {
         match tokio::time::timeout(PORT_NOTED_EVERY, &mut listening).await {
             Ok(listener) => return listener,
-            Err(_) => troubles::note(Trouble::IngressPort, port),
+            Err(_) => problems::note(NetworkProblem::IngressPort, port),
         }
     }
 }
 
-async fn start_workers() -> Arc<Workers> {
+async fn start_workers() -> Arc<ProxyWorkers> {
     loop {
-        match Workers::start().await {
+        match ProxyWorkers::start().await {
             Ok(workers) => return Arc::new(workers),
             Err(error) => tracing::warn!(%error, "cannot start the threads of the ingress proxy, retrying"),
         }
@@ -162,7 +172,7 @@ async fn start_workers() -> Arc<Workers> {
 }
 
 /// The ports of an entrance with their node ports.
-fn listener_addresses(service: &Object) -> Vec<(u16, ListenerAddress)> {
+fn listener_addresses(service: &UntypedObject) -> Vec<(u16, ListenerAddress)> {
     let ports = items(&service.spec["ports"]).iter().filter(|_| service.spec["selector"].is_null());
     ports
         .filter_map(|entry| {

@@ -9,20 +9,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::{Client, Source};
+use controller_runtime::{Client, WatchSource};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::compile::nftables::{Syntax, syntax};
+use crate::compile::nftables::{FamilySyntax, syntax};
 use crate::health::HEALTH_PORT;
-use crate::kernel::{Nft, Presence, settings};
+use crate::kernel::{Nft, TableMonitor, settings};
 use crate::mode::ProxyMode;
-use crate::model::{Exposure, Family, Range, ServiceId};
+use crate::model::{IpFamily, IpRange, ServiceExposure, ServiceId};
+use crate::problems::{self, NetworkProblem};
 use crate::routes::NETWORKS;
-use crate::troubles::{self, Trouble};
-use crate::views::{Caches, NODES, Node};
-use crate::vip::Vip;
+use crate::views::{CacheGroup, NODES, Node};
+use crate::vip::VirtualIp;
 
 /// The table that keeps the programs of the node from answering at the addresses of load balancers.
 pub const TABLE: &str = "kontiki-balancer";
@@ -37,13 +37,13 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// What the proxy tells the announcer.
 #[derive(Clone, Default)]
-pub struct Exposures {
+pub struct ServiceExposures {
     /// The Services with addresses to announce.
-    announced: watch::Sender<BTreeMap<ServiceId, Exposure>>,
+    announced: watch::Sender<BTreeMap<ServiceId, ServiceExposure>>,
 }
 
-impl Exposures {
-    pub fn set(&self, id: &ServiceId, exposure: Exposure) {
+impl ServiceExposures {
+    pub fn set(&self, id: &ServiceId, exposure: ServiceExposure) {
         self.announced.send_if_modified(|all| match exposure.announced.is_empty() {
             true => all.remove(id).is_some(),
             false => all.insert(id.clone(), exposure.clone()) != Some(exposure),
@@ -52,7 +52,13 @@ impl Exposures {
 }
 
 /// Runs for the node with this name and address.
-pub async fn announce(client: Client, name: String, own: IpAddr, mode: ProxyMode, exposures: Exposures) {
+pub async fn announce(
+    client: Client,
+    name: String,
+    own: IpAddr,
+    mode: ProxyMode,
+    exposures: ServiceExposures,
+) {
     let mut exposed = exposures.announced.subscribe();
     drop(exposed.wait_for(|all| !all.is_empty()).await);
     if mode == ProxyMode::Ipvs {
@@ -69,7 +75,7 @@ pub async fn announce(client: Client, name: String, own: IpAddr, mode: ProxyMode
         };
         let Err(error) = announcer.run(client.clone(), &mut exposed).await;
         tracing::warn!(%error, "cannot announce the addresses of load balancers, retrying");
-        troubles::note(Trouble::Announcement, &error);
+        problems::note(NetworkProblem::Announcement, &error);
         tokio::time::sleep(RETRY).await;
     }
 }
@@ -85,7 +91,7 @@ struct Announcer<'a> {
 }
 
 struct Candidacy {
-    vip: Vip,
+    vip: VirtualIp,
     predecessors: Vec<IpAddr>,
     /// For how many heartbeats this node has held the address.
     held: u64,
@@ -95,20 +101,20 @@ impl Announcer<'_> {
     async fn run(
         &mut self,
         client: Client,
-        exposed: &mut watch::Receiver<BTreeMap<ServiceId, Exposure>>,
+        exposed: &mut watch::Receiver<BTreeMap<ServiceId, ServiceExposure>>,
     ) -> io::Result<std::convert::Infallible> {
         let socket = UdpSocket::bind((self.own, HEALTH_PORT)).await?;
-        let mut caches = Caches::new(client);
-        let nodes = caches.follow(Source::all(&NODES), Node::matters);
+        let mut caches = CacheGroup::new(client);
+        let nodes = caches.follow(WatchSource::all(&NODES), Node::matters);
         caches.listed().await;
         let mut ticks = tokio::time::interval(HEARTBEAT);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut is_stale, mut packet) = (true, [0; 1]);
-        let (family, mut table) = (Family::of(self.own), Presence::of(TABLE, Family::of(self.own)));
+        let (family, mut table) = (IpFamily::of(self.own), TableMonitor::of(TABLE, IpFamily::of(self.own)));
         loop {
             tokio::select! {
                 () = caches.changed() => is_stale = true,
-                error = table.lost(), if self.candidacies.keys().any(|held| Family::of(*held) == family) => return Err(error),
+                error = table.lost(), if self.candidacies.keys().any(|held| IpFamily::of(*held) == family) => return Err(error),
                 _ = exposed.changed() => is_stale = true,
                 Ok((_, from)) = socket.recv_from(&mut packet) => {
                     self.heard.entry(from.ip()).and_modify(|heard| *heard = Instant::now());
@@ -131,7 +137,11 @@ impl Announcer<'_> {
     }
 
     /// Computes the addresses for which this node is a candidate. Returns the rules that have to be in place before it holds new addresses.
-    fn plan(&mut self, exposed: &BTreeMap<ServiceId, Exposure>, nodes: &[Arc<Node>]) -> io::Result<String> {
+    fn plan(
+        &mut self,
+        exposed: &BTreeMap<ServiceId, ServiceExposure>,
+        nodes: &[Arc<Node>],
+    ) -> io::Result<String> {
         let (mut former, heard) = (std::mem::take(&mut self.candidacies), std::mem::take(&mut self.heard));
         let before: BTreeSet<IpAddr> = former.keys().copied().collect();
         self.successors.clear();
@@ -146,7 +156,7 @@ impl Announcer<'_> {
                 let mut candidacy = match former.remove(address) {
                     Some(candidacy) => candidacy,
                     None => Candidacy {
-                        vip: Vip::prepare(*address, self.own)?,
+                        vip: VirtualIp::prepare(*address, self.own)?,
                         predecessors: Vec::new(),
                         held: 0,
                     },
@@ -164,8 +174,8 @@ impl Announcer<'_> {
         }
         former.values().try_for_each(|candidacy| candidacy.vip.release())?;
         let after = self.candidacies.keys().copied().collect();
-        let families: BTreeSet<Family> =
-            before.symmetric_difference(&after).copied().map(Family::of).collect();
+        let families: BTreeSet<IpFamily> =
+            before.symmetric_difference(&after).copied().map(IpFamily::of).collect();
         Ok(families.into_iter().map(|family| rules(family, &after)).collect())
     }
 
@@ -194,14 +204,14 @@ impl Announcer<'_> {
 
 /// Nodes in the network of the address come first. The rest of the order is a hash, which spreads the addresses and moves
 /// few of them when nodes come and go. All versions have to compute the same one.
-fn candidates<'a>(address: IpAddr, exposure: &Exposure, nodes: &'a [Arc<Node>]) -> Vec<&'a Arc<Node>> {
+fn candidates<'a>(address: IpAddr, exposure: &ServiceExposure, nodes: &'a [Arc<Node>]) -> Vec<&'a Arc<Node>> {
     let has_backends =
         |node: &Node| exposure.nodes.as_ref().is_none_or(|nodes| nodes.contains_key(&node.metadata.name));
     let mut found: Vec<_> =
         nodes.iter().filter(|node| !node.addresses.is_empty() && has_backends(node)).collect();
     found.sort_by_cached_key(|node| {
         let networks = node.metadata.annotations.get(NETWORKS).into_iter().flat_map(|text| text.split(','));
-        let is_near = networks.filter_map(Range::parse).any(|network| network.contains(address));
+        let is_near = networks.filter_map(IpRange::parse).any(|network| network.contains(address));
         let mix = |hash: u64, byte: u8| {
             (hash.rotate_left(23) ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
         };
@@ -212,8 +222,8 @@ fn candidates<'a>(address: IpAddr, exposure: &Exposure, nodes: &'a [Arc<Node>]) 
 }
 
 /// Rejects what neither IPVS nor the rules of a Service have taken.
-fn rules(family: Family, addresses: &BTreeSet<IpAddr>) -> String {
-    let Syntax { ip, address: kind, .. } = syntax(family);
+fn rules(family: IpFamily, addresses: &BTreeSet<IpAddr>) -> String {
+    let FamilySyntax { ip, address: kind, .. } = syntax(family);
     let table = format!(
         "add table {ip} {TABLE}
 delete table {ip} {TABLE}
@@ -223,7 +233,7 @@ table {ip} {TABLE} {{
 }}
 "
     );
-    let addresses = addresses.iter().filter(|address| Family::of(**address) == family);
+    let addresses = addresses.iter().filter(|address| IpFamily::of(**address) == family);
     addresses
         .fold(table, |script, address| script + &format!("add element {ip} {TABLE} held {{ {address} }}\n"))
 }

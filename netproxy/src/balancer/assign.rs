@@ -5,19 +5,21 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::events::EventApi;
+use controller_runtime::{
+    Cache, Client, EventRecorder, EventType, ObjectKey, ObjectReference, PatchKind, WatchSource,
+};
 use futures::future::BoxFuture;
 use json_tree::{Value, json};
-use runtime::events::Style;
-use runtime::{Cache, Client, Key, PatchKind, Recorder, Regarding, Severity, Source};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::contest::Contests;
-use super::plan::{self, Inputs, Outcome};
-use super::pool::Pool;
-use super::survey::Survey;
+use super::contest::AddressContests;
+use super::plan::{self, BalancerAssignment, BalancerInputs};
+use super::pool::AddressPool;
+use super::survey::PoolSurvey;
 use crate::model::BALANCER_CONDITION;
-use crate::views::{self, Caches, NODES, Node, Object, SERVICES, SLICES, Slice, items};
+use crate::views::{self, CacheGroup, EndpointSlice, NODES, Node, SERVICES, SLICES, UntypedObject, items};
 
 /// Begins the message in the condition of a Service that has had an address, and has none now.
 pub const ADDRESS_LOST: &str = "address lost: ";
@@ -29,7 +31,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Assigns addresses until `stop`. It must run only once in a cluster. No Service gets the `server_ports` of a node.
 pub fn assign(client: Client, server_ports: Vec<u16>, stop: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let recorder = Recorder::start(client.clone(), "service-controller", Style::Count, stop.clone());
+        let recorder =
+            EventRecorder::start(client.clone(), "service-controller", EventApi::Count, stop.clone());
         stop.run_until_cancelled(run(client, &server_ports, recorder)).await;
     })
 }
@@ -39,7 +42,7 @@ pub fn assign(client: Client, server_ports: Vec<u16>, stop: CancellationToken) -
 pub async fn withdraw(client: Client) {
     loop {
         let listed =
-            client.list::<Object>(&SERVICES, "", &[("fieldSelector", "spec.type=LoadBalancer")]).await;
+            client.list::<UntypedObject>(&SERVICES, "", &[("fieldSelector", "spec.type=LoadBalancer")]).await;
         let mut is_done = listed.is_ok();
         for service in listed.iter().flat_map(|list| &list.items) {
             let Some(patch) = withdrawal(service) else { continue };
@@ -54,7 +57,7 @@ pub async fn withdraw(client: Client) {
     }
 }
 
-fn withdrawal(service: &Object) -> Option<Value> {
+fn withdrawal(service: &UntypedObject) -> Option<Value> {
     plan::own_condition(service)?;
     let mut status = json!({"conditions": [{"type": BALANCER_CONDITION, "$patch": "delete"}]});
     if plan::is_ours(service) {
@@ -63,22 +66,23 @@ fn withdrawal(service: &Object) -> Option<Value> {
     Some(json!({"metadata": {"resourceVersion": service.metadata.resource_version}, "status": status}))
 }
 
-async fn run(client: Client, server_ports: &[u16], recorder: Recorder) {
-    let mut caches = Caches::new(client.clone());
-    let services = caches.follow::<Object>(Source::all(&SERVICES).fields("spec.type=LoadBalancer"), |_| true);
+async fn run(client: Client, server_ports: &[u16], recorder: EventRecorder) {
+    let mut caches = CacheGroup::new(client.clone());
+    let services = caches
+        .follow::<UntypedObject>(WatchSource::all(&SERVICES).fields("spec.type=LoadBalancer"), |_| true);
     // A cluster without load balancers does not pay for the other caches.
     caches.changed().await;
-    let settings = caches.follow::<Object>(views::settings("load-balancer"), |_| true);
-    let of_cluster = caches.follow::<Object>(views::settings("kontiki-settings"), |_| true);
-    let (nodes, owners) = (caches.follow(Source::all(&NODES), Node::matters), services.clone());
-    let slices = caches.follow::<Slice>(Source::all(&SLICES), move |change| {
+    let settings = caches.follow::<UntypedObject>(views::settings("load-balancer"), |_| true);
+    let of_cluster = caches.follow::<UntypedObject>(views::settings("kontiki-settings"), |_| true);
+    let (nodes, owners) = (caches.follow(WatchSource::all(&NODES), Node::matters), services.clone());
+    let slices = caches.follow::<EndpointSlice>(WatchSource::all(&SLICES), move |change| {
         owners
             .get(&change.latest().service())
             .is_some_and(|service| service.spec["externalTrafficPolicy"] == "Local")
     });
     caches.listed().await;
-    let (mut ours, mut contests) = (BTreeSet::new(), Contests::default());
-    let mut survey = Survey::default();
+    let (mut ours, mut contests) = (BTreeSet::new(), AddressContests::default());
+    let mut survey = PoolSurvey::default();
     loop {
         let all = services.all();
         let reserved: Vec<u16> =
@@ -107,8 +111,8 @@ async fn run(client: Client, server_ports: &[u16], recorder: Recorder) {
             (written, has_failed) = (written.max(position.unwrap_or(0)), has_failed || position.is_none());
             if let Some((reason, message)) = position.and_then(|_| warning(service, outcome)) {
                 recorder.event(
-                    Regarding::new(&SERVICES, &service.metadata),
-                    Severity::Warning,
+                    ObjectReference::new(&SERVICES, &service.metadata),
+                    EventType::Warning,
                     reason,
                     message,
                 );
@@ -129,27 +133,27 @@ async fn run(client: Client, server_ports: &[u16], recorder: Recorder) {
     }
 }
 
-fn assigned(services: &[Arc<Object>]) -> BTreeSet<IpAddr> {
+fn assigned(services: &[Arc<UntypedObject>]) -> BTreeSet<IpAddr> {
     let ours = services.iter().filter(|service| plan::is_ours(service));
     ours.flat_map(|service| plan::present(service)).collect()
 }
 
 /// The range of node ports, if the cluster has another one than the default. Services may still have ports of both.
-fn node_ports(settings: &Cache<Object>) -> Option<std::ops::RangeInclusive<u16>> {
+fn node_ports(settings: &Cache<UntypedObject>) -> Option<std::ops::RangeInclusive<u16>> {
     let settings = settings.all();
     let (first, last) = settings.first()?.data.get("service-node-port-range")?.trim().split_once('-')?;
     Some(first.parse().ok()?..=last.parse().ok()?)
 }
 
 fn outcomes(
-    services: &[Arc<Object>],
+    services: &[Arc<UntypedObject>],
     server_ports: &[u16],
     occupied: &BTreeSet<IpAddr>,
-    settings: &Cache<Object>,
+    settings: &Cache<UntypedObject>,
     nodes: &Cache<Node>,
-    slices: &Cache<Slice>,
-) -> BTreeMap<Key, Outcome> {
-    let backends = |service: &Key| {
+    slices: &Cache<EndpointSlice>,
+) -> BTreeMap<ObjectKey, BalancerAssignment> {
+    let backends = |service: &ObjectKey| {
         let slices = slices.group(&service.to_string());
         let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
         endpoints
@@ -157,11 +161,11 @@ fn outcomes(
             .map(|endpoint| endpoint.node_name.clone())
             .collect()
     };
-    let pool = settings.all().first().map_or(Ok(Pool::default()), |settings| pool_of(settings));
+    let pool = settings.all().first().map_or(Ok(AddressPool::default()), |settings| pool_of(settings));
     match pool {
         Ok(pool) => plan::plan(
             services,
-            &Inputs { pool: &pool, occupied, server_ports, nodes: &nodes.all(), backends: &backends },
+            &BalancerInputs { pool: &pool, occupied, server_ports, nodes: &nodes.all(), backends: &backends },
         ),
         // A mistake in the pool takes no address away.
         Err(why) => {
@@ -179,16 +183,16 @@ fn outcomes(
 ///
 /// # Errors
 /// Why its pool cannot be used.
-pub fn check_pool(settings: &Object) -> Result<(), String> {
+pub fn check_pool(settings: &UntypedObject) -> Result<(), String> {
     pool_of(settings).map(drop)
 }
 
-fn pool_of(settings: &Object) -> Result<Pool, String> {
-    Pool::parse(settings.data.get("addresses").ok_or("the key addresses is missing")?)
+fn pool_of(settings: &UntypedObject) -> Result<AddressPool, String> {
+    AddressPool::parse(settings.data.get("addresses").ok_or("the key addresses is missing")?)
 }
 
 /// The reason and the message of the event for an outcome that changes the status.
-fn warning(service: &Object, outcome: &Outcome) -> Option<(&'static str, String)> {
+fn warning(service: &UntypedObject, outcome: &BalancerAssignment) -> Option<(&'static str, String)> {
     let Ok(addresses) = outcome else { return outcome.clone().err() };
     let is_kept = |entry: &Value| addresses.iter().any(|(address, _)| entry["ip"] == address.to_string());
     let mut entries = items(&service.status["loadBalancer"]["ingress"]).iter();
@@ -198,7 +202,7 @@ fn warning(service: &Object, outcome: &Outcome) -> Option<(&'static str, String)
 }
 
 /// Returns the patch for a status that does not show the outcome yet.
-fn patch(service: &Object, outcome: &Outcome) -> Option<Value> {
+fn patch(service: &UntypedObject, outcome: &BalancerAssignment) -> Option<Value> {
     let ingress: Vec<Value> =
         outcome.iter().flatten().map(|(ip, mode)| json!({"ip": ip, "ipMode": mode})).collect();
     let (reason, message) = match outcome {
@@ -221,19 +225,19 @@ fn patch(service: &Object, outcome: &Outcome) -> Option<Value> {
     )
 }
 
-fn has_had_address(service: &Object) -> bool {
+fn has_had_address(service: &UntypedObject) -> bool {
     let is_lost = |condition: &Value| views::text(&condition["message"]).starts_with(ADDRESS_LOST);
     plan::present(service).next().is_some() || plan::own_condition(service).is_some_and(is_lost)
 }
 
 /// Returns the position of the write, or `None` if it has to be repeated.
-async fn write(client: &Client, service: &Key, patch: &Value) -> Option<u64> {
+async fn write(client: &Client, service: &ObjectKey, patch: &Value) -> Option<u64> {
     match client
         .patch(&SERVICES, (&service.namespace, &service.name, "status"), PatchKind::Strategic, patch)
         .await
     {
         Ok(written) => Some(written.metadata.position()),
-        Err(error) if runtime::failure::is_not_found(&error) => Some(0),
+        Err(error) if controller_runtime::failure::is_not_found(&error) => Some(0),
         Err(error) => {
             tracing::debug!(%service, %error, "failed to write the status of a load balancer, retrying");
             None
@@ -247,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_withdrawal_removes_only_our_addresses() {
-        let mut service = Object::default();
+        let mut service = UntypedObject::default();
         assert_eq!(withdrawal(&service), None);
         let outcome = Ok(vec![([192, 0, 2, 1].into(), "VIP")]);
         service.status = patch(&service, &outcome).expect("a change")["status"].clone();
@@ -259,8 +263,8 @@ mod tests {
 
     #[test]
     fn the_condition_says_whether_an_address_was_lost() {
-        let refused = |why: &str| -> Outcome { Err(("PortUnavailable", why.to_owned())) };
-        let mut service = Object::default();
+        let refused = |why: &str| -> BalancerAssignment { Err(("PortUnavailable", why.to_owned())) };
+        let mut service = UntypedObject::default();
         for (outcome, expected) in [
             (refused("a"), "a"),
             (refused("b"), "b"),

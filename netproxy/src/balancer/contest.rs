@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::Key;
+use controller_runtime::ObjectKey;
 use tokio::time::Instant;
 
-use super::plan::{self, Outcome};
-use crate::views::Object;
+use super::plan::{self, BalancerAssignment};
+use crate::views::UntypedObject;
 
 /// One or two removals have harmless causes, such as a change of the type and back.
 const REMOVALS_MAX: u32 = 3;
@@ -20,11 +20,16 @@ const ADVICE: &str = "another load balancer removes the addresses of this Servic
 
 /// For each Service whose addresses were recently removed: how often, and when last.
 #[derive(Default)]
-pub struct Contests(BTreeMap<Key, (u32, Instant)>);
+pub struct AddressContests(BTreeMap<ObjectKey, (u32, Instant)>);
 
-impl Contests {
+impl AddressContests {
     /// Replaces the outcomes of the Services that lose their addresses again and again.
-    pub fn refuse(&mut self, services: &[Arc<Object>], outcomes: &mut BTreeMap<Key, Outcome>, now: Instant) {
+    pub fn refuse(
+        &mut self,
+        services: &[Arc<UntypedObject>],
+        outcomes: &mut BTreeMap<ObjectKey, BalancerAssignment>,
+        now: Instant,
+    ) {
         self.0.retain(|key, (_, last)| outcomes.contains_key(key) && now < *last + 2 * PAUSE);
         for service in services {
             let Some(outcome) = outcomes.get_mut(&service.metadata.key()) else { continue };
@@ -57,10 +62,10 @@ mod tests {
 
     #[test]
     fn a_service_that_loses_its_address_three_times_gets_none_for_a_while() {
-        let (mut contests, start) = (Contests::default(), Instant::now());
+        let (mut contests, start) = (AddressContests::default(), Instant::now());
         let mut is_served = |condition: &str, seconds: u64| {
             let status = json!({"conditions": [{"type": BALANCER_CONDITION, "status": condition}]});
-            let service = Arc::new(Object { status, ..Object::default() });
+            let service = Arc::new(UntypedObject { status, ..UntypedObject::default() });
             let mut outcomes = BTreeMap::from([(service.metadata.key(), Ok(Vec::new()))]);
             contests.refuse(&[service], &mut outcomes, start + Duration::from_secs(seconds));
             outcomes.values().all(Result::is_ok)

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use controller_runtime::ObjectKey;
 use json_tree::Value;
-use runtime::Key;
 
-use super::pool::Pool;
+use super::pool::AddressPool;
 use super::sharing;
-use crate::model::{BALANCER_CONDITION, Family, INGRESS_NAMESPACE, KONTIKI_PORTS, SSH_PORT, WIREGUARD_PORT};
-use crate::views::{Node, Object, items, port, text};
+use crate::model::{
+    BALANCER_CONDITION, INGRESS_NAMESPACE, IpFamily, KONTIKI_PORTS, SSH_PORT, WIREGUARD_PORT,
+};
+use crate::views::{Node, UntypedObject, items, port, text};
 
 /// The `loadBalancerClass` of the built-in load balancer, which also serves Services without a class.
 const CLASS: &str = "kontiki.local/load-balancer";
@@ -25,18 +27,18 @@ const INGRESS_ADVICE: &str =
     "; to replace the built-in ingress proxy, start all hosts with --disable ingress";
 
 /// The addresses of a Service with their `ipMode`, or the reason and the message why it has none.
-pub type Outcome = Result<Vec<(IpAddr, &'static str)>, (&'static str, String)>;
+pub type BalancerAssignment = Result<Vec<(IpAddr, &'static str)>, (&'static str, String)>;
 
 /// What the addresses depend on.
-pub struct Inputs<'a> {
-    pub pool: &'a Pool,
+pub struct BalancerInputs<'a> {
+    pub pool: &'a AddressPool,
     /// The addresses of the pool that other machines have.
     pub occupied: &'a BTreeSet<IpAddr>,
     /// The ports of the servers, which may not be the default ones.
     pub server_ports: &'a [u16],
     pub nodes: &'a [Arc<Node>],
     /// The names of the nodes with ready backends of a Service.
-    pub backends: &'a dyn Fn(&Key) -> BTreeSet<String>,
+    pub backends: &'a dyn Fn(&ObjectKey) -> BTreeSet<String>,
 }
 
 /// The message of the condition of a Service that has these addresses.
@@ -44,18 +46,18 @@ pub fn message(addresses: impl Iterator<Item = IpAddr>) -> String {
     format!("assigned {}", addresses.map(|address| address.to_string()).collect::<Vec<_>>().join(", "))
 }
 
-pub fn own_condition(service: &Object) -> Option<&Value> {
+pub fn own_condition(service: &UntypedObject) -> Option<&Value> {
     items(&service.status["conditions"]).iter().find(|condition| condition["type"] == BALANCER_CONDITION)
 }
 
-pub fn present(service: &Object) -> impl Iterator<Item = IpAddr> {
+pub fn present(service: &UntypedObject) -> impl Iterator<Item = IpAddr> {
     items(&service.status["loadBalancer"]["ingress"])
         .iter()
         .filter_map(|entry| text(&entry["ip"]).parse().ok())
 }
 
 /// Whether this load balancer is responsible. It leaves a Service whose addresses another one has written.
-pub fn is_ours(service: &Object) -> bool {
+pub fn is_ours(service: &UntypedObject) -> bool {
     let is_unchanged =
         || own_condition(service).is_some_and(|condition| condition["message"] == message(present(service)));
     matches!(text(&service.spec["loadBalancerClass"]), "" | CLASS)
@@ -63,15 +65,19 @@ pub fn is_ours(service: &Object) -> bool {
 }
 
 /// Returns the outcome for each of our Services.
-pub fn plan(services: &[Arc<Object>], inputs: &Inputs<'_>) -> BTreeMap<Key, Outcome> {
-    let mut services: Vec<&Arc<Object>> = services.iter().collect();
+pub fn plan(
+    services: &[Arc<UntypedObject>],
+    inputs: &BalancerInputs<'_>,
+) -> BTreeMap<ObjectKey, BalancerAssignment> {
+    let mut services: Vec<&Arc<UntypedObject>> = services.iter().collect();
     services.sort_by_cached_key(|service| {
         (present(service).next().is_none(), service.metadata.creation_timestamp)
     });
     let (services, foreign): (Vec<_>, Vec<_>) = services.into_iter().partition(|service| is_ours(service));
     let of_nodes = inputs.nodes.iter().flat_map(|node| node.addresses.iter().copied());
     let reserved = of_nodes.chain(foreign.iter().flat_map(|service| present(service))).collect();
-    let mut taken = Allocations { inputs, reserved, holders: BTreeMap::new(), ports: BTreeMap::new() };
+    let mut taken =
+        BalancerAllocations { inputs, reserved, holders: BTreeMap::new(), ports: BTreeMap::new() };
     for service in services.iter().copied() {
         for address in present(service) {
             if taken.obstacle(service, address).is_none() {
@@ -82,19 +88,19 @@ pub fn plan(services: &[Arc<Object>], inputs: &Inputs<'_>) -> BTreeMap<Key, Outc
     services.into_iter().map(|service| (service.metadata.key(), taken.assign(service))).collect()
 }
 
-struct Allocations<'a> {
-    inputs: &'a Inputs<'a>,
+struct BalancerAllocations<'a> {
+    inputs: &'a BalancerInputs<'a>,
     /// The addresses of nodes and of other load balancers.
     reserved: BTreeSet<IpAddr>,
-    holders: BTreeMap<IpAddr, BTreeMap<Key, &'a Object>>,
-    ports: BTreeMap<(Family, String, u16), Key>,
+    holders: BTreeMap<IpAddr, BTreeMap<ObjectKey, &'a UntypedObject>>,
+    ports: BTreeMap<(IpFamily, String, u16), ObjectKey>,
 }
 
-impl<'a> Allocations<'a> {
-    fn assign(&mut self, service: &'a Object) -> Outcome {
+impl<'a> BalancerAllocations<'a> {
+    fn assign(&mut self, service: &'a UntypedObject) -> BalancerAssignment {
         let mut all = Vec::new();
         for family in items(&service.spec["ipFamilies"]) {
-            let family = if family == "IPv6" { Family::V6 } else { Family::V4 };
+            let family = if family == "IPv6" { IpFamily::V6 } else { IpFamily::V4 };
             let has_pool = self.inputs.pool.addresses(family).next().is_some();
             all.extend(if has_pool {
                 self.of_pool(service, family)
@@ -105,9 +111,9 @@ impl<'a> Allocations<'a> {
         Ok(all)
     }
 
-    fn of_pool(&mut self, service: &'a Object, family: Family) -> Outcome {
+    fn of_pool(&mut self, service: &'a UntypedObject, family: IpFamily) -> BalancerAssignment {
         let wanted = text(&service.spec["loadBalancerIP"]).parse().ok();
-        let address = match wanted.filter(|wanted| Family::of(*wanted) == family) {
+        let address = match wanted.filter(|wanted| IpFamily::of(*wanted) == family) {
             Some(wanted) => self.obstacle(service, wanted).map_or(Ok(wanted), |why| {
                 Err((
                     "AddressUnavailable",
@@ -117,7 +123,9 @@ impl<'a> Allocations<'a> {
             None => present(service)
                 .chain(self.holders.keys().copied())
                 .chain(self.inputs.pool.addresses(family))
-                .find(|address| Family::of(*address) == family && self.obstacle(service, *address).is_none())
+                .find(|address| {
+                    IpFamily::of(*address) == family && self.obstacle(service, *address).is_none()
+                })
                 .ok_or_else(|| {
                     let why = "all addresses are in use; add some to the ConfigMap kube-system/load-balancer";
                     ("PoolExhausted", why.to_owned())
@@ -128,7 +136,7 @@ impl<'a> Allocations<'a> {
     }
 
     /// Returns why a Service cannot have an address of the pool.
-    fn obstacle(&self, service: &Object, address: IpAddr) -> Option<&'static str> {
+    fn obstacle(&self, service: &UntypedObject, address: IpAddr) -> Option<&'static str> {
         if !self.inputs.pool.contains(address) {
             return Some("add it to the ConfigMap kube-system/load-balancer");
         }
@@ -146,12 +154,12 @@ impl<'a> Allocations<'a> {
         holders.values().find_map(|holder| sharing::obstacle(service, holder, address))
     }
 
-    fn hold(&mut self, service: &'a Object, address: IpAddr) {
+    fn hold(&mut self, service: &'a UntypedObject, address: IpAddr) {
         self.holders.entry(address).or_default().insert(service.metadata.key(), service);
     }
 
     /// The mode `Proxy` keeps other nodes from treating the address of a node as their own.
-    fn of_nodes(&mut self, service: &Object, family: Family) -> Outcome {
+    fn of_nodes(&mut self, service: &UntypedObject, family: IpFamily) -> BalancerAssignment {
         let key = service.metadata.key();
         let ports = items(&service.spec["ports"]).iter();
         let ports: Vec<_> = ports
@@ -205,7 +213,7 @@ mod tests {
         let services = services.split(' ').enumerate().map(|(index, words)| {
             let (words, options) = words.split_once('+').unwrap_or((words, ""));
             let (port, address) = words.split_once(['=', '!', '?']).unwrap_or((words, ""));
-            let mut service = Object::default();
+            let mut service = UntypedObject::default();
             service.metadata.name = index.to_string();
             service.spec = json!({"ipFamilies": ["IPv4"], "ports": [{"protocol": "TCP", "port": port.parse::<u16>().ok()}]});
             if words.contains('?') {
@@ -220,8 +228,8 @@ mod tests {
             Arc::new(service)
         });
         let nodes = [Arc::new(Node { addresses: vec![[192, 0, 2, 1].into()], ..Node::default() })];
-        let inputs = Inputs {
-            pool: &Pool::parse(pool).expect("a pool"),
+        let inputs = BalancerInputs {
+            pool: &AddressPool::parse(pool).expect("a pool"),
             occupied: &BTreeSet::new(),
             nodes: &nodes,
             server_ports: &[443],
@@ -233,7 +241,7 @@ mod tests {
         assert_eq!(shown.collect::<Vec<_>>().join(" "), right);
     }
 
-    fn set(Object { metadata, spec, .. }: &mut Object, option: &str) {
+    fn set(UntypedObject { metadata, spec, .. }: &mut UntypedObject, option: &str) {
         match option.split_once(':') {
             Some(("key", key)) => {
                 drop(metadata.annotations.insert("metallb.io/allow-shared-ip".into(), key.into()))
@@ -287,7 +295,7 @@ mod tests {
     #[test]
     fn invalid_pools_are_refused() {
         for pool in ["x", "192.0.2.9-192.0.2.1", "192.0.2.1-::1", "192.0.2.0/33"] {
-            assert!(Pool::parse(pool).is_err_and(|why| why.contains(pool)));
+            assert!(AddressPool::parse(pool).is_err_and(|why| why.contains(pool)));
         }
     }
 }

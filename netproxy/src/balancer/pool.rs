@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use crate::model::{Family, Range};
+use crate::model::{IpFamily, IpRange};
 
 /// Ranges of addresses.
 #[derive(Debug, Default)]
-pub struct Pool(Vec<RangeInclusive<IpAddr>>);
+pub struct AddressPool(Vec<RangeInclusive<IpAddr>>);
 
-impl Pool {
+impl AddressPool {
     /// Parses addresses, CIDRs and `FIRST-LAST`, separated by commas or lines.
     pub fn parse(text: &str) -> Result<Self, String> {
         let parts = text
@@ -28,8 +28,8 @@ impl Pool {
     }
 
     /// All addresses of a family. In most IPv4 networks, those that end with 0 or 255 cannot belong to a host.
-    pub fn addresses(&self, family: Family) -> impl Iterator<Item = IpAddr> {
-        let ranges = self.0.iter().filter(move |range| Family::of(*range.start()) == family);
+    pub fn addresses(&self, family: IpFamily) -> impl Iterator<Item = IpAddr> {
+        let ranges = self.0.iter().filter(move |range| IpFamily::of(*range.start()) == family);
         let all = ranges.flat_map(|range| {
             std::iter::successors(Some(*range.start()), |at| (at < range.end()).then(|| after(*at)))
         });
@@ -47,8 +47,8 @@ fn after(address: IpAddr) -> IpAddr {
 }
 
 fn range(text: &str) -> Option<RangeInclusive<IpAddr>> {
-    if let Some(range) = Range::parse(text) {
-        return Some(Range::around(range.first(), range.bits()).first()..=range.last());
+    if let Some(range) = IpRange::parse(text) {
+        return Some(IpRange::around(range.first(), range.bits()).first()..=range.last());
     }
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last): (IpAddr, IpAddr) = (first.trim().parse().ok()?, last.trim().parse().ok()?);

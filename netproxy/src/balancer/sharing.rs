@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::model::INGRESS_NAMESPACE;
-use crate::views::{Object, items, port, text};
+use crate::views::{UntypedObject, items, port, text};
 
 /// The annotations with a sharing key. Charts set those of MetalLB.
 const KEYS: [&str; 2] = ["metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
 
 /// Returns why a Service cannot join another one at its address.
-pub fn obstacle(service: &Object, holder: &Object, address: IpAddr) -> Option<&'static str> {
+pub fn obstacle(service: &UntypedObject, holder: &UntypedObject, address: IpAddr) -> Option<&'static str> {
     let (both, namespace) = ([service, holder], &service.metadata.namespace);
     // The Services in the namespace of the ingress proxy belong to the Gateways of all namespaces.
     if *namespace != holder.metadata.namespace || namespace == INGRESS_NAMESPACE {
@@ -39,11 +39,11 @@ pub fn obstacle(service: &Object, holder: &Object, address: IpAddr) -> Option<&'
     }
 }
 
-fn key(service: &Object) -> Option<&String> {
+fn key(service: &UntypedObject) -> Option<&String> {
     KEYS.iter().find_map(|name| service.metadata.annotations.get(*name)).filter(|key| !key.is_empty())
 }
 
-fn ports(service: &Object) -> BTreeSet<(&str, Option<u16>)> {
+fn ports(service: &UntypedObject) -> BTreeSet<(&str, Option<u16>)> {
     items(&service.spec["ports"])
         .iter()
         .map(|entry| (text(&entry["protocol"]), port(&entry["port"])))

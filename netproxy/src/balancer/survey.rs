@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use runtime::Key;
+use controller_runtime::ObjectKey;
 use tokio::time::Instant;
 
-use super::plan::Outcome;
+use super::plan::BalancerAssignment;
 use crate::vip;
 
 /// How long the result of a check counts. A node also answers for a moment after a Service has released its address.
@@ -18,7 +18,7 @@ const OCCUPIED_MAX: usize = 256;
 
 /// What the leader knows about other users of the pool's addresses.
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct PoolSurvey {
     /// The addresses that Services had in the last plan.
     assigned: BTreeSet<IpAddr>,
     /// The time of each check.
@@ -27,13 +27,13 @@ pub(super) struct Survey {
     occupied_until: Option<Instant>,
 }
 
-impl Survey {
+impl PoolSurvey {
     /// Repeats `plan`, which gets the occupied addresses, until it chooses only free ones. Services keep the `assigned` ones.
     pub(super) async fn settle(
         &mut self,
         assigned: BTreeSet<IpAddr>,
-        plan: impl Fn(&BTreeSet<IpAddr>) -> BTreeMap<Key, Outcome>,
-    ) -> BTreeMap<Key, Outcome> {
+        plan: impl Fn(&BTreeSet<IpAddr>) -> BTreeMap<ObjectKey, BalancerAssignment>,
+    ) -> BTreeMap<ObjectKey, BalancerAssignment> {
         self.begin(assigned, Instant::now());
 
         loop {
@@ -73,12 +73,12 @@ impl Survey {
         self.assigned = assigned;
     }
 
-    fn unchecked(&self, outcome: &Outcome) -> impl Iterator<Item = IpAddr> {
+    fn unchecked(&self, outcome: &BalancerAssignment) -> impl Iterator<Item = IpAddr> {
         let of_pool = outcome.iter().flatten().filter(|(_, mode)| *mode == "VIP");
         of_pool.map(|(address, _)| *address).filter(|address| !self.free.contains_key(address))
     }
 
-    fn refuse_unchecked(&self, outcomes: &mut BTreeMap<Key, Outcome>) {
+    fn refuse_unchecked(&self, outcomes: &mut BTreeMap<ObjectKey, BalancerAssignment>) {
         for outcome in outcomes.values_mut() {
             if self.unchecked(outcome).next().is_some() {
                 let why = format!(

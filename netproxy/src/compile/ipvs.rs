@@ -27,8 +27,8 @@ mod objects;
 
 pub use base::base;
 pub use element::SetElement;
-pub use ledger::{Command, InstalledObjects, Ledger};
-pub use objects::{Objects, Server, ServerKey, objects};
+pub use ledger::{InstalledObjects, IpvsCommand, IpvsLedger};
+pub use objects::{IpvsObjects, VirtualServer, VirtualServerKey, objects};
 
 /// The dummy device that has the cluster IPs and the addresses of the pool. kube-proxy uses the same name.
 pub const DEVICE: &str = "kube-ipvs0";

@@ -23,9 +23,9 @@ mod slots;
 mod transaction;
 
 pub use base::{
-    ANNOUNCED, MASQUERADE_MARK, Networks, POD_SET, Syntax, TABLE, address_definitions, base, loopback_guard,
-    prerouting, syntax,
+    ANNOUNCED, ClusterNetworks, FamilySyntax, MASQUERADE_MARK, POD_SET, TABLE, address_definitions, base,
+    loopback_guard, prerouting, syntax,
 };
-pub use element::{Element, Field, bytes};
+pub use element::{NftElement, NftField, bytes};
 pub use objects::{CLUSTER_IPS, LOOPS, ipvs_exceptions, table_objects};
-pub use transaction::{ElementChange, TableObjects, Transaction};
+pub use transaction::{ElementChange, NftTransaction, TableObjects};

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use runtime::turns::Turns;
+use controller_runtime::fair_queue::FairQueue;
 
 /// At most 8 MiB. The buffer of a socket holds about 250 queries.
 const QUERIES_MAX: usize = 2048;
@@ -10,9 +10,9 @@ const QUERIES_MAX: usize = 2048;
 const OF_CLIENT_MAX: usize = 512;
 
 #[derive(Default)]
-pub struct Backlog(Turns<(SocketAddr, Vec<u8>), IpAddr>);
+pub struct QueryBacklog(FairQueue<(SocketAddr, Vec<u8>), IpAddr>);
 
-impl Backlog {
+impl QueryBacklog {
     /// Drops the query if its client has more queries than there are free places.
     pub fn push(&mut self, from: SocketAddr, query: &[u8]) {
         if self.0.count_of(&from.ip()) < OF_CLIENT_MAX.min(QUERIES_MAX - self.0.count()) {
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn a_flood_neither_displaces_nor_precedes_the_query_of_another_client() {
-        let mut backlog = Backlog::default();
+        let mut backlog = QueryBacklog::default();
         for client in [[1; 3000], [2; 3000], [3; 3000], [4; 3000]].concat().into_iter().chain([5]) {
             backlog.push(([127, 0, 0, client], 53).into(), &[client]);
         }

@@ -16,12 +16,12 @@ const ENTRIES_MAX: usize = 10_000;
 const REPLY_BYTES_MAX: usize = 1232;
 
 /// The name, which is compared without case, the type, and the flags that change a reply.
-type Key = (Name, RecordType, [bool; 3]);
+type ReplyKey = (Name, RecordType, [bool; 3]);
 
 /// The newer generation replaces the older one when all replies in that have expired, so no client can displace a valid one.
 #[derive(Debug, Default)]
-pub struct Cache {
-    generations: [HashMap<Key, Entry>; 2],
+pub struct DnsCache {
+    generations: [HashMap<ReplyKey, CachedReply>; 2],
     /// When the newer generation has begun.
     began: Option<Instant>,
     /// The number of entries that each client has added to it.
@@ -29,13 +29,13 @@ pub struct Cache {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct CachedReply {
     reply: Box<[u8]>,
     stored: Instant,
     ttl: u32,
 }
 
-fn key(query: &Message) -> Option<Key> {
+fn key(query: &Message) -> Option<ReplyKey> {
     let (asked, wants_signatures) =
         (query.queries.first()?, query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok));
     Some((
@@ -45,7 +45,7 @@ fn key(query: &Message) -> Option<Key> {
     ))
 }
 
-impl Cache {
+impl DnsCache {
     pub fn count(&self) -> usize {
         self.generations.iter().map(HashMap::len).sum()
     }
@@ -104,7 +104,7 @@ impl Cache {
             }
             self.added.insert(client, added + 1);
         }
-        newer.insert(key, Entry { reply: bytes.into(), stored: Instant::now(), ttl: ttl.min(TTL_MAX) });
+        newer.insert(key, CachedReply { reply: bytes.into(), stored: Instant::now(), ttl: ttl.min(TTL_MAX) });
         Some(())
     }
 }

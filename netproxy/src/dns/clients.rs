@@ -3,20 +3,20 @@
 use std::net::{IpAddr, UdpSocket};
 
 use crate::foreign::ForeignPods;
-use crate::model::Range;
+use crate::model::IpRange;
 
 /// The clients of a resolver.
 #[derive(Debug, Clone)]
-pub enum Clients {
+pub enum AllowedClients {
     /// Everyone who can reach its sockets.
     All,
     /// The processes of this host, and the addresses in these ranges.
-    Local(Vec<Range>),
+    Local(Vec<IpRange>),
     /// These, and the pods of this node that a CNI plugin has given other addresses.
-    Plugged(Vec<Range>, ForeignPods),
+    Plugged(Vec<IpRange>, ForeignPods),
 }
 
-impl Clients {
+impl AllowedClients {
     /// Whether a client with this address gets answers.
     pub fn include(&self, address: IpAddr) -> bool {
         let (ranges, foreign) = match self {
@@ -43,8 +43,8 @@ mod tests {
 
     #[test]
     fn pods_and_the_host_are_local() {
-        let ranges = vec![Range::parse("10.244.0.0/16").expect("a range")];
-        let local = Clients::Local(ranges);
+        let ranges = vec![IpRange::parse("10.244.0.0/16").expect("a range")];
+        let local = AllowedClients::Local(ranges);
         let includes = |address: &str| local.include(address.parse().expect("an address"));
         assert!(includes("10.244.3.4"));
         assert!(includes("::ffff:10.244.3.4"));
@@ -52,6 +52,6 @@ mod tests {
         // A range for documentation, which no host has.
         assert!(!includes("192.0.2.1"));
         assert!(!includes("2001:db8::1"));
-        assert!(Clients::All.include("192.0.2.1".parse().expect("an address")));
+        assert!(AllowedClients::All.include("192.0.2.1".parse().expect("an address")));
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use values::metrics::{Histogram, Text};
+use values::metrics::{Histogram, MetricsPage};
 
 const SECONDS: [f64; 16] = [
     0.00025, 0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048,
@@ -30,7 +30,7 @@ const TYPES: [(u16, &str); 10] = [
 const CODES: [&str; 6] = ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMP", "REFUSED"];
 
 #[derive(Debug)]
-pub struct Counts {
+pub struct DnsMetrics {
     /// By address family, protocol and type.
     requests: Mutex<BTreeMap<(u8, &'static str, &'static str), u64>>,
     responses: [AtomicU64; CODES.len()],
@@ -42,7 +42,7 @@ pub struct Counts {
     pub(super) rejects: AtomicU64,
 }
 
-impl Default for Counts {
+impl Default for DnsMetrics {
     fn default() -> Self {
         let (requests, responses, hits, misses, entries, rejects) = Default::default();
         Self { requests, responses, durations: Histogram::new(&SECONDS), hits, misses, entries, rejects }
@@ -59,7 +59,7 @@ fn type_of(message: &[u8]) -> Option<&'static str> {
     TYPES.iter().find(|(known, _)| *known == number).map(|(_, name)| *name)
 }
 
-impl Counts {
+impl DnsMetrics {
     pub(super) fn answered(&self, reply: &[u8], client: IpAddr, datagram: bool, took: Duration) {
         let key = (
             if client.is_ipv4() { 1 } else { 2 },
@@ -73,7 +73,7 @@ impl Counts {
         self.durations.observe(took);
     }
 
-    pub fn write(&self, out: &mut Text) {
+    pub fn write(&self, out: &mut MetricsPage) {
         let name = "coredns_dns_requests_total";
         out.family(name, "counter", "DNS queries.");
         for ((family, protocol, kind), count) in

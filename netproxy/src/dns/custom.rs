@@ -14,7 +14,7 @@ const TUNING: [&str; 6] = ["expire", "health_check", "max_concurrent", "max_fail
 
 /// What the ConfigMap asks for.
 #[derive(Debug, Default)]
-pub struct Custom {
+pub struct CustomCorefile {
     pub(super) routes: Vec<(Name, Vec<SocketAddr>)>,
     pub(super) rewrites: BTreeMap<Name, Name>,
     /// One message for each part that has no effect.
@@ -27,7 +27,7 @@ struct Directive<'a> {
     block: Vec<Vec<&'a str>>,
 }
 
-impl Custom {
+impl CustomCorefile {
     /// The name of the ConfigMap in kube-system.
     pub const NAME: &str = "coredns-custom";
 
@@ -180,7 +180,8 @@ mod tests {
                 "a.server has unbalanced braces, or ends in neither .server nor .override",
             ),
         ] {
-            let custom = Custom::parse(&BTreeMap::from([(key.to_owned(), text.to_owned())]), "cluster.local");
+            let custom =
+                CustomCorefile::parse(&BTreeMap::from([(key.to_owned(), text.to_owned())]), "cluster.local");
             let routes =
                 custom.routes.iter().map(|(zone, servers)| format!("{} {servers:?}", zone.to_ascii()));
             let rewrites =

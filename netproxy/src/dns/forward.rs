@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::Instant;
 
-use super::custom::Custom;
+use super::custom::CustomCorefile;
 
 /// How long to wait for the reply of one resolver.
 const REPLY_MAX: Duration = Duration::from_secs(2);
@@ -27,13 +27,13 @@ pub const PACKET_MAX: usize = 4096;
 
 /// The resolvers of domains, and the names that are answered with the records of others.
 #[derive(Clone, Debug, Default)]
-pub struct Routes {
+pub struct DnsRoutes {
     /// Of two equal domains, the last counts.
     resolvers: Vec<(Name, Vec<SocketAddr>)>,
     pub(super) rewrites: BTreeMap<Name, Name>,
 }
 
-impl Routes {
+impl DnsRoutes {
     /// Reads the keys `stubDomains` and `upstreamNameservers` in the format of kube-dns.
     pub fn parse(data: &BTreeMap<String, String>) -> Result<Self, String> {
         let given = |key: &str| {
@@ -62,7 +62,7 @@ impl Routes {
     }
 
     /// Adds the settings of coredns-custom, which do not replace the resolvers of a domain.
-    pub(super) fn with(self, custom: Custom) -> Self {
+    pub(super) fn with(self, custom: CustomCorefile) -> Self {
         let resolvers = custom.routes.into_iter().rev().chain(self.resolvers).collect();
         Self { resolvers, rewrites: custom.rewrites }
     }
@@ -81,9 +81,9 @@ impl Routes {
 
 /// Sends queries, and remembers when each resolver has last failed.
 #[derive(Debug, Default)]
-pub struct Forwarder(Mutex<BTreeMap<SocketAddr, Instant>>);
+pub struct DnsForwarder(Mutex<BTreeMap<SocketAddr, Instant>>);
 
-impl Forwarder {
+impl DnsForwarder {
     /// Returns the first reply of `servers`. Those that have failed recently are asked last.
     pub async fn ask(&self, servers: &[SocketAddr], query: &[u8], datagram: bool) -> Option<Vec<u8>> {
         // All pods share the cache, so a client must not know the id that a forged reply would need.

@@ -6,7 +6,7 @@ use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode}
 use hickory_proto::rr::rdata::{CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
-use super::zone::{Answer, Data, Question, Zone};
+use super::zone::{DnsZone, QueryType, RecordData, ZoneAnswer};
 
 /// The time to live of all records in seconds, as in kubeadm's CoreDNS configuration.
 const TTL: u32 = 30;
@@ -20,25 +20,25 @@ const ALIASES_MAX: usize = 8;
 const DATAGRAM_RECORDS_MAX: usize = 100;
 
 /// The result of answering a query from the zone.
-pub enum Outcome {
+pub enum QueryOutcome {
     /// The encoded reply.
     Reply(Vec<u8>),
     /// The name is outside the zone. The query has to be forwarded to the machine's resolvers.
     Forward(Message),
     /// The name is an alias of a name outside the zone, whose addresses belong into the reply.
-    Alias(Box<Alias>),
+    Alias(Box<AliasReply>),
     /// The packet is not a valid query and gets no reply.
     Ignore,
 }
 
 /// A reply that ends with an alias of a name outside the zone.
-pub struct Alias {
+pub struct AliasReply {
     query: Message,
     reply: Message,
     target: Name,
 }
 
-impl Alias {
+impl AliasReply {
     /// Returns the query for the records of the target.
     pub fn lookup(&self) -> Option<Vec<u8>> {
         let mut lookup = Message::new(self.query.metadata.id, MessageType::Query, OpCode::Query);
@@ -49,7 +49,7 @@ impl Alias {
     }
 
     /// Completes the reply with the result of the lookup; `None` if it failed.
-    pub fn resolved(mut self, found: Option<&[u8]>, datagram: bool) -> Outcome {
+    pub fn resolved(mut self, found: Option<&[u8]>, datagram: bool) -> QueryOutcome {
         let Some(found) = found.and_then(|bytes| Message::from_vec(bytes).ok()) else {
             return encoded(failure(&self.query, ResponseCode::ServFail), &self.query, datagram);
         };
@@ -62,10 +62,10 @@ impl Alias {
 }
 
 /// Answers a query from the zone. If `datagram` is set, the reply is truncated to the size that the client accepts.
-pub fn answer(zone: &Zone, query: &[u8], datagram: bool) -> Outcome {
-    let Ok(query) = Message::from_vec(query) else { return Outcome::Ignore };
+pub fn answer(zone: &DnsZone, query: &[u8], datagram: bool) -> QueryOutcome {
+    let Ok(query) = Message::from_vec(query) else { return QueryOutcome::Ignore };
     if query.metadata.message_type != MessageType::Query {
-        return Outcome::Ignore;
+        return QueryOutcome::Ignore;
     }
     if let Some(code) = refusal(&query) {
         return encoded(failure(&query, code), &query, datagram);
@@ -76,17 +76,19 @@ pub fn answer(zone: &Zone, query: &[u8], datagram: bool) -> Outcome {
     reply.metadata.authoritative = true;
     while reply.answers.len() <= ALIASES_MAX {
         match zone.answer(text_of(&owner).trim_end_matches('.'), requested) {
-            Answer::NotInZone if reply.answers.is_empty() => return Outcome::Forward(query),
-            Answer::NotInZone => return Outcome::Alias(Box::new(Alias { query, reply, target: owner })),
-            Answer::Unknown => break,
-            Answer::NoSuchName => {
+            ZoneAnswer::NotInZone if reply.answers.is_empty() => return QueryOutcome::Forward(query),
+            ZoneAnswer::NotInZone => {
+                return QueryOutcome::Alias(Box::new(AliasReply { query, reply, target: owner }));
+            }
+            ZoneAnswer::Unknown => break,
+            ZoneAnswer::NoSuchName => {
                 reply.metadata.response_code = ResponseCode::NXDomain;
                 reply.authorities.extend(authority(zone));
                 return encoded(reply, &query, datagram);
             }
-            Answer::Records(records) => {
+            ZoneAnswer::Records(records) => {
                 let target = match records.as_slice() {
-                    [Data::Cname(target)] if requested != Question::Cname => name(target),
+                    [RecordData::Cname(target)] if requested != QueryType::Cname => name(target),
                     _ => None,
                 };
                 add_records(&mut reply, zone, &owner, records, datagram);
@@ -101,12 +103,12 @@ pub fn answer(zone: &Zone, query: &[u8], datagram: bool) -> Outcome {
 }
 
 /// Answers a query of a client that may not ask this resolver.
-pub fn refused(query: &[u8], datagram: bool) -> Outcome {
+pub fn refused(query: &[u8], datagram: bool) -> QueryOutcome {
     match Message::from_vec(query) {
         Ok(query) if query.metadata.message_type == MessageType::Query => {
             encoded(failure(&query, ResponseCode::Refused), &query, datagram)
         }
-        _ => Outcome::Ignore,
+        _ => QueryOutcome::Ignore,
     }
 }
 
@@ -126,7 +128,13 @@ fn refusal(query: &Message) -> Option<ResponseCode> {
 
 /// Adds the records of `owner`. The order of addresses depends on the id of the query, because most clients connect to
 /// the first one.
-fn add_records(reply: &mut Message, zone: &Zone, owner: &Name, mut records: Vec<Data>, datagram: bool) {
+fn add_records(
+    reply: &mut Message,
+    zone: &DnsZone,
+    owner: &Name,
+    mut records: Vec<RecordData>,
+    datagram: bool,
+) {
     if records.is_empty() {
         reply.authorities.extend(authority(zone));
         return;
@@ -135,10 +143,10 @@ fn add_records(reply: &mut Message, zone: &Zone, owner: &Name, mut records: Vec<
     records.rotate_left(first);
     records.truncate(if datagram { DATAGRAM_RECORDS_MAX } else { usize::MAX });
     for data in records {
-        if let Data::Srv { target, addresses, .. } = &data
+        if let RecordData::Srv { target, addresses, .. } = &data
             && let Some(target) = name(target)
         {
-            let addresses = addresses.iter().map(|address| Data::Address(*address));
+            let addresses = addresses.iter().map(|address| RecordData::Address(*address));
             reply.additionals.extend(addresses.filter_map(|address| record(zone, &target, &address)));
         }
         reply.answers.extend(record(zone, owner, &data));
@@ -168,7 +176,7 @@ fn edns() -> Edns {
 
 /// Encodes `reply`. If a datagram cannot hold it, it contains as many answers as fit, and the truncation bit is set:
 /// some clients cannot repeat the query over TCP and use the answers that they got.
-pub fn encoded(mut reply: Message, query: &Message, datagram: bool) -> Outcome {
+pub fn encoded(mut reply: Message, query: &Message, datagram: bool) -> QueryOutcome {
     // One question always fits. The refusal of many would exceed every limit, and be larger than the query.
     reply.queries.truncate(1);
     let limit = match (&query.edns, datagram) {
@@ -176,11 +184,11 @@ pub fn encoded(mut reply: Message, query: &Message, datagram: bool) -> Outcome {
         (Some(edns), true) => usize::from(edns.max_payload().min(EDNS_MAX)).max(PLAIN_MAX),
         (None, true) => PLAIN_MAX,
     };
-    fitting(reply, limit).map_or(Outcome::Ignore, Outcome::Reply)
+    fitting(reply, limit).map_or(QueryOutcome::Ignore, QueryOutcome::Reply)
 }
 
 /// Fits the reply of another resolver into a datagram. Some resolvers ignore the size that the client accepts.
-pub fn shortened(reply: &[u8], query: &Message) -> Outcome {
+pub fn shortened(reply: &[u8], query: &Message) -> QueryOutcome {
     let mut empty = failure(query, ResponseCode::NoError);
     empty.metadata.truncation = true;
     let edns = empty.edns.clone();
@@ -218,36 +226,38 @@ fn fitting(mut reply: Message, bytes_max: usize) -> Option<Vec<u8>> {
     Some(best)
 }
 
-fn question(record: RecordType) -> Question {
+fn question(record: RecordType) -> QueryType {
     match record {
-        RecordType::A => Question::A,
-        RecordType::AAAA => Question::Aaaa,
-        RecordType::SRV => Question::Srv,
-        RecordType::PTR => Question::Ptr,
-        RecordType::TXT => Question::Txt,
-        RecordType::CNAME => Question::Cname,
-        RecordType::NS => Question::Ns,
-        RecordType::SOA => Question::Soa,
-        _ => Question::Other,
+        RecordType::A => QueryType::A,
+        RecordType::AAAA => QueryType::Aaaa,
+        RecordType::SRV => QueryType::Srv,
+        RecordType::PTR => QueryType::Ptr,
+        RecordType::TXT => QueryType::Txt,
+        RecordType::CNAME => QueryType::Cname,
+        RecordType::NS => QueryType::Ns,
+        RecordType::SOA => QueryType::Soa,
+        _ => QueryType::Other,
     }
 }
 
-fn record(zone: &Zone, owner: &Name, data: &Data) -> Option<Record> {
+fn record(zone: &DnsZone, owner: &Name, data: &RecordData) -> Option<Record> {
     let rdata = match data {
-        Data::Address(IpAddr::V4(address)) => RData::A((*address).into()),
-        Data::Address(IpAddr::V6(address)) => RData::AAAA((*address).into()),
-        Data::Srv { port, weight, target, .. } => RData::SRV(SRV::new(0, *weight, *port, name(target)?)),
-        Data::Ptr(target) => RData::PTR(PTR(name(target)?)),
-        Data::Txt(text) => RData::TXT(TXT::try_new([text.as_bytes()].into_iter()).ok()?),
-        Data::Cname(target) => RData::CNAME(CNAME(name(target)?)),
-        Data::Ns(target) => RData::NS(NS(name(target)?)),
-        Data::Soa => return authority(zone),
+        RecordData::Address(IpAddr::V4(address)) => RData::A((*address).into()),
+        RecordData::Address(IpAddr::V6(address)) => RData::AAAA((*address).into()),
+        RecordData::Srv { port, weight, target, .. } => {
+            RData::SRV(SRV::new(0, *weight, *port, name(target)?))
+        }
+        RecordData::Ptr(target) => RData::PTR(PTR(name(target)?)),
+        RecordData::Txt(text) => RData::TXT(TXT::try_new([text.as_bytes()].into_iter()).ok()?),
+        RecordData::Cname(target) => RData::CNAME(CNAME(name(target)?)),
+        RecordData::Ns(target) => RData::NS(NS(name(target)?)),
+        RecordData::Soa => return authority(zone),
     };
     Some(Record::from_rdata(owner.clone(), TTL, rdata))
 }
 
 /// The SOA record of the zone. It contains the time for which clients cache that a name does not exist.
-fn authority(zone: &Zone) -> Option<Record> {
+fn authority(zone: &DnsZone) -> Option<Record> {
     let domain = name(zone.domain())?;
     let server = name(&zone.server_name())?;
     let contact = name(&format!("hostmaster.{}", zone.domain()))?;

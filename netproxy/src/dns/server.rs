@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::Name;
-use listener::{Connection, Connections, Socket, share_of_files};
+use listener::{ConnectionTracker, TrackedConnection, TrackedStream, share_of_files};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
-use super::backlog::Backlog;
-use super::cache::Cache;
-use super::clients::Clients;
-use super::counts::Counts;
-use super::forward::{Forwarder, PACKET_MAX, Routes};
-use super::message::{self, Outcome};
-use super::silence::Silence;
-use super::zone::Zone;
-use crate::shares::{Room, Turns};
+use super::backlog::QueryBacklog;
+use super::cache::DnsCache;
+use super::clients::AllowedClients;
+use super::counts::DnsMetrics;
+use super::forward::{DnsForwarder, DnsRoutes, PACKET_MAX};
+use super::message::{self, QueryOutcome};
+use super::silence::NameserverHealth;
+use super::zone::DnsZone;
+use crate::shares::{CapacityPool, FairSemaphore};
 
 /// Maximum number of queries that wait for other resolvers, as in kubeadm's CoreDNS configuration. Each holds at most a packet
 /// and a socket. Beyond it, the newest queries of the client with the most fail.
@@ -38,28 +38,28 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// The zone, which the proxy updates while the sockets answer queries from it.
 #[derive(Debug)]
-pub struct Resolver {
-    zone: RwLock<Zone>,
+pub struct DnsResolver {
+    zone: RwLock<DnsZone>,
     upstreams: RwLock<Vec<SocketAddr>>,
-    routes: RwLock<Routes>,
-    cache: RwLock<Cache>,
-    forwarder: Forwarder,
-    silence: Silence,
-    forwarding: Room,
+    routes: RwLock<DnsRoutes>,
+    cache: RwLock<DnsCache>,
+    forwarder: DnsForwarder,
+    silence: NameserverHealth,
+    forwarding: CapacityPool,
     /// The clients over TCP take turns at the zone, whose largest replies take milliseconds.
-    answering: Turns,
-    counts: Arc<Counts>,
-    clients: Clients,
+    answering: FairSemaphore,
+    counts: Arc<DnsMetrics>,
+    clients: AllowedClients,
 }
 
 /// The sockets on which a resolver listens. They belong to the network namespace in which they were created.
 #[derive(Debug)]
-pub struct Sockets {
+pub struct DnsSockets {
     udp: std::net::UdpSocket,
     tcp: std::net::TcpListener,
 }
 
-impl Sockets {
+impl DnsSockets {
     /// Listens on an address.
     ///
     /// # Errors
@@ -78,45 +78,45 @@ impl Sockets {
     }
 }
 
-impl Resolver {
+impl DnsResolver {
     /// Creates a resolver that forwards queries for names outside the zone to `upstreams`, in this order.
-    pub fn new(zone: Zone, upstreams: Vec<SocketAddr>) -> Self {
+    pub fn new(zone: DnsZone, upstreams: Vec<SocketAddr>) -> Self {
         Self {
             zone: RwLock::new(zone),
             upstreams: RwLock::new(upstreams),
             routes: RwLock::default(),
             cache: RwLock::default(),
-            forwarder: Forwarder::default(),
-            silence: Silence::default(),
-            forwarding: Room::new(usize::MAX, share_of_files(QUERIES_MAX, 4)),
-            answering: Turns::new(1, 1),
+            forwarder: DnsForwarder::default(),
+            silence: NameserverHealth::default(),
+            forwarding: CapacityPool::new(usize::MAX, share_of_files(QUERIES_MAX, 4)),
+            answering: FairSemaphore::new(1, 1),
             counts: Arc::default(),
-            clients: Clients::All,
+            clients: AllowedClients::All,
         }
     }
 
-    pub(crate) fn counted_in(self, counts: Arc<Counts>) -> Self {
+    pub(crate) fn counted_in(self, counts: Arc<DnsMetrics>) -> Self {
         Self { counts, ..self }
     }
 
     /// Sets the resolvers of domains, which precede the upstreams.
-    pub(super) fn route(&self, routes: Routes) {
+    pub(super) fn route(&self, routes: DnsRoutes) {
         let upstreams = self.upstreams.read().unwrap_or_else(PoisonError::into_inner).clone();
         let has_root = routes.of(&Name::root()).is_some();
         self.silence.retain(|servers| routes.has(servers) || (!has_root && servers == upstreams));
         *self.routes.write().unwrap_or_else(PoisonError::into_inner) = routes;
-        *self.cache.write().unwrap_or_else(PoisonError::into_inner) = Cache::default();
+        *self.cache.write().unwrap_or_else(PoisonError::into_inner) = DnsCache::default();
     }
 
     /// Answers these clients only. Others are refused.
     #[must_use]
-    pub fn only_for(mut self, clients: Clients) -> Self {
+    pub fn only_for(mut self, clients: AllowedClients) -> Self {
         self.clients = clients;
         self
     }
 
     /// Updates the zone.
-    pub fn update(&self, update: impl FnOnce(&mut Zone)) {
+    pub fn update(&self, update: impl FnOnce(&mut DnsZone)) {
         update(&mut self.zone.write().unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -132,7 +132,7 @@ impl Resolver {
 
     /// A query that causes a panic gets no reply.
     async fn reply(&self, query: &[u8], client: IpAddr, datagram: bool) -> Option<Vec<u8>> {
-        runtime::panics::contained("dns", client, self.resolve(query, client, datagram)).await?
+        controller_runtime::panics::contained("dns", client, self.resolve(query, client, datagram)).await?
     }
 
     async fn resolve(&self, query: &[u8], client: IpAddr, datagram: bool) -> Option<Vec<u8>> {
@@ -147,9 +147,9 @@ impl Resolver {
             tokio::task::yield_now().await;
         }
         let reply = match outcome {
-            Outcome::Forward(request) => match self.rewrite(&request) {
+            QueryOutcome::Forward(request) => match self.rewrite(&request) {
                 Some(target) => Box::pin(self.rewritten(client, &request, target, datagram)).await,
-                None => self.complete(client, Outcome::Forward(request), query, datagram).await,
+                None => self.complete(client, QueryOutcome::Forward(request), query, datagram).await,
             },
             outcome => self.complete(client, outcome, query, datagram).await,
         }?;
@@ -187,12 +187,12 @@ impl Resolver {
     async fn complete(
         &self,
         client: IpAddr,
-        outcome: Outcome,
+        outcome: QueryOutcome,
         query: &[u8],
         datagram: bool,
     ) -> Option<Vec<u8>> {
         match outcome {
-            Outcome::Forward(request) => match self.forward(client, &request, query, datagram).await {
+            QueryOutcome::Forward(request) => match self.forward(client, &request, query, datagram).await {
                 Some(reply) => Some(reply),
                 None => bytes(message::encoded(
                     message::failure(&request, ResponseCode::ServFail),
@@ -200,7 +200,7 @@ impl Resolver {
                     datagram,
                 )),
             },
-            Outcome::Alias(alias) => {
+            QueryOutcome::Alias(alias) => {
                 let lookup = alias.lookup()?;
                 let found = self.forward(client, &Message::from_vec(&lookup).ok()?, &lookup, datagram).await;
                 bytes(alias.resolved(found.as_deref(), datagram))
@@ -252,10 +252,10 @@ impl Resolver {
     }
 }
 
-fn bytes(outcome: Outcome) -> Option<Vec<u8>> {
+fn bytes(outcome: QueryOutcome) -> Option<Vec<u8>> {
     match outcome {
-        Outcome::Reply(bytes) => Some(bytes),
-        Outcome::Forward(_) | Outcome::Alias(_) | Outcome::Ignore => None,
+        QueryOutcome::Reply(bytes) => Some(bytes),
+        QueryOutcome::Forward(_) | QueryOutcome::Alias(_) | QueryOutcome::Ignore => None,
     }
 }
 
@@ -263,7 +263,11 @@ fn bytes(outcome: Outcome) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// The sockets cannot be used.
-pub async fn serve(resolver: Arc<Resolver>, sockets: Sockets, stop: CancellationToken) -> io::Result<()> {
+pub async fn serve(
+    resolver: Arc<DnsResolver>,
+    sockets: DnsSockets,
+    stop: CancellationToken,
+) -> io::Result<()> {
     let (udp, tcp) = (Arc::new(UdpSocket::from_std(sockets.udp)?), TcpListener::from_std(sockets.tcp)?);
     let datagrams = serve_udp(resolver.clone(), udp);
     let streams = serve_tcp(resolver, tcp);
@@ -283,8 +287,8 @@ pub fn system_resolvers(own: IpAddr) -> Vec<SocketAddr> {
     addresses.filter(|address| *address != own).map(|address| SocketAddr::new(address, 53)).collect()
 }
 
-async fn serve_udp(resolver: Arc<Resolver>, socket: Arc<UdpSocket>) {
-    let (mut packet, mut backlog) = (vec![0; PACKET_MAX], Backlog::default());
+async fn serve_udp(resolver: Arc<DnsResolver>, socket: Arc<UdpSocket>) {
+    let (mut packet, mut backlog) = (vec![0; PACKET_MAX], QueryBacklog::default());
     loop {
         for _ in 0..RECEIVED_MAX {
             let Ok((length, from)) = socket.try_recv_from(&mut packet) else { break };
@@ -314,21 +318,21 @@ async fn serve_udp(resolver: Arc<Resolver>, socket: Arc<UdpSocket>) {
     }
 }
 
-async fn serve_tcp(resolver: Arc<Resolver>, listener: TcpListener) {
-    let connections = Connections::public("DNS", share_of_files(CONNECTIONS_MAX, 8));
+async fn serve_tcp(resolver: Arc<DnsResolver>, listener: TcpListener) {
+    let connections = ConnectionTracker::public("DNS", share_of_files(CONNECTIONS_MAX, 8));
     loop {
         let (stream, from) = crate::listen::accept(&listener).await;
         let Some(connection) = connections.admit(from.ip()) else { continue };
-        let (resolver, socket) = (resolver.clone(), Socket::new(stream, &connection));
+        let (resolver, socket) = (resolver.clone(), TrackedStream::new(stream, &connection));
         // An error ends only this connection.
         tokio::spawn(async move { serve_connection(&resolver, socket, &connection, from.ip()).await });
     }
 }
 
 async fn serve_connection(
-    resolver: &Resolver,
-    mut stream: Socket,
-    connection: &Connection,
+    resolver: &DnsResolver,
+    mut stream: TrackedStream,
+    connection: &TrackedConnection,
     client: IpAddr,
 ) -> io::Result<()> {
     loop {

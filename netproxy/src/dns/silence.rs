@@ -10,7 +10,7 @@ use futures::future::join_all;
 use tokio::sync::Notify;
 
 use super::forward::exchange;
-use crate::troubles::{self, Trouble};
+use crate::problems::{self, NetworkProblem};
 
 const PAUSE: Duration = Duration::from_secs(3);
 /// A recursive query for the nameservers of the root zone. Any reply counts, also a refusal.
@@ -18,20 +18,20 @@ const QUERY: [u8; 17] = [0x4b, 0x54, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 1
 
 /// The lists of nameservers that queries were sent to. The settings bound their number.
 #[derive(Debug, Default)]
-pub(super) struct Silence {
-    lists: Mutex<Lists>,
+pub(super) struct NameserverHealth {
+    lists: Mutex<NameserverLists>,
     suspected: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Lists {
+struct NameserverLists {
     /// Those that have ever replied.
     known: BTreeSet<Vec<SocketAddr>>,
     /// Those that have not replied since a query failed, and whether they had replied before.
     suspects: BTreeMap<Vec<SocketAddr>, bool>,
 }
 
-impl Silence {
+impl NameserverHealth {
     /// Records the result of a query.
     pub(super) fn note(&self, servers: &[SocketAddr], has_reply: bool) {
         let mut lists = self.lists();
@@ -70,11 +70,12 @@ impl Silence {
         if replies.iter().any(Option::is_some) {
             return self.note(servers, true);
         }
-        let trouble = if is_known { Trouble::NameserversLost } else { Trouble::NameserversSilent };
-        troubles::note(trouble, Vec::from_iter(servers.iter().map(ToString::to_string)).join(", "));
+        let trouble =
+            if is_known { NetworkProblem::NameserversLost } else { NetworkProblem::NameserversSilent };
+        problems::note(trouble, Vec::from_iter(servers.iter().map(ToString::to_string)).join(", "));
     }
 
-    fn lists(&self) -> MutexGuard<'_, Lists> {
+    fn lists(&self) -> MutexGuard<'_, NameserverLists> {
         self.lists.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -36,7 +36,7 @@ pub struct EndpointRecord {
 /// The record types that the zone distinguishes.
 #[allow(missing_docs, reason = "the names of the variants are those of the record types")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Question {
+pub enum QueryType {
     A,
     Aaaa,
     Srv,
@@ -51,7 +51,7 @@ pub enum Question {
 
 /// The content of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Data {
+pub enum RecordData {
     /// An A or AAAA record.
     Address(IpAddr),
     /// An SRV record.
@@ -79,7 +79,7 @@ pub enum Data {
 
 /// The answer to one question.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum ZoneAnswer {
     /// The name is outside the cluster's domain.
     NotInZone,
     /// The name may exist, but not all Services are known yet.
@@ -87,12 +87,12 @@ pub enum Answer {
     /// The name does not exist.
     NoSuchName,
     /// The name exists. The list contains its records of the requested type, if any.
-    Records(Vec<Data>),
+    Records(Vec<RecordData>),
 }
 
 /// The DNS names of a cluster.
 #[derive(Debug)]
-pub struct Zone {
+pub struct DnsZone {
     domain: String,
     /// The addresses at which the cluster's resolvers can be reached.
     servers: Vec<IpAddr>,
@@ -101,12 +101,12 @@ pub struct Zone {
     namespaces: BTreeSet<String>,
     services: BTreeMap<ServiceId, ServiceRecords>,
     endpoints: BTreeMap<ServiceId, BTreeMap<String, Vec<EndpointRecord>>>,
-    names_of_address: HashMap<IpAddr, BTreeSet<Owner>>,
+    names_of_address: HashMap<IpAddr, BTreeSet<AddressOwner>>,
 }
 
 /// What an address belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Owner {
+struct AddressOwner {
     service: ServiceId,
     /// The hostname of the endpoint; `None` if the address is a cluster IP.
     hostname: Option<String>,
@@ -120,7 +120,7 @@ const WEIGHT_SUM: usize = 100;
 /// More records than the largest reply holds, which is therefore marked as truncated.
 const RECORDS_MAX: usize = 4200;
 
-impl Zone {
+impl DnsZone {
     /// Creates an empty zone for a domain such as "cluster.local".
     pub fn new(domain: &str) -> Self {
         Self {
@@ -141,7 +141,7 @@ impl Zone {
         self
     }
 
-    /// Answers [`Answer::Unknown`] for the names of Services and pods until [`Self::complete`] is called.
+    /// Answers [`ZoneAnswer::Unknown`] for the names of Services and pods until [`Self::complete`] is called.
     #[must_use]
     pub fn incomplete(mut self) -> Self {
         self.is_complete = false;
@@ -166,7 +166,7 @@ impl Zone {
 
     /// Adds or replaces the records of a Service; `None` removes them.
     pub fn set_service(&mut self, id: &ServiceId, records: Option<ServiceRecords>) {
-        let owner = Owner { service: id.clone(), hostname: None, ready: true };
+        let owner = AddressOwner { service: id.clone(), hostname: None, ready: true };
         if let Some(old) = self.services.remove(id) {
             for address in old.addresses {
                 self.remove_owner(address, &owner);
@@ -201,7 +201,7 @@ impl Zone {
         }
     }
 
-    fn remove_owner(&mut self, address: IpAddr, owner: &Owner) {
+    fn remove_owner(&mut self, address: IpAddr, owner: &AddressOwner) {
         if let Some(owners) = self.names_of_address.get_mut(&address) {
             owners.remove(owner);
             if owners.is_empty() {
@@ -211,39 +211,39 @@ impl Zone {
     }
 
     /// Answers a question. `name` has no trailing dot and is not case-sensitive.
-    pub fn answer(&self, name: &str, question: Question) -> Answer {
+    pub fn answer(&self, name: &str, question: QueryType) -> ZoneAnswer {
         let name = name.to_ascii_lowercase();
         if let Some(address) = reverse(&name) {
             return self.reverse_names(address, question);
         }
-        let Some(inside) = name.strip_suffix(&self.domain) else { return Answer::NotInZone };
+        let Some(inside) = name.strip_suffix(&self.domain) else { return ZoneAnswer::NotInZone };
         if !inside.is_empty() && !inside.ends_with('.') {
-            return Answer::NotInZone;
+            return ZoneAnswer::NotInZone;
         }
         let labels: Vec<&str> =
             inside.trim_end_matches('.').rsplit('.').filter(|label| !label.is_empty()).collect();
         match labels.as_slice() {
-            [] => Answer::Records(match question {
-                Question::Ns => vec![Data::Ns(self.server_name())],
-                Question::Soa => vec![Data::Soa],
+            [] => ZoneAnswer::Records(match question {
+                QueryType::Ns => vec![RecordData::Ns(self.server_name())],
+                QueryType::Soa => vec![RecordData::Soa],
                 _ => Vec::new(),
             }),
-            ["svc" | "pod" | "dns"] => Answer::Records(Vec::new()),
-            ["dns", "ns"] => Answer::Records(of_family(self.servers.iter().copied(), question)),
+            ["svc" | "pod" | "dns"] => ZoneAnswer::Records(Vec::new()),
+            ["dns", "ns"] => ZoneAnswer::Records(of_family(self.servers.iter().copied(), question)),
             ["dns-version"] => {
-                records(question == Question::Txt, || vec![Data::Txt(SCHEMA_VERSION.to_owned())])
+                records(question == QueryType::Txt, || vec![RecordData::Txt(SCHEMA_VERSION.to_owned())])
             }
-            ["svc" | "pod", ..] if !self.is_complete => Answer::Unknown,
+            ["svc" | "pod", ..] if !self.is_complete => ZoneAnswer::Unknown,
             ["pod", namespace, address] => self.pod(namespace, address, question),
             ["pod" | "svc", namespace] => self.namespace(namespace),
             ["svc", namespace, service, rest @ ..] => {
                 let id = ServiceId { namespace: (*namespace).to_owned(), name: (*service).to_owned() };
                 match self.services.get(&id) {
                     Some(records) => self.service(&id, records, rest, question),
-                    None => Answer::NoSuchName,
+                    None => ZoneAnswer::NoSuchName,
                 }
             }
-            _ => Answer::NoSuchName,
+            _ => ZoneAnswer::NoSuchName,
         }
     }
 
@@ -252,48 +252,55 @@ impl Zone {
         format!("ns.dns.{}", self.domain)
     }
 
-    fn namespace(&self, namespace: &str) -> Answer {
+    fn namespace(&self, namespace: &str) -> ZoneAnswer {
         let first = ServiceId { namespace: namespace.to_owned(), name: String::new() };
         let known = self.services.range(first..).next().is_some_and(|(id, _)| id.namespace == namespace);
         if known || self.namespaces.contains(namespace) {
-            Answer::Records(Vec::new())
+            ZoneAnswer::Records(Vec::new())
         } else {
-            Answer::NoSuchName
+            ZoneAnswer::NoSuchName
         }
     }
 
-    fn pod(&self, namespace: &str, dashed: &str, question: Question) -> Answer {
+    fn pod(&self, namespace: &str, dashed: &str, question: QueryType) -> ZoneAnswer {
         let address =
             dashed.replace('-', ".").parse().or_else(|_| dashed.replace('-', ":").parse::<IpAddr>());
         match address {
-            Ok(address) if self.namespace(namespace) != Answer::NoSuchName => {
-                Answer::Records(of_family([address].into_iter(), question))
+            Ok(address) if self.namespace(namespace) != ZoneAnswer::NoSuchName => {
+                ZoneAnswer::Records(of_family([address].into_iter(), question))
             }
-            _ => Answer::NoSuchName,
+            _ => ZoneAnswer::NoSuchName,
         }
     }
 
-    fn service(&self, id: &ServiceId, records: &ServiceRecords, rest: &[&str], question: Question) -> Answer {
+    fn service(
+        &self,
+        id: &ServiceId,
+        records: &ServiceRecords,
+        rest: &[&str],
+        question: QueryType,
+    ) -> ZoneAnswer {
         if let Some(target) = &records.external_name {
-            let shown = matches!(question, Question::A | Question::Aaaa | Question::Cname) && rest.is_empty();
+            let shown =
+                matches!(question, QueryType::A | QueryType::Aaaa | QueryType::Cname) && rest.is_empty();
             return if rest.is_empty() {
-                Answer::Records(if shown { vec![Data::Cname(target.clone())] } else { Vec::new() })
+                ZoneAnswer::Records(if shown { vec![RecordData::Cname(target.clone())] } else { Vec::new() })
             } else {
-                Answer::NoSuchName
+                ZoneAnswer::NoSuchName
             };
         }
         let (hostname, wanted) = match rest {
             [] => (None, None),
             [hostname] => (Some(*hostname), None),
             [protocol, port] => (None, Some((unprefixed(port), unprefixed(protocol)))),
-            _ => return Answer::NoSuchName,
+            _ => return ZoneAnswer::NoSuchName,
         };
         let mut targets = self.targets(id, records, hostname, wanted).peekable();
         if targets.peek().is_none() {
-            return Answer::NoSuchName;
+            return ZoneAnswer::NoSuchName;
         }
-        Answer::Records(match question {
-            Question::Srv => services(&self.name_of(id), targets),
+        ZoneAnswer::Records(match question {
+            QueryType::Srv => services(&self.name_of(id), targets),
             _ => of_family(targets.map(|target| target.address), question),
         })
     }
@@ -342,9 +349,9 @@ impl Zone {
     }
 
     /// Returns the names of a cluster IP, or else of an endpoint.
-    fn reverse_names(&self, address: IpAddr, question: Question) -> Answer {
+    fn reverse_names(&self, address: IpAddr, question: QueryType) -> ZoneAnswer {
         // The machine's resolvers may know the names of other addresses.
-        let Some(owners) = self.names_of_address.get(&address) else { return Answer::NotInZone };
+        let Some(owners) = self.names_of_address.get(&address) else { return ZoneAnswer::NotInZone };
         let names = |of_services: bool| {
             let shown = owners.iter().filter(move |owner| owner.hostname.is_none() == of_services);
             let shown = shown.filter(|owner| owner.ready || self.publishes_unready(&owner.service));
@@ -352,16 +359,16 @@ impl Zone {
                 None => self.name_of(&owner.service),
                 Some(hostname) => format!("{hostname}.{}", self.name_of(&owner.service)),
             });
-            names.take(RECORDS_MAX).map(Data::Ptr).collect::<Vec<_>>()
+            names.take(RECORDS_MAX).map(RecordData::Ptr).collect::<Vec<_>>()
         };
         let mut shown = names(true);
         if shown.is_empty() {
             shown = names(false);
         }
         if shown.is_empty() {
-            return Answer::NotInZone;
+            return ZoneAnswer::NotInZone;
         }
-        Answer::Records(if question == Question::Ptr { shown } else { Vec::new() })
+        ZoneAnswer::Records(if question == QueryType::Ptr { shown } else { Vec::new() })
     }
 
     fn publishes_unready(&self, id: &ServiceId) -> bool {
@@ -382,7 +389,7 @@ struct ServiceAddress<'a> {
 }
 
 /// Returns one SRV record for each name and port.
-fn services<'a>(service: &str, targets: impl Iterator<Item = ServiceAddress<'a>>) -> Vec<Data> {
+fn services<'a>(service: &str, targets: impl Iterator<Item = ServiceAddress<'a>>) -> Vec<RecordData> {
     let sockets = targets
         .flat_map(|target| target.ports.iter().map(move |port| (target.hostname, port.2, target.address)));
     let (mut addresses, mut count) = (BTreeMap::<_, BTreeSet<IpAddr>>::new(), 0);
@@ -391,7 +398,7 @@ fn services<'a>(service: &str, targets: impl Iterator<Item = ServiceAddress<'a>>
         count += 1;
     }
     let weight = u16::try_from(WEIGHT_SUM / count.max(1)).unwrap_or(1).max(1);
-    let records = addresses.into_iter().map(|((hostname, port), addresses)| Data::Srv {
+    let records = addresses.into_iter().map(|((hostname, port), addresses)| RecordData::Srv {
         port,
         weight,
         target: hostname.map_or_else(|| service.to_owned(), |hostname| format!("{hostname}.{service}")),
@@ -404,26 +411,26 @@ fn unprefixed(label: &str) -> &str {
     label.strip_prefix('_').unwrap_or(label)
 }
 
-fn owner_of(id: &ServiceId, endpoint: &EndpointRecord) -> Owner {
-    Owner { service: id.clone(), hostname: Some(endpoint.hostname.clone()), ready: endpoint.ready }
+fn owner_of(id: &ServiceId, endpoint: &EndpointRecord) -> AddressOwner {
+    AddressOwner { service: id.clone(), hostname: Some(endpoint.hostname.clone()), ready: endpoint.ready }
 }
 
-fn records(shown: bool, data: impl Fn() -> Vec<Data>) -> Answer {
-    Answer::Records(if shown { data() } else { Vec::new() })
+fn records(shown: bool, data: impl Fn() -> Vec<RecordData>) -> ZoneAnswer {
+    ZoneAnswer::Records(if shown { data() } else { Vec::new() })
 }
 
-fn of_family(addresses: impl Iterator<Item = IpAddr>, question: Question) -> Vec<Data> {
+fn of_family(addresses: impl Iterator<Item = IpAddr>, question: QueryType) -> Vec<RecordData> {
     let mut found: Vec<IpAddr> = addresses
         .filter(|address| match question {
-            Question::A => address.is_ipv4(),
-            Question::Aaaa => address.is_ipv6(),
+            QueryType::A => address.is_ipv4(),
+            QueryType::Aaaa => address.is_ipv6(),
             _ => false,
         })
         .take(RECORDS_MAX)
         .collect();
     found.sort();
     found.dedup();
-    found.into_iter().map(Data::Address).collect()
+    found.into_iter().map(RecordData::Address).collect()
 }
 
 /// Returns the address that a name for reverse lookups contains.

@@ -7,7 +7,7 @@ const CAUSE_CHARS_MAX: usize = 300;
 
 /// Something that is wrong with a host, and that the node cannot correct.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fault {
+pub struct HostFault {
     /// The name of the finding in `kontiki check`.
     pub check: &'static str,
     /// What is wrong.
@@ -18,7 +18,7 @@ pub struct Fault {
     pub is_fatal: bool,
 }
 
-impl Fault {
+impl HostFault {
     pub(super) fn new(cause: impl fmt::Display, fix: impl Into<String>) -> Self {
         // Programs print several lines, and the message of a condition has one.
         let cause = cause.to_string().split_whitespace().collect::<Vec<_>>().join(" ");

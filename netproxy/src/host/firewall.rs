@@ -3,22 +3,22 @@
 
 use std::io;
 
-use super::fault::Fault;
+use super::fault::HostFault;
 use super::members::AllowedSources;
 use super::{rules, ruleset};
 use crate::compile::nftables::syntax;
 use crate::kernel::{feed, generation_with, tool};
-use crate::model::{Family, Range};
+use crate::model::{IpFamily, IpRange};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Backend {
+enum IptablesBackend {
     Nft,
     Legacy,
 }
 
 /// The table of one backend and one address family.
 #[derive(Clone, Copy)]
-struct Table(Backend, Family);
+struct IptablesTable(IptablesBackend, IpFamily);
 
 /// What a table does with packets that no rule selects.
 #[derive(Clone, PartialEq, Eq)]
@@ -30,20 +30,20 @@ pub(super) enum FilterPolicy {
 }
 
 /// Keeps one table open for a range of pods.
-pub(super) struct Firewall {
-    table: Table,
-    pods: Range,
+pub(super) struct IptablesFirewall {
+    table: IptablesTable,
+    pods: IpRange,
     /// The generation of nftables in which the table was found to be right.
     checked: Option<(u32, AllowedSources, FilterPolicy)>,
 }
 
-impl Firewall {
-    pub(super) fn both(pods: &Range) -> [Self; 2] {
-        let of = |backend| Self { table: Table(backend, pods.family()), pods: *pods, checked: None };
-        [Backend::Nft, Backend::Legacy].map(of)
+impl IptablesFirewall {
+    pub(super) fn both(pods: &IpRange) -> [Self; 2] {
+        let of = |backend| Self { table: IptablesTable(backend, pods.family()), pods: *pods, checked: None };
+        [IptablesBackend::Nft, IptablesBackend::Legacy].map(of)
     }
 
-    pub(super) async fn open(&mut self, allowed: &AllowedSources) -> Result<FilterPolicy, Fault> {
+    pub(super) async fn open(&mut self, allowed: &AllowedSources) -> Result<FilterPolicy, HostFault> {
         let Some(generation) = self.table.generation() else { return Ok(FilterPolicy::Open) };
         if let Some((checked, with, found)) = &self.checked
             && Some(*checked) == generation
@@ -68,7 +68,7 @@ impl Firewall {
         Ok(found)
     }
 
-    pub(super) async fn examine(&self) -> Result<FilterPolicy, Fault> {
+    pub(super) async fn examine(&self) -> Result<FilterPolicy, HostFault> {
         if self.table.generation().is_none() {
             return Ok(FilterPolicy::Open);
         }
@@ -76,24 +76,24 @@ impl Firewall {
     }
 
     /// The rules; none if iptables cannot read a table in which its chains refuse nothing.
-    async fn list(&self) -> Result<String, Fault> {
+    async fn list(&self) -> Result<String, HostFault> {
         let error = match self.table.list().await {
             Ok(listed) => return Ok(listed),
             Err(error) => error,
         };
         match self.table.0 {
-            Backend::Legacy => Err(self.fault(&error).fatal_if(false)),
-            Backend::Nft if ruleset::iptables_refuses(self.pods).await => Err(self.fault(&error)),
-            Backend::Nft => Ok(String::new()),
+            IptablesBackend::Legacy => Err(self.fault(&error).fatal_if(false)),
+            IptablesBackend::Nft if ruleset::iptables_refuses(self.pods).await => Err(self.fault(&error)),
+            IptablesBackend::Nft => Ok(String::new()),
         }
     }
 
-    fn fault(&self, error: &io::Error) -> Fault {
+    fn fault(&self, error: &io::Error) -> HostFault {
         let fix = format!(
             "install the package iptables, or accept packets from and to {} in the chains INPUT and FORWARD",
             self.pods
         );
-        Fault::new(format!("cannot open the firewall for pods: {error}"), fix)
+        HostFault::new(format!("cannot open the firewall for pods: {error}"), fix)
     }
 }
 
@@ -110,8 +110,9 @@ fn found(listed: &str) -> FilterPolicy {
 /// Removes our chains from all tables. Returns the rules of a table that firewalld writes.
 pub(super) async fn remove() -> io::Result<Option<String>> {
     let mut of_firewalld = None;
-    for family in [Family::V4, Family::V6] {
-        let tables = [Table(Backend::Nft, family), Table(Backend::Legacy, family)];
+    for family in [IpFamily::V4, IpFamily::V6] {
+        let tables =
+            [IptablesTable(IptablesBackend::Nft, family), IptablesTable(IptablesBackend::Legacy, family)];
         for table in tables.into_iter().filter(|table| table.generation().is_some()) {
             // We have changed no table that cannot be listed.
             let Ok(listed) = table.list().await else { continue };
@@ -124,14 +125,16 @@ pub(super) async fn remove() -> io::Result<Option<String>> {
     Ok(of_firewalld)
 }
 
-impl Table {
+impl IptablesTable {
     /// `None` if the table does not exist. Only nftables counts its changes.
     #[allow(clippy::option_option, reason = "both can be missing")]
     fn generation(self) -> Option<Option<u32>> {
         let names = match self {
-            Self(Backend::Nft, family) => return generation_with(syntax(family).ip, "filter").map(Some),
-            Self(Backend::Legacy, Family::V4) => "/proc/thread-self/net/ip_tables_names",
-            Self(Backend::Legacy, Family::V6) => "/proc/thread-self/net/ip6_tables_names",
+            Self(IptablesBackend::Nft, family) => {
+                return generation_with(syntax(family).ip, "filter").map(Some);
+            }
+            Self(IptablesBackend::Legacy, IpFamily::V4) => "/proc/thread-self/net/ip_tables_names",
+            Self(IptablesBackend::Legacy, IpFamily::V6) => "/proc/thread-self/net/ip6_tables_names",
         };
         // The file is missing without the kernel module.
         let names = std::fs::read_to_string(names).unwrap_or_default();
@@ -140,10 +143,10 @@ impl Table {
 
     fn program(self) -> &'static str {
         match self {
-            Self(Backend::Nft, Family::V4) => "iptables-nft",
-            Self(Backend::Nft, Family::V6) => "ip6tables-nft",
-            Self(Backend::Legacy, Family::V4) => "iptables-legacy",
-            Self(Backend::Legacy, Family::V6) => "ip6tables-legacy",
+            Self(IptablesBackend::Nft, IpFamily::V4) => "iptables-nft",
+            Self(IptablesBackend::Nft, IpFamily::V6) => "ip6tables-nft",
+            Self(IptablesBackend::Legacy, IpFamily::V4) => "iptables-legacy",
+            Self(IptablesBackend::Legacy, IpFamily::V6) => "ip6tables-legacy",
         }
     }
 

@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::fault::Fault;
+use super::fault::HostFault;
 use super::files;
 use super::members::AllowedSources;
 use crate::kernel::{feed, generation_with, tool};
-use policies::{POLICIES, Rule};
+use policies::{POLICIES, RichRule};
 
 const FOLDER: &str = "/etc/firewalld/policies";
 const CALL_MAX: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ pub(super) struct Firewalld {
     /// The rules of the kernel with which the policies were found to be right.
     checked: Option<(String, AllowedSources)>,
     /// The rules of the kernel with which a reload was refused.
-    refused: Option<(String, Instant, Fault)>,
+    refused: Option<(String, Instant, HostFault)>,
 }
 
 impl Firewalld {
@@ -40,7 +40,7 @@ impl Firewalld {
         &mut self,
         in_iptables: Option<String>,
         allowed: &AllowedSources,
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, HostFault> {
         let Some(kernel) = self.rules(in_iptables).await else { return Ok(false) };
         let failed = |error| fault(&error).fatal_if(!has_policies(&kernel));
         let known = || policies::hosts(&std::fs::read_to_string(path(POLICIES[0].0)).unwrap_or_default());
@@ -70,7 +70,7 @@ impl Firewalld {
     }
 
     /// Fails as [`Self::open`] would.
-    pub(super) async fn examine(&mut self, in_iptables: Option<String>) -> Result<(), Fault> {
+    pub(super) async fn examine(&mut self, in_iptables: Option<String>) -> Result<(), HostFault> {
         if self.rules(in_iptables).await.is_none_or(|kernel| has_policies(&kernel)) {
             return Ok(());
         }
@@ -114,28 +114,28 @@ fn has_policies(kernel: &str) -> bool {
     POLICIES.iter().all(|(name, _)| kernel.contains(name))
 }
 
-fn fault(error: &io::Error) -> Fault {
-    Fault::new(
+fn fault(error: &io::Error) -> HostFault {
+    HostFault::new(
         format!("cannot open firewalld for pods: {error}"),
         "correct this error, then: systemctl restart firewalld",
     )
 }
 
-fn unsaved(setting: &str) -> Fault {
-    Fault::new(
+fn unsaved(setting: &str) -> HostFault {
+    HostFault::new(
         format!("firewalld has to be reloaded for pods, which would change its running settings ({setting})"),
         SAVE,
     )
 }
 
 /// Gives the running policies these rules. Returns whether firewalld knows both.
-async fn set_rules(rules: &[Vec<Rule>; 2]) -> io::Result<bool> {
+async fn set_rules(rules: &[Vec<RichRule>; 2]) -> io::Result<bool> {
     for ((name, _), rules) in POLICIES.iter().zip(rules) {
         let listed = match call(&["--policy", name, "--list-rich-rules"]).await {
             Err(error) if error.to_string().contains("INVALID_POLICY") => return Ok(false),
             listed => listed?,
         };
-        let wanted: Vec<String> = rules.iter().map(Rule::text).collect();
+        let wanted: Vec<String> = rules.iter().map(RichRule::text).collect();
         let wanted: BTreeSet<&str> = wanted.iter().map(String::as_str).collect();
         let present: BTreeSet<&str> = listed.lines().filter(|line| !line.is_empty()).collect();
         for (option, rules) in

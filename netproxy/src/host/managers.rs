@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::fault::Fault;
+use super::fault::HostFault;
 use super::files;
 use crate::kernel::{feed, tool};
 
@@ -16,7 +16,7 @@ const PROXY_DEVICES: [&str; 1] = [crate::compile::ipvs::DEVICE];
 const POD_DEVICES: [&str; 5] =
     [super::bridge::DEVICE, "kontiki-vxlan", "kontiki-wg", "veth????????", "bwp????????????"];
 
-struct Manager {
+struct NetworkDaemon {
     /// Exists once the manager has run.
     sign: &'static str,
     /// The file that names the devices, and the one about routes.
@@ -24,19 +24,19 @@ struct Manager {
     reload: &'static [&'static str],
 }
 
-const NETWORK_MANAGER: Manager = Manager {
+const NETWORK_MANAGER: NetworkDaemon = NetworkDaemon {
     sign: "/run/NetworkManager",
     files: &["/etc/NetworkManager/conf.d/zz-kontiki.conf"],
     reload: &["nmcli", "general", "reload", "conf"],
 };
-const NETWORKD: Manager = Manager {
+const NETWORKD: NetworkDaemon = NetworkDaemon {
     sign: "/run/systemd/netif/state",
     files: &["/etc/systemd/network/00-kontiki.network", "/etc/systemd/networkd.conf.d/kontiki.conf"],
     reload: &["networkctl", "reload"],
 };
 
 /// Writes the settings for the managers that run. Without `connects_pods`, the node has only the device of IPVS.
-pub(super) async fn keep_away(connects_pods: bool) -> Result<(), Fault> {
+pub(super) async fn keep_away(connects_pods: bool) -> Result<(), HostFault> {
     let devices: Vec<&str> =
         PROXY_DEVICES.into_iter().chain(POD_DEVICES.into_iter().filter(|_| connects_pods)).collect();
     // The file is read last, and adds to the devices that the others name.
@@ -49,7 +49,7 @@ pub(super) async fn keep_away(connects_pods: bool) -> Result<(), Fault> {
     );
     let written = NETWORK_MANAGER.configure(&[unmanaged]).await.and(NETWORKD.configure(&networkd).await);
     written.map_err(|error| {
-        Fault::new(error, format!("mark these devices as unmanaged yourself: {}", devices.join(" ")))
+        HostFault::new(error, format!("mark these devices as unmanaged yourself: {}", devices.join(" ")))
             .fatal_if(false)
     })
 }
@@ -70,7 +70,7 @@ pub(super) async fn remove() -> io::Result<()> {
     Ok(())
 }
 
-impl Manager {
+impl NetworkDaemon {
     async fn configure(&self, texts: &[String]) -> io::Result<()> {
         let mut has_changed = false;
         for (file, text) in self.files.iter().zip(texts).filter(|_| Path::new(self.sign).exists()) {

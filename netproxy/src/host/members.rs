@@ -3,49 +3,49 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use controller_runtime::{Cache, Client, ObjectMetadata, ObjectView, ResourceType, WatchSource};
 use json_tree::Value;
-use runtime::{Cache, Client, Metadata, Resource, Source, View};
 use serde::Deserialize;
 
-use crate::model::{Family, Range};
-use crate::views::{Caches, NODES, items, text};
+use crate::model::{IpFamily, IpRange};
+use crate::views::{CacheGroup, NODES, items, text};
 
-const ENDPOINTS: Resource = Resource::namespaced("", "v1", "endpoints", "Endpoints");
+const ENDPOINTS: ResourceType = ResourceType::namespaced("", "v1", "endpoints", "Endpoints");
 
 /// The node agent, VXLAN, the heartbeats of load balancers, and WireGuard.
 pub(super) const PORTS: [(&str, u16); 4] = [("tcp", 10_250), ("udp", 8472), ("udp", 10_256), ("udp", 51_820)];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct AllowedSources {
-    pub(super) pods: Vec<Range>,
+    pub(super) pods: Vec<IpRange>,
     /// `None` until a server has answered.
     pub(super) hosts: Option<BTreeSet<IpAddr>>,
 }
 
 impl AllowedSources {
-    pub(super) fn hosts_in(&self, family: Family) -> Option<BTreeSet<IpAddr>> {
-        Some(self.hosts.as_ref()?.iter().copied().filter(|host| Family::of(*host) == family).collect())
+    pub(super) fn hosts_in(&self, family: IpFamily) -> Option<BTreeSet<IpAddr>> {
+        Some(self.hosts.as_ref()?.iter().copied().filter(|host| IpFamily::of(*host) == family).collect())
     }
 }
 
 /// The addresses in a Node object, or those of the servers in the endpoints of the Service `kubernetes`.
 #[derive(Debug, Default, Deserialize)]
-#[serde(from = "Fields")]
-struct Member {
-    metadata: Metadata,
+#[serde(from = "ClusterHostFields")]
+struct ClusterHost {
+    metadata: ObjectMetadata,
     addresses: Vec<IpAddr>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Fields {
-    metadata: Metadata,
+struct ClusterHostFields {
+    metadata: ObjectMetadata,
     status: Value,
     subsets: Value,
 }
 
-impl From<Fields> for Member {
-    fn from(Fields { metadata, status, subsets }: Fields) -> Self {
+impl From<ClusterHostFields> for ClusterHost {
+    fn from(ClusterHostFields { metadata, status, subsets }: ClusterHostFields) -> Self {
         // A node writes its own status, and has at most one address of each family.
         let internal = items(&status["addresses"]).iter().filter(|found| found["type"] == "InternalIP");
         let servers = items(&subsets).iter().flat_map(|subset| items(&subset["addresses"]));
@@ -54,25 +54,26 @@ impl From<Fields> for Member {
     }
 }
 
-impl View for Member {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for ClusterHost {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
 
 /// Follows the hosts of the cluster until it is dropped.
-pub(super) struct Members {
-    caches: Caches,
-    followed: [Cache<Member>; 2],
+pub(super) struct ClusterHostWatch {
+    caches: CacheGroup,
+    followed: [Cache<ClusterHost>; 2],
     is_listed: bool,
 }
 
-impl Members {
+impl ClusterHostWatch {
     pub(super) fn follow(client: Client) -> Self {
-        let mut caches = Caches::new(client);
-        let servers = Source::all(&ENDPOINTS).fields("metadata.namespace=default,metadata.name=kubernetes");
-        let followed = [Source::all(&NODES), servers].map(|source| {
-            caches.follow::<Member>(source, |change| {
+        let mut caches = CacheGroup::new(client);
+        let servers =
+            WatchSource::all(&ENDPOINTS).fields("metadata.namespace=default,metadata.name=kubernetes");
+        let followed = [WatchSource::all(&NODES), servers].map(|source| {
+            caches.follow::<ClusterHost>(source, |change| {
                 change.old.map(|old| &old.addresses) != change.new.map(|new| &new.addresses)
             })
         });

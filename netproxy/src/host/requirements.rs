@@ -6,12 +6,12 @@ use std::path::Path;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::sched::{CloneFlags, unshare};
 
-use super::fault::Fault;
+use super::fault::HostFault;
 use crate::compile::nftables::syntax;
 use crate::kernel::addresses::send_one;
-use crate::kernel::netlink::{Body, Netlink, Request};
+use crate::kernel::netlink::{Netlink, NetlinkBody, NetlinkRequest};
 use crate::kernel::{feed, tool};
-use crate::model::{Family, Range};
+use crate::model::{IpFamily, IpRange};
 
 const MODULES: [&str; 5] = ["overlay", "br_netfilter", "nf_conntrack", "nf_nat", "nf_tables"];
 const POD_MODULES: [&str; 3] = ["bridge", "veth", "vxlan"];
@@ -27,9 +27,9 @@ const CREATE: u16 = 0x400;
 /// What a node uses its host for.
 #[derive(Debug, Clone, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "the settings are independent")]
-pub struct Requirements {
+pub struct NetworkRequirements {
     /// The ranges of all pods' addresses, one per address family.
-    pub pods: Vec<Range>,
+    pub pods: Vec<IpRange>,
     /// Whether the node connects its pods. Otherwise another CNI plugin does, which may need less.
     pub connects_pods: bool,
     /// Whether packets to other nodes always use VXLAN.
@@ -50,7 +50,7 @@ pub(super) fn has_bridge_filter() -> bool {
     Path::new("/proc/sys/net/bridge").exists()
 }
 
-impl Requirements {
+impl NetworkRequirements {
     fn modules(&self) -> Vec<&'static str> {
         let mut modules = MODULES.to_vec();
         modules.extend(POD_MODULES.iter().filter(|_| self.connects_pods));
@@ -71,7 +71,7 @@ impl Requirements {
     }
 
     /// What the host would lack after the start of a node.
-    pub(super) async fn examine(&self) -> Vec<Fault> {
+    pub(super) async fn examine(&self) -> Vec<HostFault> {
         let filters_bridges = has_bridge_filter() || has_module("br_netfilter").await;
         if !nix::unistd::geteuid().is_root() {
             return Vec::from_iter((!filters_bridges).then(|| self.no_bridge_filter()));
@@ -79,8 +79,8 @@ impl Requirements {
         let mut faults = self.missing(filters_bridges).await;
         for range in &self.pods {
             let names = match range.family() {
-                Family::V4 => ["ipv4/ip_forward", "bridge/bridge-nf-call-iptables"],
-                Family::V6 => ["ipv6/conf/all/forwarding", "bridge/bridge-nf-call-ip6tables"],
+                IpFamily::V4 => ["ipv4/ip_forward", "bridge/bridge-nf-call-iptables"],
+                IpFamily::V6 => ["ipv6/conf/all/forwarding", "bridge/bridge-nf-call-ip6tables"],
             };
             for path in names.map(|name| format!("/proc/sys/net/{name}")) {
                 if std::fs::read_to_string(&path).is_ok_and(|value| value.trim() == "0")
@@ -94,7 +94,7 @@ impl Requirements {
     }
 
     /// What the kernel and the host's programs cannot do.
-    pub(super) async fn missing(&self, filters_bridges: bool) -> Vec<Fault> {
+    pub(super) async fn missing(&self, filters_bridges: bool) -> Vec<HostFault> {
         let mut faults = Vec::from_iter((!filters_bridges).then(|| self.no_bridge_filter()));
         faults.extend(self.check_nftables().await.err().map(|fault| fault.of("nftables")));
         if !self.connects_pods {
@@ -106,40 +106,40 @@ impl Requirements {
             if kind == "wireguard" && exists("wireguard-go").await {
                 continue;
             }
-            let fault = Fault::new(format!("the kernel has no {kind} devices"), INSTALL_MODULES);
+            let fault = HostFault::new(format!("the kernel has no {kind} devices"), INSTALL_MODULES);
             // Nodes in one network need no tunnel.
             faults.push(fault.fatal_if(kind != "vxlan" || self.always_tunnels));
         }
         if self.encrypts && !exists("wg").await {
             let cause = "the cluster encrypts the packets of pods, and the program wg is missing";
-            faults.push(Fault::new(cause, "install the package wireguard-tools"));
+            faults.push(HostFault::new(cause, "install the package wireguard-tools"));
         }
         faults
     }
 
     /// The fault for a kernel setting that cannot be written.
-    pub(super) fn unchangeable(&self, error: &io::Error) -> Fault {
+    pub(super) fn unchangeable(&self, error: &io::Error) -> HostFault {
         let fix = "run the node as root with a writable /proc/sys, or set the value to 1 from outside of its container";
-        Fault::new(error, fix).fatal_if(self.connects_pods)
+        HostFault::new(error, fix).fatal_if(self.connects_pods)
     }
 
-    fn no_bridge_filter(&self) -> Fault {
+    fn no_bridge_filter(&self) -> HostFault {
         let cause = "the kernel module br_netfilter is not available, so pods reach no Service with a pod on their own node";
-        Fault::new(cause, INSTALL_MODULES).of("bridge").fatal_if(self.connects_pods)
+        HostFault::new(cause, INSTALL_MODULES).of("bridge").fatal_if(self.connects_pods)
     }
 
     /// Lets the kernel check a rule of each kind that the node writes. It keeps none of them.
-    async fn check_nftables(&self) -> Result<(), Fault> {
+    async fn check_nftables(&self) -> Result<(), HostFault> {
         let script: String = self.pods.iter().map(|range| sample(*range)).collect();
         let Err(error) = feed(tool("nft").args(["--check", "-f", "-"]), &script).await else { return Ok(()) };
         Err(if error.kind() == io::ErrorKind::NotFound {
-            Fault::new(
+            HostFault::new(
                 "the program nft is missing, so Services and DNS do not work",
                 "install the package nftables",
             )
         } else {
             let first: Vec<String> = error.to_string().lines().take(2).map(str::to_owned).collect();
-            Fault::new(
+            HostFault::new(
                 format!("nftables refuses the rules for Services: {}", first.join(" ")),
                 INSTALL_MODULES,
             )
@@ -147,7 +147,7 @@ impl Requirements {
     }
 }
 
-fn sample(pods: Range) -> String {
+fn sample(pods: IpRange) -> String {
     let (ip, backend) = (syntax(pods.family()).ip, pods.last());
     format!(
         "table {ip} kontiki-sample {{
@@ -179,8 +179,10 @@ async fn unsupported(mut kinds: Vec<&'static str>) -> Vec<&'static str> {
         let route = unshare(CloneFlags::CLONE_NEWNET).map_err(io::Error::from);
         let Ok(mut route) = route.and_then(|()| Netlink::open(NETLINK_ROUTE)) else { return };
         kinds.retain(|kind| {
-            let body = Body::new(&[0; 16]).nested(LINK_INFO, &Body::default().text(INFO_KIND, kind));
-            let created = send_one(&mut route, Request { kind: NEW_LINK, flags: CREATE, body: body.0 });
+            let body =
+                NetlinkBody::new(&[0; 16]).nested(LINK_INFO, &NetlinkBody::default().text(INFO_KIND, kind));
+            let created =
+                send_one(&mut route, NetlinkRequest { kind: NEW_LINK, flags: CREATE, body: body.0 });
             // Other errors are about missing attributes of a known kind.
             created.is_err_and(|error| error.raw_os_error() == Some(nix::libc::EOPNOTSUPP))
         });
@@ -196,14 +198,14 @@ mod tests {
 
     #[test]
     fn the_settings_select_the_modules() {
-        let all = Requirements {
+        let all = NetworkRequirements {
             connects_pods: true,
             encrypts: true,
             prefers_ipvs: true,
-            ..Requirements::default()
+            ..NetworkRequirements::default()
         };
         assert_eq!(
-            Requirements::default().modules().join(" "),
+            NetworkRequirements::default().modules().join(" "),
             "overlay br_netfilter nf_conntrack nf_nat nf_tables"
         );
         assert_eq!(all.modules()[5..].join(" "), "bridge veth vxlan ip_vs ip_vs_rr dummy wireguard");

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use super::members::PORTS;
 use crate::compile::nftables::MASQUERADE_MARK;
-use crate::model::Range;
+use crate::model::IpRange;
 
 /// Each chain of the host, and ours to which it jumps.
 const CHAINS: [(&str, &str); 2] = [("INPUT", "KONTIKI-INPUT"), ("FORWARD", "KONTIKI-FORWARD")];
@@ -18,7 +18,7 @@ const HOSTS: &str = "KONTIKI-HOSTS";
 
 /// The input of `iptables-restore --noflush` that lets the packets of pods and hosts pass; `None` if they do. Without `hosts`,
 /// the present ones stay.
-pub(super) fn opening(listed: &str, pods: &Range, hosts: Option<&BTreeSet<IpAddr>>) -> Option<String> {
+pub(super) fn opening(listed: &str, pods: &IpRange, hosts: Option<&BTreeSet<IpAddr>>) -> Option<String> {
     let mut script = String::new();
     for (chain, own) in CHAINS.into_iter().filter(|(chain, own)| refuses(listed, chain, own)) {
         let (jump, present, wanted) = (format!("-j {own}"), rules(listed, chain), accepted(chain, pods));
@@ -84,7 +84,7 @@ fn has_chain(listed: &str, chain: &str) -> bool {
 }
 
 /// Our rules, as iptables prints them.
-fn accepted(chain: &str, pods: &Range) -> Vec<String> {
+fn accepted(chain: &str, pods: &IpRange) -> Vec<String> {
     let mut rules = vec![format!("-s {pods} -j ACCEPT")];
     if chain == "FORWARD" {
         // The last two are for connections from outside to backends in the network of another host.
@@ -130,7 +130,7 @@ mod tests {
     /// `rules` are those of the chain INPUT, and `place` is the number that our jump gets.
     fn check(policy: &str, rules: &[&str], place: Option<usize>) {
         let listed: String = rules.iter().map(|rule| format!("-A INPUT {rule}\n")).collect();
-        let pods = Range::parse("10.244.0.0/16").expect("a range");
+        let pods = IpRange::parse("10.244.0.0/16").expect("a range");
         let own: String =
             accepted("INPUT", &pods).iter().map(|rule| format!("-A KONTIKI-INPUT {rule}\n")).collect();
         let listed = format!("-P INPUT {policy}\n{listed}{own}");

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 
-use super::fault::Fault;
+use super::fault::HostFault;
 use super::members::{AllowedSources, PORTS};
 use crate::compile::nftables::{MASQUERADE_MARK, syntax};
 use crate::kernel::{Nft, feed, generation_with, tool};
-use crate::model::Range;
+use crate::model::IpRange;
 
 /// The tables of Debian and Ubuntu, and that of RHEL.
 const TABLES: [(&str, &str); 4] =
@@ -18,7 +18,7 @@ const TABLES: [(&str, &str); 4] =
 const COMMENT: &str = "comment \"kontiki-";
 
 /// Keeps one table open.
-pub(super) struct Ruleset {
+pub(super) struct NftablesFirewall {
     family: &'static str,
     table: &'static str,
     /// The generation of nftables in which the table was found to be right, and whether it refuses packets.
@@ -37,13 +37,13 @@ struct Chain<'a> {
     rules: Vec<(&'a str, &'a str)>,
 }
 
-impl Ruleset {
+impl NftablesFirewall {
     pub(super) fn all() -> Vec<Self> {
         TABLES.map(|(family, table)| Self { family, table, checked: None }).into()
     }
 
     /// Returns whether the table refuses packets that no rule selects.
-    pub(super) async fn open(&mut self, allowed: &AllowedSources) -> Result<bool, Fault> {
+    pub(super) async fn open(&mut self, allowed: &AllowedSources) -> Result<bool, HostFault> {
         let Some(generation) = generation_with(self.family, self.table) else { return Ok(false) };
         if let Some((checked, with, is_closed)) = &self.checked
             && (*checked, with) == (generation, allowed)
@@ -53,7 +53,7 @@ impl Ruleset {
         let (family, table) = (self.family, self.table);
         let fault = |error: io::Error| {
             let fix = "accept packets from and to the range of pods in its chains for input and forward";
-            Fault::new(format!("cannot open the nftables table {family} {table} for pods: {error}"), fix)
+            HostFault::new(format!("cannot open the nftables table {family} {table} for pods: {error}"), fix)
         };
         let listed = list(family, table).await.map_err(|error| fault(error).fatal_if(false))?;
         let mut closed = chains(&listed);
@@ -84,14 +84,14 @@ pub(super) async fn remove() -> io::Result<()> {
 }
 
 /// Whether a chain of iptables refuses the remaining packets, and has no rule for the pods.
-pub(super) async fn iptables_refuses(pods: Range) -> bool {
+pub(super) async fn iptables_refuses(pods: IpRange) -> bool {
     let listed = list(syntax(pods.family()).ip, "filter").await.unwrap_or_default();
     !listed.contains(&pods.to_string())
         && chains(&listed).iter().any(|chain| chain.is_of_iptables() && chain.refuses())
 }
 
 /// Warns of the tables of other programs that drop packets by default.
-pub(super) async fn others(pods: &[Range]) -> Vec<Fault> {
+pub(super) async fn others(pods: &[IpRange]) -> Vec<HostFault> {
     let listed = feed(tool("nft").args(["list", "chains"]), "").await.unwrap_or_default();
     let is_known = |table: &str| {
         table.contains(" kontiki")
@@ -102,7 +102,7 @@ pub(super) async fn others(pods: &[Range]) -> Vec<Fault> {
     let ranges = pods.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
     let warning = |table| {
         let cause = format!("the nftables table {table} drops the packets that it does not select");
-        Fault::new(cause, format!("accept packets from and to {ranges} there")).fatal_if(false)
+        HostFault::new(cause, format!("accept packets from and to {ranges} there")).fatal_if(false)
     };
     closed.map(|chain| chain.table).collect::<BTreeSet<_>>().into_iter().map(warning).collect()
 }

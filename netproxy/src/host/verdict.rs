@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use super::fault::Fault;
+use super::fault::HostFault;
 
 /// How long a fault lasts before a Ready node stops being so. A firewall that restarts refuses changes for a moment.
 const GRACE: Duration = Duration::from_secs(20);
@@ -19,21 +19,21 @@ const MARK: &str = "checks-host";
 
 /// The results of the last attempts to prepare the host and to program its kernel.
 #[derive(Debug, Clone)]
-pub struct Verdict {
-    state: Arc<Mutex<State>>,
+pub struct NetworkReadiness {
+    state: Arc<Mutex<ReadinessState>>,
     records: PathBuf,
 }
 
 /// A loop that programs the kernel for pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Mechanism {
+pub(crate) enum NetworkMechanism {
     Routes,
     Services,
 }
 
 /// The failed attempts of a mechanism since its last success.
 #[derive(Debug)]
-struct Failures {
+struct MechanismFailures {
     complaint: String,
     since: Instant,
     count: u32,
@@ -41,22 +41,27 @@ struct Failures {
 }
 
 #[derive(Debug)]
-struct State {
+struct ReadinessState {
     is_inherited: bool,
     complaint: Option<String>,
     /// When the first of the last failed attempts ended.
     since: Option<Instant>,
     is_lasting: bool,
-    failing: BTreeMap<Mechanism, Failures>,
+    failing: BTreeMap<NetworkMechanism, MechanismFailures>,
 }
 
-impl Verdict {
+impl NetworkReadiness {
     /// `records` is the directory of the node agent, which must not have started yet.
     pub fn new(records: PathBuf) -> Self {
         let is_inherited = Self::is_inherited(&records);
         let complaint = Some("the host is being prepared for pods".to_owned());
-        let state =
-            State { is_inherited, complaint, since: None, is_lasting: false, failing: BTreeMap::new() };
+        let state = ReadinessState {
+            is_inherited,
+            complaint,
+            since: None,
+            is_lasting: false,
+            failing: BTreeMap::new(),
+        };
         let verdict = Self { state: Arc::new(Mutex::new(state)), records };
         if !is_inherited {
             verdict.mark();
@@ -83,25 +88,25 @@ impl Verdict {
     }
 
     /// Records one attempt of a mechanism. `fault` is `None` if the host has done its part.
-    pub(crate) fn report_attempt(&self, mechanism: Mechanism, fault: Option<Fault>, now: Instant) {
+    pub(crate) fn report_attempt(&self, mechanism: NetworkMechanism, fault: Option<HostFault>, now: Instant) {
         let mut state = self.state.lock().expect("no holder panics");
         let earlier = state.failing.remove(&mechanism);
-        let Some(Fault { cause, fix, .. }) = fault else { return };
+        let Some(HostFault { cause, fix, .. }) = fault else { return };
         let (since, count) =
             earlier.map_or((now, 1), |earlier| (earlier.since, earlier.count.saturating_add(1)));
         let operation = match mechanism {
-            Mechanism::Routes => "cannot set the routes to the pods of other nodes",
-            Mechanism::Services => "cannot apply the rules of Services",
+            NetworkMechanism::Routes => "cannot set the routes to the pods of other nodes",
+            NetworkMechanism::Services => "cannot apply the rules of Services",
         };
         let complaint = format!("{operation}: {cause} (fix: {fix})");
         let is_lasting = count >= ATTEMPTS_MIN && now.duration_since(since) >= GRACE;
-        state.failing.insert(mechanism, Failures { complaint, since, count, is_lasting });
+        state.failing.insert(mechanism, MechanismFailures { complaint, since, count, is_lasting });
     }
 
-    pub(super) fn report(&self, faults: &[Fault], now: Instant) {
+    pub(super) fn report(&self, faults: &[HostFault], now: Instant) {
         let fatal = faults.iter().filter(|fault| fault.is_fatal);
         let texts: Vec<String> =
-            fatal.map(|Fault { cause, fix, .. }| format!("{cause} (fix: {fix})")).collect();
+            fatal.map(|HostFault { cause, fix, .. }| format!("{cause} (fix: {fix})")).collect();
         let mut state = self.state.lock().expect("no holder panics");
         state.complaint =
             (!texts.is_empty()).then(|| format!("cannot prepare the host for pods: {}", texts.join("; ")));
@@ -134,14 +139,15 @@ mod tests {
     }
 
     /// Whether a node that is NotReady, and one that is Ready, may be Ready.
-    fn permits(verdict: &Verdict) -> [bool; 2] {
+    fn permits(verdict: &NetworkReadiness) -> [bool; 2] {
         [false, true].map(|is_ready| verdict.complaint(is_ready).is_none())
     }
 
     #[test]
     fn a_fault_keeps_a_node_from_becoming_ready_and_ends_its_readiness_if_it_lasts() {
-        let (records, now, fault) = (folder("new"), Instant::now(), [Fault::new("no\nnft", "install it")]);
-        let verdict = Verdict::new(records.clone());
+        let (records, now, fault) =
+            (folder("new"), Instant::now(), [HostFault::new("no\nnft", "install it")]);
+        let verdict = NetworkReadiness::new(records.clone());
         assert_eq!(permits(&verdict), [false, true], "a restart does not end the readiness");
         verdict.report(&fault, now);
         let complaint = verdict.complaint(false);
@@ -150,7 +156,11 @@ mod tests {
         verdict.report(&fault, now + GRACE);
         assert_eq!(permits(&verdict), [false, false]);
         std::fs::create_dir_all(&records).expect("the agent has started");
-        assert_eq!(permits(&Verdict::new(records.clone())), [false, true], "a second start changes nothing");
+        assert_eq!(
+            permits(&NetworkReadiness::new(records.clone())),
+            [false, true],
+            "a second start changes nothing"
+        );
         verdict.report(&[fault[0].clone().fatal_if(false)], now + GRACE);
         assert_eq!(permits(&verdict), [true, true]);
         verdict.report(&fault, now + GRACE * 2);
@@ -162,17 +172,17 @@ mod tests {
     /// Returns [`permits`] after the last one.
     fn after(attempts: &str) -> [bool; 2] {
         let (records, mut now) = (folder("attempts"), Instant::now());
-        let verdict = Verdict::new(records.clone());
+        let verdict = NetworkReadiness::new(records.clone());
         verdict.report(&[], now);
         for attempt in attempts.split(' ') {
             now += GRACE / 2;
             if attempt != "-" {
                 verdict.report_attempt(
-                    Mechanism::Routes,
-                    (attempt == "x").then(|| Fault::new("no wg", "install it")),
+                    NetworkMechanism::Routes,
+                    (attempt == "x").then(|| HostFault::new("no wg", "install it")),
                     now,
                 );
-                verdict.report_attempt(Mechanism::Services, None, now);
+                verdict.report_attempt(NetworkMechanism::Services, None, now);
                 verdict.report(&[], now);
             }
         }
@@ -193,16 +203,16 @@ mod tests {
 
     #[test]
     fn an_upgraded_node_stays_ready_with_the_faults_that_it_had() {
-        let (records, now, fault) = (folder("old"), Instant::now(), [Fault::new("no nft", "install it")]);
+        let (records, now, fault) = (folder("old"), Instant::now(), [HostFault::new("no nft", "install it")]);
         std::fs::create_dir_all(&records).expect("creates");
         for _start in 0..2 {
-            let verdict = Verdict::new(records.clone());
+            let verdict = NetworkReadiness::new(records.clone());
             verdict.report(&fault, now);
             verdict.report(&fault, now + GRACE);
             assert_eq!(permits(&verdict), [true, true]);
         }
-        Verdict::new(records.clone()).report(&[], now);
-        assert_eq!(permits(&Verdict::new(records.clone())), [false, true], "later faults count");
+        NetworkReadiness::new(records.clone()).report(&[], now);
+        assert_eq!(permits(&NetworkReadiness::new(records.clone())), [false, true], "later faults count");
         std::fs::remove_dir_all(records.with_file_name("")).expect("removes");
     }
 }

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 
-use super::netlink::{Body, Netlink, Request, attribute, messages, number};
+use super::netlink::{Netlink, NetlinkBody, NetlinkRequest, attribute, messages, number};
 
 const NEW_LINK: u16 = 16;
 const DEL_LINK: u16 = 17;
@@ -42,19 +42,19 @@ const GROUPS: [u32; 2] = [5, 9];
 
 /// The index of a network device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Device(pub(crate) u32);
+pub struct DeviceIndex(pub(crate) u32);
 
 /// An address of a device.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Assignment {
-    pub device: Device,
+pub(crate) struct AssignedAddress {
+    pub device: DeviceIndex,
     pub address: IpAddr,
     pub prefix_bits: u8,
     pub is_permanent: bool,
     pub is_deprecated: bool,
 }
 
-impl Assignment {
+impl AssignedAddress {
     /// Whether its network has no other address.
     pub(crate) fn is_single(&self) -> bool {
         self.prefix_bits == if self.address.is_ipv4() { 32 } else { 128 }
@@ -70,13 +70,13 @@ impl Assignment {
 ///
 /// # Errors
 /// The kernel does not support dummy devices.
-pub(super) fn ensure_device(route: &mut Netlink, name: &str) -> io::Result<Device> {
+pub(super) fn ensure_device(route: &mut Netlink, name: &str) -> io::Result<DeviceIndex> {
     if let Some(device) = find_device(route, name)? {
         return Ok(device);
     }
-    let kind = Body::default().text(INFO_KIND, "dummy");
-    let body = Body::new(&link_header(0)).text(LINK_NAME, name).nested(LINK_INFO, &kind);
-    let request = Request { kind: NEW_LINK, flags: CREATE | EXCLUSIVE, body: body.0 };
+    let kind = NetlinkBody::default().text(INFO_KIND, "dummy");
+    let body = NetlinkBody::new(&link_header(0)).text(LINK_NAME, name).nested(LINK_INFO, &kind);
+    let request = NetlinkRequest { kind: NEW_LINK, flags: CREATE | EXCLUSIVE, body: body.0 };
     send_one(route, request)
         .map_err(|error| io::Error::new(error.kind(), format!("cannot create a dummy device: {error}")))?;
     find_device(route, name)?
@@ -87,63 +87,63 @@ pub(super) fn ensure_device(route: &mut Netlink, name: &str) -> io::Result<Devic
 ///
 /// # Errors
 /// The kernel rejected the request.
-pub fn find_device(route: &mut Netlink, name: &str) -> io::Result<Option<Device>> {
-    let body = Body::new(&[0; LINK_HEADER]).text(LINK_NAME, name);
-    match route.query(&Request { kind: GET_LINK, flags: 0, body: body.0 }, false) {
-        Ok(answers) => Ok(answers.first().and_then(|answer| read_u32(answer, 4)).map(Device)),
+pub fn find_device(route: &mut Netlink, name: &str) -> io::Result<Option<DeviceIndex>> {
+    let body = NetlinkBody::new(&[0; LINK_HEADER]).text(LINK_NAME, name);
+    match route.query(&NetlinkRequest { kind: GET_LINK, flags: 0, body: body.0 }, false) {
+        Ok(answers) => Ok(answers.first().and_then(|answer| read_u32(answer, 4)).map(DeviceIndex)),
         Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 /// Deletes a device.
-pub(crate) fn remove_device(route: &mut Netlink, device: Device) -> io::Result<()> {
-    send_one(route, Request { kind: DEL_LINK, flags: 0, body: link_header(device.0).to_vec() })
+pub(crate) fn remove_device(route: &mut Netlink, device: DeviceIndex) -> io::Result<()> {
+    send_one(route, NetlinkRequest { kind: DEL_LINK, flags: 0, body: link_header(device.0).to_vec() })
 }
 
 /// The request that assigns an address to a device.
-pub(crate) fn add(device: Device, address: IpAddr) -> Request {
-    Request { kind: NEW_ADDRESS, flags: CREATE | EXCLUSIVE, body: address_body(device, address) }
+pub(crate) fn add(device: DeviceIndex, address: IpAddr) -> NetlinkRequest {
+    NetlinkRequest { kind: NEW_ADDRESS, flags: CREATE | EXCLUSIVE, body: address_body(device, address) }
 }
 
 /// The request that removes an address from a device.
-pub(crate) fn remove(device: Device, address: IpAddr) -> Request {
-    Request { kind: DEL_ADDRESS, flags: 0, body: address_body(device, address) }
+pub(crate) fn remove(device: DeviceIndex, address: IpAddr) -> NetlinkRequest {
+    NetlinkRequest { kind: DEL_ADDRESS, flags: 0, body: address_body(device, address) }
 }
 
 /// Lists all addresses of this network namespace.
-pub(crate) fn list(route: &mut Netlink) -> io::Result<Vec<(Device, IpAddr)>> {
+pub(crate) fn list(route: &mut Netlink) -> io::Result<Vec<(DeviceIndex, IpAddr)>> {
     Ok(assignments(route)?.iter().map(|own| (own.device, own.address)).collect())
 }
 
 /// Lists the addresses of one device. Since Linux 4.20, the kernel skips those of the others, such as of all Services.
-pub(crate) fn list_of(device: Device) -> io::Result<Vec<IpAddr>> {
+pub(crate) fn list_of(device: DeviceIndex) -> io::Result<Vec<IpAddr>> {
     let mut route = Netlink::open(NETLINK_ROUTE)?;
     route.filter_lists();
     let body = [0, device.0].map(u32::to_ne_bytes).concat();
-    let answers = route.query(&Request { kind: GET_ADDRESS, flags: 0, body }, true)?;
+    let answers = route.query(&NetlinkRequest { kind: GET_ADDRESS, flags: 0, body }, true)?;
     let all = answers.iter().filter_map(|answer| decode(answer));
     Ok(all.filter(|(owner, _)| *owner == device).map(|(_, address)| address).collect())
 }
 
 /// Enables a dummy device.
-pub(super) fn enable(route: &mut Netlink, device: Device) -> io::Result<()> {
-    send_one(route, Request { kind: NEW_LINK, flags: 0, body: link_header(device.0).to_vec() })
+pub(super) fn enable(route: &mut Netlink, device: DeviceIndex) -> io::Result<()> {
+    send_one(route, NetlinkRequest { kind: NEW_LINK, flags: 0, body: link_header(device.0).to_vec() })
 }
 
 /// Whether this network namespace has an address without a time limit, on another device than `ignored`.
 pub(crate) fn is_permanent(
     route: &mut Netlink,
     address: IpAddr,
-    ignored: Option<Device>,
+    ignored: Option<DeviceIndex>,
 ) -> io::Result<bool> {
     let all = assignments(route)?;
     Ok(all.iter().any(|own| own.address == address && own.is_permanent && Some(own.device) != ignored))
 }
 
 /// Lists all addresses of this network namespace with their properties.
-pub(crate) fn assignments(route: &mut Netlink) -> io::Result<Vec<Assignment>> {
-    let request = Request { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] };
+pub(crate) fn assignments(route: &mut Netlink) -> io::Result<Vec<AssignedAddress>> {
+    let request = NetlinkRequest { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] };
     let answers = route.query(&request, true)?;
     Ok(answers.iter().filter_map(|answer| decode_assignment(answer)).collect())
 }
@@ -155,11 +155,11 @@ pub(crate) fn is_link_local(address: IpAddr) -> bool {
     }
 }
 
-fn decode_assignment(message: &[u8]) -> Option<Assignment> {
+fn decode_assignment(message: &[u8]) -> Option<AssignedAddress> {
     let (device, address) = decode(message)?;
     let flags = number(&message[ADDRESS_HEADER..], FLAGS).unwrap_or_default();
 
-    Some(Assignment {
+    Some(AssignedAddress {
         device,
         address,
         prefix_bits: message[1],
@@ -168,7 +168,7 @@ fn decode_assignment(message: &[u8]) -> Option<Assignment> {
     })
 }
 
-fn decode(message: &[u8]) -> Option<(Device, IpAddr)> {
+fn decode(message: &[u8]) -> Option<(DeviceIndex, IpAddr)> {
     let attributes = message.get(ADDRESS_HEADER..)?;
     // On a point-to-point device, ADDRESS is the address of the peer.
     let bytes = attribute(attributes, LOCAL).or_else(|| attribute(attributes, ADDRESS))?;
@@ -177,11 +177,11 @@ fn decode(message: &[u8]) -> Option<(Device, IpAddr)> {
         16 => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
         _ => return None,
     };
-    Some((Device(read_u32(message, 4)?), address))
+    Some((DeviceIndex(read_u32(message, 4)?), address))
 }
 
 /// Sends a request and returns its result.
-pub(crate) fn send_one(route: &mut Netlink, request: Request) -> io::Result<()> {
+pub(crate) fn send_one(route: &mut Netlink, request: NetlinkRequest) -> io::Result<()> {
     route.send_requests(&[request])?.into_iter().next().unwrap_or(Ok(()))
 }
 
@@ -196,21 +196,25 @@ fn link_header(index: u32) -> [u8; LINK_HEADER] {
 }
 
 /// The request that assigns an address for a number of seconds, or extends this time. The kernel then removes the address.
-pub(crate) fn lend(device: Device, address: IpAddr, seconds: u32) -> Request {
+pub(crate) fn lend(device: DeviceIndex, address: IpAddr, seconds: u32) -> NetlinkRequest {
     // Deprecated from the beginning, so that this host does not choose it as its source address.
     let times = [0, seconds, 0, 0].map(u32::to_ne_bytes).concat();
-    let body = Body(address_body(device, address)).with(CACHE_INFO, &times);
-    Request { kind: NEW_ADDRESS, flags: CREATE | REPLACE, body: body.0 }
+    let body = NetlinkBody(address_body(device, address)).with(CACHE_INFO, &times);
+    NetlinkRequest { kind: NEW_ADDRESS, flags: CREATE | REPLACE, body: body.0 }
 }
 
-fn address_body(device: Device, address: IpAddr) -> Vec<u8> {
+fn address_body(device: DeviceIndex, address: IpAddr) -> Vec<u8> {
     let (family, bits, bytes) = match address {
         IpAddr::V4(address) => (AF_INET, 32, address.octets().to_vec()),
         IpAddr::V6(address) => (AF_INET6, 128, address.octets().to_vec()),
     };
     let mut header = vec![family, bits, 0, 0];
     header.extend(device.0.to_ne_bytes());
-    Body::new(&header).with(LOCAL, &bytes).with(ADDRESS, &bytes).number(FLAGS, NO_DUPLICATE_DETECTION).0
+    NetlinkBody::new(&header)
+        .with(LOCAL, &bytes)
+        .with(ADDRESS, &bytes)
+        .number(FLAGS, NO_DUPLICATE_DETECTION)
+        .0
 }
 
 fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {
@@ -218,24 +222,24 @@ fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {
 }
 
 /// Reports changes of the node's own addresses.
-pub struct Watch {
+pub struct AddressWatch {
     socket: TokioSocket,
-    filter: Filter,
+    filter: AddressFilter,
 }
 
-impl Watch {
+impl AddressWatch {
     /// Subscribes to changes of addresses, except for those on the device `ignored`, which has the addresses of
     /// Services.
     ///
     /// # Errors
     /// The kernel rejected the subscription.
-    pub fn open(ignored: Option<Device>) -> io::Result<Self> {
+    pub fn open(ignored: Option<DeviceIndex>) -> io::Result<Self> {
         let mut socket = TokioSocket::new(NETLINK_ROUTE)?;
         socket.socket_mut().bind(&SocketAddr::new(0, 0))?;
         for group in GROUPS {
             socket.socket_mut().add_membership(group)?;
         }
-        Ok(Self { socket, filter: Filter { ignored, known: BTreeSet::new() } })
+        Ok(Self { socket, filter: AddressFilter { ignored, known: BTreeSet::new() } })
     }
 
     /// Waits until an address was added or removed. It also returns after an overflow of the socket's buffer, because
@@ -253,13 +257,13 @@ impl Watch {
 
 /// Tells the messages that can change the node's own addresses from the others. A lent address is announced again with each
 /// renewal, several times a second, and the reaction to a change reads the addresses of all Services.
-struct Filter {
-    ignored: Option<Device>,
+struct AddressFilter {
+    ignored: Option<DeviceIndex>,
     /// The addresses that messages have announced on other devices.
-    known: BTreeSet<(IpAddr, Device)>,
+    known: BTreeSet<(IpAddr, DeviceIndex)>,
 }
 
-impl Filter {
+impl AddressFilter {
     fn concerns(&mut self, bytes: &[u8]) -> bool {
         use netlink_packet_core::NetlinkPayload;
         let mut is_news = false;
@@ -298,20 +302,20 @@ mod tests {
     fn addresses_are_decoded_as_they_were_encoded() {
         for text in ["10.96.0.7", "fd00::7"] {
             let address: IpAddr = text.parse().expect("an address");
-            assert_eq!(decode(&add(Device(7), address).body), Some((Device(7), address)));
+            assert_eq!(decode(&add(DeviceIndex(7), address).body), Some((DeviceIndex(7), address)));
         }
     }
 
     #[test]
     fn the_renewal_of_an_address_is_no_change() {
-        let (card, dummy) = (Device(2), Device(7));
-        let mut filter = Filter { ignored: Some(dummy), known: BTreeSet::new() };
+        let (card, dummy) = (DeviceIndex(2), DeviceIndex(7));
+        let mut filter = AddressFilter { ignored: Some(dummy), known: BTreeSet::new() };
         let [held, cluster] = [[192, 0, 2, 240], [10, 96, 0, 7]].map(IpAddr::from);
         let story = [
             (lend(card, held, 1), true),
             (lend(card, held, 1), false),
             (add(dummy, cluster), false),
-            (add(Device(9), "fe80::1".parse().unwrap()), false),
+            (add(DeviceIndex(9), "fe80::1".parse().unwrap()), false),
             (add(dummy, held), true),
             (remove(card, held), true),
             (remove(dummy, held), false),

@@ -8,9 +8,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
-use super::netlink::{Body, Netlink, Request, attribute};
+use super::netlink::{Netlink, NetlinkBody, NetlinkRequest, attribute};
 use crate::diff::{UdpBackends, UdpTarget};
-use crate::model::Family;
+use crate::model::IpFamily;
 
 const GET: u16 = 1 << 8 | 1;
 const DELETE: u16 = 1 << 8 | 2;
@@ -51,12 +51,14 @@ pub(crate) async fn delete_flows(valid: UdpBackends) {
 
 fn delete(netfilter: &mut Netlink, valid: &UdpBackends) -> io::Result<()> {
     for family in FAMILIES {
-        let udp = Body::default().nested(TRANSPORT, &Body::default().with(PROTOCOL, &[UDP]));
-        let filter = Body::default().number(ORIGINAL_FLAGS, BY_PROTOCOL);
-        let Body(body) = Body::new(&[family, 0, 0, 0]).nested(ORIGINAL, &udp).nested(FILTER, &filter);
-        let flows = netfilter.query(&Request { kind: GET, flags: 0, body }, true)?;
+        let udp = NetlinkBody::default().nested(TRANSPORT, &NetlinkBody::default().with(PROTOCOL, &[UDP]));
+        let filter = NetlinkBody::default().number(ORIGINAL_FLAGS, BY_PROTOCOL);
+        let NetlinkBody(body) =
+            NetlinkBody::new(&[family, 0, 0, 0]).nested(ORIGINAL, &udp).nested(FILTER, &filter);
+        let flows = netfilter.query(&NetlinkRequest { kind: GET, flags: 0, body }, true)?;
         let selected = flows.into_iter().filter(|flow| is_stale(flow, valid).unwrap_or(false));
-        let requests: Vec<Request> = selected.map(|body| Request { kind: DELETE, flags: 0, body }).collect();
+        let requests: Vec<NetlinkRequest> =
+            selected.map(|body| NetlinkRequest { kind: DELETE, flags: 0, body }).collect();
         let mut errors = netfilter.send_requests(&requests)?.into_iter().filter_map(Result::err);
         // A flow may have ended since it was listed.
         errors.find(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)?;
@@ -78,7 +80,7 @@ fn is_stale(flow: &[u8], valid: &UdpBackends) -> Option<bool> {
 
     // A pod may send to a port with the same number on another machine. That flow must keep its source port.
     let is_leaving = frontend == backend && udp_end(original, SOURCE) != udp_end(reply, DESTINATION);
-    let backends = valid.get(&UdpTarget::NodePort(Family::of(frontend.ip()), frontend.port()));
+    let backends = valid.get(&UdpTarget::NodePort(IpFamily::of(frontend.ip()), frontend.port()));
     Some(!is_leaving && backends.is_some_and(|backends| !backends.contains(&backend)))
 }
 

@@ -6,7 +6,7 @@
 mod audit;
 mod servers;
 
-use servers::{Family as IpvsFamily, ServerState};
+use servers::{IpvsFamilyId, VirtualServerState};
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,12 +14,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use netlink_sys::protocols::{NETLINK_GENERIC, NETLINK_ROUTE};
 
-use super::addresses::{self, Device, is_link_local};
-use super::netlink::{Netlink, Request};
+use super::addresses::{self, DeviceIndex, is_link_local};
+use super::netlink::{Netlink, NetlinkRequest};
 use super::settings;
-use super::tables::{ELEMENTS_MAX, Tables};
-use crate::compile::ipvs::{Command, DEVICE, InstalledObjects, ServerKey};
-use crate::compile::nftables::{TABLE, Transaction};
+use super::tables::{ELEMENTS_MAX, NftTables};
+use crate::compile::ipvs::{DEVICE, InstalledObjects, IpvsCommand, VirtualServerKey};
+use crate::compile::nftables::{NftTransaction, TABLE};
 
 /// Kernel settings of the network namespace that Services need.
 const SETTINGS: [(&str, &str); 3] = [
@@ -36,9 +36,9 @@ const SETTINGS: [(&str, &str); 3] = [
 pub struct Ipvs {
     generic: Netlink,
     route: Netlink,
-    tables: Tables,
-    family: IpvsFamily,
-    device: Device,
+    tables: NftTables,
+    family: IpvsFamilyId,
+    device: DeviceIndex,
     expected: audit::ExpectedObjects,
 }
 
@@ -49,7 +49,7 @@ impl Ipvs {
     /// The kernel does not support IPVS or dummy devices, or rejected a request.
     pub fn open() -> io::Result<Self> {
         let mut generic = Netlink::open(NETLINK_GENERIC)?;
-        let family = IpvsFamily::find(&mut generic)?;
+        let family = IpvsFamilyId::find(&mut generic)?;
         family.change(&mut generic, &audit::trial()).map_err(|error| {
             io::Error::new(error.kind(), format!("the kernel module ip_vs_rr is not available: {error}"))
         })?;
@@ -63,7 +63,7 @@ impl Ipvs {
         Ok(Self {
             generic,
             route,
-            tables: Tables::open()?,
+            tables: NftTables::open()?,
             family,
             device,
             expected: audit::ExpectedObjects::default(),
@@ -91,7 +91,7 @@ impl Ipvs {
     }
 
     /// The dummy device that has the Services' addresses.
-    pub fn device(&self) -> Device {
+    pub fn device(&self) -> DeviceIndex {
         self.device
     }
 
@@ -123,13 +123,13 @@ impl Ipvs {
             addresses: own.map(|(_, address)| address).collect(),
             ..InstalledObjects::default()
         };
-        for (key, ServerState { affinity, is_marked }) in self.family.servers(&mut self.generic)? {
+        for (key, VirtualServerState { affinity, is_marked }) in self.family.servers(&mut self.generic)? {
             let at = key.address;
             let node_port = NODE_PORTS.contains(&at.port()) && node.contains(&at.ip());
             if !is_marked && !found.addresses.contains(&at.ip()) && !node_port {
                 continue;
             }
-            let mut server = crate::compile::ipvs::Server { affinity, ..Default::default() };
+            let mut server = crate::compile::ipvs::VirtualServer { affinity, ..Default::default() };
             let mut draining = BTreeSet::new();
             for backend in self.family.backends(&mut self.generic, key)? {
                 let kept = if backend.weight == 0 { &mut draining } else { &mut server.backends };
@@ -145,7 +145,7 @@ impl Ipvs {
     ///
     /// # Errors
     /// The kernel rejected a command. Later commands may have been executed.
-    pub fn execute(&mut self, commands: &[Command]) -> io::Result<()> {
+    pub fn execute(&mut self, commands: &[IpvsCommand]) -> io::Result<()> {
         commands.iter().for_each(|command| self.expected.record(command));
         for commands in commands.chunk_by(|one, next| Channel::of(one) == Channel::of(next)) {
             match Channel::of(&commands[0]) {
@@ -157,10 +157,10 @@ impl Ipvs {
         Ok(())
     }
 
-    fn change_elements(&mut self, commands: &[Command]) -> io::Result<()> {
+    fn change_elements(&mut self, commands: &[IpvsCommand]) -> io::Result<()> {
         let changes = commands.iter().map(|command| match command {
-            Command::AddElement(element) => element.change(true),
-            Command::RemoveElement(element) => element.change(false),
+            IpvsCommand::AddElement(element) => element.change(true),
+            IpvsCommand::RemoveElement(element) => element.change(false),
             other => unreachable!("{other:?} does not change an element"),
         });
         changes
@@ -173,7 +173,7 @@ impl Ipvs {
     ///
     /// # Errors
     /// The transaction was rejected; nothing was changed.
-    pub async fn commit(&mut self, transaction: &Transaction) -> io::Result<()> {
+    pub async fn commit(&mut self, transaction: &NftTransaction) -> io::Result<()> {
         self.tables.commit(transaction).await
     }
 
@@ -183,7 +183,7 @@ impl Ipvs {
     /// The kernel rejected the request.
     pub fn idle_backends(
         &mut self,
-        key: ServerKey,
+        key: VirtualServerKey,
         backends: &BTreeSet<SocketAddr>,
     ) -> io::Result<BTreeSet<SocketAddr>> {
         let present = self.family.backends(&mut self.generic, key)?;
@@ -199,17 +199,17 @@ impl Ipvs {
     pub fn remove_all(mut self) -> io::Result<()> {
         let node = self.node_addresses()?;
         let found = self.found(&node)?;
-        let commands: Vec<Command> = found.servers.into_keys().map(Command::RemoveServer).collect();
+        let commands: Vec<IpvsCommand> = found.servers.into_keys().map(IpvsCommand::RemoveServer).collect();
         self.execute(&commands)?;
         addresses::remove_device(&mut self.route, self.device)
     }
 
-    fn change_addresses(&mut self, commands: &[Command]) -> io::Result<()> {
-        let requests: Vec<Request> = commands
+    fn change_addresses(&mut self, commands: &[IpvsCommand]) -> io::Result<()> {
+        let requests: Vec<NetlinkRequest> = commands
             .iter()
             .map(|command| match command {
-                Command::AddAddress(address) => addresses::add(self.device, *address),
-                Command::RemoveAddress(address) => addresses::remove(self.device, *address),
+                IpvsCommand::AddAddress(address) => addresses::add(self.device, *address),
+                IpvsCommand::RemoveAddress(address) => addresses::remove(self.device, *address),
                 other => unreachable!("{other:?} does not change an address"),
             })
             .collect();
@@ -230,17 +230,17 @@ enum Channel {
 }
 
 impl Channel {
-    fn of(command: &Command) -> Self {
+    fn of(command: &IpvsCommand) -> Self {
         match command {
-            Command::AddElement(_) | Command::RemoveElement(_) => Self::Elements,
-            Command::AddAddress(_) | Command::RemoveAddress(_) => Self::Addresses,
-            Command::AddServer(..)
-            | Command::EditServer(..)
-            | Command::RemoveServer(_)
-            | Command::AddBackend(..)
-            | Command::ReviveBackend(..)
-            | Command::DrainBackend(..)
-            | Command::RemoveBackend(..) => Self::Servers,
+            IpvsCommand::AddElement(_) | IpvsCommand::RemoveElement(_) => Self::Elements,
+            IpvsCommand::AddAddress(_) | IpvsCommand::RemoveAddress(_) => Self::Addresses,
+            IpvsCommand::AddServer(..)
+            | IpvsCommand::EditServer(..)
+            | IpvsCommand::RemoveServer(_)
+            | IpvsCommand::AddBackend(..)
+            | IpvsCommand::ReviveBackend(..)
+            | IpvsCommand::DrainBackend(..)
+            | IpvsCommand::RemoveBackend(..) => Self::Servers,
         }
     }
 }
@@ -248,9 +248,9 @@ impl Channel {
 /// Returns the first error, except for those that `expected_errors` lists for a command because they mean that the
 /// kernel already has the desired state.
 fn check(
-    commands: &[Command],
+    commands: &[IpvsCommand],
     outcomes: Vec<io::Result<()>>,
-    expected_errors: fn(&Command) -> &'static [i32],
+    expected_errors: fn(&IpvsCommand) -> &'static [i32],
 ) -> io::Result<()> {
     assert_eq!(commands.len(), outcomes.len(), "the kernel's response to every command is known");
     for (command, outcome) in commands.iter().zip(outcomes) {

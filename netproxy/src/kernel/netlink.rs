@@ -18,7 +18,7 @@ const REQUESTS_PER_CALL_MAX: usize = 64;
 
 /// A netlink request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
+pub struct NetlinkRequest {
     /// The type of the message.
     pub kind: u16,
     /// The flags of this request, in addition to those that every request has.
@@ -63,7 +63,7 @@ impl Netlink {
     ///
     /// # Errors
     /// The socket failed, or a request got no response.
-    pub fn send_requests(&mut self, requests: &[Request]) -> io::Result<Vec<io::Result<()>>> {
+    pub fn send_requests(&mut self, requests: &[NetlinkRequest]) -> io::Result<Vec<io::Result<()>>> {
         let mut outcomes = Vec::with_capacity(requests.len());
         for batch in requests.chunks(REQUESTS_PER_CALL_MAX) {
             let first = self.sequence.wrapping_add(1);
@@ -94,9 +94,9 @@ impl Netlink {
     /// The kernel rejected a request, and therefore the whole batch.
     pub fn send_transaction(
         &mut self,
-        first: &Request,
-        requests: &[Request],
-        last: &Request,
+        first: &NetlinkRequest,
+        requests: &[NetlinkRequest],
+        last: &NetlinkRequest,
     ) -> io::Result<()> {
         let mut bytes = Vec::new();
         self.put(&mut bytes, first, 0);
@@ -122,14 +122,14 @@ impl Netlink {
     ///
     /// # Errors
     /// The kernel rejected the request.
-    pub fn query(&mut self, request: &Request, everything: bool) -> io::Result<Vec<Vec<u8>>> {
+    pub fn query(&mut self, request: &NetlinkRequest, everything: bool) -> io::Result<Vec<Vec<u8>>> {
         let mut bytes = Vec::new();
         self.put(&mut bytes, request, if everything { NLM_F_DUMP } else { 0 });
         self.send(&bytes)?;
         let mut payloads = Vec::new();
         let mut rejection = None;
         self.receive(|message| match message.payload {
-            NetlinkPayload::InnerMessage(Raw { body, .. }) => payloads.push(body),
+            NetlinkPayload::InnerMessage(RawMessage { body, .. }) => payloads.push(body),
             NetlinkPayload::Error(error) if error.code.is_some() => rejection = Some(error.to_io()),
             _ => {}
         })?;
@@ -140,7 +140,7 @@ impl Netlink {
     ///
     /// # Errors
     /// The kernel rejected the request.
-    pub fn has_any(mut self, request: &Request) -> io::Result<bool> {
+    pub fn has_any(mut self, request: &NetlinkRequest) -> io::Result<bool> {
         let mut bytes = Vec::new();
         self.put(&mut bytes, request, NLM_F_DUMP);
         self.send(&bytes)?;
@@ -153,12 +153,12 @@ impl Netlink {
         }
     }
 
-    fn put(&mut self, bytes: &mut Vec<u8>, request: &Request, flags: u16) {
+    fn put(&mut self, bytes: &mut Vec<u8>, request: &NetlinkRequest, flags: u16) {
         self.sequence = self.sequence.wrapping_add(1);
         let mut header = NetlinkHeader::default();
         header.sequence_number = self.sequence;
         header.flags = NLM_F_REQUEST | request.flags | flags;
-        let raw = Raw { kind: request.kind, body: request.body.clone() };
+        let raw = RawMessage { kind: request.kind, body: request.body.clone() };
         let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(raw));
         message.finalize();
         let start = bytes.len();
@@ -177,7 +177,7 @@ impl Netlink {
 
     /// Passes all waiting messages to `take`. The kernel produces the next part of a long response when the previous
     /// one is read, so the response is complete when no message is waiting.
-    fn receive(&mut self, mut take: impl FnMut(NetlinkMessage<Raw>)) -> io::Result<()> {
+    fn receive(&mut self, mut take: impl FnMut(NetlinkMessage<RawMessage>)) -> io::Result<()> {
         loop {
             let bytes = match self.socket.recv_from_full() {
                 Ok((bytes, _)) => bytes,
@@ -192,13 +192,13 @@ impl Netlink {
 }
 
 /// Splits a datagram into messages.
-pub fn messages(bytes: &[u8]) -> impl Iterator<Item = io::Result<NetlinkMessage<Raw>>> {
+pub fn messages(bytes: &[u8]) -> impl Iterator<Item = io::Result<NetlinkMessage<RawMessage>>> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
         if rest.is_empty() {
             return None;
         }
-        let message = NetlinkMessage::<Raw>::deserialize(rest).map_err(io::Error::other);
+        let message = NetlinkMessage::<RawMessage>::deserialize(rest).map_err(io::Error::other);
         let length = message.as_ref().map_or(rest.len(), |message| message.header.length as usize);
         rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some(message)
@@ -207,13 +207,13 @@ pub fn messages(bytes: &[u8]) -> impl Iterator<Item = io::Result<NetlinkMessage<
 
 /// A message with an undecoded payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Raw {
+pub struct RawMessage {
     kind: u16,
     /// The payload after the netlink header.
     pub body: Vec<u8>,
 }
 
-impl NetlinkSerializable for Raw {
+impl NetlinkSerializable for RawMessage {
     fn message_type(&self) -> u16 {
         self.kind
     }
@@ -227,7 +227,7 @@ impl NetlinkSerializable for Raw {
     }
 }
 
-impl NetlinkDeserializable for Raw {
+impl NetlinkDeserializable for RawMessage {
     type Error = std::convert::Infallible;
 
     fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> Result<Self, Self::Error> {
@@ -237,9 +237,9 @@ impl NetlinkDeserializable for Raw {
 
 /// Builds a payload: the header of the netlink family, followed by attributes.
 #[derive(Debug, Default)]
-pub struct Body(pub Vec<u8>);
+pub struct NetlinkBody(pub Vec<u8>);
 
-impl Body {
+impl NetlinkBody {
     /// Creates a payload that starts with the header of the netlink family.
     pub fn new(header: &[u8]) -> Self {
         Self(header.to_vec())
@@ -300,8 +300,8 @@ mod tests {
 
     #[test]
     fn attributes_are_decoded_as_they_were_encoded() {
-        let inner = Body::default().short(3, 7).text(4, "rr");
-        let body = Body::default().number(1, 9).nested(2, &inner);
+        let inner = NetlinkBody::default().short(3, 7).text(4, "rr");
+        let body = NetlinkBody::default().number(1, 9).nested(2, &inner);
         assert_eq!(number(&body.0, 1), Some(9));
         let nested = attribute(&body.0, 2).expect("the nested attribute");
         assert_eq!(short(nested, 3), Some(7));
@@ -315,11 +315,11 @@ mod tests {
         let mut netlink =
             Netlink::open(netlink_sys::protocols::NETLINK_ROUTE).expect("every kernel supports rtnetlink");
         const GET_LINK: u16 = 18;
-        let request = Request { kind: GET_LINK, flags: 0, body: vec![0; 16] };
+        let request = NetlinkRequest { kind: GET_LINK, flags: 0, body: vec![0; 16] };
         let links = netlink.query(&request, true).expect("listing devices needs no permission");
         assert!(!links.is_empty(), "there is always a loopback device");
-        let missing = Body::new(&[0; 16]).text(3, "no-such-device");
-        let rejection = netlink.query(&Request { kind: GET_LINK, flags: 0, body: missing.0 }, false);
+        let missing = NetlinkBody::new(&[0; 16]).text(3, "no-such-device");
+        let rejection = netlink.query(&NetlinkRequest { kind: GET_LINK, flags: 0, body: missing.0 }, false);
         assert_eq!(rejection.expect_err("no such device").raw_os_error(), Some(nix::libc::ENODEV));
         assert!(netlink.sent_bytes() > 64);
     }

@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use crate::compile::nftables::{TABLE, TableObjects, syntax};
-use crate::model::Family;
+use crate::model::IpFamily;
 
 /// Runs `nft`.
 #[derive(Debug, Default, Clone, Copy)]
@@ -29,7 +29,7 @@ impl Nft {
     }
 
     /// Returns commands that put the clients with an affinity back into those sets of `objects` that the kernel has now.
-    pub(crate) async fn affinities(self, family: Family, objects: &TableObjects) -> io::Result<String> {
+    pub(crate) async fn affinities(self, family: IpFamily, objects: &TableObjects) -> io::Result<String> {
         let (ip, mut script) = (syntax(family).ip, String::new());
         if objects.sets.is_empty() {
             return Ok(script);

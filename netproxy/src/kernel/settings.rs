@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use crate::model::Family;
+use crate::model::IpFamily;
 
 /// Entries of the connection tracking table per CPU.
 const ENTRIES_PER_CPU: u64 = 32_768;
@@ -51,23 +51,23 @@ pub fn tune_connection_reuse() {
 
 /// Lets nftables see packets between the pods of this node, which a bridge forwards.
 pub fn filter_bridges() {
-    for error in [Family::V4, Family::V6].into_iter().filter_map(|family| filter_bridge(family).err()) {
+    for error in [IpFamily::V4, IpFamily::V6].into_iter().filter_map(|family| filter_bridge(family).err()) {
         tracing::error!(%error, "NetworkPolicies do not apply between the pods of this node; run: modprobe br_netfilter");
     }
 }
 
 /// As [`filter_bridges`], for one family. Replies from a backend on the same bridge need it to get the Service's address.
-pub(crate) fn filter_bridge(family: Family) -> io::Result<()> {
+pub(crate) fn filter_bridge(family: IpFamily) -> io::Result<()> {
     switch_on(match family {
-        Family::V4 => "proc/sys/net/bridge/bridge-nf-call-iptables",
-        Family::V6 => "proc/sys/net/bridge/bridge-nf-call-ip6tables",
+        IpFamily::V4 => "proc/sys/net/bridge/bridge-nf-call-iptables",
+        IpFamily::V6 => "proc/sys/net/bridge/bridge-nf-call-ip6tables",
     })
 }
 
 /// Lets the host forward packets.
-pub(crate) fn forward(family: Family) -> io::Result<()> {
+pub(crate) fn forward(family: IpFamily) -> io::Result<()> {
     const IPV6: &str = "proc/sys/net/ipv6/conf/all/forwarding";
-    if family == Family::V4 {
+    if family == IpFamily::V4 {
         return switch_on("proc/sys/net/ipv4/ip_forward");
     }
     // With forwarding, the kernel drops the default routes that routers have advertised, unless the device has this value.

@@ -5,10 +5,10 @@ use std::io;
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
-use super::netlink::{Body, Netlink, Request, attribute};
+use super::netlink::{Netlink, NetlinkBody, NetlinkRequest, attribute};
 use super::nft::Nft;
-use crate::compile::nftables::{ElementChange, Field, Transaction, bytes};
-use crate::model::Family;
+use crate::compile::nftables::{ElementChange, NftField, NftTransaction, bytes};
+use crate::model::IpFamily;
 
 const SUBSYSTEM: u16 = 10;
 const BEGIN: u16 = 0x10;
@@ -37,12 +37,12 @@ pub(super) const ELEMENTS_MAX: usize = 1000;
 
 /// The tables of one network namespace.
 #[derive(Debug)]
-pub struct Tables {
+pub struct NftTables {
     netfilter: Netlink,
     script_bytes: u64,
 }
 
-impl Tables {
+impl NftTables {
     /// Uses the network namespace of the calling thread.
     ///
     /// # Errors
@@ -60,8 +60,8 @@ impl Tables {
     ///
     /// # Errors
     /// The kernel rejected a change.
-    pub async fn commit(&mut self, transaction: &Transaction) -> io::Result<()> {
-        let Transaction { table, before, elements, after } = transaction;
+    pub async fn commit(&mut self, transaction: &NftTransaction) -> io::Result<()> {
+        let NftTransaction { table, before, elements, after } = transaction;
         if before.is_empty() && after.is_empty() && elements.len() <= ELEMENTS_MAX {
             return self.change_elements(table, elements);
         }
@@ -74,7 +74,7 @@ impl Tables {
         if changes.is_empty() {
             return Ok(());
         }
-        let requests: Vec<Request> = changes.iter().map(|change| request(table, change)).collect();
+        let requests: Vec<NetlinkRequest> = changes.iter().map(|change| request(table, change)).collect();
         self.netfilter.send_transaction(&batch_message(BEGIN), &requests, &batch_message(END)).map_err(
             |error| {
                 io::Error::new(error.kind(), format!("nftables rejected changes of set elements: {error}"))
@@ -84,17 +84,17 @@ impl Tables {
 }
 
 /// Notices when another program deletes or empties a table, as the reload of many firewalls does with `nft flush ruleset`.
-pub(crate) struct Presence {
+pub(crate) struct TableMonitor {
     table: &'static str,
     /// The family in which the table has to exist. It is watched in the other one once it has been seen there.
-    family: Family,
+    family: IpFamily,
     /// Whether the table had rules at the last check, for IPv4 and IPv6.
     had_rules: [bool; 2],
     checks: tokio::time::Interval,
 }
 
-impl Presence {
-    pub(crate) fn of(table: &'static str, family: Family) -> Self {
+impl TableMonitor {
+    pub(crate) fn of(table: &'static str, family: IpFamily) -> Self {
         let mut checks = tokio::time::interval(std::time::Duration::from_secs(2));
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         Self { table, family, had_rules: [false; 2], checks }
@@ -114,11 +114,11 @@ impl Presence {
     }
 
     fn is_lost(&mut self) -> io::Result<bool> {
-        let request = Request { kind: GET_TABLE, flags: 0, body: in_table(self.family, self.table).0 };
+        let request = NetlinkRequest { kind: GET_TABLE, flags: 0, body: in_table(self.family, self.table).0 };
         let found = Netlink::open(NETLINK_NETFILTER)?.query(&request, false);
         let mut is_lost = found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        for (family, had_rules) in [Family::V4, Family::V6].into_iter().zip(&mut self.had_rules) {
-            let request = Request { kind: GET_RULE, flags: 0, body: in_table(family, self.table).0 };
+        for (family, had_rules) in [IpFamily::V4, IpFamily::V6].into_iter().zip(&mut self.had_rules) {
+            let request = NetlinkRequest { kind: GET_RULE, flags: 0, body: in_table(family, self.table).0 };
             let has_rules = Netlink::open(NETLINK_NETFILTER)?.has_any(&request)?;
             is_lost |= std::mem::replace(had_rules, has_rules) && !has_rules;
         }
@@ -135,33 +135,33 @@ pub(crate) fn generation_with(family: &str, table: &str) -> Option<u32> {
         _ => INET,
     };
     let mut netfilter = Netlink::open(NETLINK_NETFILTER).ok()?;
-    let body = Body::new(&[family, 0, 0, 0]).text(LIST_TABLE, table);
-    netfilter.query(&Request { kind: GET_TABLE, flags: 0, body: body.0 }, false).ok()?;
+    let body = NetlinkBody::new(&[family, 0, 0, 0]).text(LIST_TABLE, table);
+    netfilter.query(&NetlinkRequest { kind: GET_TABLE, flags: 0, body: body.0 }, false).ok()?;
     let answers =
-        netfilter.query(&Request { kind: GET_GENERATION, flags: 0, body: vec![0; 4] }, false).ok()?;
+        netfilter.query(&NetlinkRequest { kind: GET_GENERATION, flags: 0, body: vec![0; 4] }, false).ok()?;
     attribute(answers.first()?.get(4..)?, FIRST)?.try_into().ok().map(u32::from_be_bytes)
 }
 
-fn in_table(family: Family, table: &str) -> Body {
-    Body::new(&[if family == Family::V4 { IPV4 } else { IPV6 }, 0, 0, 0]).text(LIST_TABLE, table)
+fn in_table(family: IpFamily, table: &str) -> NetlinkBody {
+    NetlinkBody::new(&[if family == IpFamily::V4 { IPV4 } else { IPV6 }, 0, 0, 0]).text(LIST_TABLE, table)
 }
 
-fn batch_message(kind: u16) -> Request {
+fn batch_message(kind: u16) -> NetlinkRequest {
     let [high, low] = SUBSYSTEM.to_be_bytes();
-    Request { kind, flags: 0, body: vec![0, 0, high, low] }
+    NetlinkRequest { kind, flags: 0, body: vec![0, 0, high, low] }
 }
 
-fn request(table: &str, ElementChange { family, is_added, element }: &ElementChange) -> Request {
-    let data = |fields: &[Field]| Body::default().with(FIRST, &bytes(fields));
-    let mut entry = Body::default().nested(FIRST, &data(&element.key));
+fn request(table: &str, ElementChange { family, is_added, element }: &ElementChange) -> NetlinkRequest {
+    let data = |fields: &[NftField]| NetlinkBody::default().with(FIRST, &bytes(fields));
+    let mut entry = NetlinkBody::default().nested(FIRST, &data(&element.key));
     if *is_added && !element.value.is_empty() {
         entry = entry.nested(VALUE, &data(&element.value));
     }
     let body = in_table(*family, table)
         .text(LIST_SET, &element.set)
-        .nested(LIST_ELEMENTS, &Body::default().nested(FIRST, &entry));
+        .nested(LIST_ELEMENTS, &NetlinkBody::default().nested(FIRST, &entry));
     let (kind, flags) = if *is_added { (NEW_ELEMENT, CREATE) } else { (DELETE_ELEMENT, 0) };
-    Request { kind, flags, body: body.0 }
+    NetlinkRequest { kind, flags, body: body.0 }
 }
 
 #[cfg(test)]
@@ -178,7 +178,7 @@ mod tests {
             {
                 return;
             }
-            let mut presence = Presence::of("t", Family::V4);
+            let mut presence = TableMonitor::of("t", IpFamily::V4);
             for damage in ["flush table ip t", "flush table ip6 t", "delete table ip6 t", "flush ruleset"] {
                 Nft.apply(&(fill("ip") + &fill("ip6") + "add table ip other")).await.expect("valid rules");
                 assert!(!presence.is_lost().expect("an answer"), "before {damage}");

@@ -12,18 +12,18 @@ pub const WEIGHT_MAX: usize = 1_000_000;
 
 /// The objects of all namespaces, with their weights.
 #[derive(Debug, Default)]
-pub struct Budgets(BTreeMap<String, Budget>);
+pub struct NamespaceBudgets(BTreeMap<String, NamespaceBudget>);
 
 /// Each served object precedes each one that is left out.
 #[derive(Debug, Default)]
-struct Budget {
+struct NamespaceBudget {
     weights: BTreeMap<String, usize>,
     served: BTreeSet<(usize, String)>,
     left_out: BTreeSet<(usize, String)>,
     total: usize,
 }
 
-impl Budgets {
+impl NamespaceBudgets {
     /// Changes the weight of an object; `None` removes it. Returns its name, and those of the objects that have gained or lost their place.
     /// An object counts for half of the budget at most, because the limits for one object allow more.
     pub fn set(&mut self, namespace: &str, name: &str, weight: Option<usize>) -> BTreeSet<String> {
@@ -40,13 +40,13 @@ impl Budgets {
 
     /// Whether an object has no place.
     pub fn is_left_out(&self, namespace: &str, name: &str) -> bool {
-        let Some(Budget { weights, left_out, .. }) = self.0.get(namespace) else { return false };
+        let Some(NamespaceBudget { weights, left_out, .. }) = self.0.get(namespace) else { return false };
         let first = left_out.first().map(|(weight, name)| (*weight, name.as_str()));
         weights.get(name).zip(first).is_some_and(|(weight, first)| (*weight, name) >= first)
     }
 }
 
-impl Budget {
+impl NamespaceBudget {
     fn remove(&mut self, name: &str) {
         let Some((name, weight)) = self.weights.remove_entry(name) else { return };
         let entry = (weight, name);
@@ -94,7 +94,8 @@ mod tests {
     /// The model sorts all objects after each change. The caller's view follows only the returned names.
     #[test]
     fn the_smallest_objects_are_served_in_any_order_of_changes() {
-        let (mut budgets, mut weights, mut view) = (Budgets::default(), BTreeMap::new(), BTreeSet::new());
+        let (mut budgets, mut weights, mut view) =
+            (NamespaceBudgets::default(), BTreeMap::new(), BTreeSet::new());
         let (mut seed, mut most_left_out) = (1_usize, 0);
         let mut random = |bound: usize| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Protocol, Range};
+use super::{IpRange, Protocol};
 
 /// The port of SSH, unless its configuration names others.
 pub const SSH_PORT: u16 = 22;
@@ -32,15 +32,15 @@ const SERVERS_MAX: usize = 256;
 
 /// What the flags of this host and the settings of its cluster keep from Services.
 #[derive(Debug, Default, Clone)]
-pub struct Reservations {
+pub struct HostReservations {
     /// Further ports that the hosts need.
     pub ports: Vec<(Protocol, u16)>,
     /// Further addresses of hosts, such as that of `--vip`.
     pub addresses: Vec<IpAddr>,
     /// The ranges of `--service-cidr`. No Node object can take an address of these from a Service.
-    pub service_ranges: Vec<Range>,
+    pub service_ranges: Vec<IpRange>,
     /// The ranges that contain only pods.
-    pub pod_ranges: Vec<Range>,
+    pub pod_ranges: Vec<IpRange>,
 }
 
 /// What the kernel and the files of this host say about it.
@@ -51,7 +51,7 @@ pub struct LocalHost {
     /// Single addresses beside those, such as kube-vip and keepalived add. A Service may have any port there.
     pub floating: BTreeSet<IpAddr>,
     /// The networks to which the host is connected directly.
-    pub networks: BTreeSet<Range>,
+    pub networks: BTreeSet<IpRange>,
     /// The ports of its SSH server.
     pub ssh_ports: BTreeSet<u16>,
 }
@@ -64,7 +64,7 @@ impl LocalHost {
 
 /// The reason why an address or a port of a Service is not served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Conflict {
+pub(super) enum HostConflict {
     NotUnicast,
     HostAddress,
     HostNetwork,
@@ -73,7 +73,7 @@ pub(super) enum Conflict {
     NodePort,
 }
 
-impl fmt::Display for Conflict {
+impl fmt::Display for HostConflict {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::NotUnicast => "it is a loopback, multicast or unspecified address; use another address",
@@ -88,8 +88,8 @@ impl fmt::Display for Conflict {
 
 /// The addresses and ports of all hosts.
 #[derive(Debug, Default)]
-pub(super) struct Hosts {
-    pub(super) reservations: Reservations,
+pub(super) struct ClusterHosts {
+    pub(super) reservations: HostReservations,
     pub(super) local: LocalHost,
     nodes: BTreeMap<String, BTreeSet<IpAddr>>,
     /// The number of nodes with each address. Those behind one NAT device share theirs.
@@ -98,7 +98,7 @@ pub(super) struct Hosts {
     servers: BTreeSet<SocketAddr>,
 }
 
-impl Hosts {
+impl ClusterHosts {
     /// Replaces the addresses of a node, and returns those that it has gained or lost.
     pub(super) fn set_node(&mut self, name: &str, addresses: BTreeSet<IpAddr>) -> Vec<IpAddr> {
         let former = self.nodes.remove(name).unwrap_or_default();
@@ -154,25 +154,25 @@ impl Hosts {
     }
 
     /// Checks a cluster IP, which takes all ports of its address.
-    pub(super) fn cluster_ip_conflict(&self, address: IpAddr) -> Option<Conflict> {
+    pub(super) fn cluster_ip_conflict(&self, address: IpAddr) -> Option<HostConflict> {
         if self.local.addresses.contains(&address) {
-            return Some(Conflict::HostAddress);
+            return Some(HostConflict::HostAddress);
         }
         if is_within(&self.reservations.service_ranges, address) {
             return None;
         }
 
         if self.is_in_use(address) {
-            return Some(Conflict::HostAddress);
+            return Some(HostConflict::HostAddress);
         }
         if is_within(&self.local.networks, address) {
-            return Some(Conflict::HostNetwork);
+            return Some(HostConflict::HostNetwork);
         }
         self.address_conflict(address)
     }
 
     /// Checks one port at an external address.
-    pub(super) fn external_conflict(&self, socket: SocketAddr, protocol: Protocol) -> Option<Conflict> {
+    pub(super) fn external_conflict(&self, socket: SocketAddr, protocol: Protocol) -> Option<HostConflict> {
         if !self.has(socket.ip()) || !is_unicast(socket.ip()) {
             return self.address_conflict(socket.ip());
         }
@@ -181,19 +181,19 @@ impl Hosts {
         let may_be_ssh = socket.port() == SSH_PORT && !self.local.addresses.contains(&socket.ip());
         let is_of_that_host = protocol == Protocol::Tcp && (may_be_ssh || self.servers.contains(&socket));
 
-        (is_of_that_host || self.needs(protocol, socket.port())).then_some(Conflict::HostPort)
+        (is_of_that_host || self.needs(protocol, socket.port())).then_some(HostConflict::HostPort)
     }
 
     /// Checks an address that no host has.
-    pub(super) fn address_conflict(&self, address: IpAddr) -> Option<Conflict> {
+    pub(super) fn address_conflict(&self, address: IpAddr) -> Option<HostConflict> {
         if !is_unicast(address) {
-            return Some(Conflict::NotUnicast);
+            return Some(HostConflict::NotUnicast);
         }
-        is_within(&self.reservations.pod_ranges, address).then_some(Conflict::PodAddress)
+        is_within(&self.reservations.pod_ranges, address).then_some(HostConflict::PodAddress)
     }
 }
 
-fn is_within<'a>(ranges: impl IntoIterator<Item = &'a Range>, address: IpAddr) -> bool {
+fn is_within<'a>(ranges: impl IntoIterator<Item = &'a IpRange>, address: IpAddr) -> bool {
     ranges.into_iter().any(|range| range.contains(address))
 }
 

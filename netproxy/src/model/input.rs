@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
-use super::{Port, Protocol, Range, Service, ServiceId};
+use super::{IpRange, Protocol, Service, ServiceId, ServicePort};
 
 /// The condition in which the built-in load balancer reports on a Service.
 pub const BALANCER_CONDITION: &str = "kontiki.local/LoadBalancer";
@@ -26,7 +26,7 @@ const AFFINITY_SECONDS: i32 = 10_800;
 
 /// One backend of one Service port.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct PortEndpoint {
     /// The name of the Service's port.
     pub port_name: String,
     /// The transport protocol.
@@ -40,26 +40,26 @@ pub struct Endpoint {
     /// The backend is terminating and still accepts connections.
     pub serving_while_terminating: bool,
     /// The clients that should prefer this backend.
-    pub hints: Hints,
+    pub hints: EndpointHints,
 }
 
 /// Names of nodes and zones, which follow from `trafficDistribution`.
 #[allow(missing_docs, reason = "described above")]
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Hints {
+pub struct EndpointHints {
     pub nodes: Vec<String>,
     pub zones: Vec<String>,
 }
 
 /// One EndpointSlice as a list of backends.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Slice {
+pub struct SliceEndpoints {
     /// The Service that the slice belongs to.
     pub service: ServiceId,
     /// The name of the EndpointSlice.
     pub name: String,
     /// One entry per endpoint and port.
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<PortEndpoint>,
 }
 
 /// Returns the fields that the proxy uses, or `None` for a Service that it does not handle: headless, of type
@@ -119,7 +119,7 @@ fn names_all<'a>(condition: &Condition, mut addresses: impl Iterator<Item = &'a 
 ///
 /// For another load balancer, only the field counts and only within each family, as in upstream's proxy. The built-in one
 /// has no other component that enforces the rest.
-fn source_ranges(service: &core::Service, spec: &core::ServiceSpec, is_built_in: bool) -> Vec<Range> {
+fn source_ranges(service: &core::Service, spec: &core::ServiceSpec, is_built_in: bool) -> Vec<IpRange> {
     let mut texts: Vec<&str> =
         spec.load_balancer_source_ranges.iter().flatten().map(String::as_str).collect();
     if texts.is_empty() && is_built_in {
@@ -128,12 +128,12 @@ fn source_ranges(service: &core::Service, spec: &core::ServiceSpec, is_built_in:
             annotation.filter(|text| !text.trim().is_empty()).into_iter().flat_map(|text| text.split(',')),
         );
     }
-    let mut ranges: Vec<Range> = texts.iter().filter_map(|text| Range::parse(text)).collect();
+    let mut ranges: Vec<IpRange> = texts.iter().filter_map(|text| IpRange::parse(text)).collect();
     if !texts.is_empty() && (is_built_in || ranges.len() < texts.len()) {
         // No client has the unspecified address, so its range closes a family.
         for none in [
-            Range::around(Ipv4Addr::UNSPECIFIED.into(), 32),
-            Range::around(Ipv6Addr::UNSPECIFIED.into(), 128),
+            IpRange::around(Ipv4Addr::UNSPECIFIED.into(), 32),
+            IpRange::around(Ipv6Addr::UNSPECIFIED.into(), 128),
         ] {
             if !ranges.iter().any(|range| range.family() == none.family()) {
                 ranges.push(none);
@@ -166,8 +166,8 @@ fn affinity(spec: &core::ServiceSpec) -> Option<Duration> {
     Some(Duration::from_secs(u64::try_from(seconds).unwrap_or_default()))
 }
 
-fn port(port: &core::ServicePort) -> Option<Port> {
-    Some(Port {
+fn port(port: &core::ServicePort) -> Option<ServicePort> {
+    Some(ServicePort {
         name: port.name.clone().unwrap_or_default(),
         protocol: protocol(port.protocol.as_deref())?,
         port: u16::try_from(port.port).ok()?,
@@ -186,7 +186,7 @@ pub fn protocol(name: Option<&str>) -> Option<Protocol> {
 }
 
 /// Returns the backends of an EndpointSlice, or `None` if it belongs to no Service.
-pub fn slice(slice: &discovery::EndpointSlice) -> Option<Slice> {
+pub fn slice(slice: &discovery::EndpointSlice) -> Option<SliceEndpoints> {
     let labels = slice.metadata.labels.as_ref()?;
     let service = id_of(slice.metadata.namespace.as_ref()?, labels.get(SERVICE_LABEL)?);
     let mut endpoints = Vec::new();
@@ -206,7 +206,7 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<Slice> {
             };
             let conditions = endpoint.conditions.clone().unwrap_or_default();
             let terminating = conditions.terminating == Some(true);
-            endpoints.push(Endpoint {
+            endpoints.push(PortEndpoint {
                 port_name: port.name.clone().unwrap_or_default(),
                 protocol,
                 address: SocketAddr::new(address, number),
@@ -217,11 +217,11 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<Slice> {
             });
         }
     }
-    Some(Slice { service, name: slice.metadata.name.clone()?, endpoints })
+    Some(SliceEndpoints { service, name: slice.metadata.name.clone()?, endpoints })
 }
 
-fn hints(hints: &discovery::EndpointHints) -> Hints {
-    Hints {
+fn hints(hints: &discovery::EndpointHints) -> EndpointHints {
+    EndpointHints {
         nodes: hints.for_nodes.iter().flatten().map(|node| node.name.clone()).collect(),
         zones: hints.for_zones.iter().flatten().map(|zone| zone.name.clone()).collect(),
     }
@@ -252,7 +252,7 @@ mod tests {
             });
             let ranges = service(&json_tree::from_value(tree).unwrap()).unwrap().source_ranges;
             assert_eq!(
-                Vec::from_iter(ranges.iter().map(Range::to_string)).join(" "),
+                Vec::from_iter(ranges.iter().map(IpRange::to_string)).join(" "),
                 expect,
                 "{field:?} {annotation}"
             );

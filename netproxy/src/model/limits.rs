@@ -105,14 +105,17 @@ mod tests {
     use json_tree::json;
 
     use super::*;
-    use crate::model::{Backends, Port, Protocol, Range, ServiceId, Slice, State, slice};
+    use crate::model::{
+        FrontendBackends, IpRange, Protocol, ServiceId, ServiceModel, ServicePort, SliceEndpoints, slice,
+    };
 
     fn addresses(first: u32, count: u32) -> Vec<IpAddr> {
         (first..first + count).map(|number| Ipv4Addr::from(0x0a00_0000 + number).into()).collect()
     }
 
     fn service(ports: u16, external: u32) -> Service {
-        let port = |port| Port { name: format!("p{port}"), protocol: Protocol::Tcp, port, node_port: None };
+        let port =
+            |port| ServicePort { name: format!("p{port}"), protocol: Protocol::Tcp, port, node_port: None };
         let id = ServiceId { namespace: "a".into(), name: "web".into() };
         let (cluster, external, ports) =
             (addresses(0, 1), addresses(1, external), (1..=ports).map(port).collect());
@@ -142,13 +145,13 @@ mod tests {
             (20, 1, 1000, Some(60), (1, 500), 1),
         ] {
             let service = Service { affinity: seconds.map(Duration::from_secs), ..service(ports, external) };
-            let mut state = State::default();
+            let mut state = ServiceModel::default();
             let id = service.id.clone();
             state.set_service(id.clone(), Some(service));
             state.set_slice(slice(&endpoints(ports, pods)).unwrap());
             assert_eq!(state.omissions(&id).len(), omissions);
             let frontends = state.frontends(&id, "node");
-            let Backends::To(backends) = &frontends[0].outside else { panic!("no backends") };
+            let FrontendBackends::To(backends) = &frontends[0].outside else { panic!("no backends") };
             assert_eq!(
                 (frontends.len(), (frontends[0].external.len(), backends.len())),
                 (ports.into(), expected)
@@ -158,17 +161,17 @@ mod tests {
 
     #[test]
     fn a_namespace_beyond_its_budget_loses_its_largest_service() {
-        let mut state = State::default();
+        let mut state = ServiceModel::default();
         let id = |namespace: &str, name: &str| ServiceId { namespace: namespace.into(), name: name.into() };
         let mut first = 0;
-        let mut add = |state: &mut State, id: ServiceId, pods: u32| {
+        let mut add = |state: &mut ServiceModel, id: ServiceId, pods: u32| {
             first += 1000;
             let (cluster, external) = (addresses(first, 1), addresses(first + 1, 499));
             state.set_service(
                 id.clone(),
                 Some(Service { id: id.clone(), cluster, external, ..service(1, 0) }),
             );
-            state.set_slice(Slice { service: id, ..slice(&endpoints(1, pods)).unwrap() })
+            state.set_slice(SliceEndpoints { service: id, ..slice(&endpoints(1, pods)).unwrap() })
         };
         let (large, other) = (id("a", "large"), id("b", "large"));
         for (id, pods) in [(large.clone(), 900), (other.clone(), 900), (id("a", "second"), 800)] {
@@ -189,7 +192,7 @@ mod tests {
         let mut service = service(1000, 2);
         service.balancer = addresses(2, 1);
         service.source_ranges =
-            addresses(0, 101).into_iter().map(|address| Range::around(address, 32)).collect();
+            addresses(0, 101).into_iter().map(|address| IpRange::around(address, 32)).collect();
         assert!(limit_addresses(&mut service));
         assert_eq!((service.external, service.balancer), (addresses(1, 1), Vec::new()));
     }

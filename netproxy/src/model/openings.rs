@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use super::{Family, Range, Slice};
+use super::{IpFamily, IpRange, SliceEndpoints};
 
 /// The annotation of a Node with the addresses that its load balancers have, separated by commas. Without it, they have the
 /// node's internal addresses.
@@ -12,11 +12,11 @@ pub const BALANCER_ADDRESSES: &str = "kontiki.local/load-balancer-addresses";
 
 /// The ranges of the addresses with open ports. Without any, all addresses have them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct OpenRanges(Vec<Range>);
+pub struct OpenRanges(Vec<IpRange>);
 
 /// How a node is reached from outside the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Openings {
+pub struct NodeExposure {
     /// Where node ports open.
     pub ranges: OpenRanges,
     /// The address of load balancers in each family that has one; `None` for the addresses of the node.
@@ -36,9 +36,9 @@ pub struct BalancerAddress {
 
 impl OpenRanges {
     /// Leaves out the ranges that others contain, because nftables refuses a set whose elements overlap.
-    pub fn new(ranges: impl IntoIterator<Item = Range>) -> Self {
-        let mut ranges: Vec<Range> =
-            ranges.into_iter().map(|range| Range::around(range.first(), range.bits())).collect();
+    pub fn new(ranges: impl IntoIterator<Item = IpRange>) -> Self {
+        let mut ranges: Vec<IpRange> =
+            ranges.into_iter().map(|range| IpRange::around(range.first(), range.bits())).collect();
         ranges.sort_unstable();
         ranges.dedup_by(|later, earlier| earlier.contains(later.first()));
         Self(ranges)
@@ -50,18 +50,18 @@ impl OpenRanges {
     }
 
     /// The ranges of a family; `None` if ports are open at all addresses.
-    pub fn of(&self, family: Family) -> Option<Vec<Range>> {
+    pub fn of(&self, family: IpFamily) -> Option<Vec<IpRange>> {
         (!self.0.is_empty())
             .then(|| self.0.iter().copied().filter(|range| range.family() == family).collect())
     }
 }
 
-impl Openings {
+impl NodeExposure {
     /// Chooses the addresses of load balancers for a node with the addresses `node` and `external`, on a host that has the
     /// addresses `host`.
     pub fn new(ranges: OpenRanges, node: &[IpAddr], external: &[IpAddr], host: &[IpAddr]) -> Self {
         let choose = |own: &IpAddr| {
-            let is_of_family = |address: &IpAddr| Family::of(*address) == Family::of(*own);
+            let is_of_family = |address: &IpAddr| IpFamily::of(*address) == IpFamily::of(*own);
             let external = external.iter().copied().find(is_of_family);
             let on_host = external.filter(|external| host.contains(external));
             let mut candidates = on_host.into_iter().chain([*own]).chain(host.iter().copied());
@@ -90,13 +90,13 @@ impl Openings {
         };
         let is_listed = |own: &&BalancerAddress| {
             let is_own = |address: &IpAddr| *address == own.shown || node.contains(address);
-            listed.iter().any(|address| Family::of(*address) == Family::of(own.served) && is_own(address))
+            listed.iter().any(|address| IpFamily::of(*address) == IpFamily::of(own.served) && is_own(address))
         };
         balancers.iter().filter(is_listed).map(|own| own.served).collect()
     }
 
     /// Lets pods reach the server on their own host directly. Many NAT devices do not send packets back to their sender.
-    pub(super) fn shorten(&self, slice: &mut Slice) {
+    pub(super) fn shorten(&self, slice: &mut SliceEndpoints) {
         if !slice.service.is_of_api() {
             return;
         }
@@ -117,14 +117,14 @@ mod tests {
     }
 
     fn ranges(text: &str) -> OpenRanges {
-        OpenRanges::new(text.split_whitespace().map(|range| Range::parse(range).expect("a range")))
+        OpenRanges::new(text.split_whitespace().map(|range| IpRange::parse(range).expect("a range")))
     }
 
     /// The node has 10.0.0.5 and fd00::5, and its host also 192.0.2.5. The result is `SHOWN@SERVED` for each family.
     #[track_caller]
     fn check(open: &str, external: &str, expected: &str) {
         let (node, host) = (addresses("10.0.0.5 fd00::5"), addresses("192.0.2.5 10.0.0.5 fd00::5"));
-        let chosen = Openings::new(ranges(open), &node, &addresses(external), &host).balancers;
+        let chosen = NodeExposure::new(ranges(open), &node, &addresses(external), &host).balancers;
         let shown =
             chosen.map(|all| Vec::from_iter(all.iter().map(|one| format!("{}@{}", one.shown, one.served))));
         assert_eq!(shown.map_or("default".to_owned(), |all| all.join(" ")), expected);
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(
             merged,
             OpenRanges(
-                ["10.0.0.0/8", "192.0.2.1/32", "::/0"].map(|range| Range::parse(range).unwrap()).into()
+                ["10.0.0.0/8", "192.0.2.1/32", "::/0"].map(|range| IpRange::parse(range).unwrap()).into()
             )
         );
     }

@@ -5,13 +5,13 @@ use std::net::IpAddr;
 
 use values::cidr::{self, IpNet};
 
-use super::Family;
+use super::IpFamily;
 
 /// An address and the number of its leading bits that are significant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Range(IpNet);
+pub struct IpRange(IpNet);
 
-impl Range {
+impl IpRange {
     /// Parses a range such as `10.0.0.0/8`; returns `None` if the text is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         cidr::parse(text.trim()).ok().map(Self)
@@ -48,12 +48,12 @@ impl Range {
     }
 
     /// The address family.
-    pub fn family(self) -> Family {
-        Family::of(self.first())
+    pub fn family(self) -> IpFamily {
+        IpFamily::of(self.first())
     }
 }
 
-impl fmt::Display for Range {
+impl fmt::Display for IpRange {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}", self.0)
     }
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn only_valid_ranges_are_parsed() {
-        let read = |text| Range::parse(text).map(|range| range.to_string());
+        let read = |text| IpRange::parse(text).map(|range| range.to_string());
         assert_eq!(read(" 10.0.0.0/8 "), Some("10.0.0.0/8".to_owned()));
         assert_eq!(read("fd00::/64"), Some("fd00::/64".to_owned()));
         for wrong in ["10.0.0.0", "10.0.0.0/33", "fd00::/129", "10.0.0/8", "x/8", ""] {
@@ -82,7 +82,7 @@ mod tests {
             ("fd00::1:2", 112, "fd00::1:0/112"),
             ("fd00::1", 0, "::/0"),
         ] {
-            let range = Range::around(address.parse().expect("an address"), bits);
+            let range = IpRange::around(address.parse().expect("an address"), bits);
             assert_eq!(range.to_string(), expected);
         }
     }
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn a_range_contains_the_addresses_with_its_leading_bits() {
         let contains = |range, address: &str| {
-            Range::parse(range).expect("a range").contains(address.parse().expect("an address"))
+            IpRange::parse(range).expect("a range").contains(address.parse().expect("an address"))
         };
         assert!(contains("10.244.0.0/16", "10.244.255.1"));
         assert!(!contains("10.244.0.0/16", "10.245.0.1"));

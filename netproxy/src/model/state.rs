@@ -7,20 +7,20 @@ mod conflicts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use super::budget::Budgets;
-use super::hosts::Hosts;
+use super::budget::NamespaceBudgets;
+use super::hosts::ClusterHosts;
 use super::limits::{affinity, backends_max, limit_addresses, weight};
 use super::ports::PortIndex;
 use super::{
-    Backends, Endpoint, Family, Frontend, Guard, Hints, Openings, Port, Protocol, Range, Service, ServiceId,
-    Slice,
+    EndpointHints, Frontend, FrontendBackends, IpFamily, IpRange, NodeExposure, PortEndpoint, Protocol,
+    Service, ServiceId, ServicePort, SliceEndpoints, SourceRestriction,
 };
 
-type Socket = (IpAddr, Protocol, u16);
+type ServiceSocket = (IpAddr, Protocol, u16);
 
 /// Why a Service wants an address. Addresses that were allocated precede those that a user has written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Claim {
+enum AddressClaim {
     Fixed,
     Cluster,
     Balancer,
@@ -29,31 +29,31 @@ enum Claim {
 
 /// Services and their EndpointSlices.
 #[derive(Debug, Default)]
-pub struct State {
+pub struct ServiceModel {
     /// The addresses of this node, at most one per family. They are set before the first Service.
     pub addresses: Vec<IpAddr>,
     /// Where this node serves load balancers. It is set before the first Service.
-    pub openings: Openings,
+    pub openings: NodeExposure,
     /// The zone of this node.
     pub zone: String,
     services: BTreeMap<ServiceId, Service>,
     /// The Services that do not fit the budget of their namespace. They claim no address.
     left_out: BTreeMap<ServiceId, Service>,
-    budgets: Budgets,
+    budgets: NamespaceBudgets,
     /// The Services of which addresses were left out.
     shortened: BTreeSet<ServiceId>,
-    slices: BTreeMap<ServiceId, BTreeMap<String, Slice>>,
+    slices: BTreeMap<ServiceId, BTreeMap<String, SliceEndpoints>>,
     /// The number of endpoints in all slices of a Service.
     backend_counts: BTreeMap<ServiceId, usize>,
     /// The API lets several Services have the same external address and port. The first one gets the packets.
-    claims: BTreeMap<Socket, Vec<(Claim, ServiceId)>>,
-    hosts: Hosts,
+    claims: BTreeMap<ServiceSocket, Vec<(AddressClaim, ServiceId)>>,
+    hosts: ClusterHosts,
     ports: PortIndex,
 }
 
 /// What load balancers need to know about a Service.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Exposure {
+pub struct ServiceExposure {
     /// The addresses that one of the nodes announces.
     pub announced: Vec<IpAddr>,
     /// With `externalTrafficPolicy: Local`, the nodes with ready backends and the number of these.
@@ -62,12 +62,14 @@ pub struct Exposure {
     pub health_port: Option<u16>,
 }
 
-impl State {
+impl ServiceModel {
     /// Keeps Services away from the addresses of a frontend that belongs to none of them.
     pub fn reserve(&mut self, Frontend { cluster, port, .. }: &Frontend) {
         for address in cluster {
-            self.claims
-                .insert((*address, port.protocol, port.port), vec![(Claim::Fixed, ServiceId::default())]);
+            self.claims.insert(
+                (*address, port.protocol, port.port),
+                vec![(AddressClaim::Fixed, ServiceId::default())],
+            );
         }
     }
 
@@ -134,25 +136,25 @@ impl State {
     }
 
     /// Returns what load balancers need to know about a Service.
-    pub fn exposure(&self, id: &ServiceId) -> Exposure {
-        let Some(service) = self.services.get(id) else { return Exposure::default() };
+    pub fn exposure(&self, id: &ServiceId) -> ServiceExposure {
+        let Some(service) = self.services.get(id) else { return ServiceExposure::default() };
         let nodes = service.external_local.then(|| {
             let endpoints =
                 self.slices.get(id).into_iter().flat_map(BTreeMap::values).flat_map(|slice| &slice.endpoints);
-            let family = service.cluster.first().copied().map(Family::of);
+            let family = service.cluster.first().copied().map(IpFamily::of);
             let ready = endpoints
-                .filter(|endpoint| endpoint.ready && Some(Family::of(endpoint.address.ip())) == family);
+                .filter(|endpoint| endpoint.ready && Some(IpFamily::of(endpoint.address.ip())) == family);
             let pods: BTreeSet<_> =
                 ready.filter_map(|endpoint| Some((endpoint.node.as_ref()?, endpoint.address.ip()))).collect();
             let mut nodes = BTreeMap::new();
             pods.into_iter().for_each(|(node, _)| *nodes.entry(node.clone()).or_default() += 1);
             nodes
         });
-        Exposure { announced: self.announced(service), nodes, health_port: service.health_port }
+        ServiceExposure { announced: self.announced(service), nodes, health_port: service.health_port }
     }
 
     /// Adds or replaces an EndpointSlice. Returns the Services whose frontends may have changed.
-    pub fn set_slice(&mut self, mut slice: Slice) -> BTreeSet<ServiceId> {
+    pub fn set_slice(&mut self, mut slice: SliceEndpoints) -> BTreeSet<ServiceId> {
         let mut changed = BTreeSet::new();
         if slice.service.is_of_api() {
             let added = self.hosts.add_servers(slice.endpoints.iter().map(|endpoint| endpoint.address));
@@ -194,7 +196,7 @@ impl State {
         let by_port = self.by_port(id);
         let mut frontends = Vec::new();
         for port in &service.ports {
-            for family in [Family::V4, Family::V6] {
+            for family in [IpFamily::V4, IpFamily::V6] {
                 let endpoints =
                     by_port.get(&(port.name.as_str(), port.protocol, family)).map_or(&[][..], Vec::as_slice);
                 frontends.extend(self.frontend(service, (port, family), endpoints, node));
@@ -223,12 +225,12 @@ impl State {
         addresses.into_iter().chain(backends).chain(self.first_conflict(service)).collect()
     }
 
-    fn by_port(&self, id: &ServiceId) -> BTreeMap<(&str, Protocol, Family), Vec<&Endpoint>> {
-        let mut by_port = BTreeMap::<_, Vec<&Endpoint>>::new();
+    fn by_port(&self, id: &ServiceId) -> BTreeMap<(&str, Protocol, IpFamily), Vec<&PortEndpoint>> {
+        let mut by_port = BTreeMap::<_, Vec<&PortEndpoint>>::new();
         for endpoint in
             self.slices.get(id).into_iter().flat_map(BTreeMap::values).flat_map(|slice| &slice.endpoints)
         {
-            let key = (endpoint.port_name.as_str(), endpoint.protocol, Family::of(endpoint.address.ip()));
+            let key = (endpoint.port_name.as_str(), endpoint.protocol, IpFamily::of(endpoint.address.ip()));
             by_port.entry(key).or_default().push(endpoint);
         }
         by_port
@@ -237,22 +239,23 @@ impl State {
     fn frontend(
         &self,
         service: &Service,
-        (port, family): (&Port, Family),
-        endpoints: &[&Endpoint],
+        (port, family): (&ServicePort, IpFamily),
+        endpoints: &[&PortEndpoint],
         node: &str,
     ) -> Option<Frontend> {
-        let owned =
-            |addresses: &[IpAddr], wanted: &[Claim]| self.owned(service, (port, family), addresses, wanted);
-        service.cluster.iter().find(|address| Family::of(**address) == family)?;
+        let owned = |addresses: &[IpAddr], wanted: &[AddressClaim]| {
+            self.owned(service, (port, family), addresses, wanted)
+        };
+        service.cluster.iter().find(|address| IpFamily::of(**address) == family)?;
         let (all, local) = self.backends(service, (port, family), endpoints, node);
         let chosen = |only_local: bool| match (only_local, all.is_empty(), local.is_empty()) {
-            (_, true, _) => Backends::Reject,
-            (false, false, _) => Backends::To(all.clone()),
-            (true, false, true) => Backends::Drop,
-            (true, false, false) => Backends::To(local.clone()),
+            (_, true, _) => FrontendBackends::Reject,
+            (false, false, _) => FrontendBackends::To(all.clone()),
+            (true, false, true) => FrontendBackends::Drop,
+            (true, false, false) => FrontendBackends::To(local.clone()),
         };
 
-        let mut external = owned(&service.external, &[Claim::Balancer, Claim::External]);
+        let mut external = owned(&service.external, &[AddressClaim::Balancer, AddressClaim::External]);
         // A rule that rejects would close the port for a program on the host. Without such a program, the host itself rejects.
         if all.is_empty() {
             external.retain(|address| !self.hosts.is_in_use(*address));
@@ -261,21 +264,21 @@ impl State {
         let node_port =
             port.node_port.filter(|number| !service.is_ingress && !self.hosts.needs(port.protocol, *number));
 
-        let announced = owned(&self.announced(service), &[Claim::Balancer]);
-        let mut guard = guard(service, owned(&service.balancer, &[Claim::Balancer]), family);
+        let announced = owned(&self.announced(service), &[AddressClaim::Balancer]);
+        let mut guard = guard(service, owned(&service.balancer, &[AddressClaim::Balancer]), family);
         // A host that has the destination address also sends from it.
         if let Some(guard) = &mut guard
             && self.addresses.iter().any(|own| guard.admits(*own))
         {
             let is_local = |address: &IpAddr| announced.contains(address) || self.hosts.local.has(*address);
-            guard.sources.extend(guard.addresses.iter().copied().filter(is_local).map(Range::single));
+            guard.sources.extend(guard.addresses.iter().copied().filter(is_local).map(IpRange::single));
         }
 
         Some(Frontend {
             service: service.id.clone(),
-            port: Port { node_port, ..port.clone() },
+            port: ServicePort { node_port, ..port.clone() },
             family,
-            cluster: owned(&service.cluster, &[Claim::Cluster]),
+            cluster: owned(&service.cluster, &[AddressClaim::Cluster]),
             external,
             announced,
             guard,
@@ -291,36 +294,36 @@ impl State {
     fn owned(
         &self,
         service: &Service,
-        (port, family): (&Port, Family),
+        (port, family): (&ServicePort, IpFamily),
         addresses: &[IpAddr],
-        wanted: &[Claim],
+        wanted: &[AddressClaim],
     ) -> Vec<IpAddr> {
         let owns = |address: &IpAddr| {
             let (claim, owner) = &self.claims[&(*address, port.protocol, port.port)][0];
             let conflict = match claim {
-                Claim::Fixed | Claim::Cluster => self.hosts.cluster_ip_conflict(*address),
-                Claim::Balancer | Claim::External => self.external_conflict(*address, port),
+                AddressClaim::Fixed | AddressClaim::Cluster => self.hosts.cluster_ip_conflict(*address),
+                AddressClaim::Balancer | AddressClaim::External => self.external_conflict(*address, port),
             };
             wanted.contains(claim) && *owner == service.id && conflict.is_none()
         };
 
-        addresses.iter().copied().filter(|address| Family::of(*address) == family).filter(owns).collect()
+        addresses.iter().copied().filter(|address| IpFamily::of(*address) == family).filter(owns).collect()
     }
 
     /// Returns the backends for the traffic policies `Cluster` and `Local`.
     fn backends(
         &self,
         service: &Service,
-        (port, family): (&Port, Family),
-        endpoints: &[&Endpoint],
+        (port, family): (&ServicePort, IpFamily),
+        endpoints: &[&PortEndpoint],
         node: &str,
     ) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
         if service.is_ingress {
-            let own = self.addresses.iter().copied().find(|address| Family::of(*address) == family);
+            let own = self.addresses.iter().copied().find(|address| IpFamily::of(*address) == family);
             let own = Vec::from_iter(own.zip(port.node_port).map(SocketAddr::from));
             return (own.clone(), own);
         }
-        let local: Vec<&Endpoint> =
+        let local: Vec<&PortEndpoint> =
             endpoints.iter().copied().filter(|endpoint| endpoint.node.as_deref() == Some(node)).collect();
         let near = hinted(endpoints, node, |hints| &hints.nodes)
             .or_else(|| hinted(endpoints, &self.zone, |hints| &hints.zones));
@@ -331,11 +334,11 @@ impl State {
     }
 }
 
-fn claims(service: &Service) -> Vec<(Socket, Claim)> {
+fn claims(service: &Service) -> Vec<(ServiceSocket, AddressClaim)> {
     let lists = [
-        (&service.cluster, Claim::Cluster),
-        (&service.balancer, Claim::Balancer),
-        (&service.external, Claim::External),
+        (&service.cluster, AddressClaim::Cluster),
+        (&service.balancer, AddressClaim::Balancer),
+        (&service.external, AddressClaim::External),
     ];
     let mut claims = Vec::new();
     for (addresses, claim) in lists {
@@ -348,10 +351,10 @@ fn claims(service: &Service) -> Vec<(Socket, Claim)> {
 
 /// Returns the ready backends whose hints name `own`. Hints count only if every ready backend has some, and one fits.
 fn hinted<'a>(
-    endpoints: &[&'a Endpoint],
+    endpoints: &[&'a PortEndpoint],
     own: &str,
-    names: fn(&Hints) -> &Vec<String>,
-) -> Option<Vec<&'a Endpoint>> {
+    names: fn(&EndpointHints) -> &Vec<String>,
+) -> Option<Vec<&'a PortEndpoint>> {
     let ready = || endpoints.iter().copied().filter(|endpoint| endpoint.ready);
     if ready().any(|endpoint| names(&endpoint.hints).is_empty()) {
         return None;
@@ -362,16 +365,16 @@ fn hinted<'a>(
 }
 
 /// Source ranges of the other address family restrict nothing here, as in upstream's proxy.
-fn guard(service: &Service, addresses: Vec<IpAddr>, family: Family) -> Option<Guard> {
+fn guard(service: &Service, addresses: Vec<IpAddr>, family: IpFamily) -> Option<SourceRestriction> {
     let sources: Vec<_> =
         service.source_ranges.iter().copied().filter(|range| range.family() == family).collect();
-    (!sources.is_empty() && !addresses.is_empty()).then_some(Guard { addresses, sources })
+    (!sources.is_empty() && !addresses.is_empty()).then_some(SourceRestriction { addresses, sources })
 }
 
 /// Returns the ready backends. If there are none, it returns the terminating backends that still accept connections, so
 /// that a Service keeps working while its last pod terminates.
-fn usable(endpoints: &[&Endpoint]) -> Vec<SocketAddr> {
-    let addresses = |wanted: fn(&Endpoint) -> bool| {
+fn usable(endpoints: &[&PortEndpoint]) -> Vec<SocketAddr> {
+    let addresses = |wanted: fn(&PortEndpoint) -> bool| {
         let mut found: Vec<SocketAddr> =
             endpoints.iter().filter(|endpoint| wanted(endpoint)).map(|endpoint| endpoint.address).collect();
         found.sort();
@@ -391,8 +394,9 @@ mod tests {
     /// result lists last octets, or is `reject` or `drop`.
     fn check(endpoints: &str, local: bool, wanted: &str) {
         let id = ServiceId { namespace: "ns".into(), name: "web".into() };
-        let port = Port { name: "http".into(), protocol: Protocol::Tcp, port: 80, node_port: Some(30080) };
-        let mut state = State::default();
+        let port =
+            ServicePort { name: "http".into(), protocol: Protocol::Tcp, port: 80, node_port: Some(30080) };
+        let mut state = ServiceModel::default();
         let service = Service {
             id: id.clone(),
             cluster: vec!["10.96.0.7".parse().expect("an address")],
@@ -408,23 +412,27 @@ mod tests {
         state.set_service(id.clone(), Some(service));
         let endpoints = endpoints.split_whitespace().map(|text| {
             let octet: u8 = text[1..].trim_end_matches(['!', '~']).parse().expect("an octet");
-            Endpoint {
+            PortEndpoint {
                 port_name: "http".into(),
                 protocol: Protocol::Tcp,
                 address: SocketAddr::from(([10, 244, 0, octet], 8080)),
                 node: Some(text[..1].to_owned()),
-                hints: Hints::default(),
+                hints: EndpointHints::default(),
                 ready: !text.ends_with(['!', '~']),
                 serving_while_terminating: text.ends_with('~'),
             }
         });
-        state.set_slice(Slice { service: id.clone(), name: "web-1".into(), endpoints: endpoints.collect() });
+        state.set_slice(SliceEndpoints {
+            service: id.clone(),
+            name: "web-1".into(),
+            endpoints: endpoints.collect(),
+        });
         let frontends = state.frontends(&id, "a");
         assert_eq!(frontends.len(), 1);
         let shown = match &frontends[0].outside {
-            Backends::Reject => "reject".to_owned(),
-            Backends::Drop => "drop".to_owned(),
-            Backends::To(to) => {
+            FrontendBackends::Reject => "reject".to_owned(),
+            FrontendBackends::Drop => "drop".to_owned(),
+            FrontendBackends::To(to) => {
                 let octets: Vec<String> = to
                     .iter()
                     .map(|to| to.ip().to_string().rsplit('.').next().unwrap_or_default().to_owned())

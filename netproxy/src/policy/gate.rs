@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use runtime::{Client, Key};
+use controller_runtime::{Client, ObjectKey};
 use tokio::sync::{mpsc, oneshot};
 
 use super::input::POLICIES;
@@ -14,8 +14,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// A pod that is about to start.
-pub(super) struct Arrival {
-    pub pod: Key,
+pub(super) struct StartingPod {
+    pub pod: ObjectKey,
     pub uid: String,
     pub addresses: Vec<IpAddr>,
     /// The position of the newest policy of its namespace.
@@ -26,17 +26,17 @@ pub(super) struct Arrival {
 
 /// The connection to the loop that enforces policies.
 #[derive(Clone)]
-pub struct Gate {
+pub struct PolicyGate {
     pub(super) client: Client,
-    pub(super) arrivals: mpsc::Sender<Arrival>,
+    pub(super) arrivals: mpsc::Sender<StartingPod>,
 }
 
-impl Gate {
+impl PolicyGate {
     /// Returns when all policies that exist now apply to a pod at these addresses.
     ///
     /// # Errors
     /// This took too long.
-    pub async fn pass(&self, pod: Key, uid: String, addresses: Vec<IpAddr>) -> Result<(), String> {
+    pub async fn pass(&self, pod: ObjectKey, uid: String, addresses: Vec<IpAddr>) -> Result<(), String> {
         // The watch of policies can lag behind that of the pods.
         let position = match tokio::time::timeout(
             LIST_MAX,
@@ -58,7 +58,7 @@ impl Gate {
         let passing = async {
             loop {
                 let (done, answer) = oneshot::channel();
-                let arrival = Arrival {
+                let arrival = StartingPod {
                     pod: pod.clone(),
                     uid: uid.clone(),
                     addresses: addresses.clone(),

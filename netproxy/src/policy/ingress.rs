@@ -7,12 +7,12 @@
 use std::io;
 use std::net::SocketAddr;
 
+use controller_runtime::Labels;
 use nix::sys::socket::{setsockopt, sockopt};
-use runtime::Labels;
 use tokio::net::{TcpSocket, TcpStream};
 
-use super::input::Peer;
-use crate::model::{Family, INGRESS_NAMESPACE};
+use super::input::NetworkPolicyPeer;
+use crate::model::{INGRESS_NAMESPACE, IpFamily};
 
 const HOP_LIMIT: i32 = 255;
 
@@ -30,14 +30,14 @@ pub async fn connect_as_ingress(address: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// Whether a peer selects the proxy, whose namespace has these labels.
-pub(super) fn is_selected(peer: &Peer, namespace: &Labels) -> bool {
+pub(super) fn is_selected(peer: &NetworkPolicyPeer, namespace: &Labels) -> bool {
     let labels = Labels::from([("app.kubernetes.io/name".to_owned(), INGRESS_NAMESPACE.to_owned())]);
     peer.namespace_selector.as_ref().is_some_and(|selector| selector.matches(namespace))
         && peer.pod_selector.as_ref().is_none_or(|selector| selector.matches(&labels))
 }
 
 /// Matches the proxy's packets among those from other nodes, after this node has forwarded them.
-pub(super) fn packets(family: Family) -> String {
-    let field = if family == Family::V4 { "ip ttl" } else { "ip6 hoplimit" };
+pub(super) fn packets(family: IpFamily) -> String {
+    let field = if family == IpFamily::V4 { "ip ttl" } else { "ip6 hoplimit" };
     format!("{field} {}", HOP_LIMIT - 1)
 }

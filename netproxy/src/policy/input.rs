@@ -2,16 +2,16 @@
 
 use std::net::IpAddr;
 
+use controller_runtime::{LabelSelector, ObjectMetadata, ObjectView, ResourceType};
 use json_tree::Value;
-use runtime::{LabelSelector, Metadata, Resource, View};
 use serde::Deserialize;
 
-use crate::model::{Protocol, Range, protocol};
-use crate::views::{Object, items, port, text};
+use crate::model::{IpRange, Protocol, protocol};
+use crate::views::{UntypedObject, items, port, text};
 
-/// The resource of [`Policy`].
-pub const POLICIES: Resource =
-    Resource::namespaced("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy");
+/// The resource of [`NetworkPolicy`].
+pub const POLICIES: ResourceType =
+    ResourceType::namespaced("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy");
 
 /// Addresses of one node. It reports them itself, and each is an element of a set on all other nodes.
 const SOURCES_MAX: usize = 16;
@@ -19,32 +19,32 @@ const SOURCES_MAX: usize = 16;
 /// A NetworkPolicy.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Policy {
-    pub(super) metadata: Metadata,
-    pub(super) spec: Spec,
+pub struct NetworkPolicy {
+    pub(super) metadata: ObjectMetadata,
+    pub(super) spec: NetworkPolicySpec,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Spec {
+pub(super) struct NetworkPolicySpec {
     pub pod_selector: LabelSelector,
     pub policy_types: Vec<String>,
-    pub ingress: Vec<Rule>,
-    pub egress: Vec<Rule>,
+    pub ingress: Vec<NetworkPolicyRule>,
+    pub egress: Vec<NetworkPolicyRule>,
 }
 
 /// An empty list allows all peers, or all ports.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Rule {
+pub(super) struct NetworkPolicyRule {
     #[serde(alias = "from", alias = "to")]
-    pub peers: Vec<Peer>,
+    pub peers: Vec<NetworkPolicyPeer>,
     pub ports: Vec<Value>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Peer {
+pub(super) struct NetworkPolicyPeer {
     pub pod_selector: Option<LabelSelector>,
     pub namespace_selector: Option<LabelSelector>,
     pub ip_block: Option<Value>,
@@ -52,9 +52,9 @@ pub(super) struct Peer {
 
 /// A pod.
 #[derive(Debug, Clone, Deserialize)]
-#[serde(from = "Object")]
+#[serde(from = "UntypedObject")]
 pub struct Pod {
-    pub(super) metadata: Metadata,
+    pub(super) metadata: ObjectMetadata,
     pub(super) node: String,
     /// False in the host's network, and after the pod has ended: its addresses then belong to others.
     pub(super) has_network: bool,
@@ -63,8 +63,8 @@ pub struct Pod {
     pub(super) ports: Vec<(String, Protocol, u16)>,
 }
 
-impl From<Object> for Pod {
-    fn from(Object { mut metadata, spec, status, .. }: Object) -> Self {
+impl From<UntypedObject> for Pod {
+    fn from(UntypedObject { mut metadata, spec, status, .. }: UntypedObject) -> Self {
         (metadata.annotations, metadata.owner_references) = Default::default();
         let sidecars =
             items(&spec["initContainers"]).iter().filter(|container| container["restartPolicy"] == "Always");
@@ -104,38 +104,38 @@ impl Pod {
 
 /// A node.
 #[derive(Debug, Deserialize)]
-#[serde(from = "Object")]
+#[serde(from = "UntypedObject")]
 pub(super) struct Node {
-    metadata: Metadata,
+    metadata: ObjectMetadata,
     /// The addresses from which it connects to pods. Its tunnels have the first address of its pod range.
     pub sources: Vec<IpAddr>,
 }
 
-impl From<Object> for Node {
-    fn from(Object { mut metadata, spec, status, .. }: Object) -> Self {
+impl From<UntypedObject> for Node {
+    fn from(UntypedObject { mut metadata, spec, status, .. }: UntypedObject) -> Self {
         (metadata.annotations, metadata.labels) = Default::default();
         let tunnels =
-            items(&spec["podCIDRs"]).iter().filter_map(|range| Some(Range::parse(text(range))?.first()));
+            items(&spec["podCIDRs"]).iter().filter_map(|range| Some(IpRange::parse(text(range))?.first()));
         let internal = items(&status["addresses"]).iter().filter(|found| found["type"] == "InternalIP");
         let internal = internal.filter_map(|found| text(&found["address"]).parse().ok());
         Self { metadata, sources: tunnels.chain(internal).take(SOURCES_MAX).collect() }
     }
 }
 
-impl View for Node {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for Node {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
 
-impl View for Policy {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for NetworkPolicy {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
 
-impl View for Pod {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for Pod {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }

@@ -11,13 +11,13 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use controller_runtime::{LabelSelector, Labels};
 use json_tree::Value;
-use runtime::{LabelSelector, Labels};
 
 use super::ingress;
-use super::input::{Peer, Policy, Rule};
-use crate::compile::nftables::{Syntax, TableObjects, syntax};
-use crate::model::{Family, Protocol, Range, protocol};
+use super::input::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyRule};
+use crate::compile::nftables::{FamilySyntax, TableObjects, syntax};
+use crate::model::{IpFamily, IpRange, Protocol, protocol};
 use crate::views::{items, port, text};
 
 /// The name of the table.
@@ -29,7 +29,7 @@ const GROUPS_MAX: usize = 1024;
 
 /// Peers that rules refer to. Each group is one set, however many rules use it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Group {
+pub enum PeerGroup {
     /// The addresses of the selected pods in the namespace with this name.
     Namespace(String, LabelSelector),
     /// The addresses of the selected pods in the selected namespaces.
@@ -40,26 +40,26 @@ pub enum Group {
     Nodes,
 }
 
-impl Group {
+impl PeerGroup {
     /// The definition of its set.
-    pub fn definition(&self, family: Family) -> String {
+    pub fn definition(&self, family: IpFamily) -> String {
         let rest = if matches!(self, Self::Port(..)) { " . inet_service" } else { "" };
         format!("type {}{rest};", syntax(family).address)
     }
 }
 
 /// Returns a script that removes the table, if it exists.
-pub fn removal(family: Family) -> String {
+pub fn removal(family: IpFamily) -> String {
     format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n", ip = syntax(family).ip)
 }
 
 /// Returns a script that replaces the table by one that isolates no pod.
-pub fn base(family: Family) -> String {
-    let Syntax { ip, address, .. } = syntax(family);
+pub fn base(family: IpFamily) -> String {
+    let FamilySyntax { ip, address, .. } = syntax(family);
     // Pods have link-local addresses, which no policy knows.
     let link = match family {
-        Family::V4 => "",
-        Family::V6 => {
+        IpFamily::V4 => "",
+        IpFamily::V6 => {
             "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept
     oifname \"cni0\" ip6 daddr fe80::/10 drop
     oifname \"cni0\" ip6 saddr fe80::/10 drop"
@@ -85,19 +85,19 @@ pub fn base(family: Family) -> String {
 }
 
 /// Returns the rules of a policy for a direction, if it isolates pods in it.
-fn rules_of<'a>(policy: &'a Policy, direction: &str) -> Option<&'a [Rule]> {
+fn rules_of<'a>(policy: &'a NetworkPolicy, direction: &str) -> Option<&'a [NetworkPolicyRule]> {
     policy.spec.policy_types.iter().find(|kind| kind.eq_ignore_ascii_case(direction))?;
     Some(if direction == "ingress" { &policy.spec.ingress } else { &policy.spec.egress })
 }
 
 /// The number makes the name unique. The API allows only characters in names that `nft` accepts.
-fn chain_of(policy: &Policy, number: u64, direction: &str) -> String {
+fn chain_of(policy: &NetworkPolicy, number: u64, direction: &str) -> String {
     format!("{direction}-{number}-{:.40}/{:.50}", policy.metadata.namespace, policy.metadata.name)
 }
 
 /// Compiles a pod that these policies select. It can always reach itself through a Service.
-pub fn pod(address: IpAddr, policies: &[(&Policy, u64)]) -> TableObjects {
-    let (ip, mut objects) = (syntax(Family::of(address)).ip, TableObjects::default());
+pub fn pod(address: IpAddr, policies: &[(&NetworkPolicy, u64)]) -> TableObjects {
+    let (ip, mut objects) = (syntax(IpFamily::of(address)).ip, TableObjects::default());
     for (direction, peer) in DIRECTIONS {
         let isolating = policies.iter().filter(|(policy, _)| rules_of(policy, direction).is_some());
         let mut rules: Vec<String> = isolating
@@ -116,15 +116,15 @@ pub fn pod(address: IpAddr, policies: &[(&Policy, u64)]) -> TableObjects {
 /// Compiles a policy. `set_of` returns the name of a group's set. Groups beyond [`GROUPS_MAX`] allow nothing.
 /// `ingress_namespace` has the labels of the namespace of the ingress proxy, if that exists.
 pub fn policy(
-    policy: &Policy,
+    policy: &NetworkPolicy,
     number: u64,
-    family: Family,
+    family: IpFamily,
     ingress_namespace: Option<&Labels>,
-    set_of: &mut dyn FnMut(Group) -> String,
+    set_of: &mut dyn FnMut(PeerGroup) -> String,
 ) -> TableObjects {
     let (ip, mut objects) = (syntax(family).ip, TableObjects::default());
     let (mut groups, mut is_cut) = (BTreeSet::new(), false);
-    let mut set_of = |group: Group| {
+    let mut set_of = |group: PeerGroup| {
         let fits = groups.len() < GROUPS_MAX || groups.contains(&group);
         is_cut |= !fits;
         groups.extend(fits.then(|| group.clone()));
@@ -157,8 +157,9 @@ pub fn policy(
             let selects_proxy = |labels| rule.peers.iter().any(|peer| ingress::is_selected(peer, labels));
             if direction == "ingress" && ingress_namespace.is_some_and(selects_proxy) {
                 let packets = ingress::packets(family);
-                compiled
-                    .extend(set_of(Group::Nodes).map(|set| format!("{field} @{set} {packets} {verdict}")));
+                compiled.extend(
+                    set_of(PeerGroup::Nodes).map(|set| format!("{field} @{set} {packets} {verdict}")),
+                );
             }
             compiled.extend(rule.peers.is_empty().then_some(verdict));
         }
@@ -171,26 +172,26 @@ pub fn policy(
     objects
 }
 
-fn group(policy: &Policy, peer: &Peer) -> Group {
+fn group(policy: &NetworkPolicy, peer: &NetworkPolicyPeer) -> PeerGroup {
     let pods = peer.pod_selector.clone().unwrap_or_default();
     match &peer.namespace_selector {
-        Some(namespaces) => Group::Namespaces(namespaces.clone(), pods),
-        None => Group::Namespace(policy.metadata.namespace.clone(), pods),
+        Some(namespaces) => PeerGroup::Namespaces(namespaces.clone(), pods),
+        None => PeerGroup::Namespace(policy.metadata.namespace.clone(), pods),
     }
 }
 
 /// A block of the other family, or with a range that cannot be read, allows nothing.
-fn block(block: &Value, family: Family, field: &str) -> Option<String> {
+fn block(block: &Value, family: IpFamily, field: &str) -> Option<String> {
     let range = |value: &Value| {
-        let range = Range::parse(text(value)).filter(|range| range.family() == family)?;
-        Some(Range::around(range.first(), range.bits()))
+        let range = IpRange::parse(text(value)).filter(|range| range.family() == family)?;
+        Some(IpRange::around(range.first(), range.bits()))
     };
     let mut except = items(&block["except"]).iter().map(range).collect::<Option<Vec<_>>>()?;
     // The ranges in a set must not overlap.
     except.sort();
     except.dedup_by(|next, kept| kept.contains(next.first()));
     let (within, except) =
-        (range(&block["cidr"])?, except.iter().map(Range::to_string).collect::<Vec<_>>().join(", "));
+        (range(&block["cidr"])?, except.iter().map(IpRange::to_string).collect::<Vec<_>>().join(", "));
     Some(if except.is_empty() {
         format!("{field} {within}")
     } else {
@@ -199,12 +200,12 @@ fn block(block: &Value, family: Family, field: &str) -> Option<String> {
 }
 
 /// Returns the rule that accepts one entry of `ports`.
-fn ports(entry: &Value, ip: &str, set_of: &mut dyn FnMut(Group) -> Option<String>) -> Option<String> {
+fn ports(entry: &Value, ip: &str, set_of: &mut dyn FnMut(PeerGroup) -> Option<String>) -> Option<String> {
     let protocol = protocol(entry["protocol"].as_str())?;
     let numbers = match &entry["port"] {
         Value::Null => String::new(),
         Value::String(name) => {
-            format!("{ip} daddr . th dport @{}", set_of(Group::Port(name.clone(), protocol))?)
+            format!("{ip} daddr . th dport @{}", set_of(PeerGroup::Port(name.clone(), protocol))?)
         }
         first => match (port(first)?, port(&entry["endPort"])) {
             (first, Some(last)) if last > first => format!("th dport {first}-{last}"),
@@ -227,7 +228,7 @@ mod tests {
         let large =
             json!({"metadata": {"name": "p"}, "spec": {"policyTypes": ["Ingress"], "ingress": rules}});
         let (large, mut groups) = (json_tree::from_value(large).expect("a policy"), BTreeSet::new());
-        let objects = policy(&large, 1, Family::V4, None, &mut |group| {
+        let objects = policy(&large, 1, IpFamily::V4, None, &mut |group| {
             groups.insert(group);
             "set".to_owned()
         });

@@ -6,38 +6,42 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use controller_runtime::{Cache, CacheChange, Client, ObjectKey, ObjectView, ResourceType, WatchSource};
 use futures::future::BoxFuture;
-use runtime::{Cache, Change, Client, Key, Resource, Source, View};
 use tokio::sync::mpsc;
 
-use super::gate::{Arrival, Gate};
-use super::input::{Node, POLICIES, Pod, Policy};
+use super::gate::{PolicyGate, StartingPod};
+use super::input::{NetworkPolicy, Node, POLICIES, Pod};
 use super::rules::{self, TABLE};
-use super::state::State;
-use crate::compile::nftables::Transaction;
-use crate::kernel::{Nft, Presence, Tables, settings};
-use crate::model::Family;
-use crate::views::{Caches, NAMESPACES, NODES, Object};
+use super::state::PolicyState;
+use crate::compile::nftables::NftTransaction;
+use crate::kernel::{Nft, NftTables, TableMonitor, settings};
+use crate::model::IpFamily;
+use crate::views::{CacheGroup, NAMESPACES, NODES, UntypedObject};
 
-const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
+const PODS: ResourceType = ResourceType::namespaced("", "v1", "pods", "Pod");
 const ARRIVALS_MAX: usize = 256;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Returns the gate for the pods of a node, and the loop behind it. Without address families, nothing is enforced: the loop
 /// removes the rules of earlier runs and ends.
-pub fn enforce(client: Client, node: String, families: Vec<Family>) -> (Gate, BoxFuture<'static, ()>) {
+pub fn enforce(
+    client: Client,
+    node: String,
+    families: Vec<IpFamily>,
+) -> (PolicyGate, BoxFuture<'static, ()>) {
     let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
-    let gate = Gate { client: client.clone(), arrivals: sender };
+    let gate = PolicyGate { client: client.clone(), arrivals: sender };
     if families.is_empty() {
         return (gate, Box::pin(remove_tables()));
     }
     let mut enforcer = Enforcer { client, node, families, arrivals, started: BTreeMap::new() };
     let running = async move {
-        let mut attempts = runtime::panics::Attempts::of("network-policy");
+        let mut attempts = controller_runtime::panics::PanicBackoff::of("network-policy");
         loop {
             if let Some(Err(error)) = attempts.run("", enforcer.run()).await {
                 tracing::warn!(%error, "failed to apply NetworkPolicies, retrying");
-                crate::troubles::note(crate::troubles::Trouble::PolicyRules, &error);
+                crate::problems::note(crate::problems::NetworkProblem::PolicyRules, &error);
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -46,7 +50,7 @@ pub fn enforce(client: Client, node: String, families: Vec<Family>) -> (Gate, Bo
 }
 
 async fn remove_tables() {
-    if let Err(error) = Nft.apply(&[Family::V4, Family::V6].map(rules::removal).concat()).await {
+    if let Err(error) = Nft.apply(&[IpFamily::V4, IpFamily::V6].map(rules::removal).concat()).await {
         tracing::warn!(%error, "failed to remove the rules of earlier NetworkPolicies");
     }
 }
@@ -54,21 +58,21 @@ async fn remove_tables() {
 /// A cache, and the keys of its changed objects.
 struct TrackedCache<T> {
     cache: Cache<T>,
-    changed: Arc<Mutex<BTreeSet<Key>>>,
+    changed: Arc<Mutex<BTreeSet<ObjectKey>>>,
 }
 
-impl<T: View> TrackedCache<T> {
-    fn new(caches: &mut Caches, source: Source, is_like: fn(&T, &T) -> bool) -> Self {
+impl<T: ObjectView> TrackedCache<T> {
+    fn new(caches: &mut CacheGroup, source: WatchSource, is_like: fn(&T, &T) -> bool) -> Self {
         let changed = Arc::new(Mutex::new(BTreeSet::new()));
         let keys = changed.clone();
-        let cache = caches.follow(source, move |change: &Change<'_, T>| {
+        let cache = caches.follow(source, move |change: &CacheChange<'_, T>| {
             !change.old.zip(change.new).is_some_and(|(old, new)| is_like(old, new))
                 && keys.lock().expect("no holder panics").insert(change.latest().metadata().key())
         });
         Self { cache, changed }
     }
 
-    fn take(&self) -> BTreeSet<Key> {
+    fn take(&self) -> BTreeSet<ObjectKey> {
         std::mem::take(&mut self.changed.lock().expect("no holder panics"))
     }
 }
@@ -76,17 +80,18 @@ impl<T: View> TrackedCache<T> {
 struct Enforcer {
     client: Client,
     node: String,
-    families: Vec<Family>,
-    arrivals: mpsc::Receiver<Arrival>,
+    families: Vec<IpFamily>,
+    arrivals: mpsc::Receiver<StartingPod>,
     /// The uid and the addresses of pods whose status does not show these yet.
-    started: BTreeMap<Key, (String, Vec<IpAddr>)>,
+    started: BTreeMap<ObjectKey, (String, Vec<IpAddr>)>,
 }
 
 impl Enforcer {
     /// Returns after the last policy was deleted.
     async fn run(&mut self) -> io::Result<()> {
-        let mut caches = Caches::new(self.client.clone());
-        let policies = TrackedCache::<Policy>::new(&mut caches, Source::all(&POLICIES), |_, _| false);
+        let mut caches = CacheGroup::new(self.client.clone());
+        let policies =
+            TrackedCache::<NetworkPolicy>::new(&mut caches, WatchSource::all(&POLICIES), |_, _| false);
         caches.listed().await;
         if policies.cache.count() == 0 {
             remove_tables().await;
@@ -101,18 +106,18 @@ impl Enforcer {
                     .filter(|arrival| arrival.position <= position && policies.cache.count() == 0),
             );
         }
-        let pods = TrackedCache::new(&mut caches, Source::all(&PODS), Pod::is_like);
+        let pods = TrackedCache::new(&mut caches, WatchSource::all(&PODS), Pod::is_like);
         let namespaces =
-            TrackedCache::<Object>::new(&mut caches, Source::metadata(&NAMESPACES), |_, _| false);
-        let nodes = TrackedCache::<Node>::new(&mut caches, Source::all(&NODES), |old, new| {
+            TrackedCache::<UntypedObject>::new(&mut caches, WatchSource::metadata(&NAMESPACES), |_, _| false);
+        let nodes = TrackedCache::<Node>::new(&mut caches, WatchSource::all(&NODES), |old, new| {
             old.sources == new.sources
         });
         caches.listed().await;
-        let (mut tables, mut transaction) = (Tables::open()?, self.prepare().await);
-        let mut states: Vec<State> =
-            self.families.iter().map(|family| State::new(&self.node, *family)).collect();
-        let (mut arrivals, mut position) = (Vec::<Arrival>::new(), 0);
-        let mut table = Presence::of(TABLE, self.families[0]);
+        let (mut tables, mut transaction) = (NftTables::open()?, self.prepare().await);
+        let mut states: Vec<PolicyState> =
+            self.families.iter().map(|family| PolicyState::new(&self.node, *family)).collect();
+        let (mut arrivals, mut position) = (Vec::<StartingPod>::new(), 0);
+        let mut table = TableMonitor::of(TABLE, self.families[0]);
         while policies.cache.count() > 0 {
             // A cache reports a change a moment after its position shows it, so the position is that of the last round.
             arrivals.retain(|arrival| {
@@ -142,7 +147,7 @@ impl Enforcer {
                 states.iter_mut().for_each(|state| state.set_pod(&key, pod.clone()));
             }
             states.iter_mut().for_each(|state| state.flush(&mut transaction));
-            tables.commit(&std::mem::replace(&mut transaction, Transaction::new(TABLE))).await?;
+            tables.commit(&std::mem::replace(&mut transaction, NftTransaction::new(TABLE))).await?;
             finish(arrivals.into_iter());
             arrivals = tokio::select! {
                 arrivals = self.wait(&mut caches) => arrivals,
@@ -153,21 +158,21 @@ impl Enforcer {
     }
 
     /// Returns the beginning of the first transaction, which replaces the rules of an earlier run without a gap.
-    async fn prepare(&self) -> Transaction {
+    async fn prepare(&self) -> NftTransaction {
         settings::filter_bridges();
-        if !self.families.contains(&Family::V6)
-            && let Err(error) = Nft.apply(&rules::base(Family::V6)).await
+        if !self.families.contains(&IpFamily::V6)
+            && let Err(error) = Nft.apply(&rules::base(IpFamily::V6)).await
         {
             tracing::warn!(%error, "cannot block the link-local IPv6 addresses of pods");
         }
-        Transaction {
+        NftTransaction {
             before: self.families.iter().copied().map(rules::base).collect(),
-            ..Transaction::new(TABLE)
+            ..NftTransaction::new(TABLE)
         }
     }
 
     /// Waits for a change or for pods at the gate.
-    async fn wait(&mut self, caches: &mut Caches) -> Vec<Arrival> {
+    async fn wait(&mut self, caches: &mut CacheGroup) -> Vec<StartingPod> {
         let mut arrivals = Vec::new();
         tokio::select! {
             () = caches.changed() => {}
@@ -176,7 +181,7 @@ impl Enforcer {
         arrivals
     }
 
-    fn with_addresses(&mut self, key: &Key, pod: Option<Arc<Pod>>) -> Option<Arc<Pod>> {
+    fn with_addresses(&mut self, key: &ObjectKey, pod: Option<Arc<Pod>>) -> Option<Arc<Pod>> {
         match (self.started.get(key), pod) {
             (Some((uid, addresses)), Some(pod))
                 if *uid == pod.metadata.uid && *addresses != pod.addresses =>
@@ -191,7 +196,7 @@ impl Enforcer {
     }
 }
 
-fn finish(arrivals: impl Iterator<Item = Arrival>) {
+fn finish(arrivals: impl Iterator<Item = StartingPod>) {
     for arrival in arrivals {
         // The pod may have stopped waiting.
         let _ = arrival.done.send(());

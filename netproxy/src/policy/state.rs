@@ -7,36 +7,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use runtime::Key;
+use controller_runtime::ObjectKey;
 
-use super::input::{Pod, Policy};
-use super::rules::{self, Group};
-use crate::compile::nftables::{Element, Field, TableObjects, Transaction};
-use crate::model::{Family, INGRESS_NAMESPACE};
+use super::input::{NetworkPolicy, Pod};
+use super::rules::{self, PeerGroup};
+use crate::compile::nftables::{NftElement, NftField, NftTransaction, TableObjects};
+use crate::model::{INGRESS_NAMESPACE, IpFamily};
 
 type Labels = BTreeMap<String, String>;
 
 /// The policies of one node in one address family.
 #[derive(Debug)]
-pub struct State {
+pub struct PolicyState {
     node: String,
-    family: Family,
-    cluster: Cluster,
+    family: IpFamily,
+    cluster: PeerIndex,
     /// Each policy with the number in the names of its chains.
-    policies: BTreeMap<Key, (Arc<Policy>, u64)>,
+    policies: BTreeMap<ObjectKey, (Arc<NetworkPolicy>, u64)>,
     last_number: u64,
     changed_addresses: BTreeSet<IpAddr>,
-    changed_policies: BTreeSet<Key>,
+    changed_policies: BTreeSet<ObjectKey>,
     /// The pods of this node, with the policies that select them.
-    local: BTreeMap<IpAddr, (BTreeSet<Key>, TableObjects)>,
-    active: BTreeMap<Key, InstalledPolicy>,
-    sets: BTreeMap<Group, Set>,
+    local: BTreeMap<IpAddr, (BTreeSet<ObjectKey>, TableObjects)>,
+    active: BTreeMap<ObjectKey, InstalledPolicy>,
+    sets: BTreeMap<PeerGroup, PeerSet>,
 }
 
 #[derive(Debug, Default)]
-struct Cluster {
+struct PeerIndex {
     namespaces: BTreeMap<String, Labels>,
-    addresses: BTreeMap<Key, IpAddr>,
+    addresses: BTreeMap<ObjectKey, IpAddr>,
     /// The status of a pod can still show an address that a newer one has got. The newest pod is the last, unless this
     /// node has one: another node could otherwise lift its policies by reporting its address.
     holders: BTreeMap<IpAddr, Vec<Arc<Pod>>>,
@@ -49,54 +49,54 @@ struct Cluster {
 #[derive(Debug, Default)]
 struct InstalledPolicy {
     pods: usize,
-    groups: Vec<Group>,
+    groups: Vec<PeerGroup>,
     objects: TableObjects,
 }
 
 #[derive(Debug)]
-struct Set {
+struct PeerSet {
     name: String,
     users: usize,
-    members: BTreeMap<IpAddr, Vec<Field>>,
+    members: BTreeMap<IpAddr, Vec<NftField>>,
 }
 
-impl Cluster {
+impl PeerIndex {
     fn pod(&self, address: IpAddr) -> Option<&Arc<Pod>> {
         self.holders.get(&address)?.last()
     }
 
     /// The key of an address in the set of a group, if it is a member.
-    fn member(&self, group: &Group, address: IpAddr) -> Option<Vec<Field>> {
+    fn member(&self, group: &PeerGroup, address: IpAddr) -> Option<Vec<NftField>> {
         let Some(Pod { metadata, ports, .. }) = self.pod(address).map(Arc::as_ref) else {
-            let is_node = *group == Group::Nodes && self.node_addresses.contains_key(&address);
-            return is_node.then(|| vec![Field::Address(address)]);
+            let is_node = *group == PeerGroup::Nodes && self.node_addresses.contains_key(&address);
+            return is_node.then(|| vec![NftField::Address(address)]);
         };
         let is_member = match group {
-            Group::Namespace(name, pods) => *name == metadata.namespace && pods.matches(&metadata.labels),
-            Group::Namespaces(namespaces, pods) => {
+            PeerGroup::Namespace(name, pods) => *name == metadata.namespace && pods.matches(&metadata.labels),
+            PeerGroup::Namespaces(namespaces, pods) => {
                 pods.matches(&metadata.labels)
                     && namespaces.matches(self.namespaces.get(&metadata.namespace)?)
             }
-            Group::Nodes => false,
-            Group::Port(name, protocol) => {
+            PeerGroup::Nodes => false,
+            PeerGroup::Port(name, protocol) => {
                 let (.., number) = ports.iter().find(|port| port.0 == *name && port.1 == *protocol)?;
-                return Some(vec![Field::Address(address), Field::Port(*number)]);
+                return Some(vec![NftField::Address(address), NftField::Port(*number)]);
             }
         };
-        is_member.then(|| vec![Field::Address(address)])
+        is_member.then(|| vec![NftField::Address(address)])
     }
 
-    fn members(&self, group: &Group) -> BTreeMap<IpAddr, Vec<Field>> {
+    fn members(&self, group: &PeerGroup) -> BTreeMap<IpAddr, Vec<NftField>> {
         let namespaces: Vec<&String> = match group {
-            Group::Namespace(name, _) => vec![name],
-            Group::Namespaces(selector, _) => self
+            PeerGroup::Namespace(name, _) => vec![name],
+            PeerGroup::Namespaces(selector, _) => self
                 .namespaces
                 .iter()
                 .filter(|(_, labels)| selector.matches(labels))
                 .map(|(name, _)| name)
                 .collect(),
-            Group::Port(..) => self.namespaces.keys().collect(),
-            Group::Nodes => {
+            PeerGroup::Port(..) => self.namespaces.keys().collect(),
+            PeerGroup::Nodes => {
                 let nodes = self.node_addresses.keys();
                 return nodes.filter_map(|address| Some((*address, self.member(group, *address)?))).collect();
             }
@@ -106,17 +106,20 @@ impl Cluster {
     }
 }
 
-fn within<'a, T>(all: &'a BTreeMap<Key, T>, namespace: &'a str) -> impl Iterator<Item = (&'a Key, &'a T)> {
-    all.range(Key::new(namespace, "")..).take_while(move |(key, _)| key.namespace == namespace)
+fn within<'a, T>(
+    all: &'a BTreeMap<ObjectKey, T>,
+    namespace: &'a str,
+) -> impl Iterator<Item = (&'a ObjectKey, &'a T)> {
+    all.range(ObjectKey::new(namespace, "")..).take_while(move |(key, _)| key.namespace == namespace)
 }
 
-impl State {
+impl PolicyState {
     /// The state for a table that [`rules::base`] has just created.
-    pub fn new(node: &str, family: Family) -> Self {
+    pub fn new(node: &str, family: IpFamily) -> Self {
         Self {
             node: node.to_owned(),
             family,
-            cluster: Cluster::default(),
+            cluster: PeerIndex::default(),
             policies: BTreeMap::new(),
             last_number: 0,
             changed_addresses: BTreeSet::new(),
@@ -144,7 +147,7 @@ impl State {
     /// Sets the addresses from which a node connects to pods. A removed node has none.
     pub fn set_node(&mut self, name: &str, sources: &[IpAddr]) {
         let new: BTreeSet<IpAddr> =
-            sources.iter().copied().filter(|address| Family::of(*address) == self.family).collect();
+            sources.iter().copied().filter(|address| IpFamily::of(*address) == self.family).collect();
         let old = self.cluster.nodes.remove(name).unwrap_or_default();
         for address in old.symmetric_difference(&new) {
             let count = self.cluster.node_addresses.remove(address).unwrap_or(0);
@@ -156,7 +159,7 @@ impl State {
     }
 
     /// Adds or replaces a pod; `None` removes it.
-    pub fn set_pod(&mut self, key: &Key, pod: Option<Arc<Pod>>) {
+    pub fn set_pod(&mut self, key: &ObjectKey, pod: Option<Arc<Pod>>) {
         if let Some(address) = self.cluster.addresses.remove(key) {
             let holders = self.cluster.holders.entry(address).or_default();
             holders.retain(|holder| holder.metadata.key() != *key);
@@ -166,7 +169,8 @@ impl State {
             self.changed_addresses.insert(address);
         }
         let Some(pod) = pod.filter(|pod| pod.has_network) else { return };
-        let Some(address) = pod.addresses.iter().copied().find(|address| Family::of(*address) == self.family)
+        let Some(address) =
+            pod.addresses.iter().copied().find(|address| IpFamily::of(*address) == self.family)
         else {
             return;
         };
@@ -178,7 +182,7 @@ impl State {
     }
 
     /// Adds or replaces a policy; `None` removes it.
-    pub fn set_policy(&mut self, key: &Key, policy: Option<Arc<Policy>>) {
+    pub fn set_policy(&mut self, key: &ObjectKey, policy: Option<Arc<NetworkPolicy>>) {
         self.last_number += 1;
         let number = self.policies.remove(key).map_or(self.last_number, |(_, number)| number);
         for (address, (selecting, _)) in &self.local {
@@ -196,7 +200,7 @@ impl State {
     }
 
     /// Adds the effects of all changes since the last call. If the transaction fails, this state has to be replaced.
-    pub fn flush(&mut self, transaction: &mut Transaction) {
+    pub fn flush(&mut self, transaction: &mut NftTransaction) {
         let [mut old, mut new]: [TableObjects; 2] = Default::default();
         for address in std::mem::take(&mut self.changed_addresses) {
             self.update_members(address, &mut old, &mut new);
@@ -227,8 +231,8 @@ impl State {
             let member = self.cluster.member(group, address);
             if set.members.get(&address) != member.as_ref() {
                 old.elements
-                    .extend(set.members.remove(&address).map(|key| Element::of(set.name.clone(), &key)));
-                new.elements.extend(member.as_ref().map(|key| Element::of(set.name.clone(), key)));
+                    .extend(set.members.remove(&address).map(|key| NftElement::of(set.name.clone(), &key)));
+                new.elements.extend(member.as_ref().map(|key| NftElement::of(set.name.clone(), key)));
                 set.members.extend(member.map(|key| (address, key)));
             }
         }
@@ -256,7 +260,7 @@ impl State {
         }
     }
 
-    fn activate(&mut self, key: Key, pods: usize, new: &mut TableObjects) {
+    fn activate(&mut self, key: ObjectKey, pods: usize, new: &mut TableObjects) {
         let (policy, number) = self.policies.get(&key).expect("a removed policy selects no pod");
         let mut groups = Vec::new();
         let ingress_namespace = self.cluster.namespaces.get(INGRESS_NAMESPACE);
@@ -265,8 +269,8 @@ impl State {
                 self.last_number += 1;
                 let (name, members) = (format!("group-{}", self.last_number), self.cluster.members(&group));
                 new.sets.insert(name.clone(), group.definition(self.family));
-                new.elements.extend(members.values().map(|key| Element::of(name.clone(), key)));
-                Set { name, users: 0, members }
+                new.elements.extend(members.values().map(|key| NftElement::of(name.clone(), key)));
+                PeerSet { name, users: 0, members }
             });
             set.users += 1;
             groups.push(group);

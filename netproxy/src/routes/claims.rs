@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::jiff::Timestamp;
 
-use crate::model::Range;
+use crate::model::IpRange;
 
 /// The length of the prefix that the cluster assigns to a node.
 const ASSIGNED_V4: u8 = 24;
@@ -16,39 +16,42 @@ const ASSIGNED_V6: u8 = 64;
 
 /// What only one node can have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Claim {
+pub(super) struct NodeNetworkClaim {
     /// Whether it is the node on this host, whose pods no route may hide.
     pub(super) is_own: bool,
     pub(super) created: Option<Timestamp>,
-    pub(super) pods: Vec<Range>,
+    pub(super) pods: Vec<IpRange>,
     pub(super) key: Option<String>,
 }
 
-impl Claim {
+impl NodeNetworkClaim {
     pub(super) fn conflicts_with(&self, other: &Self) -> bool {
-        let overlaps =
-            |one: &Range| other.pods.iter().any(|two| one.contains(two.first()) || two.contains(one.first()));
+        let overlaps = |one: &IpRange| {
+            other.pods.iter().any(|two| one.contains(two.first()) || two.contains(one.first()))
+        };
         self.pods.iter().any(overlaps) || (self.key.is_some() && self.key == other.key)
     }
 
     /// The lowest one wins. A range of the assigned size precedes an older one, which could cover many nodes.
     fn rank(&self) -> (bool, bool, Option<Timestamp>) {
         let is_odd =
-            |range: &Range| range.bits() != if range.first().is_ipv4() { ASSIGNED_V4 } else { ASSIGNED_V6 };
+            |range: &IpRange| range.bits() != if range.first().is_ipv4() { ASSIGNED_V4 } else { ASSIGNED_V6 };
         (!self.is_own, self.pods.iter().any(is_odd), self.created)
     }
 }
 
 /// Returns the nodes that lose, each with the node that it loses to.
-pub(super) fn losers<'a>(claims: impl Iterator<Item = (&'a str, &'a Claim)>) -> BTreeMap<String, String> {
-    let mut claims: Vec<(&str, &Claim)> = claims.collect();
+pub(super) fn losers<'a>(
+    claims: impl Iterator<Item = (&'a str, &'a NodeNetworkClaim)>,
+) -> BTreeMap<String, String> {
+    let mut claims: Vec<(&str, &NodeNetworkClaim)> = claims.collect();
     claims.sort_by_key(|(name, claim)| (claim.rank(), *name));
     // The ranges of the winners by their first address. They do not overlap.
-    let mut ranges = BTreeMap::<IpAddr, (Range, &str)>::new();
+    let mut ranges = BTreeMap::<IpAddr, (IpRange, &str)>::new();
     let mut keys = BTreeMap::<&str, &str>::new();
     let mut losers = BTreeMap::new();
     for (name, claim) in claims {
-        let holder = |range: &Range| {
+        let holder = |range: &IpRange| {
             let (_, (taken, holder)) = ranges.range(..=range.last()).next_back()?;
             (taken.last() >= range.first()).then_some(*holder)
         };
@@ -79,17 +82,17 @@ mod tests {
     /// The nodes from the oldest to the newest, each with its ranges and its key. The result is `LOSER>WINNER …`.
     #[track_caller]
     fn check(nodes: &[&'static str], expected: &str) {
-        let claim = |(second, text): (i64, &&'static str)| -> (&str, Claim) {
+        let claim = |(second, text): (i64, &&'static str)| -> (&str, NodeNetworkClaim) {
             let (name, rest) = text.split_once(' ').expect("a claim");
-            let claim = Claim {
+            let claim = NodeNetworkClaim {
                 is_own: name == "own",
                 created: Timestamp::from_second(second).ok(),
-                pods: rest.split(' ').filter_map(Range::parse).collect(),
+                pods: rest.split(' ').filter_map(IpRange::parse).collect(),
                 key: rest.split(' ').find(|word| !word.contains('/')).map(str::to_owned),
             };
             (name, claim)
         };
-        let claims: BTreeMap<&str, Claim> = (0..).zip(nodes).map(claim).collect();
+        let claims: BTreeMap<&str, NodeNetworkClaim> = (0..).zip(nodes).map(claim).collect();
         let found = losers(claims.iter().map(|(name, claim)| (*name, claim)));
         assert!(found.iter().all(|(loser, winner)| claims[&**loser].conflicts_with(&claims[&**winner])));
         let found: Vec<String> = found.iter().map(|(loser, winner)| format!("{loser}>{winner}")).collect();

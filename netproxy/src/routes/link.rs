@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use netlink_sys::protocols::NETLINK_ROUTE;
 
-use crate::kernel::addresses::{self, Device, send_one};
-use crate::kernel::netlink::{Body, Netlink, Request};
+use crate::kernel::addresses::{self, DeviceIndex, send_one};
+use crate::kernel::netlink::{Netlink, NetlinkBody, NetlinkRequest};
 
 const NEW_LINK: u16 = 16;
 const HEADER: usize = 16;
@@ -21,12 +21,12 @@ const EXCLUSIVE: u16 = 0x200;
 /// IPv6 needs packets of this size.
 const MTU_MIN: u32 = 1280;
 
-pub(super) struct Link {
+pub(super) struct TunnelLink {
     pub(super) route: Netlink,
-    pub(super) device: Device,
+    pub(super) device: DeviceIndex,
 }
 
-impl Link {
+impl TunnelLink {
     /// The device with this name, if it exists.
     pub(super) fn find(name: &str) -> io::Result<Option<Self>> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
@@ -39,17 +39,18 @@ impl Link {
         name: &str,
         kind: &str,
         attributes: &[(u16, &[u8])],
-        data: &Body,
+        data: &NetlinkBody,
     ) -> io::Result<Self> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
-        let mut body = Body::new(&header(0)).text(NAME, name);
+        let mut body = NetlinkBody::new(&header(0)).text(NAME, name);
         for (attribute, value) in attributes {
             body = body.with(*attribute, value);
         }
-        let body = body.nested(INFO, &Body::default().text(INFO_KIND, kind).nested(INFO_DATA, data));
-        send_one(&mut route, Request { kind: NEW_LINK, flags: CREATE | EXCLUSIVE, body: body.0 }).map_err(
-            |error| io::Error::new(error.kind(), format!("cannot create the {kind} device {name}: {error}")),
-        )?;
+        let body = body.nested(INFO, &NetlinkBody::default().text(INFO_KIND, kind).nested(INFO_DATA, data));
+        send_one(&mut route, NetlinkRequest { kind: NEW_LINK, flags: CREATE | EXCLUSIVE, body: body.0 })
+            .map_err(|error| {
+                io::Error::new(error.kind(), format!("cannot create the {kind} device {name}: {error}"))
+            })?;
         Self::find(name)?.ok_or_else(|| io::Error::other(format!("{name} was deleted again")))
     }
 
@@ -57,8 +58,8 @@ impl Link {
     /// addresses. This host sends from them to the pods behind the device, so that their answers take the same way.
     pub(super) fn set_up(&mut self, mtu: u32, overhead: u32, own: &[IpAddr]) -> io::Result<()> {
         let mtu = mtu.saturating_sub(overhead).max(MTU_MIN);
-        let body = Body::new(&header(self.device.0)).number(MTU, mtu);
-        send_one(&mut self.route, Request { kind: NEW_LINK, flags: 0, body: body.0 })?;
+        let body = NetlinkBody::new(&header(self.device.0)).number(MTU, mtu);
+        send_one(&mut self.route, NetlinkRequest { kind: NEW_LINK, flags: 0, body: body.0 })?;
         let is_local = |address: &IpAddr| match address {
             IpAddr::V4(_) => false,
             IpAddr::V6(address) => address.is_unicast_link_local(),
@@ -69,7 +70,7 @@ impl Link {
             .map(|(_, address)| address)
             .collect();
         let stale = present.iter().filter(|address| !own.contains(address));
-        let mut requests: Vec<Request> =
+        let mut requests: Vec<NetlinkRequest> =
             stale.map(|address| addresses::remove(self.device, *address)).collect();
         let missing = own.iter().filter(|address| !present.contains(address));
         requests.extend(missing.map(|address| addresses::add(self.device, *address)));
@@ -84,7 +85,7 @@ impl Link {
 
 /// Whether the device with this index has these addresses.
 pub(super) fn has_addresses(index: u32, wanted: &[IpAddr]) -> io::Result<bool> {
-    let present = addresses::list_of(Device(index))?;
+    let present = addresses::list_of(DeviceIndex(index))?;
     Ok(wanted.iter().all(|address| present.contains(address)))
 }
 

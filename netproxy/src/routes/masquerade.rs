@@ -7,21 +7,21 @@ use std::net::IpAddr;
 
 use super::{overlay, replies, wireguard};
 use crate::compile::nftables::syntax;
-use crate::model::{Family, Range};
+use crate::model::{IpFamily, IpRange};
 
 /// The name of the table.
 pub(crate) const TABLE: &str = "kontiki-masquerade";
 
 /// A script that replaces the table of each address family. `nodes` are the addresses of the nodes in this network. Between
 /// different networks, routers may drop packets with the addresses of pods.
-pub(super) fn table(pods: &[Range], nodes: &BTreeSet<IpAddr>) -> String {
+pub(super) fn table(pods: &[IpRange], nodes: &BTreeSet<IpAddr>) -> String {
     let mut script = String::new();
     let (vxlan, wireguard, mark) = (overlay::DEVICE, wireguard::DEVICE, replies::MARK);
     for range in pods {
         let family = range.family();
         let syntax = syntax(family);
         let (ip, kind) = (syntax.ip, syntax.address);
-        let multicast = if family == Family::V4 { "224.0.0.0/4" } else { "ff00::/8" };
+        let multicast = if family == IpFamily::V4 { "224.0.0.0/4" } else { "ff00::/8" };
         let _ = write!(
             script,
             "add table {ip} {TABLE}
@@ -62,7 +62,7 @@ pub(super) fn change(before: &BTreeSet<IpAddr>, after: &BTreeSet<IpAddr>) -> Opt
     let mut script = String::new();
     for (action, addresses) in [("delete", before.difference(after)), ("add", after.difference(before))] {
         for address in addresses {
-            let ip = syntax(Family::of(*address)).ip;
+            let ip = syntax(IpFamily::of(*address)).ip;
             let _ = writeln!(script, "{action} element {ip} {TABLE} nodes {{ {address} }}");
         }
     }

@@ -11,10 +11,10 @@
 use std::io;
 use std::net::IpAddr;
 
-use super::link::{self, Link};
+use super::link::{self, TunnelLink};
 use super::underlay::Underlay;
-use crate::kernel::addresses::Device;
-use crate::kernel::netlink::{Body, Request, attribute};
+use crate::kernel::addresses::DeviceIndex;
+use crate::kernel::netlink::{NetlinkBody, NetlinkRequest, attribute};
 
 /// The name of the device.
 pub(crate) const DEVICE: &str = "kontiki-vxlan";
@@ -49,18 +49,18 @@ const AF_INET6: u8 = 10;
 const CREATE: u16 = 0x400;
 const REPLACE: u16 = 0x100;
 
-type Hardware = [u8; 6];
+type MacAddress = [u8; 6];
 
 /// An entry in a table of the device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Entry {
+pub(super) enum VxlanEntry {
     /// The hardware address of a gateway.
-    Neighbour(IpAddr, Hardware),
+    Neighbour(IpAddr, MacAddress),
     /// The node that packets to a hardware address are sent to.
-    Forwarding(Hardware, IpAddr),
+    Forwarding(MacAddress, IpAddr),
 }
 
-impl Entry {
+impl VxlanEntry {
     /// The entries for a gateway on the node with the address `remote`.
     pub(super) fn of_tunnel(gateway: IpAddr, remote: IpAddr) -> [Self; 2] {
         let hardware = hardware(remote);
@@ -69,7 +69,7 @@ impl Entry {
 }
 
 /// The hardware address of the device on the node with this address: administered locally, and different for each node.
-fn hardware(node: IpAddr) -> Hardware {
+fn hardware(node: IpAddr) -> MacAddress {
     match node {
         IpAddr::V4(address) => {
             let [a, b, c, d] = address.octets();
@@ -86,12 +86,12 @@ fn hardware(node: IpAddr) -> Hardware {
 }
 
 /// The VXLAN device of this host.
-pub(super) struct Overlay(Link);
+pub(super) struct VxlanOverlay(TunnelLink);
 
-impl Overlay {
+impl VxlanOverlay {
     /// The device, if it exists.
     pub(super) fn find() -> io::Result<Option<Self>> {
-        Ok(Link::find(DEVICE)?.map(Self))
+        Ok(TunnelLink::find(DEVICE)?.map(Self))
     }
 
     /// The device with these addresses. Creates it if it does not exist or belongs to another address of this host.
@@ -116,7 +116,7 @@ impl Overlay {
 
     fn create(underlay: &Underlay) -> io::Result<Self> {
         let is_own = underlay.interface.iter().any(|(address, _)| *address == underlay.address);
-        let data = Body::default()
+        let data = NetlinkBody::default()
             .number(VXLAN_ID, NETWORK)
             .with(VXLAN_LEARNING, &[0])
             .with(VXLAN_PORT, &PORT.to_be_bytes());
@@ -127,7 +127,7 @@ impl Overlay {
             IpAddr::V6(address) => data.with(VXLAN_LOCAL6, &address.octets()),
         };
         let hardware = hardware(underlay.address);
-        Link::create(DEVICE, "vxlan", &[(LINK_ADDRESS, &hardware)], &data).map(Self)
+        TunnelLink::create(DEVICE, "vxlan", &[(LINK_ADDRESS, &hardware)], &data).map(Self)
     }
 
     /// The index of the device.
@@ -135,8 +135,8 @@ impl Overlay {
         self.0.device.0
     }
 
-    fn hardware(&mut self) -> io::Result<Option<Hardware>> {
-        let request = Request { kind: GET_LINK, flags: 0, body: link::header(self.index()).to_vec() };
+    fn hardware(&mut self) -> io::Result<Option<MacAddress>> {
+        let request = NetlinkRequest { kind: GET_LINK, flags: 0, body: link::header(self.index()).to_vec() };
         let answers = self.0.route.query(&request, false)?;
         let attributes = answers.first().and_then(|answer| answer.get(LINK_HEADER..));
         Ok(attributes.and_then(|attributes| attribute(attributes, LINK_ADDRESS)?.try_into().ok()))
@@ -152,12 +152,12 @@ impl Overlay {
     }
 
     /// The entries in the tables of the device.
-    pub(super) fn list(&mut self) -> io::Result<Vec<Entry>> {
+    pub(super) fn list(&mut self) -> io::Result<Vec<VxlanEntry>> {
         let mut entries = Vec::new();
         for family in [AF_UNSPEC, AF_BRIDGE] {
             let mut header = vec![0; NEIGHBOUR_HEADER];
             header[0] = family;
-            let request = Request { kind: GET_NEIGHBOUR, flags: 0, body: header };
+            let request = NetlinkRequest { kind: GET_NEIGHBOUR, flags: 0, body: header };
             let answers = self.0.route.query(&request, true)?;
             entries.extend(answers.iter().filter_map(|answer| decode(answer, self.0.device)));
         }
@@ -165,9 +165,9 @@ impl Overlay {
     }
 
     /// Removes and adds entries.
-    pub(super) fn change(&mut self, removed: &[Entry], added: &[Entry]) -> io::Result<()> {
+    pub(super) fn change(&mut self, removed: &[VxlanEntry], added: &[VxlanEntry]) -> io::Result<()> {
         let device = self.0.device;
-        let removals: Vec<Request> =
+        let removals: Vec<NetlinkRequest> =
             removed.iter().map(|entry| request(DELETE_NEIGHBOUR, 0, device, entry)).collect();
         for outcome in self.0.route.send_requests(&removals)? {
             match outcome {
@@ -175,7 +175,7 @@ impl Overlay {
                 outcome => outcome?,
             }
         }
-        let additions: Vec<Request> =
+        let additions: Vec<NetlinkRequest> =
             added.iter().map(|entry| request(NEW_NEIGHBOUR, CREATE | REPLACE, device, entry)).collect();
         let outcomes = self.0.route.send_requests(&additions)?;
         for (entry, outcome) in added.iter().zip(outcomes) {
@@ -191,11 +191,11 @@ impl Overlay {
     }
 }
 
-fn request(kind: u16, flags: u16, device: Device, entry: &Entry) -> Request {
+fn request(kind: u16, flags: u16, device: DeviceIndex, entry: &VxlanEntry) -> NetlinkRequest {
     let (family, owner, address, hardware) = match entry {
-        Entry::Neighbour(address, hardware) if address.is_ipv4() => (AF_INET, 0, address, hardware),
-        Entry::Neighbour(address, hardware) => (AF_INET6, 0, address, hardware),
-        Entry::Forwarding(hardware, address) => (AF_BRIDGE, OF_DEVICE, address, hardware),
+        VxlanEntry::Neighbour(address, hardware) if address.is_ipv4() => (AF_INET, 0, address, hardware),
+        VxlanEntry::Neighbour(address, hardware) => (AF_INET6, 0, address, hardware),
+        VxlanEntry::Forwarding(hardware, address) => (AF_BRIDGE, OF_DEVICE, address, hardware),
     };
     let mut header = [0; NEIGHBOUR_HEADER];
     header[0] = family;
@@ -206,12 +206,12 @@ fn request(kind: u16, flags: u16, device: Device, entry: &Entry) -> Request {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
     };
-    let body = Body::new(&header).with(NEIGHBOUR_ADDRESS, &address).with(NEIGHBOUR_HARDWARE, hardware);
-    Request { kind, flags, body: body.0 }
+    let body = NetlinkBody::new(&header).with(NEIGHBOUR_ADDRESS, &address).with(NEIGHBOUR_HARDWARE, hardware);
+    NetlinkRequest { kind, flags, body: body.0 }
 }
 
 /// Returns a permanent entry of this device.
-fn decode(message: &[u8], device: Device) -> Option<Entry> {
+fn decode(message: &[u8], device: DeviceIndex) -> Option<VxlanEntry> {
     let (header, attributes) = message.split_at_checked(NEIGHBOUR_HEADER)?;
     let state = u16::from_ne_bytes([header[8], header[9]]);
     if header[4..8] != device.0.to_ne_bytes() || state & PERMANENT == 0 {
@@ -223,8 +223,8 @@ fn decode(message: &[u8], device: Device) -> Option<Entry> {
     };
     let hardware = attribute(attributes, NEIGHBOUR_HARDWARE)?.try_into().ok()?;
     Some(match header[0] {
-        AF_BRIDGE => Entry::Forwarding(hardware, address),
-        _ => Entry::Neighbour(address, hardware),
+        AF_BRIDGE => VxlanEntry::Forwarding(hardware, address),
+        _ => VxlanEntry::Neighbour(address, hardware),
     })
 }
 
@@ -236,10 +236,10 @@ mod tests {
     fn entries_are_decoded_as_they_were_encoded() {
         for (gateway, remote) in [("10.244.1.0", "10.0.9.2"), ("fd00:1::", "fd00::2")] {
             let [gateway, remote] = [gateway, remote].map(|text| text.parse().expect("an address"));
-            for entry in Entry::of_tunnel(gateway, remote) {
-                let message = request(NEW_NEIGHBOUR, 0, Device(7), &entry).body;
-                assert_eq!(decode(&message, Device(7)), Some(entry));
-                assert_eq!(decode(&message, Device(8)), None, "another device");
+            for entry in VxlanEntry::of_tunnel(gateway, remote) {
+                let message = request(NEW_NEIGHBOUR, 0, DeviceIndex(7), &entry).body;
+                assert_eq!(decode(&message, DeviceIndex(7)), Some(entry));
+                assert_eq!(decode(&message, DeviceIndex(8)), None, "another device");
             }
         }
     }
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn nodes_have_different_hardware_addresses() {
         let nodes = ["10.0.0.1", "10.0.1.0", "fd00::1", "fd00::2", "fd00::1:0", "fd01::1"];
-        let mut found: Vec<Hardware> =
+        let mut found: Vec<MacAddress> =
             nodes.iter().map(|node| hardware(node.parse().expect("an address"))).collect();
         assert!(found.iter().all(|hardware| hardware[0] & 3 == 2), "locally administered, for one host");
         found.sort_unstable();

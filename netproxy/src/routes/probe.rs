@@ -6,25 +6,25 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
-use super::overlay::Overlay;
-use super::reach::{Route, Transport};
-use super::table::Table;
+use super::overlay::VxlanOverlay;
+use super::reach::{PodRoute, PodTransport};
+use super::table::KernelRouteTable;
 use super::wireguard::WireGuard;
-use super::{Options, OwnNode, RETRY, RETRY_MAX, Routes, masquerade};
-use crate::host::{Fault, Mechanism};
+use super::{OwnNodeHandle, PodRoutes, RETRY, RETRY_MAX, RouteOptions, masquerade};
+use crate::host::{HostFault, NetworkMechanism};
 use crate::kernel::Nft;
 
 /// A route that no node has. Its removal needs the permission to change routes, and changes nothing.
-const ABSENT: Route = Route {
+const ABSENT: PodRoute = PodRoute {
     to: std::net::IpAddr::V4(Ipv4Addr::BROADCAST),
     prefix: 32,
     via: None,
-    transport: Transport::Direct,
+    transport: PodTransport::Direct,
 };
 
-impl Routes {
-    /// Repeats [`Routes::new`] until it succeeds. A server without a node gives up, because it works without routes.
-    pub(super) async fn open(options: Options) -> Option<Self> {
+impl PodRoutes {
+    /// Repeats [`PodRoutes::new`] until it succeeds. A server without a node gives up, because it works without routes.
+    pub(super) async fn open(options: RouteOptions) -> Option<Self> {
         let mut pause = RETRY;
         loop {
             let error = match Self::new(options.clone()) {
@@ -54,9 +54,9 @@ impl Routes {
     /// # Errors
     /// The kernel rejected a request, or a program is missing.
     pub async fn probe(&self) -> io::Result<()> {
-        Table::open(self.devices)?.change(&[ABSENT], &[])?;
+        KernelRouteTable::open(self.devices)?.change(&[ABSENT], &[])?;
         if self.requires_vxlan() && self.needs_vxlan() {
-            Overlay::ensure(&self.underlay, self.first_addresses())?;
+            VxlanOverlay::ensure(&self.underlay, self.first_addresses())?;
         }
         if self.encrypts {
             WireGuard::ensure(&self.underlay, self.first_addresses()).await?;
@@ -66,8 +66,8 @@ impl Routes {
     }
 }
 
-fn report(own: &OwnNode, error: Option<&io::Error>) {
+fn report(own: &OwnNodeHandle, error: Option<&io::Error>) {
     if let Some(verdict) = &own.verdict {
-        verdict.report_attempt(Mechanism::Routes, error.map(Fault::of_probe), Instant::now());
+        verdict.report_attempt(NetworkMechanism::Routes, error.map(HostFault::of_probe), Instant::now());
     }
 }

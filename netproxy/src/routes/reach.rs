@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::Node;
 
-use super::claims::Claim;
-use super::overlay::Entry;
+use super::claims::NodeNetworkClaim;
+use super::overlay::VxlanEntry;
 use super::underlay::Underlay;
-use super::wireguard::{self, Peer};
-use crate::model::{Family, Range};
+use super::wireguard::{self, WireGuardPeer};
+use crate::model::{IpFamily, IpRange};
 
 /// The annotation with the networks that a node is connected to, separated by commas.
 pub(crate) const NETWORKS: &str = "kontiki.local/networks";
@@ -22,7 +22,7 @@ const ADDRESSES_MAX: usize = 16;
 
 /// How packets for the pods of a node leave this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Transport {
+pub(super) enum PodTransport {
     /// Unchanged, to a node in the same network.
     Direct,
     /// In packets of the VXLAN device.
@@ -35,12 +35,12 @@ pub(super) enum Transport {
 
 /// A route to the pods of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Route {
+pub(super) struct PodRoute {
     pub(super) to: IpAddr,
     pub(super) prefix: u8,
     /// The gateway. The WireGuard device needs none.
     pub(super) via: Option<IpAddr>,
-    pub(super) transport: Transport,
+    pub(super) transport: PodTransport,
 }
 
 /// The routes, tunnel entries and WireGuard peer that this host needs for one node.
@@ -48,19 +48,19 @@ pub(super) struct Route {
 pub(super) struct NodeRouting {
     /// The addresses of the node that pods reach with their own addresses.
     pub(super) addresses: BTreeSet<IpAddr>,
-    pub(super) routes: Vec<Route>,
+    pub(super) routes: Vec<PodRoute>,
     /// The entries of the VXLAN device.
-    pub(super) entries: BTreeSet<Entry>,
+    pub(super) entries: BTreeSet<VxlanEntry>,
     /// How packets are encrypted, if the cluster does so.
-    pub(super) peer: Option<Peer>,
+    pub(super) peer: Option<WireGuardPeer>,
     /// Set for the node on this host.
-    pub(super) own: Option<OwnNode>,
-    pub(super) claim: Claim,
+    pub(super) own: Option<OwnNodeNetwork>,
+    pub(super) claim: NodeNetworkClaim,
 }
 
 /// What the Node object of this host says.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct OwnNode {
+pub(super) struct OwnNodeNetwork {
     /// The first address of each range of its pods.
     pub(super) first: Vec<IpAddr>,
     /// The annotations that other hosts read.
@@ -68,16 +68,16 @@ pub(super) struct OwnNode {
 }
 
 /// The point of view: this host and the ranges of all pods.
-pub(super) struct View<'a> {
+pub(super) struct RoutingView<'a> {
     /// The name of the node on this host, if it has one.
     pub(super) own: Option<&'a str>,
-    pub(super) pods: &'a [Range],
+    pub(super) pods: &'a [IpRange],
     pub(super) underlay: &'a Underlay,
     /// Whether packets between pods are encrypted.
     pub(super) encrypts: bool,
 }
 
-impl View<'_> {
+impl RoutingView<'_> {
     /// This node's own pods need no route. A range that is not part of the pod network gets none either, because a node
     /// could otherwise redirect any packets to itself.
     pub(super) fn reach(&self, node: &Node) -> NodeRouting {
@@ -85,17 +85,17 @@ impl View<'_> {
         let annotation = |name: &str| node.metadata.annotations.as_ref().and_then(|all| all.get(name));
         let addresses = addresses(node);
         let key = annotation(KEY).filter(|key| self.encrypts && wireguard::is_key(key));
-        let claim = Claim {
+        let claim = NodeNetworkClaim {
             is_own: self.own.is_some() && self.own == node.metadata.name.as_deref(),
             created: node.metadata.creation_timestamp.as_ref().map(|time| time.0),
             pods: ranges.clone(),
             key: key.cloned(),
         };
-        let is_used = |address: &IpAddr| self.pods.iter().any(|pods| pods.family() == Family::of(*address));
+        let is_used = |address: &IpAddr| self.pods.iter().any(|pods| pods.family() == IpFamily::of(*address));
         if claim.is_own {
             let published =
                 [NETWORKS, KEY].into_iter().filter_map(|name| Some((name, annotation(name)?.clone())));
-            let own = OwnNode {
+            let own = OwnNodeNetwork {
                 first: ranges.iter().map(|range| range.first()).collect(),
                 published: published.collect(),
             };
@@ -106,8 +106,8 @@ impl View<'_> {
         if self.underlay.interface.iter().any(|(own, _)| addresses.contains(own)) {
             return NodeRouting { claim, ..NodeRouting::default() };
         }
-        let networks: Option<Vec<Range>> =
-            annotation(NETWORKS).map(|text| text.split(',').filter_map(Range::parse).collect());
+        let networks: Option<Vec<IpRange>> =
+            annotation(NETWORKS).map(|text| text.split(',').filter_map(IpRange::parse).collect());
         let is_near = |address: &&IpAddr| self.shares_network(**address, networks.as_deref());
         let near: Vec<IpAddr> = addresses.iter().filter(is_near).copied().collect();
         let far = addresses.iter().find(|address| address.is_ipv4() == self.underlay.address.is_ipv4());
@@ -119,18 +119,21 @@ impl View<'_> {
         if self.encrypts {
             // `wg` refuses a peer with an empty list of ranges.
             let key = key.filter(|_| !ranges.is_empty());
-            reach.peer =
-                key.zip(far).map(|(key, address)| Peer { key: key.clone(), address: *address, pods: ranges });
+            reach.peer = key.zip(far).map(|(key, address)| WireGuardPeer {
+                key: key.clone(),
+                address: *address,
+                pods: ranges,
+            });
             return reach;
         }
         for range in ranges {
             let (to, prefix) = (range.first(), range.bits());
             if let Some(via) = near.iter().find(|address| address.is_ipv4() == to.is_ipv4()) {
-                reach.routes.push(Route { to, prefix, via: Some(*via), transport: Transport::Direct });
+                reach.routes.push(PodRoute { to, prefix, via: Some(*via), transport: PodTransport::Direct });
             } else if let Some(remote) = far {
                 // The first address of the range belongs to the VXLAN device of the node.
-                reach.routes.push(Route { to, prefix, via: Some(to), transport: Transport::Vxlan });
-                reach.entries.extend(Entry::of_tunnel(to, *remote));
+                reach.routes.push(PodRoute { to, prefix, via: Some(to), transport: PodTransport::Vxlan });
+                reach.entries.extend(VxlanEntry::of_tunnel(to, *remote));
             }
         }
         reach
@@ -143,7 +146,7 @@ impl View<'_> {
 
     /// Whether the address is in a network of this host, and this host in one of the networks of the address's node. A node
     /// that has published none is judged by its address alone.
-    fn shares_network(&self, address: IpAddr, networks: Option<&[Range]>) -> bool {
+    fn shares_network(&self, address: IpAddr, networks: Option<&[IpRange]>) -> bool {
         let is_here = self.underlay.networks().iter().any(|network| network.contains(address));
         let mut own = self.underlay.interface.iter().map(|(address, _)| *address);
         is_here
@@ -151,18 +154,18 @@ impl View<'_> {
                 .is_none_or(|networks| own.any(|own| networks.iter().any(|network| network.contains(own))))
     }
 
-    fn ranges(&self, node: &Node) -> Vec<Range> {
+    fn ranges(&self, node: &Node) -> Vec<IpRange> {
         let spec = node.spec.as_ref();
         let mut ranges: Vec<&String> =
             spec.and_then(|spec| spec.pod_cidrs.as_ref()).into_iter().flatten().collect();
         if ranges.is_empty() {
             ranges.extend(spec.and_then(|spec| spec.pod_cidr.as_ref()));
         }
-        let ranges = ranges.into_iter().filter_map(|range| Range::parse(range));
+        let ranges = ranges.into_iter().filter_map(|range| IpRange::parse(range));
         // The kernel refuses a route whose address has bits beyond the prefix.
-        let ranges = ranges.map(|range| Range::around(range.first(), range.bits()));
+        let ranges = ranges.map(|range| IpRange::around(range.first(), range.bits()));
         let is_inside =
-            |range: &Range, pods: &Range| pods.contains(range.first()) && pods.contains(range.last());
+            |range: &IpRange, pods: &IpRange| pods.contains(range.first()) && pods.contains(range.last());
         ranges.filter(|range| self.pods.iter().any(|pods| is_inside(range, pods))).collect()
     }
 }
@@ -208,8 +211,8 @@ mod tests {
     /// Computes the routes from a host with the addresses 10.0.0.1/24 and fd00::1/64. A route through the VXLAN device has the
     /// address of the node in brackets.
     fn check(ranges: &[&str], addresses: &[&str], networks: Option<&str>, expected: &[&str]) {
-        let pods: Vec<Range> =
-            ["10.244.0.0/16", "fd00:1::/56"].iter().filter_map(|range| Range::parse(range)).collect();
+        let pods: Vec<IpRange> =
+            ["10.244.0.0/16", "fd00:1::/56"].iter().filter_map(|range| IpRange::parse(range)).collect();
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
         let underlay = Underlay {
             address: address("10.0.0.1"),
@@ -217,21 +220,21 @@ mod tests {
             mtu: 1500,
         };
         let node = node(ranges, addresses, networks);
-        let view = View { own: Some("own"), pods: &pods, underlay: &underlay, encrypts: false };
+        let view = RoutingView { own: Some("own"), pods: &pods, underlay: &underlay, encrypts: false };
         let reach = view.reach(&node);
         let remote = |gateway: IpAddr| {
-            let [neighbour, forwarding] = Entry::of_tunnel(gateway, address(addresses[0]));
+            let [neighbour, forwarding] = VxlanEntry::of_tunnel(gateway, address(addresses[0]));
             assert!(reach.entries.contains(&neighbour));
             assert!(reach.entries.contains(&forwarding));
             addresses[0]
         };
-        let show = |route: &Route| match route.transport {
-            Transport::Vxlan => format!("{}/{} [{}]", route.to, route.prefix, remote(route.to)),
+        let show = |route: &PodRoute| match route.transport {
+            PodTransport::Vxlan => format!("{}/{} [{}]", route.to, route.prefix, remote(route.to)),
             _ => format!("{}/{} via {}", route.to, route.prefix, route.via.expect("a gateway")),
         };
         let routes: Vec<String> = reach.routes.iter().map(show).collect();
         assert_eq!(routes, expected, "{ranges:?} {addresses:?} {networks:?}");
-        let own = View { own: Some("other"), ..view }.reach(&node);
+        let own = RoutingView { own: Some("other"), ..view }.reach(&node);
         assert!(own.routes.is_empty(), "own pods");
     }
 
@@ -283,18 +286,21 @@ mod tests {
 
     #[test]
     fn packets_are_encrypted_with_the_published_key() {
-        let pods = [Range::parse("10.244.0.0/16").expect("a range")];
+        let pods = [IpRange::parse("10.244.0.0/16").expect("a range")];
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
         let underlay =
             Underlay { address: address("10.0.0.1"), interface: vec![(address("10.0.0.1"), 24)], mtu: 1500 };
-        let view = View { own: None, pods: &pods, underlay: &underlay, encrypts: true };
+        let view = RoutingView { own: None, pods: &pods, underlay: &underlay, encrypts: true };
         let mut node = node(&["10.244.1.0/24", "192.168.0.0/16"], &["10.0.0.2"], Some("10.0.0.0/24"));
         assert_eq!(view.reach(&node).peer, None, "no key yet");
         let key = "sLsG6XK63O8ztIQaIGXfXuYUTmKS0ukXUHwpycjVFjs=";
         node.metadata.annotations.get_or_insert_default().insert(KEY.to_owned(), key.to_owned());
         let reach = view.reach(&node);
-        let pods = vec![Range::parse("10.244.1.0/24").expect("a range")];
-        assert_eq!(reach.peer, Some(Peer { key: key.to_owned(), address: address("10.0.0.2"), pods }));
+        let pods = vec![IpRange::parse("10.244.1.0/24").expect("a range")];
+        assert_eq!(
+            reach.peer,
+            Some(WireGuardPeer { key: key.to_owned(), address: address("10.0.0.2"), pods })
+        );
         assert_eq!(reach.routes, [], "nothing leaves this host in plain text");
         node.spec = None;
         assert_eq!(view.reach(&node).peer, None, "no range yet");
@@ -302,11 +308,11 @@ mod tests {
 
     #[test]
     fn packets_to_a_node_in_another_network_get_the_address_of_their_own() {
-        let pods = [Range::parse("10.244.0.0/16").expect("a range")];
+        let pods = [IpRange::parse("10.244.0.0/16").expect("a range")];
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
         let underlay =
             Underlay { address: address("10.0.0.1"), interface: vec![(address("10.0.0.1"), 24)], mtu: 1500 };
-        let view = View { own: None, pods: &pods, underlay: &underlay, encrypts: false };
+        let view = RoutingView { own: None, pods: &pods, underlay: &underlay, encrypts: false };
         assert_eq!(view.reach(&node(&[], &["10.0.0.2"], None)).addresses.len(), 1);
         assert_eq!(view.reach(&node(&[], &["10.0.9.2"], None)).addresses.len(), 0);
     }

@@ -10,9 +10,9 @@ use std::net::IpAddr;
 
 use netlink_sys::protocols::NETLINK_ROUTE;
 
-use super::reach::{Route, Transport};
-use super::table::{Devices, REPLIES, Table};
-use crate::kernel::netlink::{Body, Netlink, Request};
+use super::reach::{PodRoute, PodTransport};
+use super::table::{KernelRouteTable, REPLIES, TunnelDevices};
+use crate::kernel::netlink::{Netlink, NetlinkBody, NetlinkRequest};
 
 /// The bit in the marks of connections and packets.
 pub(super) const MARK: u32 = 0x2_0000;
@@ -33,14 +33,14 @@ const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 
 /// Routes the answers to these servers through the VXLAN device, and no others.
-pub(super) fn route_to(devices: Devices, servers: &BTreeSet<IpAddr>) -> io::Result<()> {
+pub(super) fn route_to(devices: TunnelDevices, servers: &BTreeSet<IpAddr>) -> io::Result<()> {
     let route = |server: &IpAddr| {
         let prefix = if server.is_ipv4() { 32 } else { 128 };
-        Route { to: *server, prefix, via: None, transport: Transport::Vxlan }
+        PodRoute { to: *server, prefix, via: None, transport: PodTransport::Vxlan }
     };
-    let wanted: Vec<Route> = servers.iter().map(route).collect();
-    let mut table = Table::open_as(REPLIES, devices)?;
-    let stale: Vec<Route> = table.list()?.into_iter().filter(|route| !wanted.contains(route)).collect();
+    let wanted: Vec<PodRoute> = servers.iter().map(route).collect();
+    let mut table = KernelRouteTable::open_as(REPLIES, devices)?;
+    let stale: Vec<PodRoute> = table.list()?.into_iter().filter(|route| !wanted.contains(route)).collect();
     table.change(&stale, &wanted)?;
     for family in [AF_INET, AF_INET6] {
         set_rule(family, servers.iter().any(|server| server.is_ipv4() == (family == AF_INET)))?;
@@ -49,13 +49,13 @@ pub(super) fn route_to(devices: Devices, servers: &BTreeSet<IpAddr>) -> io::Resu
 }
 
 /// Whether the kernel has the routes and the rules for these servers.
-pub(super) fn is_whole(devices: Devices, servers: &BTreeSet<IpAddr>) -> io::Result<bool> {
+pub(super) fn is_whole(devices: TunnelDevices, servers: &BTreeSet<IpAddr>) -> io::Result<bool> {
     if servers.is_empty() {
         return Ok(true);
     }
     let routed: BTreeSet<IpAddr> =
-        Table::open_as(REPLIES, devices)?.list()?.iter().map(|route| route.to).collect();
-    let request = Request { kind: GET_RULE, flags: 0, body: vec![0; HEADER] };
+        KernelRouteTable::open_as(REPLIES, devices)?.list()?.iter().map(|route| route.to).collect();
+    let request = NetlinkRequest { kind: GET_RULE, flags: 0, body: vec![0; HEADER] };
     let rules = Netlink::open(NETLINK_ROUTE)?.query(&request, true)?;
     let has_rule = |server: &IpAddr| {
         let family = if server.is_ipv4() { AF_INET } else { AF_INET6 };
@@ -67,10 +67,12 @@ pub(super) fn is_whole(devices: Devices, servers: &BTreeSet<IpAddr>) -> io::Resu
 fn set_rule(family: u8, is_wanted: bool) -> io::Result<()> {
     let mut header = [0; HEADER];
     (header[0], header[4], header[7]) = (family, REPLIES, TO_TABLE);
-    let body =
-        Body::new(&header).number(PRIORITY, BEFORE_MAIN).number(PACKET_MARK, MARK).number(MARK_MASK, MARK);
+    let body = NetlinkBody::new(&header)
+        .number(PRIORITY, BEFORE_MAIN)
+        .number(PACKET_MARK, MARK)
+        .number(MARK_MASK, MARK);
     let (kind, flags) = if is_wanted { (NEW_RULE, CREATE | EXCLUSIVE) } else { (DELETE_RULE, 0) };
-    let request = Request { kind, flags, body: body.0 };
+    let request = NetlinkRequest { kind, flags, body: body.0 };
     let outcomes = Netlink::open(NETLINK_ROUTE)?.send_requests(&[request])?;
     match outcomes.into_iter().next() {
         // It exists already.

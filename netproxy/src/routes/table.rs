@@ -7,9 +7,9 @@ use std::net::IpAddr;
 
 use netlink_sys::protocols::NETLINK_ROUTE;
 
-use super::reach::{Route, Transport};
-use crate::kernel::netlink::{Body, Netlink, Request, attribute, number};
-use crate::model::Range;
+use super::reach::{PodRoute, PodTransport};
+use crate::kernel::netlink::{Netlink, NetlinkBody, NetlinkRequest, attribute, number};
+use crate::model::IpRange;
 
 const NEW_ROUTE: u16 = 24;
 const DELETE_ROUTE: u16 = 25;
@@ -37,49 +37,49 @@ const AF_INET6: u8 = 10;
 /// Marks the routes of this module. `ip route` shows it as `proto 107`.
 const PROTOCOL: u8 = 107;
 
-pub(super) struct Table {
+pub(super) struct KernelRouteTable {
     route: Netlink,
     number: u8,
-    devices: Devices,
+    devices: TunnelDevices,
     /// The ranges within which the routes of other programs take precedence.
-    shared: Vec<Range>,
+    shared: Vec<IpRange>,
 }
 
 /// The indexes of the devices that routes lead through, as far as they exist.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Devices {
+pub(super) struct TunnelDevices {
     pub(super) vxlan: Option<u32>,
     pub(super) wireguard: Option<u32>,
 }
 
-impl Devices {
-    fn of(self, transport: Transport) -> Option<u32> {
+impl TunnelDevices {
+    fn of(self, transport: PodTransport) -> Option<u32> {
         match transport {
-            Transport::Direct | Transport::Nowhere => None,
-            Transport::Vxlan => self.vxlan,
-            Transport::WireGuard => self.wireguard,
+            PodTransport::Direct | PodTransport::Nowhere => None,
+            PodTransport::Vxlan => self.vxlan,
+            PodTransport::WireGuard => self.wireguard,
         }
     }
 }
 
-impl Table {
+impl KernelRouteTable {
     /// Opens the main table of the network namespace of this process.
-    pub(super) fn open(devices: Devices) -> io::Result<Self> {
+    pub(super) fn open(devices: TunnelDevices) -> io::Result<Self> {
         Self::open_as(MAIN, devices)
     }
 
     /// Opens the table with this number.
-    pub(super) fn open_as(number: u8, devices: Devices) -> io::Result<Self> {
+    pub(super) fn open_as(number: u8, devices: TunnelDevices) -> io::Result<Self> {
         Ok(Self { route: Netlink::open(NETLINK_ROUTE)?, number, devices, shared: Vec::new() })
     }
 
     /// Keeps the routes that other programs have within these ranges.
-    pub(super) fn sharing(self, ranges: &[Range]) -> Self {
+    pub(super) fn sharing(self, ranges: &[IpRange]) -> Self {
         Self { shared: ranges.to_vec(), ..self }
     }
 
     /// Leaves out the routes that would replace or hide one of another program in the shared ranges.
-    pub(super) fn permitted(&mut self, mut routes: BTreeSet<Route>) -> io::Result<BTreeSet<Route>> {
+    pub(super) fn permitted(&mut self, mut routes: BTreeSet<PodRoute>) -> io::Result<BTreeSet<PodRoute>> {
         if self.shared.is_empty() || routes.is_empty() {
             return Ok(routes);
         }
@@ -94,8 +94,12 @@ impl Table {
             {
                 continue;
             }
-            let first =
-                Route { to: range.first(), prefix: range.bits(), via: None, transport: Transport::Direct };
+            let first = PodRoute {
+                to: range.first(),
+                prefix: range.bits(),
+                via: None,
+                transport: PodTransport::Direct,
+            };
             let covered = routes.range(first..).take_while(|route| range.contains(route.to));
             // A wider route that drops packets is meant for the addresses that have no other route.
             taken.extend(covered.filter(|route| leads_somewhere || route.prefix == range.bits()).copied());
@@ -105,19 +109,19 @@ impl Table {
     }
 
     fn dump(&mut self) -> io::Result<Vec<Vec<u8>>> {
-        self.route.query(&Request { kind: GET_ROUTE, flags: 0, body: vec![0; HEADER] }, true)
+        self.route.query(&NetlinkRequest { kind: GET_ROUTE, flags: 0, body: vec![0; HEADER] }, true)
     }
 
     /// The routes that this module has created.
-    pub(super) fn list(&mut self) -> io::Result<Vec<Route>> {
+    pub(super) fn list(&mut self) -> io::Result<Vec<PodRoute>> {
         Ok(self.dump()?.iter().filter_map(|answer| decode(answer, self.number, self.devices)).collect())
     }
 
     /// Removes and adds routes. All of them are tried, also after a failure.
-    pub(super) fn change(&mut self, removed: &[Route], added: &[Route]) -> io::Result<()> {
+    pub(super) fn change(&mut self, removed: &[PodRoute], added: &[PodRoute]) -> io::Result<()> {
         // Another program may have added its route since the last look at the table.
         let mode = if self.shared.is_empty() { REPLACE } else { EXCLUSIVE };
-        let mut requests: Vec<Request> = removed
+        let mut requests: Vec<NetlinkRequest> = removed
             .iter()
             .map(|route| request(DELETE_ROUTE, 0, route, (self.number, self.devices)))
             .collect();
@@ -133,7 +137,7 @@ impl Table {
                 Err(error) if is_removed && error.raw_os_error() == Some(nix::libc::ESRCH) => {}
                 Err(error) if mode == EXCLUSIVE && error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => {
-                    let Route { to, prefix, transport, via } = route;
+                    let PodRoute { to, prefix, transport, via } = route;
                     let via = via.map_or_else(|| format!("{transport:?}"), |via| via.to_string());
                     return Err(io::Error::new(
                         error.kind(),
@@ -147,29 +151,29 @@ impl Table {
     }
 }
 
-fn request(kind: u16, flags: u16, route: &Route, (table, devices): (u8, Devices)) -> Request {
+fn request(kind: u16, flags: u16, route: &PodRoute, (table, devices): (u8, TunnelDevices)) -> NetlinkRequest {
     let family = if route.to.is_ipv4() { AF_INET } else { AF_INET6 };
     let mut header = [0; HEADER];
     (header[0], header[1]) = (family, route.prefix);
     (header[4], header[5], header[7]) = (table, PROTOCOL, UNICAST);
-    if route.transport == Transport::Nowhere {
+    if route.transport == PodTransport::Nowhere {
         header[7] = UNREACHABLE;
     }
     let device = devices.of(route.transport);
     if device.is_some() && route.via.is_some() {
         header[8..12].copy_from_slice(&ON_LINK.to_ne_bytes());
     }
-    let mut body = Body::new(&header).with(TO, &octets(route.to));
+    let mut body = NetlinkBody::new(&header).with(TO, &octets(route.to));
     if let Some(via) = route.via {
         body = body.with(GATEWAY, &octets(via));
     }
     if let Some(device) = device {
         body = body.number(DEVICE, device);
     }
-    if route.transport == Transport::Nowhere {
+    if route.transport == PodTransport::Nowhere {
         body = body.number(PRIORITY, LAST);
     }
-    Request { kind, flags, body: body.0 }
+    NetlinkRequest { kind, flags, body: body.0 }
 }
 
 fn octets(address: IpAddr) -> Vec<u8> {
@@ -187,26 +191,27 @@ fn address(attributes: &[u8], kind: u16) -> Option<IpAddr> {
 }
 
 /// The destination of a route of another program, and whether the route delivers packets.
-fn foreign(message: &[u8], table: u8) -> Option<(Range, bool)> {
+fn foreign(message: &[u8], table: u8) -> Option<(IpRange, bool)> {
     let (header, attributes) = message.split_at_checked(HEADER)?;
     let to = address(attributes, TO).filter(|_| header[4] == table && header[5] != PROTOCOL)?;
-    Some((Range::parse(&format!("{to}/{}", header[1]))?, header[7] == UNICAST))
+    Some((IpRange::parse(&format!("{to}/{}", header[1]))?, header[7] == UNICAST))
 }
 
-fn decode(message: &[u8], table: u8, devices: Devices) -> Option<Route> {
+fn decode(message: &[u8], table: u8, devices: TunnelDevices) -> Option<PodRoute> {
     let (header, attributes) = message.split_at_checked(HEADER)?;
     if header[4] != table || header[5] != PROTOCOL {
         return None;
     }
     let device = number(attributes, DEVICE);
-    let is_through = |transport: &Transport| device.is_some() && device == devices.of(*transport);
+    let is_through = |transport: &PodTransport| device.is_some() && device == devices.of(*transport);
     let transport = match header[7] {
-        UNREACHABLE => Transport::Nowhere,
-        _ => {
-            [Transport::Vxlan, Transport::WireGuard].into_iter().find(is_through).unwrap_or(Transport::Direct)
-        }
+        UNREACHABLE => PodTransport::Nowhere,
+        _ => [PodTransport::Vxlan, PodTransport::WireGuard]
+            .into_iter()
+            .find(is_through)
+            .unwrap_or(PodTransport::Direct),
     };
-    Some(Route {
+    Some(PodRoute {
         to: address(attributes, TO)?,
         prefix: header[1],
         via: address(attributes, GATEWAY),
@@ -220,16 +225,16 @@ mod tests {
 
     #[test]
     fn routes_are_decoded_as_they_were_encoded() {
-        let devices = Devices { vxlan: Some(7), wireguard: Some(8) };
+        let devices = TunnelDevices { vxlan: Some(7), wireguard: Some(8) };
         for (to, via, transport) in [
-            ("10.244.1.0", Some("10.0.0.2"), Transport::Direct),
-            ("fd00:1::", Some("fd00::2"), Transport::Direct),
-            ("10.244.1.0", Some("10.244.1.0"), Transport::Vxlan),
-            ("10.244.0.0", None, Transport::WireGuard),
-            ("10.244.0.0", None, Transport::Nowhere),
+            ("10.244.1.0", Some("10.0.0.2"), PodTransport::Direct),
+            ("fd00:1::", Some("fd00::2"), PodTransport::Direct),
+            ("10.244.1.0", Some("10.244.1.0"), PodTransport::Vxlan),
+            ("10.244.0.0", None, PodTransport::WireGuard),
+            ("10.244.0.0", None, PodTransport::Nowhere),
         ] {
             let via = via.map(|via| via.parse().expect("valid"));
-            let route = Route { to: to.parse().expect("valid"), prefix: 24, via, transport };
+            let route = PodRoute { to: to.parse().expect("valid"), prefix: 24, via, transport };
             let mut body = request(NEW_ROUTE, 0, &route, (MAIN, devices)).body;
             assert_eq!(decode(&body, MAIN, devices), Some(route));
             assert_eq!(decode(&body, REPLIES, devices), None, "a route of another table");
@@ -240,8 +245,10 @@ mod tests {
 
     #[test]
     fn routes_can_be_listed_without_permissions() {
-        let routes =
-            Table::open(Devices::default()).expect("every kernel supports rtnetlink").list().expect("a list");
+        let routes = KernelRouteTable::open(TunnelDevices::default())
+            .expect("every kernel supports rtnetlink")
+            .list()
+            .expect("a list");
         assert!(routes.iter().all(|route| route.prefix > 0), "{routes:?}");
     }
 }

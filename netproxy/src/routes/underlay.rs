@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use netlink_sys::protocols::NETLINK_ROUTE;
 
-use crate::kernel::netlink::{Netlink, Request, attribute, number};
-use crate::model::Range;
+use crate::kernel::netlink::{Netlink, NetlinkRequest, attribute, number};
+use crate::model::IpRange;
 
 const GET_LINK: u16 = 18;
 const LINK_HEADER: usize = 16;
@@ -45,7 +45,7 @@ impl Underlay {
     /// The kernel rejected a request.
     pub(super) fn read(address: IpAddr) -> io::Result<Self> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
-        let request = Request { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] };
+        let request = NetlinkRequest { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] };
         let all: Vec<DeviceAddress> =
             route.query(&request, true)?.iter().filter_map(|answer| decode(answer)).collect();
         let device = all.iter().find(|assigned| assigned.address == address).map(|assigned| assigned.device);
@@ -62,11 +62,11 @@ impl Underlay {
 
     /// The networks that hosts share with this one. An address without a network, such as one that moves between hosts, is no
     /// part of them.
-    pub(super) fn networks(&self) -> Vec<Range> {
+    pub(super) fn networks(&self) -> Vec<IpRange> {
         let full = |address: &IpAddr| if address.is_ipv4() { 32 } else { 128 };
         let shared = self.interface.iter().filter(|(address, prefix)| *prefix < full(address));
-        let mut networks: Vec<Range> =
-            shared.map(|(address, prefix)| Range::around(*address, *prefix)).collect();
+        let mut networks: Vec<IpRange> =
+            shared.map(|(address, prefix)| IpRange::around(*address, *prefix)).collect();
         networks.sort_unstable();
         networks.dedup();
         networks
@@ -76,7 +76,7 @@ impl Underlay {
 fn mtu_of(route: &mut Netlink, device: u32) -> io::Result<u32> {
     let mut header = vec![0; LINK_HEADER];
     header[4..8].copy_from_slice(&device.to_ne_bytes());
-    let answers = route.query(&Request { kind: GET_LINK, flags: 0, body: header }, false)?;
+    let answers = route.query(&NetlinkRequest { kind: GET_LINK, flags: 0, body: header }, false)?;
     let attributes = answers.first().and_then(|answer| answer.get(LINK_HEADER..));
     Ok(attributes.and_then(|attributes| number(attributes, LINK_MTU)).unwrap_or(MTU))
 }

@@ -10,11 +10,11 @@ use std::process::Stdio;
 
 use tokio::io::AsyncWriteExt as _;
 
-use super::link::Link;
+use super::link::TunnelLink;
 use super::underlay::Underlay;
-use crate::kernel::netlink::Body;
+use crate::kernel::netlink::NetlinkBody;
 use crate::kernel::tool;
-use crate::model::Range;
+use crate::model::IpRange;
 
 /// The name of the device.
 pub(crate) const DEVICE: &str = "kontiki-wg";
@@ -27,10 +27,10 @@ const KEY_LENGTH: usize = 44;
 
 /// A node that packets are encrypted for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Peer {
+pub(super) struct WireGuardPeer {
     pub(super) key: String,
     pub(super) address: IpAddr,
-    pub(super) pods: Vec<Range>,
+    pub(super) pods: Vec<IpRange>,
 }
 
 /// The WireGuard device of this host.
@@ -54,18 +54,18 @@ pub(super) fn is_key(text: &str) -> bool {
 
 /// Whether the device exists.
 pub(super) fn exists() -> io::Result<bool> {
-    Ok(Link::find(DEVICE)?.is_some())
+    Ok(TunnelLink::find(DEVICE)?.is_some())
 }
 
 /// Removes the device, if it exists.
 pub(super) fn remove() -> io::Result<()> {
-    Link::find(DEVICE)?.map(Link::remove).transpose().map(drop)
+    TunnelLink::find(DEVICE)?.map(TunnelLink::remove).transpose().map(drop)
 }
 
 impl WireGuard {
     /// The device with these addresses. Creates it and its key if necessary.
     pub(super) async fn ensure(underlay: &Underlay, own: &[IpAddr]) -> io::Result<Self> {
-        let mut link = match Link::find(DEVICE)? {
+        let mut link = match TunnelLink::find(DEVICE)? {
             Some(link) => link,
             None => create().await?,
         };
@@ -87,14 +87,14 @@ impl WireGuard {
     }
 
     /// Replaces the peers. Connections to those that stay are not interrupted.
-    pub(super) async fn set_peers(&self, peers: impl Iterator<Item = &Peer>) -> io::Result<()> {
+    pub(super) async fn set_peers(&self, peers: impl Iterator<Item = &WireGuardPeer>) -> io::Result<()> {
         let configuration = configuration(&self.private_key, peers);
         wg(&["syncconf", DEVICE, "/dev/stdin"], &configuration).await.map(drop)
     }
 }
 
-async fn create() -> io::Result<Link> {
-    let refused = match Link::create(DEVICE, "wireguard", &[], &Body::default()) {
+async fn create() -> io::Result<TunnelLink> {
+    let refused = match TunnelLink::create(DEVICE, "wireguard", &[], &NetlinkBody::default()) {
         Err(error) if error.kind() != io::ErrorKind::PermissionDenied => error,
         created => return created,
     };
@@ -107,13 +107,13 @@ async fn create() -> io::Result<Link> {
             format!("{refused}; cannot run wireguard-go instead: {error}; load the module wireguard, or install wireguard-go"),
         )
     })?;
-    let created = if status.success() { Link::find(DEVICE)? } else { None };
+    let created = if status.success() { TunnelLink::find(DEVICE)? } else { None };
     created.ok_or_else(|| io::Error::other(format!("{refused}; wireguard-go ended with {status}")))
 }
 
-fn configuration<'a>(private_key: &str, peers: impl Iterator<Item = &'a Peer>) -> String {
+fn configuration<'a>(private_key: &str, peers: impl Iterator<Item = &'a WireGuardPeer>) -> String {
     let mut text = format!("[Interface]\nPrivateKey = {private_key}\nListenPort = {PORT}\n");
-    for Peer { key, address, pods } in peers {
+    for WireGuardPeer { key, address, pods } in peers {
         let pods: Vec<String> = pods.iter().map(ToString::to_string).collect();
         let endpoint = SocketAddr::new(*address, PORT);
         let _ = write!(
@@ -151,8 +151,8 @@ mod tests {
 
     #[test]
     fn each_peer_has_an_endpoint_and_the_ranges_of_its_pods() {
-        let range = |text| Range::parse(text).expect("a range");
-        let peer = Peer {
+        let range = |text| IpRange::parse(text).expect("a range");
+        let peer = WireGuardPeer {
             key: KEY.to_owned(),
             address: "fd00::2".parse().expect("an address"),
             pods: vec![range("10.244.2.0/24"), range("fd00:244:0:2::/64")],

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use runtime::panics;
-use runtime::turns::Turns;
+use controller_runtime::fair_queue::FairQueue;
+use controller_runtime::panics;
 use tokio::time::Instant;
 
-use crate::diff::{Change, FrontendKey};
-use crate::model::{Backends, Frontend, ServiceId};
+use crate::diff::{FrontendChange, FrontendKey};
+use crate::model::{Frontend, FrontendBackends, ServiceId};
 
 /// Size at which a step takes no further change. It is about the number of elements, each of which takes `nft` 20 µs.
 pub(super) const STEP_SIZE: usize = 5000;
@@ -22,30 +22,30 @@ const CHAIN_SIZE: usize = 10;
 const REJECTED_PAUSE: Duration = Duration::from_secs(600);
 
 /// An address with a port, or a node port. It can pass from one frontend to another.
-type Socket = (Option<IpAddr>, FrontendKey);
+type FrontendSocket = (Option<IpAddr>, FrontendKey);
 
 #[derive(Default)]
-pub(super) struct Backlog {
-    waiting: BTreeMap<ServiceId, Waiting>,
+pub(super) struct SyncBacklog {
+    waiting: BTreeMap<ServiceId, PendingChanges>,
     /// The Services in `queued`, in their order. Some may have no changes any more.
-    turns: Turns<ServiceId>,
+    turns: FairQueue<ServiceId>,
     queued: BTreeSet<ServiceId>,
     /// The sockets that waiting changes give up. No other change may take one first.
-    released: BTreeMap<Socket, (ServiceId, FrontendKey)>,
+    released: BTreeMap<FrontendSocket, (ServiceId, FrontendKey)>,
     /// Groups of Services from a rejected step, each of which gets a step of its own.
     trials: VecDeque<Vec<ServiceId>>,
-    rejected: BTreeMap<ServiceId, Rejection>,
+    rejected: BTreeMap<ServiceId, RejectionBackoff>,
 }
 
 /// The changes of one Service. There is at least one.
 #[derive(Default)]
-struct Waiting {
-    changes: BTreeMap<FrontendKey, Change>,
+struct PendingChanges {
+    changes: BTreeMap<FrontendKey, FrontendChange>,
     /// The next step continues here, so that a Service that changes all the time reaches its last ports.
     next: Option<FrontendKey>,
 }
 
-struct Rejection {
+struct RejectionBackoff {
     count: u32,
     at: Instant,
     due: Instant,
@@ -53,16 +53,16 @@ struct Rejection {
 
 /// Changes that are applied together.
 #[derive(Default)]
-pub(super) struct Step {
-    pub(super) changes: Vec<Change>,
+pub(super) struct SyncBatch {
+    pub(super) changes: Vec<FrontendChange>,
     /// The Services that are tried, if this is a trial.
     tried: Option<Vec<ServiceId>>,
     size: usize,
 }
 
-impl Backlog {
+impl SyncBacklog {
     /// Replaces the changes of a Service.
-    pub(super) fn set(&mut self, id: &ServiceId, changes: Vec<Change>) {
+    pub(super) fn set(&mut self, id: &ServiceId, changes: Vec<FrontendChange>) {
         let before = self.waiting.remove(id).unwrap_or_default();
         for socket in before.changes.values().flat_map(released) {
             self.released.remove(&socket);
@@ -85,7 +85,7 @@ impl Backlog {
         self.rejected.keys().next()
     }
 
-    /// When [`Backlog::next`] has work.
+    /// When [`SyncBacklog::next`] has work.
     pub(super) fn due(&self, now: Instant) -> Option<Instant> {
         match self.trials.is_empty() && self.queued.is_empty() {
             true => self.rejected.values().map(|rejection| rejection.due).min(),
@@ -93,8 +93,8 @@ impl Backlog {
         }
     }
 
-    /// Takes the next step, which may be empty. The caller passes it to [`Backlog::accept`] or [`Backlog::reject`].
-    pub(super) fn next(&mut self, now: Instant) -> Step {
+    /// Takes the next step, which may be empty. The caller passes it to [`SyncBacklog::accept`] or [`SyncBacklog::reject`].
+    pub(super) fn next(&mut self, now: Instant) -> SyncBatch {
         if self.trials.is_empty()
             && let Some((id, rejection)) =
                 self.rejected.iter_mut().find(|(_, rejection)| rejection.due <= now)
@@ -102,7 +102,7 @@ impl Backlog {
             rejection.due = now + REJECTED_PAUSE;
             self.trials.push_back(vec![id.clone()]);
         }
-        let mut step = Step { tried: self.trials.pop_front(), ..Step::default() };
+        let mut step = SyncBatch { tried: self.trials.pop_front(), ..SyncBatch::default() };
         if let Some(tried) = step.tried.clone() {
             tried.iter().for_each(|id| self.take_of(id, &mut step));
             return step;
@@ -121,7 +121,7 @@ impl Backlog {
         step
     }
 
-    pub(super) fn accept(&mut self, step: &Step) {
+    pub(super) fn accept(&mut self, step: &SyncBatch) {
         for id in step.tried.iter().flatten() {
             self.rejected.remove(id);
             self.queue(id);
@@ -129,7 +129,11 @@ impl Backlog {
     }
 
     /// Takes back a step that has failed. Returns a Service if that is the cause.
-    pub(super) fn reject(&mut self, Step { changes, tried, .. }: Step, now: Instant) -> Option<ServiceId> {
+    pub(super) fn reject(
+        &mut self,
+        SyncBatch { changes, tried, .. }: SyncBatch,
+        now: Instant,
+    ) -> Option<ServiceId> {
         let ids: BTreeSet<ServiceId> = changes.iter().map(|change| change.service.clone()).collect();
         for mut change in changes.into_iter().rev() {
             // A frontend that was only removed for its sockets has the rest of its change still waiting.
@@ -143,7 +147,7 @@ impl Backlog {
         }
         if let Some([id]) = tried.as_deref() {
             let count = self.rejected.get(id).map_or(1, |before| before.count.saturating_add(1));
-            self.rejected.insert(id.clone(), Rejection { count, at: now, due: now + REJECTED_PAUSE });
+            self.rejected.insert(id.clone(), RejectionBackoff { count, at: now, due: now + REJECTED_PAUSE });
             return Some(id.clone());
         }
         // A single Service is tried once more, because the cause may have been another program.
@@ -154,8 +158,8 @@ impl Backlog {
     }
 
     /// Adds changes of a Service to a step: one, and more while the step has room.
-    fn take_of(&mut self, id: &ServiceId, step: &mut Step) {
-        while let Some(Waiting { changes, next }) = self.waiting.get(id) {
+    fn take_of(&mut self, id: &ServiceId, step: &mut SyncBatch) {
+        while let Some(PendingChanges { changes, next }) = self.waiting.get(id) {
             let after = next.and_then(|next| changes.range(next..).next());
             let key = *after.or(changes.first_key_value()).expect("a waiting Service has a change").0;
             let mut needed = Vec::from_iter(self.take(id, key));
@@ -174,7 +178,7 @@ impl Backlog {
     }
 
     /// Takes the change that gives up a socket. If it must not be in this step, its frontend is removed until its turn.
-    fn take_holder(&mut self, socket: Socket, step: &Step) -> Option<Change> {
+    fn take_holder(&mut self, socket: FrontendSocket, step: &SyncBatch) -> Option<FrontendChange> {
         let (id, key) = self.released.get(&socket)?.clone();
         let change = self.take(&id, key)?;
         let is_wanted =
@@ -182,19 +186,19 @@ impl Backlog {
         if change.new.is_none() || (is_wanted && step.size < 4 * STEP_SIZE) {
             return Some(change);
         }
-        let Change { service, old, new, .. } = change;
-        self.put(Change { service: id, key, old: None, new });
-        Some(Change { service, key, old, new: None })
+        let FrontendChange { service, old, new, .. } = change;
+        self.put(FrontendChange { service: id, key, old: None, new });
+        Some(FrontendChange { service, key, old, new: None })
     }
 
-    fn put(&mut self, change: Change) {
+    fn put(&mut self, change: FrontendChange) {
         let id = change.service.clone();
         self.released.extend(released(&change).map(|socket| (socket, (id.clone(), change.key))));
         self.waiting.entry(id.clone()).or_default().changes.insert(change.key, change);
         self.queue(&id);
     }
 
-    fn take(&mut self, id: &ServiceId, key: FrontendKey) -> Option<Change> {
+    fn take(&mut self, id: &ServiceId, key: FrontendKey) -> Option<FrontendChange> {
         let changes = &mut self.waiting.get_mut(id)?.changes;
         let change = changes.remove(&key)?;
         if changes.is_empty() {
@@ -211,21 +215,25 @@ impl Backlog {
     }
 }
 
-fn sockets(Frontend { cluster, external, port, family, .. }: &Frontend) -> impl Iterator<Item = Socket> {
+fn sockets(
+    Frontend { cluster, external, port, family, .. }: &Frontend,
+) -> impl Iterator<Item = FrontendSocket> {
     let addresses = cluster.iter().chain(external).map(|address| (Some(*address), port.port));
     let all = addresses.chain(port.node_port.map(|number| (None, number)));
     all.map(|(address, number)| (address, (*family, port.protocol, number)))
 }
 
-fn released(change: &Change) -> impl Iterator<Item = Socket> {
-    let kept: BTreeSet<Socket> = change.old.iter().flat_map(|_| &change.new).flat_map(sockets).collect();
+fn released(change: &FrontendChange) -> impl Iterator<Item = FrontendSocket> {
+    let kept: BTreeSet<FrontendSocket> =
+        change.old.iter().flat_map(|_| &change.new).flat_map(sockets).collect();
     change.old.iter().flat_map(sockets).filter(move |socket| !kept.contains(socket))
 }
 
 /// Estimates the work for a change, in the proxy and in the kernel.
-pub(super) fn size(change: &Change) -> usize {
+pub(super) fn size(change: &FrontendChange) -> usize {
     let of = |frontend: &Frontend| {
-        let backends = if let Backends::To(backends) = &frontend.anywhere { backends.len() } else { 0 };
+        let backends =
+            if let FrontendBackends::To(backends) = &frontend.anywhere { backends.len() } else { 0 };
         let chains = if frontend.affinity.is_some() || frontend.external_local { backends } else { 0 };
         let sources = frontend.guard.as_ref().map_or(0, |guard| guard.sources.len());
         sockets(frontend).count() * (backends + 2) + chains * CHAIN_SIZE + sources

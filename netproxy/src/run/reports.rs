@@ -3,34 +3,34 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use runtime::events::Style;
-use runtime::{Client, Metadata, Recorder, Regarding, Severity};
+use controller_runtime::events::EventApi;
+use controller_runtime::{Client, EventRecorder, EventType, ObjectMetadata, ObjectReference};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::inputs::Inputs;
+use crate::inputs::ProxyInputs;
 use crate::model::ServiceId;
 use crate::views::SERVICES;
 
 /// Time after which a change of a Service repeats its report. The event has expired by then.
 const REPEAT_AFTER: Duration = Duration::from_secs(3600);
 
-pub(super) struct Reports {
-    recorder: Recorder,
+pub(super) struct ServiceReporter {
+    recorder: EventRecorder,
     node: String,
     /// The last report about each Service that has omissions.
     written: BTreeMap<ServiceId, (Vec<String>, Instant)>,
 }
 
-impl Reports {
+impl ServiceReporter {
     pub(super) fn new(client: Client, node: &str) -> Self {
         // The task of the recorder ends when it is dropped.
-        let recorder = Recorder::start(client, "kube-proxy", Style::Count, CancellationToken::new());
+        let recorder = EventRecorder::start(client, "kube-proxy", EventApi::Count, CancellationToken::new());
         Self { recorder, node: node.to_owned(), written: BTreeMap::new() }
     }
 
     /// Reports the parts of a changed Service that no node serves.
-    pub(super) fn omissions(&mut self, inputs: &Inputs, id: &ServiceId) {
+    pub(super) fn omissions(&mut self, inputs: &ProxyInputs, id: &ServiceId) {
         let (omissions, before) = (inputs.omissions(id), self.written.remove(id));
         let Some(regarding) = regarding(inputs, id).filter(|_| !omissions.is_empty()) else { return };
         let recent = before.filter(|(said, at)| *said == omissions && at.elapsed() < REPEAT_AFTER);
@@ -41,7 +41,7 @@ impl Reports {
         self.written.insert(id.clone(), recent.unwrap_or((omissions, Instant::now())));
     }
 
-    pub(super) fn rejection(&self, inputs: &Inputs, id: &ServiceId, error: &std::io::Error) {
+    pub(super) fn rejection(&self, inputs: &ProxyInputs, id: &ServiceId, error: &std::io::Error) {
         tracing::warn!(namespace = id.namespace, name = id.name, %error, "the kernel rejects the rules of a Service");
         // The error quotes rules, which may be those of other Services.
         let message = format!(
@@ -50,12 +50,15 @@ impl Reports {
             self.node
         );
         if let Some(regarding) = regarding(inputs, id) {
-            self.recorder.event(regarding, Severity::Warning, "RulesRejected", message);
+            self.recorder.event(regarding, EventType::Warning, "RulesRejected", message);
         }
     }
 }
 
-fn regarding(inputs: &Inputs, id: &ServiceId) -> Option<Regarding> {
+fn regarding(inputs: &ProxyInputs, id: &ServiceId) -> Option<ObjectReference> {
     let (ServiceId { namespace, name }, uid) = (id.clone(), inputs.uid(id)?.to_owned());
-    Some(Regarding::new(&SERVICES, &Metadata { namespace, name, uid, ..Metadata::default() }))
+    Some(ObjectReference::new(
+        &SERVICES,
+        &ObjectMetadata { namespace, name, uid, ..ObjectMetadata::default() },
+    ))
 }

@@ -4,26 +4,26 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use controller_runtime::panics;
 use futures::future::OptionFuture;
-use runtime::panics;
 use tokio::time::Instant;
 
-use super::backlog::Backlog;
-use super::reports::Reports;
-use super::{Options, RETRY, dns_frontends};
-use crate::balancer::Exposures;
+use super::backlog::SyncBacklog;
+use super::reports::ServiceReporter;
+use super::{RETRY, ServiceProxyOptions, dns_frontends};
+use crate::balancer::ServiceExposures;
 use crate::compile::nftables::TABLE;
-use crate::diff::{Applied, Change};
+use crate::diff::{AppliedFrontends, FrontendChange};
 use crate::foreign::PodSet;
-use crate::health::Health;
-use crate::host::{Fault, Mechanism, Verdict};
-use crate::inputs::{COMPONENT, Inputs};
-use crate::kernel::{self, Presence};
-use crate::metrics::Metrics;
-use crate::model::{Family, Frontend, ServiceId};
-use crate::plane::Plane;
-use crate::troubles::{self, Trouble};
-use crate::watches::Changes;
+use crate::health::HealthServers;
+use crate::host::{HostFault, NetworkMechanism, NetworkReadiness};
+use crate::inputs::{COMPONENT, ProxyInputs};
+use crate::kernel::{self, TableMonitor};
+use crate::metrics::ProxyMetrics;
+use crate::model::{Frontend, IpFamily, ServiceId};
+use crate::problems::{self, NetworkProblem};
+use crate::proxier::Proxier;
+use crate::watches::InputChanges;
 
 /// How long changes are collected before they are applied together: long enough for the burst of a rollout, and short
 /// enough that the delay does not matter.
@@ -33,42 +33,47 @@ const COALESCE: Duration = Duration::from_millis(10);
 const RESETS_MAX: u32 = 3;
 
 /// Where the results go, besides the kernel.
-pub(super) struct Outputs {
+pub(super) struct SyncOutputs {
     /// `None` if another proxy implements Services, and has the ports.
-    pub(super) health: Option<Health>,
-    pub(super) exposures: Exposures,
-    pub(super) reports: Reports,
+    pub(super) health: Option<HealthServers>,
+    pub(super) exposures: ServiceExposures,
+    pub(super) reports: ServiceReporter,
 }
 
-pub(super) struct Proxy<P> {
+pub(super) struct ServiceProxy<P> {
     node: String,
     has_services: bool,
-    inputs: Inputs,
+    inputs: ProxyInputs,
     /// Frontends that belong to no Service object.
     fixed: Vec<Frontend>,
-    applied: Applied,
-    backlog: Backlog,
+    applied: AppliedFrontends,
+    backlog: SyncBacklog,
     plane: P,
     pod_set: Option<PodSet>,
     /// Whether the kernel has what `applied` says.
     is_applied: bool,
-    family: Family,
-    outputs: Outputs,
-    metrics: Metrics,
-    verdict: Option<Verdict>,
+    family: IpFamily,
+    outputs: SyncOutputs,
+    metrics: ProxyMetrics,
+    verdict: Option<NetworkReadiness>,
 }
 
-impl<P: Plane> Proxy<P> {
-    pub(super) fn new(options: &Options, inputs: Inputs, plane: P, outputs: Outputs) -> Self {
+impl<P: Proxier> ServiceProxy<P> {
+    pub(super) fn new(
+        options: &ServiceProxyOptions,
+        inputs: ProxyInputs,
+        plane: P,
+        outputs: SyncOutputs,
+    ) -> Self {
         Self {
             node: options.node.clone(),
             has_services: options.has_services,
             inputs,
             fixed: dns_frontends(options),
-            family: Family::of(options.addresses[0]),
+            family: IpFamily::of(options.addresses[0]),
             outputs,
-            applied: Applied::default(),
-            backlog: Backlog::default(),
+            applied: AppliedFrontends::default(),
+            backlog: SyncBacklog::default(),
             plane,
             pod_set: options.foreign_pods.clone().map(PodSet::new),
             is_applied: false,
@@ -77,11 +82,11 @@ impl<P: Plane> Proxy<P> {
         }
     }
 
-    pub(super) async fn follow(mut self, mut watched: Changes) {
-        let mut table = Presence::of(TABLE, self.family);
+    pub(super) async fn follow(mut self, mut watched: InputChanges) {
+        let mut table = TableMonitor::of(TABLE, self.family);
         loop {
             let rejected = self.backlog.first_rejected().map(|id| format!("{}/{}", id.namespace, id.name));
-            troubles::set(Trouble::RejectedService, rejected);
+            problems::set(NetworkProblem::RejectedService, rejected);
             let due = self.backlog.due(Instant::now());
             let result = tokio::select! {
                 is_open = watched.apply_next(&mut self.inputs) => {
@@ -114,17 +119,17 @@ impl<P: Plane> Proxy<P> {
     }
 
     /// Applies everything again until the kernel accepts it: first what it had accepted, and then the newest objects.
-    async fn recover(&mut self, mut error: io::Error, watched: &mut Changes) {
+    async fn recover(&mut self, mut error: io::Error, watched: &mut InputChanges) {
         let mut rejections = 0;
         loop {
             tracing::warn!(%error, "failed to apply service rules, retrying");
-            troubles::note(Trouble::ServiceRules, &error);
+            problems::note(NetworkProblem::ServiceRules, &error);
             let was_applied = std::mem::take(&mut self.is_applied);
             self.metrics.failed();
-            let fault = self.plane.probe().await.err().map(|error| Fault::of_probe(&error));
+            let fault = self.plane.probe().await.err().map(|error| HostFault::of_probe(&error));
             rejections = if fault.is_some() || was_applied { 0 } else { rejections + 1 };
             if let Some(verdict) = &self.verdict {
-                verdict.report_attempt(Mechanism::Services, fault, std::time::Instant::now());
+                verdict.report_attempt(NetworkMechanism::Services, fault, std::time::Instant::now());
             }
             tokio::time::sleep(if was_applied { COALESCE } else { RETRY }).await;
             watched.apply_waiting(&mut self.inputs);
@@ -169,7 +174,7 @@ impl<P: Plane> Proxy<P> {
             kernel::tune_connection_tracking();
         }
         if let Some(verdict) = &self.verdict {
-            verdict.report_attempt(Mechanism::Services, None, std::time::Instant::now());
+            verdict.report_attempt(NetworkMechanism::Services, None, std::time::Instant::now());
         }
         self.metrics.synced(began.elapsed(), services(&all).len());
         self.is_applied = true;
@@ -207,7 +212,7 @@ impl<P: Plane> Proxy<P> {
     }
 
     /// After a panic, the Service keeps its rules.
-    fn changes(&mut self, id: &ServiceId) -> Vec<Change> {
+    fn changes(&mut self, id: &ServiceId) -> Vec<FrontendChange> {
         let computed = || {
             self.outputs.reports.omissions(&self.inputs, id);
             self.applied.changes_of(id, self.inputs.frontends(id, &self.node))
@@ -218,7 +223,7 @@ impl<P: Plane> Proxy<P> {
 
     /// Tells load balancers about the backends of these Services.
     fn publish(&mut self, changed: &BTreeSet<ServiceId>) {
-        let Outputs { health, exposures, .. } = &mut self.outputs;
+        let SyncOutputs { health, exposures, .. } = &mut self.outputs;
         health.iter().for_each(|health| health.set_leaving(self.inputs.is_leaving));
         for id in changed {
             let name = format_args!("{}/{}", id.namespace, id.name);
@@ -244,6 +249,6 @@ async fn contained(work: impl Future<Output = io::Result<()>>) -> io::Result<()>
     ended.unwrap_or_else(|| Err(io::Error::other("the proxy panicked; see the log above")))
 }
 
-fn services(changes: &[Change]) -> BTreeSet<ServiceId> {
+fn services(changes: &[FrontendChange]) -> BTreeSet<ServiceId> {
     changes.iter().map(|change| change.service.clone()).collect()
 }

@@ -10,8 +10,8 @@ use kube::client::Body;
 
 use super::backlog::{STEP_SIZE, size};
 use super::*;
-use crate::diff::Change;
-use crate::plane::Plane;
+use crate::diff::FrontendChange;
+use crate::proxier::Proxier;
 
 /// What the simulated kernel and API server have received.
 #[derive(Default)]
@@ -35,7 +35,7 @@ struct Rig<F> {
 }
 
 impl Simulated {
-    fn apply(&self, is_reset: bool, changes: &[Change]) -> io::Result<()> {
+    fn apply(&self, is_reset: bool, changes: &[FrontendChange]) -> io::Result<()> {
         let has = |port| changes.iter().flat_map(|change| &change.new).any(|new| new.port.port == port);
         assert!(!has(667), "an injected fault");
         let mut host = self.0.lock().unwrap();
@@ -63,14 +63,14 @@ impl Simulated {
     }
 }
 
-impl Plane for Simulated {
+impl Proxier for Simulated {
     const HAS_TABLE: bool = false;
 
-    async fn reset(&mut self, _: &[Frontend], changes: &[Change]) -> io::Result<()> {
+    async fn reset(&mut self, _: &[Frontend], changes: &[FrontendChange]) -> io::Result<()> {
         self.apply(true, changes)
     }
 
-    async fn change(&mut self, changes: &[Change]) -> io::Result<()> {
+    async fn change(&mut self, changes: &[FrontendChange]) -> io::Result<()> {
         tokio::time::sleep(Duration::from_millis(100)).await;
         self.apply(false, changes)
     }
@@ -85,10 +85,10 @@ impl Plane for Simulated {
 }
 
 fn start() -> Rig<impl Fn(&str, Option<Service>)> {
-    let options = Options {
+    let options = ServiceProxyOptions {
         node: "a".into(),
         addresses: vec![[10, 0, 0, 1].into()],
-        openings: Openings::default(),
+        openings: NodeExposure::default(),
         reservations: Default::default(),
         dns_listen: ([127, 0, 0, 1], 0).into(),
         dns_address: None,
@@ -98,7 +98,7 @@ fn start() -> Rig<impl Fn(&str, Option<Service>)> {
         foreign_pods: None,
         mode: ProxyMode::Nftables,
         upstreams: Vec::new(),
-        metrics: Metrics::default(),
+        metrics: ProxyMetrics::default(),
         verdict: None,
     };
     let host = Arc::new(Mutex::new(Host::default()));
@@ -111,13 +111,13 @@ fn start() -> Rig<impl Fn(&str, Option<Service>)> {
             Ok::<_, Infallible>(http::Response::new(Body::from(b"{}".to_vec())))
         }
     });
-    let reports = Reports::new(runtime::Client::new(Client::new(api, "default")), "a");
-    let resolver = Arc::new(Resolver::new(empty_zone(&options), Vec::new()));
-    let inputs = Inputs::new(empty_state(&options), resolver, Quarantine::default());
-    let outputs = Outputs { health: None, exposures: Exposures::default(), reports };
-    let (watched, send) = Changes::of_services();
+    let reports = ServiceReporter::new(controller_runtime::Client::new(Client::new(api, "default")), "a");
+    let resolver = Arc::new(DnsResolver::new(empty_zone(&options), Vec::new()));
+    let inputs = ProxyInputs::new(empty_state(&options), resolver, Quarantine::default());
+    let outputs = SyncOutputs { health: None, exposures: ServiceExposures::default(), reports };
+    let (watched, send) = InputChanges::of_services();
     let running =
-        tokio::spawn(Proxy::new(&options, inputs, Simulated(host.clone()), outputs).follow(watched));
+        tokio::spawn(ServiceProxy::new(&options, inputs, Simulated(host.clone()), outputs).follow(watched));
     Rig { host, send, _running: AbortOnDropHandle::new(running) }
 }
 

@@ -21,7 +21,7 @@ const QUESTIONS: usize = 3;
 const NEIGHBOUR_SOLICITATION: u8 = 135;
 
 /// A hardware address, and an IP address for which it has answered.
-type Answer = ([u8; 6], IpAddr);
+type ProbeAnswer = ([u8; 6], IpAddr);
 
 /// Whether a neighbour answers for `address`. Outside the networks of this host, none can. The call blocks for a moment.
 ///
@@ -53,7 +53,7 @@ pub fn is_answered(address: IpAddr) -> io::Result<bool> {
     Ok(false)
 }
 
-fn receive(socket: &OwnedFd, answers: &mut BTreeSet<Answer>) -> io::Result<()> {
+fn receive(socket: &OwnedFd, answers: &mut BTreeSet<ProbeAnswer>) -> io::Result<()> {
     let end = Instant::now() + ANSWER_WAIT;
     let mut frame = [0; 128];
 
@@ -83,7 +83,7 @@ fn question(hardware: [u8; 6], target: IpAddr) -> Vec<u8> {
 }
 
 /// Decodes a packet of ARP or a neighbour advertisement. The offsets include the Ethernet header.
-fn answer(frame: &[u8]) -> Option<Answer> {
+fn answer(frame: &[u8]) -> Option<ProbeAnswer> {
     const HARDWARE_SOURCE: usize = 6;
     const ETHER_TYPE: usize = 12;
     const ARP_SENDER: usize = 28;

@@ -2,7 +2,7 @@
 //! with IPv4 and IPv6.
 
 use crate::net::{FAMILIES, Net};
-use crate::planes::{Proxied, TestedPlane};
+use crate::proxiers::{ProxierFixture, TestedProxier};
 use crate::request::{Flow, request};
 
 /// `(service, from, to, answer)`.
@@ -123,7 +123,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
 ];
 
 /// Tests every row and returns the differences.
-pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<String> {
+pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> Vec<String> {
     let mut wrong = Vec::new();
     for &(service, from, to, answer) in CASES {
         proxied.set(service);

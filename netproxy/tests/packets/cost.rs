@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use netproxy::diff::Applied;
-use netproxy::model::{Endpoint, Port, Protocol, Service, ServiceId, Slice, State};
-use netproxy::plane::Plane;
+use netproxy::diff::AppliedFrontends;
+use netproxy::model::{
+    PortEndpoint, Protocol, Service, ServiceId, ServiceModel, ServicePort, SliceEndpoints,
+};
+use netproxy::proxier::Proxier;
 use nix::sys::resource::{UsageWho, getrusage};
 use tokio::runtime::Runtime;
 
@@ -22,7 +24,7 @@ pub fn sizes() -> Vec<u32> {
 
 /// Returns the bytes that the change of one Service takes, for each number of Services, and prints all measurements.
 #[allow(clippy::print_stderr, reason = "the figures are for people")]
-pub fn measure<P: Plane>(name: &str, runtime: &Runtime, plane: &mut P) -> Vec<u64> {
+pub fn measure<P: Proxier>(name: &str, runtime: &Runtime, plane: &mut P) -> Vec<u64> {
     sizes()
         .into_iter()
         .map(|size| {
@@ -53,14 +55,14 @@ struct Costs {
     change: Cost,
 }
 
-fn measure_one<P: Plane>(size: u32, runtime: &Runtime, plane: &mut P) -> Costs {
-    let mut state = State::default();
+fn measure_one<P: Proxier>(size: u32, runtime: &Runtime, plane: &mut P) -> Costs {
+    let mut state = ServiceModel::default();
     for number in 0..size {
         let (service, slice) = objects(number, 3);
         state.set_service(service.id.clone(), Some(service));
         state.set_slice(slice);
     }
-    let mut applied = Applied::default();
+    let mut applied = AppliedFrontends::default();
     let all: BTreeSet<ServiceId> = state.services().cloned().collect();
     let changes = applied.changes(&all, |id| state.frontends(id, "here"));
     let begin =
@@ -81,7 +83,7 @@ fn measure_one<P: Plane>(size: u32, runtime: &Runtime, plane: &mut P) -> Costs {
     Costs { begin, change }
 }
 
-fn cost<P: Plane>(plane: &mut P, act: impl FnOnce(&mut P)) -> Cost {
+fn cost<P: Proxier>(plane: &mut P, act: impl FnOnce(&mut P)) -> Cost {
     let (bytes, cpu, began) = (plane.sent_bytes(), cpu(), Instant::now());
     act(plane);
     let wall = began.elapsed();
@@ -104,9 +106,9 @@ pub fn ms(time: Duration) -> f64 {
 }
 
 /// Returns a Service with its own address and its own backends.
-fn objects(number: u32, backends: u32) -> (Service, Slice) {
+fn objects(number: u32, backends: u32) -> (Service, SliceEndpoints) {
     let id = ServiceId { namespace: "default".into(), name: format!("service-{number:05}") };
-    let port = Port { name: "http".into(), protocol: Protocol::Tcp, port: 80, node_port: None };
+    let port = ServicePort { name: "http".into(), protocol: Protocol::Tcp, port: 80, node_port: None };
     let address = |network: u32, number: u32| IpAddr::from(Ipv4Addr::from_bits((network << 24) + number));
     let service = Service {
         id: id.clone(),
@@ -120,7 +122,7 @@ fn objects(number: u32, backends: u32) -> (Service, Slice) {
         external_local: false,
         ..Service::default()
     };
-    let endpoints = (0..backends).map(|backend| Endpoint {
+    let endpoints = (0..backends).map(|backend| PortEndpoint {
         port_name: "http".into(),
         protocol: Protocol::Tcp,
         address: (address(10, 0x00f4_0000 + number * 4 + backend), 8080).into(),
@@ -129,6 +131,6 @@ fn objects(number: u32, backends: u32) -> (Service, Slice) {
         hints: Default::default(),
         serving_while_terminating: false,
     });
-    let slice = Slice { service: id, name: "slice".into(), endpoints: endpoints.collect() };
+    let slice = SliceEndpoints { service: id, name: "slice".into(), endpoints: endpoints.collect() };
     (service, slice)
 }

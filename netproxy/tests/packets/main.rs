@@ -8,8 +8,8 @@ mod cases;
 mod cost;
 mod net;
 mod openings;
-mod planes;
 mod policies;
+mod proxiers;
 mod repairs;
 mod request;
 mod scenarios;
@@ -18,27 +18,28 @@ mod service;
 
 use net::Net;
 use netproxy::kernel::Ipvs;
-use planes::Proxied;
+use proxiers::ProxierFixture;
 
 #[test]
 fn nftables_handles_every_case() {
     let Some(net) = Net::new("nft", &["ip", "nft", "conntrack"]) else { return };
-    net.inside("node", || drop(run_all(&net, Proxied::new(&net, planes::nftables(true)))));
+    net.inside("node", || drop(run_all(&net, ProxierFixture::new(&net, proxiers::nftables(true)))));
 }
 
 #[test]
 fn the_rules_for_an_old_nft_handle_every_case() {
     let Some(net) = Net::new("old", &["ip", "nft", "conntrack"]) else { return };
-    let wrong = net.inside("node", || cases::run(&net, &mut Proxied::new(&net, planes::nftables(false))));
+    let wrong =
+        net.inside("node", || cases::run(&net, &mut ProxierFixture::new(&net, proxiers::nftables(false))));
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
 #[test]
 fn ipvs_handles_every_case() {
     let Some(net) = Net::new("ipvs", &["ip", "nft", "conntrack"]) else { return };
-    net.inside("node", || match planes::ipvs() {
+    net.inside("node", || match proxiers::ipvs() {
         Ok(plane) => {
-            run_all(&net, Proxied::new(&net, plane))
+            run_all(&net, ProxierFixture::new(&net, plane))
                 .into_plane()
                 .remove_all()
                 .expect("everything can be removed");
@@ -52,9 +53,9 @@ fn ipvs_handles_every_case() {
 fn ipvs_and_nftables_open_ports_only_at_the_chosen_addresses() {
     let Some(net) = Net::new("open", &["ip", "nft", "conntrack"]) else { return };
     net.inside("node", || {
-        let mut wrong = openings::run(&net, |ranges| planes::nftables_at(true, ranges));
-        match planes::ipvs() {
-            Ok(_) => wrong.extend(openings::run(&net, |ranges| planes::ipvs_at(ranges).expect("IPVS"))),
+        let mut wrong = openings::run(&net, |ranges| proxiers::nftables_at(true, ranges));
+        match proxiers::ipvs() {
+            Ok(_) => wrong.extend(openings::run(&net, |ranges| proxiers::ipvs_at(ranges).expect("IPVS"))),
             Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
         }
         assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
@@ -65,7 +66,7 @@ fn ipvs_and_nftables_open_ports_only_at_the_chosen_addresses() {
 fn cost_with_nftables_depends_only_on_the_change() {
     let Some(net) = Net::new("cost", &["ip", "nft", "conntrack"]) else { return };
     net.inside("node", || {
-        let (runtime, mut plane) = planes::nftables(true);
+        let (runtime, mut plane) = proxiers::nftables(true);
         assert_constant(&cost::measure("nftables", &runtime, &mut plane));
     });
 }
@@ -73,7 +74,7 @@ fn cost_with_nftables_depends_only_on_the_change() {
 #[test]
 fn cost_with_ipvs_depends_only_on_the_change() {
     let Some(net) = Net::new("costi", &["ip", "nft", "conntrack"]) else { return };
-    net.inside("node", || match planes::ipvs() {
+    net.inside("node", || match proxiers::ipvs() {
         Ok((runtime, mut plane)) => assert_constant(&cost::measure("ipvs", &runtime, &mut plane)),
         Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
     });
@@ -86,9 +87,9 @@ fn ipvs_and_nftables_forward_sctp() {
         return net::skip(&format!("the kernel does not support SCTP: {error}"));
     }
     net.inside("node", || {
-        sctp::check(&net, Proxied::new(&net, planes::nftables(true)));
-        match planes::ipvs() {
-            Ok(plane) => sctp::check(&net, Proxied::new(&net, plane)),
+        sctp::check(&net, ProxierFixture::new(&net, proxiers::nftables(true)));
+        match proxiers::ipvs() {
+            Ok(plane) => sctp::check(&net, ProxierFixture::new(&net, plane)),
             Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
         }
     });
@@ -113,7 +114,10 @@ fn assert_constant(bytes: &[u64]) {
     assert!(most - least <= least / 10, "{bytes:?}");
 }
 
-fn run_all<'a, P: planes::TestedPlane>(net: &'a Net, mut proxied: Proxied<'a, P>) -> Proxied<'a, P> {
+fn run_all<'a, P: proxiers::TestedProxier>(
+    net: &'a Net,
+    mut proxied: ProxierFixture<'a, P>,
+) -> ProxierFixture<'a, P> {
     let mut wrong = cases::run(net, &mut proxied);
     wrong.extend(policies::run(net, &mut proxied));
     wrong.extend(scenarios::run(net, &mut proxied));

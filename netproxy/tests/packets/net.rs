@@ -12,13 +12,13 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 
-use netproxy::model::Family;
+use netproxy::model::IpFamily;
 use nix::sched::{CloneFlags, setns};
 
 use crate::service::{NODE_PORT, SERVICE_PORT};
 
 /// The address families that every case is tested with.
-pub const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
+pub const FAMILIES: [IpFamily; 2] = [IpFamily::V4, IpFamily::V6];
 /// The port that pods listen on.
 pub const PORT: u16 = 8080;
 
@@ -81,13 +81,13 @@ impl Net {
     }
 
     /// The address of a host.
-    pub fn address(&self, host: &str, family: Family) -> IpAddr {
+    pub fn address(&self, host: &str, family: IpFamily) -> IpAddr {
         let (_, v4, v6) = HOSTS.iter().find(|(name, ..)| *name == host).expect("a host");
         pick(family, v4, v6)
     }
 
     /// The address and port of a destination in the table of cases.
-    pub fn destination(&self, to: &str, family: Family) -> SocketAddr {
+    pub fn destination(&self, to: &str, family: IpFamily) -> SocketAddr {
         if HOSTS.iter().any(|(host, ..)| *host == to) {
             return (self.address(to, family), PORT).into();
         }
@@ -170,7 +170,7 @@ impl Net {
         self.ip("node", &format!("link add to-{host} type veth peer name eth0 netns {name}"));
         self.ip("node", &format!("link set to-{host} up"));
         self.ip(host, "link set eth0 up");
-        let (v4, v6) = (self.address(host, Family::V4), self.address(host, Family::V6));
+        let (v4, v6) = (self.address(host, IpFamily::V4), self.address(host, IpFamily::V6));
         self.add_addresses(host, "eth0", &format!("{v4}/24"), &format!("{v6}/64"));
     }
 
@@ -201,8 +201,8 @@ pub fn skip(why: &str) {
     skipped::report!("no packet was sent, because {why}");
 }
 
-fn pick(family: Family, v4: &str, v6: &str) -> IpAddr {
-    let text = if family == Family::V4 { v4 } else { v6 };
+fn pick(family: IpFamily, v4: &str, v6: &str) -> IpAddr {
+    let text = if family == IpFamily::V4 { v4 } else { v6 };
     text.parse().expect("an address")
 }
 

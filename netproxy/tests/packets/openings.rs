@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 
-use netproxy::model::{Family, OpenRanges, Openings, Range};
+use netproxy::model::{IpFamily, IpRange, NodeExposure, OpenRanges};
 use tokio::runtime::Runtime;
 
 use crate::cases::differences;
 use crate::net::{FAMILIES, Net};
-use crate::planes::{Proxied, TestedPlane};
+use crate::proxiers::{ProxierFixture, TestedProxier};
 use crate::request::{Flow, request};
 
 /// A row as in `cases`. `bridge:80` is the port of the Service at the node's address in the pod network.
@@ -49,16 +49,16 @@ const NODES: &[(&str, &str, &[Case])] = &[
 ];
 
 /// Tests every row, each node with a new plane, and returns the differences.
-pub fn run<P: TestedPlane>(net: &Net, plane: impl Fn(&OpenRanges) -> (Runtime, P)) -> Vec<String> {
+pub fn run<P: TestedProxier>(net: &Net, plane: impl Fn(&OpenRanges) -> (Runtime, P)) -> Vec<String> {
     let proxy = |ranges: &str, external: &str| {
         let ranges =
-            OpenRanges::new(ranges.split_whitespace().map(|range| Range::parse(range).expect("a range")));
+            OpenRanges::new(ranges.split_whitespace().map(|range| IpRange::parse(range).expect("a range")));
         let external: Vec<IpAddr> =
             external.split_whitespace().map(|ip| ip.parse().expect("an address")).collect();
         let [node, bridge] =
             ["nodeport", "bridge"].map(|to| FAMILIES.map(|family| net.destination(to, family).ip()));
-        let mut proxied = Proxied::new(net, plane(&ranges));
-        proxied.set_openings(Openings::new(ranges, &node, &external, &[node, bridge].concat()));
+        let mut proxied = ProxierFixture::new(net, plane(&ranges));
+        proxied.set_openings(NodeExposure::new(ranges, &node, &external, &[node, bridge].concat()));
         proxied
     };
     let mut wrong = Vec::new();
@@ -77,7 +77,7 @@ pub fn run<P: TestedPlane>(net: &Net, plane: impl Fn(&OpenRanges) -> (Runtime, P
     // The ports of the earlier run close, and a family without a range has none.
     proxy("192.0.2.0/24", "").set("ab");
     net.clear_flows();
-    for (family, answer) in [(Family::V4, "ab node"), (Family::V6, "refused")] {
+    for (family, answer) in [(IpFamily::V4, "ab node"), (IpFamily::V6, "refused")] {
         let seen = request(net, Flow::Tcp, "client", net.destination("nodeport", family), answer);
         wrong.extend(
             (seen != answer)

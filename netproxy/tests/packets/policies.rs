@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::ObjectKey;
 use json_tree::{Value, json};
-use netproxy::compile::nftables::Transaction;
-use netproxy::kernel::Tables;
-use netproxy::policy::{State, TABLE, base, connect_as_ingress};
-use runtime::Key;
+use netproxy::compile::nftables::NftTransaction;
+use netproxy::kernel::NftTables;
+use netproxy::policy::{PolicyState, TABLE, base, connect_as_ingress};
 
 use crate::cases::differences;
 use crate::cost::{cpu, ms};
 use crate::net::{FAMILIES, Net, PORT};
-use crate::planes::{self, Proxied, TestedPlane};
+use crate::proxiers::{self, ProxierFixture, TestedProxier};
 use crate::request::Connection;
 
 /// The direction, its rules, and checks: `FROM>TO:ANSWER`, or `FROM>TO:TCP/UDP`. `-` is silence.
@@ -52,16 +52,22 @@ const CASES: &[(&str, &str, &str)] = &[
 
 struct Enforced {
     runtime: tokio::runtime::Runtime,
-    tables: Tables,
-    states: [State; 2],
-    transaction: Transaction,
+    tables: NftTables,
+    states: [PolicyState; 2],
+    transaction: NftTransaction,
 }
 
 impl Enforced {
     fn new() -> Self {
-        let transaction = Transaction { before: FAMILIES.map(base).concat(), ..Transaction::new(TABLE) };
-        let states = FAMILIES.map(|family| State::new("here", family));
-        Self { runtime: planes::runtime(), tables: Tables::open().expect("netfilter"), states, transaction }
+        let transaction =
+            NftTransaction { before: FAMILIES.map(base).concat(), ..NftTransaction::new(TABLE) };
+        let states = FAMILIES.map(|family| PolicyState::new("here", family));
+        Self {
+            runtime: proxiers::runtime(),
+            tables: NftTables::open().expect("netfilter"),
+            states,
+            transaction,
+        }
     }
 
     fn namespace(&mut self, name: &str, label: &str) {
@@ -70,7 +76,7 @@ impl Enforced {
         });
     }
 
-    fn pod(&mut self, key: &Key, app: &str, is_here: bool, addresses: &Value) {
+    fn pod(&mut self, key: &ObjectKey, app: &str, is_here: bool, addresses: &Value) {
         let pod = json!({
             "metadata": {"namespace": key.namespace, "name": key.name, "labels": {"app": app}},
             "spec": {"nodeName": is_here.then_some("here"), "containers": [{"ports": [{"name": is_here.then_some("web"), "containerPort": PORT}]}]},
@@ -88,23 +94,23 @@ impl Enforced {
             json_tree::from_value(json!({"metadata": {"namespace": "x", "name": app}, "spec": spec}))
                 .expect("a policy");
         let policy = (!direction.is_empty()).then(|| Arc::new(policy));
-        self.states.iter_mut().for_each(|state| state.set_policy(&Key::new("x", app), policy.clone()));
+        self.states.iter_mut().for_each(|state| state.set_policy(&ObjectKey::new("x", app), policy.clone()));
     }
 
     fn commit(&mut self) {
         self.states.iter_mut().for_each(|state| state.flush(&mut self.transaction));
         self.runtime.block_on(self.tables.commit(&self.transaction)).expect("the kernel takes the change");
-        self.transaction = Transaction::new(TABLE);
+        self.transaction = NftTransaction::new(TABLE);
     }
 }
 
 /// Tests every row, then changes of labels, and returns the differences.
-pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<String> {
+pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> Vec<String> {
     let (mut enforced, mut wrong) = (Enforced::new(), Vec::new());
     let addresses = |host| json!(FAMILIES.map(|family| json!({"ip": net.address(host, family)})));
     for (namespace, name) in [("x", "a"), ("x", "b"), ("y", "c")] {
         enforced.namespace(namespace, namespace);
-        enforced.pod(&Key::new(namespace, name), name, name != "c", &addresses(name));
+        enforced.pod(&ObjectKey::new(namespace, name), name, name != "c", &addresses(name));
     }
     let mut check = |enforced: &mut Enforced, title: &str, checks: &str| {
         enforced.commit();
@@ -125,13 +131,13 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
     }
     enforced.policy("a", "Ingress", "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'x'}}, 'podSelector': {'matchLabels': {'app': 'b'}}}]}");
     enforced.commit();
-    enforced.pod(&Key::new("y", "c"), "b", false, &addresses("c"));
+    enforced.pod(&ObjectKey::new("y", "c"), "b", false, &addresses("c"));
     check(&mut enforced, "the label of a pod", "c>a:-");
     enforced.namespace("y", "x");
     check(&mut enforced, "the label of a namespace", "c>a:a");
-    enforced.pod(&Key::new("y", "newer"), "c", false, &addresses("c"));
+    enforced.pod(&ObjectKey::new("y", "newer"), "c", false, &addresses("c"));
     check(&mut enforced, "an address that is used again", "c>a:-");
-    enforced.pod(&Key::new("y", "forged"), "c", false, &addresses("a"));
+    enforced.pod(&ObjectKey::new("y", "forged"), "c", false, &addresses("a"));
     check(&mut enforced, "another node reports the address of the pod", "c>a:- b>a:a");
     enforced.policy("a", "", "");
     check(&mut enforced, "no policy", "c>a:a");
@@ -153,12 +159,12 @@ pub fn check_ingress(net: &Net) {
             matches!(tokio::time::timeout(patience, connecting).await, Ok(Ok(_)))
         };
         let seen = net
-            .inside(from, || planes::runtime().block_on(futures::future::join_all(FAMILIES.map(connects))));
+            .inside(from, || proxiers::runtime().block_on(futures::future::join_all(FAMILIES.map(connects))));
         assert_eq!(seen, [is_allowed; 2], "{title}");
     };
     let addresses = json!(FAMILIES.map(|family| json!({"ip": net.address("a", family)})));
     enforced.namespace("x", "x");
-    enforced.pod(&Key::new("x", "a"), "a", true, &addresses);
+    enforced.pod(&ObjectKey::new("x", "a"), "a", true, &addresses);
     check(&mut enforced, "no policy", "c", true);
     let sources = FAMILIES.map(|family| net.address("client", family));
     for node in ["one", "two"] {
@@ -198,7 +204,7 @@ pub fn measure(size: u32) -> [u64; 2] {
     let pod = |enforced: &mut Enforced, number: u32, app: u32| {
         let addresses = json!([{"ip": std::net::Ipv4Addr::from_bits(0x0af4_0000 + number)}]);
         enforced.pod(
-            &Key::new("x", number.to_string()),
+            &ObjectKey::new("x", number.to_string()),
             &app.to_string(),
             number.is_multiple_of(10),
             &addresses,

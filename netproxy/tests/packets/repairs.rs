@@ -1,33 +1,34 @@
 //! Another program removes what the IPVS plane has put into the kernel, or an earlier version has left too much there.
 
-use netproxy::compile::ipvs::{Command, ServerKey, SetElement};
+use netproxy::compile::ipvs::{IpvsCommand, SetElement, VirtualServerKey};
 use netproxy::kernel::Ipvs;
-use netproxy::model::{Family, Protocol};
+use netproxy::model::{IpFamily, Protocol};
 
 use crate::net::{self, FAMILIES, Net};
-use crate::planes::{self, Proxied};
+use crate::proxiers::{self, ProxierFixture};
 use crate::request::{Flow, request};
 
 #[test]
 fn ipvs_objects_that_are_removed_come_back() {
     let Some(net) = Net::new("audit", &["ip", "nft", "conntrack"]) else { return };
     net.inside("node", || {
-        let mut proxied = match planes::ipvs() {
+        let mut proxied = match proxiers::ipvs() {
             Ok((runtime, mut plane)) => {
                 assert!(!plane.repair().expect("the kernel answers"), "nothing is missing at first");
-                Proxied::new(&net, (runtime, plane))
+                ProxierFixture::new(&net, (runtime, plane))
             }
             Err(error) => return net::skip(&format!("the kernel does not support IPVS: {error}")),
         };
-        let key = ServerKey { protocol: Protocol::Tcp, address: net.destination("cluster", Family::V4) };
-        let backend = net.destination("b", Family::V4);
+        let key =
+            VirtualServerKey { protocol: Protocol::Tcp, address: net.destination("cluster", IpFamily::V4) };
+        let backend = net.destination("b", IpFamily::V4);
         let other = || Ipvs::open().expect("the kernel has IPVS");
         let execute = |command| other().execute(&[command]).expect("the kernel accepts it");
         let ip = |words| drop(net.on_node("ip", words));
         let damages: [(&str, &dyn Fn()); 7] = [
-            ("a virtual server", &|| execute(Command::RemoveServer(key))),
-            ("a backend", &|| execute(Command::RemoveBackend(key, backend))),
-            ("a weight", &|| execute(Command::DrainBackend(key, backend))),
+            ("a virtual server", &|| execute(IpvsCommand::RemoveServer(key))),
+            ("a backend", &|| execute(IpvsCommand::RemoveBackend(key, backend))),
+            ("a weight", &|| execute(IpvsCommand::DrainBackend(key, backend))),
             ("the addresses", &|| ip("addr flush dev kube-ipvs0")),
             ("the link", &|| ip("link set kube-ipvs0 down")),
             ("a setting", &|| std::fs::write("/proc/sys/net/ipv4/vs/conntrack", "0").expect("a setting")),
@@ -57,8 +58,8 @@ fn ipvs_objects_that_are_removed_come_back() {
 fn ipvs_objects_that_lock_a_host_out_go_without_the_api() {
     let Some(net) = Net::new("lock", &["ip", "nft", "conntrack"]) else { return };
     net.inside("node", || {
-        let mut proxied = match planes::ipvs() {
-            Ok(plane) => Proxied::new(&net, plane),
+        let mut proxied = match proxiers::ipvs() {
+            Ok(plane) => ProxierFixture::new(&net, plane),
             Err(error) => return net::skip(&format!("the kernel does not support IPVS: {error}")),
         };
         let assert_answer = |to, wanted| {
@@ -73,12 +74,12 @@ fn ipvs_objects_that_lock_a_host_out_go_without_the_api() {
 
         // The objects of this version stay.
         proxied.set("ab announced");
-        planes::runtime().block_on(netproxy::end_lockout());
+        proxiers::runtime().block_on(netproxy::end_lockout());
         assert_answer("balancer", "ab node");
 
-        for (family, ip) in [(Family::V4, "ip"), (Family::V6, "ip6")] {
+        for (family, ip) in [(IpFamily::V4, "ip"), (IpFamily::V6, "ip6")] {
             let own = net.address("node", family);
-            let commands = [Command::AddElement(SetElement::Service(own)), Command::AddAddress(own)];
+            let commands = [IpvsCommand::AddElement(SetElement::Service(own)), IpvsCommand::AddAddress(own)];
             Ipvs::open().unwrap().execute(&commands).unwrap();
             net.on_node(
                 "nft",
@@ -87,7 +88,7 @@ fn ipvs_objects_that_lock_a_host_out_go_without_the_api() {
         }
         assert_answer("node", "refused");
 
-        planes::runtime().block_on(netproxy::end_lockout());
+        proxiers::runtime().block_on(netproxy::end_lockout());
         assert_answer("node", "n kept");
         assert_answer("cluster", "ab node");
     });

@@ -4,10 +4,10 @@ use std::net::UdpSocket;
 use std::process::Command;
 use std::time::Duration;
 
-use netproxy::model::Family;
+use netproxy::model::IpFamily;
 
 use crate::net::{FAMILIES, Net};
-use crate::planes::{Proxied, TestedPlane};
+use crate::proxiers::{ProxierFixture, TestedProxier};
 use crate::request::{Connection, Datagrams, Flow, next_port, once, outcome, request};
 use crate::service::{AFFINITY, LOW_NODE_PORT, NODE_PORT};
 
@@ -17,7 +17,7 @@ const DATAGRAMS_LOST_MAX: usize = 3;
 const CHOICES_MAX: usize = 16;
 
 /// Runs every scenario and returns the errors.
-pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<String> {
+pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> Vec<String> {
     let mut wrong = Vec::new();
     for family in FAMILIES {
         let stories = [
@@ -71,7 +71,7 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
 fn packets_for_the_node_have_no_mark(net: &Net) -> Result<(), String> {
     let chain = "add chain ip marks input { type filter hook input priority 200; meta mark != 0 drop; }";
     net.on_node("nft", &format!("add table ip marks; {chain}"));
-    let answer = request(net, Flow::Udp, "client", net.destination("node", Family::V4), "n kept");
+    let answer = request(net, Flow::Udp, "client", net.destination("node", IpFamily::V4), "n kept");
     net.on_node("nft", "delete table ip marks");
     if answer == "n kept" { Ok(()) } else { Err(format!("a packet for the node keeps its mark: {answer}")) }
 }
@@ -116,10 +116,10 @@ fn loopback_is_private(net: &Net) -> Result<(), String> {
 }
 
 /// A removed backend gets no new connections and keeps its existing ones, even if it was the last backend.
-fn a_removed_backend_keeps_connections<P: TestedPlane>(
+fn a_removed_backend_keeps_connections<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
-    family: Family,
+    proxied: &mut ProxierFixture<'_, P>,
+    family: IpFamily,
 ) -> Result<(), String> {
     let to = net.destination("cluster", family);
     proxied.set("a");
@@ -135,10 +135,10 @@ fn a_removed_backend_keeps_connections<P: TestedPlane>(
 }
 
 /// The replies of a direct connection are not taken for those of an earlier connection from the same port to the Service.
-fn a_port_reaches_a_service_and_then_its_backend<P: TestedPlane>(
+fn a_port_reaches_a_service_and_then_its_backend<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
-    family: Family,
+    proxied: &mut ProxierFixture<'_, P>,
+    family: IpFamily,
 ) -> Result<(), String> {
     if !P::SHARES_PORTS {
         return Ok(());
@@ -153,10 +153,10 @@ fn a_port_reaches_a_service_and_then_its_backend<P: TestedPlane>(
 }
 
 /// UDP flows go to another backend when theirs is removed, and to the first backend when a Service gets one.
-fn datagrams_reach_new_backends<P: TestedPlane>(
+fn datagrams_reach_new_backends<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
-    family: Family,
+    proxied: &mut ProxierFixture<'_, P>,
+    family: IpFamily,
 ) -> Result<(), String> {
     for to in ["cluster", "nodeport", "external"] {
         let to = net.destination(to, family);
@@ -178,10 +178,10 @@ fn datagrams_reach_new_backends<P: TestedPlane>(
 }
 
 /// A UDP flow stays with its backend while the other backends of the Service come and go.
-fn datagrams_keep_a_remaining_backend<P: TestedPlane>(
+fn datagrams_keep_a_remaining_backend<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
-    family: Family,
+    proxied: &mut ProxierFixture<'_, P>,
+    family: IpFamily,
 ) -> Result<(), String> {
     for to in ["cluster", "nodeport"] {
         let to = net.destination(to, family);
@@ -197,10 +197,10 @@ fn datagrams_keep_a_remaining_backend<P: TestedPlane>(
 }
 
 /// A UDP flow leaves a backend that was removed while the proxy was stopped.
-fn datagrams_follow_a_missed_change<P: TestedPlane>(
+fn datagrams_follow_a_missed_change<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
-    family: Family,
+    proxied: &mut ProxierFixture<'_, P>,
+    family: IpFamily,
 ) -> Result<(), String> {
     proxied.set("a");
     let mut flows = Vec::new();
@@ -223,10 +223,10 @@ fn datagrams_follow_a_missed_change<P: TestedPlane>(
 }
 
 /// IPVS mode once removed the virtual server of the node port, and added it again.
-fn a_node_port_outlasts_a_change_of_the_port<P: TestedPlane>(
+fn a_node_port_outlasts_a_change_of_the_port<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
-    family: Family,
+    proxied: &mut ProxierFixture<'_, P>,
+    family: IpFamily,
 ) -> Result<(), String> {
     proxied.set("a");
     let to = net.destination("nodeport", family);
@@ -238,10 +238,10 @@ fn a_node_port_outlasts_a_change_of_the_port<P: TestedPlane>(
 }
 
 /// Client affinity ends after the timeout of the Service.
-fn affinity_ends<P: TestedPlane>(
+fn affinity_ends<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
-    family: Family,
+    proxied: &mut ProxierFixture<'_, P>,
+    family: IpFamily,
 ) -> Result<(), String> {
     let to = net.destination("cluster", family);
     proxied.set("ab affinity");
@@ -256,10 +256,10 @@ fn affinity_ends<P: TestedPlane>(
 }
 
 /// Connections survive a restart of the proxy, which then applies the changes that it missed.
-fn a_restart_interrupts_nothing<P: TestedPlane>(
+fn a_restart_interrupts_nothing<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
-    family: Family,
+    proxied: &mut ProxierFixture<'_, P>,
+    family: IpFamily,
 ) -> Result<(), String> {
     let to = net.destination("cluster", family);
     proxied.set("a");
@@ -276,10 +276,10 @@ fn a_restart_interrupts_nothing<P: TestedPlane>(
 }
 
 /// The range of node ports is a setting, so the number of a port does not tell whose virtual server it is.
-fn a_restart_finds_every_node_port<P: TestedPlane>(
+fn a_restart_finds_every_node_port<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
-    family: Family,
+    proxied: &mut ProxierFixture<'_, P>,
+    family: IpFamily,
 ) -> Result<(), String> {
     let to = (net.address("node", family), LOW_NODE_PORT).into();
     proxied.set("a low-port");
@@ -292,9 +292,9 @@ fn a_restart_finds_every_node_port<P: TestedPlane>(
 }
 
 /// A node port is available at addresses that the node gets later.
-fn node_ports_use_new_addresses<P: TestedPlane>(
+fn node_ports_use_new_addresses<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
+    proxied: &mut ProxierFixture<'_, P>,
 ) -> Result<(), String> {
     proxied.set("ab");
     net.add_node_address("192.0.2.77/24");
@@ -306,12 +306,12 @@ fn node_ports_use_new_addresses<P: TestedPlane>(
 }
 
 /// The node that announces an address from the pool has it on its network card, like its own addresses.
-fn a_held_address_has_no_node_ports<P: TestedPlane>(
+fn a_held_address_has_no_node_ports<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
+    proxied: &mut ProxierFixture<'_, P>,
 ) -> Result<(), String> {
     proxied.set("ab announced");
-    let (held, own) = (net.destination("balancer", Family::V4), net.destination("nodeport", Family::V4));
+    let (held, own) = (net.destination("balancer", IpFamily::V4), net.destination("nodeport", IpFamily::V4));
     net.add_node_address(&format!("{}/32", held.ip()));
     let cases = [(held, "ab node"), (own, "ab node"), ((held.ip(), NODE_PORT).into(), "refused")];
     let result = cases
@@ -322,17 +322,20 @@ fn a_held_address_has_no_node_ports<P: TestedPlane>(
 }
 
 /// The probe runs while the kernel still has the last rules that it accepted.
-fn a_probe_changes_nothing<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Result<(), String> {
+fn a_probe_changes_nothing<P: TestedProxier>(
+    net: &Net,
+    proxied: &mut ProxierFixture<'_, P>,
+) -> Result<(), String> {
     proxied.set("ab");
     proxied.probe().map_err(|error| error.to_string())?;
-    expect(&request(net, Flow::Tcp, "client", net.destination("cluster", Family::V4), "ab node"), "ab node")
+    expect(&request(net, Flow::Tcp, "client", net.destination("cluster", IpFamily::V4), "ab node"), "ab node")
 }
 
 /// The first of two Services with the same external address gets it, and the other one gets it back.
-fn one_service_gets_an_address<P: TestedPlane>(
+fn one_service_gets_an_address<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
-    family: Family,
+    proxied: &mut ProxierFixture<'_, P>,
+    family: IpFamily,
 ) -> Result<(), String> {
     proxied.set("a");
     for (rival, answer) in [("b", "b"), ("ab", "ab"), ("", "a")] {
@@ -343,9 +346,9 @@ fn one_service_gets_an_address<P: TestedPlane>(
     expect(&request(net, Flow::Tcp, "a", net.destination("cluster", family), "a node"), "a node")
 }
 
-fn affinity_outlasts_a_restart<P: TestedPlane>(
+fn affinity_outlasts_a_restart<P: TestedProxier>(
     net: &Net,
-    proxied: &mut Proxied<'_, P>,
+    proxied: &mut ProxierFixture<'_, P>,
 ) -> Result<(), String> {
     proxied.set("abc long-affinity");
     let ask = |from, family| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockProtocol, SockType, SockaddrStorage};
 
 use crate::net::{FAMILIES, Net, PORT, answer_stream};
-use crate::planes::{Proxied, TestedPlane};
+use crate::proxiers::{ProxierFixture, TestedProxier};
 
 fn bound(address: SocketAddr) -> nix::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
@@ -26,7 +26,7 @@ pub fn serve() -> nix::Result<()> {
     Ok(())
 }
 
-pub fn check<P: TestedPlane>(net: &Net, mut proxied: Proxied<'_, P>) {
+pub fn check<P: TestedProxier>(net: &Net, mut proxied: ProxierFixture<'_, P>) {
     proxied.set("a");
     for family in FAMILIES {
         for (from, to) in [("c", "cluster"), ("client", "nodeport")] {

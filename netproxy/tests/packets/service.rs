@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use netproxy::model::{Endpoint, Hints, Port, Protocol, Range, Service, ServiceId, Slice};
+use netproxy::model::{
+    EndpointHints, IpRange, PortEndpoint, Protocol, Service, ServiceId, ServicePort, SliceEndpoints,
+};
 
 use crate::net::{FAMILIES, Net, PORT};
 
@@ -21,14 +23,15 @@ pub fn id() -> ServiceId {
 }
 
 /// Returns the Service and the EndpointSlice that `words` describe; see `cases` for the notation.
-pub fn objects(net: &Net, words: &str) -> (Service, Slice) {
+pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
     let (letters, policies) = words.split_once(' ').unwrap_or((words, ""));
     let has = |policy: &str| policies.split(' ').any(|word| word == policy);
     let to = |destination: &str| FAMILIES.map(|family| net.destination(destination, family).ip());
     let sources = |host: &str| {
         FAMILIES.map(|family| {
             let address = net.address(host, family);
-            Range::parse(&format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })).expect("a range")
+            IpRange::parse(&format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 }))
+                .expect("a range")
         })
     };
     let source_ranges = match () {
@@ -81,17 +84,17 @@ pub fn objects(net: &Net, words: &str) -> (Service, Slice) {
         endpoints(
             net,
             letter,
-            &Hints {
+            &EndpointHints {
                 nodes: hint("same-node", letter == 'a', "here"),
                 zones: hint("same-zone", letter != 'c', "near"),
             },
         )
     });
-    (service, Slice { service: id(), name: "web-1".into(), endpoints: endpoints.collect() })
+    (service, SliceEndpoints { service: id(), name: "web-1".into(), endpoints: endpoints.collect() })
 }
 
-fn ports(number: u16, node_port: u16) -> Vec<Port> {
-    let port = |protocol: Protocol| Port {
+fn ports(number: u16, node_port: u16) -> Vec<ServicePort> {
+    let port = |protocol: Protocol| ServicePort {
         name: protocol.name().into(),
         protocol,
         port: number,
@@ -100,12 +103,12 @@ fn ports(number: u16, node_port: u16) -> Vec<Port> {
     vec![port(Protocol::Tcp), port(Protocol::Udp), port(Protocol::Sctp)]
 }
 
-fn endpoints(net: &Net, letter: char, hints: &Hints) -> Vec<Endpoint> {
+fn endpoints(net: &Net, letter: char, hints: &EndpointHints) -> Vec<PortEndpoint> {
     let host = if letter == 'n' { "node".to_owned() } else { letter.to_string() };
     let mut found = Vec::new();
     for family in FAMILIES {
         for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
-            found.push(Endpoint {
+            found.push(PortEndpoint {
                 port_name: protocol.name().into(),
                 protocol,
                 address: (net.address(&host, family), PORT).into(),

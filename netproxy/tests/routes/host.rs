@@ -5,19 +5,22 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use json_tree::json;
-use netproxy::host::{Bridge, Host, Requirements};
-use netproxy::model::Range;
+use netproxy::host::{HostNetwork, NetworkRequirements, PodBridge};
+use netproxy::model::IpRange;
 
 use crate::net::{self, Net, POD_CIDRS, Underlay, local_runtime};
 use crate::start;
 
-fn host(bridge: Option<Bridge>) -> Host {
-    let pods = POD_CIDRS.iter().filter_map(|range| Range::parse(range)).collect();
-    Host::new(Requirements { pods, connects_pods: true, ..Requirements::default() }, bridge)
+fn host(bridge: Option<PodBridge>) -> HostNetwork {
+    let pods = POD_CIDRS.iter().filter_map(|range| IpRange::parse(range)).collect();
+    HostNetwork::new(
+        NetworkRequirements { pods, connects_pods: true, ..NetworkRequirements::default() },
+        bridge,
+    )
 }
 
 /// Prepares the host `one` for a cluster with these other hosts.
-fn prepare(net: &Net, host: &mut Host, others: Option<&[&str]>) {
+fn prepare(net: &Net, host: &mut HostNetwork, others: Option<&[&str]>) {
     let addresses = |name: &&str| [true, false].map(|is_v4| net.address(name, is_v4));
     let hosts: Option<BTreeSet<IpAddr>> = others.map(|names| names.iter().flat_map(addresses).collect());
     let faults = net.inside("one", || local_runtime().block_on(host.prepare(hosts)));
@@ -159,7 +162,7 @@ fn the_bridge_comes_back_with_its_pods() {
     let Some(net) = Net::new("bridge", Underlay::Both) else { return };
     let _routes = start(&net);
     let folder = std::env::temp_dir().join(format!("netproxy-bridge-{}", std::process::id()));
-    let bridge = Bridge { configuration: folder.join("list"), results: folder.join("results") };
+    let bridge = PodBridge { configuration: folder.join("list"), results: folder.join("results") };
     let ranges = json!([[{"subnet": "10.244.1.0/24"}], [{"subnet": "fd00:244:0:1::/64"}]]);
     let configuration = json!({"name": "kontiki", "plugins": [{"ipam": {"ranges": ranges}}]});
     let interfaces = json!([{"name": "cni0", "mac": "02:00:00:00:00:07"}, {"name": "veth1"}]);

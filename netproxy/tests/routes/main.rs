@@ -9,10 +9,10 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
 use std::process::Command;
 
+use controller_runtime::WatcherEvent;
 use k8s_openapi::api::core::v1::Node;
 use net::{NODES, Net, Underlay, local_runtime};
-use netproxy::routes::Routes;
-use runtime::Event;
+use netproxy::routes::PodRoutes;
 
 /// The size of a packet, without the headers of IP and TCP with timestamps.
 const fn segment(mtu: u32, is_v4: bool) -> u32 {
@@ -43,17 +43,17 @@ fn routes_follow_the_nodes() {
     the_ingress_proxy_is_recognized(&net);
     let [one, two, far] = &mut routes;
     // Nodes in the same network need no device.
-    net.tell("one", one, Event::Deleted(net.node("far")));
+    net.tell("one", one, WatcherEvent::Deleted(net.node("far")));
     assert!(!devices(&net, "one").contains("kontiki-vxlan"));
     assert_eq!(net.ask("pod-one", net.address("pod-far", true)), None, "the node has left");
     assert!(net.ask("pod-one", net.address("pod-two", true)).is_some(), "this one has not");
-    net.tell("one", one, Event::Applied(net.node("far")));
+    net.tell("one", one, WatcherEvent::Applied(net.node("far")));
     assert!(net.ask("pod-one", net.address("pod-far", true)).is_some(), "the node has returned");
     // After a restart, the kernel still has everything.
     *two = net.routes("two", true);
     net.tell("two", two, net.listed());
     every_pod_reaches_the_others(&net, 1450);
-    net.tell("far", far, Event::Deleted(net.node("one")));
+    net.tell("far", far, WatcherEvent::Deleted(net.node("one")));
     let left = net.run("far", "ip", "neigh show dev kontiki-vxlan nud permanent");
     assert!(left.contains("10.244.2.0") && !left.contains("10.244.1.0"), "{left}");
     for (node, ..) in NODES {
@@ -89,7 +89,7 @@ fn packets_between_pods_are_encrypted() {
     for (range, key) in
         [("10.244.9.0/24", &*invalid), ("192.168.0.0/24", &valid), ("10.244.9.0/24", copied.trim())]
     {
-        net.tell("one", &mut one, Event::Applied(bad_node(range, "10.0.1.250", key)));
+        net.tell("one", &mut one, WatcherEvent::Applied(bad_node(range, "10.0.1.250", key)));
         let peers = net.run("one", "wg", "show kontiki-wg endpoints");
         assert!(peers.lines().count() == 2 && !peers.contains("10.0.1.250"), "{key}: {peers}");
     }
@@ -107,7 +107,7 @@ fn packets_between_pods_are_encrypted() {
         net.tell(node, routes, net.listed());
     }
     every_pod_reaches_the_others(&net, 1420);
-    net.tell("one", &mut one, Event::Deleted(net.node("two")));
+    net.tell("one", &mut one, WatcherEvent::Deleted(net.node("two")));
     assert_eq!(net.ask("pod-one", net.address("pod-two", true)), None, "the node has left");
     // A node that has published no key gets no packets, instead of readable ones.
     let route = net.run("one", "ip", "route get 10.244.2.5");
@@ -124,7 +124,7 @@ fn a_server_without_a_node_reaches_pods() {
     net.inside("two", || local_runtime().block_on(netproxy::uninstall())).expect("everything can be removed");
     let mut server = net.routes("two", false);
     let others = ["one", "far"].map(|node| net.node(node)).to_vec();
-    net.tell("two", &mut server, Event::Listed(others));
+    net.tell("two", &mut server, WatcherEvent::Listed(others));
     let answer = net.ask("two", net.address("pod-one", true)).expect("an answer from the same network");
     assert_eq!(answer.source, net.address("two", true));
     assert_eq!(net.run("two", "nft", "list ruleset"), "", "no pod's packets leave this host");
@@ -134,7 +134,7 @@ fn a_server_without_a_node_reaches_pods() {
 fn a_server_without_a_node_keeps_the_routes_of_another_program() {
     let Some(net) = Net::new("keep", Underlay::Both) else { return };
     let ip = |words: &str| net.run("two", "ip", words);
-    let repair = |server: &mut Routes| {
+    let repair = |server: &mut PodRoutes| {
         net.inside("two", || local_runtime().block_on(server.repair())).expect("the kernel accepts it")
     };
     ip("route add blackhole 10.244.0.0/16 metric 9");
@@ -150,7 +150,9 @@ fn a_server_without_a_node_keeps_the_routes_of_another_program() {
         let listed = |protocol: &str| ip(&format!("{family} route show proto {protocol}"));
         ip(&format!("{family} route add {route}"));
         let kept = (listed("boot"), String::new());
-        for event in [Event::Listed(vec![one()]), Event::Deleted(one()), Event::Applied(one())] {
+        for event in
+            [WatcherEvent::Listed(vec![one()]), WatcherEvent::Deleted(one()), WatcherEvent::Applied(one())]
+        {
             net.tell("two", &mut server, event);
             assert!(!repair(&mut server), "{route}");
             assert_eq!((listed("boot"), listed("107")), kept, "{route}");
@@ -162,7 +164,7 @@ fn a_server_without_a_node_keeps_the_routes_of_another_program() {
         repair(&mut server);
         assert_eq!((listed("boot"), listed("107")), kept, "{route} is back");
         ip(&format!("{family} route del {route}"));
-        net.tell("two", &mut server, Event::Deleted(one()));
+        net.tell("two", &mut server, WatcherEvent::Deleted(one()));
     }
 }
 
@@ -173,10 +175,10 @@ fn a_distant_server_without_a_node_reaches_pods() {
     let Some(net) = Net::new("away", Underlay::Both) else { return };
     let nodes = || ["one", "two"].map(|node| net.node(node)).to_vec();
     let mut one = net.routes("one", true);
-    net.tell("one", &mut one, Event::Listed(nodes()));
+    net.tell("one", &mut one, WatcherEvent::Listed(nodes()));
     assert!(!devices(&net, "one").contains("kontiki-vxlan"));
     let mut server = net.routes("far", false);
-    net.tell("far", &mut server, Event::Listed(nodes()));
+    net.tell("far", &mut server, WatcherEvent::Listed(nodes()));
     let mut learn = |servers: &[IpAddr]| {
         net.inside("one", || local_runtime().block_on(one.on_servers(servers)))
             .expect("the kernel has VXLAN");
@@ -204,7 +206,7 @@ fn neighbours_can_use_a_tunnel() {
     // A server without a node learns from the annotations that it cannot reach its neighbours directly.
     net.inside("two", || local_runtime().block_on(netproxy::uninstall())).expect("everything can be removed");
     let mut server = net.routes("two", false);
-    net.tell("two", &mut server, Event::Listed(vec![net.node("one")]));
+    net.tell("two", &mut server, WatcherEvent::Listed(vec![net.node("one")]));
     let servers = [net.address("two", true)];
     net.inside("one", || local_runtime().block_on(routes[0].on_servers(&servers)))
         .expect("the kernel has VXLAN");
@@ -221,25 +223,25 @@ fn a_bad_node_does_not_stop_the_routes_to_others() {
     let reaches = |pod: &str| net.ask("pod-one", net.address(pod, true)).is_some();
     let routes = || net.run("one", "ip", "route show proto 107");
 
-    net.tell("one", &mut one, Event::Applied(bad_node("10.244.2.0/25", "10.0.1.250", "")));
+    net.tell("one", &mut one, WatcherEvent::Applied(bad_node("10.244.2.0/25", "10.0.1.250", "")));
     assert!(!routes().contains("/25") && reaches("pod-two"), "a part of another range: {}", routes());
-    net.tell("one", &mut one, Event::Deleted(net.node("two")));
+    net.tell("one", &mut one, WatcherEvent::Deleted(net.node("two")));
     assert!(routes().contains("10.244.2.0/25"), "the range is free now: {}", routes());
-    net.tell("one", &mut one, Event::Applied(net.node("two")));
+    net.tell("one", &mut one, WatcherEvent::Applied(net.node("two")));
     assert!(!routes().contains("/25") && reaches("pod-two"), "{}", routes());
 
     // Both nodes need the same entry of the VXLAN device.
     let twin = bad_node("10.244.9.0/24", "10.0.2.1", "");
-    net.tell("one", &mut one, Event::Applied(twin.clone()));
-    net.tell("one", &mut one, Event::Deleted(twin));
+    net.tell("one", &mut one, WatcherEvent::Applied(twin.clone()));
+    net.tell("one", &mut one, WatcherEvent::Deleted(twin));
     assert!(reaches("pod-far"), "a node with the same address has left");
 
     // The kernel rejects the broadcast address of the network as a gateway.
     let nodes = vec![bad_node("10.244.0.0/24", "10.0.1.255", ""), net.node("one"), net.node("far")];
-    let listed = net.inside("one", || local_runtime().block_on(one.on(Event::Listed(nodes))));
+    let listed = net.inside("one", || local_runtime().block_on(one.on(WatcherEvent::Listed(nodes))));
     assert!(listed.is_err_and(|error| error.to_string().contains("10.0.1.255")));
     net.inside("one", || local_runtime().block_on(one.probe())).expect("that is no fault of this host");
-    net.tell("one", &mut one, Event::Applied(net.node("two")));
+    net.tell("one", &mut one, WatcherEvent::Applied(net.node("two")));
     assert!(reaches("pod-two") && reaches("pod-far"), "later changes are applied: {}", routes());
 }
 
@@ -278,7 +280,7 @@ fn bad_node(range: &str, address: &str, key: &str) -> Node {
 }
 
 /// Starts the routes of all nodes: first without the networks that the nodes publish, and then with them.
-fn start(net: &Net) -> [Routes; 3] {
+fn start(net: &Net) -> [PodRoutes; 3] {
     let mut routes = NODES.map(|(node, ..)| net.routes(node, true));
     for _ in 0..2 {
         for ((node, ..), routes) in NODES.iter().zip(&mut routes) {

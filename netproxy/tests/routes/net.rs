@@ -17,13 +17,13 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use controller_runtime::WatcherEvent;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Node;
-use netproxy::routes::{Options, OwnNode, Routes};
+use netproxy::routes::{OwnNodeHandle, PodRoutes, RouteOptions};
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{getsockopt, sockopt};
-use runtime::Event;
 
 /// The nodes: name, number of the pods' range, and addresses. The pod of a node is `pod-NAME`.
 pub const NODES: [(&str, u8, &str, &str); 3] = [
@@ -177,12 +177,12 @@ impl Net {
     }
 
     /// All nodes in an event.
-    pub fn listed(&self) -> Event<Node> {
-        Event::Listed(NODES.iter().map(|(node, ..)| self.node(node)).collect())
+    pub fn listed(&self) -> WatcherEvent<Node> {
+        WatcherEvent::Listed(NODES.iter().map(|(node, ..)| self.node(node)).collect())
     }
 
     /// What keeps the routes of a host. `has_pods` is false for a server without a node.
-    pub fn routes(&self, name: &'static str, has_pods: bool) -> Routes {
+    pub fn routes(&self, name: &'static str, has_pods: bool) -> PodRoutes {
         let published = self.published.clone();
         let api = tower::service_fn(move |request: http::Request<kube::client::Body>| {
             let published = published.clone();
@@ -200,19 +200,20 @@ impl Net {
         });
         // The client has a task of its own.
         let _entered = self.api.enter();
-        let own = OwnNode { name: name.to_owned(), client: kube::Client::new(api, "default"), verdict: None };
-        let options = Options {
+        let own =
+            OwnNodeHandle { name: name.to_owned(), client: kube::Client::new(api, "default"), verdict: None };
+        let options = RouteOptions {
             address: self.address(name, self.underlay != Underlay::V6),
             pod_cidrs: POD_CIDRS.map(str::to_owned).to_vec(),
             encrypts: self.underlay == Underlay::Encrypted,
             always_tunnels: self.underlay == Underlay::Filtered && has_pods,
             node: has_pods.then_some(own),
         };
-        self.inside(name, || Routes::new(options).expect("the host has addresses"))
+        self.inside(name, || PodRoutes::new(options).expect("the host has addresses"))
     }
 
     /// Passes an event to the routes of a host.
-    pub fn tell(&self, host: &str, routes: &mut Routes, event: Event<Node>) {
+    pub fn tell(&self, host: &str, routes: &mut PodRoutes, event: WatcherEvent<Node>) {
         self.inside(host, || local_runtime().block_on(routes.on(event)))
             .expect("the kernel accepts the routes");
     }

@@ -1,52 +1,52 @@
 //! The names of the cgroups, which depend on the driver.
 
-use super::Driver;
-use crate::model::resources::Qos;
+use super::CgroupDriver;
+use crate::model::resources::QosClass;
 
 /// Computes the paths of cgroups.
 #[derive(Debug, Clone)]
-pub(super) struct Names {
+pub(super) struct CgroupNames {
     /// The parent of all pods' cgroups, such as `/kubepods`. If empty, the agent creates no cgroups.
     pub root: String,
-    pub driver: Driver,
+    pub driver: CgroupDriver,
 }
 
-impl Names {
+impl CgroupNames {
     /// Returns the cgroup that contains the pods of a class.
-    pub fn level(&self, class: Qos) -> String {
+    pub fn level(&self, class: QosClass) -> String {
         self.path(class, None)
     }
 
     /// Returns the cgroup of a pod.
-    pub fn pod(&self, class: Qos, uid: &str) -> String {
+    pub fn pod(&self, class: QosClass, uid: &str) -> String {
         self.path(class, Some(format!("pod{uid}")))
     }
 
     /// Returns the cgroup that the runtime creates for a container.
-    pub fn container(&self, class: Qos, uid: &str, id: &str) -> String {
+    pub fn container(&self, class: QosClass, uid: &str, id: &str) -> String {
         let pod = self.pod(class, uid);
         match self.driver {
-            Driver::Cgroupfs => format!("{pod}/{id}"),
-            Driver::Systemd => format!("{pod}/cri-containerd-{id}.scope"),
+            CgroupDriver::Cgroupfs => format!("{pod}/{id}"),
+            CgroupDriver::Systemd => format!("{pod}/cri-containerd-{id}.scope"),
         }
     }
 
     /// Returns a pod's cgroup for the runtime. It is a path with both drivers: runtimes and NRI plugins read the files there.
-    pub fn for_runtime(&self, class: Qos, uid: &str) -> String {
+    pub fn for_runtime(&self, class: QosClass, uid: &str) -> String {
         if self.root.is_empty() { String::new() } else { self.pod(class, uid) }
     }
 
-    fn path(&self, class: Qos, pod: Option<String>) -> String {
+    fn path(&self, class: QosClass, pod: Option<String>) -> String {
         let level = match class {
-            Qos::Guaranteed => None,
-            Qos::Burstable => Some("burstable".to_owned()),
-            Qos::BestEffort => Some("besteffort".to_owned()),
+            QosClass::Guaranteed => None,
+            QosClass::Burstable => Some("burstable".to_owned()),
+            QosClass::BestEffort => Some("besteffort".to_owned()),
         };
         let root = self.root.split('/').filter(|part| !part.is_empty()).map(str::to_owned);
         let mut parts = root.chain(level).chain(pod);
         match self.driver {
-            Driver::Cgroupfs => parts.map(|part| format!("/{part}")).collect(),
-            Driver::Systemd => slices(&mut parts),
+            CgroupDriver::Cgroupfs => parts.map(|part| format!("/{part}")).collect(),
+            CgroupDriver::Systemd => slices(&mut parts),
         }
     }
 }
@@ -76,25 +76,25 @@ mod tests {
 
     #[test]
     fn names_follow_the_driver() {
-        let names = |driver| Names { root: "/kubepods".into(), driver };
-        let files = names(Driver::Cgroupfs);
-        assert_eq!(files.level(Qos::Guaranteed), "/kubepods");
-        assert_eq!(files.pod(Qos::Burstable, "a-1"), "/kubepods/burstable/poda-1");
-        assert_eq!(files.container(Qos::Guaranteed, "a-1", "x"), "/kubepods/poda-1/x");
-        assert_eq!(files.for_runtime(Qos::BestEffort, "a-1"), "/kubepods/besteffort/poda-1");
+        let names = |driver| CgroupNames { root: "/kubepods".into(), driver };
+        let files = names(CgroupDriver::Cgroupfs);
+        assert_eq!(files.level(QosClass::Guaranteed), "/kubepods");
+        assert_eq!(files.pod(QosClass::Burstable, "a-1"), "/kubepods/burstable/poda-1");
+        assert_eq!(files.container(QosClass::Guaranteed, "a-1", "x"), "/kubepods/poda-1/x");
+        assert_eq!(files.for_runtime(QosClass::BestEffort, "a-1"), "/kubepods/besteffort/poda-1");
 
-        let slices = names(Driver::Systemd);
-        assert_eq!(slices.level(Qos::Guaranteed), "/kubepods.slice");
-        assert_eq!(slices.level(Qos::BestEffort), "/kubepods.slice/kubepods-besteffort.slice");
+        let slices = names(CgroupDriver::Systemd);
+        assert_eq!(slices.level(QosClass::Guaranteed), "/kubepods.slice");
+        assert_eq!(slices.level(QosClass::BestEffort), "/kubepods.slice/kubepods-besteffort.slice");
         let burstable = "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-poda_1.slice";
-        assert_eq!(slices.pod(Qos::Burstable, "a-1"), burstable);
+        assert_eq!(slices.pod(QosClass::Burstable, "a-1"), burstable);
         assert_eq!(
-            slices.container(Qos::Burstable, "a-1", "x"),
+            slices.container(QosClass::Burstable, "a-1", "x"),
             format!("{burstable}/cri-containerd-x.scope")
         );
-        assert_eq!(slices.for_runtime(Qos::Guaranteed, "a-1"), "/kubepods.slice/kubepods-poda_1.slice");
+        assert_eq!(slices.for_runtime(QosClass::Guaranteed, "a-1"), "/kubepods.slice/kubepods-poda_1.slice");
 
-        let none = Names { root: String::new(), driver: Driver::Systemd };
-        assert_eq!(none.for_runtime(Qos::Guaranteed, "a"), "");
+        let none = CgroupNames { root: String::new(), driver: CgroupDriver::Systemd };
+        assert_eq!(none.for_runtime(QosClass::Guaranteed, "a"), "");
     }
 }

@@ -6,10 +6,10 @@ use std::io;
 use tokio::process::Command;
 
 use super::tree;
-use crate::model::limits::{CPU_PERIOD_US, Limits};
+use crate::model::limits::{CPU_PERIOD_US, CgroupLimits};
 
 /// Creates a slice, or changes the limits of an existing one until the next boot.
-pub(super) async fn set(unit: &str, limits: &Limits, is_v2: bool) -> io::Result<()> {
+pub(super) async fn set(unit: &str, limits: &CgroupLimits, is_v2: bool) -> io::Result<()> {
     let properties = properties(limits, is_v2);
     let Err(error) = call(&start(unit, &properties)).await else { return Ok(()) };
     // A slice that exists cannot be created again. If it does not exist, the first error says why.
@@ -18,11 +18,11 @@ pub(super) async fn set(unit: &str, limits: &Limits, is_v2: bool) -> io::Result<
 
 /// Rounds the CPU limit up to a whole percent, as runc does for containers. systemd stores no fractions, so `daemon-reload` could
 /// otherwise lower the limit of a pod below that of its container.
-pub(super) fn storable(limits: &Limits) -> Limits {
+pub(super) fn storable(limits: &CgroupLimits) -> CgroupLimits {
     const PERCENT_US: i64 = CPU_PERIOD_US / 100;
 
     let cpu_quota = limits.cpu_quota.map(|quota| quota + (-quota).rem_euclid(PERCENT_US));
-    Limits { cpu_quota, ..limits.clone() }
+    CgroupLimits { cpu_quota, ..limits.clone() }
 }
 
 /// Removes a slice.
@@ -81,7 +81,7 @@ fn list<'a>(properties: impl Iterator<Item = &'a Property> + Clone) -> Vec<Strin
 }
 
 /// Returns the properties for the limits that systemd knows. It has none for huge pages.
-fn properties(limits: &Limits, is_v2: bool) -> Vec<Property> {
+fn properties(limits: &CgroupLimits, is_v2: bool) -> Vec<Property> {
     let number = |name, value: i64| (name, "t", value.to_string());
     let (weight, memory) = if is_v2 { ("CPUWeight", "MemoryMax") } else { ("CPUShares", "MemoryLimit") };
     let shares = |shares| if is_v2 { tree::cpu_weight(shares) } else { shares };
@@ -102,12 +102,12 @@ mod tests {
 
     #[test]
     fn systemd_learns_the_limits() {
-        let limits = Limits {
+        let limits = CgroupLimits {
             cpu_shares: Some(512),
             cpu_quota: Some(25_000),
             memory: Some(1 << 20),
             pids: Some(100),
-            ..Limits::default()
+            ..CgroupLimits::default()
         };
         let text = |is_v2| update("kubepods.slice", &properties(&limits, is_v2)).join(" ");
         assert_eq!(
@@ -120,7 +120,7 @@ mod tests {
             "SetUnitProperties sba(sv) kubepods.slice true 4 CPUShares t 512 CPUQuotaPerSecUSec t 250000 \
              MemoryLimit t 1048576 TasksMax t 100"
         );
-        let words = start("kubepods.slice", &properties(&Limits::default(), true));
+        let words = start("kubepods.slice", &properties(&CgroupLimits::default(), true));
         assert_eq!(words[..5].join(" "), "StartTransientUnit ssa(sv)a(sa(sv)) kubepods.slice replace 5");
         assert_eq!(words.len(), 5 + 5 * 3 + 1);
     }
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn a_quota_is_rounded_up_to_a_percent_of_a_cpu() {
         for (quota, stored) in [(1_400, 2_000), (50_000, 50_000)] {
-            let limits = Limits { cpu_quota: Some(quota), ..Limits::default() };
+            let limits = CgroupLimits { cpu_quota: Some(quota), ..CgroupLimits::default() };
 
             assert_eq!(storable(&limits).cpu_quota, Some(stored));
         }

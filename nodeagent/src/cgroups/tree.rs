@@ -3,22 +3,22 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::model::limits::{CPU_PERIOD_US, Limits};
+use crate::model::limits::{CPU_PERIOD_US, CgroupLimits};
 
 /// The mounted hierarchies.
 #[derive(Debug)]
-pub(super) enum Tree {
+pub(super) enum CgroupHierarchy {
     /// One hierarchy for each controller, or for a few controllers together.
     V1(Vec<PathBuf>),
     /// One hierarchy for all controllers.
     V2(PathBuf),
 }
 
-impl Tree {
+impl CgroupHierarchy {
     /// Finds the hierarchies below a mount point.
     pub fn at(mount: &Path) -> Self {
         if mount.join("cgroup.controllers").exists() {
-            return Tree::V2(mount.to_owned());
+            return CgroupHierarchy::V2(mount.to_owned());
         }
         let entries = std::fs::read_dir(mount).into_iter().flatten().flatten();
         // `cpu` is often a link to `cpu,cpuacct`. `unified` is a hierarchy of version 2 without controllers.
@@ -29,18 +29,18 @@ impl Tree {
             .filter(|path| path.join("cgroup.procs").exists())
             .collect();
         found.sort();
-        Tree::V1(found)
+        CgroupHierarchy::V1(found)
     }
 
     pub fn is_v2(&self) -> bool {
-        matches!(self, Tree::V2(_))
+        matches!(self, CgroupHierarchy::V2(_))
     }
 
     /// Returns the mount point of a controller's hierarchy.
     fn hierarchy(&self, controller: &str) -> Option<&Path> {
         match self {
-            Tree::V2(mount) => Some(mount),
-            Tree::V1(all) => {
+            CgroupHierarchy::V2(mount) => Some(mount),
+            CgroupHierarchy::V1(all) => {
                 let has = |path: &&PathBuf| {
                     let name = path.file_name().unwrap_or_default().to_string_lossy();
                     name.split(',').any(|part| part == controller)
@@ -57,8 +57,8 @@ impl Tree {
 
     fn directories(&self, path: &str) -> Vec<PathBuf> {
         match self {
-            Tree::V2(mount) => vec![below(mount, path)],
-            Tree::V1(all) => all.iter().map(|hierarchy| below(hierarchy, path)).collect(),
+            CgroupHierarchy::V2(mount) => vec![below(mount, path)],
+            CgroupHierarchy::V1(all) => all.iter().map(|hierarchy| below(hierarchy, path)).collect(),
         }
     }
 
@@ -69,8 +69,8 @@ impl Tree {
     /// Creates a cgroup and its parents.
     pub fn create(&self, path: &str) -> io::Result<()> {
         match self {
-            Tree::V2(mount) => create_v2(mount, path),
-            Tree::V1(all) => all.iter().try_for_each(|hierarchy| {
+            CgroupHierarchy::V2(mount) => create_v2(mount, path),
+            CgroupHierarchy::V1(all) => all.iter().try_for_each(|hierarchy| {
                 let directory = below(hierarchy, path);
                 std::fs::create_dir_all(&directory).map_err(|error| named(&directory, &error))?;
                 if hierarchy.ends_with("cpuset") { inherit_cpuset(hierarchy, &directory) } else { Ok(()) }
@@ -79,7 +79,7 @@ impl Tree {
     }
 
     /// Writes the limits of a cgroup.
-    pub fn write(&self, path: &str, limits: &Limits) -> io::Result<()> {
+    pub fn write(&self, path: &str, limits: &CgroupLimits) -> io::Result<()> {
         for (controller, file, value) in files(limits, self.is_v2()) {
             let Some(directory) = self.directory(controller, path) else { continue };
             // Kernels without a controller for processes or huge pages cannot limit them.
@@ -97,7 +97,7 @@ impl Tree {
     }
 
     /// Returns those limits that are higher than the present ones.
-    pub fn raised(&self, path: &str, limits: &Limits) -> Limits {
+    pub fn raised(&self, path: &str, limits: &CgroupLimits) -> CgroupLimits {
         let present = |controller, v1: &str, v2: &str| {
             let file = self.directory(controller, path)?.join(if self.is_v2() { v2 } else { v1 });
             let text = std::fs::read_to_string(file).ok()?;
@@ -108,18 +108,18 @@ impl Tree {
         let higher = |wanted: Option<i64>, present: Option<i64>| {
             wanted.filter(|wanted| present.is_none_or(|present| *wanted > present))
         };
-        Limits {
+        CgroupLimits {
             cpu_quota: higher(limits.cpu_quota, present("cpu", "cpu.cfs_quota_us", "cpu.max")),
             memory: higher(limits.memory, present("memory", "memory.limit_in_bytes", "memory.max")),
-            ..Limits::default()
+            ..CgroupLimits::default()
         }
     }
 
     /// Whether the host has a controller.
     pub fn has(&self, controller: &str) -> bool {
         match self {
-            Tree::V1(_) => self.hierarchy(controller).is_some(),
-            Tree::V2(mount) => {
+            CgroupHierarchy::V1(_) => self.hierarchy(controller).is_some(),
+            CgroupHierarchy::V2(mount) => {
                 let available = std::fs::read_to_string(mount.join("cgroup.controllers")).unwrap_or_default();
                 available.split_whitespace().any(|name| name == controller)
             }
@@ -130,7 +130,7 @@ impl Tree {
     pub fn remove(&self, path: &str) {
         self.directories(path).iter().for_each(|directory| remove_tree(directory));
         // The runtime also uses the hierarchy of version 2 that may be mounted beside those of version 1.
-        if let Tree::V1(all) = self
+        if let CgroupHierarchy::V1(all) = self
             && let Some(mount) = all.first().and_then(|hierarchy| hierarchy.parent())
         {
             remove_tree(&below(&mount.join("unified"), path));
@@ -140,11 +140,11 @@ impl Tree {
     /// Whether the kernel limits swap by cgroup.
     pub fn limits_swap(&self) -> bool {
         match self {
-            Tree::V1(_) => {
+            CgroupHierarchy::V1(_) => {
                 self.directory("memory", "memory.memsw.limit_in_bytes").is_some_and(|file| file.exists())
             }
             // The root has no limits, so the file is in the cgroup of this process.
-            Tree::V2(mount) => {
+            CgroupHierarchy::V2(mount) => {
                 let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
                 let own = own.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
                 below(mount, own).join("memory.swap.max").exists()
@@ -162,7 +162,7 @@ pub(super) fn pids_max() -> Option<i64> {
 }
 
 /// Returns the controller, the name and the content of each file that holds a limit.
-fn files(limits: &Limits, is_v2: bool) -> Vec<(&'static str, String, String)> {
+fn files(limits: &CgroupLimits, is_v2: bool) -> Vec<(&'static str, String, String)> {
     let mut files = Vec::new();
     let mut add = |controller, v1: &str, v2: &str, value: String| {
         files.push((controller, if is_v2 { v2 } else { v1 }.to_owned(), value));

@@ -13,13 +13,13 @@ use crate::pause::probe::IMAGE;
 
 /// The port of an answering pod.
 pub const PORT: u16 = 8080;
-/// Name of the socket in the directory of the pods. The agent runs a pod for each connection, and sends its [`State`] as
+/// Name of the socket in the directory of the pods. The agent runs a pod for each connection, and sends its [`CheckPodState`] as
 /// lines of JSON.
 pub const SOCKET: &str = "check.sock";
 
 /// The kind of connection or lookup that a step tests. Each kind relies on those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Kind {
+pub enum NetworkCheckKind {
     /// A connection to the address of a pod.
     Pod,
     /// A connection to a Service with one pod.
@@ -32,9 +32,9 @@ pub enum Kind {
 
 /// One connection or lookup that a client pod tries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
+pub struct NetworkCheckStep {
     /// The kind of the step.
-    pub kind: Kind,
+    pub kind: NetworkCheckKind,
     /// The node of the answering pod; empty if there is none.
     pub peer: String,
     /// An address with a port, or a name.
@@ -45,7 +45,7 @@ pub struct Step {
 
 /// The progress of a test pod.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum State {
+pub enum CheckPodState {
     /// The node is not Ready, for this reason.
     NotReady(String),
     /// The pod does not run yet, for this reason if it is known.
@@ -57,12 +57,12 @@ pub enum State {
     /// The node has refused the pod, or the program has crashed.
     Broken(String),
     /// The program has ended, and these steps failed with these errors.
-    Ended(Vec<(Step, String)>),
+    Ended(Vec<(NetworkCheckStep, String)>),
 }
 
-impl State {
+impl CheckPodState {
     /// Reads the status of a pod that was given these steps.
-    pub fn of(status: &Value, steps: &[Step]) -> Self {
+    pub fn of(status: &Value, steps: &[NetworkCheckStep]) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().trim().to_owned();
         let explained = |part: &Value| {
             format!("{}: {}", text(&part["reason"]), text(&part["message"]))
@@ -95,7 +95,7 @@ impl State {
 }
 
 /// `None` unless the whole report is understood.
-fn failures(report: &str, steps: &[Step]) -> Option<Vec<(Step, String)>> {
+fn failures(report: &str, steps: &[NetworkCheckStep]) -> Option<Vec<(NetworkCheckStep, String)>> {
     let failure = |line: &str| {
         let (index, error) = line.split_once(' ')?;
         Some((steps.get(index.parse::<usize>().ok()?)?.clone(), error.to_owned()))
@@ -105,26 +105,35 @@ fn failures(report: &str, steps: &[Step]) -> Option<Vec<(Step, String)>> {
 
 /// The steps that reach a Service, given as an object, and resolve its name. `peer` is the node of its answering pod, whose
 /// word is the name of the Service; without one, it is the Service of the API.
-pub fn steps_to(service: &Value, peer: Option<&str>) -> Vec<Step> {
+pub fn steps_to(service: &Value, peer: Option<&str>) -> Vec<NetworkCheckStep> {
     let [name, namespace] =
         ["name", "namespace"].map(|key| service["metadata"][key].as_str().unwrap_or_default());
     let listed = service["spec"]["clusterIPs"].as_array().into_iter().flatten();
     let addresses: Vec<IpAddr> = listed.filter_map(|address| address.as_str()?.parse().ok()).collect();
     let port =
         service["spec"]["ports"][0]["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(PORT);
-    let (kind, word) = if peer.is_some() { (Kind::Service, name) } else { (Kind::Api, "") };
-    let step =
-        |kind, target, expected| Step { kind, peer: peer.unwrap_or_default().to_owned(), target, expected };
+    let (kind, word) =
+        if peer.is_some() { (NetworkCheckKind::Service, name) } else { (NetworkCheckKind::Api, "") };
+    let step = |kind, target, expected| NetworkCheckStep {
+        kind,
+        peer: peer.unwrap_or_default().to_owned(),
+        target,
+        expected,
+    };
     let connect = |address: &IpAddr| step(kind, SocketAddr::new(*address, port).to_string(), word.to_owned());
     let all = addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(",");
     // The search domains of the pod complete the name.
-    addresses.iter().map(connect).chain([step(Kind::Name, format!("{name}.{namespace}.svc"), all)]).collect()
+    addresses
+        .iter()
+        .map(connect)
+        .chain([step(NetworkCheckKind::Name, format!("{name}.{namespace}.svc"), all)])
+        .collect()
 }
 
 /// The specification of a pod that repeats each step until it succeeds, for `time` at most.
-pub fn asking(steps: &[Step], time: Duration) -> Value {
-    let step = |step: &Step| {
-        let verb = if step.kind == Kind::Name { "resolve" } else { "connect" };
+pub fn asking(steps: &[NetworkCheckStep], time: Duration) -> Value {
+    let step = |step: &NetworkCheckStep| {
+        let verb = if step.kind == NetworkCheckKind::Name { "resolve" } else { "connect" };
         format!("{verb}={}={}", step.target, step.expected)
     };
     let start = ["ask".to_owned(), "/dev/termination-log".to_owned(), time.as_secs().to_string()];
@@ -171,7 +180,7 @@ pub fn unready(node: &Value) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn steps() -> Vec<Step> {
+    fn steps() -> Vec<NetworkCheckStep> {
         let spec = json!({"clusterIPs": ["10.96.0.1", "fd00::1"], "ports": [{"port": 443}]});
         steps_to(&json!({"metadata": {"name": "kubernetes", "namespace": "default"}, "spec": spec}), None)
     }
@@ -192,24 +201,26 @@ mod tests {
 
     #[test]
     fn only_a_whole_report_counts() {
-        let of = |state: Value| State::of(&json!({"containerStatuses": [{"state": state}]}), &steps());
+        let of =
+            |state: Value| CheckPodState::of(&json!({"containerStatuses": [{"state": state}]}), &steps());
         let ended = |message: &str| of(json!({"terminated": {"reason": "Error", "message": message}}));
-        assert_eq!(ended("done\n"), State::Ended(Vec::new()));
+        assert_eq!(ended("done\n"), CheckPodState::Ended(Vec::new()));
         assert_eq!(
             ended("1 timed out\ndone\n"),
-            State::Ended(vec![(steps()[1].clone(), "timed out".into())])
+            CheckPodState::Ended(vec![(steps()[1].clone(), "timed out".into())])
         );
-        assert_eq!(ended(""), State::Broken("Error".into()));
+        assert_eq!(ended(""), CheckPodState::Broken("Error".into()));
         for message in ["1 timed out", "3 timed out\ndone", "ed out\ndone", "not done"] {
-            assert_eq!(ended(message), State::Broken(format!("Error: {message}")));
+            assert_eq!(ended(message), CheckPodState::Broken(format!("Error: {message}")));
         }
-        assert_eq!(of(Value::Null), State::Starting(String::new()));
+        assert_eq!(of(Value::Null), CheckPodState::Starting(String::new()));
         let waiting = |reason: &str| of(json!({"waiting": {"reason": reason, "message": "why"}}));
-        assert_eq!(waiting("ErrImageImport"), State::Starting("ErrImageImport: why".into()));
-        assert!(matches!(waiting("ErrImageNeverPull"), State::Unchecked(_)));
-        let refused =
-            |reason: &str| State::of(&json!({"phase": "Failed", "reason": reason, "message": "why"}), &[]);
-        assert_eq!(refused("Evicted"), State::Broken("Evicted: why".into()));
-        assert!(matches!(refused("OutOfpods"), State::Unchecked(_)));
+        assert_eq!(waiting("ErrImageImport"), CheckPodState::Starting("ErrImageImport: why".into()));
+        assert!(matches!(waiting("ErrImageNeverPull"), CheckPodState::Unchecked(_)));
+        let refused = |reason: &str| {
+            CheckPodState::of(&json!({"phase": "Failed", "reason": reason, "message": "why"}), &[])
+        };
+        assert_eq!(refused("Evicted"), CheckPodState::Broken("Evicted: why".into()));
+        assert!(matches!(refused("OutOfpods"), CheckPodState::Unchecked(_)));
     }
 }

@@ -5,7 +5,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use ::runtime::{Resource, failure};
+use ::controller_runtime::{ResourceType, failure};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -15,11 +15,11 @@ use tokio::net::UnixListener;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::watch;
 
-use super::{SOCKET, State, Step, asking, steps_to, unready};
+use super::{CheckPodState, NetworkCheckStep, SOCKET, asking, steps_to, unready};
+use crate::context::AgentContext;
 use crate::model::spec;
 use crate::pause::probe::IMPORT_FAILED;
-use crate::pod_table::Pods;
-use crate::shared::Shared;
+use crate::pod_table::PodTable;
 use crate::statics::{self, manifest};
 
 /// It exists in every cluster, and admission usually accepts its pods. Other network plugins look a pod up in the API.
@@ -30,16 +30,16 @@ const RETRY_TIME: Duration = Duration::from_secs(30);
 const REMOVAL_MAX: Duration = Duration::from_secs(20);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
-struct Session<'a> {
-    shared: &'a Shared,
-    pods: &'a Pods,
+struct CheckSession<'a> {
+    shared: &'a AgentContext,
+    pods: &'a PodTable,
     wanted: &'a watch::Sender<statics::Pods>,
     client: OwnedWriteHalf,
-    sent: Option<State>,
+    sent: Option<CheckPodState>,
 }
 
 /// Serves one connection at a time. `wanted` receives the pod to run.
-pub async fn serve(shared: &Shared, pods: &Pods, wanted: &watch::Sender<statics::Pods>) {
+pub async fn serve(shared: &AgentContext, pods: &PodTable, wanted: &watch::Sender<statics::Pods>) {
     let path = shared.options.pods_dir.join(SOCKET);
     // An earlier agent has left it.
     let _ = std::fs::remove_file(&path);
@@ -58,7 +58,7 @@ pub async fn serve(shared: &Shared, pods: &Pods, wanted: &watch::Sender<statics:
             continue;
         };
         let (mut reader, client) = stream.into_split();
-        let mut session = Session { shared, pods, wanted, client, sent: None };
+        let mut session = CheckSession { shared, pods, wanted, client, sent: None };
         tokio::select! {
             _ = reader.read_u8() => {}
             () = session.run() => {}
@@ -67,12 +67,12 @@ pub async fn serve(shared: &Shared, pods: &Pods, wanted: &watch::Sender<statics:
     }
 }
 
-impl Session<'_> {
+impl CheckSession<'_> {
     async fn run(&mut self) {
         let (node, steps) = loop {
             match self.prepare().await {
                 Ok(prepared) => break prepared,
-                Err(why) => self.send(State::NotReady(why)).await,
+                Err(why) => self.send(CheckPodState::NotReady(why)).await,
             }
             tokio::time::sleep(2 * POLL_PAUSE).await;
         };
@@ -82,37 +82,41 @@ impl Session<'_> {
             node["status"]["allocatable"]["pods"].as_str().and_then(|count| count.parse::<usize>().ok());
         let state = match self.pods.active().len() < room.unwrap_or(0) {
             true => self.ask(&steps).await,
-            false => State::Unchecked("it runs its highest number of pods".to_owned()),
+            false => CheckPodState::Unchecked("it runs its highest number of pods".to_owned()),
         };
         let state = match state {
-            State::Ended(failures) if !failures.is_empty() && self.has_policies().await => State::Unchecked(
-                format!("a pod in {NAMESPACE} cannot connect, and NetworkPolicies there may forbid it"),
-            ),
+            CheckPodState::Ended(failures) if !failures.is_empty() && self.has_policies().await => {
+                CheckPodState::Unchecked(format!(
+                    "a pod in {NAMESPACE} cannot connect, and NetworkPolicies there may forbid it"
+                ))
+            }
             state => state,
         };
         self.send(state).await;
     }
 
     /// The Node object and the steps, if the node is Ready.
-    async fn prepare(&self) -> Result<(Value, Vec<Step>), String> {
+    async fn prepare(&self) -> Result<(Value, Vec<NetworkCheckStep>), String> {
         let (client, name) = (self.shared.objects.client(), &self.shared.options.node_name);
-        let node =
-            client.get(&Resource::of::<Node>(), "", name).await.map_err(|error| failure::message(&error))?;
+        let node = client
+            .get(&ResourceType::of::<Node>(), "", name)
+            .await
+            .map_err(|error| failure::message(&error))?;
         if let Some(why) = unready(&node) {
             return Err(why);
         }
-        let service = client.get(&Resource::of::<Service>(), "default", "kubernetes").await;
+        let service = client.get(&ResourceType::of::<Service>(), "default", "kubernetes").await;
         Ok((node, steps_to(&service.map_err(|error| failure::message(&error))?, None)))
     }
 
     async fn has_policies(&self) -> bool {
         let listed =
-            self.shared.objects.client().list_metadata(&Resource::of::<NetworkPolicy>(), NAMESPACE).await;
+            self.shared.objects.client().list_metadata(&ResourceType::of::<NetworkPolicy>(), NAMESPACE).await;
         listed.is_ok_and(|policies| !policies.items.is_empty())
     }
 
     /// Runs the pod to its end, and removes it.
-    async fn ask(&mut self, steps: &[Step]) -> State {
+    async fn ask(&mut self, steps: &[NetworkCheckStep]) -> CheckPodState {
         let now = Timestamp::now();
         // The time gives each pod another uid.
         let annotations = json!({"kontiki.local/requested": now.to_string()});
@@ -126,7 +130,7 @@ impl Session<'_> {
             now,
         ) {
             Ok(manifest) => std::sync::Arc::new(manifest.pod),
-            Err(why) => return State::Broken(why),
+            Err(why) => return CheckPodState::Broken(why),
         };
         let (uid, mut warnings, mut warning) =
             (spec::uid(&pod).to_owned(), self.shared.recorder.warnings(), String::new());
@@ -140,17 +144,19 @@ impl Session<'_> {
             let entry = entry.filter(|entry| spec::uid(&entry.desired.borrow().pod) == uid);
             let status = entry.map(|entry| json!(*entry.observation.borrow().status)).unwrap_or_default();
             let waits_for = status["containerStatuses"][0]["state"]["waiting"]["reason"].as_str();
-            match State::of(&status, steps) {
+            match CheckPodState::of(&status, steps) {
                 state if state.is_final() => break state,
-                State::Starting(_)
+                CheckPodState::Starting(_)
                     if waits_for == Some(IMPORT_FAILED) && self.shared.runtime_name != "containerd" =>
                 {
-                    break State::Unchecked(format!(
+                    break CheckPodState::Unchecked(format!(
                         "{} cannot import the image of the pod",
                         self.shared.runtime_name
                     ));
                 }
-                State::Starting(why) if why.is_empty() => self.send(State::Starting(warning.clone())).await,
+                CheckPodState::Starting(why) if why.is_empty() => {
+                    self.send(CheckPodState::Starting(warning.clone())).await
+                }
                 state => self.send(state).await,
             }
         };
@@ -165,7 +171,7 @@ impl Session<'_> {
         state
     }
 
-    async fn send(&mut self, state: State) {
+    async fn send(&mut self, state: CheckPodState) {
         if self.sent.as_ref() != Some(&state) {
             // `serve` notices a client that has gone.
             let _ = self.client.write_all(format!("{}\n", json!(state)).as_bytes()).await;

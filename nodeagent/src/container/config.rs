@@ -8,20 +8,20 @@ use proto::cri::{
     LinuxContainerResources, LinuxContainerSecurityContext, Mount,
 };
 
-use super::env::Environment;
+use super::env::ContainerEnv;
 use super::expand::expand_words;
-use super::isolation::Isolation;
+use super::isolation::PodIsolation;
 use super::{NODE_LABEL, labels, security};
 use crate::model::spec;
 
 /// Inputs of the configuration that the pod's specification does not contain.
 #[derive(Debug)]
-pub struct ConfigInputs<'a> {
+pub struct ContainerConfigInputs<'a> {
     /// The image as the runtime reports it.
     pub image: &'a Image,
     /// Number of earlier containers with the same name.
     pub attempt: u32,
-    pub environment: &'a Environment,
+    pub environment: &'a ContainerEnv,
     pub mounts: Vec<Mount>,
     /// Limits for the kernel.
     pub resources: LinuxContainerResources,
@@ -30,14 +30,14 @@ pub struct ConfigInputs<'a> {
     pub security: security::NodeSecurity<'a>,
     /// Id of the container whose processes an ephemeral container sees.
     pub target: Option<String>,
-    pub isolation: &'a Isolation,
+    pub isolation: &'a PodIsolation,
 }
 
 /// Returns the configuration, or the reason why the container cannot be created.
 pub fn config(
     pod: &Pod,
     container: &Container,
-    config_inputs: ConfigInputs<'_>,
+    config_inputs: ContainerConfigInputs<'_>,
 ) -> Result<ContainerConfig, String> {
     let lookup = |name: &str| config_inputs.environment.get(name).map(str::to_owned);
     let envs = config_inputs
@@ -94,7 +94,7 @@ fn mapped(mut mounts: Vec<Mount>, context: &LinuxContainerSecurityContext) -> Ve
 }
 
 /// Whether everything that is mounted below a volume is read-only too.
-pub fn recursive_read_only(mount: &VolumeMount, isolation: &Isolation) -> Result<bool, String> {
+pub fn recursive_read_only(mount: &VolumeMount, isolation: &PodIsolation) -> Result<bool, String> {
     let mode = match mount.recursive_read_only.as_deref() {
         None | Some("Disabled") => return Ok(false),
         Some(mode) => mode,
@@ -177,7 +177,7 @@ mod tests {
             let mut mount = json!({"name": "v", "mountPath": "/v", "readOnly": true});
             mount.as_object_mut().expect("a map").extend(fields.as_object().expect("a map").clone());
             let mount: VolumeMount = json_tree::from_value(mount).expect("a mount");
-            let isolation = Isolation { recursive_read_only: supported, ..Isolation::default() };
+            let isolation = PodIsolation { recursive_read_only: supported, ..PodIsolation::default() };
             let expected = expected
                 .map_err(|why| format!("volume \"v\" requested recursive read-only mode, but it is {why}"));
             assert_eq!(recursive_read_only(&mount, &isolation), expected);

@@ -56,15 +56,15 @@ impl ResolvConf {
 
 /// The resolver configuration of a pod, and what users should know about it.
 #[derive(Debug, Default, PartialEq)]
-pub struct Dns {
+pub struct PodDns {
     pub config: DnsConfig,
     /// Reasons and messages of warnings.
     pub warnings: Vec<(&'static str, String)>,
 }
 
 /// Returns the configuration that follows from the pod's DNS policy and its `dnsConfig`.
-pub fn dns(pod: &Pod, node: &ResolvConf, cluster_dns: &[IpAddr], cluster_domain: &str) -> Dns {
-    let mut dns = Dns::default();
+pub fn dns(pod: &Pod, node: &ResolvConf, cluster_dns: &[IpAddr], cluster_domain: &str) -> PodDns {
+    let mut dns = PodDns::default();
     let policy = spec::spec(pod).dns_policy.as_deref().unwrap_or("ClusterFirst");
     let wants_cluster = match policy {
         "None" | "Default" => false,
@@ -127,7 +127,7 @@ fn set_option(options: &mut Vec<String>, option: String) {
 }
 
 /// Removes duplicates, and what resolvers do not accept.
-fn limit(dns: &mut Dns) {
+fn limit(dns: &mut PodDns) {
     let DnsConfig { servers, searches, .. } = &mut dns.config;
     remove_duplicates(servers);
     remove_duplicates(searches);
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
     use json_tree::{Value, json};
 
-    fn of(spec: Value, node: &str, cluster_dns: &[IpAddr]) -> Dns {
+    fn of(spec: Value, node: &str, cluster_dns: &[IpAddr]) -> PodDns {
         let pod = json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": spec});
         let pod: Pod = json_tree::from_value(pod).expect("a valid pod");
         dns(&pod, &ResolvConf::parse(node), cluster_dns, "cluster.local")
@@ -172,7 +172,7 @@ mod tests {
 
     fn check(spec: Value, expected: &str) {
         let node = "nameserver 192.0.2.1\nsearch corp.example. .\noptions timeout:1\noptions timeout:2\n";
-        let Dns { config, warnings } = of(spec, node, &[IpAddr::from([10, 96, 0, 10])]);
+        let PodDns { config, warnings } = of(spec, node, &[IpAddr::from([10, 96, 0, 10])]);
         let parts = [config.servers, config.searches, config.options].map(|part| part.join(" "));
         assert_eq!((parts.join(" | ").as_str(), warnings), (expected, Vec::new()));
     }

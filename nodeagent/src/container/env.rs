@@ -19,14 +19,14 @@ const VARIABLE_BYTES: usize = 64;
 
 /// The objects that the environment refers to, by name. `None` stands for an object that does not exist.
 #[derive(Debug, Clone, Default)]
-pub struct Sources {
+pub struct EnvSources {
     pub config_maps: BTreeMap<String, Option<ConfigMap>>,
     pub secrets: BTreeMap<String, Option<Secret>>,
     /// Content of files, by volume and path.
     pub files: BTreeMap<(String, String), Option<String>>,
 }
 
-impl Sources {
+impl EnvSources {
     /// Fails if the sources are too large to read another one.
     pub fn check_size(&self) -> Result<(), String> {
         let maps = self.config_maps.values().flatten();
@@ -49,7 +49,7 @@ fn check_sources(bytes: usize) -> Result<(), String> {
 
 /// Names of the objects that a container's environment refers to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct References {
+pub struct EnvReferences {
     pub config_maps: std::collections::BTreeSet<String>,
     pub secrets: std::collections::BTreeSet<String>,
     /// Files, as volume and path.
@@ -57,8 +57,8 @@ pub struct References {
 }
 
 /// Returns the objects that [`environment`] will look up.
-pub fn references(container: &Container) -> References {
-    let mut found = References::default();
+pub fn references(container: &Container) -> EnvReferences {
+    let mut found = EnvReferences::default();
     for source in container.env_from.iter().flatten() {
         found.config_maps.extend(source.config_map_ref.as_ref().map(|source| source.name.clone()));
         found.secrets.extend(source.secret_ref.as_ref().map(|source| source.name.clone()));
@@ -74,14 +74,14 @@ pub fn references(container: &Container) -> References {
 
 /// Variables in the order in which they first appear. A later definition replaces the value.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Environment {
+pub struct ContainerEnv {
     variables: Vec<(String, String)>,
     positions: BTreeMap<String, usize>,
     /// The size of all definitions in the specification, also of replaced ones.
     bytes: usize,
 }
 
-impl Environment {
+impl ContainerEnv {
     fn set(&mut self, name: &str, value: String) -> Result<(), String> {
         self.bytes += name.len() + value.len() + VARIABLE_BYTES;
         if self.bytes > BYTES_MAX {
@@ -117,11 +117,11 @@ pub fn environment(
     pod: &Pod,
     container: &Container,
     downward_values: &DownwardValues,
-    sources: &Sources,
+    sources: &EnvSources,
     services: &[&Service],
-) -> Result<Environment, String> {
+) -> Result<ContainerEnv, String> {
     let service_env = service_environment(pod, services);
-    let mut env = Environment::default();
+    let mut env = ContainerEnv::default();
     let files =
         container.env.iter().flatten().filter_map(|var| var.value_from.as_ref()?.file_key_ref.as_ref());
     let texts =
@@ -150,7 +150,7 @@ pub fn environment(
     Ok(env)
 }
 
-fn add_env_from(container: &Container, sources: &Sources, env: &mut Environment) -> Result<(), String> {
+fn add_env_from(container: &Container, sources: &EnvSources, env: &mut ContainerEnv) -> Result<(), String> {
     for source in container.env_from.iter().flatten() {
         let prefix = source.prefix.as_deref().unwrap_or_default();
         let mut pairs = Vec::new();
@@ -183,11 +183,11 @@ fn is_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| (0x20..0x7f).contains(&byte) && byte != b'=')
 }
 
-fn config_map<'a>(sources: &'a Sources, name: &str) -> Option<&'a ConfigMap> {
+fn config_map<'a>(sources: &'a EnvSources, name: &str) -> Option<&'a ConfigMap> {
     sources.config_maps.get(name).and_then(Option::as_ref)
 }
 
-fn secret<'a>(sources: &'a Sources, name: &str) -> Option<&'a Secret> {
+fn secret<'a>(sources: &'a EnvSources, name: &str) -> Option<&'a Secret> {
     sources.secrets.get(name).and_then(Option::as_ref)
 }
 
@@ -201,7 +201,7 @@ fn from_source(
     pod: &Pod,
     container: &Container,
     downward_values: &DownwardValues,
-    sources: &Sources,
+    sources: &EnvSources,
     source: &EnvVarSource,
 ) -> Result<Option<String>, String> {
     if let Some(reference) = &source.field_ref {
@@ -336,10 +336,10 @@ mod tests {
         }))
     }
 
-    fn sources() -> Sources {
+    fn sources() -> EnvSources {
         let map = of(json!({"metadata": {"name": "settings"}, "data": {"color": "blue", "bad=name": "x"}}));
         let secret = of(json!({"metadata": {"name": "keys"}, "data": {"token": "czNjcjN0"}}));
-        Sources {
+        EnvSources {
             config_maps: [("settings".into(), Some(map)), ("gone".into(), None)].into(),
             secrets: [("keys".into(), Some(secret))].into(),
             files: [
@@ -480,7 +480,7 @@ mod tests {
 
         let large: ConfigMap = of(json!({"metadata": {}, "data": {"k": "x".repeat(1 << 20)}}));
         let mut sources =
-            Sources { config_maps: [("m".into(), Some(large.clone()))].into(), ..Sources::default() };
+            EnvSources { config_maps: [("m".into(), Some(large.clone()))].into(), ..EnvSources::default() };
         let repeated = |count| {
             let from =
                 (0..count).map(|at| json!({"prefix": format!("P{at}"), "configMapRef": {"name": "m"}}));

@@ -2,7 +2,7 @@
 
 /// How a pod is separated from the node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Isolation {
+pub struct PodIsolation {
     /// The runtime's configuration for the pod's runtime class; empty for the default one.
     pub handler: String,
     /// The user of the node that root has in the pod's own user namespace, if it has one.

@@ -7,10 +7,10 @@ use proto::cri::{
     DnsConfig, LinuxPodSandboxConfig, PodSandboxConfig, PodSandboxMetadata, PortMapping, Protocol,
 };
 
-use super::isolation::Isolation;
+use super::isolation::PodIsolation;
 use super::sysctls;
 use super::{NODE_LABEL, files, labels, security};
-use crate::Options;
+use crate::AgentOptions;
 use crate::model::{resources, spec};
 
 /// Returns the configuration. Only `attempt` may differ between two sandboxes of one pod.
@@ -19,8 +19,8 @@ pub fn config(
     attempt: u32,
     dns: DnsConfig,
     cgroup_parent: String,
-    isolation: &Isolation,
-    options: &Options,
+    isolation: &PodIsolation,
+    options: &AgentOptions,
 ) -> PodSandboxConfig {
     let (name, namespace, uid) = (spec::name(pod), spec::namespace(pod), spec::uid(pod));
     let mut labels: HashMap<String, String> =

@@ -13,7 +13,7 @@ use proto::cri::{
     security_profile::ProfileType,
 };
 
-use super::isolation::Isolation;
+use super::isolation::PodIsolation;
 use crate::model::spec;
 
 /// Number of users and groups in a pod's user namespace; upstream's default.
@@ -59,7 +59,7 @@ fn own_context(container: &Container) -> SecurityContext {
 }
 
 /// Returns which namespaces the pod's containers share with each other and with the node.
-pub fn namespaces(pod: &Pod, isolation: &Isolation) -> NamespaceOption {
+pub fn namespaces(pod: &Pod, isolation: &PodIsolation) -> NamespaceOption {
     let pod_spec = spec::spec(pod);
     let mode = |host: Option<bool>| if host == Some(true) { NamespaceMode::Node } else { NamespaceMode::Pod };
     let pid = match (pod_spec.host_pid, pod_spec.share_process_namespace) {
@@ -77,7 +77,7 @@ pub fn namespaces(pod: &Pod, isolation: &Isolation) -> NamespaceOption {
 }
 
 /// Returns the user namespace: that of the node, or one in which root has no rights on the node.
-fn users(isolation: &Isolation) -> UserNamespace {
+fn users(isolation: &PodIsolation) -> UserNamespace {
     let Some(host_id) = isolation.first_user else {
         return UserNamespace { mode: NamespaceMode::Node.into(), ..UserNamespace::default() };
     };
@@ -151,7 +151,7 @@ fn app_armor(pod: &Pod, container: &Container) -> Result<(Option<SecurityProfile
 }
 
 /// Returns the security context of the pause process.
-pub fn of_sandbox(pod: &Pod, isolation: &Isolation) -> LinuxSandboxSecurityContext {
+pub fn of_sandbox(pod: &Pod, isolation: &PodIsolation) -> LinuxSandboxSecurityContext {
     let context = pod_context(pod);
     let privileged =
         spec::containers(pod).any(|(_, container)| own_context(container).privileged == Some(true));
@@ -191,7 +191,7 @@ pub fn of_container(
     container: &Container,
     image: Option<&Image>,
     node: NodeSecurity<'_>,
-    isolation: &Isolation,
+    isolation: &PodIsolation,
 ) -> Result<LinuxContainerSecurityContext, String> {
     let (shared, own) = (pod_context(pod), own_context(container));
     let user = own.run_as_user.or(shared.run_as_user);
@@ -330,7 +330,7 @@ mod tests {
         }
     }
 
-    fn of(pod: Value, isolation: &Isolation) -> LinuxContainerSecurityContext {
+    fn of(pod: Value, isolation: &PodIsolation) -> LinuxContainerSecurityContext {
         let pod: Pod = json_tree::from_value(pod).expect("a pod");
         let container = &spec::main_containers(&pod)[0];
         of_container(&pod, container, None, node(false), isolation).expect("a context")
@@ -353,7 +353,7 @@ mod tests {
                 "securityContext": {"appArmorProfile": pods},
                 "containers": [{"name": "c", "securityContext": {"appArmorProfile": own}}],
             }});
-            let context = of(pod, &Isolation::default());
+            let context = of(pod, &PodIsolation::default());
             assert_eq!(context.apparmor_profile, expected);
             assert_eq!(context.apparmor.is_some(), !expected.is_empty());
             let name = context.apparmor.map(|profile| profile.localhost_ref).unwrap_or_default();
@@ -367,7 +367,7 @@ mod tests {
             "securityContext": {"seLinuxOptions": {"type": "a"}, "supplementalGroupsPolicy": "Strict"},
             "containers": [{"name": "c", "securityContext": {"seLinuxOptions": {"type": "b", "level": "s0"}}}],
         }});
-        let isolation = Isolation { first_user: Some(IDS_PER_POD), ..Isolation::default() };
+        let isolation = PodIsolation { first_user: Some(IDS_PER_POD), ..PodIsolation::default() };
         let context = of(pod.clone(), &isolation);
         let labels = context.selinux_options.expect("labels");
         assert_eq!((labels.r#type.as_str(), labels.level.as_str()), ("b", "s0"));
@@ -380,7 +380,7 @@ mod tests {
             (own.mode(), own.uids[0].host_id, &own.uids),
             (NamespaceMode::Pod, IDS_PER_POD, &own.gids)
         );
-        assert_eq!(users(of(pod, &Isolation::default())).mode(), NamespaceMode::Node);
+        assert_eq!(users(of(pod, &PodIsolation::default())).mode(), NamespaceMode::Node);
     }
 
     fn with_image(security: Value, uid: Option<i64>) -> Result<LinuxContainerSecurityContext, String> {
@@ -388,7 +388,7 @@ mod tests {
         let pod: Pod = json_tree::from_value(pod).expect("a pod");
         let image = Image { uid: uid.map(|value| Int64Value { value }), ..Image::default() };
         let (container, profiles) = (&spec::main_containers(&pod)[0], node(false));
-        of_container(&pod, container, Some(&image), profiles, &Isolation::default())
+        of_container(&pod, container, Some(&image), profiles, &PodIsolation::default())
     }
 
     #[test]
@@ -420,7 +420,7 @@ mod tests {
     fn only_a_pause_process_that_confines_itself_out_of_reach_goes_without_a_profile() {
         let has_profile = |is_pause_confined, field: &str| {
             let pod = json_tree::json!({"spec": {"containers": [], field: true}});
-            let isolation = Isolation { is_pause_confined, ..Isolation::default() };
+            let isolation = PodIsolation { is_pause_confined, ..PodIsolation::default() };
             let context = of_sandbox(&json_tree::from_value(pod).expect("a pod"), &isolation);
             context.seccomp == Some(profile(ProfileType::RuntimeDefault))
         };
@@ -439,7 +439,7 @@ mod tests {
                 json!({"allowPrivilegeEscalation": allowed, "capabilities": {"add": ["SYS_ADMIN"]}});
             let pod = json!({"spec": {"containers": [{"name": "c", "securityContext": context}]}});
 
-            assert_eq!(of(pod, &Isolation::default()).no_new_privs, no_new_privs, "{allowed:?}");
+            assert_eq!(of(pod, &PodIsolation::default()).no_new_privs, no_new_privs, "{allowed:?}");
         }
     }
 
@@ -449,7 +449,8 @@ mod tests {
         let counters = ["/sys/devices/system/cpu/cpu0/thermal_throttle".to_owned()];
         let node = NodeSecurity { masked_paths: &counters, ..node(false) };
 
-        let context = of_container(&pod, &spec::main_containers(&pod)[0], None, node, &Isolation::default());
+        let context =
+            of_container(&pod, &spec::main_containers(&pod)[0], None, node, &PodIsolation::default());
 
         assert_eq!(context.unwrap().masked_paths[MASKED_PATHS.len()..], counters);
     }
@@ -461,7 +462,7 @@ mod tests {
         let container = &spec::main_containers(&pod)[0];
 
         let context =
-            of_container(&pod, container, Some(&Image::default()), node(false), &Isolation::default())
+            of_container(&pod, container, Some(&Image::default()), node(false), &PodIsolation::default())
                 .unwrap();
 
         assert_eq!(context.run_as_user, Some(Int64Value { value: 0 }));

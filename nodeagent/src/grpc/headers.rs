@@ -31,7 +31,7 @@ const SHORT_CODES: [(u32, &[u8]); 3] =
 
 /// The client's dynamic table, newest first: the value of each `:path`, and `None` for other fields.
 #[derive(Default)]
-struct Table(VecDeque<Option<Vec<u8>>>);
+struct HpackTable(VecDeque<Option<Vec<u8>>>);
 
 /// Copies a connection until it ends or is malformed.
 pub(super) async fn rewrite(
@@ -39,7 +39,7 @@ pub(super) async fn rewrite(
     mut server: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
     let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed headers");
-    let (mut preface, mut table) = ([0; PREFACE_BYTES], Table::default());
+    let (mut preface, mut table) = ([0; PREFACE_BYTES], HpackTable::default());
     client.read_exact(&mut preface).await?;
     server.write_all(&preface).await?;
     loop {
@@ -89,7 +89,7 @@ fn request(path: &[u8]) -> Vec<u8> {
     [&start[..], path, b"\x0f\x10\x10application/grpc"].concat()
 }
 
-impl Table {
+impl HpackTable {
     /// Reads a block, and returns its path: `/` if no method can have it, and `None` if the block is malformed.
     fn path(&mut self, mut block: &[u8]) -> Option<Vec<u8>> {
         let mut path = b"/".to_vec();
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn the_path_is_found_in_each_form_and_beside_any_authority() {
-        let mut table = Table::default();
+        let mut table = HpackTable::default();
         let mut path = |block: &[u8]| table.path(block).map(|path| String::from_utf8(path).expect("text"));
         let found = |path: &str| Some(path.to_owned());
         // Both fields enter the table, and the next request names them by their indexes.

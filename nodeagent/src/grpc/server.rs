@@ -19,11 +19,11 @@ const REQUEST_BYTES_MAX: usize = 16 << 10;
 const CALLS_MAX: u32 = 16;
 
 /// Returns the encoded response for the path of a method and its encoded request.
-pub(crate) type Methods =
+pub(crate) type UnaryService =
     Arc<dyn Fn(String, Bytes) -> BoxFuture<'static, Result<Vec<u8>, Status>> + Send + Sync>;
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve(stream: UnixStream, methods: Methods) {
+pub(crate) async fn serve(stream: UnixStream, methods: UnaryService) {
     let (from_client, to_client) = stream.into_split();
     let (rewritten, to_server) = tokio::io::duplex(REQUEST_BYTES_MAX);
     let service = hyper::service::service_fn(move |request| call(Arc::clone(&methods), request));
@@ -46,7 +46,7 @@ pub(crate) fn unknown(method: &str) -> Status {
 }
 
 async fn call(
-    methods: Methods,
+    methods: UnaryService,
     request: http::Request<Incoming>,
 ) -> Result<http::Response<tonic::body::Body>, Infallible> {
     let method = request.uri().path().to_owned();
@@ -73,7 +73,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("socket");
         let listener = tokio::net::UnixListener::bind(&path).expect("bound");
-        let methods: Methods = Arc::new(|method, request| {
+        let methods: UnaryService = Arc::new(|method, request| {
             let response = match method.as_str() {
                 "/v1.Test/Repeat" => Ok(request.repeat(1 << 20)),
                 _ => Err(unknown(&method)),

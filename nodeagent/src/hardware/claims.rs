@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ::runtime::Resource;
+use ::controller_runtime::ResourceType;
 use api_objects::tree::{list_at, str_at};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceHealth, ResourceStatus};
 use k8s_openapi::api::resource::v1::ResourceClaim;
@@ -13,11 +13,11 @@ use proto::cri::CdiDevice;
 use proto::plugins::{Claims, Unprepared, claims};
 use serde::{Deserialize, Serialize};
 
+use crate::context::AgentContext;
 use crate::model::spec;
-use crate::plugins::health::{DeviceName, Health};
-use crate::plugins::registry::{CLAIMS, Socket};
-use crate::shared::Shared;
-use crate::state::Record;
+use crate::plugins::health::{DeviceHealthCache, DeviceName};
+use crate::plugins::registry::{CLAIMS, PluginSocket};
+use crate::state::StateRecord;
 
 /// The methods that prepare and release, in the two versions of the interface.
 const V1: [&str; 2] = [
@@ -44,13 +44,13 @@ struct ClaimRecord {
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct NamesRecord(Vec<DeviceName>);
 
-impl Record for NamesRecord {
+impl StateRecord for NamesRecord {
     const KIND: &'static str = "devicenames";
 }
 
 /// The answer of NodePrepareResources, by the uid of the claim.
 #[derive(Clone, PartialEq, Message)]
-struct Prepared {
+struct NodePrepareResourcesResponse {
     #[prost(btree_map = "string, message", tag = "1")]
     claims: BTreeMap<String, PreparedClaim>,
 }
@@ -75,7 +75,7 @@ struct PreparedDevice {
     cdi: Vec<String>,
 }
 
-impl Record for ClaimRecord {
+impl StateRecord for ClaimRecord {
     const KIND: &'static str = "claim";
 }
 
@@ -90,7 +90,7 @@ impl ClaimRecord {
         }
     }
 
-    async fn driver(&self, shared: &Shared) -> Result<(Socket, [&'static str; 2]), String> {
+    async fn driver(&self, shared: &AgentContext) -> Result<(PluginSocket, [&'static str; 2]), String> {
         let plugin = shared.plugins.find(CLAIMS, &self.driver).await;
         let plugin = plugin.ok_or_else(|| format!("DRA driver {} is not registered", self.driver))?;
         let is_current = plugin.identity.versions.iter().any(|version| version == "v1.DRAPlugin");
@@ -98,7 +98,7 @@ impl ClaimRecord {
     }
 
     /// The health of the devices for a request, by their first name for the runtime.
-    fn health(&self, names: &[DeviceName], request: &str, health: &Health) -> Vec<ResourceHealth> {
+    fn health(&self, names: &[DeviceName], request: &str, health: &DeviceHealthCache) -> Vec<ResourceHealth> {
         let devices = self.devices.iter().zip(names).filter(|((requests, _), _)| serves(requests, request));
         let describe = |((_, cdi), name): (&(Vec<String>, Vec<String>), &DeviceName)| {
             let (health, message) = health.of(&self.driver, name);
@@ -158,10 +158,10 @@ fn names(pod: &Pod) -> Result<Vec<(&str, &str)>, String> {
 }
 
 /// Prepares all claims of a pod. Drivers accept the same request again.
-pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
+pub async fn prepare(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
     let (namespace, pod_uid) = (spec::namespace(pod), spec::uid(pod));
     for (_, name) in names(pod)? {
-        let claim = shared.objects.required(&Resource::of::<ResourceClaim>(), namespace, name).await?;
+        let claim = shared.objects.required(&ResourceType::of::<ResourceClaim>(), namespace, name).await?;
         if !list_at(&claim, "status.reservedFor").iter().any(|user| user["uid"] == pod_uid) {
             return Err(format!("the ResourceClaim {name} is not reserved for this pod"));
         }
@@ -188,7 +188,8 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
                 shared.state.put(&key, Some(&record)).await?;
             }
             let request = record.request();
-            let preparing = async move { socket.call::<Prepared>(method, &request).await };
+            let preparing =
+                async move { socket.call::<NodePrepareResourcesResponse>(method, &request).await };
             let outcome = guard.run_to_end(preparing).await?.claims.remove(uid);
             record.check(outcome.as_ref().map(|outcome| outcome.error.as_str()))?;
             let devices = outcome.unwrap_or_default().devices.into_iter();
@@ -212,7 +213,7 @@ pub(super) struct UsedDevice {
 }
 
 /// The names for the runtime of the prepared devices that a container uses.
-pub fn devices(shared: &Shared, pod: &Pod, container: &Container) -> Result<Vec<CdiDevice>, String> {
+pub fn devices(shared: &AgentContext, pod: &Pod, container: &Container) -> Result<Vec<CdiDevice>, String> {
     names(pod)?;
     let all: BTreeSet<String> =
         used_by(shared, pod, container)?.into_iter().flat_map(|used| used.cdi).collect();
@@ -220,7 +221,11 @@ pub fn devices(shared: &Shared, pod: &Pod, container: &Container) -> Result<Vec<
 }
 
 /// A pod whose claims are not all created has no devices yet.
-pub(super) fn used_by(shared: &Shared, pod: &Pod, container: &Container) -> Result<Vec<UsedDevice>, String> {
+pub(super) fn used_by(
+    shared: &AgentContext,
+    pod: &Pod,
+    container: &Container,
+) -> Result<Vec<UsedDevice>, String> {
     let own = container.resources.iter().flat_map(|resources| resources.claims.iter().flatten());
     let mut wanted: Vec<(&str, &str)> =
         own.map(|claim| (claim.name.as_str(), claim.request.as_deref().unwrap_or_default())).collect();
@@ -262,7 +267,7 @@ fn serves(requests: &[String], request: &str) -> bool {
 }
 
 /// The health of the prepared devices, for each claim that a container names.
-pub(super) fn health(shared: &Shared, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
+pub(super) fn health(shared: &AgentContext, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
     let (names, mut all) = (names(pod).unwrap_or_default(), Vec::new());
     for claim in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
         let Some((_, name)) = names.iter().find(|(in_pod, _)| *in_pod == claim.name) else { continue };
@@ -286,7 +291,7 @@ pub(super) fn health(shared: &Shared, pod: &Pod, container: &Container) -> Vec<R
 }
 
 /// Releases the claims of a pod whose containers have stopped.
-pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), String> {
+pub async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), String> {
     // A driver that fails does not keep the devices of the others.
     let mut released = Ok(());
     for (key, record) in shared.state.all::<ClaimRecord>(&format!("{pod_uid}/"))? {
@@ -295,7 +300,7 @@ pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), String> {
     released
 }
 
-async fn release_one(shared: &Shared, key: &str, record: &ClaimRecord) -> Result<(), String> {
+async fn release_one(shared: &AgentContext, key: &str, record: &ClaimRecord) -> Result<(), String> {
     let _guard = shared.locks.lock(&record.uid).await;
     let all = shared.state.all::<ClaimRecord>("")?;
     if all.iter().filter(|(_, other)| other.uid == record.uid && other.driver == record.driver).count() == 1 {
@@ -333,7 +338,7 @@ mod tests {
     #[test]
     fn a_container_sees_the_health_of_the_devices_of_its_request() {
         let names = [("p".to_owned(), "d0".to_owned()), ("p".to_owned(), "d1".to_owned())];
-        let health = Health::default();
+        let health = DeviceHealthCache::default();
         let reports = [(names[0].clone(), ("Unhealthy", "hot".to_owned()))].into();
         health.reports.send_replace([(("x.io".to_owned(), 0), reports)].into());
         let record = record();

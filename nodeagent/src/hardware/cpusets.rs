@@ -7,31 +7,33 @@ use std::time::Duration;
 
 use proto::cri::LinuxContainerResources;
 
-use super::grant::Grant;
+use super::grant::PodHardware;
 use super::plan::{CPU, MEMORY};
 use crate::container::{NODE_LABEL, labels};
+use crate::context::AgentContext;
 use crate::settings::CpuPolicy;
-use crate::shared::Shared;
 
 /// Time after which a container is corrected that was created during a change, as upstream.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// Sets the CPUs and NUMA nodes of a container. They stay empty where it is not confined.
 pub fn confine(
-    shared: &Shared,
+    shared: &AgentContext,
     pod_uid: &str,
     container: &str,
     limits: &mut LinuxContainerResources,
 ) -> Result<(), String> {
-    let own = shared.state.get::<Grant>(pod_uid)?.unwrap_or_default();
+    let own = shared.state.get::<PodHardware>(pod_uid)?.unwrap_or_default();
     let list = |resource: &str| {
         let shares = own.0.iter().filter(|share| share.container == container && share.resource == resource);
         shares.flat_map(|share| share.units.keys().cloned()).collect::<Vec<_>>().join(",")
     };
     (limits.cpuset_cpus, limits.cpuset_mems) = (list(CPU), list(MEMORY));
     if limits.cpuset_cpus.is_empty() && shared.options.kubelet.cpu_manager_policy == CpuPolicy::Static {
-        let (grants, all) =
-            (shared.state.all::<Grant>("")?, shared.facts.machine.cpus.iter().map(|cpu| cpu.id.to_string()));
+        let (grants, all) = (
+            shared.state.all::<PodHardware>("")?,
+            shared.facts.machine.cpus.iter().map(|cpu| cpu.id.to_string()),
+        );
         limits.cpuset_cpus = all
             .filter(|cpu| grants.iter().all(|(_, grant)| grant.used(CPU, cpu) == 0))
             .collect::<Vec<_>>()
@@ -41,7 +43,7 @@ pub fn confine(
 }
 
 /// Moves running containers when CPUs become exclusive or shared. Runs until it is dropped.
-pub async fn run(shared: &Shared) {
+pub async fn run(shared: &AgentContext) {
     if shared.options.kubelet.cpu_manager_policy != CpuPolicy::Static {
         return;
     }

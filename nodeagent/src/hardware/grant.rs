@@ -9,21 +9,23 @@ use proto::plugins::{Choices, Chosen, Edits, Ids, choices};
 use serde::{Deserialize, Serialize};
 use values::quantity;
 
-use super::plan::{self, CPU, Demand, MEMORY, Nodes, Shortage, Supply, Unit};
-use crate::model::resources::{self, Qos};
-use crate::model::spec::{self, Role};
+use super::plan::{
+    self, CPU, HardwareDemand, HardwareShortage, HardwareSupply, HardwareUnit, MEMORY, NumaNodeSet,
+};
+use crate::context::AgentContext;
+use crate::model::resources::{self, QosClass};
+use crate::model::spec::{self, ContainerType};
 use crate::plugins::devices::HEALTHY;
 use crate::settings::{CpuPolicy, MemoryPolicy, TopologyPolicy, TopologyScope};
-use crate::shared::Shared;
-use crate::state::Record;
+use crate::state::StateRecord;
 
 /// What the containers of a pod have. The key is its uid.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Grant(pub(super) Vec<Share>);
+pub(super) struct PodHardware(pub(super) Vec<ContainerAssignment>);
 
 /// What one container has of one resource.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Share {
+pub(super) struct ContainerAssignment {
     pub(super) container: String,
     pub(super) resource: String,
     pub(super) units: BTreeMap<String, u64>,
@@ -34,11 +36,11 @@ pub(super) struct Share {
     prepares_starts: bool,
 }
 
-impl Record for Grant {
+impl StateRecord for PodHardware {
     const KIND: &'static str = "grant";
 }
 
-impl Grant {
+impl PodHardware {
     /// The most that the pod uses of a unit at one time.
     pub(super) fn used(&self, resource: &str, unit: &str) -> u64 {
         let shares = self.0.iter().filter(|share| share.resource == resource);
@@ -56,32 +58,32 @@ fn peak(amounts: impl Iterator<Item = (bool, u64)>) -> u64 {
 }
 
 /// The reason why a pod has not got its hardware.
-pub enum Denial {
+pub enum HardwareError {
     /// The topology policy rejects the pod.
     Locality,
     /// A later attempt may succeed.
     Retry(String),
 }
 
-impl From<String> for Denial {
+impl From<String> for HardwareError {
     fn from(why: String) -> Self {
-        Denial::Retry(why)
+        HardwareError::Retry(why)
     }
 }
 
-impl From<Shortage> for Denial {
-    fn from(shortage: Shortage) -> Self {
+impl From<HardwareShortage> for HardwareError {
+    fn from(shortage: HardwareShortage) -> Self {
         match shortage {
-            Shortage::Of(resource) => {
-                Denial::Retry(format!("not enough {resource} is free and healthy on this node"))
+            HardwareShortage::Of(resource) => {
+                HardwareError::Retry(format!("not enough {resource} is free and healthy on this node"))
             }
-            Shortage::Locality => Denial::Locality,
+            HardwareShortage::Locality => HardwareError::Locality,
         }
     }
 }
 
 /// Whether the policies of the node fix the CPUs or the memory of a pod, so that it cannot be resized.
-pub fn is_pinned(shared: &Shared, pod: &Pod) -> bool {
+pub fn is_pinned(shared: &AgentContext, pod: &Pod) -> bool {
     spec::containers(pod)
         .any(|(_, container)| demand(shared, pod, container).keys().any(|name| !is_device(name)))
 }
@@ -90,9 +92,9 @@ fn is_device(resource: &str) -> bool {
     resource != CPU && resource != MEMORY
 }
 
-fn demand(shared: &Shared, pod: &Pod, container: &Container) -> Demand {
+fn demand(shared: &AgentContext, pod: &Pod, container: &Container) -> HardwareDemand {
     let settings = &shared.options.kubelet;
-    let is_guaranteed = resources::qos(pod) == Qos::Guaranteed && spec::spec(pod).resources.is_none();
+    let is_guaranteed = resources::qos(pod) == QosClass::Guaranteed && spec::spec(pod).resources.is_none();
     let claimed = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
     let is_claimed = |name: &str| {
         claimed.is_some_and(|claim| claim.request_mappings.iter().any(|one| one.resource_name == name))
@@ -112,27 +114,27 @@ fn demand(shared: &Shared, pod: &Pod, container: &Container) -> Demand {
 }
 
 /// Chooses the hardware of a pod unless it has some.
-pub async fn assign(shared: &Shared, pod: &Pod) -> Result<(), Denial> {
+pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareError> {
     let demands: Vec<_> = spec::containers(pod)
-        .map(|(role, one)| (role == Role::Init, &one.name, demand(shared, pod, one)))
+        .map(|(role, one)| (role == ContainerType::Init, &one.name, demand(shared, pod, one)))
         .collect();
     let total = |name: &String| {
         peak(demands.iter().map(|(is_brief, _, demand)| (*is_brief, demand.get(name).copied().unwrap_or(0))))
     };
-    let total: Demand = demands
+    let total: HardwareDemand = demands
         .iter()
         .flat_map(|(_, _, demand)| demand.keys())
         .map(|name| (name.clone(), total(name)))
         .collect();
-    if total.is_empty() || shared.state.get::<Grant>(spec::uid(pod)).map_err(String::from)?.is_some() {
+    if total.is_empty() || shared.state.get::<PodHardware>(spec::uid(pod)).map_err(String::from)?.is_some() {
         return Ok(());
     }
-    let _guard = shared.locks.lock(Grant::KIND).await;
-    let (mut supply, mut grant) = (Supply::new(), Grant::default());
+    let _guard = shared.locks.lock(PodHardware::KIND).await;
+    let (mut supply, mut grant) = (HardwareSupply::new(), PodHardware::default());
     for resource in total.keys() {
         supply.insert(resource.clone(), units(shared, resource).await?);
     }
-    let (policy, all): (_, Nodes) = (
+    let (policy, all): (_, NumaNodeSet) = (
         shared.options.kubelet.topology_manager_policy,
         shared.facts.machine.memory.keys().copied().collect(),
     );
@@ -150,7 +152,11 @@ pub async fn assign(shared: &Shared, pod: &Pod) -> Result<(), Denial> {
             for unit in units.iter_mut().filter(|unit| *is_brief && share.units.contains_key(&unit.id)) {
                 (unit.free, unit.is_reusable) = (unit.free + share.units[&unit.id], true);
             }
-            grant.0.push(Share { container: (*container).clone(), is_brief: *is_brief, ..share });
+            grant.0.push(ContainerAssignment {
+                container: (*container).clone(),
+                is_brief: *is_brief,
+                ..share
+            });
         }
     }
     shared.state.put(spec::uid(pod), Some(&grant)).await.map_err(String::from)?;
@@ -159,17 +165,24 @@ pub async fn assign(shared: &Shared, pod: &Pod) -> Result<(), Denial> {
 }
 
 /// The units of a resource, with what other pods have left of them.
-async fn units(shared: &Shared, resource: &str) -> Result<Vec<Unit>, String> {
-    let (grants, facts) = (shared.state.all::<Grant>("")?, &shared.facts);
-    let unit = |id: String, numa: Nodes, size: u64, reserved: u64| {
+async fn units(shared: &AgentContext, resource: &str) -> Result<Vec<HardwareUnit>, String> {
+    let (grants, facts) = (shared.state.all::<PodHardware>("")?, &shared.facts);
+    let unit = |id: String, numa: NumaNodeSet, size: u64, reserved: u64| {
         let used: u64 = grants.iter().map(|(_, grant)| grant.used(resource, &id)).sum();
-        Unit { id, numa, core: None, size, free: size.saturating_sub(used + reserved), is_reusable: false }
+        HardwareUnit {
+            id,
+            numa,
+            core: None,
+            size,
+            free: size.saturating_sub(used + reserved),
+            is_reusable: false,
+        }
     };
     let mut all = Vec::new();
     if resource == CPU {
         for cpu in &facts.machine.cpus {
             let reserved = u64::from(facts.reserved_cpus.contains(&cpu.id));
-            all.push(Unit {
+            all.push(HardwareUnit {
                 core: Some(cpu.core),
                 ..unit(cpu.id.to_string(), [cpu.numa].into(), 1, reserved)
             });
@@ -210,15 +223,16 @@ async fn units(shared: &Shared, resource: &str) -> Result<Vec<Unit>, String> {
 }
 
 async fn share(
-    shared: &Shared,
+    shared: &AgentContext,
     resource: &str,
-    units: &mut [Unit],
-    (amount, nodes): (u64, &Nodes),
-) -> Result<Share, String> {
+    units: &mut [HardwareUnit],
+    (amount, nodes): (u64, &NumaNodeSet),
+) -> Result<ContainerAssignment, String> {
     let offer = if is_device(resource) { Some(shared.devices.offer(resource).await?) } else { None };
     let mut preferred = Vec::new();
     if let Some(offer) = offer.as_ref().filter(|offer| offer.wishes.has_preferences) {
-        let free: Vec<&Unit> = units.iter().filter(|unit| unit.free > 0 && unit.is_in(nodes)).collect();
+        let free: Vec<&HardwareUnit> =
+            units.iter().filter(|unit| unit.free > 0 && unit.is_in(nodes)).collect();
         let choice = choices::Choice {
             available: free.iter().map(|unit| unit.id.clone()).collect(),
             required: free
@@ -241,7 +255,7 @@ async fn share(
         edits = offer.socket.call("/v1beta1.DevicePlugin/Allocate", &chosen).await?;
     }
     let prepares_starts = offer.is_some_and(|offer| offer.wishes.prepares_starts);
-    Ok(Share {
+    Ok(ContainerAssignment {
         container: String::new(),
         resource: resource.to_owned(),
         units,
@@ -253,12 +267,12 @@ async fn share(
 
 /// Adds the devices of a container to its configuration, just before it is created.
 pub async fn apply(
-    shared: &Shared,
+    shared: &AgentContext,
     pod: &Pod,
     container: &str,
     config: &mut ContainerConfig,
 ) -> Result<(), String> {
-    let Grant(mut shares) = shared.state.get(spec::uid(pod))?.unwrap_or_default();
+    let PodHardware(mut shares) = shared.state.get(spec::uid(pod))?.unwrap_or_default();
     shares.retain(|share| share.container == container);
     for share in shares {
         if share.prepares_starts {
@@ -297,9 +311,9 @@ pub async fn apply(
 }
 
 /// Frees the hardware of a pod whose containers have stopped.
-pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), String> {
-    if shared.state.get::<Grant>(pod_uid)?.is_some() {
-        shared.state.put::<Grant>(pod_uid, None).await?;
+pub async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), String> {
+    if shared.state.get::<PodHardware>(pod_uid)?.is_some() {
+        shared.state.put::<PodHardware>(pod_uid, None).await?;
         shared.cpus_changed.notify_one();
     }
     Ok(())

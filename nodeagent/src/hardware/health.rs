@@ -9,25 +9,27 @@ use proto::plugins::Stock;
 use tokio::sync::watch;
 
 use super::claims;
-use super::grant::{Grant, Share};
+use super::grant::{ContainerAssignment, PodHardware};
+use crate::context::AgentContext;
 use crate::model::spec;
 use crate::plugins::devices::{DevicePlugin, HEALTHY};
-use crate::plugins::health::Reports;
-use crate::shared::Shared;
+use crate::plugins::health::DeviceHealthReports;
 
-type Offers = BTreeMap<String, Option<DevicePlugin>>;
+type PluginsByResource = BTreeMap<String, Option<DevicePlugin>>;
 
 /// The reports of drivers and device plugins. `None` for a pod that requests no devices.
-pub struct HealthWatch(Option<(watch::Receiver<Reports>, watch::Receiver<Offers>)>);
+pub struct DeviceHealthWatch(
+    Option<(watch::Receiver<DeviceHealthReports>, watch::Receiver<PluginsByResource>)>,
+);
 
-impl HealthWatch {
-    pub fn new(shared: &Shared, pod: &Pod) -> HealthWatch {
+impl DeviceHealthWatch {
+    pub fn new(shared: &AgentContext, pod: &Pod) -> DeviceHealthWatch {
         let mut resources = spec::main_containers(pod).iter().flat_map(|container| &container.resources);
         let has_devices = resources.any(|own| {
             own.claims.is_some() || own.limits.iter().flatten().any(|(name, _)| name.contains('/'))
         });
         let subscribe = || (shared.plugins.health().reports.subscribe(), shared.devices.offers.subscribe());
-        HealthWatch(has_devices.then(subscribe))
+        DeviceHealthWatch(has_devices.then(subscribe))
     }
 
     /// Returns when the health of a device may have changed.
@@ -41,9 +43,9 @@ impl HealthWatch {
     }
 
     /// Sets the health in the statuses of the main containers.
-    pub fn report(&self, shared: &Shared, pod: &Pod, status: &mut PodStatus) {
+    pub fn report(&self, shared: &AgentContext, pod: &Pod, status: &mut PodStatus) {
         let Some((_, plugins)) = &self.0 else { return };
-        let Grant(shares) = shared.state.get(spec::uid(pod)).ok().flatten().unwrap_or_default();
+        let PodHardware(shares) = shared.state.get(spec::uid(pod)).ok().flatten().unwrap_or_default();
         for status in status.container_statuses.iter_mut().flatten() {
             let Some(container) = spec::main_containers(pod).iter().find(|one| one.name == status.name)
             else {
@@ -61,7 +63,7 @@ impl HealthWatch {
 }
 
 /// `stock` is `None` while the plugin is absent.
-fn of_plugin(share: &Share, stock: Option<&Stock>) -> ResourceStatus {
+fn of_plugin(share: &ContainerAssignment, stock: Option<&Stock>) -> ResourceStatus {
     let resources = share.units.keys().map(|id| {
         let health = match stock.and_then(|stock| stock.devices.iter().find(|device| device.id == *id)) {
             Some(device) if device.health == HEALTHY => HEALTHY,

@@ -10,17 +10,17 @@ pub(super) const MEMORY: &str = "memory";
 const COMBINED_MAX: usize = 8;
 
 /// Amounts by resource.
-pub(super) type Demand = BTreeMap<String, u64>;
+pub(super) type HardwareDemand = BTreeMap<String, u64>;
 /// The units of each resource.
-pub(super) type Supply = BTreeMap<String, Vec<Unit>>;
-pub(super) type Nodes = BTreeSet<u32>;
+pub(super) type HardwareSupply = BTreeMap<String, Vec<HardwareUnit>>;
+pub(super) type NumaNodeSet = BTreeSet<u32>;
 
 /// A CPU, a device, or the memory of a NUMA node.
 #[derive(Debug, Clone)]
-pub(super) struct Unit {
+pub(super) struct HardwareUnit {
     pub(super) id: String,
     /// Empty if it is equally near to all nodes.
-    pub(super) numa: Nodes,
+    pub(super) numa: NumaNodeSet,
     /// The core of a CPU.
     pub(super) core: Option<u32>,
     pub(super) size: u64,
@@ -29,14 +29,14 @@ pub(super) struct Unit {
     pub(super) is_reusable: bool,
 }
 
-impl Unit {
-    pub(super) fn is_in(&self, nodes: &Nodes) -> bool {
+impl HardwareUnit {
+    pub(super) fn is_in(&self, nodes: &NumaNodeSet) -> bool {
         self.numa.is_empty() || !self.numa.is_disjoint(nodes)
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Shortage {
+pub(super) enum HardwareShortage {
     /// Too little of this resource is free.
     Of(String),
     /// What is free is not as close together as the policy demands.
@@ -45,12 +45,12 @@ pub(super) enum Shortage {
 
 /// The fewest NUMA nodes that can serve a demand.
 pub(super) fn locate(
-    demand: &Demand,
-    supply: &Supply,
-    all: &Nodes,
+    demand: &HardwareDemand,
+    supply: &HardwareSupply,
+    all: &NumaNodeSet,
     policy: TopologyPolicy,
-) -> Result<Nodes, Shortage> {
-    let lacking = |nodes: &Nodes, amount: fn(&Unit) -> u64| {
+) -> Result<NumaNodeSet, HardwareShortage> {
+    let lacking = |nodes: &NumaNodeSet, amount: fn(&HardwareUnit) -> u64| {
         let has = |resource: &String| {
             supply[resource].iter().filter(|unit| unit.is_in(nodes)).map(amount).sum::<u64>()
         };
@@ -60,7 +60,7 @@ pub(super) fn locate(
             .map(|(resource, _)| resource.clone())
     };
     if let Some(resource) = lacking(all, |unit| unit.free) {
-        return Err(Shortage::Of(resource));
+        return Err(HardwareShortage::Of(resource));
     }
     let sets = combinations(all);
     let fewest = |amount| sets.iter().find(|nodes| lacking(nodes, amount).is_none()).unwrap_or(all);
@@ -70,13 +70,13 @@ pub(super) fn locate(
         TopologyPolicy::Restricted => fewest(|unit| unit.size).len(),
         TopologyPolicy::SingleNumaNode => 1,
     };
-    if found.len() <= allowed { Ok(found.clone()) } else { Err(Shortage::Locality) }
+    if found.len() <= allowed { Ok(found.clone()) } else { Err(HardwareShortage::Locality) }
 }
 
 /// Sets of nodes, the smaller ones first.
-fn combinations(all: &Nodes) -> Vec<Nodes> {
+fn combinations(all: &NumaNodeSet) -> Vec<NumaNodeSet> {
     if all.len() > COMBINED_MAX {
-        return all.iter().map(|node| Nodes::from([*node])).collect();
+        return all.iter().map(|node| NumaNodeSet::from([*node])).collect();
     }
     let mut masks: Vec<u32> = (1..1 << all.len()).collect();
     masks.sort_unstable_by_key(|mask| (mask.count_ones(), *mask));
@@ -89,9 +89,9 @@ fn combinations(all: &Nodes) -> Vec<Nodes> {
 /// Takes an amount from the units on these nodes, and returns how much of each. Whole cores are taken while enough is
 /// wanted, and the rest from cores that are in use already.
 pub(super) fn take(
-    units: &mut [Unit],
+    units: &mut [HardwareUnit],
     mut wanted: u64,
-    nodes: &Nodes,
+    nodes: &NumaNodeSet,
     preferred: &[String],
 ) -> BTreeMap<String, u64> {
     let (mut taken, mut begun) = (BTreeMap::new(), None);
@@ -101,7 +101,7 @@ pub(super) fn take(
             let (size, free) = cores.entry(core).or_default();
             (*size, *free) = (*size + unit.size, *free + unit.free);
         }
-        let cost = |unit: &Unit| {
+        let cost = |unit: &HardwareUnit| {
             let splits = unit
                 .core
                 .map(|core| cores[&core])
@@ -130,9 +130,9 @@ mod tests {
         cpus: &str,
         (count, gpus): (u64, u64),
         policy: TopologyPolicy,
-        expected: Result<&str, Shortage>,
+        expected: Result<&str, HardwareShortage>,
     ) {
-        let unit = |(id, state): (u32, char)| Unit {
+        let unit = |(id, state): (u32, char)| HardwareUnit {
             id: id.to_string(),
             numa: [id / 4].into(),
             core: Some(id / 2),
@@ -140,8 +140,9 @@ mod tests {
             free: u64::from(state == '.'),
             is_reusable: false,
         };
-        let mut cpus: Vec<Unit> = (0..).zip(cpus.replace(' ', "").chars()).map(unit).collect();
-        let supply = Supply::from([(CPU.to_owned(), cpus.clone()), ("gpu".to_owned(), vec![unit((4, '.'))])]);
+        let mut cpus: Vec<HardwareUnit> = (0..).zip(cpus.replace(' ', "").chars()).map(unit).collect();
+        let supply =
+            HardwareSupply::from([(CPU.to_owned(), cpus.clone()), ("gpu".to_owned(), vec![unit((4, '.'))])]);
         let nodes = locate(
             &[(CPU.to_owned(), count), ("gpu".to_owned(), gpus)].into(),
             &supply,
@@ -157,15 +158,15 @@ mod tests {
         check("x... ....", (2, 0), TopologyPolicy::None, Ok("23"));
         check("..x. ....", (1, 0), TopologyPolicy::None, Ok("3"));
         check("x... ....", (4, 0), TopologyPolicy::None, Ok("4567"));
-        check("x... ....", (8, 0), TopologyPolicy::None, Err(Shortage::Of(CPU.to_owned())));
+        check("x... ....", (8, 0), TopologyPolicy::None, Err(HardwareShortage::Of(CPU.to_owned())));
     }
 
     #[test]
     fn the_policy_says_how_far_apart_resources_may_be() {
         check(".... ....", (2, 1), TopologyPolicy::SingleNumaNode, Ok("45"));
         check(".... xxxx", (2, 1), TopologyPolicy::BestEffort, Ok("01"));
-        check(".... xxxx", (2, 1), TopologyPolicy::Restricted, Err(Shortage::Locality));
+        check(".... xxxx", (2, 1), TopologyPolicy::Restricted, Err(HardwareShortage::Locality));
         check(".... ....", (6, 0), TopologyPolicy::Restricted, Ok("012345"));
-        check(".... ....", (6, 0), TopologyPolicy::SingleNumaNode, Err(Shortage::Locality));
+        check(".... ....", (6, 0), TopologyPolicy::SingleNumaNode, Err(HardwareShortage::Locality));
     }
 }

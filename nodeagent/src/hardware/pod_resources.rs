@@ -20,18 +20,18 @@ use tokio::net::UnixListener;
 use tonic::Status;
 
 use self::messages::{
-    Allocatable, Claim, ClaimedDevice, ContainerResources, Devices, Memory, NumaNode, PodList, PodName,
-    PodResources, Topology,
+    AllocatableResourcesResponse, ClaimedDevice, ContainerDevices, ContainerMemory, ContainerResources,
+    DynamicResource, GetPodResourcesRequest, ListPodResourcesResponse, NumaNode, PodResources, TopologyInfo,
 };
 use super::claims;
-use super::grant::Grant;
+use super::grant::PodHardware;
 use super::plan::{CPU, MEMORY};
-use crate::grpc::server::{self, Methods};
-use crate::model::spec::{self, Role};
+use crate::context::AgentContext;
+use crate::grpc::server::{self, UnaryService};
+use crate::model::spec::{self, ContainerType};
 use crate::plugins::devices::HEALTHY;
-use crate::pod_table::Pods;
+use crate::pod_table::PodTable;
 use crate::settings::{CpuPolicy, MemoryPolicy};
-use crate::shared::Shared;
 
 /// The directory of the socket, below that of the agent. Pods mount it, so it has to outlast restarts.
 pub const DIRECTORY: &str = "pod-resources";
@@ -42,7 +42,7 @@ const START_MAX: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Serves the socket until it is dropped.
-pub async fn serve(shared: &Arc<Shared>, pods: &Pods) {
+pub async fn serve(shared: &Arc<AgentContext>, pods: &PodTable) {
     let path = shared.options.pods_dir.join(DIRECTORY).join("kubelet.sock");
     // An earlier agent has left it.
     let _ = std::fs::remove_file(&path);
@@ -53,7 +53,7 @@ pub async fn serve(shared: &Arc<Shared>, pods: &Pods) {
         }
     };
     let (shared, pods) = (Arc::clone(shared), pods.clone());
-    let methods: Methods =
+    let methods: UnaryService =
         Arc::new(move |method, request| call(Arc::clone(&shared), pods.clone(), method, request).boxed());
     let mut connections = FuturesUnordered::new();
     loop {
@@ -67,7 +67,12 @@ pub async fn serve(shared: &Arc<Shared>, pods: &Pods) {
     }
 }
 
-async fn call(shared: Arc<Shared>, pods: Pods, method: String, request: Bytes) -> Result<Vec<u8>, Status> {
+async fn call(
+    shared: Arc<AgentContext>,
+    pods: PodTable,
+    method: String,
+    request: Bytes,
+) -> Result<Vec<u8>, Status> {
     let listed = tokio::time::timeout(START_MAX, pods.listed());
     let selected: Vec<Arc<Pod>> = match method.as_str() {
         "/v1.PodResourcesLister/GetAllocatableResources" => return Ok(allocatable(&shared).encode_to_vec()),
@@ -77,8 +82,8 @@ async fn call(shared: Arc<Shared>, pods: Pods, method: String, request: Bytes) -
             pods.active().into_iter().map(|(pod, _)| pod).collect()
         }
         "/v1.PodResourcesLister/Get" => {
-            let PodName { name, namespace } =
-                PodName::decode(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            let GetPodResourcesRequest { name, namespace } = GetPodResourcesRequest::decode(request)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
             let _ = listed.await;
             let missing = || Status::unknown(format!("pod {name} in namespace {namespace} not found"));
             let entry = pods.find(&namespace, &name).ok_or_else(missing)?;
@@ -87,13 +92,13 @@ async fn call(shared: Arc<Shared>, pods: Pods, method: String, request: Bytes) -
         _ => return Err(server::unknown(&method)),
     };
     let described: Result<_, String> = selected.iter().map(|pod| of_pod(&shared, pod)).collect();
-    Ok(PodList { pods: described.map_err(Status::internal)? }.encode_to_vec())
+    Ok(ListPodResourcesResponse { pods: described.map_err(Status::internal)? }.encode_to_vec())
 }
 
 /// Init containers are left out, because later containers may have their hardware.
-fn of_pod(shared: &Shared, pod: &Pod) -> Result<PodResources, String> {
-    let grant: Grant = shared.state.get(spec::uid(pod))?.unwrap_or_default();
-    let lasting = spec::containers(pod).filter(|(role, _)| *role != Role::Init);
+fn of_pod(shared: &AgentContext, pod: &Pod) -> Result<PodResources, String> {
+    let grant: PodHardware = shared.state.get(spec::uid(pod))?.unwrap_or_default();
+    let lasting = spec::containers(pod).filter(|(role, _)| *role != ContainerType::Init);
     Ok(PodResources {
         name: spec::name(pod).to_owned(),
         namespace: spec::namespace(pod).to_owned(),
@@ -104,10 +109,10 @@ fn of_pod(shared: &Shared, pod: &Pod) -> Result<PodResources, String> {
 }
 
 fn of_container(
-    shared: &Shared,
+    shared: &AgentContext,
     pod: &Pod,
     container: &Container,
-    grant: &Grant,
+    grant: &PodHardware,
 ) -> Result<ContainerResources, String> {
     let mut own = ContainerResources { name: container.name.clone(), ..ContainerResources::default() };
     let offers = shared.devices.offers.borrow();
@@ -131,14 +136,16 @@ fn of_container(
         let (pool, name) = used.name;
         by_claim.entry(used.claim).or_default().push(ClaimedDevice { cdi, driver: used.driver, pool, name });
     }
-    let claim = |(name, devices)| Claim { name, namespace: spec::namespace(pod).to_owned(), devices };
+    let claim =
+        |(name, devices)| DynamicResource { name, namespace: spec::namespace(pod).to_owned(), devices };
     own.claims = by_claim.into_iter().map(claim).collect();
     Ok(own)
 }
 
 /// Returns what the node can assign, including what containers have now.
-fn allocatable(shared: &Shared) -> Allocatable {
-    let (settings, facts, mut all) = (&shared.options.kubelet, &shared.facts, Allocatable::default());
+fn allocatable(shared: &AgentContext) -> AllocatableResourcesResponse {
+    let (settings, facts, mut all) =
+        (&shared.options.kubelet, &shared.facts, AllocatableResourcesResponse::default());
     for (resource, offer) in shared.devices.offers.borrow().iter() {
         let healthy =
             offer.iter().flat_map(|offer| &offer.stock.devices).filter(|item| item.health == HEALTHY);
@@ -157,16 +164,16 @@ fn allocatable(shared: &Shared) -> Allocatable {
     all
 }
 
-fn device(resource: &str, id: &str, item: Option<&Item>) -> Devices {
+fn device(resource: &str, id: &str, item: Option<&Item>) -> ContainerDevices {
     let place = item.and_then(|item| item.place.as_ref());
     let topology = place.map(|place| topology(place.numa.iter().map(|node| node.value.into())));
-    Devices { resource: resource.to_owned(), ids: vec![id.to_owned()], topology }
+    ContainerDevices { resource: resource.to_owned(), ids: vec![id.to_owned()], topology }
 }
 
-fn memory(bytes: u64, nodes: impl Iterator<Item = i64>) -> Memory {
-    Memory { resource: MEMORY.to_owned(), bytes, topology: Some(topology(nodes)) }
+fn memory(bytes: u64, nodes: impl Iterator<Item = i64>) -> ContainerMemory {
+    ContainerMemory { resource: MEMORY.to_owned(), bytes, topology: Some(topology(nodes)) }
 }
 
-fn topology(nodes: impl Iterator<Item = i64>) -> Topology {
-    Topology { nodes: nodes.map(|id| NumaNode { id }).collect() }
+fn topology(nodes: impl Iterator<Item = i64>) -> TopologyInfo {
+    TopologyInfo { nodes: nodes.map(|id| NumaNode { id }).collect() }
 }

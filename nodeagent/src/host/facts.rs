@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use values::quantity::{Format, Quantity};
+use values::quantity::{Quantity, QuantityFormat};
 
-use super::machine::Machine;
+use super::machine::MachineTopology;
 use crate::cgroups;
-use crate::settings::{CpuPolicy, Signal};
-use crate::{Options, Reserved};
+use crate::settings::{CpuPolicy, EvictionSignal};
+use crate::{AgentOptions, ReservedResources};
 
 /// Facts about the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,12 +19,12 @@ pub struct HostFacts {
     /// Size of the file system with the pods' volumes.
     pub disk_bytes: u64,
     /// What pods may not request.
-    pub reserved: Reserved,
+    pub reserved: ReservedResources,
     /// The thresholds of hard eviction. Pods may not request them either.
-    pub margin: Reserved,
+    pub margin: ReservedResources,
     /// The CPUs that no container gets for itself.
     pub reserved_cpus: BTreeSet<u32>,
-    pub machine: Machine,
+    pub machine: MachineTopology,
     /// Bytes by the name of the resource, such as `hugepages-2Mi`.
     pub huge_pages: BTreeMap<String, u64>,
     /// The directories that count thermal throttling. From them, a container could infer what others compute.
@@ -42,7 +42,7 @@ pub struct HostFacts {
 
 impl HostFacts {
     /// Reads the facts. The options may replace CPU and memory.
-    pub fn read(options: &Options) -> Self {
+    pub fn read(options: &AgentOptions) -> Self {
         let machine_id = line("/etc/machine-id");
         let uuid = line("/sys/class/dmi/id/product_uuid");
         let uname = rustix::system::uname();
@@ -51,18 +51,18 @@ impl HostFacts {
         let margin = |signal, capacity| {
             options.kubelet.eviction_hard.get(&signal).map_or(0, |amount| amount.of(capacity))
         };
-        let machine = Machine::read(memory_bytes);
+        let machine = MachineTopology::read(memory_bytes);
         let reserved_cpus = reserved_cpus(options, &machine);
         let reserved_millis = options.reserved.cpu_millis.max(1000 * reserved_cpus.len() as u64);
         HostFacts {
             cpu_millis: options.capacity.cpu_millis.unwrap_or(1000 * machine.cpu_count() as u64),
             memory_bytes,
             disk_bytes,
-            reserved: Reserved { cpu_millis: reserved_millis, ..options.reserved },
-            margin: Reserved {
+            reserved: ReservedResources { cpu_millis: reserved_millis, ..options.reserved },
+            margin: ReservedResources {
                 cpu_millis: 0,
-                memory_bytes: margin(Signal::Memory, memory_bytes),
-                disk_bytes: margin(Signal::NodeSpace, disk_bytes),
+                memory_bytes: margin(EvictionSignal::Memory, memory_bytes),
+                disk_bytes: margin(EvictionSignal::NodeSpace, disk_bytes),
             },
             reserved_cpus,
             machine,
@@ -95,8 +95,8 @@ impl HostFacts {
     }
 
     /// Returns what the cgroups of the pods depend on.
-    pub fn cgroup_config(&self, options: &Options) -> cgroups::Config {
-        cgroups::Config {
+    pub fn cgroup_config(&self, options: &AgentOptions) -> cgroups::CgroupConfig {
+        cgroups::CgroupConfig {
             root: options.cgroup_root.clone(),
             restrict_oom_score_adj: options.restrict_oom_score_adj,
             allocatable_cpu_millis: self.allocatable_cpu(),
@@ -116,7 +116,7 @@ fn thermal_counters(cpu_directory: &Path) -> Vec<String> {
 }
 
 /// The static policy keeps at least one CPU for the containers that share CPUs.
-fn reserved_cpus(options: &Options, machine: &Machine) -> BTreeSet<u32> {
+fn reserved_cpus(options: &AgentOptions, machine: &MachineTopology) -> BTreeSet<u32> {
     let all = machine.cpus.iter().map(|cpu| cpu.id);
     let named: BTreeSet<u32> =
         all.clone().filter(|cpu| options.kubelet.reserved_cpus.0.contains(cpu)).collect();
@@ -135,7 +135,7 @@ fn huge_pages(directory: &Path) -> BTreeMap<String, u64> {
             entry.file_name().to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
         let pages: u64 = line(entry.path().join("nr_hugepages").to_str()?).parse().ok()?;
         Some((
-            format!("hugepages-{}", Quantity::new(i64::from(kib) * 1024, Format::BinarySi)),
+            format!("hugepages-{}", Quantity::new(i64::from(kib) * 1024, QuantityFormat::BinarySi)),
             pages * u64::from(kib) * 1024,
         ))
     };
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn the_capacity_does_not_depend_on_the_cpus_that_the_agent_may_use() {
-        let options = Options::new("n", [10, 0, 0, 1].into());
+        let options = AgentOptions::new("n", [10, 0, 0, 1].into());
         let unpinned = HostFacts::read(&options).cpu_millis;
 
         let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();

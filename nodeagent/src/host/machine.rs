@@ -8,7 +8,7 @@ use crate::settings::cpu_list;
 
 /// A hardware thread. Threads are ordered so that those of one core and of one NUMA node are adjacent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cpu {
+pub struct LogicalCpu {
     pub numa: u32,
     /// The lowest number of a thread of the same core.
     pub core: u32,
@@ -16,15 +16,15 @@ pub struct Cpu {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Machine {
-    pub cpus: BTreeSet<Cpu>,
+pub struct MachineTopology {
+    pub cpus: BTreeSet<LogicalCpu>,
     /// Bytes of each NUMA node.
     pub memory: BTreeMap<u32, u64>,
 }
 
-impl Machine {
+impl MachineTopology {
     /// A kernel without NUMA has one node with all `memory`.
-    pub fn read(memory: u64) -> Machine {
+    pub fn read(memory: u64) -> MachineTopology {
         let text =
             |path: &str| std::fs::read_to_string(format!("/sys/devices/system/{path}")).unwrap_or_default();
         let list = |path: &str| cpu_list::parse(&text(path)).unwrap_or_default();
@@ -32,11 +32,11 @@ impl Machine {
             .into_iter()
             .map(|node| (node, list(&format!("node/node{node}/cpulist"))))
             .collect();
-        let mut machine = Machine { cpus: BTreeSet::new(), memory: BTreeMap::new() };
+        let mut machine = MachineTopology { cpus: BTreeSet::new(), memory: BTreeMap::new() };
         for id in list("cpu/online") {
             let numa = nodes.iter().find(|(_, cpus)| cpus.contains(&id)).map_or(0, |(node, _)| *node);
             let core = list(&format!("cpu/cpu{id}/topology/thread_siblings_list")).pop_first().unwrap_or(id);
-            machine.cpus.insert(Cpu { numa, core, id });
+            machine.cpus.insert(LogicalCpu { numa, core, id });
         }
         for (node, _) in nodes {
             // Node 0 MemTotal: 1024 kB

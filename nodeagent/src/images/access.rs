@@ -13,10 +13,10 @@ use jiff::Timestamp;
 use proto::cri::Image;
 use serde::{Deserialize, Serialize};
 
-use super::keyring::{Credential, SecretId};
+use super::keyring::{PullCredential, SecretId};
 use super::reference;
-use crate::runtime::Runtime;
-use crate::state::{Record, State, StateError};
+use crate::runtime::ContainerRuntime;
+use crate::state::{StateDb, StateError, StateRecord};
 
 /// Most secrets that are remembered for an image of a repository. Pods with others have to ask the registry.
 const SECRETS_MAX: usize = 100;
@@ -33,7 +33,7 @@ struct PullRecord {
     secrets: BTreeMap<SecretId, String>,
 }
 
-impl Record for PullRecord {
+impl StateRecord for PullRecord {
     const KIND: &'static str = "pulled";
 }
 
@@ -41,13 +41,13 @@ impl Record for PullRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct PullIntent;
 
-impl Record for PullIntent {
+impl StateRecord for PullIntent {
     const KIND: &'static str = "pulling";
 }
 
 /// What the records say about a pod's access to an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum ImageAccess {
     /// Every pod may use the image.
     Everyone,
     /// Only pods with certain credentials may use it.
@@ -58,8 +58,8 @@ pub enum Access {
 
 /// The records about pulled images.
 #[derive(Clone)]
-pub struct Ledger {
-    state: State,
+pub struct PullRecords {
+    state: StateDb,
     /// Distinguishes simultaneous pulls of one image.
     next: std::sync::Arc<AtomicU64>,
 }
@@ -67,10 +67,10 @@ pub struct Ledger {
 /// A pull in progress.
 pub struct PullInProgress(String);
 
-impl Ledger {
+impl PullRecords {
     /// Continues with the records of an earlier agent.
-    pub async fn new(state: State, runtime: &dyn Runtime) -> Self {
-        let ledger = Ledger { state, next: std::sync::Arc::default() };
+    pub async fn new(state: StateDb, runtime: &dyn ContainerRuntime) -> Self {
+        let ledger = PullRecords { state, next: std::sync::Arc::default() };
         if let Err(error) = ledger.recover(runtime).await {
             tracing::warn!(error, "failed to check the records of pulled images");
         }
@@ -79,7 +79,7 @@ impl Ledger {
 
     /// An agent that was killed after a pull did not record who may use the image. No pod may use it before it has
     /// pulled it again.
-    async fn recover(&self, runtime: &dyn Runtime) -> Result<(), String> {
+    async fn recover(&self, runtime: &dyn ContainerRuntime) -> Result<(), String> {
         let interrupted = self.state.all::<PullIntent>("").map_err(|error| error.to_string())?;
         let images = runtime.images().await.map_err(|error| error.to_string())?;
         for (key, _) in interrupted {
@@ -112,15 +112,15 @@ impl Ledger {
     }
 
     /// Returns who may use an image under a name. Asks the registry if the records cannot be read.
-    pub fn access(&self, image: &Image, full: &str) -> Access {
-        let read = || -> Result<Access, StateError> {
+    pub fn access(&self, image: &Image, full: &str) -> ImageAccess {
+        let read = || -> Result<ImageAccess, StateError> {
             if let Some(pulled) =
                 self.state.get::<PullRecord>(&record_key(&image.id, &reference::repository(full)))?
             {
                 return Ok(match pulled {
-                    PullRecord { everyone: true, .. } => Access::Everyone,
-                    PullRecord { secrets, .. } if secrets.is_empty() => Access::AskRegistry,
-                    PullRecord { .. } => Access::WithCredentials,
+                    PullRecord { everyone: true, .. } => ImageAccess::Everyone,
+                    PullRecord { secrets, .. } if secrets.is_empty() => ImageAccess::AskRegistry,
+                    PullRecord { .. } => ImageAccess::WithCredentials,
                 });
             }
             let listed = reference::listed(full);
@@ -135,19 +135,19 @@ impl Ledger {
             let has_name = image.repo_tags.iter().chain(&image.repo_digests).any(|name| *name == listed);
             let is_pulled = self.state.all::<PullIntent>(&repository)?.iter().any(creates_it)
                 || (!has_name && !self.state.all::<PullRecord>(&format!("{}/", image.id))?.is_empty());
-            Ok(if is_pulled { Access::AskRegistry } else { Access::Everyone })
+            Ok(if is_pulled { ImageAccess::AskRegistry } else { ImageAccess::Everyone })
         };
         read().unwrap_or_else(|error| {
             tracing::warn!(%error, image = full, "asking the registry who may use an image");
-            Access::AskRegistry
+            ImageAccess::AskRegistry
         })
     }
 
     /// Whether one of the credentials gives access to the image. Remembers it if it is new.
-    pub async fn admits(&self, image: &Image, full: &str, credentials: &[Credential]) -> bool {
+    pub async fn admits(&self, image: &Image, full: &str, credentials: &[PullCredential]) -> bool {
         let key = record_key(&image.id, &reference::repository(full));
         let Ok(Some(pulled)) = self.state.get::<PullRecord>(&key) else { return false };
-        let is_known = |credential: &&Credential| {
+        let is_known = |credential: &&PullCredential| {
             let mut hashes = pulled.secrets.values();
             pulled.secrets.contains_key(&credential.source) || hashes.any(|hash| *hash == credential.hash)
         };
@@ -179,8 +179,8 @@ impl Ledger {
         &self,
         begun: PullInProgress,
         full: &str,
-        result: Option<(&Image, Option<Credential>)>,
-        runtime: &dyn Runtime,
+        result: Option<(&Image, Option<PullCredential>)>,
+        runtime: &dyn ContainerRuntime,
     ) {
         let recorded = match result {
             Some((image, credential)) => self.pulled(image, full, credential, runtime).await,
@@ -201,8 +201,8 @@ impl Ledger {
         &self,
         image: &Image,
         full: &str,
-        credential: Option<Credential>,
-        runtime: &dyn Runtime,
+        credential: Option<PullCredential>,
+        runtime: &dyn ContainerRuntime,
     ) -> Result<(), StateError> {
         let key = record_key(&image.id, &reference::repository(full));
         let is_new = self.state.get::<PullRecord>(&key)?.is_none();
@@ -218,7 +218,7 @@ impl Ledger {
 }
 
 /// Adds the credential of a successful pull to the record. The oldest knowledge is replaced if there is too much of it.
-fn merge(old: Option<&PullRecord>, credential: Option<Credential>, now: i64) -> PullRecord {
+fn merge(old: Option<&PullRecord>, credential: Option<PullCredential>, now: i64) -> PullRecord {
     let mut pulled = old.cloned().unwrap_or_default();
     pulled.at = now;
     match credential {
@@ -248,7 +248,7 @@ mod tests {
     #[tokio::test]
     async fn a_loaded_name_stays_open_after_a_pull_of_the_same_image() {
         let dir = tempfile::tempdir().unwrap();
-        let ledger = Ledger { state: State::open(dir.path()).await, next: std::sync::Arc::default() };
+        let ledger = PullRecords { state: StateDb::open(dir.path()).await, next: std::sync::Arc::default() };
         let image = Image {
             id: "sha256:1".to_owned(),
             repo_tags: ["a.io/loaded:1", "b.io/private:1", "c.io/running:1"].map(str::to_owned).into(),
@@ -259,11 +259,11 @@ mod tests {
         ledger.state.put(&record_key(&image.id, "b.io/private"), Some(&record)).await.unwrap();
         let _running =
             [ledger.begin("c.io/running:1").await.unwrap(), ledger.begin("a.io/loaded:2").await.unwrap()];
-        assert_eq!(ledger.access(&image, "a.io/loaded:1"), Access::Everyone);
+        assert_eq!(ledger.access(&image, "a.io/loaded:1"), ImageAccess::Everyone);
         for name in
             ["b.io/private:1", "c.io/running:1", "c.io/running@sha256:2", "sha256:1", "d.io/other@sha256:2"]
         {
-            assert_eq!(ledger.access(&image, name), Access::AskRegistry, "{name}");
+            assert_eq!(ledger.access(&image, name), ImageAccess::AskRegistry, "{name}");
         }
     }
 }

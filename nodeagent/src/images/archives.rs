@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::names::Names;
-use crate::runtime::{Runtime, containerd};
-use crate::state::{Record, State};
+use super::names::ImageNameStore;
+use crate::runtime::{ContainerRuntime, containerd};
+use crate::state::{StateDb, StateRecord};
 
 /// How long an archive may delay the pods of the node.
 const IMPORT_MAX: Duration = Duration::from_secs(1800);
@@ -28,7 +28,7 @@ struct ImportedArchive {
     images: BTreeMap<String, String>,
 }
 
-impl Record for ImportedArchive {
+impl StateRecord for ImportedArchive {
     const KIND: &'static str = "archive";
 }
 
@@ -43,25 +43,25 @@ pub struct ImportSummary {
 
 /// The folder with image archives.
 #[derive(Clone)]
-pub struct Archives {
+pub struct ImageArchives {
     folder: Option<PathBuf>,
     socket: PathBuf,
-    state: State,
+    state: StateDb,
     outcome: Arc<OnceLock<ImportSummary>>,
 }
 
-impl Archives {
-    pub fn new(folder: Option<PathBuf>, socket: PathBuf, state: State) -> Self {
+impl ImageArchives {
+    pub fn new(folder: Option<PathBuf>, socket: PathBuf, state: StateDb) -> Self {
         Self { folder, socket, state, outcome: Arc::default() }
     }
 
-    /// `None` until [`Archives::import`] has ended.
+    /// `None` until [`ImageArchives::import`] has ended.
     pub fn outcome(&self) -> Option<&ImportSummary> {
         self.outcome.get()
     }
 
     /// Imports the files that are new or have changed, and those of which the runtime has lost an image.
-    pub async fn import(&self, runtime: &dyn Runtime) {
+    pub async fn import(&self, runtime: &dyn ContainerRuntime) {
         let mut outcome = ImportSummary::default();
         if let Some(folder) = &self.folder
             && let Err(error) = self.import_all(folder, runtime, &mut outcome).await
@@ -78,7 +78,7 @@ impl Archives {
     async fn import_all(
         &self,
         folder: &Path,
-        runtime: &dyn Runtime,
+        runtime: &dyn ContainerRuntime,
         outcome: &mut ImportSummary,
     ) -> Result<(), String> {
         let files = files(folder).map_err(|error| error.to_string())?;
@@ -99,7 +99,7 @@ impl Archives {
         Ok(())
     }
 
-    async fn import_one(&self, path: &Path, key: &str, runtime: &dyn Runtime) -> Result<(), String> {
+    async fn import_one(&self, path: &Path, key: &str, runtime: &dyn ContainerRuntime) -> Result<(), String> {
         let file = std::fs::metadata(path).map_err(|error| error.to_string())?;
         let version = (file.len(), file.ctime(), file.ctime_nsec());
         if let Some(known) = self.state.get::<ImportedArchive>(key)?.filter(|known| known.version == version)
@@ -109,7 +109,7 @@ impl Archives {
         }
         tracing::info!(file = %path.display(), "importing an image archive");
         let mut images = BTreeMap::new();
-        let names = Names::new(&self.socket);
+        let names = ImageNameStore::new(&self.socket);
         for name in self.send(path).await? {
             let image = names.current(runtime, &name).await.map_err(|error| format!("{name}: {error}"))?;
             images.insert(name, image.id);
@@ -144,7 +144,7 @@ impl Archives {
     }
 }
 
-async fn has_all(runtime: &dyn Runtime, images: &BTreeMap<String, String>) -> bool {
+async fn has_all(runtime: &dyn ContainerRuntime, images: &BTreeMap<String, String>) -> bool {
     for (name, id) in images {
         if !matches!(runtime.image(name.clone()).await, Ok(Some(image)) if image.id == *id) {
             return false;

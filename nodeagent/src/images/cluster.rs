@@ -6,33 +6,33 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use api_objects::images::Offer;
+use api_objects::images::ImageOffer;
 use jiff::{SignedDuration, Timestamp};
 use proto::cri::Image;
 
-use super::keyring::Credential;
-use super::peers::{PeerError, Peers, PodImage};
-use super::{ImageAvailability, Request, absent, reference};
-use crate::events::Severity;
+use super::keyring::PullCredential;
+use super::peers::{ImagePeers, PeerError, PodImage};
+use super::{EnsureImageRequest, ImageAvailability, absent, reference};
+use crate::events::EventType;
 use crate::model::spec;
 
 /// The time until a pod asks again whether its image was pushed.
 const LOOKUP_RETRY: SignedDuration = SignedDuration::from_secs(2);
 
 /// Where the image of a request comes from.
-pub(super) enum Origin {
+pub(super) enum ImageOrigin {
     Registry,
     /// The registry, with the help of other nodes.
     Shared,
-    Pushed(Offer),
+    Pushed(ImageOffer),
 }
 
-impl Request<'_> {
+impl EnsureImageRequest<'_> {
     /// Finds the origin. Ends the request if the node has the pushed image, or if the origin is unknown.
-    pub(super) async fn find_origin(&self, now: Timestamp) -> ControlFlow<ImageAvailability, Origin> {
+    pub(super) async fn find_origin(&self, now: Timestamp) -> ControlFlow<ImageAvailability, ImageOrigin> {
         // A static pod has to start without a server.
         let peers = self.images.peers.as_ref().filter(|_| !spec::is_static(self.wanted.pod));
-        let Some(peers) = peers else { return ControlFlow::Continue(Origin::Registry) };
+        let Some(peers) = peers else { return ControlFlow::Continue(ImageOrigin::Registry) };
         let (name, runtime) = (self.pushed_name(), &self.images.runtime);
         let last = || async { runtime.image(name.clone()).await.ok().flatten() };
         let present = match peers.lookup(&self.pod_image()).await {
@@ -40,7 +40,7 @@ impl Request<'_> {
                 Some(offer) => match peers.adopt(&name, &offer.digest).await {
                     Ok(Some(image)) => image,
                     // The pull reports an error of the runtime.
-                    _ => return ControlFlow::Continue(Origin::Pushed(offer)),
+                    _ => return ControlFlow::Continue(ImageOrigin::Pushed(offer)),
                 },
                 None => {
                     if last().await.is_some()
@@ -49,22 +49,22 @@ impl Request<'_> {
                         tracing::warn!(%error, name, "failed to remove the name of a pushed image");
                     }
                     return ControlFlow::Continue(if lookup.is_sharing {
-                        Origin::Shared
+                        ImageOrigin::Shared
                     } else {
-                        Origin::Registry
+                        ImageOrigin::Registry
                     });
                 }
             },
             Err(error) => match last().await {
                 Some(image) => image,
-                None if self.has_run() => return ControlFlow::Continue(Origin::Registry),
+                None if self.has_run() => return ControlFlow::Continue(ImageOrigin::Registry),
                 // The registry may have another image of this name.
                 None => {
                     let message = format!(
                         "Failed to find out whether image {:?} was pushed: {error}",
                         self.wanted.image
                     );
-                    self.record(Severity::Warning, "InspectFailed", &message);
+                    self.record(EventType::Warning, "InspectFailed", &message);
                     return ControlFlow::Break(absent(
                         "ImageInspectError",
                         message,
@@ -78,7 +78,7 @@ impl Request<'_> {
     }
 
     /// Gets a pushed image from the nodes that keep it.
-    pub(super) async fn pull_pushed(&self, peers: &Peers, offer: &Offer) -> Result<Image, String> {
+    pub(super) async fn pull_pushed(&self, peers: &ImagePeers, offer: &ImageOffer) -> Result<Image, String> {
         let pulling = async {
             let (parts, _) = peers.download(&self.pod_image(), offer).await?;
             peers.install(&self.pushed_name(), &parts).await
@@ -89,8 +89,8 @@ impl Request<'_> {
     /// Takes the layers from other nodes, and pulls. If that fails, the answer of the server replaces that of the registry.
     pub(super) async fn pull_shared(
         &self,
-        peers: &Arc<Peers>,
-    ) -> Result<(String, Option<Credential>), String> {
+        peers: &Arc<ImagePeers>,
+    ) -> Result<(String, Option<PullCredential>), String> {
         let wanted = self.pod_image();
         let Some(offer) = peers.resolve(&wanted).await else { return self.pull_with_any().await };
         let (runtime, name) = (&self.images.runtime, reference::listed(&self.full));
@@ -101,7 +101,7 @@ impl Request<'_> {
         };
         if let Some(Ok((_, bytes @ 1..))) = &downloaded {
             let message = format!("Got {bytes} bytes of image {:?} from other nodes", self.wanted.image);
-            self.record(Severity::Normal, "SharedImage", &message);
+            self.record(EventType::Normal, "SharedImage", &message);
         }
         let pulled = match self.pull_with_any().await {
             Ok(pulled) => pulled,
@@ -127,7 +127,7 @@ impl Request<'_> {
                     "Using {}, which the registry has last named for image {:?}, because the pull has failed: {failure}",
                     offer.digest, self.wanted.image
                 );
-                self.record(Severity::Warning, "SharedImage", &message);
+                self.record(EventType::Warning, "SharedImage", &message);
                 (image.id, credential)
             }
         };
@@ -140,12 +140,12 @@ impl Request<'_> {
 
     /// Lets other nodes get an image that this node has pulled before the cluster began to share.
     pub(super) fn announce(&self, image: &Image) {
-        if let (Origin::Shared, Some(peers)) = (&self.origin, &self.images.peers) {
+        if let (ImageOrigin::Shared, Some(peers)) = (&self.origin, &self.images.peers) {
             peers.announce_later(self.pod_image(), &self.full, image);
         }
     }
 
-    async fn credential(&self, hash: &str) -> Option<Credential> {
+    async fn credential(&self, hash: &str) -> Option<PullCredential> {
         self.credentials().await.iter().find(|credential| credential.hash == hash).cloned()
     }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use api_objects::images::{Blob, manifest};
+use api_objects::images::{ImageBlob, manifest};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -22,8 +22,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Streaming};
 
 use self::messages::{
-    AddResource, ById, DeleteLease, Ignored, Info, Labels, Lease, Leases, ReadResponse, Resource, Resources,
-    Strings, WithInfo, WriteRequest,
+    AddResourceRequest, ContainerdLease, ContentInfo, ContentInfoMessage, ContentLabels, DeleteLeaseRequest,
+    IdRequest, IgnoredResponse, LeaseResource, ListLeasesResponse, ListResourcesResponse, ReadResponse,
+    StringList, WriteRequest,
 };
 use crate::grpc;
 use crate::runtime::RuntimeError;
@@ -42,17 +43,17 @@ const PIECE_TIME_MAX: Duration = Duration::from_secs(60);
 const TEMPORARY_FOR: SignedDuration = SignedDuration::from_hours(24);
 
 /// The bytes of a blob.
-pub type Chunks = BoxStream<'static, Result<Bytes, ContentError>>;
+pub type BlobStream = BoxStream<'static, Result<Bytes, ContentStoreError>>;
 
 /// Why a blob was not read, written or unpacked.
 #[derive(Debug, thiserror::Error)]
-pub enum ContentError {
+pub enum ContentStoreError {
     #[error("containerd: {}", .0.message)]
     Runtime(#[from] RuntimeError),
     #[error("the node does not have {0}")]
     Missing(String),
     #[error("the bytes do not have the digest {} and the size {}", .0.digest, .0.size)]
-    Mismatch(Blob),
+    Mismatch(ImageBlob),
     #[error("{digest} is not valid: {why}")]
     Invalid { digest: String, why: String },
     #[error("the transfer has failed: {0}")]
@@ -72,15 +73,15 @@ pub struct TemporaryLease {
 }
 
 /// A blob that is being read.
-struct Reading {
+struct BlobRead {
     store: ContentStore,
-    blob: Blob,
+    blob: ImageBlob,
     messages: Streaming<Bytes>,
     hash: Sha256,
     read: u64,
 }
 
-impl From<tonic::Status> for ContentError {
+impl From<tonic::Status> for ContentStoreError {
     fn from(status: tonic::Status) -> Self {
         Self::Runtime(status.into())
     }
@@ -92,37 +93,41 @@ impl ContentStore {
     }
 
     /// The size and the labels of a blob, if the node has it.
-    pub async fn info(&self, digest: &str) -> Result<Option<Info>, RuntimeError> {
-        let request = ById { id: digest.to_owned() };
-        let found = self.call::<WithInfo>("/containerd.services.content.v1.Content/Info", request).await;
+    pub async fn info(&self, digest: &str) -> Result<Option<ContentInfo>, RuntimeError> {
+        let request = IdRequest { id: digest.to_owned() };
+        let found =
+            self.call::<ContentInfoMessage>("/containerd.services.content.v1.Content/Info", request).await;
         Ok(unless(Code::NotFound, found)?.and_then(|found| found.info))
     }
 
     /// Adds labels to a blob.
-    pub async fn label(&self, digest: &str, labels: Labels) -> Result<(), RuntimeError> {
+    pub async fn label(&self, digest: &str, labels: ContentLabels) -> Result<(), RuntimeError> {
         let items = labels.keys().map(|key| format!("labels.{key}")).collect();
-        let info = Info { digest: digest.to_owned(), size: 0, labels };
-        let request = WithInfo { info: Some(info), update_mask: Some(Strings { items }) };
-        self.call::<Ignored>("/containerd.services.content.v1.Content/Update", request).await.map(drop)
+        let info = ContentInfo { digest: digest.to_owned(), size: 0, labels };
+        let request = ContentInfoMessage { info: Some(info), update_mask: Some(StringList { items }) };
+        self.call::<IgnoredResponse>("/containerd.services.content.v1.Content/Update", request)
+            .await
+            .map(drop)
     }
 
     /// Returns the size and the bytes of a blob. A damaged blob ends with an error and is deleted, so that it can be replaced.
-    pub async fn read(&self, digest: &str) -> Result<(u64, Chunks), ContentError> {
-        let size = self.info(digest).await?.ok_or_else(|| ContentError::Missing(digest.to_owned()))?.size;
+    pub async fn read(&self, digest: &str) -> Result<(u64, BlobStream), ContentStoreError> {
+        let size =
+            self.info(digest).await?.ok_or_else(|| ContentStoreError::Missing(digest.to_owned()))?.size;
         let method = "/containerd.services.content.v1.Content/Read";
-        let (_, requests) = requests(&ById { id: digest.to_owned() });
+        let (_, requests) = requests(&IdRequest { id: digest.to_owned() });
         let messages = self.open(method, "", requests).await?;
-        let blob = Blob { digest: digest.to_owned(), size };
-        let reading = Reading { store: self.clone(), blob, messages, hash: Sha256::new(), read: 0 };
-        Ok((size, futures::stream::try_unfold(reading, Reading::next).boxed()))
+        let blob = ImageBlob { digest: digest.to_owned(), size };
+        let reading = BlobRead { store: self.clone(), blob, messages, hash: Sha256::new(), read: 0 };
+        Ok((size, futures::stream::try_unfold(reading, BlobRead::next).boxed()))
     }
 
     /// Reads a manifest, an index or a configuration.
-    pub async fn read_small(&self, digest: &str) -> Result<Vec<u8>, ContentError> {
+    pub async fn read_small(&self, digest: &str) -> Result<Vec<u8>, ContentStoreError> {
         let (size, mut chunks) = self.read(digest).await?;
         if size > manifest::BYTES_MAX {
             let why = format!("it has more than {} MiB", manifest::BYTES_MAX >> 20);
-            return Err(ContentError::Invalid { digest: digest.to_owned(), why });
+            return Err(ContentStoreError::Invalid { digest: digest.to_owned(), why });
         }
         let mut bytes = Vec::new();
         while let Some(chunk) = chunks.try_next().await? {
@@ -133,7 +138,11 @@ impl ContentStore {
 
     /// Stores a blob, which lasts as long as the returned lease. The bytes are compared with the digest even if the node has the
     /// blob, so a success proves that the sender has it.
-    pub async fn write(&self, blob: &Blob, mut chunks: Chunks) -> Result<TemporaryLease, ContentError> {
+    pub async fn write(
+        &self,
+        blob: &ImageBlob,
+        mut chunks: BlobStream,
+    ) -> Result<TemporaryLease, ContentStoreError> {
         let lease = self.temporary_lease().await?;
         let first =
             WriteRequest { action: messages::STAT, reference: lease.id.clone(), ..Default::default() };
@@ -143,8 +152,9 @@ impl ContentStore {
         next_message(&mut responses).await?;
         let (mut hash, mut offset) = (Sha256::new(), 0_u64);
         loop {
-            let late =
-                |_| ContentError::Transfer(format!("less than {PIECE_BYTES} bytes in {PIECE_TIME_MAX:?}"));
+            let late = |_| {
+                ContentStoreError::Transfer(format!("less than {PIECE_BYTES} bytes in {PIECE_TIME_MAX:?}"))
+            };
             let data = timeout(PIECE_TIME_MAX, piece(&mut chunks)).await.map_err(late)??;
             let end = offset + data.len() as u64;
             if end == offset || end > blob.size {
@@ -159,7 +169,7 @@ impl ContentStore {
             offset = end;
         }
         if offset != blob.size || digest(hash) != blob.digest {
-            return Err(ContentError::Mismatch(blob.clone()));
+            return Err(ContentStoreError::Mismatch(blob.clone()));
         }
         let (total, expected) = (blob.size, blob.digest.clone());
         let commit = WriteRequest { action: messages::COMMIT, offset, total, expected, ..Default::default() };
@@ -179,34 +189,42 @@ impl ContentStore {
     }
 
     /// Creates a lease unless it exists.
-    pub async fn create_lease(&self, id: &str, labels: Labels) -> Result<(), RuntimeError> {
-        let request = Lease { id: id.to_owned(), labels };
-        let created = self.call::<Ignored>("/containerd.services.leases.v1.Leases/Create", request).await;
+    pub async fn create_lease(&self, id: &str, labels: ContentLabels) -> Result<(), RuntimeError> {
+        let request = ContainerdLease { id: id.to_owned(), labels };
+        let created =
+            self.call::<IgnoredResponse>("/containerd.services.leases.v1.Leases/Create", request).await;
         unless(Code::AlreadyExists, created).map(drop)
     }
 
     pub async fn delete_lease(&self, id: &str) -> Result<(), RuntimeError> {
-        self.end_lease(DeleteLease { id: id.to_owned(), sync: false }).await
+        self.end_lease(DeleteLeaseRequest { id: id.to_owned(), sync: false }).await
     }
 
     /// The leases that have a label.
-    pub async fn leases(&self, label: &str) -> Result<Vec<Lease>, RuntimeError> {
-        let request = Strings { items: vec![format!("labels.{label:?}")] };
-        Ok(self.call::<Leases>("/containerd.services.leases.v1.Leases/List", request).await?.leases)
+    pub async fn leases(&self, label: &str) -> Result<Vec<ContainerdLease>, RuntimeError> {
+        let request = StringList { items: vec![format!("labels.{label:?}")] };
+        Ok(self
+            .call::<ListLeasesResponse>("/containerd.services.leases.v1.Leases/List", request)
+            .await?
+            .leases)
     }
 
     /// Adds a blob or a snapshot to a lease. It need not exist yet.
     pub async fn hold(&self, lease: &str, kind: &str, id: &str) -> Result<(), RuntimeError> {
-        let resource = Some(Resource { id: id.to_owned(), kind: kind.to_owned() });
-        let request = AddResource { id: lease.to_owned(), resource };
-        self.call::<Ignored>("/containerd.services.leases.v1.Leases/AddResource", request).await.map(drop)
+        let resource = Some(LeaseResource { id: id.to_owned(), kind: kind.to_owned() });
+        let request = AddResourceRequest { id: lease.to_owned(), resource };
+        self.call::<IgnoredResponse>("/containerd.services.leases.v1.Leases/AddResource", request)
+            .await
+            .map(drop)
     }
 
     /// What a lease holds; `None` if it does not exist.
     pub async fn held(&self, lease: &str) -> Result<Option<Vec<String>>, RuntimeError> {
         let method = "/containerd.services.leases.v1.Leases/ListResources";
-        let held =
-            unless(Code::NotFound, self.call::<Resources>(method, ById { id: lease.to_owned() }).await)?;
+        let held = unless(
+            Code::NotFound,
+            self.call::<ListResourcesResponse>(method, IdRequest { id: lease.to_owned() }).await,
+        )?;
         Ok(held.map(|held| held.resources.into_iter().map(|resource| resource.id).collect()))
     }
 
@@ -239,24 +257,25 @@ impl ContentStore {
         Ok(timeout(CALL_MAX, opening).await.map_err(|_| silent())??)
     }
 
-    async fn end_lease(&self, request: DeleteLease) -> Result<(), RuntimeError> {
-        let deleted = self.call::<Ignored>("/containerd.services.leases.v1.Leases/Delete", request).await;
+    async fn end_lease(&self, request: DeleteLeaseRequest) -> Result<(), RuntimeError> {
+        let deleted =
+            self.call::<IgnoredResponse>("/containerd.services.leases.v1.Leases/Delete", request).await;
         unless(Code::NotFound, deleted).map(drop)
     }
 
     /// containerd removes the file in its next garbage collection, and would use it again for a write before that.
     async fn delete_damaged(&self, digest: &str) -> Result<(), RuntimeError> {
         tracing::error!(digest, "deleting a damaged blob from the content store");
-        let request = ById { id: digest.to_owned() };
-        self.call::<Ignored>("/containerd.services.content.v1.Content/Delete", request).await?;
+        let request = IdRequest { id: digest.to_owned() };
+        self.call::<IgnoredResponse>("/containerd.services.content.v1.Content/Delete", request).await?;
         let lease = self.temporary_lease().await?;
-        self.end_lease(DeleteLease { id: lease.id.clone(), sync: true }).await
+        self.end_lease(DeleteLeaseRequest { id: lease.id.clone(), sync: true }).await
     }
 }
 
-impl Reading {
+impl BlobRead {
     /// The digest is checked before the last chunk, after which a receiver may stop.
-    async fn next(mut self) -> Result<Option<(Bytes, Self)>, ContentError> {
+    async fn next(mut self) -> Result<Option<(Bytes, Self)>, ContentStoreError> {
         if self.read == self.blob.size {
             return Ok(None);
         }
@@ -268,7 +287,7 @@ impl Reading {
         self.read += data.len() as u64;
         if (is_cut || self.read >= self.blob.size) && digest(self.hash.clone()) != self.blob.digest {
             self.store.delete_damaged(&self.blob.digest).await?;
-            return Err(ContentError::Mismatch(self.blob));
+            return Err(ContentStoreError::Mismatch(self.blob));
         }
         Ok((!is_cut).then_some((data, self)))
     }
@@ -297,7 +316,7 @@ pub fn unless<T>(code: Code, result: Result<T, RuntimeError>) -> Result<Option<T
 }
 
 /// The next piece of a blob; empty at its end.
-async fn piece(chunks: &mut Chunks) -> Result<Vec<u8>, ContentError> {
+async fn piece(chunks: &mut BlobStream) -> Result<Vec<u8>, ContentStoreError> {
     let mut data = Vec::new();
     while data.len() < PIECE_BYTES {
         let Some(chunk) = chunks.try_next().await? else {

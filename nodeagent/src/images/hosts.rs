@@ -7,7 +7,7 @@ use std::path::Path;
 
 use json_tree::json;
 
-use super::registries::{ANY, Host, Tls};
+use super::registries::{ANY, RegistryHost, RegistryTls};
 
 const HEADER: &str = "# Written by Kontiki from registries.yaml at each start.\n";
 const FILE: &str = "hosts.toml";
@@ -16,7 +16,7 @@ pub const PROBE: &str = "127.0.0.1:0";
 pub const PROBE_PATH: &str = "/read-by-the-runtime";
 
 /// Writes the files of these hosts, and removes those of others that the agent has written.
-pub fn write(folder: &Path, hosts: &BTreeMap<String, Host>) -> io::Result<()> {
+pub fn write(folder: &Path, hosts: &BTreeMap<String, RegistryHost>) -> io::Result<()> {
     let name = |host: &str| if host == ANY { "_default".to_owned() } else { host.to_owned() };
     let mut files: BTreeMap<_, _> =
         hosts.iter().map(|(host, settings)| (name(host), toml(settings))).collect();
@@ -25,7 +25,7 @@ pub fn write(folder: &Path, hosts: &BTreeMap<String, Host>) -> io::Result<()> {
     }
     if !files.is_empty() {
         let server = Some(format!("http://{PROBE}{PROBE_PATH}"));
-        files.insert(PROBE.to_owned(), toml(&Host { server, ..Host::default() }));
+        files.insert(PROBE.to_owned(), toml(&RegistryHost { server, ..RegistryHost::default() }));
     }
     for (host, text) in &files {
         let (own, next) = (folder.join(host), folder.join(host).join(".hosts.toml.next"));
@@ -67,7 +67,7 @@ fn refuse_foreign(folder: &Path, host: &str) -> io::Result<()> {
 }
 
 /// Strings and lists have the same form in JSON and in TOML.
-fn toml(host: &Host) -> String {
+fn toml(host: &RegistryHost) -> String {
     let mut text = HEADER.to_owned();
     if let Some(server) = &host.server {
         text += &format!("server = {}\noverride_path = true\n", json!(server));
@@ -81,7 +81,7 @@ fn toml(host: &Host) -> String {
     text
 }
 
-fn settings(tls: &Tls) -> String {
+fn settings(tls: &RegistryTls) -> String {
     let quoted = |path: &Path| json!(path.to_string_lossy());
     let authority = tls.authority.iter().map(|file| format!("ca = {}\n", quoted(file)));
     let client =
@@ -97,7 +97,8 @@ mod tests {
     fn the_files_of_the_administrator_stay() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path();
-        let hosts = |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), Host::default())).collect();
+        let hosts =
+            |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), RegistryHost::default())).collect();
         let listed = || {
             let entries = std::fs::read_dir(folder).unwrap();
             let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();

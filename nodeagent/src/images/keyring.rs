@@ -23,7 +23,7 @@ pub struct SecretId {
 
 /// An entry of a pull secret.
 #[derive(Clone, PartialEq)]
-pub struct Credential {
+pub struct PullCredential {
     /// What the runtime gets. It contains no server address: runtimes ignore credentials whose address is not exactly
     /// that of the registry, and the keys in secrets are patterns.
     pub auth: AuthConfig,
@@ -34,10 +34,10 @@ pub struct Credential {
 
 /// What a pull carries.
 #[derive(Clone, PartialEq)]
-pub struct Login {
+pub struct PullAuth {
     pub auth: AuthConfig,
     /// What other pods need to use the image; `None` for a login of the node, which all pods have.
-    pub owner: Option<Credential>,
+    pub owner: Option<PullCredential>,
 }
 
 /// Bytes of all pull secrets of a pod, which can name a large one many times.
@@ -45,8 +45,8 @@ const SECRET_BYTES_MAX: usize = 4 << 20;
 
 /// The credentials of several secrets.
 #[derive(Default)]
-pub struct Keyring {
-    entries: Vec<(RegistryScope, Credential)>,
+pub struct PullKeyring {
+    entries: Vec<(RegistryScope, PullCredential)>,
     bytes: usize,
 }
 
@@ -59,7 +59,7 @@ struct RegistryScope {
     path: String,
 }
 
-impl Keyring {
+impl PullKeyring {
     /// Adds the entries of a secret. Returns what is wrong with it; correct entries are used nevertheless.
     pub fn add(&mut self, secret: &Secret) -> Result<(), String> {
         self.bytes += secret.data.iter().flatten().map(|(_, data)| data.0.len()).sum::<usize>();
@@ -96,11 +96,12 @@ impl Keyring {
     /// Adds a credential for the repositories that `pattern` covers.
     pub fn insert(&mut self, pattern: &str, auth: AuthConfig, source: &SecretId) {
         let hash = hash(&auth);
-        self.entries.push((RegistryScope::parse(pattern), Credential { auth, source: source.clone(), hash }));
+        self.entries
+            .push((RegistryScope::parse(pattern), PullCredential { auth, source: source.clone(), hash }));
     }
 
     /// Returns the credentials for a repository such as `docker.io/library/busybox`, the most specific ones first.
-    pub fn matching(&self, repository: &str) -> Vec<Credential> {
+    pub fn matching(&self, repository: &str) -> Vec<PullCredential> {
         let wanted = RegistryScope::parse(repository);
         let mut found: Vec<_> = self.entries.iter().filter(|(scope, _)| scope.covers(&wanted)).collect();
         if found.is_empty() && wanted.host == "docker.io" {
@@ -213,10 +214,10 @@ mod tests {
     }
 
     /// A keyring with one secret, in which every key has itself as user name.
-    fn keyring(keys: &[&str]) -> Keyring {
+    fn keyring(keys: &[&str]) -> PullKeyring {
         let auths: json_tree::Map =
             keys.iter().map(|key| ((*key).to_owned(), json!({"username": key, "password": "p"}))).collect();
-        let mut keyring = Keyring::default();
+        let mut keyring = PullKeyring::default();
         let secret = secret("s", "dockerconfigjson", ".dockerconfigjson", &json!({"auths": auths}));
         keyring.add(&secret).expect("a valid secret");
         keyring
@@ -277,7 +278,7 @@ mod tests {
     #[test]
     fn both_types_of_secrets_are_read() {
         let entry = json!({"r.example": {"username": "u", "password": "p"}});
-        let mut keyring = Keyring::default();
+        let mut keyring = PullKeyring::default();
         keyring
             .add(&secret("new", "dockerconfigjson", ".dockerconfigjson", &json!({"auths": entry})))
             .expect("valid");
@@ -310,11 +311,11 @@ mod tests {
             r#"{"r": {"auth": "hidden!"}}"#,
             r#"{"r": {"auth": "aGlkZGVu"}}"#,
         ] {
-            let error = Keyring::default().add(&with(text)).expect_err("an error");
+            let error = PullKeyring::default().add(&with(text)).expect_err("an error");
             assert!(!error.contains("hidden") && !error.contains("aGlk"), "{error}");
         }
         let (large, mut keyring) =
-            (with(&json!({"r": {"password": "x".repeat(1_000_000)}}).to_string()), Keyring::default());
+            (with(&json!({"r": {"password": "x".repeat(1_000_000)}}).to_string()), PullKeyring::default());
         assert_eq!((0..100).filter(|_| keyring.add(&large).is_ok()).count(), 4);
     }
 }

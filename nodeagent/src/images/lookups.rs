@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::state::{Record, State};
+use crate::state::{StateDb, StateRecord};
 
 const KEY: &str = "cluster";
 /// After a failure that has taken this long, the node does not ask for some time.
@@ -17,18 +17,18 @@ const PAUSE: Duration = Duration::from_secs(30);
 #[derive(PartialEq, Serialize, Deserialize)]
 struct HasPushed;
 
-impl Record for HasPushed {
+impl StateRecord for HasPushed {
     const KIND: &'static str = "pushed";
 }
 
 /// What the node knows from its earlier questions to the servers.
-pub struct Lookups {
-    state: State,
+pub struct PushedImageLookups {
+    state: StateDb,
     paused_until: Mutex<Option<Instant>>,
 }
 
-impl Lookups {
-    pub fn new(state: State) -> Self {
+impl PushedImageLookups {
+    pub fn new(state: StateDb) -> Self {
         Self { state, paused_until: Mutex::default() }
     }
 
@@ -65,16 +65,16 @@ mod tests {
     #[tokio::test]
     async fn only_a_node_that_knows_of_a_pushed_image_waits_for_the_servers() {
         let folder = tempfile::tempdir().unwrap();
-        let state = State::open(folder.path()).await;
-        let (lookups, now) = (Lookups::new(state.clone()), Instant::now());
+        let state = StateDb::open(folder.path()).await;
+        let (lookups, now) = (PushedImageLookups::new(state.clone()), Instant::now());
         assert!(lookups.has_none());
         lookups.failed(now, now);
         assert!(!lookups.is_paused(now));
         lookups.failed(now, now + SLOW);
         assert!(lookups.is_paused(now + SLOW) && !lookups.is_paused(now + SLOW + PAUSE));
         lookups.answered(true).await;
-        assert!(!lookups.is_paused(now + SLOW) && !Lookups::new(state.clone()).has_none());
+        assert!(!lookups.is_paused(now + SLOW) && !PushedImageLookups::new(state.clone()).has_none());
         lookups.answered(false).await;
-        assert!(Lookups::new(state).has_none());
+        assert!(PushedImageLookups::new(state).has_none());
     }
 }

@@ -13,7 +13,7 @@ use tonic::{Code, Request};
 use super::reference;
 use super::registries::is_alias;
 use crate::grpc;
-use crate::runtime::{Runtime, RuntimeError};
+use crate::runtime::{ContainerRuntime, RuntimeError};
 
 /// containerd's namespace for the images of CRI.
 const NAMESPACE: &str = "k8s.io";
@@ -29,44 +29,44 @@ struct ImageRecord {
     name: String,
     #[prost(map = "string, string", tag = "2")]
     labels: HashMap<String, String>,
-    /// An encoded [`Descriptor`], which is passed on with all its fields.
+    /// An encoded [`TargetDescriptor`], which is passed on with all its fields.
     #[prost(bytes = "vec", tag = "3")]
     target: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Descriptor {
+struct TargetDescriptor {
     #[prost(string, tag = "2")]
     digest: String,
 }
 
 /// The request of Get and Delete.
 #[derive(Clone, PartialEq, Message)]
-struct ByName {
+struct ImageNameRequest {
     #[prost(string, tag = "1")]
     name: String,
 }
 
 /// The request of Create and Update, and the response of all calls.
 #[derive(Clone, PartialEq, Message)]
-struct WithImage {
+struct ImageMessage {
     #[prost(message, optional, tag = "1")]
     image: Option<ImageRecord>,
     #[prost(message, optional, tag = "2")]
-    update_mask: Option<Fields>,
+    update_mask: Option<FieldMask>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Fields {
+struct FieldMask {
     #[prost(string, repeated, tag = "1")]
     paths: Vec<String>,
 }
 
 /// The names of containerd's images.
 #[derive(Clone)]
-pub struct Names(Channel);
+pub struct ImageNameStore(Channel);
 
-impl Names {
+impl ImageNameStore {
     pub fn new(socket: &Path) -> Self {
         Self(grpc::unix(socket.to_owned()))
     }
@@ -74,7 +74,7 @@ impl Names {
     /// Replaces the names that the pull of `alias` has created by those that a pull of `full` would have created.
     pub async fn rename(&self, alias: &str, full: &str) -> Result<(), RuntimeError> {
         let image = self.get(alias).await?;
-        let Descriptor { digest } = grpc::decode(image.target.clone().into())?;
+        let TargetDescriptor { digest } = grpc::decode(image.target.clone().into())?;
         let by_digest = |name: &str| format!("{}@{digest}", reference::repository(name));
         for name in [by_digest(full), reference::listed(full)] {
             self.set(ImageRecord { name, ..image.clone() }).await?;
@@ -94,7 +94,7 @@ impl Names {
     }
 
     /// Removes the aliases that an interrupted agent has left.
-    pub async fn remove_aliases(&self, runtime: &dyn Runtime) -> Result<(), RuntimeError> {
+    pub async fn remove_aliases(&self, runtime: &dyn ContainerRuntime) -> Result<(), RuntimeError> {
         for image in runtime.images().await? {
             for alias in aliases(&image) {
                 self.remove(alias.clone()).await?;
@@ -105,14 +105,14 @@ impl Names {
 
     /// Returns the image that has just been imported under a name. CRI reports the previous image of this name until it
     /// has handled the event.
-    pub async fn current(&self, runtime: &dyn Runtime, name: &str) -> Result<Image, RuntimeError> {
+    pub async fn current(&self, runtime: &dyn ContainerRuntime, name: &str) -> Result<Image, RuntimeError> {
         let target = self.get(name).await?.target;
-        let Descriptor { digest } = grpc::decode(target.into())?;
+        let TargetDescriptor { digest } = grpc::decode(target.into())?;
         for _ in 0..LOOKS_MAX {
             if let Some(image) = runtime.image(name.to_owned()).await? {
                 // The id is a name, too, and CRI points it to the manifest that it has seen last.
                 let seen = self.get(&image.id).await.map(|named| named.target).unwrap_or_default();
-                if Descriptor::decode(seen.as_slice()).is_ok_and(|seen| seen.digest == digest) {
+                if TargetDescriptor::decode(seen.as_slice()).is_ok_and(|seen| seen.digest == digest) {
                     return Ok(image);
                 }
             }
@@ -122,15 +122,15 @@ impl Names {
     }
 
     async fn get(&self, name: &str) -> Result<ImageRecord, RuntimeError> {
-        let request = ByName { name: name.to_owned() };
+        let request = ImageNameRequest { name: name.to_owned() };
         Ok(self.call("/containerd.services.images.v1.Images/Get", request).await?.image.unwrap_or_default())
     }
 
     async fn set(&self, image: ImageRecord) -> Result<(), RuntimeError> {
-        let mut request = WithImage { image: Some(image), update_mask: None };
+        let mut request = ImageMessage { image: Some(image), update_mask: None };
         match self.call("/containerd.services.images.v1.Images/Create", request.clone()).await {
             Err(error) if error.code == Code::AlreadyExists => {
-                request.update_mask = Some(Fields { paths: vec!["target".to_owned()] });
+                request.update_mask = Some(FieldMask { paths: vec!["target".to_owned()] });
                 self.call("/containerd.services.images.v1.Images/Update", request).await.map(drop)
             }
             created => created.map(drop),
@@ -138,13 +138,13 @@ impl Names {
     }
 
     pub async fn remove(&self, name: String) -> Result<(), RuntimeError> {
-        match self.call("/containerd.services.images.v1.Images/Delete", ByName { name }).await {
+        match self.call("/containerd.services.images.v1.Images/Delete", ImageNameRequest { name }).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
     }
 
-    async fn call(&self, method: &'static str, request: impl Message) -> Result<WithImage, RuntimeError> {
+    async fn call(&self, method: &'static str, request: impl Message) -> Result<ImageMessage, RuntimeError> {
         let mut request = Request::new(request.encode_to_vec());
         request
             .metadata_mut()
@@ -155,7 +155,7 @@ impl Names {
 
 /// Waits until CRI reports an image under a name that containerd has got in another way, and `is_current` accepts it.
 pub async fn reported(
-    runtime: &dyn Runtime,
+    runtime: &dyn ContainerRuntime,
     name: &str,
     is_current: impl Fn(&Image) -> bool,
 ) -> Result<Image, RuntimeError> {

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api_objects::images::manifest::{self, Config, Descriptor, Manifest};
-use api_objects::images::{Blob, Lookup, Offer, PATH, is_digest};
+use api_objects::images::manifest::{self, ImageConfig, ImageManifest, OciDescriptor};
+use api_objects::images::{ImageBlob, ImageLookup, ImageOffer, PATH, is_digest};
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
@@ -22,17 +22,17 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use values::percent::component;
 
-use super::content::{CONTENT, ContentError, ContentStore, TemporaryLease, messages};
-use super::keeping::Keeper;
-use super::lookups::Lookups;
-use super::names::{self, Names};
+use super::content::{CONTENT, ContentStore, ContentStoreError, TemporaryLease, messages};
+use super::lookups::PushedImageLookups;
+use super::names::{self, ImageNameStore};
 use super::reference;
+use super::replicas::ImageReplicaStore;
 use super::unpack::{ImageParts, unpack};
 use crate::locks::KeyedLocks;
 use crate::model::spec;
-use crate::runtime::{Runtime, RuntimeError};
-use crate::settings::Kubelet;
-use crate::state::State;
+use crate::runtime::{ContainerRuntime, RuntimeError};
+use crate::settings::KubeletConfiguration;
+use crate::state::StateDb;
 
 /// How long a silent server delays the start of a container.
 const LOOKUP_MAX: Duration = Duration::from_secs(5);
@@ -58,22 +58,22 @@ pub enum PeerError {
     #[error("it has no variant for linux/{0}")]
     Platform(String),
     #[error(transparent)]
-    Content(#[from] ContentError),
+    Content(#[from] ContentStoreError),
 }
 
 /// The other nodes, as the servers present them.
-pub struct Peers {
-    pub keeper: Keeper,
+pub struct ImagePeers {
+    pub keeper: ImageReplicaStore,
     client: kube::Client,
     node: String,
     architecture: String,
-    runtime: Arc<dyn Runtime>,
+    runtime: Arc<dyn ContainerRuntime>,
     store: ContentStore,
-    names: Names,
+    names: ImageNameStore,
     /// The digests of the images that are being received.
     receiving: KeyedLocks,
     transfers: Semaphore,
-    lookups: Lookups,
+    lookups: PushedImageLookups,
     announced: Mutex<BTreeSet<String>>,
 }
 
@@ -82,8 +82,8 @@ pub struct Peers {
 pub struct PodImage(String);
 
 /// The blobs of one image that are being received.
-struct Download<'a> {
-    peers: &'a Peers,
+struct PeerDownload<'a> {
+    peers: &'a ImagePeers,
     wanted: &'a PodImage,
     /// The blobs of a pushed image. The node may have others of the same digests, which its user has never had.
     offered: Option<&'a [String]>,
@@ -106,67 +106,68 @@ impl PodImage {
     }
 }
 
-impl Peers {
+impl ImagePeers {
     pub fn new(
         client: kube::Client,
         (node, architecture): (&str, &str),
-        (runtime, socket): (Arc<dyn Runtime>, &Path),
-        (state, settings): (State, &Kubelet),
+        (runtime, socket): (Arc<dyn ContainerRuntime>, &Path),
+        (state, settings): (StateDb, &KubeletConfiguration),
     ) -> Self {
         let store = ContentStore::new(socket);
         Self {
-            keeper: Keeper::new(store.clone(), Arc::clone(&runtime), settings),
+            keeper: ImageReplicaStore::new(store.clone(), Arc::clone(&runtime), settings),
             client,
             node: node.to_owned(),
             architecture: architecture.to_owned(),
             runtime,
             store,
-            names: Names::new(socket),
+            names: ImageNameStore::new(socket),
             receiving: KeyedLocks::default(),
             transfers: Semaphore::new(TRANSFERS_MAX),
-            lookups: Lookups::new(state),
+            lookups: PushedImageLookups::new(state),
             announced: Mutex::default(),
         }
     }
 
     /// Asks whether an image was pushed. A node that knows of no pushed image needs no response.
-    pub async fn lookup(&self, wanted: &PodImage) -> Result<Lookup, PeerError> {
+    pub async fn lookup(&self, wanted: &PodImage) -> Result<ImageLookup, PeerError> {
         let began = Instant::now();
         if self.lookups.is_paused(began) {
-            return Ok(Lookup::default());
+            return Ok(ImageLookup::default());
         }
-        let lookup = match self.ask::<Lookup>(Method::GET, &format!("lookup?{}", wanted.0), LOOKUP_MAX).await
-        {
-            Ok(lookup) => lookup,
-            // The server is of an earlier version, or distributes no images.
-            Err(PeerError::Refused {
-                status: StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND,
-                ..
-            }) => Lookup::default(),
-            // A server looks for the pod only if the cluster has pushed images.
-            Err(error @ PeerError::Refused { status: StatusCode::CONFLICT, .. }) => {
-                self.lookups.answered(true).await;
-                return Err(error);
-            }
-            Err(_) if self.lookups.has_none() => {
-                self.lookups.failed(began, Instant::now());
-                return Ok(Lookup::default());
-            }
-            Err(error) => return Err(error),
-        };
+        let lookup =
+            match self.ask::<ImageLookup>(Method::GET, &format!("lookup?{}", wanted.0), LOOKUP_MAX).await {
+                Ok(lookup) => lookup,
+                // The server is of an earlier version, or distributes no images.
+                Err(PeerError::Refused {
+                    status: StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND,
+                    ..
+                }) => ImageLookup::default(),
+                // A server looks for the pod only if the cluster has pushed images.
+                Err(error @ PeerError::Refused { status: StatusCode::CONFLICT, .. }) => {
+                    self.lookups.answered(true).await;
+                    return Err(error);
+                }
+                Err(_) if self.lookups.has_none() => {
+                    self.lookups.failed(began, Instant::now());
+                    return Ok(ImageLookup::default());
+                }
+                Err(error) => return Err(error),
+            };
         self.lookups.answered(lookup.has_pushed).await;
         Ok(lookup)
     }
 
     /// Asks what the name means at its registry. `None` if the server does not know, or the pod may not use the image.
-    pub async fn resolve(&self, wanted: &PodImage) -> Option<Offer> {
-        let offer =
-            self.ask::<Option<Offer>>(Method::POST, &format!("resolve?{}", wanted.0), RESPONSE_MAX).await;
+    pub async fn resolve(&self, wanted: &PodImage) -> Option<ImageOffer> {
+        let offer = self
+            .ask::<Option<ImageOffer>>(Method::POST, &format!("resolve?{}", wanted.0), RESPONSE_MAX)
+            .await;
         offer.inspect_err(|error| tracing::warn!(%error, "failed to ask for a shared image")).ok().flatten()
     }
 
     /// Tells the servers that this node has the offered image, if `image` is that one.
-    pub async fn announce(&self, wanted: &PodImage, offer: &Offer, image: &Image) {
+    pub async fn announce(&self, wanted: &PodImage, offer: &ImageOffer, image: &Image) {
         let has_it = image.repo_digests.iter().any(|name| name.ends_with(&offer.digest));
         if has_it && !offer.nodes.contains(&self.node) {
             // containerd does not fetch a layer whose files it has from a blob in another compression.
@@ -204,12 +205,16 @@ impl Peers {
     }
 
     /// Brings the blobs of an image into the content store. Also returns how many bytes have come from other nodes.
-    pub async fn download(&self, wanted: &PodImage, offer: &Offer) -> Result<(ImageParts, u64), PeerError> {
+    pub async fn download(
+        &self,
+        wanted: &PodImage,
+        offer: &ImageOffer,
+    ) -> Result<(ImageParts, u64), PeerError> {
         let _only = self.receiving.lock(&offer.digest).await;
         let nodes = offer.nodes.iter().map(String::as_str).filter(|node| *node != self.node).collect();
         let lease = self.store.temporary_lease().await?;
         let offered = offer.blobs.as_deref();
-        Download { peers: self, wanted, offered, nodes, lease, received_bytes: 0 }.image(offer).await
+        PeerDownload { peers: self, wanted, offered, nodes, lease, received_bytes: 0 }.image(offer).await
     }
 
     /// Returns the image if the runtime has this digest in the repository of `name`, and makes `name` mean it.
@@ -227,7 +232,7 @@ impl Peers {
         let (runtime, _only) = (self.runtime.as_ref(), self.receiving.lock(&parts.config).await);
         unpack(&self.store, runtime, parts).await?;
         let by_digest = format!("{}@{}", reference::repository(name), parts.root.digest);
-        let target = messages::Descriptor::from(&parts.root).encode_to_vec();
+        let target = messages::LayerDescriptor::from(&parts.root).encode_to_vec();
         // The tag comes first, because the record of an interrupted pull names it.
         for name in [name, by_digest.as_str()] {
             self.names.point(name, target.clone()).await?;
@@ -287,11 +292,11 @@ impl Peers {
     }
 }
 
-impl Download<'_> {
-    async fn image(mut self, offer: &Offer) -> Result<(ImageParts, u64), PeerError> {
+impl PeerDownload<'_> {
+    async fn image(mut self, offer: &ImageOffer) -> Result<(ImageParts, u64), PeerError> {
         let (mut manifest, size) = self.manifest(&offer.digest).await?;
         let media_type = manifest.media_type.clone();
-        let root = Descriptor { media_type, digest: offer.digest.clone(), size, platform: None };
+        let root = OciDescriptor { media_type, digest: offer.digest.clone(), size, platform: None };
         let mut chosen = (offer.digest.clone(), None);
         if manifest.config.is_none() {
             let architecture = &self.peers.architecture;
@@ -305,8 +310,8 @@ impl Download<'_> {
             manifest.config.ok_or_else(|| invalid(&chosen.0, "it is an index in an index".to_owned()))?;
         self.blob(&config.digest, None).await?;
         let bytes = self.peers.store.read_small(&config.digest).await?;
-        let Config { diff_ids, .. } =
-            Config::parse(&bytes, manifest.parts.len()).map_err(|why| invalid(&config.digest, why))?;
+        let ImageConfig { diff_ids, .. } =
+            ImageConfig::parse(&bytes, manifest.parts.len()).map_err(|why| invalid(&config.digest, why))?;
         for layer in &manifest.parts {
             self.blob(&layer.digest, Some(layer.size)).await?;
         }
@@ -316,13 +321,13 @@ impl Download<'_> {
     }
 
     /// Also returns its size.
-    async fn manifest(&mut self, digest: &str) -> Result<(Manifest, u64), PeerError> {
+    async fn manifest(&mut self, digest: &str) -> Result<(ImageManifest, u64), PeerError> {
         if !is_digest(digest) {
             return Err(invalid(digest, "it is no digest".to_owned()));
         }
         self.blob(digest, None).await?;
         let bytes = self.peers.store.read_small(digest).await?;
-        Ok((Manifest::parse(&bytes).map_err(|why| invalid(digest, why))?, bytes.len() as u64))
+        Ok((ImageManifest::parse(&bytes).map_err(|why| invalid(digest, why))?, bytes.len() as u64))
     }
 
     /// Makes sure that the content store has a blob. One without a size may be as large as a manifest.
@@ -369,8 +374,8 @@ impl Download<'_> {
         let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         let size = size.unwrap_or(length.unwrap_or_default().min(manifest::BYTES_MAX));
         let chunks = response.into_body().into_data_stream();
-        let chunks = chunks.map_err(|error| ContentError::Transfer(error.to_string())).boxed();
-        self.peers.store.write(&Blob { digest: digest.to_owned(), size }, chunks).await?;
+        let chunks = chunks.map_err(|error| ContentStoreError::Transfer(error.to_string())).boxed();
+        self.peers.store.write(&ImageBlob { digest: digest.to_owned(), size }, chunks).await?;
         Ok(size)
     }
 }
@@ -380,5 +385,5 @@ fn silent(error: impl std::fmt::Display) -> PeerError {
 }
 
 fn invalid(digest: &str, why: String) -> PeerError {
-    ContentError::Invalid { digest: digest.to_owned(), why }.into()
+    ContentStoreError::Invalid { digest: digest.to_owned(), why }.into()
 }

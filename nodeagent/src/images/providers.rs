@@ -12,7 +12,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ::runtime::Resource;
+use ::controller_runtime::ResourceType;
 use jiff::Timestamp;
 use json_tree::{Map, Value, json};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
@@ -20,12 +20,12 @@ use proto::cri::AuthConfig;
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
-use self::config::{CacheType, Provider};
-use super::keyring::{self, Keyring, Login, SecretId};
+use self::config::{CredentialProvider, TokenCacheType};
+use super::keyring::{self, PullAuth, PullKeyring, SecretId};
 use super::registries::only_for;
 use crate::locks::KeyedLocks;
 use crate::model::spec;
-use crate::objects::{Objects, TokenKey};
+use crate::objects::{PodObjectCache, TokenKey};
 
 /// How long a provider may run, as in upstream.
 const RUN_MAX: Duration = Duration::from_secs(60);
@@ -40,16 +40,16 @@ type Auths = BTreeMap<String, AuthEntry>;
 /// The provider, the images that an answer is for, and the account that has got it.
 type CacheKey = (String, String, String);
 
-type Accounts = Mutex<BTreeMap<String, Value>>;
+type ServiceAccountCache = Mutex<BTreeMap<String, Value>>;
 
 /// The providers of a node. Clones share the answers.
 #[derive(Clone, Default)]
-pub struct Providers {
-    all: Vec<Provider>,
+pub struct CredentialProviders {
+    all: Vec<CredentialProvider>,
     answers: Arc<Mutex<BTreeMap<CacheKey, (Timestamp, Auths)>>>,
     locks: Arc<KeyedLocks>,
     /// The service account that each pod had at its last start, by the uid of the pod.
-    accounts: Arc<Accounts>,
+    accounts: Arc<ServiceAccountCache>,
 }
 
 #[derive(Clone, Deserialize)]
@@ -62,7 +62,7 @@ struct AuthEntry {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Response {
+struct CredentialProviderResponse {
     api_version: String,
     kind: String,
     cache_key_type: String,
@@ -71,20 +71,25 @@ struct Response {
 }
 
 /// The service account of a pod, as a provider sees it.
-struct Account {
+struct ProviderAccount {
     id: SecretId,
     token: String,
     annotations: Map,
 }
 
-impl Providers {
+impl CredentialProviders {
     /// Reads a configuration. `programs` is the folder of the providers.
     pub fn read(path: &Path, programs: &Path) -> Result<Self, String> {
         Ok(Self { all: config::read(path, programs)?, ..Self::default() })
     }
 
     /// Returns the logins for a repository, and the names of the providers that have failed.
-    pub async fn logins(&self, repository: &str, pod: &Pod, objects: &Objects) -> (Vec<Login>, Vec<&str>) {
+    pub async fn logins(
+        &self,
+        repository: &str,
+        pod: &Pod,
+        objects: &PodObjectCache,
+    ) -> (Vec<PullAuth>, Vec<&str>) {
         let (mut logins, mut failed) = (Vec::new(), Vec::new());
         for provider in &self.all {
             if !provider.match_images.iter().any(|pattern| keyring::covers(pattern, repository)) {
@@ -115,12 +120,12 @@ impl Providers {
 
     async fn provide(
         &self,
-        provider: &Provider,
+        provider: &CredentialProvider,
         repository: &str,
-        account: Option<Account>,
+        account: Option<ProviderAccount>,
         now: Timestamp,
-    ) -> Result<Vec<Login>, String> {
-        let mut keyring = Keyring::default();
+    ) -> Result<Vec<PullAuth>, String> {
+        let mut keyring = PullKeyring::default();
         let source = account.as_ref().map(|account| account.id.clone()).unwrap_or_default();
         for (pattern, AuthEntry { username, password }) in
             self.answer(provider, repository, account.as_ref(), now).await?
@@ -128,7 +133,7 @@ impl Providers {
             keyring.insert(&pattern, AuthConfig { username, password, ..AuthConfig::default() }, &source);
         }
         // What the node may pull without the identity of a pod is available to all pods.
-        let login = |found: keyring::Credential| Login {
+        let login = |found: keyring::PullCredential| PullAuth {
             auth: found.auth.clone(),
             owner: account.is_some().then_some(found),
         };
@@ -139,13 +144,13 @@ impl Providers {
     /// Returns an earlier answer, or runs the provider. Pods that start together share one run.
     async fn answer(
         &self,
-        provider: &Provider,
+        provider: &CredentialProvider,
         repository: &str,
-        account: Option<&Account>,
+        account: Option<&ProviderAccount>,
         now: Timestamp,
     ) -> Result<Auths, String> {
         let per_token =
-            provider.token_attributes.as_ref().is_some_and(|it| it.cache_type == CacheType::Token);
+            provider.token_attributes.as_ref().is_some_and(|it| it.cache_type == TokenCacheType::Token);
         let who =
             account.map(|it| json!([it.id, it.annotations, per_token.then_some(&it.token)]).to_string());
         let key = |images: &str| (provider.name.clone(), images.to_owned(), who.clone().unwrap_or_default());
@@ -190,7 +195,11 @@ fn registry(repository: &str) -> &str {
 }
 
 /// Falls back to the account that the pod has read before, so that its containers restart without the API server.
-fn or_last(known: &Accounts, pod_uid: &str, read: Result<Option<Value>, String>) -> Result<Value, String> {
+fn or_last(
+    known: &ServiceAccountCache,
+    pod_uid: &str,
+    read: Result<Option<Value>, String>,
+) -> Result<Value, String> {
     let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
     let object = match read {
         Ok(object) => object,
@@ -209,18 +218,21 @@ fn or_last(known: &Accounts, pod_uid: &str, read: Result<Option<Value>, String>)
 
 /// Returns `None` if the provider wants no account, or if the pod has none with the required annotations.
 async fn account(
-    provider: &Provider,
+    provider: &CredentialProvider,
     pod: &Pod,
-    objects: &Objects,
-    known: &Accounts,
-) -> Result<Option<Account>, String> {
+    objects: &PodObjectCache,
+    known: &ServiceAccountCache,
+) -> Result<Option<ProviderAccount>, String> {
     let name = spec::spec(pod).service_account_name.clone().filter(|name| !name.is_empty());
     let (Some(wanted), Some(name)) = (&provider.token_attributes, name) else { return Ok(None) };
     let namespace = spec::namespace(pod).to_owned();
-    let read = objects.tree(&Resource::of::<ServiceAccount>(), &namespace, &name).await;
-    let object =
-        or_last(known, spec::uid(pod), read.map_err(|error| ::runtime::failure::message(&error).to_string()))
-            .map_err(|why| format!("cannot read the ServiceAccount {name:?}: {why}"))?;
+    let read = objects.tree(&ResourceType::of::<ServiceAccount>(), &namespace, &name).await;
+    let object = or_last(
+        known,
+        spec::uid(pod),
+        read.map_err(|error| ::controller_runtime::failure::message(&error).to_string()),
+    )
+    .map_err(|why| format!("cannot read the ServiceAccount {name:?}: {why}"))?;
     let mut annotations = object["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
     if !wanted.required.iter().all(|key| annotations.contains_key(key)) {
         return Ok(None);
@@ -235,18 +247,22 @@ async fn account(
         expiration_seconds: TOKEN_SECONDS,
     };
     let token = objects.for_pulls().token(key, Timestamp::now()).await;
-    let token =
-        token.map_err(|error| format!("cannot get a token: {}", ::runtime::failure::message(&error)))?;
+    let token = token
+        .map_err(|error| format!("cannot get a token: {}", ::controller_runtime::failure::message(&error)))?;
     let uid = object["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
     // No Secret can have this name.
-    Ok(Some(Account {
+    Ok(Some(ProviderAccount {
         id: SecretId { namespace, name: format!("serviceaccount:{name}"), uid },
         token,
         annotations,
     }))
 }
 
-async fn run(provider: &Provider, repository: &str, account: Option<&Account>) -> Result<Response, String> {
+async fn run(
+    provider: &CredentialProvider,
+    repository: &str,
+    account: Option<&ProviderAccount>,
+) -> Result<CredentialProviderResponse, String> {
     let mut request =
         json!({"kind": "CredentialProviderRequest", "apiVersion": provider.api_version, "image": repository});
     if let Some(account) = account {
@@ -273,7 +289,7 @@ async fn run(provider: &Provider, repository: &str, account: Option<&Account>) -
         return Err(format!("{status}: {errors}"));
     }
     // The error of the parser could quote a password.
-    let response = serde_json::from_slice::<Response>(&answer).ok();
+    let response = serde_json::from_slice::<CredentialProviderResponse>(&answer).ok();
     response
         .filter(|response| {
             response.kind == "CredentialProviderResponse" && response.api_version == provider.api_version

@@ -20,7 +20,7 @@ use proto::cri::AuthConfig;
 use regex::Regex;
 use sha2::Digest as _;
 
-use super::keyring::Login;
+use super::keyring::PullAuth;
 use super::reference;
 
 /// The key of the settings for registries that have none of their own.
@@ -32,28 +32,28 @@ const ALIAS_DOMAIN: &str = ".kontiki.invalid";
 
 /// The content of a registries.yaml. Docker's registry has the key `docker.io`, whichever of its names the file uses.
 #[derive(Clone, Default)]
-pub struct Registries {
+pub struct RegistriesConfig {
     mirrors: BTreeMap<String, Mirrors>,
-    configs: BTreeMap<String, Config>,
+    configs: BTreeMap<String, RegistryConfig>,
 }
 
 #[derive(Clone, Default)]
 struct Mirrors {
-    endpoints: Vec<Endpoint>,
+    endpoints: Vec<RegistryEndpoint>,
     /// Patterns with their replacements, the longest pattern first.
     rewrites: Vec<(Regex, String)>,
 }
 
 #[derive(Clone, Default)]
-struct Config {
+struct RegistryConfig {
     /// In the order in which they are tried.
     logins: Vec<AuthConfig>,
-    tls: Tls,
+    tls: RegistryTls,
 }
 
 /// The address of a registry's API.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct RegistryEndpoint {
     /// With scheme and path, for example `https://mirror.example/v2`.
     pub url: String,
     /// The key of its settings: the host with its port.
@@ -62,7 +62,7 @@ pub struct Endpoint {
 
 /// How connections to a host are secured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tls {
+pub struct RegistryTls {
     /// The file of a private CA.
     pub authority: Option<PathBuf>,
     /// The files of a certificate and of its key.
@@ -73,30 +73,30 @@ pub struct Tls {
 
 /// What containerd has to know about the host in the name of an image.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Host {
-    pub mirrors: Vec<(String, Tls)>,
+pub struct RegistryHost {
+    pub mirrors: Vec<(String, RegistryTls)>,
     /// The URL that is tried last; containerd derives it from the name if it is `None`.
     pub server: Option<String>,
-    pub tls: Tls,
+    pub tls: RegistryTls,
 }
 
 /// One request to the runtime.
 #[derive(Clone, PartialEq)]
-pub struct Attempt {
+pub struct PullAttempt {
     pub name: String,
     /// The URL of the mirror, if `name` has its alias.
     pub mirror: Option<String>,
-    pub login: Option<Login>,
+    pub login: Option<PullAuth>,
 }
 
-impl Registries {
+impl RegistriesConfig {
     /// Returns the pulls that are tried for an image, in order. `logins` are those of the pod for the image's registry.
-    pub fn attempts(&self, full: &str, logins: &[Login]) -> Vec<Attempt> {
+    pub fn attempts(&self, full: &str, logins: &[PullAuth]) -> Vec<PullAttempt> {
         let (repository, listed) = (reference::repository(full), reference::listed(full));
         let (registry, path) = repository.split_once('/').expect("a repository begins with its registry");
         let logins_at = |host: &str| {
             let of_pod = logins.iter().filter(|_| host == registry).cloned();
-            let of_node = self.logins(host).iter().map(|auth| Login { auth: auth.clone(), owner: None });
+            let of_node = self.logins(host).iter().map(|auth| PullAuth { auth: auth.clone(), owner: None });
             of_pod.chain(of_node).map(|login| only_for(host, login)).collect::<Vec<_>>()
         };
         let (mut attempts, mut hosts) = (Vec::new(), Vec::new());
@@ -116,44 +116,47 @@ impl Registries {
     }
 
     /// Returns the hosts that containerd needs a file for, by name.
-    pub fn hosts(&self) -> BTreeMap<String, Host> {
+    pub fn hosts(&self) -> BTreeMap<String, RegistryHost> {
         let mut hosts = BTreeMap::new();
         for name in self.mirrors.keys().chain(self.configs.keys()) {
             let tls = self.tls(name);
             // Without this, containerd speaks HTTP to a registry on the loopback interface.
             let is_secured =
-                name != ANY && self.configs.get(name).is_some_and(|own| own.tls != Tls::default());
+                name != ANY && self.configs.get(name).is_some_and(|own| own.tls != RegistryTls::default());
             let server = is_secured.then(|| format!("https://{}/v2", server_of(name)));
-            let mut host = Host { mirrors: Vec::new(), server, tls };
+            let mut host = RegistryHost { mirrors: Vec::new(), server, tls };
             if let Some(mirrors) = self.mirrors.get(name) {
                 for endpoint in &mirrors.endpoints {
                     let (url, tls) = (endpoint.url.clone(), self.tls(&endpoint.host));
                     // With TLS settings, containerd would try HTTPS first.
-                    let tls = if url.starts_with("https:") { tls } else { Tls::default() };
+                    let tls = if url.starts_with("https:") { tls } else { RegistryTls::default() };
                     if self.needs_aliases(mirrors) {
-                        hosts.insert(endpoint.alias(), Host { mirrors: Vec::new(), server: Some(url), tls });
+                        hosts.insert(
+                            endpoint.alias(),
+                            RegistryHost { mirrors: Vec::new(), server: Some(url), tls },
+                        );
                     } else {
                         host.mirrors.push((url, tls));
                     }
                 }
             }
             // An empty file keeps the mirrors of all registries away from this one.
-            if host != Host::default() || (name != ANY && self.mirrors.contains_key(ANY)) {
+            if host != RegistryHost::default() || (name != ANY && self.mirrors.contains_key(ANY)) {
                 hosts.insert(name.clone(), host);
             }
         }
         hosts
     }
 
-    /// Whether an image has settings that reach the runtime through the files of [`Registries::hosts`].
+    /// Whether an image has settings that reach the runtime through the files of [`RegistriesConfig::hosts`].
     pub fn needs_hosts(&self, full: &str) -> bool {
         let repository = reference::repository(full);
         let registry = repository.split('/').next().unwrap_or_default();
-        self.tls(registry) != Tls::default()
+        self.tls(registry) != RegistryTls::default()
             || self.mirrors_of(registry).is_some_and(|mirrors| !mirrors.endpoints.is_empty())
     }
 
-    /// Returns the logins only, for a runtime that does not read the files of [`Registries::hosts`].
+    /// Returns the logins only, for a runtime that does not read the files of [`RegistriesConfig::hosts`].
     pub fn without_mirrors(&self) -> Self {
         Self { mirrors: BTreeMap::new(), configs: self.configs.clone() }
     }
@@ -174,7 +177,7 @@ impl Registries {
         config.map_or(&[], |config| &config.logins)
     }
 
-    fn tls(&self, host: &str) -> Tls {
+    fn tls(&self, host: &str) -> RegistryTls {
         let config = self.configs.get(host).or_else(|| self.configs.get(ANY));
         config.map(|config| config.tls.clone()).unwrap_or_default()
     }
@@ -190,7 +193,7 @@ impl Mirrors {
     }
 }
 
-impl Endpoint {
+impl RegistryEndpoint {
     fn alias(&self) -> String {
         let hash: String =
             sha2::Sha256::digest(&self.url)[..6].iter().map(|byte| format!("{byte:02x}")).collect();
@@ -204,7 +207,7 @@ pub fn is_alias(name: &str) -> bool {
 }
 
 /// Binds a login to a host. containerd otherwise gives it to every mirror, and to every target of a redirect, that asks.
-pub fn only_for(host: &str, mut login: Login) -> Login {
+pub fn only_for(host: &str, mut login: PullAuth) -> PullAuth {
     login.auth.server_address = format!("https://{}", server_of(host));
     login
 }
@@ -214,10 +217,10 @@ fn server_of(registry: &str) -> &str {
 }
 
 /// Adds one attempt for each login, or one without a login.
-fn add(attempts: &mut Vec<Attempt>, name: &str, mirror: Option<&String>, logins: Vec<Login>) {
+fn add(attempts: &mut Vec<PullAttempt>, name: &str, mirror: Option<&String>, logins: Vec<PullAuth>) {
     let anonymous = logins.is_empty().then_some(None);
     for login in logins.into_iter().map(Some).chain(anonymous) {
-        let attempt = Attempt { name: name.to_owned(), mirror: mirror.cloned(), login };
+        let attempt = PullAttempt { name: name.to_owned(), mirror: mirror.cloned(), login };
         if !attempts.contains(&attempt) {
             attempts.push(attempt);
         }

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use super::hosts;
-use super::providers::Providers;
-use super::registries::Registries;
+use super::providers::CredentialProviders;
+use super::registries::RegistriesConfig;
 use super::registries::endpoints::{ImageName, ManifestSource};
 use crate::settings::SettingsError;
 
@@ -30,8 +30,8 @@ pub struct ImageFiles {
 #[derive(Clone, Default)]
 pub struct ImageSources {
     pub(super) files: ImageFiles,
-    pub(super) registries: Option<Registries>,
-    pub(super) providers: Providers,
+    pub(super) registries: Option<RegistriesConfig>,
+    pub(super) providers: CredentialProviders,
 }
 
 impl std::fmt::Debug for ImageSources {
@@ -43,12 +43,12 @@ impl std::fmt::Debug for ImageSources {
 impl ImageSources {
     /// The registries and mirrors that registries.yaml names, each with its port if it has one.
     pub fn named_hosts(&self) -> Vec<String> {
-        self.registries.as_ref().map(Registries::named_hosts).unwrap_or_default()
+        self.registries.as_ref().map(RegistriesConfig::named_hosts).unwrap_or_default()
     }
 
     /// The mirrors of an image, and then its registry.
     pub fn manifest_sources(&self, name: &ImageName) -> Vec<ManifestSource> {
-        self.registries.as_ref().unwrap_or(&Registries::default()).manifest_sources(name)
+        self.registries.as_ref().unwrap_or(&RegistriesConfig::default()).manifest_sources(name)
     }
 }
 
@@ -63,11 +63,12 @@ impl ImageFiles {
             let unreadable = |source| SettingsError::Read { path: path.clone(), source };
             let text = std::fs::read(path).map_err(unreadable)?;
             let whole = std::path::absolute(path).map_err(unreadable)?;
-            let registries = Registries::parse(&text, whole.parent().unwrap_or(Path::new("/")));
+            let registries = RegistriesConfig::parse(&text, whole.parent().unwrap_or(Path::new("/")));
             sources.registries = Some(registries.map_err(|why| invalid(path, why))?);
         }
         if let Some((path, programs)) = &self.providers {
-            sources.providers = Providers::read(path, programs).map_err(|why| invalid(path, why))?;
+            sources.providers =
+                CredentialProviders::read(path, programs).map_err(|why| invalid(path, why))?;
         }
         Ok(sources)
     }
@@ -79,7 +80,7 @@ impl ImageFiles {
     pub fn apply(&self) -> Result<ImageSources, SettingsError> {
         let sources = self.read()?;
         if let Some(folder) = &self.hosts {
-            let wanted = sources.registries.as_ref().map(Registries::hosts).unwrap_or_default();
+            let wanted = sources.registries.as_ref().map(RegistriesConfig::hosts).unwrap_or_default();
             hosts::write(folder, &wanted).map_err(|error| invalid(folder, error.to_string()))?;
         }
         Ok(sources)

@@ -4,14 +4,17 @@
 
 use std::time::Duration;
 
-use api_objects::images::manifest::Descriptor;
+use api_objects::images::manifest::OciDescriptor;
 use futures::StreamExt as _;
 use sha2::{Digest as _, Sha256};
 use tonic::Code;
 
-use super::content::messages::{Apply, CommitSnapshot, Ignored, Labels, Mounts, Snapshot};
-use super::content::{self, ContentError, ContentStore, TemporaryLease, unless};
-use crate::runtime::Runtime;
+use super::content::messages::{
+    ApplyLayerMessage, CommitSnapshotRequest, ContentLabels, EncodedMounts, IgnoredResponse,
+    PrepareSnapshotRequest,
+};
+use super::content::{self, ContentStore, ContentStoreError, TemporaryLease, unless};
+use crate::runtime::ContainerRuntime;
 
 /// The label of a layer that has been unpacked, with its digest without compression.
 const UNCOMPRESSED: &str = "containerd.io/uncompressed";
@@ -23,13 +26,13 @@ pub struct ImageParts {
     /// Holds the blobs.
     pub lease: TemporaryLease,
     /// The manifest or the index that names the image.
-    pub root: Descriptor,
+    pub root: OciDescriptor,
     /// The digest of the manifest, and its position in the index if there is one.
     pub manifest: (String, Option<usize>),
     /// The digest of the configuration, which is the id of the image.
     pub config: String,
     /// The layers, each with its digest without compression.
-    pub layers: Vec<(Descriptor, String)>,
+    pub layers: Vec<(OciDescriptor, String)>,
 }
 
 struct Unpacker<'a> {
@@ -41,9 +44,9 @@ struct Unpacker<'a> {
 /// Afterwards, a name for the root keeps the whole image.
 pub async fn unpack(
     store: &ContentStore,
-    runtime: &dyn Runtime,
+    runtime: &dyn ContainerRuntime,
     parts: &ImageParts,
-) -> Result<(), ContentError> {
+) -> Result<(), ContentStoreError> {
     let folder = runtime.image_disk().await?.and_then(|disk| disk.fs_id).unwrap_or_default().mountpoint;
     // With a wrong guess, CRI unpacks the image again for its first container.
     let snapshotter =
@@ -57,7 +60,7 @@ pub async fn unpack(
     if !chain.is_empty() {
         store.label(&parts.config, [reference(&format!("snapshot.{snapshotter}"), &chain)].into()).await?;
     }
-    let mut of_manifest = Labels::from([reference("content.config", &parts.config)]);
+    let mut of_manifest = ContentLabels::from([reference("content.config", &parts.config)]);
     for (index, (layer, _)) in parts.layers.iter().enumerate() {
         of_manifest.extend([reference(&format!("content.l.{index}"), &layer.digest)]);
     }
@@ -76,40 +79,55 @@ impl Unpacker<'_> {
     ///
     /// An existing snapshot is used only for a blob that is known to have its files. Otherwise a configuration could claim the
     /// files of a private image by their digests alone.
-    async fn apply(&self, parent: &str, layer: &Descriptor, diff_id: &str) -> Result<String, ContentError> {
+    async fn apply(
+        &self,
+        parent: &str,
+        layer: &OciDescriptor,
+        diff_id: &str,
+    ) -> Result<String, ContentStoreError> {
         let (store, within, snapshotter) = (self.store, (self.lease, LAYER_TIME_MAX), &self.snapshotter);
         let chain = chain_id(parent, diff_id);
         store.hold(self.lease, &format!("snapshots/{snapshotter}"), &chain).await?;
         let labels = store.info(&layer.digest).await?.unwrap_or_default().labels;
         if layer.digest == diff_id || labels.get(UNCOMPRESSED).is_some_and(|known| known == diff_id) {
-            let request =
-                Snapshot { snapshotter: snapshotter.clone(), key: chain.clone(), parent: String::new() };
+            let request = PrepareSnapshotRequest {
+                snapshotter: snapshotter.clone(),
+                key: chain.clone(),
+                parent: String::new(),
+            };
             let method = "/containerd.services.snapshots.v1.Snapshots/Stat";
-            if unless(Code::NotFound, store.call_with::<Ignored>(within, method, request).await)?.is_some() {
+            if unless(Code::NotFound, store.call_with::<IgnoredResponse>(within, method, request).await)?
+                .is_some()
+            {
                 return Ok(chain);
             }
         }
         // The snapshot ends with the lease unless it is committed.
         let key = format!("{} {chain}", self.lease);
-        let request =
-            Snapshot { snapshotter: snapshotter.clone(), key: key.clone(), parent: parent.to_owned() };
-        let Mounts { mounts } =
+        let request = PrepareSnapshotRequest {
+            snapshotter: snapshotter.clone(),
+            key: key.clone(),
+            parent: parent.to_owned(),
+        };
+        let EncodedMounts { mounts } =
             store.call_with(within, "/containerd.services.snapshots.v1.Snapshots/Prepare", request).await?;
-        let request = Apply { layer: Some(layer.into()), mounts };
-        let applied =
-            store.call_with::<Apply>(within, "/containerd.services.diff.v1.Diff/Apply", request).await;
-        if !matches!(&applied, Ok(Apply { layer: Some(applied), .. }) if applied.digest == diff_id) {
+        let request = ApplyLayerMessage { layer: Some(layer.into()), mounts };
+        let applied = store
+            .call_with::<ApplyLayerMessage>(within, "/containerd.services.diff.v1.Diff/Apply", request)
+            .await;
+        if !matches!(&applied, Ok(ApplyLayerMessage { layer: Some(applied), .. }) if applied.digest == diff_id)
+        {
             // If the blob is damaged, reading deletes it, and the next attempt gets it from another node.
             let (_, mut chunks) = store.read(&layer.digest).await?;
             while chunks.next().await.transpose()?.is_some() {}
             applied?;
             let why = format!("its files do not have the digest {diff_id}, which the configuration names");
-            return Err(ContentError::Invalid { digest: layer.digest.clone(), why });
+            return Err(ContentStoreError::Invalid { digest: layer.digest.clone(), why });
         }
         store.label(&layer.digest, [(UNCOMPRESSED.to_owned(), diff_id.to_owned())].into()).await?;
-        let request = CommitSnapshot { snapshotter: snapshotter.clone(), name: chain.clone(), key };
+        let request = CommitSnapshotRequest { snapshotter: snapshotter.clone(), name: chain.clone(), key };
         let method = "/containerd.services.snapshots.v1.Snapshots/Commit";
-        unless(Code::AlreadyExists, store.call_with::<Ignored>(within, method, request).await)?;
+        unless(Code::AlreadyExists, store.call_with::<IgnoredResponse>(within, method, request).await)?;
         Ok(chain)
     }
 }

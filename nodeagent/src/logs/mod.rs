@@ -5,8 +5,8 @@
 //!
 //! Upstream: `k8s.io/cri-client/pkg/logs`.
 
+pub(crate) mod cleanup;
 pub mod line;
-pub(crate) mod remains;
 pub(crate) mod rotate;
 pub(crate) mod stream;
 pub(crate) mod tail;

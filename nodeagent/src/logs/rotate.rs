@@ -9,15 +9,20 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
-use crate::Kubelet;
-use crate::pod_table::Pods;
-use crate::runtime::Runtime;
+use crate::KubeletConfiguration;
+use crate::pod_table::PodTable;
+use crate::runtime::ContainerRuntime;
 
 /// Time between two checks of the sizes.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// Rotates the logs of running containers until `shutdown`.
-pub async fn run(runtime: &dyn Runtime, settings: &Kubelet, pods: Pods, shutdown: CancellationToken) {
+pub async fn run(
+    runtime: &dyn ContainerRuntime,
+    settings: &KubeletConfiguration,
+    pods: PodTable,
+    shutdown: CancellationToken,
+) {
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -29,7 +34,7 @@ pub async fn run(runtime: &dyn Runtime, settings: &Kubelet, pods: Pods, shutdown
     }
 }
 
-async fn check(runtime: &dyn Runtime, settings: &Kubelet, id: String, path: &Path) {
+async fn check(runtime: &dyn ContainerRuntime, settings: &KubeletConfiguration, id: String, path: &Path) {
     let size = std::fs::metadata(path).map(|metadata| metadata.len());
     // The runtime would fill the disk through a file that was deleted, and no log could be read.
     if size.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) && path.is_absolute() {
@@ -45,7 +50,7 @@ async fn check(runtime: &dyn Runtime, settings: &Kubelet, id: String, path: &Pat
     }
 }
 
-async fn rotate(runtime: &dyn Runtime, id: String, path: &Path, now: Timestamp) -> io::Result<()> {
+async fn rotate(runtime: &dyn ContainerRuntime, id: String, path: &Path, now: Timestamp) -> io::Result<()> {
     let aside = aside(path, now);
     std::fs::rename(path, &aside)?;
     if let Err(error) = runtime.reopen_log(id).await {
@@ -112,10 +117,10 @@ mod tests {
     #[tokio::test]
     async fn a_deleted_log_is_opened_again() {
         let (dir, runtime) =
-            (tempfile::tempdir().expect("a directory"), crate::runtime::fake::Fake::default());
+            (tempfile::tempdir().expect("a directory"), crate::runtime::fake::FakeRuntime::default());
         std::fs::write(dir.path().join("present"), "").expect("written");
         for name in ["present", "deleted"] {
-            check(&runtime, &Kubelet::default(), name.into(), &dir.path().join(name)).await;
+            check(&runtime, &KubeletConfiguration::default(), name.into(), &dir.path().join(name)).await;
         }
         assert_eq!(runtime.take_calls(), ["reopen deleted"]);
     }

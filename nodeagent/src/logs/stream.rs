@@ -11,7 +11,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use tokio::sync::mpsc;
 
-use super::line::{self, Line, Stream};
+use super::line::{self, CriLogLine, LogStream};
 use super::tail;
 
 /// Largest block that is read and sent at once, in bytes.
@@ -33,23 +33,23 @@ pub struct LogOptions {
     /// Stop after this many bytes.
     pub limit_bytes: Option<usize>,
     /// Only lines of this stream.
-    pub stream: Option<Stream>,
+    pub stream: Option<LogStream>,
 }
 
 /// Selects and formats lines.
 #[derive(Debug)]
-struct Filter {
+struct LogLineFilter {
     since: Option<Timestamp>,
     timestamps: bool,
-    stream: Option<Stream>,
+    stream: Option<LogStream>,
     left: Option<usize>,
     /// The previous line was partial, so the next one continues it.
     continues: bool,
 }
 
-impl Filter {
+impl LogLineFilter {
     fn new(options: &LogOptions) -> Self {
-        Filter {
+        LogLineFilter {
             since: options.since,
             timestamps: options.timestamps,
             stream: options.stream,
@@ -77,7 +77,7 @@ impl Filter {
         self.push(&text, out);
     }
 
-    fn wants(&self, line: &Line<'_>) -> bool {
+    fn wants(&self, line: &CriLogLine<'_>) -> bool {
         let old =
             self.since.is_some_and(|since| line.time.parse::<Timestamp>().is_ok_and(|time| time < since));
         !old && self.stream.is_none_or(|stream| stream == line.stream)
@@ -97,7 +97,7 @@ impl Filter {
 }
 
 /// Reads a log file in whole lines, and continues with its successor after a rotation.
-struct Reader {
+struct LogFileReader {
     path: PathBuf,
     file: Option<File>,
     inode: u64,
@@ -105,11 +105,11 @@ struct Reader {
     rest: Vec<u8>,
 }
 
-impl Reader {
+impl LogFileReader {
     fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::open(&path)?;
         let inode = file.metadata()?.ino();
-        Ok(Reader { path, file: Some(file), inode, rest: Vec::new() })
+        Ok(LogFileReader { path, file: Some(file), inode, rest: Vec::new() })
     }
 
     /// Returns more lines with their line feeds; empty if there are none yet.
@@ -139,7 +139,7 @@ impl Reader {
             self.rest.extend(late);
             return Ok(true);
         }
-        *self = Reader::open(self.path.clone())?;
+        *self = LogFileReader::open(self.path.clone())?;
         Ok(true)
     }
 }
@@ -152,8 +152,8 @@ pub async fn send(
     is_over: impl Fn() -> bool,
     sender: mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
-    let mut filter = Filter::new(&options);
-    let mut reader = Reader::open(path)?;
+    let mut filter = LogLineFilter::new(&options);
+    let mut reader = LogFileReader::open(path)?;
     if let (Some(lines), Some(file)) = (options.tail_lines, reader.file.as_mut()) {
         // The last lines may belong to the other stream, so the whole file is read and filtered.
         let start = tail::offset(file, if options.stream.is_some() { usize::MAX } else { lines })?;
@@ -207,7 +207,7 @@ struct TailBuffer {
 }
 
 impl TailBuffer {
-    fn take(&mut self, raw: &[u8], filter: &mut Filter) {
+    fn take(&mut self, raw: &[u8], filter: &mut LogLineFilter) {
         let mut out = Vec::new();
         filter.take(raw, &mut out);
         if out.is_empty() {
@@ -262,9 +262,9 @@ mod tests {
             read(LogOptions { timestamps: true, tail_lines: Some(3), ..plain.clone() }).await,
             "2026-07-01T10:00:02Z three\n2026-07-01T10:00:04Z four\n"
         );
-        assert_eq!(read(LogOptions { stream: Some(Stream::Stderr), ..plain.clone() }).await, "two\n");
+        assert_eq!(read(LogOptions { stream: Some(LogStream::Stderr), ..plain.clone() }).await, "two\n");
         assert_eq!(
-            read(LogOptions { stream: Some(Stream::Stderr), tail_lines: Some(3), ..plain }).await,
+            read(LogOptions { stream: Some(LogStream::Stderr), tail_lines: Some(3), ..plain }).await,
             "two\n"
         );
     }

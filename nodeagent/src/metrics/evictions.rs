@@ -4,15 +4,15 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use values::metrics::Text;
+use values::metrics::MetricsPage;
 
-use crate::settings::Signal;
+use crate::settings::EvictionSignal;
 
 /// Why a pod is evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum EvictionCause {
     /// The node is short of a resource.
-    Shortage(Signal),
+    Shortage(EvictionSignal),
     /// An emptyDir volume exceeds its size.
     VolumeLimit,
     /// A container exceeds its limit for local storage.
@@ -22,31 +22,31 @@ pub enum Cause {
 }
 
 /// The values of the label `eviction_signal`.
-const SIGNALS: [(Cause, &str); 9] = [
-    (Cause::Shortage(Signal::Memory), "memory.available"),
-    (Cause::Shortage(Signal::NodeSpace), "nodefs.available"),
-    (Cause::Shortage(Signal::NodeInodes), "nodefs.inodesFree"),
-    (Cause::Shortage(Signal::ImageSpace), "imagefs.available"),
-    (Cause::Shortage(Signal::ImageInodes), "imagefs.inodesFree"),
-    (Cause::Shortage(Signal::Pids), "pid.available"),
-    (Cause::VolumeLimit, "emptydirfs.limit"),
-    (Cause::ContainerLimit, "ephemeralcontainerfs.limit"),
-    (Cause::PodLimit, "ephemeralpodfs.limit"),
+const SIGNALS: [(EvictionCause, &str); 9] = [
+    (EvictionCause::Shortage(EvictionSignal::Memory), "memory.available"),
+    (EvictionCause::Shortage(EvictionSignal::NodeSpace), "nodefs.available"),
+    (EvictionCause::Shortage(EvictionSignal::NodeInodes), "nodefs.inodesFree"),
+    (EvictionCause::Shortage(EvictionSignal::ImageSpace), "imagefs.available"),
+    (EvictionCause::Shortage(EvictionSignal::ImageInodes), "imagefs.inodesFree"),
+    (EvictionCause::Shortage(EvictionSignal::Pids), "pid.available"),
+    (EvictionCause::VolumeLimit, "emptydirfs.limit"),
+    (EvictionCause::ContainerLimit, "ephemeralcontainerfs.limit"),
+    (EvictionCause::PodLimit, "ephemeralpodfs.limit"),
 ];
 
 /// The number of evictions for each entry of [`SIGNALS`].
 #[derive(Default)]
-pub struct Evictions([AtomicU64; SIGNALS.len()]);
+pub struct EvictionCounts([AtomicU64; SIGNALS.len()]);
 
-impl Evictions {
-    pub fn count(&self, cause: Cause) {
+impl EvictionCounts {
+    pub fn count(&self, cause: EvictionCause) {
         if let Some(at) = SIGNALS.iter().position(|(known, _)| *known == cause) {
             self.0[at].fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Also writes the signals without an eviction, so that Prometheus sees the first one as an increase.
-    pub fn write(&self, out: &mut Text) {
+    pub fn write(&self, out: &mut MetricsPage) {
         let name = "kubelet_evictions";
         out.family(name, "counter", "Number of evicted pods.");
         for ((_, signal), count) in SIGNALS.iter().zip(&self.0) {

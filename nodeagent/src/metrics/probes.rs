@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use values::metrics::{DEFAULT, Histogram, Text};
+use values::metrics::{DEFAULT, Histogram, MetricsPage};
 
-use crate::model::probe::{Kind, ProbeResult};
+use crate::model::probe::{ProbeResult, ProbeType};
 use crate::model::spec;
 
 /// Results of one probe of one container, also across restarts of the container.
 #[derive(Debug)]
-pub struct Results {
+pub struct ProbeCounts {
     /// Namespace and name of the pod.
     pod: (String, String),
     successful: AtomicU64,
@@ -22,7 +22,7 @@ pub struct Results {
     durations: Histogram,
 }
 
-impl Results {
+impl ProbeCounts {
     /// Counts a result that took this long.
     pub fn count(&self, answer: &ProbeResult, took: Duration) {
         let counter = match answer {
@@ -39,21 +39,27 @@ impl Results {
 }
 
 /// Uid of the pod, name of the container, kind of the probe.
-type Key = (String, String, Kind);
+type ProbeKey = (String, String, ProbeType);
 
 /// The results of all probes of the node's pods.
 #[derive(Debug, Default)]
-pub struct Counts(Mutex<BTreeMap<Key, Arc<Results>>>);
+pub struct ProbeMetrics(Mutex<BTreeMap<ProbeKey, Arc<ProbeCounts>>>);
 
-impl Counts {
+impl ProbeMetrics {
     /// Returns the results of a probe. Removes those of pods that `exists` denies, so that only the pods of the node have
     /// results.
-    pub fn of(&self, pod: &Pod, container: &str, kind: Kind, exists: impl Fn(&str) -> bool) -> Arc<Results> {
+    pub fn of(
+        &self,
+        pod: &Pod,
+        container: &str,
+        kind: ProbeType,
+        exists: impl Fn(&str) -> bool,
+    ) -> Arc<ProbeCounts> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|(uid, ..), _| uid == spec::uid(pod) || exists(uid));
         let results =
             known.entry((spec::uid(pod).to_owned(), container.to_owned(), kind)).or_insert_with(|| {
-                Arc::new(Results {
+                Arc::new(ProbeCounts {
                     pod: (spec::namespace(pod).to_owned(), spec::name(pod).to_owned()),
                     successful: AtomicU64::new(0),
                     failed: AtomicU64::new(0),
@@ -65,9 +71,9 @@ impl Counts {
     }
 
     /// Writes the page.
-    pub fn write(&self, out: &mut Text) {
+    pub fn write(&self, out: &mut MetricsPage) {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let labels = |(_, container, kind): &Key, (namespace, name): &(String, String)| {
+        let labels = |(_, container, kind): &ProbeKey, (namespace, name): &(String, String)| {
             let kind = kind.title();
             format!(
                 "container=\"{container}\",namespace=\"{namespace}\",pod=\"{name}\",probe_type=\"{kind}\""
@@ -107,13 +113,13 @@ mod tests {
             let pod = json!({"metadata": {"name": "web", "namespace": "shop", "uid": uid}});
             json_tree::from_value(pod).expect("a pod")
         };
-        let counts = Counts::default();
-        let first = counts.of(&pod("u"), "a", Kind::Readiness, |_| true);
+        let counts = ProbeMetrics::default();
+        let first = counts.of(&pod("u"), "a", ProbeType::Readiness, |_| true);
         first.count(&ProbeResult::Failure("no".into()), Duration::from_secs(1));
-        let again = counts.of(&pod("u"), "a", Kind::Readiness, |_| true);
+        let again = counts.of(&pod("u"), "a", ProbeType::Readiness, |_| true);
         again.count(&ProbeResult::Failure("no".into()), Duration::from_secs(1));
         again.count(&ProbeResult::Success, Duration::from_secs(1));
-        let mut out = Text::default();
+        let mut out = MetricsPage::default();
         counts.write(&mut out);
         let text = out.into_string();
         let labels = "container=\"a\",namespace=\"shop\",pod=\"web\",probe_type=\"Readiness\"";
@@ -125,8 +131,8 @@ mod tests {
             assert!(text.contains(&line), "{line} in {text}");
         }
         assert!(!text.contains("unknown"), "{text}");
-        counts.of(&pod("v"), "a", Kind::Readiness, |uid| uid != "u");
-        let mut out = Text::default();
+        counts.of(&pod("v"), "a", ProbeType::Readiness, |uid| uid != "u");
+        let mut out = MetricsPage::default();
         counts.write(&mut out);
         assert!(!out.into_string().contains("pod_uid=\"u\""), "the pod no longer exists");
     }

@@ -12,14 +12,14 @@ pub const LONGEST: SignedDuration = SignedDuration::from_secs(300);
 
 /// The state of one repeated operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Backoff {
+pub struct RetryBackoff {
     /// The delay after the next failure.
     pub delay: SignedDuration,
     /// Time of the last permitted attempt.
     pub updated: Timestamp,
 }
 
-impl Backoff {
+impl RetryBackoff {
     /// Returns when the next attempt may start after a failure at `failed`; `None` if it may start now.
     pub fn until(this: Option<Self>, failed: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let backoff = this.filter(|backoff| !backoff.is_stale(failed))?;
@@ -34,7 +34,7 @@ impl Backoff {
             None => FIRST,
         };
         assert!((FIRST..=LONGEST).contains(&delay), "the delay stays between its bounds");
-        Backoff { delay, updated: now }
+        RetryBackoff { delay, updated: now }
     }
 
     /// Whether the operation has succeeded for so long that its earlier failures no longer count.
@@ -55,8 +55,8 @@ mod tests {
         let mut delays = Vec::new();
         for _ in 0..7 {
             let failed = now + SignedDuration::from_secs(1);
-            now = Backoff::until(backoff, failed, failed).unwrap_or(failed);
-            backoff = Some(Backoff::next(backoff, failed, now));
+            now = RetryBackoff::until(backoff, failed, failed).unwrap_or(failed);
+            backoff = Some(RetryBackoff::next(backoff, failed, now));
             delays.push(values::duration::format(backoff.expect("set above").delay));
         }
         assert_eq!(delays, ["10s", "20s", "40s", "1m20s", "2m40s", "5m0s", "5m0s"]);
@@ -65,9 +65,9 @@ mod tests {
     #[test]
     fn ten_minutes_of_success_reset_the_delay() {
         let start = Timestamp::UNIX_EPOCH;
-        let backoff = Some(Backoff { delay: LONGEST, updated: start });
+        let backoff = Some(RetryBackoff { delay: LONGEST, updated: start });
         let failed = start + SignedDuration::from_secs(601);
-        assert_eq!(Backoff::until(backoff, failed, failed), None);
-        assert_eq!(Backoff::next(backoff, failed, failed).delay, FIRST);
+        assert_eq!(RetryBackoff::until(backoff, failed, failed), None);
+        assert_eq!(RetryBackoff::next(backoff, failed, failed).delay, FIRST);
     }
 }

@@ -5,14 +5,14 @@ use std::fmt;
 /// The cause of a phase `Failed` that does not follow from the containers: a deadline, an eviction, or a rejection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodFailure {
-    pub reason: Reason,
+    pub reason: PodFailureReason,
     /// Explanation for users.
     pub message: String,
 }
 
 /// The reason of a failure. It prints as upstream's word in the pod's status and in events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub enum PodFailureReason {
     AppArmor,
     DeadlineExceeded,
     Evicted,
@@ -34,27 +34,27 @@ pub enum Reason {
     VolumeAttachmentLimitExceeded,
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for PodFailureReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Reason::AppArmor => "AppArmor",
-            Reason::DeadlineExceeded => "DeadlineExceeded",
-            Reason::Evicted => "Evicted",
-            Reason::Infeasible => "Infeasible",
-            Reason::NodeAffinity => "NodeAffinity",
-            Reason::NodePorts => "NodePorts",
-            Reason::NodeShutdown => "NodeShutdown",
-            Reason::OutOf(resource) => return write!(f, "OutOf{resource}"),
-            Reason::PodOsNotSupported => "PodOSNotSupported",
-            Reason::PodOsSelectorNodeLabelDoesNotMatch => "PodOSSelectorNodeLabelDoesNotMatch",
-            Reason::Preempting => "Preempting",
-            Reason::SupplementalGroupsPolicyNotSupported => "SupplementalGroupsPolicyNotSupported",
-            Reason::SysctlForbidden => "SysctlForbidden",
-            Reason::TaintToleration => "TaintToleration",
-            Reason::Terminated => "Terminated",
-            Reason::TopologyAffinityError => "TopologyAffinityError",
-            Reason::UnexpectedAdmissionError => "UnexpectedAdmissionError",
-            Reason::VolumeAttachmentLimitExceeded => "VolumeAttachmentLimitExceeded",
+            PodFailureReason::AppArmor => "AppArmor",
+            PodFailureReason::DeadlineExceeded => "DeadlineExceeded",
+            PodFailureReason::Evicted => "Evicted",
+            PodFailureReason::Infeasible => "Infeasible",
+            PodFailureReason::NodeAffinity => "NodeAffinity",
+            PodFailureReason::NodePorts => "NodePorts",
+            PodFailureReason::NodeShutdown => "NodeShutdown",
+            PodFailureReason::OutOf(resource) => return write!(f, "OutOf{resource}"),
+            PodFailureReason::PodOsNotSupported => "PodOSNotSupported",
+            PodFailureReason::PodOsSelectorNodeLabelDoesNotMatch => "PodOSSelectorNodeLabelDoesNotMatch",
+            PodFailureReason::Preempting => "Preempting",
+            PodFailureReason::SupplementalGroupsPolicyNotSupported => "SupplementalGroupsPolicyNotSupported",
+            PodFailureReason::SysctlForbidden => "SysctlForbidden",
+            PodFailureReason::TaintToleration => "TaintToleration",
+            PodFailureReason::Terminated => "Terminated",
+            PodFailureReason::TopologyAffinityError => "TopologyAffinityError",
+            PodFailureReason::UnexpectedAdmissionError => "UnexpectedAdmissionError",
+            PodFailureReason::VolumeAttachmentLimitExceeded => "VolumeAttachmentLimitExceeded",
         })
     }
 }

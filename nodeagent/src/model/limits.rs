@@ -7,7 +7,7 @@ pub const CPU_PERIOD_US: i64 = 100_000;
 
 /// Limits and weight of one cgroup. A field that is `None` leaves its limit unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Limits {
+pub struct CgroupLimits {
     /// CPU weight in the units of cgroup v1.
     pub cpu_shares: Option<i64>,
     /// Microseconds of CPU time in each period.

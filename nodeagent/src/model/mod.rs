@@ -6,7 +6,6 @@
 //! Upstream: `pkg/kubelet/container`, `pkg/kubelet/types`.
 
 pub mod backoff;
-pub mod ending;
 pub mod failure;
 pub mod limits;
 pub mod observed;
@@ -14,6 +13,7 @@ pub mod pressure;
 pub mod probe;
 pub mod resources;
 pub mod spec;
+pub mod termination;
 pub mod waiting;
 
 #[cfg(test)]

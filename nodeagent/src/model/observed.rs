@@ -4,7 +4,7 @@ use jiff::Timestamp;
 
 /// State of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum State {
+pub enum RuntimeContainerState {
     /// Created but never started.
     Created,
     Running,
@@ -15,7 +15,7 @@ pub enum State {
 
 /// The user that a container's main process runs as.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct User {
+pub struct ObservedUser {
     pub uid: i64,
     pub gid: i64,
     /// Supplementary groups.
@@ -24,7 +24,7 @@ pub struct User {
 
 /// A container of the pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Container {
+pub struct ObservedContainer {
     pub id: String,
     /// Name in the pod's specification.
     pub name: String,
@@ -32,7 +32,7 @@ pub struct Container {
     pub sandbox: String,
     /// Number of earlier containers with the same name.
     pub attempt: u32,
-    pub state: State,
+    pub state: RuntimeContainerState,
     pub created: Timestamp,
     pub started: Option<Timestamp>,
     pub finished: Option<Timestamp>,
@@ -47,16 +47,16 @@ pub struct Container {
     /// Digest of the image.
     pub image_ref: String,
     /// User of the main process, if the runtime reports it.
-    pub user: Option<User>,
+    pub user: Option<ObservedUser>,
     /// Path of the log file.
     pub log_path: String,
     /// Whether mounts that ask for it are recursively read-only. Earlier versions did not record it.
     pub has_recursive_mounts: bool,
 }
 
-impl Container {
+impl ObservedContainer {
     pub fn is_running(&self) -> bool {
-        self.state == State::Running
+        self.state == RuntimeContainerState::Running
     }
 
     /// Whether the specification has got another image since the container was created.
@@ -73,7 +73,7 @@ impl Container {
 
 /// A sandbox of the pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sandbox {
+pub struct ObservedSandbox {
     pub id: String,
     /// Number of earlier sandboxes of the pod.
     pub attempt: u32,
@@ -86,36 +86,36 @@ pub struct Sandbox {
 
 /// All sandboxes and containers of the pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Observed {
+pub struct RuntimePod {
     /// Newest first.
-    pub sandboxes: Vec<Sandbox>,
+    pub sandboxes: Vec<ObservedSandbox>,
     /// Newest first.
-    pub containers: Vec<Container>,
+    pub containers: Vec<ObservedContainer>,
 }
 
-impl Observed {
+impl RuntimePod {
     /// Returns the newest container with this name.
-    pub fn latest(&self, name: &str) -> Option<&Container> {
+    pub fn latest(&self, name: &str) -> Option<&ObservedContainer> {
         self.containers.iter().find(|container| container.name == name)
     }
 
     /// Returns the newest container with this name in a sandbox.
-    pub fn latest_in(&self, sandbox: &str, name: &str) -> Option<&Container> {
+    pub fn latest_in(&self, sandbox: &str, name: &str) -> Option<&ObservedContainer> {
         self.containers.iter().find(|container| container.name == name && container.sandbox == sandbox)
     }
 
     /// Returns the container before the newest one.
-    pub fn previous(&self, name: &str) -> Option<&Container> {
+    pub fn previous(&self, name: &str) -> Option<&ObservedContainer> {
         self.containers.iter().filter(|container| container.name == name).nth(1)
     }
 
-    pub fn running(&self) -> impl Iterator<Item = &Container> {
+    pub fn running(&self) -> impl Iterator<Item = &ObservedContainer> {
         self.containers.iter().filter(|container| container.is_running())
     }
 
     /// Returns the sandbox in which containers can start: the newest one, if no other is ready and its network is set
     /// up.
-    pub fn usable_sandbox(&self, host_network: bool) -> Option<&Sandbox> {
+    pub fn usable_sandbox(&self, host_network: bool) -> Option<&ObservedSandbox> {
         let newest = self.sandboxes.first()?;
         let ready = self.sandboxes.iter().filter(|sandbox| sandbox.ready).count();
         let connected = host_network || !newest.ips.is_empty();

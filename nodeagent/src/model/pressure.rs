@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Pod, Taint};
 
-use super::failure::{PodFailure, Reason};
-use super::resources::{self, Qos};
+use super::failure::{PodFailure, PodFailureReason};
+use super::resources::{self, QosClass};
 use super::spec;
 
 /// The condition of a node that is short of memory.
@@ -26,12 +26,12 @@ impl NodePressure {
     pub fn refusal(&self, pod: &Pod) -> Option<PodFailure> {
         if self.is_shutting_down {
             return Some(PodFailure {
-                reason: Reason::NodeShutdown,
+                reason: PodFailureReason::NodeShutdown,
                 message: "Pod was rejected as the node is shutting down.".into(),
             });
         }
         let mut tolerations = spec::spec(pod).tolerations.iter().flatten();
-        let bears_memory = resources::qos(pod) != Qos::BestEffort
+        let bears_memory = resources::qos(pod) != QosClass::BestEffort
             || tolerations.any(|one| {
                 matches!(one.key.as_deref(), None | Some("" | "node.kubernetes.io/memory-pressure"))
                     && matches!(one.effect.as_deref(), None | Some("" | "NoSchedule"))
@@ -43,7 +43,7 @@ impl NodePressure {
         }
         let conditions = self.conditions.iter().copied().collect::<Vec<_>>().join(" ");
         Some(PodFailure {
-            reason: Reason::Evicted,
+            reason: PodFailureReason::Evicted,
             message: format!("The node had condition: [{conditions}]. "),
         })
     }
@@ -77,6 +77,9 @@ mod tests {
     fn a_node_that_shuts_down_rejects_even_critical_pods() {
         let pod = from_value(json!({"spec": {"containers": [], "priority": 2_000_000_000}})).unwrap();
         let pressure = NodePressure { is_shutting_down: true, ..NodePressure::default() };
-        assert_eq!(pressure.refusal(&pod).map(|refusal| refusal.reason), Some(Reason::NodeShutdown));
+        assert_eq!(
+            pressure.refusal(&pod).map(|refusal| refusal.reason),
+            Some(PodFailureReason::NodeShutdown)
+        );
     }
 }

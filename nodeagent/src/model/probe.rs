@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{Container, Probe};
 
 /// The purpose of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum ProbeType {
     /// Whether the container has started. The other probes wait for its success.
     Startup,
     /// Whether the container accepts requests.
@@ -28,24 +28,24 @@ pub enum ProbeResult {
     Interrupted(String),
 }
 
-impl Kind {
-    pub const ALL: [Kind; 3] = [Kind::Startup, Kind::Readiness, Kind::Liveness];
+impl ProbeType {
+    pub const ALL: [ProbeType; 3] = [ProbeType::Startup, ProbeType::Readiness, ProbeType::Liveness];
 
     /// Returns the container's probe of this kind.
     pub fn of(self, container: &Container) -> Option<&Probe> {
         match self {
-            Kind::Startup => container.startup_probe.as_ref(),
-            Kind::Readiness => container.readiness_probe.as_ref(),
-            Kind::Liveness => container.liveness_probe.as_ref(),
+            ProbeType::Startup => container.startup_probe.as_ref(),
+            ProbeType::Readiness => container.readiness_probe.as_ref(),
+            ProbeType::Liveness => container.liveness_probe.as_ref(),
         }
     }
 
     /// The name in events.
     pub fn title(self) -> &'static str {
         match self {
-            Kind::Startup => "Startup",
-            Kind::Readiness => "Readiness",
-            Kind::Liveness => "Liveness",
+            ProbeType::Startup => "Startup",
+            ProbeType::Readiness => "Readiness",
+            ProbeType::Liveness => "Liveness",
         }
     }
 }

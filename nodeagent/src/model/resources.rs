@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use api_objects::pod_resources::{self, InitContainer, ResourceList};
+use api_objects::pod_resources::{self, InitContainerResources, ResourceList};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use proto::cri::{HugepageLimit, LinuxContainerResources};
 use values::quantity::millis;
 
-use super::limits::{CPU_PERIOD_US, Limits};
+use super::limits::{CPU_PERIOD_US, CgroupLimits};
 use super::spec;
 
 /// Smallest quota that the kernel accepts, in microseconds.
@@ -26,7 +26,7 @@ const CRITICAL: i32 = 2_000_000_000;
 
 /// The quality-of-service class of a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Qos {
+pub enum QosClass {
     /// Requests equal limits for all containers and resources.
     Guaranteed,
     /// There is at least one request or limit.
@@ -35,68 +35,72 @@ pub enum Qos {
     BestEffort,
 }
 
-impl Qos {
+impl QosClass {
     /// All classes.
-    pub const ALL: [Qos; 3] = [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort];
+    pub const ALL: [QosClass; 3] = [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
 }
 
-impl std::fmt::Display for Qos {
+impl std::fmt::Display for QosClass {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Qos::Guaranteed => "Guaranteed",
-            Qos::Burstable => "Burstable",
-            Qos::BestEffort => "BestEffort",
+            QosClass::Guaranteed => "Guaranteed",
+            QosClass::Burstable => "Burstable",
+            QosClass::BestEffort => "BestEffort",
         })
     }
 }
 
-type List = BTreeMap<String, Quantity>;
+type QuantityMap = BTreeMap<String, Quantity>;
 
 /// One of the two lists of amounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ListKind {
+enum ResourceListKind {
     Requests,
     Limits,
 }
 
-fn list(requirements: Option<&ResourceRequirements>, kind: ListKind) -> Option<&List> {
+fn list(requirements: Option<&ResourceRequirements>, kind: ResourceListKind) -> Option<&QuantityMap> {
     match kind {
-        ListKind::Requests => requirements?.requests.as_ref(),
-        ListKind::Limits => requirements?.limits.as_ref(),
+        ResourceListKind::Requests => requirements?.requests.as_ref(),
+        ResourceListKind::Limits => requirements?.limits.as_ref(),
     }
 }
 
 /// Returns the amount in thousandths, if it is declared. A missing request equals the limit, as the API server defaults it.
-fn amount(requirements: Option<&ResourceRequirements>, kind: ListKind, resource: &str) -> Option<i128> {
+fn amount(
+    requirements: Option<&ResourceRequirements>,
+    kind: ResourceListKind,
+    resource: &str,
+) -> Option<i128> {
     let own = list(requirements, kind).and_then(|list| list.get(resource));
-    let quantity = own.or_else(|| list(requirements, ListKind::Limits)?.get(resource));
+    let quantity = own.or_else(|| list(requirements, ResourceListKind::Limits)?.get(resource));
     quantity.and_then(|quantity| millis(&quantity.0))
 }
 
 /// Returns the class that the API server has stored. A resize never changes it, and the API server refuses a status with
 /// another class.
-pub fn qos(pod: &Pod) -> Qos {
+pub fn qos(pod: &Pod) -> QosClass {
     let stored = pod.status.as_ref().and_then(|status| status.qos_class.as_deref());
-    let known = stored.and_then(|stored| Qos::ALL.into_iter().find(|class| class.to_string() == stored));
+    let known = stored.and_then(|stored| QosClass::ALL.into_iter().find(|class| class.to_string() == stored));
     known.unwrap_or_else(|| computed_qos(pod))
 }
 
 /// Returns the class that follows from the CPU and memory of the pod, or else of all containers.
-fn computed_qos(pod: &Pod) -> Qos {
+fn computed_qos(pod: &Pod) -> QosClass {
     let pod_level = spec::spec(pod).resources.as_ref();
     let of_containers = spec::containers(pod).map(|(_, container)| container.resources.as_ref());
     let all: Vec<_> = if pod_level.is_some() { vec![pod_level] } else { of_containers.collect() };
     let (mut is_declared, mut is_guaranteed) = (false, true);
     for (own, resource) in all.iter().flat_map(|own| [(*own, "cpu"), (*own, "memory")]) {
-        let request = amount(own, ListKind::Requests, resource).unwrap_or(0);
-        let limit = amount(own, ListKind::Limits, resource).unwrap_or(0);
+        let request = amount(own, ResourceListKind::Requests, resource).unwrap_or(0);
+        let limit = amount(own, ResourceListKind::Limits, resource).unwrap_or(0);
         is_declared |= request != 0 || limit != 0;
         is_guaranteed &= limit != 0 && request == limit;
     }
     match (is_declared, is_guaranteed) {
-        (false, _) => Qos::BestEffort,
-        (true, true) => Qos::Guaranteed,
-        (true, false) => Qos::Burstable,
+        (false, _) => QosClass::BestEffort,
+        (true, true) => QosClass::Guaranteed,
+        (true, false) => QosClass::Burstable,
     }
 }
 
@@ -106,7 +110,7 @@ pub fn is_critical(pod: &Pod) -> bool {
 }
 
 /// An amount in whole units, unless it is missing or zero.
-pub fn whole(list: Option<&List>, resource: &str) -> Option<u64> {
+pub fn whole(list: Option<&QuantityMap>, resource: &str) -> Option<u64> {
     u64::try_from(millis(&list?.get(resource)?.0)? / 1000).ok().filter(|amount| *amount > 0)
 }
 
@@ -121,7 +125,7 @@ fn quota(milli_cpu: i128) -> i64 {
 
 /// The properties of the host that the limits of containers depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Host {
+pub struct HostProperties {
     /// Memory of the node in bytes.
     pub memory_bytes: u64,
     /// Root may not lower OOM scores, so negative ones become zero.
@@ -135,12 +139,16 @@ pub struct Host {
 }
 
 /// Returns the limits of a container. A limit of the pod applies to each container that has none of its own.
-pub fn container_resources(pod: &Pod, container: &Container, host: &Host) -> LinuxContainerResources {
+pub fn container_resources(
+    pod: &Pod,
+    container: &Container,
+    host: &HostProperties,
+) -> LinuxContainerResources {
     let (own, shared) = (container.resources.as_ref(), spec::spec(pod).resources.as_ref());
-    let Amounts { cpu_limit, memory_limit, .. } = amounts(pod, own);
+    let ContainerAmounts { cpu_limit, memory_limit, .. } = amounts(pod, own);
     let memory_limit_in_bytes = i64::try_from(memory_limit).unwrap_or(i64::MAX);
     let adjust = oom_score_adj(pod, container, host.memory_bytes);
-    let huge_pages = huge_pages([shared, own].into_iter(), ListKind::Limits);
+    let huge_pages = huge_pages([shared, own].into_iter(), ResourceListKind::Limits);
     let mut unified = HashMap::new();
     if host.is_v2 {
         // The kernel kills all processes of the container together. Some of them would otherwise wait for ever.
@@ -152,7 +160,7 @@ pub fn container_resources(pod: &Pod, container: &Container, host: &Host) -> Lin
     LinuxContainerResources {
         cpu_period: CPU_PERIOD_US,
         cpu_quota: if cpu_limit == 0 { 0 } else { quota(cpu_limit) },
-        cpu_shares: shares(amount(own, ListKind::Requests, "cpu").unwrap_or(cpu_limit)),
+        cpu_shares: shares(amount(own, ResourceListKind::Requests, "cpu").unwrap_or(cpu_limit)),
         memory_limit_in_bytes,
         // Version 1 limits the sum of memory and swap.
         memory_swap_limit_in_bytes: if host.limits_swap && !host.is_v2 { memory_limit_in_bytes } else { 0 },
@@ -173,7 +181,7 @@ pub fn container_resources(pod: &Pod, container: &Container, host: &Host) -> Lin
 /// Returns the bytes of huge pages by their size. Later requirements take precedence.
 fn huge_pages<'a>(
     all: impl Iterator<Item = Option<&'a ResourceRequirements>>,
-    kind: ListKind,
+    kind: ResourceListKind,
 ) -> BTreeMap<String, u64> {
     let declared = all.flat_map(|own| list(own, kind).into_iter().flatten());
     declared
@@ -203,9 +211,9 @@ pub fn sandbox_resources(pod: &Pod) -> [LinuxContainerResources; 2] {
     let pod_level = spec::spec(pod).resources.as_ref();
     let total = |kind, name| amount(pod_level, kind, name).unwrap_or_else(|| of_containers(pod, kind, name));
     let needs = convert(
-        total(ListKind::Requests, "cpu"),
-        total(ListKind::Limits, "cpu"),
-        total(ListKind::Limits, "memory"),
+        total(ResourceListKind::Requests, "cpu"),
+        total(ResourceListKind::Limits, "cpu"),
+        total(ResourceListKind::Limits, "memory"),
     );
     match spec::spec(pod).overhead {
         Some(_) => [convert(overhead(pod, "cpu"), overhead(pod, "cpu"), overhead(pod, "memory")), needs],
@@ -221,7 +229,7 @@ fn overhead(pod: &Pod, resource: &str) -> i128 {
 
 /// CPU in thousandths of a core and memory in bytes that apply to a container; zero where nothing is declared.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Amounts {
+pub struct ContainerAmounts {
     pub cpu_request: i128,
     pub cpu_limit: i128,
     pub memory_request: i128,
@@ -229,14 +237,14 @@ pub struct Amounts {
 }
 
 /// Returns the amounts for a container of the pod with these requirements.
-pub fn amounts(pod: &Pod, own: Option<&ResourceRequirements>) -> Amounts {
+pub fn amounts(pod: &Pod, own: Option<&ResourceRequirements>) -> ContainerAmounts {
     let shared = spec::spec(pod).resources.as_ref();
-    let request = |resource| amount(own, ListKind::Requests, resource).unwrap_or(0);
+    let request = |resource| amount(own, ResourceListKind::Requests, resource).unwrap_or(0);
     let limit = |resource| {
-        let own = amount(own, ListKind::Limits, resource).filter(|limit| *limit != 0);
-        own.or_else(|| amount(shared, ListKind::Limits, resource)).unwrap_or(0)
+        let own = amount(own, ResourceListKind::Limits, resource).filter(|limit| *limit != 0);
+        own.or_else(|| amount(shared, ResourceListKind::Limits, resource)).unwrap_or(0)
     };
-    Amounts {
+    ContainerAmounts {
         cpu_request: request("cpu"),
         cpu_limit: limit("cpu"),
         memory_request: bytes(request("memory")),
@@ -257,11 +265,11 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory: u64) -> i64 {
         return -997;
     }
     match qos(pod) {
-        Qos::Guaranteed => -997,
-        Qos::BestEffort => 1000,
-        Qos::Burstable => {
+        QosClass::Guaranteed => -997,
+        QosClass::BestEffort => 1000,
+        QosClass::Burstable => {
             let of = |container: &Container| {
-                amount(container.resources.as_ref(), ListKind::Requests, "memory").unwrap_or(0) / 1000
+                amount(container.resources.as_ref(), ResourceListKind::Requests, "memory").unwrap_or(0) / 1000
             };
             let mut request = of(container);
             // A sidecar is not killed before the containers that need it.
@@ -279,14 +287,15 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory: u64) -> i64 {
 
 /// Returns the part of each container in the memory that the pod requests beyond the requests of its containers.
 fn unassigned_memory(pod: &Pod) -> i128 {
-    let declared = amount(spec::spec(pod).resources.as_ref(), ListKind::Requests, "memory").unwrap_or(0);
+    let declared =
+        amount(spec::spec(pod).resources.as_ref(), ResourceListKind::Requests, "memory").unwrap_or(0);
     let count = spec::containers(pod).count().max(1) as i128;
-    (declared - of_containers(pod, ListKind::Requests, "memory")).max(0) / 1000 / count
+    (declared - of_containers(pod, ResourceListKind::Requests, "memory")).max(0) / 1000 / count
 }
 
 /// The total requests and limits of a pod.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Totals {
+pub struct PodTotals {
     /// Requested CPU in thousandths of a core.
     pub cpu_request: i128,
     /// Requested memory in bytes.
@@ -300,16 +309,16 @@ pub struct Totals {
 /// Returns the declared amounts of these resources in thousandths.
 fn declared_amounts(
     requirements: Option<&ResourceRequirements>,
-    kind: ListKind,
+    kind: ResourceListKind,
     names: &[&str],
 ) -> ResourceList<i128> {
     names.iter().filter_map(|name| Some(((*name).to_owned(), amount(requirements, kind, name)?))).collect()
 }
 
 /// Returns the most of these resources that the containers need at the same time.
-fn aggregate(pod: &Pod, kind: ListKind, names: &[&str]) -> ResourceList<i128> {
+fn aggregate(pod: &Pod, kind: ResourceListKind, names: &[&str]) -> ResourceList<i128> {
     let of = |container: &Container| declared_amounts(container.resources.as_ref(), kind, names);
-    let init = |container: &Container| InitContainer {
+    let init = |container: &Container| InitContainerResources {
         amounts: of(container),
         is_sidecar: spec::is_sidecar(container),
     };
@@ -320,14 +329,14 @@ fn aggregate(pod: &Pod, kind: ListKind, names: &[&str]) -> ResourceList<i128> {
 }
 
 /// Like [`aggregate`], for one resource.
-fn of_containers(pod: &Pod, kind: ListKind, resource: &str) -> i128 {
+fn of_containers(pod: &Pod, kind: ResourceListKind, resource: &str) -> i128 {
     aggregate(pod, kind, &[resource]).remove(resource).unwrap_or(0)
 }
 
 /// Returns the needs of the containers, or those that the pod itself declares, and the overhead of its runtime class.
-pub fn totals(pod: &Pod) -> Totals {
+pub fn totals(pod: &Pod) -> PodTotals {
     let exact = totals_in_thousandths(pod);
-    Totals {
+    PodTotals {
         memory_request: bytes(exact.memory_request),
         memory_limit: exact.memory_limit.map(bytes),
         ..exact
@@ -335,29 +344,30 @@ pub fn totals(pod: &Pod) -> Totals {
 }
 
 /// Like [`totals`], with memory in thousandths of a byte.
-fn totals_in_thousandths(pod: &Pod) -> Totals {
+fn totals_in_thousandths(pod: &Pod) -> PodTotals {
     const NAMES: &[&str] = &["cpu", "memory"];
     let pod_level = spec::spec(pod).resources.as_ref();
     let overhead = spec::spec(pod).overhead.iter().flatten();
     let overhead: ResourceList<i128> =
         overhead.filter_map(|(name, quantity)| Some((name.clone(), millis(&quantity.0)?))).collect();
-    let own_requests = declared_amounts(pod_level, ListKind::Requests, NAMES);
+    let own_requests = declared_amounts(pod_level, ResourceListKind::Requests, NAMES);
     let requests =
-        pod_resources::requests(aggregate(pod, ListKind::Requests, NAMES), own_requests, &overhead);
-    let mut own_limits = declared_amounts(pod_level, ListKind::Limits, NAMES);
+        pod_resources::requests(aggregate(pod, ResourceListKind::Requests, NAMES), own_requests, &overhead);
+    let mut own_limits = declared_amounts(pod_level, ResourceListKind::Limits, NAMES);
     own_limits.retain(|_, limit| *limit != 0);
     let limits =
-        pod_resources::limits(aggregate(pod, ListKind::Limits, NAMES), own_limits.clone(), &overhead);
+        pod_resources::limits(aggregate(pod, ResourceListKind::Limits, NAMES), own_limits.clone(), &overhead);
     let request = |resource: &str| requests.get(resource).copied().unwrap_or(0);
     let limit = |resource: &str| {
         let is_limited = |container: &Container| {
-            amount(container.resources.as_ref(), ListKind::Limits, resource).is_some_and(|limit| limit != 0)
+            amount(container.resources.as_ref(), ResourceListKind::Limits, resource)
+                .is_some_and(|limit| limit != 0)
         };
         let has_limit = own_limits.contains_key(resource)
             || spec::containers(pod).all(|(_, container)| is_limited(container));
         has_limit.then(|| limits.get(resource).copied().unwrap_or(0))
     };
-    Totals {
+    PodTotals {
         cpu_request: request("cpu"),
         memory_request: request("memory"),
         cpu_limit: limit("cpu"),
@@ -373,15 +383,15 @@ pub fn summary(pod: &Pod) -> ResourceRequirements {
         .collect();
     let totals = totals_in_thousandths(pod);
     let total = |kind, name: &str| match (name, kind) {
-        ("cpu", ListKind::Requests) => Some(totals.cpu_request),
-        ("cpu", ListKind::Limits) => totals.cpu_limit,
-        ("memory", ListKind::Requests) => Some(totals.memory_request),
-        ("memory", ListKind::Limits) => totals.memory_limit,
+        ("cpu", ResourceListKind::Requests) => Some(totals.cpu_request),
+        ("cpu", ResourceListKind::Limits) => totals.cpu_limit,
+        ("memory", ResourceListKind::Requests) => Some(totals.memory_request),
+        ("memory", ResourceListKind::Limits) => totals.memory_limit,
         _ => Some(amount(pod_level, kind, name).unwrap_or_else(|| of_containers(pod, kind, name))),
     };
     let sums = |kind| {
         let declared = all.iter().flat_map(|own| list(*own, kind).into_iter().flatten());
-        let mut sums = List::new();
+        let mut sums = QuantityMap::new();
         for (name, quantity) in declared {
             let format = values::quantity::Quantity::parse(&quantity.0).map(|quantity| quantity.format());
             let amount = total(kind, name).and_then(|amount| i64::try_from(amount).ok());
@@ -392,24 +402,28 @@ pub fn summary(pod: &Pod) -> ResourceRequirements {
         }
         (!sums.is_empty()).then_some(sums)
     };
-    ResourceRequirements { requests: sums(ListKind::Requests), limits: sums(ListKind::Limits), claims: None }
+    ResourceRequirements {
+        requests: sums(ResourceListKind::Requests),
+        limits: sums(ResourceListKind::Limits),
+        claims: None,
+    }
 }
 
 /// Returns the limits of the pod's cgroup, which apply to all of its containers together.
-pub fn pod_limits(pod: &Pod, page_sizes: &[String]) -> Limits {
+pub fn pod_limits(pod: &Pod, page_sizes: &[String]) -> CgroupLimits {
     let totals = totals(pod);
     let pod_level = spec::spec(pod).resources.as_ref();
     let all = spec::containers(pod).map(|(_, container)| container.resources.as_ref()).chain([pod_level]);
-    let lists = all.map(|own| list(own, ListKind::Limits)).chain([spec::spec(pod).overhead.as_ref()]);
+    let lists = all.map(|own| list(own, ResourceListKind::Limits)).chain([spec::spec(pod).overhead.as_ref()]);
     let mut huge_pages: BTreeMap<String, u64> = page_sizes.iter().map(|size| (size.clone(), 0)).collect();
     for name in lists.flatten().flat_map(BTreeMap::keys) {
         if let Some(limit) = page_size(name).and_then(|size| huge_pages.get_mut(&size)) {
-            let own = amount(pod_level, ListKind::Limits, name);
-            let own = own.unwrap_or_else(|| of_containers(pod, ListKind::Limits, name));
+            let own = amount(pod_level, ResourceListKind::Limits, name);
+            let own = own.unwrap_or_else(|| of_containers(pod, ResourceListKind::Limits, name));
             *limit = u64::try_from((own + overhead(pod, name)) / 1000).unwrap_or(0);
         }
     }
-    Limits {
+    CgroupLimits {
         cpu_shares: Some(shares(totals.cpu_request)),
         cpu_quota: totals.cpu_limit.map(quota),
         memory: totals.memory_limit.and_then(|limit| i64::try_from(limit).ok()),

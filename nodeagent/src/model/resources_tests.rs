@@ -3,7 +3,7 @@
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Pod;
 
-use super::resources::{self, Host, container_resources, pod_limits, qos, totals};
+use super::resources::{self, HostProperties, container_resources, pod_limits, qos, totals};
 use super::spec;
 
 fn pod(pod_level: &Value, containers: &[Value]) -> Pod {
@@ -19,8 +19,8 @@ fn pod(pod_level: &Value, containers: &[Value]) -> Pod {
     json_tree::from_value(json!({"metadata": {"uid": "u"}, "spec": spec})).expect("a valid pod")
 }
 
-fn host() -> Host {
-    Host { memory_bytes: 1 << 30, ..Host::default() }
+fn host() -> HostProperties {
+    HostProperties { memory_bytes: 1 << 30, ..HostProperties::default() }
 }
 
 #[test]
@@ -80,8 +80,12 @@ fn a_pod_without_limits_for_all_containers_has_none() {
 fn huge_pages_and_swap_are_limited_where_the_kernel_can() {
     let own = json!({"limits": {"memory": "1Gi", "hugepages-2Mi": "4Mi"}});
     let pod = pod(&Value::Null, &[own]);
-    let on =
-        |is_v2| Host { is_v2, limits_swap: true, page_sizes: vec!["1GB".into(), "2MB".into()], ..host() };
+    let on = |is_v2| HostProperties {
+        is_v2,
+        limits_swap: true,
+        page_sizes: vec!["1GB".into(), "2MB".into()],
+        ..host()
+    };
     let v1 = container_resources(&pod, &spec::main_containers(&pod)[0], &on(false));
     let pages: Vec<_> = v1.hugepage_limits.iter().map(|page| (page.page_size.as_str(), page.limit)).collect();
     assert_eq!(pages, [("1GB", 0), ("2MB", 4 << 20)]);
@@ -108,7 +112,7 @@ fn the_sandbox_has_the_needs_of_its_containers_and_the_overhead_apart() {
 
 #[test]
 fn containers_that_requested_little_are_killed_first() {
-    let score = |level: &Value, own: Value, node: &Host| {
+    let score = |level: &Value, own: Value, node: &HostProperties| {
         let pod = pod(level, &[own, json!({})]);
         container_resources(&pod, &spec::main_containers(&pod)[0], node).oom_score_adj
     };
@@ -120,7 +124,7 @@ fn containers_that_requested_little_are_killed_first() {
     let all = json!({"cpu": "1", "memory": "1Gi"});
     let guaranteed = json!({"requests": all, "limits": all});
     assert_eq!(score(&guaranteed, json!({}), &host()), -997);
-    assert_eq!(score(&guaranteed, json!({}), &Host { restrict_oom_score_adj: true, ..host() }), 0);
+    assert_eq!(score(&guaranteed, json!({}), &HostProperties { restrict_oom_score_adj: true, ..host() }), 0);
 }
 
 #[test]

@@ -57,7 +57,7 @@ pub fn main_containers(pod: &Pod) -> &[Container] {
 
 /// The kind of a container, which decides when it starts and restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum ContainerType {
     /// Runs once before the main containers.
     Init,
     /// An init container that keeps running.
@@ -67,31 +67,31 @@ pub enum Role {
     Ephemeral,
 }
 
-impl Role {
+impl ContainerType {
     /// Returns the path of a container with this role, for events.
     pub fn field_path(self, name: &str) -> String {
         match self {
-            Role::Main => format!("spec.containers{{{name}}}"),
-            Role::Init | Role::Sidecar => format!("spec.initContainers{{{name}}}"),
-            Role::Ephemeral => format!("spec.ephemeralContainers{{{name}}}"),
+            ContainerType::Main => format!("spec.containers{{{name}}}"),
+            ContainerType::Init | ContainerType::Sidecar => format!("spec.initContainers{{{name}}}"),
+            ContainerType::Ephemeral => format!("spec.ephemeralContainers{{{name}}}"),
         }
     }
 }
 
 /// Returns all containers except ephemeral ones, with their roles, in the order of their start.
-pub fn containers(pod: &Pod) -> impl Iterator<Item = (Role, &Container)> {
-    let init = init_containers(pod)
-        .iter()
-        .map(|container| (if is_sidecar(container) { Role::Sidecar } else { Role::Init }, container));
-    init.chain(main_containers(pod).iter().map(|container| (Role::Main, container)))
+pub fn containers(pod: &Pod) -> impl Iterator<Item = (ContainerType, &Container)> {
+    let init = init_containers(pod).iter().map(|container| {
+        (if is_sidecar(container) { ContainerType::Sidecar } else { ContainerType::Init }, container)
+    });
+    init.chain(main_containers(pod).iter().map(|container| (ContainerType::Main, container)))
 }
 
 /// Finds a container of any role.
-pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<(Role, Cow<'a, Container>)> {
+pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<(ContainerType, Cow<'a, Container>)> {
     let own = containers(pod).find(|(_, container)| container.name == name);
     own.map(|(role, container)| (role, Cow::Borrowed(container))).or_else(|| {
         let added = ephemeral(pod).iter().find(|container| container.name == name)?;
-        Some((Role::Ephemeral, Cow::Owned(as_container(added))))
+        Some((ContainerType::Ephemeral, Cow::Owned(as_container(added))))
     })
 }
 
@@ -172,20 +172,20 @@ pub fn restart_rule(container: &Container, code: i32) -> Option<&ContainerRestar
 }
 
 /// Whether a container that exited with `code` restarts, according to its own rules and the pod's policy.
-pub fn restarts(pod: &Pod, role: Role, container: &Container, code: i32) -> bool {
-    if role == Role::Ephemeral {
+pub fn restarts(pod: &Pod, role: ContainerType, container: &Container, code: i32) -> bool {
+    if role == ContainerType::Ephemeral {
         return false;
     }
     match restart_rule(container, code).map(|rule| rule.action.as_str()) {
         Some("RestartAllContainers") => return true,
         // Success ends an init container, whatever its rules say.
-        Some("Restart") => return role != Role::Init || code != 0,
+        Some("Restart") => return role != ContainerType::Init || code != 0,
         _ => {}
     }
     match (restart_policy(pod, container), role) {
         ("Never", _) => false,
         // Success ends an init container even if the pod's policy is Always.
-        ("OnFailure", _) | (_, Role::Init) => code != 0,
+        ("OnFailure", _) | (_, ContainerType::Init) => code != 0,
         _ => true,
     }
 }
@@ -257,7 +257,7 @@ mod tests {
     /// rule is `ACTION OPERATOR CODE...`.
     #[test]
     fn restart_rules_precede_the_policies() {
-        let check = |pod: &str, own: Option<&str>, rules: &[&str], role: Role, expected: &[i32]| {
+        let check = |pod: &str, own: Option<&str>, rules: &[&str], role: ContainerType, expected: &[i32]| {
             let rules: Vec<json_tree::Value> = rules
                 .iter()
                 .map(|rule| {
@@ -274,17 +274,17 @@ mod tests {
             let found: Vec<i32> = (0..4).filter(|code| restarts(&pod, role, container, *code)).collect();
             assert_eq!(found, expected, "{pod:?}");
         };
-        check("Always", None, &[], Role::Main, &[0, 1, 2, 3]);
-        check("Always", Some("Never"), &[], Role::Main, &[]);
-        check("Never", Some("OnFailure"), &[], Role::Main, &[1, 2, 3]);
-        check("Never", Some("Never"), &["Restart In 2"], Role::Main, &[2]);
-        check("Never", Some("Never"), &["Restart NotIn 2"], Role::Main, &[0, 1, 3]);
-        check("Never", Some("Never"), &["Restart NotIn 2"], Role::Init, &[1, 3]);
+        check("Always", None, &[], ContainerType::Main, &[0, 1, 2, 3]);
+        check("Always", Some("Never"), &[], ContainerType::Main, &[]);
+        check("Never", Some("OnFailure"), &[], ContainerType::Main, &[1, 2, 3]);
+        check("Never", Some("Never"), &["Restart In 2"], ContainerType::Main, &[2]);
+        check("Never", Some("Never"), &["Restart NotIn 2"], ContainerType::Main, &[0, 1, 3]);
+        check("Never", Some("Never"), &["Restart NotIn 2"], ContainerType::Init, &[1, 3]);
         check(
             "Never",
             Some("Never"),
             &["RestartAllContainers In 0", "Restart In 2 3"],
-            Role::Main,
+            ContainerType::Main,
             &[0, 2, 3],
         );
     }

@@ -1,10 +1,10 @@
 //! The reasons why a container does not run yet.
 
-use super::backoff::Backoff;
+use super::backoff::RetryBackoff;
 
 /// The reason why a container does not run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waiting {
+pub struct ContainerWaiting {
     /// Reason in CamelCase, as in the status.
     pub reason: String,
     /// Explanation for users.
@@ -13,9 +13,9 @@ pub struct Waiting {
 
 /// The state of the pulls of one image.
 #[derive(Debug, Clone)]
-pub struct Pull {
+pub struct PullState {
     /// Time of the last failure, and the delay.
-    pub backoff: Backoff,
+    pub backoff: RetryBackoff,
     /// The last failure, as `reason: message`.
     pub error: String,
 }

@@ -21,7 +21,7 @@ const WRITER_MAX: Duration = Duration::from_secs(1);
 
 /// The agent's part of the file.
 #[derive(Debug, Clone, Copy)]
-pub struct Network<'a> {
+pub struct CniNetwork<'a> {
     pub pod_cidrs: &'a [String],
     pub state_dir: &'a Path,
     /// The largest packet that pods send.
@@ -32,12 +32,12 @@ pub struct Network<'a> {
 
 /// The file, as the agent has last seen it.
 #[derive(Debug, Default)]
-pub struct Conflist {
+pub struct CniConflist {
     /// The last valid content. Its chained plugins outlast damage to the file.
     valid: Option<Value>,
 }
 
-impl Network<'_> {
+impl CniNetwork<'_> {
     /// Returns `present` with the agent's keys. Further keys and plugins stay, in their order.
     fn merged(&self, present: Option<&Value>) -> Value {
         let mut list = present.cloned().unwrap_or_else(|| json!({}));
@@ -85,9 +85,9 @@ impl Network<'_> {
     }
 }
 
-impl Conflist {
+impl CniConflist {
     /// Brings the agent's part of the file in `dir` up to date.
-    pub async fn sync(&mut self, dir: &Path, network: Network<'_>) -> io::Result<()> {
+    pub async fn sync(&mut self, dir: &Path, network: CniNetwork<'_>) -> io::Result<()> {
         // Other networks keep their addresses there too, so the mode of an existing directory stays.
         std::fs::DirBuilder::new().recursive(true).mode(0o750).create(network.state_dir)?;
         let path = dir.join(FILE);
@@ -161,8 +161,8 @@ mod tests {
 
     use super::*;
 
-    fn network<'a>(pod_cidrs: &'a [String], state_dir: &'a Path) -> Network<'a> {
-        Network { pod_cidrs, state_dir, mtu: None, has_bandwidth: Some(true) }
+    fn network<'a>(pod_cidrs: &'a [String], state_dir: &'a Path) -> CniNetwork<'a> {
+        CniNetwork { pod_cidrs, state_dir, mtu: None, has_bandwidth: Some(true) }
     }
 
     fn types(list: &Value) -> String {
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn plugins_and_keys_of_others_outlast_changes_of_the_agents_part() {
         let (old, new) = (["10.244.1.0/24".to_owned()], ["10.244.2.0/24".to_owned()]);
-        let first = Network { mtu: Some(1460), has_bandwidth: None, ..network(&old, Path::new("/s")) };
+        let first = CniNetwork { mtu: Some(1460), has_bandwidth: None, ..network(&old, Path::new("/s")) };
         let istio = json!({"type": "istio-cni", "exclude_namespaces": ["kube-system"]});
         let mut list = chained(&first.merged(None), istio.clone());
         assert_eq!(list["plugins"][0]["mtu"], 1460);
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn the_plugin_bandwidth_is_listed_once_and_only_if_the_runtime_finds_it() {
         let merged = |has_bandwidth, list: Option<&Value>| {
-            Network { has_bandwidth, ..network(&[], Path::new("/s")) }.merged(list)
+            CniNetwork { has_bandwidth, ..network(&[], Path::new("/s")) }.merged(list)
         };
         let (with, without) = (merged(Some(true), None), merged(Some(false), None));
         assert_eq!([types(&with), types(&without)], ["bridge portmap bandwidth", "bridge portmap"]);
@@ -216,8 +216,8 @@ mod tests {
     async fn the_file_is_written_only_if_it_is_wrong_and_no_other_program_is_writing_it() {
         let folder = tempfile::tempdir().expect("a directory");
         let (dir, ranges) = (folder.path(), ["10.244.1.0/24".to_owned()]);
-        let (path, mut file) = (dir.join(FILE), Conflist::default());
-        let network = Network { mtu: Some(1400), ..network(&ranges, dir) };
+        let (path, mut file) = (dir.join(FILE), CniConflist::default());
+        let network = CniNetwork { mtu: Some(1400), ..network(&ranges, dir) };
         let content = || parse(&std::fs::read(&path).expect("a file")).expect("a list");
         file.sync(dir, network).await.expect("written");
         let text = chained(&content(), json!({"type": "linkerd-cni"})).to_string();
@@ -232,7 +232,7 @@ mod tests {
         tokio::join!(file.sync(dir, network), completing).0.expect("left alone");
         // Neither this agent nor the next one touches it, which would make an installer start again.
         file.sync(dir, network).await.expect("left alone");
-        Conflist::default().sync(dir, network).await.expect("left alone");
+        CniConflist::default().sync(dir, network).await.expect("left alone");
         assert_eq!(std::fs::read_to_string(&path).expect("a file"), text);
         assert_eq!(path.metadata().expect("a file").ino(), inode);
 

@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ::runtime::{Event, Resource, Source, Watch};
+use ::controller_runtime::{ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use k8s_openapi::api::core::v1::Node;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::shared::Shared;
+use crate::context::AgentContext;
 
-pub type Labels = BTreeMap<String, String>;
+pub type NodeLabels = BTreeMap<String, String>;
 
 /// Records the taints for which the node rejects new pods.
-pub fn note_taints(shared: &Shared, node: &Node) {
+pub fn note_taints(shared: &AgentContext, node: &Node) {
     let all = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let taints: Vec<_> = all.filter(|taint| taint.effect == "NoExecute").cloned().collect();
     if shared.node_pressure.borrow().taints != taints {
@@ -23,20 +23,24 @@ pub fn note_taints(shared: &Shared, node: &Node) {
 }
 
 /// Keeps `labels` up to date until `shutdown`.
-pub async fn follow(shared: Arc<Shared>, labels: watch::Sender<Option<Labels>>, shutdown: CancellationToken) {
+pub async fn follow(
+    shared: Arc<AgentContext>,
+    labels: watch::Sender<Option<NodeLabels>>,
+    shutdown: CancellationToken,
+) {
     let own = format!("metadata.name={}", shared.options.node_name);
-    let source = Source::all(&Resource::of::<Node>()).fields(&own);
-    let mut nodes = Watch::<Node>::new(shared.objects.client().clone(), source);
+    let source = WatchSource::all(&ResourceType::of::<Node>()).fields(&own);
+    let mut nodes = TypedWatcher::<Node>::new(shared.objects.client().clone(), source);
     loop {
         let event = tokio::select! {
             () = shutdown.cancelled() => return,
             event = nodes.next() => event,
         };
         let node = match event {
-            Event::Listed(nodes) => nodes.into_iter().next(),
-            Event::Applied(node) => Some(node),
+            WatcherEvent::Listed(nodes) => nodes.into_iter().next(),
+            WatcherEvent::Applied(node) => Some(node),
             // The labels apply until the node is registered again.
-            Event::Deleted(_) => None,
+            WatcherEvent::Deleted(_) => None,
         };
         let Some(node) = node else { continue };
         note_taints(&shared, &node);

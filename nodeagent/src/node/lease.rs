@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use ::runtime::failure::is_not_found;
-use ::runtime::{Client, Resource};
+use ::controller_runtime::failure::is_not_found;
+use ::controller_runtime::{Client, ResourceType};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -53,7 +53,7 @@ pub async fn run(
 
 /// Renews the lease, or creates it. Fields that other clients have set are kept.
 async fn renew(client: &Client, node: &Node, last: Option<Value>) -> Result<Value, kube::Error> {
-    let resource = Resource::of::<Lease>();
+    let resource = ResourceType::of::<Lease>();
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let lease = match last {
         Some(lease) => Ok(lease),

@@ -11,10 +11,10 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use proto::cri::Image;
 
-use crate::Options;
+use crate::AgentOptions;
 use crate::host::facts::HostFacts;
 use crate::images::is_pushed;
-use crate::runtime::support::Support;
+use crate::runtime::support::RuntimeSupport;
 
 /// Annotation of a node whose volumes are attached by the controllers.
 pub const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
@@ -32,7 +32,7 @@ const NAMES_MAX: usize = 5;
 
 /// Observations for one status.
 #[derive(Debug, Clone, Default)]
-pub struct Observation {
+pub struct NodeObservation {
     /// The reason why pods cannot run; `None` if they can.
     pub not_ready: Option<String>,
     pub images: Vec<Image>,
@@ -41,7 +41,7 @@ pub struct Observation {
     /// Port of the HTTPS server, if it runs.
     pub port: Option<u16>,
     /// What the runtime supports.
-    pub support: Support,
+    pub support: RuntimeSupport,
     /// For each resource of a device plugin, the number of all devices and of the healthy ones.
     pub devices: Vec<(String, usize, usize)>,
     /// Types of the conditions for pressure that are true.
@@ -50,7 +50,7 @@ pub struct Observation {
 }
 
 /// Returns the labels that the agent sets.
-pub fn own_labels(options: &Options, facts: &HostFacts) -> BTreeMap<String, String> {
+pub fn own_labels(options: &AgentOptions, facts: &HostFacts) -> BTreeMap<String, String> {
     let arch = facts.architecture.as_str();
     let own = [
         ("kubernetes.io/hostname", options.node_name.as_str()),
@@ -64,7 +64,7 @@ pub fn own_labels(options: &Options, facts: &HostFacts) -> BTreeMap<String, Stri
 }
 
 /// Returns the Node object to register.
-pub fn fresh(options: &Options, facts: &HostFacts, observation: &Observation) -> Node {
+pub fn fresh(options: &AgentOptions, facts: &HostFacts, observation: &NodeObservation) -> Node {
     let (mut annotations, mut taints) =
         (BTreeMap::from([(MANAGED.to_owned(), "true".to_owned())]), options.node_taints.clone());
     if options.has_cloud_provider {
@@ -92,9 +92,9 @@ pub fn fresh(options: &Options, facts: &HostFacts, observation: &Observation) ->
 
 /// Returns the new status. Conditions that have not changed keep the transition time of `old`.
 pub fn status(
-    options: &Options,
+    options: &AgentOptions,
     facts: &HostFacts,
-    observation: &Observation,
+    observation: &NodeObservation,
     old: &NodeStatus,
 ) -> NodeStatus {
     let quantities =
@@ -161,7 +161,7 @@ pub fn status(
     }
 }
 
-fn conditions(observation: &Observation, old: &[NodeCondition]) -> Vec<NodeCondition> {
+fn conditions(observation: &NodeObservation, old: &[NodeCondition]) -> Vec<NodeCondition> {
     let ready = match &observation.not_ready {
         None => ("Ready", true, "KubeletReady", "kubelet is posting ready status".to_owned()),
         Some(why) => ("Ready", false, "KubeletNotReady", why.clone()),

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::runtime::failure::{is_already_exists, is_not_found};
-use ::runtime::{PatchKind, Resource};
-use api_objects::copies::SPACE;
+use ::controller_runtime::failure::{is_already_exists, is_not_found};
+use ::controller_runtime::{PatchKind, ResourceType};
+use api_objects::datasets::SPACE;
 use api_objects::directories::KEPT;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
@@ -14,15 +14,15 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::object::{self, Observation};
+use super::object::{self, NodeObservation};
 use super::{cni, extended, handlers, labels, lease};
-use crate::events::Severity;
+use crate::context::AgentContext;
+use crate::events::EventType;
 use crate::registration::csi_node;
 use crate::request;
-use crate::runtime::report::Report;
+use crate::runtime::report::RuntimeReport;
 use crate::runtime::shaping;
-use crate::runtime::support::Support;
-use crate::shared::Shared;
+use crate::runtime::support::RuntimeSupport;
 use crate::volumes;
 
 /// Time between two computations of the status.
@@ -35,7 +35,7 @@ const LIST_AGE_MAX: Duration = Duration::from_secs(180);
 const SEND_EVERY: SignedDuration = SignedDuration::from_secs(300);
 
 /// Registers the node and returns its object. Retries until it succeeds.
-pub async fn register(shared: &Shared, port: Option<u16>) -> Node {
+pub async fn register(shared: &AgentContext, port: Option<u16>) -> Node {
     let mut pause = Duration::from_millis(100);
     loop {
         match request::within(request::LONG, register_once(shared, port)).await {
@@ -51,26 +51,26 @@ pub async fn register(shared: &Shared, port: Option<u16>) -> Node {
     }
 }
 
-async fn register_once(shared: &Shared, port: Option<u16>) -> Result<Node, kube::Error> {
+async fn register_once(shared: &AgentContext, port: Option<u16>) -> Result<Node, kube::Error> {
     match get(shared).await {
         Ok(node) => return relabel(shared, node).await,
         Err(error) if is_not_found(&error) => {}
         Err(error) => return Err(error),
     }
-    let network = (&mut cni::Conflist::default(), &shared.options.pod_cidrs[..]);
+    let network = (&mut cni::CniConflist::default(), &shared.options.pod_cidrs[..]);
     let observation = observe(shared, port, network, false).await;
     let mut fresh = object::fresh(&shared.options, &shared.facts, &observation);
     let space = volumes::reclaim::first_space(shared).await;
     fresh.metadata.annotations.get_or_insert_default().insert(SPACE.to_owned(), space);
     // Without this list, an undelete would give a claim an empty volume although the node has its data.
-    if let Ok(Some(kept)) = volumes::copies::deleted::listing().await {
+    if let Ok(Some(kept)) = volumes::datasets::deleted::listing().await {
         fresh.metadata.annotations.get_or_insert_default().insert(KEPT.to_owned(), kept);
     }
     // Without this list, the controllers would detach the mounted volumes of pods that were deleted in the meantime.
     let used = volumes::in_use(shared).map_err(|error| kube::Error::Service(error.into()))?;
     fresh.status.get_or_insert_default().volumes_in_use = Some(used).filter(|used| !used.is_empty());
     let fresh = json_tree::to_value(fresh).map_err(kube::Error::SerdeError)?;
-    match shared.objects.client().create(&Resource::of::<Node>(), ("", "", ""), &fresh).await {
+    match shared.objects.client().create(&ResourceType::of::<Node>(), ("", "", ""), &fresh).await {
         Ok(_) => {}
         // Another agent registered this name in the meantime; its object is used.
         Err(error) if is_already_exists(&error) => {}
@@ -80,13 +80,13 @@ async fn register_once(shared: &Shared, port: Option<u16>) -> Result<Node, kube:
 }
 
 /// Reads the Node object.
-pub async fn get(shared: &Shared) -> Result<Node, kube::Error> {
-    let (client, nodes) = (shared.objects.client(), Resource::of::<Node>());
+pub async fn get(shared: &AgentContext) -> Result<Node, kube::Error> {
+    let (client, nodes) = (shared.objects.client(), ResourceType::of::<Node>());
     request::within(request::SHORT, client.get(&nodes, "", &shared.options.node_name)).await
 }
 
 /// Corrects the labels and the annotation of a node that was registered earlier.
-async fn relabel(shared: &Shared, node: Node) -> Result<Node, kube::Error> {
+async fn relabel(shared: &AgentContext, node: Node) -> Result<Node, kube::Error> {
     let own = object::own_labels(&shared.options, &shared.facts);
     let present = node.metadata.labels.clone().unwrap_or_default();
     let missing: std::collections::BTreeMap<_, _> =
@@ -104,30 +104,30 @@ async fn relabel(shared: &Shared, node: Node) -> Result<Node, kube::Error> {
 
 /// Patches the Node object and reads the result.
 async fn patch(
-    shared: &Shared,
+    shared: &AgentContext,
     subresource: &str,
     kind: PatchKind,
     patch: &Value,
 ) -> Result<Node, kube::Error> {
     let place = ("", shared.options.node_name.as_str(), subresource);
-    let (client, nodes) = (shared.objects.client(), Resource::of::<Node>());
+    let (client, nodes) = (shared.objects.client(), ResourceType::of::<Node>());
     request::within(request::SHORT, client.patch(&nodes, place, kind, patch)).await?;
     get(shared).await
 }
 
 /// The tasks that belong to one Node object. The garbage collector deletes what names an earlier one as its owner.
-struct Dependents {
+struct NodeTasks {
     uid: Option<String>,
     _task: AbortOnDropHandle<()>,
 }
 
-impl Dependents {
+impl NodeTasks {
     /// Renews the lease. For the successor of a deleted object, also writes again what the agent has added to that.
-    fn start(shared: &Arc<Shared>, node: &Node, is_successor: bool, stop: &CancellationToken) -> Self {
+    fn start(shared: &Arc<AgentContext>, node: &Node, is_successor: bool, stop: &CancellationToken) -> Self {
         let (uid, shared, node, stop) =
             (node.metadata.uid.clone(), Arc::clone(shared), node.clone(), stop.clone());
         let task = tokio::spawn(async move {
-            let renewing = ::runtime::panics::retrying("node-lease", || {
+            let renewing = ::controller_runtime::panics::retrying("node-lease", || {
                 lease::run(
                     shared.objects.client().clone(),
                     node.clone(),
@@ -143,18 +143,18 @@ impl Dependents {
             };
             tokio::join!(renewing, restoring);
         });
-        Dependents { uid, _task: AbortOnDropHandle::new(task) }
+        NodeTasks { uid, _task: AbortOnDropHandle::new(task) }
     }
 }
 
-async fn restore(shared: &Shared) -> Result<(), String> {
+async fn restore(shared: &AgentContext) -> Result<(), String> {
     let node = get(shared).await.map_err(|error| error.to_string())?;
     relabel(shared, node).await.map_err(|error| error.to_string())?;
     csi_node::restore(shared).await
 }
 
 /// Corrects the list of the volumes in use, which is outdated in an object from a backup or from another client.
-async fn correct_volumes(shared: &Shared, node: &Node) {
+async fn correct_volumes(shared: &AgentContext, node: &Node) {
     let listed = node.status.as_ref().and_then(|status| status.volumes_in_use.as_deref()).unwrap_or_default();
     if volumes::in_use(shared).is_ok_and(|used| used != listed)
         && let Ok(Err(error)) = tokio::time::timeout(request::SHORT, volumes::report_in_use(shared)).await
@@ -164,13 +164,13 @@ async fn correct_volumes(shared: &Shared, node: &Node) {
 }
 
 /// Updates the status and the lease until `shutdown`.
-pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: CancellationToken) {
-    let mut dependents = Dependents::start(&shared, &node, false, &shutdown);
-    shared.recorder.node(&node, Severity::Normal, "Starting", "Starting kubelet.");
+pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutdown: CancellationToken) {
+    let mut dependents = NodeTasks::start(&shared, &node, false, &shutdown);
+    shared.recorder.node(&node, EventType::Normal, "Starting", "Starting kubelet.");
     let mut stored = node.status.clone().unwrap_or_default();
     let mut cidrs = pod_cidrs(&shared, &node);
     let mut sent: Option<Timestamp> = None;
-    let (mut accepted, mut conflist) = (NodeStatus::default(), cni::Conflist::default());
+    let (mut accepted, mut conflist) = (NodeStatus::default(), cni::CniConflist::default());
     let (mut node_pressure, mut devices) =
         (shared.node_pressure.subscribe(), shared.devices.offers.subscribe());
     loop {
@@ -183,7 +183,7 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
                     sent = None;
                 }
                 if node.metadata.uid != dependents.uid {
-                    dependents = Dependents::start(&shared, &node, true, &shutdown);
+                    dependents = NodeTasks::start(&shared, &node, true, &shutdown);
                     sent = None;
                 }
                 correct_volumes(&shared, &node).await;
@@ -226,7 +226,7 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
 }
 
 /// Makes the extended resources in the capacity allocatable. A failure is repeated with the next check.
-async fn offer_extended(shared: &Shared, node: &Node) {
+async fn offer_extended(shared: &AgentContext, node: &Node) {
     let devices = shared.devices.counts();
     let changes = extended::allocatable_patch(node, |name| devices.iter().any(|(known, ..)| known == name));
     if !changes.is_empty()
@@ -238,7 +238,7 @@ async fn offer_extended(shared: &Shared, node: &Node) {
 }
 
 /// Labels the node with the handlers of its runtime, if that names them. A failure is repeated with the next check.
-async fn label_handlers(shared: &Shared, node: &Node) {
+async fn label_handlers(shared: &AgentContext, node: &Node) {
     let known = shared.support.read().expect("no panic while held").report.handlers.clone();
     let changes = known.map(|known| handlers::labels_patch(node, &known)).unwrap_or_default();
     if !changes.is_empty()
@@ -281,7 +281,7 @@ fn own_part(node: &Node, own: &NodeStatus) -> NodeStatus {
     }
 }
 
-fn pod_cidrs(shared: &Shared, node: &Node) -> Vec<String> {
+fn pod_cidrs(shared: &AgentContext, node: &Node) -> Vec<String> {
     if !shared.options.pod_cidrs.is_empty() {
         return shared.options.pod_cidrs.clone();
     }
@@ -290,7 +290,7 @@ fn pod_cidrs(shared: &Shared, node: &Node) -> Vec<String> {
 }
 
 /// Sends the status. The API server replaces lists and merges conditions by type.
-async fn send(shared: &Shared, status: &NodeStatus) -> Result<Node, kube::Error> {
+async fn send(shared: &AgentContext, status: &NodeStatus) -> Result<Node, kube::Error> {
     let mut status = json_tree::to_value(status).map_err(kube::Error::SerdeError)?;
     if let (true, Some(status)) = (shared.options.has_cloud_provider, status.as_object_mut()) {
         status.remove("addresses");
@@ -310,20 +310,20 @@ fn is_ready(status: &NodeStatus) -> bool {
         .any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-fn announce(shared: &Shared, node: &Node, old: &NodeStatus, new: &NodeStatus) {
+fn announce(shared: &AgentContext, node: &Node, old: &NodeStatus, new: &NodeStatus) {
     let name = &shared.options.node_name;
     match (is_ready(old), is_ready(new)) {
         (false, true) => {
             shared.recorder.node(
                 node,
-                Severity::Normal,
+                EventType::Normal,
                 "NodeReady",
                 format!("Node {name} status is now: NodeReady"),
             );
         }
         (true, false) => {
             let message = format!("Node {name} status is now: NodeNotReady");
-            shared.recorder.node(node, Severity::Normal, "NodeNotReady", message);
+            shared.recorder.node(node, EventType::Normal, "NodeNotReady", message);
         }
         _ => {}
     }
@@ -331,16 +331,16 @@ fn announce(shared: &Shared, node: &Node, old: &NodeStatus, new: &NodeStatus) {
 
 /// Observes the node. Writes the CNI configuration as soon as the pod ranges are known.
 async fn observe(
-    shared: &Shared,
+    shared: &AgentContext,
     port: Option<u16>,
-    (conflist, pod_cidrs): (&mut cni::Conflist, &[String]),
+    (conflist, pod_cidrs): (&mut cni::CniConflist, &[String]),
     is_ready: bool,
-) -> Observation {
+) -> NodeObservation {
     let (options, mut not_ready) = (&shared.options, None);
     let is_found = shared.support.read().expect("no panic while held").report.finds("bandwidth");
     let has_bandwidth = if shaping::missing_modules().is_empty() { is_found } else { Some(false) };
     let network =
-        cni::Network { pod_cidrs, state_dir: &options.cni_state_dir, mtu: options.pod_mtu, has_bandwidth };
+        cni::CniNetwork { pod_cidrs, state_dir: &options.cni_state_dir, mtu: options.pod_mtu, has_bandwidth };
     if let Some(dir) = options.cni_conf_dir.as_ref().filter(|_| !pod_cidrs.is_empty())
         && let Err(error) = conflist.sync(dir, network).await
     {
@@ -349,7 +349,7 @@ async fn observe(
     match shared.runtime.status().await {
         Err(error) => not_ready = Some(format!("container runtime is down: {}", error.message)),
         Ok(status) => {
-            let support = Support::of(&status);
+            let support = RuntimeSupport::of(&status);
             let complaint = complaint(&status.status.unwrap_or_default().conditions);
             not_ready =
                 explained(complaint, &support.report, shared.options.cni_conf_dir.as_deref()).or(not_ready);
@@ -360,7 +360,7 @@ async fn observe(
     let not_ready = not_ready.or_else(|| shared.options.host_check.as_ref()?.0(is_ready));
     let version = shared.runtime.version().await.unwrap_or_default();
     let node_pressure = shared.node_pressure.borrow().clone();
-    Observation {
+    NodeObservation {
         not_ready: not_ready
             .or_else(|| node_pressure.is_shutting_down.then(|| "node is shutting down".to_owned())),
         devices: shared.devices.counts(),
@@ -396,7 +396,7 @@ fn complaint(conditions: &[proto::cri::RuntimeCondition]) -> Option<String> {
 /// folder may have a working network there.
 fn explained(
     complaint: Option<String>,
-    report: &Report,
+    report: &RuntimeReport,
     written: Option<&std::path::Path>,
 ) -> Option<String> {
     let Some(written) = written else { return complaint };

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ::runtime::failure::{is_not_found, message};
-use ::runtime::{Client, Resource};
+use ::controller_runtime::failure::{is_not_found, message};
+use ::controller_runtime::{Client, ResourceType};
 use api_objects::pem;
 use api_objects::tree::{list_at, str_at};
 use base64::Engine as _;
@@ -26,8 +26,12 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair, RsaKeySize};
 use crate::model::spec;
 use crate::request::{LONG, SHORT, within};
 
-static REQUESTS: Resource =
-    Resource::namespaced("certificates.k8s.io", "v1beta1", "podcertificaterequests", "PodCertificateRequest");
+static REQUESTS: ResourceType = ResourceType::namespaced(
+    "certificates.k8s.io",
+    "v1beta1",
+    "podcertificaterequests",
+    "PodCertificateRequest",
+);
 /// The pauses before the reads of a new request. Most signers answer at once, and the pod then starts without a failed mount.
 const PAUSES_MS: [u64; 5] = [50, 150, 300, 500, 1000];
 
@@ -60,7 +64,7 @@ pub struct CertificateSource<'a> {
 }
 
 /// A key and its certificates in PEM.
-pub struct Credentials {
+pub struct CredentialBundle {
     pub key: String,
     pub chain: String,
     pub refresh_at: Timestamp,
@@ -75,21 +79,21 @@ struct OpenRequest {
 }
 
 #[derive(Clone, Default)]
-struct Progress {
-    issued: Option<Arc<Credentials>>,
+struct IssuanceState {
+    issued: Option<Arc<CredentialBundle>>,
     open: Option<OpenRequest>,
 }
 
 /// By the uid of the pod, the volume and the index.
-type Sources = BTreeMap<(String, String, usize), Progress>;
+type IssuanceBySource = BTreeMap<(String, String, usize), IssuanceState>;
 
 #[derive(Clone)]
-pub struct Certificates {
+pub struct PodCertificates {
     client: Client,
-    sources: Arc<Mutex<Sources>>,
+    sources: Arc<Mutex<IssuanceBySource>>,
 }
 
-impl Certificates {
+impl PodCertificates {
     pub(super) fn new(client: Client) -> Self {
         Self { client, sources: Arc::default() }
     }
@@ -99,7 +103,7 @@ impl Certificates {
         &self,
         source: CertificateSource<'_>,
         now: Timestamp,
-    ) -> Result<(Arc<Credentials>, Option<CertificateError>), CertificateError> {
+    ) -> Result<(Arc<CredentialBundle>, Option<CertificateError>), CertificateError> {
         let id = (spec::uid(source.pod).to_owned(), source.place.0.to_owned(), source.place.1);
         let mut progress = self.lock().entry(id.clone()).or_default().clone();
         if let Some(issued) = progress.issued.clone().filter(|issued| now < issued.refresh_at) {
@@ -108,7 +112,7 @@ impl Certificates {
         let result =
             match (self.obtain(source, &mut progress.open).await.map(Arc::new), progress.issued.clone()) {
                 (Ok(new), _) => {
-                    progress = Progress { issued: Some(new.clone()), open: None };
+                    progress = IssuanceState { issued: Some(new.clone()), open: None };
                     Ok((new, None))
                 }
                 (Err(error), Some(old)) => Ok((old, Some(error))),
@@ -128,7 +132,7 @@ impl Certificates {
         &self,
         source: CertificateSource<'_>,
         open: &mut Option<OpenRequest>,
-    ) -> Result<Credentials, CertificateError> {
+    ) -> Result<CredentialBundle, CertificateError> {
         if let Some(request) = open.as_ref()
             && let Some(status) = self.status(source, request).await?
         {
@@ -172,8 +176,8 @@ impl Certificates {
         let (namespace, account) =
             (spec::namespace(pod), spec::spec(pod).service_account_name.as_deref().unwrap_or("default"));
         let of_account: Value =
-            within(SHORT, self.client.get(&Resource::of::<ServiceAccount>(), namespace, account)).await?;
-        let of_node: Value = within(SHORT, self.client.get(&Resource::of::<Node>(), "", node)).await?;
+            within(SHORT, self.client.get(&ResourceType::of::<ServiceAccount>(), namespace, account)).await?;
+        let of_node: Value = within(SHORT, self.client.get(&ResourceType::of::<Node>(), "", node)).await?;
         let key_type = projection.key_type.clone();
         let generated =
             tokio::task::spawn_blocking(move || generate(&key_type).map_err(|error| error.to_string())).await;
@@ -203,7 +207,7 @@ impl Certificates {
         Ok(OpenRequest { name: created.name, uid: created.uid, key })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Sources> {
+    fn lock(&self) -> MutexGuard<'_, IssuanceBySource> {
         self.sources.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -213,7 +217,7 @@ fn answer(
     source: CertificateSource<'_>,
     request: &OpenRequest,
     status: &Value,
-) -> Result<Credentials, CertificateError> {
+) -> Result<CredentialBundle, CertificateError> {
     let name = request.name.clone();
     let Some(condition) = list_at(status, "conditions").first() else {
         return Err(CertificateError::Pending { signer: source.projection.signer_name.clone(), name });
@@ -226,7 +230,7 @@ fn answer(
         ["beginRefreshAt", "notAfter"].map(|name| str_at(status, name).parse().unwrap_or_default());
     let chain =
         pem::blocks(str_at(status, "certificateChain").as_bytes()).iter().map(ToString::to_string).collect();
-    Ok(Credentials { key: request.key.clone(), chain, refresh_at, expires_at })
+    Ok(CredentialBundle { key: request.key.clone(), chain, refresh_at, expires_at })
 }
 
 /// Returns a key in PEM, and in base64 an empty request that it has signed.

@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use ::runtime::{Cache, Client, Key, LabelSelector, Metadata, Resource, Source, View};
+use ::controller_runtime::{
+    Cache, Client, LabelSelector, ObjectKey, ObjectMetadata, ObjectView, ResourceType, WatchSource,
+};
 use api_objects::pem;
 use k8s_openapi::api::core::v1::ClusterTrustBundleProjection;
 use serde::Deserialize;
@@ -13,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::request::SHORT;
 
-static BUNDLES: Resource =
-    Resource::cluster("certificates.k8s.io", "v1beta1", "clustertrustbundles", "ClusterTrustBundle");
+static BUNDLES: ResourceType =
+    ResourceType::cluster("certificates.k8s.io", "v1beta1", "clustertrustbundles", "ClusterTrustBundle");
 
 #[derive(Debug, thiserror::Error)]
-pub enum BundleError {
+pub enum TrustBundleError {
     #[error(
         "cannot list the ClusterTrustBundles; they need the API server and the feature gate ClusterTrustBundle"
     )]
@@ -30,20 +32,20 @@ pub enum BundleError {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Bundle {
-    metadata: Metadata,
-    spec: BundleSpec,
+struct ClusterTrustBundle {
+    metadata: ObjectMetadata,
+    spec: ClusterTrustBundleSpec,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct BundleSpec {
+struct ClusterTrustBundleSpec {
     signer_name: String,
     trust_bundle: String,
 }
 
-impl View for Bundle {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for ClusterTrustBundle {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 
@@ -53,36 +55,43 @@ impl View for Bundle {
 }
 
 #[derive(Clone)]
-pub struct TrustBundles {
+pub struct TrustBundleCache {
     client: Client,
     shutdown: CancellationToken,
-    cache: Arc<OnceLock<Cache<Bundle>>>,
+    cache: Arc<OnceLock<Cache<ClusterTrustBundle>>>,
 }
 
-impl TrustBundles {
+impl TrustBundleCache {
     pub(super) fn new(client: Client, shutdown: CancellationToken) -> Self {
         Self { client, shutdown, cache: Arc::default() }
     }
 
     /// The content of the file.
-    pub async fn anchors(&self, source: &ClusterTrustBundleProjection) -> Result<String, BundleError> {
+    pub async fn anchors(&self, source: &ClusterTrustBundleProjection) -> Result<String, TrustBundleError> {
         let cache = self.cache.get_or_init(|| {
             let cache = Cache::new();
-            tokio::spawn(cache.follow(self.client.clone(), Source::all(&BUNDLES), self.shutdown.clone()));
+            tokio::spawn(cache.follow(
+                self.client.clone(),
+                WatchSource::all(&BUNDLES),
+                self.shutdown.clone(),
+            ));
             cache
         });
         // Also for an optional source: an empty file would replace the certificates that a running pod has.
-        tokio::time::timeout(SHORT, cache.synced()).await.map_err(|_| BundleError::Unlisted)?;
+        tokio::time::timeout(SHORT, cache.synced()).await.map_err(|_| TrustBundleError::Unlisted)?;
         selected(cache, source)
     }
 }
 
 /// Each certificate once, without the comments between them. Without a selector, a signer has no bundles.
-fn selected(cache: &Cache<Bundle>, source: &ClusterTrustBundleProjection) -> Result<String, BundleError> {
+fn selected(
+    cache: &Cache<ClusterTrustBundle>,
+    source: &ClusterTrustBundleProjection,
+) -> Result<String, TrustBundleError> {
     let selector = source.label_selector.as_ref().and_then(|selector| json_tree::to_value(selector).ok());
     let selector = selector.and_then(|selector| json_tree::from_value::<LabelSelector>(selector).ok());
     let bundles = match (&source.name, &source.signer_name, selector) {
-        (Some(name), ..) => Vec::from_iter(cache.get(&Key::new("", name))),
+        (Some(name), ..) => Vec::from_iter(cache.get(&ObjectKey::new("", name))),
         (None, Some(signer), Some(selector)) => cache
             .group(signer)
             .into_iter()
@@ -91,7 +100,7 @@ fn selected(cache: &Cache<Bundle>, source: &ClusterTrustBundleProjection) -> Res
         _ => Vec::new(),
     };
     if bundles.is_empty() && source.optional != Some(true) {
-        return Err(source.name.clone().map_or(BundleError::NoMatch, BundleError::NotFound));
+        return Err(source.name.clone().map_or(TrustBundleError::NoMatch, TrustBundleError::NotFound));
     }
     let blocks = bundles.iter().flat_map(|bundle| pem::blocks(bundle.spec.trust_bundle.as_bytes()));
     Ok(BTreeSet::from_iter(blocks.map(|block| block.to_string())).into_iter().collect())
@@ -106,7 +115,7 @@ fn a_source_gets_each_selected_certificate_once() {
             .map(|one| format!("-----BEGIN CERTIFICATE-----\n{one}\n-----END CERTIFICATE-----\n"));
         Vec::from_iter(blocks).concat()
     };
-    let cache = Cache::<Bundle>::new();
+    let cache = Cache::<ClusterTrustBundle>::new();
     for (name, signer, contents) in
         [("a", "s", ["BBBB", "AAAA"]), ("b", "s", ["BBBB", "CCCC"]), ("c", "t", ["DDDD", "EEEE"])]
     {

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ::runtime::failure::is_not_found;
-use ::runtime::{Client, Event, Key, Resource, Source, Watch};
+use ::controller_runtime::failure::is_not_found;
+use ::controller_runtime::{Client, ObjectKey, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use k8s_openapi::Metadata;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -30,14 +30,16 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const SILENCE: Duration = Duration::from_secs(10);
 
 /// A ConfigMap or a Secret.
-pub trait Content: Metadata<Ty = ObjectMeta> + DeserializeOwned + Clone + Send + Sync + 'static {
-    fn resource() -> Resource;
+pub trait ConfigMapOrSecret:
+    Metadata<Ty = ObjectMeta> + DeserializeOwned + Clone + Send + Sync + 'static
+{
+    fn resource() -> ResourceType;
     fn is_immutable(&self) -> bool;
 }
 
-impl Content for ConfigMap {
-    fn resource() -> Resource {
-        Resource::of::<Self>()
+impl ConfigMapOrSecret for ConfigMap {
+    fn resource() -> ResourceType {
+        ResourceType::of::<Self>()
     }
 
     fn is_immutable(&self) -> bool {
@@ -45,9 +47,9 @@ impl Content for ConfigMap {
     }
 }
 
-impl Content for Secret {
-    fn resource() -> Resource {
-        Resource::of::<Self>()
+impl ConfigMapOrSecret for Secret {
+    fn resource() -> ResourceType {
+        ResourceType::of::<Self>()
     }
 
     fn is_immutable(&self) -> bool {
@@ -57,20 +59,20 @@ impl Content for Secret {
 
 /// The objects of one kind. Clones share them.
 #[derive(Clone)]
-pub struct Watched<K> {
+pub struct WatchedObjects<K> {
     client: Client,
-    state: Arc<Mutex<State<K>>>,
+    state: Arc<Mutex<WatchedObjectsState<K>>>,
     shutdown: CancellationToken,
 }
 
-struct State<K> {
+struct WatchedObjectsState<K> {
     /// The pods whose objects are kept, by uid. Each is notified when one of its objects changes.
     pods: BTreeMap<String, Arc<Notify>>,
-    entries: BTreeMap<Key, Entry<K>>,
+    entries: BTreeMap<ObjectKey, WatchedEntry<K>>,
     silent_until: Option<Instant>,
 }
 
-struct Entry<K> {
+struct WatchedEntry<K> {
     /// `None` if the object does not exist.
     object: Option<Arc<K>>,
     /// The pods that have read the object.
@@ -80,19 +82,20 @@ struct Entry<K> {
 }
 
 /// What the cache has for a pod.
-struct Known<K> {
+struct CacheLookup<K> {
     object: Option<Arc<K>>,
     /// Whether the server need not be asked.
     is_enough: bool,
 }
 
-impl<K: Content> Watched<K> {
+impl<K: ConfigMapOrSecret> WatchedObjects<K> {
     pub fn new(client: Client, shutdown: CancellationToken) -> Self {
-        let state = State { pods: BTreeMap::new(), entries: BTreeMap::new(), silent_until: None };
-        Watched { client, state: Arc::new(Mutex::new(state)), shutdown }
+        let state =
+            WatchedObjectsState { pods: BTreeMap::new(), entries: BTreeMap::new(), silent_until: None };
+        WatchedObjects { client, state: Arc::new(Mutex::new(state)), shutdown }
     }
 
-    /// Keeps the objects that the pod reads from now on, until [`Watched::forget`].
+    /// Keeps the objects that the pod reads from now on, until [`WatchedObjects::forget`].
     pub fn register(&self, pod_uid: &str, changed: &Arc<Notify>) {
         self.lock().pods.insert(pod_uid.to_owned(), Arc::clone(changed));
     }
@@ -108,12 +111,12 @@ impl<K: Content> Watched<K> {
     }
 
     /// Whether the object is kept for this pod.
-    pub fn has(&self, pod_uid: &str, key: &Key) -> bool {
+    pub fn has(&self, pod_uid: &str, key: &ObjectKey) -> bool {
         self.lock().entries.get(key).is_some_and(|entry| entry.users.contains_key(pod_uid))
     }
 
     /// Returns an object for a pod, if it exists. The last known state stands in for an answer of the server.
-    pub async fn get(&self, pod_uid: &str, key: &Key) -> Result<Option<K>, kube::Error> {
+    pub async fn get(&self, pod_uid: &str, key: &ObjectKey) -> Result<Option<K>, kube::Error> {
         let Some(known) = self.known(pod_uid, key) else {
             let object = self.read(key).await?;
             return Ok(self.keep(pod_uid, key, object, None));
@@ -135,16 +138,17 @@ impl<K: Content> Watched<K> {
     }
 
     /// `None` also if the pod has not read the object yet and no watch follows it: it may have been replaced long ago.
-    fn known(&self, pod_uid: &str, key: &Key) -> Option<Known<K>> {
+    fn known(&self, pod_uid: &str, key: &ObjectKey) -> Option<CacheLookup<K>> {
         let state = self.lock();
         let entry = state.entries.get(key)?;
         let (is_user, is_watched) = (entry.users.contains_key(pod_uid), entry.watch.is_some());
         let is_silent = state.silent_until.is_some_and(|until| Instant::now() < until);
-        let known = Known { object: entry.object.clone(), is_enough: is_silent || (is_user && is_watched) };
+        let known =
+            CacheLookup { object: entry.object.clone(), is_enough: is_silent || (is_user && is_watched) };
         (is_user || is_watched).then_some(known)
     }
 
-    async fn read(&self, key: &Key) -> Result<Option<Arc<K>>, kube::Error> {
+    async fn read(&self, key: &ObjectKey) -> Result<Option<Arc<K>>, kube::Error> {
         match within(SHORT, self.client.get::<K>(&K::resource(), &key.namespace, &key.name)).await {
             Err(error) if is_not_found(&error) => Ok(None),
             read => read.map(|object| Some(Arc::new(object))),
@@ -153,11 +157,11 @@ impl<K: Content> Watched<K> {
 
     /// Stores an answer of the server, and returns the newest state. `before` is the position of the object that was known
     /// when the request began.
-    fn keep(&self, pod_uid: &str, key: &Key, read: Option<Arc<K>>, before: Option<u64>) -> Option<K> {
+    fn keep(&self, pod_uid: &str, key: &ObjectKey, read: Option<Arc<K>>, before: Option<u64>) -> Option<K> {
         let mut state = self.lock();
         let Some(changed) = state.pods.get(pod_uid).cloned() else { return read.as_deref().cloned() };
         let watches = state.entries.values().filter(|entry| entry.watch.is_some()).count();
-        let new = || Entry { object: read.clone(), users: BTreeMap::new(), watch: None };
+        let new = || WatchedEntry { object: read.clone(), users: BTreeMap::new(), watch: None };
         let entry = state.entries.entry(key.clone()).or_insert_with(new);
         let may_watch = entry.watch.is_some() || watches < WATCHES_MAX;
         let present = position(&entry.object);
@@ -171,22 +175,24 @@ impl<K: Content> Watched<K> {
             let stop = self.shutdown.child_token();
             let (all, key, stopped) = (self.clone(), key.clone(), stop.clone());
             let follow = move || all.clone().follow(key.clone(), stopped.clone());
-            tokio::spawn(::runtime::panics::retrying("object-watch", follow));
+            tokio::spawn(::controller_runtime::panics::retrying("object-watch", follow));
             entry.watch = Some(stop.drop_guard());
         }
         entry.object.as_deref().cloned()
     }
 
-    async fn follow(self, key: Key, stop: CancellationToken) {
+    async fn follow(self, key: ObjectKey, stop: CancellationToken) {
         let selector = format!("metadata.name={}", key.name);
-        let source = Source::all(&K::resource()).namespace(&key.namespace).fields(&selector);
-        let mut watch = Watch::<K>::new(self.client.clone(), source);
+        let source = WatchSource::all(&K::resource()).namespace(&key.namespace).fields(&selector);
+        let mut watch = TypedWatcher::<K>::new(self.client.clone(), source);
         let is_it = |object: &K| object.metadata().name.as_ref() == Some(&key.name);
         while let Some(event) = stop.run_until_cancelled(watch.next()).await {
             let object = match event {
-                Event::Listed(all) if !watch.unreadable().contains_key(&key) => all.into_iter().find(is_it),
-                Event::Applied(object) if is_it(&object) => Some(object),
-                Event::Deleted(object) if is_it(&object) => None,
+                WatcherEvent::Listed(all) if !watch.unreadable().contains_key(&key) => {
+                    all.into_iter().find(is_it)
+                }
+                WatcherEvent::Applied(object) if is_it(&object) => Some(object),
+                WatcherEvent::Deleted(object) if is_it(&object) => None,
                 _ => continue,
             };
             let mut state = self.lock();
@@ -199,12 +205,12 @@ impl<K: Content> Watched<K> {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State<K>> {
+    fn lock(&self) -> MutexGuard<'_, WatchedObjectsState<K>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<K: Content> Entry<K> {
+impl<K: ConfigMapOrSecret> WatchedEntry<K> {
     /// Returns whether that is a change.
     fn set(&mut self, object: Option<Arc<K>>) -> bool {
         let is_change = self.object.as_deref().map(K::metadata) != object.as_deref().map(K::metadata);
@@ -221,7 +227,7 @@ impl<K: Content> Entry<K> {
 }
 
 /// The resource version as a number; zero if the object does not exist.
-fn position<K: Content>(object: &Option<Arc<K>>) -> u64 {
+fn position<K: ConfigMapOrSecret>(object: &Option<Arc<K>>) -> u64 {
     let version = object.as_deref().and_then(|object| object.metadata().resource_version.as_deref());
     version.and_then(|version| version.parse().ok()).unwrap_or(0)
 }

@@ -9,13 +9,13 @@ mod program;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use crate::runtime::{Runtime, RuntimeError};
+use crate::runtime::{ContainerRuntime, RuntimeError};
 
 /// How long the import may take before the node runs pods without it.
 const IMPORT_MAX: Duration = Duration::from_secs(60);
 
 /// Imports the image if it is missing. If that fails, the runtime pulls the image for the first pod.
-pub async fn ensure(runtime: &dyn Runtime) {
+pub async fn ensure(runtime: &dyn ContainerRuntime) {
     match tokio::time::timeout(IMPORT_MAX, import(runtime)).await {
         Ok(Ok(Some(image))) => tracing::info!(image, "imported the pause image"),
         Ok(Ok(None)) => {}
@@ -27,7 +27,7 @@ pub async fn ensure(runtime: &dyn Runtime) {
 }
 
 /// Whether the next sandbox is known to run this program, which confines itself. Another image can get the name at any time.
-pub async fn is_built_in(runtime: &dyn Runtime) -> bool {
+pub async fn is_built_in(runtime: &dyn ContainerRuntime) -> bool {
     static ID: LazyLock<Option<String>> =
         LazyLock::new(|| program::for_machine(std::env::consts::ARCH).map(|program| archive::id(&program)));
     let Ok(Some(name)) = runtime.pause_image().await else { return false };
@@ -35,7 +35,7 @@ pub async fn is_built_in(runtime: &dyn Runtime) -> bool {
 }
 
 /// Returns the name of the image if it was missing.
-async fn import(runtime: &dyn Runtime) -> Result<Option<String>, RuntimeError> {
+async fn import(runtime: &dyn ContainerRuntime) -> Result<Option<String>, RuntimeError> {
     let Some(name) = runtime.pause_image().await? else { return Ok(None) };
     if runtime.image(name.clone()).await?.is_some() {
         return Ok(None);
@@ -48,11 +48,11 @@ async fn import(runtime: &dyn Runtime) -> Result<Option<String>, RuntimeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake::Fake;
+    use crate::runtime::fake::FakeRuntime;
 
     #[tokio::test]
     async fn the_image_is_imported_once() {
-        let runtime = Fake::default();
+        let runtime = FakeRuntime::default();
         assert_eq!(import(&runtime).await.expect("an import").as_deref(), Some("pause:fake"));
         assert_eq!(runtime.take_calls(), ["import pause:fake"]);
         assert_eq!(import(&runtime).await.expect("a lookup"), None);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{IMPORT_MAX, archive};
-use crate::runtime::Runtime;
+use crate::runtime::ContainerRuntime;
 
 /// No registry can have this name. The tag is the version of the program's interface.
 pub const IMAGE: &str = "kontiki.invalid/probe:1";
@@ -16,7 +16,7 @@ const LOADER: &str = "ld.so";
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Imports the image if the runtime does not have it.
-pub async fn provide(runtime: &dyn Runtime) -> Result<(), String> {
+pub async fn provide(runtime: &dyn ContainerRuntime) -> Result<(), String> {
     let find = || runtime.image(IMAGE.to_owned());
     let importing = async {
         if find().await.map_err(|error| error.message)?.is_some() {

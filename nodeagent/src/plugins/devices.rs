@@ -17,9 +17,9 @@ use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 
-use super::registry::{ARRIVAL_MAX, Socket};
+use super::registry::{ARRIVAL_MAX, PluginSocket};
 use crate::grpc::{self, server};
-use crate::state::{Record, State};
+use crate::state::{StateDb, StateRecord};
 
 pub const HEALTHY: &str = "Healthy";
 /// Number of plugins and connections that are served at a time.
@@ -31,7 +31,7 @@ const ATTEMPTS: (usize, Duration) = (50, Duration::from_millis(200));
 #[derive(Clone)]
 pub struct DevicePlugin {
     /// Also identifies the registration.
-    pub socket: Arc<Socket>,
+    pub socket: Arc<PluginSocket>,
     pub wishes: Wishes,
     pub stock: Arc<Stock>,
 }
@@ -40,18 +40,18 @@ pub struct DevicePlugin {
 #[derive(PartialEq, Serialize, Deserialize)]
 struct ResourceRecord;
 
-impl Record for ResourceRecord {
+impl StateRecord for ResourceRecord {
     const KIND: &'static str = "resource";
 }
 
-pub struct Devices {
-    state: State,
+pub struct DevicePlugins {
+    state: StateDb,
     /// By resource; `None` while the plugin is absent.
     pub offers: watch::Sender<BTreeMap<String, Option<DevicePlugin>>>,
 }
 
 /// Withdraws the offer of a registration when it is dropped.
-struct Registration<'a>(&'a Devices, &'a str, Arc<Socket>);
+struct RegistrationGuard<'a>(&'a DevicePlugins, &'a str, Arc<PluginSocket>);
 
 /// Whether a name is one of an extended resource.
 pub(crate) fn is_resource(name: &str) -> bool {
@@ -60,14 +60,14 @@ pub(crate) fn is_resource(name: &str) -> bool {
         && schema::selectors::names::key_problems(name).is_empty()
 }
 
-impl Devices {
-    pub fn new(state: State) -> Devices {
+impl DevicePlugins {
+    pub fn new(state: StateDb) -> DevicePlugins {
         let known = state
             .all::<ResourceRecord>("")
             .unwrap_or_default()
             .into_iter()
             .map(|(resource, _)| (resource, None));
-        Devices { offers: watch::Sender::new(known.collect()), state }
+        DevicePlugins { offers: watch::Sender::new(known.collect()), state }
     }
 
     /// For each resource, the number of all devices and of the healthy ones.
@@ -107,7 +107,7 @@ impl Devices {
             }
         };
         let (sender, mut accepted) = mpsc::channel(PLUGINS_MAX);
-        let methods: server::Methods =
+        let methods: server::UnaryService =
             Arc::new(move |method, request| std::future::ready(register(&method, request, &sender)).boxed());
         let mut tasks = FuturesUnordered::new();
         loop {
@@ -118,7 +118,7 @@ impl Devices {
                     Err(_) => tokio::time::sleep(ATTEMPTS.1).await,
                 },
                 Some(plugin) = accepted.recv(), if tasks.len() < PLUGINS_MAX => {
-                    let socket = Socket::at(&directory.join(&plugin.endpoint));
+                    let socket = PluginSocket::at(&directory.join(&plugin.endpoint));
                     tasks.push(async move { self.follow(&plugin.resource, socket).await }.boxed());
                 }
             }
@@ -126,8 +126,8 @@ impl Devices {
     }
 
     /// Offers the devices of a plugin until its connection ends.
-    pub(crate) async fn follow(&self, resource: &str, socket: Socket) {
-        let error = Registration(self, resource, Arc::new(socket)).watch().await.err();
+    pub(crate) async fn follow(&self, resource: &str, socket: PluginSocket) {
+        let error = RegistrationGuard(self, resource, Arc::new(socket)).watch().await.err();
         tracing::warn!(resource, error, "device plugin disconnected");
     }
 }
@@ -151,9 +151,9 @@ fn register(method: &str, request: Bytes, accepted: &mpsc::Sender<Register>) -> 
     result.map(|()| Vec::new()).map_err(Status::invalid_argument)
 }
 
-impl Registration<'_> {
+impl RegistrationGuard<'_> {
     async fn watch(&self) -> Result<(), String> {
-        let Registration(devices, resource, socket) = self;
+        let RegistrationGuard(devices, resource, socket) = self;
         let mut attempts = 1..ATTEMPTS.0;
         let wishes: Wishes = loop {
             match socket.call("/v1beta1.DevicePlugin/GetDevicePluginOptions", &()).await {
@@ -180,7 +180,7 @@ impl Registration<'_> {
     }
 }
 
-impl Drop for Registration<'_> {
+impl Drop for RegistrationGuard<'_> {
     fn drop(&mut self) {
         let is_own = |offer: &mut DevicePlugin| Arc::ptr_eq(&offer.socket, &self.2);
         self.0

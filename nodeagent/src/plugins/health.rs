@@ -28,32 +28,32 @@ pub type DeviceHealth = (&'static str, String);
 /// The pool and the name of a device.
 pub type DeviceName = (String, String);
 /// The valid reports, by the driver and the number of its stream. While a driver is upgraded, it has two streams.
-pub type Reports = BTreeMap<(String, u64), BTreeMap<DeviceName, DeviceHealth>>;
+pub type DeviceHealthReports = BTreeMap<(String, u64), BTreeMap<DeviceName, DeviceHealth>>;
 
 #[derive(Default)]
-pub struct Health {
-    pub reports: watch::Sender<Reports>,
+pub struct DeviceHealthCache {
+    pub reports: watch::Sender<DeviceHealthReports>,
     streams: AtomicU64,
 }
 
 /// One stream. Its reports are withdrawn when it is dropped.
-struct Stream<'a> {
-    health: &'a Health,
+struct HealthStream<'a> {
+    health: &'a DeviceHealthCache,
     key: (String, u64),
     /// Each report with the time at which it expires.
     devices: BTreeMap<DeviceName, (DeviceHealth, Instant)>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Response {
+struct WatchResourcesResponse {
     #[prost(message, repeated, tag = "1")]
-    devices: Vec<Report>,
+    devices: Vec<DeviceHealthMessage>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Report {
+struct DeviceHealthMessage {
     #[prost(message, optional, tag = "1")]
-    device: Option<Identifier>,
+    device: Option<DeviceIdentifier>,
     #[prost(int32, tag = "2")]
     health: i32,
     #[prost(int64, tag = "4")]
@@ -63,14 +63,14 @@ struct Report {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Identifier {
+struct DeviceIdentifier {
     #[prost(string, tag = "1")]
     pool: String,
     #[prost(string, tag = "2")]
     name: String,
 }
 
-impl Health {
+impl DeviceHealthCache {
     /// The health of a device, from the newest stream that reports it.
     pub fn of(&self, driver: &str, device: &DeviceName) -> DeviceHealth {
         let reports = self.reports.borrow();
@@ -87,13 +87,13 @@ impl Health {
         }
     }
 
-    fn stream(&self, driver: &str) -> Stream<'_> {
+    fn stream(&self, driver: &str) -> HealthStream<'_> {
         let key = (driver.to_owned(), self.streams.fetch_add(1, Ordering::Relaxed));
-        Stream { health: self, key, devices: BTreeMap::new() }
+        HealthStream { health: self, key, devices: BTreeMap::new() }
     }
 }
 
-impl Stream<'_> {
+impl HealthStream<'_> {
     async fn read(mut self, channel: Channel) -> Result<(), tonic::Status> {
         let mut responses = grpc::server_streaming(channel, METHOD, Vec::new()).await?;
         loop {
@@ -105,16 +105,16 @@ impl Stream<'_> {
             let response = match next.transpose()? {
                 Some(Some(bytes)) => grpc::decode(bytes)?,
                 Some(None) => return Ok(()),
-                None => Response::default(),
+                None => WatchResourcesResponse::default(),
             };
             self.update(response, Instant::now());
         }
     }
 
     /// Adds new reports and removes expired ones. A report that only repeats the last one wakes no pod.
-    fn update(&mut self, response: Response, now: Instant) {
-        for Report { device, health, valid_seconds, mut message } in response.devices {
-            let Identifier { pool, name } = device.unwrap_or_default();
+    fn update(&mut self, response: WatchResourcesResponse, now: Instant) {
+        for DeviceHealthMessage { device, health, valid_seconds, mut message } in response.devices {
+            let DeviceIdentifier { pool, name } = device.unwrap_or_default();
             let health = match health {
                 1 => "Healthy",
                 2 => "Unhealthy",
@@ -142,7 +142,7 @@ impl Stream<'_> {
     }
 }
 
-impl Drop for Stream<'_> {
+impl Drop for HealthStream<'_> {
     fn drop(&mut self) {
         self.health.reports.send_if_modified(|all| all.remove(&self.key).is_some());
     }
@@ -152,21 +152,24 @@ impl Drop for Stream<'_> {
 mod tests {
     use super::*;
 
-    fn response(health: i32, valid_seconds: i64, message: &str) -> Response {
-        let device = Some(Identifier { pool: "p".into(), name: "d".into() });
-        Response { devices: vec![Report { device, health, valid_seconds, message: message.into() }] }
+    fn response(health: i32, valid_seconds: i64, message: &str) -> WatchResourcesResponse {
+        let device = Some(DeviceIdentifier { pool: "p".into(), name: "d".into() });
+        WatchResourcesResponse {
+            devices: vec![DeviceHealthMessage { device, health, valid_seconds, message: message.into() }],
+        }
     }
 
     #[test]
     fn a_report_holds_until_it_expires_or_its_stream_ends() {
-        let (health, start, device) = (Health::default(), Instant::now(), ("p".to_owned(), "d".to_owned()));
+        let (health, start, device) =
+            (DeviceHealthCache::default(), Instant::now(), ("p".to_owned(), "d".to_owned()));
         let mut stream = health.stream("x.io");
         for (second, response, expected) in [
             (0, response(1, 0, ""), "Healthy"),
-            (29, Response::default(), "Healthy"),
-            (30, Response::default(), "Unknown"),
+            (29, WatchResourcesResponse::default(), "Healthy"),
+            (30, WatchResourcesResponse::default(), "Unknown"),
             (40, response(2, 100, ""), "Unhealthy"),
-            (139, Response::default(), "Unhealthy"),
+            (139, WatchResourcesResponse::default(), "Unhealthy"),
         ] {
             stream.update(response, start + Duration::from_secs(second));
             assert_eq!(health.of("x.io", &device).0, expected, "{second}");
@@ -183,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_long_message_is_shortened_and_a_repeated_one_wakes_no_pod() {
-        let (health, now) = (Health::default(), Instant::now());
+        let (health, now) = (DeviceHealthCache::default(), Instant::now());
         let mut stream = health.stream("x.io");
         stream.update(response(2, 0, &"°".repeat(600)), now);
         assert_eq!(health.of("x.io", &("p".into(), "d".into())).1, "°".repeat(510) + "...");

@@ -10,7 +10,7 @@ use proto::plugins::Identity;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-use super::health::Health;
+use super::health::DeviceHealthCache;
 use crate::grpc;
 use crate::runtime::RuntimeError;
 
@@ -27,7 +27,7 @@ pub(super) const ARRIVAL_MAX: Duration = Duration::from_secs(3);
 
 /// The reason why a call to a plugin has failed.
 #[derive(Debug, thiserror::Error)]
-pub enum CallError {
+pub enum PluginCallError {
     /// The plugin has refused the call or has not answered. The call may still have had an effect.
     #[error(transparent)]
     Rpc(RuntimeError),
@@ -36,19 +36,19 @@ pub enum CallError {
     Decode(String),
 }
 
-impl From<CallError> for String {
-    fn from(error: CallError) -> String {
+impl From<PluginCallError> for String {
+    fn from(error: PluginCallError) -> String {
         error.to_string()
     }
 }
 
 /// A connection that is opened when it is needed.
 #[derive(Clone)]
-pub struct Socket(pub(crate) Channel);
+pub struct PluginSocket(pub(crate) Channel);
 
-impl Socket {
-    pub(crate) fn at(path: &Path) -> Socket {
-        Socket(grpc::unix(path.to_owned()))
+impl PluginSocket {
+    pub(crate) fn at(path: &Path) -> PluginSocket {
+        PluginSocket(grpc::unix(path.to_owned()))
     }
 
     /// Calls a method of the plugin.
@@ -56,21 +56,25 @@ impl Socket {
         &self,
         method: &'static str,
         request: &impl Message,
-    ) -> Result<A, CallError> {
+    ) -> Result<A, PluginCallError> {
         grpc::decode(self.send(method, request.encode_to_vec()).await?)
-            .map_err(|status| CallError::Decode(status.message().to_owned()))
+            .map_err(|status| PluginCallError::Decode(status.message().to_owned()))
     }
 
-    fn send(&self, method: &'static str, request: Vec<u8>) -> BoxFuture<'static, Result<Bytes, CallError>> {
+    fn send(
+        &self,
+        method: &'static str,
+        request: Vec<u8>,
+    ) -> BoxFuture<'static, Result<Bytes, PluginCallError>> {
         let answer = grpc::unary(self.0.clone(), method, request, CALL_MAX);
-        Box::pin(async move { answer.await.map_err(|status| CallError::Rpc(status.into())) })
+        Box::pin(async move { answer.await.map_err(|status| PluginCallError::Rpc(status.into())) })
     }
 }
 
 #[derive(Clone)]
-pub struct Plugin {
+pub struct RegisteredPlugin {
     pub identity: Identity,
-    pub socket: Socket,
+    pub socket: PluginSocket,
     /// The socket through which it has registered.
     pub(crate) origin: PathBuf,
 }
@@ -78,17 +82,17 @@ pub struct Plugin {
 /// The plugins in the order of their registration. While one is upgraded, two have the same name. The second field has what
 /// they report about their devices.
 #[derive(Default)]
-pub struct Registry(pub(crate) watch::Sender<Vec<Plugin>>, Health);
+pub struct PluginRegistry(pub(crate) watch::Sender<Vec<RegisteredPlugin>>, DeviceHealthCache);
 
-impl Registry {
+impl PluginRegistry {
     /// What the drivers for ResourceClaims report about their devices.
-    pub fn health(&self) -> &Health {
+    pub fn health(&self) -> &DeviceHealthCache {
         &self.1
     }
 
     /// The newest plugin of a kind with this name.
-    pub async fn find(&self, kind: &str, name: &str) -> Option<Plugin> {
-        let is_it = |plugin: &Plugin| plugin.identity.kind == kind && plugin.identity.name == name;
+    pub async fn find(&self, kind: &str, name: &str) -> Option<RegisteredPlugin> {
+        let is_it = |plugin: &RegisteredPlugin| plugin.identity.kind == kind && plugin.identity.name == name;
         let mut changes = self.0.subscribe();
         let all = tokio::time::timeout(ARRIVAL_MAX, changes.wait_for(|all| all.iter().any(is_it)))
             .await

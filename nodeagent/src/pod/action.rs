@@ -1,11 +1,11 @@
 //! The actions that a plan can contain.
 
-use super::kill::Kill;
-use crate::model::spec::Role;
+use super::kill::ContainerToKill;
+use crate::model::spec::ContainerType;
 
 /// One action. The executor makes no decisions of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub enum PodAction {
     /// Create directories, cgroups and volumes.
     SetUp,
     /// Create a sandbox.
@@ -21,14 +21,14 @@ pub enum Action {
     Start {
         sandbox: String,
         name: String,
-        role: Role,
+        role: ContainerType,
         /// Number of earlier containers with this name, if the runtime has any of them.
         attempt: Option<u32>,
     },
     /// Stop several containers at the same time.
-    Kill(Vec<Kill>),
+    Kill(Vec<ContainerToKill>),
     /// Stop containers whose resize demands new ones.
-    Replace(Vec<Kill>),
+    Replace(Vec<ContainerToKill>),
     /// Change the limits of running containers and of the pod's cgroup.
     Resize,
     /// Delete a container.

@@ -9,8 +9,8 @@ use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
 
 use crate::container::sysctls;
 use crate::host::facts::HostFacts;
-use crate::model::failure::{PodFailure, Reason};
-use crate::model::resources::{self, Totals};
+use crate::model::failure::{PodFailure, PodFailureReason};
+use crate::model::resources::{self, PodTotals};
 use crate::model::spec;
 
 /// The sizes of huge pages on amd64 and arm64.
@@ -25,7 +25,7 @@ const HUGE_PAGES: [&str; 6] = [
 
 /// The capacity of the node.
 #[derive(Debug, Clone, Copy)]
-pub struct Capacity {
+pub struct NodeCapacity {
     /// Thousandths of a core.
     pub cpu: i128,
     pub memory: i128,
@@ -35,7 +35,8 @@ pub struct Capacity {
 
 /// Rejects a pod that sets kernel parameters which are neither safe nor `allowed`.
 pub fn admit_sysctls(pod: &Pod, allowed: &[String]) -> Result<(), PodFailure> {
-    sysctls::forbidden(pod, allowed).map_or(Ok(()), |message| Err(refusal(Reason::SysctlForbidden, message)))
+    sysctls::forbidden(pod, allowed)
+        .map_or(Ok(()), |message| Err(refusal(PodFailureReason::SysctlForbidden, message)))
 }
 
 /// Rejects a pod whose node selector or required node affinity does not match the node.
@@ -56,7 +57,7 @@ pub fn admit_taints(pod: &Pod, taints: &[Taint]) -> Result<(), PodFailure> {
         return Ok(());
     }
     let message = "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
-    Err(refusal(Reason::TaintToleration, message.into()))
+    Err(refusal(PodFailureReason::TaintToleration, message.into()))
 }
 
 fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
@@ -87,21 +88,21 @@ pub fn admit_storage(pod: &Pod, others: &[Arc<Pod>], facts: &HostFacts) -> Resul
 
 fn wrong_node() -> PodFailure {
     let message = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
-    refusal(Reason::NodeAffinity, message.into())
+    refusal(PodFailureReason::NodeAffinity, message.into())
 }
 
 /// Rejects a pod whose node selector does not match the node, or that does not fit beside the accepted pods.
 pub fn admit<'a>(
     pod: &Pod,
     others: impl IntoIterator<Item = &'a Pod>,
-    capacity: Capacity,
+    capacity: NodeCapacity,
     labels: &std::collections::BTreeMap<String, String>,
 ) -> Result<(), PodFailure> {
     let selector = spec::spec(pod).node_selector.iter().flatten();
     if selector.into_iter().any(|(key, value)| labels.get(key) != Some(value)) {
         return Err(wrong_node());
     }
-    let mut used = Totals::default();
+    let mut used = PodTotals::default();
     let mut count = 0;
     let mut has_free_ports = true;
     for other in others {
@@ -124,7 +125,7 @@ pub fn admit<'a>(
     if !has_free_ports {
         let message =
             "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
-        return Err(refusal(Reason::NodePorts, message.into()));
+        return Err(refusal(PodFailureReason::NodePorts, message.into()));
     }
     Ok(())
 }
@@ -151,10 +152,10 @@ fn out_of(resource: &'static str, wanted: i128, used: i128, capacity: i128) -> P
     let message = format!(
         "Node didn't have enough resource: {resource}, requested: {wanted}, used: {used}, capacity: {capacity}"
     );
-    refusal(Reason::OutOf(resource), message)
+    refusal(PodFailureReason::OutOf(resource), message)
 }
 
-fn refusal(reason: Reason, message: String) -> PodFailure {
+fn refusal(reason: PodFailureReason, message: String) -> PodFailure {
     PodFailure { reason, message }
 }
 
@@ -171,7 +172,7 @@ mod tests {
 
     #[test]
     fn requests_are_added_up() {
-        let capacity = Capacity { cpu: 2000, memory: 1 << 30, pods: 3 };
+        let capacity = NodeCapacity { cpu: 2000, memory: 1 << 30, pods: 3 };
         let none = std::collections::BTreeMap::new();
         let others = [pod("1"), pod("500m")];
         assert_eq!(admit(&pod("500m"), &others, capacity, &none), Ok(()));
@@ -203,7 +204,7 @@ mod tests {
             .expect("a valid pod")
         };
         let none = std::collections::BTreeMap::new();
-        let capacity = Capacity { cpu: 2000, memory: 1 << 30, pods: 3 };
+        let capacity = NodeCapacity { cpu: 2000, memory: 1 << 30, pods: 3 };
         let others = [pod("127.0.0.1", "TCP", 80), pod("", "UDP", 53)];
         for accepted in [pod("127.0.0.2", "TCP", 80), pod("127.0.0.1", "UDP", 80), pod("", "TCP", 53)] {
             assert_eq!(admit(&accepted, &others, capacity, &none), Ok(()));
@@ -226,7 +227,7 @@ mod tests {
             huge_pages: [("hugepages-2Mi".into(), 10)].into(),
             ..HostFacts::default()
         };
-        let capacity = Capacity { cpu: 0, memory: 10, pods: 3 };
+        let capacity = NodeCapacity { cpu: 0, memory: 10, pods: 3 };
         for name in ["memory", "ephemeral-storage", "hugepages-2Mi"] {
             let other = Arc::new(requesting(name, "6"));
             let reason = |amount| {
@@ -237,7 +238,7 @@ mod tests {
                     .err()
                     .map(|why| why.reason)
             };
-            assert_eq!((reason("4"), reason("5")), (None, Some(Reason::OutOf(name))));
+            assert_eq!((reason("4"), reason("5")), (None, Some(PodFailureReason::OutOf(name))));
         }
     }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 
-use crate::model::resources::{self, Qos};
+use crate::model::resources::{self, QosClass};
 use crate::model::spec;
 
 /// The pods with a resize that waits, by uid.
@@ -64,7 +64,7 @@ impl PendingResizes {
             let grows =
                 after.cpu_request > before.cpu_request || after.memory_request > before.memory_request;
             let priority = spec::spec(&wanted.pod).priority.unwrap_or(0);
-            (grows, Reverse(priority), resources::qos(&wanted.pod) != Qos::Guaranteed, wanted.age)
+            (grows, Reverse(priority), resources::qos(&wanted.pod) != QosClass::Guaranteed, wanted.age)
         });
         all.into_iter().map(|wanted| wanted.pod.clone()).collect()
     }

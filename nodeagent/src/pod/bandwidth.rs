@@ -7,18 +7,18 @@ use std::ops::RangeInclusive;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::events::Severity;
+use crate::context::AgentContext;
+use crate::events::EventType;
 use crate::model::spec;
-use crate::runtime::report::Report;
+use crate::runtime::report::RuntimeReport;
 use crate::runtime::shaping;
-use crate::shared::Shared;
 
 const ANNOTATIONS: [&str; 2] = ["kubernetes.io/ingress-bandwidth", "kubernetes.io/egress-bandwidth"];
 /// The bits per second that runtimes accept.
 const RATES: RangeInclusive<i64> = 1_000..=1_000_000_000_000_000;
 
 /// Checks the annotations before a sandbox is created. containerd could not remove a sandbox with an invalid one.
-pub async fn check(shared: &Shared, pod: &Pod) -> Result<(), String> {
+pub async fn check(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
     let Some(name) = ANNOTATIONS.into_iter().find(|name| spec::annotation(pod, name).is_some()) else {
         return Ok(());
     };
@@ -28,7 +28,7 @@ pub async fn check(shared: &Shared, pod: &Pod) -> Result<(), String> {
     } else {
         validate(pod)?;
         // The status that the agent has may be older than the last change of the CNI configuration.
-        match Report::of(&shared.runtime.status().await.unwrap_or_default()).limits_bandwidth {
+        match RuntimeReport::of(&shared.runtime.status().await.unwrap_or_default()).limits_bandwidth {
             Some(true) => return Ok(()),
             _ if shared.options.cni_conf_dir.is_some() && !shaping::missing_modules().is_empty() => {
                 let modules = shaping::missing_modules().join(", ");
@@ -48,7 +48,7 @@ pub async fn check(shared: &Shared, pod: &Pod) -> Result<(), String> {
         }
     };
     let message = format!("The node cannot guarantee the limit in {name}: {why}");
-    shared.recorder.pod(pod, Severity::Warning, "BandwidthNotLimited", message);
+    shared.recorder.pod(pod, EventType::Warning, "BandwidthNotLimited", message);
     Ok(())
 }
 

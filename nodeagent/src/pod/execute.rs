@@ -2,22 +2,22 @@
 
 use jiff::Timestamp;
 
-use super::action::Action;
-use super::memory::Volumes;
-use super::round::{ActionFailed, Round, START_RETRY, Update};
+use super::action::PodAction;
+use super::pod_sync::{ActionFailed, PodSync, START_RETRY, WorkerUpdate};
+use super::worker_state::VolumeSetupState;
 use super::{bandwidth, isolation, resize, start, stop};
 use crate::container::sandbox;
-use crate::events::Severity;
+use crate::events::EventType;
 use crate::hardware::claims;
-use crate::hardware::grant::{self, Denial};
-use crate::logs::remains;
-use crate::model::resources::{self, Totals};
+use crate::hardware::grant::{self, HardwareError};
+use crate::logs::cleanup;
+use crate::model::resources::{self, PodTotals};
 use crate::model::spec;
-use crate::model::waiting::Waiting;
+use crate::model::waiting::ContainerWaiting;
 use crate::volumes;
 
 /// Executes the actions in order, until one fails or the round is cancelled.
-pub async fn run(round: Round, actions: Vec<Action>) -> Result<(), ActionFailed> {
+pub async fn run(round: PodSync, actions: Vec<PodAction>) -> Result<(), ActionFailed> {
     for action in actions {
         if round.cancelled.is_cancelled() {
             return Ok(());
@@ -27,40 +27,41 @@ pub async fn run(round: Round, actions: Vec<Action>) -> Result<(), ActionFailed>
     Ok(())
 }
 
-impl Round {
-    async fn act(&self, action: Action) -> Result<(), ActionFailed> {
+impl PodSync {
+    async fn act(&self, action: PodAction) -> Result<(), ActionFailed> {
         match action {
-            Action::SetUp => self.set_up().await,
-            Action::RunSandbox { attempt } => self.run_sandbox(attempt).await,
-            Action::StopSandbox { id } => {
+            PodAction::SetUp => self.set_up().await,
+            PodAction::RunSandbox { attempt } => self.run_sandbox(attempt).await,
+            PodAction::StopSandbox { id } => {
                 self.checked("stop sandbox", self.shared.runtime.stop_sandbox(id)).await
             }
-            Action::RemoveSandbox { id } => {
+            PodAction::RemoveSandbox { id } => {
                 self.checked("remove sandbox", self.shared.runtime.remove_sandbox(id)).await
             }
-            Action::Start { sandbox, name, role, attempt } => {
+            PodAction::Start { sandbox, name, role, attempt } => {
                 let exists = self.observed.sandboxes.iter().any(|observed| observed.id == sandbox);
                 assert!(exists, "containers start only in an observed sandbox");
                 start::start(self, sandbox, &name, role, attempt).await;
                 Ok(())
             }
-            Action::Kill(kills) => stop::kill_all(self, &kills).await,
-            Action::Replace(kills) => {
+            PodAction::Kill(kills) => stop::kill_all(self, &kills).await,
+            PodAction::Replace(kills) => {
                 for kill in &kills {
-                    self.send(Update::Replaced(kill.id.clone()));
+                    self.send(WorkerUpdate::Replaced(kill.id.clone()));
                     // An exit code of zero must not look like the end of the pod.
-                    let waiting = Waiting { reason: "ContainerCreating".into(), message: String::new() };
-                    self.send(Update::Waiting(kill.name.clone(), Some(waiting)));
+                    let waiting =
+                        ContainerWaiting { reason: "ContainerCreating".into(), message: String::new() };
+                    self.send(WorkerUpdate::Waiting(kill.name.clone(), Some(waiting)));
                 }
                 stop::kill_all(self, &kills).await
             }
-            Action::Resize => {
+            PodAction::Resize => {
                 resize::run(self).await;
                 Ok(())
             }
-            Action::Remove { id } => self.remove_container(&id).await,
-            Action::TearDown => self.tear_down().await,
-            Action::RemoveDirectories => self.remove_directories(),
+            PodAction::Remove { id } => self.remove_container(&id).await,
+            PodAction::TearDown => self.tear_down().await,
+            PodAction::RemoveDirectories => self.remove_directories(),
         }
     }
 
@@ -98,8 +99,8 @@ impl Round {
         };
         if let Err(error) = created {
             let message = format!("error making pod data directories: {error}");
-            self.shared.recorder.pod(pod, Severity::Warning, "Failed", message);
-            self.send(Update::Volumes(self.memory.volumes.after_failure(self.now())));
+            self.shared.recorder.pod(pod, EventType::Warning, "Failed", message);
+            self.send(WorkerUpdate::Volumes(self.memory.volumes.after_failure(self.now())));
             return Ok(());
         }
         // The handler is recorded now, so that a pod of an earlier agent restarts without the API server.
@@ -113,23 +114,23 @@ impl Round {
             return Ok(());
         }
         let downward_values = self.shared.downward_values(pod, &self.ips());
-        let context = volumes::Context {
+        let context = volumes::VolumeSetupContext {
             shared: &self.shared,
             pod_dir: &pod_dir,
             downward_values: &downward_values,
             now: self.now(),
         };
         match self.unless_cancelled(volumes::set_up(context, pod)).await {
-            Some(Ok(())) => {
-                self.send(Update::Volumes(Volumes::Ready { count: spec::needed_volumes(pod).count() }))
-            }
+            Some(Ok(())) => self.send(WorkerUpdate::Volumes(VolumeSetupState::Ready {
+                count: spec::needed_volumes(pod).count(),
+            })),
             Some(Err(failure)) => {
-                self.shared.recorder.pod(pod, Severity::Warning, "FailedMount", failure.to_string());
+                self.shared.recorder.pod(pod, EventType::Warning, "FailedMount", failure.to_string());
                 if failure.is_attach_limit() && self.observed.running().next().is_none() {
-                    self.send(Update::AttachLimit(failure.to_string()));
+                    self.send(WorkerUpdate::AttachLimit(failure.to_string()));
                 }
-                self.send(Update::Volumes(match failure.is_locked() {
-                    true => Volumes::while_locked(self.now()),
+                self.send(WorkerUpdate::Volumes(match failure.is_locked() {
+                    true => VolumeSetupState::while_locked(self.now()),
                     false => self.memory.volumes.after_failure(self.now()),
                 }));
             }
@@ -147,14 +148,16 @@ impl Round {
                     ("FailedPrepareDynamicResources", format!("Failed to prepare dynamic resources: {why}"))
                 }
             },
-            Err(Denial::Retry(why)) => ("FailedAllocation", format!("Failed to allocate resources: {why}")),
-            Err(Denial::Locality) => {
-                self.send(Update::Misplaced);
+            Err(HardwareError::Retry(why)) => {
+                ("FailedAllocation", format!("Failed to allocate resources: {why}"))
+            }
+            Err(HardwareError::Locality) => {
+                self.send(WorkerUpdate::Misplaced);
                 return false;
             }
         };
-        self.shared.recorder.pod(&self.pod, Severity::Warning, reason, message);
-        self.send(Update::Volumes(self.memory.volumes.after_failure(self.now())));
+        self.shared.recorder.pod(&self.pod, EventType::Warning, reason, message);
+        self.send(WorkerUpdate::Volumes(self.memory.volumes.after_failure(self.now())));
         false
     }
 
@@ -162,13 +165,13 @@ impl Round {
     async fn create_cgroup(&self) -> std::io::Result<()> {
         let is_new = self.observed.containers.is_empty();
         let cgroups = &self.shared.cgroups;
-        let size = if is_new { resources::totals(&self.pod) } else { Totals::default() };
+        let size = if is_new { resources::totals(&self.pod) } else { PodTotals::default() };
         if is_new {
             cgroups.set(&self.pod).await?
         } else {
             cgroups.raise(&self.pod).await?
         }
-        self.send(Update::PodSized(size));
+        self.send(WorkerUpdate::PodSized(size));
         Ok(())
     }
 
@@ -177,7 +180,7 @@ impl Round {
         options.metrics.user_namespace(pod, false);
         if attempt > 0 {
             let message = "Pod sandbox changed, it will be killed and re-created.";
-            self.shared.recorder.pod(pod, Severity::Normal, "SandboxChanged", message);
+            self.shared.recorder.pod(pod, EventType::Normal, "SandboxChanged", message);
         }
         let isolation = match bandwidth::check(&self.shared, pod).await {
             Ok(()) => isolation::of(&self.shared, pod, &self.observed).await,
@@ -188,7 +191,7 @@ impl Round {
                 isolation.is_pause_confined = crate::pause::is_built_in(self.shared.runtime.as_ref()).await;
                 let dns = self.dns();
                 for (reason, message) in dns.warnings {
-                    self.shared.recorder.pod(pod, Severity::Warning, reason, message);
+                    self.shared.recorder.pod(pod, EventType::Warning, reason, message);
                 }
                 let cgroup_parent = self.shared.cgroups.parent(pod);
                 let config = sandbox::config(pod, attempt, dns.config, cgroup_parent, &isolation, options);
@@ -198,12 +201,12 @@ impl Round {
             Err(why) => Err(why),
         };
         match created {
-            Ok(_) => self.send(Update::SandboxRetry(None)),
+            Ok(_) => self.send(WorkerUpdate::SandboxRetry(None)),
             Err(error) => {
                 options.metrics.user_namespace(pod, true);
                 let message = format!("Failed to create pod sandbox: {error}");
-                self.shared.recorder.pod(pod, Severity::Warning, "FailedCreatePodSandBox", message);
-                self.send(Update::SandboxRetry(Some(self.now() + START_RETRY)));
+                self.shared.recorder.pod(pod, EventType::Warning, "FailedCreatePodSandBox", message);
+                self.send(WorkerUpdate::SandboxRetry(Some(self.now() + START_RETRY)));
             }
         }
         Ok(())
@@ -230,7 +233,7 @@ impl Round {
         self.checked("release image volumes", Box::pin(released)).await?;
         self.shared.cgroups.remove(&self.pod).await;
         self.shared.objects.forget(spec::uid(&self.pod));
-        self.send(Update::TornDown);
+        self.send(WorkerUpdate::TornDown);
         Ok(())
     }
 
@@ -238,7 +241,7 @@ impl Round {
         // Deleting through a mount would destroy data that does not belong to the pod.
         assert!(self.memory.torn_down, "directories are removed only after the volumes are unmounted");
         let (options, pod) = (&self.shared.options, &self.pod);
-        remains::remove_logs(options, spec::uid(pod));
+        cleanup::remove_logs(options, spec::uid(pod));
         let removed = volumes::remove(&options.pod_dir(spec::uid(pod)));
         if let Err(error) = removed {
             tracing::warn!(pod = spec::full_name(pod), %error, "failed to remove pod directory");
@@ -261,7 +264,7 @@ impl Round {
             .filter(|run| run.attempt > removed.attempt || run.is_running())
             .map(|run| run.attempt)
             .collect();
-        remains::remove_runs(&self.shared.options, &self.pod, &removed.name, newest, &existing);
+        cleanup::remove_runs(&self.shared.options, &self.pod, &removed.name, newest, &existing);
         Ok(())
     }
 }

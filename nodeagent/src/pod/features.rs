@@ -5,7 +5,7 @@
 use k8s_openapi::api::core::v1::{AppArmorProfile, Pod};
 
 use crate::container::security;
-use crate::model::failure::{PodFailure, Reason};
+use crate::model::failure::{PodFailure, PodFailureReason};
 use crate::model::spec;
 
 /// The label that selects the operating system.
@@ -27,24 +27,24 @@ pub fn has_app_armor() -> bool {
 
 /// Returns upstream's reason and message if the node cannot run the pod as it asks.
 pub fn refusal(pod: &Pod, supported: NodeFeatures) -> Option<PodFailure> {
-    let refuse = |reason: Reason, message: String| Some(PodFailure { reason, message });
+    let refuse = |reason: PodFailureReason, message: String| Some(PodFailure { reason, message });
     let of_label = pod.metadata.labels.as_ref().and_then(|labels| labels.get(OS_LABEL));
     if of_label.is_some_and(|name| name != "linux") {
         let message = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
-        return refuse(Reason::PodOsSelectorNodeLabelDoesNotMatch, message.to_owned());
+        return refuse(PodFailureReason::PodOsSelectorNodeLabelDoesNotMatch, message.to_owned());
     }
     if spec::spec(pod).os.as_ref().is_some_and(|os| os.name != "linux") {
         let message = "Failed to admit pod as the OS field doesn't match node OS";
-        return refuse(Reason::PodOsNotSupported, message.to_owned());
+        return refuse(PodFailureReason::PodOsNotSupported, message.to_owned());
     }
     let context = spec::spec(pod).security_context.as_ref();
     let policy = context.and_then(|context| context.supplemental_groups_policy.as_deref());
     if policy == Some("Strict") && !supported.strict_groups {
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
-        return refuse(Reason::SupplementalGroupsPolicyNotSupported, message.to_owned());
+        return refuse(PodFailureReason::SupplementalGroupsPolicyNotSupported, message.to_owned());
     }
     if let Some(why) = app_armor(pod, supported.app_armor) {
-        return refuse(Reason::AppArmor, format!("Cannot enforce AppArmor: {why}"));
+        return refuse(PodFailureReason::AppArmor, format!("Cannot enforce AppArmor: {why}"));
     }
     None
 }

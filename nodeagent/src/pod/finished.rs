@@ -2,22 +2,23 @@
 
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 
-use super::memory::Memory;
-use crate::model::observed::{Observed, State};
-use crate::model::spec::{self, Role};
+use super::worker_state::WorkerState;
+use crate::model::observed::{RuntimeContainerState, RuntimePod};
+use crate::model::spec::{self, ContainerType};
 
 /// Whether the work of the pod is done: all main containers have ended, or an init container has failed, and none of them
 /// restarts. Sidecars then end as well.
-pub(super) fn has_finished(pod: &Pod, observed: &Observed, memory: &Memory) -> bool {
+pub(super) fn has_finished(pod: &Pod, observed: &RuntimePod, memory: &WorkerState) -> bool {
     let exit_code = |role, container: &Spec| {
         let latest = observed.latest(&container.name)?;
-        let is_final = latest.state == State::Exited
+        let is_final = latest.state == RuntimeContainerState::Exited
             && !memory.starting.contains(&container.name)
             && !spec::restarts(pod, role, container, latest.exit_code);
         is_final.then_some(latest.exit_code)
     };
     let inits = spec::init_containers(pod).iter().filter(|container| !spec::is_sidecar(container));
-    let has_failed = |container: &Spec| exit_code(Role::Init, container).is_some_and(|code| code != 0);
-    spec::main_containers(pod).iter().all(|container| exit_code(Role::Main, container).is_some())
+    let has_failed =
+        |container: &Spec| exit_code(ContainerType::Init, container).is_some_and(|code| code != 0);
+    spec::main_containers(pod).iter().all(|container| exit_code(ContainerType::Main, container).is_some())
         || inits.into_iter().any(has_failed)
 }

@@ -6,8 +6,8 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::{Container, ImageVolumeSource};
 use proto::cri::{Image, ImageSpec};
 
+use super::pod_sync::PodSync;
 use super::pull;
-use super::round::Round;
 use crate::images::RequiredImage;
 use crate::model::spec;
 use crate::volumes::{self, image};
@@ -19,7 +19,7 @@ pub type RuntimeMounts = BTreeMap<String, ImageSpec>;
 
 /// Pulls the images of the container's volumes whose files are not mounted yet. Returns `None` if the container has to
 /// wait; the worker then knows the reason.
-pub async fn pull(round: &Round, container: &Container) -> Option<PulledImages> {
+pub async fn pull(round: &PodSync, container: &Container) -> Option<PulledImages> {
     let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
     let mut pulled = PulledImages::new();
     for (volume, source) in used(round, container) {
@@ -42,7 +42,7 @@ pub async fn pull(round: &Round, container: &Container) -> Option<PulledImages> 
 }
 
 /// Mounts the files of pulled images in the pod's directory. Returns the images that the runtime mounts itself.
-pub async fn mount(round: &Round, pulled: &PulledImages) -> Result<RuntimeMounts, String> {
+pub async fn mount(round: &PodSync, pulled: &PulledImages) -> Result<RuntimeMounts, String> {
     let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
     let mut by_runtime = RuntimeMounts::new();
     let volumes = spec::spec(&round.pod).volumes.iter().flatten();
@@ -63,7 +63,7 @@ pub async fn mount(round: &Round, pulled: &PulledImages) -> Result<RuntimeMounts
 }
 
 /// Returns whether the files are mounted at `path`.
-async fn mount_one(round: &Round, volume: &str, pulled: &Image, path: &Path) -> Result<bool, String> {
+async fn mount_one(round: &PodSync, volume: &str, pulled: &Image, path: &Path) -> Result<bool, String> {
     let failed = |error: String| format!("ImageVolumeMountFailed: volume {volume:?}: {error}");
     let key = image::key(spec::uid(&round.pod), volume);
     let files = round.shared.runtime.image_files(pulled.id.clone(), key).await;
@@ -74,7 +74,7 @@ async fn mount_one(round: &Round, volume: &str, pulled: &Image, path: &Path) -> 
 }
 
 fn used<'a>(
-    round: &'a Round,
+    round: &'a PodSync,
     container: &'a Container,
 ) -> impl Iterator<Item = (&'a k8s_openapi::api::core::v1::Volume, &'a ImageVolumeSource)> {
     let mounts = container.volume_mounts.as_deref().unwrap_or_default();

@@ -7,18 +7,18 @@ use std::io::Write as _;
 use std::path::Path;
 use std::sync::Mutex;
 
-use ::runtime::Resource;
-use ::runtime::failure::is_not_found;
+use ::controller_runtime::ResourceType;
+use ::controller_runtime::failure::is_not_found;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 
-use crate::container::isolation::Isolation;
+use crate::container::isolation::PodIsolation;
 use crate::container::security::IDS_PER_POD;
-use crate::model::observed::Observed;
+use crate::context::AgentContext;
+use crate::model::observed::RuntimePod;
 use crate::model::spec;
 use crate::request;
-use crate::shared::Shared;
 
 /// The file with the ids of a pod, in its directory. Name and content are upstream's, so that a node can be taken over.
 const FILE: &str = "userns";
@@ -28,7 +28,7 @@ const HANDLER_FILE: &str = "runtime-handler";
 static ASSIGNING: Mutex<()> = Mutex::new(());
 
 /// Returns the isolation of a pod, or the reason why the node cannot provide it.
-pub async fn of(shared: &Shared, pod: &Pod, observed: &Observed) -> Result<Isolation, String> {
+pub async fn of(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Result<PodIsolation, String> {
     let handler = handler(shared, pod, observed).await?;
     let (namespaces, recursive_read_only) = {
         let support = shared.support.read().expect("no panic while held");
@@ -43,7 +43,7 @@ pub async fn of(shared: &Shared, pod: &Pod, observed: &Observed) -> Result<Isola
         }
         _ => None,
     };
-    Ok(Isolation { handler, first_user, recursive_read_only, is_pause_confined: false })
+    Ok(PodIsolation { handler, first_user, recursive_read_only, is_pause_confined: false })
 }
 
 fn unsupported(handler: &str) -> String {
@@ -56,7 +56,7 @@ fn unsupported(handler: &str) -> String {
 
 /// Returns the handler of the pod's runtime class; that of the runtime has an empty name. A pod keeps its handler once it has
 /// a container, and then restarts without the API server. Until then, users can replace a wrong class.
-pub async fn handler(shared: &Shared, pod: &Pod, observed: &Observed) -> Result<String, String> {
+pub async fn handler(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Result<String, String> {
     let Some(name) = spec::spec(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
         return Ok(String::new());
     };
@@ -66,7 +66,7 @@ pub async fn handler(shared: &Shared, pod: &Pod, observed: &Observed) -> Result<
     if let Some(handler) = recorded.strip_suffix('\n').filter(|_| !observed.containers.is_empty()) {
         return Ok(handler.to_owned());
     }
-    let (client, classes) = (shared.objects.client(), Resource::of::<RuntimeClass>());
+    let (client, classes) = (shared.objects.client(), ResourceType::of::<RuntimeClass>());
     let class = request::within(request::SHORT, client.get::<RuntimeClass>(&classes, "", name)).await;
     let handler = class.map(|class| class.handler).map_err(|error| match is_not_found(&error) {
         true => format!("runtimeclass.node.k8s.io {name:?} not found"),

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 
-use super::memory::FailedProbe;
-use crate::model::observed::{Container, Observed};
+use super::worker_state::FailedProbe;
+use crate::model::observed::{ObservedContainer, RuntimePod};
 use crate::model::spec;
 
 /// Longest grace period, 68 years. The API allows periods that fit neither into a gRPC timeout nor into the runtime's clock.
@@ -18,20 +18,20 @@ const GRACE_SECONDS_MAX: i64 = i32::MAX as i64;
 
 /// A container to stop.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kill {
+pub struct ContainerToKill {
     pub id: String,
     pub name: String,
     /// Message of the event.
     pub message: String,
     /// The reason, which decides about the grace period.
-    pub cause: Cause,
+    pub cause: KillReason,
     /// Ids of the containers that end before this one gets its stop signal, if the grace period is long enough.
     pub after: Vec<String>,
 }
 
 /// The reason for stopping a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cause {
+pub enum KillReason {
     /// The pod ends, or the container is replaced.
     Normal,
     /// A probe failed, whose own grace period then applies.
@@ -40,24 +40,34 @@ pub enum Cause {
     Reset,
 }
 
-impl Kill {
+impl ContainerToKill {
     /// Stops one container without regard to the others.
-    pub fn new(container: &Container, message: String, cause: Cause) -> Self {
-        Kill { id: container.id.clone(), name: container.name.clone(), message, cause, after: Vec::new() }
+    pub fn new(container: &ObservedContainer, message: String, cause: KillReason) -> Self {
+        ContainerToKill {
+            id: container.id.clone(),
+            name: container.name.clone(),
+            message,
+            cause,
+            after: Vec::new(),
+        }
     }
 }
 
 /// Returns how to stop all running containers of the pod.
-pub fn all(pod: &Pod, observed: &Observed) -> Vec<Kill> {
-    let stop = |container: &Container| Kill {
+pub fn all(pod: &Pod, observed: &RuntimePod) -> Vec<ContainerToKill> {
+    let stop = |container: &ObservedContainer| ContainerToKill {
         after: predecessors(pod, observed, container),
-        ..Kill::new(container, format!("Stopping container {}", container.name), Cause::Normal)
+        ..ContainerToKill::new(
+            container,
+            format!("Stopping container {}", container.name),
+            KillReason::Normal,
+        )
     };
     observed.running().map(stop).collect()
 }
 
 /// Returns the ids of the running containers that end before this one.
-fn predecessors(pod: &Pod, observed: &Observed, container: &Container) -> Vec<String> {
+fn predecessors(pod: &Pod, observed: &RuntimePod, container: &ObservedContainer) -> Vec<String> {
     let inits = spec::init_containers(pod);
     let is_this = |init: &Spec| init.name == container.name && spec::is_sidecar(init);
     let Some(position) = inits.iter().position(is_this) else { return Vec::new() };
@@ -69,16 +79,16 @@ fn predecessors(pod: &Pod, observed: &Observed, container: &Container) -> Vec<St
 }
 
 /// Returns the time that a container has for stopping: the grace period of the deletion, or that of the failed probe.
-pub fn grace(pod: &Pod, container: Option<&Spec>, cause: Cause) -> SignedDuration {
+pub fn grace(pod: &Pod, container: Option<&Spec>, cause: KillReason) -> SignedDuration {
     let own = container.and_then(|container| match cause {
-        Cause::Normal => None,
-        Cause::Probe(FailedProbe::Liveness) => {
+        KillReason::Normal => None,
+        KillReason::Probe(FailedProbe::Liveness) => {
             container.liveness_probe.as_ref()?.termination_grace_period_seconds
         }
-        Cause::Probe(FailedProbe::Startup) => {
+        KillReason::Probe(FailedProbe::Startup) => {
             container.startup_probe.as_ref()?.termination_grace_period_seconds
         }
-        Cause::Reset => Some(0),
+        KillReason::Reset => Some(0),
     });
     let deleting = pod.metadata.deletion_grace_period_seconds.is_some();
     let seconds = own.filter(|_| !deleting).unwrap_or_else(|| spec::grace_seconds(pod));
@@ -93,7 +103,7 @@ mod tests {
     /// The grace period of the deletion counts most, then that of the probe, then that of the pod.
     #[test]
     fn grace_periods() {
-        let check = |deletion: Option<i64>, probe: Option<i64>, cause: Cause, expected: i64| {
+        let check = |deletion: Option<i64>, probe: Option<i64>, cause: KillReason, expected: i64| {
             let container = json!({"name": "a", "livenessProbe": {"terminationGracePeriodSeconds": probe}});
             let pod = json!({"metadata": {"deletionGracePeriodSeconds": deletion},
                 "spec": {"terminationGracePeriodSeconds": 60, "containers": [container]}});
@@ -101,15 +111,15 @@ mod tests {
             let found = grace(&pod, spec::main_containers(&pod).first(), cause);
             assert_eq!(found.as_secs(), expected, "{deletion:?} {probe:?} {cause:?}");
         };
-        let liveness = Cause::Probe(FailedProbe::Liveness);
-        check(None, None, Cause::Normal, 60);
-        check(None, Some(5), Cause::Normal, 60);
+        let liveness = KillReason::Probe(FailedProbe::Liveness);
+        check(None, None, KillReason::Normal, 60);
+        check(None, Some(5), KillReason::Normal, 60);
         check(None, Some(5), liveness, 5);
         check(None, Some(90), liveness, 90);
         check(None, None, liveness, 60);
-        check(None, Some(5), Cause::Probe(FailedProbe::Startup), 60);
+        check(None, Some(5), KillReason::Probe(FailedProbe::Startup), 60);
         check(Some(1), Some(5), liveness, 1);
-        check(None, Some(5), Cause::Reset, 0);
-        check(Some(i64::MAX), None, Cause::Normal, GRACE_SECONDS_MAX);
+        check(None, Some(5), KillReason::Reset, 0);
+        check(Some(i64::MAX), None, KillReason::Normal, GRACE_SECONDS_MAX);
     }
 }

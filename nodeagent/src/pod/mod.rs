@@ -20,22 +20,22 @@ mod finished;
 pub mod image_volumes;
 pub mod isolation;
 pub mod kill;
-pub mod memory;
 pub mod observe;
 pub mod phase;
 pub mod plan;
+pub mod pod_sync;
 pub mod preemption;
 pub mod pull;
 pub mod refresh;
 pub mod report;
 pub mod reset;
 pub mod resize;
-pub mod round;
 pub mod start;
 pub mod status;
 pub mod stop;
 pub mod supervisor;
 pub mod worker;
+pub mod worker_state;
 
 #[cfg(test)]
 mod plan_tests;

@@ -10,11 +10,13 @@ use proto::cri;
 
 use super::start;
 use crate::container::{NODE_LABEL, labels};
+use crate::context::AgentContext;
 use crate::logs;
-use crate::model::observed::{Container, Observed, Sandbox, State, User};
+use crate::model::observed::{
+    ObservedContainer, ObservedSandbox, ObservedUser, RuntimeContainerState, RuntimePod,
+};
 use crate::model::spec;
-use crate::runtime::{Inventory, Runtime, RuntimeError};
-use crate::shared::Shared;
+use crate::runtime::{ContainerRuntime, RuntimeError, RuntimeInventory};
 
 /// Longest termination message, in bytes; upstream's limit.
 const MESSAGE_MAX: usize = 4096;
@@ -27,13 +29,17 @@ const FALLBACK_MAX: usize = 2048;
 
 /// Details that cannot have changed since the last observation.
 #[derive(Debug, Default)]
-pub struct Cache {
-    containers: BTreeMap<String, Container>,
-    sandboxes: BTreeMap<String, Sandbox>,
+pub struct RuntimeStatusCache {
+    containers: BTreeMap<String, ObservedContainer>,
+    sandboxes: BTreeMap<String, ObservedSandbox>,
 }
 
 /// Observes one pod. Requests details only of containers and sandboxes whose state has changed.
-pub async fn observe(shared: &Shared, pod: &Pod, known: &mut Cache) -> Result<Observed, RuntimeError> {
+pub async fn observe(
+    shared: &AgentContext,
+    pod: &Pod,
+    known: &mut RuntimeStatusCache,
+) -> Result<RuntimePod, RuntimeError> {
     let runtime = shared.runtime.as_ref();
     let label = (labels::POD_UID.to_owned(), spec::uid(pod).to_owned());
     let inventory = runtime.inventory(label).await?;
@@ -41,7 +47,7 @@ pub async fn observe(shared: &Shared, pod: &Pod, known: &mut Cache) -> Result<Ob
     let is_ours = |labels: &std::collections::HashMap<String, String>| {
         labels.get(NODE_LABEL).map_or(is_left, |node| *node == shared.options.node_name)
     };
-    let mut observed = Observed::default();
+    let mut observed = RuntimePod::default();
     for item in inventory.sandboxes.into_iter().filter(|item| is_ours(&item.labels)) {
         observed.sandboxes.extend(sandbox(runtime, item, known).await?);
     }
@@ -57,7 +63,7 @@ pub async fn observe(shared: &Shared, pod: &Pod, known: &mut Cache) -> Result<Ob
 
 /// Whether something of the pod still runs that upstream's kubelet has started. Once all of it has stopped, it counts as an
 /// earlier attempt of this agent: the runtime refuses a second sandbox or container with the same number.
-fn runs_under_kubelet(inventory: &Inventory) -> bool {
+fn runs_under_kubelet(inventory: &RuntimeInventory) -> bool {
     let sandboxes =
         inventory.sandboxes.iter().filter(|item| item.state() == cri::PodSandboxState::SandboxReady);
     let containers =
@@ -67,10 +73,10 @@ fn runs_under_kubelet(inventory: &Inventory) -> bool {
 }
 
 async fn sandbox(
-    runtime: &dyn Runtime,
+    runtime: &dyn ContainerRuntime,
     item: cri::PodSandbox,
-    known: &Cache,
-) -> Result<Option<Sandbox>, RuntimeError> {
+    known: &RuntimeStatusCache,
+) -> Result<Option<ObservedSandbox>, RuntimeError> {
     let ready = item.state() == cri::PodSandboxState::SandboxReady;
     if let Some(known) = known.sandboxes.get(&item.id)
         && known.ready == ready
@@ -85,7 +91,7 @@ async fn sandbox(
     let network = status.network.unwrap_or_default();
     let further = network.additional_ips.into_iter().map(|ip| ip.ip);
     let ips = std::iter::once(network.ip).chain(further).filter(|ip| !ip.is_empty()).collect();
-    Ok(Some(Sandbox {
+    Ok(Some(ObservedSandbox {
         id: item.id,
         attempt: item.metadata.map_or(0, |metadata| metadata.attempt),
         ready,
@@ -95,11 +101,11 @@ async fn sandbox(
 }
 
 async fn container(
-    shared: &Shared,
+    shared: &AgentContext,
     pod: &Pod,
     item: cri::Container,
-    known: &Cache,
-) -> Result<Option<Container>, RuntimeError> {
+    known: &RuntimeStatusCache,
+) -> Result<Option<ObservedContainer>, RuntimeError> {
     let state = state(item.state());
     if let Some(known) = known.containers.get(&item.id).filter(|known| known.state == state) {
         return Ok(Some(known.clone()));
@@ -109,7 +115,7 @@ async fn container(
         other => other?,
     };
     let metadata = status.metadata.clone().unwrap_or_default();
-    let mut found = Container {
+    let mut found = ObservedContainer {
         id: status.id.clone(),
         name: metadata.name,
         sandbox: item.pod_sandbox_id,
@@ -124,7 +130,7 @@ async fn container(
         image: image_name(&status),
         spec_image: status.annotations.get(labels::IMAGE).cloned(),
         image_ref: status.image_ref.clone(),
-        user: status.user.as_ref().and_then(|user| user.linux.as_ref()).map(|user| User {
+        user: status.user.as_ref().and_then(|user| user.linux.as_ref()).map(|user| ObservedUser {
             uid: user.uid,
             gid: user.gid,
             groups: user.supplemental_groups.clone(),
@@ -132,7 +138,7 @@ async fn container(
         log_path: status.log_path.clone(),
         has_recursive_mounts: status.annotations.contains_key(labels::RECURSIVE_MOUNTS),
     };
-    if found.state == State::Exited {
+    if found.state == RuntimeContainerState::Exited {
         let file =
             start::termination_log(&shared.options.pod_dir(spec::uid(pod)), &found.name, found.attempt);
         let termination_message = termination_message(&file, &status);
@@ -143,12 +149,12 @@ async fn container(
     Ok(Some(found))
 }
 
-pub fn state(state: cri::ContainerState) -> State {
+pub fn state(state: cri::ContainerState) -> RuntimeContainerState {
     match state {
-        cri::ContainerState::ContainerCreated => State::Created,
-        cri::ContainerState::ContainerRunning => State::Running,
-        cri::ContainerState::ContainerExited => State::Exited,
-        cri::ContainerState::ContainerUnknown => State::Unknown,
+        cri::ContainerState::ContainerCreated => RuntimeContainerState::Created,
+        cri::ContainerState::ContainerRunning => RuntimeContainerState::Running,
+        cri::ContainerState::ContainerExited => RuntimeContainerState::Exited,
+        cri::ContainerState::ContainerUnknown => RuntimeContainerState::Unknown,
     }
 }
 

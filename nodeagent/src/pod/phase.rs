@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{Container, ContainerState, ContainerStateTerminated, ContainerStatus, Pod};
 
 use super::reset;
-use crate::model::spec::{self, Role};
+use crate::model::spec::{self, ContainerType};
 
 /// Numbers of containers by state.
 #[derive(Debug, Default, Clone, Copy)]
-struct Tally {
+struct ContainerCounts {
     unknown: u32,
     running: u32,
     /// Never started.
@@ -35,7 +35,13 @@ pub struct PhaseInputs<'a> {
 
 impl PhaseInputs<'_> {
     /// Whether a container that has ended restarts.
-    fn restarts(&self, pod: &Pod, role: Role, container: &Container, end: &ContainerStateTerminated) -> bool {
+    fn restarts(
+        &self,
+        pod: &Pod,
+        role: ContainerType,
+        container: &Container,
+        end: &ContainerStateTerminated,
+    ) -> bool {
         self.resetting
             || end.reason.as_deref() == Some(reset::REASON)
             || self.starting.is_some_and(|names| names.contains(&container.name))
@@ -45,16 +51,16 @@ impl PhaseInputs<'_> {
 
 /// Returns the phase that the statuses imply. The caller has to keep a phase that is final.
 pub fn phase(pod: &Pod, statuses: &[ContainerStatus], inputs: PhaseInputs<'_>) -> &'static str {
-    let init = InitTally::of(pod, statuses, inputs);
+    let init = InitContainerCounts::of(pod, statuses, inputs);
     if init.failed_for_good {
         return "Failed";
     }
-    let mut tally = Tally::default();
+    let mut tally = ContainerCounts::default();
     for container in spec::init_containers(pod).iter().filter(|container| spec::is_sidecar(container)) {
         tally.count_sidecar(find(statuses, &container.name));
     }
     for container in spec::main_containers(pod) {
-        let restarts = |end: &_| inputs.restarts(pod, Role::Main, container, end);
+        let restarts = |end: &_| inputs.restarts(pod, ContainerType::Main, container, end);
         tally.count_main(find(statuses, &container.name), restarts);
     }
     assert!(tally.succeeded <= tally.stopped, "a container that succeeded has stopped");
@@ -64,8 +70,8 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], inputs: PhaseInputs<'_>) -
         return "Pending";
     }
     match tally {
-        Tally { running: 1.., .. } => "Running",
-        Tally { stopped: 0, .. } => "Pending",
+        ContainerCounts { running: 1.., .. } => "Running",
+        ContainerCounts { stopped: 0, .. } => "Pending",
         // A container is about to restart.
         _ if !inputs.ending && tally.stopped != tally.stopped_for_good => "Running",
         _ if tally.stopped == tally.succeeded => "Succeeded",
@@ -74,15 +80,15 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], inputs: PhaseInputs<'_>) -
 }
 
 #[derive(Debug, Default)]
-struct InitTally {
+struct InitContainerCounts {
     pending: bool,
     sidecar_pending: bool,
     failed_for_good: bool,
 }
 
-impl InitTally {
+impl InitContainerCounts {
     fn of(pod: &Pod, statuses: &[ContainerStatus], inputs: PhaseInputs<'_>) -> Self {
-        let mut tally = InitTally::default();
+        let mut tally = InitContainerCounts::default();
         for container in spec::init_containers(pod) {
             let status = find(statuses, &container.name);
             let state = status.and_then(|status| status.state.as_ref());
@@ -95,7 +101,7 @@ impl InitTally {
             }
             match status.and_then(ended) {
                 Some(end) if end.exit_code != 0 => {
-                    tally.failed_for_good |= !inputs.restarts(pod, Role::Init, container, end);
+                    tally.failed_for_good |= !inputs.restarts(pod, ContainerType::Init, container, end);
                     tally.pending |= state.is_some_and(|state| state.running.is_some());
                 }
                 // A container that succeeded is not started again, so it cannot be waiting.
@@ -107,7 +113,7 @@ impl InitTally {
     }
 }
 
-impl Tally {
+impl ContainerCounts {
     fn count_sidecar(&mut self, status: Option<&ContainerStatus>) {
         match status {
             None => self.unknown += 1,

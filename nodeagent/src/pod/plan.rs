@@ -13,19 +13,19 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 use values::duration;
 
-use super::action::Action;
+use super::action::PodAction;
 use super::finished::has_finished;
-use super::kill::{self, Cause, Kill};
-use super::memory::{FailedProbe, Memory, Volumes};
+use super::kill::{self, ContainerToKill, KillReason};
 use super::reset;
 use super::resize;
-use crate::model::backoff::Backoff;
-use crate::model::observed::{Container, Observed, Sandbox, State};
-use crate::model::spec::{self, Role};
+use super::worker_state::{FailedProbe, VolumeSetupState, WorkerState};
+use crate::model::backoff::RetryBackoff;
+use crate::model::observed::{ObservedContainer, ObservedSandbox, RuntimeContainerState, RuntimePod};
+use crate::model::spec::{self, ContainerType};
 
 /// The desired state of the pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Goal {
+pub enum PodGoal {
     /// The containers run.
     Run,
     /// No container runs, because the pod has finished, was evicted, or is being deleted.
@@ -36,19 +36,19 @@ pub enum Goal {
 
 /// The inputs of a plan.
 #[derive(Debug, Clone, Copy)]
-pub struct View<'a> {
+pub struct PodSyncView<'a> {
     pub pod: &'a Pod,
-    pub observed: &'a Observed,
-    pub memory: &'a Memory,
-    pub goal: Goal,
+    pub observed: &'a RuntimePod,
+    pub memory: &'a WorkerState,
+    pub goal: PodGoal,
     pub now: Timestamp,
 }
 
 /// The next actions for a pod, and the time of the next plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan {
+pub struct PodSyncPlan {
     /// Actions to execute now.
-    pub actions: Vec<Action>,
+    pub actions: Vec<PodAction>,
     /// Containers that wait for their back-off: name, and message for the status.
     pub held_back: Vec<(String, String)>,
     /// Time of the next plan if nothing changes before.
@@ -59,9 +59,9 @@ pub struct Plan {
     pub forgotten: bool,
 }
 
-impl Plan {
-    fn act(action: Action) -> Self {
-        Plan { actions: vec![action], ..Plan::default() }
+impl PodSyncPlan {
+    fn act(action: PodAction) -> Self {
+        PodSyncPlan { actions: vec![action], ..PodSyncPlan::default() }
     }
 
     /// Plans again at this time at the latest.
@@ -71,25 +71,25 @@ impl Plan {
 }
 
 /// Returns the next actions. Reads only `view`.
-pub fn plan(view: &View<'_>) -> Plan {
+pub fn plan(view: &PodSyncView<'_>) -> PodSyncPlan {
     let plan = match view.goal {
-        Goal::Run => plan_run(view),
-        Goal::Stop => plan_stop(view),
-        Goal::Forget => plan_forget(view),
+        PodGoal::Run => plan_run(view),
+        PodGoal::Stop => plan_stop(view),
+        PodGoal::Forget => plan_forget(view),
     };
     invariants::check(view, &plan);
     plan
 }
 
-fn plan_run(view: &View<'_>) -> Plan {
+fn plan_run(view: &PodSyncView<'_>) -> PodSyncPlan {
     let mut plan = match volume_step(view) {
-        Step::Do(action) => return Plan::act(action),
-        Step::Wait(at) => return Plan { wake_at: Some(at), ..Plan::default() },
-        Step::Done => Plan::default(),
+        NextAction::Do(action) => return PodSyncPlan::act(action),
+        NextAction::Wait(at) => return PodSyncPlan { wake_at: Some(at), ..PodSyncPlan::default() },
+        NextAction::Done => PodSyncPlan::default(),
     };
     let sources = reset::sources(view.pod, view.observed);
     if sources.iter().any(|source| back_off(view, source).is_none()) {
-        return Plan { actions: reset::actions(view.pod, view.observed), ..plan };
+        return PodSyncPlan { actions: reset::actions(view.pod, view.observed), ..plan };
     }
     sources.iter().for_each(|source| hold_back(view, source, &mut plan));
     if has_finished(view.pod, view.observed, view.memory) {
@@ -108,32 +108,32 @@ fn plan_run(view: &View<'_>) -> Plan {
     plan
 }
 
-enum Step {
-    Do(Action),
+enum NextAction {
+    Do(PodAction),
     Wait(Timestamp),
     Done,
 }
 
 /// Returns the action for the volumes. No container may start before they are set up.
-fn volume_step(view: &View<'_>) -> Step {
+fn volume_step(view: &PodSyncView<'_>) -> NextAction {
     match view.memory.volumes {
-        Volumes::Unknown => Step::Do(Action::SetUp),
-        Volumes::Failed { retry_at, .. } if view.now >= retry_at => Step::Do(Action::SetUp),
+        VolumeSetupState::Unknown => NextAction::Do(PodAction::SetUp),
+        VolumeSetupState::Failed { retry_at, .. } if view.now >= retry_at => NextAction::Do(PodAction::SetUp),
         // Running containers continue. Probes are not acted upon until the volumes are set up.
-        Volumes::Failed { retry_at, .. } => Step::Wait(retry_at),
-        Volumes::Ready { .. } if view.memory.volumes.are_ready(view.pod) => Step::Done,
-        Volumes::Ready { .. } => Step::Do(Action::SetUp),
+        VolumeSetupState::Failed { retry_at, .. } => NextAction::Wait(retry_at),
+        VolumeSetupState::Ready { .. } if view.memory.volumes.are_ready(view.pod) => NextAction::Done,
+        VolumeSetupState::Ready { .. } => NextAction::Do(PodAction::SetUp),
     }
 }
 
 /// Stops all running containers, if there are any.
-fn kill_all(view: &View<'_>) -> Option<Action> {
+fn kill_all(view: &PodSyncView<'_>) -> Option<PodAction> {
     let kills = kill::all(view.pod, view.observed);
-    (!kills.is_empty()).then_some(Action::Kill(kills))
+    (!kills.is_empty()).then_some(PodAction::Kill(kills))
 }
 
 /// Replaces a missing or unusable sandbox, after stopping the containers of the old one.
-fn plan_sandbox(view: &View<'_>, mut plan: Plan) -> Plan {
+fn plan_sandbox(view: &PodSyncView<'_>, mut plan: PodSyncPlan) -> PodSyncPlan {
     if let Some(kill) = kill_all(view) {
         plan.actions.push(kill);
         return plan;
@@ -147,7 +147,7 @@ fn plan_sandbox(view: &View<'_>, mut plan: Plan) -> Plan {
             // A sandbox whose pause process has died still occupies its network.
             plan.actions.extend(stop_sandboxes(view.observed));
             let attempt = view.observed.sandboxes.first().map_or(0, |sandbox| sandbox.attempt + 1);
-            plan.actions.push(Action::RunSandbox { attempt });
+            plan.actions.push(PodAction::RunSandbox { attempt });
             // Sandboxes that die at once would otherwise accumulate.
             plan.actions.extend(remove_surplus(view.observed));
         }
@@ -155,37 +155,42 @@ fn plan_sandbox(view: &View<'_>, mut plan: Plan) -> Plan {
     plan
 }
 
-fn stop_sandboxes(observed: &Observed) -> impl Iterator<Item = Action> + '_ {
-    observed.sandboxes.iter().map(|sandbox| Action::StopSandbox { id: sandbox.id.clone() })
+fn stop_sandboxes(observed: &RuntimePod) -> impl Iterator<Item = PodAction> + '_ {
+    observed.sandboxes.iter().map(|sandbox| PodAction::StopSandbox { id: sandbox.id.clone() })
 }
 
 /// Whether a new sandbox is needed. Not if all containers have ended and none restarts.
-fn wants_sandbox(view: &View<'_>) -> bool {
+fn wants_sandbox(view: &PodSyncView<'_>) -> bool {
     view.observed.containers.is_empty()
         || spec::main_containers(view.pod).iter().any(|container| {
-            should_start(view.pod, Role::Main, container, view.observed.latest(&container.name))
+            should_start(view.pod, ContainerType::Main, container, view.observed.latest(&container.name))
         })
 }
 
 /// Whether a new container with this name is needed.
-fn should_start(pod: &Pod, role: Role, container: &Spec, latest: Option<&Container>) -> bool {
+fn should_start(
+    pod: &Pod,
+    role: ContainerType,
+    container: &Spec,
+    latest: Option<&ObservedContainer>,
+) -> bool {
     match latest.map(|latest| (latest.state, latest.exit_code)) {
-        None | Some((State::Created | State::Unknown, _)) => true,
-        Some((State::Running, _)) => false,
+        None | Some((RuntimeContainerState::Created | RuntimeContainerState::Unknown, _)) => true,
+        Some((RuntimeContainerState::Running, _)) => false,
         // A container that restarts all containers is not started alone.
-        Some((State::Exited, code)) => {
+        Some((RuntimeContainerState::Exited, code)) => {
             spec::restarts(pod, role, container, code) && !reset::is_triggered(container, code)
         }
     }
 }
 
-fn plan_containers(view: &View<'_>, sandbox: &Sandbox, plan: &mut Plan) {
+fn plan_containers(view: &PodSyncView<'_>, sandbox: &ObservedSandbox, plan: &mut PodSyncPlan) {
     // Ephemeral containers do not wait for the others: they often serve to debug an init container that hangs.
     for added in spec::ephemeral(view.pod) {
         let latest = view.observed.latest(&added.name);
         let container = spec::as_container(added);
-        if should_start(view.pod, Role::Ephemeral, &container, latest) {
-            plan_start(view, sandbox, Role::Ephemeral, &container, latest, plan);
+        if should_start(view.pod, ContainerType::Ephemeral, &container, latest) {
+            plan_start(view, sandbox, ContainerType::Ephemeral, &container, latest, plan);
         }
     }
     if !plan_init(view, sandbox, plan) {
@@ -194,17 +199,17 @@ fn plan_containers(view: &View<'_>, sandbox: &Sandbox, plan: &mut Plan) {
     for container in spec::main_containers(view.pod) {
         let latest = view.observed.latest(&container.name);
         if let Some(running) = latest.filter(|latest| latest.is_running()) {
-            plan_running(view, sandbox, Role::Main, container, running, plan);
-        } else if should_start(view.pod, Role::Main, container, latest)
+            plan_running(view, sandbox, ContainerType::Main, container, running, plan);
+        } else if should_start(view.pod, ContainerType::Main, container, latest)
             || latest.is_some_and(|latest| view.memory.replaced.contains(&latest.id))
         {
-            plan_start(view, sandbox, Role::Main, container, latest, plan);
+            plan_start(view, sandbox, ContainerType::Main, container, latest, plan);
         }
     }
 }
 
 /// Plans the init containers and sidecars, in order. Returns whether the main containers may start.
-fn plan_init(view: &View<'_>, sandbox: &Sandbox, plan: &mut Plan) -> bool {
+fn plan_init(view: &PodSyncView<'_>, sandbox: &ObservedSandbox, plan: &mut PodSyncPlan) -> bool {
     let all = spec::init_containers(view.pod);
     let latest = |container: &Spec| view.observed.latest_in(&sandbox.id, &container.name);
     // A container implies that those before it have succeeded, even if the runtime no longer has them. A sidecar before
@@ -223,7 +228,7 @@ fn plan_init(view: &View<'_>, sandbox: &Sandbox, plan: &mut Plan) -> bool {
 }
 
 /// Whether a main container exists in this sandbox, which implies that its init containers have succeeded.
-fn is_initialized(view: &View<'_>, sandbox: &Sandbox) -> bool {
+fn is_initialized(view: &PodSyncView<'_>, sandbox: &ObservedSandbox) -> bool {
     spec::main_containers(view.pod)
         .iter()
         .any(|container| view.observed.latest_in(&sandbox.id, &container.name).is_some())
@@ -231,40 +236,40 @@ fn is_initialized(view: &View<'_>, sandbox: &Sandbox) -> bool {
 
 /// Keeps a sidecar running. Returns whether it has started.
 fn plan_sidecar(
-    view: &View<'_>,
-    sandbox: &Sandbox,
+    view: &PodSyncView<'_>,
+    sandbox: &ObservedSandbox,
     container: &Spec,
-    latest: Option<&Container>,
-    plan: &mut Plan,
+    latest: Option<&ObservedContainer>,
+    plan: &mut PodSyncPlan,
 ) -> bool {
     if let Some(running) = latest.filter(|latest| latest.is_running()) {
-        plan_running(view, sandbox, Role::Sidecar, container, running, plan);
+        plan_running(view, sandbox, ContainerType::Sidecar, container, running, plan);
         return has_started(view.memory, container, running);
     }
-    if should_start(view.pod, Role::Sidecar, container, latest) {
-        plan_start(view, sandbox, Role::Sidecar, container, latest, plan);
+    if should_start(view.pod, ContainerType::Sidecar, container, latest) {
+        plan_start(view, sandbox, ContainerType::Sidecar, container, latest, plan);
     }
     false
 }
 
 /// Whether the startup probe has succeeded, if there is one.
-fn has_started(memory: &Memory, container: &Spec, running: &Container) -> bool {
+fn has_started(memory: &WorkerState, container: &Spec, running: &ObservedContainer) -> bool {
     container.startup_probe.is_none() || memory.started.get(&running.id) == Some(&true)
 }
 
 /// Runs an init container until it succeeds. Returns whether it has.
 fn plan_once(
-    view: &View<'_>,
-    sandbox: &Sandbox,
+    view: &PodSyncView<'_>,
+    sandbox: &ObservedSandbox,
     container: &Spec,
-    latest: Option<&Container>,
-    plan: &mut Plan,
+    latest: Option<&ObservedContainer>,
+    plan: &mut PodSyncPlan,
 ) -> bool {
     match latest.map(|latest| (latest.state, latest.exit_code)) {
-        Some((State::Exited, 0)) => return !reset::is_triggered(container, 0),
-        Some((State::Running, _)) => {}
-        _ if should_start(view.pod, Role::Init, container, latest) => {
-            plan_start(view, sandbox, Role::Init, container, latest, plan);
+        Some((RuntimeContainerState::Exited, 0)) => return !reset::is_triggered(container, 0),
+        Some((RuntimeContainerState::Running, _)) => {}
+        _ if should_start(view.pod, ContainerType::Init, container, latest) => {
+            plan_start(view, sandbox, ContainerType::Init, container, latest, plan);
         }
         _ => {}
     }
@@ -273,19 +278,20 @@ fn plan_once(
 
 /// Stops a running container if its image has changed or a probe demands its restart.
 fn plan_running(
-    view: &View<'_>,
-    sandbox: &Sandbox,
-    role: Role,
+    view: &PodSyncView<'_>,
+    sandbox: &ObservedSandbox,
+    role: ContainerType,
     container: &Spec,
-    running: &Container,
-    plan: &mut Plan,
+    running: &ObservedContainer,
+    plan: &mut PodSyncPlan,
 ) {
     let subject = format!("{} {}", title(role), container.name);
     // A sidecar restarts in any case, so that its message does not say it.
-    let suffix = |restarts: bool| if restarts && role == Role::Main { ", will be restarted" } else { "" };
+    let suffix =
+        |restarts: bool| if restarts && role == ContainerType::Main { ", will be restarted" } else { "" };
     if running.is_outdated(container) {
         let message = format!("{subject} definition changed{}", suffix(true));
-        plan.actions.push(Action::Kill(vec![Kill::new(running, message, Cause::Normal)]));
+        plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(running, message, KillReason::Normal)]));
         // Planned together, because the new container starts even if the policy is Never.
         return plan.actions.push(start(view, sandbox, role, container));
     }
@@ -296,7 +302,11 @@ fn plan_running(
     };
     let policy = spec::restart_policy(view.pod, container);
     let message = format!("{subject} failed {which} probe{}", suffix(policy != "Never"));
-    plan.actions.push(Action::Kill(vec![Kill::new(running, message, Cause::Probe(probe))]));
+    plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(
+        running,
+        message,
+        KillReason::Probe(probe),
+    )]));
     // A container that answers the stop signal with the exit code 0 has not succeeded. With the other policies, the restart is
     // planned when the container has ended.
     if policy == "OnFailure" {
@@ -305,20 +315,20 @@ fn plan_running(
 }
 
 /// The name of a role in events.
-fn title(role: Role) -> &'static str {
+fn title(role: ContainerType) -> &'static str {
     match role {
-        Role::Init | Role::Sidecar => "Init container",
-        Role::Main | Role::Ephemeral => "Container",
+        ContainerType::Init | ContainerType::Sidecar => "Init container",
+        ContainerType::Main | ContainerType::Ephemeral => "Container",
     }
 }
 
 fn plan_start(
-    view: &View<'_>,
-    sandbox: &Sandbox,
-    role: Role,
+    view: &PodSyncView<'_>,
+    sandbox: &ObservedSandbox,
+    role: ContainerType,
     container: &Spec,
-    latest: Option<&Container>,
-    plan: &mut Plan,
+    latest: Option<&ObservedContainer>,
+    plan: &mut PodSyncPlan,
 ) {
     if view.memory.starting.contains(&container.name) {
         return;
@@ -330,23 +340,28 @@ fn plan_start(
         .observed
         .containers
         .iter()
-        .find(|other| other.name == container.name && other.state == State::Exited);
+        .find(|other| other.name == container.name && other.state == RuntimeContainerState::Exited);
     // The failures of another image say nothing about this one.
     if let Some(exited) = exited.filter(|exited| !exited.is_outdated(container))
         && back_off(view, exited).is_some()
     {
         return hold_back(view, exited, plan);
     }
-    if let Some(lost) = latest.filter(|latest| latest.state == State::Unknown) {
+    if let Some(lost) = latest.filter(|latest| latest.state == RuntimeContainerState::Unknown) {
         // It may still run, and two containers of one name must not run at the same time.
         let message = format!("{} is in \"unknown\" state, try killing it before restart", title(role));
-        plan.actions.push(Action::Kill(vec![Kill::new(lost, message, Cause::Normal)]));
+        plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(lost, message, KillReason::Normal)]));
     }
     plan.actions.push(start(view, sandbox, role, container));
 }
 
-fn start(view: &View<'_>, sandbox: &Sandbox, role: Role, container: &Spec) -> Action {
-    Action::Start {
+fn start(
+    view: &PodSyncView<'_>,
+    sandbox: &ObservedSandbox,
+    role: ContainerType,
+    container: &Spec,
+) -> PodAction {
+    PodAction::Start {
         sandbox: sandbox.id.clone(),
         name: container.name.clone(),
         role,
@@ -355,15 +370,15 @@ fn start(view: &View<'_>, sandbox: &Sandbox, role: Role, container: &Spec) -> Ac
 }
 
 /// Returns the back-off of an exited container and its end, if the container has to wait for it.
-fn back_off(view: &View<'_>, exited: &Container) -> Option<(Timestamp, Backoff)> {
+fn back_off(view: &PodSyncView<'_>, exited: &ObservedContainer) -> Option<(Timestamp, RetryBackoff)> {
     // The back-off that a reset records when it begins is meant for the next one.
     let backoff = view.memory.restarts.get(&exited.name).copied();
     let backoff = backoff.filter(|_| !view.memory.resets.contains(&exited.id));
-    Backoff::until(backoff, exited.ended(), view.now).zip(backoff)
+    RetryBackoff::until(backoff, exited.ended(), view.now).zip(backoff)
 }
 
 /// Reports that an exited container waits for its back-off.
-fn hold_back(view: &View<'_>, exited: &Container, plan: &mut Plan) {
+fn hold_back(view: &PodSyncView<'_>, exited: &ObservedContainer, plan: &mut PodSyncPlan) {
     let Some((until, backoff)) = back_off(view, exited) else { return };
     let message = format!(
         "back-off {} restarting failed container={} pod={}",
@@ -377,7 +392,7 @@ fn hold_back(view: &View<'_>, exited: &Container, plan: &mut Plan) {
 
 /// Removes old containers and sandboxes. Of each container, the newest is kept, and the one before for `logs
 /// --previous` and lastState.
-fn remove_surplus(observed: &Observed) -> Vec<Action> {
+fn remove_surplus(observed: &RuntimePod) -> Vec<PodAction> {
     let newest_sandbox = observed.sandboxes.first().map(|sandbox| sandbox.id.as_str());
     let mut counts = std::collections::BTreeMap::<&str, u32>::new();
     let mut kept_sandboxes = std::collections::BTreeSet::new();
@@ -386,7 +401,7 @@ fn remove_surplus(observed: &Observed) -> Vec<Action> {
         let count = counts.entry(&container.name).or_default();
         *count += 1;
         if *count > 2 && !container.is_running() {
-            actions.push(Action::Remove { id: container.id.clone() });
+            actions.push(PodAction::Remove { id: container.id.clone() });
         } else {
             kept_sandboxes.insert(container.sandbox.as_str());
         }
@@ -396,42 +411,43 @@ fn remove_surplus(observed: &Observed) -> Vec<Action> {
             && Some(sandbox.id.as_str()) != newest_sandbox
             && !kept_sandboxes.contains(sandbox.id.as_str())
     });
-    actions.extend(surplus.map(|sandbox| Action::RemoveSandbox { id: sandbox.id.clone() }));
+    actions.extend(surplus.map(|sandbox| PodAction::RemoveSandbox { id: sandbox.id.clone() }));
     actions
 }
 
-fn plan_stop(view: &View<'_>) -> Plan {
+fn plan_stop(view: &PodSyncView<'_>) -> PodSyncPlan {
     if let Some(kill) = kill_all(view) {
-        return Plan::act(kill);
+        return PodSyncPlan::act(kill);
     }
     // A sandbox can become ready after the tear down if its creation was in progress.
     let late = view.observed.sandboxes.iter().any(|sandbox| sandbox.ready);
     if !view.memory.torn_down || late {
-        let steps = stop_sandboxes(view.observed).chain([Action::TearDown]);
-        return Plan { actions: steps.collect(), ..Plan::default() };
+        let steps = stop_sandboxes(view.observed).chain([PodAction::TearDown]);
+        return PodSyncPlan { actions: steps.collect(), ..PodSyncPlan::default() };
     }
-    Plan { stopped: true, ..Plan::default() }
+    PodSyncPlan { stopped: true, ..PodSyncPlan::default() }
 }
 
-fn plan_forget(view: &View<'_>) -> Plan {
+fn plan_forget(view: &PodSyncView<'_>) -> PodSyncPlan {
     let stop = plan_stop(view);
     if !stop.stopped {
         return stop;
     }
     let sandboxes = view.observed.sandboxes.iter().map(|sandbox| &sandbox.id);
-    let mut actions: Vec<Action> = sandboxes.map(|id| Action::RemoveSandbox { id: id.clone() }).collect();
-    let is_orphan = |container: &&Container| {
+    let mut actions: Vec<PodAction> =
+        sandboxes.map(|id| PodAction::RemoveSandbox { id: id.clone() }).collect();
+    let is_orphan = |container: &&ObservedContainer| {
         view.observed.sandboxes.iter().all(|sandbox| sandbox.id != container.sandbox)
     };
     let orphans = view.observed.containers.iter().filter(is_orphan);
-    actions.extend(orphans.map(|container| Action::Remove { id: container.id.clone() }));
+    actions.extend(orphans.map(|container| PodAction::Remove { id: container.id.clone() }));
     if actions.is_empty() {
-        return Plan {
-            actions: vec![Action::RemoveDirectories],
+        return PodSyncPlan {
+            actions: vec![PodAction::RemoveDirectories],
             stopped: true,
             forgotten: true,
-            ..Plan::default()
+            ..PodSyncPlan::default()
         };
     }
-    Plan { actions, stopped: true, ..Plan::default() }
+    PodSyncPlan { actions, stopped: true, ..PodSyncPlan::default() }
 }

@@ -14,12 +14,12 @@ use jiff::{SignedDuration, Timestamp};
 use json_tree::json;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::action::Action;
-use super::kill::Kill;
-use super::memory::{FailedProbe, Memory, Volumes};
-use super::plan::{Goal, Plan, View, plan};
-use crate::model::backoff::Backoff;
-use crate::model::observed::{Container, Observed, Sandbox, State};
+use super::action::PodAction;
+use super::kill::ContainerToKill;
+use super::plan::{PodGoal, PodSyncPlan, PodSyncView, plan};
+use super::worker_state::{FailedProbe, VolumeSetupState, WorkerState};
+use crate::model::backoff::RetryBackoff;
+use crate::model::observed::{ObservedContainer, ObservedSandbox, RuntimeContainerState, RuntimePod};
 
 fn now() -> Timestamp {
     Timestamp::UNIX_EPOCH + SignedDuration::from_hours(24)
@@ -27,8 +27,8 @@ fn now() -> Timestamp {
 
 pub(super) struct Situation {
     pub pod: Pod,
-    pub observed: Observed,
-    pub memory: Memory,
+    pub observed: RuntimePod,
+    pub memory: WorkerState,
 }
 
 pub(super) fn situation(text: &str, remembered: &str) -> Situation {
@@ -38,7 +38,7 @@ pub(super) fn situation(text: &str, remembered: &str) -> Situation {
     let containers = parts.next().unwrap_or_default();
     let unstarted: Vec<&str> =
         remembered.split(", ").filter_map(|word| word.strip_prefix("unstarted ")).collect();
-    let mut observed = Observed { sandboxes: sandboxes(sandbox), containers: Vec::new() };
+    let mut observed = RuntimePod { sandboxes: sandboxes(sandbox), containers: Vec::new() };
     for (index, container) in containers.split(", ").filter(|part| !part.is_empty()).enumerate() {
         observed.containers.insert(0, container_of(container, index));
     }
@@ -80,8 +80,8 @@ fn pod_of(text: &str, unstarted: &[&str]) -> Pod {
         .expect("a pod")
 }
 
-fn sandboxes(text: &str) -> Vec<Sandbox> {
-    let sandbox = |ready| Sandbox {
+fn sandboxes(text: &str) -> Vec<ObservedSandbox> {
+    let sandbox = |ready| ObservedSandbox {
         id: "s".into(),
         attempt: 0,
         ready,
@@ -96,19 +96,19 @@ fn sandboxes(text: &str) -> Vec<Sandbox> {
     }
 }
 
-fn container_of(text: &str, index: usize) -> Container {
+fn container_of(text: &str, index: usize) -> ObservedContainer {
     let words: Vec<&str> = text.split(' ').collect();
     let (name, attempt) = words[0].split_once('#').expect("an attempt");
     let (sandbox, name) = name.strip_prefix('~').map_or(("s", name), |name| ("gone", name));
     let number = |at: usize| words.get(at).and_then(|word| word.parse::<i32>().ok()).unwrap_or(0);
     let state = match words[1] {
-        "created" => State::Created,
-        "running" => State::Running,
-        "unknown" => State::Unknown,
-        "exit" => State::Exited,
+        "created" => RuntimeContainerState::Created,
+        "running" => RuntimeContainerState::Running,
+        "unknown" => RuntimeContainerState::Unknown,
+        "exit" => RuntimeContainerState::Exited,
         other => panic!("unknown state {other}"),
     };
-    Container {
+    ObservedContainer {
         id: format!("{name}{attempt}"),
         name: name.into(),
         sandbox: sandbox.into(),
@@ -129,16 +129,16 @@ fn container_of(text: &str, index: usize) -> Container {
     }
 }
 
-fn memory(text: &str) -> Memory {
-    let mut memory = Memory { volumes: Volumes::Ready { count: 0 }, ..Memory::default() };
+fn memory(text: &str) -> WorkerState {
+    let mut memory = WorkerState { volumes: VolumeSetupState::Ready { count: 0 }, ..WorkerState::default() };
     for word in text.split(", ").filter(|word| !word.is_empty()) {
         match word.split(' ').collect::<Vec<_>>().as_slice() {
-            ["novolumes"] => memory.volumes = Volumes::Unknown,
-            ["stale"] => memory.volumes = Volumes::Ready { count: 1 },
+            ["novolumes"] => memory.volumes = VolumeSetupState::Unknown,
+            ["stale"] => memory.volumes = VolumeSetupState::Ready { count: 1 },
             ["torndown"] => memory.torn_down = true,
             ["backoff", name, seconds] => {
                 let delay = SignedDuration::from_secs(seconds.parse().expect("a number"));
-                memory.restarts.insert((*name).into(), Backoff { delay, updated: now() - delay });
+                memory.restarts.insert((*name).into(), RetryBackoff { delay, updated: now() - delay });
             }
             ["liveness", id] => drop(memory.unhealthy.insert((*id).into(), FailedProbe::Liveness)),
             ["starting", name] => drop(memory.starting.insert((*name).into())),
@@ -150,7 +150,7 @@ fn memory(text: &str) -> Memory {
     memory
 }
 
-fn print(plan: &Plan) -> String {
+fn print(plan: &PodSyncPlan) -> String {
     let mut out: Vec<String> = plan.actions.iter().map(action).collect();
     out.extend(plan.held_back.iter().map(|(name, _)| format!("hold {name}")));
     if plan.stopped {
@@ -162,46 +162,46 @@ fn print(plan: &Plan) -> String {
     out.join(", ")
 }
 
-fn action(action: &Action) -> String {
+fn action(action: &PodAction) -> String {
     match action {
-        Action::SetUp => "set up".into(),
-        Action::RunSandbox { attempt } => format!("run sandbox {attempt}"),
-        Action::StopSandbox { .. } => "stop sandbox".into(),
-        Action::RemoveSandbox { .. } => "remove sandbox".into(),
-        Action::Start { name, attempt, .. } => match attempt {
+        PodAction::SetUp => "set up".into(),
+        PodAction::RunSandbox { attempt } => format!("run sandbox {attempt}"),
+        PodAction::StopSandbox { .. } => "stop sandbox".into(),
+        PodAction::RemoveSandbox { .. } => "remove sandbox".into(),
+        PodAction::Start { name, attempt, .. } => match attempt {
             Some(attempt) => format!("start {name}#{attempt}"),
             None => format!("start {name}"),
         },
-        Action::Kill(kills) => {
-            let one = |kill: &Kill| match kill.after.as_slice() {
+        PodAction::Kill(kills) => {
+            let one = |kill: &ContainerToKill| match kill.after.as_slice() {
                 [] => kill.name.clone(),
                 after => format!("{} after {}", kill.name, after.join(" ")),
             };
             format!("kill {}", kills.iter().map(one).collect::<Vec<_>>().join(" + "))
         }
-        Action::Remove { id } => format!("remove {id}"),
-        Action::TearDown => "tear down".into(),
-        Action::Replace(kills) => format!("replace {}", kills[0].name),
-        Action::Resize => "resize".into(),
-        Action::RemoveDirectories => "remove directories".into(),
+        PodAction::Remove { id } => format!("remove {id}"),
+        PodAction::TearDown => "tear down".into(),
+        PodAction::Replace(kills) => format!("replace {}", kills[0].name),
+        PodAction::Resize => "resize".into(),
+        PodAction::RemoveDirectories => "remove directories".into(),
     }
 }
 
-fn planned(goal: Goal, text: &str, remembered: &str) -> Plan {
+fn planned(goal: PodGoal, text: &str, remembered: &str) -> PodSyncPlan {
     let Situation { pod, observed, memory } = situation(text, remembered);
-    plan(&View { pod: &pod, observed: &observed, memory: &memory, goal, now: now() })
+    plan(&PodSyncView { pod: &pod, observed: &observed, memory: &memory, goal, now: now() })
 }
 
 fn check(text: &str, remembered: &str, expected: &str) {
-    assert_eq!(print(&planned(Goal::Run, text, remembered)), expected, "{text} [{remembered}]");
+    assert_eq!(print(&planned(PodGoal::Run, text, remembered)), expected, "{text} [{remembered}]");
 }
 
 fn check_stop(text: &str, remembered: &str, expected: &str) {
-    assert_eq!(print(&planned(Goal::Stop, text, remembered)), expected, "{text} [{remembered}]");
+    assert_eq!(print(&planned(PodGoal::Stop, text, remembered)), expected, "{text} [{remembered}]");
 }
 
 fn check_forget(text: &str, remembered: &str, expected: &str) {
-    assert_eq!(print(&planned(Goal::Forget, text, remembered)), expected, "{text} [{remembered}]");
+    assert_eq!(print(&planned(PodGoal::Forget, text, remembered)), expected, "{text} [{remembered}]");
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn restarts_wait_for_their_back_off() {
     check("Always a b | ready | a#1 exit 1 3, b#0 running", "backoff a 10", "hold a");
     // It is being started, which has updated its back-off already.
     check("Always a | ready | a#1 exit 1 3", "backoff a 10, starting a", "");
-    let plan = planned(Goal::Run, "Always a | ready | a#1 exit 1 3", "backoff a 80");
+    let plan = planned(PodGoal::Run, "Always a | ready | a#1 exit 1 3", "backoff a 80");
     assert_eq!(plan.held_back[0].1, "back-off 1m20s restarting failed container=a pod=p_ns(u)");
     assert_eq!(plan.wake_at, Some(now() + SignedDuration::from_secs(77)));
 }
@@ -336,8 +336,8 @@ fn ephemeral_containers_start_at_once_and_only_once() {
 fn failed_probes_stop_the_container() {
     check("Always a b | ready | a#0 running, b#0 running", "liveness b0", "kill b");
     check("OnFailure a | ready | a#0 running", "liveness a0", "kill a, start a#1");
-    let kill = |text: &str| match planned(Goal::Run, text, "liveness a0").actions.as_slice() {
-        [Action::Kill(kills)] => kills[0].message.clone(),
+    let kill = |text: &str| match planned(PodGoal::Run, text, "liveness a0").actions.as_slice() {
+        [PodAction::Kill(kills)] => kills[0].message.clone(),
         other => panic!("{other:?}"),
     };
     let message = kill("Always a | ready | a#0 running");
@@ -362,9 +362,9 @@ fn a_dead_sandbox_is_replaced() {
 #[test]
 fn a_failed_sandbox_is_retried_after_a_pause_and_dead_ones_are_removed() {
     let Situation { pod, mut observed, mut memory } = situation("Always a | dead", "");
-    observed.sandboxes.push(Sandbox { id: "older".into(), ..observed.sandboxes[0].clone() });
-    let shown = |memory: &Memory| {
-        print(&plan(&View { pod: &pod, observed: &observed, memory, goal: Goal::Run, now: now() }))
+    observed.sandboxes.push(ObservedSandbox { id: "older".into(), ..observed.sandboxes[0].clone() });
+    let shown = |memory: &WorkerState| {
+        print(&plan(&PodSyncView { pod: &pod, observed: &observed, memory, goal: PodGoal::Run, now: now() }))
     };
     assert_eq!(shown(&memory), "stop sandbox, stop sandbox, run sandbox 1, remove sandbox");
     memory.sandbox_retry_at = Some(now() + SignedDuration::from_secs(1));

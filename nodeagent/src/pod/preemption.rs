@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::admission::Capacity;
-use crate::model::resources::{self, Qos};
+use super::admission::NodeCapacity;
+use crate::model::resources::{self, QosClass};
 use crate::model::spec;
 
 /// The message of a preempted pod, as upstream.
@@ -19,7 +19,7 @@ type ResourceVector = [i128; 3];
 /// Returns the pods that make room for a critical pod. `None` if all that may end are not enough.
 ///
 /// Guaranteed pods are chosen only for what all others cannot free, and burstable ones only for what is still missing then.
-pub fn victims(pod: &Pod, others: &[Arc<Pod>], capacity: Capacity) -> Option<Vec<Arc<Pod>>> {
+pub fn victims(pod: &Pod, others: &[Arc<Pod>], capacity: NodeCapacity) -> Option<Vec<Arc<Pod>>> {
     let (wanted, all) = (room(pod), [capacity.memory, capacity.cpu, capacity.pods as i128]);
     let missing: ResourceVector = std::array::from_fn(|at| {
         let used: i128 = others.iter().map(|other| room(other)[at]).sum();
@@ -28,7 +28,7 @@ pub fn victims(pod: &Pod, others: &[Arc<Pod>], capacity: Capacity) -> Option<Vec
     let mut candidates: Vec<&Arc<Pod>> = others.iter().filter(|other| may_preempt(pod, other)).collect();
     candidates.sort_by(|a, b| spec::uid(a).cmp(spec::uid(b)));
     let mut victims: Vec<&Arc<Pod>> = Vec::new();
-    for class in [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort] {
+    for class in [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort] {
         let mut of_class: Vec<&Arc<Pod>> =
             candidates.extract_if(.., |other| resources::qos(other) == class).collect();
         let mut left = candidates.iter().chain(&victims).fold(missing, |left, other| without(left, other));
@@ -88,7 +88,7 @@ mod tests {
     #[track_caller]
     fn check(critical: &str, others: &str, expect: Option<&str>) {
         let others: Vec<Arc<Pod>> = others.split(' ').map(pod).collect();
-        let victims = victims(&pod(critical), &others, Capacity { cpu: 1000, memory: 100, pods: 4 });
+        let victims = victims(&pod(critical), &others, NodeCapacity { cpu: 1000, memory: 100, pods: 4 });
         let names = victims.map(|pods| pods.iter().map(|pod| spec::uid(pod)).collect::<Vec<_>>().join(" "));
         assert_eq!(names.as_deref(), expect);
     }

@@ -4,37 +4,37 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Container;
 use proto::cri::Image;
 
-use super::round::{Round, START_RETRY, Update};
-use crate::events::Severity;
+use super::pod_sync::{PodSync, START_RETRY, WorkerUpdate};
+use crate::events::EventType;
 use crate::images::{ImageAvailability, RequiredImage};
-use crate::model::waiting::Waiting;
+use crate::model::waiting::ContainerWaiting;
 use crate::pause::probe;
 
 /// Returns an image that a container needs. If that fails, the worker learns the reason and the time of the next attempt.
-pub async fn ensure(round: &Round, container: &Container, wanted: RequiredImage<'_>) -> Option<Image> {
+pub async fn ensure(round: &PodSync, container: &Container, wanted: RequiredImage<'_>) -> Option<Image> {
     let name = wanted.image.to_owned();
     let known = round.memory.pulls.get(&name).cloned();
     let ensure = async {
         if wanted.image == probe::IMAGE
             && let Err(message) = probe::provide(round.shared.runtime.as_ref()).await
         {
-            let waiting = Waiting { reason: probe::IMPORT_FAILED.to_owned(), message };
+            let waiting = ContainerWaiting { reason: probe::IMPORT_FAILED.to_owned(), message };
             return ImageAvailability::Absent { waiting, pull: None, retry_at: None };
         }
         round.shared.images.ensure(wanted, known, Timestamp::now()).await
     };
     match round.unless_cancelled(ensure).await? {
         ImageAvailability::Present(image) => {
-            round.send(Update::Pull(name, None));
+            round.send(WorkerUpdate::Pull(name, None));
             Some(*image)
         }
         ImageAvailability::Absent { waiting, pull, retry_at } => {
             let event = format!("Error: {}", waiting.reason);
-            round.shared.recorder.container(&round.pod, &container.name, Severity::Warning, "Failed", event);
+            round.shared.recorder.container(&round.pod, &container.name, EventType::Warning, "Failed", event);
             let retry_at = retry_at.unwrap_or_else(|| Timestamp::now() + START_RETRY);
-            round.send(Update::Pull(name, pull));
-            round.send(Update::Waiting(container.name.clone(), Some(waiting)));
-            round.send(Update::Retry(container.name.clone(), Some(retry_at)));
+            round.send(WorkerUpdate::Pull(name, pull));
+            round.send(WorkerUpdate::Waiting(container.name.clone(), Some(waiting)));
+            round.send(WorkerUpdate::Retry(container.name.clone(), Some(retry_at)));
             None
         }
     }

@@ -4,20 +4,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::runtime::panics;
+use ::controller_runtime::panics;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::round::std_duration;
+use super::pod_sync::std_duration;
 use crate::container::env;
-use crate::events::Severity;
+use crate::context::AgentContext;
+use crate::events::EventType;
 use crate::model::spec;
 use crate::pod_table::DesiredPod;
-use crate::shared::Shared;
-use crate::volumes::{self, Scope};
+use crate::volumes::{self, VolumeUpdateScope};
 
 /// Longest time between two updates of all volumes; upstream's sync period.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -27,24 +27,24 @@ const PAUSE: Duration = Duration::from_millis(500);
 const RETRY: Duration = Duration::from_secs(2);
 
 /// Keeps the ConfigMaps and Secrets of a pod for as long as its worker exists, and controls the task.
-pub struct Refresher {
-    task: Task,
+pub struct VolumeRefresher {
+    task: RefreshTask,
     running: Option<DropGuard>,
 }
 
 #[derive(Clone)]
-struct Task {
-    shared: Arc<Shared>,
+struct RefreshTask {
+    shared: Arc<AgentContext>,
     desired: watch::Receiver<DesiredPod>,
     /// Notified when a ConfigMap or a Secret of the pod has changed.
     changed: Arc<Notify>,
 }
 
-impl Refresher {
-    pub fn new(shared: &Arc<Shared>, desired: &watch::Receiver<DesiredPod>) -> Self {
+impl VolumeRefresher {
+    pub fn new(shared: &Arc<AgentContext>, desired: &watch::Receiver<DesiredPod>) -> Self {
         let changed = shared.objects.register(spec::uid(&desired.borrow().pod));
-        let task = Task { shared: Arc::clone(shared), desired: desired.clone(), changed };
-        Refresher { task, running: None }
+        let task = RefreshTask { shared: Arc::clone(shared), desired: desired.clone(), changed };
+        VolumeRefresher { task, running: None }
     }
 
     /// Starts or ends the task. It must have been told to end before the volumes are released.
@@ -64,20 +64,21 @@ impl Refresher {
     }
 }
 
-impl Drop for Refresher {
+impl Drop for VolumeRefresher {
     fn drop(&mut self) {
         self.task.shared.objects.forget(spec::uid(&self.task.pod()));
     }
 }
 
-impl Task {
+impl RefreshTask {
     async fn run(mut self, stop: &CancellationToken) {
         let mut all_at = Instant::now() + PERIOD;
         loop {
             let pod = self.pod();
-            let scope = if Instant::now() < all_at { Scope::Generated } else { Scope::All };
+            let scope =
+                if Instant::now() < all_at { VolumeUpdateScope::Generated } else { VolumeUpdateScope::All };
             let is_complete = Box::pin(self.update(&pod, scope, stop)).await;
-            if scope == Scope::All {
+            if scope == VolumeUpdateScope::All {
                 all_at = Instant::now() + PERIOD;
             }
             Box::pin(self.read_ahead(&pod)).await;
@@ -95,18 +96,18 @@ impl Task {
     }
 
     /// Returns whether no volume has failed. The old content remains if a source cannot be read.
-    async fn update(&self, pod: &Pod, scope: Scope, stop: &CancellationToken) -> bool {
+    async fn update(&self, pod: &Pod, scope: VolumeUpdateScope, stop: &CancellationToken) -> bool {
         let pod_dir = self.shared.options.pod_dir(spec::uid(pod));
         // A volume cannot select the addresses of its pod.
         let downward_values = self.shared.downward_values(pod, &[]);
-        let context = volumes::Context {
+        let context = volumes::VolumeSetupContext {
             shared: &self.shared,
             pod_dir: &pod_dir,
             downward_values: &downward_values,
             now: Timestamp::now(),
         };
         let Err(failure) = volumes::update(context, pod, scope, stop).await else { return true };
-        self.shared.recorder.pod(pod, Severity::Warning, "FailedMount", failure.to_string());
+        self.shared.recorder.pod(pod, EventType::Warning, "FailedMount", failure.to_string());
         false
     }
 

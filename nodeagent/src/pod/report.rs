@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use ::runtime::failure::is_not_found;
-use ::runtime::{Client, DeleteOptions, PatchKind, Resource};
+use ::controller_runtime::failure::is_not_found;
+use ::controller_runtime::{Client, DeleteOptions, PatchKind, ResourceType};
 use json_tree::{Map, Value, json};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::sync::watch;
@@ -23,7 +23,7 @@ const REPEAT: Duration = Duration::from_millis(250);
 
 /// The desired state of the pod's object.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Report {
+pub struct PodStatusReport {
     /// Uid of the object in the API; `None` if a static pod has none yet.
     pub object: Option<String>,
     /// The status; `None` before the first observation.
@@ -36,18 +36,18 @@ pub struct Report {
     pub version: Option<String>,
 }
 
-impl Report {
+impl PodStatusReport {
     /// Whether this report has the same difference as an earlier one.
-    fn repeats(&self, earlier: &Report) -> bool {
+    fn repeats(&self, earlier: &PodStatusReport) -> bool {
         (&self.status, &self.stored, self.delete) == (&earlier.status, &earlier.stored, earlier.delete)
             && self.status.as_ref().is_some_and(|status| patch(&self.stored, status).is_some())
     }
 }
 
 /// Sends reports until the channel closes or the agent has deleted the object.
-pub async fn run(client: Client, pod: std::sync::Arc<Pod>, mut reports: watch::Receiver<Report>) {
+pub async fn run(client: Client, pod: std::sync::Arc<Pod>, mut reports: watch::Receiver<PodStatusReport>) {
     let mut has_warned = false;
-    let mut sent = Report::default();
+    let mut sent = PodStatusReport::default();
     loop {
         let is_repeated = reports.borrow().repeats(&sent);
         if is_repeated {
@@ -83,8 +83,8 @@ enum SendOutcome {
     Deleted,
 }
 
-async fn send(client: &Client, pod: &Pod, report: &Report) -> Result<SendOutcome, kube::Error> {
-    let resource = Resource::of::<Pod>();
+async fn send(client: &Client, pod: &Pod, report: &PodStatusReport) -> Result<SendOutcome, kube::Error> {
+    let resource = ResourceType::of::<Pod>();
     if let (Some(status), Some(object)) = (&report.status, &report.object)
         && let Some(status) = patch(&report.stored, status)
     {
@@ -246,8 +246,12 @@ mod tests {
         let client = Client::new(kube::Client::new(service, "default"));
         let status = Some(PodStatus { phase: Some("Failed".into()), ..PodStatus::default() });
         let object = Some("u".to_owned());
-        let report =
-            |delete| Report { object: object.clone(), status: status.clone(), delete, ..Report::default() };
+        let report = |delete| PodStatusReport {
+            object: object.clone(),
+            status: status.clone(),
+            delete,
+            ..PodStatusReport::default()
+        };
         assert!(send(&client, &Pod::default(), &report(false)).await.is_err(), "it is sent again");
         assert!(matches!(send(&client, &Pod::default(), &report(true)).await, Ok(SendOutcome::Deleted)));
     }
@@ -297,7 +301,11 @@ mod tests {
             }
         });
         let status = PodStatus { phase: Some("Running".into()), ..PodStatus::default() };
-        let first = Report { object: Some("u".into()), status: Some(status.clone()), ..Report::default() };
+        let first = PodStatusReport {
+            object: Some("u".into()),
+            status: Some(status.clone()),
+            ..PodStatusReport::default()
+        };
         let (reports, receiver) = watch::channel(first);
         tokio::spawn(run(Client::new(kube::Client::new(service, "default")), Default::default(), receiver));
         for (index, code) in CODES.into_iter().enumerate() {
@@ -323,7 +331,7 @@ mod tests {
                 .body(http_body_util::Full::new(bytes::Bytes::from(status.to_string())))
         });
         let status = Some(PodStatus { phase: Some("Running".into()), ..PodStatus::default() });
-        let report = Report { object: Some("u".into()), status, ..Report::default() };
+        let report = PodStatusReport { object: Some("u".into()), status, ..PodStatusReport::default() };
         let sent = send(&Client::new(kube::Client::new(service, "default")), &Pod::default(), &report).await;
         assert!(matches!(sent, Err(kube::Error::Api(status)) if status.code == 409));
     }

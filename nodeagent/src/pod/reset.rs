@@ -9,11 +9,11 @@ use k8s_openapi::api::core::v1::{
     PodStatus,
 };
 
-use super::action::Action;
+use super::action::PodAction;
 use super::finished::has_finished;
-use super::kill::{Cause, Kill};
-use super::memory::Memory;
-use crate::model::observed::{Container, Observed, State};
+use super::kill::{ContainerToKill, KillReason};
+use super::worker_state::WorkerState;
+use crate::model::observed::{ObservedContainer, RuntimeContainerState, RuntimePod};
 use crate::model::spec;
 
 /// Type of the condition that tells whether the containers are being removed.
@@ -37,35 +37,45 @@ pub fn is_triggered(container: &Spec, code: i32) -> bool {
 }
 
 /// Returns the containers whose exit restarts all containers.
-pub fn sources<'a>(pod: &Pod, observed: &'a Observed) -> Vec<&'a Container> {
+pub fn sources<'a>(pod: &Pod, observed: &'a RuntimePod) -> Vec<&'a ObservedContainer> {
     let exited = |container: &Spec| {
         let latest = observed.latest(&container.name)?;
-        (latest.state == State::Exited && is_triggered(container, latest.exit_code)).then_some(latest)
+        (latest.state == RuntimeContainerState::Exited && is_triggered(container, latest.exit_code))
+            .then_some(latest)
     };
     spec::containers(pod).filter_map(|(_, container)| exited(container)).collect()
 }
 
 /// Returns the actions that remove all containers except ephemeral ones: the main containers first, the sources last.
-pub fn actions(pod: &Pod, observed: &Observed) -> Vec<Action> {
+pub fn actions(pod: &Pod, observed: &RuntimePod) -> Vec<PodAction> {
     let sources = sources(pod, observed);
-    let is_source = |container: &Container| sources.iter().any(|source| source.id == container.id);
+    let is_source = |container: &ObservedContainer| sources.iter().any(|source| source.id == container.id);
     let names = spec::main_containers(pod).iter().chain(spec::init_containers(pod));
-    let all: Vec<&Container> = names
+    let all: Vec<&ObservedContainer> = names
         .flat_map(|container| observed.containers.iter().filter(|other| other.name == container.name))
         .collect();
-    let may_run = all.iter().filter(|container| matches!(container.state, State::Running | State::Unknown));
-    let kills: Vec<Kill> = may_run
-        .map(|container| Kill::new(container, format!("Stopping container {}", container.name), Cause::Reset))
+    let may_run = all.iter().filter(|container| {
+        matches!(container.state, RuntimeContainerState::Running | RuntimeContainerState::Unknown)
+    });
+    let kills: Vec<ContainerToKill> = may_run
+        .map(|container| {
+            ContainerToKill::new(
+                container,
+                format!("Stopping container {}", container.name),
+                KillReason::Reset,
+            )
+        })
         .collect();
-    let (last, first): (Vec<&Container>, Vec<&Container>) =
+    let (last, first): (Vec<&ObservedContainer>, Vec<&ObservedContainer>) =
         all.iter().copied().partition(|container| is_source(container));
-    let removals = first.into_iter().chain(last).map(|container| Action::Remove { id: container.id.clone() });
-    (!kills.is_empty()).then_some(Action::Kill(kills)).into_iter().chain(removals).collect()
+    let removals =
+        first.into_iter().chain(last).map(|container| PodAction::Remove { id: container.id.clone() });
+    (!kills.is_empty()).then_some(PodAction::Kill(kills)).into_iter().chain(removals).collect()
 }
 
 /// Whether containers are about to be removed, or were removed since the status `old`. The exit of a sidecar begins no
 /// reset after the work of the pod is done, because the node then stops the sidecars itself.
-pub fn is_in_progress(pod: &Pod, observed: &Observed, memory: &Memory, old: &PodStatus) -> bool {
+pub fn is_in_progress(pod: &Pod, observed: &RuntimePod, memory: &WorkerState, old: &PodStatus) -> bool {
     let reported = || {
         let mut conditions = old.conditions.iter().flatten();
         conditions.any(|condition| condition.type_ == CONDITION && condition.status == "True")

@@ -5,13 +5,13 @@ use json_tree::json;
 use k8s_openapi::api::core::v1::{Container as Spec, ContainerStatus, Pod, PodCondition, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::action::Action;
-use super::kill::{Cause, Kill};
-use super::memory::Memory;
-use super::round::{Round, Update};
-use crate::events::Severity;
-use crate::model::observed::{Container, Observed};
-use crate::model::resources::{self, Amounts};
+use super::action::PodAction;
+use super::kill::{ContainerToKill, KillReason};
+use super::pod_sync::{PodSync, WorkerUpdate};
+use super::worker_state::WorkerState;
+use crate::events::EventType;
+use crate::model::observed::{ObservedContainer, RuntimePod};
+use crate::model::resources::{self, ContainerAmounts};
 use crate::model::spec;
 
 /// Pause after a failed resize.
@@ -22,8 +22,8 @@ pub const CONDITIONS: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 /// Returns the running containers that can be resized, with the amounts that they should have.
 fn running<'a>(
     pod: &'a Pod,
-    observed: &'a Observed,
-) -> impl Iterator<Item = (&'a Spec, &'a Container, Amounts)> {
+    observed: &'a RuntimePod,
+) -> impl Iterator<Item = (&'a Spec, &'a ObservedContainer, ContainerAmounts)> {
     spec::containers(pod).filter_map(move |(_, container)| {
         let running = observed.latest(&container.name).filter(|latest| latest.is_running())?;
         Some((container, running, resources::amounts(pod, container.resources.as_ref())))
@@ -33,35 +33,35 @@ fn running<'a>(
 /// Returns the steps towards the allocated resources, and the time of the next attempt after a failure.
 pub fn plan(
     pod: &Pod,
-    observed: &Observed,
-    memory: &Memory,
+    observed: &RuntimePod,
+    memory: &WorkerState,
     now: Timestamp,
-) -> (Vec<Action>, Option<Timestamp>) {
+) -> (Vec<PodAction>, Option<Timestamp>) {
     let restarts = running(pod, observed).filter(|(container, running, wanted)| {
         let applied = memory.sizes.get(&running.id);
         applied.is_some_and(|applied| needs_restart(container, applied, wanted))
     });
-    let kill = |(container, running, _): (&Spec, &Container, Amounts)| {
+    let kill = |(container, running, _): (&Spec, &ObservedContainer, ContainerAmounts)| {
         let message = format!("Container {} resize requires restart", container.name);
-        Kill::new(running, message, Cause::Normal)
+        ContainerToKill::new(running, message, KillReason::Normal)
     };
-    let kills: Vec<Kill> = restarts.map(kill).collect();
+    let kills: Vec<ContainerToKill> = restarts.map(kill).collect();
     if !kills.is_empty() {
-        return (vec![Action::Replace(kills)], None);
+        return (vec![PodAction::Replace(kills)], None);
     }
     if !is_in_progress(pod, observed, memory) {
         return (Vec::new(), None);
     }
     match &memory.resize_error {
         Some((_, retry_at)) if now < *retry_at => (Vec::new(), Some(*retry_at)),
-        _ => (vec![Action::Resize], None),
+        _ => (vec![PodAction::Resize], None),
     }
 }
 
 /// Whether the policy of a changed resource demands a restart.
-fn needs_restart(container: &Spec, applied: &Amounts, wanted: &Amounts) -> bool {
-    let cpu = |amounts: &Amounts| (amounts.cpu_request, amounts.cpu_limit);
-    let memory = |amounts: &Amounts| (amounts.memory_request, amounts.memory_limit);
+fn needs_restart(container: &Spec, applied: &ContainerAmounts, wanted: &ContainerAmounts) -> bool {
+    let cpu = |amounts: &ContainerAmounts| (amounts.cpu_request, amounts.cpu_limit);
+    let memory = |amounts: &ContainerAmounts| (amounts.memory_request, amounts.memory_limit);
     container.resize_policy.iter().flatten().any(|policy| {
         let changed = match policy.resource_name.as_str() {
             "cpu" => cpu(applied) != cpu(wanted),
@@ -73,14 +73,15 @@ fn needs_restart(container: &Spec, applied: &Amounts, wanted: &Amounts) -> bool 
 }
 
 /// Whether a running container or the pod's cgroup does not have its allocated resources yet.
-fn is_in_progress(pod: &Pod, observed: &Observed, memory: &Memory) -> bool {
-    let differs = |id: &str, wanted: &Amounts| memory.sizes.get(id).is_some_and(|applied| applied != wanted);
+fn is_in_progress(pod: &Pod, observed: &RuntimePod, memory: &WorkerState) -> bool {
+    let differs =
+        |id: &str, wanted: &ContainerAmounts| memory.sizes.get(id).is_some_and(|applied| applied != wanted);
     memory.pod_size.is_some_and(|size| size != resources::totals(pod))
         || running(pod, observed).any(|(_, running, wanted)| differs(&running.id, &wanted))
 }
 
 /// Resizes the running containers and the pod's cgroup.
-pub async fn run(round: &Round) {
+pub async fn run(round: &PodSync) {
     let record = |severity, reason: &str, what: &str, error: Option<&str>| {
         let message = format!("{what}: {}", summary(&round.pod, error));
         round.shared.recorder.pod(&round.pod, severity, reason, message);
@@ -88,19 +89,19 @@ pub async fn run(round: &Round) {
     match apply(round).await {
         Ok(()) => {
             // After a start of the agent, the limits are written again without a resize.
-            if round.memory.pod_size.is_some_and(|size| size != resources::Totals::default()) {
-                record(Severity::Normal, "ResizeCompleted", "Pod resize completed", None);
+            if round.memory.pod_size.is_some_and(|size| size != resources::PodTotals::default()) {
+                record(EventType::Normal, "ResizeCompleted", "Pod resize completed", None);
             }
-            round.send(Update::ResizeFailed(None));
+            round.send(WorkerUpdate::ResizeFailed(None));
         }
         Err(message) => {
-            record(Severity::Warning, "ResizeError", "Pod resize error", Some(&message));
-            round.send(Update::ResizeFailed(Some((message, Timestamp::now() + RETRY))));
+            record(EventType::Warning, "ResizeError", "Pod resize error", Some(&message));
+            round.send(WorkerUpdate::ResizeFailed(Some((message, Timestamp::now() + RETRY))));
         }
     }
 }
 
-async fn apply(round: &Round) -> Result<(), String> {
+async fn apply(round: &PodSync) -> Result<(), String> {
     let (pod, cgroups) = (&round.pod, &round.shared.cgroups);
     let outdated: Vec<_> = running(pod, &round.observed)
         .filter(|(_, running, wanted)| round.memory.sizes.get(&running.id) != Some(wanted))
@@ -117,10 +118,10 @@ async fn apply(round: &Round) -> Result<(), String> {
         let limits = resources::container_resources(pod, container, cgroups.host());
         let resized = round.shared.runtime.resize_container(running.id.clone(), limits).await;
         resized.map_err(|error| format!("container {:?}: {}", container.name, error.message))?;
-        round.send(Update::Sized(running.id.clone(), wanted));
+        round.send(WorkerUpdate::Sized(running.id.clone(), wanted));
     }
     cgroups.set(pod).await.map_err(|error| error.to_string())?;
-    round.send(Update::PodSized(resources::totals(pod)));
+    round.send(WorkerUpdate::PodSized(resources::totals(pod)));
     Ok(())
 }
 
@@ -154,20 +155,20 @@ pub fn summary(pod: &Pod, error: Option<&str>) -> String {
 
 /// The inputs of the part of the status that describes a resize.
 #[derive(Debug, Clone, Copy)]
-pub struct Progress<'a> {
+pub struct ResizeStatusInputs<'a> {
     pub pod: &'a Pod,
     /// The last reported status.
     pub old: &'a PodStatus,
-    pub observed: &'a Observed,
-    pub memory: &'a Memory,
+    pub observed: &'a RuntimePod,
+    pub memory: &'a WorkerState,
     /// The reason why the node has not accepted the resize.
     pub deferred: Option<&'a str>,
     pub now: Timestamp,
 }
 
 /// Adds the resources that the containers have, and the conditions of a resize that is not complete.
-pub fn report(status: &mut PodStatus, progress: Progress<'_>) {
-    let Progress { pod, old, observed, memory, .. } = progress;
+pub fn report(status: &mut PodStatus, progress: ResizeStatusInputs<'_>) {
+    let ResizeStatusInputs { pod, old, observed, memory, .. } = progress;
     let lists = [&mut status.init_container_statuses, &mut status.container_statuses];
     for status in lists.into_iter().flatten().flatten() {
         let outdated = running(pod, observed).any(|(container, running, wanted)| {
@@ -193,7 +194,7 @@ pub fn report(status: &mut PodStatus, progress: Progress<'_>) {
         conditions.push(condition(&progress, CONDITIONS[0], Some("Deferred"), Some(message)));
     }
     // The first size after a start of the agent is unknown, which is no resize.
-    let known = memory.pod_size.is_none_or(|size| size != resources::Totals::default());
+    let known = memory.pod_size.is_none_or(|size| size != resources::PodTotals::default());
     if known && is_in_progress(pod, observed, memory) {
         let error = memory.resize_error.as_ref().map(|(message, _)| message.as_str());
         conditions.push(condition(&progress, CONDITIONS[1], error.map(|_| "Error"), error));
@@ -205,7 +206,7 @@ fn same_container(a: &ContainerStatus, b: &ContainerStatus) -> bool {
 }
 
 fn condition(
-    progress: &Progress<'_>,
+    progress: &ResizeStatusInputs<'_>,
     kind: &str,
     reason: Option<&str>,
     message: Option<&str>,

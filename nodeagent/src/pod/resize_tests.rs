@@ -4,10 +4,10 @@ use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
-use super::action::Action;
-use super::memory::Memory;
-use super::resize::{self, Progress};
-use crate::model::observed::{Container, Observed, State};
+use super::action::PodAction;
+use super::resize::{self, ResizeStatusInputs};
+use super::worker_state::WorkerState;
+use crate::model::observed::{ObservedContainer, RuntimeContainerState, RuntimePod};
 use crate::model::resources;
 
 fn pod(cpu: &str, policy: &str) -> Pod {
@@ -18,13 +18,13 @@ fn pod(cpu: &str, policy: &str) -> Pod {
     .expect("a valid pod")
 }
 
-fn observed() -> Observed {
-    let container = Container {
+fn observed() -> RuntimePod {
+    let container = ObservedContainer {
         id: "x".into(),
         name: "c".into(),
         sandbox: "s".into(),
         attempt: 0,
-        state: State::Running,
+        state: RuntimeContainerState::Running,
         created: Timestamp::UNIX_EPOCH,
         started: None,
         finished: None,
@@ -38,23 +38,23 @@ fn observed() -> Observed {
         log_path: String::new(),
         has_recursive_mounts: false,
     };
-    Observed { sandboxes: Vec::new(), containers: vec![container] }
+    RuntimePod { sandboxes: Vec::new(), containers: vec![container] }
 }
 
 /// The memory of a worker whose pod has 1 CPU.
-fn memory() -> Memory {
+fn memory() -> WorkerState {
     let pod = pod("1", "NotRequired");
     let container = &crate::model::spec::main_containers(&pod)[0];
-    let mut memory = Memory { pod_size: Some(resources::totals(&pod)), ..Memory::default() };
+    let mut memory = WorkerState { pod_size: Some(resources::totals(&pod)), ..WorkerState::default() };
     memory.sizes.insert("x".into(), resources::amounts(&pod, container.resources.as_ref()));
     memory
 }
 
-fn steps(pod: &Pod, memory: &Memory) -> (String, Option<i64>) {
+fn steps(pod: &Pod, memory: &WorkerState) -> (String, Option<i64>) {
     let (actions, retry_at) = resize::plan(pod, &observed(), memory, Timestamp::UNIX_EPOCH);
     let text = actions.iter().map(|action| match action {
-        Action::Resize => "resize".to_owned(),
-        Action::Replace(kills) => format!("replace {}: {}", kills[0].id, kills[0].message),
+        PodAction::Resize => "resize".to_owned(),
+        PodAction::Replace(kills) => format!("replace {}: {}", kills[0].id, kills[0].message),
         other => panic!("unexpected {other:?}"),
     });
     (text.collect::<Vec<_>>().join(", "), retry_at.map(Timestamp::as_second))
@@ -67,12 +67,12 @@ fn containers_are_resized_as_their_policy_says() {
     let replaced = "replace x: Container c resize requires restart";
     assert_eq!(steps(&pod("2", "RestartContainer"), &memory()), (replaced.into(), None));
     let retry_at = Timestamp::UNIX_EPOCH + SignedDuration::from_secs(10);
-    let failed = Memory { resize_error: Some(("no".into(), retry_at)), ..memory() };
+    let failed = WorkerState { resize_error: Some(("no".into(), retry_at)), ..memory() };
     assert_eq!(steps(&pod("2", "NotRequired"), &failed), (String::new(), Some(10)));
 }
 
 /// Returns the conditions and the CPU limit of the container in the status.
-fn status(pod: &Pod, memory: &Memory, deferred: Option<&str>) -> Value {
+fn status(pod: &Pod, memory: &WorkerState, deferred: Option<&str>) -> Value {
     let container = |cpu: &str| {
         json!({"name": "c", "containerID": "r://x", "image": "", "imageID": "", "ready": true, "restartCount": 0,
             "resources": {"limits": {"cpu": cpu}}})
@@ -82,7 +82,10 @@ fn status(pod: &Pod, memory: &Memory, deferred: Option<&str>) -> Value {
     };
     let (old, mut new) = (of("1"), of("2"));
     let now = Timestamp::UNIX_EPOCH;
-    resize::report(&mut new, Progress { pod, old: &old, observed: &observed(), memory, deferred, now });
+    resize::report(
+        &mut new,
+        ResizeStatusInputs { pod, old: &old, observed: &observed(), memory, deferred, now },
+    );
     let new = json_tree::to_value(new).expect("JSON");
     let conditions = new["conditions"].as_array().cloned().unwrap_or_default();
     let conditions = conditions.iter().map(|condition| json!([condition["type"], condition["reason"]]));
@@ -93,7 +96,7 @@ fn status(pod: &Pod, memory: &Memory, deferred: Option<&str>) -> Value {
 fn the_status_shows_what_the_container_has() {
     let resized = pod("2", "NotRequired");
     assert_eq!(status(&resized, &memory(), None), json!([[["PodResizeInProgress", null]], "1"]));
-    let failed = Memory { resize_error: Some(("no".into(), Timestamp::UNIX_EPOCH)), ..memory() };
+    let failed = WorkerState { resize_error: Some(("no".into(), Timestamp::UNIX_EPOCH)), ..memory() };
     assert_eq!(status(&resized, &failed, None), json!([[["PodResizeInProgress", "Error"]], "1"]));
     let same = pod("1", "NotRequired");
     assert_eq!(status(&same, &memory(), Some("full")), json!([[["PodResizePending", "Deferred"]], "2"]));
@@ -105,6 +108,6 @@ fn a_running_init_container_is_resized() {
     let mut pod = pod("2", "NotRequired");
     let spec = pod.spec.as_mut().expect("a specification");
     spec.init_containers = Some(std::mem::take(&mut spec.containers));
-    let memory = Memory { pod_size: Some(resources::totals(&pod)), ..memory() };
+    let memory = WorkerState { pod_size: Some(resources::totals(&pod)), ..memory() };
     assert_eq!(steps(&pod, &memory), ("resize".into(), None));
 }

@@ -8,20 +8,20 @@ use k8s_openapi::api::core::v1::{Container, Service, VolumeMount};
 use proto::cri::{ContainerConfig, Device, Image, Mount, MountPropagation};
 
 use super::image_volumes::{self, RuntimeMounts};
-use super::kill::{Cause, Kill};
-use super::round::{Round, START_RETRY, Update};
+use super::kill::{ContainerToKill, KillReason};
+use super::pod_sync::{PodSync, START_RETRY, WorkerUpdate};
 use super::{env_files, isolation, pull, stop};
-use crate::container::env::{self, Environment, Sources};
-use crate::container::isolation::Isolation;
+use crate::container::env::{self, ContainerEnv, EnvSources};
+use crate::container::isolation::PodIsolation;
 use crate::container::security::NodeSecurity;
 use crate::container::{config, files, sandbox};
-use crate::events::Severity;
+use crate::events::EventType;
 use crate::hardware::{claims, cpusets, grant};
 use crate::images::RequiredImage;
-use crate::logs::remains;
+use crate::logs::cleanup;
 use crate::model::resources;
-use crate::model::spec::{self, Role};
-use crate::model::waiting::Waiting;
+use crate::model::spec::{self, ContainerType};
+use crate::model::waiting::ContainerWaiting;
 use crate::probe::attempt::ProbedContainer;
 use crate::volumes::{self, subpath};
 
@@ -29,7 +29,7 @@ use crate::volumes::{self, subpath};
 const POST_START_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A failed start: the reason for the status, and the message.
-struct Failure {
+struct StartFailure {
     reason: &'static str,
     message: String,
 }
@@ -37,20 +37,20 @@ struct Failure {
 /// The inputs of a container's configuration that need the API or the runtime.
 #[derive(Clone, Copy)]
 struct StartInputs<'a> {
-    environment: &'a Environment,
+    environment: &'a ContainerEnv,
     /// The images that the runtime mounts itself.
     images: &'a RuntimeMounts,
-    isolation: &'a Isolation,
+    isolation: &'a PodIsolation,
 }
 
-impl Failure {
+impl StartFailure {
     fn new(reason: &'static str) -> impl FnOnce(String) -> Self {
-        move |message| Failure { reason, message }
+        move |message| StartFailure { reason, message }
     }
 }
 
 /// Waits for the NetworkPolicies of a new sandbox. Static pods have to start without the API.
-async fn pass_gate(round: &Round, sandbox_id: &str) -> Result<(), String> {
+async fn pass_gate(round: &PodSync, sandbox_id: &str) -> Result<(), String> {
     let (Some(gate), metadata) = (&round.shared.options.network_gate, &round.pod.metadata) else {
         return Ok(());
     };
@@ -64,11 +64,17 @@ async fn pass_gate(round: &Round, sandbox_id: &str) -> Result<(), String> {
         sandbox.flat_map(|sandbox| &sandbox.ips).filter_map(|address| address.parse().ok()).collect();
     let [namespace, name, uid] =
         [&metadata.namespace, &metadata.name, &metadata.uid].map(|text| text.clone().unwrap_or_default());
-    gate.0(::runtime::Key { namespace, name }, uid, addresses).await
+    gate.0(::controller_runtime::ObjectKey { namespace, name }, uid, addresses).await
 }
 
 /// Starts a container. After a failure, the worker learns the reason and the time of the next attempt.
-pub async fn start(round: &Round, sandbox_id: String, name: &str, role: Role, attempt: Option<u32>) {
+pub async fn start(
+    round: &PodSync,
+    sandbox_id: String,
+    name: &str,
+    role: ContainerType,
+    attempt: Option<u32>,
+) {
     let Some((_, container)) = spec::container(&round.pod, name) else { return };
     let container = container.as_ref();
     let Some(image) = ensure_image(round, container).await else { return };
@@ -76,23 +82,23 @@ pub async fn start(round: &Round, sandbox_id: String, name: &str, role: Role, at
     let attempt = attempt.unwrap_or_else(|| attempts_on_disk(round, name));
     let result = match pass_gate(round, &sandbox_id).await {
         Ok(()) => create(round, &sandbox_id, container, (&image, &volumes), attempt).await,
-        Err(message) => Err(Failure { reason: "NetworkNotReady", message }),
+        Err(message) => Err(StartFailure { reason: "NetworkNotReady", message }),
     };
     let result = match result {
         Ok(id) => {
             // The runtime may have lost earlier containers, and a restart of all containers leaves their files.
             let runs = round.observed.containers.iter().filter(|other| other.name == name);
             let existing: Vec<u32> = runs.map(|run| run.attempt).collect();
-            remains::remove_runs(&round.shared.options, &round.pod, name, attempt, &existing);
+            cleanup::remove_runs(&round.shared.options, &round.pod, name, attempt, &existing);
             let size = resources::amounts(&round.pod, container.resources.as_ref());
             let has_hook = container.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
             if has_hook {
-                round.send(Update::InHook(id.clone(), true));
+                round.send(WorkerUpdate::InHook(id.clone(), true));
             }
-            round.send(Update::Sized(id.clone(), size));
+            round.send(WorkerUpdate::Sized(id.clone(), size));
             let begun = begin(round, container, role, &id, attempt).await;
             if has_hook && !round.cancelled.is_cancelled() {
-                round.send(Update::InHook(id, false));
+                round.send(WorkerUpdate::InHook(id, false));
             }
             begun
         }
@@ -100,19 +106,19 @@ pub async fn start(round: &Round, sandbox_id: String, name: &str, role: Role, at
     };
     match result {
         Ok(()) => {
-            round.send(Update::Waiting(name.to_owned(), None));
-            round.send(Update::Retry(name.to_owned(), None));
+            round.send(WorkerUpdate::Waiting(name.to_owned(), None));
+            round.send(WorkerUpdate::Retry(name.to_owned(), None));
         }
-        Err(Failure { reason, message }) => {
+        Err(StartFailure { reason, message }) => {
             round.shared.options.metrics.user_namespace(&round.pod, true);
-            let waiting = Waiting { reason: reason.to_owned(), message };
-            round.send(Update::Waiting(name.to_owned(), Some(waiting)));
-            round.send(Update::Retry(name.to_owned(), Some(Timestamp::now() + START_RETRY)));
+            let waiting = ContainerWaiting { reason: reason.to_owned(), message };
+            round.send(WorkerUpdate::Waiting(name.to_owned(), Some(waiting)));
+            round.send(WorkerUpdate::Retry(name.to_owned(), Some(Timestamp::now() + START_RETRY)));
         }
     }
 }
 
-async fn ensure_image(round: &Round, container: &Container) -> Option<Image> {
+async fn ensure_image(round: &PodSync, container: &Container) -> Option<Image> {
     let wanted = RequiredImage {
         pod: &round.pod,
         container: Some(&container.name),
@@ -123,50 +129,51 @@ async fn ensure_image(round: &Round, container: &Container) -> Option<Image> {
 }
 
 /// Derives the number of earlier containers from their logs, because the runtime has none of them.
-fn attempts_on_disk(round: &Round, name: &str) -> u32 {
+fn attempts_on_disk(round: &PodSync, name: &str) -> u32 {
     let pod = &round.pod;
     let dir =
         round.shared.options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod)).join(name);
-    remains::entries(&dir).filter_map(|file| remains::attempt(&file)).max().map_or(0, |last| last + 1)
+    cleanup::entries(&dir).filter_map(|file| cleanup::attempt(&file)).max().map_or(0, |last| last + 1)
 }
 
 async fn create(
-    round: &Round,
+    round: &PodSync,
     sandbox_id: &str,
     container: &Container,
     (image, volumes): (&Image, &image_volumes::PulledImages),
     attempt: u32,
-) -> Result<String, Failure> {
-    let record = |failure: Failure| {
+) -> Result<String, StartFailure> {
+    let record = |failure: StartFailure| {
         let message = format!("Error: {}", failure.message);
-        round.shared.recorder.container(&round.pod, &container.name, Severity::Warning, "Failed", message);
+        round.shared.recorder.container(&round.pod, &container.name, EventType::Warning, "Failed", message);
         failure
     };
-    let environment = environment(round, container).await.map_err(Failure::new("CreateContainerConfigError"));
+    let environment =
+        environment(round, container).await.map_err(StartFailure::new("CreateContainerConfigError"));
     let environment = environment.map_err(record)?;
     let images = image_volumes::mount(round, volumes).await;
-    let images = images.map_err(Failure::new("CreateContainerError")).map_err(record)?;
+    let images = images.map_err(StartFailure::new("CreateContainerError")).map_err(record)?;
     let isolation = isolation::of(&round.shared, &round.pod, &round.observed).await;
-    let isolation = isolation.map_err(Failure::new("CreateContainerConfigError")).map_err(record)?;
+    let isolation = isolation.map_err(StartFailure::new("CreateContainerConfigError")).map_err(record)?;
     let inputs = StartInputs { environment: &environment, images: &images, isolation: &isolation };
     let described = describe(round, container, image, attempt, inputs);
     let described = match described {
         Ok(config) => with_hardware(round, container, config).await,
         failed => failed,
     };
-    let config = described.map_err(Failure::new("CreateContainerConfigError")).map_err(record)?;
+    let config = described.map_err(StartFailure::new("CreateContainerConfigError")).map_err(record)?;
     let attempt_of_sandbox = round.observed.sandboxes.first().map_or(0, |sandbox| sandbox.attempt);
     let cgroup_parent = round.shared.cgroups.parent(&round.pod);
     let (dns, options) = (round.dns().config, &round.shared.options);
     let sandbox_config =
         sandbox::config(&round.pod, attempt_of_sandbox, dns, cgroup_parent, &isolation, options);
     let created = round.shared.runtime.create_container(sandbox_id.to_owned(), config, sandbox_config).await;
-    created.map_err(|error| record(Failure { reason: "CreateContainerError", message: error.message }))
+    created.map_err(|error| record(StartFailure { reason: "CreateContainerError", message: error.message }))
 }
 
 /// Adds the block volumes, devices and CPUs of the container.
 async fn with_hardware(
-    round: &Round,
+    round: &PodSync,
     container: &Container,
     mut config: ContainerConfig,
 ) -> Result<ContainerConfig, String> {
@@ -197,11 +204,11 @@ async fn with_hardware(
     Ok(config)
 }
 
-async fn environment(round: &Round, container: &Container) -> Result<Environment, String> {
+async fn environment(round: &PodSync, container: &Container) -> Result<ContainerEnv, String> {
     let owner = (spec::uid(&round.pod), spec::namespace(&round.pod));
     let references = env::references(container);
     let objects = &round.shared.objects;
-    let mut sources = Sources::default();
+    let mut sources = EnvSources::default();
     for name in references.config_maps {
         let found = objects.pod_config_map(owner, &name).await.map_err(|error| error.to_string())?;
         sources.config_maps.insert(name, found);
@@ -229,7 +236,7 @@ async fn environment(round: &Round, container: &Container) -> Result<Environment
 }
 
 fn describe(
-    round: &Round,
+    round: &PodSync,
     container: &Container,
     image: &Image,
     attempt: u32,
@@ -243,7 +250,7 @@ fn describe(
     );
     std::fs::create_dir_all(log_dir.join(&container.name)).map_err(|error| error.to_string())?;
     let seccomp_dir = shared.options.pods_dir.join("seccomp");
-    let config_inputs = config::ConfigInputs {
+    let config_inputs = config::ContainerConfigInputs {
         image,
         attempt,
         environment: inputs.environment,
@@ -262,7 +269,7 @@ fn describe(
 }
 
 /// Returns the id of the running container whose processes this one sees.
-fn target(round: &Round, container: &Container) -> Result<Option<String>, String> {
+fn target(round: &PodSync, container: &Container) -> Result<Option<String>, String> {
     let Some(name) = spec::target(&round.pod, &container.name) else { return Ok(None) };
     let running = round.observed.latest(name).filter(|latest| latest.is_running());
     let found = running.map(|latest| Some(latest.id.clone()));
@@ -270,7 +277,7 @@ fn target(round: &Round, container: &Container) -> Result<Option<String>, String
 }
 
 fn mounts(
-    round: &Round,
+    round: &PodSync,
     container: &Container,
     attempt: u32,
     inputs: StartInputs<'_>,
@@ -297,7 +304,7 @@ fn mounts(
     Ok(mounts)
 }
 
-fn plain_mount(round: &Round, container_path: &str, host_path: &Path) -> Mount {
+fn plain_mount(round: &PodSync, container_path: &str, host_path: &Path) -> Mount {
     Mount {
         container_path: container_path.to_owned(),
         host_path: host_path.to_string_lossy().into_owned(),
@@ -321,7 +328,7 @@ fn touch_writable(path: &Path) -> std::io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
 }
 
-fn write_hosts(round: &Round, pod_dir: &Path) -> Result<std::path::PathBuf, String> {
+fn write_hosts(round: &PodSync, pod_dir: &Path) -> Result<std::path::PathBuf, String> {
     let path = pod_dir.join("etc-hosts");
     let ips = round.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
     let node_hosts =
@@ -333,7 +340,7 @@ fn write_hosts(round: &Round, pod_dir: &Path) -> Result<std::path::PathBuf, Stri
 }
 
 fn volume_mount(
-    round: &Round,
+    round: &PodSync,
     container: &Container,
     pod_dir: &Path,
     index: usize,
@@ -391,28 +398,28 @@ fn absolute(path: &str) -> String {
 }
 
 async fn begin(
-    round: &Round,
+    round: &PodSync,
     container: &Container,
-    role: Role,
+    role: ContainerType,
     id: &str,
     attempt: u32,
-) -> Result<(), Failure> {
+) -> Result<(), StartFailure> {
     let record = |severity, reason: &str, message: String| {
         round.shared.recorder.container(&round.pod, &container.name, severity, reason, message);
     };
-    record(Severity::Normal, "Created", "Container created".into());
+    record(EventType::Normal, "Created", "Container created".into());
     let (pauses, uid) = (&round.shared.pauses, spec::uid(&round.pod));
     round.unless_cancelled(pauses.unlocked(uid)).await;
     if let Err(error) = round.shared.runtime.start_container(id.to_owned()).await {
-        record(Severity::Warning, "Failed", format!("Error: {}", error.message));
-        return Err(Failure { reason: "RunContainerError", message: error.message });
+        record(EventType::Warning, "Failed", format!("Error: {}", error.message));
+        return Err(StartFailure { reason: "RunContainerError", message: error.message });
     }
-    record(Severity::Normal, "Started", "Container started".into());
+    record(EventType::Normal, "Started", "Container started".into());
     link_log(round, &container.name, id, attempt);
     let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
-    let Some(hook) = hook.filter(|_| role != Role::Init) else { return Ok(()) };
+    let Some(hook) = hook.filter(|_| role != ContainerType::Init) else { return Ok(()) };
     // The worker has to see that the container runs, for its logs and for an exec during the hook.
-    round.send(Update::InHook(id.to_owned(), true));
+    round.send(WorkerUpdate::InHook(id.to_owned(), true));
     let ips = round.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
     let downward_values = round.shared.downward_values(&round.pod, &ips);
     let subject = ProbedContainer {
@@ -434,26 +441,26 @@ async fn begin(
     match round.unless_cancelled(run).await {
         None | Some(Ok(None)) => Ok(()),
         Some(Ok(Some(warning))) => {
-            round.shared.recorder.pod(&round.pod, Severity::Warning, "LifecycleHTTPFallback", warning);
+            round.shared.recorder.pod(&round.pod, EventType::Warning, "LifecycleHTTPFallback", warning);
             Ok(())
         }
         Some(Err(message)) => {
-            record(Severity::Warning, "FailedPostStartHook", "PostStartHook failed".into());
-            let kill = Kill {
+            record(EventType::Warning, "FailedPostStartHook", "PostStartHook failed".into());
+            let kill = ContainerToKill {
                 id: id.to_owned(),
                 name: container.name.clone(),
                 message: "FailedPostStartHook".into(),
-                cause: Cause::Normal,
+                cause: KillReason::Normal,
                 after: Vec::new(),
             };
             // If the runtime cannot stop the container, it runs on, and the next plan takes that into account.
             let _ = stop::kill_all(round, &[kill]).await;
-            Err(Failure { reason: "PostStartHookError", message })
+            Err(StartFailure { reason: "PostStartHookError", message })
         }
     }
 }
 
-fn link_log(round: &Round, name: &str, id: &str, attempt: u32) {
+fn link_log(round: &PodSync, name: &str, id: &str, attempt: u32) {
     let Some(link) = round.log_link(name, id) else { return };
     let (pod, options) = (&round.pod, &round.shared.options);
     let logs = options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));

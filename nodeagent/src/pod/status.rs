@@ -9,14 +9,14 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::conditions::{self, ConditionInputs};
-use super::memory::Memory;
 use super::phase::{self, PhaseInputs};
 use super::reset;
+use super::worker_state::WorkerState;
 use crate::images;
 use crate::model::failure::PodFailure;
-use crate::model::observed::{Container, Observed, State};
+use crate::model::observed::{ObservedContainer, RuntimeContainerState, RuntimePod};
 use crate::model::resources;
-use crate::model::spec::{self, Role};
+use crate::model::spec::{self, ContainerType};
 
 /// Message for a container that disappeared from the runtime while its pod ended.
 const DISAPPEARED: &str = "The container could not be located when the pod was terminated";
@@ -26,12 +26,12 @@ const UNKNOWN: &str = "ContainerStatusUnknown";
 
 /// The inputs of a status.
 #[derive(Debug, Clone, Copy)]
-pub struct View<'a> {
+pub struct PodStatusInputs<'a> {
     pub pod: &'a Pod,
     /// The last reported status.
     pub old: &'a PodStatus,
-    pub observed: &'a Observed,
-    pub memory: &'a Memory,
+    pub observed: &'a RuntimePod,
+    pub memory: &'a WorkerState,
     pub node_ips: &'a [String],
     /// Prefix of container ids, before `://`.
     pub runtime_name: &'a str,
@@ -47,7 +47,7 @@ pub struct View<'a> {
 }
 
 /// Returns the status to report.
-pub fn status(view: &View<'_>) -> PodStatus {
+pub fn status(view: &PodStatusInputs<'_>) -> PodStatus {
     let ended_before_start = spec::is_final(view.old) && view.old.container_statuses.is_none();
     let status = if view.refused || ended_before_start { never_started(view) } else { from_containers(view) };
     assert!(!spec::is_final(view.old) || status.phase == view.old.phase, "a final phase never changes");
@@ -56,11 +56,11 @@ pub fn status(view: &View<'_>) -> PodStatus {
     status
 }
 
-fn from_containers(view: &View<'_>) -> PodStatus {
+fn from_containers(view: &PodStatusInputs<'_>) -> PodStatus {
     let has_init = !spec::init_containers(view.pod).is_empty();
     let old_main = view.old.container_statuses.as_deref().unwrap_or_default();
     let old_init = view.old.init_container_statuses.as_deref().unwrap_or_default();
-    let of = |role: Role, container: &Spec, old: &[ContainerStatus]| {
+    let of = |role: ContainerType, container: &Spec, old: &[ContainerStatus]| {
         let old = old.iter().find(|status| status.name == container.name);
         let status = container_status(view, role, container, old, has_init);
         debug_assert!(
@@ -73,16 +73,16 @@ fn from_containers(view: &View<'_>) -> PodStatus {
     let mut main = Vec::new();
     for (role, container) in spec::containers(view.pod) {
         match role {
-            Role::Main => main.push(of(role, container, old_main)),
-            Role::Init | Role::Sidecar => init.push(of(role, container, old_init)),
+            ContainerType::Main => main.push(of(role, container, old_main)),
+            ContainerType::Init | ContainerType::Sidecar => init.push(of(role, container, old_init)),
             // Ephemeral containers have a list of their own, and affect neither phase nor conditions.
-            Role::Ephemeral => {}
+            ContainerType::Ephemeral => {}
         }
     }
     let old_added = view.old.ephemeral_container_statuses.as_deref().unwrap_or_default();
     let added: Vec<ContainerStatus> = spec::ephemeral(view.pod)
         .iter()
-        .map(|added| of(Role::Ephemeral, &spec::as_container(added), old_added))
+        .map(|added| of(ContainerType::Ephemeral, &spec::as_container(added), old_added))
         .collect();
     main.sort_by(|a, b| a.name.cmp(&b.name));
     let all: Vec<ContainerStatus> = init.iter().chain(&main).cloned().collect();
@@ -135,7 +135,7 @@ pub fn adopt_final_phase(own: &mut PodStatus, pod: &Pod) {
 }
 
 /// Returns the status of a pod whose containers never started.
-fn never_started(view: &View<'_>) -> PodStatus {
+fn never_started(view: &PodStatusInputs<'_>) -> PodStatus {
     let mut status = view.old.clone();
     if let Some(forced) = view.forced.filter(|_| !spec::is_final(view.old)) {
         status.phase = Some("Failed".into());
@@ -158,15 +158,15 @@ fn foreign_conditions(pod: &Pod) -> Vec<k8s_openapi::api::core::v1::PodCondition
         .collect()
 }
 
-struct Phase {
+struct PhaseWithReason {
     name: String,
     reason: Option<String>,
     message: Option<String>,
 }
 
-fn decide_phase(view: &View<'_>, statuses: &[ContainerStatus]) -> Phase {
+fn decide_phase(view: &PodStatusInputs<'_>, statuses: &[ContainerStatus]) -> PhaseWithReason {
     let old = view.old.phase.as_deref().unwrap_or_default();
-    let kept = |name: &str| Phase {
+    let kept = |name: &str| PhaseWithReason {
         name: name.to_owned(),
         reason: view.old.reason.clone(),
         message: view.old.message.clone(),
@@ -179,7 +179,7 @@ fn decide_phase(view: &View<'_>, statuses: &[ContainerStatus]) -> Phase {
         if has_running_container(view) {
             return kept(old);
         }
-        return Phase {
+        return PhaseWithReason {
             name: "Failed".into(),
             reason: Some(forced.reason.to_string()),
             message: Some(forced.message.clone()),
@@ -201,33 +201,35 @@ fn decide_phase(view: &View<'_>, statuses: &[ContainerStatus]) -> Phase {
     if computed == old {
         return kept(old);
     }
-    Phase { name: computed.to_owned(), reason: None, message: None }
+    PhaseWithReason { name: computed.to_owned(), reason: None, message: None }
 }
 
 /// Whether all containers are being restarted. A pod that ends restarts none, whatever their exit codes are.
-fn is_resetting(view: &View<'_>) -> bool {
+fn is_resetting(view: &PodStatusInputs<'_>) -> bool {
     !view.ending && reset::is_in_progress(view.pod, view.observed, view.memory, view.old)
 }
 
 /// Whether a reset still has containers to remove. The one that caused it is the last.
-fn awaits_removal(view: &View<'_>) -> bool {
+fn awaits_removal(view: &PodStatusInputs<'_>) -> bool {
     is_resetting(view) && !reset::sources(view.pod, view.observed).is_empty()
 }
 
-fn has_running_container(view: &View<'_>) -> bool {
+fn has_running_container(view: &PodStatusInputs<'_>) -> bool {
     view.observed.running().next().is_some()
 }
 
 /// Whether a main container has started in the current sandbox.
-fn has_started_main(view: &View<'_>) -> bool {
+fn has_started_main(view: &PodStatusInputs<'_>) -> bool {
     let Some(sandbox) = view.observed.sandboxes.first() else { return false };
     spec::main_containers(view.pod).iter().any(|container| {
         let latest = view.observed.latest_in(&sandbox.id, &container.name);
-        latest.is_some_and(|latest| matches!(latest.state, State::Running | State::Exited))
+        latest.is_some_and(|latest| {
+            matches!(latest.state, RuntimeContainerState::Running | RuntimeContainerState::Exited)
+        })
     })
 }
 
-fn addresses(view: &View<'_>) -> Vec<String> {
+fn addresses(view: &PodStatusInputs<'_>) -> Vec<String> {
     if spec::host_network(view.pod) {
         return view.node_ips.to_vec();
     }
@@ -241,8 +243,8 @@ fn addresses(view: &View<'_>) -> Vec<String> {
 }
 
 fn container_status(
-    view: &View<'_>,
-    role: Role,
+    view: &PodStatusInputs<'_>,
+    role: ContainerType,
     container: &Spec,
     old: Option<&ContainerStatus>,
     has_init: bool,
@@ -279,13 +281,18 @@ fn container_status(
 }
 
 /// Whether the last status shows a container that has ended, and its successor is created but not started.
-pub(super) fn is_before_restart(latest: Option<State>, old: &ContainerStatus) -> bool {
+pub(super) fn is_before_restart(latest: Option<RuntimeContainerState>, old: &ContainerStatus) -> bool {
     let has_ended = old.last_state.as_ref().is_some_and(|state| state.terminated.is_some());
-    latest == Some(State::Created) && (is_terminated(old) || (is_waiting(old) && has_ended))
+    latest == Some(RuntimeContainerState::Created) && (is_terminated(old) || (is_waiting(old) && has_ended))
 }
 
 /// Whether the status shows the reason why the container does not run.
-fn waits_for_start(view: &View<'_>, role: Role, container: &Spec, latest: Option<&Container>) -> bool {
+fn waits_for_start(
+    view: &PodStatusInputs<'_>,
+    role: ContainerType,
+    container: &Spec,
+    latest: Option<&ObservedContainer>,
+) -> bool {
     if view.ending {
         return latest.is_none() && !view.stopped;
     }
@@ -293,17 +300,21 @@ fn waits_for_start(view: &View<'_>, role: Role, container: &Spec, latest: Option
         return true;
     }
     match latest.map(|latest| (latest.state, latest.exit_code)) {
-        None | Some((State::Created | State::Unknown, _)) => true,
-        Some((State::Running, _)) => false,
-        Some((State::Exited, 0)) if matches!(role, Role::Init | Role::Sidecar) => false,
-        Some((State::Exited, code)) => spec::restarts(view.pod, role, container, code),
+        None | Some((RuntimeContainerState::Created | RuntimeContainerState::Unknown, _)) => true,
+        Some((RuntimeContainerState::Running, _)) => false,
+        Some((RuntimeContainerState::Exited, 0))
+            if matches!(role, ContainerType::Init | ContainerType::Sidecar) =>
+        {
+            false
+        }
+        Some((RuntimeContainerState::Exited, code)) => spec::restarts(view.pod, role, container, code),
     }
 }
 
 fn observed_status(
-    view: &View<'_>,
+    view: &PodStatusInputs<'_>,
     container: &Spec,
-    latest: &Container,
+    latest: &ObservedContainer,
     old: Option<&ContainerStatus>,
 ) -> ContainerStatus {
     let previous = view.observed.previous(&container.name);
@@ -319,7 +330,7 @@ fn observed_status(
     });
     // Without this, a pod would be pending again because the runtime has lost one of its containers.
     let ran = old.filter(|old| old.container_id.as_ref() == Some(&id) && !is_waiting(old));
-    let lost = ran.is_some() && latest.state == State::Unknown;
+    let lost = ran.is_some() && latest.state == RuntimeContainerState::Unknown;
     ContainerStatus {
         name: container.name.clone(),
         image: if latest.image.is_empty() {
@@ -346,7 +357,7 @@ fn observed_status(
 }
 
 /// Returns the number of restarts. It never decreases, although the runtime may have lost the earlier containers.
-fn restart_count(latest: &Container, id: &str, old: Option<&ContainerStatus>) -> i32 {
+fn restart_count(latest: &ObservedContainer, id: &str, old: Option<&ContainerStatus>) -> i32 {
     let before = old.map_or(0, |old| {
         let replaced = old.container_id.as_deref().is_some_and(|before| before != id);
         old.restart_count + i32::from(replaced && !is_waiting(old))
@@ -354,14 +365,14 @@ fn restart_count(latest: &Container, id: &str, old: Option<&ContainerStatus>) ->
     i32::try_from(latest.attempt).unwrap_or(i32::MAX).max(before)
 }
 
-fn state_of(view: &View<'_>, container: &Container) -> ContainerState {
+fn state_of(view: &PodStatusInputs<'_>, container: &ObservedContainer) -> ContainerState {
     let time = |at: Option<Timestamp>| at.map(Time);
     match container.state {
-        State::Running => ContainerState {
+        RuntimeContainerState::Running => ContainerState {
             running: Some(ContainerStateRunning { started_at: time(container.started) }),
             ..Default::default()
         },
-        State::Exited => ContainerState {
+        RuntimeContainerState::Exited => ContainerState {
             terminated: Some(ContainerStateTerminated {
                 container_id: Some(format!("{}://{}", view.runtime_name, container.id)),
                 exit_code: container.exit_code,
@@ -374,7 +385,7 @@ fn state_of(view: &View<'_>, container: &Container) -> ContainerState {
             }),
             ..Default::default()
         },
-        State::Created | State::Unknown => {
+        RuntimeContainerState::Created | RuntimeContainerState::Unknown => {
             let reason = Some(waiting_reason(!spec::init_containers(view.pod).is_empty()).to_owned());
             ContainerState {
                 waiting: Some(ContainerStateWaiting { reason, message: None }),
@@ -391,14 +402,14 @@ fn waiting_reason(has_init: bool) -> &'static str {
 
 /// Returns the status of a container that the runtime does not have: not created yet, or disappeared.
 fn unobserved_status(
-    view: &View<'_>,
-    role: Role,
+    view: &PodStatusInputs<'_>,
+    role: ContainerType,
     container: &Spec,
     old: Option<&ContainerStatus>,
     has_init: bool,
 ) -> ContainerStatus {
     let is_resetting = is_resetting(view);
-    if let Some(old) = old.filter(|_| role != Role::Ephemeral)
+    if let Some(old) = old.filter(|_| role != ContainerType::Ephemeral)
         && is_resetting
         && let Some(removed) = reset::removed(old)
     {
@@ -420,7 +431,7 @@ fn unobserved_status(
         spec::main_containers(view.pod).iter().any(|main| view.observed.latest(&main.name).is_some());
     status.state = Some(if view.ending && view.stopped && was_reached(view, container) {
         end(137, UNKNOWN, DISAPPEARED)
-    } else if role == Role::Init && mains_exist && !is_resetting {
+    } else if role == ContainerType::Init && mains_exist && !is_resetting {
         end(
             0,
             "Completed",
@@ -443,7 +454,7 @@ fn unobserved_status(
 
 /// Whether a container of a pod that has ended may have run. Those behind an init container that never succeeded keep
 /// waiting, because they certainly have not.
-fn was_reached(view: &View<'_>, container: &Spec) -> bool {
+fn was_reached(view: &PodStatusInputs<'_>, container: &Spec) -> bool {
     let old = |container: &Spec| spec::container_statuses(view.old).find(|old| old.name == container.name);
     let has_run = |container: &Spec| {
         view.observed.latest(&container.name).is_some()
@@ -485,9 +496,14 @@ fn is_terminated(status: &ContainerStatus) -> bool {
 }
 
 /// Sets `started` and `ready`.
-fn set_readiness(view: &View<'_>, role: Role, container: &Spec, status: &mut ContainerStatus) {
+fn set_readiness(
+    view: &PodStatusInputs<'_>,
+    role: ContainerType,
+    container: &Spec,
+    status: &mut ContainerStatus,
+) {
     // Ephemeral containers have no probes and are never ready.
-    if role == Role::Ephemeral {
+    if role == ContainerType::Ephemeral {
         return;
     }
     let state = status.state.as_ref();
@@ -499,8 +515,10 @@ fn set_readiness(view: &View<'_>, role: Role, container: &Spec, status: &mut Con
         && (container.startup_probe.is_none() || view.memory.started.get(id) == Some(&true));
     status.started = Some(started);
     status.ready = match role {
-        Role::Init => state.and_then(|state| state.terminated.as_ref()).is_some_and(|end| end.exit_code == 0),
-        Role::Sidecar | Role::Main | Role::Ephemeral => {
+        ContainerType::Init => {
+            state.and_then(|state| state.terminated.as_ref()).is_some_and(|end| end.exit_code == 0)
+        }
+        ContainerType::Sidecar | ContainerType::Main | ContainerType::Ephemeral => {
             started && (container.readiness_probe.is_none() || view.memory.ready.get(id) == Some(&true))
         }
     };

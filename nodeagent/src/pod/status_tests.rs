@@ -10,9 +10,9 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use super::conditions::{self, ConditionInputs};
 use super::phase::{self, PhaseInputs};
 use super::plan_tests::{Situation, situation};
-use crate::model::ending::{self, Ending};
 use crate::model::spec;
-use crate::model::waiting::Waiting;
+use crate::model::termination::{self, PodTermination};
+use crate::model::waiting::ContainerWaiting;
 
 fn pod(text: &str) -> Pod {
     let mut words = text.split(' ');
@@ -75,7 +75,7 @@ fn phases() {
 
 #[test]
 fn a_restart_is_not_reported_before_the_new_container_has_started() {
-    use crate::model::observed::State::{Created, Running};
+    use crate::model::observed::RuntimeContainerState::{Created, Running};
     let keeps = |latest, old| super::status::is_before_restart(Some(latest), &status(old));
     assert!(keeps(Created, "a again 1") && keeps(Created, "a exit 1"));
     assert!(!keeps(Running, "a again 1") && !keeps(Created, "a running") && !keeps(Created, "a waiting"));
@@ -184,9 +184,9 @@ fn a_condition_keeps_the_time_of_its_last_change() {
 /// The status after `old` in a situation of the plan tests. `held` waits for its back-off.
 fn next(old: &PodStatus, text: &str, held: Option<&str>, stopped: bool) -> PodStatus {
     let Situation { pod, observed, mut memory } = situation(text, "");
-    let waiting = Waiting { reason: "CrashLoopBackOff".into(), message: String::new() };
+    let waiting = ContainerWaiting { reason: "CrashLoopBackOff".into(), message: String::new() };
     memory.waiting.extend(held.map(|name| (name.to_owned(), waiting)));
-    super::status::status(&super::status::View {
+    super::status::status(&super::status::PodStatusInputs {
         pod: &pod,
         old,
         observed: &observed,
@@ -298,7 +298,7 @@ fn a_deadline_counts_from_the_start_of_the_pod() {
     let mut pod = pod("Always a");
     pod.spec.as_mut().expect("a specification").active_deadline_seconds = Some(5);
     let status = next(&PodStatus::default(), "Always a | none", None, false);
-    let is_late = |second| ending::overdue(&pod, &status, Timestamp::constant(second, 0)).is_some();
+    let is_late = |second| termination::overdue(&pod, &status, Timestamp::constant(second, 0)).is_some();
     assert!(!is_late(4) && is_late(5));
 }
 
@@ -306,7 +306,8 @@ fn a_deadline_counts_from_the_start_of_the_pod() {
 fn a_disruption_replaces_one_that_was_withdrawn() {
     let conditions = json!([{"type": "DisruptionTarget", "status": "False"}]);
     let mut status: PodStatus = json_tree::from_value(json!({ "conditions": conditions })).expect("a status");
-    Ending { why: ending::misplaced(), grace: 1, disrupted: Some(Timestamp::UNIX_EPOCH) }.mark(&mut status);
+    PodTermination { why: termination::misplaced(), grace: 1, disrupted: Some(Timestamp::UNIX_EPOCH) }
+        .mark(&mut status);
     let shown: Vec<&str> = status.conditions.iter().flatten().map(|one| one.status.as_str()).collect();
     assert_eq!(shown, ["True"]);
 }
@@ -352,11 +353,11 @@ fn readiness_needs_a_result_for_this_container_and_outlives_the_agent() {
     let is_ready = |text, stored: &PodStatus| {
         let Situation { mut pod, observed, .. } = situation(text, "");
         pod.spec.as_mut().expect("a specification").containers[0].readiness_probe = Some(Default::default());
-        let status = super::status::status(&super::status::View {
+        let status = super::status::status(&super::status::PodStatusInputs {
             pod: &pod,
             old: stored,
             observed: &observed,
-            memory: &super::memory::seed(&pod, stored),
+            memory: &super::worker_state::seed(&pod, stored),
             node_ips: &[],
             runtime_name: "fake",
             forced: None,

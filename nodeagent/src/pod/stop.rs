@@ -8,9 +8,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Container;
 use tokio_util::sync::CancellationToken;
 
-use super::kill::{self, Kill};
-use super::round::{ActionFailed, Round, Update, std_duration};
-use crate::events::Severity;
+use super::kill::{self, ContainerToKill};
+use super::pod_sync::{ActionFailed, PodSync, WorkerUpdate, std_duration};
+use crate::events::EventType;
 use crate::model::spec;
 use crate::probe::attempt::ProbedContainer;
 
@@ -22,7 +22,7 @@ type EndSignals<'a> = BTreeMap<&'a str, CancellationToken>;
 
 /// Stops containers at the same time. Each gets its stop signal after those that it waits for have ended. Fails if the
 /// runtime cannot stop one of them. A missing container counts as stopped.
-pub async fn kill_all(round: &Round, kills: &[Kill]) -> Result<(), ActionFailed> {
+pub async fn kill_all(round: &PodSync, kills: &[ContainerToKill]) -> Result<(), ActionFailed> {
     let ended: EndSignals<'_> =
         kills.iter().map(|kill| (kill.id.as_str(), CancellationToken::new())).collect();
     let ended = &ended;
@@ -34,7 +34,11 @@ pub async fn kill_all(round: &Round, kills: &[Kill]) -> Result<(), ActionFailed>
     join_all(stops).await.into_iter().collect()
 }
 
-async fn stop_one(round: &Round, kill: &Kill, ended: &EndSignals<'_>) -> Result<(), ActionFailed> {
+async fn stop_one(
+    round: &PodSync,
+    kill: &ContainerToKill,
+    ended: &EndSignals<'_>,
+) -> Result<(), ActionFailed> {
     let container = spec::container(&round.pod, &kill.name).map(|(_, container)| container);
     let container = container.as_deref();
     let whole = std_duration(kill::grace(&round.pod, container, kill.cause));
@@ -43,11 +47,11 @@ async fn stop_one(round: &Round, kill: &Kill, ended: &EndSignals<'_>) -> Result<
         round.shared.recorder.container(
             &round.pod,
             &kill.name,
-            Severity::Normal,
+            EventType::Normal,
             "Killing",
             kill.message.clone(),
         );
-        round.send(Update::Stopping(kill.id.clone()));
+        round.send(WorkerUpdate::Stopping(kill.id.clone()));
     }
     let since = begun.unwrap_or_else(Timestamp::now);
     // Rounded down, because the runtime accepts only whole seconds.
@@ -75,7 +79,7 @@ async fn stop_one(round: &Round, kill: &Kill, ended: &EndSignals<'_>) -> Result<
 }
 
 /// Runs the preStop hook of a container, if it has one, for at most `limit`.
-async fn pre_stop(round: &Round, kill: &Kill, container: &Container, limit: Duration) {
+async fn pre_stop(round: &PodSync, kill: &ContainerToKill, container: &Container, limit: Duration) {
     let Some(hook) = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref()) else {
         return;
     };
@@ -93,10 +97,10 @@ async fn pre_stop(round: &Round, kill: &Kill, container: &Container, limit: Dura
         Some(Ok(Err(error))) => {
             tracing::debug!(pod = spec::full_name(&round.pod), error, "preStop hook failed");
             let message = "PreStopHook failed";
-            recorder.container(&round.pod, &kill.name, Severity::Warning, "FailedPreStopHook", message);
+            recorder.container(&round.pod, &kill.name, EventType::Warning, "FailedPreStopHook", message);
         }
         Some(Ok(Ok(Some(warning)))) => {
-            recorder.pod(&round.pod, Severity::Warning, "LifecycleHTTPFallback", warning);
+            recorder.pod(&round.pod, EventType::Warning, "LifecycleHTTPFallback", warning);
         }
         _ => {}
     }

@@ -11,68 +11,73 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
-use ::runtime::{Event, Resource, Source, Watch, panics};
+use ::controller_runtime::{ResourceType, TypedWatcher, WatchSource, WatcherEvent, panics};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::changes::{Change, States};
-use super::admission::{self, Capacity};
+use self::changes::{RuntimeChange, RuntimeStates};
+use super::admission::{self, NodeCapacity};
 use super::allocation::{self, PendingResizes};
-use super::worker::{self, WorkerInputs};
+use super::worker::{self, PodWorkerInputs};
 use super::{features, resize};
 use crate::container::{NODE_LABEL, labels};
-use crate::events::Severity;
+use crate::context::AgentContext;
+use crate::events::EventType;
 use crate::hardware::grant;
-use crate::logs::remains;
-use crate::model::failure::{PodFailure, Reason};
-use crate::model::observed::State;
+use crate::logs::cleanup;
+use crate::model::failure::{PodFailure, PodFailureReason};
+use crate::model::observed::RuntimeContainerState;
 use crate::model::spec;
-use crate::node::labels::Labels;
-use crate::pod_table::{DesiredPod, Entry, Observation, Pods};
-use crate::runtime::Inventory;
-use crate::shared::Shared;
+use crate::node::labels::NodeLabels;
+use crate::pod_table::{DesiredPod, PodObservation, PodTable, PodTableEntry};
+use crate::runtime::RuntimeInventory;
 use crate::statics::{Files, mirror};
 
-struct Handle {
+struct PodWorkerHandle {
     desired: watch::Sender<DesiredPod>,
-    observation: watch::Receiver<Observation>,
+    observation: watch::Receiver<PodObservation>,
     wake: Arc<Notify>,
     done: CancellationToken,
 }
 
 struct Supervisor {
-    shared: Arc<Shared>,
-    pods: Pods,
-    handles: HashMap<String, Handle>,
+    shared: Arc<AgentContext>,
+    pods: PodTable,
+    handles: HashMap<String, PodWorkerHandle>,
     resizes: PendingResizes,
-    sources: Sources,
+    sources: SupervisorSources,
     /// The objects that show static pods in the API, by uid.
     mirrors: BTreeMap<String, Pod>,
     /// Uids of pods that exist and cannot be decoded. Their containers are left as they are.
     unreadable: BTreeSet<String>,
     finished: (mpsc::UnboundedSender<String>, mpsc::UnboundedReceiver<String>),
-    sweep: orphans::Sweep,
+    sweep: orphans::OrphanSweep,
     /// The labels that were read for the admission of the pods of the current event.
-    fresh_labels: Option<Labels>,
+    fresh_labels: Option<NodeLabels>,
     shutdown: CancellationToken,
 }
 
 /// What the supervisor follows besides the pods in the API.
-pub struct Sources {
+pub struct SupervisorSources {
     /// The labels of the Node object, for admission; `None` until the node is registered.
-    pub labels: watch::Receiver<Option<Labels>>,
+    pub labels: watch::Receiver<Option<NodeLabels>>,
     /// The static pods.
     pub files: Files,
     /// Receives what the API has to show of the static pods.
-    pub mirrors: mirror::Views,
+    pub mirrors: mirror::SharedMirrorView,
 }
 
 /// Runs until `shutdown`.
-pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: CancellationToken) {
+pub async fn run(
+    shared: Arc<AgentContext>,
+    pods: PodTable,
+    sources: SupervisorSources,
+    shutdown: CancellationToken,
+) {
     let own = format!("spec.nodeName={}", shared.options.node_name);
-    let source = Source::all(&Resource::of::<Pod>()).fields(&own);
-    let mut events = Watch::<Pod>::new(shared.objects.client().clone(), source);
+    let source = WatchSource::all(&ResourceType::of::<Pod>()).fields(&own);
+    let mut events = TypedWatcher::<Pod>::new(shared.objects.client().clone(), source);
     let mut changes = changes::follow(Arc::clone(&shared), shutdown.clone());
     let mut supervisor = Supervisor {
         shared,
@@ -83,7 +88,7 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
         mirrors: BTreeMap::new(),
         unreadable: BTreeSet::new(),
         finished: mpsc::unbounded_channel(),
-        sweep: orphans::Sweep::at(Instant::now()),
+        sweep: orphans::OrphanSweep::at(Instant::now()),
         fresh_labels: None,
         shutdown: shutdown.clone(),
     };
@@ -97,7 +102,7 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
             known = known(&mut labels), if !is_registered => is_registered = known,
             event = events.next(), if is_registered => {
                 supervisor.unreadable = events.unreadable().values().cloned().collect();
-                if let Event::Listed(pods) = &event {
+                if let WatcherEvent::Listed(pods) = &event {
                     supervisor.adopt_before(pods).await;
                 }
                 supervisor.read_labels_for(&event).await;
@@ -107,8 +112,8 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
             }
             () = files.changed() => supervisor.sync_statics(),
             Some(change) = changes.recv() => match change {
-                Change::Ended(id) => supervisor.on_ended(&id),
-                Change::Listed(inventory) => supervisor.on_inventory(&inventory),
+                RuntimeChange::Ended(id) => supervisor.on_ended(&id),
+                RuntimeChange::Listed(inventory) => supervisor.on_inventory(&inventory),
             },
             Some(uid) = supervisor.finished.1.recv() => {
                 supervisor.on_finished(&uid);
@@ -120,7 +125,7 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
 }
 
 /// Waits until the labels of the node are known.
-async fn known(labels: &mut watch::Receiver<Option<Labels>>) -> bool {
+async fn known(labels: &mut watch::Receiver<Option<NodeLabels>>) -> bool {
     let is_known = labels.wait_for(Option::is_some).await.is_ok();
     if !is_known {
         // The agent is ending.
@@ -131,16 +136,16 @@ async fn known(labels: &mut watch::Receiver<Option<Labels>>) -> bool {
 
 impl Supervisor {
     /// Applies an event of the watch.
-    fn on_event(&mut self, event: Event<Pod>) {
+    fn on_event(&mut self, event: WatcherEvent<Pod>) {
         match event {
-            Event::Listed(mut pods) => {
+            WatcherEvent::Listed(mut pods) => {
                 // New pods are admitted beside those that already run.
                 pods.sort_by_key(|pod| !has_started(pod));
                 let listed: BTreeSet<String> =
                     pods.iter().map(|pod| spec::uid(pod).to_owned()).chain(self.unreadable.clone()).collect();
                 self.mirrors.retain(|uid, _| listed.contains(uid));
                 pods.into_iter().for_each(|pod| self.on_pod(pod));
-                let is_gone = |(uid, handle): &(&String, &Handle)| {
+                let is_gone = |(uid, handle): &(&String, &PodWorkerHandle)| {
                     !listed.contains(*uid) && !spec::is_static(&handle.desired.borrow().pod)
                 };
                 let removed = self.handles.iter().filter(is_gone).map(|(uid, _)| uid.clone());
@@ -149,9 +154,9 @@ impl Supervisor {
                 }
                 self.pods.is_listed.send_replace(true);
             }
-            Event::Applied(pod) => self.on_pod(pod),
-            Event::Deleted(pod) if self.mirrors.remove(spec::uid(&pod)).is_some() => {}
-            Event::Deleted(pod) => self.on_removed(spec::uid(&pod), Some(pod.clone())),
+            WatcherEvent::Applied(pod) => self.on_pod(pod),
+            WatcherEvent::Deleted(pod) if self.mirrors.remove(spec::uid(&pod)).is_some() => {}
+            WatcherEvent::Deleted(pod) => self.on_removed(spec::uid(&pod), Some(pod.clone())),
         }
         self.sync_mirrors();
     }
@@ -192,13 +197,13 @@ impl Supervisor {
         let admitted = panics::contain("pod-admission", spec::full_name(&pod), || self.admit(&pod))
             .unwrap_or_else(|| {
                 let message = "the admission of the node agent panicked; see its log".to_owned();
-                Err(PodFailure { reason: Reason::UnexpectedAdmissionError, message })
+                Err(PodFailure { reason: PodFailureReason::UnexpectedAdmissionError, message })
             });
         let (refused, victims) = (admitted.clone().err(), admitted.unwrap_or_default());
         if let Some(refused) = &refused {
             self.shared.recorder.pod(
                 &pod,
-                Severity::Warning,
+                EventType::Warning,
                 &refused.reason.to_string(),
                 refused.message.clone(),
             );
@@ -225,12 +230,12 @@ impl Supervisor {
                 || grant::is_pinned(&self.shared, &handle.desired.borrow().pod)
             {
                 let message = "a pod with exclusive CPUs or memory cannot be resized; replace it".to_owned();
-                fits = Err(PodFailure { reason: Reason::Infeasible, message });
+                fits = Err(PodFailure { reason: PodFailureReason::Infeasible, message });
             }
             match fits {
                 Ok(()) => {
                     let message = format!("Pod resize started: {}", resize::summary(&wanted, None));
-                    recorder.pod(&wanted, Severity::Normal, "ResizeStarted", message);
+                    recorder.pod(&wanted, EventType::Normal, "ResizeStarted", message);
                     self.resizes.take(&uid);
                     handle.desired.send_modify(|desired| {
                         desired.pod = Arc::new(wanted);
@@ -242,7 +247,7 @@ impl Supervisor {
                     if handle.desired.borrow().deferred.is_none() {
                         let summary = resize::summary(&wanted, Some(&refusal.message));
                         let message = format!("Pod resize Deferred: {summary}");
-                        recorder.pod(&wanted, Severity::Warning, "ResizeDeferred", message);
+                        recorder.pod(&wanted, EventType::Warning, "ResizeDeferred", message);
                     }
                     let held = Arc::new(self.resizes.held(&uid).expect("the resize waits").clone());
                     handle.desired.send_modify(|desired| {
@@ -287,14 +292,14 @@ impl Supervisor {
                 !desired.removed && desired.refused.is_none() && !spec::is_finished(&desired.pod)
             })
             .filter(|desired| {
-                desired.ending.as_ref().is_none_or(|ending| ending.why.reason != Reason::Preempting)
+                desired.ending.as_ref().is_none_or(|ending| ending.why.reason != PodFailureReason::Preempting)
             })
             .map(|desired| desired.pod)
             .collect()
     }
 
-    fn capacity(&self) -> Capacity {
-        Capacity {
+    fn capacity(&self) -> NodeCapacity {
+        NodeCapacity {
             cpu: self.shared.facts.allocatable_cpu().into(),
             memory: self.shared.facts.allocatable_memory().into(),
             pods: self.shared.options.max_pods as usize,
@@ -313,7 +318,7 @@ impl Supervisor {
 
     /// Starts the worker of a pod, which waits until the `victims` have ended.
     fn assign(&mut self, uid: String, desired: DesiredPod, victims: &[Arc<Pod>]) {
-        let same_name = |handle: &&Handle| {
+        let same_name = |handle: &&PodWorkerHandle| {
             let other = handle.desired.borrow();
             spec::name(&other.pod) == spec::name(&desired.pod)
                 && spec::namespace(&other.pod) == spec::namespace(&desired.pod)
@@ -323,14 +328,14 @@ impl Supervisor {
         let predecessor = predecessor.map(|handle| self.turn_after(handle, &desired.pod));
         let room = self.preempt(&desired.pod, victims);
         let (sender, receiver) = watch::channel(desired);
-        let (observation, shown) = watch::channel(Observation::default());
-        let handle = Handle {
+        let (observation, shown) = watch::channel(PodObservation::default());
+        let handle = PodWorkerHandle {
             desired: sender,
             observation: shown.clone(),
             wake: Arc::default(),
             done: CancellationToken::new(),
         };
-        let inputs = WorkerInputs {
+        let inputs = PodWorkerInputs {
             shared: Arc::clone(&self.shared),
             desired: receiver,
             wake: Arc::clone(&handle.wake),
@@ -338,7 +343,7 @@ impl Supervisor {
             predecessor,
             shutdown: self.shutdown.clone(),
         };
-        let entry = Entry { desired: handle.desired.clone(), observation: shown };
+        let entry = PodTableEntry { desired: handle.desired.clone(), observation: shown };
         self.pods.entries.write().expect("no panic while held").insert(uid.clone(), entry);
         let (done, finished) = (handle.done.clone(), self.finished.0.clone());
         let other = self.handles.insert(uid.clone(), handle);
@@ -363,23 +368,24 @@ impl Supervisor {
     /// Wakes the worker that has not seen this end yet. One that has never seen the id is about to look, because it has just
     /// created it.
     fn on_ended(&self, id: &str) {
-        let is_unaware = |handle: &&Handle| {
+        let is_unaware = |handle: &&PodWorkerHandle| {
             let observation = handle.observation.borrow();
-            changes::seen(&observation.observed).any(|(other, state)| other == id && state != State::Exited)
+            changes::seen(&observation.observed)
+                .any(|(other, state)| other == id && state != RuntimeContainerState::Exited)
         };
         self.handles.values().filter(is_unaware).for_each(|handle| handle.wake.notify_one());
     }
 
     /// Wakes the workers that have seen something else. Once all pods are known, adopts sandboxes and containers without a
     /// worker.
-    fn on_inventory(&mut self, inventory: &Inventory) {
-        let mut listed: HashMap<&String, States<'_>> = HashMap::new();
+    fn on_inventory(&mut self, inventory: &RuntimeInventory) {
+        let mut listed: HashMap<&String, RuntimeStates<'_>> = HashMap::new();
         for (uid, item) in changes::listed(inventory) {
             listed.entry(uid).or_default().insert(item);
         }
         for (uid, handle) in &self.handles {
             let observed = Arc::clone(&handle.observation.borrow().observed);
-            if listed.remove(uid).unwrap_or_default() != States::from_iter(changes::seen(&observed)) {
+            if listed.remove(uid).unwrap_or_default() != RuntimeStates::from_iter(changes::seen(&observed)) {
                 handle.wake.notify_one();
             }
         }
@@ -404,12 +410,12 @@ impl Supervisor {
     }
 
     /// `known` are the uids of pods that exist and may have no worker yet.
-    fn adopt_orphans(&mut self, inventory: &Inventory, known: &BTreeSet<&str>) {
+    fn adopt_orphans(&mut self, inventory: &RuntimeInventory, known: &BTreeSet<&str>) {
         let sandboxes = inventory.sandboxes.iter().map(|sandbox| &sandbox.labels);
         let all = sandboxes.chain(inventory.containers.iter().map(|container| &container.labels));
         let mut uids: BTreeSet<String> = all.filter_map(|all| all.get(labels::POD_UID).cloned()).collect();
         if self.sweep.take_due(Instant::now()) {
-            uids.extend(remains::owners(&self.shared.options));
+            uids.extend(cleanup::owners(&self.shared.options));
         }
         uids.retain(|uid| {
             !self.handles.contains_key(uid) && !self.unreadable.contains(uid) && !known.contains(uid.as_str())

@@ -10,34 +10,34 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::runtime::panics::{self, Attempts};
+use ::controller_runtime::panics::{self, PanicBackoff};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::action::Action;
-use super::memory::{self, Memory};
-use super::observe::{Cache, observe};
-use super::plan::{self, Goal, Plan};
-use super::refresh::Refresher;
-use super::report::{self, Report};
-use super::round::{ActionFailed, Round, Update, std_duration};
+use super::action::PodAction;
+use super::observe::{RuntimeStatusCache, observe};
+use super::plan::{self, PodGoal, PodSyncPlan};
+use super::pod_sync::{ActionFailed, PodSync, WorkerUpdate, std_duration};
+use super::refresh::VolumeRefresher;
+use super::report::{self, PodStatusReport};
+use super::worker_state::{self, WorkerState};
 use super::{execute, reset, resize, status};
-use crate::events::Severity;
+use crate::context::AgentContext;
+use crate::events::EventType;
 use crate::hardware;
-use crate::metrics::Work;
-use crate::model::backoff::Backoff;
-use crate::model::ending::{self, deadline, overdue};
+use crate::metrics::SyncPodType;
+use crate::model::backoff::RetryBackoff;
 use crate::model::failure::PodFailure;
-use crate::model::observed::{Container, Observed, State};
-use crate::model::probe::Kind;
+use crate::model::observed::{ObservedContainer, RuntimeContainerState, RuntimePod};
+use crate::model::probe::ProbeType;
 use crate::model::spec;
-use crate::model::waiting::Waiting;
-use crate::pod_table::{DesiredPod, Observation};
-use crate::probe::task::{Task, Verdict};
-use crate::shared::Shared;
+use crate::model::termination::{self, deadline, overdue};
+use crate::model::waiting::ContainerWaiting;
+use crate::pod_table::{DesiredPod, PodObservation};
+use crate::probe::task::{ProbeVerdict, ProbeWorker};
 
 /// The name of the workers in the count of panics.
 const COMPONENT: &str = "pod-worker";
@@ -51,36 +51,36 @@ const REPLACEMENT_MAX: SignedDuration = SignedDuration::from_secs(15);
 
 /// The inputs of a worker, from the supervisor.
 #[derive(Clone)]
-pub struct WorkerInputs {
-    pub shared: Arc<Shared>,
+pub struct PodWorkerInputs {
+    pub shared: Arc<AgentContext>,
     pub desired: watch::Receiver<DesiredPod>,
     /// Notified when the pod's state in the runtime may have changed.
     pub wake: Arc<Notify>,
-    pub observation: watch::Sender<Observation>,
+    pub observation: watch::Sender<PodObservation>,
     /// Cancelled when the worker of an earlier pod with the same name has ended.
     pub predecessor: Option<CancellationToken>,
     pub shutdown: CancellationToken,
 }
 
-struct Worker {
-    shared: Arc<Shared>,
+struct PodWorker {
+    shared: Arc<AgentContext>,
     desired: watch::Receiver<DesiredPod>,
     wake: Arc<Notify>,
-    observation: watch::Sender<Observation>,
-    memory: Memory,
-    observed: Arc<Observed>,
-    cache: Cache,
+    observation: watch::Sender<PodObservation>,
+    memory: WorkerState,
+    observed: Arc<RuntimePod>,
+    cache: RuntimeStatusCache,
     status: PodStatus,
-    round: Option<ActiveRound>,
-    goal: Goal,
+    round: Option<ActiveSync>,
+    goal: PodGoal,
     /// Generation of the specification that the last plan was made for.
     generation: Option<i64>,
-    updates: (mpsc::UnboundedSender<Update>, mpsc::UnboundedReceiver<Update>),
-    verdicts: (mpsc::UnboundedSender<Verdict>, mpsc::UnboundedReceiver<Verdict>),
-    probes: BTreeMap<(String, Kind), Task>,
-    refresher: Refresher,
-    device_health: hardware::health::HealthWatch,
-    reports: watch::Sender<Report>,
+    updates: (mpsc::UnboundedSender<WorkerUpdate>, mpsc::UnboundedReceiver<WorkerUpdate>),
+    verdicts: (mpsc::UnboundedSender<ProbeVerdict>, mpsc::UnboundedReceiver<ProbeVerdict>),
+    probes: BTreeMap<(String, ProbeType), ProbeWorker>,
+    refresher: VolumeRefresher,
+    device_health: hardware::health::DeviceHealthWatch,
+    reports: watch::Sender<PodStatusReport>,
     /// When this worker began.
     began: Instant,
     hold_until: Option<Timestamp>,
@@ -90,20 +90,20 @@ struct Worker {
 }
 
 /// A round in progress.
-struct ActiveRound {
+struct ActiveSync {
     /// The result is `None` after a panic.
     handle: JoinHandle<Option<Result<(), ActionFailed>>>,
     cancelled: CancellationToken,
-    goal: Goal,
+    goal: PodGoal,
     grace: i64,
-    work: Work,
+    work: SyncPodType,
     began: Instant,
     /// See [`REPLACEMENT_MAX`].
     silent_until: Option<Timestamp>,
 }
 
 /// No round outlives its worker, so that two rounds never act on one pod.
-impl Drop for ActiveRound {
+impl Drop for ActiveSync {
     fn drop(&mut self) {
         self.cancelled.cancel();
     }
@@ -113,43 +113,44 @@ impl Drop for ActiveRound {
 ///
 /// A failed assertion ends the worker but not the agent: a new worker continues without the memory of the old one, as after
 /// a restart of the agent.
-pub async fn run(inputs: WorkerInputs) {
+pub async fn run(inputs: PodWorkerInputs) {
     if let Some(predecessor) = &inputs.predecessor {
         tokio::select! {
             () = predecessor.cancelled() => {}
             () = inputs.shutdown.cancelled() => return,
         }
     }
-    let (name, mut attempts) = (spec::full_name(&inputs.desired.borrow().pod), Attempts::of(COMPONENT));
+    let (name, mut attempts) = (spec::full_name(&inputs.desired.borrow().pod), PanicBackoff::of(COMPONENT));
     while attempts.run(&name, Box::pin(run_worker(inputs.clone()))).await.is_none()
         && !inputs.shutdown.is_cancelled()
     {}
 }
 
-async fn run_worker(inputs: WorkerInputs) {
+async fn run_worker(inputs: PodWorkerInputs) {
     let pod = Arc::clone(&inputs.desired.borrow().pod);
     let stored = pod.status.clone().unwrap_or_default();
-    let memory = memory::seed(&pod, &stored);
-    let report = Report { stored: stored.clone(), ..Report::default() };
+    let memory = worker_state::seed(&pod, &stored);
+    let report = PodStatusReport { stored: stored.clone(), ..PodStatusReport::default() };
     let (reports, receiver) = watch::channel(report);
     let client = inputs.shared.objects.client().clone();
     tokio::spawn(panics::retrying("pod-status", move || {
         report::run(client.clone(), Arc::clone(&pod), receiver.clone())
     }));
-    let device_health = hardware::health::HealthWatch::new(&inputs.shared, &inputs.desired.borrow().pod);
-    let worker = Worker {
+    let device_health =
+        hardware::health::DeviceHealthWatch::new(&inputs.shared, &inputs.desired.borrow().pod);
+    let worker = PodWorker {
         device_health,
-        refresher: Refresher::new(&inputs.shared, &inputs.desired),
+        refresher: VolumeRefresher::new(&inputs.shared, &inputs.desired),
         memory,
         shared: inputs.shared,
         desired: inputs.desired,
         wake: inputs.wake,
         observation: inputs.observation,
         observed: Arc::default(),
-        cache: Cache::default(),
+        cache: RuntimeStatusCache::default(),
         status: stored,
         round: None,
-        goal: Goal::Run,
+        goal: PodGoal::Run,
         generation: None,
         updates: mpsc::unbounded_channel(),
         verdicts: mpsc::unbounded_channel(),
@@ -164,7 +165,7 @@ async fn run_worker(inputs: WorkerInputs) {
 }
 
 /// Whether a running container has a new image, and no probe decides about the readiness of the pod.
-fn replaces_unprobed(pod: &Pod, observed: &Observed) -> bool {
+fn replaces_unprobed(pod: &Pod, observed: &RuntimePod) -> bool {
     let containers = || spec::main_containers(pod).iter().chain(spec::init_containers(pod));
     containers().all(|container| container.readiness_probe.is_none())
         && spec::main_containers(pod).iter().any(|container| {
@@ -175,18 +176,18 @@ fn replaces_unprobed(pod: &Pod, observed: &Observed) -> bool {
 }
 
 /// The reason why the worker continues.
-enum Wake {
+enum WakeReason {
     /// The desired state has changed.
     Desired,
     Runtime,
-    Round(Option<Result<(), ActionFailed>>),
-    Update(Update),
-    Verdict(Verdict),
+    SyncFinished(Option<Result<(), ActionFailed>>),
+    Update(WorkerUpdate),
+    Verdict(ProbeVerdict),
     Time,
     Shutdown,
 }
 
-impl Worker {
+impl PodWorker {
     async fn live(mut self) {
         let mut stale = true;
         let mut resync = tokio::time::Instant::now() + RESYNC;
@@ -207,7 +208,7 @@ impl Worker {
                     }
                 }
             }
-            let plan = if stale { Plan::default() } else { self.decide() };
+            let plan = if stale { PodSyncPlan::default() } else { self.decide() };
             if plan.forgotten && self.round.is_none() {
                 // Boxed, so that a waiting worker does not hold the memory of all actions.
                 Box::pin(self.finish(plan.actions)).await;
@@ -215,18 +216,18 @@ impl Worker {
             }
             let wake_at = self.begin(plan);
             match self.sleep(wake_at, resync).await {
-                Wake::Shutdown => return,
-                Wake::Desired => {}
-                Wake::Verdict(verdict) => self.on_verdict(verdict),
-                Wake::Update(update) => stale |= self.on_update(update),
-                Wake::Runtime => stale = true,
-                Wake::Time => {
+                WakeReason::Shutdown => return,
+                WakeReason::Desired => {}
+                WakeReason::Verdict(verdict) => self.on_verdict(verdict),
+                WakeReason::Update(update) => stale |= self.on_update(update),
+                WakeReason::Runtime => stale = true,
+                WakeReason::Time => {
                     if tokio::time::Instant::now() >= resync {
                         resync = tokio::time::Instant::now() + RESYNC;
                     }
                     stale |= self.hold_until.is_some();
                 }
-                Wake::Round(result) => {
+                WakeReason::SyncFinished(result) => {
                     if let Some(round) = self.round.take() {
                         self.shared.options.metrics.worked(round.work, round.began.elapsed());
                     }
@@ -242,14 +243,14 @@ impl Worker {
     }
 
     /// Returns whether to observe the runtime. A started container is reported at once, not only at the end of the round.
-    fn on_update(&mut self, update: Update) -> bool {
-        let is_start = matches!(update, Update::Waiting(..) | Update::InHook(..));
+    fn on_update(&mut self, update: WorkerUpdate) -> bool {
+        let is_start = matches!(update, WorkerUpdate::Waiting(..) | WorkerUpdate::InHook(..));
         update.apply(&mut self.memory);
         is_start
     }
 
     /// Plans the next actions, and reports the status.
-    fn decide(&mut self) -> Plan {
+    fn decide(&mut self) -> PodSyncPlan {
         let desired = self.desired.borrow_and_update().clone();
         let now = Timestamp::now();
         if desired.pod.metadata.generation != self.generation {
@@ -259,8 +260,8 @@ impl Worker {
         }
         status::adopt_final_phase(&mut self.status, &desired.pod);
         let forced = desired.refused.clone().or_else(|| Some(desired.ending.as_ref()?.why.clone()));
-        let forced = forced.or_else(|| self.memory.is_misplaced.then(ending::misplaced));
-        let forced = forced.or_else(|| self.memory.attach_limit.as_deref().map(ending::attach_limit));
+        let forced = forced.or_else(|| self.memory.is_misplaced.then(termination::misplaced));
+        let forced = forced.or_else(|| self.memory.attach_limit.as_deref().map(termination::attach_limit));
         let forced = forced.or_else(|| overdue(&desired.pod, &self.status, now));
         let deleting = desired.removed || spec::is_deleting(&desired.pod);
         let ended = |status: &PodStatus| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
@@ -268,25 +269,30 @@ impl Worker {
         let first = self.status_now(&desired, forced.as_ref(), ending, false, now);
         let goal =
             match (desired.removed, deleting || forced.is_some() || ended(&first) || ended(&self.status)) {
-                (true, _) => Goal::Forget,
-                (false, true) => Goal::Stop,
-                (false, false) => Goal::Run,
+                (true, _) => PodGoal::Forget,
+                (false, true) => PodGoal::Stop,
+                (false, false) => PodGoal::Run,
             };
-        assert!(self.goal == Goal::Run || goal != Goal::Run, "a pod that has to end never runs again");
+        assert!(self.goal == PodGoal::Run || goal != PodGoal::Run, "a pod that has to end never runs again");
         debug_assert!(
-            goal != Goal::Run || !self.memory.torn_down,
+            goal != PodGoal::Run || !self.memory.torn_down,
             "a pod that should run has not been torn down"
         );
         self.goal = goal;
-        self.refresher.set_running(goal == Goal::Run && self.memory.volumes.are_ready(&desired.pod));
-        let view =
-            plan::View { pod: &desired.pod, observed: &self.observed, memory: &self.memory, goal, now };
+        self.refresher.set_running(goal == PodGoal::Run && self.memory.volumes.are_ready(&desired.pod));
+        let view = plan::PodSyncView {
+            pod: &desired.pod,
+            observed: &self.observed,
+            memory: &self.memory,
+            goal,
+            now,
+        };
         let mut plan = plan::plan(&view);
-        if let Some(deadline) = deadline(&desired.pod, &first).filter(|_| goal == Goal::Run) {
+        if let Some(deadline) = deadline(&desired.pod, &first).filter(|_| goal == PodGoal::Run) {
             plan.wake(deadline);
         }
         self.note_held_back(&desired.pod, &plan);
-        let ending = ending || goal != Goal::Run;
+        let ending = ending || goal != PodGoal::Run;
         let silent_until = self.round.as_ref().and_then(|round| round.silent_until);
         let status = match silent_until.filter(|until| now < *until && !ending) {
             Some(until) => {
@@ -311,7 +317,7 @@ impl Worker {
         now: Timestamp,
     ) -> PodStatus {
         let node_ips = self.shared.node_ips();
-        let mut status = status::status(&status::View {
+        let mut status = status::status(&status::PodStatusInputs {
             pod: &desired.pod,
             old: &self.status,
             observed: &self.observed,
@@ -328,7 +334,7 @@ impl Worker {
         self.device_health.report(&self.shared, &desired.pod, &mut status);
         resize::report(
             &mut status,
-            resize::Progress {
+            resize::ResizeStatusInputs {
                 pod: &desired.pod,
                 old: &self.status,
                 observed: &self.observed,
@@ -341,16 +347,16 @@ impl Worker {
     }
 
     /// Reports containers that wait for their back-off.
-    fn note_held_back(&mut self, pod: &Pod, plan: &Plan) {
+    fn note_held_back(&mut self, pod: &Pod, plan: &PodSyncPlan) {
         for (name, message) in &plan.held_back {
-            let waiting = Waiting { reason: "CrashLoopBackOff".into(), message: message.clone() };
+            let waiting = ContainerWaiting { reason: "CrashLoopBackOff".into(), message: message.clone() };
             if self.memory.waiting.get(name) == Some(&waiting) {
                 continue;
             }
             self.memory.waiting.insert(name.clone(), waiting);
             let event =
                 format!("Back-off restarting failed container {name} in pod {}", spec::full_name(pod));
-            self.shared.recorder.container(pod, name, Severity::Warning, "BackOff", event);
+            self.shared.recorder.container(pod, name, EventType::Warning, "BackOff", event);
         }
     }
 
@@ -365,7 +371,7 @@ impl Worker {
         }
         self.shared.options.metrics.terminated(&self.status, &status);
         self.status = status;
-        self.observation.send_replace(Observation {
+        self.observation.send_replace(PodObservation {
             observed: Arc::clone(&self.observed),
             status: Arc::new(self.status.clone()),
         });
@@ -376,7 +382,7 @@ impl Worker {
         }
         let stored = desired.pod.status.clone().unwrap_or_default();
         let (object, version) = (desired.object.clone(), desired.pod.metadata.resource_version.clone());
-        let now = Report { object, status: Some(self.status.clone()), delete, stored, version };
+        let now = PodStatusReport { object, status: Some(self.status.clone()), delete, stored, version };
         self.reports.send_if_modified(|report| {
             let changed = *report != now;
             *report = now;
@@ -385,19 +391,24 @@ impl Worker {
     }
 
     /// Discards the actions while a round is in progress, and cancels that round if it is obsolete.
-    fn without_what_runs(&mut self, actions: Vec<Action>, goal: Goal, desired: &DesiredPod) -> Vec<Action> {
+    fn without_what_runs(
+        &mut self,
+        actions: Vec<PodAction>,
+        goal: PodGoal,
+        desired: &DesiredPod,
+    ) -> Vec<PodAction> {
         let Some(round) = &self.round else { return actions };
         // An eviction also shortens the grace period of a pod that is being deleted.
         let longest = desired.ending.as_ref().map_or(i64::MAX, |ending| ending.grace);
-        let hurried = goal != Goal::Run && spec::grace_seconds(&desired.pod).min(longest) < round.grace;
-        if round.goal != goal && round.goal == Goal::Run || hurried {
+        let hurried = goal != PodGoal::Run && spec::grace_seconds(&desired.pod).min(longest) < round.grace;
+        if round.goal != goal && round.goal == PodGoal::Run || hurried {
             round.cancelled.cancel();
         }
         Vec::new()
     }
 
     /// Starts a round if there are actions. Returns when to plan again.
-    fn begin(&mut self, plan: Plan) -> Option<Timestamp> {
+    fn begin(&mut self, plan: PodSyncPlan) -> Option<Timestamp> {
         let now = Timestamp::now();
         let held = self.hold_until.filter(|until| now < *until);
         self.hold_until = held;
@@ -409,7 +420,7 @@ impl Worker {
         assert!(self.memory.starting.is_empty(), "only a running round starts containers");
         self.note_starts(&pod, &plan.actions, now);
         let cancelled = CancellationToken::new();
-        let round = Round {
+        let round = PodSync {
             shared: Arc::clone(&self.shared),
             pod: Arc::clone(&pod),
             observed: Arc::clone(&self.observed),
@@ -425,29 +436,28 @@ impl Worker {
             execute::run(round, plan.actions),
         ));
         let work = match goal {
-            Goal::Run if self.observed.sandboxes.is_empty() => Work::Create,
-            Goal::Run => Work::Sync,
-            Goal::Stop | Goal::Forget => Work::Kill,
+            PodGoal::Run if self.observed.sandboxes.is_empty() => SyncPodType::Create,
+            PodGoal::Run => SyncPodType::Sync,
+            PodGoal::Stop | PodGoal::Forget => SyncPodType::Kill,
         };
         let (grace, began) = (spec::grace_seconds(&pod), Instant::now());
-        self.round = Some(ActiveRound { handle, cancelled, goal, grace, work, began, silent_until });
+        self.round = Some(ActiveSync { handle, cancelled, goal, grace, work, began, silent_until });
         plan.wake_at
     }
 
     /// Updates the back-off of the containers that the round starts, or whose exit makes it start all containers.
-    fn note_starts(&mut self, pod: &Pod, actions: &[Action], now: Timestamp) {
+    fn note_starts(&mut self, pod: &Pod, actions: &[PodAction], now: Timestamp) {
         let observed = Arc::clone(&self.observed);
         for action in actions {
             match action {
-                Action::Start { name, .. } => {
+                PodAction::Start { name, .. } => {
                     self.memory.starting.insert(name.clone());
-                    let exited = observed
-                        .containers
-                        .iter()
-                        .find(|container| container.name == *name && container.state == State::Exited);
+                    let exited = observed.containers.iter().find(|container| {
+                        container.name == *name && container.state == RuntimeContainerState::Exited
+                    });
                     exited.into_iter().for_each(|exited| self.note_restart(pod, exited, now));
                 }
-                Action::Remove { id } => {
+                PodAction::Remove { id } => {
                     let sources = reset::sources(pod, &observed);
                     if let Some(source) = sources.into_iter().find(|source| source.id == *id)
                         && self.memory.resets.insert(id.clone())
@@ -460,14 +470,14 @@ impl Worker {
         }
     }
 
-    fn note_restart(&mut self, pod: &Pod, exited: &Container, now: Timestamp) {
+    fn note_restart(&mut self, pod: &Pod, exited: &ObservedContainer, now: Timestamp) {
         let outdated =
             spec::container(pod, &exited.name).is_some_and(|(_, container)| exited.is_outdated(&container));
         let before = self.memory.restarts.remove(&exited.name).filter(|_| !outdated);
-        self.memory.restarts.insert(exited.name.clone(), Backoff::next(before, exited.ended(), now));
+        self.memory.restarts.insert(exited.name.clone(), RetryBackoff::next(before, exited.ended(), now));
     }
 
-    async fn sleep(&mut self, wake_at: Option<Timestamp>, resync: tokio::time::Instant) -> Wake {
+    async fn sleep(&mut self, wake_at: Option<Timestamp>, resync: tokio::time::Instant) -> WakeReason {
         let wait = wake_at.map(|at| std_duration(at.duration_since(Timestamp::now())));
         let deadline = wait.map_or(resync, |wait| resync.min(tokio::time::Instant::now() + wait));
         let round = async {
@@ -478,14 +488,14 @@ impl Worker {
         };
         tokio::select! {
             biased;
-            () = self.shutdown.cancelled() => Wake::Shutdown,
-            changed = self.desired.changed() => if changed.is_ok() { Wake::Desired } else { Wake::Shutdown },
-            result = round => Wake::Round(result),
-            Some(update) = self.updates.1.recv() => Wake::Update(update),
-            Some(verdict) = self.verdicts.1.recv() => Wake::Verdict(verdict),
-            () = self.wake.notified() => Wake::Runtime,
-            () = self.device_health.changed() => Wake::Desired,
-            () = tokio::time::sleep_until(deadline) => Wake::Time,
+            () = self.shutdown.cancelled() => WakeReason::Shutdown,
+            changed = self.desired.changed() => if changed.is_ok() { WakeReason::Desired } else { WakeReason::Shutdown },
+            result = round => WakeReason::SyncFinished(result),
+            Some(update) = self.updates.1.recv() => WakeReason::Update(update),
+            Some(verdict) = self.verdicts.1.recv() => WakeReason::Verdict(verdict),
+            () = self.wake.notified() => WakeReason::Runtime,
+            () = self.device_health.changed() => WakeReason::Desired,
+            () = tokio::time::sleep_until(deadline) => WakeReason::Time,
         }
     }
 
@@ -502,9 +512,9 @@ impl Worker {
     }
 
     /// Executes the last actions of the worker.
-    async fn finish(self, actions: Vec<Action>) {
+    async fn finish(self, actions: Vec<PodAction>) {
         assert!(self.round.is_none(), "the last actions run after all others");
-        let round = Round {
+        let round = PodSync {
             pod: Arc::clone(&self.desired.borrow().pod),
             shared: self.shared,
             observed: self.observed,

@@ -9,24 +9,24 @@ use std::time::{Duration, Instant};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-use super::images::{self, Collector};
-use super::plan::{self, Breach, History, Levels};
-use super::storage::{self, Excess, Meter, Usage};
+use super::images::{self, ImageGarbageCollector};
+use super::plan::{self, SignalObservations, ThresholdBreach, ThresholdHistory};
+use super::storage::{self, PodStorageUsage, StorageLimitExcess, StorageMeter};
 use crate::container::NODE_LABEL;
-use crate::events::Severity;
-use crate::logs::remains;
-use crate::metrics::evictions::Cause;
-use crate::model::ending::Ending;
-use crate::model::failure::{PodFailure, Reason};
-use crate::model::observed::Observed;
+use crate::context::AgentContext;
+use crate::events::EventType;
+use crate::logs::cleanup;
+use crate::metrics::evictions::EvictionCause;
+use crate::model::failure::{PodFailure, PodFailureReason};
+use crate::model::observed::RuntimePod;
+use crate::model::termination::PodTermination;
 use crate::model::{resources, spec};
-use crate::pod_table::Pods;
-use crate::settings::Signal;
-use crate::shared::Shared;
-use crate::usage::cgroup::Files;
-use crate::usage::disk::{Size, file_system};
+use crate::pod_table::PodTable;
+use crate::settings::EvictionSignal;
+use crate::usage::cgroup::CgroupFiles;
+use crate::usage::disk::{DiskUsage, file_system};
 use crate::usage::machine;
-use crate::volumes::copies::{deleted, room};
+use crate::volumes::datasets::{deleted, room};
 
 /// Upstream's periods.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
@@ -36,25 +36,30 @@ const STOP_MAX: Duration = Duration::from_secs(30);
 /// Where containerd keeps the files of sandboxes, beside the directory of its images.
 const SANDBOXES: &str = "io.containerd.grpc.v1.cri/sandboxes";
 
-type ObservedPod = (Arc<Pod>, Arc<Observed>);
+type ObservedPod = (Arc<Pod>, Arc<RuntimePod>);
 
 struct Evictor<'a> {
-    shared: &'a Arc<Shared>,
-    pods: &'a Pods,
-    history: History,
-    images: Collector,
+    shared: &'a Arc<AgentContext>,
+    pods: &'a PodTable,
+    history: ThresholdHistory,
+    images: ImageGarbageCollector,
     images_dir: Option<PathBuf>,
 }
 
 /// Runs until it is dropped.
-pub async fn run(shared: &Arc<Shared>, pods: &Pods) {
+pub async fn run(shared: &Arc<AgentContext>, pods: &PodTable) {
     pods.listed().await;
     tokio::join!(watch_levels(shared, pods), super::volumes::run(shared, pods));
 }
 
-async fn watch_levels(shared: &Arc<Shared>, pods: &Pods) {
-    let mut guard =
-        Evictor { shared, pods, history: History::default(), images: Collector::default(), images_dir: None };
+async fn watch_levels(shared: &Arc<AgentContext>, pods: &PodTable) {
+    let mut guard = Evictor {
+        shared,
+        pods,
+        history: ThresholdHistory::default(),
+        images: ImageGarbageCollector::default(),
+        images_dir: None,
+    };
     let mut collected: Option<Instant> = None;
     loop {
         if collected.is_none_or(|at| at.elapsed() >= COLLECT_EVERY) {
@@ -94,7 +99,7 @@ impl Evictor<'_> {
     fn warn(&self, reason: &str, message: String) {
         let mut node = Node::default();
         node.metadata.name = Some(self.shared.options.node_name.clone());
-        self.shared.recorder.node(&node, Severity::Warning, reason, message);
+        self.shared.recorder.node(&node, EventType::Warning, reason, message);
     }
 
     /// The pods end at the same time, so that many of them do not delay the next measurement of the node.
@@ -115,9 +120,12 @@ impl Evictor<'_> {
         let is_short = |path: &Path| {
             let Some(disk) = file_system(path) else { return false };
             let (space, inodes) = ((disk.available, disk.capacity), (disk.inodes_free, disk.inodes));
-            let mut levels = Levels::from([(Signal::NodeSpace, space), (Signal::NodeInodes, inodes)]);
+            let mut levels = SignalObservations::from([
+                (EvictionSignal::NodeSpace, space),
+                (EvictionSignal::NodeInodes, inodes),
+            ]);
             if self.images_dir.as_deref().is_some_and(|images| device(images) == device(path)) {
-                levels.extend([(Signal::ImageSpace, space), (Signal::ImageInodes, inodes)]);
+                levels.extend([(EvictionSignal::ImageSpace, space), (EvictionSignal::ImageInodes, inodes)]);
             }
             disk.available < room::STORE_BYTES || plan::is_short(&levels, &self.shared.options.kubelet)
         };
@@ -147,23 +155,23 @@ impl Evictor<'_> {
             return;
         };
         let grace = breach.grace(&self.shared.options.kubelet);
-        let cause = Cause::Shortage(breach.signal);
+        let cause = EvictionCause::Shortage(breach.signal);
         self.evict(&pod, cause, breach.explain(&pod, &containers), grace, Some(Timestamp::now())).await;
     }
 
     /// See [`plan::disks`]. Unless the disks are known to be separate, they count as one.
-    fn disks(&self, signal: Signal) -> (bool, bool) {
+    fn disks(&self, signal: EvictionSignal) -> (bool, bool) {
         let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
         let both = self.images_dir.as_deref().and_then(device).zip(device(&self.shared.options.pods_dir));
         plan::disks(signal, both.is_some_and(|(images, pods)| images != pods))
     }
 
     /// What each pod that may be evicted uses of the resource of a signal, and what its containers use.
-    async fn usage(&self, signal: Signal) -> Vec<(Arc<Pod>, u64, Vec<(String, u64)>)> {
+    async fn usage(&self, signal: EvictionSignal) -> Vec<(Arc<Pod>, u64, Vec<(String, u64)>)> {
         let disks = self.disks(signal);
         if disks != (false, false) {
             let amount =
-                |size: Size| if plan::names(signal).1 == "inodes" { size.inodes } else { size.bytes };
+                |size: DiskUsage| if plan::names(signal).1 == "inodes" { size.inodes } else { size.bytes };
             let sizes = self.storage(self.evictable()).await.into_iter();
             return sizes.map(|(pod, (usage, _))| (pod, amount(usage.on(disks)), usage.containers)).collect();
         }
@@ -177,7 +185,7 @@ impl Evictor<'_> {
     }
 
     /// Updates the conditions of the node, and returns the threshold that demands an eviction.
-    fn measure(&mut self) -> Option<Breach> {
+    fn measure(&mut self) -> Option<ThresholdBreach> {
         let breach = self.history.on_levels(&self.levels(), &self.shared.options.kubelet, Timestamp::now());
         let conditions = self.history.conditions();
         if conditions != self.shared.node_pressure.borrow().conditions {
@@ -187,18 +195,18 @@ impl Evictor<'_> {
         breach
     }
 
-    fn levels(&self) -> Levels {
-        let (mut levels, facts) = (Levels::new(), &self.shared.facts);
-        let of_pods = self.in_cgroup(self.shared.cgroups.all(), Signal::Memory);
+    fn levels(&self) -> SignalObservations {
+        let (mut levels, facts) = (SignalObservations::new(), &self.shared.facts);
+        let of_pods = self.in_cgroup(self.shared.cgroups.all(), EvictionSignal::Memory);
         let for_pods = facts.memory_bytes.saturating_sub(facts.reserved.memory_bytes);
         let memory = plan::memory_left(machine::available_memory(), for_pods, of_pods);
-        levels.extend(memory.map(|available| (Signal::Memory, (available, facts.memory_bytes))));
+        levels.extend(memory.map(|available| (EvictionSignal::Memory, (available, facts.memory_bytes))));
         if let (Some(max), Some(used)) = machine::tasks() {
-            levels.insert(Signal::Pids, (max.saturating_sub(used), max));
+            levels.insert(EvictionSignal::Pids, (max.saturating_sub(used), max));
         }
         for (path, space, inodes) in [
-            (Some(&self.shared.options.pods_dir), Signal::NodeSpace, Signal::NodeInodes),
-            (self.images_dir.as_ref(), Signal::ImageSpace, Signal::ImageInodes),
+            (Some(&self.shared.options.pods_dir), EvictionSignal::NodeSpace, EvictionSignal::NodeInodes),
+            (self.images_dir.as_ref(), EvictionSignal::ImageSpace, EvictionSignal::ImageInodes),
         ] {
             if let Some(disk) = path.and_then(|path| file_system(path)) {
                 levels.extend([
@@ -213,12 +221,12 @@ impl Evictor<'_> {
     }
 
     /// The memory or the number of tasks in a cgroup.
-    fn in_cgroup(&self, path: Option<String>, signal: Signal) -> Option<u64> {
+    fn in_cgroup(&self, path: Option<String>, signal: EvictionSignal) -> Option<u64> {
         let locate = |controller: &str| self.shared.cgroups.directory(controller, path.as_ref()?);
-        if signal == Signal::Pids {
-            Files(&locate).tasks()
+        if signal == EvictionSignal::Pids {
+            CgroupFiles(&locate).tasks()
         } else {
-            Some(Files(&locate).memory()?.working_set)
+            Some(CgroupFiles(&locate).memory()?.working_set)
         }
     }
 
@@ -226,7 +234,10 @@ impl Evictor<'_> {
         self.pods.active().into_iter().filter(|(pod, _)| !resources::is_critical(pod)).collect()
     }
 
-    async fn storage(&self, pods: Vec<ObservedPod>) -> Vec<(Arc<Pod>, (Usage, Option<Excess>))> {
+    async fn storage(
+        &self,
+        pods: Vec<ObservedPod>,
+    ) -> Vec<(Arc<Pod>, (PodStorageUsage, Option<StorageLimitExcess>))> {
         if pods.is_empty() {
             return Vec::new();
         }
@@ -235,7 +246,7 @@ impl Evictor<'_> {
         let written = written.into_iter().flatten().map(|(id, usage)| {
             (
                 id,
-                Size {
+                DiskUsage {
                     bytes: usage.used_bytes.unwrap_or_default().value,
                     inodes: usage.inodes_used.unwrap_or_default().value,
                 },
@@ -243,7 +254,7 @@ impl Evictor<'_> {
         });
         let sandboxes = self.images_dir.as_ref().map(|dir| dir.with_file_name(SANDBOXES));
         let read = move || {
-            let meter = Meter {
+            let meter = StorageMeter {
                 options: &shared.options,
                 written: &written.collect(),
                 sandboxes: sandboxes.as_deref(),
@@ -265,7 +276,7 @@ impl Evictor<'_> {
             }
             let shared = Arc::clone(self.shared);
             let _ =
-                tokio::task::spawn_blocking(move || remains::remove_logs(&shared.options, spec::uid(&pod)))
+                tokio::task::spawn_blocking(move || cleanup::remove_logs(&shared.options, spec::uid(&pod)))
                     .await;
         }
     }
@@ -273,7 +284,7 @@ impl Evictor<'_> {
     async fn evict(
         &self,
         pod: &Pod,
-        cause: Cause,
+        cause: EvictionCause,
         (message, annotations): (String, BTreeMap<String, String>),
         grace: i64,
         disrupted: Option<Timestamp>,
@@ -281,7 +292,11 @@ impl Evictor<'_> {
         tracing::warn!(pod = spec::full_name(pod), reason = message.trim(), "evicting pod");
         self.shared.options.metrics.evicted(cause);
         self.shared.recorder.annotated(pod, "Evicted", message.clone(), annotations);
-        let ending = Ending { why: PodFailure { reason: Reason::Evicted, message }, grace, disrupted };
+        let ending = PodTermination {
+            why: PodFailure { reason: PodFailureReason::Evicted, message },
+            grace,
+            disrupted,
+        };
         let _ = tokio::time::timeout(
             STOP_MAX + Duration::from_secs(grace.unsigned_abs()),
             self.pods.end(spec::uid(pod), ending),

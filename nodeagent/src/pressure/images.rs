@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use proto::cri::Image;
 
+use crate::context::AgentContext;
 use crate::model::spec;
-use crate::pod_table::Pods;
+use crate::pod_table::PodTable;
 use crate::runtime::RuntimeError;
-use crate::settings::Kubelet;
-use crate::shared::Shared;
+use crate::settings::KubeletConfiguration;
 
 /// When each image was first seen and last used by this agent, by its id.
 #[derive(Default)]
-pub struct Collector(BTreeMap<String, (Timestamp, Option<Timestamp>)>);
+pub struct ImageGarbageCollector(BTreeMap<String, (Timestamp, Option<Timestamp>)>);
 
 struct UnusedImage {
     id: String,
@@ -24,9 +24,14 @@ struct UnusedImage {
     is_old: bool,
 }
 
-impl Collector {
+impl ImageGarbageCollector {
     /// Frees `bytes` if it can, and removes the images that were unused for too long. Returns the bytes that it has freed.
-    pub async fn collect(&mut self, shared: &Shared, pods: &Pods, bytes: u64) -> Result<u64, RuntimeError> {
+    pub async fn collect(
+        &mut self,
+        shared: &AgentContext,
+        pods: &PodTable,
+        bytes: u64,
+    ) -> Result<u64, RuntimeError> {
         let (settings, now) = (&shared.options.kubelet, Timestamp::now());
         let archives = shared.images.archives.outcome();
         let (images, mut needed) = (shared.runtime.images().await?, needed(shared, pods).await?);
@@ -44,7 +49,7 @@ impl Collector {
         &mut self,
         images: Vec<Image>,
         needed: &BTreeSet<String>,
-        settings: &Kubelet,
+        settings: &KubeletConfiguration,
         now: Timestamp,
     ) -> Vec<UnusedImage> {
         let (before, mut unused) = (std::mem::take(&mut self.0), BTreeSet::new());
@@ -67,7 +72,7 @@ impl Collector {
 }
 
 /// The bytes that have to be freed on the disk of the images.
-pub fn surplus(capacity: u64, available: u64, settings: &Kubelet) -> u64 {
+pub fn surplus(capacity: u64, available: u64, settings: &KubeletConfiguration) -> u64 {
     let above = |percent: u64| capacity.saturating_sub(available).saturating_sub(capacity / 100 * percent);
     let is_due = settings.image_percent_high < 100 && above(settings.image_percent_high) > 0;
     if is_due { above(settings.image_percent_low) } else { 0 }
@@ -101,7 +106,7 @@ async fn remove<F: Future<Output = Result<(), RuntimeError>>>(
 }
 
 /// The ids of the images that containers have or that pods will need, and of the image of sandboxes.
-async fn needed(shared: &Shared, pods: &Pods) -> Result<BTreeSet<String>, RuntimeError> {
+async fn needed(shared: &AgentContext, pods: &PodTable) -> Result<BTreeSet<String>, RuntimeError> {
     let mut names: BTreeSet<String> = shared.runtime.pause_image().await?.into_iter().collect();
     for (pod, observed) in pods.observed() {
         names.extend(observed.containers.iter().map(|container| container.image_ref.clone()));
@@ -129,15 +134,18 @@ mod tests {
 
     #[test]
     fn images_are_collected_between_the_thresholds() {
-        assert_eq!([16, 10].map(|available| surplus(100, available, &Kubelet::default())), [0, 10]);
+        assert_eq!(
+            [16, 10].map(|available| surplus(100, available, &KubeletConfiguration::default())),
+            [0, 10]
+        );
         assert!(shortfall(10, 9).is_some() && shortfall(10, 10).is_none() && shortfall(0, 0).is_none());
     }
 
     #[test]
     fn unused_images_are_ordered_by_their_last_use() {
-        let settings: Kubelet =
+        let settings: KubeletConfiguration =
             json_tree::from_value(json_tree::json!({"imageMaximumGCAge": "10m"})).unwrap();
-        let mut collector = Collector::default();
+        let mut collector = ImageGarbageCollector::default();
         let mut at = |second, needed: &[&str]| {
             let images = ["a", "b", "c", "pinned"].map(|id| Image {
                 id: id.into(),

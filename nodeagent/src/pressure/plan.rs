@@ -5,37 +5,42 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use values::quantity::{Format, Quantity};
+use values::quantity::{Quantity, QuantityFormat};
 
 use crate::model::pressure::MEMORY;
 use crate::model::{resources, spec};
-use crate::settings::{Kubelet, Signal};
+use crate::settings::{EvictionSignal, KubeletConfiguration};
 
 /// What is available of each signal, and the capacity.
-pub type Levels = BTreeMap<Signal, (u64, u64)>;
+pub type SignalObservations = BTreeMap<EvictionSignal, (u64, u64)>;
 
 /// A threshold that demands an eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Breach {
-    pub signal: Signal,
+pub struct ThresholdBreach {
+    pub signal: EvictionSignal,
     pub is_soft: bool,
     pub threshold: u64,
     pub available: u64,
 }
 
 #[derive(Debug, Default)]
-pub struct History {
+pub struct ThresholdHistory {
     /// Since when a threshold is crossed, by its signal and whether it is soft.
-    since: BTreeMap<(Signal, bool), Timestamp>,
+    since: BTreeMap<(EvictionSignal, bool), Timestamp>,
     /// The thresholds that have demanded an eviction. Only they need the minimum reclaim.
-    breached: BTreeSet<(Signal, bool)>,
+    breached: BTreeSet<(EvictionSignal, bool)>,
     /// When a threshold of each condition was last crossed.
     last: BTreeMap<&'static str, Timestamp>,
 }
 
-impl History {
+impl ThresholdHistory {
     /// Returns the most urgent threshold that has been crossed for long enough.
-    pub fn on_levels(&mut self, levels: &Levels, settings: &Kubelet, now: Timestamp) -> Option<Breach> {
+    pub fn on_levels(
+        &mut self,
+        levels: &SignalObservations,
+        settings: &KubeletConfiguration,
+        now: Timestamp,
+    ) -> Option<ThresholdBreach> {
         let (before, mut urgent) = (std::mem::take(&mut self.since), None);
         let breached = std::mem::take(&mut self.breached);
         self.last.retain(|_, at| now.duration_since(*at) < settings.eviction_pressure_transition_period.0);
@@ -57,7 +62,7 @@ impl History {
                 self.last.insert(names(signal).0, now);
                 if !is_soft || now.duration_since(since) >= settings.eviction_soft_grace_period[&signal].0 {
                     self.breached.insert((signal, is_soft));
-                    urgent.get_or_insert(Breach { signal, is_soft, threshold, available });
+                    urgent.get_or_insert(ThresholdBreach { signal, is_soft, threshold, available });
                 }
             }
         }
@@ -70,7 +75,7 @@ impl History {
 }
 
 /// Whether a level is below its hard or its soft threshold.
-pub fn is_short(levels: &Levels, settings: &Kubelet) -> bool {
+pub fn is_short(levels: &SignalObservations, settings: &KubeletConfiguration) -> bool {
     settings.eviction_hard.iter().chain(&settings.eviction_soft).any(|(signal, amount)| {
         levels
             .get(signal)
@@ -79,12 +84,12 @@ pub fn is_short(levels: &Levels, settings: &Kubelet) -> bool {
 }
 
 /// The condition of the node and the resource that a signal concerns.
-pub fn names(signal: Signal) -> (&'static str, &'static str) {
+pub fn names(signal: EvictionSignal) -> (&'static str, &'static str) {
     match signal {
-        Signal::Memory => (MEMORY, "memory"),
-        Signal::NodeSpace | Signal::ImageSpace => ("DiskPressure", "ephemeral-storage"),
-        Signal::NodeInodes | Signal::ImageInodes => ("DiskPressure", "inodes"),
-        Signal::Pids => ("PIDPressure", "pids"),
+        EvictionSignal::Memory => (MEMORY, "memory"),
+        EvictionSignal::NodeSpace | EvictionSignal::ImageSpace => ("DiskPressure", "ephemeral-storage"),
+        EvictionSignal::NodeInodes | EvictionSignal::ImageInodes => ("DiskPressure", "inodes"),
+        EvictionSignal::Pids => ("PIDPressure", "pids"),
     }
 }
 
@@ -97,7 +102,7 @@ pub fn rank(pod: &Pod, resource: &str, used: u64) -> (bool, i32, Reverse<i128>) 
 }
 
 pub fn shown(bytes: u64) -> Quantity {
-    Quantity::new(i64::try_from(bytes).unwrap_or(i64::MAX), Format::BinarySi)
+    Quantity::new(i64::try_from(bytes).unwrap_or(i64::MAX), QuantityFormat::BinarySi)
 }
 
 /// The memory that is left: on the host, and of what all pods together may use. A missing measurement does not count.
@@ -106,17 +111,17 @@ pub fn memory_left(on_host: Option<u64>, for_pods: u64, used_by_pods: Option<u64
 }
 
 /// Whether a signal concerns the disk with the images and the writable layers, and the one with volumes and logs.
-pub fn disks(signal: Signal, are_separate: bool) -> (bool, bool) {
+pub fn disks(signal: EvictionSignal, are_separate: bool) -> (bool, bool) {
     match signal {
-        Signal::Memory | Signal::Pids => (false, false),
-        Signal::NodeSpace | Signal::NodeInodes => (!are_separate, true),
-        Signal::ImageSpace | Signal::ImageInodes => (true, !are_separate),
+        EvictionSignal::Memory | EvictionSignal::Pids => (false, false),
+        EvictionSignal::NodeSpace | EvictionSignal::NodeInodes => (!are_separate, true),
+        EvictionSignal::ImageSpace | EvictionSignal::ImageInodes => (true, !are_separate),
     }
 }
 
-impl Breach {
+impl ThresholdBreach {
     /// The longest grace period of the evicted pod, in seconds.
-    pub fn grace(&self, settings: &Kubelet) -> i64 {
+    pub fn grace(&self, settings: &KubeletConfiguration) -> i64 {
         if self.is_soft { settings.eviction_max_pod_grace_period.into() } else { 1 }
     }
 
@@ -163,7 +168,8 @@ mod tests {
             "evictionHard": of("10"), "evictionSoft": of("20%"), "evictionSoftGracePeriod": of("30s"),
             "evictionMinimumReclaim": of("5"), "evictionPressureTransitionPeriod": "1m",
         });
-        let (settings, mut history): (Kubelet, _) = (from_value(settings).unwrap(), History::default());
+        let (settings, mut history): (KubeletConfiguration, _) =
+            (from_value(settings).unwrap(), ThresholdHistory::default());
         // Second, available of 100, the threshold that evicts, and whether the node has the condition.
         for (second, available, threshold, has_condition) in [
             (0, 20, None, false),
@@ -180,7 +186,7 @@ mod tests {
             (150, 21, None, true),
         ] {
             let breach = history.on_levels(
-                &[(Signal::Memory, (available, 100))].into(),
+                &[(EvictionSignal::Memory, (available, 100))].into(),
                 &settings,
                 Timestamp::constant(second, 0),
             );
@@ -196,11 +202,11 @@ mod tests {
     fn a_disk_is_short_below_either_threshold() {
         let settings =
             json!({"evictionHard": {"nodefs.available": "10%"}, "evictionSoft": {"nodefs.inodesFree": "30"}});
-        let settings: Kubelet = from_value(settings).unwrap();
+        let settings: KubeletConfiguration = from_value(settings).unwrap();
         let short = |signal, level| is_short(&[(signal, level)].into(), &settings);
-        assert!(short(Signal::NodeSpace, (9, 100)) && short(Signal::NodeInodes, (29, 100)));
-        assert!(!short(Signal::NodeSpace, (10, 100)) && !short(Signal::NodeInodes, (0, 0)));
-        assert!(!short(Signal::ImageSpace, (0, 100)));
+        assert!(short(EvictionSignal::NodeSpace, (9, 100)) && short(EvictionSignal::NodeInodes, (29, 100)));
+        assert!(!short(EvictionSignal::NodeSpace, (10, 100)) && !short(EvictionSignal::NodeInodes, (0, 0)));
+        assert!(!short(EvictionSignal::ImageSpace, (0, 100)));
     }
 
     #[test]
@@ -225,19 +231,27 @@ mod tests {
 
     #[test]
     fn only_the_disk_that_is_short_counts() {
-        assert_eq!(disks(Signal::NodeSpace, true), (false, true));
-        assert_eq!(disks(Signal::ImageInodes, true), (true, false));
+        assert_eq!(disks(EvictionSignal::NodeSpace, true), (false, true));
+        assert_eq!(disks(EvictionSignal::ImageInodes, true), (true, false));
         assert_eq!(
-            (disks(Signal::NodeSpace, false), disks(Signal::Memory, false)),
+            (disks(EvictionSignal::NodeSpace, false), disks(EvictionSignal::Memory, false)),
             ((true, true), (false, false))
         );
     }
 
     #[test]
     fn an_eviction_has_a_grace_period_and_names_the_containers_above_their_requests() {
-        let settings: Kubelet = from_value(json!({"evictionMaxPodGracePeriod": 20})).unwrap();
-        let hard = Breach { signal: Signal::Memory, is_soft: false, threshold: 2048, available: 1024 };
-        assert_eq!((hard.grace(&settings), Breach { is_soft: true, ..hard }.grace(&settings)), (1, 20));
+        let settings: KubeletConfiguration = from_value(json!({"evictionMaxPodGracePeriod": 20})).unwrap();
+        let hard = ThresholdBreach {
+            signal: EvictionSignal::Memory,
+            is_soft: false,
+            threshold: 2048,
+            available: 1024,
+        };
+        assert_eq!(
+            (hard.grace(&settings), ThresholdBreach { is_soft: true, ..hard }.grace(&settings)),
+            (1, 20)
+        );
         let container = |name| json!({"name": name, "resources": {"requests": {"memory": "1Mi"}}});
         let pod = from_value(json!({"spec": {"containers": [container("a"), container("b")]}})).unwrap();
         let (message, annotations) = hard.explain(&pod, &[("a".into(), 1 << 20), ("b".into(), 2 << 20)]);

@@ -11,18 +11,18 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use tokio::time::{Instant, timeout_at};
 
-use crate::model::ending::Ending;
-use crate::model::failure::{PodFailure, Reason};
+use crate::context::AgentContext;
+use crate::model::failure::{PodFailure, PodFailureReason};
+use crate::model::termination::PodTermination;
 use crate::model::{resources, spec};
-use crate::pod_table::Pods;
-use crate::shared::Shared;
+use crate::pod_table::PodTable;
 
 /// Time after a grace period in which the containers are killed and the status is written.
 const REPORT_MAX: Duration = Duration::from_secs(3);
 
 /// Waits until the host shuts down, and ends the pods with a controller, the critical ones last. The workers must be running.
 /// Returns the end of the grace period, if there is one.
-pub async fn end_pods(shared: &Shared, pods: &Pods) -> Option<Instant> {
+pub async fn end_pods(shared: &AgentContext, pods: &PodTable) -> Option<Instant> {
     shared.options.host_stopping.cancelled().await;
     let grace = Some(shared.options.kubelet.shutdown_grace_period.0).filter(|grace| grace.is_positive())?;
     let deadline = Instant::now() + grace.unsigned_abs();
@@ -32,10 +32,10 @@ pub async fn end_pods(shared: &Shared, pods: &Pods) -> Option<Instant> {
     let last = settings.shutdown_grace_period_critical_pods.0;
     for (critical, time) in [(false, grace - last), (true, last)] {
         let why = PodFailure {
-            reason: Reason::Terminated,
+            reason: PodFailureReason::Terminated,
             message: "Pod was terminated in response to imminent node shutdown.".into(),
         };
-        let ending = Ending { why, grace: time.as_secs(), disrupted: Some(Timestamp::now()) };
+        let ending = PodTermination { why, grace: time.as_secs(), disrupted: Some(Timestamp::now()) };
         let mut due = pods.active();
         due.retain(|(pod, _)| {
             let is_controlled =
@@ -49,7 +49,7 @@ pub async fn end_pods(shared: &Shared, pods: &Pods) -> Option<Instant> {
 }
 
 /// Stops the remaining containers until the deadline. The workers must have ended, or they would start them again.
-pub async fn stop_containers(shared: &Shared, pods: &Pods, deadline: Instant) {
+pub async fn stop_containers(shared: &AgentContext, pods: &PodTable, deadline: Instant) {
     let mut stops = Vec::new();
     for (pod, observed) in pods.observed() {
         let grace = Duration::from_secs(spec::grace_seconds(&pod).unsigned_abs())

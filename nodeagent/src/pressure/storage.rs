@@ -8,44 +8,46 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use values::quantity;
 
 use super::plan::shown;
-use crate::Options;
-use crate::metrics::evictions::Cause;
-use crate::model::observed::Observed;
+use crate::AgentOptions;
+use crate::metrics::evictions::EvictionCause;
+use crate::model::observed::RuntimePod;
 use crate::model::{resources, spec};
 use crate::tree::TooDeep;
-use crate::usage::disk::{self, Size};
+use crate::usage::disk::{self, DiskUsage};
 
 const RESOURCE: &str = "ephemeral-storage";
 
 /// The kind of limit that a pod exceeds, and the message of its eviction.
-pub type Excess = (Cause, String);
+pub type StorageLimitExcess = (EvictionCause, String);
 
 /// Reads directories, and therefore blocks.
-pub struct Meter<'a> {
-    pub options: &'a Options,
+pub struct StorageMeter<'a> {
+    pub options: &'a AgentOptions,
     /// What the runtime reports, by container id.
-    pub written: &'a BTreeMap<String, Size>,
+    pub written: &'a BTreeMap<String, DiskUsage>,
     /// The directory in which the runtime keeps the files of each sandbox.
     pub sandboxes: Option<&'a Path>,
 }
 
 /// What a pod occupies.
 #[derive(Debug, Default)]
-pub struct Usage {
-    pub total: Size,
+pub struct PodStorageUsage {
+    pub total: DiskUsage,
     /// The part of the total that lies in writable layers, on the disk of the images.
-    pub layers: Size,
+    pub layers: DiskUsage,
     /// Bytes by the name of the container.
     pub containers: Vec<(String, u64)>,
 }
 
-impl Usage {
+impl PodStorageUsage {
     /// What lies on the disk of the images, on that of the volumes and logs, or on both.
-    pub fn on(&self, disks: (bool, bool)) -> Size {
-        let Usage { total, layers, .. } = *self;
+    pub fn on(&self, disks: (bool, bool)) -> DiskUsage {
+        let PodStorageUsage { total, layers, .. } = *self;
         match disks {
             (true, false) => layers,
-            (false, true) => Size { bytes: total.bytes - layers.bytes, inodes: total.inodes - layers.inodes },
+            (false, true) => {
+                DiskUsage { bytes: total.bytes - layers.bytes, inodes: total.inodes - layers.inodes }
+            }
             _ => total,
         }
     }
@@ -71,9 +73,9 @@ fn on_disk(pod: &Pod) -> impl Iterator<Item = (&Volume, Option<u64>)> {
     })
 }
 
-impl Meter<'_> {
+impl StorageMeter<'_> {
     /// What the pod uses, and upstream's message if that exceeds a limit.
-    pub fn read(&self, pod: &Pod, observed: &Observed) -> (Usage, Option<Excess>) {
+    pub fn read(&self, pod: &Pod, observed: &RuntimePod) -> (PodStorageUsage, Option<StorageLimitExcess>) {
         let pod_dir = self.options.pod_dir(spec::uid(pod));
         let (mut total, mut excess) = (self.shared_files(&pod_dir, observed), None::<String>);
         for (volume, limit) in on_disk(pod) {
@@ -97,9 +99,9 @@ impl Meter<'_> {
                 ));
             }
         }
-        let mut excess = excess.map(|message| (Cause::VolumeLimit, message));
+        let mut excess = excess.map(|message| (EvictionCause::VolumeLimit, message));
         let logs = self.options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
-        let mut usage = Usage::default();
+        let mut usage = PodStorageUsage::default();
         for (_, container) in spec::containers(pod) {
             let written = observed.latest(&container.name).and_then(|latest| self.written.get(&latest.id));
             let messages = pod_dir.join("containers").join(&container.name);
@@ -115,35 +117,38 @@ impl Meter<'_> {
                 let (name, limit) = (&container.name, shown(limit));
                 let message =
                     format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". ");
-                excess.get_or_insert((Cause::ContainerLimit, message));
+                excess.get_or_insert((EvictionCause::ContainerLimit, message));
             }
         }
         if let Some(limit) = limit(pod).filter(|limit| total.bytes > *limit) {
             let limit = shown(limit);
             let message =
                 format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ");
-            excess.get_or_insert((Cause::PodLimit, message));
+            excess.get_or_insert((EvictionCause::PodLimit, message));
         }
-        (Usage { total, ..usage }, excess)
+        (PodStorageUsage { total, ..usage }, excess)
     }
 
     /// /etc/hosts, /etc/resolv.conf and /etc/hostname, which all containers of the pod can write.
-    fn shared_files(&self, pod_dir: &Path, observed: &Observed) -> Size {
+    fn shared_files(&self, pod_dir: &Path, observed: &RuntimePod) -> DiskUsage {
         let sandboxes =
             observed.sandboxes.iter().filter_map(|sandbox| Some(self.sandboxes?.join(&sandbox.id)));
         let files = sandboxes.flat_map(|sandbox| ["resolv.conf", "hostname"].map(|name| sandbox.join(name)));
-        files.chain([pod_dir.join("etc-hosts")]).map(|path| size(&path)).fold(Size::default(), Size::plus)
+        files
+            .chain([pod_dir.join("etc-hosts")])
+            .map(|path| size(&path))
+            .fold(DiskUsage::default(), DiskUsage::plus)
     }
 }
 
-fn size(path: &Path) -> Size {
+fn size(path: &Path) -> DiskUsage {
     disk::count(path, u64::MAX).unwrap_or_else(|(counted, _)| counted)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::observed::Sandbox;
+    use crate::model::observed::ObservedSandbox;
     use crate::tree::tests::nest;
     use json_tree::json;
 
@@ -152,7 +157,7 @@ mod tests {
     /// The reason to evict a pod with a limit of 5 MiB, after a container has written below a directory of the node.
     fn excess(write: impl FnOnce(&Path)) -> Option<String> {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let mut options = Options::new("n", [10, 0, 0, 1].into());
+        let mut options = AgentOptions::new("n", [10, 0, 0, 1].into());
         (options.pods_dir, options.logs_dir) = (folder.path().to_owned(), folder.path().join("logs"));
         for directory in [SCRATCH, "pods/u/containers/c", "sandboxes/s"] {
             std::fs::create_dir_all(folder.path().join(directory)).expect("created");
@@ -161,17 +166,18 @@ mod tests {
         let spec = json!({"containers": [container], "volumes": [{"name": "scratch", "emptyDir": {}}]});
         let pod = json_tree::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec}))
             .expect("a pod");
-        let sandbox = Sandbox {
+        let sandbox = ObservedSandbox {
             id: "s".into(),
             attempt: 0,
             ready: true,
             created: jiff::Timestamp::UNIX_EPOCH,
             ips: Vec::new(),
         };
-        let observed = Observed { sandboxes: vec![sandbox], ..Observed::default() };
+        let observed = RuntimePod { sandboxes: vec![sandbox], ..RuntimePod::default() };
         write(folder.path());
         let sandboxes = folder.path().join("sandboxes");
-        let meter = Meter { options: &options, written: &BTreeMap::new(), sandboxes: Some(&sandboxes) };
+        let meter =
+            StorageMeter { options: &options, written: &BTreeMap::new(), sandboxes: Some(&sandboxes) };
         let excess = meter.read(&pod, &observed).1.map(|(_, message)| message);
         crate::tree::remove(folder.path()).expect("removed");
         excess
@@ -201,8 +207,8 @@ mod tests {
 
     #[test]
     fn layers_and_volumes_lie_on_different_disks() {
-        let size = |bytes| Size { bytes, inodes: 1 };
-        let usage = Usage { total: size(10), layers: size(3), containers: Vec::new() };
+        let size = |bytes| DiskUsage { bytes, inodes: 1 };
+        let usage = PodStorageUsage { total: size(10), layers: size(3), containers: Vec::new() };
         assert_eq!(
             [(true, false), (false, true), (true, true)].map(|disks| usage.on(disks).bytes),
             [3, 7, 10]

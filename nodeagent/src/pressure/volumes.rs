@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 use api_objects::directories::ROOT;
 use api_objects::tree::str_at;
 use jiff::Timestamp;
@@ -14,17 +14,17 @@ use json_tree::Value;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use super::plan::shown;
-use crate::events::Severity;
-use crate::metrics::evictions::Cause;
-use crate::model::ending::Ending;
-use crate::model::failure::{PodFailure, Reason};
+use crate::context::AgentContext;
+use crate::events::EventType;
+use crate::metrics::evictions::EvictionCause;
+use crate::model::failure::{PodFailure, PodFailureReason};
+use crate::model::termination::PodTermination;
 use crate::model::{resources, spec};
-use crate::pod_table::Pods;
-use crate::settings::Signal;
-use crate::shared::Shared;
+use crate::pod_table::PodTable;
+use crate::settings::EvictionSignal;
 use crate::usage::disk::{self, VolumeUse};
-use crate::volumes::copies::room::{self, Gauge};
-use crate::volumes::copies::{self, deleted};
+use crate::volumes::datasets::room::{self, VolumeDiskMeter};
+use crate::volumes::datasets::{self, deleted};
 use crate::volumes::{claim_name, is_read_only};
 
 /// Times between two looks for new volumes and pods: while no pod writes to a directory, and otherwise.
@@ -40,12 +40,12 @@ const MEASURE_IDLE: Duration = Duration::from_hours(1);
 const WARN_EVERY: Duration = Duration::from_mins(30);
 
 /// The namespace and the name of a claim.
-type Claim = (String, String);
+type ClaimKey = (String, String);
 
 struct Measurement {
     usage: VolumeUse,
     /// `None` if no volume names the directory.
-    claim: Option<Claim>,
+    claim: Option<ClaimKey>,
     /// Whether the server has answered the question for the volume.
     is_known: bool,
     at: Instant,
@@ -55,22 +55,22 @@ struct Measurement {
     warned: Option<Instant>,
 }
 
-struct Census<'a> {
-    shared: &'a Shared,
-    pods: &'a Pods,
-    measured: BTreeMap<VolumeCopy, Measurement>,
+struct VolumeUsageMonitor<'a> {
+    shared: &'a AgentContext,
+    pods: &'a PodTable,
+    measured: BTreeMap<Dataset, Measurement>,
 }
 
 /// Runs until it is dropped.
-pub(super) async fn run(shared: &Shared, pods: &Pods) {
-    let mut census = Census { shared, pods, measured: BTreeMap::new() };
+pub(super) async fn run(shared: &AgentContext, pods: &PodTable) {
+    let mut census = VolumeUsageMonitor { shared, pods, measured: BTreeMap::new() };
     loop {
         census.round(|| false).await;
         if !census.measured.values().any(|last| last.had_writers) || !room::is_shared(shared) {
             tokio::time::sleep(PAUSE).await;
             continue;
         }
-        let (gauge, began) = (Gauge::new(shared).await, Instant::now());
+        let (gauge, began) = (VolumeDiskMeter::new(shared).await, Instant::now());
         while began.elapsed() < ROUND {
             let is_short = || gauge.read().is_short();
             if is_short() {
@@ -81,10 +81,10 @@ pub(super) async fn run(shared: &Shared, pods: &Pods) {
     }
 }
 
-impl Census<'_> {
+impl VolumeUsageMonitor<'_> {
     async fn round(&mut self, is_short: impl Fn() -> bool) {
-        let all = copies::list().unwrap_or_default().into_iter().filter(|copy| copy.image.is_none());
-        let directories: Vec<VolumeCopy> = all.map(|copy| copy.place).collect();
+        let all = datasets::list().unwrap_or_default().into_iter().filter(|copy| copy.image.is_none());
+        let directories: Vec<Dataset> = all.map(|copy| copy.place).collect();
         self.measured.retain(|place, _| directories.contains(place));
         let writers = if directories.is_empty() { BTreeMap::new() } else { self.writers() };
         for place in &directories {
@@ -117,8 +117,8 @@ impl Census<'_> {
         self.shared.options.metrics.sizes().set_volumes(uses.collect());
     }
 
-    fn writers(&self) -> BTreeMap<Claim, Vec<Arc<Pod>>> {
-        let mut writers = BTreeMap::<Claim, Vec<Arc<Pod>>>::new();
+    fn writers(&self) -> BTreeMap<ClaimKey, Vec<Arc<Pod>>> {
+        let mut writers = BTreeMap::<ClaimKey, Vec<Arc<Pod>>>::new();
         for (pod, _) in self.pods.active() {
             let is_claim =
                 |volume: &&Volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
@@ -131,7 +131,7 @@ impl Census<'_> {
     }
 
     /// Returns whether the directory has grown.
-    async fn measure(&mut self, place: &VolumeCopy, had_writers: bool) -> bool {
+    async fn measure(&mut self, place: &Dataset, had_writers: bool) -> bool {
         let (path, began) = (Path::new(ROOT).join(place.files()), Instant::now());
         let count = move || disk::count(&path, u64::MAX).unwrap_or_else(|(counted, _)| counted);
         let used = tokio::task::spawn_blocking(count).await.unwrap_or_default();
@@ -150,7 +150,7 @@ impl Census<'_> {
     }
 
     /// Returns the description of an excess.
-    fn warn(&mut self, place: &VolumeCopy, writers: &[Arc<Pod>]) -> Option<String> {
+    fn warn(&mut self, place: &Dataset, writers: &[Arc<Pod>]) -> Option<String> {
         let last = self.measured.get_mut(place)?;
         let size = last.usage.size.filter(|size| last.usage.used.bytes > *size)?;
         let (claim, used) = (&last.claim.as_ref()?.1, shown(last.usage.used.bytes.next_multiple_of(1 << 20)));
@@ -161,7 +161,7 @@ impl Census<'_> {
                 "{excess} Delete files or enlarge the claim; the pod is evicted if the disk runs short."
             );
             for pod in writers {
-                self.shared.recorder.pod(pod, Severity::Warning, "VolumeSizeExceeded", message.clone());
+                self.shared.recorder.pod(pod, EventType::Warning, "VolumeSizeExceeded", message.clone());
             }
         }
         Some(excess)
@@ -174,18 +174,19 @@ impl Census<'_> {
         }
         let message = format!("The node was low on disk space. {excess} ");
         tracing::warn!(pod = spec::full_name(pod), reason = message.trim(), "evicting pod");
-        self.shared.options.metrics.evicted(Cause::Shortage(Signal::NodeSpace));
-        self.shared.recorder.pod(pod, Severity::Warning, "Evicted", message.clone());
-        let why = PodFailure { reason: Reason::Evicted, message };
-        let ending =
-            self.pods.end(spec::uid(pod), Ending { why, grace: 1, disrupted: Some(Timestamp::now()) });
+        self.shared.options.metrics.evicted(EvictionCause::Shortage(EvictionSignal::NodeSpace));
+        self.shared.recorder.pod(pod, EventType::Warning, "Evicted", message.clone());
+        let why = PodFailure { reason: PodFailureReason::Evicted, message };
+        let ending = self
+            .pods
+            .end(spec::uid(pod), PodTermination { why, grace: 1, disrupted: Some(Timestamp::now()) });
         // The first poll delivers the decision.
         let _ = futures::FutureExt::now_or_never(ending);
     }
 }
 
 /// `None` if the volume names other data.
-fn size_and_claim(volume: &Value, place: &VolumeCopy) -> Option<(u64, Claim)> {
+fn size_and_claim(volume: &Value, place: &Dataset) -> Option<(u64, ClaimKey)> {
     let claim = ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path).to_owned());
-    (VolumeCopy::of(volume)? == *place).then(|| (api_objects::copies::bytes(volume), claim.into()))
+    (Dataset::of(volume)? == *place).then(|| (api_objects::datasets::bytes(volume), claim.into()))
 }

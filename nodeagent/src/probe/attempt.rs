@@ -11,16 +11,16 @@ use prost::Message;
 use proto::health::{HealthCheckRequest, HealthCheckResponse};
 use tonic::transport::Endpoint;
 
-use super::http::{self, HttpError, HttpRequest, Purpose};
+use super::http::{self, HttpError, HttpRequest, RequestPurpose};
 use crate::container::expand::expand_words;
 use crate::grpc;
 use crate::model::probe::ProbeResult;
-use crate::runtime::Runtime;
+use crate::runtime::ContainerRuntime;
 
 /// The container that is probed.
 #[derive(Clone)]
 pub struct ProbedContainer {
-    pub runtime: Arc<dyn Runtime>,
+    pub runtime: Arc<dyn ContainerRuntime>,
     /// The runtime's id of the container.
     pub id: String,
     pub container: Container,
@@ -63,7 +63,7 @@ impl ProbedContainer {
             };
         }
         if let Some(action) = &probe.http_get {
-            return match HttpRequest::new(action, &self.container, &self.pod_ip, Purpose::Probe) {
+            return match HttpRequest::new(action, &self.container, &self.pod_ip, RequestPurpose::Probe) {
                 Ok(target) => http_get(&target, timeout).await,
                 Err(error) => ProbeResult::Unknown(error),
             };
@@ -129,7 +129,7 @@ impl ProbedContainer {
             };
         }
         if let Some(action) = &handler.http_get {
-            let target = HttpRequest::new(action, &self.container, &self.pod_ip, Purpose::Hook)?;
+            let target = HttpRequest::new(action, &self.container, &self.pod_ip, RequestPurpose::Hook)?;
             return http_hook(target, timeout).await;
         }
         if let Some(sleep) = &handler.sleep {
@@ -290,7 +290,7 @@ mod tests {
 
     #[tokio::test]
     async fn commands_and_connections() {
-        let runtime = Arc::new(crate::runtime::fake::Fake::default());
+        let runtime = Arc::new(crate::runtime::fake::FakeRuntime::default());
         let id = runtime
             .create_container(String::new(), Default::default(), Default::default())
             .await

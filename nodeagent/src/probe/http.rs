@@ -31,7 +31,7 @@ const BODY_TIMEOUT: &str =
 
 /// The purpose of a request, which decides its user agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum RequestPurpose {
     Probe,
     Hook,
 }
@@ -39,7 +39,7 @@ pub enum Purpose {
 /// The GET request of a probe or a hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpRequest {
-    pub purpose: Purpose,
+    pub purpose: RequestPurpose,
     pub https: bool,
     /// Address or name.
     pub host: String,
@@ -56,7 +56,7 @@ impl HttpRequest {
         action: &HTTPGetAction,
         container: &Container,
         pod_ip: &str,
-        purpose: Purpose,
+        purpose: RequestPurpose,
     ) -> Result<Self, String> {
         let headers = action.http_headers.iter().flatten();
         Ok(HttpRequest {
@@ -109,7 +109,7 @@ impl HttpError {
 
 /// The reason why a request got no response, in the words of Go's client.
 #[derive(Debug, thiserror::Error)]
-enum SendError {
+enum HttpSendError {
     #[error("dial tcp {authority}: {}", dial_error(.error))]
     Dial { authority: String, error: std::io::Error },
     #[error("{0}")]
@@ -153,38 +153,40 @@ pub async fn get(target: &HttpRequest, timeout: Duration) -> Result<HttpResponse
 }
 
 /// A response, and its connection, which ends when it is dropped.
-type Exchange = (hyper::Response<Incoming>, AbortOnDropHandle<()>);
+type OpenResponse = (hyper::Response<Incoming>, AbortOnDropHandle<()>);
 
-async fn response(target: &HttpRequest, deadline: Instant) -> Result<Exchange, HttpError> {
+async fn response(target: &HttpRequest, deadline: Instant) -> Result<OpenResponse, HttpError> {
     let result = tokio::time::timeout_at(deadline, get_once(target)).await;
-    let error = match result.unwrap_or(Err(SendError::Timeout)) {
+    let error = match result.unwrap_or(Err(HttpSendError::Timeout)) {
         Ok(exchange) => return Ok(exchange),
         Err(error) => error,
     };
     let text = format!("Get {:?}: {error}", target.url());
-    Err(if matches!(error, SendError::NoTls) { HttpError::NoTls(text) } else { HttpError::Request(text) })
+    Err(if matches!(error, HttpSendError::NoTls) { HttpError::NoTls(text) } else { HttpError::Request(text) })
 }
 
-async fn get_once(target: &HttpRequest) -> Result<Exchange, SendError> {
+async fn get_once(target: &HttpRequest) -> Result<OpenResponse, HttpSendError> {
     let authority = target.authority();
     let stream = dialer::connect((target.host.as_str(), target.port))
         .await
-        .map_err(|error| SendError::Dial { authority, error })?;
+        .map_err(|error| HttpSendError::Dial { authority, error })?;
     if target.https {
-        let name = ServerName::try_from(target.host.clone()).map_err(SendError::ServerName)?;
+        let name = ServerName::try_from(target.host.clone()).map_err(HttpSendError::ServerName)?;
         let connector = tokio_rustls::TlsConnector::from(trusting());
         let stream = connector.connect(name, stream).await.map_err(tls_error)?;
-        exchange(target, dialer::AbruptEnd(stream)).await
+        exchange(target, dialer::LenientTlsStream(stream)).await
     } else {
         exchange(target, stream).await
     }
 }
 
-fn tls_error(error: std::io::Error) -> SendError {
+fn tls_error(error: std::io::Error) -> HttpSendError {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     match cause {
-        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => SendError::NoTls,
-        _ => SendError::Tls(error),
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            HttpSendError::NoTls
+        }
+        _ => HttpSendError::Tls(error),
     }
 }
 
@@ -199,17 +201,17 @@ pub fn dial_error(error: &std::io::Error) -> String {
     }
 }
 
-async fn exchange<S>(target: &HttpRequest, stream: S) -> Result<Exchange, SendError>
+async fn exchange<S>(target: &HttpRequest, stream: S) -> Result<OpenResponse, HttpSendError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (mut sender, connection) =
-        dialer::http1().handshake(TokioIo::new(stream)).await.map_err(SendError::Protocol)?;
+        dialer::http1().handshake(TokioIo::new(stream)).await.map_err(HttpSendError::Protocol)?;
     let connection = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
-    let response = sender.send_request(request(target).map_err(SendError::InvalidRequest)?).await;
+    let response = sender.send_request(request(target).map_err(HttpSendError::InvalidRequest)?).await;
     let response = response.map_err(|error| match error.is_incomplete_message() {
-        true => SendError::Closed,
-        false => SendError::Protocol(error),
+        true => HttpSendError::Closed,
+        false => HttpSendError::Protocol(error),
     })?;
     Ok((response, connection))
 }
@@ -251,8 +253,8 @@ fn request(target: &HttpRequest) -> Result<hyper::Request<Empty<Bytes>>, String>
         }
     }
     let agent = match target.purpose {
-        Purpose::Probe => k8s::version::PROBE_USER_AGENT,
-        Purpose::Hook => k8s::version::HOOK_USER_AGENT,
+        RequestPurpose::Probe => k8s::version::PROBE_USER_AGENT,
+        RequestPurpose::Hook => k8s::version::HOOK_USER_AGENT,
     };
     // An empty value removes the header.
     for (name, default) in [("user-agent", agent), ("accept", "*/*")] {
@@ -343,7 +345,7 @@ mod tests {
     fn target(port: u16, headers: &[(&str, &str)]) -> HttpRequest {
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let (host, path) = ("127.0.0.1".to_owned(), "/a/b".to_owned());
-        HttpRequest { purpose: Purpose::Probe, https: false, host, port, path, headers }
+        HttpRequest { purpose: RequestPurpose::Probe, https: false, host, port, path, headers }
     }
 
     const LIMIT: Duration = Duration::from_secs(20);

@@ -9,32 +9,32 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 
 use super::attempt::ProbedContainer;
-use super::threshold::{Series, Thresholds};
-use crate::events::{Recorder, Severity};
+use super::threshold::{ProbeThresholds, ResultRun};
+use crate::events::{EventType, NodeEventRecorder};
 use crate::locks::KeyedLocks;
-use crate::metrics::probes::Results;
-use crate::model::probe::{Kind, ProbeResult};
+use crate::metrics::probes::ProbeCounts;
+use crate::model::probe::{ProbeResult, ProbeType};
 use crate::model::spec;
 
 /// The verdict of a probe. It is sent when it changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
+pub struct ProbeVerdict {
     /// The runtime's id of the container.
     pub id: String,
-    pub kind: Kind,
+    pub kind: ProbeType,
     pub good: bool,
 }
 
 /// A running series of attempts. Dropping it ends the series.
 #[derive(Debug)]
-pub struct Task {
+pub struct ProbeWorker {
     handle: JoinHandle<()>,
-    /// The pod as of the last call of [`Task::on_pod`].
+    /// The pod as of the last call of [`ProbeWorker::on_pod`].
     pod: Arc<Pod>,
     hurry: Arc<Notify>,
 }
 
-impl Task {
+impl ProbeWorker {
     /// Probes at once if the specification, the labels or the annotations have changed.
     pub fn on_pod(&mut self, pod: &Arc<Pod>) {
         let (old, new) = (&self.pod.metadata, &pod.metadata);
@@ -46,7 +46,7 @@ impl Task {
     }
 }
 
-impl Drop for Task {
+impl Drop for ProbeWorker {
     fn drop(&mut self) {
         self.handle.abort();
     }
@@ -54,29 +54,29 @@ impl Drop for Task {
 
 /// Everything that a task needs.
 #[derive(Clone)]
-pub struct TaskInputs {
+pub struct ProbeWorkerInputs {
     /// The pod, for events.
     pub pod: Arc<Pod>,
     pub subject: ProbedContainer,
-    pub kind: Kind,
+    pub kind: ProbeType,
     pub probe: Probe,
     /// Start of the container, from which the initial delay counts.
     pub started: Timestamp,
     /// An earlier agent has started the container.
     pub is_inherited: bool,
-    pub recorder: Recorder,
-    pub verdicts: mpsc::UnboundedSender<Verdict>,
+    pub recorder: NodeEventRecorder,
+    pub verdicts: mpsc::UnboundedSender<ProbeVerdict>,
     /// Counts the results.
-    pub results: Arc<Results>,
+    pub results: Arc<ProbeCounts>,
     /// The pods that a backup has paused. They cannot answer, which must not count against them.
     pub pauses: KeyedLocks,
 }
 
-pub fn spawn(assignment: TaskInputs) -> Task {
+pub fn spawn(assignment: ProbeWorkerInputs) -> ProbeWorker {
     let (pod, hurry) = (Arc::clone(&assignment.pod), Arc::new(Notify::new()));
     let hurried = Arc::clone(&hurry);
     let start = move || run(assignment.clone(), Arc::clone(&hurried));
-    Task { handle: tokio::spawn(::runtime::panics::retrying("probe", start)), pod, hurry }
+    ProbeWorker { handle: tokio::spawn(::controller_runtime::panics::retrying("probe", start)), pod, hurry }
 }
 
 /// The time until the first attempt for a container of this age. `inherited` is the id of a container of an earlier agent,
@@ -99,25 +99,37 @@ fn on_beat(due: tokio::time::Instant) -> tokio::time::Instant {
     due + (Duration::from_secs(1) - Duration::from_nanos((due - *FIRST).subsec_nanos().into()))
 }
 
-async fn run(assignment: TaskInputs, hurry: Arc<Notify>) {
-    let TaskInputs { pod, subject, kind, probe, started, is_inherited, recorder, verdicts, results, pauses } =
-        assignment;
+async fn run(assignment: ProbeWorkerInputs, hurry: Arc<Notify>) {
+    let ProbeWorkerInputs {
+        pod,
+        subject,
+        kind,
+        probe,
+        started,
+        is_inherited,
+        recorder,
+        verdicts,
+        results,
+        pauses,
+    } = assignment;
     let count = |given: Option<i32>, default| u32::try_from(given.unwrap_or(default)).unwrap_or(1).max(1);
-    let thresholds =
-        Thresholds { success: count(probe.success_threshold, 1), failure: count(probe.failure_threshold, 3) };
+    let thresholds = ProbeThresholds {
+        success: count(probe.success_threshold, 1),
+        failure: count(probe.failure_threshold, 3),
+    };
     let period = Duration::from_secs(u64::from(count(probe.period_seconds, 10)));
     let age = Timestamp::now().duration_since(started);
     tokio::time::sleep(first_wait(&probe, age, period, is_inherited.then_some(subject.id.as_str()))).await;
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-    let (mut series, mut reported) = (Series::default(), None);
+    let (mut series, mut reported) = (ResultRun::default(), None);
     loop {
         tokio::select! {
          _ = ticks.tick() => {}
          () = hurry.notified() => {}
         }
         let report = |reason: &str, message: String| {
-            recorder.container(&pod, &subject.container.name, Severity::Warning, reason, message);
+            recorder.container(&pod, &subject.container.name, EventType::Warning, reason, message);
         };
         let title = kind.title();
         let attempt = || async {
@@ -153,12 +165,12 @@ async fn run(assignment: TaskInputs, hurry: Arc<Notify>) {
         if good && probe.exec.is_none() {
             ticks.reset_at(on_beat(tokio::time::Instant::now() + period));
         }
-        let verdict = Verdict { id: subject.id.clone(), kind, good };
+        let verdict = ProbeVerdict { id: subject.id.clone(), kind, good };
         if verdicts.send(verdict).is_err() {
             return;
         }
         // The container has started or will be replaced, so no further result is needed.
-        if kind == Kind::Startup || (kind == Kind::Liveness && !good) {
+        if kind == ProbeType::Startup || (kind == ProbeType::Liveness && !good) {
             return;
         }
     }

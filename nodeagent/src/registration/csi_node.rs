@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ::runtime::{Cache, Key, OwnerReference, PatchKind, Resource, Source, Typed};
+use ::controller_runtime::{
+    Cache, ObjectKey, OwnerReference, PatchKind, ResourceType, TypedObject, WatchSource,
+};
 use api_objects::tree::list_at;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Node;
@@ -14,9 +16,9 @@ use proto::plugins::StorageNode;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::plugins::registry::{Plugin, STORAGE};
+use crate::context::AgentContext;
+use crate::plugins::registry::{RegisteredPlugin, STORAGE};
 use crate::request::{LONG, within};
-use crate::shared::Shared;
 
 /// The names that the drivers have for the node, as a JSON object.
 const IDS: &str = "csi.volume.kubernetes.io/nodeid";
@@ -25,11 +27,12 @@ const IDS: &str = "csi.volume.kubernetes.io/nodeid";
 const LIMITS_EVERY: Duration = Duration::from_secs(2);
 
 /// Asks each driver for its volume limit as often as its CSIDriver says. Runs until it is dropped.
-pub async fn follow_limits(shared: &Shared) {
+pub async fn follow_limits(shared: &AgentContext) {
     // A node without drivers needs no watch. The sender lives as long as `shared`.
-    let has_driver = |all: &Vec<Plugin>| all.iter().any(|plugin| plugin.identity.kind == STORAGE);
+    let has_driver = |all: &Vec<RegisteredPlugin>| all.iter().any(|plugin| plugin.identity.kind == STORAGE);
     shared.plugins.0.subscribe().wait_for(has_driver).await.map(drop).ok();
-    let (drivers, source) = (Cache::<Typed<CSIDriver>>::new(), Source::all(&Resource::of::<CSIDriver>()));
+    let (drivers, source) =
+        (Cache::<TypedObject<CSIDriver>>::new(), WatchSource::all(&ResourceType::of::<CSIDriver>()));
     let watch = drivers.follow(shared.objects.client().clone(), source, CancellationToken::new());
     let updates = async {
         let mut asked = BTreeMap::<String, Instant>::new();
@@ -38,7 +41,7 @@ pub async fn follow_limits(shared: &Shared) {
             plugins.retain(|plugin| plugin.identity.kind == STORAGE);
             asked.retain(|name, _| plugins.iter().any(|plugin| plugin.identity.name == *name));
             for name in plugins.into_iter().map(|plugin| plugin.identity.name) {
-                let driver = drivers.get(&Key::new("", name.as_str()));
+                let driver = drivers.get(&ObjectKey::new("", name.as_str()));
                 let period = driver.and_then(|driver| driver.spec.node_allocatable_update_period_seconds);
                 let since = asked.entry(name.clone()).or_insert_with(Instant::now).elapsed();
                 if period.is_some_and(|seconds| seconds > 0 && since.as_secs() >= seconds.unsigned_abs()) {
@@ -53,7 +56,7 @@ pub async fn follow_limits(shared: &Shared) {
 }
 
 /// Asks a driver for its volume limit, and writes it into the CSINode if it has changed.
-pub async fn update_limit(shared: &Shared, driver: &str) {
+pub async fn update_limit(shared: &AgentContext, driver: &str) {
     let Some(plugin) = shared.plugins.find(STORAGE, driver).await else { return };
     let written = async {
         let facts = plugin.socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
@@ -64,9 +67,9 @@ pub async fn update_limit(shared: &Shared, driver: &str) {
     }
 }
 
-async fn write_limit(shared: &Shared, driver: &str, facts: &StorageNode) -> Result<(), kube::Error> {
+async fn write_limit(shared: &AgentContext, driver: &str, facts: &StorageNode) -> Result<(), kube::Error> {
     let _guard = shared.locks.lock(IDS).await;
-    let (resource, name) = (Resource::of::<CSINode>(), shared.options.node_name.as_str());
+    let (resource, name) = (ResourceType::of::<CSINode>(), shared.options.node_name.as_str());
     let Some(stored) = shared.objects.tree(&resource, "", name).await? else { return Ok(()) };
     let (mut drivers, limit) =
         (list_at(&stored, "spec.drivers").to_vec(), entry(driver, facts)["allocatable"].take());
@@ -82,7 +85,7 @@ async fn write_limit(shared: &Shared, driver: &str, facts: &StorageNode) -> Resu
 }
 
 /// Adds all registered drivers again. The CSINode is deleted with the Node object.
-pub async fn restore(shared: &Shared) -> Result<(), String> {
+pub async fn restore(shared: &AgentContext) -> Result<(), String> {
     let plugins = shared.plugins.0.borrow().clone();
     let mut result = Ok(());
     for plugin in plugins.iter().filter(|plugin| plugin.identity.kind == STORAGE) {
@@ -97,13 +100,13 @@ pub async fn restore(shared: &Shared) -> Result<(), String> {
 
 /// Adds, replaces or removes a driver.
 pub(super) async fn set(
-    shared: &Shared,
+    shared: &AgentContext,
     driver: &str,
     facts: Option<StorageNode>,
 ) -> Result<(), kube::Error> {
     let _guard = shared.locks.lock(IDS).await;
     let (client, name) = (shared.objects.client(), shared.options.node_name.as_str());
-    let (nodes, resource) = (Resource::of::<Node>(), Resource::of::<CSINode>());
+    let (nodes, resource) = (ResourceType::of::<Node>(), ResourceType::of::<CSINode>());
     let stored = shared.objects.tree(&resource, "", name).await?;
     let old = stored.as_ref().map_or(&[][..], |stored| list_at(stored, "spec.drivers"));
     let others: Vec<Value> = old.iter().filter(|entry| entry["name"] != driver).cloned().collect();

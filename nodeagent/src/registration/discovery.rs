@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ::runtime::{DeleteOptions, Resource};
+use ::controller_runtime::{DeleteOptions, ResourceType};
 use api_objects::tree::str_at;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -17,9 +17,9 @@ use proto::plugins::{Identity, Verdict};
 use tokio_util::sync::CancellationToken;
 
 use super::csi_node;
-use crate::plugins::registry::{CLAIMS, DEVICES, Plugin, STORAGE, Socket};
+use crate::context::AgentContext;
+use crate::plugins::registry::{CLAIMS, DEVICES, PluginSocket, RegisteredPlugin, STORAGE};
 use crate::plugins::{devices, health};
-use crate::shared::Shared;
 
 /// The directories that plugins mount from the node.
 pub const DIRECTORIES: [&str; 3] = ["plugins_registry", "plugins", "device-plugins"];
@@ -29,7 +29,7 @@ const RETRY_MAX: Duration = Duration::from_mins(2);
 const ABSENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Runs until it is dropped.
-pub async fn run(shared: &Shared) {
+pub async fn run(shared: &AgentContext) {
     let directory = shared.options.pods_dir.join(DIRECTORIES[0]);
     let (mut known, mut followed) = (BTreeMap::new(), FuturesUnordered::new());
     let mut ticks = tokio::time::interval(SCAN_EVERY);
@@ -68,7 +68,7 @@ fn sockets(directory: &Path) -> Vec<(PathBuf, (i64, i64))> {
 }
 
 /// Keeps the plugin of one socket registered until the socket is `removed`.
-async fn follow(shared: &Shared, origin: PathBuf, removed: CancellationToken) {
+async fn follow(shared: &AgentContext, origin: PathBuf, removed: CancellationToken) {
     let mut pause = SCAN_EVERY;
     let plugin = loop {
         match removed.run_until_cancelled(register(shared, &origin)).await {
@@ -107,12 +107,12 @@ async fn follow(shared: &Shared, origin: PathBuf, removed: CancellationToken) {
     }
 }
 
-async fn register(shared: &Shared, origin: &Path) -> Result<Plugin, String> {
-    let registrar = Socket::at(origin);
+async fn register(shared: &AgentContext, origin: &Path) -> Result<RegisteredPlugin, String> {
+    let registrar = PluginSocket::at(origin);
     let identity: Identity = registrar.call("/pluginregistration.Registration/GetInfo", &()).await?;
     let socket = match identity.endpoint.trim_start_matches("unix://") {
         "" => registrar.clone(),
-        path => Socket::at(Path::new(path)),
+        path => PluginSocket::at(Path::new(path)),
     };
     let is_supported = identity.versions.iter().any(|version| match identity.kind.as_str() {
         STORAGE => version.trim_start_matches('v').starts_with("1."),
@@ -129,19 +129,23 @@ async fn register(shared: &Shared, origin: &Path) -> Result<Plugin, String> {
         let node = socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
         csi_node::set(shared, &identity.name, Some(node))
             .await
-            .map_err(|error| ::runtime::failure::message(&error))?;
+            .map_err(|error| ::controller_runtime::failure::message(&error))?;
     }
     registrar.call::<()>("/pluginregistration.Registration/NotifyRegistrationStatus", &verdict).await?;
-    if is_supported { Ok(Plugin { identity, socket, origin: origin.to_owned() }) } else { Err(verdict.error) }
+    if is_supported {
+        Ok(RegisteredPlugin { identity, socket, origin: origin.to_owned() })
+    } else {
+        Err(verdict.error)
+    }
 }
 
 /// Removes what the API says about a plugin on this node.
-async fn withdraw(shared: &Shared, plugin: &Identity) -> Result<(), kube::Error> {
+async fn withdraw(shared: &AgentContext, plugin: &Identity) -> Result<(), kube::Error> {
     if plugin.kind == STORAGE {
         csi_node::set(shared, &plugin.name, None).await?;
     }
     if plugin.kind == CLAIMS {
-        let (client, slices) = (shared.objects.client(), Resource::of::<ResourceSlice>());
+        let (client, slices) = (shared.objects.client(), ResourceType::of::<ResourceSlice>());
         let own = format!("spec.nodeName={}", shared.options.node_name);
         for slice in client.list::<Value>(&slices, "", &[("fieldSelector", &own)]).await?.items {
             if slice["spec"]["driver"] == plugin.name {

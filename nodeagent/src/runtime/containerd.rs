@@ -9,7 +9,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use super::RuntimeError;
-use crate::cgroups::Driver;
+use crate::cgroups::CgroupDriver;
 
 /// containerd's namespace for the containers of CRI.
 pub(super) const NAMESPACE: &str = "k8s.io";
@@ -21,13 +21,13 @@ pub fn pause_image_of_status(info: &HashMap<String, String>) -> Option<String> {
 }
 
 /// Returns the cgroup driver of the default runtime that containerd 1 reports with its status.
-pub fn cgroup_driver_of_status(info: &HashMap<String, String>) -> Option<Driver> {
+pub fn cgroup_driver_of_status(info: &HashMap<String, String>) -> Option<CgroupDriver> {
     let config: json_tree::Value = serde_json::from_str(info.get("config")?).ok()?;
     let containerd = &config["containerd"];
     let name = containerd["defaultRuntimeName"].as_str()?;
     // A runtime without the option uses the driver cgroupfs.
     let is_systemd = containerd["runtimes"][name]["options"]["SystemdCgroup"].as_bool().unwrap_or(false);
-    Some(if is_systemd { Driver::Systemd } else { Driver::Cgroupfs })
+    Some(if is_systemd { CgroupDriver::Systemd } else { CgroupDriver::Cgroupfs })
 }
 
 /// Returns the pause image of containerd's configuration file. containerd 2 does not report it. The result is `None` if
@@ -134,9 +134,9 @@ mod tests {
             );
             cgroup_driver_of_status(&HashMap::from([("config".to_owned(), config)]))
         };
-        assert_eq!(driver(r#"{"SystemdCgroup": true}"#), Some(Driver::Systemd));
-        assert_eq!(driver(r#"{"SystemdCgroup": false}"#), Some(Driver::Cgroupfs));
-        assert_eq!(driver("null"), Some(Driver::Cgroupfs));
+        assert_eq!(driver(r#"{"SystemdCgroup": true}"#), Some(CgroupDriver::Systemd));
+        assert_eq!(driver(r#"{"SystemdCgroup": false}"#), Some(CgroupDriver::Cgroupfs));
+        assert_eq!(driver("null"), Some(CgroupDriver::Cgroupfs));
         assert_eq!(cgroup_driver_of_status(&HashMap::new()), None);
     }
 

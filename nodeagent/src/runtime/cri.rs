@@ -1,7 +1,7 @@
 //! The CRI client for containerd.
 //!
 //! Every call has a timeout, and the channel reconnects at the next call. CRI's event stream is missing before
-//! containerd 1.7. [`Runtime::ended`] therefore subscribes to containerd's Events service on the same socket. If
+//! containerd 1.7. [`ContainerRuntime::ended`] therefore subscribes to containerd's Events service on the same socket. If
 //! that fails, the caller polls once a second.
 //!
 //! Upstream: `k8s.io/cri-client/pkg`.
@@ -18,10 +18,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 
 use super::containerd::NAMESPACE;
-use super::ends::Ends;
-use super::{ExecOutput, Inventory, Runtime, RuntimeError, RuntimeFuture, containerd, snapshots};
-use crate::cgroups::Driver;
-use crate::{Metrics, grpc};
+use super::exits::ExitQueue;
+use super::{
+    ContainerRuntime, ExecOutput, RuntimeError, RuntimeFuture, RuntimeInventory, containerd, snapshots,
+};
+use crate::cgroups::CgroupDriver;
+use crate::{AgentMetrics, grpc};
 
 /// Timeout of ordinary calls. Upstream's default for runtime requests.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -33,52 +35,61 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
 const POLL: Duration = Duration::from_secs(1);
 
 /// A client of the runtime service and the image service of one socket.
-pub struct Cri {
+pub struct CriClient {
     channel: Channel,
     socket: PathBuf,
-    events: Arc<Events>,
+    events: Arc<EventStreamState>,
     /// Ends the subscription when the client is dropped.
     _subscription: DropGuard,
-    metrics: Metrics,
+    metrics: AgentMetrics,
 }
 
 /// State of the event stream.
 #[derive(Default)]
-struct Events {
+struct EventStreamState {
     changed: Notify,
-    ends: Ends,
+    ends: ExitQueue,
     /// The name of the pause image. containerd reads it at its start, so it holds as long as the subscription.
     pause_image: Mutex<Option<Option<String>>>,
 }
 
-impl Cri {
+impl CriClient {
     /// Creates a client for `endpoint`, a path or a `unix://` URL. It connects at the first call.
     pub fn new(endpoint: &str) -> Self {
         let socket = PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
         let channel = grpc::unix(socket.clone());
-        let events = Arc::new(Events::default());
+        let events = Arc::new(EventStreamState::default());
         let stop = CancellationToken::new();
         tokio::spawn(stop.clone().run_until_cancelled_owned(listen(channel.clone(), Arc::clone(&events))));
-        Cri { channel, socket, events, _subscription: stop.drop_guard(), metrics: Metrics::default() }
+        CriClient {
+            channel,
+            socket,
+            events,
+            _subscription: stop.drop_guard(),
+            metrics: AgentMetrics::default(),
+        }
     }
 
     /// Counts the calls in `metrics`.
     #[must_use]
-    pub fn counting(self, metrics: Metrics) -> Self {
-        Cri { metrics, ..self }
+    pub fn counting(self, metrics: AgentMetrics) -> Self {
+        CriClient { metrics, ..self }
     }
 }
 
 /// Keeps a subscription to containerd's events.
-async fn listen(channel: Channel, events: Arc<Events>) {
+async fn listen(channel: Channel, events: Arc<EventStreamState>) {
     repeat(&events, || subscribe(channel.clone(), &events)).await;
 }
 
 /// Subscribes again after each end of a subscription, also after a panic. Each end makes the caller list.
-async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(events: &Events, subscribe: impl Fn() -> F) {
+async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(
+    events: &EventStreamState,
+    subscribe: impl Fn() -> F,
+) {
     let mut panics = 0_u32;
     loop {
-        let ended = ::runtime::panics::contained("runtime-events", "", subscribe()).await;
+        let ended = ::controller_runtime::panics::contained("runtime-events", "", subscribe()).await;
         panics = if ended.is_some() { 0 } else { panics.saturating_add(1) };
         if let Some(Err(error)) = ended {
             tracing::debug!(%error, "no event stream from containerd, polling");
@@ -86,12 +97,12 @@ async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(events: &Events, 
         *events.pause_image.lock().unwrap_or_else(PoisonError::into_inner) = None;
         // Events between two subscriptions are lost, so the caller has to look.
         events.changed.notify_one();
-        tokio::time::sleep(POLL.max(::runtime::panics::pause(panics))).await;
+        tokio::time::sleep(POLL.max(::controller_runtime::panics::pause(panics))).await;
     }
 }
 
 /// Receives events until the stream ends. containerd answers only with the first event, so silence counts as a subscription.
-async fn subscribe(channel: Channel, events: &Events) -> Result<(), tonic::Status> {
+async fn subscribe(channel: Channel, events: &EventStreamState) -> Result<(), tonic::Status> {
     let filters =
         ["exit", "delete"].map(|what| format!("topic==\"/tasks/{what}\",namespace=={NAMESPACE}")).to_vec();
     let request = SubscribeRequest { filters }.encode_to_vec();
@@ -117,7 +128,7 @@ fn ended_id(envelope: &Envelope) -> Option<String> {
     (exit.id == exit.container_id).then_some(exit.id)
 }
 
-impl Cri {
+impl CriClient {
     /// Calls `method` with CRI's usual timeout.
     fn call<'a, Q: Message, A: Message + Default + 'a, T: 'a>(
         &self,
@@ -153,7 +164,7 @@ fn missing(what: &str) -> RuntimeError {
     }
 }
 
-impl Runtime for Cri {
+impl ContainerRuntime for CriClient {
     fn version(&self) -> RuntimeFuture<'_, api::VersionResponse> {
         let request = api::VersionRequest { version: "v1".into() };
         self.call_within(STATUS_TIMEOUT, "/runtime.v1.RuntimeService/Version", request, Ok)
@@ -172,15 +183,15 @@ impl Runtime for Cri {
         )
     }
 
-    fn cgroup_driver(&self) -> RuntimeFuture<'_, Driver> {
+    fn cgroup_driver(&self) -> RuntimeFuture<'_, CgroupDriver> {
         let configured = self.call_within(
             STATUS_TIMEOUT,
             "/runtime.v1.RuntimeService/RuntimeConfig",
             api::RuntimeConfigRequest {},
             |answer: api::RuntimeConfigResponse| {
                 Ok(match answer.linux.ok_or_else(|| missing("configuration for Linux"))?.cgroup_driver() {
-                    api::CgroupDriver::Systemd => Driver::Systemd,
-                    api::CgroupDriver::Cgroupfs => Driver::Cgroupfs,
+                    api::CgroupDriver::Systemd => CgroupDriver::Systemd,
+                    api::CgroupDriver::Cgroupfs => CgroupDriver::Cgroupfs,
                 })
             },
         );
@@ -201,7 +212,7 @@ impl Runtime for Cri {
         })
     }
 
-    fn inventory(&self, label: (String, String)) -> RuntimeFuture<'_, Inventory> {
+    fn inventory(&self, label: (String, String)) -> RuntimeFuture<'_, RuntimeInventory> {
         let labels = std::collections::HashMap::from([label]);
         let filter = api::PodSandboxFilter { label_selector: labels.clone(), ..Default::default() };
         let sandboxes = self.call(
@@ -215,7 +226,9 @@ impl Runtime for Cri {
             api::ListContainersRequest { filter: Some(filter) },
             |answer: api::ListContainersResponse| Ok(answer.containers),
         );
-        Box::pin(async move { Ok(Inventory { sandboxes: sandboxes.await?, containers: containers.await? }) })
+        Box::pin(async move {
+            Ok(RuntimeInventory { sandboxes: sandboxes.await?, containers: containers.await? })
+        })
     }
 
     fn sandbox_status(&self, id: String) -> RuntimeFuture<'_, api::PodSandboxStatus> {
@@ -461,7 +474,7 @@ impl Runtime for Cri {
 
 #[tokio::test(start_paused = true)]
 async fn each_failed_subscription_causes_one_list_and_a_silent_one_none() {
-    let (events, attempts, mut lists) = (Events::default(), std::cell::Cell::new(0), 0);
+    let (events, attempts, mut lists) = (EventStreamState::default(), std::cell::Cell::new(0), 0);
     let repeating = repeat(&events, || async {
         match attempts.replace(attempts.get() + 1) {
             0 | 1 => panic!("an injected fault"),

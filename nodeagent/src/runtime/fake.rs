@@ -12,19 +12,19 @@ use proto::containerd::FileSystem;
 use proto::cri as api;
 use tokio::sync::watch;
 
-use crate::cgroups::Driver;
+use crate::cgroups::CgroupDriver;
 
-use super::ends::Ends;
-use super::{ExecOutput, Inventory, Runtime, RuntimeError, RuntimeFuture};
+use super::exits::ExitQueue;
+use super::{ContainerRuntime, ExecOutput, RuntimeError, RuntimeFuture, RuntimeInventory};
 
 /// The only image that is imported.
 const PAUSE_IMAGE: &str = "pause:fake";
 
 /// The in-memory runtime.
 #[derive(Default)]
-pub struct Fake {
-    state: Mutex<State>,
-    ends: Ends,
+pub struct FakeRuntime {
+    state: Mutex<FakeRuntimeState>,
+    ends: ExitQueue,
     panics: AtomicBool,
     /// Whether lists have to wait.
     is_held: watch::Sender<bool>,
@@ -32,7 +32,7 @@ pub struct Fake {
 }
 
 #[derive(Default)]
-struct State {
+struct FakeRuntimeState {
     next: u32,
     /// The newest timestamp. All timestamps differ, so that containers sort by age.
     clock: i64,
@@ -60,11 +60,14 @@ struct FakeContainer {
     exit_code: i32,
 }
 
-impl Fake {
+impl FakeRuntime {
     /// Creates a runtime that has these images.
     pub fn with_images(images: &[&str]) -> Self {
         let images = images.iter().map(|&image| image.to_owned()).collect();
-        Fake { state: Mutex::new(State { images, ..State::default() }), ..Fake::default() }
+        FakeRuntime {
+            state: Mutex::new(FakeRuntimeState { images, ..FakeRuntimeState::default() }),
+            ..FakeRuntime::default()
+        }
     }
 
     /// Makes an image available to pulls with this password. An empty one stands for pulls without credentials.
@@ -100,7 +103,7 @@ impl Fake {
         self.are_starts_held.send_replace(hold);
     }
 
-    /// Whether the panic of [`Fake::panic_once`] is still to come.
+    /// Whether the panic of [`FakeRuntime::panic_once`] is still to come.
     pub fn will_panic(&self) -> bool {
         self.panics.load(Ordering::Relaxed)
     }
@@ -157,13 +160,13 @@ impl Fake {
         sandboxes.chain(containers).collect::<Vec<_>>().join(", ")
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, FakeRuntimeState> {
         self.state.lock().expect("no panic while held")
     }
 
     fn apply<T: Send + 'static>(
         &self,
-        change: impl FnOnce(&mut State) -> Result<T, RuntimeError>,
+        change: impl FnOnce(&mut FakeRuntimeState) -> Result<T, RuntimeError>,
     ) -> RuntimeFuture<'_, T> {
         let mut state = self.lock();
         let before = state.running();
@@ -175,7 +178,7 @@ impl Fake {
     }
 }
 
-impl State {
+impl FakeRuntimeState {
     fn running(&self) -> BTreeSet<String> {
         let sandboxes = self.sandboxes.iter().filter(|(_, (_, ready, _))| *ready).map(|(id, _)| id);
         let containers =
@@ -247,7 +250,7 @@ fn unimplemented(what: &str) -> RuntimeError {
     RuntimeError { code: tonic::Code::Unimplemented, message: format!("{what} needs a real runtime") }
 }
 
-impl Runtime for Fake {
+impl ContainerRuntime for FakeRuntime {
     fn version(&self) -> RuntimeFuture<'_, api::VersionResponse> {
         self.apply(|_| {
             Ok(api::VersionResponse {
@@ -262,11 +265,11 @@ impl Runtime for Fake {
         self.apply(|state| Ok(state.status.clone()))
     }
 
-    fn cgroup_driver(&self) -> RuntimeFuture<'_, Driver> {
-        Box::pin(std::future::ready(Ok(Driver::Cgroupfs)))
+    fn cgroup_driver(&self) -> RuntimeFuture<'_, CgroupDriver> {
+        Box::pin(std::future::ready(Ok(CgroupDriver::Cgroupfs)))
     }
 
-    fn inventory(&self, (key, value): (String, String)) -> RuntimeFuture<'_, Inventory> {
+    fn inventory(&self, (key, value): (String, String)) -> RuntimeFuture<'_, RuntimeInventory> {
         let mut state = self.lock();
         *state.lists.entry(key.clone()).or_default() += 1;
         let has = |labels: &std::collections::HashMap<String, String>| labels.get(&key) == Some(&value);
@@ -280,7 +283,7 @@ impl Runtime for Fake {
             annotations: Default::default(),
         });
         let containers = state.containers.iter().filter(|(_, held)| has(&held.config.labels));
-        let inventory = Inventory {
+        let inventory = RuntimeInventory {
             sandboxes: sandboxes.collect(),
             containers: containers.map(|(id, held)| held.listed(id)).collect(),
         };
@@ -364,7 +367,7 @@ impl Runtime for Fake {
     }
 
     fn start_container(&self, id: String) -> RuntimeFuture<'_, ()> {
-        let start = move |state: &mut State| {
+        let start = move |state: &mut FakeRuntimeState| {
             let now = state.tick();
             let held = state.container(&id)?;
             held.state = api::ContainerState::ContainerRunning;

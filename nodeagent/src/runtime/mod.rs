@@ -7,7 +7,7 @@
 
 pub(crate) mod containerd;
 pub mod cri;
-mod ends;
+mod exits;
 pub mod fake;
 pub mod report;
 pub(crate) mod shaping;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use proto::containerd::FileSystem;
 use proto::cri as api;
 
-use crate::cgroups::Driver;
+use crate::cgroups::CgroupDriver;
 
 /// The future of a call to the runtime. It is boxed, so that the trait can be used as an object.
 pub type RuntimeFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, RuntimeError>> + Send + 'a>>;
@@ -62,7 +62,7 @@ pub struct ExecOutput {
 
 /// The sandboxes and containers with a certain label.
 #[derive(Debug, Clone, Default)]
-pub struct Inventory {
+pub struct RuntimeInventory {
     /// The sandboxes.
     pub sandboxes: Vec<api::PodSandbox>,
     /// The containers.
@@ -70,15 +70,15 @@ pub struct Inventory {
 }
 
 /// A container runtime.
-pub trait Runtime: Send + Sync + 'static {
+pub trait ContainerRuntime: Send + Sync + 'static {
     /// Returns name and version.
     fn version(&self) -> RuntimeFuture<'_, api::VersionResponse>;
     /// Returns the conditions RuntimeReady and NetworkReady, the handlers, the features and the details.
     fn status(&self) -> RuntimeFuture<'_, api::StatusResponse>;
     /// Returns how the runtime creates cgroups.
-    fn cgroup_driver(&self) -> RuntimeFuture<'_, Driver>;
+    fn cgroup_driver(&self) -> RuntimeFuture<'_, CgroupDriver>;
     /// Lists all sandboxes and containers with this label.
-    fn inventory(&self, label: (String, String)) -> RuntimeFuture<'_, Inventory>;
+    fn inventory(&self, label: (String, String)) -> RuntimeFuture<'_, RuntimeInventory>;
     /// Returns the details of a sandbox. Only they contain its addresses.
     fn sandbox_status(&self, id: String) -> RuntimeFuture<'_, api::PodSandboxStatus>;
     /// Creates a sandbox: starts the pause process and connects it to the network. Returns the id. The default handler
@@ -123,7 +123,7 @@ pub trait Runtime: Send + Sync + 'static {
     fn remove_image(&self, id: String) -> RuntimeFuture<'_, ()>;
     /// Pulls an image. Returns its reference.
     fn pull(&self, name: String, auth: Option<api::AuthConfig>) -> RuntimeFuture<'_, String>;
-    /// Keeps the files of an image, given by its id, until [`Runtime::release_files`] is called with the same key. Returns
+    /// Keeps the files of an image, given by its id, until [`ContainerRuntime::release_files`] is called with the same key. Returns
     /// how to mount them, or `None` if the runtime mounts images itself and expects them in `Mount.image`.
     fn image_files(&self, image: String, key: String) -> RuntimeFuture<'_, Option<Vec<FileSystem>>>;
     /// Ends the use of files that have been unmounted.
@@ -139,7 +139,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// Waits for the end of a sandbox or a container, and returns its id. Supports one caller.
     fn ended(&self) -> Pin<Box<dyn Future<Output = String> + Send + '_>>;
 
-    /// Waits until there may have been a change that [`Runtime::ended`] has missed. Supports one caller: a change while no
+    /// Waits until there may have been a change that [`ContainerRuntime::ended`] has missed. Supports one caller: a change while no
     /// caller waits ends the next wait at once.
     fn changed(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 }

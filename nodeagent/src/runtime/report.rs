@@ -9,8 +9,8 @@ use api_objects::tree::{list_at, str_at, strings_at};
 use json_tree::Value;
 use proto::cri::StatusResponse;
 
-use super::cri::Cri;
-use super::{Runtime as _, RuntimeError};
+use super::cri::CriClient;
+use super::{ContainerRuntime as _, RuntimeError};
 
 /// The CNI plugins that the built-in network of pods needs.
 pub const PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
@@ -34,7 +34,7 @@ pub fn handler_label(handler: &str) -> String {
 
 /// The configuration of a runtime.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct RuntimeReport {
     /// The folders in which it looks for CNI plugins.
     pub plugin_dirs: Vec<String>,
     /// The folder from which it reads the CNI configuration.
@@ -48,7 +48,7 @@ pub struct Report {
 
 /// The reason why a runtime cannot run pods.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct RuntimeProblem {
     /// What is wrong.
     pub what: String,
     /// What the user can do.
@@ -59,14 +59,14 @@ pub struct Problem {
 ///
 /// # Errors
 /// The runtime does not answer over CRI.
-pub async fn ask(socket: &Path) -> Result<(String, Report), RuntimeError> {
-    let runtime = Cri::new(&socket.to_string_lossy());
+pub async fn ask(socket: &Path) -> Result<(String, RuntimeReport), RuntimeError> {
+    let runtime = CriClient::new(&socket.to_string_lossy());
     let version = runtime.version().await?;
     let name = format!("{} {}", version.runtime_name, version.runtime_version.trim_start_matches('v'));
-    Ok((name, Report::of(&runtime.status().await?)))
+    Ok((name, RuntimeReport::of(&runtime.status().await?)))
 }
 
-impl Report {
+impl RuntimeReport {
     /// Reads a status with details.
     pub fn of(status: &StatusResponse) -> Self {
         let detail = |key: &str| -> Value {
@@ -82,7 +82,7 @@ impl Report {
             let mut plugins = list_at(&network["Config"], "Plugins").iter();
             plugins.any(|plugin| plugin["Network"]["capabilities"]["bandwidth"] == true)
         };
-        Report {
+        RuntimeReport {
             limits_bandwidth: cni["Networks"].as_array().map(|networks| networks.iter().any(has_bandwidth)),
             plugin_dirs: strings_at(&cni, "PluginDirs").into_iter().map(str::to_owned).collect(),
             networks_dir: Some(str_at(&cni, "PluginConfDir").to_owned()).filter(|dir| !dir.is_empty()),
@@ -98,11 +98,11 @@ impl Report {
     }
 
     /// Whether the runtime cannot find a plugin of the built-in network. It reports NetworkReady nevertheless.
-    pub fn missing_plugins(&self) -> Option<Problem> {
+    pub fn missing_plugins(&self) -> Option<RuntimeProblem> {
         self.missing_among(|folder, plugin| Path::new(folder).join(plugin).exists())
     }
 
-    fn missing_among(&self, has: impl Fn(&str, &str) -> bool) -> Option<Problem> {
+    fn missing_among(&self, has: impl Fn(&str, &str) -> bool) -> Option<RuntimeProblem> {
         let missing: Vec<&str> = PLUGINS
             .into_iter()
             .filter(|plugin| !(self.has_internal_loopback && *plugin == "loopback"))
@@ -113,7 +113,7 @@ impl Report {
         }
         let folders = self.plugin_dirs.join(", ");
         let other = PLUGIN_DIRS.into_iter().find(|folder| PLUGINS.iter().all(|plugin| has(folder, plugin)));
-        Some(Problem {
+        Some(RuntimeProblem {
             what: format!(
                 "the container runtime looks for CNI plugins in {folders}, which lacks {}",
                 missing.join(", ")
@@ -128,10 +128,10 @@ impl Report {
     }
 
     /// Whether the runtime reads the CNI configuration from another folder than `written`.
-    pub fn other_networks(&self, written: &Path) -> Option<Problem> {
+    pub fn other_networks(&self, written: &Path) -> Option<RuntimeProblem> {
         let read = self.networks_dir.as_ref()?;
         let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        (real(Path::new(read)) != real(written)).then(|| Problem {
+        (real(Path::new(read)) != real(written)).then(|| RuntimeProblem {
             what: format!("the container runtime reads its CNI configuration from {read}"),
             fix: format!(
                 "set conf_dir = \"{}\" in containerd's configuration and restart it",
@@ -141,10 +141,10 @@ impl Report {
     }
 }
 
-impl Problem {
+impl RuntimeProblem {
     /// Explains the error of a program that listens on the socket but does not serve CRI.
     pub fn of_error(error: &RuntimeError) -> Option<Self> {
-        (error.code == tonic::Code::Unimplemented).then(|| Problem {
+        (error.code == tonic::Code::Unimplemented).then(|| RuntimeProblem {
             what: "the container runtime does not serve CRI v1: its plugin cri is disabled, as in Docker's configuration, \
                    or it is older than containerd 1.6"
                 .to_owned(),
@@ -155,7 +155,7 @@ impl Problem {
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for RuntimeProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}; {}", self.what, self.fix)
     }
@@ -167,9 +167,9 @@ mod tests {
 
     use super::*;
 
-    fn report(config: &Value, cni: &Value) -> Report {
+    fn report(config: &Value, cni: &Value) -> RuntimeReport {
         let info = [("config".to_owned(), config.to_string()), ("cniconfig".to_owned(), cni.to_string())];
-        Report::of(&StatusResponse { info: info.into(), ..StatusResponse::default() })
+        RuntimeReport::of(&StatusResponse { info: info.into(), ..StatusResponse::default() })
     }
 
     #[test]
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn what_a_runtime_does_not_say_is_no_problem() {
-        let (silent, ours) = (Report::of(&StatusResponse::default()), Path::new("/no/net.d"));
+        let (silent, ours) = (RuntimeReport::of(&StatusResponse::default()), Path::new("/no/net.d"));
         assert_eq!(
             (silent.missing_plugins(), silent.other_networks(ours), silent.handlers),
             (None, None, None)

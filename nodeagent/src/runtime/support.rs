@@ -3,22 +3,22 @@
 use k8s_openapi::api::core::v1::{NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures};
 use proto::cri::{RuntimeFeatures, RuntimeHandler, StatusResponse};
 
-use super::report::Report;
+use super::report::RuntimeReport;
 
 /// The handlers and features of the container runtime. Older runtimes report neither.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Support {
+pub struct RuntimeSupport {
     handlers: Vec<RuntimeHandler>,
     features: Option<RuntimeFeatures>,
-    pub report: Report,
+    pub report: RuntimeReport,
 }
 
-impl Support {
+impl RuntimeSupport {
     pub fn of(status: &StatusResponse) -> Self {
-        Support {
+        RuntimeSupport {
             handlers: status.runtime_handlers.clone(),
             features: status.features,
-            report: Report::of(status),
+            report: RuntimeReport::of(status),
         }
     }
 

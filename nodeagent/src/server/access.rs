@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use ::runtime::{Client, Resource};
+use ::controller_runtime::{Client, ResourceType};
 use http::Method;
 use json_tree::{Value, json};
 use k8s_openapi::api::authentication::v1::TokenReview;
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use sha2::{Digest, Sha256};
 
-use super::identity::Identity;
+use super::identity::AuthenticatedClient;
 
 /// How long answers of the API server are reused; upstream's defaults.
 const USER_KEPT: Duration = Duration::from_secs(120);
@@ -71,30 +71,30 @@ impl<T: Clone> ExpiringCache<T> {
 }
 
 /// Asks the API server about clients.
-pub struct Access {
+pub struct DelegatedAuth {
     client: Client,
     node: String,
-    users: ExpiringCache<Option<Identity>>,
+    users: ExpiringCache<Option<AuthenticatedClient>>,
     decisions: ExpiringCache<bool>,
 }
 
-impl Access {
+impl DelegatedAuth {
     pub fn new(client: Client, node: &str) -> Self {
         let (users, decisions) = (ExpiringCache(Mutex::default()), ExpiringCache(Mutex::default()));
-        Access { client, node: node.to_owned(), users, decisions }
+        DelegatedAuth { client, node: node.to_owned(), users, decisions }
     }
 
     /// Returns the owner of a token; `None` if the token is not valid.
-    pub async fn authenticate(&self, token: &str) -> Result<Option<Identity>, kube::Error> {
+    pub async fn authenticate(&self, token: &str) -> Result<Option<AuthenticatedClient>, kube::Error> {
         // The memory of the agent has no tokens of clients.
         let key: [u8; 32] = Sha256::digest(token).into();
         if let Some(known) = self.users.get(&key) {
             return Ok(known);
         }
-        let answer = self.review(&Resource::of::<TokenReview>(), &json!({ "token": token })).await?;
+        let answer = self.review(&ResourceType::of::<TokenReview>(), &json!({ "token": token })).await?;
         let status = &answer["status"];
         let is_valid = status["authenticated"] == true;
-        let user = is_valid.then(|| Identity::from_review(&status["user"]));
+        let user = is_valid.then(|| AuthenticatedClient::from_review(&status["user"]));
         self.users.keep(key, user.clone(), USER_KEPT);
         Ok(user)
     }
@@ -102,7 +102,7 @@ impl Access {
     /// Whether a client has a permission for one of the subresources of this node.
     pub async fn allows(
         &self,
-        who: &Identity,
+        who: &AuthenticatedClient,
         verb: &str,
         subresources: &[&str],
     ) -> Result<bool, kube::Error> {
@@ -119,7 +119,7 @@ impl Access {
             let allowed = match self.decisions.get(&key) {
                 Some(known) => known,
                 None => {
-                    let answer = self.review(&Resource::of::<SubjectAccessReview>(), &spec).await?;
+                    let answer = self.review(&ResourceType::of::<SubjectAccessReview>(), &spec).await?;
                     let allowed = answer["status"]["allowed"] == true;
                     self.decisions.keep(key, allowed, if allowed { ALLOWED_KEPT } else { DENIED_KEPT });
                     allowed
@@ -132,7 +132,7 @@ impl Access {
         Ok(false)
     }
 
-    async fn review(&self, resource: &Resource, spec: &Value) -> Result<Value, kube::Error> {
+    async fn review(&self, resource: &ResourceType, spec: &Value) -> Result<Value, kube::Error> {
         let review = json!({
             "apiVersion": resource.api_version(),
             "kind": resource.kind,

@@ -3,57 +3,60 @@
 //! No role permits these requests. The proxy of the API for nodes presents the certificate of the servers too, but never passes on
 //! their header.
 
-use api_objects::copies::SERVER_HEADER;
-use api_objects::images::{Begin, Blob, is_digest};
+use api_objects::datasets::SERVER_HEADER;
+use api_objects::images::{ImageBlob, PushRequest, is_digest};
 use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::{StatusCode, header};
 
-use super::extract::Agent;
-use super::identity::Identity;
-use super::query::Query;
-use super::reply::Refusal;
-use crate::images::{Chunks, ContentError};
+use super::extract::RunningAgent;
+use super::identity::AuthenticatedClient;
+use super::query::AgentQuery;
+use super::reply::HttpRefusal;
+use crate::images::{BlobStream, ContentStoreError};
 
 /// Size of a list of the blobs of an image.
 const LIST_BYTES_MAX: usize = 128 << 10;
 
-impl From<ContentError> for Refusal {
-    fn from(error: ContentError) -> Self {
+impl From<ContentStoreError> for HttpRefusal {
+    fn from(error: ContentStoreError) -> Self {
         let status = match error {
-            ContentError::Runtime(_) => StatusCode::INTERNAL_SERVER_ERROR,
-            ContentError::Missing(_) => StatusCode::NOT_FOUND,
-            ContentError::Mismatch(_) | ContentError::Invalid { .. } => StatusCode::BAD_REQUEST,
-            ContentError::Transfer(_) => StatusCode::REQUEST_TIMEOUT,
-            ContentError::NoRoom(_) => StatusCode::INSUFFICIENT_STORAGE,
+            ContentStoreError::Runtime(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            ContentStoreError::Missing(_) => StatusCode::NOT_FOUND,
+            ContentStoreError::Mismatch(_) | ContentStoreError::Invalid { .. } => StatusCode::BAD_REQUEST,
+            ContentStoreError::Transfer(_) => StatusCode::REQUEST_TIMEOUT,
+            ContentStoreError::NoRoom(_) => StatusCode::INSUFFICIENT_STORAGE,
         };
-        Refusal::new(status, error.to_string())
+        HttpRefusal::new(status, error.to_string())
     }
 }
 
 pub async fn serve(
-    State(agent): State<Agent>,
+    State(agent): State<RunningAgent>,
     Path(endpoint): Path<String>,
-    query: Query,
+    query: AgentQuery,
     request: Request,
-) -> Result<Response, Refusal> {
-    let is_server = request.extensions().get::<Identity>().is_some_and(Identity::is_server);
+) -> Result<Response, HttpRefusal> {
+    let is_server =
+        request.extensions().get::<AuthenticatedClient>().is_some_and(AuthenticatedClient::is_server);
     let node = request.headers().get(SERVER_HEADER).and_then(|name| name.to_str().ok());
     let peers = agent.shared.images.peers.as_ref();
     let Some(peers) = peers.filter(|_| is_server && node == Some(&agent.shared.options.node_name)) else {
-        return Err(Refusal::new(
+        return Err(HttpRefusal::new(
             StatusCode::FORBIDDEN,
             "only the servers of the cluster use the blobs of this node",
         ));
     };
     let (keeper, (parts, body)) = (&peers.keeper, request.into_parts());
-    let invalid = |name: &str| Refusal::bad_request(format!("the parameter {name} is missing or invalid"));
+    let invalid =
+        |name: &str| HttpRefusal::bad_request(format!("the parameter {name} is missing or invalid"));
     let text = |name: &str| query.get(name).ok_or_else(|| invalid(name));
     let digest = |name: &str| query.get(name).filter(|text| is_digest(text)).ok_or_else(|| invalid(name));
     let number = |name: &str| text(name)?.parse::<u64>().map_err(|_| invalid(name));
-    let blob = || Ok::<_, Refusal>(Blob { digest: digest("digest")?.to_owned(), size: number("size")? });
+    let blob =
+        || Ok::<_, HttpRefusal>(ImageBlob { digest: digest("digest")?.to_owned(), size: number("size")? });
     match (parts.method.as_str(), endpoint.as_str()) {
         ("GET", "uploads") => return Ok(json(&keeper.uploads(text("uploader")?).await?)),
         ("PUT", "uploads") => {
@@ -67,19 +70,19 @@ pub async fn serve(
             let (size, chunks) = keeper.read(digest("digest")?, query.get("image")).await?;
             return Ok(([(header::CONTENT_LENGTH, size)], Body::from_stream(chunks)).into_response());
         }
-        _ => return Err(Refusal::not_found("404 page not found\n")),
+        _ => return Err(HttpRefusal::not_found("404 page not found\n")),
     }
     Ok(StatusCode::OK.into_response())
 }
 
-fn chunks(body: Body) -> Chunks {
-    body.into_data_stream().map_err(|error| ContentError::Transfer(error.to_string())).boxed()
+fn chunks(body: Body) -> BlobStream {
+    body.into_data_stream().map_err(|error| ContentStoreError::Transfer(error.to_string())).boxed()
 }
 
-async fn blobs(body: Body) -> Result<Vec<Blob>, Refusal> {
+async fn blobs(body: Body) -> Result<Vec<ImageBlob>, HttpRefusal> {
     let bytes = axum::body::to_bytes(body, LIST_BYTES_MAX).await;
-    let list = bytes.ok().and_then(|bytes| serde_json::from_slice::<Begin>(&bytes).ok());
-    list.map(|list| list.blobs).ok_or_else(|| Refusal::bad_request("the body is no list of blobs"))
+    let list = bytes.ok().and_then(|bytes| serde_json::from_slice::<PushRequest>(&bytes).ok());
+    list.map(|list| list.blobs).ok_or_else(|| HttpRefusal::bad_request("the body is no list of blobs"))
 }
 
 fn json(value: &impl serde::Serialize) -> Response {

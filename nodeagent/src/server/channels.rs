@@ -9,7 +9,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 /// Encoding of channel number and bytes in a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Encoding {
+pub enum ChannelEncoding {
     /// One byte for the channel, then the bytes, in a binary message.
     Binary,
     /// One digit for the channel, then base64, in a text message.
@@ -18,9 +18,9 @@ pub enum Encoding {
 
 /// The variant of the protocol that client and agent agreed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Protocol {
+pub struct ChannelProtocol {
     /// Encoding of the messages.
-    pub form: Encoding,
+    pub form: ChannelEncoding,
     /// The error channel carries a Status instead of a text.
     pub status: bool,
     /// The client can close its side of a single channel.
@@ -52,11 +52,11 @@ pub enum ClientMessage {
     End,
 }
 
-impl Protocol {
+impl ChannelProtocol {
     /// The protocol with this name; the oldest one for an empty name.
     pub fn named(name: &str) -> Self {
-        Protocol {
-            form: if name.contains("base64") { Encoding::Base64 } else { Encoding::Binary },
+        ChannelProtocol {
+            form: if name.contains("base64") { ChannelEncoding::Base64 } else { ChannelEncoding::Binary },
             status: name.starts_with("v4") || name.starts_with("v5"),
             half_close: name.starts_with("v5"),
         }
@@ -72,11 +72,11 @@ impl Protocol {
         };
         let Some(&first) = payload.first() else { return ClientMessage::Nothing };
         match self.form {
-            Encoding::Binary if first == CLOSE && self.half_close => {
+            ChannelEncoding::Binary if first == CLOSE && self.half_close => {
                 payload.get(1).map_or(ClientMessage::Nothing, |channel| ClientMessage::Close(*channel))
             }
-            Encoding::Binary => ClientMessage::Data(first, payload.slice(1..)),
-            Encoding::Base64 => match STANDARD.decode(&payload[1..]) {
+            ChannelEncoding::Binary => ClientMessage::Data(first, payload.slice(1..)),
+            ChannelEncoding::Base64 => match STANDARD.decode(&payload[1..]) {
                 Ok(bytes) => ClientMessage::Data(first.wrapping_sub(b'0'), bytes.into()),
                 Err(_) => ClientMessage::Nothing,
             },
@@ -86,13 +86,13 @@ impl Protocol {
     /// Encodes a message.
     pub fn write(self, channel: u8, bytes: &[u8]) -> Message {
         match self.form {
-            Encoding::Binary => {
+            ChannelEncoding::Binary => {
                 let mut payload = Vec::with_capacity(bytes.len() + 1);
                 payload.push(channel);
                 payload.extend_from_slice(bytes);
                 Message::Binary(payload.into())
             }
-            Encoding::Base64 => {
+            ChannelEncoding::Base64 => {
                 let digit = char::from(b'0' + channel);
                 Message::Text(format!("{digit}{}", STANDARD.encode(bytes)).into())
             }
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn messages_are_decoded_and_encoded() {
-        let v5 = Protocol::named("v5.channel.k8s.io");
+        let v5 = ChannelProtocol::named("v5.channel.k8s.io");
         assert_eq!(
             v5.read(Message::Binary(Bytes::from_static(b"\x00hi"))),
             ClientMessage::Data(0, Bytes::from_static(b"hi"))
@@ -124,12 +124,12 @@ mod tests {
         assert_eq!(v5.read(Message::Binary(Bytes::from_static(b"\xff\x00"))), ClientMessage::Close(0));
         assert_eq!(v5.read(Message::Binary(Bytes::new())), ClientMessage::Nothing);
         assert_eq!(v5.write(1, b"x"), Message::Binary(Bytes::from_static(b"\x01x")));
-        let v4 = Protocol::named("v4.channel.k8s.io");
+        let v4 = ChannelProtocol::named("v4.channel.k8s.io");
         assert_eq!(
             v4.read(Message::Binary(Bytes::from_static(b"\xff\x00"))),
             ClientMessage::Data(255, Bytes::from_static(b"\0"))
         );
-        let base64 = Protocol::named("base64.channel.k8s.io");
+        let base64 = ChannelProtocol::named("base64.channel.k8s.io");
         assert_eq!(
             base64.read(Message::Text("0aGk=".into())),
             ClientMessage::Data(0, Bytes::from_static(b"hi"))

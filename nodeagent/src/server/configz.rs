@@ -6,11 +6,11 @@ use axum::extract::State;
 use axum::response::Response;
 use json_tree::{Value, json};
 
-use super::extract::Agent;
+use super::extract::RunningAgent;
 use super::reply;
-use crate::Options;
+use crate::AgentOptions;
 
-pub async fn configz(State(agent): State<Agent>) -> Response {
+pub async fn configz(State(agent): State<RunningAgent>) -> Response {
     let mut all = configuration(&agent.shared.options);
     for (name, value) in &agent.shared.options.kubelet.written {
         // Flags may have replaced the value of the file. The sum of both reservations is shown as kubeReserved.
@@ -22,7 +22,7 @@ pub async fn configz(State(agent): State<Agent>) -> Response {
 }
 
 /// Returns the settings that the agent has. Fields without a counterpart are left out.
-fn configuration(options: &Options) -> Value {
+fn configuration(options: &AgentOptions) -> Value {
     let reserved = options.reserved;
     json!({
         "kind": "KubeletConfiguration",

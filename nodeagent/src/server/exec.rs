@@ -9,10 +9,10 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use proto::cri::{AttachRequest, ExecRequest};
 
-use super::channels::{KNOWN, Protocol};
-use super::extract::{Agent, ContainerPath};
-use super::query::Query;
-use super::reply::Refusal;
+use super::channels::{ChannelProtocol, KNOWN};
+use super::extract::{ContainerPath, RunningAgent};
+use super::query::AgentQuery;
+use super::reply::HttpRefusal;
 use super::translation::{self, ERROR, RESIZE, STDERR, STDIN, STDOUT};
 use super::{passthrough, upstream, websocket};
 use crate::model::spec;
@@ -20,7 +20,7 @@ use crate::runtime::RuntimeError;
 
 /// The process that the client talks to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Process {
+enum ExecTarget {
     New {
         command: Vec<String>,
     },
@@ -39,49 +39,49 @@ struct RequestedStreams {
 
 /// Runs a command in a container.
 pub async fn exec(
-    State(agent): State<Agent>,
+    State(agent): State<RunningAgent>,
     Path(path): Path<ContainerPath>,
-    query: Query,
+    query: AgentQuery,
     request: Request,
-) -> Result<Response, Refusal> {
+) -> Result<Response, HttpRefusal> {
     let command = query.all("command").map(str::to_owned).collect();
-    connect(&agent, &path, &query, Process::New { command }, request).await
+    connect(&agent, &path, &query, ExecTarget::New { command }, request).await
 }
 
 /// Connects the client with the main process of a container.
 pub async fn attach(
-    State(agent): State<Agent>,
+    State(agent): State<RunningAgent>,
     Path(path): Path<ContainerPath>,
-    query: Query,
+    query: AgentQuery,
     request: Request,
-) -> Result<Response, Refusal> {
-    connect(&agent, &path, &query, Process::Main, request).await
+) -> Result<Response, HttpRefusal> {
+    connect(&agent, &path, &query, ExecTarget::Main, request).await
 }
 
 async fn connect(
-    agent: &Agent,
+    agent: &RunningAgent,
     path: &ContainerPath,
-    query: &Query,
-    process: Process,
+    query: &AgentQuery,
+    process: ExecTarget,
     request: Request,
-) -> Result<Response, Refusal> {
+) -> Result<Response, HttpRefusal> {
     let ContainerPath { namespace, pod, container } = path;
     let entry = agent
         .pods
         .find_observed(namespace, pod)
         .await
-        .ok_or_else(|| Refusal::not_found("pod does not exist"))?;
+        .ok_or_else(|| HttpRefusal::not_found("pod does not exist"))?;
     let target = entry.desired.borrow().pod.clone();
     let Some((_, container_spec)) = spec::container(&target, container) else {
-        return Err(Refusal::not_found(format!("container {container} not found in pod {pod}")));
+        return Err(HttpRefusal::not_found(format!("container {container} not found in pod {pod}")));
     };
     let observed = entry.observation.borrow().observed.clone();
     let Some(running) = observed.latest(container).filter(|latest| latest.is_running()) else {
-        return Err(Refusal::not_found(format!("container not found ({container:?})")));
+        return Err(HttpRefusal::not_found(format!("container not found ({container:?})")));
     };
     let tty = match process {
-        Process::New { .. } => query.is_set(&["tty"]),
-        Process::Main => container_spec.tty == Some(true),
+        ExecTarget::New { .. } => query.is_set(&["tty"]),
+        ExecTarget::Main => container_spec.tty == Some(true),
     };
     let wanted = RequestedStreams {
         stdin: query.is_set(&["input", "stdin"]),
@@ -91,7 +91,7 @@ async fn connect(
         tty,
     };
     if !wanted.stdin && !wanted.stdout && !wanted.stderr {
-        return Err(Refusal::bad_request("you must specify at least 1 of stdin, stdout, stderr"));
+        return Err(HttpRefusal::bad_request("you must specify at least 1 of stdin, stdout, stderr"));
     }
     let url = stream_url(agent, running.id.clone(), process, wanted).await?;
     if websocket::is_wanted(request.headers()) {
@@ -102,22 +102,24 @@ async fn connect(
 
 /// Asks the runtime for the URL of the streams.
 async fn stream_url(
-    agent: &Agent,
+    agent: &RunningAgent,
     container_id: String,
-    process: Process,
+    process: ExecTarget,
     wanted: RequestedStreams,
 ) -> Result<String, RuntimeError> {
     let runtime = &agent.shared.runtime;
     let RequestedStreams { stdin, stdout, stderr, tty } = wanted;
     match process {
-        Process::New { command: cmd } => {
+        ExecTarget::New { command: cmd } => {
             runtime.exec_url(ExecRequest { container_id, cmd, tty, stdin, stdout, stderr }).await
         }
-        Process::Main => runtime.attach_url(AttachRequest { container_id, stdin, tty, stdout, stderr }).await,
+        ExecTarget::Main => {
+            runtime.attach_url(AttachRequest { container_id, stdin, tty, stdout, stderr }).await
+        }
     }
 }
 
-async fn translate(url: &str, wanted: RequestedStreams, request: Request) -> Result<Response, Refusal> {
+async fn translate(url: &str, wanted: RequestedStreams, request: Request) -> Result<Response, HttpRefusal> {
     let name = websocket::choose(request.headers(), &KNOWN)?;
     // Before the handshake, so that an error of the runtime still becomes an HTTP status.
     let upgraded = upstream::upgrade(url, &["v4.channel.k8s.io".to_owned()]).await?;
@@ -125,6 +127,6 @@ async fn translate(url: &str, wanted: RequestedStreams, request: Request) -> Res
     let channels = [(ERROR, true), (STDIN, stdin), (STDOUT, stdout), (STDERR, stderr), (RESIZE, tty)];
     let channels =
         channels.into_iter().filter_map(|(channel, is_wanted)| is_wanted.then_some(channel)).collect();
-    let serve = move |socket| translation::carry(socket, Protocol::named(name), upgraded, channels);
+    let serve = move |socket| translation::carry(socket, ChannelProtocol::named(name), upgraded, channels);
     websocket::accept(request, name, Box::new(move |socket| Box::pin(serve(socket))))
 }

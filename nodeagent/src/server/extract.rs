@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use crate::orders::Orders;
-use crate::pod_table::Pods;
-use crate::shared::Shared;
+use crate::context::AgentContext;
+use crate::pod_table::PodTable;
+use crate::volume_commands::VolumeCommandExecutor;
 
 /// The running agent, as handlers see it.
 #[derive(Clone)]
-pub struct Agent {
-    pub shared: Arc<Shared>,
-    pub pods: Pods,
-    pub orders: Arc<Orders>,
+pub struct RunningAgent {
+    pub shared: Arc<AgentContext>,
+    pub pods: PodTable,
+    pub orders: Arc<VolumeCommandExecutor>,
 }
 
 /// The pod that a path names.

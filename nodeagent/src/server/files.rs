@@ -12,8 +12,8 @@ use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 use values::percent::{self, AsciiSet};
 
-use super::extract::Agent;
-use super::reply::Refusal;
+use super::extract::RunningAgent;
+use super::reply::HttpRefusal;
 
 /// The folder or the file at a path.
 enum PathContent {
@@ -24,7 +24,10 @@ enum PathContent {
 }
 
 /// Lists a folder or sends a file.
-pub async fn files(State(agent): State<Agent>, path: Option<Path<String>>) -> Result<Response, Refusal> {
+pub async fn files(
+    State(agent): State<RunningAgent>,
+    path: Option<Path<String>>,
+) -> Result<Response, HttpRefusal> {
     let path = path.map(|Path(path)| path).unwrap_or_default();
     let (logs, wanted) = (agent.shared.options.logs_dir.clone(), path.clone());
     let search = tokio::task::spawn_blocking(move || find(logs.parent().unwrap_or(&logs), &wanted));
@@ -43,9 +46,9 @@ pub async fn files(State(agent): State<Agent>, path: Option<Path<String>>) -> Re
             Ok((headers, Body::from_stream(content)).into_response())
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(Refusal::not_found("404 page not found\n"))
+            Err(HttpRefusal::not_found("404 page not found\n"))
         }
-        Err(error) => Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
+        Err(error) => Err(HttpRefusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
     }
 }
 

@@ -12,7 +12,7 @@ const API_SERVER: &str = "kube-apiserver-kubelet-client";
 
 /// A client: the subject of its certificate, or the owner of its token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct AuthenticatedClient {
     /// The common name.
     pub name: String,
     /// The organizations, or the groups of the token's owner.
@@ -21,7 +21,7 @@ pub struct Identity {
     more: Value,
 }
 
-impl Identity {
+impl AuthenticatedClient {
     /// Reads a certificate in DER. The TLS handshake has verified it already.
     pub fn from_certificate(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
@@ -29,13 +29,13 @@ impl Identity {
         // The last of several names counts, as in the API server: a certificate must not identify two users.
         let name = subject.iter_common_name().last()?.as_str().ok()?.to_owned();
         let groups = subject.iter_organization().filter_map(|group| group.as_str().ok()).map(str::to_owned);
-        Some(Identity { name, groups: groups.collect(), more: Value::Null })
+        Some(AuthenticatedClient { name, groups: groups.collect(), more: Value::Null })
     }
 
     /// Reads the user in the answer of a TokenReview.
     pub(crate) fn from_review(user: &Value) -> Self {
         let groups = user["groups"].as_array().into_iter().flatten();
-        Identity {
+        AuthenticatedClient {
             name: user["username"].as_str().unwrap_or_default().to_owned(),
             groups: groups.filter_map(|group| group.as_str().map(str::to_owned)).collect(),
             more: json!({ "uid": user["uid"], "extra": user["extra"] }),

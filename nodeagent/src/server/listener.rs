@@ -9,7 +9,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::{StatusCode, header};
 use hyper::body::Incoming;
-use listener::{Connection, Connections, Limits, Socket, share_of_files};
+use listener::{ConnectionLimits, ConnectionTracker, TrackedConnection, TrackedStream, share_of_files};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -20,18 +20,18 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tower::Service;
 
-use super::extract::Agent;
-use super::identity::Identity;
+use super::extract::RunningAgent;
+use super::identity::AuthenticatedClient;
 use super::router;
-use crate::orders::Orders;
-use crate::pod_table::Pods;
-use crate::shared::Shared;
-use crate::{Metrics, ServerTls};
+use crate::context::AgentContext;
+use crate::pod_table::PodTable;
+use crate::volume_commands::VolumeCommandExecutor;
+use crate::{AgentMetrics, ServerTls};
 
 /// Time that a client has for the TLS handshake, and for the head of each request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The command of an exec is in the request line, which can have 64 KiB. HTTP/2 is not served.
-const LIMITS: Limits = Limits {
+const LIMITS: ConnectionLimits = ConnectionLimits {
     first_head: HEAD_TIMEOUT,
     idle: HEAD_TIMEOUT,
     head_bytes: 128 << 10,
@@ -40,14 +40,14 @@ const LIMITS: Limits = Limits {
 };
 /// The API server closes its connection when its client has read the response. The end of a log would be lost in a socket
 /// that the agent has closed before a slow client reads it.
-const SERVER_LIMITS: Limits = Limits { idle: Duration::from_secs(3600), ..LIMITS };
+const SERVER_LIMITS: ConnectionLimits = ConnectionLimits { idle: Duration::from_secs(3600), ..LIMITS };
 /// Number of connections that have shown no credential yet, and of the others. Each exec and each log has its own.
 const ANONYMOUS_MAX: usize = 512;
 const AUTHENTICATED_MAX: usize = 8192;
 
 /// The reason why the server cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum ServeError {
+pub enum AgentServerError {
     /// The port is in use, or the address is not one of this host.
     #[error("cannot listen")]
     Listen(#[source] std::io::Error),
@@ -63,25 +63,25 @@ pub enum ServeError {
 }
 
 /// A bound port that does not accept connections yet.
-pub struct Server {
+pub struct AgentServer {
     listener: TcpListener,
     acceptor: TlsAcceptor,
     renewed: Option<watch::Receiver<ServerTls>>,
-    metrics: Metrics,
+    metrics: AgentMetrics,
 }
 
-impl Server {
+impl AgentServer {
     /// Binds the port.
-    pub async fn bind(address: SocketAddr, tls: &ServerTls) -> Result<Self, ServeError> {
+    pub async fn bind(address: SocketAddr, tls: &ServerTls) -> Result<Self, AgentServerError> {
         let config = tls_config(tls)?;
-        let listener = TcpListener::bind(address).await.map_err(ServeError::Listen)?;
+        let listener = TcpListener::bind(address).await.map_err(AgentServerError::Listen)?;
         let acceptor = TlsAcceptor::from(Arc::new(config));
-        Ok(Server { listener, acceptor, renewed: None, metrics: Metrics::default() })
+        Ok(AgentServer { listener, acceptor, renewed: None, metrics: AgentMetrics::default() })
     }
 
     /// Uses the latest certificate of `renewed` for new connections.
-    pub fn renewing(self, renewed: Option<watch::Receiver<ServerTls>>, metrics: Metrics) -> Self {
-        Server { renewed, metrics, ..self }
+    pub fn renewing(self, renewed: Option<watch::Receiver<ServerTls>>, metrics: AgentMetrics) -> Self {
+        AgentServer { renewed, metrics, ..self }
     }
 
     /// The bound port, which differs from the requested one if that was 0.
@@ -100,12 +100,13 @@ impl Server {
     }
 
     /// Serves until `shutdown`.
-    pub async fn run(mut self, shared: Arc<Shared>, pods: Pods, shutdown: CancellationToken) {
-        let orders = Arc::new(Orders::new(Arc::clone(&shared), pods.clone(), shutdown.clone()));
-        let router = router::router(Agent { shared, pods, orders });
+    pub async fn run(mut self, shared: Arc<AgentContext>, pods: PodTable, shutdown: CancellationToken) {
+        let orders =
+            Arc::new(VolumeCommandExecutor::new(Arc::clone(&shared), pods.clone(), shutdown.clone()));
+        let router = router::router(RunningAgent { shared, pods, orders });
         let (anonymous, authenticated) =
             (share_of_files(ANONYMOUS_MAX, 8), share_of_files(AUTHENTICATED_MAX, 4));
-        let connections = Connections::authenticating("node agent", anonymous, authenticated);
+        let connections = ConnectionTracker::authenticating("node agent", anonymous, authenticated);
         loop {
             let accepted = tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -118,7 +119,7 @@ impl Server {
             match accepted {
                 Ok((stream, from)) => {
                     let Some(connection) = connections.admit(from.ip()) else { continue };
-                    let socket = Socket::new(stream, &connection);
+                    let socket = TrackedStream::new(stream, &connection);
                     let serving =
                         serve(socket, (connection, from.ip()), self.acceptor.clone(), router.clone());
                     tokio::spawn(shutdown.clone().run_until_cancelled_owned(serving));
@@ -140,9 +141,11 @@ async fn next(renewed: &mut Option<watch::Receiver<ServerTls>>) -> ServerTls {
     std::future::pending().await
 }
 
-fn tls_config(tls: &ServerTls) -> Result<rustls::ServerConfig, ServeError> {
-    let certificates = |pem: &str| -> Result<Vec<CertificateDer<'static>>, ServeError> {
-        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(ServeError::Pem)
+fn tls_config(tls: &ServerTls) -> Result<rustls::ServerConfig, AgentServerError> {
+    let certificates = |pem: &str| -> Result<Vec<CertificateDer<'static>>, AgentServerError> {
+        CertificateDer::pem_slice_iter(pem.as_bytes())
+            .collect::<Result<_, _>>()
+            .map_err(AgentServerError::Pem)
     };
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
@@ -151,14 +154,14 @@ fn tls_config(tls: &ServerTls) -> Result<rustls::ServerConfig, ServeError> {
         // The router rejects clients without a certificate: an HTTP status is easier to understand than a TLS alert.
         .allow_unauthenticated()
         .build()
-        .map_err(ServeError::ClientAuthority)?;
-    let key = PrivateKeyDer::from_pem_slice(tls.key_pem.as_bytes()).map_err(ServeError::Pem)?;
+        .map_err(AgentServerError::ClientAuthority)?;
+    let key = PrivateKeyDer::from_pem_slice(tls.key_pem.as_bytes()).map_err(AgentServerError::Pem)?;
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(ServeError::Tls)?
+        .map_err(AgentServerError::Tls)?
         .with_client_cert_verifier(verifier)
         .with_single_cert(certificates(&tls.certificate_pem)?, key)
-        .map_err(ServeError::Tls)?;
+        .map_err(AgentServerError::Tls)?;
     // Exec, attach and port-forward upgrade the connection, which HTTP/2 does not support.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     listener::forbid_resumption(&mut config);
@@ -166,21 +169,22 @@ fn tls_config(tls: &ServerTls) -> Result<rustls::ServerConfig, ServeError> {
 }
 
 async fn serve(
-    socket: Socket,
-    (connection, from): (Connection, IpAddr),
+    socket: TrackedStream,
+    (connection, from): (TrackedConnection, IpAddr),
     acceptor: TlsAcceptor,
     router: Router,
 ) {
     let Ok(Ok(stream)) = tokio::time::timeout(HEAD_TIMEOUT, acceptor.accept(socket)).await else { return };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let identity = chain.first().and_then(|certificate| Identity::from_certificate(certificate));
+    let identity = chain.first().and_then(|certificate| AuthenticatedClient::from_certificate(certificate));
     if let Some(identity) = &identity {
         connection.authenticate(&identity.name);
     }
     if let Some(expiry) = listener::expiry(chain) {
         connection.close_at(expiry);
     }
-    let limits = if identity.as_ref().is_some_and(Identity::is_server) { SERVER_LIMITS } else { LIMITS };
+    let limits =
+        if identity.as_ref().is_some_and(AuthenticatedClient::is_server) { SERVER_LIMITS } else { LIMITS };
     let own = connection.clone();
     let answer = move |request| {
         let (answering, connection) = (answer(router.clone(), identity.clone(), request), own.clone());
@@ -197,7 +201,11 @@ async fn serve(
     listener::serve_http1(stream, &connection, limits, &CancellationToken::new(), answer).await;
 }
 
-async fn answer(mut router: Router, identity: Option<Identity>, request: Request<Incoming>) -> Response {
+async fn answer(
+    mut router: Router,
+    identity: Option<AuthenticatedClient>,
+    request: Request<Incoming>,
+) -> Response {
     let mut request = request.map(axum::body::Body::new);
     router::remove_empty_segments(request.uri_mut());
     if let Some(identity) = identity {

@@ -11,38 +11,38 @@ use k8s_openapi::api::core::v1::ContainerStatus;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::extract::{Agent, ContainerPath};
-use super::query::Query;
-use super::reply::Refusal;
-use crate::logs::line::Stream;
+use super::extract::{ContainerPath, RunningAgent};
+use super::query::AgentQuery;
+use super::reply::HttpRefusal;
+use crate::logs::line::LogStream;
 use crate::logs::stream::{LogOptions, send};
 use crate::model::spec;
-use crate::pod_table::Entry;
+use crate::pod_table::PodTableEntry;
 
 /// Chunks that are read ahead for a slow client. Each has at most 64 KiB.
 const CHUNKS_MAX: usize = 4;
 
 /// Streams the log of a container.
 pub async fn logs(
-    State(agent): State<Agent>,
+    State(agent): State<RunningAgent>,
     Path(ContainerPath { namespace, pod, container }): Path<ContainerPath>,
-    query: Query,
-) -> Result<Response, Refusal> {
+    query: AgentQuery,
+) -> Result<Response, HttpRefusal> {
     let Some(entry) = agent.pods.find_observed(&namespace, &pod).await else {
-        return Err(Refusal::not_found(format!("pod {pod:?} does not exist\n")));
+        return Err(HttpRefusal::not_found(format!("pod {pod:?} does not exist\n")));
     };
     if spec::container(&entry.desired.borrow().pod, &container).is_none() {
-        return Err(Refusal::not_found(format!("container {container:?} not found in pod {pod:?}\n")));
+        return Err(HttpRefusal::not_found(format!("container {container:?} not found in pod {pod:?}\n")));
     }
-    let options = options(&query, Timestamp::now()).map_err(Refusal::bad_request)?;
+    let options = options(&query, Timestamp::now()).map_err(HttpRefusal::bad_request)?;
     let id = {
         let observation = entry.observation.borrow();
         let status = spec::container_statuses(&observation.status).find(|status| status.name == container);
-        choose(status, &container, &pod, query.is_set(&["previous"])).map_err(Refusal::bad_request)?
+        choose(status, &container, &pod, query.is_set(&["previous"])).map_err(HttpRefusal::bad_request)?
     };
     let Some(path) = log_path(&entry, &id) else {
         let message = format!("container {id:?} no longer exists");
-        return Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, message));
+        return Err(HttpRefusal::new(StatusCode::INTERNAL_SERVER_ERROR, message));
     };
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     tokio::spawn(async move {
@@ -57,18 +57,18 @@ pub async fn logs(
     Ok((headers, Body::from_stream(ReceiverStream::new(receiver))).into_response())
 }
 
-fn log_path(entry: &Entry, id: &str) -> Option<PathBuf> {
+fn log_path(entry: &PodTableEntry, id: &str) -> Option<PathBuf> {
     let observation = entry.observation.borrow();
     let container = observation.observed.containers.iter().find(|container| container.id == id)?;
     Some(PathBuf::from(&container.log_path)).filter(|path| !path.as_os_str().is_empty())
 }
 
-fn is_running(entry: &Entry, id: &str) -> bool {
+fn is_running(entry: &PodTableEntry, id: &str) -> bool {
     entry.observation.borrow().observed.running().any(|container| container.id == id)
 }
 
-fn options(query: &Query, now: Timestamp) -> Result<LogOptions, String> {
-    fn number<T: std::str::FromStr>(query: &Query, name: &str) -> Result<Option<T>, String> {
+fn options(query: &AgentQuery, now: Timestamp) -> Result<LogOptions, String> {
+    fn number<T: std::str::FromStr>(query: &AgentQuery, name: &str) -> Result<Option<T>, String> {
         let value = query.get(name).filter(|value| !value.is_empty());
         value.map(str::parse).transpose().map_err(|_| format!("invalid value for {name}"))
     }
@@ -81,8 +81,8 @@ fn options(query: &Query, now: Timestamp) -> Result<LogOptions, String> {
         timestamps: query.is_set(&["timestamps"]),
         limit_bytes: number(query, "limitBytes")?,
         stream: match query.get("stream") {
-            Some("Stdout") => Some(Stream::Stdout),
-            Some("Stderr") => Some(Stream::Stderr),
+            Some("Stdout") => Some(LogStream::Stdout),
+            Some("Stderr") => Some(LogStream::Stderr),
             _ => None,
         },
     })

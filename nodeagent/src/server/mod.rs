@@ -29,5 +29,5 @@ mod translation;
 mod upstream;
 mod websocket;
 
-pub use listener::ServeError;
-pub(crate) use listener::Server;
+pub(crate) use listener::AgentServer;
+pub use listener::AgentServerError;

@@ -5,32 +5,33 @@
 
 use std::sync::Arc;
 
-use api_objects::copies::SERVER_HEADER;
+use api_objects::datasets::SERVER_HEADER;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use http::StatusCode;
 use hyper_util::rt::TokioIo;
-use volume_data::orders::PROTOCOL;
+use volume_data::volume_commands::PROTOCOL;
 
-use super::extract::Agent;
-use super::identity::Identity;
-use super::reply::{self, Refusal};
+use super::extract::RunningAgent;
+use super::identity::AuthenticatedClient;
+use super::reply::{self, HttpRefusal};
 
-pub async fn take(State(agent): State<Agent>, request: Request) -> Result<Response, Refusal> {
+pub async fn take(State(agent): State<RunningAgent>, request: Request) -> Result<Response, HttpRefusal> {
     let has = |name: &str, value: &str| request.headers().get(name).is_some_and(|given| given == value);
     // Only a certificate puts an identity there.
-    let is_server = request.extensions().get::<Identity>().is_some_and(Identity::is_server);
+    let is_server =
+        request.extensions().get::<AuthenticatedClient>().is_some_and(AuthenticatedClient::is_server);
     if !is_server || !has(SERVER_HEADER, &agent.shared.options.node_name) {
-        return Err(Refusal::new(
+        return Err(HttpRefusal::new(
             StatusCode::FORBIDDEN,
             "only the servers of the cluster give orders to this node",
         ));
     }
     if !has("upgrade", PROTOCOL) {
-        return Err(Refusal::bad_request(format!("this path needs an upgrade to {PROTOCOL}")));
+        return Err(HttpRefusal::bad_request(format!("this path needs an upgrade to {PROTOCOL}")));
     }
     let orders = Arc::clone(&agent.orders);
-    tokio::spawn(::runtime::panics::contained("volume-order", "", async move {
+    tokio::spawn(::controller_runtime::panics::contained("volume-order", "", async move {
         match hyper::upgrade::on(request).await {
             Ok(upgraded) => orders.serve(TokioIo::new(upgraded)).await,
             Err(error) => tracing::debug!(%error, "server disconnected before the upgrade"),

@@ -17,11 +17,11 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
-use super::channels::Protocol;
-use super::reply::{Refusal, switching};
-use super::spdy::frame::{DATA_MAX, Encoder, Frame};
-use super::spdy::link::{self, Link};
-use super::upstream::{self, Upgraded};
+use super::channels::ChannelProtocol;
+use super::reply::{HttpRefusal, switching};
+use super::spdy::frame::{DATA_MAX, SpdyEncoder, SpdyFrame};
+use super::spdy::link::{self, SpdyConnection};
+use super::upstream::{self, UpgradedConnection};
 
 /// The first stream of a connection. Each version of the protocol opens the error stream first.
 const ERROR_STREAM: u32 = 1;
@@ -30,7 +30,7 @@ const PINGS_MAX: usize = 4;
 /// The id of a probe. A client ignores an odd id that it has not sent, and spdystream stays below this one.
 const PROBE: u32 = u32::MAX;
 
-type Client = TokioIo<hyper::upgrade::Upgraded>;
+type ClientIo = TokioIo<hyper::upgrade::Upgraded>;
 
 /// What the client has received of the error stream.
 struct ErrorStream {
@@ -41,12 +41,12 @@ struct ErrorStream {
 }
 
 /// Passes on a session of exec or attach, frame by frame.
-pub async fn command(url: &str, request: Request) -> Result<Response, Refusal> {
+pub async fn command(url: &str, request: Request) -> Result<Response, HttpRefusal> {
     accept(url, request, |client, runtime| Box::pin(carry(client, runtime))).await
 }
 
 /// Passes on a session of port-forward, as bytes. The runtime keeps it open for as long as the client does.
-pub async fn ports(url: &str, request: Request) -> Result<Response, Refusal> {
+pub async fn ports(url: &str, request: Request) -> Result<Response, HttpRefusal> {
     accept(url, request, |mut client, runtime| {
         Box::pin(async move {
             if client.write_all(&runtime.early).await.is_ok() {
@@ -60,8 +60,8 @@ pub async fn ports(url: &str, request: Request) -> Result<Response, Refusal> {
 async fn accept(
     url: &str,
     request: Request,
-    serve: fn(Client, Upgraded) -> BoxFuture<'static, ()>,
-) -> Result<Response, Refusal> {
+    serve: fn(ClientIo, UpgradedConnection) -> BoxFuture<'static, ()>,
+) -> Result<Response, HttpRefusal> {
     let runtime = upstream::upgrade(url, &offered_protocols(request.headers())).await?;
     let mut headers = vec![("connection", "Upgrade"), ("upgrade", "SPDY/3.1")];
     if !runtime.protocol.is_empty() {
@@ -87,10 +87,10 @@ fn offered_protocols(headers: &HeaderMap) -> Vec<String> {
         .collect()
 }
 
-async fn carry(client: Client, runtime: Upgraded) {
-    let as_status = Protocol::named(&runtime.protocol).status;
+async fn carry(client: ClientIo, runtime: UpgradedConnection) {
+    let as_status = ChannelProtocol::named(&runtime.protocol).status;
     let errors = ErrorStream { as_status, has_message: false, has_ended: false };
-    let link = Link::new(runtime.stream, runtime.early);
+    let link = SpdyConnection::new(runtime.stream, runtime.early);
     let ((mut from, mut to), (pings, unanswered)) = (tokio::io::split(client), mpsc::channel(PINGS_MAX));
     if link.carry(carry_in(&mut from, &link, pings), carry_out(&link, &mut to, errors, unanswered)).await {
         let sent_bytes = link.received_bytes();
@@ -103,11 +103,11 @@ async fn carry(client: Client, runtime: Upgraded) {
 }
 
 /// Passes on the frames of the client until it disconnects or sends an invalid one. The agent answers its pings.
-async fn carry_in(client: &mut ReadHalf<Client>, link: &Link, pings: mpsc::Sender<Bytes>) {
+async fn carry_in(client: &mut ReadHalf<ClientIo>, link: &SpdyConnection, pings: mpsc::Sender<Bytes>) {
     let mut input = BytesMut::new();
-    while let Ok(taken) = Frame::take(&mut input) {
+    while let Ok(taken) = SpdyFrame::take(&mut input) {
         match taken {
-            Some((Frame::Ping(id), bytes)) if id % 2 == 1 => {
+            Some((SpdyFrame::Ping(id), bytes)) if id % 2 == 1 => {
                 // A client that sends pings and does not read needs no further answers.
                 let _ = pings.try_send(bytes);
                 link.keep_alive().await;
@@ -122,15 +122,15 @@ async fn carry_in(client: &mut ReadHalf<Client>, link: &Link, pings: mpsc::Sende
 }
 
 async fn carry_out(
-    link: &Link,
-    client: &mut WriteHalf<Client>,
+    link: &SpdyConnection,
+    client: &mut WriteHalf<ClientIo>,
     mut errors: ErrorStream,
     mut pings: mpsc::Receiver<Bytes>,
 ) -> io::Result<()> {
     loop {
         let bytes = tokio::select! {
             Some(ping) = pings.recv() => ping,
-            () = link.probe_due() => encoded(&Frame::Ping(PROBE)),
+            () = link.probe_due() => encoded(&SpdyFrame::Ping(PROBE)),
             next = link.next() => match next {
                 Some((frame, bytes)) => errors.pass(&frame, bytes),
                 None => break,
@@ -144,23 +144,23 @@ async fn carry_out(
     write(client, &on_error_stream(link::cut(errors.as_status))).await
 }
 
-async fn write(client: &mut WriteHalf<Client>, bytes: &[u8]) -> io::Result<()> {
+async fn write(client: &mut WriteHalf<ClientIo>, bytes: &[u8]) -> io::Result<()> {
     client.write_all(bytes).await?;
     client.flush().await
 }
 
 impl ErrorStream {
     /// What the client gets for a frame of the runtime.
-    fn pass(&mut self, frame: &Frame, bytes: Bytes) -> Bytes {
+    fn pass(&mut self, frame: &SpdyFrame, bytes: Bytes) -> Bytes {
         let ends = match frame {
-            Frame::Accepted { stream: ERROR_STREAM, fin: false } if self.as_status => {
+            SpdyFrame::Accepted { stream: ERROR_STREAM, fin: false } if self.as_status => {
                 return [bytes, on_error_stream(b" ".into())].concat().into();
             }
-            Frame::Data { stream: ERROR_STREAM, fin, data } => {
+            SpdyFrame::Data { stream: ERROR_STREAM, fin, data } => {
                 self.has_message |= !data.is_empty();
                 *fin
             }
-            Frame::Reset { stream: ERROR_STREAM, .. } => true,
+            SpdyFrame::Reset { stream: ERROR_STREAM, .. } => true,
             _ => false,
         };
         let lacks_status = ends && self.as_status && !self.has_message && !self.has_ended;
@@ -170,11 +170,11 @@ impl ErrorStream {
 }
 
 fn on_error_stream(message: Vec<u8>) -> Bytes {
-    encoded(&Frame::Data { stream: ERROR_STREAM, fin: false, data: message.into() })
+    encoded(&SpdyFrame::Data { stream: ERROR_STREAM, fin: false, data: message.into() })
 }
 
-fn encoded(frame: &Frame) -> Bytes {
+fn encoded(frame: &SpdyFrame) -> Bytes {
     let mut bytes = BytesMut::new();
-    Encoder::default().encode(frame, &mut bytes);
+    SpdyEncoder::default().encode(frame, &mut bytes);
     bytes.freeze()
 }

@@ -13,14 +13,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::channels::{ClientMessage, Protocol};
-use super::extract::{Agent, PodPath};
+use super::channels::{ChannelProtocol, ClientMessage};
+use super::extract::{PodPath, RunningAgent};
 use super::passthrough;
-use super::query::Query;
-use super::reply::Refusal;
-use super::spdy::session::{Session, Sink};
-use super::upstream::{self, Upgraded};
-use super::websocket::{self, Socket};
+use super::query::AgentQuery;
+use super::reply::HttpRefusal;
+use super::spdy::session::{SpdySession, SpdySink};
+use super::upstream::{self, UpgradedConnection};
+use super::websocket::{self, ChannelSocket};
 use crate::model::spec;
 
 /// SPDY inside a WebSocket.
@@ -33,35 +33,35 @@ const CHUNK: usize = 32 * 1024;
 
 /// Connects the client with ports of a pod.
 pub async fn port_forward(
-    State(agent): State<Agent>,
+    State(agent): State<RunningAgent>,
     Path(PodPath { namespace, pod }): Path<PodPath>,
-    query: Query,
+    query: AgentQuery,
     request: Request,
-) -> Result<Response, Refusal> {
+) -> Result<Response, HttpRefusal> {
     let entry = agent
         .pods
         .find_observed(&namespace, &pod)
         .await
-        .ok_or_else(|| Refusal::not_found("pod does not exist"))?;
+        .ok_or_else(|| HttpRefusal::not_found("pod does not exist"))?;
     let host_network = spec::host_network(&entry.desired.borrow().pod);
     let observed = entry.observation.borrow().observed.clone();
     let Some(sandbox) = observed.usable_sandbox(host_network) else {
-        return Err(Refusal::not_found(format!("failed to find sandbox for pod {pod:?}")));
+        return Err(HttpRefusal::not_found(format!("failed to find sandbox for pod {pod:?}")));
     };
     let url = agent.shared.runtime.port_forward_url(sandbox.id.clone()).await?;
     if !websocket::is_wanted(request.headers()) {
         return passthrough::ports(&url, request).await;
     }
     let name = websocket::choose(request.headers(), &KNOWN)?;
-    let ports = ports(&query).map_err(Refusal::bad_request)?;
+    let ports = ports(&query).map_err(HttpRefusal::bad_request)?;
     if name != TUNNEL && ports.is_empty() {
-        return Err(Refusal::bad_request("query parameter \"port\" is required"));
+        return Err(HttpRefusal::bad_request("query parameter \"port\" is required"));
     }
     let upgraded = upstream::upgrade(&url, &["portforward.k8s.io".to_owned()]).await?;
     let serve = move |socket| async move {
         let result = match name {
             TUNNEL => tunnel(socket, upgraded).await,
-            name => carry(socket, Protocol::named(name), upgraded, ports).await,
+            name => carry(socket, ChannelProtocol::named(name), upgraded, ports).await,
         };
         if let Err(error) = result {
             tracing::debug!(%error, "port-forward session failed");
@@ -71,7 +71,7 @@ pub async fn port_forward(
 }
 
 /// Ports of the query: `ports=80&ports=81` or `ports=80,81`.
-fn ports(query: &Query) -> Result<Vec<u16>, String> {
+fn ports(query: &AgentQuery) -> Result<Vec<u16>, String> {
     let values = query.all("ports").chain(query.all("port")).flat_map(|value| value.split(','));
     values
         .filter(|value| !value.is_empty())
@@ -83,7 +83,7 @@ fn ports(query: &Query) -> Result<Vec<u16>, String> {
 }
 
 /// Copies bytes in both directions, to and from binary messages.
-async fn tunnel(socket: Socket, upgraded: Upgraded) -> io::Result<()> {
+async fn tunnel(socket: ChannelSocket, upgraded: UpgradedConnection) -> io::Result<()> {
     let (mut sink, mut source) = socket.split();
     let (mut read, mut write) = upgraded.stream.into_split();
     let inwards = async {
@@ -122,8 +122,13 @@ async fn tunnel(socket: Socket, upgraded: Upgraded) -> io::Result<()> {
 
 /// Translates two channels per port: data, then errors. The first message of each holds the port, two bytes in
 /// little-endian order.
-async fn carry(socket: Socket, protocol: Protocol, upgraded: Upgraded, ports: Vec<u16>) -> io::Result<()> {
-    let session = Session::new(upgraded.stream, upgraded.early);
+async fn carry(
+    socket: ChannelSocket,
+    protocol: ChannelProtocol,
+    upgraded: UpgradedConnection,
+    ports: Vec<u16>,
+) -> io::Result<()> {
+    let session = SpdySession::new(upgraded.stream, upgraded.early);
     let (messages, outgoing) = mpsc::channel(MESSAGES_MAX);
     let mut inputs = Vec::new();
     for (index, port) in ports.into_iter().enumerate() {
@@ -155,7 +160,7 @@ async fn carry(socket: Socket, protocol: Protocol, upgraded: Upgraded, ports: Ve
     Ok(())
 }
 
-async fn carry_in(word: ClientMessage, inputs: &[(u8, Sink)]) -> io::Result<bool> {
+async fn carry_in(word: ClientMessage, inputs: &[(u8, SpdySink)]) -> io::Result<bool> {
     match word {
         ClientMessage::Data(channel, bytes) => {
             if let Some((_, sink)) = inputs.iter().find(|(other, _)| *other == channel) {

@@ -8,13 +8,13 @@ use values::percent;
 
 /// Decoded names and values in their original order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Query(Vec<(String, String)>);
+pub struct AgentQuery(Vec<(String, String)>);
 
-impl Query {
+impl AgentQuery {
     /// Parses a query string. Invalid escapes are kept as they are.
     pub fn parse(text: &str) -> Self {
         let pairs = text.split('&').filter(|pair| !pair.is_empty());
-        Query(
+        AgentQuery(
             pairs
                 .map(|pair| {
                     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -40,11 +40,11 @@ impl Query {
     }
 }
 
-impl<S: Sync> FromRequestParts<S> for Query {
+impl<S: Sync> FromRequestParts<S> for AgentQuery {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        Ok(Query::parse(parts.uri.query().unwrap_or_default()))
+        Ok(AgentQuery::parse(parts.uri.query().unwrap_or_default()))
     }
 }
 
@@ -54,16 +54,16 @@ fn decode(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::Query;
+    use super::AgentQuery;
 
     #[test]
     fn queries() {
-        let query = Query::parse("command=sh&command=-c&command=echo%20a%26b+c&tty=1&stdin=false&x");
+        let query = AgentQuery::parse("command=sh&command=-c&command=echo%20a%26b+c&tty=1&stdin=false&x");
         assert_eq!(query.all("command").collect::<Vec<_>>(), ["sh", "-c", "echo a&b c"]);
         assert!(query.is_set(&["tty"]));
         assert!(!query.is_set(&["stdin", "input"]));
         assert_eq!(query.get("x"), Some(""));
         assert_eq!(query.get("y"), None);
-        assert_eq!(Query::parse("a=%zz%4").get("a"), Some("%zz%4"));
+        assert_eq!(AgentQuery::parse("a=%zz%4").get("a"), Some("%zz%4"));
     }
 }

@@ -9,39 +9,39 @@ use crate::runtime::RuntimeError;
 
 /// A refused request: a status and a text for the client.
 #[derive(Debug)]
-pub struct Refusal {
+pub struct HttpRefusal {
     status: StatusCode,
     message: String,
 }
 
-impl Refusal {
+impl HttpRefusal {
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Refusal { status, message: message.into() }
+        HttpRefusal { status, message: message.into() }
     }
 
     pub fn not_found(message: impl Into<String>) -> Self {
-        Refusal::new(StatusCode::NOT_FOUND, message)
+        HttpRefusal::new(StatusCode::NOT_FOUND, message)
     }
 
     pub fn bad_request(message: impl Into<String>) -> Self {
-        Refusal::new(StatusCode::BAD_REQUEST, message)
+        HttpRefusal::new(StatusCode::BAD_REQUEST, message)
     }
 }
 
-impl From<RuntimeError> for Refusal {
+impl From<RuntimeError> for HttpRefusal {
     fn from(error: RuntimeError) -> Self {
-        Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.message)
+        HttpRefusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.message)
     }
 }
 
 /// The runtime's streaming server failed.
-impl From<std::io::Error> for Refusal {
+impl From<std::io::Error> for HttpRefusal {
     fn from(error: std::io::Error) -> Self {
-        Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
+        HttpRefusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for HttpRefusal {
     fn into_response(self) -> Response {
         (self.status, self.message).into_response()
     }

@@ -11,19 +11,19 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, StatusCode, Uri, header};
 
 use json_tree::json;
-use values::metrics::Text;
+use values::metrics::MetricsPage;
 
-use super::access::{self, Access};
-use super::extract::Agent;
-use super::identity::Identity;
-use super::reply::{self, Refusal};
+use super::access::{self, DelegatedAuth};
+use super::extract::RunningAgent;
+use super::identity::AuthenticatedClient;
+use super::reply::{self, HttpRefusal};
 use super::{blobs, configz, exec, files, logs, orders, portforward, stats};
-use crate::Metrics;
+use crate::AgentMetrics;
 
 /// All paths, with upstream's names. A pod's uid in a path is accepted and ignored.
-pub fn router(agent: Agent) -> Router {
+pub fn router(agent: RunningAgent) -> Router {
     let client = agent.shared.objects.client().clone();
-    let access = Arc::new(Access::new(client, &agent.shared.options.node_name));
+    let access = Arc::new(DelegatedAuth::new(client, &agent.shared.options.node_name));
     Router::new()
         .route("/healthz", any("ok"))
         .route("/healthz/ping", any("ok"))
@@ -45,7 +45,7 @@ pub fn router(agent: Agent) -> Router {
         .route("/portForward/{namespace}/{pod}", any(portforward::port_forward))
         .route("/portForward/{namespace}/{pod}/{uid}", any(portforward::port_forward))
         .route("/kontiki/server", post(moved_server))
-        .route(volume_data::orders::PATH, post(orders::take))
+        .route(volume_data::volume_commands::PATH, post(orders::take))
         .route(&format!("{}/{{endpoint}}", api_objects::images::AGENT_PATH), any(blobs::serve))
         .fallback((StatusCode::NOT_FOUND, "404 page not found\n"))
         // Also in front of the fallback, so that unknown paths reveal nothing.
@@ -55,9 +55,9 @@ pub fn router(agent: Agent) -> Router {
 
 /// Rejects clients without an identity, and those that may not use the path. Full access needs no question to the API
 /// server, so that its own requests are answered while it starts.
-async fn authorize(State(access): State<Arc<Access>>, mut request: Request, next: Next) -> Response {
-    let unauthorized = || Refusal::new(StatusCode::UNAUTHORIZED, "Unauthorized").into_response();
-    let mut identity = request.extensions().get::<Identity>().cloned();
+async fn authorize(State(access): State<Arc<DelegatedAuth>>, mut request: Request, next: Next) -> Response {
+    let unauthorized = || HttpRefusal::new(StatusCode::UNAUTHORIZED, "Unauthorized").into_response();
+    let mut identity = request.extensions().get::<AuthenticatedClient>().cloned();
     if let Some(token) = bearer_token(request.headers()).filter(|_| identity.is_none()) {
         identity = match access.authenticate(token).await {
             Ok(identity) => identity,
@@ -79,7 +79,7 @@ async fn authorize(State(access): State<Arc<Access>>, mut request: Request, next
                     "Authorization error (user={name}, verb={verb}, resource=nodes, subresource={})",
                     names[0]
                 );
-                return Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, message).into_response();
+                return HttpRefusal::new(StatusCode::INTERNAL_SERVER_ERROR, message).into_response();
             }
         }
     };
@@ -87,7 +87,7 @@ async fn authorize(State(access): State<Arc<Access>>, mut request: Request, next
         let (name, names) = (&identity.name, names.join(" "));
         let message =
             format!("Forbidden (user={name}, verb={verb}, resource=nodes, subresource(s)=[{names}])");
-        return Refusal::new(StatusCode::FORBIDDEN, message).into_response();
+        return HttpRefusal::new(StatusCode::FORBIDDEN, message).into_response();
     }
     // Handlers and the container runtime do not need the token.
     request.headers_mut().remove(header::AUTHORIZATION);
@@ -100,7 +100,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Passes on the new address of an API server. The client of the agent still verifies who answers there.
-async fn moved_server(State(agent): State<Agent>, address: String) -> StatusCode {
+async fn moved_server(State(agent): State<RunningAgent>, address: String) -> StatusCode {
     match (&agent.shared.options.moved_server, address.parse()) {
         (None, _) => StatusCode::NOT_FOUND,
         (Some(_), Err(_)) => StatusCode::BAD_REQUEST,
@@ -111,51 +111,51 @@ async fn moved_server(State(agent): State<Agent>, address: String) -> StatusCode
     }
 }
 
-async fn metrics(State(agent): State<Agent>) -> Response {
-    let mut text = Text::default();
+async fn metrics(State(agent): State<RunningAgent>) -> Response {
+    let mut text = MetricsPage::default();
     agent.shared.options.metrics.write(&mut text);
     stats::write_volumes(&agent, &mut text).await;
     process_metrics::write(&agent.shared.options.version, &mut text);
     page(text)
 }
 
-async fn probes(State(agent): State<Agent>) -> Response {
-    let mut text = Text::default();
+async fn probes(State(agent): State<RunningAgent>) -> Response {
+    let mut text = MetricsPage::default();
     agent.shared.options.metrics.write_probes(&mut text);
     page(text)
 }
 
-async fn containers(State(agent): State<Agent>) -> Response {
-    measured(agent, Metrics::write_containers).await
+async fn containers(State(agent): State<RunningAgent>) -> Response {
+    measured(agent, AgentMetrics::write_containers).await
 }
 
-async fn resources(State(agent): State<Agent>) -> Response {
-    measured(agent, Metrics::write_resources).await
+async fn resources(State(agent): State<RunningAgent>) -> Response {
+    measured(agent, AgentMetrics::write_resources).await
 }
 
 /// Writes a page that reads many files.
-async fn measured(agent: Agent, write: fn(&Metrics, &mut Text)) -> Response {
+async fn measured(agent: RunningAgent, write: fn(&AgentMetrics, &mut MetricsPage)) -> Response {
     let metrics = agent.shared.options.metrics.clone();
     let written = tokio::task::spawn_blocking(move || {
-        let mut text = Text::default();
+        let mut text = MetricsPage::default();
         write(&metrics, &mut text);
         text
     });
     page(written.await.unwrap_or_default())
 }
 
-fn page(text: Text) -> Response {
+fn page(text: MetricsPage) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text.into_string()).into_response()
 }
 
-async fn pods(State(agent): State<Agent>) -> Response {
+async fn pods(State(agent): State<RunningAgent>) -> Response {
     let items = agent.pods.all();
     let list = json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items });
     reply::json(&list)
 }
 
 /// The pods that run according to the runtime, with only the names and images of their running containers.
-async fn running_pods(State(agent): State<Agent>) -> Response {
+async fn running_pods(State(agent): State<RunningAgent>) -> Response {
     let mut items = Vec::new();
     for (pod, observed) in agent.pods.observed() {
         let containers: Vec<_> = observed

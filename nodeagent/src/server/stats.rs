@@ -9,26 +9,26 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use values::metrics::{Text, label};
+use values::metrics::{MetricsPage, label};
 
-use super::extract::Agent;
-use super::query::Query;
-use super::reply::{Refusal, json};
-use super::summary::{self, Details, Images};
+use super::extract::RunningAgent;
+use super::query::AgentQuery;
+use super::reply::{HttpRefusal, json};
+use super::summary::{self, ImageFsStats, SummaryDetails};
 use crate::container::NODE_LABEL;
+use crate::context::AgentContext;
 use crate::model::spec;
 use crate::runtime::RuntimeError;
-use crate::shared::Shared;
-use crate::usage::disk::{FileSystem, Size};
+use crate::usage::disk::{DiskUsage, FsStats};
 use crate::volumes;
 
 /// Time after which the metrics go without the volumes, because a file server does not answer.
 const VOLUMES_MAX: Duration = Duration::from_secs(3);
 
-type Figure = fn(&FileSystem) -> u64;
+type VolumeMetricFn = fn(&FsStats) -> u64;
 
 /// The metrics of a claim: the end of the name, the help, and the value.
-const FAMILIES: [(&str, &str, Figure); 6] = [
+const FAMILIES: [(&str, &str, VolumeMetricFn); 6] = [
     ("capacity_bytes", "Capacity of the volume in bytes.", |disk| disk.capacity),
     ("available_bytes", "Bytes that can still be written to the volume.", |disk| disk.available),
     ("used_bytes", "Bytes that are used in the volume.", |disk| disk.used),
@@ -41,7 +41,7 @@ const FAMILIES: [(&str, &str, Figure); 6] = [
 
 /// Returns the usage of the node and its pods. `only_cpu_and_memory=true` leaves out what takes longer to read, and
 /// `only_node=true` the pods.
-pub async fn summary(State(agent): State<Agent>, query: Query) -> Result<Response, Refusal> {
+pub async fn summary(State(agent): State<RunningAgent>, query: AgentQuery) -> Result<Response, HttpRefusal> {
     let shared = agent.shared;
     let with_pods = query.get("only_node") != Some("true");
     if with_pods {
@@ -53,19 +53,19 @@ pub async fn summary(State(agent): State<Agent>, query: Query) -> Result<Respons
     };
     let read = tokio::task::spawn_blocking(move || {
         let (options, memory) = (&shared.options, shared.facts.memory_bytes);
-        let details = images.map(|images| Details { images, sizes: options.metrics.sizes() });
+        let details = images.map(|images| SummaryDetails { images, sizes: options.metrics.sizes() });
         options
             .metrics
             .usage(|source| summary::summary(&source.with_pods(with_pods), options, memory, details.as_ref()))
     });
     let summary = read.await.ok().flatten();
     let failed =
-        || Refusal::new(http::StatusCode::INTERNAL_SERVER_ERROR, "cannot read the usage of the node");
+        || HttpRefusal::new(http::StatusCode::INTERNAL_SERVER_ERROR, "cannot read the usage of the node");
     summary.as_ref().map(json).ok_or_else(failed)
 }
 
 /// Writes `kubelet_volume_stats_*` for the claims of the running pods.
-pub async fn write_volumes(agent: &Agent, text: &mut Text) {
+pub async fn write_volumes(agent: &RunningAgent, text: &mut MetricsPage) {
     let running = agent.pods.active().into_iter().filter(|(_, observed)| observed.running().next().is_some());
     let (shared, pods) = (Arc::clone(&agent.shared), Vec::from_iter(running.map(|(pod, _)| pod)));
     let read = async {
@@ -82,7 +82,7 @@ pub async fn write_volumes(agent: &Agent, text: &mut Text) {
 }
 
 /// The figures of each claim, by its labels. A volume without figures of its own has those of its file system.
-fn claims(shared: &Shared, pods: &[Arc<Pod>]) -> BTreeMap<String, FileSystem> {
+fn claims(shared: &AgentContext, pods: &[Arc<Pod>]) -> BTreeMap<String, FsStats> {
     let mut claims = BTreeMap::new();
     for pod in pods {
         let pod_dir = shared.options.pod_dir(spec::uid(pod));
@@ -105,15 +105,15 @@ fn claims(shared: &Shared, pods: &[Arc<Pod>]) -> BTreeMap<String, FileSystem> {
 }
 
 /// Asks the runtime about disks.
-async fn images(shared: &Shared) -> Result<Images, RuntimeError> {
-    let size = |usage: &proto::cri::FilesystemUsage| Size {
+async fn images(shared: &AgentContext) -> Result<ImageFsStats, RuntimeError> {
+    let size = |usage: &proto::cri::FilesystemUsage| DiskUsage {
         bytes: usage.used_bytes.map(|bytes| bytes.value).unwrap_or_default(),
         inodes: usage.inodes_used.map(|inodes| inodes.value).unwrap_or_default(),
     };
     let label = (NODE_LABEL.to_owned(), shared.options.node_name.clone());
     let (disk, written) = tokio::try_join!(shared.runtime.image_disk(), shared.runtime.written(label))?;
     let disk = disk.unwrap_or_default();
-    Ok(Images {
+    Ok(ImageFsStats {
         size: size(&disk),
         directory: disk.fs_id.map(|disk| disk.mountpoint).unwrap_or_default(),
         written: written.into_iter().map(|(id, usage)| (id, size(&usage))).collect(),

@@ -12,15 +12,15 @@ use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Volume;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::Options;
+use crate::AgentOptions;
 use crate::cgroups::Cgroups;
 use crate::model::spec;
-use crate::usage::cgroup::{Memory, Pressure};
-use crate::usage::disk::{FileSystem, Size, Sizes, VolumeUse, file_system};
+use crate::usage::cgroup::{MemoryStats, PsiStats};
+use crate::usage::disk::{DiskUsage, DiskUsageCache, FsStats, VolumeUse, file_system};
 use crate::usage::machine;
-use crate::usage::measure::{CgroupUsage, PodUsage, Snapshot, Source};
-use crate::usage::mounted::Mounted;
-use crate::usage::network::{self, Traffic};
+use crate::usage::measure::{CgroupUsage, PodUsage, UsageSample, UsageSource};
+use crate::usage::mounted::MountStatsCache;
+use crate::usage::network::{self, InterfaceStats};
 use crate::volumes;
 
 /// The interface whose traffic is repeated at the top of a network.
@@ -28,23 +28,28 @@ const MAIN_INTERFACE: &str = "eth0";
 
 /// What the container runtime says about disks.
 #[derive(Debug, Default)]
-pub struct Images {
+pub struct ImageFsStats {
     /// The directory with the images.
     pub directory: String,
     /// Size of all images.
-    pub size: Size,
+    pub size: DiskUsage,
     /// What each container has written, by id.
-    pub written: BTreeMap<String, Size>,
+    pub written: BTreeMap<String, DiskUsage>,
 }
 
 /// Sources of the parts that only the complete summary has.
-pub struct Details<'a> {
-    pub images: Images,
-    pub sizes: &'a Sizes,
+pub struct SummaryDetails<'a> {
+    pub images: ImageFsStats,
+    pub sizes: &'a DiskUsageCache,
 }
 
 /// Returns the summary. Without `details`, it has CPU and memory only.
-pub fn summary(source: &Source<'_>, options: &Options, memory: u64, details: Option<&Details<'_>>) -> Value {
+pub fn summary(
+    source: &UsageSource<'_>,
+    options: &AgentOptions,
+    memory: u64,
+    details: Option<&SummaryDetails<'_>>,
+) -> Value {
     let snapshot = source.read(Timestamp::now());
     let mut node = stats(&snapshot.machine, snapshot.at, Some(memory));
     node["nodeName"] = json!(options.node_name);
@@ -53,7 +58,7 @@ pub fn summary(source: &Source<'_>, options: &Options, memory: u64, details: Opt
     all["name"] = json!("pods");
     all["startTime"] = json!(machine::boot_time().map(Time));
     node["systemContainers"] = json!([all]);
-    let disks = details.map(|details| Disks::new(options, details, snapshot.at));
+    let disks = details.map(|details| DiskStats::new(options, details, snapshot.at));
     if let Some(disks) = &disks {
         node["network"] = network(&network::of_node(), snapshot.at);
         node["fs"] = disks.whole(disks.node);
@@ -69,7 +74,12 @@ pub fn summary(source: &Source<'_>, options: &Options, memory: u64, details: Opt
     summary
 }
 
-fn pod(usage: &PodUsage<'_>, snapshot: &Snapshot<'_>, cgroups: &Cgroups, disks: Option<&Disks<'_>>) -> Value {
+fn pod(
+    usage: &PodUsage<'_>,
+    snapshot: &UsageSample<'_>,
+    cgroups: &Cgroups,
+    disks: Option<&DiskStats<'_>>,
+) -> Value {
     let mut pod = stats(&usage.total, snapshot.at, None);
     let sandbox = usage.observed.sandboxes.iter().find(|sandbox| sandbox.ready);
     pod["podRef"] = json!({
@@ -132,7 +142,7 @@ fn stats(usage: &CgroupUsage, at: Timestamp, capacity: Option<u64>) -> Value {
             "psi": memory_pressure,
         })
     });
-    let swap = usage.memory.map(|Memory { swap, swap_limit, .. }| {
+    let swap = usage.memory.map(|MemoryStats { swap, swap_limit, .. }| {
         let available = swap_limit.map(|limit| limit.saturating_sub(swap));
         json!({ "time": time, "swapUsageBytes": swap, "swapAvailableBytes": available })
     });
@@ -140,7 +150,7 @@ fn stats(usage: &CgroupUsage, at: Timestamp, capacity: Option<u64>) -> Value {
     json!({ "cpu": cpu, "memory": memory, "swap": swap, "io": io })
 }
 
-fn pressure(found: Pressure) -> Value {
+fn pressure(found: PsiStats) -> Value {
     let [full, some] = [found.full, found.some].map(|stall| {
         let [avg10, avg60, avg300] = stall.averages;
         json!({ "total": stall.total, "avg10": avg10, "avg60": avg60, "avg300": avg300 })
@@ -148,8 +158,8 @@ fn pressure(found: Pressure) -> Value {
     json!({ "full": full, "some": some })
 }
 
-fn network(traffic: &[Traffic], at: Timestamp) -> Value {
-    let interface = |traffic: &Traffic| {
+fn network(traffic: &[InterfaceStats], at: Timestamp) -> Value {
+    let interface = |traffic: &InterfaceStats| {
         json!({
             "name": traffic.interface,
             "rxBytes": traffic.column(0),
@@ -166,20 +176,20 @@ fn network(traffic: &[Traffic], at: Timestamp) -> Value {
 }
 
 /// File systems, and what is in them.
-struct Disks<'a> {
-    options: &'a Options,
-    details: &'a Details<'a>,
+struct DiskStats<'a> {
+    options: &'a AgentOptions,
+    details: &'a SummaryDetails<'a>,
     at: Timestamp,
     /// With volumes and logs.
-    node: Option<FileSystem>,
+    node: Option<FsStats>,
     /// With images and what containers write.
-    images: Option<FileSystem>,
+    images: Option<FsStats>,
 }
 
-impl<'a> Disks<'a> {
-    fn new(options: &'a Options, details: &'a Details<'a>, at: Timestamp) -> Self {
+impl<'a> DiskStats<'a> {
+    fn new(options: &'a AgentOptions, details: &'a SummaryDetails<'a>, at: Timestamp) -> Self {
         let images = Some(&details.images.directory).filter(|path| !path.is_empty());
-        Disks {
+        DiskStats {
             options,
             details,
             at,
@@ -188,8 +198,8 @@ impl<'a> Disks<'a> {
         }
     }
 
-    fn whole(&self, system: Option<FileSystem>) -> Value {
-        let size = system.map(|system| Size {
+    fn whole(&self, system: Option<FsStats>) -> Value {
+        let size = system.map(|system| DiskUsage {
             bytes: system.used,
             inodes: system.inodes.saturating_sub(system.inodes_free),
         });
@@ -197,7 +207,7 @@ impl<'a> Disks<'a> {
     }
 
     /// What something occupies in a file system.
-    fn part(&self, system: Option<FileSystem>, size: Option<Size>) -> Value {
+    fn part(&self, system: Option<FsStats>, size: Option<DiskUsage>) -> Value {
         let Some(system) = system else { return Value::Null };
         json!({
             "time": Time(self.at),
@@ -211,15 +221,15 @@ impl<'a> Disks<'a> {
     }
 
     /// The size of a container's logs, of earlier containers as well.
-    fn logs(&self, path: &str) -> Option<Size> {
+    fn logs(&self, path: &str) -> Option<DiskUsage> {
         self.details.sizes.of(Path::new(path).parent().filter(|path| path.is_absolute())?, Instant::now())
     }
 
     /// Adds the volumes of a pod, and what the pod occupies altogether.
     fn add_to_pod(&self, usage: &PodUsage<'_>, pod: &mut Value) {
         let pod_dir = self.options.pod_dir(spec::uid(usage.pod));
-        let mut total = Size::default();
-        let mut add = |size: Size| {
+        let mut total = DiskUsage::default();
+        let mut add = |size: DiskUsage| {
             total.bytes += size.bytes;
             total.inodes += size.inodes;
         };
@@ -263,21 +273,21 @@ impl<'a> Disks<'a> {
 /// The figures of a volume that need no walk through its files: those of its driver, of its file system, of its image, or
 /// of the last measurement of a built-in directory, whose capacity is the size of its claim.
 pub fn known_figures(
-    (sizes, mounted): (&Sizes, &Mounted),
+    (sizes, mounted): (&DiskUsageCache, &MountStatsCache),
     pod_dir: &Path,
     volume: &Volume,
     path: &Path,
-) -> Option<FileSystem> {
+) -> Option<FsStats> {
     let Some(place) = volumes::place(pod_dir, &volume.name) else {
         let now = Instant::now();
         let asked = || volumes::is_external(pod_dir, volume).then(|| mounted.of(path, now)).flatten();
         return sizes.reported(path, now).or_else(asked);
     };
-    if volumes::copies::has_image(&place) {
+    if volumes::datasets::has_image(&place) {
         return file_system(&Path::new(ROOT).join(place.files()));
     }
     let (VolumeUse { used, size }, disk) = (*sizes.volumes()?.get(&place)?, file_system(path)?);
-    Some(FileSystem {
+    Some(FsStats {
         capacity: size?,
         available: size?.saturating_sub(used.bytes).min(disk.available),
         used: used.bytes,
@@ -301,28 +311,28 @@ fn remove_nulls(value: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cgroups::Driver;
-    use crate::usage::fixture::{Fixture, pod};
-    use crate::usage::rates::Rates;
+    use crate::cgroups::CgroupDriver;
+    use crate::usage::fixture::{CgroupFixture, pod};
+    use crate::usage::rates::CpuRates;
 
     #[test]
     fn the_summary_has_upstreams_fields() {
         let (fixture, folder) =
-            (Fixture::new(Driver::Cgroupfs), tempfile::tempdir().expect("a temporary directory"));
+            (CgroupFixture::new(CgroupDriver::Cgroupfs), tempfile::tempdir().expect("a temporary directory"));
         fixture.add("/", 9_000_000, 3000);
         fixture.add("/kubepods/besteffort/podu", 2_000_000, 1100);
         fixture.add("/kubepods/besteffort/podu/id-a", 1_500_000, 1000);
-        let (pods, rates) = ([pod()], Rates::default());
-        let source = Source { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
-        let mut options = Options::new("node-a", std::net::IpAddr::from([10, 0, 0, 1]));
+        let (pods, rates) = ([pod()], CpuRates::default());
+        let source = UsageSource { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
+        let mut options = AgentOptions::new("node-a", std::net::IpAddr::from([10, 0, 0, 1]));
         options.pods_dir = folder.path().to_owned();
-        let images = Images {
+        let images = ImageFsStats {
             directory: folder.path().to_string_lossy().into_owned(),
-            size: Size { bytes: 7, inodes: 2 },
-            written: [("id-a".to_owned(), Size { bytes: 5, inodes: 1 })].into(),
+            size: DiskUsage { bytes: 7, inodes: 2 },
+            written: [("id-a".to_owned(), DiskUsage { bytes: 5, inodes: 1 })].into(),
         };
-        let sizes = Sizes::default();
-        let whole = summary(&source, &options, 10_000, Some(&Details { images, sizes: &sizes }));
+        let sizes = DiskUsageCache::default();
+        let whole = summary(&source, &options, 10_000, Some(&SummaryDetails { images, sizes: &sizes }));
         assert_eq!(whole["node"]["nodeName"], "node-a");
         assert_eq!(whole["node"]["cpu"]["usageCoreNanoSeconds"], 9_000_000_000_u64);
         assert_eq!(whole["node"]["memory"]["workingSetBytes"], 2900);
@@ -354,7 +364,8 @@ mod tests {
 
     #[test]
     fn a_pod_has_the_volumes_that_belong_to_it() {
-        let (fixture, folder) = (Fixture::new(Driver::Cgroupfs), tempfile::tempdir().expect("a directory"));
+        let (fixture, folder) =
+            (CgroupFixture::new(CgroupDriver::Cgroupfs), tempfile::tempdir().expect("a directory"));
         let (pod, observed) = pod();
         let mut pod = pod.as_ref().clone();
         let volumes = json!([
@@ -364,7 +375,7 @@ mod tests {
             {"name": "host", "hostPath": {"path": folder.path()}},
         ]);
         let volumes: Vec<Volume> = json_tree::from_value(volumes).expect("volumes");
-        let mut options = Options::new("node-a", std::net::IpAddr::from([10, 0, 0, 1]));
+        let mut options = AgentOptions::new("node-a", std::net::IpAddr::from([10, 0, 0, 1]));
         options.pods_dir = folder.path().to_owned();
         for volume in &volumes {
             let path = volumes::path(&options.pod_dir("u"), volume).expect("a path");
@@ -372,11 +383,12 @@ mod tests {
         }
         let disk = volumes::path(&options.pod_dir("u"), &volumes[1]).expect("a path");
         pod.spec.as_mut().expect("a specification").volumes = Some(volumes);
-        let (pods, rates, sizes) = ([(pod.into(), observed)], Rates::default(), Sizes::default());
-        sizes.report(&disk, FileSystem { capacity: 9, used: 4, ..FileSystem::default() }, Instant::now());
-        let source = Source { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
-        let images = Images { directory: String::new(), size: Size::default(), written: BTreeMap::new() };
-        let whole = summary(&source, &options, 1, Some(&Details { images, sizes: &sizes }));
+        let (pods, rates, sizes) = ([(pod.into(), observed)], CpuRates::default(), DiskUsageCache::default());
+        sizes.report(&disk, FsStats { capacity: 9, used: 4, ..FsStats::default() }, Instant::now());
+        let source = UsageSource { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
+        let images =
+            ImageFsStats { directory: String::new(), size: DiskUsage::default(), written: BTreeMap::new() };
+        let whole = summary(&source, &options, 1, Some(&SummaryDetails { images, sizes: &sizes }));
         let volumes = whole["pods"][0]["volume"].as_array().expect("a list");
         let names: Vec<_> = volumes.iter().map(|volume| &volume["name"]).collect();
         assert_eq!(names, ["own", "disk"]);

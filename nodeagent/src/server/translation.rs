@@ -14,11 +14,11 @@ use futures::{SinkExt, StreamExt};
 use tokio::sync::Notify;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::channels::{self, ClientMessage, Protocol};
-use super::spdy::frame::{DATA_MAX, Encoder, Frame};
-use super::spdy::link::{self, Link};
-use super::upstream::Upgraded;
-use super::websocket::{self, Socket};
+use super::channels::{self, ChannelProtocol, ClientMessage};
+use super::spdy::frame::{DATA_MAX, SpdyEncoder, SpdyFrame};
+use super::spdy::link::{self, SpdyConnection};
+use super::upstream::UpgradedConnection;
+use super::websocket::{self, ChannelSocket};
 
 pub const STDIN: u8 = 0;
 pub const STDOUT: u8 = 1;
@@ -35,18 +35,23 @@ const STATUS_BYTES_MAX: usize = 256 << 10;
 /// The time for answering the close message of a client.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
 
-struct Translation {
-    link: Link,
-    protocol: Protocol,
+struct StreamTranslator {
+    link: SpdyConnection,
+    protocol: ChannelProtocol,
     /// The channels in the order of their streams.
     channels: Vec<u8>,
     has_passed_input: Notify,
 }
 
 /// Opens a stream for each of `channels`, and carries the session to its end.
-pub async fn carry(socket: Socket, protocol: Protocol, runtime: Upgraded, channels: Vec<u8>) {
-    let link = Link::new(runtime.stream, runtime.early);
-    let session = Translation { link, protocol, channels, has_passed_input: Notify::new() };
+pub async fn carry(
+    socket: ChannelSocket,
+    protocol: ChannelProtocol,
+    runtime: UpgradedConnection,
+    channels: Vec<u8>,
+) {
+    let link = SpdyConnection::new(runtime.stream, runtime.early);
+    let session = StreamTranslator { link, protocol, channels, has_passed_input: Notify::new() };
     session.open().await;
     let (mut sink, mut source) = socket.split();
     if session.link.carry(session.carry_in(&mut source), session.carry_out(&mut sink)).await {
@@ -61,24 +66,24 @@ pub async fn carry(socket: Socket, protocol: Protocol, runtime: Upgraded, channe
     }
 }
 
-impl Translation {
+impl StreamTranslator {
     /// The streams of a client have odd ids.
     fn streams(&self) -> impl Iterator<Item = (u32, u8)> {
         (1..).step_by(2).zip(self.channels.iter().copied())
     }
 
     async fn open(&self) {
-        let mut encoder = Encoder::default();
+        let mut encoder = SpdyEncoder::default();
         for (stream, channel) in self.streams() {
             let headers = vec![("streamtype".to_owned(), STREAM_TYPES[usize::from(channel)].to_owned())];
             let mut bytes = BytesMut::new();
-            encoder.encode(&Frame::Open { stream, fin: false, headers }, &mut bytes);
+            encoder.encode(&SpdyFrame::Open { stream, fin: false, headers }, &mut bytes);
             self.link.send(&bytes).await;
         }
     }
 
     /// Passes on the messages of the client until it disconnects.
-    async fn carry_in(&self, source: &mut SplitStream<Socket>) {
+    async fn carry_in(&self, source: &mut SplitStream<ChannelSocket>) {
         let mut unreported = 0;
         while let Some(Ok(message)) = source.next().await {
             if message.is_ping() {
@@ -103,12 +108,12 @@ impl Translation {
     async fn send(&self, channel: u8, data: Bytes, fin: bool) {
         let Some((stream, _)) = self.streams().find(|(_, own)| *own == channel) else { return };
         let mut bytes = BytesMut::new();
-        Encoder::default().encode(&Frame::Data { stream, fin, data }, &mut bytes);
+        SpdyEncoder::default().encode(&SpdyFrame::Data { stream, fin, data }, &mut bytes);
         self.link.send(&bytes).await;
     }
 
     /// Sends the output, then the status as one message, and then the close message.
-    async fn carry_out(&self, sink: &mut SplitSink<Socket, Message>) -> io::Result<()> {
+    async fn carry_out(&self, sink: &mut SplitSink<ChannelSocket, Message>) -> io::Result<()> {
         let channel_of = |stream| self.streams().find(|(own, _)| *own == stream).map(|(_, channel)| channel);
         let (mut status, mut unreported) = (Vec::new(), 0);
         loop {
@@ -124,8 +129,8 @@ impl Translation {
                 next = self.link.next() => next,
             };
             let (channel, data, ends) = match next {
-                Some((Frame::Data { stream, fin, data }, _)) => (channel_of(stream), data, fin),
-                Some((Frame::Reset { stream, .. }, _)) => (channel_of(stream), Bytes::new(), true),
+                Some((SpdyFrame::Data { stream, fin, data }, _)) => (channel_of(stream), data, fin),
+                Some((SpdyFrame::Reset { stream, .. }, _)) => (channel_of(stream), Bytes::new(), true),
                 Some(_) => continue,
                 None => break,
             };
@@ -154,7 +159,11 @@ impl Translation {
         self.deliver(sink, websocket::normal_close()).await
     }
 
-    async fn deliver(&self, sink: &mut SplitSink<Socket, Message>, message: Message) -> io::Result<()> {
+    async fn deliver(
+        &self,
+        sink: &mut SplitSink<ChannelSocket, Message>,
+        message: Message,
+    ) -> io::Result<()> {
         self.link.deliver(sink.send(message)).await.map_err(io::Error::other)
     }
 

@@ -13,7 +13,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const HEAD_MAX: usize = 64 * 1024;
 
 /// A connection that speaks SPDY from now on.
-pub struct Upgraded {
+pub struct UpgradedConnection {
     pub stream: TcpStream,
     /// Bytes of the new protocol that were read together with the answer's head.
     pub early: BytesMut,
@@ -22,13 +22,13 @@ pub struct Upgraded {
 }
 
 /// Asks the runtime at `url` to switch to SPDY and offers these stream protocols.
-pub async fn upgrade(url: &str, protocols: &[String]) -> io::Result<Upgraded> {
+pub async fn upgrade(url: &str, protocols: &[String]) -> io::Result<UpgradedConnection> {
     tokio::time::timeout(ANSWER_TIMEOUT, upgrade_now(url, protocols))
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-async fn upgrade_now(url: &str, protocols: &[String]) -> io::Result<Upgraded> {
+async fn upgrade_now(url: &str, protocols: &[String]) -> io::Result<UpgradedConnection> {
     let uri: http::Uri = url.parse().map_err(io::Error::other)?;
     let authority = uri
         .authority()
@@ -57,7 +57,7 @@ async fn upgrade_now(url: &str, protocols: &[String]) -> io::Result<Upgraded> {
         headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim().to_owned())
     };
     let protocol = header("x-stream-protocol-version").unwrap_or_default();
-    Ok(Upgraded { stream, early, protocol })
+    Ok(UpgradedConnection { stream, early, protocol })
 }
 
 async fn read_head(stream: &mut TcpStream) -> io::Result<(String, BytesMut)> {

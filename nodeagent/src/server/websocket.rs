@@ -16,11 +16,11 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
-use super::channels::Protocol;
-use super::reply::{Refusal, switching};
+use super::channels::ChannelProtocol;
+use super::reply::{HttpRefusal, switching};
 
 /// An upgraded connection.
-pub type Socket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
+pub type ChannelSocket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
 
 /// Largest accepted message.
 const MESSAGE_MAX: usize = 4 << 20;
@@ -36,7 +36,7 @@ pub fn normal_close() -> Message {
 pub async fn carry_out(
     mut source: mpsc::Receiver<bytes::Bytes>,
     channel: u8,
-    protocol: Protocol,
+    protocol: ChannelProtocol,
     messages: mpsc::Sender<Message>,
 ) {
     while let Some(bytes) = source.recv().await {
@@ -47,7 +47,7 @@ pub async fn carry_out(
 }
 
 /// Sends messages until there are no more, then closes the socket. Stops when the client disconnects.
-pub async fn write(mut sink: SplitSink<Socket, Message>, mut outgoing: mpsc::Receiver<Message>) {
+pub async fn write(mut sink: SplitSink<ChannelSocket, Message>, mut outgoing: mpsc::Receiver<Message>) {
     while let Some(message) = outgoing.recv().await {
         if sink.send(message).await.is_err() {
             return;
@@ -59,7 +59,11 @@ pub async fn write(mut sink: SplitSink<Socket, Message>, mut outgoing: mpsc::Rec
 }
 
 /// Closes the connection after the close message, once the client has had the time to read `sent_bytes`.
-pub async fn linger(sink: SplitSink<Socket, Message>, source: SplitStream<Socket>, sent_bytes: u64) {
+pub async fn linger(
+    sink: SplitSink<ChannelSocket, Message>,
+    source: SplitStream<ChannelSocket>,
+    sent_bytes: u64,
+) {
     let socket = sink.reunite(source).expect("both are halves of one socket");
     listener::linger(socket.into_inner(), sent_bytes).await;
 }
@@ -73,7 +77,7 @@ pub fn is_wanted(headers: &HeaderMap) -> bool {
 }
 
 /// The first protocol offered by the client that is in `known`; empty if the client offers none.
-pub fn choose(headers: &HeaderMap, known: &[&'static str]) -> Result<&'static str, Refusal> {
+pub fn choose(headers: &HeaderMap, known: &[&'static str]) -> Result<&'static str, HttpRefusal> {
     let values = headers.get_all("sec-websocket-protocol").iter().filter_map(|value| value.to_str().ok());
     let offered: Vec<String> = values
         .flat_map(|value| value.split(','))
@@ -86,19 +90,19 @@ pub fn choose(headers: &HeaderMap, known: &[&'static str]) -> Result<&'static st
     let mut shared = offered.iter().filter_map(|offer| known.iter().find(|known| *known == offer));
     shared.next().copied().ok_or_else(|| {
         let message = format!("unable to upgrade: protocol mismatch: none of {offered:?} is supported");
-        Refusal::bad_request(message)
+        HttpRefusal::bad_request(message)
     })
 }
 
 /// Runs on the socket after the handshake.
-pub type Serve = Box<dyn FnOnce(Socket) -> BoxFuture<'static, ()> + Send>;
+pub type SocketHandler = Box<dyn FnOnce(ChannelSocket) -> BoxFuture<'static, ()> + Send>;
 
 /// Answers the handshake and runs `serve` on the socket.
-pub fn accept(request: Request, protocol: &str, serve: Serve) -> Result<Response, Refusal> {
+pub fn accept(request: Request, protocol: &str, serve: SocketHandler) -> Result<Response, HttpRefusal> {
     let headers = request.headers();
     let version = headers.get("sec-websocket-version").and_then(|value| value.to_str().ok());
     let Some(key) = headers.get("sec-websocket-key").filter(|_| version == Some("13")) else {
-        return Err(Refusal::bad_request("bad WebSocket handshake"));
+        return Err(HttpRefusal::bad_request("bad WebSocket handshake"));
     };
     let answer = derive_accept_key(key.as_bytes());
     tokio::spawn(async move {

@@ -45,9 +45,9 @@ const WITHOUT_EFFECT: &str = "
 const INNER_WITHOUT_EFFECT: [&str; 3] = ["pid", "containerfs.available", "containerfs.inodesFree"];
 
 /// A field, the values with which it would protect something, and what the node would do in spite of them.
-type Protection = (&'static str, fn(&Value) -> bool, &'static str);
+type ProtectiveField = (&'static str, fn(&Value) -> bool, &'static str);
 
-const PROTECTIONS: [Protection; 7] = [
+const PROTECTIONS: [ProtectiveField; 7] = [
     ("/enableServer", |value| value == false, "the node would still listen on port 10250"),
     (
         "/enableDebuggingHandlers",

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 /// A measurement for which a threshold can be set. A shortage of an earlier one is more urgent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub enum Signal {
+pub enum EvictionSignal {
     #[serde(rename = "memory.available")]
     Memory,
     #[serde(rename = "nodefs.available")]
@@ -55,7 +55,7 @@ pub enum TopologyScope {
 /// A quantity or a percentage.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 #[serde(try_from = "Value")]
-pub enum Amount {
+pub enum ThresholdValue {
     Units(u64),
     /// Thousandths of a percent.
     Share(u64),
@@ -63,15 +63,15 @@ pub enum Amount {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
 #[serde(try_from = "Value")]
-pub struct Bytes(pub u64);
+pub struct ByteQuantity(pub u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 #[serde(try_from = "Value")]
-pub struct Time(pub SignedDuration);
+pub struct DurationSetting(pub SignedDuration);
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(try_from = "Value")]
-pub struct Cpus(pub BTreeSet<u32>);
+pub struct CpuSetSetting(pub BTreeSet<u32>);
 
 /// The memory of a NUMA node that containers do not get exclusively.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
@@ -84,36 +84,36 @@ pub struct NodeMemory {
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemoryLimits {
-    pub memory: Bytes,
+    pub memory: ByteQuantity,
 }
 
 /// What pods may not request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
-pub struct Reservation {
-    pub cpu: Millis,
-    pub memory: Bytes,
-    pub ephemeral_storage: Bytes,
+pub struct ResourceReservation {
+    pub cpu: MilliQuantity,
+    pub memory: ByteQuantity,
+    pub ephemeral_storage: ByteQuantity,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
 #[serde(try_from = "Value")]
-pub struct Millis(pub u64);
+pub struct MilliQuantity(pub u64);
 
-impl TryFrom<Value> for Millis {
+impl TryFrom<Value> for MilliQuantity {
     type Error = String;
 
     fn try_from(value: Value) -> Result<Self, String> {
         let millis = values::quantity::millis(&text(&value)).and_then(|millis| u64::try_from(millis).ok());
-        millis.map(Millis).ok_or_else(|| format!("{value} is not a quantity such as 100m"))
+        millis.map(MilliQuantity).ok_or_else(|| format!("{value} is not a quantity such as 100m"))
     }
 }
 
-impl Amount {
+impl ThresholdValue {
     pub fn of(self, capacity: u64) -> u64 {
         match self {
-            Amount::Units(units) => units,
-            Amount::Share(share) => {
+            ThresholdValue::Units(units) => units,
+            ThresholdValue::Share(share) => {
                 u64::try_from(u128::from(capacity) * u128::from(share) / 100_000).unwrap_or(capacity)
             }
         }
@@ -125,46 +125,46 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-impl TryFrom<Value> for Amount {
+impl TryFrom<Value> for ThresholdValue {
     type Error = String;
 
     fn try_from(value: Value) -> Result<Self, String> {
         let Some(percent) = value.as_str().and_then(|text| text.strip_suffix('%')) else {
-            return Bytes::try_from(value).map(|bytes| Amount::Units(bytes.0));
+            return ByteQuantity::try_from(value).map(|bytes| ThresholdValue::Units(bytes.0));
         };
         let share = values::quantity::millis(percent)
             .and_then(|share| u64::try_from(share).ok())
             .filter(|share| *share <= 100_000);
         // In upstream, 100% disables a threshold, as 0% does.
         share
-            .map(|share| Amount::Share(share % 100_000))
+            .map(|share| ThresholdValue::Share(share % 100_000))
             .ok_or_else(|| format!("{value} is not between 0% and 100%"))
     }
 }
 
-impl TryFrom<Value> for Bytes {
+impl TryFrom<Value> for ByteQuantity {
     type Error = String;
 
     fn try_from(value: Value) -> Result<Self, String> {
         let bytes = values::quantity::whole(&text(&value)).and_then(|bytes| u64::try_from(bytes).ok());
-        bytes.map(Bytes).ok_or_else(|| format!("{value} is not a quantity such as 100Mi"))
+        bytes.map(ByteQuantity).ok_or_else(|| format!("{value} is not a quantity such as 100Mi"))
     }
 }
 
-impl TryFrom<Value> for Time {
+impl TryFrom<Value> for DurationSetting {
     type Error = String;
 
     fn try_from(value: Value) -> Result<Self, String> {
         let time = values::duration::parse(&text(&value)).ok().filter(|time| !time.is_negative());
-        time.map(Time).ok_or_else(|| format!("{value} is not a duration such as 30s"))
+        time.map(DurationSetting).ok_or_else(|| format!("{value} is not a duration such as 30s"))
     }
 }
 
-impl TryFrom<Value> for Cpus {
+impl TryFrom<Value> for CpuSetSetting {
     type Error = String;
 
     fn try_from(value: Value) -> Result<Self, String> {
         let cpus = super::cpu_list::parse(&text(&value));
-        cpus.map(Cpus).ok_or_else(|| format!("{value} is not a list of CPUs such as 0-1,4"))
+        cpus.map(CpuSetSetting).ok_or_else(|| format!("{value} is not a list of CPUs such as 0-1,4"))
     }
 }

@@ -31,10 +31,10 @@ pub async fn follow(
     pods: watch::Sender<Option<Pods>>,
     shutdown: CancellationToken,
 ) {
-    let mut folder = Folder { path, node, rules, files: BTreeMap::new() };
+    let mut folder = ManifestFolder { path, node, rules, files: BTreeMap::new() };
     loop {
         let work = tokio::task::spawn_blocking(move || {
-            let read = ::runtime::panics::contain("static-pods", "", || folder.read());
+            let read = ::controller_runtime::panics::contain("static-pods", "", || folder.read());
             (read.unwrap_or_else(|| Err(std::io::Error::other("the decoder panicked"))), folder)
         });
         let Ok((read, same)) = work.await else { return };
@@ -59,21 +59,21 @@ pub async fn follow(
 }
 
 /// Differs after each change of a file.
-type Stamp = (u64, u64, i64, i64);
+type ManifestStamp = (u64, u64, i64, i64);
 
-struct File {
-    stamp: Stamp,
+struct ManifestFile {
+    stamp: ManifestStamp,
     pod: Option<Arc<Pod>>,
 }
 
-struct Folder {
+struct ManifestFolder {
     path: PathBuf,
     node: String,
     rules: PodRules,
-    files: BTreeMap<PathBuf, File>,
+    files: BTreeMap<PathBuf, ManifestFile>,
 }
 
-impl Folder {
+impl ManifestFolder {
     /// Reads the files that have changed.
     fn read(&mut self) -> io::Result<()> {
         let mut found = BTreeMap::new();
@@ -86,7 +86,10 @@ impl Folder {
             let known = self.files.remove(&path);
             let file = match known {
                 Some(known) if known.stamp == stamp => known,
-                known => File { stamp, pod: self.parse(&path, &metadata, known.and_then(|known| known.pod)) },
+                known => ManifestFile {
+                    stamp,
+                    pod: self.parse(&path, &metadata, known.and_then(|known| known.pod)),
+                },
             };
             found.insert(path, file);
         }
@@ -155,7 +158,7 @@ mod tests {
     #[test]
     fn pods_follow_their_files() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut folder = Folder {
+        let mut folder = ManifestFolder {
             path: dir.path().join("pods"),
             node: "n".into(),
             rules: manifest::API_RULES,

@@ -32,7 +32,7 @@ const REFERENCES: [(&str, &str); 14] = [
 
 /// A static pod, and what was ignored in its file.
 #[derive(Debug)]
-pub struct Manifest {
+pub struct StaticPodManifest {
     pub pod: Pod,
     pub ignored: Vec<String>,
 }
@@ -44,7 +44,7 @@ pub fn read(
     source: &Path,
     node: &str,
     now: Timestamp,
-) -> Result<Manifest, String> {
+) -> Result<StaticPodManifest, String> {
     let schema = schema::kind("", "v1", "Pod").expect("a built-in kind");
     let (mut tree, mut ignored) = schema::decode::yaml(text).map_err(|error| error.to_string())?;
     if tree["apiVersion"] != "v1" || tree["kind"] != "Pod" {
@@ -62,8 +62,8 @@ pub fn read(
     if let Some(kind) = reference(&tree["spec"]) {
         return Err(format!("static pods may not reference {kind}"));
     }
-    let pod = ::runtime::client::decode(&tree.to_string()).map_err(|error| error.to_string())?;
-    Ok(Manifest { pod, ignored })
+    let pod = ::controller_runtime::client::decode(&tree.to_string()).map_err(|error| error.to_string())?;
+    Ok(StaticPodManifest { pod, ignored })
 }
 
 /// Adds what upstream's kubelet adds to each static pod.
@@ -143,7 +143,7 @@ pub(super) const API_RULES: PodRules = PodRules {
 mod tests {
     use super::*;
 
-    fn read(spec: &str) -> Result<Manifest, String> {
+    fn read(spec: &str) -> Result<StaticPodManifest, String> {
         let text = format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: web}}\nspec: {spec}\n");
         super::read(
             API_RULES,

@@ -7,15 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::runtime::{DeleteOptions, Resource, failure};
+use ::controller_runtime::{DeleteOptions, ResourceType, failure};
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::context::AgentContext;
 use crate::model::spec;
 use crate::request;
-use crate::shared::Shared;
 
 /// Pause before actions are tried again that have failed or whose effect the watch has not delivered.
 const RETRY: Duration = Duration::from_secs(2);
@@ -30,7 +30,7 @@ pub struct StaticPod {
 
 /// An object that shows a static pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mirror {
+pub struct MirrorPod {
     namespace: String,
     name: String,
     uid: String,
@@ -39,9 +39,9 @@ pub struct Mirror {
     is_deleting: bool,
 }
 
-impl Mirror {
+impl MirrorPod {
     pub fn of(pod: &Pod) -> Self {
-        Mirror {
+        MirrorPod {
             namespace: spec::namespace(pod).to_owned(),
             name: spec::name(pod).to_owned(),
             uid: spec::uid(pod).to_owned(),
@@ -57,19 +57,19 @@ impl Mirror {
 
 /// The static pods, and the objects that show them.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct View {
+pub struct MirrorView {
     /// Whether the objects in the API are known.
     pub is_known: bool,
     pub pods: Vec<StaticPod>,
-    pub mirrors: Vec<Mirror>,
+    pub mirrors: Vec<MirrorPod>,
 }
 
 /// The current view. Clones share it.
 #[derive(Clone, Default)]
-pub struct Views(Arc<watch::Sender<View>>);
+pub struct SharedMirrorView(Arc<watch::Sender<MirrorView>>);
 
-impl Views {
-    pub fn set(&self, view: View) {
+impl SharedMirrorView {
+    pub fn set(&self, view: MirrorView) {
         self.0.send_if_modified(|known| {
             let changed = *known != view;
             *known = view;
@@ -79,13 +79,13 @@ impl Views {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Action {
+enum MirrorAction {
     Create(Arc<Pod>),
-    Delete(Mirror),
+    Delete(MirrorPod),
 }
 
 /// Returns the changes that make the API show exactly the static pods of the node.
-fn plan(view: &View) -> Vec<Action> {
+fn plan(view: &MirrorView) -> Vec<MirrorAction> {
     if !view.is_known {
         return Vec::new();
     }
@@ -98,20 +98,20 @@ fn plan(view: &View) -> Vec<Action> {
         shown.ends || !view.pods.iter().any(|other| other.ends && same(other))
     };
     let first: Vec<&StaticPod> = view.pods.iter().filter(is_first).collect();
-    let is_right = |mirror: &Mirror| {
+    let is_right = |mirror: &MirrorPod| {
         let pod = first.iter().find(|shown| mirror.has_name_of(&shown.pod));
         !mirror.is_deleting && pod.is_some_and(|shown| spec::uid(&shown.pod) == mirror.of)
     };
-    let wrong = view.mirrors.iter().filter(|mirror| !is_right(mirror)).cloned().map(Action::Delete);
+    let wrong = view.mirrors.iter().filter(|mirror| !is_right(mirror)).cloned().map(MirrorAction::Delete);
     let is_missing = |shown: &&&StaticPod| {
         !shown.ends && !view.mirrors.iter().any(|mirror| mirror.has_name_of(&shown.pod))
     };
-    let missing = first.iter().filter(is_missing).map(|shown| Action::Create(Arc::clone(&shown.pod)));
+    let missing = first.iter().filter(is_missing).map(|shown| MirrorAction::Create(Arc::clone(&shown.pod)));
     wrong.chain(missing).collect()
 }
 
 /// Keeps the objects in the API up to date until `shutdown`.
-pub async fn run(shared: Arc<Shared>, views: Views, shutdown: CancellationToken) {
+pub async fn run(shared: Arc<AgentContext>, views: SharedMirrorView, shutdown: CancellationToken) {
     let mut changes = views.0.subscribe();
     loop {
         let actions = plan(&changes.borrow_and_update());
@@ -129,11 +129,11 @@ pub async fn run(shared: Arc<Shared>, views: Views, shutdown: CancellationToken)
     }
 }
 
-async fn execute(shared: &Shared, action: &Action) -> Result<(), kube::Error> {
-    let (client, pods) = (shared.objects.client(), Resource::of::<Pod>());
+async fn execute(shared: &AgentContext, action: &MirrorAction) -> Result<(), kube::Error> {
+    let (client, pods) = (shared.objects.client(), ResourceType::of::<Pod>());
     match action {
-        Action::Create(pod) => {
-            let node: Node = client.get(&Resource::of::<Node>(), "", &shared.options.node_name).await?;
+        MirrorAction::Create(pod) => {
+            let node: Node = client.get(&ResourceType::of::<Node>(), "", &shared.options.node_name).await?;
             let object = object(pod, &node).map_err(kube::Error::SerdeError)?;
             match client.create(&pods, (spec::namespace(pod), "", ""), &object).await {
                 // The watch delivers it.
@@ -141,7 +141,7 @@ async fn execute(shared: &Shared, action: &Action) -> Result<(), kube::Error> {
                 result => result.map(drop),
             }
         }
-        Action::Delete(mirror) => {
+        MirrorAction::Delete(mirror) => {
             let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::of(&mirror.uid) };
             match client.delete(&pods, &mirror.namespace, &mirror.name, &options).await {
                 Err(error) if failure::is_not_found(&error) || failure::is_conflict(&error) => Ok(()),
@@ -183,14 +183,14 @@ mod tests {
         };
         let shown =
             pods.split_whitespace().map(parse).map(|(pod, ends)| StaticPod { pod: Arc::new(pod), ends });
-        let mirror = |(pod, is_deleting)| Mirror { is_deleting, ..Mirror::of(&pod) };
+        let mirror = |(pod, is_deleting)| MirrorPod { is_deleting, ..MirrorPod::of(&pod) };
         let mirrors = mirrors.split_whitespace().map(parse).map(mirror).collect();
-        let actions = plan(&View { is_known: true, pods: shown.collect(), mirrors });
+        let actions = plan(&MirrorView { is_known: true, pods: shown.collect(), mirrors });
         let found: Vec<String> = actions
             .iter()
             .map(|action| match action {
-                Action::Create(pod) => format!("+{}", spec::uid(pod)),
-                Action::Delete(mirror) => format!("-{}", mirror.of),
+                MirrorAction::Create(pod) => format!("+{}", spec::uid(pod)),
+                MirrorAction::Delete(mirror) => format!("-{}", mirror.of),
             })
             .collect();
         assert_eq!(found.join(" "), expected, "{pods} | {mirrors:?}", mirrors = actions);
@@ -207,6 +207,6 @@ mod tests {
         check("a:1! a:2", "a:1", "");
         check("a:2", "a:1", "-1");
         check("a:1! a:2", "", "");
-        assert_eq!(plan(&View::default()), []);
+        assert_eq!(plan(&MirrorView::default()), []);
     }
 }

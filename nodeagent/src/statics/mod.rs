@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::shared::Shared;
+use crate::context::AgentContext;
 
 /// The static pods by their uid, which is the hash of their file.
 pub type Pods = BTreeMap<String, Arc<Pod>>;
@@ -26,7 +26,7 @@ pub struct Files(watch::Receiver<Option<Pods>>, watch::Receiver<Pods>);
 
 impl Files {
     /// Follows the directory in the settings until `shutdown`.
-    pub fn follow(shared: &Shared, added: watch::Receiver<Pods>, shutdown: &CancellationToken) -> Self {
+    pub fn follow(shared: &AgentContext, added: watch::Receiver<Pods>, shutdown: &CancellationToken) -> Self {
         let Some(path) = shared.options.kubelet.static_pod_path.clone() else {
             return Files(watch::channel(Some(Pods::new())).1, added);
         };

@@ -3,21 +3,21 @@
 //! Upstream: `github.com/google/cadvisor/metrics`.
 
 use k8s_openapi::api::core::v1::Pod;
-use values::metrics::Text;
+use values::metrics::MetricsPage;
 
-use super::cgroup::{Cpu, Disk, Files, Memory};
-use super::measure::{CgroupUsage, MACHINE, Source};
-use super::network::{self, Traffic};
+use super::cgroup::{CgroupFiles, CpuStats, DiskIoStats, MemoryStats};
+use super::measure::{CgroupUsage, MACHINE, UsageSource};
+use super::network::{self, InterfaceStats};
 use super::whole;
 use crate::model::spec;
 
 /// What the page says about one cgroup.
 #[derive(Default)]
-struct Row {
+struct CadvisorRow {
     labels: String,
-    cpu: Cpu,
-    memory: Memory,
-    disks: Vec<Disk>,
+    cpu: CpuStats,
+    memory: MemoryStats,
+    disks: Vec<DiskIoStats>,
     tasks: Option<u64>,
     cpu_quota: Option<u64>,
     cpu_period: Option<u64>,
@@ -26,10 +26,10 @@ struct Row {
     started: Option<f64>,
 }
 
-type Value<T> = fn(&T) -> Option<f64>;
+type CadvisorMetricFn<T> = fn(&T) -> Option<f64>;
 
 /// Name, kind, description and value.
-const OF_CGROUP: [(&str, &str, &str, Value<Row>); 18] = [
+const OF_CGROUP: [(&str, &str, &str, CadvisorMetricFn<CadvisorRow>); 18] = [
     ("cpu_cfs_periods_total", "counter", "Periods with a CPU limit.", |row| some(row.cpu.periods)),
     ("cpu_cfs_throttled_periods_total", "counter", "Periods that reached the CPU limit.", |row| {
         some(row.cpu.throttled)
@@ -58,7 +58,7 @@ const OF_CGROUP: [(&str, &str, &str, Value<Row>); 18] = [
     // The other metrics of the CPU have no label `cpu`.
     ("cpu_usage_seconds_total", "counter", "CPU time.", |row| seconds(row.cpu.total)),
 ];
-const OF_DISK: [(&str, Value<Disk>); 4] = [
+const OF_DISK: [(&str, CadvisorMetricFn<DiskIoStats>); 4] = [
     ("fs_reads_bytes_total", |disk| some(disk.read_bytes)),
     ("fs_writes_bytes_total", |disk| some(disk.write_bytes)),
     ("fs_reads_total", |disk| some(disk.reads)),
@@ -87,7 +87,7 @@ fn seconds(nanoseconds: u64) -> Option<f64> {
 }
 
 /// Writes the usage of the machine, of the pods with a running sandbox, and of their running containers.
-pub fn write(source: &Source<'_>, out: &mut Text) {
+pub fn write(source: &UsageSource<'_>, out: &mut MetricsPage) {
     let snapshot = source.read(jiff::Timestamp::now());
     let mut rows = vec![row(source, &snapshot.machine, labels("", MACHINE, "", "", None))];
     let mut networks = Vec::new();
@@ -99,7 +99,7 @@ pub fn write(source: &Source<'_>, out: &mut Text) {
             let path = measured.path.as_deref().unwrap_or_default();
             let labels = labels(name, path, image, id, Some(usage.pod));
             let started = container.started.unwrap_or(container.created).as_duration().as_secs_f64();
-            rows.push(Row { started: Some(started), ..row(source, measured, labels) });
+            rows.push(CadvisorRow { started: Some(started), ..row(source, measured, labels) });
         }
         let sandbox = usage.observed.sandboxes.iter().find(|sandbox| sandbox.ready);
         if let Some(sandbox) = sandbox.filter(|_| !spec::host_network(usage.pod)) {
@@ -121,11 +121,11 @@ fn labels(container: &str, id: &str, image: &str, name: &str, pod: Option<&Pod>)
     )
 }
 
-fn row(source: &Source<'_>, measured: &CgroupUsage, labels: String) -> Row {
+fn row(source: &UsageSource<'_>, measured: &CgroupUsage, labels: String) -> CadvisorRow {
     let locate = |controller: &str| source.cgroups.directory(controller, measured.path.as_deref()?);
-    let files = Files(&locate);
+    let files = CgroupFiles(&locate);
     let (cpu_quota, cpu_period, cpu_shares) = files.cpu_limit();
-    Row {
+    CadvisorRow {
         labels,
         cpu: measured.cpu.unwrap_or_default(),
         memory: measured.memory.unwrap_or_default(),
@@ -138,7 +138,7 @@ fn row(source: &Source<'_>, measured: &CgroupUsage, labels: String) -> Row {
     }
 }
 
-fn write_rows(rows: &[Row], out: &mut Text) {
+fn write_rows(rows: &[CadvisorRow], out: &mut MetricsPage) {
     for (name, kind, help, value) in OF_CGROUP {
         let first = if name == "cpu_usage_seconds_total" { "cpu=\"total\"," } else { "" };
         let name = format!("container_{name}");
@@ -169,7 +169,7 @@ fn write_rows(rows: &[Row], out: &mut Text) {
     }
 }
 
-fn write_networks(networks: &[(String, Traffic)], out: &mut Text) {
+fn write_networks(networks: &[(String, InterfaceStats)], out: &mut MetricsPage) {
     for (name, column) in OF_NETWORK {
         let name = format!("container_{name}");
         out.family(&name, "counter", "Traffic of a pod.");
@@ -189,20 +189,20 @@ fn device_name(numbers: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Fixture, pod};
-    use super::super::rates::Rates;
+    use super::super::fixture::{CgroupFixture, pod};
+    use super::super::rates::CpuRates;
     use super::*;
-    use crate::cgroups::Driver;
+    use crate::cgroups::CgroupDriver;
 
     #[test]
     fn the_page_has_the_metrics_that_dashboards_read() {
-        let fixture = Fixture::new(Driver::Cgroupfs);
+        let fixture = CgroupFixture::new(CgroupDriver::Cgroupfs);
         let path = "/kubepods/besteffort/podu";
         fixture.add(path, 2_000_000, 1100);
         fixture.add(&format!("{path}/id-a"), 1_500_000, 1000);
-        let (pods, rates) = ([pod()], Rates::default());
-        let mut out = Text::default();
-        write(&Source { cgroups: &fixture.cgroups, pods: &pods, rates: &rates }, &mut out);
+        let (pods, rates) = ([pod()], CpuRates::default());
+        let mut out = MetricsPage::default();
+        write(&UsageSource { cgroups: &fixture.cgroups, pods: &pods, rates: &rates }, &mut out);
         let text = out.into_string();
         for name in OF_CGROUP.map(|(name, ..)| name) {
             assert_eq!(text.matches(&format!("# TYPE container_{name} ")).count(), 1, "{name}");

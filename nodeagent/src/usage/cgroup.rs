@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 /// The files of a cgroup. The function finds its directory in the hierarchy of a controller.
-pub struct Files<'a>(pub &'a dyn Fn(&str) -> Option<PathBuf>);
+pub struct CgroupFiles<'a>(pub &'a dyn Fn(&str) -> Option<PathBuf>);
 
 /// CPU time. All durations are in nanoseconds.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Cpu {
+pub struct CpuStats {
     pub total: u64,
     pub user: u64,
     pub system: u64,
@@ -19,7 +19,7 @@ pub struct Cpu {
 
 /// Memory in bytes.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Memory {
+pub struct MemoryStats {
     pub used: u64,
     /// Without the file cache that the kernel can free first.
     pub working_set: u64,
@@ -35,7 +35,7 @@ pub struct Memory {
 
 /// What a cgroup has read from a disk and written to it.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Disk {
+pub struct DiskIoStats {
     /// Major and minor number.
     pub device: String,
     pub read_bytes: u64,
@@ -46,7 +46,7 @@ pub struct Disk {
 
 /// A line of a pressure file: how long tasks waited for a resource.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
-pub struct Stall {
+pub struct PsiLine {
     /// Nanoseconds.
     pub total: u64,
     /// Percentages over 10, 60 and 300 seconds.
@@ -55,14 +55,14 @@ pub struct Stall {
 
 /// Pressure on a resource, with cgroup v2 only.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
-pub struct Pressure {
+pub struct PsiStats {
     /// At least one task waited.
-    pub some: Stall,
+    pub some: PsiLine,
     /// All tasks waited.
-    pub full: Stall,
+    pub full: PsiLine,
 }
 
-impl Files<'_> {
+impl CgroupFiles<'_> {
     fn text(&self, controller: &str, file: &str) -> String {
         let path = (self.0)(controller).map(|directory| directory.join(file));
         path.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default()
@@ -86,14 +86,14 @@ impl Files<'_> {
     }
 
     /// CPU time, if the cgroup exists.
-    pub fn cpu(&self) -> Option<Cpu> {
+    pub fn cpu(&self) -> Option<CpuStats> {
         let text = self.text("cpu", "cpu.stat");
         let of = |name: &str| field(&text, name);
         let periods = of("nr_periods").unwrap_or_default();
         let throttled = of("nr_throttled").unwrap_or_default();
         if let Some(total) = of("usage_usec") {
             let nanoseconds = |name: &str| of(name).unwrap_or_default() * 1000;
-            return Some(Cpu {
+            return Some(CpuStats {
                 total: total * 1000,
                 user: nanoseconds("user_usec"),
                 system: nanoseconds("system_usec"),
@@ -102,7 +102,7 @@ impl Files<'_> {
                 throttled_time: nanoseconds("throttled_usec"),
             });
         }
-        Some(Cpu {
+        Some(CpuStats {
             total: self.number("cpuacct", "cpuacct.usage")?,
             user: self.number("cpuacct", "cpuacct.usage_user").unwrap_or_default(),
             system: self.number("cpuacct", "cpuacct.usage_sys").unwrap_or_default(),
@@ -113,7 +113,7 @@ impl Files<'_> {
     }
 
     /// Memory, if the cgroup exists.
-    pub fn memory(&self) -> Option<Memory> {
+    pub fn memory(&self) -> Option<MemoryStats> {
         let used = self.number("memory", "memory.current");
         let is_v2 = used.is_some();
         let used = used.or_else(|| self.number("memory", "memory.usage_in_bytes"))?;
@@ -124,7 +124,7 @@ impl Files<'_> {
             value.unwrap_or_default()
         };
         let swap = self.number("memory", "memory.swap.current");
-        Some(Memory {
+        Some(MemoryStats {
             used,
             working_set: used.saturating_sub(of("inactive_file", "inactive_file")),
             rss: of("anon", "rss"),
@@ -140,8 +140,8 @@ impl Files<'_> {
         })
     }
 
-    pub fn disks(&self) -> Vec<Disk> {
-        let mut disks: Vec<Disk> = self.text("io", "io.stat").lines().filter_map(disk_v2).collect();
+    pub fn disks(&self) -> Vec<DiskIoStats> {
+        let mut disks: Vec<DiskIoStats> = self.text("io", "io.stat").lines().filter_map(disk_v2).collect();
         for (file, is_bytes) in [("io_service_bytes", true), ("io_serviced", false)] {
             let lines = self.text("blkio", &format!("blkio.throttle.{file}"));
             lines.lines().for_each(|line| add_disk_v1(&mut disks, line, is_bytes));
@@ -168,10 +168,10 @@ impl Files<'_> {
     }
 
     /// Pressure on `cpu`, `memory` or `io`.
-    pub fn pressure(&self, resource: &str) -> Option<Pressure> {
+    pub fn pressure(&self, resource: &str) -> Option<PsiStats> {
         let text = self.text(resource, &format!("{resource}.pressure"));
         let stall = |name: &str| text.lines().find_map(|line| stall(line.strip_prefix(name)?));
-        Some(Pressure { some: stall("some ")?, full: stall("full ").unwrap_or_default() })
+        Some(PsiStats { some: stall("some ")?, full: stall("full ").unwrap_or_default() })
     }
 }
 
@@ -182,21 +182,21 @@ pub fn field(text: &str, name: &str) -> Option<u64> {
 }
 
 /// Parses `avg10=0.00 avg60=0.00 avg300=0.00 total=0`.
-fn stall(line: &str) -> Option<Stall> {
+fn stall(line: &str) -> Option<PsiLine> {
     let value = |name: &str| line.split(' ').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
     let average = |name: &str| value(name).and_then(|text| text.parse().ok()).unwrap_or_default();
     let total: u64 = value("total")?.parse().ok()?;
-    Some(Stall { total: total * 1000, averages: ["avg10", "avg60", "avg300"].map(average) })
+    Some(PsiLine { total: total * 1000, averages: ["avg10", "avg60", "avg300"].map(average) })
 }
 
 /// Parses a line such as `8:0 rbytes=1 wbytes=2 rios=3 wios=4`.
-fn disk_v2(line: &str) -> Option<Disk> {
+fn disk_v2(line: &str) -> Option<DiskIoStats> {
     let (device, rest) = line.split_once(' ')?;
     let value = |name: &str| {
         let found = rest.split_whitespace().find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
         found.and_then(|text| text.parse().ok()).unwrap_or_default()
     };
-    Some(Disk {
+    Some(DiskIoStats {
         device: device.to_owned(),
         read_bytes: value("rbytes"),
         write_bytes: value("wbytes"),
@@ -206,7 +206,7 @@ fn disk_v2(line: &str) -> Option<Disk> {
 }
 
 /// Adds a line such as `8:0 Read 1`.
-fn add_disk_v1(disks: &mut Vec<Disk>, line: &str, is_bytes: bool) {
+fn add_disk_v1(disks: &mut Vec<DiskIoStats>, line: &str, is_bytes: bool) {
     let mut words = line.split_whitespace();
     let (Some(device), Some(what), Some(Ok(value))) =
         (words.next(), words.next(), words.next().map(str::parse::<u64>))
@@ -214,7 +214,7 @@ fn add_disk_v1(disks: &mut Vec<Disk>, line: &str, is_bytes: bool) {
         return;
     };
     let at = disks.iter().position(|disk| disk.device == device).unwrap_or_else(|| {
-        disks.push(Disk { device: device.to_owned(), ..Disk::default() });
+        disks.push(DiskIoStats { device: device.to_owned(), ..DiskIoStats::default() });
         disks.len() - 1
     });
     let disk = &mut disks[at];
@@ -231,7 +231,7 @@ fn add_disk_v1(disks: &mut Vec<Disk>, line: &str, is_bytes: bool) {
 mod tests {
     use super::*;
 
-    type Read = (Option<Cpu>, Option<Memory>, Vec<Disk>);
+    type Read = (Option<CpuStats>, Option<MemoryStats>, Vec<DiskIoStats>);
 
     fn read(files: &[(&str, &str)]) -> Read {
         let folder = tempfile::tempdir().expect("a temporary directory");
@@ -239,14 +239,14 @@ mod tests {
             std::fs::write(folder.path().join(name), text).expect("written");
         }
         let locate = |_: &str| Some(folder.path().to_owned());
-        let files = Files(&locate);
+        let files = CgroupFiles(&locate);
         assert_eq!(files.cpu_time(), files.cpu().map(|cpu| cpu.total));
         (files.cpu(), files.memory(), files.disks())
     }
 
     #[test]
     fn both_versions_of_cgroups_give_the_same() {
-        let cpu = Cpu {
+        let cpu = CpuStats {
             total: 1_500_000_000,
             user: 1_000_000_000,
             system: 500_000_000,
@@ -254,7 +254,7 @@ mod tests {
             throttled: 3,
             throttled_time: 2000,
         };
-        let memory = Memory {
+        let memory = MemoryStats {
             used: 1000,
             working_set: 900,
             rss: 300,
@@ -266,7 +266,7 @@ mod tests {
             limit: Some(4096),
             swap_limit: None,
         };
-        let disk = Disk { device: "8:0".into(), read_bytes: 10, write_bytes: 20, reads: 1, writes: 2 };
+        let disk = DiskIoStats { device: "8:0".into(), read_bytes: 10, write_bytes: 20, reads: 1, writes: 2 };
         let want = (Some(cpu), Some(memory), vec![disk]);
         let v2 = read(&[
             (
@@ -309,7 +309,7 @@ mod tests {
     #[test]
     fn pressure_has_percentages_and_a_total() {
         let line = "avg10=1.50 avg60=0.25 avg300=0.00 total=3";
-        assert_eq!(stall(line), Some(Stall { total: 3000, averages: [1.5, 0.25, 0.0] }));
+        assert_eq!(stall(line), Some(PsiLine { total: 3000, averages: [1.5, 0.25, 0.0] }));
         assert_eq!(stall(""), None);
     }
 }

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 
-use crate::tree::{self, Visitor, WalkEntry};
+use crate::tree::{self, WalkEntry, WalkVisitor};
 
 /// How long the size of a directory is reused; upstream's period.
 const KEPT: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const FILES_MAX: u64 = 200_000;
 
 /// A file system.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct FileSystem {
+pub struct FsStats {
     pub capacity: u64,
     pub available: u64,
     pub used: u64,
@@ -29,7 +29,7 @@ pub struct FileSystem {
 
 /// What a directory or a container occupies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Size {
+pub struct DiskUsage {
     pub bytes: u64,
     pub inodes: u64,
 }
@@ -37,21 +37,21 @@ pub struct Size {
 /// A built-in volume that is a plain directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeUse {
-    pub used: Size,
+    pub used: DiskUsage,
     /// The size of the volume in bytes, if it is known.
     pub size: Option<u64>,
 }
 
-impl Size {
-    pub fn plus(self, other: Size) -> Size {
-        Size { bytes: self.bytes + other.bytes, inodes: self.inodes + other.inodes }
+impl DiskUsage {
+    pub fn plus(self, other: DiskUsage) -> DiskUsage {
+        DiskUsage { bytes: self.bytes + other.bytes, inodes: self.inodes + other.inodes }
     }
 }
 
 /// The file system that contains the path.
-pub fn file_system(path: &Path) -> Option<FileSystem> {
+pub fn file_system(path: &Path) -> Option<FsStats> {
     let stat = rustix::fs::statvfs(path).ok()?;
-    Some(FileSystem {
+    Some(FsStats {
         capacity: stat.f_blocks * stat.f_frsize,
         available: stat.f_bavail * stat.f_frsize,
         used: stat.f_blocks.saturating_sub(stat.f_bfree) * stat.f_frsize,
@@ -62,40 +62,40 @@ pub fn file_system(path: &Path) -> Option<FileSystem> {
 
 /// The sizes of directories that were counted recently.
 #[derive(Debug, Default)]
-pub struct Sizes {
-    counted: Mutex<BTreeMap<PathBuf, (Instant, Option<Size>)>>,
+pub struct DiskUsageCache {
+    counted: Mutex<BTreeMap<PathBuf, (Instant, Option<DiskUsage>)>>,
     /// What storage drivers have said about their volumes.
-    reported: Mutex<BTreeMap<PathBuf, (Instant, FileSystem)>>,
-    volumes: Mutex<Option<Arc<BTreeMap<VolumeCopy, VolumeUse>>>>,
+    reported: Mutex<BTreeMap<PathBuf, (Instant, FsStats)>>,
+    volumes: Mutex<Option<Arc<BTreeMap<Dataset, VolumeUse>>>>,
 }
 
-impl Sizes {
+impl DiskUsageCache {
     /// Stores the use of all built-in volumes that are directories.
-    pub fn set_volumes(&self, volumes: BTreeMap<VolumeCopy, VolumeUse>) {
+    pub fn set_volumes(&self, volumes: BTreeMap<Dataset, VolumeUse>) {
         *self.volumes.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(volumes));
     }
 
     /// The use of the built-in volumes that are directories; `None` until all have been measured.
-    pub fn volumes(&self) -> Option<Arc<BTreeMap<VolumeCopy, VolumeUse>>> {
+    pub fn volumes(&self) -> Option<Arc<BTreeMap<Dataset, VolumeUse>>> {
         self.volumes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Stores the figures that a storage driver has given for the volume at `path`.
-    pub fn report(&self, path: &Path, figures: FileSystem, now: Instant) {
+    pub fn report(&self, path: &Path, figures: FsStats, now: Instant) {
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         reported.retain(|_, (at, _)| now.duration_since(*at) < REPORT_KEPT);
         reported.insert(path.to_owned(), (now, figures));
     }
 
     /// The recent figures of a storage driver for the volume at `path`.
-    pub fn reported(&self, path: &Path, now: Instant) -> Option<FileSystem> {
+    pub fn reported(&self, path: &Path, now: Instant) -> Option<FsStats> {
         let (at, figures) = *self.reported.lock().unwrap_or_else(PoisonError::into_inner).get(path)?;
         (now.duration_since(at) < REPORT_KEPT).then_some(figures)
     }
 
     /// The size of a directory without other file systems that are mounted below it; `None` if it does not exist or has too
     /// many files.
-    pub fn of(&self, directory: &Path, now: Instant) -> Option<Size> {
+    pub fn of(&self, directory: &Path, now: Instant) -> Option<DiskUsage> {
         let is_recent = |at: Instant| now.duration_since(at) < KEPT;
         if let Some((at, size)) = self.counted.lock().unwrap_or_else(PoisonError::into_inner).get(directory)
             && is_recent(*at)
@@ -112,26 +112,26 @@ impl Sizes {
 
 /// The size of a file or a directory now. The error has what was counted until then; a directory with more than `files_max`
 /// files is one.
-pub fn count(directory: &Path, files_max: u64) -> Result<Size, (Size, io::Error)> {
-    let mut counter = Counter { size: Size::default(), device: None, files_max };
+pub fn count(directory: &Path, files_max: u64) -> Result<DiskUsage, (DiskUsage, io::Error)> {
+    let mut counter = DiskUsageCounter { size: DiskUsage::default(), device: None, files_max };
     let walked = tree::walk(directory, &mut counter);
     walked.map(|()| counter.size).map_err(|error| (counter.size, error))
 }
 
-struct Counter {
-    size: Size,
+struct DiskUsageCounter {
+    size: DiskUsage,
     device: Option<u64>,
     files_max: u64,
 }
 
-impl Visitor for Counter {
+impl WalkVisitor for DiskUsageCounter {
     fn enter(&mut self, found: &WalkEntry<'_>) -> io::Result<bool> {
         // In an overlay of two file systems, the files have other device numbers than their directories.
         let is_directory = rustix::fs::FileType::from_raw_mode(found.stat.st_mode).is_dir();
         if *self.device.get_or_insert(found.stat.st_dev) != found.stat.st_dev && is_directory {
             return Ok(false);
         }
-        self.size = self.size.plus(Size { bytes: found.stat.st_blocks.unsigned_abs() * 512, inodes: 1 });
+        self.size = self.size.plus(DiskUsage { bytes: found.stat.st_blocks.unsigned_abs() * 512, inodes: 1 });
         if self.size.inodes > self.files_max { Err(io::Error::other("too many files")) } else { Ok(true) }
     }
 }
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn a_size_is_reused_for_a_minute() {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let (sizes, now) = (Sizes::default(), Instant::now());
+        let (sizes, now) = (DiskUsageCache::default(), Instant::now());
         std::fs::create_dir(folder.path().join("a")).expect("created");
         std::fs::write(folder.path().join("a/b"), [1; 5000]).expect("written");
         let first = sizes.of(folder.path(), now).expect("a size");

@@ -1,10 +1,10 @@
 //! Facts about the machine that its root cgroup does not have.
 
-use super::cgroup::{Cpu, Memory, field};
+use super::cgroup::{CpuStats, MemoryStats, field};
 use jiff::Timestamp;
 
 /// Memory of the machine. The root of cgroup v2 does not report it.
-pub fn memory() -> Option<Memory> {
+pub fn memory() -> Option<MemoryStats> {
     parse_memory(&std::fs::read_to_string("/proc/meminfo").ok()?)
 }
 
@@ -18,7 +18,7 @@ fn bytes(text: &str, name: &str) -> Option<u64> {
     line.trim().trim_end_matches("kB").trim().parse::<u64>().ok().map(|kib| kib * 1024)
 }
 
-fn parse_memory(text: &str) -> Option<Memory> {
+fn parse_memory(text: &str) -> Option<MemoryStats> {
     let of = |name: &str| bytes(text, name);
     let value = |name: &str| of(name).unwrap_or_default();
 
@@ -27,7 +27,7 @@ fn parse_memory(text: &str) -> Option<Memory> {
     let cache = value("Cached") + value("Buffers") + value("SwapCached");
     let used = rss + cache;
 
-    Some(Memory {
+    Some(MemoryStats {
         used,
         working_set: used.saturating_sub(value("Inactive(file)")),
         rss,
@@ -35,16 +35,16 @@ fn parse_memory(text: &str) -> Option<Memory> {
         mapped: value("Mapped"),
         swap: value("SwapTotal").saturating_sub(value("SwapFree")),
         swap_limit: of("SwapTotal"),
-        ..Memory::default()
+        ..MemoryStats::default()
     })
 }
 
 /// CPU time of the machine, for kernels whose root cgroup does not report it.
-pub fn cpu() -> Option<Cpu> {
+pub fn cpu() -> Option<CpuStats> {
     parse_cpu(&std::fs::read_to_string("/proc/stat").ok()?)
 }
 
-fn parse_cpu(text: &str) -> Option<Cpu> {
+fn parse_cpu(text: &str) -> Option<CpuStats> {
     /// The kernel reports these times in hundredths of a second on every architecture.
     const TICK: u64 = 10_000_000;
     let times: Vec<u64> =
@@ -52,7 +52,7 @@ fn parse_cpu(text: &str) -> Option<Cpu> {
     let of = |columns: &[usize]| columns.iter().filter_map(|at| times.get(*at)).sum::<u64>() * TICK;
     // user, nice, system, idle, iowait, irq, softirq, steal
     let (user, system) = (of(&[0, 1]), of(&[2, 5, 6]));
-    Some(Cpu { total: user + system, user, system, ..Cpu::default() })
+    Some(CpuStats { total: user + system, user, system, ..CpuStats::default() })
 }
 
 /// The time at which the machine started.

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::cgroup::{Cpu, Files, Memory, Pressure};
+use super::cgroup::{CgroupFiles, CpuStats, MemoryStats, PsiStats};
 use super::machine;
-use super::rates::Rates;
+use super::rates::CpuRates;
 use crate::cgroups::Cgroups;
-use crate::model::observed::{Container, Observed};
+use crate::model::observed::{ObservedContainer, RuntimePod};
 
 /// The cgroup of the machine.
 pub const MACHINE: &str = "/";
 
 /// Where the usage is read.
 #[derive(Clone, Copy)]
-pub struct Source<'a> {
+pub struct UsageSource<'a> {
     pub cgroups: &'a Cgroups,
-    pub pods: &'a [(Arc<Pod>, Arc<Observed>)],
-    pub rates: &'a Rates,
+    pub pods: &'a [(Arc<Pod>, Arc<RuntimePod>)],
+    pub rates: &'a CpuRates,
 }
 
 /// Usage of one cgroup.
@@ -27,27 +27,27 @@ pub struct Source<'a> {
 pub struct CgroupUsage {
     /// Path of the cgroup; `None` if the agent creates no cgroups, so that nothing is known.
     pub path: Option<String>,
-    pub cpu: Option<Cpu>,
+    pub cpu: Option<CpuStats>,
     /// Recent CPU usage in nanoseconds per second.
     pub nano_cores: Option<u64>,
-    pub memory: Option<Memory>,
+    pub memory: Option<MemoryStats>,
     /// Pressure on CPU, memory and disks.
-    pub pressure: [Option<Pressure>; 3],
+    pub pressure: [Option<PsiStats>; 3],
 }
 
 /// Usage of a pod with a running sandbox.
 #[derive(Debug)]
 pub struct PodUsage<'a> {
     pub pod: &'a Pod,
-    pub observed: &'a Observed,
+    pub observed: &'a RuntimePod,
     pub total: CgroupUsage,
     /// The running containers.
-    pub containers: Vec<(&'a Container, CgroupUsage)>,
+    pub containers: Vec<(&'a ObservedContainer, CgroupUsage)>,
 }
 
 /// Usage of the node.
 #[derive(Debug)]
-pub struct Snapshot<'a> {
+pub struct UsageSample<'a> {
     pub at: Timestamp,
     pub machine: CgroupUsage,
     /// All pods together.
@@ -55,14 +55,14 @@ pub struct Snapshot<'a> {
     pub pods: Vec<PodUsage<'a>>,
 }
 
-impl<'a> Source<'a> {
+impl<'a> UsageSource<'a> {
     /// The same source, or one for the totals of the node only.
     pub fn with_pods(self, with_pods: bool) -> Self {
-        Source { pods: if with_pods { self.pods } else { &[] }, ..self }
+        UsageSource { pods: if with_pods { self.pods } else { &[] }, ..self }
     }
 
     /// Reads the usage.
-    pub fn read(&self, now: Timestamp) -> Snapshot<'a> {
+    pub fn read(&self, now: Timestamp) -> UsageSample<'a> {
         let mut machine = self.cgroup(Some(MACHINE.to_owned()));
         machine.cpu = machine.cpu.or_else(machine::cpu);
         machine.memory = machine.memory.or_else(machine::memory);
@@ -75,10 +75,10 @@ impl<'a> Source<'a> {
             pod,
             observed,
         });
-        Snapshot { at: now, machine, all: self.cgroup(self.cgroups.all()), pods: pods.collect() }
+        UsageSample { at: now, machine, all: self.cgroup(self.cgroups.all()), pods: pods.collect() }
     }
 
-    /// The CPU times of the cgroups that [`Source::read`] reads.
+    /// The CPU times of the cgroups that [`UsageSource::read`] reads.
     pub fn cpu_times(&self) -> Vec<(String, u64)> {
         let mut paths = vec![MACHINE.to_owned()];
         paths.extend(self.cgroups.all());
@@ -89,7 +89,7 @@ impl<'a> Source<'a> {
             paths.extend(self.cgroups.pod(pod));
         }
         let read = |path: String| {
-            let time = Files(&|controller| self.cgroups.directory(controller, &path)).cpu_time();
+            let time = CgroupFiles(&|controller| self.cgroups.directory(controller, &path)).cpu_time();
             let time = time.or_else(|| machine::cpu().filter(|_| path == MACHINE).map(|cpu| cpu.total))?;
             Some((path, time))
         };
@@ -97,8 +97,8 @@ impl<'a> Source<'a> {
     }
 
     /// The pods with a running sandbox.
-    fn running(&self) -> impl Iterator<Item = (&'a Pod, &'a Observed)> + use<'a> {
-        let is_running = |observed: &Observed| observed.sandboxes.iter().any(|sandbox| sandbox.ready);
+    fn running(&self) -> impl Iterator<Item = (&'a Pod, &'a RuntimePod)> + use<'a> {
+        let is_running = |observed: &RuntimePod| observed.sandboxes.iter().any(|sandbox| sandbox.ready);
         let running = self.pods.iter().filter(move |(_, observed)| is_running(observed));
         running.map(|(pod, observed)| (pod.as_ref(), observed.as_ref()))
     }
@@ -106,7 +106,7 @@ impl<'a> Source<'a> {
     fn cgroup(&self, path: Option<String>) -> CgroupUsage {
         let Some(path) = path else { return CgroupUsage::default() };
         let locate = |controller: &str| self.cgroups.directory(controller, &path);
-        let files = Files(&locate);
+        let files = CgroupFiles(&locate);
         let (cpu, memory) = (files.cpu(), files.memory());
         let pressure = ["cpu", "memory", "io"].map(|resource| files.pressure(resource));
         CgroupUsage { cpu, memory, nano_cores: self.rates.of(&path), pressure, path: Some(path) }
@@ -115,24 +115,29 @@ impl<'a> Source<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Fixture, pod};
+    use super::super::fixture::{CgroupFixture, pod};
     use super::*;
-    use crate::cgroups::Driver;
+    use crate::cgroups::CgroupDriver;
 
     #[test]
     fn usage_is_read_where_the_driver_creates_cgroups() {
         let slice = "/kubepods.slice/kubepods-besteffort.slice/kubepods-besteffort-podu.slice";
         let cases = [
-            (Driver::Cgroupfs, "/kubepods", "/kubepods/besteffort/podu", "/kubepods/besteffort/podu/id-a"),
-            (Driver::Systemd, "/kubepods.slice", slice, &*format!("{slice}/cri-containerd-id-a.scope")),
+            (
+                CgroupDriver::Cgroupfs,
+                "/kubepods",
+                "/kubepods/besteffort/podu",
+                "/kubepods/besteffort/podu/id-a",
+            ),
+            (CgroupDriver::Systemd, "/kubepods.slice", slice, &*format!("{slice}/cri-containerd-id-a.scope")),
         ];
         for (driver, all, of_pod, of_container) in cases {
-            let fixture = Fixture::new(driver);
+            let fixture = CgroupFixture::new(driver);
             for (path, cpu) in [(all, 3), (of_pod, 2), (of_container, 1)] {
                 fixture.add(path, cpu, 1000);
             }
-            let (pods, rates) = ([pod()], Rates::default());
-            let source = Source { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
+            let (pods, rates) = ([pod()], CpuRates::default());
+            let source = UsageSource { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
             let snapshot = source.read(Timestamp::UNIX_EPOCH);
             let [usage] = snapshot.pods.as_slice() else { panic!("one pod") };
             let measured = [&snapshot.all, &usage.total, &usage.containers[0].1];

@@ -29,24 +29,24 @@ pub mod fixture {
     use json_tree::json;
     use k8s_openapi::api::core::v1::Pod;
 
-    use crate::Options;
-    use crate::cgroups::{Cgroups, Driver};
+    use crate::AgentOptions;
+    use crate::cgroups::{CgroupDriver, Cgroups};
     use crate::host::facts::HostFacts;
-    use crate::model::observed::{Container, Observed, Sandbox, State};
+    use crate::model::observed::{ObservedContainer, ObservedSandbox, RuntimeContainerState, RuntimePod};
 
     /// The directory, and the cgroups in it as the agent finds them.
-    pub struct Fixture {
+    pub struct CgroupFixture {
         mount: tempfile::TempDir,
         pub cgroups: Cgroups,
     }
 
-    impl Fixture {
-        pub fn new(driver: Driver) -> Self {
+    impl CgroupFixture {
+        pub fn new(driver: CgroupDriver) -> Self {
             let mount = tempfile::tempdir().expect("a temporary directory");
             std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory pids").expect("written");
-            let options = Options::new("n", [10, 0, 0, 1].into());
+            let options = AgentOptions::new("n", [10, 0, 0, 1].into());
             let cgroups = Cgroups::below(mount.path(), HostFacts::default().cgroup_config(&options), driver);
-            Fixture { mount, cgroups }
+            CgroupFixture { mount, cgroups }
         }
 
         /// Adds a cgroup that has used `cpu` microseconds and uses `memory` bytes, of which 100 are inactive.
@@ -63,11 +63,11 @@ pub mod fixture {
     }
 
     /// A pod `web` with the running container `a` and the ended container `b`. Its cgroup is `/kubepods/besteffort/podu`.
-    pub fn pod() -> (Arc<Pod>, Arc<Observed>) {
+    pub fn pod() -> (Arc<Pod>, Arc<RuntimePod>) {
         let pod = json!({"metadata": {"name": "web", "namespace": "shop", "uid": "u"},
             "spec": {"containers": [{"name": "a"}, {"name": "b"}]}});
         let time = "2026-07-01T10:00:00Z".parse().expect("a time");
-        let container = |name: &str, state| Container {
+        let container = |name: &str, state| ObservedContainer {
             id: format!("id-{name}"),
             name: name.to_owned(),
             sandbox: "s".into(),
@@ -86,9 +86,13 @@ pub mod fixture {
             log_path: String::new(),
             has_recursive_mounts: false,
         };
-        let sandbox = Sandbox { id: "s".into(), attempt: 0, ready: true, created: time, ips: Vec::new() };
-        let containers = vec![container("a", State::Running), container("b", State::Exited)];
+        let sandbox =
+            ObservedSandbox { id: "s".into(), attempt: 0, ready: true, created: time, ips: Vec::new() };
+        let containers = vec![
+            container("a", RuntimeContainerState::Running),
+            container("b", RuntimeContainerState::Exited),
+        ];
         let pod = json_tree::from_value(pod).expect("a pod");
-        (Arc::new(pod), Arc::new(Observed { sandboxes: vec![sandbox], containers }))
+        (Arc::new(pod), Arc::new(RuntimePod { sandboxes: vec![sandbox], containers }))
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
-use super::disk::{FileSystem, file_system};
+use super::disk::{FsStats, file_system};
 
 /// How long a request waits for a new answer. Each volume whose server has just gone away delays one request by this time.
 const WAIT_MAX: Duration = Duration::from_millis(250);
@@ -17,18 +17,18 @@ const KEPT: Duration = Duration::from_mins(3);
 
 /// The last answers of mounted file systems, by path. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Mounted(Arc<Mutex<BTreeMap<PathBuf, Reading>>>);
+pub struct MountStatsCache(Arc<Mutex<BTreeMap<PathBuf, MountReading>>>);
 
 #[derive(Debug, Default)]
-struct Reading {
+struct MountReading {
     /// Whether a thread waits for the file system.
     is_pending: bool,
-    last: Option<(Instant, FileSystem)>,
+    last: Option<(Instant, FsStats)>,
 }
 
-impl Mounted {
+impl MountStatsCache {
     /// The file system of a directory; `None` if the path is no directory, or if it has not answered recently.
-    pub fn of(&self, path: &Path, now: Instant) -> Option<FileSystem> {
+    pub fn of(&self, path: &Path, now: Instant) -> Option<FsStats> {
         self.ask(path, now, WAIT_MAX, |path| file_system(path).filter(|_| path.is_dir()))
     }
 
@@ -37,8 +37,8 @@ impl Mounted {
         path: &Path,
         now: Instant,
         limit: Duration,
-        read: impl FnOnce(&Path) -> Option<FileSystem> + Send + 'static,
-    ) -> Option<FileSystem> {
+        read: impl FnOnce(&Path) -> Option<FsStats> + Send + 'static,
+    ) -> Option<FsStats> {
         if self.begin(path, now) {
             let (sender, ended) = mpsc::channel::<()>();
             let (mounted, own) = (self.clone(), path.to_owned());
@@ -63,18 +63,18 @@ impl Mounted {
         !std::mem::replace(&mut readings.entry(path.to_owned()).or_default().is_pending, true)
     }
 
-    fn end(&self, path: PathBuf, figures: Option<FileSystem>) {
+    fn end(&self, path: PathBuf, figures: Option<FsStats>) {
         let last = figures.map(|figures| (Instant::now(), figures));
-        self.readings().insert(path, Reading { is_pending: false, last });
+        self.readings().insert(path, MountReading { is_pending: false, last });
     }
 
-    fn readings(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Reading>> {
+    fn readings(&self) -> MutexGuard<'_, BTreeMap<PathBuf, MountReading>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Reading {
-    fn recent(&self, now: Instant) -> Option<FileSystem> {
+impl MountReading {
+    fn recent(&self, now: Instant) -> Option<FsStats> {
         let (at, figures) = self.last?;
         (now.saturating_duration_since(at) < KEPT).then_some(figures)
     }
@@ -89,12 +89,12 @@ mod tests {
     /// Each request for the summary left a thread behind, until the runtime had none for the agent's records.
     #[test]
     fn a_volume_that_hangs_takes_one_thread_and_hides_no_other_volume() {
-        let (mounted, now) = (Mounted::default(), Instant::now());
+        let (mounted, now) = (MountStatsCache::default(), Instant::now());
         let (dead, other) = (Path::new("/dead"), Path::new("/other"));
-        let figures = |used: u64| Some(FileSystem { used, ..FileSystem::default() });
+        let figures = |used: u64| Some(FsStats { used, ..FsStats::default() });
         assert_eq!(mounted.ask(dead, now, PATIENT, move |_| figures(1)), figures(1));
 
-        let (answer, answered) = mpsc::channel::<Option<FileSystem>>();
+        let (answer, answered) = mpsc::channel::<Option<FsStats>>();
         assert_eq!(
             mounted.ask(dead, now, Duration::ZERO, move |_| answered.recv().ok().flatten()),
             figures(1)

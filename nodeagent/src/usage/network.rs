@@ -4,38 +4,38 @@ use std::path::Path;
 
 /// The traffic of a network interface, in the columns of the table.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Traffic {
+pub struct InterfaceStats {
     pub interface: String,
     pub columns: Vec<u64>,
 }
 
-impl Traffic {
+impl InterfaceStats {
     pub fn column(&self, at: usize) -> u64 {
         self.columns.get(at).copied().unwrap_or_default()
     }
 }
 
 /// The traffic in the network of the first process of a cgroup.
-pub fn of_cgroup(directory: &Path) -> Vec<Traffic> {
+pub fn of_cgroup(directory: &Path) -> Vec<InterfaceStats> {
     let processes = std::fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
     processes.lines().next().map(|process| of_table(&format!("/proc/{process}/net/dev"))).unwrap_or_default()
 }
 
 /// The traffic in the network of the node.
-pub fn of_node() -> Vec<Traffic> {
+pub fn of_node() -> Vec<InterfaceStats> {
     of_table("/proc/thread-self/net/dev")
 }
 
-fn of_table(path: &str) -> Vec<Traffic> {
+fn of_table(path: &str) -> Vec<InterfaceStats> {
     std::fs::read_to_string(path).unwrap_or_default().lines().filter_map(traffic).collect()
 }
 
 /// Parses a line of the table. The loopback interface is left out.
-fn traffic(line: &str) -> Option<Traffic> {
+fn traffic(line: &str) -> Option<InterfaceStats> {
     let (interface, columns) = line.split_once(':')?;
     let interface = interface.trim().to_owned();
     let columns = columns.split_whitespace().map(|column| column.parse().unwrap_or_default()).collect();
-    (interface != "lo").then_some(Traffic { interface, columns })
+    (interface != "lo").then_some(InterfaceStats { interface, columns })
 }
 
 #[cfg(test)]

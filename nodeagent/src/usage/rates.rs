@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 /// The last reading of each cgroup, by path. There are as many entries as cgroups at the last reading.
 #[derive(Debug, Default)]
-pub struct Rates(Mutex<BTreeMap<String, Reading>>);
+pub struct CpuRates(Mutex<BTreeMap<String, CpuReading>>);
 
 /// The time between two readings for a client that waits for them.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
@@ -15,9 +15,9 @@ const DEMAND_LASTS: Duration = Duration::from_mins(10);
 
 /// The first and the last of the recent requests for the usage of pods.
 #[derive(Debug, Default)]
-pub struct Demand(Mutex<Option<(Instant, Instant)>>);
+pub struct RecentUsageRequests(Mutex<Option<(Instant, Instant)>>);
 
-impl Demand {
+impl RecentUsageRequests {
     /// Notes a request. Returns how long it has to wait between two readings, unless earlier requests have caused them.
     pub fn note(&self, now: Instant) -> Option<Duration> {
         let mut requests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -35,7 +35,7 @@ impl Demand {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Reading {
+struct CpuReading {
     at: Instant,
     /// CPU time in nanoseconds.
     total: u64,
@@ -43,7 +43,7 @@ struct Reading {
     rate: Option<u64>,
 }
 
-impl Rates {
+impl CpuRates {
     /// Replaces the readings. `times` has the path and the CPU time of every cgroup.
     pub fn update(&self, times: impl IntoIterator<Item = (String, u64)>, now: Instant) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -53,7 +53,7 @@ impl Rates {
                 return (path, *before);
             }
             let rate = before.and_then(|before| rate(before, total, now));
-            (path, Reading { at: now, total, rate })
+            (path, CpuReading { at: now, total, rate })
         });
         *known = next.collect();
     }
@@ -64,7 +64,7 @@ impl Rates {
     }
 }
 
-fn rate(before: &Reading, total: u64, now: Instant) -> Option<u64> {
+fn rate(before: &CpuReading, total: u64, now: Instant) -> Option<u64> {
     let passed = now.duration_since(before.at).as_nanos();
     let used = u128::from(total.checked_sub(before.total)?);
     u64::try_from((used * 1_000_000_000).checked_div(passed)?).ok()
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn a_rate_needs_two_readings() {
-        let (rates, start) = (Rates::default(), Instant::now());
+        let (rates, start) = (CpuRates::default(), Instant::now());
         let read = |seconds, times: &[(&str, u64)]| {
             let times = times.iter().map(|(path, total)| ((*path).to_owned(), *total));
             rates.update(times, start + Duration::from_secs(seconds));
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn only_the_first_requests_after_a_pause_wait_for_their_readings() {
-        let (demand, start) = (Demand::default(), Instant::now());
+        let (demand, start) = (RecentUsageRequests::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         assert!(!demand.lasts(start));
         assert_eq!(

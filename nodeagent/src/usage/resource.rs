@@ -2,18 +2,18 @@
 //!
 //! Upstream: `pkg/kubelet/metrics/collectors`.
 
-use values::metrics::Text;
+use values::metrics::MetricsPage;
 
-use super::cgroup::{Cpu, Memory};
-use super::measure::{CgroupUsage, Snapshot};
+use super::cgroup::{CpuStats, MemoryStats};
+use super::measure::{CgroupUsage, UsageSample};
 use super::whole;
-use crate::model::observed::Container;
+use crate::model::observed::ObservedContainer;
 use crate::model::spec;
 
-type Value = fn(&CgroupUsage) -> Option<f64>;
+type ResourceMetricFn = fn(&CgroupUsage) -> Option<f64>;
 
 /// The metrics that exist for the node, for containers and for pods: prefix, end of the name, kind, description, value.
-const METRICS: [(&str, &str, &str, &str, Value); 10] = [
+const METRICS: [(&str, &str, &str, &str, ResourceMetricFn); 10] = [
     ("container", "cpu_usage_seconds_total", "counter", "CPU time of a container.", cpu),
     ("container", "memory_working_set_bytes", "gauge", "Memory that a container needs.", memory),
     ("container", "swap_limit_bytes", "gauge", "Swap space that a container may use.", swap_limit),
@@ -27,15 +27,15 @@ const METRICS: [(&str, &str, &str, &str, Value); 10] = [
 ];
 
 fn cpu(usage: &CgroupUsage) -> Option<f64> {
-    usage.cpu.map(|Cpu { total, .. }| whole(total) / 1e9)
+    usage.cpu.map(|CpuStats { total, .. }| whole(total) / 1e9)
 }
 
 fn memory(usage: &CgroupUsage) -> Option<f64> {
-    usage.memory.map(|Memory { working_set, .. }| whole(working_set))
+    usage.memory.map(|MemoryStats { working_set, .. }| whole(working_set))
 }
 
 fn swap(usage: &CgroupUsage) -> Option<f64> {
-    usage.memory.map(|Memory { swap, .. }| whole(swap))
+    usage.memory.map(|MemoryStats { swap, .. }| whole(swap))
 }
 
 fn swap_limit(usage: &CgroupUsage) -> Option<f64> {
@@ -43,10 +43,10 @@ fn swap_limit(usage: &CgroupUsage) -> Option<f64> {
 }
 
 /// Writes the page. Each value has the time at which it was read.
-pub fn write(snapshot: &Snapshot<'_>, out: &mut Text) {
+pub fn write(snapshot: &UsageSample<'_>, out: &mut MetricsPage) {
     let of_pods: Vec<(String, &CgroupUsage)> =
         snapshot.pods.iter().map(|usage| (labels(usage.pod), &usage.total)).collect();
-    let of_containers: Vec<(String, &CgroupUsage, &Container)> = snapshot
+    let of_containers: Vec<(String, &CgroupUsage, &ObservedContainer)> = snapshot
         .pods
         .iter()
         .flat_map(|usage| {
@@ -90,22 +90,22 @@ fn labels(pod: &k8s_openapi::api::core::v1::Pod) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Fixture, pod};
-    use super::super::measure::Source;
-    use super::super::rates::Rates;
+    use super::super::fixture::{CgroupFixture, pod};
+    use super::super::measure::UsageSource;
+    use super::super::rates::CpuRates;
     use super::*;
-    use crate::cgroups::Driver;
+    use crate::cgroups::CgroupDriver;
 
     /// metrics-server finds the values by these names and labels and ignores those without a time.
     #[test]
     fn the_page_has_what_metrics_server_reads() {
-        let fixture = Fixture::new(Driver::Cgroupfs);
+        let fixture = CgroupFixture::new(CgroupDriver::Cgroupfs);
         fixture.add("/", 9_000_000, 3000);
         fixture.add("/kubepods/besteffort/podu", 2_000_000, 1100);
         fixture.add("/kubepods/besteffort/podu/id-a", 1_500_000, 1000);
-        let (pods, rates) = ([pod()], Rates::default());
-        let source = Source { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
-        let mut out = Text::default();
+        let (pods, rates) = ([pod()], CpuRates::default());
+        let source = UsageSource { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
+        let mut out = MetricsPage::default();
         write(&source.read("2026-07-01T10:00:01Z".parse().expect("a time")), &mut out);
         let text = out.into_string();
         for line in [

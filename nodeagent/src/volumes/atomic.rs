@@ -24,7 +24,7 @@ const DATA_NEXT: &str = "..data_tmp";
 
 /// One file of a payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct File {
+pub struct FileProjection {
     pub data: Vec<u8>,
     pub mode: u32,
     /// User id of the owner; root if `None`.
@@ -32,13 +32,13 @@ pub struct File {
 }
 
 /// Files by their path relative to the volume.
-pub type Payload = BTreeMap<String, File>;
+pub type VolumePayload = BTreeMap<String, FileProjection>;
 
 /// Makes `dir` hold exactly `payload`, and keeps the mount `points` in it. Returns whether anything changed. `prepare` runs
 /// when new files are written, before a reader can see them.
 pub fn write(
     dir: &Path,
-    payload: &Payload,
+    payload: &VolumePayload,
     points: &BTreeSet<PathBuf>,
     now: Timestamp,
     prepare: impl FnOnce() -> io::Result<()>,
@@ -78,7 +78,7 @@ fn check_path(path: &str) -> io::Result<()> {
 }
 
 /// Modes are set explicitly, because the umask restricts them at creation.
-fn write_file(version: &Path, relative: &Path, file: &File) -> io::Result<()> {
+fn write_file(version: &Path, relative: &Path, file: &FileProjection) -> io::Result<()> {
     let path = &version.join(relative);
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     for parent in relative.ancestors().skip(1) {
@@ -93,7 +93,7 @@ fn write_file(version: &Path, relative: &Path, file: &File) -> io::Result<()> {
 }
 
 /// Whether a version directory has exactly these files with these contents.
-fn holds(version: &Path, payload: &Payload) -> bool {
+fn holds(version: &Path, payload: &VolumePayload) -> bool {
     let mut found = BTreeSet::new();
     if files_below(version, version, &mut found).is_err() {
         return false;
@@ -119,7 +119,12 @@ fn files_below(root: &Path, dir: &Path, found: &mut BTreeSet<String>) -> io::Res
 
 /// Creates a link into the current data for every name in the directory `level`, and removes obsolete links. A directory on
 /// the way to a mount point is no link, so the names in it get links of their own.
-fn link_names(dir: &Path, level: &Path, payload: &Payload, points: &BTreeSet<PathBuf>) -> io::Result<()> {
+fn link_names(
+    dir: &Path,
+    level: &Path,
+    payload: &VolumePayload,
+    points: &BTreeSet<PathBuf>,
+) -> io::Result<()> {
     let next = |path: &Path| Some(level.join(path.strip_prefix(level).ok()?.iter().next()?));
     let names: BTreeSet<PathBuf> = payload.keys().filter_map(|path| next(Path::new(path))).collect();
     let kept: BTreeSet<PathBuf> = points.iter().filter_map(|point| next(point)).collect();
@@ -171,12 +176,12 @@ fn remove_any(path: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn write(dir: &Path, payload: &Payload, now: Timestamp) -> io::Result<bool> {
+    fn write(dir: &Path, payload: &VolumePayload, now: Timestamp) -> io::Result<bool> {
         super::write(dir, payload, &BTreeSet::new(), now, || Ok(()))
     }
 
-    fn payload(files: &[(&str, &str)]) -> Payload {
-        let file = |data: &str| File { data: data.as_bytes().to_vec(), mode: 0o644, owner: None };
+    fn payload(files: &[(&str, &str)]) -> VolumePayload {
+        let file = |data: &str| FileProjection { data: data.as_bytes().to_vec(), mode: 0o644, owner: None };
         files.iter().map(|(path, data)| ((*path).to_owned(), file(data))).collect()
     }
 

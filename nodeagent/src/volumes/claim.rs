@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use ::runtime::Resource;
-use api_objects::copies::{LOCK, VolumeCopy};
+use ::controller_runtime::ResourceType;
+use api_objects::datasets::{Dataset, LOCK};
 use api_objects::directories;
 use api_objects::node_affinity::{NodeIdentity, NodeSelectorTerm};
 use api_objects::tree::{list_at, str_at, strings_at};
@@ -22,14 +22,14 @@ use k8s_openapi::api::core::v1::{
 };
 use serde::Deserialize as _;
 
-use super::error::{ClaimError, ExpansionError, FailureKind};
-use super::layout::{self, ClaimFiles, Record};
+use super::error::{ClaimError, ExpansionError, VolumeFailureKind};
+use super::layout::{self, ClaimFact, ClaimFiles};
 use super::{
-    Request, Volume, VolumeError, copies, csi, disk, empty_dir, expansion, flex, holders, host_path, labels,
-    may_hang, mounts, nfs, ownership,
+    VolumeError, VolumePlugin, VolumeSetupRequest, csi, datasets, disk, empty_dir, expansion, flex, holders,
+    host_path, labels, may_hang, mounts, nfs, ownership,
 };
+use crate::context::AgentContext;
 use crate::model::spec;
-use crate::shared::Shared;
 
 /// The objects in the specification of a persistent volume that are not its source.
 const NOT_SOURCES: [&str; 3] = ["nodeAffinity", "claimRef", "capacity"];
@@ -39,9 +39,9 @@ const GROUP: &str = "pv.beta.kubernetes.io/gid";
 /// The directory of a pod that has an empty directory named after each such group.
 const GROUPS: &str = "volume-groups";
 
-pub struct Claim;
+pub struct ClaimVolume;
 
-impl Volume for Claim {
+impl VolumePlugin for ClaimVolume {
     fn matches(&self, volume: &Spec) -> bool {
         volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some()
     }
@@ -50,7 +50,7 @@ impl Volume for Claim {
         layout::LOCAL
     }
 
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(set_up(request))
     }
 
@@ -77,21 +77,21 @@ pub fn groups(pod_dir: &Path) -> Vec<i64> {
 
 /// The name by which the kubelet knows a volume of a pod: that of the PersistentVolume for a claim, otherwise its own.
 pub fn source_name(pod_dir: &Path, volume: &str) -> PathBuf {
-    ClaimFiles { pod_dir, name: volume }.get(Record::Volume).unwrap_or_else(|| volume.into())
+    ClaimFiles { pod_dir, name: volume }.get(ClaimFact::Volume).unwrap_or_else(|| volume.into())
 }
 
-/// The `VolumeCopy` of a built-in volume that a pod has as its volume of this name. Earlier versions have not recorded it.
-pub fn place(pod_dir: &Path, volume: &str) -> Option<VolumeCopy> {
+/// The `Dataset` of a built-in volume that a pod has as its volume of this name. Earlier versions have not recorded it.
+pub fn place(pod_dir: &Path, volume: &str) -> Option<Dataset> {
     ClaimFiles { pod_dir, name: volume }.place()
 }
 
-/// The uids of the pods that have a `VolumeCopy` of a built-in volume, whether or not their objects exist.
-pub fn pods_with(shared: &Shared, place: &VolumeCopy) -> std::io::Result<BTreeSet<String>> {
+/// The uids of the pods that have a `Dataset` of a built-in volume, whether or not their objects exist.
+pub fn pods_with(shared: &AgentContext, place: &Dataset) -> std::io::Result<BTreeSet<String>> {
     let files = Path::new(directories::ROOT).join(place.files());
     layout::pods_with(&shared.options.pods_dir.join("pods"), place, &files)
 }
 
-async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
+async fn set_up(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
     let (pod, files) = (request.pod, files(&request));
     if files.is_mounted()? {
         holders::adopt(&request, &claim_name(pod, request.volume)).await?;
@@ -99,7 +99,7 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
     }
     files.convert()?;
     let (claim, volume) = bound_volume(&request).await?;
-    let (spec, place) = (&volume["spec"], VolumeCopy::of(&volume));
+    let (spec, place) = (&volume["spec"], Dataset::of(&volume));
     // A volume of the default class counts as used, and must have its directory, when a pod that names it has run.
     if place.is_none() && !spec::needed_volumes(pod).any(|needed| needed.name == request.volume.name) {
         return Ok(());
@@ -118,7 +118,7 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
         labels::permit(&request)?;
     }
     let name = str_at(&volume, "metadata.name");
-    files.set(Record::Volume, name)?;
+    files.set(ClaimFact::Volume, name)?;
     match place {
         Some(place) => of_copy(request, &place).await,
         None if spec["csi"].is_object() || spec["volumeMode"] == "Block" => {
@@ -127,23 +127,26 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
         None if spec["hostPath"].is_object() => {
             let source = source(spec)?;
             host_path::check(&source)?;
-            files.set(Record::HostPath, source.path)
+            files.set(ClaimFact::HostPath, source.path)
         }
-        None => mounted(Request { path: &mount_point(&request, &volume)?, ..request }, &claim, &volume).await,
+        None => {
+            mounted(VolumeSetupRequest { path: &mount_point(&request, &volume)?, ..request }, &claim, &volume)
+                .await
+        }
     }
 }
 
 /// Sets up a volume of the built-in provisioner.
 ///
-/// An operation locks the volume, and then asks the node which pods have the `VolumeCopy`. That question takes the lock of that
+/// An operation locks the volume, and then asks the node which pods have the `Dataset`. That question takes the lock of that
 /// data, so either it finds the record of this pod, or the pod finds the volume locked.
-async fn of_copy(request: Request<'_>, place: &VolumeCopy) -> Result<(), VolumeError> {
-    let (files, lock) = (files(&request), copies::lock(request.context.shared, place).await);
+async fn of_copy(request: VolumeSetupRequest<'_>, place: &Dataset) -> Result<(), VolumeError> {
+    let (files, lock) = (files(&request), datasets::lock(request.context.shared, place).await);
     let (claim, volume) = bound_volume(&request).await?;
     check_copy(&volume, place)?;
     check_node(request.context.shared, &volume["spec"]).await?;
     let path = &mount_point(&request, &volume)?;
-    files.set(Record::Copy, place.directory())?;
+    files.set(ClaimFact::Copy, place.directory())?;
     // Another volume of the pod may have the same claim.
     if !files.is_mounted()? {
         let writer = Some(request.pod).filter(|_| !only_reads(&request));
@@ -159,14 +162,14 @@ async fn of_copy(request: Request<'_>, place: &VolumeCopy) -> Result<(), VolumeE
         }
     }
     drop(lock);
-    expansion::of_copy(Request { path, ..request }, &claim, &volume).await
+    expansion::of_copy(VolumeSetupRequest { path, ..request }, &claim, &volume).await
 }
 
 /// Sets up a device, or a volume that a storage driver mounts.
-async fn linked(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
+async fn linked(request: VolumeSetupRequest<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
     let (files, spec, name) = (files(&request), &volume["spec"], str_at(volume, "metadata.name"));
     // The link tells an expansion whether the pod has had the volume before.
-    let request = Request { path: &files.file(Record::Link), ..request };
+    let request = VolumeSetupRequest { path: &files.file(ClaimFact::Link), ..request };
     let target = if spec["csi"].is_object() {
         csi::persistent(request, claim, volume).await?
     } else if disk::source(spec).is_some() {
@@ -180,13 +183,13 @@ async fn linked(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(
     if spec["volumeMode"] == "Block" {
         files.set_device(&layout::plugin(spec), name, &target)?;
     } else {
-        files.set(Record::Link, target)?;
+        files.set(ClaimFact::Link, target)?;
     }
     expand_local(request, claim, volume).await
 }
 
 /// Mounts a volume on `request.path`, unless another volume of the pod with the same claim has done that.
-async fn mounted(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
+async fn mounted(request: VolumeSetupRequest<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
     let (spec, name) = (&volume["spec"], str_at(volume, "metadata.name"));
     if spec["nfs"].is_object() {
         return nfs::mount(&spec["nfs"], strings_at(spec, "mountOptions"), request.path).await;
@@ -203,7 +206,7 @@ async fn mounted(request: Request<'_>, claim: &Value, volume: &Value) -> Result<
 }
 
 /// Mounts a volume of the type local.
-async fn of_node(request: Request<'_>, spec: &Value) -> Result<(), VolumeError> {
+async fn of_node(request: VolumeSetupRequest<'_>, spec: &Value) -> Result<(), VolumeError> {
     let (source, is_read_only, files) = (source(spec)?, only_reads(&request), files(&request));
     let named = Path::new(&source.path);
     let has_file_system = may_hang(|| named.metadata()).is_ok_and(|file| file.file_type().is_block_device());
@@ -211,7 +214,7 @@ async fn of_node(request: Request<'_>, spec: &Value) -> Result<(), VolumeError> 
         host_path::check(&source)?;
     }
     let from = may_hang(|| std::fs::canonicalize(named)).map_err(VolumeError::io("open", named))?;
-    files.set(Record::Source, &from)?;
+    files.set(ClaimFact::Source, &from)?;
     if files.is_mounted()? {
         return Ok(());
     }
@@ -228,40 +231,47 @@ async fn of_node(request: Request<'_>, spec: &Value) -> Result<(), VolumeError> 
 }
 
 /// Enlarges a volume of the node that is mounted, if its PersistentVolume has grown.
-async fn expand_mounted(request: Request<'_>) -> Result<(), VolumeError> {
+async fn expand_mounted(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
     let files = files(&request);
     let place = files.place().filter(|place| place.copy.is_some());
-    if place.is_none() && files.get(Record::Source).is_none() {
+    if place.is_none() && files.get(ClaimFact::Source).is_none() {
         return Ok(());
     }
     let (claim, volume) = bound_volume(&request).await?;
     match place {
         None => expand_local(request, &claim, &volume).await,
-        Some(_) if place == VolumeCopy::of(&volume) => expansion::of_copy(request, &claim, &volume).await,
+        Some(_) if place == Dataset::of(&volume) => expansion::of_copy(request, &claim, &volume).await,
         Some(_) => Ok(()),
     }
 }
 
 /// Enlarges the file system of a local device when its volume has grown. For a directory, only the claim changes.
-async fn expand_local(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
+async fn expand_local(
+    request: VolumeSetupRequest<'_>,
+    claim: &Value,
+    volume: &Value,
+) -> Result<(), VolumeError> {
     let source = &volume["spec"]["local"];
-    if !source.is_object() || Claim.is_read_only(request.volume) {
+    if !source.is_object() || ClaimVolume.is_read_only(request.volume) {
         return Ok(());
     }
     let grow = |_| async move {
-        let device = files(&request).get(Record::Source).filter(|source| !may_hang(|| source.is_dir()));
+        let device = files(&request).get(ClaimFact::Source).filter(|source| !may_hang(|| source.is_dir()));
         let Some(device) = device else { return Ok(()) };
         let grown = disk::grow(&device, source, request.path).await;
-        grown.map_err(|error| ExpansionError::Failed { kind: FailureKind::Final, message: error.to_string() })
+        grown.map_err(|error| ExpansionError::Failed {
+            kind: VolumeFailureKind::Final,
+            message: error.to_string(),
+        })
     };
     expansion::if_due(request, (claim, volume), grow).await
 }
 
-fn files<'a>(request: &Request<'a>) -> ClaimFiles<'a> {
+fn files<'a>(request: &VolumeSetupRequest<'a>) -> ClaimFiles<'a> {
     ClaimFiles { pod_dir: request.context.pod_dir, name: &request.volume.name }
 }
 
-fn mount_point(request: &Request<'_>, volume: &Value) -> Result<PathBuf, VolumeError> {
+fn mount_point(request: &VolumeSetupRequest<'_>, volume: &Value) -> Result<PathBuf, VolumeError> {
     let (plugin, name) = (layout::plugin(&volume["spec"]), str_at(volume, "metadata.name"));
     let mut own = spec::spec(request.pod).volumes.iter().flatten();
     let is_contested =
@@ -270,29 +280,32 @@ fn mount_point(request: &Request<'_>, volume: &Value) -> Result<PathBuf, VolumeE
 }
 
 /// The volumes of a pod that have the claim of the request.
-fn with_claim<'a>(request: &Request<'_>, pod: &'a Pod) -> impl Iterator<Item = &'a Spec> + use<'a> {
+fn with_claim<'a>(
+    request: &VolumeSetupRequest<'_>,
+    pod: &'a Pod,
+) -> impl Iterator<Item = &'a Spec> + use<'a> {
     let (claim, volumes) =
         (claim_name(request.pod, request.volume), spec::spec(pod).volumes.iter().flatten());
-    volumes.filter(move |volume| Claim.matches(volume) && claim_name(pod, volume) == claim)
+    volumes.filter(move |volume| ClaimVolume.matches(volume) && claim_name(pod, volume) == claim)
 }
 
 /// Volumes with the same claim share one mount, which is writable if one of them is.
-fn only_reads(request: &Request<'_>) -> bool {
-    with_claim(request, request.pod).all(|volume| Claim.is_read_only(volume))
+fn only_reads(request: &VolumeSetupRequest<'_>) -> bool {
+    with_claim(request, request.pod).all(|volume| ClaimVolume.is_read_only(volume))
 }
 
 /// Whether a pod of the same namespace has set up the claim of the request, and has not released it.
-fn has_mounted(request: &Request<'_>, pod: &Pod) -> bool {
+fn has_mounted(request: &VolumeSetupRequest<'_>, pod: &Pod) -> bool {
     let pod_dir = &request.context.shared.options.pod_dir(spec::uid(pod));
     with_claim(request, pod).any(|volume| ClaimFiles { pod_dir, name: &volume.name }.is_set_up())
 }
 
 /// The claim and the volume that it is bound to.
-async fn bound_volume(request: &Request<'_>) -> Result<(Value, Value), VolumeError> {
+async fn bound_volume(request: &VolumeSetupRequest<'_>) -> Result<(Value, Value), VolumeError> {
     let (objects, pod, name) =
         (&request.context.shared.objects, request.pod, claim_name(request.pod, request.volume));
     let claim =
-        objects.required(&Resource::of::<PersistentVolumeClaim>(), spec::namespace(pod), &name).await?;
+        objects.required(&ResourceType::of::<PersistentVolumeClaim>(), spec::namespace(pod), &name).await?;
     let (phase, unbound) = (str_at(&claim, "status.phase"), ClaimError::NotBound { claim: name.clone() });
     if phase == "Lost" || str_at(&claim, "spec.volumeName").is_empty() {
         return Err(unbound.into());
@@ -302,8 +315,9 @@ async fn bound_volume(request: &Request<'_>) -> Result<(Value, Value), VolumeErr
     {
         return Err(ClaimError::NotOwned { claim: name }.into());
     }
-    let volume =
-        objects.required(&Resource::of::<PersistentVolume>(), "", str_at(&claim, "spec.volumeName")).await?;
+    let volume = objects
+        .required(&ResourceType::of::<PersistentVolume>(), "", str_at(&claim, "spec.volumeName"))
+        .await?;
     // The references decide. The phase lags behind them after an undelete, and is outdated after a restore.
     match directories::claim_uid(&volume) {
         "" if phase == "Bound" => Ok((claim, volume)),
@@ -329,15 +343,15 @@ fn check_kept(claim: &Value) -> Result<(), ClaimError> {
     Err(ClaimError::Deleted { claim: str_at(claim, "metadata.name").to_owned() })
 }
 
-/// A further pod gets a `VolumeCopy` only while its volume names it and no operation has stopped the pods of the volume.
-fn check_copy(volume: &Value, place: &VolumeCopy) -> Result<(), ClaimError> {
+/// A further pod gets a `Dataset` only while its volume names it and no operation has stopped the pods of the volume.
+fn check_copy(volume: &Value, place: &Dataset) -> Result<(), ClaimError> {
     if let Some(operation) = directories::annotation(volume, LOCK) {
         return Err(ClaimError::Locked { operation: operation.to_owned() });
     }
-    if VolumeCopy::of(volume).as_ref() == Some(place) { Ok(()) } else { Err(ClaimError::Replaced) }
+    if Dataset::of(volume).as_ref() == Some(place) { Ok(()) } else { Err(ClaimError::Replaced) }
 }
 
-fn check_mode(request: &Request<'_>, volume: &Value) -> Result<(), VolumeError> {
+fn check_mode(request: &VolumeSetupRequest<'_>, volume: &Value) -> Result<(), VolumeError> {
     let (name, mode) = (&request.volume.name, str_at(volume, "volumeMode"));
     let wrong = spec::containers(request.pod).find_map(|(_, container)| match mode {
         "Block" => container
@@ -359,12 +373,12 @@ fn check_mode(request: &Request<'_>, volume: &Value) -> Result<(), VolumeError> 
 }
 
 /// A pod that names its node was never checked by the scheduler. On a wrong node, it would start with an empty directory.
-pub async fn check_node(shared: &Shared, volume: &Value) -> Result<(), VolumeError> {
+pub async fn check_node(shared: &AgentContext, volume: &Value) -> Result<(), VolumeError> {
     let terms = list_at(volume, "nodeAffinity.required.nodeSelectorTerms");
     if terms.is_empty() {
         return Ok(());
     }
-    let node = shared.objects.required(&Resource::of::<Node>(), "", &shared.options.node_name).await?;
+    let node = shared.objects.required(&ResourceType::of::<Node>(), "", &shared.options.node_name).await?;
     if terms.iter().any(|term| selects(term, &node)) {
         return Ok(());
     }
@@ -401,7 +415,7 @@ fn mount(from: &Path, path: &Path) -> Result<(), VolumeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::volumes::testing::{Bench, CLAIMS, objects};
+    use crate::volumes::testing::{CLAIMS, VolumeFixture, objects};
 
     /// A term with only `matchFields` selected every node.
     #[test]
@@ -416,10 +430,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_claim_of_a_local_directory_grows_while_it_is_mounted() {
-        let bench = Bench::new().await;
+        let bench = VolumeFixture::new().await;
         let (source, pod_dir) = (bench.folder.path(), bench.shared.options.pod_dir("u"));
         // The first link stands for the mount.
-        for record in [Record::HostPath, Record::Source] {
+        for record in [ClaimFact::HostPath, ClaimFact::Source] {
             ClaimFiles { pod_dir: &pod_dir, name: "v" }.set(record, source).expect("a link");
         }
         let mut objects = objects(json!({ "local": { "path": source } }));
@@ -432,11 +446,10 @@ mod tests {
     /// The pod has read the volume, and waits for the lock of the copy while an operation changes the volume.
     #[tokio::test]
     async fn a_pod_gets_no_copy_that_was_locked_or_moved_while_it_waited() {
-        let bench = Bench::new().await;
+        let bench = VolumeFixture::new().await;
         let node = json!({ "metadata": { "name": "node-a", "labels": { directories::HOSTNAME: "a" } } });
         bench.api.put("/api/v1/nodes", node);
-        let [first, second] =
-            ["pvc-test_a", "pvc-test_b"].map(|name| VolumeCopy::parse(name).expect("valid"));
+        let [first, second] = ["pvc-test_a", "pvc-test_b"].map(|name| Dataset::parse(name).expect("valid"));
         let mut objects = objects(json!({}));
         objects["claim"]["spec"]["volumeName"] = "pvc-test".into();
         objects["volume"]["metadata"] = json!({ "name": "pvc-test", "annotations": { directories::PROVISIONED_BY: directories::PROVISIONER } });
@@ -450,9 +463,9 @@ mod tests {
             [(locked, "operation move-1"), (replaced, "just been"), (moved, "another node")]
         {
             let files = ClaimFiles { pod_dir: &bench.shared.options.pod_dir("u"), name: "v" };
-            let lock = copies::lock(&bench.shared, &first).await;
+            let lock = datasets::lock(&bench.shared, &first).await;
             let operation = async {
-                while files.get(Record::Volume).is_none() {
+                while files.get(ClaimFact::Volume).is_none() {
                     tokio::task::yield_now().await;
                 }
                 bench.api.put("/api/v1/persistentvolumes", changed);
@@ -461,13 +474,13 @@ mod tests {
             let (result, ()) = tokio::join!(bench.set_up(&objects), operation);
             assert!(result.as_ref().is_err_and(|text| text.contains(expected)), "{result:?}");
             assert_eq!(pods_with(&bench.shared, &first).expect("readable").len(), 0);
-            std::fs::remove_file(files.file(Record::Volume)).expect("removed");
+            std::fs::remove_file(files.file(ClaimFact::Volume)).expect("removed");
         }
     }
 
     #[tokio::test]
     async fn a_block_volume_has_a_link_with_the_name_of_its_volume() {
-        let bench = Bench::new().await;
+        let bench = VolumeFixture::new().await;
         let mut objects = objects(json!({ "hostPath": { "path": "/dev/null" } }));
         objects["volume"]["spec"]["volumeMode"] = "Block".into();
         objects["pod"]["spec"]["containers"] =
@@ -510,7 +523,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_claim_is_refused_unless_it_is_bound_and_fits_the_pod() {
-        let bench = Bench::new().await;
+        let bench = VolumeFixture::new().await;
         let (absent, file) = (bench.folder.path().join("absent"), bench.folder.path().join("file"));
         std::fs::write(&file, "").expect("a file");
         let ephemeral = json!({ "name": "v", "ephemeral": {} });
@@ -565,7 +578,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_claim_that_no_container_mounts_is_set_up_when_one_does() {
-        let bench = Bench::new().await;
+        let bench = VolumeFixture::new().await;
         let mut objects = objects(json!({ "hostPath": { "path": bench.folder.path() } }));
         let mounts = objects["pod"]["spec"]["containers"][0]["volumeMounts"].take();
         let link = bench.shared.options.pod_dir("u").join("host-paths/v");

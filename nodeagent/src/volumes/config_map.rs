@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ConfigMap, Volume as Spec};
 
-use super::atomic::Payload;
-use super::content::{self, Items, Medium};
-use super::error::ContentError;
-use super::{Request, Volume, VolumeError};
+use super::atomic::VolumePayload;
+use super::content::{self, ProjectedKeys, VolumeMedium};
+use super::error::VolumeContentError;
+use super::{VolumeError, VolumePlugin, VolumeSetupRequest};
 use crate::model::spec;
 
 pub struct ConfigMapVolume;
 
-impl Volume for ConfigMapVolume {
+impl VolumePlugin for ConfigMapVolume {
     fn matches(&self, volume: &Spec) -> bool {
         volume.config_map.is_some()
     }
@@ -24,13 +24,13 @@ impl Volume for ConfigMapVolume {
         "kubernetes.io~configmap"
     }
 
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(async move {
             let source = request.volume.config_map.as_ref().expect("the volume matches this type");
             let mode = content::mode(source.default_mode);
-            let items = Items::new(source.items.as_deref(), source.optional, mode);
+            let items = ProjectedKeys::new(source.items.as_deref(), source.optional, mode);
             let payload = payload(request, &source.name, items).await?;
-            content::write(request, Medium::Disk, &payload)
+            content::write(request, VolumeMedium::Disk, &payload)
         })
     }
 
@@ -40,10 +40,14 @@ impl Volume for ConfigMapVolume {
 }
 
 /// The files of a ConfigMap in the pod's namespace.
-pub async fn payload(request: Request<'_>, name: &str, items: Items<'_>) -> Result<Payload, ContentError> {
+pub async fn payload(
+    request: VolumeSetupRequest<'_>,
+    name: &str,
+    items: ProjectedKeys<'_>,
+) -> Result<VolumePayload, VolumeContentError> {
     let owner = (spec::uid(request.pod), spec::namespace(request.pod));
     let found = request.context.shared.objects.pod_config_map(owner, name).await;
-    let found = found.map_err(|error| ContentError::Read(Box::new(error)))?;
+    let found = found.map_err(|error| VolumeContentError::Read(Box::new(error)))?;
     let Some(ConfigMap { data, binary_data, .. }) = found else {
         return items.without_object("configmap", name);
     };

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::KeyToPath;
 
-use super::atomic::{self, File, Payload};
-use super::budget::Budget;
-use super::error::ContentError;
-use super::{Request, VolumeError, empty_dir, mounts, nested, ownership};
+use super::atomic::{self, FileProjection, VolumePayload};
+use super::budget::PayloadBudget;
+use super::error::VolumeContentError;
+use super::{VolumeError, VolumeSetupRequest, empty_dir, mounts, nested, ownership};
 use crate::model::spec;
 
 /// Mode of files for which the volume gives none.
@@ -15,7 +15,7 @@ const DEFAULT_MODE: i32 = 0o644;
 
 /// Where the files of a volume are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Medium {
+pub enum VolumeMedium {
     Disk,
     /// For secrets and tokens, which must never reach a disk.
     Memory,
@@ -23,7 +23,7 @@ pub enum Medium {
 
 /// The keys of an object that become files.
 #[derive(Debug, Clone, Copy)]
-pub struct Items<'a> {
+pub struct ProjectedKeys<'a> {
     /// Chosen keys; none or an empty list chooses all.
     chosen: Option<&'a [KeyToPath]>,
     /// A missing object or key is not an error.
@@ -31,32 +31,36 @@ pub struct Items<'a> {
     mode: i32,
 }
 
-impl<'a> Items<'a> {
+impl<'a> ProjectedKeys<'a> {
     pub fn new(chosen: Option<&'a [KeyToPath]>, optional: Option<bool>, mode: i32) -> Self {
-        Items { chosen, optional: optional == Some(true), mode }
+        ProjectedKeys { chosen, optional: optional == Some(true), mode }
     }
 
     /// The payload of an object that does not exist.
-    pub fn without_object(&self, kind: &'static str, name: &str) -> Result<Payload, ContentError> {
+    pub fn without_object(
+        &self,
+        kind: &'static str,
+        name: &str,
+    ) -> Result<VolumePayload, VolumeContentError> {
         if self.optional {
-            Ok(Payload::new())
+            Ok(VolumePayload::new())
         } else {
-            Err(ContentError::ObjectNotFound { kind, name: name.to_owned() })
+            Err(VolumeContentError::ObjectNotFound { kind, name: name.to_owned() })
         }
     }
 
     /// The payload of an object with these keys. `kind` names the object in upstream's error.
     pub fn of(
         &self,
-        budget: &Budget<'_>,
+        budget: &PayloadBudget<'_>,
         all: BTreeMap<String, Vec<u8>>,
         kind: &'static str,
-    ) -> Result<Payload, ContentError> {
+    ) -> Result<VolumePayload, VolumeContentError> {
         let Some(chosen) = self.chosen.filter(|chosen| !chosen.is_empty()) else {
             all.iter().try_for_each(|(key, data)| budget.spend(key, data.len()))?;
             return Ok(all.into_iter().map(|(key, data)| (key, file(data, self.mode))).collect());
         };
-        let mut payload = Payload::new();
+        let mut payload = VolumePayload::new();
         for item in chosen {
             match all.get(&item.key) {
                 Some(data) => {
@@ -64,7 +68,7 @@ impl<'a> Items<'a> {
                     payload.insert(item.path.clone(), file(data.clone(), item.mode.unwrap_or(self.mode)));
                 }
                 None if self.optional => {}
-                None => return Err(ContentError::KeyNotFound { kind, key: item.key.clone() }),
+                None => return Err(VolumeContentError::KeyNotFound { kind, key: item.key.clone() }),
             }
         }
         Ok(payload)
@@ -76,19 +80,23 @@ pub fn mode(default_mode: Option<i32>) -> i32 {
     default_mode.unwrap_or(DEFAULT_MODE)
 }
 
-pub fn file(data: Vec<u8>, mode: i32) -> File {
-    File { data, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777, owner: None }
+pub fn file(data: Vec<u8>, mode: i32) -> FileProjection {
+    FileProjection { data, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777, owner: None }
 }
 
 /// Makes the volume hold exactly `payload`, readable for the pod's fsGroup.
-pub fn write(request: Request<'_>, medium: Medium, payload: &Payload) -> Result<(), VolumeError> {
+pub fn write(
+    request: VolumeSetupRequest<'_>,
+    medium: VolumeMedium,
+    payload: &VolumePayload,
+) -> Result<(), VolumeError> {
     let path = request.path;
     empty_dir::directory(path)?;
-    if medium == Medium::Memory {
+    if medium == VolumeMedium::Memory {
         mounts::tmpfs(path, None)?;
     }
     let change_group = || match spec::fs_group(request.pod) {
-        Some(group) => ownership::change_group(path, group, ownership::Access::ReadOnly),
+        Some(group) => ownership::change_group(path, group, ownership::GroupAccess::ReadOnly),
         None => Ok(()),
     };
     let (pod, name) = (request.pod, &request.volume.name);
@@ -110,7 +118,8 @@ mod tests {
             let item = |at| KeyToPath { key: "k".into(), path: format!("{path}{at}"), mode: None };
             let chosen: Vec<KeyToPath> = (0..count).map(item).collect();
             let all = [("k".to_owned(), vec![0; bytes])].into();
-            let payload = Items::new(Some(&chosen), None, 0o644).of(&Budget::new(used), all, "secret");
+            let payload =
+                ProjectedKeys::new(Some(&chosen), None, 0o644).of(&PayloadBudget::new(used), all, "secret");
             payload.map(|payload| payload.len()).map_err(|error| error.to_string())
         };
         let refusal = files(&AtomicUsize::new(0), 50_000, "", 1 << 20);
@@ -129,9 +138,9 @@ mod tests {
                 |key: &&str| KeyToPath { key: (*key).into(), path: format!("x/{key}"), mode: Some(0o400) };
             let chosen: Vec<KeyToPath> = keys.iter().map(item).collect();
             let all = [("a".to_owned(), vec![1]), ("b".to_owned(), vec![2])].into();
-            let items = Items::new(Some(&chosen), Some(optional), 0o644);
+            let items = ProjectedKeys::new(Some(&chosen), Some(optional), 0o644);
             assert_eq!(items.without_object("secret", "s").is_ok(), optional);
-            match items.of(&Budget::new(&AtomicUsize::new(0)), all, "secret") {
+            match items.of(&PayloadBudget::new(&AtomicUsize::new(0)), all, "secret") {
                 Ok(files) => {
                     Vec::from_iter(files.iter().map(|(path, file)| format!("{path} {:o}", file.mode)))
                         .join(", ")

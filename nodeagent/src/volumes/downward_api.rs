@@ -5,15 +5,15 @@
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, Volume as Spec};
 
-use super::atomic::Payload;
-use super::content::{self, Medium};
-use super::error::ContentError;
-use super::{Request, Volume, VolumeError};
+use super::atomic::VolumePayload;
+use super::content::{self, VolumeMedium};
+use super::error::VolumeContentError;
+use super::{VolumeError, VolumePlugin, VolumeSetupRequest};
 use crate::container::downward;
 
-pub struct DownwardApi;
+pub struct DownwardApiVolume;
 
-impl Volume for DownwardApi {
+impl VolumePlugin for DownwardApiVolume {
     fn matches(&self, volume: &Spec) -> bool {
         volume.downward_api.is_some()
     }
@@ -22,11 +22,11 @@ impl Volume for DownwardApi {
         "kubernetes.io~downward-api"
     }
 
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(async move {
             let source = request.volume.downward_api.as_ref().expect("the volume matches this type");
             let payload = payload(request, source.items.as_deref(), content::mode(source.default_mode))?;
-            content::write(request, Medium::Disk, &payload)
+            content::write(request, VolumeMedium::Disk, &payload)
         })
     }
 
@@ -37,19 +37,19 @@ impl Volume for DownwardApi {
 
 /// The files that `items` describe.
 pub fn payload(
-    request: Request<'_>,
+    request: VolumeSetupRequest<'_>,
     items: Option<&[DownwardAPIVolumeFile]>,
     mode: i32,
-) -> Result<Payload, ContentError> {
+) -> Result<VolumePayload, VolumeContentError> {
     let (pod, downward_values) = (request.pod, request.context.downward_values);
-    let mut payload = Payload::new();
+    let mut payload = VolumePayload::new();
     for item in items.unwrap_or_default() {
         let text = match (&item.field_ref, &item.resource_field_ref) {
             (Some(field), _) => downward::field(pod, downward_values, &field.field_path),
             (None, Some(resource)) => downward::resource(pod, None, downward_values, resource),
             (None, None) => Ok(String::new()),
         };
-        let text = text.map_err(ContentError::DownwardApi)?;
+        let text = text.map_err(VolumeContentError::DownwardApi)?;
         request.budget.spend(&item.path, text.len())?;
         payload.insert(item.path.clone(), content::file(text.into_bytes(), item.mode.unwrap_or(mode)));
     }

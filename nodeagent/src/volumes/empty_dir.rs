@@ -11,12 +11,12 @@ use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume as Spec};
 use values::quantity;
 
 use super::error::MediumError;
-use super::{Request, Volume, VolumeError, mounts, ownership};
+use super::{VolumeError, VolumePlugin, VolumeSetupRequest, mounts, ownership};
 use crate::model::{resources, spec};
 
-pub struct EmptyDir;
+pub struct EmptyDirVolume;
 
-impl Volume for EmptyDir {
+impl VolumePlugin for EmptyDirVolume {
     fn matches(&self, volume: &Spec) -> bool {
         volume.empty_dir.is_some()
     }
@@ -25,15 +25,15 @@ impl Volume for EmptyDir {
         "kubernetes.io~empty-dir"
     }
 
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         let source = request.volume.empty_dir.as_ref().expect("the volume matches this type");
         Box::pin(std::future::ready(create(request, source)))
     }
 }
 
 /// Creates the directory, on disk or in memory.
-fn create(request: Request<'_>, source: &EmptyDirVolumeSource) -> Result<(), VolumeError> {
-    let Request { path, pod, .. } = request;
+fn create(request: VolumeSetupRequest<'_>, source: &EmptyDirVolumeSource) -> Result<(), VolumeError> {
+    let VolumeSetupRequest { path, pod, .. } = request;
     let is_new = is_new(path, source)?;
     directory(path)?;
     match source.medium.as_deref() {
@@ -53,7 +53,7 @@ fn create(request: Request<'_>, source: &EmptyDirVolumeSource) -> Result<(), Vol
     }
     // Only a new directory: later, containers may have changed the ownership of their files on purpose.
     match spec::fs_group(pod).filter(|_| is_new) {
-        Some(group) => ownership::change_group(path, group, ownership::Access::ReadWrite)
+        Some(group) => ownership::change_group(path, group, ownership::GroupAccess::ReadWrite)
             .map_err(VolumeError::io("change the group of", path)),
         None => Ok(()),
     }

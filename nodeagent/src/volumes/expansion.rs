@@ -6,8 +6,8 @@
 //!
 //! Upstream: `pkg/volume/util/operationexecutor`.
 
-use ::runtime::{PatchKind, Resource};
-use api_objects::copies::VolumeCopy;
+use ::controller_runtime::{PatchKind, ResourceType};
+use api_objects::datasets::Dataset;
 use api_objects::directories::{self, annotation};
 use api_objects::tree::{list_at, str_at, strings_at};
 use jiff::{SignedDuration, Timestamp};
@@ -16,13 +16,13 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use values::quantity;
 
-use super::copies::CopyLock;
-use super::error::{CopyError, ExpansionError, FailureKind};
-use super::{Request, VolumeError, copies, empty_dir};
-use crate::events::Severity;
+use super::datasets::DatasetLock;
+use super::error::{DatasetError, ExpansionError, VolumeFailureKind};
+use super::{VolumeError, VolumeSetupRequest, datasets, empty_dir};
+use crate::context::AgentContext;
+use crate::events::EventType;
 use crate::model::spec;
 use crate::request::{LONG, within};
-use crate::shared::Shared;
 
 /// How long after its grace period a pod may keep its successor waiting.
 const ENDING_MAX: SignedDuration = SignedDuration::from_mins(1);
@@ -36,7 +36,7 @@ const SIZES: &str = "volume-sizes";
 
 /// The size to which this node must enlarge a volume, and whether it reports the result in the claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Due<'a> {
+struct PendingExpansion<'a> {
     size: &'a str,
     /// False if another node has completed the expansion in the claim.
     is_reported: bool,
@@ -44,7 +44,7 @@ struct Due<'a> {
 
 /// Calls `grow` with the new size in bytes if the volume has to grow. A failure keeps a pod only from its first start.
 pub(super) async fn if_due<F: Future<Output = Result<(), ExpansionError>>>(
-    request: Request<'_>,
+    request: VolumeSetupRequest<'_>,
     (claim, volume): (&Value, &Value),
     grow: impl FnOnce(i64) -> F,
 ) -> Result<(), VolumeError> {
@@ -63,37 +63,41 @@ pub(super) async fn if_due<F: Future<Output = Result<(), ExpansionError>>>(
         std::fs::write(&file, size.to_string()).map_err(VolumeError::io("write", &file))?;
     }
     let Err(error) = result else { return Ok(()) };
-    let is_in_use = matches!(error, ExpansionError::Failed { kind: FailureKind::InUse, .. });
+    let is_in_use = matches!(error, ExpansionError::Failed { kind: VolumeFailureKind::InUse, .. });
     if !is_in_use && request.path.symlink_metadata().is_err() {
         return Err(error.into());
     }
     let name = str_at(claim, "spec.volumeName");
     let text = format!("NodeExpandVolume.NodeExpandVolume failed for volume {name:?} : {error}");
-    request.context.shared.recorder.pod(request.pod, Severity::Warning, "VolumeResizeFailed", text);
+    request.context.shared.recorder.pod(request.pod, EventType::Warning, "VolumeResizeFailed", text);
     Ok(())
 }
 
-/// Enlarges the `VolumeCopy` of a built-in volume that a pod has mounted, if that is due. The caller does not hold its lock.
-pub(super) async fn of_copy(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
-    let Some(place) = VolumeCopy::of(volume).filter(|place| place.copy.is_some()) else { return Ok(()) };
+/// Enlarges the `Dataset` of a built-in volume that a pod has mounted, if that is due. The caller does not hold its lock.
+pub(super) async fn of_copy(
+    request: VolumeSetupRequest<'_>,
+    claim: &Value,
+    volume: &Value,
+) -> Result<(), VolumeError> {
+    let Some(place) = Dataset::of(volume).filter(|place| place.copy.is_some()) else { return Ok(()) };
     if_due(request, (claim, volume), |bytes| grow_copy(request.context.shared, &place, volume, bytes)).await
 }
 
 /// Some hosts enlarge ext4 only while no pod has it. A new pod therefore does not take the mount over from pods that are ending,
 /// as the replacement of a deleted pod would.
 pub(super) async fn await_ending_pods(
-    request: &Request<'_>,
-    lock: &CopyLock<'_>,
+    request: &VolumeSetupRequest<'_>,
+    lock: &DatasetLock<'_>,
     volume: &Value,
     has_mounted: impl Fn(&Pod) -> bool,
 ) -> Result<(), VolumeError> {
-    let bytes = api_objects::copies::bytes(volume);
+    let bytes = api_objects::datasets::bytes(volume);
     if !lock.grows_only_without_its_pods(bytes).await {
         return Ok(());
     }
     let shared = request.context.shared;
     let own = format!("spec.nodeName={}", shared.options.node_name);
-    let (resource, namespace) = (Resource::of::<Pod>(), spec::namespace(request.pod));
+    let (resource, namespace) = (ResourceType::of::<Pod>(), spec::namespace(request.pod));
     let listed = shared.objects.client().list::<Pod>(&resource, namespace, &[("fieldSelector", &own)]).await;
     let Ok(pods) = listed else { return Ok(()) };
     let holders = Vec::from_iter(pods.items.iter().filter(|pod| has_mounted(pod)));
@@ -101,7 +105,7 @@ pub(super) async fn await_ending_pods(
         pod.metadata.deletion_timestamp.as_ref().is_some_and(|end| Timestamp::now() - ENDING_MAX < end.0)
     };
     if !holders.is_empty() && holders.iter().all(is_ending) {
-        Err(CopyError::AwaitsPods.into())
+        Err(DatasetError::AwaitsPods.into())
     } else {
         Ok(())
     }
@@ -109,13 +113,14 @@ pub(super) async fn await_ending_pods(
 
 /// The same as [`of_copy`] without a pod. A node may read only the claims of its pods, and the others grow with their next mount.
 pub(super) async fn of_requested(
-    shared: &Shared,
-    place: &VolumeCopy,
+    shared: &AgentContext,
+    place: &Dataset,
     volume: &Value,
 ) -> Result<(), VolumeError> {
     let [namespace, name] =
         ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
-    let claim = shared.objects.required(&Resource::of::<PersistentVolumeClaim>(), namespace, name).await?;
+    let claim =
+        shared.objects.required(&ResourceType::of::<PersistentVolumeClaim>(), namespace, name).await?;
     let is_bound = str_at(&claim, "metadata.uid") == directories::claim_uid(volume);
     let Some(due) = due(&claim, volume, None).filter(|_| is_bound) else { return Ok(()) };
     grow_copy(shared, place, volume, quantity::whole(due.size).unwrap_or_default()).await?;
@@ -123,43 +128,43 @@ pub(super) async fn of_requested(
 }
 
 async fn grow_copy(
-    shared: &Shared,
-    place: &VolumeCopy,
+    shared: &AgentContext,
+    place: &Dataset,
     volume: &Value,
     bytes: i64,
 ) -> Result<(), ExpansionError> {
     // A pod can work with the present size, so no failure keeps it from starting.
-    let failed = |message| ExpansionError::Failed { kind: FailureKind::InUse, message };
+    let failed = |message| ExpansionError::Failed { kind: VolumeFailureKind::InUse, message };
     let bytes = u64::try_from(bytes).unwrap_or(0);
-    if bytes > api_objects::copies::bytes(volume) {
+    if bytes > api_objects::datasets::bytes(volume) {
         return Err(failed("the volume does not have the new size yet".to_owned()));
     }
-    copies::lock(shared, place).await.grow(bytes).await.map_err(|error| failed(error.to_string()))
+    datasets::lock(shared, place).await.grow(bytes).await.map_err(|error| failed(error.to_string()))
 }
 
 /// `on_node` is the size in bytes that a volume with ReadWriteMany has on this node.
-fn due<'a>(claim: &'a Value, volume: &'a Value, on_node: Option<i64>) -> Option<Due<'a>> {
+fn due<'a>(claim: &'a Value, volume: &'a Value, on_node: Option<i64>) -> Option<PendingExpansion<'a>> {
     let [reported, allocated] =
         ["status.capacity.storage", "status.allocatedResources.storage"].map(|path| str_at(claim, path));
     let capacity = str_at(volume, "spec.capacity.storage");
     let size = if allocated.is_empty() { capacity } else { allocated };
     match phase(claim) {
-        "NodeResizePending" | "NodeResizeInProgress" => Some(Due { size, is_reported: true }),
+        "NodeResizePending" | "NodeResizeInProgress" => Some(PendingExpansion { size, is_reported: true }),
         // Earlier resizers, and an administrator who edits a volume, set neither a phase nor an allocated size.
         "" if allocated.is_empty() && quantity::whole(reported)? < quantity::whole(capacity)? => {
-            Some(Due { size, is_reported: true })
+            Some(PendingExpansion { size, is_reported: true })
         }
         "" if on_node? < quantity::whole(reported)? && annotation(claim, NOT_REQUIRED).is_none() => {
-            Some(Due { size: reported, is_reported: false })
+            Some(PendingExpansion { size: reported, is_reported: false })
         }
         _ => None,
     }
 }
 
 async fn expand<F: Future<Output = Result<(), ExpansionError>>>(
-    request: Request<'_>,
+    request: VolumeSetupRequest<'_>,
     claim: &Value,
-    due: Due<'_>,
+    due: PendingExpansion<'_>,
     grow: impl FnOnce(i64) -> F,
 ) -> Result<(), ExpansionError> {
     let mut claim = claim.clone();
@@ -178,26 +183,26 @@ async fn expand<F: Future<Output = Result<(), ExpansionError>>>(
     }
     let text =
         format!("MountVolume.NodeExpandVolume succeeded for volume {:?}", str_at(&claim, "spec.volumeName"));
-    request.context.shared.recorder.pod(request.pod, Severity::Normal, "FileSystemResizeSuccessful", text);
+    request.context.shared.recorder.pod(request.pod, EventType::Normal, "FileSystemResizeSuccessful", text);
     Ok(())
 }
 
-fn completed(claim: &Value, due: Due<'_>) -> Value {
+fn completed(claim: &Value, due: PendingExpansion<'_>) -> Value {
     let others = conditions_without(claim, &CONDITIONS);
     json!({ "capacity": { "storage": due.size }, "conditions": others, "allocatedResourceStatuses": null })
 }
 
 /// The change of the claim's status after a failure. `None` if it has nothing new to say.
-fn failed(claim: &Value, due: Due<'_>, error: &ExpansionError, now: &Time) -> Option<Value> {
+fn failed(claim: &Value, due: PendingExpansion<'_>, error: &ExpansionError, now: &Time) -> Option<Value> {
     let ExpansionError::Failed { kind, message } = error else { return None };
-    if *kind == FailureKind::Uncertain || phase(claim).is_empty() {
+    if *kind == VolumeFailureKind::Uncertain || phase(claim).is_empty() {
         return None;
     }
     let earlier = list_at(claim, "status.conditions").iter().find(|condition| condition["type"] == ERROR);
     // The resizer takes up a changed request only after the node has given up.
     let is_outdated =
         quantity::whole(str_at(claim, "spec.resources.requests.storage")) != quantity::whole(due.size);
-    let is_infeasible = *kind == FailureKind::Infeasible || (is_outdated && earlier.is_some());
+    let is_infeasible = *kind == VolumeFailureKind::Infeasible || (is_outdated && earlier.is_some());
     let message = format!("failed to expand pvc with {message}");
     if !is_infeasible && earlier.is_some_and(|condition| condition["message"] == message) {
         return None;
@@ -218,11 +223,11 @@ fn conditions_without<'a>(claim: &'a Value, kinds: &[&str]) -> Vec<&'a Value> {
 }
 
 /// Changes the status of a claim unless another client has changed the claim. Returns its new resource version.
-async fn report(shared: &Shared, claim: &Value, status: Value) -> Result<String, ExpansionError> {
+async fn report(shared: &AgentContext, claim: &Value, status: Value) -> Result<String, ExpansionError> {
     let patch =
         json!({ "metadata": { "resourceVersion": claim["metadata"]["resourceVersion"] }, "status": status });
     let place = (str_at(claim, "metadata.namespace"), str_at(claim, "metadata.name"), "status");
-    let (client, claims) = (shared.objects.client(), Resource::of::<PersistentVolumeClaim>());
+    let (client, claims) = (shared.objects.client(), ResourceType::of::<PersistentVolumeClaim>());
     let written = within(LONG, client.patch(&claims, place, PatchKind::Merge, &patch)).await;
     written
         .map(|claim| claim.metadata.resource_version)
@@ -270,18 +275,23 @@ mod tests {
     fn a_final_failure_is_reported_once_and_becomes_infeasible_when_the_request_changes() {
         let status = |claim: &Value, size, kind| {
             let error = ExpansionError::Failed { kind, message: "no".into() };
-            failed(claim, Due { size, is_reported: true }, &error, &Time(jiff::Timestamp::UNIX_EPOCH))
+            failed(
+                claim,
+                PendingExpansion { size, is_reported: true },
+                &error,
+                &Time(jiff::Timestamp::UNIX_EPOCH),
+            )
         };
         let phase =
             |status: Option<Value>| status.expect("a change")["allocatedResourceStatuses"]["storage"].take();
         let mut claim = claim("1", "5", "NodeResizeInProgress");
-        assert_eq!(status(&claim, "5", FailureKind::Uncertain), None);
-        assert_eq!(phase(status(&claim, "5", FailureKind::Infeasible)), "NodeResizeInfeasible");
-        assert_eq!(phase(status(&claim, "9", FailureKind::Final)), "NodeResizeInProgress");
+        assert_eq!(status(&claim, "5", VolumeFailureKind::Uncertain), None);
+        assert_eq!(phase(status(&claim, "5", VolumeFailureKind::Infeasible)), "NodeResizeInfeasible");
+        assert_eq!(phase(status(&claim, "9", VolumeFailureKind::Final)), "NodeResizeInProgress");
         claim["status"]["conditions"] =
-            status(&claim, "5", FailureKind::Final).expect("a change")["conditions"].take();
+            status(&claim, "5", VolumeFailureKind::Final).expect("a change")["conditions"].take();
         assert_eq!(claim["status"]["conditions"][0]["type"], ERROR);
-        assert_eq!(status(&claim, "5", FailureKind::Final), None);
-        assert_eq!(phase(status(&claim, "9", FailureKind::Final)), "NodeResizeInfeasible");
+        assert_eq!(status(&claim, "5", VolumeFailureKind::Final), None);
+        assert_eq!(phase(status(&claim, "9", VolumeFailureKind::Final)), "NodeResizeInfeasible");
     }
 }

@@ -13,17 +13,18 @@ use serde::{Deserialize, Serialize};
 
 use super::error::FlexError;
 use super::{
-    Request, Volume, VolumeError, empty_dir, labels, layout, mounts, ownership, program, volumes_dir,
+    VolumeError, VolumePlugin, VolumeSetupRequest, empty_dir, labels, layout, mounts, ownership, program,
+    volumes_dir,
 };
+use crate::context::AgentContext;
 use crate::model::spec;
-use crate::shared::Shared;
-use crate::state::Record;
+use crate::state::StateRecord;
 
 const DRIVERS: &str = "/usr/libexec/kubernetes/kubelet-plugins/volume/exec";
 
-pub struct Flex;
+pub struct FlexVolume;
 
-impl Volume for Flex {
+impl VolumePlugin for FlexVolume {
     fn matches(&self, volume: &Spec) -> bool {
         volume.flex_volume.is_some()
     }
@@ -40,7 +41,7 @@ impl Volume for Flex {
         let _ = std::fs::remove_dir(volumes_dir(pod_dir, self.directory()).join(&volume.name));
     }
 
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(
             async move { mount(request, &json!(request.volume.flex_volume), &request.volume.name).await },
         )
@@ -58,12 +59,16 @@ struct FlexRecord {
     path: String,
 }
 
-impl Record for FlexRecord {
+impl StateRecord for FlexRecord {
     const KIND: &'static str = "flex";
 }
 
 /// Mounts the field `flexVolume` of the volume or persistent volume `name`, unless something is mounted at the path.
-pub(super) async fn mount(request: Request<'_>, source: &Value, name: &str) -> Result<(), VolumeError> {
+pub(super) async fn mount(
+    request: VolumeSetupRequest<'_>,
+    source: &Value,
+    name: &str,
+) -> Result<(), VolumeError> {
     let (shared, path) = (request.context.shared, request.path);
     if mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
         return Ok(());
@@ -93,7 +98,7 @@ pub(super) async fn mount(request: Request<'_>, source: &Value, name: &str) -> R
 }
 
 /// Has the drivers unmount the volumes of a pod.
-pub(super) async fn release(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
+pub(super) async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), VolumeError> {
     for (key, FlexRecord { driver, path }) in shared.state.all(&format!("{pod_uid}/"))? {
         let answer = call(&driver, &["unmount", &path]).await;
         // Drivers refuse what they have not mounted.
@@ -129,7 +134,7 @@ async fn call(driver: &Path, arguments: &[&str]) -> Result<Value, FlexError> {
     })
 }
 
-async fn options(request: Request<'_>, source: &Value, name: &str) -> Result<Value, VolumeError> {
+async fn options(request: VolumeSetupRequest<'_>, source: &Value, name: &str) -> Result<Value, VolumeError> {
     let pod = request.pod;
     let mut all = json!({
         "kubernetes.io/fsType": str_at(source, "fsType"),

@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use api_objects::directories::ROOT;
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
-use values::mountinfo::{self, Mount};
+use values::mountinfo::{self, MountEntry};
 
 /// The mount point of a volume file in the directory of its `VolumeCopy`.
 pub const MOUNT: &str = "mount";
@@ -60,7 +60,7 @@ fn too_early(table: &[u8], root: &Path) -> Vec<PathBuf> {
     else {
         return Vec::new();
     };
-    let mounts: Vec<Mount> = mountinfo::parse(table).collect();
+    let mounts: Vec<MountEntry> = mountinfo::parse(table).collect();
     let last = mounts.iter().rposition(|mount| mount.source == disk.source).unwrap_or(0);
     let (before, after) = mounts.split_at(last);
     let early = before.iter().filter(|mount| {

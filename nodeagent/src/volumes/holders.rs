@@ -3,16 +3,16 @@
 //! The scheduler does not see a pod that names its node, nor one that was deleted by force and still runs. A pod therefore
 //! holds its persistent volumes from before they are mounted until they are unmounted, in records that outlive the agent.
 
-use ::runtime::Resource;
+use ::controller_runtime::ResourceType;
 use api_objects::tree::{str_at, strings_at};
 use json_tree::Value;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 
-use super::{Request, VolumeError, disk};
+use super::{VolumeError, VolumeSetupRequest, disk};
+use crate::context::AgentContext;
 use crate::model::spec;
-use crate::shared::Shared;
-use crate::state::Record;
+use crate::state::StateRecord;
 
 /// A persistent volume of a pod. The key is `POD-UID/VOLUME`.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ struct HoldRecord {
     is_exclusive: bool,
 }
 
-impl Record for HoldRecord {
+impl StateRecord for HoldRecord {
     const KIND: &'static str = "held";
 }
 
@@ -47,7 +47,7 @@ fn claim_name(namespace: &str, name: &str) -> String {
     format!("claim/{namespace}/{name}")
 }
 
-fn key(request: &Request<'_>) -> String {
+fn key(request: &VolumeSetupRequest<'_>) -> String {
     format!("{}/{}", spec::uid(request.pod), request.volume.name)
 }
 
@@ -55,7 +55,7 @@ fn key(request: &Request<'_>) -> String {
 ///
 /// `has_mounted` tells whether a pod has set up the claim. Pods that an earlier version has started have no record at first.
 pub(super) async fn acquire(
-    request: &Request<'_>,
+    request: &VolumeSetupRequest<'_>,
     (claim, volume): (&Value, &Value),
     has_mounted: impl Fn(&Pod) -> bool,
 ) -> Result<(), VolumeError> {
@@ -69,7 +69,7 @@ pub(super) async fn acquire(
     }
     if record.is_exclusive {
         let own = format!("spec.nodeName={}", shared.options.node_name);
-        let (resource, namespace) = (Resource::of::<Pod>(), spec::namespace(request.pod));
+        let (resource, namespace) = (ResourceType::of::<Pod>(), spec::namespace(request.pod));
         let pods =
             shared.objects.client().list::<Pod>(&resource, namespace, &[("fieldSelector", &own)]).await;
         let pods = pods.map_err(|error| VolumeError::ListPods(Box::new(error)))?;
@@ -92,7 +92,7 @@ pub(super) async fn acquire(
 }
 
 /// Records a claim that is mounted, if an earlier version has done that.
-pub(super) async fn adopt(request: &Request<'_>, claim: &str) -> Result<(), VolumeError> {
+pub(super) async fn adopt(request: &VolumeSetupRequest<'_>, claim: &str) -> Result<(), VolumeError> {
     let state = &request.context.shared.state;
     if state.get::<HoldRecord>(&key(request))?.is_none() {
         let record =
@@ -103,7 +103,7 @@ pub(super) async fn adopt(request: &Request<'_>, claim: &str) -> Result<(), Volu
 }
 
 /// Frees the volumes of a pod for others. They must be unmounted.
-pub(super) async fn release(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
+pub(super) async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), VolumeError> {
     for (key, _) in shared.state.all::<HoldRecord>(&format!("{pod_uid}/"))? {
         shared.state.put::<HoldRecord>(&key, None).await?;
     }

@@ -10,11 +10,11 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, Volume as Spec};
 
 use super::error::HostPathError;
-use super::{Request, Volume, VolumeError, may_hang};
+use super::{VolumeError, VolumePlugin, VolumeSetupRequest, may_hang};
 
-pub struct HostPath;
+pub struct HostPathVolume;
 
-impl Volume for HostPath {
+impl VolumePlugin for HostPathVolume {
     fn matches(&self, volume: &Spec) -> bool {
         volume.host_path.is_some()
     }
@@ -28,7 +28,7 @@ impl Volume for HostPath {
         volume.host_path.as_ref().map(|source| PathBuf::from(&source.path)).unwrap_or_default()
     }
 
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         let source = request.volume.host_path.as_ref().expect("the volume matches this type");
         Box::pin(std::future::ready(check(source)))
     }

@@ -11,15 +11,15 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Volume as Spec;
 use proto::containerd::FileSystem;
 
-use super::{Request, Volume, VolumeError, mounts, volumes_dir};
-use crate::runtime::{Runtime, RuntimeError};
+use super::{VolumeError, VolumePlugin, VolumeSetupRequest, mounts, volumes_dir};
+use crate::runtime::{ContainerRuntime, RuntimeError};
 
 /// Name of the directory with a pod's image volumes.
 const DIRECTORY: &str = "kubernetes.io~image";
 
 pub struct ImageVolume;
 
-impl Volume for ImageVolume {
+impl VolumePlugin for ImageVolume {
     fn matches(&self, volume: &Spec) -> bool {
         volume.image.is_some()
     }
@@ -28,7 +28,7 @@ impl Volume for ImageVolume {
         DIRECTORY
     }
 
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         let created = std::fs::create_dir_all(request.path);
         Box::pin(std::future::ready(created.map_err(VolumeError::io("create", request.path))))
     }
@@ -55,7 +55,11 @@ pub fn mount(path: &Path, layers: &[FileSystem]) -> Result<(), VolumeError> {
 }
 
 /// Tells the runtime that a pod no longer uses the files of its image volumes, which have been unmounted.
-pub async fn release(runtime: &dyn Runtime, pod_dir: &Path, pod_uid: &str) -> Result<(), RuntimeError> {
+pub async fn release(
+    runtime: &dyn ContainerRuntime,
+    pod_dir: &Path,
+    pod_uid: &str,
+) -> Result<(), RuntimeError> {
     let volumes = std::fs::read_dir(volumes_dir(pod_dir, DIRECTORY));
     for volume in volumes.into_iter().flatten().flatten() {
         runtime.release_files(key(pod_uid, &volume.file_name().to_string_lossy())).await?;

@@ -15,9 +15,9 @@ use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
 use rustix::io::Errno;
 use values::mountinfo;
 
-use super::{Request, VolumeError};
+use super::{VolumeError, VolumeSetupRequest};
 use crate::model::spec;
-use crate::tree::{self, Visitor, WalkEntry};
+use crate::tree::{self, WalkEntry, WalkVisitor};
 
 const ATTRIBUTE: &str = "security.selinux";
 /// What every container may read and write. The kernel returns it with the zero byte.
@@ -40,7 +40,7 @@ fn is_permitted(pod_dir: &Path, volume: &Spec) -> bool {
 }
 
 /// Records that a persistent volume or a driver permits relabelling. The pod's object does not say it.
-pub(super) fn permit(request: &Request<'_>) -> Result<(), VolumeError> {
+pub(super) fn permit(request: &VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
     if !request.context.shared.options.has_selinux {
         return Ok(());
     }
@@ -49,7 +49,7 @@ pub(super) fn permit(request: &Request<'_>) -> Result<(), VolumeError> {
 }
 
 /// Labels the files of a built-in volume for a pod. One that names a level gets the volume for the pods of that level.
-pub(super) async fn of_built_in(request: &Request<'_>, files: &Path) -> Result<(), VolumeError> {
+pub(super) async fn of_built_in(request: &VolumeSetupRequest<'_>, files: &Path) -> Result<(), VolumeError> {
     if !request.context.shared.options.has_selinux || names_level(request.pod) {
         return permit(request);
     }
@@ -77,8 +77,8 @@ fn names_level(pod: &Pod) -> bool {
 /// Looks at every file for each pod, as the runtime would. With Debian's policy, unlike RHEL's, a new file gets the categories of
 /// the pod that creates it, so the label of the top directory says nothing about the others.
 fn share(files: &Path) -> io::Result<()> {
-    struct Sharing;
-    impl Visitor for Sharing {
+    struct RelabelVisitor;
+    impl WalkVisitor for RelabelVisitor {
         fn leave(&mut self, found: &WalkEntry<'_>) -> io::Result<()> {
             // The name of the top directory is absolute, and replaces the parent.
             let parent = PathBuf::from(format!("/proc/self/fd/{}", found.parent.as_raw_fd()));
@@ -94,7 +94,7 @@ fn share(files: &Path) -> io::Result<()> {
             }
         }
     }
-    tree::walk(files, &mut Sharing).or_else(|error| match Errno::from_io_error(&error) {
+    tree::walk(files, &mut RelabelVisitor).or_else(|error| match Errno::from_io_error(&error) {
         // A file system with one fixed label.
         Some(Errno::NOTSUP) => Ok(()),
         _ => Err(error),

@@ -3,7 +3,7 @@
 //! ```text
 //! volumes/PLUGIN/NAME          the files; NAME is that of the PersistentVolume if the volume is a claim
 //! volumeDevices/PLUGIN/NAME    a link to the device of a block volume
-//! claim-*/VOLUME               links that say what the pod's volume of that name has got; see [`Record`]
+//! claim-*/VOLUME               links that say what the pod's volume of that name has got; see [`ClaimFact`]
 //! ```
 //!
 //! Earlier versions had every claim at `volumes/kubernetes.io~local-volume/VOLUME`, and one directory each for all disks and all
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 use api_objects::tree::str_at;
 use json_tree::Value;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
@@ -33,7 +33,7 @@ const DEVICES: &str = "volumeDevices";
 
 /// A fact about a claim of a pod. It is the target of a link, which needs no block on a full disk and appears as a whole.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Record {
+pub(super) enum ClaimFact {
     /// The name of the PersistentVolume.
     Volume,
     /// The path on which the agent mounts the volume. It is written before the mount.
@@ -44,19 +44,19 @@ pub(super) enum Record {
     HostPath,
     /// The device or directory of a local volume.
     Source,
-    /// The directory of the `VolumeCopy` of a built-in volume. It is written before the mount.
+    /// The directory of the `Dataset` of a built-in volume. It is written before the mount.
     Copy,
 }
 
-impl Record {
+impl ClaimFact {
     fn directory(self) -> &'static str {
         match self {
-            Record::Volume => "claim-volumes",
-            Record::Mount => "claim-mounts",
-            Record::Link => "claim-links",
-            Record::HostPath => "host-paths",
-            Record::Source => "local-devices",
-            Record::Copy => "claim-copies",
+            ClaimFact::Volume => "claim-volumes",
+            ClaimFact::Mount => "claim-mounts",
+            ClaimFact::Link => "claim-links",
+            ClaimFact::HostPath => "host-paths",
+            ClaimFact::Source => "local-devices",
+            ClaimFact::Copy => "claim-copies",
         }
     }
 
@@ -78,31 +78,32 @@ pub(super) struct ClaimFiles<'a> {
 }
 
 impl ClaimFiles<'_> {
-    pub(super) fn file(self, record: Record) -> PathBuf {
+    pub(super) fn file(self, record: ClaimFact) -> PathBuf {
         self.pod_dir.join(record.directory()).join(self.name)
     }
 
-    pub(super) fn get(self, record: Record) -> Option<PathBuf> {
+    pub(super) fn get(self, record: ClaimFact) -> Option<PathBuf> {
         self.file(record).read_link().ok()
     }
 
-    pub(super) fn set(self, record: Record, target: impl AsRef<Path>) -> Result<(), VolumeError> {
+    pub(super) fn set(self, record: ClaimFact, target: impl AsRef<Path>) -> Result<(), VolumeError> {
         link(target.as_ref(), &self.file(record))
     }
 
     /// The path that containers get.
     pub(super) fn path(self) -> PathBuf {
-        let recorded =
-            [Record::HostPath, Record::Link, Record::Mount].into_iter().find_map(|one| self.get(one));
+        let recorded = [ClaimFact::HostPath, ClaimFact::Link, ClaimFact::Mount]
+            .into_iter()
+            .find_map(|one| self.get(one));
         recorded.or_else(|| self.earlier().read_link().ok()).unwrap_or_else(|| self.earlier())
     }
 
     /// Whether the volume is mounted or is a hostPath, so that setting it up has nothing left to do.
     pub(super) fn is_mounted(self) -> Result<bool, VolumeError> {
-        if self.get(Record::HostPath).is_some() && may_hang(|| self.file(Record::HostPath).exists()) {
+        if self.get(ClaimFact::HostPath).is_some() && may_hang(|| self.file(ClaimFact::HostPath).exists()) {
             return Ok(true);
         }
-        match self.get(Record::Mount) {
+        match self.get(ClaimFact::Mount) {
             Some(path) => is_mounted(&path),
             None => Ok(is_mounted(&self.earlier())? && !self.is_recorded(&self.earlier())?),
         }
@@ -110,13 +111,13 @@ impl ClaimFiles<'_> {
 
     /// Whether the pod has had the device or the volume of a storage driver.
     pub(super) fn is_linked(self) -> bool {
-        self.file(Record::Link).is_symlink()
+        self.file(ClaimFact::Link).is_symlink()
     }
 
     /// Whether the pod has the volume in any way. In doubt it has.
     pub(super) fn is_set_up(self) -> bool {
         self.is_linked()
-            || self.file(Record::HostPath).is_symlink()
+            || self.file(ClaimFact::HostPath).is_symlink()
             || self.earlier().is_symlink()
             || self.is_mounted().unwrap_or(true)
     }
@@ -125,7 +126,7 @@ impl ClaimFiles<'_> {
     pub(super) fn convert(self) -> Result<(), VolumeError> {
         let earlier = self.earlier();
         if let Ok(target) = earlier.read_link() {
-            self.set(Record::Link, target)?;
+            self.set(ClaimFact::Link, target)?;
             return std::fs::remove_file(&earlier).map_err(VolumeError::io("remove", &earlier));
         }
         if !self.is_recorded(&earlier)? {
@@ -148,19 +149,19 @@ impl ClaimFiles<'_> {
         let (usual, other) = (directory.join(volume), directory.join(format!("{volume}~claim")));
         let is_earlier = (is_mounted(&usual)? || usual.is_symlink()) && !self.is_recorded(&usual)?;
         let path = if is_contested || is_earlier { other } else { usual };
-        self.set(Record::Mount, &path)?;
+        self.set(ClaimFact::Mount, &path)?;
         Ok(path)
     }
 
     /// Records the device of the PersistentVolume `volume`. It may have another name after a restart of the host.
     pub(super) fn set_device(self, plugin: &str, volume: &str, device: &Path) -> Result<(), VolumeError> {
         link(device, &self.pod_dir.join(DEVICES).join(plugin).join(volume))?;
-        self.set(Record::Link, device)
+        self.set(ClaimFact::Link, device)
     }
 
-    /// The `VolumeCopy` of a built-in volume that the pod has.
-    pub(super) fn place(self) -> Option<VolumeCopy> {
-        VolumeCopy::parse(self.get(Record::Copy)?.to_str()?)
+    /// The `Dataset` of a built-in volume that the pod has.
+    pub(super) fn place(self) -> Option<Dataset> {
+        Dataset::parse(self.get(ClaimFact::Copy)?.to_str()?)
     }
 
     fn earlier(self) -> PathBuf {
@@ -169,7 +170,7 @@ impl ClaimFiles<'_> {
 
     /// Whether the path is the mount point of any claim of the pod.
     fn is_recorded(self, path: &Path) -> Result<bool, VolumeError> {
-        let all = Record::Mount.all(self.pod_dir).map_err(VolumeError::io("read", self.pod_dir))?;
+        let all = ClaimFact::Mount.all(self.pod_dir).map_err(VolumeError::io("read", self.pod_dir))?;
         Ok(all.iter().any(|known| known == path))
     }
 }
@@ -198,21 +199,21 @@ pub(super) fn inline(pod_dir: &Path, earlier: &str, volume: &Value) -> PathBuf {
 
 /// Removes the links that make a pod a user of its volumes, which must be unmounted.
 pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
-    let records = [Record::HostPath, Record::Link, Record::Copy].map(Record::directory);
+    let records = [ClaimFact::HostPath, ClaimFact::Link, ClaimFact::Copy].map(ClaimFact::directory);
     for directory in records.into_iter().chain([DEVICES]).map(|name| pod_dir.join(name)) {
         crate::tree::remove(&directory).map_err(VolumeError::io("remove", &directory))?;
     }
     Ok(())
 }
 
-/// The uids of the pods below `pods` that have a `VolumeCopy` of a built-in volume, whose files are in `files`.
-pub(super) fn pods_with(pods: &Path, place: &VolumeCopy, files: &Path) -> io::Result<BTreeSet<String>> {
-    // A volume file that has shut down shows no identity. It needs none: each pod with a named `VolumeCopy` has a record.
+/// The uids of the pods below `pods` that have a `Dataset` of a built-in volume, whose files are in `files`.
+pub(super) fn pods_with(pods: &Path, place: &Dataset, files: &Path) -> io::Result<BTreeSet<String>> {
+    // A volume file that has shut down shows no identity. It needs none: each pod with a named `Dataset` has a record.
     let own = identity(files).or_else(|error| if place.copy.is_some() { Ok(None) } else { Err(error) })?;
     let mut found = BTreeSet::new();
     for pod_dir in entries(pods)? {
-        let mut has = Record::Copy.all(&pod_dir)?.contains(&place.directory().into())
-            || Record::HostPath.all(&pod_dir)?.iter().any(|path| path.starts_with(files));
+        let mut has = ClaimFact::Copy.all(&pod_dir)?.contains(&place.directory().into())
+            || ClaimFact::HostPath.all(&pod_dir)?.iter().any(|path| path.starts_with(files));
         // Earlier versions have no record. The root of a bind mount is the same file as its source.
         for point in entries(&volumes_dir(&pod_dir, LOCAL))? {
             has |= own.is_some() && identity(&point).is_ok_and(|other| other == own);
@@ -305,15 +306,14 @@ mod tests {
     #[test]
     fn a_pod_has_a_copy_until_it_is_released() {
         let folder = tempfile::tempdir().expect("a directory");
-        let (place, pod_dir) =
-            (VolumeCopy::parse("pvc-a_first").expect("valid"), |uid| folder.path().join(uid));
+        let (place, pod_dir) = (Dataset::parse("pvc-a_first").expect("valid"), |uid| folder.path().join(uid));
         // One directory stands for the source and for the bind mount of an earlier version.
         let source = volumes_dir(&pod_dir("earlier"), LOCAL).join("v");
         for directory in [&source, &volumes_dir(&pod_dir("other"), LOCAL).join("v")] {
             std::fs::create_dir_all(directory).expect("a directory");
         }
         for (uid, copy) in [("new", "pvc-a_first"), ("other", "pvc-a_second")] {
-            ClaimFiles { pod_dir: &pod_dir(uid), name: "v" }.set(Record::Copy, copy).expect("recorded");
+            ClaimFiles { pod_dir: &pod_dir(uid), name: "v" }.set(ClaimFact::Copy, copy).expect("recorded");
         }
         let found = || Vec::from_iter(pods_with(folder.path(), &place, &source).expect("readable"));
         assert_eq!(found(), ["earlier", "new"]);

@@ -11,8 +11,8 @@ mod budget;
 mod claim;
 mod config_map;
 mod content;
-pub mod copies;
 mod csi;
+pub mod datasets;
 mod disk;
 mod downward_api;
 mod empty_dir;
@@ -46,37 +46,37 @@ use std::sync::atomic::AtomicUsize;
 use k8s_openapi::api::core::v1::{Pod, Volume as Spec};
 use tokio_util::sync::CancellationToken;
 
-use self::budget::Budget;
+use self::budget::PayloadBudget;
 pub use self::claim::{check_node, claim_name, groups, place, pods_with, source_name};
 pub use self::csi::{in_use, report as report_in_use, unstage_left};
 pub use self::error::VolumeError;
 use self::error::{ClaimError, CsiError};
 pub use self::hanging::may_hang;
-pub use self::volume::Context;
-use self::volume::{Request, Volume, is_generated, volumes_dir};
+pub use self::volume::VolumeSetupContext;
+use self::volume::{VolumePlugin, VolumeSetupRequest, is_generated, volumes_dir};
+use crate::context::AgentContext;
 use crate::locks::KeyedGuard;
 use crate::model::spec;
-use crate::shared::Shared;
 
 /// The supported volume types. A volume has exactly one source, so the order does not matter.
-const TYPES: [&dyn Volume; 12] = [
-    &csi::Inline,
-    &nfs::Nfs,
-    &disk::Disk,
-    &flex::Flex,
-    &empty_dir::EmptyDir,
-    &host_path::HostPath,
+const TYPES: [&dyn VolumePlugin; 12] = [
+    &csi::InlineCsiVolume,
+    &nfs::NfsVolume,
+    &disk::DiskVolume,
+    &flex::FlexVolume,
+    &empty_dir::EmptyDirVolume,
+    &host_path::HostPathVolume,
     &config_map::ConfigMapVolume,
     &secret::SecretVolume,
-    &downward_api::DownwardApi,
-    &projected::Projected,
+    &downward_api::DownwardApiVolume,
+    &projected::ProjectedVolume,
     &image::ImageVolume,
-    &claim::Claim,
+    &claim::ClaimVolume,
 ];
 
 /// The volumes that an update covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
+pub enum VolumeUpdateScope {
     /// Those whose files the agent generates from API objects.
     Generated,
     /// Also those of claims and storage drivers, which need requests.
@@ -119,20 +119,21 @@ pub fn is_external(pod_dir: &Path, volume: &Spec) -> bool {
 }
 
 /// Sets up the volumes that the pod needs. Returns the first failure.
-pub async fn set_up(context: Context<'_>, pod: &Pod) -> Result<(), MountFailure> {
+pub async fn set_up(context: VolumeSetupContext<'_>, pod: &Pod) -> Result<(), MountFailure> {
     let _guard = lock(context.shared, spec::uid(pod)).await;
     let mut volumes: Vec<&Spec> = spec::needed_volumes(pod).collect();
-    volumes.retain(|volume| !claim::Claim.matches(volume));
+    volumes.retain(|volume| !claim::ClaimVolume.matches(volume));
     // The source of a claim decides whether it is set up although no container mounts it.
-    volumes.extend(spec::spec(pod).volumes.iter().flatten().filter(|volume| claim::Claim.matches(volume)));
+    volumes
+        .extend(spec::spec(pod).volumes.iter().flatten().filter(|volume| claim::ClaimVolume.matches(volume)));
     set_up_each(context, pod, volumes, false).await
 }
 
 /// Updates the volumes whose content changes, unless `stop` is cancelled. Returns the first failure.
 pub async fn update(
-    context: Context<'_>,
+    context: VolumeSetupContext<'_>,
     pod: &Pod,
-    scope: Scope,
+    scope: VolumeUpdateScope,
     stop: &CancellationToken,
 ) -> Result<(), MountFailure> {
     let _guard = lock(context.shared, spec::uid(pod)).await;
@@ -141,13 +142,14 @@ pub async fn update(
         return Ok(());
     }
     let is_due = |volume: &&Spec| {
-        type_of(volume).is_some_and(Volume::changes) && (scope == Scope::All || is_generated(volume))
+        type_of(volume).is_some_and(VolumePlugin::changes)
+            && (scope == VolumeUpdateScope::All || is_generated(volume))
     };
     set_up_each(context, pod, spec::needed_volumes(pod).filter(is_due).collect(), true).await
 }
 
 /// Releases every volume that has a directory, whether or not the pod's object still names it.
-pub async fn tear_down(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
+pub async fn tear_down(shared: &AgentContext, pod_uid: &str) -> Result<(), VolumeError> {
     let _guard = lock(shared, pod_uid).await;
     let pod_dir = &shared.options.pod_dir(pod_uid);
     // Mounts of subPaths hold files of the volumes open, so they are removed first.
@@ -173,7 +175,7 @@ pub async fn tear_down(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError
     layout::release(pod_dir)?;
     holders::release(shared, pod_uid).await?;
     // The object of an evicted pod remains, but its space is needed. What is left is removed with the pod's directory.
-    let scratch = volumes_dir(pod_dir, empty_dir::EmptyDir.directory());
+    let scratch = volumes_dir(pod_dir, empty_dir::EmptyDirVolume.directory());
     let _ = tokio::task::spawn_blocking(move || crate::tree::remove(&scratch)).await;
     Ok(())
 }
@@ -185,18 +187,18 @@ pub fn remove(pod_dir: &Path) -> Result<(), VolumeError> {
     crate::tree::remove(pod_dir).map_err(VolumeError::io("remove", pod_dir))
 }
 
-fn type_of(volume: &Spec) -> Option<&'static dyn Volume> {
+fn type_of(volume: &Spec) -> Option<&'static dyn VolumePlugin> {
     TYPES.into_iter().find(|kind| kind.matches(volume))
 }
 
 /// Orders the set-up, the updates and the release of the volumes of a pod.
-async fn lock(shared: &Shared, pod_uid: &str) -> KeyedGuard {
+async fn lock(shared: &AgentContext, pod_uid: &str) -> KeyedGuard {
     shared.locks.lock(&format!("volumes/{pod_uid}")).await
 }
 
 /// A volume that fails or waits must not keep a token from being renewed.
 async fn set_up_each(
-    context: Context<'_>,
+    context: VolumeSetupContext<'_>,
     pod: &Pod,
     mut volumes: Vec<&Spec>,
     is_update: bool,
@@ -204,7 +206,7 @@ async fn set_up_each(
     volumes.sort_by_key(|volume| !is_generated(volume));
     let (mut result, used) = (Ok(()), AtomicUsize::new(0));
     for volume in volumes {
-        match set_up_one(context, pod, volume, &Budget::new(&used), is_update).await {
+        match set_up_one(context, pod, volume, &PayloadBudget::new(&used), is_update).await {
             Err(failure) if failure.is_attach_limit() && !is_update => return Err(failure),
             other => result = result.and(other),
         }
@@ -213,17 +215,17 @@ async fn set_up_each(
 }
 
 async fn set_up_one(
-    context: Context<'_>,
+    context: VolumeSetupContext<'_>,
     pod: &Pod,
     volume: &Spec,
-    budget: &Budget<'_>,
+    budget: &PayloadBudget<'_>,
     is_update: bool,
 ) -> Result<(), MountFailure> {
     let result = match type_of(volume) {
         Some(kind) => {
             kind.convert(context.pod_dir, volume);
             let path = kind.path(context.pod_dir, volume);
-            kind.set_up(Request { context, pod, volume, path: &path, budget, is_update }).await
+            kind.set_up(VolumeSetupRequest { context, pod, volume, path: &path, budget, is_update }).await
         }
         None => Err(unsupported(volume)),
     };

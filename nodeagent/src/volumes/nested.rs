@@ -12,7 +12,7 @@ use std::path::{Component, Path, PathBuf};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use proto::cri::Mount;
 
-use super::atomic::Payload;
+use super::atomic::VolumePayload;
 use super::error::VolumeError;
 use super::volume::is_generated;
 use crate::model::spec;
@@ -31,7 +31,7 @@ pub(super) fn points(pod: &Pod, volume: &str) -> BTreeSet<PathBuf> {
 
 /// Creates the missing mount points as directories. It runs before the files are linked, so that no point is in a version of
 /// the files, which the next update removes.
-pub(super) fn create(pod: &Pod, volume: &str, path: &Path, payload: &Payload) -> io::Result<()> {
+pub(super) fn create(pod: &Pod, volume: &str, path: &Path, payload: &VolumePayload) -> io::Result<()> {
     // A point that replaces a key would hide that key from the other mounts of the volume.
     let is_shared = mount_lists(pod).flatten().filter(|mount| mount.name == volume).count() > 1;
     let hides_key =
@@ -136,7 +136,7 @@ mod tests {
     use json_tree::{Value, json};
 
     use super::*;
-    use crate::volumes::atomic::{self, File};
+    use crate::volumes::atomic::{self, FileProjection};
 
     fn pod(mounts: &[(&str, &str)]) -> Pod {
         let mounts: Vec<Value> =
@@ -149,8 +149,8 @@ mod tests {
     }
 
     fn write(pod: &Pod, dir: &Path, second: i64, keys: &[&str]) {
-        let file = || File { data: second.to_string().into_bytes(), mode: 0o644, owner: None };
-        let payload: Payload = keys.iter().map(|key| ((*key).to_owned(), file())).collect();
+        let file = || FileProjection { data: second.to_string().into_bytes(), mode: 0o644, owner: None };
+        let payload: VolumePayload = keys.iter().map(|key| ((*key).to_owned(), file())).collect();
         create(pod, "outer", dir, &payload).expect("created");
         let now = Timestamp::from_second(second).expect("a time");
         atomic::write(dir, &payload, &points(pod, "outer"), now, || Ok(())).expect("written");

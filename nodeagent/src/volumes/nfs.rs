@@ -11,14 +11,14 @@ use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Volume as Spec;
 
 use super::error::NfsError;
-use super::{Request, Volume, VolumeError, empty_dir, mounts};
+use super::{VolumeError, VolumePlugin, VolumeSetupRequest, empty_dir, mounts};
 
 /// `mount.nfs` gives up by itself after two minutes.
 const MOUNT_MAX: Duration = Duration::from_mins(3);
 
-pub struct Nfs;
+pub struct NfsVolume;
 
-impl Volume for Nfs {
+impl VolumePlugin for NfsVolume {
     fn matches(&self, volume: &Spec) -> bool {
         volume.nfs.is_some()
     }
@@ -27,7 +27,7 @@ impl Volume for Nfs {
         "kubernetes.io~nfs"
     }
 
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(async move { mount(&json!(request.volume.nfs), Vec::new(), request.path).await })
     }
 

@@ -15,9 +15,9 @@ use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, chownat, fstat, openat};
 use rustix::io::Errno;
 
-use crate::events::{Recorder, Severity};
+use crate::events::{EventType, NodeEventRecorder};
 use crate::model::spec;
-use crate::tree::{self, Visitor, WalkEntry};
+use crate::tree::{self, WalkEntry, WalkVisitor};
 
 /// Time after which a change that has not ended is reported, and the time between further reports, as upstream.
 const FIRST_REPORT: Duration = Duration::from_secs(30);
@@ -25,16 +25,16 @@ const REPORT_EVERY: Duration = Duration::from_secs(60);
 
 /// Permissions that the group gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum GroupAccess {
     ReadOnly,
     ReadWrite,
 }
 
 /// Gives a persistent volume to the pod's group, if it has one. With the policy `OnRootMismatch`, a correct top directory
 /// stands for all files.
-pub async fn give_to_pod(recorder: &Recorder, path: &Path, pod: &Pod) -> io::Result<()> {
+pub async fn give_to_pod(recorder: &NodeEventRecorder, path: &Path, pod: &Pod) -> io::Result<()> {
     let files = Arc::<AtomicU64>::default();
-    let report = |text| recorder.pod(pod, Severity::Warning, "VolumePermissionChangeInProgress", text);
+    let report = |text| recorder.pod(pod, EventType::Warning, "VolumePermissionChangeInProgress", text);
     tokio::select! {
         result = apply_policy(path, pod, Arc::clone(&files)) => result,
         never = report_progress(path, &files, report) => match never {},
@@ -65,7 +65,7 @@ async fn apply_policy(path: &Path, pod: &Pod, files: Arc<AtomicU64>) -> io::Resu
     let change = move || {
         let top = std::fs::metadata(&path)?;
         let is_done = trusts_top && i64::from(top.gid()) == group && top.mode() & 0o2770 == 0o2770;
-        if is_done { Ok(()) } else { walk(&path, group, Access::ReadWrite, files) }
+        if is_done { Ok(()) } else { walk(&path, group, GroupAccess::ReadWrite, files) }
     };
     tokio::task::spawn_blocking(change).await?
 }
@@ -82,23 +82,23 @@ pub fn names_user(pod: &Pod) -> bool {
 }
 
 /// Changes the group of a directory and of everything in it. New files inherit the group.
-pub fn change_group(path: &Path, group: i64, access: Access) -> io::Result<()> {
+pub fn change_group(path: &Path, group: i64, access: GroupAccess) -> io::Result<()> {
     walk(path, group, access, Arc::default())
 }
 
-fn walk(path: &Path, group: i64, access: Access, files: Arc<AtomicU64>) -> io::Result<()> {
+fn walk(path: &Path, group: i64, access: GroupAccess, files: Arc<AtomicU64>) -> io::Result<()> {
     let group = i32::try_from(group).and_then(u32::try_from).map_err(io::Error::other)?;
     tree::walk(path, &mut GroupChange { group: Gid::from_raw(group), access, files })
 }
 
 struct GroupChange {
     group: Gid,
-    access: Access,
+    access: GroupAccess,
     /// The number of files so far.
     files: Arc<AtomicU64>,
 }
 
-impl Visitor for GroupChange {
+impl WalkVisitor for GroupChange {
     /// A directory is changed last, so that an interrupted change does not look complete. The file is opened first, because
     /// another pod with the same volume may replace it with a link to a file of the node.
     fn leave(&mut self, found: &WalkEntry<'_>) -> io::Result<()> {
@@ -114,10 +114,10 @@ impl Visitor for GroupChange {
         )?;
         let added = match (FileType::from_raw_mode(mode), self.access) {
             (FileType::Symlink, _) => return Ok(()),
-            (FileType::Directory, Access::ReadOnly) => 0o2550,
-            (FileType::Directory, Access::ReadWrite) => 0o2770,
-            (_, Access::ReadOnly) => 0o440,
-            (_, Access::ReadWrite) => 0o660,
+            (FileType::Directory, GroupAccess::ReadOnly) => 0o2550,
+            (FileType::Directory, GroupAccess::ReadWrite) => 0o2770,
+            (_, GroupAccess::ReadOnly) => 0o440,
+            (_, GroupAccess::ReadWrite) => 0o660,
         };
         // fchmod does not accept a file that was opened as a path.
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
@@ -141,7 +141,7 @@ mod tests {
     /// Replaces the file with a link between its discovery and its change.
     struct Swap<'a>(GroupChange, &'a Path);
 
-    impl Visitor for Swap<'_> {
+    impl WalkVisitor for Swap<'_> {
         fn leave(&mut self, found: &WalkEntry<'_>) -> io::Result<()> {
             if found.name == c"swapped" {
                 rustix::fs::unlinkat(found.parent, found.name, AtFlags::empty())?;
@@ -162,7 +162,7 @@ mod tests {
         }
         let change = GroupChange {
             group: rustix::process::getegid(),
-            access: Access::ReadWrite,
+            access: GroupAccess::ReadWrite,
             files: Arc::default(),
         };
         tree::walk(&volume, &mut Swap(change, &outside)).expect("changed");

@@ -10,11 +10,11 @@ use k8s_openapi::api::core::v1::{
     Pod, PodCertificateProjection, ServiceAccountTokenProjection, Volume as Spec, VolumeProjection,
 };
 
-use super::atomic::{File, Payload};
-use super::content::{self, Items, Medium};
-use super::error::ContentError;
-use super::{Request, Volume, VolumeError, config_map, downward_api, secret};
-use crate::events::Severity;
+use super::atomic::{FileProjection, VolumePayload};
+use super::content::{self, ProjectedKeys, VolumeMedium};
+use super::error::VolumeContentError;
+use super::{VolumeError, VolumePlugin, VolumeSetupRequest, config_map, downward_api, secret};
+use crate::events::EventType;
 use crate::model::spec;
 use crate::objects::TokenKey;
 use crate::objects::certificates::{CertificateError, CertificateSource};
@@ -22,9 +22,9 @@ use crate::objects::certificates::{CertificateError, CertificateSource};
 /// How long a signer may take for a renewal before the pod gets a warning, as upstream.
 const OVERDUE: jiff::SignedDuration = jiff::SignedDuration::from_mins(10);
 
-pub struct Projected;
+pub struct ProjectedVolume;
 
-impl Volume for Projected {
+impl VolumePlugin for ProjectedVolume {
     fn matches(&self, volume: &Spec) -> bool {
         volume.projected.is_some()
     }
@@ -33,15 +33,15 @@ impl Volume for Projected {
         "kubernetes.io~projected"
     }
 
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(async move {
             let source = request.volume.projected.as_ref().expect("the volume matches this type");
             let mode = content::mode(source.default_mode);
-            let mut all = Payload::new();
+            let mut all = VolumePayload::new();
             for projection in source.sources.iter().flatten().enumerate() {
                 all.extend(payload(request, projection, mode).await?);
             }
-            content::write(request, Medium::Memory, &all)
+            content::write(request, VolumeMedium::Memory, &all)
         })
     }
 
@@ -51,16 +51,16 @@ impl Volume for Projected {
 }
 
 async fn payload(
-    request: Request<'_>,
+    request: VolumeSetupRequest<'_>,
     (index, projection): (usize, &VolumeProjection),
     mode: i32,
-) -> Result<Payload, ContentError> {
+) -> Result<VolumePayload, VolumeContentError> {
     if let Some(source) = &projection.config_map {
-        let items = Items::new(source.items.as_deref(), source.optional, mode);
+        let items = ProjectedKeys::new(source.items.as_deref(), source.optional, mode);
         return config_map::payload(request, &source.name, items).await;
     }
     if let Some(source) = &projection.secret {
-        let items = Items::new(source.items.as_deref(), source.optional, mode);
+        let items = ProjectedKeys::new(source.items.as_deref(), source.optional, mode);
         return secret::payload(request, &source.name, items).await;
     }
     if let Some(source) = &projection.downward_api {
@@ -76,15 +76,15 @@ async fn payload(
     if let Some(source) = &projection.pod_certificate {
         return Box::pin(certificate(request, index, source, mode)).await;
     }
-    Err(ContentError::UnsupportedProjection)
+    Err(VolumeContentError::UnsupportedProjection)
 }
 
 async fn certificate(
-    request: Request<'_>,
+    request: VolumeSetupRequest<'_>,
     index: usize,
     projection: &PodCertificateProjection,
     mode: i32,
-) -> Result<Payload, ContentError> {
+) -> Result<VolumePayload, VolumeContentError> {
     let (pod, shared, now) = (request.pod, request.context.shared, request.context.now);
     let source = CertificateSource {
         node: &shared.options.node_name,
@@ -99,7 +99,7 @@ async fn certificate(
     {
         let reason =
             if now > credentials.expires_at { "CertificateExpired" } else { "CertificateOverdueForRefresh" };
-        shared.recorder.pod(pod, Severity::Warning, reason, failure.to_string());
+        shared.recorder.pod(pod, EventType::Warning, reason, failure.to_string());
     }
     let files = [
         (&projection.credential_bundle_path, format!("{}{}", credentials.key, credentials.chain)),
@@ -113,10 +113,10 @@ async fn certificate(
 }
 
 async fn token(
-    request: Request<'_>,
+    request: VolumeSetupRequest<'_>,
     source: &ServiceAccountTokenProjection,
     mode: i32,
-) -> Result<Payload, ContentError> {
+) -> Result<VolumePayload, VolumeContentError> {
     let pod = request.pod;
     let key = TokenKey {
         namespace: spec::namespace(pod).to_owned(),
@@ -127,15 +127,15 @@ async fn token(
         expiration_seconds: source.expiration_seconds.unwrap_or(3600),
     };
     let token = request.context.shared.objects.token(key, request.context.now).await;
-    let token = token.map_err(|error| ContentError::Token(Box::new(error)))?;
+    let token = token.map_err(|error| VolumeContentError::Token(Box::new(error)))?;
     Ok([(source.path.clone(), credential_file(pod, token, mode))].into())
 }
 
-fn credential_file(pod: &Pod, text: String, mode: i32) -> File {
+fn credential_file(pod: &Pod, text: String, mode: i32) -> FileProjection {
     let owner = common_user(pod);
     // The containers read the file as its owner or through fsGroup, so that other users need no permission.
     let mode = if owner.is_some() || spec::fs_group(pod).is_some() { 0o600 } else { mode };
-    File { owner, ..content::file(text.into_bytes(), mode) }
+    FileProjection { owner, ..content::file(text.into_bytes(), mode) }
 }
 
 /// The user that all containers run as, if they share one.

@@ -11,8 +11,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::runtime::{Event, Resource, Source, Watch};
-use api_objects::copies::{RESIZED, VolumeCopy};
+use ::controller_runtime::{ResourceType, TypedWatcher, WatchSource, WatcherEvent};
+use api_objects::datasets::{Dataset, RESIZED};
 use api_objects::directories::{self as rules, KEPT, SETTING, UNUSED};
 use api_objects::ids::VolumeName;
 use api_objects::kept;
@@ -22,11 +22,13 @@ use json_tree::json;
 use k8s_openapi::api::core::v1::Node;
 use tokio_util::sync::CancellationToken;
 
-use self::report::Reporter;
+use self::report::VolumeDiskReporter;
 pub use self::report::first_space;
-use super::copies::deleted::{self, DeletedVolume, ObjectState, listing, object_state, patch_node, remove};
-use super::{copies, expansion};
-use crate::shared::Shared;
+use super::datasets::deleted::{
+    self, DeletedVolume, VolumeObjectState, listing, object_state, patch_node, remove,
+};
+use super::{datasets, expansion};
+use crate::context::AgentContext;
 
 /// The ConfigMap in kube-system with the settings of the cluster.
 const SETTINGS: &str = "kontiki-settings";
@@ -38,7 +40,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 const WATCHED_MIN: Duration = Duration::from_hours(1);
 
 struct Reclaimer<'a> {
-    shared: &'a Shared,
+    shared: &'a AgentContext,
     /// The deleted volumes whose objects were seen to be gone. They are read again before their removal.
     gone: BTreeSet<DeletedVolume>,
     /// When this process first saw each deleted volume, and its age by the date of that moment.
@@ -49,10 +51,10 @@ struct Reclaimer<'a> {
 }
 
 /// Follows the Node object until `shutdown`.
-pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
+pub async fn run(shared: Arc<AgentContext>, shutdown: CancellationToken) {
     let own = format!("metadata.name={}", shared.options.node_name);
-    let source = Source::all(&Resource::of::<Node>()).fields(&own);
-    let mut nodes = Watch::<Node>::new(shared.objects.client().clone(), source);
+    let source = WatchSource::all(&ResourceType::of::<Node>()).fields(&own);
+    let mut nodes = TypedWatcher::<Node>::new(shared.objects.client().clone(), source);
     let mut reclaimer = Reclaimer {
         shared: &shared,
         gone: BTreeSet::new(),
@@ -60,16 +62,16 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
         is_busy: false,
         resized: None,
     };
-    let (mut node, mut has_failed, mut reporter) = (None, false, Reporter::default());
+    let (mut node, mut has_failed, mut reporter) = (None, false, VolumeDiskReporter::default());
     loop {
         let pause = if std::mem::take(&mut reclaimer.is_busy) { PAUSE_BUSY } else { PAUSE };
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
             event = nodes.next() => node = match event {
-                Event::Listed(nodes) => nodes.into_iter().next(),
-                Event::Applied(node) => Some(node),
-                Event::Deleted(_) => None,
+                WatcherEvent::Listed(nodes) => nodes.into_iter().next(),
+                WatcherEvent::Applied(node) => Some(node),
+                WatcherEvent::Deleted(_) => None,
             },
         }
         let Some(node) = &node else { continue };
@@ -79,7 +81,7 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
         }
         let result = reclaimer.sync_node(node).await.and(reclaimer.expire().await);
         reclaimer.expand(node).await;
-        let result = result.and(copies::sweep(&shared).await).and(reporter.sync(&shared, node).await);
+        let result = result.and(datasets::sweep(&shared).await).and(reporter.sync(&shared, node).await);
         if let Some(error) = result.as_ref().err().filter(|_| !has_failed) {
             tracing::warn!(%error, "failed to maintain the data of volumes, retrying");
         }
@@ -119,9 +121,9 @@ impl Reclaimer<'_> {
             return;
         }
         // The annotation names only the last of several volumes.
-        for copy in copies::list().unwrap_or_default().iter().filter(|copy| copy.place.copy.is_some()) {
+        for copy in datasets::list().unwrap_or_default().iter().filter(|copy| copy.place.copy.is_some()) {
             if let Ok(Some(volume)) = deleted::volume(self.shared, &copy.place.volume).await
-                && VolumeCopy::of(&volume).as_ref() == Some(&copy.place)
+                && Dataset::of(&volume).as_ref() == Some(&copy.place)
                 && let Err(error) = expansion::of_requested(self.shared, &copy.place, &volume).await
             {
                 tracing::debug!(%error, volume = %copy.place.volume, "failed to enlarge a volume");
@@ -148,12 +150,12 @@ impl Reclaimer<'_> {
                 continue;
             }
             match object_state(self.shared, &deleted).await {
-                Ok(ObjectState::Gone) if is_due => {
+                Ok(VolumeObjectState::Gone) if is_due => {
                     result = result.and(remove(self.shared, deleted, SETTING.0).await)
                 }
-                Ok(ObjectState::Gone) => drop(self.gone.insert(deleted)),
-                Ok(ObjectState::Terminating) => self.is_busy = true,
-                Ok(ObjectState::Restored) => {}
+                Ok(VolumeObjectState::Gone) => drop(self.gone.insert(deleted)),
+                Ok(VolumeObjectState::Terminating) => self.is_busy = true,
+                Ok(VolumeObjectState::Restored) => {}
                 Err(error) => result = Err(error),
             }
         }
@@ -168,7 +170,7 @@ fn has_expired(age: Duration, by_date: Duration, at_first: Duration, watched: Du
 }
 
 /// Returns whether the name can leave the list. The controller takes that as the permission to delete a marked volume.
-async fn set_aside(shared: &Shared, name: &str) -> io::Result<bool> {
+async fn set_aside(shared: &AgentContext, name: &str) -> io::Result<bool> {
     // The policy that the volume had at its end is unknown.
     let Some(volume) = deleted::volume(shared, name).await? else { return Ok(true) };
     if !rules::is_released(&volume, &shared.options.node_name) {
@@ -176,13 +178,12 @@ async fn set_aside(shared: &Shared, name: &str) -> io::Result<bool> {
         return Ok(!rules::is_marked(&volume) && !is_next);
     }
     tracing::info!(volume = name, "setting aside the data of a deleted volume");
-    let place =
-        VolumeCopy::of(&volume).unwrap_or_else(|| VolumeCopy { volume: VolumeName::new(name), copy: None });
-    copies::lock(shared, &place).await.set_aside(volume).await.map(|()| true).map_err(io::Error::other)
+    let place = Dataset::of(&volume).unwrap_or_else(|| Dataset { volume: VolumeName::new(name), copy: None });
+    datasets::lock(shared, &place).await.set_aside(volume).await.map(|()| true).map_err(io::Error::other)
 }
 
 /// How long deleted data is kept.
-async fn age(shared: &Shared) -> io::Result<Duration> {
+async fn age(shared: &AgentContext) -> io::Result<Duration> {
     let settings = shared.objects.config_map("kube-system", SETTINGS).await.map_err(io::Error::other)?;
     let value = settings.and_then(|settings| settings.data?.remove(SETTING.0));
     let value = value.as_deref().unwrap_or(SETTING.1);

@@ -3,12 +3,12 @@
 use k8s_openapi::api::core::v1::{Pod, Secret};
 
 use super::error::SecretRefError;
+use crate::context::AgentContext;
 use crate::model::spec;
-use crate::shared::Shared;
 
 /// The Secret that a source names, if it names one. Only a persistent volume can name another namespace.
 pub(super) async fn referenced_secret(
-    shared: &Shared,
+    shared: &AgentContext,
     pod: &Pod,
     reference: &json_tree::Value,
 ) -> Result<Option<Secret>, SecretRefError> {

@@ -6,23 +6,23 @@ pub mod api;
 
 use std::sync::Arc;
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
 
-use super::layout::{ClaimFiles, Record};
-use super::{Context, Scope};
-use crate::runtime::fake::Fake;
-use crate::shared::Shared;
-use crate::{Options, PodRules};
+use super::layout::{ClaimFact, ClaimFiles};
+use super::{VolumeSetupContext, VolumeUpdateScope};
+use crate::context::AgentContext;
+use crate::runtime::fake::FakeRuntime;
+use crate::{AgentOptions, PodRules};
 
 pub const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 
-pub struct Bench {
+pub struct VolumeFixture {
     pub api: api::Api,
-    pub shared: Arc<Shared>,
-    pub runtime: Arc<Fake>,
+    pub shared: Arc<AgentContext>,
+    pub runtime: Arc<FakeRuntime>,
     pub folder: tempfile::TempDir,
 }
 
@@ -46,25 +46,25 @@ pub fn objects(mut source: Value) -> Value {
     })
 }
 
-impl Bench {
-    pub async fn new() -> Bench {
+impl VolumeFixture {
+    pub async fn new() -> VolumeFixture {
         let (api, folder) = (api::Api::new(), tempfile::tempdir().expect("a directory"));
         api.put("/api/v1/nodes", json!({ "metadata": { "name": "node-a" } }));
-        let mut options = Options::new("node-a", [192, 0, 2, 1].into());
+        let mut options = AgentOptions::new("node-a", [192, 0, 2, 1].into());
         options.pods_dir = folder.path().join("kubelet");
         options.logs_dir = folder.path().join("pods");
         options.cgroup_root = String::new();
         std::fs::create_dir_all(options.pods_dir.join("plugins_registry")).expect("a directory");
         let (client, rules) = (api.client(), PodRules { default: |_| (), validate: |_| Ok(()) });
-        let runtime = Arc::new(Fake::with_images(&["box:1"]));
+        let runtime = Arc::new(FakeRuntime::with_images(&["box:1"]));
         let shared = crate::shared(client, runtime.clone(), options, rules, &CancellationToken::new()).await;
-        Bench { api, shared: Arc::new(shared), runtime, folder }
+        VolumeFixture { api, shared: Arc::new(shared), runtime, folder }
     }
 
-    /// Records that a pod has the `VolumeCopy` with this directory.
-    pub fn give_copy(&self, uid: &str, directory: &str) -> VolumeCopy {
+    /// Records that a pod has the `Dataset` with this directory.
+    pub fn give_copy(&self, uid: &str, directory: &str) -> Dataset {
         let files = ClaimFiles { pod_dir: &self.shared.options.pod_dir(uid), name: "v" };
-        files.set(Record::Copy, directory).expect("recorded");
+        files.set(ClaimFact::Copy, directory).expect("recorded");
         files.place().expect("the name of a copy")
     }
 
@@ -75,14 +75,14 @@ impl Bench {
 
     /// The same with the periodic update of the volumes.
     pub async fn update(&self, objects: &Value) -> Result<(), String> {
-        self.run(objects, Some(Scope::All)).await
+        self.run(objects, Some(VolumeUpdateScope::All)).await
     }
 
-    async fn run(&self, objects: &Value, scope: Option<Scope>) -> Result<(), String> {
+    async fn run(&self, objects: &Value, scope: Option<VolumeUpdateScope>) -> Result<(), String> {
         self.api.put(CLAIMS, objects["claim"].clone());
         self.api.put("/api/v1/persistentvolumes", objects["volume"].clone());
         let pod: Pod = json_tree::from_value(objects["pod"].clone()).expect("a pod");
-        let context = Context {
+        let context = VolumeSetupContext {
             shared: &self.shared,
             pod_dir: &self.shared.options.pod_dir(crate::model::spec::uid(&pod)),
             downward_values: &self.shared.downward_values(&pod, &[]),

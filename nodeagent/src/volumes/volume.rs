@@ -6,14 +6,14 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Volume as Spec};
 
-use super::budget::Budget;
+use super::budget::PayloadBudget;
 use super::error::VolumeError;
 use super::mounts;
 use crate::container::downward::DownwardValues;
-use crate::shared::Shared;
+use crate::context::AgentContext;
 
 /// What the agent needs from one type of volume, such as `emptyDir` or `secret`.
-pub(super) trait Volume: Sync {
+pub(super) trait VolumePlugin: Sync {
     /// Whether `volume` has a source of this type.
     fn matches(&self, volume: &Spec) -> bool;
 
@@ -31,7 +31,7 @@ pub(super) trait Volume: Sync {
 
     /// Makes the volume available at `request.path`. Called again after a failure, after a restart of the agent and, if
     /// the content changes, for every update.
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>>;
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>>;
 
     /// Whether the volume has to follow API objects while the pod runs.
     fn changes(&self) -> bool {
@@ -51,8 +51,8 @@ pub(super) trait Volume: Sync {
 
 /// The inputs for setting up volumes, besides the pod.
 #[derive(Clone, Copy)]
-pub struct Context<'a> {
-    pub shared: &'a Shared,
+pub struct VolumeSetupContext<'a> {
+    pub shared: &'a AgentContext,
     pub pod_dir: &'a Path,
     /// The values for downwardAPI.
     pub downward_values: &'a DownwardValues,
@@ -61,12 +61,12 @@ pub struct Context<'a> {
 
 /// One volume to set up.
 #[derive(Clone, Copy)]
-pub(super) struct Request<'a> {
-    pub(super) context: Context<'a>,
+pub(super) struct VolumeSetupRequest<'a> {
+    pub(super) context: VolumeSetupContext<'a>,
     pub(super) pod: &'a Pod,
     pub(super) volume: &'a Spec,
     pub(super) path: &'a Path,
-    pub(super) budget: &'a Budget<'a>,
+    pub(super) budget: &'a PayloadBudget<'a>,
     /// Whether the pod has its volumes already, so that no container waits for this request.
     pub(super) is_update: bool,
 }

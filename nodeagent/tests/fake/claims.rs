@@ -80,7 +80,7 @@ fn with_selinux_a_disk_may_be_relabelled_and_a_path_of_the_node_may_not() {
         for name in ["disk", "path"] {
             add_user(&bench, name, name);
         }
-        let agent = bench.start_with(nodeagent::Options { has_selinux: true, ..bench.options() });
+        let agent = bench.start_with(nodeagent::AgentOptions { has_selinux: true, ..bench.options() });
         let is_permitted = |name: &str| {
             let pod = bench.api.get(&format!("{PODS}/{name}")).expect("the pod exists");
             let uid = pod["metadata"]["uid"].as_str().expect("a uid");

@@ -102,7 +102,7 @@ fn with_selinux_the_runtime_relabels_the_files_of_a_pod_and_none_of_the_node() {
     for (has_selinux, expected) in [(true, &own[..]), (false, &[])] {
         single_threaded().block_on(async {
             let bench = Bench::new();
-            let agent = bench.start_with(nodeagent::Options { has_selinux, ..bench.options() });
+            let agent = bench.start_with(nodeagent::AgentOptions { has_selinux, ..bench.options() });
             let mut web = pod("web", "Always", &["a"]);
             web["spec"]["volumes"] = json!([
                 {"name": "scratch", "emptyDir": {}},

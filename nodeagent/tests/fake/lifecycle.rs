@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use json_tree::{Value, json};
-use nodeagent::runtime::Runtime as _;
+use nodeagent::runtime::ContainerRuntime as _;
 
 use super::healing::until;
 use super::{Bench, PODS, is_ready, pod, single_threaded};
@@ -42,7 +42,7 @@ fn each_container_fails_on_its_own() {
         bench.until("web", "a has no image and d has ended", is_reported).await;
         until("the secret is missed", || has_event(&bench, "FailedToRetrieveImagePullSecret")).await;
         assert!(!bench.runtime.take_calls().iter().any(|call| call.ends_with("early")));
-        let mut text = values::metrics::Text::default();
+        let mut text = values::metrics::MetricsPage::default();
         metrics.write(&mut text);
         let counted = r#"kubelet_terminated_containers_total{container_type="container",exit_code="143","#;
         assert!(text.into_string().contains(counted));

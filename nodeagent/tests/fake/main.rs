@@ -28,8 +28,8 @@ use std::time::{Duration, Instant};
 use api::Api;
 use base64::Engine as _;
 use json_tree::{Value, json};
-use nodeagent::runtime::fake::Fake;
-use nodeagent::{Options, RunError, ServerTls};
+use nodeagent::runtime::fake::FakeRuntime;
+use nodeagent::{AgentError, AgentOptions, ServerTls};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -37,7 +37,7 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 
 struct Bench {
     api: Api,
-    runtime: Arc<Fake>,
+    runtime: Arc<FakeRuntime>,
     dir: tempfile::TempDir,
 }
 
@@ -48,13 +48,13 @@ struct Agent {
 
 impl Bench {
     fn new() -> Self {
-        let runtime = Arc::new(Fake::with_images(&["box:1"]));
+        let runtime = Arc::new(FakeRuntime::with_images(&["box:1"]));
         Bench { api: Api::new(), runtime, dir: tempfile::tempdir().expect("a directory") }
     }
 
-    fn options(&self) -> Options {
+    fn options(&self) -> AgentOptions {
         let dir: &Path = self.dir.path();
-        let mut options = Options::new("node-a", "172.30.0.1".parse().expect("an address"));
+        let mut options = AgentOptions::new("node-a", "172.30.0.1".parse().expect("an address"));
         options.kubelet = options.kubelet.on_shared_disk();
         options.pods_dir = dir.join("kubelet");
         options.logs_dir = dir.join("pods");
@@ -66,10 +66,10 @@ impl Bench {
 
     fn run(
         &self,
-        options: Options,
+        options: AgentOptions,
         stop: &CancellationToken,
-    ) -> impl Future<Output = Result<(), RunError>> + use<> {
-        let runtime: Arc<dyn nodeagent::runtime::Runtime> = self.runtime.clone();
+    ) -> impl Future<Output = Result<(), AgentError>> + use<> {
+        let runtime: Arc<dyn nodeagent::runtime::ContainerRuntime> = self.runtime.clone();
         nodeagent::run_with(self.api.client(), runtime, options, crate::rules::POD_RULES, stop.clone())
     }
 
@@ -77,7 +77,7 @@ impl Bench {
         self.start_with(self.options())
     }
 
-    fn start_with(&self, options: Options) -> Agent {
+    fn start_with(&self, options: AgentOptions) -> Agent {
         let stop = CancellationToken::new();
         let run = self.run(options, &stop);
         let task = tokio::spawn(async move { run.await.expect("the agent runs") });

@@ -31,7 +31,7 @@ fn no_container_is_created_before_the_gate_agrees() {
 fn a_node_of_a_cloud_waits_to_be_initialized() {
     single_threaded().block_on(async {
         let bench = Bench::new();
-        let options = nodeagent::Options { has_cloud_provider: true, ..bench.options() };
+        let options = nodeagent::AgentOptions { has_cloud_provider: true, ..bench.options() };
         bench.api.put(PODS, pod("p", "Always", &["a"]));
         let (address, agent) = (options.node_ip.to_string(), bench.start_with(options));
         bench.until("p", "it runs", is_ready).await;

@@ -112,9 +112,11 @@ fn only_a_server_itself_gives_orders() {
         let head =
             format!("POST /kontiki/volumes HTTP/1.1\r\nhost: n\r\nconnection: upgrade\r\n{upgrade}{own}\r\n");
         stream.write_all(head.as_bytes()).await.expect("sent");
-        let place = api_objects::copies::VolumeCopy::parse("pvc-test_a").expect("valid");
-        let order = volume_data::orders::Message::Order(volume_data::orders::Order::AwaitIdle(place));
-        volume_data::frames::Frame::Control(order).write(&mut stream).await.expect("sent");
+        let place = api_objects::datasets::Dataset::parse("pvc-test_a").expect("valid");
+        let order = volume_data::volume_commands::ControlMessage::Order(
+            volume_data::volume_commands::VolumeCommand::AwaitIdle(place),
+        );
+        volume_data::frames::VolumeFrame::Control(order).write(&mut stream).await.expect("sent");
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).await.expect("the node closes the stream in order");
         let answer = String::from_utf8_lossy(&answer);

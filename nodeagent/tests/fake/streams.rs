@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
-use nodeagent::server::spdy::frame::{Encoder, Frame};
+use nodeagent::server::spdy::frame::{SpdyEncoder, SpdyFrame};
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -29,7 +29,7 @@ const BLOCKED: Duration = Duration::from_millis(300);
 type Tls = tokio_rustls::client::TlsStream<TcpStream>;
 
 /// One end of a connection with SPDY.
-struct Spdy<S>(S, BytesMut, Encoder);
+struct Spdy<S>(S, BytesMut, SpdyEncoder);
 
 enum Client {
     Spdy(Box<Spdy<Tls>>),
@@ -50,19 +50,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Spdy<S> {
         while !head.ends_with(b"\r\n\r\n") {
             head.push(stream.read_u8().await.expect("a head"));
         }
-        Self(stream, BytesMut::new(), Encoder::default())
+        Self(stream, BytesMut::new(), SpdyEncoder::default())
     }
 
-    async fn send(&mut self, frame: &Frame) {
+    async fn send(&mut self, frame: &SpdyFrame) {
         let mut bytes = BytesMut::new();
         self.2.encode(frame, &mut bytes);
         self.0.write_all(&bytes).await.expect("sent");
         self.0.flush().await.expect("sent");
     }
 
-    async fn next(&mut self) -> Option<Frame> {
+    async fn next(&mut self) -> Option<SpdyFrame> {
         loop {
-            if let Some(frame) = Frame::decode(&mut self.1).expect("valid frames") {
+            if let Some(frame) = SpdyFrame::decode(&mut self.1).expect("valid frames") {
                 return Some(frame);
             }
             self.1.reserve(CHUNK);
@@ -71,8 +71,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Spdy<S> {
     }
 }
 
-fn data(stream: u32, data: impl Into<Bytes>) -> Frame {
-    Frame::Data { stream, fin: false, data: data.into() }
+fn data(stream: u32, data: impl Into<Bytes>) -> SpdyFrame {
+    SpdyFrame::Data { stream, fin: false, data: data.into() }
 }
 
 impl Client {
@@ -91,14 +91,14 @@ impl Client {
         stream.write_all(head.as_bytes()).await.expect("sent");
         let mut spdy = Spdy::after_head(stream).await;
         for stream in [ERROR, STDIN, STDOUT] {
-            spdy.send(&Frame::Open { stream, fin: false, headers: Vec::new() }).await;
+            spdy.send(&SpdyFrame::Open { stream, fin: false, headers: Vec::new() }).await;
         }
         Self::Spdy(Box::new(spdy))
     }
 
     async fn ping(&mut self) {
         match self {
-            Self::Spdy(spdy) => spdy.send(&Frame::Ping(7)).await,
+            Self::Spdy(spdy) => spdy.send(&SpdyFrame::Ping(7)).await,
             Self::WebSocket(socket) => socket.send(Message::Ping(Bytes::new())).await.expect("sent"),
         }
     }
@@ -118,9 +118,9 @@ impl Client {
             let before = received.stdout;
             match &mut self {
                 Self::Spdy(spdy) => match spdy.next().await {
-                    Some(Frame::Data { stream: STDOUT, data, .. }) => received.stdout += data.len(),
-                    Some(Frame::Data { data, .. }) => received.status += &String::from_utf8_lossy(&data),
-                    Some(Frame::Ping(7)) => received.pongs += 1,
+                    Some(SpdyFrame::Data { stream: STDOUT, data, .. }) => received.stdout += data.len(),
+                    Some(SpdyFrame::Data { data, .. }) => received.status += &String::from_utf8_lossy(&data),
+                    Some(SpdyFrame::Ping(7)) => received.pongs += 1,
                     Some(_) => {}
                     None => return received,
                 },
@@ -150,8 +150,8 @@ async fn session(served: &ServedAgent, path: &str, is_websocket: bool) -> (Clien
             "HTTP/1.1 101 Switching Protocols\r\nX-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\n";
         runtime.0.write_all(answer.as_bytes()).await.expect("sent");
         for stream in [ERROR, STDIN, STDOUT] {
-            assert!(matches!(runtime.next().await, Some(Frame::Open { .. })));
-            runtime.send(&Frame::Accepted { stream, fin: false }).await;
+            assert!(matches!(runtime.next().await, Some(SpdyFrame::Open { .. })));
+            runtime.send(&SpdyFrame::Accepted { stream, fin: false }).await;
         }
         runtime
     };
@@ -172,7 +172,7 @@ async fn fill_and_exit(mut runtime: Spdy<TcpStream>) -> usize {
     sockopt::set_socket_send_buffer_size(&runtime.0, 200 << 10).expect("room for the rest");
     runtime.0.write_all_buf(&mut unsent).await.expect("sent");
     runtime.send(&data(ERROR, SUCCESS)).await;
-    runtime.send(&Frame::Reset { stream: ERROR, status: 5 }).await;
+    runtime.send(&SpdyFrame::Reset { stream: ERROR, status: 5 }).await;
     bytes
 }
 
@@ -204,7 +204,7 @@ fn a_session_without_a_status_fails() {
             let (client, mut runtime) = session(&served, "exec", is_websocket).await;
             runtime.send(&data(STDOUT, "part")).await;
             if resets {
-                runtime.send(&Frame::Reset { stream: ERROR, status: 5 }).await;
+                runtime.send(&SpdyFrame::Reset { stream: ERROR, status: 5 }).await;
             }
             drop(runtime);
             let received = client.read(false).await;
@@ -215,7 +215,7 @@ fn a_session_without_a_status_fails() {
         let (Client::Spdy(mut client), _runtime) = session(&served, "exec", false).await else {
             panic!("SPDY")
         };
-        assert_eq!(client.next().await, Some(Frame::Accepted { stream: ERROR, fin: false }));
+        assert_eq!(client.next().await, Some(SpdyFrame::Accepted { stream: ERROR, fin: false }));
         assert_eq!(client.next().await, Some(data(ERROR, " ")));
         served.agent.stop().await;
     });
@@ -242,11 +242,11 @@ fn input_waits_for_a_slow_process() {
                 while let Ok(frame) = timeout(BLOCKED, runtime.next()).await {
                     queue.insert(0, frame.expect("an open connection"));
                 }
-                assert!(queue.iter().filter(|frame| matches!(frame, Frame::Data { .. })).count() <= 32);
+                assert!(queue.iter().filter(|frame| matches!(frame, SpdyFrame::Data { .. })).count() <= 32);
                 let mut bytes = 0;
                 while let Some(frame) = if queue.is_empty() { runtime.next().await } else { queue.pop() } {
                     match frame {
-                        Frame::Data { stream: STDIN, data, .. } => bytes += data.len(),
+                        SpdyFrame::Data { stream: STDIN, data, .. } => bytes += data.len(),
                         ping => runtime.send(&ping).await,
                     }
                 }

@@ -51,12 +51,12 @@ fn on_a_host(test: &str, steps: fn(&Path)) {
     assert!(status.success(), "the run inside the namespaces failed");
 }
 
-/// Runs in the virtual machine of `.ci/vm --systemd`, which sets the variable.
+/// Runs in the virtual machine of `tests/vm/run-program --systemd`, which sets the variable.
 #[test]
 fn systemd_pods_have_slices() {
     match std::env::var_os("KONTIKI_TEST_SYSTEMD") {
         Some(_) => slices::run(),
-        None => skip("the virtual machine of .ci/vm --systemd"),
+        None => skip("the virtual machine of tests/vm/run-program --systemd"),
     }
 }
 

@@ -6,9 +6,9 @@ use std::process::Command;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use json_tree::{Value, json};
-use nodeagent::runtime::Runtime as _;
-use nodeagent::runtime::cri::Cri;
-use nodeagent::{ImageFiles, Kubelet};
+use nodeagent::runtime::ContainerRuntime as _;
+use nodeagent::runtime::cri::CriClient;
+use nodeagent::{ImageFiles, KubeletConfiguration};
 
 use crate::api::Api;
 use crate::image;
@@ -30,7 +30,7 @@ struct Site<'a> {
     dir: &'a Path,
     api: Api,
     pki: Pki,
-    cri: Cri,
+    cri: CriClient,
     /// The mirrors of `public.invalid`. The first one is the mirror of `private`, too.
     first: Registry,
     second: Registry,
@@ -45,7 +45,7 @@ pub async fn run(dir: &Path) {
     let site = Site {
         dir,
         api: Api::new(),
-        cri: Cri::new(&dir.join("containerd.sock").to_string_lossy()),
+        cri: CriClient::new(&dir.join("containerd.sock").to_string_lossy()),
         first: Registry::start(&["first"], None).await,
         second: Registry::start(&["second"], None).await,
         private: Registry::start(&["node", "pod"], Some(pki.demanding())).await,
@@ -153,8 +153,9 @@ impl Site<'_> {
             "kubelet.yaml",
             &format!("apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n{settings}"),
         );
-        options.kubelet =
-            Kubelet::read(&self.dir.join("kubelet.yaml")).expect("valid settings").on_shared_disk();
+        options.kubelet = KubeletConfiguration::read(&self.dir.join("kubelet.yaml"))
+            .expect("valid settings")
+            .on_shared_disk();
         let files = ImageFiles {
             registries: Some(self.dir.join("registries.yaml")),
             hosts: Some(self.dir.join(hosts)),

@@ -1,11 +1,11 @@
 //! The agent with its default options on a machine that systemd has booted, with cgroup v2 and containerd's systemd driver.
-//! `.ci/vm --systemd` creates such a machine.
+//! `tests/vm/run-program --systemd` creates such a machine.
 
 use std::path::Path;
 use std::process::Command;
 
 use json_tree::{Value, json};
-use nodeagent::Options;
+use nodeagent::AgentOptions;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
@@ -29,7 +29,7 @@ pub fn run() {
         let import = Command::new("ctr").args(["-n", "k8s.io", "images", "import", "/run/box.tar"]).status();
         assert!(import.is_ok_and(|status| status.success()), "the image cannot be imported");
         let (api, stop) = (Api::new(), CancellationToken::new());
-        let mut options = Options::new("node-a", [127, 0, 0, 1].into());
+        let mut options = AgentOptions::new("node-a", [127, 0, 0, 1].into());
         options.kubelet = options.kubelet.on_shared_disk();
         options.pod_cidrs = vec!["10.244.1.0/24".into()];
         options.kubelet.pod_pids_limit = 100;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use json_tree::{Value, json};
-use nodeagent::Options;
+use nodeagent::AgentOptions;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -24,7 +24,7 @@ impl Agent {
         Self::with(api, options(pki, dir))
     }
 
-    pub fn with(api: &Api, options: Options) -> Self {
+    pub fn with(api: &Api, options: AgentOptions) -> Self {
         let stop = CancellationToken::new();
         let run = nodeagent::run(api.client(), options, crate::rules::POD_RULES, stop.clone());
         let task = tokio::spawn(async move { run.await.expect("the agent runs") });
@@ -37,8 +37,8 @@ impl Agent {
     }
 }
 
-pub fn options(pki: &Pki, dir: &Path) -> Options {
-    let mut options = Options::new("node-a", "172.30.0.1".parse().expect("an address"));
+pub fn options(pki: &Pki, dir: &Path) -> AgentOptions {
+    let mut options = AgentOptions::new("node-a", "172.30.0.1".parse().expect("an address"));
     options.kubelet = options.kubelet.on_shared_disk();
     options.pod_cidrs = vec!["10.244.1.0/24".into()];
     options.pods_dir = dir.join("kubelet");
@@ -215,8 +215,8 @@ async fn a_pod_runs(api: &Api, dir: &Path) -> String {
 }
 
 pub async fn exec(dir: &Path, id: &str, command: &[&str]) -> String {
-    use nodeagent::runtime::Runtime;
-    let cri = nodeagent::runtime::cri::Cri::new(&dir.join("containerd.sock").to_string_lossy());
+    use nodeagent::runtime::ContainerRuntime;
+    let cri = nodeagent::runtime::cri::CriClient::new(&dir.join("containerd.sock").to_string_lossy());
     let command = command.iter().map(|&word| word.to_owned()).collect();
     let output = cri.exec(id.to_owned(), command, Duration::from_secs(5)).await.expect("exec");
     String::from_utf8(output.stdout).expect("text")
@@ -392,8 +392,8 @@ fn pause_confines_itself(dir: &Path, sandbox: &str) {
 
 /// Returns the id of the pod's newest sandbox.
 async fn sandbox_of(dir: &Path, uid: &str) -> String {
-    use nodeagent::runtime::Runtime;
-    let cri = nodeagent::runtime::cri::Cri::new(&dir.join("containerd.sock").to_string_lossy());
+    use nodeagent::runtime::ContainerRuntime;
+    let cri = nodeagent::runtime::cri::CriClient::new(&dir.join("containerd.sock").to_string_lossy());
     let label = ("io.kubernetes.pod.uid".to_owned(), uid.to_owned());
     let inventory = cri.inventory(label).await.expect("an inventory");
     let newest = inventory.sandboxes.into_iter().max_by_key(|sandbox| sandbox.created_at);

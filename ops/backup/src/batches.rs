@@ -5,9 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_store::{Key, Object, Operation, Outcome, Precondition, ProposeError, Store, Transaction};
+use raft_store::{
+    CommandOutcome, Key, Precondition, ProposeError, Store, StoredObject, Transaction, WriteOperation,
+};
 
-use crate::selection::States;
+use crate::selection::RestoreStates;
 
 /// A part gets no further group beyond this size, so that other writes do not wait long behind it.
 const PART_BYTES: usize = 4 << 20;
@@ -28,9 +30,9 @@ const FIRST: [&str; 7] =
 pub(crate) type WrittenKeys = BTreeSet<Key>;
 
 /// The operations on one object, with their conditions.
-struct Item {
+struct ObjectOperations {
     /// The restored version, or the one that goes.
-    object: Object,
+    object: StoredObject,
     part: Transaction,
 }
 
@@ -38,7 +40,7 @@ struct Item {
 pub(crate) async fn write(
     store: &Store,
     whole: Transaction,
-    states: States<'_>,
+    states: RestoreStates<'_>,
     written: &mut WrittenKeys,
 ) -> Result<bool, ProposeError> {
     if whole.operations.is_empty() {
@@ -60,14 +62,14 @@ pub(crate) async fn write(
 
 async fn propose(store: &Store, part: Transaction, written: &mut WrittenKeys) -> Result<bool, ProposeError> {
     let keys: Vec<Key> = part.operations.iter().map(|operation| operation.key().clone()).collect();
-    let is_applied = matches!(store.propose(part).await?, Outcome::Applied { .. });
+    let is_applied = matches!(store.propose(part).await?, CommandOutcome::Applied { .. });
     if is_applied {
         written.extend(keys);
     }
     Ok(is_applied)
 }
 
-fn split(whole: Transaction, states: States<'_>, written: &WrittenKeys) -> Vec<Transaction> {
+fn split(whole: Transaction, states: RestoreStates<'_>, written: &WrittenKeys) -> Vec<Transaction> {
     let origin = whole.origin.clone();
     let (mut items, shared) = itemized(whole, states);
     items.retain(|item| !written.contains(&item.object.key));
@@ -75,7 +77,8 @@ fn split(whole: Transaction, states: States<'_>, written: &WrittenKeys) -> Vec<T
     let room = GROUP_BYTES_MAX.saturating_sub(shared.len() * SMALL_BYTES);
     let (mut parts, mut used) = (Vec::<Transaction>::new(), 0);
     for group in grouped(items, states) {
-        let mut is_new = parts.is_empty() || used + group.iter().map(Item::bytes).sum::<usize>() > PART_BYTES;
+        let mut is_new =
+            parts.is_empty() || used + group.iter().map(ObjectOperations::bytes).sum::<usize>() > PART_BYTES;
         for item in group {
             if std::mem::take(&mut is_new) || used + item.bytes() > room {
                 // The namespace may be deleted again between two parts.
@@ -99,17 +102,20 @@ fn split(whole: Transaction, states: States<'_>, written: &WrittenKeys) -> Vec<T
 }
 
 /// The items, and the conditions on other objects, which every part needs.
-fn itemized(whole: Transaction, States { now, .. }: States<'_>) -> (Vec<Item>, Vec<Precondition>) {
+fn itemized(
+    whole: Transaction,
+    RestoreStates { now, .. }: RestoreStates<'_>,
+) -> (Vec<ObjectOperations>, Vec<Precondition>) {
     let mut items = BTreeMap::new();
     for operation in whole.operations {
         let key = operation.key();
         let object = match &operation {
-            Operation::Put(object) => object,
-            Operation::Delete(key) => &now.entry(key).expect("a plan deletes present objects").object,
+            WriteOperation::Put(object) => object,
+            WriteOperation::Delete(key) => &now.entry(key).expect("a plan deletes present objects").object,
         };
         // The deletion of a replaced object precedes its restored version.
-        let part = items.remove(key).map(|item: Item| item.part).unwrap_or_default();
-        let item = items.entry(key.clone()).or_insert(Item { object: object.clone(), part });
+        let part = items.remove(key).map(|item: ObjectOperations| item.part).unwrap_or_default();
+        let item = items.entry(key.clone()).or_insert(ObjectOperations { object: object.clone(), part });
         item.part.operations.push(operation);
     }
     let (mut shared, services) =
@@ -133,8 +139,8 @@ fn itemized(whole: Transaction, States { now, .. }: States<'_>) -> (Vec<Item>, V
 }
 
 /// The groups of items that depend on each other, in the order in which they are written.
-fn grouped(items: Vec<Item>, states: States<'_>) -> Vec<Vec<Item>> {
-    let objects: Vec<Object> = items.iter().map(|item| item.object.clone()).collect();
+fn grouped(items: Vec<ObjectOperations>, states: RestoreStates<'_>) -> Vec<Vec<ObjectOperations>> {
+    let objects: Vec<StoredObject> = items.iter().map(|item| item.object.clone()).collect();
     let by_uid: BTreeMap<&str, usize> =
         objects.iter().zip(0..).map(|(object, at)| (&*object.uid, at)).collect();
     let by_key: BTreeMap<&Key, usize> =
@@ -155,13 +161,14 @@ fn grouped(items: Vec<Item>, states: States<'_>) -> Vec<Vec<Item>> {
         let may_wait = !is_owner[at] && ![CLAIMS, VOLUMES].contains(&&*item.object.key.resource);
         groups.entry(leader(&mut leaders, at)).or_default().push(((may_wait, depth), item));
     }
-    let ordered = |mut group: Vec<((bool, usize), Item)>| {
+    let ordered = |mut group: Vec<((bool, usize), ObjectOperations)>| {
         group.sort_by_key(|(order, _)| *order);
         group.into_iter().map(|(_, item)| item).collect::<Vec<_>>()
     };
     let mut groups: Vec<_> = groups.into_values().map(ordered).collect();
-    groups
-        .sort_by_cached_key(|group| (group.iter().map(Item::rank).min(), group.iter().map(Item::rank).max()));
+    groups.sort_by_cached_key(|group| {
+        (group.iter().map(ObjectOperations::rank).min(), group.iter().map(ObjectOperations::rank).max())
+    });
     groups
 }
 
@@ -175,7 +182,7 @@ fn leader(leaders: &mut [usize], mut at: usize) -> usize {
 }
 
 /// The claim of a volume, or the Service of an address.
-fn holder(object: &Object, States { open, .. }: States<'_>) -> Option<Key> {
+fn holder(object: &StoredObject, RestoreStates { open, .. }: RestoreStates<'_>) -> Option<Key> {
     let (resource, field) = match &*object.key.resource {
         VOLUMES => (CLAIMS, "claimRef"),
         "ipaddresses.networking.k8s.io" => ("services", "parentRef"),
@@ -185,10 +192,10 @@ fn holder(object: &Object, States { open, .. }: States<'_>) -> Option<Key> {
     Some(Key::new(resource, reference["namespace"].as_str()?, reference["name"].as_str()?))
 }
 
-impl Item {
+impl ObjectOperations {
     fn bytes(&self) -> usize {
-        let bytes = |operation: &Operation| {
-            if let Operation::Put(object) = operation { object.cost() } else { SMALL_BYTES }
+        let bytes = |operation: &WriteOperation| {
+            if let WriteOperation::Put(object) = operation { object.cost() } else { SMALL_BYTES }
         };
         self.part.operations.iter().map(bytes).sum::<usize>() + self.part.preconditions.len() * SMALL_BYTES
     }

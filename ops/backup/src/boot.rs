@@ -5,21 +5,20 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::sync::Arc;
 
 use access::seal::Keyring;
-use access::tokens::Signer;
-use apiserver::{ApiServer, Census, Config};
-use command::failure::{Code, Failure, Step as _};
-use raft_store::backup::Frozen;
-use raft_store::{Options, Seams, Store, Transaction};
+use access::tokens::ServiceAccountSigner;
+use apiserver::{ApiServer, ApiServerConfig, ObjectCensus};
+use command::failure::{Failure, FailureCode, FailureContext as _};
+use raft_store::backup::FrozenState;
+use raft_store::{Env, Store, StoreOptions, Transaction};
 
 /// Without keys, encrypted objects are listed by their names.
-pub async fn boot(state: &Frozen, keyring: Option<Keyring>) -> Result<Census, Failure> {
-    let dir = std::env::temp_dir().join(format!("kontiki-verify-{}", Seams::system().random.next()));
+pub async fn boot(state: &FrozenState, keyring: Option<Keyring>) -> Result<ObjectCensus, Failure> {
+    let dir = std::env::temp_dir().join(format!("kontiki-verify-{}", Env::system().random.next()));
     std::fs::DirBuilder::new().mode(0o700).create(&dir).step("cannot create a temporary directory")?;
     let booted = async {
-        let options = Options::in_dir(&dir);
+        let options = StoreOptions::in_dir(&dir);
         state.create_cluster(&dir, options.member).step("cannot create a store from the backup")?;
-        let store =
-            Store::open(options, Seams::system()).await.step("cannot start a store from the backup")?;
+        let store = Store::open(options, Env::system()).await.step("cannot start a store from the backup")?;
         let listed = list(&store, state, keyring).await;
         store.shutdown().await;
         listed
@@ -29,22 +28,22 @@ pub async fn boot(state: &Frozen, keyring: Option<Keyring>) -> Result<Census, Fa
     booted.and_then(|census| removed.map(|()| census))
 }
 
-async fn list(store: &Store, state: &Frozen, keyring: Option<Keyring>) -> Result<Census, Failure> {
+async fn list(store: &Store, state: &FrozenState, keyring: Option<Keyring>) -> Result<ObjectCensus, Failure> {
     store.propose(Transaction::default()).await.step("a store from the backup accepts no write")?;
     if !state.view().hashes().any(|hash| hash == store.hash()) {
-        return Err(Failure::new(Code::Damaged, "a store from the backup has another state"));
+        return Err(Failure::new(FailureCode::Damaged, "a store from the backup has another state"));
     }
-    let config = Config {
+    let config = ApiServerConfig {
         accepts_lost: keyring.is_none(),
         keyring: keyring.map(Arc::new),
         is_front_proxy: false,
-        ..Config::new(Signer::generate())
+        ..ApiServerConfig::new(ServiceAccountSigner::generate())
     };
     let api = ApiServer::new(config, store.clone());
     let census = api.census().await;
     api.stop();
     census.map_err(|why| {
-        Failure::new(Code::Damaged, "an API server cannot serve the backup")
+        Failure::new(FailureCode::Damaged, "an API server cannot serve the backup")
             .why(why)
             .fix("check whether the cluster itself lists these objects, and verify another backup")
     })

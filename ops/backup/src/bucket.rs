@@ -24,8 +24,8 @@ use object_store::{
 use tokio::runtime::Runtime;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
-use crate::download::Download;
-use crate::parts::{Parts, part_name};
+use crate::download::ObjectDownload;
+use crate::parts::{ArchiveParts, part_name};
 
 const SCHEMES: [&str; 3] = ["s3", "gs", "az"];
 /// Number of parts that are fetched ahead of the reader.
@@ -52,15 +52,15 @@ pub(crate) struct Bucket {
     uploads: Arc<dyn ObjectStore>,
     /// Replace the two for uploads, once the bucket has asked for checksums. Some stores refuse them.
     with_checksums: OnceLock<[Arc<dyn ObjectStore>; 2]>,
-    connect_with_checksums: Option<Connect>,
+    connect_with_checksums: Option<ClientFactory>,
     runtime: Runtime,
 }
 
 /// Creates a client, given its limit for silence.
-type Connect = Box<dyn Fn(&str) -> object_store::Result<Arc<dyn ObjectStore>> + Send + Sync>;
+type ClientFactory = Box<dyn Fn(&str) -> object_store::Result<Arc<dyn ObjectStore>> + Send + Sync>;
 
 /// Appends to an archive in a bucket. An object cannot grow, so the bytes go into parts that are named by their offset.
-pub(crate) struct Tail {
+pub(crate) struct ArchiveAppender {
     bucket: &'static Bucket,
     prefix: Name,
     offset: u64,
@@ -162,7 +162,7 @@ impl Bucket {
 
     /// The first request is not repeated for long, so that a command reports a wrong address soon.
     pub(crate) fn open(&self, name: &Name) -> io::Result<Box<dyn Read>> {
-        let mut download = Download::new(self.store.clone(), name.clone(), STALL_MAX);
+        let mut download = ObjectDownload::new(self.store.clone(), name.clone(), STALL_MAX);
         self.runtime.block_on(download.connect()).map_err(failed)?;
         Ok(self.reader(download.into_stream().map_err(failed).boxed()))
     }
@@ -177,11 +177,12 @@ impl Bucket {
                 whole => Ok((0, whole?)),
             };
         }
-        let Parts { offsets, gap } = Parts::of(sizes, is_last_only);
+        let ArchiveParts { offsets, gap } = ArchiveParts::of(sizes, is_last_only);
         let (first, store, prefix) =
             (offsets.first().copied().unwrap_or(0), self.store.clone(), prefix.clone());
         let fetch = move |offset: u64| {
-            let download = Download::new(store.clone(), prefix.clone().join(&*part_name(offset)), STALL_MAX);
+            let download =
+                ObjectDownload::new(store.clone(), prefix.clone().join(&*part_name(offset)), STALL_MAX);
             download.into_stream().try_collect::<Vec<Bytes>>()
         };
         let parts = futures::stream::iter(offsets).map(fetch).buffered(AHEAD);
@@ -263,7 +264,7 @@ fn connect(scheme: &str, bucket: &str, silence: &str) -> object_store::Result<Ar
         "s3" => Arc::new(s3(aws::AmazonS3Builder::from_env().with_bucket_name(bucket), silence)?),
         "gs" => Arc::new(
             gcp::GoogleCloudStorageBuilder::from_env()
-                .with_http_connector(route::Connector)
+                .with_http_connector(route::BucketConnector)
                 .with_bucket_name(bucket)
                 .with_retry(retry())
                 .with_config(gcp::GoogleConfigKey::Client(total), REQUEST_MAX)
@@ -272,7 +273,7 @@ fn connect(scheme: &str, bucket: &str, silence: &str) -> object_store::Result<Ar
         ),
         _ => Arc::new(
             azure::MicrosoftAzureBuilder::from_env()
-                .with_http_connector(route::Connector)
+                .with_http_connector(route::BucketConnector)
                 .with_container_name(bucket)
                 .with_retry(retry())
                 .with_config(azure::AzureConfigKey::Client(total), REQUEST_MAX)
@@ -284,14 +285,14 @@ fn connect(scheme: &str, bucket: &str, silence: &str) -> object_store::Result<Ar
 
 fn s3(builder: aws::AmazonS3Builder, silence: &str) -> object_store::Result<aws::AmazonS3> {
     builder
-        .with_http_connector(route::Connector)
+        .with_http_connector(route::BucketConnector)
         .with_retry(retry())
         .with_config(aws::AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_MAX)
         .with_config(aws::AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout), silence)
         .build()
 }
 
-fn with_checksums(builder: aws::AmazonS3Builder) -> Connect {
+fn with_checksums(builder: aws::AmazonS3Builder) -> ClientFactory {
     let builder = builder.with_checksum_algorithm(aws::Checksum::SHA256);
     Box::new(move |silence| Ok(Arc::new(s3(builder.clone(), silence)?)))
 }
@@ -300,7 +301,7 @@ fn retry() -> RetryConfig {
     RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRYING_MAX, ..RetryConfig::default() }
 }
 
-impl Tail {
+impl ArchiveAppender {
     pub(crate) fn new(bucket: &'static Bucket, prefix: Name, offset: u64) -> Self {
         Self { bucket, prefix, offset }
     }

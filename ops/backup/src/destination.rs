@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use command::disk_identity::Guarded;
+use command::disk_identity::GuardedDirectory;
 use command::failure::Failure;
 
 use crate::files::is_url;
@@ -43,9 +43,9 @@ impl KnownDirectory {
         let _ = self.0.as_ref().map(std::fs::remove_file);
     }
 
-    fn guarded(&self, directory: &Path) -> Option<Guarded> {
+    fn guarded(&self, directory: &Path) -> Option<GuardedDirectory> {
         let record = self.0.clone().filter(|_| !is_url(directory))?;
-        Some(Guarded {
+        Some(GuardedDirectory {
             purpose: "the directory of backups",
             directory: directory.to_owned(),
             record,

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-pub(crate) struct Download {
+pub(crate) struct ObjectDownload {
     store: Arc<dyn ObjectStore>,
     name: Name,
     /// How long it is tried without progress.
@@ -28,7 +28,7 @@ pub(crate) struct Download {
     offset: u64,
 }
 
-impl Download {
+impl ObjectDownload {
     pub(crate) fn new(store: Arc<dyn ObjectStore>, name: Name, patience: Duration) -> Self {
         Self { store, name, patience, object: None, body: None, offset: 0 }
     }

@@ -10,21 +10,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use command::machine;
-use raft_store::Seams;
+use raft_store::Env;
 
-use crate::bucket::{Bucket, Tail};
+use crate::bucket::{ArchiveAppender, Bucket};
 pub use crate::bucket::{check_url, is_url};
 
 /// A temporary file that has not changed for this long has no writer. Several hosts with different clocks can share a directory.
 const WRITE_PAUSE_MAX: Duration = Duration::from_hours(24);
 
 /// Writes the content of a file.
-pub(crate) type Content<'a> = &'a dyn Fn(&mut dyn Write) -> io::Result<()>;
+pub(crate) type WriteContent<'a> = &'a dyn Fn(&mut dyn Write) -> io::Result<()>;
 
 /// An archive that is being written.
-pub(crate) enum Archive {
+pub(crate) enum ArchiveSink {
     File(PathBuf),
-    Parts(Tail),
+    Parts(ArchiveAppender),
 }
 
 /// The files in a folder.
@@ -64,13 +64,13 @@ pub(crate) fn put(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Writes a file completely or not at all, and returns its length.
-pub(crate) fn write(path: &Path, content: Content<'_>) -> io::Result<u64> {
+pub(crate) fn write(path: &Path, content: WriteContent<'_>) -> io::Result<u64> {
     if let Some((bucket, name)) = Bucket::of(path)? {
         return bucket.write(&name, content);
     }
     let path = &*machine::path(path)?;
     // A command and the schedule can write one description at the same time.
-    let unfinished = path.with_extension(format!("{:016x}.unfinished", Seams::system().random.next()));
+    let unfinished = path.with_extension(format!("{:016x}.unfinished", Env::system().random.next()));
     let dir = path.parent().unwrap_or(path);
     let written = || {
         machine::create_directory(dir)?;
@@ -118,7 +118,7 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-impl Archive {
+impl ArchiveSink {
     /// Creates an archive with its first frames. In an object store, an empty one has no parts.
     pub(crate) fn create(path: &Path, frames: &[u8]) -> io::Result<Self> {
         if !is_url(path) {
@@ -137,7 +137,7 @@ impl Archive {
             if length > 0 && bucket.names(&prefix)?.is_empty() {
                 return Err(io::Error::other("the archive is one object, which cannot grow"));
             }
-            return Ok(Self::Parts(Tail::new(bucket, prefix, length)));
+            return Ok(Self::Parts(ArchiveAppender::new(bucket, prefix, length)));
         }
         File::options().write(true).open(machine::path(path)?)?.set_len(length)?;
         Ok(Self::File(path.to_owned()))

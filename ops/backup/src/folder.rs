@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use api_objects::ids::{SnapshotId, VolumeName};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
-use raft_store::backup::{Frame, Frozen};
+use raft_store::backup::{ArchiveFrame, FrozenState};
 use raft_store::{Revision, View};
 use serde::{Deserialize, Serialize};
 
 use crate::files;
-use crate::moment::Moment;
-use crate::room::{Writing, check_room};
+use crate::free_space::{BackupContent, check_room};
+use crate::moment::RestoreTarget;
 use crate::tree::file_system;
 
 /// The description of a backup.
@@ -51,7 +51,7 @@ pub struct Backup {
     pub verified: Option<Timestamp>,
     /// Earlier versions write none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub history: Option<Lineage>,
+    pub history: Option<BackupLineage>,
     /// The volumes that `kontiki backup create` has saved with it. Its state was recorded before, and does not name their backups.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<VolumeName, SnapshotId>,
@@ -62,7 +62,7 @@ pub struct Backup {
 
 /// The history that a backup belongs to. Within one history, a revision always means the same state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lineage {
+pub struct BackupLineage {
     /// The identity with which the servers accept each other. `recover` and `restore --cluster` replace it.
     pub identity: String,
     /// How often the only server was started from an earlier copy of its data.
@@ -97,12 +97,12 @@ impl ArchivePosition {
 /// A state, and when it was recorded.
 pub struct LoadedState {
     /// All objects at one revision.
-    pub state: Frozen,
+    pub state: FrozenState,
     /// The time of the backup, or of the last change from its archive.
     pub time: Timestamp,
 }
 
-type Visitor<'a> = &'a mut dyn FnMut(&Frame) -> io::Result<()>;
+type FrameVisitor<'a> = &'a mut dyn FnMut(&ArchiveFrame) -> io::Result<()>;
 
 /// The id of the cluster that has this state: the uid of the namespace kube-system.
 pub fn cluster_of(view: &View) -> String {
@@ -113,22 +113,26 @@ pub fn cluster_of(view: &View) -> String {
 pub fn failed(path: &Path, error: &io::Error) -> Failure {
     let (code, fix) = match error.kind() {
         ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
-            (Code::Damaged, "it is damaged; use another copy, or an earlier time with --at")
+            (FailureCode::Damaged, "it is damaged; use another copy, or an earlier time with --at")
         }
-        ErrorKind::Unsupported => (Code::Skew, "use the version of kontiki that `kontiki backup list` shows"),
+        ErrorKind::Unsupported => {
+            (FailureCode::Skew, "use the version of kontiki that `kontiki backup list` shows")
+        }
         kind if files::is_url(path) => (
             match kind {
-                ErrorKind::PermissionDenied => Code::Permission,
-                ErrorKind::NotFound => Code::NotFound,
-                _ => Code::Other,
+                ErrorKind::PermissionDenied => FailureCode::Permission,
+                ErrorKind::NotFound => FailureCode::NotFound,
+                _ => FailureCode::Other,
             },
             "check that the bucket exists, and its address and credentials in the environment; see docs/operate/backup.md",
         ),
         ErrorKind::PermissionDenied => {
-            (Code::Permission, "use sudo, and a directory that the user of the server may write")
+            (FailureCode::Permission, "use sudo, and a directory that the user of the server may write")
         }
-        ErrorKind::NotFound => (Code::NotFound, "name a directory with backups on the host of the server"),
-        _ => (Code::Other, "check that the directory can be written and has free space"),
+        ErrorKind::NotFound => {
+            (FailureCode::NotFound, "name a directory with backups on the host of the server")
+        }
+        _ => (FailureCode::Other, "check that the directory can be written and has free space"),
     };
     Failure::new(code, format!("cannot use {}", path.display())).why(error).fix(fix)
 }
@@ -175,7 +179,9 @@ pub fn amend(
 /// for a bucket may allow nothing but writes.
 pub(crate) fn existing(dir: &Path, cluster: &str) -> Result<Vec<Backup>, Failure> {
     match list(dir) {
-        Err(failure) if [Code::NotFound as u8, Code::Permission as u8].contains(&failure.code()) => {
+        Err(failure)
+            if [FailureCode::NotFound as u8, FailureCode::Permission as u8].contains(&failure.code()) =>
+        {
             Ok(Vec::new())
         }
         listed => Ok(listed?.into_iter().filter(|backup| backup.cluster == cluster).collect()),
@@ -188,7 +194,7 @@ impl Backup {
         dir: &Path,
         seen: &LoadedState,
         server: &str,
-        history: Lineage,
+        history: BackupLineage,
     ) -> Result<Self, Failure> {
         let (time, view) = (seen.time, seen.state.view());
         let name = format!("{}-{server}", time.strftime("%Y%m%d-%H%M%S-%3f"));
@@ -196,7 +202,7 @@ impl Backup {
         let snapshot = path.with_extension("snapshot");
         files::remove_unfinished(dir);
         // The snapshot is compressed, so this is an upper bound.
-        let has_room = |disk| check_room(&disk, view.bytes() as u64, Writing::Objects);
+        let has_room = |disk| check_room(&disk, view.bytes() as u64, BackupContent::Objects);
         file_system(dir)
             .and_then(|disk| disk.map_or(Ok(()), has_room))
             .map_err(|error| failed(dir, &error))?;
@@ -237,16 +243,20 @@ impl Backup {
         self.path.with_extension("archive")
     }
 
-    pub(crate) fn precedes(&self, at: Moment) -> bool {
+    pub(crate) fn precedes(&self, at: RestoreTarget) -> bool {
         match at {
-            Moment::Latest => true,
-            Moment::Time(time) => self.time <= time,
-            Moment::Revision(revision) => self.revision <= revision,
+            RestoreTarget::Latest => true,
+            RestoreTarget::Time(time) => self.time <= time,
+            RestoreTarget::Revision(revision) => self.revision <= revision,
         }
     }
 
     /// Visits the frames of the archive that lead to a moment. Without a visitor, it may skip frames.
-    fn frames(&self, at: Moment, mut visit: Option<Visitor<'_>>) -> Result<ArchivePosition, Failure> {
+    fn frames(
+        &self,
+        at: RestoreTarget,
+        mut visit: Option<FrameVisitor<'_>>,
+    ) -> Result<ArchivePosition, Failure> {
         let mut reach = ArchivePosition {
             time: self.time,
             revision: self.revision,
@@ -258,12 +268,12 @@ impl Backup {
         }
         let mut read = || {
             let (offset, mut file) =
-                files::open_archive(&self.archive(), visit.is_none() && at == Moment::Latest)?;
+                files::open_archive(&self.archive(), visit.is_none() && at == RestoreTarget::Latest)?;
             reach.bytes = offset;
-            while !matches!(at, Moment::Revision(wanted) if reach.revision >= wanted) {
-                let Some(frame) = Frame::read(&mut file)? else { break };
+            while !matches!(at, RestoreTarget::Revision(wanted) if reach.revision >= wanted) {
+                let Some(frame) = ArchiveFrame::read(&mut file)? else { break };
                 let time = Timestamp::from_millisecond(frame.time_ms).map_err(io::Error::other)?;
-                if matches!(at, Moment::Time(wanted) if time > wanted) {
+                if matches!(at, RestoreTarget::Time(wanted) if time > wanted) {
                     reach.next = Some(frame.revision.0);
                     break;
                 }
@@ -286,15 +296,15 @@ impl Backup {
     }
 
     /// Where this backup leads on the way to a moment. The states on the way are not checked.
-    pub fn reach(&self, at: Moment) -> Result<ArchivePosition, Failure> {
+    pub fn reach(&self, at: RestoreTarget) -> Result<ArchivePosition, Failure> {
         self.frames(at, None)
     }
 
     /// Reads and verifies the snapshot, and the archive up to a moment.
-    pub fn load(&self, at: Moment) -> Result<LoadedState, Failure> {
+    pub fn load(&self, at: RestoreTarget) -> Result<LoadedState, Failure> {
         let path = self.path.with_extension("snapshot");
         let mut state = files::open(&path)
-            .and_then(|mut file| Frozen::read(&mut file))
+            .and_then(|mut file| FrozenState::read(&mut file))
             .map_err(|error| failed(&path, &error))?;
         if state.view().hash().to_string() != self.hash {
             return Err(failed(
@@ -303,9 +313,9 @@ impl Backup {
             ));
         }
         let reach = self
-            .frames(at, Some(&mut |frame: &Frame| state.after(frame).map(|next| state = next)))?
+            .frames(at, Some(&mut |frame: &ArchiveFrame| state.after(frame).map(|next| state = next)))?
             .whole()?;
-        if let Moment::Revision(revision) = at {
+        if let RestoreTarget::Revision(revision) = at {
             state = state.rewound(Revision(revision)).expect("the last frame contains the revision");
         }
         Ok(LoadedState { state, time: reach.time })

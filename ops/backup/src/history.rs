@@ -12,13 +12,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use raft_store::{Revision, Store};
 use restore_plan::NamedBackup;
 
-use crate::folder::{self, ArchivePosition, Backup, Lineage, LoadedState};
-use crate::moment::Moment;
+use crate::folder::{self, ArchivePosition, Backup, BackupLineage, LoadedState};
+use crate::moment::RestoreTarget;
 
 /// `recover` and `restore --cluster` advance the revision by this much.
 const GAP: u64 = 1_000_000_000;
@@ -26,10 +26,10 @@ const GAP: u64 = 1_000_000_000;
 const NEAR: u64 = GAP / 2;
 
 /// Reads the last state that a backup contains at or before a moment.
-pub(crate) type ReadPosition<'a> = &'a dyn Fn(&Backup, Moment) -> Result<ArchivePosition, Failure>;
+pub(crate) type ReadPosition<'a> = &'a dyn Fn(&Backup, RestoreTarget) -> Result<ArchivePosition, Failure>;
 
 /// A running server, with the cluster, the history and the revision that it has.
-pub struct Member {
+pub struct RunningServer {
     pub(crate) cluster: String,
     pub(crate) identity: String,
     pub(crate) server: String,
@@ -37,15 +37,15 @@ pub struct Member {
 }
 
 /// The backups of one history, in the order of their revisions. It has at least one.
-pub(crate) struct History<'a> {
+pub(crate) struct BackupHistory<'a> {
     pub(crate) name: String,
     pub(crate) backups: Vec<&'a Backup>,
 }
 
 /// A backup, and its last state at or before the requested moment.
-type Candidate<'a> = (&'a Backup, ArchivePosition);
+type BackupAtMoment<'a> = (&'a Backup, ArchivePosition);
 
-impl Member {
+impl RunningServer {
     /// Reads the identity and the current revision of a server from its store.
     pub fn of(store: &Store) -> Self {
         let view = store.view();
@@ -60,7 +60,11 @@ impl Member {
 
 /// Loads a state for a running server, or for a new cluster. `from` is a directory, or the description of one backup. Also
 /// returns the highest revision at which a backup in the directory begins.
-pub fn load(from: &Path, member: Option<&Member>, at: Moment) -> Result<(LoadedState, Revision), Failure> {
+pub fn load(
+    from: &Path,
+    member: Option<&RunningServer>,
+    at: RestoreTarget,
+) -> Result<(LoadedState, Revision), Failure> {
     let (backup, _, highest) = locate(from, member, at)?;
     Ok((backup.load(at)?, highest))
 }
@@ -68,8 +72,8 @@ pub fn load(from: &Path, member: Option<&Member>, at: Moment) -> Result<(LoadedS
 /// The backup that [`load`] reads, and how far it leads.
 pub(crate) fn locate(
     from: &Path,
-    member: Option<&Member>,
-    at: Moment,
+    member: Option<&RunningServer>,
+    at: RestoreTarget,
 ) -> Result<(Backup, ArchivePosition, Revision), Failure> {
     let dir = directory_of(from);
     let is_one = dir != from;
@@ -78,12 +82,12 @@ pub(crate) fn locate(
     backups.retain(|backup| !is_one || backup.path == from);
     backups.retain(|backup| member.is_none_or(|member| backup.cluster == member.cluster));
     if backups.iter().any(|backup| backup.cluster != backups[0].cluster) {
-        return Err(Failure::new(Code::Conflict, format!("{shown} has backups of several clusters"))
+        return Err(Failure::new(FailureCode::Conflict, format!("{shown} has backups of several clusters"))
             .fix("copy those of one to another directory, or name one backup with --from DIR/NAME.json"));
     }
     let (backup, reach) = find(&backups, member, at, &Backup::reach)?.ok_or_else(|| {
         Failure::new(
-            Code::NotFound,
+            FailureCode::NotFound,
             format!("no backup of this cluster in {} has that state", from.display()),
         )
         .fix(format!("see what they cover: kontiki backup list {shown}"))
@@ -100,7 +104,7 @@ pub fn named(from: &Path) -> Result<Option<NamedBackup>, Failure> {
     let backups = folder::list(dir)?;
     let gone = || folder::failed(from, &std::io::ErrorKind::NotFound.into());
     let own = backups.iter().find(|backup| backup.path == from).ok_or_else(gone)?;
-    let end = own.reach(Moment::Latest)?.time;
+    let end = own.reach(RestoreTarget::Latest)?.time;
     let later =
         backups.iter().filter(|other| !other.scheduled && other.cluster == own.cluster && other.time > end);
     let next = later.map(|other| other.time).min().unwrap_or(Timestamp::MAX);
@@ -115,27 +119,28 @@ pub fn directory_of(from: &Path) -> &Path {
 }
 
 /// The last backup of a server's history, or of the history that follows the others. No archive is read.
-pub fn newest<'a>(backups: &'a [Backup], member: Option<&Member>) -> Option<&'a Backup> {
-    let histories = History::all(backups);
-    let is_followed = |old: &History<'_>| histories.iter().any(|new| new.follows(old, old.last().revision));
-    let own = member.and_then(|member| History::own(&histories, member));
+pub fn newest<'a>(backups: &'a [Backup], member: Option<&RunningServer>) -> Option<&'a Backup> {
+    let histories = BackupHistory::all(backups);
+    let is_followed =
+        |old: &BackupHistory<'_>| histories.iter().any(|new| new.follows(old, old.last().revision));
+    let own = member.and_then(|member| BackupHistory::own(&histories, member));
     let present = own.or_else(|| histories.iter().max_by_key(|one| (!is_followed(one), one.last().revision)));
-    present.map(History::last)
+    present.map(BackupHistory::last)
 }
 
 /// The history of a server's next backup. `is_lost` tells whether the server has forgotten a state that it has recorded.
 pub(crate) fn lineage(
     backups: &[Backup],
-    member: &Member,
+    member: &RunningServer,
     is_lost: &dyn Fn(&ArchivePosition) -> bool,
     read: ReadPosition<'_>,
-) -> Result<Lineage, Failure> {
-    let histories = History::all(backups);
-    let (mut own, mut rewinds) = (History::own(&histories, member), 0);
+) -> Result<BackupLineage, Failure> {
+    let histories = BackupHistory::all(backups);
+    let (mut own, mut rewinds) = (BackupHistory::own(&histories, member), 0);
     if let Some(history) = own {
         let mut is_rewound = false;
-        for last in history.last_ones(Moment::Latest).filter(|last| last.server == member.server) {
-            is_rewound |= is_lost(&read(last, Moment::Latest)?);
+        for last in history.last_ones(RestoreTarget::Latest).filter(|last| last.server == member.server) {
+            is_rewound |= is_lost(&read(last, RestoreTarget::Latest)?);
         }
         match history.lineages().next() {
             _ if is_rewound => (own, rewinds) = (None, history.rewinds() + 1),
@@ -146,27 +151,27 @@ pub(crate) fn lineage(
     let others = histories.iter().filter(|history| own.is_none_or(|own| own.name != history.name));
     let follows =
         others.map(|other| Ok((other.name.clone(), other.end(read)?))).collect::<Result<_, Failure>>()?;
-    Ok(Lineage { identity: member.identity.clone(), rewinds, follows })
+    Ok(BackupLineage { identity: member.identity.clone(), rewinds, follows })
 }
 
 fn find<'a>(
     backups: &'a [Backup],
-    member: Option<&Member>,
-    at: Moment,
+    member: Option<&RunningServer>,
+    at: RestoreTarget,
     read: ReadPosition<'_>,
-) -> Result<Option<Candidate<'a>>, Failure> {
-    let histories = History::all(backups);
+) -> Result<Option<BackupAtMoment<'a>>, Failure> {
+    let histories = BackupHistory::all(backups);
     let mut candidates = Vec::new();
     for history in histories.iter().filter(|history| history.last_ones(at).next().is_some()) {
         let has_it = match at {
-            Moment::Revision(revision) => {
+            RestoreTarget::Revision(revision) => {
                 history.distance(revision) < NEAR && history.find(at, read)?.is_some()
             }
             _ => true,
         };
         candidates.extend(has_it.then_some(history));
     }
-    let own = member.and_then(|member| History::own(&histories, member));
+    let own = member.and_then(|member| BackupHistory::own(&histories, member));
     let present = match own.filter(|own| candidates.iter().any(|candidate| candidate.name == own.name)) {
         Some(own) => vec![own],
         None => not_followed(candidates, read)?,
@@ -187,9 +192,9 @@ fn find<'a>(
 
 /// The histories after whose end no other one began; all of them if there is no such one.
 fn not_followed<'h, 'a>(
-    histories: Vec<&'h History<'a>>,
+    histories: Vec<&'h BackupHistory<'a>>,
     read: ReadPosition<'_>,
-) -> Result<Vec<&'h History<'a>>, Failure> {
+) -> Result<Vec<&'h BackupHistory<'a>>, Failure> {
     let mut present = Vec::new();
     for old in &histories {
         let is_followed = |end| histories.iter().any(|new| new.follows(old, end));
@@ -202,9 +207,9 @@ fn not_followed<'h, 'a>(
 
 /// Among backups that name no history: the last one of a server by its clock, if it has written higher revisions before. Either
 /// the clock was set back or the cluster was restored twice, and the files do not tell which.
-fn out_of_order(backups: &[Backup], at: Moment) -> Option<&Backup> {
+fn out_of_order(backups: &[Backup], at: RestoreTarget) -> Option<&Backup> {
     let is_relevant = |backup: &&Backup| {
-        backup.history.is_none() && backup.precedes(at) && !matches!(at, Moment::Revision(_))
+        backup.history.is_none() && backup.precedes(at) && !matches!(at, RestoreTarget::Revision(_))
     };
     let unnamed = || backups.iter().filter(is_relevant);
     unnamed().find_map(|one| {
@@ -213,25 +218,25 @@ fn out_of_order(backups: &[Backup], at: Moment) -> Option<&Backup> {
     })
 }
 
-fn ambiguous(found: &[Candidate<'_>]) -> Failure {
-    let described = |(backup, reach): &Candidate<'_>| {
+fn ambiguous(found: &[BackupAtMoment<'_>]) -> Failure {
+    let described = |(backup, reach): &BackupAtMoment<'_>| {
         format!("{} leads to revision {} of {:.0}", backup.path.display(), reach.revision, reach.time)
     };
     Failure::new(
-        Code::Conflict,
+        FailureCode::Conflict,
         "the backups have several histories of the cluster, and none replaces the others",
     )
     .why(found.iter().map(described).collect::<Vec<_>>().join("\n"))
     .fix("name one of these files with --from")
 }
 
-impl<'a> History<'a> {
+impl<'a> BackupHistory<'a> {
     /// Groups backups that are in the order of their revisions.
     pub(crate) fn all(backups: &'a [Backup]) -> Vec<Self> {
         let (mut named, mut unnamed) = (BTreeMap::<String, Vec<&Backup>>::new(), Vec::new());
         for backup in backups {
             match &backup.history {
-                Some(Lineage { identity, rewinds, .. }) => {
+                Some(BackupLineage { identity, rewinds, .. }) => {
                     named.entry(format!("{identity}-{rewinds}")).or_default().push(backup)
                 }
                 None => unnamed.push(backup),
@@ -257,7 +262,7 @@ impl<'a> History<'a> {
     }
 
     /// The history of a running server, if it has a backup.
-    pub(crate) fn own<'h>(histories: &'h [Self], member: &Member) -> Option<&'h Self> {
+    pub(crate) fn own<'h>(histories: &'h [Self], member: &RunningServer) -> Option<&'h Self> {
         let named =
             histories.iter().filter(|one| one.lineages().any(|lineage| lineage.identity == member.identity));
         let unnamed = || {
@@ -284,15 +289,15 @@ impl<'a> History<'a> {
 
     /// The highest revision that can be restored.
     pub(crate) fn end(&self, read: ReadPosition<'_>) -> Result<u64, Failure> {
-        self.last_ones(Moment::Latest)
-            .try_fold(0, |end, last| Ok(read(last, Moment::Latest)?.revision.max(end)))
+        self.last_ones(RestoreTarget::Latest)
+            .try_fold(0, |end, last| Ok(read(last, RestoreTarget::Latest)?.revision.max(end)))
     }
 
     fn last(&self) -> &'a Backup {
         self.backups[self.backups.len() - 1]
     }
 
-    fn lineages(&self) -> impl Iterator<Item = &'a Lineage> {
+    fn lineages(&self) -> impl Iterator<Item = &'a BackupLineage> {
         self.backups.iter().filter_map(|backup| backup.history.as_ref())
     }
 
@@ -306,14 +311,14 @@ impl<'a> History<'a> {
     }
 
     /// For each server, the last scheduled and the last single backup before a moment. The earlier ones lead no further.
-    fn last_ones(&self, at: Moment) -> impl Iterator<Item = &'a Backup> + use<'a> {
+    fn last_ones(&self, at: RestoreTarget) -> impl Iterator<Item = &'a Backup> + use<'a> {
         let before = self.backups.iter().copied().filter(|backup| backup.precedes(at));
         let last: BTreeMap<_, _> =
             before.map(|backup| ((&backup.server, backup.scheduled), backup)).collect();
         last.into_values()
     }
 
-    fn find(&self, at: Moment, read: ReadPosition<'_>) -> Result<Option<Candidate<'a>>, Failure> {
+    fn find(&self, at: RestoreTarget, read: ReadPosition<'_>) -> Result<Option<BackupAtMoment<'a>>, Failure> {
         let mut found = Vec::new();
         for backup in self.last_ones(at) {
             found.push((backup, read(backup, at)?));
@@ -321,21 +326,21 @@ impl<'a> History<'a> {
         // A damaged archive may have led further than the others.
         let damage = found.iter().find_map(|(_, reach)| reach.damage.clone());
         match (at, damage) {
-            (Moment::Revision(wanted), damage) => {
+            (RestoreTarget::Revision(wanted), damage) => {
                 found.retain(|(_, reach)| reach.revision >= wanted);
                 let shortest = found.into_iter().max_by_key(|(backup, _)| backup.revision);
                 damage.filter(|_| shortest.is_none()).map_or(Ok(shortest), Err)
             }
             (_, Some(damage)) => Err(damage),
-            (Moment::Latest, None) => Ok(latest(found)),
-            (Moment::Time(_), None) => Ok(self.translated(found)),
+            (RestoreTarget::Latest, None) => Ok(latest(found)),
+            (RestoreTarget::Time(_), None) => Ok(self.translated(found)),
         }
     }
 
     /// By its own clock, each server had at least one revision at the time, and at most the next one that it recorded. If all
     /// clocks are right, the highest of the former fits all servers. Otherwise most servers decide, and then the earlier state.
-    fn translated(&self, found: Vec<Candidate<'a>>) -> Option<Candidate<'a>> {
-        let range = |(backup, reach): &Candidate<'a>| {
+    fn translated(&self, found: Vec<BackupAtMoment<'a>>) -> Option<BackupAtMoment<'a>> {
+        let range = |(backup, reach): &BackupAtMoment<'a>| {
             let is_next = |next: &&&Backup| {
                 (&next.server, next.scheduled) == (&backup.server, backup.scheduled)
                     && next.revision > reach.revision
@@ -352,7 +357,7 @@ impl<'a> History<'a> {
 }
 
 /// Of the backups that lead furthest, the one with the shortest archive.
-fn latest(found: Vec<Candidate<'_>>) -> Option<Candidate<'_>> {
+fn latest(found: Vec<BackupAtMoment<'_>>) -> Option<BackupAtMoment<'_>> {
     found.into_iter().max_by_key(|(backup, reach)| (reach.revision, backup.revision))
 }
 

@@ -18,19 +18,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use api_objects::images::{self, Blob, PUSHED, Record};
+use api_objects::images::{self, ImageBlob, PUSHED, PushedImageRecord};
 use api_objects::volume_backups::SECRET;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::{digest, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Failure, Step as _};
+use command::failure::{Failure, FailureContext as _};
 use json_tree::Value;
-use raft_store::{Key, Object, View};
+use raft_store::{Key, StoredObject, View};
 use serde::{Deserialize, Serialize};
 
 use crate::folder::failed;
-use crate::tree::Tree;
+use crate::tree::BackupFolder;
 
 /// A server holds one part of each blob in memory that it transfers, and an object store charges for each request.
 pub const PART_BYTES: u64 = 8 << 20;
@@ -39,7 +39,7 @@ const SEAL_BYTES: u64 = NONCE_LEN as u64 + 16;
 const SYSTEM: &str = "kube-system";
 const BLOBS: &str = "blobs";
 const MANUAL: &str = "manual";
-/// The file of [`OfRestoredCluster`] in the directory of the store.
+/// The file of [`ImageRestoreNote`] in the directory of the store.
 const NOTE: &str = "restored-images.json";
 
 /// Encrypts the blobs. It opens nothing else.
@@ -49,7 +49,7 @@ pub struct ImageKey([u8; 32]);
 /// The blobs of one cluster in one destination.
 #[derive(Clone)]
 pub struct ImageBackups {
-    tree: Tree,
+    tree: BackupFolder,
     key: ImageKey,
 }
 
@@ -60,7 +60,7 @@ pub struct StoredBlobs(BTreeMap<String, BTreeMap<u64, u64>>);
 /// Writes one blob, part by part.
 pub struct BlobWriter {
     backups: ImageBackups,
-    blob: Blob,
+    blob: ImageBlob,
     written: u64,
     hash: digest::Context,
 }
@@ -68,7 +68,7 @@ pub struct BlobWriter {
 /// The note of `kontiki restore --cluster` for the first server. The destination may be a copy of the one that the records name,
 /// and a copy of a cluster lacks the password of its original.
 #[derive(Serialize, Deserialize)]
-pub struct OfRestoredCluster {
+pub struct ImageRestoreNote {
     /// The directory or URL from which the cluster was restored.
     pub destination: PathBuf,
     /// The key that decrypts the blobs.
@@ -78,28 +78,39 @@ pub struct OfRestoredCluster {
 }
 
 /// The records of the pushed images of a namespace.
-pub fn records(view: &View, namespace: &str, open: &dyn Fn(&Object) -> Option<Value>) -> Vec<(Key, Record)> {
+pub fn records(
+    view: &View,
+    namespace: &str,
+    open: &dyn Fn(&StoredObject) -> Option<Value>,
+) -> Vec<(Key, PushedImageRecord)> {
     with_prefix(view, &images::prefix(namespace), open)
 }
 
 /// The records of all pushed images whose namespaces exist.
-pub fn all_records(view: &View, open: &dyn Fn(&Object) -> Option<Value>) -> Vec<Record> {
+pub fn all_records(view: &View, open: &dyn Fn(&StoredObject) -> Option<Value>) -> Vec<PushedImageRecord> {
     all_with_keys(view, open).into_iter().map(|(_, record)| record).collect()
 }
 
 /// The same with their keys.
-pub fn all_with_keys(view: &View, open: &dyn Fn(&Object) -> Option<Value>) -> Vec<(Key, Record)> {
-    let is_live = |record: &Record| match record.image.namespace.as_str() {
+pub fn all_with_keys(
+    view: &View,
+    open: &dyn Fn(&StoredObject) -> Option<Value>,
+) -> Vec<(Key, PushedImageRecord)> {
+    let is_live = |record: &PushedImageRecord| match record.image.namespace.as_str() {
         "" => true,
         name => view.find("namespaces", "", name).is_some_and(|entry| record.belongs_to(&entry.object.uid)),
     };
     with_prefix(view, PUSHED, open).into_iter().filter(|(_, record)| is_live(record)).collect()
 }
 
-fn with_prefix(view: &View, prefix: &str, open: &dyn Fn(&Object) -> Option<Value>) -> Vec<(Key, Record)> {
+fn with_prefix(
+    view: &View,
+    prefix: &str,
+    open: &dyn Fn(&StoredObject) -> Option<Value>,
+) -> Vec<(Key, PushedImageRecord)> {
     let maps = view.list("configmaps", Some(SYSTEM), Some((SYSTEM, prefix))).map(|entry| &entry.object);
     let maps = maps.take_while(|map| map.key.name.starts_with(prefix));
-    maps.filter_map(|map| Some((map.key.clone(), Record::of(&open(map)?)?))).collect()
+    maps.filter_map(|map| Some((map.key.clone(), PushedImageRecord::of(&open(map)?)?))).collect()
 }
 
 /// The password of the volumes and images in their Secret.
@@ -118,7 +129,7 @@ impl ImageKey {
     }
 
     /// The key of the cluster with this state, if it has a password.
-    pub fn in_state(view: &View, open: &dyn Fn(&Object) -> Option<Value>) -> Option<Self> {
+    pub fn in_state(view: &View, open: &dyn Fn(&StoredObject) -> Option<Value>) -> Option<Self> {
         Some(Self::derive(&password(&open(&view.find("secrets", SYSTEM, SECRET)?.object)?)?))
     }
 
@@ -131,7 +142,7 @@ impl ImageBackups {
     /// Derives the folder from a hash of the key, without accessing the destination.
     pub fn new(destination: &Path, key: ImageKey) -> Self {
         let id = hexadecimal(&digest::digest(&digest::SHA256, &key.0).as_ref()[..8]);
-        Self { tree: Tree(destination.join("images").join(id)), key }
+        Self { tree: BackupFolder(destination.join("images").join(id)), key }
     }
 
     /// The path or URL `images/ID` in the destination. Each key has its own ID.
@@ -153,7 +164,7 @@ impl ImageBackups {
     }
 
     /// Begins a blob. What an interrupted attempt has left is overwritten.
-    pub fn writer(&self, blob: &Blob) -> BlobWriter {
+    pub fn writer(&self, blob: &ImageBlob) -> BlobWriter {
         BlobWriter {
             backups: self.clone(),
             blob: blob.clone(),
@@ -163,7 +174,7 @@ impl ImageBackups {
     }
 
     /// Reads and decrypts one of the [`parts`] of a blob.
-    pub fn read(&self, blob: &Blob, number: u64) -> Result<Vec<u8>, Failure> {
+    pub fn read(&self, blob: &ImageBlob, number: u64) -> Result<Vec<u8>, Failure> {
         let path = path(blob, number);
         let opened = self.tree.read(&path, None).and_then(|sealed| {
             let damaged = || {
@@ -185,19 +196,19 @@ impl ImageBackups {
     }
 
     /// Reads a whole blob, and compares it with its digest.
-    pub fn verify(&self, blob: &Blob) -> Result<(), Failure> {
+    pub fn verify(&self, blob: &ImageBlob) -> Result<(), Failure> {
         let mut hash = digest::Context::new(&digest::SHA256);
         (0..parts(blob)).try_for_each(|number| self.read(blob, number).map(|part| hash.update(&part)))?;
         self.explained(check_digest(blob, hash))
     }
 
     /// Keeps blobs for as long as the manual backup with this name exists.
-    pub fn pin(&self, backup: &str, blobs: &BTreeSet<Blob>) -> Result<(), Failure> {
+    pub fn pin(&self, backup: &str, blobs: &BTreeSet<ImageBlob>) -> Result<(), Failure> {
         let text = serde_json::to_vec(blobs).expect("texts and numbers");
         self.explained(self.tree.put(&format!("{MANUAL}/{backup}"), &text))
     }
 
-    fn pinned(&self, backup: &str) -> io::Result<BTreeSet<Blob>> {
+    fn pinned(&self, backup: &str) -> io::Result<BTreeSet<ImageBlob>> {
         Ok(serde_json::from_slice(&self.tree.read(&format!("{MANUAL}/{backup}"), None)?)?)
     }
 
@@ -206,7 +217,7 @@ impl ImageBackups {
     }
 }
 
-impl OfRestoredCluster {
+impl ImageRestoreNote {
     /// Writes the note into the directory of a new store.
     pub fn leave(&self, server_dir: &Path) -> Result<(), Failure> {
         let text = serde_json::to_string(self).step("cannot encode the request for the first start")?;
@@ -237,7 +248,7 @@ impl StoredBlobs {
     }
 
     /// Whether each part of a blob exists with its length.
-    pub fn has(&self, blob: &Blob) -> bool {
+    pub fn has(&self, blob: &ImageBlob) -> bool {
         let is_whole = |found: &BTreeMap<u64, u64>| {
             (0..parts(blob))
                 .all(|number| found.get(&number) == Some(&(part_bytes(blob, number) + SEAL_BYTES)))
@@ -246,12 +257,12 @@ impl StoredBlobs {
     }
 
     /// Whether all blobs of an image exist.
-    pub fn has_image(&self, record: &Record) -> bool {
+    pub fn has_image(&self, record: &PushedImageRecord) -> bool {
         record.blobs.iter().all(|blob| self.has(blob))
     }
 
     /// Notes a blob that was written after the list.
-    pub fn add(&mut self, blob: &Blob) {
+    pub fn add(&mut self, blob: &ImageBlob) {
         let all = (0..parts(blob)).map(|number| (number, part_bytes(blob, number) + SEAL_BYTES));
         self.0.insert(digits(blob).to_owned(), all.collect());
     }
@@ -289,7 +300,7 @@ impl BlobWriter {
 }
 
 /// The number of parts of a blob. An empty one has one too.
-pub fn parts(blob: &Blob) -> u64 {
+pub fn parts(blob: &ImageBlob) -> u64 {
     blob.size.div_ceil(PART_BYTES).max(1)
 }
 
@@ -298,19 +309,19 @@ pub fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn part_bytes(blob: &Blob, number: u64) -> u64 {
+fn part_bytes(blob: &ImageBlob, number: u64) -> u64 {
     blob.size.saturating_sub(number * PART_BYTES).min(PART_BYTES)
 }
 
-fn digits(blob: &Blob) -> &str {
+fn digits(blob: &ImageBlob) -> &str {
     blob.digest.trim_start_matches("sha256:")
 }
 
-fn path(blob: &Blob, number: u64) -> String {
+fn path(blob: &ImageBlob, number: u64) -> String {
     format!("{BLOBS}/{}/{number}", digits(blob))
 }
 
-fn check_digest(blob: &Blob, hash: digest::Context) -> io::Result<()> {
+fn check_digest(blob: &ImageBlob, hash: digest::Context) -> io::Result<()> {
     if hexadecimal(hash.finish().as_ref()) == digits(blob) {
         return Ok(());
     }

@@ -29,7 +29,7 @@ const EXPECTED: &str = "expected latest, rev:NUMBER, \"10m ago\", the output of 
 /// A state of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Moment {
+pub enum RestoreTarget {
     /// The newest state that the backups have.
     Latest,
     /// The newest state that was recorded at or before this time.
@@ -38,7 +38,7 @@ pub enum Moment {
     Revision(u64),
 }
 
-impl FromStr for Moment {
+impl FromStr for RestoreTarget {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -46,15 +46,15 @@ impl FromStr for Moment {
     }
 }
 
-impl Moment {
+impl RestoreTarget {
     /// The moment for the data of volumes, given when the chosen state of the objects was recorded.
-    pub fn for_plan(self, recorded: Timestamp, named: Option<NamedBackup>) -> restore_plan::Moment {
+    pub fn for_plan(self, recorded: Timestamp, named: Option<NamedBackup>) -> restore_plan::RestorePoint {
         let (at, revision) = match self {
             Self::Latest => (None, None),
             Self::Time(time) => (Some(time), None),
             Self::Revision(revision) => (Some(recorded), Some(revision).filter(|_| named.is_none())),
         };
-        restore_plan::Moment { at, revision, named }
+        restore_plan::RestorePoint { at, revision, named }
     }
 
     fn parse(text: &str, now: &Zoned) -> Option<Self> {
@@ -110,7 +110,7 @@ fn pasted(text: &str, local: &TimeZone) -> Option<Timestamp> {
 }
 
 /// The form in the parameters of the API.
-impl std::fmt::Display for Moment {
+impl std::fmt::Display for RestoreTarget {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Latest => formatter.write_str("latest"),
@@ -130,7 +130,7 @@ mod tests {
             [("90s ago", 90), ("1h 30m ago", 5400), ("3d ago", 259_200), ("1w ago", 604_800)]
         {
             let (before, moment, after) = (Timestamp::now(), text.parse(), Timestamp::now());
-            let Ok(Moment::Time(time)) = moment else { panic!("{text}: {moment:?}") };
+            let Ok(RestoreTarget::Time(time)) = moment else { panic!("{text}: {moment:?}") };
             assert!((before..=after).contains(&(time + jiff::SignedDuration::from_secs(seconds))), "{text}");
         }
     }
@@ -139,7 +139,8 @@ mod tests {
     fn a_time_is_read_as_programs_print_it() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let now = "2027-01-01T12:00:00Z".parse::<Timestamp>().unwrap().to_zoned(zone);
-        let read = |text| Moment::parse(text, &now).map_or("refused".to_owned(), |moment| moment.to_string());
+        let read =
+            |text| RestoreTarget::parse(text, &now).map_or("refused".to_owned(), |moment| moment.to_string());
         for text in [
             "2027-01-01T08:32:00Z",
             " 2027-01-01 08:32:00 UTC\n",
@@ -183,8 +184,8 @@ mod tests {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         for day in ["2026-03-29T12:00:00Z", "2026-10-25T12:00:00Z"] {
             let now = day.parse::<Timestamp>().unwrap().to_zoned(zone.clone());
-            assert!(Moment::parse("02:30", &now).is_none(), "{day}");
-            assert!(Moment::parse("03:30", &now).is_some(), "{day}");
+            assert!(RestoreTarget::parse("02:30", &now).is_none(), "{day}");
+            assert!(RestoreTarget::parse("03:30", &now).is_some(), "{day}");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 /// The parts of an archive that can be read in sequence, up to the first missing one.
-pub(crate) struct Parts {
+pub(crate) struct ArchiveParts {
     pub(crate) offsets: Vec<u64>,
     /// The error for the reader after these parts, if the next one is missing.
     pub(crate) gap: Option<io::Error>,
@@ -32,7 +32,7 @@ pub(crate) fn open_folder(folder: &Path, is_last_only: bool) -> io::Result<(u64,
         let entry = entry?;
         sizes.insert(entry.file_name().to_string_lossy().into_owned(), fs::metadata(entry.path())?.len());
     }
-    let Parts { offsets, gap } = Parts::of(sizes, is_last_only);
+    let ArchiveParts { offsets, gap } = ArchiveParts::of(sizes, is_last_only);
     let first = offsets.first().copied().unwrap_or(0);
     let reader = FolderReader {
         folder: folder.to_owned(),
@@ -43,7 +43,7 @@ pub(crate) fn open_folder(folder: &Path, is_last_only: bool) -> io::Result<(u64,
     Ok((first, Box::new(BufReader::new(reader))))
 }
 
-impl Parts {
+impl ArchiveParts {
     /// Hidden files such as .DS_Store are no parts.
     pub(crate) fn of(sizes: BTreeMap<String, u64>, is_last_only: bool) -> Self {
         let mut parts = Self { offsets: Vec::new(), gap: None };
@@ -80,7 +80,7 @@ impl Read for FolderReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::{self, Archive};
+    use crate::files::{self, ArchiveSink};
 
     #[test]
     fn an_archive_from_a_bucket_is_read_and_removed_in_a_directory() {
@@ -97,7 +97,7 @@ mod tests {
         };
         assert_eq!(read(false).unwrap(), (0, "onetwothree".to_owned()));
         assert_eq!(read(true).unwrap(), (6, "three".to_owned()));
-        assert!(Archive::resume(&folder, 11).is_err(), "a server begins a new backup instead");
+        assert!(ArchiveSink::resume(&folder, 11).is_err(), "a server begins a new backup instead");
         fs::remove_file(folder.join(part_name(3))).unwrap();
         assert_eq!(read(false).unwrap_err().kind(), io::ErrorKind::InvalidData);
         files::remove(&folder).unwrap();

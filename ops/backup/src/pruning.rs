@@ -7,19 +7,19 @@ use command::failure::Failure;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::folder::Backup;
-use crate::history::{History, ReadPosition};
-use crate::moment::Moment;
+use crate::history::{BackupHistory, ReadPosition};
+use crate::moment::RestoreTarget;
 
 #[derive(Clone, Copy)]
-pub(crate) struct Retention {
+pub(crate) struct BackupRetention {
     pub(crate) every: SignedDuration,
     pub(crate) keep: SignedDuration,
 }
 
 /// The backups in a directory, from the point of view of the server that prunes them.
 pub(crate) struct ServerBackups<'h, 'a> {
-    pub(crate) histories: &'h [History<'a>],
-    pub(crate) own: &'h History<'a>,
+    pub(crate) histories: &'h [BackupHistory<'a>],
+    pub(crate) own: &'h BackupHistory<'a>,
     pub(crate) server: &'h str,
     /// The members of the cluster. Each removes its own backups.
     pub(crate) servers: &'h [String],
@@ -29,7 +29,7 @@ impl<'a> ServerBackups<'_, 'a> {
     /// The backups to remove before the next one is written.
     pub(crate) fn expired(
         &self,
-        Retention { every, keep }: Retention,
+        BackupRetention { every, keep }: BackupRetention,
         now: Timestamp,
         read: ReadPosition<'_>,
     ) -> Result<Vec<&'a Backup>, Failure> {
@@ -50,8 +50,11 @@ impl<'a> ServerBackups<'_, 'a> {
             for backup in history.backups.iter().copied().filter(|backup| backup.scheduled) {
                 let is_expired = match is_own {
                     true if backup.server == self.server || self.servers.contains(&backup.server) => false,
-                    true => backup.revision <= position && read(backup, Moment::Latest)?.revision <= position,
-                    false => is_old(read(backup, Moment::Latest)?.time),
+                    true => {
+                        backup.revision <= position
+                            && read(backup, RestoreTarget::Latest)?.revision <= position
+                    }
+                    false => is_old(read(backup, RestoreTarget::Latest)?.time),
                 };
                 expired.extend(is_expired.then_some(backup));
             }
@@ -69,12 +72,12 @@ mod tests {
     #[track_caller]
     fn check(backups: &[&str], now: i64, expected: &[usize]) {
         let folder = Folder::of(backups);
-        let histories = History::all(&folder.backups);
-        let own = History::own(&histories, &member("b", 0)).unwrap();
+        let histories = BackupHistory::all(&folder.backups);
+        let own = BackupHistory::own(&histories, &member("b", 0)).unwrap();
         let place =
             ServerBackups { histories: &histories, own, server: "1", servers: &["1".into(), "2".into()] };
         let retention =
-            Retention { every: SignedDuration::from_secs(10), keep: SignedDuration::from_secs(20) };
+            BackupRetention { every: SignedDuration::from_secs(10), keep: SignedDuration::from_secs(20) };
         let expired = place.expired(retention, time(now), &|backup, at| folder.read(backup, at)).unwrap();
         let mut lines: Vec<usize> = expired.iter().map(|backup| backup.name.parse().unwrap()).collect();
         lines.sort();

@@ -9,24 +9,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use access::seal::Keyring;
-use api_objects::images::Record;
-use command::failure::{Code, Failure};
+use api_objects::images::PushedImageRecord;
+use command::failure::{Failure, FailureCode};
 use command::machine;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use raft_store::{Store, View};
-use restore_plan::{NamedBackup, Part};
+use restore_plan::{NamedBackup, RestoreReportRow};
 use serde::{Deserialize, Serialize};
 
 use crate::batches::{self, WrittenKeys};
-use crate::earlier::Earlier;
+use crate::earlier::EarlierState;
 use crate::folder::{self, Backup, LoadedState};
-use crate::history::{self, Member};
+use crate::history::{self, RunningServer};
 use crate::images::{self, ImageKey};
-use crate::moment::Moment;
-use crate::schedule::{Backups, LastRun, SavedImages, Schedule, Verification};
+use crate::moment::RestoreTarget;
+use crate::schedule::{BackupRunner, BackupSchedule, BackupVerification, LastScheduledRun, SavedImages};
 pub use crate::selection::open;
-use crate::selection::{Effect, RestoredClaim, Selection, Sources, States};
+use crate::selection::{RestoreEffect, RestoreSelection, RestoreSources, RestoreStates, RestoredClaim};
 use crate::writer;
 
 /// The file in the data directory that names the directory of the last `kontiki backup create`.
@@ -37,8 +37,8 @@ const ATTEMPTS_MAX: usize = 20;
 /// What a command asks a running server to do with its backups.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Request {
-    /// Lists the backups of the server, and answers with a [`Report`].
+pub enum BackupRequest {
+    /// Lists the backups of the server, and answers with a [`BackupReport`].
     Report,
     /// Writes a manual backup into this directory, and answers with the [`Backup`].
     Create(PathBuf),
@@ -46,12 +46,12 @@ pub enum Request {
     Images(PathBuf, String),
     /// Restores a namespace or one object while the cluster runs, and answers with a [`RestoreReport`].
     Restore {
-        /// The directory of the backups; by default that of [`Report::directory`].
+        /// The directory of the backups; by default that of [`BackupReport::directory`].
         from: Option<PathBuf>,
         /// Selects the earlier state from which the objects are taken.
-        at: Moment,
+        at: RestoreTarget,
         /// The namespace or object that is restored.
-        selection: Selection,
+        selection: RestoreSelection,
         /// Whether the effects are only reported.
         dry_run: bool,
     },
@@ -60,7 +60,7 @@ pub enum Request {
 /// The backups of the asked server.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Report {
+pub struct BackupReport {
     /// The directory of the archive that is being written.
     pub archives_to: Option<PathBuf>,
     /// The time up to which this server has archived all changes.
@@ -68,7 +68,7 @@ pub struct Report {
     /// When a backup in `directory` last passed `kontiki backup verify`.
     pub last_verified: Option<Timestamp>,
     /// The schedule of the cluster, if it has one.
-    pub schedule: Option<Schedule>,
+    pub schedule: Option<BackupSchedule>,
     /// The directory of the schedule, or else that of the last backup.
     pub directory: Option<PathBuf>,
     /// The newest backup of this cluster in `directory`.
@@ -86,7 +86,7 @@ pub struct Report {
     pub images_failure: Option<Failure>,
     /// The regular verification, if the schedule has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub verification: Option<Verification>,
+    pub verification: Option<BackupVerification>,
 }
 
 /// What a restore has written, or what a dry run would write.
@@ -100,7 +100,7 @@ pub struct RestoreReport {
     /// The revision that it was compared with.
     pub previous_revision: u64,
     /// The objects that differ, by `RESOURCE/NAME`.
-    pub objects: BTreeMap<String, Effect>,
+    pub objects: BTreeMap<String, RestoreEffect>,
     /// What the user has to know about the result, such as data that a backup does not contain.
     pub warnings: Vec<String>,
     /// The restored claims of built-in volumes.
@@ -121,36 +121,38 @@ pub struct RestoreReport {
     pub is_undo: bool,
     /// The parts that need no operation on volumes.
     #[serde(default)]
-    pub plan: Vec<Part>,
+    pub plan: Vec<RestoreReportRow>,
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Failure {
-    Failure::new(Code::Unavailable, "the cluster did not confirm the request")
+    Failure::new(FailureCode::Unavailable, "the cluster did not confirm the request")
         .why(error)
         .fix("see `kontiki status`, and repeat the command")
 }
 
 fn directory(view: &View, data: &Path) -> Option<PathBuf> {
-    let scheduled = Schedule::of(view).ok().flatten().map(|schedule| schedule.directory);
+    let scheduled = BackupSchedule::of(view).ok().flatten().map(|schedule| schedule.directory);
     let last = |dir: &Path| std::fs::read_to_string(dir.join(LAST)).ok().map(PathBuf::from);
     scheduled.or_else(|| last(machine::memory(data))).or_else(|| last(data))
 }
 
-impl Report {
+impl BackupReport {
     /// Lists the backups of the server with this data directory. It blocks.
-    pub fn of(backups: &Backups, data: &Path) -> Self {
+    pub fn of(backups: &BackupRunner, data: &Path) -> Self {
         let view = backups.store.view();
         let (directory, cluster) = (directory(&view, data), folder::cluster_of(&view));
-        let LastRun { archives_to, archived_until, failure, backup } = backups.last_step();
+        let LastScheduledRun { archives_to, archived_until, failure, backup } = backups.last_step();
         let open = backup.filter(|_| archives_to == directory);
         let (mut all, unlisted) = match directory.as_deref().map(|dir| (dir, folder::list(dir))) {
             Some((_, Ok(all))) => (all, None),
             Some((dir, Err(failure)))
-                if failure.code() == Code::Permission as u8 && crate::files::is_url(dir) =>
+                if failure.code() == FailureCode::Permission as u8 && crate::files::is_url(dir) =>
             {
                 (Vec::from_iter(open.clone()), None)
             }
-            Some((_, Err(failure))) if failure.code() != Code::NotFound as u8 => (Vec::new(), Some(failure)),
+            Some((_, Err(failure))) if failure.code() != FailureCode::NotFound as u8 => {
+                (Vec::new(), Some(failure))
+            }
             _ => (Vec::new(), None),
         };
         all.retain(|backup| backup.cluster == cluster);
@@ -165,12 +167,12 @@ impl Report {
         let verification = backups.verification();
         let passed = verification.as_ref().and_then(|own| own.passed);
         Self {
-            schedule: Schedule::of(&view).unwrap_or_default(),
+            schedule: BackupSchedule::of(&view).unwrap_or_default(),
             directory,
             images_failure: backups.images_failure(),
             verification,
             last_verified: all.iter().filter_map(|backup| backup.verified).chain(passed).max(),
-            last: history::newest(&all, Some(&Member::of(&backups.store))).cloned(),
+            last: history::newest(&all, Some(&RunningServer::of(&backups.store))).cloned(),
             archives_to,
             archived_until,
             failure,
@@ -180,25 +182,25 @@ impl Report {
     }
 }
 
-impl Request {
+impl BackupRequest {
     /// Carries the request out in the server with this data directory. It blocks, so it needs a thread of its own.
     /// `read_keyring` returns the encryption keys of the server, which only a restore needs.
     pub fn answer(
         self,
-        backups: &Backups,
+        backups: &BackupRunner,
         data: &Path,
         read_keyring: impl FnOnce() -> Result<Keyring, Failure>,
     ) -> Result<Value, Failure> {
         let store = &backups.store;
         match self {
-            Self::Report => Ok(json!(Report::of(backups, data))),
+            Self::Report => Ok(json!(BackupReport::of(backups, data))),
             Self::Create(dir) => {
                 crate::schedule::refuse_in_copy(&current(store)?)?;
                 backups.known.check(&dir)?;
                 let seen = LoadedState { state: store.frozen(), time: Timestamp::now() };
                 let existing = folder::existing(&dir, &folder::cluster_of(seen.state.view()))?;
                 let lineage = writer::lineage(store, &existing)?;
-                let backup = Backup::begin(&dir, &seen, &Member::of(store).server, lineage)?;
+                let backup = Backup::begin(&dir, &seen, &RunningServer::of(store).server, lineage)?;
                 backup.save()?;
                 if let Err(error) =
                     std::fs::write(machine::memory(data).join(LAST), dir.as_os_str().as_encoded_bytes())
@@ -215,8 +217,12 @@ impl Request {
                 let default = directory(&store.view(), data);
                 // The history must have the revision that an earlier command has just printed.
                 current(store)?;
-                let earlier =
-                    Earlier::find(store, (from.as_deref(), default.as_deref()), at, &selection.namespace)?;
+                let earlier = EarlierState::find(
+                    store,
+                    (from.as_deref(), default.as_deref()),
+                    at,
+                    &selection.namespace,
+                )?;
                 let (keyring, mut written) = (Arc::new(read_keyring()?), WrittenKeys::default());
                 match restore(store, (&earlier, &keyring), &selection, dry_run, &mut written) {
                     Ok(restored) => Ok(json!(restored)),
@@ -229,7 +235,7 @@ impl Request {
 }
 
 fn save_images(
-    backups: &Backups,
+    backups: &BackupRunner,
     dir: PathBuf,
     name: String,
     keyring: &Keyring,
@@ -243,7 +249,7 @@ fn save_images(
     let backup = folder::existing(&dir, &folder::cluster_of(&backups.store.view()))?
         .into_iter()
         .find(|one| one.name == name);
-    let view = backup.as_ref().map(|backup| backup.load(Moment::Latest)).transpose()?;
+    let view = backup.as_ref().map(|backup| backup.load(RestoreTarget::Latest)).transpose()?;
     let records =
         records_in(&view.map_or_else(|| backups.store.view(), |loaded| loaded.state.view().clone()));
     let saved = tokio::runtime::Handle::current().block_on(saver(dir.clone(), name.clone(), records))?;
@@ -264,8 +270,8 @@ fn current(store: &Store) -> Result<View, Failure> {
 /// Plans and writes until all objects are restored. A later plan leaves alone what an earlier one has written.
 fn restore(
     store: &Store,
-    (earlier, keyring): (&Earlier, &Arc<Keyring>),
-    selection: &Selection,
+    (earlier, keyring): (&EarlierState, &Arc<Keyring>),
+    selection: &RestoreSelection,
     dry_run: bool,
     written: &mut WrittenKeys,
 ) -> Result<RestoreReport, Failure> {
@@ -273,12 +279,15 @@ fn restore(
     let revision = then.revision().0;
     while attempts < ATTEMPTS_MAX {
         let now = current(store)?;
-        let states = States { now: &now, then, open: &|object| open(object, Some(keyring)) };
+        let states = RestoreStates { now: &now, then, open: &|object| open(object, Some(keyring)) };
         let backup_of =
-            |record: &Record| earlier.backup_of(record, &|| ImageKey::in_state(&now, states.open));
-        let sources = Sources { moment: earlier.moment, past: store, backup_of: &backup_of };
+            |record: &PushedImageRecord| earlier.backup_of(record, &|| ImageKey::in_state(&now, states.open));
+        let sources = RestoreSources { moment: earlier.moment, past: store, backup_of: &backup_of };
         let plan = selection.plan(states, &sources, keyring)?;
-        let replaces = plan.effects.values().any(|effect| matches!(effect, Effect::Changes | Effect::Goes));
+        let replaces = plan
+            .effects
+            .values()
+            .any(|effect| matches!(effect, RestoreEffect::Updated | RestoreEffect::Deleted));
         let of_objects = earlier.state.part(replaces.then(|| now.revision().0));
         let (objects, warnings, before) = (plan.effects, plan.warnings, written.len());
         let restored = match first.take().filter(|_| before > 0) {
@@ -314,14 +323,18 @@ fn restore(
         }
         (first, attempts) = (Some(restored), if written.len() > before { 0 } else { attempts + 1 });
     }
-    Err(Failure::new(Code::Conflict, "nothing was restored")
+    Err(Failure::new(FailureCode::Conflict, "nothing was restored")
         .why("the objects keep changing")
         .fix("stop their writer, and repeat the command"))
 }
 
 /// A failure between the transactions of a large restore.
 fn incomplete(failure: &Failure, objects: usize, then: &View) -> Failure {
-    let code = if failure.code() == Code::Unavailable as u8 { Code::Unavailable } else { Code::Conflict };
+    let code = if failure.code() == FailureCode::Unavailable as u8 {
+        FailureCode::Unavailable
+    } else {
+        FailureCode::Conflict
+    };
     let summary = failure.summary();
     let why = summary.trim_start_matches("nothing was restored: ").trim_end_matches(": nothing was restored");
     Failure::new(code, format!("the restore is incomplete after {objects} objects"))

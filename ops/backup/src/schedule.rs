@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use api_objects::images::Record;
-use command::failure::{Code, Failure};
+use api_objects::images::PushedImageRecord;
+use command::failure::{Failure, FailureCode};
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use raft_store::{Interest, Key, Revision, Store, View};
@@ -20,10 +20,10 @@ use tokio_util::sync::CancellationToken;
 use crate::destination::KnownDirectory;
 use crate::files::is_url;
 use crate::folder::LoadedState;
-use crate::pruning::Retention;
-use crate::writer::{RETRY, Writer};
+use crate::pruning::BackupRetention;
+use crate::writer::{BackupWriter, RETRY};
 
-/// The ConfigMap in kube-system whose data is a [`Schedule`].
+/// The ConfigMap in kube-system whose data is a [`BackupSchedule`].
 pub const CONFIG_MAP: &str = "kontiki-backup";
 /// The shortest interval between two scheduled backups.
 pub const EVERY_MIN: SignedDuration = SignedDuration::from_secs(10);
@@ -36,7 +36,7 @@ const CONFIRMATION_WAIT: Duration = Duration::from_millis(50);
 
 /// When the servers of a cluster write backups, and how long they keep them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Schedule {
+pub struct BackupSchedule {
     /// A directory on the host of each server, or the URL of an object store.
     pub directory: PathBuf,
     /// The interval between two backups.
@@ -51,7 +51,7 @@ pub struct Schedule {
 /// The regular verification of the backups of one server.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Verification {
+pub struct BackupVerification {
     /// The destination that it is about.
     pub directory: PathBuf,
     /// When the last attempt ended, or else when the server began to follow the schedule.
@@ -66,7 +66,9 @@ pub struct Verification {
 
 /// Saves pushed images for the manual backup with this name in a directory. Only another crate can reach the nodes.
 pub type ImageSaver = Box<
-    dyn Fn(PathBuf, String, Vec<Record>) -> BoxFuture<'static, Result<SavedImages, Failure>> + Send + Sync,
+    dyn Fn(PathBuf, String, Vec<PushedImageRecord>) -> BoxFuture<'static, Result<SavedImages, Failure>>
+        + Send
+        + Sync,
 >;
 
 /// The pushed images of a manual backup.
@@ -80,21 +82,21 @@ pub struct SavedImages {
 
 /// The backups of one server.
 #[derive(Clone)]
-pub struct Backups {
+pub struct BackupRunner {
     /// The store whose state is saved.
     pub store: Store,
     /// Everything that reads or writes the directory of the schedule asks it first.
     pub known: KnownDirectory,
-    last_step: Arc<Mutex<LastRun>>,
+    last_step: Arc<Mutex<LastScheduledRun>>,
     images_failure: Arc<Mutex<Option<Failure>>>,
-    verification: Arc<Mutex<Option<Verification>>>,
+    verification: Arc<Mutex<Option<BackupVerification>>>,
     /// A server that cannot have nodes has none.
     pub image_saver: Arc<OnceLock<ImageSaver>>,
 }
 
 /// The result of the last step of the schedule.
 #[derive(Clone, Default)]
-pub struct LastRun {
+pub struct LastScheduledRun {
     /// The directory of the archive that is being written.
     pub archives_to: Option<PathBuf>,
     /// All writes before this time are archived. It stays while steps fail, and without a quorum.
@@ -107,7 +109,7 @@ pub struct LastRun {
 
 /// The question to the quorum whether this server is up to date. It yields when it was asked, and the state after the answer.
 #[derive(Default)]
-struct Confirmation(Option<JoinHandle<Option<(Timestamp, LoadedState)>>>);
+struct QuorumCheck(Option<JoinHandle<Option<(Timestamp, LoadedState)>>>);
 
 /// Whether a cluster is a copy for a rehearsal.
 pub fn is_copy(view: &View) -> bool {
@@ -121,12 +123,12 @@ pub fn refuse_in_copy(view: &View) -> Result<(), Failure> {
     if !is_copy(view) {
         return Ok(());
     }
-    Err(Failure::new(Code::Conflict, "cannot back up this cluster")
+    Err(Failure::new(FailureCode::Conflict, "cannot back up this cluster")
         .why("it is a copy, which must not write to the backups of its original")
         .fix("to keep it as a cluster of its own, run `kontiki config set copy-of=`, and choose a new directory"))
 }
 
-impl Schedule {
+impl BackupSchedule {
     /// Reads the schedule of a cluster. A copy has none.
     pub fn of(view: &View) -> Result<Option<Self>, Failure> {
         let entry = view.find("configmaps", "kube-system", CONFIG_MAP);
@@ -140,7 +142,7 @@ impl Schedule {
                 && read.verify_every.is_none_or(|every| every >= EVERY_MIN)
         });
         valid.map(Some).ok_or_else(|| {
-            Failure::new(Code::Usage, format!("the ConfigMap kube-system/{CONFIG_MAP} is invalid"))
+            Failure::new(FailureCode::Usage, format!("the ConfigMap kube-system/{CONFIG_MAP} is invalid"))
                 .fix("write it again: kontiki backup schedule DIR")
         })
     }
@@ -157,14 +159,14 @@ impl Schedule {
     }
 }
 
-impl Verification {
+impl BackupVerification {
     /// The failure, if it means that a restore would lack something.
     pub fn damage(&self) -> Option<&Failure> {
-        self.failure.as_ref().filter(|failure| failure.code() == Code::Damaged as u8)
+        self.failure.as_ref().filter(|failure| failure.code() == FailureCode::Damaged as u8)
     }
 }
 
-impl Backups {
+impl BackupRunner {
     /// Writes nothing until [`Self::run`] is polled.
     pub fn new(store: Store, known: KnownDirectory) -> Self {
         let (images_failure, verification, image_saver) = Default::default();
@@ -172,7 +174,7 @@ impl Backups {
     }
 
     /// What the schedule has last done or failed to do.
-    pub fn last_step(&self) -> LastRun {
+    pub fn last_step(&self) -> LastScheduledRun {
         self.last_step.lock().expect("no holder panics").clone()
     }
 
@@ -187,21 +189,21 @@ impl Backups {
     }
 
     /// `None` if the schedule verifies nothing.
-    pub fn verification(&self) -> Option<Verification> {
+    pub fn verification(&self) -> Option<BackupVerification> {
         self.verification.lock().expect("no holder panics").clone()
     }
 
     /// Records the state of the regular verification. `None` means that the schedule verifies nothing.
-    pub fn set_verification(&self, verification: Option<Verification>) {
+    pub fn set_verification(&self, verification: Option<BackupVerification>) {
         *self.verification.lock().expect("no holder panics") = verification;
     }
 
     /// Follows the schedule. After `stop`, it writes a last frame.
     pub async fn run(&self, stop: CancellationToken) {
-        let (mut writer, mut confirmation, mut is_last) = (None, Confirmation::default(), false);
+        let (mut writer, mut confirmation, mut is_last) = (None, QuorumCheck::default(), false);
         loop {
             let (began, view) = (Instant::now(), self.store.view());
-            let (schedule, seen) = (Schedule::of(&view), view.revision());
+            let (schedule, seen) = (BackupSchedule::of(&view), view.revision());
             drop(view);
             let is_scheduled = !matches!(schedule, Ok(None));
             let (step, pause) = match schedule {
@@ -213,9 +215,16 @@ impl Backups {
                     if !is_scheduled && writer.is_some() {
                         self.known.forget();
                     }
-                    (writer, confirmation) = (None, Confirmation::default());
+                    (writer, confirmation) = (None, QuorumCheck::default());
                     let archived_until = self.last_step().archived_until.filter(|_| other.is_err());
-                    (LastRun { archived_until, failure: other.err(), ..LastRun::default() }, FRAME_EVERY * 4)
+                    (
+                        LastScheduledRun {
+                            archived_until,
+                            failure: other.err(),
+                            ..LastScheduledRun::default()
+                        },
+                        FRAME_EVERY * 4,
+                    )
                 }
             };
             if let (None, Some(failure)) = (self.last_step().failure, &step.failure) {
@@ -237,17 +246,17 @@ impl Backups {
     /// Returns the result, and the time from the beginning of this step to the next one.
     async fn step(
         &self,
-        Schedule { directory, every, keep, .. }: Schedule,
-        writer: &mut Option<Writer>,
+        BackupSchedule { directory, every, keep, .. }: BackupSchedule,
+        writer: &mut Option<BackupWriter>,
         confirmed: Option<(Timestamp, LoadedState)>,
         is_last: bool,
-    ) -> (LastRun, Duration) {
+    ) -> (LastScheduledRun, Duration) {
         let ((asked, confirmed), before) = (confirmed.unzip(), self.last_step().archived_until);
         let kept = writer.take().filter(|writer| writer.directory == directory);
-        let mut working =
-            kept.unwrap_or_else(|| Writer::new(self.store.clone(), directory.clone(), self.known.clone()));
+        let mut working = kept
+            .unwrap_or_else(|| BackupWriter::new(self.store.clone(), directory.clone(), self.known.clone()));
         let stepping = tokio::task::spawn_blocking(move || {
-            let archived = working.step(Retention { every, keep }, confirmed, is_last);
+            let archived = working.step(BackupRetention { every, keep }, confirmed, is_last);
             (working, archived)
         });
         let archived = match stepping.await {
@@ -255,7 +264,7 @@ impl Backups {
                 *writer = Some(working);
                 archived
             }
-            Err(error) => Err(Failure::new(Code::Other, "the backup was interrupted").why(error)),
+            Err(error) => Err(Failure::new(FailureCode::Other, "the backup was interrupted").why(error)),
         };
         let pause = match &archived {
             Err(_) => RETRY,
@@ -263,11 +272,11 @@ impl Backups {
             Ok(_) => FRAME_EVERY,
         };
         let is_archived = matches!(archived, Ok(true));
-        let step = LastRun {
+        let step = LastScheduledRun {
             archives_to: is_archived.then_some(directory),
             archived_until: asked.filter(|_| is_archived).or(before),
             failure: archived.err().or_else(|| writer.as_ref()?.failure()),
-            backup: writer.as_ref().and_then(Writer::backup),
+            backup: writer.as_ref().and_then(BackupWriter::backup),
         };
         (step, pause)
     }
@@ -280,7 +289,7 @@ impl Backups {
     }
 }
 
-impl Confirmation {
+impl QuorumCheck {
     /// The answer, if it is there soon.
     async fn take(&mut self, store: &Store) -> Option<(Timestamp, LoadedState)> {
         let store = store.clone();

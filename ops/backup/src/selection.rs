@@ -14,27 +14,27 @@ use std::sync::Arc;
 
 use access::seal::{AssociatedData, Keyring};
 use api_objects::ids::VolumeName;
-use api_objects::kept::Lineage;
+use api_objects::kept::DatasetLineage;
 use api_objects::tree::str_at;
-use apiserver::transfer::Converter;
-use command::failure::{Code, Failure};
+use apiserver::transfer::StorageConverter;
+use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::Value;
-use raft_store::{Entry, Key, Object, Operation, Origin, Precondition, Transaction, View};
-use restoration::{Decision, Refusal, State, Way, shown};
-use restore_plan::{Data, Part};
+use raft_store::{Entry, Key, Precondition, StoredObject, Transaction, View, WriteOperation, WriteOrigin};
+use restoration::{ObjectDecision, RestorationRefusal, RestoreMode, StateAtRevision, shown};
+use restore_plan::{DataChoice, RestoreReportRow};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::sources::Sources;
+pub(crate) use self::sources::RestoreSources;
 use crate::history;
-use crate::moment::Moment;
+use crate::moment::RestoreTarget;
 
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 const NAMESPACES: &str = "namespaces";
 
 /// A namespace, or one object.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Selection {
+pub struct RestoreSelection {
     /// The namespace that is restored, or that of the object.
     pub namespace: String,
     /// The resource and the name of a single object; `None` selects the whole namespace.
@@ -56,37 +56,40 @@ pub struct RestoredClaim {
     pub spec: Value,
     /// The data that this volume has had until then. `None` if the user has asked for a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub then: Option<Lineage>,
+    pub then: Option<DatasetLineage>,
     /// The other claims of its pods at that time. These pods may not exist again yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub partners: Vec<String>,
     /// Its data, as far as that is decided without the backups. Servers of earlier versions decide nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub data: Option<Data>,
+    pub data: Option<DataChoice>,
 }
 
 /// What happens to an object that differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Effect {
+pub enum RestoreEffect {
     /// The object was deleted, and is created again.
-    Returns,
+    #[serde(rename = "returns")]
+    Created,
     /// The object gets its earlier content.
-    Changes,
+    #[serde(rename = "changes")]
+    Updated,
     /// The object did not exist then, and is deleted.
-    Goes,
+    #[serde(rename = "goes")]
+    Deleted,
     /// It stays as it is now, because only its controller can change or remove it safely.
-    Stays,
+    #[serde(rename = "stays")]
+    Kept,
 }
 
 /// The transaction, and its effects by `RESOURCE/NAME`.
 #[derive(Default)]
-pub(crate) struct Plan {
+pub(crate) struct SelectionPlan {
     pub(crate) transaction: Transaction,
-    pub(crate) effects: BTreeMap<String, Effect>,
+    pub(crate) effects: BTreeMap<String, RestoreEffect>,
     pub(crate) warnings: Vec<String>,
     /// The volumes and images that need no operation.
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<RestoreReportRow>,
     /// Whether a name gets an earlier image.
     pub(crate) replaces_image: bool,
     pub(crate) is_undo: bool,
@@ -97,28 +100,28 @@ pub(crate) struct Plan {
     /// The claims that get their volumes back, each with the volume as it is afterwards.
     returning: BTreeMap<Key, Value>,
     /// The volumes that come back with other data than they had then.
-    rewritten: BTreeMap<Key, Decision>,
+    rewritten: BTreeMap<Key, ObjectDecision>,
 }
 
 /// The states before and after a restore.
 #[derive(Clone, Copy)]
-pub(crate) struct States<'a> {
+pub(crate) struct RestoreStates<'a> {
     pub(crate) now: &'a View,
     pub(crate) then: &'a View,
     /// Decodes an object, also an encrypted one.
-    pub(crate) open: &'a dyn Fn(&Object) -> Option<Value>,
+    pub(crate) open: &'a dyn Fn(&StoredObject) -> Option<Value>,
 }
 
 /// Encodes the objects that do not come back exactly as they were.
-struct Encoder<'a> {
-    converter: Converter,
-    states: States<'a>,
+struct RestoreEncoder<'a> {
+    converter: StorageConverter,
+    states: RestoreStates<'a>,
     /// The custom resources whose definitions the converter has.
     defined: BTreeSet<Arc<str>>,
 }
 
 /// Decodes a stored object, and first decrypts it if necessary. Returns `None` if its key is missing or it is damaged.
-pub fn open(object: &Object, keyring: Option<&Keyring>) -> Option<Value> {
+pub fn open(object: &StoredObject, keyring: Option<&Keyring>) -> Option<Value> {
     let Key { resource, namespace, name } = &object.key;
     match object.sealing {
         None => serde_json::from_slice(&object.bytes.read()).ok(),
@@ -132,16 +135,18 @@ pub fn open(object: &Object, keyring: Option<&Keyring>) -> Option<Value> {
 }
 
 /// What a restore of the whole cluster to the state `then` makes valid again or runs again. `from` and `at` have selected that state.
-pub fn revived(from: &Path, at: Moment, then: &View, keyring: &Keyring) -> Vec<String> {
-    let (directory, open) = (history::directory_of(from), |object: &Object| open(object, Some(keyring)));
+pub fn revived(from: &Path, at: RestoreTarget, then: &View, keyring: &Keyring) -> Vec<String> {
+    let (directory, open) =
+        (history::directory_of(from), |object: &StoredObject| open(object, Some(keyring)));
     let mut warnings = Vec::new();
     let mut since = "the last backup";
-    if at != Moment::Latest || directory != from {
-        let latest = history::load(directory, None, Moment::Latest).map(|(latest, _)| latest);
+    if at != RestoreTarget::Latest || directory != from {
+        let latest = history::load(directory, None, RestoreTarget::Latest).map(|(latest, _)| latest);
         let cluster = crate::folder::cluster_of(then);
         match latest.ok().filter(|latest| crate::folder::cluster_of(latest.state.view()) == cluster) {
             Some(latest) => {
-                let [then, latest] = [then, latest.state.view()].map(|view| State { view, open: &open });
+                let [then, latest] =
+                    [then, latest.state.view()].map(|view| StateAtRevision { view, open: &open });
                 warnings.extend(restoration::revived(then, latest).iter().map(ToString::to_string));
             }
             None => since = "the restored state",
@@ -154,13 +159,14 @@ pub fn revived(from: &Path, at: Moment, then: &View, keyring: &Keyring) -> Vec<S
 }
 
 fn refused(what: String, fix: &str) -> Failure {
-    Failure::new(Code::Conflict, what).why("nothing was restored").fix(fix)
+    Failure::new(FailureCode::Conflict, what).why("nothing was restored").fix(fix)
 }
 
-impl Selection {
-    fn keys(&self, States { now, then, .. }: States<'_>) -> Result<BTreeSet<Key>, Failure> {
+impl RestoreSelection {
+    fn keys(&self, RestoreStates { now, then, .. }: RestoreStates<'_>) -> Result<BTreeSet<Key>, Failure> {
         let namespace = self.namespace.as_str();
-        let missing = |what: String| Failure::new(Code::NotFound, format!("{what} did not exist then"));
+        let missing =
+            |what: String| Failure::new(FailureCode::NotFound, format!("{what} did not exist then"));
         let Some((wanted, name)) = &self.object else {
             let own = then.find("namespaces", "", namespace).ok_or_else(|| {
                 missing(format!("the namespace {namespace}")).fix("choose another time with --at")
@@ -193,18 +199,18 @@ impl Selection {
 
     pub(crate) fn plan(
         &self,
-        states: States<'_>,
-        sources: &Sources<'_>,
+        states: RestoreStates<'_>,
+        sources: &RestoreSources<'_>,
         keyring: &Arc<Keyring>,
-    ) -> Result<Plan, Failure> {
-        let (States { now, then, open }, keys, time) = (states, self.keys(states)?, Timestamp::now());
+    ) -> Result<SelectionPlan, Failure> {
+        let (RestoreStates { now, then, open }, keys, time) = (states, self.keys(states)?, Timestamp::now());
         let named = keys.first().filter(|_| self.object.is_some()).cloned();
-        let (mut plan, mut keys) = (Plan::default(), volumes::with_claims(keys, states));
+        let (mut plan, mut keys) = (SelectionPlan::default(), volumes::with_claims(keys, states));
         plan.require_namespace(named.as_ref(), &self.namespace, states)?;
-        let rules = restoration::plan(restoration::Request {
-            way: Way::Restore,
-            now: State { view: now, open },
-            then: State { view: then, open },
+        let rules = restoration::plan(restoration::RestorationRequest {
+            way: RestoreMode::Restore,
+            now: StateAtRevision { view: now, open },
+            then: StateAtRevision { view: then, open },
             keys: &keys,
             named: named.as_ref(),
             is_last_state: false,
@@ -213,7 +219,7 @@ impl Selection {
             new_uid: &new_uid,
             may_list: &|_, _| true,
         });
-        let mut rules = rules.map_err(|Refusal { what, fix }| refused(what, &fix))?;
+        let mut rules = rules.map_err(|RestorationRefusal { what, fix }| refused(what, &fix))?;
         plan.warnings.extend(rules.warnings.iter().map(ToString::to_string));
         // An object that is left out needs no volume.
         keys.retain(|key| rules.decisions.contains_key(key) || now.entry(key).is_some());
@@ -223,16 +229,19 @@ impl Selection {
         let scope = named.unwrap_or_else(|| Key::new(NAMESPACES, "", &*self.namespace));
         plan.creates_scope = now.entry(&scope).is_none() || (self.with_data && !plan.returning.is_empty());
         for owner in rules.owners.iter().filter_map(|key| now.entry(key)) {
-            let Object { key, uid, .. } = &owner.object;
+            let StoredObject { key, uid, .. } = &owner.object;
             plan.transaction.preconditions.push(Precondition::Uid(key.clone(), uid.clone()));
         }
-        let mut encoder =
-            Encoder { converter: Converter::new(keyring.clone()), states, defined: BTreeSet::new() };
+        let mut encoder = RestoreEncoder {
+            converter: StorageConverter::new(keyring.clone()),
+            states,
+            defined: BTreeSet::new(),
+        };
         plan.execute(rules.decisions, &mut encoder)?;
         plan.write_images(&images, time, &mut encoder)?;
         let [user, client, request] = ["kontiki-restore", "kontiki", "restore"].map(Into::into);
         plan.transaction.origin =
-            Some(Origin { time_us: time.as_microsecond(), user, client, request }.into());
+            Some(WriteOrigin { time_us: time.as_microsecond(), user, client, request }.into());
         Ok(plan)
     }
 }
@@ -241,13 +250,13 @@ fn new_uid() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
-impl Plan {
+impl SelectionPlan {
     /// The controller of namespaces deletes whatever is put into one that is being deleted.
     fn require_namespace(
         &mut self,
         named: Option<&Key>,
         selected: &str,
-        States { now, open, .. }: States<'_>,
+        RestoreStates { now, open, .. }: RestoreStates<'_>,
     ) -> Result<(), Failure> {
         let inner = named.filter(|key| &*key.resource != NAMESPACES);
         let name = inner.map_or(named.map_or(selected, |key| &key.name), |key| &key.namespace);
@@ -270,10 +279,10 @@ impl Plan {
 
     fn execute(
         &mut self,
-        decisions: BTreeMap<Key, Decision>,
-        encoder: &mut Encoder<'_>,
+        decisions: BTreeMap<Key, ObjectDecision>,
+        encoder: &mut RestoreEncoder<'_>,
     ) -> Result<(), Failure> {
-        let States { now, then, .. } = encoder.states;
+        let RestoreStates { now, then, .. } = encoder.states;
         // Namespaces have no namespace, and so come before their objects.
         let mut ordered = Vec::from_iter(decisions);
         ordered.sort_by(|(one, _), (other, _)| one.namespace.cmp(&other.namespace));
@@ -281,16 +290,18 @@ impl Plan {
         for (key, decision) in ordered {
             let present = now.entry(&key).map(AsRef::as_ref);
             let effect = match &decision {
-                Decision::Write(_) => present.map_or(Effect::Returns, |_| Effect::Changes),
-                Decision::Delete | Decision::Collect => Effect::Goes,
-                Decision::Keep => Effect::Stays,
+                ObjectDecision::Write(_) => {
+                    present.map_or(RestoreEffect::Created, |_| RestoreEffect::Updated)
+                }
+                ObjectDecision::Delete | ObjectDecision::Collect => RestoreEffect::Deleted,
+                ObjectDecision::Keep => RestoreEffect::Kept,
             };
             self.effects.insert(shown(&key), effect);
             let wanted = match decision {
-                Decision::Write(Some(tree)) => Some(encoder.encode(&key, tree)?),
-                Decision::Write(None) => then.entry(&key).map(|entry| entry.object.clone()),
-                Decision::Delete => None,
-                Decision::Collect | Decision::Keep => continue,
+                ObjectDecision::Write(Some(tree)) => Some(encoder.encode(&key, tree)?),
+                ObjectDecision::Write(None) => then.entry(&key).map(|entry| entry.object.clone()),
+                ObjectDecision::Delete => None,
+                ObjectDecision::Collect | ObjectDecision::Keep => continue,
             };
             self.write(&key, present, wanted.as_ref());
             resources.insert(key.resource.clone());
@@ -306,7 +317,7 @@ impl Plan {
     }
 
     /// Watchers expect a deletion before an object with another uid.
-    fn write(&mut self, key: &Key, present: Option<&Entry>, wanted: Option<&Object>) {
+    fn write(&mut self, key: &Key, present: Option<&Entry>, wanted: Option<&StoredObject>) {
         let Transaction { preconditions, operations, .. } = &mut self.transaction;
         preconditions.push(present.map_or_else(
             || Precondition::Absent(key.clone()),
@@ -314,15 +325,15 @@ impl Plan {
         ));
         let present = present.map(|entry| &entry.object);
         if present.is_some_and(|present| wanted.is_none_or(|wanted| wanted.uid != present.uid)) {
-            operations.push(Operation::Delete(key.clone()));
+            operations.push(WriteOperation::Delete(key.clone()));
         }
-        operations.extend(wanted.filter(|_| wanted != present).cloned().map(Operation::Put));
+        operations.extend(wanted.filter(|_| wanted != present).cloned().map(WriteOperation::Put));
     }
 }
 
-impl Encoder<'_> {
-    fn encode(&mut self, key: &Key, tree: Value) -> Result<Object, Failure> {
-        let States { now, then, open } = self.states;
+impl RestoreEncoder<'_> {
+    fn encode(&mut self, key: &Key, tree: Value) -> Result<StoredObject, Failure> {
+        let RestoreStates { now, then, open } = self.states;
         let version = str_at(&tree, "apiVersion").to_owned();
         let failed = |error| {
             refused(

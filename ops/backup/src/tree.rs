@@ -10,23 +10,23 @@ use std::path::{Component, Path, PathBuf};
 use command::machine;
 use hyper::body::Bytes;
 use jiff::Timestamp;
-use raft_store::Seams;
+use raft_store::Env;
 use rustix::fs::StatFs;
 
 use crate::bucket::Bucket;
 use crate::files::is_url;
-use crate::room::{Writing, check_room};
+use crate::free_space::{BackupContent, check_room};
 
 /// The folder of a directory for files that are being written. It keeps what a killed process has left.
 pub const UNFINISHED: &str = "unfinished";
 
 /// The folder. It need not exist. Paths in it are relative, and `""` is the folder itself.
 #[derive(Clone, Debug)]
-pub struct Tree(pub PathBuf);
+pub struct BackupFolder(pub PathBuf);
 
 /// What a listing reports about one file. The content is not read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct BackupFile {
     /// The path relative to the top of the tree.
     pub path: String,
     /// The size of the file, as the listing reports it.
@@ -35,7 +35,7 @@ pub struct Listed {
     pub modified: Timestamp,
 }
 
-impl Tree {
+impl BackupFolder {
     /// The names of the folders directly in it, sorted.
     pub fn folders(&self) -> io::Result<Vec<String>> {
         let mut names = match Bucket::of(&self.0)? {
@@ -50,7 +50,7 @@ impl Tree {
     }
 
     /// The files at any depth in a folder.
-    pub fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+    pub fn list(&self, folder: &str) -> io::Result<Vec<BackupFile>> {
         let inside = |folder: &str, name: &str| format!("{folder}/{name}").trim_start_matches('/').to_owned();
         let mut files = Vec::new();
         if let Some((bucket, prefix)) = Bucket::of(&self.join(folder)?)? {
@@ -58,7 +58,7 @@ impl Tree {
                 let name = object.location.as_ref().strip_prefix(prefix.as_ref()).unwrap_or_default();
                 let modified =
                     Timestamp::from_second(object.last_modified.timestamp()).unwrap_or(Timestamp::MAX);
-                files.push(Listed {
+                files.push(BackupFile {
                     path: inside(folder, name.trim_start_matches('/')),
                     bytes: object.size,
                     modified,
@@ -72,9 +72,11 @@ impl Tree {
                 let modified = Timestamp::try_from(metadata.modified()?).unwrap_or(Timestamp::MAX);
                 match metadata.is_dir() {
                     true => open.push(inside(&folder, &name)),
-                    false => {
-                        files.push(Listed { path: inside(&folder, &name), bytes: metadata.len(), modified })
-                    }
+                    false => files.push(BackupFile {
+                        path: inside(&folder, &name),
+                        bytes: metadata.len(),
+                        modified,
+                    }),
                 }
             }
         }
@@ -112,7 +114,7 @@ impl Tree {
         }
         let (path, folder) = (machine::path(&path)?, self.0.join(UNFINISHED));
         let (dir, folder) = (path.parent().unwrap_or(&path), machine::path(&folder)?);
-        let unfinished = folder.join(format!("{:016x}", Seams::system().random.next()));
+        let unfinished = folder.join(format!("{:016x}", Env::system().random.next()));
         create_durably(dir)?;
         machine::create_directory(&folder)?;
         let mut file = File::options().create_new(true).write(true).mode(0o600).open(&unfinished)?;
@@ -128,7 +130,7 @@ impl Tree {
     /// As [`Self::put`], but fails rather than fill the disk of a directory.
     pub fn put_leaving_room(&self, path: &str, content: &[u8]) -> io::Result<()> {
         file_system(&self.0)?
-            .map_or(Ok(()), |disk| check_room(&disk, content.len() as u64, Writing::Data))?;
+            .map_or(Ok(()), |disk| check_room(&disk, content.len() as u64, BackupContent::Data))?;
         self.put(path, content)
     }
 
@@ -199,7 +201,7 @@ mod tests {
     #[test]
     fn files_are_written_listed_read_and_removed_beside_the_backups_of_objects() {
         let dir = std::env::temp_dir().join(format!("kontiki-tree-{}", std::process::id()));
-        let tree = Tree(dir.join("volumes/pvc-a"));
+        let tree = BackupFolder(dir.join("volumes/pvc-a"));
         let paths = |folder| {
             let mut paths = Vec::from_iter(tree.list(folder).unwrap().into_iter().map(|file| file.path));
             paths.sort();
@@ -210,7 +212,7 @@ mod tests {
         tree.put("config", b"c").unwrap();
         assert_eq!(paths(""), ["config", "data/ab/abc"]);
         assert_eq!(paths("data"), ["data/ab/abc"]);
-        assert_eq!(Tree(dir.join("volumes")).folders().unwrap(), ["pvc-a"]);
+        assert_eq!(BackupFolder(dir.join("volumes")).folders().unwrap(), ["pvc-a"]);
         assert!(crate::folder::list(&dir).unwrap().is_empty());
 
         assert_eq!(tree.read("data/ab/abc", Some(2..6)).unwrap(), "2345");
@@ -230,7 +232,7 @@ mod tests {
         for path in ["config", "config", "data/ab/abc"] {
             tree.remove(path).unwrap();
         }
-        Tree(dir.clone()).remove_empty().unwrap();
+        BackupFolder(dir.clone()).remove_empty().unwrap();
         assert!(!dir.exists());
     }
 }

@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use jiff::Timestamp;
-use raft_store::backup::Frozen;
+use raft_store::backup::FrozenState;
 use raft_store::{HashForm, Revision, StateHash, Store};
 
 use crate::destination::KnownDirectory;
-use crate::files::{Archive, is_url};
-use crate::folder::{self, ArchivePosition, Backup, Lineage, LoadedState, failed};
-use crate::history::{self, History, Member};
-use crate::moment::Moment;
-use crate::pruning::{self, Retention};
+use crate::files::{ArchiveSink, is_url};
+use crate::folder::{self, ArchivePosition, Backup, BackupLineage, LoadedState, failed};
+use crate::history::{self, BackupHistory, RunningServer};
+use crate::moment::RestoreTarget;
+use crate::pruning::{self, BackupRetention};
 
 /// The pause after a failure.
 pub(crate) const RETRY: Duration = Duration::from_secs(5);
@@ -28,9 +28,9 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 const SHA256_DIGITS: usize = 64;
 
 /// Identifies the state after a sequence of frames.
-type StateId = (Revision, StateHash);
+type ArchivedStateId = (Revision, StateHash);
 
-pub(crate) struct Writer {
+pub(crate) struct BackupWriter {
     store: Store,
     pub(crate) directory: PathBuf,
     known: KnownDirectory,
@@ -45,11 +45,11 @@ pub(crate) struct Writer {
 /// The archive that is being written.
 struct OpenArchive {
     backup: Backup,
-    archive: Archive,
+    archive: ArchiveSink,
     form: HashForm,
-    end: StateId,
+    end: ArchivedStateId,
     /// A frame whose upload has failed.
-    unsent: Option<(Vec<u8>, StateId)>,
+    unsent: Option<(Vec<u8>, ArchivedStateId)>,
 }
 
 /// A backup whose snapshot is being written, and the frames since.
@@ -57,10 +57,10 @@ struct PendingBackup {
     snapshot: JoinHandle<Result<Backup, Failure>>,
     frames: Vec<u8>,
     form: HashForm,
-    end: StateId,
+    end: ArchivedStateId,
 }
 
-impl Writer {
+impl BackupWriter {
     pub(crate) fn new(store: Store, directory: PathBuf, known: KnownDirectory) -> Self {
         Self { store, directory, known, open: None, next: None, failed: None, stopped: None }
     }
@@ -79,7 +79,7 @@ impl Writer {
     /// one is due, or when the history in memory no longer reaches back to the end of the archive.
     pub(crate) fn step(
         &mut self,
-        retention: Retention,
+        retention: BackupRetention,
         confirmed: Option<LoadedState>,
         is_last: bool,
     ) -> Result<bool, Failure> {
@@ -140,21 +140,21 @@ impl Writer {
 
     /// Continues this server's last archive after its last whole frame.
     fn resumed(&self) -> Option<OpenArchive> {
-        let member = Member::of(&self.store);
+        let member = RunningServer::of(&self.store);
         let backups = folder::existing(&self.directory, &member.cluster).ok()?;
-        let histories = History::all(&backups);
-        let backup = *History::own(&histories, &member)?.scheduled_by(&member.server).last()?;
-        let reach = backup.reach(Moment::Latest).and_then(ArchivePosition::whole).ok()?;
+        let histories = BackupHistory::all(&backups);
+        let backup = *BackupHistory::own(&histories, &member)?.scheduled_by(&member.server).last()?;
+        let reach = backup.reach(RestoreTarget::Latest).and_then(ArchivePosition::whole).ok()?;
         let revision = Revision(reach.revision);
         let state = self.store.frozen();
         let form = if reach.hash.len() == SHA256_DIGITS { HashForm::Sha256 } else { state.form() };
         let hash = state.hashed_in(form).hash_at(revision).filter(|hash| hash.to_string() == reach.hash)?;
-        let archive = Archive::resume(&backup.archive(), reach.bytes).ok()?;
+        let archive = ArchiveSink::resume(&backup.archive(), reach.bytes).ok()?;
         Some(OpenArchive { backup: backup.clone(), archive, form, end: (revision, hash), unsent: None })
     }
 }
 
-impl Drop for Writer {
+impl Drop for BackupWriter {
     /// Removes a snapshot that will get no description.
     fn drop(&mut self) {
         if let Some(PendingBackup { snapshot, .. }) = self.next.take() {
@@ -189,7 +189,7 @@ impl PendingBackup {
     fn begin(
         store: Store,
         directory: PathBuf,
-        retention: Retention,
+        retention: BackupRetention,
         seen: LoadedState,
     ) -> Result<Self, Failure> {
         let (form, end) = (seen.state.form(), end_of(&seen.state));
@@ -210,10 +210,12 @@ impl PendingBackup {
     }
 
     fn finish(self) -> Result<OpenArchive, Failure> {
-        let backup =
-            self.snapshot.join().map_err(|_| Failure::new(Code::Other, "the backup was interrupted"))??;
+        let backup = self
+            .snapshot
+            .join()
+            .map_err(|_| Failure::new(FailureCode::Other, "the backup was interrupted"))??;
         let backup = Backup { scheduled: true, ..backup };
-        let created = Archive::create(&backup.archive(), &self.frames)
+        let created = ArchiveSink::create(&backup.archive(), &self.frames)
             .map_err(|error| failed(&backup.archive(), &error));
         // The first error is the one to report.
         let archive = created
@@ -233,16 +235,16 @@ impl PendingBackup {
 fn snapshot(
     store: &Store,
     directory: &Path,
-    retention: Retention,
+    retention: BackupRetention,
     seen: &LoadedState,
 ) -> Result<Backup, Failure> {
-    let member = Member::of(store);
+    let member = RunningServer::of(store);
     let backups = folder::existing(directory, &member.cluster)?;
-    let (lineage, histories) = (lineage(store, &backups)?, History::all(&backups));
+    let (lineage, histories) = (lineage(store, &backups)?, BackupHistory::all(&backups));
     let servers: Vec<String> = store.servers().iter().map(|member| member.id.to_string()).collect();
     // A history that begins with this backup has nothing to replace the others with.
-    let is_continued = |own: &&History<'_>| own.rewinds() == lineage.rewinds;
-    if let Some(own) = History::own(&histories, &member).filter(is_continued) {
+    let is_continued = |own: &&BackupHistory<'_>| own.rewinds() == lineage.rewinds;
+    if let Some(own) = BackupHistory::own(&histories, &member).filter(is_continued) {
         let place =
             pruning::ServerBackups { histories: &histories, own, server: &member.server, servers: &servers };
         let expired = place.expired(retention, seen.time, &Backup::reach);
@@ -254,26 +256,26 @@ fn snapshot(
 }
 
 /// The history of a new backup of this server, which a quorum has confirmed since its start.
-pub(crate) fn lineage(store: &Store, existing: &[Backup]) -> Result<Lineage, Failure> {
+pub(crate) fn lineage(store: &Store, existing: &[Backup]) -> Result<BackupLineage, Failure> {
     // The state is read after the archive, which may still grow.
     let is_lost = |reach: &ArchivePosition| {
         let (state, revision) = (store.frozen(), Revision(reach.revision));
         revision > state.view().revision() || state.contradicts(revision, &reach.hash)
     };
     let is_alone = store.members().len() == 1;
-    history::lineage(existing, &Member::of(store), &|reach| is_alone && is_lost(reach), &Backup::reach)
+    history::lineage(existing, &RunningServer::of(store), &|reach| is_alone && is_lost(reach), &Backup::reach)
 }
 
 fn hashed_in(present: &LoadedState, form: HashForm) -> LoadedState {
     LoadedState { state: present.state.hashed_in(form), time: present.time }
 }
 
-fn end_of(state: &Frozen) -> StateId {
+fn end_of(state: &FrozenState) -> ArchivedStateId {
     (state.view().revision(), state.view().hash())
 }
 
 /// The time is rounded up, so that no change seems earlier than it was.
-fn frame(present: &LoadedState, after: StateId) -> Option<Vec<u8>> {
+fn frame(present: &LoadedState, after: ArchivedStateId) -> Option<Vec<u8>> {
     present.state.frame(after, present.time.as_millisecond() + 1).map(|frame| frame.encode())
 }
 
@@ -281,12 +283,12 @@ fn frame(present: &LoadedState, after: StateId) -> Option<Vec<u8>> {
 mod tests {
     use jiff::SignedDuration;
     use nix::sys::stat::Mode;
-    use raft_store::{Key, Object, Operation, Options, Seams, Transaction};
+    use raft_store::{Env, Key, StoreOptions, StoredObject, Transaction, WriteOperation};
 
     use super::*;
 
     async fn write(store: &Store) -> u64 {
-        let object = Object {
+        let object = StoredObject {
             key: Key::new("configmaps", "default", "one"),
             uid: "1".into(),
             version: "v1".into(),
@@ -299,18 +301,18 @@ mod tests {
             bytes: "{}".into(),
         };
         store
-            .propose(Transaction { operations: vec![Operation::Put(object)], ..Transaction::default() })
+            .propose(Transaction { operations: vec![WriteOperation::Put(object)], ..Transaction::default() })
             .await
             .unwrap();
         store.revision().0
     }
 
     /// Each backup seems to be from 1970, so the next one is due at once.
-    fn step(writer: &mut Writer, has_quorum: bool, is_last: bool) -> Result<bool, Failure> {
+    fn step(writer: &mut BackupWriter, has_quorum: bool, is_last: bool) -> Result<bool, Failure> {
         let time = Timestamp::from_second(writer.store.revision().0 as i64).unwrap();
         let confirmed = has_quorum.then(|| LoadedState { state: writer.store.frozen(), time });
         writer.step(
-            Retention { every: SignedDuration::from_secs(10), keep: SignedDuration::MAX },
+            BackupRetention { every: SignedDuration::from_secs(10), keep: SignedDuration::MAX },
             confirmed,
             is_last,
         )
@@ -318,11 +320,11 @@ mod tests {
 
     #[tokio::test]
     async fn no_revision_is_missing_when_the_form_of_the_hash_changes() {
-        let store = Store::open(Options::in_memory(), Seams::system()).await.unwrap();
+        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
         let dir = std::env::temp_dir().join(format!("kontiki-writer-forms-{}", std::process::id()));
         let first = write(&store).await;
         assert!(
-            step(&mut Writer::new(store.clone(), dir.clone(), KnownDirectory::default()), true, true)
+            step(&mut BackupWriter::new(store.clone(), dir.clone(), KnownDirectory::default()), true, true)
                 .unwrap()
         );
         write(&store).await;
@@ -331,27 +333,30 @@ mod tests {
         write(&store).await;
 
         // Also a writer that starts after the change continues the archive.
-        let mut writer = Writer::new(store.clone(), dir.clone(), KnownDirectory::default());
+        let mut writer = BackupWriter::new(store.clone(), dir.clone(), KnownDirectory::default());
         writer.open = writer.resumed();
         assert!(step(&mut writer, false, true).unwrap());
         let last = write(&store).await;
         let confirmed = LoadedState { state: store.frozen(), time: Timestamp::now() };
-        let never = Retention { every: SignedDuration::MAX, keep: SignedDuration::MAX };
+        let never = BackupRetention { every: SignedDuration::MAX, keep: SignedDuration::MAX };
         assert!(writer.step(never, Some(confirmed), true).unwrap());
         let [old, new] = &folder::list(&dir).unwrap()[..] else { panic!("no new backup has begun") };
         for revision in first..=last {
-            assert_eq!(old.load(Moment::Revision(revision)).unwrap().state.view().revision().0, revision);
+            assert_eq!(
+                old.load(RestoreTarget::Revision(revision)).unwrap().state.view().revision().0,
+                revision
+            );
         }
-        assert_eq!(new.load(Moment::Latest).unwrap().state.form(), HashForm::Xxh3);
+        assert_eq!(new.load(RestoreTarget::Latest).unwrap().state.form(), HashForm::Xxh3);
         std::fs::remove_dir_all(&dir).unwrap();
     }
 
     #[tokio::test]
     async fn the_archive_continues_without_a_quorum_and_while_a_snapshot_is_written() {
-        let store = Store::open(Options::in_memory(), Seams::system()).await.unwrap();
+        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
         let dir = std::env::temp_dir().join(format!("kontiki-writer-{}", std::process::id()));
-        let end = |backup: &Backup| backup.load(Moment::Latest).unwrap().state.view().revision().0;
-        let mut writer = Writer::new(store.clone(), dir.clone(), KnownDirectory::default());
+        let end = |backup: &Backup| backup.load(RestoreTarget::Latest).unwrap().state.view().revision().0;
+        let mut writer = BackupWriter::new(store.clone(), dir.clone(), KnownDirectory::default());
         assert!(!step(&mut writer, false, true).unwrap() && !dir.exists());
         assert!(step(&mut writer, true, true).unwrap());
         let revision = write(&store).await;

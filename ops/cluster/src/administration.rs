@@ -8,37 +8,37 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::pki::{IssuedCertificate, RenewableCertificate, Roots, certificates};
-use command::failure::{Code, Failure, Step};
+use access::pki::{IssuedCertificate, RenewableCertificate, TrustedRoots, certificates};
+use command::failure::{Failure, FailureCode, FailureContext};
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 
-use crate::servers::{Health, Probing, Servers};
+use crate::servers::{ProbeConnection, ProbeResponse, ServerPool};
 use crate::transport;
 
 /// How often a pause looks at the connection.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Reaches the API through any server that answers.
-pub struct Administration {
+pub struct AdminAccess {
     tls: ClientConfig,
-    servers: Arc<Servers>,
-    roots: Roots,
+    servers: Arc<ServerPool>,
+    roots: TrustedRoots,
     identity: RenewableCertificate,
     /// The certificate in `identity`.
     certificate: watch::Sender<CertificateDer<'static>>,
 }
 
 /// Checks one server. It keeps its connection between two checks.
-pub struct Probe {
-    servers: Arc<Servers>,
+pub struct ServerProbe {
+    servers: Arc<ServerPool>,
     address: String,
-    connection: Probing,
+    connection: ProbeConnection,
     certificate: watch::Receiver<CertificateDer<'static>>,
 }
 
-impl Administration {
+impl AdminAccess {
     /// Reads the keys from the data directory of a server. `servers` contains `HOST:PORT` of at least one server.
     ///
     /// # Errors
@@ -46,9 +46,10 @@ impl Administration {
     pub fn read(dir: &Path, servers: Vec<String>) -> Result<Self, Failure> {
         const WHAT: &str = "cannot use the keys of the administrator";
         let (admin, authorities) = keys(dir)?;
-        let (roots, identity) = (Roots::new(&authorities), RenewableCertificate::of(&admin).step(WHAT)?);
+        let (roots, identity) =
+            (TrustedRoots::new(&authorities), RenewableCertificate::of(&admin).step(WHAT)?);
         let (tls, certificate) = (roots.client(&identity).step(WHAT)?, watch::Sender::new(admin.certificate));
-        Ok(Self { servers: Servers::new(servers, tls.clone()), tls, roots, identity, certificate })
+        Ok(Self { servers: ServerPool::new(servers, tls.clone()), tls, roots, identity, certificate })
     }
 
     /// Uses the keys in the data directory of a server from now on. If they are new, all connections are made again.
@@ -89,9 +90,9 @@ impl Administration {
     }
 
     /// A probe for one server, `HOST:PORT`.
-    pub fn probe(&self, address: String) -> Probe {
-        let servers = Servers::new(vec![address.clone()], self.tls.clone());
-        Probe { servers, address, connection: None, certificate: self.certificate.subscribe() }
+    pub fn probe(&self, address: String) -> ServerProbe {
+        let servers = ServerPool::new(vec![address.clone()], self.tls.clone());
+        ServerProbe { servers, address, connection: None, certificate: self.certificate.subscribe() }
     }
 }
 
@@ -109,15 +110,15 @@ fn keys(dir: &Path) -> Result<(IssuedCertificate, Vec<CertificateDer<'static>>),
 /// Reads a file that only the user of the server can read.
 pub fn read_key(dir: &Path, name: &str) -> Result<Vec<u8>, Failure> {
     std::fs::read(dir.join(name)).map_err(|error| {
-        Failure::new(Code::Permission, format!("cannot read {}", dir.join(name).display()))
+        Failure::new(FailureCode::Permission, format!("cannot read {}", dir.join(name).display()))
             .why(error)
             .fix("run the command with sudo on a server of the cluster, or set --data-dir")
     })
 }
 
-impl Probe {
+impl ServerProbe {
     /// Asks the server whether it is ready.
-    pub async fn check(&mut self) -> Health {
+    pub async fn check(&mut self) -> ProbeResponse {
         if self.certificate.borrow_and_update().has_changed() {
             self.connection = None;
         }

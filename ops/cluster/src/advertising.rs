@@ -17,11 +17,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use apiserver::signing::ServerNames;
-use apiserver::{Advertised, ApiServer, until_renewal};
+use apiserver::{AdvertisedAddresses, ApiServer, until_renewal};
+use controller_runtime::panics::retrying;
 use futures::FutureExt as _;
 use jiff::Timestamp;
 use raft_store::{MemberId, Store};
-use runtime::panics::retrying;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -40,7 +40,7 @@ const CHECK_INTERVAL_ALONE: Duration = Duration::from_secs(10);
 
 /// The members that are left out. Clones share this state.
 #[derive(Clone)]
-pub struct Advertising {
+pub struct EndpointAdvertiser {
     store: Store,
     own: IpAddr,
     names: ServerNames,
@@ -51,7 +51,7 @@ pub struct Advertising {
     silent: Arc<Mutex<BTreeSet<MemberId>>>,
 }
 
-impl Advertising {
+impl EndpointAdvertiser {
     /// `own` is the address of this server's API, and `moved_from` the address before its last change.
     pub fn new(store: &Store, own: SocketAddr, moved_from: Option<SocketAddr>, names: ServerNames) -> Self {
         let moved = moved_from.map(|from| (from, own));
@@ -66,7 +66,7 @@ impl Advertising {
     }
 
     /// Returns the endpoints' addresses: the hosts of the members that serve the API.
-    pub fn addresses(&self) -> Advertised {
+    pub fn addresses(&self) -> AdvertisedAddresses {
         let advertising = self.clone();
         Arc::new(move || {
             let silent = advertising.silent();
@@ -102,7 +102,7 @@ impl Advertising {
                 stop.clone().run_until_cancelled_owned(moved::tell(client.clone(), from, to)).map(drop),
             );
         }
-        let client = runtime::Client::new(client);
+        let client = controller_runtime::Client::new(client);
         if let Some(pem) = self.authority_pem.clone() {
             let client = client.clone();
             let publishing = retrying("authority", move || authority::publish(client.clone(), pem.clone()));

@@ -2,25 +2,25 @@
 
 use std::time::Duration;
 
+use controller_runtime::failure::is_not_found;
+use controller_runtime::{PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::Node;
-use runtime::failure::is_not_found;
-use runtime::{Event, PatchKind, Resource, Source, Watch};
 
 /// Pause between two writes. Two hosts that have one name would otherwise write without end.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Keeps an annotation for as long as it is polled, also after the Node was deleted and registered again.
 pub async fn keep(client: kube::Client, name: &str, key: &str, value: &str) {
-    let client = runtime::Client::new(client);
-    let source = Source::all(&Resource::of::<Node>()).fields(&format!("metadata.name={name}"));
-    let mut nodes = Watch::<Node>::new(client.clone(), source);
+    let client = controller_runtime::Client::new(client);
+    let source = WatchSource::all(&ResourceType::of::<Node>()).fields(&format!("metadata.name={name}"));
+    let mut nodes = TypedWatcher::<Node>::new(client.clone(), source);
     let differs = |node: &Node| value_of(node, key) != Some(value);
     loop {
         let is_due = match nodes.next().await {
-            Event::Listed(nodes) => nodes.iter().any(differs),
-            Event::Applied(node) => differs(&node),
-            Event::Deleted(_) => false,
+            WatcherEvent::Listed(nodes) => nodes.iter().any(differs),
+            WatcherEvent::Applied(node) => differs(&node),
+            WatcherEvent::Deleted(_) => false,
         };
         if is_due {
             write(&client, name, key, Some(value)).await;
@@ -31,9 +31,9 @@ pub async fn keep(client: kube::Client, name: &str, key: &str, value: &str) {
 
 /// Removes an annotation. It writes nothing if the Node has none.
 pub async fn remove(client: kube::Client, name: &str, key: &str) {
-    let client = runtime::Client::new(client);
+    let client = controller_runtime::Client::new(client);
     loop {
-        match client.get::<Node>(&Resource::of::<Node>(), "", name).await {
+        match client.get::<Node>(&ResourceType::of::<Node>(), "", name).await {
             Ok(node) if value_of(&node, key).is_some() => return write(&client, name, key, None).await,
             Err(error) if !is_not_found(&error) => tokio::time::sleep(PAUSE).await,
             Ok(_) | Err(_) => return,
@@ -45,8 +45,8 @@ fn value_of<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
     Some(node.metadata.annotations.as_ref()?.get(key)?)
 }
 
-async fn write(client: &runtime::Client, name: &str, key: &str, value: Option<&str>) {
-    let (resource, patch) = (Resource::of::<Node>(), json!({"metadata": {"annotations": {key: value}}}));
+async fn write(client: &controller_runtime::Client, name: &str, key: &str, value: Option<&str>) {
+    let (resource, patch) = (ResourceType::of::<Node>(), json!({"metadata": {"annotations": {key: value}}}));
     while let Err(error) = client.patch(&resource, ("", name, ""), PatchKind::Merge, &patch).await
         && !is_not_found(&error)
     {

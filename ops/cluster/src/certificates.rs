@@ -7,8 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use access::pki::{CertificateSummary, Purpose, ROTATE, is_rotated, renewal};
-use command::failure::{Code, Failure, Step};
+use access::pki::{CertificateSummary, CertificateUsage, ROTATE, is_rotated, renewal};
+use command::failure::{Failure, FailureCode, FailureContext};
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
@@ -24,7 +24,7 @@ const AUTHORITY_WARNING: SignedDuration = SignedDuration::from_hours(24 * 365);
 /// A certificate, as `kontiki cert list` shows it.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct CertificateInfo {
+pub struct ListedCertificate {
     /// The common name of the subject.
     pub identity: String,
     /// `ca`, `server`, `client` or `peer`.
@@ -44,11 +44,11 @@ pub struct CertificateInfo {
 ///
 /// # Errors
 /// There are none, or they cannot be read.
-pub fn list(data_dir: &Path, now: Timestamp) -> Result<Vec<CertificateInfo>, Failure> {
+pub fn list(data_dir: &Path, now: Timestamp) -> Result<Vec<ListedCertificate>, Failure> {
     let found = read(&folders(data_dir), now)?;
     if found.is_empty() {
         return Err(Failure::new(
-            Code::NotFound,
+            FailureCode::NotFound,
             format!("there are no certificates in {}", data_dir.display()),
         )
         .fix("run the command on a host with `kontiki server`, `agent` or `witness`, or set --data-dir"));
@@ -57,7 +57,7 @@ pub fn list(data_dir: &Path, now: Timestamp) -> Result<Vec<CertificateInfo>, Fai
 }
 
 /// Lists the certificates of the server with this directory, and those of its worker node. `kontiki dev` has no folder `server`.
-pub fn of_server(dir: &Path, now: Timestamp) -> Result<Vec<CertificateInfo>, Failure> {
+pub fn of_server(dir: &Path, now: Timestamp) -> Result<Vec<ListedCertificate>, Failure> {
     match dir.parent().filter(|_| dir.ends_with("server")) {
         Some(data_dir) => list(data_dir, now),
         None => read(&[(dir.join("pki"), |described| renewal(described.until))], now),
@@ -65,7 +65,7 @@ pub fn of_server(dir: &Path, now: Timestamp) -> Result<Vec<CertificateInfo>, Fai
 }
 
 /// The next to expire come first.
-fn read(folders: &[(PathBuf, RenewalTime)], now: Timestamp) -> Result<Vec<CertificateInfo>, Failure> {
+fn read(folders: &[(PathBuf, RenewalTime)], now: Timestamp) -> Result<Vec<ListedCertificate>, Failure> {
     let mut found = Vec::new();
     for (dir, renewal) in folders {
         for file in files(dir)? {
@@ -98,9 +98,12 @@ pub fn rotate(data_dir: &Path) -> Result<(), Failure> {
         let is_old = |file: &PathBuf| file.parent().is_some_and(|dir| is_rotated(dir, file));
         let Some(old) = leaves()?.into_iter().find(is_old) else { return Ok(()) };
         if began.elapsed() > ROTATED_MAX {
-            return Err(Failure::new(Code::TimedOut, format!("{} has not been renewed", old.display()))
-                .why("the server or worker node that uses it does not run, or cannot renew it")
-                .fix("see its log: journalctl -u kontiki; the certificates are renewed when it runs again"));
+            return Err(Failure::new(
+                FailureCode::TimedOut,
+                format!("{} has not been renewed", old.display()),
+            )
+            .why("the server or worker node that uses it does not run, or cannot renew it")
+            .fix("see its log: journalctl -u kontiki; the certificates are renewed when it runs again"));
         }
         std::thread::sleep(POLL_PAUSE);
     }
@@ -122,7 +125,7 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-            return Err(Failure::new(Code::Permission, format!("cannot read {}", dir.display()))
+            return Err(Failure::new(FailureCode::Permission, format!("cannot read {}", dir.display()))
                 .why(error)
                 .fix("run the command with sudo"));
         }
@@ -137,7 +140,7 @@ fn listed(
     file: PathBuf,
     renewal: RenewalTime,
     now: Timestamp,
-) -> CertificateInfo {
+) -> ListedCertificate {
     let next_renewal = described.purpose.map(|_| renewal(&described));
     let state = match next_renewal {
         _ if described.until <= now => "expired",
@@ -147,11 +150,11 @@ fn listed(
     };
     let usage = match described.purpose {
         None => "ca",
-        Some(Purpose::Server) => "server",
-        Some(Purpose::Client) => "client",
-        Some(Purpose::Peer) => "peer",
+        Some(CertificateUsage::Server) => "server",
+        Some(CertificateUsage::Client) => "client",
+        Some(CertificateUsage::Peer) => "peer",
     };
-    CertificateInfo { identity: described.name, usage, expires: described.until, next_renewal, state, file }
+    ListedCertificate { identity: described.name, usage, expires: described.until, next_renewal, state, file }
 }
 
 #[cfg(test)]
@@ -166,7 +169,7 @@ mod tests {
             let described = CertificateSummary { name: "a".into(), purpose, from, until: from + day * 365 };
             listed(described, "a.crt".into(), |described| renewal(described.until), from + day * days).state
         };
-        let client = Some(Purpose::Client);
+        let client = Some(CertificateUsage::Client);
         assert_eq!([0, 274, 276, 366].map(|days| state(client, days)), ["ok", "ok", "due", "expired"]);
         assert_eq!([0, 366].map(|days| state(None, days)), ["expiring", "expired"]);
     }

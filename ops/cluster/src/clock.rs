@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::pki::{is_plausible, unverified};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use http::{Request, header};
 use http_body_util::Empty;
 use hyper::body::Bytes;
@@ -37,7 +37,7 @@ pub(crate) async fn check(server: &str) -> Result<(), Failure> {
 }
 
 fn refused(server: &str, ahead: SignedDuration) -> Failure {
-    Failure::new(Code::Unfit, format!("the clock of this host {}", difference(ahead, server)))
+    Failure::new(FailureCode::Unfit, format!("the clock of this host {}", difference(ahead, server)))
         .why("certificates and tokens would be invalid, or expire too early")
         .fix(format!("{SYNCHRONIZE}, and compare the time with `date` on both hosts"))
 }
@@ -51,9 +51,12 @@ pub(crate) fn refuse_if_implausible() -> Result<(), Failure> {
     if is_plausible(now) {
         return Ok(());
     }
-    Err(Failure::new(Code::Unfit, format!("the clock of this host shows {now:.0}, which cannot be right"))
-        .why("the certificates of the first start would not be valid once the clock is corrected")
-        .fix(format!("{SYNCHRONIZE}; or set it: date -s 'YYYY-MM-DD HH:MM'")))
+    Err(Failure::new(
+        FailureCode::Unfit,
+        format!("the clock of this host shows {now:.0}, which cannot be right"),
+    )
+    .why("the certificates of the first start would not be valid once the clock is corrected")
+    .fix(format!("{SYNCHRONIZE}; or set it: date -s 'YYYY-MM-DD HH:MM'")))
 }
 
 /// A server with data starts with any clock, because the time may come from a pod of its cluster.

@@ -3,7 +3,7 @@
 //! The error of a later write would name a system call and not what the administrator has to do. Free space is demanded only of a
 //! new server: one that has data must start on a full disk, so that its objects can be deleted.
 
-pub mod needed;
+pub mod required;
 
 use std::error::Error;
 use std::fs::DirBuilder;
@@ -11,9 +11,9 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use nix::unistd::{AccessFlags, access};
-use raft_store::{FREE_BYTES_MIN, OpenError, Volume};
+use raft_store::{FREE_BYTES_MIN, MountedFileSystem, OpenError};
 
 /// The file with the keys that encrypt objects at rest.
 pub(crate) const ENCRYPTION_KEY: &str = "encryption.key";
@@ -34,7 +34,7 @@ pub fn check(dir: &Path) -> Result<(), Failure> {
         raft_store::check_unused(dir)?;
         // A server that has data starts on a full disk: it has a reserve, and its objects can be deleted.
         let is_new = !dir.join("raft").exists();
-        if is_new && Volume::free_bytes(dir)? < FREE_BYTES_MIN {
+        if is_new && MountedFileSystem::free_bytes(dir)? < FREE_BYTES_MIN {
             return Err(ErrorKind::StorageFull.into());
         }
         Ok(())
@@ -48,12 +48,12 @@ pub fn unopened(dir: &Path, error: &OpenError) -> Failure {
         OpenError::Medium(cause) => explained(dir, "cannot open the store", cause),
         OpenError::Damaged { what } => damaged(dir, what),
         OpenError::Role { what } => {
-            Failure::new(Code::Conflict, format!("cannot open the store in {}", dir.display()))
+            Failure::new(FailureCode::Conflict, format!("cannot open the store in {}", dir.display()))
                 .why(what)
                 .fix("start it in its own role; to change the role, remove the member and join with an empty directory")
         }
         OpenError::Replication { .. } => {
-            Failure::new(Code::Other, format!("cannot open the store in {}", dir.display()))
+            Failure::new(FailureCode::Other, format!("cannot open the store in {}", dir.display()))
                 .why(error)
                 .fix(REPLACE)
         }
@@ -70,7 +70,7 @@ pub fn explained(dir: &Path, what: &str, error: &(dyn Error + 'static)) -> Failu
     let known = causes.iter().find_map(|cause| known(dir, cause.downcast_ref::<io::Error>()?));
     known.unwrap_or_else(|| {
         let texts: Vec<String> = causes.iter().map(ToString::to_string).collect();
-        Failure::new(Code::Other, what).why(texts.join(": "))
+        Failure::new(FailureCode::Other, what).why(texts.join(": "))
     })
 }
 
@@ -90,46 +90,50 @@ pub fn note_version(dir: &Path) {
 /// The causes that an administrator can remove.
 fn known(dir: &Path, error: &io::Error) -> Option<Failure> {
     let path = dir.display();
-    let volume = || Volume::of(dir);
+    let volume = || MountedFileSystem::of(dir);
     // Our own errors have a kind, but no number.
     let is_ours = error.raw_os_error().is_none();
     Some(match error.kind() {
         ErrorKind::StorageFull => no_space(dir),
         ErrorKind::QuotaExceeded => {
-            Failure::new(Code::Other, format!("the disk quota on {} is used up", volume()))
+            Failure::new(FailureCode::Other, format!("the disk quota on {} is used up", volume()))
                 .why(need(dir))
                 .fix("delete files of this user, or raise its quota; `quota -s` shows it")
         }
-        ErrorKind::PermissionDenied => {
-            Failure::new(Code::Permission, format!("no permission to use {path}")).why(error).fix(format!(
-                "run kontiki as the owner of the directory, which `ls -ld {path}` shows, or with sudo"
-            ))
-        }
+        ErrorKind::PermissionDenied => Failure::new(
+            FailureCode::Permission,
+            format!("no permission to use {path}"),
+        )
+        .why(error)
+        .fix(format!("run kontiki as the owner of the directory, which `ls -ld {path}` shows, or with sudo")),
         ErrorKind::AlreadyExists | ErrorKind::NotADirectory => {
-            Failure::new(Code::Usage, format!("{path} is not a directory"))
+            Failure::new(FailureCode::Usage, format!("{path} is not a directory"))
                 .why("there is a file with this name, or with the name of a parent directory")
                 .fix("choose another directory with --data-dir")
         }
-        ErrorKind::ReadOnlyFilesystem => Failure::new(Code::Other, format!("{} is read-only", volume()))
-            .why("it was mounted so, or the kernel has found errors on the disk and accepts no more writes")
-            .fix(format!(
-                "look for errors with `dmesg`, then run: mount -o remount,rw {}",
-                volume().mount.display()
-            )),
-        ErrorKind::ResourceBusy if is_ours => Failure::new(Code::Conflict, error.to_string())
+        ErrorKind::ReadOnlyFilesystem => Failure::new(
+            FailureCode::Other,
+            format!("{} is read-only", volume()),
+        )
+        .why("it was mounted so, or the kernel has found errors on the disk and accepts no more writes")
+        .fix(format!(
+            "look for errors with `dmesg`, then run: mount -o remount,rw {}",
+            volume().mount.display()
+        )),
+        ErrorKind::ResourceBusy if is_ours => Failure::new(FailureCode::Conflict, error.to_string())
             .fix("stop that process, or choose another directory with --data-dir"),
         ErrorKind::Unsupported if is_ours => {
             let noted = std::fs::read_to_string(dir.join(VERSION));
             let version = noted.map_or("the version that this server ran before".to_owned(), |text| {
                 format!("kontiki {}", text.trim())
             });
-            Failure::new(Code::Other, format!("the data in {path} needs a newer version of kontiki"))
+            Failure::new(FailureCode::Other, format!("the data in {path} needs a newer version of kontiki"))
                 .why(error)
                 .fix(format!("start {version}; an upgrade cannot be undone after `kontiki upgrade commit`"))
         }
         ErrorKind::InvalidData if is_ours => damaged(dir, &error.to_string()),
         ErrorKind::NotFound => {
-            Failure::new(Code::NotFound, format!("{path} does not exist and cannot be created"))
+            Failure::new(FailureCode::NotFound, format!("{path} does not exist and cannot be created"))
                 .why("it is a link to a missing directory, or its file system is not mounted")
                 .fix(format!("see where it leads: ls -ld {path}"))
         }
@@ -142,12 +146,12 @@ fn by_number(dir: &Path, error: &io::Error) -> Option<Failure> {
     use nix::errno::Errno;
     match Errno::from_raw(error.raw_os_error()?) {
         Errno::EIO => Some(
-            Failure::new(Code::Other, format!("input/output error on {}", Volume::of(dir)))
+            Failure::new(FailureCode::Other, format!("input/output error on {}", MountedFileSystem::of(dir)))
                 .why("the disk, or the connection to it, has failed")
                 .fix("see the messages of the kernel with `dmesg`; replace the disk and join as a new server, or restore a copy of the data"),
         ),
         Errno::EMFILE | Errno::ENFILE => Some(
-            Failure::new(Code::Other, "too many open files")
+            Failure::new(FailureCode::Other, "too many open files")
                 .why(error)
                 .fix("raise the limit: LimitNOFILE= in the systemd unit, or `ulimit -n`"),
         ),
@@ -156,22 +160,24 @@ fn by_number(dir: &Path, error: &io::Error) -> Option<Failure> {
 }
 
 fn no_space(dir: &Path) -> Failure {
-    let volume = Volume::of(dir);
+    let volume = MountedFileSystem::of(dir);
     let mount = volume.mount.display();
-    Failure::new(Code::Other, format!("no space left on {volume}")).why(need(dir)).fix(format!(
+    Failure::new(FailureCode::Other, format!("no space left on {volume}")).why(need(dir)).fix(format!(
         "delete files that are not needed; this lists the largest directories: du -xhd2 {mount} | sort -h | tail"
     ))
 }
 
 fn need(dir: &Path) -> String {
-    let free =
-        Volume::free_bytes(dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir)).unwrap_or_default();
+    let free = MountedFileSystem::free_bytes(dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir))
+        .unwrap_or_default();
     let (needed, free) = (FREE_BYTES_MIN / MEBIBYTE, free / MEBIBYTE);
     format!("{} needs at least {needed} MiB of free space, and there are {free} MiB", dir.display())
 }
 
 fn damaged(dir: &Path, what: &str) -> Failure {
-    Failure::new(Code::Other, format!("the data in {} is damaged", dir.display())).why(what).fix(REPLACE)
+    Failure::new(FailureCode::Other, format!("the data in {} is damaged", dir.display()))
+        .why(what)
+        .fix(REPLACE)
 }
 
 #[cfg(test)]

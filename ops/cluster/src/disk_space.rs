@@ -18,12 +18,12 @@ const FREE_INODES_PERCENT_MIN: u64 = 5;
 
 /// The free bytes and inodes of a device, oldest first.
 #[derive(Default)]
-pub struct Trend {
+pub struct FreeSpaceTrend {
     device: u64,
     free: VecDeque<(Instant, [u64; 2])>,
 }
 
-impl Trend {
+impl FreeSpaceTrend {
     /// Keeps a sample of the free bytes and inodes if one is due. Returns the seconds until either are used up, if they decline
     /// steadily.
     pub fn extend(&mut self, device: u64, present: [u64; 2], now: Instant) -> Option<u64> {
@@ -83,7 +83,7 @@ mod tests {
 
     /// The trend after some seconds, if the free space is a function of the second.
     fn trend(seconds: u64, free: impl Fn(u64) -> u64) -> Option<u64> {
-        let (mut trend, began, mut last) = (Trend::default(), Instant::now(), None);
+        let (mut trend, began, mut last) = (FreeSpaceTrend::default(), Instant::now(), None);
         for second in (0..=seconds).step_by(5) {
             last = trend.extend(0, [free(second), 0], began + Duration::from_secs(second));
         }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use apiserver::{AdmissionFile, ApiServer, FileError, WebhookCredentials};
-use command::failure::{Code, Failure, Step, with_causes};
+use apiserver::{AdmissionFile, ApiServer, ConfigFileError, WebhookCredentials};
+use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use command::private_file::write_private;
 use json_tree::{Value, json};
 use raft_store::Store;
@@ -18,13 +18,13 @@ const FILE: &str = "given-settings.json";
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Settings of the running cluster by their names.
-pub type Values = BTreeMap<String, String>;
+pub type SettingValues = BTreeMap<String, String>;
 
 /// The settings of the running cluster that a server has flags for.
 #[derive(Clone, Debug, Default)]
 pub struct FlagSettings {
     /// By the names of the settings.
-    pub values: Values,
+    pub values: SettingValues,
     /// The file with the configurations of admission plugins.
     pub admission: Option<PathBuf>,
 }
@@ -35,8 +35,9 @@ impl FlagSettings {
     /// # Errors
     /// A file cannot be read or is invalid.
     pub fn admission(&self) -> Result<(AdmissionFile, WebhookCredentials), Failure> {
-        let failed = |error: FileError| {
-            Failure::new(Code::Usage, "cannot use --admission-control-config-file").why(with_causes(&error))
+        let failed = |error: ConfigFileError| {
+            Failure::new(FailureCode::Usage, "cannot use --admission-control-config-file")
+                .why(with_causes(&error))
         };
         let file = self.admission.as_deref().map(apiserver::read_admission).transpose().map_err(failed)?;
         let file = file.unwrap_or_default();
@@ -64,7 +65,7 @@ impl FlagSettings {
         bootstrap.await?;
         let path = dir.map(|dir| dir.join(FILE));
         let before = path.as_ref().and_then(|path| serde_json::from_slice(&std::fs::read(path).ok()?).ok());
-        let before: Values = before.unwrap_or_default();
+        let before: SettingValues = before.unwrap_or_default();
         match change(api, &given, &before).await {
             Ok(()) if given == before => Ok(()),
             Ok(()) => path.map_or(Ok(()), |path| write_private(&path, &format!("{}\n", json!(given)))),
@@ -77,7 +78,7 @@ impl FlagSettings {
                 Ok(())
             }
             Err(why) => Err(Failure::new(
-                Code::Conflict,
+                FailureCode::Conflict,
                 "the cluster refuses the settings in the flags of this server",
             )
             .why(why)
@@ -86,7 +87,7 @@ impl FlagSettings {
     }
 }
 
-async fn change(api: &ApiServer, given: &Values, before: &Values) -> Result<(), String> {
+async fn change(api: &ApiServer, given: &SettingValues, before: &SettingValues) -> Result<(), String> {
     if given.is_empty() {
         return Ok(());
     }
@@ -121,7 +122,7 @@ async fn change(api: &ApiServer, given: &Values, before: &Values) -> Result<(), 
 }
 
 /// Returns the flags that change the cluster, and those that differ from it and do not.
-fn plan(given: &Values, before: &Values, stored: &Value) -> (Values, Values) {
+fn plan(given: &SettingValues, before: &SettingValues, stored: &Value) -> (SettingValues, SettingValues) {
     let different = given.clone().into_iter().filter(|(name, value)| stored[name] != **value);
     different.partition(|(name, value)| {
         stored[name].is_null() || before.get(name).is_some_and(|before| before != value)
@@ -134,8 +135,9 @@ mod tests {
 
     #[test]
     fn only_a_new_or_changed_flag_changes_the_cluster() {
-        let values =
-            |value: Option<&str>| Values::from_iter(value.map(|value| ("s".to_owned(), value.to_owned())));
+        let values = |value: Option<&str>| {
+            SettingValues::from_iter(value.map(|value| ("s".to_owned(), value.to_owned())))
+        };
         for (before, stored, expected) in [
             (None, None, (1, 0)),
             (Some("new"), None, (1, 0)),

@@ -8,13 +8,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use access::pki::CertificateSummary;
-use access::tokens::Signer;
-use command::failure::{Code, Failure};
-use raft_store::{Damage, MemberId, StoppedMember, Store};
+use access::tokens::ServiceAccountSigner;
+use command::failure::{Failure, FailureCode};
+use raft_store::{DamagedStoreFile, MemberId, StoppedMember, Store};
 use serde::{Deserialize, Serialize};
 
 use crate::config::cluster::{self, ClusterSettings};
-use crate::data_dir::needed::{Flaw, Needed, unusable};
+use crate::data_dir::required::{RequiredFiles, UnusableFile, unusable};
 use crate::peers::{FOUNDER, MEMBER};
 use crate::{clock, joining};
 
@@ -37,7 +37,7 @@ pub struct ServerStart<'a> {
 /// What a server was at its last start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-struct Identity {
+struct RecordedIdentity {
     /// `None` for a server that never has peers.
     member: Option<u64>,
     cluster: ClusterSettings,
@@ -50,13 +50,13 @@ struct Identity {
 }
 
 /// A data directory whose files are whole.
-pub struct Inventory {
+pub struct CheckedDataDir {
     dir: PathBuf,
-    last: Option<Identity>,
+    last: Option<RecordedIdentity>,
     is_new: bool,
 }
 
-impl Inventory {
+impl CheckedDataDir {
     /// Checks the directory, and repairs what can be. `joins` says whether the server has `--join`.
     ///
     /// # Errors
@@ -80,7 +80,7 @@ impl Inventory {
 
     /// An administrator may have put an authority into a new directory.
     fn begin(&self, start: &ServerStart<'_>, joins: bool) -> Result<(), Failure> {
-        for needed in [Needed::Authority, Needed::PeerAuthority] {
+        for needed in [RequiredFiles::Authority, RequiredFiles::PeerAuthority] {
             let is_begun = needed.files().iter().any(|name| self.has(name));
             match needed.flaw(&self.dir)?.filter(|_| is_begun) {
                 // An interrupted first start has written the key, and no certificate was issued with it.
@@ -124,25 +124,26 @@ impl Inventory {
     }
 
     /// `kontiki dev` has no files for other servers, and a restored directory gets them at its first start.
-    fn needed(&self) -> Vec<Needed> {
+    fn needed(&self) -> Vec<RequiredFiles> {
         let is_member = self.has(MEMBER) || self.member().is_some();
-        let mut needed = vec![Needed::Authority, Needed::TokenKey, Needed::EncryptionKey];
-        needed.extend(is_member.then_some(Needed::PeerAuthority));
-        needed.extend((is_member || self.has(joining::TOKEN_FILE)).then_some(Needed::JoinToken));
+        let mut needed =
+            vec![RequiredFiles::Authority, RequiredFiles::TokenKey, RequiredFiles::EncryptionKey];
+        needed.extend(is_member.then_some(RequiredFiles::PeerAuthority));
+        needed.extend((is_member || self.has(joining::TOKEN_FILE)).then_some(RequiredFiles::JoinToken));
         needed
     }
 
-    fn may_lack(&self, needed: Needed, flaw: &Flaw, start: &ServerStart<'_>) -> bool {
+    fn may_lack(&self, needed: RequiredFiles, flaw: &UnusableFile, start: &ServerStart<'_>) -> bool {
         flaw.is_missing()
             && match needed {
-                Needed::EncryptionKey => start.accept_unreadable_secrets,
+                RequiredFiles::EncryptionKey => start.accept_unreadable_secrets,
                 // It is generated while the server already answers, and signs nothing before it is stored.
-                Needed::TokenKey => self.has(FOUNDING),
+                RequiredFiles::TokenKey => self.has(FOUNDING),
                 _ => false,
             }
     }
 
-    fn damaged_store(&self, damage: &Damage) -> Failure {
+    fn damaged_store(&self, damage: &DamagedStoreFile) -> Failure {
         let (history, dir) = (self.dir.join("history"), self.dir.display());
         let otherwise = match damage.path.starts_with(&history) {
             true => format!(
@@ -239,9 +240,9 @@ impl Inventory {
         &self,
         start: &ServerStart<'_>,
         (member, cluster): (Option<MemberId>, &ClusterSettings),
-        tokens: &Signer,
+        tokens: &ServiceAccountSigner,
     ) {
-        let identity = Identity {
+        let identity = RecordedIdentity {
             member: member.map(|member| member.0).or(self.member()),
             cluster: cluster.clone(),
             node: start.node.map(str::to_owned).or_else(|| last_node(&self.dir)),
@@ -281,7 +282,7 @@ impl Inventory {
     fn remove(&self, name: &str) -> Result<(), Failure> {
         let path = self.dir.join(name);
         std::fs::remove_file(&path).map_err(|error| {
-            Failure::new(Code::Other, format!("cannot remove {}", path.display()))
+            Failure::new(FailureCode::Other, format!("cannot remove {}", path.display()))
                 .why(error)
                 .fix("remove it yourself")
         })
@@ -298,7 +299,7 @@ pub fn last_node(dir: &Path) -> Option<String> {
     name.or_else(|| read_identity(dir)?.node)
 }
 
-fn read_identity(dir: &Path) -> Option<Identity> {
+fn read_identity(dir: &Path) -> Option<RecordedIdentity> {
     serde_json::from_slice(&std::fs::read(dir.join(IDENTITY)).ok()?).ok()
 }
 

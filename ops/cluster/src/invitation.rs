@@ -12,13 +12,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use access::pki::{JoinToken, Succession};
+use access::pki::{JoinToken, SigningLineages};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use controller_runtime::{Client, ObjectMetadata, PatchKind, ResourceType};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::Secret;
-use runtime::{Client, Metadata, PatchKind, Resource};
 
 use crate::joining::counted::{lease, write_lease};
 
@@ -48,7 +48,7 @@ pub(crate) struct Invitation {
 }
 
 /// What proofs are made with.
-pub(crate) struct Issuer {
+pub(crate) struct InvitationIssuer {
     join: JoinToken,
     /// The certificate of the peers' first authority, so that a rotation ends no invitation.
     cluster: String,
@@ -56,7 +56,7 @@ pub(crate) struct Issuer {
 
 /// The result of an attempt to use a token.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Redemption {
+pub(crate) enum InvitationUse {
     /// This use was counted.
     Counted { used: usize, uses: usize },
     /// The token is not one of this cluster, or was revoked.
@@ -67,7 +67,7 @@ pub(crate) enum Redemption {
 
 impl Invitation {
     /// The invitation in a Secret and its Lease.
-    pub(crate) fn of(secret: &Secret, lease: Option<&Metadata>) -> Option<Self> {
+    pub(crate) fn of(secret: &Secret, lease: Option<&ObjectMetadata>) -> Option<Self> {
         let counted = lease.and_then(|lease| lease.annotations.get(USED)?.parse().ok());
         Some(Self {
             expires: text(secret, "expiration").map(|time| time.parse()).transpose().ok()?,
@@ -90,10 +90,10 @@ impl Invitation {
     }
 }
 
-impl Issuer {
+impl InvitationIssuer {
     /// The issuer of the server with this data directory.
     pub(crate) fn read(join: JoinToken, dir: &Path) -> std::io::Result<Self> {
-        let peers = Succession::peers(&dir.join("pki")).map_err(std::io::Error::other)?;
+        let peers = SigningLineages::peers(&dir.join("pki")).map_err(std::io::Error::other)?;
         Ok(Self { join, cluster: peers.all().take(1).map(|first| &*first.certificate).collect() })
     }
 
@@ -119,7 +119,8 @@ impl Issuer {
         }
         let metadata = json!({"name": name(&token), "namespace": NAMESPACE});
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": TYPE, "metadata": metadata, "stringData": data});
-        let created = client.create(&Resource::of::<Secret>(), (NAMESPACE, "", ""), &secret).await?.metadata;
+        let created =
+            client.create(&ResourceType::of::<Secret>(), (NAMESPACE, "", ""), &secret).await?.metadata;
         self.count(client, &token, (0, None), (&created.uid, None)).await.map(|()| token)
     }
 
@@ -133,25 +134,28 @@ impl Issuer {
         client: &Client,
         token: &JoinToken,
         claimant: Option<&str>,
-    ) -> Result<Redemption, kube::Error> {
+    ) -> Result<InvitationUse, kube::Error> {
         for _ in 0..READS_MAX {
-            let secret: Secret = match client.get(&Resource::of::<Secret>(), NAMESPACE, &name(token)).await {
-                Err(error) if runtime::failure::is_not_found(&error) => return Ok(Redemption::Unknown),
-                found => found?,
-            };
+            let secret: Secret =
+                match client.get(&ResourceType::of::<Secret>(), NAMESPACE, &name(token)).await {
+                    Err(error) if controller_runtime::failure::is_not_found(&error) => {
+                        return Ok(InvitationUse::Unknown);
+                    }
+                    found => found?,
+                };
             let lease = lease(client, &name(token)).await?;
             let proves = |key, terms: &str| {
                 self.join.has_vouched(token, terms, &text(&secret, key).unwrap_or_default())
             };
             let invitation =
                 Invitation::of(&secret, lease.as_ref()).filter(|found| proves("proof", &found.terms()));
-            let Some(mut invitation) = invitation else { return Ok(Redemption::Unknown) };
+            let Some(mut invitation) = invitation else { return Ok(InvitationUse::Unknown) };
             let last = lease.as_ref().and_then(|lease| lease.annotations.get(CLAIMANT));
             let is_repeated =
                 last.zip(claimant).is_some_and(|(last, own)| repeats(last, own, Timestamp::now()));
             invitation.used = invitation.used.saturating_sub(usize::from(is_repeated));
             if !invitation.is_usable(Timestamp::now()) {
-                return Ok(Redemption::Ended("it has expired or is used up"));
+                return Ok(InvitationUse::Ended("it has expired or is used up"));
             }
             // A token of an older version gets its Lease with its first use.
             if lease.as_ref().map_or(!token.is_sealed(), |lease| proves("seal", &self.sealed(lease))) {
@@ -159,11 +163,11 @@ impl Issuer {
                 if !is_repeated {
                     self.count(client, token, (used, claimant), (&uid, lease.as_ref())).await?;
                 }
-                return Ok(Redemption::Counted { used, uses: invitation.uses });
+                return Ok(InvitationUse::Counted { used, uses: invitation.uses });
             }
             tokio::time::sleep(READ_PAUSE).await;
         }
-        Ok(Redemption::Ended("its Secret or its Lease was changed or restored"))
+        Ok(InvitationUse::Ended("its Secret or its Lease was changed or restored"))
     }
 
     /// Writes the number of uses. The write of the Lease decides between two servers that count at the same time.
@@ -172,7 +176,7 @@ impl Issuer {
         client: &Client,
         token: &JoinToken,
         (used, claimant): (usize, Option<&str>),
-        (secret_uid, lease): (&str, Option<&Metadata>),
+        (secret_uid, lease): (&str, Option<&ObjectMetadata>),
     ) -> Result<(), kube::Error> {
         let name = name(token);
         let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": name, "uid": secret_uid});
@@ -189,13 +193,13 @@ impl Issuer {
         let patch: Value =
             json!({"data": {USED: STANDARD.encode(used.to_string()), "seal": STANDARD.encode(seal)}});
         client
-            .patch(&Resource::of::<Secret>(), (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
+            .patch(&ResourceType::of::<Secret>(), (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
             .await
             .map(drop)
     }
 
     /// What the seal proves. The version of the Lease determines its counter.
-    fn sealed(&self, lease: &Metadata) -> String {
+    fn sealed(&self, lease: &ObjectMetadata) -> String {
         format!("seal {} {}", lease.resource_version, self.cluster)
     }
 }

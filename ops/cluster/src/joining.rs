@@ -12,19 +12,19 @@ pub use self::servers::had_three_voters;
 use std::path::Path;
 use std::time::Duration;
 
-use access::pki::{AgentToken, Authority, JoinToken, serving_names};
+use access::pki::{AgentToken, CertificateAuthority, JoinToken, serving_names};
 use apiserver::signing;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use command::private_file::write_private;
+use controller_runtime::{ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s::k8s_openapi::api::core::v1::Node;
-use runtime::{Event, Resource, Source, Watch};
 
 use crate::config::cluster::{self, ClusterSettings};
-use serving::Owners;
+use serving::NameOwners;
 
 /// The ConfigMap in kube-system from which joining nodes read the settings and the authority of the cluster.
 pub const CONFIG_MAP: &str = "kontiki-cluster";
@@ -49,7 +49,11 @@ const FORGET_EVERY: Duration = Duration::from_secs(24 * 3600);
 ///
 /// # Errors
 /// A file cannot be read or written.
-pub fn prepare(dir: &Path, authority: &Authority, cluster: &ClusterSettings) -> Result<Vec<Value>, Failure> {
+pub fn prepare(
+    dir: &Path,
+    authority: &CertificateAuthority,
+    cluster: &ClusterSettings,
+) -> Result<Vec<Value>, Failure> {
     let token = JoinToken::load_or_create(&dir.join("join-token"), authority)
         .step("cannot prepare the join token")?;
     let token = AgentToken::of(&token);
@@ -107,7 +111,7 @@ fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -
         token_secret(
             token.bootstrap_token(),
             "Lets worker nodes join, see the file agent-token of a server",
-            Limits::default(),
+            TokenLimits::default(),
         ),
     ]
 }
@@ -131,7 +135,7 @@ fn following() -> [Value; 2] {
 
 /// The limits of a token.
 #[derive(Debug, Default)]
-pub(crate) struct Limits {
+pub(crate) struct TokenLimits {
     /// The end of the token's validity in the form of RFC 3339; `None` if the token never expires.
     pub expiration: Option<String>,
     /// How many nodes can join with it.
@@ -139,7 +143,7 @@ pub(crate) struct Limits {
 }
 
 /// The Secret of a bootstrap token that lets nodes join.
-pub(crate) fn token_secret(token: &str, description: &str, limits: Limits) -> Value {
+pub(crate) fn token_secret(token: &str, description: &str, limits: TokenLimits) -> Value {
     let (id, secret) = token.split_once('.').unwrap_or_default();
     let mut fields = vec![
         ("token-id", id.to_owned()),
@@ -163,11 +167,11 @@ pub(crate) fn token_secret(token: &str, description: &str, limits: Limits) -> Va
 /// environment knows which addresses a node has. Here a node gets its own name, and the addresses of its Node object unless
 /// another node or a server has them. Also counts and logs the nodes that join.
 pub async fn approve(client: kube::Client, cluster: ClusterSettings, server_names: Vec<String>) {
-    let client = runtime::Client::new(client);
+    let client = controller_runtime::Client::new(client);
     let own = cluster.service_cidr.address(1);
     let reserved = serving_names(own, &cluster.cluster_domain, &server_names);
-    let requests = Source::all(&Resource::of::<CertificateSigningRequest>());
-    let mut watch = Watch::<CertificateSigningRequest>::new(client.clone(), requests);
+    let requests = WatchSource::all(&ResourceType::of::<CertificateSigningRequest>());
+    let mut watch = TypedWatcher::<CertificateSigningRequest>::new(client.clone(), requests);
     let mut forget = tokio::time::interval(FORGET_EVERY);
     loop {
         let event = tokio::select! {
@@ -180,12 +184,12 @@ pub async fn approve(client: kube::Client, cluster: ClusterSettings, server_name
             }
         };
         let requests = match event {
-            Event::Listed(requests) => requests,
-            Event::Applied(request) => {
+            WatcherEvent::Listed(requests) => requests,
+            WatcherEvent::Applied(request) => {
                 log_join(&request);
                 vec![request]
             }
-            Event::Deleted(_) => continue,
+            WatcherEvent::Deleted(_) => continue,
         };
         for request in requests.into_iter().filter(is_open) {
             let name = request.metadata.name.clone().unwrap_or_default();
@@ -222,7 +226,7 @@ fn is_open(request: &CertificateSigningRequest) -> bool {
 
 /// Returns why the request is not approved, if it is not.
 async fn approve_one(
-    client: &runtime::Client,
+    client: &controller_runtime::Client,
     name: &str,
     request: &CertificateSigningRequest,
     (cluster, reserved): (&ClusterSettings, &[String]),
@@ -242,10 +246,11 @@ async fn approve_one(
     let Some(node) = user.strip_prefix("system:node:").filter(|_| user == asked.common_name) else {
         return Ok(Some(format!("{user} asks for a certificate of {}", asked.common_name)));
     };
-    let nodes = client.list::<Node>(&Resource::of::<Node>(), "", &[]).await?.items;
+    let nodes = client.list::<Node>(&ResourceType::of::<Node>(), "", &[]).await?.items;
     let mut servers = servers::names(client).await?;
     servers.extend_from_slice(reserved);
-    if let Some(why) = (Owners { cluster, servers: &servers, nodes: &nodes }).refusal(node, &asked.names) {
+    if let Some(why) = (NameOwners { cluster, servers: &servers, nodes: &nodes }).refusal(node, &asked.names)
+    {
         return Ok(Some(why));
     }
     let message = "The names and addresses are those of the node.";
@@ -254,7 +259,7 @@ async fn approve_one(
 
 /// Approves or denies a request: type, reason and message of the condition.
 async fn answered(
-    client: &runtime::Client,
+    client: &controller_runtime::Client,
     name: &str,
     mut tree: Value,
     (kind, reason, message): (&str, &str, &str),
@@ -264,5 +269,5 @@ async fn answered(
     tree["apiVersion"] = "certificates.k8s.io/v1".into();
     tree["kind"] = "CertificateSigningRequest".into();
     let place = ("", name, "approval");
-    client.update(&Resource::of::<CertificateSigningRequest>(), place, &tree).await.map(drop)
+    client.update(&ResourceType::of::<CertificateSigningRequest>(), place, &tree).await.map(drop)
 }

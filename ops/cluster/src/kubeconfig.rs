@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::text_file;
-use apiserver::proxy::Route;
+use apiserver::proxy::EgressRoute;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Code, Failure, with_causes};
+use command::failure::{Failure, FailureCode, with_causes};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, header};
@@ -38,18 +38,18 @@ const BUSY_MAX: Duration = Duration::from_secs(10);
 
 /// A server, and the user as whom it is asked. Clones share the connections and the credentials.
 #[derive(Clone)]
-pub struct Remote {
+pub struct KubeconfigClient {
     namespace: String,
     authority: String,
-    transport: apiserver::Client,
+    transport: apiserver::RemoteApiClient,
     /// Connections that show no client certificate.
-    anonymous: apiserver::Client,
-    user: Arc<User>,
+    anonymous: apiserver::RemoteApiClient,
+    user: Arc<UserCredentials>,
 }
 
 /// What is added to each request.
 #[derive(Default)]
-struct User {
+struct UserCredentials {
     /// A token or a password. The crate runs a plugin again before its token expires.
     credential: Option<AuthLayer>,
     /// It is read for each request, because such tokens are replaced often.
@@ -59,19 +59,19 @@ struct User {
 
 /// What the command line prefers to the files.
 #[derive(Clone, Copy, Default)]
-pub struct Overrides<'a> {
+pub struct KubeconfigOverrides<'a> {
     /// The context to use instead of the current one.
     pub context: Option<&'a str>,
     /// The URL to use instead of that of the context's cluster.
     pub server: Option<&'a str>,
 }
 
-impl Remote {
+impl KubeconfigClient {
     /// Merges kubeconfigs, of which the first that sets a value wins, and runs the plugin of the selected user.
     ///
     /// # Errors
     /// A file is missing or invalid, or the plugin fails.
-    pub fn read(files: &[PathBuf], overrides: Overrides<'_>) -> Result<Self, Failure> {
+    pub fn read(files: &[PathBuf], overrides: KubeconfigOverrides<'_>) -> Result<Self, Failure> {
         let merge = |merged: Kubeconfig, path: &PathBuf| {
             let failed = |error| format!("{}: {}", path.display(), first_line(&error));
             let mut next = Kubeconfig::read_from(path).map_err(failed)?;
@@ -81,7 +81,7 @@ impl Remote {
         let merged = files.iter().try_fold(Kubeconfig::default(), merge);
         merged.and_then(|merged| Self::of(merged, overrides)).map_err(|why| {
             let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
-            Failure::new(Code::Usage, format!("cannot use the kubeconfig {}", names.join(", ")))
+            Failure::new(FailureCode::Usage, format!("cannot use the kubeconfig {}", names.join(", ")))
                 .why(why)
                 .fix("correct it, or name another one with --kubeconfig FILE")
         })
@@ -98,10 +98,13 @@ impl Remote {
             "current-context": "own", "contexts": [{"name": "own", "context": {"cluster": "own", "user": "own"}}],
             "clusters": [{"name": "own", "cluster": cluster}], "users": [{"name": "own", "user": user}],
         });
-        Self::of(json_tree::from_value(file).map_err(|error| error.to_string())?, Overrides::default())
+        Self::of(
+            json_tree::from_value(file).map_err(|error| error.to_string())?,
+            KubeconfigOverrides::default(),
+        )
     }
 
-    fn of(mut file: Kubeconfig, overrides: Overrides<'_>) -> Result<Self, String> {
+    fn of(mut file: Kubeconfig, overrides: KubeconfigOverrides<'_>) -> Result<Self, String> {
         let name = overrides.context.map(str::to_owned).or(file.current_context.take());
         let name = name.ok_or("current-context is missing")?;
         let missing = |what: &str, name: &str| format!("{what} {name:?} does not exist");
@@ -133,7 +136,7 @@ impl Remote {
             authority,
             transport,
             anonymous,
-            user: Arc::new(User { credential, token_file, impersonation }),
+            user: Arc::new(UserCredentials { credential, token_file, impersonation }),
         })
     }
 
@@ -164,7 +167,7 @@ impl Remote {
     }
 
     /// Sends a request, and returns when the answer begins.
-    pub fn send(&self, request: Request<Body>, user_agent: &'static str) -> ResponseFuture {
+    pub fn send(&self, request: Request<Body>, user_agent: &'static str) -> PendingResponse {
         let (sending, server) =
             (self.send_unlimited(request, user_agent, transmit), self.server().to_owned());
         Box::pin(async move {
@@ -192,7 +195,7 @@ impl Remote {
     /// # Errors
     /// The server does not answer, or the body fails.
     pub async fn upload(&self, request: Request<StreamedBody>) -> Result<Response<Bytes>, Failure> {
-        let transmit = |transport: apiserver::Client, request| -> ResponseFuture {
+        let transmit = |transport: apiserver::RemoteApiClient, request| -> PendingResponse {
             Box::pin(async move { Ok(transport.upload(request).await?) })
         };
         self.read_answer(self.send_unlimited(request, COMMAND, transmit), None).await
@@ -214,7 +217,7 @@ impl Remote {
 
     async fn read_answer(
         &self,
-        sending: ResponseFuture,
+        sending: PendingResponse,
         within: Option<Duration>,
     ) -> Result<Response<Bytes>, Failure> {
         let asking = async {
@@ -230,7 +233,7 @@ impl Remote {
             }
             Err(_) => format!("no response within {within:?}"),
         };
-        Err(Failure::new(Code::Unavailable, format!("{} does not answer", self.server()))
+        Err(Failure::new(FailureCode::Unavailable, format!("{} does not answer", self.server()))
             .why(why)
             .fix("see `kontiki status` on a server"))
     }
@@ -239,8 +242,8 @@ impl Remote {
         &self,
         mut request: Request<B>,
         user_agent: &'static str,
-        transmit: fn(apiserver::Client, Request<B>) -> ResponseFuture,
-    ) -> ResponseFuture {
+        transmit: fn(apiserver::RemoteApiClient, Request<B>) -> PendingResponse,
+    ) -> PendingResponse {
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(user_agent));
         if let Some(path) = &self.user.token_file {
             match bearer(path) {
@@ -260,9 +263,9 @@ impl Remote {
 /// The body of an upload.
 pub type StreamedBody = UnsyncBoxBody<Bytes, std::io::Error>;
 /// An answer that has not begun yet.
-pub type ResponseFuture = BoxFuture<'static, Result<Response<Incoming>, BoxError>>;
+pub type PendingResponse = BoxFuture<'static, Result<Response<Incoming>, BoxError>>;
 
-fn transmit(transport: apiserver::Client, request: Request<Body>) -> ResponseFuture {
+fn transmit(transport: apiserver::RemoteApiClient, request: Request<Body>) -> PendingResponse {
     Box::pin(async move {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
@@ -280,11 +283,11 @@ fn transports(
     url: &str,
     authority: &str,
     config: &mut kube::Config,
-) -> Result<[apiserver::Client; 2], String> {
+) -> Result<[apiserver::RemoteApiClient; 2], String> {
     // Only the client's certificate is taken from the crate, and its verifier that accepts every server.
     config.root_cert = Some(Vec::new());
     let identified = config.rustls_client_config().map_err(|error| first_line(&error))?;
-    let mut anonymous = apiserver::Client::trusting(authority)?;
+    let mut anonymous = apiserver::RemoteApiClient::trusting(authority)?;
     if config.accept_invalid_certs {
         let without = anonymous.client_auth_cert_resolver;
         anonymous = identified.clone();
@@ -295,14 +298,19 @@ fn transports(
     // A resumed session has the identity of the first connection.
     tls.resumption = Resumption::default();
     let name = config.tls_server_name.as_deref().unwrap_or_default();
-    Ok([apiserver::Client::new(url, name, tls)?, apiserver::Client::new(url, name, anonymous)?])
+    Ok([
+        apiserver::RemoteApiClient::new(url, name, tls)?,
+        apiserver::RemoteApiClient::new(url, name, anonymous)?,
+    ])
 }
 
 /// The way to the server. The field is removed, because the crate knows fewer forms of it.
-fn route(cluster: &mut Cluster) -> Result<Route, String> {
+fn route(cluster: &mut Cluster) -> Result<EgressRoute, String> {
     match cluster.proxy_url.take().filter(|url| !url.is_empty()) {
-        Some(url) => url.parse().map(Route::Through).map_err(|why| format!("proxy-url is invalid: {why}")),
-        None => Ok(Route::of_environment()),
+        Some(url) => {
+            url.parse().map(EgressRoute::Through).map_err(|why| format!("proxy-url is invalid: {why}"))
+        }
+        None => Ok(EgressRoute::of_environment()),
     }
 }
 

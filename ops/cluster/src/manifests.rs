@@ -14,22 +14,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use controller_runtime::{Client, DeleteOptions, ResourceType, WatchSource, client::Preconditions, failure};
 use json_tree::Value;
-use netproxy::views::{Caches, Object};
+use netproxy::views::{CacheGroup, UntypedObject};
 use raft_store::Store;
-use runtime::{Client, DeleteOptions, Resource, Source, client::Preconditions, failure};
 use tokio::time::Instant;
 
-use folder::{Content, Folder};
-use objects::Writer;
-pub use plan::FileState;
-use plan::{FileCopy, LABEL, NAMESPACE, ObjectId, Record};
+use folder::{ManifestContent, ManifestDirectory};
+use objects::ManifestApplier;
+pub use plan::ManifestStatus;
+use plan::{LABEL, ManifestRecord, NAMESPACE, ObjectId, ServerFile};
 
 /// The name of the folder in the data directory of a server.
 pub const FOLDER: &str = "manifests";
 /// The user in the audit log and in the history.
 pub const USER: &str = "kontiki:manifests";
-const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 /// Time between two readings of the folder. A file counts once it was the same in both.
 const SCAN_EVERY: Duration = Duration::from_secs(2);
 /// Without files, the folder is read when the server renews its Leases, so that an idle server wakes up no more often.
@@ -42,18 +42,18 @@ const REPEAT_EVERY: Duration = Duration::from_secs(300);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Follows the folder of one server.
-pub struct Manifests {
+pub struct ManifestController {
     client: Client,
     store: Store,
     /// The name of this server in messages.
     name: String,
-    folder: Folder,
+    folder: ManifestDirectory,
     changed_at: Instant,
-    attempts: BTreeMap<String, Attempt>,
+    attempts: BTreeMap<String, ApplyAttempt>,
 }
 
 /// The progress with one version of a file.
-struct Attempt {
+struct ApplyAttempt {
     checksum: String,
     due: Instant,
     pause: Duration,
@@ -67,21 +67,24 @@ struct Attempt {
 ///
 /// # Errors
 /// The records cannot be listed.
-pub async fn manifest_states(client: &Client) -> Result<Vec<FileState>, kube::Error> {
-    Ok(records(client).await?.values().map(Record::state).collect())
+pub async fn manifest_states(client: &Client) -> Result<Vec<ManifestStatus>, kube::Error> {
+    Ok(records(client).await?.values().map(ManifestRecord::state).collect())
 }
 
-impl Manifests {
+impl ManifestController {
     /// Follows the directory `path`. `name` is that of this server in messages.
     pub fn new(client: Client, store: Store, name: String, path: PathBuf) -> Self {
-        let (folder, changed_at) = (Folder::new(path), Instant::now());
+        let (folder, changed_at) = (ManifestDirectory::new(path), Instant::now());
         Self { client, store, name, folder, changed_at, attempts: BTreeMap::new() }
     }
 
     /// Runs for as long as it is polled.
     pub async fn run(mut self) {
-        let mut caches = Caches::new(self.client.clone());
-        caches.follow::<Object>(Source::metadata(&CONFIG_MAPS).namespace(NAMESPACE).labels(LABEL), |_| true);
+        let mut caches = CacheGroup::new(self.client.clone());
+        caches.follow::<UntypedObject>(
+            WatchSource::metadata(&CONFIG_MAPS).namespace(NAMESPACE).labels(LABEL),
+            |_| true,
+        );
         let (mut membership, mut leadership) = (self.store.membership(), self.store.leadership());
         let (mut is_due, mut has_failed, mut scan_at) = (false, false, Instant::now());
         loop {
@@ -118,7 +121,7 @@ impl Manifests {
         self.publish(&mut records).await?;
         let mut agreed = BTreeMap::new();
         for (file, content) in self.folder.files() {
-            if let Content::Read(checksum) = content
+            if let ManifestContent::Read(checksum) = content
                 && records.get(&file).is_some_and(|record| record.agreed() == Some(&checksum))
             {
                 agreed.insert(file, checksum);
@@ -127,7 +130,7 @@ impl Manifests {
         self.attempts.retain(|file, attempt| agreed.get(file) == Some(&attempt.checksum));
         for (file, checksum) in agreed {
             let (due, pause) = (Instant::now(), SCAN_EVERY / 2);
-            let new = || Attempt { checksum, due, pause, started: BTreeSet::new(), left: Vec::new() };
+            let new = || ApplyAttempt { checksum, due, pause, started: BTreeSet::new(), left: Vec::new() };
             let attempt = self.attempts.entry(file.clone()).or_insert_with(new);
             // An object that the other file has dropped must name this one before this one can drop it.
             let is_inherited = |(id, is_namespaced): &(ObjectId, bool)| {
@@ -142,7 +145,7 @@ impl Manifests {
     }
 
     /// Writes into the records which files this server has. The leader also removes the entries of former servers.
-    async fn publish(&self, records: &mut BTreeMap<String, Record>) -> Result<(), kube::Error> {
+    async fn publish(&self, records: &mut BTreeMap<String, ManifestRecord>) -> Result<(), kube::Error> {
         let own = self.store.own_member().map(|member| member.id.to_string()).unwrap_or_default();
         let members: Option<BTreeSet<String>> = self
             .store
@@ -150,18 +153,22 @@ impl Manifests {
             .map(|_| self.store.members().iter().map(|member| member.id.to_string()).collect());
         let files = self.folder.files();
         for file in files.keys().chain(records.keys()).cloned().collect::<BTreeSet<_>>() {
-            let before = records.remove(&file).unwrap_or_else(|| Record::of(&file));
+            let before = records.remove(&file).unwrap_or_else(|| ManifestRecord::of(&file));
             let mut record = before.clone();
             record.copies.retain(|id, _| *id == own || members.as_ref().is_none_or(|all| all.contains(id)));
-            let copy = |checksum: &str, problem: &str| FileCopy {
+            let copy = |checksum: &str, problem: &str| ServerFile {
                 server: self.name.clone(),
                 checksum: checksum.to_owned(),
                 problem: problem.to_owned(),
             };
             match files.get(&file) {
-                Some(Content::Read(checksum)) => drop(record.copies.insert(own.clone(), copy(checksum, ""))),
-                Some(Content::Unreadable(why)) => drop(record.copies.insert(own.clone(), copy("", why))),
-                Some(Content::Changing) => {}
+                Some(ManifestContent::Read(checksum)) => {
+                    drop(record.copies.insert(own.clone(), copy(checksum, "")))
+                }
+                Some(ManifestContent::Unreadable(why)) => {
+                    drop(record.copies.insert(own.clone(), copy("", why)))
+                }
+                Some(ManifestContent::Changing) => {}
                 None if !self.folder.is_complete() => {}
                 None => drop(record.copies.remove(&own)),
             }
@@ -179,7 +186,7 @@ impl Manifests {
     async fn attempt(
         &mut self,
         file: &str,
-        records: &mut BTreeMap<String, Record>,
+        records: &mut BTreeMap<String, ManifestRecord>,
     ) -> Result<(), kube::Error> {
         let checksum = self.attempts[file].checksum.clone();
         let Some(parsed) = self.folder.parse(file, &checksum).await else { return Ok(()) };
@@ -191,7 +198,7 @@ impl Manifests {
                 // The record names each object before it exists, so that a crash loses none.
                 self.write(&before, &mut record).await?;
                 before = record.clone();
-                let mut writer = Writer::new(&self.client, file);
+                let mut writer = ManifestApplier::new(&self.client, file);
                 problems = self.apply(&mut writer, &mut record, records, &manifest.objects).await;
                 if problems.is_empty() {
                     record.applied.clone_from(&checksum);
@@ -226,9 +233,9 @@ impl Manifests {
     /// Returns what has failed. One object that fails does not stop the others.
     async fn apply(
         &mut self,
-        writer: &mut Writer,
-        record: &mut Record,
-        others: &BTreeMap<String, Record>,
+        writer: &mut ManifestApplier,
+        record: &mut ManifestRecord,
+        others: &BTreeMap<String, ManifestRecord>,
         objects: &[Value],
     ) -> Vec<String> {
         let attempt = self.attempts.get_mut(&record.file).expect("the caller has inserted it");
@@ -260,7 +267,11 @@ impl Manifests {
     }
 
     /// Deletes the objects that the file no longer has. Returns whether only the time is missing for that.
-    async fn prune(&mut self, writer: &mut Writer, record: &mut Record) -> Result<bool, kube::Error> {
+    async fn prune(
+        &mut self,
+        writer: &mut ManifestApplier,
+        record: &mut ManifestRecord,
+    ) -> Result<bool, kube::Error> {
         record.held.clear();
         for id in record.kept.clone() {
             if writer.is_gone(&id).await {
@@ -299,7 +310,7 @@ impl Manifests {
     }
 
     /// Stores a record that has changed, unless another server has changed it too.
-    async fn write(&self, before: &Record, record: &mut Record) -> Result<(), kube::Error> {
+    async fn write(&self, before: &ManifestRecord, record: &mut ManifestRecord) -> Result<(), kube::Error> {
         if before == record {
             return Ok(());
         }
@@ -312,7 +323,7 @@ impl Manifests {
         Ok(())
     }
 
-    async fn forget(&self, record: &Record) -> Result<(), kube::Error> {
+    async fn forget(&self, record: &ManifestRecord) -> Result<(), kube::Error> {
         let preconditions = Preconditions { uid: None, resource_version: Some(record.version.clone()) };
         let options = DeleteOptions { preconditions: Some(preconditions), ..DeleteOptions::default() };
         self.client.delete(&CONFIG_MAPS, NAMESPACE, &record.name(), &options).await?;
@@ -324,7 +335,12 @@ impl Manifests {
 }
 
 /// The records by their files. They are not read from a cache, because a deletion depends on them.
-async fn records(client: &Client) -> Result<BTreeMap<String, Record>, kube::Error> {
-    let listed = client.list::<Object>(&CONFIG_MAPS, NAMESPACE, &[("labelSelector", LABEL)]).await?;
-    Ok(listed.items.iter().filter_map(Record::read).map(|record| (record.file.clone(), record)).collect())
+async fn records(client: &Client) -> Result<BTreeMap<String, ManifestRecord>, kube::Error> {
+    let listed = client.list::<UntypedObject>(&CONFIG_MAPS, NAMESPACE, &[("labelSelector", LABEL)]).await?;
+    Ok(listed
+        .items
+        .iter()
+        .filter_map(ManifestRecord::read)
+        .map(|record| (record.file.clone(), record))
+        .collect())
 }

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
+use controller_runtime::ResourceType;
 use k8s::k8s_openapi::api::core::v1::Node;
 use raft_store::Store;
-use runtime::Resource;
 
 use crate::node::is_ready;
 
@@ -14,10 +14,14 @@ use crate::node::is_ready;
 ///
 /// # Errors
 /// The API does not answer the question.
-pub async fn taken(api: &runtime::Client, name: &str, own: IpAddr) -> Result<Option<Failure>, kube::Error> {
-    let known: Node = match api.get(&Resource::of::<Node>(), "", name).await {
+pub async fn taken(
+    api: &controller_runtime::Client,
+    name: &str,
+    own: IpAddr,
+) -> Result<Option<Failure>, kube::Error> {
+    let known: Node = match api.get(&ResourceType::of::<Node>(), "", name).await {
         Ok(known) => known,
-        Err(error) if runtime::failure::is_not_found(&error) => return Ok(None),
+        Err(error) if controller_runtime::failure::is_not_found(&error) => return Ok(None),
         Err(error) => return Err(error),
     };
     Ok(conflict(known, name, own))
@@ -55,7 +59,7 @@ fn conflict(known: Node, name: &str, own: IpAddr) -> Option<Failure> {
     if !is_ready || address == own.to_string() {
         return None;
     }
-    let failure = Failure::new(Code::Conflict, format!("the cluster already has a node {name}"))
+    let failure = Failure::new(FailureCode::Conflict, format!("the cluster already has a node {name}"))
         .why(format!("the node is Ready and has the address {address}"))
         .fix(format!(
             "choose another name with --name\nif it was this machine: kubectl delete node {name}, then start again"

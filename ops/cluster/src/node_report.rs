@@ -10,16 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use controller_runtime::{Client, PatchKind};
 use jiff::Timestamp;
 use json_tree::json;
-use netproxy::troubles::{self, Trouble};
+use netproxy::problems::{self, NetworkProblem};
 use netproxy::views::NODES;
-use runtime::{Client, PatchKind};
 use serde::{Deserialize, Serialize};
 
 use crate::certificates;
-use disks::Disks;
-pub use disks::{Disk, DiskState};
+use disks::DiskMonitor;
+pub use disks::{DiskPurpose, DiskState};
 
 /// The annotation of a Node with its [`NodeReport`].
 pub const ANNOTATION: &str = "kontiki.local/host-report";
@@ -41,14 +41,14 @@ pub struct NodeReport {
     pub version: String,
     /// The disks that need attention.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub disks: BTreeMap<Disk, DiskState>,
+    pub disks: BTreeMap<DiskPurpose, DiskState>,
     /// The certificate of an agent that expires first. Servers report theirs themselves.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub certificate: Option<Lifetime>,
+    pub certificate: Option<CertificateDates>,
     /// Whether the certificates of an agent cannot be read.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_unreadable_certificates: bool,
-    /// The details by the name of each [`Trouble`].
+    /// The details by the name of each [`NetworkProblem`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub troubles: BTreeMap<String, String>,
     /// The socket of the container runtime, if it refuses connections.
@@ -61,7 +61,7 @@ pub struct NodeReport {
 
 /// The dates of a certificate.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Lifetime {
+pub struct CertificateDates {
     /// When it is due to be renewed.
     pub renewal: Timestamp,
     /// The end of the validity of the certificate.
@@ -70,7 +70,7 @@ pub struct Lifetime {
 
 /// Where a node finds the facts for its report.
 #[derive(Clone)]
-pub struct Host {
+pub struct NodeReportSources {
     /// The name of the node.
     pub name: String,
     /// The directory of the pods' volumes.
@@ -78,14 +78,14 @@ pub struct Host {
     /// The socket of the container runtime.
     pub runtime: PathBuf,
     /// Those of the node agent, which learns where the images are.
-    pub metrics: nodeagent::Metrics,
+    pub metrics: nodeagent::AgentMetrics,
     /// The directory with the certificates, if the process is an agent that has joined.
     pub agent_dir: Option<PathBuf>,
 }
 
 impl NodeReport {
     /// The troubles that this version knows.
-    pub fn troubles(&self) -> impl Iterator<Item = (Trouble, &str)> {
+    pub fn troubles(&self) -> impl Iterator<Item = (NetworkProblem, &str)> {
         self.troubles.iter().filter_map(|(name, detail)| {
             Some((serde_json::from_value(name.as_str().into()).ok()?, detail.as_str()))
         })
@@ -93,8 +93,8 @@ impl NodeReport {
 }
 
 /// Keeps the report in the Node object for as long as it is polled.
-pub async fn keep(client: kube::Client, host: Host) {
-    let (client, mut disks) = (Client::new(client), Disks::default());
+pub async fn keep(client: kube::Client, host: NodeReportSources) {
+    let (client, mut disks) = (Client::new(client), DiskMonitor::default());
     let (mut stored, mut pause) = (None::<(String, Instant)>, RETRY_MIN);
     let mut runtime_seen = Instant::now();
     loop {
@@ -131,11 +131,11 @@ async fn store(client: &Client, node: &str, text: &str) -> Result<(), kube::Erro
     client.patch(&NODES, ("", node, ""), PatchKind::Merge, &patch).await.map(drop)
 }
 
-async fn sample_disks(host: &Host, disks: &mut Disks) -> BTreeMap<Disk, DiskState> {
+async fn sample_disks(host: &NodeReportSources, disks: &mut DiskMonitor) -> BTreeMap<DiskPurpose, DiskState> {
     let paths = [
-        (Disk::Pods, Some(host.pods_dir.clone())),
-        (Disk::Images, host.metrics.images_dir()),
-        (Disk::Volumes, Some(api_objects::directories::ROOT.into())),
+        (DiskPurpose::Pods, Some(host.pods_dir.clone())),
+        (DiskPurpose::Images, host.metrics.images_dir()),
+        (DiskPurpose::Volumes, Some(api_objects::directories::ROOT.into())),
     ];
     let mut states = BTreeMap::new();
     for (disk, path) in paths {
@@ -147,25 +147,27 @@ async fn sample_disks(host: &Host, disks: &mut Disks) -> BTreeMap<Disk, DiskStat
 
 /// Reads the present state of the host. This function blocks.
 fn sample(agent_dir: Option<&Path>) -> NodeReport {
-    let troubles = troubles::lasting().into_iter().map(|(trouble, detail)| (format!("{trouble:?}"), detail));
+    let troubles = problems::lasting().into_iter().map(|(trouble, detail)| (format!("{trouble:?}"), detail));
     let version = k8s::version::GIT_VERSION.to_owned();
     let mut report = NodeReport { version, troubles: troubles.collect(), ..NodeReport::default() };
     if let Some(dir) = agent_dir {
         report.certificate = first_certificate(dir);
         report.has_unreadable_certificates = report.certificate.is_none();
-        report
-            .panics
-            .extend(runtime::panics::series().into_iter().map(|(component, _)| component.to_owned()));
-        report.panics.extend((!runtime::panics::set_aside().is_empty()).then(|| "service-proxy".to_owned()));
+        report.panics.extend(
+            controller_runtime::panics::series().into_iter().map(|(component, _)| component.to_owned()),
+        );
+        report.panics.extend(
+            (!controller_runtime::panics::set_aside().is_empty()).then(|| "service-proxy".to_owned()),
+        );
     }
     report
 }
 
 /// The CA is left out, because the servers report it.
-fn first_certificate(dir: &Path) -> Option<Lifetime> {
+fn first_certificate(dir: &Path) -> Option<CertificateDates> {
     let all = certificates::list(dir.parent()?, Timestamp::now()).ok()?;
     let mut own = all.iter().filter(|certificate| certificate.file.starts_with(dir));
     own.find_map(|certificate| {
-        Some(Lifetime { renewal: certificate.next_renewal?, expires: certificate.expires })
+        Some(CertificateDates { renewal: certificate.next_renewal?, expires: certificate.expires })
     })
 }

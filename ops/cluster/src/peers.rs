@@ -22,26 +22,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::pki::{Authority, JoinToken, PeerMaterial};
+use access::pki::{CertificateAuthority, JoinToken, PeerCertificates};
 use apiserver::OwnPages;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
-use kontiki_backup::schedule::Backups;
-use raft_store::peers::grpc::{Grpc, PEER_NAME, serve};
+use controller_runtime::panics::{restarting, retrying};
+use kontiki_backup::schedule::BackupRunner;
+use raft_store::peers::grpc::{GrpcTransport, PEER_NAME, serve};
 use raft_store::peers::message::Envelope;
-use raft_store::peers::{Begin, Member, PeerReply, Peering, Transport as _, admission};
+use raft_store::peers::{BootstrapMode, Member, PeerConfig, PeerReply, PeerTransport as _, admission};
 use raft_store::{MemberId, Store};
-use runtime::panics::{restarting, retrying};
 use tokio_util::sync::CancellationToken;
 
 use crate::joining::servers::is_removed_witness;
 use crate::server_token::{self, AcceptedToken};
 
-use contacts::Contacts;
-pub use enrolment::Enrolment;
-pub use join::Join;
-use links::Links;
-pub use members::{ListedMember, Members, Membership, Role};
+use contacts::PeerContacts;
+pub use enrolment::WitnessEnrolment;
+pub use join::JoinClient;
+use links::PeerLinks;
+pub use members::{ListedMember, MemberList, MemberRole, MembersClient};
 pub use pages::StatusPage;
 pub use token_client::server_of;
 
@@ -67,25 +67,25 @@ pub struct PeersConfig {
     /// The address at which the other servers reach this one.
     pub address: SocketAddr,
     /// The cluster to join; `None` founds a new one.
-    pub join: Option<Join>,
+    pub join: Option<JoinClient>,
 }
 
 /// This server's identity and its connections to the other servers.
-pub struct Peers {
+pub struct ClusterPeers {
     pub(crate) dir: PathBuf,
     member: MemberId,
-    material: Arc<PeerMaterial>,
-    transport: Arc<Grpc>,
+    material: Arc<PeerCertificates>,
+    transport: Arc<GrpcTransport>,
     /// When the other servers have last answered.
-    pub contacts: Arc<Contacts>,
+    pub contacts: Arc<PeerContacts>,
     /// Measures the connections to them.
-    pub links: Arc<Links>,
+    pub links: Arc<PeerLinks>,
     config: PeersConfig,
     /// For a witness, the members that it asks for admission.
     introduced: Option<Vec<Member>>,
 }
 
-impl Peers {
+impl ClusterPeers {
     /// Fetches the shared keys if this server joins for the first time.
     ///
     /// # Errors
@@ -103,7 +103,7 @@ impl Peers {
     /// A file cannot be read or written.
     pub fn load(dir: &Path, config: PeersConfig) -> Result<Self, Failure> {
         let now = jiff::Timestamp::now();
-        let material = PeerMaterial::load_or_create(&dir.join("pki"), PEER_NAME, now)
+        let material = PeerCertificates::load_or_create(&dir.join("pki"), PEER_NAME, now)
             .step("cannot prepare the peer certificates")?;
         let member = member_id(dir, config.join.is_some())?;
         Self::new(dir, config, (member, Arc::new(material)))
@@ -113,7 +113,7 @@ impl Peers {
     pub(crate) fn of_witness(
         dir: &Path,
         config: PeersConfig,
-        identity: (MemberId, Arc<PeerMaterial>),
+        identity: (MemberId, Arc<PeerCertificates>),
         introduced: Vec<Member>,
     ) -> Result<Self, Failure> {
         Ok(Self { introduced: Some(introduced), ..Self::new(dir, config, identity)? })
@@ -122,14 +122,14 @@ impl Peers {
     fn new(
         dir: &Path,
         config: PeersConfig,
-        (member, material): (MemberId, Arc<PeerMaterial>),
+        (member, material): (MemberId, Arc<PeerCertificates>),
     ) -> Result<Self, Failure> {
         let tls = material.client().step("cannot use the peer certificate")?;
         Ok(Self {
             dir: dir.to_owned(),
             member,
-            transport: Arc::new(Grpc::new(tls.clone())),
-            links: Arc::new(Links::new(Grpc::new(tls), material.cluster(), member)),
+            transport: Arc::new(GrpcTransport::new(tls.clone())),
+            links: Arc::new(PeerLinks::new(GrpcTransport::new(tls), material.cluster(), member)),
             material,
             contacts: Arc::default(),
             config,
@@ -147,7 +147,7 @@ impl Peers {
     }
 
     /// The certificates for the connections to other servers.
-    pub fn material(&self) -> Arc<PeerMaterial> {
+    pub fn material(&self) -> Arc<PeerCertificates> {
         self.material.clone()
     }
 
@@ -177,15 +177,15 @@ impl Peers {
     }
 
     /// The configuration of the store for the communication with other members.
-    pub fn peering(&self) -> Peering {
-        Peering {
+    pub fn peering(&self) -> PeerConfig {
+        PeerConfig {
             cluster: self.material.cluster().into(),
             address: self.config.address.to_string().into(),
             transport: self.transport.clone(),
             begin: if self.config.join.is_some() || self.is_witness() {
-                Begin::Join
+                BootstrapMode::Join
             } else {
-                Begin::NewCluster
+                BootstrapMode::NewCluster
             },
             is_witness: self.is_witness(),
         }
@@ -259,10 +259,10 @@ impl Peers {
             for index in 0..known.len() {
                 match self.ask(&known[index]).await {
                     AdmissionResult::Admitted => return Ok(()),
-                    AdmissionResult::Never(why) => {
-                        return Err(self.not_admitted(Code::Conflict, &why).fix(self.advice(&known)));
+                    AdmissionResult::Refused(why) => {
+                        return Err(self.not_admitted(FailureCode::Conflict, &why).fix(self.advice(&known)));
                     }
-                    AdmissionResult::Elsewhere(leader) => {
+                    AdmissionResult::NotLeader(leader) => {
                         if !known.iter().any(|member| member.address == leader.address) {
                             known.push(leader);
                         }
@@ -274,10 +274,10 @@ impl Peers {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         let fix = "check the log of the server named with --join, and that each host reaches the peer port of each other";
-        Err(self.not_admitted(Code::TimedOut, &reason).fix(fix))
+        Err(self.not_admitted(FailureCode::TimedOut, &reason).fix(fix))
     }
 
-    fn not_admitted(&self, code: Code, why: &str) -> Failure {
+    fn not_admitted(&self, code: FailureCode, why: &str) -> Failure {
         Failure::new(code, format!("the cluster does not admit this {}", self.noun())).why(why)
     }
 
@@ -332,7 +332,7 @@ impl Peers {
     }
 
     fn removed(&self) -> Failure {
-        Failure::new(Code::Conflict, format!("{} {} was removed from the cluster", self.noun(), self.member))
+        Failure::new(FailureCode::Conflict, format!("{} {} was removed from the cluster", self.noun(), self.member))
             .why("`kontiki member remove` or `member replace` has removed it, so it has no vote and receives no data")
             .fix(format!(
                 "to add it as a new {}, delete its data and join again: rm -r {}",
@@ -353,10 +353,10 @@ impl Peers {
         match tokio::time::timeout(ATTEMPT_MAX, calling).await {
             Ok(Ok(PeerReply::Admit(reply))) if reply.admitted => AdmissionResult::Admitted,
             Ok(Ok(PeerReply::Admit(reply))) if !reply.refused.is_empty() => {
-                AdmissionResult::Never(reply.refused)
+                AdmissionResult::Refused(reply.refused)
             }
             Ok(Ok(PeerReply::Admit(reply))) => match reply.leader {
-                Some(leader) => AdmissionResult::Elsewhere(leader),
+                Some(leader) => AdmissionResult::NotLeader(leader),
                 None => AdmissionResult::Unanswered("the cluster has no leader".into()),
             },
             Ok(Ok(_)) => AdmissionResult::Unanswered("the reply is of another type than the request".into()),
@@ -371,9 +371,9 @@ impl Peers {
     /// The join token cannot be read or written.
     pub fn pages(
         &self,
-        authority: &Authority,
-        backups: Backups,
-        keys: tokio::sync::mpsc::Sender<crate::keys::rotation::PendingRequest>,
+        authority: &CertificateAuthority,
+        backups: BackupRunner,
+        keys: tokio::sync::mpsc::Sender<crate::keys::rotation::PendingKeyRequest>,
         status: StatusPage,
     ) -> Result<(OwnPages, AcceptedToken), Failure> {
         let token = JoinToken::load_or_create(&self.dir.join(server_token::FILE), authority)
@@ -389,9 +389,9 @@ impl Peers {
 enum AdmissionResult {
     Admitted,
     /// The cluster refuses this server.
-    Never(String),
+    Refused(String),
     /// Another server is the leader and has to be asked.
-    Elsewhere(Member),
+    NotLeader(Member),
     Unanswered(String),
 }
 
@@ -400,7 +400,7 @@ fn member_id(dir: &Path, joins: bool) -> Result<MemberId, Failure> {
     let path = dir.join(MEMBER);
     match std::fs::read_to_string(&path) {
         Ok(text) => text.trim().parse().map(MemberId).map_err(|error| {
-            Failure::new(Code::Other, format!("{} does not contain a number", path.display()))
+            Failure::new(FailureCode::Other, format!("{} does not contain a number", path.display()))
                 .why(error)
                 .fix("write the id into it that `kontiki member list` shows for this server")
         }),

@@ -16,29 +16,29 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use access::pki::{Authority, JoinToken};
-use access::seal::{AssociatedData, Keyring, SystemRandom};
-use api_objects::images::Record;
+use access::pki::{CertificateAuthority, JoinToken};
+use access::seal::{AssociatedData, Keyring, OsRandom};
+use api_objects::images::PushedImageRecord;
 use api_objects::tree::{remove, set};
-use apiserver::transfer::Converter;
-use command::failure::{Code, Failure, Step as _};
+use apiserver::transfer::StorageConverter;
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use command::private_file::write_private;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use kontiki_backup::folder::cluster_of;
-use raft_store::backup::Frozen;
-use raft_store::{Entry, Key, Object, Revision, Seams, View};
+use raft_store::backup::FrozenState;
+use raft_store::{Entry, Env, Key, Revision, StoredObject, View};
 
 use crate::config::cluster::{self, ClusterSettings};
 use crate::peers::FOUNDER;
 use crate::{data_dir, joining, keys};
-use plan::Plan;
+use plan::CopyPlan;
 
 pub use storage::GONE;
 
 /// The state of the cluster that is copied.
 #[derive(Clone, Copy)]
-pub struct Original<'a> {
+pub struct OriginalCluster<'a> {
     /// The objects of the original cluster at the copied moment.
     pub view: &'a View,
     /// When they were recorded.
@@ -48,7 +48,7 @@ pub struct Original<'a> {
 }
 
 /// What becomes of the built-in volumes.
-pub enum VolumeData {
+pub enum CopyVolumeMode {
     /// No container runs in the copy, so the volumes stay bound without any data.
     Simulated,
     /// The first server restores these volumes. The claims of the others get empty ones.
@@ -65,16 +65,16 @@ pub struct ClusterCopy {
     pub cluster: ClusterSettings,
     /// The number of volumes that stay bound to their claims.
     pub volumes: usize,
-    state: Frozen,
+    state: FrozenState,
     keyring: Arc<Keyring>,
 }
 
 /// What a cluster that is restored as it was will act on. Each sentence begins with `RESOURCE/NAME `.
-pub fn effects(original: Original<'_>) -> Vec<String> {
-    Plan::new(original, &VolumeData::Omitted("")).effects
+pub fn effects(original: OriginalCluster<'_>) -> Vec<String> {
+    CopyPlan::new(original, &CopyVolumeMode::Omitted("")).effects
 }
 
-impl Original<'_> {
+impl OriginalCluster<'_> {
     fn decode(self, entry: &Entry) -> Option<Value> {
         kontiki_backup::request::open(&entry.object, self.keyring)
     }
@@ -99,14 +99,14 @@ impl ClusterCopy {
     /// # Errors
     /// An object cannot be decrypted or encoded.
     pub fn new(
-        original: Original<'_>,
+        original: OriginalCluster<'_>,
         cluster: Option<ClusterSettings>,
-        data: &VolumeData,
+        data: &CopyVolumeMode,
     ) -> Result<Self, Failure> {
-        let Plan { mut edits, changes, volumes, .. } = Plan::new(original, data);
+        let CopyPlan { mut edits, changes, volumes, .. } = CopyPlan::new(original, data);
         let (before, after) = (cluster_of(original.view), uid());
         let mut namespace = original.object("namespaces", "", "kube-system").ok_or_else(|| {
-            Failure::new(Code::Conflict, "cannot read the namespace kube-system in the backup")
+            Failure::new(FailureCode::Conflict, "cannot read the namespace kube-system in the backup")
                 .fix("pass the keys of the cluster with --keys")
         })?;
         set(&mut namespace, "metadata.uid", after.as_str());
@@ -117,12 +117,12 @@ impl ClusterCopy {
             Some(marked_settings(original, mark)),
         );
 
-        let keyring = Arc::new(Keyring::generate(&mut SystemRandom));
-        let mut converter = Converter::new(keyring.clone());
+        let keyring = Arc::new(Keyring::generate(&mut OsRandom));
+        let mut converter = StorageConverter::new(keyring.clone());
         let sealed = original.view.entries().filter(|entry| entry.object.sealing.is_some());
         converter.encrypt(sealed.map(|entry| entry.object.key.resource.to_string()).collect());
         let (mut entries, mut revision) = (Vec::new(), original.view.revision());
-        let rekeying = Rekeying { old: original.keyring, new: &keyring, identities: (&before, &after) };
+        let rekeying = Reencryptor { old: original.keyring, new: &keyring, identities: (&before, &after) };
         for entry in original.view.entries().filter(|entry| !edits.contains_key(&entry.object.key)) {
             entries.push(rekeying.entry(entry)?);
         }
@@ -131,8 +131,8 @@ impl ClusterCopy {
             owners.filter(|owner| owner["uid"] == before.as_str()).for_each(|owner| {
                 owner["uid"] = after.as_str().into();
             });
-            if Record::of(&tree).is_some_and(|record| record.belongs_to(&before)) {
-                Record::pass_on(&mut tree, &after);
+            if PushedImageRecord::of(&tree).is_some_and(|record| record.belongs_to(&before)) {
+                PushedImageRecord::pass_on(&mut tree, &after);
             }
             let object = converter.adopt(tree).and_then(|decoded| converter.object(&decoded));
             revision = revision.next();
@@ -144,7 +144,7 @@ impl ClusterCopy {
             )));
         }
         let cluster = cluster.map_or_else(|| original.cluster(), Ok)?;
-        Ok(Self { changes, cluster, volumes, state: Frozen::of(revision, entries), keyring })
+        Ok(Self { changes, cluster, volumes, state: FrozenState::of(revision, entries), keyring })
     }
 
     /// The number of objects.
@@ -158,8 +158,8 @@ impl ClusterCopy {
     /// The directory cannot be written.
     pub fn write(&self, dir: &Path) -> Result<Revision, Failure> {
         const KEYS: &str = "cannot create the keys of the copy";
-        let authority = Authority::create("kubernetes", Timestamp::now()).step(KEYS)?;
-        let tokens = access::tokens::Key::generate().step(KEYS)?;
+        let authority = CertificateAuthority::create("kubernetes", Timestamp::now()).step(KEYS)?;
+        let tokens = access::tokens::TokenSigningKey::generate().step(KEYS)?;
         for (name, text) in [
             ("pki/ca.crt", authority.issued().certificate_pem()),
             ("pki/ca.key", authority.issued().key_pem()),
@@ -177,14 +177,14 @@ impl ClusterCopy {
 }
 
 /// Gives objects that are otherwise unchanged the key of the copy, and the new uid of kube-system if that is their owner.
-struct Rekeying<'a> {
+struct Reencryptor<'a> {
     old: Option<&'a Keyring>,
     new: &'a Keyring,
     /// The uid of kube-system in the original and in the copy.
     identities: (&'a str, &'a str),
 }
 
-impl Rekeying<'_> {
+impl Reencryptor<'_> {
     fn entry(&self, entry: &Arc<Entry>) -> Result<Arc<Entry>, Failure> {
         let (before, after) = self.identities;
         // The offsets in an object stay valid only with a uid of the same length.
@@ -193,7 +193,7 @@ impl Rekeying<'_> {
         if entry.object.sealing.is_none() && !is_owned {
             return Ok(entry.clone());
         }
-        let mut object: Object = entry.object.clone();
+        let mut object: StoredObject = entry.object.clone();
         let Key { resource, namespace, name } = &entry.object.key;
         let bond = || AssociatedData { resource, namespace, name, uid: &entry.object.uid };
         let mut bytes = match self.old.filter(|_| object.sealing.is_some()) {
@@ -211,7 +211,7 @@ impl Rekeying<'_> {
                 .for_each(|owner| *owner = after.into());
         }
         if object.sealing.is_some() {
-            bytes = self.new.seal(bond(), &bytes, &mut SystemRandom);
+            bytes = self.new.seal(bond(), &bytes, &mut OsRandom);
             object.sealing = Some(self.new.current().into());
         }
         object.bytes = bytes.into();
@@ -220,7 +220,7 @@ impl Rekeying<'_> {
 }
 
 /// The settings of the original without those that name other servers, and with the mark.
-fn marked_settings(original: Original<'_>, mark: String) -> Value {
+fn marked_settings(original: OriginalCluster<'_>, mark: String) -> Value {
     let new = || {
         let created = format!("{:.0}", Timestamp::now());
         let name = apiserver::SETTINGS_NAME;
@@ -239,7 +239,7 @@ fn marked_settings(original: Original<'_>, mark: String) -> Value {
 
 /// A random UUID of version 4.
 fn uid() -> String {
-    let random = Seams::system().random;
+    let random = Env::system().random;
     let (high, low) = (random.next() & !0xf000 | 0x4000, random.next() >> 2 | 1 << 63);
     let text = format!("{high:016x}{low:016x}");
     [&text[..8], &text[8..12], &text[12..16], &text[16..20], &text[20..]].join("-")

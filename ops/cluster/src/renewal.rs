@@ -9,29 +9,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::pki::{
-    Identity, Kubeconfig, Material, PeerMaterial, RenewableCertificate, any_rotated, kubeconfig,
+    CertificateNames, Kubeconfig, PeerCertificates, RenewableCertificate, ServerCertificates, any_rotated,
+    kubeconfig,
 };
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
 use jiff::Timestamp;
 use raft_store::peers::grpc::PEER_NAME;
 use tokio::sync::{mpsc, watch};
 
-use crate::keys::signing::Adoption;
+use crate::keys::signing::AdoptKeys;
 use crate::succession::KeyConsumers;
 
 /// Interval between two checks. Sleeping until the next renewal would miss changes of the clock.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// The certificates that are in use, and what they are issued for.
-pub struct Renewal {
+pub struct CertificateRenewer {
     /// The folder with the certificates. Certificates without one, and those of a server for tests, are not renewed.
     dir: Option<PathBuf>,
-    identity: Identity,
+    identity: CertificateNames,
     serving: Option<RenewableCertificate>,
     kubelet_client: Option<RenewableCertificate>,
-    peers: Option<Arc<PeerMaterial>>,
-    node: Option<NodeServing>,
+    peers: Option<Arc<PeerCertificates>>,
+    node: Option<NodeServingCertificate>,
     /// The administrator's kubeconfig, which is written again after each renewal.
     pub kubeconfig: AdminKubeconfig,
     /// When the first certificate has to be renewed.
@@ -39,7 +40,7 @@ pub struct Renewal {
 }
 
 /// The certificate of the node agent in the process of the server.
-pub struct NodeServing {
+pub struct NodeServingCertificate {
     /// The name of the node.
     pub node: String,
     /// The names and addresses in the certificate.
@@ -61,7 +62,7 @@ pub struct AdminKubeconfig {
 
 impl AdminKubeconfig {
     /// Writes the file with the current certificates.
-    pub fn write(&self, material: &Material) -> Result<(), Failure> {
+    pub fn write(&self, material: &ServerCertificates) -> Result<(), Failure> {
         let text = kubeconfig(&Kubeconfig {
             cluster: &self.context,
             user: &format!("{}-admin", self.context),
@@ -73,13 +74,13 @@ impl AdminKubeconfig {
     }
 }
 
-impl Renewal {
+impl CertificateRenewer {
     /// Remembers the certificates that the API server uses. `dir` contains them; without it, none is renewed.
     pub fn new(
         dir: Option<PathBuf>,
         kubeconfig: AdminKubeconfig,
-        (identity, material): (Identity, &Material),
-        api: &apiserver::Config,
+        (identity, material): (CertificateNames, &ServerCertificates),
+        api: &apiserver::ApiServerConfig,
     ) -> Self {
         Self {
             dir,
@@ -94,13 +95,13 @@ impl Renewal {
     }
 
     /// Also renews the certificate for the connections to other servers.
-    pub fn add_peers(&mut self, peers: Arc<PeerMaterial>) {
+    pub fn add_peers(&mut self, peers: Arc<PeerCertificates>) {
         self.due = self.due.min(peers.due());
         self.peers = Some(peers);
     }
 
     /// Also renews the certificate of the node agent in this process.
-    pub fn add_node(&mut self, node: NodeServing) {
+    pub fn add_node(&mut self, node: NodeServingCertificate) {
         self.node = Some(node);
     }
 
@@ -111,9 +112,9 @@ impl Renewal {
 
     /// Renews certificates for as long as it is polled. It also takes the steps of rotations, so that no renewal reads half
     /// of one.
-    pub async fn run(mut self, users: KeyConsumers, mut adoptions: mpsc::Receiver<Adoption>) {
+    pub async fn run(mut self, users: KeyConsumers, mut adoptions: mpsc::Receiver<AdoptKeys>) {
         let Some(dir) = self.dir.clone() else { return };
-        let mut attempts = runtime::panics::Attempts::of("certificate-renewal");
+        let mut attempts = controller_runtime::panics::PanicBackoff::of("certificate-renewal");
         let mut checked = Timestamp::now();
         loop {
             // At the times at which Leases are renewed, so that an idle server wakes up once for both.
@@ -154,10 +155,10 @@ impl Renewal {
         // Without both files of an authority, a new one would be created.
         let authorities = ["ca.crt"].into_iter().chain(self.peers.as_ref().map(|_| "peer-ca.crt"));
         if let Some(lost) = authorities.map(|name| dir.join(name)).find(|path| !path.exists()) {
-            return Err(Failure::new(Code::Conflict, format!("{} is missing", lost.display()))
+            return Err(Failure::new(FailureCode::Conflict, format!("{} is missing", lost.display()))
                 .fix("copy it from another server of the cluster, or from a copy of the data directory"));
         }
-        let material = Material::load_or_create(dir, &self.identity, now).step(what)?;
+        let material = ServerCertificates::load_or_create(dir, &self.identity, now).step(what)?;
         for (used, issued, issuers) in [
             (&self.serving, &material.serving, material.lineage.server_issuers()),
             (&self.kubelet_client, &material.kubelet_client, material.lineage.client_issuers()),
@@ -178,7 +179,10 @@ impl Renewal {
 }
 
 /// The TLS settings of the node agent in the process of the server.
-pub fn server_tls(issued: &access::pki::IssuedCertificate, material: &Material) -> nodeagent::ServerTls {
+pub fn server_tls(
+    issued: &access::pki::IssuedCertificate,
+    material: &ServerCertificates,
+) -> nodeagent::ServerTls {
     nodeagent::ServerTls {
         certificate_pem: issued.certificate_pem(),
         key_pem: issued.key_pem(),

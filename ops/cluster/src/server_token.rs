@@ -10,10 +10,10 @@ use std::sync::{Arc, OnceLock, RwLock};
 use access::pki::{AgentToken, JoinToken};
 use command::failure::Failure;
 use command::private_file::write_private;
+use controller_runtime::{DeleteOptions, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use k8s::k8s_openapi::api::core::v1::Secret;
-use runtime::{DeleteOptions, Event, Resource, Source, Watch};
 
-use crate::invitation::{Issuer, Redemption};
+use crate::invitation::{InvitationIssuer, InvitationUse};
 use crate::joining;
 use crate::keys::join_token::{NAME, NAMESPACE, opened};
 
@@ -25,7 +25,7 @@ pub(crate) const FILE: &str = "join-token";
 pub struct AcceptedToken {
     token: Arc<RwLock<JoinToken>>,
     /// Reads invitations, as soon as the API answers.
-    client: Arc<OnceLock<runtime::Client>>,
+    client: Arc<OnceLock<controller_runtime::Client>>,
 }
 
 impl AcceptedToken {
@@ -47,12 +47,15 @@ impl AcceptedToken {
         token: JoinToken,
         claimant: Option<String>,
         dir: &Path,
-    ) -> Result<Redemption, String> {
+    ) -> Result<InvitationUse, String> {
         let client = self.client.get().ok_or("the server is starting")?.clone();
-        let issuer = Issuer::read(self.current(), dir).map_err(|error| error.to_string())?;
+        let issuer = InvitationIssuer::read(self.current(), dir).map_err(|error| error.to_string())?;
         // A client that disconnects between the two writes would end the token.
         let redeemed = tokio::spawn(async move { issuer.redeem(&client, &token, claimant.as_deref()).await });
-        redeemed.await.map_err(|error| error.to_string())?.map_err(|error| runtime::failure::message(&error))
+        redeemed
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(|error| controller_runtime::failure::message(&error))
     }
 
     fn current(&self) -> JoinToken {
@@ -61,14 +64,14 @@ impl AcceptedToken {
 
     /// Accepts the newest token for as long as it is polled. `dir` is the data directory of this server.
     pub async fn follow(&self, client: kube::Client, dir: &Path) {
-        let client = self.client.get_or_init(|| runtime::Client::new(client)).clone();
-        let source = Source::all(&Resource::of::<Secret>()).fields(&format!("metadata.name={NAME}"));
-        let mut secrets = Watch::<Secret>::new(client.clone(), source);
+        let client = self.client.get_or_init(|| controller_runtime::Client::new(client)).clone();
+        let source = WatchSource::all(&ResourceType::of::<Secret>()).fields(&format!("metadata.name={NAME}"));
+        let mut secrets = TypedWatcher::<Secret>::new(client.clone(), source);
         loop {
             let found = match secrets.next().await {
-                Event::Listed(found) => found,
-                Event::Applied(found) => vec![found],
-                Event::Deleted(_) => continue,
+                WatcherEvent::Listed(found) => found,
+                WatcherEvent::Applied(found) => vec![found],
+                WatcherEvent::Deleted(_) => continue,
             };
             let own = |secret: &&Secret| secret.metadata.namespace.as_deref() == Some(NAMESPACE);
             let Some(secret) = found.iter().find(own) else { continue };
@@ -92,12 +95,13 @@ impl AcceptedToken {
 }
 
 /// Deletes the Secret of a token for worker nodes. It may be gone already.
-async fn revoke(client: &runtime::Client, token: &AgentToken) {
+async fn revoke(client: &controller_runtime::Client, token: &AgentToken) {
     let (id, _) = token.bootstrap_token().split_once('.').unwrap_or_default();
     let name = format!("{}{id}", joining::SECRET_PREFIX);
-    let deleted = client.delete(&Resource::of::<Secret>(), NAMESPACE, &name, &DeleteOptions::default()).await;
-    if let Err(error) =
-        deleted.or_else(|error| if runtime::failure::is_not_found(&error) { Ok(()) } else { Err(error) })
+    let deleted =
+        client.delete(&ResourceType::of::<Secret>(), NAMESPACE, &name, &DeleteOptions::default()).await;
+    if let Err(error) = deleted
+        .or_else(|error| if controller_runtime::failure::is_not_found(&error) { Ok(()) } else { Err(error) })
     {
         tracing::warn!(%error, "cannot delete the token for worker nodes that belongs to the replaced join token");
     }

@@ -36,12 +36,12 @@ const CHECK_MAX: Duration = Duration::from_secs(2);
 const FAILURES_MAX: u32 = 2;
 
 /// The known servers, and the one in use.
-pub(crate) struct Servers {
+pub(crate) struct ServerPool {
     tls: RwLock<TlsConnector>,
-    state: Mutex<Addresses>,
+    state: Mutex<PoolState>,
 }
 
-struct Addresses {
+struct PoolState {
     /// `HOST:PORT` of each server.
     known: Vec<String>,
     /// Tried after the known ones: the server of `--join`, whose name may lead to a new address, and the last one that has
@@ -50,15 +50,15 @@ struct Addresses {
     used: String,
     /// Cancelled when the server in use is given up.
     lost: CancellationToken,
-    /// The last result of [`Servers::steady`].
+    /// The last result of [`ServerPool::steady`].
     steady: CancellationToken,
 }
 
-impl Servers {
+impl ServerPool {
     /// `known` contains at least one address, `HOST:PORT`.
     pub(crate) fn new(known: Vec<String>, tls: ClientConfig) -> Arc<Self> {
         let used = known.first().cloned().unwrap_or_default();
-        let state = Addresses {
+        let state = PoolState {
             known,
             others: [None, None],
             used,
@@ -114,11 +114,11 @@ impl Servers {
     ///
     /// # Errors
     /// No server answers. The error is that of the last one.
-    pub(crate) async fn connect(&self) -> io::Result<Stream> {
+    pub(crate) async fn connect(&self) -> io::Result<ServerStream> {
         let mut last = io::Error::new(io::ErrorKind::NotFound, "no server is known");
         for address in self.in_order() {
             match self.dial(&address).await {
-                Ok(stream) => return Ok(Stream::new(stream, self.adopt(&address))),
+                Ok(stream) => return Ok(ServerStream::new(stream, self.adopt(&address))),
                 Err(error) => last = error,
             }
         }
@@ -160,8 +160,8 @@ impl Servers {
     }
 
     /// Whether a server says that it is ready. `probe` keeps the connection for the next time.
-    pub(crate) async fn is_ready(&self, address: &str, probe: &mut Probing) -> bool {
-        self.probe(address, probe).await == Health::Ready
+    pub(crate) async fn is_ready(&self, address: &str, probe: &mut ProbeConnection) -> bool {
+        self.probe(address, probe).await == ProbeResponse::Ready
     }
 
     /// Whether a server may still be creating its first objects. Until its roles exist, it forbids the question.
@@ -171,17 +171,17 @@ impl Servers {
     }
 
     /// Asks a server whether it is ready. `probe` keeps the connection for the next time.
-    pub(crate) async fn probe(&self, address: &str, probe: &mut Probing) -> Health {
+    pub(crate) async fn probe(&self, address: &str, probe: &mut ProbeConnection) -> ProbeResponse {
         match tokio::time::timeout(CHECK_MAX, self.ask(address, probe)).await {
             // A server without anonymous access may refuse the request, but it is there.
-            Ok(Ok(status)) if status < StatusCode::INTERNAL_SERVER_ERROR => Health::Ready,
-            Ok(Err(ProbeError::Connect(error))) if is_silence(&error) => Health::Silent,
-            Ok(_) => Health::Unready,
-            Err(_) => Health::Silent,
+            Ok(Ok(status)) if status < StatusCode::INTERNAL_SERVER_ERROR => ProbeResponse::Ready,
+            Ok(Err(ProbeError::Connect(error))) if is_silence(&error) => ProbeResponse::Silent,
+            Ok(_) => ProbeResponse::Unready,
+            Err(_) => ProbeResponse::Silent,
         }
     }
 
-    async fn ask(&self, address: &str, probe: &mut Probing) -> Result<StatusCode, ProbeError> {
+    async fn ask(&self, address: &str, probe: &mut ProbeConnection) -> Result<StatusCode, ProbeError> {
         let mut sender = match probe.take().filter(|(known, sender)| known == address && !sender.is_closed())
         {
             Some((_, sender)) => sender,
@@ -235,17 +235,17 @@ impl Servers {
         state.lost.clone()
     }
 
-    fn state(&self) -> MutexGuard<'_, Addresses> {
+    fn state(&self) -> MutexGuard<'_, PoolState> {
         self.state.lock().expect("no panic while the lock is held")
     }
 }
 
 /// The connection of a probe, with the address of its server.
-pub(crate) type Probing = Option<(String, http1::SendRequest<Empty<Bytes>>)>;
+pub(crate) type ProbeConnection = Option<(String, http1::SendRequest<Empty<Bytes>>)>;
 
 /// What a server answers to a probe, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Health {
+pub enum ProbeResponse {
     /// The server answers with a status below 500. A refusal counts too, because anonymous access may be disabled.
     Ready,
     /// It refuses connections or requests, for example while it starts or stops.
@@ -276,12 +276,12 @@ fn connector(tls: ClientConfig) -> TlsConnector {
 }
 
 /// A connection that fails when its server is given up.
-pub(crate) struct Stream {
+pub(crate) struct ServerStream {
     inner: TlsStream<TcpStream>,
     lost: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl Stream {
+impl ServerStream {
     fn new(inner: TlsStream<TcpStream>, lost: CancellationToken) -> Self {
         Self { inner, lost: Box::pin(lost.cancelled_owned()) }
     }
@@ -308,13 +308,13 @@ fn cancelled() -> CancellationToken {
     token
 }
 
-impl Connection for Stream {
+impl Connection for ServerStream {
     fn connected(&self) -> Connected {
         Connected::new()
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for ServerStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -327,7 +327,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for ServerStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -1,7 +1,7 @@
 //! Which versions of Kubernetes can belong to one cluster. The rules are upstream's: the servers differ by at most one minor
 //! version, and a node is not newer than the servers and at most three minor versions older.
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 
 /// The version that `/version` and the node agent report.
 pub const VERSION: &str = k8s::version::GIT_VERSION;
@@ -22,7 +22,7 @@ pub(crate) enum JoiningRole {
 pub(crate) fn check(joining: JoiningRole, server: &str, version: &str) -> Result<(), Failure> {
     fits(joining, VERSION, version).map_err(|(state, fix)| {
         Failure::new(
-            Code::Skew,
+            FailureCode::Skew,
             format!("this version of kontiki is too {state} for the cluster of {server}"),
         )
         .why(format!("this host has {VERSION}, and the server {version}"))

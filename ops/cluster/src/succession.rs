@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use access::pki::{Authority, JoinToken, Lineage, PkiError, Succession};
+use access::pki::{CertificateAuthority, JoinToken, KeyLineage, PkiError, SigningLineages};
 use apiserver::ApiServer;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use tokio::sync::watch;
 
 use crate::keys::signing::SigningKeys;
@@ -15,23 +15,23 @@ use crate::{data_dir, server_token};
 /// The components that use the authorities and the key that signs tokens, apart from those of `renewal`.
 pub struct KeyConsumers {
     api: ApiServer,
-    tokens: access::tokens::Signer,
-    controllers: watch::Sender<Issuer>,
+    tokens: access::tokens::ServiceAccountSigner,
+    controllers: watch::Sender<ControllerIssuer>,
 }
 
 /// What the controllers sign with and publish. They start again when it changes.
 #[derive(Clone)]
-pub struct Issuer {
+pub struct ControllerIssuer {
     /// The CA that signs.
-    pub authority: Arc<Authority>,
+    pub authority: Arc<CertificateAuthority>,
     /// The certificates of the trusted authorities in PEM format.
     pub bundle: String,
     /// The number of keys for tokens that were retired.
     retired_keys: usize,
 }
 
-impl Issuer {
-    fn of(cluster: &Lineage, retired_keys: usize) -> Result<Self, Failure> {
+impl ControllerIssuer {
+    fn of(cluster: &KeyLineage, retired_keys: usize) -> Result<Self, Failure> {
         let authority = Arc::new(cluster.signing.authority().step("cannot use the cluster CA")?);
         Ok(Self { authority, bundle: cluster.bundle(), retired_keys })
     }
@@ -41,15 +41,15 @@ impl KeyConsumers {
     /// Applies the last step in the data directory of a server, before its API answers.
     pub fn new(
         dir: Option<&Path>,
-        cluster: &Lineage,
+        cluster: &KeyLineage,
         api: &ApiServer,
-        tokens: &access::tokens::Signer,
+        tokens: &access::tokens::ServiceAccountSigner,
     ) -> Result<Self, Failure> {
-        let controllers = watch::Sender::new(Issuer::of(cluster, 0)?);
+        let controllers = watch::Sender::new(ControllerIssuer::of(cluster, 0)?);
         let users = Self { api: api.clone(), tokens: tokens.clone(), controllers };
         if let Some(dir) = dir
             && let Some(succession) =
-                Succession::read(&dir.join("pki")).map_err(|error| explained(dir, &error))?
+                SigningLineages::read(&dir.join("pki")).map_err(|error| explained(dir, &error))?
         {
             users.apply(&succession)?;
         }
@@ -57,7 +57,7 @@ impl KeyConsumers {
     }
 
     /// What the controllers sign with, now and after each step of a rotation.
-    pub fn issuer(&self) -> watch::Receiver<Issuer> {
+    pub fn issuer(&self) -> watch::Receiver<ControllerIssuer> {
         self.controllers.subscribe()
     }
 
@@ -78,12 +78,12 @@ impl KeyConsumers {
         Ok(renewed)
     }
 
-    fn apply(&self, succession: &Succession) -> Result<(), Failure> {
+    fn apply(&self, succession: &SigningLineages) -> Result<(), Failure> {
         if !self.tokens.follow(&succession.tokens) {
-            return Err(Failure::new(Code::Other, "cannot use the new key that signs tokens"));
+            return Err(Failure::new(FailureCode::Other, "cannot use the new key that signs tokens"));
         }
         self.api.trust(&succession.cluster, &succession.front_proxy);
-        let issuer = Issuer::of(&succession.cluster, succession.tokens.former().len())?;
+        let issuer = ControllerIssuer::of(&succession.cluster, succession.tokens.former().len())?;
         self.controllers.send_if_modified(|known| {
             let is_changed = (&known.bundle, known.retired_keys) != (&issuer.bundle, issuer.retired_keys);
             *known = issuer;
@@ -95,12 +95,12 @@ impl KeyConsumers {
 
 /// Completes a step that a crash has interrupted. It precedes every other use of the keys in the data directory of a server.
 pub fn settle(dir: &Path) -> Result<(), Failure> {
-    let succession = Succession::settle(&dir.join("pki")).map_err(|error| explained(dir, &error))?;
+    let succession = SigningLineages::settle(&dir.join("pki")).map_err(|error| explained(dir, &error))?;
     succession.map_or(Ok(()), |succession| repin(dir, &succession.cluster))
 }
 
 /// Lets the files with the join tokens name the authority that signs.
-fn repin(dir: &Path, cluster: &Lineage) -> Result<(), Failure> {
+fn repin(dir: &Path, cluster: &KeyLineage) -> Result<(), Failure> {
     let token =
         std::fs::read_to_string(dir.join(server_token::FILE)).ok().and_then(|text| JoinToken::parse(&text));
     match token.filter(|token| token.is_for_any(cluster) && token.repinned(cluster) != *token) {
@@ -117,5 +117,5 @@ fn explained(dir: &Path, error: &PkiError) -> Failure {
         }
         _ => return data_dir::explained(dir, "cannot store the keys of a rotation", error),
     };
-    Failure::new(Code::Conflict, error.to_string()).fix(fix)
+    Failure::new(FailureCode::Conflict, error.to_string()).fix(fix)
 }

@@ -7,24 +7,24 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use access::pki::{AgentToken, Authority, IssuedCertificate, JoinToken};
+use access::pki::{AgentToken, CertificateAuthority, IssuedCertificate, JoinToken};
 use apiserver::signing::{SERVERS, ServerNames};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
+use controller_runtime::{DeleteOptions, ObjectMetadata, PatchKind, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Secret};
-use runtime::{DeleteOptions, Metadata, PatchKind, Resource};
 use serde::Serialize;
 
 use crate::administration::read_key;
-use crate::invitation::{self, Invitation, Issuer};
-use crate::joining::counted::{self, LEASE_PREFIX, LEASES, Uses};
-use crate::joining::{self, Limits, SECRET_PREFIX};
+use crate::invitation::{self, Invitation, InvitationIssuer};
+use crate::joining::counted::{self, LEASE_PREFIX, LEASES, TokenUses};
+use crate::joining::{self, SECRET_PREFIX, TokenLimits};
 use crate::keys::join_token;
-use crate::kubeconfig::Remote;
-use crate::peers::Members;
+use crate::kubeconfig::KubeconfigClient;
+use crate::peers::MembersClient;
 use crate::server_token;
 
 const NAMESPACE: &str = "kube-system";
@@ -34,14 +34,14 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 const ACCEPTED: &str = "usage-bootstrap-authentication";
 
 /// Manages the tokens of a cluster.
-pub struct Tokens {
-    client: runtime::Client,
-    source: Source,
+pub struct TokenAdmin {
+    client: controller_runtime::Client,
+    source: TokenOrigin,
 }
 
 /// What the holder of an invitation joins as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Invitee {
+pub enum InvitedRole {
     /// It gets all keys of the cluster.
     Server,
     /// It gets a peer certificate.
@@ -49,11 +49,11 @@ pub enum Invitee {
 }
 
 /// What new tokens are made from.
-enum Source {
+enum TokenOrigin {
     /// The token of the servers, which contains the one in the file agent-token, and the data directory of a server.
     Files(JoinToken, PathBuf),
     /// A server, which makes tokens for worker nodes only; and why the files cannot be read.
-    Server(Members, Failure),
+    Server(MembersClient, Failure),
 }
 
 /// A token in the output of `token list`.
@@ -78,36 +78,36 @@ pub struct ListedToken {
     pub description: String,
 }
 
-impl Tokens {
+impl TokenAdmin {
     /// Manages all tokens, with the join token in the data directory of a server.
     ///
     /// # Errors
     /// The join token cannot be read.
-    pub fn at(client: runtime::Client, dir: &Path) -> Result<Self, Failure> {
+    pub fn at(client: controller_runtime::Client, dir: &Path) -> Result<Self, Failure> {
         let join = String::from_utf8_lossy(&read_key(dir, "join-token")?).into_owned();
         let join =
             JoinToken::parse(&join).ok_or("it is not a token").step("cannot use the file join-token")?;
-        Ok(Self { client, source: Source::Files(join, dir.to_owned()) })
+        Ok(Self { client, source: TokenOrigin::Files(join, dir.to_owned()) })
     }
 
     /// Manages the tokens as the user of a kubeconfig. A token for servers gives all keys, so the commands that make one
     /// fail with `lack`.
-    pub fn through(client: runtime::Client, remote: Remote, lack: Failure) -> Self {
-        Self { client, source: Source::Server(Members::through(remote), lack) }
+    pub fn through(client: controller_runtime::Client, remote: KubeconfigClient, lack: Failure) -> Self {
+        Self { client, source: TokenOrigin::Server(MembersClient::through(remote), lack) }
     }
 
     fn files(&self) -> Result<(&JoinToken, &Path), Failure> {
         match &self.source {
-            Source::Files(join, dir) => Ok((join, dir)),
-            Source::Server(_, lack) => Err(lack.clone()),
+            TokenOrigin::Files(join, dir) => Ok((join, dir)),
+            TokenOrigin::Server(_, lack) => Err(lack.clone()),
         }
     }
 
     /// A new token for worker nodes that is not stored yet, and the id of the one in the file agent-token.
     async fn draft(&self) -> Result<(AgentToken, String), Failure> {
         let (token, own_id) = match &self.source {
-            Source::Files(join, _) => Members::draft_of(join),
-            Source::Server(members, _) => members.draft_token().await?,
+            TokenOrigin::Files(join, _) => MembersClient::draft_of(join),
+            TokenOrigin::Server(members, _) => members.draft_token().await?,
         };
         Ok((
             AgentToken::parse(&token)
@@ -130,10 +130,11 @@ impl Tokens {
         let (token, _) = self.draft().await?;
         let expiration =
             lifetime.map(|lifetime| (Timestamp::now() + lifetime).strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
-        let secret = joining::token_secret(token.bootstrap_token(), description, Limits { expiration, uses });
+        let secret =
+            joining::token_secret(token.bootstrap_token(), description, TokenLimits { expiration, uses });
         let place = (NAMESPACE, "", "");
         self.client
-            .create(&Resource::of::<Secret>(), place, &secret)
+            .create(&ResourceType::of::<Secret>(), place, &secret)
             .await
             .map_err(|error| refused("create the token", &error))?;
         Ok(token)
@@ -145,7 +146,7 @@ impl Tokens {
     /// The server does not answer or refuses the request.
     pub async fn invite(
         &self,
-        invitee: Invitee,
+        invitee: InvitedRole,
         lifetime: Option<SignedDuration>,
         uses: u32,
         description: &str,
@@ -156,10 +157,10 @@ impl Tokens {
             uses: uses as usize,
             used: 0,
             description: description.to_owned(),
-            is_for_witness: invitee == Invitee::Witness,
+            is_for_witness: invitee == InvitedRole::Witness,
         };
         let (join, dir) = self.files()?;
-        let issuer = Issuer::read(join.clone(), dir).step("cannot read the peer CA")?;
+        let issuer = InvitationIssuer::read(join.clone(), dir).step("cannot read the peer CA")?;
         issuer.invite(&self.client, &invitation).await.map_err(|error| refused("create the token", &error))
     }
 
@@ -169,9 +170,9 @@ impl Tokens {
     /// The server does not answer.
     pub async fn server(&self) -> Result<Option<String>, Failure> {
         let endpoints: Endpoints =
-            match self.client.get(&Resource::of::<Endpoints>(), "default", "kubernetes").await {
+            match self.client.get(&ResourceType::of::<Endpoints>(), "default", "kubernetes").await {
                 // Servers that listen on a loopback address have none.
-                Err(error) if runtime::failure::is_not_found(&error) => return Ok(None),
+                Err(error) if controller_runtime::failure::is_not_found(&error) => return Ok(None),
                 found => found.map_err(|error| refused("read the addresses of the servers", &error))?,
             };
         Ok(crate::servers::addresses(&endpoints).first().map(|address| format!("https://{address}")))
@@ -181,7 +182,7 @@ impl Tokens {
     pub async fn external_server(&self, server: &str) -> Option<String> {
         let inner: std::net::SocketAddr = server.strip_prefix("https://")?.parse().ok()?;
         let servers: ConfigMap =
-            self.client.get(&Resource::of::<ConfigMap>(), NAMESPACE, SERVERS).await.ok()?;
+            self.client.get(&ResourceType::of::<ConfigMap>(), NAMESPACE, SERVERS).await.ok()?;
         let external: Vec<_> =
             servers.data?.values().flat_map(|text| ServerNames::parse(text).external).collect();
         let first = external.first().filter(|_| !external.contains(&inner.ip()))?;
@@ -194,15 +195,15 @@ impl Tokens {
     /// The server does not answer or refuses the request.
     pub async fn list(&self) -> Result<Vec<ListedToken>, Failure> {
         let query = [("fieldSelector", "type=bootstrap.kubernetes.io/token")];
-        let found = self.client.list::<Secret>(&Resource::of::<Secret>(), NAMESPACE, &query).await;
+        let found = self.client.list::<Secret>(&ResourceType::of::<Secret>(), NAMESPACE, &query).await;
         let found = found.map_err(|error| refused("list the tokens", &error))?;
         let leases = self.client.list_metadata(&LEASES, NAMESPACE).await;
         let leases = leases.map_err(|error| refused("list the tokens", &error))?.items.into_iter();
-        let leases: BTreeMap<String, Metadata> =
+        let leases: BTreeMap<String, ObjectMetadata> =
             leases.map(|lease| (lease.metadata.name.clone(), lease.metadata)).collect();
         let tokens = found.items.into_iter().filter_map(|secret| {
             let id = secret.metadata.name.as_ref()?.trim_start_matches(SECRET_PREFIX);
-            let uses = Uses::of(&secret, leases.get(&format!("{LEASE_PREFIX}{id}")));
+            let uses = TokenUses::of(&secret, leases.get(&format!("{LEASE_PREFIX}{id}")));
             let data = secret.data?;
             let text = |key: &str| data.get(key).map(|value| String::from_utf8_lossy(&value.0).into_owned());
             let groups = text("auth-extra-groups").unwrap_or_default();
@@ -221,10 +222,13 @@ impl Tokens {
         Ok(tokens.chain(self.invitations(&leases).await?).collect())
     }
 
-    async fn invitations(&self, leases: &BTreeMap<String, Metadata>) -> Result<Vec<ListedToken>, Failure> {
+    async fn invitations(
+        &self,
+        leases: &BTreeMap<String, ObjectMetadata>,
+    ) -> Result<Vec<ListedToken>, Failure> {
         let selector = format!("type={}", invitation::TYPE);
         let query = [("fieldSelector", &*selector)];
-        let found = self.client.list::<Secret>(&Resource::of::<Secret>(), NAMESPACE, &query).await;
+        let found = self.client.list::<Secret>(&ResourceType::of::<Secret>(), NAMESPACE, &query).await;
         let listed = |secret: &Secret| {
             let invitation = Invitation::of(secret, leases.get(secret.metadata.name.as_ref()?))?;
             Some(ListedToken {
@@ -258,15 +262,15 @@ impl Tokens {
             std::fs::read(&path).step(&format!("cannot read {}", path.display()))
         };
         let authority = IssuedCertificate::from_pem(&read("ca.crt")?, &read("ca.key")?)
-            .and_then(|issued| Authority::from_issued(issued).ok());
+            .and_then(|issued| CertificateAuthority::from_issued(issued).ok());
         let authority = authority.ok_or("its files are damaged").step("cannot use the cluster CA")?;
         let token = JoinToken::generate(&authority).step("cannot create a token")?;
         let agents = joining::token_secret(
             AgentToken::of(&token).bootstrap_token(),
             "Lets worker nodes join, see the file agent-token of a server",
-            Limits::default(),
+            TokenLimits::default(),
         );
-        let secrets = Resource::of::<Secret>();
+        let secrets = ResourceType::of::<Secret>();
         let what = "replace the join token";
         let created = self.client.create(&secrets, (NAMESPACE, "", ""), &agents).await;
         created.map_err(|error| refused(what, &error))?;
@@ -274,7 +278,7 @@ impl Tokens {
         let patch = json!({"data": secret["data"]});
         let place = (join_token::NAMESPACE, join_token::NAME, "");
         let result = match self.client.patch(&secrets, place, PatchKind::Merge, &patch).await.map(drop) {
-            Err(error) if runtime::failure::is_not_found(&error) => {
+            Err(error) if controller_runtime::failure::is_not_found(&error) => {
                 self.client.create(&secrets, (join_token::NAMESPACE, "", ""), &secret).await.map(drop)
             }
             result => result,
@@ -283,8 +287,11 @@ impl Tokens {
         let deadline = tokio::time::Instant::now() + ACCEPTED_MAX;
         while !std::fs::read_to_string(dir.join(server_token::FILE)).is_ok_and(|text| token.is(&text)) {
             if tokio::time::Instant::now() >= deadline {
-                return Err(Failure::new(Code::TimedOut, "the server has not accepted the new join token")
-                    .fix("see its log: journalctl -u kontiki"));
+                return Err(Failure::new(
+                    FailureCode::TimedOut,
+                    "the server has not accepted the new join token",
+                )
+                .fix("see its log: journalctl -u kontiki"));
             }
             tokio::time::sleep(POLL_PAUSE).await;
         }
@@ -297,8 +304,8 @@ impl Tokens {
     /// The server does not answer.
     pub async fn is_of_servers(&self, token: &str) -> Result<bool, Failure> {
         match (&self.source, JoinToken::parse(token)) {
-            (Source::Files(join, _), _) => Ok(join.is(token)),
-            (_, Some(token)) => Ok(Members::draft_of(&token).1 == self.draft().await?.1),
+            (TokenOrigin::Files(join, _), _) => Ok(join.is(token)),
+            (_, Some(token)) => Ok(MembersClient::draft_of(&token).1 == self.draft().await?.1),
             (_, None) => Ok(false),
         }
     }
@@ -312,16 +319,18 @@ impl Tokens {
         let given = JoinToken::parse(token).map(|token| token.id()).or(given);
         let id = given.as_deref().unwrap_or(token).split('.').next().unwrap_or_default().to_owned();
         let Some(known) = self.list().await?.into_iter().find(|known| known.id == id) else {
-            return Err(Failure::new(Code::NotFound, format!("no such token: {id}"))
+            return Err(Failure::new(FailureCode::NotFound, format!("no such token: {id}"))
                 .fix("list the tokens with: kontiki token list"));
         };
         let prefix = if known.role != "agent" { invitation::PREFIX } else { SECRET_PREFIX };
-        let (name, secrets) = (format!("{prefix}{id}"), Resource::of::<Secret>());
+        let (name, secrets) = (format!("{prefix}{id}"), ResourceType::of::<Secret>());
         if known.role != "agent" {
             // Any write breaks the seal, so the token stays revoked if its Secret is restored.
             let patch = json!({"metadata": {"annotations": {"revoked": Timestamp::now()}}});
             let broken = self.client.patch(&LEASES, (NAMESPACE, &name, ""), PatchKind::Merge, &patch).await;
-            if let Some(error) = broken.err().filter(|error| !runtime::failure::is_not_found(error)) {
+            if let Some(error) =
+                broken.err().filter(|error| !controller_runtime::failure::is_not_found(error))
+            {
                 return Err(refused("revoke the token", &error));
             }
         }
@@ -339,7 +348,7 @@ impl Tokens {
 
 fn refused(what: &str, error: &kube::Error) -> Failure {
     let why = match error {
-        kube::Error::Api(_) => runtime::failure::message(error),
+        kube::Error::Api(_) => controller_runtime::failure::message(error),
         _ => command::failure::with_causes(error),
     };
     let fix = match error {
@@ -349,5 +358,5 @@ fn refused(what: &str, error: &kube::Error) -> Failure {
         kube::Error::Api(_) => "see `kontiki status`",
         _ => "check that the server runs, or set --server",
     };
-    Failure::new(Code::Other, format!("cannot {what}")).why(why).fix(fix)
+    Failure::new(FailureCode::Other, format!("cannot {what}")).why(why).fix(fix)
 }

@@ -1,4 +1,4 @@
-//! API clients of a worker node. Their requests go to the server that [`Servers`] selects.
+//! API clients of a worker node. Their requests go to the server that [`ServerPool`] selects.
 
 use std::io;
 use std::sync::Arc;
@@ -11,38 +11,42 @@ use hyper_util::client::legacy::{Client, Error, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kube::client::Body;
 
-use crate::servers::{Servers, Stream};
+use crate::servers::{ServerPool, ServerStream};
 
 /// Connections without a request that are kept. Each watch has a connection of its own. When many pods change at once, each further
 /// request needs a TLS handshake. The newest connection is used first, so the others end after 90 seconds.
 const IDLE_MAX: usize = 32;
 
 /// Returns a client with the certificate of `servers`, or with a token.
-pub(crate) fn client(servers: &Arc<Servers>, user_agent: &'static str, token: Option<&str>) -> kube::Client {
+pub(crate) fn client(
+    servers: &Arc<ServerPool>,
+    user_agent: &'static str,
+    token: Option<&str>,
+) -> kube::Client {
     let connections = Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_max_idle_per_host(IDLE_MAX)
-        .build(Connector(servers.clone()));
+        .build(ServerConnector(servers.clone()));
     let authorization = token.map(|token| {
         let mut value = HeaderValue::from_str(&format!("Bearer {token}")).expect("letters and digits");
         value.set_sensitive(true);
         value
     });
-    kube::Client::new(Transport { connections, authorization, user_agent }, "default")
+    kube::Client::new(ApiTransport { connections, authorization, user_agent }, "default")
 }
 
 /// An API client for one server, `HOST:PORT`.
 pub fn client_of_server(server: String, tls: rustls::ClientConfig, user_agent: &'static str) -> kube::Client {
-    client(&Servers::new(vec![server], tls), user_agent, None)
+    client(&ServerPool::new(vec![server], tls), user_agent, None)
 }
 
-struct Transport {
-    connections: Client<Connector, Body>,
+struct ApiTransport {
+    connections: Client<ServerConnector, Body>,
     authorization: Option<HeaderValue>,
     user_agent: &'static str,
 }
 
-impl tower::Service<Request<Body>> for Transport {
+impl tower::Service<Request<Body>> for ApiTransport {
     type Response = Response<Incoming>;
     type Error = Error;
     type Future = ResponseFuture;
@@ -66,12 +70,12 @@ impl tower::Service<Request<Body>> for Transport {
 }
 
 #[derive(Clone)]
-struct Connector(Arc<Servers>);
+struct ServerConnector(Arc<ServerPool>);
 
-impl tower::Service<Uri> for Connector {
-    type Response = TokioIo<Stream>;
+impl tower::Service<Uri> for ServerConnector {
+    type Response = TokioIo<ServerStream>;
     type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<TokioIo<Stream>>>;
+    type Future = BoxFuture<'static, io::Result<TokioIo<ServerStream>>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))

@@ -14,17 +14,17 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::private_file::write_private;
 use futures::{FutureExt as _, StreamExt as _};
 use raft_store::peers::Member;
-use raft_store::{MemberId, Options, Store};
+use raft_store::{MemberId, Store, StoreOptions};
 use tokio_util::sync::CancellationToken;
 
 use crate::data_dir;
-use crate::peers::{self, Enrolment, Peers, PeersConfig};
-use credentials::Credentials;
-pub use supervision::Supervision;
+use crate::peers::{self, ClusterPeers, PeersConfig, WitnessEnrolment};
+use credentials::WitnessCredentials;
+pub use supervision::WitnessSupervisor;
 
 /// The folder of a witness in a data directory.
 pub const FOLDER: &str = "witness";
@@ -47,15 +47,15 @@ pub struct WitnessConfig {
     /// The address at which the servers reach it.
     pub address: SocketAddr,
     /// The cluster to join. Only the first start needs it.
-    pub enrolment: Option<Enrolment>,
+    pub enrolment: Option<WitnessEnrolment>,
 }
 
 /// A witness with its certificate.
 pub struct Witness {
     dir: PathBuf,
     name: String,
-    peers: Peers,
-    credentials: Arc<Mutex<Credentials>>,
+    peers: ClusterPeers,
+    credentials: Arc<Mutex<WitnessCredentials>>,
 }
 
 /// Whether the witness in a folder has its first certificate, and needs no token any more.
@@ -64,9 +64,9 @@ pub fn is_enrolled(dir: &Path) -> bool {
 }
 
 /// How a witness checks itself when a server asks for its health.
-pub trait Checks: Send + Sync + 'static {
+pub trait WitnessHealthChecks: Send + Sync + 'static {
     /// `dir` has the store of the witness.
-    fn new(store: Store, dir: PathBuf, name: String, peers: &Peers) -> Self;
+    fn new(store: Store, dir: PathBuf, name: String, peers: &ClusterPeers) -> Self;
 
     /// The summary for a server, as JSON.
     fn summary(&self) -> impl Future<Output = Vec<u8>> + Send;
@@ -83,14 +83,17 @@ impl Witness {
     pub async fn prepare(config: WitnessConfig) -> Result<Self, Failure> {
         let WitnessConfig { dir, name, listener, address, enrolment } = config;
         if !peers::members::is_plain_name(&name) {
-            return Err(Failure::new(Code::Usage, format!("{name:?} cannot be the name of a witness"))
-                .fix("pass one of at most 253 letters, digits, dashes and dots with --name"));
+            return Err(Failure::new(
+                FailureCode::Usage,
+                format!("{name:?} cannot be the name of a witness"),
+            )
+            .fix("pass one of at most 253 letters, digits, dashes and dots with --name"));
         }
         let enrolment = match (is_enrolled(&dir), enrolment) {
             (true, _) => None,
             (false, Some(enrolment)) => Some(enrolment),
             (false, None) => {
-                return Err(Failure::new(Code::Usage, "a new witness needs --join and a token")
+                return Err(Failure::new(FailureCode::Usage, "a new witness needs --join and a token")
                     .why("a witness never creates a cluster")
                     .fix("on a server, `kontiki token create --role witness` prints the whole command"));
             }
@@ -101,26 +104,30 @@ impl Witness {
         if let Some(enrolment) = enrolment {
             credentials::enrol(&dir, &enrolment).await?;
         }
-        let credentials = Credentials::read(&dir, &name)?;
+        let credentials = WitnessCredentials::read(&dir, &name)?;
         check_log(&dir, credentials.member())?;
         let (member, material) = (credentials.member(), credentials.material());
         let introduced: Vec<Member> = credentials::introduced(&dir);
         let config = PeersConfig { listener, address, join: None };
-        let peers = Peers::of_witness(&dir, config, (member, material), introduced)?;
+        let peers = ClusterPeers::of_witness(&dir, config, (member, material), introduced)?;
         Ok(Self { dir, name, peers, credentials: Arc::new(Mutex::new(credentials)) })
     }
 
     /// The configuration of its store.
-    pub fn options(&self) -> Options {
+    pub fn options(&self) -> StoreOptions {
         let (member, peering) = (self.peers.member(), Some(self.peers.peering()));
-        Options { member, peering, ..Options::in_dir(&self.dir) }
+        StoreOptions { member, peering, ..StoreOptions::in_dir(&self.dir) }
     }
 
     /// Answers the servers until `stop` is cancelled, and returns once the witness has a vote.
     ///
     /// # Errors
     /// The socket cannot be used, or the cluster does not admit the witness.
-    pub async fn start<C: Checks>(&self, store: &Store, stop: &CancellationToken) -> Result<(), Failure> {
+    pub async fn start<C: WitnessHealthChecks>(
+        &self,
+        store: &Store,
+        stop: &CancellationToken,
+    ) -> Result<(), Failure> {
         self.peers.keep()?;
         if !self.dir.join(VOTED).exists() {
             write_private(&self.dir.join(VOTED), "")?;
@@ -145,7 +152,7 @@ impl Witness {
 
     /// Waits until it is certain that this witness was removed.
     pub async fn excluded(&self, store: &Store) -> Failure {
-        runtime::panics::retrying("peer-exclusion", || self.peers.excluded(store)).await
+        controller_runtime::panics::retrying("peer-exclusion", || self.peers.excluded(store)).await
     }
 
     /// Records that the witness no longer runs.
@@ -169,22 +176,22 @@ fn check_log(dir: &Path, member: MemberId) -> Result<(), Failure> {
         }
         Ok(()) => (dir.join("raft"), "it has the votes and the log of this witness".to_owned()),
     };
-    let failure = data_dir::needed::unusable(&path, !path.exists());
+    let failure = data_dir::required::unusable(&path, !path.exists());
     Err(failure.why(why).fix(credentials::join_again(dir, Some(member))))
 }
 
 /// A request without a message asks for the health of the witness, and one with a message is a grant of the leader.
 async fn answer(
-    requests: tokio::sync::mpsc::Receiver<raft_store::SummaryQuestion>,
-    checks: impl Checks,
-    credentials: Arc<Mutex<Credentials>>,
+    requests: tokio::sync::mpsc::Receiver<raft_store::SummaryQuery>,
+    checks: impl WitnessHealthChecks,
+    credentials: Arc<Mutex<WitnessCredentials>>,
 ) {
     let (checks, credentials) = (&checks, &credentials);
     let requests =
         futures::stream::unfold(requests, async |mut requests| Some((requests.recv().await?, requests)));
     let answering = requests.for_each_concurrent(REQUESTS_MAX, |(message, reply)| async move {
         let answer = if message.is_empty() {
-            runtime::panics::contained("status", "", checks.summary().boxed()).await
+            controller_runtime::panics::contained("status", "", checks.summary().boxed()).await
         } else {
             let credentials = credentials.clone();
             let taking = tokio::task::spawn_blocking(move || {
@@ -197,7 +204,10 @@ async fn answer(
         // The server may have given up.
         let _ = reply.send(answer.unwrap_or_default().into());
     });
-    tokio::join!(answering.boxed(), runtime::panics::retrying("status", || checks.sample()).boxed());
+    tokio::join!(
+        answering.boxed(),
+        controller_runtime::panics::retrying("status", || checks.sample()).boxed()
+    );
 }
 
 #[cfg(test)]

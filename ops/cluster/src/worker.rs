@@ -16,26 +16,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::pki::{Authority, IssuedCertificate};
+use access::pki::{CertificateAuthority, IssuedCertificate};
 use apiserver::signing::HOST_KEY;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
+use controller_runtime::panics::retrying;
+use controller_runtime::{ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use jiff::Timestamp;
 use k8s::k8s_openapi::api::core::v1::Endpoints;
 use k8s::k8s_openapi::api::core::v1::Node as NodeObject;
-use runtime::panics::retrying;
-use runtime::{Event, Resource, Source, Watch};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio::sync::watch;
 
 use crate::config::cluster::{ClusterSettings, RequestedSettings};
-use crate::servers::{self, Servers};
+use crate::servers::{self, ServerPool};
 use crate::{annotation, node, transport};
-use authorities::Authorities;
-use certificates::{Certificate, Purpose};
+use authorities::TrustedAuthorities;
+use certificates::{NodeCertificate, NodeCertificateKind};
 use files::SERVERS;
-use tunnel::Tunnel;
+use tunnel::NodeTunnel;
 
 pub(crate) use certificates::renewal as certificate_renewal;
 pub use join::JoinTarget;
@@ -48,15 +48,15 @@ const RETRY: Duration = Duration::from_secs(10);
 const OPTIONAL_MAX: Duration = Duration::from_secs(5);
 
 /// A worker node that has joined its cluster and has a valid client certificate.
-pub struct Worker {
+pub struct JoinedWorker {
     known: JoinedCluster,
-    servers: Arc<Servers>,
+    servers: Arc<ServerPool>,
     /// The id of the key of this host.
     host_key: String,
 }
 
 /// What the cluster reports about a worker node.
-pub struct Readiness {
+pub struct WorkerReadiness {
     name: String,
     /// `None` if the node is Ready.
     unready_message: Option<String>,
@@ -65,11 +65,11 @@ pub struct Readiness {
 /// The authorities and settings of the cluster that this node has joined, from its data directory.
 struct JoinedCluster {
     dir: PathBuf,
-    authorities: Authorities,
+    authorities: TrustedAuthorities,
     cluster: ClusterSettings,
 }
 
-impl Worker {
+impl JoinedWorker {
     /// Reads the data directory of the node with this name and address, and joins the cluster first if necessary.
     ///
     /// # Errors
@@ -84,7 +84,8 @@ impl Worker {
         let known = JoinedCluster::obtain(dir, join.as_ref(), (name, address)).await?;
         known.cluster.compare(requested)?;
         let now = Timestamp::now();
-        let certificate = Certificate::load(dir, Purpose::Client, now).ok_or_else(|| expired(dir))?;
+        let certificate =
+            NodeCertificate::load(dir, NodeCertificateKind::Client, now).ok_or_else(|| expired(dir))?;
         known.check_name(&certificate, name)?;
         let host_key = host_key::load_or_create(dir)?.id();
         let tls = known.tls(&certificate.issued)?;
@@ -96,7 +97,7 @@ impl Worker {
         if addresses.is_empty() {
             return Err(no_server(dir));
         }
-        let servers = Servers::new(addresses, tls);
+        let servers = ServerPool::new(addresses, tls);
         joined.into_iter().for_each(|address| servers.set_joined(address));
         Ok(Self { known, servers, host_key })
     }
@@ -140,7 +141,7 @@ impl Worker {
         (mode, agent): (TunnelMode, SocketAddr),
         serving: watch::Sender<nodeagent::ServerTls>,
     ) {
-        let tunnel = Tunnel::new(mode, agent);
+        let tunnel = NodeTunnel::new(mode, agent);
         Arc::new(self.known).keep(client, self.servers, (names, self.host_key, tunnel), serving).await;
     }
 }
@@ -149,20 +150,23 @@ impl Worker {
 ///
 /// # Errors
 /// The node has not joined yet, or no server answers.
-pub async fn readiness(dir: &Path) -> Result<Readiness, Failure> {
+pub async fn readiness(dir: &Path) -> Result<WorkerReadiness, Failure> {
     let known = JoinedCluster::read(dir)?;
-    let certificate =
-        Certificate::load(dir, Purpose::Client, Timestamp::now()).ok_or_else(|| expired(dir))?;
+    let certificate = NodeCertificate::load(dir, NodeCertificateKind::Client, Timestamp::now())
+        .ok_or_else(|| expired(dir))?;
     let name = certificate.issued.common_name().unwrap_or_default();
     let name = name.trim_start_matches("system:node:").to_owned();
-    let servers = Servers::new(read_servers(dir), known.tls(&certificate.issued)?);
-    let client = runtime::Client::new(transport::client(&servers, "kontiki", None));
-    let found = client.get::<NodeObject>(&Resource::of::<NodeObject>(), "", &name).await;
+    let servers = ServerPool::new(read_servers(dir), known.tls(&certificate.issued)?);
+    let client = controller_runtime::Client::new(transport::client(&servers, "kontiki", None));
+    let found = client.get::<NodeObject>(&ResourceType::of::<NodeObject>(), "", &name).await;
     let found = found.step(&format!("cannot read the node {name}"))?;
-    Ok(Readiness { unready_message: (!node::is_ready(&found)).then(|| node::unready_message(&found)), name })
+    Ok(WorkerReadiness {
+        unready_message: (!node::is_ready(&found)).then(|| node::unready_message(&found)),
+        name,
+    })
 }
 
-impl Readiness {
+impl WorkerReadiness {
     /// Whether the node is not Ready because no CNI plugin is installed.
     pub fn lacks_network(&self) -> bool {
         self.unready_message.as_deref().is_some_and(node::lacks_network)
@@ -175,7 +179,7 @@ impl Readiness {
     pub fn require_ready(self) -> Result<String, Failure> {
         let Self { name, unready_message } = self;
         let Some(message) = unready_message else { return Ok(name) };
-        Err(Failure::new(Code::Other, format!("node {name} is not Ready"))
+        Err(Failure::new(FailureCode::Other, format!("node {name} is not Ready"))
             .why(message)
             .fix(format!("see its conditions: kubectl describe node {name}")))
     }
@@ -186,7 +190,8 @@ impl JoinedCluster {
     async fn obtain(dir: &Path, join: Option<&JoinTarget>, own: (&str, IpAddr)) -> Result<Self, Failure> {
         let authority = dir.join(join::AUTHORITY);
         let now = Timestamp::now();
-        let certificate = Certificate::load(dir, Purpose::Client, now).filter(|_| authority.exists());
+        let certificate =
+            NodeCertificate::load(dir, NodeCertificateKind::Client, now).filter(|_| authority.exists());
         let is_early = certificate.as_ref().is_some_and(|certificate| certificate.issued.is_early(now));
         let replaced = match join {
             Some(target) if certificate.is_none() => {
@@ -206,7 +211,7 @@ impl JoinedCluster {
     fn read(dir: &Path) -> Result<Self, Failure> {
         let authority = dir.join(join::AUTHORITY);
         if !authority.exists() {
-            return Err(Failure::new(Code::Usage, "this node belongs to no cluster yet").fix(
+            return Err(Failure::new(FailureCode::Usage, "this node belongs to no cluster yet").fix(
                 "pass the address of a server and a token: --join https://HOST:6443 --token-file FILE",
             ));
         }
@@ -214,17 +219,21 @@ impl JoinedCluster {
         CertificateDer::from_pem_slice(authority_pem.as_bytes())
             .step(&format!("cannot use {}", authority.display()))?;
         let cluster = ClusterSettings::read(dir)?.unwrap_or_default();
-        Ok(Self { dir: dir.to_owned(), authorities: Authorities::new(&authority, authority_pem), cluster })
+        Ok(Self {
+            dir: dir.to_owned(),
+            authorities: TrustedAuthorities::new(&authority, authority_pem),
+            cluster,
+        })
     }
 
-    fn check_name(&self, certificate: &Certificate, name: &str) -> Result<(), Failure> {
+    fn check_name(&self, certificate: &NodeCertificate, name: &str) -> Result<(), Failure> {
         let user = certificate.issued.common_name().unwrap_or_default();
         let before = user.trim_start_matches("system:node:");
         if before == name {
             return Ok(());
         }
         Err(Failure::new(
-            Code::Conflict,
+            FailureCode::Conflict,
             format!("this node has joined the cluster as {before}, not as {name}"),
         )
         .why(format!("its certificate is in {}", certificate.path().display()))
@@ -245,11 +254,11 @@ impl JoinedCluster {
         (name, address): (&str, IpAddr),
     ) -> Result<(watch::Sender<nodeagent::ServerTls>, watch::Receiver<nodeagent::ServerTls>), Failure> {
         let now = Timestamp::now();
-        let issued = match Certificate::load(&self.dir, Purpose::Serving, now) {
+        let issued = match NodeCertificate::load(&self.dir, NodeCertificateKind::Serving, now) {
             Some(certificate) => certificate.issued,
             None => {
                 let names = [name.to_owned(), address.to_string()];
-                let temporary = Authority::create("kontiki-temporary", now);
+                let temporary = CertificateAuthority::create("kontiki-temporary", now);
                 let issued = temporary.and_then(|authority| authority.node_server(name, &names, now));
                 issued.step("cannot create a temporary certificate")?
             }
@@ -269,14 +278,14 @@ impl JoinedCluster {
     async fn keep(
         self: Arc<Self>,
         client: kube::Client,
-        servers: Arc<Servers>,
-        (names, host_key, tunnel): (Vec<String>, String, Tunnel),
+        servers: Arc<ServerPool>,
+        (names, host_key, tunnel): (Vec<String>, String, NodeTunnel),
         serving: watch::Sender<nodeagent::ServerTls>,
     ) {
         let name = names[0].clone();
         let trust = || {
             serving.send_modify(|tls| tls.client_ca_pem = self.authorities.pem());
-            let own = Certificate::load(&self.dir, Purpose::Client, Timestamp::now());
+            let own = NodeCertificate::load(&self.dir, NodeCertificateKind::Client, Timestamp::now());
             if let Some(Ok(tls)) = own.map(|own| self.tls(&own.issued)) {
                 servers.set_tls(tls);
             }
@@ -300,14 +309,14 @@ impl JoinedCluster {
     }
 
     /// Keeps the list of servers up to date, in memory and on disk.
-    async fn follow_servers(self: Arc<Self>, client: kube::Client, servers: Arc<Servers>) {
-        let source = Source::all(&Resource::of::<Endpoints>()).fields("metadata.name=kubernetes");
-        let mut endpoints = Watch::<Endpoints>::new(runtime::Client::new(client), source);
+    async fn follow_servers(self: Arc<Self>, client: kube::Client, servers: Arc<ServerPool>) {
+        let source = WatchSource::all(&ResourceType::of::<Endpoints>()).fields("metadata.name=kubernetes");
+        let mut endpoints = TypedWatcher::<Endpoints>::new(controller_runtime::Client::new(client), source);
         loop {
             let found = match endpoints.next().await {
-                Event::Listed(found) => found,
-                Event::Applied(found) => vec![found],
-                Event::Deleted(_) => continue,
+                WatcherEvent::Listed(found) => found,
+                WatcherEvent::Applied(found) => vec![found],
+                WatcherEvent::Deleted(_) => continue,
             };
             let found = found.iter().find(|found| found.metadata.namespace.as_deref() == Some("default"));
             let addresses = found.map(servers::addresses).unwrap_or_default();
@@ -323,12 +332,14 @@ impl JoinedCluster {
     }
 
     /// Renews the client certificate. New connections use the new one.
-    async fn renew_client(self: Arc<Self>, client: kube::Client, servers: Arc<Servers>, name: String) {
-        let client = runtime::Client::new(client);
-        let mut current = Certificate::load(&self.dir, Purpose::Client, Timestamp::now());
+    async fn renew_client(self: Arc<Self>, client: kube::Client, servers: Arc<ServerPool>, name: String) {
+        let client = controller_runtime::Client::new(client);
+        let mut current = NodeCertificate::load(&self.dir, NodeCertificateKind::Client, Timestamp::now());
         loop {
             self.authorities.due(current.as_ref()).await;
-            match Certificate::request(&client, &self.dir, Purpose::Client, (&name, &[])).await {
+            match NodeCertificate::request(&client, &self.dir, NodeCertificateKind::Client, (&name, &[]))
+                .await
+            {
                 Ok(renewed) => {
                     match self.tls(&renewed.issued) {
                         Ok(tls) => servers.set_tls(tls),
@@ -350,13 +361,13 @@ impl JoinedCluster {
     async fn renew_serving(
         self: Arc<Self>,
         client: kube::Client,
-        (names, tunnel): (&[String], &Tunnel),
+        (names, tunnel): (&[String], &NodeTunnel),
         serving: watch::Sender<nodeagent::ServerTls>,
     ) {
-        let mut current = Certificate::load(&self.dir, Purpose::Serving, Timestamp::now())
+        let mut current = NodeCertificate::load(&self.dir, NodeCertificateKind::Serving, Timestamp::now())
             .filter(|known| known.issued.is_for(names) && !known.issued.is_early(Timestamp::now()));
         registered(client.clone(), &names[0], &names[1..]).await;
-        let client = runtime::Client::new(client);
+        let client = controller_runtime::Client::new(client);
         loop {
             self.authorities.due(current.as_ref()).await;
             match self.request_serving(&client, names, tunnel).await {
@@ -376,12 +387,17 @@ impl JoinedCluster {
     /// servers verify only the name.
     async fn request_serving(
         &self,
-        client: &runtime::Client,
+        client: &controller_runtime::Client,
         names: &[String],
-        tunnel: &Tunnel,
-    ) -> Result<Certificate, certificates::RequestError> {
+        tunnel: &NodeTunnel,
+    ) -> Result<NodeCertificate, certificates::CertificateRequestError> {
         let request = |count: usize| {
-            Certificate::request(client, &self.dir, Purpose::Serving, (&names[0], &names[..count]))
+            NodeCertificate::request(
+                client,
+                &self.dir,
+                NodeCertificateKind::Serving,
+                (&names[0], &names[..count]),
+            )
         };
         if names.len() > 2 {
             if let Ok(answer) = tokio::time::timeout(OPTIONAL_MAX, request(names.len())).await {
@@ -400,17 +416,17 @@ impl JoinedCluster {
 
 /// Waits until the Node object has the addresses.
 async fn registered(client: kube::Client, name: &str, wanted: &[String]) {
-    let source = Source::all(&Resource::of::<NodeObject>()).fields(&format!("metadata.name={name}"));
-    let mut nodes = Watch::<NodeObject>::new(runtime::Client::new(client), source);
+    let source = WatchSource::all(&ResourceType::of::<NodeObject>()).fields(&format!("metadata.name={name}"));
+    let mut nodes = TypedWatcher::<NodeObject>::new(controller_runtime::Client::new(client), source);
     let has_address = |node: &NodeObject| {
         let addresses = node.status.as_ref().and_then(|status| status.addresses.as_ref());
         wanted.iter().all(|address| addresses.into_iter().flatten().any(|known| known.address == *address))
     };
     loop {
         let is_there = match nodes.next().await {
-            Event::Listed(nodes) => nodes.iter().any(has_address),
-            Event::Applied(node) => has_address(&node),
-            Event::Deleted(_) => false,
+            WatcherEvent::Listed(nodes) => nodes.iter().any(has_address),
+            WatcherEvent::Applied(node) => has_address(&node),
+            WatcherEvent::Deleted(_) => false,
         };
         if is_there {
             return;
@@ -430,13 +446,13 @@ fn read_servers(dir: &Path) -> Vec<String> {
 
 fn no_server(dir: &Path) -> Failure {
     let path = dir.join(SERVERS).display().to_string();
-    Failure::new(Code::Usage, "no server of the cluster is known")
+    Failure::new(FailureCode::Usage, "no server of the cluster is known")
         .why(format!("{path} is missing or has no address"))
         .fix(format!("name one: echo HOST:6443 >{path}"))
 }
 
 fn expired(dir: &Path) -> Failure {
-    Failure::new(Code::Permission, "this node has no valid certificate")
+    Failure::new(FailureCode::Permission, "this node has no valid certificate")
         .why(format!("{} is missing, damaged or has expired", dir.join("client.pem").display()))
         .fix("join the cluster again: pass --join URL --token-file FILE")
 }

@@ -12,7 +12,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
 /// The addresses that a request may go to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Reach {
+pub(crate) enum AddressScope {
     Public,
     /// Also those of private networks.
     Private,
@@ -21,18 +21,19 @@ pub(crate) enum Reach {
 }
 
 /// Resolves names to the addresses within a reach. The names of the server's proxies may have any address.
-pub(crate) struct Within {
-    pub(crate) reach: Reach,
+pub(crate) struct ScopedResolver {
+    pub(crate) reach: AddressScope,
     pub(crate) proxies: Vec<String>,
 }
 
-impl Resolve for Within {
+impl Resolve for ScopedResolver {
     fn resolve(&self, name: Name) -> Resolving {
         let is_proxy = self.proxies.iter().any(|proxy| proxy == name.as_str());
         let reach = self.reach;
         Box::pin(async move {
             let all = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            let usable = Vec::from_iter(all.filter(|address| is_proxy || Reach::of(address.ip()) <= reach));
+            let usable =
+                Vec::from_iter(all.filter(|address| is_proxy || AddressScope::of(address.ip()) <= reach));
             if usable.is_empty() {
                 return Err(refusal(name.as_str()).into());
             }
@@ -43,20 +44,20 @@ impl Resolve for Within {
 
 /// Decides about a request to `target`, to which a question to `source` has led. Returns which addresses its host may have. If
 /// both are among the `named` hosts of registries.yaml, it may have any.
-pub(crate) fn check(named: &[String], source: &Url, target: &Url) -> Result<Reach, String> {
+pub(crate) fn check(named: &[String], source: &Url, target: &Url) -> Result<AddressScope, String> {
     let host = target.host_str().unwrap_or_default();
     if target.scheme() != "https" && source.scheme() == "https" {
         return Err(format!("it refers to {host} without HTTPS"));
     }
     let allowed = match () {
-        () if is_named(named, source) && is_named(named, target) => Reach::Local,
-        () if source.origin() == target.origin() => Reach::Private,
-        () => Reach::Public,
+        () if is_named(named, source) && is_named(named, target) => AddressScope::Local,
+        () if source.origin() == target.origin() => AddressScope::Private,
+        () => AddressScope::Public,
     };
     let needed = match host.trim_matches(['[', ']']).parse() {
-        Ok(address) => Reach::of(address),
-        Err(_) if host.trim_end_matches('.').rsplit('.').next() == Some("localhost") => Reach::Local,
-        Err(_) => Reach::Public,
+        Ok(address) => AddressScope::of(address),
+        Err(_) if host.trim_end_matches('.').rsplit('.').next() == Some("localhost") => AddressScope::Local,
+        Err(_) => AddressScope::Public,
     };
     if needed <= allowed { Ok(allowed) } else { Err(refusal(host)) }
 }
@@ -73,7 +74,7 @@ fn is_named(named: &[String], url: &Url) -> bool {
     named.iter().any(|name| *name == with_port || (name == host && url.port().is_none()))
 }
 
-impl Reach {
+impl AddressScope {
     fn of(address: IpAddr) -> Self {
         match address.to_canonical() {
             IpAddr::V4(address) => match address.octets() {
@@ -115,8 +116,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_is_checked_after_its_resolution() {
-        for (reach, is_allowed) in [(Reach::Public, false), (Reach::Private, false), (Reach::Local, true)] {
-            let resolved = Within { reach, proxies: Vec::new() }.resolve("localhost".parse().unwrap()).await;
+        for (reach, is_allowed) in
+            [(AddressScope::Public, false), (AddressScope::Private, false), (AddressScope::Local, true)]
+        {
+            let resolved =
+                ScopedResolver { reach, proxies: Vec::new() }.resolve("localhost".parse().unwrap()).await;
             assert_eq!(resolved.is_ok(), is_allowed, "{reach:?}");
         }
     }
@@ -137,16 +141,16 @@ mod tests {
             let own = format!("https://{host}");
             assert_eq!(verdict("https://r.example", &own), None, "{host}");
             assert_eq!(verdict(&own, &format!("{own}:6443")), None, "{host}");
-            assert_eq!(verdict(&own, &format!("{own}/token")), Some(Reach::Private), "{host}");
+            assert_eq!(verdict(&own, &format!("{own}/token")), Some(AddressScope::Private), "{host}");
         }
         for (source, target, expected) in [
-            ("https://r.example", "https://192.0.2.1", Some(Reach::Public)),
-            ("https://r.example", "https://[2001:db8::1]", Some(Reach::Public)),
+            ("https://r.example", "https://192.0.2.1", Some(AddressScope::Public)),
+            ("https://r.example", "https://[2001:db8::1]", Some(AddressScope::Public)),
             ("https://r.example", "http://r.example", None),
-            ("https://r.example", "https://mirror.example", Some(Reach::Public)),
-            ("https://mirror.example", "https://mirror.example:443", Some(Reach::Local)),
-            ("https://mirror.example", "https://mirror.example:444", Some(Reach::Public)),
-            ("http://localhost:5000", "http://localhost:5000/token", Some(Reach::Local)),
+            ("https://r.example", "https://mirror.example", Some(AddressScope::Public)),
+            ("https://mirror.example", "https://mirror.example:443", Some(AddressScope::Local)),
+            ("https://mirror.example", "https://mirror.example:444", Some(AddressScope::Public)),
+            ("http://localhost:5000", "http://localhost:5000/token", Some(AddressScope::Local)),
             ("http://localhost:5000", "http://localhost:5001", None),
             ("http://localhost:5001", "http://localhost:5001", None),
         ] {

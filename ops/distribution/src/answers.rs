@@ -5,22 +5,22 @@
 
 use std::collections::BTreeMap;
 
-use api_objects::images::{Offer, SHARED};
+use api_objects::images::{ImageOffer, SHARED};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use controller_runtime::ResourceType;
 use http::StatusCode;
 use json_tree::json;
 use nodeagent::PullLogin;
 use raft_store::Revision;
-use runtime::Resource;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Cluster, SYSTEM, StoredObjects, hash};
-use crate::refusal::{Refusal, encoded};
-use crate::registry::Resolution;
+use crate::cluster::{ClusterAccess, RevisionObjects, SYSTEM, hash};
+use crate::refusal::{EndpointError, encoded};
+use crate::registry::DigestResolution;
 
 const STORED_AS: &str = "secrets";
-const SECRETS: Resource = Resource::namespaced("", "v1", STORED_AS, "Secret");
+const SECRETS: ResourceType = ResourceType::namespaced("", "v1", STORED_AS, "Secret");
 /// Number of repositories, of the names in each, of the credentials for each name, and of the nodes for each image. The oldest
 /// ones make room. A record has 20 KB at most.
 const REPOSITORIES_MAX: usize = 1000;
@@ -35,19 +35,19 @@ const WRITES_MAX: usize = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Answers {
+pub(crate) struct RepositoryRecord {
     repository: String,
     /// The namespace for which the record counts.
     creator: String,
     /// The latest change comes first.
-    names: Vec<Name>,
+    names: Vec<ResolvedName>,
     /// The nodes that have said that they have a digest, the latest first.
     nodes: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Name {
+struct ResolvedName {
     /// `:TAG` or `@DIGEST`.
     version: String,
     digest: String,
@@ -57,9 +57,9 @@ struct Name {
     credentials: Vec<(String, String)>,
 }
 
-impl Answers {
+impl RepositoryRecord {
     /// Also returns the revision of the record, if there is one.
-    pub(crate) fn read(state: &StoredObjects, repository: &str) -> (Self, Option<Revision>) {
+    pub(crate) fn read(state: &RevisionObjects, repository: &str) -> (Self, Option<Revision>) {
         let entry = state.view.find(STORED_AS, SYSTEM, &key(repository));
         let secret = entry.and_then(|entry| state.decode(entry)).unwrap_or_default();
         let bytes = secret["data"]["record"].as_str().and_then(|text| STANDARD.decode(text).ok());
@@ -69,7 +69,7 @@ impl Answers {
 
     /// Applies a change to the record, and returns the result also if it cannot be written.
     pub(crate) async fn change(
-        cluster: &Cluster,
+        cluster: &ClusterAccess,
         (repository, namespace): (&str, &str),
         change: impl Fn(&mut Self),
     ) -> Self {
@@ -102,27 +102,27 @@ impl Answers {
     }
 
     /// The image of a name, if a pod with these logins may use it.
-    pub(crate) fn offer(&self, version: &str, logins: &[PullLogin]) -> Option<Offer> {
+    pub(crate) fn offer(&self, version: &str, logins: &[PullLogin]) -> Option<ImageOffer> {
         self.names.iter().filter(|name| name.has(version)).find_map(|name| {
             let is_accepted = |login: &&PullLogin| name.credentials.iter().any(|known| is_same(known, login));
             let credential =
                 if name.is_public { None } else { Some(logins.iter().find(is_accepted)?.hash.clone()) };
             let nodes = self.nodes.get(&name.digest).cloned().unwrap_or_default();
-            Some(Offer { digest: name.digest.clone(), nodes, credential, blobs: None })
+            Some(ImageOffer { digest: name.digest.clone(), nodes, credential, blobs: None })
         })
     }
 
     /// Notes the answer to a request with these logins.
-    pub(crate) fn learn(&mut self, version: &str, logins: &[PullLogin], answer: &Resolution) {
+    pub(crate) fn learn(&mut self, version: &str, logins: &[PullLogin], answer: &DigestResolution) {
         match answer {
-            Resolution::Away => {}
-            Resolution::Refused => {
+            DigestResolution::Unavailable => {}
+            DigestResolution::Refused => {
                 for name in self.names.iter_mut().filter(|name| name.has(version)) {
                     name.is_public = false;
                     name.credentials.retain(|known| !logins.iter().any(|login| is_same(known, login)));
                 }
             }
-            Resolution::Found { digest, login } => {
+            DigestResolution::Found { digest, login } => {
                 let old = self.names.iter().find(|name| name.version == version && name.digest == *digest);
                 // A credential counts only for the image for which it was accepted.
                 let mut credentials = old.map(|old| old.credentials.clone()).unwrap_or_default();
@@ -134,7 +134,7 @@ impl Answers {
                     credentials.insert(0, (login.secret.clone(), login.hash.clone()));
                     credentials.truncate(CREDENTIALS_MAX);
                 }
-                let new = Name {
+                let new = ResolvedName {
                     version: version.to_owned(),
                     digest: digest.clone(),
                     is_public: login.is_none(),
@@ -163,10 +163,10 @@ impl Answers {
 
     async fn write(
         &self,
-        cluster: &Cluster,
-        state: &StoredObjects,
+        cluster: &ClusterAccess,
+        state: &RevisionObjects,
         revision: Option<Revision>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), EndpointError> {
         if revision.is_none() {
             let mut all = Vec::from_iter(state.with_prefix(STORED_AS, SHARED));
             all.sort_by_key(|entry| entry.revision);
@@ -193,7 +193,7 @@ impl Answers {
     }
 }
 
-impl Name {
+impl ResolvedName {
     /// A digest also means the image of a tag.
     fn has(&self, version: &str) -> bool {
         self.version == version || version.strip_prefix('@') == Some(&self.digest)
@@ -238,19 +238,19 @@ mod tests {
         text.split_whitespace().map(login).collect()
     }
 
-    fn found(digest: &str, login: Option<usize>) -> Resolution {
-        Resolution::Found { digest: digest.to_owned(), login }
+    fn found(digest: &str, login: Option<usize>) -> DigestResolution {
+        DigestResolution::Found { digest: digest.to_owned(), login }
     }
 
-    fn digest(answers: &Answers, version: &str, with: &str) -> Option<String> {
+    fn digest(answers: &RepositoryRecord, version: &str, with: &str) -> Option<String> {
         answers.offer(version, &logins(with)).map(|offer| offer.digest)
     }
 
     #[test]
     fn a_private_image_needs_a_credential_that_the_registry_has_accepted_for_it() {
-        let mut answers = Answers::default();
+        let mut answers = RepositoryRecord::default();
         answers.learn(":1", &logins("a0 b1"), &found("x", Some(1)));
-        answers.learn(":1", &logins("c2"), &Resolution::Away);
+        answers.learn(":1", &logins("c2"), &DigestResolution::Unavailable);
         for (with, is_offered) in
             [("", false), ("a0", false), ("c2", false), ("b1", true), ("c1", true), ("b2", true)]
         {
@@ -259,14 +259,14 @@ mod tests {
         }
         answers.learn(":1", &logins("c2"), &found("y", Some(0)));
         assert_eq!([digest(&answers, ":1", "b1"), digest(&answers, ":1", "c2")], [None, Some("y".into())]);
-        answers.learn(":1", &logins("c2"), &Resolution::Refused);
+        answers.learn(":1", &logins("c2"), &DigestResolution::Refused);
         assert_eq!(digest(&answers, ":1", "c2"), None);
     }
 
     #[test]
     fn an_image_stops_being_public_when_the_registry_says_so() {
-        for answer in [Resolution::Refused, found("x", Some(0))] {
-            let mut answers = Answers::default();
+        for answer in [DigestResolution::Refused, found("x", Some(0))] {
+            let mut answers = RepositoryRecord::default();
             answers.learn(":1", &[], &found("x", None));
             assert_eq!(digest(&answers, ":1", ""), Some("x".into()));
             answers.learn(":1", &logins("a0"), &answer);
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_node_changes_only_whom_the_others_ask() {
-        let mut answers = Answers::default();
+        let mut answers = RepositoryRecord::default();
         answers.learn(":1", &[], &found("x", None));
         answers.announce("x", "honest");
         (0..2 * NODES_MAX).for_each(|_| answers.announce("x", "liar"));

@@ -11,14 +11,14 @@ use api_objects::directories;
 use api_objects::images::{PUSHED, SHARING, SIZE};
 use api_objects::tree::{list_at, str_at};
 use apiserver::{ApiServer, SETTINGS_NAME};
+use controller_runtime::{Client, ResourceType};
 use json_tree::Value;
 use kontiki_backup::images::ImageKey;
 use kontiki_backup::schedule::CONFIG_MAP;
-use raft_store::{Entry, Interest, Object, Revision, Store, View};
-use runtime::{Client, Resource};
+use raft_store::{Entry, Interest, Revision, Store, StoredObject, View};
 use sha2::{Digest as _, Sha256};
 
-use crate::refusal::Refusal;
+use crate::refusal::EndpointError;
 
 /// The namespace of the records.
 pub(crate) const SYSTEM: &str = "kube-system";
@@ -28,7 +28,7 @@ const QUORUM_WAIT: Duration = Duration::from_secs(1);
 const CHANGE_GAP: Duration = Duration::from_millis(250);
 
 /// One server with its store and its API.
-pub struct Cluster {
+pub struct ClusterAccess {
     /// The store of this server, from which records, pods and nodes are read.
     pub store: Store,
     /// Decrypts the objects in the store.
@@ -41,29 +41,29 @@ pub struct Cluster {
 
 /// All objects at one revision.
 #[derive(Clone)]
-pub(crate) struct StoredObjects {
+pub(crate) struct RevisionObjects {
     pub(crate) view: View,
     keyring: Arc<Keyring>,
 }
 
-impl Cluster {
+impl ClusterAccess {
     /// The objects as this server has them now.
-    pub(crate) fn state(&self) -> StoredObjects {
-        StoredObjects { view: self.store.view(), keyring: self.keyring.clone() }
+    pub(crate) fn state(&self) -> RevisionObjects {
+        RevisionObjects { view: self.store.view(), keyring: self.keyring.clone() }
     }
 
     /// The objects with every write that was acknowledged before the call.
-    pub(crate) async fn current(&self) -> Result<StoredObjects, Refusal> {
+    pub(crate) async fn current(&self) -> Result<RevisionObjects, EndpointError> {
         let view = self.store.linearizable().await.map_err(|error| {
-            Refusal::unavailable(format!(
+            EndpointError::unavailable(format!(
                 "cannot read the current state of the cluster: {error}; see `kontiki status`"
             ))
         })?;
-        Ok(StoredObjects { view, keyring: self.keyring.clone() })
+        Ok(RevisionObjects { view, keyring: self.keyring.clone() })
     }
 
     /// The current objects, or without a quorum those that this server has. Containers restart during an outage, too.
-    pub(crate) async fn recent(&self) -> StoredObjects {
+    pub(crate) async fn recent(&self) -> RevisionObjects {
         let current = tokio::time::timeout(QUORUM_WAIT, self.current()).await;
         current.ok().and_then(Result::ok).unwrap_or_else(|| self.state())
     }
@@ -89,10 +89,10 @@ impl Cluster {
     /// Creates an object of kube-system, or replaces the one that has this revision.
     pub(crate) async fn write(
         &self,
-        resource: &Resource,
+        resource: &ResourceType,
         mut object: Value,
         revision: Option<Revision>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), EndpointError> {
         object["apiVersion"] = "v1".into();
         object["kind"] = resource.kind.to_string().into();
         let Some(revision) = revision else {
@@ -106,20 +106,20 @@ impl Cluster {
     /// Deletes the object of kube-system that has this revision.
     pub(crate) async fn delete(
         &self,
-        resource: &Resource,
+        resource: &ResourceType,
         name: &str,
         revision: Revision,
-    ) -> Result<(), Refusal> {
-        let mut options = runtime::DeleteOptions::default();
+    ) -> Result<(), EndpointError> {
+        let mut options = controller_runtime::DeleteOptions::default();
         options.preconditions.get_or_insert_default().resource_version = Some(revision.0.to_string());
         match self.client.delete(resource, SYSTEM, name, &options).await {
-            Err(error) if !runtime::failure::is_not_found(&error) => Err(error.into()),
+            Err(error) if !controller_runtime::failure::is_not_found(&error) => Err(error.into()),
             _ => Ok(()),
         }
     }
 }
 
-impl StoredObjects {
+impl RevisionObjects {
     pub(crate) fn object(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         self.decode(self.view.find(resource, namespace, name)?)
     }
@@ -128,7 +128,7 @@ impl StoredObjects {
         self.open(&entry.object)
     }
 
-    pub(crate) fn open(&self, object: &Object) -> Option<Value> {
+    pub(crate) fn open(&self, object: &StoredObject) -> Option<Value> {
         kontiki_backup::request::open(object, Some(&*self.keyring))
     }
 

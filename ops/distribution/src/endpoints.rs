@@ -8,39 +8,39 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::rbac::Attributes;
-use api_objects::images::{Begin, Blob, GROUP, is_digest};
+use access::rbac::RequestAttributes;
+use api_objects::images::{GROUP, ImageBlob, PushRequest, is_digest};
 use apiserver::{ImageEndpoints, ImageRequest};
 use axum::body::Body;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use futures::future::BoxFuture;
 use http::{Response, StatusCode};
 use json_tree::json;
-use kontiki_backup::schedule::Backups;
+use kontiki_backup::schedule::BackupRunner;
 use nodeagent::ImageName;
 
-use crate::cluster::Cluster;
-use crate::pull::{self, Claim, Pull};
-use crate::push::{self, Push};
-use crate::refusal::{Refusal, json};
-use crate::registry::Resolver;
-use crate::{copies, records, returning, saving};
+use crate::cluster::ClusterAccess;
+use crate::pull::{self, AuthorizedPull, RequestedImage};
+use crate::push::{self, AuthorizedPush};
+use crate::refusal::{EndpointError, json};
+use crate::registry::DigestResolver;
+use crate::{records, replicas, restore, saving};
 
 /// Size of the list of the blobs of an image, and the time for it.
 const LIST_BYTES_MAX: usize = 128 << 10;
 const LIST_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The part of a server that distributes images.
-pub struct Distribution {
-    cluster: Cluster,
-    resolver: Resolver,
+pub struct ImageDistribution {
+    cluster: ClusterAccess,
+    resolver: DigestResolver,
 }
 
-struct Call(ImageRequest);
+struct ImageCall(ImageRequest);
 
-impl Distribution {
+impl ImageDistribution {
     /// Serves the endpoints in the API of the cluster, as long as the result exists.
-    pub fn start(cluster: Cluster, resolver: Resolver) -> Arc<Self> {
+    pub fn start(cluster: ClusterAccess, resolver: DigestResolver) -> Arc<Self> {
         let distribution = Arc::new(Self { cluster, resolver });
         let endpoints: Arc<dyn ImageEndpoints> = distribution.clone();
         distribution.cluster.api.serve_images(Arc::downgrade(&endpoints));
@@ -54,7 +54,7 @@ impl Distribution {
             while leadership.wait_for(Option::is_some).await.is_ok() {
                 let ended = async { drop(leadership.wait_for(Option::is_none).await) };
                 tokio::select! {
-                    () = copies::lead(&self.cluster) => {}
+                    () = replicas::lead(&self.cluster) => {}
                     () = ended => {}
                 }
             }
@@ -62,28 +62,33 @@ impl Distribution {
     }
 
     /// Lets `kontiki backup create` save the pushed images, as long as this value exists.
-    pub fn serve_manual_backups(self: &Arc<Self>, backups: &Backups) {
+    pub fn serve_manual_backups(self: &Arc<Self>, backups: &BackupRunner) {
         let weak = Arc::downgrade(self);
         backups.image_saver.get_or_init(|| {
             Box::new(move |dir, name, records| {
-                let own =
-                    weak.upgrade().ok_or_else(|| Failure::new(Code::Unavailable, "the server is stopping"));
+                let own = weak
+                    .upgrade()
+                    .ok_or_else(|| Failure::new(FailureCode::Unavailable, "the server is stopping"));
                 Box::pin(async move { saving::save_manual(&own?.cluster, (&dir, &name), records).await })
             })
         });
     }
 
     /// Saves the pushed images as the schedule says, and restores those that no node has. `server_dir` has the store.
-    pub fn keep_backups(self: Arc<Self>, backups: Backups, server_dir: PathBuf) -> BoxFuture<'static, ()> {
+    pub fn keep_backups(
+        self: Arc<Self>,
+        backups: BackupRunner,
+        server_dir: PathBuf,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             tokio::join!(
                 saving::follow(&self.cluster, &backups),
-                returning::follow(&self.cluster, &server_dir)
+                restore::follow(&self.cluster, &server_dir)
             );
         })
     }
 
-    async fn route(&self, call: &Call, body: Body) -> Result<Response<Body>, Refusal> {
+    async fn route(&self, call: &ImageCall, body: Body) -> Result<Response<Body>, EndpointError> {
         let cluster = &self.cluster;
         Ok(match (call.0.method.as_str(), call.0.endpoint.as_str()) {
             ("GET", "") => {
@@ -103,8 +108,8 @@ impl Distribution {
                 let size = call
                     .text("size")
                     .parse()
-                    .map_err(|_| Refusal::invalid("the parameter size needs a number of bytes"))?;
-                push.upload(call.text("node"), &Blob { digest: call.digest()?.to_owned(), size }, body)
+                    .map_err(|_| EndpointError::invalid("the parameter size needs a number of bytes"))?;
+                push.upload(call.text("node"), &ImageBlob { digest: call.digest()?.to_owned(), size }, body)
                     .await?;
                 json(&json!({}))
             }
@@ -114,19 +119,22 @@ impl Distribution {
             }
             ("GET", "lookup") => json(&pull::lookup(cluster, call.claim()?).await?),
             ("POST", "resolve") => {
-                let offer = Pull::new(cluster, call.claim()?).await?.resolve(&self.resolver).await;
+                let offer = AuthorizedPull::new(cluster, call.claim()?).await?.resolve(&self.resolver).await;
                 json(&offer)
             }
             ("POST", "announce") => {
-                Pull::new(cluster, call.claim()?).await?.announce(call.digest()?).await?;
+                AuthorizedPull::new(cluster, call.claim()?).await?.announce(call.digest()?).await?;
                 json(&json!({}))
             }
             ("GET", "blob") => {
-                Pull::new(cluster, call.claim()?).await?.blob(call.text("node"), call.digest()?).await?
+                AuthorizedPull::new(cluster, call.claim()?)
+                    .await?
+                    .blob(call.text("node"), call.digest()?)
+                    .await?
             }
             ("GET", "kept") => json(&pull::kept(cluster, call.claim()?.node).await?),
             _ => {
-                return Err(Refusal::new(
+                return Err(EndpointError::new(
                     StatusCode::NOT_FOUND,
                     "the server has no such method or path for images",
                 ));
@@ -135,45 +143,50 @@ impl Distribution {
     }
 }
 
-impl ImageEndpoints for Distribution {
+impl ImageEndpoints for ImageDistribution {
     fn serve(self: Arc<Self>, request: ImageRequest, body: Body) -> BoxFuture<'static, Response<Body>> {
         Box::pin(async move {
-            self.route(&Call(request), body).await.unwrap_or_else(|refusal| refusal.response())
+            self.route(&ImageCall(request), body).await.unwrap_or_else(|refusal| refusal.response())
         })
     }
 }
 
-impl Call {
-    async fn push<'a>(&self, cluster: &'a Cluster) -> Result<Push<'a>, Refusal> {
+impl ImageCall {
+    async fn push<'a>(&self, cluster: &'a ClusterAccess) -> Result<AuthorizedPush<'a>, EndpointError> {
         let (namespace, name) = self.authorized("create").await?;
-        Push::new(cluster, namespace, name).await
+        AuthorizedPush::new(cluster, namespace, name).await
     }
 
     /// The namespace and the image of a change that the user may make.
-    async fn authorized(&self, verb: &str) -> Result<(&str, ImageName), Refusal> {
+    async fn authorized(&self, verb: &str) -> Result<(&str, ImageName), EndpointError> {
         let namespace = self.text("namespace");
         if namespace.is_empty() != (self.text("allNamespaces") == "true") {
-            return Err(Refusal::invalid("the request needs either namespace=NAME or allNamespaces=true"));
+            return Err(EndpointError::invalid(
+                "the request needs either namespace=NAME or allNamespaces=true",
+            ));
         }
         if !self.text("dryRun").is_empty() {
-            return Err(Refusal::invalid("requests for images have no dry run"));
+            return Err(EndpointError::invalid("requests for images have no dry run"));
         }
         let name = records::pushed_name(self.text("name"))?;
         self.authorize(verb, namespace, &name.repository).await?;
         Ok((namespace, name))
     }
 
-    async fn authorize(&self, verb: &str, namespace: &str, repository: &str) -> Result<(), Refusal> {
+    async fn authorize(&self, verb: &str, namespace: &str, repository: &str) -> Result<(), EndpointError> {
         let attributes =
-            Attributes::resource(verb, GROUP, "images").in_namespace(namespace).named(repository);
-        (self.0.authorize)(attributes).await.map_err(|message| Refusal::new(StatusCode::FORBIDDEN, message))
+            RequestAttributes::resource(verb, GROUP, "images").in_namespace(namespace).named(repository);
+        (self.0.authorize)(attributes)
+            .await
+            .map_err(|message| EndpointError::new(StatusCode::FORBIDDEN, message))
     }
 
     /// No role permits the requests of nodes.
-    fn claim(&self) -> Result<Claim<'_>, Refusal> {
+    fn claim(&self) -> Result<RequestedImage<'_>, EndpointError> {
         let node = access::node::identity(&self.0.user).filter(|node| !node.is_empty());
-        let node = node.ok_or_else(|| Refusal::new(StatusCode::FORBIDDEN, "only nodes use this endpoint"))?;
-        Ok(Claim {
+        let node =
+            node.ok_or_else(|| EndpointError::new(StatusCode::FORBIDDEN, "only nodes use this endpoint"))?;
+        Ok(RequestedImage {
             node,
             namespace: self.text("namespace"),
             pod: self.text("pod"),
@@ -181,9 +194,12 @@ impl Call {
         })
     }
 
-    fn digest(&self) -> Result<&str, Refusal> {
-        let invalid =
-            || Refusal::invalid("the parameter digest needs sha256: and 64 hexadecimal digits in lower case");
+    fn digest(&self) -> Result<&str, EndpointError> {
+        let invalid = || {
+            EndpointError::invalid(
+                "the parameter digest needs sha256: and 64 hexadecimal digits in lower case",
+            )
+        };
         Some(self.text("digest")).filter(|text| is_digest(text)).ok_or_else(invalid)
     }
 
@@ -192,10 +208,10 @@ impl Call {
     }
 }
 
-async fn blobs(body: Body) -> Result<Vec<Blob>, Refusal> {
+async fn blobs(body: Body) -> Result<Vec<ImageBlob>, EndpointError> {
     let invalid =
-        |why: &dyn std::fmt::Display| Refusal::invalid(format!("cannot read the list of blobs: {why}"));
+        |why: &dyn std::fmt::Display| EndpointError::invalid(format!("cannot read the list of blobs: {why}"));
     let bytes = tokio::time::timeout(LIST_TIME_MAX, axum::body::to_bytes(body, LIST_BYTES_MAX)).await;
     let bytes = bytes.map_err(|error| invalid(&error))?.map_err(|error| invalid(&error))?;
-    Ok(serde_json::from_slice::<Begin>(&bytes).map_err(|error| invalid(&error))?.blobs)
+    Ok(serde_json::from_slice::<PushRequest>(&bytes).map_err(|error| invalid(&error))?.blobs)
 }

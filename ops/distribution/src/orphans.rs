@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use api_objects::images::Record;
+use api_objects::images::PushedImageRecord;
 use jiff::Timestamp;
 
 /// Number of records of deleted namespaces. They do not count against the limit of pushed images, and the oldest go first.
@@ -18,7 +18,7 @@ const LED_MIN: Duration = Duration::from_hours(1);
 
 /// The next change of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum OrphanAction {
     /// The namespace of the image is gone.
     Mark,
     /// A restore has brought its namespace back with the same uid.
@@ -35,19 +35,24 @@ pub(crate) fn trusted(blob_age: Duration, led: Duration) -> Duration {
 }
 
 /// Lets the nodes remove the images that a restore has replaced long enough ago. Returns whether there were any.
-pub(crate) fn release_replaced(record: &mut Record, blob_age: Duration, now: Timestamp) -> bool {
+pub(crate) fn release_replaced(record: &mut PushedImageRecord, blob_age: Duration, now: Timestamp) -> bool {
     let is_old = |since| Duration::try_from(now.duration_since(since)).is_ok_and(|age| age >= blob_age);
     record.replaced.extract_if(.., |one| is_old(one.since)).count() > 0
 }
 
 /// `blob_age` is the time for which the nodes keep the blobs.
-pub(crate) fn fate(record: &Record, is_orphan: bool, blob_age: Duration, now: Timestamp) -> Option<Fate> {
-    let Some(since) = record.orphaned else { return is_orphan.then_some(Fate::Mark) };
+pub(crate) fn fate(
+    record: &PushedImageRecord,
+    is_orphan: bool,
+    blob_age: Duration,
+    now: Timestamp,
+) -> Option<OrphanAction> {
+    let Some(since) = record.orphaned else { return is_orphan.then_some(OrphanAction::Mark) };
     let age = Duration::try_from(now.duration_since(since)).unwrap_or_default();
     match record.image.nodes.is_empty() {
-        _ if !is_orphan => Some(Fate::Unmark),
-        false => (age >= blob_age).then_some(Fate::Release),
-        true => (age >= RECORD_AGE && blob_age < Duration::MAX).then_some(Fate::Delete),
+        _ if !is_orphan => Some(OrphanAction::Unmark),
+        false => (age >= blob_age).then_some(OrphanAction::Release),
+        true => (age >= RECORD_AGE && blob_age < Duration::MAX).then_some(OrphanAction::Delete),
     }
 }
 
@@ -62,7 +67,8 @@ mod tests {
             [trusted(day, minute), trusted(day, hour), trusted(minute, minute)],
             [Duration::MAX, day, minute]
         );
-        let mut record = Record { replaced: vec![Default::default()], ..Record::default() };
+        let mut record =
+            PushedImageRecord { replaced: vec![Default::default()], ..PushedImageRecord::default() };
         let next_day = Timestamp::UNIX_EPOCH + day;
         assert!(
             !release_replaced(&mut record, Duration::MAX, next_day)
@@ -75,15 +81,15 @@ mod tests {
         let hour = |hour: i64| Timestamp::constant(hour * 3600, 0);
         for (is_orphan, marked, nodes, now, expected) in [
             (false, None, 2, 9999, None),
-            (true, None, 2, 9999, Some(Fate::Mark)),
+            (true, None, 2, 9999, Some(OrphanAction::Mark)),
             (true, Some(1), 2, 0, None),
             (true, Some(1), 2, 24, None),
-            (true, Some(1), 2, 25, Some(Fate::Release)),
+            (true, Some(1), 2, 25, Some(OrphanAction::Release)),
             (true, Some(1), 0, 672, None),
-            (true, Some(1), 0, 673, Some(Fate::Delete)),
-            (false, Some(1), 2, 9999, Some(Fate::Unmark)),
+            (true, Some(1), 0, 673, Some(OrphanAction::Delete)),
+            (false, Some(1), 2, 9999, Some(OrphanAction::Unmark)),
         ] {
-            let mut record = Record { orphaned: marked.map(hour), ..Record::default() };
+            let mut record = PushedImageRecord { orphaned: marked.map(hour), ..PushedImageRecord::default() };
             record.image.nodes = vec![String::new(); nodes];
             assert_eq!(
                 fate(&record, is_orphan, Duration::from_hours(24), hour(now)),

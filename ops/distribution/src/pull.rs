@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use api_objects::images::{Lookup, Offer, Record, is_digest};
+use api_objects::images::{ImageLookup, ImageOffer, PushedImageRecord, is_digest};
 use api_objects::tree::{list_at, str_at};
 use axum::body::Body;
 use http::{Response, StatusCode};
@@ -13,12 +13,12 @@ use json_tree::Value;
 use nodeagent::{ImageName, PullLogin};
 use raft_store::Feature;
 
-use crate::agents::Agent;
-use crate::answers::Answers;
-use crate::cluster::{Cluster, StoredObjects, hash};
-use crate::records::{self, Scope, Stored, is_path, is_tag};
-use crate::refusal::Refusal;
-use crate::registry::Resolver;
+use crate::agents::NodeImageClient;
+use crate::answers::RepositoryRecord;
+use crate::cluster::{ClusterAccess, RevisionObjects, hash};
+use crate::records::{self, ImageScope, StoredImageRecord, is_path, is_tag};
+use crate::refusal::EndpointError;
+use crate::registry::DigestResolver;
 
 /// A node creates these pods itself, in any namespace.
 const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -27,7 +27,7 @@ const LOGINS_MAX: usize = 8;
 
 /// An image of a pod, as a node names it.
 #[derive(Clone, Copy)]
-pub(crate) struct Claim<'a> {
+pub(crate) struct RequestedImage<'a> {
     pub(crate) node: &'a str,
     pub(crate) namespace: &'a str,
     pub(crate) pod: &'a str,
@@ -35,51 +35,58 @@ pub(crate) struct Claim<'a> {
 }
 
 /// A claim that is true.
-pub(crate) struct Pull<'a> {
-    cluster: &'a Cluster,
-    state: StoredObjects,
-    claim: Claim<'a>,
+pub(crate) struct AuthorizedPull<'a> {
+    cluster: &'a ClusterAccess,
+    state: RevisionObjects,
+    claim: RequestedImage<'a>,
     pod: Value,
     name: ImageName,
 }
 
 /// Says whether the image of a pod was pushed.
-pub(crate) async fn lookup(cluster: &Cluster, claim: Claim<'_>) -> Result<Lookup, Refusal> {
+pub(crate) async fn lookup(
+    cluster: &ClusterAccess,
+    claim: RequestedImage<'_>,
+) -> Result<ImageLookup, EndpointError> {
     let state = cluster.recent().await;
     let (has_pushed, is_sharing) = (records::entries(&state).next().is_some(), is_sharing(cluster, &state));
     if !has_pushed {
-        return Ok(Lookup { pushed: None, has_pushed, is_sharing });
+        return Ok(ImageLookup { pushed: None, has_pushed, is_sharing });
     }
-    let pull = Pull::at(cluster, state, claim)?;
-    let offer = |Stored { record, .. }| Offer {
+    let pull = AuthorizedPull::at(cluster, state, claim)?;
+    let offer = |StoredImageRecord { record, .. }| ImageOffer {
         digest: record.image.digest,
         nodes: pull.ordered(&record.image.nodes),
         credential: None,
         blobs: Some(record.blobs.into_iter().map(|blob| blob.digest).collect()),
     };
-    Ok(Lookup { pushed: pull.pushed().map(offer), has_pushed, is_sharing })
+    Ok(ImageLookup { pushed: pull.pushed().map(offer), has_pushed, is_sharing })
 }
 
 /// The digests of the pushed images that a node has to keep.
-pub(crate) async fn kept(cluster: &Cluster, node: &str) -> Result<BTreeSet<String>, Refusal> {
+pub(crate) async fn kept(cluster: &ClusterAccess, node: &str) -> Result<BTreeSet<String>, EndpointError> {
     let state = cluster.current().await?;
     let mut digests = BTreeSet::new();
     for entry in records::entries(&state) {
-        let unreadable = || Refusal::unavailable(format!("cannot read the record {}", entry.object.key.name));
-        let record = Stored::of(&state, entry).ok_or_else(unreadable)?.record;
+        let unreadable =
+            || EndpointError::unavailable(format!("cannot read the record {}", entry.object.key.name));
+        let record = StoredImageRecord::of(&state, entry).ok_or_else(unreadable)?.record;
         let own = record.kept().filter(|(_, nodes)| nodes.iter().any(|keeper| keeper == node));
         digests.extend(own.map(|(digest, _)| digest.to_owned()));
     }
     Ok(digests)
 }
 
-impl<'a> Pull<'a> {
-    pub(crate) async fn new(cluster: &'a Cluster, claim: Claim<'a>) -> Result<Self, Refusal> {
+impl<'a> AuthorizedPull<'a> {
+    pub(crate) async fn new(
+        cluster: &'a ClusterAccess,
+        claim: RequestedImage<'a>,
+    ) -> Result<Self, EndpointError> {
         Self::at(cluster, cluster.recent().await, claim)
     }
 
     /// Asks the registry what the name means. While it is away, its last answer counts.
-    pub(crate) async fn resolve(&self, resolver: &Resolver) -> Option<Offer> {
+    pub(crate) async fn resolve(&self, resolver: &DigestResolver) -> Option<ImageOffer> {
         let ImageName { repository, version } = &self.name;
         let is_valid = repository.split_once('/').is_some_and(|(_, path)| is_path(path))
             && repository.len() <= 255
@@ -88,7 +95,7 @@ impl<'a> Pull<'a> {
             return None;
         }
         let logins = self.logins();
-        let known = Answers::read(&self.state, repository).0.digests();
+        let known = RepositoryRecord::read(&self.state, repository).0.digests();
         let (answer, new) = resolver.resolve(&self.name, &logins, &known).await;
         // A node would find the blobs of that image in its own content store.
         if !new.is_empty()
@@ -97,16 +104,16 @@ impl<'a> Pull<'a> {
             tracing::info!(image = %self.name, "not sharing an image that was pushed to another namespace");
             return None;
         }
-        let learn = |answers: &mut Answers| answers.learn(version, &logins, &answer);
-        let answers = Answers::change(self.cluster, (repository, self.claim.namespace), learn).await;
+        let learn = |answers: &mut RepositoryRecord| answers.learn(version, &logins, &answer);
+        let answers = RepositoryRecord::change(self.cluster, (repository, self.claim.namespace), learn).await;
         let offer = answers.offer(version, &logins)?;
-        Some(Offer { nodes: self.ordered(&offer.nodes), ..offer })
+        Some(ImageOffer { nodes: self.ordered(&offer.nodes), ..offer })
     }
 
     /// Notes that the node has the image that it was offered.
-    pub(crate) async fn announce(&self, digest: &str) -> Result<(), Refusal> {
+    pub(crate) async fn announce(&self, digest: &str) -> Result<(), EndpointError> {
         self.shared().filter(|offer| offer.digest == digest).ok_or_else(|| self.not_offered(digest))?;
-        Answers::change(self.cluster, (&self.name.repository, self.claim.namespace), |answers| {
+        RepositoryRecord::change(self.cluster, (&self.name.repository, self.claim.namespace), |answers| {
             answers.announce(digest, self.claim.node)
         })
         .await;
@@ -114,9 +121,11 @@ impl<'a> Pull<'a> {
     }
 
     /// Passes on a blob of the image from another node.
-    pub(crate) async fn blob(&self, node: &str, digest: &str) -> Result<Response<Body>, Refusal> {
+    pub(crate) async fn blob(&self, node: &str, digest: &str) -> Result<Response<Body>, EndpointError> {
         let (nodes, image) = match self.pushed() {
-            Some(Stored { record, .. }) if record.blobs.iter().any(|blob| blob.digest == digest) => {
+            Some(StoredImageRecord { record, .. })
+                if record.blobs.iter().any(|blob| blob.digest == digest) =>
+            {
                 (record.image.nodes, None)
             }
             Some(_) => (Vec::new(), None),
@@ -126,14 +135,18 @@ impl<'a> Pull<'a> {
         if !nodes.iter().any(|offered| offered == node) {
             return Err(self.not_offered(digest));
         }
-        Agent { api: &self.cluster.api, node }.open(digest, image.as_deref()).await
+        NodeImageClient { api: &self.cluster.api, node }.open(digest, image.as_deref()).await
     }
 
-    fn at(cluster: &'a Cluster, state: StoredObjects, claim: Claim<'a>) -> Result<Self, Refusal> {
-        let Claim { node, namespace, pod, image } = claim;
+    fn at(
+        cluster: &'a ClusterAccess,
+        state: RevisionObjects,
+        claim: RequestedImage<'a>,
+    ) -> Result<Self, EndpointError> {
+        let RequestedImage { node, namespace, pod, image } = claim;
         // A node takes 400, 403 and 404 for the responses of a server that has no such endpoint.
         let refusal = || {
-            Refusal::new(
+            EndpointError::new(
                 StatusCode::CONFLICT,
                 format!("the node {node} has no pod {namespace}/{pod} with the image {image}"),
             )
@@ -144,13 +157,14 @@ impl<'a> Pull<'a> {
     }
 
     /// An image of the namespace hides one for all namespaces.
-    fn pushed(&self) -> Option<Stored> {
-        let scopes = Scope::of(&self.state, self.claim.namespace).into_iter().chain([Scope::default()]);
+    fn pushed(&self) -> Option<StoredImageRecord> {
+        let scopes =
+            ImageScope::of(&self.state, self.claim.namespace).into_iter().chain([ImageScope::default()]);
         scopes.into_iter().find_map(|scope| scope.find(&self.state, &self.name))
     }
 
-    fn shared(&self) -> Option<Offer> {
-        let (answers, _) = Answers::read(&self.state, &self.name.repository);
+    fn shared(&self) -> Option<ImageOffer> {
+        let (answers, _) = RepositoryRecord::read(&self.state, &self.name.repository);
         answers.offer(&self.name.version, &self.logins()).filter(|_| is_sharing(self.cluster, &self.state))
     }
 
@@ -170,20 +184,27 @@ impl<'a> Pull<'a> {
         nodes
     }
 
-    fn not_offered(&self, digest: &str) -> Refusal {
-        Refusal::new(StatusCode::FORBIDDEN, format!("{digest} was not offered for the image {}", self.name))
+    fn not_offered(&self, digest: &str) -> EndpointError {
+        EndpointError::new(
+            StatusCode::FORBIDDEN,
+            format!("{digest} was not offered for the image {}", self.name),
+        )
     }
 }
 
-fn is_sharing(cluster: &Cluster, state: &StoredObjects) -> bool {
+fn is_sharing(cluster: &ClusterAccess, state: &RevisionObjects) -> bool {
     state.is_sharing() && cluster.store.has(Feature::Images)
 }
 
 /// Whether one of these manifests was pushed, and only to other namespaces.
-fn is_foreign(records: impl Iterator<Item = Record>, namespace: &str, manifests: &[String]) -> bool {
+fn is_foreign(
+    records: impl Iterator<Item = PushedImageRecord>,
+    namespace: &str,
+    manifests: &[String],
+) -> bool {
     let (manifests, mut own, mut foreign) =
         (BTreeSet::from_iter(manifests), BTreeSet::new(), BTreeSet::new());
-    for Record { image, blobs, orphaned, replaced, .. } in records {
+    for PushedImageRecord { image, blobs, orphaned, replaced, .. } in records {
         let found = match orphaned {
             Some(_) if image.nodes.is_empty() => continue,
             None if image.namespace.is_empty() || image.namespace == namespace => &mut own,
@@ -209,16 +230,16 @@ fn runs(pod: &Value, node: &str, image: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use api_objects::images::{Blob, Image};
+    use api_objects::images::{ImageBlob, PushedImage};
 
     use super::*;
 
     #[test]
     fn a_registry_cannot_name_the_pushed_image_of_another_namespace() {
-        let record = |(namespace, digest): (&str, &str)| Record {
-            image: Image { namespace: namespace.to_owned(), ..Image::default() },
-            blobs: vec![Blob { digest: digest.to_owned(), size: 1 }],
-            ..Record::default()
+        let record = |(namespace, digest): (&str, &str)| PushedImageRecord {
+            image: PushedImage { namespace: namespace.to_owned(), ..PushedImage::default() },
+            blobs: vec![ImageBlob { digest: digest.to_owned(), size: 1 }],
+            ..PushedImageRecord::default()
         };
         let records = [("a", "x"), ("b", "y"), ("b", "z"), ("", "z")];
         for (manifests, expected) in [("x", false), ("y", true), ("z", false), ("new", false), ("x y", true)]

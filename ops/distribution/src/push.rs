@@ -5,18 +5,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_objects::images::manifest::{self, Config, Descriptor, Manifest};
-use api_objects::images::{BLOBS_MAX, Blob, Image, LABEL, List, ORPHANED, Record, SIZE, Upload, is_digest};
+use api_objects::images::manifest::{self, ImageConfig, ImageManifest, OciDescriptor};
+use api_objects::images::{
+    BLOBS_MAX, ImageBlob, LABEL, ORPHANED, PushResponse, PushedImage, PushedImageList, PushedImageRecord,
+    SIZE, is_digest,
+};
 use axum::body::{Body, Bytes};
 use http::StatusCode;
 use nodeagent::ImageName;
 use raft_store::Feature;
 
-use crate::agents::Agent;
-use crate::cluster::{Cluster, StoredObjects};
-use crate::copies::{self, CANDIDATES_MAX};
-use crate::records::{self, Scope, Stored};
-use crate::refusal::Refusal;
+use crate::agents::NodeImageClient;
+use crate::cluster::{ClusterAccess, RevisionObjects};
+use crate::records::{self, ImageScope, StoredImageRecord};
+use crate::refusal::EndpointError;
+use crate::replicas::{self, CANDIDATES_MAX};
 
 /// Number of images of a namespace, and of the cluster. The record of a usual image has 2 KB.
 const IMAGES_MAX: usize = 200;
@@ -24,36 +27,40 @@ const ALL_IMAGES_MAX: usize = 2000;
 /// Number of attempts to write a record that others change.
 const WRITES_MAX: usize = 5;
 
-/// A request of a user who may push under this name. It holds no [`StoredObjects`], which would keep old objects in memory during a transfer.
-pub(crate) struct Push<'a> {
-    cluster: &'a Cluster,
-    scope: Scope,
+/// A request of a user who may push under this name. It holds no [`RevisionObjects`], which would keep old objects in memory during a transfer.
+pub(crate) struct AuthorizedPush<'a> {
+    cluster: &'a ClusterAccess,
+    scope: ImageScope,
     name: ImageName,
 }
 
 /// The blobs that an image may have, each with the Ready nodes that have it.
-type Sources = BTreeMap<Blob, Vec<String>>;
+type BlobSources = BTreeMap<ImageBlob, Vec<String>>;
 
 /// Collects the blobs and platforms of an image.
-struct Walk<'a> {
-    cluster: &'a Cluster,
-    sources: &'a Sources,
-    blobs: BTreeSet<Blob>,
+struct ManifestWalk<'a> {
+    cluster: &'a ClusterAccess,
+    sources: &'a BlobSources,
+    blobs: BTreeSet<ImageBlob>,
     platforms: BTreeSet<String>,
 }
 
-impl<'a> Push<'a> {
-    pub(crate) async fn new(cluster: &'a Cluster, namespace: &str, name: ImageName) -> Result<Self, Refusal> {
+impl<'a> AuthorizedPush<'a> {
+    pub(crate) async fn new(
+        cluster: &'a ClusterAccess,
+        namespace: &str,
+        name: ImageName,
+    ) -> Result<Self, EndpointError> {
         let state = cluster.current().await?;
         if !cluster.store.has(Feature::Images) {
             let why = "servers of the previous version would not know pushed images; first run `kontiki upgrade commit`, which \
                 keeps them out of the cluster";
-            return Err(Refusal::new(StatusCode::CONFLICT, why));
+            return Err(EndpointError::new(StatusCode::CONFLICT, why));
         }
-        let scope = Scope::of(&state, namespace)?;
+        let scope = ImageScope::of(&state, namespace)?;
         let object = state.object("namespaces", "", namespace).unwrap_or_default();
         if !object["metadata"]["deletionTimestamp"].is_null() {
-            return Err(Refusal::new(
+            return Err(EndpointError::new(
                 StatusCode::CONFLICT,
                 format!("the namespace {namespace} is being deleted"),
             ));
@@ -62,9 +69,9 @@ impl<'a> Push<'a> {
     }
 
     /// Chooses the node for the uploads, and says which blobs are needed.
-    pub(crate) async fn begin(&self, blobs: Vec<Blob>) -> Result<Upload, Refusal> {
+    pub(crate) async fn begin(&self, blobs: Vec<ImageBlob>) -> Result<PushResponse, EndpointError> {
         if blobs.len() > BLOBS_MAX || !blobs.iter().all(|blob| is_digest(&blob.digest)) {
-            return Err(Refusal::invalid(format!(
+            return Err(EndpointError::invalid(format!(
                 "an image has at most {BLOBS_MAX} blobs, each with a digest of SHA-256"
             )));
         }
@@ -76,10 +83,10 @@ impl<'a> Push<'a> {
                 let sources = self.sources(&node).await?;
                 let missing = Vec::from_iter(blobs.iter().filter(|blob| !is_available(&sources, blob)));
                 self.agent(&node).check_room(total(missing.iter().copied())).await?;
-                Ok::<_, Refusal>(Vec::from_iter(missing.into_iter().map(|blob| blob.digest.clone())))
+                Ok::<_, EndpointError>(Vec::from_iter(missing.into_iter().map(|blob| blob.digest.clone())))
             };
             match planning.await {
-                Ok(missing) => return Ok(Upload { name: self.name.to_string(), node, missing }),
+                Ok(missing) => return Ok(PushResponse { name: self.name.to_string(), node, missing }),
                 Err(refusal) => refusals.push(refusal),
             }
         }
@@ -88,10 +95,10 @@ impl<'a> Push<'a> {
             Some(_) => Vec::from_iter(refusals.iter().take(3).map(ToString::to_string)).join("; "),
         };
         let status = refusals.first().map_or(StatusCode::SERVICE_UNAVAILABLE, |refusal| refusal.status);
-        Err(Refusal::new(status, format!("no node can take the image: {why}; see `kontiki status`")))
+        Err(EndpointError::new(status, format!("no node can take the image: {why}; see `kontiki status`")))
     }
 
-    pub(crate) async fn upload(&self, node: &str, blob: &Blob, body: Body) -> Result<(), Refusal> {
+    pub(crate) async fn upload(&self, node: &str, blob: &ImageBlob, body: Body) -> Result<(), EndpointError> {
         self.check_node(node)?;
         let bytes_max = self.cluster.state().bytes_max();
         self.check_size(blob.size, bytes_max)?;
@@ -99,21 +106,26 @@ impl<'a> Push<'a> {
     }
 
     /// Gives the name its meaning once the node has all blobs, and makes the second replica.
-    pub(crate) async fn commit(&self, node: &str, digest: &str, user: &str) -> Result<Image, Refusal> {
+    pub(crate) async fn commit(
+        &self,
+        node: &str,
+        digest: &str,
+        user: &str,
+    ) -> Result<PushedImage, EndpointError> {
         self.check_node(node)?;
         let sources = self.sources(node).await?;
-        let mut walk = Walk {
+        let mut walk = ManifestWalk {
             cluster: self.cluster,
             sources: &sources,
             blobs: BTreeSet::new(),
             platforms: BTreeSet::new(),
         };
         walk.root(digest).await?;
-        let Walk { blobs: distinct, platforms, .. } = walk;
+        let ManifestWalk { blobs: distinct, platforms, .. } = walk;
         self.check_limits(&self.cluster.state(), &distinct)?;
         let blobs = Vec::from_iter(distinct.iter().cloned());
-        copies::copy(self.agent(node), (digest, &blobs), |blob| sources[blob].clone()).await?;
-        let image = Image {
+        replicas::copy(self.agent(node), (digest, &blobs), |blob| sources[blob].clone()).await?;
+        let image = PushedImage {
             namespace: self.scope.namespace.clone(),
             name: self.name.to_string(),
             digest: digest.to_owned(),
@@ -123,7 +135,12 @@ impl<'a> Push<'a> {
             pushed_by: user.chars().take(256).collect(),
             nodes: vec![node.to_owned()],
         };
-        let record = Record { image, namespace_uid: self.scope.uid.clone(), blobs, ..Record::default() };
+        let record = PushedImageRecord {
+            image,
+            namespace_uid: self.scope.uid.clone(),
+            blobs,
+            ..PushedImageRecord::default()
+        };
         self.write(&record, &distinct).await?;
         if let Err(error) = self.agent(node).end_uploads(&self.scope.uploader(), &record.blobs).await {
             tracing::debug!(%error, "failed to end the uploads of an image, which will expire");
@@ -131,12 +148,16 @@ impl<'a> Push<'a> {
         Ok(self.complete(record.image).await)
     }
 
-    async fn write(&self, record: &Record, blobs: &BTreeSet<Blob>) -> Result<(), Refusal> {
+    async fn write(
+        &self,
+        record: &PushedImageRecord,
+        blobs: &BTreeSet<ImageBlob>,
+    ) -> Result<(), EndpointError> {
         let (key, mut attempts) = (self.scope.key(&self.name), 1..WRITES_MAX);
         loop {
             let state = self.cluster.current().await?;
             self.check_limits(&state, blobs)?;
-            let (old, mut record) = (Stored::read(&state, &key), record.clone());
+            let (old, mut record) = (StoredImageRecord::read(&state, &key), record.clone());
             let revision = old.as_ref().and_then(|old| old.revision);
             if let Some(old) = old.as_ref().filter(|old| old.record.belongs_to(&self.scope.uid)) {
                 record.namespace_uid.clone_from(&old.record.namespace_uid);
@@ -151,7 +172,7 @@ impl<'a> Push<'a> {
                 let others = Vec::from_iter(others.take(api_objects::images::COPIES));
                 record.image.nodes.extend(others);
             }
-            let stored = Stored { key: key.clone(), revision, record };
+            let stored = StoredImageRecord { key: key.clone(), revision, record };
             match stored.write(self.cluster).await {
                 Err(refusal) if refusal.status == StatusCode::CONFLICT && attempts.next().is_some() => {}
                 written => return written,
@@ -160,13 +181,13 @@ impl<'a> Push<'a> {
     }
 
     /// Makes the second replica. If that fails, the push has still succeeded, and the leader tries again.
-    async fn complete(&self, mut image: Image) -> Image {
-        let read = |state: &StoredObjects| {
+    async fn complete(&self, mut image: PushedImage) -> PushedImage {
+        let read = |state: &RevisionObjects| {
             self.scope.find(state, &self.name).filter(|stored| stored.record.image.digest == image.digest)
         };
         let stored = read(&self.cluster.recent().await);
         if let Some(stored) = stored
-            && let Err(error) = copies::repair(self.cluster, stored).await
+            && let Err(error) = replicas::repair(self.cluster, stored).await
         {
             tracing::warn!(image = image.name, %error, "failed to record the second replica of a pushed image");
         }
@@ -177,15 +198,16 @@ impl<'a> Push<'a> {
         image
     }
 
-    async fn sources(&self, node: &str) -> Result<Sources, Refusal> {
+    async fn sources(&self, node: &str) -> Result<BlobSources, EndpointError> {
         let uploads = self.agent(node).uploads(&self.scope.uploader()).await?;
-        let mut sources = Sources::from_iter(uploads.into_iter().map(|blob| (blob, vec![node.to_owned()])));
+        let mut sources =
+            BlobSources::from_iter(uploads.into_iter().map(|blob| (blob, vec![node.to_owned()])));
         // Another push ends its uploads after it has written its record, so the records are read last.
         let state = self.cluster.current().await?;
         let of_all =
-            if self.scope.namespace.is_empty() { Vec::new() } else { Scope::default().images(&state) };
+            if self.scope.namespace.is_empty() { Vec::new() } else { ImageScope::default().images(&state) };
         let mut is_ready = BTreeMap::new();
-        for Stored { record, .. } in self.scope.images(&state).into_iter().chain(of_all) {
+        for StoredImageRecord { record, .. } in self.scope.images(&state).into_iter().chain(of_all) {
             let mut nodes = record.image.nodes;
             nodes.retain(|node| *is_ready.entry(node.clone()).or_insert_with(|| state.is_ready(node)));
             for blob in record.blobs {
@@ -198,18 +220,24 @@ impl<'a> Push<'a> {
     }
 
     /// The uploads of a namespace are limited on each node, so it must not use every node of a large cluster.
-    fn check_node(&self, node: &str) -> Result<(), Refusal> {
+    fn check_node(&self, node: &str) -> Result<(), EndpointError> {
         if self.candidates().iter().any(|candidate| candidate == node) {
             return Ok(());
         }
-        Err(Refusal::unavailable(format!("the node {node:?} cannot take the image; begin the push again")))
+        Err(EndpointError::unavailable(format!(
+            "the node {node:?} cannot take the image; begin the push again"
+        )))
     }
 
     fn candidates(&self) -> Vec<String> {
         self.cluster.state().candidates(&self.scope.namespace, CANDIDATES_MAX)
     }
 
-    fn check_limits(&self, state: &StoredObjects, blobs: &BTreeSet<Blob>) -> Result<(), Refusal> {
+    fn check_limits(
+        &self,
+        state: &RevisionObjects,
+        blobs: &BTreeSet<ImageBlob>,
+    ) -> Result<(), EndpointError> {
         let (key, mut others) = (self.scope.key(&self.name), self.scope.images(state));
         others.retain(|other| other.key != key);
         let counted = records::entries(state)
@@ -220,13 +248,13 @@ impl<'a> Push<'a> {
                 "a namespace can have {IMAGES_MAX} pushed images, and a cluster {ALL_IMAGES_MAX}; remove some with \
                  `kontiki image remove`"
             );
-            return Err(Refusal::new(StatusCode::INSUFFICIENT_STORAGE, why));
+            return Err(EndpointError::new(StatusCode::INSUFFICIENT_STORAGE, why));
         }
         let distinct = BTreeSet::from_iter(others.iter().flat_map(|other| &other.record.blobs).chain(blobs));
         self.check_size(total(distinct), state.bytes_max())
     }
 
-    fn check_size(&self, bytes: u64, bytes_max: u64) -> Result<(), Refusal> {
+    fn check_size(&self, bytes: u64, bytes_max: u64) -> Result<(), EndpointError> {
         if bytes <= bytes_max && bytes_max > 0 {
             return Ok(());
         }
@@ -236,16 +264,16 @@ impl<'a> Push<'a> {
              remove`, or raise the limit with `kontiki config set {}=SIZE`",
             SIZE.0
         );
-        Err(Refusal::new(StatusCode::INSUFFICIENT_STORAGE, why))
+        Err(EndpointError::new(StatusCode::INSUFFICIENT_STORAGE, why))
     }
 
-    fn agent<'b>(&'b self, node: &'b str) -> Agent<'b> {
-        Agent { api: &self.cluster.api, node }
+    fn agent<'b>(&'b self, node: &'b str) -> NodeImageClient<'b> {
+        NodeImageClient { api: &self.cluster.api, node }
     }
 }
 
-impl Walk<'_> {
-    async fn root(&mut self, digest: &str) -> Result<(), Refusal> {
+impl ManifestWalk<'_> {
+    async fn root(&mut self, digest: &str) -> Result<(), EndpointError> {
         let root = self.sources.keys().find(|blob| blob.digest == digest).cloned();
         let root = self.manifest(&root.ok_or_else(|| not_sent(digest))?).await?;
         if root.config.is_some() {
@@ -259,15 +287,19 @@ impl Walk<'_> {
             }
         }
         if self.platforms.is_empty() {
-            return Err(Refusal::invalid("the image has no variant for Linux whose blobs were sent"));
+            return Err(EndpointError::invalid("the image has no variant for Linux whose blobs were sent"));
         }
         Ok(())
     }
 
     /// Adds the blobs of a manifest, which has this entry in the index.
-    async fn image(&mut self, manifest: &Manifest, entry: Option<&Descriptor>) -> Result<(), Refusal> {
+    async fn image(
+        &mut self,
+        manifest: &ImageManifest,
+        entry: Option<&OciDescriptor>,
+    ) -> Result<(), EndpointError> {
         let Some(config) = &manifest.config else {
-            return Err(Refusal::invalid("an index cannot contain another index"));
+            return Err(EndpointError::invalid("an index cannot contain another index"));
         };
         for part in manifest.parts.iter().chain([config]) {
             self.add(&part.blob())?;
@@ -278,43 +310,43 @@ impl Walk<'_> {
         }
         let bytes = self.read(&config.blob()).await?;
         let parsed =
-            Config::parse(&bytes, manifest.parts.len()).map_err(|why| invalid(&config.digest, &why))?;
+            ImageConfig::parse(&bytes, manifest.parts.len()).map_err(|why| invalid(&config.digest, &why))?;
         self.platforms.extend(Some(parsed.platform.name()).filter(|_| parsed.platform.os == "linux"));
         Ok(())
     }
 
-    async fn manifest(&mut self, blob: &Blob) -> Result<Manifest, Refusal> {
+    async fn manifest(&mut self, blob: &ImageBlob) -> Result<ImageManifest, EndpointError> {
         self.add(blob)?;
-        Manifest::parse(&self.read(blob).await?).map_err(|why| invalid(&blob.digest, &why))
+        ImageManifest::parse(&self.read(blob).await?).map_err(|why| invalid(&blob.digest, &why))
     }
 
-    fn add(&mut self, blob: &Blob) -> Result<(), Refusal> {
+    fn add(&mut self, blob: &ImageBlob) -> Result<(), EndpointError> {
         if !self.sources.contains_key(blob) {
             return Err(not_sent(&format!("{} with {} bytes", blob.digest, blob.size)));
         }
         if !is_available(self.sources, blob) {
-            return Err(Refusal::unavailable(format!(
+            return Err(EndpointError::unavailable(format!(
                 "no Ready node has {}; push the image again",
                 blob.digest
             )));
         }
         self.blobs.insert(blob.clone());
         if self.blobs.len() > BLOBS_MAX {
-            return Err(Refusal::invalid(format!(
+            return Err(EndpointError::invalid(format!(
                 "the image has more than {BLOBS_MAX} blobs; push fewer platforms"
             )));
         }
         Ok(())
     }
 
-    async fn read(&self, blob: &Blob) -> Result<Bytes, Refusal> {
+    async fn read(&self, blob: &ImageBlob) -> Result<Bytes, EndpointError> {
         if blob.size > manifest::BYTES_MAX {
             let why = format!("a manifest or a configuration has at most {} MiB", manifest::BYTES_MAX >> 20);
             return Err(invalid(&blob.digest, &why));
         }
         let mut result = Err(not_sent(&blob.digest));
         for node in &self.sources[blob] {
-            result = Agent { api: &self.cluster.api, node }.read_small(&blob.digest).await;
+            result = NodeImageClient { api: &self.cluster.api, node }.read_small(&blob.digest).await;
             if result.is_ok() {
                 break;
             }
@@ -324,13 +356,13 @@ impl Walk<'_> {
 }
 
 /// The images of a namespace and those for all namespaces; without a namespace, every image.
-pub(crate) async fn list(cluster: &Cluster, namespace: &str) -> Result<List, Refusal> {
+pub(crate) async fn list(cluster: &ClusterAccess, namespace: &str) -> Result<PushedImageList, EndpointError> {
     let state = cluster.current().await?;
-    let records = match Scope::of(&state, namespace)? {
+    let records = match ImageScope::of(&state, namespace)? {
         scope if scope.namespace.is_empty() => {
             records::all(&state).filter(|stored| !stored.is_orphan(&state)).collect()
         }
-        scope => [scope.images(&state), Scope::default().images(&state)].concat(),
+        scope => [scope.images(&state), ImageScope::default().images(&state)].concat(),
     };
     let mut items = Vec::from_iter(records.into_iter().map(|stored| stored.record.image));
     let mut is_ready = BTreeMap::new();
@@ -338,21 +370,25 @@ pub(crate) async fn list(cluster: &Cluster, namespace: &str) -> Result<List, Ref
         image.nodes.retain(|node| *is_ready.entry(node.clone()).or_insert_with(|| state.is_ready(node)));
     }
     items.sort_by(|one, other| (&one.namespace, &one.name).cmp(&(&other.namespace, &other.name)));
-    Ok(List { items })
+    Ok(PushedImageList { items })
 }
 
-pub(crate) async fn remove(cluster: &Cluster, namespace: &str, name: &ImageName) -> Result<Image, Refusal> {
+pub(crate) async fn remove(
+    cluster: &ClusterAccess,
+    namespace: &str,
+    name: &ImageName,
+) -> Result<PushedImage, EndpointError> {
     let mut attempts = 1..WRITES_MAX;
     loop {
         let state = cluster.current().await?;
-        let Some(stored) = Scope::of(&state, namespace)?.find(&state, name) else {
+        let Some(stored) = ImageScope::of(&state, namespace)?.find(&state, name) else {
             let place = if namespace.is_empty() {
                 "for all namespaces".to_owned()
             } else {
                 format!("to the namespace {namespace}")
             };
             let why = format!("no image {name} was pushed {place}; see `kontiki image list`");
-            return Err(Refusal::new(StatusCode::NOT_FOUND, why));
+            return Err(EndpointError::new(StatusCode::NOT_FOUND, why));
         };
         match stored.delete(cluster).await {
             Err(refusal) if refusal.status == StatusCode::CONFLICT && attempts.next().is_some() => {}
@@ -361,18 +397,18 @@ pub(crate) async fn remove(cluster: &Cluster, namespace: &str, name: &ImageName)
     }
 }
 
-fn is_available(sources: &Sources, blob: &Blob) -> bool {
+fn is_available(sources: &BlobSources, blob: &ImageBlob) -> bool {
     sources.get(blob).is_some_and(|nodes| !nodes.is_empty())
 }
 
-fn total<'a>(blobs: impl IntoIterator<Item = &'a Blob>) -> u64 {
+fn total<'a>(blobs: impl IntoIterator<Item = &'a ImageBlob>) -> u64 {
     blobs.into_iter().fold(0, |sum, blob| sum.saturating_add(blob.size))
 }
 
-fn not_sent(blob: &str) -> Refusal {
-    Refusal::invalid(format!("the image needs the blob {blob}, which was not sent; push it again"))
+fn not_sent(blob: &str) -> EndpointError {
+    EndpointError::invalid(format!("the image needs the blob {blob}, which was not sent; push it again"))
 }
 
-fn invalid(digest: &str, why: &str) -> Refusal {
-    Refusal::invalid(format!("the blob {digest} of the image is not valid: {why}"))
+fn invalid(digest: &str, why: &str) -> EndpointError {
+    EndpointError::invalid(format!("the blob {digest} of the image is not valid: {why}"))
 }

@@ -6,69 +6,72 @@
 
 use std::collections::BTreeMap;
 
-use api_objects::images::{PUSHED, Record};
+use api_objects::images::{PUSHED, PushedImageRecord};
+use controller_runtime::ResourceType;
 use http::StatusCode;
 use nodeagent::ImageName;
 use raft_store::{Entry, Revision};
-use runtime::Resource;
 
-use crate::cluster::{Cluster, SYSTEM, StoredObjects, hash};
-use crate::refusal::Refusal;
+use crate::cluster::{ClusterAccess, RevisionObjects, SYSTEM, hash};
+use crate::refusal::EndpointError;
 
 const STORED_AS: &str = "configmaps";
-const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", STORED_AS, "ConfigMap");
+const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", STORED_AS, "ConfigMap");
 /// With its namespace, the name stays within the 255 characters of containerd.
 const REPOSITORY_CHARS_MAX: usize = 160;
 const TAG_CHARS_MAX: usize = 128;
 
 /// The pods that get an image: those of one namespace, or with empty texts those of all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Scope {
+pub(crate) struct ImageScope {
     pub(crate) namespace: String,
     pub(crate) uid: String,
 }
 
 /// A record with its place in the store.
 #[derive(Clone, Debug)]
-pub(crate) struct Stored {
+pub(crate) struct StoredImageRecord {
     pub(crate) key: String,
     /// `None` if it is new.
     pub(crate) revision: Option<Revision>,
-    pub(crate) record: Record,
+    pub(crate) record: PushedImageRecord,
 }
 
 /// All records, of which only those that have changed are decoded again.
 #[derive(Default)]
-pub(crate) struct Known(BTreeMap<String, Stored>);
+pub(crate) struct ImageRecordCache(BTreeMap<String, StoredImageRecord>);
 
-impl Known {
+impl ImageRecordCache {
     /// Returns the revision of the state.
-    pub(crate) fn refresh(&mut self, state: &StoredObjects) -> Revision {
+    pub(crate) fn refresh(&mut self, state: &RevisionObjects) -> Revision {
         let mut before = std::mem::take(&mut self.0);
         for entry in entries(state) {
             let unchanged =
                 before.remove(&*entry.object.key.name).filter(|one| one.revision == Some(entry.revision));
-            self.0.extend(unchanged.or_else(|| Stored::of(state, entry)).map(|one| (one.key.clone(), one)));
+            self.0.extend(
+                unchanged.or_else(|| StoredImageRecord::of(state, entry)).map(|one| (one.key.clone(), one)),
+            );
         }
         state.view.revision()
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = &Stored> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &StoredImageRecord> {
         self.0.values()
     }
 
-    pub(crate) fn get(&self, key: &str) -> Option<&Stored> {
+    pub(crate) fn get(&self, key: &str) -> Option<&StoredImageRecord> {
         self.0.get(key)
     }
 }
 
-impl Scope {
+impl ImageScope {
     /// The scope of an existing namespace, or of all if the name is empty.
-    pub(crate) fn of(state: &StoredObjects, namespace: &str) -> Result<Self, Refusal> {
+    pub(crate) fn of(state: &RevisionObjects, namespace: &str) -> Result<Self, EndpointError> {
         if namespace.is_empty() {
             return Ok(Self::default());
         }
-        let missing = || Refusal::new(StatusCode::NOT_FOUND, format!("namespaces {namespace:?} not found"));
+        let missing =
+            || EndpointError::new(StatusCode::NOT_FOUND, format!("namespaces {namespace:?} not found"));
         let entry = state.view.find("namespaces", "", namespace).ok_or_else(missing)?;
         Ok(Self { namespace: namespace.to_owned(), uid: entry.object.uid.to_string() })
     }
@@ -83,21 +86,23 @@ impl Scope {
         format!("{}{}.{}", self.prefix(), hash(&name.repository), hash(&name.version))
     }
 
-    pub(crate) fn images(&self, state: &StoredObjects) -> Vec<Stored> {
+    pub(crate) fn images(&self, state: &RevisionObjects) -> Vec<StoredImageRecord> {
         self.with_prefix(state, &self.prefix())
     }
 
     /// The image that a name means. A digest means one that has a tag in the repository.
-    pub(crate) fn find(&self, state: &StoredObjects, name: &ImageName) -> Option<Stored> {
+    pub(crate) fn find(&self, state: &RevisionObjects, name: &ImageName) -> Option<StoredImageRecord> {
         let Some(digest) = name.version.strip_prefix('@') else {
-            return Stored::read(state, &self.key(name)).filter(|stored| stored.record.belongs_to(&self.uid));
+            return StoredImageRecord::read(state, &self.key(name))
+                .filter(|stored| stored.record.belongs_to(&self.uid));
         };
         let tagged = self.with_prefix(state, &format!("{}{}.", self.prefix(), hash(&name.repository)));
         tagged.into_iter().find(|stored| stored.record.image.digest == digest)
     }
 
-    fn with_prefix(&self, state: &StoredObjects, prefix: &str) -> Vec<Stored> {
-        let all = state.with_prefix(STORED_AS, prefix).filter_map(|entry| Stored::of(state, entry));
+    fn with_prefix(&self, state: &RevisionObjects, prefix: &str) -> Vec<StoredImageRecord> {
+        let all =
+            state.with_prefix(STORED_AS, prefix).filter_map(|entry| StoredImageRecord::of(state, entry));
         all.filter(|stored| stored.record.belongs_to(&self.uid)).collect()
     }
 
@@ -106,44 +111,46 @@ impl Scope {
     }
 }
 
-impl Stored {
-    pub(crate) fn read(state: &StoredObjects, key: &str) -> Option<Self> {
+impl StoredImageRecord {
+    pub(crate) fn read(state: &RevisionObjects, key: &str) -> Option<Self> {
         Self::of(state, state.view.find(STORED_AS, SYSTEM, key)?)
     }
 
-    pub(crate) fn of(state: &StoredObjects, entry: &Entry) -> Option<Self> {
-        let record = Record::of(&state.decode(entry)?)?;
+    pub(crate) fn of(state: &RevisionObjects, entry: &Entry) -> Option<Self> {
+        let record = PushedImageRecord::of(&state.decode(entry)?)?;
         Some(Self { key: entry.object.key.name.to_string(), revision: Some(entry.revision), record })
     }
 
     /// Whether its namespace was deleted.
-    pub(crate) fn is_orphan(&self, state: &StoredObjects) -> bool {
-        !Scope::of(state, &self.record.image.namespace).is_ok_and(|scope| self.record.belongs_to(&scope.uid))
+    pub(crate) fn is_orphan(&self, state: &RevisionObjects) -> bool {
+        !ImageScope::of(state, &self.record.image.namespace)
+            .is_ok_and(|scope| self.record.belongs_to(&scope.uid))
     }
 
     /// Fails with a conflict if the stored record has changed.
-    pub(crate) async fn write(&self, cluster: &Cluster) -> Result<(), Refusal> {
+    pub(crate) async fn write(&self, cluster: &ClusterAccess) -> Result<(), EndpointError> {
         cluster.write(&CONFIG_MAPS, self.record.config_map(&self.key), self.revision).await
     }
 
-    pub(crate) async fn delete(&self, cluster: &Cluster) -> Result<(), Refusal> {
+    pub(crate) async fn delete(&self, cluster: &ClusterAccess) -> Result<(), EndpointError> {
         cluster.delete(&CONFIG_MAPS, &self.key, self.revision.unwrap_or_default()).await
     }
 }
 
 /// The entries of all records.
-pub(crate) fn entries(state: &StoredObjects) -> impl Iterator<Item = &Entry> {
+pub(crate) fn entries(state: &RevisionObjects) -> impl Iterator<Item = &Entry> {
     state.with_prefix(STORED_AS, PUSHED).map(|entry| &**entry)
 }
 
 /// The records of the pushed images of all namespaces.
-pub(crate) fn all(state: &StoredObjects) -> impl Iterator<Item = Stored> {
-    entries(state).filter_map(|entry| Stored::of(state, entry))
+pub(crate) fn all(state: &RevisionObjects) -> impl Iterator<Item = StoredImageRecord> {
+    entries(state).filter_map(|entry| StoredImageRecord::of(state, entry))
 }
 
 /// Completes the name under which a user pushes an image.
-pub(crate) fn pushed_name(text: &str) -> Result<ImageName, Refusal> {
-    let invalid = |why: &str| Refusal::invalid(format!("cannot use {text:?} as the name of an image: {why}"));
+pub(crate) fn pushed_name(text: &str) -> Result<ImageName, EndpointError> {
+    let invalid =
+        |why: &str| EndpointError::invalid(format!("cannot use {text:?} as the name of an image: {why}"));
     let name =
         ImageName::parse(text).ok_or_else(|| invalid("use a name such as shop/web:1.2, in lower case"))?;
     if !is_repository(&name.repository) || name.repository.len() > REPOSITORY_CHARS_MAX {
@@ -217,7 +224,7 @@ mod tests {
     #[test]
     fn no_scope_has_the_records_of_another() {
         let scopes =
-            ["", "all", "a", "a-b"].map(|name| Scope { namespace: name.to_owned(), uid: String::new() });
+            ["", "all", "a", "a-b"].map(|name| ImageScope { namespace: name.to_owned(), uid: String::new() });
         let name = pushed_name("app").unwrap();
         for (one, other) in scopes.iter().flat_map(|one| scopes.iter().map(move |other| (one, other))) {
             assert_eq!(one.key(&name).starts_with(&other.prefix()), one == other, "{one:?} {other:?}");

@@ -5,12 +5,12 @@ use http::{Response, StatusCode, header};
 
 /// A request that has failed. The message says why, and what the user can do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct EndpointError {
     pub(crate) status: StatusCode,
     pub(crate) message: String,
 }
 
-impl Refusal {
+impl EndpointError {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self { status, message: message.into() }
     }
@@ -32,20 +32,20 @@ impl Refusal {
     }
 }
 
-impl std::fmt::Display for Refusal {
+impl std::fmt::Display for EndpointError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl From<kube::Error> for Refusal {
+impl From<kube::Error> for EndpointError {
     fn from(error: kube::Error) -> Self {
-        let is_conflict =
-            runtime::failure::is_conflict(&error) || runtime::failure::is_already_exists(&error);
+        let is_conflict = controller_runtime::failure::is_conflict(&error)
+            || controller_runtime::failure::is_already_exists(&error);
         let status = if is_conflict { StatusCode::CONFLICT } else { StatusCode::SERVICE_UNAVAILABLE };
         Self::new(
             status,
-            format!("cannot write the record of the image: {}", runtime::failure::message(&error)),
+            format!("cannot write the record of the image: {}", controller_runtime::failure::message(&error)),
         )
     }
 }

@@ -15,7 +15,7 @@ use reqwest::{Client, RequestBuilder, Response, Url};
 use sha2::{Digest as _, Sha256};
 use values::percent::component;
 
-use crate::addresses::{self, Reach, Within};
+use crate::addresses::{self, AddressScope, ScopedResolver};
 
 /// The time for all requests about one name, and for one connection. A pull waits for them.
 const RESOLVE_MAX: Duration = Duration::from_secs(10);
@@ -26,55 +26,55 @@ const TOKEN_BYTES_MAX: u64 = 64 << 10;
 const REDIRECTS_MAX: usize = 5;
 
 /// Asks registries with the mirrors, certificates and logins of the server's host.
-pub struct Resolver {
+pub struct DigestResolver {
     /// `None` if the settings cannot be read. Without its mirrors, the server might ask the wrong host.
     sources: Option<ImageSources>,
     /// The hosts in registries.yaml.
     named: Vec<String>,
     proxies: Proxies,
     /// One for each of the TLS settings in registries.yaml, and for each reach, from its first use on.
-    clients: Mutex<Vec<(RegistryTls, Reach, Client)>>,
+    clients: Mutex<Vec<(RegistryTls, AddressScope, Client)>>,
 }
 
 /// The requests to one registry or mirror.
-struct Session<'a> {
-    resolver: &'a Resolver,
+struct RegistrySession<'a> {
+    resolver: &'a DigestResolver,
     tls: &'a RegistryTls,
     /// The URL of the manifest.
     url: Url,
 }
 
 /// The answer to the challenge of one host.
-enum Grant<'a> {
+enum RegistryGrant<'a> {
     Token(String),
     Password(&'a RegistryLogin),
 }
 
 /// What a registry has said about a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Resolution {
+pub(crate) enum DigestResolution {
     /// `login` is the index of the accepted one; `None` if the image needs no pull secret.
     Found { digest: String, login: Option<usize> },
     /// It does not have the image, or gives it to none of the logins.
     Refused,
     /// It cannot be reached, or has failed.
-    Away,
+    Unavailable,
 }
 
 /// Why a request has not returned a digest.
-enum Failure {
+enum DigestError {
     Refused,
-    Away(String),
+    Unavailable(String),
 }
 
-impl<E: std::error::Error> From<E> for Failure {
+impl<E: std::error::Error> From<E> for DigestError {
     fn from(error: E) -> Self {
         let cause = std::iter::successors(error.source(), |&cause| cause.source()).last();
-        Self::Away(cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}")))
+        Self::Unavailable(cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}")))
     }
 }
 
-impl Resolver {
+impl DigestResolver {
     /// It opens no connection yet.
     pub fn new(sources: Option<ImageSources>, proxies: Proxies) -> Self {
         let named = sources.as_ref().map(ImageSources::named_hosts).unwrap_or_default();
@@ -88,9 +88,9 @@ impl Resolver {
         name: &ImageName,
         logins: &[PullLogin],
         known: &[String],
-    ) -> (Resolution, Vec<String>) {
+    ) -> (DigestResolution, Vec<String>) {
         // A refusal counts also if another address of the registry is silent.
-        let mut failed = Resolution::Away;
+        let mut failed = DigestResolution::Unavailable;
         let asking = async {
             for source in
                 self.sources.as_ref().map(|sources| sources.manifest_sources(name)).unwrap_or_default()
@@ -105,15 +105,17 @@ impl Resolver {
                         Ok((digest, new))
                             if name.version.strip_prefix('@').is_none_or(|wanted| wanted == digest) =>
                         {
-                            return Some((Resolution::Found { digest, login: index }, new));
+                            return Some((DigestResolution::Found { digest, login: index }, new));
                         }
-                        Ok(_) | Err(Failure::Refused) if source.is_registry => failed = Resolution::Refused,
-                        Ok(_) | Err(Failure::Refused) => {}
-                        Err(Failure::Away(why)) => {
+                        Ok(_) | Err(DigestError::Refused) if source.is_registry => {
+                            failed = DigestResolution::Refused
+                        }
+                        Ok(_) | Err(DigestError::Refused) => {}
+                        Err(DigestError::Unavailable(why)) => {
                             tracing::info!(image = %name, why, "a registry or a mirror does not respond");
                             // The author of a pod can make its login fail, which must not undo the refusal before it.
                             if index.is_none() {
-                                failed = Resolution::Away;
+                                failed = DigestResolution::Unavailable;
                                 break;
                             }
                         }
@@ -131,10 +133,10 @@ impl Resolver {
         source: &ManifestSource,
         login: Option<&RegistryLogin>,
         known: &[String],
-    ) -> Result<(String, Vec<String>), Failure> {
-        let session = Session { resolver: self, tls: &source.tls, url: Url::parse(&source.url)? };
+    ) -> Result<(String, Vec<String>), DigestError> {
+        let session = RegistrySession { resolver: self, tls: &source.tls, url: Url::parse(&source.url)? };
         let mut response = session.manifest(Method::HEAD, &[]).await?;
-        let mut grants: Vec<(Url, Grant<'_>)> = Vec::new();
+        let mut grants: Vec<(Url, RegistryGrant<'_>)> = Vec::new();
         // A host to which the registry redirects may have a challenge of its own. Each host is answered once.
         while response.status() == StatusCode::UNAUTHORIZED && grants.len() <= REDIRECTS_MAX {
             let origin = response.url().origin();
@@ -146,8 +148,8 @@ impl Resolver {
             let challenges = response.headers().get_all(header::WWW_AUTHENTICATE).into_iter();
             let challenge = challenges.filter_map(|value| value.to_str().ok()).find_map(bearer_challenge);
             let grant = match challenge {
-                Some(challenge) => Grant::Token(session.token(&challenge, login).await?),
-                None => Grant::Password(login.ok_or(Failure::Refused)?),
+                Some(challenge) => RegistryGrant::Token(session.token(&challenge, login).await?),
+                None => RegistryGrant::Password(login.ok_or(DigestError::Refused)?),
             };
             grants.push((response.url().clone(), grant));
             response = session.manifest(Method::HEAD, &grants).await?;
@@ -164,14 +166,14 @@ impl Resolver {
         let response = checked(session.manifest(Method::GET, &grants).await?)?;
         let bytes = body(response, manifest::BYTES_MAX).await?;
         // A proxy may respond with a page of its own.
-        let root = manifest::Manifest::parse(&bytes).map_err(Failure::Away)?;
+        let root = manifest::ImageManifest::parse(&bytes).map_err(DigestError::Unavailable)?;
         let digest = format!("sha256:{:x}", Sha256::digest(&bytes));
         let entries = root.parts.iter().filter(|_| root.config.is_none()).map(|entry| entry.digest.clone());
         let new = entries.chain([digest.clone()]).filter(|_| !known.contains(&digest)).collect();
         Ok((digest, new))
     }
 
-    fn client(&self, tls: &RegistryTls, reach: Reach) -> Result<Client, Failure> {
+    fn client(&self, tls: &RegistryTls, reach: AddressScope) -> Result<Client, DigestError> {
         let mut clients = self.clients.lock().expect("no panic while held");
         if let Some((.., client)) = clients.iter().find(|(settings, own, _)| settings == tls && *own == reach)
         {
@@ -190,7 +192,7 @@ impl Resolver {
         Ok(client)
     }
 
-    fn builder(&self, tls: &RegistryTls, reach: Reach) -> Result<reqwest::ClientBuilder, Failure> {
+    fn builder(&self, tls: &RegistryTls, reach: AddressScope) -> Result<reqwest::ClientBuilder, DigestError> {
         let builder = Client::builder().connect_timeout(CONNECT_MAX).pool_max_idle_per_host(0);
         let builder = builder.redirect(reqwest::redirect::Policy::none());
         let mut builder =
@@ -200,26 +202,31 @@ impl Resolver {
             builder = builder.identity(reqwest::Identity::from_pem(&pem)?);
         }
         let proxies = self.proxies.urls().filter_map(addresses::proxy_host).collect();
-        Ok(self.proxies.apply(builder)?.dns_resolver(Within { reach, proxies }))
+        Ok(self.proxies.apply(builder)?.dns_resolver(ScopedResolver { reach, proxies }))
     }
 }
 
-impl Session<'_> {
+impl RegistrySession<'_> {
     /// Every request begins here, so that its address is checked.
-    fn request(&self, method: Method, target: Url) -> Result<RequestBuilder, Failure> {
-        let reach = addresses::check(&self.resolver.named, &self.url, &target).map_err(Failure::Away)?;
+    fn request(&self, method: Method, target: Url) -> Result<RequestBuilder, DigestError> {
+        let reach =
+            addresses::check(&self.resolver.named, &self.url, &target).map_err(DigestError::Unavailable)?;
         Ok(self.resolver.client(self.tls, reach)?.request(method, target))
     }
 
     /// Follows redirects. Each host gets only the answer to its own challenge.
-    async fn manifest(&self, method: Method, grants: &[(Url, Grant<'_>)]) -> Result<Response, Failure> {
+    async fn manifest(
+        &self,
+        method: Method,
+        grants: &[(Url, RegistryGrant<'_>)],
+    ) -> Result<Response, DigestError> {
         let mut target = self.url.clone();
         for _ in 0..=REDIRECTS_MAX {
             let request = self.request(method.clone(), target.clone())?;
             let request = request.header(header::ACCEPT, manifest::MEDIA_TYPES.join(", "));
             let request = match grants.iter().find(|(host, _)| host.origin() == target.origin()) {
-                Some((_, Grant::Token(token))) => request.bearer_auth(token),
-                Some((_, Grant::Password(login))) => with_password(request, Some(login)),
+                Some((_, RegistryGrant::Token(token))) => request.bearer_auth(token),
+                Some((_, RegistryGrant::Password(login))) => with_password(request, Some(login)),
                 None => request,
             };
             let response = send(request).await?;
@@ -229,7 +236,7 @@ impl Session<'_> {
                 None => return Ok(response),
             }
         }
-        Err(Failure::Away(format!("it redirects more than {REDIRECTS_MAX} times")))
+        Err(DigestError::Unavailable(format!("it redirects more than {REDIRECTS_MAX} times")))
     }
 
     /// Gets a token from the service that the registry has named. It follows no redirect, because the registry gets the result.
@@ -237,7 +244,7 @@ impl Session<'_> {
         &self,
         challenge: &BTreeMap<String, String>,
         login: Option<&RegistryLogin>,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, DigestError> {
         if let Some(login) = login.filter(|login| !login.registry_token.is_empty()) {
             return Ok(login.registry_token.clone());
         }
@@ -266,13 +273,13 @@ impl Session<'_> {
             .find_map(|field| granted[field].as_str().filter(|text| !text.is_empty()));
         token
             .map(str::to_owned)
-            .ok_or_else(|| Failure::Away("its token service has sent no token".to_owned()))
+            .ok_or_else(|| DigestError::Unavailable("its token service has sent no token".to_owned()))
     }
 }
 
 /// A credential that fits into no request does not mean that the registry is away.
-async fn send(request: RequestBuilder) -> Result<Response, Failure> {
-    request.send().await.map_err(|error| if error.is_builder() { Failure::Refused } else { error.into() })
+async fn send(request: RequestBuilder) -> Result<Response, DigestError> {
+    request.send().await.map_err(|error| if error.is_builder() { DigestError::Refused } else { error.into() })
 }
 
 fn with_password(request: RequestBuilder, login: Option<&RegistryLogin>) -> RequestBuilder {
@@ -282,23 +289,23 @@ fn with_password(request: RequestBuilder, login: Option<&RegistryLogin>) -> Requ
     }
 }
 
-fn checked(response: Response) -> Result<Response, Failure> {
+fn checked(response: Response) -> Result<Response, DigestError> {
     match response.status() {
         StatusCode::OK => Ok(response),
         StatusCode::BAD_REQUEST
         | StatusCode::UNAUTHORIZED
         | StatusCode::FORBIDDEN
-        | StatusCode::NOT_FOUND => Err(Failure::Refused),
-        status => Err(Failure::Away(format!("it responds with {status}"))),
+        | StatusCode::NOT_FOUND => Err(DigestError::Refused),
+        status => Err(DigestError::Unavailable(format!("it responds with {status}"))),
     }
 }
 
-async fn body(mut response: Response, bytes_max: u64) -> Result<Vec<u8>, Failure> {
+async fn body(mut response: Response, bytes_max: u64) -> Result<Vec<u8>, DigestError> {
     let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         bytes.extend_from_slice(&chunk);
         if bytes.len() as u64 > bytes_max {
-            return Err(Failure::Away(format!("its response has more than {bytes_max} bytes")));
+            return Err(DigestError::Unavailable(format!("its response has more than {bytes_max} bytes")));
         }
     }
     Ok(bytes)
@@ -376,17 +383,20 @@ mod tests {
             axum::response::Redirect::temporary(&format!("http://{back}{uri}"))
         };
         let front = serve(axum::Router::new().fallback(redirect)).await;
-        let mut resolver = Resolver::new(Some(ImageSources::default()), Proxies::default());
+        let mut resolver = DigestResolver::new(Some(ImageSources::default()), Proxies::default());
         let name = |image: &str| ImageName::parse(&format!("{front}/{image}:1")).unwrap();
         resolver.named.push(front.to_string());
-        assert_eq!(resolver.resolve(&name("public"), &[], &[]).await.0, Resolution::Away);
+        assert_eq!(resolver.resolve(&name("public"), &[], &[]).await.0, DigestResolution::Unavailable);
         assert_eq!(*requests.lock().unwrap(), 0);
         resolver.named.push(back.to_string());
         assert!(matches!(
             resolver.resolve(&name("public"), &[], &[]).await.0,
-            Resolution::Found { login: None, .. }
+            DigestResolution::Found { login: None, .. }
         ));
-        assert_eq!(resolver.resolve(&name("private"), &[login("ann")], &[]).await.0, Resolution::Refused);
+        assert_eq!(
+            resolver.resolve(&name("private"), &[login("ann")], &[]).await.0,
+            DigestResolution::Refused
+        );
     }
 
     fn login(user: &str) -> PullLogin {
@@ -398,30 +408,30 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_differs_from_an_outage() {
         let address = serve(axum::Router::new().fallback(respond)).await;
-        let mut resolver = Resolver::new(Some(ImageSources::default()), Proxies::default());
+        let mut resolver = DigestResolver::new(Some(ImageSources::default()), Proxies::default());
         let public = ImageName::parse(&format!("{address}/public:1")).unwrap();
-        assert_eq!(resolver.resolve(&public, &[], &[]).await.0, Resolution::Away);
+        assert_eq!(resolver.resolve(&public, &[], &[]).await.0, DigestResolution::Unavailable);
         resolver.named.push(address.to_string());
         // The digest in the header counts only if its manifest was read before.
         let (claimed, digest) =
             (format!("sha256:{}", "a".repeat(64)), format!("sha256:{:x}", Sha256::digest(INDEX)));
-        let found = |login| Resolution::Found { digest: digest.clone(), login };
+        let found = |login| DigestResolution::Found { digest: digest.clone(), login };
         assert_eq!(resolver.resolve(&public, &[], &[]).await, (found(None), vec![digest.clone()]));
         let again = resolver.resolve(&public, &[], std::slice::from_ref(&claimed)).await;
-        assert_eq!(again, (Resolution::Found { digest: claimed, login: None }, Vec::new()));
+        assert_eq!(again, (DigestResolution::Found { digest: claimed, login: None }, Vec::new()));
         let other = format!("public@sha256:{}", "b".repeat(64));
         for (image, users, expected) in [
             ("public:1", "ann", found(None)),
             ("private:1", "eve ann", found(Some(1))),
-            ("private:1", "eve", Resolution::Refused),
-            ("private:1", "bad", Resolution::Refused),
-            ("private:1", "odd", Resolution::Refused),
+            ("private:1", "eve", DigestResolution::Refused),
+            ("private:1", "bad", DigestResolution::Refused),
+            ("private:1", "odd", DigestResolution::Refused),
             ("private:1", "odd ann", found(Some(1))),
             ("moved:1", "", found(None)),
-            ("private:1", "", Resolution::Refused),
-            (other.as_str(), "", Resolution::Refused),
-            ("busy:1", "ann", Resolution::Away),
-            ("page:1", "", Resolution::Away),
+            ("private:1", "", DigestResolution::Refused),
+            (other.as_str(), "", DigestResolution::Refused),
+            ("busy:1", "ann", DigestResolution::Unavailable),
+            ("page:1", "", DigestResolution::Unavailable),
         ] {
             let (name, logins) =
                 (ImageName::parse(&format!("{address}/{image}")), users.split_whitespace().map(login));

@@ -7,28 +7,28 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use api_objects::images::{Blob, Record};
-use command::failure::{Code, Failure, Step as _};
+use api_objects::images::{ImageBlob, PushedImageRecord};
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use jiff::Timestamp;
 use kontiki_backup::destination::KnownDirectory;
 use kontiki_backup::files::is_url;
 use kontiki_backup::folder;
 use kontiki_backup::images::{self, ImageBackups, ImageKey, StoredBlobs};
-use kontiki_backup::schedule::{Backups, SavedImages, Schedule};
-use kontiki_volumes::backups::Password;
+use kontiki_backup::schedule::{BackupRunner, BackupSchedule, SavedImages};
+use kontiki_volumes::backups::RepositoryPassword;
 use tokio::time::Instant;
 
-use crate::agents::Agent;
-use crate::cluster::Cluster;
-use crate::records::{Known, Stored};
+use crate::agents::NodeImageClient;
+use crate::cluster::ClusterAccess;
+use crate::records::{ImageRecordCache, StoredImageRecord};
 
 /// The time until an image is tried again whose nodes or destination have failed.
 const RETRY: Duration = Duration::from_secs(30);
 
 /// What this server knows about the destination of one schedule.
-struct Saver<'a> {
-    cluster: &'a Cluster,
-    schedule: Schedule,
+struct ImageBackupTask<'a> {
+    cluster: &'a ClusterAccess,
+    schedule: BackupSchedule,
     backups: ImageBackups,
     /// `None` if the credentials allow only writes. The records then say what is saved.
     stored: Option<StoredBlobs>,
@@ -38,15 +38,15 @@ struct Saver<'a> {
 }
 
 /// Why an image was not saved.
-enum Unsaved {
+enum SaveImageError {
     /// The finding `ImageLost` reports that, if it lasts.
     Nodes(String),
     Destination(Failure),
 }
 
 /// Follows the schedule for as long as it is polled.
-pub(crate) async fn follow(cluster: &Cluster, reports: &Backups) {
-    let (mut known, mut saver) = (Known::default(), None);
+pub(crate) async fn follow(cluster: &ClusterAccess, reports: &BackupRunner) {
+    let (mut known, mut saver) = (ImageRecordCache::default(), None);
     loop {
         let seen = known.refresh(&cluster.state());
         let result = step(cluster, (&known, &reports.known), &mut saver).await;
@@ -66,9 +66,9 @@ pub(crate) async fn follow(cluster: &Cluster, reports: &Backups) {
 
 /// Saves the images of a manual backup, and keeps them for as long as it exists.
 pub(crate) async fn save_manual(
-    cluster: &Cluster,
+    cluster: &ClusterAccess,
     (dir, name): (&Path, &str),
-    records: Vec<Record>,
+    records: Vec<PushedImageRecord>,
 ) -> Result<SavedImages, Failure> {
     let backups = ImageBackups::new(dir, establish_key(cluster).await?);
     let mut stored = list(&backups).await?.unwrap_or_default();
@@ -79,14 +79,14 @@ pub(crate) async fn save_manual(
                 saved.digests.push(record.image.digest.clone());
                 blobs.extend(record.blobs.iter().cloned());
             }
-            Err(Unsaved::Nodes(why)) => saved.missing.push(format!("{}: {why}", record.label())),
-            Err(Unsaved::Destination(failure)) => return Err(failure),
+            Err(SaveImageError::Nodes(why)) => saved.missing.push(format!("{}: {why}", record.label())),
+            Err(SaveImageError::Destination(failure)) => return Err(failure),
         }
     }
     let name = name.to_owned();
     blocking(move || backups.pin(&name, &blobs)).await?;
     // As for volumes, a manual backup does not hide those of the schedule.
-    if Schedule::of(&cluster.store.view()).is_ok_and(|schedule| schedule.is_none()) {
+    if BackupSchedule::of(&cluster.store.view()).is_ok_and(|schedule| schedule.is_none()) {
         let all = Vec::from_iter(crate::records::all(&cluster.state()));
         for one in all.iter().filter(|one| stored.has_image(&one.record)) {
             note(cluster, one, Some(dir)).await;
@@ -97,9 +97,9 @@ pub(crate) async fn save_manual(
 
 /// Returns whether all images are saved.
 async fn step<'a>(
-    cluster: &'a Cluster,
-    (known, destination): (&Known, &KnownDirectory),
-    saver: &mut Option<Saver<'a>>,
+    cluster: &'a ClusterAccess,
+    (known, destination): (&ImageRecordCache, &KnownDirectory),
+    saver: &mut Option<ImageBackupTask<'a>>,
 ) -> Result<bool, Failure> {
     let state = cluster.state();
     // The restore of a lost cluster needs the password, also if only a later manual backup has the images.
@@ -107,8 +107,9 @@ async fn step<'a>(
         None if known.all().next().is_some() => Some(establish_key(cluster).await?),
         key => key,
     };
-    let is_in_charge = |schedule: &Schedule| !is_url(&schedule.directory) || cluster.store.term().is_some();
-    let schedule = Schedule::of(&state.view).ok().flatten().filter(is_in_charge);
+    let is_in_charge =
+        |schedule: &BackupSchedule| !is_url(&schedule.directory) || cluster.store.term().is_some();
+    let schedule = BackupSchedule::of(&state.view).ok().flatten().filter(is_in_charge);
     let live = Vec::from_iter(known.all().filter(|one| !one.is_orphan(&state)));
     drop(state);
     let Some((schedule, key)) = schedule.zip(key) else {
@@ -120,7 +121,7 @@ async fn step<'a>(
     blocking(move || destination.check(&directory)).await.inspect_err(|_| *saver = None)?;
     let working = match saver.take().filter(|saver| saver.schedule == schedule) {
         Some(own) => own,
-        None => Saver::new(cluster, schedule, key).await?,
+        None => ImageBackupTask::new(cluster, schedule, key).await?,
     };
     let working = saver.insert(working);
     if working.next_sweep <= Instant::now() {
@@ -132,31 +133,35 @@ async fn step<'a>(
     working.save_all(&live).await
 }
 
-impl<'a> Saver<'a> {
-    async fn new(cluster: &'a Cluster, schedule: Schedule, key: ImageKey) -> Result<Self, Failure> {
+impl<'a> ImageBackupTask<'a> {
+    async fn new(
+        cluster: &'a ClusterAccess,
+        schedule: BackupSchedule,
+        key: ImageKey,
+    ) -> Result<Self, Failure> {
         let backups = ImageBackups::new(&schedule.directory, key);
         let (stored, next_sweep) = (list(&backups).await?, Instant::now() + schedule.first_sweep_after());
         Ok(Self { cluster, schedule, backups, stored, marked: BTreeSet::new(), next_sweep })
     }
 
-    async fn save_all(&mut self, live: &[&Stored]) -> Result<bool, Failure> {
+    async fn save_all(&mut self, live: &[&StoredImageRecord]) -> Result<bool, Failure> {
         let (directory, mut is_complete) = (self.schedule.directory.clone(), true);
         for one in live {
             let is_noted = one.record.backup.as_ref() == Some(&directory);
             match self.save(&one.record, is_noted).await {
                 Ok(()) if is_noted || self.cluster.store.term().is_none() => {}
                 Ok(()) => is_complete &= note(self.cluster, one, Some(&directory)).await,
-                Err(Unsaved::Nodes(why)) => {
+                Err(SaveImageError::Nodes(why)) => {
                     tracing::debug!(image = one.record.label(), why, "cannot back up a pushed image");
                     is_complete = false;
                 }
-                Err(Unsaved::Destination(failure)) => return Err(failure),
+                Err(SaveImageError::Destination(failure)) => return Err(failure),
             }
         }
         Ok(is_complete)
     }
 
-    async fn save(&mut self, record: &Record, is_noted: bool) -> Result<(), Unsaved> {
+    async fn save(&mut self, record: &PushedImageRecord, is_noted: bool) -> Result<(), SaveImageError> {
         let Some(stored) = &mut self.stored else {
             return if is_noted {
                 Ok(())
@@ -166,21 +171,21 @@ impl<'a> Saver<'a> {
         };
         if !self.marked.contains(&record.image.digest) && record.blobs.iter().any(|blob| stored.has(blob)) {
             let (backups, blobs) = (self.backups.clone(), record.blobs.clone());
-            blocking(move || backups.mark_used(&blobs)).await.map_err(Unsaved::Destination)?;
+            blocking(move || backups.mark_used(&blobs)).await.map_err(SaveImageError::Destination)?;
         }
         self.marked.insert(record.image.digest.clone());
         save(self.cluster, (&self.backups, stored), record).await
     }
 
     /// Also notices blobs that were removed from the destination, which the next step saves again.
-    async fn sweep(&mut self, known: &Known) -> Result<(), Failure> {
+    async fn sweep(&mut self, known: &ImageRecordCache) -> Result<(), Failure> {
         self.stored = list(&self.backups).await?;
         if self.stored.as_ref().is_none_or(StoredBlobs::is_empty) {
             return Ok(());
         }
         let state = self.cluster.current().await.step("cannot read the pushed images")?;
         let live = images::all_records(&state.view, &|object| state.open(object));
-        let (cluster, Schedule { directory, keep, .. }) =
+        let (cluster, BackupSchedule { directory, keep, .. }) =
             (folder::cluster_of(&state.view), self.schedule.clone());
         drop(state);
         self.marked = live
@@ -196,7 +201,7 @@ impl<'a> Saver<'a> {
             backups.sweep(&used, &objects, keep, Timestamp::now())
         });
         let left = self.stored.insert(left.await?);
-        let is_gone = |one: &&Stored| {
+        let is_gone = |one: &&StoredImageRecord| {
             one.record.backup.as_ref() == Some(&self.schedule.directory) && !left.has_image(&one.record)
         };
         // The record of a live image keeps its note, so that a verification reports the loss.
@@ -209,19 +214,19 @@ impl<'a> Saver<'a> {
 
 /// Saves the blobs that the destination lacks.
 async fn save(
-    cluster: &Cluster,
+    cluster: &ClusterAccess,
     (backups, stored): (&ImageBackups, &mut StoredBlobs),
-    record: &Record,
-) -> Result<(), Unsaved> {
+    record: &PushedImageRecord,
+) -> Result<(), SaveImageError> {
     for blob in &record.blobs {
         if stored.has(blob) {
             continue;
         }
-        let mut result = Err(Unsaved::Nodes("no Ready node has it".to_owned()));
+        let mut result = Err(SaveImageError::Nodes("no Ready node has it".to_owned()));
         let ready = cluster.state().ready(&record.image.nodes);
         for node in &ready {
-            result = save_blob(Agent { api: &cluster.api, node }, backups, blob).await;
-            if !matches!(result, Err(Unsaved::Nodes(_))) {
+            result = save_blob(NodeImageClient { api: &cluster.api, node }, backups, blob).await;
+            if !matches!(result, Err(SaveImageError::Nodes(_))) {
                 break;
             }
         }
@@ -231,19 +236,23 @@ async fn save(
     Ok(())
 }
 
-async fn save_blob(agent: Agent<'_>, backups: &ImageBackups, blob: &Blob) -> Result<(), Unsaved> {
-    let of_node = |refusal: crate::refusal::Refusal| Unsaved::Nodes(refusal.message);
+async fn save_blob(
+    agent: NodeImageClient<'_>,
+    backups: &ImageBackups,
+    blob: &ImageBlob,
+) -> Result<(), SaveImageError> {
+    let of_node = |refusal: crate::refusal::EndpointError| SaveImageError::Nodes(refusal.message);
     let (mut reader, mut writer) = (agent.reader(&blob.digest).await.map_err(of_node)?, backups.writer(blob));
     while let Some(length) = writer.wanted() {
         let part = reader.next(length).await.map_err(of_node)?;
         writer =
             blocking(move || writer.write(part).map(|()| writer)).await.map_err(|failure| {
-                match failure.code() == Code::Damaged as u8 {
-                    true => Unsaved::Nodes(format!(
+                match failure.code() == FailureCode::Damaged as u8 {
+                    true => SaveImageError::Nodes(format!(
                         "node {} has sent other bytes than {}",
                         agent.node, blob.digest
                     )),
-                    false => Unsaved::Destination(failure),
+                    false => SaveImageError::Destination(failure),
                 }
             })?;
     }
@@ -251,7 +260,7 @@ async fn save_blob(agent: Agent<'_>, backups: &ImageBackups, blob: &Blob) -> Res
 }
 
 /// Records where the backup of an image is. Returns false if the record has changed, and so must be looked at again.
-async fn note(cluster: &Cluster, stored: &Stored, destination: Option<&Path>) -> bool {
+async fn note(cluster: &ClusterAccess, stored: &StoredImageRecord, destination: Option<&Path>) -> bool {
     let mut stored = stored.clone();
     stored.record.backup = destination.map(PathBuf::from);
     let written = stored.write(cluster).await;
@@ -260,15 +269,15 @@ async fn note(cluster: &Cluster, stored: &Stored, destination: Option<&Path>) ->
         .is_ok()
 }
 
-async fn establish_key(cluster: &Cluster) -> Result<ImageKey, Failure> {
-    Ok(ImageKey::derive(Password::establish(&cluster.client).await?.text()))
+async fn establish_key(cluster: &ClusterAccess) -> Result<ImageKey, Failure> {
+    Ok(ImageKey::derive(RepositoryPassword::establish(&cluster.client).await?.text()))
 }
 
 /// `None` if the credentials of a bucket allow only writes.
 async fn list(backups: &ImageBackups) -> Result<Option<StoredBlobs>, Failure> {
     let backups = backups.clone();
     match blocking(move || backups.stored()).await {
-        Err(failure) if failure.code() == Code::Permission as u8 => Ok(None),
+        Err(failure) if failure.code() == FailureCode::Permission as u8 => Ok(None),
         listed => listed.map(Some),
     }
 }

@@ -3,7 +3,7 @@
 //! The leader sends. Without a leader, the first of the servers that reach each other sends the critical findings.
 
 mod destination;
-mod forms;
+mod formats;
 mod ledger;
 mod plan;
 pub mod trial;
@@ -12,18 +12,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use apiserver::SETTINGS_NAME;
-use apiserver::receivers::{Format, HEARTBEAT, NOTIFY, Receiver};
+use apiserver::receivers::{HEARTBEAT, NOTIFY, NotificationFormat, NotificationReceiver};
+use controller_runtime::Client;
 use jiff::Timestamp;
 use netproxy::views::text;
 use raft_store::{Interest, Store, View};
-use runtime::Client;
 use tokio::time::Instant;
 
-use crate::status::{Finding, Health, Name, Reporter, Severity};
-use destination::{Destination, SendError};
+use crate::status::{ClusterHealth, FindingName, FindingSeverity, HealthFinding, HealthReporter};
+use destination::{DeliveryError, ReceiverEndpoint};
 use kontiki_cluster::config::cluster::ClusterSettings;
-use ledger::Ledger;
-use plan::{Alert, Id, Message, Round, Tracker};
+use ledger::DeliveryLog;
+use plan::{Alert, AlertEvaluation, AlertId, AlertTracker, Notification};
 
 /// The time between two evaluations of the cluster.
 const EVERY: Duration = Duration::from_secs(15);
@@ -36,7 +36,7 @@ const CONTACT: Duration = Duration::from_secs(5);
 /// Number of failures in a row that are a finding.
 const FAILURES_REPORTED: u32 = 2;
 /// The finding about the notifier itself. It cannot be delivered, and must not keep a heartbeat from being tried again.
-const OWN: Name = Name::NotificationsFailing;
+const OWN: FindingName = FindingName::NotificationsFailing;
 
 /// What the notifier of a server uses.
 #[derive(Clone)]
@@ -45,7 +45,7 @@ pub struct Notifier {
     store: Store,
     connection: kube::Client,
     client: Client,
-    reporter: Reporter,
+    reporter: HealthReporter,
     cluster: ClusterSettings,
     dir: PathBuf,
 }
@@ -53,14 +53,14 @@ pub struct Notifier {
 /// The receivers in the settings of the cluster.
 #[derive(Clone, Default, PartialEq)]
 struct Receivers {
-    notify: Option<Receiver>,
-    heartbeat: Option<Receiver>,
+    notify: Option<NotificationReceiver>,
+    heartbeat: Option<NotificationReceiver>,
     is_copy: bool,
 }
 
 /// The attempts to reach one receiver.
 #[derive(Default)]
-struct Attempts {
+struct DeliveryAttempts {
     failures: u32,
     reason: String,
     /// When the last attempt began, and the last that succeeded.
@@ -70,10 +70,10 @@ struct Attempts {
 
 /// What a server remembers between its rounds.
 #[derive(Default)]
-struct Memory {
-    tracker: Tracker,
-    notifications: Attempts,
-    heartbeats: Attempts,
+struct NotifierState {
+    tracker: AlertTracker,
+    notifications: DeliveryAttempts,
+    heartbeats: DeliveryAttempts,
     /// How often the receiver has refused a message that may have been too long.
     shortenings: u32,
 }
@@ -82,8 +82,8 @@ impl Receivers {
     fn of(view: &View) -> Self {
         let settings = ledger::stored(view, SETTINGS_NAME).map(|(data, _)| data).unwrap_or_default();
         // The API has refused invalid values.
-        let [notify, heartbeat] =
-            [NOTIFY, HEARTBEAT].map(|name| Receiver::parse(name, text(&settings[name])).ok().flatten());
+        let [notify, heartbeat] = [NOTIFY, HEARTBEAT]
+            .map(|name| NotificationReceiver::parse(name, text(&settings[name])).ok().flatten());
         Self { notify, heartbeat, is_copy: !text(&settings["copy-of"]).trim().is_empty() }
     }
 
@@ -97,12 +97,12 @@ fn has_passed(since: Option<Instant>, time: Duration) -> bool {
     since.is_none_or(|since| since.elapsed() + EVERY / 2 >= time)
 }
 
-impl Attempts {
+impl DeliveryAttempts {
     fn may_retry(&self) -> bool {
         self.failures == 0 || has_passed(self.last, PAUSE_MAX.min(EVERY * (1 << (self.failures - 1).min(8))))
     }
 
-    fn note(&mut self, setting: &str, began: Instant, outcome: Result<(), SendError>) {
+    fn note(&mut self, setting: &str, began: Instant, outcome: Result<(), DeliveryError>) {
         self.last = Some(began);
         match outcome {
             Ok(()) => (self.failures, self.succeeded) = (0, Some(began)),
@@ -120,7 +120,7 @@ impl Notifier {
     pub fn new(
         store: Store,
         connection: kube::Client,
-        reporter: Reporter,
+        reporter: HealthReporter,
         cluster: ClusterSettings,
         dir: PathBuf,
     ) -> Self {
@@ -129,8 +129,9 @@ impl Notifier {
 
     /// Runs until it is dropped. A cluster without a receiver is never evaluated.
     pub async fn run(self) {
-        let (began, mut memory, mut receivers) = (Instant::now(), Memory::default(), Receivers::default());
-        let (mut next, mut tried, mut ledger) = (began, None, Ledger::open(&self.dir));
+        let (began, mut memory, mut receivers) =
+            (Instant::now(), NotifierState::default(), Receivers::default());
+        let (mut next, mut tried, mut ledger) = (began, None, DeliveryLog::open(&self.dir));
         loop {
             let view = self.store.view();
             let watch = |name| self.store.watch(Interest::Object(ledger::key(name)), view.revision()).ok();
@@ -138,7 +139,7 @@ impl Notifier {
             let present = Receivers::of(&view);
             if present != receivers {
                 (receivers, next) = (present, Instant::now());
-                memory = Memory::default();
+                memory = NotifierState::default();
                 self.reporter.set_notification_failure(None);
             }
             if self.leads() {
@@ -172,7 +173,13 @@ impl Notifier {
             || (!self.store.in_contact(CONTACT) && self.reporter.reachable().first().copied() == own)
     }
 
-    async fn round(&self, receivers: &Receivers, memory: &mut Memory, ledger: &mut Ledger, began: Instant) {
+    async fn round(
+        &self,
+        receivers: &Receivers,
+        memory: &mut NotifierState,
+        ledger: &mut DeliveryLog,
+        began: Instant,
+    ) {
         let leads = self.leads();
         if leads || self.deputizes() {
             let now = began.elapsed();
@@ -181,14 +188,16 @@ impl Notifier {
             let leads = leads && self.leads();
             // A server that has only lost its own disk leaves the findings to the leader.
             let is_leaderless = self.store.members().len() == 1
-                || findings.iter().any(|finding| finding.is(Name::NoQuorum) || finding.is(Name::NoLeader));
+                || findings
+                    .iter()
+                    .any(|finding| finding.is(FindingName::NoQuorum) || finding.is(FindingName::NoLeader));
             if let Some(receiver) = receivers.notify.as_ref().filter(|_| leads || is_leaderless) {
                 self.notify(receiver, (&findings, now), leads, (memory, ledger)).await;
             }
             // The heartbeat is the only sign that the cluster lives, so no tenant may be able to stop it.
             let is_well = memory.notifications.failures < FAILURES_REPORTED
                 && findings.iter().all(|finding| {
-                    finding.health == Health::Healthy || finding.is(OWN) || finding.is_of_tenants()
+                    finding.health == ClusterHealth::Healthy || finding.is(OWN) || finding.is_of_tenants()
                 });
             if let Some(receiver) = receivers.heartbeat.as_ref().filter(|_| leads && is_well)
                 && has_passed(memory.heartbeats.succeeded, receiver.every)
@@ -197,48 +206,48 @@ impl Notifier {
                 memory.heartbeats.note(HEARTBEAT, began, self.beat(receiver).await);
             }
         } else {
-            *memory = Memory::default();
+            *memory = NotifierState::default();
         }
         if self.store.in_contact(CONTACT) {
             ledger.save(&self.client, self.store.view()).await;
         }
         let failing = [(NOTIFY, &memory.notifications), (HEARTBEAT, &memory.heartbeats)];
         let failing = failing.into_iter().find(|(_, attempts)| attempts.failures >= FAILURES_REPORTED);
-        self.reporter.set_notification_failure(failing.map(|(setting, Attempts { reason, .. })| {
+        self.reporter.set_notification_failure(failing.map(|(setting, DeliveryAttempts { reason, .. })| {
             (format!("cannot reach the receiver in {setting}: {reason}"), "kontiki notify test".to_owned())
         }));
     }
 
-    async fn beat(&self, receiver: &Receiver) -> Result<(), SendError> {
-        Destination::of(receiver, &self.client).await?.send(None, &self.client, &self.cluster).await
+    async fn beat(&self, receiver: &NotificationReceiver) -> Result<(), DeliveryError> {
+        ReceiverEndpoint::of(receiver, &self.client).await?.send(None, &self.client, &self.cluster).await
     }
 
     async fn notify(
         &self,
-        receiver: &Receiver,
-        (findings, now): (&[Finding], Duration),
+        receiver: &NotificationReceiver,
+        (findings, now): (&[HealthFinding], Duration),
         leads: bool,
-        (memory, ledger): (&mut Memory, &mut Ledger),
+        (memory, ledger): (&mut NotifierState, &mut DeliveryLog),
     ) {
-        let (Memory { tracker, notifications, shortenings, .. }, began) = (memory, Instant::now());
-        let destination = match Destination::of(receiver, &self.client).await {
+        let (NotifierState { tracker, notifications, shortenings, .. }, began) = (memory, Instant::now());
+        let destination = match ReceiverEndpoint::of(receiver, &self.client).await {
             Ok(destination) => destination,
             Err(reason) => return notifications.note(NOTIFY, began, Err(reason.into())),
         };
         let cluster = self.name(receiver);
         if ledger.select(destination.fingerprint(&cluster)).await {
-            *notifications = Attempts::default();
+            *notifications = DeliveryAttempts::default();
         }
-        let is_sent = |finding: &&Finding| match finding.severity {
-            Severity::Critical => true,
-            Severity::Warning => leads && !finding.is(OWN),
-            Severity::Info => leads && receiver.includes_info,
+        let is_sent = |finding: &&HealthFinding| match finding.severity {
+            FindingSeverity::Critical => true,
+            FindingSeverity::Warning => leads && !finding.is(OWN),
+            FindingSeverity::Info => leads && receiver.includes_info,
         };
         let found = findings.iter().filter(is_sent).flat_map(alerts).collect();
         let is_checked =
-            |id: &Id| leads && !findings.iter().any(|finding| finding.hides(&id.name, &id.subject));
-        let mut message =
-            tracker.plan(&ledger.sent(&self.store.view()), Round { now, found, is_checked: &is_checked });
+            |id: &AlertId| leads && !findings.iter().any(|finding| finding.hides(&id.name, &id.subject));
+        let mut message = tracker
+            .plan(&ledger.sent(&self.store.view()), AlertEvaluation { now, found, is_checked: &is_checked });
         if !leads {
             // The leader may have resolved the others since this server was cut off.
             message.lasting.retain(|sent| findings.iter().flat_map(alerts).any(|alert| alert.id == sent.id));
@@ -246,17 +255,19 @@ impl Notifier {
             message.new.iter_mut().for_each(|alert| alert.what += &format!(" (reported by {own})"));
         }
         let is_wanted = match destination.format {
-            Format::Alertmanager => {
+            NotificationFormat::Alertmanager => {
                 message.has_changes()
                     || (!message.lasting.is_empty() && has_passed(notifications.succeeded, REPEAT))
             }
-            Format::Slack | Format::Ntfy | Format::Json => forms::has_text(&message),
+            NotificationFormat::Slack | NotificationFormat::Ntfy | NotificationFormat::Json => {
+                formats::has_text(&message)
+            }
         };
         if !is_wanted {
             notifications.failures = 0;
             ledger.add(message).await;
         } else if notifications.may_retry() {
-            forms::shorten(&mut message, destination.format, &cluster, *shortenings);
+            formats::shorten(&mut message, destination.format, &cluster, *shortenings);
             let outcome = self.post(&destination, &cluster, &message).await;
             match &outcome {
                 Ok(()) => ledger.add(message).await,
@@ -269,16 +280,16 @@ impl Notifier {
 
     async fn post(
         &self,
-        destination: &Destination,
+        destination: &ReceiverEndpoint,
         cluster: &str,
-        message: &Message,
-    ) -> Result<(), SendError> {
-        let encoded = forms::encode(destination.format, cluster, message, Timestamp::now());
+        message: &Notification,
+    ) -> Result<(), DeliveryError> {
+        let encoded = formats::encode(destination.format, cluster, message, Timestamp::now());
         destination.send(Some(encoded), &self.client, &self.cluster).await
     }
 
     /// The name of the cluster in messages. The uid of kube-system is how other tools tell clusters apart, too.
-    fn name(&self, receiver: &Receiver) -> String {
+    fn name(&self, receiver: &NotificationReceiver) -> String {
         receiver.cluster.clone().unwrap_or_else(|| {
             let view = self.store.view();
             let uid = view.find("namespaces", "", "kube-system").map_or("", |entry| &entry.object.uid);
@@ -288,10 +299,10 @@ impl Notifier {
 }
 
 /// One alert for each subject, so that a lasting one hides no later one.
-fn alerts(finding: &Finding) -> Vec<Alert> {
+fn alerts(finding: &HealthFinding) -> Vec<Alert> {
     let alert = |subject: &str, what: &str| {
         let severity = finding.severity.as_str().to_owned();
-        let id = Id { name: finding.name.clone(), subject: subject.to_owned(), severity };
+        let id = AlertId { name: finding.name.clone(), subject: subject.to_owned(), severity };
         Alert { cause: finding.cause.clone(), ..Alert::new(id, what, &finding.fix, Timestamp::now()) }
     };
     match &finding.items[..] {

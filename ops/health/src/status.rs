@@ -34,10 +34,10 @@ mod summary;
 mod witness;
 
 pub use advice::{LOG, RECOVER, RENEW, RESTART};
-pub use catalog::{Health, Name, Severity};
+pub use catalog::{ClusterHealth, FindingName, FindingSeverity};
 pub(crate) use finding::namespace;
-pub use finding::{Cause, Finding, Item};
+pub use finding::{FindingCause, FindingItem, HealthFinding};
 pub use own::ServerParts;
-pub use report::Reporter;
+pub use report::HealthReporter;
 pub use served::age;
 pub use witness::WitnessChecks;

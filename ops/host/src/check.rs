@@ -11,7 +11,7 @@ mod runtime;
 
 use std::path::PathBuf;
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
 use kontiki_cluster::clock;
 use kontiki_cluster::node::{AGENT_PORT, DNS_PORT};
@@ -19,9 +19,9 @@ use kontiki_cluster::node::{AGENT_PORT, DNS_PORT};
 pub(crate) use kernel::{MODULES_FILE, SYSCTL_FILE};
 pub use ports::user_of;
 
-use crate::finding::{Finding, Outcome};
+use crate::finding::{HostCheckResult, HostFinding};
 use crate::own_runtime::{HOST_SOCKET, RuntimeChoice, SOCKET};
-use crate::role::Role;
+use crate::role::ServiceRole;
 
 /// A difference of clocks that is worth a warning. Logs of several hosts are hard to compare beyond this.
 const CLOCK_WARNING: jiff::SignedDuration = jiff::SignedDuration::from_secs(2);
@@ -30,7 +30,7 @@ const CLOCK_WARNING: jiff::SignedDuration = jiff::SignedDuration::from_secs(2);
 #[derive(Debug)]
 pub struct IntendedUse {
     /// Whether the host is to run a server or a worker node.
-    pub role: Role,
+    pub role: ServiceRole,
     /// Whether pods are to run on the host.
     pub has_node: bool,
     /// The ports that must be free, with the flag that selects another one, if there is one.
@@ -42,7 +42,7 @@ pub struct IntendedUse {
     pub(crate) has_own_runtime: bool,
     /// Whether Kontiki connects the pods, and not another CNI plugin.
     pub(crate) has_own_network: bool,
-    pub(crate) network: netproxy::host::Requirements,
+    pub(crate) network: netproxy::host::NetworkRequirements,
     /// `HOST:PORT` of the server to join. A host that has joined needs none.
     pub join: Option<String>,
     /// Whether the host has no data yet.
@@ -54,17 +54,17 @@ impl IntendedUse {
     ///
     /// # Errors
     /// A port is no number, or the address of the server to join is not valid.
-    pub fn new(role: Role, value: impl Fn(&str) -> Option<String>) -> Result<Self, Failure> {
+    pub fn new(role: ServiceRole, value: impl Fn(&str) -> Option<String>) -> Result<Self, Failure> {
         let has_node = role.has_node(value("no-agent").as_deref());
         let port = |name: &str, default: u16| match value(name) {
             Some(port) => port.parse().step(&format!("cannot use --{name} {port}")),
             None => Ok(default),
         };
         let mut ports = Vec::new();
-        if role == Role::Server {
+        if role == ServiceRole::Server {
             ports.push((port("port", 6443)?, Some("--port")));
         }
-        if role != Role::Agent {
+        if role != ServiceRole::Agent {
             ports.push((port("peer-port", 6444)?, Some("--peer-port")));
         }
         if has_node {
@@ -98,7 +98,7 @@ impl IntendedUse {
 }
 
 /// Checks this host for the intended use. The kernel, the programs and the runtime are checked only if it runs pods.
-pub fn check(wanted: &IntendedUse) -> Vec<Finding> {
+pub fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
     let mut findings = Vec::new();
     if wanted.has_node {
         findings.extend(kernel::check(wanted));
@@ -116,14 +116,14 @@ pub fn check(wanted: &IntendedUse) -> Vec<Finding> {
 ///
 /// # Errors
 /// The kernel or the file system refuses a change.
-pub fn repair(findings: &[Finding]) -> Result<Vec<String>, Failure> {
+pub fn repair(findings: &[HostFinding]) -> Result<Vec<String>, Failure> {
     kernel::repair(findings.iter().filter_map(|finding| finding.repair.as_ref()))
 }
 
 /// The failure of a command that needs a host without failed checks. `None` if there are none.
-pub fn refusal(findings: &[Finding], role: Role) -> Option<Failure> {
+pub fn refusal(findings: &[HostFinding], role: ServiceRole) -> Option<Failure> {
     let count = |result| findings.iter().filter(|finding| finding.result == result).count();
-    let failed = count(Outcome::Fail);
+    let failed = count(HostCheckResult::Fail);
     if failed == 0 {
         return None;
     }
@@ -136,21 +136,23 @@ pub fn refusal(findings: &[Finding], role: Role) -> Option<Failure> {
         ),
         false => "follow the fixes above".to_owned(),
     };
-    Some(Failure::new(Code::Unfit, what).fix(fix))
+    Some(Failure::new(FailureCode::Unfit, what).fix(fix))
 }
 
-fn check_clock(server: &str) -> Finding {
+fn check_clock(server: &str) -> HostFinding {
     const NAME: &str = "clock";
     match run(clock::ahead_of(server)) {
         Ok(ahead) => {
             let difference = format!("clock {}", clock::difference(ahead, server));
             match ahead.abs() {
-                much if much > clock::DIFFERENCE_MAX => Finding::fail(NAME, difference, clock::SYNCHRONIZE),
-                some if some > CLOCK_WARNING => Finding::warn(NAME, difference, clock::SYNCHRONIZE),
-                _ => Finding::ok(NAME, format!("clock agrees with that of {server}")),
+                much if much > clock::DIFFERENCE_MAX => {
+                    HostFinding::fail(NAME, difference, clock::SYNCHRONIZE)
+                }
+                some if some > CLOCK_WARNING => HostFinding::warn(NAME, difference, clock::SYNCHRONIZE),
+                _ => HostFinding::ok(NAME, format!("clock agrees with that of {server}")),
             }
         }
-        Err(_) => Finding::fail(
+        Err(_) => HostFinding::fail(
             NAME,
             format!("{server} does not answer, so the clocks cannot be compared"),
             "check the address, that the server runs, and that no firewall blocks its port",
@@ -170,24 +172,25 @@ mod tests {
             })
         };
         let ports = |wanted: &IntendedUse| wanted.ports.iter().map(|(port, _)| *port).collect::<Vec<_>>();
-        let server = wanted(Role::Server, &[("port", "7443"), ("no-agent", "true")]).expect("valid");
+        let server = wanted(ServiceRole::Server, &[("port", "7443"), ("no-agent", "true")]).expect("valid");
         assert_eq!((ports(&server), server.has_node), (vec![7443, 6444], false));
         let agent = [("join", "https://10.0.0.11"), ("data-dir", "/no/such/directory")];
-        let agent = wanted(Role::Agent, &agent).expect("valid");
+        let agent = wanted(ServiceRole::Agent, &agent).expect("valid");
         assert_eq!((ports(&agent), agent.join.as_deref()), (vec![10_250, 10_053], Some("10.0.0.11:6443")));
-        let witness = wanted(Role::Witness, &[]).expect("valid");
+        let witness = wanted(ServiceRole::Witness, &[]).expect("valid");
         assert_eq!((ports(&witness), witness.has_node), (vec![6444], false));
-        assert!(wanted(Role::Server, &[("port", "x")]).is_err());
+        assert!(wanted(ServiceRole::Server, &[("port", "x")]).is_err());
     }
 
     #[test]
     fn only_failures_refuse_a_host() {
-        let warning = Finding::warn("swap", "swap is on", "swapoff -a");
+        let warning = HostFinding::warn("swap", "swap is on", "swapoff -a");
         assert_eq!(warning.to_string(), "warn  swap is on\n        fix: swapoff -a");
-        assert!(refusal(&[warning], Role::Server).is_none());
-        let refused = refusal(&[Finding::fail("ports", "port 1 is in use", "stop it")], Role::Agent);
+        assert!(refusal(&[warning], ServiceRole::Server).is_none());
+        let refused =
+            refusal(&[HostFinding::fail("ports", "port 1 is in use", "stop it")], ServiceRole::Agent);
         let refused = refused.expect("a failure");
-        assert_eq!(refused.code(), Code::Unfit as u8);
+        assert_eq!(refused.code(), FailureCode::Unfit as u8);
         assert!(refused.to_string().contains("1 check failed"), "{refused}");
     }
 }

@@ -10,28 +10,28 @@ mod report;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
+use controller_runtime::{Client, ResourceType, failure};
 use futures::{StreamExt as _, stream};
 use json_tree::Value;
 use netproxy::views::text;
-use nodeagent::check::{State, unready};
-use runtime::{Client, Resource, failure};
+use nodeagent::check::{CheckPodState, unready};
 use tokio_util::sync::CancellationToken;
 
 pub use own::after_install;
-pub use report::{Finding, verdict};
+pub use report::{ConnectivityFinding, verdict};
 
 /// Nodes that all test each other. The errors of all steps of a pod must fit into its termination message.
 const GROUP_MAX: usize = 16;
 /// Groups that run at the same time. A group has two pods and one Service for each node.
 const GROUPS_MAX: usize = 4;
-static NODES: Resource = Resource::cluster("", "v1", "nodes", "Node");
+static NODES: ResourceType = ResourceType::cluster("", "v1", "nodes", "Node");
 /// How long a request may take.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 /// How long a check waits.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct ConnectivityTimeouts {
     /// The time that a test pod has to start.
     pub start: Duration,
     /// The time during which a test pod repeats a step that fails.
@@ -45,9 +45,9 @@ pub struct Limits {
 pub async fn check(
     client: &Client,
     named: &[String],
-    limits: Limits,
+    limits: ConnectivityTimeouts,
     stop: &CancellationToken,
-) -> Result<Vec<Finding>, Failure> {
+) -> Result<Vec<ConnectivityFinding>, Failure> {
     let listing =
         stop.run_until_cancelled(request("cannot list the nodes", client.list::<Value>(&NODES, "", &[])));
     let (ready, mut results) = select(&listing.await.ok_or_else(interrupted)??.items, named)?;
@@ -62,7 +62,7 @@ pub async fn check(
         return Err(failure.clone());
     }
     results.extend(outcomes.into_iter().flatten().flatten());
-    let mut by_node: BTreeMap<String, Vec<State>> = BTreeMap::new();
+    let mut by_node: BTreeMap<String, Vec<CheckPodState>> = BTreeMap::new();
     for (node, state) in results {
         by_node.entry(node).or_default().push(state);
     }
@@ -70,22 +70,23 @@ pub async fn check(
 }
 
 /// Nodes with the last state of their pods.
-type Results = Vec<(String, State)>;
+type ProbeStates = Vec<(String, CheckPodState)>;
 
 /// The nodes that can run the pods, and why the others cannot.
-fn select(nodes: &[Value], named: &[String]) -> Result<(Vec<String>, Results), Failure> {
+fn select(nodes: &[Value], named: &[String]) -> Result<(Vec<String>, ProbeStates), Failure> {
     let name = |node: &Value| text(&node["metadata"]["name"]).to_owned();
     if let Some(unknown) = named.iter().find(|named| nodes.iter().all(|node| name(node) != **named)) {
-        return Err(Failure::new(Code::NotFound, format!("no such node in this cluster: {unknown}"))
+        return Err(Failure::new(FailureCode::NotFound, format!("no such node in this cluster: {unknown}"))
             .fix("list them with: kubectl get nodes"));
     }
     let (mut ready, mut others) = (Vec::new(), Vec::new());
     for node in nodes.iter().filter(|node| named.is_empty() || named.contains(&name(node))) {
         let runtime = text(&node["status"]["nodeInfo"]["containerRuntimeVersion"]);
         match unready(node) {
-            Some(why) => others.push((name(node), State::NotReady(why))),
+            Some(why) => others.push((name(node), CheckPodState::NotReady(why))),
             None if runtime.starts_with("containerd:") => ready.push(name(node)),
-            None => others.push((name(node), State::Unchecked("its runtime is not containerd".to_owned()))),
+            None => others
+                .push((name(node), CheckPodState::Unchecked("its runtime is not containerd".to_owned()))),
         }
     }
     Ok((ready, others))
@@ -103,16 +104,17 @@ fn groups(nodes: &[String]) -> Vec<Vec<String>> {
 }
 
 fn interrupted() -> Failure {
-    Failure::new(Code::Interrupted, "the check was interrupted")
+    Failure::new(FailureCode::Interrupted, "the check was interrupted")
 }
 
 /// Waits for the answer of the API. `what` is the text of a failure.
 async fn request<T>(what: &str, answer: impl Future<Output = Result<T, kube::Error>>) -> Result<T, Failure> {
-    let unavailable = |why: String| Failure::new(Code::Unavailable, what).why(why).fix("see: kontiki status");
+    let unavailable =
+        |why: String| Failure::new(FailureCode::Unavailable, what).why(why).fix("see: kontiki status");
     let answer = tokio::time::timeout(ANSWER_MAX, answer).await;
     answer.map_err(|_| unavailable(format!("no answer within {ANSWER_MAX:?}")))?.map_err(|error| match &error {
         kube::Error::Api(status) if status.code == 401 || failure::is_refusal(&error) => {
-            Failure::new(Code::Permission, what).why(&status.message).fix(
+            Failure::new(FailureCode::Permission, what).why(&status.message).fix(
                 "run the check as an administrator, and exempt namespaces with the label kontiki.local/check from admission policies",
             )
         }
@@ -149,8 +151,11 @@ mod tests {
             [node("a", "True", "containerd://2"), node("b", "Unknown", ""), node("c", "True", "cri-o://1")];
         let (ready, others) = select(&nodes, &[]).expect("no names");
         assert_eq!(ready, ["a"]);
-        assert!(matches!(&others[..], [(_, State::NotReady(_)), (_, State::Unchecked(_))]), "{others:?}");
+        assert!(
+            matches!(&others[..], [(_, CheckPodState::NotReady(_)), (_, CheckPodState::Unchecked(_))]),
+            "{others:?}"
+        );
         assert_eq!(select(&nodes, &["a".into()]).expect("a known name"), (ready, Vec::new()));
-        assert_eq!(select(&nodes, &["d".into()]).expect_err("unknown").code(), Code::NotFound as u8);
+        assert_eq!(select(&nodes, &["d".into()]).expect_err("unknown").code(), FailureCode::NotFound as u8);
     }
 }

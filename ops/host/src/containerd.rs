@@ -18,7 +18,7 @@ const CRI: &str = r#"plugins."io.containerd.grpc.v1.cri""#;
 
 /// Everything in which two configurations differ.
 #[derive(Debug)]
-pub struct Setup {
+pub struct ContainerdConfig {
     /// Images and the file systems of containers.
     pub root: PathBuf,
     /// What is valid until the host stops.
@@ -81,7 +81,7 @@ fn quoted(path: &Path, end: &str) -> json_tree::Value {
 }
 
 /// Formats the settings as the file config.toml of containerd.
-impl fmt::Display for Setup {
+impl fmt::Display for ContainerdConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // NRI and the streams get addresses that another containerd on this host does not use. Without the internal
         // loopback, which 1.6 lacks, a plugin runs at the start and the end of each pod only to bring `lo` up and down.
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn every_handler_has_its_program_its_state_and_the_cgroup_driver_of_the_host() {
-        let setup = Setup {
+        let setup = ContainerdConfig {
             root: "/a \"b\"/root".into(),
             state: "/run/state".into(),
             handler_state: "/run/state".into(),

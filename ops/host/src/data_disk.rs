@@ -6,12 +6,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use command::disk_identity::Guarded;
+use command::disk_identity::GuardedDirectory;
 use command::failure::Failure;
 use command::shell;
 
 use crate::files::{SETTINGS, replace};
-use crate::role::Role;
+use crate::role::ServiceRole;
 
 /// Makes the service wait for its mounts. It is apart from the unit, which users edit and upgrades leave alone.
 pub(crate) const DROP_IN: &str = "/etc/systemd/system/kontiki.service.d/mounts.conf";
@@ -24,13 +24,13 @@ const REPEAT_AFTER: u32 = 600;
 /// The data directory of a role, with the place of its records.
 pub struct DataDisk {
     /// The directory, and the folder of the role in it, which may have a disk of its own.
-    guarded: Option<[Guarded; 2]>,
+    guarded: Option<[GuardedDirectory; 2]>,
 }
 
 impl DataDisk {
     /// The records of a server are beside the kubeconfig that a new cluster would replace. The other roles have records only on
     /// a host with a folder for settings.
-    pub fn new(data_dir: &Path, role: Role, kubeconfig: Option<&Path>) -> Self {
+    pub fn new(data_dir: &Path, role: ServiceRole, kubeconfig: Option<&Path>) -> Self {
         let settings = || Path::new(SETTINGS).is_dir().then(|| PathBuf::from(SETTINGS));
         let beside = kubeconfig.and_then(|file| Some(std::path::absolute(file).ok()?.parent()?.to_owned()));
         let places = beside.or_else(settings).zip(std::path::absolute(data_dir).ok());
@@ -39,7 +39,7 @@ impl DataDisk {
                 let directory = PathBuf::from_iter(directory.components());
                 let name = directory.to_string_lossy().trim_matches('/').replace('/', "-");
                 let record = records.join(RECORDS).join(format!("{name}.json"));
-                Guarded { purpose: "the data directory", directory, record, is_of_machine: false }
+                GuardedDirectory { purpose: "the data directory", directory, record, is_of_machine: false }
             })
         });
         Self { guarded }
@@ -50,7 +50,11 @@ impl DataDisk {
     /// # Errors
     /// The directory is not that of the last start.
     pub fn check(&self) -> Result<(), Failure> {
-        self.guarded.iter().flatten().filter(|guarded| !guarded.was_deleted()).try_for_each(Guarded::check)
+        self.guarded
+            .iter()
+            .flatten()
+            .filter(|guarded| !guarded.was_deleted())
+            .try_for_each(GuardedDirectory::check)
     }
 
     /// Removes the marks and the records, so that any directory passes.
@@ -73,7 +77,7 @@ impl DataDisk {
             pauses = pauses.wrapping_add(1);
         }
         let Some([top, own]) = &self.guarded else { return };
-        [top, own].into_iter().filter(|guarded| guarded.was_deleted()).for_each(Guarded::forget);
+        [top, own].into_iter().filter(|guarded| guarded.was_deleted()).for_each(GuardedDirectory::forget);
         // Manuals and messages tell users to move the folder of a role away, so it has an identity only with a disk of its own.
         let has_own_disk = || own.directory.is_dir() && own.mount() != top.mount();
         let adopted = top.adopt().and_then(|()| if has_own_disk() { own.adopt() } else { Ok(()) });
@@ -81,7 +85,7 @@ impl DataDisk {
         if let Err(error) = adopted {
             tracing::debug!(%error, "cannot record the disk of the data directory");
         }
-        if Role::installed().is_some() && std::env::var_os("INVOCATION_ID").is_some() {
+        if ServiceRole::installed().is_some() && std::env::var_os("INVOCATION_ID").is_some() {
             refresh_drop_in(&own.directory);
         }
     }
@@ -132,7 +136,7 @@ mod tests {
     fn a_deleted_directory_begins_anew_and_an_empty_one_may_be_a_mount_point() {
         let top = tempfile::tempdir().unwrap();
         let data = top.path().join("data");
-        let disk = DataDisk::new(&data, Role::Server, Some(&top.path().join("kubeconfig")));
+        let disk = DataDisk::new(&data, ServiceRole::Server, Some(&top.path().join("kubeconfig")));
         std::fs::create_dir_all(data.join("server")).unwrap();
         disk.wait();
         std::fs::remove_dir(data.join("server")).unwrap();

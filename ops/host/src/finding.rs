@@ -7,7 +7,7 @@ use serde::Serialize;
 /// The result of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Outcome {
+pub enum HostCheckResult {
     /// The check has passed, and the user has nothing to do.
     Ok,
     /// It works, but not as well as it could.
@@ -18,11 +18,11 @@ pub enum Outcome {
 
 /// What a check has found.
 #[derive(Clone, Debug, Serialize)]
-pub struct Finding {
+pub struct HostFinding {
     /// A stable name for programs that read the output.
     pub check: &'static str,
     /// Whether the check has passed.
-    pub result: Outcome,
+    pub result: HostCheckResult,
     /// What was found, in one line.
     pub message: String,
     /// What the user can do.
@@ -30,43 +30,43 @@ pub struct Finding {
     pub fix: Option<String>,
     /// The change that `--fix` makes; `None` if the command cannot correct the finding itself.
     #[serde(skip)]
-    pub(crate) repair: Option<Repair>,
+    pub(crate) repair: Option<HostRepair>,
 }
 
 /// A change that `--fix` makes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Repair {
+pub(crate) enum HostRepair {
     /// Loads a kernel module.
     Module(&'static str),
     /// Sets the sysctl with this key to this value, now and for later starts of the host.
     Sysctl(&'static str, u64),
 }
 
-impl Finding {
+impl HostFinding {
     pub(crate) fn ok(check: &'static str, message: impl Into<String>) -> Self {
-        Self { check, result: Outcome::Ok, message: message.into(), fix: None, repair: None }
+        Self { check, result: HostCheckResult::Ok, message: message.into(), fix: None, repair: None }
     }
 
     pub(crate) fn warn(check: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { result: Outcome::Warn, fix: Some(fix.into()), ..Self::ok(check, message) }
+        Self { result: HostCheckResult::Warn, fix: Some(fix.into()), ..Self::ok(check, message) }
     }
 
     pub(crate) fn fail(check: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { result: Outcome::Fail, fix: Some(fix.into()), ..Self::ok(check, message) }
+        Self { result: HostCheckResult::Fail, fix: Some(fix.into()), ..Self::ok(check, message) }
     }
 
-    pub(crate) fn with_repair(mut self, repair: Repair) -> Self {
+    pub(crate) fn with_repair(mut self, repair: HostRepair) -> Self {
         self.repair = Some(repair);
         self
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for HostFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let result = match self.result {
-            Outcome::Ok => "ok",
-            Outcome::Warn => "warn",
-            Outcome::Fail => "FAIL",
+            HostCheckResult::Ok => "ok",
+            HostCheckResult::Warn => "warn",
+            HostCheckResult::Fail => "FAIL",
         };
         write!(f, "{result:<4}  {}", self.message)?;
         match &self.fix {

@@ -14,22 +14,22 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use command::shell;
-use kontiki_cluster::config::files::Settings;
-use kontiki_cluster::peers::Members;
+use kontiki_cluster::config::files::HostSettings;
+use kontiki_cluster::peers::MembersClient;
 use kontiki_cluster::{witness, worker};
 
 use crate::check::IntendedUse;
 use crate::data_disk::{self, DROP_IN};
 use crate::files::{BINARY, CONFIG, TOKEN, UNIT, replace};
-use crate::finding::Outcome;
+use crate::finding::HostCheckResult;
 use crate::own_runtime::{self, RuntimeChoice};
-use crate::role::Role;
+use crate::role::ServiceRole;
 
-pub use configuration::Configuration;
+pub use configuration::InstallSettings;
 pub use removal::uninstall;
 
 /// How long a server may take to answer after its start, and a worker node to become Ready. A joining server receives all
@@ -39,7 +39,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// A file that an installation consists of.
 #[derive(Debug)]
-struct File {
+struct InstalledFile {
     path: PathBuf,
     mode: u32,
     text: String,
@@ -48,7 +48,7 @@ struct File {
 /// The files that an installation will write. Planning them changes nothing on the host.
 #[derive(Debug)]
 pub struct Installation {
-    files: Vec<File>,
+    files: Vec<InstalledFile>,
     /// Where this program is copied to, unless a package has installed it.
     binary: Option<PathBuf>,
 }
@@ -58,7 +58,7 @@ impl Installation {
     ///
     /// # Errors
     /// The host has another configuration, and `force` is not set, or it has an installation with the other role.
-    pub fn plan(configuration: &Configuration, force: bool) -> Result<Self, Failure> {
+    pub fn plan(configuration: &InstallSettings, force: bool) -> Result<Self, Failure> {
         let role = configuration.role;
         role.refuse_other()?;
         let own = std::env::current_exe().step("cannot find the binary of this process")?;
@@ -69,32 +69,33 @@ impl Installation {
         if !configuration.is_empty() {
             let text = configuration.yaml();
             refuse_other(&text, role, force)?;
-            files.push(File { path: CONFIG.into(), mode: mode_of(CONFIG), text });
+            files.push(InstalledFile { path: CONFIG.into(), mode: mode_of(CONFIG), text });
         }
         if let Some(token) = &configuration.token {
-            files.push(File { path: TOKEN.into(), mode: 0o600, text: format!("{token}\n") });
+            files.push(InstalledFile { path: TOKEN.into(), mode: 0o600, text: format!("{token}\n") });
         }
-        let proxy = proxy::plan(force || (Role::installed().is_none() && !Path::new(proxy::FILE).exists()))?;
-        files.extend(proxy.map(|text| File { path: proxy::FILE.into(), mode: 0o600, text }));
+        let proxy =
+            proxy::plan(force || (ServiceRole::installed().is_none() && !Path::new(proxy::FILE).exists()))?;
+        files.extend(proxy.map(|text| InstalledFile { path: proxy::FILE.into(), mode: 0o600, text }));
         // An invalid configuration is reported by the check and by the start, and `force` replaces it.
-        let settings = Settings::read(None).unwrap_or_default();
+        let settings = HostSettings::read(None).unwrap_or_default();
         let value = |name: &str| effective(configuration, &settings, name);
         let has_node = role.has_node(value("no-agent").as_deref());
         let choice = RuntimeChoice::of_host(has_node, value("runtime-endpoint").as_deref());
         // Before the other unit, so that an interrupted installation makes the same choice again.
         if choice == RuntimeChoice::Own {
-            files.push(File {
+            files.push(InstalledFile {
                 path: own_runtime::UNIT.into(),
                 mode: mode_of(own_runtime::UNIT),
                 text: own_runtime::unit(),
             });
         }
         let text = choice.adapt(&role.unit()).replace(BINARY, &program.to_string_lossy());
-        files.push(File { path: UNIT.into(), mode: mode_of(UNIT), text });
+        files.push(InstalledFile { path: UNIT.into(), mode: mode_of(UNIT), text });
         let data = PathBuf::from(value("data-dir").unwrap_or_else(|| "/var/lib/kontiki".to_owned()));
         // The service starts in the root directory.
         let text = data_disk::drop_in(&Path::new("/").join(data).join(role.to_string()));
-        files.push(File { path: DROP_IN.into(), mode: mode_of(DROP_IN), text });
+        files.push(InstalledFile { path: DROP_IN.into(), mode: mode_of(DROP_IN), text });
         Ok(Self { files, binary })
     }
 
@@ -102,7 +103,7 @@ impl Installation {
     ///
     /// # Errors
     /// The caller is not root, or a file cannot be written.
-    pub fn write(&self, progress: &Progress) -> Result<(), Failure> {
+    pub fn write(&self, progress: &ProgressReporter) -> Result<(), Failure> {
         need_root("install")?;
         need_systemd()?;
         for file in &self.files {
@@ -126,15 +127,15 @@ impl Installation {
 ///
 /// # Errors
 /// The host does not meet the requirements.
-pub fn check(configuration: &Configuration) -> Result<(), Failure> {
+pub fn check(configuration: &InstallSettings) -> Result<(), Failure> {
     need_root("install")?;
-    let settings = match Settings::read(None) {
-        Err(_) if !configuration.is_empty() => Settings::default(),
+    let settings = match HostSettings::read(None) {
+        Err(_) if !configuration.is_empty() => HostSettings::default(),
         settings => settings?,
     };
     let wanted = IntendedUse::new(configuration.role, |name| effective(configuration, &settings, name))?;
     let findings = crate::check::check(&wanted);
-    for finding in findings.iter().filter(|finding| finding.result != Outcome::Ok) {
+    for finding in findings.iter().filter(|finding| finding.result != HostCheckResult::Ok) {
         // A closed stderr does not change the result.
         let _ = writeln!(std::io::stderr(), "{finding}");
     }
@@ -143,7 +144,7 @@ pub fn check(configuration: &Configuration) -> Result<(), Failure> {
 }
 
 /// The value that a setting will have. Flags replace the main file, and the files in config.d precede that.
-fn effective(configuration: &Configuration, present: &Settings, name: &str) -> Option<String> {
+fn effective(configuration: &InstallSettings, present: &HostSettings, name: &str) -> Option<String> {
     let stays = present.node.get(name).filter(|setting| configuration.is_empty() || setting.origin != CONFIG);
     stays.and_then(|setting| setting.values.first().cloned()).or_else(|| configuration.value(name))
 }
@@ -153,8 +154,8 @@ fn effective(configuration: &Configuration, present: &Settings, name: &str) -> O
 ///
 /// # Errors
 /// The service does not start. The failure contains the end of its log.
-pub fn start(role: Role, progress: &Progress) -> Result<String, Failure> {
-    let settings = Settings::read(None)?;
+pub fn start(role: ServiceRole, progress: &ProgressReporter) -> Result<String, Failure> {
+    let settings = HostSettings::read(None)?;
     let value = |name: &str, default: &str| {
         let setting = settings.node.get(name).and_then(|setting| setting.values.first());
         setting.map_or_else(|| default.to_owned(), Clone::clone)
@@ -178,22 +179,22 @@ pub fn start(role: Role, progress: &Progress) -> Result<String, Failure> {
     let _ = std::fs::remove_file(&ready);
     shell::run("systemctl restart kontiki")?;
     let result = match role {
-        Role::Server => {
+        ServiceRole::Server => {
             let url = kontiki_cluster::config::own_url::configured(&settings);
             let token = data.join("server/join-token");
             let kubeconfig = PathBuf::from(value("kubeconfig", "/etc/kontiki/kubeconfig"));
             wait("the server does not answer", || {
-                let members = Members::at(&url, &token)?;
+                let members = MembersClient::at(&url, &token)?;
                 run(async { members.list().await })?;
                 // Written last.
                 std::fs::metadata(&kubeconfig).step("the API is not ready")?;
                 Ok(format!("export KUBECONFIG={}", kubeconfig.display()))
             })
         }
-        Role::Witness => wait("the witness does not get a vote", || {
+        ServiceRole::Witness => wait("the witness does not get a vote", || {
             Ok(std::fs::read_to_string(&ready).step("it has not been admitted")?.trim_end().to_owned())
         }),
-        Role::Agent => joined(&data.join("agent"), value("cni", "builtin") != "none"),
+        ServiceRole::Agent => joined(&data.join("agent"), value("cni", "builtin") != "none"),
     };
     match result {
         Ok(_) => running.done("the service kontiki works"),
@@ -208,7 +209,7 @@ fn joined(dir: &Path, has_own_network: bool) -> Result<String, Failure> {
     let ready = || ask()?.require_ready().map(|node| format!("node {node} is Ready"));
     wait("the node does not become Ready", ready).or_else(|failure| {
         let lacks_network = || ask().is_ok_and(|readiness| readiness.lacks_network());
-        if !has_own_network && failure.code() == Code::TimedOut as u8 && lacks_network() {
+        if !has_own_network && failure.code() == FailureCode::TimedOut as u8 && lacks_network() {
             return Ok("the node has joined, and waits for the network of pods".to_owned());
         }
         Err(failure)
@@ -228,7 +229,7 @@ fn wait(what: &str, works: impl Fn() -> Result<String, Failure>) -> Result<Strin
         let has_ended = !matches!(restarts.trim(), "" | "0");
         if has_ended || began.elapsed() > START_MAX {
             let log = shell::run("journalctl --unit kontiki --lines 10 --output cat").unwrap_or_default();
-            let code = if has_ended { Code::Other } else { Code::TimedOut };
+            let code = if has_ended { FailureCode::Other } else { FailureCode::TimedOut };
             let why = if log.trim().is_empty() { why.to_string() } else { log.trim().to_owned() };
             return Err(Failure::new(code, what).why(why).fix("read its log with: journalctl -u kontiki"));
         }
@@ -256,10 +257,10 @@ fn mode_of(path: &str) -> u32 {
     std::fs::metadata(path).map_or(0o600, |file| file.permissions().mode() & 0o777)
 }
 
-fn refuse_other(text: &str, role: Role, force: bool) -> Result<(), Failure> {
+fn refuse_other(text: &str, role: ServiceRole, force: bool) -> Result<(), Failure> {
     match std::fs::read_to_string(CONFIG) {
         Ok(present) if present != text && !force => {
-            Err(Failure::new(Code::Conflict, "this host has another configuration")
+            Err(Failure::new(FailureCode::Conflict, "this host has another configuration")
                 .why(format!("{CONFIG} differs from the given flags"))
                 .fix(format!(
                     "edit the file and run `kontiki install {role}` without flags, or replace it with --force"
@@ -276,7 +277,7 @@ fn need_root(verb: &str) -> Result<(), Failure> {
     if nix::unistd::geteuid().is_root() {
         return Ok(());
     }
-    Err(Failure::new(Code::Permission, format!("kontiki {verb} needs root"))
+    Err(Failure::new(FailureCode::Permission, format!("kontiki {verb} needs root"))
         .why("it changes files of the system and starts a service")
         .fix("run it with sudo"))
 }
@@ -285,7 +286,7 @@ fn need_systemd() -> Result<(), Failure> {
     if shell::find("systemctl").is_some() {
         return Ok(());
     }
-    Err(Failure::new(Code::Unfit, "this host does not run systemd")
+    Err(Failure::new(FailureCode::Unfit, "this host does not run systemd")
         .why("there is no program systemctl")
         .fix("start `kontiki server` with the init system of this host"))
 }

@@ -8,14 +8,14 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
 use command::shell;
 use nodeagent::runtime::report::{self, SHARED_PLUGIN_DIR};
 use nodeagent::{leftovers, selinux};
 
 use crate::cni_plugins;
-use crate::containerd::{self, Setup};
+use crate::containerd::{self, ContainerdConfig};
 use crate::files::{UNIT as NODE_UNIT, replace};
 
 pub(crate) const SERVICE: &str = "kontiki-containerd";
@@ -61,7 +61,7 @@ impl RuntimeChoice {
     /// Decides for this host. `endpoint` is the setting `runtime-endpoint`.
     pub fn of_host(has_node: bool, endpoint: Option<&str>) -> Self {
         let unit = std::fs::read_to_string(NODE_UNIT).unwrap_or_default();
-        let node = nodeagent::Options::new("", std::net::Ipv4Addr::LOCALHOST.into());
+        let node = nodeagent::AgentOptions::new("", std::net::Ipv4Addr::LOCALHOST.into());
         let has_foreign = unit.contains(" containerd.service") || leftovers::has_run(&node);
         Self::of(has_node, endpoint, EarlierRuntimes { has_own: is_installed(), has_foreign })
     }
@@ -155,7 +155,7 @@ pub(crate) fn start(has_own_network: bool) -> Result<(), Failure> {
     apply(has_own_network).and_then(|()| answering()).map_err(|failure| {
         let log = shell::run(&format!("journalctl --unit {SERVICE} --lines 10 --output cat"));
         let why = format!("{}\n{}", failure.summary(), log.unwrap_or_default());
-        Failure::new(Code::Other, "containerd does not start")
+        Failure::new(FailureCode::Other, "containerd does not start")
             .why(why.trim())
             .fix(format!("read its log with: journalctl -u {SERVICE}"))
     })
@@ -201,9 +201,9 @@ pub(crate) fn version() -> Option<String> {
     Some(output.split_whitespace().nth(2)?.trim_start_matches('v').to_owned())
 }
 
-fn of_host(plugins: &Path, has_selinux: bool) -> Setup {
+fn of_host(plugins: &Path, has_selinux: bool) -> ContainerdConfig {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    Setup {
+    ContainerdConfig {
         root: Path::new(DIR).join("root"),
         state: STATE.into(),
         handler_state: STATE.into(),
@@ -257,7 +257,9 @@ fn answering() -> Result<(), Failure> {
             match report::ask(Path::new(SOCKET)).await {
                 Ok(_) => return Ok(()),
                 Err(error) if began.elapsed() > START_MAX => {
-                    return Err(Failure::new(Code::TimedOut, "containerd does not answer").why(error.message));
+                    return Err(
+                        Failure::new(FailureCode::TimedOut, "containerd does not answer").why(error.message)
+                    );
                 }
                 Err(_) => tokio::time::sleep(POLL_PAUSE).await,
             }
@@ -273,14 +275,14 @@ pub(crate) fn remove_pods() -> Result<usize, Failure> {
     // Containers outlast a containerd that was stopped.
     let started = match Path::new(CONFIG).exists() && containerd::program("containerd").is_some() {
         true => shell::run(&format!("systemctl start {SERVICE}")).and_then(|_| answering()),
-        false => Err(Failure::new(Code::Other, "containerd or its configuration is missing")),
+        false => Err(Failure::new(FailureCode::Other, "containerd or its configuration is missing")),
     };
     let Err(failure) = started else {
         return run(async { leftovers::remove_pods(Path::new(SOCKET)).await.step("cannot remove the pods") });
     };
     let tasks = std::fs::read_dir(Path::new(STATE).join("io.containerd.runtime.v2.task/k8s.io"));
     if tasks.is_ok_and(|mut tasks| tasks.next().is_some()) {
-        return Err(Failure::new(Code::Other, "cannot stop the containers of this host")
+        return Err(Failure::new(FailureCode::Other, "cannot stop the containers of this host")
             .why(failure.summary())
             .fix(format!("repair the service {SERVICE} or restart the host, and run the command again")));
     }

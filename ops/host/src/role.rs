@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 
 use crate::files::UNIT;
 
@@ -14,7 +14,7 @@ const WITNESS_START: &str = "kontiki witness";
 
 /// The command that the service runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Role {
+pub enum ServiceRole {
     /// A control-plane replica.
     #[default]
     Server,
@@ -24,7 +24,7 @@ pub enum Role {
     Witness,
 }
 
-impl Role {
+impl ServiceRole {
     /// The role of the installation on this host, if there is one.
     pub fn installed() -> Option<Self> {
         let unit = std::fs::read_to_string(UNIT).ok()?;
@@ -61,7 +61,7 @@ impl Role {
         match Self::installed().filter(|installed| *installed != self) {
             None => Ok(()),
             Some(installed) => Err(Failure::new(
-                Code::Conflict,
+                FailureCode::Conflict,
                 format!("`kontiki {installed}` is already installed on this host"),
             )
             .why(match self == Self::Witness || installed == Self::Witness {
@@ -74,7 +74,7 @@ impl Role {
 }
 
 /// The name of the command.
-impl fmt::Display for Role {
+impl fmt::Display for ServiceRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Server => "server",
@@ -90,12 +90,12 @@ mod tests {
 
     #[test]
     fn the_unit_runs_the_command_of_the_role() {
-        let start = |role: Role| {
+        let start = |role: ServiceRole| {
             let unit = role.unit();
             unit.lines().find(|line| line.starts_with("ExecStart=")).map(str::to_owned)
         };
-        assert_eq!(start(Role::Server).as_deref(), Some("ExecStart=/usr/local/bin/kontiki server"));
-        assert_eq!(start(Role::Agent).as_deref(), Some("ExecStart=/usr/local/bin/kontiki agent"));
-        assert_eq!(start(Role::Witness).as_deref(), Some("ExecStart=/usr/local/bin/kontiki witness"));
+        assert_eq!(start(ServiceRole::Server).as_deref(), Some("ExecStart=/usr/local/bin/kontiki server"));
+        assert_eq!(start(ServiceRole::Agent).as_deref(), Some("ExecStart=/usr/local/bin/kontiki agent"));
+        assert_eq!(start(ServiceRole::Witness).as_deref(), Some("ExecStart=/usr/local/bin/kontiki witness"));
     }
 }

@@ -8,13 +8,13 @@ pub mod release;
 
 use std::collections::BTreeMap;
 
-use apiserver::Support;
+use apiserver::VersionSupport;
 use jiff::Timestamp;
 use kontiki_backup::folder::Backup;
-use kontiki_cluster::peers::{ListedMember, Membership, Role};
+use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole};
 use serde::Serialize;
 
-use crate::finding::{Finding, Outcome};
+use crate::finding::{HostCheckResult, HostFinding};
 
 /// A backup without an archive is too old to return to after this time.
 const BACKUP_AGE_MAX: jiff::SignedDuration = jiff::SignedDuration::from_hours(1);
@@ -23,9 +23,9 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// What is known about the cluster.
 #[derive(Default)]
-pub struct Facts {
+pub struct UpgradeFacts {
     /// The servers, with their versions.
-    pub servers: Membership,
+    pub servers: MemberList,
     /// The feature level that the cluster uses.
     pub level: u32,
     /// The reason why a version in the cluster does not fit this one.
@@ -41,34 +41,34 @@ pub struct Facts {
     /// The free space and the size of the objects on the asked server.
     pub disk: Option<(u64, u64)>,
     /// The result of [`of_operations`].
-    pub operations: Option<Finding>,
+    pub operations: Option<HostFinding>,
 }
 
 /// The result of `kontiki upgrade plan`.
 #[derive(Serialize)]
-pub struct Plan {
+pub struct UpgradePlan {
     /// The version of this binary.
     pub to: &'static str,
     /// The results of the checks before the upgrade.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<HostFinding>,
     /// What the user has to do, in order.
     pub steps: Vec<String>,
 }
 
 /// Warns of the unfinished operations on volumes, given by kind and id. One outlasts the restart of a server, but not that of its nodes.
-pub fn of_operations(listed: Result<Vec<(String, String)>, String>) -> Option<Finding> {
+pub fn of_operations(listed: Result<Vec<(String, String)>, String>) -> Option<HostFinding> {
     let fix = "run `kontiki volume wait` first, or repeat the operation afterwards";
     let open = match listed {
         Ok(open) => open,
         Err(why) => {
             let what = format!("cannot tell whether a volume is being moved or restored: {why}");
-            return Some(Finding::warn("volumes", what, fix));
+            return Some(HostFinding::warn("volumes", what, fix));
         }
     };
     let (kind, id) = open.first()?;
     let more =
         if open.len() > 1 { format!(" with {} other operations", open.len() - 1) } else { String::new() };
-    Some(Finding::warn(
+    Some(HostFinding::warn(
         "volumes",
         format!(
             "the {kind} {id} is under way{more}; if one of its nodes restarts, it fails, and its pods keep the old data"
@@ -77,13 +77,13 @@ pub fn of_operations(listed: Result<Vec<(String, String)>, String>) -> Option<Fi
     ))
 }
 
-impl Facts {
+impl UpgradeFacts {
     /// Records that an object was written in an API version.
-    pub fn note_api(&mut self, support: Support, resource: &str, version: &str, object: String) {
-        if support != Support::Served {
+    pub fn note_api(&mut self, support: VersionSupport, resource: &str, version: &str, object: String) {
+        if support != VersionSupport::Served {
             let objects = self
                 .old_apis
-                .entry((support == Support::Removed, format!("{resource} {version}")))
+                .entry((support == VersionSupport::Removed, format!("{resource} {version}")))
                 .or_default();
             if objects.last() != Some(&object) {
                 objects.push(object);
@@ -92,15 +92,15 @@ impl Facts {
     }
 
     /// Checks whether the cluster can be upgraded to this version, and lists the steps.
-    pub fn plan(&self, now: Timestamp) -> Plan {
+    pub fn plan(&self, now: Timestamp) -> UpgradePlan {
         let mut findings = vec![self.of_servers(), self.of_versions()];
         findings.extend(self.of_apis());
         findings.extend([self.of_backup(now), self.of_disk()]);
         findings.extend(self.operations.clone());
-        Plan { to: env!("CARGO_PKG_VERSION"), findings, steps: self.steps() }
+        UpgradePlan { to: env!("CARGO_PKG_VERSION"), findings, steps: self.steps() }
     }
 
-    fn of_servers(&self) -> Finding {
+    fn of_servers(&self) -> HostFinding {
         let silent: Vec<String> = self
             .servers
             .members
@@ -109,37 +109,37 @@ impl Facts {
             .map(ListedMember::label)
             .collect();
         match self.servers.may_fail() {
-            _ if !silent.is_empty() => Finding::fail(
+            _ if !silent.is_empty() => HostFinding::fail(
                 "servers",
                 format!("these servers do not answer: {}", silent.join(", ")),
                 "start or remove them first",
             ),
-            Some(0) => Finding::warn(
+            Some(0) => HostFinding::warn(
                 "servers",
                 "the API pauses while a server restarts",
                 "use three servers, or two and a witness; pods keep running anyway",
             ),
-            _ => Finding::ok("servers", format!("all {} servers answer", self.servers.members.len())),
+            _ => HostFinding::ok("servers", format!("all {} servers answer", self.servers.members.len())),
         }
     }
 
-    fn of_versions(&self) -> Finding {
+    fn of_versions(&self) -> HostFinding {
         if self.level > raft_store::FEATURE_LEVEL_MAX {
             let message =
                 format!("the cluster uses feature level {}, which this version cannot read", self.level);
-            return Finding::fail("versions", message, "use at least the version that the servers run");
+            return HostFinding::fail("versions", message, "use at least the version that the servers run");
         }
         match self.skews.first() {
-            Some(skew) => Finding::fail(
+            Some(skew) => HostFinding::fail(
                 "versions",
                 skew,
                 "upgrade one minor version of Kubernetes at a time, on all hosts",
             ),
-            None => Finding::ok("versions", "all servers and nodes can run beside this version"),
+            None => HostFinding::ok("versions", "all servers and nodes can run beside this version"),
         }
     }
 
-    fn of_apis(&self) -> Vec<Finding> {
+    fn of_apis(&self) -> Vec<HostFinding> {
         let finding = |((is_removed, api), objects): (&(bool, String), &Vec<String>)| {
             let state = if *is_removed { "which this version does not serve" } else { "which is deprecated" };
             let message = format!(
@@ -147,41 +147,43 @@ impl Facts {
                 objects.len(),
                 objects[0]
             );
-            Finding::warn(
+            HostFinding::warn(
                 "apis",
                 message,
                 "the objects stay readable; change the manifests and programs that write them",
             )
         };
-        let found: Vec<Finding> = self.old_apis.iter().map(finding).collect();
+        let found: Vec<HostFinding> = self.old_apis.iter().map(finding).collect();
         if found.is_empty() {
-            vec![Finding::ok("apis", "no object was written in a deprecated version")]
+            vec![HostFinding::ok("apis", "no object was written in a deprecated version")]
         } else {
             found
         }
     }
 
-    fn of_backup(&self, now: Timestamp) -> Finding {
+    fn of_backup(&self, now: Timestamp) -> HostFinding {
         match self
             .backup
             .as_ref()
             .filter(|last| self.is_archived || now.duration_since(last.time) < BACKUP_AGE_MAX)
         {
-            None => {
-                Finding::warn("backup", "there is no backup of the last hour", "kontiki backup create DIR")
-            }
-            Some(last) if last.verified.is_none() => Finding::warn(
+            None => HostFinding::warn(
+                "backup",
+                "there is no backup of the last hour",
+                "kontiki backup create DIR",
+            ),
+            Some(last) if last.verified.is_none() => HostFinding::warn(
                 "backup",
                 format!("backup {} is not verified", last.name),
                 "kontiki backup verify --boot DIR",
             ),
-            Some(last) => Finding::ok("backup", format!("backup {} is verified", last.name)),
+            Some(last) => HostFinding::ok("backup", format!("backup {} is verified", last.name)),
         }
     }
 
-    fn of_disk(&self) -> Finding {
+    fn of_disk(&self) -> HostFinding {
         let Some((free, objects)) = self.disk else {
-            return Finding::warn(
+            return HostFinding::warn(
                 "disk",
                 "the free space of the server is unknown",
                 "run `kontiki check` on each server",
@@ -190,16 +192,17 @@ impl Facts {
         let message = format!("{} MiB are free on this server", free >> 20);
         match FREE_BYTES_MIN + 2 * objects {
             needed if free < needed => {
-                Finding::fail("disk", message, format!("make {} MiB free", needed >> 20))
+                HostFinding::fail("disk", message, format!("make {} MiB free", needed >> 20))
             }
-            _ => Finding::ok("disk", message),
+            _ => HostFinding::ok("disk", message),
         }
     }
 
     /// The leader comes last, so that the leadership changes once.
     fn steps(&self) -> Vec<String> {
         let mut servers: Vec<&ListedMember> = self.servers.members.iter().collect();
-        servers.sort_by_key(|server| (server.role == Role::Leader, !server.is_witness, &server.address));
+        servers
+            .sort_by_key(|server| (server.role == MemberRole::Leader, !server.is_witness, &server.address));
         let server = |server: &&ListedMember| {
             let version = match &server.version {
                 Some(version) => version,
@@ -224,10 +227,10 @@ impl Facts {
     }
 }
 
-impl Plan {
+impl UpgradePlan {
     /// Whether a check has failed.
     pub fn is_blocked(&self) -> bool {
-        self.findings.iter().any(|finding| finding.result == Outcome::Fail)
+        self.findings.iter().any(|finding| finding.result == HostCheckResult::Fail)
     }
 }
 
@@ -235,7 +238,7 @@ impl Plan {
 mod tests {
     use super::*;
 
-    fn facts() -> Facts {
+    fn facts() -> UpgradeFacts {
         let server = |address: &str, role| {
             json_tree::from_value(
                 json_tree::json!({"id": "1", "address": address, "role": role, "reachable": true}),
@@ -243,7 +246,11 @@ mod tests {
             .unwrap()
         };
         let members = vec![server("a", "leader"), server("c", "voter"), server("b", "voter")];
-        Facts { servers: Membership { members }, disk: Some((1 << 30, 1 << 20)), ..Facts::default() }
+        UpgradeFacts {
+            servers: MemberList { members },
+            disk: Some((1 << 30, 1 << 20)),
+            ..UpgradeFacts::default()
+        }
     }
 
     #[test]
@@ -259,12 +266,12 @@ mod tests {
     #[test]
     fn an_unfinished_move_is_a_warning() {
         let operations = of_operations(Ok(vec![("move".into(), "ab".into())]));
-        let plan = Facts { operations, ..facts() }.plan(Timestamp::UNIX_EPOCH);
+        let plan = UpgradeFacts { operations, ..facts() }.plan(Timestamp::UNIX_EPOCH);
         assert!(plan.findings.iter().any(|one| one.message.starts_with("the move ab is under way")));
         assert!(!plan.is_blocked());
         assert!(of_operations(Ok(Vec::new())).is_none());
         let unknown = of_operations(Err("forbidden".into())).unwrap();
-        assert_eq!(unknown.result, Outcome::Warn);
+        assert_eq!(unknown.result, HostCheckResult::Warn);
         assert!(unknown.message.ends_with("moved or restored: forbidden"));
     }
 
@@ -282,12 +289,12 @@ mod tests {
     fn a_silent_server_a_newer_cluster_and_a_full_disk_block_the_upgrade() {
         let mut silent = facts();
         silent.servers.members[1].reachable = Some(false);
-        let newer = Facts { level: raft_store::FEATURE_LEVEL_MAX + 1, ..facts() };
+        let newer = UpgradeFacts { level: raft_store::FEATURE_LEVEL_MAX + 1, ..facts() };
         for facts in [
             silent,
             newer,
-            Facts { skews: vec!["old".into()], ..facts() },
-            Facts { disk: Some((1 << 30, 1 << 29)), ..facts() },
+            UpgradeFacts { skews: vec!["old".into()], ..facts() },
+            UpgradeFacts { disk: Some((1 << 30, 1 << 29)), ..facts() },
         ] {
             assert!(facts.plan(Timestamp::UNIX_EPOCH).is_blocked());
         }

@@ -3,9 +3,9 @@
 use std::io::{self, Cursor, ErrorKind, Read};
 use std::process::{Child, Command, Stdio};
 
-use crate::fault::Fault;
+use crate::error::ArchiveError;
 
-pub(crate) type Stream = Box<dyn Read + Send>;
+pub(crate) type BoxedReader = Box<dyn Read + Send>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Compression {
@@ -17,16 +17,16 @@ pub(crate) enum Compression {
 }
 
 /// The output of a program that decompresses its input.
-struct Filter {
+struct DecompressorProcess {
     program: &'static str,
     child: Child,
 }
 
 impl Compression {
     /// Reads the first bytes, and returns the whole stream.
-    pub(crate) fn detect(mut stream: Stream) -> Result<(Self, Stream), Fault> {
+    pub(crate) fn detect(mut stream: BoxedReader) -> Result<(Self, BoxedReader), ArchiveError> {
         let mut head = Vec::new();
-        stream.by_ref().take(8).read_to_end(&mut head).map_err(Fault::Read)?;
+        stream.by_ref().take(8).read_to_end(&mut head).map_err(ArchiveError::Read)?;
         let compression = match head[..] {
             [0x1f, 0x8b, ..] => Self::Gzip,
             // The second form is a frame that readers skip.
@@ -35,34 +35,37 @@ impl Compression {
             [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Self::Program("xz"),
             [0x04, 0x22, 0x4d, 0x18, ..] => Self::Program("lz4"),
             [b'P', b'K', 3, 4, ..] => {
-                return Err(Fault::refused("it is a zip file", "unpack it, and push the archive in it"));
+                return Err(ArchiveError::refused(
+                    "it is a zip file",
+                    "unpack it, and push the archive in it",
+                ));
             }
             _ => Self::None,
         };
         Ok((compression, Box::new(Cursor::new(head).chain(stream))))
     }
 
-    pub(crate) fn decompress(self, stream: Stream) -> Result<Stream, Fault> {
+    pub(crate) fn decompress(self, stream: BoxedReader) -> Result<BoxedReader, ArchiveError> {
         Ok(match self {
             Self::None => stream,
             Self::Gzip => Box::new(flate2::read::MultiGzDecoder::new(stream)),
             // The library refuses frames that need more than 128 MiB of memory.
-            Self::Zstd => Box::new(zstd::Decoder::new(stream).map_err(Fault::Read)?),
-            Self::Program(program) => Box::new(Filter::start(program, stream)?),
+            Self::Zstd => Box::new(zstd::Decoder::new(stream).map_err(ArchiveError::Read)?),
+            Self::Program(program) => Box::new(DecompressorProcess::start(program, stream)?),
         })
     }
 }
 
-impl Filter {
-    fn start(program: &'static str, mut stream: Stream) -> Result<Self, Fault> {
+impl DecompressorProcess {
+    fn start(program: &'static str, mut stream: BoxedReader) -> Result<Self, ArchiveError> {
         let mut command = Command::new(program);
         command.arg("-dc").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().map_err(|error| match error.kind() {
-            ErrorKind::NotFound => Fault::refused(
+            ErrorKind::NotFound => ArchiveError::refused(
                 format!("it is compressed with {program}, which is not installed"),
                 format!("install {program}, or compress the archive with gzip or zstd"),
             ),
-            _ => Fault::Read(error),
+            _ => ArchiveError::Read(error),
         })?;
         let mut input = child.stdin.take().expect("a piped stdin");
         // After an error, the program sees an incomplete input and fails.
@@ -71,7 +74,7 @@ impl Filter {
     }
 }
 
-impl Read for Filter {
+impl Read for DecompressorProcess {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.child.stdout.as_mut().expect("a piped stdout").read(buffer)?;
         if count == 0 && !buffer.is_empty() && !self.child.wait()?.success() {
@@ -81,7 +84,7 @@ impl Read for Filter {
     }
 }
 
-impl Drop for Filter {
+impl Drop for DecompressorProcess {
     fn drop(&mut self) {
         // The program may have ended already.
         let _ = self.child.kill();

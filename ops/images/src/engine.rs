@@ -5,9 +5,9 @@ use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 
-use crate::files::Files;
+use crate::files::ArchiveFiles;
 use crate::{ctr, names, scan};
 
 /// The namespaces of containerd that are searched without `CONTAINERD_NAMESPACE`: that of `ctr` and `nerdctl`, and that of
@@ -19,7 +19,7 @@ const MESSAGES_BYTES_MAX: u64 = 64 << 10;
 
 /// A program that keeps images on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Engine {
+pub enum ContainerEngine {
     /// The archive of an image comes from `docker save`.
     Docker,
     /// The archive of an image comes from `podman save`.
@@ -29,13 +29,13 @@ pub enum Engine {
 }
 
 /// Why a program has written no archive.
-struct Refusal {
+struct EngineError {
     message: String,
     /// Whether it has failed after it began to write. It has the image then.
     has_begun: bool,
 }
 
-impl Engine {
+impl ContainerEngine {
     /// The engines in the order in which they are asked.
     pub const ALL: [Self; 3] = [Self::Docker, Self::Podman, Self::Containerd];
 
@@ -74,13 +74,13 @@ impl Engine {
 
 /// The archive of an image from the first of the engines that has it, and what to call it in messages.
 pub(crate) fn export(
-    engines: &[Engine],
+    engines: &[ContainerEngine],
     image: &str,
     progress: &mut dyn FnMut(u64),
-) -> Result<(Files, String), Failure> {
+) -> Result<(ArchiveFiles, String), Failure> {
     let mut reasons = Vec::new();
     for engine in engines {
-        if *engine == Engine::Containerd
+        if *engine == ContainerEngine::Containerd
             && let Err(reason) = reach_containerd()
         {
             reasons.push(reason);
@@ -90,19 +90,22 @@ pub(crate) fn export(
         for words in engine.commands(image) {
             match run(&words, &origin, progress)? {
                 Ok(files) => return Ok((files, origin)),
-                Err(Refusal { message, has_begun: true }) => begun = Some(message),
-                Err(Refusal { message, .. }) => reasons.push(format!("{}: {message}", words[0])),
+                Err(EngineError { message, has_begun: true }) => begun = Some(message),
+                Err(EngineError { message, .. }) => reasons.push(format!("{}: {message}", words[0])),
             }
         }
         // Another engine may have an older image of the same name.
         if let Some(message) = begun {
-            return Err(Failure::new(Code::Other, format!("cannot export {origin}")).why(message));
+            return Err(Failure::new(FailureCode::Other, format!("cannot export {origin}")).why(message));
         }
     }
     reasons.dedup();
-    Err(Failure::new(Code::NotFound, format!("no such file, and no such image on this machine: {image}"))
-        .why(reasons.join("\n"))
-        .fix("build or pull the image as this user, or name an archive"))
+    Err(Failure::new(
+        FailureCode::NotFound,
+        format!("no such file, and no such image on this machine: {image}"),
+    )
+    .why(reasons.join("\n"))
+    .fix("build or pull the image as this user, or name an archive"))
 }
 
 /// `ctr` would wait ten seconds for a socket that is absent, in each of its commands.
@@ -116,7 +119,7 @@ fn run(
     words: &[String],
     origin: &str,
     progress: &mut dyn FnMut(u64),
-) -> Result<Result<Files, Refusal>, Failure> {
+) -> Result<Result<ArchiveFiles, EngineError>, Failure> {
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = match command.spawn() {
@@ -127,7 +130,7 @@ fn run(
             } else {
                 error.to_string()
             };
-            return Ok(Err(Refusal { message, has_begun: false }));
+            return Ok(Err(EngineError { message, has_begun: false }));
         }
     };
     let mut messages = child.stderr.take().expect("a piped stderr");
@@ -143,14 +146,14 @@ fn run(
     let scanned = scan::stream(Box::new(archive), progress);
     let status = child
         .wait()
-        .map_err(|error| Failure::new(Code::Other, format!("cannot export {origin}")).why(error))?;
+        .map_err(|error| Failure::new(FailureCode::Other, format!("cannot export {origin}")).why(error))?;
     // If this side has given up, the program has only failed because of that.
-    let is_own_fault = has_begun && !matches!(scanned, Ok(_) | Err(crate::fault::Fault::Damaged(_)));
+    let is_own_fault = has_begun && !matches!(scanned, Ok(_) | Err(crate::error::ArchiveError::Damaged(_)));
     if status.success() || is_own_fault {
         return scanned.map(Ok).map_err(|fault| fault.failure(origin));
     }
     let messages = listener.join().unwrap_or_default();
     let last = String::from_utf8_lossy(&messages).trim().lines().last().map(str::to_owned);
     let message = last.map_or_else(|| status.to_string(), |line| line.trim_start_matches("ctr: ").to_owned());
-    Ok(Err(Refusal { message, has_begun }))
+    Ok(Err(EngineError { message, has_begun }))
 }

@@ -12,20 +12,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::compression::Stream;
-use crate::fault::{Fault, shown};
+use crate::compression::BoxedReader;
+use crate::error::{ArchiveError, shown};
 
 /// Number of links between a name and its file. Docker and Podman write one.
 const LINKS_MAX: usize = 8;
 
-pub(crate) enum Files {
+pub(crate) enum ArchiveFiles {
     /// An archive without compression, and its entries.
-    Tar(Arc<File>, BTreeMap<String, Entry>),
+    Tar(Arc<File>, BTreeMap<String, ArchiveEntry>),
     /// The path has no links.
     Directory(PathBuf),
 }
 
-pub(crate) enum Entry {
+pub(crate) enum ArchiveEntry {
     File {
         offset: u64,
         size: u64,
@@ -38,13 +38,13 @@ pub(crate) enum Entry {
 
 /// The bytes of one file, which can be read several times.
 #[derive(Clone, Debug)]
-pub(crate) struct Content {
-    storage: Storage,
+pub(crate) struct EntryContent {
+    storage: ContentLocation,
     pub(crate) size: u64,
 }
 
 #[derive(Clone, Debug)]
-enum Storage {
+enum ContentLocation {
     Tar(Arc<File>, u64),
     /// It is opened for each reader, because images can have more blobs than a process may open.
     Path(PathBuf),
@@ -52,16 +52,16 @@ enum Storage {
 }
 
 /// A part of a file, with its own position.
-struct Section {
+struct FileSection {
     file: Arc<File>,
     position: u64,
     end: u64,
 }
 
-impl Files {
+impl ArchiveFiles {
     /// `None` if there is no such file.
-    pub(crate) fn find(&self, name: &str) -> Result<Option<Content>, Fault> {
-        let wrong = |what: &str| Fault::Damaged(format!("{} {what}", shown(name)));
+    pub(crate) fn find(&self, name: &str) -> Result<Option<EntryContent>, ArchiveError> {
+        let wrong = |what: &str| ArchiveError::Damaged(format!("{} {what}", shown(name)));
         let mut path = within("", name).ok_or_else(|| wrong("is a path outside the archive"))?;
         let (file, entries) = match self {
             Self::Tar(file, entries) => (file, entries),
@@ -70,12 +70,17 @@ impl Files {
         for _ in 0..=LINKS_MAX {
             match entries.get(&path) {
                 None => return Ok(None),
-                Some(&Entry::File { offset, size }) => {
-                    return Ok(Some(Content { storage: Storage::Tar(file.clone(), offset), size }));
+                Some(&ArchiveEntry::File { offset, size }) => {
+                    return Ok(Some(EntryContent {
+                        storage: ContentLocation::Tar(file.clone(), offset),
+                        size,
+                    }));
                 }
-                Some(Entry::Link(Some(target))) => path.clone_from(target),
-                Some(Entry::Link(None)) => return Err(wrong("is a link that leads outside the archive")),
-                Some(Entry::Other) => return Err(wrong("is not a regular file")),
+                Some(ArchiveEntry::Link(Some(target))) => path.clone_from(target),
+                Some(ArchiveEntry::Link(None)) => {
+                    return Err(wrong("is a link that leads outside the archive"));
+                }
+                Some(ArchiveEntry::Other) => return Err(wrong("is not a regular file")),
             }
         }
         Err(wrong(&format!("leads through more than {LINKS_MAX} links")))
@@ -89,31 +94,32 @@ impl Files {
     }
 }
 
-impl Content {
+impl EntryContent {
     pub(crate) fn in_memory(bytes: Vec<u8>) -> Self {
-        Self { size: bytes.len() as u64, storage: Storage::Memory(bytes.into()) }
+        Self { size: bytes.len() as u64, storage: ContentLocation::Memory(bytes.into()) }
     }
 
-    pub(crate) fn open(&self) -> io::Result<Stream> {
-        let section = |file, position: u64| Box::new(Section { file, position, end: position + self.size });
+    pub(crate) fn open(&self) -> io::Result<BoxedReader> {
+        let section =
+            |file, position: u64| Box::new(FileSection { file, position, end: position + self.size });
         Ok(match &self.storage {
-            Storage::Tar(file, offset) => section(file.clone(), *offset),
-            Storage::Path(path) => section(Arc::new(File::open(path)?), 0),
-            Storage::Memory(bytes) => Box::new(io::Cursor::new(bytes.clone())),
+            ContentLocation::Tar(file, offset) => section(file.clone(), *offset),
+            ContentLocation::Path(path) => section(Arc::new(File::open(path)?), 0),
+            ContentLocation::Memory(bytes) => Box::new(io::Cursor::new(bytes.clone())),
         })
     }
 
     /// Equal for two names of the same file; `None` for what is not in a file.
     pub(crate) fn identity(&self) -> Option<(PathBuf, u64)> {
         match &self.storage {
-            Storage::Tar(_, offset) => Some((PathBuf::new(), *offset)),
-            Storage::Path(path) => Some((path.clone(), 0)),
-            Storage::Memory(_) => None,
+            ContentLocation::Tar(_, offset) => Some((PathBuf::new(), *offset)),
+            ContentLocation::Path(path) => Some((path.clone(), 0)),
+            ContentLocation::Memory(_) => None,
         }
     }
 }
 
-impl Read for Section {
+impl Read for FileSection {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let wanted = buffer.len().min(usize::try_from(self.end - self.position).unwrap_or(usize::MAX));
         let count = self.file.read_at(&mut buffer[..wanted], self.position)?;
@@ -138,9 +144,10 @@ pub(crate) fn within(folder: &str, path: &str) -> Option<String> {
     (!path.starts_with('/')).then(|| parts.join("/"))
 }
 
-fn in_directory(root: &std::path::Path, name: &str) -> Result<Option<Content>, Fault> {
-    let unreadable =
-        |error: io::Error| Fault::Read(io::Error::new(error.kind(), format!("{}: {error}", shown(name))));
+fn in_directory(root: &std::path::Path, name: &str) -> Result<Option<EntryContent>, ArchiveError> {
+    let unreadable = |error: io::Error| {
+        ArchiveError::Read(io::Error::new(error.kind(), format!("{}: {error}", shown(name))))
+    };
     let path = match root.join(name).canonicalize() {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(None);
@@ -148,14 +155,14 @@ fn in_directory(root: &std::path::Path, name: &str) -> Result<Option<Content>, F
         path => path.map_err(unreadable)?,
     };
     if !path.starts_with(root) {
-        return Err(Fault::refused(
+        return Err(ArchiveError::refused(
             format!("{} is a link that leads outside the directory", shown(name)),
             "if you trust its links: tar -chf - -C DIRECTORY . | kontiki image push -",
         ));
     }
     let metadata = path.metadata().map_err(unreadable)?;
     if !metadata.is_file() {
-        return Err(Fault::Damaged(format!("{} is not a regular file", shown(name))));
+        return Err(ArchiveError::Damaged(format!("{} is not a regular file", shown(name))));
     }
-    Ok(Some(Content { storage: Storage::Path(path), size: metadata.len() }))
+    Ok(Some(EntryContent { storage: ContentLocation::Path(path), size: metadata.len() }))
 }

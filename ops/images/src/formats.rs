@@ -10,30 +10,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_objects::images::manifest::{Descriptor, Platform};
+use api_objects::images::manifest::{OciDescriptor, Platform};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::fault::{Fault, shown};
-use crate::files::Files;
-use crate::image::{Image, Parts, Reader, invalid};
-use crate::names::{self, Label};
+use crate::error::{ArchiveError, shown};
+use crate::files::ArchiveFiles;
+use crate::image::{CollectedParts, ImageReader, VerifiedImage, invalid};
+use crate::names::{self, ImageLabel};
 
 /// An entry of the list of an archive.
-enum Entry {
-    Manifest(Descriptor),
+enum ListedImage {
+    Manifest(OciDescriptor),
     Files { config: String, layers: Vec<String> },
 }
 
 /// The entries, and the positions of those that have each label.
 #[derive(Default)]
-struct Listing {
-    entries: Vec<Entry>,
-    labels: BTreeMap<Label, BTreeSet<usize>>,
+struct ImageListing {
+    entries: Vec<ListedImage>,
+    labels: BTreeMap<ImageLabel, BTreeSet<usize>>,
 }
 
 #[derive(Deserialize)]
-struct Index {
+struct OciIndex {
     manifests: Option<Vec<IndexEntry>>,
 }
 
@@ -57,28 +57,28 @@ struct SavedImage {
 
 /// The verified images, and warnings about entries that are left out. `progress` gets the number of verified bytes.
 pub(crate) fn images(
-    files: &Files,
+    files: &ArchiveFiles,
     name: Option<&str>,
     progress: &mut dyn FnMut(u64),
-) -> Result<(Vec<Image>, Vec<String>), Fault> {
-    let mut reader = Reader::new(files, progress);
-    let Listing { entries, mut labels } = list(&mut reader)?;
+) -> Result<(Vec<VerifiedImage>, Vec<String>), ArchiveError> {
+    let mut reader = ImageReader::new(files, progress);
+    let ImageListing { entries, mut labels } = list(&mut reader)?;
     let mut warnings = Vec::new();
     if labels.len() > 1
-        && let Some(unnamed) = labels.remove(&Label::None)
+        && let Some(unnamed) = labels.remove(&ImageLabel::None)
         && !unnamed.is_subset(&labels.values().flatten().copied().collect())
     {
         warnings.push("entries without a name are not pushed".to_owned());
     }
-    let (labels, groups): (Vec<&Label>, Vec<&BTreeSet<usize>>) = labels.iter().unzip();
+    let (labels, groups): (Vec<&ImageLabel>, Vec<&BTreeSet<usize>>) = labels.iter().unzip();
     let is_one_image = groups.iter().all(|group| *group == groups[0]);
     let mut images = Vec::new();
     for (name, label) in names::assign(&labels, is_one_image, name)? {
-        let mut parts = Parts::default();
+        let mut parts = CollectedParts::default();
         for at in groups[label] {
             match &entries[*at] {
-                Entry::Manifest(descriptor) => reader.collect(descriptor, 0, &mut parts)?,
-                Entry::Files { config, layers } => reader.collect_files(config, layers, &mut parts)?,
+                ListedImage::Manifest(descriptor) => reader.collect(descriptor, 0, &mut parts)?,
+                ListedImage::Files { config, layers } => reader.collect_files(config, layers, &mut parts)?,
             }
         }
         images.push(parts.into_image(name)?);
@@ -87,7 +87,7 @@ pub(crate) fn images(
 }
 
 /// The index comes first, because only it has all platforms and the digests of the registry. The result is not empty.
-fn list(reader: &mut Reader<'_>) -> Result<Listing, Fault> {
+fn list(reader: &mut ImageReader<'_>) -> Result<ImageListing, ArchiveError> {
     let (index, manifest) = (read(reader, "index.json")?, read(reader, "manifest.json")?);
     // apko adds an index to the list of Docker, without the names and directories of a layout. containerd ignores it, too.
     let is_list = manifest.as_ref().is_some_and(|bytes| bytes.trim_ascii_start().starts_with(b"["));
@@ -96,8 +96,8 @@ fn list(reader: &mut Reader<'_>) -> Result<Listing, Fault> {
     match &manifest {
         _ if !listing.labels.is_empty() => {}
         Some(bytes) if bytes.trim_ascii_start().starts_with(b"{") => {
-            listing.entries = vec![Entry::Manifest(reader.add(bytes.clone()))];
-            listing.labels.entry(Label::None).or_default().insert(0);
+            listing.entries = vec![ListedImage::Manifest(reader.add(bytes.clone()))];
+            listing.labels.entry(ImageLabel::None).or_default().insert(0);
         }
         Some(bytes) => listing = of_saved(bytes)?,
         None => {}
@@ -107,18 +107,20 @@ fn list(reader: &mut Reader<'_>) -> Result<Listing, Fault> {
     }
     let save = "write it with `docker save` or `podman save`; `docker export` writes no image";
     Err(match reader.files.inner_archive() {
-        _ if index.is_some() || manifest.is_some() => Fault::refused("its list of images is empty", save),
-        Some(inner) => Fault::refused(
+        _ if index.is_some() || manifest.is_some() => {
+            ArchiveError::refused("its list of images is empty", save)
+        }
+        Some(inner) => ArchiveError::refused(
             format!("it contains no image, but the archive {}", shown(inner)),
             "unpack it, and push the archive in it",
         ),
-        None => Fault::refused("it has neither index.json nor manifest.json at its top", save),
+        None => ArchiveError::refused("it has neither index.json nor manifest.json at its top", save),
     })
 }
 
-fn of_index(bytes: &[u8]) -> Result<Listing, Fault> {
-    let (mut listing, mut positions) = (Listing::default(), BTreeMap::new());
-    for entry in parse::<Index>("index.json", bytes)?.manifests.unwrap_or_default() {
+fn of_index(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
+    let (mut listing, mut positions) = (ImageListing::default(), BTreeMap::new());
+    for entry in parse::<OciIndex>("index.json", bytes)?.manifests.unwrap_or_default() {
         let IndexEntry { media_type, digest, size, platform, annotations } = entry;
         let annotation = |key: &str| annotations.as_ref()?.get(key);
         // containerd lists the signatures and attestations that refer to an image beside it.
@@ -127,12 +129,12 @@ fn of_index(bytes: &[u8]) -> Result<Listing, Fault> {
         }
         let label =
             match (annotation("io.containerd.image.name"), annotation("org.opencontainers.image.ref.name")) {
-                (Some(name), _) => Label::of_name(name),
-                (None, Some(reference)) => Label::of_reference(reference),
-                (None, None) => Label::None,
+                (Some(name), _) => ImageLabel::of_name(name),
+                (None, Some(reference)) => ImageLabel::of_reference(reference),
+                (None, None) => ImageLabel::None,
             };
         let position = *positions.entry(digest.clone()).or_insert_with(|| {
-            listing.entries.push(Entry::Manifest(Descriptor { media_type, digest, size, platform }));
+            listing.entries.push(ListedImage::Manifest(OciDescriptor { media_type, digest, size, platform }));
             listing.entries.len() - 1
         });
         listing.labels.entry(label).or_default().insert(position);
@@ -140,18 +142,20 @@ fn of_index(bytes: &[u8]) -> Result<Listing, Fault> {
     Ok(listing)
 }
 
-fn of_saved(bytes: &[u8]) -> Result<Listing, Fault> {
-    let (mut listing, mut positions) = (Listing::default(), BTreeMap::new());
+fn of_saved(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
+    let (mut listing, mut positions) = (ImageListing::default(), BTreeMap::new());
     for SavedImage { config, repo_tags, layers } in
         parse::<Option<Vec<_>>>("manifest.json", bytes)?.unwrap_or_default()
     {
         let position = *positions.entry(config.clone()).or_insert_with(|| {
-            listing.entries.push(Entry::Files { config, layers: layers.unwrap_or_default() });
+            listing.entries.push(ListedImage::Files { config, layers: layers.unwrap_or_default() });
             listing.entries.len() - 1
         });
         let names = repo_tags.unwrap_or_default();
-        for label in
-            names.iter().map(|name| Label::of_name(name)).chain(names.is_empty().then_some(Label::None))
+        for label in names
+            .iter()
+            .map(|name| ImageLabel::of_name(name))
+            .chain(names.is_empty().then_some(ImageLabel::None))
         {
             listing.labels.entry(label).or_default().insert(position);
         }
@@ -159,10 +163,10 @@ fn of_saved(bytes: &[u8]) -> Result<Listing, Fault> {
     Ok(listing)
 }
 
-fn read(reader: &mut Reader<'_>, name: &str) -> Result<Option<Vec<u8>>, Fault> {
+fn read(reader: &mut ImageReader<'_>, name: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
     reader.files.find(name)?.map(|content| reader.document(name, &content)).transpose()
 }
 
-fn parse<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T, Fault> {
+fn parse<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T, ArchiveError> {
     serde_json::from_slice(bytes).map_err(|error| invalid(name, &error.to_string()))
 }

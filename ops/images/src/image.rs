@@ -11,13 +11,15 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use api_objects::images::BLOBS_MAX;
-use api_objects::images::manifest::{BYTES_MAX, Config, Descriptor, MEDIA_TYPES, Manifest, Platform};
+use api_objects::images::manifest::{
+    BYTES_MAX, ImageConfig, ImageManifest, MEDIA_TYPES, OciDescriptor, Platform,
+};
 use json_tree::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::compression::{Compression, Stream};
-use crate::fault::{Fault, shown};
-use crate::files::{Content, Files};
+use crate::compression::{BoxedReader, Compression};
+use crate::error::{ArchiveError, shown};
+use crate::files::{ArchiveFiles, EntryContent};
 use crate::scan;
 
 /// Number of indexes above a manifest. Builders write one.
@@ -33,40 +35,40 @@ const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
 
 /// A verified image, whose blobs stay in its archive.
 #[derive(Debug)]
-pub struct Image {
+pub struct VerifiedImage {
     /// The name under which it is pushed, with its registry and its tag.
     pub name: String,
     /// The platforms that its index names, and that are not pushed because they are absent or not Linux.
     pub omitted: Vec<String>,
     /// The digest of its manifest or index.
     pub(crate) digest: String,
-    pub(crate) blobs: BTreeMap<String, Blob>,
+    pub(crate) blobs: BTreeMap<String, ArchiveBlob>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Blob {
-    pub(crate) content: Content,
+pub(crate) struct ArchiveBlob {
+    pub(crate) content: EntryContent,
     pub(crate) is_layer: bool,
 }
 
 /// What has been found of one image.
 #[derive(Default)]
-pub(crate) struct Parts {
-    blobs: BTreeMap<String, Blob>,
+pub(crate) struct CollectedParts {
+    blobs: BTreeMap<String, ArchiveBlob>,
     /// The complete manifests for Linux, with their platforms.
-    manifests: Vec<Descriptor>,
+    manifests: Vec<OciDescriptor>,
     omitted: BTreeSet<String>,
     /// The last index that was read.
-    index: Option<(String, Content)>,
+    index: Option<(String, EntryContent)>,
     /// Whether a manifest was found elsewhere than in that index.
     is_nested: bool,
 }
 
 /// Reads the images of one archive.
-pub(crate) struct Reader<'a> {
-    pub(crate) files: &'a Files,
+pub(crate) struct ImageReader<'a> {
+    pub(crate) files: &'a ArchiveFiles,
     /// Manifests that are not among the files, by their digests.
-    added: BTreeMap<String, Content>,
+    added: BTreeMap<String, EntryContent>,
     /// The digests of the files that have been read, as they are and without compression.
     digests: BTreeMap<(Option<(PathBuf, u64)>, bool), String>,
     document_bytes: u64,
@@ -74,31 +76,31 @@ pub(crate) struct Reader<'a> {
     progress: &'a mut dyn FnMut(u64),
 }
 
-impl<'a> Reader<'a> {
-    pub(crate) fn new(files: &'a Files, progress: &'a mut dyn FnMut(u64)) -> Self {
+impl<'a> ImageReader<'a> {
+    pub(crate) fn new(files: &'a ArchiveFiles, progress: &'a mut dyn FnMut(u64)) -> Self {
         let (added, digests) = Default::default();
         Self { files, added, digests, document_bytes: 0, verified_bytes: 0, progress }
     }
 
     /// Reads a file that is parsed in memory.
-    pub(crate) fn document(&mut self, name: &str, content: &Content) -> Result<Vec<u8>, Fault> {
+    pub(crate) fn document(&mut self, name: &str, content: &EntryContent) -> Result<Vec<u8>, ArchiveError> {
         if content.size > BYTES_MAX {
-            return Err(Fault::limit(format!("{name} has more than {} MiB", BYTES_MAX >> 20)));
+            return Err(ArchiveError::limit(format!("{name} has more than {} MiB", BYTES_MAX >> 20)));
         }
         self.document_bytes += content.size.max(64 << 10);
         if self.document_bytes > DOCUMENT_BYTES_MAX {
-            return Err(Fault::limit("it has too many manifests".to_owned()));
+            return Err(ArchiveError::limit("it has too many manifests".to_owned()));
         }
         let mut bytes = Vec::new();
-        content.open().and_then(|mut stream| stream.read_to_end(&mut bytes)).map_err(Fault::Read)?;
+        content.open().and_then(|mut stream| stream.read_to_end(&mut bytes)).map_err(ArchiveError::Read)?;
         Ok(bytes)
     }
 
     /// Makes a manifest or index known that has no file with the name of its digest.
-    pub(crate) fn add(&mut self, bytes: Vec<u8>) -> Descriptor {
+    pub(crate) fn add(&mut self, bytes: Vec<u8>) -> OciDescriptor {
         let (digest, size) = (digest_of(&bytes), bytes.len() as u64);
-        self.added.insert(digest.clone(), Content::in_memory(bytes));
-        Descriptor { media_type: MEDIA_TYPES[2].to_owned(), digest, size, platform: None }
+        self.added.insert(digest.clone(), EntryContent::in_memory(bytes));
+        OciDescriptor { media_type: MEDIA_TYPES[2].to_owned(), digest, size, platform: None }
     }
 
     /// Collects an image that has no manifest, from the names of its files.
@@ -106,11 +108,11 @@ impl<'a> Reader<'a> {
         &mut self,
         config: &str,
         layers: &[String],
-        parts: &mut Parts,
-    ) -> Result<(), Fault> {
+        parts: &mut CollectedParts,
+    ) -> Result<(), ArchiveError> {
         let files = self.files;
         let find = |name: &str| {
-            files.find(name)?.ok_or_else(|| Fault::Damaged(format!("{} is missing", shown(name))))
+            files.find(name)?.ok_or_else(|| ArchiveError::Damaged(format!("{} is missing", shown(name))))
         };
         let content = find(config)?;
         let bytes = self.document(&shown(config), &content)?;
@@ -118,9 +120,9 @@ impl<'a> Reader<'a> {
         // All writers name the file by its digest, but readers do not require that.
         let named = config.trim_end_matches(".json").rsplit(['/', ':']).next().unwrap_or_default();
         if api_objects::images::is_digest(&format!("sha256:{named}")) && !digest.ends_with(named) {
-            return Err(Fault::Damaged(format!("{} has the digest {digest}", shown(config))));
+            return Err(ArchiveError::Damaged(format!("{} has the digest {digest}", shown(config))));
         }
-        let parsed = Config::parse(&bytes, layers.len()).map_err(|why| invalid(&shown(config), &why))?;
+        let parsed = ImageConfig::parse(&bytes, layers.len()).map_err(|why| invalid(&shown(config), &why))?;
         let config = json!({"mediaType": CONFIG_TYPES[0], "digest": digest, "size": content.size});
         self.added.insert(digest, content);
         let mut described = Vec::new();
@@ -136,7 +138,7 @@ impl<'a> Reader<'a> {
             };
             let unpacked = self.digest(&content, !suffix.is_empty())?;
             if unpacked != *expected {
-                return Err(Fault::Damaged(format!(
+                return Err(ArchiveError::Damaged(format!(
                     "the layer {} has the digest {unpacked} instead of {expected}",
                     shown(name)
                 )));
@@ -156,10 +158,10 @@ impl<'a> Reader<'a> {
     /// Collects a manifest, or those of an index. Only what is below an index may be absent.
     pub(crate) fn collect(
         &mut self,
-        descriptor: &Descriptor,
+        descriptor: &OciDescriptor,
         depth: usize,
-        parts: &mut Parts,
-    ) -> Result<(), Fault> {
+        parts: &mut CollectedParts,
+    ) -> Result<(), ArchiveError> {
         let platform = descriptor.platform.as_ref().map(Platform::name);
         // BuildKit gives this platform to attestations.
         if platform.as_deref() == Some("unknown/unknown") || !MEDIA_TYPES.contains(&&*descriptor.media_type) {
@@ -170,11 +172,13 @@ impl<'a> Reader<'a> {
             parts.omit(platform);
             return if depth == 0 { Err(missing("manifest", descriptor)) } else { Ok(()) };
         };
-        let manifest = Manifest::parse(&bytes)
+        let manifest = ImageManifest::parse(&bytes)
             .map_err(|why| invalid(&format!("the manifest {}", descriptor.digest), &why))?;
         let Some(config) = &manifest.config else {
             if depth == DEPTH_MAX {
-                return Err(Fault::Damaged(format!("its indexes are nested more than {DEPTH_MAX} deep")));
+                return Err(ArchiveError::Damaged(format!(
+                    "its indexes are nested more than {DEPTH_MAX} deep"
+                )));
             }
             parts.is_nested |= parts.index.replace((descriptor.digest.clone(), content)).is_some();
             return manifest.parts.iter().try_for_each(|child| self.collect(child, depth + 1, parts));
@@ -190,22 +194,23 @@ impl<'a> Reader<'a> {
             parts.omit(platform);
             return if depth == 0 { Err(missing("configuration", config)) } else { Ok(()) };
         };
-        let parsed = Config::parse(&bytes, manifest.parts.len());
+        let parsed = ImageConfig::parse(&bytes, manifest.parts.len());
         let parsed = parsed.map_err(|why| invalid(&format!("the configuration {}", config.digest), &why))?;
         if parsed.platform.os != "linux" {
             parts.omit(&parsed.platform.name());
             return Ok(());
         }
         for layer in &manifest.parts {
-            parts
-                .blobs
-                .insert(layer.digest.clone(), Blob { content: self.verified_layer(layer)?, is_layer: true });
+            parts.blobs.insert(
+                layer.digest.clone(),
+                ArchiveBlob { content: self.verified_layer(layer)?, is_layer: true },
+            );
         }
         for (digest, content) in [(&config.digest, config_content), (&descriptor.digest, content)] {
-            parts.blobs.insert(digest.clone(), Blob { content, is_layer: false });
+            parts.blobs.insert(digest.clone(), ArchiveBlob { content, is_layer: false });
         }
         if parts.blobs.len() >= BLOBS_MAX {
-            return Err(Fault::limit(format!(
+            return Err(ArchiveError::limit(format!(
                 "an image has more than {} layers and manifests",
                 BLOBS_MAX - 1
             )));
@@ -213,7 +218,7 @@ impl<'a> Reader<'a> {
         parts.is_nested |= depth == 0;
         if parts.manifests.iter().all(|known| known.digest != descriptor.digest) {
             let platform = descriptor.platform.clone().or(Some(parsed.platform));
-            parts.manifests.push(Descriptor {
+            parts.manifests.push(OciDescriptor {
                 media_type: manifest.media_type,
                 platform,
                 ..descriptor.clone()
@@ -225,15 +230,15 @@ impl<'a> Reader<'a> {
     fn verified_document(
         &mut self,
         kind: &str,
-        descriptor: &Descriptor,
-    ) -> Result<Option<(Content, Vec<u8>)>, Fault> {
+        descriptor: &OciDescriptor,
+    ) -> Result<Option<(EntryContent, Vec<u8>)>, ArchiveError> {
         let Some(content) = self.find(kind, descriptor)? else { return Ok(None) };
         let bytes = self.document(&format!("the {kind} {}", descriptor.digest), &content)?;
         compare(kind, descriptor, &digest_of(&bytes))?;
         Ok(Some((content, bytes)))
     }
 
-    fn verified_layer(&mut self, layer: &Descriptor) -> Result<Content, Fault> {
+    fn verified_layer(&mut self, layer: &OciDescriptor) -> Result<EntryContent, ArchiveError> {
         if layer.media_type.ends_with("+encrypted") {
             return Err(unusable("an encrypted layer"));
         }
@@ -243,10 +248,10 @@ impl<'a> Reader<'a> {
     }
 
     /// Looks in the place of an OCI layout, and in those of the transport `dir` of Podman and Skopeo.
-    fn find(&self, kind: &str, descriptor: &Descriptor) -> Result<Option<Content>, Fault> {
+    fn find(&self, kind: &str, descriptor: &OciDescriptor) -> Result<Option<EntryContent>, ArchiveError> {
         let digest = &descriptor.digest;
         if !api_objects::images::is_digest(digest) {
-            return Err(Fault::Damaged(format!(
+            return Err(ArchiveError::Damaged(format!(
                 "the digest {} is not sha256: and 64 hexadecimal digits",
                 shown(digest)
             )));
@@ -258,29 +263,30 @@ impl<'a> Reader<'a> {
             }
         }
         match found {
-            Some(Content { size, .. }) if size != descriptor.size => Err(Fault::Damaged(format!(
-                "the {kind} {digest} has {size} bytes instead of {}",
-                descriptor.size
-            ))),
+            Some(EntryContent { size, .. }) if size != descriptor.size => Err(ArchiveError::Damaged(
+                format!("the {kind} {digest} has {size} bytes instead of {}", descriptor.size),
+            )),
             found => Ok(found),
         }
     }
 
     /// Reads each file once, however many names and images it has.
-    fn digest(&mut self, content: &Content, is_decompressed: bool) -> Result<String, Fault> {
+    fn digest(&mut self, content: &EntryContent, is_decompressed: bool) -> Result<String, ArchiveError> {
         let key = (content.identity(), is_decompressed);
         if let Some(known) = self.digests.get(&key).filter(|_| key.0.is_some()) {
             return Ok(known.clone());
         }
-        let mut stream: Stream = content.open().map_err(Fault::Read)?;
+        let mut stream: BoxedReader = content.open().map_err(ArchiveError::Read)?;
         if is_decompressed {
             stream = compression_of(content)?.decompress(stream)?;
         }
         let (mut hash, mut buffer, before) = (Sha256::new(), vec![0; 256 << 10], self.verified_bytes);
         loop {
             let count = stream.read(&mut buffer).map_err(|error| match error.raw_os_error() {
-                None if is_decompressed => Fault::Damaged(format!("a layer cannot be decompressed: {error}")),
-                _ => Fault::Read(error),
+                None if is_decompressed => {
+                    ArchiveError::Damaged(format!("a layer cannot be decompressed: {error}"))
+                }
+                _ => ArchiveError::Read(error),
             })?;
             if count == 0 {
                 break;
@@ -288,7 +294,10 @@ impl<'a> Reader<'a> {
             hash.update(&buffer[..count]);
             self.verified_bytes += count as u64;
             if self.verified_bytes - before > scan::BYTES_MAX {
-                return Err(Fault::limit(format!("a layer has more than {} GiB", scan::BYTES_MAX >> 30)));
+                return Err(ArchiveError::limit(format!(
+                    "a layer has more than {} GiB",
+                    scan::BYTES_MAX >> 30
+                )));
             }
             (self.progress)(self.verified_bytes);
         }
@@ -298,9 +307,9 @@ impl<'a> Reader<'a> {
     }
 }
 
-impl Parts {
+impl CollectedParts {
     /// The image keeps the digest of its index or manifest. Only manifests that no single index names get a new one.
-    pub(crate) fn into_image(mut self, name: String) -> Result<Image, Fault> {
+    pub(crate) fn into_image(mut self, name: String) -> Result<VerifiedImage, ArchiveError> {
         let omitted = Vec::from_iter(self.omitted);
         let digest = match (self.index.filter(|_| !self.is_nested), &self.manifests[..]) {
             (_, []) => {
@@ -309,7 +318,7 @@ impl Parts {
                     false => format!(", but only names {}", shown(&omitted.join(", "))),
                 };
                 let why = format!("{} contains no image for Linux{platforms}", shown(&name));
-                return Err(Fault::refused(
+                return Err(ArchiveError::refused(
                     why,
                     "build or pull the image with --platform linux/ARCHITECTURE, and save it again",
                 ));
@@ -317,11 +326,11 @@ impl Parts {
             (None, [only]) => only.digest.clone(),
             (own, manifests) => {
                 let (digest, content) = own.map_or_else(|| index(&name, manifests), Ok)?;
-                self.blobs.insert(digest.clone(), Blob { content, is_layer: false });
+                self.blobs.insert(digest.clone(), ArchiveBlob { content, is_layer: false });
                 digest
             }
         };
-        Ok(Image { name, omitted, digest, blobs: self.blobs })
+        Ok(VerifiedImage { name, omitted, digest, blobs: self.blobs })
     }
 
     fn omit(&mut self, platform: &str) {
@@ -331,9 +340,9 @@ impl Parts {
     }
 }
 
-fn index(name: &str, manifests: &[Descriptor]) -> Result<(String, Content), Fault> {
+fn index(name: &str, manifests: &[OciDescriptor]) -> Result<(String, EntryContent), ArchiveError> {
     let mut entries: BTreeMap<String, Value> = BTreeMap::new();
-    for Descriptor { media_type, digest, size, platform } in manifests {
+    for OciDescriptor { media_type, digest, size, platform } in manifests {
         let platform = platform.clone().unwrap_or_default();
         let mut fields = json!({"architecture": platform.architecture, "os": platform.os});
         if let Some(variant) = &platform.variant {
@@ -346,7 +355,7 @@ fn index(name: &str, manifests: &[Descriptor]) -> Result<(String, Content), Faul
                 shown(&platform.name()),
                 shown(name)
             );
-            return Err(Fault::refused(
+            return Err(ArchiveError::refused(
                 why,
                 "save each image with a name of its own, or in an archive of its own",
             ));
@@ -356,33 +365,35 @@ fn index(name: &str, manifests: &[Descriptor]) -> Result<(String, Content), Faul
     let bytes = json!({"schemaVersion": 2, "mediaType": MEDIA_TYPES[0], "manifests": entries})
         .to_string()
         .into_bytes();
-    Ok((digest_of(&bytes), Content::in_memory(bytes)))
+    Ok((digest_of(&bytes), EntryContent::in_memory(bytes)))
 }
 
 pub(crate) fn digest_of(bytes: &[u8]) -> String {
     format!("sha256:{:x}", Sha256::digest(bytes))
 }
 
-fn compression_of(content: &Content) -> Result<Compression, Fault> {
-    Ok(Compression::detect(content.open().map_err(Fault::Read)?)?.0)
+fn compression_of(content: &EntryContent) -> Result<Compression, ArchiveError> {
+    Ok(Compression::detect(content.open().map_err(ArchiveError::Read)?)?.0)
 }
 
-fn compare(kind: &str, descriptor: &Descriptor, digest: &str) -> Result<(), Fault> {
+fn compare(kind: &str, descriptor: &OciDescriptor, digest: &str) -> Result<(), ArchiveError> {
     match descriptor.digest == digest {
         true => Ok(()),
-        false => Err(Fault::Damaged(format!("the {kind} {} has the digest {digest}", descriptor.digest))),
+        false => {
+            Err(ArchiveError::Damaged(format!("the {kind} {} has the digest {digest}", descriptor.digest)))
+        }
     }
 }
 
-fn missing(kind: &str, descriptor: &Descriptor) -> Fault {
-    Fault::Damaged(format!("the {kind} {} is missing", descriptor.digest))
+fn missing(kind: &str, descriptor: &OciDescriptor) -> ArchiveError {
+    ArchiveError::Damaged(format!("the {kind} {} is missing", descriptor.digest))
 }
 
-pub(crate) fn invalid(name: &str, why: &str) -> Fault {
+pub(crate) fn invalid(name: &str, why: &str) -> ArchiveError {
     // The errors of the parser quote the input.
-    Fault::Damaged(format!("{name} is invalid: {}", String::from_iter(why.chars().take(300))))
+    ArchiveError::Damaged(format!("{name} is invalid: {}", String::from_iter(why.chars().take(300))))
 }
 
-fn unusable(what: &str) -> Fault {
-    Fault::refused(format!("it has {what}"), "save the image with plain layers, or with gzip or zstd")
+fn unusable(what: &str) -> ArchiveError {
+    ArchiveError::refused(format!("it has {what}"), "save the image with plain layers, or with gzip or zstd")
 }

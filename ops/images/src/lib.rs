@@ -7,7 +7,7 @@
 mod compression;
 pub mod ctr;
 mod engine;
-mod fault;
+mod error;
 mod files;
 mod formats;
 mod image;
@@ -18,6 +18,6 @@ mod source;
 mod tests;
 pub mod upload;
 
-pub use engine::Engine;
-pub use image::Image;
-pub use source::Archive;
+pub use engine::ContainerEngine;
+pub use image::VerifiedImage;
+pub use source::ImageArchive;

@@ -2,14 +2,14 @@
 
 pub use api_objects::images::complete;
 
-use crate::fault::{Fault, shown};
+use crate::error::{ArchiveError, shown};
 
 /// Number of names of one archive. A namespace holds no more images.
 const NAMES_MAX: usize = 200;
 
 /// What an archive calls an image.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Label {
+pub(crate) enum ImageLabel {
     /// A name with its registry and its tag, such as `docker.io/library/hello:latest`.
     Name(String),
     /// A tag without a repository, which is all that an OCI layout needs to have.
@@ -17,7 +17,7 @@ pub(crate) enum Label {
     None,
 }
 
-impl Label {
+impl ImageLabel {
     /// Reads a name. One with a digest in the place of its tag, or an id, is not what a pod would ask for.
     pub(crate) fn of_name(name: &str) -> Self {
         let (tagged, digest) = name.split_once('@').unwrap_or((name, ""));
@@ -56,21 +56,21 @@ pub(crate) fn tag(name: &str) -> Option<&str> {
 
 /// Decides what is pushed: names, each with the position of its label. `given` selects an image, or else names the only one.
 pub(crate) fn assign(
-    labels: &[&Label],
+    labels: &[&ImageLabel],
     is_one_image: bool,
     given: Option<&str>,
-) -> Result<Vec<(String, usize)>, Fault> {
-    let position = |label: Label| labels.iter().position(|one| **one == label);
-    let each = |name: &dyn Fn(&Label) -> Option<String>| -> Option<Vec<_>> {
+) -> Result<Vec<(String, usize)>, ArchiveError> {
+    let position = |label: ImageLabel| labels.iter().position(|one| **one == label);
+    let each = |name: &dyn Fn(&ImageLabel) -> Option<String>| -> Option<Vec<_>> {
         labels.iter().enumerate().map(|(at, label)| Some((name(label)?, at))).collect()
     };
     let assigned = match given {
-        None => each(&|label| if let Label::Name(name) = label { Some(name.clone()) } else { None }),
+        None => each(&|label| if let ImageLabel::Name(name) = label { Some(name.clone()) } else { None }),
         Some(given) => {
-            let selected = position(Label::Name(complete(given)))
-                .or_else(|| position(Label::Tag(tag(given)?.to_owned())));
-            let in_repository = |label: &Label| match label {
-                Label::Tag(own) if tag(given).is_none() => Some(complete(&format!("{given}:{own}"))),
+            let selected = position(ImageLabel::Name(complete(given)))
+                .or_else(|| position(ImageLabel::Tag(tag(given)?.to_owned())));
+            let in_repository = |label: &ImageLabel| match label {
+                ImageLabel::Tag(own) if tag(given).is_none() => Some(complete(&format!("{given}:{own}"))),
                 _ => None,
             };
             let only = |at| vec![(complete(given), at)];
@@ -79,26 +79,26 @@ pub(crate) fn assign(
     };
     match assigned {
         Some(names) if names.len() <= NAMES_MAX => Ok(names),
-        Some(_) => Err(Fault::limit(format!("it has more than {NAMES_MAX} names of images"))),
+        Some(_) => Err(ArchiveError::limit(format!("it has more than {NAMES_MAX} names of images"))),
         None => Err(undecided(labels, given)),
     }
 }
 
-fn undecided(labels: &[&Label], given: Option<&str>) -> Fault {
+fn undecided(labels: &[&ImageLabel], given: Option<&str>) -> ArchiveError {
     let texts = labels.iter().take(10).filter_map(|label| match label {
-        Label::Name(text) | Label::Tag(text) => Some(shown(text)),
-        Label::None => None,
+        ImageLabel::Name(text) | ImageLabel::Tag(text) => Some(shown(text)),
+        ImageLabel::None => None,
     });
     let list = texts.collect::<Vec<_>>().join(", ") + if labels.len() > 10 { ", …" } else { "" };
     match (given, labels) {
-        (_, [Label::None]) => {
-            Fault::refused("its image has no name", "give it one with --name REPOSITORY:TAG")
+        (_, [ImageLabel::None]) => {
+            ArchiveError::refused("its image has no name", "give it one with --name REPOSITORY:TAG")
         }
-        (None, _) => Fault::refused(
+        (None, _) => ArchiveError::refused(
             format!("it has tags without a repository: {list}"),
             "add the repository with --name REPOSITORY",
         ),
-        (Some(given), _) => Fault::refused(
+        (Some(given), _) => ArchiveError::refused(
             format!("it has several images, and none is called {given}: {list}"),
             "select one of them with --name, or push all without that flag",
         ),
@@ -145,8 +145,9 @@ mod tests {
             ("v1 v2", false, Some("r.io/c:v2"), "r.io/c:v2=1"),
             ("v1", true, Some("r.io/c:3"), "r.io/c:3=0"),
         ] {
-            let read =
-                Vec::from_iter(labels.split(' ').map(|text| Label::of_reference(text.trim_matches('-'))));
+            let read = Vec::from_iter(
+                labels.split(' ').map(|text| ImageLabel::of_reference(text.trim_matches('-'))),
+            );
             match assign(&Vec::from_iter(&read), is_one_image, given) {
                 Ok(names) => {
                     assert_eq!(

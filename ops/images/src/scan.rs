@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use tar::EntryType;
 
-use crate::compression::{Compression, Stream};
-use crate::fault::{Fault, shown};
-use crate::files::{Entry, Files, within};
+use crate::compression::{BoxedReader, Compression};
+use crate::error::{ArchiveError, shown};
+use crate::files::{ArchiveEntry, ArchiveFiles, within};
 
 /// Size of an archive, and of one of its layers, without compression. It ends the work on data that expands without end.
 pub(crate) const BYTES_MAX: u64 = 256 << 30;
@@ -26,42 +26,46 @@ const RESERVE_BYTES: u64 = 64 << 20;
 const PIECE_BYTES: usize = 256 << 10;
 
 /// Gives the headers to the library, and skips the content between them.
-struct Scanner<'a> {
+struct TarScanner<'a> {
     /// The archive, or the copy of `stream`.
     file: File,
-    stream: Option<(Stream, PathBuf)>,
+    stream: Option<(BoxedReader, PathBuf)>,
     position: u64,
     /// Number of bytes that the library may read before it next skips.
     allowance: u64,
     /// The cause of an error that has passed through the library.
-    fault: Option<Fault>,
+    fault: Option<ArchiveError>,
     progress: &'a mut dyn FnMut(u64),
 }
 
 /// Lists a file in its place, unless it is compressed or cannot be read twice. `progress` gets the number of copied bytes.
-pub(crate) fn file(mut file: File, progress: &mut dyn FnMut(u64)) -> Result<Files, Fault> {
-    if file.metadata().map_err(Fault::Read)?.is_file() {
-        let (compression, _) = Compression::detect(Box::new(file.try_clone().map_err(Fault::Read)?))?;
-        file.rewind().map_err(Fault::Read)?;
+pub(crate) fn file(mut file: File, progress: &mut dyn FnMut(u64)) -> Result<ArchiveFiles, ArchiveError> {
+    if file.metadata().map_err(ArchiveError::Read)?.is_file() {
+        let (compression, _) = Compression::detect(Box::new(file.try_clone().map_err(ArchiveError::Read)?))?;
+        file.rewind().map_err(ArchiveError::Read)?;
         if compression == Compression::None {
-            return Scanner { file, stream: None, position: 0, allowance: 0, fault: None, progress }.list();
+            return TarScanner { file, stream: None, position: 0, allowance: 0, fault: None, progress }
+                .list();
         }
     }
     stream(Box::new(file), progress)
 }
 
-pub(crate) fn stream(stream: Stream, progress: &mut dyn FnMut(u64)) -> Result<Files, Fault> {
+pub(crate) fn stream(
+    stream: BoxedReader,
+    progress: &mut dyn FnMut(u64),
+) -> Result<ArchiveFiles, ArchiveError> {
     let (compression, stream) = Compression::detect(stream)?;
     let (file, folder) = temporary_file()?;
     let stream = Some((compression.decompress(stream)?, folder));
-    Scanner { file, stream, position: 0, allowance: 0, fault: None, progress }.list()
+    TarScanner { file, stream, position: 0, allowance: 0, fault: None, progress }.list()
 }
 
 /// A file without a name, so that nothing remains after a signal. /tmp comes last, because it is often in memory.
-fn temporary_file() -> Result<(File, PathBuf), Fault> {
+fn temporary_file() -> Result<(File, PathBuf), ArchiveError> {
     let create = |folder: PathBuf| match tempfile::tempfile_in(&folder) {
         Ok(file) => Ok((file, folder)),
-        Err(error) => Err(Fault::Spool(format!("{}: {error}", folder.display()))),
+        Err(error) => Err(ArchiveError::Spool(format!("{}: {error}", folder.display()))),
     };
     match std::env::var_os("TMPDIR").filter(|folder| !folder.is_empty()) {
         Some(folder) => create(folder.into()),
@@ -69,49 +73,49 @@ fn temporary_file() -> Result<(File, PathBuf), Fault> {
     }
 }
 
-impl Scanner<'_> {
-    fn list(mut self) -> Result<Files, Fault> {
+impl TarScanner<'_> {
+    fn list(mut self) -> Result<ArchiveFiles, ArchiveError> {
         let (mut entries, mut last) = (BTreeMap::new(), None);
         let listed = read_entries(&mut self, &mut entries, &mut last);
         match (listed, self.fault.take(), last) {
             (Ok(listed), ..) => listed?,
             (Err(_), None, None) if self.position == 0 => {
-                return Err(Fault::refused("it is empty", "check the command that has written it"));
+                return Err(ArchiveError::refused("it is empty", "check the command that has written it"));
             }
             (Err(_), None, None) => {
                 let fix = "name an archive of `docker save` or `podman save`, or an OCI layout";
-                return Err(Fault::refused("it is not a tar archive", fix));
+                return Err(ArchiveError::refused("it is not a tar archive", fix));
             }
             (Err(error), None, Some(last)) => {
-                return Err(Fault::Damaged(format!(
+                return Err(ArchiveError::Damaged(format!(
                     "the header after {last} is invalid: {}",
                     shown(&error.to_string())
                 )));
             }
-            (Err(_), Some(Fault::Damaged(why)), Some(last)) => {
-                return Err(Fault::Damaged(format!("{why}, in or after {last}")));
+            (Err(_), Some(ArchiveError::Damaged(why)), Some(last)) => {
+                return Err(ArchiveError::Damaged(format!("{why}, in or after {last}")));
             }
             (Err(_), Some(fault), _) => return Err(fault),
         }
         if let Some((stream, _)) = &mut self.stream {
             // The checksum of the compression follows the padding of the archive, and a writer fails if its pipe closes early.
             let rest = io::copy(&mut stream.take(16 * HEADER_BYTES_MAX), &mut io::sink());
-            rest.map_err(|error| Fault::Damaged(error.to_string()))?;
+            rest.map_err(|error| ArchiveError::Damaged(error.to_string()))?;
         }
-        Ok(Files::Tar(Arc::new(self.file), entries))
+        Ok(ArchiveFiles::Tar(Arc::new(self.file), entries))
     }
 
-    fn consume(&mut self, buffer: &mut [u8]) -> Result<usize, Fault> {
+    fn consume(&mut self, buffer: &mut [u8]) -> Result<usize, ArchiveError> {
         let count = match &mut self.stream {
-            None => self.file.read(buffer).map_err(Fault::Read)?,
+            None => self.file.read(buffer).map_err(ArchiveError::Read)?,
             Some((stream, folder)) => {
                 // Only the errors of the decompression have no number.
                 let count = stream.read(buffer).map_err(|error| match error.raw_os_error() {
-                    Some(_) => Fault::Read(error),
-                    None => Fault::Damaged(error.to_string()),
+                    Some(_) => ArchiveError::Read(error),
+                    None => ArchiveError::Damaged(error.to_string()),
                 })?;
                 let written = self.file.write_all(&buffer[..count]);
-                written.map_err(|error| Fault::Spool(format!("{}: {error}", folder.display())))?;
+                written.map_err(|error| ArchiveError::Spool(format!("{}: {error}", folder.display())))?;
                 (self.progress)(self.position);
                 count
             }
@@ -120,18 +124,18 @@ impl Scanner<'_> {
         Ok(count)
     }
 
-    fn skip(&mut self, count: u64) -> Result<(), Fault> {
+    fn skip(&mut self, count: u64) -> Result<(), ArchiveError> {
         let end = self.position.saturating_add(count);
         let Some((_, folder)) = &self.stream else {
-            let size = self.file.metadata().map_err(Fault::Read)?.len();
+            let size = self.file.metadata().map_err(ArchiveError::Read)?.len();
             if end > size {
                 return Err(cut_off(size));
             }
-            self.position = self.file.seek(SeekFrom::Start(end)).map_err(Fault::Read)?;
+            self.position = self.file.seek(SeekFrom::Start(end)).map_err(ArchiveError::Read)?;
             return Ok(());
         };
         if end > BYTES_MAX {
-            return Err(Fault::limit(format!(
+            return Err(ArchiveError::limit(format!(
                 "it has more than {} GiB without its compression",
                 BYTES_MAX >> 30
             )));
@@ -144,7 +148,7 @@ impl Scanner<'_> {
             && count + RESERVE_BYTES > free
         {
             let [free, needed] = [free, count + RESERVE_BYTES].map(|bytes| bytes >> 20);
-            return Err(Fault::Spool(format!(
+            return Err(ArchiveError::Spool(format!(
                 "{} has {free} MiB free, and the next entry needs {needed} MiB",
                 folder.display()
             )));
@@ -159,17 +163,17 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn failed(&mut self, fault: Fault) -> io::Error {
+    fn failed(&mut self, fault: ArchiveError) -> io::Error {
         self.fault = Some(fault);
         io::ErrorKind::Other.into()
     }
 }
 
-impl Read for Scanner<'_> {
+impl Read for TarScanner<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.allowance == 0 {
             let why = format!("a header has more than {} MiB", HEADER_BYTES_MAX >> 20);
-            return Err(self.failed(Fault::Damaged(why)));
+            return Err(self.failed(ArchiveError::Damaged(why)));
         }
         let wanted = buffer.len().min(usize::try_from(self.allowance).unwrap_or(usize::MAX));
         match self.consume(&mut buffer[..wanted]) {
@@ -186,7 +190,7 @@ impl Read for Scanner<'_> {
     }
 }
 
-impl Seek for Scanner<'_> {
+impl Seek for TarScanner<'_> {
     /// The library moves forward to each header.
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let SeekFrom::Current(count @ 0..) = to else { return Err(io::ErrorKind::Unsupported.into()) };
@@ -197,43 +201,49 @@ impl Seek for Scanner<'_> {
 
 /// The outer error is the library's. `last` gets the name of each entry.
 fn read_entries(
-    scanner: &mut Scanner<'_>,
-    entries: &mut BTreeMap<String, Entry>,
+    scanner: &mut TarScanner<'_>,
+    entries: &mut BTreeMap<String, ArchiveEntry>,
     last: &mut Option<String>,
-) -> io::Result<Result<(), Fault>> {
+) -> io::Result<Result<(), ArchiveError>> {
     for (count, entry) in tar::Archive::new(scanner).entries_with_seek()?.enumerate() {
         let entry = entry?;
         let given = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let last = last.insert(shown(&given));
         if count == ENTRIES_MAX {
-            return Ok(Err(Fault::limit(format!("it has more than {ENTRIES_MAX} entries"))));
+            return Ok(Err(ArchiveError::limit(format!("it has more than {ENTRIES_MAX} entries"))));
         }
         let kind = entry.header().entry_type();
         if matches!(kind, EntryType::Directory | EntryType::XGlobalHeader) {
             continue;
         }
         let Some(name) = within("", &given) else {
-            return Ok(Err(Fault::Damaged(format!("the entry {last} has a path outside the archive"))));
+            return Ok(Err(ArchiveError::Damaged(format!(
+                "the entry {last} has a path outside the archive"
+            ))));
         };
         let target = |folder| {
             let target = within(folder, &String::from_utf8_lossy(&entry.link_name_bytes()?));
             target.filter(|target| target.len() <= NAME_BYTES_MAX)
         };
         let found = match kind {
-            EntryType::Regular => Entry::File { offset: entry.raw_file_position(), size: entry.size() },
-            EntryType::Symlink => Entry::Link(target(name.rsplit_once('/').map_or("", |(folder, _)| folder))),
-            EntryType::Link => Entry::Link(target("")),
-            _ => Entry::Other,
+            EntryType::Regular => {
+                ArchiveEntry::File { offset: entry.raw_file_position(), size: entry.size() }
+            }
+            EntryType::Symlink => {
+                ArchiveEntry::Link(target(name.rsplit_once('/').map_or("", |(folder, _)| folder)))
+            }
+            EntryType::Link => ArchiveEntry::Link(target("")),
+            _ => ArchiveEntry::Other,
         };
         // Some builders write a layer twice. Its digest decides whether the last copy is right, but the lists have no digest.
         let is_list = name == "index.json" || name == "manifest.json";
         if name.len() <= NAME_BYTES_MAX && entries.insert(name, found).is_some() && is_list {
-            return Ok(Err(Fault::Damaged(format!("it has two entries {last}"))));
+            return Ok(Err(ArchiveError::Damaged(format!("it has two entries {last}"))));
         }
     }
     Ok(Ok(()))
 }
 
-fn cut_off(size: u64) -> Fault {
-    Fault::Damaged(format!("it is cut off after {size} bytes"))
+fn cut_off(size: u64) -> ArchiveError {
+    ArchiveError::Damaged(format!("it is cut off after {size} bytes"))
 }

@@ -4,24 +4,24 @@ use std::fs::File;
 use std::io::{ErrorKind, IsTerminal as _};
 use std::path::Path;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 
-use crate::engine::{self, Engine};
-use crate::fault::Fault;
-use crate::files::Files;
-use crate::image::Image;
-use crate::names::{self, Label};
+use crate::engine::{self, ContainerEngine};
+use crate::error::ArchiveError;
+use crate::files::ArchiveFiles;
+use crate::image::VerifiedImage;
+use crate::names::{self, ImageLabel};
 use crate::{formats, scan};
 
 /// An archive or a directory whose files can be read in any order.
-pub struct Archive {
-    files: Files,
+pub struct ImageArchive {
+    files: ArchiveFiles,
     origin: String,
     /// The name by which an engine was asked. Podman would call the image of `hello:1` `localhost/hello:1`.
     name: Option<String>,
 }
 
-impl Archive {
+impl ImageArchive {
     /// Opens `-`, a path, or else the name of an image. With `engine`, the source is always an image of that engine. `progress`
     /// gets the number of bytes that are in the temporary copy.
     ///
@@ -29,7 +29,7 @@ impl Archive {
     /// There is no such source, or it is no complete tar archive.
     pub fn open(
         source: &str,
-        engine: Option<Engine>,
+        engine: Option<ContainerEngine>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Self, Failure> {
         let path = Path::new(source);
@@ -43,12 +43,17 @@ impl Archive {
         }
         let (origin, files) = match source {
             "-" if std::io::stdin().is_terminal() => {
-                return Err(Failure::new(Code::Usage, "no image archive on standard input")
+                return Err(Failure::new(FailureCode::Usage, "no image archive on standard input")
                     .fix("pipe an archive: docker save IMAGE | kontiki image push -"));
             }
             "-" => ("the archive on standard input", scan::stream(Box::new(std::io::stdin()), progress)),
-            _ if path.is_dir() => (source, path.canonicalize().map(Files::Directory).map_err(Fault::Read)),
-            _ => (source, File::open(path).map_err(Fault::Read).and_then(|file| scan::file(file, progress))),
+            _ if path.is_dir() => {
+                (source, path.canonicalize().map(ArchiveFiles::Directory).map_err(ArchiveError::Read))
+            }
+            _ => (
+                source,
+                File::open(path).map_err(ArchiveError::Read).and_then(|file| scan::file(file, progress)),
+            ),
         };
         Ok(Self {
             files: files.map_err(|fault| fault.failure(origin))?,
@@ -57,14 +62,18 @@ impl Archive {
         })
     }
 
-    fn export(image: &str, engine: Option<Engine>, progress: &mut dyn FnMut(u64)) -> Result<Self, Failure> {
+    fn export(
+        image: &str,
+        engine: Option<ContainerEngine>,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Self, Failure> {
         // The name becomes an argument of another program.
         if !image.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[') {
-            return Err(Failure::new(Code::Usage, format!("{image:?} is not the name of an image")));
+            return Err(Failure::new(FailureCode::Usage, format!("{image:?} is not the name of an image")));
         }
-        let engines = engine.as_ref().map_or(&Engine::ALL[..], std::slice::from_ref);
+        let engines = engine.as_ref().map_or(&ContainerEngine::ALL[..], std::slice::from_ref);
         let (files, origin) = engine::export(engines, image, progress)?;
-        let name = if let Label::Name(name) = Label::of_name(image) { Some(name) } else { None };
+        let name = if let ImageLabel::Name(name) = ImageLabel::of_name(image) { Some(name) } else { None };
         Ok(Self { files, origin, name })
     }
 
@@ -82,7 +91,7 @@ impl Archive {
         &self,
         name: Option<&str>,
         progress: &mut dyn FnMut(u64),
-    ) -> Result<(Vec<Image>, Vec<String>), Failure> {
+    ) -> Result<(Vec<VerifiedImage>, Vec<String>), Failure> {
         formats::images(&self.files, name.or(self.name.as_deref()), progress)
             .map_err(|fault| fault.failure(&self.origin))
     }

@@ -10,7 +10,7 @@ use json_tree::{Value, json};
 use tar::{EntryType, Header};
 
 use crate::image::digest_of;
-use crate::{Archive, Image};
+use crate::{ImageArchive, VerifiedImage};
 
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -109,11 +109,14 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-fn read_path(path: &std::path::Path, name: Option<&str>) -> Result<(Vec<Image>, Vec<String>), Failure> {
-    Archive::open(path.to_str().unwrap(), None, &mut |_| {})?.images(name, &mut |_| {})
+fn read_path(
+    path: &std::path::Path,
+    name: Option<&str>,
+) -> Result<(Vec<VerifiedImage>, Vec<String>), Failure> {
+    ImageArchive::open(path.to_str().unwrap(), None, &mut |_| {})?.images(name, &mut |_| {})
 }
 
-fn read(archive: &[u8], name: Option<&str>) -> Result<(Vec<Image>, Vec<String>), Failure> {
+fn read(archive: &[u8], name: Option<&str>) -> Result<(Vec<VerifiedImage>, Vec<String>), Failure> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, archive).unwrap();
     read_path(file.path(), name)

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use api_objects::images::{self, Begin, PATH, Upload};
+use api_objects::images::{self, PATH, PushRequest, PushResponse};
 use bytes::Bytes;
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Method;
 use http_body::Frame;
@@ -19,7 +19,7 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
-use crate::image::{Blob, Image};
+use crate::image::{ArchiveBlob, VerifiedImage};
 
 /// Number of blobs that are sent at the same time.
 const PARALLEL_MAX: usize = 3;
@@ -32,10 +32,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 const REPORT_EVERY: Duration = Duration::from_millis(200);
 
 /// The body of a request.
-pub type Body = UnsyncBoxBody<Bytes, io::Error>;
+pub type UploadBody = UnsyncBoxBody<Bytes, io::Error>;
 
 /// The connection to a cluster, which adds the credentials and the namespace.
-pub trait Server {
+pub trait PushTransport {
     /// Returns the body of a successful response, without a time limit. A request whose failure has the code `Unavailable` or
     /// `TimedOut` may succeed later.
     fn send(
@@ -43,13 +43,13 @@ pub trait Server {
         method: Method,
         path: &str,
         query: &[(&str, &str)],
-        body: Body,
+        body: UploadBody,
     ) -> impl Future<Output = Result<Bytes, Failure>>;
 }
 
 /// What a push is doing.
 #[derive(Debug)]
-pub enum Stage<'a> {
+pub enum PushStage<'a> {
     /// It sends the missing blobs.
     Sending {
         /// The bytes that have been sent.
@@ -65,9 +65,9 @@ pub enum Stage<'a> {
 
 /// The result of a push.
 #[derive(Debug)]
-pub struct Pushed {
+pub struct PushReport {
     /// The image as the cluster has it.
-    pub image: images::Image,
+    pub image: images::PushedImage,
     /// The number of its distinct layers.
     pub layers: usize,
     /// The digests of the layers that the cluster lacked.
@@ -76,9 +76,9 @@ pub struct Pushed {
     pub sent_bytes: u64,
 }
 
-struct Push<'a, S> {
+struct ImageUpload<'a, S> {
     server: &'a S,
-    image: &'a Image,
+    image: &'a VerifiedImage,
     /// The digests of the blobs that have arrived.
     sent: BTreeSet<&'a str>,
 }
@@ -88,12 +88,12 @@ struct Push<'a, S> {
 /// # Errors
 /// The cluster refuses the image or does not answer, or the archive cannot be read any more.
 pub async fn push(
-    server: &impl Server,
-    image: &Image,
+    server: &impl PushTransport,
+    image: &VerifiedImage,
     retries: u32,
-    report: &mut dyn FnMut(Stage<'_>),
-) -> Result<Pushed, Failure> {
-    let mut push = Push { server, image, sent: BTreeSet::new() };
+    report: &mut dyn FnMut(PushStage<'_>),
+) -> Result<PushReport, Failure> {
+    let mut push = ImageUpload { server, image, sent: BTreeSet::new() };
     let mut failures = 0;
     let stored = loop {
         let before = push.sent.len();
@@ -102,14 +102,16 @@ pub async fn push(
             Err(failure) => failure,
         };
         failures = if push.sent.len() > before { 1 } else { failures + 1 };
-        if failures > retries || ![Code::Unavailable as u8, Code::TimedOut as u8].contains(&failure.code()) {
+        if failures > retries
+            || ![FailureCode::Unavailable as u8, FailureCode::TimedOut as u8].contains(&failure.code())
+        {
             return Err(failure);
         }
-        report(Stage::Retrying(&failure));
+        report(PushStage::Retrying(&failure));
         sleep(Duration::from_secs(1 << (failures - 1).min(8)).min(PAUSE_MAX)).await;
     };
     let sent = || push.sent.iter().map(|digest| (*digest, &image.blobs[*digest]));
-    Ok(Pushed {
+    Ok(PushReport {
         image: stored,
         layers: image.blobs.values().filter(|blob| blob.is_layer).count(),
         sent_layers: sent().filter(|(_, blob)| blob.is_layer).map(|(digest, _)| digest.to_owned()).collect(),
@@ -118,20 +120,23 @@ pub async fn push(
 }
 
 /// A body that is in memory.
-pub fn whole(bytes: Vec<u8>) -> Body {
+pub fn whole(bytes: Vec<u8>) -> UploadBody {
     Full::new(Bytes::from(bytes)).map_err(|never| match never {}).boxed_unsync()
 }
 
-impl<S: Server> Push<'_, S> {
-    async fn attempt(&mut self, report: &mut dyn FnMut(Stage<'_>)) -> Result<images::Image, Failure> {
+impl<S: PushTransport> ImageUpload<'_, S> {
+    async fn attempt(
+        &mut self,
+        report: &mut dyn FnMut(PushStage<'_>),
+    ) -> Result<images::PushedImage, Failure> {
         let (server, image) = (self.server, self.image);
         let blobs = image
             .blobs
             .iter()
-            .map(|(digest, blob)| images::Blob { digest: digest.clone(), size: blob.content.size });
-        let begin = Begin { blobs: blobs.collect() };
+            .map(|(digest, blob)| images::ImageBlob { digest: digest.clone(), size: blob.content.size });
+        let begin = PushRequest { blobs: blobs.collect() };
         let body = serde_json::to_vec(&begin).step("cannot encode the request")?;
-        let upload: Upload = self.post("begin", &[("name", &image.name)], body, SILENCE_MAX).await?;
+        let upload: PushResponse = self.post("begin", &[("name", &image.name)], body, SILENCE_MAX).await?;
         let target = [("name", &*image.name), ("node", &*upload.node)];
 
         let missing =
@@ -143,7 +148,7 @@ impl<S: Server> Push<'_, S> {
         });
         let mut transfers = stream::iter(transfers).buffer_unordered(PARALLEL_MAX);
         loop {
-            report(Stage::Sending {
+            report(PushStage::Sending {
                 bytes: counters.iter().map(|counter| counter.load(Relaxed)).sum(),
                 total,
             });
@@ -158,9 +163,9 @@ impl<S: Server> Push<'_, S> {
         let patience = 5 * SILENCE_MAX + Duration::from_secs(size / COPY_RATE_MIN);
         let query = [target[0], target[1], ("digest", image.digest.as_str())];
         let mut committing =
-            std::pin::pin!(self.post::<images::Image>("commit", &query, Vec::new(), patience));
+            std::pin::pin!(self.post::<images::PushedImage>("commit", &query, Vec::new(), patience));
         loop {
-            report(Stage::Copying);
+            report(PushStage::Copying);
             if let Ok(committed) = timeout(REPORT_EVERY, &mut committing).await {
                 return committed;
             }
@@ -183,10 +188,10 @@ impl<S: Server> Push<'_, S> {
 
 /// `counter` gets the number of bytes that the connection has taken.
 async fn send_blob(
-    server: &impl Server,
+    server: &impl PushTransport,
     target: [(&str, &str); 2],
     digest: &str,
-    blob: &Blob,
+    blob: &ArchiveBlob,
     counter: &Arc<AtomicU64>,
 ) -> Result<(), Failure> {
     let unreadable = format!("cannot read the blob {digest} again");
@@ -211,7 +216,7 @@ async fn send_blob(
     loop {
         let before = counter.load(Relaxed);
         match (timeout(SILENCE_MAX, &mut sending).await, read_error.get()) {
-            (_, Some(error)) => return Err(Failure::new(Code::Other, unreadable).why(error)),
+            (_, Some(error)) => return Err(Failure::new(FailureCode::Other, unreadable).why(error)),
             (Ok(answer), None) => return answer.map(drop),
             (Err(_), None) if counter.load(Relaxed) == before => {
                 return Err(silence(target[0].1, SILENCE_MAX));
@@ -222,7 +227,7 @@ async fn send_blob(
 }
 
 fn silence(name: &str, patience: Duration) -> Failure {
-    Failure::new(Code::TimedOut, format!("cannot push {name}"))
+    Failure::new(FailureCode::TimedOut, format!("cannot push {name}"))
         .why(format!("the server has been silent for {} seconds", patience.as_secs()))
         .fix("see `kontiki status`, and push again: layers that have arrived are not sent twice")
 }

@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use command::failure::{Code, Failure, Step};
-use kontiki_cluster::administration::Administration;
-use kontiki_cluster::servers::Health;
-use listener::{Connections, Socket, share_of_files};
+use command::failure::{Failure, FailureCode, FailureContext};
+use kontiki_cluster::administration::AdminAccess;
+use kontiki_cluster::servers::ProbeResponse;
+use listener::{ConnectionTracker, TrackedStream, share_of_files};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -29,12 +29,12 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::clusters::{STOP_MAX, existing, hosts, running, running_process};
-use crate::host::{API_PORT, Milestone, done, report};
-use crate::layout::{Cluster, Role};
-use crate::settings::Settings;
+use crate::host::{API_PORT, HostProgress, done, report};
+use crate::layout::{ClusterLayout, LocalRole};
+use crate::settings::LocalSettings;
 use crate::{cgroup, log_rotation};
 
-use backends::Backends;
+use backends::BalancerBackends;
 use replay::{ReplayBuffer, ReplayOutcome};
 
 /// Number of further ports that are tried if the requested one is in use.
@@ -50,7 +50,7 @@ const KEYS_PAUSE: Duration = Duration::from_millis(50);
 
 /// Flags of the hidden command `kontiki local balancer`.
 #[derive(Debug, Args)]
-pub struct Balancer {
+pub struct BalancerArgs {
     #[arg(long)]
     name: String,
 }
@@ -59,7 +59,7 @@ pub struct Balancer {
 ///
 /// # Errors
 /// A port is in use.
-pub fn ensure(cluster: &Cluster) -> Result<(), Failure> {
+pub fn ensure(cluster: &ClusterLayout) -> Result<(), Failure> {
     // A server of an older version owns the ports itself until it is started again.
     let is_older = running(&cluster.server()).is_some() && cluster.server().dir().join("ports.sock").exists();
     if is_older || process(cluster).is_some() {
@@ -79,15 +79,15 @@ pub fn ensure(cluster: &Cluster) -> Result<(), Failure> {
     let reported = BufReader::new(child.stdout.take().expect("a piped stdout")).read_line(&mut line);
     reported.step("cannot read the progress of the load balancer")?;
     match serde_json::from_str(&line) {
-        Ok(Milestone::Failed(failure)) => Err(failure),
+        Ok(HostProgress::Failed(failure)) => Err(failure),
         Ok(_) => Ok(()),
-        Err(_) => Err(Failure::new(Code::Other, "the load balancer of the cluster did not start")
+        Err(_) => Err(Failure::new(FailureCode::Other, "the load balancer of the cluster did not start")
             .fix(format!("see {}", cluster.balancer_log().display()))),
     }
 }
 
 /// Stops the load balancer. One that does not run is not an error.
-pub fn stop(cluster: &Cluster) {
+pub fn stop(cluster: &ClusterLayout) {
     let began = Instant::now();
     while let Some(pid) = process(cluster).filter(|_| began.elapsed() < STOP_MAX) {
         // The process may exit between the check and the signal.
@@ -96,15 +96,15 @@ pub fn stop(cluster: &Cluster) {
     }
 }
 
-fn process(cluster: &Cluster) -> Option<i32> {
+fn process(cluster: &ClusterLayout) -> Option<i32> {
     running_process(&pid_file(cluster), &["balancer", &cluster.name])
 }
 
-fn pid_file(cluster: &Cluster) -> std::path::PathBuf {
+fn pid_file(cluster: &ClusterLayout) -> std::path::PathBuf {
     cluster.dir().join("balancer.pid")
 }
 
-impl Balancer {
+impl BalancerArgs {
     /// Forwards connections until SIGTERM, and then removes the pid file.
     ///
     /// # Errors
@@ -113,15 +113,15 @@ impl Balancer {
         let cluster = existing(&self.name)?;
         let result = balance(&cluster);
         if let Err(failure) = &result {
-            report(&Milestone::Failed(failure.clone()));
+            report(&HostProgress::Failed(failure.clone()));
         }
         let _ = std::fs::remove_file(pid_file(&cluster));
         result
     }
 }
 
-fn balance(cluster: &Cluster) -> Result<(), Failure> {
-    let mut settings = Settings::read(cluster)?;
+fn balance(cluster: &ClusterLayout) -> Result<(), Failure> {
+    let mut settings = LocalSettings::read(cluster)?;
     let api = bind_near(settings.selected_port.unwrap_or(settings.api_port))?;
     let port = api.local_addr().step("cannot read the port of the API")?.port();
     if settings.selected_port != Some(port) {
@@ -138,7 +138,7 @@ fn balance(cluster: &Cluster) -> Result<(), Failure> {
     let rotated = cluster.clone();
     std::thread::spawn(move || log_rotation::run(&rotated));
     command::process::run(async {
-        let (backends, stop) = (Arc::new(Backends::new(cluster.clone())), CancellationToken::new());
+        let (backends, stop) = (Arc::new(BalancerBackends::new(cluster.clone())), CancellationToken::new());
         let api = tokio::net::TcpListener::from_std(api).step("cannot listen for API requests")?;
         tokio::spawn(serve_api(api, backends.clone()));
         let forwarding = async {
@@ -157,13 +157,14 @@ fn balance(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 /// The keys of the administrator, as soon as a server has created them.
-async fn administration(cluster: &Cluster) -> Administration {
+async fn administration(cluster: &ClusterLayout) -> AdminAccess {
     loop {
-        let servers: Vec<_> = hosts(cluster).into_iter().filter(|host| host.role == Role::Server).collect();
+        let servers: Vec<_> =
+            hosts(cluster).into_iter().filter(|host| host.role == LocalRole::Server).collect();
         let addresses: Vec<String> =
             servers.iter().map(|host| format!("{}:{API_PORT}", host.address())).collect();
-        let read = |host: &crate::layout::Host| {
-            Administration::read(&host.dir().join("server"), addresses.clone()).ok()
+        let read = |host: &crate::layout::HostLayout| {
+            AdminAccess::read(&host.dir().join("server"), addresses.clone()).ok()
         };
         if let Some(access) = servers.iter().find_map(read) {
             return access;
@@ -173,11 +174,11 @@ async fn administration(cluster: &Cluster) -> Administration {
 }
 
 /// Uses the keys of the server that has renewed them last.
-async fn follow_keys(cluster: &Cluster, access: &Administration) {
+async fn follow_keys(cluster: &ClusterLayout, access: &AdminAccess) {
     loop {
         tokio::time::sleep(KEYS_EVERY).await;
-        let servers = hosts(cluster).into_iter().filter(|host| host.role == Role::Server);
-        let renewed = |host: &crate::layout::Host| {
+        let servers = hosts(cluster).into_iter().filter(|host| host.role == LocalRole::Server);
+        let renewed = |host: &crate::layout::HostLayout| {
             std::fs::metadata(host.dir().join("server/pki/admin.crt")).and_then(|file| file.modified()).ok()
         };
         let Some(newest) = servers.max_by_key(renewed) else { continue };
@@ -186,13 +187,13 @@ async fn follow_keys(cluster: &Cluster, access: &Administration) {
     }
 }
 
-async fn serve_api(listener: tokio::net::TcpListener, backends: Arc<Backends>) {
-    let connections = Connections::public("API", share_of_files(CONNECTIONS_MAX, 3));
+async fn serve_api(listener: tokio::net::TcpListener, backends: Arc<BalancerBackends>) {
+    let connections = ConnectionTracker::public("API", share_of_files(CONNECTIONS_MAX, 3));
     loop {
         match listener.accept().await {
             Ok((client, from)) => {
                 let Some(connection) = connections.admit(from.ip()) else { continue };
-                tokio::spawn(forward_api(Socket::new(client, &connection), backends.clone()));
+                tokio::spawn(forward_api(TrackedStream::new(client, &connection), backends.clone()));
             }
             // Most likely out of file descriptors: wait for connections to end.
             Err(error) => {
@@ -205,13 +206,13 @@ async fn serve_api(listener: tokio::net::TcpListener, backends: Arc<Backends>) {
 
 /// Forwards a connection to the first server that answers on it. If the server hangs while another one works, the
 /// connection is closed, so that the client tries again.
-async fn forward_api(mut client: Socket, backends: Arc<Backends>) {
+async fn forward_api(mut client: TrackedStream, backends: Arc<BalancerBackends>) {
     let mut opening = ReplayBuffer::default();
     for (host, given_up) in backends.servers() {
         let connecting = TcpStream::connect((host.address(), API_PORT));
         let Ok(Ok(mut server)) = tokio::time::timeout(CONNECT_MAX, connecting).await else {
             // When it accepts connections again, it may not be ready yet.
-            backends.learn(&host, Health::Unready);
+            backends.learn(&host, ProbeResponse::Unready);
             continue;
         };
         let _ = server.set_nodelay(true);
@@ -234,7 +235,7 @@ fn bind_near(wanted: u16) -> Result<TcpListener, Failure> {
         }
     }
     Err(Failure::new(
-        Code::Conflict,
+        FailureCode::Conflict,
         format!("cannot listen on 127.0.0.1: ports {wanted} to {} are in use", wanted + PORTS_TRIED),
     )
     .fix("choose another port with --api-port"))

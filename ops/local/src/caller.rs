@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use nix::unistd::{Uid, User, geteuid};
 
 /// The ids of the user who called sudo, if this process runs as root because of it.
@@ -36,7 +36,7 @@ pub fn data_homes() -> Result<Vec<PathBuf>, Failure> {
         std::env::var_os("HOME"),
     );
     if homes.is_empty() {
-        return Err(Failure::new(Code::Usage, "cannot determine the data directory")
+        return Err(Failure::new(FailureCode::Usage, "cannot determine the data directory")
             .why("neither HOME nor XDG_DATA_HOME is set"));
     }
     Ok(homes)

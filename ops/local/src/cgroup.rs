@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::output::answer;
 use command::shell::quoted;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::layout::{Cluster, Host};
+use crate::layout::{ClusterLayout, HostLayout};
 use crate::{caller, exiting, processes};
 
 /// The name of the cluster if none is given.
@@ -21,7 +21,7 @@ pub(crate) const STOP_MAX: Duration = Duration::from_secs(10);
 pub(crate) const ORDERLY_STOP_MAX: Duration = command::process::STOP_MAX.saturating_mul(4);
 
 /// The clusters on this machine, in the order of their names.
-pub(crate) fn all() -> Result<Vec<Cluster>, Failure> {
+pub(crate) fn all() -> Result<Vec<ClusterLayout>, Failure> {
     let homes = caller::data_homes()?;
     let folders = homes.iter().filter_map(|home| std::fs::read_dir(home.join("kontiki")).ok());
     let entries = folders.flatten().flatten().filter(|entry| entry.path().is_dir());
@@ -34,36 +34,36 @@ pub(crate) fn all() -> Result<Vec<Cluster>, Failure> {
 }
 
 /// The cluster with this name. It is an error if there is none.
-pub fn existing(name: &str) -> Result<Cluster, Failure> {
+pub fn existing(name: &str) -> Result<ClusterLayout, Failure> {
     let cluster = cluster(name)?;
     if cluster.dir().exists() {
         return Ok(cluster);
     }
-    Err(Failure::new(Code::NotFound, format!("no such cluster: {name}")).fix(format!(
+    Err(Failure::new(FailureCode::NotFound, format!("no such cluster: {name}")).fix(format!(
         "list the clusters: {}\ncreate it: {}",
         caller::command("local list"),
         caller::command(&format!("local create {name}"))
     )))
 }
 
-pub(crate) fn cluster(name: &str) -> Result<Cluster, Failure> {
+pub(crate) fn cluster(name: &str) -> Result<ClusterLayout, Failure> {
     let label = !name.is_empty()
         && name.len() <= 30
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
         && !name.starts_with('-');
     if !label {
-        return Err(Failure::new(Code::Usage, format!("invalid cluster name {name:?}"))
+        return Err(Failure::new(FailureCode::Usage, format!("invalid cluster name {name:?}"))
             .fix("use at most 30 lower-case letters, digits and dashes, and do not begin with a dash"));
     }
     let homes = caller::data_homes()?;
-    let mut known = homes.iter().map(|home| Cluster::new(home, name));
-    Ok(known.find(|cluster| cluster.dir().exists()).unwrap_or_else(|| Cluster::new(&homes[0], name)))
+    let mut known = homes.iter().map(|home| ClusterLayout::new(home, name));
+    Ok(known.find(|cluster| cluster.dir().exists()).unwrap_or_else(|| ClusterLayout::new(&homes[0], name)))
 }
 
 /// The hosts of a cluster: the first server, and those that have a folder. Servers come first.
-pub fn hosts(cluster: &Cluster) -> Vec<Host> {
+pub fn hosts(cluster: &ClusterLayout) -> Vec<HostLayout> {
     let entries = std::fs::read_dir(cluster.dir()).into_iter().flatten().flatten();
-    let mut hosts: Vec<Host> =
+    let mut hosts: Vec<HostLayout> =
         entries.filter_map(|entry| cluster.named(&entry.file_name().to_string_lossy())).collect();
     if hosts.iter().all(|host| host.name != cluster.server().name) {
         hosts.push(cluster.server());
@@ -74,7 +74,7 @@ pub fn hosts(cluster: &Cluster) -> Vec<Host> {
 
 /// Asks the processes of the hosts to shut down, and waits until they exit. The servers of a cluster need each other to shut
 /// down in order, so all are asked before the first one is waited for.
-pub(crate) fn stop_processes(hosts: &[Host], patience: Duration) {
+pub(crate) fn stop_processes(hosts: &[HostLayout], patience: Duration) {
     for pid in hosts.iter().filter_map(running) {
         // The process may exit between the check and the signal.
         let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
@@ -88,7 +88,7 @@ pub(crate) fn stop_processes(hosts: &[Host], patience: Duration) {
 }
 
 /// Returns the id of the host's kontiki process if it is running.
-pub(crate) fn running(host: &Host) -> Option<i32> {
+pub(crate) fn running(host: &HostLayout) -> Option<i32> {
     running_process(&host.pid_file(), &["host", &host.cluster().name, &host.name])
         // The process of an only server may be of an older version, which did not name the host.
         .or_else(|| {
@@ -114,7 +114,7 @@ fn command_line(pid: i32) -> Option<Vec<String>> {
 }
 
 /// Prints how to use a running cluster.
-pub fn usage(cluster: &Cluster) -> Result<(), Failure> {
+pub fn usage(cluster: &ClusterLayout) -> Result<(), Failure> {
     answer(&format!("export KUBECONFIG={}", quoted(&cluster.kubeconfig().to_string_lossy())))
 }
 
@@ -140,7 +140,7 @@ pub(crate) fn need_root(why: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let words: Vec<String> = std::env::args().map(|word| quoted(&word)).collect();
-    Err(Failure::new(Code::Permission, "kontiki local needs root")
+    Err(Failure::new(FailureCode::Permission, "kontiki local needs root")
         .why(why)
         .fix(format!("run it with sudo: sudo {}\nfor tests without root: kontiki dev", words.join(" "))))
 }

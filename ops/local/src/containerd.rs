@@ -7,12 +7,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::shell;
-use kontiki_host::containerd::{self, Setup};
+use kontiki_host::containerd::{self, ContainerdConfig};
 
 use crate::cgroup;
-use crate::layout::Host;
+use crate::layout::HostLayout;
 
 /// How long containerd may take to accept connections.
 const START_MAX: Duration = Duration::from_secs(20);
@@ -48,7 +48,7 @@ pub(crate) fn check() -> Result<(), Failure> {
     let names: Vec<&str> = missing.iter().map(|(program, _)| *program).collect();
     let mut packages: Vec<&str> = missing.iter().map(|(_, package)| *package).collect();
     packages.dedup();
-    Err(Failure::new(Code::Unfit, "host does not meet the requirements for a node")
+    Err(Failure::new(FailureCode::Unfit, "host does not meet the requirements for a node")
         .why(format!("not found: {}", names.join(", ")))
         .fix(kontiki_host::packages::advice(&packages)))
 }
@@ -57,7 +57,7 @@ pub(crate) fn check() -> Result<(), Failure> {
 ///
 /// # Errors
 /// containerd cannot be started, or does not accept connections in time.
-pub fn keep_running(host: &Host) -> Result<(), Failure> {
+pub fn keep_running(host: &HostLayout) -> Result<(), Failure> {
     ensure(host)?;
     let host = host.clone();
     std::thread::spawn(move || {
@@ -77,7 +77,7 @@ pub fn keep_running(host: &Host) -> Result<(), Failure> {
 }
 
 /// Starts containerd unless it is already running.
-fn ensure(host: &Host) -> Result<(), Failure> {
+fn ensure(host: &HostLayout) -> Result<(), Failure> {
     if is_running(host) {
         return Ok(());
     }
@@ -91,7 +91,7 @@ fn ensure(host: &Host) -> Result<(), Failure> {
     let began = Instant::now();
     while !is_running(host) {
         if began.elapsed() > START_MAX {
-            return Err(Failure::new(Code::TimedOut, "containerd did not start")
+            return Err(Failure::new(FailureCode::TimedOut, "containerd did not start")
                 .why(format!(
                     "{} did not accept connections within {START_MAX:?}",
                     host.runtime_socket().display()
@@ -103,7 +103,7 @@ fn ensure(host: &Host) -> Result<(), Failure> {
     Ok(())
 }
 
-fn spawn(host: &Host, config: &Path) -> Result<(), Failure> {
+fn spawn(host: &HostLayout, config: &Path) -> Result<(), Failure> {
     let log = std::fs::File::options()
         .create(true)
         .append(true)
@@ -128,7 +128,7 @@ fn spawn(host: &Host, config: &Path) -> Result<(), Failure> {
         .step("cannot start containerd")
 }
 
-fn is_running(host: &Host) -> bool {
+fn is_running(host: &HostLayout) -> bool {
     std::os::unix::net::UnixStream::connect(host.runtime_socket()).is_ok()
 }
 
@@ -142,9 +142,9 @@ pub fn may_lower_oom_scores() -> bool {
     *ANSWER
 }
 
-fn setup(host: &Host) -> Setup {
+fn setup(host: &HostLayout) -> ContainerdConfig {
     let dir = host.dir().join("containerd");
-    Setup {
+    ContainerdConfig {
         root: dir.join("root"),
         state: dir.join("state"),
         handler_state: dir,

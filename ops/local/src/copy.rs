@@ -1,13 +1,13 @@
 //! What a local cluster needs as the copy of another one: the address ranges of the original, a directory for volumes that is
 //! not the machine's, and a rule that keeps its pods from connecting to anything outside.
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::shell::run_for;
 use kontiki_cluster::config::cluster::ClusterSettings;
-use netproxy::model::{Family, Range};
+use netproxy::model::{IpFamily, IpRange};
 
-use crate::layout::Host;
-use crate::settings::{IpFamily, Mount, Settings};
+use crate::layout::HostLayout;
+use crate::settings::{ClusterIpFamily, HostMount, LocalSettings};
 
 /// The networks of the hosts.
 const HOSTS: [&str; 2] = ["172.30.0.0/24", "fd00:172:30::/64"];
@@ -16,33 +16,33 @@ const TABLE: &str = "kontiki-copy";
 
 /// Adds the ranges of the original to the settings of a new cluster. Each cluster has its own network namespaces, so another
 /// one on this machine may have the same ranges.
-pub(crate) fn adopt(settings: Settings, cluster: &ClusterSettings) -> Result<Settings, Failure> {
-    let hosts = HOSTS.map(|text| Range::parse(text).expect("a constant range"));
+pub(crate) fn adopt(settings: LocalSettings, cluster: &ClusterSettings) -> Result<LocalSettings, Failure> {
+    let hosts = HOSTS.map(|text| IpRange::parse(text).expect("a constant range"));
     let overlaps =
-        |range: &Range| hosts.iter().any(|own| own.contains(range.first()) || range.contains(own.first()));
+        |range: &IpRange| hosts.iter().any(|own| own.contains(range.first()) || range.contains(own.first()));
     if let Some(range) = cluster.cluster_cidr.all().chain(cluster.service_cidr.all()).find(overlaps) {
-        return Err(Failure::new(Code::Conflict, "a local cluster cannot be a copy of this cluster")
+        return Err(Failure::new(FailureCode::Conflict, "a local cluster cannot be a copy of this cluster")
             .why(format!("its range {range} overlaps the network of local hosts"))
             .fix("use `kontiki dev --from`, or `kontiki restore --cluster --copy` on another host"));
     }
     let ip_family = match cluster.cluster_cidr.families()[..] {
-        [Family::V4] => IpFamily::Ipv4,
-        [Family::V6] => IpFamily::Ipv6,
-        _ => IpFamily::Dual,
+        [IpFamily::V4] => ClusterIpFamily::Ipv4,
+        [IpFamily::V6] => ClusterIpFamily::Ipv6,
+        _ => ClusterIpFamily::Dual,
     };
-    Ok(Settings { ip_family, copy: Some(cluster.clone()), ..settings })
+    Ok(LocalSettings { ip_family, copy: Some(cluster.clone()), ..settings })
 }
 
 /// The machine may be a host of the original, whose volumes would show through the root directory of a host.
-pub(crate) fn volumes(host: &Host) -> Result<Mount, Failure> {
+pub(crate) fn volumes(host: &HostLayout) -> Result<HostMount, Failure> {
     let source = host.dir().join("volumes");
     command::machine::create_directory(&source).step("cannot create the directory for volumes")?;
-    Ok(Mount { source, target: "/var/lib/kontiki/volumes".into() })
+    Ok(HostMount { source, target: "/var/lib/kontiki/volumes".into() })
 }
 
 /// Refuses what a host would forward to the way out, or allows it again. The host's own connections, such as those that pull
 /// images, are not forwarded. Only IPv4 has a way out.
-pub(crate) fn filter_egress(host: &Host, gateway: &str, is_allowed: bool) -> Result<(), Failure> {
+pub(crate) fn filter_egress(host: &HostLayout, gateway: &str, is_allowed: bool) -> Result<(), Failure> {
     let mut script = format!("add table ip {TABLE}; delete table ip {TABLE}");
     if !is_allowed {
         script += &format!(

@@ -4,18 +4,18 @@
 
 use std::time::Duration;
 
-use command::failure::{Code, Failure, Step, with_causes};
+use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use command::process::run;
+use controller_runtime::client::PartialObject;
+use controller_runtime::{Client, DeleteOptions, ObjectMetadata, PatchKind, ResourceType, failure};
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::{Node, Pod};
-use kontiki_cluster::administration::Administration;
-use runtime::client::PartialObject;
-use runtime::{Client, DeleteOptions, Metadata, PatchKind, Resource, failure};
+use kontiki_cluster::administration::AdminAccess;
 use tokio::time::Instant;
 
 use crate::clusters::hosts;
-use crate::layout::{Cluster, Host, Role};
-use crate::settings::Settings;
+use crate::layout::{ClusterLayout, HostLayout, LocalRole};
+use crate::settings::LocalSettings;
 
 /// Pause between two looks at the remaining pods.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// The API does not answer, or pods remain after `within`.
-pub fn drain(host: &Host, within: Duration) -> Result<(), Failure> {
+pub fn drain(host: &HostLayout, within: Duration) -> Result<(), Failure> {
     run(async {
         let client = client(host.cluster())?;
         match cordon(&client, host, true).await {
@@ -38,7 +38,7 @@ pub fn drain(host: &Host, within: Duration) -> Result<(), Failure> {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                return Err(Failure::new(Code::TimedOut, format!("{} still has pods", host.name))
+                return Err(Failure::new(FailureCode::TimedOut, format!("{} still has pods", host.name))
                     .why(format!("not terminated within {within:?}: {}", left.join(", ")))
                     .fix(format!("let it accept pods again: kubectl uncordon {}", host.name)));
             }
@@ -49,12 +49,14 @@ pub fn drain(host: &Host, within: Duration) -> Result<(), Failure> {
 
 /// Evicts the pods of a node that are not ending yet. Returns those that remain.
 async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
-    let (resource, active) =
-        (Resource::of::<Pod>(), format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed"));
+    let (resource, active) = (
+        ResourceType::of::<Pod>(),
+        format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed"),
+    );
     let pods = client.list::<PartialObject>(&resource, "", &[("fieldSelector", &active)]).await;
     let mut left = Vec::new();
     for pod in pods.step("cannot list the pods")?.items.into_iter().map(|pod| pod.metadata).filter(moves) {
-        let Metadata { namespace, name, .. } = &pod;
+        let ObjectMetadata { namespace, name, .. } = &pod;
         if !pod.deleting() {
             let eviction =
                 json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": name } });
@@ -64,7 +66,7 @@ async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
                 // A disruption budget does not allow it now, or the pod has just ended.
                 Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 429) => {}
                 Err(error) => {
-                    return Err(Failure::new(Code::Other, format!("cannot evict {namespace}/{name}"))
+                    return Err(Failure::new(FailureCode::Other, format!("cannot evict {namespace}/{name}"))
                         .why(with_causes(&error)));
                 }
             }
@@ -75,20 +77,20 @@ async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
 }
 
 /// Whether another node can run the pod instead. Static pods and those of DaemonSets belong to their node.
-fn moves(pod: &Metadata) -> bool {
+fn moves(pod: &ObjectMetadata) -> bool {
     pod.owner_references.iter().all(|owner| owner.kind != "DaemonSet" && owner.kind != "Node")
 }
 
-async fn cordon(client: &Client, host: &Host, is_closed: bool) -> Result<(), kube::Error> {
+async fn cordon(client: &Client, host: &HostLayout, is_closed: bool) -> Result<(), kube::Error> {
     let patch = json!({ "spec": { "unschedulable": is_closed } });
-    client.patch(&Resource::of::<Node>(), ("", &host.name, ""), PatchKind::Merge, &patch).await.map(drop)
+    client.patch(&ResourceType::of::<Node>(), ("", &host.name, ""), PatchKind::Merge, &patch).await.map(drop)
 }
 
 /// Lets a node accept pods again.
 ///
 /// # Errors
 /// The API does not answer.
-pub fn uncordon(host: &Host) -> Result<(), Failure> {
+pub fn uncordon(host: &HostLayout) -> Result<(), Failure> {
     run(async {
         let client = client(host.cluster())?;
         let opened = cordon(&client, host, false).await;
@@ -100,10 +102,10 @@ pub fn uncordon(host: &Host) -> Result<(), Failure> {
 ///
 /// # Errors
 /// The API does not answer.
-pub fn forget(host: &Host) -> Result<(), Failure> {
+pub fn forget(host: &HostLayout) -> Result<(), Failure> {
     run(async {
         let client = client(host.cluster())?;
-        match client.delete(&Resource::of::<Node>(), "", &host.name, &DeleteOptions::default()).await {
+        match client.delete(&ResourceType::of::<Node>(), "", &host.name, &DeleteOptions::default()).await {
             Err(error) if failure::is_not_found(&error) => Ok(()),
             deleted => deleted.step(&format!("cannot delete the node {}", host.name)),
         }
@@ -111,12 +113,12 @@ pub fn forget(host: &Host) -> Result<(), Failure> {
 }
 
 /// A client with the permissions of the administrator, through the load balancer. Must be called in a runtime.
-fn client(cluster: &Cluster) -> Result<Client, Failure> {
-    let settings = Settings::read(cluster)?;
+fn client(cluster: &ClusterLayout) -> Result<Client, Failure> {
+    let settings = LocalSettings::read(cluster)?;
     let address = format!("127.0.0.1:{}", settings.selected_port.unwrap_or(settings.api_port));
-    let keys = |host: &Host| host.dir().join("server");
-    let servers = hosts(cluster).into_iter().filter(|host| host.role == Role::Server);
+    let keys = |host: &HostLayout| host.dir().join("server");
+    let servers = hosts(cluster).into_iter().filter(|host| host.role == LocalRole::Server);
     let known = servers.map(|host| keys(&host)).find(|dir| dir.join("pki/admin.crt").exists());
     let dir = known.unwrap_or_else(|| keys(&cluster.server()));
-    Ok(Client::new(Administration::read(&dir, vec![address])?.client()))
+    Ok(Client::new(AdminAccess::read(&dir, vec![address])?.client()))
 }

@@ -6,16 +6,16 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use k8s::k8s_openapi::api::core::v1::Node as NodeObject;
-use kontiki_cluster::config::ranges::Ranges;
+use kontiki_cluster::config::ranges::CidrRanges;
 use nix::sched::{CloneFlags, setns};
 use serde::{Deserialize, Serialize};
 
 use crate::clusters::{hosts, running};
-use crate::layout::{Host, Role};
+use crate::layout::{HostLayout, LocalRole};
 use crate::plugin;
-use crate::settings::{Cni, Settings};
+use crate::settings::{LocalCni, LocalSettings};
 
 /// Port of the API server inside the host, as on a real machine.
 pub const API_PORT: u16 = 6443;
@@ -31,7 +31,7 @@ const TOKEN_MAX: Duration = Duration::from_secs(60);
 
 /// What the host's process reports to `create` and `start`, one JSON value per line.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Milestone {
+pub enum HostProgress {
     /// A step of the start has finished.
     Done {
         /// The name by which the command knows the step.
@@ -47,15 +47,15 @@ pub enum Milestone {
 
 /// The URL of a server that admits a host, and the token in one of its files. The first server writes its token when it
 /// starts for the first time.
-pub fn admitting(newcomer: &Host, file: &str) -> Result<(String, String), Failure> {
+pub fn admitting(newcomer: &HostLayout, file: &str) -> Result<(String, String), Failure> {
     let cluster = newcomer.cluster();
-    let family = Settings::read(cluster)?.ip_family.families()[0];
-    let url = |host: &Host| format!("https://{}", SocketAddr::new(host.address_in(family), API_PORT));
+    let family = LocalSettings::read(cluster)?.ip_family.families()[0];
+    let url = |host: &HostLayout| format!("https://{}", SocketAddr::new(host.address_in(family), API_PORT));
     let began = Instant::now();
-    let token = |host: &Host| std::fs::read_to_string(host.dir().join("server").join(file));
+    let token = |host: &HostLayout| std::fs::read_to_string(host.dir().join("server").join(file));
     loop {
-        let others = hosts(cluster).into_iter().filter(|host| host.role == Role::Server);
-        let others: Vec<Host> = others.filter(|host| host.name != newcomer.name).collect();
+        let others = hosts(cluster).into_iter().filter(|host| host.role == LocalRole::Server);
+        let others: Vec<HostLayout> = others.filter(|host| host.name != newcomer.name).collect();
         let mut running = others.iter().filter(|host| running(host).is_some());
         let found = running.find_map(|host| Some((host, token(host).ok()?)));
         if let Some((host, token)) = found {
@@ -68,10 +68,9 @@ pub fn admitting(newcomer: &Host, file: &str) -> Result<(String, String), Failur
             return Ok((url(host), token));
         }
         if began.elapsed() > TOKEN_MAX {
-            return Err(Failure::new(Code::TimedOut, "no server of the cluster has started").fix(format!(
-                "see the log of the first one: {}",
-                crate::clusters::about("logs", &cluster.name)
-            )));
+            return Err(Failure::new(FailureCode::TimedOut, "no server of the cluster has started").fix(
+                format!("see the log of the first one: {}", crate::clusters::about("logs", &cluster.name)),
+            ));
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -82,16 +81,17 @@ pub fn admitting(newcomer: &Host, file: &str) -> Result<(String, String), Failur
 pub async fn ready(
     (readiness, timeout): (impl Future<Output = Result<(), Failure>>, Duration),
     client: kube::Client,
-    host: &Host,
+    host: &HostLayout,
 ) -> Result<(), Failure> {
-    let settings = Settings::read(host.cluster())?;
+    let settings = LocalSettings::read(host.cluster())?;
     let is_empty = |mut files: std::fs::ReadDir| files.next().is_none();
     let lacks_plugin =
-        settings.cni == Cni::None && std::fs::read_dir(host.dir().join("cni/net.d")).is_ok_and(is_empty);
+        settings.cni == LocalCni::None && std::fs::read_dir(host.dir().join("cni/net.d")).is_ok_and(is_empty);
     if !lacks_plugin {
         readiness.await?;
     }
-    let (client, nodes) = (runtime::Client::new(client), runtime::Resource::of::<NodeObject>());
+    let (client, nodes) =
+        (controller_runtime::Client::new(client), controller_runtime::ResourceType::of::<NodeObject>());
     let deadline = tokio::time::Instant::now() + if lacks_plugin { timeout } else { LEADER_MAX };
     let node = loop {
         match client.get::<NodeObject>(&nodes, "", &host.name).await {
@@ -99,9 +99,9 @@ pub async fn ready(
             node => break node.step("cannot read the node")?,
         }
     };
-    let only = Ranges::selected(ONLY_PODS, settings.ip_family.families());
+    let only = CidrRanges::selected(ONLY_PODS, settings.ip_family.families());
     for range in node.spec.and_then(|spec| spec.pod_cidrs).unwrap_or_else(|| only.texts()) {
-        report(&Milestone::Pods(range));
+        report(&HostProgress::Pods(range));
     }
     let state = if lacks_plugin { "waits for a CNI plugin" } else { "Ready" };
     done("node", &format!("{} {state}", host.name));
@@ -109,7 +109,7 @@ pub async fn ready(
 }
 
 /// Moves this process into the network and mount namespaces of a host. It must have a single thread.
-pub fn enter(host: &Host) -> Result<(), Failure> {
+pub fn enter(host: &HostLayout) -> Result<(), Failure> {
     let net = File::open(host.namespace_file()).step("cannot open the host's network namespace")?;
     let mounts = File::open(host.mounts_file()).step("cannot open the host's mount namespace")?;
     setns(&net, CloneFlags::CLONE_NEWNET).step("cannot enter the host's network namespace")?;
@@ -119,11 +119,11 @@ pub fn enter(host: &Host) -> Result<(), Failure> {
 
 /// Reports that a step of the start has finished.
 pub fn done(step: &str, text: &str) {
-    report(&Milestone::Done { step: step.into(), text: text.into() });
+    report(&HostProgress::Done { step: step.into(), text: text.into() });
 }
 
 /// Reports progress to the process that started this one. That process may have exited, which is not an error.
-pub fn report(milestone: &Milestone) {
+pub fn report(milestone: &HostProgress) {
     let line = serde_json::to_string(milestone).expect("a milestone is valid JSON");
     let mut stdout = std::io::stdout();
     let _ = writeln!(stdout, "{line}").and_then(|()| stdout.flush());

@@ -7,23 +7,23 @@ use std::io::{IsTerminal as _, Read as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
 use command::shell;
 use kontiki_images::ctr::export_words;
 use kontiki_images::names::{complete, is_path};
-use nodeagent::runtime::Runtime;
-use nodeagent::runtime::cri::Cri;
+use nodeagent::runtime::ContainerRuntime;
+use nodeagent::runtime::cri::CriClient;
 use serde::Serialize;
 
-use crate::layout::Host;
+use crate::layout::HostLayout;
 
 /// The namespaces of a local containerd in which images are searched: those of `ctr` and `nerdctl`, and of Kubernetes.
 const NAMESPACES: [&str; 2] = ["default", "k8s.io"];
 
 /// An image, as `local image list` prints it.
 #[derive(Debug, Serialize)]
-pub struct Image {
+pub struct LoadedImage {
     /// The name with which pods refer to it.
     name: String,
     id: String,
@@ -31,7 +31,7 @@ pub struct Image {
     size: u64,
 }
 
-impl fmt::Display for Image {
+impl fmt::Display for LoadedImage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\t{:.1} MB", self.name, self.size as f64 / 1e6)
     }
@@ -41,19 +41,19 @@ impl fmt::Display for Image {
 ///
 /// # Errors
 /// The container runtime does not respond.
-pub fn list(host: &Host) -> Result<Vec<Image>, Failure> {
+pub fn list(host: &HostLayout) -> Result<Vec<LoadedImage>, Failure> {
     let socket = host.runtime_socket();
     let found = run(async {
-        Cri::new(&socket.to_string_lossy()).images().await.map_err(|error| {
-            Failure::new(Code::Other, format!("cannot list the images of {}", host.name))
+        CriClient::new(&socket.to_string_lossy()).images().await.map_err(|error| {
+            Failure::new(FailureCode::Other, format!("cannot list the images of {}", host.name))
                 .why(error)
                 .fix(format!("start the cluster: {}", crate::clusters::start(&host.cluster().name)))
         })
     })?;
-    let mut images: Vec<Image> = Vec::new();
+    let mut images: Vec<LoadedImage> = Vec::new();
     for image in found {
         let names = if image.repo_tags.is_empty() { &image.repo_digests } else { &image.repo_tags };
-        images.extend(names.iter().map(|name| Image {
+        images.extend(names.iter().map(|name| LoadedImage {
             name: name.clone(),
             id: image.id.clone(),
             size: image.size,
@@ -68,9 +68,9 @@ pub fn list(host: &Host) -> Result<Vec<Image>, Failure> {
 ///
 /// # Errors
 /// There is no such file or image, or containerd rejects the archive.
-pub fn load(hosts: &[Host], from: &str) -> Result<(), Failure> {
+pub fn load(hosts: &[HostLayout], from: &str) -> Result<(), Failure> {
     if from == "-" && std::io::stdin().is_terminal() {
-        return Err(Failure::new(Code::Usage, "no image archive on standard input")
+        return Err(Failure::new(FailureCode::Usage, "no image archive on standard input")
             .fix("pipe an archive: docker save IMAGE | kontiki local image load -"));
     }
     let (host, others) = hosts.split_first().expect("a cluster has a host");
@@ -96,7 +96,7 @@ pub fn load(hosts: &[Host], from: &str) -> Result<(), Failure> {
 ///
 /// # Errors
 /// The container runtime of a host does not respond.
-pub fn copy_all(from: &Host, to: &Host) -> Result<usize, Failure> {
+pub fn copy_all(from: &HostLayout, to: &HostLayout) -> Result<usize, Failure> {
     let images = list(from)?;
     // Images without a tag are listed by their digest, and belong to one that has a tag. A node gets pushed images
     // from the cluster.
@@ -109,14 +109,15 @@ pub fn copy_all(from: &Host, to: &Host) -> Result<usize, Failure> {
 }
 
 /// Copies an image from one host to another, which is faster than another export by Docker.
-fn copy(from: &Host, to: &Host, name: &str) -> Result<(), Failure> {
+fn copy(from: &HostLayout, to: &HostLayout, name: &str) -> Result<(), Failure> {
     let socket = from.runtime_socket().to_string_lossy().into_owned();
     let export = [&["ctr", "-a", &socket, "-n", "k8s.io"], export_words(), &["-", name]].concat();
-    copied(to, &export)?
-        .map_err(|why| Failure::new(Code::Other, format!("cannot copy the image to {}", to.name)).why(why))
+    copied(to, &export)?.map_err(|why| {
+        Failure::new(FailureCode::Other, format!("cannot copy the image to {}", to.name)).why(why)
+    })
 }
 
-fn load_into(host: &Host, from: &str) -> Result<(), Failure> {
+fn load_into(host: &HostLayout, from: &str) -> Result<(), Failure> {
     if from == "-" {
         return import(host, "-", Stdio::inherit());
     }
@@ -124,7 +125,7 @@ fn load_into(host: &Host, from: &str) -> Result<(), Failure> {
         return import(host, from, Stdio::null());
     }
     if is_path(from) {
-        return Err(Failure::new(Code::NotFound, format!("no such image archive: {from}"))
+        return Err(Failure::new(FailureCode::NotFound, format!("no such image archive: {from}"))
             .fix("create one with `docker save` or `examples/images/build`"));
     }
     let (full, verb) = (complete(from), export_words());
@@ -137,13 +138,16 @@ fn load_into(host: &Host, from: &str) -> Result<(), Failure> {
         }
     }
     reasons.dedup();
-    Err(Failure::new(Code::NotFound, format!("no such file, and no such image on this machine: {from}"))
-        .why(reasons.join("; "))
-        .fix(format!("build or pull it, for example: docker pull {from}")))
+    Err(Failure::new(
+        FailureCode::NotFound,
+        format!("no such file, and no such image on this machine: {from}"),
+    )
+    .why(reasons.join("; "))
+    .fix(format!("build or pull it, for example: docker pull {from}")))
 }
 
 /// Imports what a command writes to its standard output. The inner error says why the command has no image.
-fn copied(host: &Host, command: &[&str]) -> Result<Result<(), String>, Failure> {
+fn copied(host: &HostLayout, command: &[&str]) -> Result<Result<(), String>, Failure> {
     let (program, arguments) = command.split_first().expect("a command has a name");
     let Some(program) = shell::find(program) else { return Ok(Err("not installed".into())) };
     let mut exporting = Command::new(program)
@@ -165,7 +169,7 @@ fn copied(host: &Host, command: &[&str]) -> Result<Result<(), String>, Failure> 
     }
 }
 
-fn import(host: &Host, archive: &str, input: Stdio) -> Result<(), Failure> {
+fn import(host: &HostLayout, archive: &str, input: Stdio) -> Result<(), Failure> {
     let socket = host.runtime_socket().to_string_lossy().into_owned();
     let command = ["ctr", "-a", &socket, "-n", "k8s.io", "images", "import", archive];
     shell::run_with("cannot load the image", &command, input).map(drop)

@@ -11,12 +11,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::shell;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 
-use crate::layout::Host;
+use crate::layout::HostLayout;
 use crate::{cgroup, processes};
 
 const SCRIPT: &str = include_str!("init.sh");
@@ -25,19 +25,19 @@ const NEW_PROC: &str = "/run/.proc";
 
 /// The PID namespace of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Init {
+pub enum PidNamespace {
     /// Its own, whose process 1 has this id on the machine.
     Own(i32),
     /// That of the machine: an older version started its containers, and a process cannot move to another namespace.
     Machine,
 }
 
-impl Init {
+impl PidNamespace {
     /// Starts process 1 of a host unless it runs. The namespaces of the host's network and mounts have to exist.
     ///
     /// # Errors
     /// The kernel refuses a namespace or a mount.
-    pub fn ensure(host: &Host) -> Result<Self, Failure> {
+    pub fn ensure(host: &HostLayout) -> Result<Self, Failure> {
         if let Some(pid) = running(host) {
             return Ok(Self::Own(pid));
         }
@@ -60,7 +60,7 @@ impl Init {
     ///
     /// # Errors
     /// Process 1 has ended, or the program cannot be started.
-    pub fn spawn(self, host: &Host, command: &mut Command) -> Result<Child, Failure> {
+    pub fn spawn(self, host: &HostLayout, command: &mut Command) -> Result<Child, Failure> {
         apart(|| {
             match self {
                 Self::Own(pid) => {
@@ -80,7 +80,7 @@ impl Init {
 /// # Errors
 /// The namespace does not exist, or the work failed.
 pub fn in_mounts<T: Send>(
-    host: &Host,
+    host: &HostLayout,
     work: impl FnOnce() -> Result<T, Failure> + Send,
 ) -> Result<T, Failure> {
     apart(|| {
@@ -92,7 +92,7 @@ pub fn in_mounts<T: Send>(
 }
 
 /// The id of process 1. The pid file alone does not show that it runs, because another process may have got the same id.
-fn running(host: &Host) -> Option<i32> {
+fn running(host: &HostLayout) -> Option<i32> {
     let pid = std::fs::read_to_string(host.init_pid_file()).ok()?.trim().parse().ok()?;
     let identity = |file: &Path| std::fs::metadata(file).ok().map(|found| (found.dev(), found.ino()));
     let wanted = [
@@ -108,7 +108,7 @@ fn running(host: &Host) -> Option<i32> {
     (is_first && wanted.iter().all(|(kind, file)| is_in(kind, file))).then_some(pid)
 }
 
-fn start(host: &Host) -> Result<i32, Failure> {
+fn start(host: &HostLayout) -> Result<i32, Failure> {
     let (script, tracked) = (host.dir().join("init.sh"), cgroup::ensure(&host.cgroup())?);
     std::fs::write(&script, SCRIPT).step("cannot write the script of process 1")?;
     let net = File::open(host.namespace_file()).step("cannot open the host's network namespace")?;
@@ -126,7 +126,9 @@ fn start(host: &Host) -> Result<i32, Failure> {
         let read = child.stdout.take().expect("a piped stdout").read_to_string(&mut said);
         read.step("cannot read the progress of process 1")?;
         if !said.ends_with("ready\n") {
-            return Err(Failure::new(Code::Other, "process 1 of the host did not start").why(said.trim()));
+            return Err(
+                Failure::new(FailureCode::Other, "process 1 of the host did not start").why(said.trim())
+            );
         }
         replace_proc().step("cannot mount the host's /proc")?;
         i32::try_from(child.id()).step("cannot read the id of process 1")
@@ -142,7 +144,7 @@ fn replace_proc() -> std::io::Result<()> {
 }
 
 /// Gives this thread the name of the host, which pods in the host's network see.
-fn name(host: &Host) -> Result<(), Failure> {
+fn name(host: &HostLayout) -> Result<(), Failure> {
     unshare(CloneFlags::CLONE_NEWUTS)
         .and_then(|()| nix::unistd::sethostname(&host.name))
         .step("cannot set the name of the host")

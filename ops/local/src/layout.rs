@@ -4,11 +4,11 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
-use netproxy::model::Family;
+use netproxy::model::IpFamily;
 
 /// The names of one local cluster.
 #[derive(Debug, Clone)]
-pub struct Cluster {
+pub struct ClusterLayout {
     /// The cluster's name, a DNS label.
     pub name: String,
     root: PathBuf,
@@ -16,7 +16,7 @@ pub struct Cluster {
 
 /// What a host runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum LocalRole {
     /// A control-plane replica and a worker node.
     Server,
     /// A worker node without a server.
@@ -27,12 +27,12 @@ pub enum Role {
 
 /// The names of one host of a local cluster.
 #[derive(Debug, Clone)]
-pub struct Host {
+pub struct HostLayout {
     /// The name of the host and of its node.
     pub name: String,
     /// Whether the host runs a server or a worker node.
-    pub role: Role,
-    cluster: Cluster,
+    pub role: LocalRole,
+    cluster: ClusterLayout,
     /// The last part of its address.
     number: u8,
 }
@@ -45,7 +45,7 @@ pub(crate) const WITNESSES_MAX: u8 = 2;
 const FIRST_WITNESS: u8 = 21;
 const FIRST_AGENT: u8 = 101;
 
-impl Cluster {
+impl ClusterLayout {
     /// The cluster `name`, with its files below `data_home` (usually ~/.local/share).
     pub fn new(data_home: &Path, name: &str) -> Self {
         Self { name: name.to_owned(), root: data_home.join("kontiki").join(name) }
@@ -72,26 +72,26 @@ impl Cluster {
     }
 
     /// The first server of the cluster.
-    pub fn server(&self) -> Host {
-        self.host(Role::Server, 0)
+    pub fn server(&self) -> HostLayout {
+        self.host(LocalRole::Server, 0)
     }
 
     /// The host with this role and index, such as server-0.
-    pub fn host(&self, role: Role, index: u8) -> Host {
+    pub fn host(&self, role: LocalRole, index: u8) -> HostLayout {
         let (word, first) = match role {
-            Role::Server => ("server", 1),
-            Role::Agent => ("agent", FIRST_AGENT),
-            Role::Witness => ("witness", FIRST_WITNESS),
+            LocalRole::Server => ("server", 1),
+            LocalRole::Agent => ("agent", FIRST_AGENT),
+            LocalRole::Witness => ("witness", FIRST_WITNESS),
         };
-        Host { name: format!("{word}-{index}"), role, cluster: self.clone(), number: first + index }
+        HostLayout { name: format!("{word}-{index}"), role, cluster: self.clone(), number: first + index }
     }
 
     /// The host with this name, whether it exists or not.
-    pub fn named(&self, name: &str) -> Option<Host> {
+    pub fn named(&self, name: &str) -> Option<HostLayout> {
         let roles = [
-            ("server-", Role::Server, SERVERS_MAX),
-            ("agent-", Role::Agent, AGENTS_MAX),
-            ("witness-", Role::Witness, WITNESSES_MAX),
+            ("server-", LocalRole::Server, SERVERS_MAX),
+            ("agent-", LocalRole::Agent, AGENTS_MAX),
+            ("witness-", LocalRole::Witness, WITNESSES_MAX),
         ];
         let (index, role, max) = roles.into_iter().find_map(|(prefix, role, max)| {
             Some((name.strip_prefix(prefix)?.parse::<u8>().ok()?, role, max))
@@ -110,10 +110,10 @@ impl Cluster {
     }
 }
 
-impl Host {
+impl HostLayout {
     /// Whether the host runs pods.
     pub fn has_node(&self) -> bool {
-        self.role != Role::Witness
+        self.role != LocalRole::Witness
     }
 
     /// The directory for all files of this host.
@@ -122,7 +122,7 @@ impl Host {
     }
 
     /// The cluster that the host belongs to.
-    pub fn cluster(&self) -> &Cluster {
+    pub fn cluster(&self) -> &ClusterLayout {
         &self.cluster
     }
 
@@ -157,10 +157,10 @@ impl Host {
     }
 
     /// The host's address in a family. The machine always uses that of IPv4.
-    pub fn address_in(&self, family: Family) -> IpAddr {
+    pub fn address_in(&self, family: IpFamily) -> IpAddr {
         match family {
-            Family::V4 => self.address().into(),
-            Family::V6 => self.ipv6().into(),
+            IpFamily::V4 => self.address().into(),
+            IpFamily::V6 => self.ipv6().into(),
         }
     }
 
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_host_has_predictable_names() {
-        let host = Cluster::new(Path::new("/data"), "demo").server();
+        let host = ClusterLayout::new(Path::new("/data"), "demo").server();
         assert_eq!(host.namespace(), "kontiki-demo-server-0");
         assert_eq!(host.cgroup(), "kontiki/demo/server-0");
         assert_eq!(host.mounts_file(), Path::new("/data/kontiki/demo/ns/server-0"));
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn hosts_are_found_by_their_names() {
-        let cluster = Cluster::new(Path::new("/data"), "demo");
+        let cluster = ClusterLayout::new(Path::new("/data"), "demo");
         for (name, address) in [
             ("server-2", Some("172.30.0.3")),
             ("agent-0", Some("172.30.0.101")),

@@ -12,6 +12,7 @@ pub mod clusters;
 pub mod containerd;
 mod copy;
 mod drain;
+mod egress;
 mod exiting;
 pub mod host;
 mod images;
@@ -22,7 +23,6 @@ mod logs;
 mod lookup;
 pub mod names;
 mod network;
-mod outside;
 mod plugin;
 pub mod processes;
 mod published;
@@ -34,28 +34,28 @@ mod start;
 
 use std::path::Path;
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 
-pub use balancer::Balancer;
-pub use logs::Logs;
+pub use balancer::BalancerArgs;
+pub use logs::LogsArgs;
 pub use lookup::ExistingCluster;
-pub use published::Published;
-pub use single::{FaultScope, NewRole, OneHost, add, connect, remove, resume};
-pub use start::{Create, Start};
+pub use published::PublishedPort;
+pub use single::{FaultScope, HostArgs, NewRole, add, connect, remove, resume};
+pub use start::{CreateArgs, StartArgs};
 
 use clusters::{
     ORDERLY_STOP_MAX, STOP_MAX, about, all, cluster, existing, hosts, need_root, running, stop_processes,
 };
-use layout::Cluster;
-use settings::Settings;
+use layout::ClusterLayout;
+use settings::LocalSettings;
 
 /// Stops a cluster and deletes everything that belongs to it. A missing cluster is not an error.
 ///
 /// # Errors
 /// Root is missing, or a process could not be stopped.
-pub fn delete(name: &str, progress: &Progress) -> Result<(), Failure> {
+pub fn delete(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = cluster(name)?;
     if !cluster.dir().exists() {
         return Ok(());
@@ -67,7 +67,7 @@ pub fn delete(name: &str, progress: &Progress) -> Result<(), Failure> {
     balancer::stop(&cluster);
     cgroup::remove(&cluster.cgroup())?;
     for host in &hosts {
-        outside::disconnect(&cluster, host);
+        egress::disconnect(&cluster, host);
         network::remove_host(host);
     }
     network::remove_switch(&cluster);
@@ -80,7 +80,7 @@ pub fn delete(name: &str, progress: &Progress) -> Result<(), Failure> {
 ///
 /// # Errors
 /// There is no such cluster, root is missing, or the process does not stop.
-pub fn stop(name: &str, progress: &Progress) -> Result<(), Failure> {
+pub fn stop(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
     need_root("the cluster's processes belong to root")?;
     let hosts = hosts(&cluster);
@@ -88,7 +88,7 @@ pub fn stop(name: &str, progress: &Progress) -> Result<(), Failure> {
     stop_processes(&hosts, ORDERLY_STOP_MAX);
     if let Some(pid) = hosts.iter().find_map(running) {
         step.failed();
-        return Err(Failure::new(Code::TimedOut, format!("cluster {name} did not stop"))
+        return Err(Failure::new(FailureCode::TimedOut, format!("cluster {name} did not stop"))
             .why(format!("process {pid} is still running after {ORDERLY_STOP_MAX:?}"))
             .fix(format!("see the log: {}", about("logs", name))));
     }
@@ -114,7 +114,7 @@ struct ListedHost {
 }
 
 impl ListedCluster {
-    fn new(cluster: Cluster) -> Self {
+    fn new(cluster: ClusterLayout) -> Self {
         let state = |is_running: bool| if is_running { "running" } else { "stopped" };
         let hosts: Vec<ListedHost> = hosts(&cluster)
             .into_iter()
@@ -155,9 +155,9 @@ pub fn kubeconfig(name: &str) -> Result<(), Failure> {
 ///
 /// # Errors
 /// There is no such cluster, or a port is in use.
-pub fn add_ports(name: &str, ports: &[Published], progress: &Progress) -> Result<(), Failure> {
+pub fn add_ports(name: &str, ports: &[PublishedPort], progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
-    let mut settings = Settings::read(&cluster)?;
+    let mut settings = LocalSettings::read(&cluster)?;
     settings.publish(ports);
     publish_ports(&cluster, &settings, progress)
 }
@@ -166,23 +166,27 @@ pub fn add_ports(name: &str, ports: &[Published], progress: &Progress) -> Result
 ///
 /// # Errors
 /// There is no such cluster or port.
-pub fn remove_ports(name: &str, ports: &[u16], progress: &Progress) -> Result<(), Failure> {
+pub fn remove_ports(name: &str, ports: &[u16], progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
-    let mut settings = Settings::read(&cluster)?;
+    let mut settings = LocalSettings::read(&cluster)?;
     if let Some(unknown) = ports.iter().find(|port| settings.ports.iter().all(|known| known.port != **port)) {
         let known: Vec<String> = settings.ports.iter().map(ToString::to_string).collect();
-        return Err(Failure::new(Code::NotFound, format!("cluster {name} does not publish port {unknown}"))
-            .why(format!(
-                "its ports are: {}",
-                if known.is_empty() { "none".into() } else { known.join(", ") }
-            )));
+        return Err(Failure::new(
+            FailureCode::NotFound,
+            format!("cluster {name} does not publish port {unknown}"),
+        )
+        .why(format!("its ports are: {}", if known.is_empty() { "none".into() } else { known.join(", ") })));
     }
     settings.ports.retain(|known| !ports.contains(&known.port));
     publish_ports(&cluster, &settings, progress)
 }
 
 /// Changes the published ports, now if the cluster runs, and for its next start.
-fn publish_ports(cluster: &Cluster, wanted: &Settings, progress: &Progress) -> Result<(), Failure> {
+fn publish_ports(
+    cluster: &ClusterLayout,
+    wanted: &LocalSettings,
+    progress: &ProgressReporter,
+) -> Result<(), Failure> {
     need_root("the cluster's files belong to root")?;
     let step = progress.step("published ports");
     if hosts(cluster).iter().any(|host| running(host).is_some()) {
@@ -202,15 +206,15 @@ fn publish_ports(cluster: &Cluster, wanted: &Settings, progress: &Progress) -> R
 ///
 /// # Errors
 /// There is no such cluster or image, or containerd rejects an archive.
-pub fn load_images(name: &str, images: &[String], progress: &Progress) -> Result<(), Failure> {
+pub fn load_images(name: &str, images: &[String], progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
     need_root("the container runtime belongs to root")?;
     load(&cluster, images, progress)
 }
 
-fn load(cluster: &Cluster, given: &[String], progress: &Progress) -> Result<(), Failure> {
+fn load(cluster: &ClusterLayout, given: &[String], progress: &ProgressReporter) -> Result<(), Failure> {
     let mut hosts = hosts(cluster);
-    hosts.retain(layout::Host::has_node);
+    hosts.retain(layout::HostLayout::has_node);
     for from in given {
         let shown = match from.as_str() {
             "-" => "from standard input",

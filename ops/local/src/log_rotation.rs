@@ -9,14 +9,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::clusters::hosts;
-use crate::layout::Cluster;
+use crate::layout::ClusterLayout;
 
 /// The size from which a log is rotated; the default for the logs of containers.
 const BYTES_MAX: u64 = 10 << 20;
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Rotates the logs of a cluster for as long as the process runs.
-pub fn run(cluster: &Cluster) -> ! {
+pub fn run(cluster: &ClusterLayout) -> ! {
     loop {
         std::thread::sleep(INTERVAL);
         let of_hosts = hosts(cluster).into_iter().flat_map(|host| [host.log(), host.runtime_log()]);

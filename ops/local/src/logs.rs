@@ -6,17 +6,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 
 use crate::clusters::{DEFAULT_NAME, existing, hosts};
-use crate::layout::Host;
+use crate::layout::HostLayout;
 
 /// How often the file is checked for new lines.
 const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Flags of `kontiki local logs`.
 #[derive(Debug, Args)]
-pub struct Logs {
+pub struct LogsArgs {
     /// The host, or the name of a cluster.
     #[arg(default_value = "server-0")]
     host: String,
@@ -27,17 +27,17 @@ pub struct Logs {
     #[arg(short, long)]
     follow: bool,
     /// The process whose log is printed.
-    #[arg(long, value_enum, default_value_t = Unit::Kontiki)]
-    unit: Unit,
+    #[arg(long, value_enum, default_value_t = LogUnit::Kontiki)]
+    unit: LogUnit,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Unit {
+enum LogUnit {
     Kontiki,
     Containerd,
 }
 
-impl Logs {
+impl LogsArgs {
     /// Prints the log of the chosen process of a host. A reader that closes the pipe early causes no failure.
     ///
     /// # Errors
@@ -45,8 +45,8 @@ impl Logs {
     pub fn run(&self) -> Result<(), Failure> {
         let host = self.host()?;
         let file = match self.unit {
-            Unit::Kontiki => host.log(),
-            Unit::Containerd => host.runtime_log(),
+            LogUnit::Kontiki => host.log(),
+            LogUnit::Containerd => host.runtime_log(),
         };
         match print(&file, self.follow) {
             // The reader, for example `head`, has all that it wants.
@@ -55,7 +55,7 @@ impl Logs {
         }
     }
 
-    fn host(&self) -> Result<Host, Failure> {
+    fn host(&self) -> Result<HostLayout, Failure> {
         // The other commands take the cluster's name in this place.
         if self.name == DEFAULT_NAME
             && let Ok(cluster) = existing(&self.host)
@@ -64,11 +64,8 @@ impl Logs {
         }
         let hosts = hosts(&existing(&self.name)?);
         let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
-        let unknown = Failure::new(Code::NotFound, format!("no such host: {}", self.host)).fix(format!(
-            "the hosts of cluster {}: {}",
-            self.name,
-            names.join(", ")
-        ));
+        let unknown = Failure::new(FailureCode::NotFound, format!("no such host: {}", self.host))
+            .fix(format!("the hosts of cluster {}: {}", self.name, names.join(", ")));
         hosts.into_iter().find(|host| host.name == self.host).ok_or(unknown)
     }
 }

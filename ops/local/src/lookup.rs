@@ -2,17 +2,17 @@
 
 use std::path::PathBuf;
 
-use command::failure::{Code, Failure};
-use kontiki_cluster::kubeconfig::{Overrides, Remote};
+use command::failure::{Failure, FailureCode};
+use kontiki_cluster::kubeconfig::{KubeconfigClient, KubeconfigOverrides};
 
 use crate::clusters::start;
 use crate::clusters::{DEFAULT_NAME, about, all, existing, hosts, running};
-use crate::layout::{Cluster, Host, Role};
-use crate::settings::Settings;
+use crate::layout::{ClusterLayout, HostLayout, LocalRole};
+use crate::settings::LocalSettings;
 
 /// A cluster that exists on this machine.
 #[derive(Debug)]
-pub struct ExistingCluster(Cluster);
+pub struct ExistingCluster(ClusterLayout);
 
 impl ExistingCluster {
     /// The cluster with this name.
@@ -32,11 +32,11 @@ impl ExistingCluster {
     }
 
     /// The cluster that a kubeconfig leads to. Stopped clusters may have had the same port, but no two have one authority.
-    pub fn behind(remote: &Remote) -> Option<Self> {
+    pub fn behind(remote: &KubeconfigClient) -> Option<Self> {
         let port = remote.server().strip_prefix("https://127.0.0.1:")?.parse::<u16>().ok()?;
-        let is_behind = |cluster: &Cluster| {
-            Settings::read(cluster).is_ok_and(|settings| settings.selected_port == Some(port))
-                && Remote::read(&[cluster.kubeconfig()], Overrides::default())
+        let is_behind = |cluster: &ClusterLayout| {
+            LocalSettings::read(cluster).is_ok_and(|settings| settings.selected_port == Some(port))
+                && KubeconfigClient::read(&[cluster.kubeconfig()], KubeconfigOverrides::default())
                     .is_ok_and(|own| own.authority() == remote.authority())
         };
         all().ok()?.into_iter().find(is_behind).map(Self)
@@ -58,8 +58,11 @@ impl ExistingCluster {
     /// The cluster is stopped.
     pub fn need_running(&self) -> Result<(), Failure> {
         self.running_server().map(drop).ok_or_else(|| {
-            Failure::new(Code::Unavailable, format!("no server of the local cluster {} runs", self.name()))
-                .fix(format!("start it: {}", start(self.name())))
+            Failure::new(
+                FailureCode::Unavailable,
+                format!("no server of the local cluster {} runs", self.name()),
+            )
+            .fix(format!("start it: {}", start(self.name())))
         })
     }
 
@@ -99,7 +102,7 @@ impl ExistingCluster {
         about("logs", self.name())
     }
 
-    fn running_server(&self) -> Option<Host> {
-        hosts(&self.0).into_iter().find(|host| host.role == Role::Server && running(host).is_some())
+    fn running_server(&self) -> Option<HostLayout> {
+        hosts(&self.0).into_iter().find(|host| host.role == LocalRole::Server && running(host).is_some())
     }
 }

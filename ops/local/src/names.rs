@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use command::failure::{Failure, Step};
-use netproxy::dns::{Resolver, Sockets, Zone, serve, system_resolvers};
+use command::failure::{Failure, FailureContext};
+use netproxy::dns::{DnsResolver, DnsSockets, DnsZone, serve, system_resolvers};
 use nix::sched::{CloneFlags, setns, unshare};
 use tokio_util::sync::CancellationToken;
 
@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const NO_DOMAIN: &str = "kontiki.invalid";
 
 /// The machine's namespaces, in which the name servers are.
-pub struct Machine {
+pub struct MachineNamespaces {
     net: File,
     mounts: File,
 }
@@ -27,7 +27,7 @@ pub fn server(host: Ipv4Addr) -> SocketAddr {
     (host, 53).into()
 }
 
-impl Machine {
+impl MachineNamespaces {
     /// Remembers the namespaces of this process. Must be called before it enters those of the host.
     ///
     /// # Errors
@@ -42,7 +42,7 @@ impl Machine {
     /// # Errors
     /// The port is in use.
     pub fn serve(self, host: Ipv4Addr, stop: CancellationToken) -> Result<(), Failure> {
-        let sockets = Sockets::bind(server(host)).step("cannot start the name server of the host")?;
+        let sockets = DnsSockets::bind(server(host)).step("cannot start the name server of the host")?;
         let serving = move || {
             if let Err(error) = self.forward(sockets, stop) {
                 tracing::error!(%error, "failed to forward DNS queries to the machine's name servers");
@@ -56,12 +56,12 @@ impl Machine {
     }
 
     /// Runs in a thread of its own, which returns to the machine's namespaces.
-    fn forward(self, sockets: Sockets, stop: CancellationToken) -> std::io::Result<()> {
+    fn forward(self, sockets: DnsSockets, stop: CancellationToken) -> std::io::Result<()> {
         // A thread can only enter a mount namespace if it shares no working directory and root with others.
         unshare(CloneFlags::CLONE_FS)?;
         setns(&self.mounts, CloneFlags::CLONE_NEWNS)?;
         setns(&self.net, CloneFlags::CLONE_NEWNET)?;
-        let resolver = Arc::new(Resolver::new(Zone::new(NO_DOMAIN), Vec::new()));
+        let resolver = Arc::new(DnsResolver::new(DnsZone::new(NO_DOMAIN), Vec::new()));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
             let reading = async {

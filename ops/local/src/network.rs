@@ -5,15 +5,15 @@
 
 use std::path::Path;
 
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use command::shell::{ip_batch, run, run_parts};
-use netproxy::model::Family;
+use netproxy::model::IpFamily;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 use values::mountinfo;
 
-use crate::layout::{Cluster, Host};
-use crate::settings::{Mount, Settings};
+use crate::layout::{ClusterLayout, HostLayout};
+use crate::settings::{HostMount, LocalSettings};
 use crate::{copy, root};
 
 /// The address of the bridge, which clients outside the pod network use, and which leads out of the cluster.
@@ -24,7 +24,7 @@ const SWITCH_IPV6: &str = "fd00:172:30::fe";
 ///
 /// # Errors
 /// `ip` failed.
-pub fn ensure_switch(cluster: &Cluster) -> Result<(), Failure> {
+pub fn ensure_switch(cluster: &ClusterLayout) -> Result<(), Failure> {
     let switch = cluster.switch();
     if Path::new("/run/netns").join(&switch).exists() {
         return Ok(());
@@ -38,7 +38,7 @@ pub fn ensure_switch(cluster: &Cluster) -> Result<(), Failure> {
 ///
 /// # Errors
 /// `mount` failed.
-pub fn ensure_pins(cluster: &Cluster) -> Result<(), Failure> {
+pub fn ensure_pins(cluster: &ClusterLayout) -> Result<(), Failure> {
     let folder = cluster.dir().join("ns");
     std::fs::create_dir_all(&folder).step("cannot create the directory for namespaces")?;
     if is_mount(&folder)? {
@@ -53,7 +53,7 @@ pub fn ensure_pins(cluster: &Cluster) -> Result<(), Failure> {
 ///
 /// # Errors
 /// `ip`, `unshare` or `mount` failed.
-pub fn ensure_host(host: &Host, settings: &Settings) -> Result<(), Failure> {
+pub fn ensure_host(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> {
     std::thread::scope(|scope| {
         // Both consist of short programs that wait for each other, so they are faster side by side.
         let network = scope.spawn(|| ensure_network(host, settings));
@@ -65,11 +65,11 @@ pub fn ensure_host(host: &Host, settings: &Settings) -> Result<(), Failure> {
     })
 }
 
-fn ensure_network(host: &Host, settings: &Settings) -> Result<(), Failure> {
+fn ensure_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> {
     if !host.namespace_file().exists() {
         create_network(host, settings)?;
     }
-    if settings.ip_family.families().contains(&Family::V6) {
+    if settings.ip_family.families().contains(&IpFamily::V6) {
         add_ipv6(host, settings)?;
     }
     if settings.copy.is_some() {
@@ -82,17 +82,17 @@ fn ensure_network(host: &Host, settings: &Settings) -> Result<(), Failure> {
 ///
 /// # Errors
 /// The mounts of this process cannot be read.
-pub fn has_mounts(host: &Host) -> Result<bool, Failure> {
+pub fn has_mounts(host: &HostLayout) -> Result<bool, Failure> {
     is_mount(&host.mounts_file())
 }
 
-fn create_network(host: &Host, settings: &Settings) -> Result<(), Failure> {
+fn create_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> {
     let (switch, net, port) = (host.cluster().switch(), host.namespace(), host.port());
     run(&format!("ip netns add {net}"))?;
     let pair = format!("link add {port} type veth peer name eth0 netns {net}");
     ip_batch(&switch, &[&pair, &format!("link set {port} master br0 up")])?;
     let address = format!("addr add {}/24 dev eth0", host.address());
-    let route = format!("route add {} dev eth0", settings.services(Family::V4));
+    let route = format!("route add {} dev eth0", settings.services(IpFamily::V4));
     ip_batch(&net, &["link set lo up", &address, "link set eth0 up", &route])?;
     let namespace = format!("--net={}", host.namespace_file().display());
     // An ICMP redirect to a neighbour would use up the rate limit that the rejection by a Service without endpoints
@@ -103,29 +103,29 @@ fn create_network(host: &Host, settings: &Settings) -> Result<(), Failure> {
     run_parts(&set.chain(settings.iter().map(|setting| &**setting)).collect::<Vec<_>>()).map(drop)
 }
 
-fn add_ipv6(host: &Host, settings: &Settings) -> Result<(), Failure> {
+fn add_ipv6(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> {
     let (switch, net) = (host.cluster().switch(), host.namespace());
     // Duplicate address detection would delay each new device by a second or two.
     run(&format!(
         "nsenter --net=/run/netns/{net} sysctl -q -w net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.accept_dad=0"
     ))?;
     run(&format!("ip -n {switch} addr replace {SWITCH_IPV6}/64 dev br0 nodad"))?;
-    run(&format!("ip -n {net} addr replace {}/64 dev eth0 nodad", host.address_in(Family::V6)))?;
-    run(&format!("ip -n {net} route replace {} dev eth0", settings.services(Family::V6))).map(drop)
+    run(&format!("ip -n {net} addr replace {}/64 dev eth0 nodad", host.address_in(IpFamily::V6)))?;
+    run(&format!("ip -n {net} route replace {} dev eth0", settings.services(IpFamily::V6))).map(drop)
 }
 
 /// Lets clients outside the pod network reach the pods of a host.
 ///
 /// # Errors
 /// `ip` failed.
-pub fn route_pods(host: &Host, range: &str) -> Result<(), Failure> {
-    let gateway = host.address_in(if range.contains(':') { Family::V6 } else { Family::V4 });
+pub fn route_pods(host: &HostLayout, range: &str) -> Result<(), Failure> {
+    let gateway = host.address_in(if range.contains(':') { IpFamily::V6 } else { IpFamily::V4 });
     run(&format!("ip -n {} route replace {range} via {gateway}", host.cluster().switch())).map(drop)
 }
 
 /// Creates a mount namespace and binds it to a file, so that a restarted container runtime sees the mounts of
 /// containers that kept running. The namespace has its own root directory.
-fn create_mounts(host: &Host, shared: &[Mount]) -> Result<(), Failure> {
+fn create_mounts(host: &HostLayout, shared: &[HostMount]) -> Result<(), Failure> {
     // What other machines keep in /run, and lose when they restart.
     for state in ["containerd/state", "containerd/runc", "netns", "run"] {
         let _ = std::fs::remove_dir_all(host.dir().join(state));
@@ -157,7 +157,7 @@ fn pin_new_mounts(pinned: &str) -> Result<(), Failure> {
 }
 
 /// Removes the host's namespaces. Missing ones are not an error.
-pub fn remove_host(host: &Host) {
+pub fn remove_host(host: &HostLayout) {
     // Each command fails if its namespace does not exist, which is the desired state.
     let _ = run_parts(&["umount", &host.mounts_file().to_string_lossy()]);
     let _ = std::fs::remove_file(host.mounts_file());
@@ -165,7 +165,7 @@ pub fn remove_host(host: &Host) {
 }
 
 /// Removes the namespace with the bridge, and the mount below the directory for namespaces.
-pub fn remove_switch(cluster: &Cluster) {
+pub fn remove_switch(cluster: &ClusterLayout) {
     let _ = run(&format!("ip netns del {}", cluster.switch()));
     let _ = run_parts(&["umount", &cluster.dir().join("ns").to_string_lossy()]);
 }

@@ -4,12 +4,12 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use kontiki_host::containerd::plugin_folder;
 use nix::mount::{MsFlags, mount};
 
-use crate::layout::Host;
-use crate::settings::{Cni, Settings};
+use crate::layout::HostLayout;
+use crate::settings::{LocalCni, LocalSettings};
 
 /// The folder of the CNI plugins inside a host.
 const PROGRAMS: &str = "/opt/cni/bin";
@@ -18,11 +18,11 @@ const PROGRAMS: &str = "/opt/cni/bin";
 ///
 /// # Errors
 /// A folder cannot be created or mounted, and the cluster has no built-in network.
-pub fn prepare(host: &Host) -> Result<(), Failure> {
+pub fn prepare(host: &HostLayout) -> Result<(), Failure> {
     let networks = share(&host.dir().join("cni/net.d"), "/etc/cni/net.d");
     let programs = plugin_folder().map_or(Ok(()), |programs| share(programs, PROGRAMS));
     let Err(failure) = networks.and(programs) else { return Ok(()) };
-    if Settings::read(host.cluster())?.cni == Cni::None {
+    if LocalSettings::read(host.cluster())?.cni == LocalCni::None {
         return Err(failure);
     }
     tracing::warn!(error = failure.summary(), "other programs cannot add CNI plugins to this host");

@@ -15,7 +15,7 @@ const NODE_PORTS: std::ops::RangeInclusive<u16> = 30000..=32767;
 /// A port of 127.0.0.1 that is forwarded into a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub struct Published {
+pub struct PublishedPort {
     /// The TCP port of 127.0.0.1 on which the load balancer listens.
     pub port: u16,
     pub(crate) to: PortTarget,
@@ -30,7 +30,7 @@ pub(crate) enum PortTarget {
     NodePort(u16),
 }
 
-impl FromStr for Published {
+impl FromStr for PublishedPort {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -109,7 +109,7 @@ fn is_label(text: &str) -> bool {
         && text.bytes().last().is_some_and(plain)
 }
 
-impl fmt::Display for Published {
+impl fmt::Display for PublishedPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.port, self.to)
     }
@@ -125,13 +125,13 @@ impl fmt::Display for PortTarget {
     }
 }
 
-impl From<Published> for String {
-    fn from(published: Published) -> Self {
+impl From<PublishedPort> for String {
+    fn from(published: PublishedPort) -> Self {
         published.to_string()
     }
 }
 
-impl TryFrom<String> for Published {
+impl TryFrom<String> for PublishedPort {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -155,9 +155,9 @@ mod tests {
             ("8080:30080/tcp", "8080:30080"),
             ("8080:default/80", "8080:default/80"),
         ] {
-            let published: Published = given.parse().expect(given);
+            let published: PublishedPort = given.parse().expect(given);
             assert_eq!(published.to_string(), printed);
-            assert_eq!(printed.parse::<Published>().as_ref(), Ok(&published));
+            assert_eq!(printed.parse::<PublishedPort>().as_ref(), Ok(&published));
         }
     }
 
@@ -179,7 +179,7 @@ mod tests {
             ("0:web", "expected HOST_PORT"),
             ("70000:web", "expected HOST_PORT"),
         ] {
-            let error = given.parse::<Published>().expect_err(given);
+            let error = given.parse::<PublishedPort>().expect_err(given);
             assert!(error.contains(explained), "{given}: {error}");
         }
     }

@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use command::shell::run_for;
 use values::mountinfo;
 
-use crate::layout::Host;
-use crate::settings::Mount;
+use crate::layout::HostLayout;
+use crate::settings::HostMount;
 
 const SCRIPT: &str = include_str!("root.sh");
 /// Directories whose mounts belong to the kernel, to the running system or to other container runtimes.
@@ -29,7 +29,7 @@ const FOREIGN: [&str; 10] = [
 ///
 /// # Errors
 /// The source of a mount does not exist, or `mount` failed.
-pub fn create(host: &Host, pinned: &str, shared: &[Mount]) -> Result<(), Failure> {
+pub fn create(host: &HostLayout, pinned: &str, shared: &[HostMount]) -> Result<(), Failure> {
     let mounts = std::fs::read(mountinfo::PATH).step("cannot read the mounts of this process")?;
     let mut words = vec![
         "nsenter".to_owned(),
@@ -44,7 +44,7 @@ pub fn create(host: &Host, pinned: &str, shared: &[Mount]) -> Result<(), Failure
     for point in file_systems(&mounts, host.cluster().dir()) {
         words.extend(["-o".to_owned(), point.display().to_string()]);
     }
-    for Mount { source, target } in shared {
+    for HostMount { source, target } in shared {
         // A missing source is an error of the user, and the message of `mount` would not name it.
         std::fs::metadata(source).step(&format!("cannot share {}", source.display()))?;
         words.extend(["-m".to_owned(), source.display().to_string(), target.display().to_string()]);

@@ -6,15 +6,15 @@ use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
 use clap::{Args, ValueEnum};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use kontiki_cluster::config::cluster::{ClusterSettings, SERVICES};
-use kontiki_cluster::config::features::Feature;
+use kontiki_cluster::config::features::OptionalComponent;
 use netproxy::ProxyMode;
-use netproxy::model::Family;
+use netproxy::model::IpFamily;
 use serde::{Deserialize, Serialize};
 
-use crate::layout::Cluster;
-use crate::published::Published;
+use crate::layout::ClusterLayout;
+use crate::published::PublishedPort;
 
 /// The port of the API server on 127.0.0.1 if none is given.
 const API_PORT: u16 = 6443;
@@ -22,27 +22,27 @@ const API_PORT: u16 = 6443;
 /// The remembered values. A missing field has its default, so that files of older versions remain valid.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Settings {
+pub struct LocalSettings {
     /// The requested port of the API server on 127.0.0.1. If it is in use, the next free port is selected.
     pub api_port: u16,
     /// The port that was selected at the last start. The next start tries it first, so that copies of the kubeconfig
     /// remain valid.
     pub selected_port: Option<u16>,
     /// The Services that are published on 127.0.0.1.
-    pub ports: Vec<Published>,
+    pub ports: Vec<PublishedPort>,
     /// How Services are implemented.
     #[serde(with = "text")]
     pub proxy_mode: ProxyMode,
     /// Whether the hosts have no way out to registries and the internet.
     pub offline: bool,
     /// Directories and files of the machine that the hosts share.
-    pub mounts: Vec<Mount>,
+    pub mounts: Vec<HostMount>,
     /// The address families of nodes, pods and Services.
-    pub ip_family: IpFamily,
+    pub ip_family: ClusterIpFamily,
     /// The built-in parts that are switched off.
-    pub disable: Vec<Feature>,
+    pub disable: Vec<OptionalComponent>,
     /// What connects the pods.
-    pub cni: Cni,
+    pub cni: LocalCni,
     /// The ranges and the domain of the original, if the cluster was created as a copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy: Option<ClusterSettings>,
@@ -54,7 +54,7 @@ pub struct Settings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "clap would add the comments of the values to the help")]
-pub enum Cni {
+pub enum LocalCni {
     Builtin,
     None,
 }
@@ -63,19 +63,19 @@ pub enum Cni {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "clap would add the comments of the values to the help")]
-pub enum IpFamily {
+pub enum ClusterIpFamily {
     Ipv4,
     Ipv6,
     Dual,
 }
 
-impl IpFamily {
+impl ClusterIpFamily {
     /// The primary family is the first.
-    pub fn families(self) -> &'static [Family] {
+    pub fn families(self) -> &'static [IpFamily] {
         match self {
-            Self::Ipv4 => &[Family::V4],
-            Self::Ipv6 => &[Family::V6],
-            Self::Dual => &[Family::V4, Family::V6],
+            Self::Ipv4 => &[IpFamily::V4],
+            Self::Ipv6 => &[IpFamily::V6],
+            Self::Dual => &[IpFamily::V4, IpFamily::V6],
         }
     }
 }
@@ -83,7 +83,7 @@ impl IpFamily {
 /// A path of the machine that appears in the hosts: `SOURCE:TARGET`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub struct Mount {
+pub struct HostMount {
     /// The path on the machine.
     pub source: PathBuf,
     /// The path inside each host.
@@ -95,7 +95,7 @@ pub struct Mount {
 pub(crate) struct SettingsFlags {
     /// Publish a Service on 127.0.0.1, for example 8080:web. May be given more than once.
     #[arg(short = 'p', long = "port", value_name = "HOST_PORT:[NAMESPACE/]SERVICE[:PORT]")]
-    ports: Vec<Published>,
+    ports: Vec<PublishedPort>,
     /// Port of the API server on 127.0.0.1 (6443); if it is in use, the next free port is selected.
     #[arg(long)]
     api_port: Option<u16>,
@@ -112,19 +112,19 @@ pub(crate) struct SettingsFlags {
     allow_egress: Option<bool>,
     /// Share a file or directory of this machine with the hosts: SOURCE:TARGET. May be given more than once.
     #[arg(long = "mount", value_name = "SOURCE:TARGET")]
-    mounts: Vec<Mount>,
+    mounts: Vec<HostMount>,
     /// Address families of nodes, pods and Services in a new cluster; ipv4 if not given.
     #[arg(long, env = "KONTIKI_IP_FAMILY", value_enum, value_name = "FAMILY")]
-    ip_family: Option<IpFamily>,
+    ip_family: Option<ClusterIpFamily>,
     /// What connects the pods of a new cluster: builtin, or none for a CNI plugin that is installed afterwards.
     #[arg(long, env = "KONTIKI_LOCAL_CNI", value_enum, value_name = "NETWORK")]
-    cni: Option<Cni>,
+    cni: Option<LocalCni>,
     /// Switch off a built-in part. Without a value, all parts run again.
     #[arg(long, value_enum, value_delimiter = ',', num_args = 0..=1, value_name = "PART")]
-    disable: Option<Vec<Feature>>,
+    disable: Option<Vec<OptionalComponent>>,
 }
 
-impl Default for Settings {
+impl Default for LocalSettings {
     fn default() -> Self {
         Self {
             api_port: API_PORT,
@@ -133,25 +133,25 @@ impl Default for Settings {
             proxy_mode: ProxyMode::Auto,
             offline: false,
             mounts: Vec::new(),
-            ip_family: IpFamily::Ipv4,
+            ip_family: ClusterIpFamily::Ipv4,
             disable: Vec::new(),
-            cni: Cni::Builtin,
+            cni: LocalCni::Builtin,
             copy: None,
             allow_egress: false,
         }
     }
 }
 
-impl Settings {
+impl LocalSettings {
     /// Reads the settings of a cluster. Without a file they are the defaults.
     ///
     /// # Errors
     /// The file cannot be read or is invalid.
-    pub fn read(cluster: &Cluster) -> Result<Self, Failure> {
+    pub fn read(cluster: &ClusterLayout) -> Result<Self, Failure> {
         let file = file(cluster);
         match std::fs::read(&file) {
             Ok(text) => serde_json::from_slice(&text).map_err(|error| {
-                Failure::new(Code::Usage, format!("cannot read the settings in {}", file.display()))
+                Failure::new(FailureCode::Usage, format!("cannot read the settings in {}", file.display()))
                     .why(error)
                     .fix("correct the file, or delete it to use the defaults")
             }),
@@ -164,7 +164,7 @@ impl Settings {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn write(&self, cluster: &Cluster) -> Result<(), Failure> {
+    pub fn write(&self, cluster: &ClusterLayout) -> Result<(), Failure> {
         let file = file(cluster);
         let written = file.with_extension("json.new");
         let text = serde_json::to_string_pretty(self).expect("settings are valid JSON");
@@ -199,14 +199,17 @@ impl Settings {
     }
 
     /// The range of the Services in an address family.
-    pub(crate) fn services(&self, family: Family) -> String {
+    pub(crate) fn services(&self, family: IpFamily) -> String {
         let own =
             self.copy.iter().flat_map(|copy| copy.service_cidr.all()).find(|range| range.family() == family);
-        own.map_or_else(|| SERVICES[usize::from(family == Family::V6)].to_owned(), |range| range.to_string())
+        own.map_or_else(
+            || SERVICES[usize::from(family == IpFamily::V6)].to_owned(),
+            |range| range.to_string(),
+        )
     }
 
     /// Adds published ports. A known port leads to its new Service.
-    pub fn publish(&mut self, ports: &[Published]) {
+    pub fn publish(&mut self, ports: &[PublishedPort]) {
         for port in ports {
             match self.ports.iter_mut().find(|known| known.port == port.port) {
                 Some(known) => known.clone_from(port),
@@ -244,11 +247,11 @@ impl Settings {
     }
 }
 
-fn file(cluster: &Cluster) -> PathBuf {
+fn file(cluster: &ClusterLayout) -> PathBuf {
     cluster.dir().join("settings.json")
 }
 
-impl FromStr for Mount {
+impl FromStr for HostMount {
     type Err = String;
 
     fn from_str(given: &str) -> Result<Self, String> {
@@ -264,19 +267,19 @@ impl FromStr for Mount {
     }
 }
 
-impl fmt::Display for Mount {
+impl fmt::Display for HostMount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.source.display(), self.target.display())
     }
 }
 
-impl From<Mount> for String {
-    fn from(mount: Mount) -> Self {
+impl From<HostMount> for String {
+    fn from(mount: HostMount) -> Self {
         mount.to_string()
     }
 }
 
-impl TryFrom<String> for Mount {
+impl TryFrom<String> for HostMount {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -334,14 +337,14 @@ mod tests {
     #[test]
     fn a_cluster_remembers_what_it_was_created_with() {
         let folder = std::env::temp_dir().join(format!("kontiki-settings-{}", std::process::id()));
-        let cluster = Cluster::new(&folder, "demo");
+        let cluster = ClusterLayout::new(&folder, "demo");
         std::fs::create_dir_all(cluster.dir()).expect("a temporary directory");
-        assert_eq!(Settings::read(&cluster).expect("no file"), Settings::default());
+        assert_eq!(LocalSettings::read(&cluster).expect("no file"), LocalSettings::default());
 
         let line = "--api-port 7000 -p 8080:web --offline --mount /srv:/data --proxy-mode nftables";
-        let first = Settings::default().with(&given(line));
+        let first = LocalSettings::default().with(&given(line));
         first.write(&cluster).expect("a writable directory");
-        let read = Settings::read(&cluster).expect("a valid file");
+        let read = LocalSettings::read(&cluster).expect("a valid file");
         assert_eq!(read, first);
         assert_eq!(read.clone().with(&given("")), first, "nothing given changes nothing");
 
@@ -356,7 +359,7 @@ mod tests {
 
     #[test]
     fn the_selected_port_is_kept_until_another_one_is_requested() {
-        let running = Settings { selected_port: Some(6444), ..Settings::default() };
+        let running = LocalSettings { selected_port: Some(6444), ..LocalSettings::default() };
         for same in ["", "--api-port 6443", "--api-port 6444"] {
             assert_eq!(running.clone().with(&given(same)), running, "{same}");
         }
@@ -367,10 +370,10 @@ mod tests {
 
     #[test]
     fn a_mount_has_an_absolute_target() {
-        let mount: Mount = "/srv/a:/data".parse().expect("a valid mount");
-        assert_eq!(mount, Mount { source: "/srv/a".into(), target: "/data".into() });
+        let mount: HostMount = "/srv/a:/data".parse().expect("a valid mount");
+        assert_eq!(mount, HostMount { source: "/srv/a".into(), target: "/data".into() });
         for wrong in ["", "/srv", "/srv:", ":/data", "/srv:data", "/srv:/", "/srv:/a/../b", "/srv:/data:ro"] {
-            assert!(wrong.parse::<Mount>().is_err(), "{wrong}");
+            assert!(wrong.parse::<HostMount>().is_err(), "{wrong}");
         }
     }
 }

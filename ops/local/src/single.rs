@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use command::failure::{Code, Failure, Step};
-use command::progress::Progress;
+use command::failure::{Failure, FailureCode, FailureContext};
+use command::progress::ProgressReporter;
 use command::shell::run;
-use kontiki_cluster::peers::Members;
+use kontiki_cluster::peers::MembersClient;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -14,16 +14,16 @@ use crate::clusters::{
     DEFAULT_NAME, ORDERLY_STOP_MAX, STOP_MAX, about, existing, hosts, need_root, running, stop_processes,
 };
 use crate::host::API_PORT;
-use crate::layout::{AGENTS_MAX, Host, Role, SERVERS_MAX, WITNESSES_MAX};
-use crate::start::Start;
-use crate::{caller, cgroup, drain, images, network, outside};
+use crate::layout::{AGENTS_MAX, HostLayout, LocalRole, SERVERS_MAX, WITNESSES_MAX};
+use crate::start::StartArgs;
+use crate::{caller, cgroup, drain, egress, images, network};
 
 /// How long the pods of a host may take to end.
 const DRAIN_MAX: Duration = Duration::from_secs(120);
 
 /// A host of a cluster on the command line.
 #[derive(Debug, Args)]
-pub struct OneHost {
+pub struct HostArgs {
     /// The host, for example server-1.
     host: String,
     /// The cluster's name.
@@ -35,7 +35,7 @@ pub struct OneHost {
 #[derive(Debug, Args)]
 pub struct FaultScope {
     #[command(flatten)]
-    host: OneHost,
+    host: HostArgs,
     /// Include the container runtime and all containers.
     #[arg(long)]
     containers: bool,
@@ -52,15 +52,18 @@ pub enum NewRole {
     Witness,
 }
 
-impl OneHost {
-    fn find(&self) -> Result<Host, Failure> {
+impl HostArgs {
+    fn find(&self) -> Result<HostLayout, Failure> {
         let cluster = existing(&self.name)?;
         let known = hosts(&cluster);
         need_root("the cluster's processes belong to root")?;
         known.iter().find(|host| host.name == self.host).cloned().ok_or_else(|| {
             let names: Vec<&str> = known.iter().map(|host| host.name.as_str()).collect();
-            Failure::new(Code::NotFound, format!("no such host in cluster {}: {}", self.name, self.host))
-                .why(format!("its hosts are: {}", names.join(", ")))
+            Failure::new(
+                FailureCode::NotFound,
+                format!("no such host in cluster {}: {}", self.name, self.host),
+            )
+            .why(format!("its hosts are: {}", names.join(", ")))
         })
     }
 }
@@ -70,7 +73,7 @@ impl FaultScope {
     ///
     /// # Errors
     /// There is no such host, or it does not run.
-    pub fn kill(&self, progress: &Progress) -> Result<(), Failure> {
+    pub fn kill(&self, progress: &ProgressReporter) -> Result<(), Failure> {
         let host = self.host.find()?;
         let step = progress.step("killing");
         let process = running(&host);
@@ -92,7 +95,7 @@ impl FaultScope {
     ///
     /// # Errors
     /// There is no such host, or it does not run.
-    pub fn pause(&self, progress: &Progress) -> Result<(), Failure> {
+    pub fn pause(&self, progress: &ProgressReporter) -> Result<(), Failure> {
         let host = self.host.find()?;
         let step = progress.step("pausing");
         signal(&host, running(&host), Signal::SIGSTOP)?;
@@ -108,7 +111,7 @@ impl FaultScope {
     ///
     /// # Errors
     /// There is no such host, its pods do not end, or it does not become Ready.
-    pub fn restart(&self, timeout: u64, progress: &Progress) -> Result<(), Failure> {
+    pub fn restart(&self, timeout: u64, progress: &ProgressReporter) -> Result<(), Failure> {
         let host = self.host.find()?;
         let moves = self.containers && host.has_node() && running(&host).is_some();
         if moves {
@@ -118,7 +121,7 @@ impl FaultScope {
         stop_processes(std::slice::from_ref(&host), ORDERLY_STOP_MAX);
         if let Some(pid) = running(&host) {
             step.failed();
-            return Err(Failure::new(Code::TimedOut, format!("{} did not stop", host.name))
+            return Err(Failure::new(FailureCode::TimedOut, format!("{} did not stop", host.name))
                 .why(format!("process {pid} is still running after {ORDERLY_STOP_MAX:?}"))
                 .fix(about(&format!("kill {}", host.name), &host.cluster().name)));
         }
@@ -126,7 +129,7 @@ impl FaultScope {
             cgroup::kill_all(&host.cgroup())?;
         }
         step.done(&format!("{} stopped", host.name));
-        Start::again(&host.cluster().name, timeout).start(host.cluster(), &[&host], progress)?;
+        StartArgs::again(&host.cluster().name, timeout).start(host.cluster(), &[&host], progress)?;
         if moves { drain::uncordon(&host) } else { Ok(()) }
     }
 }
@@ -135,7 +138,7 @@ impl FaultScope {
 ///
 /// # Errors
 /// There is no such host.
-pub fn resume(host: &OneHost, progress: &Progress) -> Result<(), Failure> {
+pub fn resume(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = host.find()?;
     cgroup::signal(&host.cgroup(), Signal::SIGCONT);
     progress.step("resuming").done(&format!("{} goes on", host.name));
@@ -146,7 +149,7 @@ pub fn resume(host: &OneHost, progress: &Progress) -> Result<(), Failure> {
 ///
 /// # Errors
 /// There is no such host, or `ip` failed.
-pub fn connect(host: &OneHost, is_connected: bool, progress: &Progress) -> Result<(), Failure> {
+pub fn connect(host: &HostArgs, is_connected: bool, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = host.find()?;
     let (state, text) = if is_connected { ("up", "connected") } else { ("down", "disconnected") };
     run(&format!("ip -n {} link set {} {state}", host.cluster().switch(), host.port()))?;
@@ -158,24 +161,24 @@ pub fn connect(host: &OneHost, is_connected: bool, progress: &Progress) -> Resul
 ///
 /// # Errors
 /// The cluster does not run or has the highest number of hosts, or the new host does not become Ready.
-pub fn add(name: &str, role: NewRole, timeout: u64, progress: &Progress) -> Result<(), Failure> {
+pub fn add(name: &str, role: NewRole, timeout: u64, progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
     need_root("it creates namespaces, mounts and cgroups")?;
     let known = hosts(&cluster);
     let Some(running) = known.iter().find(|host| host.has_node() && running(host).is_some()) else {
-        return Err(Failure::new(Code::Conflict, format!("cluster {name} does not run"))
+        return Err(Failure::new(FailureCode::Conflict, format!("cluster {name} does not run"))
             .fix(format!("start it first: {}", crate::clusters::start(name))));
     };
     let (role, max) = match role {
-        NewRole::Agent => (Role::Agent, AGENTS_MAX),
-        NewRole::Server => (Role::Server, SERVERS_MAX),
-        NewRole::Witness => (Role::Witness, WITNESSES_MAX),
+        NewRole::Agent => (LocalRole::Agent, AGENTS_MAX),
+        NewRole::Server => (LocalRole::Server, SERVERS_MAX),
+        NewRole::Witness => (LocalRole::Witness, WITNESSES_MAX),
     };
     let mut free = (0..max).map(|index| cluster.host(role, index));
     let host = free.find(|host| known.iter().all(|known| known.name != host.name)).ok_or_else(|| {
-        Failure::new(Code::Conflict, format!("cluster {name} has {max} hosts of this kind already"))
+        Failure::new(FailureCode::Conflict, format!("cluster {name} has {max} hosts of this kind already"))
     })?;
-    Start::again(name, timeout).start(&cluster, &[&host], progress)?;
+    StartArgs::again(name, timeout).start(&cluster, &[&host], progress)?;
     if !host.has_node() {
         return Ok(());
     }
@@ -189,11 +192,11 @@ pub fn add(name: &str, role: NewRole, timeout: u64, progress: &Progress) -> Resu
 ///
 /// # Errors
 /// It is the first server, or its cluster needs it for a quorum.
-pub fn remove(host: &OneHost, progress: &Progress) -> Result<(), Failure> {
+pub fn remove(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = host.find()?;
     let cluster = host.cluster();
     if host.name == cluster.server().name {
-        return Err(Failure::new(Code::Conflict, "cannot remove the first server of a cluster")
+        return Err(Failure::new(FailureCode::Conflict, "cannot remove the first server of a cluster")
             .why("the kubeconfig and the tokens of the cluster are in its directory")
             .fix(format!(
                 "to remove the whole cluster: {}",
@@ -204,7 +207,7 @@ pub fn remove(host: &OneHost, progress: &Progress) -> Result<(), Failure> {
         moved(&host, progress)?;
     }
     let step = progress.step("removing");
-    if host.role != Role::Agent {
+    if host.role != LocalRole::Agent {
         leave(&host)?;
     }
     stop_processes(std::slice::from_ref(&host), STOP_MAX);
@@ -212,7 +215,7 @@ pub fn remove(host: &OneHost, progress: &Progress) -> Result<(), Failure> {
     if host.has_node() {
         drain::forget(&host)?;
     }
-    outside::disconnect_host(&host);
+    egress::disconnect_host(&host);
     network::remove_host(&host);
     std::fs::remove_dir_all(host.dir()).step("cannot delete the host's directory")?;
     step.done(&format!("{} removed", host.name));
@@ -220,11 +223,11 @@ pub fn remove(host: &OneHost, progress: &Progress) -> Result<(), Failure> {
 }
 
 /// Removes a server or a witness from the members of its cluster.
-fn leave(host: &Host) -> Result<(), Failure> {
+fn leave(host: &HostLayout) -> Result<(), Failure> {
     let cluster = host.cluster();
-    let settings = crate::settings::Settings::read(cluster)?;
+    let settings = crate::settings::LocalSettings::read(cluster)?;
     let url = format!("https://127.0.0.1:{}", settings.selected_port.unwrap_or(settings.api_port));
-    let members = Members::at(&url, &cluster.server().dir().join("server/join-token"))?;
+    let members = MembersClient::at(&url, &cluster.server().dir().join("server/join-token"))?;
     command::process::run(async {
         let membership = members.list().await?;
         match membership.find_one(&host.address_in(settings.ip_family.families()[0]).to_string())? {
@@ -235,16 +238,16 @@ fn leave(host: &Host) -> Result<(), Failure> {
     .map_err(|failure| failure.or_fix(format!("check that the other servers run, port {API_PORT} of each")))
 }
 
-fn moved(host: &Host, progress: &Progress) -> Result<(), Failure> {
+fn moved(host: &HostLayout, progress: &ProgressReporter) -> Result<(), Failure> {
     let step = progress.step("moving pods");
     drain::drain(host, DRAIN_MAX)?;
     step.done(&format!("pods of {} moved", host.name));
     Ok(())
 }
 
-fn signal(host: &Host, process: Option<i32>, signal: Signal) -> Result<(), Failure> {
+fn signal(host: &HostLayout, process: Option<i32>, signal: Signal) -> Result<(), Failure> {
     let Some(pid) = process else {
-        return Err(Failure::new(Code::Conflict, format!("{} does not run", host.name))
+        return Err(Failure::new(FailureCode::Conflict, format!("{} does not run", host.name))
             .fix(about(&format!("restart {}", host.name), &host.cluster().name)));
     };
     kill(Pid::from_raw(pid), signal).step(&format!("cannot signal {}", host.name))

@@ -6,11 +6,11 @@ use kontiki_cluster::config::cluster::{ClusterFlags, ClusterSettings, RequestedS
 use kontiki_cluster::config::proxy;
 use nodeagent::ImageFiles;
 
-use crate::layout::Host;
-use crate::settings::Settings;
+use crate::layout::HostLayout;
+use crate::settings::LocalSettings;
 
 /// Reads the variables that stand for the flags of `kontiki server`.
-pub fn files(host: &Host) -> ImageFiles {
+pub fn files(host: &HostLayout) -> ImageFiles {
     let path = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let programs =
         path("KONTIKI_IMAGE_CREDENTIAL_PROVIDER_BIN_DIR").unwrap_or(nodeagent::PROVIDERS_DIR.into());
@@ -24,8 +24,8 @@ pub fn files(host: &Host) -> ImageFiles {
 }
 
 /// `NO_PROXY` for the containerd of a host, if it inherits a proxy. Must be called inside the host's namespaces.
-pub(crate) fn proxy_exceptions(host: &Host) -> Option<(&'static str, String)> {
-    let settings = Settings::read(host.cluster()).ok().filter(|_| proxy::is_set())?;
+pub(crate) fn proxy_exceptions(host: &HostLayout) -> Option<(&'static str, String)> {
+    let settings = LocalSettings::read(host.cluster()).ok().filter(|_| proxy::is_set())?;
     let families = settings.ip_family.families();
     let wishes =
         RequestedSettings { flags: ClusterFlags::of_families(families), ..RequestedSettings::default() };

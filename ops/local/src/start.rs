@@ -8,22 +8,22 @@ use std::process::{ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use clap::Args;
-use command::failure::{Code, Failure, Step};
-use command::progress::Progress;
+use command::failure::{Failure, FailureCode, FailureContext};
+use command::progress::ProgressReporter;
 use kontiki_cluster::config::cluster::ClusterSettings;
 
 use crate::clusters::{DEFAULT_NAME, about, cluster, existing, hosts, need_root, restart, running, usage};
-use crate::host::Milestone;
-use crate::init::Init;
-use crate::layout::{AGENTS_MAX, Cluster, Host, Role, SERVERS_MAX};
-use crate::settings::{Settings, SettingsFlags};
-use crate::{balancer, caller, cgroup, containerd, copy, load, network, outside, publish_ports};
+use crate::host::HostProgress;
+use crate::init::PidNamespace;
+use crate::layout::{AGENTS_MAX, ClusterLayout, HostLayout, LocalRole, SERVERS_MAX};
+use crate::settings::{LocalSettings, SettingsFlags};
+use crate::{balancer, caller, cgroup, containerd, copy, egress, load, network, publish_ports};
 
 /// Flags of `kontiki local create`.
 #[derive(Debug, Args)]
-pub struct Create {
+pub struct CreateArgs {
     #[command(flatten)]
-    start: Start,
+    start: StartArgs,
     /// Number of control-plane replicas, which are worker nodes too (1). Three tolerate the loss of one.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=i64::from(SERVERS_MAX)))]
     servers: Option<u8>,
@@ -40,7 +40,7 @@ pub struct Create {
 
 /// Flags of `kontiki local start`.
 #[derive(Debug, Args)]
-pub struct Start {
+pub struct StartArgs {
     /// Name of the cluster.
     #[arg(default_value = DEFAULT_NAME)]
     name: String,
@@ -51,12 +51,12 @@ pub struct Start {
     timeout: u64,
 }
 
-impl Create {
+impl CreateArgs {
     /// Creates the cluster, or starts it if it exists and is stopped.
     ///
     /// # Errors
     /// Root or a program is missing, or a node did not become Ready.
-    pub fn run(self, progress: &Progress) -> Result<(), Failure> {
+    pub fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         let cluster = cluster(&self.start.name)?;
         let hosts = self.hosts(&cluster)?;
         self.start.up(&cluster, &hosts, progress)?;
@@ -73,7 +73,7 @@ impl Create {
         need_root("it creates namespaces, mounts and cgroups")?;
         if cluster.dir().exists() {
             let delete = caller::command(&format!("local delete {}", cluster.name));
-            return Err(Failure::new(Code::Conflict, format!("cluster {} exists", cluster.name))
+            return Err(Failure::new(FailureCode::Conflict, format!("cluster {} exists", cluster.name))
                 .why("a copy never replaces a cluster")
                 .fix(format!("give the copy another name, or first run: {delete}")));
         }
@@ -84,11 +84,11 @@ impl Create {
     ///
     /// # Errors
     /// A local cluster cannot have the ranges, or the flags ask for other address families.
-    pub fn settings_of_copy(&self, ranges: &ClusterSettings) -> Result<Settings, Failure> {
-        let settings = copy::adopt(Settings::default().with(&self.start.given), ranges)?;
+    pub fn settings_of_copy(&self, ranges: &ClusterSettings) -> Result<LocalSettings, Failure> {
+        let settings = copy::adopt(LocalSettings::default().with(&self.start.given), ranges)?;
         if settings.clone().with(&self.start.given) != settings {
             return Err(Failure::new(
-                Code::Usage,
+                FailureCode::Usage,
                 "a copy cannot have other address families than its original",
             )
             .fix("omit --ip-family"));
@@ -102,10 +102,10 @@ impl Create {
     /// As [`Self::run`], or `write` has failed.
     pub fn run_as_copy(
         &self,
-        settings: &Settings,
+        settings: &LocalSettings,
         write: impl FnOnce(&Path) -> Result<(), Failure>,
-        progress: &Progress,
-    ) -> Result<Cluster, Failure> {
+        progress: &ProgressReporter,
+    ) -> Result<ClusterLayout, Failure> {
         self.check_new()?;
         let cluster = cluster(&self.start.name)?;
         caller::create_directory(cluster.dir()).step("cannot create the cluster's directory")?;
@@ -132,28 +132,28 @@ impl Create {
     }
 
     /// The hosts that the cluster has, and those that it gets.
-    fn hosts(&self, cluster: &Cluster) -> Result<Vec<Host>, Failure> {
+    fn hosts(&self, cluster: &ClusterLayout) -> Result<Vec<HostLayout>, Failure> {
         let mut hosts = hosts(cluster);
         for (role, word, wanted) in
-            [(Role::Server, "servers", self.servers), (Role::Agent, "agents", self.agents)]
+            [(LocalRole::Server, "servers", self.servers), (LocalRole::Agent, "agents", self.agents)]
         {
-            let known: Vec<&Host> = hosts.iter().filter(|host| host.role == role).collect();
+            let known: Vec<&HostLayout> = hosts.iter().filter(|host| host.role == role).collect();
             if let Some(wanted) = wanted.filter(|wanted| usize::from(*wanted) < known.len())
                 && let Some(last) = known.last()
             {
                 let what = format!("cluster {} has {} {word}, not {wanted}", cluster.name, known.len());
-                return Err(Failure::new(Code::Conflict, what)
+                return Err(Failure::new(FailureCode::Conflict, what)
                     .why("`create` adds hosts, but removes none")
                     .fix(about(&format!("node remove {}", last.name), &cluster.name)));
             }
             let missing = usize::from(wanted.unwrap_or_default()).saturating_sub(known.len());
             let new = (0..).map(|index| cluster.host(role, index));
             let new = new.filter(|host| hosts.iter().all(|known| known.name != host.name)).take(missing);
-            let new: Vec<Host> = new.collect();
+            let new: Vec<HostLayout> = new.collect();
             hosts.extend(new);
         }
-        if self.witness && hosts.iter().all(Host::has_node) {
-            hosts.push(cluster.host(Role::Witness, 0));
+        if self.witness && hosts.iter().all(HostLayout::has_node) {
+            hosts.push(cluster.host(LocalRole::Witness, 0));
         }
         hosts.sort_by_key(|host| (host.role, host.address()));
         Ok(hosts)
@@ -162,12 +162,12 @@ impl Create {
 
 /// The process of a host that has been started, with the progress that it reports.
 struct StartingHost<'a> {
-    host: &'a Host,
-    init: Init,
+    host: &'a HostLayout,
+    init: PidNamespace,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Start {
+impl StartArgs {
     /// Starts hosts of an existing cluster with the settings that it has.
     pub(crate) fn again(name: &str, timeout: u64) -> Self {
         Self { name: name.to_owned(), given: SettingsFlags::default(), timeout }
@@ -176,22 +176,30 @@ impl Start {
     /// Starts a stopped cluster with the settings that it had, and with those that are given.
     ///
     /// # Errors
-    /// There is no such cluster, or as [`Create::run`].
-    pub fn run(self, progress: &Progress) -> Result<(), Failure> {
+    /// There is no such cluster, or as [`CreateArgs::run`].
+    pub fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         let cluster = existing(&self.name)?;
         self.up(&cluster, &hosts(&cluster), progress)?;
         usage(&cluster)
     }
 
     /// Starts the hosts that do not run.
-    fn up(&self, cluster: &Cluster, hosts: &[Host], progress: &Progress) -> Result<(), Failure> {
+    fn up(
+        &self,
+        cluster: &ClusterLayout,
+        hosts: &[HostLayout],
+        progress: &ProgressReporter,
+    ) -> Result<(), Failure> {
         need_root("it creates namespaces, mounts and cgroups")?;
         containerd::check()?;
-        let before = Settings::read(cluster)?;
+        let before = LocalSettings::read(cluster)?;
         let wanted = before.clone().with(&self.given);
         if wanted.allow_egress && wanted.copy.is_none() {
-            return Err(Failure::new(Code::Usage, "--allow-egress applies only to the copy of a cluster")
-                .fix("add --from, or omit it"));
+            return Err(Failure::new(
+                FailureCode::Usage,
+                "--allow-egress applies only to the copy of a cluster",
+            )
+            .fix("add --from, or omit it"));
         }
         if cluster.server().dir().join("server").exists() {
             check_permanent(cluster, &before, &wanted)?;
@@ -207,7 +215,7 @@ impl Start {
             caller::create_directory(cluster.dir()).step("cannot create the cluster's directory")?;
             wanted.write(cluster)?;
         }
-        let stopped: Vec<&Host> = hosts.iter().filter(|host| running(host).is_none()).collect();
+        let stopped: Vec<&HostLayout> = hosts.iter().filter(|host| running(host).is_none()).collect();
         self.start(cluster, &stopped, progress).inspect_err(|_| {
             // Otherwise the next attempt would fail for the same reason, for example a port that is in use.
             if hosts.iter().all(|host| running(host).is_none()) {
@@ -221,12 +229,17 @@ impl Start {
     ///
     /// # Errors
     /// A port is in use, a tool of the operating system failed, or a node did not become Ready.
-    pub fn start(&self, cluster: &Cluster, hosts: &[&Host], progress: &Progress) -> Result<(), Failure> {
+    pub fn start(
+        &self,
+        cluster: &ClusterLayout,
+        hosts: &[&HostLayout],
+        progress: &ProgressReporter,
+    ) -> Result<(), Failure> {
         network::ensure_switch(cluster)?;
         balancer::ensure(cluster)?;
         let Some(first) = hosts.first() else { return Ok(()) };
         let step = progress.step("network");
-        let settings = Settings::read(cluster)?;
+        let settings = LocalSettings::read(cluster)?;
         // The folders show the process of each host how many there are.
         for host in hosts {
             std::fs::create_dir_all(host.dir()).step("cannot create the host's directory")?;
@@ -235,13 +248,13 @@ impl Start {
         let one_by_one = std::sync::Mutex::new(());
         let prepare = |host| {
             network::ensure_host(host, &settings)?;
-            let init = Init::ensure(host)?;
+            let init = PidNamespace::ensure(host)?;
             {
                 // The first host that has a way out creates the one of the cluster.
                 let _turn = one_by_one.lock().expect("no panic while the lock is held");
                 match settings.offline {
-                    true => outside::disconnect(cluster, host),
-                    false => outside::connect(cluster, host)?,
+                    true => egress::disconnect(cluster, host),
+                    false => egress::connect(cluster, host)?,
                 }
             }
             Ok(StartingHost { host, init, lines: self.spawn(host, init)? })
@@ -265,7 +278,7 @@ impl Start {
         starting.into_iter().try_for_each(|starting| followed(starting, progress))
     }
 
-    fn spawn(&self, host: &Host, init: Init) -> Result<Lines<BufReader<ChildStdout>>, Failure> {
+    fn spawn(&self, host: &HostLayout, init: PidNamespace) -> Result<Lines<BufReader<ChildStdout>>, Failure> {
         let log = std::fs::File::options()
             .create(true)
             .append(true)
@@ -285,9 +298,9 @@ impl Start {
 }
 
 /// Shows the progress of a host until its node is Ready.
-fn followed(starting: StartingHost<'_>, progress: &Progress) -> Result<(), Failure> {
+fn followed(starting: StartingHost<'_>, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = starting.host;
-    if starting.init == Init::Machine && host.has_own_root() {
+    if starting.init == PidNamespace::Machine && host.has_own_root() {
         let fix = about(&format!("restart --containers {}", host.name), &host.cluster().name);
         let text = format!("{} is of an older version and sees the processes of this machine", host.name);
         progress.step(&host.name).done(&format!("{text}, until: {fix}"));
@@ -305,37 +318,41 @@ fn followed(starting: StartingHost<'_>, progress: &Progress) -> Result<(), Failu
 impl StartingHost<'_> {
     /// Prints the progress that the host's process reports, until its node is Ready or it fails. Of hosts other than the first
     /// server, only the result is shown.
-    fn follow(mut self, progress: &Progress) -> Result<(), Failure> {
+    fn follow(mut self, progress: &ProgressReporter) -> Result<(), Failure> {
         let host = self.host;
         let is_first = host.name == host.cluster().server().name;
         let mut step = progress.step(&host.name);
         for line in self.lines.by_ref() {
             let line = line.step("cannot read the progress of the host's process")?;
             match serde_json::from_str(&line) {
-                Ok(Milestone::Failed(failure)) => {
+                Ok(HostProgress::Failed(failure)) => {
                     step.failed();
                     return Err(failure);
                 }
-                Ok(Milestone::Pods(range)) => network::route_pods(host, &range)?,
-                Ok(Milestone::Done { step: name, text }) if name == "node" => {
+                Ok(HostProgress::Pods(range)) => network::route_pods(host, &range)?,
+                Ok(HostProgress::Done { step: name, text }) if name == "node" => {
                     step.done(&text);
                     return Ok(());
                 }
-                Ok(Milestone::Done { step: name, text }) if is_first => {
+                Ok(HostProgress::Done { step: name, text }) if is_first => {
                     step.done(&format!("{name}: {text}"));
                     step = progress.step(&host.name);
                 }
-                Ok(Milestone::Done { .. }) | Err(_) => {}
+                Ok(HostProgress::Done { .. }) | Err(_) => {}
             }
         }
         step.failed();
         let awaited = if host.has_node() { "its node was Ready" } else { "it had a vote" };
-        Err(Failure::new(Code::Other, format!("{} exited before {awaited}", host.name)))
+        Err(Failure::new(FailureCode::Other, format!("{} exited before {awaited}", host.name)))
     }
 }
 
 /// Refuses a change of the settings that the first start has fixed.
-fn check_permanent(cluster: &Cluster, before: &Settings, wanted: &Settings) -> Result<(), Failure> {
+fn check_permanent(
+    cluster: &ClusterLayout,
+    before: &LocalSettings,
+    wanted: &LocalSettings,
+) -> Result<(), Failure> {
     let (what, why, flag) = if wanted.ip_family != before.ip_family {
         ("other address families", "they cannot change after its first start", "--ip-family")
     } else if wanted.cni != before.cni {
@@ -343,13 +360,13 @@ fn check_permanent(cluster: &Cluster, before: &Settings, wanted: &Settings) -> R
     } else {
         return Ok(());
     };
-    Err(Failure::new(Code::Conflict, format!("cluster {} has {what}", cluster.name))
+    Err(Failure::new(FailureCode::Conflict, format!("cluster {} has {what}", cluster.name))
         .why(why)
         .fix(format!("omit {flag}, or create a cluster with another name")))
 }
 
-fn mounted(cluster: &Cluster) -> Failure {
-    Failure::new(Code::Conflict, format!("cannot share further files with cluster {}", cluster.name))
+fn mounted(cluster: &ClusterLayout) -> Failure {
+    Failure::new(FailureCode::Conflict, format!("cannot share further files with cluster {}", cluster.name))
         .why("its containers use the present mounts, also while it is stopped")
         .fix(format!(
             "delete the cluster and create it with --mount: {}",
@@ -359,16 +376,16 @@ fn mounted(cluster: &Cluster) -> Failure {
 
 /// Applies the given settings to a running cluster.
 fn adjust(
-    cluster: &Cluster,
-    host: &Host,
-    settings: &Settings,
-    wanted: &Settings,
+    cluster: &ClusterLayout,
+    host: &HostLayout,
+    settings: &LocalSettings,
+    wanted: &LocalSettings,
     pid: i32,
-    progress: &Progress,
+    progress: &ProgressReporter,
 ) -> Result<(), Failure> {
     let fixed = settings.fixed_changes(wanted).join(" ");
     if !fixed.is_empty() {
-        return Err(Failure::new(Code::Conflict, format!("cluster {} is running", cluster.name))
+        return Err(Failure::new(FailureCode::Conflict, format!("cluster {} is running", cluster.name))
             .why(format!("{fixed} cannot change while it runs"))
             .fix(restart(&cluster.name, &fixed)));
     }

@@ -13,7 +13,7 @@ pub mod encryption;
 pub(crate) mod snapshot;
 
 /// The newest version of a key.
-pub(crate) struct Record {
+pub(crate) struct EtcdRecord {
     pub key: String,
     /// The revision that has written it, which is the resourceVersion of the object.
     pub revision: u64,

@@ -14,14 +14,14 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use access::pki::{Generation, Lineage, Succession};
+use access::pki::{KeyGeneration, KeyLineage, SigningLineages};
 use api_objects::tree::{at, entries_at, str_at};
-use apiserver::transfer::Converter;
+use apiserver::transfer::StorageConverter;
 use aws_lc_rs::encoding::{AsDer as _, PublicKeyX509Der};
 use aws_lc_rs::signature::{KeyPair as _, RsaKeyPair};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
 use json_tree::Value;
 use kontiki_cluster::config::cluster::ClusterSettings;
@@ -33,8 +33,8 @@ use rustls::pki_types::pem::PemObject as _;
 use serde::Serialize;
 
 use crate::etcd::client::EmptyEtcd;
-use crate::etcd::encryption::Encryption;
-use crate::etcd::{Record, snapshot};
+use crate::etcd::encryption::EncryptionConfiguration;
+use crate::etcd::{EtcdRecord, snapshot};
 
 /// The name of the snapshot in the directory of an export.
 pub const SNAPSHOT: &str = "snapshot.db";
@@ -55,7 +55,7 @@ const FLAGS: [(&str, &str); 7] = [
 
 /// Upstream has no preview, only its gates and the beta versions in which the objects are stored.
 fn flags_of_preview<'a>(setting: impl Fn(&str) -> Option<&'a str>) -> Vec<String> {
-    let listed = kinds::Gates::default().with_list(setting("feature-gates").unwrap_or_default());
+    let listed = kinds::FeatureGates::default().with_list(setting("feature-gates").unwrap_or_default());
     let (mut gates, mut flags) = (listed.unwrap_or_default(), Vec::new());
     gates.is_preview = setting("preview") == Some(kinds::gates::PREVIEW);
     for gate in gates.enabled() {
@@ -72,7 +72,7 @@ fn flags_of_preview<'a>(setting: impl Fn(&str) -> Option<&'a str>) -> Vec<String
 /// What an export has written.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Report {
+pub struct ExportReport {
     /// The number of objects.
     pub objects: usize,
     /// The last revision of the server.
@@ -100,13 +100,12 @@ pub(crate) fn is_of_servers(key: &Key, tree: &Value) -> bool {
 pub async fn to_etcd(
     server: &Path,
     to: &Path,
-    encryption: &Encryption,
+    encryption: &EncryptionConfiguration,
     running: Option<EmptyEtcd>,
-) -> Result<Report, Failure> {
+) -> Result<ExportReport, Failure> {
     if to.symlink_metadata().is_ok() {
-        return Err(
-            Failure::new(Code::Conflict, format!("{} exists", to.display())).fix("name a new directory")
-        );
+        return Err(Failure::new(FailureCode::Conflict, format!("{} exists", to.display()))
+            .fix("name a new directory"));
     }
     let member = StoppedMember::open(server).map_err(|error| {
         let failure = data_dir::explained(server, "cannot read the data of the server", &error);
@@ -115,13 +114,13 @@ pub async fn to_etcd(
                 failure.fix("stop all servers first, so that no write is left behind")
             }
             io::ErrorKind::NotFound => {
-                Failure::new(Code::NotFound, format!("{} contains no server", server.display()))
+                Failure::new(FailureCode::NotFound, format!("{} contains no server", server.display()))
                     .fix("name the directory that the server was started with: --data-dir DIR")
             }
             _ => failure,
         }
     })?;
-    let converter = Converter::new(Arc::new(KeyFile::read(server)?.keyring));
+    let converter = StorageConverter::new(Arc::new(KeyFile::read(server)?.keyring));
     let (unfinished, what) =
         (to.with_added_extension("unfinished"), format!("cannot write {}", to.display()));
     DirBuilder::new()
@@ -132,7 +131,7 @@ pub async fn to_etcd(
             failure.fix("create its parent directory, or remove what an interrupted export has left")
         })?;
     let fill = async {
-        let mut report = Report { revision: member.revision().0, ..Report::default() };
+        let mut report = ExportReport { revision: member.revision().0, ..ExportReport::default() };
         write_snapshot(member.view(), &converter, (encryption, &unfinished.join(SNAPSHOT)), &mut report)?;
         write_keys(server, front_proxy(member.view(), &converter)?, &unfinished.join("pki"), &mut report)?;
         note_settings(server, member.view(), &mut report)?;
@@ -161,8 +160,8 @@ pub async fn to_etcd(
     Ok(report)
 }
 
-fn read_back(path: &Path, objects: usize) -> io::Result<snapshot::Snapshot> {
-    let written = snapshot::Snapshot::open(path)?;
+fn read_back(path: &Path, objects: usize) -> io::Result<snapshot::EtcdSnapshot> {
+    let written = snapshot::EtcdSnapshot::open(path)?;
     match written.keys().count() {
         keys if keys == objects => Ok(written),
         keys => Err(io::Error::other(format!("the snapshot has {keys} keys for {objects} objects"))),
@@ -180,19 +179,19 @@ fn rename_durably(unfinished: &Path, to: &Path) -> io::Result<()> {
 
 fn write_snapshot(
     view: &View,
-    converter: &Converter,
-    (encryption, path): (&Encryption, &Path),
-    report: &mut Report,
+    converter: &StorageConverter,
+    (encryption, path): (&EncryptionConfiguration, &Path),
+    report: &mut ExportReport,
 ) -> Result<(), Failure> {
     let what = format!("cannot write {}", path.display());
     let file = File::options().create_new(true).read(true).write(true).mode(0o600).open(path).step(&what)?;
-    let (mut writer, mut exposed) = (snapshot::Writer::new(file), BTreeSet::<&str>::new());
+    let (mut writer, mut exposed) = (snapshot::EtcdSnapshotWriter::new(file), BTreeSet::<&str>::new());
     let mut entries: Vec<&Arc<Entry>> = view.entries().collect();
     entries.sort_by_key(|entry| entry.revision);
     for Entry { object, revision, created, .. } in entries.into_iter().map(Arc::as_ref) {
         let (resource, key) = (&*object.key.resource, converter.etcd_key(&object.key));
         let unreadable = |error| {
-            Failure::new(Code::Damaged, format!("cannot export {}", object.key)).why(error).fix(
+            Failure::new(FailureCode::Damaged, format!("cannot export {}", object.key)).why(error).fix(
                 "start the server, delete the object or put its encryption key back, and repeat the command",
             )
         };
@@ -203,7 +202,7 @@ fn write_snapshot(
         }
         exposed.extend((object.sealing.is_some() && !encryption.covers(resource)).then_some(resource));
         let value = encryption.seal(resource, &key, converter.etcd_value(object).map_err(unreadable)?)?;
-        let record = Record { key, revision: revision.0, created: created.0, value };
+        let record = EtcdRecord { key, revision: revision.0, created: created.0, value };
         writer.put(record, resource == "events").step(&what)?;
         report.objects += 1;
     }
@@ -228,7 +227,7 @@ fn is_left_out(key: &Key, tree: &Value) -> bool {
 }
 
 /// The certificate and the key of the authority of the front proxy.
-fn front_proxy(view: &View, converter: &Converter) -> Result<Option<[String; 2]>, Failure> {
+fn front_proxy(view: &View, converter: &StorageConverter) -> Result<Option<[String; 2]>, Failure> {
     let Some(entry) = view.find("secrets", "kube-system", FRONT_PROXY) else { return Ok(None) };
     let secret = converter.tree(&entry.object).step("cannot read the front-proxy CA")?;
     let text = |name: &str| String::from_utf8(STANDARD.decode(secret["data"][name].as_str()?).ok()?).ok();
@@ -240,15 +239,15 @@ fn write_keys(
     server: &Path,
     front_proxy: Option<[String; 2]>,
     to: &Path,
-    report: &mut Report,
+    report: &mut ExportReport,
 ) -> Result<(), Failure> {
     let pki = server.join("pki");
-    let (cluster, tokens) = match Succession::read(&pki).step("cannot read the CAs")? {
-        Some(Succession { cluster, tokens, .. }) => (cluster, tokens),
+    let (cluster, tokens) = match SigningLineages::read(&pki).step("cannot read the CAs")? {
+        Some(SigningLineages { cluster, tokens, .. }) => (cluster, tokens),
         None => {
             let read = |name: &str| access::text_file::read(&pki.join(name)).step("cannot read the keys");
             let single = |certificate, key| {
-                Lineage::new(Generation { id: String::new(), certificate, key, link: String::new() })
+                KeyLineage::new(KeyGeneration { id: String::new(), certificate, key, link: String::new() })
             };
             (single(read("ca.crt")?, read("ca.key")?), single(String::new(), read("service-account.key")?))
         }
@@ -272,7 +271,7 @@ fn write_keys(
 }
 
 fn public_key(private: &str) -> Option<String> {
-    let private = access::tokens::Key::from_pem(private.as_bytes())?.to_pem().ok()?;
+    let private = access::tokens::TokenSigningKey::from_pem(private.as_bytes())?.to_pem().ok()?;
     let pair = RsaKeyPair::from_pkcs8(
         PrivatePkcs8KeyDer::from_pem_slice(private.as_bytes()).ok()?.secret_pkcs8_der(),
     )
@@ -283,7 +282,7 @@ fn public_key(private: &str) -> Option<String> {
     Some(format!("-----BEGIN PUBLIC KEY-----\n{lines}-----END PUBLIC KEY-----\n"))
 }
 
-fn note_settings(server: &Path, view: &View, report: &mut Report) -> Result<(), Failure> {
+fn note_settings(server: &Path, view: &View, report: &mut ExportReport) -> Result<(), Failure> {
     let cluster = ClusterSettings::read(server)?.unwrap_or_default();
     let stored = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME);
     let stored =

@@ -30,44 +30,44 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use access::seal::{Keyring, SystemRandom};
-use command::failure::{Code, Failure};
+use access::seal::{Keyring, OsRandom};
+use command::failure::{Failure, FailureCode};
 use command::private_file::write_private;
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use kontiki_cluster::config::cluster::{self, ClusterFlags, ClusterSettings};
-use kontiki_cluster::config::k3s::Options;
+use kontiki_cluster::config::k3s::K3sOptions;
 use kontiki_cluster::data_dir;
-use kontiki_cluster::kubeconfig::Remote;
+use kontiki_cluster::kubeconfig::KubeconfigClient;
 use kontiki_cluster::peers::FOUNDER;
 use raft_store::StoppedMember;
-use raft_store::backup::Frozen;
+use raft_store::backup::FrozenState;
 use serde::Serialize;
 
-use crate::etcd::encryption::Encryption;
-pub use entries::Level;
-pub use findings::Finding;
-use objects::Objects;
-pub use pki::Pki;
+use crate::etcd::encryption::EncryptionConfiguration;
+pub use entries::ImportSeverity;
+pub use findings::ImportFinding;
+use objects::ObjectCollector;
+pub use pki::SourcePki;
 
 /// Where the objects come from.
-pub enum Source {
+pub enum ImportSource {
     /// A snapshot of etcd, or the SQLite file of k3s.
     File(PathBuf),
     /// A running API server.
-    Api(Box<Remote>),
+    Api(Box<KubeconfigClient>),
 }
 
 /// What the user has asked for.
-pub struct Request {
+pub struct ImportRequest {
     /// Where the objects come from.
-    pub source: Source,
+    pub source: ImportSource,
     /// Decrypts the objects that the source has encrypted at rest.
-    pub encryption: Encryption,
+    pub encryption: EncryptionConfiguration,
     /// Without them, the cluster gets new keys.
-    pub pki: Option<Pki>,
+    pub pki: Option<SourcePki>,
     /// The configuration of a server of k3s, with the name of its file. The flags that the source shows precede it.
-    pub k3s: Option<(String, Options)>,
+    pub k3s: Option<(String, K3sOptions)>,
     /// Fixed settings that replace those which the source shows.
     pub cluster: ClusterFlags,
     /// The same for the settings of the running cluster.
@@ -77,7 +77,7 @@ pub struct Request {
 /// What an import does.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Report {
+pub struct ImportReport {
     /// The release of Kubernetes, as far as the source shows it.
     pub release: String,
     /// Whether the source is a cluster of k3s.
@@ -93,30 +93,30 @@ pub struct Report {
     /// The flags with which the new servers do what the old ones did.
     pub server_flags: Vec<String>,
     /// What does not carry over.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<ImportFinding>,
 }
 
 /// A cluster that is complete in memory.
-pub struct Import {
+pub struct ImportedCluster {
     /// What the import contains, and what does not carry over.
-    pub report: Report,
-    state: Frozen,
+    pub report: ImportReport,
+    state: FrozenState,
     keyring: Arc<Keyring>,
-    pki: Option<Pki>,
+    pki: Option<SourcePki>,
 }
 
-impl Import {
+impl ImportedCluster {
     /// Reads and converts the whole source. Nothing is written.
-    pub fn read(request: Request, progress: &Progress) -> Result<Self, Failure> {
-        let keyring = Arc::new(Keyring::generate(&mut SystemRandom));
-        let mut objects = Objects::new(keyring.clone(), &request.encryption, request.pki.is_some());
+    pub fn read(request: ImportRequest, progress: &ProgressReporter) -> Result<Self, Failure> {
+        let keyring = Arc::new(Keyring::generate(&mut OsRandom));
+        let mut objects = ObjectCollector::new(keyring.clone(), &request.encryption, request.pki.is_some());
         if let Some((name, options)) = request.k3s {
             objects.survey.note_server(name, options);
         }
         let step = progress.step("reading the source");
         let read = match &request.source {
-            Source::File(path) => files::read(path, &request.encryption, &mut objects),
-            Source::Api(remote) => run(api::read(remote, &mut objects)),
+            ImportSource::File(path) => files::read(path, &request.encryption, &mut objects),
+            ImportSource::Api(remote) => run(api::read(remote, &mut objects)),
         };
         let revision = match read.and_then(|revision| objects.adapt().map(|()| revision)) {
             Ok(revision) => revision,
@@ -126,7 +126,7 @@ impl Import {
             }
         };
         step.done(&format!("read {} objects", objects.counts.values().sum::<usize>()));
-        let Objects { survey, findings, .. } = &mut objects;
+        let ObjectCollector { survey, findings, .. } = &mut objects;
         let release = survey.release()?;
         let cluster = settings::fixed(survey, &request.cluster)?;
         request.pki.as_ref().map_or(Ok(()), |pki| pki.check(&survey.authorities))?;
@@ -136,9 +136,9 @@ impl Import {
         let server_flags = flags::report(survey, findings);
         let is_k3s = survey.distribution == Some("k3s");
         let resources = objects.counts.clone();
-        let front_proxy = request.pki.as_ref().and_then(Pki::front_proxy_secret);
+        let front_proxy = request.pki.as_ref().and_then(SourcePki::front_proxy_secret);
         let (state, settings, findings) = objects.finish(revision, settings, front_proxy)?;
-        let report = Report {
+        let report = ImportReport {
             release,
             is_k3s,
             source_revision: revision,
@@ -159,7 +159,7 @@ impl Import {
         let lock = File::open(parent).map_err(failed)?;
         if let Err(std::fs::TryLockError::WouldBlock) = lock.try_lock() {
             return Err(Failure::new(
-                Code::Conflict,
+                FailureCode::Conflict,
                 format!("another import writes to {}", parent.display()),
             )
             .fix("wait until it has finished"));
@@ -178,15 +178,18 @@ impl Import {
     }
 
     fn fill(self, dir: &Path, failed: &dyn Fn(io::Error) -> Failure) -> Result<u64, Failure> {
-        self.pki.map_or_else(Pki::generate, Ok)?.install(dir)?;
+        self.pki.map_or_else(SourcePki::generate, Ok)?.install(dir)?;
         write_private(&dir.join(kontiki_cluster::keys::file::NAME), &self.keyring.to_text())?;
         write_private(&dir.join(cluster::FILE), &self.report.cluster.text())?;
         let (hash, revision) =
             (self.state.view().hash(), self.state.create_cluster(dir, FOUNDER).map_err(failed)?);
         drop(self.state);
         if StoppedMember::open(dir).map_err(failed)?.view().hash() != hash {
-            return Err(Failure::new(Code::Damaged, "the written store has other objects than the source")
-                .fix("see the messages of the kernel with `dmesg`, and repeat the command"));
+            return Err(Failure::new(
+                FailureCode::Damaged,
+                "the written store has other objects than the source",
+            )
+            .fix("see the messages of the kernel with `dmesg`, and repeat the command"));
         }
         [&*dir.join("pki"), dir]
             .into_iter()
@@ -202,7 +205,7 @@ pub fn check_vacant(parent: &Path) -> Result<(), Failure> {
     if dir.symlink_metadata().is_err() {
         return Ok(());
     }
-    Err(Failure::new(Code::Conflict, format!("{} exists", dir.display()))
+    Err(Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
         .why("an import never replaces the data of a server")
         .fix(format!(
             "choose another --data-dir, or stop that server and move its data away: mv {0} {0}.old",

@@ -19,7 +19,6 @@ mod cleanup;
 mod completeness;
 mod coverage;
 mod metrics;
-mod orders;
 mod password;
 mod plan;
 mod progress;
@@ -31,24 +30,25 @@ mod schedule;
 mod status;
 mod tags;
 mod verification;
+mod volume_commands;
 
+use controller_runtime::panics::retrying;
 use futures::future::BoxFuture;
-use kontiki_backup::schedule::Backups;
-use runtime::panics::retrying;
+use kontiki_backup::schedule::BackupRunner;
 
-use crate::context::Context;
+use crate::context::VolumeOpsContext;
 
-pub use completeness::{Completeness, Verifier};
-pub use coverage::Coverage;
+pub use completeness::{CompletenessCheck, CompletenessReport};
+pub use coverage::BackupCoverage;
 pub use metrics::write_metrics;
-pub use orders::{OnProgress, Source, back_up, restore, snapshots};
-pub use password::Password;
-pub use repository::{Destination, Repository, destination, is_shared};
+pub use password::RepositoryPassword;
+pub use repository::{VolumeBackupDestination, VolumeRepository, destination, is_shared};
 pub use tags::{described, kind_tag, tag};
-pub use verification::Checked;
+pub use verification::VerifiedRepository;
+pub use volume_commands::{OnProgress, SnapshotLocation, back_up, restore, snapshots};
 
 /// Follows the schedule, removes expired backups and verifies the others, for as long as it is polled.
-pub fn run(context: Context, of_objects: Backups) -> BoxFuture<'static, ()> {
+pub fn run(context: VolumeOpsContext, of_objects: BackupRunner) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         tokio::join!(
             retrying("volume-backups", || schedule::run(&context)),

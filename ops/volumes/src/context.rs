@@ -7,28 +7,33 @@ use std::sync::{Arc, Mutex, OnceLock};
 use access::seal::Keyring;
 use apiserver::ApiServer;
 use apiserver::signing::SERVERS;
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Failure, FailureCode, FailureContext as _};
+use controller_runtime::events::EventApi;
+use controller_runtime::{Client, EventRecorder, EventType, ObjectReference};
 use json_tree::Value;
 use kontiki_backup::destination::KnownDirectory;
 use raft_store::{Feature, MemberId, Store, View};
-use runtime::events::Style;
-use runtime::{Client, Recorder, Regarding, Severity};
 use tokio_util::sync::CancellationToken;
 
-use crate::inventory::{StoredObjects, Volume};
+use crate::inventory::{BuiltInVolume, DecryptingView};
 use crate::locks::VolumeLocks;
 
 /// Tells whether another server has answered this one lately.
-pub type Liveness = Arc<dyn Fn(MemberId) -> bool + Send + Sync>;
+pub type ServerLiveness = Arc<dyn Fn(MemberId) -> bool + Send + Sync>;
 
 /// Asks the scheduler about the successors of some pods, given the new nodes of others. It returns the reason against each node
 /// that does not fit, and nothing if no scheduler runs in this server.
-pub type Filters<'a> =
-    dyn Fn(&[runtime::Key], &BTreeMap<runtime::Key, String>) -> BTreeMap<String, String> + Send + Sync + 'a;
+pub type SchedulerFilters<'a> = dyn Fn(
+        &[controller_runtime::ObjectKey],
+        &BTreeMap<controller_runtime::ObjectKey, String>,
+    ) -> BTreeMap<String, String>
+    + Send
+    + Sync
+    + 'a;
 
 /// One server with its store and its API. Clones share everything.
 #[derive(Clone)]
-pub struct Context {
+pub struct VolumeOpsContext {
     /// The replica of the store in this server, which may lag behind the leader.
     pub store: Store,
     /// Opens the streams to nodes.
@@ -42,15 +47,15 @@ pub struct Context {
     keyring: Arc<Keyring>,
     /// The password of the original's backups, while the first server of a copy restores the volumes.
     original_password: Arc<Mutex<Option<String>>>,
-    is_live: Liveness,
+    is_live: ServerLiveness,
     /// It starts with the first event.
-    recorder: Arc<OnceLock<Recorder>>,
+    recorder: Arc<OnceLock<EventRecorder>>,
     stop: CancellationToken,
 }
 
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Server {
+pub struct MemberServer {
     /// The id of the member.
     pub id: String,
     /// The name of its node or host if no other server has it, and otherwise the id.
@@ -61,12 +66,12 @@ pub struct Server {
     pub is_live: bool,
 }
 
-impl Context {
+impl VolumeOpsContext {
     /// `keyring` decrypts the objects in the store. Events are written until `stop`.
     pub fn new(
         (store, keyring, server_dir): (Store, Arc<Keyring>, &Path),
         (api, client): (ApiServer, Client),
-        is_live: Liveness,
+        is_live: ServerLiveness,
         stop: CancellationToken,
     ) -> Self {
         let (locks, original_password, recorder) = (VolumeLocks::default(), Arc::default(), Arc::default());
@@ -83,23 +88,23 @@ impl Context {
     }
 
     /// The objects as this server has them now.
-    pub fn state(&self) -> StoredObjects {
+    pub fn state(&self) -> DecryptingView {
         self.state_of(self.store.view())
     }
 
     /// An earlier state, with the keys of this server.
-    pub(crate) fn state_of(&self, view: View) -> StoredObjects {
-        StoredObjects::new(view, Some(self.keyring.clone()))
+    pub(crate) fn state_of(&self, view: View) -> DecryptingView {
+        DecryptingView::new(view, Some(self.keyring.clone()))
     }
 
     /// The objects with every write that was acknowledged before the call.
-    pub async fn current(&self) -> Result<StoredObjects, Failure> {
+    pub async fn current(&self) -> Result<DecryptingView, Failure> {
         let view = self.store.linearizable().await.map_err(|error| {
-            Failure::new(Code::Unavailable, "cannot read the current state of the cluster")
+            Failure::new(FailureCode::Unavailable, "cannot read the current state of the cluster")
                 .why(error)
                 .fix("see `kontiki status`")
         })?;
-        Ok(StoredObjects::new(view, Some(self.keyring.clone())))
+        Ok(DecryptingView::new(view, Some(self.keyring.clone())))
     }
 
     /// Fails while the disk with the backups of the schedule is missing, which would look as if there were none.
@@ -115,15 +120,15 @@ impl Context {
         self.store.has(Feature::VolumeCopies)
     }
 
-    /// The entry of this server in [`Context::servers`]. If it is not listed, its id is also its name.
-    pub fn own(&self) -> Server {
+    /// The entry of this server in [`VolumeOpsContext::servers`]. If it is not listed, its id is also its name.
+    pub fn own(&self) -> MemberServer {
         let id = self.store.own_member().map(|member| member.id.to_string()).unwrap_or_default();
         let listed = self.servers().into_iter().find(|server| server.id == id);
-        listed.unwrap_or_else(|| Server { name: id.clone(), id, node: None, is_live: true })
+        listed.unwrap_or_else(|| MemberServer { name: id.clone(), id, node: None, is_live: true })
     }
 
     /// All servers, with this one.
-    pub fn servers(&self) -> Vec<Server> {
+    pub fn servers(&self) -> Vec<MemberServer> {
         let own = self.store.own_member().map(|member| member.id);
         let members = self.store.servers().into_iter();
         let members = members.map(|member| (member.id, Some(member.id) == own || (self.is_live)(member.id)));
@@ -131,11 +136,11 @@ impl Context {
     }
 
     /// Records an event about the claim of a volume.
-    pub fn event(&self, volume: &Volume, severity: Severity, reason: &str, message: String) {
+    pub fn event(&self, volume: &BuiltInVolume, severity: EventType, reason: &str, message: String) {
         if volume.claim.is_empty() {
             return;
         }
-        let claim = Regarding {
+        let claim = ObjectReference {
             api_version: "v1".to_owned(),
             kind: "PersistentVolumeClaim".to_owned(),
             namespace: volume.namespace.clone(),
@@ -143,14 +148,15 @@ impl Context {
             uid: volume.claim_uid.to_string(),
             resource_version: String::new(),
         };
-        let start =
-            || Recorder::start(self.client.clone(), "kontiki-volumes", Style::Count, self.stop.clone());
+        let start = || {
+            EventRecorder::start(self.client.clone(), "kontiki-volumes", EventApi::Count, self.stop.clone())
+        };
         self.recorder.get_or_init(start).event(claim, severity, reason, message);
     }
 }
 
 /// Gives each member the names that it has published in a ConfigMap.
-fn named(members: impl Iterator<Item = (MemberId, bool)>, published: &Value) -> Vec<Server> {
+fn named(members: impl Iterator<Item = (MemberId, bool)>, published: &Value) -> Vec<MemberServer> {
     let server = |(id, is_live): (MemberId, bool)| {
         let id = id.to_string();
         let entry: Value = published["data"][id.as_str()]
@@ -159,12 +165,12 @@ fn named(members: impl Iterator<Item = (MemberId, bool)>, published: &Value) -> 
             .unwrap_or_default();
         let node = entry["node"].as_str().map(str::to_owned);
         let name = node.as_deref().or(entry["host"].as_str()).unwrap_or(&id).to_owned();
-        Server { id, name, node, is_live }
+        MemberServer { id, name, node, is_live }
     };
-    let servers: Vec<Server> = members.map(server).collect();
-    let distinct = |server: &Server| {
+    let servers: Vec<MemberServer> = members.map(server).collect();
+    let distinct = |server: &MemberServer| {
         let is_shared = servers.iter().any(|other| other.name == server.name && other.id != server.id);
-        Server { name: if is_shared { &server.id } else { &server.name }.clone(), ..server.clone() }
+        MemberServer { name: if is_shared { &server.id } else { &server.name }.clone(), ..server.clone() }
     };
     servers.iter().map(distinct).collect()
 }

@@ -5,38 +5,38 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use access::seal::Keyring;
-use api_objects::copies::{self, Space, VolumeCopy};
+use api_objects::datasets::{self, Dataset, VolumeSpace};
 use api_objects::directories::{self, HOSTNAME, annotation};
 use api_objects::ids::{ClaimUid, VolumeName};
 use api_objects::tree::{at, list_at, str_at};
-use api_objects::volume_backups::Status;
+use api_objects::volume_backups::VolumeBackupStatus;
+use controller_runtime::ResourceType;
 use json_tree::Value;
-use raft_store::{Entry, Object, Revision, View};
-use runtime::Resource;
+use raft_store::{Entry, Revision, StoredObject, View};
 
 /// The resource of volumes in the store.
 pub const VOLUMES: &str = "persistentvolumes";
 /// The resource of claims in the store.
 pub const CLAIMS: &str = "persistentvolumeclaims";
 /// The resource with which a client requests PersistentVolumes from the API.
-pub const PERSISTENT_VOLUMES: Resource = Resource::cluster("", "v1", VOLUMES, "PersistentVolume");
+pub const PERSISTENT_VOLUMES: ResourceType = ResourceType::cluster("", "v1", VOLUMES, "PersistentVolume");
 
 /// All objects at one revision, with the keys for those that are encrypted.
 #[derive(Clone)]
-pub struct StoredObjects {
+pub struct DecryptingView {
     view: View,
     keyring: Option<Arc<Keyring>>,
 }
 
 /// A PersistentVolume of the built-in provisioner.
 #[derive(Clone, Debug)]
-pub struct Volume {
+pub struct BuiltInVolume {
     /// The name of the PersistentVolume, which also names its directory on the node and its backups.
     pub name: VolumeName,
     /// Tells it from a volume that was created again with this name.
     pub uid: String,
-    /// The `VolumeCopy` that pods get.
-    pub place: VolumeCopy,
+    /// The `Dataset` that pods get.
+    pub place: Dataset,
     /// The host name label of its node.
     pub hostname: String,
     /// The namespace of its claim, or empty.
@@ -53,16 +53,16 @@ pub struct Volume {
 
 /// A node, as far as volumes depend on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
+pub struct VolumeNode {
     /// The name of the Node, by which a volume refers to it.
     pub name: String,
     /// Whether it has the condition Ready.
     pub is_ready: bool,
     /// `None` if its agent takes no orders.
-    pub space: Option<Space>,
+    pub space: Option<VolumeSpace>,
 }
 
-impl StoredObjects {
+impl DecryptingView {
     /// Without keys, encrypted objects cannot be decoded.
     pub fn new(view: View, keyring: Option<Arc<Keyring>>) -> Self {
         Self { view, keyring }
@@ -79,12 +79,12 @@ impl StoredObjects {
     }
 
     /// Decrypts and decodes a stored object. The result has no resource version.
-    pub fn open(&self, object: &Object) -> Option<Value> {
+    pub fn open(&self, object: &StoredObject) -> Option<Value> {
         kontiki_backup::request::open(object, self.keyring.as_deref())
     }
 }
 
-impl Deref for StoredObjects {
+impl Deref for DecryptingView {
     type Target = View;
 
     fn deref(&self) -> &View {
@@ -92,25 +92,25 @@ impl Deref for StoredObjects {
     }
 }
 
-impl Volume {
+impl BuiltInVolume {
     /// The volume with this name, if it is a built-in one.
-    pub fn read(state: &StoredObjects, name: &str) -> Option<Self> {
+    pub fn read(state: &DecryptingView, name: &str) -> Option<Self> {
         Self::of(state, state.find(VOLUMES, "", name)?)
     }
 
     /// All built-in volumes, by name.
-    pub fn all(state: &StoredObjects) -> impl Iterator<Item = Self> + '_ {
+    pub fn all(state: &DecryptingView) -> impl Iterator<Item = Self> + '_ {
         state.list(VOLUMES, None, None).filter_map(|entry| Self::of(state, entry))
     }
 
     /// The volume in an entry, if it is a built-in one.
-    pub fn of(state: &StoredObjects, entry: &Entry) -> Option<Self> {
+    pub fn of(state: &DecryptingView, entry: &Entry) -> Option<Self> {
         let object = state.decode(entry)?;
         let text = |path| str_at(&object, path).to_owned();
         Some(Self {
             name: VolumeName::new(&*entry.object.key.name),
             uid: entry.object.uid.to_string(),
-            place: VolumeCopy::of(&object)?,
+            place: Dataset::of(&object)?,
             hostname: directories::hostname(&object).to_owned(),
             namespace: text("spec.claimRef.namespace"),
             claim: text("spec.claimRef.name"),
@@ -121,25 +121,25 @@ impl Volume {
     }
 
     /// The built-in volume that a claim is bound to.
-    pub fn of_claim(state: &StoredObjects, claim: &Value) -> Option<Self> {
+    pub fn of_claim(state: &DecryptingView, claim: &Value) -> Option<Self> {
         let volume = Self::read(state, str_at(claim, "spec.volumeName"))?;
         (volume.claim_uid.as_str() == str_at(claim, "metadata.uid")).then_some(volume)
     }
 
     /// The claim that it is bound to. A claim that was created again with the same name does not count.
-    pub fn bound_claim(&self, state: &StoredObjects) -> Option<Value> {
+    pub fn bound_claim(&self, state: &DecryptingView) -> Option<Value> {
         let entry = state.find(CLAIMS, &self.namespace, &self.claim)?;
         state.decode(entry).filter(|_| *entry.object.uid == *self.claim_uid)
     }
 
     /// The capacity in the PersistentVolume, not the space in use.
     pub fn bytes(&self) -> u64 {
-        copies::bytes(&self.object)
+        datasets::bytes(&self.object)
     }
 
     /// Whether an operation has stopped its pods.
     pub fn is_locked(&self) -> bool {
-        annotation(&self.object, copies::LOCK).is_some()
+        annotation(&self.object, datasets::LOCK).is_some()
     }
 
     /// Whether a pod has run with it, or an operation has filled it.
@@ -148,8 +148,8 @@ impl Volume {
     }
 
     /// What the servers have recorded in the PersistentVolume about its backups.
-    pub fn status(&self) -> Status {
-        Status::of(&self.object)
+    pub fn status(&self) -> VolumeBackupStatus {
+        VolumeBackupStatus::of(&self.object)
     }
 
     /// `NAMESPACE/CLAIM`, or its own name if it has no claim.
@@ -162,9 +162,9 @@ impl Volume {
     }
 }
 
-impl Node {
+impl VolumeNode {
     /// The node with this host name label. That is its name, except on a few nodes for which all labels are searched.
-    pub fn of_host(state: &StoredObjects, hostname: &str) -> Option<Self> {
+    pub fn of_host(state: &DecryptingView, hostname: &str) -> Option<Self> {
         let is_it = |entry: &&Arc<Entry>| {
             let label = entry.object.labels.iter().find(|(key, _)| &**key == HOSTNAME);
             &**label.map_or(&entry.object.key.name, |(_, value)| value) == hostname
@@ -175,7 +175,7 @@ impl Node {
         Some(Self {
             name: str_at(&node, "metadata.name").to_owned(),
             is_ready: list_at(&node, "status.conditions").iter().any(is_ready),
-            space: Space::of(&node),
+            space: VolumeSpace::of(&node),
         })
     }
 }
@@ -191,8 +191,12 @@ pub fn claims_of(pod: &Value) -> Vec<String> {
 
 /// A volume and the included ones that share unfinished pods with it or with each other, by name. It reads the pods that the
 /// volume's namespace has on one node.
-pub fn group(state: &StoredObjects, volume: &Volume, includes: &dyn Fn(&Volume) -> bool) -> Vec<Volume> {
-    let node = Node::of_host(state, &volume.hostname).map(|node| node.name);
+pub fn group(
+    state: &DecryptingView,
+    volume: &BuiltInVolume,
+    includes: &dyn Fn(&BuiltInVolume) -> bool,
+) -> Vec<BuiltInVolume> {
+    let node = VolumeNode::of_host(state, &volume.hostname).map(|node| node.name);
     let pods = node.iter().flat_map(|node| state.by_attribute("pods", "spec.nodeName", node));
     let pods: Vec<Vec<String>> = pods
         .filter(|entry| *entry.object.key.namespace == *volume.namespace)
@@ -206,7 +210,7 @@ pub fn group(state: &StoredObjects, volume: &Volume, includes: &dyn Fn(&Volume) 
         visit_linked(&pods, &volume.claim, &mut |claim| {
             let other = state
                 .object(CLAIMS, &volume.namespace, claim)
-                .and_then(|claim| Volume::of_claim(state, &claim))
+                .and_then(|claim| BuiltInVolume::of_claim(state, &claim))
                 .filter(|other| other.hostname == volume.hostname && includes(other));
             other.map(|other| found.insert(other.name.clone(), other)).is_some()
         });
@@ -215,7 +219,7 @@ pub fn group(state: &StoredObjects, volume: &Volume, includes: &dyn Fn(&Volume) 
 }
 
 /// Divides volumes into those that must be backed up at one instant.
-pub fn groups(state: &StoredObjects, volumes: Vec<Volume>) -> Vec<Vec<Volume>> {
+pub fn groups(state: &DecryptingView, volumes: Vec<BuiltInVolume>) -> Vec<Vec<BuiltInVolume>> {
     let mut left: BTreeSet<VolumeName> = volumes.iter().map(|volume| volume.name.clone()).collect();
     let mut groups = Vec::new();
     for volume in volumes {

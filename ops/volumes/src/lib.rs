@@ -15,4 +15,4 @@ mod locks;
 pub mod nodes;
 pub mod operations;
 
-pub use context::{Context, Filters, Liveness, Server};
+pub use context::{MemberServer, SchedulerFilters, ServerLiveness, VolumeOpsContext};

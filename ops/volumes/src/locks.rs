@@ -10,14 +10,14 @@ use tokio::sync::watch;
 pub(crate) struct VolumeLocks(watch::Sender<BTreeSet<VolumeName>>);
 
 /// Other tasks wait for these volumes until it is dropped.
-pub(crate) struct Locked {
+pub(crate) struct VolumeLockGuard {
     locks: VolumeLocks,
     volumes: Vec<VolumeName>,
 }
 
 impl VolumeLocks {
     /// Takes all volumes at once, so that two tasks never wait for each other.
-    pub(crate) async fn take(&self, volumes: Vec<VolumeName>) -> Locked {
+    pub(crate) async fn take(&self, volumes: Vec<VolumeName>) -> VolumeLockGuard {
         let mut changes = self.0.subscribe();
         let take = |taken: &mut BTreeSet<VolumeName>| {
             let is_free = !volumes.iter().any(|volume| taken.contains(volume));
@@ -27,11 +27,11 @@ impl VolumeLocks {
         while !self.0.send_if_modified(take) {
             changes.changed().await.expect("the sender is borrowed");
         }
-        Locked { locks: self.clone(), volumes }
+        VolumeLockGuard { locks: self.clone(), volumes }
     }
 }
 
-impl Drop for Locked {
+impl Drop for VolumeLockGuard {
     fn drop(&mut self) {
         self.locks.0.send_modify(|taken| taken.retain(|volume| !self.volumes.contains(volume)));
     }

@@ -9,15 +9,15 @@ use std::io;
 use std::time::Duration;
 
 use apiserver::NodeStream;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
-use volume_data::frames::Frame;
-use volume_data::orders::{self, Message, Order, Outcome};
+use volume_data::frames::VolumeFrame;
+use volume_data::volume_commands::{self, ControlMessage, VolumeCommand, VolumeCommandOutcome};
 
-use crate::context::Context;
+use crate::context::VolumeOpsContext;
 
 /// The node cancels an order after 30 seconds without a frame.
 const ALIVE_EVERY: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ const WAITING_MAX: usize = 2;
 
 /// Why an order has not succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
+pub enum NodeCommandError {
     /// The stream could not be opened, or has ended early. The node may have executed the order.
     #[error("no connection to node {node}: {why}")]
     Unreachable {
@@ -49,51 +49,64 @@ pub enum Error {
 
 /// Sends frames to the node.
 #[derive(Clone)]
-pub struct Sender {
+pub struct NodeSender {
     node: String,
-    frames: mpsc::Sender<Frame>,
+    frames: mpsc::Sender<VolumeFrame>,
 }
 
 /// Receives the frames of the node. Dropping it ends the stream, which cancels the order.
-pub struct Receiver {
+pub struct NodeReceiver {
     node: String,
-    frames: mpsc::Receiver<io::Result<Frame>>,
+    frames: mpsc::Receiver<io::Result<VolumeFrame>>,
     _relay: AbortOnDropHandle<()>,
 }
 
 /// Executes an order that has no data.
-pub async fn execute(context: &Context, node: &str, order: Order) -> Result<Outcome, Error> {
+pub async fn execute(
+    context: &VolumeOpsContext,
+    node: &str,
+    order: VolumeCommand,
+) -> Result<VolumeCommandOutcome, NodeCommandError> {
     let (_, mut receiver) = open(context, node, order).await?;
     loop {
-        if let Frame::Control(Message::Done(outcome)) = receiver.next().await? {
+        if let VolumeFrame::Control(ControlMessage::Done(outcome)) = receiver.next().await? {
             return Ok(outcome);
         }
     }
 }
 
 /// Opens a stream to the node and sends the order. A task keeps the stream alive until the [`Receiver`] is dropped.
-pub async fn open(context: &Context, node: &str, order: Order) -> Result<(Sender, Receiver), Error> {
+pub async fn open(
+    context: &VolumeOpsContext,
+    node: &str,
+    order: VolumeCommand,
+) -> Result<(NodeSender, NodeReceiver), NodeCommandError> {
     Ok(begin(connect(context, node).await?, node, order))
 }
 
 /// Begins an order whose caller reads the stream and keeps it alive.
-pub(crate) async fn open_stream(context: &Context, node: &str, order: Order) -> Result<NodeStream, Error> {
-    let (mut stream, order) = (connect(context, node).await?, Frame::Control(Message::Order(order)));
+pub(crate) async fn open_stream(
+    context: &VolumeOpsContext,
+    node: &str,
+    order: VolumeCommand,
+) -> Result<NodeStream, NodeCommandError> {
+    let (mut stream, order) =
+        (connect(context, node).await?, VolumeFrame::Control(ControlMessage::Order(order)));
     let written =
         timeout(SILENCE_MAX, order.write(&mut stream)).await.unwrap_or_else(|late| Err(late.into()));
     written.map(|()| stream).map_err(|error| unreachable(node, error))
 }
 
-async fn connect(context: &Context, node: &str) -> Result<NodeStream, Error> {
-    let stream = context.api.node_stream(node, orders::PATH, orders::PROTOCOL).await;
+async fn connect(context: &VolumeOpsContext, node: &str) -> Result<NodeStream, NodeCommandError> {
+    let stream = context.api.node_stream(node, volume_commands::PATH, volume_commands::PROTOCOL).await;
     stream.map_err(|error| unreachable(node, error))
 }
 
 pub(crate) fn begin(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     node: &str,
-    order: Order,
-) -> (Sender, Receiver) {
+    order: VolumeCommand,
+) -> (NodeSender, NodeReceiver) {
     let ((sender, outgoing), (incoming, frames)) = (mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX));
     let relay = tokio::spawn(async move {
         let (from, to) = tokio::io::split(stream);
@@ -110,30 +123,30 @@ pub(crate) fn begin(
     });
     let node = node.to_owned();
     (
-        Sender { node: node.clone(), frames: sender },
-        Receiver { node, frames, _relay: AbortOnDropHandle::new(relay) },
+        NodeSender { node: node.clone(), frames: sender },
+        NodeReceiver { node, frames, _relay: AbortOnDropHandle::new(relay) },
     )
 }
 
 async fn write_all(
     mut to: impl AsyncWrite + Unpin,
-    order: Order,
-    mut frames: mpsc::Receiver<Frame>,
+    order: VolumeCommand,
+    mut frames: mpsc::Receiver<VolumeFrame>,
 ) -> io::Result<Infallible> {
-    let mut frame = Frame::Control(Message::Order(order));
+    let mut frame = VolumeFrame::Control(ControlMessage::Order(order));
     loop {
         frame.write(&mut to).await?;
         frame = tokio::select! {
             Some(frame) = frames.recv() => frame,
-            () = tokio::time::sleep(ALIVE_EVERY) => Frame::Control(Message::Alive),
+            () = tokio::time::sleep(ALIVE_EVERY) => VolumeFrame::Control(ControlMessage::Alive),
         };
     }
 }
 
-async fn read_all(mut from: impl AsyncRead + Unpin, frames: mpsc::Sender<io::Result<Frame>>) {
+async fn read_all(mut from: impl AsyncRead + Unpin, frames: mpsc::Sender<io::Result<VolumeFrame>>) {
     let silent = || io::Error::other(format!("it has sent nothing for {SILENCE_MAX:?}"));
     while let Some(read) =
-        timeout(SILENCE_MAX, Frame::read(&mut from)).await.unwrap_or_else(|_| Err(silent())).transpose()
+        timeout(SILENCE_MAX, VolumeFrame::read(&mut from)).await.unwrap_or_else(|_| Err(silent())).transpose()
     {
         let is_last = read.is_err();
         if frames.send(read).await.is_err() || is_last {
@@ -142,23 +155,23 @@ async fn read_all(mut from: impl AsyncRead + Unpin, frames: mpsc::Sender<io::Res
     }
 }
 
-fn unreachable(node: &str, why: impl std::fmt::Display) -> Error {
-    Error::Unreachable { node: node.to_owned(), why: why.to_string() }
+fn unreachable(node: &str, why: impl std::fmt::Display) -> NodeCommandError {
+    NodeCommandError::Unreachable { node: node.to_owned(), why: why.to_string() }
 }
 
-impl Sender {
+impl NodeSender {
     /// Waits until the stream has room. After an error, the [`Receiver`] has the reason.
-    pub async fn send(&self, frame: Frame) -> Result<(), Error> {
+    pub async fn send(&self, frame: VolumeFrame) -> Result<(), NodeCommandError> {
         self.frames.send(frame).await.map_err(|_| unreachable(&self.node, "the stream has ended"))
     }
 }
 
-impl Receiver {
+impl NodeReceiver {
     /// The next frame other than `Failed`. No frame is lost if the future is dropped.
-    pub async fn next(&mut self) -> Result<Frame, Error> {
+    pub async fn next(&mut self) -> Result<VolumeFrame, NodeCommandError> {
         match self.frames.recv().await {
-            Some(Ok(Frame::Control(Message::Failed(reason)))) => {
-                Err(Error::Failed { node: self.node.clone(), reason })
+            Some(Ok(VolumeFrame::Control(ControlMessage::Failed(reason)))) => {
+                Err(NodeCommandError::Failed { node: self.node.clone(), reason })
             }
             Some(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Err(unreachable(&self.node, "the node has closed it, as in a restart or an upgrade"))
@@ -169,16 +182,16 @@ impl Receiver {
     }
 }
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
+impl From<NodeCommandError> for Failure {
+    fn from(error: NodeCommandError) -> Self {
         match error {
-            Error::Unreachable { node, why } => {
-                Self::new(Code::Unavailable, format!("no connection to node {node}"))
+            NodeCommandError::Unreachable { node, why } => {
+                Self::new(FailureCode::Unavailable, format!("no connection to node {node}"))
                     .why(why)
                     .fix("repeat the command when `kontiki status` shows no fault of that node")
             }
-            Error::Failed { node, reason } => {
-                Self::new(Code::Other, format!("failed on node {node}")).why(reason)
+            NodeCommandError::Failed { node, reason } => {
+                Self::new(FailureCode::Other, format!("failed on node {node}")).why(reason)
             }
         }
     }
@@ -186,20 +199,20 @@ impl From<Error> for Failure {
 
 #[cfg(test)]
 mod tests {
-    use api_objects::copies::VolumeCopy;
+    use api_objects::datasets::Dataset;
 
     use super::*;
 
-    fn order() -> Order {
-        Order::AwaitIdle(VolumeCopy::parse("pvc-a").unwrap())
+    fn order() -> VolumeCommand {
+        VolumeCommand::AwaitIdle(Dataset::parse("pvc-a").unwrap())
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_server_is_heard_while_it_waits_and_gives_up_a_silent_node() {
         let (own, mut node) = tokio::io::duplex(1 << 16);
         let (_, mut receiver) = begin(own, "n", order());
-        for expected in [Message::Order(order()), Message::Alive, Message::Alive] {
-            assert_eq!(Frame::read(&mut node).await.unwrap(), Some(Frame::Control(expected)));
+        for expected in [ControlMessage::Order(order()), ControlMessage::Alive, ControlMessage::Alive] {
+            assert_eq!(VolumeFrame::read(&mut node).await.unwrap(), Some(VolumeFrame::Control(expected)));
         }
         assert_eq!(receiver.next().await, Err(unreachable("n", "it has sent nothing for 60s")));
     }
@@ -207,12 +220,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_reason_of_a_node_arrives_although_writes_fail() {
         let (own, mut node) = tokio::io::duplex(1 << 16);
-        Frame::Control(Message::Failed("full".to_owned())).write(&mut node).await.unwrap();
+        VolumeFrame::Control(ControlMessage::Failed("full".to_owned())).write(&mut node).await.unwrap();
         drop(node);
         let (_, mut receiver) = begin(own, "n", order());
         assert_eq!(
             receiver.next().await,
-            Err(Error::Failed { node: "n".to_owned(), reason: "full".to_owned() })
+            Err(NodeCommandError::Failed { node: "n".to_owned(), reason: "full".to_owned() })
         );
     }
 
@@ -220,9 +233,9 @@ mod tests {
     async fn dropping_the_receiver_ends_the_stream() {
         let (own, mut node) = tokio::io::duplex(1 << 16);
         let (sender, receiver) = begin(own, "n", order());
-        assert!(Frame::read(&mut node).await.unwrap().is_some());
+        assert!(VolumeFrame::read(&mut node).await.unwrap().is_some());
         drop(receiver);
-        assert_eq!(Frame::read(&mut node).await.unwrap(), None);
-        assert!(sender.send(Frame::Control(Message::Held)).await.is_err());
+        assert_eq!(VolumeFrame::read(&mut node).await.unwrap(), None);
+        assert!(sender.send(VolumeFrame::Control(ControlMessage::Held)).await.is_err());
     }
 }

@@ -44,18 +44,18 @@ pub use plan::volumes::{claims_on, leave_replicas, left_on};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::{Context, Filters};
-use live::Live;
+use crate::context::{SchedulerFilters, VolumeOpsContext};
+use live::LiveOperationEnv;
 
 /// Takes the part of this server in all operations, until `stop`. `server_dir` is the directory of its store.
 pub fn run(
-    context: Context,
-    filters: Arc<Filters<'static>>,
+    context: VolumeOpsContext,
+    filters: Arc<SchedulerFilters<'static>>,
     server_dir: PathBuf,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (live, changed) = (Arc::new(Live::new(context, filters)), Notify::new());
+        let (live, changed) = (Arc::new(LiveOperationEnv::new(context, filters)), Notify::new());
         let working = async {
             let restore = restored::begin(&live, &server_dir).await;
             tokio::join!(

@@ -15,4 +15,4 @@ mod text;
 pub use definitions::{FieldRow, definition, definition_names, definition_of_kind, go_type, static_name};
 pub use descriptions::Descriptions;
 pub use protobuf::{MessageRow, Omission, embedded_in, message, message_name};
-pub use resources::{Resource, Scope, Subresource, resource, resources};
+pub use resources::{ResourceRow, ResourceScope, SubresourceRow, resource, resources};

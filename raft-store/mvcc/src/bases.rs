@@ -10,8 +10,8 @@ use std::sync::{Arc, Weak};
 
 use crate::edits::{self, TEXT_BYTES_MAX};
 use crate::hash::mix;
-use crate::object_bytes::{Base, Layout, ObjectBytes};
-use crate::types::Object;
+use crate::object_bytes::{BytesLayout, EditBase, ObjectBytes};
+use crate::types::StoredObject;
 
 /// Smaller objects would save less than their entry takes.
 const TEXT_BYTES_MIN: usize = 512;
@@ -22,15 +22,15 @@ const SLOTS: usize = 1024;
 /// The recent base of each group of objects. A clone is empty, because the clones of a state are made for readers.
 #[derive(Debug, Default)]
 pub(crate) struct Bases {
-    slots: Vec<Slot>,
+    slots: Vec<BaseSlot>,
     count: u64,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Slot {
+struct BaseSlot {
     /// A hash of the resource, the class of sizes and perhaps the owner.
     group: u64,
-    base: Weak<Base>,
+    base: Weak<EditBase>,
 }
 
 impl Clone for Bases {
@@ -41,7 +41,12 @@ impl Clone for Bases {
 
 impl Bases {
     /// The bytes to store for an object whose content is `text`.
-    pub(crate) fn share(&mut self, object: &Object, text: &[u8], previous: Option<&Object>) -> ObjectBytes {
+    pub(crate) fn share(
+        &mut self,
+        object: &StoredObject,
+        text: &[u8],
+        previous: Option<&StoredObject>,
+    ) -> ObjectBytes {
         if object.sealing.is_some() || !(TEXT_BYTES_MIN..=TEXT_BYTES_MAX).contains(&text.len()) {
             return object.bytes.to_bytes().into();
         }
@@ -49,7 +54,7 @@ impl Bases {
         if let Some(bytes) = earlier.and_then(|base| edited(base, text)) {
             return bytes;
         }
-        self.slots.resize_with(SLOTS, Slot::default);
+        self.slots.resize_with(SLOTS, BaseSlot::default);
         let of_resource = mix(size_class(text.len()), &object.key.resource);
         let of_owner = object.owners.first().map_or(of_resource, |owner| mix(of_resource, owner));
         let is_known = self.slot(of_owner).is_some();
@@ -65,27 +70,28 @@ impl Bases {
             return bytes;
         }
         self.count += 1;
-        let base = Arc::new(Base { bytes: object.bytes.to_bytes(), number: self.count });
+        let base = Arc::new(EditBase { bytes: object.bytes.to_bytes(), number: self.count });
         [of_resource, of_owner].into_iter().for_each(|group| self.remember(group, Arc::downgrade(&base)));
-        ObjectBytes(Layout::Base(base))
+        ObjectBytes(BytesLayout::Base(base))
     }
 
-    fn slot(&self, group: u64) -> Option<&Weak<Base>> {
+    fn slot(&self, group: u64) -> Option<&Weak<EditBase>> {
         let slot = &self.slots[group as usize % SLOTS];
         (slot.group == group).then_some(&slot.base)
     }
 
-    fn remember(&mut self, group: u64, base: Weak<Base>) {
-        self.slots[group as usize % SLOTS] = Slot { group, base };
+    fn remember(&mut self, group: u64, base: Weak<EditBase>) {
+        self.slots[group as usize % SLOTS] = BaseSlot { group, base };
     }
 }
 
-fn edited(base: &Arc<Base>, text: &[u8]) -> Option<ObjectBytes> {
+fn edited(base: &Arc<EditBase>, text: &[u8]) -> Option<ObjectBytes> {
     if base.bytes.len().abs_diff(text.len()) > text.len() / 8 {
         return None;
     }
     let script = edits::between(&base.bytes, text, text.len() / 3)?.into();
-    let bytes = ObjectBytes(Layout::Edited { base: base.clone(), script, len: text.len().try_into().ok()? });
+    let bytes =
+        ObjectBytes(BytesLayout::Edited { base: base.clone(), script, len: text.len().try_into().ok()? });
     debug_assert!(*bytes.read() == *text, "a script makes its text");
     Some(bytes)
 }

@@ -11,15 +11,17 @@ use prost::Message as _;
 use prost::encoding::{WireType, decode_varint};
 
 use crate::state::{Command, ProposalId};
-use crate::types::{CommandBody, Key, Object, Operation, Origin, Precondition, Revision, Term, Transaction};
+use crate::types::{
+    CommandBody, Key, Precondition, Revision, StoredObject, Term, Transaction, WriteOperation, WriteOrigin,
+};
 use crate::wire;
 
 /// The fields of a message that have not been read yet.
-pub struct Fields<'a> {
+pub struct FieldReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldReader<'a> {
     /// Reads a message. `None` if `read` leaves a field.
     pub fn of<T>(message: &'a [u8], read: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
         let mut fields = Self { rest: message };
@@ -71,16 +73,16 @@ impl<'a> Fields<'a> {
 /// Reads one transaction after the other. They share the strings that equal those at the same place in the previous one, such as
 /// the resource, the labels and the user.
 #[derive(Debug, Default)]
-pub struct Transactions {
+pub struct TransactionDecoder {
     strings: Vec<Arc<str>>,
     position: usize,
 }
 
-impl Transactions {
+impl TransactionDecoder {
     /// Reads a `Command` message, which must be a part of `buffer`. The bytes of objects are slices of that buffer.
     pub fn read(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Command> {
         self.begin();
-        Fields::of(message, |fields| {
+        FieldReader::of(message, |fields| {
             let proposal = ProposalId(u128::from_be_bytes(fields.bytes(1).try_into().ok()?));
             let feature_level = fields.small(2)?;
             let body = CommandBody::Transact(self.transaction(buffer, fields.element(3)?)?);
@@ -94,7 +96,7 @@ impl Transactions {
     }
 
     fn transaction(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Transaction> {
-        Fields::of(message, |fields| {
+        FieldReader::of(message, |fields| {
             Some(Transaction {
                 preconditions: fields.repeated(1, |message| self.precondition(message))?,
                 operations: fields.repeated(2, |message| self.operation(buffer, message))?,
@@ -106,10 +108,10 @@ impl Transactions {
 
     fn precondition(&mut self, message: &[u8]) -> Option<Precondition> {
         let number = message.first()? >> 3;
-        let usual = Fields::of(message, |fields| match (number, fields.element(number)?) {
+        let usual = FieldReader::of(message, |fields| match (number, fields.element(number)?) {
             (1, key) => self.key(key).map(Precondition::Absent),
             (2, key) => self.key(key).map(Precondition::Exists),
-            (3..=5, nested) => Fields::of(nested, |fields| {
+            (3..=5, nested) => FieldReader::of(nested, |fields| {
                 let key = self.key(fields.element(1)?)?;
                 Some(match number {
                     3 => Precondition::AtRevision(key, Revision(fields.number(2).unwrap_or(0))),
@@ -126,16 +128,16 @@ impl Transactions {
         usual.or_else(|| wire::read_precondition(proto::store::Precondition::decode(message).ok()?).ok())
     }
 
-    fn operation(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Operation> {
-        Fields::of(message, |fields| match fields.element(1) {
-            Some(object) => self.object(buffer, object).map(Operation::Put),
-            None => self.key(fields.element(2)?).map(Operation::Delete),
+    fn operation(&mut self, buffer: &Bytes, message: &[u8]) -> Option<WriteOperation> {
+        FieldReader::of(message, |fields| match fields.element(1) {
+            Some(object) => self.object(buffer, object).map(WriteOperation::Put),
+            None => self.key(fields.element(2)?).map(WriteOperation::Delete),
         })
     }
 
-    pub(crate) fn object(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Object> {
-        Fields::of(message, |fields| {
-            Some(Object {
+    pub(crate) fn object(&mut self, buffer: &Bytes, message: &[u8]) -> Option<StoredObject> {
+        FieldReader::of(message, |fields| {
+            Some(StoredObject {
                 key: self.key(fields.element(1)?)?,
                 uid: self.text(fields.bytes(2))?,
                 version: self.text(fields.bytes(3))?,
@@ -151,21 +153,21 @@ impl Transactions {
     }
 
     fn key(&mut self, message: &[u8]) -> Option<Key> {
-        Fields::of(message, |fields| {
+        FieldReader::of(message, |fields| {
             let mut text = |field| self.text(fields.bytes(field));
             Some(Key { resource: text(1)?, namespace: text(2)?, name: text(3)? })
         })
     }
 
     fn pair(&mut self, message: &[u8]) -> Option<(Arc<str>, Arc<str>)> {
-        Fields::of(message, |fields| Some((self.text(fields.bytes(1))?, self.text(fields.bytes(2))?)))
+        FieldReader::of(message, |fields| Some((self.text(fields.bytes(1))?, self.text(fields.bytes(2))?)))
     }
 
-    fn origin(&mut self, message: &[u8]) -> Option<Arc<Origin>> {
-        Fields::of(message, |fields| {
+    fn origin(&mut self, message: &[u8]) -> Option<Arc<WriteOrigin>> {
+        FieldReader::of(message, |fields| {
             let time_us = fields.number(1).unwrap_or(0).cast_signed();
             let mut text = |field| self.text(fields.bytes(field));
-            Some(Arc::new(Origin { time_us, user: text(2)?, client: text(3)?, request: text(4)? }))
+            Some(Arc::new(WriteOrigin { time_us, user: text(2)?, client: text(3)?, request: text(4)? }))
         })
     }
 

@@ -28,7 +28,7 @@ struct Alignment {
     at: usize,
 }
 
-struct Comparison<'a> {
+struct EditSearch<'a> {
     base: &'a [u8],
     text: &'a [u8],
     /// The searches that remain. They bound the work for texts that have little in common.
@@ -38,7 +38,7 @@ struct Comparison<'a> {
 /// The script that makes a text of a base, unless none of at most `bytes_max` is found.
 pub(crate) fn between(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
     assert!(base.len().max(text.len()) <= TEXT_BYTES_MAX, "all positions have 16 bits");
-    let mut comparison = Comparison { base, text, searches: 4 + text.len() / 1024 };
+    let mut comparison = EditSearch { base, text, searches: 4 + text.len() / 1024 };
     let (mut script, mut done, mut next) = (Vec::with_capacity(bytes_max), 0, Alignment { from: 0, at: 0 });
     loop {
         let (ahead, behind) =
@@ -87,7 +87,7 @@ pub(crate) fn text_len(base: &[u8], script: &[u8]) -> Option<u16> {
     len.try_into().ok()
 }
 
-impl Comparison<'_> {
+impl EditSearch<'_> {
     /// The number of equal bytes from an alignment on.
     fn common(&self, Alignment { from, at }: Alignment) -> usize {
         let (base, text) = (&self.base[from..], &self.text[at..]);

@@ -4,12 +4,12 @@
 //! The bytes equal those of the messages of [`crate::wire`].
 
 use crate::entry::Entry;
-pub use crate::fields::{Fields, delimited};
+pub use crate::fields::{FieldWriter, delimited};
 use crate::state::Command;
-use crate::types::{CommandBody, Operation, Precondition, Transaction};
+use crate::types::{CommandBody, Precondition, Transaction, WriteOperation};
 use crate::wire;
 
-impl Fields<'_> {
+impl FieldWriter<'_> {
     /// A field of the type `Command`.
     pub fn command(&mut self, field: u32, command: &Command) {
         let CommandBody::Transact(transaction) = &command.body else {
@@ -32,8 +32,8 @@ impl Fields<'_> {
         preconditions.iter().for_each(|condition| self.precondition(1, condition));
         for operation in operations {
             self.message(2, |fields| match operation {
-                Operation::Put(object) => fields.object(1, object, Some(&object.bytes)),
-                Operation::Delete(key) => fields.key(2, key),
+                WriteOperation::Put(object) => fields.object(1, object, Some(&object.bytes)),
+                WriteOperation::Delete(key) => fields.key(2, key),
             });
         }
         fence.iter().for_each(|term| prost::encoding::uint64::encode(3, &term.0, self.0));
@@ -41,7 +41,7 @@ impl Fields<'_> {
     }
 
     fn precondition(&mut self, field: u32, condition: &Precondition) {
-        let mut nested = |number, write: &dyn Fn(&mut Fields<'_>)| {
+        let mut nested = |number, write: &dyn Fn(&mut FieldWriter<'_>)| {
             self.short_message(field, |fields| fields.short_message(number, write));
         };
         match condition {

@@ -4,25 +4,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::hash::{self, HashForm};
-use crate::types::{Interest, Key, Object, Origin, Revision};
+use crate::types::{Interest, Key, Revision, StoredObject, WriteOrigin};
 
 /// A stored version of an object. All readers share it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// The content.
-    pub object: Object,
+    pub object: StoredObject,
     /// The revision that wrote this version.
     pub revision: Revision,
     /// The revision that created the object.
     pub created: Revision,
     xxh3: [u64; 2],
     cost: usize,
-    known: Known,
+    known: EntryMemo,
 }
 
 /// What has been found out about a version. It is no part of the state: it is neither stored nor compared.
 #[derive(Debug, Default)]
-struct Known {
+struct EntryMemo {
     /// Whether the content has passed [`Entry::passes`].
     is_checked: AtomicBool,
     /// See [`Entry::is_canonical`].
@@ -31,41 +31,46 @@ struct Known {
     sha256: OnceLock<Box<[u64; 4]>>,
 }
 
-impl Clone for Known {
+impl Clone for EntryMemo {
     fn clone(&self) -> Self {
         Self::default()
     }
 }
 
-impl PartialEq for Known {
+impl PartialEq for EntryMemo {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Known {}
+impl Eq for EntryMemo {}
 
 impl Entry {
     /// Creates a stored version and computes its digest for the state hash, which is needed more than once.
-    pub fn new(object: Object, revision: Revision, created: Revision) -> Self {
+    pub fn new(object: StoredObject, revision: Revision, created: Revision) -> Self {
         let xxh3 = hash::xxh3(&object, &object.bytes.read(), revision, created);
-        Self { cost: object.cost(), object, revision, created, xxh3, known: Known::default() }
+        Self { cost: object.cost(), object, revision, created, xxh3, known: EntryMemo::default() }
     }
 
     /// As [`Entry::new`], for a caller that has the bytes of the object in one piece.
-    pub(crate) fn with_text(object: Object, text: &[u8], revision: Revision, created: Revision) -> Self {
+    pub(crate) fn with_text(
+        object: StoredObject,
+        text: &[u8],
+        revision: Revision,
+        created: Revision,
+    ) -> Self {
         let xxh3 = hash::xxh3(&object, text, revision, created);
-        Self { cost: object.cost(), object, revision, created, xxh3, known: Known::default() }
+        Self { cost: object.cost(), object, revision, created, xxh3, known: EntryMemo::default() }
     }
 
-    /// [`Object::cost`], without computing it again.
+    /// [`StoredObject::cost`], without computing it again.
     pub fn cost(&self) -> usize {
         self.cost
     }
 
     /// Runs the check of the content that the reader of the store needs, unless this version has passed it before. All calls must
     /// pass the same check.
-    pub fn passes(&self, check: impl FnOnce(&Object) -> bool) -> bool {
+    pub fn passes(&self, check: impl FnOnce(&StoredObject) -> bool) -> bool {
         let has_passed = self.known.is_checked.load(Ordering::Relaxed);
         if !has_passed && check(&self.object) {
             self.known.is_checked.store(true, Ordering::Relaxed);
@@ -119,7 +124,7 @@ pub struct Change {
     /// The content before the change; `None` for a creation.
     pub previous: Option<Arc<Entry>>,
     /// The origin of its transaction.
-    pub origin: Option<Arc<Origin>>,
+    pub origin: Option<Arc<WriteOrigin>>,
 }
 
 impl Change {
@@ -143,16 +148,16 @@ impl Interest {
     }
 }
 
-/// The index in [`Outcome::Refused`] that stands for the fence.
+/// The index in [`CommandOutcome::Refused`] that stands for the fence.
 pub const REFUSED_BY_FENCE: usize = usize::MAX;
 
-/// The index in [`Outcome::Refused`] that stands for the feature level: the command needs a higher one than the
+/// The index in [`CommandOutcome::Refused`] that stands for the feature level: the command needs a higher one than the
 /// cluster uses.
 pub const REFUSED_BY_LEVEL: usize = usize::MAX - 1;
 
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// All operations were applied.
     Applied {
         /// Revision of the first operation.

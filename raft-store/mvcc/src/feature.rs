@@ -76,7 +76,7 @@ pub(crate) fn level_of(body: &CommandBody) -> u32 {
     "the cluster uses feature level {needed}, and this version supports levels up to {FEATURE_LEVEL_MAX}; install the \
      version that the other servers run"
 )]
-pub struct Unsupported {
+pub struct UnsupportedLevel {
     /// The level that is needed.
     pub needed: u32,
 }
@@ -85,8 +85,8 @@ pub struct Unsupported {
 ///
 /// # Errors
 /// The level is higher than [`FEATURE_LEVEL_MAX`].
-pub fn check_supported(needed: u32) -> Result<(), Unsupported> {
-    if needed > FEATURE_LEVEL_MAX { Err(Unsupported { needed }) } else { Ok(()) }
+pub fn check_supported(needed: u32) -> Result<(), UnsupportedLevel> {
+    if needed > FEATURE_LEVEL_MAX { Err(UnsupportedLevel { needed }) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -103,6 +103,6 @@ mod tests {
     fn a_level_above_the_highest_is_unsupported() {
         assert_eq!(check_supported(FEATURE_LEVEL_MAX), Ok(()));
         let needed = FEATURE_LEVEL_MAX + 1;
-        assert_eq!(check_supported(needed), Err(Unsupported { needed }));
+        assert_eq!(check_supported(needed), Err(UnsupportedLevel { needed }));
     }
 }

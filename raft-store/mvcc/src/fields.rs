@@ -5,22 +5,22 @@ use std::sync::Arc;
 use prost::encoding::{WireType, encode_varint, encoded_len_varint};
 
 use crate::object_bytes::ObjectBytes;
-use crate::types::{Key, Object, Origin, Revision};
+use crate::types::{Key, Revision, StoredObject, WriteOrigin};
 
 /// Appends the fields of a message to a buffer. As in proto3, a field with its default value is left out.
-pub struct Fields<'a>(pub(crate) &'a mut Vec<u8>);
+pub struct FieldWriter<'a>(pub(crate) &'a mut Vec<u8>);
 
 /// Appends a message, preceded by its length.
-pub fn delimited(buffer: &mut Vec<u8>, fields: impl FnOnce(&mut Fields<'_>)) {
+pub fn delimited(buffer: &mut Vec<u8>, fields: impl FnOnce(&mut FieldWriter<'_>)) {
     // Right for most objects.
     with_length::<2>(buffer, fields);
 }
 
 /// The message is moved unless its length takes `GUESS` bytes.
-fn with_length<const GUESS: usize>(buffer: &mut Vec<u8>, fields: impl FnOnce(&mut Fields<'_>)) {
+fn with_length<const GUESS: usize>(buffer: &mut Vec<u8>, fields: impl FnOnce(&mut FieldWriter<'_>)) {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; GUESS]);
-    fields(&mut Fields(buffer));
+    fields(&mut FieldWriter(buffer));
     match (GUESS, buffer.len() - start - GUESS) {
         (1, length @ ..0x80) => buffer[start] = length as u8,
         (2, length @ 0x80..0x4000) => {
@@ -38,7 +38,7 @@ fn move_behind_length(buffer: &mut Vec<u8>, start: usize, length: usize) {
     encode_varint(length as u64, &mut &mut buffer[start..start + width]);
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldWriter<'a> {
     /// Continues the message at the end of a buffer.
     pub fn after(buffer: &'a mut Vec<u8>) -> Self {
         Self(buffer)
@@ -72,8 +72,8 @@ impl<'a> Fields<'a> {
         });
     }
 
-    /// A field of the type `Origin`.
-    pub fn origin(&mut self, field: u32, origin: &Origin) {
+    /// A field of the type `WriteOrigin`.
+    pub fn origin(&mut self, field: u32, origin: &WriteOrigin) {
         self.short_message(field, |fields| {
             fields.number(1, origin.time_us.cast_unsigned());
             fields.bytes(2, origin.user.as_bytes());
@@ -85,7 +85,7 @@ impl<'a> Fields<'a> {
     /// The fields of an `Entry` whose object has this content.
     pub(crate) fn version(
         &mut self,
-        object: &Object,
+        object: &StoredObject,
         content: Option<&ObjectBytes>,
         revision: Revision,
         created: Revision,
@@ -95,7 +95,7 @@ impl<'a> Fields<'a> {
         self.number(3, created.0);
     }
 
-    pub(crate) fn object(&mut self, field: u32, object: &Object, content: Option<&ObjectBytes>) {
+    pub(crate) fn object(&mut self, field: u32, object: &StoredObject, content: Option<&ObjectBytes>) {
         self.message(field, |fields| {
             fields.key(1, &object.key);
             fields.bytes(2, object.uid.as_bytes());
@@ -129,13 +129,13 @@ impl<'a> Fields<'a> {
         self.0.extend_from_slice(value);
     }
 
-    pub(crate) fn message(&mut self, field: u32, fields: impl FnOnce(&mut Fields<'_>)) {
+    pub(crate) fn message(&mut self, field: u32, fields: impl FnOnce(&mut FieldWriter<'_>)) {
         self.0.push(tag(field, WireType::LengthDelimited));
         delimited(self.0, fields);
     }
 
     /// A message that mostly has fewer than 128 bytes.
-    pub(crate) fn short_message(&mut self, field: u32, fields: impl FnOnce(&mut Fields<'_>)) {
+    pub(crate) fn short_message(&mut self, field: u32, fields: impl FnOnce(&mut FieldWriter<'_>)) {
         self.0.push(tag(field, WireType::LengthDelimited));
         with_length::<1>(self.0, fields);
     }

@@ -10,7 +10,7 @@ use twox_hash::{XxHash3_64, XxHash3_128};
 
 use crate::feature::Feature;
 use crate::fields::delimited;
-use crate::types::{Object, Revision};
+use crate::types::{Revision, StoredObject};
 
 /// The algorithm of the state hash: canonical form, digest and sum. Hashes of different forms cannot be compared. Members send
 /// each other its number.
@@ -118,9 +118,19 @@ impl Checksum {
 
 /// The digest of a version whose content is `text`, in the form [`HashForm::Xxh3`]. It hashes the hash of the content and all other
 /// fields, with the length of each list and string.
-pub(crate) fn xxh3(object: &Object, text: &[u8], revision: Revision, created: Revision) -> [u64; 2] {
-    let Object { key, uid, version, sealing, labels, attributes, owners, metadata, revision_at, bytes: _ } =
-        object;
+pub(crate) fn xxh3(object: &StoredObject, text: &[u8], revision: Revision, created: Revision) -> [u64; 2] {
+    let StoredObject {
+        key,
+        uid,
+        version,
+        sealing,
+        labels,
+        attributes,
+        owners,
+        metadata,
+        revision_at,
+        bytes: _,
+    } = object;
     let mut all = Vec::with_capacity(1024);
     all.extend_from_slice(&XxHash3_128::oneshot(text).to_le_bytes());
     [revision, created].iter().for_each(|revision| all.extend_from_slice(&revision.0.to_le_bytes()));
@@ -145,7 +155,7 @@ pub(crate) fn xxh3(object: &Object, text: &[u8], revision: Revision, created: Re
 
 /// The digest in the form [`HashForm::Sha256`]. It hashes the length of the version's protobuf encoding without the object's bytes,
 /// that encoding, then the bytes.
-pub(crate) fn sha256(object: &Object, revision: Revision, created: Revision) -> [u64; 4] {
+pub(crate) fn sha256(object: &StoredObject, revision: Revision, created: Revision) -> [u64; 4] {
     let mut header = Vec::with_capacity(512);
     delimited(&mut header, |fields| fields.version(object, None, revision, created));
     lanes(&Sha256::new().chain_update(&header).chain_update(object.bytes.read()).finalize().into())

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use imbl::Vector;
 
 use crate::entry::Change;
-use crate::marks::Marks;
+use crate::marks::InterestBloom;
 use crate::types::{Interest, Revision};
 
 /// The requested revision has been compacted.
@@ -23,14 +23,14 @@ pub struct Compacted {
 
 /// Recent changes. Cheap to clone; a clone never changes.
 #[derive(Debug, Clone, Default)]
-pub struct History {
+pub struct RecentHistory {
     /// The changes from revision `compacted + 1` on, without gaps.
-    changes: Vector<(Marks, Arc<Change>)>,
+    changes: Vector<(InterestBloom, Arc<Change>)>,
     compacted: Revision,
     bytes: usize,
 }
 
-impl History {
+impl RecentHistory {
     pub(crate) fn restored(compacted: Revision, changes: impl IntoIterator<Item = Arc<Change>>) -> Self {
         let mut history = Self { compacted, ..Self::default() };
         for change in changes {
@@ -96,7 +96,7 @@ impl History {
         let start = after.0.checked_sub(self.compacted.0).ok_or(Compacted { oldest: self.compacted })?;
         let start = usize::try_from(start).ok().filter(|start| *start < self.changes.len());
         let (later, wanted) =
-            (start.map(|start| self.changes.focus().narrow(start..)), Marks::of_interest(interest));
+            (start.map(|start| self.changes.focus().narrow(start..)), InterestBloom::of_interest(interest));
         let marked = later.into_iter().flatten().filter(move |(marks, _)| marks.include(wanted));
         Ok(marked.map(|(_, change)| change).filter(|change| interest.concerns(change)))
     }
@@ -140,7 +140,7 @@ impl History {
         assert_eq!(change.revision, self.newest().next(), "history has no gaps");
         assert!(change.visible >= change.revision, "a change is visible at the end of its transaction");
         self.bytes += change.cost();
-        self.changes.push_back((Marks::of_change(&change), change));
+        self.changes.push_back((InterestBloom::of_change(&change), change));
     }
 
     /// Removes every change at or below `at`, and the rest of the transaction that contains `at`: otherwise a reader at

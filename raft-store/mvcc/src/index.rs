@@ -7,12 +7,12 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use crate::hash::mix;
-use crate::tree::Tree;
-use crate::types::{Key, Object, is_same};
+use crate::tree::BTree;
+use crate::types::{Key, StoredObject, is_same};
 
 /// Ordered by hash and key.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Index(Tree<Posting>);
+pub(crate) struct ViewIndex(BTree<Posting>);
 
 #[derive(Debug, Clone)]
 struct Posting {
@@ -42,9 +42,9 @@ pub(crate) fn owner_hash(uid: &str) -> u64 {
     mix(1, uid)
 }
 
-impl Index {
+impl ViewIndex {
     /// The index of objects that are in key order.
-    pub(crate) fn of<'a>(objects: impl Iterator<Item = &'a Object>) -> Self {
+    pub(crate) fn of<'a>(objects: impl Iterator<Item = &'a StoredObject>) -> Self {
         let mut postings = Vec::new();
         for object in objects {
             let mut key = None;
@@ -52,7 +52,7 @@ impl Index {
         }
         // The sort is stable, so it need not compare the keys.
         postings.sort_by_key(|posting| posting.hash);
-        Self(Tree::from_sorted(postings))
+        Self(BTree::from_sorted(postings))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -69,12 +69,12 @@ impl Index {
         postings.take_while(move |posting| posting.hash == hash).map(|posting| &*posting.key)
     }
 
-    pub(crate) fn contains(&self, object: &Object) -> bool {
+    pub(crate) fn contains(&self, object: &StoredObject) -> bool {
         hashes(object).into_iter().all(|hash| self.0.get(|own| own.order(hash, &object.key)).is_some())
     }
 
     /// Follows a change from one version of an object to another.
-    pub(crate) fn replace(&mut self, before: Option<&Object>, after: Option<&Object>) {
+    pub(crate) fn replace(&mut self, before: Option<&StoredObject>, after: Option<&StoredObject>) {
         let Some(object) = after.or(before) else { return };
         if before.zip(after).is_some_and(|(before, after)| has_same_values(before, after)) {
             return;
@@ -92,7 +92,7 @@ impl Index {
 
 impl Posting {
     /// The postings that are made together share their `key`.
-    fn new(hash: u64, object: &Object, key: &mut Option<Arc<Key>>) -> Self {
+    fn new(hash: u64, object: &StoredObject, key: &mut Option<Arc<Key>>) -> Self {
         Self { hash, key: key.get_or_insert_with(|| Arc::new(object.key.clone())).clone() }
     }
 
@@ -108,7 +108,7 @@ impl Posting {
 }
 
 /// Ascending and distinct.
-fn hashes(object: &Object) -> Vec<u64> {
+fn hashes(object: &StoredObject) -> Vec<u64> {
     let resource = &*object.key.resource;
     let indexed = object.attributes.iter().filter(|(name, value)| is_indexed(resource, name, value));
     let attributes = indexed.map(|(name, value)| attribute_hash(resource, name, value));
@@ -118,7 +118,7 @@ fn hashes(object: &Object) -> Vec<u64> {
     hashes
 }
 
-fn has_same_values(one: &Object, other: &Object) -> bool {
+fn has_same_values(one: &StoredObject, other: &StoredObject) -> bool {
     (one.attributes.len(), one.owners.len()) == (other.attributes.len(), other.owners.len())
         && one.owners.iter().zip(&other.owners).all(|(one, other)| is_same(one, other))
         && (one.attributes.iter().zip(&other.attributes))

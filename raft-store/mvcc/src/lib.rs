@@ -37,14 +37,15 @@ mod types;
 mod view;
 pub mod wire;
 
-pub use entry::{Change, ChangeKind, Entry, Outcome, REFUSED_BY_FENCE, REFUSED_BY_LEVEL};
+pub use entry::{Change, ChangeKind, CommandOutcome, Entry, REFUSED_BY_FENCE, REFUSED_BY_LEVEL};
 pub use feature::{FEATURE_LEVEL_MAX, Feature};
 pub use hash::{Checksum, HashForm, StateHash};
-pub use history::{Compacted, History};
+pub use history::{Compacted, RecentHistory};
 pub use index::is_indexed;
 pub use object_bytes::ObjectBytes;
-pub use state::{Applied, Command, ProposalId, State};
+pub use state::{ApplyResult, Command, ProposalId, StoreState};
 pub use types::{
-    CommandBody, Interest, Key, Object, Operation, Origin, Precondition, Revision, Term, Transaction,
+    CommandBody, Interest, Key, Precondition, Revision, StoredObject, Term, Transaction, WriteOperation,
+    WriteOrigin,
 };
 pub use view::View;

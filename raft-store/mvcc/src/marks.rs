@@ -8,9 +8,9 @@ use crate::types::Interest;
 
 /// A change that concerns an interest has all of its marks.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Marks(u64);
+pub(crate) struct InterestBloom(u64);
 
-impl Marks {
+impl InterestBloom {
     pub(crate) fn of_change(change: &Change) -> Self {
         let key = change.key();
         let versions = std::iter::once(&change.entry).chain(&change.previous);
@@ -46,12 +46,12 @@ fn bits(text: &str) -> u64 {
 fn the_watch_of_a_node_reads_few_pods_of_others() {
     let pod = |at: usize| {
         let texts = ["pods", "Running", &format!("web-{at}"), &format!("node-{at}"), &format!("10.0.{at}.2")];
-        Marks(texts.into_iter().fold(0, |all, text| all | bits(text)))
+        InterestBloom(texts.into_iter().fold(0, |all, text| all | bits(text)))
     };
     let pods = Vec::from_iter((0..500).map(pod));
     let read = |node: usize| {
         let (resource, name, value) = ("pods".into(), "spec.nodeName".into(), format!("node-{node}").into());
-        let wanted = Marks::of_interest(&Interest::Attribute { resource, name, value });
+        let wanted = InterestBloom::of_interest(&Interest::Attribute { resource, name, value });
         assert!(pods[node].include(wanted));
         pods.iter().filter(|pod| pod.include(wanted)).count()
     };

@@ -11,23 +11,23 @@ use crate::edits;
 
 /// The bytes of an object. Those of a proposed object are contiguous, and reading them copies nothing.
 #[derive(Clone)]
-pub struct ObjectBytes(pub(crate) Layout);
+pub struct ObjectBytes(pub(crate) BytesLayout);
 
 #[derive(Clone)]
-pub(crate) enum Layout {
+pub(crate) enum BytesLayout {
     Plain(Bytes),
     /// Whole bytes to which other versions may refer.
-    Base(Arc<Base>),
+    Base(Arc<EditBase>),
     /// A base is always whole, so there are no chains.
     Edited {
-        base: Arc<Base>,
+        base: Arc<EditBase>,
         script: Arc<[u8]>,
         len: u16,
     },
 }
 
 #[derive(Debug)]
-pub(crate) struct Base {
+pub(crate) struct EditBase {
     pub(crate) bytes: Bytes,
     /// Counts the bases of one state or of one snapshot.
     pub(crate) number: u64,
@@ -37,9 +37,9 @@ impl ObjectBytes {
     /// The number of bytes.
     pub fn len(&self) -> usize {
         match &self.0 {
-            Layout::Plain(bytes) => bytes.len(),
-            Layout::Base(base) => base.bytes.len(),
-            Layout::Edited { len, .. } => usize::from(*len),
+            BytesLayout::Plain(bytes) => bytes.len(),
+            BytesLayout::Base(base) => base.bytes.len(),
+            BytesLayout::Edited { len, .. } => usize::from(*len),
         }
     }
 
@@ -71,9 +71,9 @@ impl ObjectBytes {
     /// Appends the bytes of a range, which must lie within [`Self::len`].
     pub fn append_to(&self, range: Range<usize>, out: &mut Vec<u8>) {
         let (base, script) = match &self.0 {
-            Layout::Plain(bytes) => return out.extend_from_slice(&bytes[range]),
-            Layout::Base(base) => return out.extend_from_slice(&base.bytes[range]),
-            Layout::Edited { base, script, .. } => (base, script),
+            BytesLayout::Plain(bytes) => return out.extend_from_slice(&bytes[range]),
+            BytesLayout::Base(base) => return out.extend_from_slice(&base.bytes[range]),
+            BytesLayout::Edited { base, script, .. } => (base, script),
         };
         assert!(range.start <= range.end, "the range is in order");
         assert!(range.end <= self.len(), "the range lies within the object");
@@ -94,21 +94,21 @@ impl ObjectBytes {
 
     /// The bytes of memory beside those that this version shares with the one from which it was edited.
     pub fn own_len(&self) -> usize {
-        if let Layout::Edited { script, .. } = &self.0 { script.len() } else { self.len() }
+        if let BytesLayout::Edited { script, .. } = &self.0 { script.len() } else { self.len() }
     }
 
-    pub(crate) fn base(&self) -> Option<&Arc<Base>> {
+    pub(crate) fn base(&self) -> Option<&Arc<EditBase>> {
         match &self.0 {
-            Layout::Plain(_) => None,
-            Layout::Base(base) | Layout::Edited { base, .. } => Some(base),
+            BytesLayout::Plain(_) => None,
+            BytesLayout::Base(base) | BytesLayout::Edited { base, .. } => Some(base),
         }
     }
 
     fn whole(&self) -> Option<&Bytes> {
         match &self.0 {
-            Layout::Plain(bytes) => Some(bytes),
-            Layout::Base(base) => Some(&base.bytes),
-            Layout::Edited { .. } => None,
+            BytesLayout::Plain(bytes) => Some(bytes),
+            BytesLayout::Base(base) => Some(&base.bytes),
+            BytesLayout::Edited { .. } => None,
         }
     }
 }
@@ -117,7 +117,7 @@ macro_rules! from_buffers {
     ($($buffer:ty),*) => {$(
         impl From<$buffer> for ObjectBytes {
             fn from(buffer: $buffer) -> Self {
-                Self(Layout::Plain(buffer.into()))
+                Self(BytesLayout::Plain(buffer.into()))
             }
         }
     )*};

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::entry::{Entry, REFUSED_BY_FENCE};
-use crate::history::History;
-use crate::types::{Interest, Key, Operation, Precondition, Revision, Term, Transaction};
+use crate::history::RecentHistory;
+use crate::types::{Interest, Key, Precondition, Revision, Term, Transaction, WriteOperation};
 use crate::view::View;
 
 /// The first condition that does not hold. The fields are those of [`crate::Outcome::Refused`].
 #[derive(Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct FailedPrecondition {
     pub(crate) precondition: usize,
     pub(crate) current: Option<Arc<Entry>>,
 }
@@ -20,26 +20,28 @@ pub(crate) struct Refusal {
 /// Checks the fence, then the preconditions in order, then that every deletion finds its object.
 pub(crate) fn check(
     view: &View,
-    history: &History,
+    history: &RecentHistory,
     transaction: &Transaction,
     term: Term,
-) -> Result<(), Refusal> {
+) -> Result<(), FailedPrecondition> {
     if transaction.fence.is_some_and(|fence| fence != term) {
-        return Err(Refusal { precondition: REFUSED_BY_FENCE, current: None });
+        return Err(FailedPrecondition { precondition: REFUSED_BY_FENCE, current: None });
     }
     for (index, precondition) in transaction.preconditions.iter().enumerate() {
         if !holds(view, history, precondition) {
             let current = precondition.subject().and_then(|key| view.get(key));
-            return Err(Refusal { precondition: index, current });
+            return Err(FailedPrecondition { precondition: index, current });
         }
     }
     match absent_deletion(view, &transaction.operations) {
-        Some(index) => Err(Refusal { precondition: transaction.preconditions.len() + index, current: None }),
+        Some(index) => {
+            Err(FailedPrecondition { precondition: transaction.preconditions.len() + index, current: None })
+        }
         None => Ok(()),
     }
 }
 
-fn holds(view: &View, history: &History, precondition: &Precondition) -> bool {
+fn holds(view: &View, history: &RecentHistory, precondition: &Precondition) -> bool {
     match precondition {
         Precondition::Absent(key) => view.entry(key).is_none(),
         Precondition::Exists(key) => view.entry(key).is_some(),
@@ -58,7 +60,7 @@ fn holds(view: &View, history: &History, precondition: &Precondition) -> bool {
 
 /// Searches the history backwards from the newest change. Writers have read the state recently, so the search is short;
 /// the length of the history is its upper bound.
-fn unchanged(history: &History, range: &Interest, since: Revision) -> bool {
+fn unchanged(history: &RecentHistory, range: &Interest, since: Revision) -> bool {
     match history.after(since) {
         Ok(changes) => !changes.rev().any(|change| range.concerns(change)),
         // The range may have changed in the part of the history that was removed.
@@ -67,14 +69,14 @@ fn unchanged(history: &History, range: &Interest, since: Revision) -> bool {
 }
 
 /// The first operation that deletes an object which does not exist at that point of the transaction.
-fn absent_deletion(view: &View, operations: &[Operation]) -> Option<usize> {
-    if operations.iter().all(|operation| matches!(operation, Operation::Put(_))) {
+fn absent_deletion(view: &View, operations: &[WriteOperation]) -> Option<usize> {
+    if operations.iter().all(|operation| matches!(operation, WriteOperation::Put(_))) {
         return None;
     }
     let mut written: BTreeMap<&Key, bool> = BTreeMap::new();
     operations.iter().position(|operation| {
         let key = operation.key();
-        let deletes = matches!(operation, Operation::Delete(_));
+        let deletes = matches!(operation, WriteOperation::Delete(_));
         let present = written.get(key).copied().unwrap_or_else(|| deletes && view.entry(key).is_some());
         written.insert(key, !deletes);
         deletes && !present

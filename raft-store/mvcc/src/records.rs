@@ -14,35 +14,35 @@ use prost::Message as _;
 use proto::store as wire;
 
 use crate::bases::Bases;
-use crate::decode::{self, Transactions};
+use crate::decode::{self, TransactionDecoder};
 use crate::edits::{self, TEXT_BYTES_MAX};
 use crate::entry::{Change, ChangeKind, Entry};
 use crate::feature::Feature;
-use crate::fields::Fields;
+use crate::fields::FieldWriter;
 use crate::hash::{HashForm, StateHash};
-use crate::object_bytes::{Base, Layout, ObjectBytes};
-use crate::state::State;
-use crate::types::{Key, Object, Revision};
-use crate::wire::{Malformed, kind, read_kind, read_object, read_origin};
+use crate::object_bytes::{BytesLayout, EditBase, ObjectBytes};
+use crate::state::StoreState;
+use crate::types::{Key, Revision, StoredObject};
+use crate::wire::{MalformedMessage, kind, read_kind, read_object, read_origin};
 
 /// A record may refer to this many of the last bases. It is part of the format, and bounds the memory of a verification to 64 MiB.
 const WINDOW: usize = 1024;
 
-const UNDECODABLE: Malformed = Malformed { what: "a record cannot be decoded" };
+const UNDECODABLE: MalformedMessage = MalformedMessage { what: "a record cannot be decoded" };
 
 /// Passes an encoded `Entry` for each object to `emit`, in key order, and then a `Change` for each change, oldest first.
-pub fn write<E>(state: &State, mut emit: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-    let (mut writer, mut record) = (Writer::default(), Vec::new());
+pub fn write<E>(state: &StoreState, mut emit: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+    let (mut writer, mut record) = (RecordEncoder::default(), Vec::new());
     writer.shares = state.has(Feature::CompactState);
     for entry in state.view().entries() {
         record.clear();
-        writer.entry(&mut Fields::after(&mut record), entry);
+        writer.entry(&mut FieldWriter::after(&mut record), entry);
         emit(&record)?;
     }
     let mut known: BTreeSet<Revision> = state.view().entries().map(|entry| entry.revision).collect();
     for change in state.history().iter() {
         record.clear();
-        let mut fields = Fields::after(&mut record);
+        let mut fields = FieldWriter::after(&mut record);
         fields.number(1, change.revision.0);
         fields.number(2, change.visible.0);
         fields.number(3, kind(change.kind) as u64);
@@ -61,34 +61,36 @@ pub fn write<E>(state: &State, mut emit: impl FnMut(&[u8]) -> Result<(), E>) -> 
 }
 
 #[derive(Default)]
-struct Writer {
+struct RecordEncoder {
     shares: bool,
     bases: Bases,
     /// The last bases. Nothing else keeps them alive, so no other one is chosen.
-    window: VecDeque<Arc<Base>>,
+    window: VecDeque<Arc<EditBase>>,
 }
 
-impl Writer {
-    fn entry(&mut self, fields: &mut Fields<'_>, Entry { object, revision, created, .. }: &Entry) {
+impl RecordEncoder {
+    fn entry(&mut self, fields: &mut FieldWriter<'_>, Entry { object, revision, created, .. }: &Entry) {
         let shared = self.shares.then(|| self.bases.share(object, &object.bytes.read(), None));
         match shared.map(|bytes| bytes.0) {
-            Some(Layout::Edited { base, script, .. }) => {
+            Some(BytesLayout::Edited { base, script, .. }) => {
                 let last = self.window.back().expect("the base is in the window");
                 fields.version(object, None, *revision, *created);
                 fields.number(5, last.number - base.number + 1);
                 fields.bytes(6, &script);
             }
-            Some(Layout::Base(base)) => {
+            Some(BytesLayout::Base(base)) => {
                 fields.version(object, Some(&base.bytes.clone().into()), *revision, *created);
                 fields.number(7, 1);
                 keep(&mut self.window, base);
             }
-            Some(Layout::Plain(_)) | None => fields.version(object, Some(&object.bytes), *revision, *created),
+            Some(BytesLayout::Plain(_)) | None => {
+                fields.version(object, Some(&object.bytes), *revision, *created)
+            }
         }
     }
 }
 
-fn keep(window: &mut VecDeque<Arc<Base>>, base: Arc<Base>) {
+fn keep(window: &mut VecDeque<Arc<EditBase>>, base: Arc<EditBase>) {
     if window.len() == WINDOW {
         window.pop_front();
     }
@@ -97,36 +99,36 @@ fn keep(window: &mut VecDeque<Arc<Base>>, base: Arc<Base>) {
 
 /// Reads the versions of one snapshot, in their order.
 #[derive(Debug, Default)]
-struct Reader {
-    strings: Transactions,
-    window: VecDeque<Arc<Base>>,
+struct RecordDecoder {
+    strings: TransactionDecoder,
+    window: VecDeque<Arc<EditBase>>,
     /// The buffer for the content of an edited version.
     text: Vec<u8>,
 }
 
-impl Reader {
+impl RecordDecoder {
     /// With `bases`, a version that is neither an edit nor a base in the snapshot may become one in memory.
-    fn entry(&mut self, record: &Bytes, bases: Option<&mut Bases>) -> Result<Entry, Malformed> {
+    fn entry(&mut self, record: &Bytes, bases: Option<&mut Bases>) -> Result<Entry, MalformedMessage> {
         let (mut object, message) = self.decode(record)?;
         let (revision, created) = (Revision(message.revision), Revision(message.created));
         if let Some(distance) = message.base_distance.checked_sub(1) {
             let base = self.window.iter().nth_back(distance as usize);
-            let base = base.ok_or(Malformed { what: "the base of an entry is missing" })?.clone();
+            let base = base.ok_or(MalformedMessage { what: "the base of an entry is missing" })?.clone();
             let len = edits::text_len(&base.bytes, &message.edits)
                 .filter(|_| object.bytes.is_empty() && !message.is_base);
-            let len = len.ok_or(Malformed { what: "the edits of an entry do not fit its base" })?;
-            object.bytes = ObjectBytes(Layout::Edited { base, script: message.edits[..].into(), len });
+            let len = len.ok_or(MalformedMessage { what: "the edits of an entry do not fit its base" })?;
+            object.bytes = ObjectBytes(BytesLayout::Edited { base, script: message.edits[..].into(), len });
             self.text.clear();
             object.bytes.append_to(0..len.into(), &mut self.text);
             return Ok(Entry::with_text(object, &self.text, revision, created));
         }
         let text = object.bytes.to_bytes();
         if !message.edits.is_empty() || (message.is_base && text.len() > TEXT_BYTES_MAX) {
-            return Err(Malformed { what: "the fields of an entry contradict each other" });
+            return Err(MalformedMessage { what: "the fields of an entry contradict each other" });
         }
         if message.is_base {
-            let base = Arc::new(Base { bytes: text.clone(), number: 0 });
-            object.bytes = ObjectBytes(Layout::Base(base.clone()));
+            let base = Arc::new(EditBase { bytes: text.clone(), number: 0 });
+            object.bytes = ObjectBytes(BytesLayout::Base(base.clone()));
             keep(&mut self.window, base);
         } else if let Some(bases) = bases {
             object.bytes = bases.share(&object, &text, None);
@@ -135,9 +137,9 @@ impl Reader {
     }
 
     /// The object of an `Entry`, and its other fields.
-    fn decode(&mut self, record: &Bytes) -> Result<(Object, wire::Entry), Malformed> {
+    fn decode(&mut self, record: &Bytes) -> Result<(StoredObject, wire::Entry), MalformedMessage> {
         self.strings.begin();
-        let usual = decode::Fields::of(record, |fields| {
+        let usual = decode::FieldReader::of(record, |fields| {
             let object = self.strings.object(record, fields.element(1)?)?;
             let (revision, created) = (fields.number(2).unwrap_or(0), fields.number(3).unwrap_or(0));
             let (base_distance, edits) = (fields.small(5)?, record.slice_ref(fields.bytes(6)));
@@ -149,7 +151,7 @@ impl Reader {
         }
         let mut message = wire::Entry::decode(record.clone()).map_err(|_| UNDECODABLE)?;
         Ok((
-            read_object(message.object.take().ok_or(Malformed { what: "an entry has no object" })?)?,
+            read_object(message.object.take().ok_or(MalformedMessage { what: "an entry has no object" })?)?,
             message,
         ))
     }
@@ -159,24 +161,24 @@ impl Reader {
 #[derive(Debug)]
 pub struct StateHasher {
     form: HashForm,
-    reader: Reader,
+    reader: RecordDecoder,
     hash: StateHash,
 }
 
 impl StateHasher {
     /// Begins with no object.
     pub fn new(form: HashForm) -> Self {
-        Self { form, reader: Reader::default(), hash: StateHash::default() }
+        Self { form, reader: RecordDecoder::default(), hash: StateHash::default() }
     }
 
     /// Adds an object.
-    pub fn entry(&mut self, record: &Bytes) -> Result<(), Malformed> {
+    pub fn entry(&mut self, record: &Bytes) -> Result<(), MalformedMessage> {
         self.hash.add(self.reader.entry(record, None)?.digest(self.form));
         Ok(())
     }
 
     /// Checks the versions of a change, and returns its revision.
-    pub fn change(&mut self, record: Bytes) -> Result<Revision, Malformed> {
+    pub fn change(&mut self, record: Bytes) -> Result<Revision, MalformedMessage> {
         let message = wire::Change::decode(record).map_err(|_| UNDECODABLE)?;
         for version in message.entry.iter().chain(&message.previous) {
             self.reader.entry(version, None)?;
@@ -192,16 +194,16 @@ impl StateHasher {
 
 /// Rebuilds a state from its records, which must be passed in the order in which they were written.
 #[derive(Debug)]
-pub struct Restorer {
+pub struct StateRestorer {
     feature_level: u32,
-    reader: Reader,
+    reader: RecordDecoder,
     bases: Bases,
     entries: Vec<Arc<Entry>>,
     changes: Vec<Arc<Change>>,
     known: BTreeMap<Revision, Arc<Entry>>,
 }
 
-impl Restorer {
+impl StateRestorer {
     /// Begins a state of a feature level.
     pub fn new(feature_level: u32) -> Self {
         let (reader, bases, known) = Default::default();
@@ -209,7 +211,7 @@ impl Restorer {
     }
 
     /// Adds an object.
-    pub fn entry(&mut self, record: &Bytes) -> Result<(), Malformed> {
+    pub fn entry(&mut self, record: &Bytes) -> Result<(), MalformedMessage> {
         let entry = self.learn(record)?;
         // The state needs it at the end. Here it is computed while another thread can read the file.
         entry.digest(HashForm::at(self.feature_level));
@@ -218,11 +220,11 @@ impl Restorer {
     }
 
     /// Adds a change, which must follow the previous one.
-    pub fn change(&mut self, record: Bytes) -> Result<(), Malformed> {
+    pub fn change(&mut self, record: Bytes) -> Result<(), MalformedMessage> {
         let message = wire::Change::decode(record).map_err(|_| UNDECODABLE)?;
         let revision = Revision(message.revision);
         if self.changes.last().is_some_and(|last| last.revision.next() != revision) {
-            return Err(Malformed { what: "the history has a gap" });
+            return Err(MalformedMessage { what: "the history has a gap" });
         }
         let kind = read_kind(message.kind())?;
         for version in message.entry.iter().chain(&message.previous) {
@@ -242,7 +244,7 @@ impl Restorer {
         };
         let came_before = previous.as_ref().is_none_or(|previous| previous.revision < revision);
         if !fits || !came_before || visible < revision {
-            return Err(Malformed { what: "the fields of a change contradict each other" });
+            return Err(MalformedMessage { what: "the fields of a change contradict each other" });
         }
         let origin = message.origin.map(read_origin);
         self.changes.push(Arc::new(Change { revision, visible, kind, entry, previous, origin }));
@@ -250,22 +252,22 @@ impl Restorer {
     }
 
     /// The restored state, after a check that the records belong together.
-    pub fn finish(self, revision: Revision, compacted: Revision) -> Result<State, Malformed> {
+    pub fn finish(self, revision: Revision, compacted: Revision) -> Result<StoreState, MalformedMessage> {
         let first = self.changes.first().map_or(revision.next(), |change| change.revision);
         let last = self.changes.last().map_or(compacted, |change| change.revision);
         if first != compacted.next() || last != revision {
-            return Err(Malformed { what: "the history does not end at the revision of the state" });
+            return Err(MalformedMessage { what: "the history does not end at the revision of the state" });
         }
         let ahead = |visible: Revision| visible > revision;
         if self.entries.iter().any(|entry| ahead(entry.revision))
             || self.changes.iter().any(|change| ahead(change.visible))
         {
-            return Err(Malformed { what: "an object is newer than the state" });
+            return Err(MalformedMessage { what: "an object is newer than the state" });
         }
         if !self.leads_to_the_state(compacted) {
-            return Err(Malformed { what: "the history does not lead to the state" });
+            return Err(MalformedMessage { what: "the history does not lead to the state" });
         }
-        Ok(State::restored(self.feature_level, revision, compacted, self.entries, self.changes))
+        Ok(StoreState::restored(self.feature_level, revision, compacted, self.entries, self.changes))
     }
 
     /// Simulates undoing the history, newest first. Each change must have left the version that the next change of the
@@ -291,14 +293,14 @@ impl Restorer {
         is_undone && now.values().all(|revision| *revision <= compacted)
     }
 
-    fn learn(&mut self, record: &Bytes) -> Result<Arc<Entry>, Malformed> {
+    fn learn(&mut self, record: &Bytes) -> Result<Arc<Entry>, MalformedMessage> {
         let entry = Arc::new(self.reader.entry(record, Some(&mut self.bases))?);
         self.known.insert(entry.revision, entry.clone());
         Ok(entry)
     }
 
-    fn version(&self, revision: u64) -> Result<Arc<Entry>, Malformed> {
+    fn version(&self, revision: u64) -> Result<Arc<Entry>, MalformedMessage> {
         let known = self.known.get(&Revision(revision)).cloned();
-        known.ok_or(Malformed { what: "a change refers to a version that is missing" })
+        known.ok_or(MalformedMessage { what: "a change refers to a version that is missing" })
     }
 }

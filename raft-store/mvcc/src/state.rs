@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use crate::bases::Bases;
-use crate::entry::{Change, ChangeKind, Entry, Outcome, REFUSED_BY_LEVEL};
+use crate::entry::{Change, ChangeKind, CommandOutcome, Entry, REFUSED_BY_LEVEL};
 use crate::feature::{self, Feature};
 use crate::hash::{HashForm, StateHash};
-use crate::history::{Compacted, History};
+use crate::history::{Compacted, RecentHistory};
 use crate::precondition;
-use crate::types::{CommandBody, Operation, Revision, Term, Transaction};
+use crate::types::{CommandBody, Revision, Term, Transaction, WriteOperation};
 use crate::view::View;
 
 /// Identifies a proposal, so that the member that proposed it finds the outcome when it applies the command.
@@ -35,30 +35,30 @@ impl Command {
 
 /// The result of a command.
 #[derive(Debug, Clone)]
-pub struct Applied {
+pub struct ApplyResult {
     /// The answer for the proposer.
-    pub outcome: Outcome,
+    pub outcome: CommandOutcome,
     /// The changes for watchers, in order of revision.
     pub changes: Vec<Arc<Change>>,
 }
 
 /// Objects, history and indexes. A clone is a frozen copy that costs a few reference counts.
 #[derive(Debug, Clone)]
-pub struct State {
+pub struct StoreState {
     view: View,
-    history: History,
+    history: RecentHistory,
     feature_level: u32,
     /// Absent in a branch, whose versions are not kept for long.
     bases: Option<Bases>,
 }
 
-impl Default for State {
+impl Default for StoreState {
     fn default() -> Self {
         Self::restored(0, Revision::ZERO, Revision::ZERO, [], [])
     }
 }
 
-impl State {
+impl StoreState {
     /// Rebuilds a state from the records of a snapshot. The indexes are not among the records: they are computed from
     /// the objects.
     pub fn restored(
@@ -69,7 +69,7 @@ impl State {
         changes: impl IntoIterator<Item = Arc<Change>>,
     ) -> Self {
         let view = View::restored(revision, Vec::from_iter(entries));
-        let history = History::restored(compacted, changes);
+        let history = RecentHistory::restored(compacted, changes);
         Self { view, history, feature_level, bases: Some(Bases::default()) }
             .hashed_in(HashForm::at(feature_level))
     }
@@ -78,7 +78,7 @@ impl State {
     /// tried on it.
     pub fn branch(mut view: View, revision: Revision) -> Self {
         view.advance(revision);
-        Self { view, history: History::restored(revision, []), feature_level: 0, bases: None }
+        Self { view, history: RecentHistory::restored(revision, []), feature_level: 0, bases: None }
     }
 
     /// The same objects without history, at a revision that is not below this one.
@@ -103,7 +103,7 @@ impl State {
     }
 
     /// Recent changes.
-    pub fn history(&self) -> &History {
+    pub fn history(&self) -> &RecentHistory {
         &self.history
     }
 
@@ -133,9 +133,9 @@ impl State {
         self.view.rewound(&self.history, revision)
     }
 
-    /// Applies one committed command. Total and deterministic: a refused command is reported as an [`Outcome`], never
+    /// Applies one committed command. Total and deterministic: a refused command is reported as an [`CommandOutcome`], never
     /// as an `Err` or a panic.
-    pub fn apply(&mut self, command: &Command, term: Term) -> Applied {
+    pub fn apply(&mut self, command: &Command, term: Term) -> ApplyResult {
         let (before, oldest, level) = (self.revision(), self.history.oldest(), self.feature_level);
         let applied = if command.feature_level > self.feature_level {
             refused(REFUSED_BY_LEVEL, None)
@@ -163,7 +163,7 @@ impl State {
         applied
     }
 
-    fn transact(&mut self, transaction: &Transaction, term: Term) -> Applied {
+    fn transact(&mut self, transaction: &Transaction, term: Term) -> ApplyResult {
         if let Err(refusal) = precondition::check(&self.view, &self.history, transaction, term) {
             return refused(refusal.precondition, refusal.current);
         }
@@ -181,10 +181,10 @@ impl State {
         }
         self.view.advance(last);
         let entries = changes.iter().map(|change| change.entry.clone()).collect();
-        Applied { outcome: Outcome::Applied { first, last, entries }, changes }
+        ApplyResult { outcome: CommandOutcome::Applied { first, last, entries }, changes }
     }
 
-    fn change(&mut self, operation: &Operation, revision: Revision, visible: Revision) -> Change {
+    fn change(&mut self, operation: &WriteOperation, revision: Revision, visible: Revision) -> Change {
         let nearest = self.view.search(operation.key());
         let previous = nearest.and_then(Result::ok).cloned();
         debug_assert!(
@@ -192,7 +192,7 @@ impl State {
             "the revision of an object only grows"
         );
         match operation {
-            Operation::Put(object) => {
+            WriteOperation::Put(object) => {
                 let text = object.bytes.read();
                 let earlier = previous.as_ref().map(|previous| &previous.object);
                 let shared = self.bases.as_mut().map(|bases| bases.share(object, &text, earlier));
@@ -204,7 +204,7 @@ impl State {
                     Arc::new(Entry::with_text(object.sharing(similar, bytes), &text, revision, created));
                 Change { revision, visible, kind, entry, previous, origin: None }
             }
-            Operation::Delete(_) => {
+            WriteOperation::Delete(_) => {
                 let entry = previous.expect("the preconditions found the object to delete");
                 let (kind, previous) = (ChangeKind::Deleted, Some(entry.clone()));
                 Change { revision, visible, kind, previous, entry, origin: None }
@@ -212,23 +212,26 @@ impl State {
         }
     }
 
-    fn compact(&mut self, at: Revision) -> Applied {
+    fn compact(&mut self, at: Revision) -> ApplyResult {
         self.history.compact(at);
         self.applied_without_changes()
     }
 
-    fn raise_feature_level(&mut self, level: u32) -> Applied {
+    fn raise_feature_level(&mut self, level: u32) -> ApplyResult {
         self.feature_level = self.feature_level.max(level);
         self.view.hash_in(HashForm::at(self.feature_level));
         self.applied_without_changes()
     }
 
-    fn applied_without_changes(&self) -> Applied {
+    fn applied_without_changes(&self) -> ApplyResult {
         let (first, last) = (self.revision().next(), self.revision());
-        Applied { outcome: Outcome::Applied { first, last, entries: Vec::new() }, changes: Vec::new() }
+        ApplyResult {
+            outcome: CommandOutcome::Applied { first, last, entries: Vec::new() },
+            changes: Vec::new(),
+        }
     }
 }
 
-fn refused(precondition: usize, current: Option<Arc<Entry>>) -> Applied {
-    Applied { outcome: Outcome::Refused { precondition, current }, changes: Vec::new() }
+fn refused(precondition: usize, current: Option<Arc<Entry>>) -> ApplyResult {
+    ApplyResult { outcome: CommandOutcome::Refused { precondition, current }, changes: Vec::new() }
 }

@@ -4,23 +4,23 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use crate::entry::Entry;
-use crate::tree::Tree;
+use crate::tree::BTree;
 use crate::types::Key;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Table {
+pub(crate) struct ResourceTable {
     pub(crate) resource: Arc<str>,
     /// Namespaces without objects are absent.
-    namespaces: Tree<Namespace>,
+    namespaces: BTree<NamespaceEntries>,
     pub(crate) len: usize,
     /// The cost of the objects.
     pub(crate) bytes: usize,
 }
 
 #[derive(Debug, Clone)]
-struct Namespace {
+struct NamespaceEntries {
     name: Arc<str>,
-    entries: Tree<Arc<Entry>>,
+    entries: BTree<Arc<Entry>>,
 }
 
 /// As `cmp`, but most names of resources and namespaces differ in their first byte, which needs no call.
@@ -28,16 +28,16 @@ pub(crate) fn compare(own: &str, other: &str) -> Ordering {
     own.as_bytes().first().cmp(&other.as_bytes().first()).then_with(|| own.cmp(other))
 }
 
-impl Table {
+impl ResourceTable {
     /// The table of entries that belong to the resource and are in key order.
     pub(crate) fn of(resource: Arc<str>, entries: &[Arc<Entry>]) -> Self {
         let namespaces = entries.chunk_by(|one, next| one.object.key.namespace == next.object.key.namespace);
-        let namespaces = namespaces.map(|entries| Namespace {
+        let namespaces = namespaces.map(|entries| NamespaceEntries {
             name: entries[0].object.key.namespace.clone(),
-            entries: Tree::from_sorted(entries.to_vec()),
+            entries: BTree::from_sorted(entries.to_vec()),
         });
         let bytes = entries.iter().map(|entry| entry.cost()).sum();
-        Self { resource, namespaces: Tree::from_sorted(namespaces.collect()), len: entries.len(), bytes }
+        Self { resource, namespaces: BTree::from_sorted(namespaces.collect()), len: entries.len(), bytes }
     }
 
     /// The object, or else one that is next to its position.
@@ -81,8 +81,10 @@ impl Table {
         match self.namespaces.get_mut(in_namespace(namespace)) {
             Some(namespace) => namespace.entries.insert(named(name), entry.clone()),
             None => {
-                let new =
-                    Namespace { name: namespace.clone(), entries: Tree::from_sorted(vec![entry.clone()]) };
+                let new = NamespaceEntries {
+                    name: namespace.clone(),
+                    entries: BTree::from_sorted(vec![entry.clone()]),
+                };
                 self.namespaces.insert(in_namespace(namespace), new);
             }
         }
@@ -104,12 +106,12 @@ impl Table {
         self.len -= 1;
     }
 
-    fn entries_mut(&mut self, key: &Key) -> &mut Tree<Arc<Entry>> {
+    fn entries_mut(&mut self, key: &Key) -> &mut BTree<Arc<Entry>> {
         &mut self.namespaces.get_mut(in_namespace(&key.namespace)).expect("the object is stored").entries
     }
 }
 
-fn in_namespace(name: &str) -> impl Fn(&Namespace) -> Ordering {
+fn in_namespace(name: &str) -> impl Fn(&NamespaceEntries) -> Ordering {
     move |own| compare(&own.name, name)
 }
 

@@ -15,38 +15,38 @@ const WIDTH_MIN: usize = 4;
 const WIDTH_BUILT: usize = 12;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Tree<T> {
-    root: Option<Node<T>>,
+pub(crate) struct BTree<T> {
+    root: Option<BTreeNode<T>>,
     len: usize,
 }
 
 /// All leaves have the same depth.
 #[derive(Debug, Clone)]
-enum Node<T> {
+enum BTreeNode<T> {
     Leaf(Arc<[T]>),
-    Branch(Arc<[Node<T>]>),
+    Branch(Arc<[BTreeNode<T>]>),
 }
 
 /// The elements from a position on.
-pub(crate) struct Iter<'a, T> {
+pub(crate) struct BTreeIter<'a, T> {
     leaf: slice::Iter<'a, T>,
     /// The remaining children of each branch above the leaf.
-    above: Vec<slice::Iter<'a, Node<T>>>,
+    above: Vec<slice::Iter<'a, BTreeNode<T>>>,
 }
 
-impl<T> Default for Tree<T> {
+impl<T> Default for BTree<T> {
     fn default() -> Self {
         Self { root: None, len: 0 }
     }
 }
 
-impl<T: Clone> Tree<T> {
+impl<T: Clone> BTree<T> {
     /// Builds a tree from ascending elements, without comparing them.
     pub(crate) fn from_sorted(elements: Vec<T>) -> Self {
         let len = elements.len();
-        let mut nodes = grouped(elements, Node::Leaf);
+        let mut nodes = grouped(elements, BTreeNode::Leaf);
         while nodes.len() > 1 {
-            nodes = grouped(nodes, Node::Branch);
+            nodes = grouped(nodes, BTreeNode::Branch);
         }
         Self { root: nodes.pop(), len }
     }
@@ -68,8 +68,8 @@ impl<T: Clone> Tree<T> {
         let mut node = self.root.as_ref()?;
         loop {
             match node {
-                Node::Branch(children) => node = &children[child_at(children, &order)],
-                Node::Leaf(elements) => {
+                BTreeNode::Branch(children) => node = &children[child_at(children, &order)],
+                BTreeNode::Leaf(elements) => {
                     let found = position(elements, &order);
                     return Some(found.map(|at| &elements[at]).map_err(|at| &elements[at.saturating_sub(1)]));
                 }
@@ -82,11 +82,11 @@ impl<T: Clone> Tree<T> {
         let mut node = self.root.as_mut()?;
         loop {
             match node {
-                Node::Branch(children) => {
+                BTreeNode::Branch(children) => {
                     let at = child_at(children, &order);
                     node = &mut Arc::make_mut(children)[at];
                 }
-                Node::Leaf(elements) => {
+                BTreeNode::Leaf(elements) => {
                     let at = position(elements, &order).ok()?;
                     return Some(&mut Arc::make_mut(elements)[at]);
                 }
@@ -98,9 +98,9 @@ impl<T: Clone> Tree<T> {
     pub(crate) fn insert(&mut self, order: impl Fn(&T) -> Ordering, element: T) {
         self.len += 1;
         self.root = Some(match self.root.take() {
-            None => Node::Leaf([element].into()),
+            None => BTreeNode::Leaf([element].into()),
             Some(mut root) => match root.insert(&order, element) {
-                Some(second) => Node::Branch([root, second].into()),
+                Some(second) => BTreeNode::Branch([root, second].into()),
                 None => root,
             },
         });
@@ -112,25 +112,27 @@ impl<T: Clone> Tree<T> {
         root.remove(&order);
         self.len -= 1;
         self.root = match root {
-            Node::Leaf(elements) if elements.is_empty() => None,
-            Node::Branch(children) if children.len() == 1 => Some(children[0].clone()),
+            BTreeNode::Leaf(elements) if elements.is_empty() => None,
+            BTreeNode::Branch(children) if children.len() == 1 => Some(children[0].clone()),
             root => Some(root),
         };
     }
 
-    pub(crate) fn iter(&self) -> Iter<'_, T> {
-        let mut iter = Iter { leaf: [].iter(), above: Vec::new() };
+    pub(crate) fn iter(&self) -> BTreeIter<'_, T> {
+        let mut iter = BTreeIter { leaf: [].iter(), above: Vec::new() };
         self.root.iter().for_each(|root| iter.descend(root));
         iter
     }
 
     /// The elements that follow those for which `is_before` holds.
-    pub(crate) fn iter_from(&self, is_before: impl Fn(&T) -> bool) -> Iter<'_, T> {
-        let (mut iter, mut next) = (Iter { leaf: [].iter(), above: Vec::new() }, self.root.as_ref());
+    pub(crate) fn iter_from(&self, is_before: impl Fn(&T) -> bool) -> BTreeIter<'_, T> {
+        let (mut iter, mut next) = (BTreeIter { leaf: [].iter(), above: Vec::new() }, self.root.as_ref());
         while let Some(node) = next.take() {
             match node {
-                Node::Leaf(elements) => iter.leaf = elements[elements.partition_point(&is_before)..].iter(),
-                Node::Branch(children) => {
+                BTreeNode::Leaf(elements) => {
+                    iter.leaf = elements[elements.partition_point(&is_before)..].iter()
+                }
+                BTreeNode::Branch(children) => {
                     let at = children[1..].partition_point(|child| is_before(child.first()));
                     iter.above.push(children[at + 1..].iter());
                     next = Some(&children[at]);
@@ -141,7 +143,7 @@ impl<T: Clone> Tree<T> {
     }
 }
 
-impl<T: Clone> Node<T> {
+impl<T: Clone> BTreeNode<T> {
     fn first(&self) -> &T {
         let mut node = self;
         loop {
@@ -211,12 +213,12 @@ impl<T: Clone> Node<T> {
     }
 }
 
-impl<'a, T> Iter<'a, T> {
-    fn descend(&mut self, mut node: &'a Node<T>) {
+impl<'a, T> BTreeIter<'a, T> {
+    fn descend(&mut self, mut node: &'a BTreeNode<T>) {
         loop {
             match node {
-                Node::Leaf(elements) => return self.leaf = elements.iter(),
-                Node::Branch(children) => {
+                BTreeNode::Leaf(elements) => return self.leaf = elements.iter(),
+                BTreeNode::Branch(children) => {
                     self.above.push(children[1..].iter());
                     node = &children[0];
                 }
@@ -225,7 +227,7 @@ impl<'a, T> Iter<'a, T> {
     }
 }
 
-impl<'a, T> Iterator for Iter<'a, T> {
+impl<'a, T> Iterator for BTreeIter<'a, T> {
     type Item = &'a T;
 
     fn next(&mut self) -> Option<&'a T> {
@@ -256,7 +258,7 @@ fn position<E>(items: &[E], order: impl Fn(&E) -> Ordering) -> Result<usize, usi
 }
 
 /// The child to which an element belongs.
-fn child_at<T: Clone>(children: &[Node<T>], order: &impl Fn(&T) -> Ordering) -> usize {
+fn child_at<T: Clone>(children: &[BTreeNode<T>], order: &impl Fn(&T) -> Ordering) -> usize {
     position(&children[1..], |child| order(child.first())).map_or_else(|at| at, |at| at + 1)
 }
 
@@ -275,7 +277,7 @@ fn split<E: Clone>(items: &mut Arc<[E]>) -> Option<Arc<[E]>> {
 }
 
 /// Distributes items evenly to nodes.
-fn grouped<E, T>(items: Vec<E>, node: fn(Arc<[E]>) -> Node<T>) -> Vec<Node<T>> {
+fn grouped<E, T>(items: Vec<E>, node: fn(Arc<[E]>) -> BTreeNode<T>) -> Vec<BTreeNode<T>> {
     let (count, mut items) = (items.len().div_ceil(WIDTH_BUILT), items.into_iter());
     let mut take = |left: usize| {
         let width = items.len() / left;
@@ -291,15 +293,15 @@ mod tests {
     use super::*;
 
     /// Checks the widths, and returns the depth.
-    fn depth(node: &Node<(u64, u64)>, width_min: usize) -> usize {
+    fn depth(node: &BTreeNode<(u64, u64)>, width_min: usize) -> usize {
         assert!((width_min..=WIDTH_MAX).contains(&node.width()), "{}", node.width());
-        let Node::Branch(children) = node else { return 1 };
+        let BTreeNode::Branch(children) = node else { return 1 };
         let depths = Vec::from_iter(children.iter().map(|child| depth(child, WIDTH_MIN)));
         assert!(depths.len() > 1 && depths.iter().all(|depth| *depth == depths[0]));
         depths[0] + 1
     }
 
-    fn check(tree: &Tree<(u64, u64)>, model: &BTreeMap<u64, u64>, from: u64) -> usize {
+    fn check(tree: &BTree<(u64, u64)>, model: &BTreeMap<u64, u64>, from: u64) -> usize {
         assert_eq!(tree.len(), model.len());
         assert!(tree.iter().copied().eq(model.clone()));
         let rest = model.range(from..).map(|(key, value)| (*key, *value));
@@ -309,7 +311,7 @@ mod tests {
 
     #[test]
     fn a_tree_and_its_clones_agree_with_maps() {
-        let (mut tree, mut model, mut clones) = (Tree::<(u64, u64)>::default(), BTreeMap::new(), Vec::new());
+        let (mut tree, mut model, mut clones) = (BTree::<(u64, u64)>::default(), BTreeMap::new(), Vec::new());
         for step in 0..30_000_u64 {
             let random = crate::hash::mix(step, "");
             let (key, grows) = (random % 4000, step < 12_000);
@@ -339,7 +341,7 @@ mod tests {
     fn a_tree_of_any_size_is_built_at_once() {
         for len in (0..320).chain([1728, 1729]) {
             let model = BTreeMap::from_iter((0..len).map(|key| (key, key)));
-            check(&Tree::from_sorted(Vec::from_iter(model.clone())), &model, len / 2);
+            check(&BTree::from_sorted(Vec::from_iter(model.clone())), &model, len / 2);
         }
     }
 }

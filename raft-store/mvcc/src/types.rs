@@ -68,7 +68,7 @@ impl fmt::Display for Key {
 /// An object as its writer proposes it. It contains everything that the store needs to know about the object, so that
 /// the store never parses `bytes`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Object {
+pub struct StoredObject {
     /// The key under which the object is stored.
     pub key: Key,
     /// The uid. An object that is created again under the same key has another one.
@@ -91,7 +91,7 @@ pub struct Object {
     pub bytes: ObjectBytes,
 }
 
-impl Object {
+impl StoredObject {
     /// The value of an indexed attribute.
     pub fn attribute(&self, name: &str) -> Option<&Arc<str>> {
         self.attributes.iter().find(|(key, _)| &**key == name).map(|(_, value)| value)
@@ -149,7 +149,7 @@ pub(crate) fn is_same(one: &Arc<str>, other: &Arc<str>) -> bool {
 
 /// Who proposed a transaction, and when. It is only reported: a member may lack it if an older version passed the command on.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Origin {
+pub struct WriteOrigin {
     /// The proposer's clock in microseconds since 1970.
     pub time_us: i64,
     /// The name of the user.
@@ -162,14 +162,14 @@ pub struct Origin {
 
 /// One write within a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Operation {
+pub enum WriteOperation {
     /// Creates or replaces an object.
-    Put(Object),
+    Put(StoredObject),
     /// Deletes an object. The transaction is refused if there is none.
     Delete(Key),
 }
 
-impl Operation {
+impl WriteOperation {
     /// The key that is written or deleted.
     pub fn key(&self) -> &Key {
         match self {
@@ -264,7 +264,7 @@ pub enum Interest {
 
 impl Interest {
     /// Whether a version of an object belongs to the set.
-    pub fn covers(&self, object: &Object) -> bool {
+    pub fn covers(&self, object: &StoredObject) -> bool {
         let key = &object.key;
         match self {
             Self::Resource(resource) => key.resource == *resource,
@@ -286,11 +286,11 @@ pub struct Transaction {
     /// Conditions on the state before the first operation. All must hold.
     pub preconditions: Vec<Precondition>,
     /// The writes, applied in order. Each has its own revision.
-    pub operations: Vec<Operation>,
+    pub operations: Vec<WriteOperation>,
     /// The term in which the writer's member leads. The transaction is refused in any other term.
     pub fence: Option<Term>,
     /// The user and the client that propose the transaction.
-    pub origin: Option<Arc<Origin>>,
+    pub origin: Option<Arc<WriteOrigin>>,
 }
 
 /// The kinds of command.

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use crate::entry::{Change, ChangeKind, Entry};
 use crate::hash::{HashForm, StateHash};
-use crate::history::{Compacted, History};
-use crate::index::{Index, attribute_hash, is_indexed, owner_hash};
-use crate::table::{Table, compare};
-use crate::tree::Tree;
+use crate::history::{Compacted, RecentHistory};
+use crate::index::{ViewIndex, attribute_hash, is_indexed, owner_hash};
+use crate::table::{ResourceTable, compare};
+use crate::tree::BTree;
 use crate::types::{Key, Revision};
 
 /// The state at one revision. Cheap to clone; a clone never changes.
@@ -20,13 +20,13 @@ use crate::types::{Key, Revision};
 pub struct View {
     revision: Revision,
     /// Resources without objects are absent.
-    tables: Tree<Table>,
-    index: Index,
+    tables: BTree<ResourceTable>,
+    index: ViewIndex,
     /// The number of encrypted objects by the id of their key.
-    sealings: Totals,
+    sealings: NamedTotals,
     /// The cost of all objects, and of those of each namespace.
     bytes: usize,
-    namespace_sizes: Totals,
+    namespace_sizes: NamedTotals,
     /// It is kept at every feature level, so that raising the level reads no object.
     xxh3: StateHash,
     /// Present while the hash has this form.
@@ -35,7 +35,7 @@ pub struct View {
 
 /// Numbers by name. Zeros are absent.
 #[derive(Debug, Clone, Default)]
-struct Totals(Tree<(Arc<str>, usize)>);
+struct NamedTotals(BTree<(Arc<str>, usize)>);
 
 impl View {
     /// The revision of this view.
@@ -172,7 +172,7 @@ impl View {
 
     /// The view at an earlier revision: undoes the changes of the history, newest first. A revision inside a
     /// transaction is read as the transaction's last one. The history must reach the revision of this view.
-    pub fn rewound(&self, history: &History, at: Revision) -> Result<View, Compacted> {
+    pub fn rewound(&self, history: &RecentHistory, at: Revision) -> Result<View, Compacted> {
         debug_assert!(self.revision <= history.newest(), "the history has every change that is to be undone");
         let wanted = history.visible(at)?;
         let mut view = self.clone();
@@ -202,9 +202,9 @@ impl View {
             assert!(is_ascending(&entries), "no two objects have the same key");
         }
         let tables = entries.chunk_by(|one, next| one.object.key.resource == next.object.key.resource);
-        let tables = tables.map(|entries| Table::of(entries[0].object.key.resource.clone(), entries));
+        let tables = tables.map(|entries| ResourceTable::of(entries[0].object.key.resource.clone(), entries));
         let (tables, index) =
-            (Tree::from_sorted(tables.collect()), Index::of(entries.iter().map(|entry| &entry.object)));
+            (BTree::from_sorted(tables.collect()), ViewIndex::of(entries.iter().map(|entry| &entry.object)));
         let mut view = Self { revision, tables, index, ..Self::default() };
         entries.iter().for_each(|entry| view.count_totals(None, Some(entry)));
         view
@@ -253,7 +253,7 @@ impl View {
         let table = match self.tables.get_mut(&order) {
             Some(table) => table,
             None => {
-                self.tables.insert(&order, Table::of(key.resource.clone(), &[]));
+                self.tables.insert(&order, ResourceTable::of(key.resource.clone(), &[]));
                 self.tables.get_mut(&order).expect("inserted above")
             }
         };
@@ -287,7 +287,7 @@ impl View {
         }
     }
 
-    fn table(&self, resource: &str) -> Option<&Table> {
+    fn table(&self, resource: &str) -> Option<&ResourceTable> {
         self.tables.get(of_resource(resource))
     }
 
@@ -312,7 +312,7 @@ impl View {
     }
 }
 
-impl Totals {
+impl NamedTotals {
     fn change(&mut self, name: &Arc<str>, added: usize, removed: usize) {
         if added == removed {
             return;
@@ -326,7 +326,7 @@ impl Totals {
     }
 }
 
-fn of_resource(resource: &str) -> impl Fn(&Table) -> Ordering {
+fn of_resource(resource: &str) -> impl Fn(&ResourceTable) -> Ordering {
     move |own| compare(&own.resource, resource)
 }
 

@@ -1,7 +1,7 @@
 //! Converts the types of this crate to and from the protobuf messages of the log, of snapshots and of peers.
 //!
 //! Encoding copies the bytes of an object only into the final buffer, and decoding takes slices of the buffer it reads.
-//! A message without a required field is refused with [`Malformed`].
+//! A message without a required field is refused with [`MalformedMessage`].
 
 use std::sync::Arc;
 
@@ -12,19 +12,20 @@ use proto::store::{command, interest, operation, precondition};
 use crate::entry::{ChangeKind, Entry};
 use crate::state::{Command, ProposalId};
 use crate::types::{
-    CommandBody, Interest, Key, Object, Operation, Origin, Precondition, Revision, Term, Transaction,
+    CommandBody, Interest, Key, Precondition, Revision, StoredObject, Term, Transaction, WriteOperation,
+    WriteOrigin,
 };
 
 /// A message is not a valid command or record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed record: {what}")]
-pub struct Malformed {
+pub struct MalformedMessage {
     /// The field that is missing or invalid.
     pub what: &'static str,
 }
 
-fn need<T>(value: Option<T>, what: &'static str) -> Result<T, Malformed> {
-    value.ok_or(Malformed { what })
+fn need<T>(value: Option<T>, what: &'static str) -> Result<T, MalformedMessage> {
+    value.ok_or(MalformedMessage { what })
 }
 
 /// As `to_string`, which takes the slower way through a formatter.
@@ -50,10 +51,10 @@ pub fn command(command: &Command) -> wire::Command {
 }
 
 /// Reads a command from its message.
-pub fn read_command(message: wire::Command) -> Result<Command, Malformed> {
+pub fn read_command(message: wire::Command) -> Result<Command, MalformedMessage> {
     let proposal: [u8; 16] = message.proposal[..]
         .try_into()
-        .map_err(|_| Malformed { what: "the proposal id has not 16 bytes" })?;
+        .map_err(|_| MalformedMessage { what: "the proposal id has not 16 bytes" })?;
     let body = match need(message.body, "the command is of an unknown kind")? {
         command::Body::Transact(transact) => CommandBody::Transact(read_transaction(transact)?),
         command::Body::Compact(compact) => CommandBody::Compact(Revision(compact.at)),
@@ -74,7 +75,7 @@ fn transact(transaction: &Transaction) -> wire::Transact {
     }
 }
 
-fn read_transaction(message: wire::Transact) -> Result<Transaction, Malformed> {
+fn read_transaction(message: wire::Transact) -> Result<Transaction, MalformedMessage> {
     Ok(Transaction {
         preconditions: message.preconditions.into_iter().map(read_precondition).collect::<Result<_, _>>()?,
         operations: message.operations.into_iter().map(read_operation).collect::<Result<_, _>>()?,
@@ -83,18 +84,18 @@ fn read_transaction(message: wire::Transact) -> Result<Transaction, Malformed> {
     })
 }
 
-fn operation(operation: &Operation) -> wire::Operation {
+fn operation(operation: &WriteOperation) -> wire::Operation {
     let operation = match operation {
-        Operation::Put(put) => operation::Operation::Put(object(put)),
-        Operation::Delete(deleted) => operation::Operation::Delete(key(deleted)),
+        WriteOperation::Put(put) => operation::Operation::Put(object(put)),
+        WriteOperation::Delete(deleted) => operation::Operation::Delete(key(deleted)),
     };
     wire::Operation { operation: Some(operation) }
 }
 
-fn read_operation(message: wire::Operation) -> Result<Operation, Malformed> {
+fn read_operation(message: wire::Operation) -> Result<WriteOperation, MalformedMessage> {
     match need(message.operation, "an operation is of an unknown kind")? {
-        operation::Operation::Put(object) => Ok(Operation::Put(read_object(object)?)),
-        operation::Operation::Delete(key) => Ok(Operation::Delete(read_key(Some(key))?)),
+        operation::Operation::Put(object) => Ok(WriteOperation::Put(read_object(object)?)),
+        operation::Operation::Delete(key) => Ok(WriteOperation::Delete(read_key(Some(key))?)),
     }
 }
 
@@ -122,7 +123,7 @@ pub(crate) fn precondition(condition: &Precondition) -> wire::Precondition {
     wire::Precondition { precondition: Some(precondition) }
 }
 
-pub(crate) fn read_precondition(message: wire::Precondition) -> Result<Precondition, Malformed> {
+pub(crate) fn read_precondition(message: wire::Precondition) -> Result<Precondition, MalformedMessage> {
     use precondition::Precondition as Wire;
     Ok(match need(message.precondition, "a precondition is of an unknown kind")? {
         Wire::Absent(key) => Precondition::Absent(read_key(Some(key))?),
@@ -164,7 +165,7 @@ fn interest(range: &Interest) -> wire::Interest {
     wire::Interest { interest: Some(interest) }
 }
 
-fn read_interest(message: wire::Interest) -> Result<Interest, Malformed> {
+fn read_interest(message: wire::Interest) -> Result<Interest, MalformedMessage> {
     use interest::Interest as Wire;
     Ok(match need(message.interest, "a range is of an unknown kind")? {
         Wire::Resource(resource) => Interest::Resource(resource.into()),
@@ -187,7 +188,7 @@ pub fn key(key: &Key) -> wire::Key {
 }
 
 /// Reads a key from its message.
-pub fn read_key(message: Option<wire::Key>) -> Result<Key, Malformed> {
+pub fn read_key(message: Option<wire::Key>) -> Result<Key, MalformedMessage> {
     let message = need(message, "a key is missing")?;
     Ok(Key::new(message.resource, message.namespace, message.name))
 }
@@ -201,7 +202,7 @@ fn read_pairs(pairs: Vec<wire::Pair>) -> Vec<(Arc<str>, Arc<str>)> {
     pairs.into_iter().map(|pair| (pair.name.into(), pair.value.into())).collect()
 }
 
-fn object(object: &Object) -> wire::Object {
+fn object(object: &StoredObject) -> wire::Object {
     wire::Object {
         key: Some(key(&object.key)),
         uid: text(&object.uid),
@@ -217,8 +218,8 @@ fn object(object: &Object) -> wire::Object {
     }
 }
 
-pub(crate) fn read_object(message: wire::Object) -> Result<Object, Malformed> {
-    Ok(Object {
+pub(crate) fn read_object(message: wire::Object) -> Result<StoredObject, MalformedMessage> {
+    Ok(StoredObject {
         key: read_key(message.key)?,
         uid: message.uid.into(),
         version: message.version.into(),
@@ -239,9 +240,9 @@ pub fn entry(entry: &Entry) -> wire::Entry {
 }
 
 /// Reads a whole stored version from its message.
-pub fn read_entry(message: wire::Entry) -> Result<Entry, Malformed> {
+pub fn read_entry(message: wire::Entry) -> Result<Entry, MalformedMessage> {
     if message.base_distance != 0 {
-        return Err(Malformed { what: "an entry outside of a snapshot is not whole" });
+        return Err(MalformedMessage { what: "an entry outside of a snapshot is not whole" });
     }
     let object = read_object(need(message.object, "an entry has no object")?)?;
     Ok(Entry::new(object, Revision(message.revision), Revision(message.created)))
@@ -257,22 +258,22 @@ pub fn kind(kind: ChangeKind) -> wire::ChangeKind {
 }
 
 /// Reads the kind of a change.
-pub fn read_kind(kind: wire::ChangeKind) -> Result<ChangeKind, Malformed> {
+pub fn read_kind(kind: wire::ChangeKind) -> Result<ChangeKind, MalformedMessage> {
     match kind {
         wire::ChangeKind::Created => Ok(ChangeKind::Created),
         wire::ChangeKind::Updated => Ok(ChangeKind::Updated),
         wire::ChangeKind::Deleted => Ok(ChangeKind::Deleted),
-        wire::ChangeKind::Unspecified => Err(Malformed { what: "a change has an unknown kind" }),
+        wire::ChangeKind::Unspecified => Err(MalformedMessage { what: "a change has an unknown kind" }),
     }
 }
 
 /// Converts an origin to its message.
-pub fn origin(origin: &Origin) -> wire::Origin {
-    let Origin { time_us, user, client, request } = origin;
+pub fn origin(origin: &WriteOrigin) -> wire::Origin {
+    let WriteOrigin { time_us, user, client, request } = origin;
     wire::Origin { time_us: *time_us, user: text(user), client: text(client), request: text(request) }
 }
 
 /// Reads an origin from its message.
-pub fn read_origin(wire::Origin { time_us, user, client, request }: wire::Origin) -> Arc<Origin> {
-    Arc::new(Origin { time_us, user: user.into(), client: client.into(), request: request.into() })
+pub fn read_origin(wire::Origin { time_us, user, client, request }: wire::Origin) -> Arc<WriteOrigin> {
+    Arc::new(WriteOrigin { time_us, user: user.into(), client: client.into(), request: request.into() })
 }

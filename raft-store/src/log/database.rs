@@ -15,9 +15,9 @@ pub(super) const SNAPSHOT: &str = "snap.";
 /// Closes sled without passing on its panics. sled syncs when it is closed and panics if that fails, which would end
 /// the task that opens the log again after a disk failure. The sync is not needed: acknowledged data has been synced
 /// before.
-pub(crate) struct Database(Option<::sled::Db>);
+pub(crate) struct SledDatabase(Option<::sled::Db>);
 
-impl std::ops::Deref for Database {
+impl std::ops::Deref for SledDatabase {
     type Target = ::sled::Db;
 
     fn deref(&self) -> &::sled::Db {
@@ -25,7 +25,7 @@ impl std::ops::Deref for Database {
     }
 }
 
-impl Drop for Database {
+impl Drop for SledDatabase {
     fn drop(&mut self) {
         let database = self.0.take();
         if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(database))).is_err() {
@@ -34,7 +34,7 @@ impl Drop for Database {
     }
 }
 
-impl Database {
+impl SledDatabase {
     /// Opens or creates a database. The size of its segments must never change.
     pub(crate) fn open(dir: &Path, segment_bytes: usize) -> io::Result<Self> {
         remove_unfinished(dir)?;

@@ -15,14 +15,14 @@ pub(super) const BLOCK_BYTES: usize = 4096;
 const BUFFER_BYTES: usize = 512 << 10;
 
 /// Writes a file from its beginning. The length of the file must be a multiple of [`BLOCK_BYTES`].
-pub(super) struct Direct {
+pub(super) struct DirectWriter {
     file: File,
     /// Its aligned part begins with the bytes of the incomplete block.
     buffer: Vec<u8>,
     offset: usize,
 }
 
-impl Direct {
+impl DirectWriter {
     /// `None` if the file system or the device cannot do this.
     pub(super) fn open(path: &Path) -> Option<Self> {
         let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
@@ -63,7 +63,7 @@ mod tests {
         const FILE_BYTES: usize = 4 * BUFFER_BYTES;
         let file = tempfile::NamedTempFile::new().expect("a writable temporary directory");
         file.as_file().set_len(FILE_BYTES as u64).expect("writable");
-        let Some(mut direct) = Direct::open(file.path()) else {
+        let Some(mut direct) = DirectWriter::open(file.path()) else {
             return skipped::report!("the temporary directory has no direct writes");
         };
         let mut written = Vec::new();

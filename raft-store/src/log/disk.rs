@@ -20,13 +20,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::frame::{self, FramePosition};
-use super::segment::{self, Segment};
+use super::segment::{self, LogSegment};
 use super::segment_list::SegmentList;
-use super::sled::{self, Contents, Extent, Marks};
+use super::sled::{self, LogIndexContents, LogMarks, SegmentExtent};
 use super::spans::{FrameRange, SpanIndex};
-use super::{LogBackend, LogStats, MemBackend, Op, Record, Recovered, damaged, lock, rebuild};
-use crate::space::Space;
-use crate::volume::Volume;
+use super::{LogBackend, LogOp, LogRecord, LogStats, MemBackend, RecoveredLog, damaged, lock, rebuild};
+use crate::space::DiskSpace;
+use crate::volume::MountedFileSystem;
 
 /// Size of a segment. It contains about two thousand writes. Starting one takes about twenty milliseconds, mostly in
 /// sled.
@@ -63,10 +63,10 @@ const JOURNAL: &str = "journal";
 pub struct DiskLog {
     dir: PathBuf,
     segment_list: SegmentList,
-    active: Segment,
+    active: LogSegment,
     /// The last frame.
     position: FramePosition,
-    marks: Marks,
+    marks: LogMarks,
     /// The index after the last record.
     end: u64,
     spans: SpanIndex,
@@ -79,7 +79,7 @@ pub struct DiskLog {
     /// The log as it was read at opening, until it is loaded.
     found: Option<MemBackend>,
     /// Where a full disk gets the space for the next segment from.
-    space: Option<Arc<Space>>,
+    space: Option<Arc<DiskSpace>>,
     /// The lock on the directory. Declared last, so that it is released last.
     _lock: File,
 }
@@ -117,7 +117,7 @@ impl DiskLog {
         let mut segments = contents.segments.iter().peekable();
         let active = loop {
             let (number, extent) = segments.next().ok_or_else(|| damaged("the log has no segment"))?;
-            let mut segment = Segment::open(dir, *number).map_err(missing)?;
+            let mut segment = LogSegment::open(dir, *number).map_err(missing)?;
             let mut position = extent.begin;
             segment.read(&mut position, |frames, ops| replay.take(frames, ops))?;
             match segments.peek() {
@@ -149,7 +149,7 @@ impl DiskLog {
     }
 
     /// Continues on a full disk as long as there is reserved space.
-    pub(crate) fn with_reserve(self, space: Arc<Space>) -> Self {
+    pub(crate) fn with_reserve(self, space: Arc<DiskSpace>) -> Self {
         Self { space: Some(space), ..self }
     }
 
@@ -169,14 +169,14 @@ impl DiskLog {
         sled::drop_ballast(&self.dir)?;
         let mut copy = Self::open_as_it_is(to, self.segment_bytes)?;
         let records = self.load()?.records;
-        let Marks { vote, committed, purged } = self.marks;
-        let purge = purged.map(|(through, marker)| Op::Purge { through, marker });
-        let marks = [vote.map(Op::Vote), purge].into_iter().flatten().collect();
+        let LogMarks { vote, committed, purged } = self.marks;
+        let purge = purged.map(|(through, marker)| LogOp::Purge { through, marker });
+        let marks = [vote.map(LogOp::Vote), purge].into_iter().flatten().collect();
         copy.commit(marks)?;
         for records in records.chunks(COPY_RECORDS) {
-            copy.commit(vec![Op::Append(records.to_vec())])?;
+            copy.commit(vec![LogOp::Append(records.to_vec())])?;
         }
-        copy.commit(committed.map(Op::Committed).into_iter().collect())
+        copy.commit(committed.map(LogOp::Committed).into_iter().collect())
     }
 
     /// Starts the next segment. It is large enough for a frame of this size.
@@ -192,23 +192,22 @@ impl DiskLog {
         let bytes = self.segment_bytes.max(frame_bytes);
         let next = match spare.is_none().then(|| self.large_segment(number, bytes)).flatten() {
             Some(large) => large,
-            None => {
-                Segment::create(&self.dir, number, bytes, spare).map_err(|error| self.unless_full(error))?
-            }
+            None => LogSegment::create(&self.dir, number, bytes, spare)
+                .map_err(|error| self.unless_full(error))?,
         };
         let mut contents = self.segment_list.contents().clone();
         contents.marks = self.marks.clone();
         if let Some(extent) = contents.segments.get_mut(&self.active.number) {
             extent.end = self.end;
         }
-        contents.segments.insert(number, Extent { begin: self.position, end: 0 });
+        contents.segments.insert(number, SegmentExtent { begin: self.position, end: 0 });
         self.store(contents)?;
         self.active = next;
         Ok(())
     }
 
     /// A segment for large batches, if the last one had such and the disk has plenty of space.
-    fn large_segment(&mut self, number: u64, bytes: usize) -> Option<Segment> {
+    fn large_segment(&mut self, number: u64, bytes: usize) -> Option<LogSegment> {
         let begin = self.segment_list.contents().segments.get(&self.active.number)?.begin;
         let frames = usize::try_from(self.position.sequence - begin.sequence).ok()?;
         if frames == 0 || self.active.offset() / frames < LARGE_FRAME_BYTES || !self.has_plenty() {
@@ -217,11 +216,11 @@ impl DiskLog {
         let large = LARGE_SEGMENT_FACTOR * self.segment_bytes;
         let spare = if bytes <= large { self.large_spares.pop() } else { None };
         // If this fails, the usual way either works or reports the error.
-        Segment::allocate(&self.dir, number, bytes.max(large), spare).ok()
+        LogSegment::allocate(&self.dir, number, bytes.max(large), spare).ok()
     }
 
     fn has_plenty(&self) -> bool {
-        Volume::free_bytes(&self.dir).is_ok_and(|free| free >= LARGE_FREE_BYTES_MIN)
+        MountedFileSystem::free_bytes(&self.dir).is_ok_and(|free| free >= LARGE_FREE_BYTES_MIN)
     }
 
     /// Removes a large spare file if the load has ended or the disk fills up.
@@ -240,7 +239,7 @@ impl DiskLog {
         let Some((through, _)) = self.marks.purged else { return Ok(()) };
         let mut contents = self.segment_list.contents().clone();
         let active = self.active.number;
-        let is_gone = |number: &u64, extent: &Extent| *number != active && extent.end <= through + 1;
+        let is_gone = |number: &u64, extent: &SegmentExtent| *number != active && extent.end <= through + 1;
         let gone = contents.segments.iter().take_while(|(number, extent)| is_gone(number, extent));
         let gone: Vec<u64> = gone.map(|(number, _)| *number).collect();
         if gone.is_empty() {
@@ -266,7 +265,7 @@ impl DiskLog {
         Ok(())
     }
 
-    fn store(&mut self, contents: Contents) -> io::Result<()> {
+    fn store(&mut self, contents: LogIndexContents) -> io::Result<()> {
         self.segment_list.write(contents).map_err(|error| self.unless_full(error))?;
         self.segment_list.sync().map_err(|error| self.doubt(error))
     }
@@ -294,7 +293,7 @@ fn prepare_first(dir: &Path, segment_bytes: usize) -> io::Result<()> {
     if segment::all(dir)?.iter().any(|number| *number != 0) {
         return Err(damaged("the index of the log is missing or empty"));
     }
-    let is_used = match Segment::open(dir, 0) {
+    let is_used = match LogSegment::open(dir, 0) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         segment => {
             let mut position = FramePosition::default();
@@ -303,7 +302,7 @@ fn prepare_first(dir: &Path, segment_bytes: usize) -> io::Result<()> {
         }
     };
     if !is_used {
-        Segment::create(dir, 0, segment_bytes, None)?;
+        LogSegment::create(dir, 0, segment_bytes, None)?;
     }
     Ok(())
 }
@@ -316,7 +315,7 @@ fn missing(error: io::Error) -> io::Error {
 }
 
 impl LogBackend for DiskLog {
-    fn commit(&mut self, ops: Vec<Op>) -> io::Result<()> {
+    fn commit(&mut self, ops: Vec<LogOp>) -> io::Result<()> {
         if ops.is_empty() {
             return Ok(());
         }
@@ -340,14 +339,14 @@ impl LogBackend for DiskLog {
         self.spans.note(frames, &ops);
         let mut purges = false;
         for op in &ops {
-            purges |= matches!(op, Op::Purge { .. });
+            purges |= matches!(op, LogOp::Purge { .. });
             note(op, &mut self.marks, &mut self.end);
         }
         self.release_spare(bytes)?;
         if purges { self.drop_purged() } else { Ok(()) }
     }
 
-    fn load(&mut self) -> io::Result<Recovered> {
+    fn load(&mut self) -> io::Result<RecoveredLog> {
         if self.segment_list.index.is_some() {
             sled::keep_ballast(&self.dir);
         }
@@ -357,18 +356,18 @@ impl LogBackend for DiskLog {
                 let mut replay = Replay::after(self.segment_list.contents().marks.clone());
                 for (number, extent) in &self.segment_list.contents().segments {
                     let mut position = extent.begin;
-                    let mut segment = Segment::open(&self.dir, *number)?;
+                    let mut segment = LogSegment::open(&self.dir, *number)?;
                     segment.read(&mut position, |frames, ops| replay.take(frames, ops))?;
                 }
                 replay.log
             }
         };
         let recovered = found.load()?;
-        let Marks { vote, committed, purged } = self.marks.clone();
-        Ok(Recovered { vote, committed, purged: purged.map(|(_, marker)| marker), ..recovered })
+        let LogMarks { vote, committed, purged } = self.marks.clone();
+        Ok(RecoveredLog { vote, committed, purged: purged.map(|(_, marker)| marker), ..recovered })
     }
 
-    fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<Record>> {
+    fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<LogRecord>> {
         let mut found = Vec::new();
         for span in self.spans.of(&indexes) {
             let records = segment::records(&self.dir, span).map_err(missing)?;
@@ -399,7 +398,7 @@ const FRAME_BYTES_KEPT: usize = 1 << 20;
 /// The log that results from reading frames in order.
 struct Replay {
     log: MemBackend,
-    marks: Marks,
+    marks: LogMarks,
     end: u64,
     spans: SpanIndex,
 }
@@ -407,12 +406,12 @@ struct Replay {
 impl Replay {
     /// Starts with the marks that sled has stored; the remaining segments are replayed on top of them. Only the oldest
     /// segments are ever removed, so the last value of a mark in the remaining ones is the newest.
-    fn after(marks: Marks) -> Self {
+    fn after(marks: LogMarks) -> Self {
         let end = marks.purged.as_ref().map_or(0, |(through, _)| through + 1);
         Self { log: MemBackend::default(), marks, end, spans: SpanIndex::default() }
     }
 
-    fn take(&mut self, frames: FrameRange, ops: Vec<Op>) -> io::Result<()> {
+    fn take(&mut self, frames: FrameRange, ops: Vec<LogOp>) -> io::Result<()> {
         for op in ops {
             // A checksum shows that a frame is as it was written, and not that the writer was right.
             if self.log.would_leave_gap(&op) {
@@ -426,24 +425,24 @@ impl Replay {
     }
 }
 
-fn has_consecutive_indexes(op: &Op) -> bool {
-    let Op::Append(records) = op else { return true };
+fn has_consecutive_indexes(op: &LogOp) -> bool {
+    let LogOp::Append(records) = op else { return true };
     records.windows(2).all(|pair| pair[0].index + 1 == pair[1].index)
 }
 
 /// Updates the marks and the end of the log after an operation.
-fn note(op: &Op, marks: &mut Marks, end: &mut u64) {
+fn note(op: &LogOp, marks: &mut LogMarks, end: &mut u64) {
     match op {
-        Op::Append(records) => *end = records.last().map_or(*end, |last| last.index + 1),
-        Op::Truncate { from } => *end = (*end).min(*from),
-        Op::Purge { through, marker } => {
+        LogOp::Append(records) => *end = records.last().map_or(*end, |last| last.index + 1),
+        LogOp::Truncate { from } => *end = (*end).min(*from),
+        LogOp::Purge { through, marker } => {
             *end = (*end).max(through + 1);
             if marks.purged.as_ref().is_none_or(|(before, _)| before <= through) {
                 marks.purged = Some((*through, marker.clone()));
             }
         }
-        Op::Vote(vote) => marks.vote = Some(vote.clone()),
-        Op::Committed(committed) => marks.committed = Some(committed.clone()),
+        LogOp::Vote(vote) => marks.vote = Some(vote.clone()),
+        LogOp::Committed(committed) => marks.committed = Some(committed.clone()),
     }
 }
 

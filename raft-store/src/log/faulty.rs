@@ -5,11 +5,11 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::{LogBackend, LogStats, MemBackend, Op, Record, Recovered};
+use super::{LogBackend, LogOp, LogRecord, LogStats, MemBackend, RecoveredLog};
 
 /// A fault of the next commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum CommitFault {
     /// The disk is full. Nothing is written.
     NoSpace,
     /// The sync fails. The kernel marks the data as written: it can be read until a power cut, but no later sync of the
@@ -20,15 +20,15 @@ pub enum Fault {
 /// A simulated disk. It outlives the backends that write to it.
 #[derive(Debug, Clone, Default)]
 pub struct FaultyDisk {
-    image: Arc<Mutex<Image>>,
+    image: Arc<Mutex<FaultyDiskState>>,
 }
 
 #[derive(Debug, Default)]
-struct Image {
+struct FaultyDiskState {
     durable: MemBackend,
     /// Batches that were written but not synced, in order.
-    volatile: Vec<Vec<Op>>,
-    next: Option<Fault>,
+    volatile: Vec<Vec<LogOp>>,
+    next: Option<CommitFault>,
     /// A sync has failed, and the files have not been replaced since.
     forgetful: bool,
     full: bool,
@@ -48,7 +48,10 @@ impl FaultyDisk {
     #[cfg(test)]
     pub(crate) fn copy(&self) -> Self {
         Self {
-            image: Arc::new(Mutex::new(Image { durable: self.image().durable.clone(), ..Image::default() })),
+            image: Arc::new(Mutex::new(FaultyDiskState {
+                durable: self.image().durable.clone(),
+                ..FaultyDiskState::default()
+            })),
         }
     }
 
@@ -58,7 +61,7 @@ impl FaultyDisk {
     }
 
     /// Makes the next commit fail.
-    pub fn inject(&self, fault: Fault) {
+    pub fn inject(&self, fault: CommitFault) {
         self.image().next = Some(fault);
     }
 
@@ -91,12 +94,12 @@ impl FaultyDisk {
         self.image().reads
     }
 
-    fn image(&self) -> MutexGuard<'_, Image> {
+    fn image(&self) -> MutexGuard<'_, FaultyDiskState> {
         self.image.lock().expect("no panic while the lock is held")
     }
 }
 
-impl Image {
+impl FaultyDiskState {
     fn sync(&mut self) {
         if self.forgetful {
             return;
@@ -139,18 +142,18 @@ impl FaultyBackend {
 }
 
 impl LogBackend for FaultyBackend {
-    fn commit(&mut self, ops: Vec<Op>) -> io::Result<()> {
+    fn commit(&mut self, ops: Vec<LogOp>) -> io::Result<()> {
         let mut image = self.disk.image();
         if image.incarnation != self.incarnation {
             return Err(io::Error::other("the simulated computer has no power"));
         }
         image.commits += 1;
         let fault = image.next.take();
-        if image.full || fault == Some(Fault::NoSpace) {
+        if image.full || fault == Some(CommitFault::NoSpace) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         image.volatile.push(ops);
-        if fault == Some(Fault::InputOutput) {
+        if fault == Some(CommitFault::InputOutput) {
             image.forgetful = true;
             return Err(io::Error::other("input/output error"));
         }
@@ -162,7 +165,7 @@ impl LogBackend for FaultyBackend {
 
     /// Behaves like the log in a directory: syncs the writes of an earlier owner, and after a failed sync replaces the
     /// files.
-    fn load(&mut self) -> io::Result<Recovered> {
+    fn load(&mut self) -> io::Result<RecoveredLog> {
         let mut image = self.disk.image();
         if self.syncs {
             if image.forgetful && image.full {
@@ -174,7 +177,7 @@ impl LogBackend for FaultyBackend {
         image.seen().into_owned().load()
     }
 
-    fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<Record>> {
+    fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<LogRecord>> {
         let mut image = self.disk.image();
         if image.incarnation != self.incarnation {
             return Err(io::Error::other("the simulated computer has no power"));

@@ -17,7 +17,7 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes};
 use proto::FORMAT_VERSION;
 
-use super::{Op, Record, damaged};
+use super::{LogOp, LogRecord, damaged};
 
 pub(super) const HEADER_BYTES: usize = 16;
 const CRC_BYTES: usize = 4;
@@ -52,7 +52,7 @@ impl FramePosition {
 }
 
 /// Encodes a frame into the buffer, replacing its content. Returns the position that the next frame follows.
-pub(super) fn write(frame: &mut Vec<u8>, before: FramePosition, ops: &[Op]) -> FramePosition {
+pub(super) fn write(frame: &mut Vec<u8>, before: FramePosition, ops: &[LogOp]) -> FramePosition {
     let sequence = before.sequence + 1;
     frame.clear();
     frame.reserve_exact(bytes(ops));
@@ -68,12 +68,12 @@ pub(super) fn write(frame: &mut Vec<u8>, before: FramePosition, ops: &[Op]) -> F
 }
 
 /// The size of the frame that [`write`] will produce.
-pub(super) fn bytes(ops: &[Op]) -> usize {
-    let op = |op: &Op| match op {
-        Op::Append(records) => 13 + records.iter().map(|record| 4 + record.bytes.len()).sum::<usize>(),
-        Op::Truncate { .. } => 9,
-        Op::Purge { marker, .. } => 13 + marker.len(),
-        Op::Vote(bytes) | Op::Committed(bytes) => 5 + bytes.len(),
+pub(super) fn bytes(ops: &[LogOp]) -> usize {
+    let op = |op: &LogOp| match op {
+        LogOp::Append(records) => 13 + records.iter().map(|record| 4 + record.bytes.len()).sum::<usize>(),
+        LogOp::Truncate { .. } => 9,
+        LogOp::Purge { marker, .. } => 13 + marker.len(),
+        LogOp::Vote(bytes) | LogOp::Committed(bytes) => 5 + bytes.len(),
     };
     HEADER_BYTES + 1 + ops.iter().map(op).sum::<usize>()
 }
@@ -83,7 +83,7 @@ pub(super) fn bytes(ops: &[Op]) -> usize {
 pub(super) fn read(
     bytes: &Bytes,
     before: FramePosition,
-) -> io::Result<Option<(FramePosition, Vec<Op>, usize)>> {
+) -> io::Result<Option<(FramePosition, Vec<LogOp>, usize)>> {
     let Some((position, length)) = header(bytes, before.sequence + 1) else { return Ok(None) };
     if chained(before.crc, &bytes[CRC_BYTES..length]) != position.crc {
         // A crash can only leave the last frame incomplete. If a valid frame follows, this one was damaged later.
@@ -111,28 +111,28 @@ fn chained(before: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn put(frame: &mut Vec<u8>, op: &Op) {
+fn put(frame: &mut Vec<u8>, op: &LogOp) {
     match op {
-        Op::Append(records) => {
+        LogOp::Append(records) => {
             frame.put_u8(APPEND);
             frame.put_u64(records.first().map_or(0, |record| record.index));
             frame.put_u32(size(records.len()));
             records.iter().for_each(|record| put_bytes(frame, &record.bytes));
         }
-        Op::Truncate { from } => {
+        LogOp::Truncate { from } => {
             frame.put_u8(TRUNCATE);
             frame.put_u64(*from);
         }
-        Op::Purge { through, marker } => {
+        LogOp::Purge { through, marker } => {
             frame.put_u8(PURGE);
             frame.put_u64(*through);
             put_bytes(frame, marker);
         }
-        Op::Vote(vote) => {
+        LogOp::Vote(vote) => {
             frame.put_u8(VOTE);
             put_bytes(frame, vote);
         }
-        Op::Committed(committed) => {
+        LogOp::Committed(committed) => {
             frame.put_u8(COMMITTED);
             put_bytes(frame, committed);
         }
@@ -148,34 +148,34 @@ fn size(length: usize) -> u32 {
     u32::try_from(length).expect("a frame is below 4 GiB")
 }
 
-fn read_ops(mut bytes: Bytes) -> io::Result<Vec<Op>> {
+fn read_ops(mut bytes: Bytes) -> io::Result<Vec<LogOp>> {
     if bytes.try_get_u8().map_err(ends_early)? != FORMAT_VERSION {
         return Err(damaged("a frame of the log has an unknown format"));
     }
     let mut ops = Vec::new();
     while !bytes.is_empty() {
         ops.push(match bytes.get_u8() {
-            APPEND => Op::Append(read_records(&mut bytes)?),
-            TRUNCATE => Op::Truncate { from: bytes.try_get_u64().map_err(ends_early)? },
+            APPEND => LogOp::Append(read_records(&mut bytes)?),
+            TRUNCATE => LogOp::Truncate { from: bytes.try_get_u64().map_err(ends_early)? },
             PURGE => {
                 let through = bytes.try_get_u64().map_err(ends_early)?;
-                Op::Purge { through, marker: read_bytes(&mut bytes)? }
+                LogOp::Purge { through, marker: read_bytes(&mut bytes)? }
             }
-            VOTE => Op::Vote(read_bytes(&mut bytes)?),
-            COMMITTED => Op::Committed(read_bytes(&mut bytes)?),
+            VOTE => LogOp::Vote(read_bytes(&mut bytes)?),
+            COMMITTED => LogOp::Committed(read_bytes(&mut bytes)?),
             _ => return Err(damaged("a frame of the log has an unknown operation")),
         });
     }
     Ok(ops)
 }
 
-fn read_records(bytes: &mut Bytes) -> io::Result<Vec<Record>> {
+fn read_records(bytes: &mut Bytes) -> io::Result<Vec<LogRecord>> {
     let first = bytes.try_get_u64().map_err(ends_early)?;
     let count = u64::from(bytes.try_get_u32().map_err(ends_early)?);
     let mut records = Vec::new();
     for offset in 0..count {
         let index = first.checked_add(offset).ok_or_else(|| damaged("a log index exceeds 64 bits"))?;
-        records.push(Record { index, bytes: read_bytes(bytes)? });
+        records.push(LogRecord { index, bytes: read_bytes(bytes)? });
     }
     Ok(records)
 }
@@ -200,14 +200,14 @@ fn ends_early(_: bytes::TryGetError) -> io::Error {
 mod tests {
     use super::*;
 
-    fn ops() -> Vec<Op> {
-        let record = |index| Record { index, bytes: Bytes::from(vec![7; 100]) };
+    fn ops() -> Vec<LogOp> {
+        let record = |index| LogRecord { index, bytes: Bytes::from(vec![7; 100]) };
         vec![
-            Op::Vote(Bytes::from_static(b"vote")),
-            Op::Append(vec![record(3), record(4)]),
-            Op::Truncate { from: 4 },
-            Op::Committed(Bytes::from_static(b"committed")),
-            Op::Purge { through: 3, marker: Bytes::from_static(b"marker") },
+            LogOp::Vote(Bytes::from_static(b"vote")),
+            LogOp::Append(vec![record(3), record(4)]),
+            LogOp::Truncate { from: 4 },
+            LogOp::Committed(Bytes::from_static(b"committed")),
+            LogOp::Purge { through: 3, marker: Bytes::from_static(b"marker") },
         ]
     }
 

@@ -13,19 +13,19 @@ use super::direct::BLOCK_BYTES;
 use super::disk::{LARGE_SEGMENT_FACTOR, SEGMENT_BYTES};
 use super::frame::{self, HEADER_BYTES};
 use super::segment_list::FOUNDING;
-use super::sled::{BLOBS, Contents, DATA, Extent, Index, SETTINGS};
-use super::{Op, segment};
+use super::sled::{BLOBS, DATA, LogIndexContents, SETTINGS, SegmentExtent, SegmentIndex};
+use super::{LogOp, segment};
 
 /// A file of a store that is missing or damaged.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Damage {
+pub struct DamagedStoreFile {
     /// The file, or the folder if the name of a missing file is not known.
     pub path: PathBuf,
     /// How the damage shows.
     pub why: String,
 }
 
-impl Damage {
+impl DamagedStoreFile {
     pub(crate) fn of(path: PathBuf, why: impl Into<String>) -> Self {
         Self { path, why: why.into() }
     }
@@ -34,23 +34,27 @@ impl Damage {
 /// The files of a log that are whole.
 pub(crate) struct InspectedLog {
     dir: PathBuf,
-    contents: Contents,
+    contents: LogIndexContents,
 }
 
 /// Inspects a log that has been used. Returns `None` if that is not possible, for example on a full disk; opening the log
 /// then reports what it finds.
-pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, Damage> {
+pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, DamagedStoreFile> {
     let Ok(numbers) = segment::all(dir) else {
         // A crash has interrupted the replacement of the folder, which the next opening completes.
         let is_lost = !dir.exists() && !dir.with_added_extension("old").exists();
-        return if is_lost { Err(Damage::of(dir.to_owned(), "it contains the log")) } else { Ok(None) };
+        return if is_lost {
+            Err(DamagedStoreFile::of(dir.to_owned(), "it contains the log"))
+        } else {
+            Ok(None)
+        };
     };
-    let has_index = Index::exists(dir) && !dir.join(FOUNDING).exists();
+    let has_index = SegmentIndex::exists(dir) && !dir.join(FOUNDING).exists();
     let found = if has_index { read_copy(dir, "") } else { Ok(Some(first_only())) };
     let contents = match found {
         Ok(Some(contents)) if is_current(dir, &contents, &numbers) => contents,
         Ok(_) => {
-            return Err(Damage::of(
+            return Err(DamagedStoreFile::of(
                 culprit(dir, &numbers),
                 "the index of the log does not list all of its segments",
             ));
@@ -62,7 +66,7 @@ pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, Damage> {
         match fs::metadata(&path) {
             Ok(file) if is_whole(&path, file.len()) => {}
             Ok(file) => {
-                return Err(Damage::of(
+                return Err(DamagedStoreFile::of(
                     path,
                     format!("this segment of the log ends after {} bytes", file.len()),
                 ));
@@ -70,9 +74,9 @@ pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, Damage> {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Ok(None),
             Err(_) if has_index => {
                 let why = format!("{} lists it as a segment of the log", dir.join(DATA).display());
-                return Err(Damage::of(path, why));
+                return Err(DamagedStoreFile::of(path, why));
             }
-            Err(_) => return Err(Damage::of(path, "it contains the log")),
+            Err(_) => return Err(DamagedStoreFile::of(path, "it contains the log")),
         }
     }
     Ok(Some(InspectedLog { dir: dir.to_owned(), contents }))
@@ -80,10 +84,11 @@ pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, Damage> {
 
 /// Inspects a log that is in use. Its index cannot be read meanwhile, so only the loss of all segments, and a segment that
 /// was cut, are found. A segment that is being created looks like the latter for a moment.
-pub(crate) fn inspect_open(dir: &Path) -> Result<(), Damage> {
-    let numbers = segment::all(dir).map_err(|error| Damage::of(dir.to_owned(), error.to_string()))?;
+pub(crate) fn inspect_open(dir: &Path) -> Result<(), DamagedStoreFile> {
+    let numbers =
+        segment::all(dir).map_err(|error| DamagedStoreFile::of(dir.to_owned(), error.to_string()))?;
     if numbers.is_empty() {
-        return Err(Damage::of(dir.to_owned(), "it contains no segment of the log"));
+        return Err(DamagedStoreFile::of(dir.to_owned(), "it contains no segment of the log"));
     }
     // The last one may be the next segment, which is allocated in advance.
     let last = numbers.iter().max().filter(|_| numbers.len() > 1);
@@ -93,7 +98,10 @@ pub(crate) fn inspect_open(dir: &Path) -> Result<(), Damage> {
         if let Some(bytes) =
             fs::metadata(&path).ok().map(|file| file.len()).filter(|bytes| !is_whole(&path, *bytes))
         {
-            return Err(Damage::of(path, format!("this segment of the log ends after {bytes} bytes")));
+            return Err(DamagedStoreFile::of(
+                path,
+                format!("this segment of the log ends after {bytes} bytes"),
+            ));
         }
     }
     Ok(())
@@ -102,11 +110,11 @@ pub(crate) fn inspect_open(dir: &Path) -> Result<(), Damage> {
 impl InspectedLog {
     /// Whether a snapshot has replaced the beginning of the log. Reads all segments.
     pub(crate) fn is_purged(&self) -> bool {
-        let purges = |(number, extent): (&u64, &Extent)| {
+        let purges = |(number, extent): (&u64, &SegmentExtent)| {
             let mut bytes = Bytes::from(fs::read(segment::path(&self.dir, *number)).unwrap_or_default());
             let mut position = extent.begin;
             while let Ok(Some((next, ops, length))) = frame::read(&bytes, position) {
-                if ops.iter().any(|op| matches!(op, Op::Purge { .. })) {
+                if ops.iter().any(|op| matches!(op, LogOp::Purge { .. })) {
                     return true;
                 }
                 position = next;
@@ -119,13 +127,13 @@ impl InspectedLog {
 }
 
 /// The contents of a log without an index.
-fn first_only() -> Contents {
-    Contents { segments: [(0, Extent::default())].into(), ..Contents::default() }
+fn first_only() -> LogIndexContents {
+    LogIndexContents { segments: [(0, SegmentExtent::default())].into(), ..LogIndexContents::default() }
 }
 
 /// Reads a copy of the index, because sled writes to the files that it opens. Files whose names begin with `without` are
 /// left out. Returns `None` if sled refuses the files.
-fn read_copy(dir: &Path, without: &str) -> io::Result<Option<Contents>> {
+fn read_copy(dir: &Path, without: &str) -> io::Result<Option<LogIndexContents>> {
     let copy = dir.with_added_extension("inspected");
     let read = || {
         if fs::read_dir(dir.join(BLOBS)).is_ok_and(|mut blobs| blobs.next().is_some()) {
@@ -138,7 +146,9 @@ fn read_copy(dir: &Path, without: &str) -> io::Result<Option<Contents>> {
             fs::copy(dir.join(&name), copy.join(&name))?;
         }
         // sled panics on some damaged files.
-        match catch_unwind(AssertUnwindSafe(|| Index::open(&copy).map(|index| index.contents().clone()))) {
+        match catch_unwind(AssertUnwindSafe(|| {
+            SegmentIndex::open(&copy).map(|index| index.contents().clone())
+        })) {
             Ok(Ok(contents)) => Ok(Some(if contents.segments.is_empty() { first_only() } else { contents })),
             Ok(Err(error))
                 if error.raw_os_error().is_some() || error.kind() == io::ErrorKind::StorageFull =>
@@ -166,7 +176,7 @@ fn index_files(dir: &Path) -> Vec<String> {
 
 /// Whether the index knows the newest segment. A crash may leave one more file, which is empty or has the frames of an
 /// earlier use: a segment gets frames only after the index lists it.
-fn is_current(dir: &Path, contents: &Contents, numbers: &[u64]) -> bool {
+fn is_current(dir: &Path, contents: &LogIndexContents, numbers: &[u64]) -> bool {
     let Some((last, extent)) = contents.segments.last_key_value() else { return false };
     let is_unused = |number: u64| {
         first_frame(&segment::path(dir, number)).is_none_or(|(_, sequence)| sequence <= extent.begin.sequence)

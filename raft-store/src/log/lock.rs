@@ -54,11 +54,11 @@ pub(super) fn patiently<T>(
 struct InUse {
     /// The data directory, which contains that of the log.
     dir: PathBuf,
-    process: Option<Process>,
+    process: Option<LockOwner>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Process {
+struct LockOwner {
     id: u32,
     /// The program and its first argument. The others may contain secrets.
     command: String,
@@ -68,10 +68,10 @@ impl fmt::Display for InUse {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "the data directory {} is in use by ", self.dir.display())?;
         match &self.process {
-            Some(Process { id, command }) if !command.is_empty() => {
+            Some(LockOwner { id, command }) if !command.is_empty() => {
                 write!(formatter, "process {id} ({command})")
             }
-            Some(Process { id, .. }) => write!(formatter, "process {id}"),
+            Some(LockOwner { id, .. }) => write!(formatter, "process {id}"),
             None => formatter.write_str("another process"),
         }
     }
@@ -84,13 +84,13 @@ impl InUse {
 }
 
 /// The process that has locked a directory, if the kernel shows it to this one.
-fn holder(dir: &Path) -> Option<Process> {
+fn holder(dir: &Path) -> Option<LockOwner> {
     let found = fs::metadata(dir).ok()?;
     let (device, inode) = (found.dev(), found.ino());
     let file = format!("{:02x}:{:02x}:{inode}", rustix::fs::major(device), rustix::fs::minor(device));
     let id = locker(&fs::read_to_string("/proc/locks").ok()?, &file)?;
     let command = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
-    Some(Process { id, command: shortened(&command) })
+    Some(LockOwner { id, command: shortened(&command) })
 }
 
 /// Finds the process in lines such as `1: FLOCK  ADVISORY  WRITE 708 fe:00:5318 0 EOF`.

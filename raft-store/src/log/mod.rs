@@ -29,13 +29,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub(crate) use database::Database;
+pub(crate) use database::SledDatabase;
 pub use disk::DiskLog;
-pub use faulty::{Fault, FaultyBackend, FaultyDisk};
-pub use inspect::Damage;
+pub use faulty::{CommitFault, FaultyBackend, FaultyDisk};
+pub use inspect::DamagedStoreFile;
 pub(crate) use inspect::{inspect, inspect_open};
 pub use memory::MemBackend;
-pub(crate) use writer::Writer;
+pub(crate) use writer::LogWriter;
 
 /// Checks that no other process uses the log in a directory. A directory that does not exist is free.
 pub(crate) fn check_unused(dir: &Path) -> io::Result<()> {
@@ -46,7 +46,7 @@ pub(crate) fn check_unused(dir: &Path) -> io::Result<()> {
 }
 
 /// Decodes the frames at the beginning of a log into batches.
-pub(crate) fn frames(bytes: &Bytes) -> io::Result<Vec<Vec<Op>>> {
+pub(crate) fn frames(bytes: &Bytes) -> io::Result<Vec<Vec<LogOp>>> {
     let (mut position, mut offset, mut batches) = (frame::FramePosition::default(), 0, Vec::new());
     while let Some((next, ops, length)) = frame::read(&bytes.slice(offset..), position)? {
         position = next;
@@ -57,7 +57,7 @@ pub(crate) fn frames(bytes: &Bytes) -> io::Result<Vec<Vec<Op>>> {
 }
 
 /// Encodes batches as the first frames of a log.
-pub(crate) fn framed(batches: &[Vec<Op>]) -> Bytes {
+pub(crate) fn framed(batches: &[Vec<LogOp>]) -> Bytes {
     let (mut position, mut frame, mut all) = (frame::FramePosition::default(), Vec::new(), Vec::new());
     for ops in batches {
         position = frame::write(&mut frame, position, ops);
@@ -73,7 +73,7 @@ fn damaged(what: &'static str) -> io::Error {
 
 /// One encoded log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct LogRecord {
     /// The log index.
     pub index: u64,
     /// The encoded entry. Backends do not interpret it.
@@ -82,9 +82,9 @@ pub struct Record {
 
 /// A change to the stored log. Several are committed together, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Op {
+pub enum LogOp {
     /// Adds records with consecutive indexes at the end.
-    Append(Vec<Record>),
+    Append(Vec<LogRecord>),
     /// Removes every record at or after an index.
     Truncate {
         /// The first index to remove.
@@ -105,11 +105,11 @@ pub enum Op {
 
 /// Adds an operation to a batch, and merges consecutive appends into one. The committed position is moved to the end of
 /// the batch, because it may be stored late but not early.
-fn join(ops: &mut Vec<Op>, op: Op) {
-    let committed = ops.pop_if(|last| matches!(last, Op::Committed(_)));
+fn join(ops: &mut Vec<LogOp>, op: LogOp) {
+    let committed = ops.pop_if(|last| matches!(last, LogOp::Committed(_)));
     let committed = match (ops.last_mut(), op) {
-        (_, newer @ Op::Committed(_)) => Some(newer),
-        (Some(Op::Append(records)), Op::Append(more)) => {
+        (_, newer @ LogOp::Committed(_)) => Some(newer),
+        (Some(LogOp::Append(records)), LogOp::Append(more)) => {
             records.extend(more);
             committed
         }
@@ -123,7 +123,7 @@ fn join(ops: &mut Vec<Op>, op: Op) {
 
 /// The stored log, as it is found when a backend is opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredLog {
     /// The last vote.
     pub vote: Option<Bytes>,
     /// The last committed position that was stored.
@@ -131,7 +131,7 @@ pub struct Recovered {
     /// The position of the last purge.
     pub purged: Option<Bytes>,
     /// The records after the last purge, without gaps.
-    pub records: Vec<Record>,
+    pub records: Vec<LogRecord>,
 }
 
 /// Statistics of a backend.
@@ -147,14 +147,14 @@ pub struct LogStats {
 pub trait LogBackend: Send {
     /// Writes a batch. After `Ok` the batch survives any crash. After an error no further batch is accepted until the
     /// backend is opened again.
-    fn commit(&mut self, ops: Vec<Op>) -> io::Result<()>;
+    fn commit(&mut self, ops: Vec<LogOp>) -> io::Result<()>;
 
     /// Reads the whole log. Must be called before the first commit. The returned data survives any crash, even if a
     /// previous owner could not sync it, because Raft relies on it.
-    fn load(&mut self) -> io::Result<Recovered>;
+    fn load(&mut self) -> io::Result<RecoveredLog>;
 
     /// Reads the existing records of a range, in order. Used for records that are no longer in memory.
-    fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<Record>>;
+    fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<LogRecord>>;
 
     /// The statistics.
     fn stats(&self) -> LogStats;

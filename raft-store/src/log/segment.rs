@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::direct::{BLOCK_BYTES, Direct};
+use super::direct::{BLOCK_BYTES, DirectWriter};
 use super::frame::{self, FramePosition};
-use super::spans::{FrameRange, Span};
-use super::{Op, Record, damaged};
+use super::spans::{FrameRange, RecordSpan};
+use super::{LogOp, LogRecord, damaged};
 
 const PREFIX: &str = "segment-";
 /// The size of the writes that fill a new file. The kernel caches a file in units up to the size of its writes. When a frame
@@ -23,13 +23,13 @@ const PREFIX: &str = "segment-";
 const ZEROS_BYTES: usize = BLOCK_BYTES;
 
 /// An open segment.
-pub(super) struct Segment {
+pub(super) struct LogSegment {
     pub(super) number: u64,
     pub(super) file: File,
     bytes: usize,
     /// The position of the next frame.
     offset: usize,
-    direct: Option<Direct>,
+    direct: Option<DirectWriter>,
 }
 
 pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
@@ -48,7 +48,7 @@ pub(super) fn all(dir: &Path) -> io::Result<Vec<u64>> {
 }
 
 /// Reads the records of a span. They must exist, because they were written or read before.
-pub(super) fn records(dir: &Path, span: &Span) -> io::Result<Vec<Record>> {
+pub(super) fn records(dir: &Path, span: &RecordSpan) -> io::Result<Vec<LogRecord>> {
     let FrameRange { segment, offset, bytes, before } = span.frames;
     let encoded = read_at(&File::open(path(dir, segment))?, offset as u64, bytes)?;
     let (mut position, mut read, mut found) = (before, 0, BTreeMap::new());
@@ -57,12 +57,12 @@ pub(super) fn records(dir: &Path, span: &Span) -> io::Result<Vec<Record>> {
         let (next, ops, length) = frame.ok_or_else(|| damaged("a frame of the log has changed on disk"))?;
         (position, read) = (next, read + length);
         for op in ops {
-            let Op::Append(records) = op else { continue };
+            let LogOp::Append(records) = op else { continue };
             let wanted = records.into_iter().filter(|record| span.indexes.contains(&record.index));
             found.extend(wanted.map(|record| (record.index, record.bytes)));
         }
     }
-    Ok(found.into_iter().map(|(index, bytes)| Record { index, bytes }).collect())
+    Ok(found.into_iter().map(|(index, bytes)| LogRecord { index, bytes }).collect())
 }
 
 fn read_at(file: &File, offset: u64, bytes: usize) -> io::Result<Bytes> {
@@ -71,7 +71,7 @@ fn read_at(file: &File, offset: u64, bytes: usize) -> io::Result<Bytes> {
     Ok(read.into())
 }
 
-impl Segment {
+impl LogSegment {
     /// Creates a file of the given size and makes it durable, together with its name. Reuses the spare file if there is
     /// one.
     pub(super) fn create(dir: &Path, number: u64, bytes: usize, spare: Option<u64>) -> io::Result<Self> {
@@ -95,7 +95,7 @@ impl Segment {
         Ok(Self { number, file, bytes, offset: 0, direct: None })
     }
 
-    /// As [`Segment::create`], but only reserves the blocks of a new file, which read as zeros, and writes without the page cache.
+    /// As [`LogSegment::create`], but only reserves the blocks of a new file, which read as zeros, and writes without the page cache.
     pub(super) fn allocate(dir: &Path, number: u64, bytes: usize, spare: Option<u64>) -> io::Result<Self> {
         spare.map_or(Ok(()), |spare| fs::rename(path(dir, spare), path(dir, number)))?;
         let file = File::options()
@@ -106,7 +106,7 @@ impl Segment {
             .open(path(dir, number))?;
         let bytes = bytes.next_multiple_of(BLOCK_BYTES);
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes as u64)?;
-        let direct = Direct::open(&path(dir, number));
+        let direct = DirectWriter::open(&path(dir, number));
         file.sync_all()?;
         File::open(dir)?.sync_all()?;
         Ok(Self { number, file, bytes, offset: 0, direct })
@@ -126,7 +126,7 @@ impl Segment {
     pub(super) fn read(
         &mut self,
         position: &mut FramePosition,
-        mut take: impl FnMut(FrameRange, Vec<Op>) -> io::Result<()>,
+        mut take: impl FnMut(FrameRange, Vec<LogOp>) -> io::Result<()>,
     ) -> io::Result<()> {
         let bytes = read_at(&self.file, 0, self.bytes)?;
         self.offset = 0;
@@ -148,7 +148,7 @@ impl Segment {
         self.offset + frame_bytes <= self.bytes
     }
 
-    /// Writes a frame, which must fit. It is durable after [`Segment::sync`].
+    /// Writes a frame, which must fit. It is durable after [`LogSegment::sync`].
     pub(super) fn write(&mut self, frame: &[u8]) -> io::Result<()> {
         assert!(self.has_room(frame.len()), "a frame never extends its segment");
         match &mut self.direct {

@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::sled::{self, Contents, Extent, Index, Marks};
+use super::sled::{self, LogIndexContents, LogMarks, SegmentExtent, SegmentIndex};
 
 /// This file exists while sled's database is being created.
 pub(super) const FOUNDING: &str = "founding";
@@ -21,8 +21,8 @@ pub(super) const FOUNDING: &str = "founding";
 pub(super) struct SegmentList {
     dir: PathBuf,
     /// `None` as long as there is only the first segment.
-    pub(super) index: Option<Index>,
-    contents: Contents,
+    pub(super) index: Option<SegmentIndex>,
+    contents: LogIndexContents,
 }
 
 impl SegmentList {
@@ -30,31 +30,31 @@ impl SegmentList {
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let mark = dir.join(FOUNDING);
         if mark.exists() {
-            Index::remove(dir)?;
+            SegmentIndex::remove(dir)?;
             // The mark must not be removed before the files that it refers to.
             sync_dir(dir)?;
             fs::remove_file(mark)?;
         }
         sync_dir(dir)?;
         dir.parent().map_or(Ok(()), sync_dir)?;
-        let index = if Index::exists(dir) { Some(Index::open(dir)?) } else { None };
+        let index = if SegmentIndex::exists(dir) { Some(SegmentIndex::open(dir)?) } else { None };
         let index = index.filter(|index| !index.contents().segments.is_empty());
         let contents = match &index {
             Some(index) => index.contents().clone(),
             None => {
-                let segments = BTreeMap::from([(0, Extent::default())]);
-                Contents { marks: Marks::default(), segments }
+                let segments = BTreeMap::from([(0, SegmentExtent::default())]);
+                LogIndexContents { marks: LogMarks::default(), segments }
             }
         };
         Ok(Self { dir: dir.to_owned(), index, contents })
     }
 
-    pub(super) fn contents(&self) -> &Contents {
+    pub(super) fn contents(&self) -> &LogIndexContents {
         &self.contents
     }
 
     /// Returns sled's index, and creates it if there is none yet. Must be called before a second segment is created.
-    pub(super) fn ensure_index(&mut self) -> io::Result<&mut Index> {
+    pub(super) fn ensure_index(&mut self) -> io::Result<&mut SegmentIndex> {
         let index = match self.index.take() {
             Some(index) => index,
             None => self.create_index()?,
@@ -62,11 +62,11 @@ impl SegmentList {
         Ok(self.index.insert(index))
     }
 
-    fn create_index(&self) -> io::Result<Index> {
+    fn create_index(&self) -> io::Result<SegmentIndex> {
         let mark = self.dir.join(FOUNDING);
         File::create(&mark)?;
         sync_dir(&self.dir)?;
-        let mut index = Index::open(&self.dir)?;
+        let mut index = SegmentIndex::open(&self.dir)?;
         index.write(self.contents.clone())?;
         index.sync()?;
         fs::remove_file(mark)?;
@@ -76,7 +76,7 @@ impl SegmentList {
     }
 
     /// Replaces the stored data atomically. It is durable after [`SegmentList::sync`].
-    pub(super) fn write(&mut self, contents: Contents) -> io::Result<()> {
+    pub(super) fn write(&mut self, contents: LogIndexContents) -> io::Result<()> {
         // An index without segments would be read as no index at all.
         assert!(!contents.segments.is_empty(), "the active segment is always listed");
         self.ensure_index()?.write(contents.clone())?;
@@ -85,17 +85,17 @@ impl SegmentList {
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.index.as_ref().map_or(Ok(()), Index::sync)
+        self.index.as_ref().map_or(Ok(()), SegmentIndex::sync)
     }
 
     /// Size on disk in bytes.
     pub(super) fn disk_bytes(&self) -> u64 {
-        self.index.as_ref().map_or(0, Index::disk_bytes)
+        self.index.as_ref().map_or(0, SegmentIndex::disk_bytes)
     }
 
     /// Number of files that are not synced.
     pub(super) fn stray_files(&self) -> u64 {
-        self.index.as_ref().map_or(0, Index::stray_files)
+        self.index.as_ref().map_or(0, SegmentIndex::stray_files)
     }
 }
 
@@ -109,8 +109,8 @@ mod tests {
     use tempfile::TempDir;
 
     use super::super::disk::{DiskLog, SMALL};
-    use super::super::segment::{self, Segment};
-    use super::super::{LogBackend as _, Op, Record};
+    use super::super::segment::{self, LogSegment};
+    use super::super::{LogBackend as _, LogOp, LogRecord};
     use super::*;
 
     fn log(dir: &TempDir) -> DiskLog {
@@ -119,8 +119,8 @@ mod tests {
 
     fn append(log: &mut DiskLog, indexes: std::ops::Range<u64>) {
         for index in indexes {
-            let record = Record { index, bytes: Bytes::from(vec![b'r'; 300]) };
-            log.commit(vec![Op::Append(vec![record])]).expect("writable");
+            let record = LogRecord { index, bytes: Bytes::from(vec![b'r'; 300]) };
+            log.commit(vec![LogOp::Append(vec![record])]).expect("writable");
         }
     }
 
@@ -168,10 +168,10 @@ mod tests {
                 File::create(dir.join(FOUNDING)).expect("writable");
             },
             |dir| {
-                drop(Index::open(dir).expect("writable"));
+                drop(SegmentIndex::open(dir).expect("writable"));
                 File::create(dir.join(FOUNDING)).expect("writable");
             },
-            |dir| drop(Index::open(dir).expect("writable")),
+            |dir| drop(SegmentIndex::open(dir).expect("writable")),
             |dir| {
                 SegmentList::open(dir).expect("readable").ensure_index().expect("writable");
             },
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn a_lost_index_is_detected() {
         let dir = written(40);
-        Index::remove(dir.path()).expect("writable");
+        SegmentIndex::remove(dir.path()).expect("writable");
         let error = DiskLog::open_with(dir.path(), SMALL).err().expect("it is refused");
         assert!(error.to_string().contains("index"), "{error}");
     }
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn an_incomplete_first_segment_is_created_again() {
         let dir = tempfile::tempdir().expect("a writable temporary directory");
-        drop(Segment::create(dir.path(), 0, 100, None).expect("writable"));
+        drop(LogSegment::create(dir.path(), 0, 100, None).expect("writable"));
         append(&mut log(&dir), 0..5);
         let length = fs::metadata(segment::path(dir.path(), 0)).expect("it is there").len();
         assert_eq!((found(&dir), length), (5, SMALL as u64));

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf as _, Bytes};
 
 use super::damaged;
-use super::database::{Database, SNAPSHOT};
+use super::database::{SNAPSHOT, SledDatabase};
 use super::frame::FramePosition;
 
 /// sled's segment size. It is stored in the database when that is created, and must never change. sled writes a page
@@ -46,7 +46,7 @@ const SEGMENT_PREFIX: u8 = b's';
 
 /// The data of the log besides its records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Marks {
+pub(super) struct LogMarks {
     pub(super) vote: Option<Bytes>,
     pub(super) committed: Option<Bytes>,
     /// The last purged index, and its encoded log position.
@@ -55,7 +55,7 @@ pub(super) struct Marks {
 
 /// A segment that belongs to the log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Extent {
+pub(super) struct SegmentExtent {
     /// The frame before the first one of the segment.
     pub(super) begin: FramePosition,
     /// The index after the last record at the time when the next segment was started; 0 as long as there is none.
@@ -64,23 +64,23 @@ pub(super) struct Extent {
 
 /// The segments by number, and the marks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Contents {
-    pub(super) marks: Marks,
-    pub(super) segments: BTreeMap<u64, Extent>,
+pub(super) struct LogIndexContents {
+    pub(super) marks: LogMarks,
+    pub(super) segments: BTreeMap<u64, SegmentExtent>,
 }
 
 /// The index in the directory of a log.
-pub(super) struct Index {
+pub(super) struct SegmentIndex {
     dir: PathBuf,
-    database: Database,
+    database: SledDatabase,
     /// The file that sled writes to. It stays open for the additional fdatasync, which works with any handle of the
     /// file.
     pub(super) data: File,
     /// The stored data. Only differences to it are written.
-    stored: Contents,
+    stored: LogIndexContents,
 }
 
-impl Index {
+impl SegmentIndex {
     /// Whether a directory contains an index, possibly an incomplete one.
     pub(super) fn exists(dir: &Path) -> bool {
         dir.join(DATA).exists()
@@ -103,10 +103,10 @@ impl Index {
 
     /// Opens or creates the index in a directory. The data that is read is durable.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
-        let database = match Database::open(dir, SEGMENT_BYTES) {
+        let database = match SledDatabase::open(dir, SEGMENT_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 drop_ballast(dir)?;
-                Database::open(dir, SEGMENT_BYTES)?
+                SledDatabase::open(dir, SEGMENT_BYTES)?
             }
             opened => opened?,
         };
@@ -119,12 +119,12 @@ impl Index {
     }
 
     /// The stored data.
-    pub(super) fn contents(&self) -> &Contents {
+    pub(super) fn contents(&self) -> &LogIndexContents {
         &self.stored
     }
 
-    /// Replaces the stored data atomically. It is durable after [`Index::sync`].
-    pub(super) fn write(&mut self, contents: Contents) -> io::Result<()> {
+    /// Replaces the stored data atomically. It is durable after [`SegmentIndex::sync`].
+    pub(super) fn write(&mut self, contents: LogIndexContents) -> io::Result<()> {
         let mut batch = ::sled::Batch::default();
         let marks = [
             (VOTE, contents.marks.vote.clone()),
@@ -191,7 +191,7 @@ pub(super) fn drop_ballast(dir: &Path) -> io::Result<()> {
     }
 }
 
-impl Extent {
+impl SegmentExtent {
     fn to_bytes(self) -> Bytes {
         [&self.begin.to_bytes()[..], &self.end.to_be_bytes()[..]].concat().into()
     }
@@ -214,7 +214,7 @@ fn purged(through: u64, marker: &Bytes) -> Bytes {
     [&through.to_be_bytes()[..], &marker[..]].concat().into()
 }
 
-fn read(database: &::sled::Db) -> io::Result<Contents> {
+fn read(database: &::sled::Db) -> io::Result<LogIndexContents> {
     let mark = |name: &[u8]| -> io::Result<Option<Bytes>> {
         Ok(database.get(name)?.map(|value| Bytes::copy_from_slice(&value)))
     };
@@ -222,7 +222,7 @@ fn read(database: &::sled::Db) -> io::Result<Contents> {
         let through = mark.try_get_u64().map_err(|_| damaged("the purge mark of the log is incomplete"))?;
         Ok::<_, io::Error>((through, mark))
     };
-    let marks = Marks {
+    let marks = LogMarks {
         vote: mark(VOTE)?,
         committed: mark(COMMITTED)?,
         purged: mark(PURGED)?.map(split).transpose()?,
@@ -232,7 +232,7 @@ fn read(database: &::sled::Db) -> io::Result<Contents> {
         let (key, value) = item?;
         let number =
             key[1..].try_into().map_err(|_| damaged("the index key of a segment has a wrong length"))?;
-        segments.insert(u64::from_be_bytes(number), Extent::read(&value)?);
+        segments.insert(u64::from_be_bytes(number), SegmentExtent::read(&value)?);
     }
-    Ok(Contents { marks, segments })
+    Ok(LogIndexContents { marks, segments })
 }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::Op;
+use super::LogOp;
 use super::frame::FramePosition;
 
 /// Consecutive frames are combined into one span up to this size. Large enough that the list of spans needs little
@@ -23,34 +23,34 @@ pub(super) struct FrameRange {
 
 /// Consecutive records, and the frames that contain them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct RecordSpan {
     pub(super) indexes: Range<u64>,
     pub(super) frames: FrameRange,
 }
 
 /// The spans of a log, in order of index and without gaps.
 #[derive(Debug, Default)]
-pub(super) struct SpanIndex(VecDeque<Span>);
+pub(super) struct SpanIndex(VecDeque<RecordSpan>);
 
 impl SpanIndex {
     /// Adds a frame.
-    pub(super) fn note(&mut self, frames: FrameRange, ops: &[Op]) {
+    pub(super) fn note(&mut self, frames: FrameRange, ops: &[LogOp]) {
         for op in ops {
             match op {
-                Op::Append(records) => {
+                LogOp::Append(records) => {
                     if let (Some(first), Some(last)) = (records.first(), records.last()) {
                         self.append(first.index..last.index + 1, frames);
                     }
                 }
-                Op::Truncate { from } => self.truncate(*from),
-                Op::Purge { through, .. } => self.purge(*through),
-                Op::Vote(_) | Op::Committed(_) => {}
+                LogOp::Truncate { from } => self.truncate(*from),
+                LogOp::Purge { through, .. } => self.purge(*through),
+                LogOp::Vote(_) | LogOp::Committed(_) => {}
             }
         }
     }
 
     /// The spans that contain records of a range.
-    pub(super) fn of(&self, indexes: &Range<u64>) -> impl Iterator<Item = &Span> {
+    pub(super) fn of(&self, indexes: &Range<u64>) -> impl Iterator<Item = &RecordSpan> {
         let first = self.0.partition_point(|span| span.indexes.end <= indexes.start);
         self.0.range(first..).take_while(move |span| span.indexes.start < indexes.end)
     }
@@ -68,7 +68,7 @@ impl SpanIndex {
             last.frames.bytes = frames.offset + frames.bytes - last.frames.offset;
             return;
         }
-        self.0.push_back(Span { indexes, frames });
+        self.0.push_back(RecordSpan { indexes, frames });
     }
 
     fn truncate(&mut self, from: u64) {
@@ -100,11 +100,11 @@ impl FrameRange {
 mod tests {
     use bytes::Bytes;
 
-    use super::super::Record;
+    use super::super::LogRecord;
     use super::*;
 
-    fn append(indexes: Range<u64>) -> Op {
-        Op::Append(indexes.map(|index| Record { index, bytes: Bytes::new() }).collect())
+    fn append(indexes: Range<u64>) -> LogOp {
+        LogOp::Append(indexes.map(|index| LogRecord { index, bytes: Bytes::new() }).collect())
     }
 
     fn frames(segment: u64, offset: usize, bytes: usize) -> FrameRange {
@@ -112,8 +112,9 @@ mod tests {
     }
 
     fn spans(index: &SpanIndex) -> Vec<(Range<u64>, u64, usize, usize)> {
-        let span =
-            |span: &Span| (span.indexes.clone(), span.frames.segment, span.frames.offset, span.frames.bytes);
+        let span = |span: &RecordSpan| {
+            (span.indexes.clone(), span.frames.segment, span.frames.offset, span.frames.bytes)
+        };
         index.0.iter().map(span).collect()
     }
 
@@ -138,12 +139,12 @@ mod tests {
     #[test]
     fn removed_records_have_no_position() {
         let mut index = SpanIndex::default();
-        index.note(frames(0, 0, 100), &[append(0..5), Op::Truncate { from: 3 }, append(3..4)]);
+        index.note(frames(0, 0, 100), &[append(0..5), LogOp::Truncate { from: 3 }, append(3..4)]);
         index.note(frames(2, 0, 100), &[append(4..9)]);
-        index.note(frames(2, 100, 100), &[Op::Truncate { from: 6 }]);
-        index.note(frames(2, 200, 100), &[Op::Purge { through: 0, marker: Bytes::new() }]);
+        index.note(frames(2, 100, 100), &[LogOp::Truncate { from: 6 }]);
+        index.note(frames(2, 200, 100), &[LogOp::Purge { through: 0, marker: Bytes::new() }]);
         assert_eq!(spans(&index), [(1..4, 0, 0, 100), (4..6, 2, 0, 100)]);
-        index.note(frames(2, 300, 100), &[Op::Purge { through: 7, marker: Bytes::new() }, append(8..9)]);
+        index.note(frames(2, 300, 100), &[LogOp::Purge { through: 7, marker: Bytes::new() }, append(8..9)]);
         assert_eq!(spans(&index), [(8..9, 2, 300, 100)]);
     }
 }

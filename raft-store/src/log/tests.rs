@@ -10,11 +10,11 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-use super::{DiskLog, FaultyBackend, FaultyDisk, LogBackend, MemBackend, Op, Record, Recovered};
+use super::{DiskLog, FaultyBackend, FaultyDisk, LogBackend, LogOp, LogRecord, MemBackend, RecoveredLog};
 
 /// A step of a sequence. Indexes are relative, so that every sequence is valid.
 #[derive(Debug, Clone)]
-enum Step {
+enum LogStep {
     Append(Vec<usize>),
     Truncate { back: u64 },
     Purge { ahead: u64 },
@@ -23,18 +23,18 @@ enum Step {
     Reopen,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = LogStep> {
     let small = prop::collection::vec(0_usize..3000, 1..40);
     // Around and above the size of a small segment.
     let large = prop::collection::vec(prop_oneof![65_500_usize..65_560, 100_000_usize..300_000], 1..3);
     prop_oneof![
-        4 => small.prop_map(Step::Append),
-        1 => large.prop_map(Step::Append),
-        2 => (0_u64..30).prop_map(|back| Step::Truncate { back }),
-        2 => (0_u64..30).prop_map(|ahead| Step::Purge { ahead }),
-        1 => any::<u8>().prop_map(Step::Vote),
-        1 => any::<u8>().prop_map(Step::Committed),
-        2 => Just(Step::Reopen),
+        4 => small.prop_map(LogStep::Append),
+        1 => large.prop_map(LogStep::Append),
+        2 => (0_u64..30).prop_map(|back| LogStep::Truncate { back }),
+        2 => (0_u64..30).prop_map(|ahead| LogStep::Purge { ahead }),
+        1 => any::<u8>().prop_map(LogStep::Vote),
+        1 => any::<u8>().prop_map(LogStep::Committed),
+        2 => Just(LogStep::Reopen),
     ]
 }
 
@@ -53,36 +53,36 @@ impl Model {
     }
 
     /// Applies a step to the model and returns the corresponding operation.
-    fn take(&mut self, step: &Step) -> Option<Op> {
+    fn take(&mut self, step: &LogStep) -> Option<LogOp> {
         match step {
-            Step::Append(sizes) => {
+            LogStep::Append(sizes) => {
                 let first = self.next_index();
-                let records: Vec<Record> =
+                let records: Vec<LogRecord> =
                     (first..).zip(sizes).map(|(index, size)| record(index, *size)).collect();
                 self.records.extend(records.iter().map(|record| (record.index, record.bytes.clone())));
-                Some(Op::Append(records))
+                Some(LogOp::Append(records))
             }
-            Step::Truncate { back } => {
+            LogStep::Truncate { back } => {
                 let lowest = self.purged.map_or(0, |purged| purged + 1);
                 let from = self.next_index().saturating_sub(*back).max(lowest);
                 self.records.split_off(&from);
-                Some(Op::Truncate { from })
+                Some(LogOp::Truncate { from })
             }
-            Step::Purge { ahead } => {
+            LogStep::Purge { ahead } => {
                 let through = self.purged.map_or(*ahead, |purged| purged + ahead);
                 self.records.retain(|index, _| *index > through);
                 self.purged = Some(through);
-                Some(Op::Purge { through, marker: marker(through) })
+                Some(LogOp::Purge { through, marker: marker(through) })
             }
-            Step::Vote(vote) => {
+            LogStep::Vote(vote) => {
                 self.vote = Some(Bytes::from(vec![*vote]));
-                self.vote.clone().map(Op::Vote)
+                self.vote.clone().map(LogOp::Vote)
             }
-            Step::Committed(committed) => {
+            LogStep::Committed(committed) => {
                 self.committed = Some(Bytes::from(vec![*committed]));
-                self.committed.clone().map(Op::Committed)
+                self.committed.clone().map(LogOp::Committed)
             }
-            Step::Reopen => None,
+            LogStep::Reopen => None,
         }
     }
 
@@ -92,28 +92,30 @@ impl Model {
         next - length.div_ceil(2)..next.saturating_sub(length / 5) + 1
     }
 
-    fn range(&self, indexes: Range<u64>) -> Vec<Record> {
+    fn range(&self, indexes: Range<u64>) -> Vec<LogRecord> {
         if indexes.is_empty() {
             return Vec::new();
         }
         let records = self.records.range(indexes);
-        records.map(|(index, bytes)| Record { index: *index, bytes: bytes.clone() }).collect()
+        records.map(|(index, bytes)| LogRecord { index: *index, bytes: bytes.clone() }).collect()
     }
 
-    fn expected(&self) -> Recovered {
+    fn expected(&self) -> RecoveredLog {
         let records = self.records.iter();
-        Recovered {
+        RecoveredLog {
             vote: self.vote.clone(),
             committed: self.committed.clone(),
             purged: self.purged.map(marker),
-            records: records.map(|(index, bytes)| Record { index: *index, bytes: bytes.clone() }).collect(),
+            records: records
+                .map(|(index, bytes)| LogRecord { index: *index, bytes: bytes.clone() })
+                .collect(),
         }
     }
 }
 
-fn record(index: u64, size: usize) -> Record {
+fn record(index: u64, size: usize) -> LogRecord {
     let seed = index.wrapping_mul(31).to_le_bytes();
-    Record { index, bytes: seed.iter().copied().cycle().take(size).collect::<Vec<u8>>().into() }
+    LogRecord { index, bytes: seed.iter().copied().cycle().take(size).collect::<Vec<u8>>().into() }
 }
 
 fn marker(through: u64) -> Bytes {
@@ -131,8 +133,8 @@ fn holds<StoreThread>(
         let mut home = home();
         let mut model = Model::default();
         let mut backend = open(&mut home, None);
-        prop_assert_eq!(backend.load()?, Recovered::default());
-        for step in steps.iter().chain([&Step::Reopen]) {
+        prop_assert_eq!(backend.load()?, RecoveredLog::default());
+        for step in steps.iter().chain([&LogStep::Reopen]) {
             match model.take(step) {
                 Some(op) => {
                     backend.commit(vec![op])?;
@@ -191,7 +193,7 @@ fn an_incomplete_file_of_sled_does_not_prevent_opening() {
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let mut backend = DiskLog::open(dir.path()).expect("an empty directory");
     backend.load().expect("readable");
-    backend.commit(vec![Op::Append(vec![record(0, 10)])]).expect("writable");
+    backend.commit(vec![LogOp::Append(vec![record(0, 10)])]).expect("writable");
     drop(backend);
     std::fs::write(dir.path().join("snap.0000000000000FFF.generating"), b"half").expect("writable");
 
@@ -209,11 +211,11 @@ fn a_purge_releases_disk_space() {
     backend.load().expect("readable");
     for first in (0..640).step_by(64) {
         let records = (first..first + 64).map(|index| record(index, 60_000)).collect();
-        backend.commit(vec![Op::Append(records)]).expect("writable");
+        backend.commit(vec![LogOp::Append(records)]).expect("writable");
     }
     let before = backend.stats().disk_bytes;
     assert!(before > 32 << 20, "{before}");
-    backend.commit(vec![Op::Purge { through: 637, marker: marker(637) }]).expect("writable");
+    backend.commit(vec![LogOp::Purge { through: 637, marker: marker(637) }]).expect("writable");
     let after = backend.stats().disk_bytes;
     assert!(after < before / 2, "{after} of {before}");
     assert_eq!(backend.stats().stray_files, 0);
@@ -249,10 +251,10 @@ fn large_batches_are_read_from_large_segments_and_small_ones_return_to_the_usual
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let open = || DiskLog::open_with(dir.path(), 256 << 10).expect("the directory is free and whole");
     let size = |index| if index < 40 { 50_001 } else { 4001 };
-    let record = |index: u64| Record { index, bytes: vec![index.to_le_bytes()[0]; size(index)].into() };
+    let record = |index: u64| LogRecord { index, bytes: vec![index.to_le_bytes()[0]; size(index)].into() };
     let mut log = open();
     for index in 0..400 {
-        log.commit(vec![Op::Append(vec![record(index)])]).expect("writable");
+        log.commit(vec![LogOp::Append(vec![record(index)])]).expect("writable");
         assert_eq!(log.read(index..index + 1).expect("readable"), [record(index)]);
         if index % 30 == 29 {
             drop(log);

@@ -11,15 +11,15 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::{LogBackend, Op, Record, join};
-use crate::alarm::Alarm;
-use crate::vitals::Vitals;
+use super::{LogBackend, LogOp, LogRecord, join};
+use crate::alarm::PanicAlarm;
+use crate::raft_metrics::RaftMetrics;
 
 /// Called when a commit is durable, or when it has failed.
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+type CommitCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Builds the operations, unless the log is only in memory.
-type Build = Box<dyn FnOnce() -> Vec<Op> + Send>;
+type BuildOps = Box<dyn FnOnce() -> Vec<LogOp> + Send>;
 
 /// Maximum size of the data that is written with one sync. Large enough to amortise the sync, and small enough that the
 /// first request does not wait long for the last one.
@@ -38,47 +38,47 @@ const QUICK_ALONE_MAX: Duration = Duration::from_millis(50);
 /// The name of this part in an alarm.
 const PART: &str = "the log writer";
 
-enum Request {
+enum LogRequest {
     /// `bytes` is the size of an append; `None` for other operations, which may take long.
     Commit {
-        build: Build,
+        build: BuildOps,
         bytes: Option<usize>,
-        done: Done,
+        done: CommitCallback,
     },
     Read {
         indexes: Range<u64>,
-        done: oneshot::Sender<io::Result<Vec<Record>>>,
+        done: oneshot::Sender<io::Result<Vec<LogRecord>>>,
     },
 }
 
 /// Accepts commits and reads. The store limits the proposals in flight, and thereby the length of the queue.
-pub(crate) enum Writer {
+pub(crate) enum LogWriter {
     /// Runs commits in the calling task.
     Inline(Mutex<Committer>),
-    Task(Mutex<Option<Task>>),
+    Task(Mutex<Option<LogWriterTask>>),
     /// Used for logs that are only in memory.
-    Nowhere,
+    Discard,
 }
 
-pub(crate) struct Task {
-    sender: mpsc::UnboundedSender<Request>,
+pub(crate) struct LogWriterTask {
+    sender: mpsc::UnboundedSender<LogRequest>,
     handle: tokio::task::JoinHandle<()>,
 }
 
 pub(crate) struct Committer {
     backend: Box<dyn LogBackend>,
     failed: Option<io::ErrorKind>,
-    vitals: Arc<Vitals>,
+    vitals: Arc<RaftMetrics>,
 }
 
-impl Writer {
+impl LogWriter {
     /// With `own_thread`, the thread of the runtime belongs to the store, and may wait for a quick disk. Its value says whether
     /// this member is the only one.
     pub(crate) fn start(
         backend: Box<dyn LogBackend>,
         own_thread: Option<Arc<AtomicBool>>,
-        alarm: Alarm,
-        vitals: Arc<Vitals>,
+        alarm: PanicAlarm,
+        vitals: Arc<RaftMetrics>,
     ) -> Self {
         let committer = Committer { backend, failed: None, vitals };
         let (sender, receiver) = mpsc::unbounded_channel();
@@ -87,29 +87,29 @@ impl Writer {
             None if committer.backend.is_inline() => return Self::Inline(Mutex::new(committer)),
             None => tokio::spawn(run(committer, receiver, own_thread, alarm)),
         };
-        Self::Task(Mutex::new(Some(Task { sender, handle })))
+        Self::Task(Mutex::new(Some(LogWriterTask { sender, handle })))
     }
 
     /// Queues operations. Commits happen in the order of submission.
     pub(crate) fn submit(
         &self,
-        build: impl FnOnce() -> Vec<Op> + Send + 'static,
+        build: impl FnOnce() -> Vec<LogOp> + Send + 'static,
         bytes: Option<usize>,
-        done: Done,
+        done: CommitCallback,
     ) {
-        self.send(Request::Commit { build: Box::new(build), bytes, done });
+        self.send(LogRequest::Commit { build: Box::new(build), bytes, done });
     }
 
     /// Reads the records of a range, after all requests that were submitted before.
-    pub(crate) async fn read(&self, indexes: Range<u64>) -> io::Result<Vec<Record>> {
+    pub(crate) async fn read(&self, indexes: Range<u64>) -> io::Result<Vec<LogRecord>> {
         let (done, records) = oneshot::channel();
-        self.send(Request::Read { indexes, done });
+        self.send(LogRequest::Read { indexes, done });
         records.await.unwrap_or_else(|_| Err(closed()))
     }
 
-    fn send(&self, request: Request) {
+    fn send(&self, request: LogRequest) {
         match self {
-            Self::Nowhere => request.pass(),
+            Self::Discard => request.pass(),
             Self::Inline(committer) => lock(committer).serve(vec![request]),
             Self::Task(task) => {
                 let unsent = match &*lock(task) {
@@ -127,9 +127,9 @@ impl Writer {
     pub(crate) async fn close(&self) {
         let task = match self {
             Self::Task(task) => lock(task).take(),
-            Self::Inline(_) | Self::Nowhere => None,
+            Self::Inline(_) | Self::Discard => None,
         };
-        if let Some(Task { sender, handle }) = task {
+        if let Some(LogWriterTask { sender, handle }) = task {
             drop(sender);
             if handle.await.is_err() {
                 tracing::error!("log task panicked");
@@ -138,7 +138,7 @@ impl Writer {
     }
 }
 
-impl Request {
+impl LogRequest {
     fn bytes(&self) -> Option<usize> {
         match self {
             Self::Commit { bytes, .. } => *bytes,
@@ -162,7 +162,7 @@ impl Request {
     }
 }
 
-fn answer(done: oneshot::Sender<io::Result<Vec<Record>>>, records: io::Result<Vec<Record>>) {
+fn answer(done: oneshot::Sender<io::Result<Vec<LogRecord>>>, records: io::Result<Vec<LogRecord>>) {
     // The receiver is dropped if the engine stops in the meantime.
     let _ = done.send(records);
 }
@@ -177,9 +177,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 async fn run(
     mut committer: Committer,
-    mut requests: mpsc::UnboundedReceiver<Request>,
+    mut requests: mpsc::UnboundedReceiver<LogRequest>,
     own_thread: Option<Arc<AtomicBool>>,
-    alarm: Alarm,
+    alarm: PanicAlarm,
 ) {
     let _guard = alarm.guard(PART);
     let mut took = Duration::MAX;
@@ -194,7 +194,7 @@ async fn run(
         }
         let mut group = vec![first];
         group.extend(std::iter::from_fn(|| requests.try_recv().ok()).take(GROUP_MAX - 1));
-        let is_quick = is_quick && is_small(group.iter().map(Request::bytes).sum());
+        let is_quick = is_quick && is_small(group.iter().map(LogRequest::bytes).sum());
         let serve = move || {
             let began = Instant::now();
             committer.serve(group);
@@ -211,7 +211,11 @@ async fn run(
 }
 
 /// As [`run`], in virtual time.
-async fn run_paused(mut committer: Committer, mut requests: mpsc::UnboundedReceiver<Request>, alarm: Alarm) {
+async fn run_paused(
+    mut committer: Committer,
+    mut requests: mpsc::UnboundedReceiver<LogRequest>,
+    alarm: PanicAlarm,
+) {
     let _guard = alarm.guard(PART);
     let mut group = Vec::new();
     while requests.recv_many(&mut group, GROUP_MAX).await > 0 {
@@ -221,13 +225,13 @@ async fn run_paused(mut committer: Committer, mut requests: mpsc::UnboundedRecei
 }
 
 impl Committer {
-    fn serve(&mut self, group: Vec<Request>) {
+    fn serve(&mut self, group: Vec<LogRequest>) {
         let mut ops = Vec::new();
         let mut waiting = Vec::new();
         let mut bytes = 0;
         for request in group {
             match request {
-                Request::Commit { build, done, .. } => {
+                LogRequest::Commit { build, done, .. } => {
                     let built = build();
                     bytes += built.iter().map(size).sum::<usize>();
                     if ops.is_empty() {
@@ -241,7 +245,7 @@ impl Committer {
                         bytes = 0;
                     }
                 }
-                Request::Read { indexes, done } => {
+                LogRequest::Read { indexes, done } => {
                     self.finish(std::mem::take(&mut ops), std::mem::take(&mut waiting));
                     answer(done, self.backend.read(indexes));
                 }
@@ -250,7 +254,7 @@ impl Committer {
         self.finish(ops, waiting);
     }
 
-    fn finish(&mut self, ops: Vec<Op>, waiting: Vec<Done>) {
+    fn finish(&mut self, ops: Vec<LogOp>, waiting: Vec<CommitCallback>) {
         if waiting.is_empty() {
             return;
         }
@@ -271,9 +275,9 @@ impl Committer {
     }
 }
 
-fn size(op: &Op) -> usize {
+fn size(op: &LogOp) -> usize {
     match op {
-        Op::Append(records) => records.iter().map(|record| record.bytes.len()).sum(),
-        Op::Truncate { .. } | Op::Purge { .. } | Op::Vote(_) | Op::Committed(_) => 0,
+        LogOp::Append(records) => records.iter().map(|record| record.bytes.len()).sum(),
+        LogOp::Truncate { .. } | LogOp::Purge { .. } | LogOp::Vote(_) | LogOp::Committed(_) => 0,
     }
 }

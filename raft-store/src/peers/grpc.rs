@@ -14,7 +14,7 @@ mod tests;
 
 use std::time::Duration;
 
-pub use client::Grpc;
+pub use client::GrpcTransport;
 pub use server::{IsRemoved, serve};
 
 /// The name in every member's certificate.

@@ -1,6 +1,6 @@
 //! The requests between members, and the interface that transports them.
 //!
-//! A [`Transport`] sends one request to a member and returns its reply. It may lose messages, delay or repeat them, or
+//! A [`PeerTransport`] sends one request to a member and returns its reply. It may lose messages, delay or repeat them, or
 //! change their order; the members still agree. Servers use gRPC over mutual TLS ([`grpc`]); the simulator has its own
 //! transport.
 //!
@@ -13,6 +13,6 @@ pub use proto::store::Member;
 
 pub use crate::replica::admission;
 pub use crate::replica::transport::{
-    Begin, PeerReply, PeerRequest, Peering, Refused, SnapshotBody, SnapshotDestination, SnapshotReceiver,
-    Transport, TransportError,
+    BootstrapMode, PeerConfig, PeerRefusal, PeerReply, PeerRequest, PeerTransport, SnapshotBody,
+    SnapshotDestination, SnapshotReceiver, TransportError,
 };

@@ -8,9 +8,9 @@ use std::sync::{Mutex, MutexGuard};
 
 /// The address of each member by its id.
 #[derive(Default)]
-pub(super) struct AddressBook(Mutex<BTreeMap<u64, Addresses>>);
+pub(super) struct AddressBook(Mutex<BTreeMap<u64, MemberAddresses>>);
 
-struct Addresses {
+struct MemberAddresses {
     /// The address in the membership.
     listed: String,
     /// The listed address, or a later one at which the member has answered.
@@ -25,7 +25,7 @@ impl AddressBook {
 
     /// Calls a member at another address, until the membership has another one than `listed`.
     pub(super) fn redirect(&self, member: u64, listed: &str, used: &str) {
-        self.entries().insert(member, Addresses { listed: listed.to_owned(), used: used.to_owned() });
+        self.entries().insert(member, MemberAddresses { listed: listed.to_owned(), used: used.to_owned() });
     }
 
     /// Takes over the addresses that have changed in the membership, and forgets former members.
@@ -34,12 +34,12 @@ impl AddressBook {
         let mut before = std::mem::take(&mut *entries);
         for (member, listed) in members {
             let kept = before.remove(&member).filter(|addresses| addresses.listed == listed);
-            let new = || Addresses { listed: listed.to_owned(), used: listed.to_owned() };
+            let new = || MemberAddresses { listed: listed.to_owned(), used: listed.to_owned() };
             entries.insert(member, kept.unwrap_or_else(new));
         }
     }
 
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<u64, Addresses>> {
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<u64, MemberAddresses>> {
         self.0.lock().expect("no panic while the lock is held")
     }
 }

@@ -1,4 +1,4 @@
-//! Implements openraft's state machine with a [`Machine`]: applies committed entries and publishes them in batches.
+//! Implements openraft's state machine with a [`StateMachine`]: applies committed entries and publishes them in batches.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,44 +9,44 @@ use openraft::entry::RaftPayload as _;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder as _};
 
-use super::ledger::Mark;
+use super::consistency::ConsistencyCheck;
+use super::ledger::StateMark;
 use super::log_store::LogStore;
-use super::snapshot::{Builder, Contents, Image, Snapshot, Snapshots};
-use super::soundness::Soundness;
-use super::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, membership_index};
-use crate::alarm::Alarm;
-use crate::machine::Machine;
+use super::snapshot::{RaftSnapshot, SnapshotBuilder, SnapshotBytes, SnapshotContents, SnapshotStorage};
+use super::types::{LogId, RaftEntry, SnapshotMeta, StoredMembership, TypeConfig, membership_index};
+use crate::alarm::PanicAlarm;
+use crate::machine::StateMachine;
 
 /// Maximum number of entries that are published together. A batch becomes visible at its end, so its size is bounded.
 const BATCH_MAX: usize = 4096;
 
 /// The state with its log position. It outlives the engine that applies entries to it: after a disk failure, the next
 /// engine continues with the same state.
-pub(crate) struct Core {
-    machine: Machine,
+pub(crate) struct AppliedState {
+    machine: StateMachine,
     last_applied: Option<LogId>,
     membership: StoredMembership,
     /// Marks of the current batch.
-    marks: Vec<Mark>,
-    soundness: Arc<Soundness>,
+    marks: Vec<StateMark>,
+    soundness: Arc<ConsistencyCheck>,
 }
 
 /// Applies entries to the state. The lock is contended only while a failed engine is being replaced.
 pub(crate) struct Applier {
-    core: Arc<Mutex<Core>>,
+    core: Arc<Mutex<AppliedState>>,
     /// The log, which may release applied entries from memory.
     log: LogStore,
-    snapshots: Snapshots,
-    alarm: Alarm,
+    snapshots: SnapshotStorage,
+    alarm: PanicAlarm,
 }
 
-impl Core {
-    pub(crate) fn new(machine: Machine, soundness: Arc<Soundness>) -> Arc<Mutex<Self>> {
+impl AppliedState {
+    pub(crate) fn new(machine: StateMachine, soundness: Arc<ConsistencyCheck>) -> Arc<Mutex<Self>> {
         let (last_applied, membership, marks) = (None, StoredMembership::default(), Vec::new());
         Arc::new(Mutex::new(Self { machine, last_applied, membership, marks, soundness }))
     }
 
-    pub(super) fn apply(&mut self, entry: &Entry) {
+    pub(super) fn apply(&mut self, entry: &RaftEntry) {
         assert!(Some(entry.log_id) > self.last_applied, "entries are applied once, in the order of the log");
         debug_assert!(
             self.last_applied.is_none_or(|last| last.index() < entry.log_id.index()),
@@ -65,8 +65,8 @@ impl Core {
             }
         }
         self.last_applied = Some(entry.log_id);
-        if Mark::is_due(entry.log_id.index()) {
-            self.marks.push(Mark::of(self.machine.state(), entry.log_id.index()));
+        if StateMark::is_due(entry.log_id.index()) {
+            self.marks.push(StateMark::of(self.machine.state(), entry.log_id.index()));
         }
     }
 
@@ -93,21 +93,21 @@ impl Core {
     fn publish(&mut self) {
         self.machine.publish();
         if let Some(last) = self.last_applied {
-            let newest = Mark::of(self.machine.state(), last.index());
+            let newest = StateMark::of(self.machine.state(), last.index());
             self.soundness.ledger().note(&self.marks, newest);
         }
         self.marks.clear();
     }
 
-    pub(super) fn contents(&self) -> Contents {
-        Contents {
+    pub(super) fn contents(&self) -> SnapshotContents {
+        SnapshotContents {
             state: self.machine.state().clone(),
             last_applied: self.last_applied,
             membership: self.membership.clone(),
         }
     }
 
-    pub(super) fn replace(&mut self, contents: Contents) {
+    pub(super) fn replace(&mut self, contents: SnapshotContents) {
         self.machine.replace(contents.state);
         self.last_applied = contents.last_applied;
         self.membership = contents.membership;
@@ -123,20 +123,25 @@ impl Core {
     }
 
     /// Replaces a wrong state. Watches that were started in the meantime end too.
-    pub(super) fn restore(&mut self, contents: Contents) {
+    pub(super) fn restore(&mut self, contents: SnapshotContents) {
         self.disown();
         self.replace(contents);
     }
 
     /// The state machine, for tests that corrupt the state.
     #[cfg(test)]
-    pub(super) fn machine(&mut self) -> &mut Machine {
+    pub(super) fn machine(&mut self) -> &mut StateMachine {
         &mut self.machine
     }
 }
 
 impl Applier {
-    pub(crate) fn new(core: Arc<Mutex<Core>>, log: LogStore, snapshots: Snapshots, alarm: Alarm) -> Self {
+    pub(crate) fn new(
+        core: Arc<Mutex<AppliedState>>,
+        log: LogStore,
+        snapshots: SnapshotStorage,
+        alarm: PanicAlarm,
+    ) -> Self {
         Self { core, log, snapshots, alarm }
     }
 
@@ -148,20 +153,20 @@ impl Applier {
     /// Saves a snapshot of the current state.
     pub(super) async fn save(&self) -> io::Result<()> {
         let contents = self.core().contents();
-        Builder { snapshots: self.snapshots.clone(), contents, alarm: self.alarm.clone() }
+        SnapshotBuilder { snapshots: self.snapshots.clone(), contents, alarm: self.alarm.clone() }
             .build_snapshot()
             .await
             .map(drop)
     }
 
-    fn core(&self) -> MutexGuard<'_, Core> {
+    fn core(&self) -> MutexGuard<'_, AppliedState> {
         self.core.lock().expect("no panic while the lock is held")
     }
 }
 
 impl RaftStateMachine<TypeConfig> for Applier {
-    type SnapshotData = Image;
-    type SnapshotBuilder = Builder;
+    type SnapshotData = SnapshotBytes;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let core = self.core();
@@ -195,12 +200,12 @@ impl RaftStateMachine<TypeConfig> for Applier {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let (snapshots, contents) = (self.snapshots.clone(), self.core().contents());
-        Builder { snapshots, contents, alarm: self.alarm.clone() }
+        SnapshotBuilder { snapshots, contents, alarm: self.alarm.clone() }
     }
 
-    async fn install_snapshot(&mut self, _meta: &SnapshotMeta, image: Image) -> io::Result<()> {
+    async fn install_snapshot(&mut self, _meta: &SnapshotMeta, image: SnapshotBytes) -> io::Result<()> {
         let _guard = self.alarm.guard("the snapshot installation");
         let snapshots = self.snapshots.clone();
         let install = move || {
@@ -221,7 +226,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         self.snapshots.current()
     }
 }

@@ -11,7 +11,7 @@ const SENDERS_MAX: usize = 64;
 /// Records which requests have arrived, so that a repeated one is accepted only once. The last 64 requests of each
 /// sender are distinguished. Older ones count as repeated, because a sender never has that many requests in flight.
 #[derive(Debug, Default)]
-pub(crate) struct Arrivals {
+pub(crate) struct RequestDeduplicator {
     windows: HashMap<u64, Window>,
 }
 
@@ -24,7 +24,7 @@ struct Window {
     used: Instant,
 }
 
-impl Arrivals {
+impl RequestDeduplicator {
     /// Records a request. Returns whether it is the first one with its number.
     pub(crate) fn is_new(&mut self, sender: u64, sequence: u64) -> bool {
         let now = Instant::now();
@@ -57,11 +57,11 @@ impl Window {
 
 #[cfg(test)]
 mod tests {
-    use super::Arrivals;
+    use super::RequestDeduplicator;
 
     /// `arrivals` contains request numbers in the order of their arrival; `!` marks those that must be refused.
     fn check(arrivals: &str) {
-        let mut seen = Arrivals::default();
+        let mut seen = RequestDeduplicator::default();
         for word in arrivals.split_whitespace() {
             let (number, expected) = word.strip_suffix('!').map_or((word, true), |number| (number, false));
             let number: u64 = number.parse().expect("a number");
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn each_sender_has_its_own_numbers() {
-        let mut seen = Arrivals::default();
+        let mut seen = RequestDeduplicator::default();
         assert!(seen.is_new(1, 1));
         assert!(seen.is_new(2, 1));
         assert!(!seen.is_new(1, 1));

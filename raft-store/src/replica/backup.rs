@@ -14,14 +14,14 @@ use std::path::Path;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use mvcc::{
-    ChangeKind, Command, CommandBody, HashForm, Operation, ProposalId, Revision, State, StateHash, Term,
-    Transaction, View,
+    ChangeKind, Command, CommandBody, HashForm, ProposalId, Revision, StateHash, StoreState, Term,
+    Transaction, View, WriteOperation,
 };
 use prost::Message as _;
 
 use super::convert::damaged;
 use super::recovery::StoppedMember;
-use super::snapshot::{self, Contents};
+use super::snapshot::{self, SnapshotContents};
 use crate::member_id::MemberId;
 
 /// The length of a frame's head.
@@ -29,11 +29,11 @@ const HEAD: usize = 60;
 
 /// A state that is independent of any store.
 #[derive(Debug, Clone)]
-pub struct Frozen(pub(crate) State);
+pub struct FrozenState(pub(crate) StoreState);
 
 /// The transactions between two states.
 #[derive(Debug)]
-pub struct Frame {
+pub struct ArchiveFrame {
     /// When the second state was seen, in milliseconds since 1970.
     pub time_ms: i64,
     /// Its revision.
@@ -43,7 +43,7 @@ pub struct Frame {
     body: Bytes,
 }
 
-impl Frozen {
+impl FrozenState {
     /// The changes that are in memory, newest first.
     pub fn newest_changes(&self) -> impl Iterator<Item = &std::sync::Arc<mvcc::Change>> {
         self.0.history().iter().rev()
@@ -52,7 +52,7 @@ impl Frozen {
     /// A state without history at the highest feature level. No entry may be newer than `revision`.
     pub fn of(revision: Revision, entries: Vec<std::sync::Arc<mvcc::Entry>>) -> Self {
         assert!(entries.iter().all(|entry| entry.revision <= revision), "no entry is newer than its state");
-        Self(State::restored(mvcc::FEATURE_LEVEL_MAX, revision, revision, entries, []))
+        Self(StoreState::restored(mvcc::FEATURE_LEVEL_MAX, revision, revision, entries, []))
     }
 
     /// The objects.
@@ -71,14 +71,14 @@ impl Frozen {
         Self(self.0.clone().hashed_in(form))
     }
 
-    fn without_history(&self) -> State {
+    fn without_history(&self) -> StoreState {
         let mut state = self.0.clone();
         state.apply(&Command::new(ProposalId(0), CommandBody::Compact(state.revision())), Term(0));
         state
     }
 
-    fn contents(&self) -> Contents {
-        Contents { state: self.without_history(), last_applied: None, membership: Default::default() }
+    fn contents(&self) -> SnapshotContents {
+        SnapshotContents { state: self.without_history(), last_applied: None, membership: Default::default() }
     }
 
     /// Writes the snapshot.
@@ -92,7 +92,7 @@ impl Frozen {
     }
 
     /// Returns the frame that leads to this state from an earlier one, or `None` if the history does not contain that one.
-    pub fn frame(&self, (after, hash): (Revision, StateHash), time_ms: i64) -> Option<Frame> {
+    pub fn frame(&self, (after, hash): (Revision, StateHash), time_ms: i64) -> Option<ArchiveFrame> {
         self.0
             .view_at(after.min(self.0.revision()))
             .ok()
@@ -100,8 +100,8 @@ impl Frozen {
         let (mut body, mut transaction) = (Vec::new(), Transaction::default());
         for change in self.0.history().after(after).ok()? {
             transaction.operations.push(match change.kind {
-                ChangeKind::Deleted => Operation::Delete(change.key().clone()),
-                ChangeKind::Created | ChangeKind::Updated => Operation::Put(change.entry.object.clone()),
+                ChangeKind::Deleted => WriteOperation::Delete(change.key().clone()),
+                ChangeKind::Created | ChangeKind::Updated => WriteOperation::Put(change.entry.object.clone()),
             });
             if change.revision == change.visible {
                 let command =
@@ -109,14 +109,14 @@ impl Frozen {
                 mvcc::wire::command(&command).encode_length_delimited(&mut body).expect("a vector grows");
             }
         }
-        Some(Frame { time_ms, revision: self.0.revision(), hash: self.0.hash(), body: body.into() })
+        Some(ArchiveFrame { time_ms, revision: self.0.revision(), hash: self.0.hash(), body: body.into() })
     }
 
     /// Returns the state after a frame. Its history contains only that frame.
     ///
     /// # Errors
     /// The frame is damaged, or does not follow this state.
-    pub fn after(&self, frame: &Frame) -> io::Result<Self> {
+    pub fn after(&self, frame: &ArchiveFrame) -> io::Result<Self> {
         let (mut state, mut body) = (self.without_history(), &frame.body[..]);
         while !body.is_empty() {
             let command = proto::store::Command::decode_length_delimited(&mut body)
@@ -137,7 +137,7 @@ impl Frozen {
     pub fn rewound(&self, revision: Revision) -> Option<Self> {
         let view = self.0.view_at(revision.min(self.0.revision())).ok()?;
         let (level, revision) = (self.0.feature_level(), view.revision());
-        Some(Self(State::restored(level, revision, revision, view.entries().cloned(), [])))
+        Some(Self(StoreState::restored(level, revision, revision, view.entries().cloned(), [])))
     }
 
     /// The hash of the state at a revision, if the history contains that state.
@@ -169,12 +169,12 @@ impl Frozen {
 
 impl StoppedMember {
     /// The state after the last entry of the log, from which a cluster can be created in another directory.
-    pub fn frozen(&self) -> Frozen {
-        Frozen(self.state().clone())
+    pub fn frozen(&self) -> FrozenState {
+        FrozenState(self.state().clone())
     }
 }
 
-impl Frame {
+impl ArchiveFrame {
     /// The bytes to append to an archive.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEAD + self.body.len());

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use mvcc::decode::Transactions;
+use mvcc::decode::TransactionDecoder;
 use mvcc::{Command, decode, encode};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry as _;
@@ -14,8 +14,8 @@ use prost::Message;
 use proto::FORMAT_VERSION;
 use proto::store as wire;
 
-use super::types::{Entry, LogId, Membership, Peer, Proposal, StoredMembership, TypeConfig, Vote};
-use crate::log::Record;
+use super::types::{LogId, Membership, Proposal, RaftEntry, RaftNode, StoredMembership, TypeConfig, Vote};
+use crate::log::LogRecord;
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;
 
@@ -83,8 +83,8 @@ pub(super) fn read_membership(message: wire::Membership) -> io::Result<Membershi
     let members = message
         .members
         .into_iter()
-        .map(|wire::Member { id, address, is_witness }| (id, Peer { address, is_witness }));
-    let members: std::collections::BTreeMap<u64, Peer> = members.collect();
+        .map(|wire::Member { id, address, is_witness }| (id, RaftNode { address, is_witness }));
+    let members: std::collections::BTreeMap<u64, RaftNode> = members.collect();
     Membership::new(voters.collect(), members)
         .map_err(|_| damaged("a membership has voters that are no members"))
 }
@@ -101,7 +101,7 @@ pub(super) fn read_stored_membership(message: wire::Membership) -> io::Result<St
     Ok(StoredMembership::new(log_id, read_membership(message)?))
 }
 
-pub(super) fn entry(entry: &Entry) -> wire::LogEntry {
+pub(super) fn entry(entry: &RaftEntry) -> wire::LogEntry {
     use wire::log_entry::Payload;
     let payload = match &entry.payload {
         EntryPayload::Blank => Payload::Blank(true),
@@ -112,7 +112,7 @@ pub(super) fn entry(entry: &Entry) -> wire::LogEntry {
 }
 
 /// The stored record of an entry.
-pub(super) fn entry_record(of: &Entry) -> Bytes {
+pub(super) fn entry_record(of: &RaftEntry) -> Bytes {
     match &of.payload {
         EntryPayload::Normal(proposal) => {
             proposal.record(|| command_record(&of.log_id, proposal.command())).clone()
@@ -124,33 +124,33 @@ pub(super) fn entry_record(of: &Entry) -> Bytes {
 fn command_record(log_id: &LogId, command: &Command) -> Bytes {
     let mut bytes = Vec::with_capacity(crate::proposal::cost(command) + HEAD_BYTES);
     bytes.push(FORMAT_VERSION);
-    let mut fields = encode::Fields::after(&mut bytes);
+    let mut fields = encode::FieldWriter::after(&mut bytes);
     fields.generated(1, &position(log_id));
     fields.command(3, command);
     bytes.into()
 }
 
 /// An entry as it is sent to other members: its record without the format version.
-pub(super) fn sent_entry(entry: &Entry) -> Bytes {
+pub(super) fn sent_entry(entry: &RaftEntry) -> Bytes {
     entry_record(entry).slice(1..)
 }
 
 /// Decodes an entry that another member has sent. It is copied, so that its objects do not keep the whole message in memory.
-pub(super) fn read_sent_entry(sent: &[u8], reader: &mut Transactions) -> io::Result<Entry> {
+pub(super) fn read_sent_entry(sent: &[u8], reader: &mut TransactionDecoder) -> io::Result<RaftEntry> {
     read_entry_record([&[FORMAT_VERSION], sent].concat().into(), reader)
 }
 
 /// `None` if the record has no valid transaction in the usual form.
-pub(super) fn read_transaction_record(stored: &Bytes, reader: &mut Transactions) -> Option<Entry> {
-    decode::Fields::of(stored.strip_prefix(&[FORMAT_VERSION])?, |fields| {
+pub(super) fn read_transaction_record(stored: &Bytes, reader: &mut TransactionDecoder) -> Option<RaftEntry> {
+    decode::FieldReader::of(stored.strip_prefix(&[FORMAT_VERSION])?, |fields| {
         let log_id = read_position(wire::LogPosition::decode(fields.element(1)?).ok()?);
         let command = reader.read(stored, fields.element(3)?)?;
         check_supported(command.feature_level).ok()?;
-        Some(Entry::new(log_id, EntryPayload::Normal(Proposal::new(Arc::new(command)))))
+        Some(RaftEntry::new(log_id, EntryPayload::Normal(Proposal::new(Arc::new(command)))))
     })
 }
 
-fn read_entry_record(stored: Bytes, reader: &mut Transactions) -> io::Result<Entry> {
+fn read_entry_record(stored: Bytes, reader: &mut TransactionDecoder) -> io::Result<RaftEntry> {
     let entry = match read_transaction_record(&stored, reader) {
         Some(entry) => entry,
         None => read_entry(read_record(stored.clone())?)?,
@@ -162,7 +162,7 @@ fn read_entry_record(stored: Bytes, reader: &mut Transactions) -> io::Result<Ent
 }
 
 /// Decodes a log entry and checks that it is stored at its own index.
-pub(super) fn read_log_record(stored: Record, reader: &mut Transactions) -> io::Result<Entry> {
+pub(super) fn read_log_record(stored: LogRecord, reader: &mut TransactionDecoder) -> io::Result<RaftEntry> {
     let entry = read_entry_record(stored.bytes, reader)?;
     if entry.log_id.index() != stored.index {
         return Err(damaged("a log entry is stored at the index of another one"));
@@ -170,7 +170,7 @@ pub(super) fn read_log_record(stored: Record, reader: &mut Transactions) -> io::
     Ok(entry)
 }
 
-pub(super) fn read_entry(message: wire::LogEntry) -> io::Result<Entry> {
+pub(super) fn read_entry(message: wire::LogEntry) -> io::Result<RaftEntry> {
     use wire::log_entry::Payload;
     let log_id = read_position(message.position.ok_or_else(|| damaged("a log entry has no position"))?);
     let payload = match message.payload.ok_or_else(|| damaged("a log entry has no payload"))? {
@@ -178,11 +178,11 @@ pub(super) fn read_entry(message: wire::LogEntry) -> io::Result<Entry> {
         Payload::Command(command) => EntryPayload::Normal(Proposal::new(Arc::new(read_command(command)?))),
         Payload::Membership(changed) => EntryPayload::Membership(read_membership(changed)?),
     };
-    Ok(Entry::new(log_id, payload))
+    Ok(RaftEntry::new(log_id, payload))
 }
 
 /// Decodes a command. One that needs a higher feature level than this version supports is an error of the kind
-/// [`io::ErrorKind::Unsupported`]: this member cannot apply it as the others do.
+/// [`io::EvalErrorKind::Unsupported`]: this member cannot apply it as the others do.
 pub(super) fn read_command(message: wire::Command) -> io::Result<Command> {
     let raised = match &message.body {
         Some(wire::command::Body::RaiseFeatureLevel(raise)) => raise.level,

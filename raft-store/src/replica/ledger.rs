@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use mvcc::{HashForm, Revision, State, StateHash};
+use mvcc::{HashForm, Revision, StateHash, StoreState};
 use proto::peer as wire;
 
 /// Number of entries between two marks. The newest index is marked too, so that an idle cluster compares its last
@@ -25,7 +25,7 @@ const KEPT: usize = 64;
 
 /// Summary of a state after the log up to an index was applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct StateMark {
     pub(crate) index: u64,
     revision: Revision,
     compacted: Revision,
@@ -33,8 +33,8 @@ pub(crate) struct Mark {
     feature_level: u32,
 }
 
-impl Mark {
-    pub(crate) fn of(state: &State, index: u64) -> Self {
+impl StateMark {
+    pub(crate) fn of(state: &StoreState, index: u64) -> Self {
         let (revision, compacted) = (state.revision(), state.history().oldest());
         Self { index, revision, compacted, hash: state.hash(), feature_level: state.feature_level() }
     }
@@ -66,21 +66,21 @@ impl Mark {
 
 /// The marks of this member, and those that a leader has received from the others.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct ConsistencyLedger {
     /// Marks at multiples of the interval, in order of index.
-    own: VecDeque<Mark>,
-    newest: Option<Mark>,
+    own: VecDeque<StateMark>,
+    newest: Option<StateMark>,
     voters: BTreeSet<u64>,
-    received: BTreeMap<u64, Vec<Mark>>,
+    received: BTreeMap<u64, Vec<StateMark>>,
     /// Members that differ from this one while there is no majority for either state. They have been reported.
     disputed: BTreeSet<u64>,
 }
 
-impl Ledger {
+impl ConsistencyLedger {
     /// Adds marks of this member, in order of index.
-    pub(crate) fn note(&mut self, marks: &[Mark], newest: Mark) {
+    pub(crate) fn note(&mut self, marks: &[StateMark], newest: StateMark) {
         for mark in marks {
-            assert!(Mark::is_due(mark.index), "only multiples of the interval are kept");
+            assert!(StateMark::is_due(mark.index), "only multiples of the interval are kept");
             assert!(
                 self.own.back().is_none_or(|last| last.index < mark.index),
                 "marks are in order of index"
@@ -108,12 +108,12 @@ impl Ledger {
     }
 
     /// The marks that this member sends to the leader.
-    pub(super) fn own(&self) -> impl Iterator<Item = Mark> {
+    pub(super) fn own(&self) -> impl Iterator<Item = StateMark> {
         self.own.back().into_iter().chain(&self.newest).copied()
     }
 
     /// Replaces the marks that were received from another member. Those of learners are ignored.
-    pub(super) fn receive(&mut self, member: u64, marks: Vec<Mark>) {
+    pub(super) fn receive(&mut self, member: u64, marks: Vec<StateMark>) {
         if self.voters.contains(&member) {
             self.received.insert(member, marks);
         }
@@ -121,24 +121,24 @@ impl Ledger {
     }
 
     /// The newest mark on which a majority of the voters agrees.
-    pub(super) fn agreed(&self, me: u64) -> Option<Mark> {
+    pub(super) fn agreed(&self, me: u64) -> Option<StateMark> {
         let candidates = self.received.values().flatten().chain(self.newest.iter()).copied();
-        let is_agreed = |mark: &Mark| 2 * self.supporters(me, mark) > self.voters.len();
+        let is_agreed = |mark: &StateMark| 2 * self.supporters(me, mark) > self.voters.len();
         candidates.filter(is_agreed).max_by_key(|mark| mark.index)
     }
 
     /// Whether this member has a different mark for the index of the agreed one.
-    pub(super) fn differs(&self, agreed: &Mark) -> bool {
+    pub(super) fn differs(&self, agreed: &StateMark) -> bool {
         self.own_at(agreed.index).is_some_and(|own| own != agreed)
     }
 
     /// Members that differ from this one while there is no majority for either state. Each is returned once.
     pub(super) fn disputes(&mut self, me: u64) -> Vec<u64> {
-        let contradicts = |marks: &Vec<Mark>| {
+        let contradicts = |marks: &Vec<StateMark>| {
             marks.iter().any(|mark| self.differs(mark) && 2 * self.supporters(me, mark) <= self.voters.len())
         };
         let agreed = self.agreed(me).map_or(0, |agreed| agreed.index);
-        let is_open = |marks: &Vec<Mark>| marks.iter().any(|mark| mark.index > agreed);
+        let is_open = |marks: &Vec<StateMark>| marks.iter().any(|mark| mark.index > agreed);
         let now = self.received.iter().filter(|(_, marks)| is_open(marks) && contradicts(marks));
         let now: BTreeSet<u64> = now.map(|(member, _)| *member).collect();
         let new = now.difference(&self.disputed).copied().collect();
@@ -146,7 +146,7 @@ impl Ledger {
         new
     }
 
-    fn supporters(&self, me: u64, mark: &Mark) -> usize {
+    fn supporters(&self, me: u64, mark: &StateMark) -> usize {
         let supports = |voter: &&u64| {
             if **voter == me {
                 self.own_at(mark.index) == Some(mark)
@@ -157,7 +157,7 @@ impl Ledger {
         self.voters.iter().filter(supports).count()
     }
 
-    fn own_at(&self, index: u64) -> Option<&Mark> {
+    fn own_at(&self, index: u64) -> Option<&StateMark> {
         self.newest.iter().chain(self.own.iter().rev()).find(|mark| mark.index == index)
     }
 }
@@ -169,16 +169,16 @@ mod tests {
     use super::*;
     use crate::tests::fixture;
 
-    fn mark(index: u64, content: char) -> Mark {
-        let mut state = State::default();
+    fn mark(index: u64, content: char) -> StateMark {
+        let mut state = StoreState::default();
         let Transaction { operations, .. } = fixture::put("c", &content.to_string());
         let body = CommandBody::Transact(Transaction { operations, ..Transaction::default() });
         state.apply(&Command { proposal: ProposalId(0), feature_level: 0, body }, Term(1));
-        Mark::of(&state, index)
+        StateMark::of(&state, index)
     }
 
     /// Reads `64a 70b`: one mark per word, with its index and a letter for the state.
-    fn marks(text: &str) -> Vec<Mark> {
+    fn marks(text: &str) -> Vec<StateMark> {
         let read = |word: &str| {
             let (index, content) = word.split_at(word.len() - 1);
             mark(index.parse().expect("a number"), content.chars().next().expect("a letter"))
@@ -186,8 +186,8 @@ mod tests {
         text.split_whitespace().map(read).collect()
     }
 
-    fn ledger(voters: u64, own: &str, received: &[&str]) -> Ledger {
-        let mut ledger = Ledger::default();
+    fn ledger(voters: u64, own: &str, received: &[&str]) -> ConsistencyLedger {
+        let mut ledger = ConsistencyLedger::default();
         ledger.set_voters((1..=voters).collect());
         let own = marks(own);
         if let Some((newest, older)) = own.split_last() {
@@ -232,11 +232,11 @@ mod tests {
     #[test]
     fn marks_of_another_form_are_ignored() {
         let mut received = mark(64, 'a').to_wire();
-        assert_eq!(Mark::read(&received), Some(mark(64, 'a')));
+        assert_eq!(StateMark::read(&received), Some(mark(64, 'a')));
         received.form += 1;
-        assert_eq!(Mark::read(&received), None);
+        assert_eq!(StateMark::read(&received), None);
         let short = wire::StateMark { state_hash: Bytes::new(), ..mark(64, 'a').to_wire() };
-        assert_eq!(Mark::read(&short), None);
+        assert_eq!(StateMark::read(&short), None);
     }
 
     #[test]

@@ -14,9 +14,9 @@ use proto::peer as wire;
 use super::member::Member;
 use super::membership::{MemberInfo, MembershipError, infos};
 use super::moving::read_index;
-use super::types::{Peer, membership_index};
+use super::types::{RaftNode, membership_index};
 use super::witness::role;
-use crate::error::{ProposeError, ReadError};
+use crate::error::{ProposeError, StoreReadError};
 use crate::member_id::MemberId;
 
 /// How long a member may take to say which feature level it supports. A leader first waits for a quorum.
@@ -39,7 +39,7 @@ pub struct MemberLevel {
 
 /// The reason why the feature level was not raised.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RaiseError {
+pub enum RaiseLevelError {
     /// A member runs a version that does not support the level.
     #[error("server {member} at {address} supports feature level {supported}, not {wanted}")]
     Unsupported {
@@ -67,7 +67,7 @@ pub enum RaiseError {
     MembersChanged,
     /// No leader confirmed which members there are.
     #[error(transparent)]
-    Unconfirmed(#[from] ReadError),
+    Unconfirmed(#[from] StoreReadError),
     /// The command was not committed, or its outcome is unknown.
     #[error(transparent)]
     Propose(#[from] ProposeError),
@@ -75,12 +75,12 @@ pub enum RaiseError {
 
 impl MemberLevel {
     /// Checks that the member supports a level.
-    pub(crate) fn check(&self, wanted: u32) -> Result<(), RaiseError> {
+    pub(crate) fn check(&self, wanted: u32) -> Result<(), RaiseLevelError> {
         let (member, address) = (self.member.id, self.member.address.clone());
         match self.supported.clone() {
             Ok(supported) if supported >= wanted => Ok(()),
-            Ok(supported) => Err(RaiseError::Unsupported { member, address, supported, wanted }),
-            Err(reason) => Err(RaiseError::Unanswered { member, address, reason }),
+            Ok(supported) => Err(RaiseLevelError::Unsupported { member, address, supported, wanted }),
+            Err(reason) => Err(RaiseLevelError::Unanswered { member, address, reason }),
         }
     }
 }
@@ -160,7 +160,7 @@ impl Member {
     }
 
     /// Checks that a newcomer supports the cluster's feature level, and runs in its role. At level 0 every version does.
-    pub(super) async fn check_newcomer(&self, id: MemberId, peer: &Peer) -> Result<(), MembershipError> {
+    pub(super) async fn check_newcomer(&self, id: MemberId, peer: &RaftNode) -> Result<(), MembershipError> {
         let (used, address, wanted) = (self.feature_level(), &peer.address, role(peer.is_witness));
         if used == 0 {
             return Ok(());

@@ -14,11 +14,11 @@ use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
 use super::convert;
-use super::tail::Tail;
-use super::types::{Entry, LogId, TypeConfig, Vote};
-use crate::alarm::Alarm;
-use crate::log::{LogBackend, Op, Record, Writer};
-use crate::vitals::Vitals;
+use super::tail::LogTail;
+use super::types::{LogId, RaftEntry, TypeConfig, Vote};
+use crate::alarm::PanicAlarm;
+use crate::log::{LogBackend, LogOp, LogRecord, LogWriter};
+use crate::raft_metrics::RaftMetrics;
 
 /// Maximum size of the entries that are sent to another member at once. At least one entry is sent, and even the
 /// largest one fits into a message.
@@ -27,24 +27,24 @@ const SENT_BYTES_MAX: usize = 8 << 20;
 /// The log. Clones share it.
 #[derive(Clone)]
 pub(crate) struct LogStore {
-    shared: Arc<Shared>,
+    shared: Arc<LogStoreInner>,
 }
 
-struct Shared {
-    tail: Mutex<Tail>,
-    writer: Writer,
+struct LogStoreInner {
+    tail: Mutex<LogTail>,
+    writer: LogWriter,
     /// Maximum size of the entries that stay in memory after they were applied.
     held_bytes_max: usize,
     is_alone: Arc<AtomicBool>,
-    vitals: Arc<Vitals>,
+    vitals: Arc<RaftMetrics>,
 }
 
 impl LogStore {
     /// An empty log that is lost when the process ends.
     pub(crate) fn in_memory() -> Self {
-        let (tail, writer, held_bytes_max) = (Mutex::default(), Writer::Nowhere, usize::MAX);
+        let (tail, writer, held_bytes_max) = (Mutex::default(), LogWriter::Discard, usize::MAX);
         let (is_alone, vitals) = Default::default();
-        Self { shared: Arc::new(Shared { tail, writer, held_bytes_max, is_alone, vitals }) }
+        Self { shared: Arc::new(LogStoreInner { tail, writer, held_bytes_max, is_alone, vitals }) }
     }
 
     /// Loads the log of a backend and starts the task that writes to it.
@@ -52,13 +52,13 @@ impl LogStore {
         mut backend: Box<dyn LogBackend>,
         held_bytes_max: usize,
         may_block: bool,
-        alarm: Alarm,
-        vitals: Arc<Vitals>,
+        alarm: PanicAlarm,
+        vitals: Arc<RaftMetrics>,
     ) -> io::Result<Self> {
-        let tail = Mutex::new(Tail::recovered(backend.load()?)?);
+        let tail = Mutex::new(LogTail::recovered(backend.load()?)?);
         let is_alone = Arc::<AtomicBool>::default();
-        let writer = Writer::start(backend, may_block.then(|| is_alone.clone()), alarm, vitals.clone());
-        Ok(Self { shared: Arc::new(Shared { tail, writer, held_bytes_max, is_alone, vitals }) })
+        let writer = LogWriter::start(backend, may_block.then(|| is_alone.clone()), alarm, vitals.clone());
+        Ok(Self { shared: Arc::new(LogStoreInner { tail, writer, held_bytes_max, is_alone, vitals }) })
     }
 
     /// Sets whether this member is the only one. No heartbeat and no append to another member then waits behind a sync.
@@ -72,7 +72,7 @@ impl LogStore {
 
     /// Whether the log has a backend.
     pub(super) fn is_durable(&self) -> bool {
-        !matches!(self.shared.writer, Writer::Nowhere)
+        !matches!(self.shared.writer, LogWriter::Discard)
     }
 
     /// Waits for pending writes and closes the backend.
@@ -107,12 +107,12 @@ impl LogStore {
         drop(released);
     }
 
-    fn tail(&self) -> MutexGuard<'_, Tail> {
+    fn tail(&self) -> MutexGuard<'_, LogTail> {
         self.shared.tail.lock().expect("no panic while the lock is held")
     }
 
     /// Writes operations and waits until they are durable.
-    async fn commit(&self, build: impl FnOnce() -> Vec<Op> + Send + 'static) -> io::Result<()> {
+    async fn commit(&self, build: impl FnOnce() -> Vec<LogOp> + Send + 'static) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result| {
             // The receiver is dropped if the engine stops in the meantime.
@@ -124,7 +124,7 @@ impl LogStore {
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<RaftEntry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
@@ -136,17 +136,17 @@ impl RaftLogReader<TypeConfig> for LogStore {
         // Entries that were purged in the meantime are left out, as if the request had come later.
         let first = older.start.max(self.tail().first());
         let found = records.into_iter().filter(|record| record.index >= first);
-        let mut reader = mvcc::decode::Transactions::default();
+        let mut reader = mvcc::decode::TransactionDecoder::default();
         let found = found
             .map(|record| convert::read_log_record(record, &mut reader))
-            .collect::<io::Result<Vec<Entry>>>()?;
+            .collect::<io::Result<Vec<RaftEntry>>>()?;
         if found.len() as u64 != older.end.saturating_sub(first) {
             return Err(convert::damaged("an entry of the log is missing on disk"));
         }
         Ok(found.into_iter().chain(entries).collect())
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
         let end = self.tail().limited(start..end, SENT_BYTES_MAX);
         self.try_get_log_entries(start..end).await
     }
@@ -175,7 +175,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             "the term only grows"
         );
         let record = convert::record(&convert::vote(vote));
-        self.commit(move || vec![Op::Vote(record)]).await?;
+        self.commit(move || vec![LogOp::Vote(record)]).await?;
         self.tail().vote = Some(*vote);
         Ok(())
     }
@@ -191,10 +191,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
+        let entries: Vec<RaftEntry> = entries.into_iter().collect();
         let (committed, bytes) = {
             let mut tail = self.tail();
             let before = tail.bytes();
@@ -203,9 +203,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         let build = move || {
             let committed =
-                committed.map(|log_id| Op::Committed(convert::record(&convert::position(&log_id))));
+                committed.map(|log_id| LogOp::Committed(convert::record(&convert::position(&log_id))));
             let records = entries.iter().map(record).collect();
-            [Op::Append(records)].into_iter().chain(committed).collect()
+            [LogOp::Append(records)].into_iter().chain(committed).collect()
         };
         let (vitals, began) = (self.shared.vitals.clone(), std::time::Instant::now());
         let (ending, ended) = self.is_alone().then(oneshot::channel::<()>).unzip();
@@ -226,16 +226,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.map_or(0, |last| last.index() + 1);
         self.tail().truncate_after(last);
-        self.commit(move || vec![Op::Truncate { from }]).await
+        self.commit(move || vec![LogOp::Truncate { from }]).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.tail().purge(log_id);
-        let op = Op::Purge { through: log_id.index(), marker: convert::record(&convert::position(&log_id)) };
+        let op =
+            LogOp::Purge { through: log_id.index(), marker: convert::record(&convert::position(&log_id)) };
         self.commit(move || vec![op]).await
     }
 }
 
-fn record(entry: &Entry) -> Record {
-    Record { index: entry.log_id.index(), bytes: convert::entry_record(entry) }
+fn record(entry: &RaftEntry) -> LogRecord {
+    LogRecord { index: entry.log_id.index(), bytes: convert::entry_record(entry) }
 }

@@ -18,24 +18,24 @@ use openraft::rt::{Instant as _, WatchReceiver as _};
 use proto::store as stored;
 use tokio::time::Instant;
 
-use super::applier::Core;
-use super::arrivals::Arrivals;
+use super::applier::AppliedState;
+use super::arrivals::RequestDeduplicator;
+use super::consistency::ConsistencyCheck;
 use super::convert;
-use super::medium::Medium;
+use super::medium::RaftStorage;
 use super::network::PeerClient;
-use super::runtime::Runtime;
-use super::soundness::Soundness;
-use super::transport::{Begin, PeerReply, PeerRequest};
-use super::types::{LogId, Peer, Proposal, TypeConfig};
+use super::runtime::EngineRuntime;
+use super::transport::{BootstrapMode, PeerReply, PeerRequest};
+use super::types::{LogId, Proposal, RaftNode, TypeConfig};
 use super::witness::role;
-use super::{Applier, LogStore, Peers, Snapshots};
-use crate::alarm::Alarm;
-use crate::error::{OpenError, ProposeError, ReadError};
-use crate::housekeeping::Limits;
+use super::{Applier, LogStore, PeerClientFactory, SnapshotStorage};
+use crate::alarm::PanicAlarm;
+use crate::env::Clock;
+use crate::error::{OpenError, ProposeError, StoreReadError};
+use crate::housekeeping::StoreLimits;
 use crate::log::LogBackend;
 use crate::member_id::MemberId;
-use crate::seams::Clock;
-use crate::vitals::Vitals;
+use crate::raft_metrics::RaftMetrics;
 use proto::peer as wire;
 
 /// The interval of heartbeats and the range of the election timeout. A follower first waits for the end of the leader's
@@ -62,7 +62,8 @@ type Raft = openraft::Raft<TypeConfig, Applier>;
 
 pub(super) type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-type Metrics = openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
+type EngineMetricsReceiver =
+    openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
 
 /// How long a leader may take to commit an appended entry before its outcome counts as unknown.
 pub(super) const COMMIT_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -77,27 +78,27 @@ const SNAPSHOT_STEPS_MAX: usize = 5;
 
 /// The state and the settings that an engine passes on to its successor.
 pub(super) struct EngineContext {
-    pub(super) core: Arc<Mutex<Core>>,
+    pub(super) core: Arc<Mutex<AppliedState>>,
     /// The requests that followers have sent.
-    pub(super) arrivals: Arc<Mutex<Arrivals>>,
-    pub(super) soundness: Arc<Soundness>,
+    pub(super) arrivals: Arc<Mutex<RequestDeduplicator>>,
+    pub(super) soundness: Arc<ConsistencyCheck>,
     /// Maximum size of the applied entries that the log keeps in memory, in bytes.
     pub(super) log_held_bytes_max: usize,
     /// Whether the store has a thread of its own.
     pub(super) has_own_thread: bool,
-    pub(super) alarm: Alarm,
-    pub(super) vitals: Arc<Vitals>,
+    pub(super) alarm: PanicAlarm,
+    pub(super) vitals: Arc<RaftMetrics>,
     pub(super) clock: Arc<dyn Clock>,
 }
 
 /// A running engine.
 pub(super) struct Member {
     raft: Raft,
-    metrics: Metrics,
+    metrics: EngineMetricsReceiver,
     log: LogStore,
-    snapshots: Snapshots,
+    snapshots: SnapshotStorage,
     id: MemberId,
-    peers: Peers,
+    peers: PeerClientFactory,
     /// Whether this member is the only voter. Then no other member can acknowledge a write, so every acknowledged write
     /// is published here. Set to false for good before this member, as the leader, proposes a membership change.
     is_sole: AtomicBool,
@@ -110,14 +111,14 @@ impl Member {
     /// Starts an engine. The state of a sole voter is complete when this returns. With several voters, reads wait for a
     /// leader.
     pub(super) async fn start(
-        medium: Medium,
+        medium: RaftStorage,
         id: MemberId,
-        peers: Peers,
+        peers: PeerClientFactory,
         context: EngineContext,
         seed: u64,
     ) -> Result<Self, OpenError> {
-        let (Medium { backend, snapshots }, is_witness) = (medium, peers.is_witness());
-        if is_witness && peers.begin() == Begin::NewCluster {
+        let (RaftStorage { backend, snapshots }, is_witness) = (medium, peers.is_witness());
+        if is_witness && peers.begin() == BootstrapMode::NewCluster {
             return Err(OpenError::Role { what: "a witness cannot found a cluster".into() });
         }
         if let Err(error) = snapshots.current()
@@ -136,10 +137,12 @@ impl Member {
         }
         let config = Arc::new(config(is_witness).validate().expect("the constants are consistent"));
         let starting = Raft::new(id.0, config, peers.clone(), log.clone(), applier);
-        let raft = DeterministicRng::<Runtime>::scope(seed, starting).await.map_err(refused)?;
-        if peers.begin() == Begin::NewCluster && !raft.is_initialized().await.map_err(refused)? {
+        let raft = DeterministicRng::<EngineRuntime>::scope(seed, starting).await.map_err(refused)?;
+        if peers.begin() == BootstrapMode::NewCluster && !raft.is_initialized().await.map_err(refused)? {
             let address = peers.own_address().map(|address| address.to_string()).unwrap_or_default();
-            raft.initialize(BTreeMap::from([(id.0, Peer { address, is_witness })])).await.map_err(refused)?;
+            raft.initialize(BTreeMap::from([(id.0, RaftNode { address, is_witness })]))
+                .await
+                .map_err(refused)?;
         }
         // Read from the engine itself, because its metrics may not contain a membership that was just initialized.
         let asking = raft.with_raft_state(move |state| {
@@ -224,7 +227,7 @@ impl Member {
         self.peers.own_address()
     }
 
-    pub(super) fn snapshots(&self) -> &Snapshots {
+    pub(super) fn snapshots(&self) -> &SnapshotStorage {
         &self.snapshots
     }
 
@@ -232,11 +235,11 @@ impl Member {
         &self.log
     }
 
-    pub(super) fn peers(&self) -> &Peers {
+    pub(super) fn peers(&self) -> &PeerClientFactory {
         &self.peers
     }
 
-    pub(super) fn soundness(&self) -> &Soundness {
+    pub(super) fn soundness(&self) -> &ConsistencyCheck {
         &self.context.soundness
     }
 
@@ -244,7 +247,7 @@ impl Member {
         self.id
     }
 
-    pub(super) fn metrics(&self) -> Metrics {
+    pub(super) fn metrics(&self) -> EngineMetricsReceiver {
         self.raft.metrics()
     }
 
@@ -252,7 +255,7 @@ impl Member {
         &self.context
     }
 
-    pub(super) fn arrivals(&self) -> MutexGuard<'_, Arrivals> {
+    pub(super) fn arrivals(&self) -> MutexGuard<'_, RequestDeduplicator> {
         self.context.arrivals.lock().expect("no panic while the lock is held")
     }
 
@@ -410,14 +413,14 @@ impl Member {
     }
 
     /// Returns once every write that was acknowledged before the call is published here.
-    pub(super) async fn confirm(&self, deadline: Instant) -> Result<(), ReadError> {
+    pub(super) async fn confirm(&self, deadline: Instant) -> Result<(), StoreReadError> {
         let index = match self.leader() {
             None => {
                 let asking = self.raft.get_read_log_id(ReadPolicy::ReadIndex);
                 match tokio::time::timeout(READ_INDEX_MAX, asking).await {
                     Ok(Ok((read, _))) => read.index(),
-                    Ok(Err(RaftError::Fatal(_))) => return Err(ReadError::Stopped),
-                    Ok(Err(RaftError::APIError(_))) | Err(_) => return Err(ReadError::NoLeader),
+                    Ok(Err(RaftError::Fatal(_))) => return Err(StoreReadError::Stopped),
+                    Ok(Err(RaftError::APIError(_))) | Err(_) => return Err(StoreReadError::NoLeader),
                 }
             }
             Some((leader, term)) => {
@@ -429,13 +432,13 @@ impl Member {
                     biased;
                     reply = leader.call(request, READ_INDEX_MAX) => reply,
                     // A leader that was lost without an error would keep all reads waiting after the election.
-                    () = self.led_after(term) => return Err(ReadError::NoLeader),
+                    () = self.led_after(term) => return Err(StoreReadError::NoLeader),
                 };
                 match reply {
                     Ok(PeerReply::ReadIndex(wire::ReadIndexReply { position: Some(position), .. })) => {
                         position.index
                     }
-                    Ok(_) | Err(_) => return Err(ReadError::NoLeader),
+                    Ok(_) | Err(_) => return Err(StoreReadError::NoLeader),
                 }
             }
         };
@@ -443,7 +446,7 @@ impl Member {
     }
 
     /// Waits until an index is applied and therefore published.
-    async fn applied(&self, index: u64, deadline: Instant) -> Result<(), ReadError> {
+    async fn applied(&self, index: u64, deadline: Instant) -> Result<(), StoreReadError> {
         let mut metrics = self.metrics();
         loop {
             {
@@ -452,52 +455,52 @@ impl Member {
                     return Ok(());
                 }
                 if now.running_state.is_err() {
-                    return Err(ReadError::Stopped);
+                    return Err(StoreReadError::Stopped);
                 }
             }
             match tokio::time::timeout_at(deadline, metrics.changed()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(ReadError::Stopped),
-                Err(_) => return Err(ReadError::NoLeader),
+                Ok(Err(_)) => return Err(StoreReadError::Stopped),
+                Err(_) => return Err(StoreReadError::NoLeader),
             }
         }
     }
 
     /// Whether the log is long enough for a snapshot.
-    pub(super) fn wants_snapshot(&self, limits: &Limits) -> bool {
+    pub(super) fn wants_snapshot(&self, limits: &StoreLimits) -> bool {
         self.runs() && limits.wants_snapshot(self.log.bytes(), || self.snapshots.paced_bytes())
     }
 
     /// Takes a snapshot of the applied state and purges the log that it replaces.
-    pub(super) async fn snapshot(&self, limits: &Limits) -> Result<(), ReadError> {
+    pub(super) async fn snapshot(&self, limits: &StoreLimits) -> Result<(), StoreReadError> {
         let wanted = self.metrics().borrow_watched().last_applied;
         let taken = self.snapshot_of(wanted).await?;
         let keep_from = self.log.purge_point(limits.log_keep_bytes, limits.log_keep_entries);
         if let (Some(taken), Some(through)) = (taken, keep_from) {
             let through = through.min(taken.index());
-            self.raft.trigger().purge_log(through).await.map_err(|_| ReadError::Stopped)?;
+            self.raft.trigger().purge_log(through).await.map_err(|_| StoreReadError::Stopped)?;
         }
         Ok(())
     }
 
     /// Returns the position of the newest snapshot once it is at or after the wanted one.
-    pub(super) async fn snapshot_of(&self, wanted: Option<LogId>) -> Result<Option<LogId>, ReadError> {
+    pub(super) async fn snapshot_of(&self, wanted: Option<LogId>) -> Result<Option<LogId>, StoreReadError> {
         for _ in 0..SNAPSHOT_STEPS_MAX {
             let mut metrics = self.metrics();
             let before = metrics.borrow_watched().snapshot;
-            self.raft.trigger().snapshot().await.map_err(|_| ReadError::Stopped)?;
+            self.raft.trigger().snapshot().await.map_err(|_| StoreReadError::Stopped)?;
             let newer = async {
                 loop {
                     {
                         let now = metrics.borrow_watched();
                         if now.running_state.is_err() {
-                            return Err(ReadError::Stopped);
+                            return Err(StoreReadError::Stopped);
                         }
                         if now.snapshot >= wanted || now.snapshot > before {
                             return Ok(now.snapshot);
                         }
                     }
-                    metrics.changed().await.map_err(|_| ReadError::Stopped)?;
+                    metrics.changed().await.map_err(|_| StoreReadError::Stopped)?;
                 }
             };
             match tokio::time::timeout(SNAPSHOT_STEP_MAX, newer).await {
@@ -508,7 +511,7 @@ impl Member {
                 }
             }
         }
-        Err(ReadError::Stopped)
+        Err(StoreReadError::Stopped)
     }
 
     /// Stops the engine and closes its log.

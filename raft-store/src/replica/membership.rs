@@ -18,10 +18,10 @@ use proto::store as stored;
 use tokio::time::Instant;
 
 use super::member::Member;
-use super::transport::Refused;
+use super::transport::PeerRefusal;
 #[cfg(test)]
 use super::types::Membership;
-use super::types::{LogId, Peer, StoredMembership};
+use super::types::{LogId, RaftNode, StoredMembership};
 use super::witness::{self, role};
 use crate::member_id::MemberId;
 
@@ -139,7 +139,7 @@ impl Member {
             let now = metrics.borrow_watched();
             now.membership_config.membership().nodes().map(|(id, peer)| (*id, peer.clone())).collect()
         };
-        let nodes: std::collections::BTreeMap<u64, Peer> = nodes;
+        let nodes: std::collections::BTreeMap<u64, RaftNode> = nodes;
         let joint = Membership::new(voters, nodes).expect("voters that are members");
         self.raft().append_membership(joint, EntryPayload::Blank, []).await.expect("a leader");
     }
@@ -166,7 +166,7 @@ impl Member {
     }
 
     /// Makes a new member a learner, waits until it has caught up, and makes it a voter. Does nothing if it is one.
-    pub(super) async fn admit(&self, id: MemberId, peer: Peer) -> Result<(), MembershipError> {
+    pub(super) async fn admit(&self, id: MemberId, peer: RaftNode) -> Result<(), MembershipError> {
         self.settle().await?;
         let members = self.members();
         let other = members.iter().find(|member| (member.id == id) != (member.address == peer.address));
@@ -221,7 +221,7 @@ impl Member {
     }
 
     /// Makes a learner a voter once it has caught up.
-    async fn promote(&self, id: MemberId, peer: &Peer) -> Result<(), MembershipError> {
+    async fn promote(&self, id: MemberId, peer: &RaftNode) -> Result<(), MembershipError> {
         // The feature level may have been raised just before the newcomer became a member. From now on it is raised
         // only to a level that the newcomer supports.
         self.check_newcomer(id, peer).await?;
@@ -236,7 +236,7 @@ impl Member {
         if members.iter().any(|member| member.id == self.id() && *member.address == *address) {
             return Ok(());
         }
-        let peer = Peer { address: address.to_string(), is_witness: self.peers().is_witness() };
+        let peer = RaftNode { address: address.to_string(), is_witness: self.peers().is_witness() };
         self.change(ChangeMembers::SetNodes([(self.id().0, peer)].into()), true).await
     }
 
@@ -314,7 +314,11 @@ impl Member {
     }
 
     /// Changes the membership. With `retain`, a removed voter stays as a learner.
-    async fn change(&self, change: ChangeMembers<u64, Peer>, retain: bool) -> Result<(), MembershipError> {
+    async fn change(
+        &self,
+        change: ChangeMembers<u64, RaftNode>,
+        retain: bool,
+    ) -> Result<(), MembershipError> {
         let before = self.membership_position();
         let changing = async {
             loop {
@@ -459,11 +463,11 @@ impl Member {
     pub(super) async fn answer_admission(
         &self,
         request: wire::AdmitRequest,
-    ) -> Result<wire::AdmitReply, Refused> {
+    ) -> Result<wire::AdmitReply, PeerRefusal> {
         let (is_witness, newcomer) = (request.witness.is_some(), request.witness.or(request.member));
         let stored::Member { id, address, .. } =
-            newcomer.ok_or_else(|| Refused::Malformed { what: "`member` is missing".into() })?;
-        match self.admit(MemberId(id), Peer { address, is_witness }).await {
+            newcomer.ok_or_else(|| PeerRefusal::Malformed { what: "`member` is missing".into() })?;
+        match self.admit(MemberId(id), RaftNode { address, is_witness }).await {
             Ok(()) => Ok(wire::AdmitReply { admitted: true, ..wire::AdmitReply::default() }),
             Err(MembershipError::NotLeader { leader }) => {
                 let members = self.members();
@@ -496,7 +500,7 @@ fn refusal(reason: String) -> MembershipError {
 pub(super) fn infos(membership: &StoredMembership) -> Vec<MemberInfo> {
     let membership = membership.membership();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let info = |(id, peer): (&u64, &Peer)| MemberInfo {
+    let info = |(id, peer): (&u64, &RaftNode)| MemberInfo {
         id: MemberId(*id),
         address: peer.address.clone(),
         is_voter: voters.contains(id),

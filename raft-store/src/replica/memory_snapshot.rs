@@ -9,12 +9,12 @@ use bytes::Bytes;
 /// because a process that has ended cannot write any more either.
 #[derive(Debug, Clone, Default)]
 pub struct MemorySnapshot {
-    slot: Arc<Mutex<Slot>>,
+    slot: Arc<Mutex<SnapshotSlot>>,
     opening: u64,
 }
 
 #[derive(Debug, Default)]
-struct Slot {
+struct SnapshotSlot {
     snapshot: Option<Bytes>,
     openings: u64,
 }
@@ -44,7 +44,7 @@ impl MemorySnapshot {
         Ok(())
     }
 
-    fn slot(&self) -> MutexGuard<'_, Slot> {
+    fn slot(&self) -> MutexGuard<'_, SnapshotSlot> {
         self.slot.lock().expect("no panic while the lock is held")
     }
 }

@@ -18,7 +18,7 @@ use super::member::Member;
 use super::membership::{CHANGE_MAX, MemberInfo};
 use super::network::{OTHER_REPLY, PeerClient};
 use super::transport::{PeerReply, PeerRequest};
-use super::types::Peer;
+use super::types::RaftNode;
 use crate::member_id::MemberId;
 
 /// How long a member may take to answer at an address that is being checked.
@@ -148,7 +148,7 @@ impl Member {
         if self.listed(member.0).is_none_or(|listed| listed == address) {
             return Ok(());
         }
-        let peer = Peer { address: address.to_owned(), is_witness: self.is_listed_as_witness(member.0) };
+        let peer = RaftNode { address: address.to_owned(), is_witness: self.is_listed_as_witness(member.0) };
         let change = ChangeMembers::SetNodes([(member.0, peer)].into());
         let changing = self.raft().change_membership_if(change, true, [unchanged]);
         match tokio::time::timeout(CHANGE_MAX, changing).await {

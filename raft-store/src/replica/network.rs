@@ -18,14 +18,14 @@ use openraft::raft::{
 };
 use proto::peer as wire;
 
-use self::appends::Reply;
+use self::appends::EngineAppendResult;
 use super::address_book::AddressBook;
+use super::consistency::ConsistencyCheck;
 use super::convert;
-use super::pace::Pace;
-use super::snapshot::{Image, Snapshot};
-use super::soundness::Soundness;
-use super::transport::{Begin, PeerReply, PeerRequest, Peering, SnapshotBody, TransportError};
-use super::types::{Peer, TypeConfig, Vote};
+use super::pace::AppendPacer;
+use super::snapshot::{RaftSnapshot, SnapshotBytes};
+use super::transport::{BootstrapMode, PeerConfig, PeerReply, PeerRequest, SnapshotBody, TransportError};
+use super::types::{RaftNode, TypeConfig, Vote};
 use crate::member_id::MemberId;
 
 /// How long an append may take. It includes a write to the follower's disk.
@@ -43,11 +43,11 @@ pub(super) const OTHER_REPLY: &str = "the reply is of another type than the requ
 
 /// Creates clients for the other members.
 #[derive(Clone)]
-pub(crate) struct Peers {
+pub(crate) struct PeerClientFactory {
     me: MemberId,
-    peering: Option<Arc<Peering>>,
-    soundness: Arc<Soundness>,
-    pace: Arc<Pace>,
+    peering: Option<Arc<PeerConfig>>,
+    soundness: Arc<ConsistencyCheck>,
+    pace: Arc<AppendPacer>,
     book: Arc<AddressBook>,
 }
 
@@ -57,9 +57,9 @@ pub(crate) struct PeerClient {
     me: MemberId,
     member: MemberId,
     address: String,
-    peering: Option<Arc<Peering>>,
-    soundness: Arc<Soundness>,
-    pace: Arc<Pace>,
+    peering: Option<Arc<PeerConfig>>,
+    soundness: Arc<ConsistencyCheck>,
+    pace: Arc<AppendPacer>,
     /// Has the present address of the member; `None` for a client that calls only `address`.
     book: Option<Arc<AddressBook>>,
     /// The engine sends no heartbeat while one is unanswered, so a lost one must not be awaited as long as an append.
@@ -68,8 +68,12 @@ pub(crate) struct PeerClient {
     is_witness: bool,
 }
 
-impl Peers {
-    pub(crate) fn new(me: MemberId, peering: Option<Arc<Peering>>, soundness: Arc<Soundness>) -> Self {
+impl PeerClientFactory {
+    pub(crate) fn new(
+        me: MemberId,
+        peering: Option<Arc<PeerConfig>>,
+        soundness: Arc<ConsistencyCheck>,
+    ) -> Self {
         Self { me, peering, soundness, pace: Arc::default(), book: Arc::default() }
     }
 
@@ -77,7 +81,7 @@ impl Peers {
         &self.book
     }
 
-    pub(super) fn pace(&self) -> &Pace {
+    pub(super) fn pace(&self) -> &AppendPacer {
         &self.pace
     }
 
@@ -91,8 +95,8 @@ impl Peers {
     }
 
     /// How to start if there is no data yet.
-    pub(crate) fn begin(&self) -> Begin {
-        self.peering.as_ref().map_or(Begin::NewCluster, |peering| peering.begin)
+    pub(crate) fn begin(&self) -> BootstrapMode {
+        self.peering.as_ref().map_or(BootstrapMode::NewCluster, |peering| peering.begin)
     }
 
     /// A client that follows the member to other addresses.
@@ -178,22 +182,26 @@ fn unsent(reason: &str) -> TransportError {
     TransportError { reason: reason.to_owned(), may_have_arrived: false }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Peers {
+impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
     type Network = PeerClient;
 
-    async fn new_client(&mut self, target: u64, node: &Peer) -> PeerClient {
+    async fn new_client(&mut self, target: u64, node: &RaftNode) -> PeerClient {
         PeerClient { is_witness: node.is_witness, ..self.client(MemberId(target), &node.address) }
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> PeerClient {
+    async fn new_heartbeat_client(&mut self, target: u64, node: &RaftNode) -> PeerClient {
         PeerClient { is_for_heartbeats: true, ..self.client(MemberId(target), &node.address) }
     }
 }
 
 impl RaftNetworkV2<TypeConfig> for PeerClient {
-    type SnapshotData = Image;
+    type SnapshotData = SnapshotBytes;
 
-    async fn append_entries(&mut self, rpc: AppendEntriesRequest<TypeConfig>, _: RPCOption) -> Reply {
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> EngineAppendResult {
         // `limited_get_log_entries` limits the entries to the size of a message.
         let entries: Vec<_> = rpc.entries.iter().map(convert::sent_entry).collect();
         // Only heartbeats carry the mark. They are sent under load too, and the other appends stay small.
@@ -233,7 +241,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Reply>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, EngineAppendResult>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -260,7 +268,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot,
+        snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {

@@ -26,32 +26,32 @@ const URGENT: Duration = Duration::from_millis(100);
 
 /// The progress of the followers, from which the leader paces its appends.
 #[derive(Default)]
-pub(crate) struct Pace(Mutex<Members>);
+pub(crate) struct AppendPacer(Mutex<PacerState>);
 
 #[derive(Default)]
-struct Members {
+struct PacerState {
     /// Empty while the membership changes.
     voters: Vec<u64>,
     /// The witnesses among them.
     witnesses: Vec<u64>,
-    followers: BTreeMap<u64, Follower>,
+    followers: BTreeMap<u64, PacedFollower>,
 }
 
 #[derive(Default)]
-struct Follower {
+struct PacedFollower {
     /// The last index that it has acknowledged; `None` if it rests or does not answer.
     acknowledged: Option<u64>,
     urged: Option<Instant>,
     wake: Arc<Notify>,
 }
 
-impl Follower {
+impl PacedFollower {
     fn is_urgent(&self) -> bool {
         self.urged.is_some_and(|urged| urged.elapsed() < URGENT)
     }
 }
 
-impl Pace {
+impl AppendPacer {
     /// Sets the voters, the leader included, each with whether it is a witness. Without any, nothing is delayed.
     pub(super) fn set_voters(&self, voters: impl Iterator<Item = (u64, bool)> + Clone) {
         let mut members = self.members();
@@ -76,13 +76,13 @@ impl Pace {
     /// Whether an append to a member may wait at all.
     pub(super) fn may_wait(&self, member: u64) -> bool {
         let members = self.members();
-        !members.voters.is_empty() && !members.followers.get(&member).is_some_and(Follower::is_urgent)
+        !members.voters.is_empty() && !members.followers.get(&member).is_some_and(PacedFollower::is_urgent)
     }
 
     /// Records an acknowledgement, and returns whether the member may rest: the leader and followers that do not rest were a
     /// quorum for this index without it.
     pub(super) fn acknowledge(&self, member: u64, index: u64) -> bool {
-        let Members { voters, witnesses, followers } = &mut *self.members();
+        let PacerState { voters, witnesses, followers } = &mut *self.members();
         let is_ahead = |voter: &&u64| {
             **voter != member
                 && !witnesses.contains(voter)
@@ -102,7 +102,7 @@ impl Pace {
         }
     }
 
-    fn members(&self) -> MutexGuard<'_, Members> {
+    fn members(&self) -> MutexGuard<'_, PacerState> {
         self.0.lock().expect("no panic while the lock is held")
     }
 }
@@ -113,7 +113,7 @@ mod tests {
 
     /// Member 1 leads, and member 9 is a witness. Each step is `MEMBER:INDEX`, followed by `z` if the member may rest.
     fn check(voters: u64, steps: &str) {
-        let pace = Pace::default();
+        let pace = AppendPacer::default();
         pace.set_voters((1..=voters).map(|id| (id, false)).chain(steps.contains("9:").then_some((9, true))));
         for step in steps.split_whitespace() {
             let (member, index) = step.trim_end_matches('z').split_once(':').expect("a colon");
@@ -146,7 +146,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_member_with_waiting_clients_does_not_rest() {
-        let pace = Pace::default();
+        let pace = AppendPacer::default();
         pace.set_voters((1..=3).map(|id| (id, false)));
         assert!(!pace.acknowledge(2, 9) && pace.acknowledge(3, 1) && pace.may_wait(3));
         pace.urge(3);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
-use mvcc::{Command, CommandBody, FEATURE_LEVEL_MAX, Operation};
+use mvcc::{Command, CommandBody, FEATURE_LEVEL_MAX, WriteOperation};
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, ReadPolicy, TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -13,14 +13,14 @@ use proto::store as stored;
 
 use super::convert;
 use super::member::{COMMIT_WAIT_MAX, Member};
-use super::snapshot::Snapshot;
-use super::transport::{PeerReply, PeerRequest, Refused};
+use super::snapshot::RaftSnapshot;
+use super::transport::{PeerRefusal, PeerReply, PeerRequest};
 use super::types::{SnapshotMeta, TypeConfig, Vote};
 use crate::member_id::MemberId;
 
 impl Member {
     /// Handles a request that is addressed to this member.
-    pub(super) async fn answer(&self, request: PeerRequest) -> Result<PeerReply, Refused> {
+    pub(super) async fn answer(&self, request: PeerRequest) -> Result<PeerReply, PeerRefusal> {
         match request {
             PeerRequest::Append(request) => self.append(request).await.map(PeerReply::Append),
             PeerRequest::Vote(request) => {
@@ -43,7 +43,7 @@ impl Member {
                 let vote = match self.follow_to(vote, &meta).await? {
                     Some(vote) => vote,
                     None => {
-                        let snapshot = Snapshot { meta, snapshot: body.0 };
+                        let snapshot = RaftSnapshot { meta, snapshot: body.0 };
                         self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?.vote
                     }
                 };
@@ -55,7 +55,7 @@ impl Member {
                     return Ok(PeerReply::Transfer(wire::TransferReply { accepted: false }));
                 }
                 let request = read_transfer(request)?;
-                self.context().vitals.expect(crate::vitals::Cause::Transfer);
+                self.context().vitals.expect(crate::raft_metrics::ElectionCause::Transfer);
                 let answer = self.raft().handle_transfer_leader(request).await.map_err(stopped)?;
                 Ok(PeerReply::Transfer(wire::TransferReply { accepted: answer.is_ok() }))
             }
@@ -86,7 +86,7 @@ impl Member {
             PeerRequest::Admit(request) => self.answer_admission(request).await.map(PeerReply::Admit),
             PeerRequest::Remove(request) => Ok(PeerReply::Remove(self.answer_removal(request).await)),
             PeerRequest::Fetch(request, _) => self.answer_fetch(request).await.map(PeerReply::Fetch),
-            PeerRequest::History(_) => Err(Refused::History { what: "the engine has no history".into() }),
+            PeerRequest::History(_) => Err(PeerRefusal::History { what: "the engine has no history".into() }),
             PeerRequest::Summary(_) => Err(malformed("the engine has no summary")),
         }
     }
@@ -99,7 +99,10 @@ impl Member {
         answer
     }
 
-    pub(super) async fn append(&self, request: wire::AppendRequest) -> Result<wire::AppendReply, Refused> {
+    pub(super) async fn append(
+        &self,
+        request: wire::AppendRequest,
+    ) -> Result<wire::AppendReply, PeerRefusal> {
         use wire::append_reply::Reply;
         let (is_heartbeat, agreed) = (request.entries.is_empty(), request.agreed.clone());
         let request = read_append(request)?;
@@ -125,7 +128,7 @@ impl Member {
     ///
     /// A leader that has purged its log while it was isolated sends a snapshot that may end before the log of its
     /// follower. Installing it would be useless, and the engine's position of submitted writes would go back.
-    async fn follow_to(&self, vote: Vote, meta: &SnapshotMeta) -> Result<Option<Vote>, Refused> {
+    async fn follow_to(&self, vote: Vote, meta: &SnapshotMeta) -> Result<Option<Vote>, PeerRefusal> {
         let end = meta.last_log_id;
         let nothing =
             AppendEntriesRequest { vote, prev_log_id: end, entries: Vec::new(), leader_commit: end };
@@ -137,7 +140,7 @@ impl Member {
     }
 
     /// Appends the proposals that a follower has forwarded. A repeated request is accepted only once.
-    async fn take(&self, request: wire::ProposeRequest) -> Result<wire::ProposeReply, Refused> {
+    async fn take(&self, request: wire::ProposeRequest) -> Result<wire::ProposeReply, PeerRefusal> {
         let commands = read_commands(request.commands)?;
         // The request is recorded even if this member is not the leader. Otherwise one copy could be accepted and the
         // other one answered with "not appended", and the sender would propose the command again.
@@ -176,8 +179,10 @@ fn not_leader(leader: Option<u64>) -> wire::ProposeOutcome {
     outcome(wire::propose_outcome::Outcome::NotLeader(wire::NotLeader { leader }))
 }
 
-pub(super) fn read_append(request: wire::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Refused> {
-    let mut reader = mvcc::decode::Transactions::default();
+pub(super) fn read_append(
+    request: wire::AppendRequest,
+) -> Result<AppendEntriesRequest<TypeConfig>, PeerRefusal> {
+    let mut reader = mvcc::decode::TransactionDecoder::default();
     let entries = request
         .entries
         .iter()
@@ -191,7 +196,7 @@ pub(super) fn read_append(request: wire::AppendRequest) -> Result<AppendEntriesR
     })
 }
 
-pub(super) fn read_offer(offer: wire::SnapshotOffer) -> Result<(Vote, SnapshotMeta), Refused> {
+pub(super) fn read_offer(offer: wire::SnapshotOffer) -> Result<(Vote, SnapshotMeta), PeerRefusal> {
     let vote = convert::read_vote(offer.vote.ok_or_else(|| malformed("`vote` is missing"))?);
     let last_log_id = offer.last.map(convert::read_position);
     let last_membership =
@@ -201,12 +206,12 @@ pub(super) fn read_offer(offer: wire::SnapshotOffer) -> Result<(Vote, SnapshotMe
 
 pub(super) fn read_transfer(
     request: wire::TransferRequest,
-) -> Result<TransferLeaderRequest<TypeConfig>, Refused> {
+) -> Result<TransferLeaderRequest<TypeConfig>, PeerRefusal> {
     let from = convert::read_vote(request.from.ok_or_else(|| malformed("`from` is missing"))?);
     Ok(TransferLeaderRequest::new(from, request.to, request.last.map(convert::read_position)))
 }
 
-pub(super) fn read_commands(commands: Vec<stored::Command>) -> Result<Vec<Command>, Refused> {
+pub(super) fn read_commands(commands: Vec<stored::Command>) -> Result<Vec<Command>, PeerRefusal> {
     commands
         .into_iter()
         .map(|command| convert::read_command(command).map(detached).map_err(malformed))
@@ -217,7 +222,7 @@ pub(super) fn read_commands(commands: Vec<stored::Command>) -> Result<Vec<Comman
 fn detached(mut command: Command) -> Command {
     if let CommandBody::Transact(transaction) = &mut command.body {
         for operation in &mut transaction.operations {
-            if let Operation::Put(object) = operation {
+            if let WriteOperation::Put(object) = operation {
                 object.bytes = Bytes::copy_from_slice(&object.bytes.read()).into();
             }
         }
@@ -230,7 +235,7 @@ fn detached(mut command: Command) -> Command {
 pub(super) fn read_vote_request(
     request: wire::VoteRequest,
     own: Option<Vote>,
-) -> Result<VoteRequest<TypeConfig>, Refused> {
+) -> Result<VoteRequest<TypeConfig>, PeerRefusal> {
     let vote = convert::read_vote(request.vote.ok_or_else(|| malformed("`vote` is missing"))?);
     let is_predecessor =
         |own: &Vote| own.committed && own.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
@@ -246,12 +251,12 @@ fn vote_reply(answer: &VoteResponse<TypeConfig>) -> wire::VoteReply {
     wire::VoteReply { vote: Some(convert::vote(&answer.vote)), granted: answer.vote_granted, last }
 }
 
-fn malformed(what: impl std::fmt::Display) -> Refused {
-    Refused::Malformed { what: what.to_string() }
+fn malformed(what: impl std::fmt::Display) -> PeerRefusal {
+    PeerRefusal::Malformed { what: what.to_string() }
 }
 
-fn stopped(_: impl std::fmt::Display) -> Refused {
-    Refused::Stopped
+fn stopped(_: impl std::fmt::Display) -> PeerRefusal {
+    PeerRefusal::Stopped
 }
 
 #[cfg(test)]

@@ -3,17 +3,17 @@
 use openraft::rt::WatchReceiver as _;
 
 use super::member::Member;
-use crate::vitals::Progress;
+use crate::raft_metrics::RaftProgress;
 
 impl Member {
-    pub(super) fn progress(&self) -> Progress {
+    pub(super) fn progress(&self) -> RaftProgress {
         let (log_bytes, snapshot_bytes) = (self.log().bytes() as u64, self.snapshots().bytes());
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
         let index = |position: &Option<super::types::LogId>| position.as_ref().map_or(0, |id| id.index());
         let last_index = now.last_log_index.unwrap_or_default();
         let others = now.replication.iter().flatten().filter(|(id, _)| **id != self.id().0);
-        Progress {
+        RaftProgress {
             term: now.current_term,
             last_index,
             commit_index: index(&now.local_committed),

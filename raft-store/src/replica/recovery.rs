@@ -9,21 +9,21 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use mvcc::{Revision, State};
+use mvcc::{Revision, StoreState};
 
-use super::applier::Core;
+use super::applier::AppliedState;
+use super::consistency::ConsistencyCheck;
 use super::convert::{self, damaged};
 use super::medium::{LOG, SNAPSHOTS};
 use super::membership::{MemberInfo, infos};
-use super::snapshot::{Contents, Snapshots};
-use super::soundness::Soundness;
-use super::tail::Tail;
-use super::types::{LogId, Membership, Peer, StoredMembership, Vote};
-use crate::log::{DiskLog, LogBackend as _, Op};
-use crate::machine::Machine;
+use super::snapshot::{SnapshotContents, SnapshotStorage};
+use super::tail::LogTail;
+use super::types::{LogId, Membership, RaftNode, StoredMembership, Vote};
+use crate::env::HashSeed;
+use crate::history::{self, History};
+use crate::log::{DiskLog, LogBackend as _, LogOp};
+use crate::machine::StateMachine;
 use crate::member_id::MemberId;
-use crate::past::{self, Past};
-use crate::seams::HashSeed;
 
 /// How far the revision advances. The lost members may have used the next revisions for writes that are gone now. A
 /// client that has seen one of them must list again instead of waiting for the changes after it.
@@ -31,7 +31,7 @@ const REVISION_GAP: u64 = 1_000_000_000;
 
 /// The position of an entry in the log. Of two members, the one with the greater last position has more data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub struct LogPosition {
     /// The term of the leader that wrote the entry.
     pub term: u64,
     /// Its index.
@@ -41,10 +41,10 @@ pub struct Position {
 /// The data of a stopped member. No other process can open it meanwhile.
 pub struct StoppedMember {
     log: DiskLog,
-    snapshots: Snapshots,
+    snapshots: SnapshotStorage,
     vote: Option<Vote>,
     last: LogId,
-    contents: Contents,
+    contents: SnapshotContents,
     /// The folder of the history that leads to the contents; `None` for those of a backup.
     history: Option<PathBuf>,
 }
@@ -60,9 +60,12 @@ impl StoppedMember {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("{} does not exist", log.display())));
         }
         let mut log = DiskLog::open(&log)?;
-        let snapshots = Snapshots::in_dir(&dir.join(SNAPSHOTS))?;
-        let tail = Tail::recovered(log.load()?)?;
-        let core = Core::new(Machine::new(State::default(), HashSeed(0)), Arc::new(Soundness::new(0)));
+        let snapshots = SnapshotStorage::in_dir(&dir.join(SNAPSHOTS))?;
+        let tail = LogTail::recovered(log.load()?)?;
+        let core = AppliedState::new(
+            StateMachine::new(StoreState::default(), HashSeed(0)),
+            Arc::new(ConsistencyCheck::new(0)),
+        );
         if let Some(snapshot) = snapshots.current()? {
             lock(&core).replace(snapshot.snapshot.load()?);
         }
@@ -76,18 +79,18 @@ impl StoppedMember {
         }
         let contents = lock(&core).contents();
         let last = tail.last().max(contents.last_applied).ok_or_else(|| damaged("the log is empty"))?;
-        Ok(Self { log, snapshots, vote: tail.vote, last, contents, history: Some(dir.join(past::FOLDER)) })
+        Ok(Self { log, snapshots, vote: tail.vote, last, contents, history: Some(dir.join(history::FOLDER)) })
     }
 
     /// A member with the state of a backup, in a directory that contains no store yet.
-    pub(super) fn of_backup(dir: &Path, contents: Contents) -> io::Result<Self> {
+    pub(super) fn of_backup(dir: &Path, contents: SnapshotContents) -> io::Result<Self> {
         assert!(!dir.join(LOG).exists(), "a backup replaces no data");
         let mut log = DiskLog::open(&dir.join(LOG))?;
         log.load()?;
         let last = convert::read_position(proto::store::LogPosition { term: 1, leader: 1, index: 0 });
         Ok(Self {
             log,
-            snapshots: Snapshots::in_dir(&dir.join(SNAPSHOTS))?,
+            snapshots: SnapshotStorage::in_dir(&dir.join(SNAPSHOTS))?,
             vote: None,
             last,
             contents,
@@ -96,9 +99,9 @@ impl StoppedMember {
     }
 
     /// The last entry of the log.
-    pub fn last(&self) -> Position {
+    pub fn last(&self) -> LogPosition {
         let position = convert::position(&self.last);
-        Position { term: position.term, index: position.index }
+        LogPosition { term: position.term, index: position.index }
     }
 
     /// The revision after the last entry.
@@ -112,7 +115,7 @@ impl StoppedMember {
     }
 
     /// The state after the last entry.
-    pub(super) fn state(&self) -> &State {
+    pub(super) fn state(&self) -> &StoreState {
         &self.contents.state
     }
 
@@ -158,31 +161,34 @@ impl StoppedMember {
         let revision = contents.state.revision();
         self.snapshots.save(&contents)?;
         self.log.commit(vec![
-            Op::Vote(convert::record(&convert::vote(&Vote::new(term, id.0)))),
-            Op::Purge { through: position.index(), marker: convert::record(&convert::position(&position)) },
+            LogOp::Vote(convert::record(&convert::vote(&Vote::new(term, id.0)))),
+            LogOp::Purge {
+                through: position.index(),
+                marker: convert::record(&convert::position(&position)),
+            },
         ])?;
         // Last, because a history that is ahead of the state would miss the next changes.
         if let Some(history) = self.history {
-            Past::bridge(history, self.contents.state, revision);
+            History::bridge(history, self.contents.state, revision);
         }
         Ok(revision)
     }
 
     /// The state of the new cluster. No watch continues in it, because the revision of a client may belong to a lost write.
-    fn alone(&self, id: MemberId, position: LogId) -> io::Result<Contents> {
+    fn alone(&self, id: MemberId, position: LogId) -> io::Result<SnapshotContents> {
         let state = &self.contents.state;
         let revision = Revision(state.revision().0 + REVISION_GAP);
         let entries = state.view().entries().cloned();
-        let state = State::restored(state.feature_level(), revision, revision, entries, []);
+        let state = StoreState::restored(state.feature_level(), revision, revision, entries, []);
         let address = self.members().into_iter().find(|member| member.id == id).map(|member| member.address);
-        let peer = Peer { address: address.unwrap_or_default(), is_witness: false };
+        let peer = RaftNode { address: address.unwrap_or_default(), is_witness: false };
         let membership = Membership::new(vec![BTreeSet::from([id.0])], BTreeMap::from([(id.0, peer)]))
             .map_err(|_| damaged("a membership of one member is refused"))?;
         let membership = StoredMembership::new(Some(position), membership);
-        Ok(Contents { state, last_applied: Some(position), membership })
+        Ok(SnapshotContents { state, last_applied: Some(position), membership })
     }
 }
 
-fn lock(core: &Mutex<Core>) -> MutexGuard<'_, Core> {
+fn lock(core: &Mutex<AppliedState>) -> MutexGuard<'_, AppliedState> {
     core.lock().expect("no panic while the lock is held")
 }

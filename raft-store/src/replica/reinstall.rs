@@ -10,14 +10,14 @@ use proto::peer as wire;
 use super::convert;
 use super::member::Member;
 use super::network::{OTHER_REPLY, SNAPSHOT_WAIT_MAX};
-use super::snapshot::Contents;
-use super::transport::{PeerReply, PeerRequest, Refused, SnapshotBody, SnapshotDestination};
+use super::snapshot::SnapshotContents;
+use super::transport::{PeerRefusal, PeerReply, PeerRequest, SnapshotBody, SnapshotDestination};
 use super::types::LogId;
 
 impl Member {
     /// Fetches the leader's state and replaces this member's snapshots with it. Asks every other member, because this
     /// member's engine has stopped and does not know the leader.
-    pub(super) async fn fetch_state(&self) -> Result<Contents, String> {
+    pub(super) async fn fetch_state(&self) -> Result<SnapshotContents, String> {
         let at_least = self.log().purged();
         let mut reason = "there is no other member".to_owned();
         for other in self.members().iter().filter(|other| other.id != self.id()) {
@@ -36,7 +36,11 @@ impl Member {
         Err(reason)
     }
 
-    async fn take_state(&self, body: SnapshotBody, at_least: Option<LogId>) -> Result<Contents, String> {
+    async fn take_state(
+        &self,
+        body: SnapshotBody,
+        at_least: Option<LogId>,
+    ) -> Result<SnapshotContents, String> {
         let snapshots = self.snapshots().clone();
         let waits = snapshots.waits();
         let take = move || {
@@ -57,15 +61,18 @@ impl Member {
 
     /// Sends a snapshot to a member that has a wrong state. Only the leader does this, because its state is the one
     /// that clients see.
-    pub(super) async fn answer_fetch(&self, request: wire::FetchRequest) -> Result<SnapshotBody, Refused> {
+    pub(super) async fn answer_fetch(
+        &self,
+        request: wire::FetchRequest,
+    ) -> Result<SnapshotBody, PeerRefusal> {
         if self.leads().is_none() || !self.soundness().is_sound() {
-            return Err(Refused::NotLeader);
+            return Err(PeerRefusal::NotLeader);
         }
         // A new snapshot, so that the member applies as few entries as possible: one of them may have caused the error.
         let applied = self.metrics().borrow_watched().last_applied;
         let at_least = request.at_least.map(convert::read_position);
-        self.snapshot_of(applied.max(at_least)).await.map_err(|_| Refused::Stopped)?;
-        let current = self.snapshots().current().map_err(|_| Refused::Stopped)?;
-        current.map(|snapshot| SnapshotBody(snapshot.snapshot)).ok_or(Refused::Stopped)
+        self.snapshot_of(applied.max(at_least)).await.map_err(|_| PeerRefusal::Stopped)?;
+        let current = self.snapshots().current().map_err(|_| PeerRefusal::Stopped)?;
+        current.map(|snapshot| SnapshotBody(snapshot.snapshot)).ok_or(PeerRefusal::Stopped)
     }
 }

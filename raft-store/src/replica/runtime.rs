@@ -18,9 +18,9 @@ use openraft::impls::TokioRuntime as Tokio;
 use openraft::rt::AsyncRuntime;
 
 #[derive(Debug)]
-pub(crate) struct Runtime(Tokio);
+pub(crate) struct EngineRuntime(Tokio);
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for EngineRuntime {
     type JoinError = <Tokio as AsyncRuntime>::JoinError;
     type JoinHandle<T: Send + 'static> = <Tokio as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <Tokio as AsyncRuntime>::Sleep;
@@ -28,8 +28,8 @@ impl AsyncRuntime for Runtime {
     type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + Send> = <Tokio as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Tokio as AsyncRuntime>::ThreadLocalRng;
-    type Mpsc = queue::Queue;
-    type Watch = watch::Latest;
+    type Mpsc = queue::BoundedQueue;
+    type Watch = watch::LatestChannel;
     type Oneshot = <Tokio as AsyncRuntime>::Oneshot;
     type Mutex<T: Send + 'static> = <Tokio as AsyncRuntime>::Mutex<T>;
 

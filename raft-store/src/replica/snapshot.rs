@@ -26,20 +26,20 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use mvcc::records::{self, Restorer};
-use mvcc::{Checksum, Feature, HashForm, Revision, State};
+use mvcc::records::{self, StateRestorer};
+use mvcc::{Checksum, Feature, HashForm, Revision, StoreState};
 use openraft::RaftSnapshotBuilder;
 use prost::Message;
 use proto::FORMAT_VERSION;
 use proto::store as wire;
 
-pub(crate) use self::incoming::Incoming;
-use self::incoming::Spooled;
-use self::verifier::Verifier;
+pub(crate) use self::incoming::IncomingSnapshot;
+use self::incoming::SpooledSnapshot;
+use self::verifier::SnapshotVerifier;
 use super::convert::{self, damaged};
 use super::memory_snapshot::MemorySnapshot;
 use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::alarm::Alarm;
+use crate::alarm::PanicAlarm;
 use crate::housekeeping::LONG_LOG_BYTES;
 
 const MAGIC: &[u8; 8] = b"KNTKSNAP";
@@ -62,36 +62,36 @@ pub(crate) const CHECKSUM: usize = 32;
 
 /// The storage for the current snapshot. Clones share it.
 #[derive(Debug, Clone)]
-pub(crate) enum Snapshots {
+pub(crate) enum SnapshotStorage {
     /// In a directory.
     Dir(PathBuf),
     /// In memory, as long as a clone of the storage exists.
     Memory(MemorySnapshot),
     /// Not encoded: a frozen copy of the state, which shares the unchanged objects with the current state.
-    Frozen(Arc<Mutex<Option<Box<Contents>>>>),
+    Frozen(Arc<Mutex<Option<Box<SnapshotContents>>>>),
 }
 
 /// The bytes of one snapshot.
 #[derive(Debug, Clone)]
-pub(crate) enum Image {
+pub(crate) enum SnapshotBytes {
     File(PathBuf),
     /// Received from another member and not installed yet.
-    Spooled(Arc<Spooled>),
+    Spooled(Arc<SpooledSnapshot>),
     Memory(Bytes),
-    Frozen(Box<Contents>),
+    Frozen(Box<SnapshotContents>),
 }
 
 /// The content of a snapshot.
 #[derive(Debug, Clone)]
-pub(crate) struct Contents {
-    pub(crate) state: State,
+pub(crate) struct SnapshotContents {
+    pub(crate) state: StoreState,
     pub(crate) last_applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
 }
 
-pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Image>;
+pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotBytes>;
 
-impl Image {
+impl SnapshotBytes {
     pub(crate) fn reader(&self) -> io::Result<Box<dyn Read + Send>> {
         match self {
             Self::File(path) => Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, File::open(path)?))),
@@ -108,13 +108,13 @@ impl Image {
     }
 
     /// Reads and verifies the whole snapshot.
-    pub(crate) fn load(&self) -> io::Result<Contents> {
+    pub(crate) fn load(&self) -> io::Result<SnapshotContents> {
         match self {
             Self::Frozen(contents) => Ok((**contents).clone()),
             Self::File(_) | Self::Spooled(_) | Self::Memory(_) => {
                 let contents = decode(self.reader()?)?;
                 let form = HashForm::at(contents.state.feature_level());
-                Ok(Contents { state: contents.state.hashed_in(form), ..contents })
+                Ok(SnapshotContents { state: contents.state.hashed_in(form), ..contents })
             }
         }
     }
@@ -132,7 +132,7 @@ impl Image {
             Self::Spooled(spooled) => Ok(spooled.meta().clone()),
             Self::Frozen(contents) => Ok(contents.meta()),
             Self::File(_) | Self::Memory(_) => {
-                let mut verifier = Verifier::default();
+                let mut verifier = SnapshotVerifier::default();
                 io::copy(&mut self.reader()?, &mut verifier)?;
                 verifier.finish()
             }
@@ -147,13 +147,13 @@ fn meta_of(header: wire::SnapshotHeader) -> io::Result<SnapshotMeta> {
     })
 }
 
-impl Contents {
+impl SnapshotContents {
     fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.last_applied, last_membership: self.membership.clone() }
     }
 }
 
-impl Snapshots {
+impl SnapshotStorage {
     /// Snapshots in a directory. Incomplete files that a crash has left are removed.
     pub(crate) fn in_dir(dir: &Path) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
@@ -176,24 +176,24 @@ impl Snapshots {
     }
 
     /// The newest snapshot.
-    pub(crate) fn current(&self) -> io::Result<Option<Snapshot>> {
+    pub(crate) fn current(&self) -> io::Result<Option<RaftSnapshot>> {
         let Some(image) = self.newest()? else { return Ok(None) };
-        Ok(Some(Snapshot { meta: image.meta()?, snapshot: image }))
+        Ok(Some(RaftSnapshot { meta: image.meta()?, snapshot: image }))
     }
 
     /// Size of the newest snapshot in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         match self.newest() {
-            Ok(Some(Image::File(path))) => fs::metadata(path).map_or(0, |metadata| metadata.len()),
-            Ok(Some(Image::Memory(bytes))) => bytes.len() as u64,
-            Ok(Some(Image::Spooled(_) | Image::Frozen(_)) | None) | Err(_) => 0,
+            Ok(Some(SnapshotBytes::File(path))) => fs::metadata(path).map_or(0, |metadata| metadata.len()),
+            Ok(Some(SnapshotBytes::Memory(bytes))) => bytes.len() as u64,
+            Ok(Some(SnapshotBytes::Spooled(_) | SnapshotBytes::Frozen(_)) | None) | Err(_) => 0,
         }
     }
 
     /// About the size that the newest snapshot would have without edits. The work of writing it depends on that.
     pub(crate) fn whole_bytes(&self) -> u64 {
         let header = match self.newest() {
-            Ok(Some(image @ (Image::File(_) | Image::Memory(_)))) => {
+            Ok(Some(image @ (SnapshotBytes::File(_) | SnapshotBytes::Memory(_)))) => {
                 image.reader().and_then(read_header).ok()
             }
             _ => None,
@@ -207,26 +207,30 @@ impl Snapshots {
     }
 
     /// Writes a snapshot, syncs it and makes it the current one.
-    pub(crate) fn save(&self, contents: &Contents) -> io::Result<Image> {
+    pub(crate) fn save(&self, contents: &SnapshotContents) -> io::Result<SnapshotBytes> {
         if let Self::Frozen(current) = self {
             let contents = Box::new(contents.clone());
             let mut current = lock(current);
             if current.as_ref().is_none_or(|current| current.last_applied <= contents.last_applied) {
                 *current = Some(contents.clone());
             }
-            return Ok(Image::Frozen(contents));
+            return Ok(SnapshotBytes::Frozen(contents));
         }
         self.install(contents.last_applied, |writer| encode(contents, writer))
     }
 
     /// Takes over a verified snapshot that came from elsewhere.
-    pub(crate) fn adopt(&self, image: &Image, contents: &Contents) -> io::Result<Image> {
-        if let (Self::Dir(dir), Image::File(path)) = (self, image)
+    pub(crate) fn adopt(
+        &self,
+        image: &SnapshotBytes,
+        contents: &SnapshotContents,
+    ) -> io::Result<SnapshotBytes> {
+        if let (Self::Dir(dir), SnapshotBytes::File(path)) = (self, image)
             && path.parent() == Some(dir)
         {
             return Ok(image.clone());
         }
-        if let (Self::Dir(dir), Image::Spooled(_)) = (self, image) {
+        if let (Self::Dir(dir), SnapshotBytes::Spooled(_)) = (self, image) {
             let adopted = self.adopt_file(dir, image, contents)?;
             remove_older(dir)?;
             return Ok(adopted);
@@ -239,12 +243,12 @@ impl Snapshots {
     }
 
     /// Replaces all snapshots, including newer ones: they were made from a wrong state.
-    pub(crate) fn reset(&self, image: &Image, contents: &Contents) -> io::Result<()> {
+    pub(crate) fn reset(&self, image: &SnapshotBytes, contents: &SnapshotContents) -> io::Result<()> {
         match self {
             Self::Frozen(current) => *lock(current) = None,
             Self::Memory(memory_snapshot) => memory_snapshot.replace(|_| Ok(None))?,
             Self::Dir(dir) => {
-                let Image::File(kept) = self.adopt_file(dir, image, contents)? else {
+                let SnapshotBytes::File(kept) = self.adopt_file(dir, image, contents)? else {
                     unreachable!("a directory holds files")
                 };
                 // A crash in between leaves a newer snapshot. Its wrong state is then detected again.
@@ -256,13 +260,18 @@ impl Snapshots {
     }
 
     /// Stores a snapshot under its final name in the directory.
-    fn adopt_file(&self, dir: &Path, image: &Image, contents: &Contents) -> io::Result<Image> {
+    fn adopt_file(
+        &self,
+        dir: &Path,
+        image: &SnapshotBytes,
+        contents: &SnapshotContents,
+    ) -> io::Result<SnapshotBytes> {
         let name = dir.join(file_name(contents.last_applied));
-        if let Image::Spooled(spooled) = image {
-            // The file is complete and synced, see `Incoming`.
+        if let SnapshotBytes::Spooled(spooled) = image {
+            // The file is complete and synced, see `IncomingSnapshot`.
             fs::rename(spooled.path(), &name)?;
             File::open(dir)?.sync_all()?;
-            return Ok(Image::File(name));
+            return Ok(SnapshotBytes::File(name));
         }
         let unfinished = name.with_extension(UNFINISHED);
         let mut writer = BufWriter::new(File::create(&unfinished)?);
@@ -270,14 +279,14 @@ impl Snapshots {
         writer.into_inner()?.sync_all()?;
         fs::rename(&unfinished, &name)?;
         File::open(dir)?.sync_all()?;
-        Ok(Image::File(name))
+        Ok(SnapshotBytes::File(name))
     }
 
     fn install(
         &self,
         last_applied: Option<LogId>,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    ) -> io::Result<Image> {
+    ) -> io::Result<SnapshotBytes> {
         match self {
             Self::Frozen(_) => unreachable!("a frozen state is never written"),
             Self::Memory(memory_snapshot) => {
@@ -285,11 +294,11 @@ impl Snapshots {
                 write(&mut bytes)?;
                 let bytes = Bytes::from(bytes);
                 memory_snapshot.replace(|kept| {
-                    let before = kept.clone().map(|bytes| Image::Memory(bytes).meta()).transpose()?;
+                    let before = kept.clone().map(|bytes| SnapshotBytes::Memory(bytes).meta()).transpose()?;
                     let is_newer = before.is_none_or(|before| before.last_log_id <= last_applied);
                     Ok(if is_newer { Some(bytes.clone()) } else { kept })
                 })?;
-                Ok(Image::Memory(bytes))
+                Ok(SnapshotBytes::Memory(bytes))
             }
             Self::Dir(dir) => {
                 let path = dir.join(file_name(last_applied));
@@ -300,17 +309,17 @@ impl Snapshots {
                 fs::rename(&unfinished, &path)?;
                 File::open(dir)?.sync_all()?;
                 remove_older(dir)?;
-                Ok(Image::File(path))
+                Ok(SnapshotBytes::File(path))
             }
         }
     }
 
-    fn newest(&self) -> io::Result<Option<Image>> {
+    fn newest(&self) -> io::Result<Option<SnapshotBytes>> {
         match self {
-            Self::Frozen(current) => Ok(lock(current).clone().map(Image::Frozen)),
-            Self::Memory(memory_snapshot) => Ok(memory_snapshot.snapshot().map(Image::Memory)),
+            Self::Frozen(current) => Ok(lock(current).clone().map(SnapshotBytes::Frozen)),
+            Self::Memory(memory_snapshot) => Ok(memory_snapshot.snapshot().map(SnapshotBytes::Memory)),
             // The name begins with the log index, so the greatest name is the newest snapshot.
-            Self::Dir(dir) => Ok(files(dir)?.into_iter().max().map(Image::File)),
+            Self::Dir(dir) => Ok(files(dir)?.into_iter().max().map(SnapshotBytes::File)),
         }
     }
 }
@@ -340,16 +349,16 @@ fn remove_older(dir: &Path) -> io::Result<()> {
 }
 
 /// Builds a snapshot from a frozen state, without blocking the apply task.
-pub(crate) struct Builder {
-    pub(super) snapshots: Snapshots,
-    pub(super) contents: Contents,
-    pub(super) alarm: Alarm,
+pub(crate) struct SnapshotBuilder {
+    pub(super) snapshots: SnapshotStorage,
+    pub(super) contents: SnapshotContents,
+    pub(super) alarm: PanicAlarm,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    type SnapshotData = Image;
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = SnapshotBytes;
 
-    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+    async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let (snapshots, contents) = (self.snapshots.clone(), self.contents.clone());
         let guard = self.alarm.guard("the snapshot builder");
         let image = if snapshots.waits() {
@@ -362,11 +371,11 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         } else {
             snapshots.save(&contents)?
         };
-        Ok(Snapshot { meta: self.contents.meta(), snapshot: image })
+        Ok(RaftSnapshot { meta: self.contents.meta(), snapshot: image })
     }
 }
 
-pub(super) fn encode(contents: &Contents, writer: &mut dyn Write) -> io::Result<()> {
+pub(super) fn encode(contents: &SnapshotContents, writer: &mut dyn Write) -> io::Result<()> {
     let form = HashForm::at(contents.state.feature_level());
     let state = &contents.state.clone().hashed_in(form);
     let (hash_form, whole_bytes) = match form {
@@ -386,7 +395,7 @@ pub(super) fn encode(contents: &Contents, writer: &mut dyn Write) -> io::Result<
         whole_bytes,
         hash_form,
     };
-    let mut writer = Hashing { inner: writer, hash: Checksum::new(form) };
+    let mut writer = HashingStream { inner: writer, hash: Checksum::new(form) };
     writer.write_all(MAGIC)?;
     writer.write_all(&[if state.has(Feature::LeveledSnapshots) {
         FORMAT_LEVELED
@@ -402,7 +411,7 @@ pub(super) fn encode(contents: &Contents, writer: &mut dyn Write) -> io::Result<
 pub(super) fn again(file: &[u8]) -> io::Result<Vec<u8>> {
     /// So small that every part of a snapshot is split somewhere.
     const PIECE: usize = 7;
-    let mut verifier = Verifier::default();
+    let mut verifier = SnapshotVerifier::default();
     file.chunks(PIECE).try_for_each(|piece| verifier.take(piece))?;
     verifier.finish()?;
     let mut bytes = Vec::new();
@@ -411,9 +420,9 @@ pub(super) fn again(file: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// The hash of the state has the form that the file uses, as the description and the archive of a backup do.
-pub(super) fn decode(reader: impl Read) -> io::Result<Contents> {
+pub(super) fn decode(reader: impl Read) -> io::Result<SnapshotContents> {
     let (header, mut reader) = read_header(reader)?;
-    let mut restorer = read_objects(&mut reader, Restorer::new(header.feature_level), header.entries)?;
+    let mut restorer = read_objects(&mut reader, StateRestorer::new(header.feature_level), header.entries)?;
     for _ in 0..header.changes {
         restorer.change(read_record(&mut reader)?).map_err(invalid)?;
     }
@@ -427,7 +436,7 @@ pub(super) fn decode(reader: impl Read) -> io::Result<Contents> {
     if state.hash().to_bytes()[..] != header.state_hash[..] {
         return Err(damaged("a snapshot has a wrong state hash"));
     }
-    Ok(Contents {
+    Ok(SnapshotContents {
         state,
         last_applied: header.last_applied.map(convert::read_position),
         membership: convert::read_stored_membership(header.membership.unwrap_or_default())?,
@@ -435,7 +444,11 @@ pub(super) fn decode(reader: impl Read) -> io::Result<Contents> {
 }
 
 /// For many objects, a second thread restores them while this one reads the file and computes its checksum.
-fn read_objects(reader: &mut impl Read, mut restorer: Restorer, count: u64) -> io::Result<Restorer> {
+fn read_objects(
+    reader: &mut impl Read,
+    mut restorer: StateRestorer,
+    count: u64,
+) -> io::Result<StateRestorer> {
     const BATCH: u64 = 1024;
     let restore = move |batches: &mut dyn Iterator<Item = io::Result<Vec<Bytes>>>| {
         for batch in batches {
@@ -459,12 +472,12 @@ fn read_objects(reader: &mut impl Read, mut restorer: Restorer, count: u64) -> i
 }
 
 /// Also returns the reader of the records that follow.
-fn read_header<R: Read>(mut reader: R) -> io::Result<(wire::SnapshotHeader, Hashing<R>)> {
+fn read_header<R: Read>(mut reader: R) -> io::Result<(wire::SnapshotHeader, HashingStream<R>)> {
     let mut head = [0; HEAD];
     reader.read_exact(&mut head)?;
     check_head(&head)?;
     let (header, hash) = checked_header(&head, &read_record(&mut reader)?)?;
-    Ok((header, Hashing { inner: reader, hash }))
+    Ok((header, HashingStream { inner: reader, hash }))
 }
 
 /// Checks the magic and the format version.
@@ -487,7 +500,7 @@ fn checked_header(head: &[u8], record: &[u8]) -> io::Result<(wire::SnapshotHeade
     {
         return Err(damaged("the format of a snapshot does not match its feature level"));
     }
-    let mut hashing = Hashing { inner: io::sink(), hash: Checksum::new(form) };
+    let mut hashing = HashingStream { inner: io::sink(), hash: Checksum::new(form) };
     hashing.write_all(head)?;
     write_record(&mut hashing, record)?;
     Ok((header, hashing.hash))
@@ -518,12 +531,12 @@ fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-struct Hashing<T> {
+struct HashingStream<T> {
     inner: T,
     hash: Checksum,
 }
 
-impl<W: Write> Write for Hashing<W> {
+impl<W: Write> Write for HashingStream<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.inner.write(bytes)?;
         self.hash.update(&bytes[..written]);
@@ -535,7 +548,7 @@ impl<W: Write> Write for Hashing<W> {
     }
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for HashingStream<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(buffer)?;
         self.hash.update(&buffer[..read]);

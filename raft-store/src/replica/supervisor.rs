@@ -13,38 +13,38 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use mvcc::{Command, State, Term};
+use mvcc::{Command, StoreState, Term};
 use openraft::errors::Fatal;
 use proto::peer as wire;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::forward::{ForwardTask, Forwarded, Forwarder};
+use self::forward::{ForwardOutcome, ForwardTask, ProposalForwarder};
 use self::reads::{ReadGate, ReadTask};
-use self::submit::{Batcher, Submitter};
-use super::applier::Core;
-use super::arrivals::Arrivals;
+use self::submit::{ProposalBatcher, ProposalSubmitter};
+use super::applier::AppliedState;
+use super::arrivals::RequestDeduplicator;
+use super::consistency::ConsistencyCheck;
 use super::levels::MemberLevel;
-use super::medium::Medium;
+use super::medium::RaftStorage;
 use super::member::{COMMIT_WAIT_MAX, EngineContext, Member};
 use super::membership::{CHANGE_MAX, MemberInfo, MembershipError};
 use super::moving::AnnounceOutcome;
-use super::network::{OTHER_REPLY, PeerClient, Peers};
-use super::snapshot::Incoming;
-use super::soundness::Soundness;
-use super::transport::{PeerReply, PeerRequest, Peering, Refused};
-use super::types::{Peer, TypeConfig};
-use crate::alarm::Alarm;
-use crate::error::{OpenError, ProposeError, ReadError};
-use crate::housekeeping::Limits;
-use crate::machine::{Machine, Shared};
+use super::network::{OTHER_REPLY, PeerClient, PeerClientFactory};
+use super::snapshot::IncomingSnapshot;
+use super::transport::{PeerConfig, PeerRefusal, PeerReply, PeerRequest};
+use super::types::{RaftNode, TypeConfig};
+use crate::alarm::PanicAlarm;
+use crate::env::Env;
+use crate::error::{OpenError, ProposeError, StoreReadError};
+use crate::housekeeping::StoreLimits;
+use crate::machine::{PublishedState, StateMachine};
 use crate::member_id::MemberId;
-use crate::seams::Seams;
-use crate::vitals::{Progress, Vitals};
+use crate::raft_metrics::{RaftMetrics, RaftProgress};
 
 /// Opens the medium. Called again after each disk failure.
-pub(crate) type Opener = Arc<dyn Fn() -> BoxFuture<'static, io::Result<Medium>> + Send + Sync>;
+pub(crate) type MediumOpener = Arc<dyn Fn() -> BoxFuture<'static, io::Result<RaftStorage>> + Send + Sync>;
 
 /// Pause between two attempts to open a failed medium. Space on a full disk is not freed faster than this.
 const REOPEN_PAUSE: Duration = Duration::from_secs(2);
@@ -67,33 +67,33 @@ const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Replica {
     running: Arc<ArcSwap<Member>>,
     factory: Arc<EngineFactory>,
-    forwarder: Forwarder,
+    forwarder: ProposalForwarder,
     gate: ReadGate,
-    submitter: Submitter,
+    submitter: ProposalSubmitter,
 }
 
 /// The background work of a replica. It ends with the last handle to the store.
 pub(crate) struct BackgroundTasks {
     forwarding: ForwardTask,
     reading: ReadTask,
-    batcher: Batcher,
+    batcher: ProposalBatcher,
 }
 
 /// Everything that is needed to start an engine.
 struct EngineFactory {
-    opener: Opener,
+    opener: MediumOpener,
     id: MemberId,
-    peering: Option<Arc<Peering>>,
-    core: Arc<Mutex<Core>>,
-    arrivals: Arc<Mutex<Arrivals>>,
-    soundness: Arc<Soundness>,
+    peering: Option<Arc<PeerConfig>>,
+    core: Arc<Mutex<AppliedState>>,
+    arrivals: Arc<Mutex<RequestDeduplicator>>,
+    soundness: Arc<ConsistencyCheck>,
     log_held_bytes_max: usize,
     /// The runtime of the engine, and whether it belongs to the store.
     runtime: Handle,
     has_own_thread: bool,
-    alarm: Alarm,
-    vitals: Arc<Vitals>,
-    seams: Seams,
+    alarm: PanicAlarm,
+    vitals: Arc<RaftMetrics>,
+    seams: Env,
     /// Whether this member is the leader and a membership change is incomplete.
     half_changed: watch::Sender<bool>,
 }
@@ -109,18 +109,18 @@ enum RestartCause {
 impl Replica {
     /// Starts a member. The state of a sole voter is complete when this returns.
     pub(crate) async fn start(
-        opener: Opener,
+        opener: MediumOpener,
         id: MemberId,
-        peering: Option<Arc<Peering>>,
+        peering: Option<Arc<PeerConfig>>,
         log_held_bytes_max: usize,
         has_own_thread: bool,
-        seams: &Seams,
-        alarm: Alarm,
-    ) -> Result<(Self, BackgroundTasks, Arc<Shared>), OpenError> {
-        let machine = Machine::new(State::default(), seams.hash_seed);
+        seams: &Env,
+        alarm: PanicAlarm,
+    ) -> Result<(Self, BackgroundTasks, Arc<PublishedState>), OpenError> {
+        let machine = StateMachine::new(StoreState::default(), seams.hash_seed);
         let shared = machine.shared().clone();
-        let soundness = Arc::new(Soundness::new(id.0));
-        let (core, arrivals) = (Core::new(machine, soundness.clone()), Arc::default());
+        let soundness = Arc::new(ConsistencyCheck::new(id.0));
+        let (core, arrivals) = (AppliedState::new(machine, soundness.clone()), Arc::default());
         let seams = seams.clone();
         let half_changed = watch::Sender::new(false);
         let factory = Arc::new(EngineFactory {
@@ -140,8 +140,8 @@ impl Replica {
         });
         let running = Arc::new(ArcSwap::from_pointee(factory.member().await?));
         let ((forwarder, forwarding), (gate, reading)) =
-            (Forwarder::new(factory.seams.random.next()), ReadGate::new());
-        let (submitter, batcher) = Submitter::new();
+            (ProposalForwarder::new(factory.seams.random.next()), ReadGate::new());
+        let (submitter, batcher) = ProposalSubmitter::new();
         Ok((
             Self { running, factory, forwarder, gate, submitter },
             BackgroundTasks { forwarding, reading, batcher },
@@ -207,7 +207,7 @@ impl Replica {
     }
 
     /// The queue for the proposals of clients.
-    pub(crate) fn submitter(&self) -> &Submitter {
+    pub(crate) fn submitter(&self) -> &ProposalSubmitter {
         &self.submitter
     }
 
@@ -232,11 +232,11 @@ impl Replica {
         tokio::time::sleep(TAKEOVER_WAIT).await;
     }
 
-    pub(crate) fn vitals(&self) -> &Vitals {
+    pub(crate) fn vitals(&self) -> &RaftMetrics {
         &self.factory.vitals
     }
 
-    pub(crate) fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> RaftProgress {
         self.running.load().progress()
     }
 
@@ -264,9 +264,9 @@ impl Replica {
             };
             if member.leader().is_some() {
                 match self.forwarder.forward(command.clone()).await {
-                    Forwarded::Appended => return Ok(()),
-                    Forwarded::Unknown => return Err(ProposeError::Unknown),
-                    Forwarded::NotAppended => {}
+                    ForwardOutcome::Appended => return Ok(()),
+                    ForwardOutcome::Unknown => return Err(ProposeError::Unknown),
+                    ForwardOutcome::NotAppended => {}
                 }
             }
             if Instant::now() >= deadline {
@@ -277,9 +277,9 @@ impl Replica {
     }
 
     /// Returns once every write that was acknowledged before the call is published here.
-    pub(crate) async fn confirm(&self) -> Result<(), ReadError> {
+    pub(crate) async fn confirm(&self) -> Result<(), StoreReadError> {
         if !self.is_sound() {
-            return Err(ReadError::Wrong);
+            return Err(StoreReadError::Wrong);
         }
         if self.running.load().is_sole() {
             // A sole voter publishes a write before it acknowledges it, so this is true even if the engine has stopped.
@@ -289,11 +289,11 @@ impl Replica {
     }
 
     /// One attempt at [`Replica::confirm`].
-    pub(super) async fn confirm_once(&self, deadline: Instant) -> Result<(), ReadError> {
+    pub(super) async fn confirm_once(&self, deadline: Instant) -> Result<(), StoreReadError> {
         let member = self.member();
         self.uncancellable(async move { member.confirm(deadline).await })
             .await
-            .unwrap_or(Err(ReadError::Stopped))
+            .unwrap_or(Err(StoreReadError::Stopped))
     }
 
     /// Whether this member has had contact with a leader within that time, and its state is not known to be wrong.
@@ -314,7 +314,7 @@ impl Replica {
 
     /// Modifies the state without a log entry, as a memory error would.
     #[cfg(test)]
-    pub(crate) fn spoil(&self, spoil: impl FnOnce(&mut Machine)) {
+    pub(crate) fn spoil(&self, spoil: impl FnOnce(&mut StateMachine)) {
         spoil(self.factory.core.lock().expect("no panic while the lock is held").machine());
     }
 
@@ -332,27 +332,28 @@ impl Replica {
     }
 
     /// Checks that a request is for this member of this cluster.
-    pub(crate) fn check_addressee(&self, request: &PeerRequest) -> Result<(), Refused> {
-        let Some(peering) = &self.factory.peering else { return Err(Refused::Stopped) };
+    pub(crate) fn check_addressee(&self, request: &PeerRequest) -> Result<(), PeerRefusal> {
+        let Some(peering) = &self.factory.peering else { return Err(PeerRefusal::Stopped) };
         let envelope = request.envelope();
-        let envelope = envelope.ok_or_else(|| Refused::Malformed { what: "`envelope` is missing".into() })?;
+        let envelope =
+            envelope.ok_or_else(|| PeerRefusal::Malformed { what: "`envelope` is missing".into() })?;
         if *envelope.cluster != *peering.cluster {
             let (theirs, ours) = (envelope.cluster.clone(), peering.cluster.to_string());
-            return Err(Refused::Cluster { theirs, ours });
+            return Err(PeerRefusal::Cluster { theirs, ours });
         }
         // A new member does not know the ids of the others yet.
         if envelope.to != self.factory.id.0 && !matches!(request, PeerRequest::Admit(_)) {
-            return Err(Refused::Member { meant: envelope.to, ours: self.factory.id.0 });
+            return Err(PeerRefusal::Member { meant: envelope.to, ours: self.factory.id.0 });
         }
         Ok(())
     }
 
     /// Handles a request of another member.
-    pub(crate) async fn answer(&self, request: PeerRequest) -> Result<PeerReply, Refused> {
+    pub(crate) async fn answer(&self, request: PeerRequest) -> Result<PeerReply, PeerRefusal> {
         self.check_addressee(&request)?;
         let member = self.member();
         if !member.runs() {
-            return Err(Refused::Stopped);
+            return Err(PeerRefusal::Stopped);
         }
         let answered = match request {
             // The future of the other requests is many times as large.
@@ -361,12 +362,12 @@ impl Replica {
             }
             request => self.uncancellable(Box::pin(async move { member.answer(request).await })).await,
         };
-        answered.unwrap_or(Err(Refused::Stopped))
+        answered.unwrap_or(Err(PeerRefusal::Stopped))
     }
 
     /// Starts to receive a snapshot from another member.
-    pub(crate) fn incoming(&self) -> io::Result<Incoming> {
-        Incoming::new(self.running.load().snapshots())
+    pub(crate) fn incoming(&self) -> io::Result<IncomingSnapshot> {
+        IncomingSnapshot::new(self.running.load().snapshots())
     }
 
     /// The members of the newest membership in the log.
@@ -383,7 +384,7 @@ impl Replica {
     ) -> Result<(), MembershipError> {
         let member = self.member();
         let admitting =
-            self.uncancellable(async move { member.admit(id, Peer { address, is_witness }).await });
+            self.uncancellable(async move { member.admit(id, RaftNode { address, is_witness }).await });
         admitting.await.unwrap_or_else(|| Err(unknown(ENGINE_STOPPED)))
     }
 
@@ -434,7 +435,7 @@ impl Replica {
     }
 
     /// Whether the log is long enough for a snapshot.
-    pub(crate) fn wants_snapshot(&self, limits: &Limits) -> bool {
+    pub(crate) fn wants_snapshot(&self, limits: &StoreLimits) -> bool {
         self.running.load().wants_snapshot(limits)
     }
 
@@ -445,11 +446,11 @@ impl Replica {
     }
 
     /// Takes a snapshot of the applied state and purges the log that it replaces.
-    pub(crate) async fn snapshot(&self, limits: &Limits) -> Result<(), ReadError> {
+    pub(crate) async fn snapshot(&self, limits: &StoreLimits) -> Result<(), StoreReadError> {
         let (member, limits) = (self.member(), *limits);
         self.uncancellable(async move { member.snapshot(&limits).await })
             .await
-            .unwrap_or(Err(ReadError::Stopped))
+            .unwrap_or(Err(StoreReadError::Stopped))
     }
 
     /// Stops the engine and closes its log.
@@ -521,7 +522,7 @@ impl EngineFactory {
     async fn member(&self) -> Result<Member, OpenError> {
         let medium = (self.opener)().await.map_err(OpenError::from)?;
         let seed = self.seams.random.next();
-        let peers = Peers::new(self.id, self.peering.clone(), self.soundness.clone());
+        let peers = PeerClientFactory::new(self.id, self.peering.clone(), self.soundness.clone());
         let context = EngineContext {
             core: self.core.clone(),
             arrivals: self.arrivals.clone(),
@@ -535,7 +536,7 @@ impl EngineFactory {
         Member::start(medium, self.id, peers, context, seed).await
     }
 
-    fn core(&self) -> MutexGuard<'_, Core> {
+    fn core(&self) -> MutexGuard<'_, AppliedState> {
         self.core.lock().expect("no panic while the lock is held")
     }
 

@@ -5,11 +5,11 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 
 use super::convert;
-use super::types::{Entry, LogId, Vote};
-use crate::log::Recovered;
+use super::types::{LogId, RaftEntry, Vote};
+use crate::log::RecoveredLog;
 
 #[derive(Default)]
-pub(super) struct Tail {
+pub(super) struct LogTail {
     pub(super) vote: Option<Vote>,
     /// The committed position. It is saved with the next append and does not need a sync of its own, because a voter
     /// that restarts waits for the leader's commit index before it answers.
@@ -21,14 +21,14 @@ pub(super) struct Tail {
     weights: VecDeque<u32>,
     bytes: usize,
     /// The newest of these entries, and the sum of their sizes.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<RaftEntry>,
     held_bytes: usize,
     /// The last entry that is only on disk.
     released: Option<LogId>,
 }
 
-impl Tail {
-    pub(super) fn recovered(recovered: Recovered) -> io::Result<Self> {
+impl LogTail {
+    pub(super) fn recovered(recovered: RecoveredLog) -> io::Result<Self> {
         let purged = recovered.purged.map(convert::read_record).transpose()?.map(convert::read_position);
         let mut tail = Self {
             vote: recovered.vote.map(convert::read_record).transpose()?.map(convert::read_vote),
@@ -37,7 +37,7 @@ impl Tail {
             first: purged.map_or(0, |purged| purged.index() + 1),
             ..Self::default()
         };
-        let mut reader = mvcc::decode::Transactions::default();
+        let mut reader = mvcc::decode::TransactionDecoder::default();
         for record in recovered.records {
             tail.push(convert::read_log_record(record, &mut reader)?);
         }
@@ -59,7 +59,7 @@ impl Tail {
         self.entries.back().map(|entry| entry.log_id).or(self.released.max(self.purged))
     }
 
-    pub(super) fn push(&mut self, entry: Entry) {
+    pub(super) fn push(&mut self, entry: RaftEntry) {
         if self.weights.is_empty() {
             self.first = entry.log_id.index();
         }
@@ -73,7 +73,7 @@ impl Tail {
     }
 
     /// The entries of a range that are in memory, and the indexes before them that are only on disk.
-    pub(super) fn range(&self, range: &impl RangeBounds<u64>) -> (Range<u64>, Vec<Entry>) {
+    pub(super) fn range(&self, range: &impl RangeBounds<u64>) -> (Range<u64>, Vec<RaftEntry>) {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(start) => start + 1,
@@ -117,7 +117,7 @@ impl Tail {
 
     /// Releases entries up to an index from memory until at most `bytes_max` remain there. They are still in the log on
     /// disk. The caller drops the returned entries outside of the lock.
-    pub(super) fn release(&mut self, through: u64, bytes_max: usize) -> Vec<Entry> {
+    pub(super) fn release(&mut self, through: u64, bytes_max: usize) -> Vec<RaftEntry> {
         let mut gone = Vec::new();
         while self.held_bytes > bytes_max
             && let Some(entry) = self.entries.pop_front_if(|first| first.log_id.index() <= through)
@@ -185,7 +185,7 @@ fn offset(index: u64) -> usize {
 }
 
 /// The size of an entry in the log, estimated without encoding it.
-fn weight(entry: &Entry) -> u32 {
+fn weight(entry: &RaftEntry) -> u32 {
     /// Position, checksum and key of an entry.
     const OVERHEAD: usize = 64;
     let payload = match &entry.payload {
@@ -208,9 +208,9 @@ mod tests {
 
     #[test]
     fn a_range_is_limited_to_a_size() {
-        let mut tail = Tail::default();
+        let mut tail = LogTail::default();
         for index in 0..20 {
-            tail.push(Entry::new(at(index), EntryPayload::Blank));
+            tail.push(RaftEntry::new(at(index), EntryPayload::Blank));
         }
         let three = 3 * tail.bytes() / 20;
         assert_eq!(tail.limited(0..10, three), 3);
@@ -226,13 +226,13 @@ mod tests {
     /// Only applied entries are released, and these are never truncated. The last entry would be known even then.
     #[test]
     fn the_last_entry_is_known_if_it_is_only_on_disk() {
-        let mut tail = Tail::default();
-        (0..20).for_each(|index| tail.push(Entry::new(at(index), EntryPayload::Blank)));
+        let mut tail = LogTail::default();
+        (0..20).for_each(|index| tail.push(RaftEntry::new(at(index), EntryPayload::Blank)));
         tail.release(19, 0);
         assert_eq!(tail.last(), Some(at(19)));
         tail.truncate_after(Some(at(12)));
         assert_eq!(tail.last(), Some(at(12)));
-        tail.push(Entry::new(at(13), EntryPayload::Blank));
+        tail.push(RaftEntry::new(at(13), EntryPayload::Blank));
         assert_eq!((tail.last(), tail.first()), (Some(at(13)), 0));
         tail.purge(at(13));
         assert_eq!((tail.last(), tail.first(), tail.bytes()), (Some(at(13)), 14, 0));

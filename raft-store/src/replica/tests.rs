@@ -11,21 +11,21 @@ use openraft::{EntryPayload, RaftLogReader as _, StorageError};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-use super::applier::Core;
+use super::applier::AppliedState;
+use super::consistency::ConsistencyCheck;
 use super::memory_snapshot::MemorySnapshot;
-use super::runtime::Runtime;
-use super::snapshot::Contents;
-use super::soundness::Soundness;
-use super::types::{Entry, LogId, StoredMembership, TypeConfig};
-use super::{Applier, LogStore, Snapshots};
-use crate::alarm::Alarm;
+use super::runtime::EngineRuntime;
+use super::snapshot::SnapshotContents;
+use super::types::{LogId, RaftEntry, StoredMembership, TypeConfig};
+use super::{Applier, LogStore, SnapshotStorage};
+use crate::alarm::PanicAlarm;
+use crate::env::HashSeed;
 use crate::log::{DiskLog, FaultyBackend, FaultyDisk, LogBackend, MemBackend};
-use crate::machine::Machine;
-use crate::seams::HashSeed;
+use crate::machine::StateMachine;
 
 /// A step of a random sequence. Numbers are relative, so that every sequence is valid.
 #[derive(Debug, Clone)]
-enum Step {
+enum LogStoreStep {
     Append(u64),
     Apply { ahead: u64 },
     Truncate { back: u64 },
@@ -33,51 +33,51 @@ enum Step {
     Read { from: u64, length: u64 },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = LogStoreStep> {
     prop_oneof![
-        4 => (1_u64..9).prop_map(Step::Append),
-        3 => (0_u64..9).prop_map(|ahead| Step::Apply { ahead }),
-        1 => (0_u64..9).prop_map(|back| Step::Truncate { back }),
-        1 => (0_u64..9).prop_map(|ahead| Step::Purge { ahead }),
-        3 => (0_u64..60, 0_u64..30).prop_map(|(from, length)| Step::Read { from, length }),
+        4 => (1_u64..9).prop_map(LogStoreStep::Append),
+        3 => (0_u64..9).prop_map(|ahead| LogStoreStep::Apply { ahead }),
+        1 => (0_u64..9).prop_map(|back| LogStoreStep::Truncate { back }),
+        1 => (0_u64..9).prop_map(|ahead| LogStoreStep::Purge { ahead }),
+        3 => (0_u64..60, 0_u64..30).prop_map(|(from, length)| LogStoreStep::Read { from, length }),
     ]
 }
 
 /// Compares a log with one that keeps all entries in memory.
-async fn agrees_with_memory(mut log: LogStore, steps: &[Step]) -> Result<(), TestCaseError> {
+async fn agrees_with_memory(mut log: LogStore, steps: &[LogStoreStep]) -> Result<(), TestCaseError> {
     let mut whole = LogStore::in_memory();
     let (mut next, mut applied, mut purged) = (0_u64, 0_u64, 0_u64);
     for step in steps {
         match step {
-            Step::Append(count) => {
-                let entries: Vec<Entry> = (next..next + count)
-                    .map(|index| Entry::new(log_id(index), EntryPayload::Blank))
+            LogStoreStep::Append(count) => {
+                let entries: Vec<RaftEntry> = (next..next + count)
+                    .map(|index| RaftEntry::new(log_id(index), EntryPayload::Blank))
                     .collect();
                 log.append(entries.clone(), IOFlushed::noop()).await?;
                 whole.append(entries, IOFlushed::noop()).await?;
                 next += count;
             }
-            Step::Apply { ahead } if next > 0 => {
+            LogStoreStep::Apply { ahead } if next > 0 => {
                 applied = (applied + ahead).min(next - 1);
                 log.applied(applied);
             }
-            Step::Truncate { back } if next > applied + 1 => {
+            LogStoreStep::Truncate { back } if next > applied + 1 => {
                 next = next.saturating_sub(*back).max(applied + 1);
                 log.truncate_after(Some(log_id(next - 1))).await?;
                 whole.truncate_after(Some(log_id(next - 1))).await?;
             }
-            Step::Purge { ahead } if next > 0 => {
+            LogStoreStep::Purge { ahead } if next > 0 => {
                 purged = (purged + ahead).min(applied);
                 log.purge(log_id(purged)).await?;
                 whole.purge(log_id(purged)).await?;
             }
-            Step::Read { from, length } => {
+            LogStoreStep::Read { from, length } => {
                 let range = *from..from + length;
                 let (read, expected) =
                     (log.try_get_log_entries(range.clone()).await?, whole.try_get_log_entries(range).await?);
                 prop_assert_eq!(read, expected);
             }
-            Step::Apply { .. } | Step::Truncate { .. } | Step::Purge { .. } => {}
+            LogStoreStep::Apply { .. } | LogStoreStep::Truncate { .. } | LogStoreStep::Purge { .. } => {}
         }
         prop_assert_eq!(
             (log.last(), log.purged(), log.bytes()),
@@ -105,7 +105,7 @@ fn reads_do_not_depend_on_how_much_is_in_memory() {
         ];
         let _entered = runtime.enter();
         for backend in backends {
-            let log = LogStore::open(backend, held, false, Alarm::default(), std::sync::Arc::default())
+            let log = LogStore::open(backend, held, false, PanicAlarm::default(), std::sync::Arc::default())
                 .expect("a fresh log is readable");
             runtime.block_on(agrees_with_memory(log, &steps))?;
         }
@@ -122,18 +122,18 @@ struct Fresh<G>(fn() -> (G, Box<dyn LogBackend>));
 impl<G: Send + Sync + 'static> StoreBuilder<TypeConfig, LogStore, Applier, G> for Fresh<G> {
     async fn build(&self) -> Result<(G, LogStore, Applier), StorageError<TypeConfig>> {
         let (guard, backend) = (self.0)();
-        let log = LogStore::open(backend, 0, false, Alarm::default(), std::sync::Arc::default())
+        let log = LogStore::open(backend, 0, false, PanicAlarm::default(), std::sync::Arc::default())
             .expect("a fresh log is readable");
-        let machine = Machine::new(mvcc::State::default(), HashSeed(0));
-        let core = Core::new(machine, Arc::new(Soundness::new(1)));
-        let applier = Applier::new(core, log.clone(), Snapshots::nowhere(), Alarm::default());
+        let machine = StateMachine::new(mvcc::StoreState::default(), HashSeed(0));
+        let core = AppliedState::new(machine, Arc::new(ConsistencyCheck::new(1)));
+        let applier = Applier::new(core, log.clone(), SnapshotStorage::nowhere(), PanicAlarm::default());
         Ok((guard, log, applier))
     }
 }
 
 async fn passes<G: Send + Sync + 'static>(fresh: fn() -> (G, Box<dyn LogBackend>)) {
     let suite = Suite::test_all(Fresh(fresh));
-    DeterministicRng::<Runtime>::scope(1, suite).await.expect("the suite passes");
+    DeterministicRng::<EngineRuntime>::scope(1, suite).await.expect("the suite passes");
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,13 +162,13 @@ async fn in_a_directory() {
 fn an_older_snapshot_does_not_replace_a_newer_one() {
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let places = [
-        Snapshots::nowhere(),
-        Snapshots::Memory(MemorySnapshot::default()),
-        Snapshots::in_dir(dir.path()).expect("a writable directory"),
+        SnapshotStorage::nowhere(),
+        SnapshotStorage::Memory(MemorySnapshot::default()),
+        SnapshotStorage::in_dir(dir.path()).expect("a writable directory"),
     ];
     for snapshots in places {
-        let at = |index| Contents {
-            state: mvcc::State::default(),
+        let at = |index| SnapshotContents {
+            state: mvcc::StoreState::default(),
             last_applied: Some(LogId::new(LeaderId::new(1, 0).to_committed(), index)),
             membership: StoredMembership::default(),
         };

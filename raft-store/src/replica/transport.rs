@@ -1,6 +1,6 @@
 //! The requests between members, and the interface that transports them.
 //!
-//! The replica calls a [`Transport`] and does not know its implementations. [`crate::peers`] exports these types.
+//! The replica calls a [`PeerTransport`] and does not know its implementations. [`crate::peers`] exports these types.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -10,11 +10,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use proto::peer as message;
 
-use super::snapshot::{Image, Incoming, Snapshots};
+use super::snapshot::{IncomingSnapshot, SnapshotBytes, SnapshotStorage};
 use crate::member_id::MemberId;
 
 /// Sends requests to other members.
-pub trait Transport: Send + Sync + 'static {
+pub trait PeerTransport: Send + Sync + 'static {
     /// Sends a request to a member and returns the reply. If the future is dropped, the request may still be delivered.
     fn call(
         &self,
@@ -36,7 +36,7 @@ pub struct TransportError {
 
 /// The reason why a member refused a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum PeerRefusal {
     /// The sender belongs to another cluster, or to none.
     #[error("the request is from cluster {theirs:?}, and this server belongs to cluster {ours:?}")]
     Cluster {
@@ -150,12 +150,12 @@ impl PeerRequest {
 
 /// The storage for the bytes of a requested snapshot.
 #[derive(Debug, Clone)]
-pub struct SnapshotDestination(pub(crate) Snapshots);
+pub struct SnapshotDestination(pub(crate) SnapshotStorage);
 
 impl SnapshotDestination {
     /// A placeholder for the member that answers the request, which stores no snapshot.
     pub(crate) fn nowhere() -> Self {
-        Self(Snapshots::nowhere())
+        Self(SnapshotStorage::nowhere())
     }
 
     /// Starts to receive the snapshot.
@@ -163,19 +163,19 @@ impl SnapshotDestination {
     /// # Errors
     /// The file for it cannot be created.
     pub fn receive(&self) -> io::Result<SnapshotReceiver> {
-        Ok(SnapshotReceiver(Incoming::new(&self.0)?))
+        Ok(SnapshotReceiver(IncomingSnapshot::new(&self.0)?))
     }
 }
 
 /// Receives the bytes of a snapshot and verifies them as they arrive.
-pub struct SnapshotReceiver(pub(crate) Incoming);
+pub struct SnapshotReceiver(pub(crate) IncomingSnapshot);
 
 impl SnapshotReceiver {
     /// Writes the next bytes. Blocks on the disk.
     ///
     /// # Errors
-    /// The snapshot is damaged ([`io::ErrorKind::InvalidData`]), this version does not support its feature level
-    /// ([`io::ErrorKind::Unsupported`]), or the write failed.
+    /// The snapshot is damaged ([`io::EvalErrorKind::InvalidData`]), this version does not support its feature level
+    /// ([`io::EvalErrorKind::Unsupported`]), or the write failed.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.write(bytes)
     }
@@ -183,7 +183,7 @@ impl SnapshotReceiver {
     /// Must be called after the last byte. Syncs the snapshot to disk.
     ///
     /// # Errors
-    /// The snapshot is incomplete ([`io::ErrorKind::InvalidData`]), or the sync failed.
+    /// The snapshot is incomplete ([`io::EvalErrorKind::InvalidData`]), or the sync failed.
     pub fn finish(self) -> io::Result<SnapshotBody> {
         self.0.finish().map(SnapshotBody)
     }
@@ -191,7 +191,7 @@ impl SnapshotReceiver {
 
 /// The bytes of a snapshot that is being sent. Clones share them.
 #[derive(Clone)]
-pub struct SnapshotBody(pub(crate) Image);
+pub struct SnapshotBody(pub(crate) SnapshotBytes);
 
 impl SnapshotBody {
     /// Returns a reader that starts at the first byte. Reading blocks on the disk.
@@ -215,7 +215,7 @@ impl SnapshotBody {
 
 impl From<Bytes> for SnapshotBody {
     fn from(bytes: Bytes) -> Self {
-        Self(Image::Memory(bytes))
+        Self(SnapshotBytes::Memory(bytes))
     }
 }
 
@@ -227,15 +227,15 @@ impl fmt::Debug for SnapshotBody {
 
 /// The connection of a store to the other members.
 #[derive(Clone)]
-pub struct Peering {
+pub struct PeerConfig {
     /// The identity of the cluster. Requests from other clusters are refused.
     pub cluster: Arc<str>,
     /// `host:port` at which the other members reach this one.
     pub address: Arc<str>,
     /// The transport for requests to the other members.
-    pub transport: Arc<dyn Transport>,
+    pub transport: Arc<dyn PeerTransport>,
     /// How to start if there is no data yet.
-    pub begin: Begin,
+    pub begin: BootstrapMode,
     /// Whether this member is a witness: it votes and keeps the log, has no history on disk, and leads only until a server can. It
     /// must stay the same as long as the data exists.
     pub is_witness: bool,
@@ -243,14 +243,14 @@ pub struct Peering {
 
 /// How a member without data starts. A member with data continues with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Begin {
+pub enum BootstrapMode {
     /// As the only member of a new cluster.
     NewCluster,
     /// Without a cluster, until one admits it.
     Join,
 }
 
-impl fmt::Debug for Peering {
+impl fmt::Debug for PeerConfig {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { cluster, address, begin, .. } = self;
         write!(formatter, "Peering {{ {cluster}, {address}, {begin:?} }}")

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use mvcc::Command;
 
-use super::runtime::Runtime;
+use super::runtime::EngineRuntime;
 
 /// A command in the log. Cloning only increments a reference count: the caller, the log entries in memory and the state
 /// share the bytes of an object.
@@ -45,7 +45,7 @@ impl fmt::Display for Proposal {
 
 /// The data that the membership contains for each member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Peer {
+pub(crate) struct RaftNode {
     /// `host:port`; empty if the member has never had peers.
     pub(crate) address: String,
     /// Whether the member is a witness. This never changes.
@@ -53,22 +53,22 @@ pub(crate) struct Peer {
 }
 
 /// Learns what becomes of a write. The engine calls it in its own tasks.
-pub(crate) trait Observer<T>: Send + Sync {
+pub(crate) trait WriteObserver<T>: Send + Sync {
     fn on_commit(&self);
     /// `None` if the engine has stopped without a result.
     fn on_end(&self, result: Option<T>);
 }
 
-/// Reports to an [`Observer`], without a channel and a task in between.
-pub(crate) struct Responder<T>(Option<Arc<dyn Observer<T>>>);
+/// Reports to an [`WriteObserver`], without a channel and a task in between.
+pub(crate) struct WriteResponder<T>(Option<Arc<dyn WriteObserver<T>>>);
 
-impl<T> Responder<T> {
-    pub(crate) fn new(observer: Arc<dyn Observer<T>>) -> Self {
+impl<T> WriteResponder<T> {
+    pub(crate) fn new(observer: Arc<dyn WriteObserver<T>>) -> Self {
         Self(Some(observer))
     }
 }
 
-impl<T: 'static> openraft::raft::responder::Responder<TypeConfig, T> for Responder<T> {
+impl<T: 'static> openraft::raft::responder::Responder<TypeConfig, T> for WriteResponder<T> {
     fn on_commit(&mut self, _: LogId) {
         self.0.iter().for_each(|observer| observer.on_commit());
     }
@@ -78,14 +78,14 @@ impl<T: 'static> openraft::raft::responder::Responder<TypeConfig, T> for Respond
     }
 }
 
-impl<T> Drop for Responder<T> {
+impl<T> Drop for WriteResponder<T> {
     fn drop(&mut self) {
         self.0.iter().for_each(|observer| observer.on_end(None));
     }
 }
 
 /// Random numbers are derived from the seed of the scope in which Raft is started.
-type SeededRuntime = openraft::rt::deterministic_rng::DeterministicRng<Runtime>;
+type SeededRuntime = openraft::rt::deterministic_rng::DeterministicRng<EngineRuntime>;
 
 openraft::declare_raft_types!(
     /// The configuration of openraft's types.
@@ -93,17 +93,17 @@ openraft::declare_raft_types!(
         D = Proposal,
         R = (),
         NodeId = u64,
-        Node = Peer,
+        Node = RaftNode,
         // With these leader ids a term has at most one leader. A fence contains only a term, so it depends on this.
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
         AsyncRuntime = SeededRuntime,
-        Responder<T> = Responder<T>,
+        Responder<T> = WriteResponder<T>,
 );
 
-pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
+pub(crate) type RaftEntry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
-pub(crate) type Membership = openraft::Membership<u64, Peer>;
+pub(crate) type Membership = openraft::Membership<u64, RaftNode>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 

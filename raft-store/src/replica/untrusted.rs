@@ -10,21 +10,21 @@ use bytes::Bytes;
 use prost::Message;
 use proto::peer as wire;
 
-use super::ledger::Mark;
-use super::transport::Refused;
+use super::ledger::StateMark;
+use super::transport::PeerRefusal;
 use super::{convert, peer_requests, snapshot};
-use crate::log::{self, Op};
+use crate::log::{self, LogOp};
 
 /// Decodes the frames at the beginning of a log into batches.
 ///
 /// # Errors
 /// A frame is damaged.
-pub fn frames(bytes: &Bytes) -> io::Result<Vec<Vec<Op>>> {
+pub fn frames(bytes: &Bytes) -> io::Result<Vec<Vec<LogOp>>> {
     log::frames(bytes)
 }
 
 /// Encodes batches as frames.
-pub fn framed(batches: &[Vec<Op>]) -> Bytes {
+pub fn framed(batches: &[Vec<LogOp>]) -> Bytes {
     log::framed(batches)
 }
 
@@ -33,7 +33,7 @@ pub fn framed(batches: &[Vec<Op>]) -> Bytes {
 /// # Errors
 /// The bytes are not a valid log entry.
 pub fn log_entry(stored: Bytes) -> io::Result<Bytes> {
-    let direct = convert::read_transaction_record(&stored, &mut mvcc::decode::Transactions::default());
+    let direct = convert::read_transaction_record(&stored, &mut mvcc::decode::TransactionDecoder::default());
     let read = convert::read_record(stored).and_then(convert::read_entry);
     assert!(direct.is_none() || direct.as_ref() == read.as_ref().ok(), "both decoders read the same entry");
     Ok(convert::entry_record(&read?))
@@ -87,17 +87,20 @@ pub fn peer_request(method: u8, message: Bytes) -> io::Result<Bytes> {
     again.map_err(io::Error::other)
 }
 
-fn again<M: Message + Default>(message: Bytes, read: fn(M) -> Result<M, Refused>) -> Result<Bytes, Refused> {
-    let message = M::decode(message).map_err(|error| Refused::Malformed { what: error.to_string() })?;
+fn again<M: Message + Default>(
+    message: Bytes,
+    read: fn(M) -> Result<M, PeerRefusal>,
+) -> Result<Bytes, PeerRefusal> {
+    let message = M::decode(message).map_err(|error| PeerRefusal::Malformed { what: error.to_string() })?;
     Ok(read(message)?.encode_to_vec().into())
 }
 
-fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, Refused> {
-    let (envelope, agreed) = (request.envelope.clone(), request.agreed.as_ref().and_then(Mark::read));
+fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, PeerRefusal> {
+    let (envelope, agreed) = (request.envelope.clone(), request.agreed.as_ref().and_then(StateMark::read));
     let read = peer_requests::read_append(request)?;
     Ok(wire::AppendRequest {
         envelope,
-        agreed: agreed.map(Mark::to_wire),
+        agreed: agreed.map(StateMark::to_wire),
         vote: Some(convert::vote(&read.vote)),
         previous: read.prev_log_id.as_ref().map(convert::position),
         committed: read.leader_commit.as_ref().map(convert::position),
@@ -105,7 +108,7 @@ fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, Refused> 
     })
 }
 
-fn vote_request(request: wire::VoteRequest) -> Result<wire::VoteRequest, Refused> {
+fn vote_request(request: wire::VoteRequest) -> Result<wire::VoteRequest, PeerRefusal> {
     let read = peer_requests::read_vote_request(request.clone(), None)?;
     Ok(wire::VoteRequest {
         vote: Some(convert::vote(&read.vote)),
@@ -114,7 +117,7 @@ fn vote_request(request: wire::VoteRequest) -> Result<wire::VoteRequest, Refused
     })
 }
 
-fn offer(offer: wire::SnapshotOffer) -> Result<wire::SnapshotOffer, Refused> {
+fn offer(offer: wire::SnapshotOffer) -> Result<wire::SnapshotOffer, PeerRefusal> {
     let (vote, meta) = peer_requests::read_offer(offer.clone())?;
     Ok(wire::SnapshotOffer {
         vote: Some(convert::vote(&vote)),
@@ -124,7 +127,7 @@ fn offer(offer: wire::SnapshotOffer) -> Result<wire::SnapshotOffer, Refused> {
     })
 }
 
-fn transfer(request: wire::TransferRequest) -> Result<wire::TransferRequest, Refused> {
+fn transfer(request: wire::TransferRequest) -> Result<wire::TransferRequest, PeerRefusal> {
     let envelope = request.envelope.clone();
     let read = peer_requests::read_transfer(request)?;
     Ok(wire::TransferRequest {
@@ -135,7 +138,7 @@ fn transfer(request: wire::TransferRequest) -> Result<wire::TransferRequest, Ref
     })
 }
 
-fn propose(request: wire::ProposeRequest) -> Result<wire::ProposeRequest, Refused> {
+fn propose(request: wire::ProposeRequest) -> Result<wire::ProposeRequest, PeerRefusal> {
     let read = peer_requests::read_commands(request.commands)?;
     Ok(wire::ProposeRequest { commands: read.iter().map(mvcc::wire::command).collect(), ..request })
 }

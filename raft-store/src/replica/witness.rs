@@ -10,7 +10,7 @@ use proto::peer as wire;
 use proto::store as stored;
 
 use super::transport::PeerRequest;
-use super::types::{Membership, Peer};
+use super::types::{Membership, RaftNode};
 
 /// The request of a newcomer to become a member. A witness is named in a field of its own, so that a leader of an older version
 /// refuses the request instead of admitting a server.
@@ -25,7 +25,7 @@ pub(super) fn role(is_witness: bool) -> &'static str {
 }
 
 /// Checks that a change leaves at least as many servers as witnesses among the voters. The error is the reason for the user.
-pub(super) fn check_change(now: &Membership, change: &ChangeMembers<u64, Peer>) -> Result<(), String> {
+pub(super) fn check_change(now: &Membership, change: &ChangeMembers<u64, RaftNode>) -> Result<(), String> {
     match change {
         ChangeMembers::AddVoterIds(ids) => {
             let voters = next_voters(now);
@@ -92,8 +92,8 @@ mod tests {
     /// Members 1 to 5 are servers, and 7 to 9 witnesses. `12 1` is a change from the voters 1 and 2 to the voter 1.
     fn membership(voters: &str) -> Membership {
         let ids = |set: &str| set.bytes().map(|digit| u64::from(digit - b'0')).collect::<BTreeSet<u64>>();
-        let peers: BTreeMap<u64, Peer> =
-            (1..=9).map(|id| (id, Peer { address: String::new(), is_witness: id >= 7 })).collect();
+        let peers: BTreeMap<u64, RaftNode> =
+            (1..=9).map(|id| (id, RaftNode { address: String::new(), is_witness: id >= 7 })).collect();
         Membership::new(voters.split(' ').map(ids).collect(), peers).expect("voters that are members")
     }
 

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mvcc::{
-    CommandBody, Key, Operation, Origin, Outcome, REFUSED_BY_FENCE, Revision, State, Transaction, View,
+    CommandBody, CommandOutcome, Key, REFUSED_BY_FENCE, Revision, StoreState, Transaction, View,
+    WriteOperation, WriteOrigin,
 };
 use tokio::sync::watch;
 
@@ -22,22 +23,22 @@ const PART_OPERATIONS: usize = 4096;
 
 tokio::task_local! {
     /// The epoch of the work that [`Store::until_rewind`] runs.
-    static PLANNED_IN: Epoch;
+    static PLANNED_IN: RewindEpoch;
 }
 
 /// The time between two rewinds. Odd numbers stand for the rewinds themselves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Epoch(u64);
+pub struct RewindEpoch(u64);
 
 /// The right to rewind a store. No other write is accepted until it is dropped.
-pub struct Rewind<'a> {
+pub struct RewindGuard<'a> {
     store: &'a Store,
-    epoch: Epoch,
+    epoch: RewindEpoch,
 }
 
 /// What a rewind has written.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Rewound {
+pub struct RewindSummary {
     /// The number of objects that were missing.
     pub created: usize,
     /// The number of objects that had another content.
@@ -50,39 +51,39 @@ pub struct Rewound {
 
 /// The epoch of a store.
 #[derive(Default)]
-pub(super) struct Epochs(watch::Sender<Epoch>);
+pub(super) struct EpochCounter(watch::Sender<RewindEpoch>);
 
-impl Epoch {
+impl RewindEpoch {
     fn is_open(self) -> bool {
         self.0.is_multiple_of(2)
     }
 }
 
-impl Epochs {
+impl EpochCounter {
     /// Returns the outcome of a write that may not be proposed. The caller holds its room in the queue of proposals, for which
     /// a rewind waits.
-    pub(super) fn refusal(&self, planned: Option<Epoch>) -> Option<Outcome> {
+    pub(super) fn refusal(&self, planned: Option<RewindEpoch>) -> Option<CommandOutcome> {
         let present = *self.0.borrow();
         let is_allowed = planned.map_or(present.is_open(), |planned| planned == present)
             && PLANNED_IN.try_with(|planned| *planned == present).unwrap_or(true);
-        (!is_allowed).then_some(Outcome::Refused { precondition: REFUSED_BY_FENCE, current: None })
+        (!is_allowed).then_some(CommandOutcome::Refused { precondition: REFUSED_BY_FENCE, current: None })
     }
 }
 
 impl Store {
     /// The present epoch. During a rewind, this waits for the next one.
-    pub async fn epoch(&self) -> Epoch {
+    pub async fn epoch(&self) -> RewindEpoch {
         let mut epochs = self.inner.epochs.0.subscribe();
         *epochs.wait_for(|epoch| epoch.is_open()).await.expect("the store has the sender")
     }
 
     /// Whether no rewind has begun since an epoch.
-    pub fn is_in(&self, epoch: Epoch) -> bool {
+    pub fn is_in(&self, epoch: RewindEpoch) -> bool {
         *self.inner.epochs.0.borrow() == epoch
     }
 
     /// Returns when a rewind has ended an epoch.
-    pub async fn epoch_ended(&self, epoch: Epoch) {
+    pub async fn epoch_ended(&self, epoch: RewindEpoch) {
         let mut epochs = self.inner.epochs.0.subscribe();
         epochs.wait_for(|present| *present != epoch).await.map(drop).expect("the store has the sender");
     }
@@ -100,9 +101,9 @@ impl Store {
     /// Like [`Store::propose`]. The transaction is refused as by its fence if the epoch has ended.
     pub async fn propose_in(
         &self,
-        epoch: Option<Epoch>,
+        epoch: Option<RewindEpoch>,
         transaction: Transaction,
-    ) -> Result<Outcome, ProposeError> {
+    ) -> Result<CommandOutcome, ProposeError> {
         let bytes = transaction_cost(&transaction);
         if bytes > TRANSACTION_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes, bytes_max: TRANSACTION_BYTES_MAX });
@@ -117,10 +118,10 @@ impl Store {
     ///
     /// # Panics
     /// The store has peers, whose writes this process could not refuse.
-    pub async fn begin_rewind(&self) -> Result<Rewind<'_>, ProposeError> {
+    pub async fn begin_rewind(&self) -> Result<RewindGuard<'_>, ProposeError> {
         assert!(self.identity().is_none(), "only a store without peers is rewound");
         self.inner.epochs.0.send_modify(|epoch| epoch.0 += 1);
-        let rewind = Rewind { store: self, epoch: *self.inner.epochs.0.borrow() };
+        let rewind = RewindGuard { store: self, epoch: *self.inner.epochs.0.borrow() };
         assert!(!rewind.epoch.is_open(), "one rewind runs at a time");
         self.inner.replica.submitter().drained().await?;
         // The last of these writes may not be published yet.
@@ -129,24 +130,30 @@ impl Store {
     }
 }
 
-impl Rewind<'_> {
+impl RewindGuard<'_> {
     /// Gives the store the content of an earlier view. If nothing differs, it writes an object again, so that every earlier
     /// revision is lower than those of the next epoch.
     ///
     /// # Errors
     /// The store accepts no write. It may then have a part of the earlier content.
-    pub async fn restore(&self, earlier: &View, origin: Arc<Origin>) -> Result<Rewound, ProposeError> {
-        let state = State::clone(&self.store.inner.shared.state());
+    pub async fn restore(
+        &self,
+        earlier: &View,
+        origin: Arc<WriteOrigin>,
+    ) -> Result<RewindSummary, ProposeError> {
+        let state = StoreState::clone(&self.store.inner.shared.state());
         let (mut operations, mut rewound) = difference(&state, earlier);
         if operations.is_empty() {
             let any = earlier.list("namespaces", None, None).chain(earlier.entries()).next();
-            operations.extend(any.map(|entry| Operation::Put(entry.object.clone())));
+            operations.extend(any.map(|entry| WriteOperation::Put(entry.object.clone())));
         }
         for operations in parts(operations) {
             let part = Transaction { operations, origin: Some(origin.clone()), ..Transaction::default() };
             let outcome = self.store.propose_in(Some(self.epoch), part).await?;
             // Only a write whose outcome was unknown can have come in between.
-            let Outcome::Applied { first, entries, .. } = outcome else { return Err(ProposeError::Unknown) };
+            let CommandOutcome::Applied { first, entries, .. } = outcome else {
+                return Err(ProposeError::Unknown);
+            };
             for (revision, entry) in (first.0..).zip(entries) {
                 rewound.written.insert(entry.object.key.resource.clone(), Revision(revision));
             }
@@ -155,7 +162,7 @@ impl Rewind<'_> {
     }
 }
 
-impl Drop for Rewind<'_> {
+impl Drop for RewindGuard<'_> {
     fn drop(&mut self) {
         self.store.inner.epochs.0.send_modify(|epoch| epoch.0 += 1);
     }
@@ -163,20 +170,20 @@ impl Drop for Rewind<'_> {
 
 /// The operations that take a state to an earlier view. While the history reaches back to the view, only the objects in it are
 /// compared.
-fn difference(state: &State, earlier: &View) -> (Vec<Operation>, Rewound) {
+fn difference(state: &StoreState, earlier: &View) -> (Vec<WriteOperation>, RewindSummary) {
     let present = state.view();
     let keys: BTreeSet<&Key> = match state.history().after(earlier.revision()) {
         Ok(changes) => changes.map(|change| change.key()).collect(),
         Err(_) => written_keys(present, earlier),
     };
-    let (mut operations, mut counts) = (Vec::new(), Rewound::default());
+    let (mut operations, mut counts) = (Vec::new(), RewindSummary::default());
     for key in keys {
         let (operation, count) = match (present.entry(key), earlier.entry(key)) {
             (Some(present), Some(earlier)) if present.object == earlier.object => continue,
             (None, None) => continue,
-            (Some(_), Some(earlier)) => (Operation::Put(earlier.object.clone()), &mut counts.updated),
-            (None, Some(earlier)) => (Operation::Put(earlier.object.clone()), &mut counts.created),
-            (Some(_), None) => (Operation::Delete(key.clone()), &mut counts.deleted),
+            (Some(_), Some(earlier)) => (WriteOperation::Put(earlier.object.clone()), &mut counts.updated),
+            (None, Some(earlier)) => (WriteOperation::Put(earlier.object.clone()), &mut counts.created),
+            (Some(_), None) => (WriteOperation::Delete(key.clone()), &mut counts.deleted),
         };
         operations.push(operation);
         *count += 1;
@@ -194,10 +201,10 @@ fn written_keys<'a>(present: &'a View, earlier: &'a View) -> BTreeSet<&'a Key> {
 }
 
 /// Divides operations into transactions of a size that the store accepts.
-fn parts(operations: Vec<Operation>) -> Vec<Vec<Operation>> {
+fn parts(operations: Vec<WriteOperation>) -> Vec<Vec<WriteOperation>> {
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
     for operation in operations {
-        if let Operation::Put(object) = &operation {
+        if let WriteOperation::Put(object) = &operation {
             bytes += object.cost();
         }
         part.push(operation);
@@ -214,9 +221,9 @@ fn parts(operations: Vec<Operation>) -> Vec<Vec<Operation>> {
 mod tests {
     use super::*;
     use crate::tests::fixture::put;
-    use crate::{Options, Seams};
+    use crate::{Env, StoreOptions};
 
-    fn content(view: &View) -> Vec<mvcc::Object> {
+    fn content(view: &View) -> Vec<mvcc::StoredObject> {
         view.entries().map(|entry| entry.object.clone()).collect()
     }
 
@@ -224,16 +231,17 @@ mod tests {
         for (name, value) in pairs {
             let mut transaction = put(name, value);
             if value.is_empty() {
-                transaction.operations = vec![Operation::Delete(transaction.operations[0].key().clone())];
+                transaction.operations =
+                    vec![WriteOperation::Delete(transaction.operations[0].key().clone())];
             }
-            assert!(matches!(store.propose(transaction).await, Ok(Outcome::Applied { .. })));
+            assert!(matches!(store.propose(transaction).await, Ok(CommandOutcome::Applied { .. })));
         }
     }
 
     #[tokio::test]
     async fn a_rewind_writes_only_the_difference_with_and_without_the_history() {
         for is_compacted in [false, true] {
-            let store = Store::open(Options::in_memory(), Seams::system()).await.unwrap();
+            let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
             write(&store, &[("a", "1"), ("b", "1"), ("c", "1"), ("d", "1"), ("e", "1")]).await;
             let earlier = store.view();
             write(
@@ -246,7 +254,7 @@ mod tests {
                 store.compact(before).await.unwrap();
             }
             let rewind = store.begin_rewind().await.unwrap();
-            let Rewound { created, updated, deleted, .. } =
+            let RewindSummary { created, updated, deleted, .. } =
                 rewind.restore(&earlier, Arc::default()).await.unwrap();
             assert_eq!([created, updated, deleted], [1, 1, 1]);
             assert_eq!((content(&store.view()), store.revision().0), (content(&earlier), before.0 + 3));
@@ -257,8 +265,8 @@ mod tests {
 
     #[tokio::test]
     async fn no_write_of_an_epoch_follows_its_rewind() {
-        let store = Store::open(Options::in_memory(), Seams::system()).await.unwrap();
-        let is_applied = |outcome| matches!(outcome, Ok(Outcome::Applied { .. }));
+        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
+        let is_applied = |outcome| matches!(outcome, Ok(CommandOutcome::Applied { .. }));
         let first = store.epoch().await;
         let rewinding = async {
             let _rewind = store.begin_rewind().await.unwrap();

@@ -3,21 +3,21 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use mvcc::{Key, Object, Operation, Revision, Transaction};
+use mvcc::{Key, Revision, StoredObject, Transaction, WriteOperation};
 use tokio::time::{Instant, sleep};
 
 use super::fixture::{Computer, applied, object, put};
-use super::wires::Trio;
+use super::wires::ThreeVoters;
 use crate::log::FaultyBackend;
 use crate::proposal::LEASES;
-use crate::{Clock, Medium, MemberId, Options, ProposeError, Seams, Store};
+use crate::{Clock, Env, MemberId, ProposeError, RaftStorage, Store, StoreOptions};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 fn renewal(name: &str) -> Transaction {
-    let lease = Object { key: Key::new(LEASES, "default", name), ..object(name, "renewed") };
-    Transaction { operations: vec![Operation::Put(lease)], ..Transaction::default() }
+    let lease = StoredObject { key: Key::new(LEASES, "default", name), ..object(name, "renewed") };
+    Transaction { operations: vec![WriteOperation::Put(lease)], ..Transaction::default() }
 }
 
 /// Proposes after a quiet time, two milliseconds apart. Returns the number of syncs, and the time until the last answer.
@@ -57,9 +57,9 @@ impl Clock for VirtualClock {
 async fn a_compaction_for_age_shares_the_next_sync_or_takes_its_own() {
     let computer = Computer::default();
     let (disk, snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
-    let medium = move || Ok(Medium::new(Box::new(FaultyBackend::open(&disk)), &snapshot));
-    let seams = Seams { clock: std::sync::Arc::new(VirtualClock(Instant::now())), ..Seams::seeded(1) };
-    let store = Store::open_on(medium, Options::in_memory(), seams).await.unwrap();
+    let medium = move || Ok(RaftStorage::new(Box::new(FaultyBackend::open(&disk)), &snapshot));
+    let seams = Env { clock: std::sync::Arc::new(VirtualClock(Instant::now())), ..Env::seeded(1) };
+    let store = Store::open_on(medium, StoreOptions::in_memory(), seams).await.unwrap();
     let before = computer.disk.commits();
     for _ in 0..80 {
         in_turn(&computer, &store, vec![renewal("a")]).await;
@@ -72,7 +72,7 @@ async fn a_compaction_for_age_shares_the_next_sync_or_takes_its_own() {
 
 #[tokio::test(start_paused = true)]
 async fn each_batch_without_a_quorum_ends_at_its_own_deadline() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     applied(&trio.stores[0], put("c", "committed")).await;
     sleep(3 * SECOND).await;
     [2, 3].into_iter().for_each(|other| trio.wires.cut(MemberId(other)));

@@ -7,8 +7,8 @@ use std::time::Duration;
 use mvcc::{Interest, Revision};
 
 use super::fixture::{Computer, applied, content, create, delete, key, put, text};
-use crate::log::{Fault, FaultyBackend, LogBackend, LogStats, Op, Record, Recovered};
-use crate::{Medium, Options, ProposeError, Seams, Store};
+use crate::log::{CommitFault, FaultyBackend, LogBackend, LogOp, LogRecord, LogStats, RecoveredLog};
+use crate::{Env, ProposeError, RaftStorage, Store, StoreOptions};
 
 const WRITES: usize = 100;
 
@@ -113,15 +113,15 @@ async fn writes_are_refused_on_a_full_disk_until_it_has_space() {
 struct Slow(FaultyBackend);
 
 impl LogBackend for Slow {
-    fn commit(&mut self, ops: Vec<Op>) -> io::Result<()> {
+    fn commit(&mut self, ops: Vec<LogOp>) -> io::Result<()> {
         self.0.commit(ops)
     }
 
-    fn load(&mut self) -> io::Result<Recovered> {
+    fn load(&mut self) -> io::Result<RecoveredLog> {
         self.0.load()
     }
 
-    fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<Record>> {
+    fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<LogRecord>> {
         self.0.read(indexes)
     }
 
@@ -145,8 +145,9 @@ impl LogBackend for Slow {
 async fn a_sole_voter_is_known_as_such_from_its_first_start() {
     let computer = Computer::default();
     let (disk, memory_snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
-    let medium = move || Ok(Medium::new(Box::new(Slow(FaultyBackend::open(&disk))), &memory_snapshot));
-    let store = Store::open_on(medium, Options::in_memory(), Seams::seeded(1)).await.expect("an empty disk");
+    let medium = move || Ok(RaftStorage::new(Box::new(Slow(FaultyBackend::open(&disk))), &memory_snapshot));
+    let store =
+        Store::open_on(medium, StoreOptions::in_memory(), Env::seeded(1)).await.expect("an empty disk");
     applied(&store, put("kept", "v")).await;
     computer.disk.fill();
     assert_eq!(store.propose(put("lost", "v")).await, Err(ProposeError::Unknown));
@@ -162,7 +163,7 @@ async fn a_sole_voter_is_known_as_such_from_its_first_start() {
 async fn a_write_whose_sync_failed_is_not_visible() {
     let computer = Computer::default();
     let store = computer.boot().await;
-    computer.disk.inject(Fault::InputOutput);
+    computer.disk.inject(CommitFault::InputOutput);
 
     assert_eq!(store.propose(put("unknown", "v")).await, Err(ProposeError::Unknown));
     assert_eq!(content(&store, "unknown"), None);
@@ -175,7 +176,7 @@ async fn writes_after_a_failed_sync_survive_a_power_cut() {
     let computer = Computer::default();
     let store = computer.boot().await;
     applied(&store, put("before", "v")).await;
-    computer.disk.inject(Fault::InputOutput);
+    computer.disk.inject(CommitFault::InputOutput);
     assert_eq!(store.propose(put("unknown", "v")).await, Err(ProposeError::Unknown));
     store.leadership().wait_for(|leads| leads.is_some()).await.expect("the store lives");
     applied(&store, put("after", "v")).await;
@@ -190,7 +191,7 @@ async fn writes_after_a_failed_sync_survive_a_power_cut() {
 }
 
 async fn reopened(dir: &std::path::Path) -> Store {
-    Store::open(Options::in_dir(dir), Seams::system()).await.expect("the directory is free and whole")
+    Store::open(StoreOptions::in_dir(dir), Env::system()).await.expect("the directory is free and whole")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -271,7 +272,7 @@ async fn a_snapshot_that_is_requested_during_another_one_is_built_after_it() {
 /// Logs in memory, which the simulator and `kontiki dev` use, can be purged as well.
 #[tokio::test]
 async fn a_snapshot_shortens_a_log_in_memory() {
-    let store = Store::open(Options::in_memory(), Seams::seeded(1)).await.expect("nothing can fail");
+    let store = Store::open(StoreOptions::in_memory(), Env::seeded(1)).await.expect("nothing can fail");
     write_some(&store).await;
     store.snapshot().await.expect("nothing can fail");
     store.snapshot().await.expect("a second one of the same state");
@@ -306,7 +307,7 @@ async fn a_damaged_snapshot_is_refused() {
     bytes[middle] ^= 1;
     std::fs::write(&path, bytes).expect("writable");
 
-    let opened = Store::open(Options::in_dir(dir.path()), Seams::system()).await;
+    let opened = Store::open(StoreOptions::in_dir(dir.path()), Env::system()).await;
 
     assert!(opened.is_err(), "a changed bit was not detected");
 }

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use mvcc::{Entry, Key, Object, Operation, Outcome, Precondition, Revision, Transaction};
+use mvcc::{CommandOutcome, Entry, Key, Precondition, Revision, StoredObject, Transaction, WriteOperation};
 
 use crate::log::{FaultyBackend, FaultyDisk};
-use crate::{Medium, MemorySnapshot, Options, Seams, Store};
+use crate::{Env, MemorySnapshot, RaftStorage, Store, StoreOptions};
 
 pub(crate) fn key(name: &str) -> Key {
     Key::new("configmaps", "default", name)
 }
 
-pub(crate) fn object(name: &str, content: &str) -> Object {
-    Object {
+pub(crate) fn object(name: &str, content: &str) -> StoredObject {
+    StoredObject {
         key: key(name),
         uid: format!("uid-{name}").into(),
         version: "v1".into(),
@@ -27,11 +27,11 @@ pub(crate) fn object(name: &str, content: &str) -> Object {
 }
 
 pub(crate) fn put(name: &str, content: &str) -> Transaction {
-    Transaction { operations: vec![Operation::Put(object(name, content))], ..Transaction::default() }
+    Transaction { operations: vec![WriteOperation::Put(object(name, content))], ..Transaction::default() }
 }
 
 pub(super) fn delete(name: &str) -> Transaction {
-    Transaction { operations: vec![Operation::Delete(key(name))], ..Transaction::default() }
+    Transaction { operations: vec![WriteOperation::Delete(key(name))], ..Transaction::default() }
 }
 
 pub(super) fn create(name: &str, content: &str) -> Transaction {
@@ -40,8 +40,8 @@ pub(super) fn create(name: &str, content: &str) -> Transaction {
 
 pub(crate) async fn applied(store: &Store, transaction: Transaction) -> Revision {
     match store.propose(transaction).await.expect("a sole member answers") {
-        Outcome::Applied { last, .. } => last,
-        refused @ Outcome::Refused { .. } => panic!("{refused:?}"),
+        CommandOutcome::Applied { last, .. } => last,
+        refused @ CommandOutcome::Refused { .. } => panic!("{refused:?}"),
     }
 }
 
@@ -71,8 +71,8 @@ impl Computer {
 
     async fn boot_on(&self, open: fn(&FaultyDisk) -> FaultyBackend) -> Store {
         let (disk, memory_snapshot) = (self.disk.clone(), self.memory_snapshot.clone());
-        let medium = move || Ok(Medium::new(Box::new(open(&disk)), &memory_snapshot));
-        Store::open_on(medium, Options::in_memory(), Seams::seeded(1)).await.expect("the disk is readable")
+        let medium = move || Ok(RaftStorage::new(Box::new(open(&disk)), &memory_snapshot));
+        Store::open_on(medium, StoreOptions::in_memory(), Env::seeded(1)).await.expect("the disk is readable")
     }
 }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use super::fixture::{applied, content, delete, put};
-use crate::{Limits, Options, Seams, Store};
+use crate::{Env, Store, StoreLimits, StoreOptions};
 
 const CHILD: &str = "KONTIKI_TEST_WRITER_DIR";
 
@@ -63,14 +63,14 @@ fn writer(dir: &Path) -> Child {
 
 #[tokio::main(flavor = "current_thread")]
 async fn write_forever(dir: &Path) {
-    let limits = Limits {
+    let limits = StoreLimits {
         log_bytes_max: 64 << 10,
         snapshot_pause: std::time::Duration::ZERO,
         log_keep_entries: 10,
-        ..Limits::default()
+        ..StoreLimits::default()
     };
-    let options = Options { limits, ..Options::in_dir(dir) };
-    let store = Store::open(options, Seams::system()).await.expect("the directory is free and whole");
+    let options = StoreOptions { limits, ..StoreOptions::in_dir(dir) };
+    let store = Store::open(options, Env::system()).await.expect("the directory is free and whole");
     let mut number = newest(&store).map_or(0, |newest| newest + 1);
     // The previous writer may have been killed between the newest number and the deletion that belongs to it.
     if number > 10 && content(&store, &name(number - 11)).is_some() {
@@ -98,7 +98,7 @@ fn newest(store: &Store) -> Option<usize> {
 /// Checks that the last ten numbers are there, and at most two more writes that the writer has not acknowledged.
 #[tokio::main(flavor = "current_thread")]
 async fn check(dir: &Path, acknowledged: usize) {
-    let store = Store::open(Options::in_dir(dir), Seams::system()).await.expect("the directory is whole");
+    let store = Store::open(StoreOptions::in_dir(dir), Env::system()).await.expect("the directory is whole");
     let newest = newest(&store).expect("something was acknowledged");
     assert!((acknowledged..=acknowledged + 1).contains(&newest), "{newest} after {acknowledged}");
     for number in acknowledged.saturating_sub(8)..=acknowledged {

@@ -6,12 +6,12 @@ use proto::store::command::Body;
 use proto::store::{Command, LogEntry, RaiseFeatureLevel, log_entry};
 
 use super::fixture::{Computer, applied, put};
-use super::wires::Trio;
-use crate::log::{FaultyBackend, LogBackend as _, Op, Record};
-use crate::peers::{Begin, PeerRequest, message};
-use crate::{Medium, MemberId, MembershipError, OpenError, Options, RaiseError, Seams, Store};
+use super::wires::ThreeVoters;
+use crate::log::{FaultyBackend, LogBackend as _, LogOp, LogRecord};
+use crate::peers::{BootstrapMode, PeerRequest, message};
+use crate::{Env, MemberId, MembershipError, OpenError, RaftStorage, RaiseLevelError, Store, StoreOptions};
 
-async fn levels(trio: &Trio) -> [u32; 3] {
+async fn levels(trio: &ThreeVoters) -> [u32; 3] {
     for store in &trio.stores {
         store.linearizable().await.expect("a leader");
     }
@@ -20,7 +20,7 @@ async fn levels(trio: &Trio) -> [u32; 3] {
 
 #[tokio::test(start_paused = true)]
 async fn a_raised_level_is_replicated_and_survives_restarts_and_snapshots() {
-    let mut trio = Trio::new().await;
+    let mut trio = ThreeVoters::new().await;
     applied(&trio.stores[0], put("c", "v")).await;
     assert_eq!(levels(&trio).await, [0; 3]);
     let leader = trio.leader(&[0, 1, 2]).await;
@@ -38,30 +38,34 @@ async fn a_raised_level_is_replicated_and_survives_restarts_and_snapshots() {
     trio.wires.kill(&trio.stores[other], id).await;
     applied(&trio.stores[leader], put("c", "w")).await;
     trio.stores[leader].snapshot().await.expect("it runs");
-    trio.stores[other] = trio.wires.boot(&trio.computers[other], id.0, Begin::Join).await;
+    trio.stores[other] = trio.wires.boot(&trio.computers[other], id.0, BootstrapMode::Join).await;
     assert_eq!(levels(&trio).await, [FEATURE_LEVEL_MAX; 3], "one member has received a snapshot");
-    let _newcomer = trio.wires.boot(&Computer::default(), 4, Begin::Join).await;
+    let _newcomer = trio.wires.boot(&Computer::default(), 4, BootstrapMode::Join).await;
     let leader = trio.leader(&[0, 1, 2]).await;
     trio.stores[leader].admit(MemberId(4), "member-4").await.expect("it supports the level");
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_level_is_not_raised_while_a_member_does_not_support_it() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let other = (leader + 1) % 3;
     let (member, address) = (MemberId(other as u64 + 1), format!("member-{}", other + 1));
 
     trio.wires.set_old(member, true);
     let refused = trio.stores[leader].raise_feature_level().await;
-    let unsupported =
-        RaiseError::Unsupported { member, address: address.clone(), supported: 0, wanted: FEATURE_LEVEL_MAX };
+    let unsupported = RaiseLevelError::Unsupported {
+        member,
+        address: address.clone(),
+        supported: 0,
+        wanted: FEATURE_LEVEL_MAX,
+    };
     assert_eq!(refused, Err(unsupported));
 
     trio.wires.set_old(member, false);
     trio.wires.cut(member);
     let refused = trio.stores[leader].raise_feature_level().await;
-    assert_eq!(refused, Err(RaiseError::Unanswered { member, address, reason: "cut".into() }));
+    assert_eq!(refused, Err(RaiseLevelError::Unanswered { member, address, reason: "cut".into() }));
 
     trio.wires.mend(member);
     assert_eq!(levels(&trio).await, [0; 3]);
@@ -70,10 +74,10 @@ async fn the_level_is_not_raised_while_a_member_does_not_support_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_does_not_support_the_level_cannot_join() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     trio.wires.set_old(MemberId(4), true);
-    let _newcomer = trio.wires.boot(&Computer::default(), 4, Begin::Join).await;
+    let _newcomer = trio.wires.boot(&Computer::default(), 4, BootstrapMode::Join).await;
     trio.stores[leader].raise_feature_level().await.expect("all members support it");
 
     let refused = trio.stores[leader].admit(MemberId(4), "member-4").await;
@@ -89,7 +93,7 @@ async fn a_server_that_does_not_support_the_level_cannot_join() {
 /// A member that joins between the question and the command has not been asked.
 #[tokio::test(start_paused = true)]
 async fn the_level_is_not_raised_if_the_members_have_changed() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = &trio.stores[trio.leader(&[0, 1, 2]).await];
     let raise = Body::RaiseFeatureLevel(RaiseFeatureLevel { level: FEATURE_LEVEL_MAX, membership: 1 });
     let command = Command { proposal: vec![7; 16].into(), feature_level: 0, body: Some(raise) };
@@ -123,11 +127,12 @@ async fn a_store_does_not_start_with_a_level_that_it_does_not_support() {
     entry.payload =
         Some(log_entry::Payload::Command(Command { proposal: vec![7; 16].into(), feature_level: 0, body }));
     let bytes = [&last.bytes[..1], &entry.encode_to_vec()].concat().into();
-    backend.commit(vec![Op::Append(vec![Record { index, bytes }])]).expect("writable");
+    backend.commit(vec![LogOp::Append(vec![LogRecord { index, bytes }])]).expect("writable");
 
-    let medium =
-        move || Ok(Medium::new(Box::new(FaultyBackend::open(&computer.disk)), &computer.memory_snapshot));
-    let opened = Store::open_on(medium, Options::in_memory(), Seams::seeded(1)).await;
+    let medium = move || {
+        Ok(RaftStorage::new(Box::new(FaultyBackend::open(&computer.disk)), &computer.memory_snapshot))
+    };
+    let opened = Store::open_on(medium, StoreOptions::in_memory(), Env::seeded(1)).await;
 
     let Err(OpenError::Medium(error)) = opened else { panic!("{opened:?}") };
     assert_eq!(error.kind(), std::io::ErrorKind::Unsupported);

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mvcc::{Interest, Outcome, Revision};
+use mvcc::{CommandOutcome, Interest, Revision};
 
 use super::fixture::{Computer, applied, content, create, delete, key, put};
-use super::wires::{Trio, Wires};
-use crate::peers::{Begin, PeerReply, PeerRequest, message};
-use crate::{MemberId, MembershipError, ProposeError, ReadError, Store};
+use super::wires::{TestNetwork, ThreeVoters};
+use crate::peers::{BootstrapMode, PeerReply, PeerRequest, message};
+use crate::{MemberId, MembershipError, ProposeError, Store, StoreReadError};
 
 async fn read(store: &Store, name: &str) -> Option<String> {
     store.linearizable().await.expect("a leader");
@@ -19,7 +19,7 @@ async fn read(store: &Store, name: &str) -> Option<String> {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_on_any_member_is_read_on_any_other() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     for (round, writer) in trio.stores.iter().enumerate() {
         applied(writer, put("c", &format!("round {round}"))).await;
         for reader in &trio.stores {
@@ -33,15 +33,15 @@ async fn a_write_on_any_member_is_read_on_any_other() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_returns_a_refusal_with_its_reason() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     applied(&trio.stores[1], create("c", "first")).await;
     let outcome = trio.stores[2].propose(create("c", "second")).await.expect("an answer");
-    assert!(matches!(outcome, Outcome::Refused { precondition: 0, current: Some(_) }), "{outcome:?}");
+    assert!(matches!(outcome, CommandOutcome::Refused { precondition: 0, current: Some(_) }), "{outcome:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_proposal_is_applied_once() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let before = trio.stores[0].view().revision();
     trio.wires.twice.store(true, Ordering::Relaxed);
     for round in 0..10 {
@@ -54,7 +54,7 @@ async fn a_repeated_proposal_is_applied_once() {
 
 #[tokio::test(start_paused = true)]
 async fn after_the_loss_of_the_leader_the_others_continue_and_it_catches_up_later() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     applied(&trio.stores[0], put("c", "before")).await;
     let old = trio.leader(&[0, 1, 2]).await;
     let others: Vec<usize> = (0..3).filter(|index| *index != old).collect();
@@ -65,7 +65,7 @@ async fn after_the_loss_of_the_leader_the_others_continue_and_it_catches_up_late
 
     // The isolated member acknowledges no write, and answers no read with data that may be old.
     assert_eq!(content(&trio.stores[old], "c").as_deref(), Some("before"));
-    assert_eq!(trio.stores[old].linearizable().await.err(), Some(ReadError::NoLeader));
+    assert_eq!(trio.stores[old].linearizable().await.err(), Some(StoreReadError::NoLeader));
     let written = trio.stores[old].propose(put("d", "lost")).await;
     assert!(matches!(written, Err(ProposeError::NotLeader { .. } | ProposeError::Unknown)), "{written:?}");
     assert!(!trio.stores[old].in_contact(Duration::from_secs(5)));
@@ -78,7 +78,7 @@ async fn after_the_loss_of_the_leader_the_others_continue_and_it_catches_up_late
 
 #[tokio::test(start_paused = true)]
 async fn a_deposed_leader_remembers_its_last_contact_with_a_quorum() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     let old = trio.leader(&[0, 1, 2]).await;
     let others: Vec<usize> = (0..3).filter(|index| *index != old).collect();
@@ -97,7 +97,7 @@ async fn a_deposed_leader_remembers_its_last_contact_with_a_quorum() {
 
 #[tokio::test(start_paused = true)]
 async fn a_minority_acknowledges_nothing() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     for other in (0..3).filter(|index| *index != leader) {
         trio.wires.cut(MemberId(other as u64 + 1));
@@ -109,7 +109,7 @@ async fn a_minority_acknowledges_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_continues_on_another_member_without_a_gap() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let begin = trio.stores[2].linearizable().await.expect("a leader").revision();
     for round in 0..5 {
         applied(&trio.stores[round % 3], put("c", &round.to_string())).await;
@@ -130,7 +130,7 @@ async fn a_watch_continues_on_another_member_without_a_gap() {
 }
 
 /// Stops one of three members and writes fifty objects without it. Returns the leader and the stopped member.
-async fn written_without_one(trio: &Trio) -> (usize, usize, MemberId) {
+async fn written_without_one(trio: &ThreeVoters) -> (usize, usize, MemberId) {
     let leader = trio.leader(&[0, 1, 2]).await;
     let away = (leader + 1) % 3;
     let id = MemberId(away as u64 + 1);
@@ -143,11 +143,11 @@ async fn written_without_one(trio: &Trio) -> (usize, usize, MemberId) {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_was_stopped_receives_entries_that_are_only_on_disk() {
-    let mut trio = Trio::new().await;
+    let mut trio = ThreeVoters::new().await;
     let (leader, away, id) = written_without_one(&trio).await;
     assert_eq!(trio.computers[leader].disk.reads(), 0, "members that keep up are served from memory");
 
-    trio.stores[away] = trio.wires.boot(&trio.computers[away], id.0, Begin::Join).await;
+    trio.stores[away] = trio.wires.boot(&trio.computers[away], id.0, BootstrapMode::Join).await;
 
     assert_eq!(read(&trio.stores[away], "c49").await.as_deref(), Some("v"));
     assert_eq!(trio.stores[away].hash(), trio.stores[leader].hash());
@@ -156,12 +156,12 @@ async fn a_member_that_was_stopped_receives_entries_that_are_only_on_disk() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_was_stopped_receives_a_snapshot() {
-    let mut trio = Trio::new().await;
+    let mut trio = ThreeVoters::new().await;
     let (leader, away, id) = written_without_one(&trio).await;
     applied(&trio.stores[leader], delete("c0")).await;
     trio.stores[leader].snapshot().await.expect("it runs");
 
-    trio.stores[away] = trio.wires.boot(&trio.computers[away], id.0, Begin::Join).await;
+    trio.stores[away] = trio.wires.boot(&trio.computers[away], id.0, BootstrapMode::Join).await;
 
     assert_eq!(read(&trio.stores[away], "c49").await.as_deref(), Some("v"));
     assert_eq!(content(&trio.stores[away], "c0"), None);
@@ -176,13 +176,13 @@ async fn a_member_that_was_stopped_receives_a_snapshot() {
 /// for seconds each time.
 #[tokio::test(start_paused = true)]
 async fn a_damaged_snapshot_is_refused_before_it_replaces_anything() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.stores[trio.leader(&[0, 1, 2]).await].clone();
     applied(&leader, put("c", "v")).await;
     leader.snapshot().await.expect("it runs");
     trio.wires.garbled.store(true, Ordering::Relaxed);
     let computer = Computer::default();
-    let newcomer = trio.wires.boot(&computer, 4, Begin::Join).await;
+    let newcomer = trio.wires.boot(&computer, 4, BootstrapMode::Join).await;
     let admitting = tokio::spawn(async move { leader.admit(MemberId(4), "member-4").await });
     let refusing = async {
         while trio.wires.damaged.load(Ordering::Relaxed) < 3 {
@@ -203,11 +203,11 @@ async fn a_damaged_snapshot_is_refused_before_it_replaces_anything() {
 /// own log.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_that_is_older_than_the_log_is_not_installed() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.stores[trio.leader(&[0, 1, 2]).await].clone();
     applied(&leader, put("c", "before")).await;
     leader.snapshot().await.expect("it runs");
-    let _newcomer = trio.wires.boot(&Computer::default(), 4, Begin::Join).await;
+    let _newcomer = trio.wires.boot(&Computer::default(), 4, BootstrapMode::Join).await;
     leader.admit(MemberId(4), "member-4").await.expect("it catches up");
     applied(&leader, put("c", "after")).await;
     let (append, offer, body) = {
@@ -221,7 +221,7 @@ async fn a_snapshot_that_is_older_than_the_log_is_not_installed() {
     assert!(offer.last.map(|last| last.index) < end.map(|end| end.index), "{:?} {end:?}", offer.last);
 
     // A follower that has the whole log and does not know how much of it is committed.
-    let follower = trio.wires.boot(&Computer::default(), 5, Begin::Join).await;
+    let follower = trio.wires.boot(&Computer::default(), 5, BootstrapMode::Join).await;
     let whole = message::AppendRequest { previous: None, committed: None, ..append.clone() };
     follower.answer(PeerRequest::Append(whole)).await.expect("it fits");
     let offer = message::SnapshotOffer { envelope, vote: append.vote, ..offer };
@@ -241,17 +241,17 @@ async fn a_snapshot_that_is_older_than_the_log_is_not_installed() {
 /// write.
 #[tokio::test(start_paused = true)]
 async fn a_learner_of_a_sole_voter_catches_up_while_nothing_is_written() {
-    let (wires, computers) = (Wires::default(), <[Computer; 2]>::default());
-    let voter = wires.boot(&computers[0], 1, Begin::NewCluster).await;
+    let (wires, computers) = (TestNetwork::default(), <[Computer; 2]>::default());
+    let voter = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
     applied(&voter, put("c", "v")).await;
     // The new member is not running, so it stays a learner.
     let admitted = voter.admit(MemberId(2), "member-2").await;
     assert_eq!(admitted, Err(MembershipError::Behind { member: MemberId(2) }));
     wires.kill(&voter, MemberId(1)).await;
-    let voter = wires.boot(&computers[0], 1, Begin::NewCluster).await;
+    let voter = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
 
-    let learner = wires.boot(&computers[1], 2, Begin::Join).await;
+    let learner = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
 
     let caught_up = learner.at_least(voter.view().revision());
     tokio::time::timeout(Duration::from_secs(30), caught_up).await.expect("it catches up").expect("it runs");
@@ -263,13 +263,14 @@ async fn a_learner_of_a_sole_voter_catches_up_while_nothing_is_written() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restart_of_all_members_loses_nothing() {
-    let mut trio = Trio::new().await;
+    let mut trio = ThreeVoters::new().await;
     applied(&trio.stores[1], put("c", "kept")).await;
     for index in 0..3 {
         trio.wires.kill(&trio.stores[index], MemberId(index as u64 + 1)).await;
     }
     for index in 0..3 {
-        trio.stores[index] = trio.wires.boot(&trio.computers[index], index as u64 + 1, Begin::Join).await;
+        trio.stores[index] =
+            trio.wires.boot(&trio.computers[index], index as u64 + 1, BootstrapMode::Join).await;
     }
     for store in &trio.stores {
         assert_eq!(read(store, "c").await.as_deref(), Some("kept"));
@@ -278,7 +279,7 @@ async fn a_restart_of_all_members_loses_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn leadership_can_be_transferred_and_a_member_removed() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let old = trio.leader(&[0, 1, 2]).await;
     assert!(trio.stores[old].hand_over().await);
     assert!(trio.stores[old].term().is_none());
@@ -294,7 +295,7 @@ async fn leadership_can_be_transferred_and_a_member_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_transfers_leadership_before_it_is_removed() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
     trio.stores[leader].remove(MemberId(leader as u64 + 1)).await.expect("two are left");
@@ -305,8 +306,8 @@ async fn a_leader_transfers_leadership_before_it_is_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn the_last_voter_is_in_contact_until_it_needs_another_one() {
-    let (wires, computers) = (Wires::default(), <[Computer; 3]>::default());
-    let voter = wires.boot(&computers[0], 1, Begin::NewCluster).await;
+    let (wires, computers) = (TestNetwork::default(), <[Computer; 3]>::default());
+    let voter = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
     let keeps_contact = async || {
         tokio::time::sleep(Duration::from_secs(60)).await;
         voter.in_contact(Duration::from_secs(5))
@@ -314,7 +315,7 @@ async fn the_last_voter_is_in_contact_until_it_needs_another_one() {
     voter.admit(MemberId(2), "member-2").await.expect_err("it is not running");
     assert!(keeps_contact().await, "after a failed admission");
 
-    let second = wires.boot(&computers[1], 2, Begin::Join).await;
+    let second = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
     voter.admit(MemberId(2), "member-2").await.expect("it runs");
     voter.remove(MemberId(2)).await.expect("one is left");
     wires.kill(&second, MemberId(2)).await;
@@ -322,7 +323,7 @@ async fn the_last_voter_is_in_contact_until_it_needs_another_one() {
     applied(&voter, put("c", "alone")).await;
     assert_eq!(read(&voter, "c").await.as_deref(), Some("alone"));
 
-    let _third = wires.boot(&computers[2], 3, Begin::Join).await;
+    let _third = wires.boot(&computers[2], 3, BootstrapMode::Join).await;
     voter.admit(MemberId(3), "member-3").await.expect("it runs");
     wires.cut(MemberId(3));
     assert!(!keeps_contact().await, "one of two is no quorum");
@@ -331,7 +332,7 @@ async fn the_last_voter_is_in_contact_until_it_needs_another_one() {
 /// After the removal the remaining members need a quorum. Without one the change could not even be undone.
 #[tokio::test(start_paused = true)]
 async fn a_member_that_the_quorum_needs_is_not_removed() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let [away, needed] = [(leader + 1) % 3, (leader + 2) % 3].map(|index| MemberId(index as u64 + 1));
     trio.wires.cut(away);
@@ -352,7 +353,7 @@ async fn a_member_that_the_quorum_needs_is_not_removed() {
 /// A member that was away during its removal learns about it from the others.
 #[tokio::test(start_paused = true)]
 async fn a_removed_member_can_find_out() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let [away, other] = [(leader + 1) % 3, (leader + 2) % 3];
     let id = MemberId(away as u64 + 1);
@@ -368,7 +369,7 @@ async fn a_removed_member_can_find_out() {
 
 #[tokio::test(start_paused = true)]
 async fn an_address_belongs_to_one_member() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let taken = trio.stores[leader].admit(MemberId(9), "member-2").await;
     let expected = MembershipError::Taken { member: MemberId(2), address: "member-2".into() };
@@ -379,7 +380,7 @@ async fn an_address_belongs_to_one_member() {
 /// not only after the timeout of the request.
 #[tokio::test(start_paused = true)]
 async fn a_forwarded_write_does_not_wait_for_a_lost_leader() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let follower = (leader + 1) % 3;
     applied(&trio.stores[follower], put("c", "before")).await;
@@ -391,7 +392,10 @@ async fn a_forwarded_write_does_not_wait_for_a_lost_leader() {
         trio.wires.silence(MemberId(leader as u64 + 1));
     };
     let (outcome, ()) = tokio::join!(proposing, cutting);
-    assert!(matches!(outcome, Ok(Outcome::Applied { .. }) | Err(ProposeError::Unknown)), "{outcome:?}");
+    assert!(
+        matches!(outcome, Ok(CommandOutcome::Applied { .. }) | Err(ProposeError::Unknown)),
+        "{outcome:?}"
+    );
     // Virtual time: an election of at most two seconds and the wait for an outcome after it.
     assert!(began.elapsed() < Duration::from_secs(6), "{:?}", began.elapsed());
     applied(&trio.stores[follower], put("c", "after")).await;
@@ -401,7 +405,7 @@ async fn a_forwarded_write_does_not_wait_for_a_lost_leader() {
 /// an earlier read had passed.
 #[tokio::test(start_paused = true)]
 async fn each_read_has_its_own_deadline() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let cut = MemberId(leader as u64 + 1);
     trio.wires.cut(cut);
@@ -414,7 +418,7 @@ async fn each_read_has_its_own_deadline() {
         let store = trio.stores[leader].clone();
         async move { store.linearizable().await.map(drop) }
     });
-    assert_eq!(early.await.expect("no panic"), Err(ReadError::NoLeader));
+    assert_eq!(early.await.expect("no panic"), Err(StoreReadError::NoLeader));
     trio.wires.mend(cut);
     assert_eq!(late.await.expect("no panic"), Ok(()));
 }
@@ -423,7 +427,7 @@ async fn each_read_has_its_own_deadline() {
 /// voters need a quorum then, and the loss of one more disk can stop the cluster. The simulator found such a case.
 #[tokio::test(start_paused = true)]
 async fn the_leader_completes_an_interrupted_membership_change() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(trio.stores.iter().all(Store::members_are_settled));
@@ -439,7 +443,7 @@ async fn the_leader_completes_an_interrupted_membership_change() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_is_not_reported_as_admitted_before_the_change_is_complete() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let voters: Vec<BTreeSet<u64>> = vec![[1, 2].into(), [1, 2, 3].into()];
     trio.stores[leader].half_change(voters).await;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::fixture::{Computer, applied, content, put};
-use super::wires::Trio;
-use crate::peers::{Begin, Member};
+use super::wires::ThreeVoters;
+use crate::peers::{BootstrapMode, Member};
 use crate::{AnnounceOutcome, MemberId, Store};
 
 /// Starts the members with these indexes again, each at a new address.
-async fn move_away(trio: &mut Trio, indexes: &[usize]) {
+async fn move_away(trio: &mut ThreeVoters, indexes: &[usize]) {
     for index in indexes {
         trio.wires.kill(&trio.stores[*index], MemberId(*index as u64 + 1)).await;
     }
@@ -16,12 +16,12 @@ async fn move_away(trio: &mut Trio, indexes: &[usize]) {
         let member = *index as u64 + 1;
         let address = format!("moved-{member}");
         trio.stores[*index] =
-            trio.wires.boot_at(&trio.computers[*index], member, Begin::Join, &address).await;
+            trio.wires.boot_at(&trio.computers[*index], member, BootstrapMode::Join, &address).await;
     }
 }
 
 /// Repeats the announcements as servers do, and checks that each member then reads what the others write.
-async fn take_part(trio: &Trio, elsewhere: &[Member]) {
+async fn take_part(trio: &ThreeVoters, elsewhere: &[Member]) {
     for round in 0.. {
         let announcing = trio.stores.iter().map(|store| store.announce(elsewhere.to_vec()));
         if futures::future::join_all(announcing).await.iter().all(|one| *one == AnnounceOutcome::Listed) {
@@ -44,7 +44,7 @@ async fn take_part(trio: &Trio, elsewhere: &[Member]) {
 #[tokio::test(start_paused = true)]
 async fn one_or_two_of_three_members_come_back_at_other_addresses() {
     for moved in [&[0][..], &[1], &[0, 1], &[1, 2]] {
-        let mut trio = Trio::new().await;
+        let mut trio = ThreeVoters::new().await;
         move_away(&mut trio, moved).await;
         take_part(&trio, &[]).await;
     }
@@ -52,7 +52,7 @@ async fn one_or_two_of_three_members_come_back_at_other_addresses() {
 
 #[tokio::test(start_paused = true)]
 async fn after_all_members_have_moved_one_address_is_enough() {
-    let mut trio = Trio::new().await;
+    let mut trio = ThreeVoters::new().await;
     move_away(&mut trio, &[0, 1, 2]).await;
     assert_eq!(trio.stores[1].announce(Vec::new()).await, AnnounceOutcome::Unanswered);
     take_part(&trio, &[Member { id: 1, address: "moved-1".into(), is_witness: false }]).await;
@@ -60,13 +60,13 @@ async fn after_all_members_have_moved_one_address_is_enough() {
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_of_a_member_does_not_take_its_place() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let before = trio.stores[0].members();
     let computer = Computer { disk: trio.computers[2].disk.copy(), ..Computer::default() };
     for round in 0..3 {
         applied(&trio.stores[2], put("c", &round.to_string())).await;
     }
-    let copy = trio.wires.boot_at(&computer, 3, Begin::Join, "copy").await;
+    let copy = trio.wires.boot_at(&computer, 3, BootstrapMode::Join, "copy").await;
     let refusal = async || match copy.announce(Vec::new()).await {
         AnnounceOutcome::Refused(reason) => reason,
         other => panic!("{other:?}"),
@@ -79,7 +79,7 @@ async fn a_copy_of_a_member_does_not_take_its_place() {
 
 #[tokio::test(start_paused = true)]
 async fn a_removed_member_does_not_return_with_another_address() {
-    let mut trio = Trio::new().await;
+    let mut trio = ThreeVoters::new().await;
     move_away(&mut trio, &[2]).await;
     trio.stores[0].remove(MemberId(3)).await.expect("two voters remain");
     assert!(matches!(trio.stores[2].announce(Vec::new()).await, AnnounceOutcome::Refused(_)));

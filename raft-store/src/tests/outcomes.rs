@@ -3,10 +3,10 @@
 use std::future::Future as _;
 use std::task::{Context, Waker};
 
-use mvcc::{Outcome, Precondition, REFUSED_BY_FENCE, Term, Transaction};
+use mvcc::{CommandOutcome, Precondition, REFUSED_BY_FENCE, Term, Transaction};
 
 use super::fixture::{Computer, applied, content, create, key, names, object, put};
-use crate::{Options, ProposeError, ReadError, Seams, Store};
+use crate::{Env, ProposeError, Store, StoreOptions, StoreReadError};
 
 #[tokio::test]
 async fn a_refusal_names_the_precondition_and_the_current_object() {
@@ -15,7 +15,9 @@ async fn a_refusal_names_the_precondition_and_the_current_object() {
 
     let outcome = store.propose(create("c", "second")).await.expect("an answer");
 
-    let Outcome::Refused { precondition: 0, current: Some(current) } = outcome else { panic!("{outcome:?}") };
+    let CommandOutcome::Refused { precondition: 0, current: Some(current) } = outcome else {
+        panic!("{outcome:?}")
+    };
     assert_eq!(names(&[current]), ["c"]);
     assert_eq!(content(&store, "c").as_deref(), Some("first"));
 }
@@ -29,7 +31,7 @@ async fn a_fence_of_another_term_is_refused() {
     applied(&store, fenced(term)).await;
     let outcome = store.propose(fenced(Term(term.0 - 1))).await.expect("an answer");
 
-    assert_eq!(outcome, Outcome::Refused { precondition: REFUSED_BY_FENCE, current: None });
+    assert_eq!(outcome, CommandOutcome::Refused { precondition: REFUSED_BY_FENCE, current: None });
 }
 
 #[tokio::test]
@@ -85,10 +87,10 @@ async fn increment(store: Store, times: usize) {
         let next = super::fixture::text(&read).parse::<usize>().expect("a number") + 1;
         let transaction = Transaction {
             preconditions: vec![Precondition::AtRevision(key("counter"), read.revision)],
-            operations: vec![mvcc::Operation::Put(object("counter", &next.to_string()))],
+            operations: vec![mvcc::WriteOperation::Put(object("counter", &next.to_string()))],
             ..Transaction::default()
         };
-        if matches!(store.propose(transaction).await, Ok(Outcome::Applied { .. })) {
+        if matches!(store.propose(transaction).await, Ok(CommandOutcome::Applied { .. })) {
             done += 1;
         }
     }
@@ -98,7 +100,7 @@ async fn increment(store: Store, times: usize) {
 /// next call panicked in the engine and poisoned a lock.
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_shutdown_does_not_damage_the_store() {
-    let store = Store::open(Options::in_memory(), Seams::seeded(1)).await.expect("nothing can fail");
+    let store = Store::open(StoreOptions::in_memory(), Env::seeded(1)).await.expect("nothing can fail");
     let replica = store.clone();
     // Polled once, and dropped while it waits.
     tokio::select! {
@@ -111,6 +113,6 @@ async fn a_cancelled_shutdown_does_not_damage_the_store() {
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
 
     assert_eq!(replica.propose(put("late", "v")).await, Err(ProposeError::Stopped));
-    assert_eq!(replica.snapshot().await, Err(ReadError::Stopped));
+    assert_eq!(replica.snapshot().await, Err(StoreReadError::Stopped));
     replica.shutdown().await;
 }

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::fixture::{applied, content, put};
-use super::wires::{DELAY, Trio};
+use super::wires::{DELAY, ThreeVoters};
 use crate::MemberId;
 
 const WRITES: usize = 200;
@@ -14,22 +14,22 @@ const WRITES: usize = 200;
 const BEHIND_MAX: Duration = Duration::from_millis(10);
 
 /// A cluster whose first member leads, long after the last request of a follower.
-async fn quiet() -> Trio {
-    let trio = Trio::new().await;
+async fn quiet() -> ThreeVoters {
+    let trio = ThreeVoters::new().await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     trio.wires.sent.lock().expect("not poisoned").appends.clear();
     trio
 }
 
 /// Writes one after the other on the leader. Returns the followers with the number of their appends, the fewest first.
-async fn write_in_turn(trio: &Trio) -> Vec<(usize, u64)> {
+async fn write_in_turn(trio: &ThreeVoters) -> Vec<(usize, u64)> {
     for round in 0..WRITES {
         applied(&trio.stores[0], put("c", &round.to_string())).await;
     }
     appends(trio)
 }
 
-fn appends(trio: &Trio) -> Vec<(usize, u64)> {
+fn appends(trio: &ThreeVoters) -> Vec<(usize, u64)> {
     let sent = trio.wires.sent.lock().expect("not poisoned");
     let mut appends: Vec<_> = sent.appends.iter().map(|(member, count)| (*count, *member)).collect();
     appends.sort_unstable();

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use super::fixture::{applied, content, delete, put};
-use crate::backup::{Frame, Frozen};
-use crate::past::Scope;
-use crate::{Interest, MemberId, Options, Revision, Seams, StoppedMember, Store};
+use crate::backup::{ArchiveFrame, FrozenState};
+use crate::history::HistoryScope;
+use crate::{Env, Interest, MemberId, Revision, StoppedMember, Store, StoreOptions};
 
 async fn opened(dir: &Path) -> Store {
-    Store::open(Options::in_dir(dir), Seams::system()).await.expect("the directory is free and whole")
+    Store::open(StoreOptions::in_dir(dir), Env::system()).await.expect("the directory is free and whole")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,7 +41,7 @@ async fn a_survivor_keeps_its_objects_and_gets_new_revisions() {
         assert_eq!(applied(&store, put("c", "three")).await, revision.next());
         let old = store.watch(Interest::Resource("configmaps".into()), Revision(last.0 + 1));
         assert!(old.is_err(), "the old cluster may have used this revision for another change");
-        let all = Scope { resource: "configmaps", namespace: None, name: None };
+        let all = HistoryScope { resource: "configmaps", namespace: None, name: None };
         let first = store.past().reader().view_at(&[all], Revision(last.0 - 1)).expect("readable");
         assert_eq!(first.map(|view| view.len()), Some(1), "the history is kept");
         store.shutdown().await;
@@ -57,7 +57,7 @@ fn a_directory_without_a_store_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_and_its_archive_lead_to_each_revision_and_show_any_damage() {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("opens");
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("opens");
     applied(&store, put("a", "one")).await;
     let (mut snapshot, base) = (Vec::new(), (store.revision(), store.hash()));
     store.frozen().write(&mut snapshot).expect("a vector grows");
@@ -66,13 +66,13 @@ async fn a_backup_and_its_archive_lead_to_each_revision_and_show_any_damage() {
     assert!(store.frozen().frame((base.0, store.hash()), 7).is_none(), "another history");
     let archive = store.frozen().frame(base, 7).expect("the history has it").encode();
     for at in 0..archive.len() {
-        assert!(Frame::read(&mut &archive[..at]).is_ok_and(|frame| frame.is_none()), "cut at {at}");
+        assert!(ArchiveFrame::read(&mut &archive[..at]).is_ok_and(|frame| frame.is_none()), "cut at {at}");
         let mut damaged = archive.clone();
         damaged[at] ^= 1;
-        assert!(Frame::read(&mut &damaged[..]).is_err(), "damaged at {at}");
+        assert!(ArchiveFrame::read(&mut &damaged[..]).is_err(), "damaged at {at}");
     }
-    let frame = Frame::read(&mut &archive[..]).expect("valid").expect("whole");
-    let last = Frozen::read(&mut &snapshot[..]).and_then(|base| base.after(&frame)).expect("valid");
+    let frame = ArchiveFrame::read(&mut &archive[..]).expect("valid").expect("whole");
+    let last = FrozenState::read(&mut &snapshot[..]).and_then(|base| base.after(&frame)).expect("valid");
     assert!(last.view().is_empty() && last.after(&frame).is_err());
 
     let dir = tempfile::tempdir().expect("a temporary directory");

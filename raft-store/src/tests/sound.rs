@@ -3,22 +3,22 @@
 
 use std::time::Duration;
 
-use mvcc::{Command, CommandBody, Interest, ProposalId, Revision, State, Term};
+use mvcc::{Command, CommandBody, Interest, ProposalId, Revision, StoreState, Term};
 
 use super::fixture::{Computer, applied, content, put};
-use super::wires::Trio;
-use crate::machine::Machine;
-use crate::{MemberId, ReadError, Store, WatchEnd};
+use super::wires::ThreeVoters;
+use crate::machine::StateMachine;
+use crate::{MemberId, Store, StoreReadError, WatchEnd};
 
 /// Adds an object to the state that is not in the log.
-fn appear(machine: &mut Machine) {
-    machine.spoil(|state: &mut State| {
+fn appear(machine: &mut StateMachine) {
+    machine.spoil(|state: &mut StoreState| {
         let body = CommandBody::Transact(put("from nowhere", "v"));
         state.apply(&Command { proposal: ProposalId(7), feature_level: 0, body }, Term(0));
     });
 }
 
-async fn alike(trio: &Trio) {
+async fn alike(trio: &ThreeVoters) {
     loop {
         let hashes = trio.stores.each_ref().map(Store::hash);
         if hashes.iter().all(|hash| *hash == hashes[0]) && trio.stores.iter().all(Store::is_sound) {
@@ -29,7 +29,7 @@ async fn alike(trio: &Trio) {
 }
 
 /// Corrupts the state of one of three members and waits until it agrees with the others again.
-async fn spoiled(trio: &Trio, which: usize) {
+async fn spoiled(trio: &ThreeVoters, which: usize) {
     applied(&trio.stores[0], put("c", "before")).await;
     for store in &trio.stores {
         store.linearizable().await.expect("a leader");
@@ -43,7 +43,7 @@ async fn spoiled(trio: &Trio, which: usize) {
     while trio.stores[which].is_sound() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(trio.stores[which].linearizable().await.err(), Some(ReadError::Wrong));
+    assert_eq!(trio.stores[which].linearizable().await.err(), Some(StoreReadError::Wrong));
     assert!(!trio.stores[which].in_contact(Duration::from_secs(60)));
     // The other members are not affected.
     let other = (which + 1) % 3;
@@ -62,14 +62,14 @@ async fn spoiled(trio: &Trio, which: usize) {
 
 #[tokio::test(start_paused = true)]
 async fn a_wrong_state_of_a_follower_is_replaced() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     spoiled(&trio, (leader + 1) % 3).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_wrong_state_of_the_leader_is_replaced() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     spoiled(&trio, leader).await;
 }
@@ -77,7 +77,7 @@ async fn a_wrong_state_of_the_leader_is_replaced() {
 /// The member has taken a snapshot of the wrong state, which must not be used at the next start.
 #[tokio::test(start_paused = true)]
 async fn a_wrong_state_does_not_survive_in_a_snapshot() {
-    let trio = Trio::new().await;
+    let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     let which = (leader + 1) % 3;
     applied(&trio.stores[leader], put("c", "before")).await;
@@ -95,7 +95,7 @@ async fn a_wrong_state_does_not_survive_in_a_snapshot() {
     .expect("it takes the others' state");
     let id = MemberId(which as u64 + 1);
     trio.wires.kill(&trio.stores[which], id).await;
-    let again = trio.wires.boot(&trio.computers[which], id.0, crate::peers::Begin::Join).await;
+    let again = trio.wires.boot(&trio.computers[which], id.0, crate::peers::BootstrapMode::Join).await;
     again.linearizable().await.expect("a leader");
     assert_eq!(content(&again, "from nowhere"), None);
     assert_eq!(again.hash(), trio.stores[leader].hash());
@@ -119,7 +119,7 @@ async fn a_panic_in_apply_is_reported() {
     let store = Computer::default().boot().await;
     applied(&store, put("c", "v")).await;
     store.spoil(|machine| {
-        machine.spoil(|state| *state = State::restored(0, Revision(5), Revision::ZERO, [], []))
+        machine.spoil(|state| *state = StoreState::restored(0, Revision(5), Revision::ZERO, [], []))
     });
     // The history ends before the revision of the state, so the next change causes a panic. The proposal is never
     // answered.

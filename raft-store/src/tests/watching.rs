@@ -1,10 +1,10 @@
 //! Watches receive every change once and in order. Slow watchers are disconnected and never delay others.
 
-use mvcc::{Interest, Operation, Revision, Transaction};
+use mvcc::{Interest, Revision, Transaction, WriteOperation};
 
 use super::fixture::{Computer, applied, delete, key, object, put};
 use crate::hub::WATCH_BACKLOG_MAX;
-use crate::{Store, WatchEnd, Watcher};
+use crate::{Store, StoreWatcher, WatchEnd};
 
 fn all() -> Interest {
     Interest::Resource("configmaps".into())
@@ -17,10 +17,10 @@ fn on_node(node: &str) -> Interest {
 fn placed(name: &str, node: &str) -> Transaction {
     let mut object = object(name, "v");
     object.attributes = vec![("spec.nodeName".into(), node.into())];
-    Transaction { operations: vec![Operation::Put(object)], ..Transaction::default() }
+    Transaction { operations: vec![WriteOperation::Put(object)], ..Transaction::default() }
 }
 
-fn revisions(watcher: &mut Watcher) -> Vec<u64> {
+fn revisions(watcher: &mut StoreWatcher) -> Vec<u64> {
     let mut found = Vec::new();
     loop {
         let changes = watcher.try_next().expect("the watch goes on");
@@ -47,7 +47,7 @@ async fn a_watcher_receives_history_and_then_new_changes() {
 #[tokio::test]
 async fn a_watch_resumes_inside_a_transaction() {
     let store = Computer::default().boot().await;
-    let operations = ["a", "b", "c"].map(|name| Operation::Put(object(name, "v"))).to_vec();
+    let operations = ["a", "b", "c"].map(|name| WriteOperation::Put(object(name, "v"))).to_vec();
     applied(&store, Transaction { operations, ..Transaction::default() }).await;
     for after in 0..=3 {
         let mut watcher = store.watch(all(), Revision(after)).expect("in history");
@@ -91,8 +91,11 @@ async fn each_topic_has_the_changes_that_concern_its_interest() {
         object.key = mvcc::Key::new(choose("configmaps", "secrets"), choose("one", "two"), choose("a", "b"));
         object.attributes = vec![("spec.nodeName".into(), choose("n1", "n2").into())];
         object.owners = vec![choose("n1", "n2").into()];
-        applied(&store, Transaction { operations: vec![Operation::Put(object)], ..Transaction::default() })
-            .await;
+        applied(
+            &store,
+            Transaction { operations: vec![WriteOperation::Put(object)], ..Transaction::default() },
+        )
+        .await;
         let reader = step % watchers.len();
         received[reader].extend(revisions(&mut watchers[reader]));
     }
@@ -137,7 +140,7 @@ async fn a_slow_watcher_is_disconnected_and_can_resume() {
 }
 
 async fn flood(store: &Store, changes: usize) {
-    let operations = (0..changes).map(|_| Operation::Put(object("c", "v"))).collect();
+    let operations = (0..changes).map(|_| WriteOperation::Put(object("c", "v"))).collect();
     applied(store, Transaction { operations, ..Transaction::default() }).await;
 }
 
@@ -208,7 +211,7 @@ async fn watchers_that_start_under_load_lose_nothing() {
     }
 }
 
-async fn follow(mut watcher: Watcher, after: u64, until: u64) {
+async fn follow(mut watcher: StoreWatcher, after: u64, until: u64) {
     let mut next = after + 1;
     while next <= until {
         for change in watcher.next().await.expect("the watch goes on") {

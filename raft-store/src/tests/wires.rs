@@ -12,16 +12,16 @@ use futures::future::BoxFuture;
 use super::fixture::Computer;
 use crate::log::FaultyBackend;
 use crate::peers::{
-    Begin, PeerReply, PeerRequest, Peering, SnapshotBody, Transport, TransportError, message,
+    BootstrapMode, PeerConfig, PeerReply, PeerRequest, PeerTransport, SnapshotBody, TransportError, message,
 };
-use crate::{Limits, Medium, MemberId, OpenError, Options, Seams, Store};
+use crate::{Env, MemberId, OpenError, RaftStorage, Store, StoreLimits, StoreOptions};
 
 /// How long a message takes in one direction.
 pub(super) const DELAY: Duration = Duration::from_millis(1);
 
 /// The simulated network. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Wires {
+pub(super) struct TestNetwork {
     /// The running members by their address.
     stores: Arc<Mutex<BTreeMap<String, Store>>>,
     /// Members whose connections fail.
@@ -37,12 +37,12 @@ pub(super) struct Wires {
     /// Number of snapshots that were damaged.
     pub(super) damaged: Arc<AtomicUsize>,
     /// The requests that leaders have sent.
-    pub(super) sent: Arc<Mutex<Sent>>,
+    pub(super) sent: Arc<Mutex<SentRequests>>,
 }
 
 /// Recorded requests of leaders. Tests send them again.
 #[derive(Default)]
-pub(super) struct Sent {
+pub(super) struct SentRequests {
     /// The last append, extended with the entries of all previous ones.
     pub(super) append: message::AppendRequest,
     /// The number of appends to each member, heartbeats included.
@@ -56,7 +56,7 @@ pub(super) fn position(entry: &[u8]) -> Option<proto::store::LogPosition> {
     <proto::store::LogEntry as prost::Message>::decode(entry).expect("a log entry").position
 }
 
-impl Sent {
+impl SentRequests {
     fn note(&mut self, request: &PeerRequest) {
         match request {
             PeerRequest::Append(append) => {
@@ -80,11 +80,11 @@ impl Sent {
 
 /// The transport of one member.
 struct End {
-    wires: Wires,
+    wires: TestNetwork,
     me: u64,
 }
 
-impl Transport for End {
+impl PeerTransport for End {
     fn call(
         &self,
         to: MemberId,
@@ -122,7 +122,7 @@ impl Transport for End {
     }
 }
 
-impl Wires {
+impl TestNetwork {
     fn garble(&self, request: PeerRequest) -> PeerRequest {
         match request {
             PeerRequest::Snapshot(offer, body) if self.garbled.load(Ordering::Relaxed) => {
@@ -181,7 +181,7 @@ impl Wires {
     }
 
     /// Starts a member on a computer.
-    pub(super) async fn boot(&self, computer: &Computer, member: u64, begin: Begin) -> Store {
+    pub(super) async fn boot(&self, computer: &Computer, member: u64, begin: BootstrapMode) -> Store {
         self.boot_at(computer, member, begin, &format!("member-{member}")).await
     }
 
@@ -190,7 +190,7 @@ impl Wires {
         &self,
         computer: &Computer,
         member: u64,
-        begin: Begin,
+        begin: BootstrapMode,
         address: &str,
     ) -> Store {
         self.open(computer, member, begin, address, false).await.expect("a readable disk")
@@ -201,28 +201,34 @@ impl Wires {
         &self,
         computer: &Computer,
         member: u64,
-        begin: Begin,
+        begin: BootstrapMode,
         address: &str,
         is_witness: bool,
     ) -> Result<Store, OpenError> {
         let (disk, memory_snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
-        let medium = move || Ok(Medium::new(Box::new(FaultyBackend::open(&disk)), &memory_snapshot));
-        let options = Options {
+        let medium = move || Ok(RaftStorage::new(Box::new(FaultyBackend::open(&disk)), &memory_snapshot));
+        let options = StoreOptions {
             data_dir: None,
             member: MemberId(member),
             peering: Some(self.peering(member, begin, address, is_witness)),
             // A few entries.
-            limits: Limits { log_held_bytes_max: 2000, ..Limits::default() },
+            limits: StoreLimits { log_held_bytes_max: 2000, ..StoreLimits::default() },
         };
-        let store = Store::open_on(medium, options, Seams::seeded(member)).await?;
+        let store = Store::open_on(medium, options, Env::seeded(member)).await?;
         self.plug(&store);
         Ok(store)
     }
 
     /// The connection of a member to this network.
-    pub(super) fn peering(&self, member: u64, begin: Begin, address: &str, is_witness: bool) -> Peering {
+    pub(super) fn peering(
+        &self,
+        member: u64,
+        begin: BootstrapMode,
+        address: &str,
+        is_witness: bool,
+    ) -> PeerConfig {
         let transport = Arc::new(End { wires: self.clone(), me: member });
-        Peering { cluster: "test".into(), address: address.into(), transport, begin, is_witness }
+        PeerConfig { cluster: "test".into(), address: address.into(), transport, begin, is_witness }
     }
 
     /// Makes a store reachable at its address.
@@ -241,18 +247,18 @@ impl Wires {
 }
 
 /// Three voters.
-pub(super) struct Trio {
-    pub(super) wires: Wires,
+pub(super) struct ThreeVoters {
+    pub(super) wires: TestNetwork,
     pub(super) computers: [Computer; 3],
     pub(super) stores: [Store; 3],
 }
 
-impl Trio {
+impl ThreeVoters {
     pub(super) async fn new() -> Self {
-        let (wires, computers) = (Wires::default(), <[Computer; 3]>::default());
-        let first = wires.boot(&computers[0], 1, Begin::NewCluster).await;
-        let second = wires.boot(&computers[1], 2, Begin::Join).await;
-        let third = wires.boot(&computers[2], 3, Begin::Join).await;
+        let (wires, computers) = (TestNetwork::default(), <[Computer; 3]>::default());
+        let first = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
+        let second = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
+        let third = wires.boot(&computers[2], 3, BootstrapMode::Join).await;
         for member in [2, 3] {
             first.admit(MemberId(member), format!("member-{member}")).await.expect("it catches up");
         }

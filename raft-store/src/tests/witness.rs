@@ -5,29 +5,32 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::fixture::{Computer, applied, content, put};
-use super::wires::{Trio, Wires};
-use crate::peers::{Begin, Member, PeerReply, PeerRequest, admission, message};
-use crate::{MemberId, MembershipError, OpenError, Options, Seams, StoppedMember, Store};
+use super::wires::{TestNetwork, ThreeVoters};
+use crate::peers::{BootstrapMode, Member, PeerReply, PeerRequest, admission, message};
+use crate::{Env, MemberId, MembershipError, OpenError, StoppedMember, Store, StoreOptions};
 
 const WITNESS: MemberId = MemberId(3);
 /// Longer than an election and a handover.
 const ELECTED: Duration = Duration::from_secs(3);
 
-async fn witness(wires: &Wires, computer: &Computer, member: u64) -> Store {
-    wires.open(computer, member, Begin::Join, &format!("member-{member}"), true).await.expect("it opens")
+async fn witness(wires: &TestNetwork, computer: &Computer, member: u64) -> Store {
+    wires
+        .open(computer, member, BootstrapMode::Join, &format!("member-{member}"), true)
+        .await
+        .expect("it opens")
 }
 
 /// Member 1 leads.
-async fn pair_and_witness() -> Trio {
-    let (wires, computers) = (Wires::default(), <[Computer; 3]>::default());
-    let first = wires.boot(&computers[0], 1, Begin::NewCluster).await;
-    let second = wires.boot(&computers[1], 2, Begin::Join).await;
+async fn pair_and_witness() -> ThreeVoters {
+    let (wires, computers) = (TestNetwork::default(), <[Computer; 3]>::default());
+    let first = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
+    let second = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
     let third = witness(&wires, &computers[2], 3).await;
     first.raise_feature_level().await.expect("it is alone");
     first.admit(MemberId(2), "member-2").await.expect("it catches up");
     first.admit_witness(WITNESS, "member-3").await.expect("it catches up");
     third.linearizable().await.expect("a leader");
-    Trio { wires, computers, stores: [first, second, third] }
+    ThreeVoters { wires, computers, stores: [first, second, third] }
 }
 
 fn witnesses(store: &Store) -> Vec<MemberId> {
@@ -49,7 +52,7 @@ fn assert_refused(result: Result<(), MembershipError>, words: &str) {
 #[tokio::test(start_paused = true)]
 async fn a_write_of_the_witness_and_the_lost_server_reaches_the_other_server() {
     for is_purged in [false, true] {
-        let Trio { wires, stores: [first, second, third], .. } = pair_and_witness().await;
+        let ThreeVoters { wires, stores: [first, second, third], .. } = pair_and_witness().await;
         wires.cut(MemberId(2));
         applied(&first, put("c", "only on two")).await;
         if is_purged {
@@ -94,7 +97,7 @@ async fn a_read_does_not_wait_for_a_silent_leader_after_the_election() {
 
 #[tokio::test(start_paused = true)]
 async fn leadership_is_not_transferred_to_a_witness_or_to_a_silent_server() {
-    let Trio { wires, stores: [first, _second, third], .. } = pair_and_witness().await;
+    let ThreeVoters { wires, stores: [first, _second, third], .. } = pair_and_witness().await;
     let term = first.term().expect("it leads");
     wires.cut(MemberId(2));
     applied(&first, put("c", "v")).await;
@@ -118,9 +121,9 @@ async fn leadership_is_not_transferred_to_a_witness_or_to_a_silent_server() {
 
 #[tokio::test(start_paused = true)]
 async fn a_witness_needs_the_feature_level_and_its_own_role() {
-    let (wires, computers) = (Wires::default(), <[Computer; 4]>::default());
-    let first = wires.boot(&computers[0], 1, Begin::NewCluster).await;
-    let _server = wires.boot(&computers[1], 2, Begin::Join).await;
+    let (wires, computers) = (TestNetwork::default(), <[Computer; 4]>::default());
+    let first = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
+    let _server = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
     let _witnesses = (witness(&wires, &computers[2], 3).await, witness(&wires, &computers[3], 4).await);
     assert_refused(first.admit_witness(WITNESS, "member-3").await, "needs feature level");
     first.raise_feature_level().await.expect("it is alone");
@@ -139,7 +142,7 @@ async fn a_witness_needs_the_feature_level_and_its_own_role() {
 
 #[tokio::test(start_paused = true)]
 async fn the_last_server_is_not_removed() {
-    let Trio { stores: [first, second, third], .. } = pair_and_witness().await;
+    let ThreeVoters { stores: [first, second, third], .. } = pair_and_witness().await;
     // Each removal alone is allowed.
     let _ = tokio::join!(third.remove(MemberId(2)), first.remove(MemberId(1)));
     sleep(ELECTED).await;
@@ -155,19 +158,22 @@ async fn the_last_server_is_not_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn the_role_survives_restarts_snapshots_and_a_new_address() {
-    let Trio { wires, computers, stores: [first, second, third] } = pair_and_witness().await;
+    let ThreeVoters { wires, computers, stores: [first, second, third] } = pair_and_witness().await;
     third.snapshot().await.expect("it runs");
     wires.kill(&third, WITNESS).await;
     wires.kill(&second, MemberId(2)).await;
-    for (index, begin, is_witness) in
-        [(2, Begin::Join, false), (1, Begin::Join, true), (2, Begin::NewCluster, true)]
-    {
+    for (index, begin, is_witness) in [
+        (2, BootstrapMode::Join, false),
+        (1, BootstrapMode::Join, true),
+        (2, BootstrapMode::NewCluster, true),
+    ] {
         let opened = wires.open(&computers[index], index as u64 + 1, begin, "unused", is_witness).await;
         assert!(matches!(opened, Err(OpenError::Role { .. })), "{opened:?}");
     }
 
-    let _second = wires.boot(&computers[1], 2, Begin::Join).await;
-    let third = wires.open(&computers[2], 3, Begin::Join, "moved-3", true).await.expect("its own role");
+    let _second = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
+    let third =
+        wires.open(&computers[2], 3, BootstrapMode::Join, "moved-3", true).await.expect("its own role");
     sleep(ELECTED).await;
     third.announce(Vec::new()).await;
     first.linearizable().await.expect("a leader");
@@ -178,15 +184,15 @@ async fn the_role_survives_restarts_snapshots_and_a_new_address() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_witness_has_no_history_on_disk_and_its_data_can_found_a_cluster() {
     let [dir, new] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
-    let wires = Wires::default();
-    let first = wires.boot(&Computer::default(), 1, Begin::NewCluster).await;
+    let wires = TestNetwork::default();
+    let first = wires.boot(&Computer::default(), 1, BootstrapMode::NewCluster).await;
     first.raise_feature_level().await.expect("it is alone");
-    let options = Options {
+    let options = StoreOptions {
         member: WITNESS,
-        peering: Some(wires.peering(3, Begin::Join, "member-3", true)),
-        ..Options::in_dir(dir.path())
+        peering: Some(wires.peering(3, BootstrapMode::Join, "member-3", true)),
+        ..StoreOptions::in_dir(dir.path())
     };
-    let third = Store::open(options, Seams::system()).await.expect("an empty directory");
+    let third = Store::open(options, Env::system()).await.expect("an empty directory");
     wires.plug(&third);
     // On a busy machine, leadership may change at any time.
     while first.admit_witness(WITNESS, "member-3").await.is_err() {
@@ -195,12 +201,13 @@ async fn a_witness_has_no_history_on_disk_and_its_data_can_found_a_cluster() {
     while first.propose(put("c", "v")).await.is_err() {}
     wires.kill(&third, WITNESS).await;
     first.shutdown().await;
-    assert!(!dir.path().join(crate::past::FOLDER).exists());
+    assert!(!dir.path().join(crate::history::FOLDER).exists());
 
     let data = StoppedMember::open(dir.path()).expect("it has stopped");
     assert!(data.members().iter().any(|member| member.id == WITNESS && member.is_witness));
     data.frozen().create_cluster(new.path(), MemberId(1)).expect("writable");
-    let server = Store::open(Options::in_dir(new.path()), Seams::system()).await.expect("it is a server's");
+    let server =
+        Store::open(StoreOptions::in_dir(new.path()), Env::system()).await.expect("it is a server's");
     assert_eq!((content(&server, "c").as_deref(), witnesses(&server)), (Some("v"), Vec::new()));
     server.shutdown().await;
 }

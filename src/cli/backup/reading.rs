@@ -4,33 +4,36 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use command::failure::{Code, Failure};
-use command::progress::Progress;
+use command::failure::{Failure, FailureCode};
+use command::progress::ProgressReporter;
 use jiff::Timestamp;
 use json_tree::json;
 use kontiki_backup::folder::Backup;
 use kontiki_backup::images;
 use kontiki_backup::request::open;
 use kontiki_cluster::keys::file::KeyFile;
-use kontiki_volumes::backups::{self, Checked, Completeness, Destination, Password, Repository, Verifier};
-use kontiki_volumes::inventory::{StoredObjects, Volume};
+use kontiki_volumes::backups::{
+    self, CompletenessCheck, CompletenessReport, RepositoryPassword, VerifiedRepository,
+    VolumeBackupDestination, VolumeRepository,
+};
+use kontiki_volumes::inventory::{BuiltInVolume, DecryptingView};
 use raft_store::View;
-use volume_data::jobs::Share;
-use volume_data::orders::Snapshot;
+use volume_data::jobs::DataSubset;
+use volume_data::volume_commands::ResticSnapshot;
 
 use super::{CommandOutput, PASSWORD_WAIT_MAX};
-use crate::cli::keys::Keys;
-use crate::cli::member::Connection;
+use crate::cli::keys::ExportedKeys;
+use crate::cli::member::ConnectionFlags;
 use crate::cli::table::{safe, size, table};
 
 /// The repositories in a directory, and where their password may be.
-pub(super) struct VolumeBackups<'a> {
+pub(super) struct VolumeRepositories<'a> {
     pub(super) dir: &'a Path,
-    pub(super) keys: Option<&'a Keys>,
-    pub(super) connection: &'a Connection,
+    pub(super) keys: Option<&'a ExportedKeys>,
+    pub(super) connection: &'a ConnectionFlags,
 }
 
-impl VolumeBackups<'_> {
+impl VolumeRepositories<'_> {
     /// A table with a row for each volume, after an empty line; nothing without volumes. Without the password, the times are
     /// those of the files.
     pub(super) async fn summary(&self) -> Result<String, Failure> {
@@ -77,7 +80,7 @@ impl VolumeBackups<'_> {
                 Vec::new()
             });
             for snapshot in snapshots {
-                let (Snapshot { id, time, bytes, .. }, kind) =
+                let (ResticSnapshot { id, time, bytes, .. }, kind) =
                     (&snapshot, backups::kind_tag(backups::described(&snapshot).kind));
                 let [namespace, claim, node] =
                     ["namespace", "claim", "node"].map(|name| backups::tag(&snapshot, name));
@@ -104,7 +107,12 @@ impl VolumeBackups<'_> {
 
     /// Reads the data of all volumes, given the objects of a backup in the same directory. Each line of the text begins with a
     /// line break.
-    pub(super) async fn verify(&self, backup: &Backup, view: &View, progress: &Progress) -> CommandOutput {
+    pub(super) async fn verify(
+        &self,
+        backup: &Backup,
+        view: &View,
+        progress: &ProgressReporter,
+    ) -> CommandOutput {
         let repositories = self.repositories().await?;
         let needs_password =
             !repositories.is_empty() || !images::all_records(view, &|object| open(object, None)).is_empty();
@@ -118,16 +126,25 @@ impl VolumeBackups<'_> {
                 .ok()
                 .map(|file| file.keyring),
         };
-        let state = StoredObjects::new(view.clone(), keyring.map(Arc::new));
-        let own = self.keys.and_then(Keys::volume_password).or_else(|| Password::in_state(&state));
+        let state = DecryptingView::new(view.clone(), keyring.map(Arc::new));
+        let own = self
+            .keys
+            .and_then(ExportedKeys::volume_password)
+            .or_else(|| RepositoryPassword::in_state(&state));
         let is_own = own.is_some();
         let password = if is_own || !needs_password { own } else { self.password().await };
         let (dir, password) = (self.dir, password.as_ref());
-        let verifier =
-            Verifier { dir, backup, state: &state, password, is_own_password: is_own, share: Share::ALL };
+        let verifier = CompletenessCheck {
+            dir,
+            backup,
+            state: &state,
+            password,
+            is_own_password: is_own,
+            share: DataSubset::ALL,
+        };
         let (mut checked, mut failures) = (Vec::new(), Vec::new());
         for repository in &repositories {
-            let label = Volume::read(&state, &repository.volume)
+            let label = BuiltInVolume::read(&state, &repository.volume)
                 .map_or(repository.volume.to_string(), |one| one.label());
             let step = progress.step(&format!("reading the backups of {label}"));
             match verifier.check(repository).await {
@@ -142,7 +159,7 @@ impl VolumeBackups<'_> {
             }
         }
         failures.into_iter().next().map_or(Ok(()), Err)?;
-        let Completeness { images, unchecked } = verifier.check_complete(&repositories).await?;
+        let CompletenessReport { images, unchecked } = verifier.check_complete(&repositories).await?;
         let mut text = described(&checked);
         text.extend((images > 0).then(|| {
             format!("\n{images} pushed {} whole", if images == 1 { "image is" } else { "images are" })
@@ -151,29 +168,32 @@ impl VolumeBackups<'_> {
         Ok((json!(checked), text))
     }
 
-    async fn repositories(&self) -> Result<Vec<Repository>, Failure> {
-        Destination::new(self.dir).used_repositories().await
+    async fn repositories(&self) -> Result<Vec<VolumeRepository>, Failure> {
+        VolumeBackupDestination::new(self.dir).used_repositories().await
     }
 
     /// The password from the keys or from a running cluster.
-    async fn password(&self) -> Option<Password> {
-        if let Some(password) = self.keys.and_then(Keys::volume_password) {
+    async fn password(&self) -> Option<RepositoryPassword> {
+        if let Some(password) = self.keys.and_then(ExportedKeys::volume_password) {
             return Some(password);
         }
         let client = self.connection.client().ok()?;
-        tokio::time::timeout(PASSWORD_WAIT_MAX, Password::read(&client)).await.ok()?.ok()?
+        tokio::time::timeout(PASSWORD_WAIT_MAX, RepositoryPassword::read(&client)).await.ok()?.ok()?
     }
 }
 
-async fn opened(repository: &Repository, password: Option<&Password>) -> Result<Vec<Snapshot>, Failure> {
+async fn opened(
+    repository: &VolumeRepository,
+    password: Option<&RepositoryPassword>,
+) -> Result<Vec<ResticSnapshot>, Failure> {
     let unknown = || {
-        Failure::new(Code::Permission, "the password of the volumes is unknown")
+        Failure::new(FailureCode::Permission, "the password of the volumes is unknown")
             .fix("pass the file of `kontiki backup export-keys` with --keys, or run the command on a server")
     };
     repository.snapshots(password.ok_or_else(unknown)?).await
 }
 
-fn described(checked: &[Checked]) -> String {
+fn described(checked: &[VerifiedRepository]) -> String {
     let count = |is_decrypted: bool| {
         let these = checked.iter().filter(|one| one.is_decrypted == is_decrypted);
         let (volumes, backups) = (these.clone().count(), these.map(|one| one.backups).sum::<usize>());
@@ -188,6 +208,6 @@ fn described(checked: &[Checked]) -> String {
     whole.into_iter().chain(unread).collect()
 }
 
-fn claim_of(snapshot: &Snapshot) -> String {
+fn claim_of(snapshot: &ResticSnapshot) -> String {
     ["namespace", "claim"].map(|name| backups::tag(snapshot, name).unwrap_or("-")).join("/")
 }

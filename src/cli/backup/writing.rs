@@ -5,24 +5,24 @@ use std::path::Path;
 use api_objects::volume_backups::{self, SETTING};
 use apiserver::SETTINGS_NAME;
 use clap::Args;
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use jiff::SignedDuration;
 use json_tree::{Value, json};
 use kontiki_backup::folder::Backup;
-use kontiki_backup::request::Request;
+use kontiki_backup::request::BackupRequest;
 use kontiki_backup::schedule::SavedImages;
-use kontiki_volumes::backups::{Coverage, Destination, Password, is_shared};
+use kontiki_volumes::backups::{BackupCoverage, RepositoryPassword, VolumeBackupDestination, is_shared};
 
 use super::{CONFIG_MAPS, CommandOutput, PASSWORD_WAIT_MAX};
-use crate::cli::member::{Connection, Output};
+use crate::cli::member::{ConnectionFlags, OutputFormat};
 use crate::cli::table::safe;
 use crate::cli::volume;
 
 /// The volumes of a manual backup; by default those that a schedule backs up.
 #[derive(Debug, Args)]
-pub(super) struct Inclusion {
+pub(super) struct VolumeInclusionFlags {
     /// Include the data of volumes although the setting volume-backup-interval is never.
     #[arg(long)]
     volumes: bool,
@@ -38,23 +38,23 @@ pub(super) fn interval(text: &str) -> Result<String, &'static str> {
 
 /// Backs up the objects and then the volumes, and prints the result also if a volume has failed.
 pub(super) fn create(
-    connection: &Connection,
-    (dir, inclusion): (&Path, &Inclusion),
-    output: Output,
-    progress: &Progress,
+    connection: &ConnectionFlags,
+    (dir, inclusion): (&Path, &VolumeInclusionFlags),
+    output: OutputFormat,
+    progress: &ProgressReporter,
 ) -> Result<(), Failure> {
     connection.note_foreign(dir)?;
     run(async {
         let members = connection.members()?;
         let coverage = inclusion.prepare(connection).await;
-        let backup: Backup = members.backups(&Request::Create(dir.to_owned())).await?;
+        let backup: Backup = members.backups(&BackupRequest::Create(dir.to_owned())).await?;
         let Backup { name, objects, revision, bytes, .. } = &backup;
         let mut json = json!(backup);
         let mut lines =
             vec![format!("backup {name}: {objects} objects at revision {revision}, {bytes} bytes")];
         let of_images = match inclusion.no_volumes {
             true => Ok(SavedImages::default()),
-            false => members.backups(&Request::Images(dir.to_owned(), name.clone())).await,
+            false => members.backups(&BackupRequest::Images(dir.to_owned(), name.clone())).await,
         };
         let of_images = describe_images(of_images, &mut json, &mut lines);
         let saving = async {
@@ -86,7 +86,7 @@ fn describe_images(
     lines: &mut Vec<String>,
 ) -> Result<(), Failure> {
     let SavedImages { digests, missing } = match saved {
-        Err(failure) if failure.code() == Code::Skew as u8 => {
+        Err(failure) if failure.code() == FailureCode::Skew as u8 => {
             lines.push("pushed images are not included: the server is of an earlier version".to_owned());
             return Ok(());
         }
@@ -105,42 +105,42 @@ fn describe_images(
     Ok(())
 }
 
-impl Inclusion {
+impl VolumeInclusionFlags {
     /// Finds the volumes, and creates their password so that the backup of the objects has it. A join token alone does not give
     /// access to them.
-    async fn prepare(&self, connection: &Connection) -> Result<Option<Coverage>, Failure> {
+    async fn prepare(&self, connection: &ConnectionFlags) -> Result<Option<BackupCoverage>, Failure> {
         let client = match connection.client() {
             Err(failure) if self.volumes => return Err(failure),
             Ok(client) if !self.no_volumes => client,
             _ => return Ok(None),
         };
-        let coverage = Coverage::read(&client, self.volumes.then_some("1h")).await?;
+        let coverage = BackupCoverage::read(&client, self.volumes.then_some("1h")).await?;
         if !coverage.included.is_empty() {
-            Password::establish(&client).await?;
+            RepositoryPassword::establish(&client).await?;
         }
         Ok(Some(coverage))
     }
 }
 
 /// Changes the setting of the cluster.
-pub(super) async fn set_interval(connection: &Connection, interval: &str) -> Result<(), Failure> {
+pub(super) async fn set_interval(connection: &ConnectionFlags, interval: &str) -> Result<(), Failure> {
     let (client, data) = (connection.client()?, json!({SETTING.0: interval}));
     let object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": SETTINGS_NAME}, "data": data});
     let applied = client.apply(&CONFIG_MAPS, ("kube-system", SETTINGS_NAME), "kontiki-backup", &object).await;
     applied
         .map(drop)
-        .map_err(|error| runtime::failure::message(&error))
+        .map_err(|error| controller_runtime::failure::message(&error))
         .step(&format!("cannot set {}", SETTING.0))
 }
 
 /// Adds to the output of `schedule` what happens to volumes.
 pub(super) async fn describe_schedule(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     dir: &Path,
     (mut json, text): (Value, String),
 ) -> CommandOutput {
-    let coverage = Coverage::read(&connection.client()?, None).await?;
+    let coverage = BackupCoverage::read(&connection.client()?, None).await?;
     let every = coverage.interval.and_then(|interval| SignedDuration::try_from(interval).ok());
     let mut lines = vec![text];
     lines.push(match every {
@@ -156,23 +156,23 @@ pub(super) async fn describe_schedule(
     lines.extend(every.iter().flat_map(|_| omissions(&coverage, "")));
     if (every.is_some() || !coverage.included.is_empty()) && !is_shared(dir) {
         let is_here = connection.is_on_server()? || connection.local()?.is_some();
-        let is_remote = is_here && !Destination::new(dir).is_on_this_host().await;
+        let is_remote = is_here && !VolumeBackupDestination::new(dir).is_on_this_host().await;
         lines.extend((!is_remote).then_some(match connection.members()?.list().await?.members.iter().filter(|one| !one.is_witness).count() {
             1 => "warning: a directory on the only server does not protect the volumes of that host against its loss; use a bucket or a network file system",
             _ => "each volume is in the directory of one server, on another host than the volume",
         }.to_owned()));
     }
-    let Coverage { included, excluded, foreign, .. } = coverage;
+    let BackupCoverage { included, excluded, foreign, .. } = coverage;
     json["volumes"] = json!({"every": every, "included": included.len(), "excluded": excluded, "ofOtherProvisioners": foreign});
     Ok((json, lines.join("\n")))
 }
 
 /// The password for the file of the keys. It is created now, so that the file also opens later backups.
-pub(super) fn password(connection: &Connection) -> Option<Password> {
+pub(super) fn password(connection: &ConnectionFlags) -> Option<RepositoryPassword> {
     let asking = async {
         let client = connection.client()?;
-        let answer = tokio::time::timeout(PASSWORD_WAIT_MAX, Password::establish(&client)).await;
-        answer.unwrap_or_else(|_| Err(Failure::new(Code::Unavailable, "the cluster does not answer")))
+        let answer = tokio::time::timeout(PASSWORD_WAIT_MAX, RepositoryPassword::establish(&client)).await;
+        answer.unwrap_or_else(|_| Err(Failure::new(FailureCode::Unavailable, "the cluster does not answer")))
     };
     let warn = |failure: &Failure| {
         tracing::warn!(
@@ -184,7 +184,7 @@ pub(super) fn password(connection: &Connection) -> Option<Password> {
 }
 
 /// A line for each kind of volume whose data is left out. `fix` says how to include those that the setting excludes.
-fn omissions(coverage: &Coverage, fix: &str) -> Vec<String> {
+fn omissions(coverage: &BackupCoverage, fix: &str) -> Vec<String> {
     let why = match coverage.interval {
         Some(_) => "the claim has the interval never".to_owned(),
         None => format!("the setting {} is never; {fix}", SETTING.0),

@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use clap::Args;
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use command::process::{run, signals};
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use json_tree::json;
-use kontiki_host::connectivity::{self, Finding, Limits};
+use kontiki_host::connectivity::{self, ConnectivityFinding, ConnectivityTimeouts};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::member::{Connection, Output};
+use crate::cli::member::{ConnectionFlags, OutputFormat};
 
 #[derive(Debug, Args)]
-pub(super) struct Cluster {
+pub(super) struct CheckClusterArgs {
     /// Check only this node. May be given more than once.
     #[arg(long = "node", value_name = "NAME")]
     nodes: Vec<String>,
@@ -25,17 +25,19 @@ pub(super) struct Cluster {
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=300))]
     retry: u64,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionFlags,
 }
 
-impl Cluster {
+impl CheckClusterArgs {
     /// `outer` is the format that was given before the word `cluster`.
-    pub(super) fn run(&self, outer: Output, progress: &Progress) -> Result<(), Failure> {
-        let limits =
-            Limits { start: Duration::from_secs(self.timeout), retry: Duration::from_secs(self.retry) };
+    pub(super) fn run(&self, outer: OutputFormat, progress: &ProgressReporter) -> Result<(), Failure> {
+        let limits = ConnectivityTimeouts {
+            start: Duration::from_secs(self.timeout),
+            retry: Duration::from_secs(self.retry),
+        };
         let findings = run(async {
             let (client, stop) = (self.connection.client()?, CancellationToken::new());
             let (ended, cancel) = (signals()?, stop.clone());
@@ -54,7 +56,7 @@ impl Cluster {
             }
             findings
         })?;
-        let text = findings.iter().map(Finding::to_string).collect::<Vec<_>>().join("\n");
+        let text = findings.iter().map(ConnectivityFinding::to_string).collect::<Vec<_>>().join("\n");
         (if outer.is_json() { outer } else { self.output }).print(&json!(findings), &text)?;
         connectivity::verdict(&findings)
     }

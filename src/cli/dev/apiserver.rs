@@ -10,10 +10,10 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use apiserver::{Notice, Switches};
+use apiserver::{FlagNotice, ServerOptions};
 use clap::error::{ContextKind, ErrorKind};
 use clap::{ArgMatches, Args, Command, FromArgMatches as _};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run as run_server;
 use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
 use rustls::pki_types::CertificateDer;
@@ -23,7 +23,9 @@ use super::super::access::AccessFlags;
 use super::super::audit::AuditFlags;
 use super::exact::{self, ExactFlags, SharedFlags, TUNING, USE_UPSTREAM, read};
 use super::{NODES, etcd, node_count};
-use crate::compose::{Access, Administrator, DevOptions, Extras, Server, ServerConfig, TestServer};
+use crate::compose::{
+    AccessConfig, AdminPermissions, DevOptions, ServerConfig, ServerExtras, ServerHandle, TestServer,
+};
 
 /// The first argument in the exact mode.
 pub(super) const EXACT: &str = "--exact";
@@ -97,7 +99,7 @@ const WITHOUT_EFFECT: [&str; 49] = [
 
 /// The flags with an effect in both modes.
 #[derive(Debug, Args)]
-struct Flags {
+struct ApiServerFlags {
     /// URL of the program etcd beside this one.
     #[arg(long)]
     etcd_servers: String,
@@ -138,10 +140,10 @@ struct Flags {
 }
 
 /// A server as the flags describe it, before it has a socket and a store.
-struct Described {
-    flags: Flags,
+struct ApiServerDescription {
+    flags: ApiServerFlags,
     test: TestServer,
-    access: Access,
+    access: AccessConfig,
     cluster: ClusterFlags,
 }
 
@@ -158,17 +160,17 @@ pub(super) fn run() -> Result<(), Failure> {
         Err(failure) if is_log_discarded() => (refusing(&words, &failure).ok_or(failure)?, None),
         described => described?,
     };
-    if let Some(Notice::Warning(text)) = &described.test.switches.notice {
+    if let Some(FlagNotice::Warning(text)) = &described.test.switches.notice {
         tracing::warn!("{text}");
     }
     let config = described.config(nodes)?;
-    run_server(async { Server::start(config).await?.until_stopped().await })
+    run_server(async { ServerHandle::start(config).await?.until_stopped().await })
 }
 
 /// The number of simulated nodes in the value of the variable.
 fn nodes(value: Option<&str>, is_exact: bool) -> Result<Option<u32>, Failure> {
     let Some(value) = value.filter(|value| !value.is_empty()) else { return Ok(None) };
-    let failure = Failure::new(Code::Usage, format!("cannot use {NODES}={value}"));
+    let failure = Failure::new(FailureCode::Usage, format!("cannot use {NODES}={value}"));
     match node_count(value) {
         Ok(_) if is_exact => Err(failure
             .why("simulated nodes need the controllers and the scheduler, which do not run with --exact")
@@ -177,11 +179,11 @@ fn nodes(value: Option<&str>, is_exact: bool) -> Result<Option<u32>, Failure> {
     }
 }
 
-fn describe(words: &[OsString], is_exact: bool) -> Result<Described, Failure> {
+fn describe(words: &[OsString], is_exact: bool) -> Result<ApiServerDescription, Failure> {
     let matches = command(is_exact).try_get_matches_from(words).map_err(|error| unparsed(&error))?;
-    let flags = Flags::from_arg_matches(&matches).map_err(|error| unparsed(&error))?;
+    let flags = ApiServerFlags::from_arg_matches(&matches).map_err(|error| unparsed(&error))?;
     if flags.insecure_port != 0 {
-        return Err(Failure::new(Code::Usage, "cannot serve without TLS")
+        return Err(Failure::new(FailureCode::Usage, "cannot serve without TLS")
             .why("--insecure-port is not 0")
             .fix("use the secure port, as every Kubernetes since 1.20"));
     }
@@ -195,19 +197,19 @@ fn describe(words: &[OsString], is_exact: bool) -> Result<Described, Failure> {
         };
         let own = ExactFlags::from_arg_matches(&matches).map_err(|error| unparsed(&error))?;
         own.apply(&shared, &mut test, &mut access)?;
-        return Ok(Described { flags, test, access, cluster: ClusterFlags::default() });
+        return Ok(ApiServerDescription { flags, test, access, cluster: ClusterFlags::default() });
     }
     if flags.disable_admission_plugins.iter().any(|name| name == SERVICE_ACCOUNT) {
         test.switches.plugins.disable(SERVICE_ACCOUNT).expect("a plugin of upstream");
     }
-    test.switches.notice = ignored(&matches, &flags).map(Notice::Warning);
+    test.switches.notice = ignored(&matches, &flags).map(FlagNotice::Warning);
     let cluster = wanted(&flags.service_cluster_ip_range)?;
-    Ok(Described { flags, test, access, cluster })
+    Ok(ApiServerDescription { flags, test, access, cluster })
 }
 
 fn command(is_exact: bool) -> Command {
     let about = "Stands in for kube-apiserver in tests of operators.";
-    let command = Flags::augment_args(Command::new("kube-apiserver"));
+    let command = ApiServerFlags::augment_args(Command::new("kube-apiserver"));
     let command = if is_exact {
         let command = ExactFlags::augment_args(command).args_override_self(true);
         command.args(exact::fixed()).args(etcd::without_effect(&TUNING))
@@ -221,13 +223,15 @@ fn command(is_exact: bool) -> Command {
 fn unparsed(error: &clap::Error) -> Failure {
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::DisplayHelp, _) => error.exit(),
-        (ErrorKind::UnknownArgument, Some(flag)) => Failure::new(Code::Usage, format!("cannot use {flag}"))
-            .why("the kube-apiserver of kontiki does not have this flag")
-            .fix(USE_UPSTREAM),
+        (ErrorKind::UnknownArgument, Some(flag)) => {
+            Failure::new(FailureCode::Usage, format!("cannot use {flag}"))
+                .why("the kube-apiserver of kontiki does not have this flag")
+                .fix(USE_UPSTREAM)
+        }
         _ => {
             let text = error.to_string();
             let first = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
-            Failure::new(Code::Usage, "cannot use the flags of kube-apiserver")
+            Failure::new(FailureCode::Usage, "cannot use the flags of kube-apiserver")
                 .why(first.split_whitespace().collect::<Vec<_>>().join(" "))
                 .fix("correct the flag; `kube-apiserver --help` lists all")
         }
@@ -235,7 +239,7 @@ fn unparsed(error: &clap::Error) -> Failure {
 }
 
 /// The warning about flags that change results in upstream and not in the ordinary mode. The defaults of envtest cause none.
-fn ignored(matches: &ArgMatches, flags: &Flags) -> Option<String> {
+fn ignored(matches: &ArgMatches, flags: &ApiServerFlags) -> Option<String> {
     let issuer = format!("https://{}/", SocketAddr::new(flags.bind_address, flags.secure_port));
     let is_default = |name: &str, value: &str| match name {
         "allow-privileged" => value == "true",
@@ -272,7 +276,7 @@ fn is_log_discarded() -> bool {
 }
 
 /// A server that answers requests with the failure, so that the test shows it.
-fn refusing(words: &[OsString], failure: &Failure) -> Option<Described> {
+fn refusing(words: &[OsString], failure: &Failure) -> Option<ApiServerDescription> {
     let is_essential = |word: &&OsString| {
         word.to_str().and_then(|word| word.split_once('=')).is_some_and(|(name, _)| ESSENTIAL.contains(&name))
     };
@@ -282,16 +286,16 @@ fn refusing(words: &[OsString], failure: &Failure) -> Option<Described> {
     let lines: Vec<String> =
         failure.to_string().lines().map(|line| line.trim().replacen("   ", ": ", 1)).collect();
     let text = lines.join("; ").replacen("error: ", "kontiki: ", 1);
-    described.test.switches.notice = Some(Notice::Refusal(text));
+    described.test.switches.notice = Some(FlagNotice::Refusal(text));
     Some(described)
 }
 
-impl Described {
+impl ApiServerDescription {
     fn config(self, nodes: Option<u32>) -> Result<ServerConfig, Failure> {
         let Self { flags, test, access, cluster } = self;
         let address = SocketAddr::new(flags.bind_address, flags.secure_port);
         let listener = TcpListener::bind(address).map_err(|error| {
-            Failure::new(Code::Conflict, format!("cannot listen on {address}")).why(error)
+            Failure::new(FailureCode::Conflict, format!("cannot listen on {address}")).why(error)
         })?;
         let public = listener.local_addr().step("cannot read the port of the API server")?;
         let data_dir = etcd::data_dir(&flags.etcd_servers)?.join("kontiki");
@@ -313,17 +317,17 @@ impl Described {
             cluster: RequestedSettings { flags: cluster, ..RequestedSettings::default() },
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
-            extras: Extras { dev: Some(DevOptions { nodes }), ..Extras::default() },
+            extras: ServerExtras { dev: Some(DevOptions { nodes }), ..ServerExtras::default() },
             node_grace: None,
             scheduler: None,
             access,
-            administrator: Administrator::Privileged,
+            administrator: AdminPermissions::Privileged,
             peers: None,
         })
     }
 }
 
-impl Flags {
+impl ApiServerFlags {
     fn test(&self) -> Result<TestServer, Failure> {
         let in_dir = |name: &str| self.cert_dir.join(name);
         let certificate = self.tls_cert_file.clone().unwrap_or_else(|| in_dir("apiserver.crt"));
@@ -337,7 +341,7 @@ impl Flags {
         Ok(TestServer {
             serving,
             client_authorities,
-            switches: Switches::default(),
+            switches: ServerOptions::default(),
             signer: None,
             service_ranges: None,
             webhook_credentials: None,
@@ -349,7 +353,7 @@ impl Flags {
 fn wanted(range: &str) -> Result<ClusterFlags, Failure> {
     let first = range.split(',').next().unwrap_or_default();
     json_tree::from_value(json_tree::json!({"service-cidr": first}))
-        .map_err(|error| Failure::new(Code::Usage, format!("cannot use the range {range}")).why(error))
+        .map_err(|error| Failure::new(FailureCode::Usage, format!("cannot use the range {range}")).why(error))
 }
 
 #[cfg(test)]

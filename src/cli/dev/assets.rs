@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 
 use super::{apiserver, etcd};
@@ -93,7 +93,7 @@ pub(super) fn folder() -> Result<PathBuf, Failure> {
 fn cache() -> Result<PathBuf, Failure> {
     let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache"))).ok_or_else(|| {
-        Failure::new(Code::Usage, "no directory for the programs of envtest")
+        Failure::new(FailureCode::Usage, "no directory for the programs of envtest")
             .why("neither HOME nor XDG_CACHE_HOME is set")
     })
 }
@@ -103,12 +103,12 @@ fn kubectl(words: impl Iterator<Item = OsString>) -> Result<(), Failure> {
     let own = std::env::current_exe().and_then(std::fs::canonicalize).ok();
     let path = std::env::var_os("PATH").unwrap_or_default();
     let program = installed(&path, own.as_deref()).ok_or_else(|| {
-        Failure::new(Code::NotFound, "kubectl is not installed")
+        Failure::new(FailureCode::NotFound, "kubectl is not installed")
             .why("kontiki has no kubectl of its own, and no directory in PATH contains one")
             .fix("install kubectl, or set TEST_ASSET_KUBECTL to its path")
     })?;
     let error = Command::new(&program).args(words).exec();
-    Err(Failure::new(Code::Other, format!("cannot run {}", program.display())).why(error))
+    Err(Failure::new(FailureCode::Other, format!("cannot run {}", program.display())).why(error))
 }
 
 /// The first kubectl in PATH that is not `kontiki` itself.

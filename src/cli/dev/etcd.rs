@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 
 /// The page with the path of the data directory.
 const DIRECTORY: &str = "/kontiki/data-dir";
@@ -43,7 +43,7 @@ pub(super) fn run() -> Result<(), Failure> {
     for url in urls.split(',') {
         let address = address(url)?;
         let listener = TcpListener::bind(address).map_err(|error| {
-            Failure::new(Code::Conflict, format!("cannot listen on {address}")).why(error)
+            Failure::new(FailureCode::Conflict, format!("cannot listen on {address}")).why(error)
         })?;
         listeners.push(listener);
     }
@@ -84,7 +84,7 @@ pub(super) fn given<'a>(matches: &ArgMatches, names: &[&'a str]) -> Vec<&'a str>
 fn address(url: &str) -> Result<&str, Failure> {
     let address = url.trim().strip_prefix("http://").map(|rest| rest.split('/').next().unwrap_or_default());
     address.filter(|address| address.contains(':')).ok_or_else(|| {
-        Failure::new(Code::Usage, format!("cannot use the URL {url}"))
+        Failure::new(FailureCode::Usage, format!("cannot use the URL {url}"))
             .why("it does not have the form http://HOST:PORT")
     })
 }
@@ -132,7 +132,7 @@ pub(super) fn data_dir(url: &str) -> Result<PathBuf, Failure> {
     let answer = asked().step(&format!("cannot ask {url} for its data directory"))?;
     let found = answer.split_once("\r\n\r\n").filter(|_| answer.starts_with("HTTP/1.1 200 "));
     found.map(|(_, path)| PathBuf::from(path)).ok_or_else(|| {
-        Failure::new(Code::Usage, format!("cannot use the store at {url}"))
+        Failure::new(FailureCode::Usage, format!("cannot use the store at {url}"))
             .why("kontiki stores its data itself and cannot use a real etcd")
             .fix("start the program etcd in the directory that `kontiki dev assets` prints")
     })

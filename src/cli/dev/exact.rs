@@ -8,19 +8,19 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ::access::Mode;
-use ::access::authn::Condition;
+use ::access::AuthorizationMode;
+use ::access::authn::AnonymousAuthCondition;
 use ::access::pki::IssuedCertificate;
-use ::access::tokens::{Key, Signer};
-use apiserver::{AdmissionPlugins, Standalone, Switches};
+use ::access::tokens::{ServiceAccountSigner, TokenSigningKey};
+use apiserver::{AdmissionPlugins, ServerOptions, StandaloneOptions};
 use clap::{Arg, ArgAction, ArgMatches, Args};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use kontiki_cluster::flag_settings::FlagSettings;
 use values::cidr;
 
 use super::super::access::duration;
 use super::gates::{self, switch};
-use crate::compose::{Access, TestServer};
+use crate::compose::{AccessConfig, TestServer};
 
 pub(super) const USE_UPSTREAM: &str = "remove the flag, or run these tests with upstream's kube-apiserver";
 
@@ -177,7 +177,7 @@ impl ExactFlags {
         &self,
         shared: &SharedFlags<'_>,
         test: &mut TestServer,
-        access: &mut Access,
+        access: &mut AccessConfig,
     ) -> Result<(), Failure> {
         for (name, values) in FIXED {
             let given = shared.matches.get_one::<String>(name);
@@ -191,13 +191,17 @@ impl ExactFlags {
         let mut settings = self.settings()?;
         settings.extend(admission.settings);
         let authentication = authentication(shared, access)?;
-        test.switches = Switches {
+        test.switches = ServerOptions {
             plugins: self.plugins(shared.disabled_plugins)?,
             collects_garbage: self.enable_garbage_collector.unwrap_or(true),
             allows_privileged: self.allow_privileged.unwrap_or(false),
             accepts_bootstrap_tokens: self.enable_bootstrap_token_auth.unwrap_or(false),
             token_seconds_max: self.token_seconds_max()?,
-            standalone: Some(Standalone { settings, authentication, proxy_client: self.proxy_client()? }),
+            standalone: Some(StandaloneOptions {
+                settings,
+                authentication,
+                proxy_client: self.proxy_client()?,
+            }),
             notice: None,
         };
         test.webhook_credentials = Some(credentials);
@@ -249,7 +253,7 @@ impl ExactFlags {
         Ok(settings)
     }
 
-    fn authorize(&self, has_file: bool, access: &mut Access) -> Result<(), Failure> {
+    fn authorize(&self, has_file: bool, access: &mut AccessConfig) -> Result<(), Failure> {
         let refused = |name: &str, why: &str| refused("authorization-mode", name, why);
         if has_file {
             let Some(name) = self.authorization_mode.first() else { return Ok(()) };
@@ -257,20 +261,22 @@ impl ExactFlags {
                 .fix("remove this flag, in envtest with Configure().Disable(\"authorization-mode\")"));
         }
         let mode = |name: &String| match name.as_str() {
-            "RBAC" => Ok(Mode::Rbac),
-            "Node" => Ok(Mode::Node),
-            "AlwaysAllow" => Ok(Mode::AlwaysAllow),
-            "AlwaysDeny" => Ok(Mode::AlwaysDeny),
+            "RBAC" => Ok(AuthorizationMode::Rbac),
+            "Node" => Ok(AuthorizationMode::Node),
+            "AlwaysAllow" => Ok(AuthorizationMode::AlwaysAllow),
+            "AlwaysDeny" => Ok(AuthorizationMode::AlwaysDeny),
             _ => Err(refused(name, "kontiki has the modes RBAC, Node, AlwaysAllow and AlwaysDeny")
                 .fix("use one of them, or name a webhook in --authorization-config")),
         };
         access.authorizers = self.authorization_mode.iter().map(mode).collect::<Result<_, _>>()?;
         if access.authorizers.is_empty() {
-            access.authorizers.push(Mode::AlwaysAllow);
+            access.authorizers.push(AuthorizationMode::AlwaysAllow);
         }
         // Upstream then refuses all anonymous requests. This path stays open, because envtest waits for it.
-        if access.authorizers.contains(&Mode::AlwaysAllow) && access.anonymous.conditions.is_empty() {
-            access.anonymous.conditions.push(Condition { path: "/healthz".to_owned() });
+        if access.authorizers.contains(&AuthorizationMode::AlwaysAllow)
+            && access.anonymous.conditions.is_empty()
+        {
+            access.anonymous.conditions.push(AnonymousAuthCondition { path: "/healthz".to_owned() });
         }
         Ok(())
     }
@@ -288,14 +294,14 @@ impl ExactFlags {
     }
 
     /// The signer with the key of the flags. No test knows the key that envtest makes, so the server may use another one.
-    fn signer(&self) -> Result<Option<Signer>, Failure> {
+    fn signer(&self) -> Result<Option<ServiceAccountSigner>, Failure> {
         if let Some(second) = self.service_account_key_file.get(1) {
             let why = "kontiki accepts only the tokens that it has signed itself";
             return Err(refused("service-account-key-file", &second.display().to_string(), why));
         }
         let Some(path) = &self.service_account_signing_key_file else { return Ok(None) };
-        match Key::from_pem(&read(path)?) {
-            Some(key) => Ok(Some(Signer::with_key(key))),
+        match TokenSigningKey::from_pem(&read(path)?) {
+            Some(key) => Ok(Some(ServiceAccountSigner::with_key(key))),
             None if path.ends_with(ENVTEST_KEY) => Ok(None),
             None => {
                 let why = "it is not an RSA key in PEM format";
@@ -314,7 +320,7 @@ impl ExactFlags {
 /// Reads a certificate with its key.
 pub(super) fn certificate(file: &Path, key: &Path) -> Result<IssuedCertificate, Failure> {
     IssuedCertificate::from_pem(&read(file)?, &read(key)?).ok_or_else(|| {
-        Failure::new(Code::Usage, format!("cannot use {}", file.display()))
+        Failure::new(FailureCode::Usage, format!("cannot use {}", file.display()))
             .why("it is not a certificate in PEM format with its private key")
     })
 }
@@ -324,7 +330,10 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 /// What aggregated API servers are told about the authorities of clients and of proxies.
-fn authentication(shared: &SharedFlags<'_>, access: &Access) -> Result<BTreeMap<String, String>, Failure> {
+fn authentication(
+    shared: &SharedFlags<'_>,
+    access: &AccessConfig,
+) -> Result<BTreeMap<String, String>, Failure> {
     let mut data = BTreeMap::new();
     let proxies = shared.matches.get_one::<PathBuf>("requestheader_client_ca_file").map(PathBuf::as_path);
     for (name, path) in [("client-ca-file", shared.client_ca_file), ("requestheader-client-ca-file", proxies)]
@@ -363,5 +372,5 @@ fn boolean(text: &str) -> Result<bool, &'static str> {
 }
 
 fn refused(flag: &str, value: &str, why: impl std::fmt::Display) -> Failure {
-    Failure::new(Code::Usage, format!("cannot use --{flag}={value}")).why(why).fix(USE_UPSTREAM)
+    Failure::new(FailureCode::Usage, format!("cannot use --{flag}={value}")).why(why).fix(USE_UPSTREAM)
 }

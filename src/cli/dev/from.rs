@@ -3,18 +3,18 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 
-use crate::cli::rehearsal::{CopyFlags, Volumes};
+use crate::cli::rehearsal::{CopyFlags, CopyVolumesFlag};
 use crate::cli::server_dir::create_server_dir;
 
 #[derive(Debug, Args)]
-pub(super) struct FromBackup {
+pub(super) struct FromBackupFlags {
     #[command(flatten)]
     flags: CopyFlags,
 }
 
-impl FromBackup {
+impl FromBackupFlags {
     /// Returns the data directory of the server. A copy is written into `data_dir`, or else into `temporary`.
     pub(super) fn prepare(
         &self,
@@ -23,12 +23,12 @@ impl FromBackup {
     ) -> Result<Option<PathBuf>, Failure> {
         let is_used = |dir: &&PathBuf| std::fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some());
         if let Some(dir) = data_dir.as_ref().filter(|_| self.flags.is_given()).filter(is_used) {
-            return Err(Failure::new(Code::Conflict, format!("{} is not empty", dir.display()))
+            return Err(Failure::new(FailureCode::Conflict, format!("{} is not empty", dir.display()))
                 .why("a copy never replaces the data of a server")
                 .fix("omit --from to continue with that data, or choose another --data-dir"));
         }
         let Some(source) = self.flags.read()? else { return Ok(data_dir) };
-        let rehearsal = source.copy(Volumes::Simulated)?;
+        let rehearsal = source.copy(CopyVolumesFlag::Simulated)?;
         rehearsal.tell()?;
         let dir = data_dir.unwrap_or_else(|| temporary.join("data"));
         // An existing directory may be a mount point, or in a folder that this user cannot write.

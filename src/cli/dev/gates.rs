@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use command::failure::{Code, Failure};
-use kinds::Gates;
+use command::failure::{Failure, FailureCode};
+use kinds::FeatureGates;
 use kinds::gates::GATES;
 
 const DEFAULTS: &str = include_str!("gates.txt");
@@ -37,8 +37,9 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
         }
     }
     let setting = enabled.join(",");
-    let enabled =
-        Gates::default().with_list(&setting).map_err(|why| refused("feature-gates", &setting, "", why))?;
+    let enabled = FeatureGates::default()
+        .with_list(&setting)
+        .map_err(|why| refused("feature-gates", &setting, "", why))?;
     for (name, value) in entries(apis) {
         let refused = |why: &str| refused("runtime-config", name, value, why.to_owned());
         let wanted = if value.is_empty() { Some(true) } else { switch(value) };
@@ -79,7 +80,7 @@ fn default(gate: &str) -> Option<bool> {
 }
 
 /// Whether the server has the APIs that an entry names. `None` if it has only some of them.
-fn serves(name: &str, enabled: Gates) -> Option<bool> {
+fn serves(name: &str, enabled: FeatureGates) -> Option<bool> {
     let mut served = kinds::resource::catalogue().iter().filter(|resource| enabled.serves(resource));
     let (group, rest) = name.split_once('/').unwrap_or(("", name));
     let (version, plural) =
@@ -99,7 +100,7 @@ fn serves(name: &str, enabled: Gates) -> Option<bool> {
 
 fn refused(flag: &str, name: &str, value: &str, why: String) -> Failure {
     let entry = if value.is_empty() { name.to_owned() } else { format!("{name}={value}") };
-    Failure::new(Code::Usage, format!("cannot use --{flag}={entry}")).why(why).fix(FIX)
+    Failure::new(FailureCode::Usage, format!("cannot use --{flag}={entry}")).why(why).fix(FIX)
 }
 
 #[cfg(test)]

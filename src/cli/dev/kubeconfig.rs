@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::run;
 
@@ -29,7 +29,7 @@ pub(super) struct KubeconfigArgs {
 impl KubeconfigArgs {
     pub(super) fn print(&self) -> Result<(), Failure> {
         let [path] = &self.api.files()?[..] else {
-            return Err(Failure::new(Code::Usage, "cannot tell which kubeconfig to print")
+            return Err(Failure::new(FailureCode::Usage, "cannot tell which kubeconfig to print")
                 .fix("name the file that `kontiki dev` writes with --kubeconfig FILE"));
         };
         run(self.ready())?;
@@ -38,7 +38,7 @@ impl KubeconfigArgs {
         let lines = Vec::from_iter(text.lines().filter(|line| line.starts_with(SERVER)));
         let ([line], false) = (&lines[..], text.contains("tls-server-name")) else {
             return Err(Failure::new(
-                Code::Usage,
+                FailureCode::Usage,
                 format!("cannot change the address in {}", path.display()),
             )
             .why("it is not the file that `kontiki dev` has written")
@@ -55,7 +55,7 @@ impl KubeconfigArgs {
             let asking = async { self.api.connect()?.send("/readyz", &[], "*/*", None).await };
             let Err(failure) = asking.await else { return Ok(()) };
             if began.elapsed() >= self.timeout {
-                return Err(Failure::new(Code::TimedOut, "the cluster is not ready")
+                return Err(Failure::new(FailureCode::TimedOut, "the cluster is not ready")
                     .why(failure.summary())
                     .fix("read the log of `kontiki dev`, or wait longer with --timeout"));
             }

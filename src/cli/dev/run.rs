@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run as run_server;
 use http::Request;
 use json_tree::Value;
@@ -15,9 +15,9 @@ use nix::unistd::Pid;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Dev, Folder, NODES, assets, node_count};
+use super::{DevArgs, NODES, TemporaryFolder, assets, node_count};
 use crate::cli::apply::is_manifest;
-use crate::compose::{DevOptions, Server};
+use crate::compose::{DevOptions, ServerHandle};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// How long the definitions may take until their resources are served.
@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_millis(5);
 
 /// Flags of `kontiki dev run`.
 #[derive(Debug, Args)]
-pub(super) struct Run {
+pub(super) struct DevRunArgs {
     /// Directory or file with CustomResourceDefinitions that exist before the command starts; can be repeated.
     #[arg(long, value_name = "DIR")]
     crds: Vec<PathBuf>,
@@ -38,18 +38,18 @@ pub(super) struct Run {
     command: Vec<OsString>,
 }
 
-impl Run {
+impl DevRunArgs {
     /// Runs the command. This process then ends with its exit code.
     pub(super) fn run(self) -> Result<(), Failure> {
         let began = Instant::now();
         let assets = assets::folder()?;
         let definitions = self.definitions()?;
-        let folder = Folder::new()?;
+        let folder = TemporaryFolder::new()?;
         let kubeconfig = folder.0.join("kubeconfig");
-        let mut config = Dev::config(([127, 0, 0, 1], 0).into(), &kubeconfig)?;
+        let mut config = DevArgs::config(([127, 0, 0, 1], 0).into(), &kubeconfig)?;
         config.extras.dev = Some(DevOptions { nodes: self.nodes });
         let status = run_server(async {
-            let server = Server::start(config).await?;
+            let server = ServerHandle::start(config).await?;
             define(&server.admin(), &definitions).await?;
             let (ms, count) = (began.elapsed().as_millis(), definitions.len());
             tracing::info!("ready in {ms} ms, {count} CustomResourceDefinitions established");
@@ -62,7 +62,7 @@ impl Run {
         match status.code() {
             Some(0) => Ok(()),
             Some(code) => std::process::exit(code),
-            None => Err(Failure::new(Code::Other, "the command was killed").why(status)),
+            None => Err(Failure::new(FailureCode::Other, "the command was killed").why(status)),
         }
     }
 
@@ -83,7 +83,7 @@ impl Run {
             }
         }
         if found.is_empty() && !self.crds.is_empty() {
-            return Err(Failure::new(Code::Usage, "found no CustomResourceDefinition")
+            return Err(Failure::new(FailureCode::Usage, "found no CustomResourceDefinition")
                 .why("--crds names no YAML or JSON file with one"));
         }
         Ok(found)
@@ -136,7 +136,7 @@ async fn define(client: &kube::Client, definitions: &[String]) -> Result<(), Fai
             }
         };
         tokio::time::timeout(ESTABLISHED_MAX, established).await.map_err(|_| {
-            Failure::new(Code::TimedOut, format!("the resource of {name} is not served"))
+            Failure::new(FailureCode::TimedOut, format!("the resource of {name} is not served"))
                 .why("another definition may have the same names")
         })??;
     }

@@ -1,12 +1,12 @@
 //! `kontiki dev save`, `reset`, `forget` and `states`: the saved states of a running `kontiki dev`.
 
 use clap::Args;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::output::answer;
 use json_tree::Value;
 use netproxy::views::{items, text};
 
-use crate::cli::api::{Api, ApiFlags};
+use crate::cli::api::{ApiFlags, UserClient};
 
 const PATH: &str = "/kontiki/v1/dev";
 
@@ -47,7 +47,7 @@ impl StateArgs {
                 api.post(&format!("{PATH}/{verb}"), &query, &Value::Null).await.map_err(|failure| {
                     let names: Vec<&str> =
                         items(&all["items"]).iter().map(|state| text(&state["name"])).collect();
-                    match failure.code() == Code::NotFound as u8 {
+                    match failure.code() == FailureCode::NotFound as u8 {
                         true => failure.fix(format!("name one of these: {}", names.join(", "))),
                         false => failure,
                     }
@@ -72,14 +72,15 @@ pub(super) fn list(api: &ApiFlags) -> Result<(), Failure> {
     })
 }
 
-async fn states(api: &Api) -> Result<Value, Failure> {
+async fn states(api: &UserClient) -> Result<Value, Failure> {
     api.get(&format!("{PATH}/states"), &[]).await.map_err(|failure| {
-        match failure.code() == Code::NotFound as u8 {
-            true => {
-                Failure::new(Code::Usage, format!("{} cannot save its state or return to one", api.server()))
-                    .why("only `kontiki dev` can")
-                    .fix("set KUBECONFIG to the file that `kontiki dev` has printed")
-            }
+        match failure.code() == FailureCode::NotFound as u8 {
+            true => Failure::new(
+                FailureCode::Usage,
+                format!("{} cannot save its state or return to one", api.server()),
+            )
+            .why("only `kontiki dev` can")
+            .fix("set KUBECONFIG to the file that `kontiki dev` has printed"),
             false => failure,
         }
     })

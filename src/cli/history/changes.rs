@@ -6,8 +6,8 @@ use command::failure::Failure;
 use json_tree::{Value, json};
 use netproxy::views::{items, text};
 
-use super::{Diff, notes};
-use crate::cli::api::Api;
+use super::{DiffArgs, notes};
+use crate::cli::api::UserClient;
 use crate::cli::table::{cell, fitted};
 
 /// Number of changes that are fetched. The table adds as many earlier ones that are not automatic.
@@ -18,7 +18,7 @@ const ACTORS: [&str; 3] = ["person", "tool", "component"];
 /// The place of the writer's kind, the user and program, whether the object went with another one, and the namespace and object.
 type RowKey = (usize, [String; 2], bool, [String; 2]);
 
-pub(super) async fn print(diff: &Diff, api: &Api) -> Result<(), Failure> {
+pub(super) async fn print(diff: &DiffArgs, api: &UserClient) -> Result<(), Failure> {
     let (mut changes, report) = fetch(diff, api, &diff.to.to_string(), "").await?;
     let json = json!({"since": report["since"], "continue": report["continue"], "changes": changes});
     let mut footer = notes(&report);
@@ -35,7 +35,12 @@ pub(super) async fn print(diff: &Diff, api: &Api) -> Result<(), Failure> {
 }
 
 /// The newest changes up to `to`, and the last answer of the server.
-async fn fetch(diff: &Diff, api: &Api, to: &str, automatic: &str) -> Result<(Vec<Value>, Value), Failure> {
+async fn fetch(
+    diff: &DiffArgs,
+    api: &UserClient,
+    to: &str,
+    automatic: &str,
+) -> Result<(Vec<Value>, Value), Failure> {
     let (from, namespace) = (diff.from.to_string(), diff.namespace.as_deref().unwrap_or_default());
     let (mut report, mut changes) = (json!({"continue": to}), Vec::new());
     // Scripts get the part of the range that the history has, and its beginning in `since`.

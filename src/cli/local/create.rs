@@ -3,14 +3,14 @@
 use std::io::Write as _;
 
 use clap::Args;
-use command::failure::{Failure, Step as _};
+use command::failure::{Failure, FailureContext as _};
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use jiff::SignedDuration;
-use kontiki_cluster::kubeconfig::{Overrides, Remote};
+use kontiki_cluster::kubeconfig::{KubeconfigClient, KubeconfigOverrides};
 use kontiki_local::clusters::usage;
 
-use crate::cli::rehearsal::{CopyFlags, Volumes};
+use crate::cli::rehearsal::{CopyFlags, CopyVolumesFlag};
 use crate::cli::server_dir::create_server_dir;
 use crate::cli::volume;
 
@@ -20,20 +20,20 @@ const JOINING: SignedDuration = SignedDuration::from_secs(15);
 #[derive(Debug, Args)]
 pub(in crate::cli) struct CreateFlags {
     #[command(flatten)]
-    create: kontiki_local::Create,
+    create: kontiki_local::CreateArgs,
     #[command(flatten)]
     copy: CopyFlags,
 }
 
 impl CreateFlags {
-    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+    pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         let Self { create, copy } = self;
         if copy.is_given() {
             create.check_new()?;
         }
         let Some(source) = copy.read()? else { return create.run(progress) };
         let wait = if create.has_several_hosts() { JOINING } else { SignedDuration::ZERO };
-        let rehearsal = source.copy(Volumes::Restored(wait))?;
+        let rehearsal = source.copy(CopyVolumesFlag::Restored(wait))?;
         drop(source);
         let settings = create.settings_of_copy(&rehearsal.copy.cluster)?;
         rehearsal.tell()?;
@@ -42,10 +42,10 @@ impl CreateFlags {
         let cluster = create.run_as_copy(&settings, write, progress)?;
         let name = &cluster.name;
         if has_volumes {
-            let remote = Remote::read(&[cluster.kubeconfig()], Overrides::default())?;
+            let remote = KubeconfigClient::read(&[cluster.kubeconfig()], KubeconfigOverrides::default())?;
             let patience = create.timeout() + wait.unsigned_abs();
             let ended = run(async {
-                let client = runtime::Client::new(remote.client("kontiki"));
+                let client = controller_runtime::Client::new(remote.client("kontiki"));
                 volume::follow_restore(&client, name, patience, progress).await
             })?;
             writeln!(std::io::stderr(), "{}", ended.text()).step("cannot write to stderr")?;

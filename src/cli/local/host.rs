@@ -6,25 +6,25 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use clap::Args;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
-use kontiki_cluster::administration::Administration;
+use kontiki_cluster::administration::AdminAccess;
 use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
-use kontiki_cluster::config::features::{Feature, Features};
-use kontiki_cluster::config::ranges::Ranges;
+use kontiki_cluster::config::features::{EnabledComponents, OptionalComponent};
+use kontiki_cluster::config::ranges::CidrRanges;
 use kontiki_cluster::keys::sealing::KmsEndpoint;
-use kontiki_cluster::peers::{Enrolment, Join, PeersConfig, server_of};
-use kontiki_cluster::tokens::{Invitee, Tokens};
+use kontiki_cluster::peers::{JoinClient, PeersConfig, WitnessEnrolment, server_of};
+use kontiki_cluster::tokens::{InvitedRole, TokenAdmin};
 use kontiki_cluster::witness::{self, WitnessConfig};
 use kontiki_cluster::worker::JoinTarget;
 use kontiki_local::clusters::{about, existing, hosts};
-use kontiki_local::host::{API_PORT, Milestone, ONLY_PODS, admitting, done, enter, ready, report};
-use kontiki_local::layout::{Cluster, Host, Role};
-use kontiki_local::settings::{Cni, Settings};
+use kontiki_local::host::{API_PORT, HostProgress, ONLY_PODS, admitting, done, enter, ready, report};
+use kontiki_local::layout::{ClusterLayout, HostLayout, LocalRole};
+use kontiki_local::settings::{LocalCni, LocalSettings};
 use kontiki_local::{ExistingCluster, containerd, names, processes, sources};
-use nodeagent::Kubelet;
+use nodeagent::KubeletConfiguration;
 
-use crate::compose::{self, Node, scheduler};
+use crate::compose::{self, NodeConfig, scheduler};
 
 /// Port for connections between the servers of a cluster.
 const PEER_PORT: u16 = 6444;
@@ -33,7 +33,7 @@ const INVITATION_PAUSE: Duration = Duration::from_millis(100);
 
 /// Flags of the hidden command `kontiki local host`.
 #[derive(Debug, Args)]
-pub(in crate::cli) struct HostProcess {
+pub(in crate::cli) struct HostProcessArgs {
     #[arg(long)]
     name: String,
     #[arg(long, default_value = "server-0")]
@@ -47,7 +47,7 @@ pub(in crate::cli) struct HostProcess {
     scheduler_config: Option<String>,
     #[arg(long, env = "KONTIKI_NODE_MONITOR_GRACE_PERIOD", default_value = "40s")]
     node_monitor_grace_period: jiff::SignedDuration,
-    #[arg(long, env = "KONTIKI_TERMINATED_POD_GC_THRESHOLD", default_value_t = controllers::Settings::default().terminal_pods_max)]
+    #[arg(long, env = "KONTIKI_TERMINATED_POD_GC_THRESHOLD", default_value_t = controllers::ControllerSettings::default().terminal_pods_max)]
     terminated_pod_gc_threshold: usize,
     #[arg(long, env = "KONTIKI_AUDIT_LOG_MAXSIZE", default_value_t = 100)]
     audit_log_maxsize: u64,
@@ -64,55 +64,56 @@ pub(in crate::cli) struct HostProcess {
     server_address: Option<IpAddr>,
 }
 
-impl HostProcess {
+impl HostProcessArgs {
     /// Runs until the process receives SIGINT or SIGTERM.
     ///
     /// # Errors
     /// A port is in use, a namespace is missing, or a component of the server failed.
     pub(super) fn run(self) -> Result<(), Failure> {
         let cluster = existing(&self.name)?;
-        let unknown = || Failure::new(Code::Usage, format!("{} is not the name of a host", self.host));
+        let unknown = || Failure::new(FailureCode::Usage, format!("{} is not the name of a host", self.host));
         let host = cluster.named(&self.host).ok_or_else(unknown)?;
         // The socket of an older version, whose server owned the published ports.
         let _ = std::fs::remove_file(host.dir().join("ports.sock"));
         let pid = processes::remember().step("cannot read the id of this process")?;
         std::fs::write(host.pid_file(), pid).step("cannot write the pid file")?;
         let result = match host.role {
-            Role::Server => self.serve(&cluster, &host),
-            Role::Agent => self.serve_agent(&cluster, &host),
-            Role::Witness => self.serve_witness(&cluster, &host),
+            LocalRole::Server => self.serve(&cluster, &host),
+            LocalRole::Agent => self.serve_agent(&cluster, &host),
+            LocalRole::Witness => self.serve_witness(&cluster, &host),
         };
         if let Err(failure) = &result {
-            report(&Milestone::Failed(failure.clone()));
+            report(&HostProgress::Failed(failure.clone()));
         }
         let _ = std::fs::remove_file(host.pid_file());
         result
     }
 
-    fn audit(&self) -> compose::Audit {
+    fn audit(&self) -> compose::AuditConfig {
         let (file_bytes_max, backups_max) = (self.audit_log_maxsize << 20, self.audit_log_maxbackup);
-        compose::Audit { file_bytes_max, backups_max, ..compose::Audit::default() }
+        compose::AuditConfig { file_bytes_max, backups_max, ..compose::AuditConfig::default() }
     }
 
-    fn kubelet(&self) -> Result<Option<Kubelet>, Failure> {
-        let read = self.kubelet_config.as_ref().map(|path| Kubelet::read(path.as_ref())).transpose();
+    fn kubelet(&self) -> Result<Option<KubeletConfiguration>, Failure> {
+        let read =
+            self.kubelet_config.as_ref().map(|path| KubeletConfiguration::read(path.as_ref())).transpose();
         read.map_err(|error| unusable("KONTIKI_KUBELET_CONFIG", &error.to_string()))
     }
 
-    fn features(&self, settings: &Settings) -> Features {
+    fn features(&self, settings: &LocalSettings) -> EnabledComponents {
         // Another CNI plugin enforces policies itself.
-        let left = (settings.cni == Cni::None).then_some(Feature::NetworkPolicy);
-        Features {
+        let left = (settings.cni == LocalCni::None).then_some(OptionalComponent::NetworkPolicy);
+        EnabledComponents {
             disable: settings.disable.iter().copied().chain(left).collect(),
             cloud_provider: None,
             ingress_access_log: self.ingress_access_log,
         }
     }
 
-    fn serve(self, cluster: &Cluster, host: &Host) -> Result<(), Failure> {
-        let settings = Settings::read(cluster)?;
+    fn serve(self, cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure> {
+        let settings = LocalSettings::read(cluster)?;
         let port = settings.selected_port.unwrap_or(settings.api_port);
-        let machine = names::Machine::current()?;
+        let machine = names::MachineNamespaces::current()?;
         let shared = settings.mounts.iter().map(|mount| mount.target.clone()).collect();
         command::machine::remember(cluster.dir(), shared)
             .step("cannot open the root directory of the machine")?;
@@ -135,21 +136,24 @@ impl HostProcess {
             public: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
             advertise: SocketAddr::from((address, API_PORT)),
             context: format!("kontiki-{}", cluster.name),
-            node: Some(Node { address, ..node(host, &settings, self.kubelet()?, self.features(&settings)) }),
+            node: Some(NodeConfig {
+                address,
+                ..node(host, &settings, self.kubelet()?, self.features(&settings))
+            }),
             features: Some(self.features(&settings)),
             cluster: requested(&settings),
             extra_names: Vec::from_iter(address.is_ipv6().then(|| host.address().to_string())),
-            access: compose::Access::default(),
-            administrator: compose::Administrator::Privileged,
+            access: compose::AccessConfig::default(),
+            administrator: compose::AdminPermissions::Privileged,
             accept_unreadable_secrets: false,
-            extras: compose::Extras {
+            extras: compose::ServerExtras {
                 holder: self.kms_endpoint.clone(),
                 is_without_controllers: self.no_controllers,
-                controllers: controllers::Settings {
+                controllers: controllers::ControllerSettings {
                     terminal_pods_max: self.terminated_pod_gc_threshold,
-                    ..controllers::Settings::default()
+                    ..controllers::ControllerSettings::default()
                 },
-                ..compose::Extras::default()
+                ..compose::ServerExtras::default()
             },
             scheduler: self
                 .scheduler_config
@@ -161,7 +165,7 @@ impl HostProcess {
             peers: Some(peers(cluster, host, address)?),
         };
         run(async {
-            let server = compose::Server::start(config).await;
+            let server = compose::ServerHandle::start(config).await;
             tokio::task::block_in_place(|| runtime.join()).expect("the thread does not panic")?;
             let server = server?;
             if !settings.offline {
@@ -174,9 +178,9 @@ impl HostProcess {
         })
     }
 
-    fn serve_agent(self, cluster: &Cluster, host: &Host) -> Result<(), Failure> {
-        let settings = Settings::read(cluster)?;
-        let machine = names::Machine::current()?;
+    fn serve_agent(self, cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure> {
+        let settings = LocalSettings::read(cluster)?;
+        let machine = names::MachineNamespaces::current()?;
         enter(host)?;
         containerd::keep_running(host)?;
         let (server, token) = admitting(host, "agent-token")?;
@@ -187,7 +191,7 @@ impl HostProcess {
             cluster: RequestedSettings::default(),
         };
         run(async {
-            let agent = compose::Agent::start(config).await?;
+            let agent = compose::AgentHandle::start(config).await?;
             if !settings.offline {
                 machine.serve(host.address(), agent.stopping())?;
             }
@@ -197,8 +201,8 @@ impl HostProcess {
         })
     }
 
-    fn serve_witness(self, cluster: &Cluster, host: &Host) -> Result<(), Failure> {
-        let settings = Settings::read(cluster)?;
+    fn serve_witness(self, cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure> {
+        let settings = LocalSettings::read(cluster)?;
         enter(host)?;
         let (dir, address) =
             (host.dir().join(witness::FOLDER), host.address_in(settings.ip_family.families()[0]));
@@ -216,13 +220,14 @@ impl HostProcess {
 }
 
 /// Creates the token of a new witness with the files of a server, as soon as that one answers.
-fn enrolment(host: &Host, timeout: Duration) -> Result<Enrolment, Failure> {
+fn enrolment(host: &HostLayout, timeout: Duration) -> Result<WitnessEnrolment, Failure> {
     let (url, _) = admitting(host, "join-token")?;
     let dir = ExistingCluster::named(&host.cluster().name)?.server_dir().join("server");
     let invite = async || {
-        let client = runtime::Client::new(Administration::read(&dir, vec![server_of(&url)?])?.client());
+        let client =
+            controller_runtime::Client::new(AdminAccess::read(&dir, vec![server_of(&url)?])?.client());
         let lifetime = Some(jiff::SignedDuration::from_hours(1));
-        Tokens::at(client, &dir)?.invite(Invitee::Witness, lifetime, 1, &host.name).await
+        TokenAdmin::at(client, &dir)?.invite(InvitedRole::Witness, lifetime, 1, &host.name).await
     };
     run(async {
         let deadline = tokio::time::Instant::now() + timeout;
@@ -231,14 +236,14 @@ fn enrolment(host: &Host, timeout: Duration) -> Result<Enrolment, Failure> {
                 Err(_) if tokio::time::Instant::now() < deadline => {
                     tokio::time::sleep(INVITATION_PAUSE).await;
                 }
-                token => return Enrolment::new(&url, &token?.to_string()),
+                token => return WitnessEnrolment::new(&url, &token?.to_string()),
             }
         }
     })
 }
 
 /// A copy has the ranges of its original in its data directory.
-fn requested(settings: &Settings) -> RequestedSettings {
+fn requested(settings: &LocalSettings) -> RequestedSettings {
     let file = settings.copy.is_none().then(|| ClusterFlags::of_families(settings.ip_family.families()));
     RequestedSettings { file: file.unwrap_or_default(), ..RequestedSettings::default() }
 }
@@ -252,12 +257,12 @@ fn listen(address: IpAddr, port: u16) -> std::io::Result<TcpListener> {
 }
 
 /// The connections to the other servers. An only server has them too, so that others can join it.
-fn peers(cluster: &Cluster, host: &Host, address: IpAddr) -> Result<PeersConfig, Failure> {
+fn peers(cluster: &ClusterLayout, host: &HostLayout, address: IpAddr) -> Result<PeersConfig, Failure> {
     let join = match host.name == cluster.server().name {
         true => None,
         false => {
             let (server, token) = admitting(host, "join-token")?;
-            Some(Join::new(&server, &token)?)
+            Some(JoinClient::new(&server, &token)?)
         }
     };
     let listener = listen(address, PEER_PORT).step("cannot listen on the peer port inside the host")?;
@@ -265,12 +270,17 @@ fn peers(cluster: &Cluster, host: &Host, address: IpAddr) -> Result<PeersConfig,
 }
 
 fn unusable(variable: &str, why: &str) -> Failure {
-    Failure::new(Code::Usage, format!("cannot use the file in {variable}"))
+    Failure::new(FailureCode::Usage, format!("cannot use the file in {variable}"))
         .why(why)
         .fix("correct the file, or unset the variable")
 }
 
-fn node(host: &Host, settings: &Settings, kubelet: Option<Kubelet>, features: Features) -> Node {
+fn node(
+    host: &HostLayout,
+    settings: &LocalSettings,
+    kubelet: Option<KubeletConfiguration>,
+    features: EnabledComponents,
+) -> NodeConfig {
     let load = about("image load FILE", &host.cluster().name);
     let (dir, families) = (host.dir(), settings.ip_family.families());
     let (pods_dir, logs_dir) = match host.has_own_root() {
@@ -279,22 +289,26 @@ fn node(host: &Host, settings: &Settings, kubelet: Option<Kubelet>, features: Fe
     };
     let mut kubelet = kubelet.unwrap_or_default().on_shared_disk();
     kubelet.static_pod_path.get_or_insert(dir.join("static-pods"));
-    Node {
+    NodeConfig {
         name: host.name.clone(),
         address: host.address_in(families[0]),
         ipv6: Some(host.ipv6()),
         pod_cidrs: if hosts(host.cluster()).len() == 1 && settings.copy.is_none() {
-            Ranges::selected(ONLY_PODS, families).texts()
+            CidrRanges::selected(ONLY_PODS, families).texts()
         } else {
             Vec::new()
         },
         features,
-        profile: compose::Profile { kubelet, images: sources::files(host), ..compose::Profile::default() },
+        profile: compose::NodeProfile {
+            kubelet,
+            images: sources::files(host),
+            ..compose::NodeProfile::default()
+        },
         runtime_endpoint: host.runtime_socket(),
         pods_dir,
         logs_dir,
         log_links_dir: host.has_own_root().then(|| "/var/log/containers".into()),
-        cni_conf_dir: (settings.cni == Cni::Builtin).then(|| dir.join("cni/net.d")),
+        cni_conf_dir: (settings.cni == LocalCni::Builtin).then(|| dir.join("cni/net.d")),
         always_tunnels: false,
         cni_data_dir: dir.join("cni/ipam"),
         cgroup_parent: format!("/{}/kubepods", host.cgroup()),

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use clap::Args;
-use netproxy::model::Range;
+use netproxy::model::IpRange;
 
-use crate::compose::{Addressing, NodePortAddresses};
+use crate::compose::{NodeAddressing, NodePortAddresses};
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct AddressFlags {
@@ -26,17 +26,17 @@ pub(in crate::cli) struct PortFlags {
 }
 
 impl AddressFlags {
-    pub(in crate::cli) fn addressing(&self) -> Addressing {
+    pub(in crate::cli) fn addressing(&self) -> NodeAddressing {
         let mut external = self.node_external_ip.clone();
         let mut seen = std::collections::BTreeSet::new();
         external.retain(|address| seen.insert(*address));
-        Addressing { external, ..self.ports.addressing() }
+        NodeAddressing { external, ..self.ports.addressing() }
     }
 }
 
 impl PortFlags {
-    pub(in crate::cli) fn addressing(&self) -> Addressing {
-        Addressing { node_ports: self.nodeport_addresses.clone(), ..Addressing::default() }
+    pub(in crate::cli) fn addressing(&self) -> NodeAddressing {
+        NodeAddressing { node_ports: self.nodeport_addresses.clone(), ..NodeAddressing::default() }
     }
 }
 
@@ -51,7 +51,7 @@ fn external(text: &str) -> Result<IpAddr, String> {
 }
 
 fn node_ports(text: &str) -> Result<NodePortAddresses, String> {
-    match (text.trim(), Range::parse(text)) {
+    match (text.trim(), IpRange::parse(text)) {
         ("primary", _) => Ok(NodePortAddresses::Primary),
         (_, Some(range)) => Ok(NodePortAddresses::Within(range)),
         (_, None) => Err("write a range such as 10.0.0.0/8 or 10.0.0.5/32, or primary".to_owned()),

@@ -4,35 +4,35 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use api_objects::images::Record;
+use api_objects::images::PushedImageRecord;
 use command::failure::Failure;
 use command::process::run;
-use kontiki_backup::images::{self, ImageBackups, ImageKey, OfRestoredCluster};
-use kontiki_volumes::backups::{Destination, described};
-use kontiki_volumes::inventory::Volume;
+use kontiki_backup::images::{self, ImageBackups, ImageKey, ImageRestoreNote};
+use kontiki_volumes::backups::{VolumeBackupDestination, described};
+use kontiki_volumes::inventory::BuiltInVolume;
 use kontiki_volumes::operations::claims_of_each;
 use kontiki_volumes::operations::restored::VolumeRestore;
 use restore_plan::{
-    Command, Data, ImageSource, ImageStates, Inventory, Moment, ObjectSource, ObjectState, Part, Present,
-    Request, Scope, VolumeStates,
+    BlobLocation, CurrentVolume, DataChoice, ImageStates, ObjectSource, ObjectsAtRevision, RestoreCommand,
+    RestoreInventory, RestorePoint, RestoreReportRow, RestoreRequest, RestoreScope, VolumeStates,
 };
 
-use super::{Source, destination};
+use super::{BackupState, destination};
 use crate::cli::parts;
 
 /// What a restored cluster or a copy gets.
 pub(in crate::cli) struct ClusterPlan {
-    pub(in crate::cli) parts: Vec<Part>,
+    pub(in crate::cli) parts: Vec<RestoreReportRow>,
     pub(in crate::cli) warnings: Vec<String>,
     /// The names of the volumes that have a backup.
     backed_up: Result<BTreeSet<String>, Failure>,
-    images: Option<OfRestoredCluster>,
+    images: Option<ImageRestoreNote>,
 }
 
-impl Source {
+impl BackupState {
     /// For a copy without real nodes.
     pub(super) fn plan_of_objects(&self) -> ClusterPlan {
-        let objects = ObjectState {
+        let objects = ObjectsAtRevision {
             source: ObjectSource::Backup,
             revision: self.state.revision().0,
             time: self.loaded.time,
@@ -63,11 +63,13 @@ impl Source {
     async fn add_volumes(
         &self,
         restore: &VolumeRestore,
-        parts: &mut Vec<Part>,
+        parts: &mut Vec<RestoreReportRow>,
     ) -> Result<BTreeSet<String>, Failure> {
-        let (folder, password) = (Destination::new(&restore.destination), self.password());
+        let (folder, password) = (VolumeBackupDestination::new(&restore.destination), self.password());
         let mut by_namespace = BTreeMap::<String, BTreeMap<String, VolumeStates>>::new();
-        for volume in Volume::all(&self.state).filter(|volume| volume.bound_claim(&self.state).is_some()) {
+        for volume in
+            BuiltInVolume::all(&self.state).filter(|volume| volume.bound_claim(&self.state).is_some())
+        {
             let snapshots = match &password {
                 Some(password) => folder.repository(&volume.name)?.snapshots(password).await?,
                 None => Vec::new(),
@@ -77,13 +79,13 @@ impl Source {
                 claim,
                 name: volume.name,
                 then: None,
-                present: Present::Other,
+                present: CurrentVolume::Other,
                 held: Vec::new(),
                 backups,
             };
             by_namespace.entry(volume.namespace).or_default().insert(volume.claim, states);
         }
-        let moment = Moment { at: Some(restore.at), revision: None, named: restore.named };
+        let moment = RestorePoint { at: Some(restore.at), revision: None, named: restore.named };
         let mut backed_up = BTreeSet::new();
         for (namespace, all) in by_namespace {
             let groups = restore_plan::groups(
@@ -92,9 +94,11 @@ impl Source {
             );
             let volumes =
                 groups.iter().map(|group| group.iter().map(|claim| all[claim].clone()).collect()).collect();
-            for (claim, data) in choose(moment, &Inventory { volumes, ..Inventory::default() }).volumes {
+            for (claim, data) in
+                choose(moment, &RestoreInventory { volumes, ..RestoreInventory::default() }).volumes
+            {
                 parts.push(data.part(&namespace, &claim, None));
-                backed_up.extend((data != Data::Nothing).then(|| all[&claim].name.to_string()));
+                backed_up.extend((data != DataChoice::Nothing).then(|| all[&claim].name.to_string()));
             }
         }
         Ok(backed_up)
@@ -110,7 +114,7 @@ impl Source {
             .map(|key| ImageBackups::new(&destination, key).stored())
             .transpose()?
             .unwrap_or_default();
-        let described = |(_, record): &(_, Record)| {
+        let described = |(_, record): &(_, PushedImageRecord)| {
             ImageStates::new(
                 record.clone(),
                 None,
@@ -118,9 +122,12 @@ impl Source {
                 stored.has_image(record).then(|| destination.clone()),
             )
         };
-        let inventory = Inventory { images: records.iter().map(described).collect(), ..Inventory::default() };
+        let inventory = RestoreInventory {
+            images: records.iter().map(described).collect(),
+            ..RestoreInventory::default()
+        };
         let mut saved = BTreeSet::new();
-        for ((key, record), image) in records.iter().zip(choose(Moment::default(), &inventory).images) {
+        for ((key, record), image) in records.iter().zip(choose(RestorePoint::default(), &inventory).images) {
             plan.parts.push(image.part(&record.image.namespace));
             plan.warnings.extend(match self.keys {
                 Some(_) => image.warning(&record.image.namespace, self.state.revision().0),
@@ -129,9 +136,9 @@ impl Source {
                     record.label()
                 )),
             });
-            saved.extend(matches!(image.source, ImageSource::Backup(_)).then(|| key.name.to_string()));
+            saved.extend(matches!(image.source, BlobLocation::Backup(_)).then(|| key.name.to_string()));
         }
-        plan.images = key.filter(|_| !saved.is_empty()).map(|key| OfRestoredCluster {
+        plan.images = key.filter(|_| !saved.is_empty()).map(|key| ImageRestoreNote {
             destination,
             key,
             records: saved,
@@ -156,6 +163,9 @@ impl ClusterPlan {
     }
 }
 
-fn choose(moment: Moment, inventory: &Inventory) -> restore_plan::Plan {
-    restore_plan::plan(&Request { command: Command::RestoreData, scope: Scope::Whole, moment }, inventory)
+fn choose(moment: RestorePoint, inventory: &RestoreInventory) -> restore_plan::RestorePlan {
+    restore_plan::plan(
+        &RestoreRequest { command: RestoreCommand::RestoreData, scope: RestoreScope::Whole, moment },
+        inventory,
+    )
 }

@@ -1,7 +1,7 @@
 //! The text of a restore's report.
 
 use kontiki_backup::request::RestoreReport;
-use kontiki_backup::selection::Effect;
+use kontiki_backup::selection::RestoreEffect;
 
 use crate::cli::table::safe;
 
@@ -12,10 +12,10 @@ pub(super) fn report(restored: &RestoreReport) -> String {
         vec![format!("revision {revision} of {time:.0}, compared with revision {previous_revision}:")];
     let mut counts = Vec::new();
     for (effect, sign, words) in [
-        (Effect::Returns, '+', "come back"),
-        (Effect::Changes, '~', "change"),
-        (Effect::Goes, '-', "go"),
-        (Effect::Stays, '=', "stay as they are"),
+        (RestoreEffect::Created, '+', "come back"),
+        (RestoreEffect::Updated, '~', "change"),
+        (RestoreEffect::Deleted, '-', "go"),
+        (RestoreEffect::Kept, '=', "stay as they are"),
     ] {
         let before = lines.len();
         lines.extend(
@@ -37,7 +37,7 @@ mod tests {
             revision: 1,
             time: jiff::Timestamp::UNIX_EPOCH,
             previous_revision: 2,
-            objects: [("roles/r\x1b[2J\n  - pods/p".to_owned(), Effect::Returns)].into(),
+            objects: [("roles/r\x1b[2J\n  - pods/p".to_owned(), RestoreEffect::Created)].into(),
             warnings: vec!["a\rb".to_owned()],
             claims: Vec::new(),
             named: None,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::CommandFactory as _;
-use kontiki_cluster::config::files::Settings;
+use kontiki_cluster::config::files::HostSettings;
 
 use crate::cli::Cli;
 
@@ -13,7 +13,7 @@ fn merged(files: &[&str], variables: &[(&str, &str)], given: &[&str]) -> Result<
     let mut root = Cli::command();
     root.build();
     let server = root.find_subcommand("server").expect("the command exists");
-    let mut settings = Settings::default();
+    let mut settings = HostSettings::default();
     for (number, text) in files.iter().enumerate() {
         let path = dir.join(format!("{number}.yaml"));
         std::fs::write(&path, text).expect("a writable folder");

@@ -1,16 +1,16 @@
 //! The flags of `kontiki install` become the configuration file.
 
 use clap::CommandFactory as _;
-use kontiki_host::install::Configuration;
-use kontiki_host::role::Role;
+use kontiki_host::install::InstallSettings;
+use kontiki_host::role::ServiceRole;
 
 use crate::cli::Cli;
 
 fn configured(flags: &[&str]) -> Result<String, String> {
-    configured_as(Role::Server, flags)
+    configured_as(ServiceRole::Server, flags)
 }
 
-fn configured_as(role: Role, flags: &[&str]) -> Result<String, String> {
+fn configured_as(role: ServiceRole, flags: &[&str]) -> Result<String, String> {
     let mut root = Cli::command();
     root.build();
     let name = role.to_string();
@@ -18,7 +18,7 @@ fn configured_as(role: Role, flags: &[&str]) -> Result<String, String> {
     let words = ["kontiki", "install", &name].into_iter().chain(flags.iter().copied());
     let matches = root.clone().try_get_matches_from(words).map_err(|error| error.to_string())?;
     let given = matches.subcommand_matches("install").and_then(|install| install.subcommand_matches(&name));
-    let configuration = Configuration::of_flags(role, command, given.expect("the command was given"));
+    let configuration = InstallSettings::of_flags(role, command, given.expect("the command was given"));
     configuration.map(|configuration| configuration.yaml()).map_err(|failure| failure.to_string())
 }
 
@@ -56,11 +56,11 @@ fn flags_become_keys() {
 #[test]
 fn an_agent_has_flags_of_its_own() {
     let flags = ["--join=https://10.0.0.11", "--token=secret", "--node-ip=10.0.0.21", "--no-start"];
-    let text = configured_as(Role::Agent, &flags).expect("valid flags");
+    let text = configured_as(ServiceRole::Agent, &flags).expect("valid flags");
     let expected = "# Flags of `kontiki agent`, without --. `kontiki config show` lists all settings.\n\
                     join: \"https://10.0.0.11\"\nnode-ip: \"10.0.0.21\"\ntoken-file: \"/etc/kontiki/token\"\n";
     assert_eq!(text, expected);
-    assert!(configured_as(Role::Agent, &["--port=7443"]).is_err(), "a flag of servers");
+    assert!(configured_as(ServiceRole::Agent, &["--port=7443"]).is_err(), "a flag of servers");
 }
 
 #[test]

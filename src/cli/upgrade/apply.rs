@@ -4,21 +4,21 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::output::answer;
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use kontiki_backup::folder::Backup;
-use kontiki_backup::request::Request;
+use kontiki_backup::request::BackupRequest;
 use kontiki_host::files::UPGRADE_DIR;
-use kontiki_host::role::Role;
-use kontiki_host::upgrade::login::Hold;
-use kontiki_host::upgrade::release::Release;
+use kontiki_host::role::ServiceRole;
+use kontiki_host::upgrade::login::HostLock;
+use kontiki_host::upgrade::release::KontikiRelease;
 
-use super::fleet::{Fleet, FleetFlags, ReachedHost, print_order};
+use super::fleet::{FleetFlags, ReachedHost, UpgradeFleet, print_order};
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct Apply {
+pub(in crate::cli) struct UpgradeApplyArgs {
     /// Directory on this machine, or URL, with the SHA256SUMS and the archives of a release.
     release: String,
     /// Checksum that the file SHA256SUMS must have. A URL with http:// needs it.
@@ -34,9 +34,9 @@ pub(in crate::cli) struct Apply {
     fleet: FleetFlags,
 }
 
-impl Apply {
-    pub(super) fn run(&self, progress: &Progress) -> Result<(), Failure> {
-        let mut release = Release::open(&self.release, self.sha256.as_deref())?;
+impl UpgradeApplyArgs {
+    pub(super) fn run(&self, progress: &ProgressReporter) -> Result<(), Failure> {
+        let mut release = KontikiRelease::open(&self.release, self.sha256.as_deref())?;
         let mut fleet = self.fleet.reach(progress)?;
         self.check(&fleet, &release)?;
         let is_done =
@@ -60,7 +60,7 @@ impl Apply {
             let running = progress.step(&format!("upgrading {}", one.host.label()));
             let mut upgrade = || {
                 self.fleet.wait_for_others(&one.host)?;
-                fleet.holds.iter_mut().try_for_each(Hold::check)?;
+                fleet.holds.iter_mut().try_for_each(HostLock::check)?;
                 one.login.run("upgrade", &step)?;
                 self.fleet.wait_after(one)
             };
@@ -85,11 +85,11 @@ impl Apply {
         ))
     }
 
-    fn check(&self, fleet: &Fleet, release: &Release) -> Result<(), Failure> {
-        let mut servers = fleet.skipped.iter().filter(|host| host.role == Role::Server);
+    fn check(&self, fleet: &UpgradeFleet, release: &KontikiRelease) -> Result<(), Failure> {
+        let mut servers = fleet.skipped.iter().filter(|host| host.role == ServiceRole::Server);
         if let Some(old) = servers.find(|host| host.version.as_ref() != Some(&release.version)) {
             return Err(Failure::new(
-                Code::Skew,
+                FailureCode::Skew,
                 format!("{} does not run kontiki {}", old.label(), release.version),
             )
             .why("no node may be newer than a server")
@@ -98,7 +98,7 @@ impl Apply {
         run(async {
             for one in &fleet.hosts {
                 if let Some(why) = self.fleet.fault(&one.host).await? {
-                    return Err(Failure::new(Code::Conflict, "the cluster is not ready for the upgrade").why(why).fix(
+                    return Err(Failure::new(FailureCode::Conflict, "the cluster is not ready for the upgrade").why(why).fix(
                         "repair the host, leave a worker node out with --skip, or undo an upgrade with `kontiki upgrade rollback`",
                     ));
                 }
@@ -111,8 +111,8 @@ impl Apply {
     fn prepare(
         &self,
         pending: &[&ReachedHost],
-        release: &mut Release,
-        progress: &Progress,
+        release: &mut KontikiRelease,
+        progress: &ProgressReporter,
     ) -> Result<(), Failure> {
         let id = release.id.clone();
         for one in pending.iter().filter(|one| one.found.get("release") != id) {
@@ -126,12 +126,12 @@ impl Apply {
             running.done(&format!("{} has the release", one.host.label()));
         }
         // Only the new program knows what it can follow, and each server has its own disk.
-        for one in pending.iter().filter(|one| one.host.role == Role::Server) {
+        for one in pending.iter().filter(|one| one.host.role == ServiceRole::Server) {
             one.login.run("plan the upgrade on", &["plan", &id])?;
         }
         let running = progress.step("writing a backup");
         let backup: Backup =
-            run(self.fleet.connection.members()?.backups(&Request::Create(self.backup.clone())))?;
+            run(self.fleet.connection.members()?.backups(&BackupRequest::Create(self.backup.clone())))?;
         running.done(&format!("backup {} written to {}", backup.name, self.backup.display()));
         let level = self.fleet.feature_level()?.to_string();
         pending.iter().try_for_each(|one| {
@@ -140,26 +140,28 @@ impl Apply {
     }
 }
 
-pub(super) fn roll_back(flags: &FleetFlags, progress: &Progress) -> Result<(), Failure> {
-    let level = flags.feature_level().map_err(|failure| match failure.code() == Code::Unavailable as u8 {
+pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Result<(), Failure> {
+    let level = flags.feature_level().map_err(|failure| {
+        match failure.code() == FailureCode::Unavailable as u8 {
         true => failure.fix(format!(
             "if no server works, run on each: sudo {UPGRADE_DIR}/previous/kontiki install server; if that \
              directory has a package, install it instead"
         )),
         false => failure,
+    }
     })?;
     let mut fleet = flags.reach(progress)?;
     fleet.hosts.iter().try_for_each(|one| one.host.check_rollback(&one.found, level))?;
     if let Some([one, other]) =
         fleet.hosts.windows(2).find(|pair| pair[0].found.get("release") != pair[1].found.get("release"))
     {
-        return Err(Failure::new(Code::Conflict, "the hosts would roll back to different versions")
+        return Err(Failure::new(FailureCode::Conflict, "the hosts would roll back to different versions")
             .why(format!("{} and {} had different last upgrades", one.host.label(), other.host.label()))
             .fix("leave out with --skip those that the last upgrade has not reached"));
     }
     let mut pending = Vec::from_iter(fleet.hosts.iter().filter(|one| one.found.get("running") != "previous"));
     // No node may be newer than a server, but a server that is down cannot wait.
-    pending.sort_by_key(|one| (!one.host.is_down, one.host.role == Role::Server));
+    pending.sort_by_key(|one| (!one.host.is_down, one.host.role == ServiceRole::Server));
     if flags.dry_run {
         return print_order(&pending, "install the previous program");
     }
@@ -169,7 +171,7 @@ pub(super) fn roll_back(flags: &FleetFlags, progress: &Progress) -> Result<(), F
             if !one.host.is_down {
                 flags.wait_for_others(&one.host)?;
             }
-            fleet.holds.iter_mut().try_for_each(Hold::check)?;
+            fleet.holds.iter_mut().try_for_each(HostLock::check)?;
             one.host.check_rollback(&one.found, flags.feature_level()?)?;
             one.login.run("roll back", &["switch", "previous", "new", "--no-check"])?;
             // Further servers may be down, and come next.

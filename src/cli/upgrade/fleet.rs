@@ -3,23 +3,23 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::process::run;
-use command::progress::Progress;
-use kontiki_host::role::Role;
-use kontiki_host::upgrade::hosts::{self, Host, Inspection};
-use kontiki_host::upgrade::login::{Hold, Login};
+use command::progress::ProgressReporter;
+use kontiki_host::role::ServiceRole;
+use kontiki_host::upgrade::hosts::{self, HostInspection, UpgradeHost};
+use kontiki_host::upgrade::login::{HostLock, HostLogin};
 use netproxy::views::items;
 
 use super::survey;
-use crate::cli::member::Connection;
+use crate::cli::member::ConnectionFlags;
 
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct FleetFlags {
     #[command(flatten)]
-    pub(super) connection: Connection,
+    pub(super) connection: ConnectionFlags,
     /// Command that logs in to other hosts, such as 'ssh -l admin -i KEY'. The account is root, or has sudo without a password.
     #[arg(long, value_name = "COMMAND", default_value = "ssh")]
     ssh: String,
@@ -41,16 +41,16 @@ pub(in crate::cli) struct FleetFlags {
 }
 
 pub(super) struct ReachedHost {
-    pub(super) host: Host,
-    pub(super) login: Login,
-    pub(super) found: Inspection,
+    pub(super) host: UpgradeHost,
+    pub(super) login: HostLogin,
+    pub(super) found: HostInspection,
 }
 
-pub(super) struct Fleet {
+pub(super) struct UpgradeFleet {
     /// In the order of an upgrade.
     pub(super) hosts: Vec<ReachedHost>,
-    pub(super) skipped: Vec<Host>,
-    pub(super) holds: Vec<Hold>,
+    pub(super) skipped: Vec<UpgradeHost>,
+    pub(super) holds: Vec<HostLock>,
 }
 
 fn destination(text: &str) -> Result<(String, String), &'static str> {
@@ -61,16 +61,16 @@ fn destination(text: &str) -> Result<(String, String), &'static str> {
 
 impl FleetFlags {
     /// Logs in to every host, and changes none.
-    pub(super) fn reach(&self, progress: &Progress) -> Result<Fleet, Failure> {
+    pub(super) fn reach(&self, progress: &ProgressReporter) -> Result<UpgradeFleet, Failure> {
         if self.connection.local()?.is_some() {
             return Err(Failure::new(
-                Code::Usage,
+                FailureCode::Usage,
                 "the hosts of a local cluster have no installation to change",
             )
             .fix("replace the binary on this machine, and run `kontiki local restart HOST` for each host"));
         }
         let all = run(async {
-            let servers = self.connection.members()?.with_quorum(Code::Unavailable).await?;
+            let servers = self.connection.members()?.with_quorum(FailureCode::Unavailable).await?;
             let api = self.connection.api()?;
             let nodes = api.get("/api/v1/nodes", &[]).await?;
             if let Some(warning) = survey::operations(&api).await {
@@ -80,12 +80,12 @@ impl FleetFlags {
         })?;
         let mut named = self.skip.iter().chain(self.host.iter().map(|(name, _)| name));
         if let Some(name) = named.find(|name| all.iter().all(|host| host.name != **name)) {
-            return Err(Failure::new(Code::NotFound, format!("no such host in this cluster: {name}"))
+            return Err(Failure::new(FailureCode::NotFound, format!("no such host in this cluster: {name}"))
                 .fix("use a name of `kontiki member list` or `kubectl get nodes`"));
         }
-        let mut fleet = Fleet { hosts: Vec::new(), skipped: Vec::new(), holds: Vec::new() };
+        let mut fleet = UpgradeFleet { hosts: Vec::new(), skipped: Vec::new(), holds: Vec::new() };
         for host in all {
-            if self.skip.contains(&host.name) || (host.role == Role::Agent && host.version.is_none()) {
+            if self.skip.contains(&host.name) || (host.role == ServiceRole::Agent && host.version.is_none()) {
                 let why = if self.skip.contains(&host.name) { "--skip" } else { "it runs another kubelet" };
                 progress.step("").done(&format!("{} left out: {why}", host.label()));
                 fleet.skipped.push(host);
@@ -93,10 +93,10 @@ impl FleetFlags {
             }
             let running = progress.step(&format!("inspecting {}", host.label()));
             let login = self.login(&host)?;
-            if host.role == Role::Server || fleet.holds.is_empty() {
+            if host.role == ServiceRole::Server || fleet.holds.is_empty() {
                 fleet.holds.push(login.hold()?);
             }
-            let found = Inspection::parse(&login.run("inspect", &["inspect"])?);
+            let found = HostInspection::parse(&login.run("inspect", &["inspect"])?);
             host.check(&found)?;
             running.done(&format!("{} inspected", host.label()));
             fleet.hosts.push(ReachedHost { host, login, found });
@@ -104,16 +104,16 @@ impl FleetFlags {
         Ok(fleet)
     }
 
-    fn login(&self, host: &Host) -> Result<Login, Failure> {
+    fn login(&self, host: &UpgradeHost) -> Result<HostLogin, Failure> {
         let given =
             self.host.iter().rfind(|(name, _)| *name == host.name).map(|(_, destination)| destination);
         let destination = given.or(host.address.as_ref()).ok_or_else(|| {
-            Failure::new(Code::NotFound, format!("{} reports no address", host.label()))
+            Failure::new(FailureCode::NotFound, format!("{} reports no address", host.label()))
                 .fix(format!("add --host {}=DESTINATION", host.name))
         })?;
-        let own = kontiki_cluster::config::address::Host::read();
+        let own = kontiki_cluster::config::address::HostAddresses::read();
         let is_own = given.is_none() && own.usable().any(|address| destination.parse() == Ok(address));
-        Ok(Login { label: host.label(), ssh: (!is_own).then(|| (self.ssh.clone(), destination.clone())) })
+        Ok(HostLogin { label: host.label(), ssh: (!is_own).then(|| (self.ssh.clone(), destination.clone())) })
     }
 
     pub(super) fn feature_level(&self) -> Result<u32, Failure> {
@@ -121,7 +121,7 @@ impl FleetFlags {
     }
 
     /// Waits until the servers other than this host can carry the cluster.
-    pub(super) fn wait_for_others(&self, host: &Host) -> Result<(), Failure> {
+    pub(super) fn wait_for_others(&self, host: &UpgradeHost) -> Result<(), Failure> {
         self.wait(
             &format!("the cluster is not healthy enough to restart {}", host.label()),
             Duration::ZERO,
@@ -137,7 +137,7 @@ impl FleetFlags {
     }
 
     /// Says what is wrong with the servers, or with the node of this host.
-    pub(super) async fn fault(&self, host: &Host) -> Result<Option<String>, Failure> {
+    pub(super) async fn fault(&self, host: &UpgradeHost) -> Result<Option<String>, Failure> {
         let api = self.connection.api()?;
         api.send("/readyz", &[], "*/*", None).await?;
         if let Some(node) = &host.node
@@ -163,7 +163,7 @@ impl FleetFlags {
                     }
                     None => {}
                     Some(why) if began.elapsed() >= self.timeout => {
-                        return Err(Failure::new(Code::TimedOut, what).why(why));
+                        return Err(Failure::new(FailureCode::TimedOut, what).why(why));
                     }
                     Some(_) => healthy_since = None,
                 }

@@ -1,37 +1,47 @@
 //! `kontiki upgrade plan`: collects the facts with requests that every version of a server answers, and prints the plan.
 
-use api_objects::volume_operations::{LABEL, Summary};
-use apiserver::Support;
-use command::failure::{Code, Failure};
+use api_objects::volume_operations::{LABEL, OperationSummary};
+use apiserver::VersionSupport;
+use command::failure::{Failure, FailureCode};
 use json_tree::{Value, json};
-use kontiki_backup::request::{Report, Request};
+use kontiki_backup::request::{BackupReport, BackupRequest};
 use kontiki_cluster::skew::can_follow;
-use kontiki_host::finding::Finding;
-use kontiki_host::upgrade::{Facts, of_operations};
+use kontiki_host::finding::HostFinding;
+use kontiki_host::upgrade::{UpgradeFacts, of_operations};
 use netproxy::views::{items, text};
 use serde::Deserialize as _;
 
-use crate::cli::api::Api;
-use crate::cli::member::{Connection, Output};
+use crate::cli::api::UserClient;
+use crate::cli::member::{ConnectionFlags, OutputFormat};
 use crate::cli::table::safe;
 
 const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 /// The programs that are replaced together with the servers.
 const OWN_MANAGERS: [&str; 2] = ["kube-apiserver", "kube-controller-manager"];
 
-pub(super) async fn run(connection: &Connection, api: &Api, output: Output) -> Result<(), Failure> {
+pub(super) async fn run(
+    connection: &ConnectionFlags,
+    api: &UserClient,
+    output: OutputFormat,
+) -> Result<(), Failure> {
     let members = connection.members()?;
-    let mut facts = Facts { servers: members.with_quorum(Code::Unavailable).await?, ..Facts::default() };
+    let mut facts = UpgradeFacts {
+        servers: members.with_quorum(FailureCode::Unavailable).await?,
+        ..UpgradeFacts::default()
+    };
     // Servers of the first version have neither feature levels nor backups.
     facts.level = members.feature_levels().await.map_or(0, |levels| levels.used);
-    let backups: Report = match members.backups(&Request::Report).await {
+    let backups: BackupReport = match members.backups(&BackupRequest::Report).await {
         Ok(report) => report,
         // Earlier versions show them to a kubeconfig only as a part of the status.
-        Err(_) => Report::deserialize(&api.status().await.unwrap_or_default()["backups"]).unwrap_or_default(),
+        Err(_) => {
+            BackupReport::deserialize(&api.status().await.unwrap_or_default()["backups"]).unwrap_or_default()
+        }
     };
     (facts.backup, facts.is_archived) = (backups.last, backups.archives_to.is_some());
     let store = api.get("/kontiki/v1/store", &[]).await.unwrap_or_default();
-    let own = connection.server_dir().ok().and_then(|dir| raft_store::Volume::free_bytes(&dir).ok());
+    let own =
+        connection.server_dir().ok().and_then(|dir| raft_store::MountedFileSystem::free_bytes(&dir).ok());
     let free = store["freeBytes"].as_u64().or(own);
     facts.disk = free.map(|free| (free, store["bytes"].as_u64().unwrap_or(0)));
     facts.operations = operations(api).await;
@@ -48,22 +58,23 @@ pub(super) async fn run(connection: &Connection, api: &Api, output: Output) -> R
         .collect();
     output.print(&json!(plan), &lines.join("\n"))?;
     if plan.is_blocked() {
-        Err(Failure::new(Code::Conflict, "the cluster is not ready for the upgrade"))
+        Err(Failure::new(FailureCode::Conflict, "the cluster is not ready for the upgrade"))
     } else {
         Ok(())
     }
 }
 
 /// The warning of operations on volumes that a restart can end. A list that fails must not prevent a rollback.
-pub(super) async fn operations(api: &Api) -> Option<Finding> {
+pub(super) async fn operations(api: &UserClient) -> Option<HostFinding> {
     let listed = api.get("/api/v1/namespaces/kube-system/configmaps", &[("labelSelector", LABEL)]).await;
     of_operations(listed.map_err(|failure| safe(&failure.summary())).map(|records| {
-        let open = items(&records["items"]).iter().filter_map(Summary::of).filter(|one| !one.is_finished());
+        let open =
+            items(&records["items"]).iter().filter_map(OperationSummary::of).filter(|one| !one.is_finished());
         open.map(|one| (safe(&one.kind), safe(&one.id))).collect()
     }))
 }
 
-async fn versions(api: &Api, facts: &mut Facts) -> Result<(), Failure> {
+async fn versions(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Failure> {
     let served = api.get("/version", &[]).await?;
     if !can_follow(text(&served["gitVersion"]), false) {
         facts.skews.push(format!("the servers run {}", safe(text(&served["gitVersion"]))));
@@ -85,7 +96,7 @@ async fn versions(api: &Api, facts: &mut Facts) -> Result<(), Failure> {
 }
 
 /// The managed fields of an object say in which version each program has written it.
-async fn old_apis(api: &Api, facts: &mut Facts) -> Result<(), Failure> {
+async fn old_apis(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Failure> {
     let defined =
         api.get("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &[]).await.unwrap_or_default();
     for resource in api.resources().await? {
@@ -125,14 +136,14 @@ async fn old_apis(api: &Api, facts: &mut Facts) -> Result<(), Failure> {
     Ok(())
 }
 
-fn custom(definition: &Value, api_version: &str) -> Support {
+fn custom(definition: &Value, api_version: &str) -> VersionSupport {
     let name = api_version.rsplit('/').next().unwrap_or_default();
     match items(&definition["spec"]["versions"])
         .iter()
         .find(|version| version["name"] == name && version["served"] == true)
     {
-        None => Support::Removed,
-        Some(version) if version["deprecated"] == true => Support::Deprecated,
-        Some(_) => Support::Served,
+        None => VersionSupport::Removed,
+        Some(version) if version["deprecated"] == true => VersionSupport::Deprecated,
+        Some(_) => VersionSupport::Served,
     }
 }

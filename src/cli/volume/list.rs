@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 use api_objects::directories;
 use api_objects::tree::{list_at, str_at};
-use api_objects::volume_backups::Status;
-use api_objects::volume_operations::{LABEL, Summary};
+use api_objects::volume_backups::VolumeBackupStatus;
+use api_objects::volume_operations::{LABEL, OperationSummary};
 use clap::Args;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::process::run;
 use futures::StreamExt as _;
 use jiff::Timestamp;
@@ -19,8 +19,8 @@ use json_tree::{Value, json};
 use kontiki_health::status::age;
 use serde::Serialize;
 
-use crate::cli::api::{Api, JSON};
-use crate::cli::member::{Connection, Output};
+use crate::cli::api::{JSON, UserClient};
+use crate::cli::member::{ConnectionFlags, OutputFormat};
 use crate::cli::table::{size, table};
 
 /// Time after which the use of a node's volumes is left out, so that a silent node does not delay the list.
@@ -30,7 +30,7 @@ const REQUESTS_MAX: usize = 32;
 const HEAD: [&str; 7] = ["NAMESPACE", "CLAIM", "SIZE", "USED", "NODE", "LAST BACKUP", "OPERATION"];
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct List {
+pub(in crate::cli) struct VolumeListArgs {
     /// Namespace; by default that of the context.
     #[arg(short, long)]
     namespace: Option<String>,
@@ -38,16 +38,16 @@ pub(in crate::cli) struct List {
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionFlags,
 }
 
 /// A claim. `None` is unknown, or does not apply.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Row<'a> {
+struct ClaimRow<'a> {
     namespace: &'a str,
     claim: &'a str,
     phase: &'a str,
@@ -56,28 +56,31 @@ struct Row<'a> {
     used_bytes: Option<u64>,
     node: Option<&'a str>,
     /// Only built-in volumes have one.
-    backup: Option<Status>,
+    backup: Option<VolumeBackupStatus>,
     /// The running operation, or else the last one if it has failed.
-    operation: Option<&'a Summary>,
+    operation: Option<&'a OperationSummary>,
 }
 
 /// The namespace and the name of a claim.
 type ClaimName = (String, String);
 
-impl List {
+impl VolumeListArgs {
     pub(in crate::cli) fn run(self) -> Result<(), Failure> {
         let api = self.connection.api()?;
         let within = match self.namespace.as_deref().unwrap_or(api.namespace()) {
             _ if self.all_namespaces => "/api/v1".to_owned(),
             name if name.is_empty() || name.contains('/') => {
-                return Err(Failure::new(Code::Usage, format!("{name:?} is not the name of a namespace")));
+                return Err(Failure::new(
+                    FailureCode::Usage,
+                    format!("{name:?} is not the name of a namespace"),
+                ));
             }
             name => format!("/api/v1/namespaces/{name}"),
         };
         run(Box::pin(self.list(&api, &within)))
     }
 
-    async fn list(&self, api: &Api, within: &str) -> Result<(), Failure> {
+    async fn list(&self, api: &UserClient, within: &str) -> Result<(), Failure> {
         let claims = api.get(&format!("{within}/persistentvolumeclaims"), &[]).await?;
         let pods = format!("{within}/pods");
         let (volumes, records, pods) = futures::try_join!(
@@ -86,27 +89,32 @@ impl List {
             permitted(api, &pods, &[("fieldSelector", "status.phase=Running")]),
         )?;
         let volumes = api_objects::tree::by_text(list_at(&volumes, "items"), "spec.claimRef.uid");
-        let operations: Vec<Summary> = list_at(&records, "items").iter().filter_map(Summary::of).collect();
+        let operations: Vec<OperationSummary> =
+            list_at(&records, "items").iter().filter_map(OperationSummary::of).collect();
         let (users, operations) = (users(list_at(&pods, "items")), latest(&operations));
         let used = measure(api, &users).await;
         let rows = list_at(&claims, "items").iter().map(|claim| {
             let name = name_of(&claim["metadata"]);
-            let mut row = Row::of(claim, volumes.get(str_at(claim, "metadata.uid")).copied());
+            let mut row = ClaimRow::of(claim, volumes.get(str_at(claim, "metadata.uid")).copied());
             row.node = row.node.or_else(|| users.get(&name).map(|pod| str_at(pod, "spec.nodeName")));
-            Row { used_bytes: used.get(&name).copied(), operation: operations.get(&name).copied(), ..row }
+            ClaimRow {
+                used_bytes: used.get(&name).copied(),
+                operation: operations.get(&name).copied(),
+                ..row
+            }
         });
-        let rows: Vec<Row<'_>> = rows.collect();
+        let rows: Vec<ClaimRow<'_>> = rows.collect();
         self.output.print(&json!({ "claims": rows }), &self.text(&rows, Timestamp::now()))
     }
 
-    fn text(&self, rows: &[Row<'_>], now: Timestamp) -> String {
+    fn text(&self, rows: &[ClaimRow<'_>], now: Timestamp) -> String {
         if rows.is_empty() {
             let more = if self.all_namespaces { "" } else { " in this namespace; -A lists all namespaces" };
             return format!("There are no claims{more}.");
         }
         let first = usize::from(!self.all_namespaces);
         let mut text = table(&HEAD[first..], rows.iter().map(|row| row.cells(now)[first..].to_vec()));
-        let notes: Vec<String> = rows.iter().flat_map(Row::notes).collect();
+        let notes: Vec<String> = rows.iter().flat_map(ClaimRow::notes).collect();
         if !notes.is_empty() {
             text = format!("{text}\n\n{}", notes.join("\n"));
         }
@@ -114,10 +122,10 @@ impl List {
     }
 }
 
-impl<'a> Row<'a> {
+impl<'a> ClaimRow<'a> {
     fn of(claim: &'a Value, volume: Option<&'a Value>) -> Self {
         let bytes = |path: &str| values::quantity::whole(str_at(claim, path));
-        let own = volume.filter(|volume| VolumeCopy::of(volume).is_some());
+        let own = volume.filter(|volume| Dataset::of(volume).is_some());
         Self {
             namespace: str_at(claim, "metadata.namespace"),
             claim: str_at(claim, "metadata.name"),
@@ -126,13 +134,13 @@ impl<'a> Row<'a> {
             bytes: bytes("status.capacity.storage").or_else(|| bytes("spec.resources.requests.storage")),
             used_bytes: None,
             node: own.map(directories::hostname),
-            backup: own.map(Status::of),
+            backup: own.map(VolumeBackupStatus::of),
             operation: None,
         }
     }
 
     fn cells(&self, now: Timestamp) -> [String; 7] {
-        let backup = self.backup.as_ref().map(|Status { last, failure, .. }| {
+        let backup = self.backup.as_ref().map(|VolumeBackupStatus { last, failure, .. }| {
             let last =
                 last.as_ref().map(|last| format!("{} ago, paused {} ms", age(last.time, now), last.pause_ms));
             format!(
@@ -142,7 +150,7 @@ impl<'a> Row<'a> {
             )
         });
         let operation = self.operation.map(|operation| {
-            let Summary { id, kind, phase, progress, .. } = operation;
+            let OperationSummary { id, kind, phase, progress, .. } = operation;
             let percent = progress.bytes.saturating_mul(100).checked_div(progress.total);
             let percent = percent
                 .filter(|_| !operation.is_finished())
@@ -172,7 +180,8 @@ impl<'a> Row<'a> {
         let failure = self.backup.as_ref().and_then(|status| status.failure.as_ref());
         let failure = failure.map(|text| format!("the backup has failed: {text}"));
         let operation = self.operation.filter(|operation| !operation.message.is_empty());
-        let message = operation.map(|Summary { kind, id, message, .. }| format!("{kind} {id}: {message}"));
+        let message =
+            operation.map(|OperationSummary { kind, id, message, .. }| format!("{kind} {id}: {message}"));
         let line =
             |text: String| command::terminal::line(&format!("{}/{}: {text}", self.namespace, self.claim));
         failure.into_iter().chain(message).map(line).collect()
@@ -180,9 +189,9 @@ impl<'a> Row<'a> {
 }
 
 /// A list; null if the user may not read it.
-async fn permitted(api: &Api, path: &str, query: &[(&str, &str)]) -> Result<Value, Failure> {
+async fn permitted(api: &UserClient, path: &str, query: &[(&str, &str)]) -> Result<Value, Failure> {
     match api.quietly(path, query, JSON).await {
-        Err(failure) if failure.code() == Code::Permission as u8 => Ok(Value::Null),
+        Err(failure) if failure.code() == FailureCode::Permission as u8 => Ok(Value::Null),
         answer => answer,
     }
 }
@@ -207,19 +216,19 @@ fn users(pods: &[Value]) -> BTreeMap<ClaimName, &Value> {
 }
 
 /// The operation to show for each claim. One that has begun hides those that wait for it.
-fn latest(operations: &[Summary]) -> BTreeMap<ClaimName, &Summary> {
-    let mut sorted: Vec<&Summary> = operations.iter().collect();
+fn latest(operations: &[OperationSummary]) -> BTreeMap<ClaimName, &OperationSummary> {
+    let mut sorted: Vec<&OperationSummary> = operations.iter().collect();
     sorted.sort_by_key(|one| (!one.is_finished(), !one.is_finished() && one.phase != "pending", one.updated));
     let claims = sorted.into_iter().flat_map(|one| {
         one.claims.iter().map(move |claim| ((one.namespace.clone(), claim.name.clone()), one))
     });
-    let mut all: BTreeMap<ClaimName, &Summary> = claims.collect();
+    let mut all: BTreeMap<ClaimName, &OperationSummary> = claims.collect();
     all.retain(|_, one| !one.is_finished() || one.phase == "failed");
     all
 }
 
 /// The bytes in use, from the nodes of the pods.
-async fn measure(api: &Api, users: &BTreeMap<ClaimName, &Value>) -> BTreeMap<ClaimName, u64> {
+async fn measure(api: &UserClient, users: &BTreeMap<ClaimName, &Value>) -> BTreeMap<ClaimName, u64> {
     let mut nodes = BTreeMap::<&str, BTreeMap<&str, &str>>::new();
     for ((namespace, _), pod) in users {
         nodes
@@ -234,7 +243,7 @@ async fn measure(api: &Api, users: &BTreeMap<ClaimName, &Value>) -> BTreeMap<Cla
 }
 
 /// `pods` has one pod of the node for each namespace. A user who may not reach the node asks through them.
-async fn ask(api: &Api, node: &str, pods: &BTreeMap<&str, &str>) -> BTreeSet<(ClaimName, u64)> {
+async fn ask(api: &UserClient, node: &str, pods: &BTreeMap<&str, &str>) -> BTreeSet<(ClaimName, u64)> {
     if let Ok(summary) = api.quietly(&format!("/api/v1/nodes/{node}/proxy/stats/summary"), &[], JSON).await {
         let volumes = list_at(&summary, "pods").iter().flat_map(|pod| list_at(pod, "volume"));
         let claims = volumes.filter(|volume| volume["pvcRef"].is_object());
@@ -255,17 +264,17 @@ async fn ask(api: &Api, node: &str, pods: &BTreeMap<&str, &str>) -> BTreeSet<(Cl
 
 #[cfg(test)]
 mod tests {
-    use api_objects::{copies, provisioning, volume_backups};
+    use api_objects::{datasets, provisioning, volume_backups};
 
     use super::*;
 
-    fn operation(id: &str, phase: &str, second: i64) -> Summary {
+    fn operation(id: &str, phase: &str, second: i64) -> OperationSummary {
         let record = json!({
             "kind": "move", "phase": phase, "namespace": "shop", "claims": [{"name": "data"}],
             "updated": Timestamp::constant(second, 0), "progress": {"bytes": 1, "total": 4},
         });
-        let name = format!("{}{id}", copies::OPERATION);
-        Summary::of(&json!({"metadata": {"name": name}, "data": {"record": record.to_string()}}))
+        let name = format!("{}{id}", datasets::OPERATION);
+        OperationSummary::of(&json!({"metadata": {"name": name}, "data": {"record": record.to_string()}}))
             .expect("a record")
     }
 
@@ -275,17 +284,21 @@ mod tests {
             "metadata": {"namespace": "shop", "name": "data", "uid": "u"},
             "spec": {"resources": {"requests": {"storage": "1Gi"}}},
         });
-        let cells = |row: &Row<'_>| row.cells(Timestamp::constant(600, 0)).join("|");
-        assert_eq!(cells(&Row::of(&claim, None)), "shop|data|1.0 GiB|-|-|-|-");
-        let mut volume = provisioning::volume(&claim, &json!({}), "n", Some(copies::FIRST));
-        assert_eq!(cells(&Row::of(&claim, Some(&volume))), "shop|data|1.0 GiB|-|n|none|-");
+        let cells = |row: &ClaimRow<'_>| row.cells(Timestamp::constant(600, 0)).join("|");
+        assert_eq!(cells(&ClaimRow::of(&claim, None)), "shop|data|1.0 GiB|-|-|-|-");
+        let mut volume = provisioning::volume(&claim, &json!({}), "n", Some(datasets::FIRST));
+        assert_eq!(cells(&ClaimRow::of(&claim, Some(&volume))), "shop|data|1.0 GiB|-|n|none|-");
         let last = json!({
             "time": "1970-01-01T00:05:00Z", "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 7, "bytes": 1,
         });
         let status = json!({"last": last, "failure": "no room"}).to_string();
         volume["metadata"]["annotations"][volume_backups::STATUS] = status.into();
         let moving = operation("a1", "copying", 0);
-        let row = Row { used_bytes: Some(2048), operation: Some(&moving), ..Row::of(&claim, Some(&volume)) };
+        let row = ClaimRow {
+            used_bytes: Some(2048),
+            operation: Some(&moving),
+            ..ClaimRow::of(&claim, Some(&volume))
+        };
         assert_eq!(
             cells(&row),
             "shop|data|1.0 GiB|2.0 KiB|n|5m ago, paused 7 ms, failing|move a1: copying 25 %"
@@ -296,7 +309,10 @@ mod tests {
         {
             let status = json!({"running": {"updated": updated, "bytes": 1, "total": 2}}).to_string();
             volume["metadata"]["annotations"][volume_backups::STATUS] = status.into();
-            assert_eq!(cells(&Row::of(&claim, Some(&volume))), format!("shop|data|1.0 GiB|-|n|none|{cell}"));
+            assert_eq!(
+                cells(&ClaimRow::of(&claim, Some(&volume))),
+                format!("shop|data|1.0 GiB|-|n|none|{cell}")
+            );
         }
     }
 

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use command::failure::{Code, Failure};
-use command::progress::Progress;
+use command::failure::{Failure, FailureCode};
+use command::progress::ProgressReporter;
+use controller_runtime::{Client, ResourceType};
 use json_tree::Value;
-use kontiki_volumes::operations::record::{LABEL, NAMESPACE, Operation, Phase};
-use runtime::{Client, Resource};
+use kontiki_volumes::operations::record::{LABEL, NAMESPACE, OperationPhase, StoredOperation};
 
-use super::ended::{Ended, state};
+use super::results::{OperationResults, state};
 
 const SELECTOR: [(&str, &str); 1] = [("labelSelector", LABEL)];
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -19,32 +19,37 @@ pub(in crate::cli) async fn follow_restore(
     client: &Client,
     cluster: &str,
     patience: Duration,
-    progress: &Progress,
-) -> Result<Ended, Failure> {
+    progress: &ProgressReporter,
+) -> Result<OperationResults, Failure> {
     let (mut step, mut active) = (progress.step("data of the volumes"), Instant::now());
-    let resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+    let resource = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
     let mut why = "the server has not begun the restore".to_owned();
     while active.elapsed() < patience {
         let listing = client.list::<Value>(&resource, NAMESPACE, &SELECTOR);
         // The cluster may have no leader for a moment while servers join.
         let listed = tokio::time::timeout(patience, listing).await.ok().and_then(Result::ok);
-        let records = listed.into_iter().flat_map(|list| list.items).filter_map(Operation::of);
+        let records = listed.into_iter().flat_map(|list| list.items).filter_map(StoredOperation::of);
         let all = Vec::from_iter(records.filter(|one| one.record.request.cluster().is_some()));
         if !all.is_empty() {
             why = state(&all);
             if all.iter().all(|one| one.record.phase.is_finished()) {
                 step.done(&format!("data of the volumes: {why}"));
-                return Ok(Ended::of(all));
+                return Ok(OperationResults::of(all));
             }
             step.update(&why);
         }
-        if all.iter().any(|one| one.record.phase != Phase::Pending && !one.record.phase.is_finished()) {
+        if all
+            .iter()
+            .any(|one| one.record.phase != OperationPhase::Pending && !one.record.phase.is_finished())
+        {
             active = Instant::now();
         }
         tokio::time::sleep(POLL_EVERY).await;
     }
     step.failed();
-    Err(Failure::new(Code::TimedOut, "the copy runs, but not all volumes have their data").why(why).fix(
-        format!("remove that obstacle, and follow the restore with: kontiki volume wait --local {cluster}"),
-    ))
+    Err(Failure::new(FailureCode::TimedOut, "the copy runs, but not all volumes have their data")
+        .why(why)
+        .fix(format!(
+            "remove that obstacle, and follow the restore with: kontiki volume wait --local {cluster}"
+        )))
 }

@@ -5,25 +5,26 @@ mod restore;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use api_objects::copies::{OPERATION, Space};
-use command::failure::{Code, Failure};
+use api_objects::datasets::{OPERATION, VolumeSpace};
+use command::failure::{Failure, FailureCode};
 use command::process::signals;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
+use controller_runtime::client::ResponseFuture;
+use controller_runtime::{Client, DeleteOptions, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
 use kontiki_volumes::operations::claims_of_each;
-use kontiki_volumes::operations::objects::{Listed, NODES, Objects as _, PODS};
+use kontiki_volumes::operations::objects::{InMemoryObjects, NODES, ObjectLookup as _, PODS};
 use kontiki_volumes::operations::record::{
-    CANCEL, FOLLOWED, Kind, LABEL, NAMESPACE, OF_CLUSTER, Operation, Phase, Record,
+    CANCEL, FOLLOWED, LABEL, NAMESPACE, OF_CLUSTER, OperationKind, OperationPhase, OperationRecord,
+    StoredOperation,
 };
-use raft_store::Seams;
-use runtime::client::ResponseFuture;
-use runtime::{Client, DeleteOptions, PatchKind, Resource, failure};
+use raft_store::Env;
 use tokio::time::{sleep, timeout};
 
-use super::ended::{Ended, state};
-use crate::cli::member::Connection;
+use super::results::{OperationResults, state};
+use crate::cli::member::ConnectionFlags;
 
-const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 const POLL_EVERY: Duration = Duration::from_millis(500);
 /// The time between two signs of life of a command that waits for its backups.
 const SIGN_EVERY: Duration = Duration::from_secs(5);
@@ -35,37 +36,45 @@ const PATIENCE: [Duration; 2] = [Duration::from_secs(10), Duration::from_mins(2)
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 
 /// The connection of one command.
-pub(in crate::cli) struct Session<'a> {
+pub(in crate::cli) struct VolumeSession<'a> {
     client: Client,
-    connection: &'a Connection,
-    progress: &'a Progress,
+    connection: &'a ConnectionFlags,
+    progress: &'a ProgressReporter,
     /// The beginning of the ids that it creates.
     id: String,
 }
 
-impl<'a> Session<'a> {
-    pub(super) fn new(connection: &'a Connection, progress: &'a Progress) -> Result<Self, Failure> {
-        let id = format!("{:08x}", Seams::system().random.next() >> 32);
+impl<'a> VolumeSession<'a> {
+    pub(super) fn new(
+        connection: &'a ConnectionFlags,
+        progress: &'a ProgressReporter,
+    ) -> Result<Self, Failure> {
+        let id = format!("{:08x}", Env::system().random.next() >> 32);
         Ok(Self { client: connection.client()?, connection, progress, id })
     }
 
     /// Refuses a cluster of an earlier version, which would never answer a record.
     pub(in crate::cli) async fn begin(
-        connection: &'a Connection,
-        progress: &'a Progress,
+        connection: &'a ConnectionFlags,
+        progress: &'a ProgressReporter,
     ) -> Result<Self, Failure> {
         let session = Self::new(connection, progress)?;
-        if session.read(&[NODES], "").await?.list(NODES, "", "").iter().all(|node| Space::of(node).is_none())
+        if session
+            .read(&[NODES], "")
+            .await?
+            .list(NODES, "", "")
+            .iter()
+            .all(|node| VolumeSpace::of(node).is_none())
         {
-            return Err(Failure::new(Code::Skew, "no node of the cluster can copy volumes")
+            return Err(Failure::new(FailureCode::Skew, "no node of the cluster can copy volumes")
                 .fix("upgrade the servers and the agents, or add a node"));
         }
         Ok(session)
     }
 
     /// Lists resources of the core group, in one namespace or in all.
-    pub(super) async fn read(&self, resources: &[&str], namespace: &str) -> Result<Listed, Failure> {
-        let mut listed = Listed::default();
+    pub(super) async fn read(&self, resources: &[&str], namespace: &str) -> Result<InMemoryObjects, Failure> {
+        let mut listed = InMemoryObjects::default();
         for resource in resources {
             let within = if namespace.is_empty() {
                 String::new()
@@ -88,34 +97,40 @@ impl<'a> Session<'a> {
     /// have shared pods that may not exist now.
     pub(super) async fn grouped(
         &self,
-        request: &Record,
+        request: &OperationRecord,
         claims: BTreeMap<String, Vec<String>>,
         earlier: &[Vec<String>],
-    ) -> Result<Vec<Record>, Failure> {
+    ) -> Result<Vec<OperationRecord>, Failure> {
         let mut records = Vec::new();
         for (namespace, claims) in claims {
-            let pods =
-                if claims.len() > 1 { self.read(&[PODS], &namespace).await? } else { Listed::default() };
+            let pods = if claims.len() > 1 {
+                self.read(&[PODS], &namespace).await?
+            } else {
+                InMemoryObjects::default()
+            };
             for group in
                 restore_plan::groups(&[&claims_of_each(&pods, &namespace), earlier].concat(), &claims)
             {
-                let Record { namespace, claims, .. } =
-                    Record::new(request.request.clone(), &namespace, group);
-                records.push(Record { namespace, claims, ..request.clone() });
+                let OperationRecord { namespace, claims, .. } =
+                    OperationRecord::new(request.request.clone(), &namespace, group);
+                records.push(OperationRecord { namespace, claims, ..request.clone() });
             }
         }
         Ok(records)
     }
 
-    pub(super) async fn create(&self, records: Vec<Record>) -> Result<Vec<Operation>, Failure> {
+    pub(super) async fn create(
+        &self,
+        records: Vec<OperationRecord>,
+    ) -> Result<Vec<StoredOperation>, Failure> {
         let mut created = Vec::new();
         for (record, number) in records.iter().zip(1..) {
             let id = if records.len() == 1 { self.id.clone() } else { format!("{}-{number}", self.id) };
             if record.request.destination().is_some_and(|destination| destination.to_str().is_none()) {
-                return Err(Failure::new(Code::Usage, "the name of the directory is not UTF-8"));
+                return Err(Failure::new(FailureCode::Usage, "the name of the directory is not UTF-8"));
             }
             let mut object = record.config_map(&id);
-            if record.kind() == Kind::Backup {
+            if record.kind() == OperationKind::Backup {
                 object["data"][FOLLOWED] = "0".into();
             }
             let creating = || -> ResponseFuture<'_, ()> {
@@ -130,12 +145,12 @@ impl<'a> Session<'a> {
             let asked =
                 ask("cannot request the operation", PATIENCE[usize::from(number > 1)], &creating).await;
             asked.map_err(|failure| if number > 1 { failure.fix(self.advice(&self.id)) } else { failure })?;
-            created.extend(Operation::of(object));
+            created.extend(StoredOperation::of(object));
         }
         Ok(created)
     }
 
-    pub(super) async fn cancel(&self, id: &str) -> Result<Ended, Failure> {
+    pub(super) async fn cancel(&self, id: &str) -> Result<OperationResults, Failure> {
         let (operations, patch) = (self.named(id).await?, json!({"data": {CANCEL: "true"}}));
         for operation in operations.iter().filter(|one| !one.record.phase.is_finished()) {
             let name = format!("{OPERATION}{}", operation.id);
@@ -146,7 +161,7 @@ impl<'a> Session<'a> {
         self.follow(&operations).await
     }
 
-    pub(super) async fn wait(&self, id: Option<&str>) -> Result<Ended, Failure> {
+    pub(super) async fn wait(&self, id: Option<&str>) -> Result<OperationResults, Failure> {
         if let Some(id) = id {
             return self.follow(&self.named(id).await?).await;
         }
@@ -162,8 +177,8 @@ impl<'a> Session<'a> {
     }
 
     /// Shows the progress until all have ended. A signal ends only the command, and the backups that it has asked for.
-    pub(super) async fn follow(&self, operations: &[Operation]) -> Result<Ended, Failure> {
-        let Some(first) = operations.first() else { return Ok(Ended::of(Vec::new())) };
+    pub(super) async fn follow(&self, operations: &[StoredOperation]) -> Result<OperationResults, Failure> {
+        let Some(first) = operations.first() else { return Ok(OperationResults::of(Vec::new())) };
         let id = if operations.len() == 1 {
             &first.id
         } else {
@@ -179,13 +194,14 @@ impl<'a> Session<'a> {
                 step.update(&state(&latest));
                 if signed.elapsed() >= SIGN_EVERY {
                     signed = Instant::now();
-                    let running = latest.iter().filter(|one| one.record.phase == Phase::Copying);
+                    let running = latest.iter().filter(|one| one.record.phase == OperationPhase::Copying);
                     self.tell_own_backups(running, json!({FOLLOWED: jiff::Timestamp::now()})).await;
                 }
             }
             Ok(())
         };
-        let interrupted = Failure::new(Code::Interrupted, "the operation keeps running").fix(self.advice(id));
+        let interrupted =
+            Failure::new(FailureCode::Interrupted, "the operation keeps running").fix(self.advice(id));
         let result = tokio::select! {
             result = following => Some(result),
             _ = signals()? => None,
@@ -195,17 +211,18 @@ impl<'a> Session<'a> {
             None if self.is_own_backup(first) => {
                 let open = latest.iter().filter(|one| !one.record.phase.is_finished());
                 self.tell_own_backups(open, json!({CANCEL: "true"})).await;
-                Err(Failure::new(Code::Interrupted, "the backup of the volumes is cancelled"))
+                Err(Failure::new(FailureCode::Interrupted, "the backup of the volumes is cancelled"))
             }
             None => Err(interrupted),
         };
-        match result.is_ok() && latest.iter().all(|one| one.record.phase != Phase::Failed) {
+        match result.is_ok() && latest.iter().all(|one| one.record.phase != OperationPhase::Failed) {
             true => step.done(&state(&latest)),
             false => step.failed(),
         }
         result?;
         // No user looks these up later. A server removes them if this fails.
-        let is_spent = |one: &&Operation| one.record.is_dry_run || one.record.kind() == Kind::Backup;
+        let is_spent =
+            |one: &&StoredOperation| one.record.is_dry_run || one.record.kind() == OperationKind::Backup;
         for operation in latest.iter().filter(is_spent).filter(|one| one.id.starts_with(&self.id)) {
             let name = format!("{OPERATION}{}", operation.id);
             drop(
@@ -216,15 +233,15 @@ impl<'a> Session<'a> {
                 .await,
             );
         }
-        Ok(Ended::of(latest))
+        Ok(OperationResults::of(latest))
     }
 
-    fn is_own_backup(&self, operation: &Operation) -> bool {
-        operation.record.kind() == Kind::Backup && operation.id.starts_with(&self.id)
+    fn is_own_backup(&self, operation: &StoredOperation) -> bool {
+        operation.record.kind() == OperationKind::Backup && operation.id.starts_with(&self.id)
     }
 
     /// A server cancels a backup that hears nothing, so a request that fails needs no report.
-    async fn tell_own_backups(&self, operations: impl Iterator<Item = &Operation>, data: Value) {
+    async fn tell_own_backups(&self, operations: impl Iterator<Item = &StoredOperation>, data: Value) {
         let patch = json!({ "data": data });
         for operation in operations.filter(|one| self.is_own_backup(one)) {
             let name = format!("{OPERATION}{}", operation.id);
@@ -235,14 +252,14 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn refresh(&self, operations: &mut [Operation]) -> Result<(), Failure> {
+    async fn refresh(&self, operations: &mut [StoredOperation]) -> Result<(), Failure> {
         let mut all = BTreeMap::from_iter(
             self.operations(PATIENCE[1]).await?.into_iter().map(|one| (one.id.clone(), one)),
         );
         for operation in operations.iter_mut().filter(|one| !one.record.phase.is_finished()) {
             let gone = || {
                 Failure::new(
-                    Code::NotFound,
+                    FailureCode::NotFound,
                     format!("the record of the operation {} was deleted", operation.id),
                 )
             };
@@ -251,17 +268,17 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    async fn named(&self, id: &str) -> Result<Vec<Operation>, Failure> {
+    async fn named(&self, id: &str) -> Result<Vec<StoredOperation>, Failure> {
         let (mut all, id) = (self.operations(PATIENCE[0]).await?, id.strip_prefix(OPERATION).unwrap_or(id));
         all.retain(|one| one.id == id || one.id.rsplit_once('-').is_some_and(|(command, _)| command == id));
         if all.is_empty() {
-            return Err(Failure::new(Code::NotFound, format!("no such operation: {id}"))
+            return Err(Failure::new(FailureCode::NotFound, format!("no such operation: {id}"))
                 .fix("see `kontiki volume list -A`"));
         }
         Ok(all)
     }
 
-    async fn operations(&self, patience: Duration) -> Result<Vec<Operation>, Failure> {
+    async fn operations(&self, patience: Duration) -> Result<Vec<StoredOperation>, Failure> {
         let listing = || -> ResponseFuture<'_, Vec<Value>> {
             Box::pin(async {
                 Ok(self.client.list(&CONFIG_MAPS, NAMESPACE, &[("labelSelector", LABEL)]).await?.items)
@@ -270,7 +287,7 @@ impl<'a> Session<'a> {
         Ok(ask("cannot read the operations", patience, &listing)
             .await?
             .into_iter()
-            .filter_map(Operation::of)
+            .filter_map(StoredOperation::of)
             .collect())
     }
 
@@ -293,24 +310,24 @@ async fn ask<'a, T>(
         let (code, why) = match timeout(ANSWER_MAX, request()).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => (code(&error), failure::message(&error)),
-            Err(error) => (Code::Unavailable, error.to_string()),
+            Err(error) => (FailureCode::Unavailable, error.to_string()),
         };
-        if code != Code::Unavailable || began.elapsed() >= patience {
+        if code != FailureCode::Unavailable || began.elapsed() >= patience {
             return Err(Failure::new(code, what).why(why));
         }
         sleep(POLL_EVERY).await;
     }
 }
 
-fn code(error: &kube::Error) -> Code {
+fn code(error: &kube::Error) -> FailureCode {
     match error {
         kube::Error::Api(status) => match status.code {
-            400 | 413 | 422 => Code::Usage,
-            401 | 403 => Code::Permission,
-            404 => Code::NotFound,
-            409 | 507 => Code::Conflict,
-            _ => Code::Unavailable,
+            400 | 413 | 422 => FailureCode::Usage,
+            401 | 403 => FailureCode::Permission,
+            404 => FailureCode::NotFound,
+            409 | 507 => FailureCode::Conflict,
+            _ => FailureCode::Unavailable,
         },
-        _ => Code::Unavailable,
+        _ => FailureCode::Unavailable,
     }
 }

@@ -4,19 +4,19 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
+use controller_runtime::panics::retrying;
 use futures::FutureExt as _;
 use kontiki_cluster::config::cluster::ClusterSettings;
-use kontiki_cluster::config::features::Feature;
+use kontiki_cluster::config::features::OptionalComponent;
 use kontiki_cluster::node_report;
 use netproxy::ProxyMode;
-use netproxy::host::{Bridge, Host, Requirements, Verdict};
-use netproxy::model::Range;
-use runtime::panics::retrying;
+use netproxy::host::{HostNetwork, NetworkReadiness, NetworkRequirements, PodBridge};
+use netproxy::model::IpRange;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{Clients, Node};
-use crate::compose::metrics::Metrics;
+use super::{NodeClients, NodeConfig};
+use crate::compose::metrics::MetricsByComponent;
 
 /// Where the CNI library of all runtimes records the network of each pod.
 const CNI_RESULTS: &str = "/var/lib/cni/results";
@@ -27,32 +27,36 @@ const CNI_FILE: &str = "10-kontiki.conflist";
 /// Has to be called before the node agent starts. Returns where the routes and the service proxy report their faults.
 pub(super) fn spawn(
     tasks: &mut JoinSet<()>,
-    clients: &Clients,
-    (node, cluster): (&Node, &ClusterSettings),
-    options: &mut nodeagent::Options,
+    clients: &NodeClients,
+    (node, cluster): (&NodeConfig, &ClusterSettings),
+    options: &mut nodeagent::AgentOptions,
     stop: &CancellationToken,
-) -> Option<Verdict> {
+) -> Option<NetworkReadiness> {
     remove_empty_records(Path::new(CNI_RESULTS));
     free_unrecorded_addresses(&node.cni_data_dir.join(nodeagent::CNI_NETWORK));
     let folder = node.cni_conf_dir.as_ref();
     if clients.is_separate && folder.is_none() {
         return None;
     }
-    let has_services = !clients.is_separate && node.features.has(Feature::Proxy);
+    let has_services = !clients.is_separate && node.features.has(OptionalComponent::Proxy);
     let bridge =
-        folder.map(|folder| Bridge { configuration: folder.join(CNI_FILE), results: CNI_RESULTS.into() });
-    let requirements = Requirements {
-        pods: cluster.cluster_cidr.texts().iter().filter_map(|range| Range::parse(range)).collect(),
+        folder.map(|folder| PodBridge { configuration: folder.join(CNI_FILE), results: CNI_RESULTS.into() });
+    let requirements = NetworkRequirements {
+        pods: cluster.cluster_cidr.texts().iter().filter_map(|range| IpRange::parse(range)).collect(),
         connects_pods: bridge.is_some(),
         always_tunnels: node.always_tunnels,
         encrypts: cluster.pod_encryption,
         prefers_ipvs: has_services && matches!(node.proxy_mode, ProxyMode::Auto | ProxyMode::Ipvs),
     };
-    let verdict = Verdict::new(options.state_dir());
+    let verdict = NetworkReadiness::new(options.state_dir());
     let (client, asked, kept) = (clients.proxy.clone(), verdict.clone(), verdict.clone());
     options.host_check = Some(nodeagent::HostCheck(Arc::new(move |is_ready| asked.complaint(is_ready))));
     let keep = move || {
-        netproxy::host::keep(client.clone(), Host::new(requirements.clone(), bridge.clone()), kept.clone())
+        netproxy::host::keep(
+            client.clone(),
+            HostNetwork::new(requirements.clone(), bridge.clone()),
+            kept.clone(),
+        )
     };
     tasks.spawn(stop.clone().run_until_cancelled_owned(retrying("host-network", keep)).map(drop));
     Some(verdict)
@@ -92,11 +96,11 @@ fn free_unrecorded_addresses(network: &Path) {
 /// Starts the report of the host in its Node object. It does not depend on the node agent, which waits for its runtime.
 pub(super) fn spawn_report(
     tasks: &mut JoinSet<()>,
-    clients: &Clients,
-    (node, metrics): (&Node, &Metrics),
+    clients: &NodeClients,
+    (node, metrics): (&NodeConfig, &MetricsByComponent),
     stop: &CancellationToken,
 ) {
-    let host = node_report::Host {
+    let host = node_report::NodeReportSources {
         name: node.name.clone(),
         pods_dir: node.pods_dir.clone(),
         runtime: node.runtime_endpoint.clone(),

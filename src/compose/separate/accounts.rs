@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_runtime::{ResourceType, failure};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -13,11 +14,10 @@ use hyper::body::Incoming;
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::ServiceAccount;
 use kube::client::Body;
-use runtime::{Resource, failure};
 use tokio::time::Instant;
 use tower::BoxError;
 
-use super::Connection;
+use super::KubeconfigClient;
 
 const NAMESPACE: &str = "kube-system";
 /// The lifetime of a token. It is the shortest that a server grants, and so no server shortens it.
@@ -25,25 +25,25 @@ const LIFETIME: Duration = Duration::from_secs(600);
 const RENEW_AFTER: Duration = Duration::from_secs(480);
 
 /// Creates clients for service accounts.
-pub(super) struct Accounts {
-    own: runtime::Client,
-    anonymous: Connection,
+pub(super) struct AccountClientBuilder {
+    own: controller_runtime::Client,
+    anonymous: KubeconfigClient,
     user_agent: &'static str,
 }
 
 /// A token, or the request for it, which all requests of a controller wait for.
-type Token = Shared<BoxFuture<'static, Result<HeaderValue, String>>>;
+type SharedToken = Shared<BoxFuture<'static, Result<HeaderValue, String>>>;
 
-struct Account {
+struct AccountTokenSource {
     name: String,
-    accounts: Arc<Accounts>,
-    token: std::sync::Mutex<Option<(Token, Instant)>>,
+    accounts: Arc<AccountClientBuilder>,
+    token: std::sync::Mutex<Option<(SharedToken, Instant)>>,
 }
 
-impl Accounts {
-    pub(super) fn new(api: &Connection, user_agent: &'static str) -> Arc<Self> {
+impl AccountClientBuilder {
+    pub(super) fn new(api: &KubeconfigClient, user_agent: &'static str) -> Arc<Self> {
         Arc::new(Self {
-            own: runtime::Client::new(api.client(user_agent)),
+            own: controller_runtime::Client::new(api.client(user_agent)),
             anonymous: api.anonymous(),
             user_agent,
         })
@@ -52,7 +52,7 @@ impl Accounts {
     /// A client for a user, if this is a service account of kube-system. Its first request creates the account.
     pub(super) fn client(self: &Arc<Self>, user: &str) -> Option<kube::Client> {
         let name = user.strip_prefix("system:serviceaccount:kube-system:")?.to_owned();
-        let account = Arc::new(Account { name, accounts: self.clone(), token: None.into() });
+        let account = Arc::new(AccountTokenSource { name, accounts: self.clone(), token: None.into() });
         Some(kube::Client::new(tower::service_fn(move |request| account.clone().send(request)), "default"))
     }
 
@@ -60,7 +60,7 @@ impl Accounts {
         let failed = |error: kube::Error| {
             format!("cannot get a token for the service account {name}: {}", failure::message(&error))
         };
-        let resource = Resource::of::<ServiceAccount>();
+        let resource = ResourceType::of::<ServiceAccount>();
         let request = json!({
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
             "spec": {"expirationSeconds": LIFETIME.as_secs()},
@@ -86,7 +86,7 @@ impl Accounts {
     }
 }
 
-impl Account {
+impl AccountTokenSource {
     async fn send(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
         let token = self.token().await.inspect_err(|_| self.forget())?;
         request.headers_mut().insert(header::AUTHORIZATION, token);
@@ -98,7 +98,7 @@ impl Account {
         Ok(answer)
     }
 
-    fn token(&self) -> Token {
+    fn token(&self) -> SharedToken {
         let mut kept = self.token.lock().expect("no panic while the lock is held");
         kept.take_if(|(_, since)| since.elapsed() > RENEW_AFTER);
         let issue = || (self.accounts.clone().issue(self.name.clone()).boxed().shared(), Instant::now());

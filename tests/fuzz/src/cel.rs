@@ -2,13 +2,13 @@
 
 use std::sync::{Arc, LazyLock};
 
-use cel_k8s::{Environment, Schema, Value, Variables};
+use cel_k8s::{CelEnvironment, CelValue, DeclType, Variables};
 use json_tree::{Value as Tree, json};
 
 /// Cost limit of an evaluation. It is low so that no input takes long.
 const COST_MAX: u64 = 20_000;
 
-static SCHEMA: LazyLock<Arc<Schema>> = LazyLock::new(|| {
+static SCHEMA: LazyLock<Arc<DeclType>> = LazyLock::new(|| {
     let schema = json!({"type": "object", "properties": {
         "a": {"type": "string", "maxLength": 10},
         "n": {"type": "integer"},
@@ -17,7 +17,7 @@ static SCHEMA: LazyLock<Arc<Schema>> = LazyLock::new(|| {
         "t": {"type": "string", "format": "date-time"},
         "p": {"x-kubernetes-int-or-string": true},
     }});
-    Arc::new(Schema::from_openapi(&schema, true).expect("an object"))
+    Arc::new(DeclType::from_openapi(&schema, true).expect("an object"))
 });
 
 static OBJECT: LazyLock<Tree> = LazyLock::new(
@@ -27,20 +27,20 @@ static OBJECT: LazyLock<Tree> = LazyLock::new(
 /// Compiles and evaluates an expression. The cost stays within its limit, and a second evaluation has the same outcome.
 pub fn expression(input: &[u8]) {
     let Ok(source) = std::str::from_utf8(input) else { return };
-    let typed = || Value::typed(&OBJECT, &SCHEMA).expect("the object matches its schema");
-    let rules = Environment::for_rules(SCHEMA.clone(), false);
+    let typed = || CelValue::typed(&OBJECT, &SCHEMA).expect("the object matches its schema");
+    let rules = CelEnvironment::for_rules(SCHEMA.clone(), false);
     check(&rules, source, &Variables::new().with("self", typed()).with("oldSelf", typed()));
-    let policy = Environment::for_admission().with_mutations();
-    check(&policy, source, &Variables::new().with("object", Value::json(&OBJECT)));
+    let policy = CelEnvironment::for_admission().with_mutations();
+    check(&policy, source, &Variables::new().with("object", CelValue::json(&OBJECT)));
 }
 
-fn check(environment: &Environment, source: &str, variables: &Variables<'_>) {
+fn check(environment: &CelEnvironment, source: &str, variables: &Variables<'_>) {
     let program = match environment.compile(source) {
         Ok(program) => program,
         Err(error) => return assert!(!error.to_string().is_empty()),
     };
     let [first, second] = [(); 2].map(|()| program.evaluate(variables, COST_MAX));
-    let text = |result: &Result<Value<'_>, cel_k8s::Error>| format!("{result:?}");
+    let text = |result: &Result<CelValue<'_>, cel_k8s::EvalError>| format!("{result:?}");
     assert_eq!((first.cost, text(&first.result)), (second.cost, text(&second.result)));
     assert!(first.cost <= COST_MAX || first.result.is_err(), "cost {} without an error", first.cost);
 }

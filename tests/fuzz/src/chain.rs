@@ -2,11 +2,11 @@
 //! validated again and encoded in every format. Each step also has a separate target; here, the output of one step is
 //! the input of the next.
 
-use schema::decode::{self, Syntax};
-use schema::protobuf::{self, Encoder, MAGIC};
+use schema::decode::{self, BodySyntax};
+use schema::protobuf::{self, MAGIC, ProtobufEncoder};
 use schema::{Tree, default, patch};
 
-use crate::document::{Kind, two};
+use crate::document::{FuzzedKind, two};
 use crate::objects::{bytes, conformed, create};
 
 /// The factor by which an encoding may be longer than the JSON, mainly because of the indentation of deep trees in
@@ -15,7 +15,7 @@ const GROWTH_MAX: usize = 64;
 
 /// A body and a patch, for any kind.
 pub fn chain(data: &[u8]) {
-    let (kind, rest) = Kind::of(data);
+    let (kind, rest) = FuzzedKind::of(data);
     let (body, patch) = two(rest);
     let Some(mut tree) = read(kind, body) else { return };
     complete(kind, &mut tree);
@@ -37,7 +37,7 @@ pub fn chain(data: &[u8]) {
 }
 
 /// Decodes a body in any encoding.
-fn read(kind: Kind, body: &[u8]) -> Option<Tree> {
+fn read(kind: FuzzedKind, body: &[u8]) -> Option<Tree> {
     if body.starts_with(&MAGIC) {
         let envelope = protobuf::unwrap(body).ok()?;
         let mut tree = protobuf::decode(&kind.schema.name, envelope.raw).ok()?;
@@ -48,22 +48,22 @@ fn read(kind: Kind, body: &[u8]) -> Option<Tree> {
         return Some(tree);
     }
     let is_json = body.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'{');
-    conformed(kind, if is_json { Syntax::Json } else { Syntax::Yaml }, body)
+    conformed(kind, if is_json { BodySyntax::Json } else { BodySyntax::Yaml }, body)
 }
 
-fn complete(kind: Kind, tree: &mut Tree) {
+fn complete(kind: FuzzedKind, tree: &mut Tree) {
     default::built_in(kind.schema, tree);
     kind.strategy.default(tree);
 }
 
-fn replace(kind: Kind, stored: &Tree, mut new: Tree) {
+fn replace(kind: FuzzedKind, stored: &Tree, mut new: Tree) {
     if !new.is_object() || decode::conform(kind.schema, &mut new).is_err() {
         return;
     }
     complete(kind, &mut new);
     for sub in [kinds::Subresource::None, kinds::Subresource::Status] {
         let mut new = new.clone();
-        kinds::write::prepare_update(kind.strategy, kinds::Gates::default(), sub, &mut new, stored);
+        kinds::write::prepare_update(kind.strategy, kinds::FeatureGates::default(), sub, &mut new, stored);
         kinds::write::validate_update(kind.strategy, sub, &new, stored);
         kind.strategy.warnings(&new, Some(stored));
         write(kind, &new);
@@ -71,10 +71,10 @@ fn replace(kind: Kind, stored: &Tree, mut new: Tree) {
 }
 
 /// Encodes an object in every format that a client can request.
-fn write(kind: Kind, tree: &Tree) {
+fn write(kind: FuzzedKind, tree: &Tree) {
     let json = bytes(tree);
     let mut message = Vec::new();
-    let encoder = Encoder::of(&kind.schema.name).expect("a known definition");
+    let encoder = ProtobufEncoder::of(&kind.schema.name).expect("a known definition");
     encoder.encode(&json, &mut message).expect("JSON");
     let text = apiserver::untrusted::yaml_of(tree);
     for (encoding, length) in [("protobuf", message.len()), ("YAML", text.len())] {

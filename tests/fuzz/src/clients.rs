@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use access::tokens::{BoundObject, BoundObjects, Claims, Key, Signer, Verifier};
+use access::tokens::{
+    BoundObject, BoundObjects, ServiceAccountSigner, TokenClaims, TokenSigningKey, TokenVerifier,
+};
 use apiserver::untrusted;
-use nodeagent::server::{identity::Identity, query};
+use nodeagent::server::{identity::AuthenticatedClient, query};
 use schema::Tree;
 use schema::selectors::{fields, labels};
 
@@ -14,7 +16,7 @@ use crate::document::cut;
 /// A label selector as text and as an object.
 pub fn label_selector(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    if let Ok(selector) = labels::Selector::parse(&text) {
+    if let Ok(selector) = labels::ParsedLabelSelector::parse(&text) {
         let keys: BTreeSet<&str> =
             selector.requirements().iter().map(|requirement| &*requirement.key).collect();
         for value in [None, Some(""), Some("a"), Some("7")] {
@@ -24,14 +26,14 @@ pub fn label_selector(data: &[u8]) {
         assert_eq!(selector.is_everything(), selector.requirements().is_empty());
     }
     if let Ok((tree, _)) = schema::decode::json(data) {
-        let _ = labels::Selector::from_tree(Some(&tree));
+        let _ = labels::ParsedLabelSelector::from_tree(Some(&tree));
     }
 }
 
 /// A field selector.
 pub fn field_selector(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    if let Ok(selector) = fields::Selector::parse(&text) {
+    if let Ok(selector) = fields::FieldSelector::parse(&text) {
         selector.matches(|_| Some("a"));
         if let Some(name) = selector.required("metadata.name") {
             assert!(!selector.matches(|_| Some("")) || name.is_empty());
@@ -60,7 +62,7 @@ pub fn request_line(data: &[u8]) {
     let (path, raw_query) = target.split_once('?').unwrap_or((target, ""));
     let [verb, ..] = untrusted::request(method, path, raw_query);
     assert!(!verb.is_empty() || !matches!(method, "GET" | "POST" | "PUT" | "PATCH" | "DELETE"), "{text}");
-    let on_node = query::Query::parse(raw_query);
+    let on_node = query::AgentQuery::parse(raw_query);
     for (name, value) in untrusted::query(raw_query) {
         // The node agent has no rule for semicolons. Without them, both parse the query alike.
         if !raw_query.contains(';') {
@@ -80,15 +82,15 @@ pub fn continue_token(data: &[u8]) {
 
 /// A bearer token, and the claims of a token with a valid signature.
 pub fn token(data: &[u8]) {
-    static VERIFIER: LazyLock<Verifier> = LazyLock::new(|| {
-        let signer = Signer::with_key(Key::generate().expect("a key"));
-        Verifier::new(signer, "https://kubernetes.default.svc", &["api".to_owned()])
+    static VERIFIER: LazyLock<TokenVerifier> = LazyLock::new(|| {
+        let signer = ServiceAccountSigner::with_key(TokenSigningKey::generate().expect("a key"));
+        TokenVerifier::new(signer, "https://kubernetes.default.svc", &["api".to_owned()])
     });
     let text = String::from_utf8_lossy(data);
     let verified = VERIFIER.verify(&text, &[], jiff::Timestamp::UNIX_EPOCH, &NoObjects);
     assert!(verified.is_err(), "accepted without a valid signature: {text}");
-    if let Some(claims) = Claims::from_payload(data) {
-        assert_eq!(Claims::from_payload(&claims.payload()), Some(claims.clone()));
+    if let Some(claims) = TokenClaims::from_payload(data) {
+        assert_eq!(TokenClaims::from_payload(&claims.payload()), Some(claims.clone()));
         assert!(claims.user().name.starts_with("system:serviceaccount:"));
     }
 }
@@ -116,7 +118,7 @@ impl BoundObjects for NoObjects {
 /// A certificate, as the API server and the node agent read it. Both must find the same user.
 pub fn certificate(data: &[u8]) {
     let on_server = access::authn::user_of_certificate(data);
-    let on_node = Identity::from_certificate(data);
+    let on_node = AuthenticatedClient::from_certificate(data);
     if let (Some(user), Some(identity)) = (on_server, on_node) {
         assert_eq!(user.name, identity.name);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use schema::{Schema, Shape};
+use schema::{Schema, SchemaShape};
 
 use crate::{grow, mutate};
 
@@ -36,14 +36,14 @@ fn collect(schema: &Schema, depth: usize, seen: &mut BTreeSet<String>, words: &m
         return;
     }
     match &schema.shape {
-        Shape::Struct(inner) if seen.insert(schema.name.to_string()) => {
+        SchemaShape::Struct(inner) if seen.insert(schema.name.to_string()) => {
             for field in &inner.fields {
                 words.insert(format!("\"{}\":", field.name));
                 collect(&field.child, depth + 1, seen, words);
             }
         }
-        Shape::List(list) => collect(&list.item, depth + 1, seen, words),
-        Shape::Map(map) => collect(&map.value, depth + 1, seen, words),
+        SchemaShape::List(list) => collect(&list.item, depth + 1, seen, words),
+        SchemaShape::Map(map) => collect(&map.value, depth + 1, seen, words),
         _ => {}
     }
 }

@@ -12,19 +12,19 @@ use schema::Schema;
 
 /// A served kind.
 #[derive(Clone, Copy)]
-pub(crate) struct Kind {
+pub(crate) struct FuzzedKind {
     pub(crate) strategy: &'static dyn Strategy,
     pub(crate) schema: &'static Schema,
 }
 
-impl Kind {
+impl FuzzedKind {
     pub(crate) fn api_version(self) -> String {
         self.strategy.resource().api_version()
     }
 
     /// Returns the kind that the first line names, and the rest. Any other first line also selects a kind, so that no
     /// input is useless.
-    pub(crate) fn of(data: &[u8]) -> (Kind, &[u8]) {
+    pub(crate) fn of(data: &[u8]) -> (FuzzedKind, &[u8]) {
         let (line, rest) = cut(data, b"\n");
         let sum = line.iter().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add((*byte).into()));
         let all = kinds::all();
@@ -32,7 +32,7 @@ impl Kind {
     }
 
     /// The kind that a line names.
-    pub(crate) fn named(line: &[u8]) -> Option<Kind> {
+    pub(crate) fn named(line: &[u8]) -> Option<FuzzedKind> {
         let (version, name) = std::str::from_utf8(line).ok()?.split_once(' ')?;
         let is_named = |strategy: &&&'static dyn Strategy| {
             let resource = strategy.resource();
@@ -41,10 +41,10 @@ impl Kind {
         kinds::all().iter().find(is_named).map(|strategy| Self::served(*strategy))
     }
 
-    fn served(strategy: &'static dyn Strategy) -> Kind {
+    fn served(strategy: &'static dyn Strategy) -> FuzzedKind {
         let resource = strategy.resource();
         let schema = schema::kind(&resource.group, &resource.version, &resource.kind);
-        Kind { strategy, schema: schema.expect("every served kind has a schema") }
+        FuzzedKind { strategy, schema: schema.expect("every served kind has a schema") }
     }
 }
 

@@ -2,10 +2,10 @@
 //! object instead of a text that cannot be parsed.
 
 use json_tree::json;
-use schema::{ListKind, Schema, Shape, Tree};
+use schema::{ListKind, Schema, SchemaShape, Tree};
 
-use crate::document::{Kind, cut};
-use crate::mutate::Numbers;
+use crate::document::{FuzzedKind, cut};
+use crate::mutate::SplitMix64;
 use crate::objects::bytes;
 use crate::{objects, patches};
 
@@ -103,7 +103,7 @@ const NUMBERS: [i64; 16] = [
 /// Creates two objects of a kind and uses them as body, update and patches.
 pub fn objects(data: &[u8]) {
     let (line, _) = cut(data, b"\n");
-    let (kind, entropy) = Kind::of(data);
+    let (kind, entropy) = FuzzedKind::of(data);
     let (first, second) = entropy.split_at(entropy.len() / 2);
     let (old, new) = (object(kind, first), object(kind, second));
     let alone = [line, b"\n", &bytes(&old)].concat();
@@ -121,7 +121,7 @@ pub(crate) fn value(schema: &Schema, entropy: &[u8]) -> Tree {
 }
 
 /// A random key for a map.
-pub(crate) fn key(numbers: &mut Numbers) -> &'static str {
+pub(crate) fn key(numbers: &mut SplitMix64) -> &'static str {
     KEYS[numbers.below(KEYS.len())]
 }
 
@@ -130,7 +130,7 @@ pub fn texts() -> impl Iterator<Item = &'static str> {
     TEXTS.into_iter().chain(KEYS)
 }
 
-fn object(kind: Kind, entropy: &[u8]) -> Tree {
+fn object(kind: FuzzedKind, entropy: &[u8]) -> Tree {
     let mut grower = Grower { entropy: entropy.iter() };
     let mut tree = grower.tree(kind.schema, 0);
     let resource = kind.strategy.resource();
@@ -173,22 +173,22 @@ impl Grower<'_> {
             return Tree::Null;
         }
         match &schema.shape {
-            Shape::Struct(inner) => self.structure(inner, depth),
-            Shape::Map(map) => {
+            SchemaShape::Struct(inner) => self.structure(inner, depth),
+            SchemaShape::Map(map) => {
                 let entry = |grower: &mut Self| {
                     (KEYS[grower.below(KEYS.len())].to_owned(), grower.tree(&map.value, depth + 1))
                 };
                 Tree::Object((0..self.below(4)).map(|_| entry(self)).collect())
             }
-            Shape::List(list) => {
+            SchemaShape::List(list) => {
                 let atomic_bonus = usize::from(list.kind == ListKind::Atomic);
                 (0..self.below(4) + atomic_bonus).map(|_| self.tree(&list.item, depth + 1)).collect()
             }
-            Shape::Boolean => json!(self.below(2) == 1),
-            Shape::Integer { .. } | Shape::Number => self.number(),
-            Shape::Any | Shape::Embedded => json!({ "kind": self.text(), "a": self.number() }),
-            Shape::IntOrString | Shape::Quantity if self.below(2) == 0 => self.number(),
-            Shape::Either { object, other } => {
+            SchemaShape::Boolean => json!(self.below(2) == 1),
+            SchemaShape::Integer { .. } | SchemaShape::Number => self.number(),
+            SchemaShape::Any | SchemaShape::Embedded => json!({ "kind": self.text(), "a": self.number() }),
+            SchemaShape::IntOrString | SchemaShape::Quantity if self.below(2) == 0 => self.number(),
+            SchemaShape::Either { object, other } => {
                 let chosen = if self.below(2) == 0 { object } else { other };
                 self.tree(chosen, depth + 1)
             }
@@ -197,8 +197,8 @@ impl Grower<'_> {
     }
 
     /// Nearly always includes the required fields, and a few of the others.
-    fn structure(&mut self, inner: &schema::Struct, depth: usize) -> Tree {
-        let mut object = schema::Object::new();
+    fn structure(&mut self, inner: &schema::StructSchema, depth: usize) -> Tree {
+        let mut object = schema::JsonObject::new();
         if self.entropy.len() == 0 {
             return Tree::Object(object);
         }

@@ -32,7 +32,7 @@ use std::time::Duration;
 pub use peak_alloc::PeakAlloc;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 pub use traffic::many_groups;
 
 /// Half the stack of the server's threads.
@@ -53,10 +53,10 @@ static FILL: LazyLock<usize> = LazyLock::new(|| {
 });
 
 /// Generates inputs from the numbers, and panics if one costs too much or cannot be read back.
-pub type Generator = fn(&mut Numbers);
+pub type GrowthGenerator = fn(&mut SplitMix64);
 
 /// All generators by name, each with the number of seeds of a usual run.
-pub const GENERATORS: &[(&str, Generator, u64)] = &[
+pub const GENERATORS: &[(&str, GrowthGenerator, u64)] = &[
     ("decoders", documents::decoders, 16),
     ("objects", writes::objects, 16),
     ("patches", writes::patches, 16),
@@ -90,12 +90,12 @@ pub fn within(input_bytes: usize, work: impl FnOnce() + Send) {
 }
 
 /// The size that an input aims at. Most are small, so that many run.
-fn size(numbers: &mut Numbers) -> usize {
+fn size(numbers: &mut SplitMix64) -> usize {
     (*FILL >> numbers.below(5)).max(64)
 }
 
 /// A number of levels. Half of them are close to the limits.
-fn depth(numbers: &mut Numbers) -> usize {
+fn depth(numbers: &mut SplitMix64) -> usize {
     match numbers.below(4) {
         0 => 1 + numbers.below(40),
         1 => 1 + numbers.below(3000),
@@ -103,7 +103,7 @@ fn depth(numbers: &mut Numbers) -> usize {
     }
 }
 
-fn pick<'a, T>(numbers: &mut Numbers, choices: &'a [T]) -> &'a T {
+fn pick<'a, T>(numbers: &mut SplitMix64, choices: &'a [T]) -> &'a T {
     &choices[numbers.below(choices.len())]
 }
 

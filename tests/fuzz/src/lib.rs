@@ -3,7 +3,7 @@
 //!
 //! A target asserts properties: nothing panics, accepted input can be encoded and decoded again, and two ways to the
 //! same result agree. Three drivers run the targets: ordinary tests with the corpus, a bounded number of seeded
-//! mutations, and libFuzzer (`.ci/fuzz TARGET SECONDS`). FOUND.md lists the bugs that they have found.
+//! mutations, and libFuzzer (`tests/fuzz/run TARGET SECONDS`). FOUND.md lists the bugs that they have found.
 //!
 //! The generators of [`growth`] build large inputs from a seed instead, and measure what they cost.
 
@@ -26,19 +26,19 @@ pub mod structured;
 use std::path::PathBuf;
 
 #[derive(Debug)]
-pub struct Target {
+pub struct FuzzTarget {
     /// The name of the target and of its corpus.
     pub name: &'static str,
     /// Panics if a property does not hold.
     pub run: fn(&[u8]),
 }
 
-const fn target(name: &'static str, run: fn(&[u8])) -> Target {
-    Target { name, run }
+const fn target(name: &'static str, run: fn(&[u8])) -> FuzzTarget {
+    FuzzTarget { name, run }
 }
 
 /// All targets, the most important first: input of any client comes before input of members and disks.
-pub const TARGETS: &[Target] = &[
+pub const TARGETS: &[FuzzTarget] = &[
     target("chain", chain::chain),
     target("grown_objects", grow::objects),
     target("json", objects::json),
@@ -75,7 +75,7 @@ pub const TARGETS: &[Target] = &[
     target("snapshot_records", members::snapshot_records),
 ];
 
-pub fn target_named(name: &str) -> Option<&'static Target> {
+pub fn target_named(name: &str) -> Option<&'static FuzzTarget> {
     TARGETS.iter().find(|target| target.name == name)
 }
 

@@ -1,15 +1,15 @@
-//! The program for libFuzzer. It contains all targets; `KONTIKI_FUZZ_TARGET` selects one. `.ci/fuzz` builds and runs
+//! The program for libFuzzer. It contains all targets; `KONTIKI_FUZZ_TARGET` selects one. `tests/fuzz/run` builds and runs
 //! it.
 
 #![no_main]
 
 use std::sync::LazyLock;
 
-use fuzz::mutate::Numbers;
-use fuzz::{Target, structured};
+use fuzz::mutate::SplitMix64;
+use fuzz::{FuzzTarget, structured};
 use libfuzzer_sys::fuzzer_mutate;
 
-static TARGET: LazyLock<&Target> = LazyLock::new(|| {
+static TARGET: LazyLock<&FuzzTarget> = LazyLock::new(|| {
     let name = std::env::var("KONTIKI_FUZZ_TARGET").expect("KONTIKI_FUZZ_TARGET is set");
     fuzz::target_named(&name).expect("KONTIKI_FUZZ_TARGET is the name of a target")
 });
@@ -26,7 +26,7 @@ libfuzzer_sys::fuzz_target!(
 
 // Half of the changes are those of libFuzzer. The other half keep the input well formed, if it names a kind.
 libfuzzer_sys::fuzz_mutator!(|data: &mut [u8], size: usize, max_size: usize, seed: u32| {
-    let mut numbers = Numbers::new(seed.into());
+    let mut numbers = SplitMix64::new(seed.into());
     let changed = if numbers.below(2) == 0 { structured::mutate(&data[..size], &mut numbers) } else { None };
     match changed {
         Some(changed) if changed.len() <= max_size => {

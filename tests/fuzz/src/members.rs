@@ -1,11 +1,11 @@
 //! Data on disks and from members: log frames, entries, commands, snapshots.
 
 use bytes::Bytes;
-use mvcc::records::{self, Restorer};
-use mvcc::{Checksum, Command, FEATURE_LEVEL_MAX, HashForm, Revision, State, Term, wire};
+use mvcc::records::{self, StateRestorer};
+use mvcc::{Checksum, Command, FEATURE_LEVEL_MAX, HashForm, Revision, StoreState, Term, wire};
 use prost::Message;
 use proto::store;
-use raft_store::log::{Op, Record};
+use raft_store::log::{LogOp, LogRecord};
 use raft_store::untrusted;
 
 use crate::document::pieces;
@@ -19,7 +19,7 @@ pub fn frames(data: &[u8]) {
 }
 
 fn one_bit_turned(data: &[u8]) {
-    let batches: Vec<Vec<Op>> =
+    let batches: Vec<Vec<LogOp>> =
         (7..).zip(pieces(data)).map(|(index, piece)| vec![append(index, piece)]).collect();
     if batches.is_empty() {
         return;
@@ -40,8 +40,8 @@ fn one_bit_turned(data: &[u8]) {
     }
 }
 
-fn append(index: u64, piece: &[u8]) -> Op {
-    Op::Append(vec![Record { index, bytes: Bytes::copy_from_slice(piece) }])
+fn append(index: u64, piece: &[u8]) -> LogOp {
+    LogOp::Append(vec![LogRecord { index, bytes: Bytes::copy_from_slice(piece) }])
 }
 
 /// Log entries, votes, positions and memberships.
@@ -64,7 +64,7 @@ pub fn peer_requests(data: &[u8]) {
 
 /// Commands that are applied to an empty state. The records of the resulting state must restore the same state.
 pub fn commands(data: &[u8]) {
-    let mut state = State::default();
+    let mut state = StoreState::default();
     for (term, piece) in (1..).zip(pieces(data)) {
         let Ok(message) = store::Command::decode(piece) else { continue };
         let Ok(command) = wire::read_command(message) else { continue };
@@ -78,7 +78,7 @@ pub fn commands(data: &[u8]) {
     every_view(&again);
 }
 
-fn take(state: &mut State, command: &Command, term: Term) {
+fn take(state: &mut StoreState, command: &Command, term: Term) {
     let before = state.revision();
     let applied = state.apply(command, term);
     assert_eq!(state.revision().0, before.0 + applied.changes.len() as u64);
@@ -89,8 +89,8 @@ fn take(state: &mut State, command: &Command, term: Term) {
     }
 }
 
-fn restored(state: &State) -> State {
-    let (mut restorer, mut count) = (Restorer::new(state.feature_level()), 0);
+fn restored(state: &StoreState) -> StoreState {
+    let (mut restorer, mut count) = (StateRestorer::new(state.feature_level()), 0);
     let read = records::write(state, |record| {
         let record = Bytes::copy_from_slice(record);
         count += 1;
@@ -101,7 +101,7 @@ fn restored(state: &State) -> State {
     restorer.finish(state.revision(), compacted).expect("own records")
 }
 
-fn every_view(state: &State) {
+fn every_view(state: &StoreState) {
     let oldest = state.history().oldest();
     for revision in (oldest.0..=state.revision().0).map(Revision) {
         if let Ok(view) = state.view_at(revision) {
@@ -132,7 +132,7 @@ fn again(file: &[u8]) {
 
 /// The records of a snapshot: entries, an empty piece, then changes.
 pub fn snapshot_records(data: &[u8]) {
-    let mut restorer = Restorer::new(FEATURE_LEVEL_MAX);
+    let mut restorer = StateRestorer::new(FEATURE_LEVEL_MAX);
     let mut pieces = pieces(data);
     for piece in pieces.by_ref().take_while(|piece| !piece.is_empty()) {
         if restorer.entry(&Bytes::copy_from_slice(piece)).is_err() {

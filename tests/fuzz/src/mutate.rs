@@ -46,9 +46,9 @@ pub fn words() -> impl Iterator<Item = &'static str> {
 
 /// A stream of random numbers (SplitMix64).
 #[derive(Debug)]
-pub struct Numbers(u64);
+pub struct SplitMix64(u64);
 
-impl Numbers {
+impl SplitMix64 {
     /// The same seed gives the same numbers.
     pub fn new(seed: u64) -> Self {
         Self(seed)
@@ -79,7 +79,7 @@ impl Numbers {
 }
 
 /// Changes an input in one to four places. Some changes insert pieces of `other`.
-pub fn mutate(input: &[u8], other: &[u8], numbers: &mut Numbers) -> Vec<u8> {
+pub fn mutate(input: &[u8], other: &[u8], numbers: &mut SplitMix64) -> Vec<u8> {
     let mut out = input.to_vec();
     for _ in 0..=numbers.below(4) {
         let place = numbers.range(out.len());

@@ -4,17 +4,17 @@ use std::net::IpAddr;
 use std::sync::LazyLock;
 
 use bytes::{Bytes, BytesMut};
-use netproxy::dns::{self, Outcome, ServiceRecords, Zone};
+use netproxy::dns::{self, DnsZone, QueryOutcome, ServiceRecords};
 use netproxy::model::{Protocol, ServiceId};
 use nodeagent::logs::line;
-use nodeagent::server::channels::{self, ClientMessage, Protocol as Channels};
-use nodeagent::server::spdy::frame::{Encoder, Frame};
+use nodeagent::server::channels::{self, ChannelProtocol, ClientMessage};
+use nodeagent::server::spdy::frame::{SpdyEncoder, SpdyFrame};
 use tokio_tungstenite::tungstenite::Message;
 
 /// A DNS query.
 pub fn dns(data: &[u8]) {
-    static ZONE: LazyLock<Zone> = LazyLock::new(|| {
-        let mut zone = Zone::new("cluster.local");
+    static ZONE: LazyLock<DnsZone> = LazyLock::new(|| {
+        let mut zone = DnsZone::new("cluster.local");
         let records = ServiceRecords {
             addresses: vec![IpAddr::from([10, 96, 0, 1])],
             ports: vec![("http".into(), Protocol::Tcp, 80)],
@@ -27,7 +27,7 @@ pub fn dns(data: &[u8]) {
         zone
     });
     for (datagram, bytes_max) in [(true, 1232), (false, 65_535)] {
-        if let Outcome::Reply(reply) = dns::answer(&ZONE, data, datagram) {
+        if let QueryOutcome::Reply(reply) = dns::answer(&ZONE, data, datagram) {
             assert!(reply.len() <= bytes_max, "{} bytes", reply.len());
             assert_eq!(reply[..2], data[..2], "the id of the query");
             assert_ne!(reply[2] & 0x80, 0, "the reply bit");
@@ -42,7 +42,7 @@ pub fn spdy(data: &[u8]) {
     let mut one_by_one = Vec::new();
     for byte in data {
         input.extend_from_slice(&[*byte]);
-        match Frame::decode(&mut input) {
+        match SpdyFrame::decode(&mut input) {
             Ok(Some(frame)) => one_by_one.push(frame),
             Ok(None) => {}
             Err(_) => break,
@@ -52,22 +52,25 @@ pub fn spdy(data: &[u8]) {
     let common = at_once.len().min(one_by_one.len());
     assert_eq!(at_once[..common], one_by_one[..common]);
     for frame in at_once {
-        if matches!(frame, Frame::Data { .. } | Frame::Reset { .. } | Frame::Ping(_) | Frame::GoAway) {
+        if matches!(
+            frame,
+            SpdyFrame::Data { .. } | SpdyFrame::Reset { .. } | SpdyFrame::Ping(_) | SpdyFrame::GoAway
+        ) {
             let mut out = BytesMut::new();
-            Encoder::default().encode(&frame, &mut out);
+            SpdyEncoder::default().encode(&frame, &mut out);
             assert_eq!(frames(&mut out), [frame]);
         }
     }
 }
 
-fn frames(input: &mut BytesMut) -> Vec<Frame> {
-    std::iter::from_fn(|| Frame::decode(input).ok().flatten()).collect()
+fn frames(input: &mut BytesMut) -> Vec<SpdyFrame> {
+    std::iter::from_fn(|| SpdyFrame::decode(input).ok().flatten()).collect()
 }
 
 /// A message in each channel protocol.
 pub fn channels(data: &[u8]) {
     for name in channels::KNOWN {
-        let protocol = Channels::named(name);
+        let protocol = ChannelProtocol::named(name);
         protocol.read(Message::Binary(Bytes::copy_from_slice(data)));
         if let Ok(text) = std::str::from_utf8(data) {
             protocol.read(Message::Text(text.into()));
@@ -83,7 +86,7 @@ pub fn channels(data: &[u8]) {
 /// A line of a container log.
 pub fn log_line(data: &[u8]) {
     if let Some(read) = line::parse(data) {
-        let stream = if read.stream == line::Stream::Stdout { "stdout" } else { "stderr" };
+        let stream = if read.stream == line::LogStream::Stdout { "stdout" } else { "stderr" };
         let mut again =
             format!("{} {stream} {} ", read.time, if read.partial { "P" } else { "F" }).into_bytes();
         again.extend_from_slice(read.text);

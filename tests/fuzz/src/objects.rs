@@ -1,12 +1,12 @@
 //! Bodies in JSON, YAML and protobuf for every served kind, with defaults and validation.
 
 use json_tree::json;
-use schema::decode::{self, Syntax};
-use schema::protobuf::{self, Encoder};
+use schema::decode::{self, BodySyntax};
+use schema::protobuf::{self, ProtobufEncoder};
 use schema::quantity::Quantity;
 use schema::{Tree, default, time};
 
-use crate::document::{Kind, two};
+use crate::document::{FuzzedKind, two};
 
 /// The depth up to which both Go and `serde_json` read a tree.
 const PLAIN_DEPTH: usize = 100;
@@ -55,17 +55,17 @@ fn survives_yaml(tree: &Tree) {
 
 /// A JSON body of any kind.
 pub fn body_json(data: &[u8]) {
-    let (kind, body) = Kind::of(data);
-    body_of(kind, Syntax::Json, body);
+    let (kind, body) = FuzzedKind::of(data);
+    body_of(kind, BodySyntax::Json, body);
 }
 
 /// A YAML body of any kind.
 pub fn body_yaml(data: &[u8]) {
-    let (kind, body) = Kind::of(data);
-    body_of(kind, Syntax::Yaml, body);
+    let (kind, body) = FuzzedKind::of(data);
+    body_of(kind, BodySyntax::Yaml, body);
 }
 
-fn body_of(kind: Kind, syntax: Syntax, body: &[u8]) {
+fn body_of(kind: FuzzedKind, syntax: BodySyntax, body: &[u8]) {
     let Some(tree) = conformed(kind, syntax, body) else { return };
     is_conformed(kind, &tree);
     survives_protobuf(kind, &tree);
@@ -76,14 +76,14 @@ fn body_of(kind: Kind, syntax: Syntax, body: &[u8]) {
 
 /// Replaces a valid object by any other object.
 pub fn update(data: &[u8]) {
-    let (kind, body) = Kind::of(data);
+    let (kind, body) = FuzzedKind::of(data);
     let (old, new) = two(body);
     let Some(old) = object(kind, old).and_then(|old| create(kind, old)) else { return };
     unchanged(kind, &old);
     if let Some(mut new) = object(kind, new) {
         kinds::write::prepare_update(
             kind.strategy,
-            kinds::Gates::default(),
+            kinds::FeatureGates::default(),
             kinds::Subresource::None,
             &mut new,
             &old,
@@ -97,11 +97,11 @@ pub fn update(data: &[u8]) {
 }
 
 /// Checks that an object can be replaced by itself.
-fn unchanged(kind: Kind, tree: &Tree) {
+fn unchanged(kind: FuzzedKind, tree: &Tree) {
     let mut new = tree.clone();
     kinds::write::prepare_update(
         kind.strategy,
-        kinds::Gates::default(),
+        kinds::FeatureGates::default(),
         kinds::Subresource::None,
         &mut new,
         tree,
@@ -114,11 +114,11 @@ fn unchanged(kind: Kind, tree: &Tree) {
 }
 
 /// Decodes a body as an object of the kind and adds its defaults.
-pub(crate) fn object(kind: Kind, body: &[u8]) -> Option<Tree> {
-    conformed(kind, Syntax::Json, body).map(|tree| defaulted(kind, tree))
+pub(crate) fn object(kind: FuzzedKind, body: &[u8]) -> Option<Tree> {
+    conformed(kind, BodySyntax::Json, body).map(|tree| defaulted(kind, tree))
 }
 
-pub(crate) fn conformed(kind: Kind, syntax: Syntax, body: &[u8]) -> Option<Tree> {
+pub(crate) fn conformed(kind: FuzzedKind, syntax: BodySyntax, body: &[u8]) -> Option<Tree> {
     let mut tree = decode::typed(kind.schema, syntax, body).ok()?.tree;
     if tree.is_null() {
         tree = decode::zero(kind.schema);
@@ -134,7 +134,7 @@ pub(crate) fn conformed(kind: Kind, syntax: Syntax, body: &[u8]) -> Option<Tree>
     Some(tree)
 }
 
-fn defaulted(kind: Kind, mut tree: Tree) -> Tree {
+fn defaulted(kind: FuzzedKind, mut tree: Tree) -> Tree {
     default::built_in(kind.schema, &mut tree);
     kind.strategy.default(&mut tree);
     is_conformed(kind, &tree);
@@ -146,20 +146,20 @@ fn defaulted(kind: Kind, mut tree: Tree) -> Tree {
 }
 
 /// Checks that a conformed tree can be encoded and decoded again without errors in strict mode.
-fn is_conformed(kind: Kind, tree: &Tree) {
+fn is_conformed(kind: FuzzedKind, tree: &Tree) {
     let again =
-        decode::typed(kind.schema, Syntax::Json, &bytes(tree)).expect("an encoded tree can be decoded");
+        decode::typed(kind.schema, BodySyntax::Json, &bytes(tree)).expect("an encoded tree can be decoded");
     assert_eq!(again.tree, *tree);
     assert_eq!(again.strict, Vec::<String>::new());
 }
 
 /// Runs the steps of a strategy for a create. Returns the object if it is valid.
-pub(crate) fn create(kind: Kind, mut tree: Tree) -> Option<Tree> {
+pub(crate) fn create(kind: FuzzedKind, mut tree: Tree) -> Option<Tree> {
     let strategy = kind.strategy;
     if strategy.bad_request(&tree).is_some() {
         return None;
     }
-    kinds::write::prepare_create(strategy, kinds::Gates::default(), &mut tree);
+    kinds::write::prepare_create(strategy, kinds::FeatureGates::default(), &mut tree);
     let errors = kinds::write::validate_create(strategy, &tree);
     strategy.warnings(&tree, None);
     if !errors.is_empty() {
@@ -179,7 +179,7 @@ pub(crate) fn create(kind: Kind, mut tree: Tree) -> Option<Tree> {
 
 /// A protobuf message of any kind. A decoded message can be encoded and decoded again, and both encoders agree.
 pub fn protobuf(data: &[u8]) {
-    let (kind, message) = Kind::of(data);
+    let (kind, message) = FuzzedKind::of(data);
     if let Ok(envelope) = protobuf::unwrap(message) {
         let again = protobuf::wrap(&envelope.api_version, &envelope.kind, envelope.raw);
         assert_eq!(protobuf::unwrap(&again).expect("own envelope").raw, envelope.raw);
@@ -195,7 +195,7 @@ pub fn protobuf(data: &[u8]) {
     }
 }
 
-fn survives_protobuf(kind: Kind, tree: &Tree) {
+fn survives_protobuf(kind: FuzzedKind, tree: &Tree) {
     let mut again = protobuf::decode(&kind.schema.name, &encoded(kind, tree)).expect("own message");
     for name in ["apiVersion", "kind"] {
         if let Some(value) = tree.get(name) {
@@ -217,7 +217,7 @@ fn survives_protobuf(kind: Kind, tree: &Tree) {
 /// printed.
 fn same_in_protobuf(a: &Tree, b: &Tree) -> bool {
     let is_nothing = |tree: &Tree| tree.is_null() || tree.as_array().is_some_and(Vec::is_empty);
-    let is_empty = |tree: &Tree| tree.as_object().is_some_and(schema::Object::is_empty);
+    let is_empty = |tree: &Tree| tree.as_object().is_some_and(schema::JsonObject::is_empty);
     match (a, b) {
         (Tree::Object(a), Tree::Object(b)) => {
             let same = |key: &String| match (a.get(key), b.get(key)) {
@@ -238,10 +238,10 @@ fn same_in_protobuf(a: &Tree, b: &Tree) -> bool {
 }
 
 /// Encodes a tree, and checks that its JSON text gives the same message.
-fn encoded(kind: Kind, tree: &Tree) -> Vec<u8> {
+fn encoded(kind: FuzzedKind, tree: &Tree) -> Vec<u8> {
     let from_tree = protobuf::encode(&kind.schema.name, tree).expect("a known definition");
     let mut from_text = Vec::new();
-    let encoder = Encoder::of(&kind.schema.name).expect("a known definition");
+    let encoder = ProtobufEncoder::of(&kind.schema.name).expect("a known definition");
     encoder.encode(&bytes(tree), &mut from_text).expect("JSON");
     assert_eq!(from_text, from_tree, "text and tree of {tree}");
     from_tree

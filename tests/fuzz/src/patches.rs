@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use schema::decode::{self, DecodeError};
-use schema::fields::apply::{self, Apply, ApplyError};
-use schema::fields::{Set, Write, decode_managers, encode_managers, update_managers};
+use schema::fields::apply::{self, ApplyError, ApplyRequest};
+use schema::fields::{FieldSet, ManagedUpdate, decode_managers, encode_managers, update_managers};
 use schema::{Schema, Tree, default, patch};
 
-use crate::document::{Kind, two};
+use crate::document::{FuzzedKind, two};
 use crate::objects::{bytes, object};
 
 /// The number of bytes that a patch may add besides itself and the object: upstream's limit for `copy` operations.
@@ -46,7 +46,7 @@ fn merged(target: &mut Tree, patch: &Tree) {
         return;
     };
     if !target.is_object() {
-        *target = Tree::Object(schema::Object::new());
+        *target = Tree::Object(schema::JsonObject::new());
     }
     let object = target.as_object_mut().expect("replaced above");
     for (key, value) in patch {
@@ -103,9 +103,9 @@ fn is_plain(patch: &Tree) -> bool {
 /// Server-side apply, after a write and an apply of other managers. A second apply must change nothing.
 pub fn apply(data: &[u8]) {
     let Some((kind, mut live, config)) = read(data) else { return };
-    let reset = Set::default();
+    let reset = FieldSet::default();
     let api_version = kind.api_version();
-    let write = Write {
+    let write = ManagedUpdate {
         manager: "writer",
         api_version: &api_version,
         subresource: "",
@@ -137,8 +137,8 @@ pub fn apply(data: &[u8]) {
 }
 
 /// Adds the defaults to a changed object.
-fn completed(kind: Kind, applied: apply::Applied) -> Tree {
-    let apply::Applied { mut object, changed } = applied;
+fn completed(kind: FuzzedKind, applied: apply::AppliedObject) -> Tree {
+    let apply::AppliedObject { mut object, changed } = applied;
     if changed {
         default::built_in(kind.schema, &mut object);
         kind.strategy.default(&mut object);
@@ -172,16 +172,16 @@ fn has_empty_key(tree: &Tree) -> bool {
 }
 
 fn applied(
-    kind: Kind,
+    kind: FuzzedKind,
     live: &Tree,
     config: &Tree,
     manager: &str,
     force: bool,
-) -> Result<apply::Applied, ApplyError> {
+) -> Result<apply::AppliedObject, ApplyError> {
     let resource = kind.strategy.resource();
     let api_version = kind.api_version();
     let convert = |tree: &Tree, _: &str, to: &str| (to == api_version).then(|| (kind.schema, tree.clone()));
-    let request = Apply {
+    let request = ApplyRequest {
         manager,
         force,
         group: &resource.group,
@@ -189,7 +189,7 @@ fn applied(
         kind: &resource.kind,
         subresource: "",
         time: TIME,
-        reset: &Set::default(),
+        reset: &FieldSet::default(),
         convert: &convert,
         is_conformed: true,
     };
@@ -199,8 +199,8 @@ fn applied(
 /// Field sets and managedFields as a client may send them.
 pub fn managed_fields(data: &[u8]) {
     let Ok((tree, _)) = decode::json(data) else { return };
-    if let Ok(set) = Set::from_tree(&tree) {
-        let again = Set::from_tree(&set.to_tree()).expect("an encoded value can be decoded");
+    if let Ok(set) = FieldSet::from_tree(&tree) {
+        let again = FieldSet::from_tree(&set.to_tree()).expect("an encoded value can be decoded");
         assert_eq!(again, set);
         assert_eq!(set.union(&set), set);
         assert_eq!(set.intersection(&set), set);
@@ -208,7 +208,7 @@ pub fn managed_fields(data: &[u8]) {
         let paths: BTreeMap<_, ()> = set.paths().into_iter().map(|path| (path, ())).collect();
         assert_eq!(paths.len(), set.paths().len(), "every path is listed once");
         assert!(paths.keys().all(|path| set.contains(path)));
-        paths.keys().for_each(|path| drop(Set::describe(path)));
+        paths.keys().for_each(|path| drop(FieldSet::describe(path)));
     }
     if let Ok(managers) = decode_managers(&tree) {
         let written = encode_managers(managers);
@@ -217,8 +217,8 @@ pub fn managed_fields(data: &[u8]) {
     }
 }
 
-fn read(data: &[u8]) -> Option<(Kind, Tree, Tree)> {
-    let (kind, rest) = Kind::of(data);
+fn read(data: &[u8]) -> Option<(FuzzedKind, Tree, Tree)> {
+    let (kind, rest) = FuzzedKind::of(data);
     let (old, patch) = two(rest);
     let old = object(kind, old)?;
     let read: Result<_, DecodeError> = decode::json(patch);

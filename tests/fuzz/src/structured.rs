@@ -4,11 +4,11 @@
 use json_tree::json;
 use schema::decode;
 use schema::protobuf::{self, MAGIC};
-use schema::{Object, Schema, Shape, Tree};
+use schema::{JsonObject, Schema, SchemaShape, Tree};
 
-use crate::document::{Kind, cut};
+use crate::document::{FuzzedKind, cut};
 use crate::grow;
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 use crate::objects::bytes;
 
 /// The separator between a body and a patch.
@@ -21,9 +21,9 @@ const DIRECTIVES: [&str; 4] = ["$patch", "$retainKeys", "$setElementOrder/", "$d
 const DEPTH_MAX: usize = 16;
 
 /// Changes an input whose first line names a kind. Returns `None` for other inputs.
-pub fn mutate(data: &[u8], numbers: &mut Numbers) -> Option<Vec<u8>> {
+pub fn mutate(data: &[u8], numbers: &mut SplitMix64) -> Option<Vec<u8>> {
     let (line, rest) = cut(data, b"\n");
-    let kind = Kind::named(line)?;
+    let kind = FuzzedKind::named(line)?;
     let mut parts: Vec<&[u8]> = vec![rest];
     if rest.windows(LINE.len()).any(|window| window == LINE) {
         let (body, patch) = cut(rest, LINE);
@@ -43,7 +43,7 @@ pub fn mutate(data: &[u8], numbers: &mut Numbers) -> Option<Vec<u8>> {
     Some([&line[..], b"\n", &parts.join(LINE)].concat())
 }
 
-fn change_part(kind: Kind, part: &[u8], is_patch: bool, numbers: &mut Numbers) -> Option<Vec<u8>> {
+fn change_part(kind: FuzzedKind, part: &[u8], is_patch: bool, numbers: &mut SplitMix64) -> Option<Vec<u8>> {
     let (mut tree, mut syntax) = if part.starts_with(&MAGIC) {
         let raw = protobuf::unwrap(part).ok()?.raw;
         (protobuf::decode(&kind.schema.name, raw).ok()?, Syntax::Protobuf)
@@ -76,12 +76,12 @@ enum Syntax {
     Protobuf,
 }
 
-fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, numbers: &mut Numbers) {
+fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, numbers: &mut SplitMix64) {
     if depth > DEPTH_MAX {
         return;
     }
     match (&schema.shape, &mut *tree) {
-        (Shape::Struct(inner), Tree::Object(object)) if !inner.fields.is_empty() => {
+        (SchemaShape::Struct(inner), Tree::Object(object)) if !inner.fields.is_empty() => {
             let known = inner.fields.iter().filter(|field| object.contains_key(&field.name));
             let known: Vec<_> = known.collect();
             match numbers.below(8) {
@@ -108,7 +108,7 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
                 _ => {}
             }
         }
-        (Shape::List(list), Tree::Array(items)) if !items.is_empty() => {
+        (SchemaShape::List(list), Tree::Array(items)) if !items.is_empty() => {
             let at = numbers.below(items.len());
             match numbers.below(6) {
                 0 => items.push(items[at].clone()),
@@ -118,7 +118,7 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
                 _ => change(&mut items[at], &list.item, is_patch, depth + 1, numbers),
             }
         }
-        (Shape::Map(map), Tree::Object(object)) if !object.is_empty() => {
+        (SchemaShape::Map(map), Tree::Object(object)) if !object.is_empty() => {
             let key = object.keys().nth(numbers.below(object.len())).cloned().unwrap_or_default();
             match numbers.below(3) {
                 0 => drop(object.remove(&key)),
@@ -132,7 +132,7 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
                 ),
             }
         }
-        (Shape::Either { object, .. }, Tree::Object(_)) => {
+        (SchemaShape::Either { object, .. }, Tree::Object(_)) => {
             change(tree, object, is_patch, depth + 1, numbers);
         }
         _ if numbers.below(8) == 0 => *tree = Tree::Null,
@@ -141,7 +141,7 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
 }
 
 /// Adds a directive of a strategic merge patch.
-fn direct(object: &mut Object, field: &str, numbers: &mut Numbers) {
+fn direct(object: &mut JsonObject, field: &str, numbers: &mut SplitMix64) {
     let directive = DIRECTIVES[numbers.below(DIRECTIVES.len())];
     let (name, value) = match directive {
         "$patch" => (directive.to_owned(), json!(["delete", "replace", "merge"][numbers.below(3)])),
@@ -151,7 +151,7 @@ fn direct(object: &mut Object, field: &str, numbers: &mut Numbers) {
     object.insert(name, value);
 }
 
-fn grown(schema: &Schema, numbers: &mut Numbers) -> Tree {
+fn grown(schema: &Schema, numbers: &mut SplitMix64) -> Tree {
     let entropy: Vec<u8> = (0..48).map(|_| numbers.byte()).collect();
     grow::value(schema, &entropy)
 }
@@ -163,12 +163,12 @@ mod tests {
     #[test]
     fn changed_inputs_can_still_be_decoded() {
         let input = b"v1 ConfigMap\n{\"metadata\":{\"name\":\"a\"},\"data\":{\"k\":\"v\"}}\n----\n{\"data\":{\"k\":\"w\"}}";
-        let mut numbers = Numbers::new(1);
+        let mut numbers = SplitMix64::new(1);
         let mut others = 0;
         for _ in 0..500 {
             let changed = mutate(input, &mut numbers).expect("a kind and two trees");
             let (line, rest) = cut(&changed, b"\n");
-            assert!(Kind::named(line).is_some(), "{}", changed.escape_ascii());
+            assert!(FuzzedKind::named(line).is_some(), "{}", changed.escape_ascii());
             let (body, _) = cut(rest, LINE);
             let is_read =
                 body.starts_with(&MAGIC) || decode::json(body).is_ok() || decode::yaml(body).is_ok();

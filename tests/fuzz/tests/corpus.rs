@@ -3,8 +3,8 @@
 use std::fs;
 use std::panic::catch_unwind;
 
-use fuzz::mutate::{Numbers, mutate};
-use fuzz::{TARGETS, Target, corpus};
+use fuzz::mutate::{SplitMix64, mutate};
+use fuzz::{FuzzTarget, TARGETS, corpus};
 
 /// Limits that keep the corpus small enough for a review.
 const TARGET_FILES_MAX: usize = 200;
@@ -17,7 +17,7 @@ fn from_env<T: std::str::FromStr>(variable: &str) -> Option<T> {
     std::env::var(variable).ok().and_then(|text| text.parse().ok())
 }
 
-fn inputs(target: &Target) -> Vec<(String, Vec<u8>)> {
+fn inputs(target: &FuzzTarget) -> Vec<(String, Vec<u8>)> {
     let files = fs::read_dir(corpus(target.name)).unwrap_or_else(|error| panic!("{}: {error}", target.name));
     let mut inputs: Vec<(String, Vec<u8>)> = files
         .map(|file| {
@@ -29,7 +29,7 @@ fn inputs(target: &Target) -> Vec<(String, Vec<u8>)> {
     inputs
 }
 
-fn fails(target: &Target, input: &[u8]) -> bool {
+fn fails(target: &FuzzTarget, input: &[u8]) -> bool {
     catch_unwind(|| (target.run)(input)).is_err()
 }
 
@@ -69,9 +69,9 @@ fn changed_inputs_pass() {
 }
 
 /// Writes the first failing input to a file. Returns the path and the input.
-fn first_failure(target: &Target, mutations: usize) -> Option<String> {
+fn first_failure(target: &FuzzTarget, mutations: usize) -> Option<String> {
     let inputs = inputs(target);
-    let mut numbers = Numbers::new(from_env("KONTIKI_FUZZ_SEED").unwrap_or(SEED));
+    let mut numbers = SplitMix64::new(from_env("KONTIKI_FUZZ_SEED").unwrap_or(SEED));
     let mut changed = (0..mutations).map(|_| {
         let one = &inputs[numbers.below(inputs.len())].1;
         let other = &inputs[numbers.below(inputs.len())].1;

@@ -7,7 +7,7 @@ use std::panic::catch_unwind;
 use std::time::{Duration, Instant};
 
 use fuzz::growth::{GENERATORS, PeakAlloc, many_groups};
-use fuzz::mutate::Numbers;
+use fuzz::mutate::SplitMix64;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 #[global_allocator]
@@ -37,7 +37,7 @@ fn no_input_costs_more_than_its_size_and_the_limits_allow() {
         };
         for seed in (first..).take_while(goes_on) {
             println!("== {name}, seed {seed}");
-            if catch_unwind(|| generate(&mut Numbers::new(seed))).is_err() {
+            if catch_unwind(|| generate(&mut SplitMix64::new(seed))).is_err() {
                 failed.push(format!("KONTIKI_FUZZ_TARGET={name} KONTIKI_FUZZ_SEED={seed}"));
             }
         }

@@ -14,11 +14,11 @@ use std::thread;
 use std::time::Duration;
 
 use fuzz::chain::chain;
-use fuzz::mutate::{Numbers, mutate};
+use fuzz::mutate::{SplitMix64, mutate};
 use json_tree::json;
 use kinds::Strategy;
 use rustix::time::{ClockId, clock_gettime};
-use schema::{Child, Schema, Shape, Tree, protobuf};
+use schema::{ChildSchema, Schema, SchemaShape, Tree, protobuf};
 
 /// Number of bytes in a filled field: enough to detect quadratic time, and small enough for every run of the tests.
 const FILL_BYTES: usize = 32 << 10;
@@ -133,7 +133,7 @@ fn changed(
     number: u64,
 ) -> Vec<String> {
     let mutations = number_from_env("KONTIKI_FUZZ_MUTATIONS").unwrap_or(MUTATIONS);
-    let mut numbers = Numbers::new(7 + (number << 32));
+    let mut numbers = SplitMix64::new(7 + (number << 32));
     let mut failed = Vec::new();
     let resource = strategy.resource();
     let line = format!("{} {}", resource.api_version(), resource.kind);
@@ -248,7 +248,7 @@ impl Place {
 
 /// Collects all lists, maps and texts of a schema.
 fn collect(schema: &'static Schema, path: &mut Vec<String>, places: &mut Vec<Place>) {
-    let Shape::Struct(inner) = &schema.shape else { return };
+    let SchemaShape::Struct(inner) = &schema.shape else { return };
     if path.len() > DEPTH_MAX {
         return;
     }
@@ -258,16 +258,20 @@ fn collect(schema: &'static Schema, path: &mut Vec<String>, places: &mut Vec<Pla
             places.push(Place { path: path.clone(), owner: schema.name.to_string(), schema: &field.child });
         };
         match &field.child.shape {
-            Shape::List(list) => {
+            SchemaShape::List(list) => {
                 add();
                 descend(&list.item, "[]", path, places);
             }
-            Shape::Map(map) => {
+            SchemaShape::Map(map) => {
                 add();
                 descend(&map.value, "{}", path, places);
             }
-            Shape::String | Shape::Quantity | Shape::IntOrString | Shape::Time | Shape::Bytes => add(),
-            Shape::Any | Shape::Embedded => add(),
+            SchemaShape::String
+            | SchemaShape::Quantity
+            | SchemaShape::IntOrString
+            | SchemaShape::Time
+            | SchemaShape::Bytes => add(),
+            SchemaShape::Any | SchemaShape::Embedded => add(),
             _ => collect(&field.child, path, places),
         }
         path.pop();
@@ -277,18 +281,20 @@ fn collect(schema: &'static Schema, path: &mut Vec<String>, places: &mut Vec<Pla
 /// Generates a value of the given size for a schema.
 fn much(schema: &Schema, bytes: usize) -> Tree {
     match &schema.shape {
-        Shape::List(list) => many(&list.item, bytes),
-        Shape::Map(map) => {
+        SchemaShape::List(list) => many(&list.item, bytes),
+        SchemaShape::Map(map) => {
             let entry = |at: usize| (format!("k{at}"), small(&map.value));
             let count = bytes / (small(&map.value).to_string().len() + 12);
             Tree::Object((0..count).map(entry).collect())
         }
-        Shape::Any | Shape::Embedded => (0..1_000).fold(json!({}), |inner, _| json!({"f:a": inner})),
+        SchemaShape::Any | SchemaShape::Embedded => {
+            (0..1_000).fold(json!({}), |inner, _| json!({"f:a": inner}))
+        }
         _ => json!("a".repeat(bytes)),
     }
 }
 
-fn descend(child: &'static Child, step: &str, path: &mut Vec<String>, places: &mut Vec<Place>) {
+fn descend(child: &'static ChildSchema, step: &str, path: &mut Vec<String>, places: &mut Vec<Place>) {
     path.push(step.to_owned());
     collect(child, path, places);
     path.pop();
@@ -313,18 +319,20 @@ fn many(item: &Schema, bytes: usize) -> Tree {
 /// The smallest value that is not null.
 fn small(schema: &Schema) -> Tree {
     match &schema.shape {
-        Shape::Struct(inner) => {
+        SchemaShape::Struct(inner) => {
             let named = inner.fields.iter().find(|field| &*field.name == "name");
             named.map_or_else(|| json!({}), |_| json!({"name": "a"}))
         }
-        Shape::Map(_) | Shape::Any | Shape::Embedded | Shape::Either { .. } => json!({}),
-        Shape::List(_) => json!([]),
-        Shape::Boolean => json!(true),
-        Shape::Integer { .. } | Shape::Number => json!(1),
-        Shape::Quantity | Shape::IntOrString => json!("1"),
-        Shape::Time => json!("2026-01-02T03:04:05Z"),
-        Shape::MicroTime => json!("2026-01-02T03:04:05.000006Z"),
-        Shape::Bytes => json!("YQ=="),
-        Shape::String => json!("a"),
+        SchemaShape::Map(_) | SchemaShape::Any | SchemaShape::Embedded | SchemaShape::Either { .. } => {
+            json!({})
+        }
+        SchemaShape::List(_) => json!([]),
+        SchemaShape::Boolean => json!(true),
+        SchemaShape::Integer { .. } | SchemaShape::Number => json!(1),
+        SchemaShape::Quantity | SchemaShape::IntOrString => json!("1"),
+        SchemaShape::Time => json!("2026-01-02T03:04:05Z"),
+        SchemaShape::MicroTime => json!("2026-01-02T03:04:05.000006Z"),
+        SchemaShape::Bytes => json!("YQ=="),
+        SchemaShape::String => json!("a"),
     }
 }

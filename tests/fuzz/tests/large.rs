@@ -4,7 +4,7 @@
 //! worker of the server) or take more than linear time. Only the limit of the test suite bounds the time.
 
 use json_tree::json;
-use schema::decode::{self, Syntax};
+use schema::decode::{self, BodySyntax};
 use schema::selectors::{fields, labels};
 use schema::{Schema, patch, protobuf};
 
@@ -21,19 +21,20 @@ fn nested(open: &str, middle: &str, close: &str, depth: usize) -> String {
 /// Decodes a body in all formats. The results do not matter here.
 fn read(body: &str) {
     assert!(body.len() <= BODY_BYTES_MAX, "{} bytes", body.len());
-    for syntax in [Syntax::Json, Syntax::Yaml] {
+    for syntax in [BodySyntax::Json, BodySyntax::Yaml] {
         let _ = decode::typed(pod(), syntax, body.as_bytes());
     }
     for definition in ["io.k8s.api.core.v1.Pod", "io.k8s.api.core.v1.ConfigMap"] {
         let _ = protobuf::decode(definition, body.as_bytes());
         let mut out = Vec::new();
-        let _ = protobuf::Encoder::of(definition).expect("a known one").encode(body.as_bytes(), &mut out);
+        let _ =
+            protobuf::ProtobufEncoder::of(definition).expect("a known one").encode(body.as_bytes(), &mut out);
     }
 }
 
 fn read_selector(text: &str) {
-    let _ = labels::Selector::parse(text);
-    let _ = fields::Selector::parse(text);
+    let _ = labels::ParsedLabelSelector::parse(text);
+    let _ = fields::FieldSelector::parse(text);
 }
 
 #[test]
@@ -68,7 +69,7 @@ fn as_deep_as_accepted() {
         let _ = patch::strategic(pod(), &tree, &tree);
         let _ = patch::json(&tree, &json!([{"op": "copy", "from": "/metadata", "path": "/spec"}]));
         let _ = patch::go_text(&tree);
-        let _ = schema::fields::Set::from_tree(&tree);
+        let _ = schema::fields::FieldSet::from_tree(&tree);
         let _ = schema::fields::of(pod(), &tree);
         let _ = schema::semantic_equal(&tree, &tree.clone());
     }

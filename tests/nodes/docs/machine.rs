@@ -10,7 +10,7 @@ use tests::cluster::{KUBECTLS, cache, kontiki, kubectl};
 use tests::hosts::Hosts;
 use tests::wait::Wait;
 
-use super::page::Step;
+use super::page::CommandBlock;
 
 /// A machine with a new home directory. All its processes end with this value.
 pub struct Machine {
@@ -64,7 +64,7 @@ impl Machine {
     }
 
     /// Runs the commands of a step. Fails if their exit code or their output is not that of the page.
-    pub fn play(&mut self, step: &Step) -> Result<()> {
+    pub fn play(&mut self, step: &CommandBlock) -> Result<()> {
         self.steps += 1;
         let script = self.folder.join(format!("{}.sh", self.steps));
         let log = self.folder.join(format!("{}.log", self.steps));
@@ -88,7 +88,7 @@ impl Machine {
     }
 
     /// The commands with the variables and the working directory that the previous step has left.
-    fn script(&self, step: &Step, log: &Path) -> String {
+    fn script(&self, step: &CommandBlock, log: &Path) -> String {
         let (state, log) = (self.folder.join("state"), log.display());
         let state = state.display();
         let begin = format!(

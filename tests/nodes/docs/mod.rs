@@ -17,17 +17,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use tests::hosts::Hosts;
-use tests::local::Local;
+use tests::local::LocalCluster;
 
 use self::machine::Machine;
-use self::page::Page;
+use self::page::DocsPage;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the root")
 }
 
 /// The pages, in the order of their paths.
-fn pages() -> Vec<Page> {
+fn pages() -> Vec<DocsPage> {
     let mut paths = Vec::new();
     for folder in ["docs", "docs/start", "docs/operate", "docs/reference", "docs/internals"] {
         let entries = std::fs::read_dir(root().join(folder)).expect(folder).flatten();
@@ -43,10 +43,10 @@ fn pages() -> Vec<Page> {
 }
 
 /// Groups the pages that share their machines, each group in the order in which it is played.
-fn sequences(pages: &[Page]) -> Vec<Vec<&Page>> {
-    let next = |previous: &Page| pages.iter().find(|page| page.after.as_ref() == Some(&previous.path));
+fn sequences(pages: &[DocsPage]) -> Vec<Vec<&DocsPage>> {
+    let next = |previous: &DocsPage| pages.iter().find(|page| page.after.as_ref() == Some(&previous.path));
     let firsts = pages.iter().filter(|page| page.after.is_none());
-    let sequences: Vec<Vec<&Page>> =
+    let sequences: Vec<Vec<&DocsPage>> =
         firsts.map(|first| std::iter::successors(Some(first), |page| next(page)).collect()).collect();
     for page in pages {
         let is_played = sequences.iter().flatten().any(|played| played.path == page.path);
@@ -78,7 +78,7 @@ fn commands_of_the_documentation_work() {
     } else {
         sequences.retain(|sequence| !sequence.iter().any(|page| page.is_long));
     }
-    if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
+    if let Some(reason) = LocalCluster::unfit().or_else(Hosts::unfit) {
         skipped::report!("commands of the documentation ({reason})");
         return;
     }
@@ -89,7 +89,7 @@ fn commands_of_the_documentation_work() {
 }
 
 /// Plays the steps of the pages until one fails.
-fn play(pages: &[&Page]) -> Result<()> {
+fn play(pages: &[&DocsPage]) -> Result<()> {
     let steps =
         || pages.iter().flat_map(|page| page.steps.iter().map(move |step| (page.path.display(), step)));
     let mut names: Vec<String> = Vec::new();

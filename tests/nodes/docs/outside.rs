@@ -3,10 +3,10 @@
 
 use anyhow::{Context, Result};
 use tests::hosts::Hosts;
-use tests::local::Local;
+use tests::local::LocalCluster;
 
 use super::machine::Machine;
-use super::page::Step;
+use super::page::CommandBlock;
 
 /// Starts the internet. Its registry has one image.
 const INTERNET: &str = r#"
@@ -163,7 +163,7 @@ const FILES: [(&str, &str); 4] = [
 
 #[test]
 fn a_node_has_its_own_files() {
-    if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
+    if let Some(reason) = LocalCluster::unfit().or_else(Hosts::unfit) {
         skipped::report!("files of a local cluster ({reason})");
         return;
     }
@@ -171,16 +171,16 @@ fn a_node_has_its_own_files() {
         let folder = tempfile::tempdir()?;
         let hosts = Hosts::make(1)?;
         let mut machine = Machine::start(&hosts, 0, "server", &folder.path().join("server"))?;
-        FILES
-            .into_iter()
-            .try_for_each(|(name, script)| machine.play(&Step::new(0, script.to_owned(), "")?).context(name))
+        FILES.into_iter().try_for_each(|(name, script)| {
+            machine.play(&CommandBlock::new(0, script.to_owned(), "")?).context(name)
+        })
     };
     played().unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]
 fn a_local_cluster_reaches_registries_and_the_internet() {
-    if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
+    if let Some(reason) = LocalCluster::unfit().or_else(Hosts::unfit) {
         skipped::report!("the way out of a local cluster ({reason})");
         return;
     }
@@ -192,10 +192,10 @@ fn play() -> Result<()> {
     let hosts = Hosts::make(2)?;
     let mut machine = Machine::start(&hosts, 0, "server", &folder.path().join("server"))?;
     let mut internet = Machine::start(&hosts, 1, "internet", &folder.path().join("internet"))?;
-    internet.play(&Step::new(0, INTERNET.to_owned(), "")?).context("starting the internet")?;
+    internet.play(&CommandBlock::new(0, INTERNET.to_owned(), "")?).context("starting the internet")?;
     for (name, script) in WAY_OUT {
         let script = format!("{STATE}{script}");
-        machine.play(&Step::new(0, script, "")?).context(name)?;
+        machine.play(&CommandBlock::new(0, script, "")?).context(name)?;
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ const COMMAND: &str = r"^\s*([\w@-]*[#$]\s+)?(sudo\s+)?(\./x|kontiki|kubectl|sys
 
 /// The commands of a page.
 #[derive(Debug)]
-pub struct Page {
+pub struct DocsPage {
     /// The file, relative to the root of the repository.
     pub path: PathBuf,
     /// The page whose machines this one continues to use.
@@ -35,12 +35,12 @@ pub struct Page {
     /// Whether the page takes too long for every change.
     pub is_long: bool,
     /// The blocks in their order.
-    pub steps: Vec<Step>,
+    pub steps: Vec<CommandBlock>,
 }
 
 /// The commands of one block.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct CommandBlock {
     /// The line of the block in the page.
     pub line: usize,
     /// The commands.
@@ -59,7 +59,7 @@ pub struct Step {
     pub output: Option<String>,
 }
 
-impl Step {
+impl CommandBlock {
     /// A block that starts at a line, with its directives.
     pub fn new(line: usize, script: String, directives: &str) -> Result<Self> {
         let mut step = Self {
@@ -105,18 +105,18 @@ fn line_pattern(line: &str) -> String {
 }
 
 /// Reads the steps of a page. Fails if a command is in a block that is neither played nor skipped.
-pub fn read(root: &Path, path: PathBuf) -> Result<Page> {
+pub fn read(root: &Path, path: PathBuf) -> Result<DocsPage> {
     let text =
         std::fs::read_to_string(root.join(&path)).with_context(|| format!("reading {}", path.display()))?;
     let steps = steps(&text).with_context(|| path.display().to_string())?;
     let after = text.lines().find_map(|line| line.strip_prefix("<!-- test: after ")?.strip_suffix(" -->"));
     let is_long = text.lines().any(|line| line == "<!-- test: long -->");
-    Ok(Page { path, after: after.map(PathBuf::from), is_long, steps })
+    Ok(DocsPage { path, after: after.map(PathBuf::from), is_long, steps })
 }
 
-fn steps(text: &str) -> Result<Vec<Step>> {
+fn steps(text: &str) -> Result<Vec<CommandBlock>> {
     let command = Regex::new(COMMAND).expect("a constant expression");
-    let mut steps: Vec<Step> = Vec::new();
+    let mut steps: Vec<CommandBlock> = Vec::new();
     let mut directives = String::new();
     let mut lines = text.lines().enumerate();
     while let Some((number, line)) = lines.next() {
@@ -124,9 +124,9 @@ fn steps(text: &str) -> Result<Vec<Step>> {
             if let Some(comment) = line.trim().strip_prefix("<!-- test: ") {
                 let comment = comment.trim_end_matches("-->").trim();
                 if let Some((before, commands)) = comment.split_once("prepare: ") {
-                    steps.push(Step::new(number + 1, commands.to_owned(), before)?);
+                    steps.push(CommandBlock::new(number + 1, commands.to_owned(), before)?);
                 } else if comment.starts_with("off ") {
-                    steps.push(Step::new(number + 1, String::new(), comment)?);
+                    steps.push(CommandBlock::new(number + 1, String::new(), comment)?);
                 } else if !comment.starts_with("after ") && comment != "long" {
                     directives = comment.to_owned();
                 }
@@ -144,7 +144,7 @@ fn steps(text: &str) -> Result<Vec<Step>> {
             .collect();
         let directives = std::mem::take(&mut directives);
         match (language.trim(), steps.last_mut()) {
-            ("sh", _) => steps.push(Step::new(number + 1, body.join("\n"), &directives)?),
+            ("sh", _) => steps.push(CommandBlock::new(number + 1, body.join("\n"), &directives)?),
             ("text", Some(step)) if step.output.is_none() => step.output = Some(body.join("\n")),
             _ => {
                 let typed = body.iter().find(|line| command.is_match(line));

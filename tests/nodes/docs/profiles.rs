@@ -4,10 +4,10 @@
 use anyhow::{Context, Result};
 use tests::cluster::cache;
 use tests::hosts::Hosts;
-use tests::local::Local;
+use tests::local::LocalCluster;
 
 use super::machine::Machine;
-use super::page::Step;
+use super::page::CommandBlock;
 
 /// Each profile, the packages that `.ci/deps hosts` unpacks for it, and whether it runs by default.
 const PROFILES: [(&str, &str, bool); 7] = [
@@ -31,7 +31,7 @@ const STEPS: [[&str; 2]; 6] = [
 
 #[test]
 fn clusters_work_on_each_kind_of_host() -> Result<()> {
-    if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
+    if let Some(reason) = LocalCluster::unfit().or_else(Hosts::unfit) {
         skipped::report!("the profiles of hosts ({reason})");
         return Ok(());
     }
@@ -73,7 +73,7 @@ fn play(hosts: &Hosts, first: usize, profile: &str) -> Result<()> {
     };
     let (mut server, mut agent) = (start(first, "server")?, start(first + 1, "agent")?);
     let step = |name: &str| {
-        Step::new(
+        CommandBlock::new(
             0,
             format!("bash tests/nodes/docs/profiles.sh {profile} {name} {}", folder.path().display()),
             "",

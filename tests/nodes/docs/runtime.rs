@@ -2,14 +2,14 @@
 
 use anyhow::Result;
 use tests::hosts::Hosts;
-use tests::local::Local;
+use tests::local::LocalCluster;
 
 use super::machine::Machine;
-use super::page::Step;
+use super::page::CommandBlock;
 
 #[test]
 fn installations_start_their_own_containerd_or_keep_the_runtime_they_have() {
-    if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
+    if let Some(reason) = LocalCluster::unfit().or_else(Hosts::unfit) {
         skipped::report!("the containerd of an installation ({reason})");
         return;
     }
@@ -25,7 +25,7 @@ fn play() -> Result<()> {
         let machine = Machine::start(&hosts, host, name, &folder.path().join(name))?;
         parts.push((
             machine,
-            Step::new(0, format!("bash tests/nodes/docs/runtime.sh {name} '{programs}'"), "")?,
+            CommandBlock::new(0, format!("bash tests/nodes/docs/runtime.sh {name} '{programs}'"), "")?,
         ));
     }
     std::thread::scope(|scope| {

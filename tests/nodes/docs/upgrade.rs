@@ -6,10 +6,10 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use tests::cluster::cache;
 use tests::hosts::Hosts;
-use tests::local::Local;
+use tests::local::LocalCluster;
 
 use super::machine::Machine;
-use super::page::Step;
+use super::page::CommandBlock;
 
 const HOSTS: [&str; 5] = ["first", "worker", "second", "third", "spare"];
 
@@ -71,13 +71,13 @@ fn old() -> String {
 fn play(names: &[&'static str], old: &str, story: &[&'static str]) -> Result<()> {
     let has_ssh = cache()?.join("hosts/ssh").exists();
     let lacks_ssh = || (!has_ssh).then(|| ".ci/deps hosts unpacks an SSH server".into());
-    if let Some(reason) = Local::unfit().or_else(Hosts::unfit).or_else(lacks_ssh) {
+    if let Some(reason) = LocalCluster::unfit().or_else(Hosts::unfit).or_else(lacks_ssh) {
         skipped::report!("the upgrade of all hosts ({reason})");
         return Ok(());
     }
     let (folder, hosts) = (tempfile::tempdir()?, Hosts::make(names.len())?);
     let step = |part: &str| {
-        Step::new(
+        CommandBlock::new(
             0,
             format!("bash tests/nodes/docs/upgrade.sh {part} '{}' '{old}'", folder.path().display()),
             "",

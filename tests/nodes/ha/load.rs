@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use tests::api::{Access, Api};
-use tests::book::CONFIGMAPS;
+use tests::api::{ApiAccess, ApiConnection};
+use tests::ledger::CONFIGMAPS;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
@@ -30,7 +30,7 @@ pub struct Load {
 
 /// What the clients lost during a fault.
 #[derive(Debug, Default)]
-pub struct Losses {
+pub struct ClientLosses {
     /// The longest pause between two acknowledged writes.
     pub pause: Duration,
     /// Requests that failed after one retry, with the reason.
@@ -45,13 +45,13 @@ pub struct Losses {
 
 #[derive(Default)]
 struct Tally {
-    losses: Losses,
+    losses: ClientLosses,
     /// Acknowledged writes, with the revision if the first attempt was answered.
     written: BTreeMap<String, Option<u64>>,
     last: Option<Instant>,
 }
 
-impl fmt::Display for Losses {
+impl fmt::Display for ClientLosses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { pause, failed, retried, relists, restarted } = self;
         write!(
@@ -68,7 +68,7 @@ impl fmt::Display for Losses {
 
 impl Load {
     /// Starts clients of the API and of the Service behind a port.
-    pub async fn begin(access: &Access, port: u16) -> Result<Self> {
+    pub async fn begin(access: &ApiAccess, port: u16) -> Result<Self> {
         let list = access.connect().await?.send(Method::GET, CONFIGMAPS, None).await?.1;
         let after = list["metadata"]["resourceVersion"].as_str().context("a list has a revision")?.to_owned();
         let (tally, over) = (Arc::<Mutex<Tally>>::default(), Arc::<AtomicBool>::default());
@@ -83,7 +83,7 @@ impl Load {
     }
 
     /// Returns what was lost since the last call.
-    pub fn take(&self) -> Losses {
+    pub fn take(&self) -> ClientLosses {
         std::mem::take(&mut lock(&self.tally).losses)
     }
 
@@ -116,7 +116,7 @@ fn lock(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
 }
 
 /// Creates one object after the other. An object that exists already at the second attempt was created by the first one.
-async fn write(access: Access, number: usize, tally: Arc<Mutex<Tally>>, over: Arc<AtomicBool>) {
+async fn write(access: ApiAccess, number: usize, tally: Arc<Mutex<Tally>>, over: Arc<AtomicBool>) {
     let mut connection = None;
     for count in 0.. {
         if over.load(Ordering::Acquire) {
@@ -161,7 +161,7 @@ impl Tally {
 
 /// Returns the revision of the new object, or `None` if the object existed. Keeps the connection after a success; a server
 /// that fails may be about to close it.
-async fn create(access: &Access, kept: &mut Option<Api>, body: &Value) -> Result<Option<u64>> {
+async fn create(access: &ApiAccess, kept: &mut Option<ApiConnection>, body: &Value) -> Result<Option<u64>> {
     let sending = async {
         let mut api = match kept.take() {
             Some(api) => api,
@@ -212,7 +212,7 @@ async fn request(port: u16) -> Result<()> {
 /// Watches the written objects, and continues after each interruption with the last revision. Returns the revision at which
 /// each object appeared.
 async fn watch(
-    access: Access,
+    access: ApiAccess,
     mut after: String,
     tally: Arc<Mutex<Tally>>,
     over: Arc<AtomicBool>,

@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use tests::api::{Access, Api};
+use tests::api::{ApiAccess, ApiConnection};
 use tests::hosts::Hosts;
-use tests::local::Local;
+use tests::local::LocalCluster;
 use tests::wait::Wait;
 
-use self::load::{Load, Losses};
+use self::load::{ClientLosses, Load};
 
 /// How long a fault lasts after writes have succeeded again, so that its later consequences show.
 const AFTERMATH: Duration = Duration::from_secs(3);
@@ -49,7 +49,7 @@ enum Victim {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_fail_without_lost_requests() {
-    if let Some(reason) = Local::unfit() {
+    if let Some(reason) = LocalCluster::unfit() {
         skipped::report!("hosts fail without lost requests ({reason})");
         return;
     }
@@ -58,7 +58,7 @@ async fn hosts_fail_without_lost_requests() {
 
 async fn story() -> Result<()> {
     let began = Instant::now();
-    let cluster = Cluster { local: Local::create_hosts("ha", 3, 2)? };
+    let cluster = Cluster { local: LocalCluster::create_hosts("ha", 3, 2)? };
     eprintln!("5 nodes are Ready after {:.1?}", began.elapsed());
     cluster.run_application().await?;
     let load = Load::begin(&cluster.access()?, cluster.local.published).await?;
@@ -110,12 +110,12 @@ fn plan() -> Vec<(Fault, Victim)> {
 }
 
 struct Cluster {
-    local: Local,
+    local: LocalCluster,
 }
 
 impl Cluster {
-    fn access(&self) -> Result<Access> {
-        Access::read(&self.local.kubeconfig)
+    fn access(&self) -> Result<ApiAccess> {
+        ApiAccess::read(&self.local.kubeconfig)
     }
 
     /// A web server with several pods and the Service to which the published port leads.
@@ -161,7 +161,7 @@ impl Cluster {
     }
 
     /// Lets a host fail, waits until writes succeed, repairs the host, and returns what was lost meanwhile.
-    async fn suffer(&self, load: &Load, fault: Fault, victim: Victim) -> Result<Losses> {
+    async fn suffer(&self, load: &Load, fault: Fault, victim: Victim) -> Result<ClientLosses> {
         let leader = self.leader().await?;
         let host = match victim {
             Victim::Leader => leader,
@@ -176,11 +176,11 @@ impl Cluster {
         self.repair(fault, host)?;
         self.is_whole().await?;
         let restarted = self.restarts().await?.saturating_sub(restarts);
-        Ok(Losses { restarted, ..load.take() })
+        Ok(ClientLosses { restarted, ..load.take() })
     }
 
     /// Restarts all hosts, one after the other.
-    async fn restart_all(&self, load: &Load, fault: Fault) -> Result<Losses> {
+    async fn restart_all(&self, load: &Load, fault: Fault) -> Result<ClientLosses> {
         load.take();
         for host in SERVERS.into_iter().chain(["agent-0", "agent-1"]) {
             self.inflict(fault, host)?;
@@ -211,7 +211,7 @@ impl Cluster {
     }
 
     /// Connects to one server, without the load balancer.
-    async fn server(&self, host: &str) -> Result<Api> {
+    async fn server(&self, host: &str) -> Result<ApiConnection> {
         let number: u8 = host.strip_prefix("server-").context("a server")?.parse()?;
         let switch = PathBuf::from("/run/netns").join(self.local.outside());
         let address = format!("172.30.0.{}:6443", number + 1);

@@ -3,9 +3,9 @@
 
 use anyhow::{Context, Result};
 use http::{Method, StatusCode};
-use tests::api::Access;
+use tests::api::ApiAccess;
 use tests::hosts::Hosts;
-use tests::server::Server;
+use tests::server::ServerProcess;
 
 #[tokio::test]
 async fn the_address_in_the_kubeconfig_answers() -> Result<()> {
@@ -27,10 +27,10 @@ async fn the_address_in_the_kubeconfig_answers() -> Result<()> {
     .enumerate()
     {
         let flags: Vec<&str> = flags.split_whitespace().collect();
-        let mut server = Server::on(&hosts, 0, folder.path(), &number.to_string());
+        let mut server = ServerProcess::on(&hosts, 0, folder.path(), &number.to_string());
         server.serve(server.with_flags(&flags)?).with_context(|| format!("{flags:?}"))?;
         let mut api = server.api().await.with_context(|| format!("{flags:?}: {}", server.log()))?;
-        assert_eq!(Access::read(&server.endpoint.kubeconfig)?.address(), address, "{flags:?}");
+        assert_eq!(ApiAccess::read(&server.endpoint.kubeconfig)?.address(), address, "{flags:?}");
         let (status, _) = api.fetch(Method::GET, "/readyz", None).await?;
         assert_eq!(status, StatusCode::OK, "{flags:?}");
         server.stop()?;

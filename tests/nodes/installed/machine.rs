@@ -12,7 +12,7 @@ use tests::cluster::kontiki;
 use tests::hosts::Hosts;
 use tests::local::lock_kubepods;
 use tests::process::Process;
-use tests::server::{Server, succeed};
+use tests::server::{ServerProcess, succeed};
 use tests::wait::Wait;
 
 /// Runs a program with its own copies of /etc and /var.
@@ -31,7 +31,7 @@ const REMOVE_CGROUPS: &str = "for root in /sys/fs/cgroup /sys/fs/cgroup/*; do [ 
                               find $root/kubepods -depth -type d -exec rmdir {} + 2>/dev/null; done; true";
 
 pub struct Machine {
-    pub server: Server,
+    pub server: ServerProcess,
     /// The folder with the changes of /etc and /var. It is a file system in memory, because an overlay cannot lie on another.
     pub disk: PathBuf,
     name: &'static str,
@@ -58,7 +58,8 @@ impl Machine {
             return Ok(None);
         }
         let (_kubepods, _hosts, folder) = (lock_kubepods()?, Hosts::make(1)?, tempfile::tempdir()?);
-        let (server, disk) = (Server::on(&_hosts, 0, folder.path(), name), folder.path().join("machine"));
+        let (server, disk) =
+            (ServerProcess::on(&_hosts, 0, folder.path(), name), folder.path().join("machine"));
         std::fs::create_dir(&disk)?;
         succeed(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(&disk))?;
         Ok(Some(Self { server, disk, name, runtime: None, _hosts, folder, _kubepods }))

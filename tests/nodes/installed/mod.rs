@@ -13,21 +13,21 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
-use tests::cluster::{Dev, kubectl};
-use tests::server::{LOOPBACK, Server};
+use tests::cluster::{DevServer, kubectl};
+use tests::server::{LOOPBACK, ServerProcess};
 use tests::wait::Wait;
 
 const WAIT: Wait = Wait::seconds(30).strict();
 
 struct Installed {
-    server: Server,
+    server: ServerProcess,
     folder: tempfile::TempDir,
 }
 
 impl Installed {
     fn start() -> Result<Self> {
         let folder = tempfile::tempdir()?;
-        let mut installed = Self { server: Server::new(folder.path(), "data"), folder };
+        let mut installed = Self { server: ServerProcess::new(folder.path(), "data"), folder };
         installed.server.wait = WAIT;
         installed.run()?;
         Ok(installed)
@@ -60,7 +60,7 @@ const WHOAMI: [&str; 4] = ["auth", "whoami", "-o", "json"];
 
 #[test]
 fn the_administrator_gets_permissions_from_a_role() -> Result<()> {
-    let dev = Dev::start(&[])?;
+    let dev = DevServer::start(&[])?;
     let scratch = tempfile::tempdir()?;
     let privileged = who(&run(&scratch, &dev.kubeconfig, &WHOAMI)?)?;
     assert_eq!(

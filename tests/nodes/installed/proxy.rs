@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 use tests::cluster::kontiki;
-use tests::server::{LOOPBACK, Server};
+use tests::server::{LOOPBACK, ServerProcess};
 
 use super::WAIT;
 
@@ -55,7 +55,7 @@ fn serve(dir: &Path, variables: &[(&str, &str)]) -> Result<(&'static str, String
     let jwt = json!({"issuer": issuer, "claimMappings": {"username": {"claim": "sub", "prefix": "a:"}}});
     let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [jwt]});
     std::fs::write(dir.join("issuer.json"), file.to_string())?;
-    let (mut server, mut command) = (Server::new(dir, "data"), outside.command(variables)?);
+    let (mut server, mut command) = (ServerProcess::new(dir, "data"), outside.command(variables)?);
     command
         .args(["server", "--no-agent"])
         .args(LOOPBACK)

@@ -10,9 +10,9 @@ use anyhow::{Context, Result, ensure};
 use http::{Method, Request};
 use http_body_util::Full;
 use serde_json::{Value, json};
-use tests::api::{Api, Watch};
+use tests::api::{ApiConnection, ApiWatch};
 
-use super::cluster::{Cluster, create, named};
+use super::cluster::{OverloadedCluster, create, named};
 use super::ingress;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/holder/leases";
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const OBJECT_BYTES: usize = 50_000;
 
 pub struct Bystanders<'a> {
-    cluster: &'a Cluster,
+    cluster: &'a OverloadedCluster,
     lease_duration: Duration,
     holder: String,
     tenant: String,
@@ -39,7 +39,7 @@ struct Steps {
 }
 
 impl<'a> Bystanders<'a> {
-    pub async fn prepare(cluster: &'a Cluster, lease_duration: Duration) -> Result<Self> {
+    pub async fn prepare(cluster: &'a OverloadedCluster, lease_duration: Duration) -> Result<Self> {
         let (holder, tenant) =
             (cluster.tenant("holder", "cluster-admin").await?, cluster.tenant("other", "edit").await?);
         let lease =
@@ -96,7 +96,7 @@ impl<'a> Bystanders<'a> {
     }
 
     /// Writes on a new connection, reads, and sees the write in a lasting watch and in a new one.
-    async fn work(&self, steps: &mut Steps, round: usize, lasting: &mut Watch) -> Result<()> {
+    async fn work(&self, steps: &mut Steps, round: usize, lasting: &mut ApiWatch) -> Result<()> {
         let (mut api, one) =
             (steps.take("handshake", self.cluster.connect(&self.tenant)).await?, format!("{MAPS}/one"));
         let data = json!({"round": round.to_string(), "text": "x".repeat(OBJECT_BYTES)});
@@ -128,7 +128,7 @@ impl<'a> Bystanders<'a> {
         steps.take("delete", send(&mut api, Method::DELETE, &path, None)).await.map(drop)
     }
 
-    async fn sign_in(&self, api: &mut Api) -> Result<()> {
+    async fn sign_in(&self, api: &mut ApiConnection) -> Result<()> {
         let code = send(api, Method::POST, "/kontiki/v1/sign-in", None).await?;
         let request =
             Request::post("/ui/session").header("kontiki-code", code["code"].as_str().context("a code")?);
@@ -155,13 +155,13 @@ impl Steps {
     }
 }
 
-async fn send(api: &mut Api, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
+async fn send(api: &mut ApiConnection, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
     let (status, answer) = api.fetch(method, path, body).await?;
     ensure!(status.is_success(), "{status} {}", String::from_utf8_lossy(&answer));
     Ok(serde_json::from_slice(&answer)?)
 }
 
-async fn see(watch: &mut Watch, data: &Value) -> Result<()> {
+async fn see(watch: &mut ApiWatch, data: &Value) -> Result<()> {
     while watch.next().await?.context("the watch has ended")?["object"]["data"] != *data {}
     Ok(())
 }

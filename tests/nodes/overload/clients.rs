@@ -16,11 +16,11 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tests::api::Access;
+use tests::api::ApiAccess;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
 
-use super::cluster::Cluster;
+use super::cluster::OverloadedCluster;
 
 pub const JSON: &str = "application/json";
 /// Stands in the tally for a connection that could not be opened, or that broke before the head of a response that is held.
@@ -42,14 +42,14 @@ pub struct Load {
     expected: &'static [u16],
     inputs: BTreeSet<&'static str>,
     clients: Vec<BoxFuture<'static, ()>>,
-    pub tally: Tally,
+    pub tally: ResponseCounts,
     /// When the clients begin that do not read. They use up the share of their party, so its other requests are then refused.
     pub unread_after: Duration,
 }
 
 /// The number of responses by input and status code.
 #[derive(Clone, Default)]
-pub struct Tally(Arc<Mutex<BTreeMap<(&'static str, u16), usize>>>);
+pub struct ResponseCounts(Arc<Mutex<BTreeMap<(&'static str, u16), usize>>>);
 
 #[derive(Clone)]
 pub struct Input {
@@ -61,11 +61,11 @@ pub struct Input {
 }
 
 #[derive(Clone)]
-pub struct Client {
+pub struct OverloadClient {
     address: SocketAddr,
     source: Ipv4Addr,
     /// `None` for HTTP without TLS.
-    access: Option<Access>,
+    access: Option<ApiAccess>,
     /// Each request has the next token, also across the clones of a client.
     tokens: Arc<(Vec<String>, AtomicUsize)>,
     pause: Duration,
@@ -84,13 +84,13 @@ impl Load {
             expected,
             inputs: BTreeSet::new(),
             clients: Vec::new(),
-            tally: Tally::default(),
+            tally: ResponseCounts::default(),
             unread_after: Duration::ZERO,
         }
     }
 
     /// Adds clients that send the inputs in turn, each beginning with another one.
-    pub fn repeat(&mut self, count: usize, client: &Client, mut inputs: Vec<Input>) {
+    pub fn repeat(&mut self, count: usize, client: &OverloadClient, mut inputs: Vec<Input>) {
         self.inputs.extend(inputs.iter().map(|input| input.name));
         for _ in 0..count {
             inputs.rotate_left(1);
@@ -99,7 +99,7 @@ impl Load {
     }
 
     /// Sends each input once before the load. That shows that it reaches its handler, although its party may later be refused.
-    pub async fn rehearse(&self, client: &Client, inputs: &[Input]) -> Result<()> {
+    pub async fn rehearse(&self, client: &OverloadClient, inputs: &[Input]) -> Result<()> {
         for input in inputs {
             let mut sender = client.connect(None).await?;
             client.exchange(&mut sender, input, &self.tally).await.with_context(|| input.name)?;
@@ -108,7 +108,7 @@ impl Load {
     }
 
     /// Adds connections with HTTP/1.1, on each of which only the head of one response is read.
-    pub fn hold_connections(&mut self, count: usize, client: &Client, input: &Input) {
+    pub fn hold_connections(&mut self, count: usize, client: &OverloadClient, input: &Input) {
         for _ in 0..count {
             let (client, input, tally) = (client.clone(), input.clone(), self.tally.clone());
             self.add_unread(async move {
@@ -122,7 +122,12 @@ impl Load {
     }
 
     /// Adds connections with HTTP/2, on each of which only the heads of many responses are read.
-    pub fn hold_streams(&mut self, [connections, streams]: [usize; 2], client: &Client, input: &Input) {
+    pub fn hold_streams(
+        &mut self,
+        [connections, streams]: [usize; 2],
+        client: &OverloadClient,
+        input: &Input,
+    ) {
         for _ in 0..connections {
             let (client, input, tally) = (client.clone(), input.clone(), self.tally.clone());
             self.add_unread(async move {
@@ -184,7 +189,7 @@ impl std::fmt::Display for Load {
     }
 }
 
-impl Tally {
+impl ResponseCounts {
     pub fn count(&self, name: &'static str, code: u16) {
         *self.0.lock().expect("no panic").entry((name, code)).or_default() += 1;
     }
@@ -209,8 +214,8 @@ impl Input {
     }
 }
 
-impl Client {
-    pub fn of_api(cluster: &Cluster, tokens: Vec<String>) -> Self {
+impl OverloadClient {
+    pub fn of_api(cluster: &OverloadedCluster, tokens: Vec<String>) -> Self {
         let (access, tokens) = (Some(cluster.access.clone()), Arc::new((tokens, AtomicUsize::new(0))));
         Self { access, tokens, ..Self::plain(cluster.address) }
     }
@@ -264,7 +269,7 @@ impl Client {
     }
 
     /// The server may close the connection of a body that it has refused.
-    async fn repeat(self, inputs: Vec<Input>, tally: Tally) {
+    async fn repeat(self, inputs: Vec<Input>, tally: ResponseCounts) {
         let mut kept = None;
         for input in inputs.iter().cycle() {
             tokio::time::sleep(self.pause).await;
@@ -287,7 +292,7 @@ impl Client {
         &self,
         sender: &mut http1::SendRequest<Full<Bytes>>,
         input: &Input,
-        tally: &Tally,
+        tally: &ResponseCounts,
     ) -> Result<()> {
         let mut response = self.send(sender, input).await?;
         tally.count(input.name, response.status().as_u16());
@@ -332,7 +337,7 @@ impl Client {
 }
 
 /// Asks until it is served, and then keeps the response, and the connection that it needs, without reading.
-async fn hold<T, F>(name: &'static str, tally: &Tally, ask: impl Fn() -> F)
+async fn hold<T, F>(name: &'static str, tally: &ResponseCounts, ask: impl Fn() -> F)
 where
     F: Future<Output = Result<(Response<Incoming>, T)>>,
 {

@@ -12,40 +12,40 @@ use http::Method;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
-use tests::api::{Access, Api};
-use tests::cluster::{Dev, kontiki};
-use tests::local::Local;
+use tests::api::{ApiAccess, ApiConnection};
+use tests::cluster::{DevServer, kontiki};
+use tests::local::LocalCluster;
 use tests::wait::Wait;
 
 pub const MEMORY_KIB_MAX: u64 = 1 << 20;
 
-pub enum Server {
-    Alone(Dev),
-    WithNode(Local),
+pub enum ServerSetup {
+    Alone(DevServer),
+    WithNode(LocalCluster),
 }
 
-pub struct Cluster {
+pub struct OverloadedCluster {
     pub address: SocketAddr,
     /// Has no credentials. Each client adds its token.
-    pub access: Access,
-    pub admin: Access,
+    pub access: ApiAccess,
+    pub admin: ApiAccess,
     pub has_node: bool,
     pid: u32,
 }
 
-impl Server {
+impl ServerSetup {
     pub fn alone() -> Result<Self> {
         let mut capped = Command::new("sh");
         capped
             .args(["-c", &format!("ulimit -c 0 && ulimit -d {MEMORY_KIB_MAX} && exec \"$0\" \"$@\"")])
             .arg(kontiki()?);
-        Ok(Self::Alone(Dev::of(capped, &[], Stdio::inherit())?))
+        Ok(Self::Alone(DevServer::of(capped, &[], Stdio::inherit())?))
     }
 
     /// The server must have the cap from its start, when its allocator reserves memory.
     pub fn with_node() -> Result<Self> {
         let cap = format!("--data={}:", MEMORY_KIB_MAX << 10);
-        let server = Self::WithNode(Local::create_limited("overload", &["--core=0", &cap])?);
+        let server = Self::WithNode(LocalCluster::create_limited("overload", &["--core=0", &cap])?);
         let limits = std::fs::read_to_string(format!("/proc/{}/limits", server.pid()?))?;
         let cap =
             limits.lines().find_map(|line| line.strip_prefix("Max data size")?.split_whitespace().next());
@@ -54,7 +54,7 @@ impl Server {
     }
 
     /// Runs a test on threads of its own, because a thread cannot leave a network namespace again.
-    pub fn run(self, test: impl AsyncFnOnce(&Cluster) -> Result<()> + Send) -> Result<()> {
+    pub fn run(self, test: impl AsyncFnOnce(&OverloadedCluster) -> Result<()> + Send) -> Result<()> {
         let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, files_max, files_max)?;
         let running = || {
@@ -70,7 +70,7 @@ impl Server {
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    fn enter(&self) -> Result<Cluster> {
+    fn enter(&self) -> Result<OverloadedCluster> {
         let kubeconfig = match self {
             Self::Alone(dev) => std::fs::read_to_string(&dev.kubeconfig)?,
             Self::WithNode(local) => {
@@ -80,18 +80,18 @@ impl Server {
                 for buffers in ["tcp_rmem", "tcp_wmem"] {
                     std::fs::write(format!("/proc/sys/net/ipv4/{buffers}"), "4096 65536 262144")?;
                 }
-                let outside = Access::read(&local.kubeconfig)?;
+                let outside = ApiAccess::read(&local.kubeconfig)?;
                 std::fs::read_to_string(&local.kubeconfig)?.replace(outside.address(), "127.0.0.1:6443")
             }
         };
         let read = |text: &str| {
             let file = tempfile::NamedTempFile::new()?;
             std::fs::write(&file, text)?;
-            Access::read(file.path())
+            ApiAccess::read(file.path())
         };
         let (admin, access) = (read(&kubeconfig)?, read(&format!("{kubeconfig}\ntoken: none\n"))?);
         let (address, has_node) = (admin.address().parse()?, matches!(self, Self::WithNode(_)));
-        Ok(Cluster { address, access, admin, has_node, pid: self.pid()? })
+        Ok(OverloadedCluster { address, access, admin, has_node, pid: self.pid()? })
     }
 
     fn pid(&self) -> Result<u32> {
@@ -104,12 +104,12 @@ impl Server {
     }
 }
 
-impl Cluster {
-    pub async fn admin(&self) -> Result<Api> {
+impl OverloadedCluster {
+    pub async fn admin(&self) -> Result<ApiConnection> {
         self.admin.connect().await
     }
 
-    pub async fn connect(&self, token: &str) -> Result<Api> {
+    pub async fn connect(&self, token: &str) -> Result<ApiConnection> {
         Ok(self.access.connect().await?.with_token(token))
     }
 
@@ -139,7 +139,7 @@ impl Cluster {
     }
 }
 
-pub async fn issue_token(api: &mut Api, namespace: &str, account: &str) -> Result<String> {
+pub async fn issue_token(api: &mut ApiConnection, namespace: &str, account: &str) -> Result<String> {
     let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token");
     let issued = create(api, &path, &json!({})).await?;
     Ok(issued["status"]["token"].as_str().context("a token")?.to_owned())
@@ -159,7 +159,7 @@ pub fn named(name: &str) -> Value {
 }
 
 /// Creates an object. Waits while its resource is not served yet.
-pub async fn create(api: &mut Api, path: &str, object: &Value) -> Result<Value> {
+pub async fn create(api: &mut ApiConnection, path: &str, object: &Value) -> Result<Value> {
     let mut created = Value::Null;
     Wait::MINUTE
         .strict()

@@ -8,8 +8,8 @@ use http::Method;
 use http_body_util::BodyExt as _;
 use serde_json::{Map, Value, json};
 
-use super::clients::{Client, Input, JSON, Load, NO_CONNECTION, READING, Tally};
-use super::cluster::{Cluster, binding, create, issue_token, named};
+use super::clients::{Input, JSON, Load, NO_CONNECTION, OverloadClient, READING, ResponseCounts};
+use super::cluster::{OverloadedCluster, binding, create, issue_token, named};
 use super::writers;
 
 const NAMESPACE: &str = "factory";
@@ -19,7 +19,7 @@ const ACCOUNTS: usize = 1000;
 const CONNECTIONS: usize = 4;
 const EXPECTED: [u16; 9] = [NO_CONNECTION, 200, 201, 400, 413, 422, 429, 503, 504];
 
-pub async fn prepare(cluster: &Cluster, is_full: bool) -> Result<Load> {
+pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load> {
     let token = cluster.tenant(NAMESPACE, "edit").await?;
     let reviewing = binding(NAMESPACE, "system:auth-delegator");
     create(&mut cluster.admin().await?, "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &reviewing)
@@ -27,7 +27,7 @@ pub async fn prepare(cluster: &Cluster, is_full: bool) -> Result<Load> {
     let (tokens, first) =
         tokio::try_join!(accounts(cluster, &token), write_histories(cluster, &token, is_full))?;
 
-    let (client, mut load) = (Client::of_api(cluster, tokens), Load::new("editor", &EXPECTED));
+    let (client, mut load) = (OverloadClient::of_api(cluster, tokens), Load::new("editor", &EXPECTED));
     let mut writes = writers::inputs(NAMESPACE);
     writes.retain(|input| !input.path().contains("example.net") && !input.path().contains("apiextensions"));
     let get = |name, rest: &str| Input::new(name, &format!("GET {MAPS}{rest}"));
@@ -66,7 +66,7 @@ pub async fn prepare(cluster: &Cluster, is_full: bool) -> Result<Load> {
     Ok(load)
 }
 
-async fn accounts(cluster: &Cluster, token: &str) -> Result<Vec<String>> {
+async fn accounts(cluster: &OverloadedCluster, token: &str) -> Result<Vec<String>> {
     let item = |number| json!({"create": {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": format!("robot-{number}")}}});
     let (path, all) = (
         format!("/kontiki/v1/transactions?namespace={NAMESPACE}"),
@@ -85,7 +85,7 @@ async fn accounts(cluster: &Cluster, token: &str) -> Result<Vec<String>> {
 }
 
 /// Writes `long` with many finalizers, and `wide` with other keys in each version. Returns the first revision of `wide`.
-async fn write_histories(cluster: &Cluster, token: &str, is_full: bool) -> Result<String> {
+async fn write_histories(cluster: &OverloadedCluster, token: &str, is_full: bool) -> Result<String> {
     let [finalizers, versions, keys] = if is_full { [100_000, 40, 30_000] } else { [20_000, 5, 10_000] };
     let mut api = cluster.connect(token).await?;
     let finalizers: Vec<String> = (0..finalizers).map(|number| format!("a.b/{number}")).collect();
@@ -100,7 +100,7 @@ async fn write_histories(cluster: &Cluster, token: &str, is_full: bool) -> Resul
     Ok(first["metadata"]["resourceVersion"].as_str().context("a revision")?.to_owned())
 }
 
-async fn sign_in_for_ever(client: Client, tally: Tally) {
+async fn sign_in_for_ever(client: OverloadClient, tally: ResponseCounts) {
     loop {
         // The server may close a connection of this party.
         let _ = sign_in(&client, &tally).await;
@@ -109,7 +109,7 @@ async fn sign_in_for_ever(client: Client, tally: Tally) {
 }
 
 /// Begins sessions of the web page on one connection, until it breaks.
-async fn sign_in(client: &Client, tally: &Tally) -> Result<()> {
+async fn sign_in(client: &OverloadClient, tally: &ResponseCounts) -> Result<()> {
     let mut sender = client.connect(None).await?;
     loop {
         let response = client.send(&mut sender, &Input::new("code", "POST /kontiki/v1/sign-in")).await?;

@@ -5,13 +5,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use anyhow::{Context, Result};
 use http::Method;
 use serde_json::{Value, json};
-use tests::api::Api;
+use tests::api::ApiConnection;
 use tests::wait::until;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::clients::{Client, Input, Load, NO_CONNECTION};
-use super::cluster::{Cluster, create};
+use super::clients::{Input, Load, NO_CONNECTION, OverloadClient};
+use super::cluster::{OverloadedCluster, create};
 
 const NAMESPACE: &str = "shop";
 const LARGE_BYTES: usize = 64 << 20;
@@ -20,7 +20,7 @@ const STREAMS: usize = 128;
 /// The proxy may refuse a request that is too costly in any way.
 const EXPECTED: [u16; 10] = [NO_CONNECTION, 200, 400, 404, 414, 429, 431, 500, 503, 504];
 
-pub async fn prepare(cluster: &Cluster, is_full: bool) -> Result<Load> {
+pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load> {
     let mut api = cluster.connect(&cluster.tenant(NAMESPACE, "edit").await?).await?;
     let address = publish(cluster, NAMESPACE).await?;
     let slow: Vec<String> = (0..20).map(|number| format!("/.*a.{{1000}}c{number}")).collect();
@@ -43,7 +43,7 @@ pub async fn prepare(cluster: &Cluster, is_full: bool) -> Result<Load> {
         Input::new("many patterns", &long).with_header("host", "slow.example"),
         Input::new("many copies", &long).with_header("host", "copies.example"),
     ];
-    let (client, mut load) = (Client::plain(address), Load::new("ingress", &EXPECTED));
+    let (client, mut load) = (OverloadClient::plain(address), Load::new("ingress", &EXPECTED));
     load.repeat(9, &client, costly.clone());
     load.repeat(6, &client.impatient(), costly);
     let (large, scale) = (
@@ -56,7 +56,7 @@ pub async fn prepare(cluster: &Cluster, is_full: bool) -> Result<Load> {
 }
 
 /// Serves `NAMESPACE.example` from a backend in this process. Returns the address of the proxy once it does.
-pub async fn publish(cluster: &Cluster, namespace: &str) -> Result<SocketAddr> {
+pub async fn publish(cluster: &OverloadedCluster, namespace: &str) -> Result<SocketAddr> {
     let mut admin = cluster.admin().await?;
     // An endpoint may not be a loopback address, so the backend has that of the node.
     let (_, node) = admin.send(Method::GET, "/api/v1/nodes/server-0", None).await?;
@@ -109,7 +109,7 @@ fn ingress(host: &str, paths: &[String]) -> Value {
     json!({"metadata": {"name": host}, "spec": {"rules": [{"host": format!("{host}.example"), "http": {"paths": paths}}]}})
 }
 
-async fn create_ingress(api: &mut Api, namespace: &str, ingress: &Value) -> Result<Value> {
+async fn create_ingress(api: &mut ApiConnection, namespace: &str, ingress: &Value) -> Result<Value> {
     create(api, &format!("/apis/networking.k8s.io/v1/namespaces/{namespace}/ingresses"), ingress).await
 }
 

@@ -18,18 +18,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use bystanders::Bystanders;
 use clients::Load;
-use cluster::{Cluster, MEMORY_KIB_MAX, Server};
-use tests::local::Local;
+use cluster::{MEMORY_KIB_MAX, OverloadedCluster, ServerSetup};
+use tests::local::LocalCluster;
 
 #[test]
 fn others_are_served_while_some_parties_overload_a_server() -> Result<()> {
     let is_full = std::env::var("KONTIKI_OVERLOAD").is_ok_and(|form| form == "full");
-    let lack = Local::unfit().inspect(|why| skipped::report!("the clients of the ingress: {why}"));
-    let server = if lack.is_none() && plays("ingress") { Server::with_node()? } else { Server::alone()? };
+    let lack = LocalCluster::unfit().inspect(|why| skipped::report!("the clients of the ingress: {why}"));
+    let server =
+        if lack.is_none() && plays("ingress") { ServerSetup::with_node()? } else { ServerSetup::alone()? };
     server.run(async |cluster| overload(cluster, is_full).await)
 }
 
-async fn overload(cluster: &Cluster, is_full: bool) -> Result<()> {
+async fn overload(cluster: &OverloadedCluster, is_full: bool) -> Result<()> {
     // The lease is that of an elected leader, or that of a node where other tests share the machine.
     let [during, lease_duration] = if is_full { [60, 15] } else { [10, 40] }.map(Duration::from_secs);
     let began = Instant::now();
@@ -49,7 +50,7 @@ async fn overload(cluster: &Cluster, is_full: bool) -> Result<()> {
     loads.iter().try_for_each(|load| load.check(is_full))
 }
 
-async fn prepare(cluster: &Cluster, is_full: bool) -> Result<Vec<Load>> {
+async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Vec<Load>> {
     let has_others = ["viewer", "editor", "strangers", "ingress"].into_iter().any(plays);
     let loads = tokio::try_join!(
         if_played("writers", writers::prepare(cluster, is_full && has_others)),

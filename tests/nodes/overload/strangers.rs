@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::clients::{Client, Load};
-use super::cluster::Cluster;
+use super::clients::{Load, OverloadClient};
+use super::cluster::OverloadedCluster;
 
 /// With the address of the other roles, the server would close their connections too.
 const SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
@@ -18,9 +18,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// The header of a TLS record with a handshake of 512 bytes.
 const BEGINNING: [u8; 5] = [22, 3, 1, 2, 0];
 
-pub fn prepare(cluster: &Cluster) -> Load {
+pub fn prepare(cluster: &OverloadedCluster) -> Load {
     let (client, mut load) =
-        (Client::plain(cluster.address).with_source(SOURCE), Load::new("strangers", &[]));
+        (OverloadClient::plain(cluster.address).with_source(SOURCE), Load::new("strangers", &[]));
     for number in 0..CONNECTIONS {
         let client = client.clone();
         load.add(async move {
@@ -35,7 +35,7 @@ pub fn prepare(cluster: &Cluster) -> Load {
     load
 }
 
-async fn begin_handshake(client: &Client) -> anyhow::Result<()> {
+async fn begin_handshake(client: &OverloadClient) -> anyhow::Result<()> {
     let mut stream = client.dial(None).await?;
     stream.write_all(&BEGINNING).await?;
     stream.read_to_end(&mut Vec::new()).await?;

@@ -6,8 +6,8 @@ use anyhow::Result;
 use http::Method;
 use serde_json::json;
 
-use super::clients::{Client, Input, Load, NO_CONNECTION, READING};
-use super::cluster::{Cluster, create};
+use super::clients::{Input, Load, NO_CONNECTION, OverloadClient, READING};
+use super::cluster::{OverloadedCluster, create};
 
 const MAPS: &str = "/api/v1/namespaces/library/configmaps";
 /// The viewer opens so many connections at once that its address loses some handshakes. The other parties have another one.
@@ -19,7 +19,7 @@ const READERS: usize = 12;
 const STREAMS: usize = 250;
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 
-pub async fn prepare(cluster: &Cluster, is_full: bool) -> Result<Load> {
+pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load> {
     let (token, mut admin) = (cluster.tenant("library", "view").await?, cluster.admin().await?);
     let (_, one) = admin.send(Method::GET, &format!("{MAPS}/one"), None).await?;
     let before = one["metadata"]["resourceVersion"].as_str().unwrap_or_default();
@@ -42,7 +42,7 @@ pub async fn prepare(cluster: &Cluster, is_full: bool) -> Result<Load> {
         Input::new("timeline", "GET /kontiki/v1/changes?limit=5000"),
     ];
     let (client, mut load) = (
-        Client::of_api(cluster, vec![token]).with_source(SOURCE),
+        OverloadClient::of_api(cluster, vec![token]).with_source(SOURCE),
         Load::new("viewer", &[NO_CONNECTION, 200, 429, 504]),
     );
     if is_full {

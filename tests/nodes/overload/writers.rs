@@ -3,8 +3,8 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::clients::{Client, Input, JSON, Load};
-use super::cluster::{Cluster, binding, create};
+use super::clients::{Input, JSON, Load, OverloadClient};
+use super::cluster::{OverloadedCluster, binding, create};
 
 const CLIENTS: usize = 64;
 /// Number of namespaces that the clients belong to. The server shares its memory among them.
@@ -16,7 +16,7 @@ const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitio
 
 /// Beside other roles, the largest requests may always be the ones that have to make room. With `rehearses`, each input is therefore
 /// first sent alone. `./x test overload` also plays the writers without the others, and then each must be handled under load.
-pub async fn prepare(cluster: &Cluster, rehearses: bool) -> Result<Load> {
+pub async fn prepare(cluster: &OverloadedCluster, rehearses: bool) -> Result<Load> {
     let (mut admin, mut load) =
         (cluster.admin().await?, Load::new("writers", &[200, 201, 400, 413, 422, 429, 504]));
     let anything = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
@@ -34,7 +34,7 @@ pub async fn prepare(cluster: &Cluster, rehearses: bool) -> Result<Load> {
         create(&mut admin, &format!("/apis/example.net/v1/namespaces/{name}/things"), &large).await?;
         let mut inputs = inputs(&name);
         inputs.rotate_left(tenant);
-        let client = Client::of_api(cluster, vec![token]).without_pauses();
+        let client = OverloadClient::of_api(cluster, vec![token]).without_pauses();
         if rehearses && tenant == 0 {
             load.rehearse(&client, &inputs).await?;
         }

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use tests::cluster::{cache, kontiki, kubectl};
-use tests::local::Local;
+use tests::local::LocalCluster;
 
 /// Number of the last lines of a script's output that its failure repeats.
 const LINES_OF_FAILURE: usize = 30;
@@ -47,7 +47,7 @@ fn play_with(
     path: String,
     (variable, value): (&'static str, &str),
 ) -> Result<()> {
-    if let Some(reason) = Local::unfit() {
+    if let Some(reason) = LocalCluster::unfit() {
         skipped::report!("{reason}");
         return Ok(());
     }
@@ -57,7 +57,7 @@ fn play_with(
         Some(purpose) => (purpose, r#". "$HERE/prelude.sh"; . "$HERE/addons/common.sh""#),
         None => (name, r#". "$HERE/prelude.sh""#),
     };
-    let local = Local::create_hosts_with(purpose, hosts, environment)?;
+    let local = LocalCluster::create_hosts_with(purpose, hosts, environment)?;
     // A file, because processes that the script leaves behind would keep a pipe open.
     let log = tempfile::NamedTempFile::new()?;
     let status = Command::new("bash")

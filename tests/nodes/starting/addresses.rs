@@ -10,7 +10,7 @@ use tests::process::Process;
 use tests::wait::until;
 
 use super::agent::CONTAINERD;
-use super::site::{Refusal, Site, call};
+use super::site::{ExitOutput, Site, call};
 
 const CLOUD: &str =
     "ip route add 203.0.113.0/24 dev lo src 10.0.0.1 && ip route add 10.96.0.0/16 dev lo src 10.0.0.1
@@ -91,7 +91,7 @@ async fn ingress_answers_only_at_the_other_address(site: &Site) -> Result<()> {
 #[tokio::test]
 async fn servers_are_reached_at_public_addresses() -> Result<()> {
     let Some((site, _runtime)) = cloud()? else { return Ok(()) };
-    let refusal = Refusal::of(site.attempt("a", site.server("a", 11, &["--node-ip", "203.0.113.11"])?)?)?;
+    let refusal = ExitOutput::of(site.attempt("a", site.server("a", 11, &["--node-ip", "203.0.113.11"])?)?)?;
     ensure!(refusal.fix_for("203.0.113.11")?.contains("--node-external-ip"), "{refusal:?}");
 
     let own = ["--name", "a", "--node-ip", "10.0.0.11", "--node-external-ip", "203.0.113.11"];

@@ -7,7 +7,7 @@ use tests::cluster::kontiki;
 use tests::process::Process;
 
 use super::damage::ALL;
-use super::site::{Refusal, Site, files};
+use super::site::{ExitOutput, Site, files};
 
 pub const CONTAINERD: &str = r#"version = 2
 disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapshotter.v1.devmapper", "io.containerd.snapshotter.v1.zfs"]
@@ -50,7 +50,7 @@ async fn a_worker_node_names_each_lost_file_and_follows_its_only_server() -> Res
             let damaged = damage.inflict(&dir, path)?;
             let mut refused = agent(&site, &[])?;
             refused.exited().with_context(|| format!("{path:?} {damage:?}"))?;
-            damaged.put_back_after(&Refusal(refused.log()))?;
+            damaged.put_back_after(&ExitOutput(refused.log()))?;
         }
     }
     // Earlier versions had no key of the host.

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
 
-use super::site::{Refusal, files};
+use super::site::{ExitOutput, files};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Damage {
@@ -39,7 +39,7 @@ impl Damage {
 
 impl Damaged {
     /// Checks that a refusal names the file and a fix and has changed nothing, and puts the file back.
-    pub fn put_back_after(self, refusal: &Refusal) -> Result<()> {
+    pub fn put_back_after(self, refusal: &ExitOutput) -> Result<()> {
         refusal.fix_for(&self.path.to_string_lossy())?;
         ensure!(state(&self.dir)? == self.others, "a file has changed: {refusal:?}");
         Ok(std::fs::write(&self.path, &self.whole)?)

@@ -6,7 +6,7 @@ use serde_json::json;
 use tests::cluster::faketime;
 use tests::wait::until;
 
-use super::site::{Refusal, Site, call};
+use super::site::{ExitOutput, Site, call};
 
 const NAMESPACES: &str = "/api/v1/namespaces";
 
@@ -74,10 +74,10 @@ async fn a_reinstalled_server_is_told_how_to_join_at_its_old_address() -> Result
     let member = site.shell("cat c/server/member; rm -r c; : >empty")?;
     let join = |token| ["--join", "https://10.0.0.11:6443", "--token-file", token];
     for token in ["empty", "absent"] {
-        Refusal::of(site.attempt("c", site.server("c", 13, &join(token))?)?)?.fix_for(token)?;
+        ExitOutput::of(site.attempt("c", site.server("c", 13, &join(token))?)?)?.fix_for(token)?;
     }
     let join = join("a/server/join-token");
-    let refusal = Refusal::of(site.attempt("c", site.server("c", 13, &join)?)?)?;
+    let refusal = ExitOutput::of(site.attempt("c", site.server("c", 13, &join)?)?)?;
     let removal = format!("member remove {}", member.trim());
     ensure!(refusal.fix_for("10.0.0.13:6444")?.contains(&removal), "{refusal:?}");
     site.shell(&format!("$0 {removal} --data-dir a --server https://10.0.0.11:6443"))?;
@@ -120,7 +120,7 @@ async fn a_server_answers_after_its_clock_was_corrected() -> Result<()> {
         site.attempt("a", command)
     };
     let in_1970 = format!("-{}", std::time::UNIX_EPOCH.elapsed()?.as_secs() - 3600);
-    Refusal::of(with_clock(&in_1970)?)?.fix_for("the clock of this host shows 1970")?;
+    ExitOutput::of(with_clock(&in_1970)?)?.fix_for("the clock of this host shows 1970")?;
     ensure!(site.shell("ls a/server")?.is_empty());
 
     // At the first start the authority is not valid yet either, and at the second one only the other certificates.

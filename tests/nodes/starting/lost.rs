@@ -5,12 +5,12 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use http::Method;
 use serde_json::{Value, json};
-use tests::api::Access;
+use tests::api::ApiAccess;
 use tests::process::Process;
 use tests::wait::until;
 
 use super::damage::{ALL, Damage};
-use super::site::{Refusal, Site, call, files};
+use super::site::{ExitOutput, Site, call, files};
 
 /// The files without which a server does not start, besides those of the log.
 const KEYS: [&str; 7] = [
@@ -34,7 +34,7 @@ struct Victim<'a> {
     name: &'static str,
     host: u8,
     /// The kubeconfig of the first start.
-    admin: Access,
+    admin: ApiAccess,
     /// A token of a service account.
     token: Value,
     kept: Vec<Vec<u8>>,
@@ -148,7 +148,7 @@ async fn one_of_three_servers_repairs_or_names_each_lost_file() -> Result<()> {
 
     // Directories of earlier versions have no second copy of the number. The log says which numbers there are.
     let member = site.shell("cat c/server/member; rm c/server/member c/server/identity.json")?;
-    let refusal = Refusal::of(site.attempt("c", site.server("c", 13, &[])?)?)?;
+    let refusal = ExitOutput::of(site.attempt("c", site.server("c", 13, &[])?)?)?;
     let fix = refusal.fix_for("c/server/member is missing")?;
     ensure!(fix.contains(&format!("if it was 10.0.0.13:6444: echo {} >", member.trim())), "{fix}");
     Ok(())
@@ -167,7 +167,7 @@ async fn the_commands_in_the_fixes_work() -> Result<()> {
     let victim = Victim::of(&site, "a", 11, server).await?;
     let follow = |loss: &str, file: &str, word: &str| {
         site.shell(&format!("cd a/server; {loss}"))?;
-        let refusal = Refusal::of(site.attempt("a", site.server("a", 11, &[])?)?)?;
+        let refusal = ExitOutput::of(site.attempt("a", site.server("a", 11, &[])?)?)?;
         site.shell(command_in(refusal.fix_for(file)?, word)?)?;
         site.start("a", 11, &[])
     };

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use http::Method;
 use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
-use tests::api::Access;
+use tests::api::ApiAccess;
 use tests::cluster::kontiki;
 use tests::hosts::Hosts;
 use tests::process::Process;
@@ -19,7 +19,7 @@ pub struct Site {
 
 /// What a process has printed before it ended by itself.
 #[derive(Debug)]
-pub struct Refusal(pub String);
+pub struct ExitOutput(pub String);
 
 impl Site {
     /// Enters the namespaces, or prints why the test is skipped.
@@ -61,7 +61,7 @@ impl Site {
     /// Starts a server that has to work.
     pub fn start(&self, name: &str, host: u8, flags: &[&str]) -> Result<Process> {
         self.attempt(name, self.server(name, host, flags)?)?
-            .map_err(|Refusal(log)| anyhow::anyhow!("{name}: {log}"))
+            .map_err(|ExitOutput(log)| anyhow::anyhow!("{name}: {log}"))
     }
 
     /// Starts the servers `a`, `b` and `c` at the hosts 11, 12 and 13.
@@ -72,10 +72,10 @@ impl Site {
     }
 
     /// Waits until a server has started or ended.
-    pub fn attempt(&self, name: &str, command: Command) -> Result<Result<Process, Refusal>> {
+    pub fn attempt(&self, name: &str, command: Command) -> Result<Result<Process, ExitOutput>> {
         let mut process = self.spawn(name, command)?;
         let status = process.until(|log| log.contains("export KUBECONFIG"))?;
-        Ok(if status.is_some() { Err(Refusal(process.log())) } else { Ok(process) })
+        Ok(if status.is_some() { Err(ExitOutput(process.log())) } else { Ok(process) })
     }
 
     pub fn spawn(&self, name: &str, mut command: Command) -> Result<Process> {
@@ -87,8 +87,8 @@ impl Site {
     }
 
     /// The administrator of a server, with the kubeconfig as it is now.
-    pub fn admin(&self, name: &str) -> Result<Access> {
-        Access::read(&self.kubeconfig(name))
+    pub fn admin(&self, name: &str) -> Result<ApiAccess> {
+        ApiAccess::read(&self.kubeconfig(name))
     }
 }
 
@@ -98,7 +98,7 @@ impl Drop for Site {
     }
 }
 
-impl Refusal {
+impl ExitOutput {
     /// The refusal of an attempt that must not succeed.
     pub fn of(attempt: Result<Process, Self>) -> Result<Self> {
         match attempt {
@@ -117,7 +117,7 @@ impl Refusal {
 }
 
 /// Sends a request that has to succeed.
-pub async fn call(access: &Access, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
+pub async fn call(access: &ApiAccess, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
     let (status, answer) = access.connect().await?.send(method, path, body).await?;
     ensure!(status.is_success(), "{path}: {status} {answer}");
     Ok(answer)

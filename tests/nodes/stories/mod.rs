@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use tests::audit;
-use tests::cluster::{Dev, KUBECTLS, KUBECTLS_ON_A_NODE, kubectl};
-use tests::local::{Local, free_port};
+use tests::cluster::{DevServer, KUBECTLS, KUBECTLS_ON_A_NODE, kubectl};
+use tests::local::{LocalCluster, free_port};
 use tests::transcript::{Shell, Story};
-use tests::upstream::{self, Upstream};
+use tests::upstream::{self, UpstreamControlPlane};
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("nodes/stories")
@@ -108,7 +108,7 @@ fn play_without_a_node(versions: &[&'static str]) {
     let with = |version: &str| {
         let logs = tempfile::tempdir().expect("a folder");
         let log = logs.path().join("audit.log");
-        let dev = Dev::start(&["--audit-log-path", &log.display().to_string()]).expect("kontiki dev");
+        let dev = DevServer::start(&["--audit-log-path", &log.display().to_string()]).expect("kontiki dev");
         let mut found = play(version, &dev.kubeconfig, stories("dev"), &[], update).expect("stories play");
         // The log is complete once the server has ended.
         drop(dev);
@@ -123,7 +123,8 @@ fn play_without_a_node(versions: &[&'static str]) {
 fn next_kubectl_plays_the_stories_with_and_without_the_preview() {
     const NEXT: &str = "1.37";
     let with = |preview: &str| {
-        let (dev, scratch) = (Dev::start(&[]).expect("kontiki dev"), tempfile::tempdir().expect("a folder"));
+        let (dev, scratch) =
+            (DevServer::start(&[]).expect("kontiki dev"), tempfile::tempdir().expect("a folder"));
         if !preview.is_empty() {
             let mut create =
                 std::process::Command::new(kubectl(NEXT, scratch.path()).expect("kubectl").join("kubectl"));
@@ -155,7 +156,7 @@ fn stories_on_upstream() {
         skipped::report!("stories on upstream (the variable UPSTREAM is not set)");
         return;
     };
-    let peer = Upstream::start(&binaries).expect("upstream's control plane");
+    let peer = UpstreamControlPlane::start(&binaries).expect("upstream's control plane");
     let differences = play("1.36", &peer.kubeconfig, stories("dev"), &[], false).expect("stories play");
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
@@ -172,7 +173,7 @@ fn stories_on_a_node() {
 }
 
 fn play_on_a_node(purpose: &str, versions: &[&'static str], is_wanted: fn(&Story) -> bool) {
-    if let Some(reason) = Local::unfit() {
+    if let Some(reason) = LocalCluster::unfit() {
         skipped::report!("stories on a node ({reason})");
         return;
     }
@@ -180,8 +181,8 @@ fn play_on_a_node(purpose: &str, versions: &[&'static str], is_wanted: fn(&Story
     let (update, versions) = plan(versions);
     // A cluster for each version: Events remain after their objects, so the next version would list them.
     let with = |version: &str| {
-        let local =
-            Local::create(&format!("{purpose}-{}", version.replace('.', "-"))).expect("kontiki local create");
+        let local = LocalCluster::create(&format!("{purpose}-{}", version.replace('.', "-")))
+            .expect("kontiki local create");
         let environment = [
             ("OUTSIDE", local.outside()),
             // A free port, because each version forwards one.

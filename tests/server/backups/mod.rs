@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use http::Method;
 use serde_json::{Value, json};
 use tests::hosts::Hosts;
-use tests::server::Server;
+use tests::server::ServerProcess;
 use tests::wait::until;
 
 use self::steps::{backups_of, restore, start, write};
@@ -48,7 +48,7 @@ fn play(hosts: &Hosts, story: impl AsyncFnOnce(&Hosts, &Path) -> Result<()>) -> 
 /// The last backup of the server that is cut off used to be the newest by the clock, and a restore lost the write.
 async fn a_server_without_a_quorum_hides_no_write(hosts: &Hosts, folder: &Path) -> Result<()> {
     let [mut first, mut second, mut lonely] =
-        [0, 1, 2].map(|host| Server::on(hosts, host, folder, &format!("data-{host}")));
+        [0, 1, 2].map(|host| ServerProcess::on(hosts, host, folder, &format!("data-{host}")));
     start(&mut first, None).await?;
     start(&mut second, Some(&first)).await?;
     start(&mut lonely, Some(&first)).await?;
@@ -88,7 +88,8 @@ async fn a_server_without_a_quorum_hides_no_write(hosts: &Hosts, folder: &Path) 
 }
 
 async fn backups_of_a_removed_server_go(hosts: &Hosts, folder: &Path) -> Result<()> {
-    let [mut first, mut former] = [3, 4].map(|host| Server::on(hosts, host, folder, &format!("data-{host}")));
+    let [mut first, mut former] =
+        [3, 4].map(|host| ServerProcess::on(hosts, host, folder, &format!("data-{host}")));
     start(&mut first, None).await?;
     start(&mut former, Some(&first)).await?;
     former.ask("backup schedule backups --every 10s --keep 10s")?;
@@ -118,7 +119,7 @@ async fn latest_follows_restores_and_backups_of_the_released_version(
 ) -> Result<()> {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("server/backups/released.tar.gz");
     ensure!(Command::new("tar").arg("-xzf").arg(released).current_dir(folder).status()?.success());
-    let mut server = Server::on(hosts, 5, folder, "data");
+    let mut server = ServerProcess::on(hosts, 5, folder, "data");
     let oldest = backups_of(&server, "1")?[0]["until"]["revision"].clone();
     restore(&mut server, "latest").await?;
     let second = write(&server, "second").await?;
@@ -151,7 +152,7 @@ async fn latest_follows_restores_and_backups_of_the_released_version(
 
 async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path) -> Result<()> {
     const CONFIGMAPS: &str = "/api/v1/namespaces/large/configmaps";
-    let mut server = Server::on(hosts, 6, folder, "data");
+    let mut server = ServerProcess::on(hosts, 6, folder, "data");
     start(&mut server, None).await?;
     server.must(Method::POST, "/api/v1/namespaces", Some(&json!({"metadata": {"name": "large"}}))).await?;
     for number in 0..19 {
@@ -190,7 +191,7 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
 }
 
 /// One kind can be listed. The object of the other one is in a version that is no longer served, and needs a webhook.
-async fn custom_resources(server: &Server) -> Result<()> {
+async fn custom_resources(server: &ServerProcess) -> Result<()> {
     const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let version = |name: &str, is_stored: bool| json!({"name": name, "served": is_stored, "storage": is_stored, "schema": {"openAPIV3Schema": {"type": "object"}}});
     for (plural, kind) in [("plains", "Plain"), ("converted", "Convert")] {

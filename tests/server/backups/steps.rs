@@ -3,21 +3,21 @@
 use anyhow::{Context, Result};
 use http::Method;
 use serde_json::{Value, json};
-use tests::book::CONFIGMAPS;
-use tests::server::Server;
+use tests::ledger::CONFIGMAPS;
+use tests::server::ServerProcess;
 use tests::wait::until;
 
-pub fn id(server: &Server) -> Result<String> {
+pub fn id(server: &ServerProcess) -> Result<String> {
     Ok(std::fs::read_to_string(server.data.join("server/member"))?.trim().to_owned())
 }
 
-pub async fn start(server: &mut Server, first: Option<&Server>) -> Result<()> {
+pub async fn start(server: &mut ServerProcess, first: Option<&ServerProcess>) -> Result<()> {
     server.start(first)?;
     server.ready().await
 }
 
 /// Replaces the data by a state from the backups, and starts.
-pub async fn restore(server: &mut Server, at: &str) -> Result<()> {
+pub async fn restore(server: &mut ServerProcess, at: &str) -> Result<()> {
     server.kill();
     if server.data.exists() {
         std::fs::remove_dir_all(&server.data)?;
@@ -27,13 +27,13 @@ pub async fn restore(server: &mut Server, at: &str) -> Result<()> {
 }
 
 /// The backups in the folder that the server with this id has written.
-pub fn backups_of(server: &Server, id: &str) -> Result<Vec<Value>> {
+pub fn backups_of(server: &ServerProcess, id: &str) -> Result<Vec<Value>> {
     let all: Vec<Value> = serde_json::from_str(&server.run("backup list backups -o json")?)?;
     Ok(all.into_iter().filter(|backup| backup["server"] == id).collect())
 }
 
 /// Creates a ConfigMap, and waits until this server has archived it. Returns its revision.
-pub async fn write(server: &Server, name: &str) -> Result<u64> {
+pub async fn write(server: &ServerProcess, name: &str) -> Result<u64> {
     let created = server.must(Method::POST, CONFIGMAPS, Some(&json!({"metadata": {"name": name}}))).await?;
     let revision: u64 = created["metadata"]["resourceVersion"].as_str().context("a revision")?.parse()?;
     let covers = |backup: &Value| {
@@ -47,7 +47,7 @@ pub async fn write(server: &Server, name: &str) -> Result<u64> {
 }
 
 /// The names of the ConfigMaps that the story has written.
-pub async fn written(server: &Server) -> Result<String> {
+pub async fn written(server: &ServerProcess) -> Result<String> {
     let list = server.must(Method::GET, CONFIGMAPS, None).await?;
     let names = list["items"]
         .as_array()

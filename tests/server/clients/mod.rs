@@ -43,7 +43,7 @@ fn controller_runtime() -> Result<()> {
 #[test]
 fn next_client_go_writes_and_reads_the_kinds_of_the_preview() -> Result<()> {
     let Some(binary) = go_program("preview")? else { return Ok(()) };
-    let dev = tests::cluster::Dev::start(&[])?;
+    let dev = tests::cluster::DevServer::start(&[])?;
     let objects = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/recorded/gated.jsonl");
     let ended = Command::new(binary).arg(&dev.kubeconfig).arg(objects).output()?;
     anyhow::ensure!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));

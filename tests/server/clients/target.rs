@@ -5,20 +5,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use tests::cluster::{Dev, kontiki};
-use tests::upstream::{self, Upstream};
+use tests::cluster::{DevServer, kontiki};
+use tests::upstream::{self, UpstreamControlPlane};
 
 /// A running cluster.
 pub(crate) enum Target {
     Kontiki(Kontiki),
     /// Upstream's control plane, to verify the checks.
-    Upstream(Upstream),
+    Upstream(UpstreamControlPlane),
 }
 
 /// `kontiki dev`, and the data with which it is started again.
 pub(crate) struct Kontiki {
     /// `None` only between a kill and the next start.
-    dev: Option<Dev>,
+    dev: Option<DevServer>,
     folder: tempfile::TempDir,
     port: String,
 }
@@ -30,7 +30,7 @@ impl Target {
             Ok("upstream") => {
                 let binaries = upstream::folder()
                     .context("the variable UPSTREAM must name the folder of upstream's programs")?;
-                Ok(Self::Upstream(Upstream::start(&binaries)?))
+                Ok(Self::Upstream(UpstreamControlPlane::start(&binaries)?))
             }
             Ok("kontiki") | Err(_) => Ok(Self::Kontiki(Kontiki::start()?)),
             Ok(other) => bail!("KONTIKI_CLIENTS_ON must be kontiki or upstream, not {other:?}"),
@@ -78,7 +78,8 @@ impl Kontiki {
 
     fn run(&mut self) -> Result<()> {
         let (command, folder) = (Command::new(kontiki()?), self.folder.path());
-        self.dev = Some(Dev::with_data(command, &folder.join("data"), folder, &["--port", &self.port])?);
+        self.dev =
+            Some(DevServer::with_data(command, &folder.join("data"), folder, &["--port", &self.port])?);
         Ok(())
     }
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use http::{Method, StatusCode};
-use tests::book::CONFIGMAPS;
-use tests::server::{Cluster, Endpoint};
+use tests::ledger::CONFIGMAPS;
+use tests::server::{AdminEndpoint, Cluster};
 use tests::wait::until;
 
 use super::{names, object};
@@ -114,7 +114,12 @@ impl Load {
 }
 
 /// Writes new names to a server until the end of the load. After a failure it connects again.
-async fn write(endpoint: Endpoint, host: usize, book: Arc<Mutex<Book>>, over: Arc<AtomicBool>) -> Result<()> {
+async fn write(
+    endpoint: AdminEndpoint,
+    host: usize,
+    book: Arc<Mutex<Book>>,
+    over: Arc<AtomicBool>,
+) -> Result<()> {
     let mut number = 0_u64;
     while !over.load(Ordering::Acquire) {
         let Ok(mut api) = endpoint.connect().await else {
@@ -150,7 +155,7 @@ async fn write(endpoint: Endpoint, host: usize, book: Arc<Mutex<Book>>, over: Ar
 
 /// Watches one server after the other, each from the revision of the last event.
 async fn watch(
-    endpoints: [Endpoint; 3],
+    endpoints: [AdminEndpoint; 3],
     mut after: String,
     over: Arc<AtomicBool>,
 ) -> Result<Vec<(u64, String)>> {

@@ -12,11 +12,11 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use tests::api::Api;
-use tests::book::CONFIGMAPS;
+use tests::api::ApiConnection;
 use tests::cluster::kontiki;
 use tests::hosts::Hosts;
-use tests::server::{Cluster, Server};
+use tests::ledger::CONFIGMAPS;
+use tests::server::{Cluster, ServerProcess};
 use tests::wait::until;
 
 use self::load::Load;
@@ -274,7 +274,7 @@ fn object(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"c": name}})
 }
 
-async fn create(api: &mut Api, name: &str) -> Result<u64> {
+async fn create(api: &mut ApiConnection, name: &str) -> Result<u64> {
     let (status, answer) = api.send(Method::POST, CONFIGMAPS, Some(&object(name))).await?;
     if status != StatusCode::CREATED {
         bail!("{name}: {status} {answer}");
@@ -298,7 +298,7 @@ fn start(cluster: &mut Cluster, host: usize) -> Result<()> {
 }
 
 /// Runs `kontiki member` on the host of a server. Returns its output and exit code.
-fn member(server: &Server, arguments: &[&str]) -> Result<(String, Option<i32>)> {
+fn member(server: &ServerProcess, arguments: &[&str]) -> Result<(String, Option<i32>)> {
     let mut command = server.command(&kontiki()?);
     command.arg("member").args(arguments).arg("--data-dir").arg(&server.data);
     let output = command.arg("--server").arg(server.url()).output()?;
@@ -307,7 +307,7 @@ fn member(server: &Server, arguments: &[&str]) -> Result<(String, Option<i32>)> 
 }
 
 /// The addresses of the servers that a server lists as unreachable, without ports.
-fn unreachable(asked: &Server) -> Result<Vec<String>> {
+fn unreachable(asked: &ServerProcess) -> Result<Vec<String>> {
     let (listed, code) = member(asked, &["list", "-o", "json"])?;
     let listed: Value = serde_json::from_str(&listed).with_context(|| format!("{code:?}: {listed}"))?;
     let members = listed["members"].as_array().context("members")?;
@@ -324,13 +324,13 @@ fn unreachable(asked: &Server) -> Result<Vec<String>> {
 }
 
 /// A server that was removed ends when it is started again, with this reason.
-fn removed_server_ends(server: &mut Server) -> Result<()> {
+fn removed_server_ends(server: &mut ServerProcess) -> Result<()> {
     server.start(None)?;
     was_removed(server)
 }
 
 /// Waits until a server exits, and checks the reason.
-fn was_removed(server: &mut Server) -> Result<()> {
+fn was_removed(server: &mut ServerProcess) -> Result<()> {
     let (status, log) = (server.process()?.exited()?, server.process()?.log());
     server.kill();
     anyhow::ensure!(

@@ -8,8 +8,8 @@ mod reference;
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
-use tests::api::Access;
-use tests::cluster::{Dev, kontiki};
+use tests::api::ApiAccess;
+use tests::cluster::{DevServer, kontiki};
 
 fn run(arguments: &[&str]) -> Output {
     Command::new(kontiki().expect("kontiki")).args(arguments).output().expect("kontiki runs")
@@ -24,7 +24,7 @@ fn log(flags: &[&str]) -> String {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let path = folder.path().join("log");
     let file = std::fs::File::create(&path).expect("a log file");
-    drop(Dev::logging(flags, Stdio::from(file)).expect("kontiki dev"));
+    drop(DevServer::logging(flags, Stdio::from(file)).expect("kontiki dev"));
     std::fs::read_to_string(path).expect("a log in UTF-8")
 }
 
@@ -43,8 +43,8 @@ async fn the_most_verbose_log_has_no_token() -> anyhow::Result<()> {
     let (path, tokens) = (folder.path().join("log"), folder.path().join("tokens.csv"));
     std::fs::write(&tokens, "accepted0123456789,jane,u1\n")?;
     let flags = ["-vvv", "--token-auth-file", &tokens.to_string_lossy()];
-    let dev = Dev::logging(&flags, Stdio::from(std::fs::File::create(&path)?))?;
-    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let dev = DevServer::logging(&flags, Stdio::from(std::fs::File::create(&path)?))?;
+    let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     for token in ["accepted0123456789", "abcdef.refuse0123456789"] {
         let review = serde_json::json!({"spec": {"token": token}});
         api.send(http::Method::POST, "/apis/authentication.k8s.io/v1/tokenreviews", Some(&review)).await?;

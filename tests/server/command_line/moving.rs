@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
-use tests::cluster::{Dev, kontiki, kubectl};
-use tests::server::{LOOPBACK, Server};
+use tests::cluster::{DevServer, kontiki, kubectl};
+use tests::server::{LOOPBACK, ServerProcess};
 use tests::wait::until;
 
 use super::datastores::{self, FIRST_REVISION, Write, enveloped, field};
@@ -88,8 +88,8 @@ impl Site {
     }
 
     /// Starts a server with this data directory. It writes the file `kubeconfig`.
-    async fn serve(&self, dir: &str) -> Result<Server> {
-        let mut server = Server::new(self.folder.path(), dir);
+    async fn serve(&self, dir: &str) -> Result<ServerProcess> {
+        let mut server = ServerProcess::new(self.folder.path(), dir);
         server.endpoint.kubeconfig = self.file("kubeconfig");
         let mut command = server.with_flags(&LOOPBACK)?;
         command.env("HOME", self.folder.path());
@@ -469,8 +469,8 @@ fn many_objects_need_less_than_a_minute_of_cpu_time() -> Result<()> {
 }
 
 /// Two clusters with the kubeconfigs `kubeconfig` and `other`. The first has an application.
-fn two_clusters(site: &Site) -> Result<[Dev; 2]> {
-    let clusters = [Dev::start(&[])?, Dev::start(&[])?];
+fn two_clusters(site: &Site) -> Result<[DevServer; 2]> {
+    let clusters = [DevServer::start(&[])?, DevServer::start(&[])?];
     std::fs::copy(&clusters[0].kubeconfig, site.file("kubeconfig"))?;
     std::fs::copy(&clusters[1].kubeconfig, site.file("other"))?;
     site.run(
@@ -534,7 +534,7 @@ fn manifests_move_to_another_cluster() -> Result<()> {
 
 #[test]
 fn a_new_kubeconfig_has_only_its_role() -> Result<()> {
-    let (site, dev) = (Site::new()?, Dev::start(&[])?);
+    let (site, dev) = (Site::new()?, DevServer::start(&[])?);
     std::fs::copy(&dev.kubeconfig, site.file("kubeconfig"))?;
     site.run(
         "kontiki kubeconfig create jane@example.com --role view --namespace default --ttl 1h --file jane",

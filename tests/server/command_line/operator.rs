@@ -10,13 +10,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use serde_json::{Value, json};
-use tests::api::Access;
+use tests::api::ApiAccess;
 use tests::cluster::kontiki;
-use tests::server::Server;
+use tests::server::ServerProcess;
 use tests::wait::until;
 
 struct Servers {
-    all: [Server; 3],
+    all: [ServerProcess; 3],
     folder: tempfile::TempDir,
 }
 
@@ -24,7 +24,7 @@ struct Servers {
 async fn commands_find_their_cluster_and_give_advice_that_works() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut servers =
-        Servers { all: ["s1", "s2", "s3"].map(|name| Server::new(folder.path(), name)), folder };
+        Servers { all: ["s1", "s2", "s3"].map(|name| ServerProcess::new(folder.path(), name)), folder };
     servers.start(&[1])?;
     servers.start(&[2, 3])?;
     until("all servers have names", async || {
@@ -177,7 +177,7 @@ async fn kubeconfigs_are_merged_and_run_plugins(servers: &Servers) -> Result<()>
 
 /// Returns the token of a user who may do everything with the paths of Kontiki, and nothing with resources.
 async fn user_with_all_paths(servers: &Servers) -> Result<String> {
-    let mut api = Access::read(&servers.path("s1.kubeconfig"))?.connect().await?;
+    let mut api = ApiAccess::read(&servers.path("s1.kubeconfig"))?.connect().await?;
     let (rbac, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": "paths"}));
     let account = json!({"kind": "ServiceAccount", "namespace": "default", "name": "paths"});
     let mut answer = Value::Null;

@@ -11,8 +11,8 @@ use base64::Engine as _;
 use http::Method;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tests::api::{Access, Api};
-use tests::cluster::{Dev, kontiki};
+use tests::api::{ApiAccess, ApiConnection};
+use tests::cluster::{DevServer, kontiki};
 use tests::process::Process;
 use tests::wait::until;
 
@@ -33,7 +33,7 @@ impl Assets {
     fn new() -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let data = folder.path().join("data");
-        let dev = Dev::start(&["--data-dir", data.to_str().context("a path")?])?;
+        let dev = DevServer::start(&["--data-dir", data.to_str().context("a path")?])?;
         let kubeconfig = std::fs::read_to_string(&dev.kubeconfig)?;
         let mut command = Command::new(kontiki()?);
         let printed =
@@ -55,7 +55,7 @@ impl Assets {
     }
 
     /// Starts a server, and connects as its administrator and as a user without permissions.
-    async fn start(&self, flags: &str) -> Result<(Server, Api, Api)> {
+    async fn start(&self, flags: &str) -> Result<(Server, ApiConnection, ApiConnection)> {
         let (data, etcd) = (tempfile::tempdir()?, TcpListener::bind("127.0.0.1:0")?);
         let process = Process::from(self.command(&etcd.local_addr()?.to_string(), flags).spawn()?);
         let answer = format!("HTTP/1.1 200 OK\r\n\r\n{}", data.path().display());
@@ -74,23 +74,23 @@ impl Assets {
             .replace(&line(&self.kubeconfig).context("a server")?, &own().context("a server")?);
         let path = data.path().join("kubeconfig");
         std::fs::write(&path, &text)?;
-        let admin = Access::read(&path)?.connect().await?;
+        let admin = ApiAccess::read(&path)?.connect().await?;
         std::fs::write(&path, format!("{text}\n    token: secret\n"))?;
-        let user = Access::read(&path)?.connect().await?;
+        let user = ApiAccess::read(&path)?.connect().await?;
         Ok(((process, data), admin, user))
     }
 }
 
-async fn get(api: &mut Api, path: &str) -> Result<Value> {
+async fn get(api: &mut ApiConnection, path: &str) -> Result<Value> {
     Ok(api.send(Method::GET, path, None).await?.1)
 }
 
 /// The created object, or the status with the error.
-async fn post(api: &mut Api, path: &str, object: Value) -> Result<Value> {
+async fn post(api: &mut ApiConnection, path: &str, object: Value) -> Result<Value> {
     Ok(api.send(Method::POST, path, Some(&object)).await?.1)
 }
 
-async fn create(api: &mut Api, path: &str, object: Value) -> Result<Value> {
+async fn create(api: &mut ApiConnection, path: &str, object: Value) -> Result<Value> {
     let answer = post(api, path, object).await?;
     ensure!(answer["kind"] != "Status", "{path}: {answer}");
     Ok(answer)
@@ -107,7 +107,7 @@ fn pod(name: &str, container: Value, mut spec: Value) -> Value {
 }
 
 /// A webhook for all that `resources` name. Its Service does not exist.
-async fn add_broken_webhook(api: &mut Api, resources: Value) -> Result<Value> {
+async fn add_broken_webhook(api: &mut ApiConnection, resources: Value) -> Result<Value> {
     let hook = json!({
         "name": "a.example.org", "admissionReviewVersions": ["v1"], "sideEffects": "None",
         "clientConfig": {"service": {"namespace": "default", "name": "missing"}},

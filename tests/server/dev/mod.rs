@@ -12,8 +12,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use tests::api::{Access, Api};
-use tests::cluster::{Dev, kontiki};
+use tests::api::{ApiAccess, ApiConnection};
+use tests::cluster::{DevServer, kontiki};
 use tests::wait::Wait;
 
 /// The metrics that kubernetes-mixin reads from the components of `kontiki dev`, and others that its dashboards are often
@@ -71,14 +71,14 @@ const OF_ALL: [&str; 7] = [
     "rest_client_requests_total",
 ];
 
-async fn post(api: &mut Api, path: &str, object: &Value) -> Result<()> {
+async fn post(api: &mut ApiConnection, path: &str, object: &Value) -> Result<()> {
     let (status, answer) = api.send(Method::POST, path, Some(object)).await?;
     anyhow::ensure!(status == StatusCode::CREATED, "{path}: {status} {answer}");
     Ok(())
 }
 
 /// The metrics of a component that have a value.
-async fn page(api: &mut Api, component: &str) -> Result<String> {
+async fn page(api: &mut ApiConnection, component: &str) -> Result<String> {
     let path = format!("/metrics?component={component}");
     let (status, text) = api.fetch(Method::GET, &path, None).await?;
     anyhow::ensure!(status == StatusCode::OK, "{path}: {status}");
@@ -95,8 +95,8 @@ fn missing(page: &str, names: &[&str]) -> Vec<String> {
 
 #[tokio::test]
 async fn each_component_has_the_metrics_of_its_dashboard() -> Result<()> {
-    let dev = Dev::start(&[])?;
-    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let dev = DevServer::start(&[])?;
+    let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let room = json!({"cpu": "1", "memory": "1Gi", "pods": "10"});
     let node = json!({"metadata": {"name": "a"}, "status": {"capacity": room, "allocatable": room}});
     post(&mut api, "/api/v1/nodes", &node).await?;
@@ -139,8 +139,8 @@ async fn a_token_file_may_come_from_windows() -> Result<()> {
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (name, bytes) in [("utf8.csv", text.as_bytes()), ("utf16.csv", &utf16)] {
         let file = written(folder.path(), name, bytes)?;
-        let dev = Dev::start(&["--token-auth-file", file.to_str().context("a path")?])?;
-        let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+        let dev = DevServer::start(&["--token-auth-file", file.to_str().context("a path")?])?;
+        let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
         let review = json!({"spec": {"token": "secret"}});
         let path = "/apis/authentication.k8s.io/v1/tokenreviews";
         let (_, answer) = api.send(Method::POST, path, Some(&review)).await?;
@@ -155,9 +155,10 @@ async fn flags_become_settings_of_the_cluster() -> Result<()> {
     let data = folder.path().to_str().context("a path")?;
     for range in ["20000-20010", "21000-21010"] {
         let issuers = ["--service-account-issuer=https://a.example", "--service-account-issuer=b"];
-        let dev =
-            Dev::start(&[&["--data-dir", data, "--service-node-port-range", range], &issuers[..]].concat())?;
-        let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+        let dev = DevServer::start(
+            &[&["--data-dir", data, "--service-node-port-range", range], &issuers[..]].concat(),
+        )?;
+        let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
         let path = "/api/v1/namespaces/kube-system/configmaps/kontiki-settings";
         let (_, stored) = api.send(Method::GET, path, None).await?;
         let expected =
@@ -198,7 +199,7 @@ fn a_broken_file_is_an_error_that_names_it() -> Result<()> {
 #[test]
 fn a_cluster_that_is_stopped_at_once_leaves_no_files() {
     for _ in 0..10 {
-        let dev = Dev::start(&[]).expect("kontiki dev");
+        let dev = DevServer::start(&[]).expect("kontiki dev");
         let folder = dev.kubeconfig.parent().expect("a folder").to_owned();
         drop(dev);
         assert!(!folder.exists(), "{} is left", folder.display());
@@ -211,9 +212,11 @@ async fn an_object_can_be_deleted_before_any_controller_sees_it() -> Result<()> 
     let folder = tempfile::tempdir()?;
     let (data, log) = (folder.path().join("data"), folder.path().join("log"));
     let data = ["--data-dir", data.to_str().context("a path in UTF-8")?];
-    let dev =
-        Dev::logging(&[&data[..], &["--no-controllers"]].concat(), std::fs::File::create(&log)?.into())?;
-    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let dev = DevServer::logging(
+        &[&data[..], &["--no-controllers"]].concat(),
+        std::fs::File::create(&log)?.into(),
+    )?;
+    let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let (jobs, pods) = ("/apis/batch/v1/namespaces/default/jobs", "/api/v1/namespaces/default/pods");
     for name in ["bad", "good"] {
         let template =
@@ -228,8 +231,8 @@ async fn an_object_can_be_deleted_before_any_controller_sees_it() -> Result<()> 
     drop((api, dev));
     assert!(std::fs::read_to_string(&log)?.contains("--no-controllers is set"));
 
-    let dev = Dev::start(&data)?;
-    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let dev = DevServer::start(&data)?;
+    let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let has_pod = async || {
         let (_, list) = api.send(Method::GET, pods, None).await?;
         let [pod] = list["items"].as_array().map_or(&[][..], Vec::as_slice) else { return Ok(false) };

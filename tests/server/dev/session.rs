@@ -6,25 +6,25 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use http::{Method, Request, header};
 use serde_json::Value;
-use tests::api::{Access, Api};
-use tests::cluster::{Dev, cache, kontiki};
+use tests::api::{ApiAccess, ApiConnection};
+use tests::cluster::{DevServer, cache, kontiki};
 use tests::wait::until;
 
 pub(super) const CORE: &str = "/api/v1/namespaces/default";
 
 pub(super) struct Session {
-    pub(super) api: Api,
-    pub(super) dev: Dev,
+    pub(super) api: ApiConnection,
+    pub(super) dev: DevServer,
 }
 
 impl Session {
     pub(super) async fn start(flags: &[&str]) -> Result<Self> {
-        let dev = Dev::start(flags)?;
-        Ok(Self { api: Access::read(&dev.kubeconfig)?.connect().await?, dev })
+        let dev = DevServer::start(flags)?;
+        Ok(Self { api: ApiAccess::read(&dev.kubeconfig)?.connect().await?, dev })
     }
 
-    pub(super) async fn connect(&self) -> Result<Api> {
-        Access::read(&self.dev.kubeconfig)?.connect().await
+    pub(super) async fn connect(&self) -> Result<ApiConnection> {
+        ApiAccess::read(&self.dev.kubeconfig)?.connect().await
     }
 
     /// The object, or the status with the error.

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use http::Method;
 use serde_json::{Value, json};
-use tests::api::Access;
+use tests::api::ApiAccess;
 use tests::cluster::kontiki;
 use tests::random::{Random, seed};
-use tests::server::Server;
+use tests::server::ServerProcess;
 
 use super::session::{CORE, Session, run};
 
@@ -179,7 +179,7 @@ async fn the_next_request_sees_definitions_permissions_webhooks_and_settings() -
     let folder = tempfile::tempdir()?;
     let (path, admin) = (folder.path().join("robot"), std::fs::read_to_string(&dev.dev.kubeconfig)?);
     std::fs::write(&path, format!("{admin}\n    token: {}\n", text(&token["status"]["token"])))?;
-    let mut robot = Access::read(&path)?.connect().await?;
+    let mut robot = ApiAccess::read(&path)?.connect().await?;
     let mut service = named("a");
     service["spec"] = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 20050}]});
     for (state, expected) in
@@ -313,7 +313,7 @@ async fn the_commands_name_their_states_and_limits() -> Result<()> {
 #[tokio::test]
 async fn a_real_server_saves_no_state() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let mut server = Server::new(folder.path(), "a");
+    let mut server = ServerProcess::new(folder.path(), "a");
     server.serve(server.with_flags(&tests::server::LOOPBACK)?)?;
     server.ready().await?;
     let mut api = server.api().await?;

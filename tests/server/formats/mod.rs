@@ -24,8 +24,8 @@ use anyhow::{Context, Result, bail, ensure};
 use flate2::read::GzDecoder;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value};
-use tests::api::Api;
-use tests::server::{LOOPBACK, Server};
+use tests::api::ApiConnection;
+use tests::server::{LOOPBACK, ServerProcess};
 use tests::wait::Wait;
 
 /// Objects by namespace and name.
@@ -77,7 +77,7 @@ async fn history_is_continued(archive: &str, recorded: [u64; 7]) -> Result<()> {
     let server = start(&archive, folder.path())?;
     server.ready().await?;
     let mut api = server.api().await?;
-    let check = async |api: &mut Api, added: usize| {
+    let check = async |api: &mut ApiConnection, added: usize| {
         let report = get(api, &format!("{path}?history=versions")).await?;
         let versions = report["versions"].as_array().context("a list of versions")?;
         let revisions: Vec<&Value> = versions.iter().map(|version| &version["revision"]).collect();
@@ -110,7 +110,7 @@ async fn opens(archive: &Path) -> Result<usize> {
 }
 
 /// Compares every recorded object with the one that the server has, and returns their number.
-async fn compare_all(server: &Server, recorded: &BTreeMap<Kind, Objects>) -> Result<usize> {
+async fn compare_all(server: &ServerProcess, recorded: &BTreeMap<Kind, Objects>) -> Result<usize> {
     server.ready().await?;
     let mut api = server.api().await?;
     for (kind, objects) in recorded {
@@ -163,7 +163,7 @@ fn unpack(archive: &Path, folder: &Path) -> Result<()> {
 }
 
 /// Lists all objects of a kind with one request.
-async fn served(api: &mut Api, (version, kind): &Kind) -> Result<Objects> {
+async fn served(api: &mut ApiConnection, (version, kind): &Kind) -> Result<Objects> {
     let root = if version.contains('/') { format!("/apis/{version}") } else { format!("/api/{version}") };
     let resources = get(api, &root).await?;
     let resources = resources["resources"].as_array().context("a list of resources")?;
@@ -177,7 +177,7 @@ async fn served(api: &mut Api, (version, kind): &Kind) -> Result<Objects> {
     Ok(items.into_iter().map(|item| (key(&item), item)).collect())
 }
 
-async fn get(api: &mut Api, path: &str) -> Result<Value> {
+async fn get(api: &mut ApiConnection, path: &str) -> Result<Value> {
     let (status, answer) = api.send(Method::GET, path, None).await?;
     ensure!(status == StatusCode::OK, "{path}: {status} {answer}");
     Ok(answer)
@@ -213,8 +213,8 @@ fn difference(recorded: &Value, served: &Value) -> Option<String> {
 }
 
 /// Starts a server with the data directory in an archive.
-fn start(archive: &Path, folder: &Path) -> Result<Server> {
-    let mut server = Server::new(folder, "data");
+fn start(archive: &Path, folder: &Path) -> Result<ServerProcess> {
+    let mut server = ServerProcess::new(folder, "data");
     std::fs::create_dir(&server.data)?;
     unpack(archive, &server.data)?;
     let generations = std::fs::read_dir(server.data.join("server/history")).into_iter().flatten().flatten();

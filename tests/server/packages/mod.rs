@@ -106,7 +106,7 @@ fn build(folder: &Path) -> Result<()> {
     let (repository, runtime) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), folder.join("runtime"));
     let package = || -> Result<_> {
         let mut command = Command::new("sh");
-        command.arg(repository.join(".ci/package")).arg("--fast").arg("--binary").arg(kontiki()?);
+        command.arg(repository.join("packaging/build")).arg("--fast").arg("--binary").arg(kontiki()?);
         command.arg("--runtime").arg(&runtime).arg("--output").arg(folder.join("packages"));
         let output = command.output()?;
         Ok((output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned()))

@@ -15,10 +15,10 @@ use anyhow::{Context, Result, bail};
 use http::{Method, StatusCode};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
-use tests::api::{Access, Api};
-use tests::book::{CONFIGMAPS, Ledger, Refusal};
-use tests::cluster::{Dev, kontiki};
-use tests::disk::Disk;
+use tests::api::{ApiAccess, ApiConnection};
+use tests::cluster::{DevServer, kontiki};
+use tests::disk::LoopDisk;
+use tests::ledger::{CONFIGMAPS, RefusalPolicy, WriteLedger};
 use tests::random::{Random, seed};
 use tests::server::succeed;
 use tests::wait::Wait;
@@ -34,7 +34,7 @@ const RECOVERY: Wait = Wait::MINUTE.strict();
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_is_lost() {
-    if let Some(reason) = Disk::unfit() {
+    if let Some(reason) = LoopDisk::unfit() {
         skipped::report!("power cuts ({reason})");
         return;
     }
@@ -50,7 +50,7 @@ async fn nothing_acknowledged_is_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_writes_are_found_on_a_kernel_that_does_not_sync() {
-    if let Some(reason) = Disk::unfit() {
+    if let Some(reason) = LoopDisk::unfit() {
         skipped::report!("power cuts without sync ({reason})");
         return;
     }
@@ -64,7 +64,7 @@ async fn lost_writes_are_found_on_a_kernel_that_does_not_sync() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_refuses_writes_and_recovers() {
-    if let Some(reason) = Disk::unfit() {
+    if let Some(reason) = LoopDisk::unfit() {
         skipped::report!("a full disk ({reason})");
         return;
     }
@@ -73,7 +73,7 @@ async fn a_full_disk_refuses_writes_and_recovers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_and_deletions_pass_from_the_reserve_of_a_full_disk() {
-    if let Some(reason) = Disk::unfit() {
+    if let Some(reason) = LoopDisk::unfit() {
         skipped::report!("a full disk ({reason})");
         return;
     }
@@ -84,13 +84,13 @@ async fn leases_and_deletions_pass_from_the_reserve_of_a_full_disk() {
 async fn rig(cuts: u64, seed: u64, kernel: Option<&Path>) -> Result<usize> {
     let (mut disk, aside) = (private_disk(DISK_MEBIBYTES)?, tempfile::tempdir()?);
     let mut random = Random(seed);
-    let mut ledger = Ledger::new(random.draw());
+    let mut ledger = WriteLedger::new(random.draw());
     for cut in 0..cuts {
         let dev = start(&disk, aside.path(), kernel)?;
-        let access = Access::read(&dev.kubeconfig)?;
+        let access = ApiAccess::read(&dev.kubeconfig)?;
         let mut api = access.connect().await?;
         ledger.check(&mut api).await.with_context(|| format!("after cut {cut}"))?;
-        let mut shift = ledger.begin(&access, Refusal::Stop);
+        let mut shift = ledger.begin(&access, RefusalPolicy::Stop);
         shift.until_acknowledged().await;
         let life = LIFE_MS.0 + random.below(LIFE_MS.1 - LIFE_MS.0);
         tokio::time::sleep(Duration::from_millis(life)).await;
@@ -102,7 +102,7 @@ async fn rig(cuts: u64, seed: u64, kernel: Option<&Path>) -> Result<usize> {
         disk.mount()?;
     }
     let dev = start(&disk, aside.path(), kernel)?;
-    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     ledger.check(&mut api).await.context("after the last cut")?;
     drop(dev);
     disk.unmount()?;
@@ -114,7 +114,7 @@ async fn rig(cuts: u64, seed: u64, kernel: Option<&Path>) -> Result<usize> {
 async fn full_disk() -> Result<()> {
     let (mut disk, aside) = (private_disk(256)?, tempfile::tempdir()?);
     let dev = start(&disk, aside.path(), None)?;
-    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let (status, answer) = create(&mut api, "before", 10).await?;
     if status != StatusCode::CREATED {
         bail!("before: {status} {answer}");
@@ -145,7 +145,7 @@ async fn full_disk() -> Result<()> {
     let count = count(&mut api).await?;
     drop(dev);
     let dev = start(&disk, aside.path(), None)?;
-    let again = self::count(&mut Access::read(&dev.kubeconfig)?.connect().await?).await?;
+    let again = self::count(&mut ApiAccess::read(&dev.kubeconfig)?.connect().await?).await?;
     drop(dev);
     disk.unmount()?;
     if count < acknowledged + 1 || again != count {
@@ -160,7 +160,7 @@ async fn full_disk() -> Result<()> {
 async fn reserve() -> Result<()> {
     let (mut disk, aside) = (private_disk(256)?, tempfile::tempdir()?);
     let dev = start(&disk, aside.path(), None)?;
-    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let (reserve, mut count) = (disk.root().join("data/reserve"), 0);
     tests::wait::until("the reserve is allocated", async || Ok(reserve.metadata()?.len() >= 64 << 20))
         .await?;
@@ -186,14 +186,18 @@ async fn reserve() -> Result<()> {
     disk.unmount()
 }
 
-async fn create(api: &mut Api, name: &str, bytes: usize) -> Result<(StatusCode, serde_json::Value)> {
+async fn create(
+    api: &mut ApiConnection,
+    name: &str,
+    bytes: usize,
+) -> Result<(StatusCode, serde_json::Value)> {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name},
         "data": {"c": "x".repeat(bytes)}});
     api.send(Method::POST, CONFIGMAPS, Some(&object)).await
 }
 
 /// The number of ConfigMaps that this test has created.
-async fn count(api: &mut Api) -> Result<usize> {
+async fn count(api: &mut ApiConnection) -> Result<usize> {
     let (_, list) = api.send(Method::GET, CONFIGMAPS, None).await?;
     let names = list["items"].as_array().context("a list has items")?.iter();
     let names = names.filter_map(|item| item["metadata"]["name"].as_str());
@@ -211,7 +215,7 @@ fn fill(path: &Path) -> Result<()> {
     Ok(())
 }
 
-fn start(disk: &Disk, aside: &Path, kernel: Option<&Path>) -> Result<Dev> {
+fn start(disk: &LoopDisk, aside: &Path, kernel: Option<&Path>) -> Result<DevServer> {
     let command = match kernel {
         None => Command::new(kontiki()?),
         Some(liar) => {
@@ -220,15 +224,15 @@ fn start(disk: &Disk, aside: &Path, kernel: Option<&Path>) -> Result<Dev> {
             command
         }
     };
-    Dev::with_data(command, &disk.root().join("data"), aside, &[])
+    DevServer::with_data(command, &disk.root().join("data"), aside, &[])
 }
 
 /// Creates a disk that only this thread and its processes see. A mount namespace that another test creates would otherwise
 /// get a copy of the mount, and keep the file system alive across a power cut.
-fn private_disk(mebibytes: u64) -> Result<Disk> {
+fn private_disk(mebibytes: u64) -> Result<LoopDisk> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     succeed(Command::new("mount").args(["--make-rprivate", "/"]))?;
-    Disk::make(mebibytes)
+    LoopDisk::make(mebibytes)
 }
 
 /// Repeats the creation of an object until it exists.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use tests::api::{Access, Api};
-use tests::book::{Ledger, Refusal};
-use tests::cluster::{Dev, kontiki};
+use tests::api::{ApiAccess, ApiConnection};
+use tests::cluster::{DevServer, kontiki};
+use tests::ledger::{RefusalPolicy, WriteLedger};
 use tests::random::seed;
 
 use super::recovers;
@@ -54,10 +54,10 @@ impl Sick {
         Ok(std::fs::rename(new, file)?)
     }
 
-    fn start(&self) -> Result<Dev> {
+    fn start(&self) -> Result<DevServer> {
         let mut command = Command::new(kontiki()?);
         command.env("LD_PRELOAD", &self.shim).env("SICK_DISK", self.path("disk"));
-        Dev::with_data(command, &self.path("data"), self.folder.path(), &[])
+        DevServer::with_data(command, &self.path("data"), self.folder.path(), &[])
     }
 
     fn log(&self) -> String {
@@ -94,14 +94,14 @@ fn find(folder: &Path, name: &str) -> Result<Option<PathBuf>> {
 /// continue, and the files whose sync has failed are replaced.
 async fn failing() -> Result<()> {
     let sick = Sick::new()?;
-    let mut ledger = Ledger::new(seed());
+    let mut ledger = WriteLedger::new(seed());
     let mut dev = sick.start()?;
     for failure in 0..FAILURES {
-        let access = Access::read(&dev.kubeconfig)?;
+        let access = ApiAccess::read(&dev.kubeconfig)?;
         let mut api = access.connect().await?;
         ledger.check(&mut api).await.with_context(|| format!("before failure {failure}"))?;
         let before = sick.log_folder()?;
-        let mut shift = ledger.begin(&access, Refusal::Stop);
+        let mut shift = ledger.begin(&access, RefusalPolicy::Stop);
         shift.until_acknowledged().await;
         tokio::time::sleep(HEALTHY).await;
         sick.is("fail")?;
@@ -127,11 +127,11 @@ async fn failing() -> Result<()> {
         dev.kill()?;
         dev = sick.start()?;
     }
-    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     ledger.check(&mut api).await.context("after the last start")
 }
 
-async fn create(api: &mut Api, name: &str) -> Result<(StatusCode, Value)> {
+async fn create(api: &mut ApiConnection, name: &str) -> Result<(StatusCode, Value)> {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
     api.send(Method::POST, ASIDE, Some(&object)).await
 }
@@ -140,7 +140,7 @@ async fn create(api: &mut Api, name: &str) -> Result<(StatusCode, Value)> {
 async fn slow() -> Result<()> {
     let sick = Sick::new()?;
     let dev = sick.start()?;
-    let access = Access::read(&dev.kubeconfig)?;
+    let access = ApiAccess::read(&dev.kubeconfig)?;
     let (mut writer, mut reader) = (access.connect().await?, access.connect().await?);
     create(&mut writer, "before").await?;
     sick.is("slow 1000000")?;

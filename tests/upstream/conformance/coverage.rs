@@ -50,7 +50,12 @@ mod tests {
     fn each_row_passes_or_has_a_reason() -> Result<()> {
         for table in list::TABLES {
             for row in list::read(table)? {
-                assert_ne!(row.verdict, list::Verdict::Fails(list::NO_REASON.to_owned()), "{}", row.name);
+                assert_ne!(
+                    row.verdict,
+                    list::ExpectedResult::Fails(list::NO_REASON.to_owned()),
+                    "{}",
+                    row.name
+                );
             }
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use crate::node::Node;
+use crate::node::ConformanceCluster;
 
 /// The namespaces of the cluster itself.
 const NAMESPACES: [&str; 5] = ["default", "kube-node-lease", "kube-public", "kube-system", INGRESS];
@@ -16,7 +16,7 @@ const INGRESS: &str = "kontiki-ingress";
 const LOOKS_MAX: usize = 120;
 
 /// Waits until nothing is left. Returns what remains.
-pub fn find(node: &Node, kubectl: &Path) -> Result<Vec<String>> {
+pub fn find(node: &ConformanceCluster, kubectl: &Path) -> Result<Vec<String>> {
     let mut left = look(node, kubectl)?;
     for _ in 1..LOOKS_MAX {
         if left.is_empty() {
@@ -28,7 +28,7 @@ pub fn find(node: &Node, kubectl: &Path) -> Result<Vec<String>> {
     Ok(left)
 }
 
-fn look(node: &Node, kubectl: &Path) -> Result<Vec<String>> {
+fn look(node: &ConformanceCluster, kubectl: &Path) -> Result<Vec<String>> {
     let folder = node.folder();
     let name = node.name();
     let get = |kinds: &str| {
@@ -64,7 +64,7 @@ fn folders(parent: &Path) -> Vec<PathBuf> {
 }
 
 /// Adds the containers, interfaces and mounts of a host.
-fn look_at(node: &Node, host: &str, left: &mut Vec<String>) -> Result<()> {
+fn look_at(node: &ConformanceCluster, host: &str, left: &mut Vec<String>) -> Result<()> {
     let mut add = |what: &str, lines: Vec<String>| {
         left.extend(lines.into_iter().map(|line| format!("{host}: {what} {line}")));
     };

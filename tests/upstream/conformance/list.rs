@@ -7,29 +7,29 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 
-use crate::report::{Outcome, Outcomes};
+use crate::report::{TestOutcome, TestOutcomes};
 
 /// The names of all tables.
 pub const TABLES: [&str; 5] = ["tests", "network", "beyond", "preview", "rest"];
 
-pub struct Row {
+pub struct ListedTest {
     /// The requirements for the cluster: `api` only, existing `nodes`, running `pods`, or pods with `dual` stack.
     /// A test that needs `ipv4` cannot write or read an address of IPv6 with a port.
     pub needs: String,
-    pub verdict: Verdict,
+    pub verdict: ExpectedResult,
     /// The full name that the suite prints.
     pub name: String,
 }
 
 /// The known result of a test.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ExpectedResult {
     Passes,
     /// The test fails for this reason.
     Fails(String),
 }
 
-impl Verdict {
+impl ExpectedResult {
     /// Whether the test is run. A reason that begins with "not run" says that the test needs another kind of cluster.
     pub fn is_run(&self, with_failing: bool) -> bool {
         match self {
@@ -39,7 +39,7 @@ impl Verdict {
     }
 }
 
-/// The text for [`Verdict::Passes`] in the table.
+/// The text for [`ExpectedResult::Passes`] in the table.
 const PASSES: &str = "passes";
 /// The reason that `--update` writes for a test that no longer passes.
 pub const NO_REASON: &str = "?";
@@ -49,30 +49,31 @@ fn path(table: &str) -> PathBuf {
 }
 
 /// Returns all rows in the order of the file.
-pub fn read(table: &str) -> Result<Vec<Row>> {
+pub fn read(table: &str) -> Result<Vec<ListedTest>> {
     let text = std::fs::read_to_string(path(table)).context("reading the table")?;
     text.lines().filter(|line| !line.starts_with('#')).map(parse).collect()
 }
 
-fn parse(line: &str) -> Result<Row> {
+fn parse(line: &str) -> Result<ListedTest> {
     let mut columns = line.splitn(3, '\t');
     let mut column = || columns.next().with_context(|| format!("three columns in {line:?}"));
     let (needs, verdict, name) = (column()?, column()?, column()?);
-    let verdict = if verdict == PASSES { Verdict::Passes } else { Verdict::Fails(verdict.to_owned()) };
-    Ok(Row { needs: needs.to_owned(), verdict, name: name.to_owned() })
+    let verdict =
+        if verdict == PASSES { ExpectedResult::Passes } else { ExpectedResult::Fails(verdict.to_owned()) };
+    Ok(ListedTest { needs: needs.to_owned(), verdict, name: name.to_owned() })
 }
 
 /// Writes the results of a run into the table. The reasons of tests that still fail remain.
-pub fn update(table: &str, rows: &mut [Row], outcomes: &Outcomes) -> Result<()> {
+pub fn update(table: &str, rows: &mut [ListedTest], outcomes: &TestOutcomes) -> Result<()> {
     for row in rows.iter_mut() {
         match outcomes.get(&row.name).map(|(outcome, _)| outcome) {
-            Some(Outcome::Passed) => row.verdict = Verdict::Passes,
-            Some(Outcome::Failed(_)) if row.verdict == Verdict::Passes => {
-                row.verdict = Verdict::Fails(NO_REASON.to_owned());
+            Some(TestOutcome::Passed) => row.verdict = ExpectedResult::Passes,
+            Some(TestOutcome::Failed(_)) if row.verdict == ExpectedResult::Passes => {
+                row.verdict = ExpectedResult::Fails(NO_REASON.to_owned());
             }
-            Some(Outcome::Skipped(why)) if row.verdict == Verdict::Passes => {
+            Some(TestOutcome::Skipped(why)) if row.verdict == ExpectedResult::Passes => {
                 let words = Vec::from_iter(why.split_whitespace());
-                row.verdict = Verdict::Fails(format!("skips itself: {}", words.join(" ")));
+                row.verdict = ExpectedResult::Fails(format!("skips itself: {}", words.join(" ")));
             }
             _ => {}
         }
@@ -80,8 +81,8 @@ pub fn update(table: &str, rows: &mut [Row], outcomes: &Outcomes) -> Result<()> 
     let mut text = "# needs\tpasses, or why not\tname\n".to_owned();
     for row in rows {
         let verdict = match &row.verdict {
-            Verdict::Passes => PASSES,
-            Verdict::Fails(why) => why,
+            ExpectedResult::Passes => PASSES,
+            ExpectedResult::Fails(why) => why,
         };
         writeln!(text, "{}\t{verdict}\t{}", row.needs, row.name)?;
     }

@@ -21,14 +21,14 @@ use std::process::{ExitCode, Stdio};
 use anyhow::{Context as _, Result};
 use clap::Parser;
 use regex::Regex;
-use tests::cluster::Dev;
-use tests::local::Local;
-use tests::meter::{self, Meter};
-use tests::upstream::{self, Upstream};
+use tests::cluster::DevServer;
+use tests::local::LocalCluster;
+use tests::meter::{self, CpuMeter};
+use tests::upstream::{self, UpstreamControlPlane};
 
-use list::{Row, Verdict};
-use node::Node;
-use report::{Outcome, Outcomes};
+use list::{ExpectedResult, ListedTest};
+use node::ConformanceCluster;
+use report::{TestOutcome, TestOutcomes};
 use suite::Suite;
 
 /// Number of tests whose durations are printed.
@@ -98,7 +98,7 @@ fn main() -> Result<ExitCode> {
     };
     let binaries = std::path::absolute(binaries)?;
     if options.needs.is_none()
-        && let Some(reason) = Local::unfit()
+        && let Some(reason) = LocalCluster::unfit()
     {
         println!("only tests that need no node: {reason}");
         options.needs = Some("api".to_owned());
@@ -111,7 +111,7 @@ fn main() -> Result<ExitCode> {
         (None, false) => "tests",
     };
     let rows = list::read(table)?;
-    let chosen: Vec<&Row> = rows.iter().filter(|row| is_chosen(&options, row)).collect();
+    let chosen: Vec<&ListedTest> = rows.iter().filter(|row| is_chosen(&options, row)).collect();
     let output = match &options.output {
         Some(folder) => std::path::absolute(folder)?,
         None => std::env::current_exe()?.ancestors().nth(2).context("the target folder")?.join("conformance"),
@@ -142,7 +142,7 @@ fn run_name(number: usize) -> String {
     format!("kontiki-{}", number.max(1))
 }
 
-fn is_chosen(options: &Options, row: &Row) -> bool {
+fn is_chosen(options: &Options, row: &ListedTest) -> bool {
     options.needs.as_ref().is_none_or(|needs| *needs == row.needs)
         && (row.needs != "dual" || options.network.as_deref() == Some("dual"))
         && (row.needs != "ipv4" || options.network.as_deref() != Some("ipv6"))
@@ -156,9 +156,9 @@ fn run(
     options: &Options,
     binaries: &Path,
     output: &Path,
-    chosen: &[&Row],
+    chosen: &[&ListedTest],
     wrong: &mut usize,
-) -> Result<Outcomes> {
+) -> Result<TestOutcomes> {
     let mut suite = Suite { binaries, procs: options.procs, nodes: 2, output, network: None };
     if options.rest {
         let gaps = coverage::gaps(&suite.names()?)?;
@@ -168,7 +168,8 @@ fn run(
         return repeated(options, &suite, (kubeconfig, &[]), chosen, None, wrong);
     }
     if options.needs.as_deref() != Some("api") {
-        let node = Node::create(binaries, options.hosts(), options.network.as_deref(), options.rest)?;
+        let node =
+            ConformanceCluster::create(binaries, options.hosts(), options.network.as_deref(), options.rest)?;
         if options.beyond {
             node.add_zones(binaries)?;
             // The tests of StatefulSets claim about 200 GiB at once, and a volume with a size takes all of it from the disk.
@@ -188,10 +189,10 @@ fn run(
     }
     std::fs::create_dir_all(output)?;
     let log = std::fs::File::create(output.join("kontiki.log")).context("kontiki's log")?;
-    let dev = Dev::logging(&[], Stdio::from(log))?;
+    let dev = DevServer::logging(&[], Stdio::from(log))?;
     let outcomes = repeated(options, &suite, (&dev.kubeconfig, &[dev.pid()]), chosen, None, wrong)?;
     if options.beside {
-        let peer = Upstream::start(binaries)?;
+        let peer = UpstreamControlPlane::start(binaries)?;
         let pids = peer.processes();
         let theirs = measured("upstream", &pids, || suite.run(&peer.kubeconfig, chosen, "upstream"))?;
         println!("upstream: {} of {} pass", passed(&theirs), chosen.len());
@@ -203,11 +204,11 @@ fn repeated(
     options: &Options,
     suite: &Suite<'_>,
     (kubeconfig, pids): (&Path, &[u32]),
-    chosen: &[&Row],
-    node: Option<&Node>,
+    chosen: &[&ListedTest],
+    node: Option<&ConformanceCluster>,
     wrong: &mut usize,
-) -> Result<Outcomes> {
-    let mut outcomes = Outcomes::new();
+) -> Result<TestOutcomes> {
+    let mut outcomes = TestOutcomes::new();
     for number in 1..=options.runs.max(1) {
         if let Some(node) = node.filter(|_| options.rest) {
             node.add_snapshots(suite.binaries)?;
@@ -230,7 +231,7 @@ fn repeated(
 
 /// Runs the suite and prints the elapsed time, and the CPU time of the machine and of the processes in `pids`.
 fn measured<T>(who: &str, pids: &[u32], run: impl FnOnce() -> Result<T>) -> Result<T> {
-    let (meter, before) = (Meter::start(pids)?, meter::machine_cpu()?);
+    let (meter, before) = (CpuMeter::start(pids)?, meter::machine_cpu()?);
     let result = run()?;
     let reading = meter.read()?;
     let wall = reading.wall.as_secs_f64();
@@ -239,12 +240,12 @@ fn measured<T>(who: &str, pids: &[u32], run: impl FnOnce() -> Result<T>) -> Resu
     Ok(result)
 }
 
-fn passed(outcomes: &Outcomes) -> usize {
-    outcomes.values().filter(|(outcome, _)| *outcome == Outcome::Passed).count()
+fn passed(outcomes: &TestOutcomes) -> usize {
+    outcomes.values().filter(|(outcome, _)| *outcome == TestOutcome::Passed).count()
 }
 
 /// A test that takes long usually waits for something that should not happen.
-fn print_slowest(outcomes: &Outcomes) {
+fn print_slowest(outcomes: &TestOutcomes) {
     let mut times: Vec<_> = outcomes.iter().map(|(name, (_, took))| (took.as_secs(), name)).collect();
     times.sort_unstable_by(|one, other| other.cmp(one));
     for (seconds, name) in times.into_iter().take(SLOWEST) {
@@ -253,18 +254,18 @@ fn print_slowest(outcomes: &Outcomes) {
 }
 
 /// Prints and counts the tests whose result differs from their row.
-fn compare(chosen: &[&Row], outcomes: &Outcomes) -> usize {
+fn compare(chosen: &[&ListedTest], outcomes: &TestOutcomes) -> usize {
     let mut wrong = 0;
     for row in chosen {
         let (line, is_wrong) = match (outcomes.get(&row.name).map(|(outcome, _)| outcome), &row.verdict) {
-            (Some(Outcome::Passed), Verdict::Passes) => continue,
-            (Some(Outcome::Passed), Verdict::Fails(_)) => ("passes now".to_owned(), true),
-            (Some(Outcome::Failed(why)), Verdict::Passes) => (format!("FAILED {why}"), true),
-            (Some(Outcome::Failed(why)), Verdict::Fails(_)) => (format!("failed {why}"), false),
-            (Some(Outcome::Skipped(why)), Verdict::Passes) => (format!("SKIPPED {why}"), true),
-            (Some(Outcome::Skipped(_)), Verdict::Fails(_)) => continue,
-            (None, Verdict::Passes) => ("did not run".to_owned(), true),
-            (None, Verdict::Fails(_)) => ("did not run".to_owned(), false),
+            (Some(TestOutcome::Passed), ExpectedResult::Passes) => continue,
+            (Some(TestOutcome::Passed), ExpectedResult::Fails(_)) => ("passes now".to_owned(), true),
+            (Some(TestOutcome::Failed(why)), ExpectedResult::Passes) => (format!("FAILED {why}"), true),
+            (Some(TestOutcome::Failed(why)), ExpectedResult::Fails(_)) => (format!("failed {why}"), false),
+            (Some(TestOutcome::Skipped(why)), ExpectedResult::Passes) => (format!("SKIPPED {why}"), true),
+            (Some(TestOutcome::Skipped(_)), ExpectedResult::Fails(_)) => continue,
+            (None, ExpectedResult::Passes) => ("did not run".to_owned(), true),
+            (None, ExpectedResult::Fails(_)) => ("did not run".to_owned(), false),
         };
         wrong += usize::from(is_wrong);
         println!("{}\n    {line}", row.name);

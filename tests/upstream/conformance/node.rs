@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ::tests::local::Local;
+use ::tests::local::LocalCluster;
 use ::tests::process::Process;
 use anyhow::{Context as _, Result, bail};
 
@@ -18,10 +18,10 @@ const REGISTRY: u16 = 5050;
 const API: &str = "172.30.0.1:6443";
 
 /// The cluster and how it is reached from inside the host.
-pub struct Node {
+pub struct ConformanceCluster {
     /// The process that serves the images.
     registry: Process,
-    local: Local,
+    local: LocalCluster,
     servers: u8,
     agents: u8,
     is_outside: bool,
@@ -29,7 +29,7 @@ pub struct Node {
     pub kubeconfig: PathBuf,
 }
 
-impl Node {
+impl ConformanceCluster {
     /// Creates the images if the folder does not have them, and the cluster. A test of rest.tsv needs a cluster that
     /// `keeps_few_pods` after they have ended.
     pub fn create(
@@ -41,7 +41,7 @@ impl Node {
         let images = images(binaries)?;
         let mut environment = Vec::from_iter(family.map(|family| ("KONTIKI_IP_FAMILY", family.to_owned())));
         environment.extend(keeps_few_pods.then(|| ("KONTIKI_TERMINATED_POD_GC_THRESHOLD", "100".to_owned())));
-        let local = Local::create_hosts_with("conformance", (servers, agents), environment)?;
+        let local = LocalCluster::create_hosts_with("conformance", (servers, agents), environment)?;
         local.load(&images)?;
         let kubeconfig = local.folder().join("kubeconfig-inside");
         let text = std::fs::read_to_string(&local.kubeconfig).context("the kubeconfig of the cluster")?;
@@ -95,7 +95,7 @@ impl Node {
         self.kubectl(binaries, "apply --filename snapshots")
     }
 
-    /// Removes what [`Node::add_snapshots`] has installed.
+    /// Removes what [`ConformanceCluster::add_snapshots`] has installed.
     pub fn remove_snapshots(&self, binaries: &Path) -> Result<()> {
         // A snapshot whose driver a test has removed keeps its finalizer, and with it its definition.
         self.kubectl(binaries, "delete --filename snapshots --wait=false")
@@ -193,7 +193,7 @@ impl Node {
     }
 }
 
-fn network(local: &Local, host: &str) -> PathBuf {
+fn network(local: &LocalCluster, host: &str) -> PathBuf {
     Path::new("/run/netns").join(format!("kontiki-{}-{host}", local.name))
 }
 

@@ -11,11 +11,11 @@ use serde::Deserialize;
 const SHOWN: usize = 600;
 
 /// The results by the full names of the tests.
-pub type Outcomes = BTreeMap<String, (Outcome, Duration)>;
+pub type TestOutcomes = BTreeMap<String, (TestOutcome, Duration)>;
 
 /// The result of a test.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum TestOutcome {
     Passed,
     /// With the message of the suite.
     Failed(String),
@@ -51,7 +51,7 @@ struct Failure {
 }
 
 /// Reads the result of each test and its duration.
-pub fn read(path: &Path) -> Result<Outcomes> {
+pub fn read(path: &Path) -> Result<TestOutcomes> {
     let text = std::fs::read(path).context("ginkgo's report")?;
     parse(&text)
 }
@@ -62,7 +62,7 @@ pub fn names(path: &Path) -> Result<BTreeSet<String>> {
     Ok(specs(&text)?.map(|spec| spec.name()).collect())
 }
 
-fn parse(text: &[u8]) -> Result<Outcomes> {
+fn parse(text: &[u8]) -> Result<TestOutcomes> {
     Ok(specs(text)?.filter_map(outcome).collect())
 }
 
@@ -78,17 +78,17 @@ impl Spec {
     }
 }
 
-fn outcome(spec: Spec) -> Option<(String, (Outcome, Duration))> {
+fn outcome(spec: Spec) -> Option<(String, (TestOutcome, Duration))> {
     let name = spec.name();
     let outcome = match spec.state.as_str() {
         "pending" => return None,
         // A test that was not selected has no message.
-        "skipped" => Outcome::Skipped(spec.failure?.message),
-        "passed" => Outcome::Passed,
+        "skipped" => TestOutcome::Skipped(spec.failure?.message),
+        "passed" => TestOutcome::Passed,
         state => {
             let message = spec.failure.map(|failure| failure.message).unwrap_or_default();
             let short: String = message.chars().take(SHOWN).collect();
-            Outcome::Failed(format!("{state}: {short}"))
+            TestOutcome::Failed(format!("{state}: {short}"))
         }
     };
     Some((name, (outcome, Duration::from_nanos(spec.run_time))))
@@ -113,10 +113,10 @@ mod tests {
         let expected = [
             (
                 "[sig-a] A breaks".to_owned(),
-                (Outcome::Failed("failed: expected 1".to_owned()), Duration::ZERO),
+                (TestOutcome::Failed("failed: expected 1".to_owned()), Duration::ZERO),
             ),
-            ("[sig-a] A leaves".to_owned(), (Outcome::Skipped("no cloud".to_owned()), Duration::ZERO)),
-            ("[sig-a] A works".to_owned(), (Outcome::Passed, Duration::from_secs(2))),
+            ("[sig-a] A leaves".to_owned(), (TestOutcome::Skipped("no cloud".to_owned()), Duration::ZERO)),
+            ("[sig-a] A works".to_owned(), (TestOutcome::Passed, Duration::from_secs(2))),
         ];
         assert_eq!(outcomes.into_iter().collect::<Vec<_>>(), expected);
     }

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
 
-use crate::list::Row;
-use crate::report::{self, Outcomes};
+use crate::list::ListedTest;
+use crate::report::{self, TestOutcomes};
 
 /// The longest duration of a run, in ginkgo's format. After it, the suite reports the interrupted tests.
 const TIMEOUT: &str = "6h";
@@ -37,7 +37,7 @@ pub struct Suite<'a> {
 
 impl Suite<'_> {
     /// Runs tests on a cluster and returns their results. `name` is the folder for the files of this run.
-    pub fn run(&self, kubeconfig: &Path, rows: &[&Row], name: &str) -> Result<Outcomes> {
+    pub fn run(&self, kubeconfig: &Path, rows: &[&ListedTest], name: &str) -> Result<TestOutcomes> {
         anyhow::ensure!(!rows.is_empty(), "the options select no test");
         let folder = self.output.join(name);
         // The report of an earlier run must not count if ginkgo fails to write one.
@@ -85,7 +85,7 @@ impl Suite<'_> {
 
 /// The option that selects these tests. Ginkgo puts the name of the suite in front of theirs, and leaves out the space of a
 /// container without a name.
-fn focus(rows: &[&Row]) -> String {
+fn focus(rows: &[&ListedTest]) -> String {
     let names: Vec<String> = rows.iter().map(|row| regex::escape(&row.name).replace("  ", " +")).collect();
     format!("--focus=^Kubernetes e2e suite (?:{})$", names.join("|"))
 }

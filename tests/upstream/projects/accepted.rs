@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::stage::Stage;
+use super::stage::OperatorCluster;
 
 /// What a project may install that refuses the objects of others as long as its pods do not run.
 const GUARDS: &str = "validatingwebhookconfigurations,mutatingwebhookconfigurations,\
@@ -16,7 +16,7 @@ const COMMON: [&str; 3] = ["cert-manager", "gateway-api", "prometheus-operator"]
 
 /// Applies the manifests of all projects with kubectl. Some need the definitions of other projects: they are applied
 /// again until nothing changes.
-pub(crate) fn manifests(stage: &mut Stage) -> Result<()> {
+pub(crate) fn manifests(stage: &mut OperatorCluster) -> Result<()> {
     let only = std::env::var("PROJECT").ok();
     let files = entries(&stage.projects.join("manifests"))?;
     let names = files.iter().filter_map(|file| Some(file.file_stem()?.to_str()?.to_owned()));
@@ -41,7 +41,7 @@ pub(crate) fn manifests(stage: &mut Stage) -> Result<()> {
 }
 
 /// Creates the namespaces that the objects of the manifests name. Many manifests expect them to exist.
-fn create_namespaces(stage: &Stage, projects: &[String]) -> Result<()> {
+fn create_namespaces(stage: &OperatorCluster, projects: &[String]) -> Result<()> {
     let mut names = BTreeSet::new();
     for project in projects {
         let text = std::fs::read_to_string(stage.manifest(project))?;
@@ -61,7 +61,7 @@ fn create_namespaces(stage: &Stage, projects: &[String]) -> Result<()> {
 }
 
 /// Installs something, and creates the namespaces that it expects.
-fn accepted(stage: &Stage, install: impl Fn(&Stage) -> Result<String>) -> Result<()> {
+fn accepted(stage: &OperatorCluster, install: impl Fn(&OperatorCluster) -> Result<String>) -> Result<()> {
     let mut installed = install(stage);
     if let Err(error) = &installed {
         let words = error.to_string();
@@ -81,7 +81,7 @@ fn accepted(stage: &Stage, install: impl Fn(&Stage) -> Result<String>) -> Result
 }
 
 /// Installs all charts with helm.
-pub(crate) fn charts(stage: &mut Stage) -> Result<()> {
+pub(crate) fn charts(stage: &mut OperatorCluster) -> Result<()> {
     let mut refused = Vec::new();
     for chart in entries(&stage.projects.join("charts"))? {
         let name = chart.file_name().and_then(|name| name.to_str()).context("a name")?.to_owned();

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 
-use super::stage::Stage;
+use super::stage::OperatorCluster;
 
 const NAMESPACE: &str = "cert-manager";
 const ISSUER: &str = "
@@ -23,7 +23,7 @@ spec:
   issuerRef: {name: own}
 ";
 
-pub(crate) fn issues_a_certificate(stage: &mut Stage) -> Result<()> {
+pub(crate) fn issues_a_certificate(stage: &mut OperatorCluster) -> Result<()> {
     let chart = stage.projects.join("charts/cert-manager").display().to_string();
     let values = "crds.enabled=true,startupapicheck.enabled=false";
     stage.helm(&["install", NAMESPACE, &chart, "-n", NAMESPACE, "--create-namespace", "--set", values])?;

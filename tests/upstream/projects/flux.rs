@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use super::stage::Stage;
+use super::stage::OperatorCluster;
 
 const NAMESPACE: &str = "flux-system";
 const URL: &str = "http://127.0.0.1:8000/cgi-bin/git/shop";
@@ -51,7 +51,7 @@ metadata: {name: login, namespace: shop}
 stringData: {user: jane}
 ";
 
-pub(crate) fn follows_a_repository(stage: &mut Stage) -> Result<()> {
+pub(crate) fn follows_a_repository(stage: &mut OperatorCluster) -> Result<()> {
     start(stage)?;
     let first = commit(stage, &[SHOP, SECRET].concat())?;
     stage.eventually(|stage| stage.apply(&SOURCE.replace("URL", URL)))?;
@@ -93,7 +93,7 @@ pub(crate) fn follows_a_repository(stage: &mut Stage) -> Result<()> {
     stage.wait(&["--for=delete", "namespace/shop"]).map(drop)
 }
 
-fn start(stage: &mut Stage) -> Result<()> {
+fn start(stage: &mut OperatorCluster) -> Result<()> {
     stage.install("flux")?;
     shell(stage, REPOSITORY)?;
     let mut server = stage.command(Path::new("busybox"));
@@ -115,7 +115,7 @@ fn start(stage: &mut Stage) -> Result<()> {
 }
 
 /// Returns the id of the commit.
-fn commit(stage: &Stage, manifests: &str) -> Result<String> {
+fn commit(stage: &OperatorCluster, manifests: &str) -> Result<String> {
     std::fs::write(stage.folder.path().join("shop/all.yaml"), manifests)?;
     shell(
         stage,
@@ -123,7 +123,7 @@ fn commit(stage: &Stage, manifests: &str) -> Result<String> {
     )
 }
 
-fn shell(stage: &Stage, script: &str) -> Result<String> {
+fn shell(stage: &OperatorCluster, script: &str) -> Result<String> {
     let output = stage.command(Path::new("sh")).args(["-ec", script]).current_dir(&stage.folder).output()?;
     ensure!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, ensure};
 use tests::process::Process;
 
-use super::stage::Stage;
+use super::stage::OperatorCluster;
 
 pub(crate) const PORT: u16 = 10250;
 
@@ -31,7 +31,7 @@ impl Drop for Kubelet {
 }
 
 /// Starts the server on the host of the stage.
-pub(crate) fn serve(stage: &Stage) -> Result<Kubelet> {
+pub(crate) fn serve(stage: &OperatorCluster) -> Result<Kubelet> {
     let folder = stage.folder.path().join("kubelet");
     std::fs::create_dir_all(folder.join("metrics"))?;
     let made = Command::new("openssl")

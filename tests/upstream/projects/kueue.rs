@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 
-use super::stage::Stage;
+use super::stage::OperatorCluster;
 
 const NAMESPACE: &str = "kueue-system";
 const QUEUES: &str = "
@@ -32,11 +32,11 @@ spec:
     spec: {restartPolicy: Never, containers: [{name: work, image: work, resources: {requests: {cpu: 1}}}]}
 ";
 
-pub(crate) fn admits_jobs(stage: &mut Stage) -> Result<()> {
+pub(crate) fn admits_jobs(stage: &mut OperatorCluster) -> Result<()> {
     start(stage)?;
     stage.eventually(|stage| stage.apply(QUEUES))?;
     stage.wait(&["--for=condition=Active", "localqueue/team"])?;
-    let has_pods_of = |stage: &Stage, job: &str| {
+    let has_pods_of = |stage: &OperatorCluster, job: &str| {
         let jobs = stage.kubectl(&["get", "pods", "-o", "jsonpath={..labels.job-name}"])?;
         ensure!(jobs == job, "there are pods of these Jobs: {jobs}");
         Ok(())
@@ -51,7 +51,7 @@ pub(crate) fn admits_jobs(stage: &mut Stage) -> Result<()> {
 }
 
 /// Kueue writes its certificate into a Secret, and waits until it finds it in the volume of this Secret.
-fn start(stage: &mut Stage) -> Result<()> {
+fn start(stage: &mut OperatorCluster) -> Result<()> {
     stage.install("kueue")?;
     stage.lead_to_process(NAMESPACE, "kueue-webhook-service")?;
     let (volume, file) = (stage.folder.path().join("serving"), stage.folder.path().join("kueue.json"));

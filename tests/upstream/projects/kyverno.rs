@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::stage::Stage;
+use super::stage::OperatorCluster;
 
 const NAMESPACE: &str = "kyverno";
 const POLICIES: &str = "
@@ -28,7 +28,7 @@ spec:
   validations: [{expression: object.spec.type != 'NodePort', message: use an Ingress}]
 ";
 
-pub(crate) fn enforces_policies(stage: &mut Stage) -> Result<()> {
+pub(crate) fn enforces_policies(stage: &mut OperatorCluster) -> Result<()> {
     stage.kubectl(&["create", "namespace", NAMESPACE])?;
     stage.kubectl(&["label", "namespace", "default", "team=shop"])?;
     stage.install("kyverno")?;

@@ -3,9 +3,9 @@
 use anyhow::{Result, ensure};
 
 use super::kubelet::{self, PORT};
-use super::stage::Stage;
+use super::stage::OperatorCluster;
 
-pub(crate) fn answers(stage: &mut Stage) -> Result<()> {
+pub(crate) fn answers(stage: &mut OperatorCluster) -> Result<()> {
     let _kubelet = kubelet::serve(stage)?;
     stage.apply(&format!(
         "

@@ -31,11 +31,11 @@ mod virtual_kubelet;
 
 use anyhow::Result;
 
-use self::stage::Stage;
+use self::stage::OperatorCluster;
 
 /// Runs a test, if the machine and the folder of `PROJECTS` can.
-fn with_stage(test: impl FnOnce(&mut Stage) -> Result<()>) -> Result<()> {
-    match Stage::start()? {
+fn with_stage(test: impl FnOnce(&mut OperatorCluster) -> Result<()>) -> Result<()> {
+    match OperatorCluster::start()? {
         Some(mut stage) => test(&mut stage).map_err(|error| stage.explained(error)),
         None => Ok(()),
     }

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::stage::Stage;
+use super::stage::OperatorCluster;
 
 const PROMETHEUS: &str = "
 apiVersion: monitoring.coreos.com/v1
@@ -14,7 +14,7 @@ spec:
   resources: {requests: {memory: 400Mi}}
 ";
 
-pub(crate) fn creates_a_stateful_set(stage: &mut Stage) -> Result<()> {
+pub(crate) fn creates_a_stateful_set(stage: &mut OperatorCluster) -> Result<()> {
     stage.install("prometheus-operator")?;
     stage.operate("default", "prometheus-operator", &[])?;
     stage.eventually(|stage| stage.apply(PROMETHEUS))?;

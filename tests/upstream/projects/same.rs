@@ -7,10 +7,10 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use regex::Regex;
 use serde_json::Value;
-use tests::upstream::Upstream;
+use tests::upstream::UpstreamControlPlane;
 
 use super::accepted::entries;
-use super::stage::Stage;
+use super::stage::OperatorCluster;
 
 /// What other objects need.
 const FIRST: [&str; 2] = ["Namespace", "CustomResourceDefinition"];
@@ -25,12 +25,12 @@ const GUARDS: [&str; 5] = [
 /// Values that each server chooses anew, as JSON pointers. Only their presence is compared.
 const CHOSEN: &str = r"^/metadata/(uid|resourceVersion|creationTimestamp|managedFields/\d+/time)$|controller-uid$|^/spec/(clusterIP|clusterIPs/\d+|ports/\d+/nodePort)$";
 
-pub(crate) fn results(stage: &Stage, manifests: &Path, binaries: &Path) -> Result<()> {
+pub(crate) fn results(stage: &OperatorCluster, manifests: &Path, binaries: &Path) -> Result<()> {
     stage.enter()?;
     // Upstream takes its address from the default route. This one leads to a switch without other hosts.
     let route = Command::new("ip").args(["route", "add", "default", "dev", "eth0"]).status()?;
     ensure!(route.success(), "cannot add a route");
-    let upstream = Upstream::serve(binaries)?;
+    let upstream = UpstreamControlPlane::serve(binaries)?;
     let peer = format!("--kubeconfig={}", upstream.kubeconfig.display());
     let both = |flags: &[&str], text: &str| -> Result<[Vec<Value>; 2]> {
         let file = stage.folder.path().join("part.yaml");

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, Error, Result, bail, ensure};
 use serde_json::Value;
-use tests::cluster::{Dev, cache, kontiki};
+use tests::cluster::{DevServer, cache, kontiki};
 use tests::hosts::Hosts;
 use tests::process::Process;
 use tests::wait::Wait;
@@ -18,10 +18,10 @@ mount -t tmpfs tmpfs /var/run && mkdir -p /var/run/secrets/kubernetes.io &&
 cp -r "$0" /var/run/secrets/kubernetes.io/serviceaccount && exec "$@""#;
 
 /// A running cluster and the operators in it.
-pub(crate) struct Stage {
+pub(crate) struct OperatorCluster {
     /// The names and the processes of the running programs.
     operators: Vec<(String, Process)>,
-    dev: Dev,
+    dev: DevServer,
     hosts: Hosts,
     pub(crate) folder: tempfile::TempDir,
     /// The folder that `PROJECTS` names.
@@ -30,7 +30,7 @@ pub(crate) struct Stage {
     _alone: MutexGuard<'static, ()>,
 }
 
-impl Stage {
+impl OperatorCluster {
     /// Starts the cluster, unless the test must be skipped.
     pub(crate) fn start() -> Result<Option<Self>> {
         let Some((projects, alone)) = alone() else { return Ok(None) };
@@ -39,7 +39,7 @@ impl Stage {
         let command = hosts.command(0, &kontiki()?);
         let kubeconfig = folder.path().join("kubeconfig").display().to_string();
         let log = std::fs::File::create(folder.path().join("kontiki.log"))?;
-        let dev = Dev::of(command, &["--kubeconfig", &kubeconfig], Stdio::from(log))?;
+        let dev = DevServer::of(command, &["--kubeconfig", &kubeconfig], Stdio::from(log))?;
         Ok(Some(Self { operators: Vec::new(), dev, hosts, folder, projects, _alone: alone }))
     }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::stage::Stage;
+use super::stage::OperatorCluster;
 
 const NAME: &str = "virtual-kubelet";
 const DEPLOYMENT: &str = "
@@ -19,7 +19,7 @@ spec:
       containers: [{name: shop, image: shop}]
 ";
 
-pub(crate) fn runs_pods(stage: &mut Stage) -> Result<()> {
+pub(crate) fn runs_pods(stage: &mut OperatorCluster) -> Result<()> {
     stage.install(NAME)?;
     let settings = stage.folder.path().join("provider.json");
     std::fs::write(&settings, r#"{"virtual": {"cpu": "2", "memory": "4Gi", "pods": "10"}}"#)?;

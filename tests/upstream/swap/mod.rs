@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tests::cluster::{cache, kontiki, kubectl};
 use tests::hosts::Hosts;
-use tests::local::Local;
+use tests::local::LocalCluster;
 
 /// Where a component comes from.
 #[derive(Clone, Copy, PartialEq)]
@@ -47,7 +47,7 @@ fn play_scripts(scripts: &[&str], sources: [Source; 5]) -> Result<()> {
     let upstream = tests::upstream::folder();
     let missing =
         (upstream.is_none() && sources.contains(&Upstream)).then(|| "UPSTREAM is not set".to_owned());
-    if let Some(reason) = missing.or_else(Local::unfit) {
+    if let Some(reason) = missing.or_else(LocalCluster::unfit) {
         skipped::report!("{reason}");
         return Ok(());
     }

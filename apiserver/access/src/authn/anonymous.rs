@@ -8,29 +8,29 @@ use serde::Deserialize;
 /// may do.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Anonymous {
+pub struct AnonymousAuthConfig {
     /// Whether anonymous requests are allowed at all.
     pub enabled: bool,
     /// If not empty, anonymous requests are allowed only for these paths.
     #[serde(default)]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<AnonymousAuthCondition>,
 }
 
 /// A condition that allows anonymous requests.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Condition {
+pub struct AnonymousAuthCondition {
     /// The complete path without the query.
     pub path: String,
 }
 
-impl Default for Anonymous {
-    fn default() -> Anonymous {
-        Anonymous { enabled: true, conditions: Vec::new() }
+impl Default for AnonymousAuthConfig {
+    fn default() -> AnonymousAuthConfig {
+        AnonymousAuthConfig { enabled: true, conditions: Vec::new() }
     }
 }
 
-impl Anonymous {
+impl AnonymousAuthConfig {
     /// Returns whether a request for `path` may be anonymous.
     pub fn allows(&self, path: &str) -> bool {
         let named = self.conditions.iter().any(|condition| condition.path == path);
@@ -45,8 +45,13 @@ mod tests {
     #[test]
     fn conditions_limit_anonymous_requests_to_paths() {
         let check = |enabled: bool, paths: &[&str], path: &str, want: bool| {
-            let conditions = paths.iter().map(|path| Condition { path: (*path).to_owned() }).collect();
-            assert_eq!(Anonymous { enabled, conditions }.allows(path), want, "{enabled} {paths:?} {path}");
+            let conditions =
+                paths.iter().map(|path| AnonymousAuthCondition { path: (*path).to_owned() }).collect();
+            assert_eq!(
+                AnonymousAuthConfig { enabled, conditions }.allows(path),
+                want,
+                "{enabled} {paths:?} {path}"
+            );
         };
         check(true, &[], "/api", true);
         check(false, &[], "/livez", false);

@@ -12,7 +12,7 @@ const PROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// The credential in the headers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Bearer {
+pub enum BearerCredential {
     /// A bearer token.
     Token(String),
     /// No bearer token. Credentials of other schemes are ignored.
@@ -37,32 +37,32 @@ pub enum MalformedBearer {
 }
 
 /// Returns the token of a request.
-pub fn bearer(headers: &HeaderMap) -> Result<Bearer, MalformedBearer> {
+pub fn bearer(headers: &HeaderMap) -> Result<BearerCredential, MalformedBearer> {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default().trim();
     let mut parts = header.splitn(3, ' ');
     let (scheme, token) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     if scheme.eq_ignore_ascii_case("bearer") && !token.is_empty() {
-        return Ok(Bearer::Token(token.to_owned()));
+        return Ok(BearerCredential::Token(token.to_owned()));
     }
     let is_websocket =
         headers.get(UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
-    if is_websocket { websocket_bearer(headers) } else { Ok(Bearer::None) }
+    if is_websocket { websocket_bearer(headers) } else { Ok(BearerCredential::None) }
 }
 
-fn websocket_bearer(headers: &HeaderMap) -> Result<Bearer, MalformedBearer> {
+fn websocket_bearer(headers: &HeaderMap) -> Result<BearerCredential, MalformedBearer> {
     let protocols = protocols(headers);
     let (tokens, others): (Vec<_>, Vec<_>) =
         protocols.iter().partition(|name| name.starts_with(PROTOCOL_PREFIX));
     let [encoded] = tokens.as_slice() else {
-        return if tokens.is_empty() { Ok(Bearer::None) } else { Err(MalformedBearer::Multiple) };
+        return if tokens.is_empty() { Ok(BearerCredential::None) } else { Err(MalformedBearer::Multiple) };
     };
     let decoded =
         URL_SAFE_NO_PAD.decode(&encoded[PROTOCOL_PREFIX.len()..]).map_err(|_| MalformedBearer::Encoding)?;
     let token = String::from_utf8(decoded).map_err(|_| MalformedBearer::Text)?;
     match (token.is_empty(), others.is_empty()) {
-        (true, _) => Ok(Bearer::None),
+        (true, _) => Ok(BearerCredential::None),
         (false, true) => Err(MalformedBearer::Alone),
-        (false, false) => Ok(Bearer::Token(token)),
+        (false, false) => Ok(BearerCredential::Token(token)),
     }
 }
 

@@ -17,10 +17,10 @@ const AGE_MAX: SignedDuration = SignedDuration::from_secs(10);
 const TOKENS_MAX: usize = 4096;
 
 /// The SHA-256 of a token, so that a memory dump does not contain credentials.
-pub(super) type Key = [u8; 32];
+pub(super) type TokenHash = [u8; 32];
 
 /// Returns the cache key of a token.
-pub(super) fn key(token: &str) -> Key {
+pub(super) fn key(token: &str) -> TokenHash {
     let digest = digest::digest(&digest::SHA256, token.as_bytes());
     digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
@@ -44,25 +44,25 @@ impl From<SignedClaims> for CachedToken {
 }
 
 #[derive(Default)]
-pub(super) struct Cache {
-    tokens: Mutex<Tokens>,
+pub(super) struct TokenCache {
+    tokens: Mutex<CachedTokens>,
 }
 
 #[derive(Default)]
-struct Tokens {
-    known: HashMap<Key, (Timestamp, Arc<CachedToken>)>,
+struct CachedTokens {
+    known: HashMap<TokenHash, (Timestamp, Arc<CachedToken>)>,
     /// When the expired tokens were last removed.
     swept: Timestamp,
 }
 
-impl Cache {
-    pub(super) fn get(&self, key: &Key, now: Timestamp) -> Option<Arc<CachedToken>> {
+impl TokenCache {
+    pub(super) fn get(&self, key: &TokenHash, now: Timestamp) -> Option<Arc<CachedToken>> {
         let tokens = self.lock();
         let (at, checked) = tokens.known.get(key)?;
         is_fresh(*at, now).then(|| checked.clone())
     }
 
-    pub(super) fn put(&self, key: Key, checked: Arc<CachedToken>, now: Timestamp) {
+    pub(super) fn put(&self, key: TokenHash, checked: Arc<CachedToken>, now: Timestamp) {
         let mut tokens = self.lock();
         if tokens.known.len() >= TOKENS_MAX || !is_fresh(tokens.swept, now) {
             tokens.known.retain(|_, (at, _)| is_fresh(*at, now));
@@ -74,7 +74,7 @@ impl Cache {
         tokens.known.insert(key, (now, checked));
     }
 
-    fn lock(&self) -> MutexGuard<'_, Tokens> {
+    fn lock(&self) -> MutexGuard<'_, CachedTokens> {
         // A panic cannot leave an entry half written, so that the cache stays usable.
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use values::go::quote;
 
-use super::Anonymous;
+use super::AnonymousAuthConfig;
 use crate::Tree;
-use crate::expression::{ExpressionKind, Programs};
+use crate::expression::{CompiledExpressions, ExpressionKind};
 use crate::user;
 
 const GROUP: &str = "apiserver.config.k8s.io";
@@ -43,7 +43,7 @@ pub struct AuthenticationConfiguration {
     pub jwt: Vec<JwtConfiguration>,
     /// The limits of anonymous requests. If missing, they are allowed on every path.
     #[serde(default)]
-    pub anonymous: Option<Anonymous>,
+    pub anonymous: Option<AnonymousAuthConfig>,
 }
 
 /// An issuer, with the rules that turn the claims of its tokens into a user.
@@ -51,7 +51,7 @@ pub struct AuthenticationConfiguration {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct JwtConfiguration {
     /// The issuer.
-    pub issuer: Issuer,
+    pub issuer: IssuerConfiguration,
     #[serde(default)]
     pub(crate) claim_validation_rules: Vec<ClaimValidationRule>,
     pub(crate) claim_mappings: ClaimMappings,
@@ -62,7 +62,7 @@ pub struct JwtConfiguration {
 /// An issuer of tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Issuer {
+pub struct IssuerConfiguration {
     /// The value of `iss` in its tokens. The documents of the issuer are below this URL.
     pub url: String,
     /// The URL of the discovery document, if it is not below `url`.
@@ -106,7 +106,7 @@ pub(crate) struct ClaimMappings {
     #[serde(default)]
     pub(crate) groups: PrefixedClaim,
     #[serde(default)]
-    pub(crate) uid: Claim,
+    pub(crate) uid: ClaimOrExpression,
     #[serde(default)]
     pub(crate) extra: Vec<ExtraMapping>,
 }
@@ -126,7 +126,7 @@ pub(crate) struct PrefixedClaim {
 /// A claim, or an expression.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct Claim {
+pub(crate) struct ClaimOrExpression {
     #[serde(default)]
     pub(crate) claim: String,
     #[serde(default)]
@@ -256,8 +256,8 @@ impl JwtConfiguration {
     }
 
     /// Compiles the expressions. Those with errors are left out, so that their evaluation fails.
-    pub(crate) fn compile(&self, path: &str, errors: &mut Vec<String>) -> Programs {
-        let (mappings, mut programs) = (&self.claim_mappings, Programs::default());
+    pub(crate) fn compile(&self, path: &str, errors: &mut Vec<String>) -> CompiledExpressions {
+        let (mappings, mut programs) = (&self.claim_mappings, CompiledExpressions::default());
         let mut add = |place, field: &str, source: &str| {
             if !source.is_empty()
                 && let Err(why) = programs.add(place, source)
@@ -331,7 +331,7 @@ impl JwtConfiguration {
     }
 }
 
-impl Issuer {
+impl IssuerConfiguration {
     fn check(&self, path: &str, own_issuers: &[&str], errors: &mut Vec<String>) {
         let url_path = format!("{path}.url");
         if self.url.is_empty() {

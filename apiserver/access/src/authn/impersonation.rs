@@ -15,8 +15,8 @@ use http::HeaderMap;
 use values::go;
 use values::percent;
 
-use crate::chain::Authorizer;
-use crate::rbac::{Attributes, Forbidden, forbidden};
+use crate::chain::AuthorizerChain;
+use crate::rbac::{Forbidden, RequestAttributes, forbidden};
 use crate::user::{self, UserInfo, groups, users};
 
 const USER: &str = "impersonate-user";
@@ -101,7 +101,7 @@ fn go_literal(user: &UserInfo) -> String {
 
 /// The modes of impersonation, from the most specific one on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mode {
+enum ImpersonationMode {
     AssociatedNode,
     ArbitraryNode,
     ServiceAccount,
@@ -109,29 +109,34 @@ enum Mode {
     Legacy,
 }
 
-const MODES: [Mode; 5] =
-    [Mode::AssociatedNode, Mode::ArbitraryNode, Mode::ServiceAccount, Mode::UserInfo, Mode::Legacy];
+const MODES: [ImpersonationMode; 5] = [
+    ImpersonationMode::AssociatedNode,
+    ImpersonationMode::ArbitraryNode,
+    ImpersonationMode::ServiceAccount,
+    ImpersonationMode::UserInfo,
+    ImpersonationMode::Legacy,
+];
 
 /// Checks the permission to impersonate, and remembers the mode that each requester used last.
 #[derive(Default)]
 pub struct Impersonation {
-    last: Mutex<HashMap<String, Mode>>,
+    last: Mutex<HashMap<String, ImpersonationMode>>,
 }
 
 impl Impersonation {
     /// Returns the user that `requester` acts as for `request`, or the reason why this is not allowed.
     pub fn impersonate(
         &self,
-        authorizer: &Authorizer<'_>,
+        authorizer: &AuthorizerChain<'_>,
         requester: &UserInfo,
         wanted: &UserInfo,
-        request: &Attributes,
+        request: &RequestAttributes,
     ) -> Result<UserInfo, Forbidden> {
         let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).get(&requester.name).copied();
         let others = MODES.into_iter().filter(|mode| Some(*mode) != last);
         let mut refusal = None;
         for mode in last.into_iter().chain(others) {
-            let attempt = Attempt { authorizer, requester, wanted, mode };
+            let attempt = ImpersonationAttempt { authorizer, requester, wanted, mode };
             match attempt.run(request) {
                 None => {}
                 Some(Ok(user)) => {
@@ -144,7 +149,7 @@ impl Impersonation {
         Err(refusal.expect("the legacy mode applies to every request"))
     }
 
-    fn remember(&self, requester: &UserInfo, mode: Mode) {
+    fn remember(&self, requester: &UserInfo, mode: ImpersonationMode) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if last.len() >= REMEMBERED_MAX && !last.contains_key(&requester.name) {
             last.clear();
@@ -153,14 +158,14 @@ impl Impersonation {
     }
 }
 
-impl Mode {
+impl ImpersonationMode {
     fn name(self) -> &'static str {
         match self {
-            Mode::AssociatedNode => "associated-node",
-            Mode::ArbitraryNode => "arbitrary-node",
-            Mode::ServiceAccount => "serviceaccount",
-            Mode::UserInfo => "user-info",
-            Mode::Legacy => "",
+            ImpersonationMode::AssociatedNode => "associated-node",
+            ImpersonationMode::ArbitraryNode => "arbitrary-node",
+            ImpersonationMode::ServiceAccount => "serviceaccount",
+            ImpersonationMode::UserInfo => "user-info",
+            ImpersonationMode::Legacy => "",
         }
     }
 
@@ -171,11 +176,13 @@ impl Mode {
         let node = node_of(&wanted.name);
         let is_account = wanted.as_service_account().is_some();
         match self {
-            Mode::AssociatedNode => only_name && node.is_some() && associated_node(requester) == node,
-            Mode::ArbitraryNode => only_name && node.is_some(),
-            Mode::ServiceAccount => only_name && is_account,
-            Mode::UserInfo => node.is_none() && !is_account,
-            Mode::Legacy => true,
+            ImpersonationMode::AssociatedNode => {
+                only_name && node.is_some() && associated_node(requester) == node
+            }
+            ImpersonationMode::ArbitraryNode => only_name && node.is_some(),
+            ImpersonationMode::ServiceAccount => only_name && is_account,
+            ImpersonationMode::UserInfo => node.is_none() && !is_account,
+            ImpersonationMode::Legacy => true,
         }
     }
 }
@@ -193,27 +200,27 @@ fn associated_node(requester: &UserInfo) -> Option<&str> {
     }
 }
 
-struct Attempt<'a> {
-    authorizer: &'a Authorizer<'a>,
+struct ImpersonationAttempt<'a> {
+    authorizer: &'a AuthorizerChain<'a>,
     requester: &'a UserInfo,
     wanted: &'a UserInfo,
-    mode: Mode,
+    mode: ImpersonationMode,
 }
 
-impl Attempt<'_> {
+impl ImpersonationAttempt<'_> {
     /// Returns `None` if the mode does not apply.
-    fn run(&self, request: &Attributes) -> Option<Result<UserInfo, Forbidden>> {
+    fn run(&self, request: &RequestAttributes) -> Option<Result<UserInfo, Forbidden>> {
         self.mode.applies(self.requester, self.wanted).then(|| self.check(request))
     }
 
     fn is_narrow(&self) -> bool {
-        self.mode != Mode::Legacy
+        self.mode != ImpersonationMode::Legacy
     }
 
-    fn check(&self, request: &Attributes) -> Result<UserInfo, Forbidden> {
+    fn check(&self, request: &RequestAttributes) -> Result<UserInfo, Forbidden> {
         if self.is_narrow() {
             let verb = format!("impersonate-on:{}:{}", self.mode.name(), request.verb);
-            self.ask(&Attributes { verb, ..request.clone() })?;
+            self.ask(&RequestAttributes { verb, ..request.clone() })?;
         }
         let mut user = self.wanted.clone();
         self.check_name(&mut user)?;
@@ -246,7 +253,7 @@ impl Attempt<'_> {
             Some(node) => {
                 user.groups = vec![groups::NODES.to_owned()];
                 // The permission to impersonate the own node has no node name: it is granted for all nodes at once.
-                let name = if self.mode == Mode::AssociatedNode { "*" } else { node };
+                let name = if self.mode == ImpersonationMode::AssociatedNode { "*" } else { node };
                 self.ask(&self.right(group, "nodes").named(name))
             }
             None => self.ask(&self.right(group, "users").named(&self.wanted.name)),
@@ -291,19 +298,19 @@ impl Attempt<'_> {
         if self.is_narrow() { AUTHENTICATION } else { "" }
     }
 
-    fn right(&self, group: &str, resource: &str) -> Attributes {
+    fn right(&self, group: &str, resource: &str) -> RequestAttributes {
         let verb = match self.mode {
-            Mode::Legacy => "impersonate".to_owned(),
+            ImpersonationMode::Legacy => "impersonate".to_owned(),
             mode => format!("impersonate:{}", mode.name()),
         };
-        Attributes::resource(&verb, group, resource)
+        RequestAttributes::resource(&verb, group, resource)
     }
 
-    fn ask(&self, right: &Attributes) -> Result<(), Forbidden> {
+    fn ask(&self, right: &RequestAttributes) -> Result<(), Forbidden> {
         self.authorizer.check(self.requester, right)
     }
 
-    fn refuse(&self, right: &Attributes, why: &str) -> Forbidden {
+    fn refuse(&self, right: &RequestAttributes, why: &str) -> Forbidden {
         forbidden(self.requester, right, why)
     }
 }

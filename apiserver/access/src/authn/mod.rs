@@ -19,8 +19,8 @@ pub mod jwt;
 mod token_file;
 
 pub use crate::bootstrap_token::{BootstrapToken, NAMESPACE as BOOTSTRAP_NAMESPACE};
-pub use anonymous::{Anonymous, Condition};
-pub use bearer::{Bearer, MalformedBearer, bearer, strip};
+pub use anonymous::{AnonymousAuthCondition, AnonymousAuthConfig};
+pub use bearer::{BearerCredential, MalformedBearer, bearer, strip};
 pub use certificate::{expiry_of_certificate, user_of_certificate};
 pub use token_file::TokenFile;
 
@@ -32,14 +32,14 @@ use json_tree::json;
 use values::go;
 
 use crate::Tree;
-use crate::tokens::legacy::{SecretObjects, TokenSecret};
-use crate::tokens::{BoundObjects, SignedClaims, Verifier, VerifyError, check_legacy};
+use crate::tokens::legacy::{LegacyTokenSecret, SecretObjects};
+use crate::tokens::{BoundObjects, SignedClaims, TokenVerifier, TokenVerifyError, check_legacy};
 use crate::user::UserInfo;
-use cache::{Cache, CachedToken};
+use cache::{CachedToken, TokenCache};
 
 /// The credentials in a request.
 #[derive(Clone, Copy)]
-pub struct Credentials<'a> {
+pub struct RequestCredentials<'a> {
     /// The client's certificate in DER format. TLS has verified that the cluster's authority issued it.
     pub certificate: Option<&'a [u8]>,
     /// The headers of the request.
@@ -56,20 +56,20 @@ pub struct TokenIdentity {
     /// The audiences that are both in the token and accepted.
     pub audiences: Vec<String>,
     /// The Secret that contains the token, if there is one. The caller records there when the token was last used.
-    pub secret: Option<TokenSecret>,
+    pub secret: Option<LegacyTokenSecret>,
 }
 
 /// A pinned view of the objects that tokens refer to.
-pub trait Objects: BoundObjects + SecretObjects {}
+pub trait AuthnObjects: BoundObjects + SecretObjects {}
 
-impl<T: BoundObjects + SecretObjects> Objects for T {}
+impl<T: BoundObjects + SecretObjects> AuthnObjects for T {}
 
 /// The reason why a credential is refused. The response is always 401 `Unauthorized`, whatever the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unauthorized {
     /// The token is not valid.
     #[error(transparent)]
-    Token(#[from] VerifyError),
+    Token(#[from] TokenVerifyError),
     /// The header that should contain a token is malformed.
     #[error(transparent)]
     Malformed(#[from] MalformedBearer),
@@ -83,16 +83,16 @@ pub enum Unauthorized {
 
 /// Determines the user of a request.
 pub struct Authenticator {
-    verifier: Verifier,
-    anonymous: Anonymous,
+    verifier: TokenVerifier,
+    anonymous: AnonymousAuthConfig,
     accepts_bootstrap_tokens: bool,
-    cache: Cache,
+    cache: TokenCache,
 }
 
 impl Authenticator {
     /// Creates an authenticator that accepts the same tokens as `verifier`.
-    pub fn new(verifier: Verifier, anonymous: Anonymous) -> Authenticator {
-        Authenticator { verifier, anonymous, accepts_bootstrap_tokens: true, cache: Cache::default() }
+    pub fn new(verifier: TokenVerifier, anonymous: AnonymousAuthConfig) -> Authenticator {
+        Authenticator { verifier, anonymous, accepts_bootstrap_tokens: true, cache: TokenCache::default() }
     }
 
     /// Sets whether bootstrap tokens are credentials, as they are by default.
@@ -104,9 +104,9 @@ impl Authenticator {
     /// Returns the user of a request. The objects that a token refers to are read from `objects`, a pinned view.
     pub fn authenticate(
         &self,
-        credentials: Credentials<'_>,
+        credentials: RequestCredentials<'_>,
         now: Timestamp,
-        objects: &dyn Objects,
+        objects: &dyn AuthnObjects,
     ) -> Result<TokenIdentity, Unauthorized> {
         let plain = |user| TokenIdentity { user: Arc::new(user), audiences: Vec::new(), secret: None };
         if let Some(der) = credentials.certificate {
@@ -116,9 +116,11 @@ impl Authenticator {
             }
         }
         match bearer(credentials.headers)? {
-            Bearer::Token(token) => Ok(self.identify(&token, &[], now, objects)?),
-            Bearer::None if self.anonymous.allows(credentials.path) => Ok(plain(UserInfo::anonymous())),
-            Bearer::None => Err(Unauthorized::Anonymous),
+            BearerCredential::Token(token) => Ok(self.identify(&token, &[], now, objects)?),
+            BearerCredential::None if self.anonymous.allows(credentials.path) => {
+                Ok(plain(UserInfo::anonymous()))
+            }
+            BearerCredential::None => Err(Unauthorized::Anonymous),
         }
     }
 
@@ -128,8 +130,8 @@ impl Authenticator {
         token: &str,
         audiences: &[String],
         now: Timestamp,
-        objects: &dyn Objects,
-    ) -> Result<TokenIdentity, VerifyError> {
+        objects: &dyn AuthnObjects,
+    ) -> Result<TokenIdentity, TokenVerifyError> {
         let error = match self.verify(token, audiences, now, objects) {
             Ok(identified) => return Ok(identified),
             Err(error) => error,
@@ -161,8 +163,8 @@ impl Authenticator {
         token: &str,
         audiences: &[String],
         now: Timestamp,
-        objects: &dyn Objects,
-    ) -> Result<TokenIdentity, VerifyError> {
+        objects: &dyn AuthnObjects,
+    ) -> Result<TokenIdentity, TokenVerifyError> {
         let key = cache::key(token);
         let checked = match self.cache.get(&key, now) {
             Some(checked) => checked,
@@ -195,7 +197,8 @@ pub fn review_status(identified: Result<TokenIdentity, Vec<String>>) -> Tree {
             json!({"authenticated": true, "user": user.to_tree(), "audiences": audiences})
         }
         Err(errors) => {
-            let all: Vec<String> = [VerifyError::NotOurs.to_string()].into_iter().chain(errors).collect();
+            let all: Vec<String> =
+                [TokenVerifyError::NotOurs.to_string()].into_iter().chain(errors).collect();
             json!({"user": {}, "error": go::aggregate(&all)})
         }
     }

@@ -9,10 +9,12 @@ use json_tree::json;
 use super::impersonation::{Impersonation, wanted};
 use super::*;
 use crate::bootstrap;
-use crate::chain::Authorizer;
-use crate::node::Relations;
-use crate::rbac::{Attributes, Index};
-use crate::tokens::{BoundObject, BoundTo, Claims, DEFAULT_ISSUER, Key, Reference, Signer};
+use crate::chain::AuthorizerChain;
+use crate::node::NodeRelations;
+use crate::rbac::{RbacIndex, RequestAttributes};
+use crate::tokens::{
+    BoundObject, BoundObjectRef, BoundTo, DEFAULT_ISSUER, ServiceAccountSigner, TokenClaims, TokenSigningKey,
+};
 
 fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
     let mut headers = HeaderMap::new();
@@ -25,21 +27,21 @@ fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
 
 #[test]
 fn tokens_are_read_from_headers_and_subprotocols() {
-    let check = |pairs: &[(&str, &str)], want: Result<Bearer, MalformedBearer>| {
+    let check = |pairs: &[(&str, &str)], want: Result<BearerCredential, MalformedBearer>| {
         assert_eq!(bearer(&headers(pairs)), want, "{pairs:?}");
     };
-    let token = |text: &str| Ok(Bearer::Token(text.to_owned()));
-    check(&[], Ok(Bearer::None));
-    check(&[("authorization", "")], Ok(Bearer::None));
-    check(&[("authorization", "Basic eDp5")], Ok(Bearer::None));
+    let token = |text: &str| Ok(BearerCredential::Token(text.to_owned()));
+    check(&[], Ok(BearerCredential::None));
+    check(&[("authorization", "")], Ok(BearerCredential::None));
+    check(&[("authorization", "Basic eDp5")], Ok(BearerCredential::None));
     check(&[("authorization", "Bearer abc")], token("abc"));
     check(&[("authorization", " bearer abc more")], token("abc"));
-    check(&[("authorization", "Bearer")], Ok(Bearer::None));
-    check(&[("authorization", "Bearer  abc")], Ok(Bearer::None));
+    check(&[("authorization", "Bearer")], Ok(BearerCredential::None));
+    check(&[("authorization", "Bearer  abc")], Ok(BearerCredential::None));
     let protocol = "base64url.bearer.authorization.k8s.io.YWJj";
     let both = format!("v5.channel.k8s.io, {protocol}");
     check(&[("upgrade", "websocket"), ("sec-websocket-protocol", &both)], token("abc"));
-    check(&[("sec-websocket-protocol", &both)], Ok(Bearer::None));
+    check(&[("sec-websocket-protocol", &both)], Ok(BearerCredential::None));
     check(&[("upgrade", "websocket"), ("sec-websocket-protocol", protocol)], Err(MalformedBearer::Alone));
     let twice = format!("{both},{protocol}");
     check(&[("upgrade", "websocket"), ("sec-websocket-protocol", &twice)], Err(MalformedBearer::Multiple));
@@ -92,10 +94,10 @@ fn at(seconds: i64) -> Timestamp {
 
 fn token(audience: &str) -> (Authenticator, String) {
     static PEM: OnceLock<String> = OnceLock::new();
-    let pem = PEM.get_or_init(|| Key::generate().expect("a key").to_pem().expect("PEM"));
-    let key = || Key::from_pem(pem.as_bytes()).expect("our own PEM");
-    let reference = |name: &str, uid: &str| Reference { name: name.to_owned(), uid: uid.to_owned() };
-    let claims = Claims {
+    let pem = PEM.get_or_init(|| TokenSigningKey::generate().expect("a key").to_pem().expect("PEM"));
+    let key = || TokenSigningKey::from_pem(pem.as_bytes()).expect("our own PEM");
+    let reference = |name: &str, uid: &str| BoundObjectRef { name: name.to_owned(), uid: uid.to_owned() };
+    let claims = TokenClaims {
         audiences: vec![audience.to_owned()],
         expires: at(600).as_second(),
         issued: at(0).as_second(),
@@ -107,8 +109,12 @@ fn token(audience: &str) -> (Authenticator, String) {
         bound: BoundTo::Pod { pod: reference("p", "2"), node: None },
         warn_after: None,
     };
-    let verifier = Verifier::new(Signer::with_key(key()), DEFAULT_ISSUER, &[DEFAULT_ISSUER.to_owned()]);
-    (Authenticator::new(verifier, Anonymous::default()), key().sign(&claims))
+    let verifier = TokenVerifier::new(
+        ServiceAccountSigner::with_key(key()),
+        DEFAULT_ISSUER,
+        &[DEFAULT_ISSUER.to_owned()],
+    );
+    (Authenticator::new(verifier, AnonymousAuthConfig::default()), key().sign(&claims))
 }
 
 #[test]
@@ -116,7 +122,7 @@ fn requests_are_authenticated_anonymous_or_refused() {
     let (authenticator, token) = token(DEFAULT_ISSUER);
     let ask = |authorization: &str, seconds: i64, pod: bool| {
         let headers = headers(&[("authorization", authorization)]);
-        let credentials = Credentials { certificate: None, headers: &headers, path: "/api" };
+        let credentials = RequestCredentials { certificate: None, headers: &headers, path: "/api" };
         authenticator
             .authenticate(credentials, at(seconds), &Objects { pod })
             .map(|identified| identified.user.name.clone())
@@ -124,27 +130,28 @@ fn requests_are_authenticated_anonymous_or_refused() {
     let bearer = format!("Bearer {token}");
     assert_eq!(ask("", 1, true), Ok("system:anonymous".to_owned()));
     assert_eq!(ask("Basic eDp5", 1, true), Ok("system:anonymous".to_owned()));
-    assert_eq!(ask("Bearer garbage", 1, true), Err(VerifyError::NotOurs.into()));
+    assert_eq!(ask("Bearer garbage", 1, true), Err(TokenVerifyError::NotOurs.into()));
     assert_eq!(ask("Bearer abcdef.0123456789abcdef", 1, true), Ok("system:bootstrap:abcdef".to_owned()));
-    assert_eq!(ask("Bearer abcdef.0123456789abcdee", 1, true), Err(VerifyError::NotOurs.into()));
-    assert_eq!(ask("Bearer abcdeg.0123456789abcdef", 1, true), Err(VerifyError::NotOurs.into()));
+    assert_eq!(ask("Bearer abcdef.0123456789abcdee", 1, true), Err(TokenVerifyError::NotOurs.into()));
+    assert_eq!(ask("Bearer abcdeg.0123456789abcdef", 1, true), Err(TokenVerifyError::NotOurs.into()));
     assert_eq!(ask(&bearer, 1, true), Ok("system:serviceaccount:default:a".to_owned()));
     assert_eq!(
         ask(&bearer, 2, false),
-        Err(VerifyError::Invalidated.into()),
+        Err(TokenVerifyError::Invalidated.into()),
         "revoked although it is in the cache"
     );
     assert_eq!(ask(&bearer, 3, true), Ok("system:serviceaccount:default:a".to_owned()));
-    assert_eq!(ask(&bearer, 3600, true), Err(VerifyError::Expired.into()));
+    assert_eq!(ask(&bearer, 3600, true), Err(TokenVerifyError::Expired.into()));
 }
 
 #[test]
 fn a_certificate_has_precedence_over_a_token() {
     let (authenticator, _) = token(DEFAULT_ISSUER);
-    let authority = crate::pki::Authority::create("kubernetes", at(0)).expect("an authority");
+    let authority = crate::pki::CertificateAuthority::create("kubernetes", at(0)).expect("an authority");
     let ask = |certificate: &[u8]| {
         let headers = headers(&[("authorization", "Bearer garbage")]);
-        let credentials = Credentials { certificate: Some(certificate), headers: &headers, path: "/api" };
+        let credentials =
+            RequestCredentials { certificate: Some(certificate), headers: &headers, path: "/api" };
         authenticator.authenticate(credentials, at(0), &Objects { pod: true })
     };
     let admin = authority.client("kubernetes-admin", Some("system:masters"), at(0)).expect("issued");
@@ -179,9 +186,9 @@ fn a_token_review_has_the_user_or_the_error() {
 
 #[test]
 fn a_signature_is_cached_for_ten_seconds() {
-    let cache = super::cache::Cache::default();
+    let cache = super::cache::TokenCache::default();
     let key = super::cache::key("t");
-    let claims = Claims {
+    let claims = TokenClaims {
         audiences: Vec::new(),
         expires: 0,
         issued: 0,
@@ -189,7 +196,7 @@ fn a_signature_is_cached_for_ten_seconds() {
         id: String::new(),
         not_before: 0,
         namespace: String::new(),
-        account: Reference::default(),
+        account: BoundObjectRef::default(),
         bound: BoundTo::Account,
         warn_after: None,
     };
@@ -250,8 +257,8 @@ fn impersonation_headers_name_a_user() {
 }
 
 /// A cluster in which the service account ns/default may impersonate users, service accounts and one scope.
-fn roles() -> Index {
-    let mut index = Index::of(&bootstrap::objects());
+fn roles() -> RbacIndex {
+    let mut index = RbacIndex::of(&bootstrap::objects());
     let rule = |group: &str, resource: &str, names: &[&str]| json!({"verbs": ["impersonate"], "apiGroups": [group], "resources": [resource], "resourceNames": names});
     index.upsert(&json!({
         "kind": "ClusterRole",
@@ -273,12 +280,12 @@ fn roles() -> Index {
 
 #[test]
 fn the_legacy_mode_checks_each_attribute() {
-    let (index, graph, modes) = (roles(), Relations::default(), Impersonation::default());
+    let (index, graph, modes) = (roles(), NodeRelations::default(), Impersonation::default());
     let requester = UserInfo::service_account("ns", "default", "1");
-    let review = Attributes::resource("create", "authentication.k8s.io", "selfsubjectreviews");
+    let review = RequestAttributes::resource("create", "authentication.k8s.io", "selfsubjectreviews");
     let check = |pairs: &[(&str, &str)], want: Result<&[&str], &str>| {
         let user = wanted(&headers(pairs)).expect("well-formed").expect("a user");
-        let got = modes.impersonate(&Authorizer::new(&index, &graph), &requester, &user, &review);
+        let got = modes.impersonate(&AuthorizerChain::new(&index, &graph), &requester, &user, &review);
         let got = got.map(|user| user.groups).map_err(|forbidden| forbidden.message);
         assert_eq!(
             got,
@@ -317,13 +324,14 @@ fn the_legacy_mode_checks_each_attribute() {
 
 #[test]
 fn administrators_may_impersonate_every_user() {
-    let (index, graph, modes) = (roles(), Relations::default(), Impersonation::default());
+    let (index, graph, modes) = (roles(), NodeRelations::default(), Impersonation::default());
     let admin = UserInfo::authenticated("kubernetes-admin", &["system:masters"]);
     let check = |pairs: &[(&str, &str)], want: &[&str]| {
         let user = wanted(&headers(pairs)).expect("well-formed").expect("a user");
-        let request = Attributes::path("get", "/api");
-        let got =
-            modes.impersonate(&Authorizer::new(&index, &graph), &admin, &user, &request).expect("allowed");
+        let request = RequestAttributes::path("get", "/api");
+        let got = modes
+            .impersonate(&AuthorizerChain::new(&index, &graph), &admin, &user, &request)
+            .expect("allowed");
         assert_eq!(got.groups, want, "{pairs:?}");
     };
     check(&[("Impersonate-User", "u1"), ("Impersonate-Group", "g1")], &["g1", "system:authenticated"]);
@@ -343,7 +351,7 @@ fn administrators_may_impersonate_every_user() {
 
 #[test]
 fn a_constrained_permission_holds_for_one_kind_of_request() {
-    let mut index = Index::of(&bootstrap::objects());
+    let mut index = RbacIndex::of(&bootstrap::objects());
     index.upsert(&json!({
         "kind": "ClusterRole",
         "metadata": {"name": "narrow"},
@@ -358,12 +366,12 @@ fn a_constrained_permission_holds_for_one_kind_of_request() {
         "roleRef": {"kind": "ClusterRole", "name": "narrow"},
         "subjects": [{"kind": "User", "name": "alice"}],
     }));
-    let (graph, modes) = (Relations::default(), Impersonation::default());
+    let (graph, modes) = (NodeRelations::default(), Impersonation::default());
     let alice = UserInfo::authenticated("alice", &[]);
     let ask = |verb: &str| {
-        let request = Attributes::resource(verb, "", "pods");
+        let request = RequestAttributes::resource(verb, "", "pods");
         let node = UserInfo::new("system:node:n1", &[]);
-        modes.impersonate(&Authorizer::new(&index, &graph), &alice, &node, &request)
+        modes.impersonate(&AuthorizerChain::new(&index, &graph), &alice, &node, &request)
     };
     assert_eq!(ask("list").expect("allowed").groups, ["system:nodes", "system:authenticated"]);
     assert_eq!(

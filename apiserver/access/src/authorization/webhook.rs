@@ -13,8 +13,8 @@ use values::go;
 
 use crate::Tree;
 use crate::authn::configuration::{duplicate, invalid, required};
-use crate::expression::{ExpressionKind, Programs};
-use crate::rbac::{Attributes, Operator, Requirement, Verdict};
+use crate::expression::{CompiledExpressions, ExpressionKind};
+use crate::rbac::{RequestAttributes, RequirementOperator, SelectorRequirement, WebhookVerdict};
 use crate::user::UserInfo;
 
 /// The limits of upstream.
@@ -25,7 +25,7 @@ const REASON_CHARS_MAX: usize = 1024;
 
 /// The settings of a webhook.
 #[derive(Clone, Debug)]
-pub struct WebhookConfiguration {
+pub struct AuthorizationWebhookConfig {
     /// The name of the authorizer.
     pub name: String,
     /// Kubeconfig with the address and the credentials.
@@ -39,7 +39,7 @@ pub struct WebhookConfiguration {
     version: String,
     denies_on_failure: bool,
     conditions: Vec<String>,
-    programs: Programs,
+    programs: CompiledExpressions,
 }
 
 #[derive(Default, Deserialize)]
@@ -61,13 +61,13 @@ struct RawConfiguration {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Status {
+struct AccessReviewStatus {
     allowed: bool,
     denied: bool,
     reason: String,
 }
 
-impl WebhookConfiguration {
+impl AuthorizationWebhookConfig {
     /// Reads the field `webhook` of an authorizer. The result is valid only if no error was added.
     pub(super) fn read(name: &str, tree: &Tree, path: &str, errors: &mut Vec<String>) -> Option<Self> {
         if tree.is_null() {
@@ -108,7 +108,7 @@ impl WebhookConfiguration {
             conditions: conditions
                 .map(|one| one["expression"].as_str().unwrap_or_default().to_owned())
                 .collect(),
-            programs: Programs::default(),
+            programs: CompiledExpressions::default(),
         };
         webhook.compile(&format!("{path}.matchConditions"), errors);
         Some(webhook)
@@ -136,13 +136,13 @@ impl WebhookConfiguration {
     ///
     /// # Errors
     /// The match conditions decide without the webhook: one is false, or none is false and one fails.
-    pub fn review(&self, user: &UserInfo, attributes: &Attributes) -> Result<String, Verdict> {
+    pub fn review(&self, user: &UserInfo, attributes: &RequestAttributes) -> Result<String, WebhookVerdict> {
         let mut spec = specification(user, attributes);
         let mut errors = Vec::new();
         for source in &self.conditions {
             match self.programs.evaluate(ExpressionKind::MatchCondition, source, &spec) {
                 Ok(Tree::Bool(true)) => {}
-                Ok(Tree::Bool(false)) => return Err(Verdict::default()),
+                Ok(Tree::Bool(false)) => return Err(WebhookVerdict::default()),
                 Ok(_) => {
                     errors.push(format!("cel evaluation error: expression '{source}' must return a boolean"))
                 }
@@ -163,29 +163,29 @@ impl WebhookConfiguration {
     }
 
     /// Returns what the failure policy makes of an error.
-    pub fn failure(&self, why: &str) -> Verdict {
+    pub fn failure(&self, why: &str) -> WebhookVerdict {
         let error = format!("authorization webhook {}: {why}", go::quote(&self.name));
-        Verdict { denied: self.denies_on_failure, ..Verdict::failed(error) }
+        WebhookVerdict { denied: self.denies_on_failure, ..WebhookVerdict::failed(error) }
     }
 
     /// Reads an answer of the webhook.
     ///
     /// # Errors
     /// It is no SubjectAccessReview.
-    pub fn verdict(&self, answer: &Tree) -> Result<Verdict, String> {
+    pub fn verdict(&self, answer: &Tree) -> Result<WebhookVerdict, String> {
         if answer.get("kind").is_some_and(|kind| kind != "SubjectAccessReview")
             || !answer["status"].is_object()
         {
             return Err("the answer is not a SubjectAccessReview with a status".to_owned());
         }
-        let Status { allowed, denied, reason } =
-            Status::deserialize(&answer["status"]).map_err(|error| error.to_string())?;
+        let AccessReviewStatus { allowed, denied, reason } =
+            AccessReviewStatus::deserialize(&answer["status"]).map_err(|error| error.to_string())?;
         if allowed && denied {
-            return Ok(Verdict::failed(
+            return Ok(WebhookVerdict::failed(
                 "webhook subject access review returned both allow and deny response",
             ));
         }
-        Ok(Verdict {
+        Ok(WebhookVerdict {
             allowed,
             denied,
             reason: reason.chars().take(REASON_CHARS_MAX).collect(),
@@ -231,9 +231,10 @@ impl RawConfiguration {
 }
 
 /// The spec of a review as match conditions see it, with the empty fields.
-fn specification(user: &UserInfo, attributes: &Attributes) -> Tree {
+fn specification(user: &UserInfo, attributes: &RequestAttributes) -> Tree {
     let mut spec = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
-    let Attributes { verb, namespace, group, version, resource, subresource, name, path, .. } = attributes;
+    let RequestAttributes { verb, namespace, group, version, resource, subresource, name, path, .. } =
+        attributes;
     if !attributes.is_resource {
         spec["nonResourceAttributes"] = json!({"verb": verb, "path": path});
         return spec;
@@ -253,12 +254,12 @@ fn specification(user: &UserInfo, attributes: &Attributes) -> Tree {
     spec
 }
 
-fn requirement(Requirement { key, operator, values }: &Requirement) -> Tree {
+fn requirement(SelectorRequirement { key, operator, values }: &SelectorRequirement) -> Tree {
     let operator = match operator {
-        Operator::Equals | Operator::In => "In",
-        Operator::NotEquals | Operator::NotIn => "NotIn",
-        Operator::Exists => "Exists",
-        Operator::DoesNotExist => "DoesNotExist",
+        RequirementOperator::Equals | RequirementOperator::In => "In",
+        RequirementOperator::NotEquals | RequirementOperator::NotIn => "NotIn",
+        RequirementOperator::Exists => "Exists",
+        RequirementOperator::DoesNotExist => "DoesNotExist",
     };
     json!({"key": key, "operator": operator, "values": values})
 }
@@ -279,7 +280,7 @@ fn omit_empty(tree: &mut Tree) {
 mod tests {
     use super::*;
 
-    fn read(more: Tree) -> Result<WebhookConfiguration, String> {
+    fn read(more: Tree) -> Result<AuthorizationWebhookConfig, String> {
         let mut tree = json!({
             "timeout": "3s", "subjectAccessReviewVersion": "v1", "failurePolicy": "Deny",
             "matchConditionSubjectAccessReviewVersion": "v1",
@@ -287,7 +288,7 @@ mod tests {
         });
         tree.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         let mut errors = Vec::new();
-        let webhook = WebhookConfiguration::read("hook", &tree, "w", &mut errors);
+        let webhook = AuthorizationWebhookConfig::read("hook", &tree, "w", &mut errors);
         webhook.filter(|_| errors.is_empty()).ok_or(errors.join("; "))
     }
 
@@ -315,15 +316,17 @@ mod tests {
 
     #[test]
     fn match_conditions_select_the_requests() {
-        let (user, pods) =
-            (UserInfo::new("una", &["team"]), Attributes::resource("get", "", "pods").in_namespace("a"));
+        let (user, pods) = (
+            UserInfo::new("una", &["team"]),
+            RequestAttributes::resource("get", "", "pods").in_namespace("a"),
+        );
         let review = |more: Tree| read(more).unwrap().review(&user, &pods);
         assert!(
             review(conditions(&["request.resourceAttributes.namespace == 'a'", "'team' in request.groups"]))
                 .is_ok()
         );
         let failing = "request.nonResourceAttributes.path == '/'";
-        assert_eq!(review(conditions(&[failing, "request.uid != ''"])), Err(Verdict::default()));
+        assert_eq!(review(conditions(&[failing, "request.uid != ''"])), Err(WebhookVerdict::default()));
         assert!(review(conditions(&[failing, "true"])).is_err_and(|verdict| verdict.denied));
         let old: Tree =
             serde_json::from_str(&review(json!({"subjectAccessReviewVersion": "v1beta1"})).unwrap()).unwrap();

@@ -14,10 +14,10 @@ use base64::Engine;
 use json_tree::json;
 
 use crate::Tree;
-use crate::rbac::{GROUP, Rule, aggregated_rules};
-pub use reconcile::{Reconciled, reconcile};
+use crate::rbac::{GROUP, PolicyRule, aggregated_rules};
+pub use reconcile::{ReconcileOperation, reconcile};
 
-use table::{Binding, Entry, Role, SubjectRef};
+use table::{BootstrapBinding, BootstrapObject, BootstrapRole, SubjectRef};
 
 const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
 
@@ -37,8 +37,8 @@ pub fn objects_of(table: &str) -> Vec<Tree> {
     let mut bindings: Vec<Tree> = Vec::new();
     for entry in entries {
         match entry {
-            Entry::Role(role) => roles.push(role_tree(role)),
-            Entry::Binding(binding) => bindings.push(binding_tree(binding)),
+            BootstrapObject::Role(role) => roles.push(role_tree(role)),
+            BootstrapObject::Binding(binding) => bindings.push(binding_tree(binding)),
         }
     }
     aggregate(&mut roles);
@@ -120,12 +120,12 @@ fn cluster_admins_binding() -> Tree {
 }
 
 /// Returns the rules of the ClusterRole `system:node`, which hold for every node regardless of its pods.
-pub(crate) fn node_rules() -> &'static [Rule] {
-    static RULES: OnceLock<Vec<Rule>> = OnceLock::new();
+pub(crate) fn node_rules() -> &'static [PolicyRule] {
+    static RULES: OnceLock<Vec<PolicyRule>> = OnceLock::new();
     RULES.get_or_init(|| {
-        let is_node = |role: &Role| role.namespace.is_none() && role.name == "system:node";
+        let is_node = |role: &BootstrapRole| role.namespace.is_none() && role.name == "system:node";
         let found = table::entries(table::TABLE).into_iter().find_map(|entry| match entry {
-            Entry::Role(role) if is_node(&role) => Some(role.rules),
+            BootstrapObject::Role(role) if is_node(&role) => Some(role.rules),
             _ => None,
         });
         found.expect("the table has system:node")
@@ -140,7 +140,7 @@ fn aggregate(roles: &mut [Tree]) {
         for role in roles.iter_mut() {
             let cluster_roles = before.iter().filter(|other| other["kind"] == "ClusterRole");
             if let Some(rules) = aggregated_rules(role, cluster_roles) {
-                role["rules"] = rules.iter().map(Rule::to_tree).collect();
+                role["rules"] = rules.iter().map(PolicyRule::to_tree).collect();
             }
         }
         if before == roles {
@@ -149,13 +149,13 @@ fn aggregate(roles: &mut [Tree]) {
     }
 }
 
-fn role_tree(role: Role) -> Tree {
+fn role_tree(role: BootstrapRole) -> Tree {
     let kind = if role.namespace.is_some() { "Role" } else { "ClusterRole" };
     let mut tree = json!({
         "apiVersion": API_VERSION,
         "kind": kind,
         "metadata": metadata(role.namespace.as_deref(), &role.name),
-        "rules": role.rules.iter().map(Rule::to_tree).collect::<Vec<_>>(),
+        "rules": role.rules.iter().map(PolicyRule::to_tree).collect::<Vec<_>>(),
     });
     for target in &role.aggregated_to {
         tree["metadata"]["labels"][aggregation_label(target)] = "true".into();
@@ -167,7 +167,7 @@ fn role_tree(role: Role) -> Tree {
     tree
 }
 
-fn binding_tree(binding: Binding) -> Tree {
+fn binding_tree(binding: BootstrapBinding) -> Tree {
     let (kind, role_kind) = match binding.namespace {
         Some(_) => ("RoleBinding", "Role"),
         None => ("ClusterRoleBinding", "ClusterRole"),

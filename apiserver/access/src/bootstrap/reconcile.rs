@@ -6,13 +6,13 @@
 //! Upstream: `k8s.io/component-helpers/auth/rbac/reconciliation`.
 
 use crate::Tree;
-use crate::rbac::{Rule, covers};
+use crate::rbac::{PolicyRule, covers};
 
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
 /// The change that a stored role or binding needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reconciled {
+pub enum ReconcileOperation {
     /// No change.
     Keep,
     /// Replace the object with this one.
@@ -22,12 +22,12 @@ pub enum Reconciled {
 }
 
 /// Compares a stored role or binding with the default object of the same kind and name.
-pub fn reconcile(stored: &Tree, shipped: &Tree) -> Reconciled {
+pub fn reconcile(stored: &Tree, shipped: &Tree) -> ReconcileOperation {
     if stored["metadata"]["annotations"][AUTOUPDATE] == "false" {
-        return Reconciled::Keep;
+        return ReconcileOperation::Keep;
     }
     if stored["roleRef"] != shipped["roleRef"] {
-        return Reconciled::Recreate(shipped.clone());
+        return ReconcileOperation::Recreate(shipped.clone());
     }
     let mut merged = stored.clone();
     for field in ["labels", "annotations"] {
@@ -39,7 +39,7 @@ pub fn reconcile(stored: &Tree, shipped: &Tree) -> Reconciled {
     } else {
         add_missing(&mut merged, "subjects", items(&shipped["subjects"]));
     }
-    if merged == *stored { Reconciled::Keep } else { Reconciled::Update(merged) }
+    if merged == *stored { ReconcileOperation::Keep } else { ReconcileOperation::Update(merged) }
 }
 
 /// Adds missing keys. Existing values remain.
@@ -57,8 +57,8 @@ fn add_rules(merged: &mut Tree, shipped: &Tree) {
     if shipped["aggregationRule"].is_object() && merged["aggregationRule"].is_object() {
         return;
     }
-    let missing = covers(&Rule::of_role(merged), &Rule::of_role(shipped));
-    let missing: Vec<Tree> = missing.iter().map(Rule::to_tree).collect();
+    let missing = covers(&PolicyRule::of_role(merged), &PolicyRule::of_role(shipped));
+    let missing: Vec<Tree> = missing.iter().map(PolicyRule::to_tree).collect();
     add_missing(merged, "rules", &missing);
 }
 

@@ -1,21 +1,21 @@
 //! Reads the table of roles and bindings. The table is part of the binary, so that an invalid line is a bug and causes
 //! a panic. A test reads the complete table.
 
-use crate::rbac::Rule;
+use crate::rbac::PolicyRule;
 
 pub(super) const TABLE: &str = include_str!("policy.txt");
 
 /// A role or a binding.
-pub(super) enum Entry {
-    Role(Role),
-    Binding(Binding),
+pub(super) enum BootstrapObject {
+    Role(BootstrapRole),
+    Binding(BootstrapBinding),
 }
 
 /// A ClusterRole, or a Role if there is a namespace.
-pub(super) struct Role {
+pub(super) struct BootstrapRole {
     pub(super) namespace: Option<String>,
     pub(super) name: String,
-    pub(super) rules: Vec<Rule>,
+    pub(super) rules: Vec<PolicyRule>,
     /// This role aggregates the roles for this target.
     pub(super) aggregates: Option<String>,
     /// The targets that aggregate this role.
@@ -23,7 +23,7 @@ pub(super) struct Role {
 }
 
 /// A ClusterRoleBinding, or a RoleBinding if there is a namespace.
-pub(super) struct Binding {
+pub(super) struct BootstrapBinding {
     pub(super) namespace: Option<String>,
     pub(super) name: String,
     pub(super) role: String,
@@ -38,7 +38,7 @@ pub(super) enum SubjectRef {
 }
 
 /// Returns the entries in the order of the table.
-pub(super) fn entries(table: &str) -> Vec<Entry> {
+pub(super) fn entries(table: &str) -> Vec<BootstrapObject> {
     let mut entries = Vec::new();
     for line in table.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if let Some(rule) = line.strip_prefix("  ") {
@@ -47,29 +47,30 @@ pub(super) fn entries(table: &str) -> Vec<Entry> {
         }
         let (keyword, rest) = line.split_once(' ').expect("a keyword and a name");
         match keyword {
-            "role" => entries.push(Entry::Role(read_role(rest))),
+            "role" => entries.push(BootstrapObject::Role(read_role(rest))),
             "controller" => {
-                entries.push(Entry::Binding(controller_binding(rest)));
-                entries.push(Entry::Role(read_role(&format!("system:controller:{rest}"))));
+                entries.push(BootstrapObject::Binding(controller_binding(rest)));
+                entries.push(BootstrapObject::Role(read_role(&format!("system:controller:{rest}"))));
             }
-            "bind" => entries.push(Entry::Binding(read_binding(rest))),
+            "bind" => entries.push(BootstrapObject::Binding(read_binding(rest))),
             other => panic!("unknown keyword {other} in the table of roles"),
         }
     }
     entries
 }
 
-fn role_above(entries: &mut [Entry]) -> &mut Role {
+fn role_above(entries: &mut [BootstrapObject]) -> &mut BootstrapRole {
     match entries.last_mut() {
-        Some(Entry::Role(role)) => role,
+        Some(BootstrapObject::Role(role)) => role,
         _ => panic!("a rule without a role in the table of roles"),
     }
 }
 
-fn read_role(text: &str) -> Role {
+fn read_role(text: &str) -> BootstrapRole {
     let mut words = text.split(' ');
     let (namespace, name) = split_namespace(words.next().expect("a name"));
-    let mut role = Role { namespace, name, rules: Vec::new(), aggregates: None, aggregated_to: Vec::new() };
+    let mut role =
+        BootstrapRole { namespace, name, rules: Vec::new(), aggregates: None, aggregated_to: Vec::new() };
     for word in words {
         match word.split_once('=') {
             Some(("aggregates", target)) => role.aggregates = Some(target.to_owned()),
@@ -80,13 +81,13 @@ fn read_role(text: &str) -> Role {
     role
 }
 
-fn controller_binding(name: &str) -> Binding {
+fn controller_binding(name: &str) -> BootstrapBinding {
     let role = format!("system:controller:{name}");
     let account = SubjectRef::ServiceAccount { namespace: "kube-system".to_owned(), name: name.to_owned() };
-    Binding { namespace: None, name: role.clone(), role, subjects: vec![account] }
+    BootstrapBinding { namespace: None, name: role.clone(), role, subjects: vec![account] }
 }
 
-fn read_binding(text: &str) -> Binding {
+fn read_binding(text: &str) -> BootstrapBinding {
     let mut words = text.split(' ');
     let (name, role) = match words.next().expect("a name").split_once('=') {
         Some((name, role)) => (name, Some(role)),
@@ -94,7 +95,7 @@ fn read_binding(text: &str) -> Binding {
     };
     let (namespace, name) = split_namespace(name);
     let role = role.map_or_else(|| name.clone(), str::to_owned);
-    Binding { namespace, name, role, subjects: words.map(read_subject).collect() }
+    BootstrapBinding { namespace, name, role, subjects: words.map(read_subject).collect() }
 }
 
 fn read_subject(word: &str) -> SubjectRef {
@@ -109,16 +110,16 @@ fn read_subject(word: &str) -> SubjectRef {
     }
 }
 
-fn read_rule(text: &str) -> Rule {
+fn read_rule(text: &str) -> PolicyRule {
     let mut words = text.split(' ');
     let verbs = read_verbs(words.next().expect("verbs"));
     let scope = words.next().expect("groups or path");
     let rest: Vec<String> = words.map(str::to_owned).collect();
     if scope == "path" {
-        return Rule { verbs, non_resource_urls: rest, ..Rule::default() };
+        return PolicyRule { verbs, non_resource_urls: rest, ..PolicyRule::default() };
     }
     let mut parts = rest.split(|word| word == "named").map(<[String]>::to_vec);
-    Rule {
+    PolicyRule {
         verbs,
         api_groups: scope
             .split(',')

@@ -47,7 +47,7 @@ fn aggregated_roles_contain_the_rules_they_aggregate() {
             "rbac.authorization.k8s.io/aggregate-to-admin": "true",
         }),
     );
-    let admin = Rule::of_role(find(&objects, "ClusterRole", "admin"));
+    let admin = PolicyRule::of_role(find(&objects, "ClusterRole", "admin"));
     assert_eq!(admin[0].resources[0], "pods/attach", "edit comes before system:aggregate-to-admin");
     assert!(admin[28].api_groups == [GROUP]);
 }
@@ -108,13 +108,13 @@ fn missing_rules_are_restored_and_added_ones_remain() {
         change(&mut stored);
         want(&mut wanted);
         let got = match reconcile(&stored, shipped) {
-            Reconciled::Keep => stored,
-            Reconciled::Update(tree) | Reconciled::Recreate(tree) => tree,
+            ReconcileOperation::Keep => stored,
+            ReconcileOperation::Update(tree) | ReconcileOperation::Recreate(tree) => tree,
         };
         assert_eq!(got, wanted, "{name}");
     };
     let same = |_: &mut Tree| {};
-    assert_eq!(reconcile(shipped, shipped), Reconciled::Keep);
+    assert_eq!(reconcile(shipped, shipped), ReconcileOperation::Keep);
     let role = "system:node-bootstrapper";
     let extra = |tree: &mut Tree| tree["metadata"]["labels"]["mine"] = "1".into();
     check("ClusterRole", role, &extra, &extra);

@@ -1,7 +1,7 @@
 //! The node authorizer: a node's agent may read the objects that its pods need, and write its own objects.
 //!
 //! [`authorize`] decides before the object is known. [`restriction`] decides later, with the object. Both are pure
-//! functions over a pinned view ([`Graph`], [`restriction::Objects`]). They have no opinion about requests of other
+//! functions over a pinned view ([`RelationGraph`], [`restriction::Objects`]). They have no opinion about requests of other
 //! users.
 //!
 //! Upstream: `plugin/pkg/auth/authorizer/node`.
@@ -11,10 +11,10 @@ mod relations;
 pub mod restriction;
 
 pub use crate::user::node_identity as identity;
-pub use relations::{PodFilter, Pods, Relations};
+pub use relations::{NodeRelations, PodFilter, PodLookup};
 
 use crate::bootstrap;
-use crate::rbac::{Attributes, Decision};
+use crate::rbac::{AuthorizationDecision, RequestAttributes};
 use crate::user::UserInfo;
 
 /// The namespace of the Leases with which node agents report that they are alive.
@@ -49,13 +49,17 @@ pub enum RelatedKind {
 }
 
 /// A pinned view of the relations between nodes and objects.
-pub trait Graph {
+pub trait RelationGraph {
     /// Returns whether the object is related to `node`. The namespace is empty for cluster-scoped kinds.
     fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool;
 }
 
 /// Decides a request of a node's agent. The result is either permission or no opinion, never a denial.
-pub fn authorize(graph: &dyn Graph, user: &UserInfo, request: &Attributes) -> Decision {
+pub fn authorize(
+    graph: &dyn RelationGraph,
+    user: &UserInfo,
+    request: &RequestAttributes,
+) -> AuthorizationDecision {
     let Some(node) = identity(user) else { return no_opinion("") };
     if node.is_empty() {
         return no_opinion(&format!("unknown node for user {}", values::go::quote(&user.name)));
@@ -92,19 +96,19 @@ pub fn authorize(graph: &dyn Graph, user: &UserInfo, request: &Attributes) -> De
     }
 }
 
-fn no_opinion(reason: &str) -> Decision {
-    Decision::NoOpinion(reason.to_owned())
+fn no_opinion(reason: &str) -> AuthorizationDecision {
+    AuthorizationDecision::NoOpinion(reason.to_owned())
 }
 
-fn allow() -> Decision {
-    Decision::Allow(None)
+fn allow() -> AuthorizationDecision {
+    AuthorizationDecision::Allow(None)
 }
 
 /// A request of a node's agent.
 struct NodeRequest<'a> {
-    graph: &'a dyn Graph,
+    graph: &'a dyn RelationGraph,
     node: &'a str,
-    request: &'a Attributes,
+    request: &'a RequestAttributes,
 }
 
 impl NodeRequest<'_> {
@@ -113,13 +117,13 @@ impl NodeRequest<'_> {
     }
 
     /// Applies the rules that hold for all nodes.
-    fn by_fixed_rules(&self) -> Decision {
+    fn by_fixed_rules(&self) -> AuthorizationDecision {
         let allowed = bootstrap::node_rules().iter().any(|rule| rule.allows(self.request));
         if allowed { allow() } else { no_opinion("") }
     }
 
-    fn related(&self, kind: RelatedKind) -> Decision {
-        let Attributes { namespace, name, .. } = self.request;
+    fn related(&self, kind: RelatedKind) -> AuthorizationDecision {
+        let RequestAttributes { namespace, name, .. } = self.request;
         if name.is_empty() {
             return no_opinion("No Object name found");
         }
@@ -129,7 +133,7 @@ impl NodeRequest<'_> {
         no_opinion(&format!("no relationship found between node '{}' and this object", self.node))
     }
 
-    fn get(&self, kind: RelatedKind) -> Decision {
+    fn get(&self, kind: RelatedKind) -> AuthorizationDecision {
         if self.request.verb != "get" {
             return no_opinion("can only get individual resources of this type");
         }
@@ -139,7 +143,7 @@ impl NodeRequest<'_> {
         self.related(kind)
     }
 
-    fn read_one(&self, kind: RelatedKind) -> Decision {
+    fn read_one(&self, kind: RelatedKind) -> AuthorizationDecision {
         if !self.verb_in(&["get", "list", "watch"]) {
             return no_opinion("can only read resources of this type");
         }
@@ -152,14 +156,14 @@ impl NodeRequest<'_> {
         self.related(kind)
     }
 
-    fn write_status(&self, kind: RelatedKind) -> Decision {
+    fn write_status(&self, kind: RelatedKind) -> AuthorizationDecision {
         if !self.verb_in(&["update", "patch"]) {
             return no_opinion("can only get/update/patch this type");
         }
         self.related(kind)
     }
 
-    fn service_account(&self) -> Decision {
+    fn service_account(&self) -> AuthorizationDecision {
         let request = self.request;
         if request.verb == "get" && request.subresource.is_empty() {
             return self.read_one(RelatedKind::ServiceAccount);
@@ -173,7 +177,7 @@ impl NodeRequest<'_> {
         self.related(RelatedKind::ServiceAccount)
     }
 
-    fn lease(&self) -> Decision {
+    fn lease(&self) -> AuthorizationDecision {
         if !self.verb_in(&["get", "create", "update", "patch", "delete"]) {
             return no_opinion("can only get, create, update, patch, or delete a node lease");
         }
@@ -186,7 +190,7 @@ impl NodeRequest<'_> {
         allow()
     }
 
-    fn csi_node(&self) -> Decision {
+    fn csi_node(&self) -> AuthorizationDecision {
         if !self.verb_in(&["get", "create", "update", "patch", "delete"]) {
             return no_opinion("can only get, create, update, patch, or delete a CSINode");
         }
@@ -199,7 +203,7 @@ impl NodeRequest<'_> {
         allow()
     }
 
-    fn certificate_request(&self) -> Decision {
+    fn certificate_request(&self) -> AuthorizationDecision {
         if !self.request.subresource.is_empty() {
             return no_opinion("nodes may not access the status subresource of PodCertificateRequests");
         }
@@ -214,7 +218,7 @@ impl NodeRequest<'_> {
         }
     }
 
-    fn resource_slice(&self) -> Decision {
+    fn resource_slice(&self) -> AuthorizationDecision {
         if !self.request.subresource.is_empty() {
             return no_opinion("cannot authorize ResourceSlice subresources");
         }
@@ -237,7 +241,7 @@ impl NodeRequest<'_> {
     }
 
     /// Compares only the name, so that an agent may read its Node before it exists.
-    fn node_object(&self) -> Decision {
+    fn node_object(&self) -> AuthorizationDecision {
         let (node, name) = (self.node, self.request.name.as_str());
         match (self.request.subresource.as_str(), self.request.verb.as_str()) {
             ("", "create" | "update" | "patch") | ("status", "update" | "patch") => allow(),
@@ -252,7 +256,7 @@ impl NodeRequest<'_> {
         }
     }
 
-    fn pod(&self) -> Decision {
+    fn pod(&self) -> AuthorizationDecision {
         match (self.request.subresource.as_str(), self.request.verb.as_str()) {
             ("", "get") => self.related(RelatedKind::Pod),
             ("", "list" | "watch") if self.request.requires_field("spec.nodeName", self.node) => allow(),

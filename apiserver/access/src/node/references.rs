@@ -24,7 +24,7 @@ fn of_kinds(pod: &Tree, kinds: &[RelatedKey]) -> BTreeSet<(RelatedKey, String)> 
         return BTreeSet::new();
     }
     let spec = &pod["spec"];
-    let mut found = References::default();
+    let mut found = PodReferences::default();
     found.add(RelatedKind::ServiceAccount, &spec["serviceAccountName"]);
     if kinds.contains(&RelatedKey::Secret) || kinds.contains(&RelatedKey::ConfigMap) {
         for secret in items(&spec["imagePullSecrets"]) {
@@ -106,9 +106,9 @@ impl RelatedKey {
 }
 
 #[derive(Default)]
-struct References(BTreeSet<(RelatedKey, String)>);
+struct PodReferences(BTreeSet<(RelatedKey, String)>);
 
-impl References {
+impl PodReferences {
     fn add(&mut self, kind: RelatedKind, name: &Tree) {
         let key = RelatedKey::of(kind);
         if let (Some(key), Some(name)) = (key, name.as_str().filter(|name| !name.is_empty())) {

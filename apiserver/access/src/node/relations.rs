@@ -9,14 +9,14 @@ use std::sync::Arc;
 use imbl::{HashMap, HashSet};
 
 use super::references::{self, RelatedKey};
-use super::{Graph, RelatedKind};
+use super::{RelatedKind, RelationGraph};
 use crate::Tree;
 
 /// The prefix of the names that the built-in provisioner gives to volumes.
 const PROVISIONED: &str = "pvc-";
 
 /// Namespace and name.
-type Key = (Arc<str>, Arc<str>);
+type NamespacedName = (Arc<str>, Arc<str>);
 
 /// A key in the text of each pod that has the claim of an ephemeral volume, whose name is not in that text.
 const EPHEMERAL: &str = "ephemeral";
@@ -24,7 +24,7 @@ const EPHEMERAL: &str = "ephemeral";
 const CLAIM_NAME: &str = "claimName";
 
 /// The present pods.
-pub trait Pods {
+pub trait PodLookup {
     /// Whether the pod exists and is bound to the node.
     fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool;
 
@@ -41,27 +41,27 @@ pub struct PodFilter<'a> {
     pub strings: &'a [&'a str],
 }
 
-/// The relations that the node authorizer reads besides the pods. As a [`Graph`], it is a cluster without pods.
+/// The relations that the node authorizer reads besides the pods. As a [`RelationGraph`], it is a cluster without pods.
 #[derive(Clone, Default)]
-pub struct Relations {
+pub struct NodeRelations {
     /// Volume names with the claim and the Secrets.
-    volumes: HashMap<Arc<str>, Arc<Volume>>,
+    volumes: HashMap<Arc<str>, Arc<VolumeRelations>>,
     /// The volumes with such a name that the built-in provisioner has not created.
     foreign: HashSet<Arc<str>>,
     /// Secrets with the claims of the volumes that need them, and the number of these volumes.
-    claims_by_secret: HashMap<Key, HashMap<Key, u32>>,
+    claims_by_secret: HashMap<NamespacedName, HashMap<NamespacedName, u32>>,
     /// Attachment names with the node.
     attachments: HashMap<Arc<str>, Arc<str>>,
     /// ResourceSlice names with the node.
     slices: HashMap<Arc<str>, Arc<str>>,
 }
 
-struct Volume {
-    claim: Key,
-    secrets: Vec<Key>,
+struct VolumeRelations {
+    claim: NamespacedName,
+    secrets: Vec<NamespacedName>,
 }
 
-impl Relations {
+impl NodeRelations {
     /// Adds or updates a PersistentVolume, VolumeAttachment or ResourceSlice.
     pub fn upsert(&mut self, object: &Tree) {
         let key = key_of(object);
@@ -88,7 +88,7 @@ impl Relations {
     /// Returns whether the object is related to the node. The namespace is empty for cluster-scoped kinds.
     pub fn relates_with(
         &self,
-        pods: &dyn Pods,
+        pods: &dyn PodLookup,
         node: &str,
         kind: RelatedKind,
         (namespace, name): (&str, &str),
@@ -124,8 +124,9 @@ impl Relations {
         }
         let field = |name: &str| Arc::from(claim[name].as_str().unwrap_or_default());
         let secrets = references::secrets_of_volume(object).into_iter();
-        let secrets: Vec<Key> = secrets.map(|(namespace, name)| (namespace.into(), name.into())).collect();
-        let volume = Volume { claim: (field("namespace"), field("name")), secrets };
+        let secrets: Vec<NamespacedName> =
+            secrets.map(|(namespace, name)| (namespace.into(), name.into())).collect();
+        let volume = VolumeRelations { claim: (field("namespace"), field("name")), secrets };
         for secret in &volume.secrets {
             *self
                 .claims_by_secret
@@ -157,14 +158,14 @@ impl Relations {
         name.starts_with(PROVISIONED) && !self.foreign.contains(name)
     }
 
-    fn has_volume(&self, pods: &dyn Pods, node: &str, name: &str) -> bool {
+    fn has_volume(&self, pods: &dyn PodLookup, node: &str, name: &str) -> bool {
         let claim = self.volumes.get(name).map(|volume| &volume.claim);
         claim
             .is_some_and(|(namespace, name)| is_named(pods, node, RelatedKey::VolumeClaim, (namespace, name)))
     }
 
     /// Thousands of volumes can have one Secret, so the search starts at the pods.
-    fn has_volume_with(&self, pods: &dyn Pods, node: &str, secret: &Key) -> bool {
+    fn has_volume_with(&self, pods: &dyn PodLookup, node: &str, secret: &NamespacedName) -> bool {
         let Some(claims) = self.claims_by_secret.get(secret) else { return false };
         pods.any(node, PodFilter { namespace: None, strings: &[CLAIM_NAME, EPHEMERAL] }, &|pod| {
             references::of_kind(pod, RelatedKey::VolumeClaim)
@@ -173,7 +174,7 @@ impl Relations {
     }
 }
 
-impl Graph for Relations {
+impl RelationGraph for NodeRelations {
     fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool {
         self.relates_with(&NoPods, node, kind, (namespace, name))
     }
@@ -181,7 +182,7 @@ impl Graph for Relations {
 
 struct NoPods;
 
-impl Pods for NoPods {
+impl PodLookup for NoPods {
     fn is_bound(&self, _: &str, _: &str, _: &str) -> bool {
         false
     }
@@ -192,7 +193,7 @@ impl Pods for NoPods {
 }
 
 /// Whether a pod of the node refers to the object.
-fn is_named(pods: &dyn Pods, node: &str, kind: RelatedKey, (namespace, name): (&str, &str)) -> bool {
+fn is_named(pods: &dyn PodLookup, node: &str, kind: RelatedKey, (namespace, name): (&str, &str)) -> bool {
     let strings: &[&str] = if kind == RelatedKey::VolumeClaim { &[name, EPHEMERAL] } else { &[name] };
     let filter = PodFilter { namespace: Some(namespace), strings };
     pods.any(node, filter, &|pod| references::of_kind(pod, kind).any(|found| found == name))
@@ -209,7 +210,7 @@ fn add_to(map: &mut HashMap<Arc<str>, Arc<str>>, name: Arc<str>, node: &Tree) {
     }
 }
 
-fn key_of(object: &Tree) -> Key {
+fn key_of(object: &Tree) -> NamespacedName {
     let field = |name: &str| Arc::from(object["metadata"][name].as_str().unwrap_or_default());
     (field("namespace"), field("name"))
 }

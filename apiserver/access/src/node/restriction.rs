@@ -12,12 +12,12 @@ use values::go::quote;
 use super::references::{self, items};
 use super::{LEASE_NAMESPACE, identity};
 use crate::Tree;
-use crate::rbac::{Attributes, Decision, Forbidden};
+use crate::rbac::{AuthorizationDecision, Forbidden, RequestAttributes};
 use crate::user::UserInfo;
 
 /// The operation of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub enum RestrictedOperation {
     /// Creates an object, an eviction or a token.
     Create,
     /// Replaces, patches or applies an existing object.
@@ -27,9 +27,9 @@ pub enum Operation {
 }
 
 /// A write that has not happened yet.
-pub struct Write<'a> {
+pub struct NodeWrite<'a> {
     /// The operation.
-    pub operation: Operation,
+    pub operation: RestrictedOperation,
     /// The API group of the resource.
     pub group: &'a str,
     /// The plural name of the resource.
@@ -47,7 +47,7 @@ pub struct Write<'a> {
 }
 
 /// The stored objects that the decision depends on.
-pub trait Objects {
+pub trait RestrictionObjects {
     /// Returns a pod.
     fn pod(&self, namespace: &str, name: &str) -> Option<Tree>;
     /// Returns a node.
@@ -56,12 +56,12 @@ pub trait Objects {
     /// claims.
     fn driver_audiences(&self, pod: &Tree) -> Vec<String>;
     /// Returns the decision of the authorizers about another request of the same user.
-    fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision;
+    fn authorize(&self, user: &UserInfo, attributes: &RequestAttributes) -> AuthorizationDecision;
 }
 
 /// The reason why a write of a node is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum NodeRestrictionError {
     /// The response is 403.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
@@ -76,9 +76,13 @@ pub enum Refusal {
 }
 
 /// Checks a write. Writes of users who are not nodes are always allowed.
-pub fn admit(objects: &dyn Objects, user: &UserInfo, write: &Write<'_>) -> Result<(), Refusal> {
+pub fn admit(
+    objects: &dyn RestrictionObjects,
+    user: &UserInfo,
+    write: &NodeWrite<'_>,
+) -> Result<(), NodeRestrictionError> {
     let Some(node) = identity(user) else { return Ok(()) };
-    let admission = Admission { objects, user, node, write };
+    let admission = NodeRestriction { objects, user, node, write };
     if node.is_empty() {
         return admission.refuse(format!("could not determine node from user {}", quote(&user.name)));
     }
@@ -93,7 +97,9 @@ pub fn admit(objects: &dyn Objects, user: &UserInfo, write: &Write<'_>) -> Resul
         ("", "nodes", _) => admission.node_object(),
         ("", "persistentvolumeclaims", "status") => admission.claim_status(),
         ("", "persistentvolumeclaims", _) => admission.refuse("may only update PVC status".to_owned()),
-        ("", "serviceaccounts", "token") if write.operation == Operation::Create => admission.token(),
+        ("", "serviceaccounts", "token") if write.operation == RestrictedOperation::Create => {
+            admission.token()
+        }
         ("coordination.k8s.io", "leases", _) => admission.lease(),
         ("storage.k8s.io", "csinodes", _) => admission.csi_node(),
         ("resource.k8s.io", "resourceslices", _) => admission.resource_slice(),
@@ -101,14 +107,14 @@ pub fn admit(objects: &dyn Objects, user: &UserInfo, write: &Write<'_>) -> Resul
     }
 }
 
-struct Admission<'a> {
-    objects: &'a dyn Objects,
+struct NodeRestriction<'a> {
+    objects: &'a dyn RestrictionObjects,
     user: &'a UserInfo,
     node: &'a str,
-    write: &'a Write<'a>,
+    write: &'a NodeWrite<'a>,
 }
 
-type Admitted = Result<(), Refusal>;
+type RestrictionResult = Result<(), NodeRestrictionError>;
 
 /// A name that is quoted only if a refusal prints it.
 struct Quoted<'a>(&'a str);
@@ -119,14 +125,14 @@ impl std::fmt::Display for Quoted<'_> {
     }
 }
 
-impl Admission<'_> {
-    fn refuse(&self, why: String) -> Admitted {
-        let Write { group, resource, name, .. } = self.write;
+impl NodeRestriction<'_> {
+    fn refuse(&self, why: String) -> RestrictionResult {
+        let NodeWrite { group, resource, name, .. } = self.write;
         Err(Forbidden::new(group, resource, name, &why).into())
     }
 
     /// Refuses the write unless the condition holds.
-    fn require(&self, holds: bool, why: impl FnOnce() -> String) -> Admitted {
+    fn require(&self, holds: bool, why: impl FnOnce() -> String) -> RestrictionResult {
         if holds { Ok(()) } else { self.refuse(why()) }
     }
 
@@ -134,22 +140,22 @@ impl Admission<'_> {
         node_name.as_str().unwrap_or_default() == self.node
     }
 
-    fn stored_pod(&self, name: &str) -> Result<Tree, Refusal> {
+    fn stored_pod(&self, name: &str) -> Result<Tree, NodeRestrictionError> {
         let pod = self.objects.pod(self.write.namespace, name);
-        pod.ok_or_else(|| Refusal::NotFound { resource: "pods", name: name.to_owned() })
+        pod.ok_or_else(|| NodeRestrictionError::NotFound { resource: "pods", name: name.to_owned() })
     }
 
-    fn pod(&self) -> Admitted {
+    fn pod(&self) -> RestrictionResult {
         let node = Quoted(self.node);
         match self.write.operation {
-            Operation::Create => self.mirror_pod(),
-            Operation::Delete => {
+            RestrictedOperation::Create => self.mirror_pod(),
+            RestrictedOperation::Delete => {
                 let pod = self.stored_pod(self.write.name)?;
                 self.require(self.is_self(&pod["spec"]["nodeName"]), || {
                     format!("node {node} can only delete pods with spec.nodeName set to itself")
                 })
             }
-            Operation::Update => self.refuse(format!(
+            RestrictedOperation::Update => self.refuse(format!(
                 "unexpected operation \"UPDATE\", node {node} can only create and delete mirror pods"
             )),
         }
@@ -157,7 +163,7 @@ impl Admission<'_> {
 
     /// Checks a new pod. A node may create only mirror pods of its own static pods, and they may not refer to other
     /// objects.
-    fn mirror_pod(&self) -> Admitted {
+    fn mirror_pod(&self) -> RestrictionResult {
         let (pod, node) = (self.write.object, quote(self.node));
         self.require(references::is_mirror(pod), || {
             let annotation = quote(references::MIRROR_ANNOTATION);
@@ -186,8 +192,10 @@ impl Admission<'_> {
             format!("node {node} must not set blockOwnerDeletion on an owner reference")
         })?;
         let stored = self.objects.node(self.node);
-        let stored =
-            stored.ok_or_else(|| Refusal::NotFound { resource: "nodes", name: self.node.to_owned() })?;
+        let stored = stored.ok_or_else(|| NodeRestrictionError::NotFound {
+            resource: "nodes",
+            name: self.node.to_owned(),
+        })?;
         let uid = |tree: &Tree| tree["uid"].as_str().unwrap_or_default().to_owned();
         let (claimed, real) = (uid(owner), uid(&stored["metadata"]));
         self.require(claimed == real, || {
@@ -202,13 +210,13 @@ impl Admission<'_> {
         }
     }
 
-    fn pod_status(&self) -> Admitted {
+    fn pod_status(&self) -> RestrictionResult {
         let node = Quoted(self.node);
         let (new, old) = (self.write.object, self.write.old);
         match self.write.operation {
-            Operation::Update => {}
-            Operation::Create => return self.refuse("unexpected operation \"CREATE\"".to_owned()),
-            Operation::Delete => return self.refuse("unexpected operation \"DELETE\"".to_owned()),
+            RestrictedOperation::Update => {}
+            RestrictedOperation::Create => return self.refuse("unexpected operation \"CREATE\"".to_owned()),
+            RestrictedOperation::Delete => return self.refuse("unexpected operation \"DELETE\"".to_owned()),
         }
         self.require(self.is_self(&old["spec"]["nodeName"]), || {
             format!("node {node} can only update pod status for pods with spec.nodeName set to itself")
@@ -226,8 +234,8 @@ impl Admission<'_> {
         })
     }
 
-    fn eviction(&self) -> Admitted {
-        if self.write.operation != Operation::Create {
+    fn eviction(&self) -> RestrictionResult {
+        if self.write.operation != RestrictedOperation::Create {
             return self.refuse("unexpected operation".to_owned());
         }
         let named = self.write.object["metadata"]["name"].as_str().unwrap_or_default();
@@ -239,13 +247,13 @@ impl Admission<'_> {
         })
     }
 
-    fn node_object(&self) -> Admitted {
+    fn node_object(&self) -> RestrictionResult {
         let (node, new, old) = (Quoted(self.node), self.write.object, self.write.old);
         self.require(self.write.name == self.node, || {
             format!("node {node} is not allowed to modify node {}", quote(self.write.name))
         })?;
         match self.write.operation {
-            Operation::Create => {
+            RestrictedOperation::Create => {
                 self.require(new["spec"]["configSource"].is_null(), || {
                     format!("node {node} is not allowed to create pods with a non-nil configSource")
                 })?;
@@ -254,7 +262,7 @@ impl Admission<'_> {
                     format!("node {node} is not allowed to set the following labels: {}", labels.join(", "))
                 })
             }
-            Operation::Update => {
+            RestrictedOperation::Update => {
                 let source = &new["spec"]["configSource"];
                 self.require(source.is_null() || source == &old["spec"]["configSource"], || {
                     format!("node {node} is not allowed to update configSource to a new non-nil configSource")
@@ -271,14 +279,14 @@ impl Admission<'_> {
                     format!("is not allowed to modify labels: {}", labels.join(", "))
                 })
             }
-            Operation::Delete => Ok(()),
+            RestrictedOperation::Delete => Ok(()),
         }
     }
 
     /// Checks the status of a claim, where a node may change only the capacity, the conditions and the progress of a
     /// resize.
-    fn claim_status(&self) -> Admitted {
-        if self.write.operation != Operation::Update {
+    fn claim_status(&self) -> RestrictionResult {
+        if self.write.operation != RestrictedOperation::Update {
             return self.refuse("unexpected operation".to_owned());
         }
         let rest = |claim: &Tree| {
@@ -300,7 +308,7 @@ impl Admission<'_> {
     }
 
     /// Checks a token request. A node may request tokens only for its own pods and for the audiences that the pod uses.
-    fn token(&self) -> Admitted {
+    fn token(&self) -> RestrictionResult {
         let spec = &self.write.object["spec"];
         let bound = &spec["boundObjectRef"];
         let name = bound["name"].as_str().unwrap_or_default();
@@ -321,7 +329,7 @@ impl Admission<'_> {
         self.token_audience(&pod, items(&spec["audiences"]))
     }
 
-    fn token_audience(&self, pod: &Tree, audiences: &[Tree]) -> Admitted {
+    fn token_audience(&self, pod: &Tree, audiences: &[Tree]) -> RestrictionResult {
         self.require(audiences.len() <= 1, || "node may only request 0 or 1 audiences".to_owned())?;
         let audience = audiences.first().and_then(Tree::as_str).unwrap_or_default();
         let projected =
@@ -332,7 +340,7 @@ impl Admission<'_> {
         if in_pod || self.objects.driver_audiences(pod).iter().any(|wanted| wanted == audience) {
             return Ok(());
         }
-        let right = Attributes::resource("request-serviceaccounts-token-audience", "", audience)
+        let right = RequestAttributes::resource("request-serviceaccounts-token-audience", "", audience)
             .in_namespace(self.write.namespace)
             .named(self.write.name);
         self.require(self.objects.authorize(self.user, &right).is_allowed(), || {
@@ -344,7 +352,7 @@ impl Admission<'_> {
         })
     }
 
-    fn lease(&self) -> Admitted {
+    fn lease(&self) -> RestrictionResult {
         self.require(self.write.namespace == LEASE_NAMESPACE, || {
             format!("can only access leases in the {} system namespace", quote(LEASE_NAMESPACE))
         })?;
@@ -353,17 +361,17 @@ impl Admission<'_> {
         })
     }
 
-    fn csi_node(&self) -> Admitted {
+    fn csi_node(&self) -> RestrictionResult {
         self.require(self.write.name == self.node, || {
             "can only access CSINode with the same name as the requesting node".to_owned()
         })
     }
 
-    fn resource_slice(&self) -> Admitted {
+    fn resource_slice(&self) -> RestrictionResult {
         let (slice, verb) = match self.write.operation {
-            Operation::Create => (self.write.object, "create"),
-            Operation::Delete => (self.write.old, "delete"),
-            Operation::Update => return Ok(()),
+            RestrictedOperation::Create => (self.write.object, "create"),
+            RestrictedOperation::Delete => (self.write.old, "delete"),
+            RestrictedOperation::Update => return Ok(()),
         };
         self.require(self.is_self(&slice["spec"]["nodeName"]), || {
             format!("can only {verb} ResourceSlice with the same NodeName as the requesting node")

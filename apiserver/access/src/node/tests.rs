@@ -2,7 +2,7 @@
 
 use json_tree::{Value, json};
 
-use super::restriction::{Objects, Operation, Refusal, Write, admit};
+use super::restriction::{NodeRestrictionError, NodeWrite, RestrictedOperation, RestrictionObjects, admit};
 use super::*;
 use crate::Tree;
 use crate::user::groups;
@@ -22,7 +22,7 @@ fn pod(name: &str, node: &str, extra: Value) -> Tree {
 #[derive(Default)]
 struct Cluster {
     pods: Vec<Tree>,
-    relations: Relations,
+    relations: NodeRelations,
 }
 
 impl Cluster {
@@ -39,7 +39,7 @@ impl Cluster {
     }
 }
 
-impl Pods for Cluster {
+impl PodLookup for Cluster {
     fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
         let filter = PodFilter { namespace: Some(namespace), strings: &[name] };
         self.any(node, filter, &|pod| pod["metadata"]["name"] == name)
@@ -55,7 +55,7 @@ impl Pods for Cluster {
     }
 }
 
-impl Graph for Cluster {
+impl RelationGraph for Cluster {
     fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool {
         self.relations.relates_with(self, node, kind, (namespace, name))
     }
@@ -126,18 +126,21 @@ fn a_node_reads_what_decides_about_its_directories() {
         ("get ns:configmaps kontiki-settings", false),
     ] {
         let decision = authorize(&relations(), &UserInfo::node("n1"), &request(asked));
-        assert_eq!(matches!(decision, Decision::Allow(_)), is_allowed, "{asked}");
+        assert_eq!(matches!(decision, AuthorizationDecision::Allow(_)), is_allowed, "{asked}");
     }
 }
 
 /// Parses `verb [namespace/]resource[.group][/sub] [name]`.
-fn request(text: &str) -> Attributes {
+fn request(text: &str) -> RequestAttributes {
     let words: Vec<&str> = text.split(' ').collect();
     let (namespace, resource) = words[1].split_once(':').unwrap_or(("", words[1]));
     let (resource, sub) = resource.split_once('/').unwrap_or((resource, ""));
     let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
     let name = words.get(2).copied().unwrap_or_default();
-    Attributes::resource(words[0], group, resource).in_namespace(namespace).subresource(sub).named(name)
+    RequestAttributes::resource(words[0], group, resource)
+        .in_namespace(namespace)
+        .subresource(sub)
+        .named(name)
 }
 
 #[test]
@@ -145,7 +148,7 @@ fn a_node_reads_the_objects_of_its_pods() {
     let relations = relations();
     let check = |asked: &str, want: Result<(), &str>| {
         let got = match authorize(&relations, &UserInfo::node("n1"), &request(asked)) {
-            Decision::Allow(_) => Ok(()),
+            AuthorizationDecision::Allow(_) => Ok(()),
             refused => Err(refused.reason().to_owned()),
         };
         assert_eq!(got, want.map_err(str::to_owned), "{asked}");
@@ -249,13 +252,13 @@ fn other_users_are_not_nodes() {
     check(UserInfo::new("someone", &[groups::NODES]), None);
     check(UserInfo::new("system:node:n1", &[]), None);
     let nameless = UserInfo::new("system:node:", &[groups::NODES]);
-    let decision = authorize(&Relations::default(), &nameless, &request("get nodes n1"));
+    let decision = authorize(&NodeRelations::default(), &nameless, &request("get nodes n1"));
     assert_eq!(decision.reason(), "unknown node for user \"system:node:\"");
 }
 
 struct Fixture;
 
-impl Objects for Fixture {
+impl RestrictionObjects for Fixture {
     fn pod(&self, _: &str, name: &str) -> Option<Tree> {
         let volumes = json!([{"projected": {"sources": [{"serviceAccountToken": {"path": "token"}}]}}]);
         match name {
@@ -273,17 +276,23 @@ impl Objects for Fixture {
         vec!["driver".to_owned()]
     }
 
-    fn authorize(&self, _: &UserInfo, attributes: &Attributes) -> Decision {
-        let granted = Attributes::resource("request-serviceaccounts-token-audience", "", "granted");
+    fn authorize(&self, _: &UserInfo, attributes: &RequestAttributes) -> AuthorizationDecision {
+        let granted = RequestAttributes::resource("request-serviceaccounts-token-audience", "", "granted");
         if *attributes == granted.in_namespace("ns").named("second") {
-            return Decision::Allow(None);
+            return AuthorizationDecision::Allow(None);
         }
-        Decision::NoOpinion(String::new())
+        AuthorizationDecision::NoOpinion(String::new())
     }
 }
 
 /// Returns the response to node n1 for a write of `resource[.group][/sub] name`.
-fn write(operation: Operation, resource: &str, name: &str, object: Value, old: Value) -> Result<(), String> {
+fn write(
+    operation: RestrictedOperation,
+    resource: &str,
+    name: &str,
+    object: Value,
+    old: Value,
+) -> Result<(), String> {
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
     let namespace = match resource {
@@ -292,9 +301,9 @@ fn write(operation: Operation, resource: &str, name: &str, object: Value, old: V
         _ => "ns",
     };
     let write =
-        Write { operation, group, resource, subresource, namespace, name, object: &object, old: &old };
+        NodeWrite { operation, group, resource, subresource, namespace, name, object: &object, old: &old };
     admit(&Fixture, &UserInfo::node("n1"), &write).map_err(|refusal| match refusal {
-        Refusal::Forbidden(forbidden) => {
+        NodeRestrictionError::Forbidden(forbidden) => {
             let (_, why) = forbidden.message.split_once("is forbidden: ").expect("a refusal");
             why.to_owned()
         }
@@ -307,10 +316,10 @@ fn a_node_writes_only_its_own_objects() {
     let check = |got: Result<(), String>, want: &str| assert_eq!(got.err().unwrap_or_default(), want);
     let labels = |labels: Value| json!({"metadata": {"labels": labels}});
     let create = |resource: &str, name: &str, object: Value| {
-        write(Operation::Create, resource, name, object, Value::Null)
+        write(RestrictedOperation::Create, resource, name, object, Value::Null)
     };
     let update = |resource: &str, name: &str, object: Value, old: Value| {
-        write(Operation::Update, resource, name, object, old)
+        write(RestrictedOperation::Update, resource, name, object, old)
     };
 
     check(create("nodes", "n2", json!({})), r#"node "n1" is not allowed to modify node "n2""#);
@@ -363,7 +372,7 @@ fn a_node_writes_only_its_own_objects() {
 #[test]
 fn a_node_creates_only_mirror_pods_of_its_static_pods() {
     let check = |object: Value, want: &str| {
-        let got = write(Operation::Create, "pods", "mir", object, Value::Null);
+        let got = write(RestrictedOperation::Create, "pods", "mir", object, Value::Null);
         assert_eq!(got.err().unwrap_or_default(), want);
     };
     let mirror = |spec: Value, owners: Value| json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}, "ownerReferences": owners}, "spec": spec});
@@ -404,7 +413,7 @@ fn a_node_creates_only_mirror_pods_of_its_static_pods() {
 fn a_node_changes_only_its_own_pods() {
     let check = |got: Result<(), String>, want: &str| assert_eq!(got.err().unwrap_or_default(), want);
     let status = |object: Value, node: &str| {
-        write(Operation::Update, "pods/status", "p", object, pod("p", node, json!({})))
+        write(RestrictedOperation::Update, "pods/status", "p", object, pod("p", node, json!({})))
     };
     check(status(pod("p", "n1", json!({})), "n1"), "");
     check(
@@ -415,11 +424,12 @@ fn a_node_changes_only_its_own_pods() {
         status(json!({"metadata": {"labels": {"a": "b"}}}), "n1"),
         r#"node "n1" cannot update labels through pod status"#,
     );
-    let delete = |name: &str| write(Operation::Delete, "pods", name, Value::Null, Value::Null);
+    let delete = |name: &str| write(RestrictedOperation::Delete, "pods", name, Value::Null, Value::Null);
     check(delete("own"), "");
     check(delete("foreign"), r#"node "n1" can only delete pods with spec.nodeName set to itself"#);
     check(delete("nope"), r#"pods "nope" not found"#);
-    let evict = |name: &str| write(Operation::Create, "pods/eviction", name, json!({}), Value::Null);
+    let evict =
+        |name: &str| write(RestrictedOperation::Create, "pods/eviction", name, json!({}), Value::Null);
     check(evict("own"), "");
     check(evict("foreign"), "node n1 can only evict pods with spec.nodeName set to itself");
 }
@@ -427,8 +437,13 @@ fn a_node_changes_only_its_own_pods() {
 #[test]
 fn a_node_requests_tokens_only_for_its_pods() {
     let check = |spec: Value, want: &str| {
-        let got =
-            write(Operation::Create, "serviceaccounts/token", "second", json!({"spec": spec}), Value::Null);
+        let got = write(
+            RestrictedOperation::Create,
+            "serviceaccounts/token",
+            "second",
+            json!({"spec": spec}),
+            Value::Null,
+        );
         assert_eq!(got.err().unwrap_or_default(), want);
     };
     let bound = |name: &str, uid: &str| json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid});
@@ -456,7 +471,7 @@ fn a_node_changes_only_the_fields_that_it_reports() {
     let refusal = |operation, resource: &str, new: &Value, old: &Value| {
         write(operation, resource, "n1", new.clone(), old.clone()).err().unwrap_or_default()
     };
-    let (create, update, none) = (Operation::Create, Operation::Update, &Value::Null);
+    let (create, update, none) = (RestrictedOperation::Create, RestrictedOperation::Update, &Value::Null);
     let sourced = &json!({"spec": {"configSource": {"configMap": {"name": "c"}}}});
     assert!(refusal(create, "nodes", sourced, none).ends_with("with a non-nil configSource"));
     assert!(refusal(update, "nodes", sourced, &json!({})).ends_with("to a new non-nil configSource"));
@@ -483,6 +498,10 @@ fn a_node_changes_only_the_fields_that_it_reports() {
     for (node, is_allowed) in [(json!("n1"), true), (json!("n2"), false), (Value::Null, false)] {
         let (slices, slice) = ("resourceslices.resource.k8s.io", &json!({"spec": {"nodeName": node}}));
         assert_eq!(refusal(create, slices, slice, none).is_empty(), is_allowed, "{node}");
-        assert_eq!(refusal(Operation::Delete, slices, none, slice).is_empty(), is_allowed, "{node}");
+        assert_eq!(
+            refusal(RestrictedOperation::Delete, slices, none, slice).is_empty(),
+            is_allowed,
+            "{node}"
+        );
     }
 }

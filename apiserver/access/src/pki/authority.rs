@@ -21,7 +21,7 @@ const LEAF_DAYS: i32 = 365;
 
 /// The purpose of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum CertificateUsage {
     /// Client authentication.
     Client,
     /// Serving under the given names.
@@ -85,23 +85,27 @@ pub(super) fn pkcs8(pem: &str) -> Option<Vec<u8>> {
 }
 
 /// A certificate authority with its private key.
-pub struct Authority {
+pub struct CertificateAuthority {
     issued: IssuedCertificate,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates an authority with a new key.
-    pub fn create(name: &str, now: Timestamp) -> Result<Authority, PkiError> {
+    pub fn create(name: &str, now: Timestamp) -> Result<CertificateAuthority, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = authority_params(name, now)?.self_signed(&key)?;
         let issued = IssuedCertificate { certificate: certificate.der().clone(), key: key.serialize_der() };
-        Authority::from_issued(issued)
+        CertificateAuthority::from_issued(issued)
     }
 
     /// Creates an authority, and a certificate in PEM format in which this one signs its name and key.
-    pub(super) fn successor(&self, name: &str, now: Timestamp) -> Result<(Authority, String), PkiError> {
-        let successor = Authority::create(name, now)?;
+    pub(super) fn successor(
+        &self,
+        name: &str,
+        now: Timestamp,
+    ) -> Result<(CertificateAuthority, String), PkiError> {
+        let successor = CertificateAuthority::create(name, now)?;
         let mut params = authority_params(name, now)?;
         params.use_authority_key_identifier_extension = true;
         let link = params.signed_by(&KeyPair::try_from(successor.issued.key.as_slice())?, &self.issuer)?;
@@ -109,10 +113,10 @@ impl Authority {
     }
 
     /// Creates an authority from an existing certificate and key.
-    pub fn from_issued(issued: IssuedCertificate) -> Result<Authority, PkiError> {
+    pub fn from_issued(issued: IssuedCertificate) -> Result<CertificateAuthority, PkiError> {
         let key = KeyPair::try_from(issued.key.as_slice())?;
         let issuer = Issuer::from_ca_cert_der(&issued.certificate, key)?;
-        Ok(Authority { issued, issuer })
+        Ok(CertificateAuthority { issued, issuer })
     }
 
     /// Returns the authority's certificate with its key.
@@ -145,7 +149,7 @@ impl Authority {
         group: Option<&str>,
         now: Timestamp,
     ) -> Result<IssuedCertificate, PkiError> {
-        self.issue(Purpose::Client, name, group, &[], now)
+        self.issue(CertificateUsage::Client, name, group, &[], now)
     }
 
     /// Issues a server certificate for `names`, which are host names and IP addresses.
@@ -155,7 +159,7 @@ impl Authority {
         names: &[String],
         now: Timestamp,
     ) -> Result<IssuedCertificate, PkiError> {
-        self.issue(Purpose::Server, name, None, names, now)
+        self.issue(CertificateUsage::Server, name, None, names, now)
     }
 
     /// Issues the client certificate of a node's agent.
@@ -170,13 +174,19 @@ impl Authority {
         names: &[String],
         now: Timestamp,
     ) -> Result<IssuedCertificate, PkiError> {
-        self.issue(Purpose::Server, &format!("system:node:{node}"), Some(crate::groups::NODES), names, now)
+        self.issue(
+            CertificateUsage::Server,
+            &format!("system:node:{node}"),
+            Some(crate::groups::NODES),
+            names,
+            now,
+        )
     }
 
     /// Issues a certificate with at most one organization.
     pub fn issue(
         &self,
-        purpose: Purpose,
+        purpose: CertificateUsage,
         name: &str,
         organization: Option<&str>,
         names: &[String],
@@ -198,13 +208,13 @@ impl Authority {
     ) -> Result<String, PkiError> {
         let key = rcgen::SubjectPublicKeyInfo::from_pem(public_key)?;
         let certificate =
-            leaf_params(Purpose::Peer, (name, None), names, now)?.signed_by(&key, &self.issuer)?;
+            leaf_params(CertificateUsage::Peer, (name, None), names, now)?.signed_by(&key, &self.issuer)?;
         Ok(pem("CERTIFICATE", certificate.der()))
     }
 }
 
 fn leaf_params(
-    purpose: Purpose,
+    purpose: CertificateUsage,
     (name, organization): (&str, Option<&str>),
     names: &[String],
     now: Timestamp,
@@ -215,9 +225,11 @@ fn leaf_params(
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.extended_key_usages = match purpose {
-        Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
-        Purpose::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
-        Purpose::Peer => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+        CertificateUsage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        CertificateUsage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
+        CertificateUsage::Peer => {
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+        }
     };
     params.subject_alt_names = alternative_names(names)?;
     Ok(params)

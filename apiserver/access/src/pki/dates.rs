@@ -88,11 +88,12 @@ fn redated(authority: &IssuedCertificate, from: Timestamp) -> Option<IssuedCerti
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::{Identity, Material};
+    use crate::pki::{CertificateNames, ServerCertificates};
 
-    fn load(directory: &Path, time: &str) -> Material {
-        let identity = Identity::privileged(vec!["localhost".to_owned()]);
-        Material::load_or_create(directory, &identity, time.parse().expect("a time")).expect("material")
+    fn load(directory: &Path, time: &str) -> ServerCertificates {
+        let identity = CertificateNames::privileged(vec!["localhost".to_owned()]);
+        ServerCertificates::load_or_create(directory, &identity, time.parse().expect("a time"))
+            .expect("material")
     }
 
     #[test]

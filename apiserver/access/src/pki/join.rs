@@ -18,8 +18,8 @@ use rustls::{CertificateError, ClientConfig, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::handshake::signature_checks;
-use super::trust::Trust;
-use super::{Authority, Lineage, PkiError, hex, provider};
+use super::trust::TrustStore;
+use super::{CertificateAuthority, KeyLineage, PkiError, hex, provider};
 use crate::private_file;
 
 pub use agent::AgentToken;
@@ -44,7 +44,7 @@ impl JoinToken {
     ///
     /// # Errors
     /// The authority's key cannot be read.
-    pub fn generate(authority: &Authority) -> Result<JoinToken, PkiError> {
+    pub fn generate(authority: &CertificateAuthority) -> Result<JoinToken, PkiError> {
         Ok(JoinToken { pin: pin(authority)?, secret: String::new() }.another())
     }
 
@@ -119,7 +119,7 @@ impl JoinToken {
     ///
     /// # Errors
     /// The file cannot be read or written, or it does not contain a token.
-    pub fn load_or_create(path: &Path, authority: &Authority) -> Result<JoinToken, PkiError> {
+    pub fn load_or_create(path: &Path, authority: &CertificateAuthority) -> Result<JoinToken, PkiError> {
         let failed = |source| PkiError::File { path: path.to_owned(), source };
         match private_file::read(path).map_err(failed)? {
             Some(text) => crate::text_file::decode(&text)
@@ -143,18 +143,18 @@ impl JoinToken {
     }
 
     /// Returns whether the token names one of the generations of an authority.
-    pub fn is_for_any(&self, lineage: &Lineage) -> bool {
+    pub fn is_for_any(&self, lineage: &KeyLineage) -> bool {
         lineage.all().any(|generation| generation.id == self.pin)
     }
 
     /// The same secret for the generation that signs.
     #[must_use]
-    pub fn repinned(&self, lineage: &Lineage) -> JoinToken {
+    pub fn repinned(&self, lineage: &KeyLineage) -> JoinToken {
         JoinToken { pin: lineage.signing.id.clone(), secret: self.secret.clone() }
     }
 
     /// Returns whether the token was generated for this authority.
-    pub fn is_for(&self, authority: &Authority) -> bool {
+    pub fn is_for(&self, authority: &CertificateAuthority) -> bool {
         pin(authority).is_ok_and(|pin| pin == self.pin)
     }
 
@@ -192,7 +192,7 @@ fn pinned(pin: &str) -> Result<ClientConfig, PkiError> {
     Ok(config)
 }
 
-fn pin(authority: &Authority) -> Result<String, PkiError> {
+fn pin(authority: &CertificateAuthority) -> Result<String, PkiError> {
     let pin = authority.pin()?;
     Ok(pin.trim_start_matches("sha256:").to_owned())
 }
@@ -222,7 +222,7 @@ impl ServerCertVerifier for PinVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let pinned = intermediates.iter().find(|certificate| self.is_pinned(certificate));
         let pinned = pinned.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
-        let trust = Trust::new([pinned.clone().into_owned()]);
+        let trust = TrustStore::new([pinned.clone().into_owned()]);
         trust.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }
 
@@ -233,8 +233,8 @@ impl ServerCertVerifier for PinVerifier {
 mod tests {
     use super::*;
 
-    fn authority() -> Authority {
-        Authority::create("kubernetes", jiff::Timestamp::now()).expect("an authority")
+    fn authority() -> CertificateAuthority {
+        CertificateAuthority::create("kubernetes", jiff::Timestamp::now()).expect("an authority")
     }
 
     #[test]
@@ -255,7 +255,7 @@ mod tests {
     fn tokens_from_before_and_after_a_rotation_are_valid() {
         let (now, old) = (jiff::Timestamp::now(), authority());
         let before = JoinToken::generate(&old).expect("a token");
-        let mut lineage = Lineage::new(crate::pki::Generation::of(old.issued()));
+        let mut lineage = KeyLineage::new(crate::pki::KeyGeneration::of(old.issued()));
         lineage.introduce(lineage.signing.successor("second", now).expect("a successor"));
         lineage.switch();
         lineage.finish();
@@ -277,7 +277,7 @@ mod tests {
         let (ours, theirs) = (authority(), authority());
         let token = JoinToken::generate(&ours).expect("a token");
         let verifier = PinVerifier { pin: token.pin.clone() };
-        let check = |issuer: &Authority, shown: &Authority| {
+        let check = |issuer: &CertificateAuthority, shown: &CertificateAuthority| {
             let leaf =
                 issuer.server("kube-apiserver", &["localhost".to_owned()], now).expect("a certificate");
             let name = ServerName::try_from("localhost").expect("a name");

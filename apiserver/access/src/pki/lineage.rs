@@ -17,14 +17,14 @@ use rustls_pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use x509_parser::parse_x509_certificate;
 
-use super::{Authority, IssuedCertificate, PkiError, hex};
+use super::{CertificateAuthority, IssuedCertificate, PkiError, hex};
 
 /// Number of predecessors to which the chain of a server leads. Verifiers limit the length of a chain to about six.
 const LINKS_MAX: usize = 3;
 
 /// One authority or key. Texts are in PEM format.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Generation {
+pub struct KeyGeneration {
     /// The hash of the public key, as join tokens and tokens of service accounts contain it.
     pub id: String,
     /// Empty for the key that signs tokens.
@@ -37,21 +37,21 @@ pub struct Generation {
 
 /// All generations.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lineage {
+pub struct KeyLineage {
     /// The one that signs.
-    pub signing: Generation,
+    pub signing: KeyGeneration,
     /// Its successor, which is trusted and does not sign yet.
-    next: Option<Generation>,
+    next: Option<KeyGeneration>,
     /// Its predecessor, while that is still trusted.
-    retiring: Option<Generation>,
+    retiring: Option<KeyGeneration>,
     /// Those that are not trusted any more, oldest first.
-    former: Vec<Generation>,
+    former: Vec<KeyGeneration>,
 }
 
 /// How far a rotation is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Phase {
+pub enum RotationPhase {
     /// One generation is trusted.
     Single,
     /// Two are trusted, and the old one signs.
@@ -60,7 +60,7 @@ pub enum Phase {
     Switched,
 }
 
-impl Generation {
+impl KeyGeneration {
     /// The generation of an existing authority.
     pub fn of(authority: &IssuedCertificate) -> Self {
         Self {
@@ -84,9 +84,9 @@ impl Generation {
     ///
     /// # Errors
     /// The generation has no certificate or no key.
-    pub fn authority(&self) -> Result<Authority, PkiError> {
+    pub fn authority(&self) -> Result<CertificateAuthority, PkiError> {
         let issued = IssuedCertificate::from_pem(self.certificate.as_bytes(), self.key.as_bytes());
-        Authority::from_issued(issued.ok_or(PkiError::Request)?)
+        CertificateAuthority::from_issued(issued.ok_or(PkiError::Request)?)
     }
 
     /// The common name of an authority, or the id of a key.
@@ -96,24 +96,24 @@ impl Generation {
     }
 }
 
-impl Lineage {
+impl KeyLineage {
     /// The lineage before the first rotation.
-    pub fn new(signing: Generation) -> Self {
+    pub fn new(signing: KeyGeneration) -> Self {
         Self { signing, next: None, retiring: None, former: Vec::new() }
     }
 
     /// How far the rotation is.
-    pub fn phase(&self) -> Phase {
+    pub fn phase(&self) -> RotationPhase {
         match (&self.next, &self.retiring) {
-            (Some(_), _) => Phase::Trusted,
-            (None, Some(_)) => Phase::Switched,
-            (None, None) => Phase::Single,
+            (Some(_), _) => RotationPhase::Trusted,
+            (None, Some(_)) => RotationPhase::Switched,
+            (None, None) => RotationPhase::Single,
         }
     }
 
     /// Trusts a successor. Like the other steps, it does nothing in another phase than its own.
-    pub fn introduce(&mut self, next: Generation) {
-        if self.phase() == Phase::Single {
+    pub fn introduce(&mut self, next: KeyGeneration) {
+        if self.phase() == RotationPhase::Single {
             self.next = Some(next);
         }
     }
@@ -132,21 +132,21 @@ impl Lineage {
 
     /// Ends the trust in the predecessor, and drops its key.
     pub fn finish(&mut self) {
-        self.former.extend(self.retiring.take().map(|old| Generation { key: String::new(), ..old }));
+        self.former.extend(self.retiring.take().map(|old| KeyGeneration { key: String::new(), ..old }));
     }
 
     /// The trusted generations. The first one signs.
-    pub fn trusted(&self) -> impl Iterator<Item = &Generation> {
+    pub fn trusted(&self) -> impl Iterator<Item = &KeyGeneration> {
         [&self.signing].into_iter().chain(&self.next).chain(&self.retiring)
     }
 
     /// The generations that are not trusted any more, oldest first.
-    pub fn former(&self) -> &[Generation] {
+    pub fn former(&self) -> &[KeyGeneration] {
         &self.former
     }
 
     /// All generations, oldest first.
-    pub fn all(&self) -> impl DoubleEndedIterator<Item = &Generation> {
+    pub fn all(&self) -> impl DoubleEndedIterator<Item = &KeyGeneration> {
         self.former.iter().chain(&self.retiring).chain([&self.signing]).chain(&self.next)
     }
 
@@ -174,7 +174,7 @@ impl Lineage {
     /// host knows only the hash of one.
     pub fn server_issuers(&self) -> Vec<CertificateDer<'static>> {
         let signed = self.all().rev().skip(usize::from(self.next.is_some()));
-        let recent: Vec<&Generation> = signed.take(LINKS_MAX + 1).collect();
+        let recent: Vec<&KeyGeneration> = signed.take(LINKS_MAX + 1).collect();
         let (oldest, later) = recent.split_last().expect("one generation signs");
         let texts = later.iter().map(|generation| &generation.link).chain([&oldest.certificate]);
         texts.flat_map(|text| certificates(text)).collect()

@@ -10,24 +10,27 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::parse_x509_certificate;
 
-use super::{Authority, Generation, Lineage, pem};
+use super::{CertificateAuthority, KeyGeneration, KeyLineage, pem};
 
-impl Lineage {
+impl KeyLineage {
     /// The lineage of a cluster with one authority for servers and one for clients. It is that of a rotation from the second to
     /// the first, so both are trusted, and a party that trusts only one of them accepts every new certificate.
     ///
     /// `None` if the name of the first authority cannot be reproduced.
-    pub fn of_two(servers: &Authority, clients: &Authority) -> Option<Self> {
-        let mut lineage = Self::new(Generation::of(clients.issued()));
-        lineage.introduce(Generation { link: link(clients, servers)?, ..Generation::of(servers.issued()) });
+    pub fn of_two(servers: &CertificateAuthority, clients: &CertificateAuthority) -> Option<Self> {
+        let mut lineage = Self::new(KeyGeneration::of(clients.issued()));
+        lineage.introduce(KeyGeneration {
+            link: link(clients, servers)?,
+            ..KeyGeneration::of(servers.issued())
+        });
         lineage.switch();
         Some(lineage)
     }
 }
 
-fn link(signer: &Authority, signed: &Authority) -> Option<String> {
+fn link(signer: &CertificateAuthority, signed: &CertificateAuthority) -> Option<String> {
     let (_, original) = parse_x509_certificate(signed.certificate()).ok()?;
-    let key = |authority: &Authority| KeyPair::try_from(&authority.issued().key()).ok();
+    let key = |authority: &CertificateAuthority| KeyPair::try_from(&authority.issued().key()).ok();
     let mut params = CertificateParams::default();
     params.distinguished_name = name(&original)?;
     params.not_before = original.validity().not_before.to_datetime();
@@ -65,16 +68,16 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::pki::Roots;
+    use crate::pki::TrustedRoots;
 
     #[test]
     fn a_party_that_trusts_only_the_authority_of_clients_accepts_new_certificates() {
         let now = Timestamp::now();
         let [servers, clients] =
-            ["servers", "clients"].map(|name| Authority::create(name, now).expect("an authority"));
-        let lineage = Lineage::of_two(&servers, &clients).expect("a lineage");
+            ["servers", "clients"].map(|name| CertificateAuthority::create(name, now).expect("an authority"));
+        let lineage = KeyLineage::of_two(&servers, &clients).expect("a lineage");
         let leaf = servers.client("user", None, now).expect("a certificate").certificate;
-        let roots = Roots::new(std::slice::from_ref(clients.certificate()));
+        let roots = TrustedRoots::new(std::slice::from_ref(clients.certificate()));
         assert!(!roots.accepts_client(std::slice::from_ref(&leaf)));
         assert!(roots.accepts_client(&[vec![leaf], lineage.client_issuers()].concat()));
     }

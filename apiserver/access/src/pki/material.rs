@@ -10,7 +10,8 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 
 use super::dates::redate;
 use super::{
-    Authority, Generation, IssuedCertificate, Lineage, PkiError, Purpose, RenewableCertificate, Succession,
+    CertificateAuthority, CertificateUsage, IssuedCertificate, KeyGeneration, KeyLineage, PkiError,
+    RenewableCertificate, SigningLineages,
 };
 use crate::private_file;
 use crate::user::{groups, users};
@@ -21,18 +22,18 @@ const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 90);
 
 /// Certificates that are older than this file are replaced by new ones.
 pub const ROTATE: &str = "rotate";
-/// The certificates that [`Material`] issues.
+/// The certificates that [`ServerCertificates`] issues.
 const LEAVES: [&str; 6] =
     ["apiserver", "admin", "controller-manager", "scheduler", "apiserver-kubelet-client", NODE];
 /// The server certificate of the node agent in the process of the server.
 const NODE: &str = "kubelet";
 
 /// The certificates and keys that a server needs for its API and as a client.
-pub struct Material {
+pub struct ServerCertificates {
     /// The authority that issued the other certificates.
-    pub authority: Authority,
+    pub authority: CertificateAuthority,
     /// The same authority with its predecessors, and with the other one that is trusted during a rotation.
-    pub lineage: Lineage,
+    pub lineage: KeyLineage,
     /// The certificate of the API server.
     pub serving: IssuedCertificate,
     /// The client certificate of the administrator.
@@ -47,22 +48,22 @@ pub struct Material {
 
 /// The parts of the certificates that depend on the kind of cluster.
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub struct CertificateNames {
     /// The names and addresses of the API server; see [`serving_names`].
     pub serving_names: Vec<String>,
     /// The group of the administrator.
     pub admin_group: &'static str,
 }
 
-impl Identity {
+impl CertificateNames {
     /// For `dev` and `local`: the administrator has all permissions through the group `system:masters`.
-    pub fn privileged(serving_names: Vec<String>) -> Identity {
-        Identity { serving_names, admin_group: groups::MASTERS }
+    pub fn privileged(serving_names: Vec<String>) -> CertificateNames {
+        CertificateNames { serving_names, admin_group: groups::MASTERS }
     }
 
     /// For an installed server: the administrator's permissions come from a role binding.
-    pub fn installed(serving_names: Vec<String>) -> Identity {
-        Identity { serving_names, admin_group: groups::CLUSTER_ADMINS }
+    pub fn installed(serving_names: Vec<String>) -> CertificateNames {
+        CertificateNames { serving_names, admin_group: groups::CLUSTER_ADMINS }
     }
 }
 
@@ -82,30 +83,32 @@ pub fn serving_names(service_address: IpAddr, domain: &str, own: &[String]) -> V
     names
 }
 
-impl Material {
+impl ServerCertificates {
     /// Creates certificates without writing files.
-    pub fn in_memory(identity: &Identity, now: Timestamp) -> Result<Material, PkiError> {
-        let authority = Authority::create("kubernetes", now)?;
-        Material::complete(authority, identity, now, &mut |_, issue| issue())
+    pub fn in_memory(identity: &CertificateNames, now: Timestamp) -> Result<ServerCertificates, PkiError> {
+        let authority = CertificateAuthority::create("kubernetes", now)?;
+        ServerCertificates::complete(authority, identity, now, &mut |_, issue| issue())
     }
 
     /// Reads the certificates from `directory`. Certificates that are missing, damaged, not valid yet, expire soon, lack a
     /// name or are older than the file [`ROTATE`] are issued and written there. The key of the authority is never replaced.
     pub fn load_or_create(
         directory: &Path,
-        identity: &Identity,
+        identity: &CertificateNames,
         now: Timestamp,
-    ) -> Result<Material, PkiError> {
+    ) -> Result<ServerCertificates, PkiError> {
         let authority = match load(directory, "ca")? {
-            Some(issued) => Authority::from_issued(redate(&paths(directory, "ca").0, issued, now)?)?,
+            Some(issued) => {
+                CertificateAuthority::from_issued(redate(&paths(directory, "ca").0, issued, now)?)?
+            }
             None => {
-                let authority = Authority::create("kubernetes", now)?;
+                let authority = CertificateAuthority::create("kubernetes", now)?;
                 save(directory, "ca", authority.issued())?;
                 authority
             }
         };
-        let rotated = Succession::read(directory)?;
-        let material = Material::complete(authority, identity, now, &mut |wanted, issue| {
+        let rotated = SigningLineages::read(directory)?;
+        let material = ServerCertificates::complete(authority, identity, now, &mut |wanted, issue| {
             if let Some(issued) = wanted.stored(directory, now)? {
                 return Ok(issued);
             }
@@ -114,7 +117,7 @@ impl Material {
             Ok(issued)
         })?;
         Ok(match rotated {
-            Some(succession) => Material { lineage: succession.cluster, ..material },
+            Some(succession) => ServerCertificates { lineage: succession.cluster, ..material },
             None => material,
         })
     }
@@ -148,29 +151,38 @@ impl Material {
     }
 
     fn complete(
-        authority: Authority,
-        identity: &Identity,
+        authority: CertificateAuthority,
+        identity: &CertificateNames,
         now: Timestamp,
         obtain: &mut ObtainCertificate<'_>,
-    ) -> Result<Material, PkiError> {
+    ) -> Result<ServerCertificates, PkiError> {
         let mut get = |file, purpose, name: &str, group: Option<&str>, names: &[String]| {
             let wanted = CertificateSpec { file, authority: authority.certificate(), name, group, names };
             obtain(&wanted, &mut || authority.issue(purpose, name, group, names, now))
         };
-        let serving = get("apiserver", Purpose::Server, "kube-apiserver", None, &identity.serving_names)?;
-        let admin = get("admin", Purpose::Client, users::ADMIN, Some(identity.admin_group), &[])?;
+        let serving =
+            get("apiserver", CertificateUsage::Server, "kube-apiserver", None, &identity.serving_names)?;
+        let admin = get("admin", CertificateUsage::Client, users::ADMIN, Some(identity.admin_group), &[])?;
         let controller_manager =
-            get("controller-manager", Purpose::Client, users::CONTROLLER_MANAGER, None, &[])?;
-        let scheduler = get("scheduler", Purpose::Client, users::SCHEDULER, None, &[])?;
+            get("controller-manager", CertificateUsage::Client, users::CONTROLLER_MANAGER, None, &[])?;
+        let scheduler = get("scheduler", CertificateUsage::Client, users::SCHEDULER, None, &[])?;
         let kubelet_client = get(
             "apiserver-kubelet-client",
-            Purpose::Client,
+            CertificateUsage::Client,
             users::KUBELET_CLIENT,
             Some(groups::MASTERS),
             &[],
         )?;
-        let lineage = Lineage::new(Generation::of(authority.issued()));
-        Ok(Material { authority, lineage, serving, admin, controller_manager, scheduler, kubelet_client })
+        let lineage = KeyLineage::new(KeyGeneration::of(authority.issued()));
+        Ok(ServerCertificates {
+            authority,
+            lineage,
+            serving,
+            admin,
+            controller_manager,
+            scheduler,
+            kubelet_client,
+        })
     }
 }
 

@@ -26,20 +26,23 @@ mod trust;
 mod unverified;
 mod witness;
 
-pub use authority::{Authority, IssuedCertificate, Purpose};
+pub use authority::{CertificateAuthority, CertificateUsage, IssuedCertificate};
 pub(crate) use authority::{hex, pem};
 pub use dates::is_plausible;
 pub use join::{AgentToken, JoinToken};
 pub use kubeconfig::{Kubeconfig, kubeconfig};
 pub use lineage::{
-    Generation, Lineage, Phase, certificates, is_endorsed, is_signed_by, issuer_name, key_id, subject_name,
+    KeyGeneration, KeyLineage, RotationPhase, certificates, is_endorsed, is_signed_by, issuer_name, key_id,
+    subject_name,
 };
-pub use material::{Identity, Material, ROTATE, any_rotated, is_rotated, renewal, serving_names};
-pub use peer::{PeerMaterial, cluster_id};
+pub use material::{
+    CertificateNames, ROTATE, ServerCertificates, any_rotated, is_rotated, renewal, serving_names,
+};
+pub use peer::{PeerCertificates, cluster_id};
 pub use renewable::RenewableCertificate;
 pub use request::{CertificateRequest, RequestKey};
-pub use roots::Roots;
-pub use succession::Succession;
+pub use roots::TrustedRoots;
+pub use succession::SigningLineages;
 pub use summary::CertificateSummary;
 pub use tls::{client_config, server_config};
 pub use trust::{ClientIdentity, connect_error, trusting};

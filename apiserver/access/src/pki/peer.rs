@@ -14,33 +14,37 @@ use super::lineage::{certificates, subject_name};
 use super::material::{CertificateSpec, load, renewal_of, save};
 use super::provider;
 use super::{
-    Authority, Generation, Lineage, PkiError, Purpose, RenewableCertificate, Roots, Succession,
-    WitnessCertificate, hex,
+    CertificateAuthority, CertificateUsage, KeyGeneration, KeyLineage, PkiError, RenewableCertificate,
+    SigningLineages, TrustedRoots, WitnessCertificate, hex,
 };
 
 /// The name of an authority that a rotation has created is `kontiki-peers.CLUSTER.TIME`, so the id of the cluster stays.
 const SUCCESSOR: &str = "kontiki-peers.";
 
 /// The certificate of a member and the authority that issued it.
-pub struct PeerMaterial {
+pub struct PeerCertificates {
     cluster: String,
-    roots: Roots,
+    roots: TrustedRoots,
     member: RenewableCertificate,
     /// When the certificate has to be renewed.
     due: Timestamp,
 }
 
-impl PeerMaterial {
+impl PeerCertificates {
     /// Reads the certificates from `directory`. `name` is part of every member's certificate. A certificate that is
     /// missing or expires soon is issued and written there. The authority is never replaced.
     ///
     /// # Errors
     /// A file cannot be read or written.
-    pub fn load_or_create(directory: &Path, name: &str, now: Timestamp) -> Result<PeerMaterial, PkiError> {
+    pub fn load_or_create(
+        directory: &Path,
+        name: &str,
+        now: Timestamp,
+    ) -> Result<PeerCertificates, PkiError> {
         let authority = match load(directory, "peer-ca")? {
-            Some(issued) => Authority::from_issued(issued)?,
+            Some(issued) => CertificateAuthority::from_issued(issued)?,
             None => {
-                let authority = Authority::create("kontiki-peers", now)?;
+                let authority = CertificateAuthority::create("kontiki-peers", now)?;
                 save(directory, "peer-ca", authority.issued())?;
                 authority
             }
@@ -56,28 +60,33 @@ impl PeerMaterial {
         let member = match wanted.stored(directory, now)? {
             Some(issued) => issued,
             None => {
-                let issued = authority.issue(Purpose::Peer, wanted.name, None, &names, now)?;
+                let issued = authority.issue(CertificateUsage::Peer, wanted.name, None, &names, now)?;
                 save(directory, wanted.file, &issued)?;
                 issued
             }
         };
         let due = renewal_of(&member);
-        let lineage = Succession::peers(directory)?;
+        let lineage = SigningLineages::peers(directory)?;
         let chain = [vec![member.certificate.clone()], lineage.client_issuers()].concat();
-        let (cluster, roots) = (cluster_of(authority.certificate()), Roots::new(&lineage.roots()));
-        Ok(PeerMaterial { cluster, roots, member: RenewableCertificate::new(chain, member.key())?, due })
+        let (cluster, roots) = (cluster_of(authority.certificate()), TrustedRoots::new(&lineage.roots()));
+        Ok(PeerCertificates { cluster, roots, member: RenewableCertificate::new(chain, member.key())?, due })
     }
 
     /// The certificates of a witness, which has the authorities in PEM format without their keys.
     ///
     /// # Errors
     /// There is no authority, or TLS does not accept the certificate.
-    pub fn of_witness(authorities: &str, own: &WitnessCertificate) -> Result<PeerMaterial, PkiError> {
+    pub fn of_witness(authorities: &str, own: &WitnessCertificate) -> Result<PeerCertificates, PkiError> {
         let roots = certificates(authorities);
         let cluster = cluster_of(roots.first().ok_or(PkiError::Request)?);
         let chain = [vec![own.issued.certificate.clone()], own.issuers.clone()].concat();
         let member = RenewableCertificate::new(chain, own.issued.key())?;
-        Ok(PeerMaterial { cluster, roots: Roots::new(&roots), member, due: renewal_of(&own.issued) })
+        Ok(PeerCertificates {
+            cluster,
+            roots: TrustedRoots::new(&roots),
+            member,
+            due: renewal_of(&own.issued),
+        })
     }
 
     /// Lets the new connections of a witness use these certificates.
@@ -89,7 +98,7 @@ impl PeerMaterial {
         self.member.replace_chain(&own.issued, &own.issuers)
     }
 
-    /// When [`PeerMaterial::renew`] has to be called for the first time.
+    /// When [`PeerCertificates::renew`] has to be called for the first time.
     pub fn due(&self) -> Timestamp {
         self.due
     }
@@ -100,9 +109,9 @@ impl PeerMaterial {
     /// # Errors
     /// A file cannot be read or written.
     pub fn renew(&self, directory: &Path, name: &str, now: Timestamp) -> Result<Timestamp, PkiError> {
-        let next = PeerMaterial::load_or_create(directory, name, now)?;
+        let next = PeerCertificates::load_or_create(directory, name, now)?;
         let issued = load(directory, "peer")?.ok_or(PkiError::Request)?;
-        let lineage = Succession::peers(directory)?;
+        let lineage = SigningLineages::peers(directory)?;
         self.roots.replace(&lineage.roots());
         self.member.replace_chain(&issued, &lineage.client_issuers())?;
         Ok(next.due)
@@ -113,18 +122,18 @@ impl PeerMaterial {
     ///
     /// # Errors
     /// A file cannot be read or written.
-    pub fn replace(directory: &Path, name: &str, now: Timestamp) -> Result<PeerMaterial, PkiError> {
-        Succession::forget_peers(directory)?;
+    pub fn replace(directory: &Path, name: &str, now: Timestamp) -> Result<PeerCertificates, PkiError> {
+        SigningLineages::forget_peers(directory)?;
         // After a crash between the two files, they do not match. The server does not start until this is repeated.
-        save(directory, "peer-ca", Authority::create("kontiki-peers", now)?.issued())?;
-        PeerMaterial::load_or_create(directory, name, now)
+        save(directory, "peer-ca", CertificateAuthority::create("kontiki-peers", now)?.issued())?;
+        PeerCertificates::load_or_create(directory, name, now)
     }
 
     /// Creates the next authority of the same cluster.
     ///
     /// # Errors
     /// The key of the present one cannot be used.
-    pub fn successor(lineage: &Lineage, now: Timestamp) -> Result<Generation, PkiError> {
+    pub fn successor(lineage: &KeyLineage, now: Timestamp) -> Result<KeyGeneration, PkiError> {
         let cluster = cluster_id(&lineage.signing.certificate).ok_or(PkiError::Request)?;
         lineage.signing.successor(&format!("{SUCCESSOR}{cluster}.{}", now.as_millisecond()), now)
     }
@@ -154,7 +163,7 @@ impl PeerMaterial {
     }
 }
 
-/// Returns [`PeerMaterial::cluster`] for the certificate of the authority in PEM format.
+/// Returns [`PeerCertificates::cluster`] for the certificate of the authority in PEM format.
 pub fn cluster_id(authority: &str) -> Option<String> {
     certificates(authority).first().map(cluster_of)
 }

@@ -82,12 +82,12 @@ impl ResolvesClientCert for RenewableCertificate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::Authority;
+    use crate::pki::CertificateAuthority;
 
     #[test]
     fn the_leaf_is_replaced_and_the_chain_stays() {
         let now = jiff::Timestamp::now();
-        let authority = Authority::create("kubernetes", now).expect("an authority");
+        let authority = CertificateAuthority::create("kubernetes", now).expect("an authority");
         let issue = || authority.server("a", &["a".to_owned()], now).expect("a certificate");
         let (first, second) = (issue(), issue());
         let chain = vec![first.certificate.clone(), authority.certificate().clone()];

@@ -9,16 +9,16 @@ use rustls::{CertificateError, ClientConfig, DistinguishedName, Error, RootCertS
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::handshake::signature_checks;
-use super::trust::Trust;
+use super::trust::TrustStore;
 use super::{PkiError, RenewableCertificate, provider};
 
 /// Verifies the certificates of servers and of clients. Clones share the authorities.
 #[derive(Clone, Debug)]
-pub struct Roots(Arc<RwLock<Arc<Verifiers>>>);
+pub struct TrustedRoots(Arc<RwLock<Arc<Verifiers>>>);
 
 #[derive(Debug)]
 struct Verifiers {
-    servers: Trust,
+    servers: TrustStore,
     /// `None` without a usable authority.
     clients: Option<Arc<dyn ClientCertVerifier>>,
 }
@@ -28,11 +28,11 @@ impl Verifiers {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(roots.iter().cloned());
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider()).build().ok();
-        Arc::new(Self { servers: Trust::new(roots.iter().cloned()), clients })
+        Arc::new(Self { servers: TrustStore::new(roots.iter().cloned()), clients })
     }
 }
 
-impl Roots {
+impl TrustedRoots {
     /// Trusts these authorities. One that cannot be parsed is not trusted.
     pub fn new(roots: &[CertificateDer<'static>]) -> Self {
         Self(Arc::new(RwLock::new(Verifiers::new(roots))))
@@ -67,7 +67,7 @@ impl Roots {
     }
 }
 
-impl ServerCertVerifier for Roots {
+impl ServerCertVerifier for TrustedRoots {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -83,7 +83,7 @@ impl ServerCertVerifier for Roots {
 }
 
 /// It requires a certificate, and names no authorities to the client.
-impl ClientCertVerifier for Roots {
+impl ClientCertVerifier for TrustedRoots {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

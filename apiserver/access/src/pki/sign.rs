@@ -13,7 +13,7 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 
-use super::{Authority, PkiError, pem};
+use super::{CertificateAuthority, PkiError, pem};
 
 /// Maximum validity of a signed certificate.
 const VALID_MAX: SignedDuration = SignedDuration::from_hours(24 * 365);
@@ -82,7 +82,7 @@ const OBJECT_ID: u8 = 0x06;
 const GENERALIZED_TIME: u8 = 0x18;
 const UTC_TIME: u8 = 0x17;
 
-impl Authority {
+impl CertificateAuthority {
     /// Signs a request in DER format for these usages. The requested validity is adjusted to the limits. Returns the
     /// certificate in PEM format.
     pub fn sign_request(
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_signed_certificate_has_the_requested_content() {
-        let authority = Authority::create("kubernetes", now()).expect("an authority");
+        let authority = CertificateAuthority::create("kubernetes", now()).expect("an authority");
         let usages = ["digital signature", "key encipherment", "server auth"];
         let pem = authority.sign_request(&request(), &usages, Some(3600), now()).expect("a certificate");
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM");
@@ -297,7 +297,7 @@ mod tests {
             let key = KeyPair::generate_for(algorithm).expect("a key");
             let own = CertificateParams::default().self_signed(&key).expect("a certificate");
             let issued = IssuedCertificate::from_pem(own.pem().as_bytes(), key.serialize_pem().as_bytes());
-            let authority = Authority::from_issued(issued.expect("PEM")).expect("an authority");
+            let authority = CertificateAuthority::from_issued(issued.expect("PEM")).expect("an authority");
             let pem =
                 authority.sign_request(&request(), &["client auth"], None, now()).expect("a certificate");
             let der = CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM");

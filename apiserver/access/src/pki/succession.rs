@@ -8,8 +8,8 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::lineage::{Generation, Lineage, certificates, key_id};
-use super::token_key::Key;
+use super::lineage::{KeyGeneration, KeyLineage, certificates, key_id};
+use super::token_key::TokenSigningKey;
 use super::{IssuedCertificate, PkiError};
 use crate::private_file;
 
@@ -19,20 +19,20 @@ const TOKEN_KEY: &str = "service-account.key";
 /// not exported.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Succession {
+pub struct SigningLineages {
     /// The number of steps so far. A server never goes back to a lower one.
     pub serial: u64,
     /// The number of the last step that has changed `tokens`.
     pub tokens_serial: u64,
     /// The authority of the API, of users and of nodes.
-    pub cluster: Lineage,
+    pub cluster: KeyLineage,
     /// The authority with which servers name users to aggregated API servers.
-    pub front_proxy: Lineage,
+    pub front_proxy: KeyLineage,
     /// The key that signs the tokens of service accounts.
-    pub tokens: Lineage,
+    pub tokens: KeyLineage,
 }
 
-impl Succession {
+impl SigningLineages {
     /// The name of the file.
     pub const FILE: &str = "succession.json";
     /// The name of the file for the authority of the peers.
@@ -52,13 +52,13 @@ impl Succession {
     /// The authority or the key cannot be read.
     pub fn first(directory: &Path, front_proxy: &IssuedCertificate) -> Result<Self, PkiError> {
         let path = directory.join(TOKEN_KEY);
-        let key = read(&path)?.and_then(|text| Key::from_pem(&text)?.generation().ok());
+        let key = read(&path)?.and_then(|text| TokenSigningKey::from_pem(&text)?.generation().ok());
         Ok(Self {
             serial: 0,
             tokens_serial: 0,
             cluster: single(directory, "ca")?,
-            front_proxy: Lineage::new(Generation::of(front_proxy)),
-            tokens: Lineage::new(key.ok_or(PkiError::Malformed { path, expected: "RSA key" })?),
+            front_proxy: KeyLineage::new(KeyGeneration::of(front_proxy)),
+            tokens: KeyLineage::new(key.ok_or(PkiError::Malformed { path, expected: "RSA key" })?),
         })
     }
 
@@ -66,7 +66,7 @@ impl Succession {
     ///
     /// # Errors
     /// A file cannot be read, or is damaged.
-    pub fn peers(directory: &Path) -> Result<Lineage, PkiError> {
+    pub fn peers(directory: &Path) -> Result<KeyLineage, PkiError> {
         parse(&directory.join(Self::PEERS_FILE))?.map_or_else(|| single(directory, "peer-ca"), Ok)
     }
 
@@ -74,7 +74,7 @@ impl Succession {
     ///
     /// # Errors
     /// A file cannot be written, or it has a key that is none of the generations. Nothing is written in that case.
-    pub fn store(&self, directory: &Path, peers: Option<&Lineage>) -> Result<(), PkiError> {
+    pub fn store(&self, directory: &Path, peers: Option<&KeyLineage>) -> Result<(), PkiError> {
         let mut files = self.outdated(directory)?;
         if let Some(peers) = peers {
             files.extend(outdated_authority(directory, "peer-ca", peers)?);
@@ -87,7 +87,7 @@ impl Succession {
     /// Completes a step that was interrupted. It also restores a signing key or its certificate that is missing or damaged.
     ///
     /// # Errors
-    /// See [`Succession::store`].
+    /// See [`SigningLineages::store`].
     pub fn settle(directory: &Path) -> Result<Option<Self>, PkiError> {
         let succession = Self::read(directory)?;
         let mut files = succession.as_ref().map_or(Ok(Vec::new()), |known| known.outdated(directory))?;
@@ -113,7 +113,8 @@ impl Succession {
     fn outdated(&self, directory: &Path) -> Result<Vec<(String, String)>, PkiError> {
         let mut files = outdated_authority(directory, "ca", &self.cluster)?;
         let path = directory.join(TOKEN_KEY);
-        let id = read(&path)?.and_then(|text| Key::from_pem(&text)).map(|key| key.id().to_owned());
+        let id =
+            read(&path)?.and_then(|text| TokenSigningKey::from_pem(&text)).map(|key| key.id().to_owned());
         if !is_signing(&self.tokens, id, &path)? {
             files.push((TOKEN_KEY.to_owned(), self.tokens.signing.key.clone()));
         }
@@ -124,13 +125,13 @@ impl Succession {
 fn outdated_authority(
     directory: &Path,
     name: &str,
-    lineage: &Lineage,
+    lineage: &KeyLineage,
 ) -> Result<Vec<(String, String)>, PkiError> {
     let (certificate_name, key_name) = (format!("{name}.crt"), format!("{name}.key"));
     let path = directory.join(&certificate_name);
     let text = String::from_utf8_lossy(&read(&path)?.unwrap_or_default()).into_owned();
     let is_current = is_signing(lineage, certificates(&text).first().and_then(key_id), &path)?;
-    let Generation { certificate, key, .. } = lineage.signing.clone();
+    let KeyGeneration { certificate, key, .. } = lineage.signing.clone();
     let stored = IssuedCertificate::from_pem(
         certificate.as_bytes(),
         &read(&directory.join(&key_name))?.unwrap_or_default(),
@@ -142,7 +143,7 @@ fn outdated_authority(
 }
 
 /// Whether the key with this id, which was found in a file, is the one that signs. A key of no generation is never replaced.
-fn is_signing(lineage: &Lineage, id: Option<String>, path: &Path) -> Result<bool, PkiError> {
+fn is_signing(lineage: &KeyLineage, id: Option<String>, path: &Path) -> Result<bool, PkiError> {
     match id {
         Some(id) if lineage.all().all(|known| known.id != id) => {
             Err(PkiError::Foreign { path: path.to_owned() })
@@ -151,12 +152,12 @@ fn is_signing(lineage: &Lineage, id: Option<String>, path: &Path) -> Result<bool
     }
 }
 
-fn single(directory: &Path, name: &str) -> Result<Lineage, PkiError> {
+fn single(directory: &Path, name: &str) -> Result<KeyLineage, PkiError> {
     let (path, key) = (directory.join(format!("{name}.crt")), read(&directory.join(format!("{name}.key")))?);
     let issued =
         read(&path)?.zip(key).and_then(|(certificate, key)| IssuedCertificate::from_pem(&certificate, &key));
     let issued = issued.ok_or(PkiError::Malformed { path, expected: "certificate with its key" })?;
-    Ok(Lineage::new(Generation::of(&issued)))
+    Ok(KeyLineage::new(KeyGeneration::of(&issued)))
 }
 
 fn parse<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, PkiError> {

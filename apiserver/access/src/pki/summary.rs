@@ -5,7 +5,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::time::ASN1Time;
 
-use super::Purpose;
+use super::CertificateUsage;
 
 /// The content of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub struct CertificateSummary {
     /// The common name of the subject.
     pub name: String,
     /// What the certificate is used for; `None` for an authority.
-    pub purpose: Option<Purpose>,
+    pub purpose: Option<CertificateUsage>,
     /// When it becomes valid.
     pub from: Timestamp,
     /// When it expires.
@@ -30,9 +30,9 @@ impl CertificateSummary {
             usage.map_or((false, false), |usage| (usage.value.server_auth, usage.value.client_auth));
         let purpose = match (parsed.is_ca(), server, client) {
             (true, _, _) => None,
-            (false, true, true) => Some(Purpose::Peer),
-            (false, true, false) => Some(Purpose::Server),
-            (false, false, _) => Some(Purpose::Client),
+            (false, true, true) => Some(CertificateUsage::Peer),
+            (false, true, false) => Some(CertificateUsage::Server),
+            (false, false, _) => Some(CertificateUsage::Client),
         };
         let name = parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
         let time = |at: ASN1Time| Timestamp::from_second(at.timestamp()).ok();
@@ -44,15 +44,15 @@ impl CertificateSummary {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::Authority;
+    use crate::pki::CertificateAuthority;
 
     #[test]
     fn certificates_are_described() {
         let now = Timestamp::now();
-        let authority = Authority::create("kubernetes", now).expect("an authority");
+        let authority = CertificateAuthority::create("kubernetes", now).expect("an authority");
         let described = |pem: String| CertificateSummary::from_pem(pem.as_bytes()).expect("a certificate");
         assert_eq!(described(authority.certificate_pem()).purpose, None);
-        for purpose in [Purpose::Client, Purpose::Server, Purpose::Peer] {
+        for purpose in [CertificateUsage::Client, CertificateUsage::Server, CertificateUsage::Peer] {
             let issued = authority.issue(purpose, "a", None, &[], now).expect("a certificate");
             let found = described(issued.certificate_pem() + &issued.key_pem());
             assert_eq!((found.name.as_str(), found.purpose), ("a", Some(purpose)));

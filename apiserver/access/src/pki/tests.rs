@@ -48,7 +48,7 @@ fn describe(certificate: &X509Certificate<'_>) -> Vec<String> {
 
 #[test]
 fn certificates_have_the_extensions_that_strict_verifiers_require() {
-    let authority = Authority::create("kubernetes", now()).expect("an authority");
+    let authority = CertificateAuthority::create("kubernetes", now()).expect("an authority");
     let check = |issued: &IssuedCertificate, want: &[&str]| {
         let (_, certificate) = X509Certificate::from_der(&issued.certificate).expect("a certificate");
         assert_eq!(describe(&certificate), want);
@@ -71,7 +71,7 @@ fn certificates_have_the_extensions_that_strict_verifiers_require() {
 
 #[test]
 fn a_client_certificate_identifies_a_user_with_groups() {
-    let authority = Authority::create("kubernetes", now()).expect("an authority");
+    let authority = CertificateAuthority::create("kubernetes", now()).expect("an authority");
     let issued = authority.node_client("n1", now()).expect("issued");
     let user = user_of_certificate(&issued.certificate).expect("a certificate");
     assert_eq!(user.name, "system:node:n1");
@@ -84,10 +84,10 @@ fn a_client_certificate_identifies_a_user_with_groups() {
 #[test]
 fn certificates_are_replaced_when_they_no_longer_match() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let load = |identity: &Identity, at: Timestamp| {
-        Material::load_or_create(directory.path(), identity, at).expect("material")
+    let load = |identity: &CertificateNames, at: Timestamp| {
+        ServerCertificates::load_or_create(directory.path(), identity, at).expect("material")
     };
-    let identity = Identity::privileged(names());
+    let identity = CertificateNames::privileged(names());
     let first = load(&identity, now());
     let again = load(&identity, now());
     assert_eq!(first.serving.certificate, again.serving.certificate);
@@ -99,7 +99,7 @@ fn certificates_are_replaced_when_they_no_longer_match() {
     let named = load(&more, now());
     assert_ne!(named.serving.certificate, again.serving.certificate, "a name was missing");
     assert_eq!(named.admin.certificate, again.admin.certificate);
-    let installed = load(&Identity::installed(more.serving_names.clone()), now());
+    let installed = load(&CertificateNames::installed(more.serving_names.clone()), now());
     assert_ne!(installed.admin.certificate, again.admin.certificate, "other groups");
 
     let later = load(&more, now() + SignedDuration::from_hours(24 * 300));
@@ -117,7 +117,13 @@ fn certificates_are_replaced_when_they_no_longer_match() {
 fn half_of_an_authority_is_never_replaced() {
     for (lost, kept) in [("ca.crt", "ca.key"), ("ca.key", "ca.crt")] {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let load = || Material::load_or_create(directory.path(), &Identity::privileged(names()), now());
+        let load = || {
+            ServerCertificates::load_or_create(
+                directory.path(),
+                &CertificateNames::privileged(names()),
+                now(),
+            )
+        };
         let read = || std::fs::read(directory.path().join(kept)).expect("it is there");
         load().expect("material");
         let before = read();
@@ -130,7 +136,9 @@ fn half_of_an_authority_is_never_replaced() {
 #[test]
 fn a_renewal_that_was_interrupted_after_the_key_is_repeated() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let load = || Material::load_or_create(directory.path(), &Identity::privileged(names()), now());
+    let load = || {
+        ServerCertificates::load_or_create(directory.path(), &CertificateNames::privileged(names()), now())
+    };
     let first = load().expect("material");
     std::fs::write(directory.path().join("apiserver.key"), first.admin.key_pem()).expect("written");
     let second = load().expect("material");
@@ -142,7 +150,9 @@ fn a_renewal_that_was_interrupted_after_the_key_is_repeated() {
 fn a_rotation_leaves_each_certificate_until_its_successor_is_written() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name);
-    let load = || Material::load_or_create(directory.path(), &Identity::privileged(names()), now());
+    let load = || {
+        ServerCertificates::load_or_create(directory.path(), &CertificateNames::privileged(names()), now())
+    };
     let first = load().expect("material");
     std::fs::write(path(ROTATE), "").expect("written");
     for name in ["admin.crt", "scheduler.crt"] {
@@ -162,7 +172,8 @@ fn a_rotation_leaves_each_certificate_until_its_successor_is_written() {
 
 #[test]
 fn a_kubeconfig_contains_the_certificates() {
-    let material = Material::in_memory(&Identity::privileged(names()), now()).expect("material");
+    let material =
+        ServerCertificates::in_memory(&CertificateNames::privileged(names()), now()).expect("material");
     let text = kubeconfig(&Kubeconfig {
         cluster: "kontiki",
         user: "kubernetes-admin",
@@ -209,10 +220,10 @@ fn shake(server: rustls::ServerConfig, client: rustls::ClientConfig) -> Option<O
 
 #[test]
 fn tls_accepts_only_certificates_of_the_authority() {
-    let ours = Authority::create("kubernetes", now()).expect("an authority");
-    let other = Authority::create("kubernetes", now()).expect("an authority");
+    let ours = CertificateAuthority::create("kubernetes", now()).expect("an authority");
+    let other = CertificateAuthority::create("kubernetes", now()).expect("an authority");
     let serving = ours.server("kube-apiserver", &names(), now()).expect("issued");
-    let check = |authority: &Authority, identity: Option<IssuedCertificate>| {
+    let check = |authority: &CertificateAuthority, identity: Option<IssuedCertificate>| {
         let server = server_config(ours.certificate(), &serving).expect("a server");
         let mut client = client_config(authority.certificate(), identity.as_ref()).expect("a client");
         client.alpn_protocols = vec![b"h2".to_vec()];

@@ -12,7 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::authority::{pem, pkcs8};
-use super::lineage::Generation;
+use super::lineage::KeyGeneration;
 
 /// The reason why there is no signing key.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -40,7 +40,7 @@ pub enum SignerError {
 }
 
 /// An RSA key with its public parts.
-pub struct Key {
+pub struct TokenSigningKey {
     pair: KeyPair,
     /// Parsed once, because it keeps the constants that each verification needs.
     verifying: ParsedPublicKey,
@@ -49,17 +49,17 @@ pub struct Key {
     exponent: Vec<u8>,
 }
 
-impl Key {
+impl TokenSigningKey {
     /// Generates a key of 2048 bits. This takes between tens of milliseconds and seconds.
-    pub fn generate() -> Result<Key, SignerError> {
+    pub fn generate() -> Result<TokenSigningKey, SignerError> {
         let pair = KeyPair::generate(KeySize::Rsa2048).map_err(|_| SignerError::Generate)?;
-        Key::of(pair)
+        TokenSigningKey::of(pair)
     }
 
     /// Reads an RSA key from PEM, in the format PKCS #8 or PKCS #1.
-    pub fn from_pem(text: &[u8]) -> Option<Key> {
+    pub fn from_pem(text: &[u8]) -> Option<TokenSigningKey> {
         let text = crate::text_file::decode(text).ok()?;
-        Key::of(KeyPair::from_pkcs8(&pkcs8(&text)?).ok()?).ok()
+        TokenSigningKey::of(KeyPair::from_pkcs8(&pkcs8(&text)?).ok()?).ok()
     }
 
     /// Returns the private key in PEM format (PKCS #8).
@@ -70,8 +70,8 @@ impl Key {
     }
 
     /// Returns the key as a generation of a [`Lineage`](super::Lineage).
-    pub fn generation(&self) -> Result<Generation, SignerError> {
-        Ok(Generation {
+    pub fn generation(&self) -> Result<KeyGeneration, SignerError> {
+        Ok(KeyGeneration {
             id: self.id.clone(),
             certificate: String::new(),
             key: self.to_pem()?,
@@ -79,7 +79,7 @@ impl Key {
         })
     }
 
-    fn of(pair: KeyPair) -> Result<Key, SignerError> {
+    fn of(pair: KeyPair) -> Result<TokenSigningKey, SignerError> {
         let public = pair.public_key();
         let spki: aws_lc_rs::encoding::PublicKeyX509Der<'_> =
             public.as_der().map_err(|_| SignerError::Generate)?;
@@ -88,7 +88,7 @@ impl Key {
         let exponent = public.exponent().big_endian_without_leading_zero().to_vec();
         let verifying = ParsedPublicKey::new(&signature::RSA_PKCS1_2048_8192_SHA256, public.as_ref())
             .map_err(|_| SignerError::Generate)?;
-        Ok(Key { pair, verifying, id, modulus, exponent })
+        Ok(TokenSigningKey { pair, verifying, id, modulus, exponent })
     }
 
     /// Returns the SHA-256 of the public key (SubjectPublicKeyInfo) in base64url. Tokens contain it as `kid`.

@@ -40,7 +40,7 @@ pub fn trusting(
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Trust::new(roots)));
+        .with_custom_certificate_verifier(Arc::new(TrustStore::new(roots)));
     Ok(match client {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
         None => builder.with_no_client_auth(),
@@ -59,13 +59,13 @@ pub fn connect_error(error: &std::io::Error) -> String {
 /// Why the certificate of a server is not trusted.
 #[derive(Debug, thiserror::Error)]
 #[error("the server's certificate ({subject}) is not trusted: {cause}")]
-struct Untrusted {
+struct UntrustedCertificate {
     subject: String,
-    cause: Cause,
+    cause: DistrustReason,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Cause {
+enum DistrustReason {
     #[error("it cannot be parsed")]
     Malformed,
     #[error("{whose} expired at {until}, and the time is {now}")]
@@ -88,12 +88,12 @@ enum Cause {
 
 /// The trusted certificates.
 #[derive(Debug)]
-pub(super) struct Trust {
+pub(super) struct TrustStore {
     roots: Vec<CertificateDer<'static>>,
     anchors: RootCertStore,
 }
 
-impl Trust {
+impl TrustStore {
     pub(super) fn new(roots: impl IntoIterator<Item = CertificateDer<'static>>) -> Self {
         let roots: Vec<_> = roots.into_iter().collect();
         let mut anchors = RootCertStore::empty();
@@ -107,14 +107,17 @@ impl Trust {
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         now: UnixTime,
-    ) -> Result<(), Untrusted> {
+    ) -> Result<(), UntrustedCertificate> {
         let Ok((_, leaf)) = parse_x509_certificate(der) else {
-            return Err(Untrusted { subject: "unreadable".to_owned(), cause: Cause::Malformed });
+            return Err(UntrustedCertificate {
+                subject: "unreadable".to_owned(),
+                cause: DistrustReason::Malformed,
+            });
         };
         let checked = in_time(&leaf, "it", now)
             .and_then(|()| self.check_issuer(der, &leaf, intermediates, now))
             .and_then(|()| check_name(der, &leaf, name));
-        checked.map_err(|cause| Untrusted { subject: leaf.subject().to_string(), cause })
+        checked.map_err(|cause| UntrustedCertificate { subject: leaf.subject().to_string(), cause })
     }
 
     fn check_issuer(
@@ -123,14 +126,14 @@ impl Trust {
         leaf: &X509Certificate<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<(), Cause> {
+    ) -> Result<(), DistrustReason> {
         if self.roots.iter().any(|root| **root == **der) {
             return check_purpose(leaf);
         }
         if leaf.is_ca() {
             return self.check_authority_as_leaf(leaf, now);
         }
-        let parsed = ParsedCertificate::try_from(der).map_err(Cause::Other)?;
+        let parsed = ParsedCertificate::try_from(der).map_err(DistrustReason::Other)?;
         let algorithms = ALGORITHMS.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.anchors, intermediates, now, algorithms)
             .map_err(|error| self.chain_cause(error, leaf))?;
@@ -139,16 +142,20 @@ impl Trust {
 
     /// Checks a CA certificate that a server uses as its own: `openssl req -x509 -CA` creates them. The usual chain
     /// verification refuses them. One that was not issued by a trusted authority directly stays refused.
-    fn check_authority_as_leaf(&self, leaf: &X509Certificate<'_>, now: UnixTime) -> Result<(), Cause> {
+    fn check_authority_as_leaf(
+        &self,
+        leaf: &X509Certificate<'_>,
+        now: UnixTime,
+    ) -> Result<(), DistrustReason> {
         let issuer = leaf.issuer().to_string();
-        let mut cause = Cause::UnknownAuthority { issuer: issuer.clone() };
+        let mut cause = DistrustReason::UnknownAuthority { issuer: issuer.clone() };
         for root in &self.roots {
             let Ok((_, root)) = parse_x509_certificate(root) else { continue };
             if root.subject().as_raw() != leaf.issuer().as_raw() {
                 continue;
             }
             if leaf.verify_signature(Some(root.public_key())).is_err() {
-                cause = Cause::OtherKey { issuer: issuer.clone() };
+                cause = DistrustReason::OtherKey { issuer: issuer.clone() };
                 continue;
             }
             let constrained = root.name_constraints().map_or(true, |found| found.is_some());
@@ -170,7 +177,7 @@ impl Trust {
         leaf: &X509Certificate<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<(), Cause> {
+    ) -> Result<(), DistrustReason> {
         let mut issuers = vec![leaf.issuer().as_raw().to_vec()];
         let parsed = intermediates.iter().filter_map(|der| parse_x509_certificate(der).ok());
         issuers.extend(parsed.map(|(_, one)| one.issuer().as_raw().to_vec()));
@@ -187,7 +194,7 @@ impl Trust {
         outcome
     }
 
-    fn chain_cause(&self, error: Error, leaf: &X509Certificate<'_>) -> Cause {
+    fn chain_cause(&self, error: Error, leaf: &X509Certificate<'_>) -> DistrustReason {
         let issuer = leaf.issuer().to_string();
         let known = || {
             let roots = self.roots.iter().filter_map(|root| parse_x509_certificate(root).ok());
@@ -196,39 +203,43 @@ impl Trust {
         match error {
             Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
                 if known() {
-                    Cause::OtherKey { issuer }
+                    DistrustReason::OtherKey { issuer }
                 } else {
-                    Cause::UnknownAuthority { issuer }
+                    DistrustReason::UnknownAuthority { issuer }
                 }
             }
             Error::InvalidCertificate(
                 CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
-            ) => Cause::Purpose,
-            other => Cause::Other(other),
+            ) => DistrustReason::Purpose,
+            other => DistrustReason::Other(other),
         }
     }
 }
 
-fn in_time(certificate: &X509Certificate<'_>, whose: &str, now: UnixTime) -> Result<(), Cause> {
+fn in_time(certificate: &X509Certificate<'_>, whose: &str, now: UnixTime) -> Result<(), DistrustReason> {
     let Validity { not_before, not_after } = certificate.validity();
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let at = |seconds: i64| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
     let whose = || whose.to_owned();
     if now > not_after.timestamp() {
-        return Err(Cause::Expired { whose: whose(), until: at(not_after.timestamp()), now: at(now) });
+        return Err(DistrustReason::Expired {
+            whose: whose(),
+            until: at(not_after.timestamp()),
+            now: at(now),
+        });
     }
     if now < not_before.timestamp() {
-        return Err(Cause::Early { whose: whose(), from: at(not_before.timestamp()), now: at(now) });
+        return Err(DistrustReason::Early { whose: whose(), from: at(not_before.timestamp()), now: at(now) });
     }
     Ok(())
 }
 
 /// A certificate without an extended key usage may be used for everything.
-fn check_purpose(certificate: &X509Certificate<'_>) -> Result<(), Cause> {
+fn check_purpose(certificate: &X509Certificate<'_>) -> Result<(), DistrustReason> {
     match certificate.extended_key_usage() {
         Ok(None) => Ok(()),
         Ok(Some(usage)) if usage.value.any || usage.value.server_auth => Ok(()),
-        _ => Err(Cause::Purpose),
+        _ => Err(DistrustReason::Purpose),
     }
 }
 
@@ -236,15 +247,15 @@ fn check_name(
     der: &CertificateDer<'_>,
     leaf: &X509Certificate<'_>,
     wanted: &ServerName<'_>,
-) -> Result<(), Cause> {
+) -> Result<(), DistrustReason> {
     let names = names(leaf);
     let wanted_text = wanted.to_str().into_owned();
     if names.is_empty() {
-        return Err(Cause::Nameless { wanted: wanted_text });
+        return Err(DistrustReason::Nameless { wanted: wanted_text });
     }
-    let parsed = ParsedCertificate::try_from(der).map_err(Cause::Other)?;
+    let parsed = ParsedCertificate::try_from(der).map_err(DistrustReason::Other)?;
     verify_server_name(&parsed, wanted)
-        .map_err(|_| Cause::OtherName { names: names.join(", "), wanted: wanted_text })
+        .map_err(|_| DistrustReason::OtherName { names: names.join(", "), wanted: wanted_text })
 }
 
 /// The host names and addresses that a certificate is valid for.
@@ -263,7 +274,7 @@ fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
     general.iter().filter_map(name).collect()
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for TrustStore {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
 
-use super::{Generation, IssuedCertificate, PkiError, RenewableCertificate, certificates};
+use super::{IssuedCertificate, KeyGeneration, PkiError, RenewableCertificate, certificates};
 
 /// The beginning of the common name, which the number of the member follows.
 const NAME_PREFIX: &str = "kontiki-witness:";
@@ -27,7 +27,7 @@ impl WitnessCertificate {
     /// # Errors
     /// The key is malformed, or the authority cannot sign.
     pub fn sign(
-        authority: &Generation,
+        authority: &KeyGeneration,
         (member, public_key): (u64, &str),
         names: &[String],
         now: Timestamp,
@@ -63,20 +63,21 @@ impl WitnessCertificate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::{Authority, RequestKey, Roots};
+    use crate::pki::{CertificateAuthority, RequestKey, TrustedRoots};
 
     #[test]
     fn a_certificate_belongs_to_one_key_and_one_authority() {
         let now = Timestamp::now();
-        let [peers, cluster] = ["peers", "cluster"].map(|name| Authority::create(name, now).unwrap());
+        let [peers, cluster] =
+            ["peers", "cluster"].map(|name| CertificateAuthority::create(name, now).unwrap());
         let [key, other] = [(); 2].map(|()| RequestKey::generate().unwrap());
-        let (signer, names) = (Generation::of(peers.issued()), ["peer.example".to_owned()]);
+        let (signer, names) = (KeyGeneration::of(peers.issued()), ["peer.example".to_owned()]);
         let chain = WitnessCertificate::sign(&signer, (8, &key.public_pem()), &names, now).unwrap();
         let read = WitnessCertificate::from_pem(&(chain.clone() + &key.pem())).unwrap();
         assert_eq!(read.member(), 8);
         assert!(read.issued.is_for(&names));
-        let accepts = |authority: &Authority| {
-            Roots::new(std::slice::from_ref(authority.certificate()))
+        let accepts = |authority: &CertificateAuthority| {
+            TrustedRoots::new(std::slice::from_ref(authority.certificate()))
                 .accepts_client(std::slice::from_ref(read.leaf()))
         };
         assert!(accepts(&peers) && !accepts(&cluster));

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/controller/clusterroleaggregation`.
 
-use super::Rule;
+use super::PolicyRule;
 use crate::Tree;
 
 /// Returns the aggregated rules of `role`, or `None` if it does not aggregate others. `all` are the existing
@@ -10,14 +10,14 @@ use crate::Tree;
 ///
 /// The matching roles of each selector are added in the order of their names, without `role` itself. Duplicate rules
 /// are left out.
-pub fn aggregated_rules<'a>(role: &Tree, all: impl IntoIterator<Item = &'a Tree>) -> Option<Vec<Rule>> {
+pub fn aggregated_rules<'a>(role: &Tree, all: impl IntoIterator<Item = &'a Tree>) -> Option<Vec<PolicyRule>> {
     let selectors = role["aggregationRule"]["clusterRoleSelectors"].as_array()?;
     let mut others: Vec<&Tree> = all.into_iter().filter(|other| name(other) != name(role)).collect();
     others.sort_by(|left, right| name(left).cmp(name(right)));
-    let mut rules: Vec<Rule> = Vec::new();
+    let mut rules: Vec<PolicyRule> = Vec::new();
     for selector in selectors {
         for other in others.iter().filter(|other| selects(selector, &other["metadata"]["labels"])) {
-            for rule in Rule::of_role(other) {
+            for rule in PolicyRule::of_role(other) {
                 if !rules.contains(&rule) {
                     rules.push(rule);
                 }

@@ -9,18 +9,18 @@ use crate::user::UserInfo;
 
 /// A requirement of a field or label selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Requirement {
+pub struct SelectorRequirement {
     /// The path of the field or the key of the label.
     pub key: String,
     /// The operator.
-    pub operator: Operator,
+    pub operator: RequirementOperator,
     /// The values to compare with. Field selectors have exactly one.
     pub values: Vec<String>,
 }
 
 /// The operator of a requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operator {
+pub enum RequirementOperator {
     /// The value is the given one.
     Equals,
     /// The value is not the given one.
@@ -37,7 +37,7 @@ pub enum Operator {
 
 /// The attributes of a request that authorizers use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Attributes {
+pub struct RequestAttributes {
     /// For resources a verb such as `get` or `list`, for paths the HTTP method in lower case.
     pub verb: String,
     /// Whether the request is for a resource. If not, only `verb` and `path` are used.
@@ -58,55 +58,55 @@ pub struct Attributes {
     /// The path of a request that is not for a resource.
     pub path: String,
     /// The parsed requirements of the field selector.
-    pub fields: Vec<Requirement>,
+    pub fields: Vec<SelectorRequirement>,
     /// The parsed requirements of the label selector.
-    pub labels: Vec<Requirement>,
+    pub labels: Vec<SelectorRequirement>,
 }
 
-impl Attributes {
+impl RequestAttributes {
     /// Creates the attributes of a request that is not for a resource.
-    pub fn path(verb: &str, path: &str) -> Attributes {
-        Attributes { verb: verb.to_owned(), path: path.to_owned(), ..Attributes::default() }
+    pub fn path(verb: &str, path: &str) -> RequestAttributes {
+        RequestAttributes { verb: verb.to_owned(), path: path.to_owned(), ..RequestAttributes::default() }
     }
 
     /// Creates the attributes of a cluster-scoped request for a resource.
-    pub fn resource(verb: &str, group: &str, resource: &str) -> Attributes {
-        Attributes {
+    pub fn resource(verb: &str, group: &str, resource: &str) -> RequestAttributes {
+        RequestAttributes {
             verb: verb.to_owned(),
             is_resource: true,
             group: group.to_owned(),
             version: "*".to_owned(),
             resource: resource.to_owned(),
-            ..Attributes::default()
+            ..RequestAttributes::default()
         }
     }
 
     /// Sets the namespace.
     #[must_use]
-    pub fn in_namespace(mut self, namespace: &str) -> Attributes {
+    pub fn in_namespace(mut self, namespace: &str) -> RequestAttributes {
         namespace.clone_into(&mut self.namespace);
         self
     }
 
     /// Sets the name of the object.
     #[must_use]
-    pub fn named(mut self, name: &str) -> Attributes {
+    pub fn named(mut self, name: &str) -> RequestAttributes {
         name.clone_into(&mut self.name);
         self
     }
 
     /// Sets the subresource.
     #[must_use]
-    pub fn subresource(mut self, subresource: &str) -> Attributes {
+    pub fn subresource(mut self, subresource: &str) -> RequestAttributes {
         subresource.clone_into(&mut self.subresource);
         self
     }
 
     /// Returns whether the field selector requires `key=value`.
     pub fn requires_field(&self, key: &str, value: &str) -> bool {
-        self.fields
-            .iter()
-            .any(|field| field.key == key && field.operator == Operator::Equals && field.values == [value])
+        self.fields.iter().any(|field| {
+            field.key == key && field.operator == RequirementOperator::Equals && field.values == [value]
+        })
     }
 }
 
@@ -147,7 +147,7 @@ impl Forbidden {
 }
 
 /// Returns the error for a request that no authorizer allows.
-pub fn forbidden(user: &UserInfo, attributes: &Attributes, reason: &str) -> Forbidden {
+pub fn forbidden(user: &UserInfo, attributes: &RequestAttributes, reason: &str) -> Forbidden {
     let user = go::quote(&user.name);
     let verb = &attributes.verb;
     let mut why = if attributes.is_resource {

@@ -7,13 +7,13 @@ use std::sync::{Arc, OnceLock};
 
 use values::go;
 
-use super::{Subject, text};
+use super::{RbacSubject, text};
 use crate::Tree;
 use crate::user::{self, UserInfo};
 
 /// A RoleBinding or ClusterRoleBinding.
 #[derive(Debug)]
-pub struct Binding {
+pub struct IndexedBinding {
     /// The name of the binding.
     pub(super) name: Arc<str>,
     /// The namespace of the binding, which is empty for a ClusterRoleBinding.
@@ -22,20 +22,20 @@ pub struct Binding {
     pub(super) role_kind: String,
     /// The name of the role.
     pub(super) role: String,
-    pub(super) subjects: Vec<Subject>,
+    pub(super) subjects: Vec<RbacSubject>,
     /// The text of the reason for each subject, created when it is first read. An audit log reads the same reasons many
     /// times.
     reasons: Box<[OnceLock<Box<str>>]>,
 }
 
-impl Binding {
+impl IndexedBinding {
     /// Reads the binding with this name. Subjects that cannot match a user are left out.
-    pub(super) fn read(object: &Tree, namespace: Arc<str>, name: Arc<str>) -> Binding {
+    pub(super) fn read(object: &Tree, namespace: Arc<str>, name: Arc<str>) -> IndexedBinding {
         let reference = &object["roleRef"];
         let subjects = object["subjects"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let subjects: Vec<Subject> =
-            subjects.iter().filter_map(|subject| Subject::read(subject, &namespace)).collect();
-        Binding {
+        let subjects: Vec<RbacSubject> =
+            subjects.iter().filter_map(|subject| RbacSubject::read(subject, &namespace)).collect();
+        IndexedBinding {
             role_kind: text(reference, "kind").to_owned(),
             role: text(reference, "name").to_owned(),
             reasons: subjects.iter().map(|_| OnceLock::new()).collect(),
@@ -56,9 +56,11 @@ impl Binding {
             namespace => ("RoleBinding", format!("{}/{namespace}", self.name)),
         };
         let (subject_kind, subject) = match &self.subjects[subject] {
-            Subject::User(name) => ("User", name.clone()),
-            Subject::Group(name) => ("Group", name.clone()),
-            Subject::ServiceAccount { namespace, name } => ("ServiceAccount", format!("{name}/{namespace}")),
+            RbacSubject::User(name) => ("User", name.clone()),
+            RbacSubject::Group(name) => ("Group", name.clone()),
+            RbacSubject::ServiceAccount { namespace, name } => {
+                ("ServiceAccount", format!("{name}/{namespace}"))
+            }
         };
         let [binding, role, subject] = [&binding, &self.role, &subject].map(|text| go::quote(text));
         let role_kind = &self.role_kind;
@@ -66,19 +68,19 @@ impl Binding {
     }
 }
 
-impl Subject {
-    fn read(subject: &Tree, binding_namespace: &str) -> Option<Subject> {
+impl RbacSubject {
+    fn read(subject: &Tree, binding_namespace: &str) -> Option<RbacSubject> {
         let name = text(subject, "name").to_owned();
         match text(subject, "kind") {
-            "User" => Some(Subject::User(name)),
-            "Group" => Some(Subject::Group(name)),
+            "User" => Some(RbacSubject::User(name)),
+            "Group" => Some(RbacSubject::Group(name)),
             "ServiceAccount" => {
                 let namespace = match text(subject, "namespace") {
                     "" => binding_namespace,
                     namespace => namespace,
                 };
                 (!namespace.is_empty())
-                    .then(|| Subject::ServiceAccount { namespace: namespace.to_owned(), name })
+                    .then(|| RbacSubject::ServiceAccount { namespace: namespace.to_owned(), name })
             }
             _ => None,
         }
@@ -86,9 +88,9 @@ impl Subject {
 
     fn is(&self, user: &UserInfo) -> bool {
         match self {
-            Subject::User(name) => *name == user.name,
-            Subject::Group(name) => user.in_group(name),
-            Subject::ServiceAccount { namespace, name } => {
+            RbacSubject::User(name) => *name == user.name,
+            RbacSubject::Group(name) => user.in_group(name),
+            RbacSubject::ServiceAccount { namespace, name } => {
                 user::is_service_account(&user.name, namespace, name)
             }
         }
@@ -97,15 +99,15 @@ impl Subject {
 
 /// The binding that a user's rule comes from.
 #[derive(Clone, Debug)]
-pub struct Source {
-    binding: Arc<Binding>,
+pub struct RuleSource {
+    binding: Arc<IndexedBinding>,
     /// The index of the first subject that matches the user.
     subject: usize,
 }
 
-impl Source {
-    pub(super) fn new(binding: &Arc<Binding>, subject: usize) -> Source {
-        Source { binding: binding.clone(), subject }
+impl RuleSource {
+    pub(super) fn new(binding: &Arc<IndexedBinding>, subject: usize) -> RuleSource {
+        RuleSource { binding: binding.clone(), subject }
     }
 
     /// Returns the reason of a decision with upstream's text.

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{Binding, BindingItem, Roles, Rule, Subject, text};
+use super::{BindingItem, IndexedBinding, PolicyRule, RbacSubject, RuleResolver, text};
 use crate::Tree;
 use crate::user::{self, UserInfo};
 
@@ -19,28 +19,28 @@ type HashMap<K, V> =
 /// name and once by the group `g`. It refers to `r` by name, so that the role can be created, changed and deleted
 /// independently.
 #[derive(Clone, Default)]
-pub struct Index {
+pub struct RbacIndex {
     /// The scopes by namespace. Cluster-scoped objects are in the scope with an empty name.
-    scopes: HashMap<Arc<str>, Scope>,
+    scopes: HashMap<Arc<str>, NamespaceRoles>,
 }
 
 /// The roles and bindings of one namespace.
 #[derive(Clone, Default)]
-struct Scope {
-    roles: HashMap<Arc<str>, Arc<[Rule]>>,
-    bindings: HashMap<Arc<str>, Arc<Binding>>,
+struct NamespaceRoles {
+    roles: HashMap<Arc<str>, Arc<[PolicyRule]>>,
+    bindings: HashMap<Arc<str>, Arc<IndexedBinding>>,
     /// The bindings by user name. Service accounts are found by their user names, too.
-    users: HashMap<Arc<str>, Bindings>,
-    groups: HashMap<Arc<str>, Bindings>,
+    users: HashMap<Arc<str>, SubjectBindings>,
+    groups: HashMap<Arc<str>, SubjectBindings>,
 }
 
 /// The bindings of a subject in a namespace, ordered by name. A change copies the list, which is short.
-type Bindings = Arc<[Arc<Binding>]>;
+type SubjectBindings = Arc<[Arc<IndexedBinding>]>;
 
-impl Index {
+impl RbacIndex {
     /// Creates an index of these objects. Objects of other kinds are ignored.
-    pub fn of<'a>(objects: impl IntoIterator<Item = &'a Tree>) -> Index {
-        let mut index = Index::default();
+    pub fn of<'a>(objects: impl IntoIterator<Item = &'a Tree>) -> RbacIndex {
+        let mut index = RbacIndex::default();
         for object in objects {
             index.upsert(object);
         }
@@ -50,14 +50,14 @@ impl Index {
     /// Adds or updates a Role, ClusterRole, RoleBinding or ClusterRoleBinding. Returns whether the object is one of
     /// these kinds; others are ignored.
     pub fn upsert(&mut self, object: &Tree) -> bool {
-        let Some(identity) = Identity::of(object) else { return false };
+        let Some(identity) = RbacObjectName::of(object) else { return false };
         let namespace: Arc<str> = identity.namespace.into();
         let scope = self.scopes.entry(namespace.clone()).or_default();
         if identity.is_role {
-            scope.roles.insert(identity.name.into(), Rule::of_role(object).into());
+            scope.roles.insert(identity.name.into(), PolicyRule::of_role(object).into());
         } else {
             scope.forget_binding(identity.name);
-            scope.add_binding(Binding::read(object, namespace, identity.name.into()));
+            scope.add_binding(IndexedBinding::read(object, namespace, identity.name.into()));
         }
         true
     }
@@ -65,7 +65,7 @@ impl Index {
     /// Removes a deleted object. Only its kind, namespace and name are used. Returns whether the object is one of the
     /// four kinds.
     pub fn remove(&mut self, object: &Tree) -> bool {
-        let Some(identity) = Identity::of(object) else { return false };
+        let Some(identity) = RbacObjectName::of(object) else { return false };
         let Some(scope) = self.scopes.get_mut(identity.namespace) else { return true };
         if identity.is_role {
             scope.roles.remove(identity.name);
@@ -78,7 +78,7 @@ impl Index {
         true
     }
 
-    fn rules(&self, kind: &str, name: &str, namespace: &str) -> Option<&Arc<[Rule]>> {
+    fn rules(&self, kind: &str, name: &str, namespace: &str) -> Option<&Arc<[PolicyRule]>> {
         let namespace = match kind {
             "Role" if !namespace.is_empty() => namespace,
             "ClusterRole" => "",
@@ -89,7 +89,7 @@ impl Index {
 
     fn visit_binding(
         &self,
-        binding: &Arc<Binding>,
+        binding: &Arc<IndexedBinding>,
         user: &UserInfo,
         visit: &mut dyn FnMut(BindingItem<'_>) -> bool,
     ) -> bool {
@@ -101,7 +101,7 @@ impl Index {
     }
 }
 
-impl Roles for Index {
+impl RuleResolver for RbacIndex {
     fn visit(&self, user: &UserInfo, namespace: &str, visit: &mut dyn FnMut(BindingItem<'_>) -> bool) {
         let namespaced = Some(namespace).filter(|namespace| !namespace.is_empty());
         for scope in [""].into_iter().chain(namespaced).filter_map(|namespace| self.scopes.get(namespace)) {
@@ -113,13 +113,13 @@ impl Roles for Index {
         }
     }
 
-    fn role_rules(&self, kind: &str, name: &str, namespace: &str) -> Option<Vec<Rule>> {
+    fn role_rules(&self, kind: &str, name: &str, namespace: &str) -> Option<Vec<PolicyRule>> {
         self.rules(kind, name, namespace).map(|rules| rules.to_vec())
     }
 }
 
-impl Scope {
-    fn add_binding(&mut self, binding: Binding) {
+impl NamespaceRoles {
+    fn add_binding(&mut self, binding: IndexedBinding) {
         let binding = Arc::new(binding);
         for subject in &binding.subjects {
             let (map, name) = self.map_of(subject);
@@ -139,7 +139,7 @@ impl Scope {
         for subject in &binding.subjects {
             let (map, subject) = self.map_of(subject);
             let had = map.get(&subject).map(|bindings| &**bindings).unwrap_or_default();
-            let left: Bindings = had.iter().filter(|other| *other.name != *name).cloned().collect();
+            let left: SubjectBindings = had.iter().filter(|other| *other.name != *name).cloned().collect();
             if left.is_empty() {
                 map.remove(&subject);
             } else {
@@ -149,22 +149,22 @@ impl Scope {
     }
 
     /// Returns the map for a subject, and the key in this map.
-    fn map_of(&mut self, subject: &Subject) -> (&mut HashMap<Arc<str>, Bindings>, Arc<str>) {
+    fn map_of(&mut self, subject: &RbacSubject) -> (&mut HashMap<Arc<str>, SubjectBindings>, Arc<str>) {
         match subject {
-            Subject::User(name) => (&mut self.users, name.as_str().into()),
-            Subject::Group(name) => (&mut self.groups, name.as_str().into()),
-            Subject::ServiceAccount { namespace, name } => {
+            RbacSubject::User(name) => (&mut self.users, name.as_str().into()),
+            RbacSubject::Group(name) => (&mut self.groups, name.as_str().into()),
+            RbacSubject::ServiceAccount { namespace, name } => {
                 (&mut self.users, user::service_account_username(namespace, name).into())
             }
         }
     }
 
     /// Returns the bindings of `user` without duplicates, ordered by name.
-    fn bindings_of(&self, user: &UserInfo) -> Vec<&Arc<Binding>> {
+    fn bindings_of(&self, user: &UserInfo) -> Vec<&Arc<IndexedBinding>> {
         let groups = user.groups.iter().filter_map(|group| self.groups.get(group.as_str()));
         let own = self.users.get(user.name.as_str());
         // Most users have three bindings through `system:authenticated`, and a few of their own.
-        let mut found: Vec<&Arc<Binding>> = Vec::with_capacity(8);
+        let mut found: Vec<&Arc<IndexedBinding>> = Vec::with_capacity(8);
         own.into_iter().chain(groups).for_each(|list| found.extend(list.iter()));
         found.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         found.dedup_by(|one, other| one.name == other.name);
@@ -173,15 +173,15 @@ impl Scope {
 }
 
 /// The name of an object of the four kinds.
-struct Identity<'a> {
+struct RbacObjectName<'a> {
     is_role: bool,
     /// Empty for cluster-scoped objects.
     namespace: &'a str,
     name: &'a str,
 }
 
-impl Identity<'_> {
-    fn of(object: &Tree) -> Option<Identity<'_>> {
+impl RbacObjectName<'_> {
+    fn of(object: &Tree) -> Option<RbacObjectName<'_>> {
         let metadata = &object["metadata"];
         let (is_role, is_namespaced) = match text(object, "kind") {
             "ClusterRole" => (true, false),
@@ -191,6 +191,6 @@ impl Identity<'_> {
             _ => return None,
         };
         let namespace = if is_namespaced { text(metadata, "namespace") } else { "" };
-        Some(Identity { is_role, namespace, name: text(metadata, "name") })
+        Some(RbacObjectName { is_role, namespace, name: text(metadata, "name") })
     }
 }

@@ -1,6 +1,6 @@
 //! Role-based access control: decides whether the rules of a user's roles allow a request.
 //!
-//! The decision uses [`Roles`], a pinned view of roles and bindings; the server's implementation is [`Index`]. A
+//! The decision uses [`RuleResolver`], a pinned view of roles and bindings; the server's implementation is [`RbacIndex`]. A
 //! request is never *denied* here: without a matching rule there is no opinion, and the request is refused if no other
 //! authorizer allows it.
 //!
@@ -12,21 +12,21 @@ mod binding;
 mod coverage;
 mod index;
 mod review;
-mod review_faults;
+mod review_errors;
 mod rule;
 
 pub use aggregation::aggregated_rules;
-pub use attributes::{Attributes, Forbidden, Operator, Requirement, forbidden};
-pub use binding::{Binding, Source};
+pub use attributes::{Forbidden, RequestAttributes, RequirementOperator, SelectorRequirement, forbidden};
+pub use binding::{IndexedBinding, RuleSource};
 pub use coverage::covers;
-pub(crate) use coverage::{TooLarge, first_missing};
-pub use index::Index;
+pub(crate) use coverage::{CoverageTooLarge, first_missing};
+pub use index::RbacIndex;
 pub use review::{
-    Specification, UserRules, parse_fields, parse_labels, rules_for, rules_review_status, specification,
+    AccessReviewSpec, UserRules, parse_fields, parse_labels, rules_for, rules_review_status, specification,
     status,
 };
-pub use review_faults::{Fault, FaultKind, review_faults};
-pub use rule::Rule;
+pub use review_errors::{ReviewErrorKind, ReviewFieldError, review_faults};
+pub use rule::PolicyRule;
 
 use std::sync::Arc;
 
@@ -40,18 +40,18 @@ pub const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// The decision of an authorizer.
 #[derive(Clone, Debug)]
-pub enum Decision {
+pub enum AuthorizationDecision {
     /// The request is allowed. If a binding allows it, the source names that binding.
-    Allow(Option<Source>),
+    Allow(Option<RuleSource>),
     /// The request is not allowed by this authorizer. The reason is added to the error message and may be empty.
     NoOpinion(String),
     /// A webhook has decided, or has failed.
-    Reviewed(Verdict),
+    Reviewed(WebhookVerdict),
 }
 
 /// The answer of an authorization webhook.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct WebhookVerdict {
     /// Whether the request is allowed.
     pub allowed: bool,
     /// Whether the request is refused without asking further authorizers.
@@ -62,28 +62,32 @@ pub struct Verdict {
     pub error: String,
 }
 
-impl Verdict {
+impl WebhookVerdict {
     /// Refuses a request because no answer is available.
-    pub fn failed(error: impl Into<String>) -> Verdict {
-        Verdict { denied: true, error: error.into(), ..Verdict::default() }
+    pub fn failed(error: impl Into<String>) -> WebhookVerdict {
+        WebhookVerdict { denied: true, error: error.into(), ..WebhookVerdict::default() }
     }
 }
 
-impl Decision {
+impl AuthorizationDecision {
     /// Returns whether the request is allowed.
     pub fn is_allowed(&self) -> bool {
-        matches!(self, Decision::Allow(_) | Decision::Reviewed(Verdict { allowed: true, .. }))
+        matches!(
+            self,
+            AuthorizationDecision::Allow(_)
+                | AuthorizationDecision::Reviewed(WebhookVerdict { allowed: true, .. })
+        )
     }
 
     /// Returns whether a webhook refuses the request, whatever later authorizers say.
     pub fn is_denied(&self) -> bool {
-        matches!(self, Decision::Reviewed(Verdict { denied: true, .. }))
+        matches!(self, AuthorizationDecision::Reviewed(WebhookVerdict { denied: true, .. }))
     }
 
     /// Returns why a webhook could not be asked, if that is the case.
     pub fn error(&self) -> Option<&str> {
         match self {
-            Decision::Reviewed(verdict) if !verdict.error.is_empty() => Some(&verdict.error),
+            AuthorizationDecision::Reviewed(verdict) if !verdict.error.is_empty() => Some(&verdict.error),
             _ => None,
         }
     }
@@ -92,7 +96,7 @@ impl Decision {
     ///
     /// # Errors
     /// The request is not allowed. The error is the content of the 403 response.
-    pub fn demand(&self, user: &UserInfo, attributes: &Attributes) -> Result<(), Forbidden> {
+    pub fn demand(&self, user: &UserInfo, attributes: &RequestAttributes) -> Result<(), Forbidden> {
         match self.is_allowed() {
             true => Ok(()),
             false => Err(forbidden(user, attributes, self.error().unwrap_or(self.reason()))),
@@ -102,8 +106,9 @@ impl Decision {
     /// Returns upstream's text for the reason, which may be empty.
     pub fn reason(&self) -> &str {
         match self {
-            Decision::Allow(source) => source.as_ref().map_or("", Source::reason),
-            Decision::NoOpinion(reason) | Decision::Reviewed(Verdict { reason, .. }) => reason,
+            AuthorizationDecision::Allow(source) => source.as_ref().map_or("", RuleSource::reason),
+            AuthorizationDecision::NoOpinion(reason)
+            | AuthorizationDecision::Reviewed(WebhookVerdict { reason, .. }) => reason,
         }
     }
 }
@@ -114,9 +119,9 @@ pub enum BindingItem<'a> {
     /// A rule with the binding that it comes from.
     Rule {
         /// The rule.
-        rule: &'a Rule,
+        rule: &'a PolicyRule,
         /// The binding.
-        binding: &'a Arc<Binding>,
+        binding: &'a Arc<IndexedBinding>,
         /// The index of the first subject in the binding that matches the user.
         subject: usize,
     },
@@ -131,7 +136,7 @@ pub enum BindingItem<'a> {
 
 /// A subject of a binding.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Subject {
+pub enum RbacSubject {
     /// A user name.
     User(String),
     /// A group name.
@@ -142,7 +147,7 @@ pub enum Subject {
 }
 
 /// A pinned view of roles and bindings.
-pub trait Roles {
+pub trait RuleResolver {
     /// Calls `visit` for every rule that applies to `user` in `namespace`, which is empty for cluster-scoped requests,
     /// until `visit` returns false. The ClusterRoleBindings come before the RoleBindings of the namespace, each ordered
     /// by name.
@@ -150,18 +155,22 @@ pub trait Roles {
 
     /// Returns the rules of a role that a binding in `namespace` refers to. The namespace is empty for a
     /// ClusterRoleBinding.
-    fn role_rules(&self, kind: &str, name: &str, namespace: &str) -> Option<Vec<Rule>>;
+    fn role_rules(&self, kind: &str, name: &str, namespace: &str) -> Option<Vec<PolicyRule>>;
 }
 
 /// Decides with the roles alone. [`crate::Authorizer`] asks all authorizers.
-pub fn authorize(roles: &dyn Roles, user: &UserInfo, attributes: &Attributes) -> Decision {
+pub fn authorize(
+    roles: &dyn RuleResolver,
+    user: &UserInfo,
+    attributes: &RequestAttributes,
+) -> AuthorizationDecision {
     let mut allowed = None;
     let mut errors = Vec::new();
     roles.visit(user, &attributes.namespace, &mut |found| match found {
         BindingItem::Rule { rule, binding, subject } => {
             let allows = rule.allows(attributes);
             if allows {
-                allowed = Some(Source::new(binding, subject));
+                allowed = Some(RuleSource::new(binding, subject));
             }
             !allows
         }
@@ -171,9 +180,9 @@ pub fn authorize(roles: &dyn Roles, user: &UserInfo, attributes: &Attributes) ->
         }
     });
     match allowed {
-        Some(source) => Decision::Allow(Some(source)),
-        None if errors.is_empty() => Decision::NoOpinion(String::new()),
-        None => Decision::NoOpinion(format!("RBAC: {}", go::aggregate(&errors))),
+        Some(source) => AuthorizationDecision::Allow(Some(source)),
+        None if errors.is_empty() => AuthorizationDecision::NoOpinion(String::new()),
+        None => AuthorizationDecision::NoOpinion(format!("RBAC: {}", go::aggregate(&errors))),
     }
 }
 

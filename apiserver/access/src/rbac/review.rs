@@ -6,24 +6,27 @@
 use json_tree::{Map, json};
 use values::go;
 
-use super::{Attributes, BindingItem, Decision, Operator, Requirement, Roles, Rule, missing_role};
+use super::{
+    AuthorizationDecision, BindingItem, PolicyRule, RequestAttributes, RequirementOperator, RuleResolver,
+    SelectorRequirement, missing_role,
+};
 use crate::Tree;
 use crate::user::{UserInfo, node_identity};
 
 /// The request that a review asks about.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Specification {
+pub struct AccessReviewSpec {
     /// The user of the request.
     pub user: UserInfo,
     /// The attributes of the request.
-    pub attributes: Attributes,
+    pub attributes: RequestAttributes,
     /// Errors of the selectors, for `status.evaluationError`.
     pub errors: Vec<String>,
 }
 
 /// Reads the spec of a SubjectAccessReview or LocalSubjectAccessReview. For a SelfSubjectAccessReview, the user is
 /// `requester`.
-pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> Specification {
+pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> AccessReviewSpec {
     let user = requester.cloned().unwrap_or_else(|| UserInfo {
         name: text(spec, "user"),
         uid: text(spec, "uid"),
@@ -36,8 +39,8 @@ pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> Specification
     let resource = &spec["resourceAttributes"];
     if !resource.is_object() {
         let path = &spec["nonResourceAttributes"];
-        let attributes = Attributes::path(&text(path, "verb"), &text(path, "path"));
-        return Specification { user, attributes, errors: Vec::new() };
+        let attributes = RequestAttributes::path(&text(path, "verb"), &text(path, "path"));
+        return AccessReviewSpec { user, attributes, errors: Vec::new() };
     }
 
     let mut errors = Vec::new();
@@ -49,7 +52,7 @@ pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> Specification
         version if version.is_empty() => "*".to_owned(),
         version => version,
     };
-    let attributes = Attributes {
+    let attributes = RequestAttributes {
         verb: text(resource, "verb"),
         is_resource: true,
         namespace: text(resource, "namespace"),
@@ -62,11 +65,11 @@ pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> Specification
         fields,
         labels,
     };
-    Specification { user, attributes, errors }
+    AccessReviewSpec { user, attributes, errors }
 }
 
 /// Returns the status of a SubjectAccessReview.
-pub fn status(specification: &Specification, decision: &Decision) -> Tree {
+pub fn status(specification: &AccessReviewSpec, decision: &AuthorizationDecision) -> Tree {
     let mut status = Map::new();
     status.insert("allowed".into(), decision.is_allowed().into());
     if decision.is_denied() {
@@ -88,7 +91,7 @@ pub fn status(specification: &Specification, decision: &Decision) -> Tree {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserRules {
     /// The rules in the order in which they are checked.
-    pub rules: Vec<Rule>,
+    pub rules: Vec<PolicyRule>,
     /// Errors of bindings whose role was not found.
     pub errors: Vec<String>,
     /// Whether an authorizer cannot list the requests that it allows.
@@ -96,7 +99,7 @@ pub struct UserRules {
 }
 
 /// Returns the rules that apply to `user` in `namespace`. The node authorizer cannot list what it allows.
-pub fn rules_for(roles: &dyn Roles, user: &UserInfo, namespace: &str) -> UserRules {
+pub fn rules_for(roles: &dyn RuleResolver, user: &UserInfo, namespace: &str) -> UserRules {
     let mut resolved = UserRules::default();
     if node_identity(user).is_some() {
         resolved.incomplete = true;
@@ -113,13 +116,13 @@ pub fn rules_for(roles: &dyn Roles, user: &UserInfo, namespace: &str) -> UserRul
 }
 
 /// Returns the status of a SelfSubjectRulesReview.
-pub fn rules_review_status(roles: &dyn Roles, user: &UserInfo, namespace: &str) -> Tree {
+pub fn rules_review_status(roles: &dyn RuleResolver, user: &UserInfo, namespace: &str) -> Tree {
     let resolved = rules_for(roles, user, namespace);
     let mut resource_rules: Vec<Tree> = Vec::new();
     let mut path_rules: Vec<Tree> = Vec::new();
     for rule in &resolved.rules {
         if !rule.resources.is_empty() {
-            resource_rules.push(Rule { non_resource_urls: Vec::new(), ..rule.clone() }.to_tree());
+            resource_rules.push(PolicyRule { non_resource_urls: Vec::new(), ..rule.clone() }.to_tree());
         }
         if !rule.non_resource_urls.is_empty() {
             path_rules.push(json!({"verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls}));
@@ -142,9 +145,9 @@ fn selector(
     tree: &Tree,
     name: &str,
     errors: &mut Vec<String>,
-    parse: fn(&str) -> Option<Vec<Requirement>>,
-    requirement: fn(&Tree) -> Option<Requirement>,
-) -> Vec<Requirement> {
+    parse: fn(&str) -> Option<Vec<SelectorRequirement>>,
+    requirement: fn(&Tree) -> Option<SelectorRequirement>,
+) -> Vec<SelectorRequirement> {
     let raw = text(tree, "rawSelector");
     let listed = tree["requirements"].as_array().map(Vec::as_slice).unwrap_or_default();
     let (found, complete) = if listed.is_empty() {
@@ -153,7 +156,7 @@ fn selector(
             None => (Vec::new(), false),
         }
     } else {
-        let found: Vec<Requirement> = listed.iter().filter_map(requirement).collect();
+        let found: Vec<SelectorRequirement> = listed.iter().filter_map(requirement).collect();
         let complete = found.len() == listed.len();
         (found, complete)
     };
@@ -165,23 +168,24 @@ fn selector(
 }
 
 /// Parses a field selector such as `a=b,c!=d`. Returns `None` if it is malformed.
-pub fn parse_fields(raw: &str) -> Option<Vec<Requirement>> {
+pub fn parse_fields(raw: &str) -> Option<Vec<SelectorRequirement>> {
     let terms = raw.split(',').filter(|term| !term.is_empty());
     terms
         .map(|term| {
-            let (key, operator, value) =
-                [("!=", Operator::NotEquals), ("==", Operator::Equals), ("=", Operator::Equals)]
-                    .into_iter()
-                    .find_map(|(sign, operator)| {
-                        term.split_once(sign).map(|(key, value)| (key, operator, value))
-                    })?;
-            Some(Requirement { key: key.to_owned(), operator, values: vec![value.to_owned()] })
+            let (key, operator, value) = [
+                ("!=", RequirementOperator::NotEquals),
+                ("==", RequirementOperator::Equals),
+                ("=", RequirementOperator::Equals),
+            ]
+            .into_iter()
+            .find_map(|(sign, operator)| term.split_once(sign).map(|(key, value)| (key, operator, value)))?;
+            Some(SelectorRequirement { key: key.to_owned(), operator, values: vec![value.to_owned()] })
         })
         .collect()
 }
 
 /// Parses a label selector. Returns `None` if it is malformed.
-pub fn parse_labels(raw: &str) -> Option<Vec<Requirement>> {
+pub fn parse_labels(raw: &str) -> Option<Vec<SelectorRequirement>> {
     split_terms(raw).into_iter().map(parse_label_term).collect()
 }
 
@@ -205,14 +209,18 @@ fn split_terms(raw: &str) -> Vec<&str> {
     if terms == [""] { Vec::new() } else { terms }
 }
 
-fn parse_label_term(term: &str) -> Option<Requirement> {
+fn parse_label_term(term: &str) -> Option<SelectorRequirement> {
     let make = |key: &str, operator, values: Vec<String>| {
-        is_label_key(key).then(|| Requirement { key: key.to_owned(), operator, values })
+        is_label_key(key).then(|| SelectorRequirement { key: key.to_owned(), operator, values })
     };
     if let Some(key) = term.strip_prefix('!') {
-        return make(key.trim(), Operator::DoesNotExist, Vec::new());
+        return make(key.trim(), RequirementOperator::DoesNotExist, Vec::new());
     }
-    for (sign, operator) in [("!=", Operator::NotEquals), ("==", Operator::Equals), ("=", Operator::Equals)] {
+    for (sign, operator) in [
+        ("!=", RequirementOperator::NotEquals),
+        ("==", RequirementOperator::Equals),
+        ("=", RequirementOperator::Equals),
+    ] {
         if let Some((key, value)) = term.split_once(sign) {
             let value = value.trim();
             return is_label_value(value).then(|| make(key.trim(), operator, vec![value.to_owned()]))?;
@@ -220,10 +228,12 @@ fn parse_label_term(term: &str) -> Option<Requirement> {
     }
     let mut words = term.splitn(2, char::is_whitespace);
     let key = words.next()?;
-    let Some(rest) = words.next().map(str::trim) else { return make(key, Operator::Exists, Vec::new()) };
+    let Some(rest) = words.next().map(str::trim) else {
+        return make(key, RequirementOperator::Exists, Vec::new());
+    };
     let (operator, set) = match (rest.strip_prefix("in"), rest.strip_prefix("notin")) {
-        (Some(set), _) => (Operator::In, set),
-        (_, Some(set)) => (Operator::NotIn, set),
+        (Some(set), _) => (RequirementOperator::In, set),
+        (_, Some(set)) => (RequirementOperator::NotIn, set),
         _ => return None,
     };
     let set = set.trim().strip_prefix('(')?.strip_suffix(')')?;
@@ -246,27 +256,27 @@ fn is_label_value(value: &str) -> bool {
     value.len() <= 63 && inner && ends(value.bytes().next()) && ends(value.bytes().last())
 }
 
-fn field_requirement(tree: &Tree) -> Option<Requirement> {
+fn field_requirement(tree: &Tree) -> Option<SelectorRequirement> {
     let values = strings(&tree["values"]);
     let operator = match (tree["operator"].as_str()?, values.len()) {
-        ("In", 1) => Operator::Equals,
-        ("NotIn", 1) => Operator::NotEquals,
+        ("In", 1) => RequirementOperator::Equals,
+        ("NotIn", 1) => RequirementOperator::NotEquals,
         _ => return None,
     };
-    Some(Requirement { key: text(tree, "key"), operator, values })
+    Some(SelectorRequirement { key: text(tree, "key"), operator, values })
 }
 
-fn label_requirement(tree: &Tree) -> Option<Requirement> {
+fn label_requirement(tree: &Tree) -> Option<SelectorRequirement> {
     let values = strings(&tree["values"]);
     let operator = match (tree["operator"].as_str()?, values.is_empty()) {
-        ("In", false) => Operator::In,
-        ("NotIn", false) => Operator::NotIn,
-        ("Exists", true) => Operator::Exists,
-        ("DoesNotExist", true) => Operator::DoesNotExist,
+        ("In", false) => RequirementOperator::In,
+        ("NotIn", false) => RequirementOperator::NotIn,
+        ("Exists", true) => RequirementOperator::Exists,
+        ("DoesNotExist", true) => RequirementOperator::DoesNotExist,
         _ => return None,
     };
     let key = text(tree, "key");
-    is_label_key(&key).then_some(Requirement { key, operator, values })
+    is_label_key(&key).then_some(SelectorRequirement { key, operator, values })
 }
 
 fn text(tree: &Tree, field: &str) -> String {

@@ -5,13 +5,13 @@
 use serde::{Deserialize, Serialize};
 use values::go;
 
-use super::Attributes;
+use super::RequestAttributes;
 use crate::Tree;
 
 /// A policy rule: verbs on resources or on paths. The value `*` stands for all values of a field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Rule {
+pub struct PolicyRule {
     /// The allowed verbs.
     pub verbs: Vec<String>,
     /// The API groups of the resources. The core group is the empty string.
@@ -28,25 +28,25 @@ pub struct Rule {
     pub non_resource_urls: Vec<String>,
 }
 
-impl Rule {
+impl PolicyRule {
     /// Returns the rules that allow every verb on every resource and on every path.
-    pub fn full_authority() -> [Rule; 2] {
+    pub fn full_authority() -> [PolicyRule; 2] {
         let all = || vec!["*".to_owned()];
         [
-            Rule { verbs: all(), api_groups: all(), resources: all(), ..Rule::default() },
-            Rule { verbs: all(), non_resource_urls: all(), ..Rule::default() },
+            PolicyRule { verbs: all(), api_groups: all(), resources: all(), ..PolicyRule::default() },
+            PolicyRule { verbs: all(), non_resource_urls: all(), ..PolicyRule::default() },
         ]
     }
 
     /// Returns the rules of a Role or ClusterRole. Malformed rules are ignored; validation prevents that they are
     /// stored.
-    pub fn of_role(role: &Tree) -> Vec<Rule> {
+    pub fn of_role(role: &Tree) -> Vec<PolicyRule> {
         let rules = role.get("rules").and_then(Tree::as_array);
-        rules.map(|rules| rules.iter().filter_map(Rule::from_tree).collect()).unwrap_or_default()
+        rules.map(|rules| rules.iter().filter_map(PolicyRule::from_tree).collect()).unwrap_or_default()
     }
 
     /// Reads a rule from a role's list.
-    pub fn from_tree(tree: &Tree) -> Option<Rule> {
+    pub fn from_tree(tree: &Tree) -> Option<PolicyRule> {
         json_tree::from_value(tree.clone()).ok()
     }
 
@@ -56,7 +56,7 @@ impl Rule {
     }
 
     /// Returns whether the rule allows the request.
-    pub fn allows(&self, request: &Attributes) -> bool {
+    pub fn allows(&self, request: &RequestAttributes) -> bool {
         if !has_or_all(&self.verbs, &request.verb) {
             return false;
         }

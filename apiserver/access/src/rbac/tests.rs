@@ -5,39 +5,41 @@ use json_tree::json;
 use super::*;
 use crate::Tree;
 use crate::bootstrap;
-use crate::chain::Authorizer;
+use crate::chain::AuthorizerChain;
 use crate::escalation::{check_binding, check_role};
-use crate::node::Relations;
+use crate::node::NodeRelations;
 
 /// Parses `verbs groups resources names`, each separated by commas, where `-` is the core group or no names, or `verbs
 /// /path,…`.
-fn rule(text: &str) -> Rule {
+fn rule(text: &str) -> PolicyRule {
     let words: Vec<Vec<String>> = text
         .split(' ')
         .map(|word| word.split(',').filter(|part| *part != "-").map(str::to_owned).collect())
         .collect();
     match words.as_slice() {
-        [verbs, urls] => Rule { verbs: verbs.clone(), non_resource_urls: urls.clone(), ..Rule::default() },
-        [verbs, groups, resources, names] => Rule {
+        [verbs, urls] => {
+            PolicyRule { verbs: verbs.clone(), non_resource_urls: urls.clone(), ..PolicyRule::default() }
+        }
+        [verbs, groups, resources, names] => PolicyRule {
             verbs: verbs.clone(),
             api_groups: if groups.is_empty() { vec![String::new()] } else { groups.clone() },
             resources: resources.clone(),
             resource_names: names.clone(),
-            ..Rule::default()
+            ..PolicyRule::default()
         },
         _ => panic!("no rule: {text}"),
     }
 }
 
 /// Parses `verb group resource[/sub] [name]` or `verb /path`.
-fn request(text: &str) -> Attributes {
+fn request(text: &str) -> RequestAttributes {
     let words: Vec<&str> = text.split(' ').collect();
     if let [verb, path] = words.as_slice() {
-        return Attributes::path(verb, path);
+        return RequestAttributes::path(verb, path);
     }
     let group = if words[1] == "-" { "" } else { words[1] };
     let (resource, sub) = words[2].split_once('/').unwrap_or((words[2], ""));
-    Attributes::resource(words[0], group, resource)
+    RequestAttributes::resource(words[0], group, resource)
         .subresource(sub)
         .named(words.get(3).copied().unwrap_or_default())
 }
@@ -90,8 +92,8 @@ fn binding(kind: &str, namespace: &str, name: &str, role_kind: &str, role: &str,
 }
 
 /// Returns the roles of a new cluster and those of a few users.
-fn cluster() -> Index {
-    let mut index = Index::of(&bootstrap::objects());
+fn cluster() -> RbacIndex {
+    let mut index = RbacIndex::of(&bootstrap::objects());
     for object in [
         role(
             "ClusterRole",
@@ -124,7 +126,7 @@ fn cluster() -> Index {
 #[test]
 fn the_reason_contains_the_binding_the_role_and_the_subject() {
     let index = cluster();
-    let check = |user: UserInfo, asked: Attributes, want: (bool, String)| {
+    let check = |user: UserInfo, asked: RequestAttributes, want: (bool, String)| {
         let decision = authorize(&index, &user, &asked);
         assert_eq!((decision.is_allowed(), decision.reason().to_owned()), want, "{} {asked:?}", user.name);
     };
@@ -187,7 +189,7 @@ fn changes_of_an_index_do_not_affect_its_clones() {
     let pinned = index.clone();
     let dave = UserInfo::authenticated("dave", &[]);
     let pods = request("list - pods").in_namespace("ns");
-    let allowed = |index: &Index, user: &UserInfo| authorize(index, user, &pods).is_allowed();
+    let allowed = |index: &RbacIndex, user: &UserInfo| authorize(index, user, &pods).is_allowed();
     assert!(allowed(&index, &dave));
 
     index.upsert(&binding("RoleBinding", "ns", "dave", "Role", "r", &["User:erin"]));
@@ -212,7 +214,7 @@ fn changes_of_an_index_do_not_affect_its_clones() {
 #[test]
 fn messages_of_refusals_are_those_of_upstream() {
     let carol = UserInfo::authenticated("carol", &[]);
-    let check = |asked: Attributes, reason: &str, want: &str| {
+    let check = |asked: RequestAttributes, reason: &str, want: &str| {
         assert_eq!(forbidden(&carol, &asked, reason).message, want);
     };
     check(
@@ -230,8 +232,8 @@ fn messages_of_refusals_are_those_of_upstream() {
 
 #[test]
 fn users_cannot_write_roles_with_permissions_they_do_not_have() {
-    let (index, graph) = (cluster(), Relations::default());
-    let chain = Authorizer::new(&index, &graph);
+    let (index, graph) = (cluster(), NodeRelations::default());
+    let chain = AuthorizerChain::new(&index, &graph);
     let check = |user: &str, role: Tree, want: &str| {
         let user = UserInfo::authenticated(user, &[]);
         let got = check_role(&chain, &user, &role, None).map_err(|refusal| refusal.to_string());
@@ -299,8 +301,8 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
 
 #[test]
 fn users_cannot_bind_roles_with_permissions_they_do_not_have() {
-    let (index, graph) = (cluster(), Relations::default());
-    let chain = Authorizer::new(&index, &graph);
+    let (index, graph) = (cluster(), NodeRelations::default());
+    let chain = AuthorizerChain::new(&index, &graph);
     let check = |user: &str, binding: Tree, want: &str| {
         let user = UserInfo::authenticated(user, &[]);
         let got = check_binding(&chain, &user, &binding, None).map_err(|refusal| refusal.to_string());
@@ -343,10 +345,10 @@ fn a_rules_review_lists_the_rules_in_order() {
 
 #[test]
 fn an_access_review_contains_the_reason() {
-    let (index, graph) = (cluster(), Relations::default());
+    let (index, graph) = (cluster(), NodeRelations::default());
     let check = |spec: Tree, want: Tree| {
         let asked = specification(&spec, None);
-        let decision = Authorizer::new(&index, &graph).authorize(&asked.user, &asked.attributes);
+        let decision = AuthorizerChain::new(&index, &graph).authorize(&asked.user, &asked.attributes);
         assert_eq!(status(&asked, &decision), want, "{spec}");
     };
     check(
@@ -376,7 +378,7 @@ fn selectors_are_parsed() {
     let fields = parse_fields("spec.nodeName=n1,status.phase!=Running").expect("a selector");
     assert_eq!(
         fields.iter().map(|field| (field.key.as_str(), field.operator)).collect::<Vec<_>>(),
-        [("spec.nodeName", Operator::Equals), ("status.phase", Operator::NotEquals),]
+        [("spec.nodeName", RequirementOperator::Equals), ("status.phase", RequirementOperator::NotEquals),]
     );
     assert_eq!(parse_fields("nonsense"), None);
     let labels = parse_labels("a=b, c in (x, y),!d,e,f!=g,h notin (z)").expect("a selector");

@@ -6,7 +6,7 @@ use crate::user::{UserInfo, service_account_username};
 
 /// An object that a token refers to, by name and uid.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Reference {
+pub struct BoundObjectRef {
     /// The name of the object.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
@@ -24,19 +24,19 @@ pub enum BoundTo {
     /// A pod. Its node is part of the token for information and is not checked.
     Pod {
         /// The pod.
-        pod: Reference,
+        pod: BoundObjectRef,
         /// The node of the pod.
-        node: Option<Reference>,
+        node: Option<BoundObjectRef>,
     },
     /// A Secret.
-    Secret(Reference),
+    Secret(BoundObjectRef),
     /// A node.
-    Node(Reference),
+    Node(BoundObjectRef),
 }
 
 /// The claims of a token. Times are in seconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Claims {
+pub struct TokenClaims {
     /// The recipients that may accept the token.
     pub audiences: Vec<String>,
     /// The last second in which the token is valid.
@@ -52,14 +52,14 @@ pub struct Claims {
     /// The namespace of the service account.
     pub namespace: String,
     /// The service account.
-    pub account: Reference,
+    pub account: BoundObjectRef,
     /// The object that the token is bound to.
     pub bound: BoundTo,
     /// The time after which each use of the token is reported, because the client should have requested a new one.
     pub warn_after: Option<i64>,
 }
 
-impl Claims {
+impl TokenClaims {
     /// Returns the subject, `system:serviceaccount:NAMESPACE:NAME`.
     pub fn subject(&self) -> String {
         service_account_username(&self.namespace, &self.account.name)
@@ -100,13 +100,13 @@ impl Claims {
             BoundTo::Secret(secret) => (None, Some(secret.clone()), None),
             BoundTo::Node(node) => (None, None, Some(node.clone())),
         };
-        let payload = Payload {
+        let payload = TokenPayload {
             aud: Audiences::Many(self.audiences.clone()),
             exp: Some(self.expires),
             iat: Some(self.issued),
             iss: self.issuer.clone(),
             jti: self.id.clone(),
-            kubernetes: Kubernetes {
+            kubernetes: KubernetesClaims {
                 namespace: self.namespace.clone(),
                 node,
                 pod,
@@ -122,16 +122,16 @@ impl Claims {
 
     /// Reads a payload with a verified signature. Returns `None` if the subject is not the service account in the
     /// claims.
-    pub fn from_payload(payload: &[u8]) -> Option<Claims> {
-        let payload: Payload = serde_json::from_slice(payload).ok()?;
-        let Kubernetes { namespace, node, pod, secret, serviceaccount, warnafter } = payload.kubernetes;
+    pub fn from_payload(payload: &[u8]) -> Option<TokenClaims> {
+        let payload: TokenPayload = serde_json::from_slice(payload).ok()?;
+        let KubernetesClaims { namespace, node, pod, secret, serviceaccount, warnafter } = payload.kubernetes;
         let bound = match (pod, secret, node) {
             (Some(pod), _, node) => BoundTo::Pod { pod, node },
             (None, Some(secret), _) => BoundTo::Secret(secret),
             (None, None, Some(node)) => BoundTo::Node(node),
             (None, None, None) => BoundTo::Account,
         };
-        let claims = Claims {
+        let claims = TokenClaims {
             audiences: payload.aud.into_list(),
             expires: payload.exp?,
             issued: payload.iat.unwrap_or_default(),
@@ -150,16 +150,16 @@ impl Claims {
 /// Returns the issuer in a payload, which is not verified.
 pub(crate) fn peek_issuer(payload: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
-    struct Issuer {
+    struct IssuerClaim {
         #[serde(default)]
         iss: String,
     }
-    serde_json::from_slice::<Issuer>(payload).ok().map(|payload| payload.iss)
+    serde_json::from_slice::<IssuerClaim>(payload).ok().map(|payload| payload.iss)
 }
 
 /// The encoded payload. Its fields are in alphabetical order.
 #[derive(Serialize, Deserialize)]
-struct Payload {
+struct TokenPayload {
     #[serde(default)]
     aud: Audiences,
     exp: Option<i64>,
@@ -168,23 +168,23 @@ struct Payload {
     #[serde(default)]
     jti: String,
     #[serde(rename = "kubernetes.io")]
-    kubernetes: Kubernetes,
+    kubernetes: KubernetesClaims,
     nbf: Option<i64>,
     sub: String,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Kubernetes {
+struct KubernetesClaims {
     #[serde(default)]
     namespace: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    node: Option<Reference>,
+    node: Option<BoundObjectRef>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pod: Option<Reference>,
+    pod: Option<BoundObjectRef>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    secret: Option<Reference>,
+    secret: Option<BoundObjectRef>,
     #[serde(default)]
-    serviceaccount: Reference,
+    serviceaccount: BoundObjectRef,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     warnafter: Option<i64>,
 }

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 
-use super::Key;
+use super::TokenSigningKey;
 
 /// The path of the key set.
 pub const JWKS_PATH: &str = "/openid/v1/jwks";
@@ -14,7 +14,7 @@ pub const JWKS_CONTENT_TYPE: &str = "application/jwk-set+json";
 pub const CACHE_CONTROL: &str = "public, max-age=3600";
 
 #[derive(Serialize)]
-struct Configuration<'a> {
+struct OpenIdMetadata<'a> {
     issuer: &'a str,
     jwks_uri: &'a str,
     response_types_supported: [&'static str; 1],
@@ -23,12 +23,12 @@ struct Configuration<'a> {
 }
 
 #[derive(Serialize)]
-struct KeySet {
-    keys: Vec<WebKey>,
+struct PublishedKeySet {
+    keys: Vec<PublishedKey>,
 }
 
 #[derive(Serialize)]
-struct WebKey {
+struct PublishedKey {
     #[serde(rename = "use")]
     usage: &'static str,
     kty: &'static str,
@@ -45,7 +45,7 @@ pub fn configuration(issuer: &str, host: &str) -> Vec<u8> {
 
 /// Returns the discovery document for a key set that is published at a URL.
 pub fn configuration_with_keys(issuer: &str, jwks_uri: &str) -> Vec<u8> {
-    let document = Configuration {
+    let document = OpenIdMetadata {
         issuer,
         jwks_uri,
         response_types_supported: ["id_token"],
@@ -56,13 +56,14 @@ pub fn configuration_with_keys(issuer: &str, jwks_uri: &str) -> Vec<u8> {
 }
 
 /// Returns the key set.
-pub fn jwks<'a>(keys: impl IntoIterator<Item = &'a Key>) -> Vec<u8> {
-    serde_json::to_vec(&KeySet { keys: keys.into_iter().map(web_key).collect() }).expect("plain strings")
+pub fn jwks<'a>(keys: impl IntoIterator<Item = &'a TokenSigningKey>) -> Vec<u8> {
+    serde_json::to_vec(&PublishedKeySet { keys: keys.into_iter().map(web_key).collect() })
+        .expect("plain strings")
 }
 
-fn web_key(key: &Key) -> WebKey {
+fn web_key(key: &TokenSigningKey) -> PublishedKey {
     let (modulus, exponent) = key.public();
-    WebKey {
+    PublishedKey {
         usage: "sig",
         kty: "RSA",
         kid: key.id().to_owned(),

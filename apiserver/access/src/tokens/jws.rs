@@ -5,11 +5,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
 
 /// The decoded parts of a token. Nothing has been verified.
-pub(crate) struct Compact<'a> {
+pub(crate) struct CompactJws<'a> {
     /// The bytes that were signed.
     pub(crate) signed: &'a [u8],
     /// The algorithm and the id of the key.
-    pub(crate) header: Header,
+    pub(crate) header: JwsHeader,
     /// The claims.
     pub(crate) payload: Vec<u8>,
     /// The signature of `signed`.
@@ -18,7 +18,7 @@ pub(crate) struct Compact<'a> {
 
 /// The fields of the header that are used.
 #[derive(Deserialize)]
-pub(crate) struct Header {
+pub(crate) struct JwsHeader {
     pub(crate) alg: String,
     #[serde(default)]
     pub(crate) kid: String,
@@ -27,13 +27,13 @@ pub(crate) struct Header {
     pub(crate) crit: Vec<String>,
 }
 
-impl Compact<'_> {
+impl CompactJws<'_> {
     /// Decodes a token. Returns `None` if it is malformed.
-    pub(crate) fn parse(token: &str) -> Option<Compact<'_>> {
+    pub(crate) fn parse(token: &str) -> Option<CompactJws<'_>> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, payload) = signed.split_once('.')?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
-        Some(Compact {
+        Some(CompactJws {
             signed: signed.as_bytes(),
             header: serde_json::from_slice(&decode(header)?).ok()?,
             payload: decode(payload)?,

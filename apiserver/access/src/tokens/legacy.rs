@@ -4,7 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::claims::Reference;
+use super::claims::BoundObjectRef;
 use crate::Tree;
 use crate::user::{UserInfo, service_account_username};
 
@@ -41,14 +41,14 @@ pub struct SecretClaims {
 
 impl Default for SecretClaims {
     fn default() -> SecretClaims {
-        SecretClaims::new("", &Reference::default(), "")
+        SecretClaims::new("", &BoundObjectRef::default(), "")
     }
 }
 
 /// The Secret of a verified token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the name of the Secret needs no explanation")]
-pub struct TokenSecret {
+pub struct LegacyTokenSecret {
     pub namespace: String,
     pub name: String,
     /// Whether the service account lists the Secret, as it does for tokens that were created automatically.
@@ -57,7 +57,7 @@ pub struct TokenSecret {
     pub last_used: String,
 }
 
-impl TokenSecret {
+impl LegacyTokenSecret {
     /// Returns the day (`YYYY-MM-DD`) to store as the last use, unless it is stored already. A stored day of tomorrow
     /// is accepted, because the clocks of servers may differ.
     pub fn day_to_note(&self, now: Timestamp) -> Option<String> {
@@ -77,7 +77,7 @@ pub trait SecretObjects {
 
 impl SecretClaims {
     /// Creates the claims of a service account's token in the Secret `secret`.
-    pub fn new(namespace: &str, account: &Reference, secret: &str) -> SecretClaims {
+    pub fn new(namespace: &str, account: &BoundObjectRef, secret: &str) -> SecretClaims {
         SecretClaims {
             iss: ISSUER.to_owned(),
             namespace: namespace.to_owned(),

@@ -1,6 +1,6 @@
 //! Tokens of service accounts: JSON web tokens signed with RS256.
 //!
-//! [`Signer`] has the signing key. [`Verifier`] verifies tokens and checks that the objects they are bound to exist.
+//! [`ServiceAccountSigner`] has the signing key. [`TokenVerifier`] verifies tokens and checks that the objects they are bound to exist.
 //! [`request`] answers TokenRequests, [`discovery`] publishes the public key, and [`legacy`] handles tokens stored in
 //! Secrets. The current time is always an argument.
 //!
@@ -14,12 +14,12 @@ pub mod request;
 mod signer;
 mod verifier;
 
-pub use crate::pki::token_key::{Key, SignerError};
+pub use crate::pki::token_key::{SignerError, TokenSigningKey};
 pub(crate) use claims::peek_issuer;
-pub use claims::{BoundTo, Claims, Reference};
-pub(crate) use jws::Compact;
-pub use signer::Signer;
-pub use verifier::{BoundObject, BoundObjects, VerifiedToken, Verifier, VerifyError};
+pub use claims::{BoundObjectRef, BoundTo, TokenClaims};
+pub(crate) use jws::CompactJws;
+pub use signer::ServiceAccountSigner;
+pub use verifier::{BoundObject, BoundObjects, TokenVerifier, TokenVerifyError, VerifiedToken};
 pub(crate) use verifier::{SignedClaims, check_legacy};
 
 /// The default issuer, which is also the default audience.

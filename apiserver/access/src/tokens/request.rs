@@ -8,7 +8,7 @@
 use jiff::{SignedDuration, Timestamp};
 use values::go;
 
-use super::claims::{BoundTo, Claims, Reference};
+use super::claims::{BoundObjectRef, BoundTo, TokenClaims};
 use crate::Tree;
 
 /// The lifetime that node agents request for pods. Old clients never read the token file again. Such a token is
@@ -23,7 +23,7 @@ const SECONDS_MAX: i64 = 1 << 32;
 
 /// The reason why a token is not issued.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RequestError {
+pub enum TokenRequestError {
     /// The response is 422 with kind TokenRequest.
     #[error("{field}: Invalid value: {value}: {detail}")]
     Invalid {
@@ -64,7 +64,7 @@ pub enum RequestError {
 }
 
 /// The stored objects that a token can be bound to.
-pub trait Bindable {
+pub trait BindableObjects {
     /// Returns a pod.
     fn pod(&self, namespace: &str, name: &str) -> Option<Tree>;
     /// Returns a Secret.
@@ -75,7 +75,7 @@ pub trait Bindable {
 
 /// The values that the server adds to a request.
 #[derive(Clone, Copy, Debug)]
-pub struct IssueOptions<'a> {
+pub struct TokenIssueOptions<'a> {
     /// The issuer of the token.
     pub issuer: &'a str,
     /// The API server's own audiences, which are the default.
@@ -90,9 +90,9 @@ pub struct IssueOptions<'a> {
 
 /// A token that has to be signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Grant {
+pub struct TokenGrant {
     /// The claims of the token.
-    pub claims: Claims,
+    pub claims: TokenClaims,
     /// The value of `status.expirationTimestamp`: the requested lifetime, even if the token is valid for longer.
     pub expiration: Timestamp,
 }
@@ -106,12 +106,16 @@ pub fn default(request: &mut Tree) {
 
 /// Completes a request for `account`, the stored ServiceAccount, and validates it: uid, audiences and lifetime. Call
 /// [`check_names`] before reading the account.
-pub fn prepare(request: &mut Tree, account: &Tree, terms: &IssueOptions<'_>) -> Result<(), RequestError> {
+pub fn prepare(
+    request: &mut Tree,
+    account: &Tree,
+    terms: &TokenIssueOptions<'_>,
+) -> Result<(), TokenRequestError> {
     let stored = &account["metadata"];
     let uid = text(&stored["uid"]);
     let wanted = text(&request["metadata"]["uid"]);
     if !wanted.is_empty() && wanted != uid {
-        return Err(RequestError::Conflict {
+        return Err(TokenRequestError::Conflict {
             resource: "TokenRequest.authentication.k8s.io".to_owned(),
             group: "authentication.k8s.io",
             kind: "TokenRequest",
@@ -133,7 +137,7 @@ pub fn prepare(request: &mut Tree, account: &Tree, terms: &IssueOptions<'_>) -> 
 }
 
 /// Checks that the name and the namespace in the request, if present, are those of the path.
-pub fn check_names(request: &Tree, namespace: &str, name: &str) -> Result<(), RequestError> {
+pub fn check_names(request: &Tree, namespace: &str, name: &str) -> Result<(), TokenRequestError> {
     let checks = [
         ("name", "metadata.name", name, "must match the service account name if specified"),
         (
@@ -146,20 +150,25 @@ pub fn check_names(request: &Tree, namespace: &str, name: &str) -> Result<(), Re
     for (key, field, path, detail) in checks {
         let given = text(&request["metadata"][key]);
         if !given.is_empty() && given != path {
-            return Err(RequestError::Invalid { name: name.to_owned(), field, value: given.into(), detail });
+            return Err(TokenRequestError::Invalid {
+                name: name.to_owned(),
+                field,
+                value: given.into(),
+                detail,
+            });
         }
     }
     Ok(())
 }
 
-fn check_lifetime(value: &Tree) -> Result<(), RequestError> {
+fn check_lifetime(value: &Tree) -> Result<(), TokenRequestError> {
     let seconds = value.as_i64().unwrap_or_default();
     let detail = match seconds {
         ..SECONDS_MIN => "may not specify a duration less than 10 minutes",
         SECONDS_MIN..=SECONDS_MAX => return Ok(()),
         _ => "may not specify a duration larger than 2^32 seconds",
     };
-    Err(RequestError::Invalid {
+    Err(TokenRequestError::Invalid {
         name: String::new(),
         field: "spec.expirationSeconds",
         value: value.clone(),
@@ -171,9 +180,9 @@ fn check_lifetime(value: &Tree) -> Result<(), RequestError> {
 pub fn grant(
     request: &Tree,
     account: &Tree,
-    objects: &dyn Bindable,
-    terms: &IssueOptions<'_>,
-) -> Result<Grant, RequestError> {
+    objects: &dyn BindableObjects,
+    terms: &TokenIssueOptions<'_>,
+) -> Result<TokenGrant, TokenRequestError> {
     let metadata = &account["metadata"];
     let namespace = text(&metadata["namespace"]);
     let bound = bind(&request["spec"]["boundObjectRef"], namespace, text(&metadata["name"]), objects)?;
@@ -184,7 +193,7 @@ pub fn grant(
     let extend =
         terms.extends && asked == POD_TOKEN_SECONDS && for_api && matches!(bound, BoundTo::Pod { .. });
     let now = terms.now.as_second();
-    let claims = Claims {
+    let claims = TokenClaims {
         audiences,
         expires: now + if extend { EXTENDED_SECONDS } else { asked },
         issued: now,
@@ -196,29 +205,29 @@ pub fn grant(
         bound,
         warn_after: extend.then_some(now + asked),
     };
-    Ok(Grant { claims, expiration: seconds(terms.now) + SignedDuration::from_secs(asked) })
+    Ok(TokenGrant { claims, expiration: seconds(terms.now) + SignedDuration::from_secs(asked) })
 }
 
 fn bind(
     wanted: &Tree,
     namespace: &str,
     account: &str,
-    objects: &dyn Bindable,
-) -> Result<BoundTo, RequestError> {
+    objects: &dyn BindableObjects,
+) -> Result<BoundTo, TokenRequestError> {
     if !wanted.is_object() {
         return Ok(BoundTo::Account);
     }
     let (version, kind, name) = (text(&wanted["apiVersion"]), text(&wanted["kind"]), text(&wanted["name"]));
     let missing = |resource| match name {
-        "" => RequestError::BadRequest("Name parameter required.".to_owned()),
-        name => RequestError::NotFound { resource, name: name.to_owned() },
+        "" => TokenRequestError::BadRequest("Name parameter required.".to_owned()),
+        name => TokenRequestError::NotFound { resource, name: name.to_owned() },
     };
     let (group, version) = version.split_once('/').unwrap_or(("", version));
     let (kind, object, bound) = match (group, kind) {
         ("", "Pod") => {
             let pod = objects.pod(namespace, name).ok_or_else(|| missing("pods"))?;
             if text(&pod["spec"]["serviceAccountName"]) != account {
-                return Err(RequestError::BadRequest(format!(
+                return Err(TokenRequestError::BadRequest(format!(
                     "cannot bind token for serviceaccount {} to pod running with different serviceaccount name.",
                     go::quote(account)
                 )));
@@ -238,12 +247,12 @@ fn bind(
         }
         _ => {
             let why = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
-            return Err(RequestError::BadRequest(why));
+            return Err(TokenRequestError::BadRequest(why));
         }
     };
     let uid = text(&wanted["uid"]);
     if !uid.is_empty() && uid != text(&object["metadata"]["uid"]) {
-        return Err(RequestError::Conflict {
+        return Err(TokenRequestError::Conflict {
             resource: kind.to_owned(),
             group: "",
             kind,
@@ -258,15 +267,15 @@ fn bind(
 }
 
 /// Returns the node of a pod, without a uid if the node does not exist.
-fn node_of(pod: &Tree, objects: &dyn Bindable) -> Option<Reference> {
+fn node_of(pod: &Tree, objects: &dyn BindableObjects) -> Option<BoundObjectRef> {
     let name = Some(text(&pod["spec"]["nodeName"])).filter(|name| !name.is_empty())?;
-    let unknown = || Reference { name: name.to_owned(), uid: String::new() };
+    let unknown = || BoundObjectRef { name: name.to_owned(), uid: String::new() };
     Some(objects.node(name).map_or_else(unknown, |node| reference(&node)))
 }
 
-fn reference(object: &Tree) -> Reference {
+fn reference(object: &Tree) -> BoundObjectRef {
     let field = |name: &str| text(&object["metadata"][name]).to_owned();
-    Reference { name: field("name"), uid: field("uid") }
+    BoundObjectRef { name: field("name"), uid: field("uid") }
 }
 
 /// Removes the fraction, because times in the API have whole seconds.

@@ -6,22 +6,22 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use tokio::sync::watch;
 
-use super::claims::Claims;
+use super::claims::TokenClaims;
 use super::jws;
 use super::legacy::SecretClaims;
-use crate::pki::Lineage;
-use crate::pki::token_key::{Key, SignerError};
+use crate::credential_uses::CredentialUses;
+use crate::pki::KeyLineage;
+use crate::pki::token_key::{SignerError, TokenSigningKey};
 use crate::private_file;
-use crate::sightings::Sightings;
 
-impl Key {
+impl TokenSigningKey {
     /// Returns the id of the key that a token names. Nothing is verified.
     pub fn id_in(token: &str) -> Option<String> {
-        jws::Compact::parse(token).map(|token| token.header.kid)
+        jws::CompactJws::parse(token).map(|token| token.header.kid)
     }
 
     /// Signs a token with these claims.
-    pub fn sign(&self, claims: &Claims) -> String {
+    pub fn sign(&self, claims: &TokenClaims) -> String {
         self.sign_payload(&claims.payload())
     }
 
@@ -39,51 +39,54 @@ impl Key {
 
 /// The signing key, which may still be being generated. Clones share it.
 #[derive(Clone)]
-pub struct Signer {
-    key: watch::Receiver<Option<Result<Arc<Key>, SignerError>>>,
-    rotated: Arc<RwLock<Rotated>>,
-    sightings: Sightings,
+pub struct ServiceAccountSigner {
+    key: watch::Receiver<Option<Result<Arc<TokenSigningKey>, SignerError>>>,
+    rotated: Arc<RwLock<RotatedKeys>>,
+    sightings: CredentialUses,
 }
 
 /// The keys from the first rotation on.
 #[derive(Default)]
-struct Rotated {
+struct RotatedKeys {
     /// The first one signs.
-    trusted: Vec<Arc<Key>>,
+    trusted: Vec<Arc<TokenSigningKey>>,
     /// The ids of keys that are not trusted any more.
     former: Vec<String>,
 }
 
-impl Signer {
+impl ServiceAccountSigner {
     /// Creates a signer with an existing key.
-    pub fn with_key(key: Key) -> Signer {
+    pub fn with_key(key: TokenSigningKey) -> ServiceAccountSigner {
         let (_, receiver) = watch::channel(Some(Ok(Arc::new(key))));
-        Signer { key: receiver, rotated: Arc::default(), sightings: Sightings::default() }
+        ServiceAccountSigner { key: receiver, rotated: Arc::default(), sightings: CredentialUses::default() }
     }
 
     /// Generates a key in a thread. The key is not stored.
-    pub fn generate() -> Signer {
-        Signer::spawn(Key::generate)
+    pub fn generate() -> ServiceAccountSigner {
+        ServiceAccountSigner::spawn(TokenSigningKey::generate)
     }
 
     /// Reads the key from `path`. If there is no such file, generates a key in a thread and writes it there with mode
     /// 0600 before it is used.
-    pub fn load_or_generate(path: &Path) -> Result<Signer, SignerError> {
+    pub fn load_or_generate(path: &Path) -> Result<ServiceAccountSigner, SignerError> {
         let access = |source| SignerError::File { path: path.to_owned(), source: Arc::new(source) };
         if let Some(text) = private_file::read(path).map_err(access)? {
-            let key = Key::from_pem(&text).ok_or_else(|| SignerError::Malformed { path: path.to_owned() })?;
-            return Ok(Signer::with_key(key));
+            let key = TokenSigningKey::from_pem(&text)
+                .ok_or_else(|| SignerError::Malformed { path: path.to_owned() })?;
+            return Ok(ServiceAccountSigner::with_key(key));
         }
         let path = path.to_owned();
-        Ok(Signer::spawn(move || {
-            let key = Key::generate()?;
+        Ok(ServiceAccountSigner::spawn(move || {
+            let key = TokenSigningKey::generate()?;
             private_file::write(&path, key.to_pem()?.as_bytes())
                 .map_err(|source| SignerError::File { path, source: Arc::new(source) })?;
             Ok(key)
         }))
     }
 
-    fn spawn(make: impl FnOnce() -> Result<Key, SignerError> + Send + 'static) -> Signer {
+    fn spawn(
+        make: impl FnOnce() -> Result<TokenSigningKey, SignerError> + Send + 'static,
+    ) -> ServiceAccountSigner {
         let (sender, key) = watch::channel(None);
         let (seeded, seeding) = std::sync::mpsc::sync_channel(1);
         let generate = move || {
@@ -99,21 +102,23 @@ impl Signer {
         // If there are no random numbers, `make` reports that.
         let _ = seeding.recv();
 
-        Signer { key, rotated: Arc::default(), sightings: Sightings::default() }
+        ServiceAccountSigner { key, rotated: Arc::default(), sightings: CredentialUses::default() }
     }
 
     /// Signs and verifies with the keys of a lineage from now on. Returns `false`, and changes nothing, if one is damaged.
     #[must_use]
-    pub fn follow(&self, lineage: &Lineage) -> bool {
-        let keys = lineage.trusted().map(|generation| Key::from_pem(generation.key.as_bytes()).map(Arc::new));
+    pub fn follow(&self, lineage: &KeyLineage) -> bool {
+        let keys = lineage
+            .trusted()
+            .map(|generation| TokenSigningKey::from_pem(generation.key.as_bytes()).map(Arc::new));
         let Some(trusted) = keys.collect() else { return false };
         let former = lineage.former().iter().map(|generation| generation.id.clone()).collect();
-        *self.rotated.write().unwrap_or_else(PoisonError::into_inner) = Rotated { trusted, former };
+        *self.rotated.write().unwrap_or_else(PoisonError::into_inner) = RotatedKeys { trusted, former };
         true
     }
 
     /// Returns the keys whose tokens are valid. The first one signs.
-    pub fn trusted(&self) -> Vec<Arc<Key>> {
+    pub fn trusted(&self) -> Vec<Arc<TokenSigningKey>> {
         let rotated = self.rotated().trusted.clone();
         if rotated.is_empty() { self.key().into_iter().collect() } else { rotated }
     }
@@ -121,15 +126,16 @@ impl Signer {
     /// Returns whether a token names a key that a rotation has retired.
     pub fn is_retired(&self, token: &str) -> bool {
         let rotated = self.rotated();
-        !rotated.former.is_empty() && Key::id_in(token).is_some_and(|id| rotated.former.contains(&id))
+        !rotated.former.is_empty()
+            && TokenSigningKey::id_in(token).is_some_and(|id| rotated.former.contains(&id))
     }
 
     /// Returns the tokens that were verified while two keys were trusted.
-    pub fn sightings(&self) -> &Sightings {
+    pub fn sightings(&self) -> &CredentialUses {
         &self.sightings
     }
 
-    fn rotated(&self) -> RwLockReadGuard<'_, Rotated> {
+    fn rotated(&self) -> RwLockReadGuard<'_, RotatedKeys> {
         self.rotated.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -139,13 +145,13 @@ impl Signer {
     }
 
     /// Returns the key if it is available.
-    pub fn key(&self) -> Option<Arc<Key>> {
+    pub fn key(&self) -> Option<Arc<TokenSigningKey>> {
         let rotated = self.rotated().trusted.first().cloned();
         rotated.or_else(|| self.key.borrow().as_ref().and_then(|key| key.as_ref().ok()).cloned())
     }
 
     /// Waits for the key.
-    pub async fn wait(&self) -> Result<Arc<Key>, SignerError> {
+    pub async fn wait(&self) -> Result<Arc<TokenSigningKey>, SignerError> {
         if let Some(key) = self.key() {
             return Ok(key);
         }

@@ -8,19 +8,19 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 
-use super::request::{Bindable, IssueOptions, check_names, grant, prepare};
+use super::request::{BindableObjects, TokenIssueOptions, check_names, grant, prepare};
 use super::*;
 use crate::Tree;
 
 /// The key of all tests, because generating one is slow.
-fn key() -> &'static Key {
-    static KEY: OnceLock<Key> = OnceLock::new();
-    KEY.get_or_init(|| Key::generate().expect("a key"))
+fn key() -> &'static TokenSigningKey {
+    static KEY: OnceLock<TokenSigningKey> = OnceLock::new();
+    KEY.get_or_init(|| TokenSigningKey::generate().expect("a key"))
 }
 
-fn signer() -> Signer {
+fn signer() -> ServiceAccountSigner {
     let pem = key().to_pem().expect("PEM");
-    Signer::with_key(Key::from_pem(pem.as_bytes()).expect("our own PEM"))
+    ServiceAccountSigner::with_key(TokenSigningKey::from_pem(pem.as_bytes()).expect("our own PEM"))
 }
 
 fn at(seconds: i64) -> Timestamp {
@@ -65,8 +65,8 @@ impl BoundObjects for Objects {
     }
 }
 
-fn claims(bound: BoundTo) -> Claims {
-    Claims {
+fn claims(bound: BoundTo) -> TokenClaims {
+    TokenClaims {
         audiences: api(),
         expires: at(3600).as_second(),
         issued: at(0).as_second(),
@@ -74,23 +74,23 @@ fn claims(bound: BoundTo) -> Claims {
         id: "3f0c".to_owned(),
         not_before: at(0).as_second(),
         namespace: "ns".to_owned(),
-        account: Reference { name: "default".to_owned(), uid: "uid-sa/default".to_owned() },
+        account: BoundObjectRef { name: "default".to_owned(), uid: "uid-sa/default".to_owned() },
         bound,
         warn_after: None,
     }
 }
 
-fn reference(kind: &str, name: &str) -> Reference {
-    Reference { name: name.to_owned(), uid: format!("uid-{kind}/{name}") }
+fn reference(kind: &str, name: &str) -> BoundObjectRef {
+    BoundObjectRef { name: name.to_owned(), uid: format!("uid-{kind}/{name}") }
 }
 
 #[test]
 fn the_payload_has_the_format_of_upstream() {
     let bound = BoundTo::Pod {
         pod: reference("pod", "p"),
-        node: Some(Reference { name: "n".to_owned(), uid: String::new() }),
+        node: Some(BoundObjectRef { name: "n".to_owned(), uid: String::new() }),
     };
-    let token = key().sign(&Claims { warn_after: Some(7), ..claims(bound) });
+    let token = key().sign(&TokenClaims { warn_after: Some(7), ..claims(bound) });
     let parts: Vec<&str> = token.split('.').collect();
     let decode =
         |part: &str| String::from_utf8(URL_SAFE_NO_PAD.decode(part).expect("base64url")).expect("text");
@@ -111,7 +111,7 @@ fn the_payload_has_the_format_of_upstream() {
 #[test]
 fn a_token_identifies_its_user() {
     let check = |bound: BoundTo, want: Value| {
-        let verifier = Verifier::new(signer(), DEFAULT_ISSUER, &api());
+        let verifier = TokenVerifier::new(signer(), DEFAULT_ISSUER, &api());
         let token = key().sign(&claims(bound));
         let verified = verifier.verify(&token, &[], at(1), &Objects::all()).expect("good");
         assert_eq!(verified.audiences, api());
@@ -132,7 +132,7 @@ fn a_token_identifies_its_user() {
         BoundTo::Node(reference("node", "n")),
         json!([["credential-id", "JTI=3f0c"], ["node-name", "n"], ["node-uid", "uid-node/n"]]),
     );
-    let unknown_node = Some(Reference { name: "gone".to_owned(), uid: String::new() });
+    let unknown_node = Some(BoundObjectRef { name: "gone".to_owned(), uid: String::new() });
     check(
         BoundTo::Pod { pod: reference("pod", "p"), node: unknown_node },
         json!([
@@ -146,7 +146,7 @@ fn a_token_identifies_its_user() {
 
 #[test]
 fn invalid_tokens_are_refused_with_the_reason() {
-    let verifier = Verifier::new(signer(), DEFAULT_ISSUER, &api());
+    let verifier = TokenVerifier::new(signer(), DEFAULT_ISSUER, &api());
     let check = |token: &str, now: Timestamp, objects: &Objects, want: &str| {
         let got = verifier.verify(token, &[], now, objects).map(|_| ());
         assert_eq!(got.map_err(|error| error.to_string()).err().unwrap_or_default(), want);
@@ -161,9 +161,9 @@ fn invalid_tokens_are_refused_with_the_reason() {
     check("garbage", at(0), &all, "invalid bearer token");
     check("eyJhbGciOiJub25lIn0.eyJpc3MiOiJ4In0.", at(0), &all, "invalid bearer token");
 
-    let other = key().sign(&Claims { issuer: "https://other".to_owned(), ..claims(BoundTo::Account) });
+    let other = key().sign(&TokenClaims { issuer: "https://other".to_owned(), ..claims(BoundTo::Account) });
     check(&other, at(0), &all, "invalid bearer token");
-    let audience = key().sign(&Claims {
+    let audience = key().sign(&TokenClaims {
         audiences: vec!["a.example".into(), "b.example".into()],
         ..claims(BoundTo::Account)
     });
@@ -187,13 +187,13 @@ fn invalid_tokens_are_refused_with_the_reason() {
         &all,
         "go-jose/go-jose: error in cryptographic primitive",
     );
-    let stranger = Key::generate().expect("a key").sign(&claims(BoundTo::Account));
+    let stranger = TokenSigningKey::generate().expect("a key").sign(&claims(BoundTo::Account));
     check(&stranger, at(0), &all, "invalid signature, no keys found");
 }
 
 #[test]
 fn a_token_is_revoked_when_its_object_is_deleted() {
-    let verifier = Verifier::new(signer(), DEFAULT_ISSUER, &api());
+    let verifier = TokenVerifier::new(signer(), DEFAULT_ISSUER, &api());
     let check = |bound: BoundTo, change: &dyn Fn(&mut Objects), want: &str| {
         let mut objects = Objects::all();
         change(&mut objects);
@@ -236,14 +236,14 @@ fn a_token_is_revoked_when_its_object_is_deleted() {
 async fn a_key_is_generated_in_the_background_and_stored() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("sa.key");
-    let signer = Signer::load_or_generate(&path).expect("a signer");
+    let signer = ServiceAccountSigner::load_or_generate(&path).expect("a signer");
     let made = signer.wait().await.expect("a key");
     assert!(signer.ready());
-    let again = Signer::load_or_generate(&path).expect("a signer");
+    let again = ServiceAccountSigner::load_or_generate(&path).expect("a signer");
     assert!(again.ready(), "a stored key is available immediately");
     assert_eq!(again.key().expect("a key").id(), made.id());
     std::fs::write(&path, "nonsense").expect("written");
-    assert!(matches!(Signer::load_or_generate(&path), Err(SignerError::Malformed { .. })));
+    assert!(matches!(ServiceAccountSigner::load_or_generate(&path), Err(SignerError::Malformed { .. })));
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn the_discovery_documents_have_the_format_of_upstream() {
 
 struct Store;
 
-impl Bindable for Store {
+impl BindableObjects for Store {
     fn pod(&self, _: &str, name: &str) -> Option<Tree> {
         (name == "holder").then(|| {
             json!({
@@ -284,10 +284,15 @@ impl Bindable for Store {
 }
 
 /// Returns the response to a TokenRequest with this spec for the account `name`.
-fn ask(name: &str, spec: Value) -> Result<request::Grant, String> {
+fn ask(name: &str, spec: Value) -> Result<request::TokenGrant, String> {
     let audiences = api();
-    let terms =
-        IssueOptions { issuer: DEFAULT_ISSUER, audiences: &audiences, now: at(0), id: "j", extends: true };
+    let terms = TokenIssueOptions {
+        issuer: DEFAULT_ISSUER,
+        audiences: &audiences,
+        now: at(0),
+        id: "j",
+        extends: true,
+    };
     let account = json!({"metadata": {"namespace": "ns", "name": name, "uid": "sa-uid"}});
     let mut body = json!({"spec": spec});
     prepare(&mut body, &account, &terms).map_err(|error| error.to_string())?;
@@ -316,10 +321,10 @@ fn a_request_gets_the_same_token_as_in_upstream() {
         None,
     );
     let bound = ask("default", json!({"boundObjectRef": holder()})).expect("granted").claims.bound;
-    let node = Some(Reference { name: "n1".to_owned(), uid: String::new() });
+    let node = Some(BoundObjectRef { name: "n1".to_owned(), uid: String::new() });
     assert_eq!(
         bound,
-        BoundTo::Pod { pod: Reference { name: "holder".to_owned(), uid: "pod-uid".to_owned() }, node }
+        BoundTo::Pod { pod: BoundObjectRef { name: "holder".to_owned(), uid: "pod-uid".to_owned() }, node }
     );
 }
 
@@ -375,7 +380,7 @@ impl legacy::SecretObjects for LegacyObjects {
 
 #[test]
 fn a_token_in_a_secret_has_the_format_of_upstream() {
-    let account = Reference { name: "a".to_owned(), uid: "1".to_owned() };
+    let account = BoundObjectRef { name: "a".to_owned(), uid: "1".to_owned() };
     let payload = String::from_utf8(legacy::SecretClaims::new("ns", &account, "s").payload()).expect("text");
     assert_eq!(
         payload,
@@ -390,7 +395,7 @@ fn a_token_in_a_secret_has_the_format_of_upstream() {
 
 #[test]
 fn a_token_is_valid_while_its_secret_contains_it() {
-    let account = Reference { name: "a".to_owned(), uid: "1".to_owned() };
+    let account = BoundObjectRef { name: "a".to_owned(), uid: "1".to_owned() };
     let token = key().sign_legacy(&legacy::SecretClaims::new("ns", &account, "s"));
     let check = |change: fn(&mut LegacyObjects), want: Result<bool, &str>| {
         let data = base64::engine::general_purpose::STANDARD.encode(&token);
@@ -400,7 +405,7 @@ fn a_token_is_valid_while_its_secret_contains_it() {
         };
         change(&mut objects);
         let Ok(SignedClaims::Legacy(claims)) =
-            Verifier::new(signer(), DEFAULT_ISSUER, &api()).check_signature(&token)
+            TokenVerifier::new(signer(), DEFAULT_ISSUER, &api()).check_signature(&token)
         else {
             panic!("one of ours")
         };
@@ -437,7 +442,7 @@ fn a_token_is_valid_while_its_secret_contains_it() {
 
 #[test]
 fn the_use_of_a_token_in_a_secret_is_recorded_once_a_day() {
-    let secret = |last_used: &str| legacy::TokenSecret {
+    let secret = |last_used: &str| legacy::LegacyTokenSecret {
         namespace: "ns".to_owned(),
         name: "s".to_owned(),
         auto_generated: false,

@@ -3,12 +3,12 @@
 use jiff::{SignedDuration, Timestamp};
 use values::go;
 
-use super::claims::{self, BoundTo, Claims, Reference};
-use super::jws::Compact;
-use super::legacy::{self, SecretClaims, SecretObjects, TokenSecret};
-use super::signer::Signer;
+use super::claims::{self, BoundObjectRef, BoundTo, TokenClaims};
+use super::jws::CompactJws;
+use super::legacy::{self, LegacyTokenSecret, SecretClaims, SecretObjects};
+use super::signer::ServiceAccountSigner;
 use crate::Tree;
-use crate::sightings::Sighting;
+use crate::credential_uses::CredentialUse;
 use crate::user::split_service_account;
 
 /// Allowed difference between clocks. A token also remains valid for this long after its object was marked for
@@ -17,7 +17,7 @@ const LEEWAY: SignedDuration = SignedDuration::from_mins(1);
 
 /// The reason why a token is refused. Clients see the message in a TokenReview.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum VerifyError {
+pub enum TokenVerifyError {
     /// The token was not issued by this cluster. Another authenticator may accept it.
     #[error("invalid bearer token")]
     NotOurs,
@@ -99,7 +99,7 @@ pub enum VerifyError {
     #[error("the token in secret {}/{} for service account {}/{account} has been marked invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the '{}' label from the secret to temporarily allow use of this token", secret.namespace, secret.name, secret.namespace, legacy::INVALID_SINCE)]
     MarkedInvalid {
         /// The Secret with the token.
-        secret: Box<TokenSecret>,
+        secret: Box<LegacyTokenSecret>,
         /// The name of the service account.
         account: String,
     },
@@ -118,7 +118,7 @@ pub enum VerifyError {
 #[derive(Clone, Debug)]
 pub(crate) enum SignedClaims {
     /// A token that expires.
-    Bound(Claims),
+    Bound(TokenClaims),
     /// A token that is stored in a Secret.
     Legacy(SecretClaims),
 }
@@ -154,28 +154,28 @@ pub trait BoundObjects {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedToken {
     /// The claims of the token.
-    pub claims: Claims,
+    pub claims: TokenClaims,
     /// The audiences that are both in the token and accepted.
     pub audiences: Vec<String>,
 }
 
 /// Verifies the tokens of this cluster.
 #[derive(Clone)]
-pub struct Verifier {
-    signer: Signer,
+pub struct TokenVerifier {
+    signer: ServiceAccountSigner,
     issuers: Vec<String>,
     audiences: Vec<String>,
 }
 
-impl Verifier {
+impl TokenVerifier {
     /// Creates a verifier for the tokens that `signer` signs with this issuer. `audiences` are those of the API server.
-    pub fn new(signer: Signer, issuer: &str, audiences: &[String]) -> Verifier {
-        Verifier { signer, issuers: vec![issuer.to_owned()], audiences: audiences.to_vec() }
+    pub fn new(signer: ServiceAccountSigner, issuer: &str, audiences: &[String]) -> TokenVerifier {
+        TokenVerifier { signer, issuers: vec![issuer.to_owned()], audiences: audiences.to_vec() }
     }
 
     /// Also accepts the tokens that the signer has signed for these issuers.
     #[must_use]
-    pub fn with_earlier(mut self, issuers: &[String]) -> Verifier {
+    pub fn with_earlier(mut self, issuers: &[String]) -> TokenVerifier {
         self.issuers.extend_from_slice(issuers);
         self
     }
@@ -192,13 +192,13 @@ impl Verifier {
         wanted: &[String],
         now: Timestamp,
         objects: &dyn BoundObjects,
-    ) -> Result<VerifiedToken, VerifyError> {
+    ) -> Result<VerifiedToken, TokenVerifyError> {
         match self.check_signature(token)? {
             SignedClaims::Bound(claims) => {
                 let audiences = self.check_claims(&claims, wanted, now, objects)?;
                 Ok(VerifiedToken { claims, audiences })
             }
-            SignedClaims::Legacy(_) => Err(VerifyError::NotOurs),
+            SignedClaims::Legacy(_) => Err(TokenVerifyError::NotOurs),
         }
     }
 
@@ -206,11 +206,11 @@ impl Verifier {
     /// in the token and accepted.
     pub(crate) fn check_claims(
         &self,
-        claims: &Claims,
+        claims: &TokenClaims,
         wanted: &[String],
         now: Timestamp,
         objects: &dyn BoundObjects,
-    ) -> Result<Vec<String>, VerifyError> {
+    ) -> Result<Vec<String>, TokenVerifyError> {
         let audiences = self.common(&claims.audiences, wanted)?;
         check_time(claims, now)?;
         check_bound(claims, now, objects)?;
@@ -218,81 +218,93 @@ impl Verifier {
     }
 
     /// Returns the audiences that are both in the token (`named`) and accepted (`wanted`, or the API server's own).
-    pub(crate) fn common(&self, named: &[String], wanted: &[String]) -> Result<Vec<String>, VerifyError> {
+    pub(crate) fn common(
+        &self,
+        named: &[String],
+        wanted: &[String],
+    ) -> Result<Vec<String>, TokenVerifyError> {
         let wanted = if wanted.is_empty() { &self.audiences } else { wanted };
         let common: Vec<String> =
             named.iter().filter(|audience| wanted.contains(audience)).cloned().collect();
         if common.is_empty() {
-            return Err(VerifyError::Audience { token: named.to_vec(), wanted: wanted.to_vec() });
+            return Err(TokenVerifyError::Audience { token: named.to_vec(), wanted: wanted.to_vec() });
         }
         Ok(common)
     }
 
     /// Verifies the signature, which depends only on the token and the key.
-    pub(crate) fn check_signature(&self, token: &str) -> Result<SignedClaims, VerifyError> {
-        let token = Compact::parse(token).ok_or(VerifyError::NotOurs)?;
+    pub(crate) fn check_signature(&self, token: &str) -> Result<SignedClaims, TokenVerifyError> {
+        let token = CompactJws::parse(token).ok_or(TokenVerifyError::NotOurs)?;
         let issuer = claims::peek_issuer(&token.payload).unwrap_or_default();
         let is_legacy = issuer == legacy::ISSUER;
         if (!self.issuers.contains(&issuer) && !is_legacy)
             || token.header.alg != "RS256"
             || !token.header.crit.is_empty()
         {
-            return Err(VerifyError::NotOurs);
+            return Err(TokenVerifyError::NotOurs);
         }
         let mut keys = self.signer.trusted();
         let is_rotating = keys.len() > 1;
         keys.retain(|key| token.header.kid.is_empty() || key.id() == token.header.kid);
         let key = keys.iter().find(|key| key.verify(token.signed, &token.signature));
-        let key = key.ok_or(if keys.is_empty() { VerifyError::NoKey } else { VerifyError::Signature })?;
+        let key =
+            key.ok_or(if keys.is_empty() { TokenVerifyError::NoKey } else { TokenVerifyError::Signature })?;
         let signed = if is_legacy {
             SecretClaims::from_payload(&token.payload).map(SignedClaims::Legacy)
         } else {
-            Claims::from_payload(&token.payload).map(SignedClaims::Bound)
+            TokenClaims::from_payload(&token.payload).map(SignedClaims::Bound)
         };
         if is_rotating && let Some(SignedClaims::Bound(claims)) = &signed {
             self.signer.sightings().note(sighting(claims, key.id()));
         }
-        signed.ok_or(VerifyError::NotOurs)
+        signed.ok_or(TokenVerifyError::NotOurs)
     }
 }
 
-fn sighting(claims: &Claims, key: &str) -> Sighting {
+fn sighting(claims: &TokenClaims, key: &str) -> CredentialUse {
     let account = format!("service account {}/{}", claims.namespace, claims.account.name);
     let (client, pod) = match &claims.bound {
         BoundTo::Pod { pod, .. } => (format!("{account} in pod {}", pod.name), Some(pod.uid.clone())),
         _ => (account, None),
     };
     let expires = Timestamp::from_second(claims.expires).unwrap_or(Timestamp::MAX);
-    Sighting { client, signer: key.to_owned(), expires, pod }
+    CredentialUse { client, signer: key.to_owned(), expires, pod }
 }
 
-fn check_time(claims: &Claims, now: Timestamp) -> Result<(), VerifyError> {
+fn check_time(claims: &TokenClaims, now: Timestamp) -> Result<(), TokenVerifyError> {
     let (early, late) = ((now - LEEWAY).as_second(), (now + LEEWAY).as_second());
     if late < claims.not_before {
-        return Err(VerifyError::NotYetValid);
+        return Err(TokenVerifyError::NotYetValid);
     }
     if early > claims.expires {
-        return Err(VerifyError::Expired);
+        return Err(TokenVerifyError::Expired);
     }
     if late < claims.issued {
-        return Err(VerifyError::IssuedInFuture);
+        return Err(TokenVerifyError::IssuedInFuture);
     }
     Ok(())
 }
 
-fn check_bound(claims: &Claims, now: Timestamp, objects: &dyn BoundObjects) -> Result<(), VerifyError> {
-    let Claims { namespace, account, .. } = claims;
+fn check_bound(
+    claims: &TokenClaims,
+    now: Timestamp,
+    objects: &dyn BoundObjects,
+) -> Result<(), TokenVerifyError> {
+    let TokenClaims { namespace, account, .. } = claims;
     let stored = objects.service_account(namespace, &account.name);
-    let stored = stored.ok_or_else(|| VerifyError::AccountNotFound { name: account.name.clone() })?;
+    let stored = stored.ok_or_else(|| TokenVerifyError::AccountNotFound { name: account.name.clone() })?;
     same_uid("service account", "claim", &stored, account)?;
     if stored.is_gone(now) {
-        return Err(VerifyError::AccountDeleted { namespace: namespace.clone(), name: account.name.clone() });
+        return Err(TokenVerifyError::AccountDeleted {
+            namespace: namespace.clone(),
+            name: account.name.clone(),
+        });
     }
 
-    let check = |kind, claim, stored: Option<BoundObject>, reference: &Reference| {
-        let stored = stored.ok_or(VerifyError::Invalidated)?;
+    let check = |kind, claim, stored: Option<BoundObject>, reference: &BoundObjectRef| {
+        let stored = stored.ok_or(TokenVerifyError::Invalidated)?;
         same_uid(kind, claim, &stored, reference)?;
-        if stored.is_gone(now) { Err(VerifyError::Invalidated) } else { Ok(()) }
+        if stored.is_gone(now) { Err(TokenVerifyError::Invalidated) } else { Ok(()) }
     };
     match &claims.bound {
         BoundTo::Account => Ok(()),
@@ -313,12 +325,17 @@ fn same_uid(
     kind: &'static str,
     claim: &'static str,
     stored: &BoundObject,
-    reference: &Reference,
-) -> Result<(), VerifyError> {
+    reference: &BoundObjectRef,
+) -> Result<(), TokenVerifyError> {
     if stored.uid == reference.uid {
         return Ok(());
     }
-    Err(VerifyError::OtherUid { kind, claim, stored: stored.uid.clone(), claimed: reference.uid.clone() })
+    Err(TokenVerifyError::OtherUid {
+        kind,
+        claim,
+        stored: stored.uid.clone(),
+        claimed: reference.uid.clone(),
+    })
 }
 
 /// Checks that the Secret contains this legacy token and that the service account has not been replaced.
@@ -326,26 +343,30 @@ pub(crate) fn check_legacy(
     claims: &SecretClaims,
     token: &str,
     objects: &dyn SecretObjects,
-) -> Result<TokenSecret, VerifyError> {
+) -> Result<LegacyTokenSecret, TokenVerifyError> {
     check_legacy_claims(claims)?;
     let secret = objects.whole_secret(&claims.namespace, &claims.secret).filter(|secret| !is_deleted(secret));
-    let secret = secret.ok_or(VerifyError::SecretGone)?;
+    let secret = secret.ok_or(TokenVerifyError::SecretGone)?;
     if !holds(&secret, token) {
-        return Err(VerifyError::SecretDiffers);
+        return Err(TokenVerifyError::SecretDiffers);
     }
     let account = objects.whole_account(&claims.namespace, &claims.account);
-    let account = account.ok_or_else(|| VerifyError::AccountNotFound { name: claims.account.clone() })?;
+    let account =
+        account.ok_or_else(|| TokenVerifyError::AccountNotFound { name: claims.account.clone() })?;
     if is_deleted(&account) {
         let (namespace, name) = (claims.namespace.clone(), claims.account.clone());
-        return Err(VerifyError::AccountBeingDeleted { namespace, name });
+        return Err(TokenVerifyError::AccountBeingDeleted { namespace, name });
     }
     let uid = account["metadata"]["uid"].as_str().unwrap_or_default();
     if uid != claims.uid {
-        return Err(VerifyError::AccountReplaced { stored: uid.to_owned(), claimed: claims.uid.clone() });
+        return Err(TokenVerifyError::AccountReplaced {
+            stored: uid.to_owned(),
+            claimed: claims.uid.clone(),
+        });
     }
     let label = |name: &str| secret["metadata"]["labels"][name].as_str().unwrap_or_default().to_owned();
     let listed = account["secrets"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let token_secret = TokenSecret {
+    let token_secret = LegacyTokenSecret {
         namespace: claims.namespace.clone(),
         name: claims.secret.clone(),
         auto_generated: listed.iter().any(|reference| reference["name"] == claims.secret.as_str()),
@@ -354,10 +375,10 @@ pub(crate) fn check_legacy(
     if label(legacy::INVALID_SINCE).is_empty() {
         return Ok(token_secret);
     }
-    Err(VerifyError::MarkedInvalid { secret: Box::new(token_secret), account: claims.account.clone() })
+    Err(TokenVerifyError::MarkedInvalid { secret: Box::new(token_secret), account: claims.account.clone() })
 }
 
-fn check_legacy_claims(claims: &SecretClaims) -> Result<(), VerifyError> {
+fn check_legacy_claims(claims: &SecretClaims) -> Result<(), TokenVerifyError> {
     let missing = [
         (&claims.sub, "sub"),
         (&claims.namespace, "namespace"),
@@ -366,11 +387,11 @@ fn check_legacy_claims(claims: &SecretClaims) -> Result<(), VerifyError> {
         (&claims.uid, "serviceAccountUID"),
     ];
     if let Some((_, claim)) = missing.iter().find(|(value, _)| value.is_empty()) {
-        return Err(VerifyError::MissingClaim { claim });
+        return Err(TokenVerifyError::MissingClaim { claim });
     }
     match split_service_account(&claims.sub) {
         Some((namespace, name)) if namespace == claims.namespace && name == claims.account => Ok(()),
-        _ => Err(VerifyError::WrongSubject),
+        _ => Err(TokenVerifyError::WrongSubject),
     }
 }
 

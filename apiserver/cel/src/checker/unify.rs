@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::HashMap;
 
 use crate::functions::Overload;
-use crate::types::Type;
+use crate::types::CelType;
 
 /// Number of lists, maps and parameters that one operation on a type may visit. Types share their parts, so each call of `map` can
 /// double one. The nesting of a single expression needs about half of this.
@@ -15,8 +15,8 @@ const STEPS_MAX: u32 = 1_000_000;
 /// The types that parameters stand for. Changes of a failed comparison are undone.
 #[derive(Debug, Default)]
 pub(super) struct Unifier {
-    bound: HashMap<u32, Type>,
-    changes: Vec<(u32, Option<Type>)>,
+    bound: HashMap<u32, CelType>,
+    changes: Vec<(u32, Option<CelType>)>,
     next: u32,
     /// The parts that the present operation has visited, and those of all operations.
     parts: Cell<u32>,
@@ -35,8 +35,8 @@ impl Unifier {
     }
 
     /// Counts a type that an operation visits. Returns whether the operation may go on.
-    fn visit(&self, of: &Type) -> bool {
-        let has_parts = matches!(of, Type::Parameter(_)) || of.first_parameter().is_some();
+    fn visit(&self, of: &CelType) -> bool {
+        let has_parts = matches!(of, CelType::Parameter(_)) || of.first_parameter().is_some();
         if has_parts && !self.is_exhausted() {
             self.parts.update(|parts| parts + 1);
             self.steps.update(|steps| if self.parts.get() > PARTS_MAX { STEPS_MAX + 1 } else { steps + 1 });
@@ -45,20 +45,20 @@ impl Unifier {
     }
 
     /// Returns the type, or the type of errors if it is too large.
-    pub(super) fn limited(&self, of: Type) -> Type {
+    pub(super) fn limited(&self, of: CelType) -> CelType {
         self.parts.set(0);
         // No type contains this parameter, so all parts are visited.
-        if self.contains(&of, &Type::Parameter(u32::MAX)) { Type::Error } else { of }
+        if self.contains(&of, &CelType::Parameter(u32::MAX)) { CelType::Error } else { of }
     }
 
     /// Returns a type that is not known yet.
-    pub(super) fn fresh(&mut self) -> Type {
+    pub(super) fn fresh(&mut self) -> CelType {
         self.next += 1;
-        Type::Parameter(self.next - 1)
+        CelType::Parameter(self.next - 1)
     }
 
     /// Returns the parameters and the result of an overload, with new type parameters.
-    pub(super) fn instantiate(&mut self, overload: &Overload) -> (Vec<Type>, Type) {
+    pub(super) fn instantiate(&mut self, overload: &Overload) -> (Vec<CelType>, CelType) {
         let first = self.next;
         self.next += overload.generics;
         let parameters = overload.parameters.iter().map(|of| shifted(of, first)).collect();
@@ -66,12 +66,12 @@ impl Unifier {
     }
 
     /// Whether a value of one type can be used as another. If so, the type parameters are bound accordingly.
-    pub(super) fn is_assignable(&mut self, from: &Type, to: &Type) -> bool {
+    pub(super) fn is_assignable(&mut self, from: &CelType, to: &CelType) -> bool {
         self.are_assignable(std::slice::from_ref(from), std::slice::from_ref(to))
     }
 
     /// Like [`Self::is_assignable`], for lists of types.
-    pub(super) fn are_assignable(&mut self, from: &[Type], to: &[Type]) -> bool {
+    pub(super) fn are_assignable(&mut self, from: &[CelType], to: &[CelType]) -> bool {
         let before = self.changes.len();
         let fits = from.len() == to.len()
             && from.iter().zip(to).all(|(from, to)| {
@@ -89,37 +89,39 @@ impl Unifier {
         fits
     }
 
-    fn assign(&mut self, from: &Type, to: &Type) -> bool {
-        if !self.visit(if matches!(to, Type::Parameter(_)) { to } else { from }) {
+    fn assign(&mut self, from: &CelType, to: &CelType) -> bool {
+        if !self.visit(if matches!(to, CelType::Parameter(_)) { to } else { from }) {
             return false;
         }
-        if let Type::Parameter(parameter) = to {
+        if let CelType::Parameter(parameter) = to {
             let (fits, is_bound) = self.bind(*parameter, to, from);
             if fits || is_bound {
                 return fits;
             }
         }
-        if let Type::Parameter(parameter) = from {
+        if let CelType::Parameter(parameter) = from {
             return self.bind(*parameter, from, to).0;
         }
         if from.is_any() || to.is_any() {
             return true;
         }
         match (from, to) {
-            (Type::Null, _) => to.is_nullable(),
-            (_, Type::Null) => from.is_nullable(),
-            (Type::List(from), Type::List(to)) | (Type::Optional(from), Type::Optional(to)) => {
+            (CelType::Null, _) => to.is_nullable(),
+            (_, CelType::Null) => from.is_nullable(),
+            (CelType::List(from), CelType::List(to)) | (CelType::Optional(from), CelType::Optional(to)) => {
                 self.assign(from, to)
             }
-            (Type::Map(from), Type::Map(to)) => self.assign(&from.0, &to.0) && self.assign(&from.1, &to.1),
-            (Type::Type(_), Type::Type(_)) => true,
+            (CelType::Map(from), CelType::Map(to)) => {
+                self.assign(&from.0, &to.0) && self.assign(&from.1, &to.1)
+            }
+            (CelType::Type(_), CelType::Type(_)) => true,
             _ => from == to,
         }
     }
 
     /// Lets a parameter stand for a type, if that agrees with what it stands for already. Returns whether it does, and whether
     /// it had a type.
-    fn bind(&mut self, parameter: u32, this: &Type, of: &Type) -> (bool, bool) {
+    fn bind(&mut self, parameter: u32, this: &CelType, of: &CelType) -> (bool, bool) {
         if this == of {
             return (true, true);
         }
@@ -143,73 +145,74 @@ impl Unifier {
         (true, false)
     }
 
-    fn set(&mut self, parameter: u32, of: Type) {
+    fn set(&mut self, parameter: u32, of: CelType) {
         let previous = self.bound.insert(parameter, of);
         self.changes.push((parameter, previous));
     }
 
     /// Whether a type contains a parameter, directly or through other parameters.
-    fn contains(&self, within: &Type, parameter: &Type) -> bool {
+    fn contains(&self, within: &CelType, parameter: &CelType) -> bool {
         if within == parameter || !self.visit(within) {
             return true;
         }
         match within {
-            Type::Parameter(other) => self.bound.get(other).is_some_and(|of| self.contains(of, parameter)),
-            Type::List(of) | Type::Optional(of) | Type::Type(Some(of)) => self.contains(of, parameter),
-            Type::Map(entry) => self.contains(&entry.0, parameter) || self.contains(&entry.1, parameter),
+            CelType::Parameter(other) => self.bound.get(other).is_some_and(|of| self.contains(of, parameter)),
+            CelType::List(of) | CelType::Optional(of) | CelType::Type(Some(of)) => {
+                self.contains(of, parameter)
+            }
+            CelType::Map(entry) => self.contains(&entry.0, parameter) || self.contains(&entry.1, parameter),
             _ => false,
         }
     }
 
     /// Replaces all parameters by the types they stand for. `finally` replaces the others by `dyn`.
-    pub(super) fn resolve(&self, of: &Type, finally: bool) -> Type {
+    pub(super) fn resolve(&self, of: &CelType, finally: bool) -> CelType {
         self.parts.set(0);
         self.resolved(of, finally)
     }
 
-    fn resolved(&self, of: &Type, finally: bool) -> Type {
-        let inner = |of: &Type| self.resolved(of, finally);
+    fn resolved(&self, of: &CelType, finally: bool) -> CelType {
+        let inner = |of: &CelType| self.resolved(of, finally);
         match of {
-            _ if !self.visit(of) => Type::Error,
-            Type::Parameter(parameter) => match self.bound.get(parameter) {
+            _ if !self.visit(of) => CelType::Error,
+            CelType::Parameter(parameter) => match self.bound.get(parameter) {
                 Some(bound) => inner(bound),
-                None if finally => Type::Dyn,
+                None if finally => CelType::Dyn,
                 None => of.clone(),
             },
-            Type::List(item) => Type::list(inner(item)),
-            Type::Optional(value) => Type::optional(inner(value)),
-            Type::Map(entry) => Type::map(inner(&entry.0), inner(&entry.1)),
-            Type::Type(Some(of)) => Type::of_type(inner(of)),
+            CelType::List(item) => CelType::list(inner(item)),
+            CelType::Optional(value) => CelType::optional(inner(value)),
+            CelType::Map(entry) => CelType::map(inner(&entry.0), inner(&entry.1)),
+            CelType::Type(Some(of)) => CelType::of_type(inner(of)),
             _ => of.clone(),
         }
     }
 }
 
-fn shifted(of: &Type, by: u32) -> Type {
+fn shifted(of: &CelType, by: u32) -> CelType {
     match of {
-        Type::Parameter(number) => Type::Parameter(number + by),
-        Type::List(item) => Type::list(shifted(item, by)),
-        Type::Optional(value) => Type::optional(shifted(value, by)),
-        Type::Map(entry) => Type::map(shifted(&entry.0, by), shifted(&entry.1, by)),
-        Type::Type(Some(of)) => Type::of_type(shifted(of, by)),
+        CelType::Parameter(number) => CelType::Parameter(number + by),
+        CelType::List(item) => CelType::list(shifted(item, by)),
+        CelType::Optional(value) => CelType::optional(shifted(value, by)),
+        CelType::Map(entry) => CelType::map(shifted(&entry.0, by), shifted(&entry.1, by)),
+        CelType::Type(Some(of)) => CelType::of_type(shifted(of, by)),
         _ => of.clone(),
     }
 }
 
 /// Whether the first of two compatible types is equal to the second or more general.
-pub(super) fn is_general(first: &Type, second: &Type) -> bool {
-    if matches!(first, Type::Dyn | Type::Parameter(_)) {
+pub(super) fn is_general(first: &CelType, second: &CelType) -> bool {
+    if matches!(first, CelType::Dyn | CelType::Parameter(_)) {
         return true;
     }
     match (first, second) {
-        (_, Type::Dyn | Type::Parameter(_)) => false,
-        (Type::List(first), Type::List(second)) | (Type::Optional(first), Type::Optional(second)) => {
-            is_general(first, second)
-        }
-        (Type::Map(first), Type::Map(second)) => {
+        (_, CelType::Dyn | CelType::Parameter(_)) => false,
+        (CelType::List(first), CelType::List(second))
+        | (CelType::Optional(first), CelType::Optional(second)) => is_general(first, second),
+        (CelType::Map(first), CelType::Map(second)) => {
             is_general(&first.0, &second.0) && is_general(&first.1, &second.1)
         }
-        (Type::Type(_), Type::Type(_)) => true,
+        (CelType::Type(_), CelType::Type(_)) => true,
         _ => first == second,
     }
 }

@@ -1,9 +1,9 @@
 //! The estimated cost of function calls. Changing it changes which definitions are accepted.
 
-use super::size::{Estimate, Operand, Size, scaled};
+use super::size::{CallEstimate, OperandEstimate, SizeEstimate, scaled};
 use crate::cost::{AUTHORIZATION, CHARACTER, LIST, PATTERN, STRUCT};
-use crate::types::Type;
-use crate::types::schema::Schema;
+use crate::types::CelType;
+use crate::types::schema::DeclType;
 
 /// The bytes of an address, for which both versions are possible.
 const ADDRESS: u64 = 16;
@@ -16,25 +16,27 @@ const FORMAT_NAME: u64 = 64;
 pub(super) fn estimate(
     function: &str,
     overload: &str,
-    target: Option<&Operand>,
-    arguments: &[Operand],
-    sizes: Option<&Schema>,
-) -> Option<Estimate> {
-    let of = |part: &Operand| part.size.or_else(|| size_at(&part.path, sizes)).unwrap_or(Size::UNKNOWN);
+    target: Option<&OperandEstimate>,
+    arguments: &[OperandEstimate],
+    sizes: Option<&DeclType>,
+) -> Option<CallEstimate> {
+    let of = |part: &OperandEstimate| {
+        part.size.or_else(|| size_at(&part.path, sizes)).unwrap_or(SizeEstimate::UNKNOWN)
+    };
     if let Some(estimate) = of_extension(overload, target, arguments, &of) {
         return Some(estimate);
     }
     let first = arguments.first().map(&of);
-    let read = |factor: f64| first.map(|size| Estimate::of(size.cost(factor)));
+    let read = |factor: f64| first.map(|size| CallEstimate::of(size.cost(factor)));
     match function {
-        "check" => Some(Estimate::of(AUTHORIZATION)),
+        "check" => Some(CallEstimate::of(AUTHORIZATION)),
         "fieldSelector" | "labelSelector" => first.map(|size| {
             let requirements = scaled(size.cost(0.5), (LIST + STRUCT) as f64);
-            Estimate::of(LIST.saturating_add(size.cost(CHARACTER)).saturating_add(requirements))
+            CallEstimate::of(LIST.saturating_add(size.cost(CHARACTER)).saturating_add(requirements))
         }),
         "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => {
             let target = target?;
-            Some(Estimate::of(match element(target, sizes) {
+            Some(CallEstimate::of(match element(target, sizes) {
                 Some((is_text, element)) => {
                     let compared = if is_text { 1_u64.saturating_add(element.cost(CHARACTER)) } else { 1 };
                     of(target).max.saturating_mul(compared)
@@ -42,25 +44,25 @@ pub(super) fn estimate(
                 None => of(target).cost(CHARACTER),
             }))
         }
-        "url" | "jsonpatch.escapeKey" => first.map(|size| Estimate::sized(size.cost(CHARACTER), size)),
+        "url" | "jsonpatch.escapeKey" => first.map(|size| CallEstimate::sized(size.cost(CHARACTER), size)),
         "lowerAscii" | "upperAscii" | "substring" | "trim" => {
-            target.map(&of).map(|size| Estimate::sized(size.cost(CHARACTER), size))
+            target.map(&of).map(|size| CallEstimate::sized(size.cost(CHARACTER), size))
         }
         "replace" => Some(replace(of(target?), first?, of(arguments.get(1)?))),
         "split" => {
             let size = of(target?);
             let most =
                 arguments.get(1).and_then(|count| count.integer).map_or(size.max, |count| count as u64);
-            Some(Estimate::sized(size.cost(2.0 * CHARACTER), Size { min: 0, max: most }))
+            Some(CallEstimate::sized(size.cost(2.0 * CHARACTER), SizeEstimate { min: 0, max: most }))
         }
         "join" => Some(join(target?, first, &of, sizes)),
         "find" | "findAll" => {
             let size = of(target?);
-            let text = size.plus(Size::fixed(1)).cost(CHARACTER);
+            let text = size.plus(SizeEstimate::fixed(1)).cost(CHARACTER);
             let cost = text.saturating_mul(first?.cost(PATTERN));
-            Some(Estimate::sized(cost, Size { min: 0, max: size.max }))
+            Some(CallEstimate::sized(cost, SizeEstimate { min: 0, max: size.max }))
         }
-        "ip" if overload == "cidr_ip" => Some(Estimate::of(1)),
+        "ip" if overload == "cidr_ip" => Some(CallEstimate::of(1)),
         "cidr" | "isIP" | "isCIDR" | "ip" | "quantity" | "isQuantity" | "semver" | "isSemver" => {
             read(CHARACTER)
         }
@@ -71,16 +73,18 @@ pub(super) fn estimate(
                 cost += scaled(ADDRESS, CHARACTER) + 1;
             }
             let parses = ["cidr_contains_ip_string", "cidr_contains_cidr_string"].contains(&overload);
-            Some(Estimate::of(cost.saturating_add(if parses { first?.cost(CHARACTER) } else { 0 })))
+            Some(CallEstimate::of(cost.saturating_add(if parses { first?.cost(CHARACTER) } else { 0 })))
         }
-        "validate" => first.map(|size| Estimate::of(scaled(size.cost(CHARACTER), FORMAT_PATTERN * PATTERN))),
+        "validate" => {
+            first.map(|size| CallEstimate::of(scaled(size.cost(CHARACTER), FORMAT_PATTERN * PATTERN)))
+        }
         "_==_" => equality(arguments),
         _ => None,
     }
 }
 
 /// The size that the schema allows at a path.
-pub(super) fn size_at(path: &[String], sizes: Option<&Schema>) -> Option<Size> {
+pub(super) fn size_at(path: &[String], sizes: Option<&DeclType>) -> Option<SizeEstimate> {
     let (sizes, (variable, steps)) = (sizes?, path.split_first()?);
     let found = match steps.split_first() {
         // Below the fields of a device are only maps, whose entries have a size also if they are selected by name.
@@ -90,23 +94,23 @@ pub(super) fn size_at(path: &[String], sizes: Option<&Schema>) -> Option<Size> {
         }
         _ => sizes.at_path(steps)?,
     };
-    Some(Size { min: 0, max: found.max() })
+    Some(SizeEstimate { min: 0, max: found.max() })
 }
 
 /// The size of the elements of a list, and whether they are texts.
-fn element(list: &Operand, sizes: Option<&Schema>) -> Option<(bool, Size)> {
+fn element(list: &OperandEstimate, sizes: Option<&DeclType>) -> Option<(bool, SizeEstimate)> {
     let of = list.of.first_parameter()?;
     let mut path = list.path.clone();
     if !path.is_empty() {
         path.push("@items".to_owned());
     }
-    let size = size_at(&path, sizes).unwrap_or(Size::UNKNOWN);
-    Some((matches!(of, Type::String | Type::Bytes), size))
+    let size = size_at(&path, sizes).unwrap_or(SizeEstimate::UNKNOWN);
+    Some((matches!(of, CelType::String | CelType::Bytes), size))
 }
 
-fn replace(text: Size, old: Size, new: Size) -> Estimate {
+fn replace(text: SizeEstimate, old: SizeEstimate, new: SizeEstimate) -> CallEstimate {
     let divided = |text: u64, by: u64| (text as f64 / by as f64).ceil() as u64;
-    let (mut count, mut kept) = (Size::fixed(0), Size::fixed(0));
+    let (mut count, mut kept) = (SizeEstimate::fixed(0), SizeEstimate::fixed(0));
     // The longest result.
     if old.min == 0 {
         count.max = text.max.saturating_add(1);
@@ -125,32 +129,32 @@ fn replace(text: Size, old: Size, new: Size) -> Estimate {
     } else {
         count.min = divided(text.min, old.max);
     }
-    Estimate::sized(text.cost(2.0 * CHARACTER), count.times(new).plus(kept))
+    CallEstimate::sized(text.cost(2.0 * CHARACTER), count.times(new).plus(kept))
 }
 
 fn join(
-    list: &Operand,
-    separator: Option<Size>,
-    of: &dyn Fn(&Operand) -> Size,
-    sizes: Option<&Schema>,
-) -> Estimate {
+    list: &OperandEstimate,
+    separator: Option<SizeEstimate>,
+    of: &dyn Fn(&OperandEstimate) -> SizeEstimate,
+    sizes: Option<&DeclType>,
+) -> CallEstimate {
     let length = of(list);
-    let mut size = element(list, sizes).map_or(Size::fixed(0), |(_, element)| length.times(element));
+    let mut size = element(list, sizes).map_or(SizeEstimate::fixed(0), |(_, element)| length.times(element));
     if let Some(separator) = separator {
-        let count = Size { min: length.min.saturating_sub(1), max: length.max.saturating_sub(1) };
+        let count = SizeEstimate { min: length.min.saturating_sub(1), max: length.max.saturating_sub(1) };
         size = size.plus(separator.times(count));
     }
-    Estimate::sized(size.cost(CHARACTER), size)
+    CallEstimate::sized(size.cost(CHARACTER), size)
 }
 
 /// Equality of the types that the Kubernetes libraries have.
-fn equality(arguments: &[Operand]) -> Option<Estimate> {
+fn equality(arguments: &[OperandEstimate]) -> Option<CallEstimate> {
     let [left, right] = arguments else { return None };
-    let Type::Named(name) = &left.of else { return None };
+    let CelType::Named(name) = &left.of else { return None };
     if left.of != right.of {
         return None;
     }
-    Some(Estimate::of(match *name {
+    Some(CallEstimate::of(match *name {
         "kubernetes.NamedFormat" => scaled(FORMAT_NAME, CHARACTER),
         "kubernetes.URL" => scaled(right.size.map_or(1, |size| size.max), CHARACTER),
         _ => 1,
@@ -160,14 +164,16 @@ fn equality(arguments: &[Operand]) -> Option<Estimate> {
 /// Functions of lists and sets that estimate themselves.
 fn of_extension(
     overload: &str,
-    target: Option<&Operand>,
-    arguments: &[Operand],
-    of: &dyn Fn(&Operand) -> Size,
-) -> Option<Estimate> {
-    let creates = |factor: f64, size: Size| Estimate::sized(size.cost(factor).saturating_add(1 + LIST), size);
+    target: Option<&OperandEstimate>,
+    arguments: &[OperandEstimate],
+    of: &dyn Fn(&OperandEstimate) -> SizeEstimate,
+) -> Option<CallEstimate> {
+    let creates = |factor: f64, size: SizeEstimate| {
+        CallEstimate::sized(size.cost(factor).saturating_add(1 + LIST), size)
+    };
     let integer =
-        |part: &Operand, otherwise: u64| part.integer.map_or(otherwise, |value| value.max(0) as u64);
-    let squared = |size: Size| size.times(size);
+        |part: &OperandEstimate, otherwise: u64| part.integer.map_or(otherwise, |value| value.max(0) as u64);
+    let squared = |size: SizeEstimate| size.times(size);
     if let Some((kind, function)) = overload.strip_prefix("list_").and_then(|rest| rest.rsplit_once('_')) {
         let factor = if ["string", "bytes"].contains(&kind) { 2.0 + CHARACTER } else { 2.0 };
         match function {
@@ -180,9 +186,9 @@ fn of_extension(
         "list_slice" => {
             let [start, end] = arguments else { return None };
             let length = integer(end, of(target?).max).wrapping_sub(integer(start, 0));
-            Some(creates(1.0, Size::fixed(length)))
+            Some(creates(1.0, SizeEstimate::fixed(length)))
         }
-        "lists_range" => Some(creates(1.0, Size::fixed(integer(arguments.first()?, u64::MAX)))),
+        "lists_range" => Some(creates(1.0, SizeEstimate::fixed(integer(arguments.first()?, u64::MAX)))),
         "list_reverse" => Some(creates(1.0, of(target?))),
         "list_flatten" | "list_flatten_int" => {
             let depth = arguments.first().map_or(1, |depth| integer(depth, u64::MAX));
@@ -192,7 +198,7 @@ fn of_extension(
         "list_sets_contains_list" | "list_sets_intersects_list" | "list_sets_equivalent_list" => {
             let [left, right] = arguments else { return None };
             let factor = if overload == "list_sets_equivalent_list" { 2.0 } else { 1.0 };
-            Some(Estimate::of(of(left).times(of(right)).cost(factor).saturating_add(1)))
+            Some(CallEstimate::of(of(left).times(of(right)).cost(factor).saturating_add(1)))
         }
         _ => None,
     }

@@ -1,15 +1,15 @@
 //! Estimated sizes of values.
 
-use crate::types::Type;
+use crate::types::CelType;
 
 /// The fewest and the most characters, elements or entries of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Size {
+pub(super) struct SizeEstimate {
     pub(super) min: u64,
     pub(super) max: u64,
 }
 
-impl Size {
+impl SizeEstimate {
     pub(super) const UNKNOWN: Self = Self { min: 0, max: u64::MAX };
 
     pub(super) fn fixed(size: u64) -> Self {
@@ -41,13 +41,13 @@ pub(super) fn scaled(size: u64, factor: f64) -> u64 {
 
 /// The sizes of the elements of a list, or of the keys and values of a map.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Elements {
+pub(super) struct ElementSizes {
     pub(super) is_list: bool,
-    pub(super) key: Size,
-    pub(super) value: Size,
+    pub(super) key: SizeEstimate,
+    pub(super) value: SizeEstimate,
 }
 
-impl Elements {
+impl ElementSizes {
     pub(super) fn union(self, other: Self) -> Self {
         Self { is_list: self.is_list, key: self.key.union(other.key), value: self.value.union(other.value) }
     }
@@ -55,28 +55,28 @@ impl Elements {
 
 /// An argument of a function, as far as the estimation knows it.
 #[derive(Debug, Clone)]
-pub(super) struct Operand {
+pub(super) struct OperandEstimate {
     /// The path in the schema, beginning with the variable.
     pub(super) path: Vec<String>,
-    pub(super) of: Type,
-    pub(super) size: Option<Size>,
+    pub(super) of: CelType,
+    pub(super) size: Option<SizeEstimate>,
     /// The value, if it is a literal integer.
     pub(super) integer: Option<i64>,
 }
 
 /// The cost of a call without its arguments, and the size of its result.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Estimate {
+pub(super) struct CallEstimate {
     pub(super) cost: u64,
-    pub(super) size: Option<Size>,
+    pub(super) size: Option<SizeEstimate>,
 }
 
-impl Estimate {
+impl CallEstimate {
     pub(super) fn of(cost: u64) -> Self {
         Self { cost, size: None }
     }
 
-    pub(super) fn sized(cost: u64, size: Size) -> Self {
+    pub(super) fn sized(cost: u64, size: SizeEstimate) -> Self {
         Self { cost, size: Some(size) }
     }
 }

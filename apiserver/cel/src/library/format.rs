@@ -1,8 +1,8 @@
 //! `format`: texts with placeholders, such as `'%s has %d'.format([name, count])`.
 
-use crate::error::Error;
+use crate::error::EvalError;
 use crate::library::strings::LENGTH_MAX;
-use crate::value::{List, Map, Value};
+use crate::value::{CelValue, ListValue, MapValue};
 use values::go::quote;
 
 /// Decimal places that are printed at most.
@@ -45,8 +45,10 @@ pub(crate) fn read(text: &str) -> Result<(Placeholder, usize), String> {
 }
 
 /// Replaces the placeholders of a text.
-pub(crate) fn format<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>, Error> {
-    let [Value::String(template), Value::List(values)] = arguments else { return Err(Error::NO_OVERLOAD) };
+pub(crate) fn format<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, EvalError> {
+    let [CelValue::String(template), CelValue::List(values)] = arguments else {
+        return Err(EvalError::NO_OVERLOAD);
+    };
     let mut text = String::with_capacity(template.len());
     let mut rest: &str = template;
     let mut index = 0;
@@ -58,21 +60,22 @@ pub(crate) fn format<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>, Error> {
             rest = after;
             continue;
         }
-        let value = values.get(index).ok_or_else(|| Error::new(format!("index {index} out of range")))??;
+        let value =
+            values.get(index).ok_or_else(|| EvalError::new(format!("index {index} out of range")))??;
         if rest.is_empty() {
-            return Err(Error::new("unexpected end of string"));
+            return Err(EvalError::new("unexpected end of string"));
         }
-        let (placeholder, length) = read(rest).map_err(Error::new)?;
+        let (placeholder, length) = read(rest).map_err(EvalError::new)?;
         let shown = show(&placeholder, &value);
-        text.push_str(&shown.map_err(|why| Error::new(format!("error during formatting: {why}")))?);
+        text.push_str(&shown.map_err(|why| EvalError::new(format!("error during formatting: {why}")))?);
         if text.len() > LENGTH_MAX {
-            return Err(Error::MEMORY);
+            return Err(EvalError::MEMORY);
         }
         rest = &rest[length..];
         index += 1;
     }
     text.push_str(rest);
-    Ok(Value::text(text))
+    Ok(CelValue::text(text))
 }
 
 /// Why a type does not fit a placeholder.
@@ -91,21 +94,21 @@ pub(crate) fn unfit(letter: char, type_name: &str) -> String {
     format!("{rule}, was given {type_name}")
 }
 
-fn show(placeholder: &Placeholder, value: &Value<'_>) -> Result<String, String> {
+fn show(placeholder: &Placeholder, value: &CelValue<'_>) -> Result<String, String> {
     let Placeholder { letter, precision } = placeholder;
     let precision = precision.unwrap_or(PRECISION).min(PRECISION_MAX);
     Ok(match (letter, value) {
         ('s', _) => return show_text(value),
-        ('d', Value::Int(_) | Value::Uint(_)) => value.to_string(),
+        ('d', CelValue::Int(_) | CelValue::Uint(_)) => value.to_string(),
         ('f', _) => fixed(number(*letter, value)?, precision),
         ('e', _) => scientific(number(*letter, value)?, precision),
-        ('b', Value::Bool(value)) => u8::from(*value).to_string(),
-        ('b' | 'o' | 'x' | 'X', Value::Int(value)) => {
+        ('b', CelValue::Bool(value)) => u8::from(*value).to_string(),
+        ('b' | 'o' | 'x' | 'X', CelValue::Int(value)) => {
             format!("{}{}", if *value < 0 { "-" } else { "" }, in_base(*letter, value.unsigned_abs()))
         }
-        ('b' | 'o' | 'x' | 'X', Value::Uint(value)) => in_base(*letter, *value),
-        ('x' | 'X', Value::String(text)) => hexadecimal(*letter, text.as_bytes()),
-        ('x' | 'X', Value::Bytes(bytes)) => hexadecimal(*letter, bytes),
+        ('b' | 'o' | 'x' | 'X', CelValue::Uint(value)) => in_base(*letter, *value),
+        ('x' | 'X', CelValue::String(text)) => hexadecimal(*letter, text.as_bytes()),
+        ('x' | 'X', CelValue::Bytes(bytes)) => hexadecimal(*letter, bytes),
         _ => return Err(unfit(*letter, value.type_name())),
     })
 }
@@ -124,10 +127,10 @@ fn hexadecimal(letter: char, bytes: &[u8]) -> String {
     bytes.iter().map(digits).collect()
 }
 
-fn number(letter: char, value: &Value<'_>) -> Result<f64, String> {
+fn number(letter: char, value: &CelValue<'_>) -> Result<f64, String> {
     match value {
-        Value::Double(number) => Ok(*number),
-        Value::String(text) if matches!(&**text, "NaN" | "Infinity" | "-Infinity") => {
+        CelValue::Double(number) => Ok(*number),
+        CelValue::String(text) if matches!(&**text, "NaN" | "Infinity" | "-Infinity") => {
             text.parse().map_err(|_| unfit(letter, "string"))
         }
         _ => Err(unfit(letter, value.type_name())),
@@ -174,38 +177,38 @@ fn scientific(number: f64, width: usize) -> String {
     format!("{:>width$}", format!("{digits}×10{sign}{exponent}"))
 }
 
-fn show_text(value: &Value<'_>) -> Result<String, String> {
+fn show_text(value: &CelValue<'_>) -> Result<String, String> {
     Ok(match value {
-        Value::Null => "null".to_owned(),
-        Value::List(list) => show_list(list)?,
-        Value::Map(map) => show_map(map)?,
-        Value::Bytes(bytes) => std::str::from_utf8(bytes)
+        CelValue::Null => "null".to_owned(),
+        CelValue::List(list) => show_list(list)?,
+        CelValue::Map(map) => show_map(map)?,
+        CelValue::Bytes(bytes) => std::str::from_utf8(bytes)
             .map_err(|_| {
                 "could not convert argument \"invalid UTF-8 in bytes, cannot convert to string\" to string"
             })?
             .to_owned(),
-        Value::Bool(_)
-        | Value::Int(_)
-        | Value::Uint(_)
-        | Value::Double(_)
-        | Value::String(_)
-        | Value::Timestamp(_)
-        | Value::Duration(_)
-        | Value::Type(_) => value.to_string(),
+        CelValue::Bool(_)
+        | CelValue::Int(_)
+        | CelValue::Uint(_)
+        | CelValue::Double(_)
+        | CelValue::String(_)
+        | CelValue::Timestamp(_)
+        | CelValue::Duration(_)
+        | CelValue::Type(_) => value.to_string(),
         _ => return Err(unfit('s', value.type_name())),
     })
 }
 
 /// Prints a value inside of a list or map as a literal.
-fn show_element(value: &Value<'_>) -> Result<String, String> {
+fn show_element(value: &CelValue<'_>) -> Result<String, String> {
     Ok(match value {
-        Value::String(text) => quote(text),
-        Value::Bytes(_) => format!("b{}", quote(&show_text(value)?)),
-        Value::Timestamp(_) => format!("timestamp({})", quote(&value.to_string())),
-        Value::Duration(_) => format!("duration({})", quote(&value.to_string())),
-        Value::Double(number) if number.is_finite() => format!("{number:.PRECISION$}"),
-        Value::Double(_) => quote(&value.to_string()),
-        Value::Optional(_) => return Err(format!("no formatting function for {}", value.type_name())),
+        CelValue::String(text) => quote(text),
+        CelValue::Bytes(_) => format!("b{}", quote(&show_text(value)?)),
+        CelValue::Timestamp(_) => format!("timestamp({})", quote(&value.to_string())),
+        CelValue::Duration(_) => format!("duration({})", quote(&value.to_string())),
+        CelValue::Double(number) if number.is_finite() => format!("{number:.PRECISION$}"),
+        CelValue::Double(_) => quote(&value.to_string()),
+        CelValue::Optional(_) => return Err(format!("no formatting function for {}", value.type_name())),
         _ => show_text(value)?,
     })
 }
@@ -215,20 +218,20 @@ fn within_length(parts: impl Iterator<Item = Result<String, String>>) -> Result<
     let mut length = 0;
     let counted = parts.map(|part| {
         length += part.as_ref().map_or(0, String::len) + size_of::<String>();
-        if length > LENGTH_MAX { Err(Error::MEMORY.to_string()) } else { part }
+        if length > LENGTH_MAX { Err(EvalError::MEMORY.to_string()) } else { part }
     });
     counted.collect()
 }
 
-fn show_list(list: &List<'_>) -> Result<String, String> {
+fn show_list(list: &ListValue<'_>) -> Result<String, String> {
     let items =
         within_length(list.iter().map(|item| show_element(&item.map_err(|error| error.to_string())?)))?;
     Ok(format!("[{}]", items.join(", ")))
 }
 
-fn show_map(map: &Map<'_>) -> Result<String, String> {
+fn show_map(map: &MapValue<'_>) -> Result<String, String> {
     let mut entries = within_length(map.entries().map(|(key, value)| {
-        if !matches!(key, Value::String(_) | Value::Bool(_) | Value::Int(_) | Value::Uint(_)) {
+        if !matches!(key, CelValue::String(_) | CelValue::Bool(_) | CelValue::Int(_) | CelValue::Uint(_)) {
             return Err(format!("no formatting function for map key of type {}", key.type_name()));
         }
         let value = value.map_err(|error| error.to_string())?;

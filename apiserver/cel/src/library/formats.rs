@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use crate::error::Error;
-use crate::value::{NamedFormat, Time, Url, Value};
+use crate::error::EvalError;
+use crate::value::{CelValue, NamedFormat, TimestampValue, UrlValue};
 
 const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
 const SUBDOMAIN: &str = r"a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
@@ -22,12 +22,15 @@ static FORMATS: [NamedFormat; 13] = [
     format("dns1123SubdomainPrefix", "DNS1123SubdomainPrefix", 60, |text| subdomain(&as_prefix(text))),
     format("dns1035LabelPrefix", "DNS1035LabelPrefix", 30, |text| label_1035(&as_prefix(text))),
     format("labelValue", "LabelValue", 40, label_value),
-    format("uri", "URI", 1103, |text| Url::parse(text).err().into_iter().collect()),
+    format("uri", "URI", 1103, |text| UrlValue::parse(text).err().into_iter().collect()),
     format("uuid", "uuid", 72, |text| check(is_uuid(text), "does not match the UUID format")),
     format("byte", "byte", 84, |text| check(is_base64(text), "invalid base64")),
-    format("date", "date", 72, |text| check(Time::parse_date(text).is_some(), "invalid date")),
+    format("date", "date", 72, |text| check(TimestampValue::parse_date(text).is_some(), "invalid date")),
     format("datetime", "datetime", 72, |text| {
-        check(Time::parse(&text.to_uppercase()).is_some_and(|time| time.is_ok()), "invalid datetime")
+        check(
+            TimestampValue::parse(&text.to_uppercase()).is_some_and(|time| time.is_ok()),
+            "invalid datetime",
+        )
     }),
 ];
 
@@ -46,16 +49,18 @@ pub(crate) fn find(name: &str) -> Option<&'static NamedFormat> {
 }
 
 /// `format.named(name)`.
-pub(crate) fn named<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>, Error> {
-    let [Value::String(name)] = arguments else { return Err(Error::NO_OVERLOAD) };
-    Ok(Value::optional(find(name).map(Value::Format)))
+pub(crate) fn named<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, EvalError> {
+    let [CelValue::String(name)] = arguments else { return Err(EvalError::NO_OVERLOAD) };
+    Ok(CelValue::optional(find(name).map(CelValue::Format)))
 }
 
 /// `format.validate(text)`: the violations, or nothing.
-pub(crate) fn validate<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>, Error> {
-    let [Value::Format(format), Value::String(text)] = arguments else { return Err(Error::NO_OVERLOAD) };
-    let violations: Vec<Value<'a>> = (format.validate)(text).into_iter().map(Value::text).collect();
-    Ok(Value::optional((!violations.is_empty()).then(|| Value::List(violations.into()))))
+pub(crate) fn validate<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, EvalError> {
+    let [CelValue::Format(format), CelValue::String(text)] = arguments else {
+        return Err(EvalError::NO_OVERLOAD);
+    };
+    let violations: Vec<CelValue<'a>> = (format.validate)(text).into_iter().map(CelValue::text).collect();
+    Ok(CelValue::optional((!violations.is_empty()).then(|| CelValue::List(violations.into()))))
 }
 
 pub(crate) fn is_label(text: &str) -> bool {

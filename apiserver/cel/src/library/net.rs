@@ -5,66 +5,71 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use values::cidr::IpNet;
 use values::go::quote;
 
-use crate::error::Error;
+use crate::error::EvalError;
 use crate::library::formats::is_global_unicast;
-use crate::value::Value;
+use crate::value::CelValue;
 
 /// Calls a function of addresses and ranges.
-pub(crate) fn call<'a>(function: &'static str, arguments: &[Value<'a>]) -> Result<Value<'a>, Error> {
+pub(crate) fn call<'a>(
+    function: &'static str,
+    arguments: &[CelValue<'a>],
+) -> Result<CelValue<'a>, EvalError> {
     Ok(match (function, arguments) {
-        ("ip", [Value::String(text)]) => Value::Ip(parse_ip(text)?),
-        ("ip", [Value::Cidr(range)]) => Value::Ip(range.addr()),
-        ("isIP", [Value::String(text)]) => Value::Bool(parse_ip(text).is_ok()),
-        ("ip.isCanonical", [Value::String(text)]) => Value::Bool(parse_ip(text)?.to_string() == **text),
-        ("family", [Value::Ip(address)]) => Value::Int(if address.is_ipv4() { 4 } else { 6 }),
-        ("isUnspecified", [Value::Ip(address)]) => Value::Bool(address.is_unspecified()),
-        ("isLoopback", [Value::Ip(address)]) => Value::Bool(address.is_loopback()),
-        ("isGlobalUnicast", [Value::Ip(address)]) => Value::Bool(is_global_unicast(address)),
-        ("isLinkLocalUnicast", [Value::Ip(address)]) => Value::Bool(match address {
+        ("ip", [CelValue::String(text)]) => CelValue::Ip(parse_ip(text)?),
+        ("ip", [CelValue::Cidr(range)]) => CelValue::Ip(range.addr()),
+        ("isIP", [CelValue::String(text)]) => CelValue::Bool(parse_ip(text).is_ok()),
+        ("ip.isCanonical", [CelValue::String(text)]) => CelValue::Bool(parse_ip(text)?.to_string() == **text),
+        ("family", [CelValue::Ip(address)]) => CelValue::Int(if address.is_ipv4() { 4 } else { 6 }),
+        ("isUnspecified", [CelValue::Ip(address)]) => CelValue::Bool(address.is_unspecified()),
+        ("isLoopback", [CelValue::Ip(address)]) => CelValue::Bool(address.is_loopback()),
+        ("isGlobalUnicast", [CelValue::Ip(address)]) => CelValue::Bool(is_global_unicast(address)),
+        ("isLinkLocalUnicast", [CelValue::Ip(address)]) => CelValue::Bool(match address {
             IpAddr::V4(address) => address.is_link_local(),
             IpAddr::V6(address) => address.is_unicast_link_local(),
         }),
-        ("isLinkLocalMulticast", [Value::Ip(address)]) => Value::Bool(match address {
+        ("isLinkLocalMulticast", [CelValue::Ip(address)]) => CelValue::Bool(match address {
             IpAddr::V4(address) => address.octets()[..3] == [224, 0, 0],
             IpAddr::V6(address) => address.segments()[0] & 0xff0f == 0xff02,
         }),
-        ("cidr", [Value::String(text)]) => Value::Cidr(range(text)?),
-        ("isCIDR", [Value::String(text)]) => Value::Bool(parse_cidr(text).is_ok()),
-        ("masked", [Value::Cidr(range)]) => Value::Cidr(range.trunc()),
-        ("prefixLength", [Value::Cidr(range)]) => Value::Int(range.prefix_len().into()),
-        ("containsIP", [Value::Cidr(range), Value::Ip(address)]) => Value::Bool(range.contains(address)),
+        ("cidr", [CelValue::String(text)]) => CelValue::Cidr(range(text)?),
+        ("isCIDR", [CelValue::String(text)]) => CelValue::Bool(parse_cidr(text).is_ok()),
+        ("masked", [CelValue::Cidr(range)]) => CelValue::Cidr(range.trunc()),
+        ("prefixLength", [CelValue::Cidr(range)]) => CelValue::Int(range.prefix_len().into()),
+        ("containsIP", [CelValue::Cidr(range), CelValue::Ip(address)]) => {
+            CelValue::Bool(range.contains(address))
+        }
         // Upstream hides why the text is no address.
-        ("containsIP", [Value::Cidr(range), Value::String(text)]) => {
-            Value::Bool(range.contains(&parse_ip(text).map_err(|_| Error::NO_OVERLOAD)?))
+        ("containsIP", [CelValue::Cidr(range), CelValue::String(text)]) => {
+            CelValue::Bool(range.contains(&parse_ip(text).map_err(|_| EvalError::NO_OVERLOAD)?))
         }
-        ("containsCIDR", [Value::Cidr(outer), inner]) => {
+        ("containsCIDR", [CelValue::Cidr(outer), inner]) => {
             let inner = match inner {
-                Value::Cidr(inner) => *inner,
-                Value::String(text) => range(text)?,
-                _ => return Err(Error::NO_OVERLOAD),
+                CelValue::Cidr(inner) => *inner,
+                CelValue::String(text) => range(text)?,
+                _ => return Err(EvalError::NO_OVERLOAD),
             };
-            Value::Bool(outer.contains(&inner))
+            CelValue::Bool(outer.contains(&inner))
         }
-        _ => return Err(Error::NO_OVERLOAD),
+        _ => return Err(EvalError::NO_OVERLOAD),
     })
 }
 
-fn range(text: &str) -> Result<IpNet, Error> {
+fn range(text: &str) -> Result<IpNet, EvalError> {
     let context = "network address parse error during conversion from string";
-    parse_cidr(text).map_err(|why| Error::new(format!("{context}: {why}")))
+    parse_cidr(text).map_err(|why| EvalError::new(format!("{context}: {why}")))
 }
 
-fn parse_ip(text: &str) -> Result<IpAddr, Error> {
+fn parse_ip(text: &str) -> Result<IpAddr, EvalError> {
     let quoted = quote(text);
     let address = parse_address(text).map_err(|why| {
-        Error::new(format!(
+        EvalError::new(format!(
             "IP Address {quoted} parse error during conversion from string: ParseAddr({quoted}): {why}"
         ))
     })?;
     match address {
-        None => Err(Error::new(format!("IP address {quoted} with zone value is not allowed"))),
+        None => Err(EvalError::new(format!("IP address {quoted} with zone value is not allowed"))),
         Some(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some() => {
-            Err(Error::new(format!("IPv4-mapped IPv6 address {quoted} is not allowed")))
+            Err(EvalError::new(format!("IPv4-mapped IPv6 address {quoted} is not allowed")))
         }
         Some(address) => Ok(address),
     }

@@ -3,55 +3,61 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use values::quantity::{Format, Quantity};
+use values::quantity::{Quantity, QuantityFormat};
 
-use crate::error::Error;
-use crate::value::Value;
+use crate::error::EvalError;
+use crate::value::CelValue;
 
 /// Calls a function of quantities.
-pub(crate) fn call<'a>(function: &'static str, arguments: &[Value<'a>]) -> Result<Value<'a>, Error> {
+pub(crate) fn call<'a>(
+    function: &'static str,
+    arguments: &[CelValue<'a>],
+) -> Result<CelValue<'a>, EvalError> {
     let quantity = match arguments.first() {
-        Some(Value::String(text)) if function == "isQuantity" => {
-            return Ok(Value::Bool(Quantity::parse(text).is_ok()));
+        Some(CelValue::String(text)) if function == "isQuantity" => {
+            return Ok(CelValue::Bool(Quantity::parse(text).is_ok()));
         }
-        Some(Value::String(text)) => {
-            let quantity = Quantity::parse(text).map_err(|error| Error::new(error.to_string()))?;
-            return Ok(Value::Quantity(Arc::new(quantity)));
+        Some(CelValue::String(text)) => {
+            let quantity = Quantity::parse(text).map_err(|error| EvalError::new(error.to_string()))?;
+            return Ok(CelValue::Quantity(Arc::new(quantity)));
         }
-        Some(Value::Quantity(quantity)) => quantity,
-        _ => return Err(Error::NO_OVERLOAD),
+        Some(CelValue::Quantity(quantity)) => quantity,
+        _ => return Err(EvalError::NO_OVERLOAD),
     };
     let whole = quantity.value();
-    let is_whole = Quantity::new(whole, Format::DecimalSi) == **quantity;
+    let is_whole = Quantity::new(whole, QuantityFormat::DecimalSi) == **quantity;
     Ok(match (function, arguments.get(1)) {
-        ("sign", None) => Value::Int(quantity.sign().into()),
-        ("isInteger", None) => Value::Bool(is_whole),
-        ("asInteger", None) if is_whole => Value::Int(whole),
-        ("asInteger", None) => return Err(Error::new("cannot convert value to integer")),
-        ("asApproximateFloat", None) => Value::Double(quantity.as_f64()),
+        ("sign", None) => CelValue::Int(quantity.sign().into()),
+        ("isInteger", None) => CelValue::Bool(is_whole),
+        ("asInteger", None) if is_whole => CelValue::Int(whole),
+        ("asInteger", None) => return Err(EvalError::new("cannot convert value to integer")),
+        ("asApproximateFloat", None) => CelValue::Double(quantity.as_f64()),
         ("add" | "sub", Some(other)) => {
             let other = match other {
-                Value::Quantity(other) => (**other).clone(),
-                Value::Int(other) => Quantity::new(*other, Format::DecimalExponent),
-                _ => return Err(Error::NO_OVERLOAD),
+                CelValue::Quantity(other) => (**other).clone(),
+                CelValue::Int(other) => Quantity::new(*other, QuantityFormat::DecimalExponent),
+                _ => return Err(EvalError::NO_OVERLOAD),
             };
             let other = if function == "sub" { other.times(-1) } else { other };
-            Value::Quantity(Arc::new(quantity.plus(&other)))
+            CelValue::Quantity(Arc::new(quantity.plus(&other)))
         }
-        _ => return Err(Error::NO_OVERLOAD),
+        _ => return Err(EvalError::NO_OVERLOAD),
     })
 }
 
 /// Compares two quantities or two versions.
-pub(crate) fn compare<'a>(function: &'static str, arguments: &[Value<'a>]) -> Result<Value<'a>, Error> {
+pub(crate) fn compare<'a>(
+    function: &'static str,
+    arguments: &[CelValue<'a>],
+) -> Result<CelValue<'a>, EvalError> {
     let order = match arguments {
-        [Value::Quantity(left), Value::Quantity(right)] => Ord::cmp(&**left, &**right),
-        [Value::Semver(left), Value::Semver(right)] => left.cmp(right),
-        _ => return Err(Error::NO_OVERLOAD),
+        [CelValue::Quantity(left), CelValue::Quantity(right)] => Ord::cmp(&**left, &**right),
+        [CelValue::Semver(left), CelValue::Semver(right)] => left.cmp(right),
+        _ => return Err(EvalError::NO_OVERLOAD),
     };
     Ok(match function {
-        "isGreaterThan" => Value::Bool(order == Ordering::Greater),
-        "isLessThan" => Value::Bool(order == Ordering::Less),
-        _ => Value::Int(order as i64),
+        "isGreaterThan" => CelValue::Bool(order == Ordering::Greater),
+        "isLessThan" => CelValue::Bool(order == Ordering::Less),
+        _ => CelValue::Int(order as i64),
     })
 }

@@ -1,70 +1,75 @@
 //! Functions of texts. Positions count characters.
 
-use crate::error::Error;
+use crate::error::EvalError;
 use crate::memory;
-use crate::value::Value;
+use crate::value::CelValue;
 
 /// Longest text that a function creates whose cost does not depend on the length of its result, in bytes.
 pub(crate) const LENGTH_MAX: usize = 16 << 20;
 
-fn out_of_range(index: i64) -> Error {
-    Error::new(format!("index out of range: {index}"))
+fn out_of_range(index: i64) -> EvalError {
+    EvalError::new(format!("index out of range: {index}"))
 }
 
 /// Calls a function of texts.
-pub(crate) fn call<'a>(function: &'static str, arguments: &[Value<'a>]) -> Result<Value<'a>, Error> {
-    let Some(Value::String(text)) = arguments.first() else { return Err(Error::NO_OVERLOAD) };
+pub(crate) fn call<'a>(
+    function: &'static str,
+    arguments: &[CelValue<'a>],
+) -> Result<CelValue<'a>, EvalError> {
+    let Some(CelValue::String(text)) = arguments.first() else { return Err(EvalError::NO_OVERLOAD) };
     let text: &str = text;
     Ok(match (function, &arguments[1..]) {
-        ("contains", [Value::String(part)]) => Value::Bool(text.contains(&**part)),
-        ("startsWith", [Value::String(part)]) => Value::Bool(text.starts_with(&**part)),
-        ("endsWith", [Value::String(part)]) => Value::Bool(text.ends_with(&**part)),
-        ("charAt", [Value::Int(index)]) => {
+        ("contains", [CelValue::String(part)]) => CelValue::Bool(text.contains(&**part)),
+        ("startsWith", [CelValue::String(part)]) => CelValue::Bool(text.starts_with(&**part)),
+        ("endsWith", [CelValue::String(part)]) => CelValue::Bool(text.ends_with(&**part)),
+        ("charAt", [CelValue::Int(index)]) => {
             let place = usize::try_from(*index).map_err(|_| out_of_range(*index))?;
             match text.chars().nth(place) {
-                Some(letter) => Value::text(letter.to_string()),
-                None if place == text.chars().count() => Value::text(""),
+                Some(letter) => CelValue::text(letter.to_string()),
+                None if place == text.chars().count() => CelValue::text(""),
                 None => return Err(out_of_range(*index)),
             }
         }
-        ("indexOf", [Value::String(part)]) => Value::Int(index_of(text, part, 0)?),
-        ("indexOf", [Value::String(part), Value::Int(from)]) => Value::Int(index_of(text, part, *from)?),
-        ("lastIndexOf", [Value::String(part)]) => {
+        ("indexOf", [CelValue::String(part)]) => CelValue::Int(index_of(text, part, 0)?),
+        ("indexOf", [CelValue::String(part), CelValue::Int(from)]) => {
+            CelValue::Int(index_of(text, part, *from)?)
+        }
+        ("lastIndexOf", [CelValue::String(part)]) => {
             let length = text.chars().count() as i64;
             let from = if part.is_empty() { length } else { length - 1 };
-            Value::Int(if text.len() < part.len() { -1 } else { last_index_of(text, part, from)? })
+            CelValue::Int(if text.len() < part.len() { -1 } else { last_index_of(text, part, from)? })
         }
-        ("lastIndexOf", [Value::String(part), Value::Int(from)]) => {
-            Value::Int(last_index_of(text, part, *from)?)
+        ("lastIndexOf", [CelValue::String(part), CelValue::Int(from)]) => {
+            CelValue::Int(last_index_of(text, part, *from)?)
         }
-        ("lowerAscii", []) => Value::text(text.to_ascii_lowercase()),
-        ("upperAscii", []) => Value::text(text.to_ascii_uppercase()),
-        ("trim", []) => Value::text(text.trim()),
-        ("replace", [Value::String(old), Value::String(new), rest @ ..]) => {
-            let count = if let [Value::Int(count)] = rest { *count } else { -1 };
+        ("lowerAscii", []) => CelValue::text(text.to_ascii_lowercase()),
+        ("upperAscii", []) => CelValue::text(text.to_ascii_uppercase()),
+        ("trim", []) => CelValue::text(text.trim()),
+        ("replace", [CelValue::String(old), CelValue::String(new), rest @ ..]) => {
+            let count = if let [CelValue::Int(count)] = rest { *count } else { -1 };
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             let found = text.matches(&**old).take(count).count();
             if found.saturating_mul(new.len()) > LENGTH_MAX {
-                return Err(Error::MEMORY);
+                return Err(EvalError::MEMORY);
             }
-            Value::text(text.replacen(&**old, new, count))
+            CelValue::text(text.replacen(&**old, new, count))
         }
-        ("split", [Value::String(separator), rest @ ..]) => {
-            let count = if let [Value::Int(count)] = rest { *count } else { -1 };
+        ("split", [CelValue::String(separator), rest @ ..]) => {
+            let count = if let [CelValue::Int(count)] = rest { *count } else { -1 };
             let count = usize::try_from(count).unwrap_or(usize::MAX).min(memory::ITEMS_MAX + 1);
-            memory::list(split(text, separator, count).into_iter().map(Value::text))?
+            memory::list(split(text, separator, count).into_iter().map(CelValue::text))?
         }
-        ("substring", [Value::Int(start)]) => {
+        ("substring", [CelValue::Int(start)]) => {
             let length = text.chars().count() as i64;
             if !(0..=length).contains(start) {
                 return Err(out_of_range(*start));
             }
-            Value::text(&text[byte_of(text, *start)..])
+            CelValue::text(&text[byte_of(text, *start)..])
         }
-        ("substring", [Value::Int(start), Value::Int(end)]) => substring(text, *start, *end)?,
-        ("strings.quote", []) => Value::text(quote(text)),
-        ("jsonpatch.escapeKey", []) => Value::text(text.replace('~', "~0").replace('/', "~1")),
-        _ => return Err(Error::NO_OVERLOAD),
+        ("substring", [CelValue::Int(start), CelValue::Int(end)]) => substring(text, *start, *end)?,
+        ("strings.quote", []) => CelValue::text(quote(text)),
+        ("jsonpatch.escapeKey", []) => CelValue::text(text.replace('~', "~0").replace('/', "~1")),
+        _ => return Err(EvalError::NO_OVERLOAD),
     })
 }
 
@@ -73,9 +78,9 @@ fn byte_of(text: &str, index: i64) -> usize {
     text.char_indices().nth(index as usize).map_or(text.len(), |(at, _)| at)
 }
 
-fn substring<'a>(text: &str, start: i64, end: i64) -> Result<Value<'a>, Error> {
+fn substring<'a>(text: &str, start: i64, end: i64) -> Result<CelValue<'a>, EvalError> {
     if start > end {
-        return Err(Error::new(format!("invalid substring range. start: {start}, end: {end}")));
+        return Err(EvalError::new(format!("invalid substring range. start: {start}, end: {end}")));
     }
     let length = text.chars().count() as i64;
     for index in [start, end] {
@@ -83,10 +88,10 @@ fn substring<'a>(text: &str, start: i64, end: i64) -> Result<Value<'a>, Error> {
             return Err(out_of_range(index));
         }
     }
-    Ok(Value::text(&text[byte_of(text, start)..byte_of(text, end)]))
+    Ok(CelValue::text(&text[byte_of(text, start)..byte_of(text, end)]))
 }
 
-fn index_of(text: &str, part: &str, from: i64) -> Result<i64, Error> {
+fn index_of(text: &str, part: &str, from: i64) -> Result<i64, EvalError> {
     if part.is_empty() {
         return Ok(from);
     }
@@ -98,7 +103,7 @@ fn index_of(text: &str, part: &str, from: i64) -> Result<i64, Error> {
 }
 
 /// Finds the last occurrence that begins at a character or before it.
-fn last_index_of(text: &str, part: &str, from: i64) -> Result<i64, Error> {
+fn last_index_of(text: &str, part: &str, from: i64) -> Result<i64, EvalError> {
     if part.is_empty() {
         return Ok(from);
     }
@@ -156,24 +161,24 @@ fn quote(text: &str) -> String {
 }
 
 /// Joins the texts of a list.
-pub(crate) fn join<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>, Error> {
-    let (Some(Value::List(list)), separator) = (arguments.first(), arguments.get(1)) else {
-        return Err(Error::NO_OVERLOAD);
+pub(crate) fn join<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, EvalError> {
+    let (Some(CelValue::List(list)), separator) = (arguments.first(), arguments.get(1)) else {
+        return Err(EvalError::NO_OVERLOAD);
     };
-    let separator = separator.and_then(Value::as_str).unwrap_or_default();
+    let separator = separator.and_then(CelValue::as_str).unwrap_or_default();
     let mut joined = String::new();
     for (index, item) in list.iter().enumerate() {
         let item = item?;
-        let text = item.as_str().ok_or_else(|| Error::new(format!("join: invalid input: {item}")))?;
+        let text = item.as_str().ok_or_else(|| EvalError::new(format!("join: invalid input: {item}")))?;
         if index > 0 {
             joined.push_str(separator);
         }
         joined.push_str(text);
         if joined.len() > LENGTH_MAX {
-            return Err(Error::MEMORY);
+            return Err(EvalError::MEMORY);
         }
     }
-    Ok(Value::text(joined))
+    Ok(CelValue::text(joined))
 }
 
 #[cfg(test)]

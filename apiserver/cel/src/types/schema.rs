@@ -1,6 +1,6 @@
 //! Type descriptions of JSON values, made from OpenAPI schemas.
 //!
-//! A [`Schema`] tells the type checker which fields exist, the cost estimation how large values can be, and the evaluation how
+//! A [`DeclType`] tells the type checker which fields exist, the cost estimation how large values can be, and the evaluation how
 //! to read a JSON value: a string with the format `date-time` is a timestamp in CEL.
 //!
 //! Upstream: `k8s.io/apiserver/pkg/cel/common`.
@@ -10,16 +10,16 @@ use std::sync::Arc;
 
 use json_tree::Value as Tree;
 
-use super::Type;
+use super::CelType;
 
 /// Largest request that upstream's cost estimation assumes, in bytes.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
 
 /// The type description of a JSON value.
 #[derive(Debug)]
-pub struct Schema {
-    pub(crate) of: Type,
-    pub(crate) shape: Shape,
+pub struct DeclType {
+    pub(crate) of: CelType,
+    pub(crate) shape: DeclShape,
     pub(crate) nullable: bool,
     /// The most characters, bytes, elements or entries of a value; 0 for other types.
     pub(crate) size_max: u64,
@@ -29,7 +29,7 @@ pub struct Schema {
 
 /// How a JSON value is read.
 #[derive(Debug)]
-pub(crate) enum Shape {
+pub(crate) enum DeclShape {
     Any,
     IntOrString,
     Bool,
@@ -40,14 +40,14 @@ pub(crate) enum Shape {
     Duration,
     Date,
     DateTime,
-    List(Arc<Schema>, ListKind),
-    Map(Arc<Schema>),
-    Object(Arc<Object>),
+    List(Arc<DeclType>, ListSemantics),
+    Map(Arc<DeclType>),
+    Object(Arc<ObjectDecl>),
 }
 
 /// How two lists are compared and joined.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ListKind {
+pub enum ListSemantics {
     /// By position.
     Atomic,
     /// The order is irrelevant, and joining adds only new elements.
@@ -58,40 +58,40 @@ pub enum ListKind {
 
 /// An object with declared fields.
 #[derive(Debug, Clone)]
-pub struct Object {
+pub struct ObjectDecl {
     name: String,
     /// By their names in CEL, see [`escape`].
-    fields: HashMap<String, Field>,
+    fields: HashMap<String, DeclField>,
 }
 
 /// A field of an object.
 #[derive(Debug, Clone)]
-pub(crate) struct Field {
+pub(crate) struct DeclField {
     /// The name in JSON.
     pub(crate) key: String,
-    pub(crate) schema: Arc<Schema>,
+    pub(crate) schema: Arc<DeclType>,
 }
 
-impl PartialEq for Object {
+impl PartialEq for ObjectDecl {
     fn eq(&self, other: &Self) -> bool {
         self.name == other.name
     }
 }
 
-impl Eq for Object {}
+impl Eq for ObjectDecl {}
 
-impl Object {
+impl ObjectDecl {
     /// Creates an object type from the names and types of its fields.
-    pub(crate) fn new(name: String, fields: impl IntoIterator<Item = (String, Type)>) -> Self {
+    pub(crate) fn new(name: String, fields: impl IntoIterator<Item = (String, CelType)>) -> Self {
         let mut object = Self { name, fields: HashMap::new() };
         fields.into_iter().for_each(|(key, of)| object.declare(&key, of));
         object
     }
 
     /// Adds or replaces a field.
-    pub(crate) fn declare(&mut self, key: &str, of: Type) {
-        let schema = Arc::new(Schema::simple(of, Shape::Any, 0, 0));
-        self.fields.insert(key.to_owned(), Field { key: key.to_owned(), schema });
+    pub(crate) fn declare(&mut self, key: &str, of: CelType) {
+        let schema = Arc::new(DeclType::simple(of, DeclShape::Any, 0, 0));
+        self.fields.insert(key.to_owned(), DeclField { key: key.to_owned(), schema });
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -99,18 +99,18 @@ impl Object {
     }
 
     /// Finds a field by its name in CEL. As in upstream, the name `namespace` need not be escaped.
-    pub(crate) fn field(&self, name: &str) -> Option<&Field> {
+    pub(crate) fn field(&self, name: &str) -> Option<&DeclField> {
         let escaped = || KEYWORDS.contains(&name).then(|| self.fields.get(&format!("__{name}__"))).flatten();
         self.fields.get(name).or_else(escaped)
     }
 
     /// Finds a field by its name in JSON, together with its name in CEL.
-    pub(crate) fn field_of_key(&self, key: &str) -> Option<(&str, &Field)> {
+    pub(crate) fn field_of_key(&self, key: &str) -> Option<(&str, &DeclField)> {
         self.fields.get_key_value(escape(key)?.as_str()).map(|(name, field)| (name.as_str(), field))
     }
 }
 
-impl Schema {
+impl DeclType {
     /// Reads an OpenAPI schema. `is_resource` tells whether it describes a whole resource, whose `apiVersion`, `kind`,
     /// `metadata.name` and `metadata.generateName` are always visible. Returns `None` if CEL cannot see such values, for
     /// example those without a type.
@@ -124,7 +124,7 @@ impl Schema {
     }
 
     /// The static type of the values.
-    pub fn type_of(&self) -> &Type {
+    pub fn type_of(&self) -> &CelType {
         &self.of
     }
 
@@ -137,7 +137,7 @@ impl Schema {
     /// The schema of a field of an object, by its name in JSON.
     pub fn property(&self, key: &str) -> Option<&Arc<Self>> {
         match &self.shape {
-            Shape::Object(object) => object.field_of_key(key).map(|(_, field)| &field.schema),
+            DeclShape::Object(object) => object.field_of_key(key).map(|(_, field)| &field.schema),
             _ => None,
         }
     }
@@ -145,38 +145,40 @@ impl Schema {
     /// The schema of the elements of a list or of the values of a map.
     pub fn items(&self) -> Option<&Arc<Self>> {
         match &self.shape {
-            Shape::List(item, _) | Shape::Map(item) => Some(item),
+            DeclShape::List(item, _) | DeclShape::Map(item) => Some(item),
             _ => None,
         }
     }
 
     /// Walks along a path as the cost estimation writes it.
-    pub(crate) fn at_path<'a>(&'a self, path: &[String]) -> Option<Size<'a>> {
+    pub(crate) fn at_path<'a>(&'a self, path: &[String]) -> Option<SizeSource<'a>> {
         let mut node = self;
         for (position, step) in path.iter().enumerate() {
             node = match (step.as_str(), &node.shape) {
                 ("@items" | "@values", _) => node.items()?,
-                ("@keys", Shape::Map(_)) => return (position + 1 == path.len()).then_some(Size::Key),
-                (name, Shape::Object(object)) => &object.fields.get(name)?.schema,
+                ("@keys", DeclShape::Map(_)) => {
+                    return (position + 1 == path.len()).then_some(SizeSource::Key);
+                }
+                (name, DeclShape::Object(object)) => &object.fields.get(name)?.schema,
                 _ => return None,
             };
         }
-        Some(Size::Of(node))
+        Some(SizeSource::Of(node))
     }
 
-    fn simple(of: Type, shape: Shape, size_max: u64, bytes_min: u64) -> Self {
+    fn simple(of: CelType, shape: DeclShape, size_max: u64, bytes_min: u64) -> Self {
         Self { of, shape, nullable: false, size_max, bytes_min }
     }
 }
 
 /// What a path of the cost estimation leads to.
-pub(crate) enum Size<'a> {
+pub(crate) enum SizeSource<'a> {
     /// A key of a map, which has no size.
     Key,
-    Of(&'a Schema),
+    Of(&'a DeclType),
 }
 
-impl Size<'_> {
+impl SizeSource<'_> {
     pub(crate) fn max(&self) -> u64 {
         match self {
             Self::Key => 0,
@@ -185,18 +187,18 @@ impl Size<'_> {
     }
 }
 
-fn read(schema: &Tree, is_resource: bool, name: &str) -> Option<Schema> {
+fn read(schema: &Tree, is_resource: bool, name: &str) -> Option<DeclType> {
     let mut found = if is_true(schema, "x-kubernetes-int-or-string") {
         let size = limit(schema, "maxLength").map_or(REQUEST_BYTES_MAX - 2, |length| length * 4);
-        Schema::simple(Type::Dyn, Shape::IntOrString, size, 1)
+        DeclType::simple(CelType::Dyn, DeclShape::IntOrString, size, 1)
     } else {
         match schema["type"].as_str()? {
             "array" => read_array(schema, name)?,
             "object" => read_object(schema, is_resource, name)?,
             "string" => read_string(schema),
-            "boolean" => Schema::simple(Type::Bool, Shape::Bool, 0, 4),
-            "number" => Schema::simple(Type::Double, Shape::Double, 0, 1),
-            "integer" => Schema::simple(Type::Int, Shape::Int, 0, 1),
+            "boolean" => DeclType::simple(CelType::Bool, DeclShape::Bool, 0, 4),
+            "number" => DeclType::simple(CelType::Double, DeclShape::Double, 0, 1),
+            "integer" => DeclType::simple(CelType::Int, DeclShape::Int, 0, 1),
             _ => return None,
         }
     };
@@ -204,27 +206,27 @@ fn read(schema: &Tree, is_resource: bool, name: &str) -> Option<Schema> {
     Some(found)
 }
 
-fn read_child(schema: &Tree, name: &str) -> Option<Schema> {
+fn read_child(schema: &Tree, name: &str) -> Option<DeclType> {
     read(schema, is_true(schema, "x-kubernetes-embedded-resource"), name)
 }
 
-fn read_array(schema: &Tree, name: &str) -> Option<Schema> {
+fn read_array(schema: &Tree, name: &str) -> Option<DeclType> {
     let item = read_child(schema.get("items")?, &format!("{name}.@idx"))?;
     let size = limit(schema, "maxItems").unwrap_or((REQUEST_BYTES_MAX - 2) / (item.bytes_min + 1));
     let kind = match schema["x-kubernetes-list-type"].as_str() {
-        Some("set") => ListKind::Set,
-        Some("map") => ListKind::Map(strings(&schema["x-kubernetes-list-map-keys"])),
-        _ => ListKind::Atomic,
+        Some("set") => ListSemantics::Set,
+        Some("map") => ListSemantics::Map(strings(&schema["x-kubernetes-list-map-keys"])),
+        _ => ListSemantics::Atomic,
     };
-    Some(Schema::simple(Type::list(item.of.clone()), Shape::List(Arc::new(item), kind), size, 2))
+    Some(DeclType::simple(CelType::list(item.of.clone()), DeclShape::List(Arc::new(item), kind), size, 2))
 }
 
-fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<Schema> {
+fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<DeclType> {
     if let Some(values) = schema.get("additionalProperties").filter(|values| values.is_object()) {
         let value = read_child(values, &format!("{name}.@elem"))?;
         let size = limit(schema, "maxProperties").unwrap_or((REQUEST_BYTES_MAX - 2) / (value.bytes_min + 6));
-        let of = Type::map(Type::String, value.of.clone());
-        return Some(Schema::simple(of, Shape::Map(Arc::new(value)), size, 2));
+        let of = CelType::map(CelType::String, value.of.clone());
+        return Some(DeclType::simple(of, DeclShape::Map(Arc::new(value)), size, 2));
     }
     let required = BTreeSet::from_iter(strings(&schema["required"]));
     let mut bytes_min = 2;
@@ -237,7 +239,7 @@ fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<Schema> {
             bytes_min += key.len() as u64 + field.bytes_min + 4;
         }
         if let Some(escaped) = escaped {
-            fields.insert(escaped, Field { key: key.to_owned(), schema: Arc::new(field) });
+            fields.insert(escaped, DeclField { key: key.to_owned(), schema: Arc::new(field) });
         }
     };
     let resource = (is_resource && !describes_resource(schema)).then(resource_properties);
@@ -247,8 +249,8 @@ fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<Schema> {
     for (key, property) in declared.filter(|(key, _)| !hidden(key)).chain(always) {
         add(key, property);
     }
-    let object = Arc::new(Object { name: name.to_owned(), fields });
-    Some(Schema::simple(Type::Object(object.clone()), Shape::Object(object), 0, bytes_min))
+    let object = Arc::new(ObjectDecl { name: name.to_owned(), fields });
+    Some(DeclType::simple(CelType::Object(object.clone()), DeclShape::Object(object), 0, bytes_min))
 }
 
 fn resource_properties() -> Tree {
@@ -266,19 +268,19 @@ fn describes_resource(schema: &Tree) -> bool {
     texts.iter().all(|property| property["type"] == "string")
 }
 
-fn read_string(schema: &Tree) -> Schema {
+fn read_string(schema: &Tree) -> DeclType {
     let length = limit(schema, "maxLength");
     let any = REQUEST_BYTES_MAX - 2;
     match schema["format"].as_str() {
-        Some("byte") => Schema::simple(Type::Bytes, Shape::Bytes, length.unwrap_or(any), 2),
-        Some("duration") => Schema::simple(Type::Duration, Shape::Duration, 32, 3),
-        Some("date") => Schema::simple(Type::Timestamp, Shape::Date, 12, 12),
-        Some("date-time") => Schema::simple(Type::Timestamp, Shape::DateTime, 32, 21),
+        Some("byte") => DeclType::simple(CelType::Bytes, DeclShape::Bytes, length.unwrap_or(any), 2),
+        Some("duration") => DeclType::simple(CelType::Duration, DeclShape::Duration, 32, 3),
+        Some("date") => DeclType::simple(CelType::Timestamp, DeclShape::Date, 12, 12),
+        Some("date-time") => DeclType::simple(CelType::Timestamp, DeclShape::DateTime, 32, 21),
         _ => {
             let choices = strings(&schema["enum"]);
             let longest = choices.iter().map(|choice| choice.len() as u64).max();
             let size = length.map(|length| length.saturating_mul(4)).or(longest).unwrap_or(any);
-            Schema::simple(Type::String, Shape::String, size, 2)
+            DeclType::simple(CelType::String, DeclShape::String, size, 2)
         }
     }
 }
@@ -371,15 +373,15 @@ mod tests {
             "list": {"type": "array", "items": {"type": "object", "properties": {"n": {"type": "integer"}}}},
             "unseen": {"x-kubernetes-preserve-unknown-fields": true},
         }});
-        let schema = Schema::from_openapi(&schema, true).unwrap();
+        let schema = DeclType::from_openapi(&schema, true).unwrap();
         assert_eq!(schema.property("list").unwrap().of.to_string(), "list(selfType.list.@idx)");
         assert!(schema.property("unseen").is_none());
-        assert_eq!(schema.property("metadata").unwrap().property("name").unwrap().of, Type::String);
+        assert_eq!(schema.property("metadata").unwrap().property("name").unwrap().of, CelType::String);
     }
 
     #[test]
     fn knows_how_often_a_value_occurs() {
         let schema = json!({"type": "object", "required": ["a"], "properties": {"a": {"type": "string"}}});
-        assert_eq!(Schema::from_openapi(&schema, false).unwrap().cardinality_max(), REQUEST_BYTES_MAX / 10);
+        assert_eq!(DeclType::from_openapi(&schema, false).unwrap().cardinality_max(), REQUEST_BYTES_MAX / 10);
     }
 }

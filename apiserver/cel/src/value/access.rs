@@ -3,15 +3,15 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::Value;
+use super::CelValue;
 
 /// Answers the authorization checks of an expression.
-pub trait Authorizer: Sync {
+pub trait CelAuthorizer: Sync {
     /// Decides about one check.
-    fn authorize(&self, check: &Check) -> Decision;
+    fn authorize(&self, check: &AuthzCheck) -> AuthzDecision;
 }
 
-impl fmt::Debug for dyn Authorizer + '_ {
+impl fmt::Debug for dyn CelAuthorizer + '_ {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Authorizer")
     }
@@ -19,7 +19,7 @@ impl fmt::Debug for dyn Authorizer + '_ {
 
 /// What an expression asks: whether a user may do something.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Check {
+pub struct AuthzCheck {
     /// Namespace and name of a service account. Without it, the check is about the user of the request.
     pub service_account: Option<(String, String)>,
     /// The verb of the API, or the HTTP method in lower case if there is a path.
@@ -44,7 +44,7 @@ pub struct Check {
 
 /// The answer to a check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Decision {
+pub struct AuthzDecision {
     /// Whether the user may do it.
     pub allowed: bool,
     /// The reason, which `reason()` returns.
@@ -55,46 +55,46 @@ pub struct Decision {
 
 /// An authorizer together with the part of a check that the expression has described so far.
 #[derive(Debug, Clone)]
-pub struct Access<'a> {
-    pub(crate) authorizer: &'a (dyn Authorizer + 'a),
-    pub(crate) stage: Stage,
-    pub(crate) check: Check,
+pub struct AuthzValue<'a> {
+    pub(crate) authorizer: &'a (dyn CelAuthorizer + 'a),
+    pub(crate) stage: AuthzStage,
+    pub(crate) check: AuthzCheck,
 }
 
 /// How much of a check is described, which determines the type of the value.
 #[derive(Debug, Clone)]
-pub(crate) enum Stage {
+pub(crate) enum AuthzStage {
     Authorizer,
     Path,
     Group,
     Resource,
-    Decision(Decision),
+    Decision(AuthzDecision),
 }
 
-impl<'a> Value<'a> {
+impl<'a> CelValue<'a> {
     /// The variable `authorizer`.
-    pub fn authorizer(authorizer: &'a (dyn Authorizer + 'a)) -> Self {
-        Self::access(Access { authorizer, stage: Stage::Authorizer, check: Check::default() })
+    pub fn authorizer(authorizer: &'a (dyn CelAuthorizer + 'a)) -> Self {
+        Self::access(AuthzValue { authorizer, stage: AuthzStage::Authorizer, check: AuthzCheck::default() })
     }
 
     /// The variable `authorizer.requestResource`: a check of the resource of the request, without a verb.
-    pub fn request_resource(authorizer: &'a (dyn Authorizer + 'a), check: Check) -> Self {
-        Self::access(Access { authorizer, stage: Stage::Resource, check })
+    pub fn request_resource(authorizer: &'a (dyn CelAuthorizer + 'a), check: AuthzCheck) -> Self {
+        Self::access(AuthzValue { authorizer, stage: AuthzStage::Resource, check })
     }
 
-    pub(crate) fn access(access: Access<'a>) -> Self {
+    pub(crate) fn access(access: AuthzValue<'a>) -> Self {
         Self::Access(Arc::new(access))
     }
 }
 
-impl Access<'_> {
+impl AuthzValue<'_> {
     pub(crate) fn type_name(&self) -> &'static str {
         match self.stage {
-            Stage::Authorizer => "kubernetes.authorization.Authorizer",
-            Stage::Path => "kubernetes.authorization.PathCheck",
-            Stage::Group => "kubernetes.authorization.GroupCheck",
-            Stage::Resource => "kubernetes.authorization.ResourceCheck",
-            Stage::Decision(_) => "kubernetes.authorization.Decision",
+            AuthzStage::Authorizer => "kubernetes.authorization.Authorizer",
+            AuthzStage::Path => "kubernetes.authorization.PathCheck",
+            AuthzStage::Group => "kubernetes.authorization.GroupCheck",
+            AuthzStage::Resource => "kubernetes.authorization.ResourceCheck",
+            AuthzStage::Decision(_) => "kubernetes.authorization.Decision",
         }
     }
 }

@@ -5,37 +5,37 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use super::{Text, Value};
-use crate::error::Error;
+use super::{CelValue, StringValue};
+use crate::error::EvalError;
 use crate::reading;
-use crate::types::schema::{Object, Schema, Shape};
+use crate::types::schema::{DeclShape, DeclType, ObjectDecl};
 
 type Json = json_tree::Map;
 
 /// A map or an object.
 #[derive(Debug, Clone)]
-pub enum Map<'a> {
+pub enum MapValue<'a> {
     /// A JSON object without a schema.
     Json(&'a Json),
     /// A JSON object with declared fields.
-    Object(&'a Json, &'a Object),
+    Object(&'a Json, &'a ObjectDecl),
     /// A JSON object whose values have the same schema.
-    Typed(&'a Json, &'a Schema),
+    Typed(&'a Json, &'a DeclType),
     /// A map that the expression created.
-    Shared(Arc<BTreeMap<Key<'a>, Value<'a>>>),
+    Shared(Arc<BTreeMap<CelMapKey<'a>, CelValue<'a>>>),
     /// The attributes or capacities of a device by their domain. An unknown domain has an empty map.
-    Domains(Arc<BTreeMap<Key<'a>, Value<'a>>>),
+    Domains(Arc<BTreeMap<CelMapKey<'a>, CelValue<'a>>>),
     /// Fields that the caller computes.
-    Computed(&'a (dyn Fields + 'a)),
+    Computed(&'a (dyn ComputedFields + 'a)),
 }
 
 /// Fields that the caller computes when an expression uses them, such as the variables of a policy.
-pub trait Fields: Sync {
+pub trait ComputedFields: Sync {
     /// Returns the value of a field, or `None` if there is no such field.
-    fn get(&self, name: &str) -> Option<Result<Value<'_>, Error>>;
+    fn get(&self, name: &str) -> Option<Result<CelValue<'_>, EvalError>>;
 }
 
-impl fmt::Debug for dyn Fields + '_ {
+impl fmt::Debug for dyn ComputedFields + '_ {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Fields")
     }
@@ -43,50 +43,50 @@ impl fmt::Debug for dyn Fields + '_ {
 
 /// A key of a map. Keys are ordered by value, so numbers of different types can be the same key.
 #[derive(Debug, Clone)]
-pub struct Key<'a>(Value<'a>);
+pub struct CelMapKey<'a>(CelValue<'a>);
 
-impl<'a> Key<'a> {
+impl<'a> CelMapKey<'a> {
     /// Returns `None` for values that cannot be keys.
-    pub(crate) fn new(value: Value<'a>) -> Option<Self> {
-        let is_number = matches!(value, Value::Double(number) if number.is_nan());
+    pub(crate) fn new(value: CelValue<'a>) -> Option<Self> {
+        let is_number = matches!(value, CelValue::Double(number) if number.is_nan());
         (value.has_order() && !is_number).then_some(Self(value))
     }
 
     /// The key as a value.
-    pub fn value(&self) -> &Value<'a> {
+    pub fn value(&self) -> &CelValue<'a> {
         &self.0
     }
 }
 
-impl Ord for Key<'_> {
+impl Ord for CelMapKey<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
         let rank = |key: &Self| match key.0 {
-            Value::Bool(_) => 0,
-            Value::Int(_) | Value::Uint(_) | Value::Double(_) => 1,
-            Value::String(_) => 2,
-            Value::Bytes(_) => 3,
-            Value::Timestamp(_) => 4,
+            CelValue::Bool(_) => 0,
+            CelValue::Int(_) | CelValue::Uint(_) | CelValue::Double(_) => 1,
+            CelValue::String(_) => 2,
+            CelValue::Bytes(_) => 3,
+            CelValue::Timestamp(_) => 4,
             _ => 5,
         };
         self.0.order(&other.0).unwrap_or_else(|_| rank(self).cmp(&rank(other)))
     }
 }
 
-impl PartialOrd for Key<'_> {
+impl PartialOrd for CelMapKey<'_> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Key<'_> {
+impl PartialEq for CelMapKey<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Key<'_> {}
+impl Eq for CelMapKey<'_> {}
 
-impl<'a> Map<'a> {
+impl<'a> MapValue<'a> {
     /// The number of entries.
     #[allow(clippy::len_without_is_empty, reason = "maps have no other use for it")]
     pub fn len(&self) -> usize {
@@ -99,19 +99,19 @@ impl<'a> Map<'a> {
 
     /// Finds the value of a key. The fields of an object have the names that [`crate::escape`] returns, and a field with the
     /// value `null` counts as absent.
-    pub fn get(&self, key: &Value<'a>) -> Result<Option<Value<'a>>, Error> {
+    pub fn get(&self, key: &CelValue<'a>) -> Result<Option<CelValue<'a>>, EvalError> {
         if let Self::Shared(entries) = self {
-            let key = Key::new(key.clone());
+            let key = CelMapKey::new(key.clone());
             return Ok(key.and_then(|key| entries.get(&key).cloned()));
         }
-        let Value::String(name) = key else {
-            return if matches!(self, Self::Json(_)) { Ok(None) } else { Err(Error::NO_OVERLOAD) };
+        let CelValue::String(name) = key else {
+            return if matches!(self, Self::Json(_)) { Ok(None) } else { Err(EvalError::NO_OVERLOAD) };
         };
         self.field(name)
     }
 
     /// Whether the map has an entry with this key.
-    pub(crate) fn contains(&self, key: &Value<'a>) -> Result<bool, Error> {
+    pub(crate) fn contains(&self, key: &CelValue<'a>) -> Result<bool, EvalError> {
         match self {
             Self::Domains(entries) => Self::Shared(Arc::clone(entries)).contains(key),
             _ => Ok(self.get(key)?.is_some()),
@@ -119,27 +119,27 @@ impl<'a> Map<'a> {
     }
 
     /// Finds the value of a text key.
-    pub fn field(&self, name: &str) -> Result<Option<Value<'a>>, Error> {
+    pub fn field(&self, name: &str) -> Result<Option<CelValue<'a>>, EvalError> {
         match self {
-            Self::Json(json) => Ok(json.get(name).map(Value::json)),
-            Self::Typed(json, schema) => json.get(name).map(|tree| Value::typed(tree, schema)).transpose(),
+            Self::Json(json) => Ok(json.get(name).map(CelValue::json)),
+            Self::Typed(json, schema) => json.get(name).map(|tree| CelValue::typed(tree, schema)).transpose(),
             Self::Object(json, object) => {
                 let Some(field) = object.field(name) else { return Ok(None) };
                 let tree = json.get(&field.key).filter(|tree| !tree.is_null());
-                tree.map(|tree| Value::typed(tree, &field.schema)).transpose()
+                tree.map(|tree| CelValue::typed(tree, &field.schema)).transpose()
             }
-            Self::Shared(_) => self.get(&Value::text(name)),
+            Self::Shared(_) => self.get(&CelValue::text(name)),
             Self::Domains(entries) => {
-                let known = entries.get(&Key(Value::text(name))).cloned();
-                Ok(Some(known.unwrap_or_else(|| Value::Map(Self::Shared(Arc::default())))))
+                let known = entries.get(&CelMapKey(CelValue::text(name))).cloned();
+                Ok(Some(known.unwrap_or_else(|| CelValue::Map(Self::Shared(Arc::default())))))
             }
             Self::Computed(fields) => fields.get(name).transpose(),
         }
     }
 
     /// Returns all keys in a fixed order.
-    pub(crate) fn keys(&self) -> Vec<Value<'a>> {
-        let borrowed = |name: &'a str| Value::String(Text::Borrowed(name));
+    pub(crate) fn keys(&self) -> Vec<CelValue<'a>> {
+        let borrowed = |name: &'a str| CelValue::String(StringValue::Borrowed(name));
         match self {
             Self::Json(json) | Self::Typed(json, _) => json.keys().map(|key| borrowed(key)).collect(),
             Self::Object(json, object) => json
@@ -155,21 +155,21 @@ impl<'a> Map<'a> {
     }
 
     /// Returns all entries. A value fails if it does not match its schema.
-    pub fn entries(&self) -> impl Iterator<Item = (Value<'a>, Result<Value<'a>, Error>)> + '_ {
+    pub fn entries(&self) -> impl Iterator<Item = (CelValue<'a>, Result<CelValue<'a>, EvalError>)> + '_ {
         self.keys().into_iter().map(|key| {
-            let value = self.get(&key).map(|value| value.unwrap_or(Value::Null));
+            let value = self.get(&key).map(|value| value.unwrap_or(CelValue::Null));
             (key, value)
         })
     }
 
     /// Adds an entry. The map is copied only if it is used elsewhere.
-    pub(crate) fn insert(self, key: Value<'a>, value: Value<'a>) -> Result<Self, Error> {
-        let exists = || Error::new(format!("insert failed: key {key} already exists"));
+    pub(crate) fn insert(self, key: CelValue<'a>, value: CelValue<'a>) -> Result<Self, EvalError> {
+        let exists = || EvalError::new(format!("insert failed: key {key} already exists"));
         let mut entries = match self {
             Self::Shared(entries) => entries,
             other => Arc::new(collect(other.entries())?),
         };
-        let new = Key::new(key.clone()).ok_or_else(|| not_a_key(&key))?;
+        let new = CelMapKey::new(key.clone()).ok_or_else(|| not_a_key(&key))?;
         if entries.contains_key(&new) {
             return Err(exists());
         }
@@ -177,7 +177,7 @@ impl<'a> Map<'a> {
         Ok(Self::Shared(entries))
     }
 
-    pub(super) fn equals(&self, other: &Self) -> Result<bool, Error> {
+    pub(super) fn equals(&self, other: &Self) -> Result<bool, EvalError> {
         if self.len() != other.len() {
             return Ok(false);
         }
@@ -209,25 +209,25 @@ impl<'a> Map<'a> {
 
 /// Creates a map from entries. A later entry replaces an earlier one with the same key.
 pub(crate) fn collect<'a>(
-    entries: impl Iterator<Item = (Value<'a>, Result<Value<'a>, Error>)>,
-) -> Result<BTreeMap<Key<'a>, Value<'a>>, Error> {
+    entries: impl Iterator<Item = (CelValue<'a>, Result<CelValue<'a>, EvalError>)>,
+) -> Result<BTreeMap<CelMapKey<'a>, CelValue<'a>>, EvalError> {
     entries
         .map(|(key, value)| {
             let wrong = not_a_key(&key);
-            Ok((Key::new(key).ok_or(wrong)?, value?))
+            Ok((CelMapKey::new(key).ok_or(wrong)?, value?))
         })
         .collect()
 }
 
-fn not_a_key(value: &Value<'_>) -> Error {
-    Error::new(format!("a value of type {} cannot be the key of a map", value.type_name()))
+fn not_a_key(value: &CelValue<'_>) -> EvalError {
+    EvalError::new(format!("a value of type {} cannot be the key of a map", value.type_name()))
 }
 
 /// Reads a JSON object as its schema says.
-pub(super) fn typed<'a>(json: &'a Json, schema: &'a Schema) -> Map<'a> {
+pub(super) fn typed<'a>(json: &'a Json, schema: &'a DeclType) -> MapValue<'a> {
     match &schema.shape {
-        Shape::Object(object) => Map::Object(json, object),
-        Shape::Map(value) => Map::Typed(json, value),
-        _ => Map::Json(json),
+        DeclShape::Object(object) => MapValue::Object(json, object),
+        DeclShape::Map(value) => MapValue::Typed(json, value),
+        _ => MapValue::Json(json),
     }
 }

@@ -2,30 +2,30 @@
 
 use std::cmp::Ordering;
 
-use super::Value;
+use super::CelValue;
 
 const TWO_TO_63: f64 = 9_223_372_036_854_775_808.0;
 const TWO_TO_64: f64 = 18_446_744_073_709_551_616.0;
 
 /// Compares numbers by value. Returns `None` if one is not a number. As in upstream, an integer that is compared with a double
 /// is rounded to one.
-pub(super) fn compare(left: &Value<'_>, right: &Value<'_>) -> Option<Ordering> {
+pub(super) fn compare(left: &CelValue<'_>, right: &CelValue<'_>) -> Option<Ordering> {
     match (left, right) {
-        (Value::Int(left), Value::Int(right)) => Some(left.cmp(right)),
-        (Value::Uint(left), Value::Uint(right)) => Some(left.cmp(right)),
-        (Value::Double(left), Value::Double(right)) => left.partial_cmp(right),
-        (Value::Int(left), Value::Uint(right)) => Some(i128::from(*left).cmp(&(*right).into())),
-        (Value::Double(left), Value::Int(right)) if left.abs() < TWO_TO_63 => {
+        (CelValue::Int(left), CelValue::Int(right)) => Some(left.cmp(right)),
+        (CelValue::Uint(left), CelValue::Uint(right)) => Some(left.cmp(right)),
+        (CelValue::Double(left), CelValue::Double(right)) => left.partial_cmp(right),
+        (CelValue::Int(left), CelValue::Uint(right)) => Some(i128::from(*left).cmp(&(*right).into())),
+        (CelValue::Double(left), CelValue::Int(right)) if left.abs() < TWO_TO_63 => {
             left.partial_cmp(&(*right as f64))
         }
-        (Value::Double(left), Value::Int(right)) if left.abs() == TWO_TO_63 => {
+        (CelValue::Double(left), CelValue::Int(right)) if left.abs() == TWO_TO_63 => {
             left.partial_cmp(&(*right as f64))
         }
-        (Value::Double(left), Value::Uint(right)) if (0.0..=TWO_TO_64).contains(left) => {
+        (CelValue::Double(left), CelValue::Uint(right)) if (0.0..=TWO_TO_64).contains(left) => {
             left.partial_cmp(&(*right as f64))
         }
         // The double is out of the range of the integer.
-        (Value::Double(left), _) => left.partial_cmp(&0.0),
+        (CelValue::Double(left), _) => left.partial_cmp(&0.0),
         _ => compare(right, left).map(Ordering::reverse),
     }
 }
@@ -74,12 +74,12 @@ mod tests {
     fn compares_numbers_of_different_types() {
         use Ordering::{Equal, Greater, Less};
         for (left, right, expected) in [
-            (Value::Int(-1), Value::Uint(1), Some(Less)),
-            (Value::Uint(u64::MAX), Value::Int(i64::MAX), Some(Greater)),
-            (Value::Int(i64::MAX), Value::Double(TWO_TO_63), Some(Equal)),
-            (Value::Double(1e30), Value::Int(i64::MAX), Some(Greater)),
-            (Value::Double(-0.5), Value::Uint(0), Some(Less)),
-            (Value::Double(f64::NAN), Value::Int(0), None),
+            (CelValue::Int(-1), CelValue::Uint(1), Some(Less)),
+            (CelValue::Uint(u64::MAX), CelValue::Int(i64::MAX), Some(Greater)),
+            (CelValue::Int(i64::MAX), CelValue::Double(TWO_TO_63), Some(Equal)),
+            (CelValue::Double(1e30), CelValue::Int(i64::MAX), Some(Greater)),
+            (CelValue::Double(-0.5), CelValue::Uint(0), Some(Less)),
+            (CelValue::Double(f64::NAN), CelValue::Int(0), None),
         ] {
             assert_eq!(compare(&left, &right), expected, "{left} {right}");
         }

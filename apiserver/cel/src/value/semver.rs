@@ -12,12 +12,12 @@ use values::go::quote;
 pub struct Semver {
     /// Major, minor and patch.
     pub(crate) numbers: [u64; 3],
-    prerelease: Vec<Identifier>,
+    prerelease: Vec<PrereleaseIdentifier>,
     build: Vec<String>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Identifier {
+enum PrereleaseIdentifier {
     // Numbers come before texts.
     Number(u64),
     Text(String),
@@ -30,8 +30,8 @@ impl fmt::Display for Semver {
         for (index, part) in self.prerelease.iter().enumerate() {
             f.write_str(if index == 0 { "-" } else { "." })?;
             match part {
-                Identifier::Number(number) => number.fmt(f)?,
-                Identifier::Text(text) => f.write_str(text)?,
+                PrereleaseIdentifier::Number(number) => number.fmt(f)?,
+                PrereleaseIdentifier::Text(text) => f.write_str(text)?,
             }
         }
         if self.build.is_empty() { Ok(()) } else { write!(f, "+{}", self.build.join(".")) }
@@ -113,7 +113,7 @@ fn is_identifier(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
-fn prerelease_part(text: &str) -> Result<Identifier, String> {
+fn prerelease_part(text: &str) -> Result<PrereleaseIdentifier, String> {
     if text.is_empty() {
         return Err("Prerelease is empty".to_owned());
     }
@@ -124,12 +124,12 @@ fn prerelease_part(text: &str) -> Result<Identifier, String> {
                 quote(text)
             ));
         }
-        return parse_number(text).map(Identifier::Number);
+        return parse_number(text).map(PrereleaseIdentifier::Number);
     }
     if !is_identifier(text) {
         return Err(format!("Invalid character(s) found in prerelease {}", quote(text)));
     }
-    Ok(Identifier::Text(text.to_owned()))
+    Ok(PrereleaseIdentifier::Text(text.to_owned()))
 }
 
 fn build_part(text: &str) -> Result<String, String> {

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 /// A text.
 #[derive(Clone)]
-pub enum Text<'a> {
+pub enum StringValue<'a> {
     /// Part of a JSON value.
     Borrowed(&'a str),
     /// Created by the expression.
     Shared(Arc<str>),
 }
 
-impl Deref for Text<'_> {
+impl Deref for StringValue<'_> {
     type Target = str;
 
     fn deref(&self) -> &str {
@@ -24,7 +24,7 @@ impl Deref for Text<'_> {
     }
 }
 
-impl fmt::Debug for Text<'_> {
+impl fmt::Debug for StringValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&**self, f)
     }

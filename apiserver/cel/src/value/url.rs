@@ -11,7 +11,7 @@ use values::percent;
 
 /// A URL that is absolute or begins with a slash.
 #[derive(Debug, Default)]
-pub struct Url {
+pub struct UrlValue {
     pub(crate) scheme: String,
     /// What follows the scheme if it is not a slash.
     opaque: String,
@@ -22,7 +22,7 @@ pub struct Url {
     fragment: Option<String>,
 }
 
-impl fmt::Display for Url {
+impl fmt::Display for UrlValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.scheme.is_empty() {
             write!(f, "{}:{}", self.scheme, self.opaque)?;
@@ -42,7 +42,7 @@ impl fmt::Display for Url {
     }
 }
 
-impl Url {
+impl UrlValue {
     /// Reads a URL, or returns why it is none.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         // Upstream first checks the text as the target of a request, which has no fragment.
@@ -91,7 +91,7 @@ impl Url {
     }
 }
 
-fn read(text: &str, is_request: bool) -> Result<Url, String> {
+fn read(text: &str, is_request: bool) -> Result<UrlValue, String> {
     if text.bytes().any(|byte| byte < b' ' || byte == 0x7f) {
         return Err("net/url: invalid control character in URL".to_owned());
     }
@@ -99,12 +99,15 @@ fn read(text: &str, is_request: bool) -> Result<Url, String> {
         return Err("empty url".to_owned());
     }
     if text == "*" {
-        return Ok(Url { escaped_path: text.to_owned(), ..Url::default() });
+        return Ok(UrlValue { escaped_path: text.to_owned(), ..UrlValue::default() });
     }
     let (scheme, rest) = split_scheme(text)?;
     let (rest, query) = rest.split_once('?').map_or((rest, None), |(rest, query)| (rest, Some(query)));
-    let mut url =
-        Url { scheme: scheme.to_ascii_lowercase(), query: query.map(str::to_owned), ..Url::default() };
+    let mut url = UrlValue {
+        scheme: scheme.to_ascii_lowercase(),
+        query: query.map(str::to_owned),
+        ..UrlValue::default()
+    };
     if !rest.starts_with('/') {
         if !scheme.is_empty() {
             rest.clone_into(&mut url.opaque);

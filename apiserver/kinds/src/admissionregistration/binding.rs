@@ -6,26 +6,26 @@ use std::collections::HashSet;
 use json_tree::{Value, json};
 
 use super::{match_resources, params, policy};
-use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
 use crate::names::{dns_subdomain, subdomain_rule};
 use crate::tree::{at, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("PolicyName", "Name of the policy."),
-    Column::text("ParamRef", "The parameters of the policy."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("PolicyName", "Name of the policy."),
+    TableColumn::text("ParamRef", "The parameters of the policy."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct ValidatingBindings;
-pub(super) struct MutatingBindings;
+pub(super) struct ValidatingBindingStrategy;
+pub(super) struct MutatingBindingStrategy;
 
-impl Strategy for ValidatingBindings {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ValidatingBindingStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("admissionregistration.k8s.io", "v1", "validatingadmissionpolicybindings")
     }
 
@@ -41,13 +41,13 @@ impl Strategy for ValidatingBindings {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = validate(obj);
-        errors.extend(validate_actions(obj, &Path::new("spec").child("validationActions")));
+        errors.extend(validate_actions(obj, &FieldPath::new("spec").child("validationActions")));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> FieldErrors {
         self.validate(new)
     }
 
@@ -59,7 +59,7 @@ impl Strategy for ValidatingBindings {
         false
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -68,8 +68,8 @@ impl Strategy for ValidatingBindings {
     }
 }
 
-impl Strategy for MutatingBindings {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for MutatingBindingStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("admissionregistration.k8s.io", "v1", "mutatingadmissionpolicybindings")
     }
 
@@ -85,14 +85,14 @@ impl Strategy for MutatingBindings {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = validate(obj);
-        let path = Path::new("spec.matchResources");
+        let path = FieldPath::new("spec.matchResources");
         errors.extend(match_resources::validate_operations(at(obj, "spec.matchResources"), &path));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> FieldErrors {
         self.validate(new)
     }
 
@@ -104,7 +104,7 @@ impl Strategy for MutatingBindings {
         false
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -119,9 +119,9 @@ fn row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
 }
 
 /// Validates what both kinds have.
-fn validate(obj: &Value) -> Errors {
+fn validate(obj: &Value) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
-    let (spec, path) = (at(obj, "spec").unwrap_or(&Value::Null), Path::new("spec"));
+    let (spec, path) = (at(obj, "spec").unwrap_or(&Value::Null), FieldPath::new("spec"));
     let (name, name_path) = (str_at(spec, "policyName"), path.child("policyName"));
     if name.is_empty() {
         errors.push(field::required(&name_path, ""));
@@ -135,12 +135,12 @@ fn validate(obj: &Value) -> Errors {
     errors
 }
 
-fn validate_actions(obj: &Value, path: &Path) -> Errors {
+fn validate_actions(obj: &Value, path: &FieldPath) -> FieldErrors {
     let actions = strings_at(obj, "spec.validationActions");
     if actions.is_empty() {
         return field::required(path, "at least one validation action is required").into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let mut known = HashSet::new();
     for (index, action) in actions.iter().enumerate() {
         let path = path.index(index);

@@ -4,7 +4,7 @@
 
 use json_tree::Value;
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{dns_subdomain, port_number};
 use crate::tree::{at, int_at, str_at};
 
@@ -13,7 +13,7 @@ pub const DEFAULT_PORT: i64 = 443;
 
 const FORM: &str = "; desired format: https://host[/path]";
 
-pub(super) fn validate(client: &Value, path: &Path) -> Errors {
+pub(super) fn validate(client: &Value, path: &FieldPath) -> FieldErrors {
     match (at(client, "url").and_then(Value::as_str), at(client, "service")) {
         (Some(url), None) => validate_url(url, &path.child("url")),
         (None, Some(service)) => validate_service(service, &path.child("service")),
@@ -23,7 +23,7 @@ pub(super) fn validate(client: &Value, path: &Path) -> Errors {
 
 /// The parts of a URL that are checked.
 #[derive(Default)]
-struct Url<'a> {
+struct UrlParts<'a> {
     scheme: &'a str,
     user: Option<&'a str>,
     host: &'a str,
@@ -31,7 +31,7 @@ struct Url<'a> {
     fragment: &'a str,
 }
 
-impl<'a> Url<'a> {
+impl<'a> UrlParts<'a> {
     fn parse(text: &'a str) -> Result<Self, String> {
         let failed = |why: &str| Err(format!("parse {}: {why}", field::quote(text)));
         if text.chars().any(char::is_control) {
@@ -63,12 +63,12 @@ impl<'a> Url<'a> {
     }
 }
 
-fn validate_url(text: &str, path: &Path) -> Errors {
-    let url = match Url::parse(text) {
+fn validate_url(text: &str, path: &FieldPath) -> FieldErrors {
+    let url = match UrlParts::parse(text) {
         Ok(url) => url,
         Err(why) => return field::required(path, format!("url must be a valid URL: {why}{FORM}")).into(),
     };
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if url.scheme != "https" {
         let text = format!("'https' is the only allowed URL scheme{FORM}");
         errors.push(field::invalid(path, url.scheme, text));
@@ -88,8 +88,8 @@ fn validate_url(text: &str, path: &Path) -> Errors {
     errors
 }
 
-fn validate_service(service: &Value, path: &Path) -> Errors {
-    let mut errors: Errors = ["name", "namespace"]
+fn validate_service(service: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors: FieldErrors = ["name", "namespace"]
         .into_iter()
         .filter(|name| str_at(service, name).is_empty())
         .map(|name| field::required(&path.child(name), ""))
@@ -102,13 +102,13 @@ fn validate_service(service: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_path(text: &str, path: &Path) -> Errors {
+fn validate_path(text: &str, path: &FieldPath) -> FieldErrors {
     match text {
-        "" | "/" => return Errors::new(),
+        "" | "/" => return FieldErrors::new(),
         "//" => return field::invalid(path, text, "segment[0] may not be empty").into(),
         _ => {}
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !text.starts_with('/') {
         errors.push(field::invalid(path, text, "must start with a '/'"));
     }

@@ -1,16 +1,16 @@
 //! Checks of single CEL expressions.
 
-use cel_k8s::{CompileError, Environment, Program, Type};
+use cel_k8s::{CelEnvironment, CelType, CompileError, Program};
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, FieldError, FieldPath};
 
 /// Compiles an expression. `shown` is the text that errors contain.
 pub(super) fn compile(
-    environment: &Environment,
+    environment: &CelEnvironment,
     source: &str,
     shown: &str,
-    path: &Path,
-) -> Result<Program, Error> {
+    path: &FieldPath,
+) -> Result<Program, FieldError> {
     environment.compile(source).map_err(|error| match error {
         CompileError::Invalid(_) => field::invalid(path, shown, error.to_string()),
         CompileError::Constant(_) => field::internal(path, error.to_string()),
@@ -19,12 +19,12 @@ pub(super) fn compile(
 
 /// Checks that an expression compiles and returns one of these types.
 pub(super) fn check(
-    environment: &Environment,
+    environment: &CelEnvironment,
     source: &str,
     shown: &str,
-    types: &[Type],
-    path: &Path,
-) -> Option<Error> {
+    types: &[CelType],
+    path: &FieldPath,
+) -> Option<FieldError> {
     let program = match compile(environment, source, shown, path) {
         Ok(program) => program,
         Err(error) => return Some(error),
@@ -36,7 +36,7 @@ pub(super) fn check(
     let text = match types {
         [wanted] => format!("must evaluate to {wanted} but got {found}"),
         _ => {
-            let wanted: Vec<String> = types.iter().map(Type::to_string).collect();
+            let wanted: Vec<String> = types.iter().map(CelType::to_string).collect();
             format!("must evaluate to one of [{}] but got {found}", wanted.join(" "))
         }
     };

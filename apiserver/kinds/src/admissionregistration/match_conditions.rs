@@ -3,19 +3,19 @@
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
-use cel_k8s::{Environment, Type};
+use cel_k8s::{CelEnvironment, CelType};
 use json_tree::Value;
 
 use super::expression;
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::names::qualified_name;
 use crate::tree::str_at;
 
 const CONDITIONS_MAX: usize = 64;
 
 /// Validates the conditions of a webhook or, with `params`, those of a policy with parameters.
-pub(super) fn validate(conditions: &[Value], has_params: bool, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn validate(conditions: &[Value], has_params: bool, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let mut names = HashSet::new();
     if conditions.len() > CONDITIONS_MAX {
         errors.push(field::too_many(path, conditions.len(), CONDITIONS_MAX));
@@ -37,12 +37,13 @@ pub(super) fn validate(conditions: &[Value], has_params: bool, path: &Path) -> E
     errors
 }
 
-fn validate_expression(source: &str, has_params: bool, path: &Path) -> Option<Error> {
-    static PLAIN: LazyLock<Environment> = LazyLock::new(Environment::for_admission);
-    static WITH_PARAMS: LazyLock<Environment> = LazyLock::new(|| PLAIN.clone().with("params", Type::Dyn));
+fn validate_expression(source: &str, has_params: bool, path: &FieldPath) -> Option<FieldError> {
+    static PLAIN: LazyLock<CelEnvironment> = LazyLock::new(CelEnvironment::for_admission);
+    static WITH_PARAMS: LazyLock<CelEnvironment> =
+        LazyLock::new(|| PLAIN.clone().with("params", CelType::Dyn));
     if source.is_empty() {
         return Some(field::required(path, ""));
     }
     let environment = if has_params { &WITH_PARAMS } else { &PLAIN };
-    expression::check(environment, source, source, &[Type::Bool], path)
+    expression::check(environment, source, source, &[CelType::Bool], path)
 }

@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use json_tree::{Value, json};
 
 use super::rule;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::path_segment_rule;
-use crate::selector::{Leniency, validate_label_selector};
+use crate::selector::{SelectorValidationOptions, validate_label_selector};
 use crate::tree::{at, at_mut, list_at, list_at_mut, set_default, str_at, strings_at};
 
 /// The operations of requests that contain an object, which mutating policies can change.
@@ -29,8 +29,8 @@ pub(super) fn default(obj: &mut Value, place: &str) {
     }
 }
 
-pub(super) fn validate(resources: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn validate(resources: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     match str_at(resources, "matchPolicy") {
         "Equivalent" | "Exact" => {}
         policy => {
@@ -39,7 +39,12 @@ pub(super) fn validate(resources: &Value, path: &Path) -> Errors {
         }
     }
     for name in ["namespaceSelector", "objectSelector"] {
-        errors.extend(validate_label_selector(resources, name, Leniency::default(), &path.child(name)));
+        errors.extend(validate_label_selector(
+            resources,
+            name,
+            SelectorValidationOptions::default(),
+            &path.child(name),
+        ));
     }
     for name in RULES {
         for (index, rule) in list_at(resources, name).iter().enumerate() {
@@ -49,8 +54,8 @@ pub(super) fn validate(resources: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_rule(rule: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_rule(rule: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let mut names = HashSet::new();
     for (index, name) in strings_at(rule, "resourceNames").into_iter().enumerate() {
         let path = path.item("resourceNames", index);
@@ -64,7 +69,7 @@ fn validate_rule(rule: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the match constraints of a policy, which are required. `path` is that of the spec.
-pub(super) fn validate_constraints(spec: &Value, path: &Path) -> Errors {
+pub(super) fn validate_constraints(spec: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("matchConstraints");
     let Some(constraints) = at(spec, "matchConstraints") else { return field::required(&path, "").into() };
     let mut errors = validate(constraints, &path);
@@ -75,7 +80,7 @@ pub(super) fn validate_constraints(spec: &Value, path: &Path) -> Errors {
 }
 
 /// Validates that the rules of a mutating policy are only about requests with an object.
-pub(super) fn validate_operations(resources: Option<&Value>, path: &Path) -> Errors {
+pub(super) fn validate_operations(resources: Option<&Value>, path: &FieldPath) -> FieldErrors {
     let path = path.child("resourceRules.operations");
     let rules = resources.map_or(&[][..], |resources| list_at(resources, "resourceRules"));
     let operations = rules.iter().flat_map(|rule| strings_at(rule, "operations"));

@@ -18,12 +18,12 @@ use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     vec![
-        &mutating_policy::MutatingPolicies,
-        &binding::MutatingBindings,
-        &webhook::MutatingConfigurations,
-        &validating_policy::ValidatingPolicies,
-        &binding::ValidatingBindings,
-        &webhook::ValidatingConfigurations,
+        &mutating_policy::MutatingPolicyStrategy,
+        &binding::MutatingBindingStrategy,
+        &webhook::MutatingWebhookStrategy,
+        &validating_policy::ValidatingPolicyStrategy,
+        &binding::ValidatingBindingStrategy,
+        &webhook::ValidatingWebhookStrategy,
     ]
 }
 

@@ -2,29 +2,29 @@
 //!
 //! Upstream: `pkg/registry/admissionregistration/mutatingadmissionpolicy`.
 
-use cel_k8s::{Environment, Type};
+use cel_k8s::{CelEnvironment, CelType};
 use json_tree::{Value, json};
 
 use super::{expression, match_resources, params, policy};
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::tree::{at, list_at, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 const PATCH_TYPES: [&str; 2] = ["ApplyConfiguration", "JSONPatch"];
 const REINVOCATION_POLICIES: [&str; 2] = ["IfNeeded", "Never"];
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::integer("Mutations", "Number of mutations."),
-    Column::text("ParamKind", "Kind of the parameters."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::integer("Mutations", "Number of mutations."),
+    TableColumn::text("ParamKind", "Kind of the parameters."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct MutatingPolicies;
+pub(super) struct MutatingPolicyStrategy;
 
-impl Strategy for MutatingPolicies {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for MutatingPolicyStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("admissionregistration.k8s.io", "v1", "mutatingadmissionpolicies")
     }
 
@@ -40,11 +40,11 @@ impl Strategy for MutatingPolicies {
         policy::count_generation(new, old);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         validate(obj, None)
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         validate(new, Some(old))
     }
 
@@ -56,7 +56,7 @@ impl Strategy for MutatingPolicies {
         false
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -66,8 +66,8 @@ impl Strategy for MutatingPolicies {
     }
 }
 
-fn validate(obj: &Value, old: Option<&Value>) -> Errors {
-    let path = Path::new("spec");
+fn validate(obj: &Value, old: Option<&Value>) -> FieldErrors {
+    let path = FieldPath::new("spec");
     let mut errors = policy::validate(obj);
     let constraints = at(obj, "spec.matchConstraints");
     errors.extend(match_resources::validate_operations(constraints, &path.child("matchConstraints")));
@@ -92,15 +92,15 @@ fn validate(obj: &Value, old: Option<&Value>) -> Errors {
     errors
 }
 
-fn validate_mutation(mutation: &Value, environment: &Environment, path: &Path) -> Errors {
+fn validate_mutation(mutation: &Value, environment: &CelEnvironment, path: &FieldPath) -> FieldErrors {
     let ty = str_at(mutation, "patchType");
     let (wanted, other, result) = match ty {
-        "JSONPatch" => ("jsonPatch", "applyConfiguration", Type::list(Type::Open("JSONPatch".into()))),
-        "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", Type::Open("Object".into())),
+        "JSONPatch" => ("jsonPatch", "applyConfiguration", CelType::list(CelType::Open("JSONPatch".into()))),
+        "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", CelType::Open("Object".into())),
         "" => return field::required(&path.child("patchType"), "").into(),
         _ => return field::not_supported(&path.child("patchType"), ty, &PATCH_TYPES).into(),
     };
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match at(mutation, wanted) {
         None => {
             let text = format!("must be specified when patchType is {ty}");

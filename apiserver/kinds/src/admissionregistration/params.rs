@@ -2,17 +2,17 @@
 
 use json_tree::Value;
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{dns_1035_label, dns_subdomain, path_segment_rule};
-use crate::selector::{Leniency, validate_label_selector};
+use crate::selector::{SelectorValidationOptions, validate_label_selector};
 use crate::tree::{at, entries_at, list_at, str_at, strings_at};
 
 /// What a column shows if there are no parameters.
 const UNSET: &str = "<unset>";
 
 /// Validates the `paramKind` of a policy. `path` is that of the spec.
-pub(super) fn validate_kind(spec: &Value, path: &Path) -> Errors {
-    let Some(kind) = at(spec, "paramKind") else { return Errors::new() };
+pub(super) fn validate_kind(spec: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(kind) = at(spec, "paramKind") else { return FieldErrors::new() };
     let path = path.child("paramKind");
     let mut errors = validate_api_version(str_at(kind, "apiVersion"), &path.child("apiVersion"));
     let (name, path) = (str_at(kind, "kind"), path.child("kind"));
@@ -26,7 +26,7 @@ pub(super) fn validate_kind(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_api_version(text: &str, path: &Path) -> Errors {
+fn validate_api_version(text: &str, path: &FieldPath) -> FieldErrors {
     let (group, version) = match text.matches('/').count() {
         _ if text.is_empty() => return field::required(path, "").into(),
         0 => ("", text),
@@ -36,7 +36,7 @@ fn validate_api_version(text: &str, path: &Path) -> Errors {
     let invalid = |value: &str, problems: Vec<String>| {
         (!problems.is_empty()).then(|| field::invalid(path, value, problems.join(",")))
     };
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !group.is_empty() {
         errors.extend(invalid(group, dns_subdomain(group)));
     }
@@ -49,9 +49,9 @@ fn validate_api_version(text: &str, path: &Path) -> Errors {
 }
 
 /// Validates the `paramRef` of a binding. `path` is that of the spec.
-pub(super) fn validate_ref(spec: &Value, path: &Path) -> Errors {
+pub(super) fn validate_ref(spec: &Value, path: &FieldPath) -> FieldErrors {
     const EXCLUSIVE: &str = "name and selector are mutually exclusive";
-    let Some(reference) = at(spec, "paramRef") else { return Errors::new() };
+    let Some(reference) = at(spec, "paramRef") else { return FieldErrors::new() };
     let path = path.child("paramRef");
     let (name, has_selector) = (str_at(reference, "name"), at(reference, "selector").is_some());
     let mut errors = field::invalid_each(&path.child("name"), name, path_segment_rule(name, false));
@@ -62,7 +62,7 @@ pub(super) fn validate_ref(spec: &Value, path: &Path) -> Errors {
     errors.extend(validate_label_selector(
         reference,
         "selector",
-        Leniency::default(),
+        SelectorValidationOptions::default(),
         &path.child("selector"),
     ));
     if is_both {

@@ -1,10 +1,10 @@
 //! What ValidatingAdmissionPolicies and MutatingAdmissionPolicies have in common.
 
-use cel_k8s::{Environment, Type};
+use cel_k8s::{CelEnvironment, CelType};
 use json_tree::{Value, json};
 
 use super::{expression, match_conditions, match_resources, params};
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta;
 use crate::names::subdomain_rule;
 use crate::tree::{at, list_at, same_at, set, set_default, str_at};
@@ -54,9 +54,9 @@ pub(super) fn warn_of_name(obj: &Value) -> Vec<String> {
 }
 
 /// Validates everything up to the match conditions.
-pub(super) fn validate(obj: &Value) -> Errors {
+pub(super) fn validate(obj: &Value) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
-    let (spec, path) = (at(obj, "spec").unwrap_or(&Value::Null), Path::new("spec"));
+    let (spec, path) = (at(obj, "spec").unwrap_or(&Value::Null), FieldPath::new("spec"));
     let policy = str_at(spec, "failurePolicy");
     if !["Fail", "Ignore"].contains(&policy) {
         errors.push(field::not_supported(&path.child("failurePolicy"), policy, &["Fail", "Ignore"]));
@@ -67,14 +67,14 @@ pub(super) fn validate(obj: &Value) -> Errors {
 }
 
 /// Validates the match conditions, unless they and the kind of the parameters are unchanged.
-pub(super) fn validate_conditions(obj: &Value, old: Option<&Value>) -> Errors {
+pub(super) fn validate_conditions(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let is_same =
         |old: &Value| ["spec.paramKind", "spec.matchConditions"].iter().all(|place| same_at(obj, old, place));
     if old.is_some_and(is_same) {
-        return Errors::new();
+        return FieldErrors::new();
     }
     let conditions = list_at(obj, "spec.matchConditions");
-    match_conditions::validate(conditions, has_params(obj), &Path::new("spec").child("matchConditions"))
+    match_conditions::validate(conditions, has_params(obj), &FieldPath::new("spec").child("matchConditions"))
 }
 
 fn has_params(obj: &Value) -> bool {
@@ -82,16 +82,16 @@ fn has_params(obj: &Value) -> bool {
 }
 
 /// The environment of the expressions of a policy, before its variables are added.
-pub(super) fn environment(obj: &Value) -> Environment {
-    let environment = Environment::for_admission();
-    if has_params(obj) { environment.with("params", Type::Dyn) } else { environment }
+pub(super) fn environment(obj: &Value) -> CelEnvironment {
+    let environment = CelEnvironment::for_admission();
+    if has_params(obj) { environment.with("params", CelType::Dyn) } else { environment }
 }
 
 /// Validates the variables and adds them to the environment, so that later expressions can use them.
-pub(super) fn validate_variables(obj: &Value, environment: &mut Environment) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn validate_variables(obj: &Value, environment: &mut CelEnvironment) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (index, variable) in list_at(obj, "spec.variables").iter().enumerate() {
-        let path = Path::new("spec.variables");
+        let path = FieldPath::new("spec.variables");
         let path = path.index(index);
         let (name, source) = (str_at(variable, "name"), str_at(variable, "expression"));
         if name.trim().is_empty() {

@@ -2,9 +2,9 @@
 
 use json_tree::{Value, json};
 
-use super::binding::{MutatingBindings, ValidatingBindings};
-use super::mutating_policy::MutatingPolicies;
-use super::validating_policy::ValidatingPolicies;
+use super::binding::{MutatingBindingStrategy, ValidatingBindingStrategy};
+use super::mutating_policy::MutatingPolicyStrategy;
+use super::validating_policy::ValidatingPolicyStrategy;
 use crate::{Strategy, Subresource};
 
 /// A valid object of a kind with changes in its spec.
@@ -47,7 +47,7 @@ fn check(strategy: &dyn Strategy, mut object: Value, texts: &[&str]) {
 #[test]
 fn defaults() {
     let mut policy = validating(json!({}));
-    ValidatingPolicies.default(&mut policy);
+    ValidatingPolicyStrategy.default(&mut policy);
     assert_eq!(policy["spec"]["failurePolicy"], "Fail");
     let expected = json!({"matchPolicy": "Equivalent", "namespaceSelector": {}, "objectSelector": {}});
     for (key, value) in expected.as_object().expect("an object") {
@@ -55,7 +55,7 @@ fn defaults() {
     }
     assert_eq!(policy["spec"]["matchConstraints"]["resourceRules"][0]["scope"], "*");
     let mut binding = json!({"spec": {"policyName": "p"}});
-    ValidatingBindings.default(&mut binding);
+    ValidatingBindingStrategy.default(&mut binding);
     assert_eq!(binding, json!({"spec": {"policyName": "p"}}));
 }
 
@@ -63,17 +63,17 @@ fn defaults() {
 fn variables_are_known_to_later_expressions() {
     let two = json!([{"name": "a", "expression": "1"}, {"name": "b", "expression": "variables.a + 1"}]);
     let uses = json!([{"expression": "variables.b > 1"}]);
-    check(&ValidatingPolicies, validating(json!({"variables": two, "validations": uses})), &[]);
+    check(&ValidatingPolicyStrategy, validating(json!({"variables": two, "validations": uses})), &[]);
     let unknown = json!([{"expression": "variables.a && variables.c"}]);
     check(
-        &ValidatingPolicies,
+        &ValidatingPolicyStrategy,
         validating(json!({"variables": [{"name": "a", "expression": "true"}], "validations": unknown})),
         &[
             "validations[0].expression: Invalid value: \"variables.a && variables.c\": compilation failed: ERROR: <input>:1:25: undefined field 'c'\n | variables.a && variables.c\n | ........................^",
         ],
     );
     check(
-        &ValidatingPolicies,
+        &ValidatingPolicyStrategy,
         validating(json!({"variables": [{"name": "if", "expression": " "}]})),
         &[
             "variables[0].name: Invalid value: \"if\": must be a valid CEL identifier",
@@ -85,7 +85,7 @@ fn variables_are_known_to_later_expressions() {
 #[test]
 fn expressions_have_their_types_and_variables() {
     let check = |validation: Value, texts: &[&str]| {
-        check(&ValidatingPolicies, validating(json!({"validations": [validation]})), texts);
+        check(&ValidatingPolicyStrategy, validating(json!({"validations": [validation]})), texts);
     };
     let error = |place: &str, name: &str, source: &str| {
         let dots = ".".repeat(source.find(name).expect("the name is in the source"));
@@ -113,7 +113,7 @@ fn expressions_have_their_types_and_variables() {
 fn audit_annotations() {
     let annotations = json!([{"key": "k", "valueExpression": "1"}, {"key": "k", "valueExpression": "null"}]);
     check(
-        &ValidatingPolicies,
+        &ValidatingPolicyStrategy,
         validating(json!({"auditAnnotations": annotations, "validations": []})),
         &[
             "auditAnnotations[0].valueExpression: Invalid value: \"1\": must evaluate to one of [string null_type] but got int",
@@ -124,10 +124,10 @@ fn audit_annotations() {
 
 #[test]
 fn mutations() {
-    check(&MutatingPolicies, mutating(json!({})), &[]);
+    check(&MutatingPolicyStrategy, mutating(json!({})), &[]);
     let both = json!([{"patchType": "JSONPatch", "jsonPatch": {"expression": "[]"}, "applyConfiguration": {"expression": "Object{}"}}]);
     check(
-        &MutatingPolicies,
+        &MutatingPolicyStrategy,
         mutating(json!({"mutations": both, "reinvocationPolicy": "Sometimes"})),
         &[
             "mutations[0].jsonPatch.expression: Invalid value: \"[]\": must evaluate to list(JSONPatch) but got list(dyn)",
@@ -136,7 +136,7 @@ fn mutations() {
         ],
     );
     check(
-        &MutatingPolicies,
+        &MutatingPolicyStrategy,
         mutating(json!({"matchConstraints": constraints("DELETE")})),
         &[
             "matchConstraints.resourceRules.operations: Unsupported value: \"DELETE\": supported values: \"*\", \"CONNECT\", \"CREATE\", \"UPDATE\"",
@@ -147,9 +147,9 @@ fn mutations() {
 #[test]
 fn bindings() {
     let binding = |change: Value| object(json!({"policyName": "p", "validationActions": ["Deny"]}), change);
-    check(&ValidatingBindings, binding(json!({})), &[]);
+    check(&ValidatingBindingStrategy, binding(json!({})), &[]);
     check(
-        &ValidatingBindings,
+        &ValidatingBindingStrategy,
         binding(
             json!({"validationActions": ["Deny", "Warn"], "paramRef": {"parameterNotFoundAction": "Allow"}}),
         ),
@@ -158,7 +158,7 @@ fn bindings() {
             "validationActions: Invalid value: [\"Deny\",\"Warn\"]: must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)",
         ],
     );
-    check(&MutatingBindings, binding(json!({"policyName": ""})), &["policyName: Required value"]);
+    check(&MutatingBindingStrategy, binding(json!({"policyName": ""})), &["policyName: Required value"]);
 }
 
 #[test]
@@ -166,9 +166,9 @@ fn columns_show_parameters() {
     let cell = |strategy: &dyn Strategy, spec: Value| {
         strategy.row(&json!({"spec": spec}), jiff::Timestamp::UNIX_EPOCH)[2].clone()
     };
-    assert_eq!(cell(&ValidatingPolicies, json!({})), "<unset>");
+    assert_eq!(cell(&ValidatingPolicyStrategy, json!({})), "<unset>");
     let kind = json!({"apiVersion": "v1", "kind": "ConfigMap"});
-    assert_eq!(cell(&MutatingPolicies, json!({"paramKind": kind})), "v1/ConfigMap");
+    assert_eq!(cell(&MutatingPolicyStrategy, json!({"paramKind": kind})), "v1/ConfigMap");
     for (reference, expected) in [
         (json!({"name": "a"}), "*/a"),
         (json!({"name": "a", "namespace": "b"}), "b/a"),
@@ -177,7 +177,7 @@ fn columns_show_parameters() {
             "&LabelSelector{MatchLabels:map[string]string{k: v,},MatchExpressions:[]LabelSelectorRequirement{},}",
         ),
     ] {
-        assert_eq!(cell(&ValidatingBindings, json!({"paramRef": reference})), expected);
+        assert_eq!(cell(&ValidatingBindingStrategy, json!({"paramRef": reference})), expected);
     }
 }
 
@@ -185,9 +185,9 @@ fn columns_show_parameters() {
 fn unchanged_match_conditions_are_not_checked_again() {
     let old = validating(json!({"matchConditions": [{"name": "a", "expression": "no.longer.valid"}]}));
     let mut new = old.clone();
-    ValidatingPolicies.default(&mut new);
+    ValidatingPolicyStrategy.default(&mut new);
     new["metadata"]["resourceVersion"] = json!("1");
-    assert!(ValidatingPolicies.validate_update(Subresource::None, &new, &old).is_empty());
+    assert!(ValidatingPolicyStrategy.validate_update(Subresource::None, &new, &old).is_empty());
     new["spec"]["paramKind"] = json!({"apiVersion": "v1", "kind": "ConfigMap"});
-    assert_eq!(ValidatingPolicies.validate_update(Subresource::None, &new, &old).len(), 1);
+    assert_eq!(ValidatingPolicyStrategy.validate_update(Subresource::None, &new, &old).len(), 1);
 }

@@ -4,13 +4,13 @@ use std::collections::HashSet;
 
 use json_tree::{Value, json};
 
-use crate::field::{self, BadValue, Errors, Path};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
 use crate::tree::{at, strings_at};
 
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const SCOPES: [&str; 3] = ["*", "Cluster", "Namespaced"];
 
-pub(super) fn validate(rule: &Value, path: &Path) -> Errors {
+pub(super) fn validate(rule: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = validate_list(rule, "operations", "operations", path);
     for (index, operation) in strings_at(rule, "operations").into_iter().enumerate() {
         if !OPERATIONS.contains(&operation) {
@@ -31,7 +31,7 @@ pub(super) fn validate(rule: &Value, path: &Path) -> Errors {
 }
 
 /// Checks that a list has values, and that `*` is the only one if it is in the list.
-fn validate_list(rule: &Value, name: &str, called: &str, path: &Path) -> Errors {
+fn validate_list(rule: &Value, name: &str, called: &str, path: &FieldPath) -> FieldErrors {
     let values = strings_at(rule, name);
     let path = path.child(name);
     if values.is_empty() {
@@ -41,15 +41,15 @@ fn validate_list(rule: &Value, name: &str, called: &str, path: &Path) -> Errors 
         let text = format!("if '*' is present, must not specify other {called}");
         return field::invalid(&path, BadValue::Json(json!(values)), text).into();
     }
-    Errors::new()
+    FieldErrors::new()
 }
 
 /// Checks resources such as `pods`, `pods/log`, `*/scale`, `pods/*`, `*` and `*/*`, which must not overlap.
-fn validate_resources(resources: &[&str], path: &Path) -> Errors {
+fn validate_resources(resources: &[&str], path: &FieldPath) -> FieldErrors {
     if resources.is_empty() {
         return field::required(path, "").into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let (mut with_all_subresources, mut of_all_resources) = (HashSet::new(), HashSet::new());
     let mut last_plain = None;
     for (index, text) in resources.iter().enumerate() {

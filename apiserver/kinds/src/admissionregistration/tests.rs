@@ -2,7 +2,7 @@
 
 use json_tree::{Value, json};
 
-use super::webhook::{MutatingConfigurations, ValidatingConfigurations};
+use super::webhook::{MutatingWebhookStrategy, ValidatingWebhookStrategy};
 use crate::{Strategy, Subresource};
 
 fn configuration(change: Value) -> Value {
@@ -19,7 +19,7 @@ fn configuration(change: Value) -> Value {
 }
 
 fn check(change: Value, texts: &[&str]) {
-    let errors = ValidatingConfigurations.validate(&configuration(change.clone()));
+    let errors = ValidatingWebhookStrategy.validate(&configuration(change.clone()));
     let found: Vec<String> =
         errors.iter().map(|error| error.to_string().replace("webhooks[0].", "")).collect();
     assert_eq!(found, texts, "{change}");
@@ -31,7 +31,7 @@ fn defaults() {
         json!([{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]);
     let client = json!({"service": {"name": "s", "namespace": "n"}});
     let mut object = configuration(json!({"rules": rules, "clientConfig": client}));
-    MutatingConfigurations.default(&mut object);
+    MutatingWebhookStrategy.default(&mut object);
     let webhook = &object["webhooks"][0];
     for (name, value) in [
         ("/failurePolicy", json!("Fail")),
@@ -45,7 +45,7 @@ fn defaults() {
     ] {
         assert_eq!(webhook.pointer(name), Some(&value), "{name}");
     }
-    assert!(MutatingConfigurations.validate(&object).is_empty());
+    assert!(MutatingWebhookStrategy.validate(&object).is_empty());
 }
 
 #[test]
@@ -164,6 +164,6 @@ fn stored_values_of_older_versions_stay_valid() {
     let mut new = old.clone();
     new["webhooks"][0]["timeoutSeconds"] = json!(5);
     new["metadata"]["resourceVersion"] = json!("1");
-    let errors = ValidatingConfigurations.validate_update(Subresource::None, &new, &old);
+    let errors = ValidatingWebhookStrategy.validate_update(Subresource::None, &new, &old);
     assert!(errors.is_empty(), "{errors:?}");
 }

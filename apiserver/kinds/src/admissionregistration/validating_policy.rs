@@ -4,34 +4,34 @@
 
 use std::collections::HashSet;
 
-use cel_k8s::{Environment, Type};
+use cel_k8s::{CelEnvironment, CelType};
 use json_tree::{Value, json};
 
 use super::{expression, params, policy};
 use crate::apiextensions::JsonPath;
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::conditions;
-use crate::field::{self, BadValue, Errors, Path};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
 use crate::names::qualified_name;
 use crate::tree::{at, carry_over, list_at, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 const ANNOTATIONS_MAX: usize = 20;
 /// Longest expression for the value of an audit annotation, in bytes.
 const ANNOTATION_BYTES_MAX: usize = 5 * 1024;
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::integer("Validations", "Number of validations."),
-    Column::text("ParamKind", "Kind of the parameters."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::integer("Validations", "Number of validations."),
+    TableColumn::text("ParamKind", "Kind of the parameters."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct ValidatingPolicies;
+pub(super) struct ValidatingPolicyStrategy;
 
-impl Strategy for ValidatingPolicies {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ValidatingPolicyStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("admissionregistration.k8s.io", "v1", "validatingadmissionpolicies")
     }
 
@@ -53,11 +53,11 @@ impl Strategy for ValidatingPolicies {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         validate(obj, None)
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         if sub == Subresource::Status { validate_status(new) } else { validate(new, Some(old)) }
     }
 
@@ -69,7 +69,7 @@ impl Strategy for ValidatingPolicies {
         false
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -79,7 +79,7 @@ impl Strategy for ValidatingPolicies {
     }
 }
 
-fn validate(obj: &Value, old: Option<&Value>) -> Errors {
+fn validate(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let mut errors = policy::validate(obj);
     errors.extend(policy::validate_conditions(obj, old));
     let mut environment = policy::environment(obj);
@@ -87,7 +87,7 @@ fn validate(obj: &Value, old: Option<&Value>) -> Errors {
         environment = environment.composed();
     }
     errors.extend(policy::validate_variables(obj, &mut environment));
-    let path = Path::new("spec");
+    let path = FieldPath::new("spec");
     let (validations, annotations) =
         (list_at(obj, "spec.validations"), list_at(obj, "spec.auditAnnotations"));
     if validations.is_empty() && annotations.is_empty() {
@@ -107,25 +107,25 @@ fn validate(obj: &Value, old: Option<&Value>) -> Errors {
 
 fn validate_validation(
     validation: &Value,
-    environment: &Environment,
-    messages: &Environment,
-    path: &Path,
-) -> Errors {
+    environment: &CelEnvironment,
+    messages: &CelEnvironment,
+    path: &FieldPath,
+) -> FieldErrors {
     const BLANK: &str = "must be non-empty if specified";
     let is_blank = |text: &str| !text.is_empty() && text.trim().is_empty();
     let text = |name: &str| str_at(validation, name);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let (source, place) = (text("expression"), path.child("expression"));
     if source.trim().is_empty() {
         errors.push(field::required(&place, "expression is not specified"));
     } else {
-        errors.extend(expression::check(environment, source, source, &[Type::Bool], &place));
+        errors.extend(expression::check(environment, source, source, &[CelType::Bool], &place));
     }
     let (source, place) = (text("messageExpression"), path.child("messageExpression"));
     if is_blank(source) {
         errors.push(field::invalid(&place, source, BLANK));
     } else if !source.is_empty() {
-        errors.extend(expression::check(messages, source, source, &[Type::String], &place));
+        errors.extend(expression::check(messages, source, source, &[CelType::String], &place));
     }
     let (message, place) = (text("message"), path.child("message"));
     if is_blank(message) {
@@ -141,9 +141,9 @@ fn validate_validation(
     errors
 }
 
-fn validate_annotations(obj: &Value, environment: &Environment, path: &Path) -> Errors {
+fn validate_annotations(obj: &Value, environment: &CelEnvironment, path: &FieldPath) -> FieldErrors {
     let (name, annotations) = (str_at(obj, "metadata.name"), list_at(obj, "spec.auditAnnotations"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let mut keys = HashSet::new();
     if annotations.len() > ANNOTATIONS_MAX {
         let text = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
@@ -166,7 +166,7 @@ fn validate_annotations(obj: &Value, environment: &Environment, path: &Path) -> 
                 errors.push(field::required(&value, text));
             }
             trimmed => {
-                let types = [Type::String, Type::Null];
+                let types = [CelType::String, CelType::Null];
                 errors.extend(expression::check(environment, trimmed, source, &types, &value));
             }
         }
@@ -177,9 +177,9 @@ fn validate_annotations(obj: &Value, environment: &Environment, path: &Path) -> 
     errors
 }
 
-fn validate_status(obj: &Value) -> Errors {
-    let path = Path::new("status");
-    let mut errors = Errors::new();
+fn validate_status(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("status");
+    let mut errors = FieldErrors::new();
     for (index, warning) in list_at(obj, "status.typeChecking.expressionWarnings").iter().enumerate() {
         let path = path.item("typeChecking.expressionWarnings", index);
         if str_at(warning, "warning").is_empty() {

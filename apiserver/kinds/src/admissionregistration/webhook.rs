@@ -6,12 +6,12 @@ use std::collections::HashSet;
 use json_tree::{Value, json};
 
 use super::{client_config, match_conditions, policy, rule};
-use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::names::{dns_1035_label, dns_subdomain, subdomain_rule};
-use crate::selector::{Leniency, has_invalid_value, validate_label_selector};
+use crate::selector::{SelectorValidationOptions, has_invalid_value, validate_label_selector};
 use crate::tree::{at, int_at, list_at, list_at_mut, set_default, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 /// The versions of AdmissionReview that the server sends.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
@@ -21,14 +21,17 @@ const OLD_SIDE_EFFECTS: [&str; 4] = ["None", "NoneOnDryRun", "Some", "Unknown"];
 const TIMEOUT_SECONDS_MAX: i64 = 30;
 const DEFAULT_TIMEOUT_SECONDS: i64 = 10;
 
-const COLUMNS: &[Column] =
-    &[Column::NAME, Column::integer("Webhooks", "Number of webhooks in the configuration."), Column::AGE];
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::integer("Webhooks", "Number of webhooks in the configuration."),
+    TableColumn::AGE,
+];
 
-pub(super) struct MutatingConfigurations;
-pub(super) struct ValidatingConfigurations;
+pub(super) struct MutatingWebhookStrategy;
+pub(super) struct ValidatingWebhookStrategy;
 
-impl Strategy for MutatingConfigurations {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for MutatingWebhookStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("admissionregistration.k8s.io", "v1", "mutatingwebhookconfigurations")
     }
 
@@ -47,11 +50,11 @@ impl Strategy for MutatingConfigurations {
         meta::count_generation(new, old, &["webhooks"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         validate(obj, RelaxedRules::default())
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         validate_update(new, old)
     }
 
@@ -63,7 +66,7 @@ impl Strategy for MutatingConfigurations {
         false
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -72,8 +75,8 @@ impl Strategy for MutatingConfigurations {
     }
 }
 
-impl Strategy for ValidatingConfigurations {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ValidatingWebhookStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("admissionregistration.k8s.io", "v1", "validatingwebhookconfigurations")
     }
 
@@ -89,11 +92,11 @@ impl Strategy for ValidatingConfigurations {
         meta::count_generation(new, old, &["webhooks"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         validate(obj, RelaxedRules::default())
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         validate_update(new, old)
     }
 
@@ -105,7 +108,7 @@ impl Strategy for ValidatingConfigurations {
         false
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -142,7 +145,7 @@ struct RelaxedRules {
     has_repeated_names: bool,
     /// Conditions are not checked again if an update keeps them.
     has_same_conditions: bool,
-    selectors: Leniency,
+    selectors: SelectorValidationOptions,
 }
 
 impl RelaxedRules {
@@ -159,7 +162,7 @@ impl RelaxedRules {
             has_unknown_versions: webhooks.iter().any(|webhook| !has_known_version(webhook)),
             has_repeated_names: !webhooks.iter().all(|webhook| names.insert(str_at(webhook, "name"))),
             has_same_conditions: conditions(old).eq(conditions(new)),
-            selectors: Leniency { any_values, any_operator: false },
+            selectors: SelectorValidationOptions { any_values, any_operator: false },
         }
     }
 }
@@ -169,17 +172,17 @@ fn conditions(configuration: &Value) -> impl Iterator<Item = &[Value]> {
     list_at(configuration, "webhooks").iter().map(|webhook| list_at(webhook, "matchConditions"))
 }
 
-fn validate_update(new: &Value, old: &Value) -> Errors {
+fn validate_update(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = validate(new, RelaxedRules::of(old, new));
     errors.extend(meta::validate_update(new, old));
     errors
 }
 
-fn validate(obj: &Value, stored: RelaxedRules) -> Errors {
+fn validate(obj: &Value, stored: RelaxedRules) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let mut names = HashSet::new();
     for (index, webhook) in list_at(obj, "webhooks").iter().enumerate() {
-        let path = Path::new("webhooks");
+        let path = FieldPath::new("webhooks");
         let path = path.index(index);
         errors.extend(validate_webhook(webhook, stored, &path));
         errors.extend(validate_versions(webhook, stored, &path.child("admissionReviewVersions")));
@@ -191,7 +194,7 @@ fn validate(obj: &Value, stored: RelaxedRules) -> Errors {
     errors
 }
 
-fn validate_webhook(webhook: &Value, stored: RelaxedRules, path: &Path) -> Errors {
+fn validate_webhook(webhook: &Value, stored: RelaxedRules, path: &FieldPath) -> FieldErrors {
     let mut errors = validate_name(str_at(webhook, "name"), &path.child("name"));
     for (index, rule) in list_at(webhook, "rules").iter().enumerate() {
         errors.extend(rule::validate(rule, &path.child("rules").index(index)));
@@ -224,7 +227,7 @@ fn validate_webhook(webhook: &Value, stored: RelaxedRules, path: &Path) -> Error
 }
 
 /// A name has at least three parts, so that it identifies the owner of the webhook.
-fn validate_name(name: &str, path: &Path) -> Errors {
+fn validate_name(name: &str, path: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         return field::required(path, "").into();
     }
@@ -236,10 +239,10 @@ fn validate_name(name: &str, path: &Path) -> Errors {
         let text = "should be a domain with at least three segments separated by dots";
         return field::invalid(path, name, text).into();
     }
-    Errors::new()
+    FieldErrors::new()
 }
 
-fn one_of(webhook: &Value, name: &str, supported: &[&str], path: &Path) -> Option<Error> {
+fn one_of(webhook: &Value, name: &str, supported: &[&str], path: &FieldPath) -> Option<FieldError> {
     let value = at(webhook, name)?.as_str()?;
     let is_fine = supported.contains(&value) || (name == "sideEffects" && value.is_empty());
     (!is_fine).then(|| field::not_supported(&path.child(name), value, supported))
@@ -249,13 +252,13 @@ fn has_known_version(webhook: &Value) -> bool {
     strings_at(webhook, "admissionReviewVersions").iter().any(|version| REVIEW_VERSIONS.contains(version))
 }
 
-fn validate_versions(webhook: &Value, stored: RelaxedRules, path: &Path) -> Errors {
+fn validate_versions(webhook: &Value, stored: RelaxedRules, path: &FieldPath) -> FieldErrors {
     let versions = strings_at(webhook, "admissionReviewVersions");
     let known = REVIEW_VERSIONS.join(", ");
     if versions.is_empty() {
         return field::required(path, format!("must specify one of {known}")).into();
     }
-    let (mut errors, mut seen) = (Errors::new(), HashSet::new());
+    let (mut errors, mut seen) = (FieldErrors::new(), HashSet::new());
     for (index, version) in versions.iter().enumerate() {
         let path = path.index(index);
         if !seen.insert(version) {

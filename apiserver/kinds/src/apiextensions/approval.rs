@@ -3,13 +3,13 @@
 use json_tree::Value;
 
 use super::APPROVED;
-use crate::field::{self, Error, Path, quote};
+use crate::field::{self, FieldError, FieldPath, quote};
 use crate::meta::annotation;
 use crate::tree::str_at;
 
 /// Whether a definition has an approval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Approval {
+pub(super) enum ApiApproval {
     Given,
     Bypassed,
     Missing,
@@ -24,24 +24,24 @@ pub(super) fn is_protected(group: &str) -> bool {
 }
 
 /// Whether the definition has an approval, and the text that says so.
-pub(super) fn approval(definition: &Value) -> (Approval, String) {
+pub(super) fn approval(definition: &Value) -> (ApiApproval, String) {
     const PROPOSAL: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
     let text = annotation(definition, APPROVED).unwrap_or_default();
     let needed = format!("protected groups must have approval annotation {}", quote(APPROVED));
     if text.is_empty() {
-        (Approval::Missing, format!("{needed}, {PROPOSAL}"))
+        (ApiApproval::Missing, format!("{needed}, {PROPOSAL}"))
     } else if text.starts_with("unapproved") {
-        (Approval::Bypassed, format!("not approved: {}", quote(text)))
+        (ApiApproval::Bypassed, format!("not approved: {}", quote(text)))
     } else if text.split_once("://").is_some_and(|(scheme, rest)| !scheme.is_empty() && !rest.is_empty()) {
-        (Approval::Given, format!("approved in {text}"))
+        (ApiApproval::Given, format!("approved in {text}"))
     } else {
         let wanted = "with either a URL or a reason starting with \"unapproved\"";
-        (Approval::Invalid, format!("{needed} {wanted}, {PROPOSAL}"))
+        (ApiApproval::Invalid, format!("{needed} {wanted}, {PROPOSAL}"))
     }
 }
 
 /// Checks the approval, unless an update leaves it as it is.
-pub(super) fn validate(new: &Value, old: Option<&Value>) -> Option<Error> {
+pub(super) fn validate(new: &Value, old: Option<&Value>) -> Option<FieldError> {
     if !is_protected(str_at(new, "spec.group")) {
         return None;
     }
@@ -49,11 +49,13 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Option<Error> {
     if old.is_some_and(|old| self::approval(old).0 == approval) {
         return None;
     }
-    let path = Path::new("metadata.annotations");
+    let path = FieldPath::new("metadata.annotations");
     let path = path.key(APPROVED);
     match approval {
-        Approval::Given | Approval::Bypassed => None,
-        Approval::Missing => Some(field::required(&path, text)),
-        Approval::Invalid => Some(field::invalid(&path, annotation(new, APPROVED).unwrap_or_default(), text)),
+        ApiApproval::Given | ApiApproval::Bypassed => None,
+        ApiApproval::Missing => Some(field::required(&path, text)),
+        ApiApproval::Invalid => {
+            Some(field::invalid(&path, annotation(new, APPROVED).unwrap_or_default(), text))
+        }
     }
 }

@@ -5,15 +5,15 @@
 use json_tree::{Value, json};
 
 use super::validate;
-use crate::field::Errors;
+use crate::field::FieldErrors;
 use crate::meta;
 use crate::tree::{at, bool_at, carry_over, list_at, remove, set, set_default, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
-pub(super) struct CustomResourceDefinitions;
+pub(super) struct CrdStrategy;
 
-impl Strategy for CustomResourceDefinitions {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for CrdStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("apiextensions.k8s.io", "v1", "customresourcedefinitions")
     }
 
@@ -50,11 +50,11 @@ impl Strategy for CustomResourceDefinitions {
         add_stored_version(new);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         validate::definition(obj)
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         if sub == Subresource::Status { validate::status(new) } else { validate::update(new, old) }
     }
 

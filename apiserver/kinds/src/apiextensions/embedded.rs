@@ -3,21 +3,21 @@
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/objectmeta`.
 
 use json_tree::{Value, json};
-use schema::structural::Structural;
+use schema::structural::StructuralSchema;
 
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta;
 use crate::names::{dns_1035_label, path_segment_rule};
 use crate::tree::str_at;
 
 /// Validates the embedded objects of a value. `base` is the path of the value, empty for a whole object.
-pub(super) fn validate(schema: &Structural, value: &Value, base: &str) -> Errors {
-    let mut errors = Errors::new();
-    below(schema, value, &Path::new(base), &mut errors);
+pub(super) fn validate(schema: &StructuralSchema, value: &Value, base: &str) -> FieldErrors {
+    let mut errors = FieldErrors::new();
+    below(schema, value, &FieldPath::new(base), &mut errors);
     errors
 }
 
-fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Errors) {
+fn below(schema: &StructuralSchema, value: &Value, path: &FieldPath, errors: &mut FieldErrors) {
     match value {
         _ if !schema.holds_embedded => {}
         Value::Object(object) => {
@@ -43,8 +43,8 @@ fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-fn own(object: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn own(object: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for name in ["apiVersion", "kind"] {
         let place = path.child(name);
         match object.get(name) {
@@ -76,7 +76,7 @@ fn own(object: &Value, path: &Path) -> Errors {
         }
         let namespaced = !str_at(&named, "metadata.namespace").is_empty();
         let found = meta::validate_plain(&named, namespaced, path_segment_rule).into_iter();
-        errors.extend(found.map(|error| Error { field: path.child(&error.field).to_string(), ..error }));
+        errors.extend(found.map(|error| FieldError { field: path.child(&error.field).to_string(), ..error }));
     }
     errors
 }

@@ -1,15 +1,15 @@
 //! Paths of fields in a schema, as selectable fields and validation rules name them: `.spec.a['b']`.
 
-use schema::structural::{Additional, Structural};
+use schema::structural::{AdditionalProperties, StructuralSchema};
 
-use crate::field::Path;
+use crate::field::FieldPath;
 
 /// Finds the schema of a field. Returns it with the names on the way, or why the path is invalid.
 pub(super) fn find<'a>(
     path: &str,
-    root: &'a Structural,
+    root: &'a StructuralSchema,
     brackets: bool,
-) -> Result<(Vec<String>, &'a Structural), String> {
+) -> Result<(Vec<String>, &'a StructuralSchema), String> {
     const END: &str = "unexpected end of JSON path";
     let (mut names, mut schema, mut rest) = (Vec::new(), root, path);
     while let Some(mark) = rest.chars().next() {
@@ -44,23 +44,23 @@ pub(super) fn find<'a>(
 }
 
 /// The path of a field as errors contain it, below the path of the value: `spec.m[k]`. Returns `None` for an invalid path.
-pub(super) fn place(path: &str, root: &Structural) -> Option<String> {
+pub(super) fn place(path: &str, root: &StructuralSchema) -> Option<String> {
     let (names, _) = find(path, root, true).ok()?;
     let (mut place, mut schema) = (String::new(), root);
     for name in names {
-        let above = Path::new(&place);
+        let above = FieldPath::new(&place);
         place = if schema.properties.is_empty() { above.key(&name) } else { above.child(&name) }.to_string();
         schema = member(schema, &name)?;
     }
     Some(place)
 }
 
-fn member<'a>(schema: &'a Structural, name: &str) -> Option<&'a Structural> {
+fn member<'a>(schema: &'a StructuralSchema, name: &str) -> Option<&'a StructuralSchema> {
     if !schema.properties.is_empty() {
         return schema.property(name);
     }
     match &schema.additional {
-        Additional::Schema(schema) => Some(schema),
+        AdditionalProperties::Schema(schema) => Some(schema),
         _ => None,
     }
 }
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn paths_lead_to_fields() {
-        let schema = Structural::read(&json!({"type": "object", "properties": {
+        let schema = StructuralSchema::read(&json!({"type": "object", "properties": {
             "a": {"type": "string"}, "x.y": {"type": "integer"}, "m": {"type": "object", "additionalProperties": {"type": "boolean"}}}}));
         let check = |path: &str, wanted: Result<&[&str], &str>| match (find(path, &schema, true), wanted) {
             (Ok((names, _)), Ok(wanted)) => assert_eq!(names, wanted, "{path}"),

@@ -3,19 +3,19 @@
 //! Upstream: `k8s.io/client-go/util/jsonpath`.
 
 use json_tree::Value;
-use schema::budget::{Budget, Excess};
+use schema::budget::{TreeBudget, TreeLimitError};
 
 /// Filters inside of filters. Upstream's parser has none, and each level takes stack and a pass over the path.
 const FILTERS_NESTED_MAX: usize = 8;
 
-type Search<'a> = Result<Option<&'a Value>, Excess>;
+type SearchResult<'a> = Result<Option<&'a Value>, TreeLimitError>;
 
 /// A parsed path.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct JsonPath(Vec<Step>);
+pub(crate) struct JsonPath(Vec<JsonPathStep>);
 
 #[derive(Debug, Clone, PartialEq)]
-enum Step {
+enum JsonPathStep {
     Field(String),
     /// An item; a negative number counts from the end.
     Index(i64),
@@ -26,12 +26,12 @@ enum Step {
     /// The items for which a comparison is true.
     Filter {
         path: JsonPath,
-        comparison: Option<(Operator, Value)>,
+        comparison: Option<(FilterOperator, Value)>,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Operator {
+enum FilterOperator {
     Equal,
     Unequal,
     Less,
@@ -40,13 +40,13 @@ enum Operator {
     GreaterOrEqual,
 }
 
-const OPERATORS: [(&str, Operator); 6] = [
-    ("==", Operator::Equal),
-    ("!=", Operator::Unequal),
-    ("<=", Operator::LessOrEqual),
-    (">=", Operator::GreaterOrEqual),
-    ("<", Operator::Less),
-    (">", Operator::Greater),
+const OPERATORS: [(&str, FilterOperator); 6] = [
+    ("==", FilterOperator::Equal),
+    ("!=", FilterOperator::Unequal),
+    ("<=", FilterOperator::LessOrEqual),
+    (">=", FilterOperator::GreaterOrEqual),
+    ("<", FilterOperator::Less),
+    (">", FilterOperator::Greater),
 ];
 
 impl JsonPath {
@@ -56,7 +56,7 @@ impl JsonPath {
     }
 
     /// The first value at the path. Each visited value is spent: `..a..a..a` reaches a value in very many ways.
-    pub(super) fn first<'a>(&self, tree: &'a Value, budget: &mut Budget) -> Search<'a> {
+    pub(super) fn first<'a>(&self, tree: &'a Value, budget: &mut TreeBudget) -> SearchResult<'a> {
         first(&self.0, tree, budget)
     }
 
@@ -68,14 +68,14 @@ impl JsonPath {
         while !text.is_empty() {
             if let Some(rest) = text.strip_prefix("..") {
                 let (name, rest) = name(rest);
-                steps.push(Step::Anywhere(name));
+                steps.push(JsonPathStep::Anywhere(name));
                 text = rest;
             } else if let Some(rest) = text.strip_prefix('.') {
                 let (name, rest) = name(rest);
                 match name.as_str() {
                     "" => {}
-                    "*" => steps.push(Step::All),
-                    _ => steps.push(Step::Field(name)),
+                    "*" => steps.push(JsonPathStep::All),
+                    _ => steps.push(JsonPathStep::Field(name)),
                 }
                 text = rest;
             } else {
@@ -128,15 +128,15 @@ fn unquoted(text: &str) -> Option<&str> {
     strip('\'').or_else(|| strip('"'))
 }
 
-fn bracket(text: &str, filters: usize) -> Option<Step> {
+fn bracket(text: &str, filters: usize) -> Option<JsonPathStep> {
     if text == "*" {
-        return Some(Step::All);
+        return Some(JsonPathStep::All);
     }
     if let Some(name) = unquoted(text) {
-        return Some(Step::Field(name.to_owned()));
+        return Some(JsonPathStep::Field(name.to_owned()));
     }
     if let Ok(index) = text.parse() {
-        return Some(Step::Index(index));
+        return Some(JsonPathStep::Index(index));
     }
     let condition = text.strip_prefix("?(")?.strip_suffix(')')?.trim().strip_prefix('@')?;
     let operator =
@@ -144,7 +144,7 @@ fn bracket(text: &str, filters: usize) -> Option<Step> {
     let Some((at, word, operator)) =
         operator.min_by_key(|(at, word, _)| (*at, std::cmp::Reverse(word.len())))
     else {
-        return Some(Step::Filter {
+        return Some(JsonPathStep::Filter {
             path: JsonPath::parse_within(condition, filters + 1)?,
             comparison: None,
         });
@@ -155,27 +155,27 @@ fn bracket(text: &str, filters: usize) -> Option<Step> {
         None => serde_json::from_str(literal).ok()?,
     };
     let path = JsonPath::parse_within(condition[..at].trim(), filters + 1)?;
-    Some(Step::Filter { path, comparison: Some((operator, value)) })
+    Some(JsonPathStep::Filter { path, comparison: Some((operator, value)) })
 }
 
 /// Searches depth first. Each call goes one level down, so the depth of the tree bounds the recursion.
-fn first<'a>(steps: &[Step], value: &'a Value, budget: &mut Budget) -> Search<'a> {
+fn first<'a>(steps: &[JsonPathStep], value: &'a Value, budget: &mut TreeBudget) -> SearchResult<'a> {
     budget.spend(1, 0)?;
     let Some((step, rest)) = steps.split_first() else { return Ok(Some(value)) };
     let members = value.as_object().into_iter().flat_map(|object| object.values());
     let items = value.as_array().map_or(&[][..], Vec::as_slice);
     match step {
-        Step::Field(name) => first_of(value.get(name), |member| first(rest, member, budget)),
-        Step::Index(index) => {
+        JsonPathStep::Field(name) => first_of(value.get(name), |member| first(rest, member, budget)),
+        JsonPathStep::Index(index) => {
             let at = if *index < 0 { i64::try_from(items.len()).unwrap_or(i64::MAX) + index } else { *index };
             first_of(usize::try_from(at).ok().and_then(|at| items.get(at)), |item| first(rest, item, budget))
         }
-        Step::All => first_of(members.chain(items), |child| first(rest, child, budget)),
-        Step::Anywhere(name) => match first_of(value.get(name), |own| first(rest, own, budget))? {
+        JsonPathStep::All => first_of(members.chain(items), |child| first(rest, child, budget)),
+        JsonPathStep::Anywhere(name) => match first_of(value.get(name), |own| first(rest, own, budget))? {
             None => first_of(members.chain(items), |child| first(steps, child, budget)),
             found => Ok(found),
         },
-        Step::Filter { path, comparison } => first_of(items, |item| {
+        JsonPathStep::Filter { path, comparison } => first_of(items, |item| {
             let holds =
                 |found| comparison.as_ref().is_none_or(|(operator, wanted)| operator.holds(found, wanted));
             if path.first(item, budget)?.is_some_and(holds) { first(rest, item, budget) } else { Ok(None) }
@@ -185,12 +185,12 @@ fn first<'a>(steps: &[Step], value: &'a Value, budget: &mut Budget) -> Search<'a
 
 fn first_of<'a>(
     values: impl IntoIterator<Item = &'a Value>,
-    mut search: impl FnMut(&'a Value) -> Search<'a>,
-) -> Search<'a> {
+    mut search: impl FnMut(&'a Value) -> SearchResult<'a>,
+) -> SearchResult<'a> {
     values.into_iter().find_map(|value| search(value).transpose()).transpose()
 }
 
-impl Operator {
+impl FilterOperator {
     fn holds(self, left: &Value, right: &Value) -> bool {
         let order = match (left, right) {
             (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
@@ -223,7 +223,7 @@ mod tests {
             {"type": "Other", "status": "no"}, {"type": "Ready", "status": "yes", "n": 3}]});
         let check = |path: &str, wanted: Value| {
             let found = JsonPath::parse(path)
-                .and_then(|path| path.first(&tree, &mut Budget::new(DOCUMENT)).unwrap().cloned());
+                .and_then(|path| path.first(&tree, &mut TreeBudget::new(DOCUMENT)).unwrap().cloned());
             assert_eq!(found.unwrap_or(Value::Null), wanted, "{path}");
         };
         check(".a.b[0]", json!(1));

@@ -6,19 +6,19 @@ use std::collections::HashMap;
 
 use json_tree::{Map, Value, json};
 use schema::ListKind;
-use schema::structural::Structural;
+use schema::structural::StructuralSchema;
 
 use super::effort::{self, LOOKUP, VISIT};
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 
 /// All items that repeat the identity of an earlier one.
-pub(super) fn validate(schema: &Structural, object: &Value) -> Errors {
-    let mut errors = Errors::new();
-    below(schema, object, &Path::root(), &mut errors);
+pub(super) fn validate(schema: &StructuralSchema, object: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
+    below(schema, object, &FieldPath::root(), &mut errors);
     errors
 }
 
-fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Errors) {
+fn below(schema: &StructuralSchema, value: &Value, path: &FieldPath, errors: &mut FieldErrors) {
     match value {
         _ if !schema.holds_identities || !effort::spend(VISIT / 2) => {}
         Value::Object(object) => {
@@ -50,7 +50,7 @@ fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-fn keyed(keys: &[Box<str>], items: &[Value], path: &Path, errors: &mut Errors) {
+fn keyed(keys: &[Box<str>], items: &[Value], path: &FieldPath, errors: &mut FieldErrors) {
     if let Some(at) = items.iter().position(|item| !item.is_object() && !item.is_null()) {
         let text = "must be an object for an array of list-type map";
         return errors.extend(std::iter::once_with(|| field::invalid(&path.index(at), &items[at], text)));

@@ -18,7 +18,7 @@ mod validate;
 mod value;
 
 pub(crate) use json_path::JsonPath;
-pub use read::{Definition, DefinitionLoader, Scale, Version};
+pub use read::{CustomDefinition, DefinitionLoader, DefinitionVersion, ScalePaths};
 pub use status::{finish, mark, proceed, settle};
 pub use strategy::CustomStrategy;
 
@@ -31,5 +31,5 @@ pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 const APPROVED: &str = "api-approved.kubernetes.io";
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&definition::CustomResourceDefinitions]
+    vec![&definition::CrdStrategy]
 }

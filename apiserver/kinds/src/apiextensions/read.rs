@@ -5,11 +5,11 @@ use std::sync::{Arc, LazyLock};
 
 use json_tree::{Value, json};
 use schema::Schema;
-use schema::structural::Structural;
+use schema::structural::StructuralSchema;
 use schema::work;
 
 use super::json_path::JsonPath;
-use super::rules::Node;
+use super::rules::RuleNode;
 use super::status::is_true;
 use crate::resource::version_rank;
 use crate::tree::{at, bool_at, int_at, list_at, str_at, strings_at};
@@ -24,10 +24,10 @@ type SchemaLoader = Arc<dyn Fn(usize) -> Value + Send + Sync>;
 /// Up to this number of versions, each loads the whole definition for its schema.
 const RELOADS_MAX: usize = 16;
 
-type Lazy<T> = LazyLock<T, Box<dyn FnOnce() -> T + Send>>;
+type BoxedLazy<T> = LazyLock<T, Box<dyn FnOnce() -> T + Send>>;
 
 /// A definition whose resource is served.
-pub struct Definition {
+pub struct CustomDefinition {
     /// API group.
     pub group: String,
     /// Plural name, the one in URLs.
@@ -53,14 +53,14 @@ pub struct Definition {
     /// Whether no object can have been stored under another schema than the current one.
     pub is_original: bool,
     /// All versions, including those that are not served.
-    pub versions: Vec<Version>,
+    pub versions: Vec<DefinitionVersion>,
     /// The position of the version in which objects are stored.
     pub storage: usize,
-    pub(super) selectable: Vec<Selectable>,
+    pub(super) selectable: Vec<SelectableField>,
 }
 
 /// A version of a resource.
-pub struct Version {
+pub struct DefinitionVersion {
     /// The name, for example `v1`.
     pub name: String,
     /// Whether clients can use the version.
@@ -68,7 +68,7 @@ pub struct Version {
     /// Whether it has the subresource `status`.
     pub status: bool,
     /// The fields behind the subresource `scale`.
-    pub scale: Option<Scale>,
+    pub scale: Option<ScalePaths>,
     /// The warning for everyone who uses the version.
     pub(super) deprecation: Option<String>,
     /// The definitions of the columns after the first one, and where their cells are.
@@ -76,15 +76,15 @@ pub struct Version {
     pub(super) cells: Vec<(String, Option<JsonPath>)>,
     /// The fields that selectors can name.
     pub(super) fields: Vec<String>,
-    schema: Lazy<Schema>,
-    rules: Lazy<Option<Node>>,
+    schema: BoxedLazy<Schema>,
+    rules: BoxedLazy<Option<RuleNode>>,
     place: usize,
     source: SchemaLoader,
 }
 
 /// The fields of an object behind its subresource `scale`, as dotted paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Scale {
+pub struct ScalePaths {
     /// The wanted number of replicas.
     pub replicas: String,
     /// The present number of replicas.
@@ -94,7 +94,7 @@ pub struct Scale {
 }
 
 /// A field that selectors can name.
-pub(super) struct Selectable {
+pub(super) struct SelectableField {
     pub(super) name: String,
     /// The name under which the value is indexed. It contains the generation of the definition, because an older index
     /// can lack the field or a default.
@@ -102,7 +102,7 @@ pub(super) struct Selectable {
     pub(super) path: Option<JsonPath>,
 }
 
-impl Definition {
+impl CustomDefinition {
     /// Reads a definition; `None` if its resource is not served yet.
     pub fn read(definition: &Value, source: &DefinitionLoader) -> Option<Self> {
         if !is_true(definition, "Established") {
@@ -116,8 +116,9 @@ impl Definition {
         let storage = all.iter().position(|version| bool_at(version, "storage") == Some(true))?;
         let generation = int_at(definition, "metadata.generation").unwrap_or(0);
         let schemas = schema_loader(source, all.len());
-        let mut versions: Vec<Version> =
-            (0..all.len()).map(|place| Version::read(&all[place], place, &group, names, &schemas)).collect();
+        let mut versions: Vec<DefinitionVersion> = (0..all.len())
+            .map(|place| DefinitionVersion::read(&all[place], place, &group, names, &schemas))
+            .collect();
         let is_current = |version: &&Value| {
             bool_at(version, "served") == Some(true) && bool_at(version, "deprecated") != Some(true)
         };
@@ -136,7 +137,7 @@ impl Definition {
         for field in versions.iter().flat_map(|version| &version.fields) {
             if seen.insert(field) {
                 let (stored, path) = (format!("{field}@{generation}"), JsonPath::parse(&format!(".{field}")));
-                selectable.push(Selectable { name: field.clone(), stored, path });
+                selectable.push(SelectableField { name: field.clone(), stored, path });
             }
         }
         Some(Self {
@@ -170,7 +171,7 @@ fn deprecation(version: &Value, newest: Option<&str>, group: &str, kind: &str) -
     format!("{group}/{name} {kind} is deprecated{}", instead.unwrap_or_default())
 }
 
-impl Version {
+impl DefinitionVersion {
     fn read(version: &Value, place: usize, group: &str, names: &Value, source: &SchemaLoader) -> Self {
         let mut columns = list_at(version, "additionalPrinterColumns").to_vec();
         if columns.is_empty() {
@@ -182,18 +183,18 @@ impl Version {
         let reversed: Vec<&str> = group.split('.').rev().collect();
         let definition = format!("{}.{name}.{}", reversed.join("."), str_at(names, "kind"));
         let later = source.clone();
-        let schema: Lazy<Schema> = LazyLock::new(Box::new(move || {
-            Schema::from_structural(definition, Structural::read(&later(place)))
+        let schema: BoxedLazy<Schema> = LazyLock::new(Box::new(move || {
+            Schema::from_structural(definition, StructuralSchema::read(&later(place)))
         }));
         let later = source.clone();
         // The rules are kept, so the limit of the write that needs them first must not cut them short.
-        let rules: Lazy<Option<Node>> =
-            LazyLock::new(Box::new(move || work::uninterrupted(|| Node::read(&later(place), true))));
+        let rules: BoxedLazy<Option<RuleNode>> =
+            LazyLock::new(Box::new(move || work::uninterrupted(|| RuleNode::read(&later(place), true))));
         Self {
             name,
             served: bool_at(version, "served") == Some(true),
             status: at(version, "subresources.status").is_some(),
-            scale: at(version, "subresources.scale").map(Scale::read),
+            scale: at(version, "subresources.scale").map(ScalePaths::read),
             deprecation: None,
             cells: columns
                 .iter()
@@ -226,19 +227,19 @@ impl Version {
     }
 
     /// The validation rules. They are compiled when the first object is written.
-    pub(super) fn rules(&self) -> Option<&Node> {
+    pub(super) fn rules(&self) -> Option<&RuleNode> {
         // As in upstream, rules in `allOf` do not run if there are no others.
         if self.structural().has_rules { self.rules.as_ref() } else { None }
     }
 
     /// The part of the schema that validates objects.
-    pub fn structural(&self) -> &Structural {
-        static NONE: LazyLock<Structural> = LazyLock::new(Structural::default);
+    pub fn structural(&self) -> &StructuralSchema {
+        static NONE: LazyLock<StructuralSchema> = LazyLock::new(StructuralSchema::default);
         self.schema.custom.as_deref().unwrap_or(&NONE)
     }
 }
 
-impl Scale {
+impl ScalePaths {
     fn read(scale: &Value) -> Self {
         let path = |name: &str| str_at(scale, name).trim_start_matches('.').to_owned();
         let selector = Some(path("labelSelectorPath")).filter(|path| !path.is_empty());
@@ -255,7 +256,7 @@ fn schema_loader(source: &DefinitionLoader, versions: usize) -> SchemaLoader {
             list_at(&source(), "spec.versions").get(place).map(schema).unwrap_or_default()
         });
     }
-    let texts: Lazy<Vec<String>> = LazyLock::new(Box::new(move || {
+    let texts: BoxedLazy<Vec<String>> = LazyLock::new(Box::new(move || {
         list_at(&source(), "spec.versions").iter().map(|version| schema(version).to_string()).collect()
     }));
     Arc::new(move |place| {

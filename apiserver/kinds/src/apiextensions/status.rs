@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use json_tree::{Map, Value, json};
 
 use super::CLEANUP;
-use super::approval::{Approval, approval, is_protected};
+use super::approval::{ApiApproval, approval, is_protected};
 use crate::field::quote;
 use crate::tree::{at, list_at, set, str_at, strings_at};
 
@@ -33,12 +33,12 @@ impl<'a> NamesInUse<'a> {
 }
 
 /// The names that a definition gets, and the last conflict.
-struct Names {
+struct AcceptedNames {
     accepted: Map,
     conflict: Option<(&'static str, String)>,
 }
 
-impl Names {
+impl AcceptedNames {
     fn check(&mut self, name: &str, reason: &'static str, wanted: &str, have: &str, taken: &BTreeSet<&str>) {
         let free = wanted == have || !taken.contains(wanted);
         if !free {
@@ -55,11 +55,11 @@ fn in_use(name: &str) -> String {
     format!("{} is already in use", quote(name))
 }
 
-fn names<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>) -> Names {
+fn names<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>) -> AcceptedNames {
     let taken = NamesInUse::by(others);
     let wanted = |name: &str| str_at(definition, &format!("spec.names.{name}"));
     let have = |name: &str| str_at(definition, &format!("status.acceptedNames.{name}"));
-    let mut names = Names { accepted: Map::new(), conflict: None };
+    let mut names = AcceptedNames { accepted: Map::new(), conflict: None };
     names.check("plural", "PluralConflict", wanted("plural"), have("plural"), &taken.resources);
     names.check("singular", "SingularConflict", wanted("singular"), have("singular"), &taken.resources);
     let short = strings_at(definition, "spec.names.shortNames");
@@ -87,7 +87,7 @@ fn names<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>) -> Nam
 /// Returns the definition with its names and conditions, given the other definitions of its group. Returns `None` if
 /// nothing changes.
 pub fn settle<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>, now: &str) -> Option<Value> {
-    let Names { accepted, conflict } = names(definition, others);
+    let AcceptedNames { accepted, conflict } = names(definition, others);
     let mut settled = definition.clone();
     set(&mut settled, "status.acceptedNames", Value::Object(accepted));
     let is_accepted = conflict.is_none();
@@ -96,12 +96,12 @@ pub fn settle<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>, n
     if is_protected(str_at(definition, "spec.group")) {
         let (approval, message) = approval(definition);
         let reason = match approval {
-            Approval::Given => "ApprovedAnnotation",
-            Approval::Bypassed => "UnapprovedAnnotation",
-            Approval::Missing => "MissingAnnotation",
-            Approval::Invalid => "InvalidAnnotation",
+            ApiApproval::Given => "ApprovedAnnotation",
+            ApiApproval::Bypassed => "UnapprovedAnnotation",
+            ApiApproval::Missing => "MissingAnnotation",
+            ApiApproval::Invalid => "InvalidAnnotation",
         };
-        let given = approval == Approval::Given;
+        let given = approval == ApiApproval::Given;
         set_condition(&mut settled, "KubernetesAPIApprovalPolicyConformant", given, reason, &message, now);
     }
     if !is_true(definition, "Established") {

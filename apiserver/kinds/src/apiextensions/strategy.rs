@@ -7,37 +7,37 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use schema::budget::{Budget, DOCUMENT, FINDINGS_MAX, Size};
-use schema::structural::Structural;
+use schema::budget::{DOCUMENT, FINDINGS_MAX, TreeBudget, TreeSize};
+use schema::structural::StructuralSchema;
 
-use super::read::{Definition, Scale, Version};
+use super::read::{CustomDefinition, DefinitionVersion, ScalePaths};
 use super::value::NOWHERE;
 use super::{effort, embedded, lists, rules, value};
 use crate::columns;
-use crate::field::{self, Error, ErrorType, Errors, Path};
+use crate::field::{self, FieldError, FieldErrorType, FieldErrors, FieldPath};
 use crate::meta;
 use crate::names::{qualified_name, subdomain_rule};
 use crate::tree::{at, carry_over, remove, set, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// The strategy of one version of a custom resource.
 pub struct CustomStrategy {
     /// The definition of the resource.
-    pub definition: Arc<Definition>,
+    pub definition: Arc<CustomDefinition>,
     /// The position of this version in the definition.
     pub place: usize,
-    resource: Resource,
+    resource: ResourceDescriptor,
     columns: Value,
 }
 
 impl CustomStrategy {
     /// The strategy of the version at a position. `hash` is the storage version hash of discovery documents.
-    pub fn new(definition: Arc<Definition>, place: usize, hash: String) -> Self {
+    pub fn new(definition: Arc<CustomDefinition>, place: usize, hash: String) -> Self {
         // Discovery shows the verbs in this order.
         const VERBS: [&str; 8] =
             ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
         let stored_as = format!("{}.{}", definition.plural, definition.group);
-        let resource = Resource {
+        let resource = ResourceDescriptor {
             group: definition.group.clone(),
             version: definition.versions[place].name.clone(),
             plural: definition.plural.clone(),
@@ -51,7 +51,7 @@ impl CustomStrategy {
             position: 0,
             stored_as,
         };
-        let name = columns::Column::NAME;
+        let name = columns::TableColumn::NAME;
         let mut all = vec![json!({
             "name": name.name, "type": name.r#type, "format": name.format, "description": name.description,
             "priority": name.priority,
@@ -61,16 +61,16 @@ impl CustomStrategy {
     }
 
     /// This version.
-    pub fn version(&self) -> &Version {
+    pub fn version(&self) -> &DefinitionVersion {
         &self.definition.versions[self.place]
     }
 
-    fn structural(&self) -> &Structural {
+    fn structural(&self) -> &StructuralSchema {
         self.version().structural()
     }
 
     /// The version in which an object has this apiVersion.
-    fn version_of(&self, api_version: &str) -> Option<(usize, &Version)> {
+    fn version_of(&self, api_version: &str) -> Option<(usize, &DefinitionVersion)> {
         let (group, name) = api_version.split_once('/')?;
         let mut versions = self.definition.versions.iter().enumerate();
         versions.find(|(_, version)| version.name == name && group == self.definition.group)
@@ -88,7 +88,7 @@ impl CustomStrategy {
     }
 
     /// Checks an update against everything but the validation rules.
-    fn check_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn check_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let schema = self.structural();
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
@@ -111,35 +111,35 @@ impl CustomStrategy {
 
     /// Applies the validation rules, or adds that they were not checked because of another error. Returns warnings about
     /// violations in parts that an update does not change.
-    fn check_rules(&self, new: &Value, old: Option<&Value>, errors: &mut Errors) -> Vec<String> {
+    fn check_rules(&self, new: &Value, old: Option<&Value>, errors: &mut FieldErrors) -> Vec<String> {
         let Some(rules) = self.version().rules() else { return Vec::new() };
-        let blocks = |error: &Error| {
+        let blocks = |error: &FieldError| {
             matches!(
                 error.ty,
-                ErrorType::NotSupported
-                    | ErrorType::Required
-                    | ErrorType::TooLong
-                    | ErrorType::TooMany
-                    | ErrorType::TypeInvalid
+                FieldErrorType::NotSupported
+                    | FieldErrorType::Required
+                    | FieldErrorType::TooLong
+                    | FieldErrorType::TooMany
+                    | FieldErrorType::TypeInvalid
             )
         };
         if errors.iter().any(blocks) {
             let text = "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
-            errors.push(field::invalid(&Path::new(NOWHERE), None, text));
+            errors.push(field::invalid(&FieldPath::new(NOWHERE), None, text));
             return Vec::new();
         }
         let old = old.map(|old| (old, Some(self.structural())));
-        let evaluate = || rules::evaluate(rules, &Path::root(), new, old, rules::BUDGET);
-        let evaluation = effort::limited(rules::STEPS_MAX, &Path::new(NOWHERE), evaluate)
-            .unwrap_or_else(|errors| rules::Evaluation { errors, ..Default::default() });
+        let evaluate = || rules::evaluate(rules, &FieldPath::root(), new, old, rules::BUDGET);
+        let evaluation = effort::limited(rules::STEPS_MAX, &FieldPath::new(NOWHERE), evaluate)
+            .unwrap_or_else(|errors| rules::RuleEvaluation { errors, ..Default::default() });
         errors.extend(evaluation.errors);
-        evaluation.ignored.iter().map(Error::to_string).collect()
+        evaluation.ignored.iter().map(FieldError::to_string).collect()
     }
 }
 
 /// Validates the fields behind the subresource `scale`.
-fn scale(scale: Option<&Scale>, object: &Value, with_spec: bool) -> Errors {
-    let Some(scale) = scale else { return Errors::new() };
+fn scale(scale: Option<&ScalePaths>, object: &Value, with_spec: bool) -> FieldErrors {
+    let Some(scale) = scale else { return FieldErrors::new() };
     let count = |path: &str| {
         let replicas = at(object, path).and_then(Value::as_i64)?;
         let text = match replicas {
@@ -147,7 +147,7 @@ fn scale(scale: Option<&Scale>, object: &Value, with_spec: bool) -> Errors {
             2_147_483_648.. => "should be less than or equal to 2147483647",
             _ => return None,
         };
-        Some(field::invalid(&Path::new(&format!(".{path}")), replicas, text))
+        Some(field::invalid(&FieldPath::new(&format!(".{path}")), replicas, text))
     };
     with_spec.then(|| count(&scale.replicas)).flatten().into_iter().chain(count(&scale.status)).collect()
 }
@@ -183,7 +183,7 @@ fn differs(new: &Value, old: &Value) -> bool {
 }
 
 impl Strategy for CustomStrategy {
-    fn resource(&self) -> &Resource {
+    fn resource(&self) -> &ResourceDescriptor {
         &self.resource
     }
 
@@ -218,9 +218,9 @@ impl Strategy for CustomStrategy {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate_plain(obj, self.resource.namespaced, subdomain_rule);
-        let checked = effort::limited(effort::STEPS_MAX, &Path::new(NOWHERE), || {
+        let checked = effort::limited(effort::STEPS_MAX, &FieldPath::new(NOWHERE), || {
             errors.extend(value::validate(self.structural(), obj, None, ""));
             errors.extend(scale(self.version().scale.as_ref(), obj, true));
             errors.extend(embedded::validate(self.structural(), obj, ""));
@@ -233,13 +233,13 @@ impl Strategy for CustomStrategy {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         self.review_update(sub, new, old).0
     }
 
-    fn review_update(&self, sub: Subresource, new: &Value, old: &Value) -> (Errors, Vec<String>) {
+    fn review_update(&self, sub: Subresource, new: &Value, old: &Value) -> (FieldErrors, Vec<String>) {
         let checks = || self.check_update(sub, new, old);
-        let mut errors = match effort::limited(effort::STEPS_MAX, &Path::new(NOWHERE), checks) {
+        let mut errors = match effort::limited(effort::STEPS_MAX, &FieldPath::new(NOWHERE), checks) {
             Ok(errors) => errors,
             Err(excess) => return (excess, Vec::new()),
         };
@@ -350,7 +350,7 @@ impl CustomStrategy {
 
 fn text_of(path: Option<&super::json_path::JsonPath>, obj: &Value) -> String {
     // A selectable field is a chain of names, which stays far below the budget.
-    match path.and_then(|path| path.first(obj, &mut Budget::new(DOCUMENT)).ok()?) {
+    match path.and_then(|path| path.first(obj, &mut TreeBudget::new(DOCUMENT)).ok()?) {
         None | Some(Value::Null) => String::new(),
         Some(Value::String(text)) => text.clone(),
         Some(other) => other.to_string(),
@@ -359,11 +359,15 @@ fn text_of(path: Option<&super::json_path::JsonPath>, obj: &Value) -> String {
 
 /// What the columns of a row may visit and copy together: a few passes over the object. A definition can have thousands of
 /// columns that each search or show all of it.
-fn row_budget(obj: &Value, columns: usize) -> Budget {
+fn row_budget(obj: &Value, columns: usize) -> TreeBudget {
     const PASSES: usize = 8;
     const FREE: usize = 16 << 10;
-    let (size, free) = (Size::of(obj), FREE + 64 * columns);
-    Budget::new(Size { values: free + PASSES * size.values, bytes: free + PASSES * size.bytes, ..DOCUMENT })
+    let (size, free) = (TreeSize::of(obj), FREE + 64 * columns);
+    TreeBudget::new(TreeSize {
+        values: free + PASSES * size.values,
+        bytes: free + PASSES * size.bytes,
+        ..DOCUMENT
+    })
 }
 
 /// A cell of a Table. It is null if the value does not have the type of the column.

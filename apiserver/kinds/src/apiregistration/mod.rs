@@ -5,12 +5,12 @@
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta;
 use crate::names::{dns_1035_label, dns_subdomain, path_segment_rule, port_number};
 use crate::tree::{at, bool_at, carry_over, int_at, list_at, remove, set, set_default, str_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// The label of APIServices that the servers manage themselves.
 pub const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
@@ -19,21 +19,21 @@ const PRIORITY_MAX: i64 = 20_000;
 const VERSION_PRIORITY_MAX: i64 = 1000;
 const PORT: i64 = 443;
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Service", "The Service whose pods answer, or Local."),
-    Column::text("Available", "Whether requests are answered."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Service", "The Service whose pods answer, or Local."),
+    TableColumn::text("Available", "Whether requests are answered."),
+    TableColumn::AGE,
 ];
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&ApiServices]
+    vec![&ApiServiceStrategy]
 }
 
-struct ApiServices;
+struct ApiServiceStrategy;
 
-impl Strategy for ApiServices {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ApiServiceStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("apiregistration.k8s.io", "v1", "apiservices")
     }
 
@@ -59,24 +59,25 @@ impl Strategy for ApiServices {
 
     fn stamp(&self, _: Subresource, new: &mut Value, old: Option<&Value>, now: &str) {
         if old.is_none() && at(new, "spec.service").is_none() {
-            let condition = Condition::new("True", "Local", "Local APIServices are always available");
+            let condition =
+                AvailableCondition::new("True", "Local", "Local APIServices are always available");
             *new = with_condition(new, &condition, now);
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let wanted = format!("{}.{}", str_at(obj, "spec.version"), str_at(obj, "spec.group"));
         let mut errors = meta::validate(obj, false, path_segment_rule);
         let name = str_at(obj, "metadata.name");
         if errors.is_empty() && name != wanted {
             let text = format!("must be `spec.version+\".\"+spec.group`: {}", field::quote(&wanted));
-            errors.push(field::invalid(&Path::new("metadata.name"), name, text));
+            errors.push(field::invalid(&FieldPath::new("metadata.name"), name, text));
         }
         errors.extend(spec(obj));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(conditions(new));
@@ -86,7 +87,7 @@ impl Strategy for ApiServices {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -110,10 +111,10 @@ impl Strategy for ApiServices {
     }
 }
 
-fn spec(obj: &Value) -> Errors {
-    let path = Path::new("spec");
+fn spec(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("spec");
     let (group, version) = (str_at(obj, "spec.group"), str_at(obj, "spec.version"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if group.is_empty() {
         if version != "v1" {
             let text = "only v1 may have an empty group and it better be legacy kube";
@@ -174,12 +175,12 @@ fn decoded_len(text: &str) -> usize {
     text.trim_end_matches('=').len() * 3 / 4
 }
 
-fn conditions(obj: &Value) -> Errors {
+fn conditions(obj: &Value) -> FieldErrors {
     const STATUSES: [&str; 3] = ["True", "False", "Unknown"];
     let all = list_at(obj, "status.conditions").iter().enumerate();
     let wrong = all.filter(|(_, condition)| !STATUSES.contains(&str_at(condition, "status")));
     let error = |(index, condition): (usize, &Value)| {
-        let path = Path::new("status.conditions");
+        let path = FieldPath::new("status.conditions");
         let path = path.index(index);
         let path = path.child("status");
         field::not_supported(&path, str_at(condition, "status"), &STATUSES)
@@ -189,7 +190,7 @@ fn conditions(obj: &Value) -> Errors {
 
 /// The condition Available of an APIService.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Condition {
+pub struct AvailableCondition {
     /// `True`, `False` or `Unknown`.
     pub status: &'static str,
     /// The reason in one word.
@@ -198,7 +199,7 @@ pub struct Condition {
     pub message: String,
 }
 
-impl Condition {
+impl AvailableCondition {
     /// Creates a condition.
     pub fn new(status: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self { status, reason, message: message.into() }
@@ -215,7 +216,7 @@ pub fn is_available(obj: &Value) -> bool {
 }
 
 /// Returns the APIService with this condition Available. The transition time changes only if the status does.
-pub fn with_condition(obj: &Value, condition: &Condition, now: &str) -> Value {
+pub fn with_condition(obj: &Value, condition: &AvailableCondition, now: &str) -> Value {
     let known = available(obj).filter(|known| str_at(known, "status") == condition.status);
     let since = known.map_or(now, |known| str_at(known, "lastTransitionTime"));
     let new = json!({
@@ -248,7 +249,7 @@ mod tests {
 
     fn check(spec: Value, expect: &[&str]) {
         let errors: Vec<String> =
-            ApiServices.validate(&service(spec)).iter().map(ToString::to_string).collect();
+            ApiServiceStrategy.validate(&service(spec)).iter().map(ToString::to_string).collect();
         assert_eq!(errors, expect);
     }
 
@@ -281,9 +282,9 @@ mod tests {
     fn a_condition_keeps_its_time_until_the_status_changes() {
         let time =
             |obj: &Value| str_at(&list_at(obj, "status.conditions")[0], "lastTransitionTime").to_owned();
-        let first = with_condition(&service(json!({})), &Condition::new("True", "Passed", "a"), "1");
-        let second = with_condition(&first, &Condition::new("True", "Passed", "b"), "2");
-        let third = with_condition(&second, &Condition::new("False", "ServiceNotFound", "c"), "3");
+        let first = with_condition(&service(json!({})), &AvailableCondition::new("True", "Passed", "a"), "1");
+        let second = with_condition(&first, &AvailableCondition::new("True", "Passed", "b"), "2");
+        let third = with_condition(&second, &AvailableCondition::new("False", "ServiceNotFound", "c"), "3");
         assert_eq!([time(&first), time(&second), time(&third)], ["1", "1", "3"]);
         assert!(is_available(&second));
         assert!(!is_available(&third));

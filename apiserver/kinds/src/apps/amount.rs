@@ -2,12 +2,12 @@
 
 use json_tree::Value;
 
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta::NOT_NEGATIVE;
 use crate::names::percent;
 
 /// Validates an amount. An absent amount is the number zero.
-pub(crate) fn validate(amount: Option<&Value>, path: &Path) -> Errors {
+pub(crate) fn validate(amount: Option<&Value>, path: &FieldPath) -> FieldErrors {
     match amount.unwrap_or(&Value::Null) {
         Value::String(share) => field::invalid_each(path, share.as_str(), percent(share)),
         number => {
@@ -18,7 +18,7 @@ pub(crate) fn validate(amount: Option<&Value>, path: &Path) -> Errors {
 }
 
 /// Rejects a percentage above 100 %.
-pub(crate) fn at_most_all(amount: Option<&Value>, path: &Path) -> Option<Error> {
+pub(crate) fn at_most_all(amount: Option<&Value>, path: &FieldPath) -> Option<FieldError> {
     let share = percentage(amount?)?;
     (share > 100).then(|| field::invalid(path, amount, "must not be greater than 100%"))
 }

@@ -3,14 +3,14 @@
 
 use json_tree::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, FieldError, FieldPath};
 use crate::tree::int_at;
 
 /// Returns an error when the count is lower than before.
-pub(super) fn not_decremented(new: &Value, old: &Value) -> Option<Error> {
+pub(super) fn not_decremented(new: &Value, old: &Value) -> Option<FieldError> {
     let (count, before) = (int_at(new, "status.collisionCount"), int_at(old, "status.collisionCount"));
     before.filter(|before| count.is_none_or(|count| count < *before)).map(|_| {
-        let path = Path::new("status.collisionCount");
+        let path = FieldPath::new("status.collisionCount");
         field::invalid(&path, count.unwrap_or(0), "cannot be decremented")
     })
 }

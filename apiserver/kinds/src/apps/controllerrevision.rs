@@ -8,33 +8,33 @@ use std::sync::LazyLock;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
 use crate::tree::{at, bool_at, int_at, list_at, str_at};
-use crate::{Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree, meta};
 
-pub(super) struct ControllerRevisions;
+pub(super) struct ControllerRevisionStrategy;
 
-static RESOURCE: LazyLock<&'static Resource> =
-    LazyLock::new(|| Resource::known("apps", "v1", "controllerrevisions"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("apps", "v1", "controllerrevisions"));
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Controller", "The workload that the revision belongs to."),
-    Column::text("Revision", "Number of the revision."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Controller", "The workload that the revision belongs to."),
+    TableColumn::text("Revision", "Number of the revision."),
+    TableColumn::AGE,
 ];
 
-impl Strategy for ControllerRevisions {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ControllerRevisionStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
+    fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = own_errors(obj);
-        let path = Path::new("data");
+        let path = FieldPath::new("data");
         match at(obj, "data") {
             Some(Value::Object(_)) => {}
             Some(_) => errors.push(field::required(&path, "data must be a valid JSON object")),
@@ -43,18 +43,18 @@ impl Strategy for ControllerRevisions {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(own_errors(new));
         let (data, before) = (at(new, "data"), at(old, "data"));
         if data != before {
             let value = BadValue::Json(data.cloned().unwrap_or(Value::Null));
-            errors.push(field::invalid(&Path::new("data"), value, meta::IMMUTABLE));
+            errors.push(field::invalid(&FieldPath::new("data"), value, meta::IMMUTABLE));
         }
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -68,9 +68,9 @@ impl Strategy for ControllerRevisions {
     }
 }
 
-fn own_errors(obj: &Value) -> Errors {
+fn own_errors(obj: &Value) -> FieldErrors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
-    errors.extend(not_negative(obj, "revision", &Path::root()));
+    errors.extend(not_negative(obj, "revision", &FieldPath::root()));
     errors
 }
 

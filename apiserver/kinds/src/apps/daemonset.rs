@@ -8,41 +8,42 @@ use jiff::Timestamp;
 use json_tree::{Value, json};
 
 use super::{amount, collisions};
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::internal;
-use crate::core::pod::validate::{self, Options};
+use crate::core::pod::validate::{self, PodValidationOptions};
 use crate::core::podtemplate::container_cell;
 use crate::core::workload::{selector, template};
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
-use crate::selector::{Leniency, has_invalid_value, validate_label_selector};
+use crate::selector::{SelectorValidationOptions, has_invalid_value, validate_label_selector};
 use crate::tree::{at, carry_over, int_at, map_at, same_at, set, set_default, str_at};
-use crate::{Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree, meta};
 
-pub(super) struct DaemonSets;
+pub(super) struct DaemonSetStrategy;
 
-static RESOURCE: LazyLock<&'static Resource> = LazyLock::new(|| Resource::known("apps", "v1", "daemonsets"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("apps", "v1", "daemonsets"));
 
 /// The annotation that counts the changes of the pod template.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::integer("Desired", "Nodes that should run a pod."),
-    Column::integer("Current", "Nodes that have a pod."),
-    Column::integer("Ready", "Nodes whose pod is ready."),
-    Column::integer("Up-to-date", "Nodes whose pod was created from the current template."),
-    Column::integer("Available", "Nodes whose pod has been ready for at least minReadySeconds."),
-    Column::text("Node Selector", "Labels of the nodes that should run a pod."),
-    Column::AGE,
-    Column::text("Containers", "Names of the template's containers.").wide(),
-    Column::text("Images", "Images of the template's containers.").wide(),
-    Column::text("Selector", "Selector of the pods.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::integer("Desired", "Nodes that should run a pod."),
+    TableColumn::integer("Current", "Nodes that have a pod."),
+    TableColumn::integer("Ready", "Nodes whose pod is ready."),
+    TableColumn::integer("Up-to-date", "Nodes whose pod was created from the current template."),
+    TableColumn::integer("Available", "Nodes whose pod has been ready for at least minReadySeconds."),
+    TableColumn::text("Node Selector", "Labels of the nodes that should run a pod."),
+    TableColumn::AGE,
+    TableColumn::text("Containers", "Names of the template's containers.").wide(),
+    TableColumn::text("Images", "Images of the template's containers.").wide(),
+    TableColumn::text("Selector", "Selector of the pods.").wide(),
 ];
 
-impl Strategy for DaemonSets {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for DaemonSetStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -100,13 +101,13 @@ impl Strategy for DaemonSets {
         })
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
+    fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
-        errors.extend(spec_errors(obj, &template::options(None), Leniency::default()));
+        errors.extend(spec_errors(obj, &template::options(None), SelectorValidationOptions::default()));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
@@ -115,7 +116,7 @@ impl Strategy for DaemonSets {
         }
         let null = Value::Null;
         let any_values = has_invalid_value(at(old, "spec").unwrap_or(&null), "selector");
-        let leniency = Leniency { any_values, ..Leniency::default() };
+        let leniency = SelectorValidationOptions { any_values, ..SelectorValidationOptions::default() };
         errors.extend(selector::immutable(new, old));
         errors.extend(spec_errors(new, &template::options(Some(old)), leniency));
         errors
@@ -128,7 +129,7 @@ impl Strategy for DaemonSets {
         }
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -161,10 +162,14 @@ fn set_template_generation(obj: &mut Value, generation: i64) {
     set(obj, "metadata.annotations", annotations);
 }
 
-fn spec_errors(obj: &Value, options: &Options, leniency: Leniency) -> Errors {
+fn spec_errors(
+    obj: &Value,
+    options: &PodValidationOptions,
+    leniency: SelectorValidationOptions,
+) -> FieldErrors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
-    let path = Path::new("spec");
+    let path = FieldPath::new("spec");
     let selector_path = path.child("selector");
     let mut errors = validate_label_selector(spec, "selector", leniency, &selector_path);
     let template = at(spec, "template").unwrap_or(&null);
@@ -183,11 +188,11 @@ fn spec_errors(obj: &Value, options: &Options, leniency: Leniency) -> Errors {
     errors
 }
 
-fn strategy_errors(spec: &Value, path: &Path) -> Errors {
+fn strategy_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let null = Value::Null;
     let strategy = at(spec, "updateStrategy").unwrap_or(&null);
     match (str_at(strategy, "type"), at(strategy, "rollingUpdate")) {
-        ("OnDelete", _) => Errors::new(),
+        ("OnDelete", _) => FieldErrors::new(),
         ("RollingUpdate", Some(rolling)) => rolling_errors(rolling, &path.child("rollingUpdate")),
         ("RollingUpdate", None) => field::required(&path.child("rollingUpdate"), "").into(),
         _ => {
@@ -197,7 +202,7 @@ fn strategy_errors(spec: &Value, path: &Path) -> Errors {
     }
 }
 
-fn rolling_errors(rolling: &Value, path: &Path) -> Errors {
+fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
     let (unavailable, surge) = (at(rolling, "maxUnavailable"), at(rolling, "maxSurge"));
     let (unavailable_path, surge_path) = (path.child("maxUnavailable"), path.child("maxSurge"));
     let mut errors = amount::validate(unavailable, &unavailable_path);
@@ -216,9 +221,9 @@ fn rolling_errors(rolling: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn status_errors(obj: &Value) -> Errors {
+fn status_errors(obj: &Value) -> FieldErrors {
     let status = Value::Object(map_at(obj, "status").cloned().unwrap_or_default());
-    let path = Path::new("status");
+    let path = FieldPath::new("status");
     [
         "currentNumberScheduled",
         "numberMisscheduled",

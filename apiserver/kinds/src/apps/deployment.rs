@@ -8,35 +8,36 @@ use jiff::Timestamp;
 use json_tree::{Value, json};
 
 use super::{amount, collisions};
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::internal;
-use crate::core::pod::validate::Options;
+use crate::core::pod::validate::PodValidationOptions;
 use crate::core::podtemplate::container_cell;
 use crate::core::workload::counts::count_errors;
 use crate::core::workload::{selector, template};
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
 use crate::tree::{at, carry_over, int_at, set, set_default, str_at};
-use crate::{Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree, meta};
 
-pub(super) struct Deployments;
+pub(super) struct DeploymentStrategy;
 
-static RESOURCE: LazyLock<&'static Resource> = LazyLock::new(|| Resource::known("apps", "v1", "deployments"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("apps", "v1", "deployments"));
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Ready", "Number of ready pods and of desired pods."),
-    Column::text("Up-to-date", "Pods that were created from the current template."),
-    Column::text("Available", "Pods that have been ready for at least minReadySeconds."),
-    Column::AGE,
-    Column::text("Containers", "Names of the template's containers.").wide(),
-    Column::text("Images", "Images of the template's containers.").wide(),
-    Column::text("Selector", "Selector of the pods.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Ready", "Number of ready pods and of desired pods."),
+    TableColumn::text("Up-to-date", "Pods that were created from the current template."),
+    TableColumn::text("Available", "Pods that have been ready for at least minReadySeconds."),
+    TableColumn::AGE,
+    TableColumn::text("Containers", "Names of the template's containers.").wide(),
+    TableColumn::text("Images", "Images of the template's containers.").wide(),
+    TableColumn::text("Selector", "Selector of the pods.").wide(),
 ];
 
-impl Strategy for Deployments {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for DeploymentStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -74,13 +75,13 @@ impl Strategy for Deployments {
         meta::count_generation(new, old, &["spec", "metadata.annotations"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
+    fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj, &template::options(None)));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(status_errors(new, old));
@@ -95,7 +96,7 @@ impl Strategy for Deployments {
         template::warnings(new, old)
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -119,11 +120,11 @@ impl Strategy for Deployments {
     }
 }
 
-fn spec_errors(obj: &Value, options: &Options) -> Errors {
+fn spec_errors(obj: &Value, options: &PodValidationOptions) -> FieldErrors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
-    let path = Path::new("spec");
-    let mut errors: Errors = not_negative(spec, "replicas", &path).into_iter().collect();
+    let path = FieldPath::new("spec");
+    let mut errors: FieldErrors = not_negative(spec, "replicas", &path).into_iter().collect();
     errors.extend(template::selected(spec, &path, options));
     errors.extend(strategy_errors(spec, &path.child("strategy")));
     for name in ["minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"] {
@@ -138,7 +139,7 @@ fn spec_errors(obj: &Value, options: &Options) -> Errors {
     errors
 }
 
-fn strategy_errors(spec: &Value, path: &Path) -> Errors {
+fn strategy_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let null = Value::Null;
     let strategy = at(spec, "strategy").unwrap_or(&null);
     let rolling = at(strategy, "rollingUpdate");
@@ -147,7 +148,7 @@ fn strategy_errors(spec: &Value, path: &Path) -> Errors {
         ("Recreate", Some(_)) => {
             field::forbidden(&rolling_path, "may not be specified when strategy `type` is 'Recreate'").into()
         }
-        ("Recreate", None) => Errors::new(),
+        ("Recreate", None) => FieldErrors::new(),
         ("RollingUpdate", Some(rolling)) => rolling_errors(rolling, &rolling_path),
         ("RollingUpdate", None) => {
             field::required(&rolling_path, "this should be defaulted and never be nil").into()
@@ -159,7 +160,7 @@ fn strategy_errors(spec: &Value, path: &Path) -> Errors {
     }
 }
 
-fn rolling_errors(rolling: &Value, path: &Path) -> Errors {
+fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
     let (unavailable, surge) = (at(rolling, "maxUnavailable"), at(rolling, "maxSurge"));
     let unavailable_path = path.child("maxUnavailable");
     let mut errors = amount::validate(unavailable, &unavailable_path);
@@ -171,11 +172,11 @@ fn rolling_errors(rolling: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn status_errors(new: &Value, old: &Value) -> Errors {
+fn status_errors(new: &Value, old: &Value) -> FieldErrors {
     let null = Value::Null;
     let status = at(new, "status").unwrap_or(&null);
-    let path = Path::new("status");
-    let mut errors = Errors::new();
+    let path = FieldPath::new("status");
+    let mut errors = FieldErrors::new();
     for name in [
         "observedGeneration",
         "replicas",

@@ -15,11 +15,11 @@ use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     vec![
-        &controllerrevision::ControllerRevisions,
-        &daemonset::DaemonSets,
-        &deployment::Deployments,
-        &replicaset::ReplicaSets,
-        &statefulset::StatefulSets,
+        &controllerrevision::ControllerRevisionStrategy,
+        &daemonset::DaemonSetStrategy,
+        &deployment::DeploymentStrategy,
+        &replicaset::ReplicaSetStrategy,
+        &statefulset::StatefulSetStrategy,
     ]
 }
 

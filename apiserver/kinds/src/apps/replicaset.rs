@@ -7,34 +7,35 @@ use std::sync::LazyLock;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::core::pod::validate::Options;
+use crate::columns::{self, TableColumn};
+use crate::core::pod::validate::PodValidationOptions;
 use crate::core::podtemplate::container_cell;
 use crate::core::workload::counts::status_errors;
 use crate::core::workload::{selector, template};
-use crate::field::{Errors, Path};
+use crate::field::{FieldErrors, FieldPath};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
 use crate::tree::{at, carry_over, int_at, set, set_default};
-use crate::{Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree, meta};
 
-pub(super) struct ReplicaSets;
+pub(super) struct ReplicaSetStrategy;
 
-static RESOURCE: LazyLock<&'static Resource> = LazyLock::new(|| Resource::known("apps", "v1", "replicasets"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("apps", "v1", "replicasets"));
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::integer("Desired", "Desired number of pods."),
-    Column::integer("Current", "Current number of pods."),
-    Column::integer("Ready", "Pods that are ready."),
-    Column::AGE,
-    Column::text("Containers", "Names of the template's containers.").wide(),
-    Column::text("Images", "Images of the template's containers.").wide(),
-    Column::text("Selector", "Selector of the pods.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::integer("Desired", "Desired number of pods."),
+    TableColumn::integer("Current", "Current number of pods."),
+    TableColumn::integer("Ready", "Pods that are ready."),
+    TableColumn::AGE,
+    TableColumn::text("Containers", "Names of the template's containers.").wide(),
+    TableColumn::text("Images", "Images of the template's containers.").wide(),
+    TableColumn::text("Selector", "Selector of the pods.").wide(),
 ];
 
-impl Strategy for ReplicaSets {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ReplicaSetStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -61,13 +62,13 @@ impl Strategy for ReplicaSets {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
+    fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj, &template::options(None)));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
@@ -82,7 +83,7 @@ impl Strategy for ReplicaSets {
         template::warnings(new, old)
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -101,11 +102,11 @@ impl Strategy for ReplicaSets {
     }
 }
 
-fn spec_errors(obj: &Value, options: &Options) -> Errors {
+fn spec_errors(obj: &Value, options: &PodValidationOptions) -> FieldErrors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
-    let path = Path::new("spec");
-    let mut errors = Errors::new();
+    let path = FieldPath::new("spec");
+    let mut errors = FieldErrors::new();
     for name in ["replicas", "minReadySeconds"] {
         errors.extend(not_negative(spec, name, &path));
     }

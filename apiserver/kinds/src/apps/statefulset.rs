@@ -9,32 +9,32 @@ use jiff::Timestamp;
 use json_tree::{Value, json};
 
 use super::{amount, collisions};
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::claims;
 use crate::core::pod::internal;
-use crate::core::pod::validate::{self, Options, volume_claims};
+use crate::core::pod::validate::{self, PodValidationOptions, volume_claims};
 use crate::core::podtemplate::container_cell;
 use crate::core::workload::{selector, template};
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta::not_negative;
 use crate::names::{dns_label, label_rule};
-use crate::selector::{Leniency, validate_label_selector};
+use crate::selector::{SelectorValidationOptions, validate_label_selector};
 use crate::tree::{
     at, carry_over, int_at, list_at, list_at_mut, map_at, remove, same_at, set, set_default, str_at,
 };
-use crate::{Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree, meta};
 
-pub(super) struct StatefulSets;
+pub(super) struct StatefulSetStrategy;
 
-static RESOURCE: LazyLock<&'static Resource> =
-    LazyLock::new(|| Resource::known("apps", "v1", "statefulsets"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("apps", "v1", "statefulsets"));
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Ready", "Number of ready pods and of desired pods."),
-    Column::AGE,
-    Column::text("Containers", "Names of the template's containers.").wide(),
-    Column::text("Images", "Images of the template's containers.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Ready", "Number of ready pods and of desired pods."),
+    TableColumn::AGE,
+    TableColumn::text("Containers", "Names of the template's containers.").wide(),
+    TableColumn::text("Images", "Images of the template's containers.").wide(),
 ];
 
 const FIXED: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
@@ -50,8 +50,8 @@ const CHANGEABLE: [&str; 7] = [
     "persistentVolumeClaimRetentionPolicy",
 ];
 
-impl Strategy for StatefulSets {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for StatefulSetStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -98,13 +98,13 @@ impl Strategy for StatefulSets {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
+    fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, label_rule);
         errors.extend(spec_errors(obj, &template::options(None), SkippedRules::default()));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         if sub == Subresource::Status {
             let mut errors = status_errors(new);
             errors.extend(meta::validate_update(new, old));
@@ -124,7 +124,7 @@ impl Strategy for StatefulSets {
     fn warnings(&self, new: &Tree, old: Option<&Tree>) -> Vec<String> {
         let mut warnings = template::content_warnings(new, old);
         for (index, claim) in list_at(new, "spec.volumeClaimTemplates").iter().enumerate() {
-            let path = Path::new("spec.volumeClaimTemplates");
+            let path = FieldPath::new("spec.volumeClaimTemplates");
             let path = path.index(index);
             // For an update, upstream adds `Spec` to the path of this warning.
             let path = if old.is_some() { path.child("Spec") } else { path };
@@ -136,7 +136,7 @@ impl Strategy for StatefulSets {
         warnings
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -171,15 +171,15 @@ struct SkippedRules {
     any_template: bool,
 }
 
-fn spec_errors(obj: &Value, options: &Options, skipped: SkippedRules) -> Errors {
+fn spec_errors(obj: &Value, options: &PodValidationOptions, skipped: SkippedRules) -> FieldErrors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
-    let path = Path::new("spec");
-    let mut errors: Errors = management_error(spec, &path).into_iter().collect();
+    let path = FieldPath::new("spec");
+    let mut errors: FieldErrors = management_error(spec, &path).into_iter().collect();
     errors.extend(strategy_errors(spec, &path.child("updateStrategy")));
     errors.extend(retention_errors(spec, &path.child("persistentVolumeClaimRetentionPolicy")));
     if !skipped.any_claims {
-        let claims = volume_claims::Leniency::default();
+        let claims = volume_claims::ClaimValidationOptions::default();
         for (index, claim) in list_at(spec, "volumeClaimTemplates").iter().enumerate() {
             let path = path.item("volumeClaimTemplates", index);
             let path = path.child("spec");
@@ -204,7 +204,7 @@ fn spec_errors(obj: &Value, options: &Options, skipped: SkippedRules) -> Errors 
     errors
 }
 
-fn management_error(spec: &Value, path: &Path) -> Option<Error> {
+fn management_error(spec: &Value, path: &FieldPath) -> Option<FieldError> {
     let path = path.child("podManagementPolicy");
     match str_at(spec, "podManagementPolicy") {
         "OrderedReady" | "Parallel" => None,
@@ -213,7 +213,7 @@ fn management_error(spec: &Value, path: &Path) -> Option<Error> {
     }
 }
 
-fn strategy_errors(spec: &Value, path: &Path) -> Errors {
+fn strategy_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let null = Value::Null;
     let strategy = at(spec, "updateStrategy").unwrap_or(&null);
     let rolling = at(strategy, "rollingUpdate");
@@ -225,7 +225,7 @@ fn strategy_errors(spec: &Value, path: &Path) -> Errors {
             field::invalid(&rolling_path, value, "only allowed for updateStrategy 'RollingUpdate'").into()
         }
         ("RollingUpdate", Some(rolling)) => rolling_errors(rolling, &rolling_path),
-        ("OnDelete" | "RollingUpdate", None) => Errors::new(),
+        ("OnDelete" | "RollingUpdate", None) => FieldErrors::new(),
         _ => {
             let value = internal::bad_value("StatefulSetUpdateStrategy", Some(strategy));
             field::invalid(path, value, "must be 'RollingUpdate' or 'OnDelete'").into()
@@ -233,8 +233,8 @@ fn strategy_errors(spec: &Value, path: &Path) -> Errors {
     }
 }
 
-fn rolling_errors(rolling: &Value, path: &Path) -> Errors {
-    let mut errors: Errors = not_negative(rolling, "partition", path).into_iter().collect();
+fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors: FieldErrors = not_negative(rolling, "partition", path).into_iter().collect();
     let unavailable = at(rolling, "maxUnavailable");
     if unavailable.is_some() {
         let path = path.child("maxUnavailable");
@@ -247,8 +247,8 @@ fn rolling_errors(rolling: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn retention_errors(spec: &Value, path: &Path) -> Errors {
-    let Some(policy) = at(spec, "persistentVolumeClaimRetentionPolicy") else { return Errors::new() };
+fn retention_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(policy) = at(spec, "persistentVolumeClaimRetentionPolicy") else { return FieldErrors::new() };
     ["whenDeleted", "whenScaled"]
         .into_iter()
         .filter(|when| !matches!(str_at(policy, when), "Retain" | "Delete"))
@@ -256,9 +256,9 @@ fn retention_errors(spec: &Value, path: &Path) -> Errors {
         .collect()
 }
 
-fn selector_errors(spec: &Value, path: &Path) -> Errors {
+fn selector_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let Some(selector) = at(spec, "selector") else { return field::required(path, "").into() };
-    let mut errors = validate_label_selector(spec, "selector", Leniency::default(), path);
+    let mut errors = validate_label_selector(spec, "selector", SelectorValidationOptions::default(), path);
     if selector::selects_all(spec) {
         let value = selector::printed(Some(selector));
         errors.push(field::invalid(path, value, "empty selector is invalid for statefulset"));
@@ -266,9 +266,14 @@ fn selector_errors(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn template_errors(spec: &Value, path: &Path, options: &Options, skipped: SkippedRules) -> Errors {
+fn template_errors(
+    spec: &Value,
+    path: &FieldPath,
+    options: &PodValidationOptions,
+    skipped: SkippedRules,
+) -> FieldErrors {
     let template = completed_template(spec);
-    let mut errors: Errors = selector::mismatch(spec, &template, path).into_iter().collect();
+    let mut errors: FieldErrors = selector::mismatch(spec, &template, path).into_iter().collect();
     if !skipped.any_template {
         errors.extend(validate::template(&template, path, options));
     }
@@ -301,20 +306,20 @@ fn completed_template(spec: &Value) -> Value {
     template
 }
 
-fn fixed(new: &Value, old: &Value) -> Option<Error> {
+fn fixed(new: &Value, old: &Value) -> Option<FieldError> {
     let mut new = new.clone();
     for name in CHANGEABLE {
         carry_over(&mut new, old, &format!("spec.{name}"));
     }
     // Stored claim templates contain a default status that the client may omit.
-    (!same_at(&new, old, "spec")).then(|| field::forbidden(&Path::new("spec"), FIXED))
+    (!same_at(&new, old, "spec")).then(|| field::forbidden(&FieldPath::new("spec"), FIXED))
 }
 
-fn status_errors(obj: &Value) -> Errors {
+fn status_errors(obj: &Value) -> FieldErrors {
     let status = Value::Object(map_at(obj, "status").cloned().unwrap_or_default());
-    let path = Path::new("status");
+    let path = FieldPath::new("status");
     let number = |name: &str| int_at(&status, name).unwrap_or(0);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for name in [
         "replicas",
         "readyReplicas",

@@ -5,18 +5,18 @@
 
 use json_tree::Value;
 
-use crate::field::Errors;
+use crate::field::FieldErrors;
 use crate::tree::str_at;
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&TokenReviews, &SelfSubjectReviews]
+    vec![&TokenReviewStrategy, &SelfSubjectReviewStrategy]
 }
 
-struct TokenReviews;
+struct TokenReviewStrategy;
 
-impl Strategy for TokenReviews {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for TokenReviewStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("authentication.k8s.io", "v1", "tokenreviews")
     }
 
@@ -26,27 +26,27 @@ impl Strategy for TokenReviews {
             .then(|| "token is required for TokenReview in authentication".to_owned())
     }
 
-    fn validate(&self, _obj: &Value) -> Errors {
-        Errors::new()
+    fn validate(&self, _obj: &Value) -> FieldErrors {
+        FieldErrors::new()
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
-        Errors::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> FieldErrors {
+        FieldErrors::new()
     }
 }
 
-struct SelfSubjectReviews;
+struct SelfSubjectReviewStrategy;
 
-impl Strategy for SelfSubjectReviews {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for SelfSubjectReviewStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("authentication.k8s.io", "v1", "selfsubjectreviews")
     }
 
-    fn validate(&self, _obj: &Value) -> Errors {
-        Errors::new()
+    fn validate(&self, _obj: &Value) -> FieldErrors {
+        FieldErrors::new()
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
-        Errors::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> FieldErrors {
+        FieldErrors::new()
     }
 }

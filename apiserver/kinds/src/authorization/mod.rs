@@ -5,27 +5,27 @@
 
 use json_tree::{Value, json};
 
-use crate::field::{self, BadValue, Error, Errors, Path};
-use crate::selector::{Leniency, validate_field_requirement, validate_label_requirement};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
+use crate::selector::{SelectorValidationOptions, validate_field_requirement, validate_label_requirement};
 use crate::tree::{at, list_at, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 /// As upstream, the errors of this group do not name a kind.
 const ERROR_KIND: (&str, &str) = ("", "authorization.k8s.io");
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     vec![
-        &SubjectAccessReviews,
-        &LocalSubjectAccessReviews,
-        &SelfSubjectAccessReviews,
-        &SelfSubjectRulesReviews,
+        &SubjectAccessReviewStrategy,
+        &LocalSubjectAccessReviewStrategy,
+        &SelfSubjectAccessReviewStrategy,
+        &SelfSubjectRulesReviewStrategy,
     ]
 }
 
-struct SubjectAccessReviews;
+struct SubjectAccessReviewStrategy;
 
-impl Strategy for SubjectAccessReviews {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for SubjectAccessReviewStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("authorization.k8s.io", "v1", "subjectaccessreviews")
     }
 
@@ -33,23 +33,23 @@ impl Strategy for SubjectAccessReviews {
         ERROR_KIND
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
-        let mut errors: Errors = validate_attributes(obj).into_iter().collect();
+    fn validate(&self, obj: &Value) -> FieldErrors {
+        let mut errors: FieldErrors = validate_attributes(obj).into_iter().collect();
         errors.extend(validate_subject(obj));
         errors.extend(validate_selectors(obj));
         errors.extend(validate_metadata(obj, &[], "must be empty"));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
-        Errors::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> FieldErrors {
+        FieldErrors::new()
     }
 }
 
-struct LocalSubjectAccessReviews;
+struct LocalSubjectAccessReviewStrategy;
 
-impl Strategy for LocalSubjectAccessReviews {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for LocalSubjectAccessReviewStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("authorization.k8s.io", "v1", "localsubjectaccessreviews")
     }
 
@@ -57,33 +57,33 @@ impl Strategy for LocalSubjectAccessReviews {
         ERROR_KIND
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
-        let mut errors: Errors = validate_attributes(obj).into_iter().collect();
+    fn validate(&self, obj: &Value) -> FieldErrors {
+        let mut errors: FieldErrors = validate_attributes(obj).into_iter().collect();
         errors.extend(validate_subject(obj));
         errors.extend(validate_selectors(obj));
         errors.extend(validate_metadata(obj, &["namespace"], "must be empty except for namespace"));
         let namespace = str_at(obj, "spec.resourceAttributes.namespace");
         if at(obj, "spec.resourceAttributes").is_some() && namespace != str_at(obj, "metadata.namespace") {
-            let path = Path::new("spec.resourceAttributes.namespace");
+            let path = FieldPath::new("spec.resourceAttributes.namespace");
             errors.push(field::invalid(&path, namespace, "must match metadata.namespace"));
         }
         if let Some(attributes) = at(obj, "spec.nonResourceAttributes") {
-            let path = Path::new("spec.nonResourceAttributes");
+            let path = FieldPath::new("spec.nonResourceAttributes");
             let printed = print_non_resource(Some(attributes));
             errors.push(field::invalid(&path, printed, "disallowed on this kind of request"));
         }
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
-        Errors::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> FieldErrors {
+        FieldErrors::new()
     }
 }
 
-struct SelfSubjectAccessReviews;
+struct SelfSubjectAccessReviewStrategy;
 
-impl Strategy for SelfSubjectAccessReviews {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for SelfSubjectAccessReviewStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("authorization.k8s.io", "v1", "selfsubjectaccessreviews")
     }
 
@@ -91,22 +91,22 @@ impl Strategy for SelfSubjectAccessReviews {
         ERROR_KIND
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
-        let mut errors: Errors = validate_attributes(obj).into_iter().collect();
+    fn validate(&self, obj: &Value) -> FieldErrors {
+        let mut errors: FieldErrors = validate_attributes(obj).into_iter().collect();
         errors.extend(validate_selectors(obj));
         errors.extend(validate_metadata(obj, &[], "must be empty"));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
-        Errors::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> FieldErrors {
+        FieldErrors::new()
     }
 }
 
-struct SelfSubjectRulesReviews;
+struct SelfSubjectRulesReviewStrategy;
 
-impl Strategy for SelfSubjectRulesReviews {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for SelfSubjectRulesReviewStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("authorization.k8s.io", "v1", "selfsubjectrulesreviews")
     }
 
@@ -114,18 +114,18 @@ impl Strategy for SelfSubjectRulesReviews {
         str_at(obj, "spec.namespace").is_empty().then(|| "no namespace on request".to_owned())
     }
 
-    fn validate(&self, _obj: &Value) -> Errors {
-        Errors::new()
+    fn validate(&self, _obj: &Value) -> FieldErrors {
+        FieldErrors::new()
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
-        Errors::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> FieldErrors {
+        FieldErrors::new()
     }
 }
 
 /// A review must contain either resource attributes or non-resource attributes.
-fn validate_attributes(obj: &Value) -> Option<Error> {
-    let spec = Path::new("spec");
+fn validate_attributes(obj: &Value) -> Option<FieldError> {
+    let spec = FieldPath::new("spec");
     let non_resource = at(obj, "spec.nonResourceAttributes");
     match (at(obj, "spec.resourceAttributes").is_some(), non_resource.is_some()) {
         (true, true) => {
@@ -146,19 +146,22 @@ fn print_non_resource(attributes: Option<&Value>) -> BadValue {
     BadValue::Printed(format!("{{\"Path\":{},\"Verb\":{}}}", json("path"), json("verb")))
 }
 
-fn validate_subject(obj: &Value) -> Option<Error> {
+fn validate_subject(obj: &Value) -> Option<FieldError> {
     let has_no_subject = str_at(obj, "spec.user").is_empty() && list_at(obj, "spec.groups").is_empty();
     let text = "at least one of user or group must be specified";
-    has_no_subject.then(|| field::invalid(&Path::new("spec.user"), "", text))
+    has_no_subject.then(|| field::invalid(&FieldPath::new("spec.user"), "", text))
 }
 
-fn validate_selectors(obj: &Value) -> Errors {
+fn validate_selectors(obj: &Value) -> FieldErrors {
     // Unknown operators may come from a newer client and are ignored; they never deny a request.
-    let leniency = Leniency { any_operator: true, any_values: false };
-    let path = Path::new("spec.resourceAttributes");
-    let mut errors = Errors::new();
+    let leniency = SelectorValidationOptions { any_operator: true, any_values: false };
+    let path = FieldPath::new("spec.resourceAttributes");
+    let mut errors = FieldErrors::new();
     for (name, rule) in [
-        ("fieldSelector", validate_field_requirement as fn(&Value, Leniency, &Path) -> Errors),
+        (
+            "fieldSelector",
+            validate_field_requirement as fn(&Value, SelectorValidationOptions, &FieldPath) -> FieldErrors,
+        ),
         ("labelSelector", validate_label_requirement),
     ] {
         let path = path.child(name);
@@ -184,7 +187,7 @@ fn validate_selectors(obj: &Value) -> Errors {
 }
 
 /// A review must have no metadata. `managedFields`, which the server adds, are ignored.
-fn validate_metadata(obj: &Value, allowed: &[&str], text: &str) -> Option<Error> {
+fn validate_metadata(obj: &Value, allowed: &[&str], text: &str) -> Option<FieldError> {
     let metadata = at(obj, "metadata")?.as_object()?;
     let empty = |value: &Value| {
         matches!(value, Value::Null) || *value == json!("") || *value == json!({}) || *value == json!([])
@@ -192,5 +195,6 @@ fn validate_metadata(obj: &Value, allowed: &[&str], text: &str) -> Option<Error>
     let is_empty = metadata
         .iter()
         .all(|(name, value)| name == "managedFields" || allowed.contains(&name.as_str()) || empty(value));
-    (!is_empty).then(|| field::invalid(&Path::new("metadata"), BadValue::Printed(meta::print(obj)), text))
+    (!is_empty)
+        .then(|| field::invalid(&FieldPath::new("metadata"), BadValue::Printed(meta::print(obj)), text))
 }

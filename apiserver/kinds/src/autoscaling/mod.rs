@@ -9,5 +9,5 @@ pub mod scale;
 use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&hpa::v1::Autoscalers, &hpa::v2::Autoscalers]
+    vec![&hpa::v1::HpaV1Strategy, &hpa::v2::HpaV2Strategy]
 }

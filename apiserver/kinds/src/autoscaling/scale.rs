@@ -2,8 +2,8 @@
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::{self, NOT_NEGATIVE};
 use crate::names::subdomain_rule;
 use crate::tree::{at, int_at, set, str_at};
@@ -12,11 +12,11 @@ use crate::tree::{at, int_at, set, str_at};
 pub const ERROR_KIND: (&str, &str) = ("Scale", "autoscaling");
 
 /// Columns of a Scale's Table.
-pub const COLUMNS: &[Column] = &[
-    Column { format: "", ..Column::NAME },
-    Column::integer("Desired", "Desired number of replicas."),
-    Column::integer("Available", "Current number of replicas."),
-    Column::AGE,
+pub const COLUMNS: &[TableColumn] = &[
+    TableColumn { format: "", ..TableColumn::NAME },
+    TableColumn::integer("Desired", "Desired number of replicas."),
+    TableColumn::integer("Available", "Current number of replicas."),
+    TableColumn::AGE,
 ];
 
 /// The cells of one Table row.
@@ -67,11 +67,11 @@ pub fn apply(scale: &Value, parent: &mut Value, wanted: &str) {
 }
 
 /// Validates a scale.
-pub fn validate(scale: &Value) -> Errors {
+pub fn validate(scale: &Value) -> FieldErrors {
     let mut errors = meta::validate(scale, true, subdomain_rule);
     let replicas = int_at(scale, "spec.replicas").unwrap_or(0);
     if replicas < 0 {
-        errors.push(field::invalid(&Path::new("spec.replicas"), replicas, NOT_NEGATIVE));
+        errors.push(field::invalid(&FieldPath::new("spec.replicas"), replicas, NOT_NEGATIVE));
     }
     errors
 }

@@ -8,20 +8,21 @@ use jiff::Timestamp;
 use json_tree::{Value, json};
 
 use super::spec;
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::features;
-use crate::core::pod::validate::Options;
+use crate::core::pod::validate::PodValidationOptions;
 use crate::core::podtemplate::container_cell;
 use crate::core::workload::template as workload;
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, bool_at, carry_over, list_at, set, set_default, str_at};
-use crate::{Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree, meta};
 
-pub(super) struct CronJobs;
+pub(super) struct CronJobStrategy;
 
-static RESOURCE: LazyLock<&'static Resource> = LazyLock::new(|| Resource::known("batch", "v1", "cronjobs"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("batch", "v1", "cronjobs"));
 
 /// The name of a Job may have 63 characters, and the controller appends eleven characters for the time.
 const NAME_LENGTH_MAX: usize = 52;
@@ -29,21 +30,21 @@ const NAME_LENGTH_MAX: usize = 52;
 const TEMPLATE: &str = "spec.jobTemplate.spec.template";
 const JOB_SPEC: &str = "spec.jobTemplate.spec";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Schedule", "Schedule on which jobs are created."),
-    Column::text("Timezone", "Time zone of the schedule."),
-    Column::boolean("Suspend", "Whether the creation of jobs is suspended."),
-    Column::integer("Active", "Number of running jobs."),
-    Column::text("Last Schedule", "Time since a job was last created."),
-    Column::AGE,
-    Column::text("Containers", "Names of the template's containers.").wide(),
-    Column::text("Images", "Images of the template's containers.").wide(),
-    Column::text("Selector", "Selector of the pods.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Schedule", "Schedule on which jobs are created."),
+    TableColumn::text("Timezone", "Time zone of the schedule."),
+    TableColumn::boolean("Suspend", "Whether the creation of jobs is suspended."),
+    TableColumn::integer("Active", "Number of running jobs."),
+    TableColumn::text("Last Schedule", "Time since a job was last created."),
+    TableColumn::AGE,
+    TableColumn::text("Containers", "Names of the template's containers.").wide(),
+    TableColumn::text("Images", "Images of the template's containers.").wide(),
+    TableColumn::text("Selector", "Selector of the pods.").wide(),
 ];
 
-impl Strategy for CronJobs {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for CronJobStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -80,20 +81,20 @@ impl Strategy for CronJobs {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
+    fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj, None));
         let name = str_at(obj, "metadata.name");
         if name.len() > NAME_LENGTH_MAX {
             let text = format!("must be no more than {NAME_LENGTH_MAX} characters");
-            errors.push(field::invalid(&Path::new("metadata.name"), name, text));
+            errors.push(field::invalid(&FieldPath::new("metadata.name"), name, text));
         }
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         if sub == Subresource::Status {
-            return Errors::new();
+            return FieldErrors::new();
         }
         let mut errors = meta::validate_update(new, old);
         errors.extend(spec_errors(new, Some(old)));
@@ -105,7 +106,7 @@ impl Strategy for CronJobs {
             if old.is_none() { workload::name_warning(new).into_iter().collect() } else { Vec::new() };
         let changed = old.is_none_or(|old| meta::generation(old) != meta::generation(new));
         if let (true, Some(job)) = (changed, at(new, JOB_SPEC)) {
-            warnings.extend(spec::warnings(job, &Path::new(JOB_SPEC)));
+            warnings.extend(spec::warnings(job, &FieldPath::new(JOB_SPEC)));
         }
         if old.is_some() && str_at(new, "spec.schedule").contains("TZ") {
             warnings.push("cannot use TZ or CRON_TZ in spec.spec.schedule, use timeZone instead, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details".to_owned());
@@ -113,7 +114,7 @@ impl Strategy for CronJobs {
         warnings
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -143,11 +144,11 @@ impl Strategy for CronJobs {
     }
 }
 
-fn spec_errors(obj: &Value, old: Option<&Value>) -> Errors {
+fn spec_errors(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
-    let path = Path::new("spec");
-    let options = Options::template(old.and_then(|old| at(old, TEMPLATE)));
+    let path = FieldPath::new("spec");
+    let options = PodValidationOptions::template(old.and_then(|old| at(old, TEMPLATE)));
     let mut errors = schedule_errors(spec, old, &path.child("schedule"));
     errors.extend(not_negative(spec, "startingDeadlineSeconds", &path));
     let zone = at(spec, "timeZone").and_then(Value::as_str);
@@ -163,13 +164,13 @@ fn spec_errors(obj: &Value, old: Option<&Value>) -> Errors {
     errors
 }
 
-fn schedule_errors(spec: &Value, old: Option<&Value>, path: &Path) -> Errors {
+fn schedule_errors(spec: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErrors {
     let schedule = str_at(spec, "schedule");
     if schedule.is_empty() {
         return field::required(path, "").into();
     }
-    let mut errors = Errors::new();
-    if let Err(text) = cron::Schedule::parse(schedule) {
+    let mut errors = FieldErrors::new();
+    if let Err(text) = cron::CronSchedule::parse(schedule) {
         errors.push(field::invalid(path, schedule, text));
     }
     let has_zone = schedule.contains("TZ");
@@ -184,7 +185,7 @@ fn schedule_errors(spec: &Value, old: Option<&Value>, path: &Path) -> Errors {
     errors
 }
 
-fn zone_errors(zone: &str, path: &Path) -> Errors {
+fn zone_errors(zone: &str, path: &FieldPath) -> FieldErrors {
     if zone.is_empty() {
         return field::invalid(path, zone, "timeZone must be nil or non-empty string").into();
     }
@@ -198,7 +199,7 @@ fn zone_errors(zone: &str, path: &Path) -> Errors {
     if !zone.split('/').all(is_part) {
         return field::invalid(path, zone, format!("unknown time zone {zone}")).into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if zone.eq_ignore_ascii_case("Local") {
         let text = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
         errors.push(field::invalid(path, zone, text));
@@ -209,7 +210,7 @@ fn zone_errors(zone: &str, path: &Path) -> Errors {
     errors
 }
 
-fn concurrency_error(spec: &Value, path: &Path) -> Option<Error> {
+fn concurrency_error(spec: &Value, path: &FieldPath) -> Option<FieldError> {
     const POLICIES: [&str; 3] = ["Allow", "Forbid", "Replace"];
     match str_at(spec, "concurrencyPolicy") {
         "" => Some(field::required(path, "")),
@@ -218,7 +219,7 @@ fn concurrency_error(spec: &Value, path: &Path) -> Option<Error> {
     }
 }
 
-fn job_errors(spec: &Value, path: &Path, options: &Options) -> Errors {
+fn job_errors(spec: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let null = Value::Null;
     let job = at(spec, "jobTemplate.spec").unwrap_or(&null);
     let mut errors = spec::content_errors(job, path, options);

@@ -9,35 +9,36 @@ use json_tree::{Map, Value, json};
 
 use super::status::has_condition;
 use super::{spec, status, update};
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::podtemplate::container_cell;
 use crate::core::workload::template;
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::names::{dns_label, subdomain_rule};
 use crate::tree::{at, bool_at, carry_over, int_at, map_at, set, set_default, str_at};
-use crate::{Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree, meta};
 
-pub(super) struct Jobs;
+pub(super) struct JobStrategy;
 
-static RESOURCE: LazyLock<&'static Resource> = LazyLock::new(|| Resource::known("batch", "v1", "jobs"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("batch", "v1", "jobs"));
 
 const UID_LABELS: [&str; 2] = ["controller-uid", UID_LABEL];
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 const NAME_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Status", "Phase of the job, such as Running, Suspended, Complete or Failed."),
-    Column::text("Completions", "Number of succeeded pods and of required completions."),
-    Column::text("Duration", "Time from the start to the completion, or until now."),
-    Column::AGE,
-    Column::text("Containers", "Names of the template's containers.").wide(),
-    Column::text("Images", "Images of the template's containers.").wide(),
-    Column::text("Selector", "Selector of the pods.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Status", "Phase of the job, such as Running, Suspended, Complete or Failed."),
+    TableColumn::text("Completions", "Number of succeeded pods and of required completions."),
+    TableColumn::text("Duration", "Time from the start to the completion, or until now."),
+    TableColumn::AGE,
+    TableColumn::text("Containers", "Names of the template's containers.").wide(),
+    TableColumn::text("Images", "Images of the template's containers.").wide(),
+    TableColumn::text("Selector", "Selector of the pods.").wide(),
 ];
 
-impl Strategy for Jobs {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for JobStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -92,17 +93,17 @@ impl Strategy for Jobs {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
-        job_errors(obj, &spec::Waivers::default())
+    fn validate(&self, obj: &Tree) -> FieldErrors {
+        job_errors(obj, &spec::JobValidationOptions::default())
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         if sub == Subresource::Status {
             let mut errors = meta::validate_update(new, old);
             errors.extend(status::update_errors(new, old));
             return errors;
         }
-        let waivers = spec::Waivers::of(old);
+        let waivers = spec::JobValidationOptions::of(old);
         let mut errors = job_errors(new, &waivers);
         errors.extend(meta::validate_update(new, old));
         errors.extend(spec::errors(new, &waivers));
@@ -118,12 +119,12 @@ impl Strategy for Jobs {
             None => warnings.extend(template::name_warning(new)),
         }
         if let Some(spec) = at(new, "spec") {
-            warnings.extend(spec::warnings(spec, &Path::new("spec")));
+            warnings.extend(spec::warnings(spec, &FieldPath::new("spec")));
         }
         warnings
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -183,7 +184,7 @@ fn generate_selector(obj: &mut Value) {
     set(obj, "spec.selector.matchLabels", selected);
 }
 
-fn job_errors(obj: &Value, waivers: &spec::Waivers) -> Errors {
+fn job_errors(obj: &Value, waivers: &spec::JobValidationOptions) -> FieldErrors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
     errors.extend(generated_errors(obj, waivers));
     errors.extend(spec::errors(obj, waivers));
@@ -193,21 +194,21 @@ fn job_errors(obj: &Value, waivers: &spec::Waivers) -> Errors {
         let hostname = format!("{name}-{}", completions - 1);
         if !dns_label(&hostname).is_empty() {
             let text = format!("will not able to create pod with invalid DNS label: {hostname}");
-            errors.push(field::invalid(&Path::new("metadata.name"), name, text));
+            errors.push(field::invalid(&FieldPath::new("metadata.name"), name, text));
         }
     }
     errors
 }
 
 /// Validates the labels and the selector that the server generates.
-fn generated_errors(obj: &Value, waivers: &spec::Waivers) -> Errors {
+fn generated_errors(obj: &Value, waivers: &spec::JobValidationOptions) -> FieldErrors {
     if bool_at(obj, "spec.manualSelector") == Some(true) || at(obj, "spec.selector").is_none() {
-        return Errors::new();
+        return FieldErrors::new();
     }
     let (name, uid) = (str_at(obj, "metadata.name"), str_at(obj, "metadata.uid"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if uid.is_empty() {
-        errors.push(field::required(&Path::new("metadata.uid"), ""));
+        errors.push(field::required(&FieldPath::new("metadata.uid"), ""));
     }
     let (legacy_uid, legacy_name) = (UID_LABELS[0], NAME_LABELS[0]);
     let mut expected = vec![(legacy_uid, uid), (legacy_name, name)];
@@ -218,16 +219,16 @@ fn generated_errors(obj: &Value, waivers: &spec::Waivers) -> Errors {
         errors.extend(label_error(obj, label, value));
     }
     let labels: Map = expected.iter().map(|(label, value)| ((*label).to_owned(), json!(value))).collect();
-    let selector = schema::selectors::labels::Selector::from_tree(at(obj, "spec.selector"));
+    let selector = schema::selectors::labels::ParsedLabelSelector::from_tree(at(obj, "spec.selector"));
     if selector.is_ok_and(|selector| !selector.matches(|key| labels.get(key)?.as_str())) {
         let value = crate::core::workload::selector::printed(at(obj, "spec.selector"));
-        errors.push(field::invalid(&Path::new("spec.selector"), value, "`selector` not auto-generated"));
+        errors.push(field::invalid(&FieldPath::new("spec.selector"), value, "`selector` not auto-generated"));
     }
     errors
 }
 
-fn label_error(obj: &Value, label: &str, expected: &str) -> Option<Error> {
-    let path = Path::new("spec.template.metadata.labels");
+fn label_error(obj: &Value, label: &str, expected: &str) -> Option<FieldError> {
+    let path = FieldPath::new("spec.template.metadata.labels");
     let path = path.key(label);
     let labels = map_at(obj, "spec.template.metadata.labels");
     match labels.and_then(|labels| labels.get(label)).and_then(Value::as_str) {

@@ -14,7 +14,7 @@ mod update;
 use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&cronjob::CronJobs, &job::Jobs]
+    vec![&cronjob::CronJobStrategy, &job::JobStrategy]
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use json_tree::Value;
 
 use super::indexes;
 use crate::core::pod::internal;
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::meta::{NOT_NEGATIVE, validate_label_name};
 use crate::tree::{at, int_at, list_at, str_at};
 
@@ -21,10 +21,10 @@ const OPERATORS: [&str; 2] = ["In", "NotIn"];
 const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 
 /// Validates the pod failure policy of `spec`.
-pub(super) fn failure_errors(spec: &Value, path: &Path) -> Errors {
+pub(super) fn failure_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let rules = list_at(spec, "podFailurePolicy.rules");
     let path = path.child("rules");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if rules.len() > FAILURE_RULES_MAX {
         errors.push(field::too_many(&path, rules.len(), FAILURE_RULES_MAX));
     }
@@ -34,9 +34,9 @@ pub(super) fn failure_errors(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn failure_rule_errors(spec: &Value, rule: &Value, path: &Path) -> Errors {
+fn failure_rule_errors(spec: &Value, rule: &Value, path: &FieldPath) -> FieldErrors {
     let action_path = path.child("action");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match str_at(rule, "action") {
         "" => errors.push(field::required(&action_path, valid_values(&ACTIONS))),
         "FailIndex" if at(spec, "backoffLimitPerIndex").is_none() => {
@@ -69,7 +69,7 @@ fn valid_values(values: &[&str]) -> String {
     format!("valid values: [{}]", values.join(" "))
 }
 
-fn one_of(value: &str, allowed: &[&str], path: &Path) -> Option<Error> {
+fn one_of(value: &str, allowed: &[&str], path: &FieldPath) -> Option<FieldError> {
     match value {
         "" => Some(field::required(path, valid_values(allowed))),
         value if !allowed.contains(&value) => Some(field::not_supported(path, value, allowed)),
@@ -77,9 +77,9 @@ fn one_of(value: &str, allowed: &[&str], path: &Path) -> Option<Error> {
     }
 }
 
-fn exit_code_errors(spec: &Value, codes: &Value, path: &Path) -> Errors {
+fn exit_code_errors(spec: &Value, codes: &Value, path: &FieldPath) -> FieldErrors {
     let operator = str_at(codes, "operator");
-    let mut errors: Errors = one_of(operator, &OPERATORS, &path.child("operator")).into_iter().collect();
+    let mut errors: FieldErrors = one_of(operator, &OPERATORS, &path.child("operator")).into_iter().collect();
     let mut containers =
         list_at(spec, "template.spec.containers").iter().chain(list_at(spec, "template.spec.initContainers"));
     if let Some(name) = at(codes, "containerName").and_then(Value::as_str)
@@ -92,9 +92,9 @@ fn exit_code_errors(spec: &Value, codes: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn code_value_errors(codes: &Value, operator: &str, path: &Path) -> Errors {
+fn code_value_errors(codes: &Value, operator: &str, path: &FieldPath) -> FieldErrors {
     let values: Vec<i64> = list_at(codes, "values").iter().filter_map(Value::as_i64).collect();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if values.is_empty() {
         errors.push(field::invalid(path, at(codes, "values"), "at least one value is required"));
     } else if values.len() > EXIT_CODES_MAX {
@@ -116,8 +116,8 @@ fn code_value_errors(codes: &Value, operator: &str, path: &Path) -> Errors {
     errors
 }
 
-fn condition_errors(conditions: &[Value], path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn condition_errors(conditions: &[Value], path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if conditions.len() > CONDITIONS_MAX {
         errors.push(field::too_many(path, conditions.len(), CONDITIONS_MAX));
     }
@@ -130,15 +130,15 @@ fn condition_errors(conditions: &[Value], path: &Path) -> Errors {
 }
 
 /// Validates the success policy of `spec`.
-pub(super) fn success_errors(spec: &Value, path: &Path) -> Errors {
-    let Some(policy) = at(spec, "successPolicy") else { return Errors::new() };
+pub(super) fn success_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(policy) = at(spec, "successPolicy") else { return FieldErrors::new() };
     if str_at(spec, "completionMode") != "Indexed" {
         let value = internal::bad_value("SuccessPolicy", Some(policy));
         return field::invalid(path, value, "requires indexed completion mode").into();
     }
     let rules = list_at(policy, "rules");
     let path = path.child("rules");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if rules.is_empty() {
         let text = "at least one rules must be specified when the successPolicy is specified";
         errors.push(field::required(&path, text));
@@ -153,10 +153,10 @@ pub(super) fn success_errors(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn success_rule_errors(rule: &Value, completions: i64, path: &Path) -> Errors {
+fn success_rule_errors(rule: &Value, completions: i64, path: &FieldPath) -> FieldErrors {
     let indexes = at(rule, "succeededIndexes").and_then(Value::as_str);
     let count = int_at(rule, "succeededCount");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if indexes.is_none() && count.is_none() {
         let text = "at least one of succeededCount or succeededIndexes must be specified";
         errors.push(field::required(path, text));

@@ -3,13 +3,13 @@
 use json_tree::{Value, json};
 
 use super::policies;
-use crate::core::pod::validate::{self, Options};
+use crate::core::pod::validate::{self, PodValidationOptions};
 use crate::core::pod::{defaults, warnings as pod_warnings};
 use crate::core::workload::{selector, template};
 use crate::domain_path;
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta::not_negative;
-use crate::selector::{Leniency, has_invalid_value, validate_label_selector};
+use crate::selector::{SelectorValidationOptions, has_invalid_value, validate_label_selector};
 use crate::tree::{at, at_mut, int_at, list_at_mut, map_at, set, set_default, str_at};
 
 /// Maximum parallelism of an indexed job.
@@ -27,20 +27,20 @@ const MANAGED_BY_BYTES_MAX: usize = 63;
 
 /// Rules that are relaxed because the stored job already violates them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Waivers {
-    pub(super) template: Options,
+pub(super) struct JobValidationOptions {
+    pub(super) template: PodValidationOptions,
     /// The template was created before the labels had a domain.
     pub(super) old_labels: bool,
     any_values: bool,
 }
 
-impl Waivers {
+impl JobValidationOptions {
     /// The relaxed rules for a job that replaces `old`.
-    pub(super) fn of(old: &Value) -> Waivers {
+    pub(super) fn of(old: &Value) -> JobValidationOptions {
         let null = Value::Null;
         let labels = map_at(old, "spec.template.metadata.labels");
         let has = |label: &str| labels.is_some_and(|labels| labels.contains_key(label));
-        Waivers {
+        JobValidationOptions {
             template: template::options(Some(old)),
             old_labels: !has("batch.kubernetes.io/job-name") || !has("batch.kubernetes.io/controller-uid"),
             any_values: has_invalid_value(at(old, "spec").unwrap_or(&null), "selector"),
@@ -64,12 +64,13 @@ pub(super) fn default_template(spec: &mut Value) {
 }
 
 /// Validates the spec of a Job.
-pub(super) fn errors(job: &Value, waivers: &Waivers) -> Errors {
+pub(super) fn errors(job: &Value, waivers: &JobValidationOptions) -> FieldErrors {
     let null = Value::Null;
     let spec = at(job, "spec").unwrap_or(&null);
-    let path = Path::new("spec");
+    let path = FieldPath::new("spec");
     let mut errors = content_errors(spec, &path, &waivers.template);
-    let leniency = Leniency { any_values: waivers.any_values, ..Leniency::default() };
+    let leniency =
+        SelectorValidationOptions { any_values: waivers.any_values, ..SelectorValidationOptions::default() };
     if at(spec, "selector").is_none() {
         errors.push(field::required(&path.child("selector"), ""));
     }
@@ -82,9 +83,9 @@ pub(super) fn errors(job: &Value, waivers: &Waivers) -> Errors {
 }
 
 /// Validates a spec without its selector, which a CronJob's template does not have.
-pub(super) fn content_errors(spec: &Value, path: &Path, options: &Options) -> Errors {
+pub(super) fn content_errors(spec: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let null = Value::Null;
-    let mut errors: Errors = [
+    let mut errors: FieldErrors = [
         "parallelism",
         "completions",
         "activeDeadlineSeconds",
@@ -111,8 +112,8 @@ pub(super) fn content_errors(spec: &Value, path: &Path, options: &Options) -> Er
     errors
 }
 
-fn managed_by_errors(spec: &Value, path: &Path) -> Errors {
-    let Some(name) = at(spec, "managedBy").and_then(Value::as_str) else { return Errors::new() };
+fn managed_by_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(name) = at(spec, "managedBy").and_then(Value::as_str) else { return FieldErrors::new() };
     let mut errors = domain_path::validate(name, path);
     if name.len() > MANAGED_BY_BYTES_MAX {
         errors.push(field::too_long(path, MANAGED_BY_BYTES_MAX));
@@ -120,9 +121,9 @@ fn managed_by_errors(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn mode_errors(spec: &Value, path: &Path) -> Errors {
+fn mode_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mode = at(spec, "completionMode").and_then(Value::as_str);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if let Some(unknown) = mode.filter(|mode| !matches!(*mode, "NonIndexed" | "Indexed")) {
         errors.push(field::not_supported(&path.child("completionMode"), unknown, &["NonIndexed", "Indexed"]));
     }
@@ -144,12 +145,12 @@ fn mode_errors(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn indexed_errors(spec: &Value, path: &Path) -> Errors {
+fn indexed_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let (completions, parallelism) = (int_at(spec, "completions"), int_at(spec, "parallelism"));
     let failed = int_at(spec, "maxFailedIndexes");
     let failed_path = path.child("maxFailedIndexes");
     let parallelism_path = path.child("parallelism");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if completions.is_none() {
         errors.push(field::required(&path.child("completions"), "when completion mode is Indexed"));
     }
@@ -189,14 +190,14 @@ fn indexed_errors(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn replacement_error(spec: &Value, path: &Path) -> Option<Error> {
+fn replacement_error(spec: &Value, path: &FieldPath) -> Option<FieldError> {
     let policy = at(spec, "podReplacementPolicy")?.as_str()?;
     let has_failure_policy = at(spec, "podFailurePolicy").is_some();
     let allowed: &[&str] = if has_failure_policy { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
     (!allowed.contains(&policy)).then(|| field::not_supported(path, policy, allowed))
 }
 
-fn restart_error(spec: &Value, path: &Path) -> Option<Error> {
+fn restart_error(spec: &Value, path: &FieldPath) -> Option<FieldError> {
     match str_at(spec, "template.spec.restartPolicy") {
         "" | "Always" => Some(field::required(path, "valid values: \"OnFailure\", \"Never\"")),
         "OnFailure" if at(spec, "podFailurePolicy").is_some() => {
@@ -209,7 +210,7 @@ fn restart_error(spec: &Value, path: &Path) -> Option<Error> {
 }
 
 /// Warnings for the spec at `path`.
-pub(super) fn warnings(spec: &Value, path: &Path) -> Vec<String> {
+pub(super) fn warnings(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
     let number = |name: &str| int_at(spec, name).unwrap_or(0);
     if str_at(spec, "completionMode") == "Indexed"

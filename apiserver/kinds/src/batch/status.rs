@@ -9,13 +9,13 @@ use json_tree::Value;
 
 use super::indexes;
 use crate::core::pod::internal;
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::meta::not_negative;
 use crate::tree::{at, bool_at, int_at, list_at, same_at, str_at};
 
 /// Validates replacing the status of `old` by that of `new`.
-pub(super) fn update_errors(new: &Value, old: &Value) -> Errors {
-    let change = Change { new, old };
+pub(super) fn update_errors(new: &Value, old: &Value) -> FieldErrors {
+    let change = JobUpdate { new, old };
     let mut errors = number_errors(new);
     errors.extend(end_errors(&change));
     errors.extend(index_errors(&change));
@@ -26,12 +26,12 @@ pub(super) fn update_errors(new: &Value, old: &Value) -> Errors {
 }
 
 /// The job before and after the update.
-struct Change<'a> {
+struct JobUpdate<'a> {
     new: &'a Value,
     old: &'a Value,
 }
 
-impl Change<'_> {
+impl JobUpdate<'_> {
     /// Whether a field of the status changes.
     fn of(&self, name: &str) -> bool {
         !same_at(self.new, self.old, &format!("status.{name}"))
@@ -60,21 +60,21 @@ fn is_finished(job: &Value) -> bool {
     has_condition(job, "Complete") || has_condition(job, "Failed")
 }
 
-fn path(name: &str) -> Path<'_> {
-    const STATUS: &Path = &Path::new("status");
+fn path(name: &str) -> FieldPath<'_> {
+    const STATUS: &FieldPath = &FieldPath::new("status");
     STATUS.child(name)
 }
 
-fn conditions(text: impl Into<String>) -> Error {
+fn conditions(text: impl Into<String>) -> FieldError {
     field::invalid(&path("conditions"), BadValue::Omitted, text)
 }
 
-fn number_errors(job: &Value) -> Errors {
+fn number_errors(job: &Value) -> FieldErrors {
     let null = Value::Null;
     let status = at(job, "status").unwrap_or(&null);
-    let mut errors: Errors = ["active", "succeeded", "failed", "ready", "terminating"]
+    let mut errors: FieldErrors = ["active", "succeeded", "failed", "ready", "terminating"]
         .into_iter()
-        .filter_map(|name| not_negative(status, name, &Path::new("status")))
+        .filter_map(|name| not_negative(status, name, &FieldPath::new("status")))
         .collect();
     let mut uids = BTreeSet::new();
     for list in ["succeeded", "failed"] {
@@ -93,7 +93,7 @@ fn number_errors(job: &Value) -> Errors {
 }
 
 /// Validates the conditions and times of a completed or failed job.
-fn end_errors(change: &Change<'_>) -> Errors {
+fn end_errors(change: &JobUpdate<'_>) -> FieldErrors {
     let job = change.new;
     let has = |ty: &str| has_condition(job, ty);
     let (completed, failed) = (has("Complete"), has("Failed"));
@@ -101,7 +101,7 @@ fn end_errors(change: &Change<'_>) -> Errors {
     let (start, end) = (str_at(job, "status.startTime"), str_at(job, "status.completionTime"));
     let end_changed = complete_changed || change.of("completionTime");
     let end_path = path("completionTime");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if completed && failed && (complete_changed || change.of_condition("Failed")) {
         errors.push(conditions("cannot set Complete=True and Failed=true conditions"));
     }
@@ -140,9 +140,9 @@ fn is_before(time: &str, other: &str) -> bool {
 }
 
 /// Validates that a finished job has a start time and no remaining pods.
-fn finished_errors(change: &Change<'_>) -> Errors {
+fn finished_errors(change: &JobUpdate<'_>) -> FieldErrors {
     let job = change.new;
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !is_finished(job) {
         return errors;
     }
@@ -167,7 +167,7 @@ fn finished_errors(change: &Change<'_>) -> Errors {
     errors
 }
 
-fn index_errors(change: &Change<'_>) -> Errors {
+fn index_errors(change: &JobUpdate<'_>) -> FieldErrors {
     let job = change.new;
     let completed = str_at(job, "status.completedIndexes");
     let failed = at(job, "status.failedIndexes").and_then(Value::as_str);
@@ -175,7 +175,7 @@ fn index_errors(change: &Change<'_>) -> Errors {
     let per_index = at(job, "spec.backoffLimitPerIndex").is_some();
     let (completed_changed, failed_changed) = (change.of("completedIndexes"), change.of("failedIndexes"));
     let (completed_path, failed_path) = (path("completedIndexes"), path("failedIndexes"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if let (true, Some(completions)) = (completed_changed, completions)
         && let Err(text) = indexes::count(completed, completions)
     {
@@ -206,9 +206,9 @@ fn index_errors(change: &Change<'_>) -> Errors {
     errors
 }
 
-fn rest_errors(change: &Change<'_>) -> Errors {
+fn rest_errors(change: &JobUpdate<'_>) -> FieldErrors {
     let job = change.new;
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let terminating = number(job, "terminating");
     if (change.of_end() || change.of("terminating")) && terminating > 0 && is_finished(job) {
         let text = "terminating>0 is invalid for finished job";
@@ -221,9 +221,9 @@ fn rest_errors(change: &Change<'_>) -> Errors {
     errors
 }
 
-fn success_errors(job: &Value) -> Errors {
+fn success_errors(job: &Value) -> FieldErrors {
     let has = |ty: &str| has_condition(job, ty);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if has("SuccessCriteriaMet") && has("Failed") {
         errors.push(conditions("cannot set SuccessCriteriaMet=True and Failed=true conditions"));
     }
@@ -238,10 +238,10 @@ fn success_errors(job: &Value) -> Errors {
 }
 
 /// Rejects changes that revert the progress of a job.
-fn transition_errors(change: &Change<'_>) -> Errors {
+fn transition_errors(change: &JobUpdate<'_>) -> FieldErrors {
     let (new, old) = (change.new, change.old);
     let is_removed = |ty: &str| has_condition(old, ty) && !has_condition(new, ty);
-    let mut errors: Errors = ["Failed", "Complete", "FailureTarget"]
+    let mut errors: FieldErrors = ["Failed", "Complete", "FailureTarget"]
         .into_iter()
         .filter(|ty| is_removed(ty))
         .map(|ty| conditions(format!("cannot disable the terminal {ty}=True condition")))

@@ -24,7 +24,7 @@ fn job(spec: Value) -> Value {
     job
 }
 
-fn texts(errors: &[crate::field::Error]) -> Vec<String> {
+fn texts(errors: &[crate::field::FieldError]) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }
 

@@ -4,7 +4,7 @@ use json_tree::Value;
 
 use super::status::has_condition;
 use crate::core::pod::internal;
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::meta::{self, IMMUTABLE};
 use crate::tree::{at, bool_at, carry_over, int_at, list_at, list_at_mut, remove, same, set, str_at};
 
@@ -18,8 +18,8 @@ const DIRECTIVES: [&str; 5] = [
 ];
 
 /// Validates replacing the spec of `old` by that of `new`.
-pub(super) fn errors(new: &Value, old: &Value) -> Errors {
-    let mut errors: Errors = completions_error(new, old).into_iter().collect();
+pub(super) fn errors(new: &Value, old: &Value) -> FieldErrors {
+    let mut errors: FieldErrors = completions_error(new, old).into_iter().collect();
     errors.extend(crate::core::workload::selector::immutable(new, old));
     errors.extend(template_error(new, old));
     errors.extend(fixed(new, old, "completionMode", None));
@@ -32,16 +32,16 @@ pub(super) fn errors(new: &Value, old: &Value) -> Errors {
 
 /// Returns an error when an immutable field of the spec changes. `ty` is the Go type as which a struct is
 /// printed.
-fn fixed(new: &Value, old: &Value, name: &str, ty: Option<&'static str>) -> Option<Error> {
+fn fixed(new: &Value, old: &Value, name: &str, ty: Option<&'static str>) -> Option<FieldError> {
     let path = format!("spec.{name}");
     let (new, old) = (at(new, &path), at(old, &path));
     let value = || ty.map_or_else(|| BadValue::from(new), |ty| internal::bad_value(ty, new));
-    (!same(new, old)).then(|| field::invalid(&Path::new(&path), value(), IMMUTABLE))
+    (!same(new, old)).then(|| field::invalid(&FieldPath::new(&path), value(), IMMUTABLE))
 }
 
 /// The completions of an indexed job may change together with its parallelism. For other jobs they are
 /// immutable.
-fn completions_error(new: &Value, old: &Value) -> Option<Error> {
+fn completions_error(new: &Value, old: &Value) -> Option<FieldError> {
     if str_at(new, "spec.completionMode") != "Indexed" {
         return fixed(new, old, "completions", None);
     }
@@ -50,26 +50,27 @@ fn completions_error(new: &Value, old: &Value) -> Option<Error> {
     let in_tandem = int_at(new, "spec.parallelism") == Some(completions);
     (!is_same && !in_tandem).then(|| {
         let text = "can only be modified in tandem with spec.parallelism";
-        field::invalid(&Path::new("spec.completions"), completions, text)
+        field::invalid(&FieldPath::new("spec.completions"), completions, text)
     })
 }
 
 /// While a job is suspended and has no active pods, the scheduling directives and resources of its template
 /// may change.
-fn template_error(new: &Value, old: &Value) -> Option<Error> {
+fn template_error(new: &Value, old: &Value) -> Option<FieldError> {
     let null = Value::Null;
     let template = at(new, "spec.template").unwrap_or(&null);
     let mut expected = at(old, "spec.template").cloned().unwrap_or(Value::Null);
     if !is_suspended(old) {
         let same = same(Some(template), Some(&expected));
-        return (!same).then(|| field::invalid(&Path::new("spec.template"), printed(template), IMMUTABLE));
+        return (!same)
+            .then(|| field::invalid(&FieldPath::new("spec.template"), printed(template), IMMUTABLE));
     }
     allow_directives(&mut expected, template);
     allow_resources(&mut expected, template);
     let same = same(at(template, "spec"), at(&expected, "spec"));
     (!same).then(|| {
         let value = internal::bad_value("PodSpec", at(template, "spec"));
-        field::invalid(&Path::new("spec.template.spec"), value, IMMUTABLE)
+        field::invalid(&FieldPath::new("spec.template.spec"), value, IMMUTABLE)
     })
 }
 

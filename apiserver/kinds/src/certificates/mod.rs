@@ -19,14 +19,14 @@ use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     vec![
-        &signing_request::CertificateSigningRequests,
-        &trust_bundle::TrustBundles,
-        &pod_request::PodCertificateRequests,
+        &signing_request::CsrStrategy,
+        &trust_bundle::TrustBundleStrategy,
+        &pod_request::PodCertificateRequestStrategy,
     ]
 }
 
 /// The content of a block, if it is exactly one certificate.
-fn certificate(block: &pem::Block) -> Option<X509Certificate<'_>> {
+fn certificate(block: &pem::PemBlock) -> Option<X509Certificate<'_>> {
     let (rest, certificate) = x509_parser::parse_x509_certificate(&block.bytes).ok()?;
     rest.is_empty().then_some(certificate)
 }

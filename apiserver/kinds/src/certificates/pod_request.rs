@@ -10,11 +10,11 @@ mod key;
 use json_tree::{Value, json};
 
 use super::signer_name;
-use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
 use crate::names::{dns_subdomain, subdomain_rule};
 use crate::tree::{carry_over, entries_at, int_at, list_at, same_at, set, set_default, str_at};
-use crate::{Resource, Strategy, Subresource, conditions, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, conditions, meta};
 
 const UID_BYTES_MAX: usize = 128;
 const ANNOTATION_BYTES_MAX: usize = 256 << 10;
@@ -23,20 +23,20 @@ const DAY_SECONDS: i64 = 24 * 3600;
 const OUTCOMES: [&str; 3] = ["Issued", "Denied", "Failed"];
 const SELECTABLE: [&str; 3] = ["spec.nodeName", "spec.podName", "spec.signerName"];
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("PodName", "The pod that gets the certificate."),
-    Column::text("ServiceAccountName", "The service account of the pod."),
-    Column::text("NodeName", "The node of the pod."),
-    Column::text("SignerName", "Name of the signer."),
-    Column::text("State", "Whether the request is pending, issued, denied or has failed."),
-    Column::text("UnverifiedUserAnnotations", "What the author of the pod tells the signer."),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("PodName", "The pod that gets the certificate."),
+    TableColumn::text("ServiceAccountName", "The service account of the pod."),
+    TableColumn::text("NodeName", "The node of the pod."),
+    TableColumn::text("SignerName", "Name of the signer."),
+    TableColumn::text("State", "Whether the request is pending, issued, denied or has failed."),
+    TableColumn::text("UnverifiedUserAnnotations", "What the author of the pod tells the signer."),
 ];
 
-pub(super) struct PodCertificateRequests;
+pub(super) struct PodCertificateRequestStrategy;
 
-impl Strategy for PodCertificateRequests {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for PodCertificateRequestStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("certificates.k8s.io", "v1beta1", "podcertificaterequests")
     }
 
@@ -59,8 +59,8 @@ impl Strategy for PodCertificateRequests {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
-        let (spec, path) = (&obj["spec"], Path::new("spec"));
+    fn validate(&self, obj: &Value) -> FieldErrors {
+        let (spec, path) = (&obj["spec"], FieldPath::new("spec"));
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(signer_name::validate(str_at(spec, "signerName"), &path.child("signerName")));
         errors.extend(annotation_errors(spec, "unverifiedUserAnnotations", &path));
@@ -78,7 +78,7 @@ impl Strategy for PodCertificateRequests {
         let (seconds, max) = (int_at(obj, SECONDS).unwrap_or(0), seconds_max(str_at(spec, "signerName")));
         if !(3600..=max).contains(&seconds) {
             errors.push(field::invalid(
-                &Path::new(SECONDS),
+                &FieldPath::new(SECONDS),
                 seconds,
                 format!("must be in the range [3600, {max}]"),
             ));
@@ -87,13 +87,13 @@ impl Strategy for PodCertificateRequests {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status && errors.is_empty() {
             return status_errors(new, old);
         }
         if !given(&new["spec"]).eq(given(&old["spec"])) {
-            errors.push(field::invalid(&Path::new("spec"), printed(&new["spec"]), meta::IMMUTABLE));
+            errors.push(field::invalid(&FieldPath::new("spec"), printed(&new["spec"]), meta::IMMUTABLE));
         }
         errors
     }
@@ -110,7 +110,7 @@ impl Strategy for PodCertificateRequests {
         SELECTABLE.map(|path| (path, str_at(obj, path).to_owned())).into()
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -135,8 +135,8 @@ pub(crate) fn seconds_max(signer: &str) -> i64 {
 }
 
 /// Validates what a pod tells its signer.
-pub(crate) fn annotation_errors(owner: &Value, name: &str, path: &Path) -> Errors {
-    let (entries, path, mut errors) = (entries_at(owner, name), path.child(name), Errors::new());
+pub(crate) fn annotation_errors(owner: &Value, name: &str, path: &FieldPath) -> FieldErrors {
+    let (entries, path, mut errors) = (entries_at(owner, name), path.child(name), FieldErrors::new());
     for key in entries.iter().map(|(key, _)| key.to_lowercase()) {
         let faults = meta::validate_label_name(&key, &path);
         if key.is_empty() {
@@ -169,7 +169,7 @@ fn outcome(obj: &Value) -> Option<&str> {
     list_at(obj, "status.conditions").first()?["type"].as_str()
 }
 
-fn status_errors(new: &Value, old: &Value) -> Errors {
+fn status_errors(new: &Value, old: &Value) -> FieldErrors {
     let errors = condition_errors(&new["status"]);
     let is_changed = |name: &str| !same_at(&new["status"], &old["status"], name);
     let has_certificate =
@@ -184,15 +184,16 @@ fn status_errors(new: &Value, old: &Value) -> Errors {
         }
         (None, None) => r#"status is immutable unless transitioning to "Issued", "Denied", or "Failed""#,
     };
-    field::invalid(&Path::new("status"), BadValue::Omitted, text).into()
+    field::invalid(&FieldPath::new("status"), BadValue::Omitted, text).into()
 }
 
-fn condition_errors(status: &Value) -> Errors {
-    let (mut errors, mut has_outcome) = (Errors::new(), false);
+fn condition_errors(status: &Value) -> FieldErrors {
+    let (mut errors, mut has_outcome) = (FieldErrors::new(), false);
     for (index, condition) in list_at(status, "conditions").iter().enumerate() {
         // Upstream's path has this dot too.
         let place = format!("status.conditions.[{index}]");
-        let (path, kind, state) = (Path::new(&place), str_at(condition, "type"), str_at(condition, "status"));
+        let (path, kind, state) =
+            (FieldPath::new(&place), str_at(condition, "type"), str_at(condition, "status"));
         if !OUTCOMES.contains(&kind) {
             errors.push(field::not_supported(&path.child("type"), kind, &OUTCOMES));
             continue;
@@ -205,7 +206,7 @@ fn condition_errors(status: &Value) -> Errors {
             errors.push(field::not_supported(&path.child("status"), state, &["True"]));
         }
     }
-    errors.extend(conditions::validate(status, &Path::new("status.conditions")));
+    errors.extend(conditions::validate(status, &FieldPath::new("status.conditions")));
     errors
 }
 

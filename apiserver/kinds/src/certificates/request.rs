@@ -15,7 +15,7 @@ use crate::tree::str_at;
 /// A parsed request whose signature is valid.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are those of the X.509 fields")]
-pub struct Request {
+pub struct VerifiedCsr {
     /// The common name of the subject. If there are several, the last one is used, as in Go.
     pub common_name: String,
     pub organizations: Vec<String>,
@@ -28,7 +28,7 @@ pub struct Request {
 }
 
 /// Parses the request in `spec.request` and verifies its signature.
-pub fn parse(csr: &Value) -> Result<Request, String> {
+pub fn parse(csr: &Value) -> Result<VerifiedCsr, String> {
     let pem = STANDARD.decode(str_at(csr, "spec.request")).unwrap_or_default();
     let block = pem::blocks(&pem).into_iter().next().filter(|block| block.label == "CERTIFICATE REQUEST");
     let block = block.ok_or("PEM block type must be CERTIFICATE REQUEST")?;
@@ -53,14 +53,14 @@ fn signature_text(request: &X509CertificationRequest<'_>) -> &'static str {
     }
 }
 
-fn read(request: &X509CertificationRequest<'_>) -> Request {
+fn read(request: &X509CertificationRequest<'_>) -> VerifiedCsr {
     let subject = &request.certification_request_info.subject;
     let common_name = subject.iter_common_name().last().and_then(|name| name.as_str().ok());
     let organizations = subject.iter_organization().filter_map(|name| name.as_str().ok());
-    let mut parsed = Request {
+    let mut parsed = VerifiedCsr {
         common_name: common_name.unwrap_or_default().to_owned(),
         organizations: organizations.map(str::to_owned).collect(),
-        ..Request::default()
+        ..VerifiedCsr::default()
     };
     let extensions = request.requested_extensions().into_iter().flatten();
     for extension in extensions {
@@ -71,7 +71,7 @@ fn read(request: &X509CertificationRequest<'_>) -> Request {
     parsed
 }
 
-impl Request {
+impl VerifiedCsr {
     fn add(&mut self, name: &GeneralName<'_>) {
         match name {
             GeneralName::DNSName(name) => self.dns_names.push((*name).to_owned()),
@@ -101,7 +101,7 @@ pub(super) fn certificate_problem(base64: &str) -> Option<String> {
     blocks.iter().find_map(block_problem)
 }
 
-fn block_problem(block: &pem::Block) -> Option<String> {
+fn block_problem(block: &pem::PemBlock) -> Option<String> {
     if block.label != "CERTIFICATE" {
         let label = crate::field::quote(&block.label);
         return Some(format!("only CERTIFICATE PEM blocks are allowed, found {label}"));

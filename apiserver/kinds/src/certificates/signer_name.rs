@@ -1,6 +1,6 @@
 //! Validation of signer names, which consist of a domain and a path.
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{dns_label, dns_subdomain};
 
 const DOMAIN_BYTES_MAX: usize = 253;
@@ -8,7 +8,7 @@ const DOMAIN_BYTES_MAX: usize = 253;
 const BYTES_MAX: usize = DOMAIN_BYTES_MAX + 1 + 253 + 63 + 1;
 
 /// Validates the name of a signer.
-pub(crate) fn validate(name: &str, at: &Path) -> Errors {
+pub(crate) fn validate(name: &str, at: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         return field::required(at, "").into();
     }
@@ -17,7 +17,7 @@ pub(crate) fn validate(name: &str, at: &Path) -> Errors {
         let text = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
         return field::invalid(at, name, text).into();
     };
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if domain.len() > DOMAIN_BYTES_MAX {
         errors.push(field::too_long(at, DOMAIN_BYTES_MAX));
     }
@@ -33,9 +33,9 @@ pub(crate) fn validate(name: &str, at: &Path) -> Errors {
     errors
 }
 
-fn first_bad_label(segment: &str, rule: fn(&str) -> Vec<String>, at: &Path) -> Errors {
+fn first_bad_label(segment: &str, rule: fn(&str) -> Vec<String>, at: &FieldPath) -> FieldErrors {
     let bad = segment.split('.').map(|label| (label, rule(label))).find(|(_, texts)| !texts.is_empty());
-    let Some((label, texts)) = bad else { return Errors::new() };
+    let Some((label, texts)) = bad else { return FieldErrors::new() };
     let label = field::quote(label);
     let errors = texts.into_iter();
     errors.map(|text| field::invalid(at, segment, format!("validating label {label}: {text}"))).collect()

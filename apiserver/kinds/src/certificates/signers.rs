@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::request::Request;
+use super::request::VerifiedCsr;
 
 /// Signs client certificates for the API server. An administrator approves each request.
 pub const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
@@ -19,7 +19,7 @@ const NODES: &str = "system:nodes";
 
 /// Returns the reason why a signer does not sign a request, or `None` when it does. Signers that are not
 /// built in are unrecognized.
-pub fn refusal(signer: &str, request: &Request, usages: &[&str]) -> Option<String> {
+pub fn refusal(signer: &str, request: &VerifiedCsr, usages: &[&str]) -> Option<String> {
     match signer {
         CLIENT => client(usages),
         KUBELET_CLIENT => kubelet_client(request, usages),
@@ -30,7 +30,7 @@ pub fn refusal(signer: &str, request: &Request, usages: &[&str]) -> Option<Strin
 }
 
 /// Whether a node agent requests its client certificate.
-pub fn is_kubelet_client(request: &Request, usages: &[&str]) -> bool {
+pub fn is_kubelet_client(request: &VerifiedCsr, usages: &[&str]) -> bool {
     kubelet_client(request, usages).is_none()
 }
 
@@ -44,7 +44,7 @@ fn client(usages: &[&str]) -> Option<String> {
     is_missing.then(|| format!("missing required usage for client certificate: {REQUIRED}"))
 }
 
-fn kubelet_client(request: &Request, usages: &[&str]) -> Option<String> {
+fn kubelet_client(request: &VerifiedCsr, usages: &[&str]) -> Option<String> {
     if request.organizations != [NODES] {
         return Some("subject organization is not system:nodes".to_owned());
     }
@@ -63,7 +63,7 @@ fn kubelet_client(request: &Request, usages: &[&str]) -> Option<String> {
     usages_problem(usages, "client auth")
 }
 
-fn kubelet_serving(request: &Request, usages: &[&str]) -> Option<String> {
+fn kubelet_serving(request: &VerifiedCsr, usages: &[&str]) -> Option<String> {
     if request.organizations != [NODES] {
         return Some("subject organization is not system:nodes".to_owned());
     }

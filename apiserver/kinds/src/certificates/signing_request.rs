@@ -9,10 +9,10 @@ use std::collections::HashSet;
 use json_tree::{Value, json};
 
 use super::{request, signer_name, signers};
-use crate::columns::{self, Column};
-use crate::field::{self, Error, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::tree::{at, carry_over, int_at, list_at, list_at_mut, remove, set, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 const DURATION_SECONDS_MIN: i64 = 600;
 
@@ -42,19 +42,19 @@ const USAGES: &[&str] = &[
     "timestamping",
 ];
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::AGE,
-    Column::text("SignerName", "Name of the signer."),
-    Column::text("Requestor", "User who requested the certificate."),
-    Column::text("RequestedDuration", "Requested validity of the certificate."),
-    Column::text("Condition", "Whether it is approved, denied, failed or issued."),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::AGE,
+    TableColumn::text("SignerName", "Name of the signer."),
+    TableColumn::text("Requestor", "User who requested the certificate."),
+    TableColumn::text("RequestedDuration", "Requested validity of the certificate."),
+    TableColumn::text("Condition", "Whether it is approved, denied, failed or issued."),
 ];
 
-pub(super) struct CertificateSigningRequests;
+pub(super) struct CsrStrategy;
 
-impl Strategy for CertificateSigningRequests {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for CsrStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("certificates.k8s.io", "v1", "certificatesigningrequests")
     }
 
@@ -84,18 +84,18 @@ impl Strategy for CertificateSigningRequests {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         validate_whole(obj, None)
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = validate_whole(new, Some(old));
         errors.extend(validate_changes(sub, new, old));
         errors.extend(meta::validate_update(new, old));
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -159,7 +159,7 @@ fn keep_conditions(new: &mut Value, old: &Value, name: &str) {
 }
 
 /// Rules that are relaxed because the stored object already violates them.
-struct Leniency {
+struct CsrValidationOptions {
     both_decisions: bool,
     legacy_signer: bool,
     repeated_conditions: bool,
@@ -169,11 +169,11 @@ struct Leniency {
     unknown_usages: bool,
 }
 
-impl Leniency {
-    fn of(new: &Value, old: Option<&Value>) -> Leniency {
+impl CsrValidationOptions {
+    fn of(new: &Value, old: Option<&Value>) -> CsrValidationOptions {
         let stored = |holds: &dyn Fn(&Value) -> bool| old.is_some_and(holds);
         let certificate = |obj: &Value| str_at(obj, "status.certificate").to_owned();
-        Leniency {
+        CsrValidationOptions {
             both_decisions: stored(&|old| {
                 !of_type(old, "Approved").is_empty() && !of_type(old, "Denied").is_empty()
             }),
@@ -200,9 +200,9 @@ impl Leniency {
     }
 }
 
-fn validate_whole(obj: &Value, old: Option<&Value>) -> Errors {
-    let leniency = Leniency::of(obj, old);
-    let path = Path::new("spec");
+fn validate_whole(obj: &Value, old: Option<&Value>) -> FieldErrors {
+    let leniency = CsrValidationOptions::of(obj, old);
+    let path = FieldPath::new("spec");
     let mut errors = meta::validate(obj, false, |_, _| Vec::new());
     if let Err(text) = request::parse(obj) {
         errors.push(field::invalid(&path.child("request"), at(obj, "spec.request"), text));
@@ -220,18 +220,18 @@ fn validate_whole(obj: &Value, old: Option<&Value>) -> Errors {
         let text = "may not specify a duration less than 600 seconds (10 minutes)";
         field::invalid(&path.child("expirationSeconds"), seconds, text)
     }));
-    errors.extend(validate_conditions(obj, &leniency, &Path::new("status.conditions")));
+    errors.extend(validate_conditions(obj, &leniency, &FieldPath::new("status.conditions")));
     if !leniency.any_certificate
         && let Some(text) = request::certificate_problem(str_at(obj, "status.certificate"))
     {
-        errors.push(field::invalid(&Path::new("status.certificate"), "<certificate data>", text));
+        errors.push(field::invalid(&FieldPath::new("status.certificate"), "<certificate data>", text));
     }
     errors
 }
 
-fn validate_usages(obj: &Value, leniency: &Leniency, path: &Path) -> Errors {
+fn validate_usages(obj: &Value, leniency: &CsrValidationOptions, path: &FieldPath) -> FieldErrors {
     let usages = strings_at(obj, "spec.usages");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if usages.is_empty() {
         errors.push(field::required(path, ""));
     }
@@ -248,8 +248,8 @@ fn validate_usages(obj: &Value, leniency: &Leniency, path: &Path) -> Errors {
     errors
 }
 
-fn validate_conditions(obj: &Value, leniency: &Leniency, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_conditions(obj: &Value, leniency: &CsrValidationOptions, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let mut seen: HashSet<&str> = HashSet::new();
     for (index, condition) in conditions(obj).iter().enumerate() {
         let name = str_at(condition, "type");
@@ -275,7 +275,7 @@ fn validate_conditions(obj: &Value, leniency: &Leniency, path: &Path) -> Errors 
     errors
 }
 
-fn validate_condition_status(condition: &Value, path: &Path) -> Option<Error> {
+fn validate_condition_status(condition: &Value, path: &FieldPath) -> Option<FieldError> {
     let is_decision = matches!(str_at(condition, "type"), "Approved" | "Denied" | "Failed");
     let allowed: &[&str] = if is_decision { &["True"] } else { &["False", "True", "Unknown"] };
     match str_at(condition, "status") {
@@ -287,10 +287,10 @@ fn validate_condition_status(condition: &Value, path: &Path) -> Option<Error> {
 
 /// Conditions of a decision can only be added through `approval`, and the certificate can be set only once,
 /// through `status`.
-fn validate_changes(sub: Subresource, new: &Value, old: &Value) -> Errors {
-    let path = Path::new("status.conditions");
+fn validate_changes(sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
+    let path = FieldPath::new("status.conditions");
     let count = |obj: &Value, name: &str| of_type(obj, name).len();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for name in ["Approved", "Denied", "Failed"] {
         if count(new, name) < count(old, name) {
             let text = format!("updates may not remove a condition of type \"{name}\"");
@@ -307,7 +307,7 @@ fn validate_changes(sub: Subresource, new: &Value, old: &Value) -> Errors {
     }
     let (after, before) = (str_at(new, "status.certificate"), str_at(old, "status.certificate"));
     if after != before {
-        let path = Path::new("status.certificate");
+        let path = FieldPath::new("status.certificate");
         if sub != Subresource::Status {
             errors.push(field::forbidden(&path, "updates may not set certificate content"));
         } else if !before.is_empty() {

@@ -72,7 +72,7 @@ fn change(sub: Subresource, before: Value, after: Value) -> (Value, String) {
     old["status"] = before;
     let mut new = old.clone();
     new["status"] = after;
-    write::prepare_update(strategy(), crate::Gates::default(), sub, &mut new, &old);
+    write::prepare_update(strategy(), crate::FeatureGates::default(), sub, &mut new, &old);
     let errors = strategy().validate_update(sub, &new, &old);
     (new["status"].clone(), field::summary(&errors))
 }
@@ -109,7 +109,7 @@ fn each_signer_checks_names_and_usages() {
     };
     let client: &[&str] = &["digital signature", "client auth"];
     let server: &[&str] = &["digital signature", "key encipherment", "server auth"];
-    let check = |signer: &str, request: &request::Request, usages: &[&str], expected: &str| {
+    let check = |signer: &str, request: &request::VerifiedCsr, usages: &[&str], expected: &str| {
         assert_eq!(signers::refusal(signer, request, usages).unwrap_or_default(), expected);
     };
     check(signers::KUBELET_CLIENT, &node(&[]), client, "");

@@ -7,31 +7,31 @@ use std::collections::BTreeMap;
 use json_tree::{Value, json};
 
 use super::{certificate, pem, signer_name};
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::subdomain_rule;
 use crate::tree::{same_at, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 const BYTES_MAX: usize = 1 << 20;
 const SIGNER: &str = "spec.signerName";
 const BUNDLE: &str = "spec.trustBundle";
-const COLUMNS: &[Column] = &[Column::NAME, Column::text("SignerName", "Name of the signer.")];
+const COLUMNS: &[TableColumn] = &[TableColumn::NAME, TableColumn::text("SignerName", "Name of the signer.")];
 
-pub(super) struct TrustBundles;
+pub(super) struct TrustBundleStrategy;
 
-impl Strategy for TrustBundles {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for TrustBundleStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("certificates.k8s.io", "v1beta1", "clustertrustbundles")
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = name_errors(obj);
         errors.extend(bundle_errors(str_at(obj, BUNDLE)));
         errors
     }
 
-    fn validate_update(&self, _: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = if same_at(new, old, BUNDLE) { name_errors(new) } else { self.validate(new) };
         errors.extend(meta::validate_update(new, old));
         errors.extend(meta::validate_immutable_text(new, old, SIGNER));
@@ -50,7 +50,7 @@ impl Strategy for TrustBundles {
         vec![(SIGNER, str_at(obj, SIGNER).to_owned())]
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -60,8 +60,8 @@ impl Strategy for TrustBundles {
 }
 
 /// The name begins with that of the signer, so only who may attest for a signer can take its names.
-fn name_errors(obj: &Value) -> Errors {
-    let (signer, mut errors) = (str_at(obj, SIGNER), Errors::new());
+fn name_errors(obj: &Value) -> FieldErrors {
+    let (signer, mut errors) = (str_at(obj, SIGNER), FieldErrors::new());
     let prefix = if signer.is_empty() { String::new() } else { signer.replace('/', ":") + ":" };
     for (path, is_prefix) in [("metadata.generateName", true), ("metadata.name", false)] {
         let name = str_at(obj, path);
@@ -75,17 +75,17 @@ fn name_errors(obj: &Value) -> Errors {
             }
             Some(own) => subdomain_rule(own, is_prefix),
         };
-        errors.extend(field::invalid_each(&Path::new(path), name, faults));
+        errors.extend(field::invalid_each(&FieldPath::new(path), name, faults));
     }
     errors.extend(meta::validate(obj, false, |_, _| Vec::new()));
     if !signer.is_empty() {
-        errors.extend(signer_name::validate(signer, &Path::new(SIGNER)));
+        errors.extend(signer_name::validate(signer, &FieldPath::new(SIGNER)));
     }
     errors
 }
 
-fn bundle_errors(text: &str) -> Errors {
-    let path = Path::new(BUNDLE);
+fn bundle_errors(text: &str) -> FieldErrors {
+    let path = FieldPath::new(BUNDLE);
     if text.len() > BYTES_MAX {
         return field::too_long(&path, BYTES_MAX).into();
     }
@@ -106,7 +106,7 @@ fn bundle_errors(text: &str) -> Errors {
     field::invalid_each(&path, "<value omitted>", faults)
 }
 
-fn fault_of(block: &pem::Block) -> Option<String> {
+fn fault_of(block: &pem::PemBlock) -> Option<String> {
     let fault = match certificate(block) {
         _ if block.label != "CERTIFICATE" => &format!("has bad block type: {}", block.label),
         _ if block.has_headers => "has PEM block headers",

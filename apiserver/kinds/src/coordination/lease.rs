@@ -4,22 +4,22 @@
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::subdomain_rule;
 use crate::tree::{carry_over, int_at, remove, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
-const COLUMNS: &[Column] =
-    &[Column::NAME, Column::text("Holder", "Identity of the current holder."), Column::AGE];
+const COLUMNS: &[TableColumn] =
+    &[TableColumn::NAME, TableColumn::text("Holder", "Identity of the current holder."), TableColumn::AGE];
 
 /// Fields of coordinated leader election, which is disabled. They are accepted and dropped.
 const DROPPED: &[&str] = &["spec.strategy", "spec.preferredHolder"];
 
-pub(super) struct Leases;
+pub(super) struct LeaseStrategy;
 
-impl Strategy for Leases {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for LeaseStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("coordination.k8s.io", "v1", "leases")
     }
 
@@ -37,19 +37,19 @@ impl Strategy for Leases {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate_plain(obj, true, subdomain_rule);
         errors.extend(validate_spec(obj));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(validate_spec(new));
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -66,9 +66,9 @@ impl Strategy for Leases {
     }
 }
 
-fn validate_spec(obj: &Value) -> Errors {
-    let spec = Path::new("spec");
-    let mut errors = Errors::new();
+fn validate_spec(obj: &Value) -> FieldErrors {
+    let spec = FieldPath::new("spec");
+    let mut errors = FieldErrors::new();
     if let Some(seconds) = int_at(obj, "spec.leaseDurationSeconds").filter(|seconds| *seconds <= 0) {
         errors.push(field::invalid(&spec.child("leaseDurationSeconds"), seconds, "must be greater than 0"));
     }

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&lease::Leases]
+    vec![&lease::LeaseStrategy]
 }
 
 /// Minimum time between two renewals. While the clock is slewed, a timer may fire slightly early, and a

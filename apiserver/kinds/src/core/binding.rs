@@ -2,7 +2,7 @@
 
 use json_tree::Value;
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::tree::str_at;
 
 /// Returns why the request is malformed. `name` is the name of the pod in the URL.
@@ -12,10 +12,10 @@ pub fn bad_request(binding: &Value, name: &str) -> Option<String> {
 }
 
 /// Validates the target. Upstream returns these errors as status 500 with their summary as the message.
-pub fn validate(binding: &Value) -> Errors {
-    let path = Path::new("target");
+pub fn validate(binding: &Value) -> FieldErrors {
+    let path = FieldPath::new("target");
     let kind = str_at(binding, "target.kind");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !kind.is_empty() && kind != "Node" {
         errors.push(field::not_supported(&path.child("kind"), kind, &["Node", "<empty>"]));
     }

@@ -2,7 +2,7 @@
 
 use json_tree::Value;
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::annotation;
 use crate::quantity::{self, Quantity};
 use crate::tree::{at, map_at, str_at, strings_at};
@@ -11,11 +11,11 @@ use crate::tree::{at, map_at, str_at, strings_at};
 const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
 /// Validates the access modes in `spec`. `ReadWriteOncePod` cannot be combined with others.
-pub(crate) fn access_mode_errors(spec: &Value, path: &Path) -> Errors {
+pub(crate) fn access_mode_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let modes = strings_at(spec, "accessModes");
     let (known, unknown): (Vec<&str>, Vec<&str>) =
         modes.into_iter().partition(|mode| ACCESS_MODES.contains(mode));
-    let mut errors: Errors =
+    let mut errors: FieldErrors =
         unknown.into_iter().map(|mode| field::not_supported(path, mode, &ACCESS_MODES)).collect();
     let is_exclusive = |mode: &&str| *mode == "ReadWriteOncePod";
     if known.iter().any(is_exclusive) && !known.iter().all(is_exclusive) {
@@ -74,7 +74,7 @@ pub(crate) fn or_unset<'a>(obj: &'a Value, path: &str) -> &'a str {
 }
 
 /// Warnings for sizes that are not a whole number of bytes. `path` is the path of the claim's spec.
-pub(crate) fn fractional(claim: &Value, path: &Path) -> Vec<String> {
+pub(crate) fn fractional(claim: &Value, path: &FieldPath) -> Vec<String> {
     let amounts =
         ["requests", "limits"].map(|list| (list, storage(claim, &format!("spec.resources.{list}"))));
     let odd = amounts.into_iter().filter(|(_, amount)| !quantity::is_whole(amount));

@@ -5,38 +5,38 @@
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::Errors;
+use crate::columns::{self, TableColumn};
+use crate::field::FieldErrors;
 use crate::tree::{list_at, str_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Status", "Whether the component is healthy."),
-    Column::text("Message", "Message of the component."),
-    Column::text("Error", "Error of the health check."),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Status", "Whether the component is healthy."),
+    TableColumn::text("Message", "Message of the component."),
+    TableColumn::text("Error", "Error of the health check."),
 ];
 
-pub(super) struct ComponentStatuses;
+pub(super) struct ComponentStatusStrategy;
 
-impl Strategy for ComponentStatuses {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ComponentStatusStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "componentstatuses")
     }
 
-    fn validate(&self, _obj: &Value) -> Errors {
-        Errors::new()
+    fn validate(&self, _obj: &Value) -> FieldErrors {
+        FieldErrors::new()
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
-        Errors::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> FieldErrors {
+        FieldErrors::new()
     }
 
     fn deprecation(&self) -> Option<&'static str> {
         Some("v1 ComponentStatus is deprecated in v1.19+")
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 

@@ -5,26 +5,27 @@
 use json_tree::{Value, json};
 
 use super::secret::{DATA_BYTES_MAX, decoded_len, validate_frozen};
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{config_key, subdomain_rule};
 use crate::tree::map_at;
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
-const COLUMNS: &[Column] = &[Column::NAME, Column::text("Data", "Number of entries."), Column::AGE];
+const COLUMNS: &[TableColumn] =
+    &[TableColumn::NAME, TableColumn::text("Data", "Number of entries."), TableColumn::AGE];
 
-pub(super) struct ConfigMaps;
+pub(super) struct ConfigMapStrategy;
 
-impl Strategy for ConfigMaps {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ConfigMapStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "configmaps")
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let binary = map_at(obj, "binaryData");
         let mut bytes = 0;
-        let (data_path, binary_path) = (Path::new("data"), Path::new("binaryData"));
+        let (data_path, binary_path) = (FieldPath::new("data"), FieldPath::new("binaryData"));
         for (key, value) in map_at(obj, "data").into_iter().flatten() {
             let path = data_path.key(key);
             errors.extend(field::invalid_each(&path, key, config_key(key)));
@@ -40,19 +41,19 @@ impl Strategy for ConfigMaps {
         }
         if bytes > DATA_BYTES_MAX {
             // The error concerns the whole object, which has no path. Upstream prints an empty name as `[]`.
-            errors.push(field::too_long(&Path::new("[]"), DATA_BYTES_MAX));
+            errors.push(field::too_long(&FieldPath::new("[]"), DATA_BYTES_MAX));
         }
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(validate_frozen(new, old, &["data", "binaryData"]));
         errors.extend(self.validate(new));
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -71,7 +72,8 @@ mod tests {
     #[test]
     fn the_error_for_too_much_data_has_an_empty_path() {
         let large = json!({"metadata": {"name": "a", "namespace": "b"}, "data": {"k": "x".repeat(DATA_BYTES_MAX + 1)}});
-        let errors: Vec<String> = ConfigMaps.validate(&large).iter().map(ToString::to_string).collect();
+        let errors: Vec<String> =
+            ConfigMapStrategy.validate(&large).iter().map(ToString::to_string).collect();
         assert_eq!(errors, ["[]: Too long: may not be more than 1048576 bytes"]);
     }
 }

@@ -6,25 +6,28 @@ use std::net::Ipv4Addr;
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{dns_label, dns_subdomain, port_number, qualified_name, subdomain_rule};
 use crate::network::{
-    Strictness, ip_warning, is_ipv6, validate_endpoint_ip, validate_endpoint_range, validate_legacy_ip,
+    AddressStrictness, ip_warning, is_ipv6, validate_endpoint_ip, validate_endpoint_range, validate_legacy_ip,
 };
 use crate::tree::{at, entries_at, int_at, list_at, list_at_mut, same_at, set, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 /// Number of addresses that a cell shows; it only counts the others.
 const SHOWN_MAX: usize = 3;
 
-const COLUMNS: &[Column] =
-    &[Column::NAME, Column::text("Endpoints", "Ready addresses and their ports."), Column::AGE];
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Endpoints", "Ready addresses and their ports."),
+    TableColumn::AGE,
+];
 
-pub(super) struct AllEndpoints;
+pub(super) struct EndpointsStrategy;
 
-impl Strategy for AllEndpoints {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for EndpointsStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "endpoints")
     }
 
@@ -38,13 +41,13 @@ impl Strategy for AllEndpoints {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(validate_subsets(obj));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(meta::validate(new, true, subdomain_rule));
         // Errors in a stored object are ignored until the client changes the subsets.
@@ -61,7 +64,7 @@ impl Strategy for AllEndpoints {
             return Vec::new();
         }
         let mut warnings = Vec::new();
-        let path = Path::new("subsets");
+        let path = FieldPath::new("subsets");
         for (index, subset) in list_at(new, "subsets").iter().enumerate() {
             let subset_path = path.index(index);
             for name in ["addresses", "notReadyAddresses"] {
@@ -78,7 +81,7 @@ impl Strategy for AllEndpoints {
         Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice")
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -114,10 +117,10 @@ fn subset_addresses(subset: &Value) -> impl Iterator<Item = String> {
     })
 }
 
-fn validate_subsets(obj: &Value) -> Errors {
-    let mut errors = Errors::new();
+fn validate_subsets(obj: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (index, subset) in list_at(obj, "subsets").iter().enumerate() {
-        let path = Path::new("subsets");
+        let path = FieldPath::new("subsets");
         let path = path.index(index);
         let lists = ["addresses", "notReadyAddresses"];
         if lists.iter().all(|name| list_at(subset, name).is_empty()) {
@@ -136,13 +139,13 @@ fn validate_subsets(obj: &Value) -> Errors {
     errors
 }
 
-fn validate_address(address: &Value, path: &Path) -> Errors {
+fn validate_address(address: &Value, path: &FieldPath) -> FieldErrors {
     let (ip, hostname) = (str_at(address, "ip"), str_at(address, "hostname"));
     let ip_path = path.child("ip");
     let (mut errors, range_errors) = match ip.parse::<Ipv4Addr>() {
-        Ok(parsed) => (Errors::new(), validate_endpoint_range(&ip_path, ip, parsed.into())),
+        Ok(parsed) => (FieldErrors::new(), validate_endpoint_range(&ip_path, ip, parsed.into())),
         Err(_) => (
-            validate_legacy_ip(&ip_path, ip, Strictness::Strict, &Default::default()),
+            validate_legacy_ip(&ip_path, ip, AddressStrictness::Strict, &Default::default()),
             validate_endpoint_ip(&ip_path, ip),
         ),
     };
@@ -158,8 +161,8 @@ fn validate_address(address: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_port(port: &Value, needs_name: bool, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_port(port: &Value, needs_name: bool, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     match str_at(port, "name") {
         "" if needs_name => errors.push(field::required(&path.child("name"), "")),
         "" => {}
@@ -172,8 +175,8 @@ fn validate_port(port: &Value, needs_name: bool, path: &Path) -> Errors {
 }
 
 /// Validates the protocols of a port.
-fn validate_protocol(port: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_protocol(port: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     match str_at(port, "protocol") {
         "" => errors.push(field::required(&path.child("protocol"), "")),
         "TCP" | "UDP" | "SCTP" => {}

@@ -6,12 +6,12 @@
 
 use json_tree::{Value, json};
 
-use crate::columns::{Column, since};
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::columns::{TableColumn, since};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::meta::{self, validate_immutable};
 use crate::names::{dns_subdomain, qualified_name, subdomain_rule};
 use crate::tree::{at, int_at, same_at, str_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// Maximum size of an event's short fields.
 const SHORT_BYTES_MAX: usize = 128;
@@ -20,17 +20,17 @@ const SHORT_BYTES_MAX: usize = 128;
 const MESSAGE_BYTES_MAX: usize = 1024;
 
 /// Columns of events of both groups.
-pub(crate) const COLUMNS: &[Column] = &[
-    Column::text("Last Seen", "Time since the event was last seen."),
-    Column::text("Type", "Normal or Warning."),
-    Column::text("Reason", "Short, machine-readable reason."),
-    Column::text("Object", "Object that the event refers to."),
-    Column::text("Subobject", "Part of the object that the event refers to.").wide(),
-    Column::text("Source", "Component that reported the event.").wide(),
-    Column::text("Message", "Description of the event."),
-    Column::text("First Seen", "Time since the event was first seen.").wide(),
-    Column::text("Count", "Number of occurrences.").wide(),
-    Column { priority: 1, ..Column::NAME },
+pub(crate) const COLUMNS: &[TableColumn] = &[
+    TableColumn::text("Last Seen", "Time since the event was last seen."),
+    TableColumn::text("Type", "Normal or Warning."),
+    TableColumn::text("Reason", "Short, machine-readable reason."),
+    TableColumn::text("Object", "Object that the event refers to."),
+    TableColumn::text("Subobject", "Part of the object that the event refers to.").wide(),
+    TableColumn::text("Source", "Component that reported the event.").wide(),
+    TableColumn::text("Message", "Description of the event."),
+    TableColumn::text("First Seen", "Time since the event was first seen.").wide(),
+    TableColumn::text("Count", "Number of occurrences.").wide(),
+    TableColumn { priority: 1, ..TableColumn::NAME },
 ];
 
 /// Fields that a selector may use in the core group.
@@ -48,22 +48,22 @@ pub(crate) const CORE_FIELDS: &[&str] = &[
     "type",
 ];
 
-pub(super) struct Events;
+pub(super) struct CoreEventStrategy;
 
-impl Strategy for Events {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for CoreEventStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "events")
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         validate_legacy(obj, "reportingComponent")
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> FieldErrors {
         validate_legacy(new, "reportingComponent")
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -153,19 +153,19 @@ fn source(obj: &Value) -> String {
 
 /// Validates an event by the rules of both groups. `reporter` is the group's name for the field with the
 /// reporting component.
-fn validate_legacy(obj: &Value, reporter: &str) -> Errors {
+fn validate_legacy(obj: &Value, reporter: &str) -> FieldErrors {
     let namespace = str_at(obj, "metadata.namespace");
-    let mut errors: Errors = validate_namespace(obj, namespace).into_iter().collect();
+    let mut errors: FieldErrors = validate_namespace(obj, namespace).into_iter().collect();
     if at(obj, "eventTime").is_some() {
         errors.extend(validate_reporter(obj, reporter));
         errors.extend(validate_texts(obj));
     }
-    let path = Path::new("namespace");
+    let path = FieldPath::new("namespace");
     errors.extend(field::invalid_each(&path, namespace, dns_subdomain(namespace)));
     errors
 }
 
-fn validate_namespace(obj: &Value, namespace: &str) -> Option<Error> {
+fn validate_namespace(obj: &Value, namespace: &str) -> Option<FieldError> {
     let involved = str_at(obj, "involvedObject.namespace");
     let agrees = match (at(obj, "eventTime").is_some(), involved.is_empty()) {
         (false, true) => namespace.is_empty() || namespace == "default",
@@ -173,13 +173,13 @@ fn validate_namespace(obj: &Value, namespace: &str) -> Option<Error> {
         (true, true) => namespace == "default" || namespace == "kube-system",
         (true, false) => true,
     };
-    let path = Path::new("involvedObject.namespace");
+    let path = FieldPath::new("involvedObject.namespace");
     (!agrees).then(|| field::invalid(&path, involved, "does not match event.namespace"))
 }
 
-fn validate_reporter(obj: &Value, reporter: &str) -> Errors {
-    let (controller, path) = (str_at(obj, "reportingComponent"), Path::new(reporter));
-    let mut errors = Errors::new();
+fn validate_reporter(obj: &Value, reporter: &str) -> FieldErrors {
+    let (controller, path) = (str_at(obj, "reportingComponent"), FieldPath::new(reporter));
+    let mut errors = FieldErrors::new();
     if controller.is_empty() {
         errors.push(field::required(&path, ""));
     }
@@ -187,13 +187,13 @@ fn validate_reporter(obj: &Value, reporter: &str) -> Errors {
     errors
 }
 
-fn validate_texts(obj: &Value) -> Errors {
-    let mut errors = Errors::new();
+fn validate_texts(obj: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (name, max) in
         [("reportingInstance", SHORT_BYTES_MAX), ("action", SHORT_BYTES_MAX), ("reason", SHORT_BYTES_MAX)]
     {
         if str_at(obj, name).is_empty() {
-            errors.push(field::required(&Path::new(name), ""));
+            errors.push(field::required(&FieldPath::new(name), ""));
         }
         errors.extend(at_most(obj, name, max));
     }
@@ -201,22 +201,22 @@ fn validate_texts(obj: &Value) -> Errors {
     errors
 }
 
-fn at_most(obj: &Value, name: &str, max: usize) -> Option<Error> {
+fn at_most(obj: &Value, name: &str, max: usize) -> Option<FieldError> {
     let text = || format!("can have at most {max} characters");
-    (str_at(obj, name).len() > max).then(|| field::invalid(&Path::new(name), "", text()))
+    (str_at(obj, name).len() > max).then(|| field::invalid(&FieldPath::new(name), "", text()))
 }
 
 /// Validates a new event of the events.k8s.io group in the stored format.
-pub(crate) fn validate_strict(obj: &Value) -> Errors {
+pub(crate) fn validate_strict(obj: &Value) -> FieldErrors {
     let mut errors = validate_legacy(obj, "reportingController");
     errors.extend(meta::validate(obj, true, subdomain_rule));
     errors.extend(validate_series(obj));
     if at(obj, "eventTime").is_none() {
-        errors.push(field::required(&Path::new("eventTime"), ""));
+        errors.push(field::required(&FieldPath::new("eventTime"), ""));
     }
     let kind = str_at(obj, "type");
     if kind != "Normal" && kind != "Warning" {
-        errors.push(field::invalid(&Path::new("type"), "", format!("has invalid value: {kind}")));
+        errors.push(field::invalid(&FieldPath::new("type"), "", format!("has invalid value: {kind}")));
     }
     let deprecated = [
         ("firstTimestamp", at(obj, "firstTimestamp").is_some()),
@@ -225,12 +225,12 @@ pub(crate) fn validate_strict(obj: &Value) -> Errors {
         ("source", !str_at(obj, "source.component").is_empty() || !str_at(obj, "source.host").is_empty()),
     ];
     let set = deprecated.into_iter().filter(|(_, is_set)| *is_set);
-    errors.extend(set.map(|(name, _)| field::invalid(&Path::new(name), "", "needs to be unset")));
+    errors.extend(set.map(|(name, _)| field::invalid(&FieldPath::new(name), "", "needs to be unset")));
     errors
 }
 
 /// Validates a changed event of the events.k8s.io group in the stored format. Only the series may change.
-pub(crate) fn validate_strict_update(new: &Value, old: &Value) -> Errors {
+pub(crate) fn validate_strict_update(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = validate_legacy(new, "reportingController");
     errors.extend(meta::validate_update(new, old));
     if !same_at(new, old, "series") {
@@ -298,14 +298,14 @@ fn print_struct(obj: &Value, name: &str) -> Option<String> {
     Some(format!("{{{}}}", printed.join(",")))
 }
 
-fn validate_series(obj: &Value) -> Errors {
-    let Some(series) = at(obj, "series") else { return Errors::new() };
-    let mut errors = Errors::new();
+fn validate_series(obj: &Value) -> FieldErrors {
+    let Some(series) = at(obj, "series") else { return FieldErrors::new() };
+    let mut errors = FieldErrors::new();
     if int_at(series, "count").unwrap_or(0) < 2 {
-        errors.push(field::invalid(&Path::new("series.count"), "", "should be at least 2"));
+        errors.push(field::invalid(&FieldPath::new("series.count"), "", "should be at least 2"));
     }
     if str_at(series, "lastObservedTime").is_empty() {
-        errors.push(field::required(&Path::new("series.lastObservedTime"), ""));
+        errors.push(field::required(&FieldPath::new("series.lastObservedTime"), ""));
     }
     errors
 }

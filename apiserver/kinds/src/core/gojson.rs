@@ -4,7 +4,7 @@
 
 /// Returns why `bytes` are not a JSON object, or `None` when they are one.
 pub(super) fn object_error(bytes: &[u8]) -> Option<String> {
-    let mut scanner = Scanner { bytes, at: 0 };
+    let mut scanner = SyntaxScanner { bytes, at: 0 };
     if let Err(error) = scanner.document() {
         return Some(error);
     }
@@ -19,7 +19,7 @@ pub(super) fn object_error(bytes: &[u8]) -> Option<String> {
 }
 
 /// Checks the syntax without building a value.
-struct Scanner<'a> {
+struct SyntaxScanner<'a> {
     bytes: &'a [u8],
     at: usize,
 }
@@ -29,7 +29,7 @@ const END: &str = "unexpected end of JSON input";
 /// Maximum nesting depth, as in Go's decoder.
 const DEPTH_MAX: usize = 10_000;
 
-impl Scanner<'_> {
+impl SyntaxScanner<'_> {
     fn document(&mut self) -> Result<(), String> {
         self.value(0)?;
         self.blanks();

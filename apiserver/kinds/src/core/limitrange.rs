@@ -4,26 +4,26 @@
 
 use std::collections::BTreeSet;
 
-use api_objects::pod_resources::quantities::{Resources, resources_at};
+use api_objects::pod_resources::quantities::{ResourceQuantities, resources_at};
 use json_tree::{Map, Value};
 
 use super::pod::defaults::round_quantities;
 use super::pod::resource_names::may_overcommit;
 use super::pod::validate::resources::{container_name, resource_name};
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta;
 use crate::names::{qualified_name, subdomain_rule};
 use crate::quantity::Quantity;
 use crate::tree::{at_mut, list_at, list_at_mut, map_at, set, str_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// From this number of units on, upstream compares whole units instead of thousandths.
 const MILLI_MAX: i64 = i64::MAX / 1000;
 
-pub(super) struct LimitRanges;
+pub(super) struct LimitRangeStrategy;
 
-impl Strategy for LimitRanges {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for LimitRangeStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "limitranges")
     }
 
@@ -48,11 +48,11 @@ impl Strategy for LimitRanges {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let mut seen = BTreeSet::new();
         for (index, item) in list_at(obj, "spec.limits").iter().enumerate() {
-            let path = Path::new("spec.limits");
+            let path = FieldPath::new("spec.limits");
             let path = path.index(index);
             let ty = str_at(item, "type");
             errors.extend(type_errors(ty, &path.child("type")));
@@ -64,7 +64,7 @@ impl Strategy for LimitRanges {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> FieldErrors {
         self.validate(new)
     }
 
@@ -87,8 +87,8 @@ fn default_container(item: &mut Value) {
     }
 }
 
-fn type_errors(ty: &str, path: &Path) -> Errors {
-    let errors: Errors = field::invalid_each(path, ty, qualified_name(ty));
+fn type_errors(ty: &str, path: &FieldPath) -> FieldErrors {
+    let errors: FieldErrors = field::invalid_each(path, ty, qualified_name(ty));
     let known = ["Pod", "Container", "PersistentVolumeClaim"].contains(&ty);
     if errors.is_empty() && !ty.contains('/') && !known {
         return field::invalid(path, ty, "must be a standard limit type or fully qualified").into();
@@ -97,15 +97,15 @@ fn type_errors(ty: &str, path: &Path) -> Errors {
 }
 
 /// The resource lists of one item.
-struct Item {
-    min: Resources,
-    max: Resources,
-    default: Resources,
-    default_request: Resources,
-    ratio: Resources,
+struct LimitRangeItem {
+    min: ResourceQuantities,
+    max: ResourceQuantities,
+    default: ResourceQuantities,
+    default_request: ResourceQuantities,
+    ratio: ResourceQuantities,
 }
 
-fn item_errors(item: &Value, path: &Path) -> Errors {
+fn item_errors(item: &Value, path: &FieldPath) -> FieldErrors {
     let of_pod = str_at(item, "type") == "Pod";
     let mut errors = names(item, "max", path);
     errors.extend(names(item, "min", path));
@@ -123,8 +123,8 @@ fn item_errors(item: &Value, path: &Path) -> Errors {
     }
     errors.extend(names(item, "maxLimitRequestRatio", path));
 
-    let defaults = |name| if of_pod { Resources::new() } else { resources_at(item, name) };
-    let item = Item {
+    let defaults = |name| if of_pod { ResourceQuantities::new() } else { resources_at(item, name) };
+    let item = LimitRangeItem {
         min: resources_at(item, "min"),
         max: resources_at(item, "max"),
         default: defaults("default"),
@@ -132,7 +132,7 @@ fn item_errors(item: &Value, path: &Path) -> Errors {
         ratio: resources_at(item, "maxLimitRequestRatio"),
     };
     let lists = [&item.min, &item.max, &item.default, &item.default_request, &item.ratio];
-    let resources: BTreeSet<&String> = lists.into_iter().flat_map(Resources::keys).collect();
+    let resources: BTreeSet<&String> = lists.into_iter().flat_map(ResourceQuantities::keys).collect();
     for resource in resources {
         errors.extend(order_errors(&item, resource, path));
         errors.extend(ratio_errors(&item, resource, &path.child("maxLimitRequestRatio").key(resource)));
@@ -141,7 +141,7 @@ fn item_errors(item: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn names(item: &Value, list: &str, path: &Path) -> Errors {
+fn names(item: &Value, list: &str, path: &FieldPath) -> FieldErrors {
     let of_container = matches!(str_at(item, "type"), "Pod" | "Container");
     let rule = if of_container { container_name } else { resource_name };
     let names = map_at(item, list).into_iter().flatten().map(|(name, _)| name);
@@ -149,8 +149,8 @@ fn names(item: &Value, list: &str, path: &Path) -> Errors {
 }
 
 /// Validates that minimum <= default request <= default limit <= maximum.
-fn order_errors(item: &Item, resource: &str, path: &Path) -> Errors {
-    let of = |list: &Resources| list.get(resource).cloned();
+fn order_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> FieldErrors {
+    let of = |list: &ResourceQuantities| list.get(resource).cloned();
     let (min, max) = (of(&item.min), of(&item.max));
     let (default, request) = (of(&item.default), of(&item.default_request));
     // The smaller value, the greater value, their names, the value in the error, and its list.
@@ -163,7 +163,7 @@ fn order_errors(item: &Item, resource: &str, path: &Path) -> Errors {
         (&min, &default, min_default, &min, "default"),
         (&default, &max, ("default value", "max value"), &max, "default"),
     ];
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (lesser, greater, (lesser_name, greater_name), shown, list) in pairs {
         if let (Some(lesser), Some(greater), Some(shown)) = (lesser, greater, shown)
             && lesser > greater
@@ -175,9 +175,9 @@ fn order_errors(item: &Item, resource: &str, path: &Path) -> Errors {
     errors
 }
 
-fn ratio_errors(item: &Item, resource: &str, path: &Path) -> Errors {
-    let Some(ratio) = item.ratio.get(resource) else { return Errors::new() };
-    let mut errors = Errors::new();
+fn ratio_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> FieldErrors {
+    let Some(ratio) = item.ratio.get(resource) else { return FieldErrors::new() };
+    let mut errors = FieldErrors::new();
     if ratio.milli_value() < 1000 {
         errors.push(field::invalid(path, ratio.to_string(), format!("ratio {ratio} is less than 1")));
     }
@@ -196,7 +196,7 @@ fn ratio_errors(item: &Item, resource: &str, path: &Path) -> Errors {
 }
 
 /// The default limit and the default request must be equal for a resource that cannot be overcommitted.
-fn overcommit_error(item: &Item, resource: &str, path: &Path) -> Option<Error> {
+fn overcommit_error(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> Option<FieldError> {
     let (default, request) = (item.default.get(resource)?, item.default_request.get(resource)?);
     let text = format!("default value {default} must equal to defaultRequest value {request} in {resource}");
     (!may_overcommit(resource) && default != request).then(|| field::invalid(path, request.to_string(), text))
@@ -211,7 +211,7 @@ mod tests {
     /// Compares the default limits and requests of a range with one item.
     fn check(item: Value, default: Value, request: Value) {
         let mut range = json!({"spec": {"limits": [item]}});
-        LimitRanges.default(&mut range);
+        LimitRangeStrategy.default(&mut range);
         let item = &range["spec"]["limits"][0];
         assert_eq!((&item["default"], &item["defaultRequest"]), (&default, &request), "{item}");
     }
@@ -229,7 +229,8 @@ mod tests {
     fn defaults_must_be_equal_without_overcommitment() {
         let range = json!({"metadata": {"name": "l", "namespace": "n"}, "spec": {"limits": [
             {"type": "Container", "default": {"example.com/gpu": "2"}, "defaultRequest": {"example.com/gpu": "1"}}]}});
-        let errors: Vec<String> = LimitRanges.validate(&range).iter().map(ToString::to_string).collect();
+        let errors: Vec<String> =
+            LimitRangeStrategy.validate(&range).iter().map(ToString::to_string).collect();
         assert_eq!(
             errors,
             [

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use api_objects::pod_resources::quantities::{Resources, aggregate, resources_at};
+use api_objects::pod_resources::quantities::{ResourceQuantities, aggregate, resources_at};
 use json_tree::{Value, json};
 
 use crate::quantity::Quantity;
@@ -44,13 +44,13 @@ pub fn default_pod(pod: &mut Value, ranges: &[Value]) {
 }
 
 /// The defaults for containers in a range. If several items have a default, the last one is used.
-fn defaults(range: &Value, list: &str) -> Resources {
+fn defaults(range: &Value, list: &str) -> ResourceQuantities {
     let items = list_at(range, "spec.limits").iter().filter(|item| str_at(item, "type") == "Container");
     items.flat_map(|item| resources_at(item, list)).collect()
 }
 
 /// Adds the missing resources at a path and returns their names.
-fn fill(container: &mut Value, path: &str, wanted: &Resources) -> Vec<String> {
+fn fill(container: &mut Value, path: &str, wanted: &ResourceQuantities) -> Vec<String> {
     let mut have = map_at(container, path).cloned().unwrap_or_default();
     let missing: Vec<String> = wanted.keys().filter(|name| !have.contains_key(name)).cloned().collect();
     if !missing.is_empty() {
@@ -115,14 +115,19 @@ fn first_failure(ranges: &[Value], check: impl Fn(&Value, &mut Vec<String>)) -> 
 
 /// The resources of the whole pod: its own values for CPU and memory if it has any, otherwise the sum over
 /// its containers.
-fn of_pod(spec: &Value, which: &str) -> Resources {
+fn of_pod(spec: &Value, which: &str) -> ResourceQuantities {
     let mut total = aggregate(spec, &format!("resources.{which}"));
     let own = resources_at(spec, &format!("resources.{which}"));
     total.extend(own.into_iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory")));
     total
 }
 
-fn bounds(item: &Value, requests: &Resources, limits: &Resources, errors: &mut Vec<String>) {
+fn bounds(
+    item: &Value,
+    requests: &ResourceQuantities,
+    limits: &ResourceQuantities,
+    errors: &mut Vec<String>,
+) {
     let kind = str_at(item, "type");
     for (name, enforced) in resources_at(item, "min") {
         errors.extend(at_least(kind, &name, &enforced, requests.get(&name), limits.get(&name)));

@@ -32,20 +32,20 @@ use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     let mut strategies: Vec<&'static dyn Strategy> = vec![
-        &componentstatus::ComponentStatuses,
-        &configmap::ConfigMaps,
-        &endpoints::AllEndpoints,
-        &event::Events,
-        &limitrange::LimitRanges,
-        &namespace::Namespaces,
-        &node::Nodes,
-        &persistentvolume::PersistentVolumes,
-        &persistentvolumeclaim::PersistentVolumeClaims,
-        &replicationcontroller::ReplicationControllers,
-        &resourcequota::ResourceQuotas,
-        &secret::Secrets,
-        &service::Services,
-        &serviceaccount::ServiceAccounts,
+        &componentstatus::ComponentStatusStrategy,
+        &configmap::ConfigMapStrategy,
+        &endpoints::EndpointsStrategy,
+        &event::CoreEventStrategy,
+        &limitrange::LimitRangeStrategy,
+        &namespace::NamespaceStrategy,
+        &node::NodeStrategy,
+        &persistentvolume::PersistentVolumeStrategy,
+        &persistentvolumeclaim::PvcStrategy,
+        &replicationcontroller::ReplicationControllerStrategy,
+        &resourcequota::ResourceQuotaStrategy,
+        &secret::SecretStrategy,
+        &service::ServiceStrategy,
+        &serviceaccount::ServiceAccountStrategy,
     ];
     strategies.extend(pod::strategies());
     strategies.extend(podtemplate::strategies());

@@ -5,12 +5,12 @@
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::{self, Error, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta::{self, validate_label_name, validate_legacy_finalizer};
 use crate::names::label_rule;
 use crate::tree::{at, carry_over, set, set_default, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// The label with the namespace's name, which the server sets.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
@@ -18,12 +18,13 @@ const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 /// The finalizer that is removed when the namespace is empty.
 const CONTENT_FINALIZER: &str = "kubernetes";
 
-const COLUMNS: &[Column] = &[Column::NAME, Column::text("Status", "Active or Terminating."), Column::AGE];
+const COLUMNS: &[TableColumn] =
+    &[TableColumn::NAME, TableColumn::text("Status", "Active or Terminating."), TableColumn::AGE];
 
-pub(super) struct Namespaces;
+pub(super) struct NamespaceStrategy;
 
-impl Strategy for Namespaces {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for NamespaceStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "namespaces")
     }
 
@@ -58,16 +59,16 @@ impl Strategy for Namespaces {
         label(new);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, label_rule);
-        let path = Path::new("spec.finalizers");
+        let path = FieldPath::new("spec.finalizers");
         for finalizer in strings_at(obj, "spec.finalizers") {
             errors.extend(validate_finalizer(finalizer, &path));
         }
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         match sub {
             Subresource::Status => {
                 let mut errors = meta::validate_update(new, old);
@@ -76,7 +77,7 @@ impl Strategy for Namespaces {
             }
             Subresource::Finalize => {
                 let mut errors = meta::validate_update(new, old);
-                let path = Path::new("spec.finalizers");
+                let path = FieldPath::new("spec.finalizers");
                 for (index, finalizer) in strings_at(new, "spec.finalizers").into_iter().enumerate() {
                     errors.extend(validate_finalizer(finalizer, &path.index(index)));
                 }
@@ -90,7 +91,7 @@ impl Strategy for Namespaces {
         }
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -121,18 +122,18 @@ fn label(obj: &mut Value) {
     obj["metadata"]["labels"][NAME_LABEL] = json!(name);
 }
 
-fn validate_finalizer(finalizer: &str, path: &Path) -> Errors {
+fn validate_finalizer(finalizer: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = validate_label_name(finalizer, path);
     errors.extend(validate_legacy_finalizer(finalizer, path));
     errors
 }
 
-fn validate_phase(new: &Value) -> Option<Error> {
+fn validate_phase(new: &Value) -> Option<FieldError> {
     let phase = str_at(new, "status.phase");
     let (expected, text) = if at(new, "metadata.deletionTimestamp").is_none() {
         ("Active", "may only be 'Active' if `deletionTimestamp` is empty")
     } else {
         ("Terminating", "may only be 'Terminating' if `deletionTimestamp` is not empty")
     };
-    (phase != expected).then(|| field::invalid(&Path::new("status.Phase"), phase, text))
+    (phase != expected).then(|| field::invalid(&FieldPath::new("status.Phase"), phase, text))
 }

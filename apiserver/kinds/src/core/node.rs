@@ -5,40 +5,40 @@
 use json_tree::{Value, json};
 use values::cidr::parse_sloppy;
 
-use crate::columns::{self, Column, or_none};
+use crate::columns::{self, TableColumn, or_none};
 use crate::core::pod::resource_names::is_counted;
-use crate::field::{self, BadValue, Errors, Path};
-use crate::members::Seen;
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
+use crate::members::SeenSet;
 use crate::meta::{self, validate_label_name};
 use crate::names::{label_value, subdomain_rule};
-use crate::network::{Strictness, cidr_warnings, validate_legacy_cidr};
+use crate::network::{AddressStrictness, cidr_warnings, validate_legacy_cidr};
 use crate::quantity;
 use crate::tree::{
     at, bool_at, carry_over, entries_at, int_at, list_at, map_at, remove, set, str_at, strings_at,
 };
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 const EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const ROLE_LABEL: &str = "kubernetes.io/role";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Status", "Whether the node is ready and accepts new pods."),
-    Column::text("Roles", "Roles from the node's labels."),
-    Column::AGE,
-    Column::text("Version", "Version of the node agent."),
-    Column::text("Internal-IP", "Address inside the cluster.").wide(),
-    Column::text("External-IP", "Address outside the cluster.").wide(),
-    Column::text("OS-Image", "Operating system.").wide(),
-    Column::text("Kernel-Version", "Kernel and architecture.").wide(),
-    Column::text("Container-Runtime", "Container runtime and its version.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Status", "Whether the node is ready and accepts new pods."),
+    TableColumn::text("Roles", "Roles from the node's labels."),
+    TableColumn::AGE,
+    TableColumn::text("Version", "Version of the node agent."),
+    TableColumn::text("Internal-IP", "Address inside the cluster.").wide(),
+    TableColumn::text("External-IP", "Address outside the cluster.").wide(),
+    TableColumn::text("OS-Image", "Operating system.").wide(),
+    TableColumn::text("Kernel-Version", "Kernel and architecture.").wide(),
+    TableColumn::text("Container-Runtime", "Container runtime and its version.").wide(),
 ];
 
-pub(super) struct Nodes;
+pub(super) struct NodeStrategy;
 
-impl Strategy for Nodes {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for NodeStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "nodes")
     }
 
@@ -75,13 +75,13 @@ impl Strategy for Nodes {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(validate_taints(obj));
         errors.extend(validate_resources(obj));
         let swap = int_at(obj, "status.nodeInfo.swap.capacity");
         if let Some(bytes) = swap.filter(|bytes| *bytes <= 0) {
-            let path = Path::new("metadata.nodeSwapStatus.capacity");
+            let path = FieldPath::new("metadata.nodeSwapStatus.capacity");
             errors.push(field::invalid(&path, bytes, "must be greater than 0"));
         }
         errors.extend(validate_features(obj));
@@ -89,8 +89,8 @@ impl Strategy for Nodes {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
-        let mut errors = if sub == Subresource::Status { Errors::new() } else { self.validate(new) };
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
+        let mut errors = if sub == Subresource::Status { FieldErrors::new() } else { self.validate(new) };
         errors.extend(meta::validate_update(new, old));
         errors.extend(validate_resources(new));
         errors.extend(validate_features(new));
@@ -98,7 +98,7 @@ impl Strategy for Nodes {
         errors.extend(validate_fixed(new, old));
         errors.extend(validate_taints(new));
         if str_at(new, "spec.externalID") != str_at(old, "spec.externalID") {
-            errors.push(field::forbidden(&Path::new("spec.externalID"), "may not be updated"));
+            errors.push(field::forbidden(&FieldPath::new("spec.externalID"), "may not be updated"));
         }
         errors
     }
@@ -112,14 +112,14 @@ impl Strategy for Nodes {
             warnings
                 .push("spec.externalID: this field is deprecated, and is unused by Kubernetes".to_owned());
         }
-        let path = Path::new("spec.podCIDRs");
+        let path = FieldPath::new("spec.podCIDRs");
         for (index, cidr) in strings_at(new, "spec.podCIDRs").into_iter().enumerate() {
             warnings.extend(cidr_warnings(&path.index(index), cidr));
         }
         warnings
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -209,11 +209,11 @@ fn kernel(obj: &Value) -> String {
     }
 }
 
-fn validate_taints(obj: &Value) -> Errors {
+fn validate_taints(obj: &Value) -> FieldErrors {
     // Upstream reports the taints under `metadata`.
-    let path = Path::new("metadata.taints");
-    let mut seen = Seen::new();
-    let mut errors = Errors::new();
+    let path = FieldPath::new("metadata.taints");
+    let mut seen = SeenSet::new();
+    let mut errors = FieldErrors::new();
     for (index, taint) in list_at(obj, "spec.taints").iter().enumerate() {
         let path = path.index(index);
         let (key, value, effect) = (str_at(taint, "key"), str_at(taint, "value"), str_at(taint, "effect"));
@@ -247,10 +247,10 @@ fn print_taint(taint: &Value) -> String {
     )
 }
 
-fn validate_resources(obj: &Value) -> Errors {
-    let mut errors = Errors::new();
+fn validate_resources(obj: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for list in ["capacity", "allocatable"] {
-        let path = Path::new("status");
+        let path = FieldPath::new("status");
         let path = path.child(list);
         for (name, value) in map_at(&obj["status"], list).into_iter().flatten() {
             let path = path.child(name);
@@ -266,10 +266,10 @@ fn validate_resources(obj: &Value) -> Errors {
     errors
 }
 
-fn validate_features(obj: &Value) -> Errors {
-    let path = Path::new("status.declaredFeatures");
+fn validate_features(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("status.declaredFeatures");
     let features = strings_at(obj, "status.declaredFeatures");
-    let mut errors: Errors = features
+    let mut errors: FieldErrors = features
         .iter()
         .enumerate()
         .filter(|(_, feature)| !is_feature_name(feature))
@@ -298,15 +298,15 @@ fn is_feature_name(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_uppercase()) && name.split('/').all(is_segment)
 }
 
-fn validate_pod_cidrs(obj: &Value) -> Errors {
-    let path = Path::new("spec.podCIDRs");
+fn validate_pod_cidrs(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("spec.podCIDRs");
     let cidrs = strings_at(obj, "spec.podCIDRs");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, cidr) in cidrs.iter().enumerate() {
         errors.extend(validate_legacy_cidr(
             &path.index(index),
             cidr,
-            Strictness::Strict,
+            AddressStrictness::Strict,
             &Default::default(),
         ));
     }
@@ -332,10 +332,10 @@ fn validate_pod_cidrs(obj: &Value) -> Errors {
     errors
 }
 
-fn validate_addresses(obj: &Value) -> Errors {
-    let path = Path::new("status.addresses");
-    let mut seen = Seen::new();
-    let mut errors = Errors::new();
+fn validate_addresses(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("status.addresses");
+    let mut seen = SeenSet::new();
+    let mut errors = FieldErrors::new();
     for (index, address) in list_at(obj, "status.addresses").iter().enumerate() {
         let pair = (str_at(address, "type"), str_at(address, "address"));
         if !seen.insert(pair) {
@@ -350,11 +350,11 @@ fn validate_addresses(obj: &Value) -> Errors {
     errors
 }
 
-fn validate_fixed(new: &Value, old: &Value) -> Errors {
-    let mut errors = Errors::new();
+fn validate_fixed(new: &Value, old: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let text = |name: &str| format!("node updates may not change {name} except from \"\" to valid");
     let (before, after) = (strings_at(old, "spec.podCIDRs"), strings_at(new, "spec.podCIDRs"));
-    let path = Path::new("spec.podCIDRs");
+    let path = FieldPath::new("spec.podCIDRs");
     if !before.is_empty() && before.len() != after.len() {
         errors.push(field::forbidden(&path, text("podCIDR")));
     } else {
@@ -363,7 +363,7 @@ fn validate_fixed(new: &Value, old: &Value) -> Errors {
     }
     let provider = str_at(old, "spec.providerID");
     if !provider.is_empty() && provider != str_at(new, "spec.providerID") {
-        errors.push(field::forbidden(&Path::new("spec.providerID"), text("providerID")));
+        errors.push(field::forbidden(&FieldPath::new("spec.providerID"), text("providerID")));
     }
     errors
 }

@@ -6,10 +6,10 @@ use json_tree::{Value, json};
 
 use super::claims::{self, BETA_CLASS};
 use super::pod::defaults::round_quantities;
-use super::pod::validate::volume_claims::{self, Leniency};
+use super::pod::validate::volume_claims::{self, ClaimValidationOptions};
 use super::pod::{diff, internal};
-use crate::columns::{self, Column};
-use crate::field::{self, Error, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta::{self, annotation};
 use crate::names::{qualified_name, subdomain_rule};
 use crate::quantity;
@@ -17,7 +17,7 @@ use crate::selector::validate_label_selector;
 use crate::tree::{
     at, at_mut, carry_over, entries_at, map_at, remove, same, same_at, set, set_default, str_at, strings_at,
 };
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 const SIZE: &str = "spec.resources.requests.storage";
 
@@ -32,22 +32,22 @@ const RESIZE_STATES: [&str; 5] = [
     "NodeResizePending",
 ];
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Status", "Phase of the claim, such as Pending, Bound or Lost."),
-    Column::text("Volume", "Volume that the claim is bound to."),
-    Column::text("Capacity", "Size of the volume."),
-    Column::text("Access Modes", "Access modes of the volume."),
-    Column::text("StorageClass", "Storage class of the claim."),
-    Column::text("VolumeAttributesClass", "Class of the volume's mutable parameters."),
-    Column::AGE,
-    Column::text("VolumeMode", "Whether the volume is a file system or a device.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Status", "Phase of the claim, such as Pending, Bound or Lost."),
+    TableColumn::text("Volume", "Volume that the claim is bound to."),
+    TableColumn::text("Capacity", "Size of the volume."),
+    TableColumn::text("Access Modes", "Access modes of the volume."),
+    TableColumn::text("StorageClass", "Storage class of the claim."),
+    TableColumn::text("VolumeAttributesClass", "Class of the volume's mutable parameters."),
+    TableColumn::AGE,
+    TableColumn::text("VolumeMode", "Whether the volume is a file system or a device.").wide(),
 ];
 
-pub(super) struct PersistentVolumeClaims;
+pub(super) struct PvcStrategy;
 
-impl Strategy for PersistentVolumeClaims {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for PvcStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "persistentvolumeclaims")
     }
 
@@ -82,11 +82,11 @@ impl Strategy for PersistentVolumeClaims {
         sync_sources(new, Some(old));
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
-        validate(obj, Leniency::default())
+    fn validate(&self, obj: &Value) -> FieldErrors {
+        validate(obj, ClaimValidationOptions::default())
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
@@ -100,16 +100,16 @@ impl Strategy for PersistentVolumeClaims {
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::new();
         if annotation(new, BETA_CLASS).is_some() {
-            let path = Path::new("metadata.annotations");
+            let path = FieldPath::new("metadata.annotations");
             let path = path.key(BETA_CLASS);
             let text = r#"deprecated since v1.8; use "storageClassName" attribute instead"#;
             warnings.push(format!("{path}: {text}"));
         }
-        warnings.extend(claims::fractional(new, &Path::new("spec")));
+        warnings.extend(claims::fractional(new, &FieldPath::new("spec")));
         warnings
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -167,28 +167,28 @@ fn is_claim_or_snapshot(claim: &Value) -> bool {
     matches!(source, ("PersistentVolumeClaim", "") | ("VolumeSnapshot", "snapshot.storage.k8s.io"))
 }
 
-fn validate(obj: &Value, leniency: Leniency) -> Errors {
+fn validate(obj: &Value, leniency: ClaimValidationOptions) -> FieldErrors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
-    errors.extend(volume_claims::claim_spec(spec, leniency, &Path::new("spec")));
+    errors.extend(volume_claims::claim_spec(spec, leniency, &FieldPath::new("spec")));
     errors
 }
 
-fn leniency(old: &Value) -> Leniency {
-    let strict = crate::selector::Leniency::default();
+fn leniency(old: &Value) -> ClaimValidationOptions {
+    let strict = crate::selector::SelectorValidationOptions::default();
     let null = Value::Null;
     let spec = at(old, "spec").unwrap_or(&null);
-    Leniency {
-        any_values: !validate_label_selector(spec, "selector", strict, &Path::root()).is_empty(),
+    ClaimValidationOptions {
+        any_values: !validate_label_selector(spec, "selector", strict, &FieldPath::root()).is_empty(),
         any_groups: ["dataSource.apiGroup", "dataSourceRef.apiGroup"]
             .iter()
             .any(|path| at(spec, path).is_some()),
     }
 }
 
-fn spec_update_errors(new: &Value, old: &Value) -> Errors {
-    let mut errors = Errors::new();
+fn spec_update_errors(new: &Value, old: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let (mut wanted, mut stored) = (new.clone(), old.clone());
     if str_at(old, "spec.volumeName").is_empty() {
         carry_over(&mut stored, new, "spec.volumeName");
@@ -211,14 +211,14 @@ fn spec_update_errors(new: &Value, old: &Value) -> Errors {
         let pretty =
             |claim| internal::pretty("PersistentVolumeClaimSpec", at(claim, "spec").unwrap_or(&Value::Null));
         let diff = diff::unified(&pretty(&stored), &pretty(&wanted));
-        errors.push(field::forbidden(&Path::new("spec"), format!("{FIXED_SPEC}\n{diff}")));
+        errors.push(field::forbidden(&FieldPath::new("spec"), format!("{FIXED_SPEC}\n{diff}")));
     }
     let (now, before) = (claims::requested(new), claims::requested(old));
     if now < before && now <= claims::storage(old, "status.capacity") {
-        errors.push(field::forbidden(&Path::new(SIZE), "field can not be less than status.capacity"));
+        errors.push(field::forbidden(&FieldPath::new(SIZE), "field can not be less than status.capacity"));
     }
     if !same_at(new, old, "spec.volumeMode") {
-        let path = Path::new("volumeMode");
+        let path = FieldPath::new("volumeMode");
         errors.push(field::invalid(&path, at(new, "spec.volumeMode"), meta::IMMUTABLE));
     }
     errors.extend(attributes_class_stays(new, old));
@@ -233,9 +233,9 @@ fn moves_class_to_field(new: &Value, old: &Value) -> bool {
         && annotation(new, BETA_CLASS).is_none_or(|annotated| annotated == class)
 }
 
-fn fixed_class_annotation(new: &Value, old: &Value) -> Option<Error> {
+fn fixed_class_annotation(new: &Value, old: &Value) -> Option<FieldError> {
     let value = |claim| annotation(claim, BETA_CLASS).unwrap_or("");
-    let path = Path::new("metadata.annotations");
+    let path = FieldPath::new("metadata.annotations");
     let path = path.child(BETA_CLASS);
     (value(new) != value(old)).then(|| field::invalid(&path, value(new), meta::IMMUTABLE))
 }
@@ -250,7 +250,7 @@ fn sets_class_late(new: &Value, old: &Value) -> bool {
 }
 
 /// Once a VolumeAttributesClass has been applied to the volume, the field can be changed but not cleared.
-fn attributes_class_stays(new: &Value, old: &Value) -> Option<Error> {
+fn attributes_class_stays(new: &Value, old: &Value) -> Option<FieldError> {
     const CLASS: &str = "spec.volumeAttributesClassName";
     if same(at(new, CLASS), at(old, CLASS)) || at(old, "status.currentVolumeAttributesClassName").is_none() {
         return None;
@@ -262,25 +262,25 @@ fn attributes_class_stays(new: &Value, old: &Value) -> Option<Error> {
     };
     let text =
         format!("update to {what} is forbidden when status.currentVolumeAttributesClassName is not nil");
-    Some(field::forbidden(&Path::new(CLASS), text))
+    Some(field::forbidden(&FieldPath::new(CLASS), text))
 }
 
-fn status_errors(new: &Value) -> Errors {
-    let mut errors = Errors::new();
+fn status_errors(new: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if strings_at(new, "spec.accessModes").is_empty() {
-        errors.push(field::required(&Path::new("Spec.accessModes"), ""));
+        errors.push(field::required(&FieldPath::new("Spec.accessModes"), ""));
     }
     for (name, amount) in map_at(new, "status.capacity").into_iter().flatten() {
-        errors.extend(not_negative(&quantity::of(amount), &Path::new("status.capacity").key(name)));
+        errors.extend(not_negative(&quantity::of(amount), &FieldPath::new("status.capacity").key(name)));
     }
-    let path = Path::new("status.allocatedResourceStatuses");
+    let path = FieldPath::new("status.allocatedResourceStatuses");
     for (name, state) in entries_at(new, "status.allocatedResourceStatuses") {
         errors.extend(resource_name(name, &path));
         if !RESIZE_STATES.contains(&state) {
             errors.push(field::not_supported(&path, name, &RESIZE_STATES));
         }
     }
-    let path = Path::new("status.allocatedResources");
+    let path = FieldPath::new("status.allocatedResources");
     for (name, amount) in map_at(new, "status.allocatedResources").into_iter().flatten() {
         let wrong = resource_name(name, &path);
         if wrong.is_empty() {
@@ -291,14 +291,14 @@ fn status_errors(new: &Value) -> Errors {
     errors
 }
 
-fn not_negative(amount: &quantity::Quantity, path: &Path) -> Option<Error> {
+fn not_negative(amount: &quantity::Quantity, path: &FieldPath) -> Option<FieldError> {
     let value = amount.value();
     (value < 0).then(|| field::invalid(path, value, "must be a valid resource quantity"))
 }
 
 /// Validates a resource name. Of the resources that Kubernetes defines, a claim only supports `storage`.
-fn resource_name(name: &str, path: &Path) -> Errors {
-    let errors: Errors = field::invalid_each(path, name, qualified_name(name));
+fn resource_name(name: &str, path: &FieldPath) -> FieldErrors {
+    let errors: FieldErrors = field::invalid_each(path, name, qualified_name(name));
     if errors.is_empty() && super::pod::resource_names::is_native(name) && name != "storage" {
         return field::not_supported(path, name, &["storage"]).into();
     }

@@ -7,31 +7,32 @@ use std::sync::LazyLock;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
-use super::pod::validate::{self, Options};
+use super::pod::validate::{self, PodValidationOptions};
 use super::pod::{defaults, features, warnings};
-use crate::columns::{self, Column};
-use crate::field::{Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{FieldErrors, FieldPath};
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, list_at, set_default, str_at};
-use crate::{Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree, meta};
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&PodTemplates]
+    vec![&PodTemplateStrategy]
 }
 
-struct PodTemplates;
+struct PodTemplateStrategy;
 
-static RESOURCE: LazyLock<&'static Resource> = LazyLock::new(|| Resource::known("", "v1", "podtemplates"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("", "v1", "podtemplates"));
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Containers", "Names of the template's containers."),
-    Column::text("Images", "Images of the template's containers."),
-    Column::text("Pod Labels", "Labels of the template."),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Containers", "Names of the template's containers."),
+    TableColumn::text("Images", "Images of the template's containers."),
+    TableColumn::text("Pod Labels", "Labels of the template."),
 ];
 
-impl Strategy for PodTemplates {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for PodTemplateStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -56,13 +57,13 @@ impl Strategy for PodTemplates {
         meta::count_generation(new, old, &["template"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
+    fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(template_errors(obj, None));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(template_errors(new, at(old, "template")));
         errors
@@ -73,10 +74,10 @@ impl Strategy for PodTemplates {
             return Vec::new();
         }
         at(new, "template")
-            .map_or_else(Vec::new, |template| warnings::template(template, &Path::new("template")))
+            .map_or_else(Vec::new, |template| warnings::template(template, &FieldPath::new("template")))
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -94,9 +95,9 @@ impl Strategy for PodTemplates {
     }
 }
 
-fn template_errors(obj: &Value, old: Option<&Value>) -> Errors {
+fn template_errors(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let template = at(obj, "template").unwrap_or(&Value::Null);
-    validate::template(template, &Path::new("template"), &Options::template(old))
+    validate::template(template, &FieldPath::new("template"), &PodValidationOptions::template(old))
 }
 
 /// One field of every container in the list at `path`, separated by commas.

@@ -7,34 +7,34 @@ use std::sync::LazyLock;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
-use super::pod::validate::{self, Options};
+use super::pod::validate::{self, PodValidationOptions};
 use super::podtemplate::container_cell;
 use super::workload::{counts, template};
-use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
 use crate::meta::not_negative;
 use crate::names::long_name_rule;
 use crate::tree::{at, carry_over, entries_at, int_at, map_at, set, set_default};
-use crate::{Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree, meta};
 
-pub(super) struct ReplicationControllers;
+pub(super) struct ReplicationControllerStrategy;
 
-static RESOURCE: LazyLock<&'static Resource> =
-    LazyLock::new(|| Resource::known("", "v1", "replicationcontrollers"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("", "v1", "replicationcontrollers"));
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::integer("Desired", "Desired number of pods."),
-    Column::integer("Current", "Current number of pods."),
-    Column::integer("Ready", "Pods that are ready."),
-    Column::AGE,
-    Column::text("Containers", "Names of the template's containers.").wide(),
-    Column::text("Images", "Images of the template's containers.").wide(),
-    Column::text("Selector", "Labels of the pods.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::integer("Desired", "Desired number of pods."),
+    TableColumn::integer("Current", "Current number of pods."),
+    TableColumn::integer("Ready", "Pods that are ready."),
+    TableColumn::AGE,
+    TableColumn::text("Containers", "Names of the template's containers.").wide(),
+    TableColumn::text("Images", "Images of the template's containers.").wide(),
+    TableColumn::text("Selector", "Labels of the pods.").wide(),
 ];
 
-impl Strategy for ReplicationControllers {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ReplicationControllerStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -68,13 +68,13 @@ impl Strategy for ReplicationControllers {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
+    fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, long_name_rule);
         errors.extend(spec_errors(obj, &template::options(None)));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(counts::status_errors(new));
@@ -92,7 +92,7 @@ impl Strategy for ReplicationControllers {
         template::warnings(new, old)
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -123,11 +123,11 @@ impl Strategy for ReplicationControllers {
     }
 }
 
-fn spec_errors(obj: &Value, options: &Options) -> Errors {
+fn spec_errors(obj: &Value, options: &PodValidationOptions) -> FieldErrors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
-    let path = Path::new("spec");
-    let mut errors: Errors = not_negative(spec, "minReadySeconds", &path).into_iter().collect();
+    let path = FieldPath::new("spec");
+    let mut errors: FieldErrors = not_negative(spec, "minReadySeconds", &path).into_iter().collect();
     if entries_at(spec, "selector").is_empty() {
         errors.push(field::required(&path.child("selector"), ""));
     }
@@ -136,9 +136,9 @@ fn spec_errors(obj: &Value, options: &Options) -> Errors {
     errors
 }
 
-fn template_errors(spec: &Value, path: &Path, options: &Options) -> Errors {
+fn template_errors(spec: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let Some(template) = at(spec, "template") else { return field::required(path, "").into() };
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let labels = map_at(template, "metadata.labels");
     let has =
         |(key, value): (&str, &str)| labels.is_some_and(|labels| labels.get(key) == Some(&json!(value)));

@@ -13,13 +13,13 @@ use super::pod::defaults::round_quantities;
 use super::pod::internal;
 use super::pod::resource_names::is_counted;
 use super::pod::validate::resources::{STANDARD, resource_name};
-use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
 use crate::meta::{self, NOT_NEGATIVE};
 use crate::names::subdomain_rule;
 use crate::quantity::{self, Quantity};
 use crate::tree::{at, at_mut, carry_over, list_at, map_at, set, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// The scopes to which a quota can be restricted, in alphabetical order.
 const SCOPES: [&str; 7] = [
@@ -37,17 +37,17 @@ const OPPOSITES: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminatin
 
 const EXISTS_ONLY: &str = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Request", "Used and allowed amount of requests and objects."),
-    Column::text("Limit", "Used and allowed amount of limits."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Request", "Used and allowed amount of requests and objects."),
+    TableColumn::text("Limit", "Used and allowed amount of limits."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct ResourceQuotas;
+pub(super) struct ResourceQuotaStrategy;
 
-impl Strategy for ResourceQuotas {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ResourceQuotaStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "resourcequotas")
     }
 
@@ -67,14 +67,14 @@ impl Strategy for ResourceQuotas {
         carry_over(new, old, if sub == Subresource::Status { "spec" } else { "status" });
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj));
         errors.extend(status_errors(obj));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
@@ -83,7 +83,11 @@ impl Strategy for ResourceQuotas {
         errors.extend(spec_errors(new));
         let scopes = |quota| strings_at(quota, "spec.scopes").into_iter().collect::<BTreeSet<_>>();
         if scopes(new) != scopes(old) {
-            errors.push(field::invalid(&Path::new("spec.scopes"), at(new, "spec.scopes"), meta::IMMUTABLE));
+            errors.push(field::invalid(
+                &FieldPath::new("spec.scopes"),
+                at(new, "spec.scopes"),
+                meta::IMMUTABLE,
+            ));
         }
         errors
     }
@@ -108,7 +112,7 @@ impl Strategy for ResourceQuotas {
         warnings
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -131,24 +135,24 @@ impl Strategy for ResourceQuotas {
     }
 }
 
-fn spec_errors(obj: &Value) -> Errors {
+fn spec_errors(obj: &Value) -> FieldErrors {
     let mut errors = quantities(obj, "spec.hard");
-    errors.extend(scopes(obj, &Path::new("spec.scopes")));
+    errors.extend(scopes(obj, &FieldPath::new("spec.scopes")));
     if at(obj, "spec.scopeSelector").is_some() {
-        errors.extend(scope_selector(obj, &Path::new("spec.scopeSelector.matchExpressions")));
+        errors.extend(scope_selector(obj, &FieldPath::new("spec.scopeSelector.matchExpressions")));
     }
     errors
 }
 
-fn status_errors(obj: &Value) -> Errors {
+fn status_errors(obj: &Value) -> FieldErrors {
     let mut errors = quantities(obj, "status.hard");
     errors.extend(quantities(obj, "status.used"));
     errors
 }
 
-fn quantities(obj: &Value, list: &str) -> Errors {
-    let path = Path::new(list);
-    let mut errors = Errors::new();
+fn quantities(obj: &Value, list: &str) -> FieldErrors {
+    let path = FieldPath::new(list);
+    let mut errors = FieldErrors::new();
     for (name, amount) in map_at(obj, list).into_iter().flatten() {
         let (path, amount) = (path.key(name), quantity::of(amount));
         errors.extend(resource_name(name, &path));
@@ -193,10 +197,10 @@ fn misfits(obj: &Value) -> BTreeMap<&'static str, usize> {
         .collect()
 }
 
-fn scopes(obj: &Value, path: &Path) -> Errors {
+fn scopes(obj: &Value, path: &FieldPath) -> FieldErrors {
     let listed = strings_at(obj, "spec.scopes");
     let invalid = |text: &str| field::invalid(path, at(obj, "spec.scopes"), text);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let misfits = LazyCell::new(|| misfits(obj));
     for scope in &listed {
         let (count, text) = misfits
@@ -209,9 +213,9 @@ fn scopes(obj: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn scope_selector(obj: &Value, path: &Path) -> Errors {
+fn scope_selector(obj: &Value, path: &FieldPath) -> FieldErrors {
     let requirements = list_at(obj, "spec.scopeSelector.matchExpressions");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let misfits = misfits(obj);
     for requirement in requirements {
         let scope = str_at(requirement, "scopeName");
@@ -231,10 +235,10 @@ fn scope_selector(obj: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn requirement_errors(requirement: &Value, path: &Path) -> Errors {
+fn requirement_errors(requirement: &Value, path: &FieldPath) -> FieldErrors {
     let (scope, operator) = (str_at(requirement, "scopeName"), str_at(requirement, "operator"));
     let values = strings_at(requirement, "values");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let takes_values = matches!(scope, "PriorityClass" | "VolumeAttributesClass");
     if !takes_values && SCOPES.contains(&scope) && operator != "Exists" {
         errors.push(field::invalid(&path.child("operator"), operator, EXISTS_ONLY));

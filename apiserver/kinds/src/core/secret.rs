@@ -7,28 +7,28 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{config_key, subdomain_rule};
 use crate::tree::{at, bool_at, carry_over, entries_at, map_at, remove, same_at, set, set_default, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 /// Maximum total size of all values of a ConfigMap or Secret.
 pub(super) const DATA_BYTES_MAX: usize = 1024 * 1024;
 /// The annotation with the name of the token's service account.
 const ACCOUNT_ANNOTATION: &str = "kubernetes.io/service-account.name";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Type", "Type of the secret."),
-    Column::text("Data", "Number of entries."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Type", "Type of the secret."),
+    TableColumn::text("Data", "Number of entries."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct Secrets;
+pub(super) struct SecretStrategy;
 
-impl Strategy for Secrets {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for SecretStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "secrets")
     }
 
@@ -45,9 +45,9 @@ impl Strategy for Secrets {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
-        let data = Path::new("data");
+        let data = FieldPath::new("data");
         let mut bytes = 0;
         for (key, value) in entries_at(obj, "data") {
             errors.extend(field::invalid_each(&data.key(key), key, config_key(key)));
@@ -60,11 +60,11 @@ impl Strategy for Secrets {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if str_at(new, "type") != str_at(old, "type") {
             // The value is a string type in Go, which is printed with JSON's escapes.
-            errors.push(field::invalid(&Path::new("type"), at(new, "type"), meta::IMMUTABLE));
+            errors.push(field::invalid(&FieldPath::new("type"), at(new, "type"), meta::IMMUTABLE));
         }
         errors.extend(validate_frozen(new, old, &["data"]));
         errors.extend(self.validate(new));
@@ -79,7 +79,7 @@ impl Strategy for Secrets {
         super::keypair::check(&bytes("tls.crt"), &bytes("tls.key")).err().into_iter().collect()
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -98,17 +98,17 @@ impl Strategy for Secrets {
 }
 
 /// Rejects changes of the given fields, and of `immutable` itself, once `immutable` is set.
-pub(super) fn validate_frozen(new: &Value, old: &Value, fields: &[&str]) -> Errors {
+pub(super) fn validate_frozen(new: &Value, old: &Value, fields: &[&str]) -> FieldErrors {
     const TEXT: &str = "field is immutable when `immutable` is set";
     if bool_at(old, "immutable") != Some(true) {
-        return Errors::new();
+        return FieldErrors::new();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if bool_at(new, "immutable") != Some(true) {
-        errors.push(field::forbidden(&Path::new("immutable"), TEXT));
+        errors.push(field::forbidden(&FieldPath::new("immutable"), TEXT));
     }
     let changed = fields.iter().filter(|name| !same_at(new, old, name));
-    errors.extend(changed.map(|name| field::forbidden(&Path::new(name), TEXT)));
+    errors.extend(changed.map(|name| field::forbidden(&FieldPath::new(name), TEXT)));
     errors
 }
 
@@ -138,39 +138,39 @@ fn entry<'a>(obj: &'a Value, key: &str) -> Option<&'a str> {
     map_at(obj, "data")?.get(key).map(|value| value.as_str().unwrap_or(""))
 }
 
-fn validate_type(obj: &Value, data: &Path) -> Errors {
+fn validate_type(obj: &Value, data: &FieldPath) -> FieldErrors {
     let require = |key: &str| entry(obj, key).is_none().then(|| field::required(&data.key(key), ""));
     match str_at(obj, "type") {
         "kubernetes.io/service-account-token" => {
             let is_set = meta::annotation(obj, ACCOUNT_ANNOTATION).is_some_and(|name| !name.is_empty());
-            let path = Path::new("metadata.annotations");
+            let path = FieldPath::new("metadata.annotations");
             let path = path.key(ACCOUNT_ANNOTATION);
-            if is_set { Errors::new() } else { field::required(&path, "").into() }
+            if is_set { FieldErrors::new() } else { field::required(&path, "").into() }
         }
         "kubernetes.io/dockercfg" => validate_json(obj, ".dockercfg", data),
         "kubernetes.io/dockerconfigjson" => validate_json(obj, ".dockerconfigjson", data),
         "kubernetes.io/basic-auth" => {
-            let missing: Errors = ["username", "password"].into_iter().filter_map(require).collect();
-            if missing.len() == 2 { missing } else { Errors::new() }
+            let missing: FieldErrors = ["username", "password"].into_iter().filter_map(require).collect();
+            if missing.len() == 2 { missing } else { FieldErrors::new() }
         }
         "kubernetes.io/ssh-auth" => {
             let key = "ssh-privatekey";
             if entry(obj, key).unwrap_or("").is_empty() {
                 field::required(&data.key(key), "").into()
             } else {
-                Errors::new()
+                FieldErrors::new()
             }
         }
         "kubernetes.io/tls" => ["tls.crt", "tls.key"].into_iter().filter_map(require).collect(),
-        _ => Errors::new(),
+        _ => FieldErrors::new(),
     }
 }
 
-fn validate_json(obj: &Value, key: &str, data: &Path) -> Errors {
+fn validate_json(obj: &Value, key: &str, data: &FieldPath) -> FieldErrors {
     let path = data.key(key);
     let Some(text) = entry(obj, key) else { return field::required(&path, "").into() };
     match super::gojson::object_error(&decode(text)) {
         Some(error) => field::invalid(&path, "<secret contents redacted>", error).into(),
-        None => Errors::new(),
+        None => FieldErrors::new(),
     }
 }

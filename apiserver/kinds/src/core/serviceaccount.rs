@@ -4,11 +4,11 @@
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::{self, Error, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::names::subdomain_rule;
 use crate::tree::{at, list_at_mut, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 /// Minimum validity of a requested token in seconds.
 const TOKEN_SECONDS_MIN: i64 = 10 * 60;
@@ -18,12 +18,12 @@ const TOKEN_SECONDS_MAX: i64 = 1 << 32;
 
 const MOUNTABLE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
 
-const COLUMNS: &[Column] = &[Column::NAME, Column::AGE];
+const COLUMNS: &[TableColumn] = &[TableColumn::NAME, TableColumn::AGE];
 
-pub(super) struct ServiceAccounts;
+pub(super) struct ServiceAccountStrategy;
 
-impl Strategy for ServiceAccounts {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ServiceAccountStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "serviceaccounts")
     }
 
@@ -35,11 +35,11 @@ impl Strategy for ServiceAccounts {
         keep_secret_names(new);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         meta::validate(obj, true, subdomain_rule)
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(self.validate(new));
         errors
@@ -55,7 +55,7 @@ impl Strategy for ServiceAccounts {
         )]
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -69,7 +69,7 @@ impl Strategy for ServiceAccounts {
 }
 
 /// Returns the error in the requested validity of a token.
-pub(crate) fn token_validity_error(seconds: i64, path: &Path) -> Option<Error> {
+pub(crate) fn token_validity_error(seconds: i64, path: &FieldPath) -> Option<FieldError> {
     let text = match seconds {
         ..TOKEN_SECONDS_MIN => "may not specify a duration less than 10 minutes",
         TOKEN_SECONDS_MIN..=TOKEN_SECONDS_MAX => return None,

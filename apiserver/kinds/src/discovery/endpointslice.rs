@@ -6,17 +6,17 @@ use std::net::Ipv4Addr;
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
-use crate::members::{Seen, change_items, members, only_if};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
+use crate::members::{SeenSet, change_items, members, only_if};
 use crate::meta::validate_labels;
 use crate::names::{dns_label, dns_subdomain, label_value, qualified_name, subdomain_rule};
 use crate::network::{
-    Strictness, ip_warning, is_ipv4, is_ipv6, validate_endpoint_ip, validate_endpoint_range, validate_ip,
-    validate_legacy_ip,
+    AddressStrictness, ip_warning, is_ipv4, is_ipv6, validate_endpoint_ip, validate_endpoint_range,
+    validate_ip, validate_legacy_ip,
 };
 use crate::tree::{at, int_at, list_at, remove, same_at, set_default, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
@@ -27,12 +27,12 @@ const HINTS_MAX: usize = 8;
 /// Number of entries that a cell shows; it only counts the others.
 const SHOWN_MAX: usize = 3;
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("AddressType", "Type of the addresses: IPv4, IPv6 or FQDN."),
-    Column::text("Ports", "Ports of the endpoints."),
-    Column::text("Endpoints", "Addresses of the endpoints."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("AddressType", "Type of the addresses: IPv4, IPv6 or FQDN."),
+    TableColumn::text("Ports", "Ports of the endpoints."),
+    TableColumn::text("Endpoints", "Addresses of the endpoints."),
+    TableColumn::AGE,
 ];
 
 members! {
@@ -45,10 +45,10 @@ members! {
     }
 }
 
-pub(super) struct EndpointSlices;
+pub(super) struct EndpointSliceStrategy;
 
-impl Strategy for EndpointSlices {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for EndpointSliceStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("discovery.k8s.io", "v1", "endpointslices")
     }
 
@@ -71,13 +71,13 @@ impl Strategy for EndpointSlices {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = validate_fields(obj);
         errors.extend(validate_endpoints(obj));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = validate_fields(new);
         // Errors in a stored object are ignored until the client changes the endpoints.
         let endpoints = validate_endpoints(new);
@@ -97,7 +97,7 @@ impl Strategy for EndpointSlices {
         warnings
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -148,7 +148,7 @@ fn address_warnings(obj: &Value) -> Vec<String> {
     }
     let mut warnings = Vec::new();
     for (index, endpoint) in list_at(obj, "endpoints").iter().enumerate() {
-        let path = Path::new("endpoints");
+        let path = FieldPath::new("endpoints");
         let path = path.index(index);
         let path = path.child("addresses");
         let addresses = strings_at(endpoint, "addresses").into_iter().enumerate();
@@ -157,25 +157,25 @@ fn address_warnings(obj: &Value) -> Vec<String> {
     warnings
 }
 
-fn validate_fields(obj: &Value) -> Errors {
+fn validate_fields(obj: &Value) -> FieldErrors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
-    let path = Path::new("addressType");
+    let path = FieldPath::new("addressType");
     match str_at(obj, "addressType") {
         "" => errors.push(field::required(&path, "")),
         "IPv4" | "IPv6" | "FQDN" => {}
         other => errors.push(field::not_supported(&path, other, &["FQDN", "IPv4", "IPv6"])),
     }
-    errors.extend(validate_ports(obj, &Path::new("ports")));
+    errors.extend(validate_ports(obj, &FieldPath::new("ports")));
     errors
 }
 
-fn validate_ports(obj: &Value, path: &Path) -> Errors {
+fn validate_ports(obj: &Value, path: &FieldPath) -> FieldErrors {
     let ports = list_at(obj, "ports");
     if ports.len() > PORTS_MAX {
         return field::too_many(path, ports.len(), PORTS_MAX).into();
     }
-    let mut names = Seen::new();
-    let mut errors = Errors::new();
+    let mut names = SeenSet::new();
+    let mut errors = FieldErrors::new();
     for (index, port) in ports.iter().enumerate() {
         let path = path.index(index);
         let name = str_at(port, "name");
@@ -200,8 +200,8 @@ fn validate_ports(obj: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_endpoints(obj: &Value) -> Errors {
-    let path = Path::new("endpoints");
+fn validate_endpoints(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("endpoints");
     let endpoints = list_at(obj, "endpoints");
     if endpoints.len() > ENDPOINTS_MAX {
         return field::too_many(&path, endpoints.len(), ENDPOINTS_MAX).into();
@@ -211,11 +211,11 @@ fn validate_endpoints(obj: &Value) -> Errors {
     each.flat_map(|(index, endpoint)| validate_endpoint(endpoint, family, &path.index(index))).collect()
 }
 
-fn validate_endpoint(endpoint: &Value, family: &str, path: &Path) -> Errors {
+fn validate_endpoint(endpoint: &Value, family: &str, path: &FieldPath) -> FieldErrors {
     let addresses_path = path.child("addresses");
     let has = Endpoint::of(endpoint);
     let addresses = has.addresses.items().iter().filter_map(Value::as_str);
-    let (mut errors, count) = (Errors::new(), addresses.clone().count());
+    let (mut errors, count) = (FieldErrors::new(), addresses.clone().count());
     if count == 0 {
         errors.push(field::required(&addresses_path, "must contain at least 1 address"));
     } else if count > ADDRESSES_MAX {
@@ -242,7 +242,7 @@ fn validate_endpoint(endpoint: &Value, family: &str, path: &Path) -> Errors {
     errors
 }
 
-fn validate_address(address: &str, family: &str, path: &Path, index: usize) -> Errors {
+fn validate_address(address: &str, family: &str, path: &FieldPath, index: usize) -> FieldErrors {
     let at_index = path.index(index);
     if family == "IPv4"
         && let Ok(ip) = address.parse::<Ipv4Addr>()
@@ -251,17 +251,17 @@ fn validate_address(address: &str, family: &str, path: &Path, index: usize) -> E
     }
     let (syntax, fits) = match family {
         "IPv4" => (
-            validate_legacy_ip(&at_index, address, Strictness::Strict, &Default::default()),
+            validate_legacy_ip(&at_index, address, AddressStrictness::Strict, &Default::default()),
             is_ipv4(address),
         ),
         "IPv6" => (validate_ip(&at_index, address), is_ipv6(address)),
         "FQDN" => return validate_domain(address, &at_index),
-        _ => return Errors::new(),
+        _ => return FieldErrors::new(),
     };
     if !syntax.is_empty() {
         return syntax;
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !fits {
         errors.push(field::invalid(path, address, format!("must be an {family} address")));
     }
@@ -269,7 +269,7 @@ fn validate_address(address: &str, family: &str, path: &Path, index: usize) -> E
     errors
 }
 
-fn validate_domain(name: &str, path: &Path) -> Errors {
+fn validate_domain(name: &str, path: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         return field::required(path, "").into();
     }
@@ -286,8 +286,8 @@ fn validate_domain(name: &str, path: &Path) -> Errors {
     bad.map(|(label, texts)| field::invalid(path, label, texts.join(","))).into_iter().collect()
 }
 
-fn validate_hints(all: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_hints(all: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (list, rule) in [("forZones", label_value as fn(&str) -> Vec<String>), ("forNodes", dns_subdomain)] {
         let path = path.child(list);
         let hints = list_at(all, list);
@@ -295,7 +295,7 @@ fn validate_hints(all: &Value, path: &Path) -> Errors {
             errors.push(field::too_many(&path, hints.len(), HINTS_MAX));
             return errors;
         }
-        let mut names = Seen::new();
+        let mut names = SeenSet::new();
         for (index, hint) in hints.iter().enumerate() {
             let name = str_at(hint, "name");
             let path = path.index(index);

@@ -7,5 +7,5 @@ mod endpointslice;
 use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&endpointslice::EndpointSlices]
+    vec![&endpointslice::EndpointSliceStrategy]
 }

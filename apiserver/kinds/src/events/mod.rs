@@ -5,15 +5,15 @@
 
 use std::sync::LazyLock;
 
-use json_tree::{Key, Map, Value, json};
+use json_tree::{JsonKey, Map, Value, json};
 
-use crate::columns::Column;
+use crate::columns::TableColumn;
 use crate::core::event;
-use crate::field::Errors;
-use crate::{Resource, Strategy, Subresource};
+use crate::field::FieldErrors;
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&Events]
+    vec![&EventStrategy]
 }
 
 /// The field names for selectors in this group and in the core group.
@@ -30,10 +30,10 @@ const FIELDS: &[(&str, &str)] = &[
     ("type", "type"),
 ];
 
-struct Events;
+struct EventStrategy;
 
-impl Strategy for Events {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for EventStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("events.k8s.io", "v1", "events")
     }
 
@@ -42,15 +42,15 @@ impl Strategy for Events {
         ("Event", "")
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         event::validate_strict(&to_core(obj))
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         event::validate_strict_update(&to_core(new), &to_core(old))
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         event::COLUMNS
     }
 
@@ -131,34 +131,36 @@ enum Absent {
 
 /// Converts an event from the events.k8s.io group to the core group.
 pub(crate) fn to_core(event: &Value) -> Value {
-    static TO_CORE: LazyLock<Conversion> =
-        LazyLock::new(|| Conversion::new("v1", CONVERTED.map(|(own, core, _, absent)| (own, core, absent))));
+    static TO_CORE: LazyLock<EventConversion> = LazyLock::new(|| {
+        EventConversion::new("v1", CONVERTED.map(|(own, core, _, absent)| (own, core, absent)))
+    });
     TO_CORE.apply(event)
 }
 
 /// Converts an event from the core group to the events.k8s.io group.
 pub(crate) fn from_core(core: &Value) -> Value {
-    static FROM_CORE: LazyLock<Conversion> = LazyLock::new(|| {
-        Conversion::new("events.k8s.io/v1", CONVERTED.map(|(own, core, absent, _)| (core, own, absent)))
+    static FROM_CORE: LazyLock<EventConversion> = LazyLock::new(|| {
+        EventConversion::new("events.k8s.io/v1", CONVERTED.map(|(own, core, absent, _)| (core, own, absent)))
     });
     FROM_CORE.apply(core)
 }
 
 /// The members of the result, in the order of their keys.
-struct Conversion(Vec<(Key, Source)>);
+struct EventConversion(Vec<(JsonKey, MemberSource)>);
 
-enum Source {
+enum MemberSource {
     Fixed(&'static str),
-    Field(Key, Absent),
+    Field(JsonKey, Absent),
 }
 
-impl Conversion {
+impl EventConversion {
     fn new(api_version: &'static str, fields: [(&str, &str, Absent); CONVERTED.len()]) -> Self {
-        let mut members =
-            Vec::from(fields.map(|(from, to, absent)| (Key::from(to), Source::Field(from.into(), absent))));
+        let mut members = Vec::from(
+            fields.map(|(from, to, absent)| (JsonKey::from(to), MemberSource::Field(from.into(), absent))),
+        );
         members.extend([
-            ("apiVersion".into(), Source::Fixed(api_version)),
-            ("kind".into(), Source::Fixed("Event")),
+            ("apiVersion".into(), MemberSource::Fixed(api_version)),
+            ("kind".into(), MemberSource::Fixed("Event")),
         ]);
         members.sort_by(|one, other| one.0.cmp(&other.0));
         Self(members)
@@ -171,7 +173,7 @@ impl Conversion {
     }
 }
 
-impl Source {
+impl MemberSource {
     fn read(&self, event: &Value) -> Option<Value> {
         let (key, absent) = match self {
             Self::Fixed(text) => return Some(Value::from(*text)),

@@ -2,7 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 
-use super::Error;
+use super::FieldError;
 
 /// Number of errors that are kept.
 const COUNT_MAX: usize = 1000;
@@ -13,18 +13,18 @@ const BYTES_MAX: usize = 1 << 20;
 ///
 /// Almost all lists are empty. Such a list is a null pointer, which costs nothing to return, to append and to drop.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Errors(Option<Box<List>>);
+pub struct FieldErrors(Option<Box<ErrorList>>);
 
 #[derive(Debug, Clone, Default, PartialEq)]
-struct List {
-    kept: Vec<Error>,
+struct ErrorList {
+    kept: Vec<FieldError>,
     bytes: usize,
 }
 
 /// The errors of a list, by value.
-pub struct IntoIter(Option<Box<std::vec::IntoIter<Error>>>);
+pub struct IntoIter(Option<Box<std::vec::IntoIter<FieldError>>>);
 
-impl Errors {
+impl FieldErrors {
     /// No errors.
     #[inline]
     pub const fn new() -> Self {
@@ -49,12 +49,12 @@ impl Errors {
 
     /// Adds an error at the end.
     #[cold]
-    pub fn push(&mut self, error: Error) {
+    pub fn push(&mut self, error: FieldError) {
         self.insert(self.len(), error);
     }
 
     /// Adds an error at a position.
-    pub(crate) fn insert(&mut self, index: usize, error: Error) {
+    pub(crate) fn insert(&mut self, index: usize, error: FieldError) {
         if !self.is_full() {
             let list = self.0.get_or_insert_default();
             list.bytes += error.bytes();
@@ -63,7 +63,7 @@ impl Errors {
     }
 
     #[inline(never)]
-    fn append(&mut self, mut errors: impl Iterator<Item = Error>) {
+    fn append(&mut self, mut errors: impl Iterator<Item = FieldError>) {
         while !self.is_full()
             && let Some(error) = errors.next()
         {
@@ -72,24 +72,24 @@ impl Errors {
     }
 }
 
-impl Deref for Errors {
-    type Target = [Error];
+impl Deref for FieldErrors {
+    type Target = [FieldError];
 
-    fn deref(&self) -> &[Error] {
+    fn deref(&self) -> &[FieldError] {
         self.0.as_ref().map_or(&[], |list| &list.kept)
     }
 }
 
-impl DerefMut for Errors {
-    fn deref_mut(&mut self) -> &mut [Error] {
+impl DerefMut for FieldErrors {
+    fn deref_mut(&mut self) -> &mut [FieldError] {
         self.0.as_mut().map_or(&mut [], |list| &mut list.kept)
     }
 }
 
 /// The iterator is not advanced once the list is full.
-impl Extend<Error> for Errors {
+impl Extend<FieldError> for FieldErrors {
     #[inline]
-    fn extend<T: IntoIterator<Item = Error>>(&mut self, errors: T) {
+    fn extend<T: IntoIterator<Item = FieldError>>(&mut self, errors: T) {
         let errors = errors.into_iter();
         if errors.size_hint().1 != Some(0) {
             self.append(errors);
@@ -97,31 +97,31 @@ impl Extend<Error> for Errors {
     }
 }
 
-impl FromIterator<Error> for Errors {
+impl FromIterator<FieldError> for FieldErrors {
     #[inline]
-    fn from_iter<T: IntoIterator<Item = Error>>(errors: T) -> Self {
+    fn from_iter<T: IntoIterator<Item = FieldError>>(errors: T) -> Self {
         let mut list = Self::new();
         list.extend(errors);
         list
     }
 }
 
-impl From<Error> for Errors {
+impl From<FieldError> for FieldErrors {
     #[cold]
-    fn from(error: Error) -> Self {
-        Self(Some(Box::new(List { bytes: error.bytes(), kept: vec![error] })))
+    fn from(error: FieldError) -> Self {
+        Self(Some(Box::new(ErrorList { bytes: error.bytes(), kept: vec![error] })))
     }
 }
 
-impl IntoIterator for Errors {
-    type Item = Error;
+impl IntoIterator for FieldErrors {
+    type Item = FieldError;
     type IntoIter = IntoIter;
 
     #[inline]
     fn into_iter(self) -> IntoIter {
         #[cold]
         #[expect(clippy::boxed_local, reason = "the callers should not contain the code that frees the box")]
-        fn unpack(list: Box<List>) -> Box<std::vec::IntoIter<Error>> {
+        fn unpack(list: Box<ErrorList>) -> Box<std::vec::IntoIter<FieldError>> {
             Box::new(list.kept.into_iter())
         }
         IntoIter(self.0.map(unpack))
@@ -129,10 +129,10 @@ impl IntoIterator for Errors {
 }
 
 impl Iterator for IntoIter {
-    type Item = Error;
+    type Item = FieldError;
 
     #[inline]
-    fn next(&mut self) -> Option<Error> {
+    fn next(&mut self) -> Option<FieldError> {
         self.0.as_mut()?.next()
     }
 
@@ -142,9 +142,9 @@ impl Iterator for IntoIter {
     }
 }
 
-impl<'a> IntoIterator for &'a Errors {
-    type Item = &'a Error;
-    type IntoIter = std::slice::Iter<'a, Error>;
+impl<'a> IntoIterator for &'a FieldErrors {
+    type Item = &'a FieldError;
+    type IntoIter = std::slice::Iter<'a, FieldError>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.iter()
@@ -154,15 +154,15 @@ impl<'a> IntoIterator for &'a Errors {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::field::{Path, invalid, required};
+    use crate::field::{FieldPath, invalid, required};
 
     #[test]
     fn an_endless_source_of_errors_is_cut_off() {
-        let path = Path::new("spec");
-        let small: Errors = std::iter::repeat_with(|| required(&path, "")).collect();
+        let path = FieldPath::new("spec");
+        let small: FieldErrors = std::iter::repeat_with(|| required(&path, "")).collect();
         assert_eq!(small.len(), COUNT_MAX);
         let value = json_tree::json!(["x".repeat(BYTES_MAX / 4)]);
-        let large: Errors = std::iter::repeat_with(|| invalid(&path, &value, "")).collect();
+        let large: FieldErrors = std::iter::repeat_with(|| invalid(&path, &value, "")).collect();
         assert_eq!(large.len(), 4);
         assert!(small.is_full() && large.is_full());
     }

@@ -8,24 +8,24 @@ use schema::budget::{self, PATH_BYTES_MAX, abridged};
 ///
 /// A path borrows its parent, so a variable can hold only a path that is one step below another variable.
 #[derive(Debug, Clone, Copy)]
-pub struct Path<'a> {
-    parent: Option<&'a Path<'a>>,
-    step: Step<'a>,
+pub struct FieldPath<'a> {
+    parent: Option<&'a FieldPath<'a>>,
+    step: FieldPathStep<'a>,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Step<'a> {
+enum FieldPathStep<'a> {
     Child(&'a str),
     Key(&'a str),
     Index(usize),
     Item(&'a str, usize),
 }
 
-impl<'a> Path<'a> {
+impl<'a> FieldPath<'a> {
     /// A path of one or more dotted names.
     #[inline]
     pub const fn new(name: &'a str) -> Self {
-        Self { parent: None, step: Step::Child(name) }
+        Self { parent: None, step: FieldPathStep::Child(name) }
     }
 
     /// The path of the object itself. Its children are printed without a leading dot.
@@ -37,25 +37,25 @@ impl<'a> Path<'a> {
     /// A field below this one.
     #[inline]
     pub const fn child(&'a self, name: &'a str) -> Self {
-        Self { parent: Some(self), step: Step::Child(name) }
+        Self { parent: Some(self), step: FieldPathStep::Child(name) }
     }
 
     /// An element of a list.
     #[inline]
     pub const fn index(&'a self, index: usize) -> Self {
-        Self { parent: Some(self), step: Step::Index(index) }
+        Self { parent: Some(self), step: FieldPathStep::Index(index) }
     }
 
     /// An element of a list below this field.
     #[inline]
     pub const fn item(&'a self, list: &'a str, index: usize) -> Self {
-        Self { parent: Some(self), step: Step::Item(list, index) }
+        Self { parent: Some(self), step: FieldPathStep::Item(list, index) }
     }
 
     /// An entry of a map.
     #[inline]
     pub const fn key(&'a self, key: &'a str) -> Self {
-        Self { parent: Some(self), step: Step::Key(key) }
+        Self { parent: Some(self), step: FieldPathStep::Key(key) }
     }
 
     pub(super) fn text(&self) -> String {
@@ -63,25 +63,25 @@ impl<'a> Path<'a> {
         // The middle of a long name is never shown, and many errors can have the name in their path.
         let ends = |name| abridged(name, 4 * PATH_BYTES_MAX);
         match self.step {
-            Step::Child(name) | Step::Item(name, _) => {
+            FieldPathStep::Child(name) | FieldPathStep::Item(name, _) => {
                 let dot = if text.is_empty() { "" } else { "." };
                 text.extend([dot, &ends(name)]);
                 text = budget::path(text);
             }
-            Step::Key(key) => {
+            FieldPathStep::Key(key) => {
                 text.extend(["[", &ends(key), "]"]);
                 text = budget::path(text);
             }
-            Step::Index(_) => {}
+            FieldPathStep::Index(_) => {}
         }
-        if let Step::Index(index) | Step::Item(_, index) = self.step {
+        if let FieldPathStep::Index(index) | FieldPathStep::Item(_, index) = self.step {
             write!(text, "[{index}]").expect("a string accepts all text");
         }
         text
     }
 }
 
-impl fmt::Display for Path<'_> {
+impl fmt::Display for FieldPath<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text())
     }
@@ -93,10 +93,13 @@ mod tests {
 
     #[test]
     fn paths_print_names_indexes_and_keys() {
-        assert_eq!(Path::new("spec").child("ports").index(2).child("name").to_string(), "spec.ports[2].name");
-        assert_eq!(Path::new("spec").item("ports", 2).to_string(), "spec.ports[2]");
-        assert_eq!(Path::new("data").key("a/b").to_string(), "data[a/b]");
-        assert_eq!(Path::root().child("spec").to_string(), "spec");
+        assert_eq!(
+            FieldPath::new("spec").child("ports").index(2).child("name").to_string(),
+            "spec.ports[2].name"
+        );
+        assert_eq!(FieldPath::new("spec").item("ports", 2).to_string(), "spec.ports[2]");
+        assert_eq!(FieldPath::new("data").key("a/b").to_string(), "data[a/b]");
+        assert_eq!(FieldPath::root().child("spec").to_string(), "spec");
     }
 
     #[test]
@@ -109,7 +112,7 @@ mod tests {
             expected = budget::path(format!("{expected}[7][{second}]"));
             expected = budget::path(format!("{expected}.{first}")) + "[3]";
             assert_eq!(
-                Path::new("spec").item(&first, 7).key(&second).child(&first).index(3).to_string(),
+                FieldPath::new("spec").item(&first, 7).key(&second).child(&first).index(3).to_string(),
                 expected
             );
         }

@@ -5,30 +5,30 @@
 use json_tree::{Value, json};
 
 use super::{bootstrap, keep_all_but_status, rules, validate_conditions};
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::internal;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::subdomain_rule;
 use crate::tree::{at, int_at, list_at, same_at, set, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 const PRECEDENCE_DEFAULT: i64 = 1000;
 const PRECEDENCE_MAX: i64 = 10_000;
 const METHODS: &[&str] = &["ByNamespace", "ByUser"];
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("PriorityLevel", "Priority level of the matching requests."),
-    Column::text("MatchingPrecedence", "Precedence among matching schemas; the lowest number wins."),
-    Column::text("DistinguisherMethod", "Attribute by which requests are grouped into flows."),
-    Column::AGE,
-    Column::text("MissingPL", "Whether the priority level is missing."),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("PriorityLevel", "Priority level of the matching requests."),
+    TableColumn::text("MatchingPrecedence", "Precedence among matching schemas; the lowest number wins."),
+    TableColumn::text("DistinguisherMethod", "Attribute by which requests are grouped into flows."),
+    TableColumn::AGE,
+    TableColumn::text("MissingPL", "Whether the priority level is missing."),
 ];
 
-pub(super) struct FlowSchemas;
+pub(super) struct FlowSchemaStrategy;
 
-impl Strategy for FlowSchemas {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for FlowSchemaStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("flowcontrol.apiserver.k8s.io", "v1", "flowschemas")
     }
 
@@ -52,7 +52,7 @@ impl Strategy for FlowSchemas {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(validate_spec(obj));
         let name = str_at(obj, "metadata.name");
@@ -60,17 +60,17 @@ impl Strategy for FlowSchemas {
         {
             let spec = internal::bad_value("FlowSchemaSpec", at(obj, "spec"));
             let text = format!("spec of '{name}' must equal the fixed value");
-            errors.push(field::invalid(&Path::new("spec"), spec, text));
+            errors.push(field::invalid(&FieldPath::new("spec"), spec, text));
         }
         errors.extend(validate_conditions(obj));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, _old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, _old: &Value) -> FieldErrors {
         if sub == Subresource::Status { validate_conditions(new) } else { self.validate(new) }
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -95,8 +95,8 @@ fn precedence(obj: &Value) -> i64 {
     int_at(obj, "spec.matchingPrecedence").unwrap_or(0)
 }
 
-fn validate_spec(obj: &Value) -> Errors {
-    let path = Path::new("spec");
+fn validate_spec(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("spec");
     let mut errors = validate_precedence(obj, &path.child("matchingPrecedence"));
     if let Some(method) = at(obj, "spec.distinguisherMethod")
         && !METHODS.contains(&str_at(method, "type"))
@@ -117,7 +117,7 @@ fn validate_spec(obj: &Value) -> Errors {
     errors
 }
 
-fn validate_precedence(obj: &Value, path: &Path) -> Errors {
+fn validate_precedence(obj: &Value, path: &FieldPath) -> FieldErrors {
     let precedence = precedence(obj);
     let is_exempt = str_at(obj, "metadata.name") == "exempt";
     let rules = [

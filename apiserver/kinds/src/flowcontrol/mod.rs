@@ -12,11 +12,11 @@ use std::collections::HashSet;
 use json_tree::Value;
 
 use crate::Strategy;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::tree::{at, carry_over, list_at, set, str_at};
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&flow_schema::FlowSchemas, &priority_level::PriorityLevelConfigurations]
+    vec![&flow_schema::FlowSchemaStrategy, &priority_level::PriorityLevelConfigurationStrategy]
 }
 
 /// Restores everything except the status and the managed fields from `old`.
@@ -29,10 +29,10 @@ fn keep_all_but_status(new: &mut Value, old: &Value) {
     }
 }
 
-fn validate_conditions(obj: &Value) -> Errors {
-    let path = Path::new("status.conditions");
+fn validate_conditions(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("status.conditions");
     let mut seen = HashSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, condition) in list_at(obj, "status.conditions").iter().enumerate() {
         let name = str_at(condition, "type");
         let path = path.index(index);

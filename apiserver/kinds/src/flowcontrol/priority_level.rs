@@ -6,12 +6,12 @@
 use json_tree::{Value, json};
 
 use super::{bootstrap, keep_all_but_status, validate_conditions};
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::internal;
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, carry_over, int_at, same_at, set, set_default, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 const QUEUES_MAX: i64 = 10_000_000;
 /// Maximum number of bits of the hash that selects the queues of a flow.
@@ -21,20 +21,20 @@ const ZERO_SHARES_ANNOTATION: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-c
 const SHARES_TEXT: &str = "must be a non-negative integer";
 const PERCENT_TEXT: &str = "must be between 0 and 100, inclusive";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Type", "Exempt or Limited."),
-    Column::text("NominalConcurrencyShares", "Share of the server's total concurrency limit."),
-    Column::text("Queues", "Number of queues for waiting requests."),
-    Column::text("HandSize", "Number of queues for each flow."),
-    Column::text("QueueLengthLimit", "Maximum number of requests in a queue."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Type", "Exempt or Limited."),
+    TableColumn::text("NominalConcurrencyShares", "Share of the server's total concurrency limit."),
+    TableColumn::text("Queues", "Number of queues for waiting requests."),
+    TableColumn::text("HandSize", "Number of queues for each flow."),
+    TableColumn::text("QueueLengthLimit", "Maximum number of requests in a queue."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct PriorityLevelConfigurations;
+pub(super) struct PriorityLevelConfigurationStrategy;
 
-impl Strategy for PriorityLevelConfigurations {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for PriorityLevelConfigurationStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("flowcontrol.apiserver.k8s.io", "v1", "prioritylevelconfigurations")
     }
 
@@ -70,11 +70,11 @@ impl Strategy for PriorityLevelConfigurations {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         if meta::annotation(obj, ZERO_SHARES_ANNOTATION).is_some() {
             let text = format!("annotation '{ZERO_SHARES_ANNOTATION}' is forbidden");
-            errors.push(field::forbidden(&Path::new("metadata.annotations"), text));
+            errors.push(field::forbidden(&FieldPath::new("metadata.annotations"), text));
         }
         errors.extend(validate_spec(obj));
         errors.extend(validate_mandatory(obj));
@@ -82,11 +82,11 @@ impl Strategy for PriorityLevelConfigurations {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, _old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, _old: &Value) -> FieldErrors {
         if sub == Subresource::Status { validate_conditions(new) } else { self.validate(new) }
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -106,7 +106,7 @@ impl Strategy for PriorityLevelConfigurations {
 
 /// Rejects changes of the mandatory priority levels. Only the field `spec.exempt` of the exempt level can
 /// change.
-fn validate_mandatory(obj: &Value) -> Option<Error> {
+fn validate_mandatory(obj: &Value) -> Option<FieldError> {
     let name = str_at(obj, "metadata.name");
     let shipped = bootstrap::mandatory_spec("PriorityLevelConfiguration", name)?;
     let mut compared = obj.clone();
@@ -118,16 +118,16 @@ fn validate_mandatory(obj: &Value) -> Option<Error> {
     (!same_at(&compared, shipped, "spec")).then(|| {
         let spec = internal::bad_value("PriorityLevelConfigurationSpec", at(obj, "spec"));
         let text = format!("spec of '{name}'{except} must equal the fixed value");
-        field::invalid(&Path::new("spec"), spec, text)
+        field::invalid(&FieldPath::new("spec"), spec, text)
     })
 }
 
-fn validate_spec(obj: &Value) -> Errors {
-    let path = Path::new("spec");
+fn validate_spec(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("spec");
     let (kind, type_path) = (str_at(obj, "spec.type"), path.child("type"));
     let (exempt, limited) = (at(obj, "spec.exempt"), at(obj, "spec.limited"));
     let (exempt_path, limited_path) = (path.child("exempt"), path.child("limited"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if (str_at(obj, "metadata.name") == "exempt") != (kind == "Exempt") {
         let text = "must be 'Exempt' if and only if `name` is 'exempt'";
         errors.push(field::invalid(&type_path, kind, text));
@@ -158,18 +158,18 @@ fn validate_spec(obj: &Value) -> Errors {
     errors
 }
 
-fn validate_shares(owner: &Value, path: &Path) -> Option<Error> {
+fn validate_shares(owner: &Value, path: &FieldPath) -> Option<FieldError> {
     let shares = int_at(owner, "nominalConcurrencyShares").filter(|shares| *shares < 0)?;
     Some(field::invalid(&path.child("nominalConcurrencyShares"), shares, SHARES_TEXT))
 }
 
-fn validate_lendable(owner: &Value, path: &Path) -> Option<Error> {
+fn validate_lendable(owner: &Value, path: &FieldPath) -> Option<FieldError> {
     let percent = int_at(owner, "lendablePercent").filter(|percent| !(0..=100).contains(percent))?;
     Some(field::invalid(&path.child("lendablePercent"), percent, PERCENT_TEXT))
 }
 
-fn validate_limited(limited: &Value, path: &Path) -> Errors {
-    let mut errors: Errors = validate_shares(limited, path).into_iter().collect();
+fn validate_limited(limited: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors: FieldErrors = validate_shares(limited, path).into_iter().collect();
     let response = at(limited, "limitResponse").unwrap_or(&Value::Null);
     errors.extend(validate_response(response, &path.child("limitResponse")));
     errors.extend(validate_lendable(limited, path));
@@ -180,10 +180,10 @@ fn validate_limited(limited: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_response(response: &Value, path: &Path) -> Errors {
+fn validate_response(response: &Value, path: &FieldPath) -> FieldErrors {
     let queuing_path = path.child("queuing");
     match (str_at(response, "type"), at(response, "queuing")) {
-        ("Reject", None) => Errors::new(),
+        ("Reject", None) => FieldErrors::new(),
         ("Reject", Some(_)) => {
             let text = "must be nil if limited.limitResponse.type is not Limited";
             field::forbidden(&queuing_path, text).into()
@@ -197,10 +197,10 @@ fn validate_response(response: &Value, path: &Path) -> Errors {
     }
 }
 
-fn validate_queuing(queuing: &Value, path: &Path) -> Errors {
+fn validate_queuing(queuing: &Value, path: &FieldPath) -> FieldErrors {
     let number = |name: &str| int_at(queuing, name).unwrap_or(0);
     let (queues, hand, length) = (number("queues"), number("handSize"), number("queueLengthLimit"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if length <= 0 {
         errors.push(field::invalid(&path.child("queueLengthLimit"), length, "must be positive"));
     }

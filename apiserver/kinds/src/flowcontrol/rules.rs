@@ -2,7 +2,7 @@
 
 use json_tree::Value;
 
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::names::{label_rule, subdomain_rule};
 use crate::tree::{at, bool_at, list_at, str_at, strings_at};
 
@@ -16,9 +16,9 @@ const SUBJECT_FIELDS: [(&str, &str); 3] =
     [("ServiceAccount", "serviceAccount"), ("User", "user"), ("Group", "group")];
 
 /// Validates one rule.
-pub(super) fn validate(rule: &Value, path: &Path) -> Errors {
+pub(super) fn validate(rule: &Value, path: &FieldPath) -> FieldErrors {
     let (subjects, subjects_path) = (list_at(rule, "subjects"), path.child("subjects"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if subjects.is_empty() {
         errors.push(field::required(&subjects_path, "subjects must contain at least one value"));
     }
@@ -39,7 +39,7 @@ pub(super) fn validate(rule: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_subject(subject: &Value, path: &Path) -> Errors {
+fn validate_subject(subject: &Value, path: &FieldPath) -> FieldErrors {
     let kind = str_at(subject, "kind");
     let Some((_, own)) = SUBJECT_FIELDS.iter().find(|(name, _)| *name == kind) else {
         return field::not_supported(&path.child("kind"), kind, SUBJECT_KINDS).into();
@@ -48,7 +48,7 @@ fn validate_subject(subject: &Value, path: &Path) -> Errors {
     let mut errors = match at(subject, own) {
         None => {
             let text = format!("{own} is required when subject kind is '{kind}'");
-            Errors::from(field::required(&own_path, text))
+            FieldErrors::from(field::required(&own_path, text))
         }
         Some(named) => validate_named(named, kind, &own_path),
     };
@@ -63,9 +63,9 @@ fn validate_subject(subject: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_named(named: &Value, kind: &str, path: &Path) -> Errors {
+fn validate_named(named: &Value, kind: &str, path: &FieldPath) -> FieldErrors {
     let (name, name_path) = (str_at(named, "name"), path.child("name"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if name.is_empty() {
         errors.push(field::required(&name_path, ""));
     }
@@ -93,7 +93,7 @@ struct WildcardList {
 
 impl WildcardList {
     /// Validates the list as a whole.
-    fn validate(&self, rule: &Value, path: &Path) -> Option<Error> {
+    fn validate(&self, rule: &Value, path: &FieldPath) -> Option<FieldError> {
         let (list, path) = (strings_at(rule, self.name), path.child(self.name));
         if list.is_empty() {
             return Some(field::required(&path, self.empty));
@@ -105,7 +105,7 @@ impl WildcardList {
     }
 }
 
-fn validate_verbs(rule: &Value, path: &Path) -> Option<Error> {
+fn validate_verbs(rule: &Value, path: &FieldPath) -> Option<FieldError> {
     let choice =
         WildcardList { name: "verbs", empty: "verbs must contain at least one value", others: "verbs" };
     let verbs = strings_at(rule, "verbs");
@@ -115,7 +115,7 @@ fn validate_verbs(rule: &Value, path: &Path) -> Option<Error> {
         .or_else(|| (!is_known).then(|| field::not_supported(&path.child("verbs"), at(rule, "verbs"), VERBS)))
 }
 
-fn validate_resource_rule(rule: &Value, path: &Path) -> Errors {
+fn validate_resource_rule(rule: &Value, path: &FieldPath) -> FieldErrors {
     const CHOICES: [WildcardList; 2] = [
         WildcardList {
             name: "apiGroups",
@@ -128,13 +128,13 @@ fn validate_resource_rule(rule: &Value, path: &Path) -> Errors {
             others: "resources",
         },
     ];
-    let mut errors: Errors = validate_verbs(rule, path).into_iter().collect();
+    let mut errors: FieldErrors = validate_verbs(rule, path).into_iter().collect();
     errors.extend(CHOICES.iter().filter_map(|choice| choice.validate(rule, path)));
     errors.extend(validate_namespaces(rule, path));
     errors
 }
 
-fn validate_namespaces(rule: &Value, path: &Path) -> Errors {
+fn validate_namespaces(rule: &Value, path: &FieldPath) -> FieldErrors {
     let choice = WildcardList {
         name: "namespaces",
         empty: "resource rules that are not cluster scoped must supply at least one namespace",
@@ -142,13 +142,13 @@ fn validate_namespaces(rule: &Value, path: &Path) -> Errors {
     };
     let namespaces = strings_at(rule, "namespaces");
     if namespaces.is_empty() && bool_at(rule, "clusterScope") == Some(true) {
-        return Errors::new();
+        return FieldErrors::new();
     }
     if namespaces.is_empty() || namespaces.contains(&"*") {
         return choice.validate(rule, path).into_iter().collect();
     }
     let path = path.child("namespaces");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, name) in namespaces.into_iter().enumerate() {
         let path = path.index(index);
         let texts = label_rule(name, false).into_iter();
@@ -157,13 +157,13 @@ fn validate_namespaces(rule: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_other_rule(rule: &Value, path: &Path) -> Errors {
+fn validate_other_rule(rule: &Value, path: &FieldPath) -> FieldErrors {
     let choice = WildcardList {
         name: "nonResourceURLs",
         empty: "nonResourceURLs must contain at least one value",
         others: "non-resource URLs",
     };
-    let mut errors: Errors = validate_verbs(rule, path).into_iter().collect();
+    let mut errors: FieldErrors = validate_verbs(rule, path).into_iter().collect();
     let urls = strings_at(rule, "nonResourceURLs");
     if urls.is_empty() || urls.contains(&"*") {
         errors.extend(choice.validate(rule, path));

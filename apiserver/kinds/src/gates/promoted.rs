@@ -4,37 +4,37 @@ use std::sync::LazyLock;
 
 use json_tree::Value;
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::tree::{remove, str_at};
-use crate::{Column, Resource, Strategy, Subresource, certificates, resource_claims, storage};
+use crate::{ResourceDescriptor, Strategy, Subresource, TableColumn, certificates, resource_claims, storage};
 
-struct Promoted {
-    resource: &'static Resource,
+struct PromotedStrategy {
+    resource: &'static ResourceDescriptor,
     beta: &'static dyn Strategy,
 }
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    static ALL: LazyLock<Vec<Promoted>> = LazyLock::new(|| {
+    static ALL: LazyLock<Vec<PromotedStrategy>> = LazyLock::new(|| {
         let all = [certificates::strategies(), resource_claims::strategies(), storage::strategies()].concat();
         let promote = |beta: &'static dyn Strategy| {
-            let Resource { group, version, plural, .. } = beta.resource();
-            let resource = Resource::find(group, "v1", plural).filter(|_| version != "v1")?;
-            Some(Promoted { resource, beta })
+            let ResourceDescriptor { group, version, plural, .. } = beta.resource();
+            let resource = ResourceDescriptor::find(group, "v1", plural).filter(|_| version != "v1")?;
+            Some(PromotedStrategy { resource, beta })
         };
         all.into_iter().filter_map(promote).collect()
     });
     ALL.iter().map(|promoted| promoted as &dyn Strategy).collect()
 }
 
-impl Promoted {
+impl PromotedStrategy {
     /// The only kind that has lost fields.
     fn is_certificate_request(&self) -> bool {
         self.resource.plural == "podcertificaterequests"
     }
 }
 
-impl Strategy for Promoted {
-    fn resource(&self) -> &Resource {
+impl Strategy for PromotedStrategy {
+    fn resource(&self) -> &ResourceDescriptor {
         self.resource
     }
 
@@ -54,14 +54,14 @@ impl Strategy for Promoted {
         self.beta.stamp(sub, new, old, now);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         self.beta.validate(obj)
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         if self.is_certificate_request() && str_at(old, "spec.stubPKCS10Request").is_empty() {
             let text = "the request has a pkixPublicKey, which v1 would lose; update it in v1beta1";
-            return field::forbidden(&Path::new("spec"), text).into();
+            return field::forbidden(&FieldPath::new("spec"), text).into();
         }
         self.beta.validate_update(sub, new, old)
     }
@@ -83,7 +83,7 @@ impl Strategy for Promoted {
         obj
     }
 
-    fn columns(&self) -> &[Column] {
+    fn columns(&self) -> &[TableColumn] {
         self.beta.columns()
     }
 

@@ -4,7 +4,7 @@ use json_tree::Value;
 
 /// A feature gate of upstream that a cluster can enable.
 #[derive(Debug)]
-pub struct Gate {
+pub struct FeatureGate {
     /// Upstream's name.
     pub name: &'static str,
     /// The resources as group, version and plural. They are stored in this version. The preview also serves them as `v1`, if the
@@ -17,11 +17,11 @@ pub struct Gate {
     /// Fields of the spec of pods and of their templates. `*` is each item of a list.
     pub(super) pod_fields: &'static [&'static str],
     /// Other fields of a spec.
-    pub(super) fields: &'static [Field],
+    pub(super) fields: &'static [GatedField],
     /// Fields that may be 0, with the name of their resource in the store. The strategy requires at least 1.
     pub(super) zeros: &'static [(&'static str, &'static str)],
     /// What it changes in the controllers or the scheduler, beyond acting on its resources and fields.
-    pub(super) behavior: Option<Behavior>,
+    pub(super) behavior: Option<GatedBehavior>,
     /// Whether the next release of Kubernetes enables it by default.
     pub(super) is_in_preview: bool,
     /// Whether servers from before the preview know it.
@@ -30,7 +30,7 @@ pub struct Gate {
 
 /// A field that is dropped without its gate, and gets a default with it.
 #[derive(Debug)]
-pub(super) struct Field {
+pub(super) struct GatedField {
     /// The name of its resource in the store.
     pub(super) stored_as: &'static str,
     pub(super) path: &'static str,
@@ -39,14 +39,14 @@ pub(super) struct Field {
 
 /// An effect of a gate that no object shows, so a component has to ask for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Behavior {
+pub enum GatedBehavior {
     /// Each PersistentVolumeClaim has the condition `Unused`.
     ReportUnusedClaims,
     /// The scheduler prefers the nodes with the most storage for a pod's new volumes.
     ScoreStorage,
 }
 
-const NEW: Gate = Gate {
+const NEW: FeatureGate = FeatureGate {
     name: "",
     resources: &[],
     roles: "",
@@ -58,30 +58,30 @@ const NEW: Gate = Gate {
     is_in_preview: true,
     is_older: false,
 };
-const OLDER: Gate = Gate { is_older: true, ..NEW };
+const OLDER: FeatureGate = FeatureGate { is_older: true, ..NEW };
 
 /// All gates, in the order of their names. Upstream has them off by default.
-pub const GATES: &[Gate] = &[
-    Gate {
+pub const GATES: &[FeatureGate] = &[
+    FeatureGate {
         name: "ClusterTrustBundle",
         resources: &[("certificates.k8s.io", "v1beta1", "clustertrustbundles")],
         roles: include_str!("trust_bundles.txt"),
         ..NEW
     },
-    Gate {
+    FeatureGate {
         name: "ClusterTrustBundleProjection",
         needs: Some("ClusterTrustBundle"),
         pod_fields: &["volumes.*.projected.sources.*.clusterTrustBundle"],
         ..NEW
     },
-    Gate {
+    FeatureGate {
         name: "DRADeviceTaintRules",
         resources: &[("resource.k8s.io", "v1beta2", "devicetaintrules")],
         roles: include_str!("taint_rules.txt"),
         ..NEW
     },
-    Gate { name: "GangScheduling", needs: Some("GenericWorkload"), is_in_preview: false, ..OLDER },
-    Gate {
+    FeatureGate { name: "GangScheduling", needs: Some("GenericWorkload"), is_in_preview: false, ..OLDER },
+    FeatureGate {
         name: "GenericWorkload",
         resources: &[
             ("scheduling.k8s.io", "v1alpha2", "podgroups"),
@@ -94,42 +94,42 @@ pub const GATES: &[Gate] = &[
         is_in_preview: false,
         ..OLDER
     },
-    Gate {
+    FeatureGate {
         name: "HPAScaleToZero",
         zeros: &[("horizontalpodautoscalers.autoscaling", "spec.minReplicas")],
         ..NEW
     },
-    Gate {
+    FeatureGate {
         name: "MaxUnavailableStatefulSet",
-        fields: &[Field {
+        fields: &[GatedField {
             stored_as: "statefulsets.apps",
             path: "spec.updateStrategy.rollingUpdate.maxUnavailable",
             default: || Value::from(1_i64),
         }],
         ..OLDER
     },
-    Gate {
+    FeatureGate {
         name: "PersistentVolumeClaimUnusedSinceTime",
-        behavior: Some(Behavior::ReportUnusedClaims),
+        behavior: Some(GatedBehavior::ReportUnusedClaims),
         ..NEW
     },
-    Gate {
+    FeatureGate {
         name: "PodCertificateRequest",
         resources: &[("certificates.k8s.io", "v1beta1", "podcertificaterequests")],
         roles: include_str!("pod_certificates.txt"),
         pod_fields: &["volumes.*.projected.sources.*.podCertificate"],
         ..NEW
     },
-    Gate { name: "StorageCapacityScoring", behavior: Some(Behavior::ScoreStorage), ..NEW },
-    Gate {
+    FeatureGate { name: "StorageCapacityScoring", behavior: Some(GatedBehavior::ScoreStorage), ..NEW },
+    FeatureGate {
         name: "StorageVersionMigrator",
         resources: &[("storagemigration.k8s.io", "v1beta1", "storageversionmigrations")],
         roles: include_str!("migrations.txt"),
         ..OLDER
     },
-    Gate {
+    FeatureGate {
         name: "VolumeLimitScaling",
-        fields: &[Field {
+        fields: &[GatedField {
             stored_as: "csidrivers.storage.k8s.io",
             path: "spec.preventPodSchedulingIfMissing",
             default: || Value::from(false),

@@ -6,8 +6,10 @@ use super::*;
 use crate::names::subdomain_rule;
 
 fn check(meta: Value, texts: &[&str]) {
-    let errors: Vec<String> =
-        validate(&json!({"metadata": meta}), true, subdomain_rule).iter().map(Error::to_string).collect();
+    let errors: Vec<String> = validate(&json!({"metadata": meta}), true, subdomain_rule)
+        .iter()
+        .map(FieldError::to_string)
+        .collect();
     assert_eq!(errors, texts);
 }
 
@@ -52,7 +54,7 @@ fn updated_metadata() {
     let mut new = old.clone();
     new["metadata"]["finalizers"] = json!(["x/y"]);
     new["metadata"]["uid"] = json!("2");
-    let errors: Vec<String> = validate_update(&new, &old).iter().map(Error::to_string).collect();
+    let errors: Vec<String> = validate_update(&new, &old).iter().map(FieldError::to_string).collect();
     assert_eq!(
         errors,
         [

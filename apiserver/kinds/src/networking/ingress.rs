@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use json_tree::{Value, json};
 use values::cidr::parse_address_sloppy;
 
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{
     dns_label, dns_subdomain, path_segment_rule, port_name, port_number, subdomain_rule, wildcard_subdomain,
 };
-use crate::network::{Strictness, ip_warning, validate_legacy_ip};
+use crate::network::{AddressStrictness, ip_warning, validate_legacy_ip};
 use crate::tree::{at, carry_over, int_at, list_at, set, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 /// The annotation that specified the class before the field existed.
 pub(crate) const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
@@ -32,19 +32,19 @@ const HOSTS_SHOWN_MAX: usize = 3;
 /// Maximum length of the address cell.
 const ADDRESS_CELL_MAX: usize = 16;
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Class", "Name of the IngressClass."),
-    Column::text("Hosts", "Hosts of the rules."),
-    Column::text("Address", "Addresses of the load balancer."),
-    Column::text("Ports", "Ports on which requests are accepted."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Class", "Name of the IngressClass."),
+    TableColumn::text("Hosts", "Hosts of the rules."),
+    TableColumn::text("Address", "Addresses of the load balancer."),
+    TableColumn::text("Ports", "Ports on which requests are accepted."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct Ingresses;
+pub(super) struct IngressStrategy;
 
-impl Strategy for Ingresses {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for IngressStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("networking.k8s.io", "v1", "ingresses")
     }
 
@@ -62,14 +62,14 @@ impl Strategy for Ingresses {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
-        errors.extend(validate_spec(obj, Leniency::default()));
+        errors.extend(validate_spec(obj, IngressValidationOptions::default()));
         let class = at(obj, "spec.ingressClassName").and_then(Value::as_str);
         if let (Some(old_style), Some(class)) = (class_annotation(obj), class)
             && old_style != class
         {
-            let path = Path::new("annotations");
+            let path = FieldPath::new("annotations");
             let path = path.child(CLASS_ANNOTATION);
             let text = "must match `ingressClassName` when both are specified";
             errors.push(field::invalid(&path, old_style, text));
@@ -77,14 +77,14 @@ impl Strategy for Ingresses {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(validate_status(new, old));
             return errors;
         }
         errors.extend(meta::validate(new, true, subdomain_rule));
-        errors.extend(validate_spec(new, Leniency::of(old)));
+        errors.extend(validate_spec(new, IngressValidationOptions::of(old)));
         errors
     }
 
@@ -103,7 +103,7 @@ impl Strategy for Ingresses {
         Vec::new()
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -154,24 +154,24 @@ fn address_cell(obj: &Value) -> String {
 }
 
 fn address_warnings(obj: &Value) -> Vec<String> {
-    let path = Path::new("status.loadBalancer.ingress");
+    let path = FieldPath::new("status.loadBalancer.ingress");
     let ingresses = list_at(obj, "status.loadBalancer.ingress").iter().enumerate();
     ingresses.filter_map(|(index, ingress)| ip_warning(&path.index(index), str_at(ingress, "ip"))).collect()
 }
 
 /// Rules that are relaxed on update because the stored object already violates them.
 #[derive(Debug, Clone, Copy, Default)]
-struct Leniency {
+struct IngressValidationOptions {
     secret_names: bool,
     wildcard_rules: bool,
 }
 
-impl Leniency {
-    fn of(old: &Value) -> Leniency {
+impl IngressValidationOptions {
+    fn of(old: &Value) -> IngressValidationOptions {
         let is_broken_wildcard = |rule: &Value| {
-            str_at(rule, "host").contains('*') && !validate_rule_value(rule, &Path::root()).is_empty()
+            str_at(rule, "host").contains('*') && !validate_rule_value(rule, &FieldPath::root()).is_empty()
         };
-        Leniency {
+        IngressValidationOptions {
             secret_names: list_at(old, "spec.tls")
                 .iter()
                 .any(|tls| !secret_name(str_at(tls, "secretName")).is_empty()),
@@ -184,10 +184,10 @@ fn secret_name(name: &str) -> Vec<String> {
     if name.is_empty() { Vec::new() } else { dns_subdomain(name) }
 }
 
-fn validate_spec(obj: &Value, leniency: Leniency) -> Errors {
-    let path = Path::new("spec");
+fn validate_spec(obj: &Value, leniency: IngressValidationOptions) -> FieldErrors {
+    let path = FieldPath::new("spec");
     let (rules, backend) = (list_at(obj, "spec.rules"), at(obj, "spec.defaultBackend"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if rules.is_empty() && backend.is_none() {
         let rules = at(obj, "spec.rules");
         errors.push(field::invalid(&path, rules, "either `defaultBackend` or `rules` must be specified"));
@@ -211,14 +211,14 @@ fn validate_spec(obj: &Value, leniency: Leniency) -> Errors {
     errors
 }
 
-fn validate_host(host: &str, path: &Path) -> Errors {
+fn validate_host(host: &str, path: &FieldPath) -> FieldErrors {
     let texts = if host.contains('*') { wildcard_subdomain(host) } else { dns_subdomain(host) };
     field::invalid_each(path, host, texts)
 }
 
-fn validate_rule(rule: &Value, leniency: Leniency, path: &Path) -> Errors {
+fn validate_rule(rule: &Value, leniency: IngressValidationOptions, path: &FieldPath) -> FieldErrors {
     let host = str_at(rule, "host");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !host.is_empty() {
         let path = path.child("host");
         if parse_address_sloppy(host).is_some() {
@@ -232,11 +232,11 @@ fn validate_rule(rule: &Value, leniency: Leniency, path: &Path) -> Errors {
     errors
 }
 
-fn validate_rule_value(rule: &Value, path: &Path) -> Errors {
-    let Some(http) = at(rule, "http") else { return Errors::new() };
+fn validate_rule_value(rule: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(http) = at(rule, "http") else { return FieldErrors::new() };
     let path = path.child("http.paths");
     let paths = list_at(http, "paths");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if paths.is_empty() {
         errors.push(field::required(&path, ""));
     }
@@ -246,14 +246,14 @@ fn validate_rule_value(rule: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_http_path(entry: &Value, path: &Path) -> Errors {
+fn validate_http_path(entry: &Value, path: &FieldPath) -> FieldErrors {
     let Some(path_type) = at(entry, "pathType").and_then(Value::as_str) else {
         return field::required(&path.child("pathType"), "pathType must be specified").into();
     };
     let (text, text_path) = (str_at(entry, "path"), path.child("path"));
     let mut errors = match path_type {
         "Exact" | "Prefix" => validate_segments(text, &text_path),
-        "ImplementationSpecific" if text.is_empty() || text.starts_with('/') => Errors::new(),
+        "ImplementationSpecific" if text.is_empty() || text.starts_with('/') => FieldErrors::new(),
         "ImplementationSpecific" => field::invalid(&text_path, text, NOT_ABSOLUTE).into(),
         other => {
             let known = &["Exact", "ImplementationSpecific", "Prefix"];
@@ -265,8 +265,8 @@ fn validate_http_path(entry: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_segments(text: &str, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_segments(text: &str, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if !text.starts_with('/') {
         errors.push(field::invalid(path, text, NOT_ABSOLUTE));
     }
@@ -279,7 +279,7 @@ fn validate_segments(text: &str, path: &Path) -> Errors {
     errors
 }
 
-fn validate_backend(backend: &Value, path: &Path) -> Errors {
+fn validate_backend(backend: &Value, path: &FieldPath) -> FieldErrors {
     match (at(backend, "resource"), at(backend, "service")) {
         (Some(_), Some(_)) => {
             field::invalid(path, "", "cannot set both resource and service backends").into()
@@ -291,8 +291,8 @@ fn validate_backend(backend: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the group, the kind and the name of another object.
-pub(super) fn validate_reference(reference: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn validate_reference(reference: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if let Some(group) = at(reference, "apiGroup").and_then(Value::as_str) {
         errors.extend(field::invalid_each(&path.child("apiGroup"), group, dns_subdomain(group)));
     }
@@ -303,17 +303,17 @@ pub(super) fn validate_reference(reference: &Value, path: &Path) -> Errors {
 }
 
 /// Validates a required value that must be a valid path segment.
-pub(super) fn validate_segment(value: &str, path: &Path) -> Errors {
+pub(super) fn validate_segment(value: &str, path: &FieldPath) -> FieldErrors {
     if value.is_empty() {
         return field::required(path, "").into();
     }
     field::invalid_each(path, value, path_segment_rule(value, false))
 }
 
-fn validate_service(service: &Value, path: &Path) -> Errors {
+fn validate_service(service: &Value, path: &FieldPath) -> FieldErrors {
     let (name, service_path) = (str_at(service, "name"), path.child("service"));
     let name_path = service_path.child("name");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if name.is_empty() {
         errors.push(field::required(&name_path, ""));
     } else {
@@ -331,9 +331,9 @@ fn validate_service(service: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_tls(tls: &Value, leniency: Leniency, path: &Path) -> Errors {
+fn validate_tls(tls: &Value, leniency: IngressValidationOptions, path: &FieldPath) -> FieldErrors {
     let hosts = strings_at(tls, "hosts").into_iter().enumerate();
-    let mut errors: Errors =
+    let mut errors: FieldErrors =
         hosts.flat_map(|(index, host)| validate_host(host, &path.child("hosts").index(index))).collect();
     if !leniency.secret_names {
         let name = str_at(tls, "secretName");
@@ -342,16 +342,16 @@ fn validate_tls(tls: &Value, leniency: Leniency, path: &Path) -> Errors {
     errors
 }
 
-fn validate_status(new: &Value, old: &Value) -> Errors {
+fn validate_status(new: &Value, old: &Value) -> FieldErrors {
     const INGRESS: &str = "status.loadBalancer.ingress";
     let stored: BTreeSet<&str> = list_at(old, INGRESS).iter().map(|ingress| str_at(ingress, "ip")).collect();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, ingress) in list_at(new, INGRESS).iter().enumerate() {
-        let path = Path::new(INGRESS);
+        let path = FieldPath::new(INGRESS);
         let path = path.index(index);
         let (ip, hostname) = (str_at(ingress, "ip"), str_at(ingress, "hostname"));
         if !ip.is_empty() {
-            errors.extend(validate_legacy_ip(&path.child("ip"), ip, Strictness::Strict, &stored));
+            errors.extend(validate_legacy_ip(&path.child("ip"), ip, AddressStrictness::Strict, &stored));
         }
         if !hostname.is_empty() {
             let path = path.child("hostname");

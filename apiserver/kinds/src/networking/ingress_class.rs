@@ -5,28 +5,28 @@
 use json_tree::{Value, json};
 
 use super::ingress::validate_reference;
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{label_rule, subdomain_rule};
 use crate::tree::{at, set_default, str_at};
-use crate::{Resource, Strategy, Subresource, domain_path, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, domain_path, meta};
 
 /// The annotation of the default class for Ingresses.
 pub(crate) const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
 const CONTROLLER_BYTES_MAX: usize = 250;
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Controller", "Controller for Ingresses of this class."),
-    Column::text("Parameters", "Object with the parameters of the class."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Controller", "Controller for Ingresses of this class."),
+    TableColumn::text("Parameters", "Object with the parameters of the class."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct IngressClasses;
+pub(super) struct IngressClassStrategy;
 
-impl Strategy for IngressClasses {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for IngressClassStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("networking.k8s.io", "v1", "ingressclasses")
     }
 
@@ -44,27 +44,27 @@ impl Strategy for IngressClasses {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
-        let (controller, path) = (str_at(obj, "spec.controller"), Path::new("spec.controller"));
+        let (controller, path) = (str_at(obj, "spec.controller"), FieldPath::new("spec.controller"));
         if controller.len() > CONTROLLER_BYTES_MAX {
             errors.push(field::too_long(&path, CONTROLLER_BYTES_MAX));
         }
         errors.extend(domain_path::validate(controller, &path));
         if let Some(parameters) = at(obj, "spec.parameters") {
-            errors.extend(validate_parameters(parameters, &Path::new("spec.parameters")));
+            errors.extend(validate_parameters(parameters, &FieldPath::new("spec.parameters")));
         }
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(meta::validate_immutable_text(new, old, "spec.controller"));
         errors.extend(self.validate(new));
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -91,7 +91,7 @@ fn parameters_cell(obj: &Value) -> String {
     format!("{}{group}/{}", str_at(parameters, "kind"), str_at(parameters, "name"))
 }
 
-fn validate_parameters(parameters: &Value, path: &Path) -> Errors {
+fn validate_parameters(parameters: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = validate_reference(parameters, path);
     let (scope, namespace_path) = (path.child("scope"), path.child("namespace"));
     let namespace = at(parameters, "namespace").and_then(Value::as_str);

@@ -5,42 +5,43 @@
 use json_tree::{Value, json};
 
 use super::ingress::validate_segment;
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::internal;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::IMMUTABLE;
 use crate::names::{dns_subdomain, path_segment_rule};
 use crate::network::validate_ip;
 use crate::tree::{at, same_at, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 /// As upstream, the age column is not declared, although the rows have a cell for it.
-const COLUMNS: &[Column] = &[Column::NAME, Column::text("ParentRef", "Object that uses the address.")];
+const COLUMNS: &[TableColumn] =
+    &[TableColumn::NAME, TableColumn::text("ParentRef", "Object that uses the address.")];
 
-pub(super) struct IpAddresses;
+pub(super) struct IpAddressStrategy;
 
-impl Strategy for IpAddresses {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for IpAddressStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("networking.k8s.io", "v1", "ipaddresses")
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, address_rule);
         errors.extend(validate_parent(obj));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = self.validate(new);
         errors.extend(meta::validate_update(new, old));
         if !same_at(new, old, "spec.parentRef") {
             let value = internal::bad_value("*ParentReference", at(new, "spec.parentRef"));
-            errors.push(field::invalid(&Path::new("spec.parentRef"), value, IMMUTABLE));
+            errors.push(field::invalid(&FieldPath::new("spec.parentRef"), value, IMMUTABLE));
         }
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -51,11 +52,11 @@ impl Strategy for IpAddresses {
 
 /// Validates the name, which must be an address in canonical form. A prefix is not supported.
 fn address_rule(name: &str, _prefix: bool) -> Vec<String> {
-    validate_ip(&Path::root(), name).into_iter().map(|error| error.detail).collect()
+    validate_ip(&FieldPath::root(), name).into_iter().map(|error| error.detail).collect()
 }
 
-fn validate_parent(obj: &Value) -> Errors {
-    let path = Path::new("spec.parentRef");
+fn validate_parent(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("spec.parentRef");
     let Some(parent) = at(obj, "spec.parentRef") else { return field::required(&path, "").into() };
     let optional = |name: &str, rule: &dyn Fn(&str) -> Vec<String>| {
         let (value, path) = (str_at(parent, name), path.child(name));

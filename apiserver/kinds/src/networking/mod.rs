@@ -15,11 +15,11 @@ pub use ingress_class::is_default as is_default_class;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     vec![
-        &ingress::Ingresses,
-        &ingress_class::IngressClasses,
-        &ip_address::IpAddresses,
-        &network_policy::NetworkPolicies,
-        &service_cidr::ServiceCidrs,
+        &ingress::IngressStrategy,
+        &ingress_class::IngressClassStrategy,
+        &ip_address::IpAddressStrategy,
+        &network_policy::NetworkPolicyStrategy,
+        &service_cidr::ServiceCidrStrategy,
     ]
 }
 

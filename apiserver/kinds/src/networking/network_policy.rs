@@ -7,27 +7,27 @@ use std::collections::BTreeSet;
 use json_tree::{Value, json};
 use values::cidr::{IpNet, parse_sloppy};
 
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{port_name, port_number, subdomain_rule};
-use crate::network::{Strictness, cidr_warnings, validate_legacy_cidr};
-use crate::selector::{Leniency, validate_label_selector};
+use crate::network::{AddressStrictness, cidr_warnings, validate_legacy_cidr};
+use crate::selector::{SelectorValidationOptions, validate_label_selector};
 use crate::tree::{at, int_at, list_at, list_at_mut, set, set_default, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 /// For each direction, the name of the list of rules and of the list of peers in a rule.
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Pod-Selector", "Selector of the pods to which the policy applies."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Pod-Selector", "Selector of the pods to which the policy applies."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct NetworkPolicies;
+pub(super) struct NetworkPolicyStrategy;
 
-impl Strategy for NetworkPolicies {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for NetworkPolicyStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("networking.k8s.io", "v1", "networkpolicies")
     }
 
@@ -52,20 +52,27 @@ impl Strategy for NetworkPolicies {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
-        errors
-            .extend(validate_spec(obj, &Options { selector: Leniency::default(), stored: BTreeSet::new() }));
+        errors.extend(validate_spec(
+            obj,
+            &PolicyValidationOptions {
+                selector: SelectorValidationOptions::default(),
+                stored: BTreeSet::new(),
+            },
+        ));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
-        let path = Path::new("spec.podSelector");
-        let strict = Leniency::default();
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
+        let path = FieldPath::new("spec.podSelector");
+        let strict = SelectorValidationOptions::default();
         let spec = at(old, "spec").unwrap_or(&Value::Null);
         let any_values = !validate_label_selector(spec, "podSelector", strict, &path).is_empty();
-        let options =
-            Options { selector: Leniency { any_values, any_operator: false }, stored: stored_cidrs(old) };
+        let options = PolicyValidationOptions {
+            selector: SelectorValidationOptions { any_values, any_operator: false },
+            stored: stored_cidrs(old),
+        };
         let mut errors = meta::validate_update(new, old);
         errors.extend(validate_spec(new, &options));
         errors
@@ -74,7 +81,7 @@ impl Strategy for NetworkPolicies {
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::new();
         for (block, path) in ip_blocks(new) {
-            let path = Path::new(&path);
+            let path = FieldPath::new(&path);
             warnings.extend(cidr_warnings(&path.child("cidr"), str_at(block, "cidr")));
             for (index, except) in strings_at(block, "except").into_iter().enumerate() {
                 warnings.extend(cidr_warnings(&path.child("except").index(index), except));
@@ -83,7 +90,7 @@ impl Strategy for NetworkPolicies {
         warnings
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -94,8 +101,8 @@ impl Strategy for NetworkPolicies {
 }
 
 /// Rules that are relaxed because the stored object already violates them.
-struct Options<'a> {
-    selector: Leniency,
+struct PolicyValidationOptions<'a> {
+    selector: SelectorValidationOptions,
     /// The CIDRs in the stored policy, which are accepted in every rule of the new one.
     stored: BTreeSet<&'a str>,
 }
@@ -104,7 +111,7 @@ struct Options<'a> {
 fn ip_blocks(obj: &Value) -> Vec<(&Value, String)> {
     let mut blocks = Vec::new();
     for (rules, peers) in DIRECTIONS {
-        let path = Path::new("spec");
+        let path = FieldPath::new("spec");
         let path = path.child(rules);
         for (index, rule) in list_at(obj, &format!("spec.{rules}")).iter().enumerate() {
             let path = path.index(index);
@@ -128,8 +135,8 @@ fn stored_cidrs(old: &Value) -> BTreeSet<&str> {
     cidrs
 }
 
-fn validate_spec(obj: &Value, options: &Options<'_>) -> Errors {
-    let path = Path::new("spec");
+fn validate_spec(obj: &Value, options: &PolicyValidationOptions<'_>) -> FieldErrors {
+    let path = FieldPath::new("spec");
     let spec = at(obj, "spec").unwrap_or(&Value::Null);
     let mut errors =
         validate_label_selector(spec, "podSelector", options.selector, &path.child("podSelector"));
@@ -143,7 +150,7 @@ fn validate_spec(obj: &Value, options: &Options<'_>) -> Errors {
     errors
 }
 
-fn validate_types(spec: &Value, path: &Path) -> Errors {
+fn validate_types(spec: &Value, path: &FieldPath) -> FieldErrors {
     const TYPES: &[&str] = &["Ingress", "Egress"];
     let types = strings_at(spec, "policyTypes");
     if types.len() > TYPES.len() {
@@ -154,9 +161,14 @@ fn validate_types(spec: &Value, path: &Path) -> Errors {
     unknown.map(|(index, name)| field::not_supported(&path.index(index), name, TYPES)).collect()
 }
 
-fn validate_rule(rule: &Value, peers: &str, options: &Options<'_>, path: &Path) -> Errors {
+fn validate_rule(
+    rule: &Value,
+    peers: &str,
+    options: &PolicyValidationOptions<'_>,
+    path: &FieldPath,
+) -> FieldErrors {
     let ports = list_at(rule, "ports").iter().enumerate();
-    let mut errors: Errors =
+    let mut errors: FieldErrors =
         ports.flat_map(|(index, port)| validate_port(port, &path.child("ports").index(index))).collect();
     for (index, peer) in list_at(rule, peers).iter().enumerate() {
         errors.extend(validate_peer(peer, options, &path.child(peers).index(index)));
@@ -164,9 +176,9 @@ fn validate_rule(rule: &Value, peers: &str, options: &Options<'_>, path: &Path) 
     errors
 }
 
-fn validate_port(entry: &Value, path: &Path) -> Errors {
+fn validate_port(entry: &Value, path: &FieldPath) -> FieldErrors {
     const PROTOCOLS: &[&str] = &["TCP", "UDP", "SCTP"];
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if let Some(protocol) = at(entry, "protocol").and_then(Value::as_str)
         && !PROTOCOLS.contains(&protocol)
     {
@@ -201,8 +213,8 @@ fn validate_port(entry: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_peer(peer: &Value, options: &Options<'_>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn validate_peer(peer: &Value, options: &PolicyValidationOptions<'_>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let selectors = ["podSelector", "namespaceSelector"];
     for name in selectors {
         errors.extend(validate_label_selector(peer, name, options.selector, &path.child(name)));
@@ -222,16 +234,16 @@ fn validate_peer(peer: &Value, options: &Options<'_>, path: &Path) -> Errors {
     errors
 }
 
-fn validate_block(block: &Value, stored: &BTreeSet<&str>, path: &Path) -> Errors {
+fn validate_block(block: &Value, stored: &BTreeSet<&str>, path: &FieldPath) -> FieldErrors {
     let (cidr, cidr_path) = (str_at(block, "cidr"), path.child("cidr"));
     if cidr.is_empty() {
         return field::required(&cidr_path, "").into();
     }
-    let mut errors = validate_legacy_cidr(&cidr_path, cidr, Strictness::Strict, stored);
+    let mut errors = validate_legacy_cidr(&cidr_path, cidr, AddressStrictness::Strict, stored);
     let Some(outer) = parse_sloppy(cidr) else { return errors };
     for (index, except) in strings_at(block, "except").into_iter().enumerate() {
         let path = path.item("except", index);
-        errors.extend(validate_legacy_cidr(&path, except, Strictness::Strict, stored));
+        errors.extend(validate_legacy_cidr(&path, except, AddressStrictness::Strict, stored));
         if parse_sloppy(except).is_some_and(|inner| !is_strictly_within(inner, outer)) {
             errors.push(field::invalid(&path, except, "must be a strict subset of `cidr`"));
         }

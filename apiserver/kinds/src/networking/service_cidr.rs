@@ -7,14 +7,14 @@ use std::net::IpAddr;
 use json_tree::{Value, json};
 use values::cidr::parse_sloppy;
 
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::internal;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::IMMUTABLE;
 use crate::names::subdomain_rule;
 use crate::network::validate_cidr;
 use crate::tree::{at, carry_over, list_at, set, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 /// The name of the object with the initial ranges of the cluster.
 pub const DEFAULT: &str = "kubernetes";
@@ -24,13 +24,16 @@ pub const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 
 const CIDRS_MAX: usize = 2;
 
-const COLUMNS: &[Column] =
-    &[Column::NAME, Column::text("CIDRs", "Address ranges, at most one of each IP family."), Column::AGE];
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("CIDRs", "Address ranges, at most one of each IP family."),
+    TableColumn::AGE,
+];
 
-pub(super) struct ServiceCidrs;
+pub(super) struct ServiceCidrStrategy;
 
-impl Strategy for ServiceCidrs {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ServiceCidrStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("networking.k8s.io", "v1", "servicecidrs")
     }
 
@@ -47,13 +50,13 @@ impl Strategy for ServiceCidrs {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(validate_cidrs(obj));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub != Subresource::Status {
             errors.extend(validate_change(new, old));
@@ -61,7 +64,7 @@ impl Strategy for ServiceCidrs {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -86,8 +89,8 @@ pub fn is_usable(obj: &Value) -> bool {
         && ready.all(|condition| str_at(condition, "status") == "True")
 }
 
-fn validate_cidrs(obj: &Value) -> Errors {
-    let path = Path::new("spec.cidrs");
+fn validate_cidrs(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("spec.cidrs");
     let cidrs = strings_at(obj, "spec.cidrs");
     if cidrs.is_empty() {
         return field::required(&path, "at least one CIDR required").into();
@@ -97,7 +100,8 @@ fn validate_cidrs(obj: &Value) -> Errors {
         return field::invalid(&path, spec, "may only hold up to 2 values").into();
     }
     let each = cidrs.iter().enumerate();
-    let mut errors: Errors = each.flat_map(|(index, cidr)| validate_cidr(&path.index(index), cidr)).collect();
+    let mut errors: FieldErrors =
+        each.flat_map(|(index, cidr)| validate_cidr(&path.index(index), cidr)).collect();
     let family = |cidr: &str| parse_sloppy(cidr).map(|range| range.addr().is_ipv4());
     if let [first, second] = cidrs[..]
         && let (Some(first), Some(second)) = (family(first), family(second))
@@ -110,8 +114,8 @@ fn validate_cidrs(obj: &Value) -> Errors {
 }
 
 /// Existing ranges are immutable, but a second one can be added.
-fn validate_change(new: &Value, old: &Value) -> Errors {
-    let path = Path::new("spec.cidrs");
+fn validate_change(new: &Value, old: &Value) -> FieldErrors {
+    let path = FieldPath::new("spec.cidrs");
     let (after, before) = (strings_at(new, "spec.cidrs"), strings_at(old, "spec.cidrs"));
     let changed = |(index, (after, before)): (usize, (&&str, &&str))| {
         (after != before).then(|| field::invalid(&path.index(index), *after, IMMUTABLE))
@@ -121,7 +125,7 @@ fn validate_change(new: &Value, old: &Value) -> Errors {
             after.iter().zip(&before).enumerate().filter_map(changed).collect()
         }
         (1, 2) => {
-            let mut errors: Errors = after.iter().zip(&before).enumerate().filter_map(changed).collect();
+            let mut errors: FieldErrors = after.iter().zip(&before).enumerate().filter_map(changed).collect();
             errors.extend(validate_cidrs(new));
             errors
         }

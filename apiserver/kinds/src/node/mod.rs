@@ -7,5 +7,5 @@ mod runtimeclass;
 use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&runtimeclass::RuntimeClasses]
+    vec![&runtimeclass::RuntimeClassStrategy]
 }

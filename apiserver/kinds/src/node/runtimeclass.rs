@@ -6,27 +6,27 @@ use std::collections::BTreeSet;
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::defaults::round_quantities;
 use crate::core::pod::internal;
-use crate::core::pod::validate::{Options, resources, scheduling};
+use crate::core::pod::validate::{PodValidationOptions, resources, scheduling};
 use crate::core::pod::warnings::old_node_label;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::{self, validate_immutable, validate_labels};
 use crate::names::{label_rule, subdomain_rule};
 use crate::tree::{at, at_mut, entries_at, list_at, str_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Handler", "Name of the runtime's configuration on the nodes."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Handler", "Name of the runtime's configuration on the nodes."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct RuntimeClasses;
+pub(super) struct RuntimeClassStrategy;
 
-impl Strategy for RuntimeClasses {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for RuntimeClassStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("node.k8s.io", "v1", "runtimeclasses")
     }
 
@@ -36,9 +36,9 @@ impl Strategy for RuntimeClasses {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
-        let (handler, path) = (str_at(obj, "handler"), Path::new("handler"));
+        let (handler, path) = (str_at(obj, "handler"), FieldPath::new("handler"));
         if handler.is_empty() {
             errors.push(field::required(&path, ""));
         } else {
@@ -46,15 +46,19 @@ impl Strategy for RuntimeClasses {
         }
         if let Some(overhead) = at(obj, "overhead") {
             let limits = at(overhead, "podFixed").cloned().unwrap_or_default();
-            errors.extend(resources::limits(&limits, &Options::default(), &Path::new("overhead")));
+            errors.extend(resources::limits(
+                &limits,
+                &PodValidationOptions::default(),
+                &FieldPath::new("overhead"),
+            ));
         }
         if let Some(scheduling) = at(obj, "scheduling") {
-            errors.extend(scheduling_errors(scheduling, &Path::new("scheduling")));
+            errors.extend(scheduling_errors(scheduling, &FieldPath::new("scheduling")));
         }
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = self.validate(new);
         errors.extend(meta::validate_update(new, old));
         errors.extend(validate_immutable(new, old, "handler"));
@@ -69,7 +73,7 @@ impl Strategy for RuntimeClasses {
             .collect()
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -86,11 +90,11 @@ impl Strategy for RuntimeClasses {
     }
 }
 
-fn scheduling_errors(scheduling: &Value, path: &Path) -> Errors {
+fn scheduling_errors(scheduling: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = validate_labels(scheduling, "nodeSelector", &path.child("nodeSelector"));
     let tolerations = list_at(scheduling, "tolerations");
     let path = path.child("tolerations");
-    errors.extend(scheduling::tolerations(tolerations, &Options::default(), &path));
+    errors.extend(scheduling::tolerations(tolerations, &PodValidationOptions::default(), &path));
     let mut seen = BTreeSet::new();
     for (index, toleration) in tolerations.iter().enumerate() {
         let key = ["key", "operator", "value", "effect"].map(|name| str_at(toleration, name));

@@ -2,8 +2,8 @@
 
 use json_tree::Value;
 
-use super::subject::{Subject, counted, own_setting, plural, quoted, sorted};
-use super::{Check, Rule, VersionedCheck, Violation};
+use super::subject::{CheckedPod, counted, own_setting, plural, quoted, sorted};
+use super::{CheckFn, SecurityRule, SecurityViolation, VersionedCheck};
 use crate::tree::{at, bool_at, int_at, list_at, str_at, strings_at};
 
 /// Indexes of the rules that rules of the restricted level replace.
@@ -13,29 +13,29 @@ pub(super) const PROC_MOUNT: usize = 7;
 pub(super) const SECCOMP: usize = 9;
 
 /// The rules, in the order in which violations are reported.
-pub(super) const RULES: &[Rule] = &[
-    Rule::new(&[VersionedCheck(0, app_armor)]),
-    Rule::new(&[VersionedCheck(0, capabilities)]),
-    Rule::new(&[VersionedCheck(0, host_namespaces)]),
-    Rule::new(&[VersionedCheck(0, host_paths)]),
-    Rule::new(&[VersionedCheck(0, host_ports)]),
-    Rule::new(&[VersionedCheck(34, hosts_of_probes)]),
-    Rule::new(&[VersionedCheck(0, privileged)]),
-    Rule::new(&[VersionedCheck(0, proc_mount), VersionedCheck(35, proc_mount_of_host_users)]),
-    Rule::new(&[VersionedCheck(0, se_linux), VersionedCheck(31, se_linux_with_engines)]),
-    Rule::new(&[VersionedCheck(0, seccomp_annotations), VersionedCheck(19, seccomp)]),
-    Rule::new(&[
+pub(super) const RULES: &[SecurityRule] = &[
+    SecurityRule::new(&[VersionedCheck(0, app_armor)]),
+    SecurityRule::new(&[VersionedCheck(0, capabilities)]),
+    SecurityRule::new(&[VersionedCheck(0, host_namespaces)]),
+    SecurityRule::new(&[VersionedCheck(0, host_paths)]),
+    SecurityRule::new(&[VersionedCheck(0, host_ports)]),
+    SecurityRule::new(&[VersionedCheck(34, hosts_of_probes)]),
+    SecurityRule::new(&[VersionedCheck(0, privileged)]),
+    SecurityRule::new(&[VersionedCheck(0, proc_mount), VersionedCheck(35, proc_mount_of_host_users)]),
+    SecurityRule::new(&[VersionedCheck(0, se_linux), VersionedCheck(31, se_linux_with_engines)]),
+    SecurityRule::new(&[VersionedCheck(0, seccomp_annotations), VersionedCheck(19, seccomp)]),
+    SecurityRule::new(&[
         VersionedCheck(0, SYSCTLS[0]),
         VersionedCheck(27, SYSCTLS[1]),
         VersionedCheck(29, SYSCTLS[2]),
         VersionedCheck(32, SYSCTLS[3]),
     ]),
-    Rule::new(&[VersionedCheck(0, host_process)]),
+    SecurityRule::new(&[VersionedCheck(0, host_process)]),
 ];
 
 /// Returns a violation with its detail.
-pub(super) fn violation(reason: impl Into<String>, detail: String) -> Option<Violation> {
-    Some(Violation { reason: reason.into(), detail })
+pub(super) fn violation(reason: impl Into<String>, detail: String) -> Option<SecurityViolation> {
+    Some(SecurityViolation { reason: reason.into(), detail })
 }
 
 /// Whether an AppArmor or seccomp profile is the runtime's default or a profile on the node.
@@ -43,7 +43,7 @@ pub(super) fn is_confined(profile: &Value) -> bool {
     matches!(str_at(profile, "type"), "RuntimeDefault" | "Localhost")
 }
 
-fn app_armor(subject: &Subject<'_>) -> Option<Violation> {
+fn app_armor(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
     let mut types = Vec::new();
     let mut setters = subject.bad_setters("appArmorProfile", |profile| {
@@ -87,7 +87,7 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
 
 /// The error text for containers that add other capabilities than the allowed ones, or `None` if there are
 /// none.
-pub(super) fn added_capabilities(subject: &Subject<'_>, allowed: &[&str]) -> Option<String> {
+pub(super) fn added_capabilities(subject: &CheckedPod<'_>, allowed: &[&str]) -> Option<String> {
     let mut forbidden = Vec::new();
     let names = subject.bad_containers(|container| {
         let added = strings_at(container, "securityContext.capabilities.add");
@@ -101,11 +101,11 @@ pub(super) fn added_capabilities(subject: &Subject<'_>, allowed: &[&str]) -> Opt
         .then(|| format!("{who} must not include {forbidden} in securityContext.capabilities.add"))
 }
 
-fn capabilities(subject: &Subject<'_>) -> Option<Violation> {
+fn capabilities(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     violation("non-default capabilities", added_capabilities(subject, &DEFAULT_CAPABILITIES)?)
 }
 
-fn host_namespaces(subject: &Subject<'_>) -> Option<Violation> {
+fn host_namespaces(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let shared = ["hostNetwork", "hostPID", "hostIPC"]
         .into_iter()
         .filter(|name| bool_at(subject.spec(), name) == Some(true));
@@ -113,13 +113,13 @@ fn host_namespaces(subject: &Subject<'_>) -> Option<Violation> {
     if shared.is_empty() { None } else { violation("host namespaces", shared.join(", ")) }
 }
 
-fn host_paths(subject: &Subject<'_>) -> Option<Violation> {
+fn host_paths(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let volumes = subject.volumes().iter().filter(|volume| at(volume, "hostPath").is_some());
     let names: Vec<&str> = volumes.map(|volume| str_at(volume, "name")).collect();
     if names.is_empty() { None } else { violation("hostPath volumes", counted("volume", &names)) }
 }
 
-fn host_ports(subject: &Subject<'_>) -> Option<Violation> {
+fn host_ports(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let mut ports: Vec<String> = Vec::new();
     let names = subject.bad_containers(|container| {
         let own = list_at(container, "ports")
@@ -138,7 +138,7 @@ fn host_ports(subject: &Subject<'_>) -> Option<Violation> {
     violation("hostPort", format!("{who} {verb} {} {}", plural("hostPort", ports.len()), ports.join(", ")))
 }
 
-fn hosts_of_probes(subject: &Subject<'_>) -> Option<Violation> {
+fn hosts_of_probes(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     const PLACES: [&str; 5] =
         ["livenessProbe", "readinessProbe", "startupProbe", "lifecycle.postStart", "lifecycle.preStop"];
     let mut hosts = Vec::new();
@@ -161,7 +161,7 @@ fn hosts_of_probes(subject: &Subject<'_>) -> Option<Violation> {
     )
 }
 
-fn privileged(subject: &Subject<'_>) -> Option<Violation> {
+fn privileged(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let names =
         subject.bad_containers(|container| bool_at(container, "securityContext.privileged") == Some(true));
     if names.is_empty() {
@@ -174,7 +174,7 @@ fn privileged(subject: &Subject<'_>) -> Option<Violation> {
 }
 
 /// Requires the default masks for `/proc`.
-pub(super) fn proc_mount(subject: &Subject<'_>) -> Option<Violation> {
+pub(super) fn proc_mount(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let mut types = Vec::new();
     let names = subject.bad_containers(|container| {
         let own = own_setting(container, "procMount").and_then(Value::as_str).filter(|own| *own != "Default");
@@ -188,19 +188,19 @@ pub(super) fn proc_mount(subject: &Subject<'_>) -> Option<Violation> {
     violation("procMount", format!("{who} must not set securityContext.procMount to {types}"))
 }
 
-fn proc_mount_of_host_users(subject: &Subject<'_>) -> Option<Violation> {
+fn proc_mount_of_host_users(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if subject.has_user_namespace() { None } else { proc_mount(subject) }
 }
 
-fn se_linux(subject: &Subject<'_>) -> Option<Violation> {
+fn se_linux(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     se_linux_types(subject, &["", "container_t", "container_init_t", "container_kvm_t"])
 }
 
-fn se_linux_with_engines(subject: &Subject<'_>) -> Option<Violation> {
+fn se_linux_with_engines(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     se_linux_types(subject, &["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"])
 }
 
-fn se_linux_types(subject: &Subject<'_>, allowed: &[&str]) -> Option<Violation> {
+fn se_linux_types(subject: &CheckedPod<'_>, allowed: &[&str]) -> Option<SecurityViolation> {
     let (mut types, mut sets_user, mut sets_role) = (Vec::new(), false, false);
     let setters = subject.bad_setters("seLinuxOptions", |options| {
         let kind = str_at(options, "type");
@@ -230,7 +230,7 @@ fn se_linux_types(subject: &Subject<'_>, allowed: &[&str]) -> Option<Violation> 
 }
 
 /// Before version 1.19, seccomp profiles were specified in annotations.
-fn seccomp_annotations(subject: &Subject<'_>) -> Option<Violation> {
+fn seccomp_annotations(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     const POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
     const CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
     let names = subject.containers().map(|container| format!("{CONTAINER}{}", str_at(container, "name")));
@@ -251,7 +251,7 @@ fn seccomp_annotations(subject: &Subject<'_>) -> Option<Violation> {
 }
 
 /// If a seccomp profile is specified, it must not be `Unconfined`.
-pub(super) fn seccomp(subject: &Subject<'_>) -> Option<Violation> {
+pub(super) fn seccomp(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let mut types = Vec::new();
     let setters = subject.bad_setters("seccompProfile", |profile| {
         let is_bad = !is_confined(profile);
@@ -282,21 +282,21 @@ const SAFE_SYSCTLS: [&str; 12] = [
 ];
 
 /// The checks that allow the first 5, 6, 10 and 12 of them.
-const SYSCTLS: [Check; 4] = [
+const SYSCTLS: [CheckFn; 4] = [
     |subject| sysctls(subject, 5),
     |subject| sysctls(subject, 6),
     |subject| sysctls(subject, 10),
     |subject| sysctls(subject, 12),
 ];
 
-fn sysctls(subject: &Subject<'_>, allowed: usize) -> Option<Violation> {
+fn sysctls(subject: &CheckedPod<'_>, allowed: usize) -> Option<SecurityViolation> {
     let list = subject.setting("sysctls").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let names = list.iter().map(|sysctl| str_at(sysctl, "name"));
     let forbidden: Vec<&str> = names.filter(|name| !SAFE_SYSCTLS[..allowed].contains(name)).collect();
     if forbidden.is_empty() { None } else { violation("forbidden sysctls", forbidden.join(", ")) }
 }
 
-fn host_process(subject: &Subject<'_>) -> Option<Violation> {
+fn host_process(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let setters =
         subject.bad_setters("windowsOptions", |options| bool_at(options, "hostProcess") == Some(true));
     if setters.is_empty() {

@@ -15,8 +15,8 @@ mod tests;
 
 use json_tree::Value;
 
-pub use policy::{Defaults, Level, Policy, Standard, Version};
-pub use subject::Subject;
+pub use policy::{SecurityDefaults, SecurityLevel, SecurityPolicy, SecurityStandard, SecurityVersion};
+pub use subject::CheckedPod;
 
 use crate::tree::{by_text, list_at, str_at};
 
@@ -25,45 +25,45 @@ const NEWEST: u32 = 35;
 
 /// A field of a pod that a standard forbids.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation {
+pub struct SecurityViolation {
     /// The violated rule in a few words.
     pub reason: String,
     /// The containers or fields that violate the rule, and the required value.
     pub detail: String,
 }
 
-type Check = fn(&Subject<'_>) -> Option<Violation>;
+type CheckFn = fn(&CheckedPod<'_>) -> Option<SecurityViolation>;
 
 /// A check and the first minor version in which it applies.
-struct VersionedCheck(u32, Check);
+struct VersionedCheck(u32, CheckFn);
 
 /// One rule of a level.
-struct Rule {
+struct SecurityRule {
     /// The versions of the check in ascending order.
     forms: &'static [VersionedCheck],
     /// The index of the baseline rule that this rule replaces.
     instead_of: Option<usize>,
 }
 
-impl Rule {
+impl SecurityRule {
     const fn new(forms: &'static [VersionedCheck]) -> Self {
         Self { forms, instead_of: None }
     }
 
-    fn at(&self, minor: u32) -> Option<Check> {
+    fn at(&self, minor: u32) -> Option<CheckFn> {
         self.forms.iter().rev().find(|form| form.0 <= minor).map(|form| form.1)
     }
 }
 
 /// Returns all violations of a standard in a pod, in the order of the rules.
-pub fn violations(standard: Standard, subject: &Subject<'_>) -> Vec<Violation> {
+pub fn violations(standard: SecurityStandard, subject: &CheckedPod<'_>) -> Vec<SecurityViolation> {
     let minor = standard.version.minor().min(NEWEST);
     let is_restricted = match standard.level {
-        Level::Privileged => return Vec::new(),
-        Level::Baseline => false,
-        Level::Restricted => true,
+        SecurityLevel::Privileged => return Vec::new(),
+        SecurityLevel::Baseline => false,
+        SecurityLevel::Restricted => true,
     };
-    let stricter: &[Rule] = if is_restricted { restricted::RULES } else { &[] };
+    let stricter: &[SecurityRule] = if is_restricted { restricted::RULES } else { &[] };
     let replaced =
         |index: usize| stricter.iter().any(|rule| rule.instead_of == Some(index) && rule.at(minor).is_some());
     let kept =
@@ -72,7 +72,7 @@ pub fn violations(standard: Standard, subject: &Subject<'_>) -> Vec<Violation> {
 }
 
 /// The violations with their details, as in errors and warnings.
-pub fn details(violations: &[Violation]) -> String {
+pub fn details(violations: &[SecurityViolation]) -> String {
     let texts = violations.iter().map(|violation| match violation.detail.as_str() {
         "" => violation.reason.clone(),
         detail => format!("{} ({detail})", violation.reason),
@@ -81,7 +81,7 @@ pub fn details(violations: &[Violation]) -> String {
 }
 
 /// The violations without their details.
-pub fn reasons(violations: &[Violation]) -> String {
+pub fn reasons(violations: &[SecurityViolation]) -> String {
     violations.iter().map(|violation| violation.reason.as_str()).collect::<Vec<_>>().join(", ")
 }
 

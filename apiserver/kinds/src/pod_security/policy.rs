@@ -4,14 +4,14 @@
 
 use std::fmt;
 
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 
 /// The common prefix of the labels.
 const PREFIX: &str = "pod-security.kubernetes.io/";
 
 /// A level of the standards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub enum SecurityLevel {
     /// No restrictions.
     Privileged,
     /// Forbids known privilege escalations.
@@ -20,12 +20,12 @@ pub enum Level {
     Restricted,
 }
 
-impl Level {
+impl SecurityLevel {
     fn parse(text: &str) -> Result<Self, &'static str> {
         match text {
-            "privileged" => Ok(Level::Privileged),
-            "baseline" => Ok(Level::Baseline),
-            "restricted" => Ok(Level::Restricted),
+            "privileged" => Ok(SecurityLevel::Privileged),
+            "baseline" => Ok(SecurityLevel::Baseline),
+            "restricted" => Ok(SecurityLevel::Restricted),
             _ => Err("must be one of privileged, baseline, restricted"),
         }
     }
@@ -33,18 +33,18 @@ impl Level {
 
 /// The version of the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Version {
+pub enum SecurityVersion {
     /// Version 1.x.
     Minor(u32),
     /// The latest version.
     Latest,
 }
 
-impl Version {
+impl SecurityVersion {
     fn parse(text: &str) -> Result<Self, &'static str> {
         const WRONG: &str = "must be \"latest\" or \"v1.x\"";
         if text == "latest" {
-            return Ok(Version::Latest);
+            return Ok(SecurityVersion::Latest);
         }
         let digits = text.strip_prefix("v1.").ok_or(WRONG)?;
         let is_number =
@@ -52,14 +52,14 @@ impl Version {
         if !is_number {
             return Err(WRONG);
         }
-        digits.parse().map(Version::Minor).map_err(|_| WRONG)
+        digits.parse().map(SecurityVersion::Minor).map_err(|_| WRONG)
     }
 
     /// The minor version; larger than every other for the latest.
     pub(super) fn minor(self) -> u32 {
         match self {
-            Version::Minor(minor) => minor,
-            Version::Latest => u32::MAX,
+            SecurityVersion::Minor(minor) => minor,
+            SecurityVersion::Latest => u32::MAX,
         }
     }
 }
@@ -67,31 +67,32 @@ impl Version {
 /// A level and a version, such as `baseline:latest`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are explained by their types")]
-pub struct Standard {
-    pub level: Level,
-    pub version: Version,
+pub struct SecurityStandard {
+    pub level: SecurityLevel,
+    pub version: SecurityVersion,
 }
 
-impl Standard {
-    const NONE: Standard = Standard { level: Level::Privileged, version: Version::Latest };
+impl SecurityStandard {
+    const NONE: SecurityStandard =
+        SecurityStandard { level: SecurityLevel::Privileged, version: SecurityVersion::Latest };
 
     /// Whether a pod that complies with `old` may violate this standard.
-    pub fn asks_more_than(self, old: Standard) -> bool {
+    pub fn asks_more_than(self, old: SecurityStandard) -> bool {
         let relaxes = self.version == old.version && self.level <= old.level;
-        self != old && self.level != Level::Privileged && !relaxes
+        self != old && self.level != SecurityLevel::Privileged && !relaxes
     }
 }
 
-impl fmt::Display for Standard {
+impl fmt::Display for SecurityStandard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let level = match self.level {
-            Level::Privileged => "privileged",
-            Level::Baseline => "baseline",
-            Level::Restricted => "restricted",
+            SecurityLevel::Privileged => "privileged",
+            SecurityLevel::Baseline => "baseline",
+            SecurityLevel::Restricted => "restricted",
         };
         match self.version {
-            Version::Minor(minor) => write!(f, "{level}:v1.{minor}"),
-            Version::Latest => write!(f, "{level}:latest"),
+            SecurityVersion::Minor(minor) => write!(f, "{level}:v1.{minor}"),
+            SecurityVersion::Latest => write!(f, "{level}:latest"),
         }
     }
 }
@@ -99,29 +100,29 @@ impl fmt::Display for Standard {
 /// The standards of namespaces without labels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are those of a policy")]
-pub struct Defaults {
-    pub enforce: Standard,
-    pub audit: Standard,
-    pub warn: Standard,
+pub struct SecurityDefaults {
+    pub enforce: SecurityStandard,
+    pub audit: SecurityStandard,
+    pub warn: SecurityStandard,
 }
 
-impl Default for Defaults {
+impl Default for SecurityDefaults {
     fn default() -> Self {
-        Self { enforce: Standard::NONE, audit: Standard::NONE, warn: Standard::NONE }
+        Self { enforce: SecurityStandard::NONE, audit: SecurityStandard::NONE, warn: SecurityStandard::NONE }
     }
 }
 
-impl Defaults {
+impl SecurityDefaults {
     /// Parses the field `defaults` of a PodSecurityConfiguration. `value` returns the empty text for a missing key.
     pub fn parse<'a>(value: impl Fn(&str) -> &'a str) -> Result<Self, String> {
         let mode = |name: &str| {
             let key = format!("{name}-version");
             let or = |text: &'a str, default| if text.is_empty() { default } else { text };
-            let level = Level::parse(or(value(name), "privileged"))
+            let level = SecurityLevel::parse(or(value(name), "privileged"))
                 .map_err(|why| format!("defaults.{name} {why}"))?;
-            let version =
-                Version::parse(or(value(&key), "latest")).map_err(|why| format!("defaults.{key} {why}"))?;
-            Ok::<_, String>(Standard { level, version })
+            let version = SecurityVersion::parse(or(value(&key), "latest"))
+                .map_err(|why| format!("defaults.{key} {why}"))?;
+            Ok::<_, String>(SecurityStandard { level, version })
         };
         Ok(Self { enforce: mode("enforce")?, audit: mode("audit")?, warn: mode("warn")? })
     }
@@ -129,39 +130,39 @@ impl Defaults {
 
 /// The standards for the pods of a namespace.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Policy {
+pub struct SecurityPolicy {
     /// Pods that violate this standard are rejected.
-    pub enforce: Standard,
+    pub enforce: SecurityStandard,
     /// Violations of this standard are noted in the audit log.
-    pub audit: Standard,
+    pub audit: SecurityStandard,
     /// Clients get a warning for objects that violate this standard.
-    pub warn: Standard,
+    pub warn: SecurityStandard,
     /// The errors in the labels.
-    pub errors: Errors,
+    pub errors: FieldErrors,
 }
 
-impl Policy {
+impl SecurityPolicy {
     /// Parses the labels of a namespace. For an invalid level, `enforce` is restricted, and the other modes
     /// are privileged.
-    pub fn of<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> Policy {
-        Self::with_defaults(labels, Defaults::default())
+    pub fn of<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> SecurityPolicy {
+        Self::with_defaults(labels, SecurityDefaults::default())
     }
 
-    /// Like [`Policy::of`], with other standards where the labels name none.
+    /// Like [`SecurityPolicy::of`], with other standards where the labels name none.
     pub fn with_defaults<'a>(
         labels: impl IntoIterator<Item = (&'a str, &'a str)>,
-        defaults: Defaults,
-    ) -> Policy {
+        defaults: SecurityDefaults,
+    ) -> SecurityPolicy {
         let own: Vec<(&str, &str)> =
             labels.into_iter().filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value))).collect();
         if own.is_empty() {
-            let Defaults { enforce, audit, warn } = defaults;
-            return Policy { enforce, audit, warn, errors: Errors::new() };
+            let SecurityDefaults { enforce, audit, warn } = defaults;
+            return SecurityPolicy { enforce, audit, warn, errors: FieldErrors::new() };
         }
         let value = |name: &str| own.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
-        let mut errors = Errors::new();
-        let mut mode = |name: &str, key: &str, mut standard: Standard, fallback: Level| {
-            let level = value(name).map(Level::parse);
+        let mut errors = FieldErrors::new();
+        let mut mode = |name: &str, key: &str, mut standard: SecurityStandard, fallback: SecurityLevel| {
+            let level = value(name).map(SecurityLevel::parse);
             if let Some(level) = level {
                 standard.level = level.unwrap_or_else(|text| {
                     errors.push(invalid_label(name, value(name), text));
@@ -169,18 +170,18 @@ impl Policy {
                 });
             }
             let is_given = level.is_some();
-            if let Some(version) = value(key).map(Version::parse) {
+            if let Some(version) = value(key).map(SecurityVersion::parse) {
                 standard.version = version.unwrap_or_else(|text| {
                     errors.push(invalid_label(key, value(key), text));
-                    Version::Latest
+                    SecurityVersion::Latest
                 });
             }
             (standard, is_given, level.is_some_and(|level| level.is_ok()))
         };
         let (enforce, _, is_enforced) =
-            mode("enforce", "enforce-version", defaults.enforce, Level::Restricted);
-        let (audit, ..) = mode("audit", "audit-version", defaults.audit, Level::Privileged);
-        let (mut warn, has_warn, _) = mode("warn", "warn-version", defaults.warn, Level::Privileged);
+            mode("enforce", "enforce-version", defaults.enforce, SecurityLevel::Restricted);
+        let (audit, ..) = mode("audit", "audit-version", defaults.audit, SecurityLevel::Privileged);
+        let (mut warn, has_warn, _) = mode("warn", "warn-version", defaults.warn, SecurityLevel::Privileged);
         // If only `enforce` is specified, clients also get warnings for objects with a pod template.
         if !has_warn && is_enforced && enforce.level > warn.level {
             warn.level = enforce.level;
@@ -188,13 +189,13 @@ impl Policy {
                 warn.version = enforce.version;
             }
         }
-        Policy { enforce, audit, warn, errors }
+        SecurityPolicy { enforce, audit, warn, errors }
     }
 }
 
-fn invalid_label(name: &str, value: Option<&str>, text: &str) -> Error {
+fn invalid_label(name: &str, value: Option<&str>, text: &str) -> FieldError {
     field::invalid(
-        &Path::new("metadata.labels").key(&format!("{PREFIX}{name}")),
+        &FieldPath::new("metadata.labels").key(&format!("{PREFIX}{name}")),
         value.unwrap_or_default(),
         text,
     )

@@ -3,28 +3,34 @@
 use json_tree::Value;
 
 use super::baseline::{self, added_capabilities, violation};
-use super::subject::{Subject, counted, own_setting, plural, quoted, sorted};
-use super::{Rule, VersionedCheck, Violation};
+use super::subject::{CheckedPod, counted, own_setting, plural, quoted, sorted};
+use super::{SecurityRule, SecurityViolation, VersionedCheck};
 use crate::tree::{at, bool_at, str_at, strings_at};
 
 /// The rules, in the order in which violations are reported.
-pub(super) const RULES: &[Rule] = &[
-    Rule::new(&[VersionedCheck(8, privilege_escalation), VersionedCheck(25, privilege_escalation_on_linux)]),
-    Rule {
+pub(super) const RULES: &[SecurityRule] = &[
+    SecurityRule::new(&[
+        VersionedCheck(8, privilege_escalation),
+        VersionedCheck(25, privilege_escalation_on_linux),
+    ]),
+    SecurityRule {
         forms: &[VersionedCheck(22, capabilities), VersionedCheck(25, capabilities_on_linux)],
         instead_of: Some(baseline::CAPABILITIES),
     },
-    Rule { forms: &[VersionedCheck(35, baseline::proc_mount)], instead_of: Some(baseline::PROC_MOUNT) },
-    Rule { forms: &[VersionedCheck(0, volumes)], instead_of: Some(baseline::HOST_PATHS) },
-    Rule::new(&[VersionedCheck(0, non_root), VersionedCheck(35, non_root_of_host_users)]),
-    Rule::new(&[VersionedCheck(23, user), VersionedCheck(35, user_of_host_users)]),
-    Rule {
+    SecurityRule {
+        forms: &[VersionedCheck(35, baseline::proc_mount)],
+        instead_of: Some(baseline::PROC_MOUNT),
+    },
+    SecurityRule { forms: &[VersionedCheck(0, volumes)], instead_of: Some(baseline::HOST_PATHS) },
+    SecurityRule::new(&[VersionedCheck(0, non_root), VersionedCheck(35, non_root_of_host_users)]),
+    SecurityRule::new(&[VersionedCheck(23, user), VersionedCheck(35, user_of_host_users)]),
+    SecurityRule {
         forms: &[VersionedCheck(19, seccomp), VersionedCheck(25, seccomp_on_linux)],
         instead_of: Some(baseline::SECCOMP),
     },
 ];
 
-fn privilege_escalation(subject: &Subject<'_>) -> Option<Violation> {
+fn privilege_escalation(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let forbids =
         |container: &Value| bool_at(container, "securityContext.allowPrivilegeEscalation") == Some(false);
     let names = subject.bad_containers(|container| !forbids(container));
@@ -38,11 +44,11 @@ fn privilege_escalation(subject: &Subject<'_>) -> Option<Violation> {
     )
 }
 
-fn privilege_escalation_on_linux(subject: &Subject<'_>) -> Option<Violation> {
+fn privilege_escalation_on_linux(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if subject.is_for_windows() { None } else { privilege_escalation(subject) }
 }
 
-fn capabilities(subject: &Subject<'_>) -> Option<Violation> {
+fn capabilities(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let drops_all =
         |container: &Value| strings_at(container, "securityContext.capabilities.drop").contains(&"ALL");
     let keeping = subject.bad_containers(|container| !drops_all(container));
@@ -55,7 +61,7 @@ fn capabilities(subject: &Subject<'_>) -> Option<Violation> {
     if details.is_empty() { None } else { violation("unrestricted capabilities", details.join("; ")) }
 }
 
-fn capabilities_on_linux(subject: &Subject<'_>) -> Option<Violation> {
+fn capabilities_on_linux(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if subject.is_for_windows() { None } else { capabilities(subject) }
 }
 
@@ -95,7 +101,7 @@ const FORBIDDEN_SOURCES: [&str; 21] = [
     "storageos",
 ];
 
-fn volumes(subject: &Subject<'_>) -> Option<Violation> {
+fn volumes(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let has = |volume: &Value, source: &str| at(volume, source).is_some();
     let bad: Vec<&Value> = subject
         .volumes()
@@ -115,7 +121,7 @@ fn volumes(subject: &Subject<'_>) -> Option<Violation> {
     violation("restricted volume types", format!("{who} {verb} {what} {}", quoted(&sources)))
 }
 
-fn non_root(subject: &Subject<'_>) -> Option<Violation> {
+fn non_root(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     const REASON: &str = "runAsNonRoot != true";
     let setters = subject.bad_setters("runAsNonRoot", |value| value == &Value::Bool(false));
     if !setters.is_empty() {
@@ -135,11 +141,11 @@ fn non_root(subject: &Subject<'_>) -> Option<Violation> {
     violation(REASON, format!("pod or {who} must set securityContext.runAsNonRoot=true"))
 }
 
-fn non_root_of_host_users(subject: &Subject<'_>) -> Option<Violation> {
+fn non_root_of_host_users(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if subject.has_user_namespace() { None } else { non_root(subject) }
 }
 
-fn user(subject: &Subject<'_>) -> Option<Violation> {
+fn user(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let setters = subject.bad_setters("runAsUser", |value| value.as_i64() == Some(0));
     if setters.is_empty() {
         return None;
@@ -147,12 +153,12 @@ fn user(subject: &Subject<'_>) -> Option<Violation> {
     violation("runAsUser=0", format!("{} must not set runAsUser=0", setters.join(" and ")))
 }
 
-fn user_of_host_users(subject: &Subject<'_>) -> Option<Violation> {
+fn user_of_host_users(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if subject.has_user_namespace() { None } else { user(subject) }
 }
 
 /// The pod or each of its containers must specify a seccomp profile other than `Unconfined`.
-fn seccomp(subject: &Subject<'_>) -> Option<Violation> {
+fn seccomp(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if let Some(violation) = baseline::seccomp(subject) {
         return Some(violation);
     }
@@ -168,6 +174,6 @@ fn seccomp(subject: &Subject<'_>) -> Option<Violation> {
     violation("seccompProfile", format!("pod or {who} {text}"))
 }
 
-fn seccomp_on_linux(subject: &Subject<'_>) -> Option<Violation> {
+fn seccomp_on_linux(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if subject.is_for_windows() { None } else { seccomp(subject) }
 }

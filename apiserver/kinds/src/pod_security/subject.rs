@@ -5,11 +5,11 @@ use json_tree::Value;
 use crate::tree::{at, bool_at, entries_at, list_at, str_at};
 
 /// A pod or a pod template.
-pub struct Subject<'a> {
+pub struct CheckedPod<'a> {
     owner: &'a Value,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> CheckedPod<'a> {
     /// Wraps a pod, or a pod template, which has the same structure.
     pub fn of(pod: &'a Value) -> Self {
         Self { owner: pod }

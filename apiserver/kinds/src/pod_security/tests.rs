@@ -4,13 +4,13 @@ use json_tree::{Value, json};
 
 use super::*;
 
-fn policy(labels: &str) -> Policy {
+fn policy(labels: &str) -> SecurityPolicy {
     let keys: Vec<(String, &str)> = labels
         .split_whitespace()
         .map(|label| label.split_once('=').expect("key=value"))
         .map(|(key, value)| (format!("pod-security.kubernetes.io/{key}"), value))
         .collect();
-    Policy::of(keys.iter().map(|(key, value)| (key.as_str(), *value)))
+    SecurityPolicy::of(keys.iter().map(|(key, value)| (key.as_str(), *value)))
 }
 
 /// Compares `ENFORCE WARN [errors]` for labels without their prefix.
@@ -68,7 +68,7 @@ fn check(standard: &str, spec: Value, expect: &str) {
 fn check_pod(standard: &str, pod: &Value, expect: &str) {
     let (level, version) = standard.split_once(' ').unwrap_or((standard, "latest"));
     let standard = policy(&format!("enforce={level} enforce-version={version}")).enforce;
-    let got = details(&violations(standard, &Subject::of(pod)));
+    let got = details(&violations(standard, &CheckedPod::of(pod)));
     assert_eq!(if got.is_empty() { "ok" } else { &got }, expect, "{standard} {pod}");
 }
 

@@ -8,32 +8,32 @@ use jiff::Timestamp;
 use json_tree::{Value, json};
 
 use crate::apps::amount;
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::conditions;
 use crate::core::pod::internal;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::not_negative;
-use crate::selector::{Leniency, has_invalid_value, validate_label_selector};
+use crate::selector::{SelectorValidationOptions, has_invalid_value, validate_label_selector};
 use crate::tree::{at, carry_over, int_at, set};
-use crate::{Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree, meta};
 
-pub(super) struct PodDisruptionBudgets;
+pub(super) struct PdbStrategy;
 
-static RESOURCE: LazyLock<&'static Resource> =
-    LazyLock::new(|| Resource::known("policy", "v1", "poddisruptionbudgets"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("policy", "v1", "poddisruptionbudgets"));
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Min Available", "Number of pods that must be available."),
-    Column::text("Max Unavailable", "Number of pods that may be unavailable."),
-    Column::integer("Allowed Disruptions", "Number of pods that can be evicted now."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Min Available", "Number of pods that must be available."),
+    TableColumn::text("Max Unavailable", "Number of pods that may be unavailable."),
+    TableColumn::integer("Allowed Disruptions", "Number of pods that can be evicted now."),
+    TableColumn::AGE,
 ];
 
 const UNHEALTHY_POLICIES: [&str; 2] = ["AlwaysAllow", "IfHealthyBudget"];
 
-impl Strategy for PodDisruptionBudgets {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for PdbStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -53,20 +53,20 @@ impl Strategy for PodDisruptionBudgets {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
-        spec_errors(obj, Leniency::default())
+    fn validate(&self, obj: &Tree) -> FieldErrors {
+        spec_errors(obj, SelectorValidationOptions::default())
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         if sub == Subresource::Status {
             return status_errors(new);
         }
         let null = Value::Null;
         let any_values = has_invalid_value(at(old, "spec").unwrap_or(&null), "selector");
-        spec_errors(new, Leniency { any_values, ..Leniency::default() })
+        spec_errors(new, SelectorValidationOptions { any_values, ..SelectorValidationOptions::default() })
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -90,12 +90,12 @@ impl Strategy for PodDisruptionBudgets {
     }
 }
 
-fn spec_errors(obj: &Value, leniency: Leniency) -> Errors {
+fn spec_errors(obj: &Value, leniency: SelectorValidationOptions) -> FieldErrors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
-    let path = Path::new("spec");
+    let path = FieldPath::new("spec");
     let bounds = ["minAvailable", "maxUnavailable"].map(|name| (name, at(spec, name)));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if bounds.iter().all(|(_, bound)| bound.is_some()) {
         let value = internal::bad_value("PodDisruptionBudgetSpec", Some(spec));
         errors.push(field::invalid(&path, value, "minAvailable and maxUnavailable cannot be both set"));
@@ -116,10 +116,10 @@ fn spec_errors(obj: &Value, leniency: Leniency) -> Errors {
     errors
 }
 
-fn status_errors(obj: &Value) -> Errors {
+fn status_errors(obj: &Value) -> FieldErrors {
     let null = Value::Null;
     let status = at(obj, "status").unwrap_or(&null);
-    let path = Path::new("status");
+    let path = FieldPath::new("status");
     let mut errors = conditions::validate(status, &path.child("conditions"));
     for name in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
         errors.extend(not_negative(status, name, &path));
@@ -135,8 +135,7 @@ mod tests {
     fn a_budget_has_at_most_one_bound() {
         let check = |spec: Value, errors: &[&str]| {
             let budget = json!({"metadata": {"name": "b", "namespace": "n"}, "spec": spec});
-            let texts: Vec<String> =
-                PodDisruptionBudgets.validate(&budget).iter().map(ToString::to_string).collect();
+            let texts: Vec<String> = PdbStrategy.validate(&budget).iter().map(ToString::to_string).collect();
             assert_eq!(texts, errors);
         };
         check(json!({}), &[]);
@@ -156,7 +155,7 @@ mod tests {
     #[test]
     fn table_cells_show_the_bound() {
         let budget = json!({"metadata": {"name": "b"}, "spec": {"maxUnavailable": "30%"}, "status": {"disruptionsAllowed": 2}});
-        let cells = PodDisruptionBudgets.row(&budget, Timestamp::UNIX_EPOCH);
+        let cells = PdbStrategy.row(&budget, Timestamp::UNIX_EPOCH);
         assert_eq!(cells[..4], [json!("b"), json!("N/A"), json!("30%"), json!(2)]);
     }
 }

@@ -3,7 +3,7 @@
 
 use json_tree::Value;
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::tree::{bool_at, str_at, strings_at};
 
 /// Kind and group in the Status of an invalid eviction.
@@ -16,13 +16,13 @@ pub fn bad_request(eviction: &Value, name: &str) -> Option<String> {
 }
 
 /// Validates the options in the eviction.
-pub fn validate(eviction: &Value) -> Errors {
+pub fn validate(eviction: &Value) -> FieldErrors {
     let name = "ignoreStoreReadErrorWithClusterBreakingPotential";
     if bool_at(eviction, &format!("deleteOptions.{name}")) != Some(true) {
-        return Errors::new();
+        return FieldErrors::new();
     }
     let text = "can not be set for pod eviction, try after removing the option";
-    field::invalid(&Path::new("deleteOptions").child(name), true, text).into()
+    field::invalid(&FieldPath::new("deleteOptions").child(name), true, text).into()
 }
 
 /// Whether this is a dry run. The option can be in the request, in the eviction, or the same in both.

@@ -8,5 +8,5 @@ pub mod eviction;
 use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&budget::PodDisruptionBudgets]
+    vec![&budget::PdbStrategy]
 }

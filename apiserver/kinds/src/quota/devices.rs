@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use json_tree::Value;
 
-use super::{Amounts, Related, pod};
+use super::{QuotaAmounts, RelatedObjects, pod};
 use crate::meta::annotation;
 use crate::quantity::{self, Quantity};
 use crate::tree::{bool_at, int_at, list_at, str_at};
@@ -24,9 +24,9 @@ pub(super) fn tracks(name: &str) -> bool {
     name == COUNT || name.ends_with(OF_CLASS) || pod::is_extended_request(name)
 }
 
-pub(super) fn usage(claim: &Value, related: &dyn Related, now: Timestamp) -> Amounts {
+pub(super) fn usage(claim: &Value, related: &dyn RelatedObjects, now: Timestamp) -> QuotaAmounts {
     let number = |count| Quantity::new(count, quantity::DECIMAL);
-    let mut used = Amounts::from([(COUNT.to_owned(), number(1))]);
+    let mut used = QuotaAmounts::from([(COUNT.to_owned(), number(1))]);
     let mut extended: BTreeMap<String, i64> = BTreeMap::new();
     for (class, count) in devices(claim) {
         used.insert(format!("{class}{OF_CLASS}"), number(count));
@@ -70,7 +70,7 @@ fn devices(claim: &Value) -> BTreeMap<&str, i64> {
 
 /// The pod whose own requests already count for the devices of a claim. A pod pays for one claim only: that which its status
 /// names, or else the oldest.
-fn paying_pod(claim: &Value, related: &dyn Related) -> Option<Value> {
+fn paying_pod(claim: &Value, related: &dyn RelatedObjects) -> Option<Value> {
     let owner = extended_owner(claim)?;
     let pod = related.pod(str_at(owner, "name")).filter(|pod| pod["metadata"]["uid"] == owner["uid"])?;
     let stored = related.claims_of(str_at(owner, "uid"));

@@ -21,14 +21,14 @@ use crate::Subresource;
 use crate::quantity::{self, Quantity};
 use crate::tree::{at, by_text, map_at, set, str_at};
 
-pub use required::{Requirement, Uncovered, check_required};
+pub use required::{MissingQuota, QuotaRequirement, check_required};
 pub use usage::{is_counted_alone, measured, tracks, usage};
 
 /// An amount of a resource.
-pub type Amount = Quantity;
+pub type QuotaAmount = Quantity;
 
 /// Amounts by name of the resource.
-pub type Amounts = BTreeMap<String, Amount>;
+pub type QuotaAmounts = BTreeMap<String, QuotaAmount>;
 
 /// Resources that quotas do not count, because they are not stored or are events.
 const IGNORED: [(&str, &str); 5] = [
@@ -40,7 +40,7 @@ const IGNORED: [(&str, &str); 5] = [
 ];
 
 /// The other objects on which the usage of a ResourceClaim depends.
-pub trait Related {
+pub trait RelatedObjects {
     /// The `extendedResourceName` of a DeviceClass.
     fn extended_resource(&self, class: &str) -> Option<String>;
 
@@ -54,7 +54,7 @@ pub trait Related {
 /// The parts of a write that quotas depend on.
 #[derive(Clone, Copy)]
 #[allow(missing_docs, reason = "the other fields are explained by their names and types")]
-pub struct Write<'a> {
+pub struct QuotaRequest<'a> {
     pub group: &'a str,
     pub plural: &'a str,
     /// The written subresource.
@@ -63,15 +63,15 @@ pub struct Write<'a> {
     pub object: &'a Value,
     /// The object before the write; absent on create.
     pub old: Option<&'a Value>,
-    pub related: &'a dyn Related,
+    pub related: &'a dyn RelatedObjects,
     /// The time of the write. Pods whose grace period has ended by then have no usage.
     pub now: Timestamp,
 }
 
 /// A quota whose usage changes: its index in the list of quotas, and the quota with the new usage.
-pub type Change = (usize, Value);
+pub type QuotaUpdate = (usize, Value);
 
-impl Write<'_> {
+impl QuotaRequest<'_> {
     /// Whether this kind of write can change the usage.
     pub fn counts(&self) -> bool {
         if IGNORED.contains(&(self.group, self.plural)) {
@@ -90,7 +90,7 @@ impl Write<'_> {
         }
     }
 
-    fn usage(&self, object: &Value) -> Amounts {
+    fn usage(&self, object: &Value) -> QuotaAmounts {
         usage(self.group, self.plural, object, self.related, self.now)
     }
 
@@ -102,7 +102,7 @@ impl Write<'_> {
 
 /// Returns the quotas of a namespace whose usage a write changes, or the text of a 403 response after `pods
 /// "name" is forbidden: ` if the write exceeds one of them.
-pub fn check(quotas: &[Value], write: &Write<'_>) -> Result<Vec<Change>, String> {
+pub fn check(quotas: &[Value], write: &QuotaRequest<'_>) -> Result<Vec<QuotaUpdate>, String> {
     if !write.counts() {
         return Ok(Vec::new());
     }
@@ -134,7 +134,7 @@ pub fn check(quotas: &[Value], write: &Write<'_>) -> Result<Vec<Change>, String>
 
 /// Rejects the write if the quota has not been counted yet, or if a pod does not specify a resource that the
 /// quota counts.
-fn check_ready(quota: &Value, write: &Write<'_>) -> Result<(), String> {
+fn check_ready(quota: &Value, write: &QuotaRequest<'_>) -> Result<(), String> {
     let (name, used) = (str_at(quota, "metadata.name"), used(quota));
     let tracked: Vec<String> =
         hard(quota).into_keys().filter(|name| tracks(write.group, write.plural, name)).collect();
@@ -150,7 +150,7 @@ fn check_ready(quota: &Value, write: &Write<'_>) -> Result<(), String> {
 
 /// The usage that a write adds: the new usage minus the old one, if the quota counted that too. Decreases are
 /// left out, because only the quota controller reduces the usage.
-fn increase(wanted: &Amounts, before: Option<Amounts>) -> Amounts {
+fn increase(wanted: &QuotaAmounts, before: Option<QuotaAmounts>) -> QuotaAmounts {
     let before = before.unwrap_or_default();
     let more = |(name, amount): (&String, &Quantity)| {
         let amount = before.get(name).map_or_else(|| amount.clone(), |old| amount.plus(&old.times(-1)));
@@ -160,9 +160,13 @@ fn increase(wanted: &Amounts, before: Option<Amounts>) -> Amounts {
 }
 
 /// The total usage including `more`, or `None` when it does not change.
-fn charge(quota: &Value, write: &Write<'_>, more: Amounts) -> Result<Option<Amounts>, String> {
+fn charge(
+    quota: &Value,
+    write: &QuotaRequest<'_>,
+    more: QuotaAmounts,
+) -> Result<Option<QuotaAmounts>, String> {
     let (hard, mut used) = (hard(quota), used(quota));
-    let requested: Amounts = more.into_iter().filter(|(name, _)| hard.contains_key(name)).collect();
+    let requested: QuotaAmounts = more.into_iter().filter(|(name, _)| hard.contains_key(name)).collect();
     if requested.is_empty() {
         return Ok(None);
     }
@@ -176,7 +180,7 @@ fn charge(quota: &Value, write: &Write<'_>, more: Amounts) -> Result<Option<Amou
     if exceeded.is_empty() || write.sub == Subresource::Status {
         return Ok(Some(used));
     }
-    let print = |amounts: &Amounts| {
+    let print = |amounts: &QuotaAmounts| {
         let amount = |name: &&String| amounts.get(*name).cloned().unwrap_or(Quantity::ZERO);
         exceeded.iter().map(|name| format!("{name}={}", amount(name))).collect::<Vec<_>>().join(",")
     };
@@ -189,21 +193,21 @@ fn charge(quota: &Value, write: &Write<'_>, more: Amounts) -> Result<Option<Amou
     ))
 }
 
-fn hard(quota: &Value) -> Amounts {
+fn hard(quota: &Value) -> QuotaAmounts {
     resources_at(quota, "status.hard")
 }
 
-fn used(quota: &Value) -> Amounts {
+fn used(quota: &Value) -> QuotaAmounts {
     resources_at(quota, "status.used")
 }
 
-fn with_usage(quota: &Value, used: Amounts) -> Value {
+fn with_usage(quota: &Value, used: QuotaAmounts) -> Value {
     let mut quota = quota.clone();
     set(&mut quota, "status.used", printed(&used));
     quota
 }
 
-fn printed(amounts: &Amounts) -> Map {
+fn printed(amounts: &QuotaAmounts) -> Map {
     amounts.iter().map(|(name, amount)| (name.clone(), json!(amount.to_string()))).collect()
 }
 
@@ -219,7 +223,7 @@ pub trait CountedObjects {
     fn failed(&self) -> &[(String, String)];
 }
 
-/// The [`Related`] objects of a recount.
+/// The [`RelatedObjects`] objects of a recount.
 struct RelatedIndex<'a> {
     classes: BTreeMap<&'a str, &'a Value>,
     pods: BTreeMap<&'a str, &'a Value>,
@@ -239,7 +243,7 @@ impl<'a> RelatedIndex<'a> {
     }
 }
 
-impl Related for RelatedIndex<'_> {
+impl RelatedObjects for RelatedIndex<'_> {
     fn extended_resource(&self, class: &str) -> Option<String> {
         at(self.classes.get(class)?, "spec.extendedResourceName")?.as_str().map(str::to_owned)
     }
@@ -261,7 +265,8 @@ pub fn recount(quota: &Value, counted: &dyn CountedObjects, now: Timestamp) -> V
         is_counted_alone(name).is_some()
             || measured().iter().any(|(group, plural)| tracks(group, plural, name))
     };
-    let mut used: Amounts = hard.keys().filter(is_known).map(|name| (name.clone(), Quantity::ZERO)).collect();
+    let mut used: QuotaAmounts =
+        hard.keys().filter(is_known).map(|name| (name.clone(), Quantity::ZERO)).collect();
     let related = RelatedIndex::new(counted);
     for (group, plural) in usage::measured() {
         if !hard.keys().any(|name| tracks(group, plural, name)) {
@@ -299,7 +304,7 @@ pub fn recount(quota: &Value, counted: &dyn CountedObjects, now: Timestamp) -> V
     json!({"hard": hard, "used": printed(&used)})
 }
 
-fn add_tracked(used: &mut Amounts, more: &Amounts) {
+fn add_tracked(used: &mut QuotaAmounts, more: &QuotaAmounts) {
     for (name, sum) in used.iter_mut() {
         if let Some(amount) = more.get(name) {
             *sum = sum.plus(amount);

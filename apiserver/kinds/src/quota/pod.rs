@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_objects::pod_resources::quantities::{Basis, Resources, limits, requests, resources_at};
+use api_objects::pod_resources::quantities::{
+    ResizeBasis, ResourceQuantities, limits, requests, resources_at,
+};
 use api_objects::pod_resources::{is_huge_page, is_pod_level};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 
-use super::Amounts;
+use super::QuotaAmounts;
 use crate::core::pod::qos;
 use crate::core::pod::resource_names::{is_extended, is_native};
 use crate::core::pod::validate::selectors::pod_affinity_terms;
@@ -48,13 +50,14 @@ pub(super) fn is_extended_request(name: &str) -> bool {
 }
 
 /// The usage of a pod. A pod that has terminated, or whose grace period has ended, only counts as an object.
-pub(super) fn usage(pod: &Value, now: Timestamp) -> Amounts {
+pub(super) fn usage(pod: &Value, now: Timestamp) -> QuotaAmounts {
     let one = || Quantity::new(1, quantity::DECIMAL);
-    let mut used = Amounts::from([("count/pods".to_owned(), one())]);
+    let mut used = QuotaAmounts::from([("count/pods".to_owned(), one())]);
     if has_ended(pod, now) {
         return used;
     }
-    let (requests, limits) = (requests(pod, Basis::SpecAndStatus), limits(pod, Basis::SpecAndStatus));
+    let (requests, limits) =
+        (requests(pod, ResizeBasis::SpecAndStatus), limits(pod, ResizeBasis::SpecAndStatus));
     used.extend(names(&requests, &limits));
     used
 }
@@ -116,8 +119,8 @@ fn has_ended(pod: &Value, now: Timestamp) -> bool {
 }
 
 /// The requests and limits by their names in quotas.
-fn names(requests: &Resources, limits: &Resources) -> Amounts {
-    let mut named = Amounts::from([("pods".to_owned(), Quantity::new(1, quantity::DECIMAL))]);
+fn names(requests: &ResourceQuantities, limits: &ResourceQuantities) -> QuotaAmounts {
+    let mut named = QuotaAmounts::from([("pods".to_owned(), Quantity::new(1, quantity::DECIMAL))]);
     for name in ["cpu", "memory", "ephemeral-storage"] {
         if let Some(request) = requests.get(name) {
             named.insert(name.to_owned(), request.clone());

@@ -2,12 +2,12 @@
 
 use json_tree::Value;
 
-use super::{Write, hard, increase, scope};
+use super::{QuotaRequest, hard, increase, scope};
 use crate::tree::{str_at, strings_at};
 
 /// What needs a quota.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Requirement {
+pub struct QuotaRequirement {
     /// The API group of the objects.
     pub group: String,
     /// Their plural name.
@@ -20,7 +20,7 @@ pub struct Requirement {
 
 /// The quota that a write lacks, with the text of the response.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Uncovered {
+pub enum MissingQuota {
     /// No quota limits a resource that the object uses.
     Resources(String),
     /// No quota has a scope that the object is in.
@@ -30,10 +30,10 @@ pub enum Uncovered {
 /// Refuses a write that adds usage without a required quota. `quotas` returns those of the namespace, and is called only if a
 /// requirement applies.
 pub fn check_required(
-    required: &[Requirement],
-    write: &Write<'_>,
+    required: &[QuotaRequirement],
+    write: &QuotaRequest<'_>,
     quotas: impl FnOnce() -> Vec<Value>,
-) -> Result<(), Uncovered> {
+) -> Result<(), MissingQuota> {
     let is_in = |one: &Value| scope::includes(one, write.group, write.plural, write.object);
     let mut scopes: Vec<&Value> =
         required.iter().flat_map(|one| &one.scopes).filter(|one| is_in(one)).collect();
@@ -56,7 +56,7 @@ pub fn check_required(
         .filter(|name| !applying.iter().any(|quota| hard(quota).contains_key(*name)))
         .collect();
     if !names.is_empty() {
-        return Err(Uncovered::Resources(format!("insufficient quota to consume: {}", names.join(","))));
+        return Err(MissingQuota::Resources(format!("insufficient quota to consume: {}", names.join(","))));
     }
     let covered: Vec<Value> = quotas.iter().flat_map(scope::of).filter(is_in).collect();
     scopes.retain(|one| !covered.iter().any(|own| own["scopeName"] == one["scopeName"]));
@@ -68,5 +68,5 @@ pub fn check_required(
         format!("{{{} {} [{values}]}}", str_at(one, "scopeName"), str_at(one, "operator"))
     };
     let printed: Vec<String> = scopes.into_iter().map(print).collect();
-    Err(Uncovered::Scopes(format!("insufficient quota to match these scopes: [{}]", printed.join(" "))))
+    Err(MissingQuota::Scopes(format!("insufficient quota to match these scopes: [{}]", printed.join(" "))))
 }

@@ -8,13 +8,13 @@ fn now() -> Timestamp {
     "2026-01-01T00:00:00Z".parse().expect("a time")
 }
 
-fn create<'a>(group: &'a str, plural: &'a str, object: &'a Value) -> Write<'a> {
-    Write { group, plural, sub: Subresource::None, object, old: None, related: &Unrelated, now: now() }
+fn create<'a>(group: &'a str, plural: &'a str, object: &'a Value) -> QuotaRequest<'a> {
+    QuotaRequest { group, plural, sub: Subresource::None, object, old: None, related: &Unrelated, now: now() }
 }
 
 struct Unrelated;
 
-impl Related for Unrelated {
+impl RelatedObjects for Unrelated {
     fn extended_resource(&self, _: &str) -> Option<String> {
         None
     }
@@ -32,7 +32,7 @@ fn quota(hard: Value, used: Value) -> Value {
     json!({"metadata": {"name": "q"}, "spec": {"hard": hard}, "status": {"hard": hard, "used": used}})
 }
 
-fn outcome(quota: &Value, write: &Write<'_>) -> String {
+fn outcome(quota: &Value, write: &QuotaRequest<'_>) -> String {
     match check(std::slice::from_ref(quota), write) {
         Ok(changes) => changes.iter().map(|(_, quota)| quota["status"]["used"].to_string()).collect(),
         Err(text) => text,
@@ -77,7 +77,7 @@ fn an_update_adds_the_difference() {
     let quota = quota(hard, used);
     let check = |from: &str, to: &str, expected: &str| {
         let (old, new) = (service(from), service(to));
-        let write = Write { old: Some(&old), ..create("", "services", &new) };
+        let write = QuotaRequest { old: Some(&old), ..create("", "services", &new) };
         assert_eq!(outcome(&quota, &write), expected);
     };
     check("ClusterIP", "ClusterIP", "");
@@ -144,7 +144,7 @@ fn an_update_can_move_a_pod_into_a_scope() {
     let mut quota = quota(json!({"pods": "1"}), json!({"pods": "0"}));
     quota["spec"]["scopes"] = json!(["Terminating"]);
     let (old, new) = (pod(json!({})), json!({"spec": {"activeDeadlineSeconds": 5, "containers": []}}));
-    let write = Write { old: Some(&old), ..create("", "pods", &new) };
+    let write = QuotaRequest { old: Some(&old), ..create("", "pods", &new) };
     assert_eq!(outcome(&quota, &write), r#"{"pods":"1"}"#);
 }
 
@@ -305,7 +305,7 @@ fn a_growing_claim_is_charged_and_its_status_is_never_refused() {
     let quota = quota(json!({"requests.storage": "3"}), json!({"requests.storage": "2"}));
     let old = claim("2", "2");
     let check = |sub, new: Value| {
-        outcome(&quota, &Write { sub, old: Some(&old), ..create("", "persistentvolumeclaims", &new) })
+        outcome(&quota, &QuotaRequest { sub, old: Some(&old), ..create("", "persistentvolumeclaims", &new) })
     };
     assert_eq!(check(Subresource::None, claim("3", "2")), r#"{"requests.storage":"3"}"#);
     assert_eq!(check(Subresource::None, claim("1", "2")), "");
@@ -350,7 +350,7 @@ fn only_what_a_write_uses_can_exceed_a_quota_and_never_by_a_negative_amount() {
 fn a_resize_is_charged_and_pod_level_resources_need_none_of_containers() {
     let quota = quota(json!({"cpu": "3"}), json!({"cpu": "1"}));
     let (old, new) = (pod(json!({"cpu": "1"})), pod(json!({"cpu": "3"})));
-    let resize = Write { sub: Subresource::Resize, old: Some(&old), ..create("", "pods", &new) };
+    let resize = QuotaRequest { sub: Subresource::Resize, old: Some(&old), ..create("", "pods", &new) };
     assert_eq!(outcome(&quota, &resize), r#"{"cpu":"3"}"#);
     let mut whole = pod(json!({}));
     whole["spec"]["resources"] = json!({"requests": {"cpu": "1"}});
@@ -411,17 +411,18 @@ fn a_load_balancer_without_node_ports_counts_those_that_it_names() {
 #[test]
 fn a_required_resource_or_scope_needs_a_quota_that_covers_it() {
     let class = |name: &str| json!({"scopeName": "PriorityClass", "operator": "In", "values": [name, "top"]});
-    let required = [Requirement {
+    let required = [QuotaRequirement {
         group: String::new(),
         plural: "pods".into(),
         parts: vec!["cpu".into()],
         scopes: vec![class("high")],
     }];
-    let refusal =
-        |quotas: &[Value], write: &Write<'_>| match check_required(&required, write, || quotas.to_vec()) {
-            Ok(()) => String::new(),
-            Err(Uncovered::Resources(text) | Uncovered::Scopes(text)) => text,
-        };
+    let refusal = |quotas: &[Value], write: &QuotaRequest<'_>| match check_required(&required, write, || {
+        quotas.to_vec()
+    }) {
+        Ok(()) => String::new(),
+        Err(MissingQuota::Resources(text) | MissingQuota::Scopes(text)) => text,
+    };
     let limiting = |hard: Value| quota(hard.clone(), hard);
     let (with_cpu, without) = (pod(json!({"cpu": "1"})), pod(json!({"cpu": "0", "memory": "1"})));
     let write = create("", "pods", &with_cpu);
@@ -431,7 +432,7 @@ fn a_required_resource_or_scope_needs_a_quota_that_covers_it() {
         "insufficient quota to consume: requests.cpu"
     );
     assert_eq!(refusal(&[limiting(json!({"cpu": "1", "requests.cpu": "1"}))], &write), "");
-    assert_eq!(refusal(&[], &Write { sub: Subresource::Resize, old: Some(&with_cpu), ..write }), "");
+    assert_eq!(refusal(&[], &QuotaRequest { sub: Subresource::Resize, old: Some(&with_cpu), ..write }), "");
     assert_eq!(refusal(&[], &create("", "pods", &without)), "");
     let high = json!({"spec": {"priorityClassName": "high"}});
     let lacking = "insufficient quota to match these scopes: [{PriorityClass In [high top]}]";

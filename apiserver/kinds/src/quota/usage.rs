@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use json_tree::Value;
 
-use super::{Amounts, Related, devices, pod};
+use super::{QuotaAmounts, RelatedObjects, devices, pod};
 use crate::core::claims;
 use crate::quantity::{self, Quantity};
 use crate::tree::{bool_at, int_at, list_at, map_at, str_at};
@@ -25,7 +25,13 @@ pub fn measured() -> [(&'static str, &'static str); 4] {
 }
 
 /// Returns the usage of an object.
-pub fn usage(group: &str, plural: &str, object: &Value, related: &dyn Related, now: Timestamp) -> Amounts {
+pub fn usage(
+    group: &str,
+    plural: &str,
+    object: &Value,
+    related: &dyn RelatedObjects,
+    now: Timestamp,
+) -> QuotaAmounts {
     match (group, plural) {
         ("", "pods") => pod::usage(object, now),
         ("", "services") => service(object),
@@ -75,7 +81,7 @@ fn number(count: usize) -> Quantity {
 }
 
 /// Counts the node ports that the service will get, because they are allocated after this check.
-fn service(service: &Value) -> Amounts {
+fn service(service: &Value) -> QuotaAmounts {
     let ports = list_at(service, "spec.ports");
     let (balancers, node_ports) = match str_at(service, "spec.type") {
         "NodePort" => (0, ports.len()),
@@ -90,8 +96,8 @@ fn service(service: &Value) -> Amounts {
     OF_SERVICES.iter().map(|name| (*name).to_owned()).zip(amounts).collect()
 }
 
-fn claim(claim: &Value) -> Amounts {
-    let mut used = Amounts::from(
+fn claim(claim: &Value) -> QuotaAmounts {
+    let mut used = QuotaAmounts::from(
         ["persistentvolumeclaims", "count/persistentvolumeclaims"].map(|name| (name.to_owned(), one())),
     );
     let class = claims::class(claim).filter(|class| !class.is_empty());

@@ -5,25 +5,25 @@
 use json_tree::{Value, json};
 
 use super::{GROUP, name_rule};
-use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
 use crate::names::{path_segment_rule, subdomain_rule};
 use crate::tree::{list_at, list_at_mut, set, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Role", "Kind and name of the granted role."),
-    Column::AGE,
-    Column::text("Users", "Users to whom the role is granted.").wide(),
-    Column::text("Groups", "Groups to which the role is granted.").wide(),
-    Column::text("ServiceAccounts", "Service accounts to which the role is granted.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Role", "Kind and name of the granted role."),
+    TableColumn::AGE,
+    TableColumn::text("Users", "Users to whom the role is granted.").wide(),
+    TableColumn::text("Groups", "Groups to which the role is granted.").wide(),
+    TableColumn::text("ServiceAccounts", "Service accounts to which the role is granted.").wide(),
 ];
 
-pub(super) struct RoleBindings;
+pub(super) struct RoleBindingStrategy;
 
-impl Strategy for RoleBindings {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for RoleBindingStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("rbac.authorization.k8s.io", "v1", "rolebindings")
     }
 
@@ -31,17 +31,17 @@ impl Strategy for RoleBindings {
         default_groups(obj);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         validate(obj, true, &["Role", "ClusterRole"])
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = self.validate(new);
         errors.extend(validate_change(new, old));
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -54,10 +54,10 @@ impl Strategy for RoleBindings {
     }
 }
 
-pub(super) struct ClusterRoleBindings;
+pub(super) struct ClusterRoleBindingStrategy;
 
-impl Strategy for ClusterRoleBindings {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ClusterRoleBindingStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("rbac.authorization.k8s.io", "v1", "clusterrolebindings")
     }
 
@@ -65,17 +65,17 @@ impl Strategy for ClusterRoleBindings {
         default_groups(obj);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         validate(obj, false, &["ClusterRole"])
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = self.validate(new);
         errors.extend(validate_change(new, old));
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -125,9 +125,9 @@ fn print_subject(subject: &Value) -> String {
     }
 }
 
-fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> Errors {
+fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> FieldErrors {
     let mut errors = meta::validate(obj, namespaced, name_rule);
-    let path = Path::new("roleRef");
+    let path = FieldPath::new("roleRef");
     let (group, kind, name) =
         (str_at(obj, "roleRef.apiGroup"), str_at(obj, "roleRef.kind"), str_at(obj, "roleRef.name"));
     if group != GROUP {
@@ -143,14 +143,14 @@ fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> Errors {
         errors.extend(field::invalid_each(&path, name, path_segment_rule(name, false)));
     }
     for (index, subject) in list_at(obj, "subjects").iter().enumerate() {
-        errors.extend(validate_subject(subject, namespaced, &Path::new("subjects").index(index)));
+        errors.extend(validate_subject(subject, namespaced, &FieldPath::new("subjects").index(index)));
     }
     errors
 }
 
-fn validate_subject(subject: &Value, namespaced: bool, path: &Path) -> Errors {
+fn validate_subject(subject: &Value, namespaced: bool, path: &FieldPath) -> FieldErrors {
     let (name, group) = (str_at(subject, "name"), str_at(subject, "apiGroup"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if name.is_empty() {
         errors.push(field::required(&path.child("name"), ""));
     }
@@ -178,7 +178,7 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &Path) -> Errors {
     errors
 }
 
-fn validate_change(new: &Value, old: &Value) -> Errors {
+fn validate_change(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = meta::validate_update(new, old);
     let part = |obj: &Value, name: &str| str_at(obj, &format!("roleRef.{name}")).to_owned();
     if ["apiGroup", "kind", "name"].iter().any(|name| part(new, name) != part(old, name)) {
@@ -190,7 +190,7 @@ fn validate_change(new: &Value, old: &Value) -> Errors {
             json("name")
         );
         errors.push(field::invalid(
-            &Path::new("roleRef"),
+            &FieldPath::new("roleRef"),
             BadValue::Printed(printed),
             "cannot change roleRef",
         ));

@@ -12,7 +12,12 @@ use crate::Strategy;
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&role::Roles, &role::ClusterRoles, &binding::RoleBindings, &binding::ClusterRoleBindings]
+    vec![
+        &role::RoleStrategy,
+        &role::ClusterRoleStrategy,
+        &binding::RoleBindingStrategy,
+        &binding::ClusterRoleBindingStrategy,
+    ]
 }
 
 /// The names of roles and bindings must be valid path segments. A `generateName` must be one too.

@@ -5,25 +5,25 @@
 use json_tree::Value;
 
 use super::name_rule;
-use crate::field::{self, BadValue, Errors, Path};
-use crate::selector::{Leniency, has_invalid_value, validate_label_selector};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
+use crate::selector::{SelectorValidationOptions, has_invalid_value, validate_label_selector};
 use crate::tree::{at, list_at, map_at, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
-pub(super) struct Roles;
+pub(super) struct RoleStrategy;
 
-impl Strategy for Roles {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for RoleStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("rbac.authorization.k8s.io", "v1", "roles")
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, name_rule);
         errors.extend(validate_rules(obj, true));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = self.validate(new);
         errors.extend(meta::validate_update(new, old));
         errors
@@ -34,20 +34,21 @@ impl Strategy for Roles {
     }
 }
 
-pub(super) struct ClusterRoles;
+pub(super) struct ClusterRoleStrategy;
 
-impl Strategy for ClusterRoles {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ClusterRoleStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("rbac.authorization.k8s.io", "v1", "clusterroles")
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
-        validate_cluster_role(obj, Leniency::default())
+    fn validate(&self, obj: &Value) -> FieldErrors {
+        validate_cluster_role(obj, SelectorValidationOptions::default())
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let any_values = selectors(old).iter().any(|selector| has_invalid_value(&wrap(selector), "selector"));
-        let mut errors = validate_cluster_role(new, Leniency { any_values, any_operator: false });
+        let mut errors =
+            validate_cluster_role(new, SelectorValidationOptions { any_values, any_operator: false });
         errors.extend(meta::validate_update(new, old));
         errors
     }
@@ -66,13 +67,13 @@ fn wrap(selector: &Value) -> Value {
     json_tree::json!({ "selector": selector })
 }
 
-fn validate_cluster_role(obj: &Value, leniency: Leniency) -> Errors {
+fn validate_cluster_role(obj: &Value, leniency: SelectorValidationOptions) -> FieldErrors {
     let mut errors = meta::validate(obj, false, name_rule);
     errors.extend(validate_rules(obj, false));
     if at(obj, "aggregationRule").is_none() {
         return errors;
     }
-    let path = Path::new("aggregationRule.clusterRoleSelectors");
+    let path = FieldPath::new("aggregationRule.clusterRoleSelectors");
     let selectors = selectors(obj);
     if selectors.is_empty() {
         errors.push(field::required(
@@ -94,26 +95,26 @@ fn validate_cluster_role(obj: &Value, leniency: Leniency) -> Errors {
 
 /// Whether a selector can be evaluated. Invalid values in expressions do not prevent that.
 fn is_usable(selector: &Value) -> bool {
-    let strict = Leniency::default();
+    let strict = SelectorValidationOptions::default();
     let has_labels = map_at(selector, "matchLabels").is_some();
     let known = |requirement: &Value| {
         matches!(str_at(requirement, "operator"), "In" | "NotIn" | "Exists" | "DoesNotExist")
     };
     list_at(selector, "matchExpressions").iter().all(known)
         && (!has_labels
-            || validate_label_selector(&wrap(selector), "selector", strict, &Path::root()).is_empty())
+            || validate_label_selector(&wrap(selector), "selector", strict, &FieldPath::root()).is_empty())
 }
 
-fn validate_rules(obj: &Value, namespaced: bool) -> Errors {
+fn validate_rules(obj: &Value, namespaced: bool) -> FieldErrors {
     let rules = list_at(obj, "rules").iter().enumerate();
     rules
-        .flat_map(|(index, rule)| validate_rule(rule, namespaced, &Path::new("rules").index(index)))
+        .flat_map(|(index, rule)| validate_rule(rule, namespaced, &FieldPath::new("rules").index(index)))
         .collect()
 }
 
-fn validate_rule(rule: &Value, namespaced: bool, path: &Path) -> Errors {
+fn validate_rule(rule: &Value, namespaced: bool, path: &FieldPath) -> FieldErrors {
     let is_empty = |name: &str| list_at(rule, name).is_empty();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if is_empty("verbs") {
         errors.push(field::required(&path.child("verbs"), "verbs must contain at least one value"));
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use json_tree::Value;
 
-use crate::field::Path;
+use crate::field::FieldPath;
 use crate::tree::{at, bool_at, list_at, str_at, strings_at};
 
 /// The path of a request for admin access in a claim or a template.
@@ -12,7 +12,7 @@ pub fn admin_request(obj: &Value) -> Option<String> {
     let spec = if at(obj, "spec.spec").is_some() { "spec.spec" } else { "spec" };
     let requests = list_at(obj, &format!("{spec}.devices.requests"));
     let index = requests.iter().position(|request| bool_at(request, "exactly.adminAccess") == Some(true))?;
-    Some(Path::new("spec.devices.requests").index(index).child("adminAccess").to_string())
+    Some(FieldPath::new("spec.devices.requests").index(index).child("adminAccess").to_string())
 }
 
 /// The path of a device that was allocated with admin access.
@@ -20,7 +20,7 @@ pub fn admin_result(claim: &Value) -> Option<String> {
     const RESULTS: &str = "status.allocation.devices.results";
     let results = list_at(claim, RESULTS);
     let index = results.iter().position(|result| bool_at(result, "adminAccess") == Some(true))?;
-    Some(Path::new(RESULTS).index(index).child("adminAccess").to_string())
+    Some(FieldPath::new(RESULTS).index(index).child("adminAccess").to_string())
 }
 
 /// The node of the claim's devices, if they are all on one node.

@@ -5,19 +5,19 @@
 use json_tree::Value;
 
 use super::{device_request, items};
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::resource_names::is_extended;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::long_name_rule;
 use crate::tree::{at, list_at, same_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
-const COLUMNS: &[Column] = &[Column::NAME, Column::AGE];
+const COLUMNS: &[TableColumn] = &[TableColumn::NAME, TableColumn::AGE];
 
-pub(super) struct DeviceClasses;
+pub(super) struct DeviceClassStrategy;
 
-impl Strategy for DeviceClasses {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for DeviceClassStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("resource.k8s.io", "v1", "deviceclasses")
     }
 
@@ -29,20 +29,20 @@ impl Strategy for DeviceClasses {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, long_name_rule);
         errors.extend(validate_spec(obj, None));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate(new, false, long_name_rule);
         errors.extend(meta::validate_update(new, old));
         errors.extend(validate_spec(new, Some(old)));
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -55,8 +55,8 @@ impl Strategy for DeviceClasses {
     }
 }
 
-fn validate_spec(obj: &Value, old: Option<&Value>) -> Errors {
-    let path = Path::new("spec");
+fn validate_spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
+    let path = FieldPath::new("spec");
     let is_stored = |part: &str| old.is_some_and(|old| same_at(obj, old, part));
     // Earlier versions stored expressions that do not compile.
     let selectors = if is_stored("spec.selectors") { &[] } else { list_at(obj, "spec.selectors") };

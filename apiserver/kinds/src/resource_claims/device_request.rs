@@ -7,7 +7,7 @@ use json_tree::Value;
 
 use super::{items, names};
 use crate::driver::driver_name;
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::meta::validate_label_name;
 use crate::names::label_value;
 use crate::tree::{at, int_at, list_at, list_at_mut, set, str_at, strings_at};
@@ -45,9 +45,9 @@ fn default_amount(request: &mut Value) {
 }
 
 /// Validates the spec of a claim.
-pub(super) fn validate_spec(spec: &Value, path: &Path) -> Errors {
+pub(super) fn validate_spec(spec: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("devices");
-    let known = Requests::of(spec);
+    let known = RequestNames::of(spec);
     let requests = list_at(spec, "devices.requests");
     let by_name = |request: &Value| str_at(request, "name").to_owned();
     let mut errors = items::set(requests, REQUESTS_MAX, &path.child("requests"), request, by_name);
@@ -68,11 +68,11 @@ pub(super) fn validate_spec(spec: &Value, path: &Path) -> Errors {
 }
 
 /// The names of a claim's requests, and of their alternatives in the form `request/alternative`.
-pub(super) struct Requests(BTreeSet<String>);
+pub(super) struct RequestNames(BTreeSet<String>);
 
-impl Requests {
+impl RequestNames {
     /// The names in the spec of a claim.
-    pub(super) fn of(spec: &Value) -> Requests {
+    pub(super) fn of(spec: &Value) -> RequestNames {
         let mut names = BTreeSet::new();
         for request in list_at(spec, "devices.requests") {
             let name = str_at(request, "name");
@@ -80,16 +80,16 @@ impl Requests {
             names.extend(alternatives.map(|other| format!("{name}/{}", str_at(other, "name"))));
             names.insert(name.to_owned());
         }
-        Requests(names)
+        RequestNames(names)
     }
 
     /// Validates a reference to a request.
-    pub(super) fn reference(&self, name: &str, path: &Path) -> Errors {
+    pub(super) fn reference(&self, name: &str, path: &FieldPath) -> FieldErrors {
         let segments: Vec<&str> = name.split('/').collect();
         if segments.len() > 2 {
             return field::invalid(path, name, NO_REQUEST).into();
         }
-        let mut errors: Errors =
+        let mut errors: FieldErrors =
             segments.into_iter().flat_map(|segment| names::label(segment, path)).collect();
         if !self.0.contains(name) {
             errors.push(field::invalid(path, name, NO_REQUEST));
@@ -98,14 +98,14 @@ impl Requests {
     }
 
     /// Validates the `requests` of a constraint or a configuration.
-    pub(super) fn references(&self, owner: &Value, path: &Path) -> Errors {
+    pub(super) fn references(&self, owner: &Value, path: &FieldPath) -> FieldErrors {
         let listed = strings_at(owner, "requests");
-        let rule = |name: &&str, path: &Path| self.reference(name, path);
+        let rule = |name: &&str, path: &FieldPath| self.reference(name, path);
         items::set(&listed, REQUESTS_MAX, &path.child("requests"), rule, |name| (*name).to_owned())
     }
 }
 
-fn request(request: &Value, path: &Path) -> Errors {
+fn request(request: &Value, path: &FieldPath) -> FieldErrors {
     let alternatives = list_at(request, "firstAvailable");
     let mut errors = names::label(str_at(request, "name"), &path.child("name"));
     match (at(request, "exactly"), alternatives.is_empty()) {
@@ -124,17 +124,17 @@ fn request(request: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn alternative(request: &Value, path: &Path) -> Errors {
+fn alternative(request: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = names::label(str_at(request, "name"), &path.child("name"));
     errors.extend(wanted(request, path));
     errors
 }
 
 /// Validates the fields that every request has: the device class, the selectors and the number of devices.
-fn wanted(request: &Value, path: &Path) -> Errors {
+fn wanted(request: &Value, path: &FieldPath) -> FieldErrors {
     let (class, class_path) = (str_at(request, "deviceClassName"), path.child("deviceClassName"));
     let mut errors = if class.is_empty() {
-        Errors::from(field::required(&class_path, ""))
+        FieldErrors::from(field::required(&class_path, ""))
     } else {
         names::subdomain(class, &class_path)
     };
@@ -146,7 +146,7 @@ fn wanted(request: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn amount(request: &Value, path: &Path) -> Option<Error> {
+fn amount(request: &Value, path: &FieldPath) -> Option<FieldError> {
     let count = int_at(request, "count").unwrap_or(0);
     match str_at(request, "allocationMode") {
         "All" => (count != 0).then(|| {
@@ -161,7 +161,7 @@ fn amount(request: &Value, path: &Path) -> Option<Error> {
 }
 
 /// Validates a list of selectors.
-pub(super) fn selectors(selectors: &[Value], path: &Path) -> Errors {
+pub(super) fn selectors(selectors: &[Value], path: &FieldPath) -> FieldErrors {
     items::list(selectors, SELECTORS_MAX, path, |selector, path| {
         let path = path.child("cel");
         let Some(cel) = at(selector, "cel") else { return field::required(&path, "").into() };
@@ -169,11 +169,11 @@ pub(super) fn selectors(selectors: &[Value], path: &Path) -> Errors {
     })
 }
 
-fn validate_expression(expression: &str, path: &Path) -> Option<Error> {
+fn validate_expression(expression: &str, path: &FieldPath) -> Option<FieldError> {
     if expression.len() > EXPRESSION_BYTES_MAX {
         return Some(field::too_long(path, EXPRESSION_BYTES_MAX));
     }
-    match super::DeviceSelector::compile(expression) {
+    match super::CelDeviceSelector::compile(expression) {
         Ok(selector) => {
             selector.is_too_complex().then(|| field::forbidden(path, "too complex, exceeds cost limit"))
         }
@@ -181,7 +181,7 @@ fn validate_expression(expression: &str, path: &Path) -> Option<Error> {
     }
 }
 
-fn validate_constraint(constraint: &Value, known: &Requests, path: &Path) -> Errors {
+fn validate_constraint(constraint: &Value, known: &RequestNames, path: &FieldPath) -> FieldErrors {
     let mut errors = known.references(constraint, path);
     let attribute = |name: &str| at(constraint, name).and_then(Value::as_str);
     if let Some(name) = attribute("matchAttribute") {
@@ -196,7 +196,7 @@ fn validate_constraint(constraint: &Value, known: &Requests, path: &Path) -> Err
 }
 
 /// Validates a configuration for a driver. The size limit does not apply to one that is already stored.
-pub(super) fn configuration(config: &Value, stored: bool, path: &Path) -> Errors {
+pub(super) fn configuration(config: &Value, stored: bool, path: &FieldPath) -> FieldErrors {
     let path = path.child("opaque");
     let Some(opaque) = at(config, "opaque") else { return field::required(&path, "").into() };
     let mut errors = driver_name(str_at(opaque, "driver"), &path.child("driver"));
@@ -206,7 +206,7 @@ pub(super) fn configuration(config: &Value, stored: bool, path: &Path) -> Errors
 }
 
 /// Validates that a value is an object. Its content is only interpreted by its consumer.
-pub(super) fn raw_object(value: Option<&Value>, max: usize, path: &Path) -> Option<Error> {
+pub(super) fn raw_object(value: Option<&Value>, max: usize, path: &FieldPath) -> Option<FieldError> {
     match value {
         None | Some(Value::Null) => Some(field::required(path, "")),
         Some(value) if value.to_string().len() > max => Some(field::too_long(path, max)),
@@ -215,13 +215,13 @@ pub(super) fn raw_object(value: Option<&Value>, max: usize, path: &Path) -> Opti
     }
 }
 
-fn value_errors(value: &str, path: &Path) -> Errors {
+fn value_errors(value: &str, path: &FieldPath) -> FieldErrors {
     field::invalid_each(path, value, label_value(value))
 }
 
-fn validate_toleration(toleration: &Value, path: &Path) -> Errors {
+fn validate_toleration(toleration: &Value, path: &FieldPath) -> FieldErrors {
     let part = |name: &str| str_at(toleration, name);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !part("key").is_empty() {
         errors.extend(validate_label_name(part("key"), &path.child("key")));
     }
@@ -243,7 +243,7 @@ fn validate_toleration(toleration: &Value, path: &Path) -> Errors {
 }
 
 /// Validates a taint of a device.
-pub(super) fn validate_taint(taint: &Value, path: &Path) -> Errors {
+pub(super) fn validate_taint(taint: &Value, path: &FieldPath) -> FieldErrors {
     let (value, effect, effect_path) =
         (str_at(taint, "value"), str_at(taint, "effect"), path.child("effect"));
     let mut errors = validate_label_name(str_at(taint, "key"), &path.child("key"));

@@ -4,15 +4,15 @@ use std::collections::HashSet;
 
 use json_tree::{Map, Value};
 
-use crate::field::{self, BadValue, Errors, Path};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
 
 /// Validates the items of a list. If the list is too long, this is the only error.
 pub(super) fn list<'a, T>(
     items: &'a [T],
     max: usize,
-    path: &Path,
-    rule: impl Fn(&'a T, &Path) -> Errors,
-) -> Errors {
+    path: &FieldPath,
+    rule: impl Fn(&'a T, &FieldPath) -> FieldErrors,
+) -> FieldErrors {
     if items.len() > max {
         return field::too_many(path, items.len(), max).into();
     }
@@ -23,10 +23,10 @@ pub(super) fn list<'a, T>(
 pub(super) fn set<'a, T, K: Into<BadValue> + Clone + Eq + std::hash::Hash>(
     items: &'a [T],
     max: usize,
-    path: &Path,
-    rule: impl Fn(&'a T, &Path) -> Errors,
+    path: &FieldPath,
+    rule: impl Fn(&'a T, &FieldPath) -> FieldErrors,
     key: impl Fn(&'a T) -> K,
-) -> Errors {
+) -> FieldErrors {
     let mut errors = list(items, max, path, rule);
     if items.len() > max {
         return errors;
@@ -46,11 +46,11 @@ pub(super) fn set<'a, T, K: Into<BadValue> + Clone + Eq + std::hash::Hash>(
 pub(super) fn map(
     items: Option<&Map>,
     max: usize,
-    path: &Path,
-    key_rule: impl Fn(&str, &Path) -> Errors,
-    rule: impl Fn(&Value, &Path) -> Errors,
-) -> Errors {
-    let Some(items) = items else { return Errors::new() };
+    path: &FieldPath,
+    key_rule: impl Fn(&str, &FieldPath) -> FieldErrors,
+    rule: impl Fn(&Value, &FieldPath) -> FieldErrors,
+) -> FieldErrors {
+    let Some(items) = items else { return FieldErrors::new() };
     if items.len() > max {
         return field::too_many(path, items.len(), max).into();
     }

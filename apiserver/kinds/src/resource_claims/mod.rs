@@ -16,16 +16,16 @@ mod taint_rule;
 
 use crate::Strategy;
 
-pub use cel_k8s::device::Selector as DeviceSelector;
+pub use cel_k8s::device::CelDeviceSelector;
 pub use slice_devices::stamp_taints;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     vec![
-        &device_class::DeviceClasses,
-        &resource_claim::ResourceClaims,
-        &resource_claim_template::ResourceClaimTemplates,
-        &resource_slice::ResourceSlices,
-        &taint_rule::TaintRules,
+        &device_class::DeviceClassStrategy,
+        &resource_claim::ResourceClaimStrategy,
+        &resource_claim_template::ResourceClaimTemplateStrategy,
+        &resource_slice::ResourceSliceStrategy,
+        &taint_rule::TaintRuleStrategy,
     ]
 }
 

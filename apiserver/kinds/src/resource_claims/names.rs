@@ -1,7 +1,7 @@
 //! Names of pools, device attributes and shares.
 
 use crate::driver::driver_name;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{dns_label, dns_subdomain, pattern};
 
 const POOL_BYTES_MAX: usize = 253;
@@ -10,21 +10,21 @@ const IDENTIFIER: &str = "[A-Za-z_][A-Za-z0-9_]*";
 const IDENTIFIER_TEXT: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_'";
 
 /// Validates a label, such as the name of a device, a request or a counter.
-pub(super) fn label(value: &str, path: &Path) -> Errors {
+pub(super) fn label(value: &str, path: &FieldPath) -> FieldErrors {
     field::invalid_each(path, value, dns_label(value))
 }
 
 /// Validates a subdomain.
-pub(super) fn subdomain(value: &str, path: &Path) -> Errors {
+pub(super) fn subdomain(value: &str, path: &FieldPath) -> FieldErrors {
     field::invalid_each(path, value, dns_subdomain(value))
 }
 
 /// Validates the name of a pool, which consists of subdomains separated by slashes.
-pub(super) fn pool(name: &str, path: &Path) -> Errors {
+pub(super) fn pool(name: &str, path: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         return field::required(path, "").into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if name.len() > POOL_BYTES_MAX {
         errors.push(field::too_long(path, POOL_BYTES_MAX));
     }
@@ -34,28 +34,28 @@ pub(super) fn pool(name: &str, path: &Path) -> Errors {
 
 /// Validates the name of an attribute or a capacity: an identifier with an optional domain. As upstream,
 /// names with more than two parts are accepted.
-pub(super) fn qualified(name: &str, path: &Path) -> Errors {
+pub(super) fn qualified(name: &str, path: &FieldPath) -> FieldErrors {
     match name.split('/').collect::<Vec<_>>()[..] {
         [id] => identifier(id, path),
         [domain, id] => {
             let mut errors = if domain.is_empty() {
-                Errors::from(field::invalid(path, "", "the domain must not be empty"))
+                FieldErrors::from(field::invalid(path, "", "the domain must not be empty"))
             } else {
                 driver_name(domain, path)
             };
             errors.extend(if id.is_empty() {
-                Errors::from(field::invalid(path, "", "the name must not be empty"))
+                FieldErrors::from(field::invalid(path, "", "the name must not be empty"))
             } else {
                 identifier(id, path)
             });
             errors
         }
-        _ => Errors::new(),
+        _ => FieldErrors::new(),
     }
 }
 
 /// Like [`qualified`], but the domain is required.
-pub(super) fn fully_qualified(name: &str, path: &Path) -> Errors {
+pub(super) fn fully_qualified(name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = qualified(name, path);
     if !name.contains('/') {
         let text = "a fully qualified name must be a domain and a name separated by a slash";
@@ -64,8 +64,8 @@ pub(super) fn fully_qualified(name: &str, path: &Path) -> Errors {
     errors
 }
 
-fn identifier(id: &str, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn identifier(id: &str, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if id.len() > IDENTIFIER_BYTES_MAX {
         errors.push(field::too_long(path, IDENTIFIER_BYTES_MAX));
     }
@@ -78,7 +78,7 @@ fn identifier(id: &str, path: &Path) -> Errors {
 }
 
 /// Validates the ID of a share, which is a UUID in lower case.
-pub(super) fn share_id(id: &str, path: &Path) -> Errors {
+pub(super) fn share_id(id: &str, path: &FieldPath) -> FieldErrors {
     let dashes = [8, 13, 18, 23];
     let is_hex = id
         .bytes()
@@ -95,5 +95,5 @@ pub(super) fn share_id(id: &str, path: &Path) -> Errors {
         let text = "uid must be in RFC 4122 normalized form, `xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx` with lowercase hexadecimal characters";
         return field::invalid(path, id, text).into();
     }
-    Errors::new()
+    FieldErrors::new()
 }

@@ -7,19 +7,19 @@ use std::collections::BTreeSet;
 use json_tree::{Value, json};
 use values::cidr::parse_sloppy;
 
-use super::device_request::{self, CONFIGS_MAX, Requests};
+use super::device_request::{self, CONFIGS_MAX, RequestNames};
 use super::slice_devices::binding_conditions;
 use super::{items, names};
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::conditions;
 use crate::core::pod::internal;
 use crate::core::pod::validate::scheduling::node_selector;
 use crate::driver::driver_name;
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::meta::IMMUTABLE;
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, carry_over, list_at, remove, same_at, set, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 const CONSUMERS_MAX: usize = 256;
 const RESULTS_MAX: usize = 32;
@@ -29,16 +29,16 @@ const INTERFACE_BYTES_MAX: usize = 256;
 const HARDWARE_BYTES_MAX: usize = 128;
 const IPS_MAX: usize = 16;
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("State", "State of the claim, such as pending, or allocated and reserved."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("State", "State of the claim, such as pending, or allocated and reserved."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct ResourceClaims;
+pub(super) struct ResourceClaimStrategy;
 
-impl Strategy for ResourceClaims {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ResourceClaimStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("resource.k8s.io", "v1", "resourceclaims")
     }
 
@@ -62,14 +62,14 @@ impl Strategy for ResourceClaims {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let spec = at(obj, "spec").unwrap_or(&Value::Null);
-        errors.extend(device_request::validate_spec(spec, &Path::new("spec")));
+        errors.extend(device_request::validate_spec(spec, &FieldPath::new("spec")));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(validate_status(new, old));
@@ -78,12 +78,12 @@ impl Strategy for ResourceClaims {
         errors.extend(meta::validate(new, true, subdomain_rule));
         if !same_at(new, old, "spec") {
             let spec = internal::bad_value("ResourceClaimSpec", at(new, "spec"));
-            errors.push(field::invalid(&Path::new("spec"), spec, IMMUTABLE));
+            errors.push(field::invalid(&FieldPath::new("spec"), spec, IMMUTABLE));
         }
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -150,15 +150,15 @@ fn drop_deallocated(new: &mut Value, old: &Value) {
     }
 }
 
-fn validate_status(new: &Value, old: &Value) -> Errors {
-    let path = Path::new("status");
+fn validate_status(new: &Value, old: &Value) -> FieldErrors {
+    let path = FieldPath::new("status");
     let reserved_path = path.child("reservedFor");
     let reserved = list_at(new, "status.reservedFor");
     let by_uid = |consumer: &Value| str_at(consumer, "uid").to_owned();
     let mut errors = items::set(reserved, CONSUMERS_MAX, &reserved_path, validate_consumer, by_uid);
     let known = allocated(new);
     let devices = list_at(new, "status.devices");
-    let rule = |device: &Value, path: &Path| validate_device(device, &known, path);
+    let rule = |device: &Value, path: &FieldPath| validate_device(device, &known, path);
     errors.extend(items::set(devices, usize::MAX, &path.child("devices"), rule, DeviceId::of));
 
     let (allocation, before) = (at(new, "status.allocation"), at(old, "status.allocation"));
@@ -183,19 +183,19 @@ fn validate_status(new: &Value, old: &Value) -> Errors {
         }
         (Some(allocation), None) => {
             let spec = at(new, "spec").unwrap_or(&Value::Null);
-            errors.extend(validate_allocation(allocation, &Requests::of(spec), &path));
+            errors.extend(validate_allocation(allocation, &RequestNames::of(spec), &path));
         }
         (None, _) => {}
     }
     errors
 }
 
-fn validate_consumer(consumer: &Value, path: &Path) -> Errors {
+fn validate_consumer(consumer: &Value, path: &FieldPath) -> FieldErrors {
     let missing = ["resource", "name", "uid"].into_iter().filter(|name| str_at(consumer, name).is_empty());
     missing.map(|name| field::required(&path.child(name), "")).collect()
 }
 
-fn validate_allocation(allocation: &Value, known: &Requests, path: &Path) -> Errors {
+fn validate_allocation(allocation: &Value, known: &RequestNames, path: &FieldPath) -> FieldErrors {
     let devices = path.child("devices");
     let results = list_at(allocation, "devices.results");
     let mut errors = items::list(results, RESULTS_MAX, &devices.child("results"), |result, path| {
@@ -203,7 +203,7 @@ fn validate_allocation(allocation: &Value, known: &Requests, path: &Path) -> Err
     });
     let configs = list_at(allocation, "devices.config");
     errors.extend(items::list(configs, 2 * CONFIGS_MAX, &devices.child("config"), |config, path| {
-        let mut errors: Errors = validate_source(config, &path.child("source")).into_iter().collect();
+        let mut errors: FieldErrors = validate_source(config, &path.child("source")).into_iter().collect();
         errors.extend(known.references(config, path));
         errors.extend(device_request::configuration(config, false, path));
         errors
@@ -214,7 +214,7 @@ fn validate_allocation(allocation: &Value, known: &Requests, path: &Path) -> Err
     errors
 }
 
-fn validate_result(result: &Value, known: &Requests, path: &Path) -> Errors {
+fn validate_result(result: &Value, known: &RequestNames, path: &FieldPath) -> FieldErrors {
     let mut errors = known.reference(str_at(result, "request"), &path.child("request"));
     errors.extend(driver_name(str_at(result, "driver"), &path.child("driver")));
     errors.extend(names::pool(str_at(result, "pool"), &path.child("pool")));
@@ -226,7 +226,7 @@ fn validate_result(result: &Value, known: &Requests, path: &Path) -> Errors {
     errors
 }
 
-fn validate_source(config: &Value, path: &Path) -> Option<Error> {
+fn validate_source(config: &Value, path: &FieldPath) -> Option<FieldError> {
     match str_at(config, "source") {
         "" => Some(field::required(path, "")),
         "FromClaim" | "FromClass" => None,
@@ -234,7 +234,7 @@ fn validate_source(config: &Value, path: &Path) -> Option<Error> {
     }
 }
 
-fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &Path) -> Errors {
+fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &FieldPath) -> FieldErrors {
     let mut errors = driver_name(str_at(device, "driver"), &path.child("driver"));
     errors.extend(names::pool(str_at(device, "pool"), &path.child("pool")));
     errors.extend(names::label(str_at(device, "device"), &path.child("device")));
@@ -259,10 +259,10 @@ fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &Path) -> E
     errors
 }
 
-fn validate_network(network: &Value, path: &Path) -> Errors {
+fn validate_network(network: &Value, path: &FieldPath) -> FieldErrors {
     let limits = [("interfaceName", INTERFACE_BYTES_MAX), ("hardwareAddress", HARDWARE_BYTES_MAX)];
     let long = limits.into_iter().filter(|(name, max)| str_at(network, name).len() > *max);
-    let mut errors: Errors = long.map(|(name, max)| field::too_long(&path.child(name), max)).collect();
+    let mut errors: FieldErrors = long.map(|(name, max)| field::too_long(&path.child(name), max)).collect();
     let ips = strings_at(network, "ips");
     let key = |ip: &&str| (*ip).to_owned();
     errors.extend(items::set(&ips, IPS_MAX, &path.child("ips"), |ip, path| interface_ip(ip, path), key));
@@ -270,14 +270,14 @@ fn validate_network(network: &Value, path: &Path) -> Errors {
 }
 
 /// Validates an address with a prefix length, which must be in canonical form.
-fn interface_ip(text: &str, path: &Path) -> Errors {
+fn interface_ip(text: &str, path: &FieldPath) -> FieldErrors {
     let Some(range) = parse_sloppy(text) else {
         let rule = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
         return field::invalid(path, text, rule).into();
     };
     let canonical = range.to_string();
     if text == canonical {
-        return Errors::new();
+        return FieldErrors::new();
     }
     field::invalid(path, text, format!("must be in canonical form (\"{canonical}\")")).into()
 }

@@ -5,20 +5,20 @@
 use json_tree::Value;
 
 use super::device_request;
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::internal;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::{IMMUTABLE, validate_annotations, validate_labels};
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, map_at, same_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
-const COLUMNS: &[Column] = &[Column::NAME, Column::AGE];
+const COLUMNS: &[TableColumn] = &[TableColumn::NAME, TableColumn::AGE];
 
-pub(super) struct ResourceClaimTemplates;
+pub(super) struct ResourceClaimTemplateStrategy;
 
-impl Strategy for ResourceClaimTemplates {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ResourceClaimTemplateStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("resource.k8s.io", "v1", "resourceclaimtemplates")
     }
 
@@ -28,19 +28,19 @@ impl Strategy for ResourceClaimTemplates {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
-        errors.extend(validate_metadata(obj, &Path::new("spec.metadata")));
+        errors.extend(validate_metadata(obj, &FieldPath::new("spec.metadata")));
         let spec = at(obj, "spec.spec").unwrap_or(&Value::Null);
-        errors.extend(device_request::validate_spec(spec, &Path::new("spec.spec")));
+        errors.extend(device_request::validate_spec(spec, &FieldPath::new("spec.spec")));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         // Earlier versions stored expressions that do not compile.
         let mut errors = if same_at(new, old, "spec") {
             let mut errors = meta::validate(new, true, subdomain_rule);
-            errors.extend(validate_metadata(new, &Path::new("spec.metadata")));
+            errors.extend(validate_metadata(new, &FieldPath::new("spec.metadata")));
             errors
         } else {
             self.validate(new)
@@ -48,12 +48,12 @@ impl Strategy for ResourceClaimTemplates {
         errors.extend(meta::validate_update(new, old));
         if !same_at(new, old, "spec") {
             let spec = internal::bad_value("ResourceClaimTemplateSpec", at(new, "spec"));
-            errors.push(field::invalid(&Path::new("spec"), spec, IMMUTABLE));
+            errors.push(field::invalid(&FieldPath::new("spec"), spec, IMMUTABLE));
         }
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -67,8 +67,8 @@ impl Strategy for ResourceClaimTemplates {
 }
 
 /// Claims only get labels and annotations from their template, so other metadata is rejected.
-fn validate_metadata(obj: &Value, path: &Path) -> Errors {
-    let Some(metadata) = at(obj, "spec.metadata") else { return Errors::new() };
+fn validate_metadata(obj: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(metadata) = at(obj, "spec.metadata") else { return FieldErrors::new() };
     let mut errors = validate_annotations(metadata, &path.child("annotations"));
     errors.extend(validate_labels(metadata, "labels", &path.child("labels")));
     let others = map_at(obj, "spec.metadata").into_iter().flatten();

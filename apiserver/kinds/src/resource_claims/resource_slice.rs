@@ -5,13 +5,13 @@
 use json_tree::{Value, json};
 
 use super::{items, names, slice_devices};
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::validate::scheduling::node_selector;
 use crate::driver::driver_name;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::subdomain_rule;
 use crate::tree::{at, bool_at, int_at, list_at, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 const DEVICES_MAX: usize = 128;
 /// The limit for slices with devices that have taints or consume counters.
@@ -21,18 +21,18 @@ const COUNTERS_MAX: usize = 32;
 const WHERE: &str =
     "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Node", "Node of the devices, if they are all on one node."),
-    Column::text("Driver", "Driver of the devices."),
-    Column::text("Pool", "Pool of the devices."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Node", "Node of the devices, if they are all on one node."),
+    TableColumn::text("Driver", "Driver of the devices."),
+    TableColumn::text("Pool", "Pool of the devices."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct ResourceSlices;
+pub(super) struct ResourceSliceStrategy;
 
-impl Strategy for ResourceSlices {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ResourceSliceStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("resource.k8s.io", "v1", "resourceslices")
     }
 
@@ -46,13 +46,13 @@ impl Strategy for ResourceSlices {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(validate_spec(obj, None));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(validate_spec(new, Some(old)));
         errors
@@ -67,7 +67,7 @@ impl Strategy for ResourceSlices {
         vec![format!("spec.driver: driver names should be lowercase; {driver} contains uppercase characters")]
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -94,8 +94,8 @@ impl Strategy for ResourceSlices {
     }
 }
 
-fn validate_spec(obj: &Value, old: Option<&Value>) -> Errors {
-    let path = Path::new("spec");
+fn validate_spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
+    let path = FieldPath::new("spec");
     let spec = at(obj, "spec").unwrap_or(&Value::Null);
     let mut errors = driver_name(str_at(spec, "driver"), &path.child("driver"));
     errors.extend(validate_pool(spec, &path.child("pool")));
@@ -112,7 +112,7 @@ fn validate_spec(obj: &Value, old: Option<&Value>) -> Errors {
     let per_device = bool_at(spec, "perDeviceNodeSelection") == Some(true);
     let stored = old.map_or(&[][..], |old| list_at(old, "spec.devices"));
     let by_name = |item: &Value| str_at(item, "name").to_owned();
-    let rule = |device: &Value, path: &Path| {
+    let rule = |device: &Value, path: &FieldPath| {
         let old = stored.iter().find(|old| str_at(old, "name") == str_at(device, "name"));
         slice_devices::validate(device, old, per_device, path)
     };
@@ -126,7 +126,7 @@ fn has_taints_or_counters(device: &Value) -> bool {
     !list_at(device, "taints").is_empty() || !list_at(device, "consumesCounters").is_empty()
 }
 
-fn validate_pool(spec: &Value, path: &Path) -> Errors {
+fn validate_pool(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = names::pool(str_at(spec, "pool.name"), &path.child("name"));
     let (slices, generation) =
         (int_at(spec, "pool.resourceSliceCount").unwrap_or(0), int_at(spec, "pool.generation").unwrap_or(0));
@@ -142,9 +142,9 @@ fn validate_pool(spec: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the location of the devices, which must be specified in exactly one of four ways.
-fn validate_place(spec: &Value, path: &Path) -> Errors {
+fn validate_place(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut specified: Vec<&str> = Vec::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match at(spec, "nodeName").and_then(Value::as_str) {
         None => {}
         Some("") => {
@@ -191,10 +191,10 @@ fn validate_place(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_counter_set(set: &Value, path: &Path) -> Errors {
+fn validate_counter_set(set: &Value, path: &FieldPath) -> FieldErrors {
     let (name, name_path) = (str_at(set, "name"), path.child("name"));
     let mut errors = if name.is_empty() {
-        Errors::from(field::required(&name_path, ""))
+        FieldErrors::from(field::required(&name_path, ""))
     } else {
         names::label(name, &name_path)
     };

@@ -5,15 +5,15 @@ use std::cmp::Ordering;
 use json_tree::Value;
 
 use super::items;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::quantity::{Quantity, of};
 use crate::tree::{at, list_at};
 
 const OPTIONS_MAX: usize = 10;
 
 /// Validates a capacity. Only devices that several claims can share may have a request policy.
-pub(super) fn validate(capacity: &Value, is_shared: bool, path: &Path) -> Errors {
-    let Some(policy) = at(capacity, "requestPolicy") else { return Errors::new() };
+pub(super) fn validate(capacity: &Value, is_shared: bool, path: &FieldPath) -> FieldErrors {
+    let Some(policy) = at(capacity, "requestPolicy") else { return FieldErrors::new() };
     let path = path.child("requestPolicy");
     if !is_shared {
         return field::forbidden(&path, "allowMultipleAllocations must be true").into();
@@ -22,7 +22,7 @@ pub(super) fn validate(capacity: &Value, is_shared: bool, path: &Path) -> Errors
     let (options, range) = (list_at(policy, "validValues"), at(policy, "validRange"));
     let default = quantity(policy, "default");
     let required = |name: &str| {
-        Errors::from(field::required(&path.child("default"), format!("required when {name} is defined")))
+        FieldErrors::from(field::required(&path.child("default"), format!("required when {name} is defined")))
     };
     match (options.is_empty(), range, default) {
         (false, Some(_), _) => {
@@ -37,7 +37,7 @@ pub(super) fn validate(capacity: &Value, is_shared: bool, path: &Path) -> Errors
         (true, Some(range), Some(default)) => {
             validate_range(range, &default, &whole, &path.child("validRange"))
         }
-        (true, None, _) => Errors::new(),
+        (true, None, _) => FieldErrors::new(),
     }
 }
 
@@ -49,16 +49,21 @@ fn is_more(left: &Quantity, right: &Quantity) -> bool {
     left.partial_cmp(right) == Some(Ordering::Greater)
 }
 
-fn validate_options(options: &[Value], default: &Quantity, whole: &Quantity, path: &Path) -> Errors {
+fn validate_options(
+    options: &[Value],
+    default: &Quantity,
+    whole: &Quantity,
+    path: &FieldPath,
+) -> FieldErrors {
     let amounts: Vec<Quantity> = options.iter().map(of).collect();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, pair) in amounts.windows(2).enumerate() {
         if is_more(&pair[0], &pair[1]) {
             let text = "values must be sorted in ascending order";
             errors.push(field::invalid(&path.index(index + 1), pair[1].to_string(), text));
         }
     }
-    let rule = |amount: &Quantity, path: &Path| {
+    let rule = |amount: &Quantity, path: &FieldPath| {
         let error = is_more(amount, whole).then(|| {
             let text = format!("option is larger than capacity value: {whole}");
             field::invalid(path, amount.to_string(), text)
@@ -74,7 +79,7 @@ fn validate_options(options: &[Value], default: &Quantity, whole: &Quantity, pat
     errors
 }
 
-fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &Path) -> Errors {
+fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &FieldPath) -> FieldErrors {
     let (min_path, max_path) = (path.child("min"), path.child("max"));
     let Some(min) = quantity(range, "min") else {
         return field::required(&min_path, "required when validRange is defined").into();
@@ -92,7 +97,7 @@ fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &Pa
         ]);
     }
     let broken = rules.into_iter().filter(|(is_broken, ..)| *is_broken);
-    let mut errors: Errors =
+    let mut errors: FieldErrors =
         broken.map(|(_, path, value, text)| field::invalid(path, value.to_string(), text)).collect();
     if let Some(step) = quantity(range, "step") {
         errors.extend(validate_step(&step, &min, [Some(default), max.as_ref()], whole, &path.child("step")));
@@ -105,10 +110,10 @@ fn validate_step(
     min: &Quantity,
     fitting: [Option<&Quantity>; 2],
     whole: &Quantity,
-    path: &Path,
-) -> Errors {
+    path: &FieldPath,
+) -> FieldErrors {
     let next = min.plus(step);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if is_more(&next, whole) {
         let text = format!("one step {next} is larger than capacity value: {whole}");
         errors.push(field::invalid(path, step.to_string(), text));

@@ -7,7 +7,7 @@ use json_tree::{Map, Value};
 use super::{device_request, items, names, slice_capacity};
 use crate::core::pod::internal;
 use crate::core::pod::validate::scheduling::node_selector;
-use crate::field::{self, BadValue, Errors, Path};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
 use crate::meta::validate_label_name;
 use crate::tree::{at, bool_at, list_at, list_at_mut, map_at, same_at, set_default, str_at, strings_at};
 
@@ -51,7 +51,12 @@ pub(super) fn drop_disabled(slice: &mut Value, old: Option<&Value>) {
 }
 
 /// Validates a device.
-pub(super) fn validate(device: &Value, old: Option<&Value>, per_device: bool, path: &Path) -> Errors {
+pub(super) fn validate(
+    device: &Value,
+    old: Option<&Value>,
+    per_device: bool,
+    path: &FieldPath,
+) -> FieldErrors {
     let mut errors = names::label(str_at(device, "name"), &path.child("name"));
     let (attributes, capacities) = (map_at(device, "attributes"), map_at(device, "capacity"));
     let total = attributes.map_or(0, Map::len) + capacities.map_or(0, Map::len);
@@ -64,7 +69,7 @@ pub(super) fn validate(device: &Value, old: Option<&Value>, per_device: bool, pa
     let attributes_path = path.child("attributes");
     errors.extend(items::map(attributes, usize::MAX, &attributes_path, names::qualified, attribute));
     let is_shared = bool_at(device, "allowMultipleAllocations") == Some(true);
-    let capacity = |capacity: &Value, path: &Path| slice_capacity::validate(capacity, is_shared, path);
+    let capacity = |capacity: &Value, path: &FieldPath| slice_capacity::validate(capacity, is_shared, path);
     errors.extend(items::map(capacities, usize::MAX, &path.child("capacity"), names::qualified, capacity));
     if old.is_none_or(|old| !same_at(old, device, "taints")) {
         let taints = list_at(device, "taints");
@@ -79,10 +84,10 @@ pub(super) fn validate(device: &Value, old: Option<&Value>, per_device: bool, pa
     errors
 }
 
-fn consumption(item: &Value, path: &Path) -> Errors {
+fn consumption(item: &Value, path: &FieldPath) -> FieldErrors {
     let (set, set_path) = (str_at(item, "counterSet"), path.child("counterSet"));
     let mut errors = if set.is_empty() {
-        Errors::from(field::required(&set_path, ""))
+        FieldErrors::from(field::required(&set_path, ""))
     } else {
         names::label(set, &set_path)
     };
@@ -90,8 +95,8 @@ fn consumption(item: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn attribute(attribute: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn attribute(attribute: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if let Some(text) = at(attribute, "string").and_then(Value::as_str) {
         errors.extend(too_long(text, &path.child("string")));
     }
@@ -121,13 +126,13 @@ fn attribute(attribute: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn too_long(text: &str, path: &Path) -> Errors {
+fn too_long(text: &str, path: &FieldPath) -> FieldErrors {
     let error = (text.len() > ATTRIBUTE_BYTES_MAX).then(|| field::too_long(path, ATTRIBUTE_BYTES_MAX));
     error.into_iter().collect()
 }
 
-fn version(text: &str, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn version(text: &str, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if !is_semver(text) {
         errors.push(field::invalid(path, text, "must be a string compatible with semver.org spec 2.0.0"));
     }
@@ -159,7 +164,7 @@ fn is_semver(text: &str) -> bool {
         && build.is_none_or(|build| build.split('.').all(is_word))
 }
 
-fn place(device: &Value, per_device: bool, path: &Path) -> Errors {
+fn place(device: &Value, per_device: bool, path: &FieldPath) -> FieldErrors {
     let has = |name: &str| at(device, name).is_some();
     if !per_device {
         let is_specified = ["nodeName", "nodeSelector", "allNodes"].into_iter().any(has);
@@ -167,7 +172,7 @@ fn place(device: &Value, per_device: bool, path: &Path) -> Errors {
         return error.into_iter().collect();
     }
     let mut specified: Vec<&str> = Vec::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match at(device, "nodeName").and_then(Value::as_str) {
         None => {}
         Some("") => errors.push(field::invalid(&path.child("nodeName"), "", "must not be empty")),
@@ -197,11 +202,11 @@ fn place(device: &Value, per_device: bool, path: &Path) -> Errors {
 }
 
 /// Validates the conditions that must be fulfilled, or that must not occur, before a pod is bound.
-pub(super) fn binding_conditions(owner: &Value, path: &Path) -> Errors {
+pub(super) fn binding_conditions(owner: &Value, path: &FieldPath) -> FieldErrors {
     const WANTED: &str = "bindingConditions";
     const FAILED: &str = "bindingFailureConditions";
     let (wanted, failed) = (strings_at(owner, WANTED), strings_at(owner, FAILED));
-    let rule = |name: &&str, path: &Path| validate_label_name(name, path);
+    let rule = |name: &&str, path: &FieldPath| validate_label_name(name, path);
     let mut errors = items::list(&wanted, BINDING_CONDITIONS_MAX, &path.child(WANTED), rule);
     errors.extend(items::list(&failed, BINDING_CONDITIONS_MAX, &path.child(FAILED), rule));
     let mut seen = BTreeSet::new();
@@ -231,10 +236,10 @@ pub(super) fn binding_conditions(owner: &Value, path: &Path) -> Errors {
 }
 
 /// Validates a map of counters, which must not be empty.
-pub(super) fn counters(owner: &Value, max: usize, path: &Path) -> Errors {
+pub(super) fn counters(owner: &Value, max: usize, path: &FieldPath) -> FieldErrors {
     let (counters, path) = (map_at(owner, "counters"), path.child("counters"));
     if counters.is_none_or(Map::is_empty) {
         return field::required(&path, "").into();
     }
-    items::map(counters, max, &path, names::label, |_, _| Errors::new())
+    items::map(counters, max, &path, names::label, |_, _| FieldErrors::new())
 }

@@ -5,30 +5,30 @@
 use json_tree::{Value, json};
 
 use super::{device_request, names};
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::driver::driver_name;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::subdomain_rule;
 use crate::tree::{at, carry_over, list_at, same_at, set, str_at};
-use crate::{Resource, Strategy, Subresource, conditions, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, conditions, meta};
 
 const CONDITIONS_MAX: usize = 8;
 const ADDED: &str = "spec.taint.timeAdded";
 const EFFECT: &str = "spec.taint.effect";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Key", "Key of the taint."),
-    Column::text("Value", "Value of the taint."),
-    Column::text("Effect", "What happens to claims that do not tolerate the taint."),
-    Column::text("TimeAdded", "Time since the taint has had this effect."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Key", "Key of the taint."),
+    TableColumn::text("Value", "Value of the taint."),
+    TableColumn::text("Effect", "What happens to claims that do not tolerate the taint."),
+    TableColumn::text("TimeAdded", "Time since the taint has had this effect."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct TaintRules;
+pub(super) struct TaintRuleStrategy;
 
-impl Strategy for TaintRules {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for TaintRuleStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("resource.k8s.io", "v1beta2", "devicetaintrules")
     }
 
@@ -57,16 +57,17 @@ impl Strategy for TaintRules {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(spec_errors(&obj["spec"]));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
-            let (path, count) = (Path::new("status.conditions"), list_at(new, "status.conditions").len());
+            let (path, count) =
+                (FieldPath::new("status.conditions"), list_at(new, "status.conditions").len());
             errors.extend(conditions::validate(&new["status"], &path));
             errors.extend((count > CONDITIONS_MAX).then(|| field::too_many(&path, count, CONDITIONS_MAX)));
         } else {
@@ -79,7 +80,7 @@ impl Strategy for TaintRules {
         true
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -91,9 +92,9 @@ impl Strategy for TaintRules {
     }
 }
 
-fn spec_errors(spec: &Value) -> Errors {
-    let (path, mut errors) = (Path::new("spec.deviceSelector"), Errors::new());
-    let mut check = |name: &str, rule: fn(&str, &Path) -> Errors| {
+fn spec_errors(spec: &Value) -> FieldErrors {
+    let (path, mut errors) = (FieldPath::new("spec.deviceSelector"), FieldErrors::new());
+    let mut check = |name: &str, rule: fn(&str, &FieldPath) -> FieldErrors| {
         if let Some(value) = spec["deviceSelector"][name].as_str() {
             errors.extend(rule(value, &path.child(name)));
         }
@@ -101,6 +102,6 @@ fn spec_errors(spec: &Value) -> Errors {
     check("driver", driver_name);
     check("pool", names::pool);
     check("device", names::label);
-    errors.extend(device_request::validate_taint(&spec["taint"], &Path::new("spec.taint")));
+    errors.extend(device_request::validate_taint(&spec["taint"], &FieldPath::new("spec.taint")));
     errors
 }

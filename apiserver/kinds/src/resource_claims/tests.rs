@@ -52,13 +52,13 @@ fn request_policies_must_be_consistent() {
 fn disabled_fields_are_dropped_unless_they_are_stored() {
     let device = json!([{"name": "x", "attributes": {"l": {"strings": ["a"]}}}]);
     let mut new = slice(device.clone());
-    write::prepare_create(strategy("resourceslices"), crate::Gates::default(), &mut new);
+    write::prepare_create(strategy("resourceslices"), crate::FeatureGates::default(), &mut new);
     assert_eq!(new["spec"]["devices"][0]["attributes"], json!({"l": {}}));
 
     let (mut new, old) = (slice(device.clone()), slice(device.clone()));
     write::prepare_update(
         strategy("resourceslices"),
-        crate::Gates::default(),
+        crate::FeatureGates::default(),
         Subresource::None,
         &mut new,
         &old,
@@ -81,7 +81,7 @@ fn allocation(device: &str) -> Value {
 fn change(before: Value, after: Value) -> (Value, String) {
     let (old, mut new) = (claim(before), claim(after));
     let strategy = strategy("resourceclaims");
-    write::prepare_update(strategy, crate::Gates::default(), Subresource::Status, &mut new, &old);
+    write::prepare_update(strategy, crate::FeatureGates::default(), Subresource::Status, &mut new, &old);
     let errors = strategy.validate_update(Subresource::Status, &new, &old);
     (new["status"].clone(), field::summary(&errors))
 }

@@ -2,7 +2,7 @@
 
 use json_tree::Value;
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::IMMUTABLE;
 use crate::tree::{at, int_at, remove, same_at, str_at};
 
@@ -15,7 +15,7 @@ pub(super) fn drop_disabled(group: &mut Value) {
 }
 
 /// Validates `schedulingPolicy`.
-pub(super) fn policy(group: &Value, path: &Path) -> Errors {
+pub(super) fn policy(group: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("schedulingPolicy");
     let gang = at(group, "schedulingPolicy.gang");
     let union = match (at(group, "schedulingPolicy.basic"), gang) {
@@ -23,7 +23,7 @@ pub(super) fn policy(group: &Value, path: &Path) -> Errors {
         (Some(_), Some(_)) => Some(("{basic, gang}", "must specify exactly one of: `basic`, `gang`")),
         _ => None,
     };
-    let mut errors = Errors::from_iter(union.map(|(value, text)| field::invalid(&path, value, text)));
+    let mut errors = FieldErrors::from_iter(union.map(|(value, text)| field::invalid(&path, value, text)));
     let path = path.child("gang.minCount");
     match gang.map(|gang| int_at(gang, "minCount").unwrap_or(0)) {
         Some(0) => errors.push(field::required(&path, "")),
@@ -34,7 +34,12 @@ pub(super) fn policy(group: &Value, path: &Path) -> Errors {
 }
 
 /// Validates a required name.
-pub(super) fn named(parent: &Value, name: &str, path: &Path, rule: fn(&str) -> Vec<String>) -> Errors {
+pub(super) fn named(
+    parent: &Value,
+    name: &str,
+    path: &FieldPath,
+    rule: fn(&str) -> Vec<String>,
+) -> FieldErrors {
     let path = path.child(name);
     match str_at(parent, name) {
         "" => field::required(&path, "").into(),
@@ -43,7 +48,7 @@ pub(super) fn named(parent: &Value, name: &str, path: &Path, rule: fn(&str) -> V
 }
 
 /// Refuses changes. Upstream's generated rules do not print the value.
-pub(super) fn immutable(new: &Value, old: &Value, paths: [&str; 2]) -> Errors {
+pub(super) fn immutable(new: &Value, old: &Value, paths: [&str; 2]) -> FieldErrors {
     let changed = paths.into_iter().filter(|path| !same_at(new, old, path));
-    changed.map(|path| field::invalid(&Path::new(path), Value::Null, IMMUTABLE)).collect()
+    changed.map(|path| field::invalid(&FieldPath::new(path), Value::Null, IMMUTABLE)).collect()
 }

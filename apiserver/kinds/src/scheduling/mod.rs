@@ -10,5 +10,5 @@ mod workload;
 use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&priorityclass::PriorityClasses, &pod_group::PodGroups, &workload::Workloads]
+    vec![&priorityclass::PriorityClassStrategy, &pod_group::PodGroupStrategy, &workload::WorkloadStrategy]
 }

@@ -5,27 +5,27 @@
 use json_tree::{Value, json};
 
 use super::group_fields::{drop_disabled, immutable, named, policy};
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{dns_label, dns_subdomain, subdomain_rule};
 use crate::tree::{at, at_mut, carry_over, list_at, remove, set, str_at};
-use crate::{Resource, Strategy, Subresource, conditions, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, conditions, meta};
 
 /// The finalizer that keeps a group while it has pods.
 pub const FINALIZER: &str = "scheduling.k8s.io/podgroup-protection";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Policy", "Whether the pods get nodes one by one or as a gang."),
-    Column::text("Workload", "The Workload that has the template of the group."),
-    Column::text("Status", "Whether the group was scheduled."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Policy", "Whether the pods get nodes one by one or as a gang."),
+    TableColumn::text("Workload", "The Workload that has the template of the group."),
+    TableColumn::text("Status", "Whether the group was scheduled."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct PodGroups;
+pub(super) struct PodGroupStrategy;
 
-impl Strategy for PodGroups {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for PodGroupStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("scheduling.k8s.io", "v1alpha2", "podgroups")
     }
 
@@ -45,10 +45,10 @@ impl Strategy for PodGroups {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         if let Some(template) = at(obj, "spec.podGroupTemplateRef") {
-            let path = Path::new("spec.podGroupTemplateRef");
+            let path = FieldPath::new("spec.podGroupTemplateRef");
             match at(template, "workload") {
                 None => errors.push(field::invalid(&path, "", "must specify one of: `workload`")),
                 Some(workload) => {
@@ -58,18 +58,18 @@ impl Strategy for PodGroups {
                 }
             }
         }
-        errors.extend(policy(&obj["spec"], &Path::new("spec")));
+        errors.extend(policy(&obj["spec"], &FieldPath::new("spec")));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(immutable(new, old, ["spec.podGroupTemplateRef", "spec.schedulingPolicy"]));
-        errors.extend(conditions::validate(&new["status"], &Path::new("status.conditions")));
+        errors.extend(conditions::validate(&new["status"], &FieldPath::new("status.conditions")));
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 

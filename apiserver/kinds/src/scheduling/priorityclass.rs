@@ -4,12 +4,12 @@
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::{self, Error, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta::{self, validate_immutable};
 use crate::names::subdomain_rule;
 use crate::tree::{at, bool_at, int_at, set_default, str_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// The classes that every cluster has: name, value and description. They cannot be deleted.
 pub(crate) const SYSTEM: [(&str, i64, &str); 2] = [
@@ -34,18 +34,18 @@ const SYSTEM_PREFIX: &str = "system-";
 /// The name under which the default class is indexed.
 pub const GLOBAL_DEFAULT: &str = "globalDefault";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::integer("Value", "Priority of pods with this class."),
-    Column::boolean("Global-Default", "Whether this is the default for pods without a class."),
-    Column::AGE,
-    Column::text("PreemptionPolicy", "Whether pods with this class can preempt others."),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::integer("Value", "Priority of pods with this class."),
+    TableColumn::boolean("Global-Default", "Whether this is the default for pods without a class."),
+    TableColumn::AGE,
+    TableColumn::text("PreemptionPolicy", "Whether pods with this class can preempt others."),
 ];
 
-pub(super) struct PriorityClasses;
+pub(super) struct PriorityClassStrategy;
 
-impl Strategy for PriorityClasses {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for PriorityClassStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("scheduling.k8s.io", "v1", "priorityclasses")
     }
 
@@ -57,10 +57,10 @@ impl Strategy for PriorityClasses {
         meta::start_generation(obj);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(reserved(obj));
-        let path = Path::new("preemptionPolicy");
+        let path = FieldPath::new("preemptionPolicy");
         match at(obj, "preemptionPolicy").and_then(Value::as_str) {
             None | Some("PreemptLowerPriority" | "Never") => {}
             Some("") => errors.push(field::required(&path, "")),
@@ -71,16 +71,16 @@ impl Strategy for PriorityClasses {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if int_at(new, "value").unwrap_or(0) != int_at(old, "value").unwrap_or(0) {
-            errors.push(field::forbidden(&Path::new("value"), "may not be changed in an update."));
+            errors.push(field::forbidden(&FieldPath::new("value"), "may not be changed in an update."));
         }
         errors.extend(validate_immutable(new, old, "preemptionPolicy"));
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -120,12 +120,12 @@ pub fn system_objects() -> Vec<Value> {
     SYSTEM.iter().map(class).collect()
 }
 
-fn reserved(obj: &Value) -> Option<Error> {
+fn reserved(obj: &Value) -> Option<FieldError> {
     let name = str_at(obj, "metadata.name");
     let value = int_at(obj, "value").unwrap_or(0);
     if !name.starts_with(SYSTEM_PREFIX) {
         let text = format!("maximum allowed value of a user defined priority is {VALUE_MAX}");
-        return (value > VALUE_MAX).then(|| field::forbidden(&Path::new("value"), text));
+        return (value > VALUE_MAX).then(|| field::forbidden(&FieldPath::new("value"), text));
     }
     let reason = match SYSTEM.iter().find(|(known, ..)| *known == name) {
         None => format!("{name} is not a known system priority class"),
@@ -136,7 +136,7 @@ fn reserved(obj: &Value) -> Option<Error> {
     let text = format!(
         "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use only. error: {reason}"
     );
-    Some(field::forbidden(&Path::new("metadata.name"), text))
+    Some(field::forbidden(&FieldPath::new("metadata.name"), text))
 }
 
 #[cfg(test)]
@@ -146,7 +146,7 @@ mod tests {
     fn check(name: &str, value: i64, default: bool, text: &str) {
         let class = json!({"metadata": {"name": name}, "value": value, "globalDefault": default});
         let errors: Vec<String> =
-            PriorityClasses.validate(&class).iter().map(|error| error.detail.clone()).collect();
+            PriorityClassStrategy.validate(&class).iter().map(|error| error.detail.clone()).collect();
         let texts: Vec<&str> = text.split('|').filter(|text| !text.is_empty()).collect();
         assert_eq!(errors.len(), texts.len(), "{errors:?}");
         assert!(errors.iter().zip(texts).all(|(error, text)| error.ends_with(text)), "{errors:?}");

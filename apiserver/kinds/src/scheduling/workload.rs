@@ -5,19 +5,19 @@
 use json_tree::Value;
 
 use super::group_fields::{drop_disabled, immutable, named, policy};
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{dns_label, dns_subdomain, path_segment_rule, subdomain_rule};
 use crate::tree::{at, list_at, list_at_mut, set, str_at};
-use crate::{Resource, Strategy, Subresource, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 
 const TEMPLATES: &str = "spec.podGroupTemplates";
 const TEMPLATES_MAX: usize = 8;
 
-pub(super) struct Workloads;
+pub(super) struct WorkloadStrategy;
 
-impl Strategy for Workloads {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for WorkloadStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("scheduling.k8s.io", "v1alpha2", "workloads")
     }
 
@@ -32,10 +32,10 @@ impl Strategy for Workloads {
         self.prepare_create(new);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         if let Some(controller) = at(obj, "spec.controllerRef") {
-            let path = Path::new("spec.controllerRef");
+            let path = FieldPath::new("spec.controllerRef");
             if !str_at(controller, "apiGroup").is_empty() {
                 errors.extend(named(controller, "apiGroup", &path, dns_subdomain));
             }
@@ -47,14 +47,14 @@ impl Strategy for Workloads {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(immutable(new, old, ["spec.controllerRef", TEMPLATES]));
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
-        &[Column::NAME, Column::AGE]
+    fn columns(&self) -> &'static [TableColumn] {
+        &[TableColumn::NAME, TableColumn::AGE]
     }
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
@@ -62,15 +62,15 @@ impl Strategy for Workloads {
     }
 }
 
-fn templates(all: &[Value]) -> Errors {
-    let path = Path::new(TEMPLATES);
+fn templates(all: &[Value]) -> FieldErrors {
+    let path = FieldPath::new(TEMPLATES);
     if all.is_empty() {
         return field::required(&path, "").into();
     }
     if all.len() > TEMPLATES_MAX {
         return field::too_many(&path, all.len(), TEMPLATES_MAX).into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, template) in all.iter().enumerate() {
         let path = path.index(index);
         if all[..index].iter().any(|earlier| earlier["name"] == template["name"]) {

@@ -6,34 +6,34 @@ use std::collections::BTreeSet;
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::serviceaccount::token_validity_error;
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::meta::{self, IMMUTABLE};
 use crate::names::subdomain_rule;
 use crate::tree::{at, bool_at, int_at, list_at, same_at, set, set_default, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// Minimum time between two updates of a node's allocatable volumes.
 const UPDATE_SECONDS_MIN: i64 = 10;
 
 const TOKENS_IN_SECRETS: &str = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent possible logging of tokens in volume attributes";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::boolean("AttachRequired", "Whether volumes are attached to a node before they are mounted."),
-    Column::boolean("PodInfoOnMount", "Whether the driver gets information about the pod of a volume."),
-    Column::boolean("StorageCapacity", "Whether the driver reports its available capacity."),
-    Column::text("TokenRequests", "Audiences of the tokens that the driver requires."),
-    Column::boolean("RequiresRepublish", "Whether mounted volumes are periodically published again."),
-    Column::text("Modes", "Lifecycle modes of volumes that the driver supports."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::boolean("AttachRequired", "Whether volumes are attached to a node before they are mounted."),
+    TableColumn::boolean("PodInfoOnMount", "Whether the driver gets information about the pod of a volume."),
+    TableColumn::boolean("StorageCapacity", "Whether the driver reports its available capacity."),
+    TableColumn::text("TokenRequests", "Audiences of the tokens that the driver requires."),
+    TableColumn::boolean("RequiresRepublish", "Whether mounted volumes are periodically published again."),
+    TableColumn::text("Modes", "Lifecycle modes of volumes that the driver supports."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct CsiDrivers;
+pub(super) struct CsiDriverStrategy;
 
-impl Strategy for CsiDrivers {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for CsiDriverStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("storage.k8s.io", "v1", "csidrivers")
     }
 
@@ -52,13 +52,13 @@ impl Strategy for CsiDrivers {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(spec_errors(obj));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(spec_errors(new));
         // Upstream's error contains a slightly different name for the first of them.
@@ -67,7 +67,11 @@ impl Strategy for CsiDrivers {
         {
             let path = format!("spec.{name}");
             if !same_at(new, old, &path) {
-                errors.push(field::invalid(&Path::new("spec").child(printed), at(new, &path), IMMUTABLE));
+                errors.push(field::invalid(
+                    &FieldPath::new("spec").child(printed),
+                    at(new, &path),
+                    IMMUTABLE,
+                ));
             }
         }
         errors
@@ -80,7 +84,7 @@ impl Strategy for CsiDrivers {
         if changed && asks && unset { vec![TOKENS_IN_SECRETS.to_owned()] } else { Vec::new() }
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -114,9 +118,9 @@ impl Strategy for CsiDrivers {
     }
 }
 
-fn spec_errors(obj: &Value) -> Errors {
-    let path = Path::new("spec");
-    let mut errors = Errors::new();
+fn spec_errors(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("spec");
+    let mut errors = FieldErrors::new();
     for (name, printed) in [
         ("attachRequired", "attachedRequired"),
         ("podInfoOnMount", "podInfoOnMount"),
@@ -148,15 +152,15 @@ fn spec_errors(obj: &Value) -> Errors {
     errors
 }
 
-fn group_policy(obj: &Value, path: &Path) -> Option<Error> {
+fn group_policy(obj: &Value, path: &FieldPath) -> Option<FieldError> {
     let policies = ["File", "None", "ReadWriteOnceWithFSType"];
     let policy = at(obj, "spec.fsGroupPolicy").and_then(Value::as_str)?;
     (!policies.contains(&policy)).then(|| field::not_supported(path, policy, &policies))
 }
 
-fn token_requests(obj: &Value, path: &Path) -> Errors {
+fn token_requests(obj: &Value, path: &FieldPath) -> FieldErrors {
     let mut seen = BTreeSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, request) in list_at(obj, "spec.tokenRequests").iter().enumerate() {
         let path = path.index(index);
         let audience = str_at(request, "audience");
@@ -170,7 +174,7 @@ fn token_requests(obj: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn tokens_in_secrets(obj: &Value, path: &Path) -> Option<Error> {
+fn tokens_in_secrets(obj: &Value, path: &FieldPath) -> Option<FieldError> {
     let value = at(obj, "spec.serviceAccountTokenInSecrets")?;
     let text = "serviceAccountTokenInSecrets is set but no tokenRequests are specified";
     list_at(obj, "spec.tokenRequests")

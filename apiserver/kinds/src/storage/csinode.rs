@@ -6,38 +6,38 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::internal;
 use crate::driver::driver_name;
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta::{self, IMMUTABLE, NOT_NEGATIVE};
 use crate::names::{qualified_name, subdomain_rule};
 use crate::tree::{int_at, list_at, remove, same, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// Maximum length of a node's ID for a driver.
 const NODE_ID_MAX: usize = 256;
 
-const COLUMNS: &[Column] =
-    &[Column::NAME, Column::integer("Drivers", "Number of drivers on the node."), Column::AGE];
+const COLUMNS: &[TableColumn] =
+    &[TableColumn::NAME, TableColumn::integer("Drivers", "Number of drivers on the node."), TableColumn::AGE];
 
-pub(super) struct CsiNodes;
+pub(super) struct CsiNodeStrategy;
 
-impl Strategy for CsiNodes {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for CsiNodeStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("storage.k8s.io", "v1", "csinodes")
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let mut seen = BTreeSet::new();
         for (index, driver) in list_at(obj, "spec.drivers").iter().enumerate() {
-            errors.extend(driver_errors(driver, &mut seen, &Path::new("spec.drivers").index(index)));
+            errors.extend(driver_errors(driver, &mut seen, &FieldPath::new("spec.drivers").index(index)));
         }
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = self.validate(new);
         let mut by_name: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
         for now in list_at(new, "spec.drivers") {
@@ -50,7 +50,7 @@ impl Strategy for CsiNodes {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -67,7 +67,7 @@ impl Strategy for CsiNodes {
     }
 }
 
-fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Path) -> Errors {
+fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &FieldPath) -> FieldErrors {
     let (name, node) = (str_at(driver, "name"), str_at(driver, "nodeID"));
     let mut errors = driver_name(name, &path.child("name"));
     let node_path = path.child("nodeID");
@@ -88,9 +88,9 @@ fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Pat
 }
 
 /// Upstream's errors contain the path of the driver instead of the key.
-fn topology_keys(driver: &Value, path: &Path) -> Errors {
+fn topology_keys(driver: &Value, path: &FieldPath) -> FieldErrors {
     let mut seen = BTreeSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for key in strings_at(driver, "topologyKeys") {
         if key.is_empty() {
             errors.push(field::required(path, ""));
@@ -104,11 +104,12 @@ fn topology_keys(driver: &Value, path: &Path) -> Errors {
 }
 
 /// Rejects changes of a driver, except for the number of volumes that the node supports.
-fn fixed_driver(now: &Value, before: &Value) -> Option<Error> {
+fn fixed_driver(now: &Value, before: &Value) -> Option<FieldError> {
     let (mut now, mut before) = (now.clone(), before.clone());
     for driver in [&mut now, &mut before] {
         remove(driver, "allocatable");
     }
     let value = || internal::bad_value("CSINodeDriver", Some(&now));
-    (!same(Some(&now), Some(&before))).then(|| field::invalid(&Path::new("spec.drivers"), value(), IMMUTABLE))
+    (!same(Some(&now), Some(&before)))
+        .then(|| field::invalid(&FieldPath::new("spec.drivers"), value(), IMMUTABLE))
 }

@@ -6,29 +6,31 @@ use json_tree::Value;
 
 use crate::core::pod::internal;
 use crate::core::pod::warnings::old_node_label;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::{self, IMMUTABLE, NOT_NEGATIVE, validate_immutable};
 use crate::names::{dns_subdomain, subdomain_rule};
 use crate::quantity;
-use crate::selector::{Leniency, validate_label_selector};
+use crate::selector::{SelectorValidationOptions, validate_label_selector};
 use crate::tree::{at, entries_at, list_at, same_at, str_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
-pub(super) struct CsiStorageCapacities;
+pub(super) struct CsiStorageCapacityStrategy;
 
-impl Strategy for CsiStorageCapacities {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for CsiStorageCapacityStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("storage.k8s.io", "v1", "csistoragecapacities")
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
-        validate(obj, Leniency::default())
+    fn validate(&self, obj: &Value) -> FieldErrors {
+        validate(obj, SelectorValidationOptions::default())
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
-        let path = Path::new("nodeTopology");
-        let broken = !validate_label_selector(old, "nodeTopology", Leniency::default(), &path).is_empty();
-        let mut errors = validate(new, Leniency { any_values: broken, any_operator: false });
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
+        let path = FieldPath::new("nodeTopology");
+        let broken =
+            !validate_label_selector(old, "nodeTopology", SelectorValidationOptions::default(), &path)
+                .is_empty();
+        let mut errors = validate(new, SelectorValidationOptions { any_values: broken, any_operator: false });
         errors.extend(meta::validate_update(new, old));
         if !same_at(new, old, "nodeTopology") {
             errors.push(field::invalid(&path, internal::bad_value("l", at(new, "nodeTopology")), IMMUTABLE));
@@ -38,7 +40,7 @@ impl Strategy for CsiStorageCapacities {
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        let path = Path::new("nodeTopology");
+        let path = FieldPath::new("nodeTopology");
         let mut warnings = Vec::new();
         for (index, expression) in list_at(new, "nodeTopology.matchExpressions").iter().enumerate() {
             let key = str_at(expression, "key");
@@ -61,14 +63,14 @@ impl Strategy for CsiStorageCapacities {
     }
 }
 
-fn validate(obj: &Value, leniency: Leniency) -> Errors {
+fn validate(obj: &Value, leniency: SelectorValidationOptions) -> FieldErrors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
-    errors.extend(validate_label_selector(obj, "nodeTopology", leniency, &Path::new("nodeTopology")));
+    errors.extend(validate_label_selector(obj, "nodeTopology", leniency, &FieldPath::new("nodeTopology")));
     let class = str_at(obj, "storageClassName");
-    let path = Path::new("storageClassName");
+    let path = FieldPath::new("storageClassName");
     errors.extend(field::invalid_each(&path, class, dns_subdomain(class)));
     if let Some(capacity) = at(obj, "capacity").map(quantity::of).filter(quantity::is_negative) {
-        errors.push(field::invalid(&Path::new("capacity"), capacity.to_string(), NOT_NEGATIVE));
+        errors.push(field::invalid(&FieldPath::new("capacity"), capacity.to_string(), NOT_NEGATIVE));
     }
     errors
 }

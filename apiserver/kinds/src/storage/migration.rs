@@ -4,23 +4,23 @@
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, BadValue, FieldErrors, FieldPath};
 use crate::meta::IMMUTABLE;
 use crate::names::{dns_1035_label, dns_subdomain, subdomain_rule};
 use crate::tree::{carry_over, list_at, same_at, set, str_at};
-use crate::{Resource, Strategy, Subresource, conditions, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, conditions, meta};
 
-const COLUMNS: &[Column] = &[
-    Column::text("Name", "Name of the migration."),
-    Column::text("Resource", "The resource whose objects are written."),
-    Column::text("Status", "Whether the migration runs, has succeeded or has failed."),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::text("Name", "Name of the migration."),
+    TableColumn::text("Resource", "The resource whose objects are written."),
+    TableColumn::text("Status", "Whether the migration runs, has succeeded or has failed."),
 ];
 
-pub(super) struct Migrations;
+pub(super) struct StorageMigrationStrategy;
 
-impl Strategy for Migrations {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for StorageMigrationStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("storagemigration.k8s.io", "v1beta1", "storageversionmigrations")
     }
 
@@ -37,16 +37,16 @@ impl Strategy for Migrations {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let check = |path: &str, rule: fn(&str) -> Vec<String>| {
             let (text, faults) = (str_at(obj, path), rule(str_at(obj, path)));
             (!text.is_empty() && !faults.is_empty())
-                .then(|| field::invalid(&Path::new(path), text, faults.join(",")))
+                .then(|| field::invalid(&FieldPath::new(path), text, faults.join(",")))
         };
         if str_at(obj, "spec.resource.resource").is_empty() {
             errors.push(field::required(
-                &Path::new("spec.resource.resource"),
+                &FieldPath::new("spec.resource.resource"),
                 "resource is required to be set",
             ));
         }
@@ -55,14 +55,14 @@ impl Strategy for Migrations {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
-        let mut errors = if sub == Subresource::Status { Errors::new() } else { self.validate(new) };
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
+        let mut errors = if sub == Subresource::Status { FieldErrors::new() } else { self.validate(new) };
         errors.extend(meta::validate_update(new, old));
         if sub == Subresource::Status {
             errors.extend(validate_status(new, old));
         } else if !same_at(new, old, "spec") {
             let value = BadValue::Printed(json!({"Resource": new["spec"]["resource"]}).to_string());
-            errors.push(field::invalid(&Path::new("spec"), value, IMMUTABLE));
+            errors.push(field::invalid(&FieldPath::new("spec"), value, IMMUTABLE));
         }
         errors
     }
@@ -71,7 +71,7 @@ impl Strategy for Migrations {
         false
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -92,17 +92,17 @@ pub fn is(obj: &Value, condition: &str) -> bool {
     list_at(obj, "status.conditions").iter().any(|one| one["type"] == condition && one["status"] == "True")
 }
 
-fn validate_status(new: &Value, old: &Value) -> Errors {
+fn validate_status(new: &Value, old: &Value) -> FieldErrors {
     const VERSION: &str = "status.resourceVersion";
-    let (version, before, mut errors) = (str_at(new, VERSION), str_at(old, VERSION), Errors::new());
+    let (version, before, mut errors) = (str_at(new, VERSION), str_at(old, VERSION), FieldErrors::new());
     if version.starts_with('0') || !version.bytes().all(|byte| byte.is_ascii_digit()) {
         let text = format!("resource version is not well formed: {version}");
-        errors.push(field::invalid(&Path::new(VERSION), version, text));
+        errors.push(field::invalid(&FieldPath::new(VERSION), version, text));
     }
-    let path = Path::new("status.conditions");
+    let path = FieldPath::new("status.conditions");
     errors.extend(conditions::validate(&new["status"], &path));
     if !before.is_empty() && before != version {
-        errors.push(field::invalid(&Path::new(VERSION), version, IMMUTABLE));
+        errors.push(field::invalid(&FieldPath::new(VERSION), version, IMMUTABLE));
     }
     let is_undone = |condition| is(old, condition) && !is(new, condition);
     let rules = [

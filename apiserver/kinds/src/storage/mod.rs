@@ -15,13 +15,13 @@ use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     vec![
-        &csidriver::CsiDrivers,
-        &csinode::CsiNodes,
-        &csistoragecapacity::CsiStorageCapacities,
-        &migration::Migrations,
-        &storageclass::StorageClasses,
-        &volumeattachment::VolumeAttachments,
-        &volumeattributesclass::VolumeAttributesClasses,
+        &csidriver::CsiDriverStrategy,
+        &csinode::CsiNodeStrategy,
+        &csistoragecapacity::CsiStorageCapacityStrategy,
+        &migration::StorageMigrationStrategy,
+        &storageclass::StorageClassStrategy,
+        &volumeattachment::VolumeAttachmentStrategy,
+        &volumeattributesclass::VolumeAttributesClassStrategy,
     ]
 }
 

@@ -2,7 +2,7 @@
 
 use json_tree::Value;
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::qualified_name;
 use crate::tree::entries_at;
 
@@ -14,13 +14,13 @@ const BYTES_MAX: usize = 256 * 1024;
 
 /// Whether the parameters may be empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Emptiness {
+pub(super) enum EmptyParameters {
     Allowed,
     Refused,
 }
 
 /// Validates the name of a provisioner, which is not necessarily a CSI driver.
-pub(super) fn provisioner(name: &str, path: &Path) -> Errors {
+pub(super) fn provisioner(name: &str, path: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         return field::required(path, "").into();
     }
@@ -29,13 +29,13 @@ pub(super) fn provisioner(name: &str, path: &Path) -> Errors {
 }
 
 /// Validates the parameters of a class.
-pub(super) fn validate(class: &Value, emptiness: Emptiness) -> Errors {
-    let path = Path::new("parameters");
+pub(super) fn validate(class: &Value, emptiness: EmptyParameters) -> FieldErrors {
+    let path = FieldPath::new("parameters");
     let entries = entries_at(class, "parameters");
     if entries.len() > ENTRIES_MAX {
         return field::too_long(&path, ENTRIES_MAX).into();
     }
-    let mut errors: Errors = entries
+    let mut errors: FieldErrors = entries
         .iter()
         .filter(|(key, _)| key.is_empty())
         .map(|(key, _)| field::invalid(&path, *key, "field can not be empty."))
@@ -43,7 +43,7 @@ pub(super) fn validate(class: &Value, emptiness: Emptiness) -> Errors {
     if entries.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > BYTES_MAX {
         errors.push(field::too_long(&path, BYTES_MAX));
     }
-    if entries.is_empty() && emptiness == Emptiness::Refused {
+    if entries.is_empty() && emptiness == EmptyParameters::Refused {
         errors.push(field::required(&path, "must contain at least one key/value pair"));
     }
     errors

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use json_tree::{Value, json};
 
-use super::parameters::{self, Emptiness};
-use crate::columns::{self, Column};
+use super::parameters::{self, EmptyParameters};
+use crate::columns::{self, TableColumn};
 use crate::core::pod::warnings::old_node_label;
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta::{self, validate_immutable, validate_label_name};
 use crate::names::subdomain_rule;
 use crate::tree::{at, bool_at, list_at, set_default, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// Annotations that mark the default class, the current one first.
 const DEFAULT_ANNOTATIONS: [&str; 2] =
@@ -25,19 +25,19 @@ pub const IS_DEFAULT: &str = "isDefault";
 /// The immutable fields.
 const FIXED: [&str; 4] = ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"];
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Provisioner", "Driver that provisions the volumes."),
-    Column::text("ReclaimPolicy", "What happens to a volume when its claim is deleted."),
-    Column::text("VolumeBindingMode", "When a claim is bound to a volume."),
-    Column::text("AllowVolumeExpansion", "Whether claims can be expanded."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Provisioner", "Driver that provisions the volumes."),
+    TableColumn::text("ReclaimPolicy", "What happens to a volume when its claim is deleted."),
+    TableColumn::text("VolumeBindingMode", "When a claim is bound to a volume."),
+    TableColumn::text("AllowVolumeExpansion", "Whether claims can be expanded."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct StorageClasses;
+pub(super) struct StorageClassStrategy;
 
-impl Strategy for StorageClasses {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for StorageClassStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("storage.k8s.io", "v1", "storageclasses")
     }
 
@@ -46,20 +46,24 @@ impl Strategy for StorageClasses {
         set_default(obj, "volumeBindingMode", "Immediate");
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
-        errors.extend(parameters::provisioner(str_at(obj, "provisioner"), &Path::new("provisioner")));
-        errors.extend(parameters::validate(obj, Emptiness::Allowed));
+        errors.extend(parameters::provisioner(str_at(obj, "provisioner"), &FieldPath::new("provisioner")));
+        errors.extend(parameters::validate(obj, EmptyParameters::Allowed));
         let policy = str_at(obj, "reclaimPolicy");
         if !matches!(policy, "" | "Delete" | "Retain") {
-            errors.push(field::not_supported(&Path::new("reclaimPolicy"), policy, &["Delete", "Retain"]));
+            errors.push(field::not_supported(
+                &FieldPath::new("reclaimPolicy"),
+                policy,
+                &["Delete", "Retain"],
+            ));
         }
         errors.extend(binding_mode(obj));
         errors.extend(allowed_topologies(obj));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = self.validate(new);
         errors.extend(meta::validate_update(new, old));
         errors.extend(FIXED.iter().filter_map(|name| validate_immutable(new, old, name)));
@@ -69,7 +73,7 @@ impl Strategy for StorageClasses {
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::new();
         for (index, term) in list_at(new, "allowedTopologies").iter().enumerate() {
-            let path = Path::new("allowedTopologies");
+            let path = FieldPath::new("allowedTopologies");
             let path = path.index(index);
             let path = path.child("matchLabelExpressions");
             for (index, expression) in list_at(term, "matchLabelExpressions").iter().enumerate() {
@@ -81,7 +85,7 @@ impl Strategy for StorageClasses {
         warnings
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -124,8 +128,8 @@ pub fn choose_default(classes: &[Value]) -> Option<&Value> {
     classes.iter().filter(|class| is_default(class)).min_by_key(age)
 }
 
-fn binding_mode(obj: &Value) -> Option<Error> {
-    let path = Path::new("volumeBindingMode");
+fn binding_mode(obj: &Value) -> Option<FieldError> {
+    let path = FieldPath::new("volumeBindingMode");
     match at(obj, "volumeBindingMode").and_then(Value::as_str) {
         None => Some(field::required(&path, "")),
         Some("Immediate" | "WaitForFirstConsumer") => None,
@@ -140,15 +144,15 @@ type AllowedValues<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 /// terms, and a request body of 3 MiB can contain a million of them.
 const REPEATS_MAX: usize = 10_000;
 
-fn allowed_topologies(obj: &Value) -> Errors {
+fn allowed_topologies(obj: &Value) -> FieldErrors {
     let terms = list_at(obj, "allowedTopologies");
     // Upstream compares each term with as many additional empty terms as there are terms, so a term without
     // expressions has that many duplicates.
     let mut seen: BTreeMap<AllowedValues<'_>, usize> = BTreeMap::from([(AllowedValues::new(), terms.len())]);
     let mut left = REPEATS_MAX;
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, term) in terms.iter().enumerate() {
-        let path = Path::new("allowedTopologies");
+        let path = FieldPath::new("allowedTopologies");
         let path = path.index(index);
         let path = path.child("matchLabelExpressions");
         let (allowed, own) = topology_term(term, &path);
@@ -162,9 +166,9 @@ fn allowed_topologies(obj: &Value) -> Errors {
     errors
 }
 
-fn topology_term<'a>(term: &'a Value, path: &Path) -> (AllowedValues<'a>, Errors) {
+fn topology_term<'a>(term: &'a Value, path: &FieldPath) -> (AllowedValues<'a>, FieldErrors) {
     let mut allowed = AllowedValues::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, expression) in list_at(term, "matchLabelExpressions").iter().enumerate() {
         let path = path.index(index);
         let key = str_at(expression, "key");

@@ -4,15 +4,15 @@
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::core::persistentvolume::{SpecOwner, spec};
+use crate::columns::{self, TableColumn};
+use crate::core::persistentvolume::{VolumeSpecOwner, spec};
 use crate::core::pod::internal;
 use crate::driver::driver_name;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::{self, IMMUTABLE};
 use crate::names::{dns_subdomain, inclusive_range, subdomain_rule};
 use crate::tree::{at, bool_at, carry_over, entries_at, int_at, same_at, set, str_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// Maximum total size of the keys and values in the attachment's metadata.
 const METADATA_BYTES_MAX: usize = 256 * 1024;
@@ -22,19 +22,19 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 
 const ONE_SOURCE: &str = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column { format: "name", ..Column::text("Attacher", "Driver that attaches the volume.") },
-    Column::text("PV", "Name of the volume."),
-    Column::text("Node", "Name of the node."),
-    Column::boolean("Attached", "Whether the volume is attached."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn { format: "name", ..TableColumn::text("Attacher", "Driver that attaches the volume.") },
+    TableColumn::text("PV", "Name of the volume."),
+    TableColumn::text("Node", "Name of the node."),
+    TableColumn::boolean("Attached", "Whether the volume is attached."),
+    TableColumn::AGE,
 ];
 
-pub(super) struct VolumeAttachments;
+pub(super) struct VolumeAttachmentStrategy;
 
-impl Strategy for VolumeAttachments {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for VolumeAttachmentStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("storage.k8s.io", "v1", "volumeattachments")
     }
 
@@ -51,29 +51,29 @@ impl Strategy for VolumeAttachments {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
-        let path = Path::new("spec");
+        let path = FieldPath::new("spec");
         errors.extend(driver_name(str_at(obj, "spec.attacher"), &path.child("attacher")));
         errors.extend(source_errors(obj, &path.child("source")));
         errors.extend(subdomain(str_at(obj, "spec.nodeName"), &path.child("nodeName")));
         errors.extend(status_errors(obj));
         let volume = at(obj, "spec.source.persistentVolumeName").and_then(Value::as_str);
-        let path = Path::new("spec.source.persistentVolumeName");
+        let path = FieldPath::new("spec.source.persistentVolumeName");
         errors.extend(volume.into_iter().flat_map(|name| subdomain(name, &path)));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = self.validate(new);
         if !same_at(new, old, "spec") {
             let value = internal::bad_value("VolumeAttachmentSpec", at(new, "spec"));
-            errors.push(field::invalid(&Path::new("spec"), value, IMMUTABLE));
+            errors.push(field::invalid(&FieldPath::new("spec"), value, IMMUTABLE));
         }
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -97,11 +97,11 @@ impl Strategy for VolumeAttachments {
     }
 }
 
-fn subdomain(name: &str, path: &Path) -> Errors {
+fn subdomain(name: &str, path: &FieldPath) -> FieldErrors {
     field::invalid_each(path, name, dns_subdomain(name))
 }
 
-fn source_errors(obj: &Value, path: &Path) -> Errors {
+fn source_errors(obj: &Value, path: &FieldPath) -> FieldErrors {
     let inline = at(obj, "spec.source.inlineVolumeSpec");
     match (inline, at(obj, "spec.source.persistentVolumeName")) {
         (None, None) => field::required(path, ONE_SOURCE).into(),
@@ -110,14 +110,16 @@ fn source_errors(obj: &Value, path: &Path) -> Errors {
             let text = "must specify non empty persistentVolumeName";
             field::required(&path.child("persistentVolumeName"), text).into()
         }
-        (None, Some(_)) => Errors::new(),
-        (Some(inline), None) => spec::validate(inline, SpecOwner::Inline, &path.child("inlineVolumeSpec")),
+        (None, Some(_)) => FieldErrors::new(),
+        (Some(inline), None) => {
+            spec::validate(inline, VolumeSpecOwner::Inline, &path.child("inlineVolumeSpec"))
+        }
     }
 }
 
-fn status_errors(obj: &Value) -> Errors {
-    let path = Path::new("status");
-    let mut errors = Errors::new();
+fn status_errors(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("status");
+    let mut errors = FieldErrors::new();
     let entries = entries_at(obj, "status.attachmentMetadata");
     if entries.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > METADATA_BYTES_MAX {
         errors.push(field::too_long(&path.child("attachmentMetadata"), METADATA_BYTES_MAX));

@@ -4,44 +4,47 @@
 
 use json_tree::{Value, json};
 
-use super::parameters::{self, Emptiness};
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use super::parameters::{self, EmptyParameters};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta;
 use crate::names::subdomain_rule;
 use crate::tree::{same_at, str_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
-const COLUMNS: &[Column] =
-    &[Column::NAME, Column::text("DriverName", "Driver that interprets the parameters."), Column::AGE];
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("DriverName", "Driver that interprets the parameters."),
+    TableColumn::AGE,
+];
 
-pub(super) struct VolumeAttributesClasses;
+pub(super) struct VolumeAttributesClassStrategy;
 
-impl Strategy for VolumeAttributesClasses {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for VolumeAttributesClassStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("storage.k8s.io", "v1", "volumeattributesclasses")
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
-        errors.extend(parameters::provisioner(str_at(obj, "driverName"), &Path::new("driverName")));
-        errors.extend(parameters::validate(obj, Emptiness::Refused));
+        errors.extend(parameters::provisioner(str_at(obj, "driverName"), &FieldPath::new("driverName")));
+        errors.extend(parameters::validate(obj, EmptyParameters::Refused));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         for name in ["driverName", "parameters"] {
             if !same_at(new, old, name) {
                 let text = format!("updates to {name} are forbidden.");
-                errors.push(field::forbidden(&Path::new(name), text));
+                errors.push(field::forbidden(&FieldPath::new(name), text));
             }
         }
         errors.extend(self.validate(new));
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 

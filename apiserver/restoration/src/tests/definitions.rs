@@ -3,7 +3,7 @@
 use super::*;
 
 const DEFINITION: &str = "customresourcedefinitions/widgets.example.com";
-const WAYS: [Way; 2] = [Way::Restore, Way::Undelete];
+const WAYS: [RestoreMode; 2] = [RestoreMode::Restore, RestoreMode::Undelete];
 
 /// The first version is that of the storage, and one that ends with `-` is not served. Widgets have `spec.size`, up to 9.
 fn definition(versions: &str, stored: &str) -> Stored {
@@ -51,14 +51,15 @@ fn a_version_that_is_gone_is_converted_in_every_way() {
         }
         run(way, "*", &old(), &[definition("v1 v0", "v0 v1")]).is(&["+ widgets/w"]);
     }
-    for way in [Way::Restore, Way::Revert] {
+    for way in [RestoreMode::Restore, RestoreMode::Revert] {
         run(way, "widgets/w", &old(), &[definition("v1", "v1"), widget("v1", json!({"size": 2}))])
             .is(&["~ widgets/w", converted])
             .has("widgets/w", "/spec/size", json!(1));
     }
-    run(Way::Restore, "*", &old(), &[definition("v1", "v1"), widget("v1", json!({"size": 1}))]).is(&[]);
+    run(RestoreMode::Restore, "*", &old(), &[definition("v1", "v1"), widget("v1", json!({"size": 1}))])
+        .is(&[]);
     let source = view(&[definition("v1", "v1"), widget("v0", json!({"size": 1}))]);
-    Outcome::of(imported(State { view: &source, open: &open }), &source, &source)
+    Outcome::of(imported(StateAtRevision { view: &source, open: &open }), &source, &source)
         .is(&["~ widgets/w", converted]);
 }
 
@@ -88,25 +89,26 @@ fn an_object_that_its_definition_cannot_take_is_left_out_or_refused() {
             .is(&["+ widgets/w", "! widgets/w loses the fields spec.colour"]);
     }
     // An unchanged definition has kept the object although its schema refuses it.
-    run(Way::Restore, "*", &[now.clone(), widget("v1", json!({"size": 10}))], &[now]).is(&["+ widgets/w"]);
+    run(RestoreMode::Restore, "*", &[now.clone(), widget("v1", json!({"size": 10}))], &[now])
+        .is(&["+ widgets/w"]);
 }
 
 #[test]
 fn a_restore_stores_no_version_that_an_administrator_may_remove() {
     let webhook = |stored| [with(definition("v1 v0", stored), "spec.conversion.strategy", "Webhook")];
-    run(Way::Restore, "*", &old(), &webhook("v0 v1")).is(&["+ widgets/w"]);
-    run(Way::Restore, "*", &old(), &webhook("v1")).is(&["! widgets/w is left out"]);
-    run(Way::Undelete, "*", &old(), &webhook("v1")).is(&["+ widgets/w"]);
+    run(RestoreMode::Restore, "*", &old(), &webhook("v0 v1")).is(&["+ widgets/w"]);
+    run(RestoreMode::Restore, "*", &old(), &webhook("v1")).is(&["! widgets/w is left out"]);
+    run(RestoreMode::Undelete, "*", &old(), &webhook("v1")).is(&["+ widgets/w"]);
 }
 
 #[test]
 fn a_definition_keeps_the_versions_of_present_objects() {
     let (present, refusal) = (widget("v1", json!({})), "refused: …had no version v1");
-    run(Way::Revert, DEFINITION, &old(), &[definition("v1", "v1"), present.clone()]).is(&[refusal]);
+    run(RestoreMode::Revert, DEFINITION, &old(), &[definition("v1", "v1"), present.clone()]).is(&[refusal]);
     for way in WAYS {
         run(way, DEFINITION, &old(), std::slice::from_ref(&present)).is(&[refusal]);
     }
-    run(Way::Restore, DEFINITION, &[definition("v0 v1", "v0")], &[present]).has(
+    run(RestoreMode::Restore, DEFINITION, &[definition("v0 v1", "v0")], &[present]).has(
         DEFINITION,
         "/status/storedVersions",
         json!(["v0", "v1"]),
@@ -139,7 +141,7 @@ fn the_garbage_collector_leaves_what_comes_back() {
         owned(plain("secrets/s s"), "v1 ConfigMap c c"),
         owned(plain("pods/p p"), "v1 ConfigMap c c"),
     ]);
-    Outcome::of(imported(State { view: &source, open: &open }), &source, &source).is(&[
+    Outcome::of(imported(StateAtRevision { view: &source, open: &open }), &source, &source).is(&[
         "~ secrets/s",
         "! pods/p is deleted by the garbage collector",
         "! secrets/s comes back without its owners",
@@ -157,7 +159,7 @@ fn the_dependents_of_a_replaced_owner_are_rescued_or_announced() {
         of("pods/db-0 p", "b"),
     ];
     for selection in ["*", "statefulsets/db"] {
-        run(Way::Restore, selection, &then, &now)
+        run(RestoreMode::Restore, selection, &then, &now)
             .is(&[
                 "x persistentvolumeclaims/new",
                 "~ persistentvolumeclaims/old",
@@ -189,33 +191,34 @@ fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
         service("services/web w", "10.0.0.5", 30_005, "type"),
         service("services/web w", "10.1.0.5", 31_000, "nodePort"),
     ] {
-        run(Way::Restore, "*", std::slice::from_ref(&then), &now)
+        run(RestoreMode::Restore, "*", std::slice::from_ref(&then), &now)
             .is(&lines)
             .has("services/web", "/spec/clusterIPs", json!(["10.0.0.254"]))
             .has("services/web", "/spec/ports/0/nodePort", json!(30_100));
-        run(Way::Undelete, "*", &[then], &now).is(&lines).has(
+        run(RestoreMode::Undelete, "*", &[then], &now).is(&lines).has(
             "services/web",
             "/spec",
             json!({"type": "NodePort", "ports": [{"port": 80}]}),
         );
     }
     let repeated = [&now[..], &[service("services/web w", "10.0.0.254", 30_100, "type")]].concat();
-    run(Way::Restore, "*", &[service("services/web w", "10.0.0.5", 30_005, "type")], &repeated).is(&[
-        "! services/web keeps its present address",
-        "! services/web keeps its present node port 30100",
-    ]);
-    let chosen = [service("services/web w", "10.0.0.6", 30_005, "nodePort")];
-    run(Way::Restore, "*", &chosen, &now)
-        .is(&["refused: services/web had the node port 30005, which services/other/rival has now"]);
-    run(Way::Undelete, "*", &chosen, &now)
-        .is(&["refused: services/web had the node port 30005, which another Service has now"]);
-    run(Way::Restore, "*", &[service("services/web w", "10.0.0.5", 30_006, "clusterIP")], &now)
-        .is(&["refused: services/web had 10.0.0.5"]);
-    run(Way::Revert, "services/web", &chosen, &[service("services/web n", "10.0.0.7", 30_007, "type")]).has(
-        "services/web",
-        "/spec/clusterIP",
-        json!("10.0.0.7"),
+    run(RestoreMode::Restore, "*", &[service("services/web w", "10.0.0.5", 30_005, "type")], &repeated).is(
+        &["! services/web keeps its present address", "! services/web keeps its present node port 30100"],
     );
+    let chosen = [service("services/web w", "10.0.0.6", 30_005, "nodePort")];
+    run(RestoreMode::Restore, "*", &chosen, &now)
+        .is(&["refused: services/web had the node port 30005, which services/other/rival has now"]);
+    run(RestoreMode::Undelete, "*", &chosen, &now)
+        .is(&["refused: services/web had the node port 30005, which another Service has now"]);
+    run(RestoreMode::Restore, "*", &[service("services/web w", "10.0.0.5", 30_006, "clusterIP")], &now)
+        .is(&["refused: services/web had 10.0.0.5"]);
+    run(
+        RestoreMode::Revert,
+        "services/web",
+        &chosen,
+        &[service("services/web n", "10.0.0.7", 30_007, "type")],
+    )
+    .has("services/web", "/spec/clusterIP", json!("10.0.0.7"));
 }
 
 #[test]
@@ -223,10 +226,10 @@ fn a_running_service_keeps_the_address_of_its_load_balancer() {
     let balanced =
         |head| object(head, json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}));
     let then = [balanced("services/web w")];
-    run(Way::Restore, "*", &then, &[]).is(&["+ services/web"]);
-    run(Way::Undelete, "*", &then, &[])
+    run(RestoreMode::Restore, "*", &then, &[]).is(&["+ services/web"]);
+    run(RestoreMode::Undelete, "*", &then, &[])
         .is(&["+ services/web", "! services/web may get another load balancer address than"]);
-    run(Way::Restore, "*", &then, &[moved(balanced("services/rival r"), "other")])
+    run(RestoreMode::Restore, "*", &then, &[moved(balanced("services/rival r"), "other")])
         .is(&["+ services/web", "! services/web …another Service uses 192.0.2.1"])
         .has("services/web", "/status/loadBalancer", json!({}));
 }

@@ -17,7 +17,7 @@ fn system(head: &str, tree: Value) -> Stored {
 fn the_token_of_a_secret_stays_revoked() {
     let (account, name) = (plain("serviceaccounts/robot a"), "secrets/robot");
     let then = [account.clone(), token("s", "a", "leaked")];
-    for way in [Way::Restore, Way::Undelete] {
+    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
         let outcome = run(way, name, &then, std::slice::from_ref(&account))
             .is(&["+ secrets/robot", "! secrets/robot gets a new token"]);
         let outcome = outcome.has(name, "/data", Value::Null);
@@ -28,8 +28,8 @@ fn the_token_of_a_secret_stays_revoked() {
         [plain("serviceaccounts/robot b"), token("t", "b", "fresh")],
         "! secrets/robot keeps its present token",
     );
-    run(Way::Restore, "*", &then, &now).is(&[kept]);
-    run(Way::Revert, name, &then, &now)
+    run(RestoreMode::Restore, "*", &then, &now).is(&[kept]);
+    run(RestoreMode::Revert, name, &then, &now)
         .is(&["~ secrets/robot", "! secrets/robot gets the content", kept])
         .has(name, "/data/token", json!("fresh"));
 }
@@ -43,7 +43,7 @@ fn what_a_token_can_be_bound_to_gets_a_new_uid() {
         plain("serviceaccounts/a a"),
         owned(plain("configmaps/c c"), "v1 ServiceAccount a a"),
     ];
-    run(Way::Restore, "*", &then, &namespace)
+    run(RestoreMode::Restore, "*", &then, &namespace)
         .is(&[
             "+ configmaps/c",
             "+ pods/p",
@@ -56,8 +56,8 @@ fn what_a_token_can_be_bound_to_gets_a_new_uid() {
         .has("serviceaccounts/a", "/metadata/uid", json!("new-2"))
         .has("configmaps/c", "/metadata/uid", json!("c"))
         .has("configmaps/c", "/metadata/ownerReferences/0/uid", json!("new-2"));
-    run(Way::Restore, "*", &then, &[]).has("secrets/s", "/metadata/uid", json!("s"));
-    run(Way::Restore, "nodes/n", &[plain("nodes/n n")], &[])
+    run(RestoreMode::Restore, "*", &then, &[]).has("secrets/s", "/metadata/uid", json!("s"));
+    run(RestoreMode::Restore, "nodes/n", &[plain("nodes/n n")], &[])
         .is(&["+ nodes/n", "! nodes/n …may join again"])
         .has("nodes/n", "/metadata/uid", json!("new-0"));
 }
@@ -70,13 +70,19 @@ fn join_tokens_and_records_of_the_servers_do_not_go_back() {
         system("leases/kontiki-token-a l", json!({})),
         system("secrets/bootstrap-token-a b", json!({"type": "bootstrap.kubernetes.io/token"})),
     ];
-    run(Way::Restore, "*", &then, &[keys("new"), system("secrets/kontiki-invitation-b i", json!({}))]).is(&[
+    run(
+        RestoreMode::Restore,
+        "*",
+        &then,
+        &[keys("new"), system("secrets/kontiki-invitation-b i", json!({}))],
+    )
+    .is(&[
         "= configmaps/kontiki-signing-keys",
         "= secrets/kontiki-invitation-b",
         "! leases/kontiki-token-a is left out",
         "! secrets/bootstrap-token-a is left out…kontiki token create",
     ]);
-    for way in [Way::Restore, Way::Undelete] {
+    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
         run(way, "certificatesigningrequests/c", &[plain("certificatesigningrequests/c c")], &[])
             .is(&["refused: "]);
     }
@@ -96,17 +102,17 @@ fn permissions_that_return_and_restrictions_that_go_are_announced() {
         "! rolebindings/b grants the Role r to User bob again",
         "! roles/r grants get,delete on secrets again",
     ];
-    run(Way::Restore, "*", &wide, &narrow).is(&["~ rolebindings/b", "~ roles/r", gains[0], gains[1]]);
-    run(Way::Restore, "*", &narrow, &wide).is(&["~ rolebindings/b", "~ roles/r"]);
-    run(Way::Revert, "rolebindings/b", &wide, &narrow).is(&["~ rolebindings/b", gains[0]]);
-    run(Way::Undelete, "roles/r", &wide, &[]).is(&["+ roles/r", gains[1]]);
-    run(Way::Restore, "*", &[], &[plain("networkpolicies/deny d")])
+    run(RestoreMode::Restore, "*", &wide, &narrow).is(&["~ rolebindings/b", "~ roles/r", gains[0], gains[1]]);
+    run(RestoreMode::Restore, "*", &narrow, &wide).is(&["~ rolebindings/b", "~ roles/r"]);
+    run(RestoreMode::Revert, "rolebindings/b", &wide, &narrow).is(&["~ rolebindings/b", gains[0]]);
+    run(RestoreMode::Undelete, "roles/r", &wide, &[]).is(&["+ roles/r", gains[1]]);
+    run(RestoreMode::Restore, "*", &[], &[plain("networkpolicies/deny d")])
         .is(&["- networkpolicies/deny", "! networkpolicies/deny …no longer restricts traffic"]);
     let guarded = object(
         "namespaces/shop n",
         json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}}),
     );
-    run(Way::Revert, "namespaces/shop", &[plain("namespaces/shop n")], &[guarded])
+    run(RestoreMode::Revert, "namespaces/shop", &[plain("namespaces/shop n")], &[guarded])
         .is(&["~ namespaces/shop", "! namespaces/shop no longer restricts pods"]);
 }
 
@@ -117,20 +123,20 @@ fn evidence_stays() {
         [event("expired", 1), event("repeated", 1)],
         [event("repeated", 2), event("outage", 1), plain("leases/l l")],
     );
-    run(Way::Restore, "*", &then, &now).is(&["= leases/l"]);
-    run(Way::Restore, "events/expired", &then, &now).is(&["+ events/expired"]);
+    run(RestoreMode::Restore, "*", &then, &now).is(&["= leases/l"]);
+    run(RestoreMode::Restore, "events/expired", &then, &now).is(&["+ events/expired"]);
     let record = object(
         "secrets/v3 s",
         json!({"metadata": {"labels": {"owner": "helm", "name": "web", "version": "3"}}}),
     );
-    run(Way::Restore, "*", &[], &[record])
+    run(RestoreMode::Restore, "*", &[], &[record])
         .is(&["- secrets/v3", "! secrets/v3 …Helm forgets revision 3 of the release web"]);
 }
 
 #[test]
 fn a_copy_stays_confined() {
     let settings = |of: &str| system("configmaps/kontiki-settings s", json!({"data": {"copy-of": of}}));
-    run(Way::Restore, "*", &[settings(""), plain("cronjobs/c c")], &[settings("original")]).is(&[
+    run(RestoreMode::Restore, "*", &[settings(""), plain("cronjobs/c c")], &[settings("original")]).is(&[
         "= configmaps/kontiki-settings",
         "+ cronjobs/c",
         "! cronjobs/c is suspended",
@@ -147,8 +153,9 @@ fn a_restored_cluster_says_what_is_valid_again() {
         plain("serviceaccounts/gone g"),
     ]);
     let later = view(&[object("jobs/j j", finished), plain("networkpolicies/deny d")]);
-    let warnings = revived(State { view: &then, open: &open }, State { view: &later, open: &open });
-    Outcome::of(Plan { warnings, ..Plan::default() }, &then, &later).is(&[
+    let warnings =
+        revived(StateAtRevision { view: &then, open: &open }, StateAtRevision { view: &later, open: &open });
+    Outcome::of(RestorationPlan { warnings, ..RestorationPlan::default() }, &then, &later).is(&[
         "! jobs/j in shop runs again",
         "! networkpolicies/deny in shop goes",
         "! secrets/robot in shop …valid again",

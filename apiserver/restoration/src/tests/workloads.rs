@@ -2,7 +2,7 @@
 
 use super::*;
 
-const WAYS: [Way; 2] = [Way::Restore, Way::Revert];
+const WAYS: [RestoreMode; 2] = [RestoreMode::Restore, RestoreMode::Revert];
 
 fn job(is_finished: bool, spec: Value) -> Stored {
     let status = if is_finished { "True" } else { "False" };
@@ -18,23 +18,21 @@ fn template(image: &str) -> Value {
 #[test]
 fn a_job_runs_again_only_with_a_warning() {
     let [running, finished] = [false, true].map(|is_finished| [job(is_finished, json!({}))]);
-    run(Way::Restore, "*", &running, &finished).is(&["= jobs/j"]);
-    run(Way::Revert, "jobs/j", &running, &finished).has(
+    run(RestoreMode::Restore, "*", &running, &finished).is(&["= jobs/j"]);
+    run(RestoreMode::Revert, "jobs/j", &running, &finished).has(
         "jobs/j",
         "/status/conditions/0/status",
         json!("True"),
     );
-    run(Way::Restore, "*", &running, &[]).is(&["+ jobs/j", "! jobs/j runs again"]);
-    run(Way::Restore, "*", &finished, &[]).is(&["+ jobs/j"]);
-    run(Way::Undelete, "*", &finished, &[]).is(&["+ jobs/j", "! jobs/j runs again"]);
+    run(RestoreMode::Restore, "*", &running, &[]).is(&["+ jobs/j", "! jobs/j runs again"]);
+    run(RestoreMode::Restore, "*", &finished, &[]).is(&["+ jobs/j"]);
+    run(RestoreMode::Undelete, "*", &finished, &[]).is(&["+ jobs/j", "! jobs/j runs again"]);
     let expiring = |seconds: u32| [job(true, json!({"ttlSecondsAfterFinished": seconds}))];
-    run(Way::Restore, "*", &expiring(86_400), &[]).is(&["+ jobs/j"]);
-    run(Way::Restore, "*", &expiring(60), &[]).is(&["! jobs/j is left out…ttlSecondsAfterFinished"]);
-    run(Way::Restore, "jobs/j", &expiring(60), &[]).is(&["+ jobs/j", "! jobs/j comes back without"]).has(
-        "jobs/j",
-        "/spec",
-        json!({}),
-    );
+    run(RestoreMode::Restore, "*", &expiring(86_400), &[]).is(&["+ jobs/j"]);
+    run(RestoreMode::Restore, "*", &expiring(60), &[]).is(&["! jobs/j is left out…ttlSecondsAfterFinished"]);
+    run(RestoreMode::Restore, "jobs/j", &expiring(60), &[])
+        .is(&["+ jobs/j", "! jobs/j comes back without"])
+        .has("jobs/j", "/spec", json!({}));
 }
 
 #[test]
@@ -47,8 +45,8 @@ fn the_last_run_of_a_cron_job_does_not_go_back() {
         )
     };
     let then = [hourly("09", false), owned(job(false, json!({})), "batch/v1 CronJob c c")];
-    run(Way::Restore, "*", &then, &[hourly("12", false)]).is(&[]);
-    run(Way::Restore, "*", &then, &[]).is(&["+ cronjobs/c", "! cronjobs/c skips the runs"]).has(
+    run(RestoreMode::Restore, "*", &then, &[hourly("12", false)]).is(&[]);
+    run(RestoreMode::Restore, "*", &then, &[]).is(&["+ cronjobs/c", "! cronjobs/c skips the runs"]).has(
         "cronjobs/c",
         "/status/lastScheduleTime",
         json!(NOW),
@@ -70,19 +68,19 @@ fn a_pod_begins_anew_or_is_left_to_its_controller() {
         )
     };
     let node = [plain("nodes/n n")];
-    run(Way::Restore, "*", &[pod("Running")], &node)
+    run(RestoreMode::Restore, "*", &[pod("Running")], &node)
         .is(&["+ pods/p", "! pods/p runs again"])
         .has("pods/p", "/status", json!({"phase": "Pending"}))
         .has("pods/p", "/spec/nodeName", Value::Null);
-    run(Way::Restore, "*", &[pod("Succeeded")], &node).is(&["+ pods/p"]);
-    run(Way::Restore, "*", &[pod("Succeeded")], &[]).is(&["! pods/p is left out"]);
-    run(Way::Undelete, "*", &[pod("Succeeded")], &node).is(&["+ pods/p", "! pods/p runs again"]);
+    run(RestoreMode::Restore, "*", &[pod("Succeeded")], &node).is(&["+ pods/p"]);
+    run(RestoreMode::Restore, "*", &[pod("Succeeded")], &[]).is(&["! pods/p is left out"]);
+    run(RestoreMode::Undelete, "*", &[pod("Succeeded")], &node).is(&["+ pods/p", "! pods/p runs again"]);
     let then = [
         plain("statefulsets/db s"),
         owned(pod("Running"), "apps/v1 StatefulSet db s"),
         owned(plain("persistentvolumeclaims/p-scratch c"), "v1 Pod p p"),
     ];
-    for way in [Way::Restore, Way::Undelete] {
+    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
         run(way, "*", &then, &node).is(&["+ statefulsets/db"]);
     }
 }
@@ -93,9 +91,9 @@ fn the_lock_of_a_pod_does_not_outlive_it() {
         let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": pod, "uid": pod}]);
         object(&format!("configmaps/lock {pod}-lock"), json!({"metadata": {"ownerReferences": owners}}))
     };
-    run(Way::Restore, "*", &[lock("a")], &[lock("b"), plain("pods/b b")])
+    run(RestoreMode::Restore, "*", &[lock("a")], &[lock("b"), plain("pods/b b")])
         .is(&["= configmaps/lock", "= pods/b"]);
-    for way in [Way::Restore, Way::Undelete] {
+    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
         run(way, "*", &[lock("a")], &[]).is(&[]);
         run(way, "*", &[lock("a"), plain("pods/a a")], &[]).is(&["+ configmaps/lock", "+ pods/a"]);
     }
@@ -117,11 +115,11 @@ fn a_deployment_rolls_back_by_its_controller() {
         )
     };
     let then = [deployment("good", 1), set("good", 1)];
-    run(Way::Restore, "*", &then, &[deployment("bad", 5), set("good", 0), set("bad", 1)])
+    run(RestoreMode::Restore, "*", &then, &[deployment("bad", 5), set("good", 0), set("bad", 1)])
         .is(&["~ deployments/web", "= replicasets/bad", "= replicasets/good"])
         .has("deployments/web", "/metadata/generation", json!(6))
         .has("deployments/web", "/status/observedGeneration", json!(5));
-    run(Way::Restore, "*", &then, &[]).is(&["+ deployments/web", "+ replicasets/good"]).has(
+    run(RestoreMode::Restore, "*", &then, &[]).is(&["+ deployments/web", "+ replicasets/good"]).has(
         "deployments/web",
         "/status",
         json!({"collisionCount": 1}),
@@ -143,7 +141,7 @@ fn a_daemon_set_counts_its_template() {
             json!({"metadata": {"annotations": {COUNT: count}}, "spec": {"template": template(image)}}),
         )
     };
-    run(Way::Restore, "*", &[set("good", "1")], &[set("bad", "2")]).has(
+    run(RestoreMode::Restore, "*", &[set("good", "1")], &[set("bad", "2")]).has(
         "daemonsets/d",
         "/metadata/annotations",
         json!({COUNT: "3"}),
@@ -211,8 +209,8 @@ fn missing_dependencies_are_named() {
     let then =
         [object("deployments/web d", json!({"spec": {"template": {"spec": spec}}})), plain("configmaps/c c")];
     for (way, step) in [
-        (Way::Restore, "kontiki restore -n shop configmaps/c --at rev:7"),
-        (Way::Undelete, "kontiki undelete -n shop configmaps/c"),
+        (RestoreMode::Restore, "kontiki restore -n shop configmaps/c --at rev:7"),
+        (RestoreMode::Undelete, "kontiki undelete -n shop configmaps/c"),
     ] {
         run(way, "deployments/web", &then, &[]).is(&[
             "+ deployments/web",
@@ -256,10 +254,10 @@ fn retained_claims_are_not_deleted() {
         run(way, name, &set("a", 3, "Delete"), &set("a", 1, "Delete")).is(&["~"]);
         run(way, name, &set("a", 1, "Retain"), &set("a", 3, "Delete")).is(&["~"]);
     }
-    run(Way::Restore, name, &set("a", 1, "Delete"), &set("b", 3, "Retain"))
+    run(RestoreMode::Restore, name, &set("a", 1, "Delete"), &set("b", 3, "Retain"))
         .is(&["~", kept])
         .has(name, POLICY, retain);
-    run(Way::Restore, "*", &[], &set("a", 3, "Delete"))
+    run(RestoreMode::Restore, "*", &[], &set("a", 3, "Delete"))
         .is(&["-", "! statefulsets/db …its policy deletes its claims"]);
 }
 
@@ -270,7 +268,7 @@ fn a_set_that_adopts_pods_spares_their_claims_and_replaces_them() {
         |head| [object(head, json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}))];
     let (set, daemon) = ([object("statefulsets/db s", json!({"spec": spec}))], [plain("daemonsets/d d")]);
     let left = [object("pods/d-a p", json!({"metadata": {"labels": {"pod-template-generation": "1"}}}))];
-    for way in [Way::Restore, Way::Undelete] {
+    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
         run(way, "statefulsets/db", &set, &ready("pods/db-0 p")).is(&["+"]);
         run(way, "statefulsets/db", &set, &ready("pods/db-1 p"))
             .is(&["+", "! statefulsets/db adopts more pods"])
@@ -293,7 +291,7 @@ fn an_unchanged_workload_names_a_claim_that_it_cannot_use() {
         (json!({"spec": {"storageClassName": "gone"}}), "gets no volume"),
     ] {
         let both = [web.clone(), object("persistentvolumeclaims/c c", claim)];
-        run(Way::Restore, "*", &both, &both)
+        run(RestoreMode::Restore, "*", &both, &both)
             .is(&[&format!("! deployments/web needs persistentvolumeclaims/c, which {problem}")]);
     }
 }
@@ -304,7 +302,7 @@ fn a_pod_does_not_come_back_to_a_set_that_would_delete_its_claims() {
     let spec =
         json!({"replicas": 1, "volumeClaimTemplates": [{}], "persistentVolumeClaimRetentionPolicy": policy});
     let now = [object("statefulsets/db s", json!({"spec": spec}))];
-    for way in [Way::Restore, Way::Undelete] {
+    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
         run(way, "pods/db-1", &[plain("pods/db-1 p")], &now).is(&["refused: …together with its claims"]);
     }
 }
@@ -314,12 +312,12 @@ fn a_password_stays_with_its_data() {
     let held = object("configmaps/db d", json!({"metadata": {"finalizers": ["a"]}}));
     let set = owned(plain("statefulsets/db s"), "v1 ConfigMap db d");
     let password = owned(plain("secrets/db p"), "apps/v1 StatefulSet db s");
-    run(Way::Restore, "*", &[], &[held.clone(), set.clone(), password.clone()]).is(&[
+    run(RestoreMode::Restore, "*", &[], &[held.clone(), set.clone(), password.clone()]).is(&[
         "= configmaps/db",
         "= secrets/db",
         "= statefulsets/db",
     ]);
-    run(Way::Undelete, "*", &[held, set, password], &[]).is(&[
+    run(RestoreMode::Undelete, "*", &[held, set, password], &[]).is(&[
         "+ configmaps/db",
         "+ secrets/db",
         "! secrets/db comes back without its owners",
@@ -330,11 +328,8 @@ fn a_password_stays_with_its_data() {
 fn a_service_that_loses_its_load_balancer_loses_its_address() {
     let status = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
     let now = [object("services/web w", json!({"spec": {"type": "LoadBalancer"}, "status": status}))];
-    run(Way::Restore, "*", &[object("services/web w", json!({"spec": {"type": "ClusterIP"}}))], &now).has(
-        "services/web",
-        "/status",
-        json!({"loadBalancer": {}}),
-    );
+    run(RestoreMode::Restore, "*", &[object("services/web w", json!({"spec": {"type": "ClusterIP"}}))], &now)
+        .has("services/web", "/status", json!({"loadBalancer": {}}));
 }
 
 #[test]
@@ -366,7 +361,7 @@ fn a_node_keeps_the_taints_of_its_present_conditions() {
 #[test]
 fn an_object_that_was_being_deleted_returns_only_by_its_name() {
     let then = [object("configmaps/c c", json!({"metadata": {"deletionTimestamp": NOW}}))];
-    for way in [Way::Restore, Way::Undelete] {
+    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
         run(way, "*", &then, &[]).is(&["! configmaps/c is left out…being deleted then"]);
         run(way, "configmaps/c", &then, &[]).is(&["+", "! configmaps/c was already being deleted"]).has(
             "configmaps/c",

@@ -6,58 +6,58 @@
 
 use super::TypeError;
 use super::leaf;
-use super::position::Position;
-use super::scan::Step;
-use crate::budget::{Budget, Excess, FINDINGS_MAX, GROWTH, MAP};
-use crate::node::{Field, Schema, Shape, Struct};
-use crate::{Object, Tree};
+use super::position::TypedPath;
+use super::scan::PathStep;
+use crate::budget::{FINDINGS_MAX, GROWTH, MAP, TreeBudget, TreeLimitError};
+use crate::node::{Schema, SchemaShape, StructField, StructSchema};
+use crate::{JsonObject, Tree};
 
 /// Collects the errors of a tree while converting it.
 pub(super) struct Conformer {
     pub(super) unknown: Vec<String>,
     pub(super) error: Option<TypeError>,
     /// Limits the zero values that are added.
-    pub(super) growth: Budget,
+    pub(super) growth: TreeBudget,
 }
 
 impl Default for Conformer {
     fn default() -> Self {
-        Self { unknown: Vec::new(), error: None, growth: Budget::new(GROWTH) }
+        Self { unknown: Vec::new(), error: None, growth: TreeBudget::new(GROWTH) }
     }
 }
 
 impl Conformer {
-    pub(super) fn value(&mut self, schema: &Schema, tree: &mut Tree, at: Option<&Position<'_>>) {
+    pub(super) fn value(&mut self, schema: &Schema, tree: &mut Tree, at: Option<&TypedPath<'_>>) {
         match (&schema.shape, &mut *tree) {
             _ if matches!(self.error, Some(TypeError::TooLarge(_))) => {}
-            (Shape::Any | Shape::Embedded, _) => {}
-            (Shape::Struct(inner), Tree::Null) => {
-                let mut object = Object::new();
+            (SchemaShape::Any | SchemaShape::Embedded, _) => {}
+            (SchemaShape::Struct(inner), Tree::Null) => {
+                let mut object = JsonObject::new();
                 self.structure(schema, inner, &mut object, at);
                 *tree = Tree::Object(object);
             }
             (_, Tree::Null) => *tree = zero(schema),
-            (Shape::Struct(inner), Tree::Object(object)) => self.structure(schema, inner, object, at),
-            (Shape::Map(map), Tree::Object(object)) => {
+            (SchemaShape::Struct(inner), Tree::Object(object)) => self.structure(schema, inner, object, at),
+            (SchemaShape::Map(map), Tree::Object(object)) => {
                 for (key, value) in object.iter_mut() {
                     self.value(
                         &map.value,
                         value,
-                        Some(&Position { parent: at, step: Step::Key(key), owner: None }),
+                        Some(&TypedPath { parent: at, step: PathStep::Key(key), owner: None }),
                     );
                 }
             }
-            (Shape::List(list), Tree::Array(items)) => {
+            (SchemaShape::List(list), Tree::Array(items)) => {
                 for (index, item) in items.iter_mut().enumerate() {
                     self.value(
                         &list.item,
                         item,
-                        Some(&Position { parent: at, step: Step::Index(index), owner: None }),
+                        Some(&TypedPath { parent: at, step: PathStep::Index(index), owner: None }),
                     );
                 }
             }
-            (Shape::Either { object, .. }, Tree::Object(_)) => self.value(object, tree, at),
-            (Shape::Either { other, .. }, _) => self.value(other, tree, at),
+            (SchemaShape::Either { object, .. }, Tree::Object(_)) => self.value(object, tree, at),
+            (SchemaShape::Either { other, .. }, _) => self.value(other, tree, at),
             _ => {
                 // Only the first mismatch is reported. Naming the place of one searches the tables for each level.
                 if let Err(error) = leaf::conform(schema, tree, at.filter(|_| self.error.is_none())) {
@@ -76,11 +76,17 @@ impl Conformer {
         }
     }
 
-    fn structure(&mut self, schema: &Schema, inner: &Struct, object: &mut Object, at: Option<&Position<'_>>) {
+    fn structure(
+        &mut self,
+        schema: &Schema,
+        inner: &StructSchema,
+        object: &mut JsonObject,
+        at: Option<&TypedPath<'_>>,
+    ) {
         let mut fields = inner.fields.iter().peekable();
         object.retain(|key, value| {
             while fields.next_if(|field| *field.name < **key).is_some() {}
-            let here = Position { parent: at, step: Step::Key(key), owner: Some(schema) };
+            let here = TypedPath { parent: at, step: PathStep::Key(key), owner: Some(schema) };
             match fields.peek() {
                 Some(field) if *field.name == **key => self.field(field, value, &here),
                 _ if inner.preserve_unknown => true,
@@ -101,10 +107,10 @@ impl Conformer {
     /// give it defaults.
     fn add_unset(
         &mut self,
-        inner: &Struct,
-        object: &mut Object,
-        at: Option<&Position<'_>>,
-    ) -> Result<(), Excess> {
+        inner: &StructSchema,
+        object: &mut JsonObject,
+        at: Option<&TypedPath<'_>>,
+    ) -> Result<(), TreeLimitError> {
         if object.is_empty() && (!inner.always.is_empty() || at.is_some_and(|at| at.owner.is_none())) {
             self.growth.spend(MAP - 1, 0)?;
         }
@@ -120,7 +126,7 @@ impl Conformer {
     }
 
     /// Converts a field, and returns whether it remains in the object.
-    fn field(&mut self, field: &Field, value: &mut Tree, here: &Position<'_>) -> bool {
+    fn field(&mut self, field: &StructField, value: &mut Tree, here: &TypedPath<'_>) -> bool {
         if value.is_null() {
             // A null sets the field to its zero value. Fields that are always printed are added again later.
             return false;
@@ -145,21 +151,22 @@ pub(super) fn may_stay_empty(name: &str) -> bool {
 }
 
 /// Returns whether this is an empty list of managers at the root, which has a meaning although Go does not print it.
-fn resets_managers(here: &Position<'_>) -> bool {
-    let is_key = |position: &Position<'_>, name: &str| matches!(position.step, Step::Key(key) if key == name);
+fn resets_managers(here: &TypedPath<'_>) -> bool {
+    let is_key =
+        |position: &TypedPath<'_>, name: &str| matches!(position.step, PathStep::Key(key) if key == name);
     is_key(here, "managedFields")
         && here.parent.is_some_and(|parent| is_key(parent, "metadata") && parent.parent.is_none())
 }
 
 /// Returns whether this is an empty list that gets no default, in contrast to a missing one. It remains in the tree,
 /// and validation always refuses it.
-fn differs_from_missing(here: &Position<'_>) -> bool {
+fn differs_from_missing(here: &TypedPath<'_>) -> bool {
     const SCALING: &str = "io.k8s.api.autoscaling.v2.HPAScalingRules";
-    here.owner.is_some_and(|owner| owner.name == SCALING) && matches!(here.step, Step::Key("policies"))
+    here.owner.is_some_and(|owner| owner.name == SCALING) && matches!(here.step, PathStep::Key("policies"))
 }
 
 /// Returns what Go prints for a field that is not set.
-pub(super) fn unset(field: &Field) -> Tree {
+pub(super) fn unset(field: &StructField) -> Tree {
     let zero = field.zero.get_or_init(|| {
         let zero = if field.omission.pointer { Tree::Null } else { zero(&field.child) };
         (!zero.is_null()).then_some(zero)
@@ -170,13 +177,13 @@ pub(super) fn unset(field: &Field) -> Tree {
 /// Returns what Go prints for the zero value of a type.
 pub(super) fn zero(schema: &Schema) -> Tree {
     match &schema.shape {
-        Shape::String => Tree::String(String::new()),
-        Shape::Boolean => Tree::Bool(false),
-        Shape::Integer { .. } | Shape::Number | Shape::IntOrString => 0.into(),
-        Shape::Quantity => Tree::String("0".to_owned()),
-        Shape::Struct(inner) => {
+        SchemaShape::String => Tree::String(String::new()),
+        SchemaShape::Boolean => Tree::Bool(false),
+        SchemaShape::Integer { .. } | SchemaShape::Number | SchemaShape::IntOrString => 0.into(),
+        SchemaShape::Quantity => Tree::String("0".to_owned()),
+        SchemaShape::Struct(inner) => {
             let always = inner.always.iter().map(|&index| &inner.fields[index]);
-            Tree::Object(Object::from_sorted(always.map(|field| (field.key.clone(), unset(field))), 0))
+            Tree::Object(JsonObject::from_sorted(always.map(|field| (field.key.clone(), unset(field))), 0))
         }
         _ => Tree::Null,
     }
@@ -185,12 +192,21 @@ pub(super) fn zero(schema: &Schema) -> Tree {
 /// Returns whether Go's encoder regards the value as empty. Structs never are.
 pub(super) fn is_empty(schema: &Schema, value: &Tree) -> bool {
     match (&schema.shape, value) {
-        (Shape::String | Shape::Bytes, Tree::String(text)) => text.is_empty(),
-        (Shape::Boolean, Tree::Bool(flag)) => !flag,
-        (Shape::Integer { .. } | Shape::Number, Tree::Number(number)) => number.as_f64() == Some(0.0),
-        (Shape::Map(_), Tree::Object(object)) => object.is_empty(),
-        (Shape::List(_), Tree::Array(items)) => items.is_empty(),
-        (Shape::String | Shape::Bytes | Shape::Map(_) | Shape::List(_) | Shape::Any, Tree::Null) => true,
+        (SchemaShape::String | SchemaShape::Bytes, Tree::String(text)) => text.is_empty(),
+        (SchemaShape::Boolean, Tree::Bool(flag)) => !flag,
+        (SchemaShape::Integer { .. } | SchemaShape::Number, Tree::Number(number)) => {
+            number.as_f64() == Some(0.0)
+        }
+        (SchemaShape::Map(_), Tree::Object(object)) => object.is_empty(),
+        (SchemaShape::List(_), Tree::Array(items)) => items.is_empty(),
+        (
+            SchemaShape::String
+            | SchemaShape::Bytes
+            | SchemaShape::Map(_)
+            | SchemaShape::List(_)
+            | SchemaShape::Any,
+            Tree::Null,
+        ) => true,
         _ => false,
     }
 }

@@ -3,20 +3,25 @@
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/objectmeta`.
 
-use super::one_pass::{self, Defaults};
+use super::one_pass::{self, DefaultsMode};
 use super::{OBJECT_META, TypeError};
-use crate::budget::{self, Budget, FINDINGS_MAX, GROWTH};
-use crate::structural::Structural;
+use crate::budget::{self, FINDINGS_MAX, GROWTH, TreeBudget};
+use crate::structural::StructuralSchema;
 use crate::{Tree, double};
 
 /// Converts metadata to its typed form, and removes unknown fields and nulls without a meaning. Returns the paths of the
 /// unknown fields in upstream's order.
-pub(crate) fn conform(schema: &Structural, tree: &mut Tree, old: &Tree) -> Result<Vec<String>, TypeError> {
-    let mut growth = Budget::new(GROWTH);
+pub(crate) fn conform(
+    schema: &StructuralSchema,
+    tree: &mut Tree,
+    old: &Tree,
+) -> Result<Vec<String>, TypeError> {
+    let mut growth = TreeBudget::new(GROWTH);
     let mut unknown = Vec::new();
     if let Some(metadata) = tree.get_mut("metadata") {
         // The metadata of embedded objects has one budget with that of the resource, which only the general step counts.
-        let in_one_pass = || one_pass::tree::read(&OBJECT_META, metadata, &old["metadata"], Defaults::Leave);
+        let in_one_pass =
+            || one_pass::tree::read(&OBJECT_META, metadata, &old["metadata"], DefaultsMode::Leave);
         match (!schema.holds_embedded).then(in_one_pass).flatten() {
             Some(ordinary) => *metadata = ordinary.tree,
             None => unknown = super::metadata(metadata, &mut growth)?,
@@ -59,11 +64,11 @@ fn whole_numbers(tree: &mut Tree) {
 /// Converts the metadata of embedded objects. The paths of unknown fields are added to `unknown`.
 struct EmbeddedObjects<'a> {
     unknown: &'a mut Vec<String>,
-    growth: Budget,
+    growth: TreeBudget,
 }
 
 impl EmbeddedObjects<'_> {
-    fn below(&mut self, schema: &Structural, tree: &mut Tree, path: &str) -> Result<(), TypeError> {
+    fn below(&mut self, schema: &StructuralSchema, tree: &mut Tree, path: &str) -> Result<(), TypeError> {
         if !schema.holds_embedded {
             return Ok(());
         }

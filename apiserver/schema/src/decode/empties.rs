@@ -6,10 +6,10 @@
 
 use std::borrow::Cow;
 
-use super::scan::Step;
-use crate::budget::{Budget, GROWTH};
-use crate::node::{Schema, Shape};
-use crate::{Object, Tree};
+use super::scan::PathStep;
+use crate::budget::{GROWTH, TreeBudget};
+use crate::node::{Schema, SchemaShape};
+use crate::{JsonObject, Tree};
 
 /// Upstream has no internal type for label selectors. Its error messages therefore contain their JSON encoding, which
 /// has no empty lists.
@@ -17,10 +17,10 @@ pub(super) const SELECTOR: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.LabelSel
 
 /// The empty lists and maps of a tree, with their positions.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Empties(Vec<Empty>);
+pub struct EmptyCollections(Vec<EmptyCollection>);
 
 #[derive(Debug, Clone, PartialEq)]
-struct Empty {
+struct EmptyCollection {
     way: Vec<OwnedStep>,
     value: Tree,
 }
@@ -31,13 +31,13 @@ enum OwnedStep {
     Index(usize),
 }
 
-impl Empties {
+impl EmptyCollections {
     /// Finds the empty lists and maps of a tree that has not been conformed yet.
     pub fn of(schema: &Schema, tree: &Tree) -> Self {
         let mut found = Self::default();
         // The decoder of custom resources keeps them.
         if schema.custom.is_none() && holds_any(tree) {
-            found.collect(schema, tree, &mut Vec::new(), &mut Budget::new(GROWTH));
+            found.collect(schema, tree, &mut Vec::new(), &mut TreeBudget::new(GROWTH));
         }
         found
     }
@@ -52,7 +52,7 @@ impl Empties {
     /// Returns the conformed tree with the empty lists and maps, except where another value has replaced them.
     pub fn put_back<'a>(&self, tree: &'a Tree) -> Cow<'a, Tree> {
         let mut tree = Cow::Borrowed(tree);
-        for Empty { way, value } in &self.0 {
+        for EmptyCollection { way, value } in &self.0 {
             let Some((OwnedStep::Key(name), way)) = way.split_last() else { continue };
             if parent(&tree, way).is_some_and(|parent| !parent.contains_key(name)) {
                 let parent = parent_mut(tree.to_mut(), way).expect("found above");
@@ -72,12 +72,12 @@ impl Empties {
 
     /// Adds a value whose position follows from the inside out, through [`Self::prepend`].
     pub(super) fn add(&mut self, value: Tree) {
-        self.0.push(Empty { way: Vec::new(), value });
+        self.0.push(EmptyCollection { way: Vec::new(), value });
     }
 
     /// Puts a step before the positions of the values from `first` on, and returns its size in values and bytes. A long key
     /// above many values is not copied, and the size is then beyond every limit.
-    pub(super) fn prepend(&mut self, first: usize, step: Step<'_>) -> usize {
+    pub(super) fn prepend(&mut self, first: usize, step: PathStep<'_>) -> usize {
         let size = (self.0.len() - first) * (1 + key_bytes(&step));
         if size <= GROWTH.values {
             self.0[first..].iter_mut().for_each(|empty| empty.way.insert(0, owned(&step)));
@@ -85,19 +85,28 @@ impl Empties {
         size
     }
 
-    fn collect<'a>(&mut self, schema: &Schema, tree: &'a Tree, way: &mut Vec<Step<'a>>, growth: &mut Budget) {
+    fn collect<'a>(
+        &mut self,
+        schema: &Schema,
+        tree: &'a Tree,
+        way: &mut Vec<PathStep<'a>>,
+        growth: &mut TreeBudget,
+    ) {
         match (&schema.shape, tree) {
-            (Shape::Struct(_), _) if schema.name == SELECTOR => {}
-            (Shape::Struct(inner), Tree::Object(object)) => {
+            (SchemaShape::Struct(_), _) if schema.name == SELECTOR => {}
+            (SchemaShape::Struct(inner), Tree::Object(object)) => {
                 // Most members contain none, so that their schema is not needed.
                 for (name, value) in object.iter().filter(|(_, value)| holds_any(value)) {
                     let Some(field) = inner.field(name) else { continue };
-                    way.push(Step::Key(name));
+                    way.push(PathStep::Key(name));
                     let is_omitted = field.omission.omit_empty && !field.omission.pointer;
                     if is_omitted && is_empty(&field.child, value) {
                         // Those beyond the budget count as missing, which is how they are stored.
                         if way.iter().all(|step| growth.spend(1, key_bytes(step)).is_ok()) {
-                            self.0.push(Empty { way: way.iter().map(owned).collect(), value: value.clone() });
+                            self.0.push(EmptyCollection {
+                                way: way.iter().map(owned).collect(),
+                                value: value.clone(),
+                            });
                         }
                     } else {
                         self.collect(&field.child, value, way, growth);
@@ -105,16 +114,16 @@ impl Empties {
                     way.pop();
                 }
             }
-            (Shape::Map(map), Tree::Object(object)) => {
+            (SchemaShape::Map(map), Tree::Object(object)) => {
                 for (name, value) in object {
-                    way.push(Step::Key(name));
+                    way.push(PathStep::Key(name));
                     self.collect(&map.value, value, way, growth);
                     way.pop();
                 }
             }
-            (Shape::List(list), Tree::Array(items)) => {
+            (SchemaShape::List(list), Tree::Array(items)) => {
                 for (index, item) in items.iter().enumerate() {
-                    way.push(Step::Index(index));
+                    way.push(PathStep::Index(index));
                     self.collect(&list.item, item, way, growth);
                     way.pop();
                 }
@@ -124,18 +133,18 @@ impl Empties {
     }
 }
 
-fn key_bytes(step: &Step<'_>) -> usize {
-    if let Step::Key(name) = step { name.len() } else { 0 }
+fn key_bytes(step: &PathStep<'_>) -> usize {
+    if let PathStep::Key(name) = step { name.len() } else { 0 }
 }
 
-fn owned(step: &Step<'_>) -> OwnedStep {
+fn owned(step: &PathStep<'_>) -> OwnedStep {
     match step {
-        Step::Key(name) => OwnedStep::Key((*name).to_owned()),
-        Step::Index(index) => OwnedStep::Index(*index),
+        PathStep::Key(name) => OwnedStep::Key((*name).to_owned()),
+        PathStep::Index(index) => OwnedStep::Index(*index),
     }
 }
 
-fn parent<'a>(tree: &'a Tree, way: &[OwnedStep]) -> Option<&'a Object> {
+fn parent<'a>(tree: &'a Tree, way: &[OwnedStep]) -> Option<&'a JsonObject> {
     let found = way.iter().try_fold(tree, |tree, step| match step {
         OwnedStep::Key(name) => tree.get(name),
         OwnedStep::Index(index) => tree.get(index),
@@ -143,7 +152,7 @@ fn parent<'a>(tree: &'a Tree, way: &[OwnedStep]) -> Option<&'a Object> {
     found?.as_object()
 }
 
-fn parent_mut<'a>(tree: &'a mut Tree, way: &[OwnedStep]) -> Option<&'a mut Object> {
+fn parent_mut<'a>(tree: &'a mut Tree, way: &[OwnedStep]) -> Option<&'a mut JsonObject> {
     let found = way.iter().try_fold(tree, |tree, step| match step {
         OwnedStep::Key(name) => tree.get_mut(name),
         OwnedStep::Index(index) => tree.get_mut(index),
@@ -153,8 +162,8 @@ fn parent_mut<'a>(tree: &'a mut Tree, way: &[OwnedStep]) -> Option<&'a mut Objec
 
 fn is_empty(schema: &Schema, tree: &Tree) -> bool {
     match (&schema.shape, tree) {
-        (Shape::List(_), Tree::Array(items)) => items.is_empty(),
-        (Shape::Map(_), Tree::Object(entries)) => entries.is_empty(),
+        (SchemaShape::List(_), Tree::Array(items)) => items.is_empty(),
+        (SchemaShape::Map(_), Tree::Object(entries)) => entries.is_empty(),
         _ => false,
     }
 }
@@ -179,7 +188,7 @@ mod tests {
     fn removed_empty_values_are_restored_for_validation() {
         let schema = crate::kind("", "v1", "ResourceQuota").expect("a kind");
         let check = |sent: Tree, shown: Tree, lists: Tree| {
-            let empties = Empties::of(schema, &sent);
+            let empties = EmptyCollections::of(schema, &sent);
             let mut tree = sent.clone();
             conform(schema, &mut tree).expect("a quota");
             assert_eq!(*empties.put_back(&tree), shown, "{sent}");

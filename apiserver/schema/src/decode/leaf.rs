@@ -3,9 +3,9 @@
 use base64::Engine as _;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 
-use super::position::Position;
+use super::position::TypedPath;
 use super::{MismatchedValue, TypeError};
-use crate::node::{Schema, Shape};
+use crate::node::{Schema, SchemaShape};
 use crate::quantity::Quantity;
 use crate::{Tree, double, time};
 
@@ -16,43 +16,43 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 
 /// Converts a scalar to its canonical form. An object or a list in place of a scalar is an error, and vice versa.
-pub(super) fn conform(schema: &Schema, tree: &mut Tree, at: Option<&Position<'_>>) -> Result<(), TypeError> {
+pub(super) fn conform(schema: &Schema, tree: &mut Tree, at: Option<&TypedPath<'_>>) -> Result<(), TypeError> {
     match (&schema.shape, &*tree) {
-        (Shape::String, Tree::String(_)) | (Shape::Boolean, Tree::Bool(_)) => Ok(()),
-        (Shape::Integer { bits }, Tree::Number(number)) => match number.as_i64() {
+        (SchemaShape::String, Tree::String(_)) | (SchemaShape::Boolean, Tree::Bool(_)) => Ok(()),
+        (SchemaShape::Integer { bits }, Tree::Number(number)) => match number.as_i64() {
             Some(value) if *bits == 64 || i32::try_from(value).is_ok() => Ok(()),
             _ => Err(mismatch(schema, &schema.go, tree, at)),
         },
-        (Shape::Number, Tree::Number(number)) => {
+        (SchemaShape::Number, Tree::Number(number)) => {
             if let Some(value) = number.as_f64().filter(|_| number.is_f64()) {
                 *tree = double::tree(value);
             }
             Ok(())
         }
-        (Shape::Bytes, Tree::String(text)) if is_plain_base64(text.as_bytes()) => Ok(()),
-        (Shape::Bytes, Tree::String(text)) => {
+        (SchemaShape::Bytes, Tree::String(text)) if is_plain_base64(text.as_bytes()) => Ok(()),
+        (SchemaShape::Bytes, Tree::String(text)) => {
             if let Some(canonical) = canonical_base64(text)? {
                 *tree = Tree::String(canonical);
             }
             Ok(())
         }
-        (Shape::IntOrString, Tree::String(_)) => Ok(()),
-        (Shape::IntOrString, Tree::Number(number))
+        (SchemaShape::IntOrString, Tree::String(_)) => Ok(()),
+        (SchemaShape::IntOrString, Tree::Number(number))
             if number.as_i64().is_some_and(|value| i32::try_from(value).is_ok()) =>
         {
             Ok(())
         }
-        (Shape::IntOrString, _) => Err(mismatch(schema, "int32", tree, at)),
-        (Shape::Quantity, Tree::String(text)) if is_plain_quantity(text) => Ok(()),
-        (Shape::Quantity, _) => quantity(tree),
-        (Shape::Time | Shape::MicroTime, Tree::String(text)) => {
-            let micro = matches!(schema.shape, Shape::MicroTime);
+        (SchemaShape::IntOrString, _) => Err(mismatch(schema, "int32", tree, at)),
+        (SchemaShape::Quantity, Tree::String(text)) if is_plain_quantity(text) => Ok(()),
+        (SchemaShape::Quantity, _) => quantity(tree),
+        (SchemaShape::Time | SchemaShape::MicroTime, Tree::String(text)) => {
+            let micro = matches!(schema.shape, SchemaShape::MicroTime);
             if let Some(canonical) = time::canonical(text, micro).map_err(TypeError::Value)? {
                 *tree = Tree::String(canonical);
             }
             Ok(())
         }
-        (Shape::Time | Shape::MicroTime, _) => Err(mismatch(schema, "string", tree, at)),
+        (SchemaShape::Time | SchemaShape::MicroTime, _) => Err(mismatch(schema, "string", tree, at)),
         _ => Err(mismatch(schema, &schema.go, tree, at)),
     }
 }
@@ -80,26 +80,27 @@ fn is_plain_base64(text: &[u8]) -> bool {
     text.len().is_multiple_of(4) && digits.iter().fold(true, |all, byte| all & is_digit(*byte))
 }
 
-fn mismatch(schema: &Schema, go: &str, tree: &Tree, at: Option<&Position<'_>>) -> TypeError {
-    let numeric = matches!(schema.shape, Shape::Integer { .. } | Shape::Number | Shape::IntOrString);
+fn mismatch(schema: &Schema, go: &str, tree: &Tree, at: Option<&TypedPath<'_>>) -> TypeError {
+    let numeric =
+        matches!(schema.shape, SchemaShape::Integer { .. } | SchemaShape::Number | SchemaShape::IntOrString);
     let value = match tree {
         Tree::Number(number) if numeric => MismatchedValue::Number(number.to_string()),
         other => MismatchedValue::OfType(super::json_type(other)),
     };
     let kinds = (super::go_kind(tree), kind_of_schema(schema));
-    TypeError::Mismatch { value, place: Position::go_place(at), go: go.to_owned(), kinds }
+    TypeError::Mismatch { value, place: TypedPath::go_place(at), go: go.to_owned(), kinds }
 }
 
 fn kind_of_schema(schema: &Schema) -> &'static str {
     match schema.shape {
-        Shape::String => "string",
-        Shape::Boolean => "bool",
-        Shape::Integer { bits: 32 } => "int32",
-        Shape::Integer { .. } => "int64",
-        Shape::Number => "float64",
-        Shape::Struct(_) => "struct",
-        Shape::Map(_) => "map",
-        Shape::Bytes | Shape::List(_) => "slice",
+        SchemaShape::String => "string",
+        SchemaShape::Boolean => "bool",
+        SchemaShape::Integer { bits: 32 } => "int32",
+        SchemaShape::Integer { .. } => "int64",
+        SchemaShape::Number => "float64",
+        SchemaShape::Struct(_) => "struct",
+        SchemaShape::Map(_) => "map",
+        SchemaShape::Bytes | SchemaShape::List(_) => "slice",
         _ => "encoded",
     }
 }

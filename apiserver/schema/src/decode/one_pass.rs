@@ -1,7 +1,7 @@
 //! Decodes an ordinary object in one pass, which follows the schema and conforms, defaults and counts on the way.
 //!
 //! The sources are JSON text, a tree and, in [`crate::protobuf`], a message. Each gives the members of a struct to an
-//! [`Assembly`], which allocates the map once. A source returns `None` for anything unusual: an error, an unknown or repeated
+//! [`ObjectAssembler`], which allocates the map once. A source returns `None` for anything unusual: an error, an unknown or repeated
 //! field, a null in a list, or a size that may be near a limit. The caller then takes the general steps, which have Go's messages
 //! and count exactly. `tests/one_pass.rs` compares both ways.
 
@@ -9,15 +9,15 @@ pub(super) mod json;
 mod printed;
 pub(super) mod tree;
 
-use json_tree::Key;
+use json_tree::JsonKey;
 
 use super::conform::{is_empty, may_stay_empty, unset};
-use super::empties::{Empties, SELECTOR};
+use super::empties::{EmptyCollections, SELECTOR};
 use super::leaf;
-use super::scan::Step;
-use crate::budget::{MAP, Size};
-use crate::node::{Field, Fill, NAMES_MAX, Schema, Struct};
-use crate::{Object, Tree, default};
+use super::scan::PathStep;
+use crate::budget::{MAP, TreeSize};
+use crate::node::{MissingValue, NAMES_MAX, Schema, StructField, StructSchema};
+use crate::{JsonObject, Tree, default};
 
 /// The greatest input in bytes, the greatest weight and the greatest depth. Together they keep a result below
 /// [`crate::budget::DOCUMENT`], its additions below [`crate::budget::GROWTH`], and the work for a refused body small.
@@ -27,27 +27,27 @@ const DEPTH_MAX: usize = 60;
 
 /// An object that is conformed and has the defaults of its schema.
 #[derive(Debug)]
-pub struct Ordinary {
+pub struct ConformedObject {
     /// The object.
     pub tree: Tree,
     /// The empty lists and maps that were left out.
-    pub empties: Empties,
+    pub empties: EmptyCollections,
 }
 
 /// Whether a pass sets the static defaults.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Defaults {
+pub(crate) enum DefaultsMode {
     Set,
     Leave,
 }
 
 /// The state of one pass.
-pub(crate) struct Assembly {
-    defaults: Defaults,
+pub(crate) struct ObjectAssembler {
+    defaults: DefaultsMode,
     /// The values of the open structs, and the members of the open maps.
     values: Vec<Tree>,
-    members: Vec<(Key, Tree)>,
-    empties: Empties,
+    members: Vec<(JsonKey, Tree)>,
+    empties: EmptyCollections,
     /// At least the number of values that were read or added.
     weight: usize,
     depth: usize,
@@ -55,7 +55,7 @@ pub(crate) struct Assembly {
 
 /// A struct whose fields are being read. A bit of a mask stands for the field at that position.
 pub(crate) struct OpenStruct<'s> {
-    inner: &'s Struct,
+    inner: &'s StructSchema,
     seen: u64,
     kept: u64,
     /// The positions of the kept values, counted from `first_value`.
@@ -74,15 +74,15 @@ impl OpenStruct<'_> {
     }
 }
 
-impl Assembly {
+impl ObjectAssembler {
     /// Starts a pass over an input of this length.
-    pub(crate) fn new(defaults: Defaults, bytes: usize) -> Option<Self> {
-        let (values, members, empties) = (Vec::new(), Vec::new(), Empties::default());
+    pub(crate) fn new(defaults: DefaultsMode, bytes: usize) -> Option<Self> {
+        let (values, members, empties) = (Vec::new(), Vec::new(), EmptyCollections::default());
         (bytes <= BYTES_MAX).then_some(Self { defaults, values, members, empties, weight: 0, depth: 0 })
     }
 
-    pub(crate) fn finish(self, tree: Tree) -> Option<Ordinary> {
-        (self.weight <= WEIGHT_MAX).then_some(Ordinary { tree, empties: self.empties })
+    pub(crate) fn finish(self, tree: Tree) -> Option<ConformedObject> {
+        (self.weight <= WEIGHT_MAX).then_some(ConformedObject { tree, empties: self.empties })
     }
 
     /// Counts values.
@@ -104,7 +104,7 @@ impl Assembly {
         self.depth -= 1;
     }
 
-    pub(crate) fn open_struct<'s>(&mut self, inner: &'s Struct) -> Option<OpenStruct<'s>> {
+    pub(crate) fn open_struct<'s>(&mut self, inner: &'s StructSchema) -> Option<OpenStruct<'s>> {
         /// Most bodies never have more values in their open structs.
         const VALUES: usize = 32;
         if inner.fields.len() > NAMES_MAX || inner.preserve_unknown {
@@ -142,10 +142,10 @@ impl Assembly {
                 }
                 let first = self.empties.len();
                 self.empties.add(value);
-                self.locate_empties(first, Step::Key(&field.name))?;
+                self.locate_empties(first, PathStep::Key(&field.name))?;
             }
         } else {
-            let is_unset = self.defaults == Defaults::Set && value.as_str() == Some("");
+            let is_unset = self.defaults == DefaultsMode::Set && value.as_str() == Some("");
             let default = if is_unset { default::meaningful(field) } else { None };
             self.keep(open, position, default.cloned().unwrap_or(value));
         }
@@ -164,7 +164,7 @@ impl Assembly {
         let inner = open.inner;
         for fill in inner.fills.get_or_init(|| fills(inner)) {
             let value =
-                if self.defaults == Defaults::Set { Some(&fill.defaulted) } else { fill.zero.as_ref() };
+                if self.defaults == DefaultsMode::Set { Some(&fill.defaulted) } else { fill.zero.as_ref() };
             if let Some(value) = value.filter(|_| open.kept & (1 << fill.position) == 0) {
                 self.weight += fill.weight;
                 self.keep(open, fill.position, value.clone());
@@ -176,7 +176,7 @@ impl Assembly {
         self.leave();
         let values = &mut self.values[open.first_value..];
         if values.is_empty() {
-            return Tree::Object(Object::new());
+            return Tree::Object(JsonObject::new());
         }
         let room = if inner.fields.len() < 4 { 0 } else { inner.fields.len().div_ceil(3) };
         let (spare, mut rest) = (room.min(inner.fields.len() - values.len()), open.kept);
@@ -186,7 +186,7 @@ impl Assembly {
             let value = std::mem::take(&mut values[usize::from(open.places[position])]);
             (inner.fields[position].key.clone(), value)
         });
-        let object = Object::from_sorted(members, spare);
+        let object = JsonObject::from_sorted(members, spare);
         self.values.truncate(open.first_value);
         Tree::Object(object)
     }
@@ -197,7 +197,7 @@ impl Assembly {
     }
 
     #[inline]
-    pub(crate) fn put(&mut self, key: Key, value: Tree) {
+    pub(crate) fn put(&mut self, key: JsonKey, value: Tree) {
         self.members.push((key, value));
     }
 
@@ -205,7 +205,7 @@ impl Assembly {
     pub(crate) fn close_map(&mut self, first: usize) -> Option<Tree> {
         self.leave();
         let count = self.members.len() - first;
-        let object = Object::split_off(&mut self.members, first);
+        let object = JsonObject::split_off(&mut self.members, first);
         (object.len() == count).then_some(Tree::Object(object))
     }
 
@@ -216,7 +216,7 @@ impl Assembly {
 
     /// Records that the empty values from `first` on are below a step.
     #[inline]
-    fn locate_empties(&mut self, first: usize, step: Step<'_>) -> Option<()> {
+    fn locate_empties(&mut self, first: usize, step: PathStep<'_>) -> Option<()> {
         if self.empties.len() == first {
             return Some(());
         }
@@ -234,8 +234,8 @@ pub(crate) fn scalar(schema: &Schema, mut value: Tree) -> Option<Tree> {
 }
 
 /// Returns what the general steps make of the missing fields of a struct.
-fn fills(inner: &Struct) -> Box<[Fill]> {
-    let fill = |(position, field): (usize, &Field)| {
+fn fills(inner: &StructSchema) -> Box<[MissingValue]> {
+    let fill = |(position, field): (usize, &StructField)| {
         let zero = inner.always.contains(&position).then(|| unset(field));
         let defaulted = match zero.clone() {
             Some(mut value) => {
@@ -244,8 +244,8 @@ fn fills(inner: &Struct) -> Box<[Fill]> {
             }
             None => default::meaningful(field)?.clone(),
         };
-        let size = Size::of(&defaulted);
-        Some(Fill { position, zero, defaulted, weight: size.values + size.bytes.div_ceil(8) })
+        let size = TreeSize::of(&defaulted);
+        Some(MissingValue { position, zero, defaulted, weight: size.values + size.bytes.div_ceil(8) })
     };
     inner.fields.iter().enumerate().filter_map(fill).collect()
 }

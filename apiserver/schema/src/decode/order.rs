@@ -4,14 +4,15 @@
 //! order of the keys nor the original form of numbers.
 
 use super::conform::Conformer;
-use super::position::Position;
-use super::scan::{Findings, Scanner, Step};
+use super::position::TypedPath;
+use super::scan::{JsonScanner, PathStep, StrictErrors};
 use super::{DecodeError, MismatchedValue, TypeError, duplicate_field, unknown_field};
-use crate::node::{Schema, Shape};
+use crate::node::{Schema, SchemaShape};
 
 /// Returns the unknown and duplicate fields in Go's order, or the type error that Go reports first.
 pub(super) fn strict(schema: &Schema, bytes: &[u8]) -> Result<Vec<String>, DecodeError> {
-    let mut walk = Walk { scanner: Scanner::new(bytes), complaints: Findings::default(), first: None };
+    let mut walk =
+        ErrorCollector { scanner: JsonScanner::new(bytes), complaints: StrictErrors::default(), first: None };
     match walk.value(schema, None) {
         Err(stop) => Err(stop),
         Ok(()) => match walk.first {
@@ -21,20 +22,20 @@ pub(super) fn strict(schema: &Schema, bytes: &[u8]) -> Result<Vec<String>, Decod
     }
 }
 
-struct Walk<'a> {
-    scanner: Scanner<'a>,
-    complaints: Findings,
+struct ErrorCollector<'a> {
+    scanner: JsonScanner<'a>,
+    complaints: StrictErrors,
     first: Option<TypeError>,
 }
 
-impl Walk<'_> {
-    fn value(&mut self, schema: &Schema, at: Option<&Position<'_>>) -> Result<(), DecodeError> {
+impl ErrorCollector<'_> {
+    fn value(&mut self, schema: &Schema, at: Option<&TypedPath<'_>>) -> Result<(), DecodeError> {
         match (&schema.shape, self.scanner.peek()) {
-            (Shape::Any | Shape::Embedded, _) => self.skip(),
-            (Shape::Struct(_) | Shape::Map(_), b'{') => self.object(schema, at),
-            (Shape::List(list), b'[') => self.items(&list.item, at),
-            (Shape::Either { object, .. }, b'{') => self.value(object, at),
-            (Shape::Either { other, .. }, _) => self.value(other, at),
+            (SchemaShape::Any | SchemaShape::Embedded, _) => self.skip(),
+            (SchemaShape::Struct(_) | SchemaShape::Map(_), b'{') => self.object(schema, at),
+            (SchemaShape::List(list), b'[') => self.items(&list.item, at),
+            (SchemaShape::Either { object, .. }, b'{') => self.value(object, at),
+            (SchemaShape::Either { other, .. }, _) => self.value(other, at),
             _ => self.leaf(schema, at),
         }
     }
@@ -43,16 +44,16 @@ impl Walk<'_> {
         self.scanner.value(None).map(drop).map_err(DecodeError::Syntax)
     }
 
-    fn object(&mut self, schema: &Schema, at: Option<&Position<'_>>) -> Result<(), DecodeError> {
+    fn object(&mut self, schema: &Schema, at: Option<&TypedPath<'_>>) -> Result<(), DecodeError> {
         self.scanner.advance();
         let mut seen = std::collections::BTreeSet::new();
         while self.scanner.peek() != b'}' {
             let key = self.scanner.key().map_err(DecodeError::Syntax)?;
-            let owner = matches!(schema.shape, Shape::Struct(_)).then_some(schema);
-            let here = Position { parent: at, step: Step::Key(&key), owner };
+            let owner = matches!(schema.shape, SchemaShape::Struct(_)).then_some(schema);
+            let here = TypedPath { parent: at, step: PathStep::Key(&key), owner };
             let child = match &schema.shape {
-                Shape::Struct(inner) => inner.field(&key).map(|field| &*field.child),
-                Shape::Map(map) => Some(&*map.value),
+                SchemaShape::Struct(inner) => inner.field(&key).map(|field| &*field.child),
+                SchemaShape::Map(map) => Some(&*map.value),
                 _ => None,
             };
             let preserved = schema.as_struct().is_some_and(|inner| inner.preserve_unknown);
@@ -74,11 +75,11 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn items(&mut self, item: &Schema, at: Option<&Position<'_>>) -> Result<(), DecodeError> {
+    fn items(&mut self, item: &Schema, at: Option<&TypedPath<'_>>) -> Result<(), DecodeError> {
         self.scanner.advance();
         let mut index = 0;
         while self.scanner.peek() != b']' {
-            self.value(item, Some(&Position { parent: at, step: Step::Index(index), owner: None }))?;
+            self.value(item, Some(&TypedPath { parent: at, step: PathStep::Index(index), owner: None }))?;
             index += 1;
             if self.scanner.peek() == b',' {
                 self.scanner.advance();
@@ -88,7 +89,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn leaf(&mut self, schema: &Schema, at: Option<&Position<'_>>) -> Result<(), DecodeError> {
+    fn leaf(&mut self, schema: &Schema, at: Option<&TypedPath<'_>>) -> Result<(), DecodeError> {
         let numeric = matches!(self.scanner.peek(), b'-' | b'0'..=b'9');
         let (mut tree, text) = if numeric {
             let text = self.scanner.scalar_text();

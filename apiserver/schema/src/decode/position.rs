@@ -1,30 +1,30 @@
 //! The position of a value in a typed object, as decoding errors print it.
 
-use super::scan::Step;
+use super::scan::PathStep;
 use crate::budget::{self, PATH_BYTES_MAX};
 use crate::node::Schema;
 
 /// The position of a value, with the structs and fields that Go's decoding errors contain.
 #[derive(Clone, Copy)]
-pub(super) struct Position<'a> {
-    pub(super) parent: Option<&'a Position<'a>>,
-    pub(super) step: Step<'a>,
+pub(super) struct TypedPath<'a> {
+    pub(super) parent: Option<&'a TypedPath<'a>>,
+    pub(super) step: PathStep<'a>,
     /// The struct that contains the field, or `None` for list items and map values.
     pub(super) owner: Option<&'a Schema>,
 }
 
-impl Position<'_> {
+impl TypedPath<'_> {
     pub(super) fn path(&self) -> String {
-        fn write(position: &Position<'_>, steps: &mut Vec<String>) {
+        fn write(position: &TypedPath<'_>, steps: &mut Vec<String>) {
             if let Some(parent) = position.parent {
                 write(parent, steps);
             }
             match position.step {
-                Step::Key(key) if steps.is_empty() => {
+                PathStep::Key(key) if steps.is_empty() => {
                     steps.push(budget::abridged(key, PATH_BYTES_MAX).into())
                 }
-                Step::Key(key) => steps.push(format!(".{}", budget::abridged(key, PATH_BYTES_MAX))),
-                Step::Index(index) => steps.push(format!("[{index}]")),
+                PathStep::Key(key) => steps.push(format!(".{}", budget::abridged(key, PATH_BYTES_MAX))),
+                PathStep::Index(index) => steps.push(format!("[{index}]")),
             }
         }
         let mut steps = Vec::new();
@@ -40,7 +40,7 @@ impl Position<'_> {
         let mut innermost = None;
         let mut next = position.copied();
         while let Some(here) = next {
-            if let (Some(owner), Step::Key(name)) = (here.owner, here.step) {
+            if let (Some(owner), PathStep::Key(name)) = (here.owner, here.step) {
                 innermost = innermost.or(Some(owner.go_name()));
                 names.push(name);
                 names.extend(k8s::tables::embedded_in(&owner.name, name).into_iter().rev());

@@ -8,12 +8,12 @@ use std::fmt::Write;
 
 use json_tree::plain_len;
 
-use crate::budget::{self, Budget, DOCUMENT, Excess, FINDINGS_MAX, PATH_BYTES_MAX};
-use crate::{Object, Tree};
+use crate::budget::{self, DOCUMENT, FINDINGS_MAX, PATH_BYTES_MAX, TreeBudget, TreeLimitError};
+use crate::{JsonObject, Tree};
 
 /// Reads a JSON text, which only whitespace may follow.
 pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
-    let mut scanner = Scanner::new(bytes);
+    let mut scanner = JsonScanner::new(bytes);
     let tree = scanner.value(None)?;
     scanner.end()?;
     Ok((tree, scanner.duplicates.texts))
@@ -21,25 +21,25 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
 
 /// Reads the string at the start of a text. Also returns its length in the text.
 pub(super) fn leading_string(bytes: &[u8]) -> Option<(Cow<'_, str>, usize)> {
-    let mut scanner = Scanner::new(bytes);
+    let mut scanner = JsonScanner::new(bytes);
     Some((scanner.string().ok()?, scanner.at))
 }
 
 /// Reads the number at the start of a text. Also returns its length in the text.
 pub(super) fn leading_number(bytes: &[u8]) -> Option<(Tree, usize)> {
-    let mut scanner = Scanner::new(bytes);
+    let mut scanner = JsonScanner::new(bytes);
     Some((scanner.number().ok()?, scanner.at))
 }
 
 /// The first distinct findings about a text.
 #[derive(Default)]
-pub(super) struct Findings {
+pub(super) struct StrictErrors {
     pub(super) texts: Vec<String>,
     /// Counts repeated findings too, because their text has to be built before it can be compared.
     reported: usize,
 }
 
-impl Findings {
+impl StrictErrors {
     pub(super) fn report(&mut self, text: impl FnOnce() -> String) {
         self.reported += 1;
         if self.texts.len() < FINDINGS_MAX && self.reported <= 10 * FINDINGS_MAX {
@@ -51,24 +51,24 @@ impl Findings {
     }
 }
 
-fn too_large(excess: Excess) -> String {
+fn too_large(excess: TreeLimitError) -> String {
     format!("the document has {excess}")
 }
 
 /// The position of a value, linked from the inside out. The path is created only if it has to be printed.
 #[derive(Clone, Copy)]
-pub(super) struct Location<'a> {
-    pub(super) parent: Option<&'a Location<'a>>,
-    pub(super) step: Step<'a>,
+pub(super) struct ScanPath<'a> {
+    pub(super) parent: Option<&'a ScanPath<'a>>,
+    pub(super) step: PathStep<'a>,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Step<'a> {
+pub(super) enum PathStep<'a> {
     Key(&'a str),
     Index(usize),
 }
 
-impl Location<'_> {
+impl ScanPath<'_> {
     /// Returns a path such as `spec.containers[0].image`.
     pub(super) fn path(&self) -> String {
         let mut path = String::new();
@@ -81,29 +81,35 @@ impl Location<'_> {
             parent.write(path);
         }
         match self.step {
-            Step::Key(key) => {
+            PathStep::Key(key) => {
                 if !path.is_empty() {
                     path.push('.');
                 }
                 path.push_str(&budget::abridged(key, PATH_BYTES_MAX));
             }
-            Step::Index(index) => write!(path, "[{index}]").expect("a string takes any text"),
+            PathStep::Index(index) => write!(path, "[{index}]").expect("a string takes any text"),
         }
     }
 }
 
 /// A reader's position in the text.
-pub(super) struct Scanner<'a> {
+pub(super) struct JsonScanner<'a> {
     bytes: &'a [u8],
     at: usize,
     depth: usize,
-    budget: Budget,
-    duplicates: Findings,
+    budget: TreeBudget,
+    duplicates: StrictErrors,
 }
 
-impl<'a> Scanner<'a> {
+impl<'a> JsonScanner<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0, depth: 0, budget: Budget::new(DOCUMENT), duplicates: Findings::default() }
+        Self {
+            bytes,
+            at: 0,
+            depth: 0,
+            budget: TreeBudget::new(DOCUMENT),
+            duplicates: StrictErrors::default(),
+        }
     }
 
     /// Skips whitespace and returns the next byte without consuming it, or 0 at the end.
@@ -137,7 +143,7 @@ impl<'a> Scanner<'a> {
         if self.at == self.bytes.len() { Ok(()) } else { Err(self.unexpected("after top-level value")) }
     }
 
-    pub(super) fn value(&mut self, place: Option<&Location<'_>>) -> Result<Tree, String> {
+    pub(super) fn value(&mut self, place: Option<&ScanPath<'_>>) -> Result<Tree, String> {
         let scalar = match self.peek() {
             b'{' => return self.object(place),
             b'[' => return self.array(place),
@@ -154,7 +160,7 @@ impl<'a> Scanner<'a> {
 
     fn deeper(&mut self) -> Result<(), String> {
         self.budget.container(self.depth).map_err(|excess| match excess {
-            Excess::Depth(_) => self.unexpected("exceeded max depth"),
+            TreeLimitError::Depth(_) => self.unexpected("exceeded max depth"),
             other => too_large(other),
         })?;
         self.depth += 1;
@@ -162,16 +168,16 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    fn object(&mut self, place: Option<&Location<'_>>) -> Result<Tree, String> {
+    fn object(&mut self, place: Option<&ScanPath<'_>>) -> Result<Tree, String> {
         self.deeper()?;
-        let mut object = Object::new();
+        let mut object = JsonObject::new();
         if self.peek() != b'}' {
             loop {
                 let key = self.key()?;
                 self.budget.key(&key, object.len()).map_err(too_large)?;
-                let value = self.value(Some(&Location { parent: place, step: Step::Key(&key) }))?;
+                let value = self.value(Some(&ScanPath { parent: place, step: PathStep::Key(&key) }))?;
                 if object.put((*key).into(), value).is_some() {
-                    self.duplicates.report(|| Location { parent: place, step: Step::Key(&key) }.path());
+                    self.duplicates.report(|| ScanPath { parent: place, step: PathStep::Key(&key) }.path());
                 }
                 match self.peek() {
                     b',' => self.at += 1,
@@ -198,12 +204,13 @@ impl<'a> Scanner<'a> {
         Ok(key)
     }
 
-    fn array(&mut self, place: Option<&Location<'_>>) -> Result<Tree, String> {
+    fn array(&mut self, place: Option<&ScanPath<'_>>) -> Result<Tree, String> {
         self.deeper()?;
         let mut items = Vec::new();
         if self.peek() != b']' {
             loop {
-                items.push(self.value(Some(&Location { parent: place, step: Step::Index(items.len()) }))?);
+                items
+                    .push(self.value(Some(&ScanPath { parent: place, step: PathStep::Index(items.len()) }))?);
                 match self.peek() {
                     b',' => self.at += 1,
                     b']' => break,

@@ -4,13 +4,13 @@ use json_tree::json;
 
 use super::*;
 
-fn decoded(kind: (&str, &str), syntax: Syntax, body: &str) -> Result<Decoded, DecodeError> {
+fn decoded(kind: (&str, &str), syntax: BodySyntax, body: &str) -> Result<DecodedTree, DecodeError> {
     typed(crate::kind(kind.0, "v1", kind.1).expect("a built-in kind"), syntax, body.as_bytes())
 }
 
 /// Checks the result for a JSON body: the error, the strict decoding errors, or nothing.
 fn check(kind: (&str, &str), body: &str, expected: &str) {
-    let got = decoded(kind, Syntax::Json, body)
+    let got = decoded(kind, BodySyntax::Json, body)
         .map_or_else(|error| error.to_string(), |decoded| decoded.strict.join(", "));
     assert_eq!(got, expected, "{body}");
 }
@@ -219,7 +219,7 @@ fn strict_errors_are_in_the_order_of_the_text() {
 #[test]
 fn yaml_is_decoded_as_in_upstream() {
     let check = |body: &str, expected: &str| {
-        let got = decoded(MAP, Syntax::Yaml, body)
+        let got = decoded(MAP, BodySyntax::Yaml, body)
             .map_or_else(|error| error.to_string(), |decoded| decoded.strict.join(", "));
         assert_eq!(got, expected, "{body}");
     };

@@ -10,9 +10,9 @@ use std::collections::HashMap;
 
 use granit_parser::{ErrorKind, Event, Marker, Options, Parser, ScalarStyle, ScanError, Span, Tag};
 
-use super::scan::Findings;
-use crate::budget::{self, Budget, DOCUMENT, Excess, GROWTH, PATH_BYTES_MAX};
-use crate::{Object, Tree};
+use super::scan::StrictErrors;
+use crate::budget::{self, DOCUMENT, GROWTH, PATH_BYTES_MAX, TreeBudget, TreeLimitError};
+use crate::{JsonObject, Tree};
 
 /// What upstream writes before the duplicate keys.
 pub(super) const DUPLICATES: &str = "yaml: unmarshal errors:\n";
@@ -24,33 +24,33 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
     let mut options = Options::default();
     // Another crate in the build may enable the parser's support for comments, which has a limit.
     options.set_emit_comments(false);
-    let mut reader = Reader {
+    let mut reader = YamlReader {
         parser: Parser::new_from_str_with_options(text.strip_prefix('\u{feff}').unwrap_or(text), options),
         anchors: HashMap::new(),
-        document: Budget::new(DOCUMENT),
-        anchored: Budget::new(GROWTH),
-        aliased: Budget::new(GROWTH),
+        document: TreeBudget::new(DOCUMENT),
+        anchored: TreeBudget::new(GROWTH),
+        aliased: TreeBudget::new(GROWTH),
         depth: 0,
-        duplicates: Findings::default(),
+        duplicates: StrictErrors::default(),
     };
     let tree = reader.document()?;
     let complaint = format!("{DUPLICATES}{}", reader.duplicates.texts.join("\n"));
     Ok((tree, if reader.duplicates.texts.is_empty() { Vec::new() } else { vec![complaint] }))
 }
 
-struct Reader<'a> {
+struct YamlReader<'a> {
     parser: Parser<'a, granit_parser::StrInput<'a>>,
     /// The values with an anchor; `None` for one that is too large to keep, which is an error only if an alias names it.
     anchors: HashMap<usize, Option<Tree>>,
     /// Limits the result, the copies in `anchors`, and the part of the result that comes from aliases.
-    document: Budget,
-    anchored: Budget,
-    aliased: Budget,
+    document: TreeBudget,
+    anchored: TreeBudget,
+    aliased: TreeBudget,
     depth: usize,
-    duplicates: Findings,
+    duplicates: StrictErrors,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> YamlReader<'a> {
     fn next(&mut self) -> Result<(Event<'a>, Span), String> {
         loop {
             match self.parser.next_event() {
@@ -127,8 +127,8 @@ impl<'a> Reader<'a> {
     }
 
     fn mapping(&mut self) -> Result<Tree, String> {
-        let mut object = Object::new();
-        let mut merged = Object::new();
+        let mut object = JsonObject::new();
+        let mut merged = JsonObject::new();
         loop {
             let (event, _) = self.next()?;
             if matches!(event, Event::MappingEnd) {
@@ -164,7 +164,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn merge_into(merged: &mut Object, value: Tree) -> Result<(), String> {
+fn merge_into(merged: &mut JsonObject, value: Tree) -> Result<(), String> {
     match value {
         Tree::Object(object) => {
             for (key, value) in object {
@@ -190,9 +190,9 @@ fn key_text(key: Tree) -> Result<String, String> {
     }
 }
 
-fn too_large(excess: Excess) -> String {
+fn too_large(excess: TreeLimitError) -> String {
     match excess {
-        Excess::Depth(depth) => format!("yaml: exceeded max depth of {depth}"),
+        TreeLimitError::Depth(depth) => format!("yaml: exceeded max depth of {depth}"),
         other => format!("yaml: the document has {other}"),
     }
 }

@@ -9,26 +9,26 @@ use std::cmp::Ordering;
 
 use super::element;
 use super::extract::is_leaf;
-use super::set::{ADDED, Builder, Level, MODIFIED, Marks, REMOVED, Set};
+use super::set::{ADDED, FieldSet, FieldSetBuilder, MODIFIED, PathMarks, REMOVED, SetLevel};
 use super::shape;
 use crate::list_kind::ListKind;
-use crate::node::{List, Schema, Shape};
-use crate::{Object, Tree};
+use crate::node::{ListSchema, Schema, SchemaShape};
+use crate::{JsonObject, Tree};
 
-static NOTHING: Object = Object::new();
+static NOTHING: JsonObject = JsonObject::new();
 
 /// The differences between two trees. Each path is in at most one of the sets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Comparison {
+pub struct FieldComparison {
     /// The paths that are only in the old tree.
-    pub removed: Set,
+    pub removed: FieldSet,
     /// The leaves that are in both trees with different values.
-    pub modified: Set,
+    pub modified: FieldSet,
     /// The paths that are only in the new tree.
-    pub added: Set,
+    pub added: FieldSet,
 }
 
-impl Comparison {
+impl FieldComparison {
     /// Returns whether there are no differences.
     pub fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.modified.is_empty() && self.added.is_empty()
@@ -36,65 +36,69 @@ impl Comparison {
 }
 
 /// Compares two trees with the same schema.
-pub fn compare(schema: &Schema, old: &Tree, new: &Tree) -> Comparison {
-    let changes = changes(schema, old, new, Level::NONE);
+pub fn compare(schema: &Schema, old: &Tree, new: &Tree) -> FieldComparison {
+    let changes = changes(schema, old, new, SetLevel::NONE);
     let [removed, modified, added] =
         [REMOVED, MODIFIED, ADDED].map(|marks| changes.marked_in(&changes, marks));
-    Comparison { removed, modified, added }
+    FieldComparison { removed, modified, added }
 }
 
 /// Returns the paths in which two trees differ, each marked with the kind of its change. The values at the paths of `reset` are not
 /// compared.
-pub(super) fn changes(schema: &Schema, old: &Tree, new: &Tree, reset: Level<'_>) -> Set {
-    let mut set = Builder::roomy();
+pub(super) fn changes(schema: &Schema, old: &Tree, new: &Tree, reset: SetLevel<'_>) -> FieldSet {
+    let mut set = FieldSetBuilder::roomy();
     differ(&mut set, schema, Some(old), Some(new), None, reset);
     set.finish()
 }
 
 /// Returns the paths that a request resets in another version than its own. As in upstream, a write to a custom resource itself
 /// resets its status only in the version of the request.
-pub(super) fn reset_in_other_version<'a>(schema: &Schema, subresource: &str, reset: &'a Set) -> Level<'a> {
-    if schema.custom.is_some() && subresource.is_empty() { Level::NONE } else { reset.level() }
+pub(super) fn reset_in_other_version<'a>(
+    schema: &Schema,
+    subresource: &str,
+    reset: &'a FieldSet,
+) -> SetLevel<'a> {
+    if schema.custom.is_some() && subresource.is_empty() { SetLevel::NONE } else { reset.level() }
 }
 
 /// Adds the changes below two different values, and returns the change of their own path.
 fn differ(
-    set: &mut Builder,
+    set: &mut FieldSetBuilder,
     schema: &Schema,
     old: Option<&Tree>,
     new: Option<&Tree>,
     atomic: Option<bool>,
-    reset: Level<'_>,
-) -> Marks {
-    if let (Shape::Either { object, .. }, Some(Tree::Object(_))) = (&schema.shape, new.or(old)) {
+    reset: SetLevel<'_>,
+) -> PathMarks {
+    if let (SchemaShape::Either { object, .. }, Some(Tree::Object(_))) = (&schema.shape, new.or(old)) {
         return differ(set, object, old, new, None, reset);
     }
     match contents(schema, old, new, atomic) {
-        Contents::Leaf => {
-            if matches!(schema.shape, Shape::Any) {
+        ComparedValues::Leaf => {
+            if matches!(schema.shape, SchemaShape::Any) {
                 replaced_keys(set, schema, old, new, reset);
             }
             return of_leaf(old, new);
         }
-        Contents::Objects(old, new) => objects(set, schema, old, new, reset),
-        Contents::Lists(list, old, new) => lists(set, list, old, new, reset),
+        ComparedValues::Objects(old, new) => objects(set, schema, old, new, reset),
+        ComparedValues::Lists(list, old, new) => lists(set, list, old, new, reset),
     }
     of_leaf(old, new) & !MODIFIED
 }
 
 /// Adds the keys of a map without a schema that replaces a value of another type, or that such a value replaces.
 fn replaced_keys(
-    set: &mut Builder,
+    set: &mut FieldSetBuilder,
     schema: &Schema,
     old: Option<&Tree>,
     new: Option<&Tree>,
-    reset: Level<'_>,
+    reset: SetLevel<'_>,
 ) {
     let [old, new] = [old, new].map(|tree| tree.and_then(Tree::as_object).unwrap_or(&NOTHING));
     objects(set, schema, old, new, reset);
 }
 
-fn of_leaf(old: Option<&Tree>, new: Option<&Tree>) -> Marks {
+fn of_leaf(old: Option<&Tree>, new: Option<&Tree>) -> PathMarks {
     match (old, new) {
         (None, _) => ADDED,
         (_, None) => REMOVED,
@@ -102,10 +106,10 @@ fn of_leaf(old: Option<&Tree>, new: Option<&Tree>) -> Marks {
     }
 }
 
-enum Contents<'a> {
+enum ComparedValues<'a> {
     Leaf,
-    Objects(&'a Object, &'a Object),
-    Lists(&'a List, &'a [Tree], &'a [Tree]),
+    Objects(&'a JsonObject, &'a JsonObject),
+    Lists(&'a ListSchema, &'a [Tree], &'a [Tree]),
 }
 
 /// Determines how two values are compared. If both are empty or missing, they are a leaf.
@@ -114,13 +118,13 @@ fn contents<'a>(
     old: Option<&'a Tree>,
     new: Option<&'a Tree>,
     atomic: Option<bool>,
-) -> Contents<'a> {
+) -> ComparedValues<'a> {
     let shown = match new {
         None | Some(Tree::Null) => old.or(new),
         some => some,
     };
     if is_leaf(schema, shown.unwrap_or(&Tree::Null), atomic) {
-        return Contents::Leaf;
+        return ComparedValues::Leaf;
     }
     let object = |tree: Option<&'a Tree>| match tree {
         None | Some(Tree::Null) => Some(&NOTHING),
@@ -133,18 +137,26 @@ fn contents<'a>(
         Some(_) => None,
     };
     match &schema.shape {
-        Shape::List(list) => match (items(old), items(new)) {
-            (Some([]), Some([])) | (None, _) | (_, None) => Contents::Leaf,
-            (Some(old), Some(new)) => Contents::Lists(list, old, new),
+        SchemaShape::List(list) => match (items(old), items(new)) {
+            (Some([]), Some([])) | (None, _) | (_, None) => ComparedValues::Leaf,
+            (Some(old), Some(new)) => ComparedValues::Lists(list, old, new),
         },
         _ => match (object(old), object(new)) {
-            (Some(old), Some(new)) if !(old.is_empty() && new.is_empty()) => Contents::Objects(old, new),
-            _ => Contents::Leaf,
+            (Some(old), Some(new)) if !(old.is_empty() && new.is_empty()) => {
+                ComparedValues::Objects(old, new)
+            }
+            _ => ComparedValues::Leaf,
         },
     }
 }
 
-fn objects(set: &mut Builder, schema: &Schema, old: &Object, new: &Object, reset: Level<'_>) {
+fn objects(
+    set: &mut FieldSetBuilder,
+    schema: &Schema,
+    old: &JsonObject,
+    new: &JsonObject,
+    reset: SetLevel<'_>,
+) {
     let (mut olds, mut news) = (old.members(), new.members());
     let (mut before, mut after) = (olds.next(), news.next());
     loop {
@@ -175,10 +187,10 @@ fn objects(set: &mut Builder, schema: &Schema, old: &Object, new: &Object, reset
 }
 
 /// Items with their elements.
-type Named<'a> = &'a [(&'a str, &'a Tree)];
+type NamedItems<'a> = &'a [(&'a str, &'a Tree)];
 
 /// Compares the items by their identity. Items without an identity are left out.
-fn lists(set: &mut Builder, list: &List, old: &[Tree], new: &[Tree], reset: Level<'_>) {
+fn lists(set: &mut FieldSetBuilder, list: &ListSchema, old: &[Tree], new: &[Tree], reset: SetLevel<'_>) {
     debug_assert!(list.kind != ListKind::Atomic, "an atomic list is a leaf");
     let (mut old_text, mut new_text) = (String::new(), String::new());
     let (mut old, mut new) =
@@ -187,7 +199,7 @@ fn lists(set: &mut Builder, list: &List, old: &[Tree], new: &[Tree], reset: Leve
     element::sort(&mut new);
     let (mut old, mut new) = (&old[..], &new[..]);
     while let Some(name) = old.first().into_iter().chain(new.first()).map(|(name, _)| *name).min() {
-        let count = |items: Named<'_>| items.iter().take_while(|(other, _)| *other == name).count();
+        let count = |items: NamedItems<'_>| items.iter().take_while(|(other, _)| *other == name).count();
         let (before, after);
         (before, old) = old.split_at(count(old));
         (after, new) = new.split_at(count(new));
@@ -200,7 +212,13 @@ fn lists(set: &mut Builder, list: &List, old: &[Tree], new: &[Tree], reset: Leve
 }
 
 /// Compares the items with one identity, which differ. If there are several of them, they are compared as a whole.
-fn item(set: &mut Builder, list: &List, old: Named<'_>, new: Named<'_>, reset: Level<'_>) -> Marks {
+fn item(
+    set: &mut FieldSetBuilder,
+    list: &ListSchema,
+    old: NamedItems<'_>,
+    new: NamedItems<'_>,
+    reset: SetLevel<'_>,
+) -> PathMarks {
     let mut single = |old, new| differ(set, &list.item, old, new, None, reset);
     let (before, after) = (old.first().map(|(_, item)| *item), new.first().map(|(_, item)| *item));
     match (old.len() > 1, new.len() > 1) {
@@ -220,8 +238,8 @@ mod tests {
     fn check(kind: (&str, &str), old: Tree, new: Tree, expected: &str) {
         let schema = crate::kind(kind.0, "v1", kind.1).expect("a built-in kind");
         let comparison = compare(schema, &old, &new);
-        let show = |sign: &str, set: &Set| -> Vec<String> {
-            set.paths().iter().map(|path| format!("{sign}{}", Set::describe(path))).collect()
+        let show = |sign: &str, set: &FieldSet| -> Vec<String> {
+            set.paths().iter().map(|path| format!("{sign}{}", FieldSet::describe(path))).collect()
         };
         let shown =
             [show("-", &comparison.removed), show("~", &comparison.modified), show("+", &comparison.added)]
@@ -248,10 +266,11 @@ mod tests {
     #[test]
     fn a_map_without_a_schema_takes_its_keys_along_when_the_type_changes() {
         let [map, scalar] = [json!({"a": {"b": 1}}), json!({"a": 1})];
-        let [own, below] = [Set::of_fields(&[&["a"]]), Set::of_fields(&[&["a", "b"]])];
-        let lost = Comparison { modified: own.clone(), removed: below.clone(), added: Set::default() };
+        let [own, below] = [FieldSet::of_fields(&[&["a"]]), FieldSet::of_fields(&[&["a", "b"]])];
+        let lost =
+            FieldComparison { modified: own.clone(), removed: below.clone(), added: FieldSet::default() };
         assert_eq!(compare(&shape::ANY, &map, &scalar), lost);
-        let gained = Comparison { modified: own, removed: Set::default(), added: below };
+        let gained = FieldComparison { modified: own, removed: FieldSet::default(), added: below };
         assert_eq!(compare(&shape::ANY, &scalar, &map), gained);
     }
 

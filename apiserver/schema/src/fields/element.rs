@@ -6,8 +6,8 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use crate::list_kind::ListKind;
-use crate::node::{Field, List, Shape};
-use crate::{Object, Tree, decode, double};
+use crate::node::{ListSchema, SchemaShape, StructField};
+use crate::{JsonObject, Tree, decode, double};
 
 /// Room for the element of a usual item.
 const ITEM_BYTES: usize = 48;
@@ -19,7 +19,7 @@ pub struct FieldsError(pub String);
 
 /// Returns the element for an item of a list that is not atomic. Returns `None` if the item has no identity: an item of
 /// a keyed list without any of the keys, or an item of a set that is not a scalar.
-pub(super) fn item(list: &List, item: &Tree) -> Option<String> {
+pub(super) fn item(list: &ListSchema, item: &Tree) -> Option<String> {
     let mut element = String::with_capacity(ITEM_BYTES);
     write_item(list, item, &mut element);
     (!element.is_empty()).then_some(element)
@@ -27,7 +27,7 @@ pub(super) fn item(list: &List, item: &Tree) -> Option<String> {
 
 /// Returns the items that have an identity, with their elements, which are kept in `text`.
 pub(super) fn named<'t, 'a>(
-    list: &List,
+    list: &ListSchema,
     items: &'a [Tree],
     text: &'t mut String,
 ) -> Vec<(&'t str, &'a Tree)> {
@@ -50,7 +50,7 @@ pub(super) fn sort(items: &mut [(&str, &Tree)]) {
 }
 
 /// Appends the element of an item, if it has an identity.
-fn write_item(list: &List, item: &Tree, out: &mut String) {
+fn write_item(list: &ListSchema, item: &Tree, out: &mut String) {
     match (&list.kind, item) {
         (ListKind::Set, Tree::Bool(_) | Tree::Number(_) | Tree::String(_)) => {
             out.push_str("v:");
@@ -62,7 +62,7 @@ fn write_item(list: &List, item: &Tree, out: &mut String) {
 }
 
 /// Missing keys get their default value. Keys without a default are left out, which results in a different identity.
-fn write_keyed(list: &List, keys: &[Box<str>], item: &Object, out: &mut String) {
+fn write_keyed(list: &ListSchema, keys: &[Box<str>], item: &JsonObject, out: &mut String) {
     let default = |key: &str| list.item.as_struct()?.field(key).and_then(published_default);
     if !keys.is_sorted() {
         let mut sorted = keys.to_vec();
@@ -156,16 +156,17 @@ pub(super) fn is_plain_item(element: &str) -> bool {
 
 /// Returns the default in the published schema: a static default, or Go's zero value for a scalar that is always
 /// printed.
-fn published_default(field: &Field) -> Option<Cow<'_, Tree>> {
-    let scalar = matches!(field.child.shape, Shape::String | Shape::Integer { .. } | Shape::Boolean);
+fn published_default(field: &StructField) -> Option<Cow<'_, Tree>> {
+    let scalar =
+        matches!(field.child.shape, SchemaShape::String | SchemaShape::Integer { .. } | SchemaShape::Boolean);
     let zero = || (scalar && !field.omission.omit_empty).then(|| Cow::Owned(decode::zero(&field.child)));
     field.default.as_ref().map(Cow::Borrowed).or_else(zero)
 }
 
 /// The place of an element in upstream's order: fields, then keyed items, then items of sets, each by their content.
-pub(super) struct Rank(u8, Tree);
+pub(super) struct ElementOrder(u8, Tree);
 
-impl Rank {
+impl ElementOrder {
     pub(super) fn of(element: &str) -> Self {
         let value = |text: &str| serde_json::from_str(text).unwrap_or_default();
         match element.split_at_checked(2) {
@@ -184,7 +185,7 @@ impl Rank {
     }
 }
 
-fn pairs_order(a: &Object, b: &Object) -> Ordering {
+fn pairs_order(a: &JsonObject, b: &JsonObject) -> Ordering {
     let pairs = a.iter().zip(b).map(|((a_key, a_value), (b_key, b_value))| {
         a_key.cmp(b_key).then_with(|| value_order(a_value, b_value))
     });
@@ -248,7 +249,7 @@ pub(super) fn describe(element: &str) -> String {
         Some(("f", name)) => format!(".{name}"),
         Some(("v", value)) => format!("[={}]", shown(value)),
         Some(("k", keys)) => {
-            let keys: Object = serde_json::from_str(keys).unwrap_or_default();
+            let keys: JsonObject = serde_json::from_str(keys).unwrap_or_default();
             let pairs: Vec<String> =
                 keys.iter().map(|(key, value)| format!("{key}={}", value_shown(value))).collect();
             format!("[{}]", pairs.join(","))

@@ -3,28 +3,28 @@
 //! Upstream: `sigs.k8s.io/structured-merge-diff/v6/typed`.
 
 use super::element;
-use super::set::{Builder, Level, MEMBER, Set};
+use super::set::{FieldSet, FieldSetBuilder, MEMBER, SetLevel};
 use super::shape::ANY;
 use crate::list_kind::ListKind;
-use crate::node::{List, Schema, Shape};
-use crate::{Object, Tree};
+use crate::node::{ListSchema, Schema, SchemaShape};
+use crate::{JsonObject, Tree};
 
 /// Returns the paths that `tree` sets: leaves, items of lists with identities, empty structs and keys of maps.
-pub fn of(schema: &Schema, tree: &Tree) -> Set {
-    outside(schema, tree, &Set::default())
+pub fn of(schema: &Schema, tree: &Tree) -> FieldSet {
+    outside(schema, tree, &FieldSet::default())
 }
 
 /// Like [`of`], without the paths of `reset` and those below them.
-pub(super) fn outside(schema: &Schema, tree: &Tree, reset: &Set) -> Set {
-    let mut set = Builder::roomy();
+pub(super) fn outside(schema: &Schema, tree: &Tree, reset: &FieldSet) -> FieldSet {
+    let mut set = FieldSetBuilder::roomy();
     below(&mut set, schema, tree, None, reset.level());
     set.finish()
 }
 
 /// Adds the paths below a value. There are none for atomic values and scalars, whose own path the caller adds.
-fn below(set: &mut Builder, schema: &Schema, tree: &Tree, atomic: Option<bool>, reset: Level<'_>) {
+fn below(set: &mut FieldSetBuilder, schema: &Schema, tree: &Tree, atomic: Option<bool>, reset: SetLevel<'_>) {
     match (&schema.shape, tree) {
-        (Shape::Struct(inner), Tree::Object(object)) if !atomic.unwrap_or(inner.atomic) => {
+        (SchemaShape::Struct(inner), Tree::Object(object)) if !atomic.unwrap_or(inner.atomic) => {
             for (key, value) in object {
                 let (first, reset) = (set.open(), reset.field(key));
                 if reset.is_member() {
@@ -34,7 +34,7 @@ fn below(set: &mut Builder, schema: &Schema, tree: &Tree, atomic: Option<bool>, 
                     Some(field) if is_leaf(&field.child, value, field.atomic) => true,
                     Some(field) => {
                         below(set, &field.child, value, field.atomic, reset.below);
-                        value.is_null() || value.as_object().is_some_and(Object::is_empty)
+                        value.is_null() || value.as_object().is_some_and(JsonObject::is_empty)
                     }
                     // An undeclared field is like a key of a map without a schema.
                     None => {
@@ -45,10 +45,10 @@ fn below(set: &mut Builder, schema: &Schema, tree: &Tree, atomic: Option<bool>, 
                 set.close_field(first, if is_own { MEMBER } else { 0 }, key);
             }
         }
-        (Shape::Map(map), Tree::Object(object)) if !map.atomic => keys(set, &map.value, object, reset),
-        (Shape::Any, Tree::Object(object)) => keys(set, schema, object, reset),
-        (Shape::Either { object, .. }, Tree::Object(_)) => below(set, object, tree, None, reset),
-        (Shape::List(list), Tree::Array(items)) if list.kind != ListKind::Atomic => {
+        (SchemaShape::Map(map), Tree::Object(object)) if !map.atomic => keys(set, &map.value, object, reset),
+        (SchemaShape::Any, Tree::Object(object)) => keys(set, schema, object, reset),
+        (SchemaShape::Either { object, .. }, Tree::Object(_)) => below(set, object, tree, None, reset),
+        (SchemaShape::List(list), Tree::Array(items)) if list.kind != ListKind::Atomic => {
             list_items(set, list, items, reset);
         }
         _ => {}
@@ -56,7 +56,7 @@ fn below(set: &mut Builder, schema: &Schema, tree: &Tree, atomic: Option<bool>, 
 }
 
 /// Adds the keys of a map whose values have this schema.
-fn keys(set: &mut Builder, schema: &Schema, object: &Object, reset: Level<'_>) {
+fn keys(set: &mut FieldSetBuilder, schema: &Schema, object: &JsonObject, reset: SetLevel<'_>) {
     for (key, value) in object {
         let (first, reset) = (set.open(), reset.field(key));
         if !reset.is_member() {
@@ -69,17 +69,17 @@ fn keys(set: &mut Builder, schema: &Schema, object: &Object, reset: Level<'_>) {
 /// Returns whether a value is owned as a whole.
 pub(super) fn is_leaf(schema: &Schema, tree: &Tree, atomic: Option<bool>) -> bool {
     match (&schema.shape, tree) {
-        (Shape::Struct(inner), _) => atomic.unwrap_or(inner.atomic),
-        (Shape::Map(map), _) => map.atomic,
-        (Shape::List(list), _) => list.kind == ListKind::Atomic,
-        (Shape::Any, Tree::Object(_)) => false,
-        (Shape::Either { object, .. }, Tree::Object(_)) => is_leaf(object, tree, None),
+        (SchemaShape::Struct(inner), _) => atomic.unwrap_or(inner.atomic),
+        (SchemaShape::Map(map), _) => map.atomic,
+        (SchemaShape::List(list), _) => list.kind == ListKind::Atomic,
+        (SchemaShape::Any, Tree::Object(_)) => false,
+        (SchemaShape::Either { object, .. }, Tree::Object(_)) => is_leaf(object, tree, None),
         _ => true,
     }
 }
 
 /// Adds the items of a list. For items that occur twice, the paths below them are left out.
-fn list_items(set: &mut Builder, list: &List, items: &[Tree], reset: Level<'_>) {
+fn list_items(set: &mut FieldSetBuilder, list: &ListSchema, items: &[Tree], reset: SetLevel<'_>) {
     let mut text = String::new();
     let mut items = element::named(list, items, &mut text);
     element::sort(&mut items);
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn an_undeclared_field_has_paths_below_it() {
         let root = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-        let schema = Schema::from_structural(String::new(), crate::structural::Structural::read(&root));
+        let schema = Schema::from_structural(String::new(), crate::structural::StructuralSchema::read(&root));
         let paths = of(&schema, &json!({"values": {"image": {"tag": "1"}, "list": [1]}}));
         assert_eq!(
             paths.to_tree(),

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use json_tree::Key;
+use json_tree::JsonKey;
 
 use super::compare::{changes, reset_in_other_version};
-use super::record::{self, Head, Operation, Record};
-use super::set::{GAINED, Set};
+use super::record::{self, ManagerHeader, ManagerOperation, ManagerRecord};
+use super::set::{FieldSet, GAINED};
 use crate::decode;
 use crate::node::Schema;
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// Maximum number of managers of plain writes per object. If there are more, the oldest ones are merged.
 const UPDATE_MANAGERS_MAX: usize = 10;
@@ -23,7 +23,7 @@ const ANCIENT: &str = "ancient-changes";
 
 /// A plain write.
 #[derive(Debug, Clone, Copy)]
-pub struct Write<'a> {
+pub struct ManagedUpdate<'a> {
     /// The name of the writer. An empty name is replaced by `unknown`.
     pub manager: &'a str,
     /// The `group/version` of the request.
@@ -34,14 +34,14 @@ pub struct Write<'a> {
     pub time: &'a str,
     /// The fields that this endpoint resets, such as `status` for the main resource. The writer does not become their
     /// owner.
-    pub reset: &'a Set,
+    pub reset: &'a FieldSet,
     /// The old and the new object in the other API versions that entries may have.
-    pub others: &'a [Version<'a>],
+    pub others: &'a [VersionedUpdate<'a>],
 }
 
 /// The old and the new object of a write in another API version.
 #[derive(Debug, Clone, Copy)]
-pub struct Version<'a> {
+pub struct VersionedUpdate<'a> {
     /// The `group/version`.
     pub api_version: &'a str,
     /// The schema of the kind in that version.
@@ -57,7 +57,7 @@ pub struct Version<'a> {
 /// `old` is the live object, or `None` for a create. Both objects are conformed and have defaults. The writer becomes
 /// the only owner of changed fields, and removed fields lose their owners. If `new` has an empty list, or a list with
 /// one empty entry, the managers of the object are no longer tracked.
-pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, write: &Write<'_>) {
+pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, write: &ManagedUpdate<'_>) {
     let given = take_managers(new);
     let live = old.and_then(|old| old.get("metadata")?.get("managedFields"));
     let sent = given.as_ref().filter(|_| write.subresource.is_empty());
@@ -80,9 +80,9 @@ pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, writ
         }
         return;
     }
-    let writer = Head {
+    let writer = ManagerHeader {
         name: name_or_unknown(write.manager),
-        operation: Operation::Update,
+        operation: ManagerOperation::Update,
         api_version: write.api_version,
         subresource: write.subresource,
         time: Some(write.time),
@@ -111,10 +111,10 @@ pub(super) fn put_managers_if_any(object: &mut Tree, managers: Tree) {
 }
 
 fn put_managers(object: &mut Tree, managers: Tree) {
-    static KEYS: LazyLock<[Key; 2]> = LazyLock::new(|| ["metadata", "managedFields"].map(Key::from));
+    static KEYS: LazyLock<[JsonKey; 2]> = LazyLock::new(|| ["metadata", "managedFields"].map(JsonKey::from));
     let Some(object) = object.as_object_mut() else { return };
     if !object.contains_key("metadata") {
-        object.put(KEYS[0].clone(), Tree::Object(Object::new()));
+        object.put(KEYS[0].clone(), Tree::Object(JsonObject::new()));
     }
     if let Some(Tree::Object(metadata)) = object.get_mut("metadata") {
         metadata.put(KEYS[1].clone(), managers);
@@ -123,10 +123,10 @@ fn put_managers(object: &mut Tree, managers: Tree) {
 
 /// Returns the entries sent by the client, so that clients can edit them. If there are none or they are invalid,
 /// returns the stored ones, so that clients that do not support managers do not delete them.
-fn given_or_stored<'a>(given: Option<&'a Tree>, live: Option<&'a Tree>) -> Vec<Record<'a>> {
+fn given_or_stored<'a>(given: Option<&'a Tree>, live: Option<&'a Tree>) -> Vec<ManagerRecord<'a>> {
     let items = given.and_then(Tree::as_array);
     let reset = items.is_some_and(|items| {
-        items.is_empty() || (items.len() == 1 && items[0].as_object().is_some_and(Object::is_empty))
+        items.is_empty() || (items.len() == 1 && items[0].as_object().is_some_and(JsonObject::is_empty))
     });
     if reset {
         return Vec::new();
@@ -135,7 +135,7 @@ fn given_or_stored<'a>(given: Option<&'a Tree>, live: Option<&'a Tree>) -> Vec<R
     if given.is_empty() { record::stored(live, None) } else { given }
 }
 
-fn reconcile(records: &mut [Record<'_>], schema: &Schema, write: &Write<'_>) {
+fn reconcile(records: &mut [ManagerRecord<'_>], schema: &Schema, write: &ManagedUpdate<'_>) {
     for record in records {
         let version = record.head().api_version;
         if version == write.api_version {
@@ -148,12 +148,12 @@ fn reconcile(records: &mut [Record<'_>], schema: &Schema, write: &Write<'_>) {
 
 /// Removes the changed paths from all managers but `writer`.
 fn take_from_others(
-    records: &mut Vec<Record<'_>>,
-    changed: &Set,
-    writer: Option<Head<'_>>,
-    write: &Write<'_>,
+    records: &mut Vec<ManagerRecord<'_>>,
+    changed: &FieldSet,
+    writer: Option<ManagerHeader<'_>>,
+    write: &ManagedUpdate<'_>,
 ) {
-    let mut versions: Vec<Option<Set>> = vec![None; write.others.len()];
+    let mut versions: Vec<Option<FieldSet>> = vec![None; write.others.len()];
     records.retain_mut(|record| {
         let head = record.head();
         if writer.is_some_and(|writer| writer.is_same(&head)) {
@@ -162,7 +162,7 @@ fn take_from_others(
         if head.api_version == write.api_version {
             record.lose(changed);
         } else if let Some(at) = write.others.iter().position(|other| other.api_version == head.api_version) {
-            let Version { schema, old, new, .. } = write.others[at];
+            let VersionedUpdate { schema, old, new, .. } = write.others[at];
             let reset = reset_in_other_version(schema, write.subresource, write.reset);
             record.lose(versions[at].get_or_insert_with(|| changes(schema, old, new, reset)));
         } else {
@@ -173,10 +173,10 @@ fn take_from_others(
     });
 }
 
-fn give_to_writer<'a>(records: &mut Vec<Record<'a>>, changes: &Set, writer: Head<'a>) {
+fn give_to_writer<'a>(records: &mut Vec<ManagerRecord<'a>>, changes: &FieldSet, writer: ManagerHeader<'a>) {
     let known = records.iter().position(|record| record.head().is_same(&writer));
     let at = known.unwrap_or(records.len());
-    records.extend(known.is_none().then(|| Record::new(writer, Set::default())));
+    records.extend(known.is_none().then(|| ManagerRecord::new(writer, FieldSet::default())));
     let record = &mut records[at];
     let fields = record.fields();
     // Most writers change fields that they own already, so that only their time changes.
@@ -188,8 +188,8 @@ fn give_to_writer<'a>(records: &mut Vec<Record<'a>>, changes: &Set, writer: Head
 }
 
 /// Returns the fields without an owner, which identify the object or are set by the server.
-pub(super) fn never_owned() -> &'static Set {
-    static SET: LazyLock<Set> = LazyLock::new(|| Set::of_fields(NEVER_OWNED));
+pub(super) fn never_owned() -> &'static FieldSet {
+    static SET: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of_fields(NEVER_OWNED));
     &SET
 }
 
@@ -212,8 +212,8 @@ const NEVER_OWNED: &[&[&str]] = &[
 ///
 /// The oldest manager of a version remains unchanged until a second one is merged with it. It then becomes the entry
 /// for merged managers of this version, unless there is one from an earlier merge.
-fn cap(records: &mut Vec<Record<'_>>) {
-    let count = records.iter().filter(|record| record.head().operation == Operation::Update).count();
+fn cap(records: &mut Vec<ManagerRecord<'_>>) {
+    let count = records.iter().filter(|record| record.head().operation == ManagerOperation::Update).count();
     if count <= UPDATE_MANAGERS_MAX {
         return;
     }
@@ -227,7 +227,7 @@ fn cap(records: &mut Vec<Record<'_>>) {
     for index in updates.clone().filter(|index| is_bucket(records[*index].head())) {
         buckets.entry(records[index].head().api_version).or_insert(index);
     }
-    let mut merged: BTreeMap<usize, Vec<Set>> = BTreeMap::new();
+    let mut merged: BTreeMap<usize, Vec<FieldSet>> = BTreeMap::new();
     let mut excess = count - UPDATE_MANAGERS_MAX;
     for index in updates {
         let head = records[index].head();
@@ -237,21 +237,21 @@ fn cap(records: &mut Vec<Record<'_>>) {
             continue;
         }
         // An entry without fields is not encoded.
-        let emptied = std::mem::replace(&mut records[index], Record::new(head, Set::default()));
+        let emptied = std::mem::replace(&mut records[index], ManagerRecord::new(head, FieldSet::default()));
         merged.entry(bucket).or_default().push(emptied.into_fields());
-        records[bucket].set_head(Head { name: ANCIENT, subresource: "", ..head });
+        records[bucket].set_head(ManagerHeader { name: ANCIENT, subresource: "", ..head });
         excess -= 1;
         if excess == 0 {
             break;
         }
     }
     for (bucket, sets) in merged {
-        let fields = records[bucket].fields().union(&Set::union_of(sets));
+        let fields = records[bucket].fields().union(&FieldSet::union_of(sets));
         records[bucket].set_fields(fields);
     }
 }
 
-fn is_bucket(head: Head<'_>) -> bool {
+fn is_bucket(head: ManagerHeader<'_>) -> bool {
     head.name == ANCIENT && head.subresource.is_empty()
 }
 

@@ -6,20 +6,20 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use json_tree::Key;
+use json_tree::JsonKey;
 use smallvec::SmallVec;
 
 use super::element::{self, FieldsError};
-use super::set::Set;
+use super::set::FieldSet;
 use crate::node::Schema;
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// Number of entries up to which each is compared with all others.
 const FEW: usize = 8;
 
 /// The kind of write with which a manager became an owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Operation {
+pub enum ManagerOperation {
     /// Server-side apply.
     Apply,
     /// Any other write.
@@ -28,11 +28,11 @@ pub enum Operation {
 
 /// An entry of `managedFields`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Manager {
+pub struct FieldManager {
     /// The name of the manager.
     pub name: String,
     /// The kind of write.
-    pub operation: Operation,
+    pub operation: ManagerOperation,
     /// The `group/version` of the paths.
     pub api_version: String,
     /// The subresource that was written, or empty.
@@ -40,64 +40,64 @@ pub struct Manager {
     /// The time of the last change in RFC 3339 with whole seconds, or `None` if it is unknown.
     pub time: Option<String>,
     /// The fields that the manager owns.
-    pub fields: Set,
+    pub fields: FieldSet,
 }
 
-/// A [`Manager`] without its fields.
+/// A [`FieldManager`] without its fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Head<'a> {
+pub(super) struct ManagerHeader<'a> {
     pub(super) name: &'a str,
-    pub(super) operation: Operation,
+    pub(super) operation: ManagerOperation,
     pub(super) api_version: &'a str,
     pub(super) subresource: &'a str,
     pub(super) time: Option<&'a str>,
 }
 
 /// An entry during a write. At least one of `encoded` and `set` is present.
-pub(super) struct Record<'a> {
-    head: Head<'a>,
+pub(super) struct ManagerRecord<'a> {
+    head: ManagerHeader<'a>,
     /// The entry that was read, as long as encoding this record would result in the same.
     entry: Option<&'a Tree>,
     /// The fields as `fieldsV1`. Those that are not canonical remain only until they are read.
     encoded: Option<Tree>,
-    set: Option<Set>,
+    set: Option<FieldSet>,
 }
 
 /// Parses `managedFields`. The error is upstream's message.
-pub fn decode_managers(tree: &Tree) -> Result<Vec<Manager>, String> {
+pub fn decode_managers(tree: &Tree) -> Result<Vec<FieldManager>, String> {
     Ok(decode(tree)?.into_iter().map(|record| record.head.with(record.into_fields())).collect())
 }
 
 /// Encodes `managedFields` in upstream's order. Returns `null` if there are no managers.
-pub fn encode_managers(mut managers: Vec<Manager>) -> Tree {
+pub fn encode_managers(mut managers: Vec<FieldManager>) -> Tree {
     let records = managers.iter_mut().map(|manager| {
         let fields = std::mem::take(&mut manager.fields);
-        Record::new(Manager::head(manager), fields)
+        ManagerRecord::new(FieldManager::head(manager), fields)
     });
     encode(records.collect())
 }
 
 /// Like [`decode_managers`].
-pub(super) fn decode(tree: &Tree) -> Result<Vec<Record<'_>>, String> {
+pub(super) fn decode(tree: &Tree) -> Result<Vec<ManagerRecord<'_>>, String> {
     records(tree, tree, |record| record.read().map_err(|error| format!("error decoding set: {error}")))
 }
 
 /// Returns the entries of a stored object without reading their fields. There are none if one of them is invalid. `parsed` is an
 /// equal list that is parsed already.
-pub(super) fn stored<'a>(tree: Option<&'a Tree>, parsed: Option<&'a Tree>) -> Vec<Record<'a>> {
+pub(super) fn stored<'a>(tree: Option<&'a Tree>, parsed: Option<&'a Tree>) -> Vec<ManagerRecord<'a>> {
     tree.and_then(|tree| records(tree, parsed.unwrap_or(tree), |_| Ok(())).ok()).unwrap_or_default()
 }
 
 fn records<'a>(
     tree: &'a Tree,
     parsed: &'a Tree,
-    check: fn(&mut Record<'_>) -> Result<(), String>,
-) -> Result<Vec<Record<'a>>, String> {
+    check: fn(&mut ManagerRecord<'_>) -> Result<(), String>,
+) -> Result<Vec<ManagerRecord<'a>>, String> {
     let [entries, parsed] = [tree, parsed].map(|list| list.as_array().map_or(&[][..], Vec::as_slice));
     // There is room for the writer.
     let mut records = Vec::with_capacity(entries.len().min(FEW) + 1);
     for (index, (entry, parsed)) in entries.iter().zip(parsed).enumerate() {
-        let mut record = Record::of_entry(parsed, index)?;
+        let mut record = ManagerRecord::of_entry(parsed, index)?;
         record.entry = record.entry.and(Some(entry));
         check(&mut record)?;
         records.push(record);
@@ -106,7 +106,7 @@ fn records<'a>(
     Ok(records)
 }
 
-fn keep_last_of_each(records: &mut Vec<Record<'_>>) {
+fn keep_last_of_each(records: &mut Vec<ManagerRecord<'_>>) {
     let is_first = |at: usize| records[..at].iter().all(|other| !other.head.is_same(&records[at].head));
     if records.len() <= FEW && (1..records.len()).all(is_first) {
         return;
@@ -123,45 +123,45 @@ fn keep_last_of_each(records: &mut Vec<Record<'_>>) {
 }
 
 /// Like [`encode_managers`].
-pub(super) fn encode(mut records: Vec<Record<'_>>) -> Tree {
+pub(super) fn encode(mut records: Vec<ManagerRecord<'_>>) -> Tree {
     records.retain(|record| !record.is_empty());
     if records.is_empty() {
         return Tree::Null;
     }
     sort(&mut records);
-    Tree::Array(records.iter_mut().map(Record::encode).collect())
+    Tree::Array(records.iter_mut().map(ManagerRecord::encode).collect())
 }
 
 /// Sorts entries by their operation, and then from the oldest to the newest.
-fn sort(records: &mut [Record<'_>]) {
-    records.sort_by_key(|Record { head, .. }| {
+fn sort(records: &mut [ManagerRecord<'_>]) {
+    records.sort_by_key(|ManagerRecord { head, .. }| {
         (head.operation, head.time, head.name, head.api_version, head.subresource)
     });
 }
 
-impl Manager {
-    pub(super) fn head(&self) -> Head<'_> {
+impl FieldManager {
+    pub(super) fn head(&self) -> ManagerHeader<'_> {
         let Self { name, operation, api_version, subresource, time, .. } = self;
-        Head { name, operation: *operation, api_version, subresource, time: time.as_deref() }
+        ManagerHeader { name, operation: *operation, api_version, subresource, time: time.as_deref() }
     }
 }
 
-impl<'a> Head<'a> {
+impl<'a> ManagerHeader<'a> {
     /// Returns whether two entries belong to the same manager. For server-side apply, the API version makes no
     /// difference.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.identity() == other.identity()
     }
 
-    fn identity(&self) -> (Operation, &'a str, &'a str, &'a str) {
-        let version = if self.operation == Operation::Apply { "" } else { self.api_version };
+    fn identity(&self) -> (ManagerOperation, &'a str, &'a str, &'a str) {
+        let version = if self.operation == ManagerOperation::Apply { "" } else { self.api_version };
         (self.operation, self.name, self.subresource, version)
     }
 
     /// Returns upstream's text for the manager, by which it orders conflicts and the managers that it merges.
     pub(super) fn identifier(&self) -> String {
         let (operation, name, subresource, version) = self.identity();
-        let operation = if operation == Operation::Apply { "Apply" } else { "Update" };
+        let operation = if operation == ManagerOperation::Apply { "Apply" } else { "Update" };
         let members = [
             ("manager", name),
             ("operation", operation),
@@ -174,8 +174,8 @@ impl<'a> Head<'a> {
         format!("{{{}}}", members.join(","))
     }
 
-    pub(super) fn with(self, fields: Set) -> Manager {
-        Manager {
+    pub(super) fn with(self, fields: FieldSet) -> FieldManager {
+        FieldManager {
             name: self.name.to_owned(),
             operation: self.operation,
             api_version: self.api_version.to_owned(),
@@ -186,8 +186,8 @@ impl<'a> Head<'a> {
     }
 }
 
-impl<'a> Record<'a> {
-    pub(super) fn new(head: Head<'a>, fields: Set) -> Self {
+impl<'a> ManagerRecord<'a> {
+    pub(super) fn new(head: ManagerHeader<'a>, fields: FieldSet) -> Self {
         Self { head, entry: None, encoded: None, set: Some(fields) }
     }
 
@@ -214,8 +214,8 @@ impl<'a> Record<'a> {
             is_canonical &= text.is_some_and(|text| !text.is_empty());
         }
         let operation = match operation {
-            Some("Apply") => Operation::Apply,
-            Some("Update") => Operation::Update,
+            Some("Apply") => ManagerOperation::Apply,
+            Some("Update") => ManagerOperation::Update,
             _ => return Err("operation must be `Apply` or `Update`".to_owned()),
         };
         let Some(api_version) = api_version.filter(|version| !version.is_empty()) else {
@@ -230,16 +230,16 @@ impl<'a> Record<'a> {
             }
         }
         let (name, subresource) = (name.unwrap_or_default(), subresource.unwrap_or_default());
-        let head = Head { name, operation, api_version, subresource, time };
+        let head = ManagerHeader { name, operation, api_version, subresource, time };
         let encoded = Some(encoded.cloned().unwrap_or_default());
         Ok(Self { head, entry: is_canonical.then_some(entry), encoded, set: None })
     }
 
-    pub(super) fn head(&self) -> Head<'a> {
+    pub(super) fn head(&self) -> ManagerHeader<'a> {
         self.head
     }
 
-    pub(super) fn set_head(&mut self, head: Head<'a>) {
+    pub(super) fn set_head(&mut self, head: ManagerHeader<'a>) {
         if head != self.head {
             (self.head, self.entry) = (head, None);
         }
@@ -254,19 +254,19 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the fields. Stored ones that are invalid count as none.
-    pub(super) fn fields(&mut self) -> &Set {
+    pub(super) fn fields(&mut self) -> &FieldSet {
         if self.read().is_err() {
-            self.set_fields(Set::default());
+            self.set_fields(FieldSet::default());
         }
         self.set.get_or_insert_default()
     }
 
-    pub(super) fn into_fields(mut self) -> Set {
+    pub(super) fn into_fields(mut self) -> FieldSet {
         self.fields();
         self.set.unwrap_or_default()
     }
 
-    pub(super) fn set_fields(&mut self, fields: Set) {
+    pub(super) fn set_fields(&mut self, fields: FieldSet) {
         (self.entry, self.encoded, self.set) = (None, None, Some(fields));
     }
 
@@ -274,12 +274,12 @@ impl<'a> Record<'a> {
     pub(super) fn set_text(&mut self, text: Vec<u8>) {
         if self.encoded.as_ref().and_then(|encoded| encoded.as_object()?.text()) != Some(&text[..]) {
             (self.entry, self.set) = (None, None);
-            self.encoded = Some(Tree::Object(Object::from_printed(text.into())));
+            self.encoded = Some(Tree::Object(JsonObject::from_printed(text.into())));
         }
     }
 
     /// Removes paths from the fields.
-    pub(super) fn lose(&mut self, paths: &Set) {
+    pub(super) fn lose(&mut self, paths: &FieldSet) {
         if self.set.is_none() && !self.encoded.as_ref().is_some_and(|encoded| paths.meets_encoded(encoded)) {
             return;
         }
@@ -299,26 +299,26 @@ impl<'a> Record<'a> {
 
     fn read(&mut self) -> Result<(), FieldsError> {
         let (None, Some(encoded)) = (&self.set, &self.encoded) else { return Ok(()) };
-        match Set::from_canonical(encoded) {
+        match FieldSet::from_canonical(encoded) {
             Some(set) => self.set = Some(set),
-            None => self.set_fields(Set::from_tree(encoded)?),
+            None => self.set_fields(FieldSet::from_tree(encoded)?),
         }
         Ok(())
     }
 
     fn encode(&mut self) -> Tree {
-        static KEYS: LazyLock<[Key; 7]> = LazyLock::new(|| {
+        static KEYS: LazyLock<[JsonKey; 7]> = LazyLock::new(|| {
             ["apiVersion", "fieldsType", "fieldsV1", "manager", "operation", "subresource", "time"]
-                .map(Key::from)
+                .map(JsonKey::from)
         });
         if let Some(entry) = self.entry {
             return entry.clone();
         }
-        let Head { name, operation, api_version, subresource, time } = self.head;
-        let operation = if operation == Operation::Apply { "Apply" } else { "Update" };
+        let ManagerHeader { name, operation, api_version, subresource, time } = self.head;
+        let operation = if operation == ManagerOperation::Apply { "Apply" } else { "Update" };
         let texts =
             [Some(api_version), Some("FieldsV1"), None, Some(name), Some(operation), Some(subresource)];
-        let mut members: SmallVec<[(Key, Tree); 7]> = SmallVec::new();
+        let mut members: SmallVec<[(JsonKey, Tree); 7]> = SmallVec::new();
         for (key, text) in KEYS.iter().zip(texts.into_iter().chain([time.or(Some(""))])) {
             let value = match text {
                 Some("") => continue,
@@ -327,6 +327,6 @@ impl<'a> Record<'a> {
             };
             members.push((key.clone(), value));
         }
-        Tree::Object(Object::from_sorted(members.drain(..), 0))
+        Tree::Object(JsonObject::from_sorted(members.drain(..), 0))
     }
 }

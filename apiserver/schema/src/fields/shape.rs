@@ -2,39 +2,41 @@
 
 use crate::Tree;
 use crate::list_kind::ListKind;
-use crate::node::{List, Schema, Shape};
+use crate::node::{ListSchema, Schema, SchemaShape};
 
 /// The schema of a field that its struct does not declare.
 pub(super) static ANY: Schema = Schema::any();
 
 /// How the ownership of a value is tracked. Embedded objects are owned as a whole, because their schema is unknown.
-pub(super) enum Form<'a> {
+pub(super) enum Granularity<'a> {
     /// The value has one set of owners.
     Leaf,
     /// Each key has owners.
     Map,
     /// Each item has owners.
-    List(&'a List),
+    List(&'a ListSchema),
 }
 
 /// Returns how the ownership of a value is tracked. `atomic` is the setting of the field that contains it.
-pub(super) fn form<'a>(schema: &'a Schema, tree: &Tree, atomic: Option<bool>) -> Form<'a> {
+pub(super) fn form<'a>(schema: &'a Schema, tree: &Tree, atomic: Option<bool>) -> Granularity<'a> {
     match (&schema.shape, tree) {
-        (Shape::Struct(inner), _) if !atomic.unwrap_or(inner.atomic) => Form::Map,
-        (Shape::Map(map), _) if !map.atomic => Form::Map,
-        (Shape::List(list), _) if list.kind != ListKind::Atomic => Form::List(list),
-        (Shape::Any, Tree::Object(_)) => Form::Map,
-        (Shape::Either { object, .. }, Tree::Object(_)) => form(object, tree, None),
-        _ => Form::Leaf,
+        (SchemaShape::Struct(inner), _) if !atomic.unwrap_or(inner.atomic) => Granularity::Map,
+        (SchemaShape::Map(map), _) if !map.atomic => Granularity::Map,
+        (SchemaShape::List(list), _) if list.kind != ListKind::Atomic => Granularity::List(list),
+        (SchemaShape::Any, Tree::Object(_)) => Granularity::Map,
+        (SchemaShape::Either { object, .. }, Tree::Object(_)) => form(object, tree, None),
+        _ => Granularity::Leaf,
     }
 }
 
 /// Returns the schema for a key of a map or a field of a struct, and the field's `atomic` setting.
 pub(super) fn member<'a>(schema: &'a Schema, key: &str) -> (&'a Schema, Option<bool>) {
     match &schema.shape {
-        Shape::Struct(inner) => inner.field(key).map_or((&ANY, None), |field| (&*field.child, field.atomic)),
-        Shape::Map(map) => (&map.value, None),
-        Shape::Either { object, .. } => member(object, key),
+        SchemaShape::Struct(inner) => {
+            inner.field(key).map_or((&ANY, None), |field| (&*field.child, field.atomic))
+        }
+        SchemaShape::Map(map) => (&map.value, None),
+        SchemaShape::Either { object, .. } => member(object, key),
         _ => (schema, None),
     }
 }
@@ -43,11 +45,13 @@ pub(super) fn member<'a>(schema: &'a Schema, key: &str) -> (&'a Schema, Option<b
 pub(super) fn below<'a>(schema: &'a Schema, element: &str) -> Option<(&'a Schema, Option<bool>)> {
     let schema = resolved(schema);
     match (&schema.shape, element.strip_prefix("f:")) {
-        (Shape::Struct(inner), Some(key)) => inner.field(key).map(|field| (&*field.child, field.atomic)),
-        (Shape::Any, Some(_)) => Some((schema, None)),
+        (SchemaShape::Struct(inner), Some(key)) => {
+            inner.field(key).map(|field| (&*field.child, field.atomic))
+        }
+        (SchemaShape::Any, Some(_)) => Some((schema, None)),
         // As in upstream, the type of the element does not matter.
-        (Shape::Map(map), _) => Some((&map.value, None)),
-        (Shape::List(list), _) => Some((&list.item, None)),
+        (SchemaShape::Map(map), _) => Some((&map.value, None)),
+        (SchemaShape::List(list), _) => Some((&list.item, None)),
         _ => None,
     }
 }
@@ -55,7 +59,7 @@ pub(super) fn below<'a>(schema: &'a Schema, element: &str) -> Option<(&'a Schema
 /// Returns the schema of an object for a value that may be an object or something else.
 pub(super) fn resolved(schema: &Schema) -> &Schema {
     match &schema.shape {
-        Shape::Either { object, .. } => resolved(object),
+        SchemaShape::Either { object, .. } => resolved(object),
         _ => schema,
     }
 }
@@ -63,10 +67,10 @@ pub(super) fn resolved(schema: &Schema) -> &Schema {
 /// Returns whether a struct, map or list is owned as a whole.
 pub(super) fn is_atom(schema: &Schema, atomic: Option<bool>) -> bool {
     match &resolved(schema).shape {
-        Shape::Struct(inner) => atomic.unwrap_or(inner.atomic),
-        Shape::Map(map) => map.atomic,
-        Shape::List(list) => list.kind == ListKind::Atomic,
-        Shape::Embedded => true,
+        SchemaShape::Struct(inner) => atomic.unwrap_or(inner.atomic),
+        SchemaShape::Map(map) => map.atomic,
+        SchemaShape::List(list) => list.kind == ListKind::Atomic,
+        SchemaShape::Embedded => true,
         _ => false,
     }
 }

@@ -8,9 +8,11 @@ use std::sync::{LazyLock, OnceLock, RwLock};
 
 use k8s::tables::{self, FieldRow, Omission};
 
-use super::{Child, Field, List, Map, PatchStrategy, Schema, Shape, Struct};
+use super::{
+    ChildSchema, ListSchema, MapSchema, PatchStrategy, Schema, SchemaShape, StructField, StructSchema,
+};
 use crate::list_kind::ListKind;
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 static BUILT: LazyLock<RwLock<HashMap<&'static str, &'static Schema>>> = LazyLock::new(RwLock::default);
 
@@ -38,77 +40,77 @@ fn build(name: &str) -> Option<(&'static str, Schema)> {
 }
 
 /// Returns the shape of a definition with a custom encoding.
-fn special(name: &str) -> Option<Shape> {
+fn special(name: &str) -> Option<SchemaShape> {
     const APIEXTENSIONS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.";
     const PROPS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
-    let props = || Child::Named(PROPS, OnceLock::new());
+    let props = || ChildSchema::Named(PROPS, OnceLock::new());
     if let Some(last) = name.strip_prefix(APIEXTENSIONS) {
         return match last {
-            "JSON" => Some(Shape::Any),
+            "JSON" => Some(SchemaShape::Any),
             "JSONSchemaPropsOrBool" => {
-                Some(Shape::Either { object: props(), other: plain("bool", Shape::Boolean) })
+                Some(SchemaShape::Either { object: props(), other: plain("bool", SchemaShape::Boolean) })
             }
             "JSONSchemaPropsOrArray" => {
-                Some(Shape::Either { object: props(), other: list("[]v1.JSONSchemaProps", props()) })
+                Some(SchemaShape::Either { object: props(), other: list("[]v1.JSONSchemaProps", props()) })
             }
-            "JSONSchemaPropsOrStringArray" => Some(Shape::Either {
+            "JSONSchemaPropsOrStringArray" => Some(SchemaShape::Either {
                 object: props(),
-                other: list("[]string", plain("string", Shape::String)),
+                other: list("[]string", plain("string", SchemaShape::String)),
             }),
             _ => None,
         };
     }
     match name.strip_prefix("io.k8s.apimachinery.pkg.")? {
-        "api.resource.Quantity" => Some(Shape::Quantity),
-        "apis.meta.v1.Time" => Some(Shape::Time),
-        "apis.meta.v1.MicroTime" => Some(Shape::MicroTime),
-        "apis.meta.v1.FieldsV1" => Some(Shape::Any),
-        "runtime.RawExtension" => Some(Shape::Embedded),
-        "util.intstr.IntOrString" => Some(Shape::IntOrString),
+        "api.resource.Quantity" => Some(SchemaShape::Quantity),
+        "apis.meta.v1.Time" => Some(SchemaShape::Time),
+        "apis.meta.v1.MicroTime" => Some(SchemaShape::MicroTime),
+        "apis.meta.v1.FieldsV1" => Some(SchemaShape::Any),
+        "runtime.RawExtension" => Some(SchemaShape::Embedded),
+        "util.intstr.IntOrString" => Some(SchemaShape::IntOrString),
         _ => None,
     }
 }
 
-fn plain(go: &str, shape: Shape) -> Child {
-    Child::Owned(Box::new(Schema { name: "".into(), go: go.to_owned().into(), shape, custom: None }))
+fn plain(go: &str, shape: SchemaShape) -> ChildSchema {
+    ChildSchema::Owned(Box::new(Schema { name: "".into(), go: go.to_owned().into(), shape, custom: None }))
 }
 
-fn list(go: &str, item: Child) -> Child {
-    plain(go, Shape::List(List { item, kind: ListKind::Atomic }))
+fn list(go: &str, item: ChildSchema) -> ChildSchema {
+    plain(go, SchemaShape::List(ListSchema { item, kind: ListKind::Atomic }))
 }
 
-fn structure(name: &str, own: FieldRow, rows: impl Iterator<Item = FieldRow>) -> Shape {
+fn structure(name: &str, own: FieldRow, rows: impl Iterator<Item = FieldRow>) -> SchemaShape {
     let omissions = omissions(name);
-    let mut fields: Vec<Field> = rows.map(|row| field(name, row, &omissions)).collect();
+    let mut fields: Vec<StructField> = rows.map(|row| field(name, row, &omissions)).collect();
     fields.sort_by(|a, b| a.name.cmp(&b.name));
     let always = (0..fields.len()).filter(|&at| always_printed(&fields[at])).collect();
     let atomic = extensions(own.extensions).get("map-type").is_some_and(|kind| kind == "atomic");
-    Shape::Struct(Struct { fields, atomic, always, ..Struct::default() })
+    SchemaShape::Struct(StructSchema { fields, atomic, always, ..StructSchema::default() })
 }
 
 /// Returns whether Go prints the field even if it is not set. Go leaves a field out only if its tag allows this and its
 /// value can be empty, which a struct never is.
-fn always_printed(field: &Field) -> bool {
+fn always_printed(field: &StructField) -> bool {
     let omission = field.omission;
     if omission.omit_zero {
         return false;
     }
     // Every definition is a struct in Go, including those with a custom encoding.
-    !omission.omit_empty || (!omission.pointer && matches!(field.child, Child::Named(..)))
+    !omission.omit_empty || (!omission.pointer && matches!(field.child, ChildSchema::Named(..)))
 }
 
-fn field(definition: &str, row: FieldRow, omissions: &HashMap<&'static str, Omission>) -> Field {
+fn field(definition: &str, row: FieldRow, omissions: &HashMap<&'static str, Omission>) -> StructField {
     let extensions = extensions(row.extensions);
     let named = tables::go_type(definition, row.name);
     let mut child = child_of(row.ty);
-    if let Child::Owned(schema) = &mut child {
+    if let ChildSchema::Owned(schema) = &mut child {
         if let Some(go) = named {
             rename(schema, go);
         }
         apply_extensions(schema, &extensions);
     }
     let omission = omissions.get(row.name).copied();
-    Field {
+    StructField {
         name: row.name.into(),
         key: row.name.into(),
         child,
@@ -126,14 +128,14 @@ fn field(definition: &str, row: FieldRow, omissions: &HashMap<&'static str, Omis
 fn rename(schema: &mut Schema, go: &str) {
     schema.go = go.to_owned().into();
     let (child, part) = match &mut schema.shape {
-        Shape::List(list) => (&mut list.item, go.strip_prefix("[]")),
-        Shape::Map(map) => (
+        SchemaShape::List(list) => (&mut list.item, go.strip_prefix("[]")),
+        SchemaShape::Map(map) => (
             &mut map.value,
             go.strip_prefix("map[").and_then(|rest| rest.split_once(']')).map(|(_, value)| value),
         ),
         _ => return,
     };
-    if let (Child::Owned(inner), Some(part)) = (child, part) {
+    if let (ChildSchema::Owned(inner), Some(part)) = (child, part) {
         rename(inner, part);
     }
 }
@@ -159,9 +161,9 @@ fn collect_omissions(package: &str, name: &str, found: &mut HashMap<&'static str
     }
 }
 
-fn extensions(json: &str) -> Object {
+fn extensions(json: &str) -> JsonObject {
     if json.len() <= 2 {
-        Object::new()
+        JsonObject::new()
     } else {
         serde_json::from_str(json).expect("extensions in the table are JSON")
     }
@@ -175,7 +177,7 @@ fn static_default(text: &str) -> Option<Tree> {
     Some(serde_json::from_str(text).unwrap_or_else(|_| Tree::String(text.to_owned())))
 }
 
-fn strategy(extensions: &Object) -> PatchStrategy {
+fn strategy(extensions: &JsonObject) -> PatchStrategy {
     let named = extensions.get("patch-strategy").and_then(Tree::as_str).unwrap_or("");
     let has = |word| named.split(',').any(|part| part == word);
     PatchStrategy {
@@ -186,10 +188,10 @@ fn strategy(extensions: &Object) -> PatchStrategy {
     }
 }
 
-fn apply_extensions(schema: &mut Schema, extensions: &Object) {
+fn apply_extensions(schema: &mut Schema, extensions: &JsonObject) {
     match &mut schema.shape {
-        Shape::Map(map) => map.atomic = extensions.get("map-type").is_some_and(|kind| kind == "atomic"),
-        Shape::List(list) => {
+        SchemaShape::Map(map) => map.atomic = extensions.get("map-type").is_some_and(|kind| kind == "atomic"),
+        SchemaShape::List(list) => {
             list.kind = match extensions.get("list-type").and_then(Tree::as_str) {
                 Some("set") => ListKind::Set,
                 Some("map") => ListKind::Map(list_keys(extensions)),
@@ -200,28 +202,28 @@ fn apply_extensions(schema: &mut Schema, extensions: &Object) {
     }
 }
 
-fn list_keys(extensions: &Object) -> Vec<Box<str>> {
+fn list_keys(extensions: &JsonObject) -> Vec<Box<str>> {
     let keys = extensions.get("list-map-keys").and_then(Tree::as_array);
     keys.into_iter().flatten().filter_map(Tree::as_str).map(Into::into).collect()
 }
 
-fn child_of(ty: &'static str) -> Child {
+fn child_of(ty: &'static str) -> ChildSchema {
     if ty.starts_with("io.") {
-        return Child::Named(ty, OnceLock::new());
+        return ChildSchema::Named(ty, OnceLock::new());
     }
     let shape = if let Some(item) = ty.strip_prefix("[]") {
-        Shape::List(List { item: child_of(item), kind: ListKind::Atomic })
+        SchemaShape::List(ListSchema { item: child_of(item), kind: ListKind::Atomic })
     } else if let Some(value) = ty.strip_prefix("map:") {
-        Shape::Map(Map { value: child_of(value), atomic: false })
+        SchemaShape::Map(MapSchema { value: child_of(value), atomic: false })
     } else {
         match ty {
-            "string" => Shape::String,
-            "string:byte" => Shape::Bytes,
-            "boolean" => Shape::Boolean,
-            "integer:int32" => Shape::Integer { bits: 32 },
-            "integer:int64" => Shape::Integer { bits: 64 },
-            "number:double" => Shape::Number,
-            _ => Shape::Any,
+            "string" => SchemaShape::String,
+            "string:byte" => SchemaShape::Bytes,
+            "boolean" => SchemaShape::Boolean,
+            "integer:int32" => SchemaShape::Integer { bits: 32 },
+            "integer:int64" => SchemaShape::Integer { bits: 64 },
+            "number:double" => SchemaShape::Number,
+            _ => SchemaShape::Any,
         }
     };
     plain(&go_of(ty), shape)

@@ -4,15 +4,18 @@ use std::sync::{Arc, OnceLock};
 
 use k8s::tables::Omission;
 
-use super::{Child, Field, List, Map, OBJECT_META, PatchStrategy, Schema, Shape, Struct};
+use super::{
+    ChildSchema, ListSchema, MapSchema, OBJECT_META, PatchStrategy, Schema, SchemaShape, StructField,
+    StructSchema,
+};
 use crate::list_kind::ListKind;
-use crate::structural::{Additional, JsonType, Structural};
+use crate::structural::{AdditionalProperties, JsonType, StructuralSchema};
 
 impl Schema {
     /// Returns the schema of a custom resource with the name of its definition (`com.example.v1.Widget`).
-    pub fn from_structural(name: String, structural: Structural) -> Self {
+    pub fn from_structural(name: String, structural: StructuralSchema) -> Self {
         let mut shape = shape(&structural);
-        if let Shape::Struct(root) = &mut shape {
+        if let SchemaShape::Struct(root) = &mut shape {
             add_meta(&mut root.fields);
         }
         let go = "unstructured.Unstructured".into();
@@ -20,59 +23,63 @@ impl Schema {
     }
 }
 
-fn shape(schema: &Structural) -> Shape {
+fn shape(schema: &StructuralSchema) -> SchemaShape {
     if schema.int_or_string {
-        return Shape::IntOrString;
+        return SchemaShape::IntOrString;
     }
     match schema.ty {
-        None => Shape::Any,
-        Some(JsonType::Boolean) => Shape::Boolean,
-        Some(JsonType::Integer) => Shape::Integer { bits: 64 },
-        Some(JsonType::Number) => Shape::Number,
-        Some(JsonType::String) => Shape::String,
+        None => SchemaShape::Any,
+        Some(JsonType::Boolean) => SchemaShape::Boolean,
+        Some(JsonType::Integer) => SchemaShape::Integer { bits: 64 },
+        Some(JsonType::Number) => SchemaShape::Number,
+        Some(JsonType::String) => SchemaShape::String,
         Some(JsonType::Array) => {
-            let item = schema.items.as_ref().map_or_else(|| owned(Shape::Any), |items| child(items));
-            Shape::List(List { item, kind: schema.list.clone().unwrap_or(ListKind::Atomic) })
+            let item = schema.items.as_ref().map_or_else(|| owned(SchemaShape::Any), |items| child(items));
+            SchemaShape::List(ListSchema { item, kind: schema.list.clone().unwrap_or(ListKind::Atomic) })
         }
         Some(JsonType::Object) => object(schema),
     }
 }
 
-fn object(schema: &Structural) -> Shape {
+fn object(schema: &StructuralSchema) -> SchemaShape {
     match &schema.additional {
-        Additional::Schema(value) => Shape::Map(Map { value: child(value), atomic: schema.atomic }),
-        Additional::Allowed(true) => Shape::Map(Map { value: owned(Shape::Any), atomic: schema.atomic }),
+        AdditionalProperties::Schema(value) => {
+            SchemaShape::Map(MapSchema { value: child(value), atomic: schema.atomic })
+        }
+        AdditionalProperties::Allowed(true) => {
+            SchemaShape::Map(MapSchema { value: owned(SchemaShape::Any), atomic: schema.atomic })
+        }
         _ => {
-            let mut fields: Vec<Field> =
+            let mut fields: Vec<StructField> =
                 schema.properties.iter().map(|(name, schema)| field(name, schema)).collect();
             if schema.embedded {
                 add_meta(&mut fields);
             }
-            Shape::Struct(Struct {
+            SchemaShape::Struct(StructSchema {
                 fields,
                 atomic: schema.atomic,
                 preserve_unknown: schema.preserve_unknown,
-                ..Struct::default()
+                ..StructSchema::default()
             })
         }
     }
 }
 
 /// Sets the schemas of the fields that every object has.
-fn add_meta(fields: &mut Vec<Field>) {
+fn add_meta(fields: &mut Vec<StructField>) {
     fields.retain(|field| !matches!(&*field.name, "apiVersion" | "kind" | "metadata"));
-    fields.push(bare("apiVersion", owned(Shape::String)));
-    fields.push(bare("kind", owned(Shape::String)));
-    fields.push(bare("metadata", Child::Named(OBJECT_META, OnceLock::new())));
+    fields.push(bare("apiVersion", owned(SchemaShape::String)));
+    fields.push(bare("kind", owned(SchemaShape::String)));
+    fields.push(bare("metadata", ChildSchema::Named(OBJECT_META, OnceLock::new())));
     fields.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
-fn field(name: &str, schema: &Structural) -> Field {
-    Field { default: schema.default.clone(), ..bare(name, child(schema)) }
+fn field(name: &str, schema: &StructuralSchema) -> StructField {
+    StructField { default: schema.default.clone(), ..bare(name, child(schema)) }
 }
 
-fn bare(name: &str, child: Child) -> Field {
-    Field {
+fn bare(name: &str, child: ChildSchema) -> StructField {
+    StructField {
         name: name.into(),
         key: name.into(),
         child,
@@ -85,10 +92,10 @@ fn bare(name: &str, child: Child) -> Field {
     }
 }
 
-fn child(schema: &Structural) -> Child {
+fn child(schema: &StructuralSchema) -> ChildSchema {
     owned(shape(schema))
 }
 
-fn owned(shape: Shape) -> Child {
-    Child::Owned(Box::new(Schema { name: "".into(), go: "interface {}".into(), shape, custom: None }))
+fn owned(shape: SchemaShape) -> ChildSchema {
+    ChildSchema::Owned(Box::new(Schema { name: "".into(), go: "interface {}".into(), shape, custom: None }))
 }

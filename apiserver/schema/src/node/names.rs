@@ -7,9 +7,9 @@ const PLACES: usize = 2 * NAMES_MAX;
 
 /// A hash table of positions in a list of names. Each place has a position plus one, or zero.
 #[derive(Debug)]
-pub(crate) struct Names(Box<[u8; PLACES]>);
+pub(crate) struct NameIndex(Box<[u8; PLACES]>);
 
-impl Names {
+impl NameIndex {
     /// Indexes the first [`NAMES_MAX`] names.
     pub(crate) fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
         let mut places = Box::new([0; PLACES]);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use json_tree::json;
 use k8s::tables::{self, Descriptions, FieldRow};
 
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// The package of the definitions that all groups share.
 pub(super) const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
@@ -13,8 +13,8 @@ pub(super) const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 pub(super) const VERSION_INFO: &str = "io.k8s.apimachinery.pkg.version.Info";
 
 /// Returns the schemas of the definitions in `wanted` and of all definitions that they refer to.
-pub(super) fn closure(wanted: Vec<String>) -> Object {
-    let mut schemas = Object::new();
+pub(super) fn closure(wanted: Vec<String>) -> JsonObject {
+    let mut schemas = JsonObject::new();
     let mut open = wanted;
     let mut seen = BTreeSet::new();
     let descriptions = Descriptions::unpack();
@@ -32,7 +32,7 @@ fn schema(name: &str, descriptions: &Descriptions, reached: &mut Vec<String>) ->
     let mut rows = tables::definition(name);
     let Some(own) = rows.next() else { return of_root_path(name, reached) };
     let mut schema = typed(own.ty, reached);
-    let mut properties = Object::new();
+    let mut properties = JsonObject::new();
     let mut required = Vec::new();
     for row in rows {
         if row.required {
@@ -131,7 +131,7 @@ fn possible_values(values: Option<&Tree>) -> String {
     std::iter::once("\n\nPossible enum values:".to_owned()).chain(lines).collect()
 }
 
-fn typed(ty: &str, reached: &mut Vec<String>) -> Object {
+fn typed(ty: &str, reached: &mut Vec<String>) -> JsonObject {
     let tree = match ty {
         "any" => json!({}),
         "string" | "boolean" | "object" => json!({ "type": ty }),
@@ -180,7 +180,7 @@ pub(super) fn reference(name: &str) -> String {
     format!("#/components/schemas/{name}")
 }
 
-fn extend(schema: &mut Object, extensions: &str) {
+fn extend(schema: &mut JsonObject, extensions: &str) {
     let Ok(Tree::Object(extensions)) = serde_json::from_str(extensions) else { return };
     for (name, value) in extensions {
         match name.as_str() {

@@ -8,9 +8,9 @@ use json_tree::json;
 use k8s::tables::Descriptions;
 
 use super::components::{self, META, reference};
-use super::operations::Subject;
+use super::operations::DocumentedResource;
 use super::v2;
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
 
@@ -68,7 +68,7 @@ pub fn add_to_v2<'a>(document: &mut Tree, resources: impl Iterator<Item = Custom
     extend(&mut document["definitions"], v2::each(schemas, v2::schema));
 }
 
-fn extend(tree: &mut Tree, more: Object) {
+fn extend(tree: &mut Tree, more: JsonObject) {
     if let Tree::Object(object) = tree {
         object.extend(more);
     }
@@ -78,8 +78,8 @@ fn extend(tree: &mut Tree, more: Object) {
 fn parts<'a>(
     resources: impl Iterator<Item = CustomResource<'a>>,
     convert: fn(&Tree) -> Tree,
-) -> (Object, Object) {
-    let (mut all_paths, mut own, mut wanted) = (Object::new(), Object::new(), Vec::new());
+) -> (JsonObject, JsonObject) {
+    let (mut all_paths, mut own, mut wanted) = (JsonObject::new(), JsonObject::new(), Vec::new());
     for resource in resources {
         let reversed: Vec<&str> = resource.group.split('.').rev().collect();
         let name = |kind: &str| format!("{}.{}.{kind}", reversed.join("."), resource.version);
@@ -107,9 +107,15 @@ fn gvk(resource: &CustomResource<'_>, kind: &str) -> Tree {
     json!([{"group": resource.group, "kind": kind, "version": resource.version}])
 }
 
-fn paths(resource: &CustomResource<'_>, one: &str, list: &str, paths: &mut Object, wanted: &mut Vec<String>) {
+fn paths(
+    resource: &CustomResource<'_>,
+    one: &str,
+    list: &str,
+    paths: &mut JsonObject,
+    wanted: &mut Vec<String>,
+) {
     let CustomResource { group, version, plural, kind, .. } = *resource;
-    let subject = Subject {
+    let subject = DocumentedResource {
         group,
         version,
         plural,
@@ -125,10 +131,11 @@ fn paths(resource: &CustomResource<'_>, one: &str, list: &str, paths: &mut Objec
     subject.add_to(paths, wanted);
     let verbs = &["get", "patch", "update"];
     if resource.status {
-        Subject { subresource: "status", verbs, ..subject }.add_to(paths, wanted);
+        DocumentedResource { subresource: "status", verbs, ..subject }.add_to(paths, wanted);
     }
     if resource.scale {
-        Subject { subresource: "scale", verbs, definition: Some(SCALE), ..subject }.add_to(paths, wanted);
+        DocumentedResource { subresource: "scale", verbs, definition: Some(SCALE), ..subject }
+            .add_to(paths, wanted);
     }
 }
 
@@ -160,7 +167,7 @@ fn list_schema(resource: &CustomResource<'_>, one: &str) -> Tree {
 }
 
 /// Applies a function to the schemas directly below a schema.
-fn below(schema: &mut Object, convert: fn(&Tree) -> Tree) {
+fn below(schema: &mut JsonObject, convert: fn(&Tree) -> Tree) {
     for name in ["items", "additionalProperties"] {
         if let Some(inner) = schema.get_mut(name).filter(|inner| inner.is_object()) {
             *inner = convert(inner);

@@ -18,14 +18,14 @@ pub mod v2;
 use std::fmt::Write as _;
 
 use json_tree::json;
-use k8s::tables::Resource;
+use k8s::tables::ResourceRow;
 use sha2::{Digest, Sha256};
 
 use crate::Tree;
 
 /// Returns the OpenAPI v3 document with these resources, and with the paths in `plain`, which belong to no resource and end
 /// with a slash.
-pub fn document(resources: &[&Resource], plain: &[&str]) -> Tree {
+pub fn document(resources: &[&ResourceRow], plain: &[&str]) -> Tree {
     let mut wanted = Vec::new();
     let mut paths = plain::paths(plain, &mut wanted);
     for resource in resources {
@@ -51,7 +51,7 @@ fn security() -> Tree {
 
 /// Returns the hash that identifies a document in the index. It changes with the program, with the served resources and with
 /// the texts in `custom`, which identify the definitions of custom resources. It is calculated without creating the document.
-pub fn hash(program: &str, path: &str, resources: &[&Resource], custom: &[&str]) -> String {
+pub fn hash(program: &str, path: &str, resources: &[&ResourceRow], custom: &[&str]) -> String {
     let mut digest = Sha256::new();
     for part in [program, path] {
         digest.update(part.as_bytes());

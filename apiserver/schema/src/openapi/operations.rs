@@ -6,15 +6,15 @@
 use std::collections::BTreeSet;
 
 use json_tree::json;
-use k8s::tables::{self, Resource};
+use k8s::tables::{self, ResourceRow};
 
 use super::components::{META, reference};
-use super::parameters::Parameter;
-use crate::{Object, Tree};
+use super::parameters::OperationParameter;
+use crate::{JsonObject, Tree};
 
 /// An operation of the API.
 #[derive(Clone, Copy, PartialEq)]
-enum Operation {
+enum ApiOperation {
     List,
     Create,
     DeleteCollection,
@@ -31,7 +31,9 @@ enum Operation {
     Connect(&'static str),
 }
 
-use Operation::{Connect, Create, Delete, DeleteCollection, Get, List, Log, Patch, Update, Watch, WatchList};
+use ApiOperation::{
+    Connect, Create, Delete, DeleteCollection, Get, List, Log, Patch, Update, Watch, WatchList,
+};
 
 const WRITING: &str = "dryRun fieldManager fieldValidation";
 const DELETING: &str = "dryRun gracePeriodSeconds ignoreStoreReadErrorWithClusterBreakingPotential orphanDependents propagationPolicy";
@@ -67,7 +69,7 @@ const RETURNED_WHEN_DELETED: &str = "csidrivers csinodes deviceclasses persisten
 
 /// A resource or one of its subresources.
 #[derive(Clone, Copy)]
-pub(super) struct Subject<'a> {
+pub(super) struct DocumentedResource<'a> {
     pub(super) group: &'a str,
     pub(super) version: &'a str,
     pub(super) plural: &'a str,
@@ -85,9 +87,9 @@ pub(super) struct Subject<'a> {
 }
 
 /// Adds the paths of a built-in resource and its subresources. The definitions that they use are added to `wanted`.
-pub(super) fn paths(resource: &Resource, paths: &mut Object, wanted: &mut Vec<String>) {
-    let Resource { group, version, plural, kind, .. } = *resource;
-    let subject = Subject {
+pub(super) fn paths(resource: &ResourceRow, paths: &mut JsonObject, wanted: &mut Vec<String>) {
+    let ResourceRow { group, version, plural, kind, .. } = *resource;
+    let subject = DocumentedResource {
         group,
         version,
         plural,
@@ -104,14 +106,14 @@ pub(super) fn paths(resource: &Resource, paths: &mut Object, wanted: &mut Vec<St
     for sub in &resource.subresources {
         let body_kind = (sub.group, sub.version, sub.kind);
         let definition = tables::definition_of_kind(sub.group, sub.version, sub.kind);
-        Subject { subresource: sub.name, verbs: &sub.verbs, body_kind, definition, ..subject }
+        DocumentedResource { subresource: sub.name, verbs: &sub.verbs, body_kind, definition, ..subject }
             .add_to(paths, wanted);
     }
 }
 
-impl Subject<'_> {
+impl DocumentedResource<'_> {
     /// Adds the paths, and the definitions that they use.
-    pub(super) fn add_to(&self, paths: &mut Object, wanted: &mut Vec<String>) {
+    pub(super) fn add_to(&self, paths: &mut JsonObject, wanted: &mut Vec<String>) {
         let root = if self.group.is_empty() { "/api".to_owned() } else { format!("/apis/{}", self.group) };
         for (rest, mut operations) in self.routes() {
             operations.retain(|operation| operation.verb().is_none_or(|verb| self.verbs.contains(&verb)));
@@ -124,7 +126,7 @@ impl Subject<'_> {
     }
 
     /// The paths below the group version, with the operations that they have if the verbs allow them.
-    fn routes(&self) -> Vec<(String, Vec<Operation>)> {
+    fn routes(&self) -> Vec<(String, Vec<ApiOperation>)> {
         let (plural, subresource) = (self.plural, self.subresource);
         let collection =
             if self.is_namespaced { format!("namespaces/{{namespace}}/{plural}") } else { plural.to_owned() };
@@ -154,11 +156,12 @@ impl Subject<'_> {
     }
 
     /// The parameters that all operations of a path have belong to the path.
-    fn path_item(&self, path: &str, operations: &[Operation], wanted: &mut Vec<String>) -> Tree {
-        let each: Vec<BTreeSet<Parameter<'_>>> = operations.iter().map(|one| self.query(*one)).collect();
+    fn path_item(&self, path: &str, operations: &[ApiOperation], wanted: &mut Vec<String>) -> Tree {
+        let each: Vec<BTreeSet<OperationParameter<'_>>> =
+            operations.iter().map(|one| self.query(*one)).collect();
         let mut shared = each[0].clone();
         shared.retain(|parameter| each.iter().all(|other| other.contains(parameter)));
-        let mut item = Object::new();
+        let mut item = JsonObject::new();
         for (operation, query) in operations.iter().zip(&each) {
             let mut written = self.operation(*operation, path, wanted);
             if query.len() > shared.len() {
@@ -167,12 +170,12 @@ impl Subject<'_> {
             item.insert(operation.words()[0].to_owned(), written);
         }
         let names = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-        shared.extend(names.map(|name| Parameter { name, is_in_query: false }));
-        item.insert("parameters".to_owned(), shared.into_iter().map(Parameter::tree).collect());
+        shared.extend(names.map(|name| OperationParameter { name, is_in_query: false }));
+        item.insert("parameters".to_owned(), shared.into_iter().map(OperationParameter::tree).collect());
         Tree::Object(item)
     }
 
-    fn query(&self, operation: Operation) -> BTreeSet<Parameter<'static>> {
+    fn query(&self, operation: ApiOperation) -> BTreeSet<OperationParameter<'static>> {
         let lists: &[&'static str] = match (operation, self.subresource) {
             (List | WatchList | Watch, _) => &[SELECTING, WATCHING],
             (DeleteCollection, _) if self.is_custom => &[SELECTING, WATCHING],
@@ -190,10 +193,10 @@ impl Subject<'_> {
         };
         let pretty = (!matches!(operation, Connect(_))).then_some("pretty");
         let names = lists.iter().flat_map(|list| list.split(' ')).chain(pretty);
-        names.map(|name| Parameter { name, is_in_query: true }).collect()
+        names.map(|name| OperationParameter { name, is_in_query: true }).collect()
     }
 
-    fn operation(&self, operation: Operation, path: &str, wanted: &mut Vec<String>) -> Tree {
+    fn operation(&self, operation: ApiOperation, path: &str, wanted: &mut Vec<String>) -> Tree {
         let (group, version, kind) = self.body_kind;
         let mut written = json!({
             "description": self.description(operation),
@@ -219,7 +222,7 @@ impl Subject<'_> {
         written
     }
 
-    fn responses(&self, operation: Operation, wanted: &mut Vec<String>) -> Tree {
+    fn responses(&self, operation: ApiOperation, wanted: &mut Vec<String>) -> Tree {
         let (status, event) = (format!("{META}.Status"), format!("{META}.WatchEvent"));
         let is_returned = || RETURNED_WHEN_DELETED.split(' ').any(|plural| plural == self.plural);
         let definition = match operation {
@@ -253,7 +256,7 @@ impl Subject<'_> {
     }
 
     /// The id from which generated clients take the name of a method: `deleteAppsV1CollectionNamespacedDeployment`.
-    fn operation_id(&self, operation: Operation, path: &str) -> String {
+    fn operation_id(&self, operation: ApiOperation, path: &str) -> String {
         let detail = match operation {
             Connect(method) => identifier(method, true),
             DeleteCollection => "Collection".to_owned(),
@@ -271,7 +274,7 @@ impl Subject<'_> {
         format!("{word}{api}{detail}{scope}{kind}{subresource}{list}{everywhere}{with_path}")
     }
 
-    fn description(&self, operation: Operation) -> String {
+    fn description(&self, operation: ApiOperation) -> String {
         let kind = self.kind;
         let object = match self.subresource {
             "" => format!("the {kind}"),
@@ -293,7 +296,7 @@ impl Subject<'_> {
     }
 }
 
-impl Operation {
+impl ApiOperation {
     /// The method, the verb in the operation's id, and the value of `x-kubernetes-action`.
     fn words(self) -> [&'static str; 3] {
         match self {
@@ -374,8 +377,8 @@ mod tests {
 
     const PODS: &str = "/api/v1/namespaces/{namespace}/pods";
 
-    fn all() -> Object {
-        let mut all = Object::new();
+    fn all() -> JsonObject {
+        let mut all = JsonObject::new();
         tables::resources().iter().for_each(|resource| paths(resource, &mut all, &mut Vec::new()));
         all
     }
@@ -399,7 +402,7 @@ mod tests {
         }
         assert_eq!(all[roles]["get"]["tags"], json!(["rbacAuthorization_v1"]));
         assert_eq!(identifier("cert-manager.io.v1", true), "CertManagerIoV1");
-        let operations = all.values().filter_map(Tree::as_object).flat_map(Object::values);
+        let operations = all.values().filter_map(Tree::as_object).flat_map(JsonObject::values);
         let ids: Vec<&str> = operations.filter_map(|operation| operation["operationId"].as_str()).collect();
         assert_eq!(ids.len(), ids.iter().collect::<BTreeSet<_>>().len(), "an id is used twice");
     }

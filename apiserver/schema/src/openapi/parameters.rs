@@ -7,7 +7,7 @@ use crate::Tree;
 
 /// A parameter in the path or in the query. Documents list parameters in the order of this type.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Parameter<'a> {
+pub(super) struct OperationParameter<'a> {
     pub(super) name: &'a str,
     pub(super) is_in_query: bool,
 }
@@ -57,7 +57,7 @@ const QUERY: [(&str, &str, &str); 36] = [
     ("watch", BOOLEAN, "Watch for changes to the described resources instead of listing them."),
 ];
 
-impl Parameter<'_> {
+impl OperationParameter<'_> {
     pub(super) fn tree(self) -> Tree {
         let name = self.name;
         if self.is_in_query {

@@ -6,10 +6,10 @@ use json_tree::json;
 
 use super::components::{META, VERSION_INFO};
 use super::operations::{MEDIA_TYPES, api_name, content, tag};
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// Returns these paths, which end with a slash, each with its GET. The definitions that they use are added to `wanted`.
-pub(super) fn paths(paths: &[&str], wanted: &mut Vec<String>) -> Object {
+pub(super) fn paths(paths: &[&str], wanted: &mut Vec<String>) -> JsonObject {
     values::object(paths.iter().map(|path| ((*path).to_owned(), json!({"get": operation(path, wanted)}))))
 }
 

@@ -7,19 +7,19 @@
 //! Upstream: `k8s.io/kube-openapi/pkg/builder`.
 
 use json_tree::json;
-use k8s::tables::Resource;
+use k8s::tables::ResourceRow;
 
 use super::operations::{MEDIA_TYPES, PATCH_TYPES};
 use super::{components, info, operations, plain, security};
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// Returns the document with all served resources, and with the paths in `plain`, which belong to no resource.
-pub fn document(resources: &[&Resource], plain: &[&str]) -> Tree {
+pub fn document(resources: &[&ResourceRow], plain: &[&str]) -> Tree {
     let mut wanted = Vec::new();
     let mut paths = each(plain::paths(plain, &mut wanted), path_item);
     for resource in resources {
         // A path needs less memory in this version, so those of each resource are converted at once.
-        let mut own = Object::new();
+        let mut own = JsonObject::new();
         operations::paths(resource, &mut own, &mut wanted);
         paths.extend(each(own, path_item));
     }
@@ -30,7 +30,7 @@ pub fn document(resources: &[&Resource], plain: &[&str]) -> Tree {
     document
 }
 
-pub(super) fn each(object: Object, convert: fn(Tree) -> Tree) -> Object {
+pub(super) fn each(object: JsonObject, convert: fn(Tree) -> Tree) -> JsonObject {
     values::object(object.into_iter().map(|(name, value)| (name, convert(value))))
 }
 
@@ -81,7 +81,7 @@ fn response(response: &mut Tree) -> Option<Tree> {
 fn content(content: &Tree) -> (Tree, Tree) {
     let content = content.as_object();
     let mut types: Vec<Tree> =
-        content.into_iter().flat_map(Object::keys).map(|name| name.as_str().into()).collect();
+        content.into_iter().flat_map(JsonObject::keys).map(|name| name.as_str().into()).collect();
     types.sort_by_key(|name| MEDIA_TYPES.iter().chain(&PATCH_TYPES).position(|known| name == known));
     let shared = content.and_then(|content| content.values().next()).map(|media| media["schema"].clone());
     (Tree::Array(types), shared.map_or_else(|| json!({}), schema))

@@ -12,9 +12,9 @@ use k8s::tables::Omission;
 
 use super::PatchError;
 use crate::Tree;
-use crate::budget::{Budget, DOCUMENT, Excess, GROWTH, Size};
+use crate::budget::{DOCUMENT, GROWTH, TreeBudget, TreeLimitError, TreeSize};
 use crate::list_kind::ListKind;
-use crate::node::{Child, Field, List, PatchStrategy, Schema, Shape, Struct};
+use crate::node::{ChildSchema, ListSchema, PatchStrategy, Schema, SchemaShape, StructField, StructSchema};
 
 /// Maximum number of operations in a patch. The response to larger ones is 413.
 pub const OPERATIONS_MAX: usize = 10_000;
@@ -43,15 +43,15 @@ pub fn json(original: &Tree, patch: &Tree) -> Result<Tree, PatchError> {
 
 /// Applies the operations of one patch. It limits what they copy, and no operation makes the document too deep.
 pub struct JsonPatcher {
-    added: Budget,
-    copied: Budget,
-    moved: Budget,
+    added: TreeBudget,
+    copied: TreeBudget,
+    moved: TreeBudget,
 }
 
 impl Default for JsonPatcher {
     fn default() -> Self {
-        let moved = Budget::new(Size { values: MOVED_MAX, bytes: usize::MAX, ..DOCUMENT });
-        Self { added: Budget::new(DOCUMENT), copied: Budget::new(GROWTH), moved }
+        let moved = TreeBudget::new(TreeSize { values: MOVED_MAX, bytes: usize::MAX, ..DOCUMENT });
+        Self { added: TreeBudget::new(DOCUMENT), copied: TreeBudget::new(GROWTH), moved }
     }
 }
 
@@ -125,22 +125,22 @@ impl JsonPatcher {
     }
 }
 
-fn too_large(excess: Excess) -> PatchError {
+fn too_large(excess: TreeLimitError) -> PatchError {
     PatchError::TooLarge(format!("the result of the patch would have {excess}"))
 }
 
-fn copies_too_much(excess: Excess) -> PatchError {
+fn copies_too_much(excess: TreeLimitError) -> PatchError {
     match excess {
-        Excess::Depth(_) => too_large(excess),
+        TreeLimitError::Depth(_) => too_large(excess),
         _ => PatchError::TooLarge(format!(
             "the copy operations of the patch add {excess}; send the object instead"
         )),
     }
 }
 
-fn moves_too_much(excess: Excess) -> PatchError {
+fn moves_too_much(excess: TreeLimitError) -> PatchError {
     match excess {
-        Excess::Depth(_) => too_large(excess),
+        TreeLimitError::Depth(_) => too_large(excess),
         _ => PatchError::TooLarge(format!(
             "the operations of the patch move {excess}; send the object instead"
         )),
@@ -151,25 +151,28 @@ fn moves_too_much(excess: Excess) -> PatchError {
 pub fn operations_schema() -> &'static Schema {
     static SCHEMA: OnceLock<Schema> = OnceLock::new();
     SCHEMA.get_or_init(|| {
-        let text = || node("string", Shape::String);
+        let text = || node("string", SchemaShape::String);
         let fields = vec![
             field("from", text()),
             field("op", text()),
             field("path", text()),
-            field("value", node("interface {}", Shape::Any)),
+            field("value", node("interface {}", SchemaShape::Any)),
         ];
-        let operation = node("handlers.jsonPatchOp", Shape::Struct(Struct { fields, ..Struct::default() }));
-        let list = Shape::List(List { item: operation, kind: ListKind::Atomic });
+        let operation = node(
+            "handlers.jsonPatchOp",
+            SchemaShape::Struct(StructSchema { fields, ..StructSchema::default() }),
+        );
+        let list = SchemaShape::List(ListSchema { item: operation, kind: ListKind::Atomic });
         Schema { name: "".into(), go: "[]handlers.jsonPatchOp".into(), shape: list, custom: None }
     })
 }
 
-fn node(go: &str, shape: Shape) -> Child {
-    Child::Owned(Box::new(Schema { name: "".into(), go: go.to_owned().into(), shape, custom: None }))
+fn node(go: &str, shape: SchemaShape) -> ChildSchema {
+    ChildSchema::Owned(Box::new(Schema { name: "".into(), go: go.to_owned().into(), shape, custom: None }))
 }
 
-fn field(name: &str, child: Child) -> Field {
-    Field {
+fn field(name: &str, child: ChildSchema) -> StructField {
+    StructField {
         name: name.into(),
         key: name.into(),
         child,
@@ -374,10 +377,10 @@ mod tests {
     #[test]
     fn unknown_fields_of_operations_are_found() {
         let text = br#"[{"op":"add","op":"add","path":"/a","value":1,"x":2}]"#;
-        let decoded =
-            crate::decode::typed(operations_schema(), crate::decode::Syntax::Json, text).expect("a patch");
+        let decoded = crate::decode::typed(operations_schema(), crate::decode::BodySyntax::Json, text)
+            .expect("a patch");
         assert_eq!(decoded.strict, ["duplicate field \"[0].op\"", "unknown field \"[0].x\""]);
-        let error = crate::decode::typed(operations_schema(), crate::decode::Syntax::Json, b"{}")
+        let error = crate::decode::typed(operations_schema(), crate::decode::BodySyntax::Json, b"{}")
             .map_err(|error| error.to_string());
         assert_eq!(
             error,

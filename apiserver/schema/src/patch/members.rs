@@ -1,11 +1,11 @@
 //! Changes of single members that copy a map only if it changes.
 
-use json_tree::Key;
+use json_tree::JsonKey;
 
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// Sets a member, or removes it. If it has this value already, the map and the value remain shared with their copies.
-pub(super) fn set_member(object: &mut Object, key: &Key, value: Option<Tree>) {
+pub(super) fn set_member(object: &mut JsonObject, key: &JsonKey, value: Option<Tree>) {
     match value {
         None => drop(object.remove(key)),
         Some(value) if object.get_key(key) == Some(&value) => {}

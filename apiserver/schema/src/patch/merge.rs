@@ -5,7 +5,7 @@
 use super::PatchError;
 use super::members::{set_member, without_nulls};
 use crate::decode::json_type;
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// Applies a merge patch, which must be an object.
 pub fn merge(original: &Tree, patch: &Tree) -> Result<Tree, PatchError> {
@@ -21,7 +21,7 @@ pub fn merge(original: &Tree, patch: &Tree) -> Result<Tree, PatchError> {
 }
 
 /// An object that the patch does not change remains shared.
-fn merge_object(object: &mut Object, patch: &Object) {
+fn merge_object(object: &mut JsonObject, patch: &JsonObject) {
     for (key, value) in patch.members() {
         let merged = match (object.get_key(key), value) {
             (_, Tree::Null) => None,

@@ -8,12 +8,12 @@ use crate::Tree;
 /// is none. The first of several equal items counts.
 pub(super) struct ItemPositions<'a> {
     merge_key: Option<&'a str>,
-    places: BTreeMap<Name<'a>, usize>,
+    places: BTreeMap<ItemIdentity<'a>, usize>,
 }
 
 /// The identity of an item.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Name<'a> {
+enum ItemIdentity<'a> {
     Text(&'a str),
     Whole(i64),
     /// The JSON of any other value. Equal values have the same text, because the keys of a tree are sorted.
@@ -44,11 +44,11 @@ impl<'a> ItemPositions<'a> {
         self.places.len() > known
     }
 
-    fn name(&self, item: &'a Tree) -> Option<Name<'a>> {
+    fn name(&self, item: &'a Tree) -> Option<ItemIdentity<'a>> {
         let value = self.merge_key.map_or(Some(item), |key| item.get(key))?;
         Some(match value {
-            Tree::String(text) => Name::Text(text),
-            _ => value.as_i64().map_or_else(|| Name::Other(value.to_string()), Name::Whole),
+            Tree::String(text) => ItemIdentity::Text(text),
+            _ => value.as_i64().map_or_else(|| ItemIdentity::Other(value.to_string()), ItemIdentity::Whole),
         })
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use json_tree::Key;
+use json_tree::JsonKey;
 
 use super::PatchError;
 use super::directives::{
@@ -16,20 +16,20 @@ use super::directives::{
 use super::go_text::{go_list, go_text};
 use super::members::set_member;
 use super::order::{ItemPositions, arrange};
-use crate::budget::{Budget, DOCUMENT, Size};
+use crate::budget::{DOCUMENT, TreeBudget, TreeSize};
 use crate::decode::go_kind;
 use crate::decode::json_type;
-use crate::node::{PatchStrategy, Schema, Shape};
-use crate::{Object, Tree};
+use crate::node::{PatchStrategy, Schema, SchemaShape};
+use crate::{JsonObject, Tree};
 
 /// The sum of the items that one list of a patch names more than once. Each repetition takes time for the whole item.
-const MERGED_AGAIN: Size = Size { values: 100_000, ..DOCUMENT };
+const MERGED_AGAIN: TreeSize = TreeSize { values: 100_000, ..DOCUMENT };
 
 /// The Go types in messages.
 const MAP: &str = "map[string]interface {}";
 const LIST: &str = "[]interface {}";
 
-type Patched<T> = Result<T, PatchError>;
+type MergeResult<T> = Result<T, PatchError>;
 
 /// Applies a strategic merge patch to an object of a built-in kind.
 pub fn strategic(schema: &Schema, original: &Tree, patch: &Tree) -> Result<Tree, PatchError> {
@@ -43,7 +43,11 @@ pub fn strategic(schema: &Schema, original: &Tree, patch: &Tree) -> Result<Tree,
     merge_object(Some(schema), original, patch).map(Tree::Object)
 }
 
-fn merge_object(schema: Option<&Schema>, mut original: Object, patch: &Object) -> Patched<Object> {
+fn merge_object(
+    schema: Option<&Schema>,
+    mut original: JsonObject,
+    patch: &JsonObject,
+) -> MergeResult<JsonObject> {
     let mut patch = patch.clone();
     if patch.keys().any(|key| key.starts_with('$')) {
         if let Some(directive) = patch.get(PATCH) {
@@ -52,7 +56,7 @@ fn merge_object(schema: Option<&Schema>, mut original: Object, patch: &Object) -
                     patch.remove(PATCH);
                     Ok(patch)
                 }
-                Some("delete") => Ok(Object::new()),
+                Some("delete") => Ok(JsonObject::new()),
                 _ => Err(unknown_directive(directive, &patch)),
             };
         }
@@ -73,11 +77,11 @@ fn merge_object(schema: Option<&Schema>, mut original: Object, patch: &Object) -
 
 fn merge_field(
     schema: Option<&Schema>,
-    original: &mut Object,
-    name: &Key,
+    original: &mut JsonObject,
+    name: &JsonKey,
     patch: &Tree,
     deletes: bool,
-) -> Patched<()> {
+) -> MergeResult<()> {
     let merged = match (original.get_key(name), patch) {
         (_, Tree::Null) => None,
         (Some(Tree::Object(current)), Tree::Object(patch)) => {
@@ -104,9 +108,9 @@ fn merge_field(
 fn lookup<'a>(
     schema: Option<&'a Schema>,
     name: &str,
-) -> Patched<(Option<&'a Schema>, Option<&'a PatchStrategy>)> {
+) -> MergeResult<(Option<&'a Schema>, Option<&'a PatchStrategy>)> {
     match schema.map(|schema| (schema, &schema.shape)) {
-        Some((schema, Shape::Struct(inner))) => match inner.field(name) {
+        Some((schema, SchemaShape::Struct(inner))) => match inner.field(name) {
             Some(field) => Ok((Some(&*field.child), Some(&field.strategy))),
             None => {
                 let text = format!(
@@ -116,19 +120,19 @@ fn lookup<'a>(
                 Err(PatchError::Broken(text))
             }
         },
-        Some((_, Shape::Map(map))) => Ok((Some(&*map.value), None)),
+        Some((_, SchemaShape::Map(map))) => Ok((Some(&*map.value), None)),
         _ => Ok((None, None)),
     }
 }
 
 fn item_schema(list: Option<&Schema>) -> Option<&Schema> {
     match list.map(|list| &list.shape) {
-        Some(Shape::List(list)) => Some(&*list.item),
+        Some(SchemaShape::List(list)) => Some(&*list.item),
         _ => None,
     }
 }
 
-fn retain_keys(original: &mut Object, patch: &mut Object) -> Patched<()> {
+fn retain_keys(original: &mut JsonObject, patch: &mut JsonObject) -> MergeResult<()> {
     let Some(keys) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
     let Tree::Array(keys) = keys else { return Err(malformed("invalid patch format of retainKeys")) };
     let keys: BTreeSet<&str> = keys.iter().filter_map(Tree::as_str).collect();
@@ -144,9 +148,13 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Patched<()> {
 }
 
 /// Merges the lists for which the patch specifies an order, and removes them from the patch.
-fn set_element_orders(schema: Option<&Schema>, original: &mut Object, patch: &mut Object) -> Patched<()> {
+fn set_element_orders(
+    schema: Option<&Schema>,
+    original: &mut JsonObject,
+    patch: &mut JsonObject,
+) -> MergeResult<()> {
     let keys = patch.members().map(|(key, _)| key);
-    let directives: Vec<Key> = keys.filter(|key| key.starts_with(SET_ELEMENT_ORDER)).cloned().collect();
+    let directives: Vec<JsonKey> = keys.filter(|key| key.starts_with(SET_ELEMENT_ORDER)).cloned().collect();
     for directive in directives {
         let order = match patch.remove(&directive) {
             Some(Tree::Array(order)) => order,
@@ -161,11 +169,11 @@ fn set_element_orders(schema: Option<&Schema>, original: &mut Object, patch: &mu
 
 fn set_element_order(
     schema: Option<&Schema>,
-    original: &mut Object,
-    patch: &mut Object,
+    original: &mut JsonObject,
+    patch: &mut JsonObject,
     name: &str,
     order: &[Tree],
-) -> Patched<()> {
+) -> MergeResult<()> {
     let live = original.get(name).map(list_of).transpose()?;
     let patched = patch.get(name).map(list_of).transpose()?;
     let (child, strategy) = lookup(schema, name)?;
@@ -198,7 +206,7 @@ fn set_element_order(
 }
 
 /// Checks that each item has its key, and that upstream's search for it in the order meets only objects.
-fn find_in_order(items: &[Tree], order: &[Tree], wanted: &ItemPositions<'_>, key: &str) -> Patched<()> {
+fn find_in_order(items: &[Tree], order: &[Tree], wanted: &ItemPositions<'_>, key: &str) -> MergeResult<()> {
     let stray = order.iter().position(|item| !item.is_object());
     for item in items {
         key_of(item, key)?;
@@ -209,12 +217,12 @@ fn find_in_order(items: &[Tree], order: &[Tree], wanted: &ItemPositions<'_>, key
     Ok(())
 }
 
-fn list_of(tree: &Tree) -> Patched<&Vec<Tree>> {
+fn list_of(tree: &Tree) -> MergeResult<&Vec<Tree>> {
     tree.as_array().ok_or_else(|| bad_argument(LIST, Some(tree)))
 }
 
 /// Checks that the items of the patch are in the order list, in the same order. Deletions are ignored.
-fn same_order(patch: &[Tree], order: &[Tree], merge_key: Option<&str>) -> Patched<()> {
+fn same_order(patch: &[Tree], order: &[Tree], merge_key: Option<&str>) -> MergeResult<()> {
     if patch.is_empty() || order.is_empty() {
         return Ok(());
     }
@@ -234,17 +242,17 @@ fn same_order(patch: &[Tree], order: &[Tree], merge_key: Option<&str>) -> Patche
     )))
 }
 
-fn same_item(a: &Tree, b: &Tree, merge_key: Option<&str>) -> Patched<bool> {
+fn same_item(a: &Tree, b: &Tree, merge_key: Option<&str>) -> MergeResult<bool> {
     let Some(key) = merge_key else { return Ok(a == b) };
     Ok(key_of(a, key)? == key_of(b, key)?)
 }
 
-fn key_of<'a>(item: &'a Tree, key: &str) -> Patched<&'a Tree> {
+fn key_of<'a>(item: &'a Tree, key: &str) -> MergeResult<&'a Tree> {
     let Tree::Object(object) = item else { return Err(bad_argument(MAP, Some(item))) };
     object.get(key).ok_or_else(|| no_merge_key(item, key))
 }
 
-fn require_keys(items: &[Tree], key: &str) -> Patched<()> {
+fn require_keys(items: &[Tree], key: &str) -> MergeResult<()> {
     items.iter().try_for_each(|item| key_of(item, key).map(drop))
 }
 
@@ -254,7 +262,7 @@ fn merge_list(
     original: &[Tree],
     patch: &[Tree],
     deletes: bool,
-) -> Patched<Vec<Tree>> {
+) -> MergeResult<Vec<Tree>> {
     let merges = strategy.is_some_and(|strategy| strategy.merge);
     if !merges && !deletes {
         return Ok(patch.to_vec());
@@ -277,7 +285,7 @@ fn merge_list(
 }
 
 /// Returns whether the items are objects. All items must have the same type.
-fn of_objects(original: &[Tree], patch: &[Tree]) -> Patched<bool> {
+fn of_objects(original: &[Tree], patch: &[Tree]) -> MergeResult<bool> {
     let mut types = original.iter().chain(patch).map(go_kind);
     let first = types.next();
     if first == Some("slice") {
@@ -301,13 +309,13 @@ fn merge_objects(
     original: &[Tree],
     patch: &[Tree],
     merge_key: &str,
-) -> Patched<Vec<Tree>> {
+) -> MergeResult<Vec<Tree>> {
     let (original, patch) = list_directives(original, patch, merge_key)?;
     let server = ItemPositions::of(original.iter().copied(), Some(merge_key));
     let mut added = ItemPositions::of([], Some(merge_key));
     let mut merged = Vec::with_capacity(original.len() + patch.len());
     merged.extend(original.into_iter().cloned());
-    let (mut patched, mut again) = (vec![false; merged.len()], Budget::new(MERGED_AGAIN));
+    let (mut patched, mut again) = (vec![false; merged.len()], TreeBudget::new(MERGED_AGAIN));
     for &item in &patch {
         key_of(item, merge_key)?;
         match server.at(item).or_else(|| added.at(item)) {
@@ -336,7 +344,7 @@ fn list_directives<'a>(
     original: &'a [Tree],
     patch: &'a [Tree],
     merge_key: &'a str,
-) -> Patched<(Vec<&'a Tree>, Vec<&'a Tree>)> {
+) -> MergeResult<(Vec<&'a Tree>, Vec<&'a Tree>)> {
     let mut rest = Vec::with_capacity(patch.len());
     let mut deleted = ItemPositions::of([], Some(merge_key));
     let mut replace = false;
@@ -356,7 +364,7 @@ fn list_directives<'a>(
                     "merging lists cannot yet be specified in the patch".to_owned(),
                 ));
             }
-            _ => return Err(unknown_directive(directive, item.as_object().unwrap_or(&Object::new()))),
+            _ => return Err(unknown_directive(directive, item.as_object().unwrap_or(&JsonObject::new()))),
         }
     }
     if replace {
@@ -376,7 +384,7 @@ fn malformed(text: &str) -> PatchError {
     PatchError::Malformed(text.to_owned())
 }
 
-fn unknown_directive(directive: &Tree, patch: &Object) -> PatchError {
+fn unknown_directive(directive: &Tree, patch: &JsonObject) -> PatchError {
     let map = go_text(&Tree::Object(patch.clone()));
     PatchError::Broken(format!("unknown patch type: {} in map: {map}", go_text(directive)))
 }

@@ -2,10 +2,12 @@
 
 use json_tree::{Map, Value as Tree};
 
-use super::message::{self, Alternative, Cardinality, Field, Link, Message, Type};
-use super::wire::{Reader, Value};
+use super::message::{
+    self, Cardinality, FieldDescriptor, FieldType, MessageDescriptor, MessageRef, SchemaAlternative,
+};
+use super::wire::{WireReader, WireValue};
 use super::{ProtobufError, scalar};
-use crate::budget::{Budget, DOCUMENT, MAP};
+use crate::budget::{DOCUMENT, MAP, TreeBudget};
 
 /// Maximum nesting depth of messages. The built-in kinds need about 20.
 pub(super) const DEPTH_MAX: usize = 64;
@@ -19,7 +21,7 @@ pub fn decode(definition: &str, bytes: &[u8]) -> Result<Tree, ProtobufError> {
     let message = message::of_definition(definition)
         .ok_or_else(|| ProtobufError::UnknownMessage(definition.to_owned()))?;
     let mut object = Map::new();
-    read(message, bytes, &mut object, &mut Nesting { depth: 0, budget: &mut Budget::new(DOCUMENT) })?;
+    read(message, bytes, &mut object, &mut Nesting { depth: 0, budget: &mut TreeBudget::new(DOCUMENT) })?;
     let tree = Tree::Object(object);
     // Lists and raw JSON add levels that are no messages.
     DOCUMENT.check(&tree)?;
@@ -29,7 +31,7 @@ pub fn decode(definition: &str, bytes: &[u8]) -> Result<Tree, ProtobufError> {
 /// The level of a message, and the budget of the whole document.
 struct Nesting<'a> {
     depth: usize,
-    budget: &'a mut Budget,
+    budget: &'a mut TreeBudget,
 }
 
 impl Nesting<'_> {
@@ -39,7 +41,7 @@ impl Nesting<'_> {
 }
 
 fn read(
-    message: &'static Message,
+    message: &'static MessageDescriptor,
     bytes: &[u8],
     into: &mut Map,
     at: &mut Nesting<'_>,
@@ -47,7 +49,7 @@ fn read(
     if at.depth > DEPTH_MAX {
         return Err(ProtobufError::TooDeep);
     }
-    let mut reader = Reader::new(bytes, message.name);
+    let mut reader = WireReader::new(bytes, message.name);
     while let Some((number, value)) = reader.field()? {
         let Ok(index) = message.fields.binary_search_by_key(&number, |field| field.number) else { continue };
         at.budget.spend(if into.is_empty() { MAP - 1 } else { 0 }, 0)?;
@@ -57,16 +59,18 @@ fn read(
 }
 
 fn take(
-    message: &'static Message,
-    field: &Field,
-    value: Value<'_>,
+    message: &'static MessageDescriptor,
+    field: &FieldDescriptor,
+    value: WireValue<'_>,
     into: &mut Map,
     at: &mut Nesting<'_>,
 ) -> Result<(), ProtobufError> {
     let malformed = ProtobufError::Malformed { message: message.name };
     match field.cardinality {
         Cardinality::Inline => {
-            let (Type::Message(link), Value::Bytes(bytes)) = (field.ty, value) else { return Err(malformed) };
+            let (FieldType::Message(link), WireValue::Bytes(bytes)) = (field.ty, value) else {
+                return Err(malformed);
+            };
             let inner = link.get().ok_or(malformed)?;
             read(inner, bytes, into, &mut at.below())
         }
@@ -85,12 +89,12 @@ fn take(
             Ok(())
         }
         Cardinality::WrappedList => {
-            let Value::Bytes(bytes) = value else { return Err(malformed) };
+            let WireValue::Bytes(bytes) = value else { return Err(malformed) };
             into.insert(field.name.to_owned(), Tree::Array(wrapped(message, field, bytes, at)?));
             Ok(())
         }
         Cardinality::Map | Cardinality::MapOfWrappedLists => {
-            let Value::Bytes(bytes) = value else { return Err(malformed) };
+            let WireValue::Bytes(bytes) = value else { return Err(malformed) };
             let (key, tree) = entry(message, field, bytes, at)?;
             match into.entry(field.name).or_insert_with(|| Tree::Object(Map::new())) {
                 Tree::Object(entries) => entries.insert(key, tree),
@@ -102,18 +106,18 @@ fn take(
 }
 
 fn single(
-    message: &'static Message,
-    field: &Field,
-    value: Value<'_>,
+    message: &'static MessageDescriptor,
+    field: &FieldDescriptor,
+    value: WireValue<'_>,
     at: &mut Nesting<'_>,
 ) -> Result<Option<Tree>, ProtobufError> {
     let malformed = ProtobufError::Malformed { message: message.name };
     match (field.ty, value) {
-        (Type::Message(link), Value::Bytes(bytes)) => object(link, bytes, at).map(Some),
-        (Type::Either(other, link), Value::Bytes(bytes)) => {
+        (FieldType::Message(link), WireValue::Bytes(bytes)) => object(link, bytes, at).map(Some),
+        (FieldType::Either(other, link), WireValue::Bytes(bytes)) => {
             either(message, field, (other, link), bytes, at).map(Some)
         }
-        (Type::Message(_) | Type::Either(..), _) => Err(malformed),
+        (FieldType::Message(_) | FieldType::Either(..), _) => Err(malformed),
         (ty, value) => {
             let scalar = scalar::decode(ty, value, message.name, field.name)?;
             at.budget.tree(scalar.as_ref().unwrap_or(&Tree::Null), at.depth)?;
@@ -122,7 +126,7 @@ fn single(
     }
 }
 
-fn object(link: &'static Link, bytes: &[u8], at: &mut Nesting<'_>) -> Result<Tree, ProtobufError> {
+fn object(link: &'static MessageRef, bytes: &[u8], at: &mut Nesting<'_>) -> Result<Tree, ProtobufError> {
     at.budget.spend(1, 0)?;
     let mut object = Map::new();
     // A message without fields has no rows in the table.
@@ -134,43 +138,43 @@ fn object(link: &'static Link, bytes: &[u8], at: &mut Nesting<'_>) -> Result<Tre
 
 /// Decodes a schema or its alternative. As in Go's output, a list with items takes precedence over the schema.
 fn either(
-    message: &'static Message,
-    field: &Field,
-    (other, link): (Alternative, &'static Link),
+    message: &'static MessageDescriptor,
+    field: &FieldDescriptor,
+    (other, link): (SchemaAlternative, &'static MessageRef),
     bytes: &[u8],
     at: &mut Nesting<'_>,
 ) -> Result<Tree, ProtobufError> {
     at.budget.spend(1, 0)?;
     let (mut schema, mut allows, mut items) = (None, false, Vec::new());
-    let mut reader = Reader::new(bytes, message.name);
+    let mut reader = WireReader::new(bytes, message.name);
     while let Some((number, value)) = reader.field()? {
         match (other, number, value) {
-            (Alternative::Bool, 1, Value::Varint(value)) => allows = value != 0,
-            (Alternative::Texts, 2, Value::Bytes(bytes)) => {
+            (SchemaAlternative::Bool, 1, WireValue::Varint(value)) => allows = value != 0,
+            (SchemaAlternative::Texts, 2, WireValue::Bytes(bytes)) => {
                 let text = std::str::from_utf8(bytes);
                 let not_text = |_| ProtobufError::NotText { message: message.name, field: field.name };
                 at.budget.spend(1, 0)?;
                 items.push(Tree::from(text.map_err(not_text)?));
             }
-            (Alternative::Schemas, 2, Value::Bytes(bytes)) => items.push(object(link, bytes, at)?),
-            (_, number, Value::Bytes(bytes)) if number == other.schema_number() => {
+            (SchemaAlternative::Schemas, 2, WireValue::Bytes(bytes)) => items.push(object(link, bytes, at)?),
+            (_, number, WireValue::Bytes(bytes)) if number == other.schema_number() => {
                 schema = Some(object(link, bytes, at)?);
             }
             _ => {}
         }
     }
-    let instead = if other == Alternative::Bool { Tree::Bool(allows) } else { Tree::Null };
+    let instead = if other == SchemaAlternative::Bool { Tree::Bool(allows) } else { Tree::Null };
     Ok(if items.is_empty() { schema.unwrap_or(instead) } else { Tree::Array(items) })
 }
 
 fn wrapped(
-    message: &'static Message,
-    field: &Field,
+    message: &'static MessageDescriptor,
+    field: &FieldDescriptor,
     bytes: &[u8],
     at: &mut Nesting<'_>,
 ) -> Result<Vec<Tree>, ProtobufError> {
     let mut items = Vec::new();
-    let mut reader = Reader::new(bytes, message.name);
+    let mut reader = WireReader::new(bytes, message.name);
     while let Some((number, value)) = reader.field()? {
         if number == 1 {
             items.push(single(message, field, value, at)?.unwrap_or(Tree::Null));
@@ -180,22 +184,22 @@ fn wrapped(
 }
 
 fn entry(
-    message: &'static Message,
-    field: &Field,
+    message: &'static MessageDescriptor,
+    field: &FieldDescriptor,
     bytes: &[u8],
     at: &mut Nesting<'_>,
 ) -> Result<(String, Tree), ProtobufError> {
     let (mut key, mut tree) = (String::new(), None);
-    let mut reader = Reader::new(bytes, message.name);
+    let mut reader = WireReader::new(bytes, message.name);
     while let Some((number, value)) = reader.field()? {
         match (number, value) {
-            (1, Value::Bytes(bytes)) => {
+            (1, WireValue::Bytes(bytes)) => {
                 let text = std::str::from_utf8(bytes);
                 key = text
                     .map_err(|_| ProtobufError::NotText { message: message.name, field: field.name })?
                     .to_owned();
             }
-            (2, Value::Bytes(bytes)) if field.cardinality == Cardinality::MapOfWrappedLists => {
+            (2, WireValue::Bytes(bytes)) if field.cardinality == Cardinality::MapOfWrappedLists => {
                 tree = Some(Tree::Array(wrapped(message, field, bytes, at)?));
             }
             (2, value) => tree = single(message, field, value, at)?,
@@ -206,10 +210,10 @@ fn entry(
 }
 
 /// Returns the value of a map entry whose bytes are missing.
-fn empty(field: &Field) -> Tree {
+fn empty(field: &FieldDescriptor) -> Tree {
     match field.ty {
-        Type::String | Type::Bytes => Tree::String(String::new()),
-        Type::Message(_) => Tree::Object(Map::new()),
+        FieldType::String | FieldType::Bytes => Tree::String(String::new()),
+        FieldType::Message(_) => Tree::Object(Map::new()),
         _ => Tree::Null,
     }
 }

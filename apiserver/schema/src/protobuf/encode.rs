@@ -11,8 +11,10 @@
 
 use json_tree::Value as Tree;
 
-use super::message::{self, Alternative, Cardinality, Field, Link, Message, Type};
-use super::text::{Cursor, NotJson};
+use super::message::{
+    self, Cardinality, FieldDescriptor, FieldType, MessageDescriptor, MessageRef, SchemaAlternative,
+};
+use super::text::{JsonCursor, NotJson};
 use super::wire::{begin, end, put_bytes, put_number};
 use super::{ProtobufError, scalar};
 
@@ -22,7 +24,7 @@ use super::{ProtobufError, scalar};
 /// # Errors
 /// The table has no such message.
 pub fn encode(definition: &str, tree: &Tree) -> Result<Vec<u8>, ProtobufError> {
-    let encoder = Encoder::of(definition)?;
+    let encoder = ProtobufEncoder::of(definition)?;
     let mut out = Vec::new();
     if tree.is_object() {
         let mut json = Vec::new();
@@ -34,9 +36,9 @@ pub fn encode(definition: &str, tree: &Tree) -> Result<Vec<u8>, ProtobufError> {
 
 /// Encodes JSON as the message of a definition.
 #[derive(Debug, Clone, Copy)]
-pub struct Encoder(&'static Message);
+pub struct ProtobufEncoder(&'static MessageDescriptor);
 
-impl Encoder {
+impl ProtobufEncoder {
     /// Returns the encoder for a definition.
     ///
     /// # Errors
@@ -53,29 +55,29 @@ impl Encoder {
     /// The text is not a JSON object. In this case, the appended bytes are not a valid message.
     pub fn encode(self, json: &[u8], out: &mut Vec<u8>) -> Result<(), ProtobufError> {
         let (pieces, arranged) = (Vec::with_capacity(PIECES), Vec::with_capacity(json.len()));
-        let mut writer = Writer { text: Cursor::new(json), out, pieces, arranged };
+        let mut writer = MessageWriter { text: JsonCursor::new(json), out, pieces, arranged };
         writer.object(self.0).map_err(|NotJson| ProtobufError::Malformed { message: self.0.name })
     }
 }
 
 /// The position of an encoded member, or `None` if the member is missing or null.
-type Piece = Option<(usize, usize)>;
+type EncodedRange = Option<(usize, usize)>;
 
 /// Number of members that the open messages have together in most objects.
 const PIECES: usize = 128;
 
-struct Writer<'a, 'o> {
-    text: Cursor<'a>,
+struct MessageWriter<'a, 'o> {
+    text: JsonCursor<'a>,
     out: &'o mut Vec<u8>,
     /// The pieces of all open messages.
-    pieces: Vec<Piece>,
+    pieces: Vec<EncodedRange>,
     /// Buffer for sorting the members of a message. Messages inside of it are complete by then, so that one buffer is
     /// sufficient.
     arranged: Vec<u8>,
 }
 
-impl Writer<'_, '_> {
-    fn object(&mut self, message: &'static Message) -> Result<(), NotJson> {
+impl MessageWriter<'_, '_> {
+    fn object(&mut self, message: &'static MessageDescriptor) -> Result<(), NotJson> {
         let begin = self.out.len();
         let members = message.members();
         let first = self.pieces.len();
@@ -101,7 +103,7 @@ impl Writer<'_, '_> {
 
     /// Encodes a member that is present and not null. Values with an unexpected type are ignored; requests with such
     /// values have been refused.
-    fn field(&mut self, field: &'static Field) -> Result<(), NotJson> {
+    fn field(&mut self, field: &'static FieldDescriptor) -> Result<(), NotJson> {
         match (field.cardinality, self.text.peek()) {
             (Cardinality::One, _) => self.single(field, field.number),
             (Cardinality::List, b'[') => self.items(field, field.number),
@@ -111,7 +113,7 @@ impl Writer<'_, '_> {
         }
     }
 
-    fn items(&mut self, field: &'static Field, number: u32) -> Result<(), NotJson> {
+    fn items(&mut self, field: &'static FieldDescriptor, number: u32) -> Result<(), NotJson> {
         self.text.expect(b'[')?;
         while self.text.more(b']')? {
             self.single(field, number)?;
@@ -119,14 +121,14 @@ impl Writer<'_, '_> {
         Ok(())
     }
 
-    fn wrapped(&mut self, field: &'static Field, number: u32) -> Result<(), NotJson> {
+    fn wrapped(&mut self, field: &'static FieldDescriptor, number: u32) -> Result<(), NotJson> {
         let start = begin(self.out, number);
         self.items(field, 1)?;
         end(self.out, start);
         Ok(())
     }
 
-    fn entries(&mut self, field: &'static Field) -> Result<(), NotJson> {
+    fn entries(&mut self, field: &'static FieldDescriptor) -> Result<(), NotJson> {
         self.text.expect(b'{')?;
         while self.text.more(b'}')? {
             let start = begin(self.out, field.number);
@@ -134,7 +136,7 @@ impl Writer<'_, '_> {
             match (field.ty, self.text.peek()) {
                 (_, b'[') if field.cardinality == Cardinality::MapOfWrappedLists => self.wrapped(field, 2)?,
                 // Each entry of a map has a value, even if it is a time that is not set.
-                (Type::Time | Type::MicroTime, b'n') => {
+                (FieldType::Time | FieldType::MicroTime, b'n') => {
                     self.text.raw()?;
                     put_bytes(self.out, 2, b"");
                 }
@@ -145,33 +147,38 @@ impl Writer<'_, '_> {
         Ok(())
     }
 
-    fn single(&mut self, field: &'static Field, number: u32) -> Result<(), NotJson> {
+    fn single(&mut self, field: &'static FieldDescriptor, number: u32) -> Result<(), NotJson> {
         let link = match field.ty {
-            Type::Message(link) => link,
-            Type::Either(other, link) => return self.either(other, link, number),
+            FieldType::Message(link) => link,
+            FieldType::Either(other, link) => return self.either(other, link, number),
             ty => return scalar::encode(self.out, number, ty, &mut self.text),
         };
         self.message(link, number)
     }
 
     /// Encodes a schema or its alternative.
-    fn either(&mut self, other: Alternative, link: &'static Link, number: u32) -> Result<(), NotJson> {
+    fn either(
+        &mut self,
+        other: SchemaAlternative,
+        link: &'static MessageRef,
+        number: u32,
+    ) -> Result<(), NotJson> {
         let start = begin(self.out, number);
         match (other, self.text.peek()) {
-            (Alternative::Bool, b'{') => {
+            (SchemaAlternative::Bool, b'{') => {
                 put_number(self.out, 1, 1);
                 self.message(link, other.schema_number())?;
             }
             (_, b'{') => self.message(link, other.schema_number())?,
-            (Alternative::Bool, b't' | b'f') => {
+            (SchemaAlternative::Bool, b't' | b'f') => {
                 let allows = self.text.scalar()? == "true";
                 put_number(self.out, 1, u64::from(allows));
             }
-            (Alternative::Schemas | Alternative::Texts, b'[') => {
+            (SchemaAlternative::Schemas | SchemaAlternative::Texts, b'[') => {
                 self.text.expect(b'[')?;
                 while self.text.more(b']')? {
                     match (other, self.text.peek()) {
-                        (Alternative::Texts, b'"') => put_bytes(self.out, 2, &self.text.string()?),
+                        (SchemaAlternative::Texts, b'"') => put_bytes(self.out, 2, &self.text.string()?),
                         _ => self.message(link, 2)?,
                     }
                 }
@@ -182,7 +189,7 @@ impl Writer<'_, '_> {
         Ok(())
     }
 
-    fn message(&mut self, link: &'static Link, number: u32) -> Result<(), NotJson> {
+    fn message(&mut self, link: &'static MessageRef, number: u32) -> Result<(), NotJson> {
         if self.text.peek() != b'{' {
             return self.text.raw().map(drop);
         }
@@ -199,13 +206,13 @@ impl Writer<'_, '_> {
 
 /// Writes the members of a message in order, and the bytes that Go writes for missing members.
 fn arrange(
-    message: &'static Message,
-    pieces: &mut std::slice::Iter<'_, Piece>,
+    message: &'static MessageDescriptor,
+    pieces: &mut std::slice::Iter<'_, EncodedRange>,
     written: &[u8],
     into: &mut Vec<u8>,
 ) {
     for field in &message.fields {
-        if let (Cardinality::Inline, Type::Message(link)) = (field.cardinality, field.ty) {
+        if let (Cardinality::Inline, FieldType::Message(link)) = (field.cardinality, field.ty) {
             let start = begin(into, field.number);
             if let Some(inner) = link.get() {
                 arrange(inner, pieces, written, into);
@@ -222,21 +229,23 @@ fn arrange(
 }
 
 /// Returns the bytes that Go writes for a single value that is not set and is no pointer.
-fn unset(field: &Field) -> Box<[u8]> {
+fn unset(field: &FieldDescriptor) -> Box<[u8]> {
     let mut out = Vec::new();
     match field.ty {
-        Type::String | Type::Time | Type::MicroTime => put_bytes(&mut out, field.number, b""),
-        Type::Bool | Type::Int32 | Type::Int64 => put_number(&mut out, field.number, 0),
-        Type::Message(link) => {
+        FieldType::String | FieldType::Time | FieldType::MicroTime => put_bytes(&mut out, field.number, b""),
+        FieldType::Bool | FieldType::Int32 | FieldType::Int64 => put_number(&mut out, field.number, 0),
+        FieldType::Message(link) => {
             let start = begin(&mut out, field.number);
             if let Some(inner) = link.get() {
                 arrange(inner, &mut [].iter(), &[], &mut out);
             }
             end(&mut out, start);
         }
-        Type::IntOrString => scalar::put_int_or_string(&mut out, field.number, scalar::IntOrText::Number(0)),
-        Type::Quantity => scalar::put_quantity(&mut out, field.number, b"0"),
-        Type::Bytes | Type::Double | Type::RawJson | Type::Either(..) => {}
+        FieldType::IntOrString => {
+            scalar::put_int_or_string(&mut out, field.number, scalar::IntOrText::Number(0))
+        }
+        FieldType::Quantity => scalar::put_quantity(&mut out, field.number, b"0"),
+        FieldType::Bytes | FieldType::Double | FieldType::RawJson | FieldType::Either(..) => {}
     }
     out.into()
 }

@@ -1,14 +1,14 @@
 //! The envelope of protobuf objects: four magic bytes, the kind and the message.
 
 use super::ProtobufError;
-use super::wire::{Reader, Value, put_bytes, put_varint};
+use super::wire::{WireReader, WireValue, put_bytes, put_varint};
 
 /// The first bytes of each object: `k8s` and a zero.
 pub const MAGIC: [u8; 4] = *b"k8s\0";
 
 /// A decoded envelope.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Envelope<'a> {
+pub struct ProtobufEnvelope<'a> {
     /// The API version, such as `apps/v1`. Empty if the sender left it out.
     pub api_version: String,
     /// The kind, such as `Deployment`. Empty if the sender left it out.
@@ -21,15 +21,15 @@ pub struct Envelope<'a> {
 ///
 /// # Errors
 /// The magic bytes are missing, or the envelope is malformed.
-pub fn unwrap(bytes: &[u8]) -> Result<Envelope<'_>, ProtobufError> {
+pub fn unwrap(bytes: &[u8]) -> Result<ProtobufEnvelope<'_>, ProtobufError> {
     const MESSAGE: &str = "Unknown";
     let body = bytes.strip_prefix(&MAGIC).ok_or(ProtobufError::NoMagic)?;
-    let mut envelope = Envelope { api_version: String::new(), kind: String::new(), raw: &[] };
-    let mut reader = Reader::new(body, MESSAGE);
+    let mut envelope = ProtobufEnvelope { api_version: String::new(), kind: String::new(), raw: &[] };
+    let mut reader = WireReader::new(body, MESSAGE);
     while let Some(read) = reader.field()? {
         match read {
-            (1, Value::Bytes(types)) => (envelope.api_version, envelope.kind) = type_meta(types)?,
-            (2, Value::Bytes(raw)) => envelope.raw = raw,
+            (1, WireValue::Bytes(types)) => (envelope.api_version, envelope.kind) = type_meta(types)?,
+            (2, WireValue::Bytes(raw)) => envelope.raw = raw,
             _ => {}
         }
     }
@@ -38,9 +38,9 @@ pub fn unwrap(bytes: &[u8]) -> Result<Envelope<'_>, ProtobufError> {
 
 fn type_meta(bytes: &[u8]) -> Result<(String, String), ProtobufError> {
     let (mut api_version, mut kind) = (String::new(), String::new());
-    let mut reader = Reader::new(bytes, "TypeMeta");
+    let mut reader = WireReader::new(bytes, "TypeMeta");
     while let Some((number, value)) = reader.field()? {
-        let Value::Bytes(bytes) = value else { continue };
+        let WireValue::Bytes(bytes) = value else { continue };
         let text = String::from_utf8_lossy(bytes).into_owned();
         match number {
             1 => api_version = text,

@@ -5,34 +5,34 @@ use std::sync::{OnceLock, RwLock};
 
 use k8s::tables::{self, Omission};
 
-use super::wire::Value;
-use crate::node::{NAMES_MAX, Names, Schema};
+use super::wire::WireValue;
+use crate::node::{NAMES_MAX, NameIndex, Schema};
 
 /// A message.
 #[derive(Debug)]
-pub(super) struct Message {
+pub(super) struct MessageDescriptor {
     /// The name without the package, for errors.
     pub(super) name: &'static str,
     /// The fields in ascending order of their numbers.
-    pub(super) fields: Vec<Field>,
-    members: OnceLock<Members>,
-    pub(super) layout: OnceLock<Option<Layout>>,
+    pub(super) fields: Vec<FieldDescriptor>,
+    members: OnceLock<JsonMembers>,
+    pub(super) layout: OnceLock<Option<MessageLayout>>,
 }
 
 /// Where the fields of a message belong in the struct of its definition.
 #[derive(Debug)]
-pub(super) struct Layout {
+pub(super) struct MessageLayout {
     pub(super) schema: &'static Schema,
     /// One for each field of the message.
-    pub(super) slots: Box<[Slot]>,
+    pub(super) slots: Box<[FieldSlot]>,
 }
 
 #[derive(Debug)]
-pub(super) enum Slot {
+pub(super) enum FieldSlot {
     /// The index of a field of the struct, and the zero value if Go writes it in protobuf and not in JSON.
-    Member { position: usize, omitted: Option<Value<'static>> },
+    Member { position: usize, omitted: Option<WireValue<'static>> },
     /// An inlined message, with the slots of its fields.
-    Inline(&'static Message, Box<[Slot]>),
+    Inline(&'static MessageDescriptor, Box<[FieldSlot]>),
     /// The struct has no such field.
     Unusual,
 }
@@ -40,25 +40,25 @@ pub(super) enum Slot {
 /// The members of the JSON object that corresponds to a message, in the order of their numbers. Members of an inlined message
 /// are at the position of that message.
 #[derive(Debug)]
-pub(super) struct Members {
-    pub(super) fields: Vec<&'static Field>,
-    names: Names,
+pub(super) struct JsonMembers {
+    pub(super) fields: Vec<&'static FieldDescriptor>,
+    names: NameIndex,
 }
 
-impl Message {
-    pub(super) fn members(&'static self) -> &'static Members {
+impl MessageDescriptor {
+    pub(super) fn members(&'static self) -> &'static JsonMembers {
         self.members.get_or_init(|| {
             let mut fields = Vec::new();
             self.collect_members(&mut fields);
             assert!(fields.len() <= NAMES_MAX, "{} has too many fields for an index", self.name);
-            Members { names: Names::new(fields.iter().map(|field| field.name)), fields }
+            JsonMembers { names: NameIndex::new(fields.iter().map(|field| field.name)), fields }
         })
     }
 
-    fn collect_members(&'static self, members: &mut Vec<&'static Field>) {
+    fn collect_members(&'static self, members: &mut Vec<&'static FieldDescriptor>) {
         for field in &self.fields {
             match field.ty {
-                Type::Message(link) if field.cardinality == Cardinality::Inline => {
+                FieldType::Message(link) if field.cardinality == Cardinality::Inline => {
                     link.get().into_iter().for_each(|inner| inner.collect_members(members));
                 }
                 _ => members.push(field),
@@ -67,7 +67,7 @@ impl Message {
     }
 }
 
-impl Members {
+impl JsonMembers {
     /// Returns the position of the member with this name.
     #[inline]
     pub(super) fn position(&self, name: &[u8]) -> Option<usize> {
@@ -77,12 +77,12 @@ impl Members {
 
 /// A field of a message.
 #[derive(Debug)]
-pub(super) struct Field {
+pub(super) struct FieldDescriptor {
     pub(super) number: u32,
     /// The name in JSON. It is not used for inlined messages.
     pub(super) name: &'static str,
     pub(super) cardinality: Cardinality,
-    pub(super) ty: Type,
+    pub(super) ty: FieldType,
     pub(super) omission: Omission,
     /// The bytes that Go writes if the field is not set.
     pub(super) unset: OnceLock<Box<[u8]>>,
@@ -103,7 +103,7 @@ pub(super) enum Cardinality {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Type {
+pub(super) enum FieldType {
     String,
     Bytes,
     Bool,
@@ -118,13 +118,13 @@ pub(super) enum Type {
     RawJson,
     /// A message that contains either a schema (the link) or an alternative. Parts of CustomResourceDefinition schemas
     /// have this form.
-    Either(Alternative, &'static Link),
-    Message(&'static Link),
+    Either(SchemaAlternative, &'static MessageRef),
+    Message(&'static MessageRef),
 }
 
 /// The alternative to a schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Alternative {
+pub(super) enum SchemaAlternative {
     /// A boolean in field 1, which is always written. The schema is in field 2.
     Bool,
     /// A list of schemas in field 2. A single schema is in field 1.
@@ -133,63 +133,68 @@ pub(super) enum Alternative {
     Texts,
 }
 
-impl Alternative {
+impl SchemaAlternative {
     /// Returns the number of the field with the schema.
     pub(super) fn schema_number(self) -> u32 {
-        if self == Alternative::Bool { 2 } else { 1 }
+        if self == SchemaAlternative::Bool { 2 } else { 1 }
     }
 }
 
 /// A message by name. It is looked up when it is first needed, because messages can contain themselves.
-pub(super) struct Link {
+pub(super) struct MessageRef {
     name: &'static str,
-    message: OnceLock<Option<&'static Message>>,
+    message: OnceLock<Option<&'static MessageDescriptor>>,
 }
 
-impl Link {
-    pub(super) fn get(&self) -> Option<&'static Message> {
+impl MessageRef {
+    pub(super) fn get(&self) -> Option<&'static MessageDescriptor> {
         *self.message.get_or_init(|| message(self.name.strip_prefix("k8s.io.")?))
     }
 }
 
 /// Prints only the name, because a message can contain itself.
-impl std::fmt::Debug for Link {
+impl std::fmt::Debug for MessageRef {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(self.name)
     }
 }
 
 /// Returns the message of a definition (`io.k8s.api.core.v1.Pod`).
-pub(super) fn of_definition(definition: &str) -> Option<&'static Message> {
+pub(super) fn of_definition(definition: &str) -> Option<&'static MessageDescriptor> {
     message(definition.strip_prefix("io.k8s.")?)
 }
 
 /// Returns a message by its name without the domain (`api.core.v1.Pod`).
-fn message(path: &str) -> Option<&'static Message> {
-    static KNOWN: OnceLock<RwLock<HashMap<String, &'static Message>>> = OnceLock::new();
+fn message(path: &str) -> Option<&'static MessageDescriptor> {
+    static KNOWN: OnceLock<RwLock<HashMap<String, &'static MessageDescriptor>>> = OnceLock::new();
     let known = KNOWN.get_or_init(RwLock::default);
     if let Some(message) = known.read().expect("no reader panics").get(path) {
         return Some(message);
     }
     let (package, name) = path.rsplit_once('.')?;
-    let mut fields: Vec<Field> = tables::message(&format!("k8s.io.{package}"), name).map(field).collect();
+    let mut fields: Vec<FieldDescriptor> =
+        tables::message(&format!("k8s.io.{package}"), name).map(field).collect();
     if fields.is_empty() {
         return None;
     }
     fields.sort_by_key(|field| field.number);
     // Messages are kept until the process ends. Their number is limited by the table.
     let name: &'static str = name.to_owned().leak();
-    let compiled: &'static Message =
-        Box::leak(Box::new(Message { name, fields, members: OnceLock::new(), layout: OnceLock::new() }));
+    let compiled: &'static MessageDescriptor = Box::leak(Box::new(MessageDescriptor {
+        name,
+        fields,
+        members: OnceLock::new(),
+        layout: OnceLock::new(),
+    }));
     Some(known.write().expect("no writer panics").entry(path.to_owned()).or_insert(compiled))
 }
 
-fn field(row: tables::MessageRow) -> Field {
+fn field(row: tables::MessageRow) -> FieldDescriptor {
     let (cardinality, ty) = typed(row.ty);
     // An embedded struct without a JSON name is inlined, too.
     let inline = row.is_embedded();
     let cardinality = if inline { Cardinality::Inline } else { cardinality };
-    Field {
+    FieldDescriptor {
         number: row.number,
         name: row.name,
         cardinality,
@@ -199,7 +204,7 @@ fn field(row: tables::MessageRow) -> Field {
     }
 }
 
-fn typed(text: &'static str) -> (Cardinality, Type) {
+fn typed(text: &'static str) -> (Cardinality, FieldType) {
     if let Some(values) = text.strip_prefix("map<string,").and_then(|rest| rest.strip_suffix('>')) {
         return match values.split_once("=[]") {
             Some((_, item)) => (Cardinality::MapOfWrappedLists, scalar(item)),
@@ -217,30 +222,31 @@ fn typed(text: &'static str) -> (Cardinality, Type) {
     }
 }
 
-fn scalar(text: &'static str) -> Type {
+fn scalar(text: &'static str) -> FieldType {
     const EITHER: &str = "k8s.io.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
     // Fields are kept until the process ends, and so are their links.
-    let link = |name| -> &'static Link { Box::leak(Box::new(Link { name, message: OnceLock::new() })) };
+    let link =
+        |name| -> &'static MessageRef { Box::leak(Box::new(MessageRef { name, message: OnceLock::new() })) };
     match text.strip_prefix(EITHER) {
-        Some("OrBool") => return Type::Either(Alternative::Bool, link(EITHER)),
-        Some("OrArray") => return Type::Either(Alternative::Schemas, link(EITHER)),
-        Some("OrStringArray") => return Type::Either(Alternative::Texts, link(EITHER)),
+        Some("OrBool") => return FieldType::Either(SchemaAlternative::Bool, link(EITHER)),
+        Some("OrArray") => return FieldType::Either(SchemaAlternative::Schemas, link(EITHER)),
+        Some("OrStringArray") => return FieldType::Either(SchemaAlternative::Texts, link(EITHER)),
         _ => {}
     }
     match text {
-        "string" => Type::String,
-        "bytes" => Type::Bytes,
-        "bool" => Type::Bool,
-        "int32" => Type::Int32,
-        "int64" | "uint32" | "uint64" => Type::Int64,
-        "float64" | "double" => Type::Double,
-        "k8s.io.apimachinery.pkg.api.resource.Quantity" => Type::Quantity,
-        "k8s.io.apimachinery.pkg.util.intstr.IntOrString" => Type::IntOrString,
-        "k8s.io.apimachinery.pkg.apis.meta.v1.Time" => Type::Time,
-        "k8s.io.apimachinery.pkg.apis.meta.v1.MicroTime" => Type::MicroTime,
+        "string" => FieldType::String,
+        "bytes" => FieldType::Bytes,
+        "bool" => FieldType::Bool,
+        "int32" => FieldType::Int32,
+        "int64" | "uint32" | "uint64" => FieldType::Int64,
+        "float64" | "double" => FieldType::Double,
+        "k8s.io.apimachinery.pkg.api.resource.Quantity" => FieldType::Quantity,
+        "k8s.io.apimachinery.pkg.util.intstr.IntOrString" => FieldType::IntOrString,
+        "k8s.io.apimachinery.pkg.apis.meta.v1.Time" => FieldType::Time,
+        "k8s.io.apimachinery.pkg.apis.meta.v1.MicroTime" => FieldType::MicroTime,
         "k8s.io.apimachinery.pkg.apis.meta.v1.FieldsV1"
         | "k8s.io.apimachinery.pkg.runtime.RawExtension"
-        | "k8s.io.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON" => Type::RawJson,
-        name => Type::Message(link(name)),
+        | "k8s.io.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON" => FieldType::RawJson,
+        name => FieldType::Message(link(name)),
     }
 }

@@ -20,8 +20,8 @@ mod unknown;
 pub(crate) mod wire;
 
 pub use decode::decode;
-pub use encode::{Encoder, encode};
-pub use envelope::{Envelope, MAGIC, unwrap, wrap, wrap_parts};
+pub use encode::{ProtobufEncoder, encode};
+pub use envelope::{MAGIC, ProtobufEnvelope, unwrap, wrap, wrap_parts};
 pub use one_pass::ordinary;
 pub use unknown::unknown_fields;
 pub use wire::renumbered;
@@ -54,7 +54,7 @@ pub enum ProtobufError {
     TooDeep,
     /// The decoded object exceeds a limit.
     #[error("proto: the message has {0}")]
-    TooLarge(#[from] crate::budget::Excess),
+    TooLarge(#[from] crate::budget::TreeLimitError),
     /// The table has no such message.
     #[error("no kind {0:?} is registered for protobuf")]
     UnknownMessage(String),

@@ -7,35 +7,35 @@ use jiff::tz::TimeZone;
 use json_tree::Value as Tree;
 
 use super::ProtobufError;
-use super::message::Type;
-use super::text::{Cursor, NotJson};
-use super::wire::{Reader, Value, begin, end, put_bytes, put_number};
+use super::message::FieldType;
+use super::text::{JsonCursor, NotJson};
+use super::wire::{WireReader, WireValue, begin, end, put_bytes, put_number};
 use crate::{double, time};
 
 /// Converts an encoded scalar to JSON. Returns `None` if there is no value, as for a time that is not set.
 pub(super) fn decode(
-    ty: Type,
-    value: Value<'_>,
+    ty: FieldType,
+    value: WireValue<'_>,
     message: &'static str,
     field: &'static str,
 ) -> Result<Option<Tree>, ProtobufError> {
     let malformed = || ProtobufError::Malformed { message };
     Ok(Some(match (ty, value) {
-        (Type::String, Value::Bytes(bytes)) => Tree::String(text(bytes, message, field)?),
-        (Type::Bytes, Value::Bytes(bytes)) => Tree::String(STANDARD.encode(bytes)),
-        (Type::Bool, Value::Varint(number)) => Tree::Bool(number != 0),
-        (Type::Int32, Value::Varint(number)) => Tree::from(i64::from(number as i32)),
-        (Type::Int64, Value::Varint(number)) => Tree::from(number as i64),
-        (Type::Double, Value::Fixed64(bits)) => double::tree(f64::from_bits(bits)),
-        (Type::Quantity, Value::Bytes(bytes)) => match only_field(bytes, 1, message)? {
-            Some(Value::Bytes(quantity)) => Tree::String(text(quantity, message, field)?),
+        (FieldType::String, WireValue::Bytes(bytes)) => Tree::String(text(bytes, message, field)?),
+        (FieldType::Bytes, WireValue::Bytes(bytes)) => Tree::String(STANDARD.encode(bytes)),
+        (FieldType::Bool, WireValue::Varint(number)) => Tree::Bool(number != 0),
+        (FieldType::Int32, WireValue::Varint(number)) => Tree::from(i64::from(number as i32)),
+        (FieldType::Int64, WireValue::Varint(number)) => Tree::from(number as i64),
+        (FieldType::Double, WireValue::Fixed64(bits)) => double::tree(f64::from_bits(bits)),
+        (FieldType::Quantity, WireValue::Bytes(bytes)) => match only_field(bytes, 1, message)? {
+            Some(WireValue::Bytes(quantity)) => Tree::String(text(quantity, message, field)?),
             _ => Tree::String("0".to_owned()),
         },
-        (Type::IntOrString, Value::Bytes(bytes)) => int_or_string(bytes, message, field)?,
-        (Type::Time, Value::Bytes(bytes)) => return time(bytes, false, message),
-        (Type::MicroTime, Value::Bytes(bytes)) => return time(bytes, true, message),
-        (Type::RawJson, Value::Bytes(bytes)) => match only_field(bytes, 1, message)? {
-            Some(Value::Bytes(raw)) => crate::decode::json(raw).map_err(|_| malformed())?.0,
+        (FieldType::IntOrString, WireValue::Bytes(bytes)) => int_or_string(bytes, message, field)?,
+        (FieldType::Time, WireValue::Bytes(bytes)) => return time(bytes, false, message),
+        (FieldType::MicroTime, WireValue::Bytes(bytes)) => return time(bytes, true, message),
+        (FieldType::RawJson, WireValue::Bytes(bytes)) => match only_field(bytes, 1, message)? {
+            Some(WireValue::Bytes(raw)) => crate::decode::json(raw).map_err(|_| malformed())?.0,
             _ => return Ok(None),
         },
         _ => return Err(malformed()),
@@ -46,8 +46,8 @@ pub(super) fn only_field<'a>(
     bytes: &'a [u8],
     wanted: u32,
     message: &'static str,
-) -> Result<Option<Value<'a>>, ProtobufError> {
-    let mut reader = Reader::new(bytes, message);
+) -> Result<Option<WireValue<'a>>, ProtobufError> {
+    let mut reader = WireReader::new(bytes, message);
     let mut found = None;
     while let Some((number, value)) = reader.field()? {
         if number == wanted {
@@ -66,12 +66,12 @@ fn text(bytes: &[u8], message: &'static str, field: &'static str) -> Result<Stri
 
 fn int_or_string(bytes: &[u8], message: &'static str, field: &'static str) -> Result<Tree, ProtobufError> {
     let (mut is_text, mut number, mut words) = (false, 0_i32, String::new());
-    let mut reader = Reader::new(bytes, message);
+    let mut reader = WireReader::new(bytes, message);
     while let Some(read) = reader.field()? {
         match read {
-            (1, Value::Varint(kind)) => is_text = kind == 1,
-            (2, Value::Varint(value)) => number = value as i32,
-            (3, Value::Bytes(value)) => words = text(value, message, field)?,
+            (1, WireValue::Varint(kind)) => is_text = kind == 1,
+            (2, WireValue::Varint(value)) => number = value as i32,
+            (3, WireValue::Bytes(value)) => words = text(value, message, field)?,
             _ => {}
         }
     }
@@ -83,11 +83,11 @@ fn time(bytes: &[u8], micro: bool, message: &'static str) -> Result<Option<Tree>
         return Ok(None);
     }
     let (mut seconds, mut nanoseconds) = (0_i64, 0_i32);
-    let mut reader = Reader::new(bytes, message);
+    let mut reader = WireReader::new(bytes, message);
     while let Some(read) = reader.field()? {
         match read {
-            (1, Value::Varint(value)) => seconds = value as i64,
-            (2, Value::Varint(value)) => nanoseconds = value as i32,
+            (1, WireValue::Varint(value)) => seconds = value as i64,
+            (2, WireValue::Varint(value)) => nanoseconds = value as i32,
             _ => {}
         }
     }
@@ -100,32 +100,39 @@ fn time(bytes: &[u8], micro: bool, message: &'static str) -> Result<Option<Tree>
 }
 
 /// Encodes a scalar as field `number`. Values with an unexpected type are ignored.
-pub(super) fn encode(out: &mut Vec<u8>, number: u32, ty: Type, text: &mut Cursor<'_>) -> Result<(), NotJson> {
+pub(super) fn encode(
+    out: &mut Vec<u8>,
+    number: u32,
+    ty: FieldType,
+    text: &mut JsonCursor<'_>,
+) -> Result<(), NotJson> {
     match (ty, text.peek()) {
-        (Type::String, b'"') => put_bytes(out, number, &text.string()?),
-        (Type::Bytes, b'"') => put_bytes(out, number, &STANDARD.decode(&*text.string()?).unwrap_or_default()),
-        (Type::Bool, b't' | b'f') => put_number(out, number, u64::from(text.scalar()? == "true")),
-        (Type::Int32 | Type::Int64, b'-' | b'0'..=b'9') => {
+        (FieldType::String, b'"') => put_bytes(out, number, &text.string()?),
+        (FieldType::Bytes, b'"') => {
+            put_bytes(out, number, &STANDARD.decode(&*text.string()?).unwrap_or_default())
+        }
+        (FieldType::Bool, b't' | b'f') => put_number(out, number, u64::from(text.scalar()? == "true")),
+        (FieldType::Int32 | FieldType::Int64, b'-' | b'0'..=b'9') => {
             put_number(out, number, integer(text.scalar()?) as u64);
         }
-        (Type::Double, b'-' | b'0'..=b'9') => {
+        (FieldType::Double, b'-' | b'0'..=b'9') => {
             super::wire::put_double(out, number, text.scalar()?.parse().unwrap_or_default());
         }
-        (Type::Quantity, b'"') => put_quantity(out, number, &text.string()?),
-        (Type::Quantity, _) => put_quantity(out, number, text.raw()?),
-        (Type::IntOrString, b'"') => put_int_or_string(out, number, IntOrText::Text(&text.string()?)),
-        (Type::IntOrString, b'-' | b'0'..=b'9') => {
+        (FieldType::Quantity, b'"') => put_quantity(out, number, &text.string()?),
+        (FieldType::Quantity, _) => put_quantity(out, number, text.raw()?),
+        (FieldType::IntOrString, b'"') => put_int_or_string(out, number, IntOrText::Text(&text.string()?)),
+        (FieldType::IntOrString, b'-' | b'0'..=b'9') => {
             put_int_or_string(out, number, IntOrText::Number(integer(text.scalar()?)));
         }
-        (Type::Time | Type::MicroTime, b'"') => {
-            put_time(out, number, &text.string()?, matches!(ty, Type::MicroTime))
+        (FieldType::Time | FieldType::MicroTime, b'"') => {
+            put_time(out, number, &text.string()?, matches!(ty, FieldType::MicroTime))
         }
         // An item of a list, such as an enumeration. Members that are null do not get here.
-        (Type::RawJson, b'n') => {
+        (FieldType::RawJson, b'n') => {
             text.raw()?;
             put_bytes(out, number, b"");
         }
-        (Type::RawJson, _) => {
+        (FieldType::RawJson, _) => {
             let start = begin(out, number);
             put_bytes(out, 1, text.raw()?);
             end(out, start);

@@ -227,32 +227,32 @@ const JSON_SCHEMA_DEPTH: usize = 2;
 
 /// Returns a value with all fields set except kind and apiVersion, which are not part of a message.
 fn filled(schema: &crate::Schema, depth: usize) -> crate::Tree {
-    use crate::Shape;
-    let is_object = matches!(&schema.shape, Shape::Struct(inner) if inner.fields.iter().any(|field| &*field.name == "metadata"));
+    use crate::SchemaShape;
+    let is_object = matches!(&schema.shape, SchemaShape::Struct(inner) if inner.fields.iter().any(|field| &*field.name == "metadata"));
     let step = if schema.name.ends_with("JSONSchemaProps") { JSON_SCHEMA_DEPTH } else { 1 };
     match &schema.shape {
-        Shape::Struct(inner) => inner
+        SchemaShape::Struct(inner) => inner
             .fields
             .iter()
             .filter(|field| !(is_object && matches!(&*field.name, "kind" | "apiVersion")))
             .filter(|_| depth < FILL_DEPTH_MAX)
             .map(|field| (field.name.to_string(), filled(&field.child, depth + step)))
-            .collect::<crate::Object>()
+            .collect::<crate::JsonObject>()
             .into(),
-        Shape::Map(map) => json!({"key": filled(&map.value, depth + 1)}),
-        Shape::List(list) => json!([filled(&list.item, depth + 1)]),
-        Shape::Boolean => json!(true),
-        Shape::Integer { .. } => json!(7),
-        Shape::Number => json!(1.5),
-        Shape::Any => json!({"a": 1}),
-        Shape::Embedded => json!({"kind": "K", "apiVersion": "g/v1"}),
-        Shape::IntOrString => json!("50%"),
-        Shape::Quantity => json!("1500m"),
-        Shape::Time => json!("2026-01-02T03:04:05Z"),
-        Shape::MicroTime => json!("2026-01-02T03:04:05.000006Z"),
-        Shape::Bytes => json!("YQ=="),
-        Shape::Either { other, .. } => filled(other, depth + 1),
-        Shape::String => json!("text"),
+        SchemaShape::Map(map) => json!({"key": filled(&map.value, depth + 1)}),
+        SchemaShape::List(list) => json!([filled(&list.item, depth + 1)]),
+        SchemaShape::Boolean => json!(true),
+        SchemaShape::Integer { .. } => json!(7),
+        SchemaShape::Number => json!(1.5),
+        SchemaShape::Any => json!({"a": 1}),
+        SchemaShape::Embedded => json!({"kind": "K", "apiVersion": "g/v1"}),
+        SchemaShape::IntOrString => json!("50%"),
+        SchemaShape::Quantity => json!("1500m"),
+        SchemaShape::Time => json!("2026-01-02T03:04:05Z"),
+        SchemaShape::MicroTime => json!("2026-01-02T03:04:05.000006Z"),
+        SchemaShape::Bytes => json!("YQ=="),
+        SchemaShape::Either { other, .. } => filled(other, depth + 1),
+        SchemaShape::String => json!("text"),
     }
 }
 

@@ -10,12 +10,12 @@ use json_tree::{nested_length, plain_len};
 pub(super) struct NotJson;
 
 /// A position in the text.
-pub(super) struct Cursor<'a> {
+pub(super) struct JsonCursor<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> JsonCursor<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, at: 0 }
     }
@@ -205,7 +205,7 @@ mod tests {
     }
 
     /// Reads a text into a tree with all methods of the cursor.
-    fn read(cursor: &mut Cursor<'_>) -> Result<Value, NotJson> {
+    fn read(cursor: &mut JsonCursor<'_>) -> Result<Value, NotJson> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Ok(match cursor.peek() {
             b'{' => {
@@ -235,31 +235,32 @@ mod tests {
         fn a_cursor_reads_encoded_trees(tree in any_tree()) {
             for text in [serde_json::to_vec(&tree), serde_json::to_vec_pretty(&tree)] {
                 let text = text.expect("trees encode into memory");
-                prop_assert_eq!(read(&mut Cursor::new(&text)), Ok(tree.clone()));
-                let raw = Cursor::new(&text).raw().map(<[u8]>::to_vec);
+                prop_assert_eq!(read(&mut JsonCursor::new(&text)), Ok(tree.clone()));
+                let raw = JsonCursor::new(&text).raw().map(<[u8]>::to_vec);
                 prop_assert_eq!(raw, Ok(text));
             }
         }
 
         #[test]
         fn other_bytes_are_refused_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
-            let _ = read(&mut Cursor::new(&bytes));
-            let _ = Cursor::new(&bytes).raw();
+            let _ = read(&mut JsonCursor::new(&bytes));
+            let _ = JsonCursor::new(&bytes).raw();
         }
 
         #[test]
         fn an_incomplete_text_is_refused(tree in any_tree(), cut in 0.0..1.0_f64) {
             let text = serde_json::to_vec(&json_tree::json!([tree])).expect("trees encode into memory");
             let kept = (text.len() as f64 * cut) as usize;
-            prop_assert_eq!(Cursor::new(&text[..kept]).raw(), Err(NotJson));
+            prop_assert_eq!(JsonCursor::new(&text[..kept]).raw(), Err(NotJson));
         }
     }
 
     #[test]
     fn escapes_are_resolved() {
         let check = |text: &str, wanted: &str| {
-            let read =
-                Cursor::new(text.as_bytes()).string().map(|text| String::from_utf8_lossy(&text).into_owned());
+            let read = JsonCursor::new(text.as_bytes())
+                .string()
+                .map(|text| String::from_utf8_lossy(&text).into_owned());
             assert_eq!(read, Ok(wanted.to_owned()), "{text}");
         };
         check(r#""a\"\\\/\b\f\n\r\tz""#, "a\"\\/\u{8}\u{c}\n\r\tz");

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::decode::DEPTH_MAX;
-use super::message::{self, Cardinality, Message, Type};
-use super::wire::{Reader, Value};
+use super::message::{self, Cardinality, FieldType, MessageDescriptor};
+use super::wire::{WireReader, WireValue};
 
 /// The number of paths that one object reports. No release has removed this many fields of a kind.
 const PATHS_MAX: usize = 32;
@@ -18,7 +18,12 @@ pub fn unknown_fields(definition: &str, bytes: &[u8]) -> BTreeSet<String> {
 }
 
 /// A message without fields has no rows in the table. `above` has an empty name for each inlined message.
-fn search(message: Option<&Message>, bytes: &[u8], above: &mut Vec<&str>, paths: &mut BTreeSet<String>) {
+fn search(
+    message: Option<&MessageDescriptor>,
+    bytes: &[u8],
+    above: &mut Vec<&str>,
+    paths: &mut BTreeSet<String>,
+) {
     let known = message.map_or(&[][..], |message| &message.fields);
     for (number, value) in fields(bytes) {
         if above.len() > DEPTH_MAX || paths.len() >= PATHS_MAX {
@@ -34,12 +39,12 @@ fn search(message: Option<&Message>, bytes: &[u8], above: &mut Vec<&str>, paths:
         };
         let field = &known[index];
         let content = match (field.cardinality, field.ty, value) {
-            (Cardinality::Map, Type::Message(_), Value::Bytes(entry)) => {
+            (Cardinality::Map, FieldType::Message(_), WireValue::Bytes(entry)) => {
                 fields(entry).find_map(|(number, value)| (number == 2).then_some(value))
             }
             _ => Some(value),
         };
-        if let (Type::Message(link), Some(Value::Bytes(inner))) = (field.ty, content) {
+        if let (FieldType::Message(link), Some(WireValue::Bytes(inner))) = (field.ty, content) {
             above.push(if field.cardinality == Cardinality::Inline { "" } else { field.name });
             search(link.get(), inner, above, paths);
             above.pop();
@@ -47,15 +52,17 @@ fn search(message: Option<&Message>, bytes: &[u8], above: &mut Vec<&str>, paths:
     }
 }
 
-fn fields(bytes: &[u8]) -> impl Iterator<Item = (u32, Value<'_>)> {
-    let mut reader = Reader::new(bytes, "");
+fn fields(bytes: &[u8]) -> impl Iterator<Item = (u32, WireValue<'_>)> {
+    let mut reader = WireReader::new(bytes, "");
     std::iter::from_fn(move || reader.field().ok().flatten())
 }
 
 /// Whether a value is zero, empty, or a message of such values.
-fn is_zero(value: Value<'_>, depth: usize) -> bool {
-    let Value::Bytes(bytes) = value else { return matches!(value, Value::Varint(0) | Value::Fixed64(0)) };
-    let mut reader = Reader::new(bytes, "");
+fn is_zero(value: WireValue<'_>, depth: usize) -> bool {
+    let WireValue::Bytes(bytes) = value else {
+        return matches!(value, WireValue::Varint(0) | WireValue::Fixed64(0));
+    };
+    let mut reader = WireReader::new(bytes, "");
     std::iter::from_fn(|| reader.field().transpose())
         .all(|field| field.is_ok_and(|(_, inner)| depth < DEPTH_MAX && is_zero(inner, depth + 1)))
 }

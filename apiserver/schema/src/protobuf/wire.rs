@@ -6,7 +6,7 @@ use super::ProtobufError;
 
 /// The encoded value of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Value<'a> {
+pub(crate) enum WireValue<'a> {
     /// A number of up to 64 bits.
     Varint(u64),
     /// Eight bytes in little-endian order.
@@ -18,26 +18,26 @@ pub(crate) enum Value<'a> {
 }
 
 /// Reads the fields of a message in order.
-pub(crate) struct Reader<'a> {
+pub(crate) struct WireReader<'a> {
     rest: &'a [u8],
     message: &'static str,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> WireReader<'a> {
     pub(crate) fn new(bytes: &'a [u8], message: &'static str) -> Self {
         Self { rest: bytes, message }
     }
 
     /// Returns the number and the value of the next field, or `None` at the end.
     #[inline]
-    pub(crate) fn field(&mut self) -> Result<Option<(u32, Value<'a>)>, ProtobufError> {
+    pub(crate) fn field(&mut self) -> Result<Option<(u32, WireValue<'a>)>, ProtobufError> {
         // Most tags, numbers and lengths have one byte.
         let (number, value, rest) = match *self.rest {
             [] => return Ok(None),
             [tag @ 8..0x80, short @ 0..0x80, ref rest @ ..] => {
                 match (tag & 7, rest.split_at_checked(short.into())) {
-                    (0, _) => (tag >> 3, Value::Varint(short.into()), rest),
-                    (2, Some((bytes, rest))) => (tag >> 3, Value::Bytes(bytes), rest),
+                    (0, _) => (tag >> 3, WireValue::Varint(short.into()), rest),
+                    (2, Some((bytes, rest))) => (tag >> 3, WireValue::Bytes(bytes), rest),
                     _ => return self.long_field(),
                 }
             }
@@ -48,26 +48,26 @@ impl<'a> Reader<'a> {
     }
 
     /// Consumes the next field if it has this number, and returns its value.
-    pub(crate) fn repetition(&mut self, number: u32) -> Option<Value<'a>> {
+    pub(crate) fn repetition(&mut self, number: u32) -> Option<WireValue<'a>> {
         let mut ahead = Self { ..*self };
         let (_, value) = ahead.field().ok()?.filter(|next| next.0 == number)?;
         self.rest = ahead.rest;
         Some(value)
     }
 
-    fn long_field(&mut self) -> Result<Option<(u32, Value<'a>)>, ProtobufError> {
+    fn long_field(&mut self) -> Result<Option<(u32, WireValue<'a>)>, ProtobufError> {
         let tag = self.varint()?;
         let number = u32::try_from(tag >> 3).map_err(|_| self.malformed())?;
         let value = match tag & 7 {
-            0 => Value::Varint(self.varint()?),
-            1 => Value::Fixed64(u64::from_le_bytes(self.take(8)?.try_into().expect("eight bytes"))),
+            0 => WireValue::Varint(self.varint()?),
+            1 => WireValue::Fixed64(u64::from_le_bytes(self.take(8)?.try_into().expect("eight bytes"))),
             2 => {
                 let length = usize::try_from(self.varint()?).map_err(|_| self.malformed())?;
-                Value::Bytes(self.take(length)?)
+                WireValue::Bytes(self.take(length)?)
             }
             5 => {
                 self.take(4)?;
-                Value::Fixed32
+                WireValue::Fixed32
             }
             _ => return Err(self.malformed()),
         };
@@ -102,13 +102,15 @@ impl<'a> Reader<'a> {
 /// # Errors
 /// The bytes are malformed.
 pub fn renumbered(bytes: &[u8], path: &[u32], new: u32) -> Result<Vec<u8>, ProtobufError> {
-    let (mut reader, mut out) = (Reader::new(bytes, "a renumbered message"), Vec::new());
+    let (mut reader, mut out) = (WireReader::new(bytes, "a renumbered message"), Vec::new());
     loop {
         let before = reader.rest;
         match (reader.field()?, path) {
             (None, _) => return Ok(out),
-            (Some((number, Value::Bytes(inner))), [old]) if number == *old => put_bytes(&mut out, new, inner),
-            (Some((number, Value::Bytes(inner))), [outer, rest @ ..]) if number == *outer => {
+            (Some((number, WireValue::Bytes(inner))), [old]) if number == *old => {
+                put_bytes(&mut out, new, inner)
+            }
+            (Some((number, WireValue::Bytes(inner))), [outer, rest @ ..]) if number == *outer => {
                 put_bytes(&mut out, number, &renumbered(inner, rest, new)?);
             }
             _ => out.extend_from_slice(&before[..before.len() - reader.rest.len()]),

@@ -8,7 +8,7 @@ use super::SelectorError;
 
 /// A condition on a field.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Term {
+pub struct FieldTerm {
     /// The name of the field in upstream's terms.
     pub field: String,
     /// Whether the field must have the value or must not have it.
@@ -19,18 +19,18 @@ pub struct Term {
 
 /// A field selector. All conditions must hold; without conditions, it matches every object.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Selector {
+pub struct FieldSelector {
     /// The conditions in upstream's order.
-    pub terms: Vec<Term>,
+    pub terms: Vec<FieldTerm>,
 }
 
-impl Selector {
+impl FieldSelector {
     /// Parses a `fieldSelector` parameter. The kind determines which fields are supported.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         let mut parts = split(text);
         parts.sort_unstable();
         let parts = parts.into_iter().filter(|part| !part.is_empty());
-        let terms = parts.map(|part| Term::parse(part, text)).collect::<Result<_, _>>()?;
+        let terms = parts.map(|part| FieldTerm::parse(part, text)).collect::<Result<_, _>>()?;
         Ok(Self { terms })
     }
 
@@ -50,7 +50,7 @@ impl Selector {
     }
 }
 
-impl Term {
+impl FieldTerm {
     fn parse(part: &str, whole: &str) -> Result<Self, SelectorError> {
         let Some((field, equal, value)) = operator(part) else {
             return Err(SelectorError(format!("invalid selector: '{whole}'; can't understand '{part}'")));
@@ -113,7 +113,7 @@ fn unescape(value: &str) -> Result<String, SelectorError> {
     Ok(out)
 }
 
-impl fmt::Display for Selector {
+impl fmt::Display for FieldSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, term) in self.terms.iter().enumerate() {
             let comma = if index > 0 { "," } else { "" };
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn selectors_are_parsed_as_in_upstream() {
         let check = |text: &str, expected: &str| {
-            let got = Selector::parse(text)
+            let got = FieldSelector::parse(text)
                 .map_or_else(|error| error.to_string(), |selector| format!("{selector}"));
             assert_eq!(got, expected, "{text}");
         };
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_missing_field_is_empty() {
-        let selector = Selector::parse("spec.nodeName=,metadata.name!=b").expect("a selector");
+        let selector = FieldSelector::parse("spec.nodeName=,metadata.name!=b").expect("a selector");
         assert!(selector.matches(|field| (field == "metadata.name").then_some("a")));
         assert!(!selector.matches(|field| (field == "metadata.name").then_some("b")));
         assert_eq!(selector.required("spec.nodeName"), Some(""));

@@ -5,14 +5,14 @@
 use std::fmt;
 
 use super::SelectorError;
-use super::lexer::{Token, tokens};
+use super::lexer::{SelectorToken, tokens};
 use super::names::{key_problems, value_problems};
 use crate::Tree;
 use crate::budget::{FINDINGS_MAX, PATH_BYTES_MAX, abridged};
 
 /// The operator of a condition, as it is written in a selector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operator {
+pub enum LabelOperator {
     /// `=`
     Equals,
     /// `==`
@@ -35,23 +35,23 @@ pub enum Operator {
 
 /// A condition on a label.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Requirement {
+pub struct LabelRequirement {
     /// The key of the label.
     pub key: String,
     /// The operator.
-    pub operator: Operator,
+    pub operator: LabelOperator,
     /// The values to compare with. Parsed selectors have them in order and without duplicates.
     pub values: Vec<String>,
 }
 
 /// A label selector. All conditions must hold; without conditions, it matches every object.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Selector {
-    requirements: Vec<Requirement>,
+pub struct ParsedLabelSelector {
+    requirements: Vec<LabelRequirement>,
     nothing: bool,
 }
 
-impl Selector {
+impl ParsedLabelSelector {
     /// Returns a selector that matches every object.
     pub fn everything() -> Self {
         Self::default()
@@ -64,7 +64,8 @@ impl Selector {
 
     /// Parses a `labelSelector` parameter.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
-        let mut requirements = Parser { tokens: tokens(text), at: 0 }.selector().map_err(SelectorError)?;
+        let mut requirements =
+            SelectorParser { tokens: tokens(text), at: 0 }.selector().map_err(SelectorError)?;
         requirements.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(Self { requirements, nothing: false })
     }
@@ -75,10 +76,10 @@ impl Selector {
         let mut requirements = Vec::new();
         for (key, value) in object.get("matchLabels").and_then(Tree::as_object).into_iter().flatten() {
             let value = value.as_str().unwrap_or("").to_owned();
-            requirements.push(Requirement::new(key.clone(), Operator::Equals, vec![value])?);
+            requirements.push(LabelRequirement::new(key.clone(), LabelOperator::Equals, vec![value])?);
         }
         for expression in object.get("matchExpressions").and_then(Tree::as_array).into_iter().flatten() {
-            requirements.push(Requirement::from_tree(expression)?);
+            requirements.push(LabelRequirement::from_tree(expression)?);
         }
         requirements.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(Self { requirements, nothing: false })
@@ -90,7 +91,7 @@ impl Selector {
     }
 
     /// Returns the conditions, ordered by key.
-    pub fn requirements(&self) -> &[Requirement] {
+    pub fn requirements(&self) -> &[LabelRequirement] {
         &self.requirements
     }
 
@@ -107,9 +108,9 @@ impl Selector {
     }
 }
 
-impl Requirement {
+impl LabelRequirement {
     /// Creates a condition after validating the key and the values.
-    pub fn new(key: String, operator: Operator, values: Vec<String>) -> Result<Self, SelectorError> {
+    pub fn new(key: String, operator: LabelOperator, values: Vec<String>) -> Result<Self, SelectorError> {
         let mut problems = Vec::new();
         let mut invalid = |path: String, value: String, detail: &str| {
             problems.push(format!("{path}: Invalid value: {value}: {detail}"))
@@ -120,21 +121,21 @@ impl Requirement {
         }
         let list = || format!("[{}]", values.iter().map(|value| quoted(value)).collect::<Vec<_>>().join(","));
         match operator {
-            Operator::In | Operator::NotIn if values.is_empty() => {
+            LabelOperator::In | LabelOperator::NotIn if values.is_empty() => {
                 invalid(
                     "values".to_owned(),
                     list(),
                     "for 'in', 'notin' operators, values set can't be empty",
                 );
             }
-            Operator::Exists | Operator::DoesNotExist if !values.is_empty() => {
+            LabelOperator::Exists | LabelOperator::DoesNotExist if !values.is_empty() => {
                 invalid(
                     "values".to_owned(),
                     list(),
                     "values set must be empty for exists and does not exist",
                 );
             }
-            Operator::GreaterThan | Operator::LessThan => {
+            LabelOperator::GreaterThan | LabelOperator::LessThan => {
                 for (index, value) in values
                     .iter()
                     .enumerate()
@@ -164,10 +165,10 @@ impl Requirement {
     fn from_tree(tree: &Tree) -> Result<Self, SelectorError> {
         let text = |name: &str| tree.get(name).and_then(Tree::as_str).unwrap_or("").to_owned();
         let operator = match text("operator").as_str() {
-            "In" => Operator::In,
-            "NotIn" => Operator::NotIn,
-            "Exists" => Operator::Exists,
-            "DoesNotExist" => Operator::DoesNotExist,
+            "In" => LabelOperator::In,
+            "NotIn" => LabelOperator::NotIn,
+            "Exists" => LabelOperator::Exists,
+            "DoesNotExist" => LabelOperator::DoesNotExist,
             other => {
                 let quoted = crate::go::quote(other);
                 return Err(SelectorError(format!("{quoted} is not a valid label selector operator")));
@@ -182,12 +183,14 @@ impl Requirement {
     pub fn holds(&self, value: Option<&str>) -> bool {
         let listed = |value: &str| self.values.iter().any(|one| one == value);
         match self.operator {
-            Operator::Equals | Operator::DoubleEquals | Operator::In => value.is_some_and(listed),
-            Operator::NotEquals | Operator::NotIn => !value.is_some_and(listed),
-            Operator::Exists => value.is_some(),
-            Operator::DoesNotExist => value.is_none(),
-            Operator::GreaterThan => self.compared(value).is_some_and(|(label, bound)| label > bound),
-            Operator::LessThan => self.compared(value).is_some_and(|(label, bound)| label < bound),
+            LabelOperator::Equals | LabelOperator::DoubleEquals | LabelOperator::In => {
+                value.is_some_and(listed)
+            }
+            LabelOperator::NotEquals | LabelOperator::NotIn => !value.is_some_and(listed),
+            LabelOperator::Exists => value.is_some(),
+            LabelOperator::DoesNotExist => value.is_none(),
+            LabelOperator::GreaterThan => self.compared(value).is_some_and(|(label, bound)| label > bound),
+            LabelOperator::LessThan => self.compared(value).is_some_and(|(label, bound)| label < bound),
         }
     }
 
@@ -202,7 +205,7 @@ fn joined(problems: Vec<String>) -> Option<String> {
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 
-impl fmt::Display for Selector {
+impl fmt::Display for ParsedLabelSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, requirement) in self.requirements.iter().enumerate() {
             if index > 0 {
@@ -214,45 +217,45 @@ impl fmt::Display for Selector {
     }
 }
 
-impl fmt::Display for Requirement {
+impl fmt::Display for LabelRequirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (key, values) = (&self.key, self.values.join(","));
         match self.operator {
-            Operator::Equals => write!(f, "{key}={values}"),
-            Operator::DoubleEquals => write!(f, "{key}=={values}"),
-            Operator::NotEquals => write!(f, "{key}!={values}"),
-            Operator::In => write!(f, "{key} in ({values})"),
-            Operator::NotIn => write!(f, "{key} notin ({values})"),
-            Operator::Exists => f.write_str(key),
-            Operator::DoesNotExist => write!(f, "!{key}"),
-            Operator::GreaterThan => write!(f, "{key}>{values}"),
-            Operator::LessThan => write!(f, "{key}<{values}"),
+            LabelOperator::Equals => write!(f, "{key}={values}"),
+            LabelOperator::DoubleEquals => write!(f, "{key}=={values}"),
+            LabelOperator::NotEquals => write!(f, "{key}!={values}"),
+            LabelOperator::In => write!(f, "{key} in ({values})"),
+            LabelOperator::NotIn => write!(f, "{key} notin ({values})"),
+            LabelOperator::Exists => f.write_str(key),
+            LabelOperator::DoesNotExist => write!(f, "!{key}"),
+            LabelOperator::GreaterThan => write!(f, "{key}>{values}"),
+            LabelOperator::LessThan => write!(f, "{key}<{values}"),
         }
     }
 }
 
-struct Parser {
-    tokens: Vec<(Token, String)>,
+struct SelectorParser {
+    tokens: Vec<(SelectorToken, String)>,
     at: usize,
 }
 
-impl Parser {
-    fn selector(&mut self) -> Result<Vec<Requirement>, String> {
+impl SelectorParser {
+    fn selector(&mut self) -> Result<Vec<LabelRequirement>, String> {
         let mut requirements = Vec::new();
         loop {
             match self.value_token() {
-                (Token::Identifier | Token::Not, _) => {
+                (SelectorToken::Identifier | SelectorToken::Not, _) => {
                     let requirement = self
                         .requirement()
                         .map_err(|error| format!("unable to parse requirement: {error}"))?;
                     requirements.push(requirement);
                     match self.take_value() {
-                        (Token::End, _) => return Ok(requirements),
-                        (Token::Comma, _) => self.must_go_on()?,
+                        (SelectorToken::End, _) => return Ok(requirements),
+                        (SelectorToken::Comma, _) => self.must_go_on()?,
                         (_, text) => return Err(format!("found '{text}', expected: ',' or 'end of string'")),
                     }
                 }
-                (Token::End, _) => return Ok(requirements),
+                (SelectorToken::End, _) => return Ok(requirements),
                 (_, text) => {
                     return Err(format!("found '{text}', expected: !, identifier, or 'end of string'"));
                 }
@@ -262,47 +265,47 @@ impl Parser {
 
     fn must_go_on(&self) -> Result<(), String> {
         match self.value_token() {
-            (Token::Identifier | Token::Not, _) => Ok(()),
+            (SelectorToken::Identifier | SelectorToken::Not, _) => Ok(()),
             (_, text) => Err(format!("found '{text}', expected: identifier after ','")),
         }
     }
 
-    fn requirement(&mut self) -> Result<Requirement, String> {
+    fn requirement(&mut self) -> Result<LabelRequirement, String> {
         let mut negated = false;
         let (mut token, mut key) = self.take_value();
-        if token == Token::Not {
+        if token == SelectorToken::Not {
             negated = true;
             (token, key) = self.take_value();
         }
-        if token != Token::Identifier {
+        if token != SelectorToken::Identifier {
             return Err(format!("found '{key}', expected: identifier"));
         }
         if let Some(detail) = joined(key_problems(&key)) {
             return Err(format!("<nil>: Invalid value: {}: {detail}", crate::go::quote(&key)));
         }
-        let alone = matches!(self.value_token().0, Token::End | Token::Comma);
+        let alone = matches!(self.value_token().0, SelectorToken::End | SelectorToken::Comma);
         let (operator, values) = match (negated, alone) {
-            (true, _) => (Operator::DoesNotExist, Vec::new()),
-            (false, true) => (Operator::Exists, Vec::new()),
+            (true, _) => (LabelOperator::DoesNotExist, Vec::new()),
+            (false, true) => (LabelOperator::Exists, Vec::new()),
             (false, false) => self.operator_and_values()?,
         };
-        Requirement::new(key, operator, values).map_err(|error| error.0)
+        LabelRequirement::new(key, operator, values).map_err(|error| error.0)
     }
 
-    fn operator_and_values(&mut self) -> Result<(Operator, Vec<String>), String> {
+    fn operator_and_values(&mut self) -> Result<(LabelOperator, Vec<String>), String> {
         let (token, text) = self.take();
         let operator = match token {
-            Token::In => Operator::In,
-            Token::NotIn => Operator::NotIn,
-            Token::Equals => Operator::Equals,
-            Token::DoubleEquals => Operator::DoubleEquals,
-            Token::NotEquals => Operator::NotEquals,
-            Token::Greater => Operator::GreaterThan,
-            Token::Less => Operator::LessThan,
+            SelectorToken::In => LabelOperator::In,
+            SelectorToken::NotIn => LabelOperator::NotIn,
+            SelectorToken::Equals => LabelOperator::Equals,
+            SelectorToken::DoubleEquals => LabelOperator::DoubleEquals,
+            SelectorToken::NotEquals => LabelOperator::NotEquals,
+            SelectorToken::Greater => LabelOperator::GreaterThan,
+            SelectorToken::Less => LabelOperator::LessThan,
             _ => return Err(format!("found '{text}', expected: in, notin, =, ==, !=, gt, lt")),
         };
         let mut values = match operator {
-            Operator::In | Operator::NotIn => self.set()?,
+            LabelOperator::In | LabelOperator::NotIn => self.set()?,
             _ => vec![self.exact()?],
         };
         values.sort();
@@ -311,28 +314,28 @@ impl Parser {
     }
 
     fn exact(&mut self) -> Result<String, String> {
-        if matches!(self.value_token().0, Token::End | Token::Comma) {
+        if matches!(self.value_token().0, SelectorToken::End | SelectorToken::Comma) {
             return Ok(String::new());
         }
         match self.take_value() {
-            (Token::Identifier, text) => Ok(text),
+            (SelectorToken::Identifier, text) => Ok(text),
             (_, text) => Err(format!("found '{text}', expected: identifier")),
         }
     }
 
     fn set(&mut self) -> Result<Vec<String>, String> {
         match self.take_value() {
-            (Token::Open, _) => {}
+            (SelectorToken::Open, _) => {}
             (_, text) => return Err(format!("found '{text}' expected: '('")),
         }
         match self.value_token() {
-            (Token::Identifier | Token::Comma, _) => {
+            (SelectorToken::Identifier | SelectorToken::Comma, _) => {
                 let values = self.identifiers()?;
                 // The list ends before a closing parenthesis.
                 self.take_value();
                 Ok(values)
             }
-            (Token::Close, _) => {
+            (SelectorToken::Close, _) => {
                 self.take_value();
                 Ok(vec![String::new()])
             }
@@ -344,24 +347,24 @@ impl Parser {
         let mut values = Vec::new();
         loop {
             match self.take_value() {
-                (Token::Identifier, text) => {
+                (SelectorToken::Identifier, text) => {
                     values.push(text);
                     match self.value_token() {
-                        (Token::Comma, _) => {}
-                        (Token::Close, _) => return Ok(values),
+                        (SelectorToken::Comma, _) => {}
+                        (SelectorToken::Close, _) => return Ok(values),
                         (_, text) => return Err(format!("found '{text}', expected: ',' or ')'")),
                     }
                 }
-                (Token::Comma, _) => {
+                (SelectorToken::Comma, _) => {
                     if values.is_empty() {
                         values.push(String::new());
                     }
                     match self.value_token().0 {
-                        Token::Close => {
+                        SelectorToken::Close => {
                             values.push(String::new());
                             return Ok(values);
                         }
-                        Token::Comma => values.push(String::new()),
+                        SelectorToken::Comma => values.push(String::new()),
                         _ => {}
                     }
                 }
@@ -371,25 +374,25 @@ impl Parser {
     }
 
     /// Returns the next token. `in` and `notin` are identifiers here.
-    fn value_token(&self) -> (Token, &str) {
+    fn value_token(&self) -> (SelectorToken, &str) {
         let (token, text) = &self.tokens[self.at.min(self.tokens.len() - 1)];
         (as_value(*token), text)
     }
 
-    fn take_value(&mut self) -> (Token, String) {
+    fn take_value(&mut self) -> (SelectorToken, String) {
         let (token, text) = self.take();
         (as_value(token), text)
     }
 
-    fn take(&mut self) -> (Token, String) {
+    fn take(&mut self) -> (SelectorToken, String) {
         let token = self.tokens[self.at.min(self.tokens.len() - 1)].clone();
         self.at += 1;
         token
     }
 }
 
-fn as_value(token: Token) -> Token {
-    if matches!(token, Token::In | Token::NotIn) { Token::Identifier } else { token }
+fn as_value(token: SelectorToken) -> SelectorToken {
+    if matches!(token, SelectorToken::In | SelectorToken::NotIn) { SelectorToken::Identifier } else { token }
 }
 
 #[cfg(test)]
@@ -406,7 +409,7 @@ mod tests {
             ("s4", json!({"team": "a"})),
             ("s5", json!({"app": "z", "tier": "2", "n": "10"})),
         ];
-        let got = match Selector::parse(selector) {
+        let got = match ParsedLabelSelector::parse(selector) {
             Err(error) => error.to_string(),
             Ok(selector) => objects
                 .iter()
@@ -487,7 +490,7 @@ mod tests {
     fn label_selector_objects_are_supported() {
         let object = json!({"metadata": {"labels": {"app": "x", "tier": "2"}}});
         let check = |selector: Tree, expected: &str| {
-            let got = Selector::from_tree((!selector.is_null()).then_some(&selector));
+            let got = ParsedLabelSelector::from_tree((!selector.is_null()).then_some(&selector));
             let got = got.map_or_else(
                 |error| error.to_string(),
                 |selector| selector.matches_object(&object).to_string(),
@@ -514,14 +517,15 @@ mod tests {
 
     #[test]
     fn a_selector_is_printed_in_the_order_of_its_keys() {
-        let text = Selector::parse("tier, app in (b,a), !x,n>3").map(|selector| selector.to_string());
+        let text =
+            ParsedLabelSelector::parse("tier, app in (b,a), !x,n>3").map(|selector| selector.to_string());
         assert_eq!(text.as_deref(), Ok("app in (a,b),n>3,tier,!x"));
     }
 
     #[test]
     fn an_error_does_not_repeat_a_long_key_for_each_value() {
-        let error =
-            Requirement::new("k".repeat(100_000), Operator::In, vec!["-".to_owned(); 1000]).unwrap_err();
+        let error = LabelRequirement::new("k".repeat(100_000), LabelOperator::In, vec!["-".to_owned(); 1000])
+            .unwrap_err();
         assert!(error.0.len() < 300_000, "{}", error.0.len());
     }
 }

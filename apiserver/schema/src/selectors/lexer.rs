@@ -2,7 +2,7 @@
 
 /// A token. Where a value is expected, `in` and `notin` are identifiers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Token {
+pub(super) enum SelectorToken {
     End,
     Close,
     Comma,
@@ -19,8 +19,8 @@ pub(super) enum Token {
     Error,
 }
 
-/// Splits a selector into tokens with their texts. The last one is [`Token::End`].
-pub(super) fn tokens(text: &str) -> Vec<(Token, String)> {
+/// Splits a selector into tokens with their texts. The last one is [`SelectorToken::End`].
+pub(super) fn tokens(text: &str) -> Vec<(SelectorToken, String)> {
     let mut tokens = Vec::new();
     let mut rest = text;
     loop {
@@ -39,7 +39,7 @@ pub(super) fn tokens(text: &str) -> Vec<(Token, String)> {
         tokens.push(token(word));
         rest = after;
     }
-    tokens.push((Token::End, String::new()));
+    tokens.push((SelectorToken::End, String::new()));
     tokens
 }
 
@@ -56,21 +56,21 @@ fn symbol_length(text: &str) -> usize {
     if text.starts_with("==") || text.starts_with("!=") { 2 } else { 1 }
 }
 
-fn token(word: &str) -> (Token, String) {
+fn token(word: &str) -> (SelectorToken, String) {
     let token = match word {
-        ")" => Token::Close,
-        "," => Token::Comma,
-        "!" => Token::Not,
-        "==" => Token::DoubleEquals,
-        "=" => Token::Equals,
-        ">" => Token::Greater,
-        "in" => Token::In,
-        "<" => Token::Less,
-        "!=" => Token::NotEquals,
-        "notin" => Token::NotIn,
-        "(" => Token::Open,
-        _ if word.starts_with(is_special) => Token::Error,
-        _ => Token::Identifier,
+        ")" => SelectorToken::Close,
+        "," => SelectorToken::Comma,
+        "!" => SelectorToken::Not,
+        "==" => SelectorToken::DoubleEquals,
+        "=" => SelectorToken::Equals,
+        ">" => SelectorToken::Greater,
+        "in" => SelectorToken::In,
+        "<" => SelectorToken::Less,
+        "!=" => SelectorToken::NotEquals,
+        "notin" => SelectorToken::NotIn,
+        "(" => SelectorToken::Open,
+        _ if word.starts_with(is_special) => SelectorToken::Error,
+        _ => SelectorToken::Identifier,
     };
     (token, word.to_owned())
 }

@@ -2,13 +2,13 @@
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/defaulting`.
 
-use super::Structural;
+use super::StructuralSchema;
 use crate::Tree;
-use crate::budget::{Budget, Excess};
+use crate::budget::{TreeBudget, TreeLimitError};
 
 /// Whether [`apply`] would change anything. A tree that has all its defaults keeps sharing its maps.
-pub(super) fn are_missing(schema: &Structural, tree: &Tree) -> bool {
-    let in_element = |schema: &Structural, value: &Tree| {
+pub(super) fn are_missing(schema: &StructuralSchema, tree: &Tree) -> bool {
+    let in_element = |schema: &StructuralSchema, value: &Tree| {
         (schema.default.is_some() && is_missing(value, schema)) || are_missing(schema, value)
     };
     match tree {
@@ -29,11 +29,11 @@ pub(super) fn are_missing(schema: &Structural, tree: &Tree) -> bool {
 
 /// Spends what [`apply`] would add. It changes nothing, so that an object gets all of its defaults or none.
 pub(super) fn measure(
-    schema: &Structural,
+    schema: &StructuralSchema,
     tree: &Tree,
     level: usize,
-    growth: &mut Budget,
-) -> Result<(), Excess> {
+    growth: &mut TreeBudget,
+) -> Result<(), TreeLimitError> {
     match tree {
         _ if !schema.holds_defaults => Ok(()),
         Tree::Object(object) => {
@@ -57,11 +57,11 @@ pub(super) fn measure(
 }
 
 fn measure_element(
-    schema: Option<&Structural>,
+    schema: Option<&StructuralSchema>,
     value: &Tree,
     level: usize,
-    growth: &mut Budget,
-) -> Result<(), Excess> {
+    growth: &mut TreeBudget,
+) -> Result<(), TreeLimitError> {
     match schema {
         Some(schema) if is_missing(value, schema) => measure_default(schema, level, growth),
         Some(schema) => measure(schema, value, level, growth),
@@ -70,14 +70,18 @@ fn measure_element(
 }
 
 /// A default gets the defaults of the schemas below it.
-fn measure_default(schema: &Structural, level: usize, growth: &mut Budget) -> Result<(), Excess> {
+fn measure_default(
+    schema: &StructuralSchema,
+    level: usize,
+    growth: &mut TreeBudget,
+) -> Result<(), TreeLimitError> {
     let Some(default) = &schema.default else { return Ok(()) };
     growth.tree(default, level)?;
     measure(schema, default, level, growth)
 }
 
 /// Sets missing fields in the whole tree. A null also counts as missing if the field cannot be null.
-pub(super) fn apply(schema: &Structural, tree: &mut Tree) {
+pub(super) fn apply(schema: &StructuralSchema, tree: &mut Tree) {
     match tree {
         _ if !schema.holds_defaults => {}
         Tree::Object(object) => {
@@ -105,7 +109,7 @@ pub(super) fn apply(schema: &Structural, tree: &mut Tree) {
     }
 }
 
-fn element(schema: &Structural, value: &mut Tree) {
+fn element(schema: &StructuralSchema, value: &mut Tree) {
     if is_missing(value, schema)
         && let Some(default) = &schema.default
     {
@@ -114,10 +118,10 @@ fn element(schema: &Structural, value: &mut Tree) {
     apply(schema, value);
 }
 
-fn defaulted(schema: &Structural) -> impl Iterator<Item = &(Box<str>, Structural)> {
+fn defaulted(schema: &StructuralSchema) -> impl Iterator<Item = &(Box<str>, StructuralSchema)> {
     schema.defaulted.iter().map(|at| &schema.properties[*at])
 }
 
-fn is_missing(value: &Tree, schema: &Structural) -> bool {
+fn is_missing(value: &Tree, schema: &StructuralSchema) -> bool {
     value.is_null() && !schema.nullable
 }

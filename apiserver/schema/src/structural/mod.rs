@@ -19,13 +19,13 @@ mod read;
 
 use crate::ListKind;
 use crate::Tree;
-use crate::budget::{Budget, Excess, GROWTH, Size};
+use crate::budget::{GROWTH, TreeBudget, TreeLimitError, TreeSize};
 
-pub use pattern::{Pattern, Undecided};
+pub use pattern::{LazyPattern, MatchError};
 
 /// A schema, or a part of one.
 #[derive(Debug, Default)]
-pub struct Structural {
+pub struct StructuralSchema {
     /// The type of the value. Parts of schemas in `allOf` and the like have none.
     pub ty: Option<JsonType>,
     /// Whether the value can be null.
@@ -43,13 +43,13 @@ pub struct Structural {
     /// The value of a missing field.
     pub default: Option<Tree>,
     /// The schema of list items.
-    pub items: Option<Box<Structural>>,
+    pub items: Option<Box<StructuralSchema>>,
     /// The named fields in ascending order.
-    pub properties: Vec<(Box<str>, Structural)>,
+    pub properties: Vec<(Box<str>, StructuralSchema)>,
     /// The rule for fields that are not among the properties.
-    pub additional: Additional,
+    pub additional: AdditionalProperties,
     /// The conditions on the value.
-    pub checks: Option<Box<Checks>>,
+    pub checks: Option<Box<ValueValidation>>,
     /// Whether this schema or one below it has `x-kubernetes-validations`.
     pub has_rules: bool,
     /// Whether this schema or one below it describes an embedded object.
@@ -76,24 +76,24 @@ pub enum JsonType {
 
 /// The rule for the fields of an object that are not among its properties (`additionalProperties`).
 #[derive(Debug, Default)]
-pub enum Additional {
+pub enum AdditionalProperties {
     /// Such fields are unknown.
     #[default]
     Absent,
     /// Whether such fields are allowed.
     Allowed(bool),
     /// Such fields have this schema.
-    Schema(Box<Structural>),
+    Schema(Box<StructuralSchema>),
 }
 
 /// Conditions on a value.
 #[derive(Debug, Default)]
 #[allow(missing_docs, reason = "the names are those of JSON schemas")]
-pub struct Checks {
+pub struct ValueValidation {
     pub format: Box<str>,
     pub values: Vec<Tree>,
     /// The size of `values`.
-    pub values_size: Size,
+    pub values_size: TreeSize,
     pub minimum: Option<f64>,
     pub exclusive_minimum: bool,
     pub maximum: Option<f64>,
@@ -101,16 +101,16 @@ pub struct Checks {
     pub multiple_of: Option<f64>,
     pub min_length: Option<i64>,
     pub max_length: Option<i64>,
-    pub pattern: Option<Pattern>,
+    pub pattern: Option<LazyPattern>,
     pub min_items: Option<i64>,
     pub max_items: Option<i64>,
     pub min_properties: Option<i64>,
     pub max_properties: Option<i64>,
     pub required: Vec<Box<str>>,
-    pub all_of: Vec<Structural>,
-    pub any_of: Vec<Structural>,
-    pub one_of: Vec<Structural>,
-    pub not: Option<Structural>,
+    pub all_of: Vec<StructuralSchema>,
+    pub any_of: Vec<StructuralSchema>,
+    pub one_of: Vec<StructuralSchema>,
+    pub not: Option<StructuralSchema>,
 }
 
 impl JsonType {
@@ -133,9 +133,9 @@ impl JsonType {
     }
 }
 
-impl Additional {
+impl AdditionalProperties {
     /// The schema of the fields, if they have one.
-    pub fn schema(&self) -> Option<&Structural> {
+    pub fn schema(&self) -> Option<&StructuralSchema> {
         match self {
             Self::Schema(schema) => Some(schema),
             _ => None,
@@ -143,9 +143,9 @@ impl Additional {
     }
 }
 
-impl Structural {
+impl StructuralSchema {
     /// The schema of a named field.
-    pub fn property(&self, name: &str) -> Option<&Structural> {
+    pub fn property(&self, name: &str) -> Option<&StructuralSchema> {
         /// Up to this number, comparing the lengths first is faster than a binary search.
         const FEW: usize = 24;
         if self.properties.len() <= FEW {
@@ -155,19 +155,19 @@ impl Structural {
     }
 
     /// The schema of any field.
-    pub fn member(&self, name: &str) -> Option<&Structural> {
+    pub fn member(&self, name: &str) -> Option<&StructuralSchema> {
         self.property(name).or_else(|| self.additional.schema())
     }
 
     /// The schema at a path of field names.
-    pub fn at(&self, path: &[&str]) -> Option<&Structural> {
+    pub fn at(&self, path: &[&str]) -> Option<&StructuralSchema> {
         path.iter().try_fold(self, |schema, name| schema.member(name))
     }
 
     /// Sets missing fields to their defaults. If these exceed [`GROWTH`], none is set.
-    pub fn add_defaults(&self, tree: &mut Tree) -> Result<(), Excess> {
+    pub fn add_defaults(&self, tree: &mut Tree) -> Result<(), TreeLimitError> {
         if defaults::are_missing(self, tree) {
-            defaults::measure(self, tree, 0, &mut Budget::new(GROWTH))?;
+            defaults::measure(self, tree, 0, &mut TreeBudget::new(GROWTH))?;
             defaults::apply(self, tree);
         }
         Ok(())

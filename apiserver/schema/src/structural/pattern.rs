@@ -7,26 +7,26 @@ use std::iter::Peekable;
 use std::str::Chars;
 use std::sync::{Arc, OnceLock};
 
-use values::patterns::{self, PatternError, Syntax};
-use values::work::{self, Stopped};
+use values::patterns::{self, PatternError, PatternSyntax};
+use values::work::{self, SearchStopped};
 
 /// A pattern, which is compiled when it is first used: most definitions have many patterns and few objects.
 #[derive(Debug)]
-pub struct Pattern {
+pub struct LazyPattern {
     source: Box<str>,
     compiled: OnceLock<Result<Arc<patterns::Pattern>, PatternError>>,
 }
 
 /// Why it is not known whether a text matches.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Undecided<'a> {
+pub enum MatchError<'a> {
     /// The stored pattern cannot be compiled.
     Invalid(&'a PatternError),
     /// The search has ended at a limit of [`work`].
-    Stopped(Stopped),
+    Stopped(SearchStopped),
 }
 
-impl Pattern {
+impl LazyPattern {
     /// A pattern with this source.
     pub fn new(source: &str) -> Self {
         Self { source: source.into(), compiled: OnceLock::new() }
@@ -38,13 +38,14 @@ impl Pattern {
     }
 
     /// Whether a part of the text matches. The search counts as [`work`].
-    pub fn matches(&self, text: &str) -> Result<bool, Undecided<'_>> {
+    pub fn matches(&self, text: &str) -> Result<bool, MatchError<'_>> {
         let compiled = self.compiled.get_or_init(|| {
             // If this exceeds the limit, the search fails at its first step.
-            in_either_syntax(&self.source, Syntax::compile).inspect(|pattern| _ = work::spend(pattern.bytes))
+            in_either_syntax(&self.source, PatternSyntax::compile)
+                .inspect(|pattern| _ = work::spend(pattern.bytes))
         });
-        let pattern = compiled.as_ref().map_err(Undecided::Invalid)?;
-        work::search(u64::MAX, |budget| pattern.matches(text, budget)).map_err(Undecided::Stopped)
+        let pattern = compiled.as_ref().map_err(MatchError::Invalid)?;
+        work::search(u64::MAX, |budget| pattern.matches(text, budget)).map_err(MatchError::Stopped)
     }
 
     /// Why a source is no pattern.
@@ -53,7 +54,7 @@ impl Pattern {
         if source.is_empty() {
             return None;
         }
-        in_either_syntax(source, Syntax::check).err().map(|error| match error {
+        in_either_syntax(source, PatternSyntax::check).err().map(|error| match error {
             PatternError::Syntax(why) => format!("error parsing regexp: {why}"),
             other => other.to_string(),
         })
@@ -63,10 +64,10 @@ impl Pattern {
 /// If neither syntax fits, the error is that of Go.
 fn in_either_syntax<T>(
     source: &str,
-    compile: fn(Syntax, &str) -> Result<T, PatternError>,
+    compile: fn(PatternSyntax, &str) -> Result<T, PatternError>,
 ) -> Result<T, PatternError> {
-    compile(Syntax::Go, source).or_else(|error| match error {
-        PatternError::Syntax(_) => compile(Syntax::Rust, &translate(source)).map_err(|_| error),
+    compile(PatternSyntax::Go, source).or_else(|error| match error {
+        PatternError::Syntax(_) => compile(PatternSyntax::Rust, &translate(source)).map_err(|_| error),
         _ => Err(error),
     })
 }
@@ -155,8 +156,8 @@ mod tests {
     /// Checks a source, and the same source with a part that Go refuses.
     fn check(source: &str, matching: &[&str], others: &[&str]) {
         for source in [source, &format!(r"{source}\u00e4?")] {
-            assert_eq!(Pattern::problem(source), None);
-            let pattern = Pattern::new(source);
+            assert_eq!(LazyPattern::problem(source), None);
+            let pattern = LazyPattern::new(source);
             for text in matching {
                 assert_eq!(pattern.matches(text), Ok(true), "{source} matches {text}");
             }
@@ -183,17 +184,17 @@ mod tests {
 
     #[test]
     fn a_malformed_pattern_is_refused() {
-        assert!(Pattern::problem("(").is_some());
-        assert!(Pattern::problem("a{1000}{1000}{1000}").is_some());
+        assert!(LazyPattern::problem("(").is_some());
+        assert!(LazyPattern::problem("a{1000}{1000}{1000}").is_some());
     }
 
     #[test]
     fn a_category_of_unicode_does_not_excuse_a_pattern() {
         let source = r"^(?!aws:)\p{L}+$";
         let expected = "error parsing regexp: invalid or unsupported Perl syntax: `(?!`";
-        assert_eq!(Pattern::problem(source).as_deref(), Some(expected));
-        assert!(matches!(Pattern::new(source).matches("a"), Err(Undecided::Invalid(_))));
-        let repeated = Pattern::new(r"^\p{L}{1,256}$");
+        assert_eq!(LazyPattern::problem(source).as_deref(), Some(expected));
+        assert!(matches!(LazyPattern::new(source).matches("a"), Err(MatchError::Invalid(_))));
+        let repeated = LazyPattern::new(r"^\p{L}{1,256}$");
         assert_eq!((repeated.matches("α"), repeated.matches("1")), (Ok(true), Ok(false)));
     }
 }

@@ -2,28 +2,28 @@
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/pruning`.
 
-use super::{Additional, Structural};
+use super::{AdditionalProperties, StructuralSchema};
 use crate::Tree;
 use crate::budget::{self, FINDINGS_MAX};
 
 /// The position of a value.
-struct Location<'a> {
-    parent: Option<&'a Location<'a>>,
-    step: Step<'a>,
+struct PrunePath<'a> {
+    parent: Option<&'a PrunePath<'a>>,
+    step: PrunePathStep<'a>,
 }
 
-enum Step<'a> {
+enum PrunePathStep<'a> {
     Key(&'a str),
     Index(usize),
 }
 
-impl Location<'_> {
+impl PrunePath<'_> {
     fn path(&self) -> String {
-        let above = self.parent.map(Location::path);
+        let above = self.parent.map(PrunePath::path);
         budget::path(match (&self.step, above) {
-            (Step::Key(key), None) => (*key).to_owned(),
-            (Step::Key(key), Some(above)) => format!("{above}.{key}"),
-            (Step::Index(index), above) => format!("{}[{index}]", above.unwrap_or_default()),
+            (PrunePathStep::Key(key), None) => (*key).to_owned(),
+            (PrunePathStep::Key(key), Some(above)) => format!("{above}.{key}"),
+            (PrunePathStep::Index(index), above) => format!("{}[{index}]", above.unwrap_or_default()),
         })
     }
 }
@@ -34,9 +34,9 @@ fn is_meta(key: &str) -> bool {
 }
 
 /// Removes the unknown fields of a whole object, and returns their paths in ascending order.
-pub(super) fn root(schema: &Structural, tree: &mut Tree) -> Vec<String> {
+pub(super) fn root(schema: &StructuralSchema, tree: &mut Tree) -> Vec<String> {
     let mut pruner = Pruner::default();
-    if has_unknown(Some(schema), tree, Within::Resource) {
+    if has_unknown(Some(schema), tree, ParentKind::Resource) {
         pruner.node(Some(schema), true, tree, None);
     }
     pruner.unknown.sort();
@@ -44,7 +44,7 @@ pub(super) fn root(schema: &Structural, tree: &mut Tree) -> Vec<String> {
 }
 
 /// Removes the unknown fields of a part of an object.
-pub(super) fn value(schema: &Structural, tree: &mut Tree) -> Vec<String> {
+pub(super) fn value(schema: &StructuralSchema, tree: &mut Tree) -> Vec<String> {
     let mut pruner = Pruner::default();
     pruner.node(Some(schema), schema.embedded, tree, None);
     pruner.unknown
@@ -52,7 +52,7 @@ pub(super) fn value(schema: &Structural, tree: &mut Tree) -> Vec<String> {
 
 /// What the place of a value adds to its schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Within {
+enum ParentKind {
     /// The value is the whole object.
     Resource,
     /// The value is an item of a list that keeps unknown fields.
@@ -61,26 +61,28 @@ enum Within {
 }
 
 /// Whether a [`Pruner`] would remove anything. A tree without unknown fields keeps sharing its maps.
-fn has_unknown(schema: Option<&Structural>, tree: &Tree, within: Within) -> bool {
-    let embedded = within == Within::Resource || schema.is_some_and(|schema| schema.embedded);
-    let preserves = within == Within::PreservingList || schema.is_some_and(|schema| schema.preserve_unknown);
+fn has_unknown(schema: Option<&StructuralSchema>, tree: &Tree, within: ParentKind) -> bool {
+    let embedded = within == ParentKind::Resource || schema.is_some_and(|schema| schema.embedded);
+    let preserves =
+        within == ParentKind::PreservingList || schema.is_some_and(|schema| schema.preserve_unknown);
     match (tree, schema) {
         (Tree::Object(object), None) => !object.is_empty(),
-        (Tree::Object(_), Some(Structural { properties, additional: Additional::Absent, .. }))
-            if preserves && properties.is_empty() =>
-        {
-            false
-        }
+        (
+            Tree::Object(_),
+            Some(StructuralSchema { properties, additional: AdditionalProperties::Absent, .. }),
+        ) if preserves && properties.is_empty() => false,
         (Tree::Object(object), Some(schema)) => object.iter().any(|(key, value)| {
             !(embedded && is_meta(key))
                 && match (schema.property(key), &schema.additional) {
-                    (None, Additional::Absent) => !preserves,
-                    (known, additional) => has_unknown(known.or(additional.schema()), value, Within::Other),
+                    (None, AdditionalProperties::Absent) => !preserves,
+                    (known, additional) => {
+                        has_unknown(known.or(additional.schema()), value, ParentKind::Other)
+                    }
                 }
         }),
         (Tree::Array(items), _) => {
             let schema = schema.and_then(|schema| schema.items.as_deref());
-            let within = if preserves { Within::PreservingList } else { Within::Other };
+            let within = if preserves { ParentKind::PreservingList } else { ParentKind::Other };
             (!preserves || schema.is_some()) && items.iter().any(|item| has_unknown(schema, item, within))
         }
         _ => false,
@@ -93,22 +95,22 @@ struct Pruner {
 }
 
 impl Pruner {
-    fn report(&mut self, way: &Location<'_>) {
+    fn report(&mut self, way: &PrunePath<'_>) {
         if self.unknown.len() < FINDINGS_MAX {
             self.unknown.push(way.path());
         }
     }
 
-    fn below(&mut self, schema: Option<&Structural>, tree: &mut Tree, way: &Location<'_>) {
+    fn below(&mut self, schema: Option<&StructuralSchema>, tree: &mut Tree, way: &PrunePath<'_>) {
         self.node(schema, schema.is_some_and(|schema| schema.embedded), tree, Some(way));
     }
 
     fn node(
         &mut self,
-        schema: Option<&Structural>,
+        schema: Option<&StructuralSchema>,
         embedded: bool,
         tree: &mut Tree,
-        way: Option<&Location<'_>>,
+        way: Option<&PrunePath<'_>>,
     ) {
         if let Some(schema) = schema
             && schema.preserve_unknown
@@ -117,14 +119,14 @@ impl Pruner {
         }
         match tree {
             Tree::Object(object) => object.retain(|key, value| {
-                let here = Location { parent: way, step: Step::Key(key) };
+                let here = PrunePath { parent: way, step: PrunePathStep::Key(key) };
                 if embedded && is_meta(key) {
                     return true;
                 }
                 let known = schema.and_then(|schema| schema.property(key));
                 match (known, schema.map(|schema| &schema.additional)) {
                     (Some(known), _) => self.below(Some(known), value, &here),
-                    (None, None | Some(Additional::Absent)) => {
+                    (None, None | Some(AdditionalProperties::Absent)) => {
                         self.report(&here);
                         return false;
                     }
@@ -135,7 +137,7 @@ impl Pruner {
             Tree::Array(items) => {
                 let schema = schema.and_then(|schema| schema.items.as_deref());
                 for (index, item) in items.iter_mut().enumerate() {
-                    self.below(schema, item, &Location { parent: way, step: Step::Index(index) });
+                    self.below(schema, item, &PrunePath { parent: way, step: PrunePathStep::Index(index) });
                 }
             }
             _ => {}
@@ -145,10 +147,10 @@ impl Pruner {
     /// Keeps unknown fields, but removes those of fields that have a schema.
     fn preserved(
         &mut self,
-        schema: &Structural,
+        schema: &StructuralSchema,
         embedded: bool,
         tree: &mut Tree,
-        way: Option<&Location<'_>>,
+        way: Option<&PrunePath<'_>>,
     ) {
         match tree {
             Tree::Object(object) => {
@@ -156,10 +158,10 @@ impl Pruner {
                     if embedded && is_meta(key) {
                         continue;
                     }
-                    let here = Location { parent: way, step: Step::Key(key) };
+                    let here = PrunePath { parent: way, step: PrunePathStep::Key(key) };
                     match (schema.property(key), &schema.additional) {
                         (Some(known), _) => self.below(Some(known), value, &here),
-                        (None, Additional::Absent) => {}
+                        (None, AdditionalProperties::Absent) => {}
                         (None, additional) => self.below(additional.schema(), value, &here),
                     }
                 }
@@ -167,7 +169,7 @@ impl Pruner {
             Tree::Array(items) => {
                 let Some(schema) = schema.items.as_deref() else { return };
                 for (index, item) in items.iter_mut().enumerate() {
-                    let here = Location { parent: way, step: Step::Index(index) };
+                    let here = PrunePath { parent: way, step: PrunePathStep::Index(index) };
                     self.preserved(schema, schema.embedded, item, Some(&here));
                 }
             }
@@ -177,7 +179,7 @@ impl Pruner {
 }
 
 /// Whether [`nulls`] would remove anything.
-pub(super) fn has_nulls(schema: &Structural, tree: &Tree) -> bool {
+pub(super) fn has_nulls(schema: &StructuralSchema, tree: &Tree) -> bool {
     match tree {
         Tree::Object(_) if schema.properties.is_empty() && schema.additional.schema().is_none() => false,
         Tree::Object(object) => object.iter().any(|(key, value)| match value {
@@ -195,7 +197,7 @@ pub(super) fn has_nulls(schema: &Structural, tree: &Tree) -> bool {
 }
 
 /// Removes fields that are null although they cannot be, unless they have a default.
-pub(super) fn nulls(schema: &Structural, tree: &mut Tree) {
+pub(super) fn nulls(schema: &StructuralSchema, tree: &mut Tree) {
     match (tree, &schema.items) {
         (Tree::Object(object), _) => object.retain(|key, value| {
             let Some(schema) = schema.member(key) else { return true };
@@ -207,6 +209,6 @@ pub(super) fn nulls(schema: &Structural, tree: &mut Tree) {
     }
 }
 
-fn keeps_null(schema: &Structural) -> bool {
+fn keeps_null(schema: &StructuralSchema) -> bool {
     schema.nullable || schema.default.is_some()
 }

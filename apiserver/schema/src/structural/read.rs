@@ -1,11 +1,11 @@
 //! Reads schemas from the JSON of a CustomResourceDefinition.
 
-use super::{Additional, Checks, JsonType, Pattern, Structural};
+use super::{AdditionalProperties, JsonType, LazyPattern, StructuralSchema, ValueValidation};
 use crate::ListKind;
 use crate::Tree;
-use crate::budget::Size;
+use crate::budget::TreeSize;
 
-impl Structural {
+impl StructuralSchema {
     /// Reads a schema (`openAPIV3Schema`). Fields that it must not have are ignored; the validation of the definition
     /// reports them.
     pub fn read(schema: &Tree) -> Self {
@@ -74,15 +74,17 @@ impl ListKind {
     }
 }
 
-fn additional(schema: Option<&Tree>) -> Additional {
+fn additional(schema: Option<&Tree>) -> AdditionalProperties {
     match schema {
-        Some(Tree::Bool(allowed)) => Additional::Allowed(*allowed),
-        Some(schema @ Tree::Object(_)) => Additional::Schema(Box::new(Structural::read(schema))),
-        _ => Additional::Absent,
+        Some(Tree::Bool(allowed)) => AdditionalProperties::Allowed(*allowed),
+        Some(schema @ Tree::Object(_)) => {
+            AdditionalProperties::Schema(Box::new(StructuralSchema::read(schema)))
+        }
+        _ => AdditionalProperties::Absent,
     }
 }
 
-/// The names of the fields that become [`Checks`].
+/// The names of the fields that become [`ValueValidation`].
 const CHECKS: [&str; 18] = [
     "allOf",
     "anyOf",
@@ -104,7 +106,7 @@ const CHECKS: [&str; 18] = [
     "exclusiveMinimum",
 ];
 
-fn checks(schema: &Tree) -> Option<Box<Checks>> {
+fn checks(schema: &Tree) -> Option<Box<ValueValidation>> {
     if !CHECKS.iter().any(|name| schema.get(name).is_some()) {
         return None;
     }
@@ -113,11 +115,11 @@ fn checks(schema: &Tree) -> Option<Box<Checks>> {
     let flag = |name: &str| schema.get(name).and_then(Tree::as_bool).unwrap_or(false);
     let text = |name: &str| schema.get(name).and_then(Tree::as_str).unwrap_or_default();
     let list = |name: &str| schema.get(name).and_then(Tree::as_array).map_or(&[][..], Vec::as_slice);
-    let parts = |name: &str| list(name).iter().map(Structural::read).collect();
-    Some(Box::new(Checks {
+    let parts = |name: &str| list(name).iter().map(StructuralSchema::read).collect();
+    Some(Box::new(ValueValidation {
         format: text("format").into(),
         values: list("enum").iter().map(Tree::detached).collect(),
-        values_size: schema.get("enum").map(Size::of).unwrap_or_default(),
+        values_size: schema.get("enum").map(TreeSize::of).unwrap_or_default(),
         minimum: number("minimum"),
         exclusive_minimum: flag("exclusiveMinimum"),
         maximum: number("maximum"),
@@ -125,7 +127,7 @@ fn checks(schema: &Tree) -> Option<Box<Checks>> {
         multiple_of: number("multipleOf"),
         min_length: count("minLength"),
         max_length: count("maxLength"),
-        pattern: (!text("pattern").is_empty()).then(|| Pattern::new(text("pattern"))),
+        pattern: (!text("pattern").is_empty()).then(|| LazyPattern::new(text("pattern"))),
         min_items: count("minItems"),
         max_items: count("maxItems"),
         min_properties: count("minProperties"),
@@ -134,6 +136,6 @@ fn checks(schema: &Tree) -> Option<Box<Checks>> {
         all_of: parts("allOf"),
         any_of: parts("anyOf"),
         one_of: parts("oneOf"),
-        not: schema.get("not").map(Structural::read),
+        not: schema.get("not").map(StructuralSchema::read),
     }))
 }

@@ -5,21 +5,23 @@ use crate::decode::custom::conform;
 use json_tree::json;
 use proptest::prelude::*;
 
-fn tree() -> Structural {
-    Structural::read(&json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
-        "species": {"type": "string"},
-        "rings": {"type": "integer", "default": 1},
-        "memo": {"type": "string", "nullable": true},
-        "soil": {"type": "object", "default": {}, "properties": {"ph": {"type": "number", "default": 6.5}}},
-        "any": {"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {
-            "known": {"type": "object", "properties": {"a": {"type": "string"}}}}},
-        "nest": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true},
-        "bag": {"type": "array", "x-kubernetes-preserve-unknown-fields": true, "items": {"type": "object", "properties": {
-            "known": {"type": "object"}}}},
-        "girths": {"type": "object", "additionalProperties": {"type": "integer"}},
-        "branches": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["side", "level"],
-            "items": {"type": "object", "properties": {"side": {"type": "string"}, "level": {"type": "integer", "default": 1}}}},
-    }}}}))
+fn tree() -> StructuralSchema {
+    StructuralSchema::read(
+        &json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
+            "species": {"type": "string"},
+            "rings": {"type": "integer", "default": 1},
+            "memo": {"type": "string", "nullable": true},
+            "soil": {"type": "object", "default": {}, "properties": {"ph": {"type": "number", "default": 6.5}}},
+            "any": {"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {
+                "known": {"type": "object", "properties": {"a": {"type": "string"}}}}},
+            "nest": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true},
+            "bag": {"type": "array", "x-kubernetes-preserve-unknown-fields": true, "items": {"type": "object", "properties": {
+                "known": {"type": "object"}}}},
+            "girths": {"type": "object", "additionalProperties": {"type": "integer"}},
+            "branches": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["side", "level"],
+                "items": {"type": "object", "properties": {"side": {"type": "string"}, "level": {"type": "integer", "default": 1}}}},
+        }}}}),
+    )
 }
 
 fn check(spec: Tree, wanted: Tree, unknown: &[&str]) {
@@ -81,12 +83,12 @@ fn metadata_has_its_typed_form() {
 fn ownership_follows_list_types_and_defaults_of_keys() {
     let schema = crate::Schema::from_structural("net.example.v1.Tree".into(), tree());
     let mut body = json!({"metadata": {}, "spec": {"branches": [{"side": "left"}], "girths": {"low": 1}}});
-    let write = crate::fields::Write {
+    let write = crate::fields::ManagedUpdate {
         manager: "m",
         api_version: "example.net/v1",
         subresource: "",
         time: "2026-01-01T00:00:00Z",
-        reset: &crate::fields::Set::default(),
+        reset: &crate::fields::FieldSet::default(),
         others: &[],
     };
     crate::fields::update_managers(&schema, None, &mut body, &write);

@@ -1,7 +1,7 @@
 //! Seeded random objects, changes, patches and damaged managers. Names and values come from small pools, so that writes meet.
 
 use json_tree::json;
-use schema::{ListKind, Object, Schema, Shape, Tree};
+use schema::{JsonObject, ListKind, Schema, SchemaShape, Tree};
 
 /// Fields that most objects have. Each seed adds a few others.
 const USUAL: &str = "metadata spec status template labels finalizers ownerReferences uid name containers env ports port \
@@ -44,18 +44,20 @@ impl Random {
             return self.any(2);
         }
         match &schema.shape {
-            Shape::Any | Shape::Embedded => self.any(2),
-            Shape::String => self.pick(&TEXTS).into(),
-            Shape::Bytes => self.pick(&["YQ==", "Yg=="]).into(),
-            Shape::Boolean => self.one_in(2).into(),
-            Shape::Integer { .. } | Shape::IntOrString => self.pick(&[0, 1, 1, 80, 80, 443, -1]).into(),
-            Shape::Number => self.pick(&[json!(1), json!(2.0), json!(0.5)]),
-            Shape::Quantity => self.pick(&["1", "100m"]).into(),
-            Shape::Time => self.pick(&["2025-01-01T00:00:00Z", "2025-01-02T00:00:00Z"]).into(),
-            Shape::MicroTime => "2025-01-01T00:00:00.000001Z".into(),
-            Shape::Struct(_) if depth > 1 && self.one_in(8) => json!({}),
-            Shape::Struct(inner) => {
-                let mut object = Object::new();
+            SchemaShape::Any | SchemaShape::Embedded => self.any(2),
+            SchemaShape::String => self.pick(&TEXTS).into(),
+            SchemaShape::Bytes => self.pick(&["YQ==", "Yg=="]).into(),
+            SchemaShape::Boolean => self.one_in(2).into(),
+            SchemaShape::Integer { .. } | SchemaShape::IntOrString => {
+                self.pick(&[0, 1, 1, 80, 80, 443, -1]).into()
+            }
+            SchemaShape::Number => self.pick(&[json!(1), json!(2.0), json!(0.5)]),
+            SchemaShape::Quantity => self.pick(&["1", "100m"]).into(),
+            SchemaShape::Time => self.pick(&["2025-01-01T00:00:00Z", "2025-01-02T00:00:00Z"]).into(),
+            SchemaShape::MicroTime => "2025-01-01T00:00:00.000001Z".into(),
+            SchemaShape::Struct(_) if depth > 1 && self.one_in(8) => json!({}),
+            SchemaShape::Struct(inner) => {
+                let mut object = JsonObject::new();
                 for field in &inner.fields {
                     if (schema.go == "interface {}" || depth == 0 || self.is_usual(&field.name))
                         && &*field.name != "managedFields"
@@ -69,9 +71,11 @@ impl Random {
                 }
                 Tree::Object(object)
             }
-            Shape::Map(map) => self.map(|random| random.value(&map.value, depth + 1)),
-            Shape::List(list) => (0..self.below(4)).map(|_| self.value(&list.item, depth + 1)).collect(),
-            Shape::Either { object, other } => {
+            SchemaShape::Map(map) => self.map(|random| random.value(&map.value, depth + 1)),
+            SchemaShape::List(list) => {
+                (0..self.below(4)).map(|_| self.value(&list.item, depth + 1)).collect()
+            }
+            SchemaShape::Either { object, other } => {
                 let form = self.pick(&[object, object, other]);
                 self.value(form, depth + 1)
             }
@@ -101,14 +105,16 @@ impl Random {
     pub fn change(&mut self, schema: &Schema, tree: &mut Tree, depth: usize) {
         let descends = depth == 0 || !self.one_in(6);
         match (&schema.shape, &mut *tree) {
-            (Shape::Struct(_) | Shape::Map(_), Tree::Object(object)) if descends && !object.is_empty() => {
+            (SchemaShape::Struct(_) | SchemaShape::Map(_), Tree::Object(object))
+                if descends && !object.is_empty() =>
+            {
                 let key = object.keys().nth(self.below(object.len())).expect("a member").clone();
                 match schema.at(&[&key]).filter(|_| key != "managedFields" && !self.one_in(8)) {
                     Some(child) => self.change(child, object.get_mut(&key).expect("found above"), depth + 1),
                     None => drop(object.remove(&key)),
                 }
             }
-            (Shape::List(list), Tree::Array(items)) if descends && !items.is_empty() => {
+            (SchemaShape::List(list), Tree::Array(items)) if descends && !items.is_empty() => {
                 let at = self.below(items.len());
                 match self.below(7) {
                     0 => drop(items.remove(at)),
@@ -210,7 +216,7 @@ impl Random {
 /// Removes the items of lists that are null, lack a key or repeat one, because most requests with them are refused.
 pub fn tidy(schema: &Schema, tree: &mut Tree) {
     match (&schema.shape, tree) {
-        (Shape::List(list), Tree::Array(items)) => {
+        (SchemaShape::List(list), Tree::Array(items)) => {
             let mut seen = Vec::new();
             items.retain(|item| {
                 let identity = match &list.kind {

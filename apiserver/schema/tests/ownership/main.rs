@@ -9,10 +9,10 @@ mod upstream;
 
 use generate::Random;
 use json_tree::json;
-use schema::fields::apply::scale::{self, Replicas};
-use schema::fields::apply::{self, Apply};
-use schema::fields::{self, Set, Version, Write};
-use schema::structural::Structural;
+use schema::fields::apply::scale::{self, ReplicasField};
+use schema::fields::apply::{self, ApplyRequest};
+use schema::fields::{self, FieldSet, ManagedUpdate, VersionedUpdate};
+use schema::structural::StructuralSchema;
 use schema::{Schema, Tree, decode, default, patch};
 
 const STEPS: usize = 14;
@@ -48,7 +48,7 @@ fn kinds() -> Vec<Kind> {
     };
     let widget = |versions| Kind { group: "example.com", name: "Widget", versions };
     let [one, two] = widget_versions().map(|(api_version, root)| {
-        let schema = Schema::from_structural("Widget".to_owned(), Structural::read(&root));
+        let schema = Schema::from_structural("Widget".to_owned(), StructuralSchema::read(&root));
         (api_version, &*Box::leak(Box::new(schema)))
     });
     vec![
@@ -118,7 +118,7 @@ struct Request {
     schema: &'static Schema,
     manager: usize,
     subresource: &'static str,
-    reset: Set,
+    reset: FieldSet,
     time: String,
 }
 
@@ -137,7 +137,7 @@ impl History<'_> {
         let (subresource, reset) = self.random.pick(&resets);
         let (manager, time) = (self.random.below(3), format!("2025-01-01T00:00:{:02}Z", step / 3));
         let request =
-            Request { api_version, schema, manager, subresource, reset: Set::of_fields(reset), time };
+            Request { api_version, schema, manager, subresource, reset: FieldSet::of_fields(reset), time };
         let live =
             self.live.as_ref().and_then(|live| self.kind.convert(live, api_version)).map(|(_, live)| live);
         let live = live.map(|live| if self.random.one_in(5) { live } else { lazy(&live) });
@@ -182,9 +182,9 @@ impl History<'_> {
         let others: Vec<_> = others.filter_map(in_version).collect();
         let others: Vec<_> = others
             .iter()
-            .map(|(api_version, (schema, old), new)| Version { api_version, schema, old, new })
+            .map(|(api_version, (schema, old), new)| VersionedUpdate { api_version, schema, old, new })
             .collect();
-        let write = Write {
+        let write = ManagedUpdate {
             manager: MANAGERS[request.manager],
             api_version,
             subresource,
@@ -204,7 +204,8 @@ impl History<'_> {
     /// Checks the fields of an object and its differences from another one. Returns whether a server could store both.
     fn sets(&mut self, request: &Request, live: &Tree, sent: &Tree) -> bool {
         let sets = |live: &Tree, sent: &Tree| {
-            let fields::Comparison { removed, modified, added } = fields::compare(request.schema, sent, live);
+            let fields::FieldComparison { removed, modified, added } =
+                fields::compare(request.schema, sent, live);
             let [of, removed, modified, added] =
                 [fields::of(request.schema, sent), removed, modified, added].map(|set| set.to_tree());
             json!({"of": of, "removed": removed, "modified": modified, "added": added})
@@ -227,7 +228,7 @@ impl History<'_> {
         let (force, is_conformed) = (self.random.one_in(2), stored.is_some());
         let mut question = self.question("apply", request, stored, &config);
         question["force"] = force.into();
-        let request = Apply {
+        let request = ApplyRequest {
             manager: MANAGERS[manager],
             force,
             group: self.kind.group,
@@ -240,9 +241,9 @@ impl History<'_> {
             is_conformed,
         };
         let got = apply::apply(schema, &live, &config, &request).map_err(|error| error.to_string());
-        let unshared = Apply { is_conformed: false, ..request };
+        let unshared = ApplyRequest { is_conformed: false, ..request };
         let expected = apply::apply(schema, &eager(&live), &config, &unshared);
-        let shown = |result: &Result<apply::Applied, String>| match result {
+        let shown = |result: &Result<apply::AppliedObject, String>| match result {
             Ok(applied) => json!({"object": applied.object, "changed": applied.changed}),
             Err(error) => json!({"error": error}),
         };
@@ -260,7 +261,7 @@ impl History<'_> {
     }
 
     fn scale(&mut self, request: &Request, mut live: Tree) -> Tree {
-        let replicas = |api_version| Replicas { api_version, field: vec!["spec", "replicas"] };
+        let replicas = |api_version| ReplicasField { api_version, field: vec!["spec", "replicas"] };
         let versions: Vec<_> = self.kind.versions.iter().map(|(version, _)| replicas(version)).collect();
         let (parent, own) = (live["metadata"].get("managedFields"), replicas(request.api_version));
         let seen = scale::of_parent(parent, &versions);
@@ -359,9 +360,15 @@ fn patches_are_the_same_for_lazy_and_eager_trees() {
 #[test]
 fn writes_share_what_they_do_not_change() {
     let schema = schema::kind("", "v1", "Pod").expect("a kind");
-    let (reset, time) = (Set::default(), "2025-01-01T00:00:00Z");
-    let write =
-        |manager| Write { manager, api_version: "v1", subresource: "", time, reset: &reset, others: &[] };
+    let (reset, time) = (FieldSet::default(), "2025-01-01T00:00:00Z");
+    let write = |manager| ManagedUpdate {
+        manager,
+        api_version: "v1",
+        subresource: "",
+        time,
+        reset: &reset,
+        others: &[],
+    };
     let mut pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "c", "image": "i"}]}, "status": {}});
     fields::update_managers(schema, None, &mut pod, &write("creator"));
     let old = lazy(&pod);

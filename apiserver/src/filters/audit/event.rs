@@ -1,9 +1,9 @@
-//! Audit events as lines of JSON, `audit.k8s.io/v1`. A [`EventDraft`] holds what is known of a request by
+//! Audit events as lines of JSON, `audit.k8s.io/v1`. A [`AuditEventDraft`] holds what is known of a request by
 //! reference; each stage serializes it directly into the line, so that an event costs one pass and no copy of
 //! its parts.
 
 use super::ObjectIdentity;
-use super::policy::{Decision, Level, Stage};
+use super::policy::{AuditDecision, AuditLevel, AuditStage};
 use crate::resources::clock;
 use crate::resources::request::info::RequestInfo;
 use access::{UserInfo, rbac};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 const USER_AGENT_MAX: usize = 1024;
 
 /// The attributes of a request after authentication.
-pub(crate) struct RequestFacts {
+pub(crate) struct AuditedRequest {
     pub(crate) audit_id: HeaderValue,
     pub(crate) uri: Uri,
     pub(crate) info: Arc<RequestInfo>,
@@ -38,7 +38,7 @@ pub(crate) struct SourceAddresses {
 
 /// The response to a request.
 #[derive(Default)]
-pub(crate) struct ResponseFacts<'a> {
+pub(crate) struct AuditedResponse<'a> {
     pub(crate) code: u16,
     /// The Status that the response consists of if the request failed.
     pub(crate) status: Option<&'a Tree>,
@@ -47,21 +47,21 @@ pub(crate) struct ResponseFacts<'a> {
 }
 
 /// The audit record of a request that the policy does not ignore.
-pub(crate) struct EventDraft {
-    pub(crate) decision: Decision,
-    arrival: RequestFacts,
+pub(crate) struct AuditEventDraft {
+    pub(crate) decision: AuditDecision,
+    arrival: AuditedRequest,
     impersonated: Option<Arc<UserInfo>>,
     /// Identifies the object in the request body.
     sent: ObjectIdentity,
     /// The generated name of a created object.
     name: Option<Arc<str>>,
-    authorization: Option<rbac::Decision>,
+    authorization: Option<rbac::AuthorizationDecision>,
     /// Annotations of admission.
     annotations: Vec<(String, String)>,
 }
 
-impl EventDraft {
-    pub(crate) fn new(arrival: RequestFacts, decision: Decision) -> Self {
+impl AuditEventDraft {
+    pub(crate) fn new(arrival: AuditedRequest, decision: AuditDecision) -> Self {
         Self {
             decision,
             arrival,
@@ -89,7 +89,7 @@ impl EventDraft {
     }
 
     /// Records the result of authorization.
-    pub(crate) fn set_authorization(&mut self, decision: rbac::Decision) {
+    pub(crate) fn set_authorization(&mut self, decision: rbac::AuthorizationDecision) {
         self.authorization = Some(decision);
     }
 
@@ -111,8 +111,8 @@ impl EventDraft {
     /// Appends the event of a stage to `out`, with a line feed at the end.
     pub(crate) fn write(
         &self,
-        stage: Stage,
-        outcome: Option<&ResponseFacts<'_>>,
+        stage: AuditStage,
+        outcome: Option<&AuditedResponse<'_>>,
         now: Timestamp,
         out: &mut Vec<u8>,
     ) {
@@ -146,7 +146,7 @@ impl EventDraft {
 
     /// The fields from `requestURI` to `objectRef`.
     fn write_arrival(&self, out: &mut Vec<u8>) {
-        let RequestFacts { uri, info, user, sources, user_agent, .. } = &self.arrival;
+        let AuditedRequest { uri, info, user, sources, user_agent, .. } = &self.arrival;
         let target = uri.path_and_query().map_or("/", |both| both.as_str());
         let target = if uri.query().is_some() { super::redact::target(target) } else { target.into() };
         member(r#","requestURI":"#, &target, out);
@@ -187,7 +187,7 @@ impl EventDraft {
         out.push(b'}');
     }
 
-    fn write_outcome(&self, outcome: &ResponseFacts<'_>, out: &mut Vec<u8>) {
+    fn write_outcome(&self, outcome: &AuditedResponse<'_>, out: &mut Vec<u8>) {
         out.extend_from_slice(br#","responseStatus":"#);
         match outcome.status {
             Some(status) => {
@@ -204,8 +204,8 @@ impl EventDraft {
             }
         }
         let bodies = [
-            (r#","requestObject":"#, Level::Request, outcome.request),
-            (r#","responseObject":"#, Level::RequestResponse, outcome.response),
+            (r#","requestObject":"#, AuditLevel::Request, outcome.request),
+            (r#","responseObject":"#, AuditLevel::RequestResponse, outcome.response),
         ];
         for (start, level, body) in bodies {
             if let Some(body) = body.filter(|_| self.decision.level >= level) {
@@ -324,11 +324,11 @@ fn write_number(number: u16, out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::policy::Policy;
+    use super::super::policy::AuditPolicy;
     use super::*;
     use json_tree::json;
 
-    fn draft(level: &str, more: &str) -> EventDraft {
+    fn draft(level: &str, more: &str) -> AuditEventDraft {
         let policy =
             format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{{level: {level}{more}}}]}}");
         let info = crate::resources::request::info::parse(
@@ -336,7 +336,7 @@ mod tests {
             "/apis/apps/v1/namespaces/default/deployments",
             &Default::default(),
         );
-        let arrival = RequestFacts {
+        let arrival = AuditedRequest {
             audit_id: HeaderValue::from_static("id"),
             uri: Uri::from_static("/apis/apps/v1/namespaces/default/deployments?x=1"),
             info: Arc::new(info),
@@ -345,12 +345,17 @@ mod tests {
             user_agent: Some(HeaderValue::from_static("kubectl/v1")),
             at: Timestamp::UNIX_EPOCH,
         };
-        let policy = Policy::parse(&policy).expect("a policy");
+        let policy = AuditPolicy::parse(&policy).expect("a policy");
         let decision = *policy.decide(&arrival.user, &arrival.info);
-        EventDraft::new(arrival, decision)
+        AuditEventDraft::new(arrival, decision)
     }
 
-    fn line(draft: &EventDraft, stage: Stage, outcome: &ResponseFacts<'_>, now: Timestamp) -> Tree {
+    fn line(
+        draft: &AuditEventDraft,
+        stage: AuditStage,
+        outcome: &AuditedResponse<'_>,
+        now: Timestamp,
+    ) -> Tree {
         let mut out = Vec::new();
         draft.write(stage, Some(outcome), now, &mut out);
         read(&out)
@@ -363,7 +368,7 @@ mod tests {
 
     #[test]
     fn users_and_addresses_are_written_as_serde_writes_them() {
-        let random = raft_store::Seams::seeded(1).random;
+        let random = raft_store::Env::seeded(1).random;
         let below = |count: usize| random.next() as usize % count;
         let text = || ["", "a", "\"b\",", "\n\\\u{e4}"][below(4)].to_owned();
         let texts = || Vec::from_iter((0..below(3)).map(|_| text()));
@@ -389,13 +394,13 @@ mod tests {
     fn an_event_has_user_object_outcome_and_times() {
         let mut draft = draft("Metadata", "");
         draft.set_object(ObjectIdentity::default(), Some("web".into()));
-        draft.set_authorization(rbac::Decision::Allow(None));
+        draft.set_authorization(rbac::AuthorizationDecision::Allow(None));
         draft.set_impersonated(Arc::new(UserInfo::new("jane", &[])));
         let outcome =
-            ResponseFacts { code: 201, request: Some(&json!({"a": 1})), ..ResponseFacts::default() };
+            AuditedResponse { code: 201, request: Some(&json!({"a": 1})), ..AuditedResponse::default() };
         let now = Timestamp::from_millisecond(1500).expect("a time");
         assert_eq!(
-            line(&draft, Stage::ResponseComplete, &outcome, now),
+            line(&draft, AuditStage::ResponseComplete, &outcome, now),
             json!({
                 "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "auditID": "id",
                 "stage": "ResponseComplete", "requestURI": "/apis/apps/v1/namespaces/default/deployments?x=1",
@@ -418,14 +423,14 @@ mod tests {
     #[test]
     fn bodies_are_recorded_from_their_level_on() {
         let body = json!({"metadata": {"name": "a", "managedFields": [1]}});
-        let outcome = ResponseFacts {
+        let outcome = AuditedResponse {
             code: 200,
             request: Some(&body),
             response: Some(&body),
-            ..ResponseFacts::default()
+            ..AuditedResponse::default()
         };
         let event = |level: &str, more: &str| {
-            line(&draft(level, more), Stage::ResponseComplete, &outcome, Timestamp::UNIX_EPOCH)
+            line(&draft(level, more), AuditStage::ResponseComplete, &outcome, Timestamp::UNIX_EPOCH)
         };
         let request = event("Request", "");
         assert_eq!((&request["requestObject"], &request["responseObject"]), (&body, &Tree::Null));
@@ -438,8 +443,8 @@ mod tests {
     fn the_event_of_a_failed_request_has_the_status() {
         let status =
             json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "code": 404});
-        let outcome = ResponseFacts { code: 404, status: Some(&status), ..ResponseFacts::default() };
-        let event = line(&draft("Metadata", ""), Stage::Panic, &outcome, Timestamp::UNIX_EPOCH);
+        let outcome = AuditedResponse { code: 404, status: Some(&status), ..AuditedResponse::default() };
+        let event = line(&draft("Metadata", ""), AuditStage::Panic, &outcome, Timestamp::UNIX_EPOCH);
         assert_eq!(event["responseStatus"], json!({"metadata": {}, "status": "Failure", "code": 404}));
     }
 
@@ -449,8 +454,9 @@ mod tests {
         let peer = IpAddr::from([10, 0, 0, 1]);
         let client = IpAddr::from([192, 0, 2, 7]);
         draft.arrival.sources = SourceAddresses { forwarded: vec![client, peer], peer };
-        draft.set_authorization(rbac::Decision::NoOpinion("RBAC: no".into()));
-        let event = line(&draft, Stage::ResponseComplete, &ResponseFacts::default(), Timestamp::UNIX_EPOCH);
+        draft.set_authorization(rbac::AuthorizationDecision::NoOpinion("RBAC: no".into()));
+        let event =
+            line(&draft, AuditStage::ResponseComplete, &AuditedResponse::default(), Timestamp::UNIX_EPOCH);
         assert_eq!(event["sourceIPs"], json!(["192.0.2.7", "10.0.0.1"]));
         let annotations =
             json!({"authorization.k8s.io/decision": "forbid", "authorization.k8s.io/reason": "RBAC: no"});

@@ -7,7 +7,7 @@
 //!
 //! Upstream: `k8s.io/apiserver/plugin/pkg/audit/log`.
 
-use super::holdings::{Holdings, PartyId};
+use super::buffer_shares::{BufferShares, PartyId};
 use jiff::Timestamp;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -42,43 +42,43 @@ impl Default for AuditLimits {
 }
 
 /// The audit log. What was added before a drop is still written.
-pub(super) struct Log {
-    shared: Arc<Shared>,
+pub(super) struct AuditLog {
+    shared: Arc<SharedLogBuffer>,
     lost: AtomicU64,
 }
 
 /// State shared by requests and the writer.
 #[derive(Default)]
-struct Shared {
-    waiting: Mutex<Buffer>,
+struct SharedLogBuffer {
+    waiting: Mutex<LogBuffer>,
     /// Wakes the writer.
     added: Condvar,
-    /// Wakes the callers of [`Log::flush`].
+    /// Wakes the callers of [`AuditLog::flush`].
     written: Condvar,
 }
 
 /// The buffer.
 #[derive(Default)]
-struct Buffer {
+struct LogBuffer {
     lines: Vec<u8>,
-    holdings: Holdings,
+    holdings: BufferShares,
     /// Number of bytes added so far, and how many of them are written.
     added: u64,
     written: u64,
-    /// A caller of [`Log::flush`] waits.
+    /// A caller of [`AuditLog::flush`] waits.
     urgent: bool,
     /// The log was dropped: no more events will be added.
     closed: bool,
 }
 
-impl Log {
+impl AuditLog {
     /// Opens or creates the file, readable by its owner only.
     pub(super) fn open(path: &Path, limits: AuditLimits) -> io::Result<Self> {
         if let Some(folder) = path.parent() {
             fs::create_dir_all(folder)?;
         }
         let file = RotatingFile::open(path, limits)?;
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<SharedLogBuffer>::default();
         let writer = shared.clone();
         std::thread::Builder::new().name("audit".into()).spawn(move || writer.write_into(file))?;
         Ok(Self { shared, lost: AtomicU64::new(0) })
@@ -114,12 +114,12 @@ impl Log {
         let wanted = waiting.added;
         waiting.urgent = true;
         self.shared.added.notify_one();
-        let is_missing = |waiting: &mut Buffer| waiting.written < wanted;
+        let is_missing = |waiting: &mut LogBuffer| waiting.written < wanted;
         drop(self.shared.written.wait_while(waiting, is_missing).expect(UNPOISONED));
     }
 }
 
-impl Drop for Log {
+impl Drop for AuditLog {
     fn drop(&mut self) {
         self.shared.waiting().closed = true;
         self.shared.added.notify_one();
@@ -132,8 +132,8 @@ const RECOVERED_BYTES: usize = 64 << 10;
 /// Why locking cannot fail: no code panics while it holds the lock.
 const UNPOISONED: &str = "no panic while the lock is held";
 
-impl Shared {
-    fn waiting(&self) -> MutexGuard<'_, Buffer> {
+impl SharedLogBuffer {
+    fn waiting(&self) -> MutexGuard<'_, LogBuffer> {
         self.waiting.lock().expect(UNPOISONED)
     }
 
@@ -165,10 +165,12 @@ impl Shared {
     /// Waits for events and moves them into `batch`. Returns the number of bytes added so far, up to which
     /// the log is written after this batch, or `None` if the log was dropped and everything is written.
     fn gather(&self, batch: &mut Vec<u8>) -> Option<u64> {
-        let nothing = |waiting: &mut Buffer| waiting.lines.is_empty() && !waiting.urgent && !waiting.closed;
+        let nothing =
+            |waiting: &mut LogBuffer| waiting.lines.is_empty() && !waiting.urgent && !waiting.closed;
         let waiting = self.added.wait_while(self.waiting(), nothing).expect(UNPOISONED);
-        let few =
-            |waiting: &mut Buffer| waiting.lines.len() < GATHER_BYTES && !waiting.urgent && !waiting.closed;
+        let few = |waiting: &mut LogBuffer| {
+            waiting.lines.len() < GATHER_BYTES && !waiting.urgent && !waiting.closed
+        };
         let (mut waiting, _) = self.added.wait_timeout_while(waiting, GATHER, few).expect(UNPOISONED);
         waiting.urgent = false;
         std::mem::swap(&mut waiting.lines, batch);
@@ -253,7 +255,7 @@ mod tests {
     fn every_event_is_a_line_and_only_the_owner_can_read() {
         let folder = folder("lines");
         let path = folder.join("audit.log");
-        let log = Log::open(&path, AuditLimits::default()).expect("opened");
+        let log = AuditLog::open(&path, AuditLimits::default()).expect("opened");
         for event in ["{\"a\":1}\n", "{\"b\":2}\n"] {
             log.add(PartyId::of("ann"), event.as_bytes());
         }
@@ -268,7 +270,7 @@ mod tests {
     fn a_full_file_is_rotated_and_the_oldest_is_deleted() {
         let folder = folder("rotated");
         let path = folder.join("audit.log");
-        let log = Log::open(&path, AuditLimits { file_bytes_max: 10, backups_max: 2 }).expect("opened");
+        let log = AuditLog::open(&path, AuditLimits { file_bytes_max: 10, backups_max: 2 }).expect("opened");
         for event in ["one-one\n", "two-two\n", "three-3\n", "four-44\n"] {
             log.add(PartyId::of("ann"), event.as_bytes());
             log.flush();
@@ -285,7 +287,7 @@ mod tests {
 
     #[test]
     fn events_beyond_the_share_of_their_party_are_dropped_and_counted() {
-        let log = Log { shared: Arc::default(), lost: AtomicU64::new(0) };
+        let log = AuditLog { shared: Arc::default(), lost: AtomicU64::new(0) };
         let event = vec![b'x'; GATHER_BYTES];
         for _ in 0..WAITING_BYTES_MAX / 2 / GATHER_BYTES {
             log.add(PartyId::of("eve"), &event);

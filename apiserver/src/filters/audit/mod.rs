@@ -3,8 +3,8 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/audit`.
 
+mod buffer_shares;
 mod event;
-mod holdings;
 mod log;
 mod object_identity;
 mod policy;
@@ -12,21 +12,21 @@ pub(crate) mod redact;
 mod routine;
 mod webhook;
 
-pub(crate) use event::{EventDraft, RequestFacts, ResponseFacts, SourceAddresses};
+pub(crate) use event::{AuditEventDraft, AuditedRequest, AuditedResponse, SourceAddresses};
 pub use log::AuditLimits;
 pub(crate) use object_identity::ObjectIdentity;
-pub(crate) use policy::{Level, Stage};
+pub(crate) use policy::{AuditLevel, AuditStage};
 pub use webhook::AuditWebhook;
 
-use crate::config_files::FileError;
-use holdings::PartyId;
+use crate::config_files::ConfigFileError;
+use buffer_shares::PartyId;
 use jiff::Timestamp;
-use log::Log;
-use policy::Policy;
+use log::AuditLog;
+use policy::AuditPolicy;
 use std::cell::RefCell;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use webhook::Webhook;
+use webhook::AuditWebhookBackend;
 
 /// Capacity of the buffer that a thread keeps for its events; an event of level Metadata takes about a fifth
 /// of it.
@@ -52,38 +52,38 @@ pub enum AuditError {
 }
 
 /// Reads an audit policy and checks it.
-pub fn read_audit_policy(path: &Path) -> Result<String, FileError> {
+pub fn read_audit_policy(path: &Path) -> Result<String, ConfigFileError> {
     let text = access::text_file::read(path)?;
-    Policy::parse(&text).map_err(|why| FileError::Content { path: path.to_owned(), why })?;
+    AuditPolicy::parse(&text).map_err(|why| ConfigFileError::Content { path: path.to_owned(), why })?;
     Ok(text)
 }
 
 /// An audit log with its policy.
-pub struct Audit {
-    policy: Policy,
-    log: Option<Log>,
-    pub(crate) webhook: Option<Webhook>,
+pub struct Auditor {
+    policy: AuditPolicy,
+    log: Option<AuditLog>,
+    pub(crate) webhook: Option<AuditWebhookBackend>,
     made: AtomicU64,
 }
 
-impl Audit {
+impl Auditor {
     /// Opens an audit log. Without a policy, the metadata of all requests except probes and routine is recorded.
     ///
     /// # Errors
     /// The policy is invalid, or the file cannot be opened.
     pub fn open(policy: Option<&str>, path: &Path, limits: AuditLimits) -> Result<Self, AuditError> {
         let audit = Self::without_file(policy)?;
-        Ok(Self { log: Some(Log::open(path, limits)?), ..audit })
+        Ok(Self { log: Some(AuditLog::open(path, limits)?), ..audit })
     }
 
-    /// Like [`Audit::open`], for events that only a webhook gets.
+    /// Like [`Auditor::open`], for events that only a webhook gets.
     ///
     /// # Errors
     /// The policy is invalid.
     pub fn without_file(policy: Option<&str>) -> Result<Self, AuditError> {
         let policy = match policy {
-            Some(text) => Policy::parse(text).map_err(|why| AuditError::Policy { why })?,
-            None => Policy::builtin(),
+            Some(text) => AuditPolicy::parse(text).map_err(|why| AuditError::Policy { why })?,
+            None => AuditPolicy::builtin(),
         };
         Ok(Self { policy, log: None, webhook: None, made: AtomicU64::new(0) })
     }
@@ -92,29 +92,29 @@ impl Audit {
     ///
     /// # Errors
     /// Its kubeconfig cannot be used.
-    pub fn with_webhook(self, settings: AuditWebhook) -> Result<Self, FileError> {
-        Ok(Self { webhook: Some(Webhook::new(settings)?), ..self })
+    pub fn with_webhook(self, settings: AuditWebhook) -> Result<Self, ConfigFileError> {
+        Ok(Self { webhook: Some(AuditWebhookBackend::new(settings)?), ..self })
     }
 
     /// Starts the record of a request; `None` if the policy ignores the request.
-    pub(crate) fn begin(&self, arrival: RequestFacts, is_in_process: bool) -> Option<EventDraft> {
+    pub(crate) fn begin(&self, arrival: AuditedRequest, is_in_process: bool) -> Option<AuditEventDraft> {
         let mut decision = *self.policy.decide(&arrival.user, &arrival.info);
         decision.only_failures =
             is_in_process && self.policy.is_builtin && routine::is_routine(&arrival.user, &arrival.info);
-        if decision.level == Level::None {
+        if decision.level == AuditLevel::None {
             return None;
         }
-        let draft = EventDraft::new(arrival, decision);
-        self.record(&draft, Stage::RequestReceived, None, draft.received());
+        let draft = AuditEventDraft::new(arrival, decision);
+        self.record(&draft, AuditStage::RequestReceived, None, draft.received());
         Some(draft)
     }
 
     /// Writes the event of a stage unless the policy omits it.
     pub(crate) fn record(
         &self,
-        draft: &EventDraft,
-        stage: Stage,
-        outcome: Option<&ResponseFacts<'_>>,
+        draft: &AuditEventDraft,
+        stage: AuditStage,
+        outcome: Option<&AuditedResponse<'_>>,
         now: Timestamp,
     ) {
         let is_omitted = draft.decision.only_failures && outcome.is_none_or(|outcome| outcome.code < 400);
@@ -140,11 +140,11 @@ impl Audit {
 
     /// Number of events dropped because the disk was slower than the requests.
     pub(crate) fn lost(&self) -> u64 {
-        self.log.as_ref().map_or(0, Log::lost)
+        self.log.as_ref().map_or(0, AuditLog::lost)
     }
 
     /// Waits until all events recorded so far are written. Blocks the thread.
     pub fn flush(&self) {
-        self.log.iter().for_each(Log::flush);
+        self.log.iter().for_each(AuditLog::flush);
     }
 }

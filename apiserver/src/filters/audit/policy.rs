@@ -8,7 +8,7 @@ use schema::Tree;
 
 /// How much of a request is recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Level {
+pub(crate) enum AuditLevel {
     /// Nothing.
     #[default]
     None,
@@ -22,7 +22,7 @@ pub(crate) enum Level {
 
 /// The stage of a request at which an event is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum AuditStage {
     RequestReceived,
     /// The headers of a long-running response are sent.
     ResponseStarted,
@@ -35,26 +35,26 @@ const SHAPE: &str = "apiVersion kind metadata omitStages omitManagedFields rules
 /// Unknown keys here only cause a warning, because servers must continue to start with the files that they have.
 const SHAPE_OF_RESOURCES: &str = "rules{resources{group resources resourceNames} *} *";
 
-const LEVELS: [(&str, Level); 4] = [
-    ("None", Level::None),
-    ("Metadata", Level::Metadata),
-    ("Request", Level::Request),
-    ("RequestResponse", Level::RequestResponse),
+const LEVELS: [(&str, AuditLevel); 4] = [
+    ("None", AuditLevel::None),
+    ("Metadata", AuditLevel::Metadata),
+    ("Request", AuditLevel::Request),
+    ("RequestResponse", AuditLevel::RequestResponse),
 ];
-const STAGES: [(&str, Stage); 4] = [
-    ("RequestReceived", Stage::RequestReceived),
-    ("ResponseStarted", Stage::ResponseStarted),
-    ("ResponseComplete", Stage::ResponseComplete),
-    ("Panic", Stage::Panic),
+const STAGES: [(&str, AuditStage); 4] = [
+    ("RequestReceived", AuditStage::RequestReceived),
+    ("ResponseStarted", AuditStage::ResponseStarted),
+    ("ResponseComplete", AuditStage::ResponseComplete),
+    ("Panic", AuditStage::Panic),
 ];
 
-impl Level {
+impl AuditLevel {
     pub(crate) fn name(self) -> &'static str {
         LEVELS[self as usize].0
     }
 }
 
-impl Stage {
+impl AuditStage {
     pub(crate) fn name(self) -> &'static str {
         STAGES[self as usize].0
     }
@@ -62,8 +62,8 @@ impl Stage {
 
 /// What a policy records of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Decision {
-    pub(crate) level: Level,
+pub(crate) struct AuditDecision {
+    pub(crate) level: AuditLevel,
     /// Whether no event is written, by stage.
     omitted: [bool; STAGES.len()],
     pub(crate) omit_managed_fields: bool,
@@ -71,10 +71,10 @@ pub(crate) struct Decision {
     pub(super) only_failures: bool,
 }
 
-impl Decision {
+impl AuditDecision {
     /// Whether an event is written at a stage.
-    pub(crate) fn records(&self, stage: Stage) -> bool {
-        self.level > Level::None && !self.omitted[stage as usize]
+    pub(crate) fn records(&self, stage: AuditStage) -> bool {
+        self.level > AuditLevel::None && !self.omitted[stage as usize]
     }
 
     /// Adds the stages in a list to the omitted ones.
@@ -90,26 +90,26 @@ impl Decision {
 
 /// An `audit.k8s.io/v1` Policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Policy {
-    rules: Vec<Rule>,
+pub(crate) struct AuditPolicy {
+    rules: Vec<AuditRule>,
     /// Applies when no rule matches: records nothing.
-    fallback: Decision,
+    fallback: AuditDecision,
     pub(super) is_builtin: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Rule {
-    decision: Decision,
+struct AuditRule {
+    decision: AuditDecision,
     users: Vec<String>,
     groups: Vec<String>,
     verbs: Vec<String>,
-    resources: Vec<Resources>,
+    resources: Vec<GroupResources>,
     namespaces: Vec<String>,
     paths: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Resources {
+struct GroupResources {
     group: String,
     resources: Vec<String>,
     names: Vec<String>,
@@ -125,7 +125,7 @@ const DEFAULT: &str = r#"{
     ]
 }"#;
 
-impl Policy {
+impl AuditPolicy {
     /// The policy of a server that is started without one.
     pub(crate) fn builtin() -> Self {
         Self { is_builtin: true, ..Self::parse(DEFAULT).expect("the default policy is valid") }
@@ -142,9 +142,9 @@ impl Policy {
         if tree["apiVersion"] != "audit.k8s.io/v1" || tree["kind"] != "Policy" {
             return Err("apiVersion and kind must be audit.k8s.io/v1 and Policy".into());
         }
-        let mut fallback = Decision {
+        let mut fallback = AuditDecision {
             omit_managed_fields: tree["omitManagedFields"].as_bool().unwrap_or_default(),
-            ..Decision::default()
+            ..AuditDecision::default()
         };
         fallback.omit(&tree["omitStages"])?;
         let rules: Vec<&Tree> = tree["rules"].as_array().into_iter().flatten().collect();
@@ -152,20 +152,20 @@ impl Policy {
             return Err("rules must not be empty".into());
         }
         let read =
-            |(index, rule)| Rule::parse(rule, &fallback).map_err(|why| format!("rules[{index}]: {why}"));
+            |(index, rule)| AuditRule::parse(rule, &fallback).map_err(|why| format!("rules[{index}]: {why}"));
         let rules = rules.into_iter().enumerate().map(read).collect::<Result<_, _>>()?;
         Ok(Self { rules, fallback, is_builtin: false })
     }
 
     /// Returns what is recorded of a request.
-    pub(crate) fn decide(&self, user: &UserInfo, info: &RequestInfo) -> &Decision {
+    pub(crate) fn decide(&self, user: &UserInfo, info: &RequestInfo) -> &AuditDecision {
         let rule = self.rules.iter().find(|rule| rule.matches(user, info));
         rule.map_or(&self.fallback, |rule| &rule.decision)
     }
 }
 
-impl Rule {
-    fn parse(tree: &Tree, policy: &Decision) -> Result<Self, String> {
+impl AuditRule {
+    fn parse(tree: &Tree, policy: &AuditDecision) -> Result<Self, String> {
         let name = tree["level"].as_str().unwrap_or_default();
         let level = LEVELS.iter().find(|(known, _)| *known == name);
         let mut decision = *policy;
@@ -179,7 +179,12 @@ impl Rule {
             users: texts(&tree["users"]),
             groups: texts(&tree["userGroups"]),
             verbs: texts(&tree["verbs"]),
-            resources: tree["resources"].as_array().into_iter().flatten().map(Resources::parse).collect(),
+            resources: tree["resources"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(GroupResources::parse)
+                .collect(),
             namespaces: texts(&tree["namespaces"]),
             paths: texts(&tree["nonResourceURLs"]),
         };
@@ -208,7 +213,7 @@ impl Rule {
     }
 }
 
-impl Resources {
+impl GroupResources {
     fn parse(tree: &Tree) -> Self {
         Self {
             group: tree["group"].as_str().unwrap_or_default().to_owned(),
@@ -250,17 +255,17 @@ fn texts(tree: &Tree) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use access::rbac::Attributes;
+    use access::rbac::RequestAttributes;
 
     /// Reads `VERB /PATH` or `VERB NAMESPACE GROUP RESOURCE[/SUBRESOURCE] NAME`, where `-` stands for the
     /// empty text.
     fn request(text: &str) -> RequestInfo {
         let parts: Vec<String> = text.split(' ').map(|part| part.replace('-', "")).collect();
         let [verb, namespace, group, resource, name] = parts.as_slice() else {
-            return Attributes::path(&parts[0], &parts[1]).into();
+            return RequestAttributes::path(&parts[0], &parts[1]).into();
         };
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-        Attributes::resource(verb, group, resource)
+        RequestAttributes::resource(verb, group, resource)
             .subresource(subresource)
             .in_namespace(namespace)
             .named(name)
@@ -269,7 +274,7 @@ mod tests {
 
     fn check(rules: &str, user: &UserInfo, request_text: &str, level: &str) {
         let text = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n{rules}");
-        let policy = Policy::parse(&text).expect("a policy");
+        let policy = AuditPolicy::parse(&text).expect("a policy");
         assert_eq!(
             policy.decide(user, &request(request_text)).level.name(),
             level,
@@ -305,7 +310,7 @@ mod tests {
     fn omitted_stages_of_policy_and_rule_are_combined() {
         let text = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived],
             rules: [{level: Metadata, omitStages: [Panic], omitManagedFields: true}]}";
-        let policy = Policy::parse(text).expect("a policy");
+        let policy = AuditPolicy::parse(text).expect("a policy");
         let decision = policy.decide(&UserInfo::default(), &request("get /version"));
         let recorded = STAGES.map(|(_, stage)| decision.records(stage));
         assert_eq!((recorded, decision.omit_managed_fields), ([false, true, true, false], true));
@@ -313,7 +318,7 @@ mod tests {
 
     #[test]
     fn an_invalid_policy_is_refused() {
-        let error = |text: &str| Policy::parse(text).expect_err("refused");
+        let error = |text: &str| AuditPolicy::parse(text).expect_err("refused");
         let with =
             |rule: &str| error(&format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{rule}]}}"));
         assert_eq!(
@@ -328,14 +333,14 @@ mod tests {
 
     #[test]
     fn the_default_policy_records_all_but_probes() {
-        let policy = Policy::builtin();
+        let policy = AuditPolicy::builtin();
         let level = |text: &str| policy.decide(&UserInfo::default(), &request(text)).level;
-        assert_eq!(level("get /readyz/etcd"), Level::None);
-        assert_eq!(level("get /version"), Level::Metadata);
-        assert_eq!(level("get default - secrets a"), Level::Metadata);
+        assert_eq!(level("get /readyz/etcd"), AuditLevel::None);
+        assert_eq!(level("get /version"), AuditLevel::Metadata);
+        assert_eq!(level("get default - secrets a"), AuditLevel::Metadata);
         let status = UserInfo::authenticated(access::users::STATUS, &[access::groups::MASTERS]);
         let level = |text: &str| policy.decide(&status, &request(text)).level;
-        assert_eq!(level("get default - secrets a"), Level::None);
-        assert_eq!(level("delete default - secrets a"), Level::Metadata);
+        assert_eq!(level("get default - secrets a"), AuditLevel::None);
+        assert_eq!(level("delete default - secrets a"), AuditLevel::Metadata);
     }
 }

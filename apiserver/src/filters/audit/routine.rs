@@ -38,7 +38,7 @@ mod tests {
             ("get", "", "secrets", [false; 3]),
             ("patch", "", "nodes", [false; 3]),
         ] {
-            let info = RequestInfo::from(access::rbac::Attributes::resource(verb, group, resource));
+            let info = RequestInfo::from(access::rbac::RequestAttributes::resource(verb, group, resource));
             assert_eq!([&node, &scheduler, &admin].map(|user| is_routine(user, &info)), expected, "{info:?}");
         }
     }

@@ -3,9 +3,9 @@
 //!
 //! Upstream: `k8s.io/apiserver/plugin/pkg/audit/webhook`, `k8s.io/apiserver/plugin/pkg/audit/buffered`.
 
-use super::holdings::{Holdings, PartyId};
-use crate::config_files::FileError;
-use crate::remote::{self, Remote};
+use super::buffer_shares::{BufferShares, PartyId};
+use crate::config_files::ConfigFileError;
+use crate::remote::{self, RemoteWebhook};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -40,31 +40,31 @@ pub struct AuditWebhook {
     pub backoff: Duration,
 }
 
-pub(crate) struct Webhook {
+pub(crate) struct AuditWebhookBackend {
     settings: AuditWebhook,
-    remote: Remote,
-    waiting: Mutex<Buffer>,
+    remote: RemoteWebhook,
+    waiting: Mutex<EventBuffer>,
     added: Notify,
     lost: AtomicU64,
 }
 
 #[derive(Default)]
-struct Buffer {
+struct EventBuffer {
     events: VecDeque<(PartyId, Bytes)>,
-    counts: Holdings,
-    bytes: Holdings,
+    counts: BufferShares,
+    bytes: BufferShares,
     /// Number of events that have left the buffer.
     gone: u64,
 }
 
 /// An EventList, and the number of events that are gone after it.
-struct Batch {
+struct AuditBatch {
     body: Bytes,
     until: u64,
 }
 
-impl Webhook {
-    pub(super) fn new(settings: AuditWebhook) -> Result<Self, FileError> {
+impl AuditWebhookBackend {
+    pub(super) fn new(settings: AuditWebhook) -> Result<Self, ConfigFileError> {
         let remote = remote::read(&settings.kubeconfig)?;
         Ok(Self {
             settings,
@@ -134,7 +134,7 @@ impl Webhook {
     }
 
     /// Sends a batch. While the webhook cannot be reached, it is kept.
-    async fn deliver(&self, batch: &Batch) {
+    async fn deliver(&self, batch: &AuditBatch) {
         let (mut pause, mut refusals) = (self.settings.backoff, 0);
         while let Err((is_refused, why)) = self.send(batch).await {
             refusals += u32::from(is_refused);
@@ -151,7 +151,7 @@ impl Webhook {
     }
 
     /// The error says whether the webhook has answered.
-    async fn send(&self, batch: &Batch) -> Result<(), (bool, String)> {
+    async fn send(&self, batch: &AuditBatch) -> Result<(), (bool, String)> {
         let answer = self.remote.https.post(&self.remote.url, batch.body.clone(), TIMEOUT).await;
         let status = answer.map_err(|error| (false, error.to_string()))?.status;
         if !status.is_success() {
@@ -161,7 +161,7 @@ impl Webhook {
         Ok(())
     }
 
-    fn batch(&self) -> Option<Batch> {
+    fn batch(&self) -> Option<AuditBatch> {
         let (events, gone) = {
             let waiting = self.waiting();
             (Vec::from_iter(waiting.events.iter().take(self.settings.batch_max).cloned()), waiting.gone)
@@ -180,11 +180,11 @@ impl Webhook {
             until += 1;
         }
         body.extend_from_slice(b"]}");
-        (until > gone).then(|| Batch { body: body.into(), until })
+        (until > gone).then(|| AuditBatch { body: body.into(), until })
     }
 
     /// Removes the events of a batch, unless a flush has done that. Returns their number.
-    fn remove(&self, batch: &Batch) -> u64 {
+    fn remove(&self, batch: &AuditBatch) -> u64 {
         let mut waiting = self.waiting();
         let count = batch.until.saturating_sub(waiting.gone);
         for _ in 0..count {
@@ -196,18 +196,18 @@ impl Webhook {
         count
     }
 
-    fn has_batch(&self, waiting: &Buffer) -> bool {
+    fn has_batch(&self, waiting: &EventBuffer) -> bool {
         waiting.events.len() >= self.settings.batch_max.min(self.settings.buffer_max)
             || waiting.bytes.total() >= BATCH_BYTES_MAX
     }
 
-    async fn until(&self, holds: impl Fn(&Buffer) -> bool) {
+    async fn until(&self, holds: impl Fn(&EventBuffer) -> bool) {
         while !holds(&self.waiting()) {
             self.added.notified().await;
         }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Buffer> {
+    fn waiting(&self) -> MutexGuard<'_, EventBuffer> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/authentication/request/headerrequest`.
 
-use super::Caller;
+use super::TransportIdentity;
 use crate::resources::request::query;
 use access::UserInfo;
 use http::{HeaderMap, HeaderName};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Which proxies may name users, and in which headers. The first header with a value applies.
 #[derive(Clone, Debug)]
-pub struct RequestHeader {
+pub struct RequestHeaderConfig {
     /// Authorities of the proxies' certificates.
     pub authorities: Vec<CertificateDer<'static>>,
     /// Common names of the proxies; any if empty.
@@ -30,7 +30,7 @@ pub struct RequestHeader {
     pub extra_prefixes: Vec<String>,
 }
 
-impl RequestHeader {
+impl RequestHeaderConfig {
     /// The user that the headers name, if any.
     pub(super) fn user(&self, headers: &HeaderMap) -> Option<UserInfo> {
         let all = |names: &[String]| -> Vec<String> {
@@ -66,31 +66,35 @@ impl RequestHeader {
 }
 
 /// Tells the certificates of proxies from those of users. A TLS server can only say that one of both is valid.
-pub(crate) struct FrontProxies {
+pub(crate) struct FrontProxyVerifier {
     users: Arc<dyn ClientCertVerifier>,
     proxies: Arc<dyn ClientCertVerifier>,
-    settings: Arc<RequestHeader>,
+    settings: Arc<RequestHeaderConfig>,
 }
 
-impl FrontProxies {
+impl FrontProxyVerifier {
     pub(crate) fn new(
         users: &[CertificateDer<'static>],
-        settings: Arc<RequestHeader>,
+        settings: Arc<RequestHeaderConfig>,
     ) -> Result<Self, VerifierBuilderError> {
         Ok(Self { users: verifier(users)?, proxies: verifier(&settings.authorities)?, settings })
     }
 
     /// The sender of a connection with this certificate chain.
-    pub(crate) fn caller(&self, chain: &[CertificateDer<'static>]) -> Caller {
-        let Some((leaf, others)) = chain.split_first() else { return Caller::Unknown };
+    pub(crate) fn caller(&self, chain: &[CertificateDer<'static>]) -> TransportIdentity {
+        let Some((leaf, others)) = chain.split_first() else { return TransportIdentity::Unknown };
         let is_of = |verifier: &Arc<dyn ClientCertVerifier>| {
             verifier.verify_client_cert(leaf, others, UnixTime::now()).is_ok()
         };
-        let own = if is_of(&self.users) { Caller::of_certificate(Some(leaf)) } else { Caller::Unknown };
+        let own = if is_of(&self.users) {
+            TransportIdentity::of_certificate(Some(leaf))
+        } else {
+            TransportIdentity::Unknown
+        };
         let name = access::authn::user_of_certificate(leaf).unwrap_or_default().name;
         let allowed = &self.settings.allowed_names;
         if is_of(&self.proxies) && (allowed.is_empty() || allowed.contains(&name)) {
-            return Caller::FrontProxy(Box::new(own));
+            return TransportIdentity::FrontProxy(Box::new(own));
         }
         own
     }
@@ -106,12 +110,12 @@ fn verifier(roots: &[CertificateDer<'static>]) -> Result<Arc<dyn ClientCertVerif
 #[cfg(test)]
 mod tests {
     use super::*;
-    use access::pki::Authority;
+    use access::pki::CertificateAuthority;
     use http::HeaderValue;
 
-    fn settings(authority: &Authority) -> RequestHeader {
+    fn settings(authority: &CertificateAuthority) -> RequestHeaderConfig {
         let one = |name: &str| vec![name.to_owned()];
-        RequestHeader {
+        RequestHeaderConfig {
             authorities: vec![authority.certificate().clone()],
             allowed_names: one("front"),
             username_headers: one("X-Remote-User"),
@@ -124,16 +128,16 @@ mod tests {
     #[test]
     fn only_allowed_proxies_name_users() {
         let now = jiff::Timestamp::now();
-        let authority = |name: &str| Authority::create(name, now).expect("an authority");
+        let authority = |name: &str| CertificateAuthority::create(name, now).expect("an authority");
         let (users, proxies) = (authority("users"), authority("proxies"));
         let known = [users.certificate().clone()];
-        let all = FrontProxies::new(&known, Arc::new(settings(&proxies))).expect("authorities");
-        let shown = |issuer: &Authority, name: &str| {
+        let all = FrontProxyVerifier::new(&known, Arc::new(settings(&proxies))).expect("authorities");
+        let shown = |issuer: &CertificateAuthority, name: &str| {
             let issued = issuer.client(name, None, now).expect("a certificate");
             match all.caller(std::slice::from_ref(&issued.certificate)) {
-                Caller::FrontProxy(_) => "proxy",
-                Caller::Known(_) => "user",
-                Caller::Unknown | Caller::Unreadable => "unknown",
+                TransportIdentity::FrontProxy(_) => "proxy",
+                TransportIdentity::Known(_) => "user",
+                TransportIdentity::Unknown | TransportIdentity::Unreadable => "unknown",
             }
         };
         assert_eq!(shown(&proxies, "front"), "proxy");
@@ -143,7 +147,8 @@ mod tests {
 
     #[test]
     fn headers_name_a_user_with_groups_and_attributes() {
-        let settings = settings(&Authority::create("a", jiff::Timestamp::now()).expect("an authority"));
+        let settings =
+            settings(&CertificateAuthority::create("a", jiff::Timestamp::now()).expect("an authority"));
         let mut headers = HeaderMap::new();
         assert_eq!(settings.user(&headers), None);
         for (name, value) in [

@@ -6,10 +6,10 @@
 
 mod distributed;
 
-use crate::remote::{Https, HttpsError, url};
+use crate::remote::{HttpsClient, HttpsError, url};
 use access::UserInfo;
 use access::authn::configuration::JwtConfiguration;
-use access::authn::jwt::{JwtAuthenticator, JwtError, KeySet};
+use access::authn::jwt::{IssuerKeySet, JwtAuthenticator, JwtError};
 use arc_swap::ArcSwapOption;
 use distributed::DistributedClaims;
 use jiff::Timestamp;
@@ -41,7 +41,7 @@ enum FetchError {
 }
 
 #[derive(Deserialize)]
-struct Discovery {
+struct OidcDiscovery {
     issuer: String,
     jwks_uri: String,
     authorization_endpoint: Option<String>,
@@ -49,19 +49,19 @@ struct Discovery {
 }
 
 /// An external token issuer.
-pub(crate) struct Issuer {
+pub(crate) struct OidcIssuer {
     authenticator: JwtAuthenticator,
-    pub(super) https: Https,
+    pub(super) https: HttpsClient,
     /// The URLs for authorization and for tokens, from the discovery document.
     pub(super) endpoints: OnceLock<[String; 2]>,
-    keys: Keys,
+    keys: IssuerKeyCache,
     distributed: DistributedClaims,
 }
 
 /// The published keys of an issuer.
-struct Keys {
-    https: Https,
-    current: ArcSwapOption<KeySet>,
+struct IssuerKeyCache {
+    https: HttpsClient,
+    current: ArcSwapOption<IssuerKeySet>,
     /// URL of the keys and time of the last fetch. The lock allows one fetch at a time.
     source: Mutex<Option<KeySource>>,
 }
@@ -71,14 +71,14 @@ struct KeySource {
     fetched: Instant,
 }
 
-impl Issuer {
+impl OidcIssuer {
     /// An issuer from a validated configuration.
     pub(crate) fn new(configuration: JwtConfiguration) -> Result<Self, HttpsError> {
-        let https = Https::new(&configuration.issuer.certificate_authority, None)?;
+        let https = HttpsClient::new(&configuration.issuer.certificate_authority, None)?;
         let authenticator = JwtAuthenticator::new(configuration);
         Ok(Self {
             authenticator,
-            keys: Keys::new(https.clone()),
+            keys: IssuerKeyCache::new(https.clone()),
             https,
             endpoints: OnceLock::new(),
             distributed: DistributedClaims::new(),
@@ -122,7 +122,7 @@ impl Issuer {
     }
 
     /// The claims of a token that one of these keys has signed for the audiences of this issuer.
-    async fn claims(&self, keys: &Keys, token: &str, now: Timestamp) -> Result<Tree, JwtError> {
+    async fn claims(&self, keys: &IssuerKeyCache, token: &str, now: Timestamp) -> Result<Tree, JwtError> {
         let known = keys.current.load_full().ok_or(JwtError::NotInitialized)?;
         match self.authenticator.claims(token, &known, now) {
             Err(JwtError::Signature) => {
@@ -142,8 +142,8 @@ impl Issuer {
     }
 }
 
-impl Keys {
-    fn new(https: Https) -> Self {
+impl IssuerKeyCache {
+    fn new(https: HttpsClient) -> Self {
         Self { https, current: ArcSwapOption::empty(), source: Mutex::new(None) }
     }
 
@@ -151,7 +151,7 @@ impl Keys {
     async fn discover(&self, issuer: &str, elsewhere: Option<String>) -> Result<[String; 2], FetchError> {
         let url = elsewhere.unwrap_or_else(|| format!("{}{WELL_KNOWN}", issuer.trim_end_matches('/')));
         let bytes = self.read(&url).await?;
-        let found: Discovery = serde_json::from_slice(&bytes)
+        let found: OidcDiscovery = serde_json::from_slice(&bytes)
             .map_err(|error| FetchError::Document { url, why: error.to_string() })?;
         if found.issuer != issuer {
             return Err(FetchError::OtherIssuer { expected: issuer.to_owned(), got: found.issuer });
@@ -163,7 +163,7 @@ impl Keys {
     }
 
     /// Fetches newer keys than `known`, if the issuer may be asked now.
-    async fn refetch(&self, known: &Arc<KeySet>) -> Option<Arc<KeySet>> {
+    async fn refetch(&self, known: &Arc<IssuerKeySet>) -> Option<Arc<IssuerKeySet>> {
         let mut source = self.source.lock().await;
         // Another request fetched them while this one waited for the lock.
         let newer = self.current.load_full().filter(|keys| !Arc::ptr_eq(keys, known));
@@ -181,9 +181,9 @@ impl Keys {
         }
     }
 
-    async fn fetch(&self, url: &str) -> Result<Arc<KeySet>, FetchError> {
+    async fn fetch(&self, url: &str) -> Result<Arc<IssuerKeySet>, FetchError> {
         let bytes = self.read(url).await?;
-        let keys = KeySet::parse(&bytes)
+        let keys = IssuerKeySet::parse(&bytes)
             .map_err(|why| FetchError::Document { url: url::without_login(url), why })?;
         let keys = Arc::new(keys);
         self.current.store(Some(keys.clone()));

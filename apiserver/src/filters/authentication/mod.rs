@@ -10,22 +10,25 @@ mod page_client;
 mod remotes;
 mod webhook;
 
-pub(crate) use front_proxy::FrontProxies;
-pub use front_proxy::RequestHeader;
-pub use page_client::PageRegistration;
-pub use remotes::{Remotes, RemotesError, TokenWebhook};
+pub(crate) use front_proxy::FrontProxyVerifier;
+pub use front_proxy::RequestHeaderConfig;
+pub use page_client::OidcRegistration;
+pub use remotes::{AuthenticatorConfigError, ExternalAuthenticators, TokenWebhook};
 
-use crate::filters::authorization::Snapshot;
+use crate::filters::authorization::PermissionSnapshot;
 use crate::resources::catalog::Catalog;
-use crate::resources::settings::Tokens;
+use crate::resources::settings::TokenSettings;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::resources::storage::codec::Codec;
-use crate::resources::storage::objects::Objects;
+use crate::resources::storage::codec::StorageCodec;
+use crate::resources::storage::objects::StoredObjectView;
 use access::UserInfo;
-use access::authn::{self, Anonymous, Bearer, Credentials, TokenIdentity, Unauthorized, impersonation};
-use access::rbac::Attributes;
-use access::tokens::legacy::TokenSecret;
-use access::tokens::{Signer, Verifier, VerifyError};
+use access::authn::{
+    self, AnonymousAuthConfig, BearerCredential, RequestCredentials, TokenIdentity, Unauthorized,
+    impersonation,
+};
+use access::rbac::RequestAttributes;
+use access::tokens::legacy::LegacyTokenSecret;
+use access::tokens::{ServiceAccountSigner, TokenVerifier, TokenVerifyError};
 use arc_swap::ArcSwap;
 use http::HeaderMap;
 use jiff::Timestamp;
@@ -37,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 
 /// What the transport knows about the sender before a header is read.
 #[derive(Clone)]
-pub(crate) enum Caller {
+pub(crate) enum TransportIdentity {
     /// No client certificate that names a user; the headers identify the sender.
     Unknown,
     /// A client certificate that cannot be parsed or has expired.
@@ -45,10 +48,10 @@ pub(crate) enum Caller {
     /// The user of a client certificate or of an in-memory client.
     Known(Arc<UserInfo>),
     /// A proxy that may name the user in headers. Without them, it acts for itself.
-    FrontProxy(Box<Caller>),
+    FrontProxy(Box<TransportIdentity>),
 }
 
-impl Caller {
+impl TransportIdentity {
     /// The user that a verified certificate (DER) names. The one for node agents names none: a node can give the address of
     /// a server as its own, and the proxy of that node would then call the API with every permission (CVE-2022-3294).
     pub(crate) fn of_certificate(der: Option<&[u8]>) -> Self {
@@ -65,8 +68,8 @@ impl Caller {
 
 /// The origin of a request, as its transport knows it.
 #[derive(Clone)]
-pub(crate) struct Origin {
-    pub(crate) caller: Caller,
+pub(crate) struct RequestOrigin {
+    pub(crate) caller: TransportIdentity,
     /// Address of the client; `None` for requests of this process.
     pub(crate) peer: Option<IpAddr>,
 }
@@ -74,7 +77,7 @@ pub(crate) struct Origin {
 /// The connection of a request from the network, in its extensions.
 #[derive(Clone)]
 pub(crate) struct ConnectionInfo {
-    pub(crate) connection: listener::Connection,
+    pub(crate) connection: listener::TrackedConnection,
     /// When the client certificate expires.
     pub(crate) expiry: Option<Timestamp>,
     /// Whether the certificate is the one that the servers of this cluster show to node agents.
@@ -84,21 +87,21 @@ pub(crate) struct ConnectionInfo {
 /// Access to the stored objects that a token is bound to.
 pub(crate) struct TokenObjects<'a> {
     pub(crate) store: &'a Store,
-    pub(crate) codec: &'a Codec,
+    pub(crate) codec: &'a StorageCodec,
     pub(crate) catalog: &'a Catalog,
 }
 
 /// The result of authentication.
-pub(crate) struct Authenticated {
+pub(crate) struct AuthenticatedUser {
     pub(crate) user: ApiResult<Arc<UserInfo>>,
     /// The token, if it is stored in a Secret. Its use is recorded there, whether it was accepted or not.
-    pub(crate) secret: Option<TokenSecret>,
-    pub(crate) proof: Proof,
+    pub(crate) secret: Option<LegacyTokenSecret>,
+    pub(crate) proof: AuthenticationMethod,
 }
 
 /// What has identified the user of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Proof {
+pub(crate) enum AuthenticationMethod {
     /// A client certificate, or the identity of an in-memory client.
     Connection,
     /// The headers of a proxy, which has checked a credential that this server never sees.
@@ -108,48 +111,53 @@ pub(crate) enum Proof {
     Bearer,
 }
 
-impl Authenticated {
-    fn without_secret(user: ApiResult<Arc<UserInfo>>, proof: Proof) -> Self {
+impl AuthenticatedUser {
+    fn without_secret(user: ApiResult<Arc<UserInfo>>, proof: AuthenticationMethod) -> Self {
         Self { user, secret: None, proof }
     }
 }
 
 /// Authenticates requests.
-pub(crate) struct Identities {
-    signer: Signer,
-    anonymous: Anonymous,
+pub(crate) struct RequestAuthenticator {
+    signer: ServiceAccountSigner,
+    anonymous: AnonymousAuthConfig,
     accepts_bootstrap_tokens: bool,
     /// Replaced with its cache when the settings change, so that no token of a removed issuer stays valid.
     own: ArcSwap<ClusterTokens>,
     impersonation: impersonation::Impersonation,
-    remotes: Remotes,
-    request_header: Option<Arc<RequestHeader>>,
+    remotes: ExternalAuthenticators,
+    request_header: Option<Arc<RequestHeaderConfig>>,
 }
 
 /// Verifies the tokens of this cluster.
 struct ClusterTokens {
-    tokens: Tokens,
+    tokens: TokenSettings,
     authenticator: authn::Authenticator,
 }
 
 impl ClusterTokens {
-    fn new(signer: &Signer, anonymous: &Anonymous, accepts_bootstrap_tokens: bool, tokens: Tokens) -> Self {
-        let verifier =
-            Verifier::new(signer.clone(), tokens.issuer(), tokens.audiences()).with_earlier(&tokens.issuers);
+    fn new(
+        signer: &ServiceAccountSigner,
+        anonymous: &AnonymousAuthConfig,
+        accepts_bootstrap_tokens: bool,
+        tokens: TokenSettings,
+    ) -> Self {
+        let verifier = TokenVerifier::new(signer.clone(), tokens.issuer(), tokens.audiences())
+            .with_earlier(&tokens.issuers);
         let authenticator = authn::Authenticator::new(verifier, anonymous.clone());
         Self { authenticator: authenticator.with_bootstrap_tokens(accepts_bootstrap_tokens), tokens }
     }
 }
 
-impl Identities {
+impl RequestAuthenticator {
     pub(crate) fn new(
-        signer: Signer,
-        anonymous: Anonymous,
-        remotes: Remotes,
-        request_header: Option<Arc<RequestHeader>>,
+        signer: ServiceAccountSigner,
+        anonymous: AnonymousAuthConfig,
+        remotes: ExternalAuthenticators,
+        request_header: Option<Arc<RequestHeaderConfig>>,
         accepts_bootstrap_tokens: bool,
     ) -> Self {
-        let own = ClusterTokens::new(&signer, &anonymous, accepts_bootstrap_tokens, Tokens::default());
+        let own = ClusterTokens::new(&signer, &anonymous, accepts_bootstrap_tokens, TokenSettings::default());
         Self {
             own: ArcSwap::from_pointee(own),
             accepts_bootstrap_tokens,
@@ -162,7 +170,7 @@ impl Identities {
     }
 
     /// Accepts the tokens of these issuers and audiences from now on.
-    pub(crate) fn accept(&self, tokens: &Tokens) {
+    pub(crate) fn accept(&self, tokens: &TokenSettings) {
         if self.own.load().tokens != *tokens {
             let own = ClusterTokens::new(
                 &self.signer,
@@ -179,7 +187,7 @@ impl Identities {
         self.remotes.has_issuer(issuer)
     }
 
-    pub(crate) fn page_client(&self) -> Option<&page_client::PageClient> {
+    pub(crate) fn page_client(&self) -> Option<&page_client::OidcPageClient> {
         self.remotes.page_client.as_ref()
     }
 
@@ -191,52 +199,64 @@ impl Identities {
     /// The user of a request before impersonation.
     pub(crate) async fn authenticate(
         &self,
-        Origin { caller, peer }: &Origin,
-        credentials: Credentials<'_>,
+        RequestOrigin { caller, peer }: &RequestOrigin,
+        credentials: RequestCredentials<'_>,
         now: Timestamp,
         stored: TokenObjects<'_>,
-    ) -> Authenticated {
+    ) -> AuthenticatedUser {
         let own = match (caller, &self.request_header) {
-            (Caller::FrontProxy(own), Some(settings)) => match settings.user(credentials.headers) {
-                Some(user) => return Authenticated::without_secret(Ok(Arc::new(user)), Proof::FrontProxy),
-                None => &**own,
-            },
+            (TransportIdentity::FrontProxy(own), Some(settings)) => {
+                match settings.user(credentials.headers) {
+                    Some(user) => {
+                        return AuthenticatedUser::without_secret(
+                            Ok(Arc::new(user)),
+                            AuthenticationMethod::FrontProxy,
+                        );
+                    }
+                    None => &**own,
+                }
+            }
             _ => caller,
         };
         match own {
-            Caller::Known(user) => return Authenticated::without_secret(Ok(user.clone()), Proof::Connection),
-            Caller::Unreadable => {
-                return Authenticated::without_secret(Err(ApiError::Unauthorized), Proof::Connection);
+            TransportIdentity::Known(user) => {
+                return AuthenticatedUser::without_secret(Ok(user.clone()), AuthenticationMethod::Connection);
             }
-            Caller::Unknown | Caller::FrontProxy(_) => {}
+            TransportIdentity::Unreadable => {
+                return AuthenticatedUser::without_secret(
+                    Err(ApiError::Unauthorized),
+                    AuthenticationMethod::Connection,
+                );
+            }
+            TransportIdentity::Unknown | TransportIdentity::FrontProxy(_) => {}
         }
         let headers = credentials.headers;
         let identified = {
             let view = stored.store.view();
-            let objects = Objects { codec: stored.codec, catalog: stored.catalog, view: &view };
+            let objects = StoredObjectView { codec: stored.codec, catalog: stored.catalog, view: &view };
             self.own.load().authenticator.authenticate(credentials, now, &objects)
         };
         let refused = match identified {
             Ok(TokenIdentity { user, secret, .. }) => {
-                return Authenticated { user: Ok(user), secret, proof: Proof::Bearer };
+                return AuthenticatedUser { user: Ok(user), secret, proof: AuthenticationMethod::Bearer };
             }
             Err(refused) => refused,
         };
         let user = match (refused, authn::bearer(headers)) {
-            (Unauthorized::Token(VerifyError::MarkedInvalid { secret, .. }), _) => {
-                return Authenticated {
+            (Unauthorized::Token(TokenVerifyError::MarkedInvalid { secret, .. }), _) => {
+                return AuthenticatedUser {
                     user: Err(ApiError::Unauthorized),
                     secret: Some(*secret),
-                    proof: Proof::Bearer,
+                    proof: AuthenticationMethod::Bearer,
                 };
             }
-            (Unauthorized::Token(_), Ok(Bearer::Token(token))) if !self.remotes.is_empty() => {
+            (Unauthorized::Token(_), Ok(BearerCredential::Token(token))) if !self.remotes.is_empty() => {
                 // Boxed, so that this rare case does not enlarge the future of every request.
                 Box::pin(self.remote_user(&token, *peer, headers, now)).await
             }
             _ => Err(ApiError::Unauthorized),
         };
-        Authenticated::without_secret(user, Proof::Bearer)
+        AuthenticatedUser::without_secret(user, AuthenticationMethod::Bearer)
     }
 
     /// The user that `user` impersonates.
@@ -244,8 +264,8 @@ impl Identities {
         &self,
         user: &UserInfo,
         wanted: &UserInfo,
-        snapshot: &Snapshot,
-        request: &Attributes,
+        snapshot: &PermissionSnapshot,
+        request: &RequestAttributes,
     ) -> ApiResult<UserInfo> {
         Ok(snapshot
             .decide(|authorizer| self.impersonation.impersonate(authorizer, user, wanted, request))
@@ -258,7 +278,7 @@ impl Identities {
         token: &str,
         audiences: &[String],
         now: Timestamp,
-        objects: &Objects<'_>,
+        objects: &StoredObjectView<'_>,
     ) -> Result<TokenIdentity, Vec<String>> {
         let identified = self.own.load().authenticator.identify(token, audiences, now, objects);
         match identified {

@@ -3,10 +3,10 @@
 //! The server only redeems the code, so that the page needs neither a secret nor a connection to another origin. The ID token
 //! then passes authentication like any other.
 
-use super::issuer::Issuer;
-use crate::filters::parties::Slots;
+use super::issuer::OidcIssuer;
+use crate::filters::parties::FairSlots;
 use crate::remote::ANSWER_BYTES_MAX;
-use crate::resources::request::query::Query;
+use crate::resources::request::query::QueryParams;
 use crate::resources::status::{ApiError, ApiResult};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -25,7 +25,7 @@ const EXCHANGES_MAX: usize = 8;
 const EXCHANGE_MAX: Duration = Duration::from_secs(15);
 
 /// How the web page is registered at an issuer.
-pub struct PageRegistration {
+pub struct OidcRegistration {
     /// One of the audiences of the issuer.
     pub client_id: String,
     /// `None` for a public client.
@@ -34,20 +34,20 @@ pub struct PageRegistration {
     pub scopes: Vec<String>,
 }
 
-pub(crate) struct PageClient {
-    issuer: Arc<Issuer>,
-    registration: PageRegistration,
-    exchanges: Slots,
+pub(crate) struct OidcPageClient {
+    issuer: Arc<OidcIssuer>,
+    registration: OidcRegistration,
+    exchanges: FairSlots,
 }
 
-impl PageClient {
-    pub(super) fn new(issuer: Arc<Issuer>, registration: PageRegistration) -> Self {
-        Self { issuer, registration, exchanges: Slots::new(EXCHANGES_MAX) }
+impl OidcPageClient {
+    pub(super) fn new(issuer: Arc<OidcIssuer>, registration: OidcRegistration) -> Self {
+        Self { issuer, registration, exchanges: FairSlots::new(EXCHANGES_MAX) }
     }
 
     /// What the page needs to send its user to the issuer.
     pub(crate) fn describe(&self) -> ApiResult<Tree> {
-        let PageRegistration { client_id, scopes, .. } = &self.registration;
+        let OidcRegistration { client_id, scopes, .. } = &self.registration;
         let scopes = scopes.iter().map(String::as_str).filter(|scope| !matches!(*scope, "" | "openid"));
         let scope = ["openid"].into_iter().chain(scopes).collect::<Vec<_>>().join(" ");
         let [url, _] = self.endpoints()?;
@@ -55,7 +55,7 @@ impl PageClient {
     }
 
     /// Exchanges an authorization code for an ID token. The other tokens of the issuer are dropped.
-    pub(crate) async fn redeem(&self, grant: &Query, peer: Option<IpAddr>) -> ApiResult<Tree> {
+    pub(crate) async fn redeem(&self, grant: &QueryParams, peer: Option<IpAddr>) -> ApiResult<Tree> {
         let [code, verifier, redirect] = ["code", "verifier", "redirect"].map(|name| grant.text(name));
         if code.is_empty() || verifier.is_empty() || !redirect.ends_with("/ui/") {
             return Err(ApiError::BadRequest(

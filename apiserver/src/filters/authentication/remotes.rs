@@ -1,10 +1,10 @@
 //! Authenticators for tokens that this cluster did not issue: a token file,
 //! external issuers, and a webhook.
 
-use super::issuer::Issuer;
-use super::page_client::{PageClient, PageRegistration};
-use super::webhook::Webhook;
-use crate::config_files::FileError;
+use super::issuer::OidcIssuer;
+use super::page_client::{OidcPageClient, OidcRegistration};
+use super::webhook::WebhookTokenAuthenticator;
+use crate::config_files::ConfigFileError;
 use crate::remote::{self, HttpsError};
 use access::authn::configuration::JwtConfiguration;
 use access::authn::{TokenFile, TokenIdentity};
@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Why the external authenticators cannot be used as configured.
 #[derive(Debug, thiserror::Error)]
-pub enum RemotesError {
+pub enum AuthenticatorConfigError {
     /// The kubeconfig of the webhook is invalid.
     #[error(transparent)]
-    Webhook(#[from] FileError),
+    Webhook(#[from] ConfigFileError),
     /// The authorities of an issuer are invalid.
     #[error("jwt[{at}].issuer.certificateAuthority: Invalid value: \"<omitted>\": {why}")]
     Authority {
@@ -43,11 +43,11 @@ pub struct TokenWebhook {
 
 /// The external authenticators in the order in which they are asked. None by default.
 #[derive(Default)]
-pub struct Remotes {
+pub struct ExternalAuthenticators {
     file: TokenFile,
-    issuers: Vec<Arc<Issuer>>,
-    webhook: Option<Webhook>,
-    pub(super) page_client: Option<PageClient>,
+    issuers: Vec<Arc<OidcIssuer>>,
+    webhook: Option<WebhookTokenAuthenticator>,
+    pub(super) page_client: Option<OidcPageClient>,
 }
 
 /// A token and the audiences that it must be valid for.
@@ -64,17 +64,24 @@ pub(super) struct TokenQuery<'a> {
     pub(super) common: &'a [String],
 }
 
-impl Remotes {
+impl ExternalAuthenticators {
     /// Authenticators from validated configurations.
-    pub fn new(issuers: &[JwtConfiguration], webhook: Option<&TokenWebhook>) -> Result<Self, RemotesError> {
-        let authority = |at, error: HttpsError| RemotesError::Authority { at, why: error.to_string() };
-        let issuers = issuers
-            .iter()
-            .enumerate()
-            .map(|(at, jwt)| Issuer::new(jwt.clone()).map(Arc::new).map_err(|error| authority(at, error)));
+    pub fn new(
+        issuers: &[JwtConfiguration],
+        webhook: Option<&TokenWebhook>,
+    ) -> Result<Self, AuthenticatorConfigError> {
+        let authority =
+            |at, error: HttpsError| AuthenticatorConfigError::Authority { at, why: error.to_string() };
+        let issuers = issuers.iter().enumerate().map(|(at, jwt)| {
+            OidcIssuer::new(jwt.clone()).map(Arc::new).map_err(|error| authority(at, error))
+        });
         let webhook = webhook.map(|webhook| {
             let remote = remote::read(&webhook.kubeconfig)?;
-            Ok::<_, RemotesError>(Webhook::new(remote, &webhook.version, webhook.cache_ttl))
+            Ok::<_, AuthenticatorConfigError>(WebhookTokenAuthenticator::new(
+                remote,
+                &webhook.version,
+                webhook.cache_ttl,
+            ))
         });
         Ok(Self {
             file: TokenFile::default(),
@@ -91,9 +98,9 @@ impl Remotes {
     }
 
     /// Lets users of the web page sign in at the first issuer that has the client as an audience; `None` if none has.
-    pub fn with_page(self, registration: PageRegistration) -> Option<Self> {
+    pub fn with_page(self, registration: OidcRegistration) -> Option<Self> {
         let issuer = self.issuers.iter().find(|issuer| issuer.has_audience(&registration.client_id))?.clone();
-        Some(Self { page_client: Some(PageClient::new(issuer, registration)), ..self })
+        Some(Self { page_client: Some(OidcPageClient::new(issuer, registration)), ..self })
     }
 
     pub(super) fn start(&self, stopping: &CancellationToken) {
@@ -112,7 +119,7 @@ impl Remotes {
     }
 
     /// The webhook, if it may be asked about a token.
-    pub(super) fn webhook_for(&self, token: &str) -> Option<&Webhook> {
+    pub(super) fn webhook_for(&self, token: &str) -> Option<&WebhookTokenAuthenticator> {
         self.webhook.as_ref().filter(|_| self.file.user(token).is_none())
     }
 

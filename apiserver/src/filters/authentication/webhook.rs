@@ -3,8 +3,8 @@
 //!
 //! Upstream: `k8s.io/apiserver/plugin/pkg/authenticator/token/webhook`.
 
-use crate::filters::parties::{Share, Shares};
-use crate::remote::{HttpsError, Remote};
+use crate::filters::parties::{PartyShares, ShareGuard};
+use crate::remote::{HttpsError, RemoteWebhook};
 use crate::resources::status::{ApiError, ApiResult};
 use access::UserInfo;
 use access::authn::TokenIdentity;
@@ -35,12 +35,12 @@ const HEADER_COPIES: usize = 4;
 const HEADER_OVERHEAD_BYTES: usize = 32;
 
 /// A token webhook.
-pub(crate) struct Webhook {
-    remote: Remote,
+pub(crate) struct WebhookTokenAuthenticator {
+    remote: RemoteWebhook,
     version: String,
     kept: Duration,
     answers: Mutex<HashMap<[u8; 32], (Instant, ReviewResult)>>,
-    waiting: Arc<Shares>,
+    waiting: Arc<PartyShares>,
 }
 
 /// The answer of the webhook: a user, or the reason for the refusal if it gave one.
@@ -48,7 +48,7 @@ type ReviewResult = Result<TokenIdentity, Option<String>>;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Status {
+struct TokenReviewStatus {
     authenticated: bool,
     user: UserInfo,
     audiences: Vec<String>,
@@ -61,15 +61,15 @@ enum ReviewError {
     Permanent(String),
 }
 
-impl Webhook {
+impl WebhookTokenAuthenticator {
     /// A webhook at `remote` that gets reviews in `version` of `authentication.k8s.io`. Answers are cached for `kept`.
-    pub(crate) fn new(remote: Remote, version: &str, kept: Duration) -> Self {
+    pub(crate) fn new(remote: RemoteWebhook, version: &str, kept: Duration) -> Self {
         Self {
             remote,
             version: version.to_owned(),
             kept,
             answers: Mutex::default(),
-            waiting: Shares::new(WAITING_BYTES_MAX),
+            waiting: PartyShares::new(WAITING_BYTES_MAX),
         }
     }
 
@@ -80,7 +80,7 @@ impl Webhook {
         own: &[String],
         peer: IpAddr,
         headers: &HeaderMap,
-    ) -> ApiResult<Option<Share>> {
+    ) -> ApiResult<Option<ShareGuard>> {
         if self.kept_answer(&key(token, own)).is_some() {
             return Ok(None);
         }
@@ -115,7 +115,7 @@ impl Webhook {
         }
     }
 
-    async fn ask_until_answered(&self, token: &str, wanted: &[String]) -> Result<Status, String> {
+    async fn ask_until_answered(&self, token: &str, wanted: &[String]) -> Result<TokenReviewStatus, String> {
         let mut pause = PAUSE;
         for _ in 1..TRIES_MAX {
             match self.ask(token, wanted).await {
@@ -130,7 +130,7 @@ impl Webhook {
             .map_err(|(ReviewError::Temporary(why) | ReviewError::Permanent(why))| why)
     }
 
-    async fn ask(&self, token: &str, wanted: &[String]) -> Result<Status, ReviewError> {
+    async fn ask(&self, token: &str, wanted: &[String]) -> Result<TokenReviewStatus, ReviewError> {
         let mut review = json!({
             "kind": "TokenReview",
             "apiVersion": format!("authentication.k8s.io/{}", self.version),
@@ -176,16 +176,16 @@ impl Webhook {
     }
 }
 
-fn read_status(body: &[u8]) -> Result<Status, String> {
+fn read_status(body: &[u8]) -> Result<TokenReviewStatus, String> {
     let (tree, _) = schema::decode::json(body).map_err(|error| error.to_string())?;
     if tree["kind"] != "TokenReview" {
         return Err("the answer of the token webhook is not a TokenReview".to_owned());
     }
-    Status::deserialize(&tree["status"]).map_err(|error| error.to_string())
+    TokenReviewStatus::deserialize(&tree["status"]).map_err(|error| error.to_string())
 }
 
 /// An answer without audiences applies to those of the API server.
-fn evaluate(status: Status, wanted: &[String], own: &[String]) -> ReviewResult {
+fn evaluate(status: TokenReviewStatus, wanted: &[String], own: &[String]) -> ReviewResult {
     let meant: &[String] = if status.audiences.is_empty() { own } else { &status.audiences };
     let audiences: Vec<String> = wanted.iter().filter(|one| meant.contains(one)).cloned().collect();
     if audiences.is_empty() {

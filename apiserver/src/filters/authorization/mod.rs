@@ -10,46 +10,54 @@ mod webhooks;
 
 pub use webhooks::AuthorizationWebhooks;
 
-use crate::resources::catalog::{Catalog, Kind};
-use crate::resources::storage::codec::Codec;
-use access::rbac::Index;
-use access::{Authorizer, Mode};
+use crate::resources::catalog::{Catalog, ServedKind};
+use crate::resources::storage::codec::StorageCodec;
+use access::rbac::RbacIndex;
+use access::{AuthorizationMode, AuthorizerChain};
 use arc_swap::ArcSwap;
 use json_tree::json;
 use mvcc::{ChangeKind, Interest, Revision};
 use nodes::NodeGraph;
-use raft_store::{Store, Watcher};
+use raft_store::{Store, StoreWatcher};
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use webhooks::Round;
+use webhooks::AuthorizationPass;
 
 /// The permissions of one moment.
 #[derive(Clone)]
-pub(crate) struct Snapshot {
-    modes: Arc<[Mode]>,
+pub(crate) struct PermissionSnapshot {
+    modes: Arc<[AuthorizationMode]>,
     webhooks: Arc<AuthorizationWebhooks>,
-    roles: Index,
+    roles: RbacIndex,
     nodes: NodeGraph,
 }
 
-impl Snapshot {
-    fn empty(modes: Arc<[Mode]>, webhooks: Arc<AuthorizationWebhooks>, nodes: NodeGraph) -> Self {
-        Self { modes, webhooks, roles: Index::default(), nodes }
+impl PermissionSnapshot {
+    fn empty(
+        modes: Arc<[AuthorizationMode]>,
+        webhooks: Arc<AuthorizationWebhooks>,
+        nodes: NodeGraph,
+    ) -> Self {
+        Self { modes, webhooks, roles: RbacIndex::default(), nodes }
     }
 
     /// The chain of authorizers over this snapshot. It blocks the thread while a webhook is asked.
-    pub(crate) fn authorizer(&self) -> Authorizer<'_> {
-        Authorizer::new(&self.roles, &self.nodes).with_modes(&self.modes).with_webhooks(&*self.webhooks)
+    pub(crate) fn authorizer(&self) -> AuthorizerChain<'_> {
+        AuthorizerChain::new(&self.roles, &self.nodes).with_modes(&self.modes).with_webhooks(&*self.webhooks)
     }
 
     /// Runs a check without blocking the thread. The check is repeated after each answer of a webhook.
-    pub(crate) async fn decide<T>(&self, check: impl Fn(&Authorizer<'_>) -> T) -> T {
+    pub(crate) async fn decide<T>(&self, check: impl Fn(&AuthorizerChain<'_>) -> T) -> T {
         let mut answered = Vec::new();
         loop {
             let question = {
-                let round = Round { webhooks: &self.webhooks, answered: &answered, open: RefCell::default() };
+                let round = AuthorizationPass {
+                    webhooks: &self.webhooks,
+                    answered: &answered,
+                    open: RefCell::default(),
+                };
                 let result = check(&self.authorizer().with_webhooks(&round));
                 let Some(question) = round.open.take() else { return result };
                 question
@@ -61,22 +69,22 @@ impl Snapshot {
     }
 
     /// The roles and bindings.
-    pub(crate) fn roles(&self) -> &Index {
+    pub(crate) fn roles(&self) -> &RbacIndex {
         &self.roles
     }
 }
 
-/// Provides current [`Snapshot`]s.
-pub(crate) struct Permissions {
-    current: ArcSwap<Snapshot>,
+/// Provides current [`PermissionSnapshot`]s.
+pub(crate) struct PermissionCache {
+    current: ArcSwap<PermissionSnapshot>,
     /// `current` contains all changes up to this revision. Stored after `current`.
     known: AtomicU64,
-    feeds: Mutex<Vec<Feed>>,
+    feeds: Mutex<Vec<KindWatcher>>,
 }
 
-struct Feed {
-    kind: Arc<Kind>,
-    watcher: Option<Watcher>,
+struct KindWatcher {
+    kind: Arc<ServedKind>,
+    watcher: Option<StoreWatcher>,
 }
 
 /// The resources that the authorizers read. Those that are not served are skipped.
@@ -90,28 +98,28 @@ const FOLLOWED: [(&str, &str); 7] = [
     ("resource.k8s.io", "resourceslices"),
 ];
 
-impl Permissions {
+impl PermissionCache {
     /// An empty snapshot; the first request reads everything.
     pub(crate) fn new(
         store: &Store,
-        codec: &Codec,
+        codec: &StorageCodec,
         catalog: &Catalog,
-        modes: Vec<Mode>,
+        modes: Vec<AuthorizationMode>,
         webhooks: Arc<AuthorizationWebhooks>,
     ) -> Self {
         let kinds = FOLLOWED.iter().filter_map(|(group, plural)| catalog.find(group, "v1", plural));
-        let feeds = kinds.map(|kind| Feed { kind: kind.clone(), watcher: None }).collect();
+        let feeds = kinds.map(|kind| KindWatcher { kind: kind.clone(), watcher: None }).collect();
         let pods = catalog.find("", "v1", "pods").expect("pods are always served");
         let nodes = NodeGraph::new(store.clone(), codec.clone(), pods.clone());
         Self {
-            current: ArcSwap::from_pointee(Snapshot::empty(modes.into(), webhooks, nodes)),
+            current: ArcSwap::from_pointee(PermissionSnapshot::empty(modes.into(), webhooks, nodes)),
             known: AtomicU64::new(0),
             feeds: Mutex::new(feeds),
         }
     }
 
     /// A snapshot that includes every write applied so far.
-    pub(crate) fn snapshot(&self, store: &Store, codec: &Codec) -> Arc<Snapshot> {
+    pub(crate) fn snapshot(&self, store: &Store, codec: &StorageCodec) -> Arc<PermissionSnapshot> {
         let wanted = store.revision();
         if self.known.load(Ordering::Acquire) < wanted.0 {
             self.catch_up(store, codec, wanted);
@@ -119,7 +127,7 @@ impl Permissions {
         self.current.load_full()
     }
 
-    fn catch_up(&self, store: &Store, codec: &Codec, wanted: Revision) {
+    fn catch_up(&self, store: &Store, codec: &StorageCodec, wanted: Revision) {
         let mut feeds = self.feeds.lock().expect("no panic while the lock is held");
         // Another request may have done it while this one waited for the lock.
         if self.known.load(Ordering::Acquire) >= wanted.0 {
@@ -129,7 +137,7 @@ impl Permissions {
         let mut next = Cow::Borrowed(&*current);
         // A feed whose watch was closed may have missed deletions, so everything is read again.
         if feeds.iter_mut().any(|feed| !feed.drain(store, codec, &mut next)) {
-            next = Cow::Owned(Snapshot::empty(
+            next = Cow::Owned(PermissionSnapshot::empty(
                 current.modes.clone(),
                 current.webhooks.clone(),
                 current.nodes.emptied(),
@@ -143,14 +151,14 @@ impl Permissions {
             self.current.store(Arc::new(next));
         }
         // A write that is readable but has not reached the watchers is not acknowledged yet; the next request includes it.
-        let known = feeds.iter().map(Feed::progress).min().unwrap_or(Revision::ZERO);
+        let known = feeds.iter().map(KindWatcher::progress).min().unwrap_or(Revision::ZERO);
         self.known.store(known.0, Ordering::Release);
     }
 }
 
-impl Feed {
+impl KindWatcher {
     /// Applies the changes since the last call; false if some were missed.
-    fn drain(&mut self, store: &Store, codec: &Codec, into: &mut Cow<'_, Snapshot>) -> bool {
+    fn drain(&mut self, store: &Store, codec: &StorageCodec, into: &mut Cow<'_, PermissionSnapshot>) -> bool {
         if self.watcher.is_none() {
             self.start(store, codec, into);
         }
@@ -170,11 +178,11 @@ impl Feed {
 
     /// The revision up to which every change has been applied.
     fn progress(&self) -> Revision {
-        self.watcher.as_ref().map_or(Revision::ZERO, Watcher::progress)
+        self.watcher.as_ref().map_or(Revision::ZERO, StoreWatcher::progress)
     }
 
     /// Reads all objects, and starts the watch at their revision.
-    fn start(&mut self, store: &Store, codec: &Codec, into: &mut Cow<'_, Snapshot>) {
+    fn start(&mut self, store: &Store, codec: &StorageCodec, into: &mut Cow<'_, PermissionSnapshot>) {
         let view = store.view();
         let stored_as = self.kind.stored_as.clone();
         self.watcher = store.watch(Interest::Resource(stored_as.clone()), view.revision()).ok();
@@ -183,7 +191,13 @@ impl Feed {
         }
     }
 
-    fn kind_change(&self, codec: &Codec, entry: &mvcc::Entry, present: bool, into: &mut Cow<'_, Snapshot>) {
+    fn kind_change(
+        &self,
+        codec: &StorageCodec,
+        entry: &mvcc::Entry,
+        present: bool,
+        into: &mut Cow<'_, PermissionSnapshot>,
+    ) {
         let key = &entry.object.key;
         let read = || codec.tree(&self.kind, entry, entry.revision);
         let tree = present.then(read).and_then(|tree| {

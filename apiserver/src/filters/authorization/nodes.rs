@@ -2,10 +2,10 @@
 //! question. So neither the start of a server nor a change of a pod costs anything here.
 
 use crate::filters::bodies;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::status::ApiError;
-use crate::resources::storage::codec::{Codec, Content};
-use access::node::{Graph, PodFilter, Pods, RelatedKind, Relations};
+use crate::resources::storage::codec::{ResponseContent, StorageCodec};
+use access::node::{NodeRelations, PodFilter, PodLookup, RelatedKind, RelationGraph};
 use memchr::memmem::Finder;
 use mvcc::Entry;
 use raft_store::Store;
@@ -17,27 +17,27 @@ const NODE_NAME: &str = "spec.nodeName";
 /// The relations of one moment, and the present pods. Clones are cheap.
 #[derive(Clone)]
 pub(super) struct NodeGraph {
-    pub(super) relations: Relations,
+    pub(super) relations: NodeRelations,
     pods: Arc<StoredPods>,
 }
 
 struct StoredPods {
     store: Store,
-    codec: Codec,
-    kind: Arc<Kind>,
+    codec: StorageCodec,
+    kind: Arc<ServedKind>,
 }
 
 impl NodeGraph {
-    pub(super) fn new(store: Store, codec: Codec, kind: Arc<Kind>) -> Self {
-        Self { relations: Relations::default(), pods: Arc::new(StoredPods { store, codec, kind }) }
+    pub(super) fn new(store: Store, codec: StorageCodec, kind: Arc<ServedKind>) -> Self {
+        Self { relations: NodeRelations::default(), pods: Arc::new(StoredPods { store, codec, kind }) }
     }
 
     pub(super) fn emptied(&self) -> Self {
-        Self { relations: Relations::default(), pods: self.pods.clone() }
+        Self { relations: NodeRelations::default(), pods: self.pods.clone() }
     }
 }
 
-impl Graph for NodeGraph {
+impl RelationGraph for NodeGraph {
     fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool {
         if kind == RelatedKind::CertificateRequest {
             let view = self.pods.store.view();
@@ -50,7 +50,7 @@ impl Graph for NodeGraph {
     }
 }
 
-impl Pods for StoredPods {
+impl PodLookup for StoredPods {
     fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
         let view = self.store.view();
         let pod = view.find(&self.kind.stored_as, namespace, name);
@@ -66,7 +66,7 @@ impl Pods for StoredPods {
                 .is_ok_and(|text| finders.iter().any(|one| one.find(&text).is_some()))
         };
         let passes = |pod: &Arc<Entry>| {
-            let tree = self.codec.lean_tree(&self.kind, Content::Entry(pod, pod.revision));
+            let tree = self.codec.lean_tree(&self.kind, ResponseContent::Entry(pod, pod.revision));
             let failed = |error: &ApiError| {
                 tracing::error!(key = %pod.object.key, %error, "cannot read a pod; it grants its node no permissions");
             };

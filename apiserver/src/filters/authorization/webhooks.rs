@@ -1,15 +1,15 @@
 //! Sends SubjectAccessReviews to authorization webhooks, and caches their answers.
 //!
-//! The check of a request itself waits without a thread, see [`Round`]. Further checks are made by code that cannot await,
+//! The check of a request itself waits without a thread, see [`AuthorizationPass`]. Further checks are made by code that cannot await,
 //! such as admission plugins and CEL expressions. They block their thread if the answer is not cached.
 //!
 //! Upstream: `k8s.io/apiserver/plugin/pkg/authorizer/webhook`.
 
-use crate::config_files::FileError;
-use crate::filters::parties::{Shares, party};
-use crate::remote::{self, HttpsError, Remote};
-use access::rbac::{Attributes, Verdict};
-use access::{UserInfo, WebhookConfiguration, Webhooks};
+use crate::config_files::ConfigFileError;
+use crate::filters::parties::{PartyShares, party};
+use crate::remote::{self, HttpsError, RemoteWebhook};
+use access::rbac::{RequestAttributes, WebhookVerdict};
+use access::{AuthorizationWebhookConfig, UserInfo, WebhookAuthorizer};
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use std::cell::RefCell;
@@ -31,33 +31,33 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// The authorization webhooks of a server. None by default.
 pub struct AuthorizationWebhooks {
-    hooks: Vec<Hook>,
-    blocked: Arc<Shares>,
+    hooks: Vec<AuthorizationWebhook>,
+    blocked: Arc<PartyShares>,
 }
 
-struct Hook {
-    configuration: WebhookConfiguration,
-    remote: Remote,
+struct AuthorizationWebhook {
+    configuration: AuthorizationWebhookConfig,
+    remote: RemoteWebhook,
     /// With the time at which they were asked for, by the hash of their review.
     answers: Mutex<VerdictCache>,
     is_failing: AtomicBool,
 }
 
-type VerdictCache = HashMap<[u8; 32], (Instant, Verdict)>;
+type VerdictCache = HashMap<[u8; 32], (Instant, WebhookVerdict)>;
 
 /// A review for the webhook at a position.
 pub(super) type PendingReview = (usize, String);
 
 /// One run of a check that must not block. It is repeated with the answer to its open question.
-pub(super) struct Round<'a> {
+pub(super) struct AuthorizationPass<'a> {
     pub(super) webhooks: &'a AuthorizationWebhooks,
-    pub(super) answered: &'a [(PendingReview, Verdict)],
+    pub(super) answered: &'a [(PendingReview, WebhookVerdict)],
     pub(super) open: RefCell<Option<PendingReview>>,
 }
 
 impl Default for AuthorizationWebhooks {
     fn default() -> Self {
-        Self { hooks: Vec::new(), blocked: Shares::new(BLOCKED_MAX) }
+        Self { hooks: Vec::new(), blocked: PartyShares::new(BLOCKED_MAX) }
     }
 }
 
@@ -66,12 +66,12 @@ impl AuthorizationWebhooks {
     ///
     /// # Errors
     /// A kubeconfig cannot be used.
-    pub fn new(configurations: Vec<WebhookConfiguration>) -> Result<Self, FileError> {
+    pub fn new(configurations: Vec<AuthorizationWebhookConfig>) -> Result<Self, ConfigFileError> {
         let mut webhooks = Self::default();
         for configuration in configurations {
             let remote = remote::read(&configuration.kubeconfig)?;
             let (answers, is_failing) = (Mutex::default(), AtomicBool::new(false));
-            webhooks.hooks.push(Hook { configuration, remote, answers, is_failing });
+            webhooks.hooks.push(AuthorizationWebhook { configuration, remote, answers, is_failing });
         }
         Ok(webhooks)
     }
@@ -81,9 +81,14 @@ impl AuthorizationWebhooks {
     }
 
     /// Returns the answer if it is known without the webhook, and otherwise the question.
-    fn known(&self, at: usize, user: &UserInfo, attributes: &Attributes) -> Result<Verdict, PendingReview> {
+    fn known(
+        &self,
+        at: usize,
+        user: &UserInfo,
+        attributes: &RequestAttributes,
+    ) -> Result<WebhookVerdict, PendingReview> {
         let Some(hook) = self.hooks.get(at) else {
-            return Ok(Verdict::failed("no such authorization webhook"));
+            return Ok(WebhookVerdict::failed("no such authorization webhook"));
         };
         let review = match hook.configuration.review(user, attributes) {
             Ok(review) => review,
@@ -95,9 +100,9 @@ impl AuthorizationWebhooks {
     }
 
     /// Asks a webhook. Failures are not cached.
-    pub(super) async fn send(&self, (at, review): &PendingReview) -> Verdict {
+    pub(super) async fn send(&self, (at, review): &PendingReview) -> WebhookVerdict {
         let (hook, asked) = (&self.hooks[*at], Instant::now());
-        let WebhookConfiguration { name, timeout, .. } = &hook.configuration;
+        let AuthorizationWebhookConfig { name, timeout, .. } = &hook.configuration;
         let answer = tokio::time::timeout(*timeout, hook.send(review)).await;
         let answer = answer.unwrap_or_else(|_| Err(format!("no response within {timeout:?}")));
         let was_failing = hook.is_failing.swap(answer.is_err(), Ordering::Relaxed);
@@ -123,36 +128,36 @@ impl AuthorizationWebhooks {
     }
 }
 
-impl Webhooks for AuthorizationWebhooks {
-    fn ask(&self, at: usize, user: &UserInfo, attributes: &Attributes) -> Verdict {
+impl WebhookAuthorizer for AuthorizationWebhooks {
+    fn ask(&self, at: usize, user: &UserInfo, attributes: &RequestAttributes) -> WebhookVerdict {
         self.known(at, user, attributes).unwrap_or_else(|question| {
             let runtime = Handle::try_current().ok();
             let runtime = runtime.filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
             // Not the failure policy: a client that makes the server busy must not get around a webhook that works.
             let (Some(runtime), Some(_share)) = (runtime, self.blocked.take(party(user), 1)) else {
-                return Verdict::failed("too many checks wait for authorization webhooks");
+                return WebhookVerdict::failed("too many checks wait for authorization webhooks");
             };
             tokio::task::block_in_place(|| runtime.block_on(self.send(&question)))
         })
     }
 }
 
-impl Webhooks for Round<'_> {
-    fn ask(&self, at: usize, user: &UserInfo, attributes: &Attributes) -> Verdict {
+impl WebhookAuthorizer for AuthorizationPass<'_> {
+    fn ask(&self, at: usize, user: &UserInfo, attributes: &RequestAttributes) -> WebhookVerdict {
         self.webhooks.known(at, user, attributes).unwrap_or_else(|question| {
             match self.answered.iter().find(|(asked, _)| *asked == question) {
                 Some((_, verdict)) => verdict.clone(),
                 None => {
                     self.open.borrow_mut().get_or_insert(question);
-                    Verdict::failed("the authorization webhook has not been asked yet")
+                    WebhookVerdict::failed("the authorization webhook has not been asked yet")
                 }
             }
         })
     }
 }
 
-impl Hook {
-    async fn send(&self, review: &str) -> Result<Verdict, String> {
+impl AuthorizationWebhook {
+    async fn send(&self, review: &str) -> Result<WebhookVerdict, String> {
         let (body, mut pause, mut tries) = (Bytes::from(review.to_owned()), PAUSE, 1);
         loop {
             let answer =
@@ -172,12 +177,12 @@ impl Hook {
         }
     }
 
-    fn is_fresh(&self, (asked, verdict): &(Instant, Verdict)) -> bool {
-        let WebhookConfiguration { authorized_ttl, unauthorized_ttl, .. } = self.configuration;
+    fn is_fresh(&self, (asked, verdict): &(Instant, WebhookVerdict)) -> bool {
+        let AuthorizationWebhookConfig { authorized_ttl, unauthorized_ttl, .. } = self.configuration;
         asked.elapsed() < if verdict.allowed { authorized_ttl } else { unauthorized_ttl }
     }
 
-    fn keep(&self, review: &str, answer: (Instant, Verdict)) {
+    fn keep(&self, review: &str, answer: (Instant, WebhookVerdict)) {
         let key: [u8; 32] = Sha256::digest(review).into();
         let mut answers = self.answers();
         if answers.len() >= ANSWERS_MAX {

@@ -5,55 +5,57 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio_util::sync::CancellationToken;
 
-pub(super) struct Ledger {
+pub(super) struct BodyLedger {
     bytes_max: usize,
-    state: Mutex<State>,
+    state: Mutex<BodyLedgerState>,
 }
 
 /// The bytes of one request.
-pub(super) struct Entry {
-    ledger: Arc<Ledger>,
+pub(super) struct BodyReservation {
+    ledger: Arc<BodyLedger>,
     number: u64,
     revoked: CancellationToken,
 }
 
 /// The seats of the priority levels bound the number of rows.
 #[derive(Default)]
-struct State {
-    rows: BTreeMap<u64, Row>,
+struct BodyLedgerState {
+    rows: BTreeMap<u64, BodyLedgerRow>,
     /// The bytes of each party that holds some.
     held: HashMap<Arc<str>, usize>,
     total: usize,
     opened: u64,
 }
 
-struct Row {
+struct BodyLedgerRow {
     party: Arc<str>,
     bytes: usize,
     /// `None` once the request keeps its bytes.
     revoked: Option<CancellationToken>,
 }
 
-impl Ledger {
+impl BodyLedger {
     pub(super) fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self { bytes_max, state: Mutex::default() })
     }
 
     /// Adds a request without bytes.
-    pub(super) fn open(self: &Arc<Self>, party: &str) -> Entry {
+    pub(super) fn open(self: &Arc<Self>, party: &str) -> BodyReservation {
         let (mut state, revoked) = (self.state(), CancellationToken::new());
         state.opened += 1;
         let number = state.opened;
-        state.rows.insert(number, Row { party: party.into(), bytes: 0, revoked: Some(revoked.clone()) });
-        Entry { ledger: self.clone(), number, revoked }
+        state
+            .rows
+            .insert(number, BodyLedgerRow { party: party.into(), bytes: 0, revoked: Some(revoked.clone()) });
+        BodyReservation { ledger: self.clone(), number, revoked }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, BodyLedgerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Entry {
+impl BodyReservation {
     /// Raises the bytes of the request to `bytes`. Returns whether there is room.
     pub(super) fn raise(&self, bytes: usize) -> bool {
         let (mut state, bytes_max) = (self.ledger.state(), self.ledger.bytes_max);
@@ -84,13 +86,13 @@ impl Entry {
     }
 }
 
-impl Drop for Entry {
+impl Drop for BodyReservation {
     fn drop(&mut self) {
         self.ledger.state().remove(self.number);
     }
 }
 
-impl State {
+impl BodyLedgerState {
     fn held(&self, party: &str) -> usize {
         self.held.get(party).copied().unwrap_or(0)
     }

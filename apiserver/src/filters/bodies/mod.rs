@@ -1,18 +1,18 @@
 //! Bounds the memory of the request bodies in flight. A request gets this memory only after it is authorized.
 //!
 //! The bytes of a body count in a [`ledger`] from the start. That step never waits, because an unread body would block the
-//! other requests of its HTTP/2 connection. The request then waits in a [`Queue`] until there is room for the trees that it
+//! other requests of its HTTP/2 connection. The request then waits in a [`WeightedQueue`] until there is room for the trees that it
 //! builds, by its [`weight`]. A request holds one place in a queue at most, and a transaction holds none while its items
 //! wait, so no request waits for itself. Small requests and the components of this process pass both steps at once.
-//! A large response counts as [`unsent`] until the client has read it, and a stream gets its pieces through an [`Outlet`].
+//! A large response counts as [`unsent`] until the client has read it, and a stream gets its pieces through an [`ResponseSender`].
 //! Each request of a client also counts as [`open`] from its authentication to its end. [`processors`] keeps costly steps from
 //! the threads that serve other requests, and [`abandoned`] stops them when their client has gone.
 
 mod abandoned;
 mod ledger;
 mod open;
-mod outlet;
 mod processors;
+mod response_sender;
 #[cfg(test)]
 mod tests;
 mod unsent;
@@ -21,11 +21,13 @@ mod woken;
 
 pub(crate) use abandoned::watched;
 pub(crate) use open::{RequestMemory, RequestShape};
-pub(crate) use outlet::{ClientGone, Outlet, Pieces, Room, Streamed, UnwrittenBytes};
-pub(crate) use processors::{Processors, pass};
+pub(crate) use processors::{CpuLimiter, pass};
+pub(crate) use response_sender::{
+    ClientGone, PieceReceiver, ResponseSender, SendPermit, StreamedResponse, UnwrittenBytes,
+};
 pub(crate) use woken::WhenWoken;
 
-use crate::filters::parties::{Queue, Turn, party};
+use crate::filters::parties::{QueuePermit, WeightedQueue, party};
 use crate::polling::before;
 use crate::resources::status::{ApiError, ApiResult};
 use access::UserInfo;
@@ -33,8 +35,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use http_body::Body as _;
-use ledger::{Entry, Ledger};
-use listener::Connection;
+use ledger::{BodyLedger, BodyReservation};
+use listener::TrackedConnection;
 use open::OpenRequests;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,13 +71,13 @@ const WAIT_MAX: Duration = Duration::from_secs(15);
 pub(crate) const PASS_BYTES_MAX: usize = 128 << 10;
 
 /// The bodies of one server.
-pub(crate) struct Bodies {
-    received: Arc<Ledger>,
-    light: Arc<Queue>,
-    heavy: Arc<Queue>,
+pub(crate) struct BodyLimiter {
+    received: Arc<BodyLedger>,
+    light: Arc<WeightedQueue>,
+    heavy: Arc<WeightedQueue>,
     unsent: Arc<UnsentResponses>,
     pub(crate) open: OpenRequests,
-    pub(crate) processors: Processors,
+    pub(crate) processors: CpuLimiter,
 }
 
 /// The memory of one request. It is released when this is dropped.
@@ -83,8 +85,8 @@ pub(crate) struct Bodies {
 pub(crate) struct MemoryShare {
     /// `None` for a component of this process: it has a fixed number of workers, and a request may be waiting for it.
     tenant: Option<Arc<UserInfo>>,
-    entry: Option<Entry>,
-    turn: Option<Turn>,
+    entry: Option<BodyReservation>,
+    turn: Option<QueuePermit>,
     is_heavy: bool,
     /// The id of the kind, if the cost of the request's steps is measured.
     measured: Option<u32>,
@@ -116,17 +118,17 @@ impl MemoryShare {
     }
 }
 
-impl Bodies {
+impl BodyLimiter {
     /// For a server that may use this much memory.
     pub(crate) fn new(memory_bytes: usize) -> Self {
         let part = |[least, most]: [usize; 2]| (memory_bytes / MEMORY_DIVISOR).clamp(least, most);
         Self {
-            received: Ledger::new(part(RECEIVED_BYTES)),
-            light: Queue::new(QUEUE_WEIGHT_MAX),
-            heavy: Queue::new(QUEUE_WEIGHT_MAX),
+            received: BodyLedger::new(part(RECEIVED_BYTES)),
+            light: WeightedQueue::new(QUEUE_WEIGHT_MAX),
+            heavy: WeightedQueue::new(QUEUE_WEIGHT_MAX),
             unsent: UnsentResponses::new(part(UNSENT_BYTES)),
             open: OpenRequests::new(memory_bytes),
-            processors: Processors::default(),
+            processors: CpuLimiter::default(),
         }
     }
 
@@ -198,7 +200,7 @@ impl Bodies {
         if share.turn.is_some() || share.entry.is_some() {
             self.check_unsent(share)?;
         }
-        if share.entry.as_ref().is_none_or(Entry::keep) { Ok(()) } else { Err(crowded()) }
+        if share.entry.as_ref().is_none_or(BodyReservation::keep) { Ok(()) } else { Err(crowded()) }
     }
 
     /// Fails if the response to a read is large, and its party has not read enough of the earlier ones.
@@ -214,7 +216,12 @@ impl Bodies {
     }
 
     /// Counts a large response until its connection has written it.
-    pub(crate) fn send(&self, share: &MemoryShare, connection: Option<Connection>, response: Body) -> Body {
+    pub(crate) fn send(
+        &self,
+        share: &MemoryShare,
+        connection: Option<TrackedConnection>,
+        response: Body,
+    ) -> Body {
         match (&share.tenant, connection) {
             (Some(tenant), Some(connection)) if unsent::bytes_of(&response) > SMALL_BYTES => {
                 self.unsent.count(party(tenant), connection, response)
@@ -224,8 +231,8 @@ impl Bodies {
     }
 
     /// The two ends of a response that is encoded while it is sent. `memory` is `None` for a component of this process.
-    pub(crate) fn outlet(&self, memory: Option<Arc<RequestMemory>>) -> (Outlet, Pieces) {
-        Outlet::new(memory.map(|memory| (self.unsent.clone(), memory)))
+    pub(crate) fn outlet(&self, memory: Option<Arc<RequestMemory>>) -> (ResponseSender, PieceReceiver) {
+        ResponseSender::new(memory.map(|memory| (self.unsent.clone(), memory)))
     }
 
     /// Runs the work of an admitted request. Each step of a heavy one runs while another thread serves the other requests.

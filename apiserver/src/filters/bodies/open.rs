@@ -2,9 +2,9 @@
 //! accounts of one namespace can have tens of thousands of watches in a large cluster.
 
 use super::{SMALL_BYTES, retry};
-use crate::filters::parties::{Share, Shares};
+use crate::filters::parties::{PartyShares, ShareGuard};
 use crate::resources::status::ApiResult;
-use listener::Connection;
+use listener::TrackedConnection;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The parts of the server's memory for open requests, and for what they keep besides.
@@ -19,8 +19,8 @@ const FORWARDED_BYTES: usize = 1 << 20;
 const HEAD_COPIES: usize = 4;
 
 pub(crate) struct OpenRequests {
-    open: Arc<Shares>,
-    kept: Arc<Shares>,
+    open: Arc<PartyShares>,
+    kept: Arc<PartyShares>,
 }
 
 /// What determines the memory of an open request.
@@ -36,16 +36,16 @@ pub(crate) struct RequestShape {
 /// Counts a request of a client until it is dropped.
 pub(crate) struct RequestMemory {
     pub(crate) party: Arc<str>,
-    pub(super) connection: Connection,
-    _open: Share,
-    kept: Mutex<Share>,
+    pub(super) connection: TrackedConnection,
+    _open: ShareGuard,
+    kept: Mutex<ShareGuard>,
 }
 
 impl OpenRequests {
     pub(super) fn new(memory_bytes: usize) -> Self {
         Self {
-            open: Shares::new(memory_bytes / OPEN_DIVISOR),
-            kept: Shares::new(memory_bytes / KEPT_DIVISOR),
+            open: PartyShares::new(memory_bytes / OPEN_DIVISOR),
+            kept: PartyShares::new(memory_bytes / KEPT_DIVISOR),
         }
     }
 
@@ -53,7 +53,7 @@ impl OpenRequests {
     pub(crate) fn add(
         &self,
         party: &str,
-        connection: Connection,
+        connection: TrackedConnection,
         shape: &RequestShape,
     ) -> ApiResult<Arc<RequestMemory>> {
         let buffers = match (shape.is_forwarded, shape.upgrades) {

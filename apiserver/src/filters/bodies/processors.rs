@@ -5,7 +5,7 @@
 
 use super::PASS_BYTES_MAX;
 use super::abandoned::stoppable;
-use crate::filters::parties::Slots;
+use crate::filters::parties::FairSlots;
 use crate::resources::status::ApiResult;
 use foldhash::quality::RandomState;
 use nix::time::{ClockId, clock_gettime};
@@ -26,21 +26,21 @@ const PENALTY_FACTOR: u32 = 100;
 /// object needs a tenth of them.
 const INLINE_STEPS_MAX: u64 = 1_000_000;
 
-pub(crate) struct Processors {
-    slots: Slots,
+pub(crate) struct CpuLimiter {
+    slots: FairSlots,
     /// Until when requests count as heavy, by the hash of their party and kind.
     costly: Mutex<HashMap<u64, Instant, RandomState>>,
     hasher: RandomState,
 }
 
-impl Default for Processors {
+impl Default for CpuLimiter {
     fn default() -> Self {
         let count = std::thread::available_parallelism().map_or(1, usize::from);
-        Self { slots: Slots::new(count.max(2)), costly: Mutex::default(), hasher: RandomState::default() }
+        Self { slots: FairSlots::new(count.max(2)), costly: Mutex::default(), hasher: RandomState::default() }
     }
 }
 
-impl Processors {
+impl CpuLimiter {
     /// Runs one costly step. A step of [`Self::run`] must not wait for this, because its party may have only one processor.
     pub(crate) async fn compute<T>(&self, party: Option<&str>, step: impl FnOnce() -> T) -> T {
         let _turn = match party {
@@ -137,7 +137,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn after_a_costly_step_other_tasks_run_beside_the_next() {
         let measuring = tokio::spawn(async {
-            let (processors, began) = (Processors::default(), thread_time());
+            let (processors, began) = (CpuLimiter::default(), thread_time());
             let costly = async {
                 while thread_time() - began < 2 * STEP_MAX {
                     std::hint::spin_loop();
@@ -159,7 +159,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_beside_a_long_validation() {
         let validating = tokio::spawn(async {
-            let processors = Processors::default();
+            let processors = CpuLimiter::default();
             let result = processors.repeatable("eve", 1, || {
                 values::work::spend(2_000_000).ok()?;
                 let (sender, receiver) = std::sync::mpsc::channel();

@@ -22,7 +22,7 @@ fn paced(bytes: usize, count: usize) -> Body {
 async fn a_body_has_limits_of_size_and_speed() {
     let check = async |mut body: Body, expected: Result<usize, u16>, seconds: u64| {
         let began = Instant::now();
-        let read = Bodies::new(4 << 30).receive(&mut share("ann"), &mut body, BYTES_MAX).await;
+        let read = BodyLimiter::new(4 << 30).receive(&mut share("ann"), &mut body, BYTES_MAX).await;
         let read = read.map(|bytes| bytes.len()).map_err(|error| error.code());
         assert_eq!((read, began.elapsed().as_secs()), (expected, seconds));
     };
@@ -35,7 +35,7 @@ async fn a_body_has_limits_of_size_and_speed() {
 
 #[tokio::test]
 async fn parties_that_fill_the_memory_make_room_for_another() {
-    let bodies = Bodies::new(4 << 30);
+    let bodies = BodyLimiter::new(4 << 30);
     let take = |name: &str, bytes| {
         let mut share = share(name);
         bodies.count(&mut share, bytes).ok().map(|()| share)
@@ -63,9 +63,9 @@ async fn parties_that_fill_the_memory_make_room_for_another() {
 /// running one ends whenever no other can begin. `|` marks these moments in the expected order of admission.
 #[track_caller]
 fn check_order(requests: &'static str, expected: &str) {
-    let (queue, mut order) = (Queue::new(9), Vec::new());
+    let (queue, mut order) = (WeightedQueue::new(9), Vec::new());
     let enter = |word: &'static str| (word, queue.enter(&word[..1], word[1..].parse().unwrap()).boxed());
-    let mut waiting: Vec<(&str, BoxFuture<'_, Turn>)> = requests.split(' ').map(enter).collect();
+    let mut waiting: Vec<(&str, BoxFuture<'_, QueuePermit>)> = requests.split(' ').map(enter).collect();
     let mut running = std::collections::VecDeque::new();
     while !waiting.is_empty() {
         waiting.retain_mut(|(word, entering)| {
@@ -86,7 +86,7 @@ fn a_party_delays_mostly_itself() {
 
 #[tokio::test(start_paused = true)]
 async fn only_heavy_requests_of_clients_wait_for_heavy_ones() {
-    let (bodies, mut first) = (Bodies::new(4 << 30), share("eve"));
+    let (bodies, mut first) = (BodyLimiter::new(4 << 30), share("eve"));
     bodies.admit(&mut first, usize::MAX).await.unwrap();
     let code = async |mut share: MemoryShare, weight| {
         bodies.admit(&mut share, weight).await.err().map(|error| error.code())
@@ -101,7 +101,7 @@ async fn only_heavy_requests_of_clients_wait_for_heavy_ones() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn other_tasks_run_while_a_heavy_request_computes() {
     let heavy = tokio::spawn(async {
-        let (bodies, mut share) = (Bodies::new(4 << 30), share("eve"));
+        let (bodies, mut share) = (BodyLimiter::new(4 << 30), share("eve"));
         bodies.admit(&mut share, usize::MAX).await.unwrap();
         let work = async {
             tokio::time::sleep(Duration::from_millis(1)).await;

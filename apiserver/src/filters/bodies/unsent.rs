@@ -4,7 +4,7 @@
 use axum::body::Body;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
-use listener::Connection;
+use listener::TrackedConnection;
 use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,21 +23,21 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 /// Interval at which a waiting stream looks for hung clients, and for room that other parties have made.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) struct UnsentResponses(Mutex<State>);
+pub(super) struct UnsentResponses(Mutex<UnsentState>);
 
 #[derive(Default)]
-struct State {
-    parties: HashMap<Arc<str>, Party, foldhash::fast::RandomState>,
+struct UnsentState {
+    parties: HashMap<Arc<str>, PartyResponses, foldhash::fast::RandomState>,
     total: usize,
     total_max: usize,
     counted: u64,
 }
 
 #[derive(Default)]
-struct Party {
+struct PartyResponses {
     bytes: usize,
     /// The oldest response comes first.
-    responses: BTreeMap<u64, (Instant, Connection)>,
+    responses: BTreeMap<u64, (Instant, TrackedConnection)>,
     /// Wakes one of the streams that wait for room.
     released: Arc<Notify>,
 }
@@ -61,14 +61,14 @@ pub(super) fn bytes_of(body: &Body) -> usize {
 
 impl UnsentResponses {
     pub(super) fn new(total_max: usize) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(State { total_max, ..State::default() })))
+        Arc::new(Self(Mutex::new(UnsentState { total_max, ..UnsentState::default() })))
     }
 
     pub(super) fn has_room(&self, party: &str) -> bool {
         self.state().check_room(party).is_ok()
     }
 
-    pub(super) fn count(self: &Arc<Self>, party: &str, connection: Connection, body: Body) -> Body {
+    pub(super) fn count(self: &Arc<Self>, party: &str, connection: TrackedConnection, body: Body) -> Body {
         let counted = self.state().add(self, party.into(), connection, bytes_of(&body));
         Body::new(CountedBody(body, Arc::new(counted)))
     }
@@ -77,7 +77,7 @@ impl UnsentResponses {
     pub(super) async fn reserve(
         self: &Arc<Self>,
         party: &Arc<str>,
-        connection: &Connection,
+        connection: &TrackedConnection,
         bytes: usize,
     ) -> UnsentGuard {
         let mut woken_by: Option<Arc<Notify>> = None;
@@ -99,12 +99,12 @@ impl UnsentResponses {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, UnsentState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl UnsentState {
     /// Fails with the signal for room if the party has none.
     fn check_room(&self, party: &str) -> Result<(), Arc<Notify>> {
         let bytes_max =
@@ -122,7 +122,7 @@ impl State {
         &mut self,
         unsent: &Arc<UnsentResponses>,
         party: Arc<str>,
-        connection: Connection,
+        connection: TrackedConnection,
         bytes: usize,
     ) -> UnsentGuard {
         self.total += bytes;

@@ -109,7 +109,7 @@ mod tests {
             b',' => VALUE_BYTES,
             _ => 1,
         };
-        let random = raft_store::Seams::seeded(1).random;
+        let random = raft_store::Env::seeded(1).random;
         for length in 0..300 {
             let bytes = Vec::from_iter((0..length).map(|_| b"{[,}]a\x0a\x02"[random.next() as usize % 8]));
             let random_bytes = Vec::from_iter((0..length % 12).map(|_| random.next() as u8));

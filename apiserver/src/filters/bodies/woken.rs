@@ -8,19 +8,19 @@ use std::task::{Context, Poll, Wake, Waker};
 
 pub(crate) struct WhenWoken<F> {
     future: F,
-    signal: Arc<Signal>,
+    signal: Arc<WakeSignal>,
     /// Wakes the signal.
     waker: Waker,
 }
 
-struct Signal {
+struct WakeSignal {
     is_woken: AtomicBool,
     task: AtomicWaker,
 }
 
 impl<F> WhenWoken<F> {
     pub(crate) fn new(future: F) -> Self {
-        let signal = Arc::new(Signal { is_woken: AtomicBool::new(true), task: AtomicWaker::new() });
+        let signal = Arc::new(WakeSignal { is_woken: AtomicBool::new(true), task: AtomicWaker::new() });
         Self { future, waker: signal.clone().into(), signal }
     }
 }
@@ -38,7 +38,7 @@ impl<F: Future + Unpin> Future for WhenWoken<F> {
     }
 }
 
-impl Wake for Signal {
+impl Wake for WakeSignal {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }

@@ -1,10 +1,11 @@
 //! Counters and histograms of the requests of one FlowSchema. Counting takes no lock.
 
-use super::queues::Rejection;
+use super::queues::RejectReason;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-const REJECTIONS: [Rejection; 3] = [Rejection::ConcurrencyLimit, Rejection::QueueFull, Rejection::TimeOut];
+const REJECTIONS: [RejectReason; 3] =
+    [RejectReason::ConcurrencyLimit, RejectReason::QueueFull, RejectReason::TimeOut];
 /// Upper bounds of the duration buckets in nanoseconds, as in upstream.
 const NANOS: [u64; 13] = [
     0,
@@ -29,13 +30,13 @@ const WATCHES: [u64; 6] = [0, 1, 10, 100, 1000, 10_000];
 const LENGTHS: [u64; 8] = [0, 10, 25, 50, 100, 250, 500, 1000];
 
 /// Number of observations per bucket. The last bucket is for values above every bound.
-pub(crate) struct Histogram {
+pub(crate) struct FlowHistogram {
     bounds: &'static [u64],
     buckets: Box<[AtomicU64]>,
     sum: AtomicU64,
 }
 
-impl Histogram {
+impl FlowHistogram {
     fn new(bounds: &'static [u64]) -> Self {
         Self {
             bounds,
@@ -73,7 +74,7 @@ impl Histogram {
 }
 
 /// The counters and histograms of one FlowSchema.
-pub(crate) struct Counts {
+pub(crate) struct FlowSchemaMetrics {
     pub(crate) dispatched: AtomicU64,
     pub(crate) executing: AtomicI64,
     pub(crate) executing_seats: AtomicI64,
@@ -82,18 +83,18 @@ pub(crate) struct Counts {
     /// Rejected requests, in the order of [`REJECTIONS`].
     rejected: [AtomicU64; 3],
     /// How long requests waited until they got seats, and until they were rejected.
-    pub(crate) waited: Histogram,
-    pub(crate) waited_rejected: Histogram,
+    pub(crate) waited: FlowHistogram,
+    pub(crate) waited_rejected: FlowHistogram,
     /// How long seats were held by requests other than watches, and by watches until their initial state was
     /// sent.
-    pub(crate) executed: Histogram,
-    pub(crate) executed_watches: Histogram,
-    pub(crate) seats: Histogram,
-    pub(crate) watches: Histogram,
-    pub(crate) lengths: Histogram,
+    pub(crate) executed: FlowHistogram,
+    pub(crate) executed_watches: FlowHistogram,
+    pub(crate) seats: FlowHistogram,
+    pub(crate) watches: FlowHistogram,
+    pub(crate) lengths: FlowHistogram,
 }
 
-impl Default for Counts {
+impl Default for FlowSchemaMetrics {
     fn default() -> Self {
         Self {
             dispatched: AtomicU64::new(0),
@@ -102,18 +103,18 @@ impl Default for Counts {
             waiting: AtomicI64::new(0),
             waiting_seats: AtomicI64::new(0),
             rejected: Default::default(),
-            waited: Histogram::new(&NANOS),
-            waited_rejected: Histogram::new(&NANOS),
-            executed: Histogram::new(&NANOS),
-            executed_watches: Histogram::new(&NANOS),
-            seats: Histogram::new(&SEATS),
-            watches: Histogram::new(&WATCHES),
-            lengths: Histogram::new(&LENGTHS),
+            waited: FlowHistogram::new(&NANOS),
+            waited_rejected: FlowHistogram::new(&NANOS),
+            executed: FlowHistogram::new(&NANOS),
+            executed_watches: FlowHistogram::new(&NANOS),
+            seats: FlowHistogram::new(&SEATS),
+            watches: FlowHistogram::new(&WATCHES),
+            lengths: FlowHistogram::new(&LENGTHS),
         }
     }
 }
 
-impl Counts {
+impl FlowSchemaMetrics {
     /// Adds to the numbers of executing requests and of the seats they hold.
     pub(super) fn execute(&self, requests: i64, seats: i64) {
         self.executing.fetch_add(requests, Ordering::Relaxed);
@@ -126,7 +127,7 @@ impl Counts {
         self.waiting_seats.fetch_add(seats, Ordering::Relaxed);
     }
 
-    pub(super) fn reject(&self, rejection: Rejection) {
+    pub(super) fn reject(&self, rejection: RejectReason) {
         self.rejected[rejection as usize].fetch_add(1, Ordering::Relaxed);
     }
 
@@ -143,7 +144,7 @@ mod tests {
 
     #[test]
     fn an_observation_counts_for_every_bound_that_is_not_smaller() {
-        let histogram = Histogram::new(&SEATS);
+        let histogram = FlowHistogram::new(&SEATS);
         [1, 2, 3, 100, 101].into_iter().for_each(|value| histogram.observe(value));
         let counts: Vec<u64> = histogram.cumulative().map(|(_, count)| count).collect();
         assert_eq!(counts, [1, 2, 3, 3, 3, 3, 3, 4]);

@@ -1,10 +1,10 @@
 //! The debug pages under `/debug/api_priority_and_fairness/`: priority levels, queues and requests as text
 //! tables with upstream's columns.
 
-use super::Table;
-use super::level::{Level, LevelSnapshot};
-use super::queues::Work;
-use super::running::Request;
+use super::FlowTable;
+use super::level::{LevelSnapshot, PriorityLevel};
+use super::queues::WorkEstimate;
+use super::running::RequestDigest;
 use jiff::Timestamp;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -54,8 +54,8 @@ const WIDTH_MIN: usize = 8;
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// The page `name`, or `None` if there is no such page. `details` adds columns for user and request.
-pub(super) fn page(table: &Table, name: &str, details: bool) -> Option<String> {
-    let mut levels: Vec<&Arc<Level>> = table.levels.iter().collect();
+pub(super) fn page(table: &FlowTable, name: &str, details: bool) -> Option<String> {
+    let mut levels: Vec<&Arc<PriorityLevel>> = table.levels.iter().collect();
     levels.sort_by(|one, other| one.name.cmp(&other.name));
     let rows = match name {
         "dump_priority_levels" => {
@@ -75,15 +75,15 @@ pub(super) fn page(table: &Table, name: &str, details: bool) -> Option<String> {
     Some(aligned(&rows))
 }
 
-type Row = Vec<String>;
+type DumpRow = Vec<String>;
 
-fn with_header(columns: &[&str], rows: Vec<Row>) -> Vec<Row> {
+fn with_header(columns: &[&str], rows: Vec<DumpRow>) -> Vec<DumpRow> {
     std::iter::once(columns.iter().map(|name| (*name).to_owned()).collect()).chain(rows).collect()
 }
 
 /// Joins cells to lines. Each cell but the last in a row ends with a comma and is padded to the width of its
 /// column.
-fn aligned(rows: &[Row]) -> String {
+fn aligned(rows: &[DumpRow]) -> String {
     let columns = rows.first().map_or(0, Vec::len);
     let width = |column: usize| {
         let longest = rows.iter().map(|row| row[column].chars().count() + 1).max().unwrap_or_default();
@@ -101,7 +101,7 @@ fn aligned(rows: &[Row]) -> String {
     out
 }
 
-fn level_row(table: &Table, level: &Level) -> Row {
+fn level_row(table: &FlowTable, level: &PriorityLevel) -> DumpRow {
     let of_level = table.flows.iter().filter(|flows| flows.level.name == level.name);
     let (mut dispatched, mut executing) = (0, 0);
     for flows in of_level {
@@ -135,7 +135,7 @@ fn level_row(table: &Table, level: &Level) -> Row {
     ]
 }
 
-fn queue_rows(level: &Level) -> Vec<Row> {
+fn queue_rows(level: &PriorityLevel) -> Vec<DumpRow> {
     let queues = level.limited.as_ref().map_or(Vec::new(), |bounded| bounded.state().view().queues);
     let row = |(index, queue): (usize, super::queues::QueueView)| {
         vec![
@@ -153,7 +153,7 @@ fn queue_rows(level: &Level) -> Vec<Row> {
     queues.into_iter().enumerate().map(row).collect()
 }
 
-fn request_rows(level: &Level, details: bool) -> Vec<Row> {
+fn request_rows(level: &PriorityLevel, details: bool) -> Vec<DumpRow> {
     let Some(bounded) = &level.limited else { return Vec::new() };
     let state = bounded.state();
     let mut rows = Vec::new();
@@ -175,13 +175,13 @@ fn request_rows(level: &Level, details: bool) -> Vec<Row> {
 }
 
 fn request_row(
-    flows: &super::ActiveSchema,
-    Request { user, info }: &Request,
+    flows: &super::ActiveFlowSchema,
+    RequestDigest { user, info }: &RequestDigest,
     [queue, at]: [String; 2],
-    work: Work,
+    work: WorkEstimate,
     (arrived, started): (Duration, Option<Duration>),
     details: bool,
-) -> Row {
+) -> DumpRow {
     let mut row = vec![
         flows.level.name.clone(),
         flows.schema.name.clone(),

@@ -3,9 +3,9 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/flowcontrol/request`.
 
-use super::queues::Work;
+use super::queues::WorkEstimate;
 use crate::resources::request::info::RequestInfo;
-use crate::resources::request::query::Query;
+use crate::resources::request::query::QueryParams;
 use std::time::Duration;
 
 /// Bytes of listed objects per seat: a list of this size causes as much load as an ordinary request.
@@ -31,7 +31,7 @@ pub(crate) struct ObjectStats {
 
 /// The inputs of the estimate of seats for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cost {
+pub(super) enum RequestCost {
     /// Always one seat.
     Plain,
     /// The stored objects of the resource.
@@ -40,9 +40,9 @@ pub(super) enum Cost {
     Write,
 }
 
-impl Cost {
+impl RequestCost {
     /// What the cost of this request depends on.
-    pub(super) fn of(info: &RequestInfo, query: &Query) -> Self {
+    pub(super) fn of(info: &RequestInfo, query: &QueryParams) -> Self {
         match info.verb.as_str() {
             "list" => Self::List,
             "watch" if sends_initial_state(query) => Self::List,
@@ -55,12 +55,12 @@ impl Cost {
 }
 
 /// Whether a watch first sends the current state. One that continues from a revision does not.
-fn sends_initial_state(query: &Query) -> bool {
+fn sends_initial_state(query: &QueryParams) -> bool {
     query.flag("sendInitialEvents") || matches!(query.text("resourceVersion"), "" | "0")
 }
 
 /// Whether a list reads the newest state and not that of an older revision.
-fn reads_newest_state(query: &Query) -> bool {
+fn reads_newest_state(query: &QueryParams) -> bool {
     match query.text("resourceVersionMatch") {
         "NotOlderThan" => true,
         "" if !query.text("continue").is_empty() => false,
@@ -69,13 +69,18 @@ fn reads_newest_state(query: &Query) -> bool {
     }
 }
 
-fn limit(query: &Query) -> u64 {
+fn limit(query: &QueryParams) -> u64 {
     query.text("limit").parse().unwrap_or_default()
 }
 
 /// The work of a list, or of a watch that sends the initial state. `seats_max` is the limit of the priority
 /// level for one request.
-pub(super) fn list(info: &RequestInfo, query: &Query, stored: ObjectStats, seats_max: Option<u32>) -> Work {
+pub(super) fn list(
+    info: &RequestInfo,
+    query: &QueryParams,
+    stored: ObjectStats,
+    seats_max: Option<u32>,
+) -> WorkEstimate {
     let newest = info.verb == "watch" || reads_newest_state(query);
     let selects = ["fieldSelector", "labelSelector"].iter().any(|key| !query.text(key).is_empty());
     let page = match limit(query) {
@@ -90,18 +95,18 @@ pub(super) fn list(info: &RequestInfo, query: &Query, stored: ObjectStats, seats
     let bytes = loaded.saturating_mul(stored.mean_bytes);
     let bytes = if newest { bytes.min(STREAMED_BYTES_MAX) } else { bytes };
     let seats = u32::try_from(bytes.div_ceil(BYTES_A_SEAT)).unwrap_or(u32::MAX);
-    Work::of(seats.clamp(1, seats_max.unwrap_or(LIST_SEATS_MAX).clamp(1, LIST_SEATS_MAX)))
+    WorkEstimate::of(seats.clamp(1, seats_max.unwrap_or(LIST_SEATS_MAX).clamp(1, LIST_SEATS_MAX)))
 }
 
 /// The work of a write: one seat until the response, then seats for sending the events. Fewer than
 /// [`WATCHERS_A_SEAT`] watches cost nothing.
-pub(super) fn write(watchers: u32, seats_max: Option<u32>) -> Work {
+pub(super) fn write(watchers: u32, seats_max: Option<u32>) -> WorkEstimate {
     if watchers < WATCHERS_A_SEAT {
-        return Work::of(1);
+        return WorkEstimate::of(1);
     }
     let wanted = watchers.div_ceil(WATCHERS_A_SEAT);
     let last = wanted.min(seats_max.unwrap_or(WRITE_SEATS_MAX).clamp(1, WRITE_SEATS_MAX));
-    Work { initial: 1, last, lingers: EVENT * wanted / last }
+    WorkEstimate { initial: 1, last, lingers: EVENT * wanted / last }
 }
 
 #[cfg(test)]
@@ -111,7 +116,7 @@ mod tests {
     /// The seats of `GET target` when `objects` objects of `mean_bytes` each are stored.
     fn seats(target: &str, objects: u64, mean_bytes: u64) -> u32 {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let query = Query::parse(query);
+        let query = QueryParams::parse(query);
         let info = crate::resources::request::info::parse("GET", path, &query);
         list(&info, &query, ObjectStats { objects, mean_bytes }, None).seats()
     }
@@ -136,39 +141,40 @@ mod tests {
     #[test]
     fn the_level_limits_seats_of_a_request() {
         let stored = ObjectStats { objects: 1000, mean_bytes: 10_000 };
-        let info = crate::resources::request::info::parse("GET", "/api/v1/configmaps", &Query::default());
-        assert_eq!(list(&info, &Query::default(), stored, Some(4)), Work::of(4));
+        let info =
+            crate::resources::request::info::parse("GET", "/api/v1/configmaps", &QueryParams::default());
+        assert_eq!(list(&info, &QueryParams::default(), stored, Some(4)), WorkEstimate::of(4));
         assert_eq!(
             write(100, Some(2)),
-            Work { initial: 1, last: 2, lingers: Duration::from_millis(25) },
+            WorkEstimate { initial: 1, last: 2, lingers: Duration::from_millis(25) },
             "fewer seats, held for longer"
         );
     }
 
     #[test]
     fn a_write_holds_seats_while_watches_are_notified() {
-        assert_eq!(write(9, None), Work::of(1));
-        assert_eq!(write(10, None), Work { initial: 1, last: 1, lingers: EVENT });
-        assert_eq!(write(95, None), Work { initial: 1, last: 10, lingers: EVENT });
-        assert_eq!(write(1000, None), Work { initial: 1, last: 10, lingers: EVENT * 10 });
+        assert_eq!(write(9, None), WorkEstimate::of(1));
+        assert_eq!(write(10, None), WorkEstimate { initial: 1, last: 1, lingers: EVENT });
+        assert_eq!(write(95, None), WorkEstimate { initial: 1, last: 10, lingers: EVENT });
+        assert_eq!(write(1000, None), WorkEstimate { initial: 1, last: 10, lingers: EVENT * 10 });
     }
 
     #[test]
     fn the_verb_decides_what_a_cost_depends_on() {
         let cost = |method: &str, target: &str| {
             let (path, query) = target.split_once('?').unwrap_or((target, ""));
-            let query = Query::parse(query);
-            Cost::of(&crate::resources::request::info::parse(method, path, &query), &query)
+            let query = QueryParams::parse(query);
+            RequestCost::of(&crate::resources::request::info::parse(method, path, &query), &query)
         };
         let maps = "/api/v1/namespaces/a/configmaps";
-        assert_eq!(cost("GET", maps), Cost::List);
-        assert_eq!(cost("GET", &format!("{maps}?watch=1")), Cost::List);
-        assert_eq!(cost("GET", &format!("{maps}?watch=1&resourceVersion=7")), Cost::Plain);
-        assert_eq!(cost("GET", &format!("{maps}/b")), Cost::Plain);
-        assert_eq!(cost("POST", maps), Cost::Write);
-        assert_eq!(cost("DELETE", &format!("{maps}/b")), Cost::Write);
-        assert_eq!(cost("DELETE", maps), Cost::Plain);
-        assert_eq!(cost("POST", "/api/v1/namespaces/a/serviceaccounts/b/token"), Cost::Plain);
-        assert_eq!(cost("POST", "/version"), Cost::Plain);
+        assert_eq!(cost("GET", maps), RequestCost::List);
+        assert_eq!(cost("GET", &format!("{maps}?watch=1")), RequestCost::List);
+        assert_eq!(cost("GET", &format!("{maps}?watch=1&resourceVersion=7")), RequestCost::Plain);
+        assert_eq!(cost("GET", &format!("{maps}/b")), RequestCost::Plain);
+        assert_eq!(cost("POST", maps), RequestCost::Write);
+        assert_eq!(cost("DELETE", &format!("{maps}/b")), RequestCost::Write);
+        assert_eq!(cost("DELETE", maps), RequestCost::Plain);
+        assert_eq!(cost("POST", "/api/v1/namespaces/a/serviceaccounts/b/token"), RequestCost::Plain);
+        assert_eq!(cost("POST", "/version"), RequestCost::Plain);
     }
 }

@@ -1,13 +1,15 @@
 //! A priority level at run time: requests take seats, wait for them and give them back.
 
-use super::counts::Counts;
-use super::queues::{Arrival, QueueView, Queues, Rejection, Seat, Ticket, Work};
+use super::counts::FlowSchemaMetrics;
+use super::queues::{
+    EnqueueOutcome, QueueSet, QueueTicket, QueueView, RejectReason, SeatAssignment, WorkEstimate,
+};
 use super::retry_after::RetryAfter;
-use super::running::{Request, RunningRequests};
+use super::running::{RequestDigest, RunningRequests};
 use super::seats::{self, SeatLimits};
-use super::table::{self, Limited};
+use super::table::{self, LimitedConfiguration};
 use super::watches::WatchGuard;
-use super::{ActiveSchema, RejectedRequest};
+use super::{ActiveFlowSchema, RejectedRequest};
 use http::header::HeaderValue;
 use raft_store::Clock;
 use std::collections::HashMap;
@@ -16,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 /// A priority level at run time.
-pub(super) struct Level {
+pub(super) struct PriorityLevel {
     pub(super) name: String,
     pub(super) uid: String,
     pub(super) header: Option<HeaderValue>,
@@ -26,17 +28,17 @@ pub(super) struct Level {
 
 /// Seats and queues of a level that is not exempt.
 pub(super) struct LimitedLevel {
-    config: Limited,
+    config: LimitedConfiguration,
     pub(super) share: SeatLimits,
-    state: Mutex<State>,
+    state: Mutex<LevelState>,
 }
 
 /// The state that requests change.
-pub(super) struct State {
-    queues: Queues,
+pub(super) struct LevelState {
+    queues: QueueSet,
     /// Waiting requests, and the channels that hand them their seats.
-    waiters: HashMap<Ticket, Waiter>,
-    running: RunningRequests<RunningRequest>,
+    waiters: HashMap<QueueTicket, SeatWaiter>,
+    running: RunningRequests<ExecutingRequest>,
     retry_after: RetryAfter,
     rejected: u64,
     cancelled: u64,
@@ -45,34 +47,34 @@ pub(super) struct State {
 }
 
 /// An executing request.
-pub(super) struct RunningRequest {
-    pub(super) flows: Arc<ActiveSchema>,
-    pub(super) request: Request,
-    pub(super) seat: Seat,
+pub(super) struct ExecutingRequest {
+    pub(super) flows: Arc<ActiveFlowSchema>,
+    pub(super) request: RequestDigest,
+    pub(super) seat: SeatAssignment,
     pub(super) arrived: Duration,
 }
 
-struct Waiter {
+struct SeatWaiter {
     entry: Option<WaitingRequest>,
     sender: oneshot::Sender<OccupiedSeats>,
 }
 
 /// A waiting request, for the debug pages.
 pub(super) struct WaitingRequest {
-    pub(super) flows: Arc<ActiveSchema>,
-    pub(super) request: Request,
+    pub(super) flows: Arc<ActiveFlowSchema>,
+    pub(super) request: RequestDigest,
     pub(super) arrived: Duration,
 }
 
 /// The seats of an executing request, and its index among the executing requests.
 #[derive(Clone, Copy)]
 pub(super) struct OccupiedSeats {
-    seat: Seat,
+    seat: SeatAssignment,
     index: usize,
 }
 
 /// The seat numbers of a level, for metrics.
-pub(crate) struct Seats {
+pub(crate) struct SeatMetrics {
     pub(crate) level: String,
     /// Seats by concurrency shares, and the limits for lending and borrowing.
     pub(crate) nominal: u32,
@@ -86,7 +88,7 @@ pub(crate) struct Seats {
 
 /// Seats of a request, held until this is dropped.
 pub(crate) struct SeatGuard {
-    flows: Arc<ActiveSchema>,
+    flows: Arc<ActiveFlowSchema>,
     pub(super) watched: Option<WatchGuard>,
     is_watch: bool,
     seats: i64,
@@ -110,8 +112,8 @@ pub(super) struct LevelSnapshot {
 
 /// Counts the rejection of a request.
 pub(super) fn rejected(
-    flows: Arc<ActiveSchema>,
-    rejection: Rejection,
+    flows: Arc<ActiveFlowSchema>,
+    rejection: RejectReason,
     arrived: Duration,
     now: Duration,
 ) -> RejectedRequest {
@@ -124,9 +126,9 @@ pub(super) fn rejected(
 impl SeatGuard {
     /// Counts a request as executing. `held` is `None` in an exempt level and on the spare seat of a node.
     pub(super) fn new(
-        flows: Arc<ActiveSchema>,
+        flows: Arc<ActiveFlowSchema>,
         held: Option<OccupiedSeats>,
-        work: Work,
+        work: WorkEstimate,
         is_watch: bool,
         clock: &Arc<dyn Clock>,
         arrived: Duration,
@@ -146,7 +148,7 @@ impl SeatGuard {
     }
 
     /// The FlowSchema and priority level that apply to the request.
-    pub(crate) fn flows(&self) -> &Arc<ActiveSchema> {
+    pub(crate) fn flows(&self) -> &Arc<ActiveFlowSchema> {
         &self.flows
     }
 
@@ -182,7 +184,7 @@ impl Drop for SeatGuard {
 
 /// Starts a task that dispatches waiting requests at `due`, when seats become free, and again as long as
 /// requests wait for such seats.
-fn start_timer(level: &Arc<Level>, due: Option<Duration>, clock: &Arc<dyn Clock>) {
+fn start_timer(level: &Arc<PriorityLevel>, due: Option<Duration>, clock: &Arc<dyn Clock>) {
     let Some(mut at) = due else { return };
     let (level, clock) = (level.clone(), clock.clone());
     tokio::spawn(async move {
@@ -204,12 +206,12 @@ fn start_timer(level: &Arc<Level>, due: Option<Duration>, clock: &Arc<dyn Clock>
 /// A waiting request. When it is dropped, the request leaves the queue, or gives back the seats it got in the
 /// meantime.
 struct QueuedRequest<'a> {
-    level: &'a Arc<Level>,
+    level: &'a Arc<PriorityLevel>,
     bounded: &'a LimitedLevel,
-    ticket: Ticket,
+    ticket: QueueTicket,
     receiver: oneshot::Receiver<OccupiedSeats>,
     clock: &'a Arc<dyn Clock>,
-    counts: &'a Counts,
+    counts: &'a FlowSchemaMetrics,
     seats: i64,
 }
 
@@ -243,13 +245,13 @@ impl LimitedLevel {
     /// Takes seats for a request, waiting for them for at most `wait_max`.
     pub(super) async fn take_or_wait(
         &self,
-        flows: &Arc<ActiveSchema>,
-        request: Request,
-        work: Work,
+        flows: &Arc<ActiveFlowSchema>,
+        request: RequestDigest,
+        work: WorkEstimate,
         clock: &Arc<dyn Clock>,
         wait_max: Duration,
         now: Duration,
-    ) -> Result<OccupiedSeats, Rejection> {
+    ) -> Result<OccupiedSeats, RejectReason> {
         let flow = match self.config.queuing {
             Some(queuing) if queuing.queues > 1 => flows.schema.flow(&request.user, &request.info),
             _ => 0,
@@ -257,15 +259,15 @@ impl LimitedLevel {
         let (ticket, receiver, due) = {
             let mut state = self.state();
             match state.queues.arrive(flow, work, now) {
-                Arrival::Runs(seat) => {
-                    let entry = RunningRequest { flows: flows.clone(), request, seat, arrived: now };
+                EnqueueOutcome::Dispatched(seat) => {
+                    let entry = ExecutingRequest { flows: flows.clone(), request, seat, arrived: now };
                     return Ok(OccupiedSeats { seat, index: state.running.add(entry) });
                 }
-                Arrival::Rejected(rejection) => return Err(rejection),
-                Arrival::Waits(ticket) => {
+                EnqueueOutcome::Rejected(rejection) => return Err(rejection),
+                EnqueueOutcome::Queued(ticket) => {
                     let (sender, receiver) = oneshot::channel();
                     let entry = Some(WaitingRequest { flows: flows.clone(), request, arrived: now });
-                    state.waiters.insert(ticket, Waiter { entry, sender });
+                    state.waiters.insert(ticket, SeatWaiter { entry, sender });
                     flows.counts.lengths.observe(state.queues.waiting() as u64);
                     (ticket, receiver, state.dispatch(now))
                 }
@@ -278,29 +280,29 @@ impl LimitedLevel {
             QueuedRequest { level: &flows.level, bounded: self, ticket, receiver, clock, counts, seats };
         match tokio::time::timeout(wait_max, &mut queued.receiver).await {
             Ok(Ok(place)) => Ok(place),
-            _ => Err(Rejection::TimeOut),
+            _ => Err(RejectReason::TimeOut),
         }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, LevelState> {
         self.state.lock().expect("no panic while the lock is held")
     }
 
     /// Counts a rejection and returns the value for `Retry-After`.
-    fn reject(&self, rejection: Rejection, now: Duration) -> u64 {
+    fn reject(&self, rejection: RejectReason, now: Duration) -> u64 {
         let mut state = self.state();
         // A timed-out request was counted when it left the queue.
-        state.rejected += u64::from(rejection != Rejection::TimeOut);
+        state.rejected += u64::from(rejection != RejectReason::TimeOut);
         state.retry_after.reject(now.as_secs())
     }
 }
 
-impl State {
+impl LevelState {
     /// Gives seats to all waiting requests that can run now. Returns when more seats become free, if requests
     /// wait for them and no task is waiting for that time yet.
     fn dispatch(&mut self, now: Duration) -> Option<Duration> {
         while let Some((ticket, seat)) = self.queues.next(now) {
-            let Some(Waiter { entry: Some(WaitingRequest { flows, request, arrived }), sender }) =
+            let Some(SeatWaiter { entry: Some(WaitingRequest { flows, request, arrived }), sender }) =
                 self.waiters.remove(&ticket)
             else {
                 self.queues.leave(seat, now);
@@ -308,7 +310,7 @@ impl State {
             };
             let place = OccupiedSeats {
                 seat,
-                index: self.running.add(RunningRequest { flows, request, seat, arrived }),
+                index: self.running.add(ExecutingRequest { flows, request, seat, arrived }),
             };
             if let Err(place) = sender.send(place) {
                 self.leave(place, now);
@@ -339,19 +341,24 @@ impl State {
         }
     }
 
-    pub(super) fn running(&self) -> impl Iterator<Item = &RunningRequest> {
+    pub(super) fn running(&self) -> impl Iterator<Item = &ExecutingRequest> {
         self.running.iter()
     }
 
-    pub(super) fn waiting(&self, ticket: Ticket) -> Option<&WaitingRequest> {
+    pub(super) fn waiting(&self, ticket: QueueTicket) -> Option<&WaitingRequest> {
         self.waiters.get(&ticket)?.entry.as_ref()
     }
 }
 
-impl Level {
+impl PriorityLevel {
     /// Creates the run-time state of a level whose seats are its part of `sum` shares, or returns the known
     /// state if nothing changed.
-    pub(super) fn new(level: table::Level, sum: u32, known: &[Arc<Self>], now: Duration) -> Arc<Self> {
+    pub(super) fn new(
+        level: table::PriorityLevelConfiguration,
+        sum: u32,
+        known: &[Arc<Self>],
+        now: Duration,
+    ) -> Arc<Self> {
         let limited = level.limited.map(|config| {
             let (lent, borrowed) = (config.lendable_percent, config.borrowing_percent);
             (config, SeatLimits::of(seats::TOTAL, config.shares, sum, lent, borrowed))
@@ -364,8 +371,8 @@ impl Level {
             return known.clone();
         }
         let limited = limited.map(|(config, share)| {
-            let state = State {
-                queues: Queues::new(config.queuing, share.nominal, now),
+            let state = LevelState {
+                queues: QueueSet::new(config.queuing, share.nominal, now),
                 waiters: HashMap::new(),
                 running: RunningRequests::new(),
                 retry_after: RetryAfter::default(),
@@ -398,17 +405,17 @@ impl Level {
     }
 
     /// The seat numbers, or `None` for an exempt level.
-    pub(super) fn seats(&self) -> Option<Seats> {
+    pub(super) fn seats(&self) -> Option<SeatMetrics> {
         let bounded = self.limited.as_ref()?;
         let SeatLimits { nominal, min, max } = bounded.share;
         let queues = &bounded.state().queues;
         let (now, virtual_time) = (queues.seats_max(), queues.virtual_time());
-        Some(Seats { level: self.name.clone(), nominal, min, max, now, virtual_time })
+        Some(SeatMetrics { level: self.name.clone(), nominal, min, max, now, virtual_time })
     }
 }
 
 #[cfg(test)]
-impl Level {
+impl PriorityLevel {
     /// Number of held seats and of waiting requests.
     pub(super) fn held_and_waiting(&self) -> (u32, usize) {
         let state = self.limited.as_ref().expect("a level with seats").state();

@@ -25,34 +25,34 @@ mod seats;
 mod table;
 mod watches;
 
-pub(crate) use counts::{Counts, Histogram};
+pub(crate) use counts::{FlowHistogram, FlowSchemaMetrics};
 pub(crate) use initial_seats::InitialSeats;
-pub(crate) use level::{SeatGuard, Seats};
+pub(crate) use level::{SeatGuard, SeatMetrics};
 pub(crate) use watches::WatchGuard;
 
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::request::info::RequestInfo;
-use crate::resources::request::query::Query;
+use crate::resources::request::query::QueryParams;
 use access::UserInfo;
 use arc_swap::ArcSwap;
-use estimate::{Cost, ObjectStats};
+use estimate::{ObjectStats, RequestCost};
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 use kinds::flowcontrol::bootstrap::shipped;
 use kinds::tree::str_at;
-use level::{Level, LimitedLevel};
+use level::{LimitedLevel, PriorityLevel};
 use mvcc::View;
 use party_seats::PartySeats;
-use queues::{Rejection, Work};
+use queues::{RejectReason, WorkEstimate};
 use raft_store::Clock;
-use running::Request;
+use running::RequestDigest;
 use schema::Tree;
 use seats::SeatLimits;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use table::Schema;
-use watches::Watches;
+use table::FlowSchema;
+use watches::WatchTracker;
 
 /// Interval at which seats are lent and borrowed between levels.
 const BORROWING_PERIOD_MS: u64 = 10_000;
@@ -72,24 +72,24 @@ static SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowsch
 static LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
 /// A FlowSchema with its priority level and counters.
-pub(crate) struct ActiveSchema {
-    schema: Schema,
-    level: Arc<Level>,
-    counts: Arc<Counts>,
+pub(crate) struct ActiveFlowSchema {
+    schema: FlowSchema,
+    level: Arc<PriorityLevel>,
+    counts: Arc<FlowSchemaMetrics>,
     uid: Option<HeaderValue>,
 }
 
 /// All FlowSchemas, in order of precedence, and all priority levels.
-struct Table {
-    flows: Vec<Arc<ActiveSchema>>,
-    levels: Vec<Arc<Level>>,
+struct FlowTable {
+    flows: Vec<Arc<ActiveFlowSchema>>,
+    levels: Vec<Arc<PriorityLevel>>,
 }
 
 /// API priority and fairness of one server.
 pub(crate) struct FlowControl {
-    table: ArcSwap<Table>,
+    table: ArcSwap<FlowTable>,
     clock: Arc<dyn Clock>,
-    watches: Watches,
+    watches: WatchTracker,
     party_seats: PartySeats,
     /// When seats were last lent and borrowed, in milliseconds.
     rebalanced_at: AtomicU64,
@@ -98,7 +98,7 @@ pub(crate) struct FlowControl {
 /// A request that was rejected.
 pub(crate) struct RejectedRequest {
     /// Its FlowSchema and level; `None` if no FlowSchema matched.
-    pub(crate) flows: Option<Arc<ActiveSchema>>,
+    pub(crate) flows: Option<Arc<ActiveFlowSchema>>,
     /// The value for `Retry-After` in seconds.
     pub(crate) retry_after: u64,
 }
@@ -106,11 +106,11 @@ pub(crate) struct RejectedRequest {
 impl FlowControl {
     /// Starts with the built-in objects; [`FlowControl::update`] replaces them by those in the store.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        let table = Table::new(shipped().iter().map(|shipped| &shipped.object), None, clock.now());
+        let table = FlowTable::new(shipped().iter().map(|shipped| &shipped.object), None, clock.now());
         let rebalanced_at = AtomicU64::new(milliseconds(clock.now()));
         Self {
             table: ArcSwap::from_pointee(table),
-            watches: Watches::default(),
+            watches: WatchTracker::default(),
             party_seats: PartySeats::default(),
             rebalanced_at,
             clock,
@@ -123,7 +123,7 @@ impl FlowControl {
         &self,
         (user, party): (&Arc<UserInfo>, Option<&str>),
         info: &Arc<RequestInfo>,
-        query: &Query,
+        query: &QueryParams,
         mut wait_max: Duration,
         stored: impl FnOnce() -> Option<ObjectStats>,
     ) -> Result<SeatGuard, RejectedRequest> {
@@ -145,7 +145,7 @@ impl FlowControl {
             if of_party.is_none() {
                 let waiting = Box::pin(tokio::time::timeout(wait_max, left.acquire_many_owned(seats)));
                 let Ok(taken) = waiting.await else {
-                    return Err(level::rejected(flows, Rejection::TimeOut, arrived, self.clock.now()));
+                    return Err(level::rejected(flows, RejectReason::TimeOut, arrived, self.clock.now()));
                 };
                 let now = self.clock.now();
                 (of_party, wait_max, arrived) =
@@ -154,7 +154,7 @@ impl FlowControl {
         }
         let (mut held, mut spare) = (None, None);
         if let Some(limited) = &flows.level.limited {
-            let request = Request { user: user.clone(), info: info.clone() };
+            let request = RequestDigest { user: user.clone(), info: info.clone() };
             match limited.take_or_wait(&flows, request, work, &self.clock, wait_max, arrived).await {
                 Ok(seats) => held = Some(seats),
                 Err(rejection) => {
@@ -175,7 +175,7 @@ impl FlowControl {
     /// Waits while requests for leases are queued. Seats alone do not protect them: all levels share the cores and the disk, and
     /// the writes of the server's own controllers cause most of the other load.
     pub(crate) async fn yield_to_leases(&self) {
-        let is_behind = |level: &Arc<Level>| {
+        let is_behind = |level: &Arc<PriorityLevel>| {
             LEASE_LEVELS.contains(&level.name.as_str())
                 && level.limited.as_ref().is_some_and(LimitedLevel::has_waiters)
         };
@@ -189,18 +189,18 @@ impl FlowControl {
 
     fn work(
         &self,
-        flows: &ActiveSchema,
+        flows: &ActiveFlowSchema,
         info: &RequestInfo,
-        query: &Query,
+        query: &QueryParams,
         stored: impl FnOnce() -> Option<ObjectStats>,
-    ) -> Work {
+    ) -> WorkEstimate {
         let seats_max = flows.level.request_max();
-        let work = match Cost::of(info, query) {
-            Cost::Plain => Work::of(1),
-            Cost::List => {
-                stored().map_or(Work::of(1), |stored| estimate::list(info, query, stored, seats_max))
+        let work = match RequestCost::of(info, query) {
+            RequestCost::Plain => WorkEstimate::of(1),
+            RequestCost::List => {
+                stored().map_or(WorkEstimate::of(1), |stored| estimate::list(info, query, stored, seats_max))
             }
-            Cost::Write => {
+            RequestCost::Write => {
                 let watchers = self.watches.count_for(info);
                 flows.counts.watches.observe(u64::from(watchers));
                 estimate::write(watchers, seats_max)
@@ -211,7 +211,7 @@ impl FlowControl {
     }
 
     /// Lends and borrows seats between levels if [`BORROWING_PERIOD_MS`] have passed.
-    fn rebalance(&self, table: &Table, now: Duration) {
+    fn rebalance(&self, table: &FlowTable, now: Duration) {
         let (last, at) = (self.rebalanced_at.load(Ordering::Relaxed), milliseconds(now));
         let is_time = at.saturating_sub(last) >= BORROWING_PERIOD_MS;
         // Of concurrent requests, the one that sets the time continues.
@@ -220,7 +220,7 @@ impl FlowControl {
         {
             return;
         }
-        let limited: Vec<(&Arc<Level>, &LimitedLevel)> =
+        let limited: Vec<(&Arc<PriorityLevel>, &LimitedLevel)> =
             table.levels.iter().filter_map(|level| Some((level, level.limited.as_ref()?))).collect();
         let wanted: Vec<(SeatLimits, u32)> =
             limited.iter().map(|(_, bounded)| (bounded.share, bounded.state().take_peak())).collect();
@@ -231,7 +231,7 @@ impl FlowControl {
 
     /// Replaces the table by the FlowSchemas and PriorityLevelConfigurations from the store.
     pub(crate) fn update(&self, objects: &[Tree]) {
-        let table = Table::new(objects.iter(), Some(&self.table.load()), self.clock.now());
+        let table = FlowTable::new(objects.iter(), Some(&self.table.load()), self.clock.now());
         self.table.store(Arc::new(table));
     }
 
@@ -241,16 +241,16 @@ impl FlowControl {
     }
 
     /// The counters of each FlowSchema, with the names of the schema and its level.
-    pub(crate) fn counts(&self) -> Vec<(String, String, Arc<Counts>)> {
+    pub(crate) fn counts(&self) -> Vec<(String, String, Arc<FlowSchemaMetrics>)> {
         let table = self.table.load();
-        let row = |flows: &Arc<ActiveSchema>| {
+        let row = |flows: &Arc<ActiveFlowSchema>| {
             (flows.schema.name.clone(), flows.level.name.clone(), flows.counts.clone())
         };
         table.flows.iter().map(row).collect()
     }
 
     /// The seat numbers of each level.
-    pub(crate) fn seats(&self) -> Vec<Seats> {
+    pub(crate) fn seats(&self) -> Vec<SeatMetrics> {
         self.table.load().levels.iter().filter_map(|level| level.seats()).collect()
     }
 
@@ -260,7 +260,7 @@ impl FlowControl {
     }
 }
 
-impl ActiveSchema {
+impl ActiveFlowSchema {
     pub(crate) fn level_name(&self) -> &str {
         &self.level.name
     }
@@ -287,18 +287,19 @@ fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Table {
+impl FlowTable {
     /// Builds a table from objects. Levels and counters that did not change are taken from the previous
     /// table.
     fn new<'a>(objects: impl Iterator<Item = &'a Tree>, before: Option<&Self>, now: Duration) -> Self {
         let (schemas, levels): (Vec<&Tree>, Vec<&Tree>) =
             objects.partition(|object| str_at(object, "kind") == "FlowSchema");
-        let levels: Vec<table::Level> = levels.into_iter().map(table::Level::read).collect();
+        let levels: Vec<table::PriorityLevelConfiguration> =
+            levels.into_iter().map(table::PriorityLevelConfiguration::read).collect();
         let sum = levels.iter().filter_map(|level| level.limited).map(|limited| limited.shares).sum();
         let known = before.map_or(&[][..], |table| &table.levels);
-        let levels: Vec<Arc<Level>> =
-            levels.into_iter().map(|level| Level::new(level, sum, known, now)).collect();
-        let mut schemas: Vec<Schema> = schemas.into_iter().map(Schema::read).collect();
+        let levels: Vec<Arc<PriorityLevel>> =
+            levels.into_iter().map(|level| PriorityLevel::new(level, sum, known, now)).collect();
+        let mut schemas: Vec<FlowSchema> = schemas.into_iter().map(FlowSchema::read).collect();
         schemas.sort_by(|one, other| (one.precedence, &one.name).cmp(&(other.precedence, &other.name)));
         let flows = schemas.into_iter().filter_map(|schema| {
             let level = levels.iter().find(|level| level.name == schema.level)?.clone();
@@ -306,20 +307,20 @@ impl Table {
                 before.and_then(|table| table.flows.iter().find(|flows| flows.schema.name == schema.name));
             let counts = known.map(|flows| flows.counts.clone()).unwrap_or_default();
             let uid = HeaderValue::from_str(&schema.uid).ok();
-            Some(Arc::new(ActiveSchema { schema, level, counts, uid }))
+            Some(Arc::new(ActiveFlowSchema { schema, level, counts, uid }))
         });
         Self { flows: flows.collect(), levels }
     }
 
     /// The first FlowSchema that matches a request.
-    fn find(&self, user: &UserInfo, info: &RequestInfo) -> Option<&Arc<ActiveSchema>> {
+    fn find(&self, user: &UserInfo, info: &RequestInfo) -> Option<&Arc<ActiveFlowSchema>> {
         let first = self.flows.iter().find(|flows| flows.schema.matches(user, info));
         first.or_else(|| self.flows.iter().find(|flows| flows.schema.name == CATCH_ALL))
     }
 }
 
 /// Number and mean size of the stored objects of a kind in all namespaces.
-pub(crate) fn stored(view: &View, kind: &Kind) -> ObjectStats {
+pub(crate) fn stored(view: &View, kind: &ServedKind) -> ObjectStats {
     let objects = view.count(&kind.stored_as, None) as u64;
     let sizes =
         view.list(&kind.stored_as, None, None).take(SAMPLE).map(|entry| entry.object.bytes.len() as u64);

@@ -1,7 +1,7 @@
 //! Keeps half of the seats of a priority level from any one party. Upstream's flows are users, so an editor with many service
 //! accounts fills all queues, and requests that wait for a slow client or for memory hold all seats.
 
-use super::level::Level;
+use super::level::PriorityLevel;
 use foldhash::quality::RandomState;
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -20,7 +20,7 @@ pub(super) struct PartySeats {
 
 impl PartySeats {
     /// What the party has left in a level, and how much of it these seats take. `None` if the level is not divided.
-    pub(super) fn of(&self, level: &Level, party: &str, seats: u32) -> Option<(Arc<Semaphore>, u32)> {
+    pub(super) fn of(&self, level: &PriorityLevel, party: &str, seats: u32) -> Option<(Arc<Semaphore>, u32)> {
         let limited = level.limited.as_ref().filter(|limited| limited.has_queues())?;
         let half = Some(limited.share.nominal).filter(|nominal| *nominal >= NOMINAL_MIN)? / 2;
         let left = self.left(self.hasher.hash_one((&level.name, half, party)), half);

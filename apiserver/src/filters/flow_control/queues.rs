@@ -25,7 +25,7 @@ const GUESSED: Duration = Duration::from_millis(3);
 
 /// The queues of a level. A level without them rejects requests that cannot run at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Queuing {
+pub(super) struct QueuingConfiguration {
     pub(super) queues: usize,
     /// Number of queues that a flow may use.
     pub(super) hand: usize,
@@ -35,7 +35,7 @@ pub(super) struct Queuing {
 
 /// The estimated work of a request, as seats over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Work {
+pub(super) struct WorkEstimate {
     pub(super) initial: u32,
     /// Seats held after the response.
     pub(super) last: u32,
@@ -43,7 +43,7 @@ pub(super) struct Work {
     pub(super) lingers: Duration,
 }
 
-impl Work {
+impl WorkEstimate {
     /// Work of `initial` seats until the response.
     pub(super) const fn of(initial: u32) -> Self {
         Self { initial, last: 0, lingers: Duration::ZERO }
@@ -75,23 +75,23 @@ impl Work {
 
 /// Identifies a waiting request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) struct Ticket(u64);
+pub(super) struct QueueTicket(u64);
 
 /// The seats of an executing request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seat {
+pub(super) struct SeatAssignment {
     queue: Option<usize>,
-    work: Work,
+    work: WorkEstimate,
     started: Duration,
 }
 
-impl Seat {
+impl SeatAssignment {
     /// The queue that the request waited in; `None` for levels without queues.
     pub(super) fn queue(&self) -> Option<usize> {
         self.queue
     }
 
-    pub(super) fn work(&self) -> Work {
+    pub(super) fn work(&self) -> WorkEstimate {
         self.work
     }
 
@@ -103,7 +103,7 @@ impl Seat {
 
 /// Why a request is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rejection {
+pub(super) enum RejectReason {
     /// The level has no queues and not enough free seats.
     ConcurrencyLimit,
     /// The queue of the flow is full.
@@ -112,7 +112,7 @@ pub(super) enum Rejection {
     TimeOut,
 }
 
-impl Rejection {
+impl RejectReason {
     /// The reason in metrics.
     pub(super) fn reason(self) -> &'static str {
         match self {
@@ -125,42 +125,42 @@ impl Rejection {
 
 /// What happens with a new request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Arrival {
-    Runs(Seat),
-    Waits(Ticket),
-    Rejected(Rejection),
+pub(super) enum EnqueueOutcome {
+    Dispatched(SeatAssignment),
+    Queued(QueueTicket),
+    Rejected(RejectReason),
 }
 
 #[derive(Clone, Copy)]
 struct QueueEntry {
-    ticket: Ticket,
-    work: Work,
+    ticket: QueueTicket,
+    work: WorkEstimate,
     /// Virtual time at which it arrived.
     arrived: f64,
 }
 
 #[derive(Default)]
-struct Queue {
+struct FlowQueue {
     waiting: VecDeque<QueueEntry>,
     /// Number of executing requests from this queue.
     executing: u32,
     /// Seats held by its requests, also after their responses.
     held: u32,
     /// Sums over the waiting requests.
-    sums: Sums,
+    sums: QueueSums,
     /// Virtual time at which the next request may start, in seat-seconds.
     virtual_start: f64,
 }
 
 /// Sums over the waiting requests of a queue: seats until the response, seats held, seat-seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Sums {
+pub(super) struct QueueSums {
     pub(super) initial: u32,
     pub(super) seats: u32,
     pub(super) work: f64,
 }
 
-impl Queue {
+impl FlowQueue {
     fn is_busy(&self) -> bool {
         self.executing > 0 || !self.waiting.is_empty()
     }
@@ -179,7 +179,7 @@ impl Queue {
         self.sums.work -= waiting.work.total();
         if self.waiting.is_empty() {
             // Drop the rounding errors of additions and subtractions.
-            self.sums = Sums::default();
+            self.sums = QueueSums::default();
         }
         Some(waiting)
     }
@@ -200,16 +200,16 @@ impl Queue {
 /// The state of a queue, for the debug pages.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct QueueView {
-    pub(super) waiting: Vec<(Ticket, Work)>,
+    pub(super) waiting: Vec<(QueueTicket, WorkEstimate)>,
     pub(super) executing: u32,
     pub(super) held: u32,
     pub(super) virtual_start: f64,
-    pub(super) sums: Sums,
+    pub(super) sums: QueueSums,
 }
 
 /// The state of a level.
-pub(super) struct Queues {
-    queuing: Option<Queuing>,
+pub(super) struct QueueSet {
+    queuing: Option<QueuingConfiguration>,
     seats_max: u32,
     /// Seats held, also after responses.
     held: u32,
@@ -218,7 +218,7 @@ pub(super) struct Queues {
     waiting_seats: u32,
     /// Number of queues with waiting or executing requests.
     busy: u32,
-    queues: Vec<Queue>,
+    queues: Vec<FlowQueue>,
     /// Seats that become free later: when, of which queue, how many.
     lingering: BinaryHeap<Reverse<(Duration, Option<usize>, u32)>>,
     /// The virtual time in seat-seconds, and when it was last updated.
@@ -227,16 +227,16 @@ pub(super) struct Queues {
     next_ticket: u64,
     /// Where the search for the next queue starts, so that equal queues take turns.
     turn: usize,
-    /// The most seats that were held and waited for at the same time since the last [`Queues::take_peak`].
+    /// The most seats that were held and waited for at the same time since the last [`QueueSet::take_peak`].
     peak: u32,
-    /// Requests that got seats but were not yet returned by [`Queues::next`].
-    ready: VecDeque<(Ticket, Seat)>,
+    /// Requests that got seats but were not yet returned by [`QueueSet::next`].
+    ready: VecDeque<(QueueTicket, SeatAssignment)>,
     /// Buffer for [`deal`], kept to avoid an allocation per request.
     hand: Vec<usize>,
 }
 
-impl Queues {
-    pub(super) fn new(queuing: Option<Queuing>, seats_max: u32, now: Duration) -> Self {
+impl QueueSet {
+    pub(super) fn new(queuing: Option<QueuingConfiguration>, seats_max: u32, now: Duration) -> Self {
         let count = queuing.map_or(0, |queuing| queuing.queues);
         Self {
             queuing,
@@ -246,7 +246,7 @@ impl Queues {
             waiting: 0,
             waiting_seats: 0,
             busy: 0,
-            queues: (0..count).map(|_| Queue::default()).collect(),
+            queues: (0..count).map(|_| FlowQueue::default()).collect(),
             lingering: BinaryHeap::new(),
             virtual_time: 0.0,
             updated_at: now,
@@ -259,17 +259,17 @@ impl Queues {
     }
 
     /// Adds a request of a flow.
-    pub(super) fn arrive(&mut self, flow: u64, work: Work, now: Duration) -> Arrival {
+    pub(super) fn arrive(&mut self, flow: u64, work: WorkEstimate, now: Duration) -> EnqueueOutcome {
         self.advance(now);
         let Some(queuing) = self.queuing else {
             if !self.has_seats(work.seats()) {
-                return Arrival::Rejected(Rejection::ConcurrencyLimit);
+                return EnqueueOutcome::Rejected(RejectReason::ConcurrencyLimit);
             }
-            return Arrival::Runs(self.run(None, work, now));
+            return EnqueueOutcome::Dispatched(self.run(None, work, now));
         };
         let index = self.choose(flow, queuing);
         if self.held >= self.seats_max && self.queues[index].waiting.len() >= queuing.length_max {
-            return Arrival::Rejected(Rejection::QueueFull);
+            return EnqueueOutcome::Rejected(RejectReason::QueueFull);
         }
         let ticket = self.enqueue(index, work);
         let mut own_seat = None;
@@ -281,11 +281,11 @@ impl Queues {
                 self.ready.push_back((first, seat));
             }
         }
-        own_seat.map_or(Arrival::Waits(ticket), Arrival::Runs)
+        own_seat.map_or(EnqueueOutcome::Queued(ticket), EnqueueOutcome::Dispatched)
     }
 
     /// Ends a request. Requests that can run now are returned by [`Self::next`].
-    pub(super) fn leave(&mut self, seat: Seat, now: Duration) {
+    pub(super) fn leave(&mut self, seat: SeatAssignment, now: Duration) {
         self.advance(now);
         self.executing -= 1;
         if let Some(queue) = seat.queue.and_then(|index| self.queues.get_mut(index)) {
@@ -305,7 +305,7 @@ impl Queues {
     }
 
     /// Removes a waiting request. Returns false if it does not wait.
-    pub(super) fn cancel(&mut self, ticket: Ticket, now: Duration) -> bool {
+    pub(super) fn cancel(&mut self, ticket: QueueTicket, now: Duration) -> bool {
         self.advance(now);
         for queue in &mut self.queues {
             if let Some(at) = queue.waiting.iter().position(|waiting| waiting.ticket == ticket) {
@@ -321,7 +321,7 @@ impl Queues {
     }
 
     /// Gives seats to the next request that can run now.
-    pub(super) fn next(&mut self, now: Duration) -> Option<(Ticket, Seat)> {
+    pub(super) fn next(&mut self, now: Duration) -> Option<(QueueTicket, SeatAssignment)> {
         self.advance(now);
         self.ready.pop_front().or_else(|| self.dispatch(0, now))
     }
@@ -419,7 +419,7 @@ impl Queues {
     }
 
     /// The queue of the flow with the least waiting work. Equal queues take turns.
-    fn choose(&mut self, flow: u64, queuing: Queuing) -> usize {
+    fn choose(&mut self, flow: u64, queuing: QueuingConfiguration) -> usize {
         let mut hand = std::mem::take(&mut self.hand);
         deal(flow, queuing.queues, queuing.hand, &mut hand);
         let first = usize::try_from(self.next_ticket).unwrap_or_default() % hand.len();
@@ -431,8 +431,8 @@ impl Queues {
         least
     }
 
-    fn enqueue(&mut self, index: usize, work: Work) -> Ticket {
-        let ticket = Ticket(self.next_ticket);
+    fn enqueue(&mut self, index: usize, work: WorkEstimate) -> QueueTicket {
+        let ticket = QueueTicket(self.next_ticket);
         self.next_ticket += 1;
         let queue = &mut self.queues[index];
         if !queue.is_busy() {
@@ -449,7 +449,7 @@ impl Queues {
 
     /// Starts the first request of the next queue if enough seats are free. The search for that queue is
     /// skipped if only one request waits and it is in the queue `newest`.
-    fn dispatch(&mut self, newest: usize, now: Duration) -> Option<(Ticket, Seat)> {
+    fn dispatch(&mut self, newest: usize, now: Duration) -> Option<(QueueTicket, SeatAssignment)> {
         if self.waiting == 0 || self.held >= self.seats_max {
             return None;
         }
@@ -480,7 +480,7 @@ impl Queues {
     }
 
     /// Takes the seats of a request.
-    fn run(&mut self, index: Option<usize>, work: Work, now: Duration) -> Seat {
+    fn run(&mut self, index: Option<usize>, work: WorkEstimate, now: Duration) -> SeatAssignment {
         let work = work.narrowed(self.seats_max);
         self.executing += 1;
         self.held += work.seats();
@@ -491,7 +491,7 @@ impl Queues {
             queue.limit_virtual_start();
         }
         self.note_peak();
-        Seat { queue: index, work, started: now }
+        SeatAssignment { queue: index, work, started: now }
     }
 }
 

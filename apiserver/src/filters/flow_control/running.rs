@@ -6,7 +6,7 @@ use access::UserInfo;
 use std::sync::Arc;
 
 /// User and request info.
-pub(super) struct Request {
+pub(super) struct RequestDigest {
     pub(super) user: Arc<UserInfo>,
     pub(super) info: Arc<RequestInfo>,
 }

@@ -1,6 +1,6 @@
 //! Parses FlowSchemas and PriorityLevelConfigurations, and matches requests against them.
 
-use super::queues::Queuing;
+use super::queues::QueuingConfiguration;
 use crate::resources::request::info::RequestInfo;
 use access::UserInfo;
 use kinds::tree::{int_at, list_at, str_at};
@@ -9,23 +9,23 @@ use std::hash::BuildHasher as _;
 
 /// A PriorityLevelConfiguration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Level {
+pub(super) struct PriorityLevelConfiguration {
     pub(super) name: String,
     pub(super) uid: String,
     /// `None` if the level is exempt: requests neither wait nor need seats.
-    pub(super) limited: Option<Limited>,
+    pub(super) limited: Option<LimitedConfiguration>,
 }
 
 /// The fields of a level of type Limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Limited {
+pub(super) struct LimitedConfiguration {
     pub(super) shares: u32,
     pub(super) lendable_percent: u32,
     pub(super) borrowing_percent: Option<u32>,
-    pub(super) queuing: Option<Queuing>,
+    pub(super) queuing: Option<QueuingConfiguration>,
 }
 
-impl Level {
+impl PriorityLevelConfiguration {
     pub(super) fn read(tree: &Tree) -> Self {
         let limited = (str_at(tree, "spec.type") == "Limited").then(|| {
             let number = |path: &str| int_at(tree, path).and_then(|number| u32::try_from(number).ok());
@@ -34,11 +34,11 @@ impl Level {
                 number(&path).and_then(|count| usize::try_from(count).ok()).unwrap_or(unset).max(1)
             };
             let queues = str_at(tree, "spec.limited.limitResponse.type") == "Queue";
-            Limited {
+            LimitedConfiguration {
                 shares: number("spec.limited.nominalConcurrencyShares").unwrap_or(30),
                 lendable_percent: number("spec.limited.lendablePercent").unwrap_or(0),
                 borrowing_percent: number("spec.limited.borrowingLimitPercent"),
-                queuing: queues.then(|| Queuing {
+                queuing: queues.then(|| QueuingConfiguration {
                     queues: count("queues", 64),
                     hand: count("handSize", 8),
                     length_max: count("queueLengthLimit", 50),
@@ -59,24 +59,24 @@ enum Distinguisher {
 
 /// A FlowSchema.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Schema {
+pub(super) struct FlowSchema {
     pub(super) name: String,
     pub(super) uid: String,
     pub(super) level: String,
     pub(super) precedence: i64,
     distinguisher: Distinguisher,
-    rules: Vec<Rule>,
+    rules: Vec<FlowRule>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Rule {
-    subjects: Vec<Subject>,
+struct FlowRule {
+    subjects: Vec<FlowSubject>,
     resources: Vec<ResourceRule>,
     paths: Vec<PathRule>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Subject {
+enum FlowSubject {
     User(String),
     Group(String),
     Account { namespace: String, name: String },
@@ -97,7 +97,7 @@ struct PathRule {
     paths: Vec<String>,
 }
 
-impl Schema {
+impl FlowSchema {
     pub(super) fn read(tree: &Tree) -> Self {
         Self {
             name: str_at(tree, "metadata.name").into(),
@@ -109,7 +109,7 @@ impl Schema {
                 "ByNamespace" => Distinguisher::Namespace,
                 _ => Distinguisher::None,
             },
-            rules: list_at(tree, "spec.rules").iter().map(Rule::read).collect(),
+            rules: list_at(tree, "spec.rules").iter().map(FlowRule::read).collect(),
         }
     }
 
@@ -133,10 +133,10 @@ impl Schema {
     }
 }
 
-impl Rule {
+impl FlowRule {
     fn read(tree: &Tree) -> Self {
         Self {
-            subjects: list_at(tree, "subjects").iter().filter_map(Subject::read).collect(),
+            subjects: list_at(tree, "subjects").iter().filter_map(FlowSubject::read).collect(),
             resources: list_at(tree, "resourceRules").iter().map(ResourceRule::read).collect(),
             paths: list_at(tree, "nonResourceRules").iter().map(PathRule::read).collect(),
         }
@@ -154,7 +154,7 @@ impl Rule {
     }
 }
 
-impl Subject {
+impl FlowSubject {
     fn read(tree: &Tree) -> Option<Self> {
         Some(match str_at(tree, "kind") {
             "User" => Self::User(str_at(tree, "user.name").into()),
@@ -232,17 +232,18 @@ fn holds(list: &[String], text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resources::request::query::Query;
+    use crate::resources::request::query::QueryParams;
     use kinds::flowcontrol::bootstrap::shipped;
 
     /// Checks which built-in FlowSchema and level apply to a request.
     fn check(user: &UserInfo, method: &str, path: &str, want: &str) {
         let objects = || shipped().iter().map(|shipped| &shipped.object);
         let of = |kind: &'static str| objects().filter(move |object| str_at(object, "kind") == kind);
-        let mut schemas: Vec<Schema> = of("FlowSchema").map(Schema::read).collect();
+        let mut schemas: Vec<FlowSchema> = of("FlowSchema").map(FlowSchema::read).collect();
         schemas.sort_by_key(|schema| schema.precedence);
-        let levels: Vec<Level> = of("PriorityLevelConfiguration").map(Level::read).collect();
-        let info = crate::resources::request::info::parse(method, path, &Query::default());
+        let levels: Vec<PriorityLevelConfiguration> =
+            of("PriorityLevelConfiguration").map(PriorityLevelConfiguration::read).collect();
+        let info = crate::resources::request::info::parse(method, path, &QueryParams::default());
         let schema = schemas.iter().find(|schema| schema.matches(user, &info)).expect("catch-all matches");
         let level = levels.iter().find(|level| level.name == schema.level).expect("it exists");
         let word = if level.limited.is_some() { "" } else { " exempt" };
@@ -273,11 +274,11 @@ mod tests {
     #[test]
     fn the_distinguisher_separates_flows() {
         let schema = |method: &str| {
-            Schema::read(&json_tree::json!({
+            FlowSchema::read(&json_tree::json!({
                 "metadata": {"name": "s"}, "spec": {"distinguisherMethod": {"type": method}},
             }))
         };
-        let info = |path: &str| crate::resources::request::info::parse("GET", path, &Query::default());
+        let info = |path: &str| crate::resources::request::info::parse("GET", path, &QueryParams::default());
         let (one, two) = (info("/api/v1/namespaces/a/pods"), info("/api/v1/namespaces/b/pods"));
         let (jane, joe) = (UserInfo::new("jane", &[]), UserInfo::new("joe", &[]));
         let (by_user, by_namespace) = (schema("ByUser"), schema("ByNamespace"));

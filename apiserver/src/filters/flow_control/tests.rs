@@ -36,11 +36,11 @@ fn objects(shares: u32, queues: Tree) -> Vec<Tree> {
 /// A server with `seats` seats for the first of two levels.
 fn flow(seats: u32, queues: Tree) -> FlowControl {
     let objects = objects(seats, queues);
-    let table = Table::new(objects.iter(), None, Duration::ZERO);
+    let table = FlowTable::new(objects.iter(), None, Duration::ZERO);
     FlowControl {
         table: ArcSwap::from_pointee(table),
         clock: Arc::new(PausedClock(tokio::time::Instant::now())),
-        watches: Watches::default(),
+        watches: WatchTracker::default(),
         party_seats: PartySeats::default(),
         rebalanced_at: AtomicU64::new(0),
     }
@@ -53,7 +53,7 @@ async fn send(
     target: &str,
 ) -> Result<SeatGuard, RejectedRequest> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let query = Query::parse(query);
+    let query = QueryParams::parse(query);
     let info = Arc::new(crate::resources::request::info::parse(method, path, &query));
     let stored = || Some(ObjectStats { objects: 1000, mean_bytes: 1000 });
     flow.admit((&Arc::new(UserInfo::new(user, &[])), None), &info, &query, Duration::from_secs(15), stored)
@@ -128,10 +128,10 @@ async fn an_update_keeps_unchanged_levels() {
     let flow = flow(1, queued());
     let first = ask(&flow, "a").await.ok().expect("a seat is free");
     let same = objects(1, queued());
-    flow.table.store(Arc::new(Table::new(same.iter(), Some(&flow.table.load()), Duration::ZERO)));
+    flow.table.store(Arc::new(FlowTable::new(same.iter(), Some(&flow.table.load()), Duration::ZERO)));
     assert_eq!(held_and_waiting(&flow), (1, 0));
     let wider = objects(2, queued());
-    flow.table.store(Arc::new(Table::new(wider.iter(), Some(&flow.table.load()), Duration::ZERO)));
+    flow.table.store(Arc::new(FlowTable::new(wider.iter(), Some(&flow.table.load()), Duration::ZERO)));
     assert_eq!(
         held_and_waiting(&flow),
         (0, 0),
@@ -241,7 +241,7 @@ async fn controllers_wait_while_leases_are_queued_but_not_for_ever() {
 /// Each account is a flow of its own, so the accounts of one namespace took all seats and filled all queues.
 #[tokio::test(start_paused = true)]
 async fn one_party_takes_half_of_the_seats_at_most() {
-    let (flow, query) = (flow(40, queued()), Query::default());
+    let (flow, query) = (flow(40, queued()), QueryParams::default());
     let info = Arc::new(crate::resources::request::info::parse("GET", "/version", &query));
     let ask = async |name: String| {
         let user = Arc::new(UserInfo::new(&name, &[]));
@@ -262,7 +262,7 @@ async fn one_party_takes_half_of_the_seats_at_most() {
 async fn no_renewal_of_a_node_is_refused_and_nothing_else_passes_with_it() {
     let flow = FlowControl::new(Arc::new(PausedClock(tokio::time::Instant::now())));
     let send = async |node: usize, target: String| {
-        let (user, query) = (Arc::new(UserInfo::node(&node.to_string())), Query::default());
+        let (user, query) = (Arc::new(UserInfo::node(&node.to_string())), QueryParams::default());
         let info = Arc::new(crate::resources::request::info::parse("PUT", &target, &query));
         flow.admit((&user, Some(user.name.as_str())), &info, &query, Duration::from_secs(15), || None)
             .await

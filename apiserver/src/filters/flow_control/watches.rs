@@ -1,7 +1,7 @@
 //! Counts watches by scope, so that the cost of a write can include the watches it notifies.
 
 use crate::resources::request::info::RequestInfo;
-use crate::resources::request::query::Query;
+use crate::resources::request::query::QueryParams;
 use foldhash::quality::RandomState;
 use schema::selectors::fields;
 use std::collections::HashMap;
@@ -10,20 +10,20 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The numbers of watches on one server.
 #[derive(Clone, Default)]
-pub(crate) struct Watches(Arc<Mutex<Counts>>);
+pub(crate) struct WatchTracker(Arc<Mutex<WatchCounts>>);
 
 /// Number of watches by hash of the scope. After a hash collision, a write is only estimated too high.
-type Counts = HashMap<u64, u32, RandomState>;
+type WatchCounts = HashMap<u64, u32, RandomState>;
 
 /// A watch that is counted until this is dropped.
 pub(crate) struct WatchGuard {
-    watches: Watches,
+    watches: WatchTracker,
     scope: u64,
 }
 
-impl Watches {
+impl WatchTracker {
     /// Counts a watch. A watch for the pods of one node gets few events and is not counted.
-    pub(crate) fn begin(&self, info: &RequestInfo, query: &Query) -> Option<WatchGuard> {
+    pub(crate) fn begin(&self, info: &RequestInfo, query: &QueryParams) -> Option<WatchGuard> {
         if info.resource == "pods" && selects_one_node(query) {
             return None;
         }
@@ -52,7 +52,7 @@ impl Watches {
         sum
     }
 
-    fn counts(&self) -> MutexGuard<'_, Counts> {
+    fn counts(&self) -> MutexGuard<'_, WatchCounts> {
         self.0.lock().expect("no panic while the lock is held")
     }
 }
@@ -69,12 +69,12 @@ impl Drop for WatchGuard {
     }
 }
 
-fn scope(counts: &Counts, info: &RequestInfo, namespace: &str, name: &str) -> u64 {
+fn scope(counts: &WatchCounts, info: &RequestInfo, namespace: &str, name: &str) -> u64 {
     counts.hasher().hash_one((&info.group, &info.resource, namespace, name))
 }
 
-fn selects_one_node(query: &Query) -> bool {
-    let selector = fields::Selector::parse(query.text("fieldSelector"));
+fn selects_one_node(query: &QueryParams) -> bool {
+    let selector = fields::FieldSelector::parse(query.text("fieldSelector"));
     selector.is_ok_and(|selector| selector.required("spec.nodeName").is_some_and(|node| !node.is_empty()))
 }
 
@@ -82,15 +82,15 @@ fn selects_one_node(query: &Query) -> bool {
 mod tests {
     use super::*;
 
-    fn read(method: &str, target: &str) -> (RequestInfo, Query) {
+    fn read(method: &str, target: &str) -> (RequestInfo, QueryParams) {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let query = Query::parse(query);
+        let query = QueryParams::parse(query);
         (crate::resources::request::info::parse(method, path, &query), query)
     }
 
     #[test]
     fn a_write_notifies_watches_of_kind_namespace_and_object() {
-        let watches = Watches::default();
+        let watches = WatchTracker::default();
         let begin = |target: &str| {
             let (info, query) = read("GET", &format!("{target}watch=1"));
             watches.begin(&info, &query)

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
-use values::metrics::{Text, label};
+use values::metrics::{MetricsPage, label};
 
 /// Number of users, and of programs of one user. Those with the fewest requests make room for a new one: a quarter of the users
 /// at once, because in a large cluster most requests come from a node that is not among them.
@@ -23,21 +23,21 @@ const REPORTED_MAX: usize = 200;
 const AGENT_CHARS_MAX: usize = 80;
 
 #[derive(Default)]
-pub(crate) struct Activity {
-    clients: Mutex<HashMap<String, Vec<Arc<Client>>, RandomState>>,
+pub(crate) struct ActivityTracker {
+    clients: Mutex<HashMap<String, Vec<Arc<ClientActivity>>, RandomState>>,
     writes: Mutex<HashMap<Arc<str>, BTreeMap<String, u64>, RandomState>>,
-    watches: Mutex<Vec<Weak<Watch>>>,
+    watches: Mutex<Vec<Weak<WatchActivity>>>,
     /// The watches that ended because they were too slow, and because their revision was compacted.
     cut: [AtomicU64; 2],
     /// The lists that came over the network, by user, program and resource.
-    pub(crate) lists: super::recent::Recent,
+    pub(crate) lists: super::recent::RecentCounts,
     /// The requests that got no seats, by priority level.
-    pub(crate) throttled: super::recent::Recent,
+    pub(crate) throttled: super::recent::RecentCounts,
 }
 
 /// One program of one user.
 #[derive(Default)]
-pub(crate) struct Client {
+pub(crate) struct ClientActivity {
     user: String,
     agent: String,
     requests: AtomicU64,
@@ -50,8 +50,8 @@ pub(crate) struct Client {
 }
 
 /// An open watch.
-pub(crate) struct Watch {
-    pub(crate) client: Arc<Client>,
+pub(crate) struct WatchActivity {
+    pub(crate) client: Arc<ClientActivity>,
     /// The path with the selectors.
     pub(crate) target: String,
     pub(crate) began: Timestamp,
@@ -62,7 +62,7 @@ pub(crate) struct Watch {
 
 /// Why the server has ended a watch.
 #[derive(Clone, Copy)]
-pub(crate) enum CutReason {
+pub(crate) enum WatchEndReason {
     Slow,
     Compacted,
 }
@@ -71,15 +71,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no panic while the lock is held")
 }
 
-impl Activity {
-    pub(crate) fn client(&self, user: &str, agent: &str) -> Arc<Client> {
+impl ActivityTracker {
+    pub(crate) fn client(&self, user: &str, agent: &str) -> Arc<ClientActivity> {
         let agent = &agent[..agent.floor_char_boundary(AGENT_CHARS_MAX)];
         let mut clients = lock(&self.clients);
         if let Some(known) = clients.get(user).and_then(|own| own.iter().find(|client| client.agent == agent))
         {
             return known.clone();
         }
-        let requests = |client: &Arc<Client>| client.requests.load(Relaxed);
+        let requests = |client: &Arc<ClientActivity>| client.requests.load(Relaxed);
         if clients.len() >= USERS_MAX && !clients.contains_key(user) {
             let mut users = Vec::from_iter(clients.drain());
             users.sort_by_cached_key(|(_, own)| own.iter().map(requests).sum::<u64>());
@@ -88,7 +88,11 @@ impl Activity {
         let own = clients.entry(user.to_owned()).or_default();
         own.sort_by_cached_key(|client| std::cmp::Reverse(requests(client)));
         own.truncate(PROGRAMS_MAX - 1);
-        let client = Arc::new(Client { user: user.to_owned(), agent: agent.to_owned(), ..Client::default() });
+        let client = Arc::new(ClientActivity {
+            user: user.to_owned(),
+            agent: agent.to_owned(),
+            ..ClientActivity::default()
+        });
         own.push(client.clone());
         client
     }
@@ -112,7 +116,7 @@ impl Activity {
     }
 
     /// Reports a watch until the result is dropped.
-    pub(crate) fn watching(&self, watch: Watch) -> Arc<Watch> {
+    pub(crate) fn watching(&self, watch: WatchActivity) -> Arc<WatchActivity> {
         watch.client.watches.fetch_add(1, Relaxed);
         let (watch, mut watches) = (Arc::new(watch), lock(&self.watches));
         // Ended watches are removed when the list would have to grow, which keeps the cost per watch constant.
@@ -125,14 +129,14 @@ impl Activity {
         watch
     }
 
-    pub(crate) fn cut(&self, watch: &Watch, reason: CutReason) {
+    pub(crate) fn cut(&self, watch: &WatchActivity, reason: WatchEndReason) {
         watch.client.cut.fetch_add(1, Relaxed);
         self.cut[reason as usize].fetch_add(1, Relaxed);
     }
 
     /// The most expensive clients, the watches that are furthest behind, and the writers.
     pub(crate) fn report(&self, now: Timestamp) -> Tree {
-        let mut clients: Vec<Arc<Client>> = lock(&self.clients).values().flatten().cloned().collect();
+        let mut clients: Vec<Arc<ClientActivity>> = lock(&self.clients).values().flatten().cloned().collect();
         clients.sort_by_cached_key(|client| std::cmp::Reverse(client.micros.load(Relaxed)));
         let mut watches = self.open_watches();
         watches.sort_by_cached_key(|watch| {
@@ -150,7 +154,7 @@ impl Activity {
         })
     }
 
-    pub(crate) fn write(&self, now: Timestamp, out: &mut Text) {
+    pub(crate) fn write(&self, now: Timestamp, out: &mut MetricsPage) {
         let name = "kontiki_store_writes_total";
         out.family(name, "counter", "Number of writes that this server has proposed for clients.");
         for (resource, manager, count) in self.writes() {
@@ -180,7 +184,7 @@ impl Activity {
         }
     }
 
-    fn open_watches(&self) -> Vec<Arc<Watch>> {
+    fn open_watches(&self) -> Vec<Arc<WatchActivity>> {
         lock(&self.watches).iter().filter_map(Weak::upgrade).collect()
     }
 
@@ -193,7 +197,7 @@ impl Activity {
     }
 }
 
-impl Client {
+impl ClientActivity {
     pub(crate) fn answered(&self, code: u16, took: Duration, is_list: bool) {
         self.requests.fetch_add(1, Relaxed);
         self.micros.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Relaxed);
@@ -214,7 +218,7 @@ impl Client {
     }
 }
 
-impl Watch {
+impl WatchActivity {
     fn lag(&self, now: Timestamp) -> Duration {
         let blocked = Some(self.blocked_ms.load(Relaxed)).filter(|since| *since > 0);
         Duration::from_millis(
@@ -240,7 +244,7 @@ mod tests {
 
     #[test]
     fn names_that_clients_choose_take_bounded_room() {
-        let (activity, resource) = (Activity::default(), Arc::from("pods"));
+        let (activity, resource) = (ActivityTracker::default(), Arc::from("pods"));
         activity.client("busy", "kubectl").answered(200, Duration::from_secs(1), false);
         for number in 0..2 * USERS_MAX - 1 {
             activity.client(&number.to_string(), "a");
@@ -250,7 +254,7 @@ mod tests {
         assert_eq!(lock(&activity.clients).len(), USERS_MAX);
         assert_eq!(lock(&activity.clients)["busy"].len(), PROGRAMS_MAX);
         assert_eq!(activity.report(Timestamp::UNIX_EPOCH)["clients"][0]["agent"], "kubectl");
-        let mut out = Text::default();
+        let mut out = MetricsPage::default();
         activity.write(Timestamp::UNIX_EPOCH, &mut out);
         let text = out.into_string();
         assert!(text.contains(r#"{manager="\"0\n",resource="pods"} 1"#), "{text}");

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use values::metrics::{Histogram, Text};
+use values::metrics::{Histogram, MetricsPage};
 
 /// Series of one family. Their names come from the configurations of users, so they are limited.
 const SERIES_MAX: usize = 10_000;
@@ -36,7 +36,7 @@ impl CounterFamily {
         }
     }
 
-    fn write(&self, out: &mut Text) {
+    fn write(&self, out: &mut MetricsPage) {
         out.family(self.name, "counter", self.help);
         for (labels, count) in &*self.series.lock().unwrap_or_else(PoisonError::into_inner) {
             out.sample(self.name, labels, count);
@@ -64,7 +64,7 @@ impl HistogramFamily {
         }
     }
 
-    fn write(&self, out: &mut Text) {
+    fn write(&self, out: &mut MetricsPage) {
         out.family(self.name, "histogram", self.help);
         for (labels, histogram) in &*self.series.lock().unwrap_or_else(PoisonError::into_inner) {
             histogram.write(self.name, labels, out);
@@ -85,15 +85,15 @@ pub(crate) struct AdmissionMetrics {
     mutations: CounterFamily,
     mutation_times: HistogramFamily,
     /// The calls of a second or more, and those without an answer, by webhook.
-    pub(super) slow: super::recent::Recent,
-    pub(super) failed: super::recent::Recent,
+    pub(super) slow: super::recent::RecentCounts,
+    pub(super) failed: super::recent::RecentCounts,
 }
 
 impl Default for AdmissionMetrics {
     fn default() -> Self {
         Self {
-            slow: super::recent::Recent::default(),
-            failed: super::recent::Recent::default(),
+            slow: super::recent::RecentCounts::default(),
+            failed: super::recent::RecentCounts::default(),
             requests: CounterFamily::new(
                 "apiserver_admission_webhook_request_total",
                 "Number of requests to admission webhooks.",
@@ -177,19 +177,19 @@ pub(crate) struct PolicyCheck<'a> {
 
 /// Why a check of a policy failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ErrorType {
+pub(crate) enum PolicyErrorType {
     Compile,
     OutOfBudget,
     Invalid,
 }
 
 /// The value of the label `error_type`.
-fn error_type(error: Option<ErrorType>) -> &'static str {
+fn error_type(error: Option<PolicyErrorType>) -> &'static str {
     match error {
         None => "no_error",
-        Some(ErrorType::Compile) => "compile_error",
-        Some(ErrorType::OutOfBudget) => "out_of_budget",
-        Some(ErrorType::Invalid) => "invalid_error",
+        Some(PolicyErrorType::Compile) => "compile_error",
+        Some(PolicyErrorType::OutOfBudget) => "out_of_budget",
+        Some(PolicyErrorType::Invalid) => "invalid_error",
     }
 }
 
@@ -231,7 +231,7 @@ impl AdmissionMetrics {
     }
 
     /// Counts a validation that did not accept a request, and what was done.
-    pub(crate) fn validated(&self, check: &PolicyCheck<'_>, error: Option<ErrorType>, action: &str) {
+    pub(crate) fn validated(&self, check: &PolicyCheck<'_>, error: Option<PolicyErrorType>, action: &str) {
         let PolicyCheck { policy, binding, took } = *check;
         let error = error_type(error);
         let labels = format!(
@@ -242,7 +242,7 @@ impl AdmissionMetrics {
     }
 
     /// Counts a mutation.
-    pub(crate) fn mutated(&self, check: &PolicyCheck<'_>, error: Option<ErrorType>) {
+    pub(crate) fn mutated(&self, check: &PolicyCheck<'_>, error: Option<PolicyErrorType>) {
         let PolicyCheck { policy, binding, took } = *check;
         let error = error_type(error);
         let labels = format!("error_type=\"{error}\",policy=\"{policy}\",policy_binding=\"{binding}\"");
@@ -250,7 +250,7 @@ impl AdmissionMetrics {
         self.mutation_times.add(labels, took);
     }
 
-    pub(super) fn write(&self, out: &mut Text) {
+    pub(super) fn write(&self, out: &mut MetricsPage) {
         self.requests.write(out);
         self.durations.write(out);
         self.rejections.write(out);
@@ -276,8 +276,8 @@ mod tests {
         counters.called(&asked, WebhookOutcome::FailedOpen, Duration::from_millis(7));
         let check = PolicyCheck { policy: "p", binding: "b", took: Duration::from_micros(3) };
         counters.validated(&check, None, "deny");
-        counters.mutated(&check, Some(ErrorType::Compile));
-        let mut out = Text::default();
+        counters.mutated(&check, Some(PolicyErrorType::Compile));
+        let mut out = MetricsPage::default();
         counters.write(&mut out);
         let text = out.into_string();
         for line in [

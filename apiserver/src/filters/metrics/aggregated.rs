@@ -2,25 +2,25 @@
 //!
 //! Upstream: `k8s.io/kube-aggregator/pkg/controllers/status/metrics`.
 
-use crate::remote::ApiServices;
+use crate::remote::RegisteredApiServices;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use values::metrics::{Text, label};
+use values::metrics::{MetricsPage, label};
 
 /// How often APIServices became unavailable, by name and reason. Only the leader checks them, so only the leader counts.
 #[derive(Default)]
-pub(crate) struct Outages(Mutex<BTreeMap<(Arc<str>, &'static str), u64>>);
+pub(crate) struct ApiServiceOutages(Mutex<BTreeMap<(Arc<str>, &'static str), u64>>);
 
-impl Outages {
+impl ApiServiceOutages {
     /// Counts an outage, and forgets the APIServices that are no longer registered, which bounds the table.
-    pub(crate) fn count(&self, registered: &ApiServices, name: &Arc<str>, reason: &'static str) {
+    pub(crate) fn count(&self, registered: &RegisteredApiServices, name: &Arc<str>, reason: &'static str) {
         let mut counts = self.0.lock().expect("no panic while the lock is held");
         counts.retain(|(known, _), _| registered.remotes.iter().any(|service| service.name == *known));
         *counts.entry((Arc::clone(name), reason)).or_default() += 1;
     }
 
     /// Writes the state of each APIService, and the numbers of outages.
-    pub(crate) fn write(&self, registered: &ApiServices, out: &mut Text) {
+    pub(crate) fn write(&self, registered: &RegisteredApiServices, out: &mut MetricsPage) {
         let name = "aggregator_unavailable_apiservice";
         out.family(name, "gauge", "1 if the server behind an APIService does not answer.");
         for service in &registered.services {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Instant;
-use values::metrics::{Histogram, Text};
+use values::metrics::{Histogram, MetricsPage};
 
 /// Upper bounds of the durations in seconds, as in upstream.
 const SECONDS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
@@ -24,36 +24,36 @@ const HOST: &str = "localhost";
 
 /// The clients by the names of their components. The names come from the code, so their number is bounded.
 #[derive(Default)]
-pub(crate) struct Clients(Mutex<BTreeMap<String, Arc<Counts>>>);
+pub(crate) struct ClientMetrics(Mutex<BTreeMap<String, Arc<ComponentRequests>>>);
 
 /// What the clients of one component have sent.
-pub(crate) struct Counts {
-    by_method: [OfMethod; METHODS.len()],
+pub(crate) struct ComponentRequests {
+    by_method: [MethodMetrics; METHODS.len()],
 }
 
-struct OfMethod {
+struct MethodMetrics {
     codes: [AtomicU64; CODES.len() + CLASSES.len()],
     durations: Histogram,
 }
 
-impl Clients {
+impl ClientMetrics {
     /// The counters of a component.
-    pub(crate) fn of(&self, component: &str) -> Arc<Counts> {
+    pub(crate) fn of(&self, component: &str) -> Arc<ComponentRequests> {
         let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(counts) = clients.get(component) {
             return counts.clone();
         }
-        let method = || OfMethod {
+        let method = || MethodMetrics {
             codes: std::array::from_fn(|_| AtomicU64::new(0)),
             durations: Histogram::new(&SECONDS),
         };
-        let counts = Arc::new(Counts { by_method: std::array::from_fn(|_| method()) });
+        let counts = Arc::new(ComponentRequests { by_method: std::array::from_fn(|_| method()) });
         clients.insert(component.to_owned(), counts.clone());
         counts
     }
 }
 
-impl Counts {
+impl ComponentRequests {
     fn count(&self, method: usize, status: StatusCode, began: Instant) {
         let Some(counts) = self.by_method.get(method) else { return };
         let known = CODES.iter().position(|code| *code == status.as_u16());
@@ -62,7 +62,7 @@ impl Counts {
         counts.durations.observe(began.elapsed());
     }
 
-    pub(crate) fn write(&self, out: &mut Text) {
+    pub(crate) fn write(&self, out: &mut MetricsPage) {
         let codes = CODES.iter().map(u16::to_string).chain(CLASSES.map(str::to_owned));
         let codes: Vec<String> = codes.collect();
         let name = "rest_client_requests_total";
@@ -87,14 +87,14 @@ impl Counts {
 /// A request in progress that is counted when it is answered.
 pub struct CountedRequest<F> {
     answer: F,
-    counts: Arc<Counts>,
+    counts: Arc<ComponentRequests>,
     /// Index in [`METHODS`].
     method: usize,
     began: Instant,
 }
 
 impl<F> CountedRequest<F> {
-    pub(crate) fn new(answer: F, counts: Arc<Counts>, method: &Method) -> Self {
+    pub(crate) fn new(answer: F, counts: Arc<ComponentRequests>, method: &Method) -> Self {
         let method = METHODS.iter().position(|known| known == method).unwrap_or(METHODS.len());
         Self { answer, counts, method, began: Instant::now() }
     }
@@ -121,13 +121,13 @@ mod tests {
 
     #[test]
     fn requests_are_counted_by_method_and_code() {
-        let clients = Clients::default();
+        let clients = ClientMetrics::default();
         let counts = clients.of("kube-scheduler");
         for code in [200, 200, 409, 418] {
             let status = StatusCode::from_u16(code).expect("a code");
             clients.of("kube-scheduler").count(1, status, Instant::now());
         }
-        let mut out = Text::default();
+        let mut out = MetricsPage::default();
         counts.write(&mut out);
         let text = out.into_string();
         for (code, count) in [("200", 2), ("409", 1), ("4xx", 1)] {

@@ -2,16 +2,16 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/flowcontrol/metrics`.
 
-use crate::filters::flow_control::{Counts, FlowControl, Histogram};
+use crate::filters::flow_control::{FlowControl, FlowHistogram, FlowSchemaMetrics};
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
-use values::metrics::Text;
+use values::metrics::MetricsPage;
 
 /// The labels of a FlowSchema and its counters.
-type Row = (String, std::sync::Arc<Counts>);
+type FlowSeries = (String, std::sync::Arc<FlowSchemaMetrics>);
 
-pub(super) fn write(flow: &FlowControl, out: &mut Text) {
-    let rows: Vec<Row> = flow
+pub(super) fn write(flow: &FlowControl, out: &mut MetricsPage) {
+    let rows: Vec<FlowSeries> = flow
         .counts()
         .into_iter()
         .map(|(schema, level, counts)| {
@@ -24,7 +24,7 @@ pub(super) fn write(flow: &FlowControl, out: &mut Text) {
     seats(flow, out);
 }
 
-fn requests(rows: &[Row], out: &mut Text) {
+fn requests(rows: &[FlowSeries], out: &mut MetricsPage) {
     let name = "apiserver_flowcontrol_dispatched_requests_total";
     out.family(name, "counter", "Number of requests that got seats.");
     each(name, rows, out, |counts| counts.dispatched.load(Ordering::Relaxed));
@@ -35,7 +35,7 @@ fn requests(rows: &[Row], out: &mut Text) {
             out.sample(name, &format!("{labels},reason=\"{reason}\""), count);
         }
     }
-    let mut gauge = |name: &str, help: &str, value: fn(&Counts) -> i64| {
+    let mut gauge = |name: &str, help: &str, value: fn(&FlowSchemaMetrics) -> i64| {
         out.family(name, "gauge", help);
         each(name, rows, out, value);
     };
@@ -59,13 +59,18 @@ fn requests(rows: &[Row], out: &mut Text) {
     );
 }
 
-fn each<T: Display>(name: &str, rows: &[Row], out: &mut Text, value: impl Fn(&Counts) -> T) {
+fn each<T: Display>(
+    name: &str,
+    rows: &[FlowSeries],
+    out: &mut MetricsPage,
+    value: impl Fn(&FlowSchemaMetrics) -> T,
+) {
     for (labels, counts) in rows {
         out.sample(name, labels, value(counts));
     }
 }
 
-fn durations(rows: &[Row], out: &mut Text) {
+fn durations(rows: &[FlowSeries], out: &mut MetricsPage) {
     let name = "apiserver_flowcontrol_request_wait_duration_seconds";
     out.family(name, "histogram", "Time that requests waited for seats.");
     for (labels, counts) in rows {
@@ -85,9 +90,9 @@ fn durations(rows: &[Row], out: &mut Text) {
 }
 
 /// Selects a histogram of a FlowSchema.
-type HistogramSelector = fn(&Counts) -> &Histogram;
+type HistogramSelector = fn(&FlowSchemaMetrics) -> &FlowHistogram;
 
-fn sizes(rows: &[Row], out: &mut Text) {
+fn sizes(rows: &[FlowSeries], out: &mut MetricsPage) {
     let families: [(&str, &str, HistogramSelector); 3] = [
         ("work_estimated_seats", "Estimated number of seats per request.", |counts| &counts.seats),
         ("watch_count_samples", "Number of watches notified by a write.", |counts| &counts.watches),
@@ -116,14 +121,14 @@ fn seconds(nanoseconds: u64) -> f64 {
 }
 
 /// Writes a histogram unless it is empty.
-fn histogram(name: &str, labels: &str, of: &Histogram, unit: fn(u64) -> f64, out: &mut Text) {
+fn histogram(name: &str, labels: &str, of: &FlowHistogram, unit: fn(u64) -> f64, out: &mut MetricsPage) {
     let buckets = of.cumulative().map(|(bound, below)| (unit(bound), below));
     out.histogram(name, labels, buckets, unit(of.sum()), of.count());
 }
 
-fn seats(flow: &FlowControl, out: &mut Text) {
+fn seats(flow: &FlowControl, out: &mut MetricsPage) {
     let levels = flow.seats();
-    let mut gauge = |name: &str, help: &str, value: fn(&crate::filters::flow_control::Seats) -> f64| {
+    let mut gauge = |name: &str, help: &str, value: fn(&crate::filters::flow_control::SeatMetrics) -> f64| {
         let name = format!("apiserver_flowcontrol_{name}");
         out.family(&name, "gauge", help);
         for seats in &levels {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use values::metrics::Text;
+use values::metrics::MetricsPage;
 
 const LAST: &str = "kubernetes_healthcheck";
 const TOTAL: &str = "kubernetes_healthchecks_total";
@@ -30,7 +30,7 @@ impl HealthMetrics {
         results.failed += u64::from(!passed);
     }
 
-    pub(crate) fn write(&self, out: &mut Text) {
+    pub(crate) fn write(&self, out: &mut MetricsPage) {
         let all = self.results();
         out.family(LAST, "gauge", "Whether a health check passed when it last ran.");
         for ((name, endpoint), results) in all.iter() {

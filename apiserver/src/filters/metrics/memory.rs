@@ -8,13 +8,13 @@ const SHORT_PERCENT: u64 = 75;
 const UNKNOWN_BYTES: u64 = 4 << 30;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Memory {
+pub(crate) struct ProcessMemory {
     pub(crate) process_bytes: u64,
     /// The host's memory, or the lowest limit of the process's cgroup and its parents.
     pub(crate) host_bytes: u64,
 }
 
-impl Memory {
+impl ProcessMemory {
     /// `None` without procfs.
     pub(crate) fn now() -> Option<Self> {
         Some(Self { process_bytes: memory::resident_bytes()?, host_bytes: memory::host_bytes()? })
@@ -32,7 +32,7 @@ pub(crate) fn allowed_bytes() -> usize {
 
 /// The setting `memory-limit` for a cluster that is founded on this host. `None` if the default is low enough.
 pub fn memory_limit_of_host() -> Option<String> {
-    limit_for(Memory::now()?.host_bytes)
+    limit_for(ProcessMemory::now()?.host_bytes)
 }
 
 /// A leader takes three to four times the size of pods and their workloads, and little more than the size of other objects.
@@ -49,6 +49,6 @@ fn the_limit_of_a_new_cluster_is_a_quarter_of_a_small_host() {
 
 #[test]
 fn memory_is_short_from_three_quarters_of_the_limit() {
-    let is_short = |host_bytes| Memory { process_bytes: 1_024_000, host_bytes }.is_short();
+    let is_short = |host_bytes| ProcessMemory { process_bytes: 1_024_000, host_bytes }.is_short();
     assert_eq!([4_096_000, 1_300_000, 1_400_000].map(is_short), [false, true, false]);
 }

@@ -15,9 +15,9 @@ pub(crate) mod store;
 pub(crate) mod text;
 pub(crate) mod trends;
 
-pub(crate) use clients::{Clients, CountedRequest, Counts};
+pub(crate) use clients::{ClientMetrics, ComponentRequests, CountedRequest};
 
-use crate::resources::catalog::{Catalog, Kind, SubresourceInfo};
+use crate::resources::catalog::{Catalog, ServedKind, SubresourceInfo};
 use crate::resources::request::info::RequestInfo;
 use foldhash::fast::RandomState;
 use std::collections::HashMap;
@@ -55,26 +55,26 @@ const LIFETIMES: [f64; 14] = [
 
 /// The labels of a request, also the key of its counters. Each field has few values, so the number of keys is
 /// bounded. The key is small, so that hashing is cheap.
-pub(crate) struct Labels {
-    key: Key,
-    kind: Option<Arc<Kind>>,
+pub(crate) struct RequestLabels {
+    key: RequestSeriesKey,
+    kind: Option<Arc<ServedKind>>,
 }
 
 /// The labels as the key of a row. Everything in it is one of few values, so the table is bounded, and it is small enough to
 /// be hashed at once.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Key {
+struct RequestSeriesKey {
     /// Index in [`VERBS`].
     verb: u8,
     /// Index of the subresource among those of the kind, starting at one; zero for none.
     subresource: u8,
-    scope: Scope,
+    scope: RequestScope,
     dry_run: bool,
     kind: Option<u32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum Scope {
+enum RequestScope {
     None,
     Resource,
     Namespace,
@@ -100,9 +100,9 @@ const VERBS: [(&str, &str); 14] = [
     ("", "CONNECT"),
 ];
 
-impl Labels {
+impl RequestLabels {
     /// The labels of a request for a kind or for another path.
-    pub(crate) fn of(info: &RequestInfo, kind: Option<&Arc<Kind>>, dry_run: bool) -> Self {
+    pub(crate) fn of(info: &RequestInfo, kind: Option<&Arc<ServedKind>>, dry_run: bool) -> Self {
         let place = |subs: &[SubresourceInfo]| subs.iter().position(|sub| sub.name == info.subresource);
         let sub = kind.and_then(|kind| place(&kind.subresources));
         let streams = matches!(&*info.subresource, "attach" | "exec" | "portforward" | "proxy");
@@ -111,36 +111,42 @@ impl Labels {
             _ => VERBS.iter().position(|(verb, _)| *verb == info.verb).unwrap_or(VERBS.len() - 2),
         };
         let scope = match () {
-            () if !info.is_resource => Scope::None,
-            () if !info.name.is_empty() || info.verb == "create" => Scope::Resource,
-            () if !info.namespace.is_empty() => Scope::Namespace,
-            () => Scope::Cluster,
+            () if !info.is_resource => RequestScope::None,
+            () if !info.name.is_empty() || info.verb == "create" => RequestScope::Resource,
+            () if !info.namespace.is_empty() => RequestScope::Namespace,
+            () => RequestScope::Cluster,
         };
         let place =
             |place: usize| u8::try_from(place).expect("there are fewer than 256 verbs and subresources");
         let subresource = place(sub.map_or(0, |sub| sub + 1));
-        let key = Key { verb: place(verb), kind: kind.map(|kind| kind.id), subresource, scope, dry_run };
+        let key = RequestSeriesKey {
+            verb: place(verb),
+            kind: kind.map(|kind| kind.id),
+            subresource,
+            scope,
+            dry_run,
+        };
         Self { key, kind: kind.cloned() }
     }
 }
 
-impl Key {
+impl RequestSeriesKey {
     /// The labels of the same request after its definition has changed; `None` if that has lost the subresource.
-    fn moved(self, from: &Kind, to: &Arc<Kind>) -> Option<Labels> {
+    fn moved(self, from: &ServedKind, to: &Arc<ServedKind>) -> Option<RequestLabels> {
         let subresource = match usize::from(self.subresource).checked_sub(1) {
             Some(at) => 1 + to.subresources.iter().position(|sub| sub.name == from.subresources[at].name)?,
             None => 0,
         };
         let key = Self { kind: Some(to.id), subresource: u8::try_from(subresource).ok()?, ..self };
-        Some(Labels { key, kind: Some(to.clone()) })
+        Some(RequestLabels { key, kind: Some(to.clone()) })
     }
 }
 
 /// Counters of requests with the same labels.
 #[derive(Default)]
-struct Row {
+struct RequestSeries {
     /// The kind that the requests were about, which may not be served any more.
-    kind: Option<Arc<Kind>>,
+    kind: Option<Arc<ServedKind>>,
     codes: Vec<(u16, u64)>,
     /// Durations from the arrival to the answer.
     whole: DurationHistogram,
@@ -166,7 +172,7 @@ struct DurationHistogram {
 
 /// How long a request took.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Latency {
+pub(crate) struct RequestLatency {
     pub(crate) whole: Duration,
     /// The part in which it waited for seats.
     pub(crate) waited: Duration,
@@ -185,7 +191,7 @@ impl DurationHistogram {
     }
 }
 
-impl Row {
+impl RequestSeries {
     fn count(&mut self, code: u16) {
         match self.codes.iter_mut().find(|(known, _)| *known == code) {
             Some((_, count)) => *count += 1,
@@ -211,24 +217,24 @@ impl Row {
 }
 
 /// The request metrics of a server.
-pub(crate) struct Metrics {
-    rows: Mutex<HashMap<Key, Row, RandomState>>,
+pub(crate) struct RequestMetrics {
+    rows: Mutex<HashMap<RequestSeriesKey, RequestSeries, RandomState>>,
     /// The sum of the rows of kinds that are no longer served.
-    retired: Mutex<Row>,
+    retired: Mutex<RequestSeries>,
     mutating: AtomicI64,
     reading: AtomicI64,
     /// Remaining lifetime of client certificates.
     certificates: Histogram,
     /// The clients in this process.
-    pub(crate) clients: Clients,
+    pub(crate) clients: ClientMetrics,
     pub(crate) admission: admission::AdmissionMetrics,
-    pub(crate) activity: activity::Activity,
-    pub(crate) outages: aggregated::Outages,
+    pub(crate) activity: activity::ActivityTracker,
+    pub(crate) outages: aggregated::ApiServiceOutages,
     pub(crate) health: health::HealthMetrics,
-    pub(crate) trends: trends::Trends,
+    pub(crate) trends: trends::UsageTrends,
 }
 
-impl Metrics {
+impl RequestMetrics {
     /// What has strained this server in the last half minute.
     pub(crate) fn strain(&self) -> schema::Tree {
         json_tree::json!({
@@ -238,7 +244,7 @@ impl Metrics {
     }
 }
 
-impl Default for Metrics {
+impl Default for RequestMetrics {
     fn default() -> Self {
         Self {
             rows: Mutex::default(),
@@ -246,36 +252,40 @@ impl Default for Metrics {
             mutating: AtomicI64::new(0),
             reading: AtomicI64::new(0),
             certificates: Histogram::new(&LIFETIMES),
-            clients: Clients::default(),
+            clients: ClientMetrics::default(),
             admission: admission::AdmissionMetrics::default(),
-            activity: activity::Activity::default(),
-            outages: aggregated::Outages::default(),
+            activity: activity::ActivityTracker::default(),
+            outages: aggregated::ApiServiceOutages::default(),
             health: health::HealthMetrics::default(),
-            trends: trends::Trends::default(),
+            trends: trends::UsageTrends::default(),
         }
     }
 }
 
-impl Metrics {
-    fn row<T>(&self, labels: &Labels, act: impl FnOnce(&mut Row) -> T) -> T {
+impl RequestMetrics {
+    fn row<T>(&self, labels: &RequestLabels, act: impl FnOnce(&mut RequestSeries) -> T) -> T {
         let mut rows = self.rows.lock().expect("no panic while the lock is held");
-        act(rows.entry(labels.key).or_insert_with(|| Row { kind: labels.kind.clone(), ..Row::default() }))
+        act(rows
+            .entry(labels.key)
+            .or_insert_with(|| RequestSeries { kind: labels.kind.clone(), ..RequestSeries::default() }))
     }
 
     /// Removes the rows of changed and deleted definitions, each of which keeps a whole schema in memory. The counters of a
     /// changed one continue. A row with running requests stays until the next call.
     pub(crate) fn retire(&self, catalog: &Catalog) {
-        let served =
-            |kind: &Kind| catalog.find(&kind.resource.group, &kind.resource.version, &kind.resource.plural);
-        let is_outdated = |kind: &Kind| served(kind).is_none_or(|served| served.id != kind.id);
+        let served = |kind: &ServedKind| {
+            catalog.find(&kind.resource.group, &kind.resource.version, &kind.resource.plural)
+        };
+        let is_outdated = |kind: &ServedKind| served(kind).is_none_or(|served| served.id != kind.id);
         let mut rows = self.rows.lock().expect("no panic while the lock is held");
         let outdated =
             rows.extract_if(|_, row| row.running == 0 && row.kind.as_deref().is_some_and(is_outdated));
         for (key, row) in Vec::from_iter(outdated) {
             match row.kind.as_deref().and_then(|kind| key.moved(kind, served(kind)?)) {
-                Some(Labels { key, kind }) => {
-                    rows.entry(key).or_insert_with(|| Row { kind, ..Row::default() }).add(&row)
-                }
+                Some(RequestLabels { key, kind }) => rows
+                    .entry(key)
+                    .or_insert_with(|| RequestSeries { kind, ..RequestSeries::default() })
+                    .add(&row),
                 None => self.retired.lock().expect("no panic while the lock is held").add(&row),
             }
         }
@@ -284,7 +294,7 @@ impl Metrics {
     }
 
     /// Counts a response. `took` is `None` for long-running requests, whose duration is not measured.
-    pub(crate) fn answered(&self, labels: &Labels, code: u16, took: Option<Latency>) {
+    pub(crate) fn answered(&self, labels: &RequestLabels, code: u16, took: Option<RequestLatency>) {
         self.row(labels, |row| {
             row.count(code);
             if let Some(took) = took {
@@ -296,12 +306,12 @@ impl Metrics {
     }
 
     /// Counts a request that got no seats.
-    pub(crate) fn refused(&self, labels: &Labels) {
+    pub(crate) fn refused(&self, labels: &RequestLabels) {
         self.row(labels, |row| row.refused += 1);
     }
 
     /// Counts a request that ended without an answer, because its client closed the connection.
-    pub(crate) fn aborted(&self, labels: &Labels) {
+    pub(crate) fn aborted(&self, labels: &RequestLabels) {
         self.row(labels, |row| row.aborted += 1);
     }
 
@@ -311,7 +321,7 @@ impl Metrics {
     }
 
     /// Changes the number of long-running requests in progress.
-    pub(crate) fn streams(&self, labels: &Labels, by: i64) {
+    pub(crate) fn streams(&self, labels: &RequestLabels, by: i64) {
         self.row(labels, |row| row.running += by);
     }
 

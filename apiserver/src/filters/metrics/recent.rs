@@ -18,24 +18,24 @@ const KEY_CHARS_MAX: usize = 253;
 const REPORTED_MAX: usize = 10;
 
 /// The events of one kind by their keys, which consist of names.
-pub(crate) struct Recent {
+pub(crate) struct RecentCounts {
     began: Instant,
-    periods: Mutex<[Period; PERIODS]>,
+    periods: Mutex<[CountPeriod; PERIODS]>,
 }
 
 #[derive(Default)]
-struct Period {
+struct CountPeriod {
     number: u64,
     counts: BTreeMap<Vec<String>, u32>,
 }
 
-impl Default for Recent {
+impl Default for RecentCounts {
     fn default() -> Self {
         Self { began: Instant::now(), periods: Mutex::default() }
     }
 }
 
-impl Recent {
+impl RecentCounts {
     pub(crate) fn count(&self, key: &[&str]) {
         let key: Vec<String> =
             key.iter().map(|name| name[..name.floor_char_boundary(KEY_CHARS_MAX)].to_owned()).collect();
@@ -43,7 +43,7 @@ impl Recent {
             (self.number(), self.periods.lock().unwrap_or_else(PoisonError::into_inner));
         let period = &mut periods[(number % PERIODS as u64) as usize];
         if period.number != number {
-            *period = Period { number, counts: BTreeMap::new() };
+            *period = CountPeriod { number, counts: BTreeMap::new() };
         }
         if period.counts.len() < KEYS_MAX || period.counts.contains_key(&key) {
             *period.counts.entry(key).or_default() += 1;
@@ -82,7 +82,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_frequent_key_outlasts_rare_ones_and_expires() {
-        let recent = Recent::default();
+        let recent = RecentCounts::default();
         for number in 0..4 * KEYS_MAX {
             recent.count(&["busy"]);
             recent.count(&[&number.to_string()]);

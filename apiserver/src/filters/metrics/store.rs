@@ -2,10 +2,10 @@
 
 use jiff::Timestamp;
 use raft_store::Store;
-use raft_store::vitals::Cause;
-use values::metrics::{Text, label};
+use raft_store::raft_metrics::ElectionCause;
+use values::metrics::{MetricsPage, label};
 
-pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out: &mut Text) {
+pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out: &mut MetricsPage) {
     raft(store, out);
     let (view, oldest, retention) = (store.view(), store.past().oldest(), store.past().retention());
     let reach = (now.as_microsecond() - oldest.time_us) / 1_000_000;
@@ -37,7 +37,7 @@ pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out:
         .for_each(|name| out.sample("kontiki_store_bytes", &label("resource", name), view.bytes_of(name)));
 }
 
-fn raft(store: &Store, out: &mut Text) {
+fn raft(store: &Store, out: &mut MetricsPage) {
     let (progress, vitals) = (store.progress(), store.vitals());
     let is_led = store.leader().is_some() && store.in_contact(std::time::Duration::from_secs(5));
     out.gauge(
@@ -68,7 +68,7 @@ fn raft(store: &Store, out: &mut Text) {
         out.sample("kontiki_raft_lag_seconds", &format!("member=\"{member}\""), seconds);
     }
     out.family("kontiki_raft_elections_total", "counter", "Number of leaders that this server has seen.");
-    for cause in Cause::ALL {
+    for cause in ElectionCause::ALL {
         out.sample(
             "kontiki_raft_elections_total",
             &label("cause", cause.as_str()),

@@ -1,26 +1,29 @@
 //! Writes all metrics in the Prometheus text format.
 
-use super::{BUCKETS_MS, DurationHistogram, Key, Metrics, Row, SLI_FROM, Scope, VERBS};
-use crate::filters::audit::Audit;
+use super::{
+    BUCKETS_MS, DurationHistogram, RequestMetrics, RequestScope, RequestSeries, RequestSeriesKey, SLI_FROM,
+    VERBS,
+};
+use crate::filters::audit::Auditor;
 use crate::filters::flow_control::FlowControl;
-use crate::resources::catalog::{Catalog, Kind};
+use crate::resources::catalog::{Catalog, ServedKind};
 use raft_store::Store;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use values::metrics::{Text, cumulative};
+use values::metrics::{MetricsPage, cumulative};
 
 /// The parts of an API server that have metrics.
-pub(crate) struct Sources<'a> {
-    pub(crate) requests: &'a Metrics,
+pub(crate) struct MetricSources<'a> {
+    pub(crate) requests: &'a RequestMetrics,
     pub(crate) flow: &'a FlowControl,
     pub(crate) store: &'a Store,
     pub(crate) catalog: &'a Catalog,
-    pub(crate) audit: Option<&'a Audit>,
+    pub(crate) audit: Option<&'a Auditor>,
 }
 
 /// Writes all metrics of the API server.
-pub(crate) fn write(server: &Sources<'_>, out: &mut Text) {
+pub(crate) fn write(server: &MetricSources<'_>, out: &mut MetricsPage) {
     requests(server.requests, out);
     let name = "apiserver_client_certificate_expiration_seconds";
     out.family(name, "histogram", "Remaining lifetime of client certificates, for each request.");
@@ -34,9 +37,9 @@ pub(crate) fn write(server: &Sources<'_>, out: &mut Text) {
     }
 }
 
-impl Key {
+impl RequestSeriesKey {
     /// Formats the labels that all request metrics have.
-    fn text(&self, kind: Option<&Kind>) -> String {
+    fn text(&self, kind: Option<&ServedKind>) -> String {
         let (group, version, resource) = kind.map_or(("", "", ""), |kind| {
             (&*kind.resource.group, &*kind.resource.version, &*kind.resource.plural)
         });
@@ -45,10 +48,10 @@ impl Key {
             kind.and_then(|kind| kind.subresources.get(sub?)).map_or("", |subresource| subresource.name);
         let (_, verb) = VERBS[usize::from(self.verb)];
         let scope = match self.scope {
-            Scope::None => "",
-            Scope::Resource => "resource",
-            Scope::Namespace => "namespace",
-            Scope::Cluster => "cluster",
+            RequestScope::None => "",
+            RequestScope::Resource => "resource",
+            RequestScope::Namespace => "namespace",
+            RequestScope::Cluster => "cluster",
         };
         let dry_run = if self.dry_run { "All" } else { "" };
         format!(
@@ -57,8 +60,8 @@ impl Key {
     }
 }
 
-fn requests(metrics: &Metrics, out: &mut Text) {
-    let mut rows: BTreeMap<String, Row> = BTreeMap::new();
+fn requests(metrics: &RequestMetrics, out: &mut MetricsPage) {
+    let mut rows: BTreeMap<String, RequestSeries> = BTreeMap::new();
     for (key, row) in &*metrics.rows.lock().expect("no panic while the lock is held") {
         rows.entry(key.text(row.kind.as_deref())).or_default().add(row);
     }
@@ -95,7 +98,7 @@ fn requests(metrics: &Metrics, out: &mut Text) {
 }
 
 /// Requests that the server or the client ended.
-fn ended_early(rows: &BTreeMap<String, Row>, out: &mut Text) {
+fn ended_early(rows: &BTreeMap<String, RequestSeries>, out: &mut MetricsPage) {
     let name = "apiserver_request_terminations_total";
     out.family(name, "counter", "Number of requests that were refused or ended because of too much load.");
     for (labels, row) in rows {
@@ -112,13 +115,13 @@ fn ended_early(rows: &BTreeMap<String, Row>, out: &mut Text) {
 }
 
 /// Writes a histogram with the buckets for `bounds`, which are the last ones of [`BUCKETS_MS`].
-fn histogram(name: &str, labels: &str, times: &DurationHistogram, bounds: &[u64], out: &mut Text) {
+fn histogram(name: &str, labels: &str, times: &DurationHistogram, bounds: &[u64], out: &mut MetricsPage) {
     let seconds = BUCKETS_MS.iter().map(|bound| Duration::from_millis(*bound).as_secs_f64());
     let buckets = seconds.zip(cumulative(&times.buckets)).skip(BUCKETS_MS.len() - bounds.len());
     out.histogram(name, labels, buckets, times.sum.as_secs_f64(), times.buckets.iter().sum());
 }
 
-fn store(store: &Store, catalog: &Catalog, out: &mut Text) {
+fn store(store: &Store, catalog: &Catalog, out: &mut MetricsPage) {
     let view = store.view();
     out.family("apiserver_storage_objects", "gauge", "Number of stored objects.");
     for kind in catalog.kinds().iter().filter(|kind| kind.is_stored() && kind.represents_storage()) {
@@ -127,7 +130,7 @@ fn store(store: &Store, catalog: &Catalog, out: &mut Text) {
     }
 }
 
-fn audit(audit: &Audit, out: &mut Text) {
+fn audit(audit: &Auditor, out: &mut MetricsPage) {
     out.family("apiserver_audit_event_total", "counter", "Number of audit events, including dropped ones.");
     out.sample("apiserver_audit_event_total", "", audit.made());
     out.family(
@@ -144,27 +147,27 @@ fn audit(audit: &Audit, out: &mut Text) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::filters::metrics::{Labels, Latency};
+    use crate::filters::metrics::{RequestLabels, RequestLatency};
     use crate::resources::request::info::RequestInfo;
 
     #[test]
     fn buckets_are_cumulative() {
-        let metrics = Metrics::default();
-        let info = RequestInfo::from(access::rbac::Attributes::path("get", "/version"));
-        let labels = Labels::of(&info, None, false);
+        let metrics = RequestMetrics::default();
+        let info = RequestInfo::from(access::rbac::RequestAttributes::path("get", "/version"));
+        let labels = RequestLabels::of(&info, None, false);
         for took in [1, 30, 90_000] {
             metrics.answered(
                 &labels,
                 200,
-                Some(Latency { whole: Duration::from_millis(took), ..Latency::default() }),
+                Some(RequestLatency { whole: Duration::from_millis(took), ..RequestLatency::default() }),
             );
         }
         let waited = Duration::from_secs(2);
-        metrics.answered(&labels, 200, Some(Latency { whole: Duration::from_millis(2010), waited }));
+        metrics.answered(&labels, 200, Some(RequestLatency { whole: Duration::from_millis(2010), waited }));
         metrics.answered(&labels, 403, None);
         metrics.refused(&labels);
         metrics.aborted(&labels);
-        let mut out = Text::default();
+        let mut out = MetricsPage::default();
         requests(&metrics, &mut out);
         let text = out.into_string();
         let has = |name: &str, more: &str, value: &str| {

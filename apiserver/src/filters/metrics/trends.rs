@@ -1,6 +1,6 @@
 //! The last hour of this server and of the nodes, for the graphs of the web page. It is kept in memory only.
 
-use super::{BUCKETS_MS, DurationHistogram, Metrics};
+use super::{BUCKETS_MS, DurationHistogram, RequestMetrics};
 use json_tree::json;
 use schema::Tree;
 use serde::Serialize;
@@ -15,10 +15,10 @@ pub(crate) const NODES_MAX: usize = 250;
 const KEPT_SECONDS: u64 = 3600;
 
 #[derive(Default)]
-pub(crate) struct Trends(Mutex<Samples>);
+pub(crate) struct UsageTrends(Mutex<TrendSamples>);
 
 #[derive(Default)]
-struct Samples {
+struct TrendSamples {
     server: VecDeque<ServerSample>,
     nodes: VecDeque<(i64, BTreeMap<String, NodeUsage>)>,
 }
@@ -53,7 +53,7 @@ pub(crate) struct RequestTotals {
     durations: DurationHistogram,
 }
 
-impl Trends {
+impl UsageTrends {
     pub(crate) fn add_server(&self, sample: ServerSample) {
         push(&mut self.samples().server, sample, SERVER_SECONDS);
     }
@@ -75,7 +75,7 @@ impl Trends {
         json!({"server": samples.server, "nodes": sums.collect::<Tree>()})
     }
 
-    fn samples(&self) -> MutexGuard<'_, Samples> {
+    fn samples(&self) -> MutexGuard<'_, TrendSamples> {
         self.0.lock().expect("no panic while the lock is held")
     }
 }
@@ -88,7 +88,7 @@ fn push<T>(samples: &mut VecDeque<T>, sample: T, every_seconds: u64) {
 }
 
 impl RequestTotals {
-    pub(crate) fn of(metrics: &Metrics) -> Self {
+    pub(crate) fn of(metrics: &RequestMetrics) -> Self {
         let mut totals = Self::default();
         let rows = metrics.rows.lock().expect("no panic while the lock is held");
         let retired = metrics.retired.lock().expect("no panic while the lock is held");
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn one_hour_is_kept() {
-        let trends = Trends::default();
+        let trends = UsageTrends::default();
         for time in 0..1000 {
             trends.add_server(ServerSample { time, ..ServerSample::default() });
             let usage = |name: &str| (name.to_owned(), NodeUsage { cores: 0.5, memory_bytes: 3 });

@@ -1,15 +1,15 @@
 //! Shares what is limited among parties, so that one party cannot take it from the others.
 //!
-//! - A [`Queue`] orders requests by their weight, and [`Slots`] are a queue for work of unknown length.
-//! - [`Shares`] count an amount that nothing waits for, such as memory.
+//! - A [`WeightedQueue`] orders requests by their weight, and [`FairSlots`] are a queue for work of unknown length.
+//! - [`PartyShares`] count an amount that nothing waits for, such as memory.
 
 mod node_streams;
 mod queue;
 mod shares;
 
 pub(crate) use node_streams::NodeStreams;
-pub(crate) use queue::{Queue, Turn};
-pub(crate) use shares::{Share, Shares};
+pub(crate) use queue::{QueuePermit, WeightedQueue};
+pub(crate) use shares::{PartyShares, ShareGuard};
 
 use access::UserInfo;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 const SLOT_WEIGHT: usize = 1 << 20;
 
 /// A number of places that parties take in turn. One party gets half of them at most, or one.
-pub(crate) struct Slots(Arc<Queue>);
+pub(crate) struct FairSlots(Arc<WeightedQueue>);
 
 /// The party of a user. An editor of a namespace can create any number of service accounts, so those of one namespace are one
 /// party.
@@ -29,13 +29,13 @@ pub(crate) fn party(user: &UserInfo) -> &str {
     &user.name[..memchr::memrchr(b':', user.name.as_bytes()).expect("the prefix has one")]
 }
 
-impl Slots {
+impl FairSlots {
     pub(crate) fn new(count: usize) -> Self {
-        Self(Queue::new(count * SLOT_WEIGHT))
+        Self(WeightedQueue::new(count * SLOT_WEIGHT))
     }
 
     /// Waits for a place, which is free again when the result is dropped.
-    pub(crate) async fn take(&self, party: &str) -> Turn {
+    pub(crate) async fn take(&self, party: &str) -> QueuePermit {
         self.0.enter(party, SLOT_WEIGHT).await
     }
 }
@@ -48,7 +48,7 @@ mod tests {
     #[test]
     fn one_party_leaves_a_slot_to_the_others() {
         for (count, expected) in [(1, [1, 0]), (2, [1, 1]), (3, [1, 1]), (8, [4, 4])] {
-            let slots = Slots::new(count);
+            let slots = FairSlots::new(count);
             let take = |party| Vec::from_iter(std::iter::from_fn(|| slots.take(party).now_or_never()));
             assert_eq!(["eve", "ann"].map(take).map(|turns| turns.len()), expected, "{count}");
         }

@@ -1,7 +1,7 @@
 //! Counts the streams of each party to each node. A node sees all of them as streams of the API server, so it cannot share its
 //! places itself.
 
-use super::shares::{Share, Shares};
+use super::shares::{PartyShares, ShareGuard};
 use crate::remote::tunnel;
 use std::sync::Arc;
 
@@ -10,17 +10,17 @@ const DIRECT_MAX: usize = 2048;
 /// The counters have no common total, because each belongs to one node.
 const TOTAL: usize = usize::MAX / 2;
 
-pub(crate) struct NodeStreams(Arc<Shares>);
+pub(crate) struct NodeStreams(Arc<PartyShares>);
 
 impl Default for NodeStreams {
     fn default() -> Self {
-        Self(Shares::new(TOTAL))
+        Self(PartyShares::new(TOTAL))
     }
 }
 
 impl NodeStreams {
     /// Counts a stream until the result is dropped. Fails with the limit. A party gets half of a tunnel.
-    pub(crate) fn add(&self, party: &str, node: &str, has_tunnel: bool) -> Result<Share, usize> {
+    pub(crate) fn add(&self, party: &str, node: &str, has_tunnel: bool) -> Result<ShareGuard, usize> {
         let count_max = if has_tunnel { tunnel::STREAMS_MAX as usize / 2 } else { DIRECT_MAX };
         self.0.take_within(format!("{node} {party}"), 1, count_max).ok_or(count_max)
     }

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
-pub(crate) struct Queue {
+pub(crate) struct WeightedQueue {
     weight_max: usize,
-    state: Mutex<State>,
+    state: Mutex<WeightedQueueState>,
 }
 
 /// A request that waits or runs, until this is dropped.
-pub(crate) struct Turn {
-    queue: Arc<Queue>,
+pub(crate) struct QueuePermit {
+    queue: Arc<WeightedQueue>,
     party: Arc<str>,
     weight: usize,
     place: QueuePosition,
@@ -24,50 +24,51 @@ type QueuePosition = (u64, u64);
 
 /// The memory for open requests bounds the number of waiting ones.
 #[derive(Default)]
-struct State {
-    waiting: BTreeMap<QueuePosition, Waiter>,
+struct WeightedQueueState {
+    waiting: BTreeMap<QueuePosition, QueueWaiter>,
     /// The parties with a request.
-    parties: HashMap<Arc<str>, Party, foldhash::fast::RandomState>,
+    parties: HashMap<Arc<str>, PartyLoad, foldhash::fast::RandomState>,
     running: usize,
     now: u64,
     entered: u64,
 }
 
-struct Waiter {
+struct QueueWaiter {
     party: Arc<str>,
     weight: usize,
     admitted: oneshot::Sender<()>,
 }
 
 #[derive(Default)]
-struct Party {
+struct PartyLoad {
     requests: usize,
     running: usize,
     /// The virtual time at which its last request ends.
     ends: u64,
 }
 
-impl Queue {
+impl WeightedQueue {
     pub(crate) fn new(weight_max: usize) -> Arc<Self> {
         Arc::new(Self { weight_max, state: Mutex::default() })
     }
 
     /// Waits for a turn. However heavy a request is, it leaves a third to others, in which no second one like it fits.
-    pub(crate) async fn enter(self: &Arc<Self>, party: &str, weight: usize) -> Turn {
+    pub(crate) async fn enter(self: &Arc<Self>, party: &str, weight: usize) -> QueuePermit {
         let (party, weight) = (Arc::<str>::from(party), weight.min(self.weight_max / 3 * 2));
         let (admitted, admission) = oneshot::channel();
-        let place = self.state().push(Waiter { party: party.clone(), weight, admitted }, self.weight_max);
-        let turn = Turn { queue: self.clone(), party, weight, place };
+        let place =
+            self.state().push(QueueWaiter { party: party.clone(), weight, admitted }, self.weight_max);
+        let turn = QueuePermit { queue: self.clone(), party, weight, place };
         admission.await.expect("a waiting request is removed only with its turn");
         turn
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, WeightedQueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Turn {
+impl Drop for QueuePermit {
     fn drop(&mut self) {
         let mut state = self.queue.state();
         let weight = if state.waiting.remove(&self.place).is_some() { 0 } else { self.weight };
@@ -85,8 +86,8 @@ impl Drop for Turn {
     }
 }
 
-impl State {
-    fn push(&mut self, waiting: Waiter, weight_max: usize) -> QueuePosition {
+impl WeightedQueueState {
+    fn push(&mut self, waiting: QueueWaiter, weight_max: usize) -> QueuePosition {
         let party = self.parties.entry(waiting.party.clone()).or_default();
         party.requests += 1;
         party.ends = party.ends.max(self.now) + waiting.weight as u64;
@@ -110,7 +111,7 @@ impl State {
     /// The first request of a party that is within its half, if there is room for it. Requests of one party that wait for a
     /// slow webhook must not stop the others.
     fn next(&self, weight_max: usize) -> Option<QueuePosition> {
-        let is_within_half = |waiting: &Waiter| {
+        let is_within_half = |waiting: &QueueWaiter| {
             let running = self.parties[&waiting.party].running;
             running == 0 || running + waiting.weight <= weight_max / 2
         };

@@ -8,33 +8,33 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const CROWDED_DIVISOR: usize = 16;
 
-pub(crate) struct Shares {
+pub(crate) struct PartyShares {
     total_max: usize,
-    state: Mutex<State>,
+    state: Mutex<SharesState>,
 }
 
 /// The amount of one request. It is free again when this is dropped.
-pub(crate) struct Share {
-    shares: Arc<Shares>,
+pub(crate) struct ShareGuard {
+    shares: Arc<PartyShares>,
     party: Arc<str>,
     amount: usize,
 }
 
 #[derive(Default)]
-struct State {
+struct SharesState {
     /// The parties that hold something.
     held: HashMap<Arc<str>, usize, RandomState>,
     total: usize,
 }
 
-impl Shares {
+impl PartyShares {
     pub(crate) fn new(total_max: usize) -> Arc<Self> {
         Arc::new(Self { total_max, state: Mutex::default() })
     }
 
     /// `None` if the party has no room. The amount 0 always fits.
-    pub(crate) fn take(self: &Arc<Self>, party: impl Into<Arc<str>>, amount: usize) -> Option<Share> {
-        let mut share = Share { shares: self.clone(), party: party.into(), amount: 0 };
+    pub(crate) fn take(self: &Arc<Self>, party: impl Into<Arc<str>>, amount: usize) -> Option<ShareGuard> {
+        let mut share = ShareGuard { shares: self.clone(), party: party.into(), amount: 0 };
         share.resize(amount).then_some(share)
     }
 
@@ -44,17 +44,17 @@ impl Shares {
         party: String,
         amount: usize,
         held_max: usize,
-    ) -> Option<Share> {
+    ) -> Option<ShareGuard> {
         self.take(party, amount)
             .filter(|share| self.state().held.get(&share.party).is_none_or(|held| *held <= held_max))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, SharesState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Share {
+impl ShareGuard {
     /// Changes the amount. Returns whether there is room for it.
     pub(crate) fn resize(&mut self, amount: usize) -> bool {
         if amount == self.amount {
@@ -76,7 +76,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for ShareGuard {
     fn drop(&mut self) {
         self.resize(0);
     }
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_party_gets_half_and_a_small_one_always_gets_some() {
-        let shares = Shares::new(640);
+        let shares = PartyShares::new(640);
         let fill = |party| Vec::from_iter(std::iter::from_fn(|| shares.take(party, 10)));
         let [mut eve, bob, ann] = ["eve", "bob", "ann"].map(fill);
         assert_eq!([eve.len(), bob.len(), ann.len()], [32, 32, 2]);

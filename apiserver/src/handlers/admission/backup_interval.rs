@@ -1,21 +1,21 @@
 //! Refuses a claim with an interval for backups that the servers would not understand.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult};
 use api_objects::directories::annotation;
 use api_objects::volume_backups::{INTERVAL, interval};
 use kinds::{field, tree};
 use schema::Tree;
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if !review.is_core("persistentvolumeclaims") || review.operation == Operation::Delete {
+pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if !review.is_core("persistentvolumeclaims") || review.operation == AdmissionOperation::Delete {
         return Ok(());
     }
     // A stored value must not keep a claim from being bound or deleted.
     let before = old.and_then(|old| annotation(old, INTERVAL));
     let Some(text) = annotation(object, INTERVAL).filter(|text| before != Some(text)) else { return Ok(()) };
     interval(text).map(drop).map_err(|why| {
-        let path = field::Path::new("metadata.annotations");
+        let path = field::FieldPath::new("metadata.annotations");
         let error = field::invalid(&path.key(INTERVAL), text, why);
         ApiError::invalid("", "PersistentVolumeClaim", tree::str_at(object, "metadata.name"), &[error])
     })

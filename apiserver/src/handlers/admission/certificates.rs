@@ -5,13 +5,13 @@
 //! Upstream: `plugin/pkg/admission/certificates/approval`, `plugin/pkg/admission/certificates/signing`,
 //! `plugin/pkg/admission/certificates/subjectrestriction`.
 
-use super::{Operation, Review, joining};
+use super::{AdmissionOperation, PluginRequest, joining};
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::signing::TOKEN_GROUPS;
-use crate::state::switches::Plugin;
+use crate::state::options::AdmissionPlugin;
 use access::groups;
-use access::rbac::Attributes;
+use access::rbac::RequestAttributes;
 use json_tree::json;
 use kinds::certificates::{request, signers};
 use kinds::{Subresource, tree};
@@ -20,13 +20,13 @@ use schema::Tree;
 pub(super) const GROUP: &str = "certificates.k8s.io";
 
 /// Sets the requester and the times of conditions.
-pub(super) fn complete(review: &Review<'_>, csr: &mut Tree, old: Option<&Tree>) {
+pub(super) fn complete(review: &PluginRequest<'_>, csr: &mut Tree, old: Option<&Tree>) {
     if !is_request(review) {
         return;
     }
     match (review.operation, review.sub, old) {
-        (Operation::Create, _, _) => name_requester(review, csr),
-        (Operation::Update, Subresource::Approval | Subresource::Status, Some(old)) => {
+        (AdmissionOperation::Create, _, _) => name_requester(review, csr),
+        (AdmissionOperation::Update, Subresource::Approval | Subresource::Status, Some(old)) => {
             stamp_conditions(review, csr, old);
         }
         _ => {}
@@ -34,20 +34,22 @@ pub(super) fn complete(review: &Review<'_>, csr: &mut Tree, old: Option<&Tree>) 
 }
 
 /// Fails unless the writer has the permission for the change.
-pub(super) fn validate(review: &mut Review<'_>, csr: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(review: &mut PluginRequest<'_>, csr: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if !is_request(review) {
         return Ok(());
     }
     match (review.operation, review.sub, old) {
-        (Operation::Create, Subresource::None, _) => {
-            review.run(Plugin::CertificateSubjectRestriction, |review| restrict_subject(review, csr))?;
+        (AdmissionOperation::Create, Subresource::None, _) => {
+            review.run(AdmissionPlugin::CertificateSubjectRestriction, |review| {
+                restrict_subject(review, csr)
+            })?;
             restrict_token(review, csr)
         }
-        (Operation::Update, Subresource::Approval, Some(old)) => {
-            review.run(Plugin::CertificateApproval, |review| authorize(review, "approve", old))
+        (AdmissionOperation::Update, Subresource::Approval, Some(old)) => {
+            review.run(AdmissionPlugin::CertificateApproval, |review| authorize(review, "approve", old))
         }
-        (Operation::Update, Subresource::Status, Some(old)) if signs(csr, old) => {
-            review.run(Plugin::CertificateSigning, |review| authorize(review, "sign", old))
+        (AdmissionOperation::Update, Subresource::Status, Some(old)) if signs(csr, old) => {
+            review.run(AdmissionPlugin::CertificateSigning, |review| authorize(review, "sign", old))
         }
         _ => Ok(()),
     }
@@ -58,11 +60,11 @@ fn signs(csr: &Tree, old: &Tree) -> bool {
     ["status.certificate", "status.conditions"].iter().any(|path| !tree::same_at(csr, old, path))
 }
 
-fn is_request(review: &Review<'_>) -> bool {
+fn is_request(review: &PluginRequest<'_>) -> bool {
     review.is_on(GROUP, "certificatesigningrequests", review.sub)
 }
 
-fn name_requester(review: &Review<'_>, csr: &mut Tree) {
+fn name_requester(review: &PluginRequest<'_>, csr: &mut Tree) {
     let user = &review.context.user;
     let parts = [
         ("username", json!(user.name)),
@@ -84,7 +86,7 @@ fn name_requester(review: &Review<'_>, csr: &mut Tree) {
 }
 
 /// Sets the times of conditions. A condition keeps the transition time of its status.
-fn stamp_conditions(review: &Review<'_>, csr: &mut Tree, old: &Tree) {
+fn stamp_conditions(review: &PluginRequest<'_>, csr: &mut Tree, old: &Tree) {
     let now = clock::seconds(review.context.now);
     let since = |condition: &Tree| {
         let same = |stored: &&Tree| ["type", "status"].iter().all(|name| stored[*name] == condition[*name]);
@@ -99,7 +101,7 @@ fn stamp_conditions(review: &Review<'_>, csr: &mut Tree, old: &Tree) {
     }
 }
 
-fn restrict_subject(review: &Review<'_>, csr: &Tree) -> ApiResult<()> {
+fn restrict_subject(review: &PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
     if tree::str_at(csr, "spec.signerName") != signers::CLIENT {
         return Ok(());
     }
@@ -113,7 +115,7 @@ fn restrict_subject(review: &Review<'_>, csr: &Tree) -> ApiResult<()> {
 }
 
 /// Restricts the names of the nodes that join with a token.
-fn restrict_token(review: &mut Review<'_>, csr: &Tree) -> ApiResult<()> {
+fn restrict_token(review: &mut PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
     let has_token = TOKEN_GROUPS.iter().any(|group| review.context.user.in_group(group));
     if !has_token || tree::str_at(csr, "spec.signerName") != signers::KUBELET_CLIENT {
         return Ok(());
@@ -124,9 +126,9 @@ fn restrict_token(review: &mut Review<'_>, csr: &Tree) -> ApiResult<()> {
 }
 
 /// A part of NodeRestriction: a node requests the certificates of nodes for its own name only.
-pub(super) fn restrict_node(review: &Review<'_>, csr: &Tree, node: &str) -> ApiResult<()> {
+pub(super) fn restrict_node(review: &PluginRequest<'_>, csr: &Tree, node: &str) -> ApiResult<()> {
     if !is_request(review)
-        || review.operation != Operation::Create
+        || review.operation != AdmissionOperation::Create
         || ![signers::KUBELET_CLIENT, signers::KUBELET_SERVING]
             .contains(&tree::str_at(csr, "spec.signerName"))
     {
@@ -140,11 +142,11 @@ pub(super) fn restrict_node(review: &Review<'_>, csr: &Tree, node: &str) -> ApiR
     Err(refuse(review, csr, format!("can only create a node CSR with CN=system:node:{node}")))
 }
 
-pub(super) fn refuse(review: &Review<'_>, csr: &Tree, text: String) -> ApiError {
+pub(super) fn refuse(review: &PluginRequest<'_>, csr: &Tree, text: String) -> ApiError {
     ApiError::forbidden(&review.kind.group_resource, tree::str_at(csr, "metadata.name"), text)
 }
 
-fn authorize(review: &Review<'_>, verb: &str, csr: &Tree) -> ApiResult<()> {
+fn authorize(review: &PluginRequest<'_>, verb: &str, csr: &Tree) -> ApiResult<()> {
     let signer = tree::str_at(csr, "spec.signerName");
     if may_use(review, verb, signer) {
         return Ok(());
@@ -154,12 +156,12 @@ fn authorize(review: &Review<'_>, verb: &str, csr: &Tree) -> ApiResult<()> {
 }
 
 /// Whether the writer has the permission for the signer or for all signers of its domain.
-pub(super) fn may_use(review: &Review<'_>, verb: &str, signer: &str) -> bool {
+pub(super) fn may_use(review: &PluginRequest<'_>, verb: &str, signer: &str) -> bool {
     let context = review.context;
     let domain = signer.split('/').next().unwrap_or_default();
     let permissions = context.server.permissions();
     let may = |name: &str| {
-        let attributes = Attributes::resource(verb, GROUP, "signers").named(name);
+        let attributes = RequestAttributes::resource(verb, GROUP, "signers").named(name);
         permissions.authorizer().authorize(&context.user, &attributes).is_allowed()
     };
     may(signer) || may(&format!("{domain}/*"))

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `plugin/pkg/admission/storage/persistentvolume/resize`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult};
 use kinds::core::claims;
 use kinds::tree;
@@ -10,10 +10,10 @@ use schema::Tree;
 
 const NOT_ALLOWED: &str = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    let Some(old) =
-        old.filter(|_| review.is_core("persistentvolumeclaims") && review.operation == Operation::Update)
-    else {
+pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    let Some(old) = old.filter(|_| {
+        review.is_core("persistentvolumeclaims") && review.operation == AdmissionOperation::Update
+    }) else {
         return Ok(());
     };
     if claims::requested(object) <= claims::requested(old) {
@@ -30,7 +30,7 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
     Err(ApiError::forbidden(&review.kind.group_resource, name, text))
 }
 
-fn allows(review: &Review<'_>, object: &Tree, old: &Tree) -> bool {
+fn allows(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> bool {
     let class = claims::class(object).filter(|class| !class.is_empty() && claims::class(old) == Some(class));
     class
         .and_then(|class| review.objects().get("storage.k8s.io", "storageclasses", "", class))

@@ -1,25 +1,31 @@
 //! Connections to pods, Services and nodes, which reviewers may refuse: they see the options of the request as
 //! an object.
 
-use super::{Operation, WriteAttributes, ask_about};
-use crate::resources::catalog::Kind;
+use super::{AdmissionOperation, WriteAttributes, ask_about};
+use crate::resources::catalog::ServedKind;
 use crate::resources::status::ApiResult;
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use json_tree::json;
 use schema::Tree;
 
 /// Fails if a reviewer refuses the connection. Logs are read and not connected to.
-pub(crate) async fn ask_to_connect(context: &Context, kind: &Kind) -> ApiResult<()> {
+pub(crate) async fn ask_to_connect(context: &RequestContext, kind: &ServedKind) -> ApiResult<()> {
     let sub = context.info.subresource.as_str();
-    let subject =
-        WriteAttributes { context, kind, sub, operation: Operation::Connect, dry_run: false, delete: None };
+    let subject = WriteAttributes {
+        context,
+        kind,
+        sub,
+        operation: AdmissionOperation::Connect,
+        dry_run: false,
+        delete: None,
+    };
     if sub == "log" {
         return Ok(());
     }
     ask_about(subject, options(context, kind)).await.map(drop)
 }
 
-fn options(context: &Context, kind: &Kind) -> Tree {
+fn options(context: &RequestContext, kind: &ServedKind) -> Tree {
     let (info, query) = (&context.info, &context.query);
     let word = kind.subresource(&info.subresource).map_or("", |sub| &*sub.kind);
     let mut options = json!({"kind": word, "apiVersion": "v1"});

@@ -3,7 +3,7 @@
 //!
 //! Upstream: `plugin/pkg/admission/network/defaultingressclass`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use kinds::Subresource;
 use kinds::networking::{class_annotation, is_default_class};
 use kinds::tree;
@@ -11,8 +11,8 @@ use schema::Tree;
 
 const GROUP: &str = "networking.k8s.io";
 
-pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) {
-    let applies = review.operation == Operation::Create
+pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
+    let applies = review.operation == AdmissionOperation::Create
         && review.is_on(GROUP, "ingresses", Subresource::None)
         && tree::at(object, "spec.ingressClassName").is_none()
         && class_annotation(object).is_none();

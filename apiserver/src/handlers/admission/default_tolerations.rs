@@ -3,12 +3,12 @@
 //!
 //! Upstream: `plugin/pkg/admission/defaulttolerationseconds`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use kinds::core::pod::admission;
 use schema::Tree;
 
-pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) {
-    if review.is_core("pods") && review.operation != Operation::Delete {
+pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
+    if review.is_core("pods") && review.operation != AdmissionOperation::Delete {
         admission::default_tolerations(object, review.context.server.settings.load().tolerations);
     }
 }

@@ -3,11 +3,11 @@
 //!
 //! Upstream: `pkg/registry/resource`, `pkg/registry/resource/resourceclaim`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
-use access::rbac::Attributes;
-use kinds::field::{self, Path};
+use access::rbac::RequestAttributes;
+use kinds::field::{self, FieldPath};
 use kinds::resource_claims::{access as claims, stamp_taints};
 use kinds::{Subresource, tree};
 use schema::Tree;
@@ -19,23 +19,23 @@ const ADMIN_LABEL: &str = "resource.kubernetes.io/admin-access";
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 
 /// Sets the time of new taints.
-pub(super) fn complete(review: &Review<'_>, object: &mut Tree) {
+pub(super) fn complete(review: &PluginRequest<'_>, object: &mut Tree) {
     if review.is_on(GROUP, "resourceslices", Subresource::None) {
         stamp_taints(object, &clock::seconds(review.context.now));
     }
 }
 
 /// Fails unless the writer has the permissions for the change.
-pub(super) fn check(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn check(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if review.kind.resource.group != GROUP {
         return Ok(());
     }
     let mut errors = Vec::new();
     match (review.operation, review.sub, old) {
-        (Operation::Create, Subresource::None, _) => {
+        (AdmissionOperation::Create, Subresource::None, _) => {
             errors.extend(admin_error(review, object, claims::admin_request(object)));
         }
-        (Operation::Update, Subresource::Status, Some(old)) => {
+        (AdmissionOperation::Update, Subresource::Status, Some(old)) => {
             if claims::admin_result(old).is_none() {
                 errors.extend(admin_error(review, object, claims::admin_result(object)));
             }
@@ -51,7 +51,11 @@ pub(super) fn check(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> A
     Err(ApiError::invalid(group, word, tree::str_at(object, "metadata.name"), &errors))
 }
 
-fn admin_error(review: &Review<'_>, object: &Tree, requested: Option<String>) -> Option<field::Error> {
+fn admin_error(
+    review: &PluginRequest<'_>,
+    object: &Tree,
+    requested: Option<String>,
+) -> Option<field::FieldError> {
     let path = requested?;
     let namespace = review.objects().core("namespaces", "", tree::str_at(object, "metadata.namespace"));
     let labels = namespace.as_ref().and_then(|namespace| tree::map_at(namespace, "metadata.labels"));
@@ -60,35 +64,35 @@ fn admin_error(review: &Review<'_>, object: &Tree, requested: Option<String>) ->
         let text = format!(
             "admin access to devices requires the `{ADMIN_LABEL}: true` label on the containing namespace"
         );
-        field::forbidden(&Path::new(&path), text)
+        field::forbidden(&FieldPath::new(&path), text)
     })
 }
 
-fn forbidden_text(review: &Review<'_>, attributes: &Attributes) -> Option<String> {
+fn forbidden_text(review: &PluginRequest<'_>, attributes: &RequestAttributes) -> Option<String> {
     let context = review.context;
     let permissions = context.server.permissions();
     permissions.authorizer().check(&context.user, attributes).err().map(|refusal| refusal.to_string())
 }
 
-fn binding_error(review: &Review<'_>, object: &Tree, old: &Tree) -> Option<field::Error> {
+fn binding_error(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Option<field::FieldError> {
     let parts = ["status.allocation", "status.reservedFor"];
     if parts.iter().all(|path| tree::same_at(object, old, path)) {
         return None;
     }
     let verb = review.context.info.verb.as_str();
-    let attributes = Attributes::resource(verb, GROUP, "resourceclaims").subresource("binding");
+    let attributes = RequestAttributes::resource(verb, GROUP, "resourceclaims").subresource("binding");
     forbidden_text(review, &attributes).map(|text| {
         let intro =
             "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\"";
         field::forbidden(
-            &Path::new("status.allocation"),
+            &FieldPath::new("status.allocation"),
             format!("{intro}, verb=\"{verb}\" permission: {text}"),
         )
     })
 }
 
 /// A driver on the node of the claim needs a narrower permission than one that writes for any node.
-fn driver_errors(review: &Review<'_>, object: &Tree, old: &Tree) -> Vec<field::Error> {
+fn driver_errors(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Vec<field::FieldError> {
     if tree::at(object, "status.allocation").is_none() {
         return Vec::new();
     }
@@ -105,7 +109,7 @@ fn driver_errors(review: &Review<'_>, object: &Tree, old: &Tree) -> Vec<field::E
         let refusals: Vec<Option<String>> = verbs
             .iter()
             .map(|verb| {
-                let attributes = Attributes::resource(verb, GROUP, "resourceclaims")
+                let attributes = RequestAttributes::resource(verb, GROUP, "resourceclaims")
                     .subresource("driver")
                     .in_namespace(&context.info.namespace)
                     .named(driver);
@@ -116,7 +120,7 @@ fn driver_errors(review: &Review<'_>, object: &Tree, old: &Tree) -> Vec<field::E
             let verbs = verbs.join(" ");
             let intro = "changing status.devices requires resource=\"resourceclaims/driver\"";
             let text = format!("{intro}, verb=\"[{verbs}]\" permission: {text}");
-            errors.push(field::forbidden(&Path::new("status.devices"), text));
+            errors.push(field::forbidden(&FieldPath::new("status.devices"), text));
         }
     }
     errors

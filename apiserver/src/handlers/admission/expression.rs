@@ -3,12 +3,14 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/cel`, `k8s.io/apiserver/pkg/admission/plugin/webhook/matchconditions`.
 
-use super::form::{self, Form};
-use crate::filters::authorization::Snapshot;
-use crate::filters::metrics::admission::ErrorType;
-use crate::state::reviewers::Write;
+use super::form::{self, ReviewedForm};
+use crate::filters::authorization::PermissionSnapshot;
+use crate::filters::metrics::admission::PolicyErrorType;
+use crate::state::reviewers::ReviewedWrite;
 use access::{UserInfo, rbac};
-use cel_k8s::{Authorizer, Check, Decision, Environment, Program, Value, Variables, limits};
+use cel_k8s::{
+    AuthzCheck, AuthzDecision, CelAuthorizer, CelEnvironment, CelValue, Program, Variables, limits,
+};
 use json_tree::json;
 use kinds::tree;
 use schema::Tree;
@@ -41,24 +43,24 @@ pub(super) enum ExpressionError {
 
 impl ExpressionError {
     /// The label of the error in metrics. As in upstream, an error that wraps others counts as invalid.
-    pub(super) fn error_type(&self) -> ErrorType {
+    pub(super) fn error_type(&self) -> PolicyErrorType {
         match self {
-            Self::Compilation(_) => ErrorType::Compile,
-            Self::OutOfBudget(_) => ErrorType::OutOfBudget,
-            Self::Evaluation { .. } | Self::Message(_) | Self::Conditions(_) => ErrorType::Invalid,
+            Self::Compilation(_) => PolicyErrorType::Compile,
+            Self::OutOfBudget(_) => PolicyErrorType::OutOfBudget,
+            Self::Evaluation { .. } | Self::Message(_) | Self::Conditions(_) => PolicyErrorType::Invalid,
         }
     }
 }
 
 /// A compiled expression.
-pub(super) struct Expression {
+pub(super) struct AdmissionExpression {
     pub(super) source: String,
     pub(super) program: Result<Program, String>,
 }
 
-impl Expression {
+impl AdmissionExpression {
     /// Validation has accepted the expression. If it cannot be compiled, for example after an upgrade, its evaluation fails.
-    pub(super) fn read(environment: &Environment, source: &str) -> Self {
+    pub(super) fn read(environment: &CelEnvironment, source: &str) -> Self {
         let program = environment.compile(source).map_err(|error| error.to_string());
         Self { source: source.to_owned(), program }
     }
@@ -71,9 +73,9 @@ impl Expression {
     /// Evaluates the expression and subtracts the cost. The outer error ends the evaluation of all expressions.
     pub(super) fn evaluate<'a>(
         &self,
-        values: &Values<'a>,
+        values: &VariableValues<'a>,
         budget: &mut u64,
-    ) -> Result<Result<Value<'a>, ExpressionError>, OutOfBudget> {
+    ) -> Result<Result<CelValue<'a>, ExpressionError>, OutOfBudget> {
         let program = match &self.program {
             Ok(program) => program,
             Err(why) => return Ok(Err(ExpressionError::Compilation(why.clone()))),
@@ -90,7 +92,7 @@ impl Expression {
 }
 
 /// The values of variables.
-pub(super) struct Values<'a> {
+pub(super) struct VariableValues<'a> {
     pub(super) variables: Variables<'a>,
     /// Collects the cost of the variables that a policy defines. The expression that evaluates them is charged for it.
     pub(super) variables_cost: Option<&'a AtomicU64>,
@@ -98,12 +100,12 @@ pub(super) struct Values<'a> {
 
 /// Conditions that must all be true.
 #[derive(Default)]
-pub(super) struct Conditions(Vec<Expression>);
+pub(super) struct MatchConditions(Vec<AdmissionExpression>);
 
-impl Conditions {
-    pub(super) fn read(environment: &Environment, conditions: &[Tree]) -> Self {
+impl MatchConditions {
+    pub(super) fn read(environment: &CelEnvironment, conditions: &[Tree]) -> Self {
         let sources = conditions.iter().map(|condition| tree::str_at(condition, "expression"));
-        Self(sources.map(|source| Expression::read(environment, source)).collect())
+        Self(sources.map(|source| AdmissionExpression::read(environment, source)).collect())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -111,12 +113,12 @@ impl Conditions {
     }
 
     /// Whether all conditions hold. One that is false decides, even if others fail.
-    pub(super) fn hold(&self, values: &Values<'_>) -> Result<bool, ExpressionError> {
+    pub(super) fn hold(&self, values: &VariableValues<'_>) -> Result<bool, ExpressionError> {
         let mut budget = limits::MATCH_CONDITIONS;
         let mut errors = Vec::new();
         for condition in &self.0 {
             match condition.evaluate(values, &mut budget)? {
-                Ok(Value::Bool(true)) => {}
+                Ok(CelValue::Bool(true)) => {}
                 Ok(_) => return Ok(false),
                 Err(why) => errors.push(why),
             }
@@ -130,31 +132,36 @@ impl Conditions {
 }
 
 /// The objects and attributes of one request that expressions can read.
-pub(super) struct Inputs<'a> {
+pub(super) struct ExpressionInputs<'a> {
     pub(super) object: Cow<'a, Tree>,
     old: Cow<'a, Tree>,
     request: Tree,
-    permissions: Permissions<'a>,
+    permissions: ExpressionAuthorizer<'a>,
     /// What `authorizer.requestResource` asks for.
-    check: Check,
+    check: AuthzCheck,
 }
 
-impl<'a> Inputs<'a> {
-    pub(super) fn new(write: &'a Write<'a>, form: Form<'a>, object: &'a Tree, old: Option<&'a Tree>) -> Self {
+impl<'a> ExpressionInputs<'a> {
+    pub(super) fn new(
+        write: &'a ReviewedWrite<'a>,
+        form: ReviewedForm<'a>,
+        object: &'a Tree,
+        old: Option<&'a Tree>,
+    ) -> Self {
         let target = &write.target;
-        let check = Check {
+        let check = AuthzCheck {
             group: target.kind.resource.group.clone(),
             resource: target.kind.resource.plural.clone(),
             subresource: target.sub.to_owned(),
             namespace: target.namespace.to_owned(),
             name: form::name(write, object).to_owned(),
-            ..Check::default()
+            ..AuthzCheck::default()
         };
         Self {
             object: form.show(object),
             old: form.show(old.unwrap_or(&Tree::Null)),
             request: Tree::Object(form::attributes(write, form, object)),
-            permissions: Permissions {
+            permissions: ExpressionAuthorizer {
                 user: write.user,
                 snapshot: LazyLock::new(Box::new(move || write.target.cluster.permissions())),
             },
@@ -165,31 +172,31 @@ impl<'a> Inputs<'a> {
     /// The values for message expressions, which have no authorizer.
     pub(super) fn plain<'s>(&'s self, params: Option<&'s Tree>, namespace: &'s Tree) -> Variables<'s> {
         Variables::new()
-            .with("object", Value::json(&self.object))
-            .with("oldObject", Value::json(&self.old))
-            .with("request", Value::json(&self.request))
-            .with("namespaceObject", Value::json(namespace))
-            .with("params", params.map_or(Value::Null, Value::json))
+            .with("object", CelValue::json(&self.object))
+            .with("oldObject", CelValue::json(&self.old))
+            .with("request", CelValue::json(&self.request))
+            .with("namespaceObject", CelValue::json(namespace))
+            .with("params", params.map_or(CelValue::Null, CelValue::json))
     }
 
     /// The values for all other expressions.
     pub(super) fn full<'s>(&'s self, params: Option<&'s Tree>, namespace: &'s Tree) -> Variables<'s> {
-        self.plain(params, namespace).with("authorizer", Value::authorizer(&self.permissions)).with(
+        self.plain(params, namespace).with("authorizer", CelValue::authorizer(&self.permissions)).with(
             "authorizer.requestResource",
-            Value::request_resource(&self.permissions, self.check.clone()),
+            CelValue::request_resource(&self.permissions, self.check.clone()),
         )
     }
 }
 
 /// Answers the authorization checks of expressions.
-struct Permissions<'a> {
+struct ExpressionAuthorizer<'a> {
     user: &'a UserInfo,
     /// Read when an expression asks.
-    snapshot: LazyLock<Arc<Snapshot>, Box<dyn FnOnce() -> Arc<Snapshot> + Send + 'a>>,
+    snapshot: LazyLock<Arc<PermissionSnapshot>, Box<dyn FnOnce() -> Arc<PermissionSnapshot> + Send + 'a>>,
 }
 
-impl Authorizer for Permissions<'_> {
-    fn authorize(&self, check: &Check) -> Decision {
+impl CelAuthorizer for ExpressionAuthorizer<'_> {
+    fn authorize(&self, check: &AuthzCheck) -> AuthzDecision {
         let specification = match &check.path {
             Some(path) => json!({"nonResourceAttributes": {"verb": check.verb, "path": path}}),
             None => json!({"resourceAttributes": {
@@ -203,7 +210,7 @@ impl Authorizer for Permissions<'_> {
         let specification = rbac::specification(&specification, Some(account.as_ref().unwrap_or(self.user)));
         let decision = self.snapshot.authorizer().authorize(&specification.user, &specification.attributes);
         let error = decision.error().map(str::to_owned);
-        Decision { allowed: decision.is_allowed(), reason: decision.reason().to_owned(), error }
+        AuthzDecision { allowed: decision.is_allowed(), reason: decision.reason().to_owned(), error }
     }
 }
 
@@ -214,9 +221,9 @@ mod tests {
     /// Allows everything in one namespace.
     struct Shop;
 
-    impl Authorizer for Shop {
-        fn authorize(&self, check: &Check) -> Decision {
-            Decision { allowed: check.namespace == "shop", ..Decision::default() }
+    impl CelAuthorizer for Shop {
+        fn authorize(&self, check: &AuthzCheck) -> AuthzDecision {
+            AuthzDecision { allowed: check.namespace == "shop", ..AuthzDecision::default() }
         }
     }
 
@@ -225,16 +232,16 @@ mod tests {
         let conditions: Vec<Tree> = expressions.split(';').map(|text| json!({"expression": text})).collect();
         let request = json!({"operation": "CREATE", "namespace": "shop", "userInfo": {"username": "una"}});
         let object = json!({"metadata": {"name": "a"}});
-        let own = Check { namespace: "shop".to_owned(), ..Check::default() };
+        let own = AuthzCheck { namespace: "shop".to_owned(), ..AuthzCheck::default() };
         let variables = Variables::new()
-            .with("object", Value::json(&object))
-            .with("oldObject", Value::Null)
-            .with("request", Value::json(&request))
-            .with("namespaceObject", Value::Null)
-            .with("authorizer", Value::authorizer(&Shop))
-            .with("authorizer.requestResource", Value::request_resource(&Shop, own));
-        let conditions = Conditions::read(&Environment::for_admission(), &conditions);
-        let held = conditions.hold(&Values { variables, variables_cost: None });
+            .with("object", CelValue::json(&object))
+            .with("oldObject", CelValue::Null)
+            .with("request", CelValue::json(&request))
+            .with("namespaceObject", CelValue::Null)
+            .with("authorizer", CelValue::authorizer(&Shop))
+            .with("authorizer.requestResource", CelValue::request_resource(&Shop, own));
+        let conditions = MatchConditions::read(&CelEnvironment::for_admission(), &conditions);
+        let held = conditions.hold(&VariableValues { variables, variables_cost: None });
         assert_eq!(held.map_err(|error| error.to_string()), expect.map_err(str::to_owned), "{expressions}");
     }
 
@@ -257,17 +264,17 @@ mod tests {
     fn metrics_get_the_type_of_an_error() {
         let error_type = |sources: &[&str]| {
             let conditions: Vec<Tree> = sources.iter().map(|text| json!({"expression": text})).collect();
-            let conditions = Conditions::read(&Environment::for_admission(), &conditions);
+            let conditions = MatchConditions::read(&CelEnvironment::for_admission(), &conditions);
             let object = json!({});
-            let variables = Variables::new().with("object", Value::json(&object));
-            let held = conditions.hold(&Values { variables, variables_cost: None });
+            let variables = Variables::new().with("object", CelValue::json(&object));
+            let held = conditions.hold(&VariableValues { variables, variables_cost: None });
             held.expect_err("the conditions fail").error_type()
         };
-        assert_eq!(error_type(&["1 +"]), ErrorType::Compile);
-        assert_eq!(error_type(&["1 +", "1 +"]), ErrorType::Compile);
-        assert_eq!(error_type(&["object.y"]), ErrorType::Invalid);
-        assert_eq!(error_type(&["1 +", "object.y"]), ErrorType::Invalid);
-        assert_eq!(ExpressionError::from(OutOfBudget).error_type(), ErrorType::OutOfBudget);
-        assert_eq!(ExpressionError::Message(OutOfBudget).error_type(), ErrorType::Invalid);
+        assert_eq!(error_type(&["1 +"]), PolicyErrorType::Compile);
+        assert_eq!(error_type(&["1 +", "1 +"]), PolicyErrorType::Compile);
+        assert_eq!(error_type(&["object.y"]), PolicyErrorType::Invalid);
+        assert_eq!(error_type(&["1 +", "object.y"]), PolicyErrorType::Invalid);
+        assert_eq!(ExpressionError::from(OutOfBudget).error_type(), PolicyErrorType::OutOfBudget);
+        assert_eq!(ExpressionError::Message(OutOfBudget).error_type(), PolicyErrorType::Invalid);
     }
 }

@@ -1,26 +1,26 @@
 //! Converts the objects of a write to the version and kind in which a webhook or policy sees them, and describes the
 //! request to it. Pure.
 
-use crate::resources::catalog::{Kind, SubresourceInfo, TranslationCache};
-use crate::state::reviewers::{Operation, Write, WriteTarget};
+use crate::resources::catalog::{ConversionCache, ServedKind, SubresourceInfo};
+use crate::state::reviewers::{AdmissionOperation, ReviewedWrite, WriteTarget};
 use json_tree::{Map, json};
 use kinds::autoscaling::scale;
 use kinds::tree;
-use schema::budget::{DOCUMENT, Size};
+use schema::budget::{DOCUMENT, TreeSize};
 use schema::go::quote;
 use schema::{Schema, Tree, decode};
 use std::borrow::Cow;
 
 /// The form in which a webhook or policy sees objects: another version of the kind, or the kind of a subresource such as Scale.
 #[derive(Clone, Copy)]
-pub(super) struct Form<'a> {
+pub(super) struct ReviewedForm<'a> {
     /// The kind of the request.
-    sent: &'a Kind,
+    sent: &'a ServedKind,
     /// The kind of the rule that matches.
-    pub(super) kind: &'a Kind,
+    pub(super) kind: &'a ServedKind,
     sub: &'a str,
     /// What a conversion webhook has answered.
-    translated: &'a TranslationCache,
+    translated: &'a ConversionCache,
 }
 
 /// What happens to fields that the schema does not have.
@@ -35,9 +35,13 @@ fn or_own<'a>(text: &'a str, own: &'a str) -> &'a str {
     if text.is_empty() { own } else { text }
 }
 
-impl<'a> Form<'a> {
-    /// Conversions that are not known yet are noted in `translated`; see [`TranslationCache::complete`].
-    pub(super) fn new(target: &WriteTarget<'a>, kind: &'a Kind, translated: &'a TranslationCache) -> Self {
+impl<'a> ReviewedForm<'a> {
+    /// Conversions that are not known yet are noted in `translated`; see [`ConversionCache::complete`].
+    pub(super) fn new(
+        target: &WriteTarget<'a>,
+        kind: &'a ServedKind,
+        translated: &'a ConversionCache,
+    ) -> Self {
         Self { sent: target.kind, kind, sub: target.sub, translated }
     }
 
@@ -94,8 +98,8 @@ impl<'a> Form<'a> {
             schema::default::apply(schema, &mut shown).map_err(|error| error.to_string())?;
         }
         // Each mutation is limited, but many of them add up.
-        let within = |limit: Size| limit.check(&shown);
-        let limited = within(DOCUMENT).or_else(|_| within(DOCUMENT.max(Size::of(object))));
+        let within = |limit: TreeSize| limit.check(&shown);
+        let limited = within(DOCUMENT).or_else(|_| within(DOCUMENT.max(TreeSize::of(object))));
         limited.map_err(|excess| format!("the changed object has {excess}"))?;
         if self.sub == "scale" {
             let mut object = object.clone();
@@ -118,7 +122,7 @@ impl<'a> Form<'a> {
 }
 
 /// `kind` and `resource` of a request for a subresource or the object itself.
-fn names(kind: &Kind, sub: &str) -> (Tree, Tree) {
+fn names(kind: &ServedKind, sub: &str) -> (Tree, Tree) {
     let resource = &kind.resource;
     let (group, version, word) = match kind.subresource(sub) {
         Some(sub) => {
@@ -133,8 +137,8 @@ fn names(kind: &Kind, sub: &str) -> (Tree, Tree) {
 }
 
 /// The name of the object that a write is about. That of a new object is in the object, and a collection has none.
-pub(super) fn name<'a>(write: &Write<'a>, object: &'a Tree) -> &'a str {
-    if write.target.operation == Operation::Create && write.target.sub.is_empty() {
+pub(super) fn name<'a>(write: &ReviewedWrite<'a>, object: &'a Tree) -> &'a str {
+    if write.target.operation == AdmissionOperation::Create && write.target.sub.is_empty() {
         tree::str_at(object, "metadata.name")
     } else {
         write.name
@@ -142,7 +146,7 @@ pub(super) fn name<'a>(write: &Write<'a>, object: &'a Tree) -> &'a str {
 }
 
 /// The attributes of a request without its objects, as AdmissionReviews and expressions contain them.
-pub(super) fn attributes(write: &Write<'_>, form: Form<'_>, object: &Tree) -> Map {
+pub(super) fn attributes(write: &ReviewedWrite<'_>, form: ReviewedForm<'_>, object: &Tree) -> Map {
     let target = &write.target;
     let (kind, resource) = names(form.kind, target.sub);
     let (request_kind, request_resource) = names(form.sent, target.sub);

@@ -3,9 +3,9 @@
 //! The request is refused when it is created, so the decision holds whichever controller approves requests. A node that
 //! renews its certificate uses no token.
 
-use super::Review;
+use super::PluginRequest;
 use crate::signing::{self, HOST_KEY, IS_READY, IS_TAKEN, SERVERS, ServerNames};
-use kinds::certificates::request::Request;
+use kinds::certificates::request::VerifiedCsr;
 use kinds::tree;
 use mvcc::{Key, Precondition};
 use schema::Tree;
@@ -26,7 +26,7 @@ struct NodeNameStatus<'a> {
 }
 
 /// Returns why the holder of a token may not send this request.
-pub(super) fn refusal(review: &mut Review<'_>, request: &Request) -> Option<String> {
+pub(super) fn refusal(review: &mut PluginRequest<'_>, request: &VerifiedCsr) -> Option<String> {
     let context = review.context;
     let name = request.common_name.strip_prefix("system:node:")?;
     let why = match schema::selectors::names::subdomain_problems(name).first() {
@@ -39,7 +39,7 @@ pub(super) fn refusal(review: &mut Review<'_>, request: &Request) -> Option<Stri
     why.inspect(|why| tracing::warn!(token = %context.user.name, %why, "refused a node that asked to join"))
 }
 
-fn taken(review: &mut Review<'_>, name: &str, request: &Request) -> Option<String> {
+fn taken(review: &mut PluginRequest<'_>, name: &str, request: &VerifiedCsr) -> Option<String> {
     let (objects, key) = (review.objects(), Key::new("nodes", "", name));
     let revision = review.view.entry(&key).map(|entry| entry.revision);
     review.require(match revision {

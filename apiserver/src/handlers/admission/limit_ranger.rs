@@ -3,7 +3,7 @@
 //!
 //! Upstream: `plugin/pkg/admission/limitranger`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult};
 use kinds::core::limits;
 use kinds::{Subresource, tree};
@@ -11,14 +11,14 @@ use schema::Tree;
 
 const RANGES: &str = "limitranges";
 
-pub(super) fn mutate(review: &Review<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
     if review.kind.resource.plural == "pods" && applies(review, old) {
         limits::default_pod(object, &ranges(review));
     }
     Ok(())
 }
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if !applies(review, old) {
         return Ok(());
     }
@@ -29,18 +29,18 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
 }
 
 /// Applies to new pods, resizes of pods, and new or changed claims, but not to objects that are being deleted.
-fn applies(review: &Review<'_>, old: Option<&Tree>) -> bool {
+fn applies(review: &PluginRequest<'_>, old: Option<&Tree>) -> bool {
     let is_limited = review.kind.resource.group.is_empty()
         && matches!(
             (review.kind.resource.plural.as_str(), review.sub, review.operation),
-            ("pods" | "persistentvolumeclaims", Subresource::None, Operation::Create)
-                | ("persistentvolumeclaims", Subresource::None, Operation::Update)
-                | ("pods", Subresource::Resize, Operation::Update)
+            ("pods" | "persistentvolumeclaims", Subresource::None, AdmissionOperation::Create)
+                | ("persistentvolumeclaims", Subresource::None, AdmissionOperation::Update)
+                | ("pods", Subresource::Resize, AdmissionOperation::Update)
         );
     is_limited && old.is_none_or(|old| tree::at(old, "metadata.deletionTimestamp").is_none())
 }
 
-fn ranges(review: &Review<'_>) -> Vec<Tree> {
+fn ranges(review: &PluginRequest<'_>) -> Vec<Tree> {
     let namespace = review.context.info.namespace.as_str();
     if review.view.count(RANGES, Some(namespace)) == 0 {
         return Vec::new();

@@ -66,34 +66,35 @@ mod variables;
 mod watched;
 mod webhook;
 
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::request::options::DeleteOptions;
 use crate::resources::status::ApiResult;
-use crate::resources::storage::objects::Objects;
-use crate::state::context::Context;
-pub(crate) use crate::state::reviewers::Operation;
+use crate::resources::storage::objects::StoredObjectView;
+use crate::state::context::RequestContext;
+use crate::state::options::AdmissionPlugin;
+pub(crate) use crate::state::reviewers::AdmissionOperation;
 use crate::state::reviewers::{
-    Attempts, Cluster, NoteLists, Notes, Phase, Plugins, Reviewer, Write, WriteTarget,
+    AdmissionContext, AdmissionPhase, AdmissionReviewer, NoteLists, ReviewNotes, ReviewedWrite, RunPlugins,
+    WriteAttempts, WriteTarget,
 };
-use crate::state::switches::Plugin;
 pub(crate) use connections::ask_to_connect;
 use kinds::Subresource;
 use mvcc::{Precondition, View};
-pub(crate) use policy::{Policies, follow_types};
+pub(crate) use policy::{AdmissionPolicies, follow_types};
 use schema::Tree;
 pub(crate) use service_account::await_default_account;
 use std::sync::Arc;
-pub(crate) use webhook::Webhooks;
+pub(crate) use webhook::AdmissionWebhooks;
 
 /// What admission adds to a write: preconditions that must hold when it is applied, and operations on other objects in the
 /// same transaction. The object itself is written last, so that the last revision of the transaction is its own.
 #[derive(Debug, Default)]
-pub(crate) struct Effects {
+pub(crate) struct AdmissionEffects {
     pub(crate) preconditions: Vec<Precondition>,
-    operations: Vec<mvcc::Operation>,
+    operations: Vec<mvcc::WriteOperation>,
 }
 
-impl Effects {
+impl AdmissionEffects {
     /// Effects with one precondition.
     pub(crate) fn requiring(precondition: Precondition) -> Self {
         Self { preconditions: vec![precondition], operations: Vec::new() }
@@ -101,7 +102,7 @@ impl Effects {
 
     /// The parts of the transaction, with `last` as the last operation. Allocated in their exact size, because the log keeps
     /// them.
-    pub(crate) fn with(self, last: mvcc::Operation) -> (Vec<Precondition>, Vec<mvcc::Operation>) {
+    pub(crate) fn with(self, last: mvcc::WriteOperation) -> (Vec<Precondition>, Vec<mvcc::WriteOperation>) {
         let mut operations = Vec::with_capacity(self.operations.len() + 1);
         operations.extend(self.operations);
         operations.push(last);
@@ -114,10 +115,10 @@ impl Effects {
 /// The attributes of a write that are the same in all of its attempts.
 #[derive(Clone, Copy)]
 pub(crate) struct WriteAttributes<'a> {
-    pub(crate) context: &'a Context,
-    pub(crate) kind: &'a Kind,
+    pub(crate) context: &'a RequestContext,
+    pub(crate) kind: &'a ServedKind,
     pub(crate) sub: &'a str,
-    pub(crate) operation: Operation,
+    pub(crate) operation: AdmissionOperation,
     pub(crate) dry_run: bool,
     /// The options of a deletion.
     pub(crate) delete: Option<&'a DeleteOptions>,
@@ -127,7 +128,7 @@ impl<'a> WriteAttributes<'a> {
     fn target(&self) -> WriteTarget<'a> {
         let Self { context, kind, sub, operation, .. } = *self;
         let server = &context.server;
-        let cluster = Cluster {
+        let cluster = AdmissionContext {
             store: &server.store,
             staging: context.staging.as_deref(),
             codec: &server.codec,
@@ -144,24 +145,24 @@ impl<'a> WriteAttributes<'a> {
     }
 
     /// The reviewers that may change the object or refuse the write, usually none.
-    fn reviewers(&self, phase: Phase) -> Vec<&'a Arc<dyn Reviewer>> {
+    fn reviewers(&self, phase: AdmissionPhase) -> Vec<&'a Arc<dyn AdmissionReviewer>> {
         let server = &self.context.server;
         let view = server.store.view();
         let configured = server.reviewers.iter().filter(|reviewer| reviewer.is_configured(&view, phase));
         let concerned = configured.filter(|reviewer| match phase {
-            Phase::Mutating => reviewer.mutates(&self.target()),
-            Phase::Validating => reviewer.validates(&self.target()),
+            AdmissionPhase::Mutating => reviewer.mutates(&self.target()),
+            AdmissionPhase::Validating => reviewer.validates(&self.target()),
         });
         concerned.collect()
     }
 
     /// Whether any reviewer may change the object.
     pub(crate) fn is_mutated(&self) -> bool {
-        !self.reviewers(Phase::Mutating).is_empty()
+        !self.reviewers(AdmissionPhase::Mutating).is_empty()
     }
 
-    fn write(&self, notes: &'a Notes, plugins: &'a Plugins<'a>) -> Write<'a> {
-        Write {
+    fn write(&self, notes: &'a ReviewNotes, plugins: &'a RunPlugins<'a>) -> ReviewedWrite<'a> {
+        ReviewedWrite {
             target: self.target(),
             name: &self.context.info.path_name,
             user: &self.context.user,
@@ -173,7 +174,7 @@ impl<'a> WriteAttributes<'a> {
     }
 
     /// Passes on what the reviewers said.
-    fn report(&self, notes: Notes) {
+    fn report(&self, notes: ReviewNotes) {
         let NoteLists { warnings, annotations } = notes.into_inner();
         warnings.into_iter().for_each(|text| self.context.warnings.add(text));
         self.context.annotations.add(annotations);
@@ -185,9 +186,9 @@ pub(crate) async fn ask_to_mutate(
     subject: WriteAttributes<'_>,
     mut object: Tree,
     old: Option<&Tree>,
-    tries: &mut Attempts,
+    tries: &mut WriteAttempts,
 ) -> ApiResult<Tree> {
-    let reviewers = subject.reviewers(Phase::Mutating);
+    let reviewers = subject.reviewers(AdmissionPhase::Mutating);
     if reviewers.is_empty() {
         return Ok(object);
     }
@@ -195,12 +196,12 @@ pub(crate) async fn ask_to_mutate(
     let sub = Subresource::parse(sub).unwrap_or(Subresource::None);
     let plugins = |object: &mut Tree| {
         // The effects are dropped: the pinned phase runs again on the view that the write is decided on.
-        let (view, mut effects) = (subject.target().cluster.view(), Effects::default());
-        let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+        let (view, mut effects) = (subject.target().cluster.view(), AdmissionEffects::default());
+        let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
         mutate(&mut review, object, old)
     };
     plugins(&mut object)?;
-    let notes = Notes::default();
+    let notes = ReviewNotes::default();
     // Boxed, so that what few writes need is not part of every write's future.
     let _span = context.span("mutating admission");
     let asked =
@@ -215,13 +216,13 @@ pub(crate) async fn ask_to_validate(
     subject: WriteAttributes<'_>,
     object: &Tree,
     old: Option<&Tree>,
-    tries: &mut Attempts,
+    tries: &mut WriteAttempts,
 ) -> ApiResult<()> {
-    let reviewers = subject.reviewers(Phase::Validating);
+    let reviewers = subject.reviewers(AdmissionPhase::Validating);
     if reviewers.is_empty() {
         return Ok(());
     }
-    let notes = Notes::default();
+    let notes = ReviewNotes::default();
     let _span = subject.context.span("validating admission");
     let asked = Box::pin(async {
         tries.validate(&reviewers, &subject.write(&notes, &|_| Ok(())), object, old).await
@@ -235,11 +236,11 @@ pub(crate) async fn ask_to_validate(
 pub(crate) async fn ask_to_delete(
     subject: WriteAttributes<'_>,
     old: &Tree,
-    tries: &mut Attempts,
+    tries: &mut WriteAttempts,
 ) -> ApiResult<()> {
-    let reviewers = subject.reviewers(Phase::Mutating);
+    let reviewers = subject.reviewers(AdmissionPhase::Mutating);
     if !reviewers.is_empty() {
-        let notes = Notes::default();
+        let notes = ReviewNotes::default();
         let _span = subject.context.span("mutating admission");
         let asked = Box::pin(async {
             tries.mutate(&reviewers, &subject.write(&notes, &|_| Ok(())), Tree::Null, Some(old)).await
@@ -254,13 +255,14 @@ pub(crate) async fn ask_to_delete(
 /// Asks the reviewers about an object that is not stored itself, such as a binding, a review or the options of a
 /// connection. Returns it with their changes.
 pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> ApiResult<Tree> {
-    let (mutating, validating) = (subject.reviewers(Phase::Mutating), subject.reviewers(Phase::Validating));
+    let (mutating, validating) =
+        (subject.reviewers(AdmissionPhase::Mutating), subject.reviewers(AdmissionPhase::Validating));
     if mutating.is_empty() && validating.is_empty() {
         return Ok(object);
     }
-    let notes = Notes::default();
+    let notes = ReviewNotes::default();
     let asked = Box::pin(async {
-        let (write, mut tries) = (subject.write(&notes, &|_| Ok(())), Attempts::default());
+        let (write, mut tries) = (subject.write(&notes, &|_| Ok(())), WriteAttempts::default());
         let object = tries.mutate(&mutating, &write, object, None).await?;
         tries.validate(&validating, &write, &object, None).await?;
         Ok(object)
@@ -271,38 +273,42 @@ pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> Api
 }
 
 /// Runs the plugins for a Binding, before the reviewers see it.
-pub(crate) fn prepare_binding(context: &Context, kind: &Kind, binding: &mut Tree) -> ApiResult<()> {
+pub(crate) fn prepare_binding(
+    context: &RequestContext,
+    kind: &ServedKind,
+    binding: &mut Tree,
+) -> ApiResult<()> {
     let view = context.server.store.view();
     let switches = &context.server.config.switches;
-    if switches.has(Plugin::NamespaceLifecycle) {
+    if switches.has(AdmissionPlugin::NamespaceLifecycle) {
         namespace_lifecycle::admit_binding(&view, kind, context.namespace(), binding)?;
     }
-    if switches.has(Plugin::PodTopologyLabels) {
+    if switches.has(AdmissionPlugin::PodTopologyLabels) {
         topology_labels::mutate_binding(&view, binding);
     }
     Ok(())
 }
 
 /// A write that admission plugins check.
-pub(crate) struct Review<'a> {
-    pub(crate) context: &'a Context,
-    pub(crate) kind: &'a Kind,
+pub(crate) struct PluginRequest<'a> {
+    pub(crate) context: &'a RequestContext,
+    pub(crate) kind: &'a ServedKind,
     pub(crate) sub: Subresource,
-    pub(crate) operation: Operation,
+    pub(crate) operation: AdmissionOperation,
     pub(crate) view: &'a View,
     pub(crate) dry_run: bool,
-    effects: &'a mut Effects,
+    effects: &'a mut AdmissionEffects,
 }
 
-impl<'a> Review<'a> {
+impl<'a> PluginRequest<'a> {
     pub(crate) fn new(
-        context: &'a Context,
-        kind: &'a Kind,
+        context: &'a RequestContext,
+        kind: &'a ServedKind,
         sub: Subresource,
-        operation: Operation,
+        operation: AdmissionOperation,
         view: &'a View,
         dry_run: bool,
-        effects: &'a mut Effects,
+        effects: &'a mut AdmissionEffects,
     ) -> Self {
         Self { context, kind, sub, operation, view, dry_run, effects }
     }
@@ -313,24 +319,28 @@ impl<'a> Review<'a> {
     }
 
     /// Adds an operation on another object to the transaction.
-    pub(crate) fn also(&mut self, operation: mvcc::Operation) {
+    pub(crate) fn also(&mut self, operation: mvcc::WriteOperation) {
         self.effects.operations.push(operation);
     }
 
     /// Runs a plugin that may refuse the write, if it is enabled.
-    fn run(&mut self, plugin: Plugin, run: impl FnOnce(&mut Self) -> ApiResult<()>) -> ApiResult<()> {
+    fn run(
+        &mut self,
+        plugin: AdmissionPlugin,
+        run: impl FnOnce(&mut Self) -> ApiResult<()>,
+    ) -> ApiResult<()> {
         if self.context.server.config.switches.has(plugin) { run(self) } else { Ok(()) }
     }
 
     /// Runs a plugin that only changes the object, if it is enabled.
-    fn change(&self, plugin: Plugin, change: impl FnOnce(&Self)) {
+    fn change(&self, plugin: AdmissionPlugin, change: impl FnOnce(&Self)) {
         if self.context.server.config.switches.has(plugin) {
             change(self);
         }
     }
 
     /// The objects of the view.
-    pub(crate) fn objects(&self) -> Objects<'a> {
+    pub(crate) fn objects(&self) -> StoredObjectView<'a> {
         self.context.objects(self.view)
     }
 
@@ -348,30 +358,43 @@ impl<'a> Review<'a> {
 }
 
 /// Runs the plugins that change the object, in upstream's order.
-pub(crate) fn mutate(review: &mut Review<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
-    review.run(Plugin::NamespaceLifecycle, |review| namespace_lifecycle::admit(review, object))?;
-    review.run(Plugin::LimitRanger, |review| limit_ranger::mutate(review, object, old))?;
-    review.run(Plugin::ServiceAccount, |review| service_account::mutate(review, object))?;
-    review.run(Plugin::NodeRestriction, |review| node_restriction::admit(review, object, old))?;
-    review.change(Plugin::TaintNodesByCondition, |review| taint_nodes::mutate(review, object));
-    review.change(Plugin::AlwaysPullImages, |review| optional::pull_always(review, object, old));
-    review.run(Plugin::Priority, |review| priority::mutate(review, object, old))?;
-    review.change(Plugin::DefaultTolerationSeconds, |review| default_tolerations::mutate(review, object));
-    review.change(Plugin::ExtendedResourceToleration, |review| optional::tolerate_resources(review, object));
-    review.change(Plugin::DefaultIngressClass, |review| default_ingress_class::mutate(review, object));
+pub(crate) fn mutate(review: &mut PluginRequest<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
+    review.run(AdmissionPlugin::NamespaceLifecycle, |review| namespace_lifecycle::admit(review, object))?;
+    review.run(AdmissionPlugin::LimitRanger, |review| limit_ranger::mutate(review, object, old))?;
+    review.run(AdmissionPlugin::ServiceAccount, |review| service_account::mutate(review, object))?;
+    review.run(AdmissionPlugin::NodeRestriction, |review| node_restriction::admit(review, object, old))?;
+    review.change(AdmissionPlugin::TaintNodesByCondition, |review| taint_nodes::mutate(review, object));
+    review.change(AdmissionPlugin::AlwaysPullImages, |review| optional::pull_always(review, object, old));
+    review.run(AdmissionPlugin::Priority, |review| priority::mutate(review, object, old))?;
+    review.change(AdmissionPlugin::DefaultTolerationSeconds, |review| {
+        default_tolerations::mutate(review, object)
+    });
+    review.change(AdmissionPlugin::ExtendedResourceToleration, |review| {
+        optional::tolerate_resources(review, object)
+    });
+    review
+        .change(AdmissionPlugin::DefaultIngressClass, |review| default_ingress_class::mutate(review, object));
     let is_group = review.is_on("scheduling.k8s.io", "podgroups", Subresource::None);
-    let protection = if is_group { Plugin::PodGroupProtection } else { Plugin::StorageObjectInUseProtection };
+    let protection = if is_group {
+        AdmissionPlugin::PodGroupProtection
+    } else {
+        AdmissionPlugin::StorageObjectInUseProtection
+    };
     review.change(protection, |review| storage_protection::mutate(review, object));
-    review.run(Plugin::RuntimeClass, |review| runtime_class::mutate(review, object))?;
-    review.change(Plugin::DefaultStorageClass, |review| storage_class::mutate(review, object));
-    review.change(Plugin::PodTopologyLabels, |review| topology_labels::mutate(review, object));
+    review.run(AdmissionPlugin::RuntimeClass, |review| runtime_class::mutate(review, object))?;
+    review.change(AdmissionPlugin::DefaultStorageClass, |review| storage_class::mutate(review, object));
+    review.change(AdmissionPlugin::PodTopologyLabels, |review| topology_labels::mutate(review, object));
     rehearsal::mutate(review, object, old);
     Ok(())
 }
 
 /// Sets fields that depend on the cluster or the request: addresses and ports, the requester, times. Runs after the strategy
 /// has prepared the object.
-pub(crate) fn allocate(review: &mut Review<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(crate) fn allocate(
+    review: &mut PluginRequest<'_>,
+    object: &mut Tree,
+    old: Option<&Tree>,
+) -> ApiResult<()> {
     certificates::complete(review, object, old);
     device_claims::complete(review, object);
     device_claims::check(review, object, old)?;
@@ -379,40 +402,49 @@ pub(crate) fn allocate(review: &mut Review<'_>, object: &mut Tree, old: Option<&
 }
 
 /// Releases addresses before an object is deleted.
-pub(crate) fn release(review: &mut Review<'_>, old: &Tree) {
+pub(crate) fn release(review: &mut PluginRequest<'_>, old: &Tree) {
     service_addresses::release(review, None, old);
 }
 
 /// Plugins that accept or refuse the object, after the strategy has validated it.
-pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if review.operation == Operation::Delete {
-        review.run(Plugin::NamespaceLifecycle, |review| namespace_lifecycle::admit(review, object))?;
-        review.run(Plugin::NodeRestriction, |review| node_restriction::admit(review, object, old))?;
+pub(crate) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if review.operation == AdmissionOperation::Delete {
+        review
+            .run(AdmissionPlugin::NamespaceLifecycle, |review| namespace_lifecycle::admit(review, object))?;
+        review
+            .run(AdmissionPlugin::NodeRestriction, |review| node_restriction::admit(review, object, old))?;
     }
     let switches = &review.context.server.config.switches;
     if !switches.allows_privileged {
         optional::refuse_privileged(review, object)?;
     }
-    review.run(Plugin::LimitPodHardAntiAffinityTopology, |review| {
+    review.run(AdmissionPlugin::LimitPodHardAntiAffinityTopology, |review| {
         optional::limit_anti_affinity(review, object)
     })?;
-    review.run(Plugin::LimitRanger, |review| limit_ranger::validate(review, object, old))?;
-    review.run(Plugin::PodSecurity, |review| pod_security::validate(review, object, old))?;
-    review.run(Plugin::Priority, |review| priority::validate(review, object))?;
-    review.run(Plugin::OwnerReferencesPermissionEnforcement, |review| {
+    review.run(AdmissionPlugin::LimitRanger, |review| limit_ranger::validate(review, object, old))?;
+    review.run(AdmissionPlugin::PodSecurity, |review| pod_security::validate(review, object, old))?;
+    review.run(AdmissionPlugin::Priority, |review| priority::validate(review, object))?;
+    review.run(AdmissionPlugin::OwnerReferencesPermissionEnforcement, |review| {
         owner_permissions::validate(review, object, old)
     })?;
-    review.run(Plugin::PersistentVolumeClaimResize, |review| claim_resize::validate(review, object, old))?;
-    review.run(Plugin::RuntimeClass, |review| runtime_class::validate(review, object))?;
-    review.run(Plugin::PodGroupWorkloadExists, |review| pod_group::validate(review, object))?;
-    review
-        .run(Plugin::NodeDeclaredFeatureValidator, |review| node_features::validate(review, object, old))?;
-    review.run(Plugin::PodResizeValidator, |review| pod_resize::validate(review, object, old))?;
+    review.run(AdmissionPlugin::PersistentVolumeClaimResize, |review| {
+        claim_resize::validate(review, object, old)
+    })?;
+    review.run(AdmissionPlugin::RuntimeClass, |review| runtime_class::validate(review, object))?;
+    review.run(AdmissionPlugin::PodGroupWorkloadExists, |review| pod_group::validate(review, object))?;
+    review.run(AdmissionPlugin::NodeDeclaredFeatureValidator, |review| {
+        node_features::validate(review, object, old)
+    })?;
+    review.run(AdmissionPlugin::PodResizeValidator, |review| pod_resize::validate(review, object, old))?;
     certificates::validate(review, object, old)?;
-    review.run(Plugin::ClusterTrustBundleAttest, |review| pod_certificates::attest(review, object, old))?;
+    review.run(AdmissionPlugin::ClusterTrustBundleAttest, |review| {
+        pod_certificates::attest(review, object, old)
+    })?;
     pod_certificates::validate_answer(review, object, old)?;
-    review.run(Plugin::DenyServiceExternalIPs, |review| optional::deny_external_ips(review, object, old))?;
-    review.run(Plugin::NodeRestriction, |review| node_claims::validate(review, object, old))?;
+    review.run(AdmissionPlugin::DenyServiceExternalIPs, |review| {
+        optional::deny_external_ips(review, object, old)
+    })?;
+    review.run(AdmissionPlugin::NodeRestriction, |review| node_claims::validate(review, object, old))?;
     role_escalation::validate(review, object, old)?;
     policy::validate_params(review, object, old)?;
     if switches.is_standalone() {
@@ -426,8 +458,8 @@ pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
 
 /// Adds the usage of a create or an update to the quotas. The caller reports a refusal after [`ask_to_validate`], because
 /// quotas are the last of upstream's plugins.
-pub(crate) fn charge(review: &mut Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    review.run(Plugin::ResourceQuota, |review| resource_quota::validate(review, object, old))
+pub(crate) fn charge(review: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    review.run(AdmissionPlugin::ResourceQuota, |review| resource_quota::validate(review, object, old))
 }
 
 #[cfg(test)]

@@ -3,12 +3,12 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/namespace/lifecycle`.
 
-use super::{Operation, Review};
-use crate::resources::catalog::Kind;
-use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
-use crate::resources::storage::objects::Objects;
+use super::{AdmissionOperation, PluginRequest};
+use crate::resources::catalog::ServedKind;
+use crate::resources::status::{ApiError, ApiResult, GroupResource, StatusCause};
+use crate::resources::storage::objects::StoredObjectView;
 use kinds::tree;
-use mvcc::{Object, Precondition, View};
+use mvcc::{Precondition, StoredObject, View};
 use schema::Tree;
 use std::sync::Arc;
 
@@ -20,11 +20,11 @@ const ACTIVE: &str = "Active";
 /// Namespaces that cannot be deleted.
 const PROTECTED: [&str; 3] = ["default", "kube-public", "kube-system"];
 
-pub(super) fn admit(review: &mut Review<'_>, object: &Tree) -> ApiResult<()> {
+pub(super) fn admit(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
     let info = &review.context.info;
     if review.is_core("namespaces") {
         let name = &info.path_name;
-        if review.operation == Operation::Delete && PROTECTED.contains(&name.as_str()) {
+        if review.operation == AdmissionOperation::Delete && PROTECTED.contains(&name.as_str()) {
             return Err(ApiError::forbidden(
                 &review.kind.group_resource,
                 name,
@@ -33,11 +33,14 @@ pub(super) fn admit(review: &mut Review<'_>, object: &Tree) -> ApiResult<()> {
         }
         return Ok(());
     }
-    if !review.kind.resource.namespaced || review.operation != Operation::Create || !review.kind.is_stored() {
+    if !review.kind.resource.namespaced
+        || review.operation != AdmissionOperation::Create
+        || !review.kind.is_stored()
+    {
         return Ok(());
     }
     let namespace = info.namespace.as_str();
-    let Objects { codec, view, .. } = review.objects();
+    let StoredObjectView { codec, view, .. } = review.objects();
     let stored = view
         .find("namespaces", "", namespace)
         .ok_or_else(|| ApiError::not_found(&GroupResource::new("", "namespaces"), namespace))?;
@@ -52,7 +55,12 @@ pub(super) fn admit(review: &mut Review<'_>, object: &Tree) -> ApiResult<()> {
 
 /// No pod starts in a namespace that is being deleted. The view may be outdated, so a missing namespace is left to the lookup of
 /// the pod.
-pub(super) fn admit_binding(view: &View, kind: &Kind, namespace: &str, binding: &Tree) -> ApiResult<()> {
+pub(super) fn admit_binding(
+    view: &View,
+    kind: &ServedKind,
+    namespace: &str,
+    binding: &Tree,
+) -> ApiResult<()> {
     match view.find("namespaces", "", namespace) {
         Some(stored) if is_in_phase(&stored.object, "Terminating") => {
             Err(terminating(kind, binding, namespace))
@@ -63,28 +71,28 @@ pub(super) fn admit_binding(view: &View, kind: &Kind, namespace: &str, binding: 
 
 /// The attribute of an active namespace. Shared with the stored object where possible, so that the log keeps no copy for every
 /// create.
-fn active(namespace: &Object) -> (Arc<str>, Arc<str>) {
+fn active(namespace: &StoredObject) -> (Arc<str>, Arc<str>) {
     let own = namespace.attributes.iter().find(|(name, value)| &**name == PHASE && &**value == ACTIVE);
     own.cloned().unwrap_or_else(|| (PHASE.into(), ACTIVE.into()))
 }
 
-pub(super) fn is_active(namespace: &Object) -> bool {
+pub(super) fn is_active(namespace: &StoredObject) -> bool {
     is_in_phase(namespace, ACTIVE)
 }
 
 /// Whether a stored namespace has a phase. Called for every create, so the object is not decoded.
-fn is_in_phase(namespace: &Object, phase: &str) -> bool {
+fn is_in_phase(namespace: &StoredObject, phase: &str) -> bool {
     namespace.attributes.iter().any(|(name, value)| &**name == PHASE && &**value == phase)
 }
 
-fn terminating(kind: &Kind, object: &Tree, namespace: &str) -> ApiError {
+fn terminating(kind: &ServedKind, object: &Tree, namespace: &str) -> ApiError {
     let name = tree::str_at(object, "metadata.name");
     let message = format!("namespace {namespace} is being terminated");
     ApiError::Forbidden {
         resource: kind.group_resource.clone(),
         name: name.to_owned(),
         text: format!("unable to create new content in namespace {namespace} because it is being terminated"),
-        causes: vec![Cause {
+        causes: vec![StatusCause {
             reason: "NamespaceTerminating".into(),
             message,
             field: "metadata.namespace".into(),

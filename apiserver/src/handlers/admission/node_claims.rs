@@ -2,7 +2,7 @@
 //!
 //! Both checks read all Nodes. They run only for a write that changes the value, which a node does once when its host starts.
 
-use super::Review;
+use super::PluginRequest;
 use crate::resources::status::{ApiError, ApiResult};
 use kinds::networking::service_cidr;
 use kinds::tree;
@@ -16,7 +16,7 @@ const WIREGUARD_KEY: &str = "kontiki.local/wireguard-key";
 const PREFIX_V4: u8 = 24;
 const PREFIX_V6: u8 = 64;
 
-pub(super) fn validate(review: &Review<'_>, node: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(review: &PluginRequest<'_>, node: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if !review.is_on("", "nodes", review.sub) {
         return Ok(());
     }
@@ -31,7 +31,7 @@ pub(super) fn validate(review: &Review<'_>, node: &Tree, old: Option<&Tree>) -> 
     }
 }
 
-fn foreign_range(review: &Review<'_>, node: &Tree, old: &Tree) -> Option<String> {
+fn foreign_range(review: &PluginRequest<'_>, node: &Tree, old: &Tree) -> Option<String> {
     let wanted = ranges(node);
     if wanted.is_empty() || wanted == ranges(old) {
         return None;
@@ -61,7 +61,7 @@ fn foreign_range(review: &Review<'_>, node: &Tree, old: &Tree) -> Option<String>
 }
 
 /// WireGuard identifies a peer by its key, so a copy would redirect the packets for the node that has the key.
-fn foreign_key(review: &Review<'_>, node: &Tree, old: &Tree) -> Option<String> {
+fn foreign_key(review: &PluginRequest<'_>, node: &Tree, old: &Tree) -> Option<String> {
     let wanted = key(node).filter(|wanted| !wanted.is_empty() && key(old) != Some(wanted))?;
     let is_mentioned = |json: &[u8]| std::str::from_utf8(json).is_ok_and(|json| json.contains(wanted));
     let nodes = review.objects().core_where("nodes", "", is_mentioned);

@@ -2,14 +2,15 @@
 //!
 //! Upstream: `plugin/pkg/admission/nodedeclaredfeatures`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult};
 use kinds::core::pod::node_fit;
 use kinds::{Subresource, tree};
 use schema::Tree;
 
-pub(super) fn validate(review: &Review<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    let resizes = review.is_on("", "pods", Subresource::Resize) && review.operation == Operation::Update;
+pub(super) fn validate(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    let resizes =
+        review.is_on("", "pods", Subresource::Resize) && review.operation == AdmissionOperation::Update;
     let Some(old) = old.filter(|_| resizes) else { return Ok(()) };
     let name = tree::str_at(pod, "spec.nodeName");
     // The plugin for resizes refuses a pod whose node is missing.

@@ -3,16 +3,16 @@
 //!
 //! Upstream: `plugin/pkg/admission/noderestriction`.
 
-use super::{Operation, Review, certificates};
-use crate::filters::authorization::Snapshot;
+use super::{AdmissionOperation, PluginRequest, certificates};
+use crate::filters::authorization::PermissionSnapshot;
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
-use crate::resources::storage::objects::Objects;
+use crate::resources::storage::objects::StoredObjectView;
 use access::UserInfo;
-use access::node::restriction::{self, Refusal, Write};
-use access::rbac::{Attributes, Decision};
+use access::node::restriction::{self, NodeRestrictionError, NodeWrite};
+use access::rbac::{AuthorizationDecision, RequestAttributes};
 use schema::Tree;
 
-pub(super) fn admit(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn admit(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let context = review.context;
     let Some(node) = access::node::identity(&context.user) else { return Ok(()) };
     let permissions = context.server.permissions();
@@ -21,12 +21,12 @@ pub(super) fn admit(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> A
         "" => object.pointer("/metadata/name").and_then(Tree::as_str).unwrap_or_default(),
         name => name,
     };
-    let write = Write {
+    let write = NodeWrite {
         operation: match review.operation {
-            Operation::Create => restriction::Operation::Create,
-            Operation::Update => restriction::Operation::Update,
-            Operation::Delete => restriction::Operation::Delete,
-            Operation::Connect => return Ok(()),
+            AdmissionOperation::Create => restriction::RestrictedOperation::Create,
+            AdmissionOperation::Update => restriction::RestrictedOperation::Update,
+            AdmissionOperation::Delete => restriction::RestrictedOperation::Delete,
+            AdmissionOperation::Connect => return Ok(()),
         },
         group: &review.kind.resource.group,
         resource: &review.kind.resource.plural,
@@ -37,8 +37,10 @@ pub(super) fn admit(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> A
         old: old.unwrap_or(&Tree::Null),
     };
     restriction::admit(&objects, &context.user, &write).map_err(|refusal| match refusal {
-        Refusal::Forbidden(forbidden) => ApiError::Denied(forbidden),
-        Refusal::NotFound { resource, name } => ApiError::not_found(&GroupResource::new("", resource), &name),
+        NodeRestrictionError::Forbidden(forbidden) => ApiError::Denied(forbidden),
+        NodeRestrictionError::NotFound { resource, name } => {
+            ApiError::not_found(&GroupResource::new("", resource), &name)
+        }
     })?;
     super::pod_certificates::restrict_node(review, object, node)?;
     certificates::restrict_node(review, object, node)
@@ -46,11 +48,11 @@ pub(super) fn admit(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> A
 
 /// Gives the rules access to stored objects and current permissions.
 struct RestrictionLookup<'a> {
-    objects: Objects<'a>,
-    permissions: &'a Snapshot,
+    objects: StoredObjectView<'a>,
+    permissions: &'a PermissionSnapshot,
 }
 
-impl restriction::Objects for RestrictionLookup<'_> {
+impl restriction::RestrictionObjects for RestrictionLookup<'_> {
     fn pod(&self, namespace: &str, name: &str) -> Option<Tree> {
         self.objects.core("pods", namespace, name)
     }
@@ -70,7 +72,7 @@ impl restriction::Objects for RestrictionLookup<'_> {
         wanted.flatten().filter_map(audience).collect()
     }
 
-    fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
+    fn authorize(&self, user: &UserInfo, attributes: &RequestAttributes) -> AuthorizationDecision {
         self.permissions.authorizer().authorize(user, attributes)
     }
 }

@@ -3,7 +3,7 @@
 //! Upstream: `plugin/pkg/admission/alwayspullimages`, `plugin/pkg/admission/antiaffinity`,
 //! `plugin/pkg/admission/extendedresourcetoleration`, `plugin/pkg/admission/network/denyserviceexternalips`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult};
 use json_tree::json;
 use kinds::core::pod::is_extended;
@@ -17,7 +17,7 @@ const ALWAYS: &str = "Always";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// AlwaysPullImages: a pod with a new image pulls all of its images. Webhooks run before, so they cannot undo that.
-pub(super) fn pull_always(review: &Review<'_>, pod: &mut Tree, old: Option<&Tree>) {
+pub(super) fn pull_always(review: &PluginRequest<'_>, pod: &mut Tree, old: Option<&Tree>) {
     if !writes(review, "pods") || old.is_some_and(|old| images(pod).is_subset(&images(old))) {
         return;
     }
@@ -34,7 +34,7 @@ pub(super) fn pull_always(review: &Review<'_>, pod: &mut Tree, old: Option<&Tree
 }
 
 /// ExtendedResourceToleration: a pod tolerates the taints that are named like the extended resources that it requests.
-pub(super) fn tolerate_resources(review: &Review<'_>, pod: &mut Tree) {
+pub(super) fn tolerate_resources(review: &PluginRequest<'_>, pod: &mut Tree) {
     if !writes(review, "pods") {
         return;
     }
@@ -52,7 +52,7 @@ pub(super) fn tolerate_resources(review: &Review<'_>, pod: &mut Tree) {
 }
 
 /// LimitPodHardAntiAffinityTopology: a pod can keep others only from its own node.
-pub(super) fn limit_anti_affinity(review: &Review<'_>, pod: &Tree) -> ApiResult<()> {
+pub(super) fn limit_anti_affinity(review: &PluginRequest<'_>, pod: &Tree) -> ApiResult<()> {
     const TERMS: &str = "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution";
     let mut keys = tree::list_at(pod, TERMS).iter().map(|term| tree::str_at(term, "topologyKey"));
     match keys.find(|key| *key != HOSTNAME).filter(|_| writes(review, "pods")) {
@@ -67,7 +67,11 @@ pub(super) fn limit_anti_affinity(review: &Review<'_>, pod: &Tree) -> ApiResult<
 }
 
 /// DenyServiceExternalIPs: a Service keeps its external addresses, and gets no new ones.
-pub(super) fn deny_external_ips(review: &Review<'_>, service: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn deny_external_ips(
+    review: &PluginRequest<'_>,
+    service: &Tree,
+    old: Option<&Tree>,
+) -> ApiResult<()> {
     let before = old.map(|old| tree::strings_at(old, "spec.externalIPs")).unwrap_or_default();
     let adds = || tree::strings_at(service, "spec.externalIPs").iter().any(|ip| !before.contains(ip));
     if writes(review, "services") && adds() {
@@ -77,7 +81,7 @@ pub(super) fn deny_external_ips(review: &Review<'_>, service: &Tree, old: Option
 }
 
 /// Refuses privileged containers in pods and in templates, as upstream's validation does without `--allow-privileged`.
-pub(super) fn refuse_privileged(review: &Review<'_>, object: &Tree) -> ApiResult<()> {
+pub(super) fn refuse_privileged(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
     let resource = &review.kind.resource;
     let place = match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "pods") => "spec",
@@ -93,7 +97,7 @@ pub(super) fn refuse_privileged(review: &Review<'_>, object: &Tree) -> ApiResult
     for list in CONTAINERS {
         for (index, container) in tree::list_at(spec, list).iter().enumerate() {
             if tree::bool_at(container, "securityContext.privileged") == Some(true) {
-                let path = field::Path::new(place);
+                let path = field::FieldPath::new(place);
                 let path = path.item(list, index);
                 let path = path.child("securityContext");
                 errors.push(field::forbidden(&path.child("privileged"), "disallowed by cluster policy"));
@@ -107,8 +111,9 @@ pub(super) fn refuse_privileged(review: &Review<'_>, object: &Tree) -> ApiResult
 }
 
 /// Whether an object of this core resource is created or updated.
-fn writes(review: &Review<'_>, plural: &str) -> bool {
-    review.is_core(plural) && matches!(review.operation, Operation::Create | Operation::Update)
+fn writes(review: &PluginRequest<'_>, plural: &str) -> bool {
+    review.is_core(plural)
+        && matches!(review.operation, AdmissionOperation::Create | AdmissionOperation::Update)
 }
 
 fn images(pod: &Tree) -> BTreeSet<&str> {
@@ -116,6 +121,6 @@ fn images(pod: &Tree) -> BTreeSet<&str> {
     containers.map(|container| tree::str_at(container, "image")).collect()
 }
 
-fn forbidden(review: &Review<'_>, object: &Tree, text: String) -> ApiError {
+fn forbidden(review: &PluginRequest<'_>, object: &Tree, text: String) -> ApiError {
     ApiError::forbidden(&review.kind.group_resource, tree::str_at(object, "metadata.name"), text)
 }

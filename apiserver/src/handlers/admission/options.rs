@@ -1,17 +1,17 @@
 //! The options of a request as reviewers see them: an object of the group meta.k8s.io.
 
-use super::{Operation, WriteAttributes};
+use super::{AdmissionOperation, WriteAttributes};
 use crate::resources::request::options::DeleteOptions;
 use json_tree::json;
-use kinds::deletion::Propagation;
+use kinds::deletion::PropagationPolicy;
 use schema::Tree;
 
 pub(super) fn of(subject: &WriteAttributes<'_>) -> Tree {
     let kind = match subject.operation {
-        Operation::Create => "CreateOptions",
-        Operation::Update => "UpdateOptions",
-        Operation::Delete => "DeleteOptions",
-        Operation::Connect => return Tree::Null,
+        AdmissionOperation::Create => "CreateOptions",
+        AdmissionOperation::Update => "UpdateOptions",
+        AdmissionOperation::Delete => "DeleteOptions",
+        AdmissionOperation::Connect => return Tree::Null,
     };
     let mut options = json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"});
     if subject.dry_run {
@@ -39,9 +39,9 @@ fn add_deletion(delete: &DeleteOptions, options: &mut Tree) {
     }
     if let Some(propagation) = delete.propagation {
         options["propagationPolicy"] = json!(match propagation {
-            Propagation::Foreground => "Foreground",
-            Propagation::Background => "Background",
-            Propagation::Orphan => "Orphan",
+            PropagationPolicy::Foreground => "Foreground",
+            PropagationPolicy::Background => "Background",
+            PropagationPolicy::Orphan => "Orphan",
         });
     }
     for (name, value) in [("uid", &delete.uid), ("resourceVersion", &delete.revision)] {

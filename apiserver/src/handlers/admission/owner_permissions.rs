@@ -3,19 +3,19 @@
 //!
 //! Upstream: `plugin/pkg/admission/gc`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult};
-use access::rbac::Attributes;
+use access::rbac::RequestAttributes;
 use kinds::{Subresource, tree};
 use schema::Tree;
 
 const OWNERS: &str = "metadata.ownerReferences";
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let before = old.map_or(&[][..], |old| tree::list_at(old, OWNERS));
     let owners = tree::list_at(object, OWNERS);
     // The status of a pod cannot change its owners.
-    if review.operation == Operation::Delete
+    if review.operation == AdmissionOperation::Delete
         || review.is_on("", "pods", Subresource::Status)
         || owners == before
     {
@@ -24,7 +24,7 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
     let (context, name) = (review.context, tree::str_at(object, "metadata.name"));
     let refuse = |text: String| ApiError::forbidden(&review.kind.group_resource, name, text);
     let permissions = context.server.permissions();
-    let demand = |attributes: Attributes, text: &str| {
+    let demand = |attributes: RequestAttributes, text: &str| {
         let decision = permissions.authorizer().authorize(&context.user, &attributes);
         if decision.is_allowed() {
             return Ok(());
@@ -32,14 +32,14 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
         Err(refuse(format!("{text}: {}, {}", decision.reason(), decision.error().unwrap_or("<nil>"))))
     };
     let resource = &review.kind.resource;
-    if review.operation != Operation::Create {
-        let deletion = Attributes::resource("delete", &resource.group, &resource.plural)
+    if review.operation != AdmissionOperation::Create {
+        let deletion = RequestAttributes::resource("delete", &resource.group, &resource.plural)
             .subresource(review.sub.as_str())
             .in_namespace(if resource.namespaced { context.namespace() } else { "" });
         demand(deletion.named(name), "cannot set an ownerRef on a resource you can't delete")?;
     }
     let finalizing = |group: &str, plural: &str, name: &str| {
-        Attributes::resource("update", group, plural).subresource("finalizers").named(name)
+        RequestAttributes::resource("update", group, plural).subresource("finalizers").named(name)
     };
     // Such a writer may also name an owner of an unknown kind.
     if demand(finalizing("*", "*", "*"), "").is_ok() {

@@ -5,13 +5,13 @@
 //! `pkg/registry/certificates/podcertificaterequest`.
 
 use super::certificates::{GROUP, may_use, refuse};
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
 use access::escalation::changes_only_collection;
-use access::rbac::Attributes;
+use access::rbac::RequestAttributes;
 use jiff::{SignedDuration, Timestamp};
 use kinds::Subresource;
-use kinds::field::{self, Path};
+use kinds::field::{self, FieldPath};
 use kinds::tree::{list_at, same_at, str_at};
 use schema::Tree;
 
@@ -21,8 +21,9 @@ const SIGNER: &str = "spec.signerName";
 const SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
 
 /// The plugin ClusterTrustBundleAttest.
-pub(super) fn attest(review: &Review<'_>, bundle: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if !review.is_on(GROUP, "clustertrustbundles", Subresource::None) || review.operation == Operation::Delete
+pub(super) fn attest(review: &PluginRequest<'_>, bundle: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if !review.is_on(GROUP, "clustertrustbundles", Subresource::None)
+        || review.operation == AdmissionOperation::Delete
     {
         return Ok(());
     }
@@ -37,7 +38,11 @@ pub(super) fn attest(review: &Review<'_>, bundle: &Tree, old: Option<&Tree>) -> 
 }
 
 /// The rules for the status of a request that need the user and the clock.
-pub(super) fn validate_answer(review: &Review<'_>, request: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate_answer(
+    review: &PluginRequest<'_>,
+    request: &Tree,
+    old: Option<&Tree>,
+) -> ApiResult<()> {
     const START: &str = "status.notBefore";
     if !review.is_on(GROUP, REQUESTS, Subresource::Status)
         || old.is_some_and(|old| same_at(request, old, "status"))
@@ -48,14 +53,14 @@ pub(super) fn validate_answer(review: &Review<'_>, request: &Tree, old: Option<&
     let error =
         if start.parse().is_ok_and(|start: Timestamp| start.duration_since(context.now).abs() >= SKEW_MAX) {
             field::invalid(
-                &Path::new(START),
+                &FieldPath::new(START),
                 start,
                 "must be set to within 5 minutes of kube-apiserver's current time",
             )
         } else if !may_use(review, "sign", signer) {
             let text =
                 format!("User {:?} is not permitted to \"sign\" for signer {signer:?}", context.user.name);
-            field::forbidden(&Path::new(SIGNER), text)
+            field::forbidden(&FieldPath::new(SIGNER), text)
         } else {
             return Ok(());
         };
@@ -63,7 +68,7 @@ pub(super) fn validate_answer(review: &Review<'_>, request: &Tree, old: Option<&
 }
 
 /// A part of NodeRestriction: a node requests only the certificates that its own pods mount.
-pub(super) fn restrict_node(review: &Review<'_>, request: &Tree, node: &str) -> ApiResult<()> {
+pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &str) -> ApiResult<()> {
     if !review.is_on(GROUP, REQUESTS, review.sub) {
         return Ok(());
     }
@@ -77,7 +82,7 @@ pub(super) fn restrict_node(review: &Review<'_>, request: &Tree, node: &str) -> 
         require(object["metadata"]["uid"] == uid, &format!("spec.{field}UID is not the uid of {name:?}"))?;
         Ok(object)
     };
-    require(review.operation == Operation::Create, "a node can only create requests")?;
+    require(review.operation == AdmissionOperation::Create, "a node can only create requests")?;
     require(spec["nodeName"] == node, &format!("spec.nodeName is not the requesting node {node:?}"))?;
     stored("nodes", "", "node")?;
     let pod = stored("pods", namespace, "pod")?;
@@ -93,7 +98,7 @@ pub(super) fn restrict_node(review: &Review<'_>, request: &Tree, node: &str) -> 
         list_at(&pod, "spec.volumes").iter().flat_map(|volume| list_at(volume, "projected.sources"));
     let is_mounted = sources.any(|source| source["podCertificate"]["signerName"] == signer);
     let is_granted = || {
-        let right = Attributes::resource(
+        let right = RequestAttributes::resource(
             "request-serviceaccounts-podcertificate-signer",
             GROUP,
             &signer.replace('/', ":"),

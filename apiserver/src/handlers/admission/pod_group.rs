@@ -2,15 +2,16 @@
 //!
 //! Upstream: `plugin/pkg/admission/podgroup`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult};
 use kinds::{Subresource, tree};
 use schema::Tree;
 
 const GROUP: &str = "scheduling.k8s.io";
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree) -> ApiResult<()> {
-    if review.operation != Operation::Create || !review.is_on(GROUP, "podgroups", Subresource::None) {
+pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
+    if review.operation != AdmissionOperation::Create || !review.is_on(GROUP, "podgroups", Subresource::None)
+    {
         return Ok(());
     }
     let Some(reference) = tree::at(object, "spec.podGroupTemplateRef.workload") else { return Ok(()) };

@@ -2,14 +2,14 @@
 //!
 //! Upstream: `plugin/pkg/admission/podresize`.
 
-use super::{Operation, Review};
-use crate::resources::status::{ApiError, ApiResult, Cause};
+use super::{AdmissionOperation, PluginRequest};
+use crate::resources::status::{ApiError, ApiResult, StatusCause};
 use kinds::core::pod::node_fit;
 use kinds::{Subresource, tree};
 use schema::Tree;
 
-pub(super) fn validate(review: &Review<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if review.sub != Subresource::Resize || review.operation != Operation::Update {
+pub(super) fn validate(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if review.sub != Subresource::Resize || review.operation != AdmissionOperation::Update {
         return Ok(());
     }
     let node_name = tree::str_at(pod, "spec.nodeName");
@@ -27,7 +27,7 @@ pub(super) fn validate(review: &Review<'_>, pod: &Tree, old: Option<&Tree>) -> A
         resource: resource.clone(),
         name: name.to_owned(),
         text: misfit.text,
-        causes: vec![Cause {
+        causes: vec![StatusCause {
             reason: misfit.reason.to_owned(),
             message: String::new(),
             field: String::new(),

@@ -4,11 +4,12 @@
 //!
 //! Upstream: `plugin/pkg/admission/security/podsecurity`, `k8s.io/pod-security-admission/admission`.
 
-use super::{Operation, Review};
-use crate::resources::settings::PodSecurity;
+use super::{AdmissionOperation, PluginRequest};
+use crate::resources::settings::PodSecuritySettings;
 use crate::resources::status::{ApiError, ApiResult};
 use kinds::pod_security::{
-    self as standards, Level, Policy, Standard, Subject, details, reasons, violations,
+    self as standards, CheckedPod, SecurityLevel, SecurityPolicy, SecurityStandard, details, reasons,
+    violations,
 };
 use kinds::{Subresource, field, tree};
 use schema::Tree;
@@ -18,8 +19,8 @@ use std::collections::{BTreeMap, HashSet};
 /// Number of pods that are checked when a namespace becomes stricter, as upstream.
 const PODS_MAX: usize = 3000;
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if review.operation == Operation::Delete {
+pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if review.operation == AdmissionOperation::Delete {
         return Ok(());
     }
     let resource = &review.kind.resource;
@@ -31,16 +32,20 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
     }
 }
 
-fn policy_of(review: &Review<'_>, namespace: &str) -> Option<Policy> {
+fn policy_of(review: &PluginRequest<'_>, namespace: &str) -> Option<SecurityPolicy> {
     let entry = review.view.find("namespaces", "", namespace)?;
     let defaults = review.context.server.settings.load().pod_security.defaults;
-    Some(Policy::with_defaults(entry.object.labels.iter().map(|(key, value)| (&**key, &**value)), defaults))
+    Some(SecurityPolicy::with_defaults(
+        entry.object.labels.iter().map(|(key, value)| (&**key, &**value)),
+        defaults,
+    ))
 }
 
 /// Whether the settings exempt a pod or a template. The audit log says why.
-fn is_exempt(review: &Review<'_>, namespace: &str, pod: &Tree) -> bool {
+fn is_exempt(review: &PluginRequest<'_>, namespace: &str, pod: &Tree) -> bool {
     let settings = review.context.server.settings.load();
-    let PodSecurity { exempt_namespaces, exempt_users, exempt_runtime_classes, .. } = &settings.pod_security;
+    let PodSecuritySettings { exempt_namespaces, exempt_users, exempt_runtime_classes, .. } =
+        &settings.pod_security;
     let reasons = [
         ("namespace", exempt_namespaces.contains(namespace)),
         ("user", exempt_users.contains(&review.context.user.name)),
@@ -50,18 +55,18 @@ fn is_exempt(review: &Review<'_>, namespace: &str, pod: &Tree) -> bool {
     reason.inspect(|(reason, _)| annotate(review, "exempt", (*reason).to_owned())).is_some()
 }
 
-fn annotate(review: &Review<'_>, key: &str, value: String) {
+fn annotate(review: &PluginRequest<'_>, key: &str, value: String) {
     review.context.annotations.add(vec![(format!("pod-security.kubernetes.io/{key}"), value)]);
 }
 
 /// The message about an object that violates a standard which is not enforced.
-fn would_violate(standard: Standard, subject: &Subject<'_>) -> Option<String> {
+fn would_violate(standard: SecurityStandard, subject: &CheckedPod<'_>) -> Option<String> {
     let broken = violations(standard, subject);
     (!broken.is_empty())
         .then(|| format!("would violate PodSecurity {}: {}", quote(&standard.to_string()), details(&broken)))
 }
 
-fn audit(review: &Review<'_>, policy: &Policy, subject: &Subject<'_>) {
+fn audit(review: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedPod<'_>) {
     if !policy.errors.is_empty() {
         annotate(review, "error", format!("Failed to parse policy: {}", field::summary(&policy.errors)));
     }
@@ -70,7 +75,7 @@ fn audit(review: &Review<'_>, policy: &Policy, subject: &Subject<'_>) {
     }
 }
 
-fn pod(review: &Review<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+fn pod(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if matches!(review.sub, Subresource::Status | Subresource::Binding | Subresource::Eviction) {
         return Ok(());
     }
@@ -79,8 +84,8 @@ fn pod(review: &Review<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if old.is_some_and(|old| !standards::is_significant(pod, old)) || is_exempt(review, namespace, pod) {
         return Ok(());
     }
-    let subject = Subject::of(pod);
-    if policy.enforce.level != Level::Privileged {
+    let subject = CheckedPod::of(pod);
+    if policy.enforce.level != SecurityLevel::Privileged {
         annotate(review, "enforce-policy", policy.enforce.to_string());
     }
     audit(review, &policy, &subject);
@@ -94,7 +99,7 @@ fn pod(review: &Review<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
 }
 
 /// Objects with pod templates only get warnings; their pods are refused when they are created.
-fn template(review: &Review<'_>, object: &Tree) -> ApiResult<()> {
+fn template(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
     let resource = &review.kind.resource;
     let path = match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "podtemplates") => "template",
@@ -108,25 +113,26 @@ fn template(review: &Review<'_>, object: &Tree) -> ApiResult<()> {
     if let (Some(policy), Some(template)) = (policy_of(review, namespace), tree::at(object, path))
         && !is_exempt(review, namespace, template)
     {
-        let subject = Subject::of(template);
+        let subject = CheckedPod::of(template);
         audit(review, &policy, &subject);
         warn(review, &policy, &subject);
     }
     Ok(())
 }
 
-fn warn(review: &Review<'_>, policy: &Policy, subject: &Subject<'_>) {
+fn warn(review: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedPod<'_>) {
     if let Some(text) = would_violate(policy.warn, subject) {
         review.context.warnings.add(text);
     }
 }
 
 /// Validates the labels of a namespace. If it becomes stricter, warnings name the pods that violate the new level.
-fn namespace(review: &Review<'_>, new: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+fn namespace(review: &PluginRequest<'_>, new: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let settings = review.context.server.settings.load_full();
-    let PodSecurity { defaults, exempt_namespaces, .. } = &settings.pod_security;
-    let policy_of =
-        |namespace: &Tree| Policy::with_defaults(tree::entries_at(namespace, "metadata.labels"), *defaults);
+    let PodSecuritySettings { defaults, exempt_namespaces, .. } = &settings.pod_security;
+    let policy_of = |namespace: &Tree| {
+        SecurityPolicy::with_defaults(tree::entries_at(namespace, "metadata.labels"), *defaults)
+    };
     let (policy, before) = (policy_of(new), old.map(policy_of));
     let known = before.as_ref().is_some_and(|before| before.errors == policy.errors);
     let name = tree::str_at(new, "metadata.name");
@@ -149,7 +155,11 @@ fn namespace(review: &Review<'_>, new: &Tree, old: Option<&Tree>) -> ApiResult<(
     Ok(())
 }
 
-fn warnings_about_pods(review: &Review<'_>, namespace: &str, standard: Standard) -> ApiResult<Vec<String>> {
+fn warnings_about_pods(
+    review: &PluginRequest<'_>,
+    namespace: &str,
+    standard: SecurityStandard,
+) -> ApiResult<Vec<String>> {
     let mut pods = pods_of(review, namespace)?;
     let settings = review.context.server.settings.load_full();
     pods.retain(|pod| {
@@ -159,10 +169,10 @@ fn warnings_about_pods(review: &Review<'_>, namespace: &str, standard: Standard)
 }
 
 /// The warnings about the first pods of a list that violate a standard.
-fn describe(pods: &[Tree], namespace: &str, standard: Standard) -> Vec<String> {
+fn describe(pods: &[Tree], namespace: &str, standard: SecurityStandard) -> Vec<String> {
     let mut by_reason: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for pod in pods.iter().take(PODS_MAX) {
-        let broken = violations(standard, &Subject::of(pod));
+        let broken = violations(standard, &CheckedPod::of(pod));
         if !broken.is_empty() {
             by_reason.entry(reasons(&broken)).or_default().push(tree::str_at(pod, "metadata.name"));
         }
@@ -198,7 +208,7 @@ fn some_of(pods: &[&str]) -> String {
 }
 
 /// The pods of a namespace, starting with one pod of each controller.
-fn pods_of(review: &Review<'_>, namespace: &str) -> ApiResult<Vec<Tree>> {
+fn pods_of(review: &PluginRequest<'_>, namespace: &str) -> ApiResult<Vec<Tree>> {
     let Some(kind) = review.context.catalog.find("", "v1", "pods") else { return Ok(Vec::new()) };
     let entries = review.view.list("pods", Some(namespace), None);
     let pods = entries.map(|entry| review.context.server.codec.tree(kind, entry, entry.revision));
@@ -231,7 +241,7 @@ mod tests {
         let pod = |name: &str, spec: Tree| json!({"metadata": {"name": name, "ownerReferences": [{"controller": true, "uid": &name[..1]}]}, "spec": spec});
         let mut pods = vec![pod("a", json!({})); PODS_MAX];
         pods.extend([pod("a-last", json!({"hostIPC": true})), pod("b", json!({"hostPID": true}))]);
-        let standard = Policy::of([("pod-security.kubernetes.io/enforce", "baseline")]).enforce;
+        let standard = SecurityPolicy::of([("pod-security.kubernetes.io/enforce", "baseline")]).enforce;
         assert_eq!(
             describe(&distinct_first(pods), "n", standard),
             [

@@ -3,7 +3,7 @@
 //!
 //! Upstream: `plugin/pkg/admission/priority`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult};
 use kinds::core::pod::admission;
 use kinds::scheduling::priorityclass::{self, GLOBAL_DEFAULT};
@@ -16,13 +16,13 @@ const CLASSES: &str = "priorityclasses";
 /// Value of [`GLOBAL_DEFAULT`] for a default class.
 const YES: &str = "true";
 
-pub(super) fn mutate(review: &Review<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
     if !review.is_core("pods") {
         return Ok(());
     }
     match (review.operation, old) {
-        (Operation::Create, _) => set(review, object),
-        (Operation::Update, Some(old)) => {
+        (AdmissionOperation::Create, _) => set(review, object),
+        (AdmissionOperation::Update, Some(old)) => {
             admission::keep_priority(object, old);
             Ok(())
         }
@@ -30,7 +30,7 @@ pub(super) fn mutate(review: &Review<'_>, object: &mut Tree, old: Option<&Tree>)
     }
 }
 
-fn set(review: &Review<'_>, object: &mut Tree) -> ApiResult<()> {
+fn set(review: &PluginRequest<'_>, object: &mut Tree) -> ApiResult<()> {
     let name = tree::str_at(object, "metadata.name").to_owned();
     let refuse = |text: String| ApiError::forbidden(&review.kind.group_resource, &name, text);
     let class = match tree::str_at(object, "spec.priorityClassName") {
@@ -44,17 +44,17 @@ fn set(review: &Review<'_>, object: &mut Tree) -> ApiResult<()> {
 }
 
 /// If there are several default classes, the one with the lowest value is used.
-fn default_class(review: &Review<'_>) -> Option<Tree> {
+fn default_class(review: &PluginRequest<'_>) -> Option<Tree> {
     let classes = review.objects().by_attribute(GROUP, CLASSES, GLOBAL_DEFAULT, YES);
     classes.into_iter().min_by_key(|class| tree::int_at(class, "value").unwrap_or(0))
 }
 
-pub(super) fn validate(review: &mut Review<'_>, object: &Tree) -> ApiResult<()> {
+pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
     let resource = &review.kind.resource;
     if resource.plural != CLASSES || resource.group != GROUP || review.sub != Subresource::None {
         return Ok(());
     }
-    if review.operation == Operation::Delete {
+    if review.operation == AdmissionOperation::Delete {
         let name = &review.context.info.path_name;
         if priorityclass::is_system(name) {
             let text = "this is a system priority class and cannot be deleted";
@@ -65,11 +65,11 @@ pub(super) fn validate(review: &mut Review<'_>, object: &Tree) -> ApiResult<()> 
     if priorityclass::is_default(object) { only_default(review, object) } else { Ok(()) }
 }
 
-fn only_default(review: &mut Review<'_>, object: &Tree) -> ApiResult<()> {
+fn only_default(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
     let name = tree::str_at(object, "metadata.name");
     if let Some(class) = default_class(review) {
         let other = tree::str_at(&class, "metadata.name");
-        if review.operation == Operation::Create || other != name {
+        if review.operation == AdmissionOperation::Create || other != name {
             let text =
                 format!("PriorityClass {other} is already marked as default. Only one default can exist");
             return Err(ApiError::forbidden(&review.kind.group_resource, name, text));

@@ -1,11 +1,11 @@
 //! Keeps a copy of a cluster away from what belongs to the original, when a chart or a GitOps controller writes the original's
 //! objects again. `api_objects::rehearsal` has the rules. This plugin also protects the setting that marks the copy.
 
-use super::{Operation, Review};
-use crate::remote::Reach;
+use super::{AdmissionOperation, PluginRequest};
+use crate::remote::EgressScope;
 use crate::resources::settings::NAME;
 use crate::resources::status::{ApiError, ApiResult};
-use access::rbac::Attributes;
+use access::rbac::RequestAttributes;
 use api_objects::rehearsal::{self, ALLOW, SETTING};
 use kinds::{Subresource, tree};
 use mvcc::Feature;
@@ -14,10 +14,10 @@ use schema::Tree;
 /// The resources in which a changed field is immutable. An object that was stored without the change stays as it is.
 const IMMUTABLE: [&str; 2] = ["services", "storageclasses.storage.k8s.io"];
 
-pub(super) fn mutate(review: &Review<'_>, object: &mut Tree, old: Option<&Tree>) {
-    if review.context.server.reach() == Reach::Anywhere
+pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree, old: Option<&Tree>) {
+    if review.context.server.reach() == EgressScope::Anywhere
         || review.sub != Subresource::None
-        || review.operation == Operation::Delete
+        || review.operation == AdmissionOperation::Delete
     {
         return;
     }
@@ -32,18 +32,18 @@ pub(super) fn mutate(review: &Review<'_>, object: &mut Tree, old: Option<&Tree>)
     }
 }
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let name = || tree::str_at(old.unwrap_or(object), "metadata.name");
     let forbidden = |why: String| ApiError::forbidden(&review.kind.group_resource, name(), why);
     if review.is_core("configmaps") && review.context.namespace() == "kube-system" && name() == NAME {
         return refusal_of_mark(review, object, old).map_or(Ok(()), |why| Err(forbidden(why)));
     }
     let (reach, resource) = (review.context.server.reach(), &*review.kind.stored_as);
-    if reach == Reach::Anywhere
-        || review.operation != Operation::Create
+    if reach == EgressScope::Anywhere
+        || review.operation != AdmissionOperation::Create
         || review.sub != Subresource::None
         // No container runs on a simulated node.
-        || (reach == Reach::Nothing && resource == "pods")
+        || (reach == EgressScope::Nothing && resource == "pods")
     {
         return Ok(());
     }
@@ -61,7 +61,7 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
     )))
 }
 
-fn is_allowed(review: &Review<'_>, object: &Tree) -> bool {
+fn is_allowed(review: &PluginRequest<'_>, object: &Tree) -> bool {
     let namespace = || review.objects().core("namespaces", "", review.context.namespace());
     rehearsal::is_allowed(object)
         || (review.kind.resource.namespaced && namespace().is_some_and(|found| rehearsal::is_allowed(&found)))
@@ -69,13 +69,13 @@ fn is_allowed(review: &Review<'_>, object: &Tree) -> bool {
 
 /// A write that merely lacks the mark, such as that of the original's settings, does not remove it. The mark switches backups and
 /// webhooks off, so a change needs every permission.
-fn refusal_of_mark(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> Option<String> {
+fn refusal_of_mark(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> Option<String> {
     let before = old.and_then(|old| old["data"][SETTING].as_str()).unwrap_or_default().trim();
-    let after = object["data"][SETTING].as_str().filter(|_| review.operation != Operation::Delete);
+    let after = object["data"][SETTING].as_str().filter(|_| review.operation != AdmissionOperation::Delete);
     if after.unwrap_or_default().trim() == before {
         return None;
     }
-    let (server, everything) = (&review.context.server, Attributes::resource("*", "*", "*"));
+    let (server, everything) = (&review.context.server, RequestAttributes::resource("*", "*", "*"));
     if after.is_none() {
         Some(format!(
             "the setting {SETTING} marks this cluster as a copy; to let it act outside itself, run: kontiki config set {SETTING}="

@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::resources::storage::codec::Codec;
+use crate::resources::storage::codec::StorageCodec;
 use crate::resources::storage::managed::record_status;
-use crate::resources::storage::objects::Objects;
-use kinds::quota::{self, Related, Uncovered, Write};
+use crate::resources::storage::objects::StoredObjectView;
+use kinds::quota::{self, MissingQuota, QuotaRequest, RelatedObjects};
 use kinds::tree;
 use mvcc::{Key, Precondition, Revision};
 use schema::Tree;
@@ -29,10 +29,13 @@ const DEVICES: &str = "resource.k8s.io";
 /// Manager recorded in the managedFields of a charged quota.
 const MANAGER: &str = "kube-apiserver";
 
-pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let context = review.context;
     let namespace = context.info.namespace.as_str();
-    if review.operation == Operation::Delete || namespace.is_empty() || !review.kind.resource.namespaced {
+    if review.operation == AdmissionOperation::Delete
+        || namespace.is_empty()
+        || !review.kind.resource.namespaced
+    {
         return Ok(());
     }
     let settings = context.server.settings.load();
@@ -41,13 +44,13 @@ pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
         return Ok(());
     }
     let resource = &review.kind.resource;
-    let related = StoredObjects { objects: review.objects(), namespace };
-    let write = Write {
+    let related = QuotaObjects { objects: review.objects(), namespace };
+    let write = QuotaRequest {
         group: &resource.group,
         plural: &resource.plural,
         sub: review.sub,
         object,
-        old: old.filter(|_| review.operation == Operation::Update),
+        old: old.filter(|_| review.operation == AdmissionOperation::Update),
         related: &related,
         now: review.context.now,
     };
@@ -59,8 +62,8 @@ pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
     let name = tree::str_at(object, "metadata.name");
     let all = || review.objects().in_namespace("", QUOTAS, namespace);
     quota::check_required(&settings.required_quotas, &write, all).map_err(|uncovered| match uncovered {
-        Uncovered::Resources(text) => ApiError::forbidden(&review.kind.group_resource, name, text),
-        Uncovered::Scopes(text) => ApiError::Plain(text),
+        MissingQuota::Resources(text) => ApiError::forbidden(&review.kind.group_resource, name, text),
+        MissingQuota::Scopes(text) => ApiError::Plain(text),
     })?;
     let changes = quota::check(&quotas, &write)
         .map_err(|text| ApiError::forbidden(&review.kind.group_resource, name, text))?;
@@ -71,12 +74,12 @@ pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
 }
 
 /// The objects of the view that a write is decided on.
-struct StoredObjects<'a> {
-    objects: Objects<'a>,
+struct QuotaObjects<'a> {
+    objects: StoredObjectView<'a>,
     namespace: &'a str,
 }
 
-impl Related for StoredObjects<'_> {
+impl RelatedObjects for QuotaObjects<'_> {
     fn extended_resource(&self, class: &str) -> Option<String> {
         let class = self.objects.get(DEVICES, "deviceclasses", "", class)?;
         tree::at(&class, "spec.extendedResourceName")?.as_str().map(str::to_owned)
@@ -100,11 +103,11 @@ impl Related for StoredObjects<'_> {
 #[derive(Deserialize)]
 struct QuotaHead<'a> {
     #[serde(borrow)]
-    status: Limits<'a>,
+    status: QuotaLimits<'a>,
 }
 
 #[derive(Deserialize)]
-struct Limits<'a> {
+struct QuotaLimits<'a> {
     #[serde(borrow, default)]
     hard: BTreeMap<&'a str, IgnoredAny>,
 }
@@ -115,15 +118,15 @@ fn may_limit(json: &[u8], group: &str, plural: &str) -> bool {
     quota.is_none_or(|quota| quota.status.hard.keys().any(|name| quota::tracks(group, plural, name)))
 }
 
-fn charge(review: &mut Review<'_>, quota: &Tree, mut charged: Tree) -> ApiResult<()> {
+fn charge(review: &mut PluginRequest<'_>, quota: &Tree, mut charged: Tree) -> ApiResult<()> {
     let kind = review.context.catalog.find("", "v1", QUOTAS).ok_or(ApiError::NoSuchResource)?;
     let key =
         Key::new(QUOTAS, tree::str_at(quota, "metadata.namespace"), tree::str_at(quota, "metadata.name"));
     let revision = tree::str_at(quota, "metadata.resourceVersion").parse().map(Revision);
     let revision = revision.map_err(|_| ApiError::Internal("stored quota has no resourceVersion".into()))?;
     record_status(kind, MANAGER, review.context.now, &mut charged, quota);
-    let codec: &Codec = &review.context.server.codec;
-    let operation = mvcc::Operation::Put(codec.object(kind, key.clone(), &charged)?);
+    let codec: &StorageCodec = &review.context.server.codec;
+    let operation = mvcc::WriteOperation::Put(codec.object(kind, key.clone(), &charged)?);
     review.require(Precondition::AtRevision(key, revision));
     review.also(operation);
     Ok(())

@@ -4,14 +4,14 @@
 //! Upstream: `pkg/registry/rbac/role/policybased`, `pkg/registry/rbac/rolebinding/policybased`,
 //! `pkg/registry/rbac/clusterrole/policybased`, `pkg/registry/rbac/clusterrolebinding/policybased`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
-use access::escalation::{self, Refusal};
+use access::escalation::{self, EscalationError};
 use access::rbac;
 use schema::Tree;
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if review.operation == Operation::Delete || review.kind.resource.group != rbac::GROUP {
+pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if review.operation == AdmissionOperation::Delete || review.kind.resource.group != rbac::GROUP {
         return Ok(());
     }
     let context = review.context;
@@ -22,8 +22,8 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
         _ => escalation::check_binding(&authorizer, &context.user, object, old),
     };
     outcome.map_err(|refusal| match refusal {
-        Refusal::Forbidden(forbidden) => ApiError::Denied(forbidden),
-        Refusal::RoleNotFound { resource, name } => {
+        EscalationError::Forbidden(forbidden) => ApiError::Denied(forbidden),
+        EscalationError::RoleNotFound { resource, name } => {
             ApiError::not_found(&GroupResource::new(rbac::GROUP, resource), &name)
         }
     })

@@ -2,15 +2,15 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/webhook/predicates/rules`.
 
-use crate::resources::catalog::Kind;
-use crate::state::reviewers::{Operation, WriteTarget};
+use crate::resources::catalog::ServedKind;
+use crate::state::reviewers::{AdmissionOperation, WriteTarget};
 use kinds::tree;
 use schema::Tree;
 
 /// The operation and the resource of a write, as rules match them.
 #[derive(Clone, Copy)]
 struct RuleAttributes<'a> {
-    operation: Operation,
+    operation: AdmissionOperation,
     group: &'a str,
     version: &'a str,
     resource: &'a str,
@@ -22,7 +22,7 @@ struct RuleAttributes<'a> {
 
 impl<'a> RuleAttributes<'a> {
     /// The same write to an object in the version of a kind.
-    fn new(target: &WriteTarget<'a>, kind: &'a Kind) -> Self {
+    fn new(target: &WriteTarget<'a>, kind: &'a ServedKind) -> Self {
         Self {
             operation: target.operation,
             group: &kind.resource.group,
@@ -37,20 +37,21 @@ impl<'a> RuleAttributes<'a> {
 /// Finds the kind in whose version a webhook or policy sees an object; `None` if no rule matches. With `equivalent`, rules also
 /// match the same objects in other versions.
 pub(super) fn matching_kind<'a, 'r>(
-    rules: impl Iterator<Item = &'r Rule> + Clone,
+    rules: impl Iterator<Item = &'r RuleWithOperations> + Clone,
     target: &WriteTarget<'a>,
     equivalent: bool,
-) -> Option<&'a Kind> {
+) -> Option<&'a ServedKind> {
     if rules.clone().any(|rule| rule.matches(&RuleAttributes::new(target, target.kind))) {
         return Some(target.kind);
     }
     let others = || target.cluster.catalog.other_versions(target.kind);
-    let found = |rule: &Rule| others().find(|kind| rule.matches(&RuleAttributes::new(target, kind)));
+    let found =
+        |rule: &RuleWithOperations| others().find(|kind| rule.matches(&RuleAttributes::new(target, kind)));
     if equivalent { rules.into_iter().find_map(found) } else { None }
 }
 
 /// One rule.
-pub(super) struct Rule {
+pub(super) struct RuleWithOperations {
     operations: Vec<String>,
     groups: Vec<String>,
     versions: Vec<String>,
@@ -60,7 +61,7 @@ pub(super) struct Rule {
     namespaced: Option<bool>,
 }
 
-impl Rule {
+impl RuleWithOperations {
     pub(super) fn read(rule: &Tree) -> Self {
         let texts = |name: &str| tree::strings_at(rule, name).into_iter().map(str::to_owned).collect();
         let resources = tree::strings_at(rule, "resources").into_iter();
@@ -107,16 +108,19 @@ mod tests {
         let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["*"],
             "resources": [resource], "scope": scope});
         let asked = RuleAttributes {
-            operation: Operation::Create,
+            operation: AdmissionOperation::Create,
             group: "",
             version: "v1",
             resource: "pods",
             sub,
             namespaced: true,
         };
-        assert_eq!(Rule::read(&rule).matches(&asked), matches, "{resource} {scope} {sub}");
-        assert!(!Rule::read(&rule).matches(&RuleAttributes { operation: Operation::Delete, ..asked }));
-        assert!(!Rule::read(&rule).matches(&RuleAttributes { group: "apps", ..asked }));
+        assert_eq!(RuleWithOperations::read(&rule).matches(&asked), matches, "{resource} {scope} {sub}");
+        assert!(
+            !RuleWithOperations::read(&rule)
+                .matches(&RuleAttributes { operation: AdmissionOperation::Delete, ..asked })
+        );
+        assert!(!RuleWithOperations::read(&rule).matches(&RuleAttributes { group: "apps", ..asked }));
     }
 
     #[test]

@@ -3,13 +3,13 @@
 //!
 //! Upstream: `plugin/pkg/admission/runtimeclass`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult};
 use kinds::core::pod::admission;
 use kinds::tree;
 use schema::Tree;
 
-pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) -> ApiResult<()> {
+pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) -> ApiResult<()> {
     if !is_new_pod(review) {
         return Ok(());
     }
@@ -17,7 +17,7 @@ pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) -> ApiResult<()> {
     admission::apply_runtime_class(object, class.as_ref()).map_err(|text| refused(review, object, text))
 }
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree) -> ApiResult<()> {
+pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
     if !is_new_pod(review) || tree::at(object, "spec.overhead").is_none() {
         return Ok(());
     }
@@ -25,16 +25,16 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree) -> ApiResult<()> {
     admission::check_overhead(object, class.as_ref()).map_err(|text| refused(review, object, text))
 }
 
-fn is_new_pod(review: &Review<'_>) -> bool {
-    review.is_core("pods") && review.operation == Operation::Create
+fn is_new_pod(review: &PluginRequest<'_>) -> bool {
+    review.is_core("pods") && review.operation == AdmissionOperation::Create
 }
 
-fn refused(review: &Review<'_>, pod: &Tree, text: String) -> ApiError {
+fn refused(review: &PluginRequest<'_>, pod: &Tree, text: String) -> ApiError {
     ApiError::forbidden(&review.kind.group_resource, tree::str_at(pod, "metadata.name"), text)
 }
 
 /// The runtime class of a pod.
-fn class(review: &Review<'_>, pod: &Tree) -> ApiResult<Option<Tree>> {
+fn class(review: &PluginRequest<'_>, pod: &Tree) -> ApiResult<Option<Tree>> {
     let Some(class) = tree::at(pod, "spec.runtimeClassName").and_then(Tree::as_str) else { return Ok(None) };
     if class.is_empty() {
         return Err(ApiError::Plain("resource name may not be empty".to_owned()));

@@ -4,27 +4,34 @@
 //! `k8s.io/apiserver/pkg/admission/plugin/webhook/predicates/object`.
 
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
-use crate::state::reviewers::Write;
+use crate::state::reviewers::ReviewedWrite;
 use kinds::tree;
 use schema::Tree;
-use schema::selectors::labels::Selector;
+use schema::selectors::labels::ParsedLabelSelector;
 
 /// Which namespaces and objects a webhook, policy or binding is about.
-pub(super) struct Selectors {
-    namespaces: Selector,
-    objects: Selector,
+pub(super) struct AdmissionSelectors {
+    namespaces: ParsedLabelSelector,
+    objects: ParsedLabelSelector,
 }
 
-impl Selectors {
+impl AdmissionSelectors {
     /// Validation has accepted the selectors. One that cannot be read selects nothing.
     pub(super) fn read(owner: &Tree) -> Self {
-        let selector =
-            |name: &str| Selector::from_tree(tree::at(owner, name)).unwrap_or_else(|_| Selector::nothing());
+        let selector = |name: &str| {
+            ParsedLabelSelector::from_tree(tree::at(owner, name))
+                .unwrap_or_else(|_| ParsedLabelSelector::nothing())
+        };
         Self { namespaces: selector("namespaceSelector"), objects: selector("objectSelector") }
     }
 
     /// Whether both match. Of an update, the object or the one that it replaces must match.
-    pub(super) fn select(&self, write: &Write<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<bool> {
+    pub(super) fn select(
+        &self,
+        write: &ReviewedWrite<'_>,
+        object: &Tree,
+        old: Option<&Tree>,
+    ) -> ApiResult<bool> {
         let matches = |object: &Tree| !object.is_null() && self.objects.matches_object(object);
         if !self.objects.is_everything() && !matches(object) && !old.is_some_and(matches) {
             return Ok(false);

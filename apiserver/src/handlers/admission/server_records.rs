@@ -4,11 +4,11 @@
 //! backups to where the schedule says. Aggregated servers trust the authorities in one of them. A change therefore needs
 //! every permission on every resource of the cluster.
 
-use super::Review;
+use super::PluginRequest;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::signing::SERVERS;
-use access::rbac::Attributes;
-use api_objects::{copies, images, volume_backups};
+use access::rbac::RequestAttributes;
+use api_objects::{datasets, images, volume_backups};
 use kinds::tree;
 use schema::Tree;
 
@@ -32,7 +32,7 @@ const RESTORED_LABEL: &str = "velero.io/restore-name";
 const FOREIGN: &str = "it is a record of the servers of the cluster that was backed up, and would make these servers use its \
     backups, tokens or operations; restore with --exclude-namespaces kube-system";
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let context = review.context;
     if context.namespace() != "kube-system" {
         return Ok(());
@@ -55,7 +55,7 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
     {
         return Ok(());
     }
-    let everything = Attributes::resource("*", "*", "*");
+    let everything = RequestAttributes::resource("*", "*", "*");
     match context.server.permissions().authorizer().authorize(&context.user, &everything).is_allowed() {
         true => Ok(()),
         false => Err(ApiError::forbidden(&review.kind.group_resource, name, REFUSAL.to_owned())),
@@ -69,7 +69,7 @@ fn is_record(resource: (&str, &str), object: &Tree) -> bool {
             CONFIG_MAPS.contains(&name)
                 || !object["metadata"]["labels"][MANIFEST_LABEL].is_null()
                 || is_of_manifest(name)
-                || name.starts_with(copies::OPERATION)
+                || name.starts_with(datasets::OPERATION)
                 || name.starts_with(images::PUSHED)
         }
         ("", "secrets") => {

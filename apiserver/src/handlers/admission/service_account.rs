@@ -4,12 +4,12 @@
 //! Upstream: `plugin/pkg/admission/serviceaccount`.
 
 use super::namespace_lifecycle::is_active;
-use super::{Operation, Review};
-use crate::resources::catalog::Kind;
+use super::{AdmissionOperation, PluginRequest};
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
-use crate::state::switches::Plugin;
+use crate::state::context::RequestContext;
+use crate::state::options::AdmissionPlugin;
 use kinds::core::pod::admission;
 use kinds::{Subresource, tree};
 use schema::Tree;
@@ -21,9 +21,9 @@ const LOOK: Duration = Duration::from_millis(25);
 const LOOKS_MAX: usize = 50;
 
 /// Lets a pod in a new namespace wait until the controller has created the default account.
-pub(crate) async fn await_default_account(context: &Context, kind: &Kind, pod: &Tree) {
+pub(crate) async fn await_default_account(context: &RequestContext, kind: &ServedKind, pod: &Tree) {
     let needs_it = &*kind.stored_as == "pods"
-        && context.server.config.switches.has(Plugin::ServiceAccount)
+        && context.server.config.switches.has(AdmissionPlugin::ServiceAccount)
         && context.staging.is_none()
         && matches!(tree::str_at(pod, "spec.serviceAccountName"), "" | "default")
         && !admission::is_mirror(pod);
@@ -40,9 +40,10 @@ pub(crate) async fn await_default_account(context: &Context, kind: &Kind, pod: &
     }
 }
 
-pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) -> ApiResult<()> {
-    let ephemeral = review.sub == Subresource::EphemeralContainers && review.operation == Operation::Update;
-    let created = review.is_core("pods") && review.operation == Operation::Create;
+pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) -> ApiResult<()> {
+    let ephemeral =
+        review.sub == Subresource::EphemeralContainers && review.operation == AdmissionOperation::Update;
+    let created = review.is_core("pods") && review.operation == AdmissionOperation::Create;
     if !created && !ephemeral {
         return Ok(());
     }

@@ -5,18 +5,18 @@
 //!
 //! Upstream: `pkg/registry/core/service/ipallocator`.
 
-use super::Review;
-use crate::resources::catalog::{Catalog, Kind};
+use super::PluginRequest;
+use crate::resources::catalog::{Catalog, ServedKind};
 use crate::resources::clock;
 use crate::resources::storage::codec;
 use json_tree::json;
-use kinds::core::service::allocation::{self, ADDRESS_TAKEN, AddressNeed, Family};
+use kinds::core::service::allocation::{self, ADDRESS_TAKEN, AddressNeed, ServiceIpFamily};
 use kinds::field;
 use kinds::networking::service_cidr;
 use kinds::tree;
-use mvcc::{Key, Operation, Precondition};
+use mvcc::{Key, Precondition, WriteOperation};
 use schema::Tree;
-use schema::fields::{self, Set, Write};
+use schema::fields::{self, FieldSet, ManagedUpdate};
 use std::net::IpAddr;
 
 const GROUP: &str = "networking.k8s.io";
@@ -33,10 +33,10 @@ const WRONG_NETWORK: &str = "the provided network does not match the current ran
 
 /// Allocates every address that the Service needs.
 pub(super) fn claim(
-    review: &mut Review<'_>,
+    review: &mut PluginRequest<'_>,
     service: &mut Tree,
     needs: &[AddressNeed],
-) -> Result<(), field::Error> {
+) -> Result<(), field::FieldError> {
     if needs.is_empty() {
         return Ok(());
     }
@@ -58,7 +58,7 @@ pub(super) fn claim(
 }
 
 /// Releases the addresses that `old` held and `new` does not; without `new`, all.
-pub(super) fn release(review: &mut Review<'_>, new: Option<&Tree>, old: &Tree) {
+pub(super) fn release(review: &mut PluginRequest<'_>, new: Option<&Tree>, old: &Tree) {
     if !review.is_core("services") || review.dry_run {
         return;
     }
@@ -71,14 +71,14 @@ pub(super) fn release(review: &mut Review<'_>, new: Option<&Tree>, old: &Tree) {
         if is_parent(&object, old) && tree::list_at(&object, "metadata.finalizers").is_empty() {
             let revision = entry.revision;
             review.require(Precondition::AtRevision(key.clone(), revision));
-            review.also(Operation::Delete(key));
+            review.also(WriteOperation::Delete(key));
         }
     }
 }
 
 /// The IPAddress object that reserves an address for a Service.
 pub(crate) fn object(service: &Tree, address: &str) -> Tree {
-    let family = if address.contains(':') { Family::V6 } else { Family::V4 };
+    let family = if address.contains(':') { ServiceIpFamily::V6 } else { ServiceIpFamily::V4 };
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "IPAddress",
@@ -103,21 +103,21 @@ fn is_parent(address: &Tree, service: &Tree) -> bool {
         && same("name", "metadata.name")
 }
 
-fn key(kind: &Kind, address: &str) -> Key {
+fn key(kind: &ServedKind, address: &str) -> Key {
     Key::new(kind.stored_as.clone(), "", address)
 }
 
 /// Creates the object in the transaction of the Service. The write is refused if it was created since the view was pinned.
-fn hold(review: &mut Review<'_>, service: &Tree, address: &str) {
+fn hold(review: &mut PluginRequest<'_>, service: &Tree, address: &str) {
     let Some(kind) = review.context.catalog.find(GROUP, "v1", "ipaddresses") else { return };
     let mut object = object(service, address);
     let server = &review.context.server;
-    let write = Write {
+    let write = ManagedUpdate {
         manager: "kube-apiserver",
         api_version: &kind.api_version,
         subresource: "",
         time: &clock::seconds(review.context.now),
-        reset: &Set::default(),
+        reset: &FieldSet::default(),
         others: &[],
     };
     fields::update_managers(&kind.schema, None, &mut object, &write);
@@ -126,17 +126,17 @@ fn hold(review: &mut Review<'_>, service: &Tree, address: &str) {
     let key = key(kind, address);
     let stored = server.codec.object(kind, key.clone(), &object).expect("the object is valid");
     review.require(Precondition::Absent(key));
-    review.also(Operation::Put(stored));
+    review.also(WriteOperation::Put(stored));
 }
 
-fn is_held(review: &Review<'_>, address: IpAddr) -> bool {
+fn is_held(review: &PluginRequest<'_>, address: IpAddr) -> bool {
     let kind = review.context.catalog.find(GROUP, "v1", "ipaddresses");
     kind.is_some_and(|kind| review.view.entry(&key(kind, &address.to_string())).is_some())
 }
 
 /// One range of addresses. The base address is never allocated, and for IPv4 neither is the last one.
-struct Range {
-    family: Family,
+struct ServiceIpRange {
+    family: ServiceIpFamily,
     first: u128,
     last: u128,
     /// Addresses at the beginning that are only allocated on request or when the rest is full.
@@ -145,29 +145,30 @@ struct Range {
     text: String,
 }
 
-impl Range {
-    fn new((base, length): (IpAddr, u8), usable: bool) -> Range {
-        let (family, bits) = if base.is_ipv4() { (Family::V4, 32u8) } else { (Family::V6, 128) };
+impl ServiceIpRange {
+    fn new((base, length): (IpAddr, u8), usable: bool) -> ServiceIpRange {
+        let (family, bits) =
+            if base.is_ipv4() { (ServiceIpFamily::V4, 32u8) } else { (ServiceIpFamily::V6, 128) };
         let (base, text) = (number(base), format!("{base}/{length}"));
         let end = base | 1u128.checked_shl(u32::from(bits - length)).map_or(u128::MAX, |size| size - 1);
         let size = end - base + 1;
-        let last = if family == Family::V4 { end - 1 } else { end };
+        let last = if family == ServiceIpFamily::V4 { end - 1 } else { end };
         let reserved = if size <= 16 { 0 } else { (size / 16).clamp(16, 256) };
-        Range { family, first: base + 1, last, reserved, usable, text }
+        ServiceIpRange { family, first: base + 1, last, reserved, usable, text }
     }
 
     fn contains(&self, address: IpAddr) -> bool {
-        let same_family = (self.family == Family::V4) == address.is_ipv4();
+        let same_family = (self.family == ServiceIpFamily::V4) == address.is_ipv4();
         // The base and the broadcast address belong to the network, but are never allocated.
         same_family && (self.first - 1..=self.last + 1).contains(&number(address))
     }
 
     fn address(&self, value: u128) -> IpAddr {
         match self.family {
-            Family::V4 => IpAddr::from(
+            ServiceIpFamily::V4 => IpAddr::from(
                 u32::try_from(value).expect("addresses of an IPv4 range have 32 bits").to_be_bytes(),
             ),
-            Family::V6 => IpAddr::from(value.to_be_bytes()),
+            ServiceIpFamily::V6 => IpAddr::from(value.to_be_bytes()),
         }
     }
 }
@@ -180,24 +181,24 @@ fn number(ip: IpAddr) -> u128 {
 }
 
 /// The ranges of all ServiceCIDRs, the default one first. Without any, those of the server's configuration.
-fn ranges(review: &Review<'_>) -> Vec<Range> {
+fn ranges(review: &PluginRequest<'_>) -> Vec<ServiceIpRange> {
     let mut objects = review.objects().all(GROUP, "servicecidrs");
     if objects.is_empty() {
         let configured = &review.context.server.config.service_cidrs;
-        return configured.iter().map(|range| Range::new(*range, true)).collect();
+        return configured.iter().map(|range| ServiceIpRange::new(*range, true)).collect();
     }
     objects.sort_by_key(|object| tree::str_at(object, "metadata.name") != service_cidr::DEFAULT);
     let of_object = |object: &Tree| {
         let usable = service_cidr::is_usable(object);
-        service_cidr::ranges(object).into_iter().map(move |range| Range::new(range, usable))
+        service_cidr::ranges(object).into_iter().map(move |range| ServiceIpRange::new(range, usable))
     };
     objects.iter().flat_map(of_object).collect()
 }
 
 fn claim_address(
-    review: &Review<'_>,
-    ranges: &[Range],
-    family: Family,
+    review: &PluginRequest<'_>,
+    ranges: &[ServiceIpRange],
+    family: ServiceIpFamily,
     wanted: &str,
 ) -> Result<IpAddr, String> {
     let address: IpAddr = wanted.parse().map_err(|_| WRONG_NETWORK.to_owned())?;
@@ -214,12 +215,16 @@ fn claim_address(
     Ok(address)
 }
 
-fn free_address(review: &Review<'_>, ranges: &[Range], family: Family) -> Option<IpAddr> {
+fn free_address(
+    review: &PluginRequest<'_>,
+    ranges: &[ServiceIpRange],
+    family: ServiceIpFamily,
+) -> Option<IpAddr> {
     let mut usable = ranges.iter().filter(|range| range.family == family && range.usable);
     usable.find_map(|range| free_in(review, range))
 }
 
-fn free_in(review: &Review<'_>, range: &Range) -> Option<IpAddr> {
+fn free_in(review: &PluginRequest<'_>, range: &ServiceIpRange) -> Option<IpAddr> {
     let open = range.first + range.reserved;
     let size = (range.last + 1).saturating_sub(open);
     let random = &review.context.server.seams.random;
@@ -231,7 +236,7 @@ fn free_in(review: &Review<'_>, range: &Range) -> Option<IpAddr> {
 }
 
 /// The IPAddress objects that are missing for Services of an older data directory.
-pub(crate) fn missing(catalog: &Catalog, codec: &codec::Codec, view: &mvcc::View) -> Vec<Tree> {
+pub(crate) fn missing(catalog: &Catalog, codec: &codec::StorageCodec, view: &mvcc::View) -> Vec<Tree> {
     let (Some(services), Some(addresses)) =
         (catalog.find("", "v1", "services"), catalog.find(GROUP, "v1", "ipaddresses"))
     else {

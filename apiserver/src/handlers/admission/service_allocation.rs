@@ -5,10 +5,10 @@
 //!
 //! Upstream: `pkg/registry/core/service/storage`, `pkg/registry/core/service/portallocator`.
 
-use super::{Operation, Review, service_addresses};
+use super::{AdmissionOperation, PluginRequest, service_addresses};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::node_ports::{self, HELD};
-use kinds::core::service::allocation::{self, Family, PORT_TAKEN, Refusal};
+use kinds::core::service::allocation::{self, AllocationError, PORT_TAKEN, ServiceIpFamily};
 use mvcc::{Interest, Precondition};
 use schema::Tree;
 
@@ -19,14 +19,18 @@ const RESERVED: [i64; 8] = [22, 6443, 6444, 8472, 10_053, 10_250, 10_256, 51_820
 /// Ports of the ingress proxy. A Service gets them only if it asks for them.
 const OF_INGRESS: [i64; 2] = [80, 443];
 
-pub(super) fn allocate(review: &mut Review<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if !review.is_core("services") || review.operation == Operation::Delete {
+pub(super) fn allocate(
+    review: &mut PluginRequest<'_>,
+    object: &mut Tree,
+    old: Option<&Tree>,
+) -> ApiResult<()> {
+    if !review.is_core("services") || review.operation == AdmissionOperation::Delete {
         return Ok(());
     }
     let families = families(review);
     let needs = allocation::begin(object, old, &families).map_err(|refusal| match refusal {
-        Refusal::Invalid(errors) => invalid(object, &errors),
-        Refusal::DuplicateNodePort(text) => ApiError::Plain(text),
+        AllocationError::Invalid(errors) => invalid(object, &errors),
+        AllocationError::DuplicateNodePort(text) => ApiError::Plain(text),
     })?;
     service_addresses::claim(review, object, &needs.addresses).map_err(|error| invalid(object, &[error]))?;
     if let Some(old) = old {
@@ -49,7 +53,7 @@ pub(super) fn allocate(review: &mut Review<'_>, object: &mut Tree, old: Option<&
 }
 
 fn health_check(
-    review: &mut Review<'_>,
+    review: &mut PluginRequest<'_>,
     object: &mut Tree,
     need: Option<Option<i64>>,
     taken: &[i64],
@@ -68,32 +72,32 @@ fn health_check(
     Ok(())
 }
 
-fn invalid(service: &Tree, errors: &[kinds::field::Error]) -> ApiError {
+fn invalid(service: &Tree, errors: &[kinds::field::FieldError]) -> ApiError {
     ApiError::invalid("", "Service", kinds::tree::str_at(service, "metadata.name"), errors)
 }
 
 /// Requires that no other Service took the port since the view was pinned.
-fn hold(review: &mut Review<'_>, name: &str) {
+fn hold(review: &mut PluginRequest<'_>, name: &str) {
     let range = Interest::Attribute { resource: "services".into(), name: name.into(), value: HELD.into() };
     let since = review.view.revision();
     review.require(Precondition::Unchanged { range, since });
 }
 
-fn is_held(review: &Review<'_>, name: &str) -> bool {
+fn is_held(review: &PluginRequest<'_>, name: &str) -> bool {
     review.view.by_attribute("services", name, HELD).next().is_some()
 }
 
-fn is_reserved(review: &Review<'_>, port: i64) -> bool {
+fn is_reserved(review: &PluginRequest<'_>, port: i64) -> bool {
     RESERVED.contains(&port) || port == i64::from(review.context.server.config.port)
 }
 
 /// The IP families of the cluster, starting with the default one.
-fn families(review: &Review<'_>) -> Vec<Family> {
+fn families(review: &PluginRequest<'_>) -> Vec<ServiceIpFamily> {
     let ranges = review.context.server.config.service_cidrs.iter();
-    ranges.map(|(base, _)| if base.is_ipv4() { Family::V4 } else { Family::V6 }).collect()
+    ranges.map(|(base, _)| if base.is_ipv4() { ServiceIpFamily::V4 } else { ServiceIpFamily::V6 }).collect()
 }
 
-fn claim_port(review: &Review<'_>, wanted: i64, taken: &[i64]) -> Result<i64, String> {
+fn claim_port(review: &PluginRequest<'_>, wanted: i64, taken: &[i64]) -> Result<i64, String> {
     let (low, high) = review.context.server.settings.load().node_ports;
     // A dry run only checks whether the port is taken, as upstream.
     if !review.dry_run && (wanted < i64::from(low) || wanted > i64::from(high)) {
@@ -108,7 +112,7 @@ fn claim_port(review: &Review<'_>, wanted: i64, taken: &[i64]) -> Result<i64, St
     Ok(wanted)
 }
 
-fn free_port(review: &Review<'_>, taken: &[i64]) -> Option<i64> {
+fn free_port(review: &PluginRequest<'_>, taken: &[i64]) -> Option<i64> {
     let (low, high) = review.context.server.settings.load().node_ports;
     let (low, high) = (i64::from(low), i64::from(high));
     let size = high - low + 1;

@@ -1,9 +1,9 @@
 //! Refuses settings of the cluster that the servers would ignore, or that would hide objects.
 
-use super::{Operation, Review};
-use crate::resources::settings::{NAME, OF_ACCESS, Settings, Tokens, receivers};
+use super::{AdmissionOperation, PluginRequest};
+use crate::resources::settings::{LiveSettings, NAME, OF_ACCESS, TokenSettings, receivers};
 use crate::resources::status::{ApiError, ApiResult};
-use api_objects::{copies, images, volume_backups};
+use api_objects::{datasets, images, volume_backups};
 use kinds::{field, tree};
 use mvcc::Feature;
 use schema::Tree;
@@ -11,23 +11,23 @@ use schema::Tree;
 const UNCOMMITTED: &str = "servers of the previous version would not apply this setting; first run `kontiki upgrade commit`, \
     which keeps them out of the cluster";
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if !review.is_core("configmaps")
-        || review.operation == Operation::Delete
+        || review.operation == AdmissionOperation::Delete
         || review.context.namespace() != "kube-system"
         || tree::str_at(object, "metadata.name") != NAME
     {
         return Ok(());
     }
-    let mut settings = Settings::clone(&review.context.server.settings.load());
-    (settings.gates, settings.tokens) = (kinds::Gates::default(), Tokens::default());
+    let mut settings = LiveSettings::clone(&review.context.server.settings.load());
+    (settings.gates, settings.tokens) = (kinds::FeatureGates::default(), TokenSettings::default());
     let refused = |(name, value)| {
         let why = settings.set(name, value).err()?;
-        Some(field::invalid(&field::Path::new("data").key(name), value, why))
+        Some(field::invalid(&field::FieldPath::new("data").key(name), value, why))
     };
     let mut errors: Vec<_> = tree::entries_at(object, "data").into_iter().filter_map(refused).collect();
     if let Some(why) = in_use(review, settings.gates).filter(|_| errors.is_empty()) {
-        errors.push(field::forbidden(&field::Path::new("data").key("feature-gates"), why));
+        errors.push(field::forbidden(&field::FieldPath::new("data").key("feature-gates"), why));
     }
     if errors.is_empty() {
         errors = conflicts(review, object, old, &settings)?;
@@ -37,15 +37,16 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
 
 /// The errors of valid settings that do not fit the cluster.
 fn conflicts(
-    review: &Review<'_>,
+    review: &PluginRequest<'_>,
     object: &Tree,
     old: Option<&Tree>,
-    wanted: &Settings,
-) -> ApiResult<Vec<field::Error>> {
+    wanted: &LiveSettings,
+) -> ApiResult<Vec<field::FieldError>> {
     let server = &review.context.server;
     let (present, mut errors) = (server.settings.load_full(), Vec::new());
-    let mut refuse =
-        |name: &str, why: String| errors.push(field::forbidden(&field::Path::new("data").key(name), why));
+    let mut refuse = |name: &str, why: String| {
+        errors.push(field::forbidden(&field::FieldPath::new("data").key(name), why))
+    };
     let has_peers = server.config.host.as_ref().is_some_and(|host| host.has_peers());
     let lacks = |feature| has_peers && !server.store.has(feature);
     // A cluster that has the value without the level can still change its other settings.
@@ -58,7 +59,7 @@ fn conflicts(
             let value = object["data"].get(*name);
             value.is_some() && value != old.and_then(|old| old["data"].get(*name))
         };
-        let names = [copies::SETTING.0, volume_backups::SETTING.0, receivers::NOTIFY, receivers::HEARTBEAT];
+        let names = [datasets::SETTING.0, volume_backups::SETTING.0, receivers::NOTIFY, receivers::HEARTBEAT];
         names.into_iter().filter(is_new).for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
     if lacks(Feature::Images) {
@@ -107,7 +108,7 @@ fn conflicts(
 }
 
 /// Names a load balancer that has a port of this range on the addresses of nodes, and would lose them.
-fn balancer_in(review: &Review<'_>, (first, last): (u16, u16)) -> ApiResult<Option<String>> {
+fn balancer_in(review: &PluginRequest<'_>, (first, last): (u16, u16)) -> ApiResult<Option<String>> {
     let Some(kind) = review.context.catalog.find("", "v1", "services") else { return Ok(None) };
     for entry in review.view.list("services", None, None) {
         let service = review.context.server.codec.tree(kind, entry, entry.revision)?;
@@ -128,7 +129,7 @@ fn balancer_in(review: &Review<'_>, (first, last): (u16, u16)) -> ApiResult<Opti
 }
 
 /// Why gates cannot be disabled: the objects behind them could no longer be read or deleted.
-fn in_use(review: &Review<'_>, gates: kinds::Gates) -> Option<String> {
+fn in_use(review: &PluginRequest<'_>, gates: kinds::FeatureGates) -> Option<String> {
     let all = review.context.catalog.kinds().iter().filter(|kind| kind.custom.is_none());
     let mut lost = all.filter(|kind| kind.is_storage_version() && !gates.serves(&kind.resource));
     // A controller creates the bundle with the cluster's CA again as soon as it is deleted.

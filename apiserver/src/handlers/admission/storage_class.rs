@@ -2,15 +2,15 @@
 //!
 //! Upstream: `plugin/pkg/admission/storage/storageclass/setdefault`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use kinds::core::claims;
 use kinds::storage::storageclass::{self, IS_DEFAULT};
 use kinds::tree;
 use schema::Tree;
 
-pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) {
+pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
     if !review.is_core("persistentvolumeclaims")
-        || review.operation != Operation::Create
+        || review.operation != AdmissionOperation::Create
         || claims::class(object).is_some()
     {
         return;

@@ -4,13 +4,13 @@
 //! Upstream: `plugin/pkg/admission/storage/storageobjectinuseprotection`,
 //! `plugin/pkg/admission/scheduling/podgroupprotection`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use json_tree::json;
 use kinds::{Subresource, tree};
 use schema::Tree;
 
-pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) {
-    if review.operation != Operation::Create || review.sub != Subresource::None {
+pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
+    if review.operation != AdmissionOperation::Create || review.sub != Subresource::None {
         return;
     }
     let resource = &review.kind.resource;

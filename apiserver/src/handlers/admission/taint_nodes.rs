@@ -3,15 +3,15 @@
 //!
 //! Upstream: `plugin/pkg/admission/nodetaint`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use json_tree::json;
 use kinds::tree;
 use schema::Tree;
 
 const KEY: &str = "node.kubernetes.io/not-ready";
 
-pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) {
-    if !review.is_core("nodes") || review.operation != Operation::Create {
+pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
+    if !review.is_core("nodes") || review.operation != AdmissionOperation::Create {
         return;
     }
     let mut taints = tree::list_at(object, "spec.taints").to_vec();

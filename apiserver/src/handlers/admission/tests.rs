@@ -4,21 +4,21 @@ mod collection;
 mod plugins;
 mod records;
 
-use super::Operation;
-use crate::remote::Services;
+use super::AdmissionOperation;
+use crate::remote::EndpointResolver;
 use crate::resources::status::ApiResult;
 use crate::server::chain;
-use crate::state::State;
-use crate::state::reviewers::{Reviewer, Rounds, Write, WriteTarget};
-use crate::{ApiServer, Config};
-use access::tokens::Signer;
+use crate::state::ApiServerState;
+use crate::state::reviewers::{AdmissionReviewer, ReinvocationContext, ReviewedWrite, WriteTarget};
+use crate::{ApiServer, ApiServerConfig};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
 use axum::body::Body;
 use futures::future::BoxFuture;
 use http::Request;
 use http_body_util::BodyExt as _;
 use json_tree::json;
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use schema::Tree;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -40,7 +40,7 @@ struct CountingReviewer {
     validated: AtomicUsize,
 }
 
-impl Reviewer for CountingReviewer {
+impl AdmissionReviewer for CountingReviewer {
     fn mutates(&self, _: &WriteTarget<'_>) -> bool {
         true
     }
@@ -51,10 +51,10 @@ impl Reviewer for CountingReviewer {
 
     fn mutate<'a>(
         &'a self,
-        write: &'a Write<'a>,
+        write: &'a ReviewedWrite<'a>,
         mut object: Tree,
         _: Option<&'a Tree>,
-        _: &'a mut Rounds,
+        _: &'a mut ReinvocationContext,
     ) -> BoxFuture<'a, ApiResult<Tree>> {
         Box::pin(async move {
             if write.user.name == WRITER {
@@ -69,7 +69,7 @@ impl Reviewer for CountingReviewer {
 
     fn validate<'a>(
         &'a self,
-        write: &'a Write<'a>,
+        write: &'a ReviewedWrite<'a>,
         object: &'a Tree,
         _: Option<&'a Tree>,
     ) -> BoxFuture<'a, ApiResult<()>> {
@@ -77,7 +77,7 @@ impl Reviewer for CountingReviewer {
             if write.user.name != WRITER {
                 return Ok(());
             }
-            if write.target.operation != Operation::Delete {
+            if write.target.operation != AdmissionOperation::Delete {
                 assert_eq!(object["metadata"]["labels"]["reviewed"], "yes", "it sees what was changed");
             }
             if self.validated.fetch_add(1, Ordering::Relaxed) == 0 {
@@ -111,14 +111,19 @@ async fn ask_as(server: &ApiServer, user: UserInfo, method: &str, path: &str, bo
 
 /// A server with one reviewer, a ConfigMap `old` and a counted quota `q` for ConfigMaps.
 async fn start(disturbs: &'static str) -> (ApiServer, Arc<CountingReviewer>) {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
     let reviewer = Arc::new(CountingReviewer {
         disturbs,
         server: OnceLock::new(),
         mutated: AtomicUsize::new(0),
         validated: AtomicUsize::new(0),
     });
-    let mut state = State::new(Config::new(Signer::generate()), store, Seams::system(), chain::boxed);
+    let mut state = ApiServerState::new(
+        ApiServerConfig::new(ServiceAccountSigner::generate()),
+        store,
+        Env::system(),
+        chain::boxed,
+    );
     state.reviewers.push(reviewer.clone());
     let server = ApiServer { inner: Arc::new(state), epoch: None };
     server.bootstrap().await;
@@ -188,7 +193,7 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
         assert_eq!(code, 201, "{answer}");
     };
     let (state, catalog) = (&server.inner, server.inner.catalog());
-    let services = Services {
+    let services = EndpointResolver {
         store: &state.store,
         codec: &state.codec,
         catalog: &catalog,
@@ -242,7 +247,7 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
 async fn terminating_endpoints_serve_while_no_other_is_ready() {
     let (server, _) = start(OLD).await;
     let (state, catalog) = (&server.inner, server.inner.catalog());
-    let services = Services {
+    let services = EndpointResolver {
         store: &state.store,
         codec: &state.codec,
         catalog: &catalog,

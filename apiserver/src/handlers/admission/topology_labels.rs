@@ -2,15 +2,15 @@
 //!
 //! Upstream: `plugin/pkg/admission/podtopologylabels`.
 
-use super::{Operation, Review};
+use super::{AdmissionOperation, PluginRequest};
 use kinds::tree;
 use mvcc::View;
 use schema::Tree;
 
 const COPIED: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 
-pub(super) fn mutate(review: &Review<'_>, pod: &mut Tree) {
-    if review.is_core("pods") && review.operation == Operation::Create {
+pub(super) fn mutate(review: &PluginRequest<'_>, pod: &mut Tree) {
+    if review.is_core("pods") && review.operation == AdmissionOperation::Create {
         copy(review.view, "spec.nodeName", pod);
     }
 }

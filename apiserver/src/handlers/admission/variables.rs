@@ -2,8 +2,8 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/cel`.
 
-use super::expression::{Expression, Values};
-use cel_k8s::{Environment, Error, Fields, Map, Program, Value, Variables, limits};
+use super::expression::{AdmissionExpression, VariableValues};
+use cel_k8s::{CelEnvironment, CelValue, ComputedFields, EvalError, MapValue, Program, Variables, limits};
 use kinds::tree;
 use schema::Tree;
 use std::sync::OnceLock;
@@ -14,17 +14,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const STACK_MAX: usize = 256 << 10;
 
 /// A variable of a policy.
-pub(super) struct Variable {
+pub(super) struct PolicyVariable {
     name: String,
-    expression: Expression,
+    expression: AdmissionExpression,
 }
 
-impl Variable {
+impl PolicyVariable {
     /// Compiles the variables and adds them to the environment.
-    pub(super) fn read_all(policy: &Tree, environment: &mut Environment) -> Vec<Self> {
+    pub(super) fn read_all(policy: &Tree, environment: &mut CelEnvironment) -> Vec<Self> {
         let read = |variable: &Tree| {
             let name = tree::str_at(variable, "name").to_owned();
-            let expression = Expression::read(environment, tree::str_at(variable, "expression"));
+            let expression = AdmissionExpression::read(environment, tree::str_at(variable, "expression"));
             environment.compose(&name, expression.program.as_ref().ok().map(Program::result_type));
             Self { name, expression }
         };
@@ -39,8 +39,8 @@ impl Variable {
 
 /// The values of a policy's variables for one request.
 pub(super) struct PolicyVariables<'a> {
-    variables: &'a [Variable],
-    results: Vec<OnceLock<Result<Value<'a>, Error>>>,
+    variables: &'a [PolicyVariable],
+    results: Vec<OnceLock<Result<CelValue<'a>, EvalError>>>,
     /// Which variables are being evaluated.
     running: Vec<AtomicBool>,
     /// The cost of the variables that no expression has been charged for yet.
@@ -52,7 +52,7 @@ pub(super) struct PolicyVariables<'a> {
 }
 
 impl<'a> PolicyVariables<'a> {
-    pub(super) fn new(variables: &'a [Variable]) -> Self {
+    pub(super) fn new(variables: &'a [PolicyVariable]) -> Self {
         Self {
             variables,
             results: variables.iter().map(|_| OnceLock::new()).collect(),
@@ -64,20 +64,19 @@ impl<'a> PolicyVariables<'a> {
     }
 
     /// Adds the variables to the values of a request.
-    pub(super) fn with(&'a self, values: Variables<'a>) -> Values<'a> {
-        let all = || values.with("variables", Value::Map(Map::Computed(self)));
-        Values { variables: self.values.get_or_init(all).clone(), variables_cost: Some(&self.cost) }
+    pub(super) fn with(&'a self, values: Variables<'a>) -> VariableValues<'a> {
+        let all = || values.with("variables", CelValue::Map(MapValue::Computed(self)));
+        VariableValues { variables: self.values.get_or_init(all).clone(), variables_cost: Some(&self.cost) }
     }
 
-    fn evaluate(&self, at: usize) -> Result<Value<'a>, Error> {
-        let Variable { name, expression } = &self.variables[at];
+    fn evaluate(&self, at: usize) -> Result<CelValue<'a>, EvalError> {
+        let PolicyVariable { name, expression } = &self.variables[at];
         let failed = |why: &dyn std::fmt::Display| {
-            Error::new(format!("composited variable \"{name}\" fails to evaluate: {why}"))
+            EvalError::new(format!("composited variable \"{name}\" fails to evaluate: {why}"))
         };
-        let program = expression
-            .program
-            .as_ref()
-            .map_err(|why| Error::new(format!("composited variable \"{name}\" fails to compile: {why}")))?;
+        let program = expression.program.as_ref().map_err(|why| {
+            EvalError::new(format!("composited variable \"{name}\" fails to compile: {why}"))
+        })?;
         if self.stack.abs_diff(stack_address()) > STACK_MAX {
             return Err(failed(&"too many variables use each other"));
         }
@@ -88,15 +87,15 @@ impl<'a> PolicyVariables<'a> {
     }
 }
 
-impl Fields for PolicyVariables<'_> {
-    fn get(&self, name: &str) -> Option<Result<Value<'_>, Error>> {
+impl ComputedFields for PolicyVariables<'_> {
+    fn get(&self, name: &str) -> Option<Result<CelValue<'_>, EvalError>> {
         // A later variable replaces an earlier one with the same name.
         let at = self.variables.iter().rposition(|variable| variable.name == name)?;
         if let Some(result) = self.results[at].get() {
             return Some(result.clone());
         }
         if self.running[at].swap(true, Ordering::Relaxed) {
-            return Some(Err(Error::new(format!("composited variable \"{name}\" uses itself"))));
+            return Some(Err(EvalError::new(format!("composited variable \"{name}\" uses itself"))));
         }
         let result = self.evaluate(at);
         Some(self.results[at].get_or_init(|| result).clone())
@@ -121,12 +120,13 @@ mod tests {
             .map(|text| text.split_once('=').expect("name=expression"))
             .map(|(name, expression)| json!({"name": name, "expression": expression}))
             .collect();
-        let mut environment = Environment::for_admission().composed();
-        let variables = Variable::read_all(&json!({"spec": {"variables": variables}}), &mut environment);
-        let expression = Expression::read(&environment, expression);
+        let mut environment = CelEnvironment::for_admission().composed();
+        let variables =
+            PolicyVariable::read_all(&json!({"spec": {"variables": variables}}), &mut environment);
+        let expression = AdmissionExpression::read(&environment, expression);
         let object = json!({"n": 2});
         let composed = PolicyVariables::new(&variables);
-        let values = composed.with(Variables::new().with("object", Value::json(&object)));
+        let values = composed.with(Variables::new().with("object", CelValue::json(&object)));
         let mut budget = limits::REQUEST;
         let result = expression.evaluate(&values, &mut budget).expect("enough budget");
         result.map(|value| value.to_string()).map_err(|error| error.to_string())

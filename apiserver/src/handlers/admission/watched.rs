@@ -1,10 +1,10 @@
 //! Caches a value that admission derives from stored configurations. The value is computed once after each change, and
 //! all requests share it.
 
-use crate::state::reviewers::Cluster;
+use crate::state::reviewers::AdmissionContext;
 use arc_swap::ArcSwap;
 use mvcc::{Interest, Revision, View};
-use raft_store::{Store, Watcher};
+use raft_store::{Store, StoreWatcher};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,7 +15,7 @@ pub(super) struct WatchedValue<T> {
     current: ArcSwap<T>,
     /// `current` contains all changes up to this revision. Stored after `current`.
     known: AtomicU64,
-    watchers: Mutex<Vec<Watcher>>,
+    watchers: Mutex<Vec<StoreWatcher>>,
 }
 
 impl<T: Default> WatchedValue<T> {
@@ -30,7 +30,11 @@ impl<T: Default> WatchedValue<T> {
 
     /// The value after all writes applied so far; `None` if there are no objects. `make` gets the previous value, so that it
     /// can keep what has not changed.
-    pub(super) fn current(&self, cluster: &Cluster<'_>, make: impl FnOnce(&View, &T) -> T) -> Option<Arc<T>> {
+    pub(super) fn current(
+        &self,
+        cluster: &AdmissionContext<'_>,
+        make: impl FnOnce(&View, &T) -> T,
+    ) -> Option<Arc<T>> {
         let view = cluster.store.view();
         if !self.exists(&view) {
             return None;
@@ -58,7 +62,7 @@ impl<T: Default> WatchedValue<T> {
             self.current.store(Arc::new(make(&view, &self.current.load())));
         }
         let known = if watchers.len() == self.resources.len() {
-            watchers.iter().map(Watcher::progress).min().unwrap_or(Revision::ZERO)
+            watchers.iter().map(StoreWatcher::progress).min().unwrap_or(Revision::ZERO)
         } else {
             // Without all watches, everything is read again by the next request.
             watchers.clear();
@@ -69,7 +73,7 @@ impl<T: Default> WatchedValue<T> {
 }
 
 /// Reads all changes since the last call. Returns whether there are any. If a watch has ended, all are removed.
-fn drain(watchers: &mut Vec<Watcher>) -> bool {
+fn drain(watchers: &mut Vec<StoreWatcher>) -> bool {
     let mut has_changed = watchers.is_empty();
     for watcher in watchers.iter_mut() {
         loop {

@@ -4,9 +4,9 @@
 //! Upstream: `k8s.io/kube-aggregator/pkg/apiserver`.
 
 use super::transport::{client_host, is_redirect, tunnelled};
-use crate::remote::{ApiService, Backend, Services};
-use crate::resources::encoding::reply::{self, Reply};
-use crate::state::context::Context;
+use crate::remote::{ApiService, BackendClient, EndpointResolver};
+use crate::resources::encoding::reply::{self, ApiResponse};
+use crate::state::context::RequestContext;
 use access::UserInfo;
 use axum::body::Body;
 use http::header::{
@@ -22,7 +22,11 @@ const IDENTITY: &str = "x-remote-";
 const OF_CONNECTION: [HeaderName; 3] = [CONNECTION, TRANSFER_ENCODING, HeaderName::from_static("keep-alive")];
 
 /// Forwards a request to the server of an APIService.
-pub(crate) async fn serve(context: &Context, service: &ApiService, mut request: Request<Body>) -> Reply {
+pub(crate) async fn serve(
+    context: &RequestContext,
+    service: &ApiService,
+    mut request: Request<Body>,
+) -> ApiResponse {
     let unavailable = || reply::text(503, "service unavailable\n");
     let Some(remote) = service.remote.as_ref().filter(|remote| remote.is_available) else {
         return unavailable();
@@ -32,7 +36,7 @@ pub(crate) async fn serve(context: &Context, service: &ApiService, mut request: 
         Err(why) => return reply::text(500, format!("{why}\n")),
     };
     let server = &context.server;
-    let services = Services {
+    let services = EndpointResolver {
         slices: &server.slices,
         reach: server.reach(),
         store: &server.store,
@@ -75,7 +79,7 @@ pub(crate) async fn serve(context: &Context, service: &ApiService, mut request: 
 
 /// Asks the server of an APIService as a member of `system:masters`.
 pub(crate) async fn ask(
-    backend: &Arc<Backend>,
+    backend: &Arc<BackendClient>,
     address: &(String, u16),
     target: &str,
     accept: &str,
@@ -152,7 +156,7 @@ fn forwarded(headers: &mut HeaderMap, host: &str, uri: &Uri) {
 }
 
 /// The response without the headers of the connection to the other server.
-fn returned(mut reply: Reply) -> Reply {
+fn returned(mut reply: ApiResponse) -> ApiResponse {
     if reply.status() != http::StatusCode::SWITCHING_PROTOCOLS {
         for name in OF_CONNECTION {
             reply.headers_mut().remove(name);

@@ -4,11 +4,11 @@
 //! Upstream: `k8s.io/apimachinery/pkg/util/proxy`.
 
 use super::html;
-use super::location::Location;
+use super::location::StreamLocation;
 use crate::filters::bodies;
-use crate::resources::encoding::reply::Reply;
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::status::ApiResult;
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use axum::body::{Body, BodyDataStream};
 use bytes::{Bytes, BytesMut};
 use flate2::Compression;
@@ -31,7 +31,7 @@ const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const PAGE_COPIES: usize = 4;
 
 /// Sets the memory that the request keeps, or fails.
-type Keep<'a> = &'a (dyn Fn(usize) -> ApiResult<()> + Sync);
+type ReserveMemory<'a> = &'a (dyn Fn(usize) -> ApiResult<()> + Sync);
 
 /// The headers with which an application permits pages of other sites to read its answers. It does not decide
 /// that for the API server.
@@ -44,7 +44,7 @@ const CORS: [HeaderName; 4] = [
 
 /// The path behind `/proxy` in a request path: without empty segments, and with its slash at the end. Empty if
 /// there is none.
-pub(super) fn path(context: &Context) -> String {
+pub(super) fn path(context: &RequestContext) -> String {
     let info = &context.info;
     if info.rest.is_empty() && !info.path.ends_with('/') {
         return String::new();
@@ -72,7 +72,7 @@ pub(super) fn escape_path(path: &str) -> String {
 }
 
 /// The names of an application for itself, for the client, and in the path of the proxy.
-pub(super) struct Links {
+pub(super) struct LinkRewriter {
     /// The path up to `/proxy`.
     prefix: String,
     /// Host and port of the application.
@@ -81,8 +81,8 @@ pub(super) struct Links {
     client: String,
 }
 
-impl Links {
-    pub(super) fn new(context: &Context, location: &Location, client: &str) -> Self {
+impl LinkRewriter {
+    pub(super) fn new(context: &RequestContext, location: &StreamLocation, client: &str) -> Self {
         let path = context.info.path.trim_end_matches('/');
         let behind = context.info.rest.iter().map(|part| part.len() + 1).sum::<usize>();
         let prefix = escape_path(&path[..path.len().saturating_sub(behind)]);
@@ -119,7 +119,12 @@ impl Links {
     }
 
     /// Changes the links in a response. The answer to a HEAD request has no body.
-    pub(super) async fn apply(&self, mut reply: Reply, has_body: bool, keep: Keep<'_>) -> ApiResult<Reply> {
+    pub(super) async fn apply(
+        &self,
+        mut reply: ApiResponse,
+        has_body: bool,
+        keep: ReserveMemory<'_>,
+    ) -> ApiResult<ApiResponse> {
         CORS.iter().for_each(|name| drop(reply.headers_mut().remove(name)));
         let redirect = reply.headers().get(LOCATION).and_then(|value| value.to_str().ok());
         if let Some(redirect) = redirect {
@@ -138,7 +143,7 @@ impl Links {
         let (page, more) = read(body, keep).await?;
         if let Some(more) = more {
             let start = stream::once(async { Ok(page) });
-            return Ok(Reply::from_parts(parts, Body::from_stream(start.chain(more))));
+            return Ok(ApiResponse::from_parts(parts, Body::from_stream(start.chain(more))));
         }
         let plain_bytes_max = if encoding.is_empty() { page.len() } else { PAGE_BYTES_MAX };
         keep(PAGE_COPIES * plain_bytes_max)?;
@@ -148,7 +153,7 @@ impl Links {
         }
         let page = changed.map_or(page, Bytes::from);
         keep(page.len())?;
-        Ok(Reply::from_parts(parts, Body::from(page)))
+        Ok(ApiResponse::from_parts(parts, Body::from(page)))
     }
 
     /// The page with other links; `None` if it is empty, too large, or not what its headers say.
@@ -191,7 +196,7 @@ fn text(headers: &HeaderMap, name: HeaderName) -> &str {
 }
 
 /// Reads a page. The second part is the rest of a page that is too large, or that ends with an error.
-async fn read(body: Body, keep: Keep<'_>) -> ApiResult<(Bytes, Option<BodyDataStream>)> {
+async fn read(body: Body, keep: ReserveMemory<'_>) -> ApiResult<(Bytes, Option<BodyDataStream>)> {
     let mut page = BytesMut::new();
     let mut stream = body.into_data_stream();
     while let Some(chunk) = stream.next().await {
@@ -216,8 +221,8 @@ mod tests {
 
     const PREFIX: &str = "/api/v1/namespaces/n/pods/p/proxy";
 
-    fn links() -> Links {
-        Links { prefix: PREFIX.into(), backend: "10.0.0.1:80".into(), client: "localhost:8001".into() }
+    fn links() -> LinkRewriter {
+        LinkRewriter { prefix: PREFIX.into(), backend: "10.0.0.1:80".into(), client: "localhost:8001".into() }
     }
 
     #[test]
@@ -249,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_page_that_would_grow_too_much_stays_as_it_is() {
-        let links = Links { prefix: "/p".repeat(5000), ..links() };
+        let links = LinkRewriter { prefix: "/p".repeat(5000), ..links() };
         assert!(links.changed(&b"<a href=/>".repeat(100), "").is_some());
         assert!(links.changed(&b"<a href=/>".repeat(1000), "").is_none());
     }
@@ -260,12 +265,14 @@ mod tests {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
         gzip.write_all(page).expect("memory");
         let gzip = gzip.finish().expect("memory");
-        let reply = Reply::new(Body::from(gzip));
+        let reply = ApiResponse::new(Body::from(gzip));
         let (mut parts, body) = reply.into_parts();
         parts.headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
         parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-        let reply =
-            links().apply(Reply::from_parts(parts, body), true, &|_| Ok(())).await.expect("there is room");
+        let reply = links()
+            .apply(ApiResponse::from_parts(parts, body), true, &|_| Ok(()))
+            .await
+            .expect("there is room");
         let (page, more) = read(reply.into_body(), &|_| Ok(())).await.expect("there is room");
         assert!(more.is_none());
         let mut plain = String::new();

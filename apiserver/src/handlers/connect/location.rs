@@ -4,12 +4,12 @@
 //! Upstream: `pkg/registry/core/pod`.
 
 use super::tunnel::TunnelledNode;
-use crate::filters::parties::Share;
+use crate::filters::parties::ShareGuard;
 use crate::handlers::registry::propose::linearizable;
 use crate::resources::request::query::parse_uint;
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
-use crate::state::State;
-use crate::state::context::Context;
+use crate::state::ApiServerState;
+use crate::state::context::RequestContext;
 use kinds::core::pod::admission;
 use kinds::tree;
 use schema::Tree;
@@ -21,7 +21,7 @@ const AGENT_PORT: u16 = 10250;
 
 /// The TLS settings for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Security {
+pub(super) enum StreamTls {
     /// Plain HTTP.
     None,
     /// TLS, verified with the authority of the node agents.
@@ -32,10 +32,10 @@ pub(super) enum Security {
 
 /// The destination of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Location {
+pub(super) struct StreamLocation {
     pub(super) host: String,
     pub(super) port: u16,
-    pub(super) security: Security,
+    pub(super) security: StreamTls,
     /// Path and query.
     pub(super) target: String,
     /// Whether an application of a user answers and not a node agent. It sees the host that the client requested,
@@ -45,9 +45,9 @@ pub(super) struct Location {
     pub(super) tunnel: Option<TunnelledNode>,
 }
 
-impl Location {
+impl StreamLocation {
     /// Counts a stream to a node agent for the party of a client. An administrator has no share, and may use all streams.
-    pub(super) fn count(&self, context: &Context) -> ApiResult<Option<Share>> {
+    pub(super) fn count(&self, context: &RequestContext) -> ApiResult<Option<ShareGuard>> {
         let is_counted = !self.is_application && !context.user.is_privileged();
         let Some(memory) = context.memory.as_ref().filter(|_| is_counted) else { return Ok(None) };
         let node = self.tunnel.as_ref().map_or(&self.host, |tunnel| &tunnel.node);
@@ -76,7 +76,7 @@ pub(super) struct PodPlacement {
 }
 
 /// Reads the pod in the request path.
-pub(super) async fn pod(context: &Context) -> ApiResult<PodPlacement> {
+pub(super) async fn pod(context: &RequestContext) -> ApiResult<PodPlacement> {
     let view = linearizable(context).await?;
     let objects = context.objects(&view);
     let name = &context.info.path_name;
@@ -89,7 +89,7 @@ pub(super) async fn pod(context: &Context) -> ApiResult<PodPlacement> {
 }
 
 /// A path of the agent of a node.
-pub(super) fn agent(context: &Context, node: &str, target: String) -> ApiResult<Location> {
+pub(super) fn agent(context: &RequestContext, node: &str, target: String) -> ApiResult<StreamLocation> {
     let view = context.server.store.view();
     let objects = context.objects(&view);
     // Upstream's error names the resource of the request and not `nodes`.
@@ -99,7 +99,11 @@ pub(super) fn agent(context: &Context, node: &str, target: String) -> ApiResult<
 }
 
 /// A path of the agent that a Node object describes.
-pub(super) fn of_node(server: &State, node_object: &Tree, target: String) -> ApiResult<Location> {
+pub(super) fn of_node(
+    server: &ApiServerState,
+    node_object: &Tree,
+    target: String,
+) -> ApiResult<StreamLocation> {
     let node = tree::str_at(node_object, "metadata.name");
     if !node_object["metadata"]["labels"][api_objects::simulated::LABEL].is_null() {
         return Err(ApiError::BadRequest(format!(
@@ -125,14 +129,14 @@ pub(super) fn of_node(server: &State, node_object: &Tree, target: String) -> Api
             let servers = (config.advertised)().into_iter().map(|address| (address, config.port).into());
             TunnelledNode { node: node.to_owned(), servers: servers.collect() }
         });
-    Ok(Location { host, port, security: Security::Agent, target, is_application: false, tunnel })
+    Ok(StreamLocation { host, port, security: StreamTls::Agent, target, is_application: false, tunnel })
 }
 
-fn container(context: &Context, pod: &Tree) -> ApiResult<String> {
+fn container(context: &RequestContext, pod: &Tree) -> ApiResult<String> {
     admission::choose_container(pod, context.query.text("container")).map_err(ApiError::BadRequest)
 }
 
-fn bound(context: &Context, node: &str) -> ApiResult<()> {
+fn bound(context: &RequestContext, node: &str) -> ApiResult<()> {
     if node.is_empty() {
         return Err(ApiError::BadRequest(format!(
             "pod {} does not have a host assigned",
@@ -143,7 +147,7 @@ fn bound(context: &Context, node: &str) -> ApiResult<()> {
 }
 
 /// The destination of `exec` and `attach`. Channels that the options omit have upstream's defaults.
-pub(super) async fn exec(context: &Context, word: &str) -> ApiResult<Location> {
+pub(super) async fn exec(context: &RequestContext, word: &str) -> ApiResult<StreamLocation> {
     let place = pod(context).await?;
     let container = container(context, &place.pod)?;
     bound(context, &place.node)?;
@@ -172,7 +176,7 @@ pub(super) async fn exec(context: &Context, word: &str) -> ApiResult<Location> {
 }
 
 /// The destination of a port-forward.
-pub(super) async fn port_forward(context: &Context) -> ApiResult<Location> {
+pub(super) async fn port_forward(context: &RequestContext) -> ApiResult<StreamLocation> {
     let ports: Vec<&str> = context.query.all("ports").flat_map(|ports| ports.split(',')).collect();
     for port in &ports {
         let number = parse_uint(port).and_then(|number| {
@@ -196,7 +200,7 @@ pub(super) async fn port_forward(context: &Context) -> ApiResult<Location> {
 }
 
 /// The source of the log of a pod; `None` before it is bound.
-pub(super) async fn log(context: &Context, query: &str) -> ApiResult<Option<Location>> {
+pub(super) async fn log(context: &RequestContext, query: &str) -> ApiResult<Option<StreamLocation>> {
     let place = pod(context).await?;
     let container = container(context, &place.pod)?;
     if place.node.is_empty() {

@@ -1,15 +1,15 @@
 //! `pods/NAME/log`: validates the options and forwards the log of the node agent.
 
 use super::location;
-use crate::filters::parties::Share;
+use crate::filters::parties::ShareGuard;
 use crate::handlers::registry::socket;
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use axum::body::Body;
 use futures::StreamExt as _;
 use http::Request;
-use kinds::field::{self, Path};
+use kinds::field::{self, FieldPath};
 use values::percent;
 
 /// Longest error text of a node agent that is passed on.
@@ -17,10 +17,10 @@ const ERROR_BYTES_MAX: usize = 50 * 1024;
 
 /// Responds with the log of a container.
 pub(super) async fn serve(
-    context: &Context,
+    context: &RequestContext,
     request: Request<Body>,
-    counted: &mut Option<Share>,
-) -> ApiResult<Reply> {
+    counted: &mut Option<ShareGuard>,
+) -> ApiResult<ApiResponse> {
     let query = options(context)?;
     let Some(location) = location::log(context, &query).await? else {
         return Ok(reply::empty(204));
@@ -44,7 +44,7 @@ pub(super) async fn serve(
 }
 
 /// The plain-text error of a node agent as a Status.
-async fn agent_error(context: &Context, reply: Reply) -> ApiError {
+async fn agent_error(context: &RequestContext, reply: ApiResponse) -> ApiError {
     let code = reply.status().as_u16();
     let (mut pieces, mut bytes) = (reply.into_body().into_data_stream(), Vec::new());
     while bytes.len() < ERROR_BYTES_MAX
@@ -64,7 +64,7 @@ async fn agent_error(context: &Context, reply: Reply) -> ApiError {
 }
 
 /// The query for the node agent.
-fn options(context: &Context) -> ApiResult<String> {
+fn options(context: &RequestContext) -> ApiResult<String> {
     let query = &context.query;
     let mut pairs: Vec<String> = ["follow", "previous", "timestamps"]
         .into_iter()
@@ -79,7 +79,7 @@ fn options(context: &Context) -> ApiResult<String> {
     ] {
         let Some(number) = query.integer(key)? else { continue };
         if number < least {
-            errors.push(field::invalid(&Path::new(key), number, text));
+            errors.push(field::invalid(&FieldPath::new(key), number, text));
         }
         pairs.push(format!("{key}={number}"));
     }
@@ -89,7 +89,7 @@ fn options(context: &Context) -> ApiResult<String> {
         if query.first("sinceSeconds").is_some() {
             errors.retain(|error| error.field != "sinceSeconds");
             errors.push(field::forbidden(
-                &Path::new("[]"),
+                &FieldPath::new("[]"),
                 "at most one of `sinceTime` or `sinceSeconds` may be specified",
             ));
         }
@@ -98,7 +98,11 @@ fn options(context: &Context) -> ApiResult<String> {
     let stream = query.text("stream");
     if !stream.is_empty() {
         if !matches!(stream, "All" | "Stdout" | "Stderr") {
-            errors.push(field::not_supported(&Path::new("stream"), stream, &["All", "Stderr", "Stdout"]));
+            errors.push(field::not_supported(
+                &FieldPath::new("stream"),
+                stream,
+                &["All", "Stderr", "Stdout"],
+            ));
         }
         pairs.push(format!("stream={}", percent::component(stream)));
     }

@@ -16,39 +16,39 @@ mod transport;
 pub(crate) mod tunnel;
 pub(crate) mod usage;
 
-use crate::filters::parties::Share;
-use crate::handlers::registry::route::Stream;
-use crate::resources::encoding::reply::{self, Reply};
+use crate::filters::parties::ShareGuard;
+use crate::handlers::registry::route::StreamSubresource;
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use axum::body::Body;
 use http::header::{HeaderName, HeaderValue, LOCATION, PROXY_AUTHORIZATION, UPGRADE};
 use http::{HeaderMap, Method, Request};
-use links::Links;
-use location::Location;
+use links::LinkRewriter;
+use location::StreamLocation;
 
 /// The header with the path that the client requested.
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
 /// Forwards a request. The caller keeps `counted` as long as the response lasts.
 pub(crate) async fn serve(
-    context: &Context,
-    stream: Stream,
+    context: &RequestContext,
+    stream: StreamSubresource,
     request: Request<Body>,
-    counted: &mut Option<Share>,
-) -> ApiResult<Reply> {
+    counted: &mut Option<ShareGuard>,
+) -> ApiResult<ApiResponse> {
     let location = match stream {
-        Stream::Exec => location::exec(context, "exec").await?,
-        Stream::Attach => location::exec(context, "attach").await?,
-        Stream::PortForward => location::port_forward(context).await?,
-        Stream::Log => return Box::pin(log::serve(context, request, counted)).await,
-        Stream::NodeProxy => proxy::node(context).await?,
-        Stream::PodProxy => proxy::pod_address(context).await?,
-        Stream::ServiceProxy => proxy::service(context).await?,
+        StreamSubresource::Exec => location::exec(context, "exec").await?,
+        StreamSubresource::Attach => location::exec(context, "attach").await?,
+        StreamSubresource::PortForward => location::port_forward(context).await?,
+        StreamSubresource::Log => return Box::pin(log::serve(context, request, counted)).await,
+        StreamSubresource::NodeProxy => proxy::node(context).await?,
+        StreamSubresource::PodProxy => proxy::pod_address(context).await?,
+        StreamSubresource::ServiceProxy => proxy::service(context).await?,
     };
     *counted = location.count(context)?;
     match stream {
-        Stream::NodeProxy | Stream::PodProxy | Stream::ServiceProxy => {
+        StreamSubresource::NodeProxy | StreamSubresource::PodProxy | StreamSubresource::ServiceProxy => {
             proxied(context, location, request).await
         }
         _ => forward(context, location, request).await,
@@ -57,7 +57,7 @@ pub(crate) async fn serve(
 
 /// The headers of a request that another server may see: without tokens, and without the claims about a user that it might
 /// believe because they come from this server.
-pub(crate) fn without_credentials(context: &Context) -> HeaderMap {
+pub(crate) fn without_credentials(context: &RequestContext) -> HeaderMap {
     let is_claim = |name: &HeaderName| {
         ["impersonate-", "x-remote-"].iter().any(|prefix| name.as_str().starts_with(prefix))
             || context.server.config.request_header.as_ref().is_some_and(|settings| settings.names_user(name))
@@ -69,7 +69,11 @@ pub(crate) fn without_credentials(context: &Context) -> HeaderMap {
 }
 
 /// Forwards a request through the proxy of a node, a pod or a Service, and adapts the links in the answer.
-async fn proxied(context: &Context, mut location: Location, mut request: Request<Body>) -> ApiResult<Reply> {
+async fn proxied(
+    context: &RequestContext,
+    mut location: StreamLocation,
+    mut request: Request<Body>,
+) -> ApiResult<ApiResponse> {
     let path = links::path(context);
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     let upgrades = request.headers().contains_key(UPGRADE);
@@ -79,7 +83,7 @@ async fn proxied(context: &Context, mut location: Location, mut request: Request
     let query = request.uri().query().map_or_else(String::new, |query| format!("?{query}"));
     let shown = if path.is_empty() { "/" } else { &path };
     location.target = format!("{}{query}", links::escape_path(shown));
-    let links = Links::new(context, &location, &transport::client_host(&request));
+    let links = LinkRewriter::new(context, &location, &transport::client_host(&request));
     if let Some(uri) = links.forwarded_uri(&path) {
         request.headers_mut().insert(FORWARDED_URI, uri);
     }
@@ -91,7 +95,7 @@ async fn proxied(context: &Context, mut location: Location, mut request: Request
 
 /// Appends the address of the client to `X-Forwarded-For`, as Go's reverse proxy does. The other server can then rely on the
 /// last entry.
-fn note_client(context: &Context, headers: &mut HeaderMap) {
+fn note_client(context: &RequestContext, headers: &mut HeaderMap) {
     let Some(peer) = context.sender.peer.map(|peer| peer.to_canonical().to_string()) else { return };
     let mut chain = Vec::from_iter(headers.get_all("x-forwarded-for").iter().map(HeaderValue::as_bytes));
     chain.push(peer.as_bytes());
@@ -101,7 +105,7 @@ fn note_client(context: &Context, headers: &mut HeaderMap) {
 }
 
 /// Relative links of a page need a trailing slash in its URL, so `/proxy` is redirected to `/proxy/`.
-fn to_folder(request: &Request<Body>) -> ApiResult<Reply> {
+fn to_folder(request: &Request<Body>) -> ApiResult<ApiResponse> {
     let query = request.uri().query().map_or_else(String::new, |query| format!("?{query}"));
     let folder = HeaderValue::try_from(format!("{}/{query}", request.uri().path()));
     let mut reply = reply::empty(301);
@@ -109,6 +113,10 @@ fn to_folder(request: &Request<Body>) -> ApiResult<Reply> {
     Ok(reply)
 }
 
-async fn forward(context: &Context, location: Location, request: Request<Body>) -> ApiResult<Reply> {
+async fn forward(
+    context: &RequestContext,
+    location: StreamLocation,
+    request: Request<Body>,
+) -> ApiResult<ApiResponse> {
     Box::pin(context.server.agents.forward(&location, request)).await
 }

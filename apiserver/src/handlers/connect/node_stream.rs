@@ -3,11 +3,11 @@
 //! A node can report the address of another one, so the agent's certificate must also have the name of the node. The
 //! agent knows the server by its certificate and by a header that no proxy passes on.
 
-use super::location::{self, Location};
-use super::transport::Unreachable;
+use super::location::{self, StreamLocation};
+use super::transport::BackendUnreachable;
 use super::tunnel::RELAY;
-use crate::resources::storage::objects::Objects;
-use crate::state::State;
+use crate::resources::storage::objects::StoredObjectView;
+use crate::state::ApiServerState;
 use axum::body::Body;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, Response, StatusCode};
@@ -54,7 +54,7 @@ pub enum NodeStreamError {
 }
 
 pub(crate) async fn open(
-    server: &State,
+    server: &ApiServerState,
     node: &str,
     path: &str,
     protocol: &str,
@@ -75,7 +75,7 @@ pub(crate) async fn open(
 }
 
 pub(crate) async fn send(
-    server: &State,
+    server: &ApiServerState,
     node: &str,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, NodeStreamError> {
@@ -84,29 +84,31 @@ pub(crate) async fn send(
         request.headers_mut().insert(HOST, location.authority().try_into()?);
         request.headers_mut().insert(RELAY, node.try_into()?);
         let dialing = tokio::time::timeout(OPENING_MAX, server.agents.dial_node(&location, node));
-        let mut sender =
-            dialing.await.map_err(|_| Unreachable(format!("no response within {OPENING_MAX:?}")))??;
+        let mut sender = dialing
+            .await
+            .map_err(|_| BackendUnreachable(format!("no response within {OPENING_MAX:?}")))??;
         Ok(sender.send_request(request).await?.map(Body::new))
     };
     sending
         .await
-        .map_err(|Unreachable(reason)| NodeStreamError::Unreachable { node: node.to_owned(), reason })
+        .map_err(|BackendUnreachable(reason)| NodeStreamError::Unreachable { node: node.to_owned(), reason })
 }
 
-fn locate(server: &State, node: &str, path: &str) -> Result<Location, NodeStreamError> {
+fn locate(server: &ApiServerState, node: &str, path: &str) -> Result<StreamLocation, NodeStreamError> {
     let (catalog, view) = (server.catalog(), server.store.view());
-    let object = Objects { codec: &server.codec, catalog: &catalog, view: &view }.core("nodes", "", node);
+    let object =
+        StoredObjectView { codec: &server.codec, catalog: &catalog, view: &view }.core("nodes", "", node);
     let object = object.ok_or_else(|| NodeStreamError::Unknown { node: node.to_owned() })?;
     location::of_node(server, &object, path.to_owned())
         .map_err(|error| NodeStreamError::Unreachable { node: node.to_owned(), reason: error.to_string() })
 }
 
 async fn ask(
-    server: &State,
-    location: &Location,
+    server: &ApiServerState,
+    location: &StreamLocation,
     node: &str,
     protocol: &str,
-) -> Result<Response<Incoming>, Unreachable> {
+) -> Result<Response<Incoming>, BackendUnreachable> {
     let request = Request::post(&location.target).header(HOST, location.authority()).header(RELAY, node);
     let request = request.header(CONNECTION, "upgrade").header(UPGRADE, protocol).body(Body::empty())?;
     Ok(server.agents.dial_node(location, node).await?.send_request(request).await?)

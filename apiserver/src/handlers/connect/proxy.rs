@@ -3,12 +3,12 @@
 //!
 //! Upstream: `pkg/registry/core/node`, `pkg/registry/core/pod`, `pkg/registry/core/service/storage`.
 
-use super::location::{Location, Security, agent, pod};
+use super::location::{StreamLocation, StreamTls, agent, pod};
 use crate::handlers::registry::propose::linearizable;
-use crate::remote::Reach;
-use crate::remote::services::{Endpoint, is_pod, of_subsets, ready_endpoints};
+use crate::remote::EgressScope;
+use crate::remote::services::{ResolvedEndpoint, is_pod, of_subsets, ready_endpoints};
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use kinds::tree;
 use schema::Tree;
 use schema::go::quote;
@@ -40,15 +40,15 @@ impl<'a> ProxyDestination<'a> {
         (!name.is_empty() && matches!(scheme, "" | "http" | "https")).then_some(Self { scheme, name, port })
     }
 
-    fn of(context: &'a Context, kind: &str) -> ApiResult<Self> {
+    fn of(context: &'a RequestContext, kind: &str) -> ApiResult<Self> {
         let text = &context.info.path_name;
         Self::parse(text)
             .ok_or_else(|| ApiError::BadRequest(format!("invalid {kind} request {}", quote(text))))
     }
 
     /// Pods have no certificate of the cluster, so theirs is not verified.
-    fn security(&self) -> Security {
-        if self.scheme == "https" { Security::Unverified } else { Security::None }
+    fn security(&self) -> StreamTls {
+        if self.scheme == "https" { StreamTls::Unverified } else { StreamTls::None }
     }
 
     fn default_port(&self) -> u16 {
@@ -57,12 +57,12 @@ impl<'a> ProxyDestination<'a> {
 }
 
 /// An application at an address. The caller sets the path.
-fn application(host: String, port: u16, security: Security) -> Location {
-    Location { host, port, security, target: String::new(), is_application: true, tunnel: None }
+fn application(host: String, port: u16, security: StreamTls) -> StreamLocation {
+    StreamLocation { host, port, security, target: String::new(), is_application: true, tunnel: None }
 }
 
 /// The destination of a node proxy: the agent, or another port of the node.
-pub(super) async fn node(context: &Context) -> ApiResult<Location> {
+pub(super) async fn node(context: &RequestContext) -> ApiResult<StreamLocation> {
     let target = ProxyDestination::of(context, "node")?;
     let found = agent(context, target.name, String::new())?;
     let address = allowed(context, &found.host).await?;
@@ -76,8 +76,10 @@ pub(super) async fn node(context: &Context) -> ApiResult<Location> {
 /// The address of a host, unless it is one that only this server can reach, such as that of a metadata service. The caller
 /// connects to the result, because the name may have another address by then (CVE-2020-8562). A node agent is reached by its
 /// name, which its certificate proves.
-async fn allowed(context: &Context, host: &str) -> ApiResult<IpAddr> {
-    if let Some(why) = Reach::Nothing.refusal().filter(|_| context.server.reach() == Reach::Nothing) {
+async fn allowed(context: &RequestContext, host: &str) -> ApiResult<IpAddr> {
+    if let Some(why) =
+        EgressScope::Nothing.refusal().filter(|_| context.server.reach() == EgressScope::Nothing)
+    {
         return Err(ApiError::Unavailable(why.into()));
     }
     let found = tokio::net::lookup_host((host, 0)).await;
@@ -91,7 +93,7 @@ async fn allowed(context: &Context, host: &str) -> ApiResult<IpAddr> {
 }
 
 /// The destination of a pod proxy: the address of the pod, at the requested port or its first one.
-pub(super) async fn pod_address(context: &Context) -> ApiResult<Location> {
+pub(super) async fn pod_address(context: &RequestContext) -> ApiResult<StreamLocation> {
     let target = ProxyDestination::of(context, "pod")?;
     let mut named = context.clone();
     target.name.clone_into(&mut Arc::make_mut(&mut named.info).path_name);
@@ -131,7 +133,7 @@ fn is_global_unicast(ip: IpAddr) -> bool {
 }
 
 /// The destination of a Service proxy: a random ready pod of the Service.
-pub(super) async fn service(context: &Context) -> ApiResult<Location> {
+pub(super) async fn service(context: &RequestContext) -> ApiResult<StreamLocation> {
     let target = ProxyDestination::of(context, "service")?;
     let view = linearizable(context).await?;
     let objects = context.objects(&view);
@@ -176,7 +178,7 @@ pub(super) async fn service(context: &Context) -> ApiResult<Location> {
         return Err(ApiError::Unavailable(format!("no endpoints available for service {}", quote(name))));
     }
     let at = usize::try_from(context.server.seams.random.next() % candidates.len() as u64).unwrap_or(0);
-    let Endpoint { host, port, target: pod } = candidates.swap_remove(at);
+    let ResolvedEndpoint { host, port, target: pod } = candidates.swap_remove(at);
     objects
         .simulation(namespace, tree::str_at(&pod, "name"))
         .map_or(Ok(()), |why| Err(ApiError::BadRequest(why)))?;

@@ -5,14 +5,14 @@ use super::tunnel::{RELAY, send_to_server};
 use crate::filters::authentication::ConnectionInfo;
 use crate::filters::bodies;
 use crate::filters::parties::party;
-use crate::filters::scans::Scanner;
+use crate::filters::scans::ScanRequester;
 use crate::resources::encoding::negotiate::PLAIN;
-use crate::resources::encoding::reply::{self, Reply};
-use crate::resources::request::query::Query;
+use crate::resources::encoding::reply::{self, ApiResponse};
+use crate::resources::request::query::QueryParams;
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
-use crate::state::State;
-use crate::state::context::Context;
-use access::rbac::Attributes;
+use crate::state::ApiServerState;
+use crate::state::context::RequestContext;
+use access::rbac::RequestAttributes;
 use access::{UserInfo, users};
 use axum::body::Body;
 use futures::StreamExt as _;
@@ -31,11 +31,11 @@ const PATH: &str = "/kontiki/v1/scheduling";
 const PEERS_MAX: Duration = Duration::from_secs(5);
 
 /// Answers a user who may read the pod and list the nodes.
-pub(crate) async fn report(context: &Context) -> ApiResult<Tree> {
+pub(crate) async fn report(context: &RequestContext) -> ApiResult<Tree> {
     let (server, [namespace, name]) =
         (&context.server, ["namespace", "pod"].map(|key| context.query.text(key)));
-    context.check(&Attributes::resource("get", "", "pods").in_namespace(namespace).named(name))?;
-    context.check(&Attributes::resource("list", "", "nodes"))?;
+    context.check(&RequestAttributes::resource("get", "", "pods").in_namespace(namespace).named(name))?;
+    context.check(&RequestAttributes::resource("list", "", "nodes"))?;
     if server.store.view().find("pods", namespace, name).is_none() {
         return Err(ApiError::not_found(&GroupResource::new("", "pods"), name));
     }
@@ -53,14 +53,14 @@ pub(crate) async fn report(context: &Context) -> ApiResult<Tree> {
 
 /// Answers another server. `None` for every other request.
 pub(crate) fn page(
-    server: &Arc<State>,
+    server: &Arc<ApiServerState>,
     parts: &Parts,
-) -> Option<BoxFuture<'static, (Reply, Option<UserInfo>)>> {
+) -> Option<BoxFuture<'static, (ApiResponse, Option<UserInfo>)>> {
     let link = parts.extensions.get::<ConnectionInfo>()?;
     if parts.uri.path() != PATH || !link.is_server || !parts.headers.contains_key(RELAY) {
         return None;
     }
-    let (server, query) = (server.clone(), Query::parse(parts.uri.query().unwrap_or_default()));
+    let (server, query) = (server.clone(), QueryParams::parse(parts.uri.query().unwrap_or_default()));
     Some(Box::pin(async move {
         let answer = ask_scheduler(&server, users::KUBELET_CLIENT, query).await;
         let reply = answer.map_or_else(|| reply::empty(404), |answer| reply::tree(200, PLAIN, &answer));
@@ -68,13 +68,13 @@ pub(crate) fn page(
     }))
 }
 
-async fn ask_scheduler(server: &State, party: &str, query: Query) -> Option<Tree> {
+async fn ask_scheduler(server: &ApiServerState, party: &str, query: QueryParams) -> Option<Tree> {
     let (explain, scanner) =
-        (server.config.scheduling.clone()?, Scanner { party, is_administrator: false, memory: None });
+        (server.config.scheduling.clone()?, ScanRequester { party, is_administrator: false, memory: None });
     server.scans.run(scanner, move |_| Ok(explain(query.text("namespace"), query.text("pod")))).await?.ok()?
 }
 
-async fn ask_peers(server: &State, target: &str) -> Option<Tree> {
+async fn ask_peers(server: &ApiServerState, target: &str) -> Option<Tree> {
     let addresses = (server.config.advertised)().into_iter();
     let mut answers: FuturesUnordered<_> =
         addresses.map(|address| ask_peer(server, address, target)).collect();
@@ -85,7 +85,7 @@ async fn ask_peers(server: &State, target: &str) -> Option<Tree> {
     }
 }
 
-async fn ask_peer(server: &State, address: IpAddr, target: &str) -> Option<Tree> {
+async fn ask_peer(server: &ApiServerState, address: IpAddr, target: &str) -> Option<Tree> {
     let request = Request::get(target).header(RELAY, "scheduler");
     let answer = send_to_server(&server.agents, (address, server.config.port).into(), request).await;
     let body = Body::new(answer.filter(|answer| answer.status().is_success())?.into_body());

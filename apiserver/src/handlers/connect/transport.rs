@@ -3,10 +3,10 @@
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/util/proxy`.
 
-use super::location::{Location, Security};
-use crate::remote::Agents;
-use crate::remote::tunnel::{Pipe, StreamError};
-use crate::resources::encoding::reply::Reply;
+use super::location::{StreamLocation, StreamTls};
+use crate::remote::AgentConnectors;
+use crate::remote::tunnel::{AgentConnection, TunnelStreamError};
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::record::ConnectionRecord;
 use access::pki::connect_error;
@@ -29,13 +29,17 @@ const CONNECT_SECONDS_MAX: u64 = 10;
 const AFTER_TUNNEL_MAX: Duration = Duration::from_secs(3);
 const NO_CERTIFICATE: &str = "this server has no client certificate for node agents";
 
-impl Agents {
+impl AgentConnectors {
     /// Forwards the request and returns the answer. An accepted upgrade is tunnelled.
-    pub(super) async fn forward(&self, location: &Location, request: Request<Body>) -> ApiResult<Reply> {
-        if location.security == Security::Agent && self.verified.is_none() {
+    pub(super) async fn forward(
+        &self,
+        location: &StreamLocation,
+        request: Request<Body>,
+    ) -> ApiResult<ApiResponse> {
+        if location.security == StreamTls::Agent && self.verified.is_none() {
             return Err(ApiError::Unavailable(NO_CERTIFICATE.into()));
         }
-        self.exchange(location, request).await.map_err(|Unreachable(why)| {
+        self.exchange(location, request).await.map_err(|BackendUnreachable(why)| {
             if location.is_application {
                 unreachable(&why)
             } else {
@@ -44,16 +48,20 @@ impl Agents {
         })
     }
 
-    async fn exchange(&self, location: &Location, mut request: Request<Body>) -> Result<Reply, Unreachable> {
+    async fn exchange(
+        &self,
+        location: &StreamLocation,
+        mut request: Request<Body>,
+    ) -> Result<ApiResponse, BackendUnreachable> {
         let dialing = tokio::time::timeout(Duration::from_secs(CONNECT_SECONDS_MAX), self.dial(location));
-        let mut sender = dialing.await.map_err(|_| Unreachable("i/o timeout".into()))??;
+        let mut sender = dialing.await.map_err(|_| BackendUnreachable("i/o timeout".into()))??;
         let upgrades = request.headers().contains_key(UPGRADE);
         let client = upgrades.then(|| hyper::upgrade::on(&mut request));
         let outgoing = rewrite(request, location, upgrades)?;
         let answer = sender.send_request(outgoing).await?;
         // The client would repeat its exec in a pod that the node chooses, with its own credentials (CVE-2020-8559).
         if upgrades && is_redirect(&answer) {
-            return Err(Unreachable(format!(
+            return Err(BackendUnreachable(format!(
                 "invalid upgrade response: status code {}",
                 answer.status().as_u16()
             )));
@@ -61,13 +69,16 @@ impl Agents {
         Ok(tunnelled(client, answer))
     }
 
-    async fn dial(&self, location: &Location) -> Result<SendRequest<Body>, Unreachable> {
+    async fn dial(&self, location: &StreamLocation) -> Result<SendRequest<Body>, BackendUnreachable> {
         let stream = self.connect(location).await?;
         let connector = match (location.security, &self.verified) {
-            (Security::None, _) => return handshake(stream).await,
-            (Security::Agent, Some(verified)) => verified,
+            (StreamTls::None, _) => return handshake(stream).await,
+            (StreamTls::Agent, Some(verified)) => verified,
             _ => {
-                return handshake(dialer::AbruptEnd(secure(&self.unverified, location, stream).await?)).await;
+                return handshake(dialer::LenientTlsStream(
+                    secure(&self.unverified, location, stream).await?,
+                ))
+                .await;
             }
         };
         handshake(secure(connector, location, stream).await?).await
@@ -76,32 +87,35 @@ impl Agents {
     /// Connects to the agent of this node and to no other, whichever address the node has reported.
     pub(super) async fn dial_node(
         &self,
-        location: &Location,
+        location: &StreamLocation,
         node: &str,
-    ) -> Result<SendRequest<Body>, Unreachable> {
-        let connector = self.verified.as_ref().ok_or_else(|| Unreachable(NO_CERTIFICATE.into()))?;
+    ) -> Result<SendRequest<Body>, BackendUnreachable> {
+        let connector = self.verified.as_ref().ok_or_else(|| BackendUnreachable(NO_CERTIFICATE.into()))?;
         let secured = secure(connector, location, self.connect(location).await?).await?;
         let leaf = secured.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let peer = leaf.and_then(|leaf| access::authn::user_of_certificate(leaf)).unwrap_or_default();
         if access::node::identity(&peer) != Some(node) {
             let (address, name) = (location.authority(), &peer.name);
-            return Err(Unreachable(format!("{address} has the certificate of {name:?}")));
+            return Err(BackendUnreachable(format!("{address} has the certificate of {name:?}")));
         }
         handshake(secured).await
     }
 
     /// A node whose tunnel is closed may still be reached directly, for example after it went back to an earlier version.
-    async fn connect(&self, location: &Location) -> Result<Box<dyn Pipe>, Unreachable> {
+    async fn connect(
+        &self,
+        location: &StreamLocation,
+    ) -> Result<Box<dyn AgentConnection>, BackendUnreachable> {
         let direct = async {
             let stream = dialer::connect((location.host.as_str(), location.port)).await?;
-            Ok(Box::new(stream) as Box<dyn Pipe>)
+            Ok(Box::new(stream) as Box<dyn AgentConnection>)
         };
         let Some(tunnel) = &location.tunnel else { return direct.await };
         match tunnel.open(self).await {
-            Err(absent @ StreamError::Absent) => {
+            Err(absent @ TunnelStreamError::Absent) => {
                 let connected = tokio::time::timeout(AFTER_TUNNEL_MAX, direct).await;
                 connected.ok().and_then(Result::ok).ok_or_else(|| {
-                    Unreachable(format!(
+                    BackendUnreachable(format!(
                         "{absent}, and {} does not answer; see the log of its agent",
                         location.authority()
                     ))
@@ -114,13 +128,16 @@ impl Agents {
 
 async fn secure(
     connector: &TlsConnector,
-    location: &Location,
-    stream: Box<dyn Pipe>,
-) -> Result<TlsStream<Box<dyn Pipe>>, Unreachable> {
+    location: &StreamLocation,
+    stream: Box<dyn AgentConnection>,
+) -> Result<TlsStream<Box<dyn AgentConnection>>, BackendUnreachable> {
     // Hosts behind different NAT devices can have the same address, so only the name identifies such a node.
     let node = location.tunnel.as_ref().and_then(|tunnel| ServerName::try_from(tunnel.node.clone()).ok());
     let name = node.map_or_else(|| ServerName::try_from(location.host.clone()), Ok)?;
-    connector.connect(name, stream).await.map_err(|error| Unreachable(connect_error(&error).to_string()))
+    connector
+        .connect(name, stream)
+        .await
+        .map_err(|error| BackendUnreachable(connect_error(&error).to_string()))
 }
 
 pub(super) fn is_redirect(answer: &Response<Incoming>) -> bool {
@@ -128,7 +145,7 @@ pub(super) fn is_redirect(answer: &Response<Incoming>) -> bool {
 }
 
 /// The answer for the client. If the other server has accepted an upgrade, the connections are copied into each other.
-pub(super) fn tunnelled(client: Option<OnUpgrade>, mut answer: Response<Incoming>) -> Reply {
+pub(super) fn tunnelled(client: Option<OnUpgrade>, mut answer: Response<Incoming>) -> ApiResponse {
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         return answer.map(Body::new);
     }
@@ -144,13 +161,13 @@ pub(super) fn tunnelled(client: Option<OnUpgrade>, mut answer: Response<Incoming
     }
     let (mut parts, _) = answer.into_parts();
     parts.extensions.insert(record);
-    Reply::from_parts(parts, Body::empty())
+    ApiResponse::from_parts(parts, Body::empty())
 }
 
 /// Why there is no answer from a node agent or an application.
-pub(super) struct Unreachable(pub(super) String);
+pub(super) struct BackendUnreachable(pub(super) String);
 
-impl<E: std::error::Error> From<E> for Unreachable {
+impl<E: std::error::Error> From<E> for BackendUnreachable {
     fn from(error: E) -> Self {
         Self(error.to_string())
     }
@@ -163,7 +180,7 @@ pub(super) fn unreachable(why: &str) -> ApiError {
 
 async fn handshake<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
-) -> Result<SendRequest<Body>, Unreachable> {
+) -> Result<SendRequest<Body>, BackendUnreachable> {
     let (sender, connection) = dialer::http1().handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection.with_upgrades());
     Ok(sender)
@@ -179,9 +196,9 @@ pub(super) fn client_host(request: &Request<Body>) -> String {
 /// The request for the destination: with its path, and without the credentials of the client.
 fn rewrite(
     request: Request<Body>,
-    location: &Location,
+    location: &StreamLocation,
     upgrades: bool,
-) -> Result<Request<Body>, Unreachable> {
+) -> Result<Request<Body>, BackendUnreachable> {
     let client = client_host(&request);
     let (mut parts, body) = request.into_parts();
     parts.uri = location.target.parse()?;
@@ -193,7 +210,7 @@ fn rewrite(
     Ok(Request::from_parts(parts, body))
 }
 
-fn headers(sent: &HeaderMap, location: &Location, upgrades: bool) -> HeaderMap {
+fn headers(sent: &HeaderMap, location: &StreamLocation, upgrades: bool) -> HeaderMap {
     let is_dropped = |name: &HeaderName| {
         let secret = name == AUTHORIZATION || name.as_str().starts_with("impersonate-");
         secret

@@ -3,11 +3,11 @@
 //! A node has one tunnel, to the server that it uses. The other servers ask that one for a stream, with their certificate for
 //! node agents. Only certificates count here: no token, no impersonation and no role opens or uses a tunnel.
 
-use crate::filters::authentication::{Caller, ConnectionInfo, Origin};
-use crate::remote::Agents;
-use crate::remote::tunnel::{PATH, PROTOCOL, Pipe, SOURCE, StreamError};
-use crate::resources::encoding::reply::{self, Reply};
-use crate::state::State;
+use crate::filters::authentication::{ConnectionInfo, RequestOrigin, TransportIdentity};
+use crate::remote::AgentConnectors;
+use crate::remote::tunnel::{AgentConnection, PATH, PROTOCOL, SOURCE, TunnelStreamError};
+use crate::resources::encoding::reply::{self, ApiResponse};
+use crate::state::ApiServerState;
 use access::{UserInfo, groups, users};
 use axum::body::Body;
 use futures::future::BoxFuture;
@@ -26,7 +26,7 @@ use tokio::net::TcpStream;
 
 /// The header in which a server names the node that it wants a stream to. The proxies to nodes never pass it on, because they
 /// show the same certificate, and a node can give the address of a server as its own.
-pub(super) const RELAY: &str = api_objects::copies::SERVER_HEADER;
+pub(super) const RELAY: &str = api_objects::datasets::SERVER_HEADER;
 /// A name in the certificate of every server, which no node gets.
 const SERVER_NAME: &str = "kubernetes.default.svc";
 /// How long a tunnel of this server may be silent before the others are asked too. The node may have left it unnoticed.
@@ -43,15 +43,15 @@ pub(super) struct TunnelledNode {
 
 /// Answers a request for the path of tunnels, with its user for the audit log. `None` for other paths.
 pub(crate) fn page(
-    server: &Arc<State>,
+    server: &Arc<ApiServerState>,
     parts: &Parts,
-    origin: &Origin,
-) -> Option<BoxFuture<'static, (Reply, Option<UserInfo>)>> {
+    origin: &RequestOrigin,
+) -> Option<BoxFuture<'static, (ApiResponse, Option<UserInfo>)>> {
     if parts.uri.path() != PATH {
         return None;
     }
     let header = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok());
-    let answer = |reply: Reply, user: Option<UserInfo>| Some(std::future::ready((reply, user)).boxed());
+    let answer = |reply: ApiResponse, user: Option<UserInfo>| Some(std::future::ready((reply, user)).boxed());
     let user = certified(&origin.caller).cloned();
     let (Some(link), Some(upgrade), Some(PROTOCOL)) = (
         parts.extensions.get::<ConnectionInfo>(),
@@ -80,11 +80,11 @@ pub(crate) fn page(
     answer(upgraded(), user)
 }
 
-fn certified(caller: &Caller) -> Option<&UserInfo> {
+fn certified(caller: &TransportIdentity) -> Option<&UserInfo> {
     match caller {
-        Caller::Known(user) => Some(user),
-        Caller::FrontProxy(own) => certified(own),
-        Caller::Unknown | Caller::Unreadable => None,
+        TransportIdentity::Known(user) => Some(user),
+        TransportIdentity::FrontProxy(own) => certified(own),
+        TransportIdentity::Unknown | TransportIdentity::Unreadable => None,
     }
 }
 
@@ -93,7 +93,12 @@ fn node_of(user: &UserInfo) -> Option<String> {
 }
 
 /// Keeps the tunnel of a node. After a change of the authorities, the node has to show its certificate again.
-async fn hold(server: Arc<State>, node: String, upgrade: OnUpgrade, connection: listener::Connection) {
+async fn hold(
+    server: Arc<ApiServerState>,
+    node: String,
+    upgrade: OnUpgrade,
+    connection: listener::TrackedConnection,
+) {
     let mut trusted = server.trusted.subscribe();
     let Ok(tunnel) = upgrade.await else { return };
     tracing::info!(node, "a node has opened a tunnel");
@@ -108,13 +113,13 @@ async fn hold(server: Arc<State>, node: String, upgrade: OnUpgrade, connection: 
 }
 
 /// Gives another server a stream of a tunnel that ends here.
-async fn relay(server: Arc<State>, node: String, upgrade: OnUpgrade) -> Reply {
+async fn relay(server: Arc<ApiServerState>, node: String, upgrade: OnUpgrade) -> ApiResponse {
     let opened = tokio::time::timeout(STREAM_MAX, server.agents.tunnels.open(&node)).await;
-    let stream = match opened.unwrap_or(Err(StreamError::Absent)) {
+    let stream = match opened.unwrap_or(Err(TunnelStreamError::Absent)) {
         Ok(stream) => stream,
-        Err(StreamError::Absent) => return reply::empty(404),
-        Err(StreamError::Full) => return reply::empty(429),
-        Err(StreamError::Refused) => return reply::empty(502),
+        Err(TunnelStreamError::Absent) => return reply::empty(404),
+        Err(TunnelStreamError::Full) => return reply::empty(429),
+        Err(TunnelStreamError::Refused) => return reply::empty(502),
     };
     tokio::spawn(panics::contained("request", "tunnel", async move {
         let Ok(other) = upgrade.await else { return };
@@ -123,7 +128,7 @@ async fn relay(server: Arc<State>, node: String, upgrade: OnUpgrade) -> Reply {
     upgraded()
 }
 
-fn upgraded() -> Reply {
+fn upgraded() -> ApiResponse {
     let mut reply = reply::empty(101);
     reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
     reply.headers_mut().insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
@@ -132,12 +137,15 @@ fn upgraded() -> Reply {
 
 impl TunnelledNode {
     /// Opens a stream to the agent. The first server that knows the tunnel decides.
-    pub(super) async fn open(&self, agents: &Agents) -> Result<Box<dyn Pipe>, StreamError> {
+    pub(super) async fn open(
+        &self,
+        agents: &AgentConnectors,
+    ) -> Result<Box<dyn AgentConnection>, TunnelStreamError> {
         let pause = if agents.tunnels.has(&self.node) { OWN_FIRST } else { Duration::ZERO };
         let relayed = self.servers.iter().map(|server| {
             Box::pin(async move {
                 tokio::time::sleep(pause).await;
-                self.ask(agents, *server).await.unwrap_or(Err(StreamError::Absent))
+                self.ask(agents, *server).await.unwrap_or(Err(TunnelStreamError::Absent))
             }) as BoxFuture<'_, _>
         });
         let mut attempts: FuturesUnordered<_> = relayed.collect();
@@ -145,16 +153,20 @@ impl TunnelledNode {
         let first = async {
             loop {
                 match attempts.next().await {
-                    Some(Err(StreamError::Absent)) => {}
+                    Some(Err(TunnelStreamError::Absent)) => {}
                     found => return found,
                 }
             }
         };
-        tokio::time::timeout(STREAM_MAX, first).await.ok().flatten().unwrap_or(Err(StreamError::Absent))
+        tokio::time::timeout(STREAM_MAX, first).await.ok().flatten().unwrap_or(Err(TunnelStreamError::Absent))
     }
 
     /// Asks one server for a stream. `None` if it does not answer, has no such tunnel, or is of a version without tunnels.
-    async fn ask(&self, agents: &Agents, server: SocketAddr) -> Option<Result<Box<dyn Pipe>, StreamError>> {
+    async fn ask(
+        &self,
+        agents: &AgentConnectors,
+        server: SocketAddr,
+    ) -> Option<Result<Box<dyn AgentConnection>, TunnelStreamError>> {
         let request = Request::post(PATH).header(RELAY, &self.node);
         let request = request.header(CONNECTION, "upgrade").header(UPGRADE, PROTOCOL);
         let answer = send_to_server(agents, server, request).await?;
@@ -162,8 +174,8 @@ impl TunnelledNode {
             StatusCode::SWITCHING_PROTOCOLS => {
                 Some(Ok(Box::new(TokioIo::new(hyper::upgrade::on(answer).await.ok()?))))
             }
-            StatusCode::TOO_MANY_REQUESTS => Some(Err(StreamError::Full)),
-            StatusCode::BAD_GATEWAY => Some(Err(StreamError::Refused)),
+            StatusCode::TOO_MANY_REQUESTS => Some(Err(TunnelStreamError::Full)),
+            StatusCode::BAD_GATEWAY => Some(Err(TunnelStreamError::Refused)),
             _ => None,
         }
     }
@@ -171,7 +183,7 @@ impl TunnelledNode {
 
 /// Sends a request to another server, with the certificate for node agents. `None` if it does not answer.
 pub(super) async fn send_to_server(
-    agents: &Agents,
+    agents: &AgentConnectors,
     server: SocketAddr,
     request: http::request::Builder,
 ) -> Option<http::Response<hyper::body::Incoming>> {

@@ -9,11 +9,11 @@ use super::location::agent;
 use crate::filters::metrics::trends::{NODES_MAX, NodeUsage};
 use crate::handlers::registry::propose::linearizable;
 use crate::resources::encoding::negotiate::PLAIN;
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::request::options::ListOptions;
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
-use crate::state::context::Context;
-use access::rbac::Attributes;
+use crate::state::context::RequestContext;
+use access::rbac::RequestAttributes;
 use axum::body::Body;
 use futures::StreamExt as _;
 use http::Request;
@@ -37,12 +37,12 @@ const ANSWER_SECONDS_MAX: u64 = 5;
 const WINDOW: &str = "10s";
 
 /// Whether this server answers for the group.
-pub(crate) fn is_served(context: &Context) -> bool {
+pub(crate) fn is_served(context: &RequestContext) -> bool {
     context.server.config.resource_metrics && !context.catalog.has_group(GROUP)
 }
 
 /// The served versions, starting with the preferred one. They have the same fields.
-pub(crate) fn versions(context: &Context) -> &'static [&'static str] {
+pub(crate) fn versions(context: &RequestContext) -> &'static [&'static str] {
     if context.catalog.gates.is_preview { &["v1", VERSION] } else { &[VERSION] }
 }
 
@@ -51,7 +51,7 @@ pub(crate) const RESOURCES: [(&str, &str, bool); 2] =
     [("nodes", "NodeMetrics", false), ("pods", "PodMetrics", true)];
 
 /// Answers a request for the group.
-pub(crate) async fn serve(context: &Context) -> ApiResult<Reply> {
+pub(crate) async fn serve(context: &RequestContext) -> ApiResult<ApiResponse> {
     let info = &context.info;
     let known = RESOURCES.iter().find(|(name, ..)| *name == info.resource && info.subresource.is_empty());
     let (_, kind, namespaced) = known
@@ -95,7 +95,7 @@ pub(crate) async fn serve(context: &Context) -> ApiResult<Reply> {
 }
 
 /// The usage of the first nodes by name, if they are ready and have announced the port of an agent.
-pub(crate) async fn of_nodes(context: &Context) -> BTreeMap<String, NodeUsage> {
+pub(crate) async fn of_nodes(context: &RequestContext) -> BTreeMap<String, NodeUsage> {
     let asked = futures::stream::iter(measurable(context)).map(|node| async move {
         let stats = summary(context, &node, NODE_SUMMARY).await?;
         let cores = stats["node"]["cpu"]["usageNanoCores"].as_u64()? as f64 / 1e9;
@@ -104,7 +104,7 @@ pub(crate) async fn of_nodes(context: &Context) -> BTreeMap<String, NodeUsage> {
     asked.buffer_unordered(AGENTS_MAX).filter_map(std::future::ready).collect().await
 }
 
-fn measurable(context: &Context) -> Vec<String> {
+fn measurable(context: &RequestContext) -> Vec<String> {
     let view = context.server.store.view();
     let names = view.list("nodes", None, None).take(NODES_MAX).filter_map(|entry| {
         let node = context.server.codec.stored_tree(&entry.object).ok()?;
@@ -119,10 +119,11 @@ fn measurable(context: &Context) -> Vec<String> {
 }
 
 /// The used space of the claims of a namespace that are mounted on the node of one of its pods.
-pub(crate) async fn of_claims(context: &Context) -> ApiResult<Tree> {
+pub(crate) async fn of_claims(context: &RequestContext) -> ApiResult<Tree> {
     let [namespace, name] = ["namespace", "pod"].map(|key| context.query.text(key));
-    context.check(&Attributes::resource("get", "", "pods").in_namespace(namespace).named(name))?;
-    context.check(&Attributes::resource("list", "", "persistentvolumeclaims").in_namespace(namespace))?;
+    context.check(&RequestAttributes::resource("get", "", "pods").in_namespace(namespace).named(name))?;
+    context
+        .check(&RequestAttributes::resource("list", "", "persistentvolumeclaims").in_namespace(namespace))?;
     let pod = context.objects(&context.server.store.view()).core("pods", namespace, name);
     let pod = pod.ok_or_else(|| ApiError::not_found(&GroupResource::new("", "pods"), name))?;
     let stats = summary(context, tree::str_at(&pod, "spec.nodeName"), "/stats/summary").await;
@@ -135,7 +136,7 @@ pub(crate) async fn of_claims(context: &Context) -> ApiResult<Tree> {
 }
 
 /// The nodes or pods that the request selects.
-async fn chosen(context: &Context) -> ApiResult<Vec<Tree>> {
+async fn chosen(context: &RequestContext) -> ApiResult<Vec<Tree>> {
     let info = &context.info;
     let options = ListOptions::parse(&context.query, false)?;
     let view = linearizable(context).await?;
@@ -159,7 +160,7 @@ async fn chosen(context: &Context) -> ApiResult<Vec<Tree>> {
 }
 
 /// What an agent measures. `None` if it does not answer.
-async fn summary(context: &Context, node: &str, path: &'static str) -> Option<Tree> {
+async fn summary(context: &RequestContext, node: &str, path: &'static str) -> Option<Tree> {
     let ask = async {
         let location = agent(context, node, path.to_owned())?;
         let request = Request::get(path).body(Body::empty()).expect("a constant path is valid");

@@ -2,15 +2,15 @@
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/controller/finalizer`.
 
-use super::definitions::{Definitions, is_terminating, stored};
+use super::definitions::{DefinitionIndex, is_terminating, stored};
 use super::settle::write;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
-use crate::state::State;
-use kinds::apiextensions::{self, CustomStrategy, Definition, DefinitionLoader};
-use kinds::deletion::{self, Deletion, Options};
+use crate::state::ApiServerState;
+use kinds::apiextensions::{self, CustomDefinition, CustomStrategy, DefinitionLoader};
+use kinds::deletion::{self, DeleteAction, DeletionOptions};
 use kinds::tree;
-use mvcc::{Entry, Interest, Operation, Precondition, Transaction};
+use mvcc::{Entry, Interest, Precondition, Transaction, WriteOperation};
 use schema::Tree;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ const LOOK_MAX: Duration = Duration::from_secs(10);
 
 /// Starts the deletion for each definition that is marked for it. A task ends with its definition, or when this server is no
 /// longer the leader.
-pub(super) fn begin(server: &Arc<State>, definitions: &mut Definitions) {
+pub(super) fn begin(server: &Arc<ApiServerState>, definitions: &mut DefinitionIndex) {
     for name in definitions.terminating() {
         if definitions.cleaned.insert(name.clone()) {
             let server = server.clone();
@@ -34,11 +34,11 @@ pub(super) fn begin(server: &Arc<State>, definitions: &mut Definitions) {
     }
 }
 
-async fn run(server: Arc<State>, name: Arc<str>) {
+async fn run(server: Arc<ApiServerState>, name: Arc<str>) {
     while server.store.until_rewind(delete_all(server.clone(), name.clone())).await.is_none() {}
 }
 
-async fn delete_all(server: Arc<State>, name: Arc<str>) {
+async fn delete_all(server: Arc<ApiServerState>, name: Arc<str>) {
     while !server.stopping.is_cancelled() && server.store.term().is_some() {
         let Some((kind, entry, definition)) = stored(&server, &name) else { return };
         if !is_terminating(&definition) {
@@ -70,19 +70,19 @@ async fn delete_all(server: Arc<State>, name: Arc<str>) {
 
 /// The kind of the objects that are stored in a version. They keep that version, so that no conversion webhook is needed.
 /// `None` if the definition does not have the version.
-fn kind_in(definition: &Tree, source: &DefinitionLoader, api_version: &str) -> Option<Kind> {
-    let mut definition = Definition::read(definition, source)?;
+fn kind_in(definition: &Tree, source: &DefinitionLoader, api_version: &str) -> Option<ServedKind> {
+    let mut definition = CustomDefinition::read(definition, source)?;
     let (_, wanted) = api_version.split_once('/')?;
     let place = definition.versions.iter().position(|version| version.name == wanted)?;
     definition.storage = place;
-    Some(Kind::custom(Arc::new(CustomStrategy::new(Arc::new(definition), place, String::new()))))
+    Some(ServedKind::custom(Arc::new(CustomStrategy::new(Arc::new(definition), place, String::new()))))
 }
 
 /// Deletes the objects or marks them for deletion. As in upstream, admission is not asked.
-async fn delete_objects(server: &State, name: &str, definition: &Tree) {
+async fn delete_objects(server: &ApiServerState, name: &str, definition: &Tree) {
     let whole = definition.clone();
     let source: DefinitionLoader = Arc::new(move || whole.clone());
-    let mut kinds: HashMap<Arc<str>, Option<Kind>> = HashMap::new();
+    let mut kinds: HashMap<Arc<str>, Option<ServedKind>> = HashMap::new();
     let entries: Vec<Arc<Entry>> = server.store.view().list(name, None, None).cloned().collect();
     for entry in entries {
         let key = entry.object.key.clone();
@@ -90,15 +90,15 @@ async fn delete_objects(server: &State, name: &str, definition: &Tree) {
         let kind = kinds.entry(version).or_insert_with_key(|version| kind_in(definition, &source, version));
         let stored = kind.as_ref().map(|kind| (kind, server.codec.tree(kind, &entry, entry.revision)));
         let operation = match stored {
-            None | Some((_, Err(_))) => Operation::Delete(key.clone()),
+            None | Some((_, Err(_))) => WriteOperation::Delete(key.clone()),
             Some((_, Ok(object))) if tree::at(&object, "metadata.deletionTimestamp").is_some() => continue,
             Some((kind, Ok(object))) => {
                 let now = clock::now(&server.seams);
-                match deletion::plan(&*kind.strategy, &object, Options::default(), now) {
-                    Deletion::Remove(_) => Operation::Delete(key.clone()),
-                    Deletion::Pending => continue,
-                    Deletion::Mark(marked) => match server.codec.object(kind, key.clone(), &marked) {
-                        Ok(object) => Operation::Put(object),
+                match deletion::plan(&*kind.strategy, &object, DeletionOptions::default(), now) {
+                    DeleteAction::Remove(_) => WriteOperation::Delete(key.clone()),
+                    DeleteAction::Pending => continue,
+                    DeleteAction::Mark(marked) => match server.codec.object(kind, key.clone(), &marked) {
+                        Ok(object) => WriteOperation::Put(object),
                         Err(_) => continue,
                     },
                 }

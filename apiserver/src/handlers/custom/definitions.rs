@@ -1,12 +1,12 @@
 //! This server's index of all CustomResourceDefinitions. Their schemas stay in the store, because they are large.
 
-use super::conversion::Converter;
-use crate::resources::catalog::{DEFINITIONS, Kind, Translator};
-use crate::resources::storage::codec::Codec;
-use crate::state::State;
+use super::conversion::WebhookConverter;
+use crate::resources::catalog::{CustomResourceConverter, DEFINITIONS, ServedKind};
+use crate::resources::storage::codec::StorageCodec;
+use crate::state::ApiServerState;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kinds::apiextensions::{CLEANUP, CustomStrategy, Definition, DefinitionLoader};
+use kinds::apiextensions::{CLEANUP, CustomDefinition, CustomStrategy, DefinitionLoader};
 use kinds::tree;
 use mvcc::{Change, ChangeKind, Entry, Revision};
 use schema::Tree;
@@ -19,22 +19,22 @@ pub(super) const COMPONENT: &str = "definitions";
 
 /// The definitions by name.
 #[derive(Default)]
-pub(super) struct Definitions {
+pub(super) struct DefinitionIndex {
     /// Each definition without its versions.
     known: BTreeMap<Arc<str>, Tree>,
     /// The new kinds of each resource that has changed.
-    changed: HashMap<Arc<str>, Vec<Arc<Kind>>>,
+    changed: HashMap<Arc<str>, Vec<Arc<ServedKind>>>,
     /// Definitions whose names are to be decided.
     open: BTreeSet<Arc<str>>,
     /// The conversion webhooks by definition, with their configuration.
-    converters: HashMap<Arc<str>, (Tree, Arc<Converter>)>,
+    converters: HashMap<Arc<str>, (Tree, Arc<WebhookConverter>)>,
     /// Definitions whose objects are being deleted.
     pub(super) cleaned: BTreeSet<Arc<str>>,
 }
 
-impl Definitions {
+impl DefinitionIndex {
     /// Applies a change in the store.
-    pub(super) fn apply(&mut self, server: &Arc<State>, change: &Change) {
+    pub(super) fn apply(&mut self, server: &Arc<ApiServerState>, change: &Change) {
         let name = change.key().name.clone();
         if change.kind == ChangeKind::Deleted {
             self.forget(&name);
@@ -46,7 +46,7 @@ impl Definitions {
     /// Replaces everything by the definitions of a view.
     pub(super) fn replace_all<'a>(
         &mut self,
-        server: &Arc<State>,
+        server: &Arc<ApiServerState>,
         entries: impl Iterator<Item = &'a Arc<Entry>>,
     ) {
         let mut gone: BTreeSet<Arc<str>> = self.known.keys().cloned().collect();
@@ -69,11 +69,11 @@ impl Definitions {
     }
 
     /// A definition that causes a panic keeps the kinds that it had, and does not affect the others.
-    fn insert(&mut self, server: &Arc<State>, entry: &Arc<Entry>) {
+    fn insert(&mut self, server: &Arc<ApiServerState>, entry: &Arc<Entry>) {
         panics::contain(COMPONENT, &entry.object.key.name, || self.read(server, entry));
     }
 
-    fn read(&mut self, server: &Arc<State>, entry: &Arc<Entry>) {
+    fn read(&mut self, server: &Arc<ApiServerState>, entry: &Arc<Entry>) {
         let catalog = server.catalog();
         let Some(kind) = catalog.find("apiextensions.k8s.io", "v1", "customresourcedefinitions") else {
             return;
@@ -82,7 +82,7 @@ impl Definitions {
         let name = entry.object.key.name.clone();
         let source = source(&server.codec, kind, entry);
         let translator = self.translator(server, &name, &definition);
-        let read = Definition::read(&definition, &source);
+        let read = CustomDefinition::read(&definition, &source);
         let kinds = read.map_or_else(Vec::new, |definition| kinds(definition, entry.revision, translator));
         self.changed.insert(name.clone(), kinds);
         tree::remove(&mut definition, "spec.versions");
@@ -103,10 +103,10 @@ impl Definitions {
     /// names another one.
     fn translator(
         &mut self,
-        server: &Arc<State>,
+        server: &Arc<ApiServerState>,
         name: &Arc<str>,
         definition: &Tree,
-    ) -> Option<Arc<dyn Translator>> {
+    ) -> Option<Arc<dyn CustomResourceConverter>> {
         let conversion = tree::at(definition, "spec.conversion");
         let conversion = conversion.filter(|conversion| tree::str_at(conversion, "strategy") == "Webhook");
         let Some(conversion) = conversion else {
@@ -118,7 +118,7 @@ impl Definitions {
         {
             return Some(converter.clone());
         }
-        let converter = Arc::new(Converter::read(Arc::downgrade(server), conversion));
+        let converter = Arc::new(WebhookConverter::read(Arc::downgrade(server), conversion));
         self.converters.insert(name.clone(), (conversion.detached(), converter.clone()));
         Some(converter)
     }
@@ -132,7 +132,7 @@ impl Definitions {
     }
 
     /// The changed kinds since the last call.
-    pub(super) fn take_changes(&mut self) -> HashMap<Arc<str>, Vec<Arc<Kind>>> {
+    pub(super) fn take_changes(&mut self) -> HashMap<Arc<str>, Vec<Arc<ServedKind>>> {
         std::mem::take(&mut self.changed)
     }
 
@@ -187,23 +187,24 @@ fn is_accepted(definition: &Tree) -> bool {
 }
 
 /// Decodes the definition again when a schema is needed. The stored bytes are shared with the store.
-fn source(codec: &Codec, kind: &Arc<Kind>, entry: &Arc<Entry>) -> DefinitionLoader {
+fn source(codec: &StorageCodec, kind: &Arc<ServedKind>, entry: &Arc<Entry>) -> DefinitionLoader {
     let (codec, kind, entry) = (codec.clone(), kind.clone(), entry.clone());
     Arc::new(move || codec.tree(&kind, &entry, entry.revision).unwrap_or_default())
 }
 
 /// The kinds of all served versions.
 fn kinds(
-    definition: Definition,
+    definition: CustomDefinition,
     defined_at: Revision,
-    translator: Option<Arc<dyn Translator>>,
-) -> Vec<Arc<Kind>> {
+    translator: Option<Arc<dyn CustomResourceConverter>>,
+) -> Vec<Arc<ServedKind>> {
     let storage = &definition.versions[definition.storage].name;
     let digest = Sha256::digest(format!("{}/{storage}/{}", definition.group, definition.kind));
     let hash = STANDARD.encode(&digest[..8]);
     let definition = Arc::new(definition);
-    let plain =
-        |place: usize| Kind::custom(Arc::new(CustomStrategy::new(definition.clone(), place, hash.clone())));
+    let plain = |place: usize| {
+        ServedKind::custom(Arc::new(CustomStrategy::new(definition.clone(), place, hash.clone())))
+    };
     let translation = translator.map(|translator| {
         (Arc::new(plain(definition.storage).translated(translator.clone(), None)), translator)
     });
@@ -216,15 +217,15 @@ fn kinds(
     };
     let (served, unserved): (Vec<usize>, Vec<usize>) =
         (0..definition.versions.len()).partition(|place| definition.versions[*place].served);
-    let unserved: Vec<Arc<Kind>> = unserved.into_iter().map(|place| Arc::new(kind(place))).collect();
+    let unserved: Vec<Arc<ServedKind>> = unserved.into_iter().map(|place| Arc::new(kind(place))).collect();
     served
         .into_iter()
-        .map(|place| Arc::new(Kind { unserved: unserved.clone(), defined_at, ..kind(place) }))
+        .map(|place| Arc::new(ServedKind { unserved: unserved.clone(), defined_at, ..kind(place) }))
         .collect()
 }
 
 /// The definition with this name as it is stored now.
-pub(super) fn stored(server: &State, name: &str) -> Option<(Arc<Kind>, Arc<Entry>, Tree)> {
+pub(super) fn stored(server: &ApiServerState, name: &str) -> Option<(Arc<ServedKind>, Arc<Entry>, Tree)> {
     let kind = server.catalog().find("apiextensions.k8s.io", "v1", "customresourcedefinitions")?.clone();
     let entry = server.store.view().find(DEFINITIONS, "", name)?.clone();
     let definition = server.codec.tree(&kind, &entry, entry.revision).ok()?;

@@ -10,12 +10,12 @@ pub(crate) mod conversion;
 mod definitions;
 mod settle;
 
-use crate::resources::catalog::{Catalog, DEFINITIONS, Kind};
+use crate::resources::catalog::{Catalog, DEFINITIONS, ServedKind};
 use crate::resources::request::info::RequestInfo;
-use crate::state::State;
-use definitions::Definitions;
+use crate::state::ApiServerState;
+use definitions::DefinitionIndex;
 use mvcc::{Interest, Revision};
-use raft_store::{WatchEnd, Watcher};
+use raft_store::{StoreWatcher, WatchEnd};
 pub(crate) use settle::write as write_status;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// The catalog for a request. A client that has seen a definition in the store can use it at once, on every server:
 /// if the catalog is older than the definition of the requested resource, the request waits for it.
-pub(crate) async fn current(server: &State, info: &RequestInfo) -> Arc<Catalog> {
+pub(crate) async fn current(server: &ApiServerState, info: &RequestInfo) -> Arc<Catalog> {
     let catalog = server.catalog();
     if info.group.is_empty() || info.resource.is_empty() {
         return catalog;
@@ -55,7 +55,7 @@ pub(crate) enum DefinitionState {
 }
 
 /// Compares a kind with its definition as it is stored now.
-pub(crate) async fn state_of(server: &State, kind: &Kind) -> DefinitionState {
+pub(crate) async fn state_of(server: &ApiServerState, kind: &ServedKind) -> DefinitionState {
     let Some(custom) = &kind.custom else { return DefinitionState::Same };
     let stored = server.store.view().find(DEFINITIONS, "", &kind.stored_as).map(|entry| entry.revision);
     let Some(stored) = stored else { return DefinitionState::Unserved };
@@ -78,7 +78,7 @@ pub(crate) async fn state_of(server: &State, kind: &Kind) -> DefinitionState {
 }
 
 /// Waits until the catalog contains the stored definition with this name.
-async fn catalog_with(server: &State, name: &str) -> Arc<Catalog> {
+async fn catalog_with(server: &ApiServerState, name: &str) -> Arc<Catalog> {
     let newest = server.store.view().find(DEFINITIONS, "", name).map(|entry| entry.revision);
     if let Some(newest) = newest.filter(|newest| *newest > *server.defined.borrow()) {
         let mut defined = server.defined.subscribe();
@@ -88,25 +88,25 @@ async fn catalog_with(server: &State, name: &str) -> Arc<Catalog> {
 }
 
 /// Adds all custom resources to the catalog, and starts to follow the definitions.
-pub(crate) fn start(server: &Arc<State>) {
-    let definitions = load(server, Definitions::default());
+pub(crate) fn start(server: &Arc<ApiServerState>) {
+    let definitions = load(server, DefinitionIndex::default());
     tokio::spawn(run(server.clone(), definitions));
 }
 
 /// Adds all custom resources to the catalog of a server whose store does not change.
-pub(crate) fn load_once(server: &Arc<State>) {
-    load(server, Definitions::default());
+pub(crate) fn load_once(server: &Arc<ApiServerState>) {
+    load(server, DefinitionIndex::default());
 }
 
 /// Reads all definitions.
-fn load(server: &Arc<State>, mut definitions: Definitions) -> Definitions {
+fn load(server: &Arc<ApiServerState>, mut definitions: DefinitionIndex) -> DefinitionIndex {
     let view = server.store.view();
     definitions.replace_all(server, view.list(DEFINITIONS, None, None));
     publish(server, &mut definitions, view.revision());
     definitions
 }
 
-fn publish(server: &State, definitions: &mut Definitions, revision: Revision) {
+fn publish(server: &ApiServerState, definitions: &mut DefinitionIndex, revision: Revision) {
     let changes = definitions.take_changes();
     if !changes.is_empty() {
         server.change_catalog(|catalog| catalog.with_custom(changes));
@@ -114,8 +114,8 @@ fn publish(server: &State, definitions: &mut Definitions, revision: Revision) {
     server.defined.send_replace(revision);
 }
 
-async fn run(server: Arc<State>, mut definitions: Definitions) {
-    let mut attempts = panics::Attempts::of(definitions::COMPONENT);
+async fn run(server: Arc<ApiServerState>, mut definitions: DefinitionIndex) {
+    let mut attempts = panics::PanicBackoff::of(definitions::COMPONENT);
     while !server.stopping.is_cancelled() {
         let after = *server.defined.borrow();
         match server.store.watch(Interest::Resource(DEFINITIONS.into()), after) {
@@ -133,9 +133,9 @@ async fn run(server: Arc<State>, mut definitions: Definitions) {
 
 /// Applies changes until the watch ends. Returns why it has ended; `None` if the server stops.
 async fn follow(
-    server: &Arc<State>,
-    definitions: &mut Definitions,
-    mut watcher: Watcher,
+    server: &Arc<ApiServerState>,
+    definitions: &mut DefinitionIndex,
+    mut watcher: StoreWatcher,
 ) -> Option<WatchEnd> {
     let mut leadership = server.store.leadership();
     // The definitions that are already there are looked at first.

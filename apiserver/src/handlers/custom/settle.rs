@@ -3,14 +3,14 @@
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/controller/status`,
 //! `k8s.io/apiextensions-apiserver/pkg/controller/establish`.
 
-use super::definitions::{Definitions, stored};
-use crate::resources::catalog::Kind;
+use super::definitions::{DefinitionIndex, stored};
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
 use crate::resources::storage::managed::record_status;
-use crate::state::State;
+use crate::state::ApiServerState;
 use kinds::apiextensions;
 use kinds::tree;
-use mvcc::{Entry, Operation, Outcome, Precondition, Transaction};
+use mvcc::{CommandOutcome, Entry, Precondition, Transaction, WriteOperation};
 use schema::Tree;
 
 /// The field manager of the status.
@@ -18,7 +18,7 @@ const MANAGER: &str = "kube-apiserver";
 
 /// Decides the names of all definitions that have changed. Returns whether each of them was written; the others are open
 /// again.
-pub(super) async fn all(server: &State, definitions: &mut Definitions) -> bool {
+pub(super) async fn all(server: &ApiServerState, definitions: &mut DefinitionIndex) -> bool {
     let mut unwritten = Vec::new();
     while let Some(name) = definitions.next_open() {
         let Some((kind, entry, definition)) = stored(server, &name) else { continue };
@@ -37,15 +37,21 @@ pub(super) async fn all(server: &State, definitions: &mut Definitions) -> bool {
 }
 
 /// Replaces an object by one with another status, if it has not changed. Returns whether it was written.
-pub(crate) async fn write(server: &State, kind: &Kind, entry: &Entry, old: &Tree, mut new: Tree) -> bool {
+pub(crate) async fn write(
+    server: &ApiServerState,
+    kind: &ServedKind,
+    entry: &Entry,
+    old: &Tree,
+    mut new: Tree,
+) -> bool {
     record_status(kind, MANAGER, clock::now(&server.seams), &mut new, old);
     let key = entry.object.key.clone();
     let is_finished = kinds::deletion::finished_by_update(&new, old);
     let operation = if is_finished {
-        Operation::Delete(key.clone())
+        WriteOperation::Delete(key.clone())
     } else {
         match server.codec.object(kind, key.clone(), &new) {
-            Ok(object) => Operation::Put(object),
+            Ok(object) => WriteOperation::Put(object),
             Err(error) => {
                 tracing::warn!(%key, %error, "failed to encode an object");
                 return false;
@@ -59,8 +65,8 @@ pub(crate) async fn write(server: &State, kind: &Kind, entry: &Entry, old: &Tree
         origin: server.origin("update status"),
     };
     match server.store.propose(transaction).await {
-        Ok(Outcome::Applied { .. }) => true,
-        Ok(Outcome::Refused { .. }) => false,
+        Ok(CommandOutcome::Applied { .. }) => true,
+        Ok(CommandOutcome::Refused { .. }) => false,
         Err(error) => {
             tracing::debug!(%key, %error, "failed to write a status, retrying");
             false

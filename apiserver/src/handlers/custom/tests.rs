@@ -1,13 +1,13 @@
 //! Definitions and their objects, as a client sees them while the server runs.
 
-use crate::{ApiServer, Config};
-use access::tokens::Signer;
+use crate::{ApiServer, ApiServerConfig};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
 use json_tree::json;
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use schema::Tree;
 use std::time::Duration;
 use tower::ServiceExt as _;
@@ -19,8 +19,9 @@ struct Server(ApiServer);
 
 impl Server {
     async fn start() -> Self {
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-        let server = ApiServer::new(Config::new(Signer::generate()), store);
+        let store =
+            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+        let server = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
         server.bootstrap().await;
         Self(server)
     }

@@ -4,9 +4,9 @@
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/discovery`, `k8s.io/apiserver/pkg/endpoints/discovery/aggregated`.
 
 use crate::handlers::connect::usage;
-use crate::remote::{ApiService, ApiServices};
-use crate::resources::catalog::{CUSTOM, Catalog, Kind, REGISTRATION, SubresourceInfo, priorities};
-use crate::state::context::Context;
+use crate::remote::{ApiService, RegisteredApiServices};
+use crate::resources::catalog::{CUSTOM, Catalog, REGISTRATION, ServedKind, SubresourceInfo, priorities};
+use crate::state::context::RequestContext;
 use json_tree::{Map, json};
 use kinds::resource::version_rank;
 use schema::Tree;
@@ -15,7 +15,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// `/api`.
-pub(super) fn core_group(context: &Context) -> Tree {
+pub(super) fn core_group(context: &RequestContext) -> Tree {
     let config = &context.server.config;
     let address = (config.advertised)().first().map_or_else(|| "127.0.0.1".to_owned(), ToString::to_string);
     json!({
@@ -26,7 +26,7 @@ pub(super) fn core_group(context: &Context) -> Tree {
 }
 
 /// `/apis`.
-pub(super) fn groups(context: &Context) -> Tree {
+pub(super) fn groups(context: &RequestContext) -> Tree {
     let registered = context.server.registered.load();
     let mut groups: Vec<Tree> =
         registered_groups(&context.catalog, &registered).iter().map(group_entry).collect();
@@ -43,10 +43,13 @@ struct PrioritizedVersion<'a> {
 }
 
 /// A group with its versions, starting with the preferred one.
-type Group<'a> = (&'a str, Vec<&'a str>);
+type DiscoveryGroup<'a> = (&'a str, Vec<&'a str>);
 
 /// All groups except the core group, in the order of their APIServices.
-fn registered_groups<'a>(catalog: &'a Catalog, registered: &'a ApiServices) -> Vec<Group<'a>> {
+fn registered_groups<'a>(
+    catalog: &'a Catalog,
+    registered: &'a RegisteredApiServices,
+) -> Vec<DiscoveryGroup<'a>> {
     let services = registered.services.iter().filter(|service| !service.group.is_empty());
     let mut places: Vec<PrioritizedVersion<'a>> = services.map(|service| place(service)).collect();
     let known: HashSet<(&str, &str)> = places.iter().map(|place| (place.group, place.version)).collect();
@@ -60,7 +63,7 @@ fn registered_groups<'a>(catalog: &'a Catalog, registered: &'a ApiServices) -> V
             places.push(PrioritizedVersion { group, version, group_priority, version_priority });
         }
     }
-    let mut groups: Vec<Group<'a>> = vec![(REGISTRATION, vec!["v1"])];
+    let mut groups: Vec<DiscoveryGroup<'a>> = vec![(REGISTRATION, vec!["v1"])];
     groups.extend(sorted(places));
     groups
 }
@@ -76,7 +79,7 @@ fn place(service: &ApiService) -> PrioritizedVersion<'_> {
 }
 
 /// Sorts groups by the highest priority of their versions, and versions by their own.
-fn sorted(mut places: Vec<PrioritizedVersion<'_>>) -> Vec<Group<'_>> {
+fn sorted(mut places: Vec<PrioritizedVersion<'_>>) -> Vec<DiscoveryGroup<'_>> {
     places.sort_by_key(|place| (Reverse(place.group_priority), place.version, place.group));
     let mut order: HashMap<&str, usize> = HashMap::new();
     for place in &places {
@@ -87,7 +90,7 @@ fn sorted(mut places: Vec<PrioritizedVersion<'_>>) -> Vec<Group<'_>> {
         let rank = Reverse(version_rank(place.version));
         (order[place.group], Reverse(place.version_priority), rank, place.version)
     });
-    let mut groups: Vec<Group<'_>> = Vec::new();
+    let mut groups: Vec<DiscoveryGroup<'_>> = Vec::new();
     for place in places {
         match groups.last_mut() {
             Some((group, versions)) if *group == place.group => versions.push(place.version),
@@ -97,7 +100,7 @@ fn sorted(mut places: Vec<PrioritizedVersion<'_>>) -> Vec<Group<'_>> {
     groups
 }
 
-fn group_entry((name, versions): &Group<'_>) -> Tree {
+fn group_entry((name, versions): &DiscoveryGroup<'_>) -> Tree {
     let versions: Vec<Tree> = versions
         .iter()
         .map(|version| json!({"groupVersion": format!("{name}/{version}"), "version": version}))
@@ -106,7 +109,7 @@ fn group_entry((name, versions): &Group<'_>) -> Tree {
 }
 
 /// `/apis/GROUP`.
-pub(super) fn group(context: &Context, name: &str) -> Option<Tree> {
+pub(super) fn group(context: &RequestContext, name: &str) -> Option<Tree> {
     let registered = context.server.registered.load();
     let own = registered.services.iter().filter(|service| service.group == name && !name.is_empty());
     let versions = sorted(own.map(|service| place(service)).collect()).pop();
@@ -138,8 +141,8 @@ fn versions_of<'a>(catalog: &'a Catalog, name: &'a str) -> impl Iterator<Item = 
 }
 
 /// The kinds of a group version, sorted by plural name.
-fn kinds<'a>(catalog: &'a Catalog, group: &str, version: &str) -> Vec<&'a Kind> {
-    let mut kinds: Vec<&Kind> = catalog
+fn kinds<'a>(catalog: &'a Catalog, group: &str, version: &str) -> Vec<&'a ServedKind> {
+    let mut kinds: Vec<&ServedKind> = catalog
         .kinds()
         .iter()
         .map(|kind| &**kind)
@@ -150,7 +153,7 @@ fn kinds<'a>(catalog: &'a Catalog, group: &str, version: &str) -> Vec<&'a Kind> 
 }
 
 /// The verbs of a kind. Those of built-in kinds are sorted.
-fn verbs(kind: &Kind) -> Vec<&String> {
+fn verbs(kind: &ServedKind) -> Vec<&String> {
     let mut list: Vec<&String> = kind.resource.verbs.iter().collect();
     if kind.custom.is_none() {
         list.sort();
@@ -159,7 +162,7 @@ fn verbs(kind: &Kind) -> Vec<&String> {
 }
 
 /// Group and version of a kind in aggregated discovery. Those of built-in kinds are left out.
-fn own_version(kind: &Kind) -> (&str, &str) {
+fn own_version(kind: &ServedKind) -> (&str, &str) {
     kind.custom.as_ref().map_or(("", ""), |_| (kind.resource.group.as_str(), kind.resource.version.as_str()))
 }
 
@@ -183,7 +186,7 @@ pub(super) fn group_version(catalog: &Catalog, group: &str, version: &str) -> Op
     Some(document)
 }
 
-fn resource(kind: &Kind) -> Tree {
+fn resource(kind: &ServedKind) -> Tree {
     let resource = &kind.resource;
     let mut entry = Map::new();
     entry.insert("name".into(), json!(resource.plural));
@@ -203,7 +206,7 @@ fn resource(kind: &Kind) -> Tree {
     Tree::Object(entry)
 }
 
-fn subresource(kind: &Kind, sub: &SubresourceInfo) -> Tree {
+fn subresource(kind: &ServedKind, sub: &SubresourceInfo) -> Tree {
     let mut entry = json!({
         "name": format!("{}/{}", kind.resource.plural, sub.name),
         "singularName": "",
@@ -219,12 +222,12 @@ fn subresource(kind: &Kind, sub: &SubresourceInfo) -> Tree {
 }
 
 /// The entry of metrics.k8s.io, which has no kinds in the catalog.
-fn usage_group(context: &Context) -> Option<Tree> {
+fn usage_group(context: &RequestContext) -> Option<Tree> {
     is_usage_served(context).then(|| group_entry(&(usage::GROUP, usage::versions(context).to_vec())))
 }
 
 /// `/apis/metrics.k8s.io/VERSION`.
-pub(super) fn usage_version(context: &Context, group: &str, version: &str) -> Option<Tree> {
+pub(super) fn usage_version(context: &RequestContext, group: &str, version: &str) -> Option<Tree> {
     let entry = |(name, kind, namespaced): &(&str, &str, bool)| json!({"name": name, "singularName": "", "namespaced": namespaced, "kind": kind, "verbs": ["get", "list"]});
     let resources: Vec<Tree> = usage::RESOURCES.iter().map(entry).collect();
     let is_asked =
@@ -235,7 +238,7 @@ pub(super) fn usage_version(context: &Context, group: &str, version: &str) -> Op
 }
 
 /// The group metrics.k8s.io in aggregated form.
-fn aggregated_usage(context: &Context) -> Option<Tree> {
+fn aggregated_usage(context: &RequestContext) -> Option<Tree> {
     let versions = usage::versions(context).iter().map(|version| {
         let resources = usage::RESOURCES.iter().map(|(name, kind, namespaced)| {
             let scope = if *namespaced { "Namespaced" } else { "Cluster" };
@@ -249,19 +252,19 @@ fn aggregated_usage(context: &Context) -> Option<Tree> {
 }
 
 /// Whether this server answers for metrics.k8s.io itself, and no aggregated API server does.
-fn is_usage_served(context: &Context) -> bool {
+fn is_usage_served(context: &RequestContext) -> bool {
     let path = format!("/apis/{}/{}", usage::GROUP, usage::VERSION);
     usage::is_served(context) && context.server.registered.load().remote(&path).is_none()
 }
 
 /// `/api` in aggregated form.
-pub(super) fn aggregated_core(context: &Context) -> Tree {
+pub(super) fn aggregated_core(context: &RequestContext) -> Tree {
     let version = aggregated_version(&context.catalog, "", "v1");
     list(vec![json!({"metadata": {}, "versions": [version]})])
 }
 
 /// `/apis` in aggregated form: the groups of this cluster, and those of other servers in the order of their priorities.
-pub(super) fn aggregated_groups(context: &Context) -> Tree {
+pub(super) fn aggregated_groups(context: &RequestContext) -> Tree {
     let catalog = &context.catalog;
     let priority = |group: &str| priorities(group, "").unwrap_or(CUSTOM).0;
     let own = named_groups(catalog).into_iter();
@@ -311,7 +314,7 @@ fn aggregated_version(catalog: &Catalog, group: &str, version: &str) -> Tree {
     json!({"version": version, "freshness": "Current", "resources": resources})
 }
 
-fn aggregated_resource(kind: &Kind) -> Tree {
+fn aggregated_resource(kind: &ServedKind) -> Tree {
     let resource = &kind.resource;
     let (group, version) = own_version(kind);
     let mut entry = json!({
@@ -334,7 +337,7 @@ fn aggregated_resource(kind: &Kind) -> Tree {
     entry
 }
 
-fn aggregated_subresource(kind: &Kind, sub: &SubresourceInfo) -> Tree {
+fn aggregated_subresource(kind: &ServedKind, sub: &SubresourceInfo) -> Tree {
     let (group, version) =
         if sub.kind_group.is_empty() { own_version(kind) } else { (sub.kind_group, sub.kind_version) };
     json!({

@@ -3,53 +3,53 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/server/healthz`.
 
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::State;
-use crate::state::context::Context;
+use crate::state::ApiServerState;
+use crate::state::context::RequestContext;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
 /// A health check. `ready_only` checks are part of `/readyz` only.
-struct Check {
+struct HealthzCheck {
     name: &'static str,
     ready_only: bool,
     /// Whether the part of this server works that does the job of upstream's component of this name.
-    holds: fn(&State) -> bool,
+    holds: fn(&ApiServerState) -> bool,
 }
 
-const fn check(name: &'static str, holds: fn(&State) -> bool) -> Check {
-    Check { name, ready_only: false, holds }
+const fn check(name: &'static str, holds: fn(&ApiServerState) -> bool) -> HealthzCheck {
+    HealthzCheck { name, ready_only: false, holds }
 }
 
-const fn readiness(name: &'static str, holds: fn(&State) -> bool) -> Check {
-    Check { name, ready_only: true, holds }
+const fn readiness(name: &'static str, holds: fn(&ApiServerState) -> bool) -> HealthzCheck {
+    HealthzCheck { name, ready_only: true, holds }
 }
 
-const CHECKS: &[Check] = &[
+const CHECKS: &[HealthzCheck] = &[
     check("ping", |_| true),
     check("log", |_| true),
     check("etcd", |server| server.store.term().is_some() || has_objects(server)),
-    readiness("etcd-readiness", State::in_contact),
+    readiness("etcd-readiness", ApiServerState::in_contact),
     readiness("informer-sync", has_definitions),
-    check("poststarthook/start-apiserver-admission-initializer", State::is_bootstrapped),
+    check("poststarthook/start-apiserver-admission-initializer", ApiServerState::is_bootstrapped),
     check("poststarthook/generic-apiserver-start-informers", has_tasks),
     check("poststarthook/priority-and-fairness-config-consumer", |server| server.flow.is_synced()),
-    check("poststarthook/priority-and-fairness-filter", State::is_bootstrapped),
-    check("poststarthook/storage-object-count-tracker-hook", State::is_bootstrapped),
+    check("poststarthook/priority-and-fairness-filter", ApiServerState::is_bootstrapped),
+    check("poststarthook/storage-object-count-tracker-hook", ApiServerState::is_bootstrapped),
     check("poststarthook/start-apiextensions-informers", has_definitions),
     check("poststarthook/start-apiextensions-controllers", has_tasks),
     check("poststarthook/crd-informer-synced", has_definitions),
-    check("poststarthook/start-system-namespaces-controller", State::is_bootstrapped),
-    check("poststarthook/start-cluster-authentication-info-controller", State::is_bootstrapped),
+    check("poststarthook/start-system-namespaces-controller", ApiServerState::is_bootstrapped),
+    check("poststarthook/start-cluster-authentication-info-controller", ApiServerState::is_bootstrapped),
     check("poststarthook/start-kube-apiserver-identity-lease-controller", has_tasks),
     check("poststarthook/start-kube-apiserver-identity-lease-garbage-collector", has_tasks),
     check("poststarthook/storage-readiness", has_objects),
     check("poststarthook/start-service-ip-repair-controllers", has_tasks),
-    check("poststarthook/bootstrap-controller", State::is_bootstrapped),
-    check("poststarthook/rbac/bootstrap-roles", State::is_bootstrapped),
-    check("poststarthook/scheduling/bootstrap-system-priority-classes", State::is_bootstrapped),
-    check("poststarthook/priority-and-fairness-config-producer", State::is_bootstrapped),
+    check("poststarthook/bootstrap-controller", ApiServerState::is_bootstrapped),
+    check("poststarthook/rbac/bootstrap-roles", ApiServerState::is_bootstrapped),
+    check("poststarthook/scheduling/bootstrap-system-priority-classes", ApiServerState::is_bootstrapped),
+    check("poststarthook/priority-and-fairness-config-producer", ApiServerState::is_bootstrapped),
     check("poststarthook/start-kube-aggregator-informers", has_tasks),
     check("poststarthook/apiservice-status-local-available-controller", has_tasks),
     check("poststarthook/apiservice-status-remote-available-controller", has_tasks),
@@ -64,22 +64,22 @@ const CHECKS: &[Check] = &[
 /// Fails while the disk is full. Part of `/readyz` only.
 const DISK: &str = "disk-space";
 
-fn has_objects(server: &State) -> bool {
+fn has_objects(server: &ApiServerState) -> bool {
     server.store.view().revision().0 > 0
 }
 
 /// Whether the catalog contains the CustomResourceDefinitions that existed at the start.
-fn has_definitions(server: &State) -> bool {
+fn has_definitions(server: &ApiServerState) -> bool {
     server.defined.borrow().0 > 0
 }
 
-fn has_tasks(server: &State) -> bool {
+fn has_tasks(server: &ApiServerState) -> bool {
     server.has_tasks.load(Ordering::Acquire)
 }
 
-impl Check {
+impl HealthzCheck {
     /// Runs the check as a part of `/WORD`, and counts its result.
-    fn passes(&self, context: &Context, word: &str) -> bool {
+    fn passes(&self, context: &RequestContext, word: &str) -> bool {
         let passes = (self.holds)(&context.server);
         context.server.metrics.health.record(word, self.name, passes);
         passes
@@ -90,7 +90,7 @@ impl Check {
 pub(super) const WORDS: [&str; 3] = ["healthz", "livez", "readyz"];
 
 /// Serves `/WORD` with all checks or `/WORD/CHECK` with one.
-pub(super) fn serve(context: &Context, path: &str) -> ApiResult<Reply> {
+pub(super) fn serve(context: &RequestContext, path: &str) -> ApiResult<ApiResponse> {
     let rest = path.trim_start_matches('/');
     let (word, check) = rest.split_once('/').map_or((rest, None), |(word, check)| (word, Some(check)));
     if let ("readyz", Some(DISK)) = (word, check) {
@@ -113,7 +113,7 @@ pub(super) fn serve(context: &Context, path: &str) -> ApiResult<Reply> {
     }
 }
 
-fn all(context: &Context, word: &str, checks: &[&Check]) -> Reply {
+fn all(context: &RequestContext, word: &str, checks: &[&HealthzCheck]) -> ApiResponse {
     let excluded: Vec<&str> = context.query.all("exclude").collect();
     let mut lines = String::new();
     let mut failed = false;

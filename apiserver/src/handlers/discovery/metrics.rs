@@ -3,20 +3,20 @@
 //! process.
 
 use crate::filters::metrics::store;
-use crate::filters::metrics::text::{self, Sources};
+use crate::filters::metrics::text::{self, MetricSources};
 use crate::resources::clock;
-use crate::state::State;
-use values::metrics::Text;
+use crate::state::ApiServerState;
+use values::metrics::MetricsPage;
 
 /// The component whose page is served if none is named.
 const OWN: &str = "kube-apiserver";
 
 /// Returns the metrics of a component; `None` if this process does not run it.
-pub(super) fn page(server: &State, component: &str) -> Option<String> {
-    let mut out = Text::default();
+pub(super) fn page(server: &ApiServerState, component: &str) -> Option<String> {
+    let mut out = MetricsPage::default();
     let component = if component.is_empty() { OWN } else { component };
     if component == OWN {
-        let sources = Sources {
+        let sources = MetricSources {
             requests: &server.metrics,
             flow: &server.flow,
             store: &server.store,
@@ -39,8 +39,8 @@ pub(super) fn page(server: &State, component: &str) -> Option<String> {
 }
 
 /// Returns the results of the health checks.
-pub(super) fn health_page(server: &State) -> String {
-    let mut out = Text::default();
+pub(super) fn health_page(server: &ApiServerState) -> String {
+    let mut out = MetricsPage::default();
     server.metrics.health.write(&mut out);
     process_metrics::write(&server.config.version, &mut out);
     out.into_string()

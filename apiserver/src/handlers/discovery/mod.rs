@@ -12,10 +12,12 @@ mod ordered;
 mod pieces;
 
 use crate::resources::catalog::Catalog;
-use crate::resources::encoding::negotiate::{self, Accepted, Format, OBJECT_TYPES, Offer, PLAIN};
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::negotiate::{
+    self, AcceptedMedia, MediaFormat, OBJECT_TYPES, OfferedMedia, PLAIN,
+};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use access::tokens::discovery as keys;
 use axum::body::Body;
 use axum::extract::Path;
@@ -39,7 +41,7 @@ pub(crate) use openapi::built_in;
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
 /// The result of a page's handler.
-type PageResult = Result<Reply, PageError>;
+type PageResult = Result<ApiResponse, PageError>;
 
 /// A failure on its way through the router. The chain shows and records it like that of a resource.
 #[derive(Clone)]
@@ -52,13 +54,13 @@ impl From<ApiError> for PageError {
 }
 
 impl IntoResponse for PageError {
-    fn into_response(self) -> Reply {
+    fn into_response(self) -> ApiResponse {
         (Extension(self), ()).into_response()
     }
 }
 
 /// Responds to a request for a path without a resource.
-pub(crate) async fn serve(context: &Context) -> ApiResult<Reply> {
+pub(crate) async fn serve(context: &RequestContext) -> ApiResult<ApiResponse> {
     static ROUTES: LazyLock<Router> = LazyLock::new(routes);
     let mut request = Request::new(Body::empty());
     *request.uri_mut() = routed(&context.info.path).parse().expect("an escaped path is one");
@@ -107,16 +109,16 @@ fn routes() -> Router {
     router.fallback(async || PageError(ApiError::NoSuchPage))
 }
 
-async fn index(Extension(context): Extension<Context>) -> Reply {
+async fn index(Extension(context): Extension<RequestContext>) -> ApiResponse {
     reply::tree(200, PLAIN, &json!({"paths": paths(&context.catalog)}))
 }
 
-async fn health_checks(Extension(context): Extension<Context>) -> PageResult {
+async fn health_checks(Extension(context): Extension<RequestContext>) -> PageResult {
     Ok(health::serve(&context, &context.info.path)?)
 }
 
 /// The metrics of the API server, or of the component that the query names.
-async fn metrics(Extension(context): Extension<Context>) -> Reply {
+async fn metrics(Extension(context): Extension<RequestContext>) -> ApiResponse {
     let component = context.query.text("component").to_owned();
     let (server, name) = (context.server.clone(), component.clone());
     // The page of the containers reads several files for each of them.
@@ -127,36 +129,39 @@ async fn metrics(Extension(context): Extension<Context>) -> Reply {
     }
 }
 
-async fn health_metrics(Extension(context): Extension<Context>) -> Reply {
+async fn health_metrics(Extension(context): Extension<RequestContext>) -> ApiResponse {
     reply::bytes(200, METRICS_TYPE, metrics::health_page(&context.server))
 }
 
-async fn flow_dump(Extension(context): Extension<Context>, Path(page): Path<String>) -> PageResult {
+async fn flow_dump(Extension(context): Extension<RequestContext>, Path(page): Path<String>) -> PageResult {
     let details = !context.query.text("includeRequestDetails").is_empty();
     let text = context.server.flow.dump(&page, details).ok_or(ApiError::NoSuchPage)?;
     Ok(reply::bytes(200, "text/plain; charset=utf-8", text))
 }
 
-async fn core_root(Extension(context): Extension<Context>) -> PageResult {
+async fn core_root(Extension(context): Extension<RequestContext>) -> PageResult {
     Ok(root(&context, documents::core_group, documents::aggregated_core)?)
 }
 
-async fn groups_root(Extension(context): Extension<Context>) -> PageResult {
+async fn groups_root(Extension(context): Extension<RequestContext>) -> PageResult {
     Ok(root(&context, documents::groups, documents::aggregated_groups)?)
 }
 
-async fn core_version(Extension(context): Extension<Context>, Path(version): Path<String>) -> PageResult {
+async fn core_version(
+    Extension(context): Extension<RequestContext>,
+    Path(version): Path<String>,
+) -> PageResult {
     let document = documents::group_version(&context.catalog, "", &version);
     Ok(plain(&context, &document.ok_or(ApiError::NoSuchResource)?)?)
 }
 
-async fn group(Extension(context): Extension<Context>, Path(group): Path<String>) -> PageResult {
+async fn group(Extension(context): Extension<RequestContext>, Path(group): Path<String>) -> PageResult {
     let document = documents::group(&context, &group);
     Ok(plain(&context, &document.ok_or(ApiError::NoSuchPage)?)?)
 }
 
 async fn group_version(
-    Extension(context): Extension<Context>,
+    Extension(context): Extension<RequestContext>,
     Path((group, version)): Path<(String, String)>,
 ) -> PageResult {
     if let Some(document) = documents::usage_version(&context, &group, &version) {
@@ -169,15 +174,18 @@ async fn group_version(
     Ok(plain(&context, &document.ok_or(ApiError::NoSuchResource)?)?)
 }
 
-async fn openapi_v2(Extension(context): Extension<Context>) -> PageResult {
+async fn openapi_v2(Extension(context): Extension<RequestContext>) -> PageResult {
     Ok(openapi::v2(&context)?)
 }
 
-async fn openapi_index(Extension(context): Extension<Context>) -> PageResult {
+async fn openapi_index(Extension(context): Extension<RequestContext>) -> PageResult {
     Ok(openapi::index(&context)?)
 }
 
-async fn openapi_v3(Extension(context): Extension<Context>, Path(document): Path<String>) -> PageResult {
+async fn openapi_v3(
+    Extension(context): Extension<RequestContext>,
+    Path(document): Path<String>,
+) -> PageResult {
     if document.ends_with('/') {
         return Err(PageError(ApiError::NoSuchPage));
     }
@@ -185,11 +193,11 @@ async fn openapi_v3(Extension(context): Extension<Context>, Path(document): Path
 }
 
 /// Refuses other methods than GET. Only `/api` and `/apis` accept more.
-fn only_get(context: &Context) -> ApiResult<()> {
+fn only_get(context: &RequestContext) -> ApiResult<()> {
     if context.method == Method::GET { Ok(()) } else { Err(ApiError::MethodNotAllowed) }
 }
 
-async fn version(Extension(context): Extension<Context>) -> PageResult {
+async fn version(Extension(context): Extension<RequestContext>) -> PageResult {
     only_get(&context)?;
     let accept = context.accept();
     let json = accept.is_empty()
@@ -205,15 +213,15 @@ async fn version(Extension(context): Extension<Context>) -> PageResult {
         "gitVersion": context.server.config.version, "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "rust", "compiler": "rustc", "platform": format!("linux/{}", if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }),
     });
-    Ok(ordered::reply(Accepted { pretty: context.wants_pretty(), ..PLAIN }, &version))
+    Ok(ordered::reply(AcceptedMedia { pretty: context.wants_pretty(), ..PLAIN }, &version))
 }
 
 /// `/api` and `/apis`: the aggregated format if the client accepts it, otherwise the older one.
 fn root(
-    context: &Context,
-    legacy: fn(&Context) -> Tree,
-    aggregated: fn(&Context) -> Tree,
-) -> ApiResult<Reply> {
+    context: &RequestContext,
+    legacy: fn(&RequestContext) -> Tree,
+    aggregated: fn(&RequestContext) -> Tree,
+) -> ApiResult<ApiResponse> {
     if !matches!(context.method, Method::GET | Method::HEAD | Method::POST | Method::OPTIONS) {
         return Err(ApiError::MethodNotAllowed);
     }
@@ -221,22 +229,22 @@ fn root(
     if let Some(format) = aggregated_format(accept) {
         return aggregate(context, format, &aggregated(context));
     }
-    let accepted = negotiate::negotiate(accept, Offer::STATUS)?;
+    let accepted = negotiate::negotiate(accept, OfferedMedia::STATUS)?;
     let document = legacy(context);
-    if accepted.format == Format::Protobuf {
+    if accepted.format == MediaFormat::Protobuf {
         return protobuf(&document);
     }
-    Ok(ordered::reply(Accepted { pretty: context.wants_pretty(), ..accepted }, &document))
+    Ok(ordered::reply(AcceptedMedia { pretty: context.wants_pretty(), ..accepted }, &document))
 }
 
 /// The encoding in which a client accepts aggregated discovery.
-fn aggregated_format(accept: &str) -> Option<Format> {
+fn aggregated_format(accept: &str) -> Option<MediaFormat> {
     accept.split(',').find_map(|clause| {
         let mut parts = clause.split(';').map(str::trim);
         let format = match parts.next()? {
-            "application/json" => Format::Json,
-            "application/yaml" => Format::Yaml,
-            "application/vnd.kubernetes.protobuf" => Format::Protobuf,
+            "application/json" => MediaFormat::Json,
+            "application/yaml" => MediaFormat::Yaml,
+            "application/vnd.kubernetes.protobuf" => MediaFormat::Protobuf,
             _ => return None,
         };
         let parameters: Vec<&str> = parts.collect();
@@ -245,16 +253,16 @@ fn aggregated_format(accept: &str) -> Option<Format> {
     })
 }
 
-fn aggregate(context: &Context, format: Format, document: &Tree) -> ApiResult<Reply> {
+fn aggregate(context: &RequestContext, format: MediaFormat, document: &Tree) -> ApiResult<ApiResponse> {
     use sha2::{Digest as _, Sha512};
     let json = serde_json::to_vec(document).map_err(|error| ApiError::Internal(error.to_string()))?;
     let hash = Sha512::digest(&json).iter().map(|byte| format!("{byte:02X}")).collect::<String>();
     let etag = HeaderValue::from_str(&format!("\"{hash}\""))
         .map_err(|error| ApiError::Internal(error.to_string()))?;
     let media = match format {
-        Format::Json => "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
-        Format::Yaml => "application/yaml;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
-        Format::Protobuf => {
+        MediaFormat::Json => "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
+        MediaFormat::Yaml => "application/yaml;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
+        MediaFormat::Protobuf => {
             "application/vnd.kubernetes.protobuf;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
         }
     };
@@ -262,9 +270,9 @@ fn aggregate(context: &Context, format: Format, document: &Tree) -> ApiResult<Re
         reply::bytes(304, media, Bytes::new())
     } else {
         let body = match format {
-            Format::Json => json.into(),
-            Format::Yaml => crate::resources::encoding::yaml::encode(document).into(),
-            Format::Protobuf => crate::resources::encoding::protobuf::enveloped(
+            MediaFormat::Json => json.into(),
+            MediaFormat::Yaml => crate::resources::encoding::yaml::encode(document).into(),
+            MediaFormat::Protobuf => crate::resources::encoding::protobuf::enveloped(
                 "io.k8s.api.apidiscovery.v2.APIGroupDiscoveryList",
                 "apidiscovery.k8s.io/v2",
                 "APIGroupDiscoveryList",
@@ -279,14 +287,14 @@ fn aggregate(context: &Context, format: Format, document: &Tree) -> ApiResult<Re
     Ok(reply)
 }
 
-fn plain(context: &Context, document: &Tree) -> ApiResult<Reply> {
+fn plain(context: &RequestContext, document: &Tree) -> ApiResult<ApiResponse> {
     only_get(context)?;
     negotiate::route_accepts(context.accept(), false)?;
-    let accepted = negotiate::negotiate(&plain_accept(context.accept()), Offer::STATUS)?;
-    if accepted.format == Format::Protobuf {
+    let accepted = negotiate::negotiate(&plain_accept(context.accept()), OfferedMedia::STATUS)?;
+    if accepted.format == MediaFormat::Protobuf {
         return protobuf(document);
     }
-    Ok(ordered::reply(Accepted { pretty: context.wants_pretty(), ..accepted }, document))
+    Ok(ordered::reply(AcceptedMedia { pretty: context.wants_pretty(), ..accepted }, document))
 }
 
 /// Removes parameters for Table and similar forms, which discovery documents do not have.
@@ -300,15 +308,15 @@ fn plain_accept(accept: &str) -> String {
     clauses.join(",")
 }
 
-fn protobuf(document: &Tree) -> ApiResult<Reply> {
+fn protobuf(document: &Tree) -> ApiResult<ApiResponse> {
     let kind = document["kind"].as_str().unwrap_or_default();
     let definition = format!("io.k8s.apimachinery.pkg.apis.meta.v1.{kind}");
     let body = crate::resources::encoding::protobuf::enveloped(&definition, "v1", kind, document)
         .map_err(|_| ApiError::NotAcceptable(OBJECT_TYPES.into()))?;
-    Ok(reply::bytes(200, Format::Protobuf.media_type(), body))
+    Ok(reply::bytes(200, MediaFormat::Protobuf.media_type(), body))
 }
 
-async fn configuration(Extension(context): Extension<Context>) -> Reply {
+async fn configuration(Extension(context): Extension<RequestContext>) -> ApiResponse {
     let host = context
         .headers
         .get(http::header::HOST)
@@ -322,7 +330,7 @@ async fn configuration(Extension(context): Extension<Context>) -> Reply {
     cached(reply::bytes(200, "application/json", document))
 }
 
-async fn jwks(Extension(context): Extension<Context>) -> PageResult {
+async fn jwks(Extension(context): Extension<RequestContext>) -> PageResult {
     const MEDIA: &str = keys::JWKS_CONTENT_TYPE;
     let accept = context.accept();
     let fits = |clause: &str| matches!(clause.split(';').next().unwrap_or_default().trim(), "*/*" | MEDIA);
@@ -334,7 +342,7 @@ async fn jwks(Extension(context): Extension<Context>) -> PageResult {
     Ok(cached(reply::bytes(200, MEDIA, keys::jwks(trusted.iter().map(|key| &**key)))))
 }
 
-fn cached(mut reply: Reply) -> Reply {
+fn cached(mut reply: ApiResponse) -> ApiResponse {
     reply.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static(keys::CACHE_CONTROL));
     reply
 }

@@ -8,16 +8,16 @@ mod whole;
 use crate::remote::RemoteDiscovery;
 use crate::resources::catalog::Catalog;
 use crate::resources::encoding::negotiate::{self, PLAIN};
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use http::Method;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION, VARY};
 use json_tree::{Map, json};
-use k8s::tables::{self, Resource};
+use k8s::tables::{self, ResourceRow};
 use kinds::apiextensions::CustomStrategy;
 use schema::openapi::custom::{self, CustomResource};
 use schema::openapi::gnostic;
@@ -32,7 +32,7 @@ const PATHS_WITHOUT_RESOURCES: [&str; 4] =
 
 /// The encoding of a document.
 #[derive(Clone, Copy, Debug)]
-enum Encoding {
+enum OpenApiEncoding {
     Json,
     Protobuf,
 }
@@ -55,22 +55,22 @@ const VERSION_3: ProtobufTypes = ProtobufTypes {
 
 impl ProtobufTypes {
     /// Selects the encoding for an `Accept` header; `None` if the client accepts none of them.
-    fn choose(&self, accept: &str) -> Option<Encoding> {
+    fn choose(&self, accept: &str) -> Option<OpenApiEncoding> {
         let fits = |range: &str| match range {
-            "*/*" | "application/*" | "application/json" => Some(Encoding::Json),
-            range if range == self.response || range == self.request => Some(Encoding::Protobuf),
+            "*/*" | "application/*" | "application/json" => Some(OpenApiEncoding::Json),
+            range if range == self.response || range == self.request => Some(OpenApiEncoding::Protobuf),
             _ => None,
         };
         if accept.trim().is_empty() {
-            return Some(Encoding::Json);
+            return Some(OpenApiEncoding::Json);
         }
         negotiate::ranges(accept).into_iter().find_map(fits)
     }
 
-    fn name(&self, encoding: Encoding) -> &'static str {
+    fn name(&self, encoding: OpenApiEncoding) -> &'static str {
         match encoding {
-            Encoding::Json => "application/json",
-            Encoding::Protobuf => self.response,
+            OpenApiEncoding::Json => "application/json",
+            OpenApiEncoding::Protobuf => self.response,
         }
     }
 }
@@ -91,7 +91,7 @@ impl CompressedDocument {
         document.into()
     }
 
-    fn reply(&self, context: &Context) -> Reply {
+    fn reply(&self, context: &RequestContext) -> ApiResponse {
         if context.accepts_gzip() {
             reply::bytes_packed(200, PLAIN.format.media_type(), self.0.clone())
         } else {
@@ -101,7 +101,7 @@ impl CompressedDocument {
 }
 
 /// Responds with the document of version 2, for any method.
-pub(super) fn v2(context: &Context) -> ApiResult<Reply> {
+pub(super) fn v2(context: &RequestContext) -> ApiResult<ApiResponse> {
     let Some(encoding) = VERSION_2.choose(context.accept()) else { return Ok(not_acceptable()) };
     let catalog = &context.catalog;
     let registered = context.server.registered.load();
@@ -110,8 +110,8 @@ pub(super) fn v2(context: &Context) -> ApiResult<Reply> {
         registered.remotes.iter().filter_map(|service| service.described()).collect();
     // The document is put together for each client that does not have it: its pieces are kept.
     let make = match encoding {
-        Encoding::Json => whole::json,
-        Encoding::Protobuf => whole::protobuf,
+        OpenApiEncoding::Json => whole::json,
+        OpenApiEncoding::Protobuf => whole::protobuf,
     };
     content(
         context,
@@ -149,7 +149,7 @@ fn described(objects: &CustomStrategy) -> CustomResource<'_> {
     }
 }
 
-fn not_acceptable() -> Reply {
+fn not_acceptable() -> ApiResponse {
     let mut reply = reply::empty(406);
     reply.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
     reply
@@ -157,11 +157,11 @@ fn not_acceptable() -> Reply {
 
 /// Responds with a document, or with status 304 if the client has it.
 fn content(
-    context: &Context,
+    context: &RequestContext,
     media: &'static str,
     body: impl FnOnce() -> CompressedDocument,
     etag: &str,
-) -> ApiResult<Reply> {
+) -> ApiResult<ApiResponse> {
     let etag = HeaderValue::from_str(&format!("\"{etag}\""))
         .map_err(|error| ApiError::Internal(error.to_string()))?;
     let reading = matches!(context.method, Method::GET | Method::HEAD);
@@ -178,7 +178,7 @@ fn content(
 }
 
 /// Responds with the paths and hashes of all documents of version 3.
-pub(super) fn index(context: &Context) -> ApiResult<Reply> {
+pub(super) fn index(context: &RequestContext) -> ApiResult<ApiResponse> {
     let catalog = &context.catalog;
     let mut paths = Map::new();
     for path in all_paths(catalog) {
@@ -197,7 +197,7 @@ pub(super) fn index(context: &Context) -> ApiResult<Reply> {
 }
 
 /// Responds with a document of version 3.
-pub(super) fn v3(context: &Context, path: &str) -> ApiResult<Reply> {
+pub(super) fn v3(context: &RequestContext, path: &str) -> ApiResult<ApiResponse> {
     let catalog = &context.catalog;
     if !all_paths(catalog).iter().any(|known| known == path) {
         return Ok(reply::empty(404));
@@ -246,7 +246,7 @@ fn group_version(path: &str) -> Option<(&str, &str)> {
 }
 
 /// The entries of the resource table for a group version.
-fn resources(catalog: &Catalog, path: &str) -> Vec<&'static Resource> {
+fn resources(catalog: &Catalog, path: &str) -> Vec<&'static ResourceRow> {
     let Some((group, version)) = group_version(path) else { return Vec::new() };
     let kinds = catalog
         .kinds()
@@ -268,7 +268,7 @@ fn hash(catalog: &Catalog, path: &str) -> String {
 }
 
 /// A document of version 3, generated on first use.
-fn document(catalog: &Catalog, path: &str, encoding: Encoding) -> CompressedDocument {
+fn document(catalog: &Catalog, path: &str, encoding: OpenApiEncoding) -> CompressedDocument {
     let make = || {
         let (built_in, own) = (resources(catalog, path), format!("/{path}/"));
         // As in upstream, the document of custom resources does not describe their discovery.
@@ -277,8 +277,8 @@ fn document(catalog: &Catalog, path: &str, encoding: Encoding) -> CompressedDocu
         let mut tree = schema::openapi::document(&built_in, plain);
         custom::add(&mut tree, custom(catalog, path).into_iter().map(described));
         match encoding {
-            Encoding::Json => CompressedDocument::new(tree.to_string().as_bytes()).0,
-            Encoding::Protobuf => CompressedDocument::new(&gnostic::v3(&tree)).0,
+            OpenApiEncoding::Json => CompressedDocument::new(tree.to_string().as_bytes()).0,
+            OpenApiEncoding::Protobuf => CompressedDocument::new(&gnostic::v3(&tree)).0,
         }
     };
     CompressedDocument(catalog.document(&format!("v3 {encoding:?} {path}"), make))

@@ -3,8 +3,8 @@
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/apis/meta/v1`, `k8s.io/apimachinery/pkg/version`.
 
-use crate::resources::encoding::negotiate::{Accepted, Format};
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::negotiate::{AcceptedMedia, MediaFormat};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use schema::Tree;
 use serde::{Serialize, Serializer};
 
@@ -18,13 +18,13 @@ const OTHER_KEYS: &str = "kind apiVersion groupVersion version name versions pre
 struct Ordered<'a>(&'a Tree);
 
 /// Responds with a document.
-pub(super) fn reply(accepted: Accepted, document: &Tree) -> Reply {
+pub(super) fn reply(accepted: AcceptedMedia, document: &Tree) -> ApiResponse {
     let text = match accepted.format {
-        Format::Json if accepted.pretty => serde_json::to_vec_pretty(&Ordered(document)),
-        Format::Json => serde_json::to_vec(&Ordered(document)),
-        Format::Yaml | Format::Protobuf => return reply::tree(200, accepted, document),
+        MediaFormat::Json if accepted.pretty => serde_json::to_vec_pretty(&Ordered(document)),
+        MediaFormat::Json => serde_json::to_vec(&Ordered(document)),
+        MediaFormat::Yaml | MediaFormat::Protobuf => return reply::tree(200, accepted, document),
     };
-    reply::bytes(200, Format::Json.media_type(), text.expect("serializing into memory does not fail"))
+    reply::bytes(200, MediaFormat::Json.media_type(), text.expect("serializing into memory does not fail"))
 }
 
 impl Serialize for Ordered<'_> {

@@ -1,22 +1,26 @@
 //! Passes the requests for images to the program that embeds the server, which also checks their permissions.
 
-use crate::filters::parties::{Share, party};
-use crate::resources::encoding::reply::Reply;
+use crate::filters::parties::{ShareGuard, party};
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use crate::state::images::ImageRequest;
 use api_objects::images::PATH;
 use axum::body::Body;
 use futures::FutureExt as _;
 
 /// What follows the path of images and its slash; `None` for other paths.
-pub(crate) fn endpoint(context: &Context) -> Option<&str> {
+pub(crate) fn endpoint(context: &RequestContext) -> Option<&str> {
     let rest = context.info.path.strip_prefix(PATH)?;
     rest.strip_prefix('/').or(rest.is_empty().then_some(rest))
 }
 
 /// The caller keeps `counted` as long as the response lasts.
-pub(crate) async fn serve(context: &Context, body: Body, counted: &mut Option<Share>) -> ApiResult<Reply> {
+pub(crate) async fn serve(
+    context: &RequestContext,
+    body: Body,
+    counted: &mut Option<ShareGuard>,
+) -> ApiResult<ApiResponse> {
     let server = &context.server;
     let Some(endpoints) = server.images.endpoints.get() else {
         let why =
@@ -34,7 +38,7 @@ pub(crate) async fn serve(context: &Context, body: Body, counted: &mut Option<Sh
         *counted = Some(server.images.transfers.take(party(&context.user), 1).ok_or_else(refusal)?);
     }
     let (user, snapshot) = (context.user.clone(), server.permissions());
-    let authorize = move |attributes: access::rbac::Attributes| {
+    let authorize = move |attributes: access::rbac::RequestAttributes| {
         let (user, snapshot) = (user.clone(), snapshot.clone());
         async move {
             if user.is_privileged() {

@@ -13,9 +13,9 @@ pub(crate) mod web;
 
 use crate::handlers::{connect, history, transaction};
 use crate::resources::encoding::negotiate::PLAIN;
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use axum::body::Body;
 use futures::future::BoxFuture;
 use http::request::Parts;
@@ -40,12 +40,12 @@ const OF_OBJECTS: [&str; 10] = [
 const OF_SERVER: [&str; 6] = ["status", "store", "unreadable", "usage", "clients", "trends"];
 
 /// The name of the endpoint that a request is for.
-pub(crate) fn name(context: &Context) -> Option<&str> {
+pub(crate) fn name(context: &RequestContext) -> Option<&str> {
     context.info.path.strip_prefix(PREFIX)
 }
 
 /// Whether every authenticated user may call the endpoint, because it checks the permissions for each object.
-pub(crate) fn checks_for_itself(context: &Context) -> bool {
+pub(crate) fn checks_for_itself(context: &RequestContext) -> bool {
     name(context).is_some_and(|name| OF_OBJECTS.contains(&name) || images::endpoint(context).is_some())
         && !context.user.in_group(access::groups::UNAUTHENTICATED)
 }
@@ -53,11 +53,11 @@ pub(crate) fn checks_for_itself(context: &Context) -> bool {
 /// A page of the program around this server, for a user who has the permission for its path. Backups and restores pass by
 /// RBAC and admission, so everything but a read also needs every permission for every resource.
 pub(crate) fn operation(
-    context: &Context,
+    context: &RequestContext,
     parts: &mut Parts,
-) -> Option<BoxFuture<'static, ApiResult<Reply>>> {
+) -> Option<BoxFuture<'static, ApiResult<ApiResponse>>> {
     let pages = name(context).and(context.server.config.own_pages.as_ref())?;
-    parts.extensions.insert(crate::Authorized);
+    parts.extensions.insert(crate::AuthorizedRequest);
     let page = pages(parts, context.sender.peer)?;
     let allowed = if context.method == http::Method::GET { Ok(()) } else { context.check_administrator() };
     Some(Box::pin(async move {
@@ -67,7 +67,7 @@ pub(crate) fn operation(
     }))
 }
 
-pub(crate) async fn serve(context: &Context, body: &mut Body) -> ApiResult<Reply> {
+pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResult<ApiResponse> {
     let answer = match (context.method.as_str(), name(context).unwrap_or_default()) {
         ("POST", "transactions") => transaction::serve(context, body).await?,
         ("POST", "undelete") => transaction::undelete(context).await?,
@@ -97,7 +97,7 @@ pub(crate) async fn serve(context: &Context, body: &mut Body) -> ApiResult<Reply
 }
 
 /// A server that is no member of a cluster only knows whether it works.
-async fn status(context: &Context) -> Tree {
+async fn status(context: &RequestContext) -> Tree {
     let server = &context.server;
     let Some(host) = &server.config.host else {
         return json!({"health": if server.is_ready() { "healthy" } else { "unavailable" }, "members": [], "findings": []});

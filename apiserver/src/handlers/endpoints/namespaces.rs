@@ -2,15 +2,15 @@
 //! one namespace can neither list namespaces nor read the bindings that would tell which one it is.
 
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
-use access::rbac::Attributes;
+use crate::state::context::RequestContext;
+use access::rbac::RequestAttributes;
 use json_tree::json;
 use schema::Tree;
 
 /// As many as the page suggests to a user who may list all namespaces.
 const NAMES_MAX: usize = 500;
 
-pub(super) fn report(context: &Context) -> ApiResult<Tree> {
+pub(super) fn report(context: &RequestContext) -> ApiResult<Tree> {
     let resource = context.query.text("resource");
     if !context.catalog.stored_as(resource).is_some_and(|kind| kind.resource.namespaced) {
         return Err(ApiError::BadRequest(
@@ -19,14 +19,14 @@ pub(super) fn report(context: &Context) -> ApiResult<Tree> {
     }
     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
     // A permission for the whole cluster is none to learn the names of all namespaces.
-    if context.check(&Attributes::resource("list", group, plural)).is_ok() {
+    if context.check(&RequestAttributes::resource("list", group, plural)).is_ok() {
         return Ok(json!({"names": [], "isCut": false}));
     }
     let (view, mut names) = (context.server.store.view(), Vec::new());
     for entry in view.list("namespaces", None, None) {
         context.spend(0)?;
         let name: &str = &entry.object.key.name;
-        if context.check(&Attributes::resource("list", group, plural).in_namespace(name)).is_err() {
+        if context.check(&RequestAttributes::resource("list", group, plural).in_namespace(name)).is_err() {
             continue;
         }
         if names.len() == NAMES_MAX {

@@ -1,11 +1,11 @@
 //! Finds objects of all resources by a part of their names, among those that the user may list. It reads only the keys.
 
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
-use access::rbac::Attributes;
+use crate::state::context::RequestContext;
+use access::rbac::RequestAttributes;
 use json_tree::json;
 use mvcc::Key;
-use raft_store::past::FLEETING;
+use raft_store::history::FLEETING;
 use schema::Tree;
 
 /// Number of results of one resource, so that thousands of pods do not displace their Deployment.
@@ -13,7 +13,7 @@ const OF_RESOURCE_MAX: usize = 20;
 /// Number of names of one resource that a search compares.
 const EXAMINED_MAX: usize = 200_000;
 
-pub(super) fn report(context: &Context) -> ApiResult<Tree> {
+pub(super) fn report(context: &RequestContext) -> ApiResult<Tree> {
     let text = context.query.text("text").trim().as_bytes();
     if text.is_empty() {
         return Err(ApiError::BadRequest("a search needs the parameter text, a part of a name".into()));
@@ -24,7 +24,7 @@ pub(super) fn report(context: &Context) -> ApiResult<Tree> {
         let Some(kind) = context.catalog.stored_as(resource) else { continue };
         context.spend(0)?;
         let may_list = |namespace: &str| {
-            let list = Attributes::resource("list", &kind.resource.group, &kind.resource.plural);
+            let list = RequestAttributes::resource("list", &kind.resource.group, &kind.resource.plural);
             context.check(&list.in_namespace(namespace)).is_ok()
         };
         let (mut entries, mut found) = (view.list(resource, within, None), 0);

@@ -2,7 +2,7 @@
 
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use crate::state::saved::{DEFAULT, ResetRequest, START, SavedState, SavedStates, abandoned};
 use json_tree::json;
 use schema::Tree;
@@ -14,7 +14,7 @@ pub(super) const PREFIX: &str = "dev/";
 /// Longest name of a state: that of a label value.
 const NAME_BYTES_MAX: usize = 63;
 
-pub(super) async fn serve(context: &Context, endpoint: &str) -> ApiResult<Tree> {
+pub(super) async fn serve(context: &RequestContext, endpoint: &str) -> ApiResult<Tree> {
     context.check_administrator()?;
     let Some(saved) = &context.server.saved else {
         let text = "this server cannot save its state or return to one: only `kontiki dev` can; check which cluster the kubeconfig \
@@ -51,7 +51,7 @@ pub(super) async fn serve(context: &Context, endpoint: &str) -> ApiResult<Tree> 
 }
 
 /// The name that the request gives, if any.
-fn name(context: &Context) -> ApiResult<Option<&str>> {
+fn name(context: &RequestContext) -> ApiResult<Option<&str>> {
     if context.query.first("dryRun").is_some() {
         return Err(ApiError::BadRequest("saved states have no dry run; remove the parameter dryRun".into()));
     }
@@ -65,7 +65,7 @@ fn name(context: &Context) -> ApiResult<Option<&str>> {
     Ok(Some(name))
 }
 
-async fn reset(context: &Context, saved: &SavedStates, name: &str) -> ApiResult<Tree> {
+async fn reset(context: &RequestContext, saved: &SavedStates, name: &str) -> ApiResult<Tree> {
     let stopped = || ApiError::Unavailable("the server is stopping".into());
     let (answer, answered) = oneshot::channel();
     let request = ResetRequest { name: name.to_owned(), origin: Arc::new(context.origin()), answer };

@@ -1,11 +1,11 @@
 //! The report about the store of this server. Its cost grows with the number of resources, not of objects.
 
-use crate::filters::metrics::memory::Memory;
+use crate::filters::metrics::memory::ProcessMemory;
 use crate::handlers::history;
 use crate::resources::clock;
-use crate::resources::encoding::reply::{self, Reply};
-use crate::state::State;
-use crate::state::context::Context;
+use crate::resources::encoding::reply::{self, ApiResponse};
+use crate::state::ApiServerState;
+use crate::state::context::RequestContext;
 use axum::body::Body;
 use json_tree::json;
 use schema::Tree;
@@ -17,16 +17,16 @@ const EVERY: Duration = Duration::from_secs(1);
 /// Number of reports in one stream. The client then asks again, and its permission is checked again.
 const REPORTS_MAX: u32 = 60;
 
-pub(super) fn report(server: &State) -> Tree {
+pub(super) fn report(server: &ApiServerState) -> Tree {
     let store = &server.store;
     let (view, progress, vitals, past) = (store.view(), store.progress(), store.vitals(), store.past());
-    let election = |election: raft_store::vitals::Election| {
+    let election = |election: raft_store::raft_metrics::ObservedElection| {
         let time = history::time(i64::try_from(election.time.as_micros()).unwrap_or_default());
         json!({"time": time, "term": election.term, "leader": election.leader.to_string(), "cause": election.cause.as_str()})
     };
     let times = |times: &Histogram| json!({"count": times.count(), "p50": times.quantile(0.5), "p99": times.quantile(0.99)});
     let lag = |(member, entries): &(u64, u64)| json!({"member": member.to_string(), "entries": entries});
-    let memory = |memory: Memory| json!({"processBytes": memory.process_bytes, "hostBytes": memory.host_bytes, "isShort": memory.is_short()});
+    let memory = |memory: ProcessMemory| json!({"processBytes": memory.process_bytes, "hostBytes": memory.host_bytes, "isShort": memory.is_short()});
     json!({
         "time": clock::now(&server.seams), "host": server.config.hostname, "version": server.config.version,
         "hasQuorum": server.in_contact(), "isLeader": store.term().is_some(), "isSound": store.is_sound(),
@@ -36,13 +36,13 @@ pub(super) fn report(server: &State) -> Tree {
         "fsync": times(&vitals.fsync), "replicate": times(&vitals.replicate),
         "revision": view.revision().0, "hash": view.hash().to_string(), "objects": view.len(), "bytes": view.bytes(),
         "limitBytes": server.settings.load().memory_bytes_max, "logBytes": progress.log_bytes,
-        "snapshotBytes": progress.snapshot_bytes, "freeBytes": store.free_bytes(), "memory": Memory::now().map(memory),
+        "snapshotBytes": progress.snapshot_bytes, "freeBytes": store.free_bytes(), "memory": ProcessMemory::now().map(memory),
         "history": {"since": history::since(past.oldest()), "bytes": past.bytes(), "limitBytes": past.retention().bytes},
     })
 }
 
 /// The report every second, as Server-Sent Events.
-pub(super) fn stream(context: &Context) -> Reply {
+pub(super) fn stream(context: &RequestContext) -> ApiResponse {
     let events = futures::stream::unfold((context.server.clone(), 0), async |(server, sent)| {
         if sent > 0 {
             server

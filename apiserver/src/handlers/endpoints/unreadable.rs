@@ -1,14 +1,14 @@
 //! The objects that cannot be read as they were written. `kontiki status` names them. The report visits every object, but reads
 //! the bytes of each version only once.
 
-use crate::state::State;
+use crate::state::ApiServerState;
 use json_tree::json;
 use schema::Tree;
 
 /// Number of objects that are named.
 const ITEMS_MAX: usize = 100;
 
-pub(super) fn report(server: &State) -> Tree {
+pub(super) fn report(server: &ApiServerState) -> Tree {
     let view = server.store.view();
     let mut damaged =
         view.entries().filter_map(|entry| Some((&entry.object.key, server.codec.damage(entry)?)));

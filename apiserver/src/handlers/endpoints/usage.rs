@@ -1,8 +1,8 @@
 //! Reports the memory of the store by resource, namespace and writer. It reads the metadata of every object.
 
-use crate::state::State;
+use crate::state::ApiServerState;
 use json_tree::json;
-use mvcc::Object;
+use mvcc::StoredObject;
 use schema::Tree;
 use serde::Deserialize;
 use std::collections::HashMap;
@@ -12,17 +12,17 @@ const ROWS_MAX: usize = 100;
 
 #[derive(Deserialize)]
 struct ObjectHead {
-    metadata: Metadata,
+    metadata: ManagedMetadata,
 }
 
 #[derive(Deserialize)]
-struct Metadata {
+struct ManagedMetadata {
     #[serde(default, rename = "managedFields")]
-    managers: Vec<Manager>,
+    managers: Vec<ManagedFieldsHead>,
 }
 
 #[derive(Deserialize)]
-struct Manager {
+struct ManagedFieldsHead {
     #[serde(default)]
     manager: String,
     #[serde(default)]
@@ -31,11 +31,11 @@ struct Manager {
 
 /// The number and the size of objects by a name.
 #[derive(Default)]
-struct Totals(HashMap<String, (usize, usize)>);
+struct ObjectTotals(HashMap<String, (usize, usize)>);
 
-pub(super) fn report(server: &State) -> Tree {
+pub(super) fn report(server: &ApiServerState) -> Tree {
     let view = server.store.view();
-    let [mut resources, mut namespaces, mut writers] = [(); 3].map(|()| Totals::default());
+    let [mut resources, mut namespaces, mut writers] = [(); 3].map(|()| ObjectTotals::default());
     for object in view.entries().map(|entry| &entry.object) {
         resources.add(&object.key.resource, object);
         namespaces.add(&object.key.namespace, object);
@@ -49,13 +49,13 @@ pub(super) fn report(server: &State) -> Tree {
 }
 
 /// The first manager of the object itself, which usually is its creator.
-fn writer(server: &State, object: &Object) -> Option<String> {
+fn writer(server: &ApiServerState, object: &StoredObject) -> Option<String> {
     let whole: ObjectHead = serde_json::from_slice(&server.codec.plain(object).ok()?).ok()?;
     whole.metadata.managers.into_iter().min_by_key(|one| !one.subresource.is_empty()).map(|one| one.manager)
 }
 
-impl Totals {
-    fn add(&mut self, name: &str, object: &Object) {
+impl ObjectTotals {
+    fn add(&mut self, name: &str, object: &StoredObject) {
         let (count, bytes) = self.0.entry(name.to_owned()).or_default();
         (*count, *bytes) = (*count + 1, *bytes + object.cost());
     }

@@ -1,15 +1,15 @@
 //! The web page at `/ui/`: its files, which are public and contain no data, and the requests that begin and change a session.
 
-use crate::filters::authentication::{Caller, Origin, Proof};
-use crate::filters::sessions::{CODE_LIFE, Session, SignInError, until};
+use crate::filters::authentication::{AuthenticationMethod, RequestOrigin, TransportIdentity};
+use crate::filters::sessions::{CODE_LIFE, SignInError, WebSession, until};
 use crate::resources::clock;
 use crate::resources::encoding::negotiate::PLAIN;
-use crate::resources::encoding::reply::{self, Reply};
-use crate::resources::request::query::Query;
+use crate::resources::encoding::reply::{self, ApiResponse};
+use crate::resources::request::query::QueryParams;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::State;
-use crate::state::context::Context;
-use access::authn::{self, Bearer};
+use crate::state::ApiServerState;
+use crate::state::context::RequestContext;
+use access::authn::{self, BearerCredential};
 use access::rbac::Forbidden;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
@@ -68,7 +68,11 @@ const HEADERS: [(&str, &str); 4] = [
 ];
 
 /// Answers a request below `/ui`, which needs no credentials.
-pub(crate) async fn page(server: &Arc<State>, parts: &Parts, peer: Option<IpAddr>) -> Option<Reply> {
+pub(crate) async fn page(
+    server: &Arc<ApiServerState>,
+    parts: &Parts,
+    peer: Option<IpAddr>,
+) -> Option<ApiResponse> {
     let rest = parts.uri.path().strip_prefix("/ui").filter(|_| server.config.has_page)?;
     let mut reply = match (&parts.method, rest) {
         (&Method::GET, "") => {
@@ -97,16 +101,16 @@ pub(crate) async fn page(server: &Arc<State>, parts: &Parts, peer: Option<IpAddr
 }
 
 /// A GET describes the issuer, and a POST redeems its code. The code is in a header, which no log contains.
-async fn ask_issuer(server: &State, parts: &Parts, peer: Option<IpAddr>) -> ApiResult<Tree> {
+async fn ask_issuer(server: &ApiServerState, parts: &Parts, peer: Option<IpAddr>) -> ApiResult<Tree> {
     let client = server.identities.page_client().ok_or(ApiError::NoSuchResource)?;
     if parts.method == Method::GET {
         return client.describe();
     }
     let grant = parts.headers.get("kontiki-grant").and_then(|value| value.to_str().ok());
-    client.redeem(&Query::parse(grant.unwrap_or_default()), peer).await
+    client.redeem(&QueryParams::parse(grant.unwrap_or_default()), peer).await
 }
 
-async fn begin_session(server: &Arc<State>, parts: &Parts) -> ApiResult<Tree> {
+async fn begin_session(server: &Arc<ApiServerState>, parts: &Parts) -> ApiResult<Tree> {
     let code = parts.headers.get("kontiki-code").map(HeaderValue::as_bytes).unwrap_or_default();
     let session =
         server.sessions.begin(code, clock::now(&server.seams)).map_err(|refusal| match refusal {
@@ -124,7 +128,7 @@ async fn begin_session(server: &Arc<State>, parts: &Parts) -> ApiResult<Tree> {
 
 /// Records the sign-in as an Event, which outlasts the code. If it exists, another server has accepted the code. A cluster
 /// that cannot write still lets its users in, because that is when they need the page.
-async fn was_used(server: &Arc<State>, session: &Session) -> bool {
+async fn was_used(server: &Arc<ApiServerState>, session: &WebSession) -> bool {
     let event = json!({
         "metadata": {"name": format!("sign-in.{}", session.id)}, "type": "Normal", "reason": "SignedIn",
         "involvedObject": {"apiVersion": "v1", "kind": "Namespace", "name": "kube-system", "namespace": "kube-system"},
@@ -133,14 +137,14 @@ async fn was_used(server: &Arc<State>, session: &Session) -> bool {
     let request =
         Request::post("/api/v1/namespaces/kube-system/events").header(CONTENT_TYPE, "application/json");
     let own = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
-    let origin = Origin { caller: Caller::Known(Arc::new(own)), peer: None };
+    let origin = RequestOrigin { caller: TransportIdentity::Known(Arc::new(own)), peer: None };
     let request = request.body(event.to_string().into()).expect("a constant path and header");
     let Ok(reply) = (server.chain)(server.clone(), origin, request).await;
     reply.status() == StatusCode::CONFLICT
 }
 
 /// A code for the user of the request.
-pub(super) async fn sign_in(context: &Context) -> ApiResult<Tree> {
+pub(super) async fn sign_in(context: &RequestContext) -> ApiResult<Tree> {
     if !context.server.config.has_page {
         return Err(ApiError::BadRequest("this server runs without the web page (--no-ui)".into()));
     }
@@ -150,9 +154,9 @@ pub(super) async fn sign_in(context: &Context) -> ApiResult<Tree> {
     }
     // Every request of a session repeats the check of its credential, or the session ends when that expires.
     let token = match (context.sender.proof, authn::bearer(&context.headers)) {
-        (Proof::Connection, _) => None,
-        (Proof::Bearer, Ok(Bearer::Token(token))) => Some(token),
-        (Proof::Bearer | Proof::FrontProxy, _) => {
+        (AuthenticationMethod::Connection, _) => None,
+        (AuthenticationMethod::Bearer, Ok(BearerCredential::Token(token))) => Some(token),
+        (AuthenticationMethod::Bearer | AuthenticationMethod::FrontProxy, _) => {
             return Err(ApiError::BadRequest(
                 "a session needs a credential that this server can check again; sign in with a token or a client certificate, not through an authenticating proxy".into(),
             ));
@@ -166,7 +170,7 @@ pub(super) async fn sign_in(context: &Context) -> ApiResult<Tree> {
     Ok(json!({"code": code, "user": context.user.name, "expires": expires}))
 }
 
-pub(super) fn change_session(context: &Context) -> ApiResult<Tree> {
+pub(super) fn change_session(context: &RequestContext) -> ApiResult<Tree> {
     let (sessions, missing) = (&context.server.sessions, "the request has no token of a session");
     let mut session =
         context.visit.as_deref().cloned().ok_or_else(|| ApiError::BadRequest(missing.into()))?;
@@ -179,7 +183,7 @@ pub(super) fn change_session(context: &Context) -> ApiResult<Tree> {
 }
 
 /// Refuses everything but reads and dry runs in a session whose user has not allowed more.
-pub(crate) fn check_read_only(context: &Context) -> ApiResult<()> {
+pub(crate) fn check_read_only(context: &RequestContext) -> ApiResult<()> {
     let is_allowed = || match super::name(context) {
         Some("session") => true,
         Some("undelete" | "revert") => context.query.text("dryRun") == "All",

@@ -3,7 +3,7 @@
 //! A client chooses its own name, so this only shortens reports. It decides no permission.
 
 use access::users;
-use mvcc::Origin;
+use mvcc::WriteOrigin;
 
 /// The field managers of the built-in controllers. People also use service accounts of kube-system.
 const CONTROLLERS: [&str; 2] = ["kube-controller-manager", "clusterrole-aggregation-controller"];
@@ -13,7 +13,7 @@ const OWN_CLIENTS: [&str; 2] = ["kontiki-volumes", "kontiki-notify"];
 
 /// The kind of a writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Actor {
+pub(super) enum WriterKind {
     Person,
     /// A program that people have set up, such as an operator.
     Tool,
@@ -21,7 +21,7 @@ pub(super) enum Actor {
     Component,
 }
 
-impl Actor {
+impl WriterKind {
     pub(super) fn word(self) -> &'static str {
         match self {
             Self::Person => "person",
@@ -31,14 +31,18 @@ impl Actor {
     }
 }
 
-pub(super) fn actor(origin: Option<&Origin>) -> Actor {
-    let Some(origin) = origin.filter(|origin| !is_component(origin)) else { return Actor::Component };
+pub(super) fn actor(origin: Option<&WriteOrigin>) -> WriterKind {
+    let Some(origin) = origin.filter(|origin| !is_component(origin)) else { return WriterKind::Component };
     let prefixes = ["system:serviceaccount:", "system:bootstrap:", "kontiki:", users::APISERVER];
-    if prefixes.iter().any(|prefix| origin.user.starts_with(prefix)) { Actor::Tool } else { Actor::Person }
+    if prefixes.iter().any(|prefix| origin.user.starts_with(prefix)) {
+        WriterKind::Tool
+    } else {
+        WriterKind::Person
+    }
 }
 
 /// Whether a write in the changes of the whole cluster is automatic.
-pub(super) fn in_timeline(resource: &str, origin: Option<&Origin>) -> bool {
+pub(super) fn in_timeline(resource: &str, origin: Option<&WriteOrigin>) -> bool {
     // The server allocates the address of a Service within the request of its user.
     resource == "ipaddresses.networking.k8s.io"
         || origin.is_none_or(|origin| is_status(origin) || is_component(origin))
@@ -47,17 +51,17 @@ pub(super) fn in_timeline(resource: &str, origin: Option<&Origin>) -> bool {
 /// Whether an update in the versions of one object is automatic. A component that changes the content, as an autoscaler does,
 /// is shown: the values of the other versions would not follow from each other without it. `parts_changed` are the first elements of
 /// the changed fields.
-pub(super) fn in_versions(origin: Option<&Origin>, parts_changed: &[&str]) -> bool {
+pub(super) fn in_versions(origin: Option<&WriteOrigin>, parts_changed: &[&str]) -> bool {
     let is_within = |parts: &[&str]| parts_changed.iter().all(|changed| parts.contains(changed));
     origin.is_some_and(is_status)
         || (origin.is_none_or(is_component) && is_within(&["f:status", "f:metadata"]))
 }
 
-fn is_status(origin: &Origin) -> bool {
+fn is_status(origin: &WriteOrigin) -> bool {
     origin.request.ends_with(" status") && !origin.client.starts_with("kubectl")
 }
 
-fn is_component(Origin { user, client, .. }: &Origin) -> bool {
+fn is_component(WriteOrigin { user, client, .. }: &WriteOrigin) -> bool {
     // The API server writes the settings from its flags as `kontiki`.
     (&**user == users::APISERVER && &**client != "kontiki")
         || [users::CONTROLLER_MANAGER, users::SCHEDULER, users::PROXY].contains(&&**user)
@@ -83,7 +87,7 @@ mod tests {
             ("system:node:a", "kubelet", "patch", "f:metadata", [true, true]),
         ] {
             let origin =
-                Origin { time_us: 0, user: user.into(), client: client.into(), request: request.into() };
+                WriteOrigin { time_us: 0, user: user.into(), client: client.into(), request: request.into() };
             let found = [in_timeline("pods", Some(&origin)), in_versions(Some(&origin), &[field])];
             assert_eq!(found, expected, "{origin:?}");
         }

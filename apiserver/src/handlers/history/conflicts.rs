@@ -1,7 +1,7 @@
 //! Finds the fields on which writers take back each other's changes. It keeps hashes of paths and values, so its memory does not
 //! depend on their size. Pure.
 
-use super::fields::Field;
+use super::fields::FieldDiff;
 use json_tree::json;
 use schema::Tree;
 use std::collections::{BTreeMap, HashMap};
@@ -16,7 +16,7 @@ const CONTESTED_MAX: usize = 100;
 const WRITERS_MAX: usize = 100;
 
 #[derive(Default)]
-pub(super) struct Conflicts {
+pub(super) struct ConflictDetector {
     hasher: RandomState,
     /// The names of the writers with their numbers.
     writers: BTreeMap<String, usize>,
@@ -35,7 +35,7 @@ struct FieldWrites {
     reverts: usize,
 }
 
-impl Conflicts {
+impl ConflictDetector {
     /// The number by which [`Self::add`] knows a writer.
     pub(super) fn writer(&mut self, name: String) -> usize {
         let next = self.writers.len();
@@ -43,7 +43,7 @@ impl Conflicts {
     }
 
     /// Adds the next older change of a field.
-    pub(super) fn add(&mut self, writer: usize, field: &Field<'_>) {
+    pub(super) fn add(&mut self, writer: usize, field: &FieldDiff<'_>) {
         if self.changes.len() >= FOLLOWED_MAX && !self.changes.contains_key(&(field.id, writer)) {
             return;
         }
@@ -84,12 +84,14 @@ mod tests {
             ("a1 a2 a1 a2", false),
             ("a1 b2 a3 b4", false),
         ] {
-            let (words, mut conflicts) = (writes.split(' ').collect::<Vec<_>>(), Conflicts::default());
+            let (words, mut conflicts) = (writes.split(' ').collect::<Vec<_>>(), ConflictDetector::default());
             for (at, word) in words.iter().enumerate().rev() {
                 let (from, to) = (at.checked_sub(1).map(|at| json!(words[at][1..])), json!(word[1..]));
                 let writer = conflicts.writer(word[..1].to_owned());
-                conflicts
-                    .add(writer, &Field { path: &[], names: &[], id: 0, from: from.as_ref(), to: Some(&to) });
+                conflicts.add(
+                    writer,
+                    &FieldDiff { path: &[], names: &[], id: 0, from: from.as_ref(), to: Some(&to) },
+                );
             }
             assert_eq!(conflicts.report() != json!([]), is_contested, "{writes}");
         }

@@ -3,18 +3,18 @@
 //!
 //! Nothing is stored for this. The requests are found in the history, as far as the user may read it.
 
-use super::automatic::{self, Actor};
-use super::reach::{Reach, granted};
+use super::automatic::{self, WriterKind};
+use super::reach::{ReadableRevisions, granted};
 use super::{described, unreadable, writer};
 use crate::resources::catalog::DEFINITIONS;
 use crate::resources::status::ApiResult;
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use access::GrantScope;
-use access::rbac::Attributes;
+use access::rbac::RequestAttributes;
 use json_tree::json;
 use kinds::tree;
-use mvcc::{ChangeKind, Entry, Key, Origin, Revision};
-use raft_store::past::{Reader, Record, Scope};
+use mvcc::{ChangeKind, Entry, Key, Revision, WriteOrigin};
+use raft_store::history::{HistoryReader, HistoryRecord, HistoryScope};
 use schema::Tree;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,37 +29,37 @@ const OWNERS_MAX: usize = 16;
 const VERSIONS_MAX: usize = 1000;
 
 /// An object, with its uid if that is known.
-type Named = (Key, Option<Arc<str>>);
+type ObjectInstance = (Key, Option<Arc<str>>);
 
 /// How the deletion of an object began.
 #[derive(Clone)]
-enum Beginning {
+enum DeletionStart {
     /// The object was not being deleted.
     None,
     /// The history does not have the request.
     Unknown,
-    Request(Record),
+    Request(HistoryRecord),
 }
 
 /// The request that has led to a deletion.
-struct Cause {
+struct DeletionCause {
     /// `None` if the history does not have it.
-    request: Option<Record>,
+    request: Option<HistoryRecord>,
     /// The object that the request named.
     key: Key,
 }
 
 /// Describes changes for one report, which visits them newest first.
-pub(super) struct Deletions<'a> {
-    context: &'a Context,
-    reader: Option<Reader>,
+pub(super) struct DeletionTracer<'a> {
+    context: &'a RequestContext,
+    reader: Option<HistoryReader>,
     /// The requests that were found, each with the revision up to which it is known to apply.
-    found: HashMap<Named, (Record, Revision)>,
+    found: HashMap<ObjectInstance, (HistoryRecord, Revision)>,
     searches: usize,
 }
 
-impl<'a> Deletions<'a> {
-    pub(super) fn new(context: &'a Context) -> Self {
+impl<'a> DeletionTracer<'a> {
+    pub(super) fn new(context: &'a RequestContext) -> Self {
         Self { context, reader: None, found: HashMap::new(), searches: 0 }
     }
 
@@ -69,7 +69,7 @@ impl<'a> Deletions<'a> {
     }
 
     /// What a report says about a change. A deletion has the user who asked for it.
-    pub(super) fn described(&mut self, record: &Record) -> ApiResult<Tree> {
+    pub(super) fn described(&mut self, record: &HistoryRecord) -> ApiResult<Tree> {
         let mut change = described(record);
         let is_end = record.kind == ChangeKind::Deleted;
         if !is_end && !may_mark(record) {
@@ -82,13 +82,14 @@ impl<'a> Deletions<'a> {
             _ => {
                 let named = (record.key.clone(), Some(previous.object.uid.clone()));
                 match self.beginning(&named, record.revision)? {
-                    Beginning::None => return Ok(change),
-                    Beginning::Unknown => None,
-                    Beginning::Request(request) => Some(request),
+                    DeletionStart::None => return Ok(change),
+                    DeletionStart::Unknown => None,
+                    DeletionStart::Request(request) => Some(request),
                 }
             }
         };
-        let Cause { request, key } = self.cause(Cause { request, key: record.key.clone() })?;
+        let DeletionCause { request, key } =
+            self.cause(DeletionCause { request, key: record.key.clone() })?;
         if !is_end {
             change["change"] = json!("deleting");
         }
@@ -108,11 +109,13 @@ impl<'a> Deletions<'a> {
     }
 
     /// Follows the requests of components back to the one that they have reacted to.
-    fn cause(&mut self, mut cause: Cause) -> ApiResult<Cause> {
+    fn cause(&mut self, mut cause: DeletionCause) -> ApiResult<DeletionCause> {
         for _ in 0..DEPTH_MAX {
             let Some(request) = &cause.request else { break };
             let origin = request.origin.as_deref();
-            let Some(origin) = origin.filter(|_| automatic::actor(origin) == Actor::Component) else { break };
+            let Some(origin) = origin.filter(|_| automatic::actor(origin) == WriterKind::Component) else {
+                break;
+            };
             let [direct, containing] = self.candidates(request, origin)?;
             let earlier = match self.latest(direct, request.revision)? {
                 Some(earlier) if self.depended(request, &earlier)? => Some(earlier),
@@ -125,7 +128,11 @@ impl<'a> Deletions<'a> {
     }
 
     /// The objects whose deletion makes a component delete this one: first the direct causes, and then the namespace.
-    fn candidates(&self, request: &Record, origin: &Origin) -> ApiResult<[Vec<Named>; 2]> {
+    fn candidates(
+        &self,
+        request: &HistoryRecord,
+        origin: &WriteOrigin,
+    ) -> ApiResult<[Vec<ObjectInstance>; 2]> {
         let Key { resource, namespace, name } = &request.key;
         let object = || -> ApiResult<Tree> {
             let previous = request.previous().map_err(unreadable)?;
@@ -175,7 +182,7 @@ impl<'a> Deletions<'a> {
 
     /// Whether an object was bound to go when the earlier request was made. Otherwise a later write has caused its deletion: one that
     /// has given it an owner that was gone, or has changed the policy of a retained volume.
-    fn depended(&mut self, request: &Record, earlier: &Cause) -> ApiResult<bool> {
+    fn depended(&mut self, request: &HistoryRecord, earlier: &DeletionCause) -> ApiResult<bool> {
         let (Some(earlier), Some(last)) = (&earlier.request, request.previous().map_err(unreadable)?) else {
             return Ok(true);
         };
@@ -184,7 +191,7 @@ impl<'a> Deletions<'a> {
         }
         self.searches += 1;
         let reader = self.reader.get_or_insert_with(|| super::reader(self.context));
-        let view = reader.view_at(&[Scope::of(&request.key)], earlier.revision).map_err(unreadable)?;
+        let view = reader.view_at(&[HistoryScope::of(&request.key)], earlier.revision).map_err(unreadable)?;
         let then =
             view.and_then(|view| view.get(&request.key)).filter(|then| then.object.uid == last.object.uid);
         let Some(then) = then else { return Ok(false) };
@@ -196,57 +203,67 @@ impl<'a> Deletions<'a> {
     }
 
     /// The deletion that began last. An object with several owners goes with the last of them.
-    fn latest(&mut self, candidates: Vec<Named>, before: Revision) -> ApiResult<Option<Cause>> {
+    fn latest(
+        &mut self,
+        candidates: Vec<ObjectInstance>,
+        before: Revision,
+    ) -> ApiResult<Option<DeletionCause>> {
         let mut causes = Vec::new();
         for named in candidates {
             let Some(reach) = self.reach(&named.0)? else { continue };
             match self.beginning(&named, before)? {
-                Beginning::Request(request) if reach.covers(request.revision) => {
-                    causes.push(Cause { request: Some(request), key: named.0 });
+                DeletionStart::Request(request) if reach.covers(request.revision) => {
+                    causes.push(DeletionCause { request: Some(request), key: named.0 });
                 }
-                Beginning::Unknown => causes.push(Cause { request: None, key: named.0 }),
-                Beginning::Request(_) | Beginning::None => {}
+                DeletionStart::Unknown => causes.push(DeletionCause { request: None, key: named.0 }),
+                DeletionStart::Request(_) | DeletionStart::None => {}
             }
         }
         Ok(causes.into_iter().max_by_key(|cause| cause.request.as_ref().map(|request| request.revision)))
     }
 
     /// How far the user may read the history of an object.
-    fn reach(&mut self, Key { resource, namespace, name }: &Key) -> ApiResult<Option<Reach>> {
+    fn reach(&mut self, Key { resource, namespace, name }: &Key) -> ApiResult<Option<ReadableRevisions>> {
         let (context, (plural, group)) = (self.context, resource.split_once('.').unwrap_or((resource, "")));
-        let get = Attributes::resource("get", group, plural).in_namespace(namespace).named(name);
+        let get = RequestAttributes::resource("get", group, plural).in_namespace(namespace).named(name);
         Ok(match granted(context, &get) {
-            Some(GrantScope::Cluster) => Some(Reach::All),
+            Some(GrantScope::Cluster) => Some(ReadableRevisions::All),
             Some(GrantScope::Namespace) => {
                 let reader = self.reader.get_or_insert_with(|| super::reader(context));
-                Some(Reach::in_namespace(context, reader, namespace)?)
+                Some(ReadableRevisions::in_namespace(context, reader, namespace)?)
             }
             Some(GrantScope::Node | GrantScope::Relation) | None => None,
         })
     }
 
     /// The beginning of the deletion of an object that was marked or gone at a revision.
-    fn beginning(&mut self, named: &Named, at: Revision) -> ApiResult<Beginning> {
+    fn beginning(&mut self, named: &ObjectInstance, at: Revision) -> ApiResult<DeletionStart> {
         let known =
             self.found.get(named).filter(|(request, until)| (request.revision..=*until).contains(&at));
         if let Some((request, _)) = known {
-            return Ok(Beginning::Request(request.clone()));
+            return Ok(DeletionStart::Request(request.clone()));
         }
         self.searches += 1;
         let mut reader = self.reader.take().unwrap_or_else(|| super::reader(self.context));
         let found = self.search(&mut reader, named, at).map_err(unreadable)?;
         self.reader = Some(reader);
-        if let Beginning::Request(request) = &found {
+        if let DeletionStart::Request(request) = &found {
             self.found.insert(named.clone(), (request.clone(), at));
         }
         Ok(found)
     }
 
-    fn search(&self, reader: &mut Reader, (key, uid): &Named, at: Revision) -> std::io::Result<Beginning> {
+    fn search(
+        &self,
+        reader: &mut HistoryReader,
+        (key, uid): &ObjectInstance,
+        at: Revision,
+    ) -> std::io::Result<DeletionStart> {
         let is_wanted = |entry: &Arc<Entry>| uid.as_ref().is_none_or(|uid| *uid == entry.object.uid);
         let present = reader.now().get(key);
         // A record has the version that it replaced, so the one after it has the version that it wrote.
-        let written = |next: &Option<Record>| next.as_ref().map_or(Ok(present.clone()), Record::previous);
+        let written =
+            |next: &Option<HistoryRecord>| next.as_ref().map_or(Ok(present.clone()), HistoryRecord::previous);
         let (mut next, mut found, mut count) = (None, None, 0);
         reader.changes_of(key, &mut |record| {
             if record.revision <= at {
@@ -255,23 +272,23 @@ impl<'a> Deletions<'a> {
                     let is_ending =
                         record.kind == ChangeKind::Deleted || self.is_marked(written(&next)?.as_ref());
                     found = Some(match (is_ending, self.is_marked(Some(&previous))) {
-                        (false, _) => Beginning::None,
-                        (true, false) => Beginning::Request(record.clone()),
-                        (true, true) => Beginning::Unknown,
+                        (false, _) => DeletionStart::None,
+                        (true, false) => DeletionStart::Request(record.clone()),
+                        (true, true) => DeletionStart::Unknown,
                     });
                 } else if written(&next)?.is_some_and(|entry| is_wanted(&entry)) {
                     // This is the creation. A restore can bring an object back with its mark.
-                    found = found.take().or(Some(Beginning::None));
+                    found = found.take().or(Some(DeletionStart::None));
                     return Ok(false);
                 }
             }
             next = Some(record.clone());
-            Ok(count < VERSIONS_MAX && matches!(found, None | Some(Beginning::Unknown)))
+            Ok(count < VERSIONS_MAX && matches!(found, None | Some(DeletionStart::Unknown)))
         })?;
         Ok(match found {
             Some(found) => found,
-            None if self.is_marked(written(&next)?.filter(is_wanted).as_ref()) => Beginning::Unknown,
-            None => Beginning::None,
+            None if self.is_marked(written(&next)?.filter(is_wanted).as_ref()) => DeletionStart::Unknown,
+            None => DeletionStart::None,
         })
     }
 
@@ -281,7 +298,7 @@ impl<'a> Deletions<'a> {
     }
 }
 
-fn may_mark(record: &Record) -> bool {
+fn may_mark(record: &HistoryRecord) -> bool {
     record.kind == ChangeKind::Updated
         && record.origin.as_ref().is_some_and(|origin| MARKING.contains(&&*origin.request))
 }

@@ -1,9 +1,9 @@
 //! Visits the fields of an object, or those in which two versions differ. The cost of a field does not depend on the number of
 //! the others, nor on the length of the keys above it. Pure.
 
-use super::items::Items;
+use super::items::ListItemIndex;
 use json_tree::json;
-use schema::fields::{self, Set};
+use schema::fields::{self, FieldSet};
 use schema::{Schema, Tree};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
@@ -17,7 +17,7 @@ const VALUE_BYTES_MAX: usize = 1024;
 static IDS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// One field of two versions. A value is `None` where the field is absent.
-pub(super) struct Field<'a> {
+pub(super) struct FieldDiff<'a> {
     /// The elements of its path, as in managedFields.
     pub(super) path: &'a [Box<str>],
     /// How messages show the elements, except for the last one.
@@ -29,12 +29,12 @@ pub(super) struct Field<'a> {
 }
 
 /// Gets each field in order. An error ends the visit.
-pub(super) type Visit<'a, E> = &'a mut dyn FnMut(&Field<'_>) -> Result<(), E>;
+pub(super) type FieldVisitor<'a, E> = &'a mut dyn FnMut(&FieldDiff<'_>) -> Result<(), E>;
 
-struct Walk<'a, E> {
+struct FieldWalk<'a, E> {
     path: Vec<Box<str>>,
     names: Vec<String>,
-    visit: Visit<'a, E>,
+    visit: FieldVisitor<'a, E>,
 }
 
 /// Removes the fields that change with every write.
@@ -46,19 +46,28 @@ pub(super) fn essence(mut object: Tree) -> Tree {
 }
 
 /// Visits the fields in which two versions differ.
-pub(super) fn differences<E>(schema: &Schema, old: &Tree, new: &Tree, visit: Visit<'_, E>) -> Result<(), E> {
-    let fields::Comparison { removed, modified, added } = fields::compare(schema, old, new);
+pub(super) fn differences<E>(
+    schema: &Schema,
+    old: &Tree,
+    new: &Tree,
+    visit: FieldVisitor<'_, E>,
+) -> Result<(), E> {
+    let fields::FieldComparison { removed, modified, added } = fields::compare(schema, old, new);
     let sets = [removed, modified, added].map(|set| set.to_tree());
-    Walk { path: Vec::new(), names: Vec::new(), visit }.below(&sets.each_ref(), 0, [Some(old), Some(new)])
+    FieldWalk { path: Vec::new(), names: Vec::new(), visit }.below(
+        &sets.each_ref(),
+        0,
+        [Some(old), Some(new)],
+    )
 }
 
 /// Visits all fields of an object, as if it were new.
-pub(super) fn all<E>(schema: &Schema, object: &Tree, visit: Visit<'_, E>) -> Result<(), E> {
+pub(super) fn all<E>(schema: &Schema, object: &Tree, visit: FieldVisitor<'_, E>) -> Result<(), E> {
     let set = fields::of(schema, object).to_tree();
-    Walk { path: Vec::new(), names: Vec::new(), visit }.below(&[&set], 0, [None, Some(object)])
+    FieldWalk { path: Vec::new(), names: Vec::new(), visit }.below(&[&set], 0, [None, Some(object)])
 }
 
-impl<E> Walk<'_, E> {
+impl<E> FieldWalk<'_, E> {
     /// Visits the leaves of the union of sets in the form of `fieldsV1`.
     fn below(&mut self, sets: &[&Tree], id: u64, values: [Option<&Tree>; 2]) -> Result<(), E> {
         let members = sets.iter().filter_map(|set| set.as_object()).flat_map(|set| set.keys());
@@ -66,9 +75,13 @@ impl<E> Walk<'_, E> {
             members.map(String::as_str).filter(|element| *element != ".").collect();
         if elements.is_empty() {
             let (path, names, [from, to]) = (&self.path[..], &self.names[..], values);
-            return if path.is_empty() { Ok(()) } else { (self.visit)(&Field { path, names, id, from, to }) };
+            return if path.is_empty() {
+                Ok(())
+            } else {
+                (self.visit)(&FieldDiff { path, names, id, from, to })
+            };
         }
-        let (depth, mut items) = (self.names.len(), values.map(Items::of));
+        let (depth, mut items) = (self.names.len(), values.map(ListItemIndex::of));
         self.names.extend(self.path.last().map(described));
         for element in elements {
             let found = match element.strip_prefix("f:") {
@@ -87,10 +100,10 @@ impl<E> Walk<'_, E> {
 
 #[expect(clippy::borrowed_box, reason = "a set describes a slice of elements")]
 fn described(element: &Box<str>) -> String {
-    budget::path(Set::describe(std::slice::from_ref(element)))
+    budget::path(FieldSet::describe(std::slice::from_ref(element)))
 }
 
-impl Field<'_> {
+impl FieldDiff<'_> {
     /// `spec.containers[name="web"].image`
     pub(super) fn name(&self) -> String {
         let name = self.names.concat() + &self.path.last().map(described).unwrap_or_default();

@@ -2,12 +2,12 @@
 //! continue tokens. These end as if the revision were compacted, so that every client lists again.
 
 use super::reach::{attributes, basis};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use access::GrantScope;
 use mvcc::{Change, ChangeKind, Interest, Key, Revision};
 
 /// The limit on how far back a list or a watch may read.
-pub(crate) enum Horizon {
+pub(crate) enum HistoryLimit {
     /// The permission holds for the whole cluster, or for every node.
     Open,
     /// A RoleBinding allows the request. `created` is missing if the binding has outlived its namespace.
@@ -18,9 +18,9 @@ pub(crate) enum Horizon {
     Closed,
 }
 
-impl Horizon {
+impl HistoryLimit {
     /// The horizon of a request for a resource, which is given by its name in the store.
-    pub(crate) fn of(context: &Context, resource: &str) -> Self {
+    pub(crate) fn of(context: &RequestContext, resource: &str) -> Self {
         if context.user.is_privileged() {
             return Self::Open;
         }
@@ -37,7 +37,7 @@ impl Horizon {
     }
 
     /// Whether the user may read the state at a revision, and the changes since.
-    pub(crate) fn includes(&self, context: &Context, revision: Revision) -> bool {
+    pub(crate) fn includes(&self, context: &RequestContext, revision: Revision) -> bool {
         match self {
             Self::Open => true,
             Self::Namespace { key, created } => {
@@ -52,7 +52,7 @@ impl Horizon {
     }
 
     /// Whether an open watch may send a change. It must not follow the name to the next tenant, or outlast the relation.
-    pub(crate) fn admits(&self, context: &Context, change: &Change) -> bool {
+    pub(crate) fn admits(&self, context: &RequestContext, change: &Change) -> bool {
         match self {
             Self::Open => true,
             Self::Namespace { key, created: own } => {
@@ -67,12 +67,12 @@ impl Horizon {
     }
 }
 
-fn created(context: &Context, key: &Key) -> Option<Revision> {
+fn created(context: &RequestContext, key: &Key) -> Option<Revision> {
     context.server.store.view().entry(key).map(|entry| entry.created)
 }
 
 /// Whether an object was deleted after a revision. True if the store no longer knows.
-fn was_deleted(context: &Context, key: &Key, after: Revision) -> bool {
+fn was_deleted(context: &RequestContext, key: &Key, after: Revision) -> bool {
     let Ok(mut watcher) = context.server.store.watch(Interest::Object(key.clone()), after) else {
         return true;
     };

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 
 /// An index of one list, which is built when it is first needed.
-pub(super) struct Items<'a> {
+pub(super) struct ListItemIndex<'a> {
     items: &'a [Tree],
     hasher: RandomState,
     /// The keys of the index. `None` if it is by whole values, as for a set.
@@ -14,7 +14,7 @@ pub(super) struct Items<'a> {
     indexes: Vec<(Vec<bool>, HashMap<u64, usize>)>,
 }
 
-impl<'a> Items<'a> {
+impl<'a> ListItemIndex<'a> {
     /// A value that is no list has no items.
     pub(super) fn of(tree: Option<&'a Tree>) -> Self {
         let items = tree.and_then(Tree::as_array).map_or(&[][..], |items| &items[..]);
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn a_key_that_has_its_default_may_be_absent() {
         let ports = json!([{"port": 1, "protocol": "UDP"}, {"port": 1}, {"port": 2, "protocol": "TCP"}]);
-        let mut items = Items::of(Some(&ports));
+        let mut items = ListItemIndex::of(Some(&ports));
         for (element, at) in [
             (r#"k:{"port":1,"protocol":"UDP"}"#, Some(0)),
             (r#"k:{"port":1,"protocol":"TCP"}"#, Some(1)),

@@ -13,26 +13,26 @@ mod object;
 pub(crate) mod reach;
 mod timeline;
 
-pub(crate) use horizon::Horizon;
-pub(crate) use moment::Moment;
-pub(crate) use object::{Lines, changed_fields, report};
+pub(crate) use horizon::HistoryLimit;
+pub(crate) use moment::HistoryPoint;
+pub(crate) use object::{ReportFields, changed_fields, report};
 pub(crate) use timeline::changes;
 
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use json_tree::json;
 use mvcc::{ChangeKind, Revision, View};
-use raft_store::past::{FLEETING, Mark, Reader, Record, Scope};
-use reach::Reach;
+use raft_store::history::{FLEETING, HistoryReader, HistoryRecord, HistoryScope, RevisionTime};
+use reach::ReadableRevisions;
 use schema::Tree;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Refuses the parameters of the history where they would be ignored: the client would take the present for the past.
-pub(crate) fn check_query(context: &Context, is_read: bool) -> ApiResult<()> {
+pub(crate) fn check_query(context: &RequestContext, is_read: bool) -> ApiResult<()> {
     let query = &context.query;
     let Some(name) = ["at", "history"].into_iter().find(|name| query.first(name).is_some()) else {
         return Ok(());
@@ -52,7 +52,7 @@ pub(crate) fn check_query(context: &Context, is_read: bool) -> ApiResult<()> {
 
 /// A view in which the selected objects are as they were at the moment in the parameter `at`.
 pub(crate) fn view<'a>(
-    context: &'a Context,
+    context: &'a RequestContext,
     resource: &str,
     namespace: Option<&str>,
     name: Option<&str>,
@@ -60,17 +60,18 @@ pub(crate) fn view<'a>(
     let (resource, namespace, name) =
         (resource.to_owned(), namespace.map(str::to_owned), name.map(str::to_owned));
     read(context, move |context, reader| {
-        let scope = Scope { resource: &resource, namespace: namespace.as_deref(), name: name.as_deref() };
-        let reach = Reach::of_request(context, reader)?;
-        view_at(reader, &reach, scope, Moment::of(context, "at")?.unwrap_or(Moment::Now))
+        let scope =
+            HistoryScope { resource: &resource, namespace: namespace.as_deref(), name: name.as_deref() };
+        let reach = ReadableRevisions::of_request(context, reader)?;
+        view_at(reader, &reach, scope, HistoryPoint::of(context, "at")?.unwrap_or(HistoryPoint::Now))
     })
     .boxed()
 }
 
 /// Reads the history up to the present. With `resourceVersion=0`, the present is what this server has, also without a quorum.
 pub(crate) async fn read<T: Send + 'static>(
-    context: &Context,
-    work: impl FnOnce(&Context, &mut Reader) -> ApiResult<T> + Send + 'static,
+    context: &RequestContext,
+    work: impl FnOnce(&RequestContext, &mut HistoryReader) -> ApiResult<T> + Send + 'static,
 ) -> ApiResult<T> {
     let store = &context.server.store;
     if !store.is_sound() || context.query.text("resourceVersion") != "0" {
@@ -86,7 +87,7 @@ pub(crate) async fn read<T: Send + 'static>(
 }
 
 /// A reader that spends the budget of the scan.
-fn reader(context: &Context) -> Reader {
+fn reader(context: &RequestContext) -> HistoryReader {
     let reader = context.server.store.past().reader();
     let Some(budget) = context.scan_budget.clone() else { return reader };
     reader.metered(Arc::new(move |kept_bytes| budget.spend(kept_bytes).map_err(std::io::Error::other)))
@@ -94,10 +95,10 @@ fn reader(context: &Context) -> Reader {
 
 /// Beyond its reach, a user finds no objects, as before the first namespace of a name.
 pub(crate) fn view_at(
-    reader: &mut Reader,
-    reach: &Reach,
-    scope: Scope<'_>,
-    moment: Moment,
+    reader: &mut HistoryReader,
+    reach: &ReadableRevisions,
+    scope: HistoryScope<'_>,
+    moment: HistoryPoint,
 ) -> ApiResult<View> {
     let revision = revision_of(reader, scope.resource, moment)?;
     let view = reader
@@ -111,23 +112,27 @@ pub(crate) fn view_at(
     })
 }
 
-pub(crate) fn revision_of(reader: &Reader, resource: &str, moment: Moment) -> ApiResult<Revision> {
+pub(crate) fn revision_of(
+    reader: &HistoryReader,
+    resource: &str,
+    moment: HistoryPoint,
+) -> ApiResult<Revision> {
     let current = reader.now().revision();
     match moment {
-        Moment::Now => Ok(current),
-        Moment::Revision(revision) if revision <= current => Ok(revision),
-        Moment::Revision(revision) => Err(ApiError::BadRequest(format!(
+        HistoryPoint::Now => Ok(current),
+        HistoryPoint::Revision(revision) if revision <= current => Ok(revision),
+        HistoryPoint::Revision(revision) => Err(ApiError::BadRequest(format!(
             "revision {revision} does not exist yet; the newest is {current}"
         ))),
-        Moment::Time(time) => {
+        HistoryPoint::Time(time) => {
             let found = reader.revision_at(resource, time.as_microsecond()).map_err(unreadable)?;
             found.ok_or_else(|| too_old(reader, resource))
         }
     }
 }
 
-pub(crate) fn too_old(reader: &Reader, resource: &str) -> ApiError {
-    let Mark { revision, time_us } = reader.oldest();
+pub(crate) fn too_old(reader: &HistoryReader, resource: &str) -> ApiError {
+    let RevisionTime { revision, time_us } = reader.oldest();
     let text = match FLEETING.contains(&resource) {
         true => format!("the history of {resource} reaches back ten minutes at most"),
         false => {
@@ -146,12 +151,12 @@ pub(crate) fn time(time_us: i64) -> Timestamp {
 }
 
 /// The beginning of the history in a report.
-pub(crate) fn since(Mark { revision, time_us }: Mark) -> Tree {
+pub(crate) fn since(RevisionTime { revision, time_us }: RevisionTime) -> Tree {
     json!({"revision": revision.0, "time": time(time_us)})
 }
 
 /// What every report says about a change.
-pub(crate) fn described(record: &Record) -> Tree {
+pub(crate) fn described(record: &HistoryRecord) -> Tree {
     let change = match record.kind {
         ChangeKind::Created => "created",
         ChangeKind::Updated => "updated",
@@ -164,20 +169,20 @@ pub(crate) fn described(record: &Record) -> Tree {
 }
 
 /// Who made a request. The texts are empty if that is unknown.
-fn writer(origin: Option<&mvcc::Origin>) -> Tree {
-    let mvcc::Origin { user, client, request, .. } = origin.cloned().unwrap_or_default();
+fn writer(origin: Option<&mvcc::WriteOrigin>) -> Tree {
+    let mvcc::WriteOrigin { user, client, request, .. } = origin.cloned().unwrap_or_default();
     json!({
         "user": *user, "client": *client, "request": reach::shown(&request), "actor": automatic::actor(origin).word(),
     })
 }
 
 /// Whether the parameter `automatic` asks to leave out the [automatic] writes.
-fn hides_automatic(context: &Context) -> bool {
+fn hides_automatic(context: &RequestContext) -> bool {
     context.query.optional_flag("automatic") == Some(false)
 }
 
 /// The parameter `limit`.
-fn limit(context: &Context, default: usize, most: usize) -> ApiResult<usize> {
+fn limit(context: &RequestContext, default: usize, most: usize) -> ApiResult<usize> {
     let Some(limit) = context.query.integer("limit")? else { return Ok(default) };
     let limit = usize::try_from(limit).ok().filter(|limit| (1..=most).contains(limit));
     limit.ok_or_else(|| ApiError::BadRequest(format!("the parameter limit must be between 1 and {most}")))

@@ -1,20 +1,20 @@
 //! A point in the history, as a parameter names it.
 
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use jiff::Timestamp;
 use mvcc::Revision;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub(crate) enum HistoryPoint {
     Now,
     Time(Timestamp),
     Revision(Revision),
 }
 
-impl Moment {
+impl HistoryPoint {
     /// Reads a parameter, if the request has it.
-    pub(crate) fn of(context: &Context, parameter: &str) -> ApiResult<Option<Self>> {
+    pub(crate) fn of(context: &RequestContext, parameter: &str) -> ApiResult<Option<Self>> {
         let Some(text) = context.query.first(parameter) else { return Ok(None) };
         // A plus sign that a client has not escaped arrives as a space.
         let time = text.replace(' ', "+").parse().ok().map(Self::Time);

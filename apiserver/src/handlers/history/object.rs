@@ -1,26 +1,26 @@
 //! The reports about one object: its versions, the difference between two moments, and the last writer of each field.
 //! A report that reaches a limit is shorter and says so.
 
-use super::conflicts::Conflicts;
-use super::deletions::Deletions;
-use super::fields::{self, Field};
-use super::reach::Reach;
-use super::{Moment, automatic, described, hides_automatic, limit, since, unreadable, view_at};
+use super::conflicts::ConflictDetector;
+use super::deletions::DeletionTracer;
+use super::fields::{self, FieldDiff};
+use super::reach::ReadableRevisions;
+use super::{HistoryPoint, automatic, described, hides_automatic, limit, since, unreadable, view_at};
 use crate::filters::bodies::weight;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::encoding::negotiate::PLAIN;
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use json_tree::json;
 use mvcc::{Entry, Key, Revision};
-use raft_store::past::{Reader, Record, Scope};
+use raft_store::history::{HistoryReader, HistoryRecord, HistoryScope};
 use schema::Tree;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use values::budget::Size;
+use values::budget::TreeSize;
 
 const VERSIONS_DEFAULT: usize = 100;
 const VERSIONS_MAX: usize = 1000;
@@ -37,10 +37,10 @@ const REPORT_WEIGHT_MAX: usize = 24 << 20;
 const LINE_WEIGHT: usize = 768;
 
 /// Responds with the report that the parameter `history` names.
-pub(crate) async fn report(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply> {
+pub(crate) async fn report(context: &RequestContext, kind: &Arc<ServedKind>) -> ApiResult<ApiResponse> {
     let kind = context.catalog.stored_as(&kind.stored_as).unwrap_or(kind).clone();
     let report = super::read(context, move |context, reader| {
-        let reach = Reach::of_request(context, reader)?;
+        let reach = ReadableRevisions::of_request(context, reader)?;
         let object = ObjectHistory { context, kind: &kind, key: context.key(&kind), reach };
         let mut report = match context.query.text("history") {
             "versions" => object.versions(reader),
@@ -56,20 +56,20 @@ pub(crate) async fn report(context: &Context, kind: &Arc<Kind>) -> ApiResult<Rep
 
 /// The fields of a report.
 #[derive(Default)]
-pub(crate) struct Lines {
+pub(crate) struct ReportFields {
     pub(crate) listed: Vec<Tree>,
     /// The number of those for which the report has no room.
     pub(crate) more: usize,
     pub(crate) weight: usize,
 }
 
-impl Lines {
+impl ReportFields {
     /// Returns whether the line is listed.
     fn add(&mut self, count_max: usize, line: impl FnOnce() -> Tree) -> bool {
         let has_room = self.listed.len() < count_max && self.weight < REPORT_WEIGHT_MAX;
         if has_room {
             let line = line();
-            let Size { values, bytes, .. } = Size::of(&line);
+            let TreeSize { values, bytes, .. } = TreeSize::of(&line);
             self.weight += LINE_WEIGHT.max(values * size_of::<Tree>()) + bytes;
             self.listed.push(line);
         }
@@ -79,8 +79,13 @@ impl Lines {
 }
 
 /// The fields in which two versions differ, as reports show them.
-pub(crate) fn changed_fields(context: &Context, kind: &Kind, old: &Tree, new: &Tree) -> ApiResult<Lines> {
-    let mut lines = Lines::default();
+pub(crate) fn changed_fields(
+    context: &RequestContext,
+    kind: &ServedKind,
+    old: &Tree,
+    new: &Tree,
+) -> ApiResult<ReportFields> {
+    let mut lines = ReportFields::default();
     fields::differences(&kind.schema, old, new, &mut |field| {
         lines.add(usize::MAX, || shown(kind, field));
         context.spend(0)
@@ -88,7 +93,7 @@ pub(crate) fn changed_fields(context: &Context, kind: &Kind, old: &Tree, new: &T
     Ok(lines)
 }
 
-fn shown(kind: &Kind, field: &Field<'_>) -> Tree {
+fn shown(kind: &ServedKind, field: &FieldDiff<'_>) -> Tree {
     let [from, to] = [field.from, field.to].map(|value| field.shown(value, &*kind.stored_as == "secrets"));
     json!({"path": field.name(), "from": from, "to": to})
 }
@@ -100,38 +105,38 @@ fn report_of(mut report: Tree, name: &str, list: Vec<Tree>) -> Tree {
 }
 
 struct ObjectHistory<'a> {
-    context: &'a Context,
-    kind: &'a Kind,
+    context: &'a RequestContext,
+    kind: &'a ServedKind,
     key: Key,
-    reach: Reach,
+    reach: ReadableRevisions,
 }
 
 /// Collects a report from the changes of an object, newest first.
-trait Collector {
+trait ReportCollector {
     /// Gets a field that the next change has updated.
-    fn field(&mut self, field: &Field<'_>);
+    fn field(&mut self, field: &FieldDiff<'_>);
 
     /// Gets the change after its fields. Returns whether it wants an older one.
-    fn change(&mut self, record: &Record) -> ApiResult<bool>;
+    fn change(&mut self, record: &HistoryRecord) -> ApiResult<bool>;
 }
 
 /// The report `versions`.
-struct Versions<'a> {
-    kind: &'a Kind,
-    deletions: Deletions<'a>,
+struct VersionsReport<'a> {
+    kind: &'a ServedKind,
+    deletions: DeletionTracer<'a>,
     count_max: usize,
     hides: bool,
     listed: Vec<Tree>,
     hidden: usize,
     /// The fields of the next version, and the weight of those of all listed ones.
-    lines: Lines,
+    lines: ReportFields,
     listed_weight: usize,
     /// The first elements of the fields of the next version, as far as they decide whether it is automatic.
     parts: BTreeSet<&'static str>,
 }
 
-impl Collector for Versions<'_> {
-    fn field(&mut self, field: &Field<'_>) {
+impl ReportCollector for VersionsReport<'_> {
+    fn field(&mut self, field: &FieldDiff<'_>) {
         self.lines.add(FIELDS_MAX, || shown(self.kind, field));
         let first = field.path.first().map(|first| &**first);
         self.parts.insert(
@@ -139,7 +144,7 @@ impl Collector for Versions<'_> {
         );
     }
 
-    fn change(&mut self, record: &Record) -> ApiResult<bool> {
+    fn change(&mut self, record: &HistoryRecord) -> ApiResult<bool> {
         let (lines, parts) =
             (std::mem::take(&mut self.lines), Vec::from_iter(std::mem::take(&mut self.parts)));
         let described = self.deletions.described(record)?;
@@ -167,12 +172,12 @@ struct LastChanges {
     creation: Option<Tree>,
 }
 
-impl Collector for LastChanges {
-    fn field(&mut self, field: &Field<'_>) {
+impl ReportCollector for LastChanges {
+    fn field(&mut self, field: &FieldDiff<'_>) {
         self.updated.extend((self.fields.get(&field.id) == Some(&None)).then_some(field.id));
     }
 
-    fn change(&mut self, record: &Record) -> ApiResult<bool> {
+    fn change(&mut self, record: &HistoryRecord) -> ApiResult<bool> {
         let updated = std::mem::take(&mut self.updated);
         if record.revision > self.created && !updated.is_empty() {
             self.fields.extend(updated.into_iter().map(|id| (id, Some(self.changes.len()))));
@@ -186,15 +191,15 @@ impl Collector for LastChanges {
 }
 
 impl ObjectHistory<'_> {
-    fn versions(&self, reader: &mut Reader) -> ApiResult<Tree> {
-        let mut versions = Versions {
+    fn versions(&self, reader: &mut HistoryReader) -> ApiResult<Tree> {
+        let mut versions = VersionsReport {
             kind: self.kind,
-            deletions: Deletions::new(self.context),
+            deletions: DeletionTracer::new(self.context),
             count_max: limit(self.context, VERSIONS_DEFAULT, VERSIONS_MAX)?,
             hides: hides_automatic(self.context),
             listed: Vec::new(),
             hidden: 0,
-            lines: Lines::default(),
+            lines: ReportFields::default(),
             listed_weight: 0,
             parts: BTreeSet::new(),
         };
@@ -211,31 +216,31 @@ impl ObjectHistory<'_> {
         Ok(report)
     }
 
-    fn diff(&self, reader: &mut Reader) -> ApiResult<Tree> {
-        let from = Moment::of(self.context, "from")?;
+    fn diff(&self, reader: &mut HistoryReader) -> ApiResult<Tree> {
+        let from = HistoryPoint::of(self.context, "from")?;
         let from =
             from.ok_or_else(|| ApiError::BadRequest("history=diff needs the parameter from".into()))?;
         let mut side = |moment| -> ApiResult<(Tree, Tree)> {
-            let view = view_at(reader, &self.reach, Scope::of(&self.key), moment)?;
+            let view = view_at(reader, &self.reach, HistoryScope::of(&self.key), moment)?;
             let entry = view.entry(&self.key);
             Ok((json!({"revision": view.revision().0, "exists": entry.is_some()}), self.tree(entry)?))
         };
         let ((from, old), (to, new)) =
-            (side(from)?, side(Moment::of(self.context, "to")?.unwrap_or(Moment::Now))?);
+            (side(from)?, side(HistoryPoint::of(self.context, "to")?.unwrap_or(HistoryPoint::Now))?);
         if from["exists"] == false && to["exists"] == false {
             return Err(self.missing());
         }
-        let Lines { listed, more, .. } = changed_fields(self.context, self.kind, &old, &new)?;
+        let ReportFields { listed, more, .. } = changed_fields(self.context, self.kind, &old, &new)?;
         Ok(report_of(json!({"from": from, "to": to, "moreFields": more}), "fields", listed))
     }
 
     /// A field that has not changed within the history is attributed to its managers.
-    fn blame(&self, reader: &mut Reader) -> ApiResult<Tree> {
+    fn blame(&self, reader: &mut HistoryReader) -> ApiResult<Tree> {
         let entry = reader.now().get(&self.key).ok_or_else(|| self.missing())?;
         let whole = self.context.server.codec.stored_tree(&entry.object)?;
         let managers =
             schema::fields::decode_managers(&whole["metadata"]["managedFields"]).unwrap_or_default();
-        let (mut lines, mut listed) = (Lines::default(), Vec::new());
+        let (mut lines, mut listed) = (ReportFields::default(), Vec::new());
         fields::all(&self.kind.schema, &fields::essence(whole), &mut |field| {
             let mut first_owner = None;
             let is_listed = lines.add(usize::MAX, || {
@@ -275,14 +280,14 @@ impl ObjectHistory<'_> {
     /// ended the walk.
     fn walk(
         &self,
-        reader: &mut Reader,
+        reader: &mut HistoryReader,
         count_max: usize,
-        collector: &mut dyn Collector,
+        collector: &mut dyn ReportCollector,
     ) -> ApiResult<(Tree, bool)> {
         let mut newer = self.tree(reader.now().entry(&self.key))?;
-        let (mut conflicts, began) = (Conflicts::default(), Instant::now());
+        let (mut conflicts, began) = (ConflictDetector::default(), Instant::now());
         let (mut count, mut weight, mut is_cut) = (0, 0, false);
-        let mut step = |record: &Record| {
+        let mut step = |record: &HistoryRecord| {
             is_cut = count == count_max || weight > EXAMINED_WEIGHT_MAX || began.elapsed() > EXAMINING_MAX;
             if is_cut {
                 return Ok(false);
@@ -299,7 +304,7 @@ impl ObjectHistory<'_> {
                     .origin
                     .as_ref()
                     .map(|origin| conflicts.writer(format!("{} ({})", origin.client, origin.user)));
-                let mut visit = |field: &Field<'_>| {
+                let mut visit = |field: &FieldDiff<'_>| {
                     writer.into_iter().for_each(|writer| conflicts.add(writer, field));
                     collector.field(field);
                     self.context.spend(0)

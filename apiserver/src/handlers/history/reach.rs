@@ -6,11 +6,11 @@
 
 use super::unreadable;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use access::GrantScope;
-use access::rbac::{self, Attributes};
+use access::rbac::{self, RequestAttributes};
 use mvcc::{ChangeKind, Key, Revision, View};
-use raft_store::past::{Reader, Record};
+use raft_store::history::{HistoryReader, HistoryRecord};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use std::sync::Arc;
 const CONTINUES: &str = "undelete rev:";
 
 /// The revisions that a user may read.
-pub(crate) enum Reach {
+pub(crate) enum ReadableRevisions {
     All,
     /// The lifetimes of a namespace, and of the earlier ones that it continues.
     Lifetimes(Vec<RangeInclusive<Revision>>),
@@ -27,20 +27,24 @@ pub(crate) enum Reach {
 
 /// A namespace, and the earlier ones that it continues.
 #[derive(Debug, Default)]
-pub struct Lineage {
+pub struct NamespaceLineage {
     /// Their uids.
     pub uids: Vec<Arc<str>>,
     lifetimes: Vec<RangeInclusive<Revision>>,
 }
 
-impl Reach {
+impl ReadableRevisions {
     /// The reach of the permission that the request itself needs.
-    pub(super) fn of_request(context: &Context, reader: &mut Reader) -> ApiResult<Self> {
+    pub(super) fn of_request(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Self> {
         Self::of(context, reader, &attributes(context))
     }
 
     /// Fails if the user lacks the permission, or is a node.
-    pub(crate) fn of(context: &Context, reader: &mut Reader, attributes: &Attributes) -> ApiResult<Self> {
+    pub(crate) fn of(
+        context: &RequestContext,
+        reader: &mut HistoryReader,
+        attributes: &RequestAttributes,
+    ) -> ApiResult<Self> {
         match granted(context, attributes) {
             Some(GrantScope::Cluster) => Ok(Self::All),
             Some(GrantScope::Namespace) => Self::in_namespace(context, reader, &attributes.namespace),
@@ -52,7 +56,11 @@ impl Reach {
     }
 
     /// The reach of a RoleBinding.
-    pub(crate) fn in_namespace(context: &Context, reader: &mut Reader, namespace: &str) -> ApiResult<Self> {
+    pub(crate) fn in_namespace(
+        context: &RequestContext,
+        reader: &mut HistoryReader,
+        namespace: &str,
+    ) -> ApiResult<Self> {
         // Read after the bindings, so that the namespace is never older than the binding that has allowed the request.
         let now = context.server.store.view();
         Ok(Self::Lifetimes(lineage(&now, reader, namespace).map_err(unreadable)?.lifetimes))
@@ -66,18 +74,18 @@ impl Reach {
     }
 }
 
-pub(crate) fn refusal(context: &Context, attributes: &Attributes, reason: &str) -> ApiError {
+pub(crate) fn refusal(context: &RequestContext, attributes: &RequestAttributes, reason: &str) -> ApiError {
     ApiError::Denied(rbac::forbidden(&context.user, attributes, reason))
 }
 
 /// Why the user has a permission for the history; `None` if the user lacks it.
-pub(crate) fn granted(context: &Context, attributes: &Attributes) -> Option<GrantScope> {
+pub(crate) fn granted(context: &RequestContext, attributes: &RequestAttributes) -> Option<GrantScope> {
     let is_node = access::node::identity(&context.user).is_some() && !context.user.is_privileged();
     if is_node { None } else { basis(context, attributes) }
 }
 
 /// Why the user has a permission; `None` if the user lacks it.
-pub(super) fn basis(context: &Context, attributes: &Attributes) -> Option<GrantScope> {
+pub(super) fn basis(context: &RequestContext, attributes: &RequestAttributes) -> Option<GrantScope> {
     if context.user.is_privileged() {
         return Some(GrantScope::Cluster);
     }
@@ -85,9 +93,9 @@ pub(super) fn basis(context: &Context, attributes: &Attributes) -> Option<GrantS
 }
 
 /// The permission that a request for a resource needs.
-pub(super) fn attributes(context: &Context) -> Attributes {
+pub(super) fn attributes(context: &RequestContext) -> RequestAttributes {
     let info = &context.info;
-    let mut attributes = Attributes::resource(&info.verb, &info.group, &info.resource)
+    let mut attributes = RequestAttributes::resource(&info.verb, &info.group, &info.resource)
         .subresource(&info.subresource)
         .in_namespace(&info.namespace)
         .named(&info.name);
@@ -101,7 +109,7 @@ pub(super) fn attributes(context: &Context) -> Attributes {
 }
 
 /// The context for the undelete of a namespace that continues the one that existed at `revision`.
-pub(crate) fn continuing(context: &Context, revision: Revision) -> Context {
+pub(crate) fn continuing(context: &RequestContext, revision: Revision) -> RequestContext {
     let mut context = context.clone();
     // The origin of a write consists of the endpoint and the subresource.
     Arc::make_mut(&mut context.info).subresource = format!("rev:{revision}");
@@ -117,12 +125,12 @@ pub(super) fn shown(request: &str) -> &str {
 ///
 /// # Errors
 /// The history cannot be read.
-pub fn lineage(now: &View, reader: &mut Reader, namespace: &str) -> std::io::Result<Lineage> {
+pub fn lineage(now: &View, reader: &mut HistoryReader, namespace: &str) -> std::io::Result<NamespaceLineage> {
     let key = Key::new("namespaces", "", namespace);
-    let Some(present) = now.get(&key) else { return Ok(Lineage::default()) };
+    let Some(present) = now.get(&key) else { return Ok(NamespaceLineage::default()) };
     let mut lifetimes = Vec::from([present.created..=Revision(u64::MAX)]);
     let (mut uids, mut continued) = (vec![present.object.uid.clone()], Vec::new());
-    let mut visit = |record: &Record| {
+    let mut visit = |record: &HistoryRecord| {
         match record.kind {
             ChangeKind::Created if lifetimes.iter().any(|own| *own.start() == record.revision) => {
                 let request =
@@ -142,5 +150,5 @@ pub fn lineage(now: &View, reader: &mut Reader, namespace: &str) -> std::io::Res
         Ok(true)
     };
     reader.changes_of(&key, &mut visit)?;
-    Ok(Lineage { uids, lifetimes })
+    Ok(NamespaceLineage { uids, lifetimes })
 }

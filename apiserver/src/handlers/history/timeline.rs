@@ -1,16 +1,16 @@
 //! The changes of all objects between two moments. A user sees those of the objects that the user may list, as far
 //! as that permission reaches.
 
-use super::deletions::Deletions;
-use super::reach::{Reach, granted};
-use super::{Moment, automatic, hides_automatic, limit, revision_of, since, too_old, unreadable};
+use super::deletions::DeletionTracer;
+use super::reach::{ReadableRevisions, granted};
+use super::{HistoryPoint, automatic, hides_automatic, limit, revision_of, since, too_old, unreadable};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use access::GrantScope;
-use access::rbac::Attributes;
+use access::rbac::RequestAttributes;
 use json_tree::json;
 use mvcc::{Key, Revision};
-use raft_store::past::{Reader, Record};
+use raft_store::history::{HistoryReader, HistoryRecord};
 use schema::Tree;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -24,14 +24,14 @@ const EXAMINED_MAX: usize = 100_000;
 const SEARCHES_MAX: usize = 2000;
 
 /// The newest changes. `continue` is the parameter `to` for the older ones.
-pub(crate) async fn changes(context: &Context) -> ApiResult<Tree> {
+pub(crate) async fn changes(context: &RequestContext) -> ApiResult<Tree> {
     super::read(context, |context, reader| page(context, reader)).await
 }
 
-fn page(context: &Context, reader: &Reader) -> ApiResult<Tree> {
-    let until = revision_of(reader, "", Moment::of(context, "to")?.unwrap_or(Moment::Now))?;
+fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
+    let until = revision_of(reader, "", HistoryPoint::of(context, "to")?.unwrap_or(HistoryPoint::Now))?;
     let (is_strict, hides) = (context.query.flag("strict"), hides_automatic(context));
-    let after = match Moment::of(context, "from")?.map(|from| revision_of(reader, "", from)) {
+    let after = match HistoryPoint::of(context, "from")?.map(|from| revision_of(reader, "", from)) {
         None => Revision::ZERO,
         Some(Err(ApiError::Expired { .. })) if !is_strict => Revision::ZERO,
         Some(found) => found?,
@@ -43,8 +43,8 @@ fn page(context: &Context, reader: &Reader) -> ApiResult<Tree> {
     let (most, namespace) = (limit(context, CHANGES_DEFAULT, CHANGES_MAX)?, context.query.text("namespace"));
     let (mut changes, mut resume, mut examined) = (Vec::new(), None, 0);
     let mut sight = Visibility { context, reader: None, decided: HashMap::new() };
-    let mut deletions = Deletions::new(context);
-    let mut visit = |record: &Record| {
+    let mut deletions = DeletionTracer::new(context);
+    let mut visit = |record: &HistoryRecord| {
         let Key { resource, namespace: own, name } = &record.key;
         if record.revision <= after {
             return Ok(false);
@@ -72,26 +72,26 @@ fn page(context: &Context, reader: &Reader) -> ApiResult<Tree> {
 
 /// The changes that the user may see.
 struct Visibility<'a> {
-    context: &'a Context,
+    context: &'a RequestContext,
     /// Reads the lifetimes of namespaces while the other reader visits the changes.
-    reader: Option<Reader>,
+    reader: Option<HistoryReader>,
     /// By resource and namespace.
-    decided: HashMap<(Arc<str>, Arc<str>), Option<Reach>>,
+    decided: HashMap<(Arc<str>, Arc<str>), Option<ReadableRevisions>>,
 }
 
 impl Visibility<'_> {
-    fn includes(&mut self, record: &Record) -> ApiResult<bool> {
+    fn includes(&mut self, record: &HistoryRecord) -> ApiResult<bool> {
         let (context, Key { resource, namespace, .. }) = (self.context, &record.key);
         let reach = match self.decided.entry((resource.clone(), namespace.clone())) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => {
                 let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
-                let list = Attributes::resource("list", group, plural).in_namespace(namespace);
+                let list = RequestAttributes::resource("list", group, plural).in_namespace(namespace);
                 unknown.insert(match granted(context, &list) {
-                    Some(GrantScope::Cluster) => Some(Reach::All),
+                    Some(GrantScope::Cluster) => Some(ReadableRevisions::All),
                     Some(GrantScope::Namespace) => {
                         let reader = self.reader.get_or_insert_with(|| super::reader(context));
-                        Some(Reach::in_namespace(context, reader, namespace)?)
+                        Some(ReadableRevisions::in_namespace(context, reader, namespace)?)
                     }
                     Some(GrantScope::Node | GrantScope::Relation) | None => None,
                 })

@@ -5,15 +5,15 @@ use super::body::{ExpectedKind, json_type};
 use super::update::{self, UpdatedObject};
 use super::{WriteOutcome, create};
 use crate::handlers::registry::propose::ATTEMPTS_MAX;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
 use crate::resources::request::options::{FieldValidation, WriteOptions};
-use crate::resources::status::{ApiError, ApiResult, Cause};
+use crate::resources::status::{ApiError, ApiResult, StatusCause};
 use crate::resources::storage::managed::reset_fields;
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use kinds::{Subresource, tree};
-use schema::fields::Set;
-use schema::fields::apply::{self, Applied, Apply, ApplyError};
+use schema::fields::FieldSet;
+use schema::fields::apply::{self, AppliedObject, ApplyError, ApplyRequest};
 use schema::{Schema, Tree, decode};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ const YAML: &str = "error converting YAML to JSON: ";
 
 /// Applies the body to the object in the request path.
 pub(super) async fn apply(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     sub: Subresource,
     options: &WriteOptions,
     bytes: &[u8],
 ) -> ApiResult<WriteOutcome> {
-    let config = Config::read(bytes)?;
+    let config = ApplyConfiguration::read(bytes)?;
     let creates = sub == Subresource::None || kind.strategy.create_on_update();
     for _ in 0..ATTEMPTS_MAX {
         let outcome = update::apply(context, kind, sub, options, |old| {
@@ -60,13 +60,13 @@ pub(super) async fn apply(
 }
 
 /// An apply configuration, parsed once and applied again if the object changes meanwhile.
-pub(super) struct Config {
+pub(super) struct ApplyConfiguration {
     tree: Tree,
     /// The error about duplicate keys.
     duplicates: Option<String>,
 }
 
-impl Config {
+impl ApplyConfiguration {
     /// Parses a request body.
     pub(super) fn read(bytes: &[u8]) -> ApiResult<Self> {
         let bad = |why: String| ApiError::BadRequest(format!("error decoding YAML: {why}"));
@@ -91,8 +91,8 @@ impl Config {
     /// Applies the configuration to a stored object, or else to an empty one, and sets defaults.
     fn apply(
         &self,
-        context: &Context,
-        kind: &Arc<Kind>,
+        context: &RequestContext,
+        kind: &Arc<ServedKind>,
         sub: Subresource,
         options: &WriteOptions,
         stored: Option<&Tree>,
@@ -125,8 +125,8 @@ impl Config {
     /// Applies the configuration to an empty object, to create it.
     fn create(
         &self,
-        context: &Context,
-        kind: &Arc<Kind>,
+        context: &RequestContext,
+        kind: &Arc<ServedKind>,
         sub: Subresource,
         options: &WriteOptions,
     ) -> ApiResult<Tree> {
@@ -147,12 +147,12 @@ impl Config {
     /// Applies the configuration to a scale.
     pub(super) fn on_scale(
         &self,
-        context: &Context,
+        context: &RequestContext,
         expected: ExpectedKind<'_>,
         options: &WriteOptions,
         old: &Tree,
     ) -> ApiResult<Tree> {
-        let (sub, reset) = (Subresource::Scale, &Set::default());
+        let (sub, reset) = (Subresource::Scale, &FieldSet::default());
         let target = ApplyType { expected, sub, reset, convert: &|_, _, _| None, is_conformed: false };
         let applied = self.run(context, &target, options, old)?;
         Ok(applied.object)
@@ -160,13 +160,13 @@ impl Config {
 
     fn run(
         &self,
-        context: &Context,
+        context: &RequestContext,
         target: &ApplyType<'_>,
         options: &WriteOptions,
         old: &Tree,
-    ) -> ApiResult<Applied> {
+    ) -> ApiResult<AppliedObject> {
         let ApplyType { expected, sub, reset, convert, is_conformed } = *target;
-        let request = Apply {
+        let request = ApplyRequest {
             manager: &options.field_manager,
             force: context.query.flag("force"),
             group: expected.group,
@@ -184,7 +184,7 @@ impl Config {
     }
 
     /// Reports duplicate keys as the field validation level demands.
-    fn report(&self, context: &Context, validation: FieldValidation) -> ApiResult<()> {
+    fn report(&self, context: &RequestContext, validation: FieldValidation) -> ApiResult<()> {
         let Some(text) = &self.duplicates else { return Ok(()) };
         match validation {
             FieldValidation::Ignore => {}
@@ -203,14 +203,14 @@ impl Config {
 struct ApplyType<'a> {
     expected: ExpectedKind<'a>,
     sub: Subresource,
-    reset: &'a Set,
-    convert: apply::Convert<'a, 'a>,
+    reset: &'a FieldSet,
+    convert: apply::ConvertFn<'a, 'a>,
     is_conformed: bool,
 }
 
 /// Upstream cannot apply to a custom resource with a manager whose version was removed from the definition. A cluster drops
 /// such managers, but the tests of an operator must see the failure that its users would get from upstream.
-fn refuse_removed_versions(kind: &Kind, old: &Tree) -> ApiResult<()> {
+fn refuse_removed_versions(kind: &ServedKind, old: &Tree) -> ApiResult<()> {
     let Some(custom) = &kind.custom else { return Ok(()) };
     for manager in tree::list_at(old, "metadata.managedFields") {
         let api_version = tree::str_at(manager, "apiVersion");
@@ -228,8 +228,8 @@ fn refuse_removed_versions(kind: &Kind, old: &Tree) -> ApiResult<()> {
 
 /// Converts an object to another version of the same stored kind.
 fn in_version<'a>(
-    context: &'a Context,
-    kind: &'a Kind,
+    context: &'a RequestContext,
+    kind: &'a ServedKind,
     object: &Tree,
     from: &str,
     to: &str,
@@ -267,7 +267,7 @@ fn refused(error: ApplyError) -> ApiError {
             causes: conflicts
                 .listed()
                 .into_iter()
-                .map(|conflict| Cause {
+                .map(|conflict| StatusCause {
                     reason: "FieldManagerConflict".into(),
                     message: conflict.message(),
                     field: conflict.field,

@@ -2,13 +2,13 @@
 
 pub(super) mod custom;
 
-use crate::resources::catalog::{self, Kind};
-use crate::resources::encoding::negotiate::{self, Format};
+use crate::resources::catalog::{self, ServedKind};
+use crate::resources::encoding::negotiate::{self, MediaFormat};
 use crate::resources::request::options::FieldValidation;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use json_tree::{Map, json};
-use schema::decode::{Ordinary, TypeError};
+use schema::decode::{ConformedObject, TypeError};
 use schema::{Schema, Tree, decode, protobuf};
 
 /// Number of bytes of a body that an error message shows.
@@ -25,7 +25,7 @@ pub(crate) struct ExpectedKind<'a> {
 
 impl<'a> ExpectedKind<'a> {
     /// The kind of a resource.
-    pub(crate) fn of(kind: &'a Kind) -> Self {
+    pub(crate) fn of(kind: &'a ServedKind) -> Self {
         Self {
             schema: &kind.schema,
             group: &kind.resource.group,
@@ -48,8 +48,8 @@ pub(crate) struct DecodedBody {
 
 /// Decodes a body as the kind of a resource and sets the defaults of the kind.
 pub(crate) fn decode(
-    context: &Context,
-    kind: &Kind,
+    context: &RequestContext,
+    kind: &ServedKind,
     body: &[u8],
     validation: FieldValidation,
 ) -> ApiResult<Tree> {
@@ -61,7 +61,7 @@ pub(crate) fn decode(
 
 /// Decodes a body as the expected kind.
 pub(crate) fn decode_as(
-    context: &Context,
+    context: &RequestContext,
     expected: ExpectedKind<'_>,
     body: &[u8],
     validation: FieldValidation,
@@ -75,7 +75,7 @@ pub(crate) fn decode_as(
         return Ok(DecodedBody { tree: ordinary.tree });
     }
     let (mut tree, duplicates) = match format {
-        Format::Protobuf => (
+        MediaFormat::Protobuf => (
             crate::resources::encoding::protobuf::decode(expected.schema, body)
                 .map_err(|why| unrecognized(expected.kind, &why, body))?,
             Vec::new(),
@@ -85,25 +85,25 @@ pub(crate) fn decode_as(
     check_identity(expected, &mut tree, body)?;
     let unhandled =
         |why: &dyn std::fmt::Display| unhandled(expected, expected.version, expected.kind, &why.to_string());
-    context.empties.keep(decode::Empties::of(expected.schema, &tree));
+    context.empties.keep(decode::EmptyCollections::of(expected.schema, &tree));
     let strict = match decode::conform(expected.schema, &mut tree) {
         Ok(unknown) if duplicates.is_empty() && unknown.len() < 2 => {
             unknown.iter().map(|path| decode::unknown_field(path)).collect()
         }
-        Ok(unknown) if format != Format::Json => {
+        Ok(unknown) if format != MediaFormat::Json => {
             duplicates.into_iter().chain(unknown.iter().map(|path| decode::unknown_field(path))).collect()
         }
         // The message lists several errors in the order of the text, so the text must be parsed again.
         Ok(_) => {
-            decode::typed(expected.schema, decode::Syntax::Json, body)
+            decode::typed(expected.schema, decode::BodySyntax::Json, body)
                 .map_err(|error| unhandled(&error))?
                 .strict
         }
-        Err(error) if format != Format::Json || matches!(error, TypeError::TooLarge(_)) => {
+        Err(error) if format != MediaFormat::Json || matches!(error, TypeError::TooLarge(_)) => {
             return Err(unhandled(&error));
         }
         Err(error) => {
-            let first = decode::typed(expected.schema, decode::Syntax::Json, body).err();
+            let first = decode::typed(expected.schema, decode::BodySyntax::Json, body).err();
             return Err(first.map_or_else(|| unhandled(&error), |error| unhandled(&error)));
         }
     };
@@ -113,12 +113,12 @@ pub(crate) fn decode_as(
 }
 
 /// Decodes a body about which there is nothing to report. The general steps handle all others.
-fn in_one_pass(expected: ExpectedKind<'_>, format: Format, body: &[u8]) -> Option<Ordinary> {
+fn in_one_pass(expected: ExpectedKind<'_>, format: MediaFormat, body: &[u8]) -> Option<ConformedObject> {
     let api_version = expected.api_version();
     let is_expected = |sent: &str, wanted: &str| sent.is_empty() || sent == wanted;
     let mut ordinary = match format {
-        Format::Json => decode::ordinary(expected.schema, body)?,
-        Format::Protobuf => {
+        MediaFormat::Json => decode::ordinary(expected.schema, body)?,
+        MediaFormat::Protobuf => {
             let envelope = protobuf::unwrap(body).ok().filter(|envelope| {
                 is_expected(&envelope.api_version, &api_version) && is_expected(&envelope.kind, expected.kind)
             })?;
@@ -137,9 +137,9 @@ fn in_one_pass(expected: ExpectedKind<'_>, format: Format, body: &[u8]) -> Optio
     Some(ordinary)
 }
 
-fn parse(expected: ExpectedKind<'_>, format: Format, body: &[u8]) -> ApiResult<(Tree, Vec<String>)> {
+fn parse(expected: ExpectedKind<'_>, format: MediaFormat, body: &[u8]) -> ApiResult<(Tree, Vec<String>)> {
     match format {
-        Format::Yaml => {
+        MediaFormat::Yaml => {
             decode::yaml(body).map_err(|error| unrecognized(expected.kind, &error.to_string(), body))
         }
         _ => decode::json(body).map_err(|error| {
@@ -154,7 +154,7 @@ fn parse(expected: ExpectedKind<'_>, format: Format, body: &[u8]) -> ApiResult<(
 
 /// Reports unknown and duplicate fields as warnings or as an error, depending on the field validation level.
 fn report(
-    context: &Context,
+    context: &RequestContext,
     expected: ExpectedKind<'_>,
     validation: FieldValidation,
     strict: &[String],

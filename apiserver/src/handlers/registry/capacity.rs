@@ -3,9 +3,9 @@
 
 use crate::resources::settings;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use access::users;
-use mvcc::{Key, Object, Operation, View};
+use mvcc::{Key, StoredObject, View, WriteOperation};
 use std::collections::BTreeMap;
 
 /// A namespace can grow to this multiple of what stays free. One alone gets 95 % of the limit, and each leaves room for those
@@ -18,7 +18,7 @@ const LEASE_BYTES_MAX: usize = 16 << 10;
 
 /// Checks the operations of a transaction. Writes that are under way on any server are not counted, so the objects can exceed
 /// the limit by their size.
-pub(super) fn check(context: &Context, operations: &[Operation]) -> ApiResult<()> {
+pub(super) fn check(context: &RequestContext, operations: &[WriteOperation]) -> ApiResult<()> {
     let server = &context.server;
     // The other operations of a request for one object only account for it.
     let wanted =
@@ -31,7 +31,9 @@ pub(super) fn check(context: &Context, operations: &[Operation]) -> ApiResult<()
             format!("{shortage}: only deletions, leases and the status of nodes and pods can be written");
         return Err(ApiError::Unavailable(text));
     }
-    let cost = |operation: &Operation| if let Operation::Put(object) = operation { object.cost() } else { 0 };
+    let cost = |operation: &WriteOperation| {
+        if let WriteOperation::Put(object) = operation { object.cost() } else { 0 }
+    };
     let (used, added) = (server.store.bytes(), operations.iter().map(cost).sum::<usize>());
     if !server.is_crowded(used + added) {
         return Ok(());
@@ -46,7 +48,7 @@ pub(super) fn check(context: &Context, operations: &[Operation]) -> ApiResult<()
         growth += change;
         *by_namespace.entry(&operation.key().namespace).or_default() += change;
     }
-    let is_exempt = |operation: &Operation| {
+    let is_exempt = |operation: &WriteOperation| {
         // The limit itself can always be changed.
         settings::is_own(operation.key())
             || (is_urgent(context, operation) && is_bounded(context, &view, operation))
@@ -79,8 +81,8 @@ pub(super) fn check(context: &Context, operations: &[Operation]) -> ApiResult<()
 }
 
 /// Whether an editor of a namespace cannot repeat an urgent write to grow without limit.
-fn is_bounded(context: &Context, view: &View, operation: &Operation) -> bool {
-    let Operation::Put(object) = operation else { return true };
+fn is_bounded(context: &RequestContext, view: &View, operation: &WriteOperation) -> bool {
+    let WriteOperation::Put(object) = operation else { return true };
     let (Key { resource, namespace, .. }, user) = (&object.key, &context.user);
     let is_of_cluster = matches!(&**namespace, "" | "kube-system" | "kube-node-lease")
         || user.is_privileged()
@@ -90,7 +92,7 @@ fn is_bounded(context: &Context, view: &View, operation: &Operation) -> bool {
     if is_of_cluster || context.info.verb.starts_with("delete") || !context.info.subresource.is_empty() {
         return true;
     }
-    let is_marked = |object: &Object| context.server.codec.deleted(object).is_ok_and(|at| at.is_some());
+    let is_marked = |object: &StoredObject| context.server.codec.deleted(object).is_ok_and(|at| at.is_some());
     // An object is marked for deletion once. The removal of a finalizer shrinks it.
     let marks =
         || is_marked(object) && view.entry(&object.key).is_some_and(|entry| !is_marked(&entry.object));
@@ -102,8 +104,8 @@ fn is_bounded(context: &Context, view: &View, operation: &Operation) -> bool {
 
 /// Deletions free space, and writes to an object that is being deleted complete its deletion. Leases keep the nodes and the
 /// leaders of components. A node reports an eviction, which also frees space, in the status of the pod.
-fn is_urgent(context: &Context, operation: &Operation) -> bool {
-    let Operation::Put(object) = operation else { return true };
+fn is_urgent(context: &RequestContext, operation: &WriteOperation) -> bool {
+    let WriteOperation::Put(object) = operation else { return true };
     match &*object.key.resource {
         LEASES => true,
         "nodes" | "pods" if context.info.subresource == "status" => true,

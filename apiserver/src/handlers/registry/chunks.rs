@@ -2,15 +2,15 @@
 //! of the whole list. Decides which lists are sent in chunks.
 
 use super::lean;
-use super::remaining::{Interruption, Remaining, stored_bytes};
-use crate::filters::bodies::{Outlet, PASS_BYTES_MAX, Streamed};
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::layout::{self, Layout};
-use crate::resources::encoding::negotiate::{Accepted, Format};
-use crate::resources::encoding::render::{ListMeta, Renderer};
-use crate::resources::encoding::reply::{self, Reply};
+use super::remaining::{SendInterruption, UnsentObjects, stored_bytes};
+use crate::filters::bodies::{PASS_BYTES_MAX, ResponseSender, StreamedResponse};
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::layout::{self, ListLayout};
+use crate::resources::encoding::negotiate::{AcceptedMedia, MediaFormat};
+use crate::resources::encoding::render::{ListMeta, ObjectRenderer};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::status::ApiResult;
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use axum::body::Body;
 use bytes::Bytes;
 use flate2::Compression;
@@ -31,13 +31,13 @@ const CHUNK_BYTES_MIN: usize = 16 * 1024;
 const ENCODER_BYTES: usize = 384 * 1024;
 
 /// A list response in progress.
-struct Chunks {
-    context: Context,
-    kind: Arc<Kind>,
-    accepted: Accepted,
+struct ChunkedList {
+    context: RequestContext,
+    kind: Arc<ServedKind>,
+    accepted: AcceptedMedia,
     is_lean: bool,
-    layout: Layout,
-    items: Remaining,
+    layout: ListLayout,
+    items: UnsentObjects,
     /// Items that are encoded, but too few for a chunk.
     begun: Vec<u8>,
     encoder: Option<GzEncoder<Vec<u8>>>,
@@ -45,21 +45,25 @@ struct Chunks {
 
 /// Responds with a list of stored objects.
 pub(super) async fn list(
-    context: &Context,
-    kind: &Arc<Kind>,
-    accepted: Accepted,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    accepted: AcceptedMedia,
     items: Vec<Arc<Entry>>,
     meta: &ListMeta,
-) -> ApiResult<Reply> {
+) -> ApiResult<ApiResponse> {
     let (is_lean, has_lengths) = (lean::is_asked(context, accepted), layout::has_lengths(accepted));
-    let renderer = Renderer { is_lean, ..context.renderer(kind, accepted)? };
+    let renderer = ObjectRenderer { is_lean, ..context.renderer(kind, accepted)? };
     if stored_bytes(&items) < if has_lengths { STREAM_PROTOBUF_FROM } else { STREAM_FROM } {
         return Ok(lean::marked(context.reply(200, accepted, renderer.list(&items, meta)?), is_lean));
     }
     let encoder = context.accepts_gzip().then(|| GzEncoder::new(Vec::new(), Compression::new(1)));
     let (is_packed, revision) = (encoder.is_some(), kind.translation.is_none().then_some(meta.revision));
-    let items =
-        Remaining::new(context, items, revision, if is_packed { ENCODER_BYTES } else { CHUNK_BYTES_MIN })?;
+    let items = UnsentObjects::new(
+        context,
+        items,
+        revision,
+        if is_packed { ENCODER_BYTES } else { CHUNK_BYTES_MIN },
+    )?;
     let mut items_bytes = 0;
     for entry in items.iter().filter(|_| has_lengths) {
         let before = items_bytes / CHUNK_BYTES;
@@ -68,8 +72,8 @@ pub(super) async fn list(
             tokio::task::yield_now().await;
         }
     }
-    let layout = Layout::new(renderer, meta, items_bytes)?;
-    let mut chunks = Chunks {
+    let layout = ListLayout::new(renderer, meta, items_bytes)?;
+    let mut chunks = ChunkedList {
         context: context.clone(),
         kind: kind.clone(),
         accepted,
@@ -89,24 +93,24 @@ pub(super) async fn list(
     });
     let body = Body::from_stream(ReceiverStream::new(pieces));
     let mut reply = reply::stream(200, accepted.format.media_type(), body, is_packed);
-    reply.extensions_mut().insert(Streamed);
+    reply.extensions_mut().insert(StreamedResponse);
     Ok(lean::marked(reply, is_lean))
 }
 
-impl Chunks {
+impl ChunkedList {
     /// Returns whether the whole list was sent.
-    async fn send(&mut self, outlet: &Outlet) -> bool {
+    async fn send(&mut self, outlet: &ResponseSender) -> bool {
         let context = self.context.clone();
         while let (count @ 1.., bytes) = self.next_size() {
             let room = match self.items.room(&context, outlet, bytes.max(CHUNK_BYTES)).await {
                 Ok(room) => room,
-                Err(Interruption::ClientGone) => return false,
-                Err(Interruption::NoMemory(error)) => {
+                Err(SendInterruption::ClientGone) => return false,
+                Err(SendInterruption::NoMemory(error)) => {
                     tracing::debug!(status = %error.status(), "ended a list that its client does not read");
                     return false;
                 }
             };
-            let is_indented = self.accepted.pretty || self.accepted.format == Format::Yaml;
+            let is_indented = self.accepted.pretty || self.accepted.format == MediaFormat::Yaml;
             let is_costly = is_indented || bytes > CHUNK_BYTES + PASS_BYTES_MAX;
             match context.step(is_costly, || self.chunk(count, bytes)).await {
                 // The items wait for further ones, here or in the compressor.
@@ -140,7 +144,7 @@ impl Chunks {
 
     fn chunk(&mut self, count: usize, bytes: usize) -> ApiResult<Bytes> {
         let renderer =
-            Renderer { is_lean: self.is_lean, ..self.context.renderer(&self.kind, self.accepted)? };
+            ObjectRenderer { is_lean: self.is_lean, ..self.context.renderer(&self.kind, self.accepted)? };
         let mut out = std::mem::take(&mut self.begun);
         out.reserve(bytes + bytes / 8);
         let (mut entries, mut written) = (self.items.iter().take(count), 0);

@@ -6,15 +6,15 @@
 //!
 //! Upstream: `pkg/registry/core/componentstatus`.
 
-use crate::handlers::registry::route::Verb;
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::negotiate::Offer;
+use crate::handlers::registry::route::ResourceVerb;
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::negotiate::OfferedMedia;
 use crate::resources::encoding::render::ListMeta;
-use crate::resources::encoding::reply::Reply;
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::options::ListOptions;
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
-use crate::resources::storage::codec::Content;
-use crate::state::context::Context;
+use crate::resources::storage::codec::ResponseContent;
+use crate::state::context::RequestContext;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::json;
 use kinds::tree;
@@ -32,31 +32,36 @@ const LEASES: [(&str, &str); 2] =
 const STORE: &str = "etcd-0";
 
 /// Responds with one component or with all.
-pub(crate) fn serve(context: &Context, kind: &Arc<Kind>, verb: Verb) -> ApiResult<Reply> {
+pub(crate) fn serve(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    verb: ResourceVerb,
+) -> ApiResult<ApiResponse> {
     let statuses = statuses(context);
-    if verb == Verb::Get {
+    if verb == ResourceVerb::Get {
         let accepted = context.accept_object()?;
         let name = context.info.path_name.as_str();
         let found = statuses.iter().find(|status| tree::str_at(status, "metadata.name") == name);
         // The error names the kind and not the resource, as in upstream.
         let found =
             found.ok_or_else(|| ApiError::not_found(&GroupResource::new("", "componentstatus"), name))?;
-        return context.show(kind, accepted, 200, Content::Tree(found));
+        return context.show(kind, accepted, 200, ResponseContent::Tree(found));
     }
     let accepted =
-        context.negotiate(Offer { table: true, partial: true, partial_list: true, watch: false })?;
+        context.negotiate(OfferedMedia { table: true, partial: true, partial_list: true, watch: false })?;
     let options = ListOptions::parse(&context.query, false)?;
     let selected = |status: &&Tree| {
         let name = tree::str_at(status, "metadata.name");
         options.labels.matches(|_| None)
             && options.fields.matches(|field| Some(if field == "metadata.name" { name } else { "" }))
     };
-    let contents: Vec<Content<'_>> = statuses.iter().filter(selected).map(Content::Tree).collect();
+    let contents: Vec<ResponseContent<'_>> =
+        statuses.iter().filter(selected).map(ResponseContent::Tree).collect();
     let body = context.renderer(kind, accepted)?.contents(&contents, &ListMeta::default())?;
     Ok(context.reply(200, accepted, body))
 }
 
-fn statuses(context: &Context) -> Vec<Tree> {
+fn statuses(context: &RequestContext) -> Vec<Tree> {
     let server = &context.server;
     let view = server.store.view();
     let objects = context.objects(&view);

@@ -19,7 +19,7 @@ pub struct ContinueToken {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Wire {
+struct EncodedToken {
     #[serde(default)]
     v: String,
     #[serde(default)]
@@ -36,7 +36,7 @@ impl ContinueToken {
     /// Encodes the token.
     pub fn encode(&self) -> String {
         let start = format!("{}\u{0}", self.start);
-        let wire = Wire { v: VERSION.into(), rv: self.revision, start, passed: self.passed };
+        let wire = EncodedToken { v: VERSION.into(), rv: self.revision, start, passed: self.passed };
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(&wire).expect("strings and numbers can be serialized"))
     }
 
@@ -47,7 +47,7 @@ impl ContinueToken {
 
     fn read(text: &str) -> Result<Self, String> {
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| base64_text(text))?;
-        let wire: Wire = serde_json::from_slice(&bytes).map_err(|_| json_text(&bytes))?;
+        let wire: EncodedToken = serde_json::from_slice(&bytes).map_err(|_| json_text(&bytes))?;
         if wire.v != VERSION {
             return Err(format!("server does not recognize this encoded version {}", wire.v));
         }

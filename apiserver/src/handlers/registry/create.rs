@@ -3,17 +3,19 @@
 
 use super::propose::{ProposalOutcome, RETRIES_MAX, linearizable, propose};
 use super::{WriteOutcome, body, managed, owners};
-use crate::handlers::admission::{self, Effects, Operation, Review, WriteAttributes};
+use crate::handlers::admission::{
+    self, AdmissionEffects, AdmissionOperation, PluginRequest, WriteAttributes,
+};
 use crate::handlers::custom::conversion;
-use crate::resources::catalog::{DEFINITIONS, Kind};
+use crate::resources::catalog::{DEFINITIONS, ServedKind};
 use crate::resources::clock;
-use crate::resources::encoding::reply::Reply;
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::options::{WriteOptions, WriteVerb};
 use crate::resources::request::query::parse_uint;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::empties;
-use crate::state::context::Context;
-use crate::state::reviewers::Attempts;
+use crate::state::context::RequestContext;
+use crate::state::reviewers::WriteAttempts;
 use bytes::Bytes;
 use json_tree::json;
 use kinds::{Subresource, field, tree, write};
@@ -37,7 +39,11 @@ const NAME_BYTES_MAX: usize = 4096;
 const SMALL_BYTES_MAX: usize = OBJECT.bytes / 128;
 
 /// Creates the object in the request body.
-pub(super) async fn create(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+pub(super) async fn create(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    bytes: Bytes,
+) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     crate::resources::encoding::negotiate::body_format(context.content_type())?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
@@ -63,15 +69,15 @@ fn remove_system_fields(tree: &mut Tree) {
 }
 
 /// Checks that the namespace in the body is that of the path, or sets it.
-pub(crate) fn check_namespace(context: &Context, kind: &Kind, tree: &mut Tree) -> ApiResult<()> {
+pub(crate) fn check_namespace(context: &RequestContext, kind: &ServedKind, tree: &mut Tree) -> ApiResult<()> {
     let requested = if kind.resource.namespaced { context.namespace() } else { "" };
     write::match_namespace(tree, requested).map_err(ApiError::BadRequest)
 }
 
 /// Creates a decoded object with defaults.
 pub(crate) async fn create_tree(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     mut tree: Tree,
     options: &WriteOptions,
 ) -> ApiResult<WriteOutcome> {
@@ -82,15 +88,15 @@ pub(crate) async fn create_tree(
 /// Creates an object whose managedFields are complete. `make` returns a new copy of the object for each
 /// attempt; most creations need only one.
 pub(super) async fn create_with_managers(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     mut make: impl FnMut() -> ApiResult<Tree>,
     options: &WriteOptions,
 ) -> ApiResult<WriteOutcome> {
     let mut name_tries = 0;
     let mut attempts = 0;
-    let mut tries = Attempts::default();
-    let mut identity = Identity::new(context);
+    let mut tries = WriteAttempts::default();
+    let mut identity = NewObjectIdentity::new(context);
     loop {
         let tree = make()?;
         if kind.custom.as_ref().is_some_and(|custom| custom.definition.terminating) {
@@ -101,8 +107,8 @@ pub(super) async fn create_with_managers(
             && !tree::str_at(&tree, "metadata.generateName").is_empty();
         let outcome = attempt(context, kind, tree, options, &mut identity, &mut tries).await?;
         match outcome {
-            Attempt::Done(written) => return Ok(written),
-            Attempt::Taken(name) => {
+            CreateOutcome::Done(written) => return Ok(written),
+            CreateOutcome::Taken(name) => {
                 name_tries += 1;
                 identity.suffix = None;
                 if !generates {
@@ -112,7 +118,7 @@ pub(super) async fn create_with_managers(
                     return Err(ApiError::NoFreeName { resource: kind.group_resource.clone(), name });
                 }
             }
-            Attempt::Stale => {
+            CreateOutcome::Stale => {
                 attempts += 1;
                 if tries.turn.is_none() {
                     tries.turn = Some(Box::pin(context.server.turns.take(&context.info.namespace)).await);
@@ -127,7 +133,7 @@ pub(super) async fn create_with_managers(
     }
 }
 
-enum Attempt {
+enum CreateOutcome {
     Done(WriteOutcome),
     /// The name is in use.
     Taken(String),
@@ -136,19 +142,19 @@ enum Attempt {
 }
 
 async fn attempt(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     tree: Tree,
     options: &WriteOptions,
-    identity: &mut Identity,
-    tries: &mut Attempts,
-) -> ApiResult<Attempt> {
-    let (sub, operation, dry_run) = (Subresource::None, Operation::Create, options.dry_run);
+    identity: &mut NewObjectIdentity,
+    tries: &mut WriteAttempts,
+) -> ApiResult<CreateOutcome> {
+    let (sub, operation, dry_run) = (Subresource::None, AdmissionOperation::Create, options.dry_run);
     let subject = WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None };
     let mut tree = admission::ask_to_mutate(subject, tree, None, tries).await?;
     let view = linearizable(context).await?;
-    let mut effects = Effects::requiring(Precondition::Absent(placeholder(kind)));
-    let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+    let mut effects = AdmissionEffects::requiring(Precondition::Absent(placeholder(kind)));
+    let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
     require_definition(&mut review, &tree)?;
     admission::mutate(&mut review, &mut tree, None)?;
     owners::deduplicate_admitted(context, &mut tree);
@@ -165,7 +171,7 @@ async fn attempt(
     })?;
     errors = context.catalog.gates.relax(&kind.resource, errors);
     if errors.is_empty() && tree::str_at(&tree, "metadata.name").len() > NAME_BYTES_MAX {
-        errors.push(field::too_long(&field::Path::new("metadata.name"), NAME_BYTES_MAX));
+        errors.push(field::too_long(&field::FieldPath::new("metadata.name"), NAME_BYTES_MAX));
     }
     if !errors.is_empty() {
         let (word, group) = kind.strategy.error_kind();
@@ -202,48 +208,48 @@ fn check_has_no_revision(tree: &mut Tree) -> ApiResult<()> {
 }
 
 /// A precondition with this key is replaced once the name of the object is known.
-fn placeholder(kind: &Kind) -> Key {
+fn placeholder(kind: &ServedKind) -> Key {
     Key::new(kind.stored_as.clone(), "", "")
 }
 
 async fn store(
-    context: &Context,
-    kind: &Kind,
+    context: &RequestContext,
+    kind: &ServedKind,
     key: Key,
     tree: Tree,
-    mut effects: Effects,
+    mut effects: AdmissionEffects,
     options: &WriteOptions,
-) -> ApiResult<Attempt> {
+) -> ApiResult<CreateOutcome> {
     let check_size = || OBJECT.check(&tree).map_err(ApiError::too_large);
     if options.dry_run {
         check_size()?;
         let settled = empties::settled(&kind.schema, Cow::Owned(tree)).into_owned();
         let read = Box::pin(conversion::as_if_stored(&context.server, kind, key, settled));
-        return Ok(Attempt::Done(WriteOutcome::Only(read.await?, true)));
+        return Ok(CreateOutcome::Done(WriteOutcome::NotStored(read.await?, true)));
     }
     effects.preconditions[0] = Precondition::Absent(key.clone());
     let name = key.name.clone();
     let object = encode(context, kind, key, &tree, check_size).await?;
     drop(tree);
-    let (preconditions, operations) = effects.with(mvcc::Operation::Put(object));
+    let (preconditions, operations) = effects.with(mvcc::WriteOperation::Put(object));
     match propose(context, preconditions, operations).await? {
         ProposalOutcome::Applied(entries, _) => {
             let entry = entries.into_iter().last().expect("one operation, one entry");
-            Ok(Attempt::Done(WriteOutcome::Created(in_version(context, kind, entry).await?)))
+            Ok(CreateOutcome::Done(WriteOutcome::Created(in_version(context, kind, entry).await?)))
         }
-        ProposalOutcome::Refused(0) => Ok(Attempt::Taken(name.to_string())),
-        ProposalOutcome::Refused(_) => Ok(Attempt::Stale),
+        ProposalOutcome::Refused(0) => Ok(CreateOutcome::Taken(name.to_string())),
+        ProposalOutcome::Refused(_) => Ok(CreateOutcome::Stale),
     }
 }
 
 /// Encodes an object for the store. `check_size` walks the tree, which is needless if the encoding is short.
 pub(super) async fn encode(
-    context: &Context,
-    kind: &Kind,
+    context: &RequestContext,
+    kind: &ServedKind,
     key: Key,
     tree: &Tree,
     check_size: impl FnOnce() -> ApiResult<()>,
-) -> ApiResult<mvcc::Object> {
+) -> ApiResult<mvcc::StoredObject> {
     if kind.converts || kind.translation.is_some() {
         check_size()?;
         return Box::pin(conversion::object(&context.server, kind, key, tree)).await;
@@ -256,37 +262,41 @@ pub(super) async fn encode(
 }
 
 /// A stored object in the version of the request.
-pub(super) async fn in_version(context: &Context, kind: &Kind, entry: Arc<Entry>) -> ApiResult<Arc<Entry>> {
+pub(super) async fn in_version(
+    context: &RequestContext,
+    kind: &ServedKind,
+    entry: Arc<Entry>,
+) -> ApiResult<Arc<Entry>> {
     if !kind.is_foreign(&entry.object) {
         return Ok(entry);
     }
     Box::pin(conversion::entry(&context.server, kind, &entry)).await
 }
 
-fn existing(context: &Context, kind: &Kind, entry: &Entry) -> ApiResult<Attempt> {
+fn existing(context: &RequestContext, kind: &ServedKind, entry: &Entry) -> ApiResult<CreateOutcome> {
     let name = entry.object.key.name.to_string();
     if context.server.codec.deleted_version(entry)?.is_some() {
         return Err(ApiError::BeingDeleted { resource: kind.group_resource.clone(), name });
     }
-    Ok(Attempt::Taken(name))
+    Ok(CreateOutcome::Taken(name))
 }
 
 /// Sets the name, UID and creation time of a new object.
-struct Identity {
+struct NewObjectIdentity {
     uid: String,
     /// End of a generated name; another one when the name is in use.
     suffix: Option<String>,
 }
 
-impl Identity {
-    fn new(context: &Context) -> Self {
+impl NewObjectIdentity {
+    fn new(context: &RequestContext) -> Self {
         Self { uid: clock::uid(&context.server.seams), suffix: None }
     }
 
     /// Sets the object's name, uid and time.
-    fn give(&mut self, context: &Context, tree: &mut Tree, now: &str) {
-        static KEYS: LazyLock<[json_tree::Key; 3]> =
-            LazyLock::new(|| ["metadata", "uid", "creationTimestamp"].map(json_tree::Key::from));
+    fn give(&mut self, context: &RequestContext, tree: &mut Tree, now: &str) {
+        static KEYS: LazyLock<[json_tree::JsonKey; 3]> =
+            LazyLock::new(|| ["metadata", "uid", "creationTimestamp"].map(json_tree::JsonKey::from));
         let prefix = tree::str_at(tree, "metadata.generateName");
         if tree::str_at(tree, "metadata.name").is_empty() && !prefix.is_empty() {
             let short = prefix.char_indices().nth(PREFIX_MAX).map_or(prefix, |(end, _)| &prefix[..end]);
@@ -307,7 +317,7 @@ impl Identity {
 
 /// Makes the write depend on the definition of a custom resource. A request can wait for a webhook while the definition is
 /// deleted. Its object would then stay in the store, and appear again with the next definition of this name.
-fn require_definition(review: &mut Review<'_>, tree: &Tree) -> ApiResult<()> {
+fn require_definition(review: &mut PluginRequest<'_>, tree: &Tree) -> ApiResult<()> {
     let (kind, view) = (review.kind, review.view);
     if kind.custom.is_none() {
         return Ok(());
@@ -320,7 +330,7 @@ fn require_definition(review: &mut Review<'_>, tree: &Tree) -> ApiResult<()> {
     Ok(())
 }
 
-fn definition_is_terminating(kind: &Kind, tree: &Tree) -> ApiError {
+fn definition_is_terminating(kind: &ServedKind, tree: &Tree) -> ApiError {
     let text = "create not allowed while custom resource definition is terminating";
     ApiError::forbidden(&kind.group_resource, tree::str_at(tree, "metadata.name"), text)
 }

@@ -3,18 +3,20 @@
 use super::create;
 use super::propose::{ProposalOutcome, RETRIES_MAX, propose};
 use super::update::{MODIFIED, namespace_is_finished, stored};
-use crate::handlers::admission::{self, Effects, Operation, Review, WriteAttributes};
-use crate::resources::catalog::{DEFINITIONS, Kind};
+use crate::handlers::admission::{
+    self, AdmissionEffects, AdmissionOperation, PluginRequest, WriteAttributes,
+};
+use crate::resources::catalog::{DEFINITIONS, ServedKind};
 use crate::resources::clock;
 use crate::resources::encoding::negotiate;
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::request::options::DeleteOptions;
-use crate::resources::status::{self, ApiError, ApiResult, Details, GroupResource};
-use crate::resources::storage::codec::Content;
-use crate::state::context::Context;
-use crate::state::reviewers::Attempts;
+use crate::resources::status::{self, ApiError, ApiResult, GroupResource, StatusDetails};
+use crate::resources::storage::codec::ResponseContent;
+use crate::state::context::RequestContext;
+use crate::state::reviewers::WriteAttempts;
 use bytes::Bytes;
-use kinds::deletion::{self, Deletion};
+use kinds::deletion::{self, DeleteAction};
 use kinds::{Subresource, tree};
 use mvcc::{Entry, Key, Precondition, View};
 use schema::Tree;
@@ -23,40 +25,44 @@ use std::sync::Arc;
 /// The result of a deletion.
 pub(super) enum DeleteOutcome {
     /// The object is deleted. Contains its last content.
-    Gone(Arc<Entry>, Tree),
+    Deleted(Arc<Entry>, Tree),
     /// The object is marked for deletion and waits for its grace period or finalizers.
     Waiting(Arc<Entry>),
     /// Result of a dry run: the content, and whether the object would be deleted at once.
-    Dry(Tree, bool),
+    DryRun(Tree, bool),
 }
 
 /// Deletes the object in the request path.
-pub(super) async fn delete(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+pub(super) async fn delete(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    bytes: Bytes,
+) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     let options =
         DeleteOptions::parse(&context.query, &bytes, || negotiate::body_format(context.content_type()))?;
     warn_of_orphans(context, kind, &options);
-    let deleted = delete_key(context, kind, &context.key(kind), &options, Admission::Needed).await?;
+    let deleted = delete_key(context, kind, &context.key(kind), &options, DeleteAdmission::Needed).await?;
     let (content, gone) = match &deleted {
-        DeleteOutcome::Gone(_, tree) => (Content::Tree(tree), true),
-        DeleteOutcome::Waiting(entry) => (Content::Entry(entry, entry.revision), false),
-        DeleteOutcome::Dry(tree, gone) => (Content::Tree(tree), *gone),
+        DeleteOutcome::Deleted(_, tree) => (ResponseContent::Tree(tree), true),
+        DeleteOutcome::Waiting(entry) => (ResponseContent::Entry(entry, entry.revision), false),
+        DeleteOutcome::DryRun(tree, gone) => (ResponseContent::Tree(tree), *gone),
     };
     if gone && !kind.strategy.returns_deleted_object() {
         let uid = match &deleted {
-            DeleteOutcome::Gone(entry, _) | DeleteOutcome::Waiting(entry) => entry.object.uid.to_string(),
-            DeleteOutcome::Dry(tree, _) => tree::str_at(tree, "metadata.uid").to_owned(),
+            DeleteOutcome::Deleted(entry, _) | DeleteOutcome::Waiting(entry) => entry.object.uid.to_string(),
+            DeleteOutcome::DryRun(tree, _) => tree::str_at(tree, "metadata.uid").to_owned(),
         };
-        let details = Details {
+        let details = StatusDetails {
             name: context.info.path_name.clone(),
             group: kind.resource.group.clone(),
             kind: kind.resource.plural.clone(),
             uid,
-            ..Details::default()
+            ..StatusDetails::default()
         };
         return Ok(reply::tree(
             200,
-            negotiate::Accepted { shape: negotiate::Shape::Full, ..accepted },
+            negotiate::AcceptedMedia { shape: negotiate::ResponseShape::Full, ..accepted },
             &status::success(&details),
         ));
     }
@@ -65,7 +71,7 @@ pub(super) async fn delete(context: &Context, kind: &Arc<Kind>, bytes: Bytes) ->
 }
 
 /// Warns a client that set no propagation policy if dependents of the kind are orphaned by default.
-pub(super) fn warn_of_orphans(context: &Context, kind: &Kind, options: &DeleteOptions) {
+pub(super) fn warn_of_orphans(context: &RequestContext, kind: &ServedKind, options: &DeleteOptions) {
     if options.propagation.is_none()
         && options.orphan_dependents.is_none()
         && let Some(warning) = kind.strategy.orphaning_warning()
@@ -76,7 +82,7 @@ pub(super) fn warn_of_orphans(context: &Context, kind: &Kind, options: &DeleteOp
 
 /// Whether admission checks a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Admission {
+pub(super) enum DeleteAdmission {
     /// The client requested this deletion.
     Needed,
     /// The deletion follows from another request that passed admission.
@@ -86,16 +92,16 @@ pub(super) enum Admission {
 /// Deletes one object, and tries again if the object changes meanwhile. With a resourceVersion as
 /// precondition, the first change ends the deletion with a conflict.
 pub(super) async fn delete_key(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     key: &Key,
     options: &DeleteOptions,
-    admission: Admission,
+    admission: DeleteAdmission,
 ) -> ApiResult<DeleteOutcome> {
-    let mut tries = Attempts::default();
+    let mut tries = WriteAttempts::default();
     for _ in 0..RETRIES_MAX {
         let (view, entry) = stored(context, kind, key).await?;
-        let attempt = Attempt { context, kind, entry: &entry, options, admission };
+        let attempt = DeleteAttempt { context, kind, entry: &entry, options, admission };
         if let Some(deleted) = attempt.run(view, &mut tries).await? {
             return Ok(deleted);
         }
@@ -104,17 +110,17 @@ pub(super) async fn delete_key(
 }
 
 /// One try of a deletion.
-struct Attempt<'a> {
-    context: &'a Context,
-    kind: &'a Arc<Kind>,
+struct DeleteAttempt<'a> {
+    context: &'a RequestContext,
+    kind: &'a Arc<ServedKind>,
     entry: &'a Arc<Entry>,
     options: &'a DeleteOptions,
-    admission: Admission,
+    admission: DeleteAdmission,
 }
 
-impl Attempt<'_> {
+impl DeleteAttempt<'_> {
     /// Deletes or marks the object, or returns `None` if it has changed.
-    async fn run(&self, view: View, tries: &mut Attempts) -> ApiResult<Option<DeleteOutcome>> {
+    async fn run(&self, view: View, tries: &mut WriteAttempts) -> ApiResult<Option<DeleteOutcome>> {
         let Self { context, kind, entry, options, admission } = *self;
         let key = &entry.object.key;
         check_preconditions(kind, entry, options)?;
@@ -127,30 +133,30 @@ impl Attempt<'_> {
             }
             old => old?,
         };
-        let mut effects = Effects::requiring(Precondition::AtRevision(key.clone(), entry.revision));
-        let (sub, operation, dry_run) = (Subresource::None, Operation::Delete, options.dry_run);
-        let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
-        if admission == Admission::Needed {
+        let mut effects = AdmissionEffects::requiring(Precondition::AtRevision(key.clone(), entry.revision));
+        let (sub, operation, dry_run) = (Subresource::None, AdmissionOperation::Delete, options.dry_run);
+        let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+        if admission == DeleteAdmission::Needed {
             admission::validate(&mut review, &Tree::Null, Some(&old))?;
         }
         let planned = plan(context, kind, &old, options);
-        if matches!(planned, Deletion::Remove(_)) {
+        if matches!(planned, DeleteAction::Remove(_)) {
             admission::release(&mut review, &old);
         }
         drop(view);
-        if admission == Admission::Needed {
+        if admission == DeleteAdmission::Needed {
             let sub = sub.as_str();
             let subject = WriteAttributes { context, kind, sub, operation, dry_run, delete: Some(options) };
             admission::ask_to_delete(subject, &old, tries).await?;
         }
         let (tree, gone) = match planned {
-            Deletion::Pending if dry_run => return Ok(Some(DeleteOutcome::Dry(old, false))),
-            Deletion::Pending => return Ok(Some(DeleteOutcome::Waiting(entry.clone()))),
-            Deletion::Mark(tree) => (tree, false),
-            Deletion::Remove(tree) => (tree, true),
+            DeleteAction::Pending if dry_run => return Ok(Some(DeleteOutcome::DryRun(old, false))),
+            DeleteAction::Pending => return Ok(Some(DeleteOutcome::Waiting(entry.clone()))),
+            DeleteAction::Mark(tree) => (tree, false),
+            DeleteAction::Remove(tree) => (tree, true),
         };
         if dry_run {
-            return Ok(Some(DeleteOutcome::Dry(tree, gone)));
+            return Ok(Some(DeleteOutcome::DryRun(tree, gone)));
         }
         if !gone && tree == old {
             return Ok(Some(DeleteOutcome::Waiting(entry.clone())));
@@ -166,19 +172,24 @@ impl Attempt<'_> {
             json_tree::json!({"name": *key.name, "namespace": *key.namespace, "uid": *self.entry.object.uid});
         let tree = json_tree::json!({"metadata": metadata});
         if self.options.dry_run {
-            return Ok(Some(DeleteOutcome::Dry(tree, true)));
+            return Ok(Some(DeleteOutcome::DryRun(tree, true)));
         }
         tracing::warn!(%key, "deleting an object that cannot be read");
-        let effects = Effects::requiring(Precondition::AtRevision(key, self.entry.revision));
+        let effects = AdmissionEffects::requiring(Precondition::AtRevision(key, self.entry.revision));
         self.store(tree, true, effects).await
     }
 
-    async fn store(&self, tree: Tree, gone: bool, effects: Effects) -> ApiResult<Option<DeleteOutcome>> {
+    async fn store(
+        &self,
+        tree: Tree,
+        gone: bool,
+        effects: AdmissionEffects,
+    ) -> ApiResult<Option<DeleteOutcome>> {
         let key = self.entry.object.key.clone();
         let operation = if gone {
-            mvcc::Operation::Delete(key)
+            mvcc::WriteOperation::Delete(key)
         } else {
-            mvcc::Operation::Put(create::encode(self.context, self.kind, key, &tree, || Ok(())).await?)
+            mvcc::WriteOperation::Put(create::encode(self.context, self.kind, key, &tree, || Ok(())).await?)
         };
         let (preconditions, operations) = effects.with(operation);
         match propose(self.context, preconditions, operations).await? {
@@ -187,7 +198,7 @@ impl Attempt<'_> {
                 if gone {
                     let mut tree = tree;
                     crate::resources::storage::codec::set_revision(&mut tree, last);
-                    return Ok(Some(DeleteOutcome::Gone(stored, tree)));
+                    return Ok(Some(DeleteOutcome::Deleted(stored, tree)));
                 }
                 let stored = create::in_version(self.context, self.kind, stored).await?;
                 Ok(Some(DeleteOutcome::Waiting(stored)))
@@ -199,10 +210,10 @@ impl Attempt<'_> {
 
 /// Plans the deletion of any object. A namespace is marked and gets the phase Terminating; it is deleted when
 /// the finalizers in its spec are removed, too.
-fn plan(context: &Context, kind: &Kind, old: &Tree, options: &DeleteOptions) -> Deletion {
+fn plan(context: &RequestContext, kind: &ServedKind, old: &Tree, options: &DeleteOptions) -> DeleteAction {
     let now = context.now;
     if &*kind.stored_as == DEFINITIONS && tree::at(old, "metadata.deletionTimestamp").is_none() {
-        return Deletion::Mark(kinds::apiextensions::mark(old, &clock::seconds(now)));
+        return DeleteAction::Mark(kinds::apiextensions::mark(old, &clock::seconds(now)));
     }
     if &*kind.stored_as != "namespaces"
         || (tree::at(old, "metadata.deletionTimestamp").is_some() && namespace_is_finished(kind, old))
@@ -219,25 +230,25 @@ fn plan(context: &Context, kind: &Kind, old: &Tree, options: &DeleteOptions) -> 
     }
     tree::set(&mut tree, "status.phase", "Terminating");
     collect_finalizers(&mut tree, options);
-    Deletion::Mark(tree)
+    DeleteAction::Mark(tree)
 }
 
 /// The policy that leaves the finalizers of an object as they are.
-fn present_propagation(object: &Tree) -> deletion::Propagation {
+fn present_propagation(object: &Tree) -> deletion::PropagationPolicy {
     let policy = |finalizer| match finalizer {
-        "orphan" => Some(deletion::Propagation::Orphan),
-        "foregroundDeletion" => Some(deletion::Propagation::Foreground),
+        "orphan" => Some(deletion::PropagationPolicy::Orphan),
+        "foregroundDeletion" => Some(deletion::PropagationPolicy::Foreground),
         _ => None,
     };
     let found = tree::strings_at(object, "metadata.finalizers").into_iter().find_map(policy);
-    found.unwrap_or(deletion::Propagation::Background)
+    found.unwrap_or(deletion::PropagationPolicy::Background)
 }
 
 /// Adds the garbage collector's finalizer to a namespace if the delete options demand it.
 fn collect_finalizers(tree: &mut Tree, options: &DeleteOptions) {
     let word = match (options.orphan_dependents, options.propagation) {
-        (Some(true), _) | (_, Some(deletion::Propagation::Orphan)) => "orphan",
-        (_, Some(deletion::Propagation::Foreground)) => "foregroundDeletion",
+        (Some(true), _) | (_, Some(deletion::PropagationPolicy::Orphan)) => "orphan",
+        (_, Some(deletion::PropagationPolicy::Foreground)) => "foregroundDeletion",
         _ => return,
     };
     let mut finalizers: Vec<String> =
@@ -248,7 +259,7 @@ fn collect_finalizers(tree: &mut Tree, options: &DeleteOptions) {
     }
 }
 
-fn check_preconditions(kind: &Kind, entry: &Entry, options: &DeleteOptions) -> ApiResult<()> {
+fn check_preconditions(kind: &ServedKind, entry: &Entry, options: &DeleteOptions) -> ApiResult<()> {
     let name = &entry.object.key.name;
     let have = &entry.object.uid;
     if let Some(uid) = options.uid.as_deref().filter(|uid| *uid != &**have) {
@@ -272,6 +283,6 @@ fn check_preconditions(kind: &Kind, entry: &Entry, options: &DeleteOptions) -> A
 }
 
 /// Errors about failed preconditions of a deletion name the kind where other errors name the resource.
-fn kind_as_resource(kind: &Kind) -> GroupResource {
+fn kind_as_resource(kind: &ServedKind) -> GroupResource {
     GroupResource::new(kind.resource.group.clone(), kind.resource.kind.clone())
 }

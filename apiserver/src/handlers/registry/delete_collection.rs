@@ -1,18 +1,18 @@
 //! DELETE of a collection: lists the objects, then deletes each of them.
 
 use super::chunks;
-use super::delete::{Admission, delete_key};
-use super::list::{self, Selection};
+use super::delete::{DeleteAdmission, delete_key};
+use super::list::{self, ListSelection};
 use super::propose::linearizable;
 use super::remaining::stored_bytes;
-use crate::handlers::admission::{self, Effects, Operation, Review};
+use crate::handlers::admission::{self, AdmissionEffects, AdmissionOperation, PluginRequest};
 use crate::handlers::custom::conversion;
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::negotiate::{self, Offer};
-use crate::resources::encoding::reply::Reply;
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::negotiate::{self, OfferedMedia};
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::options::{DeleteOptions, ListOptions};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -26,11 +26,15 @@ use std::sync::Arc;
 const TERMINATING_CONCURRENCY: usize = 32;
 
 /// Deletes all selected objects and responds with a list of them.
-pub(super) async fn delete_collection(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+pub(super) async fn delete_collection(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    bytes: Bytes,
+) -> ApiResult<ApiResponse> {
     let accepted =
-        context.negotiate(Offer { table: true, partial: true, partial_list: true, watch: false })?;
+        context.negotiate(OfferedMedia { table: true, partial: true, partial_list: true, watch: false })?;
     let selection =
-        Selection::new(context, kind, ListOptions::parse(&context.query, context.query.flag("watch"))?)?;
+        ListSelection::new(context, kind, ListOptions::parse(&context.query, context.query.flag("watch"))?)?;
     let options =
         DeleteOptions::parse(&context.query, &bytes, || negotiate::body_format(context.content_type()))?;
     super::delete::warn_of_orphans(context, kind, &options);
@@ -39,12 +43,12 @@ pub(super) async fn delete_collection(context: &Context, kind: &Arc<Kind>, bytes
     // The store forgets the objects while this request keeps them for its response.
     context.keep(stored_bytes(&items))?;
     let view = linearizable(context).await?;
-    let mut effects = Effects::default();
-    let mut review = Review::new(
+    let mut effects = AdmissionEffects::default();
+    let mut review = PluginRequest::new(
         context,
         kind,
         Subresource::None,
-        Operation::Delete,
+        AdmissionOperation::Delete,
         &view,
         options.dry_run,
         &mut effects,
@@ -66,8 +70,8 @@ pub(super) async fn delete_collection(context: &Context, kind: &Arc<Kind>, bytes
 
 /// Begins no deletion after one has failed, and returns the first failure when those that run have ended.
 async fn delete_each(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     items: &[Arc<Entry>],
     options: &DeleteOptions,
     concurrency: usize,
@@ -78,7 +82,7 @@ async fn delete_each(
             && running.len() < concurrency
             && let Some(entry) = left.next()
         {
-            running.push(delete_key(context, kind, &entry.object.key, options, Admission::Needed));
+            running.push(delete_key(context, kind, &entry.object.key, options, DeleteAdmission::Needed));
         }
         match running.next().await {
             None => return result,

@@ -3,18 +3,18 @@
 use super::propose::{linearizable, view_at_least};
 use crate::handlers::custom::conversion;
 use crate::handlers::history;
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::reply::Reply;
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::query::parse_uint;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::resources::storage::codec::Content;
-use crate::state::context::Context;
+use crate::resources::storage::codec::ResponseContent;
+use crate::state::context::RequestContext;
 use mvcc::View;
 use schema::go::quote;
 use std::sync::Arc;
 
 /// Responds with the object in the request path.
-pub(super) async fn get(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply> {
+pub(super) async fn get(context: &RequestContext, kind: &Arc<ServedKind>) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     let name = &context.info.path_name;
     let view = match context.query.first("at") {
@@ -25,7 +25,7 @@ pub(super) async fn get(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply>
         .find(&kind.stored_as, context.namespace(), name)
         .ok_or_else(|| ApiError::not_found(&kind.group_resource, name))?;
     if !kind.is_foreign(&entry.object) || accepted.shape.is_metadata() {
-        return context.show(kind, accepted, 200, Content::Entry(entry, entry.revision));
+        return context.show(kind, accepted, 200, ResponseContent::Entry(entry, entry.revision));
     }
     let entry = entry.clone();
     drop(view);
@@ -34,7 +34,7 @@ pub(super) async fn get(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply>
 }
 
 /// The store view for the `resourceVersion` of a read request.
-pub(super) async fn view(context: &Context) -> ApiResult<View> {
+pub(super) async fn view(context: &RequestContext) -> ApiResult<View> {
     match context.query.text("resourceVersion") {
         "" => linearizable(context).await,
         "0" => Ok(context.server.store.view()),

@@ -7,23 +7,23 @@ use super::remaining::stored_bytes;
 use crate::handlers::custom::conversion;
 use crate::handlers::history;
 use crate::handlers::registry::chunks;
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::negotiate::{Offer, Shape};
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::negotiate::{OfferedMedia, ResponseShape};
 use crate::resources::encoding::render::ListMeta;
-use crate::resources::encoding::reply::Reply;
-use crate::resources::request::options::{ListOptions, Match};
+use crate::resources::encoding::reply::ApiResponse;
+use crate::resources::request::options::{ListOptions, ResourceVersionMatch};
 use crate::resources::request::query::parse_uint;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::resources::storage::codec::Codec;
-use crate::state::context::Context;
+use crate::resources::storage::codec::StorageCodec;
+use crate::state::context::RequestContext;
 use mvcc::{Entry, Key, Revision, View};
 use schema::Tree;
 use schema::go::quote;
-use schema::selectors::fields::Selector;
+use schema::selectors::fields::FieldSelector;
 use std::sync::Arc;
 
 /// The objects that a list, watch or deletecollection request selects.
-pub(super) struct Selection {
+pub(super) struct ListSelection {
     /// Name of the kind in the store.
     pub(super) resource: Arc<str>,
     /// The namespace from the path or a field selector; `None` selects all namespaces.
@@ -33,12 +33,16 @@ pub(super) struct Selection {
     pub(super) options: ListOptions,
     is_namespaced: bool,
     /// The kind, if its objects have to be read to compare selected fields.
-    read: Option<(Codec, Arc<Kind>)>,
+    read: Option<(StorageCodec, Arc<ServedKind>)>,
 }
 
-impl Selection {
+impl ListSelection {
     /// Checks the field selector against the kind and translates its fields to their stored names.
-    pub(super) fn new(context: &Context, kind: &Arc<Kind>, mut options: ListOptions) -> ApiResult<Self> {
+    pub(super) fn new(
+        context: &RequestContext,
+        kind: &Arc<ServedKind>,
+        mut options: ListOptions,
+    ) -> ApiResult<Self> {
         for term in &mut options.fields.terms {
             term.field = stored_field(kind, &term.field)?;
         }
@@ -84,7 +88,7 @@ impl Selection {
     }
 
     /// The kind, if a conversion webhook has to be asked for the values of the selected fields.
-    pub(super) fn translated(&self) -> Option<&Arc<Kind>> {
+    pub(super) fn translated(&self) -> Option<&Arc<ServedKind>> {
         self.read.as_ref().map(|(_, kind)| kind).filter(|kind| kind.translation.is_some())
     }
 
@@ -123,7 +127,7 @@ impl Selection {
 }
 
 /// Whether a custom resource has the selected fields. An object that was stored before a field became selectable is decoded.
-fn matches_custom(codec: &Codec, kind: &Kind, entry: &Entry, selector: &Selector) -> bool {
+fn matches_custom(codec: &StorageCodec, kind: &ServedKind, entry: &Entry, selector: &FieldSelector) -> bool {
     let Some(custom) = &kind.custom else { return false };
     let mut decoded: Option<Tree> = None;
     selector.terms.iter().all(|term| {
@@ -151,7 +155,7 @@ fn field_value<'a>(entry: &'a Entry, field: &str) -> Option<&'a str> {
 }
 
 /// Returns the stored name of a field, or an error if the kind has no such field selector.
-fn stored_field(kind: &Kind, field: &str) -> ApiResult<String> {
+fn stored_field(kind: &ServedKind, field: &str) -> ApiResult<String> {
     if let Some(stored) = kind.strategy.stored_field(field) {
         return Ok(stored.to_owned());
     }
@@ -178,7 +182,7 @@ fn stored_field(kind: &Kind, field: &str) -> ApiResult<String> {
 }
 
 /// One page of a list.
-pub(super) struct Page {
+pub(super) struct ListPage {
     pub(super) items: Vec<Arc<Entry>>,
     /// Start of the next page, if there is one.
     pub(super) next: Option<String>,
@@ -190,13 +194,13 @@ pub(super) struct Page {
 type ListPosition = (String, String);
 
 /// Responds with a list.
-pub(super) async fn list(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply> {
+pub(super) async fn list(context: &RequestContext, kind: &Arc<ServedKind>) -> ApiResult<ApiResponse> {
     let accepted =
-        context.negotiate(Offer { table: true, partial: true, partial_list: true, watch: false })?;
-    let selection = Selection::new(context, kind, ListOptions::parse(&context.query, false)?)?;
+        context.negotiate(OfferedMedia { table: true, partial: true, partial_list: true, watch: false })?;
+    let selection = ListSelection::new(context, kind, ListOptions::parse(&context.query, false)?)?;
     let refused = |error| if kind.translation.is_some() { selection.refused(error) } else { error };
     let (mut items, meta) = select(context, &selection).await.map_err(refused)?;
-    if accepted.shape == Shape::Full {
+    if accepted.shape == ResponseShape::Full {
         context.server.codec.check_readable(kind, &items)?;
     }
     if kind.translation.is_some() && !accepted.shape.is_metadata() {
@@ -217,8 +221,8 @@ pub(super) async fn list(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply
 
 /// The objects of one page as the options demand, which may name a revision or continue an earlier page.
 pub(super) async fn select(
-    context: &Context,
-    selection: &Selection,
+    context: &RequestContext,
+    selection: &ListSelection,
 ) -> ApiResult<(Vec<Arc<Entry>>, ListMeta)> {
     let token = resume_token(&selection.options)?;
     let (view, paged) = view(context, selection, token.as_ref()).await?;
@@ -262,8 +266,8 @@ fn resume_token(options: &ListOptions) -> ApiResult<Option<ContinueToken>> {
 
 /// The store view for a list, and whether `limit` applies.
 async fn view(
-    context: &Context,
-    selection: &Selection,
+    context: &RequestContext,
+    selection: &ListSelection,
     token: Option<&ContinueToken>,
 ) -> ApiResult<(View, bool)> {
     let options = &selection.options;
@@ -286,7 +290,8 @@ async fn view(
     if revision == 0 {
         return Ok((context.server.store.view(), false));
     }
-    let exact = options.matching == Some(Match::Exact) || (options.matching.is_none() && options.limit > 0);
+    let exact = options.matching == Some(ResourceVersionMatch::Exact)
+        || (options.matching.is_none() && options.limit > 0);
     let newest = view_at_least(context, revision).await?;
     if !exact {
         return Ok((newest, true));
@@ -299,13 +304,17 @@ async fn view(
 }
 
 /// The view at a revision, unless it is compacted or the user may not read that far back.
-fn old_view(context: &Context, selection: &Selection, revision: Revision) -> Option<View> {
-    let is_allowed = history::Horizon::of(context, &selection.resource).includes(context, revision)
+fn old_view(context: &RequestContext, selection: &ListSelection, revision: Revision) -> Option<View> {
+    let is_allowed = history::HistoryLimit::of(context, &selection.resource).includes(context, revision)
         && revision >= context.server.reset_at();
     is_allowed.then(|| context.server.store.view_at(revision).ok()).flatten()
 }
 
-async fn resumed_view(context: &Context, selection: &Selection, token: &ContinueToken) -> ApiResult<View> {
+async fn resumed_view(
+    context: &RequestContext,
+    selection: &ListSelection,
+    token: &ContinueToken,
+) -> ApiResult<View> {
     let Ok(revision) = u64::try_from(token.revision) else {
         return linearizable(context).await;
     };
@@ -324,7 +333,7 @@ async fn resumed_view(context: &Context, selection: &Selection, token: &Continue
 
 /// The last item before a page. A token contains the name for a list of one namespace, otherwise
 /// `namespace/name`.
-fn place(selection: &Selection, start: &str) -> ListPosition {
+fn place(selection: &ListSelection, start: &str) -> ListPosition {
     match &selection.namespace {
         Some(namespace) => (namespace.to_string(), start.to_owned()),
         None => start.split_once('/').map_or_else(
@@ -334,7 +343,7 @@ fn place(selection: &Selection, start: &str) -> ListPosition {
     }
 }
 
-fn start_of(selection: &Selection, key: &Key) -> String {
+fn start_of(selection: &ListSelection, key: &Key) -> String {
     match selection.namespace {
         None if !key.namespace.is_empty() => format!("{}/{}", key.namespace, key.name),
         _ => key.name.to_string(),
@@ -349,12 +358,12 @@ fn names(place: &ListPosition) -> (&str, &str) {
 /// after `after` if their fields are known only to a conversion webhook.
 fn page(
     view: &View,
-    selection: &Selection,
+    selection: &ListSelection,
     after: Option<&ListPosition>,
     passed: Option<usize>,
     limited: bool,
     converted: Option<&[Arc<Entry>]>,
-) -> Page {
+) -> ListPage {
     let limit = if limited { usize::try_from(selection.options.limit).unwrap_or(0) } else { 0 };
     let all = selection.is_whole();
     let mut found: Box<dyn Iterator<Item = &Arc<Entry>>> = match converted {
@@ -370,18 +379,18 @@ fn page(
                 Some(passed) => whole().saturating_sub(passed.saturating_add(items.len())),
                 None => 1 + found.count(),
             });
-            return Page { items, next: last, remaining };
+            return ListPage { items, next: last, remaining };
         }
         items.push(entry.clone());
     }
-    Page { items, next: None, remaining: None }
+    ListPage { items, next: None, remaining: None }
 }
 
 /// The objects that can match the selection: the one with its name, those with the value of an indexed field, or else all in the
 /// scope.
 pub(super) fn candidates<'a>(
     view: &'a View,
-    selection: &Selection,
+    selection: &ListSelection,
     after: Option<(&str, &str)>,
 ) -> Box<dyn Iterator<Item = &'a Arc<Entry>> + Send + 'a> {
     let namespace = selection.namespace.as_deref();

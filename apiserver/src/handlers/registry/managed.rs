@@ -4,19 +4,24 @@
 //! Upstream: `k8s.io/apimachinery/pkg/util/managedfields`.
 
 use super::body::ExpectedKind;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
 use crate::resources::request::options::WriteOptions;
 use crate::resources::storage::managed::reset_fields;
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use kinds::{Subresource, tree};
-use schema::fields::{self, Set, Version, Write};
-use schema::{Object, Tree};
+use schema::fields::{self, FieldSet, ManagedUpdate, VersionedUpdate};
+use schema::{JsonObject, Tree};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// Records the field manager that creates an object. An undeleted object keeps those that it had.
-pub(crate) fn on_create(context: &Context, kind: &Kind, options: &WriteOptions, wanted: &mut Tree) {
+pub(crate) fn on_create(
+    context: &RequestContext,
+    kind: &ServedKind,
+    options: &WriteOptions,
+    wanted: &mut Tree,
+) {
     if !context.staging.as_ref().is_some_and(|staging| staging.keeps_managers) {
         record(context, kind, Subresource::None, options, wanted, None);
     }
@@ -24,8 +29,8 @@ pub(crate) fn on_create(context: &Context, kind: &Kind, options: &WriteOptions, 
 
 /// Records the field manager that updates an object.
 pub(super) fn on_update(
-    context: &Context,
-    kind: &Kind,
+    context: &RequestContext,
+    kind: &ServedKind,
     sub: Subresource,
     options: &WriteOptions,
     wanted: &mut Tree,
@@ -36,18 +41,18 @@ pub(super) fn on_update(
 
 /// Records the field manager that updates a scale, in the managedFields of the scale.
 pub(super) fn on_scale(
-    context: &Context,
+    context: &RequestContext,
     expected: ExpectedKind<'_>,
     options: &WriteOptions,
     wanted: &mut Tree,
     old: &Tree,
 ) {
-    let write = Write {
+    let write = ManagedUpdate {
         manager: &manager(context, options),
         api_version: &expected.api_version(),
         subresource: Subresource::Scale.as_str(),
         time: &clock::seconds(context.now),
-        reset: &Set::default(),
+        reset: &FieldSet::default(),
         others: &[],
     };
     fields::update_managers(expected.schema, Some(old), wanted, &write);
@@ -55,24 +60,24 @@ pub(super) fn on_scale(
 
 /// Records the field manager of an object that a subresource returns and does not store.
 pub(super) fn on_request(
-    context: &Context,
+    context: &RequestContext,
     expected: ExpectedKind<'_>,
     sub: Subresource,
     options: &WriteOptions,
     wanted: &mut Tree,
 ) {
-    let write = Write {
+    let write = ManagedUpdate {
         manager: &manager(context, options),
         api_version: &expected.api_version(),
         subresource: sub.as_str(),
         time: &clock::seconds(context.now),
-        reset: &Set::default(),
+        reset: &FieldSet::default(),
         others: &[],
     };
     fields::update_managers(expected.schema, None, wanted, &write);
 }
 
-fn manager<'a>(context: &'a Context, options: &'a WriteOptions) -> Cow<'a, str> {
+fn manager<'a>(context: &'a RequestContext, options: &'a WriteOptions) -> Cow<'a, str> {
     if options.field_manager.is_empty() {
         context.user_agent_manager()
     } else {
@@ -81,8 +86,8 @@ fn manager<'a>(context: &'a Context, options: &'a WriteOptions) -> Cow<'a, str> 
 }
 
 fn record(
-    context: &Context,
-    kind: &Kind,
+    context: &RequestContext,
+    kind: &ServedKind,
     sub: Subresource,
     options: &WriteOptions,
     wanted: &mut Tree,
@@ -91,7 +96,7 @@ fn record(
     if sub == Subresource::None {
         context.catalog.gates.set_defaults(&kind.resource, wanted, old);
     }
-    let others: Vec<(&Kind, Tree, Tree)> = old.map_or_else(Vec::new, |old| {
+    let others: Vec<(&ServedKind, Tree, Tree)> = old.map_or_else(Vec::new, |old| {
         context
             .catalog
             .other_versions(kind)
@@ -105,11 +110,16 @@ fn record(
             })
             .collect()
     });
-    let others: Vec<Version<'_>> = others
+    let others: Vec<VersionedUpdate<'_>> = others
         .iter()
-        .map(|(other, old, new)| Version { api_version: &other.api_version, schema: &other.schema, old, new })
+        .map(|(other, old, new)| VersionedUpdate {
+            api_version: &other.api_version,
+            schema: &other.schema,
+            old,
+            new,
+        })
         .collect();
-    let write = Write {
+    let write = ManagedUpdate {
         manager: &manager(context, options),
         api_version: &kind.api_version,
         subresource: sub.as_str(),
@@ -121,7 +131,7 @@ fn record(
 }
 
 /// Whether an object has field managers of a version.
-fn has_managers_of(kind: &Kind, object: &Tree) -> bool {
+fn has_managers_of(kind: &ServedKind, object: &Tree) -> bool {
     let mut managers = tree::list_at(object, "metadata.managedFields").iter();
     managers.any(|manager| tree::str_at(manager, "apiVersion") == kind.api_version)
 }
@@ -145,7 +155,7 @@ pub(super) fn keep_times(wanted: &mut Tree, old: &Tree) -> bool {
 
 /// Whether two maps are equal apart from one member. It begins with the last one, because most updates change the status.
 fn same_except(one: &Tree, other: &Tree, except: &str) -> bool {
-    let members = |tree| Tree::as_object(tree).into_iter().flat_map(Object::members).rev();
+    let members = |tree| Tree::as_object(tree).into_iter().flat_map(JsonObject::members).rev();
     let [one, other] = [one, other].map(|tree| members(tree).filter(|(key, _)| key.as_str() != except));
     one.eq(other)
 }

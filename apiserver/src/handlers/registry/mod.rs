@@ -39,18 +39,18 @@ pub(crate) use managed::on_create as record_creator;
 
 use crate::handlers::history;
 use crate::polling::in_box;
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::negotiate::{Accepted, Offer, Shape};
-use crate::resources::encoding::render::{Include, Renderer};
-use crate::resources::encoding::reply::Reply;
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::negotiate::{AcceptedMedia, OfferedMedia, ResponseShape};
+use crate::resources::encoding::render::{IncludeObjectPolicy, ObjectRenderer};
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::status::ApiResult;
-use crate::resources::storage::codec::Content;
-use crate::state::context::Context;
+use crate::resources::storage::codec::ResponseContent;
+use crate::state::context::RequestContext;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kinds::Subresource;
 use mvcc::{Entry, Key};
-use route::{ResourceOperation, Verb};
+use route::{ResourceOperation, ResourceVerb};
 use schema::Tree;
 use std::sync::Arc;
 
@@ -62,16 +62,16 @@ pub(crate) enum WriteOutcome {
     Updated(Arc<Entry>),
     /// Nothing is stored: the result of a dry run, with whether the object would be created, or the last
     /// content of an object that was deleted by an update.
-    Only(Tree, bool),
+    NotStored(Tree, bool),
 }
 
 /// Handles a request for a resource or a subresource of an object.
 pub(crate) async fn serve(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     target: ResourceOperation,
     bytes: Bytes,
-) -> ApiResult<Reply> {
+) -> ApiResult<ApiResponse> {
     if let Some(text) = kind.strategy.deprecation() {
         context.warnings.add(text);
     }
@@ -80,27 +80,29 @@ pub(crate) async fn serve(
     }
     history::check_query(
         context,
-        matches!(target.verb, Verb::Get | Verb::List) && target.sub != Subresource::Scale,
+        matches!(target.verb, ResourceVerb::Get | ResourceVerb::List) && target.sub != Subresource::Scale,
     )?;
     // Each handler is boxed; otherwise the future of a GET would be as large as that of the largest handler.
-    let answer: BoxFuture<'_, ApiResult<Reply>> = match (target.verb, target.sub) {
-        (Verb::Get, Subresource::Scale) => in_box(|| scale::get(context, kind)),
-        (Verb::Update, Subresource::Scale) => in_box(|| scale::update(context, kind, bytes)),
-        (Verb::Patch, Subresource::Scale) => in_box(|| scale::patch(context, kind, bytes)),
-        (Verb::Create, Subresource::Binding) => in_box(|| pods::bind(context, kind, bytes)),
-        (Verb::Create, Subresource::Eviction) => in_box(|| pods::evict(context, kind, bytes)),
-        (Verb::Create, Subresource::Token) => in_box(|| token::create(context, kind, bytes)),
-        (Verb::Get, _) if context.query.first("history").is_some() => {
+    let answer: BoxFuture<'_, ApiResult<ApiResponse>> = match (target.verb, target.sub) {
+        (ResourceVerb::Get, Subresource::Scale) => in_box(|| scale::get(context, kind)),
+        (ResourceVerb::Update, Subresource::Scale) => in_box(|| scale::update(context, kind, bytes)),
+        (ResourceVerb::Patch, Subresource::Scale) => in_box(|| scale::patch(context, kind, bytes)),
+        (ResourceVerb::Create, Subresource::Binding) => in_box(|| pods::bind(context, kind, bytes)),
+        (ResourceVerb::Create, Subresource::Eviction) => in_box(|| pods::evict(context, kind, bytes)),
+        (ResourceVerb::Create, Subresource::Token) => in_box(|| token::create(context, kind, bytes)),
+        (ResourceVerb::Get, _) if context.query.first("history").is_some() => {
             in_box(|| history::report(context, kind))
         }
-        (Verb::Get, _) => in_box(|| get::get(context, kind)),
-        (Verb::List, _) => in_box(|| list::list(context, kind)),
-        (Verb::Watch, _) => in_box(|| watch::watch(context, kind)),
-        (Verb::Create, _) => in_box(|| create::create(context, kind, bytes)),
-        (Verb::Update, sub) => in_box(|| update::update(context, kind, sub, bytes)),
-        (Verb::Patch, sub) => in_box(|| patch::patch(context, kind, sub, bytes)),
-        (Verb::Delete, _) => in_box(|| delete::delete(context, kind, bytes)),
-        (Verb::DeleteCollection, _) => in_box(|| delete_collection::delete_collection(context, kind, bytes)),
+        (ResourceVerb::Get, _) => in_box(|| get::get(context, kind)),
+        (ResourceVerb::List, _) => in_box(|| list::list(context, kind)),
+        (ResourceVerb::Watch, _) => in_box(|| watch::watch(context, kind)),
+        (ResourceVerb::Create, _) => in_box(|| create::create(context, kind, bytes)),
+        (ResourceVerb::Update, sub) => in_box(|| update::update(context, kind, sub, bytes)),
+        (ResourceVerb::Patch, sub) => in_box(|| patch::patch(context, kind, sub, bytes)),
+        (ResourceVerb::Delete, _) => in_box(|| delete::delete(context, kind, bytes)),
+        (ResourceVerb::DeleteCollection, _) => {
+            in_box(|| delete_collection::delete_collection(context, kind, bytes))
+        }
     };
     answer.await
 }
@@ -112,41 +114,45 @@ fn first_then(first: Tree, again: impl Fn() -> ApiResult<Tree>) -> impl FnMut() 
     move || first.take().map_or_else(&again, Ok)
 }
 
-impl Context {
+impl RequestContext {
     /// The namespace of the stored object; empty for cluster-scoped objects, including Namespaces.
     pub(crate) fn namespace(&self) -> &str {
         if self.info.in_namespace { &self.info.namespace } else { "" }
     }
 
     /// The key of the object in the request path.
-    pub(crate) fn key(&self, kind: &Kind) -> Key {
+    pub(crate) fn key(&self, kind: &ServedKind) -> Key {
         Key::new(kind.stored_as.clone(), self.namespace(), self.info.path_name.as_str())
     }
 
     /// Negotiates the format of a response with one object.
-    pub(crate) fn accept_object(&self) -> ApiResult<Accepted> {
-        self.negotiate(Offer { table: true, partial: true, partial_list: true, watch: false })
+    pub(crate) fn accept_object(&self) -> ApiResult<AcceptedMedia> {
+        self.negotiate(OfferedMedia { table: true, partial: true, partial_list: true, watch: false })
     }
 
     /// A renderer for a kind and the accepted format.
-    pub(crate) fn renderer<'a>(&'a self, kind: &'a Kind, accepted: Accepted) -> ApiResult<Renderer<'a>> {
-        let include = if matches!(accepted.shape, Shape::Table(_)) {
-            Include::parse(self.query.text("includeObject"))?
+    pub(crate) fn renderer<'a>(
+        &'a self,
+        kind: &'a ServedKind,
+        accepted: AcceptedMedia,
+    ) -> ApiResult<ObjectRenderer<'a>> {
+        let include = if matches!(accepted.shape, ResponseShape::Table(_)) {
+            IncludeObjectPolicy::parse(self.query.text("includeObject"))?
         } else {
-            Include::Metadata
+            IncludeObjectPolicy::Metadata
         };
         let (codec, forms) = (&self.server.codec, &self.server.forms);
-        Ok(Renderer { codec, forms, kind, accepted, include, now: self.now, is_lean: false })
+        Ok(ObjectRenderer { codec, forms, kind, accepted, include, now: self.now, is_lean: false })
     }
 
     /// A response with one object.
     pub(crate) fn show(
         &self,
-        kind: &Kind,
-        accepted: Accepted,
+        kind: &ServedKind,
+        accepted: AcceptedMedia,
         code: u16,
-        content: Content<'_>,
-    ) -> ApiResult<Reply> {
+        content: ResponseContent<'_>,
+    ) -> ApiResult<ApiResponse> {
         let body = self.renderer(kind, accepted)?.single(content)?;
         Ok(self.reply(code, accepted, body))
     }
@@ -155,33 +161,33 @@ impl Context {
     /// used.
     pub(crate) fn show_fresh(
         &self,
-        kind: &Kind,
-        accepted: Accepted,
+        kind: &ServedKind,
+        accepted: AcceptedMedia,
         code: u16,
         entry: &Entry,
-    ) -> ApiResult<Reply> {
+    ) -> ApiResult<ApiResponse> {
         if kind.translation.is_none() {
-            return self.show(kind, accepted, code, Content::Entry(entry, entry.revision));
+            return self.show(kind, accepted, code, ResponseContent::Entry(entry, entry.revision));
         }
         let tree = self.server.codec.tree(kind, entry, entry.revision)?;
-        self.show(kind, accepted, code, Content::Tree(&tree))
+        self.show(kind, accepted, code, ResponseContent::Tree(&tree))
     }
 
     /// The response to a write.
     pub(crate) fn show_written(
         &self,
-        kind: &Kind,
-        accepted: Accepted,
+        kind: &ServedKind,
+        accepted: AcceptedMedia,
         written: &WriteOutcome,
-    ) -> ApiResult<Reply> {
+    ) -> ApiResult<ApiResponse> {
         match written {
             WriteOutcome::Created(entry) => {
                 self.created.get_or_init(|| entry.object.key.name.clone());
                 self.show_fresh(kind, accepted, 201, entry)
             }
             WriteOutcome::Updated(entry) => self.show_fresh(kind, accepted, 200, entry),
-            WriteOutcome::Only(tree, created) => {
-                self.show(kind, accepted, if *created { 201 } else { 200 }, Content::Tree(tree))
+            WriteOutcome::NotStored(tree, created) => {
+                self.show(kind, accepted, if *created { 201 } else { 200 }, ResponseContent::Tree(tree))
             }
         }
     }

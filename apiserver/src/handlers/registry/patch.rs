@@ -4,26 +4,26 @@
 use super::body::{ExpectedKind, custom, json_type};
 use super::update::{self, UpdatedObject};
 use super::{apply, create};
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::encoding::negotiate::{self, PatchType};
-use crate::resources::encoding::reply::Reply;
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::options::{FieldValidation, WriteOptions, WriteVerb};
-use crate::resources::status::{ApiError, ApiResult, Cause};
-use crate::state::context::Context;
+use crate::resources::status::{ApiError, ApiResult, StatusCause};
+use crate::state::context::RequestContext;
 use bytes::Bytes;
 use kinds::Subresource;
-use schema::decode::{CompleteError, Completed};
+use schema::decode::{CompleteError, RemovedFields};
 use schema::patch::{self, PatchError};
 use schema::{Tree, decode};
 use std::sync::Arc;
 
 /// Patches the object in the request path.
 pub(super) async fn patch(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     sub: Subresource,
     bytes: Bytes,
-) -> ApiResult<Reply> {
+) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     let patch_type = negotiate::patch_type(context.content_type())?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Patch(patch_type))?;
@@ -31,7 +31,7 @@ pub(super) async fn patch(
         let written = Box::pin(apply::apply(context, kind, sub, &options, &bytes)).await?;
         return context.show_written(kind, accepted, &written);
     }
-    let patch = Patch::read(patch_type, &bytes)?;
+    let patch = ParsedPatch::read(patch_type, &bytes)?;
     let written = update::apply(context, kind, sub, &options, |old| {
         let complete = if update::is_read_complete(kind) { old } else { &Tree::Null };
         let mut wanted = patch.apply(context, ExpectedKind::of(kind), old, complete, options.validation)?;
@@ -45,13 +45,13 @@ pub(super) async fn patch(
 }
 
 /// A patch body, parsed once and applied again if the object changes meanwhile.
-pub(super) struct Patch {
+pub(super) struct ParsedPatch {
     patch_type: PatchType,
     tree: Tree,
     strict: Vec<String>,
 }
 
-impl Patch {
+impl ParsedPatch {
     /// Parses a patch body.
     pub(super) fn read(patch_type: PatchType, bytes: &[u8]) -> ApiResult<Self> {
         let prefix = if patch_type == PatchType::Strategic { "" } else { "error decoding patch: " };
@@ -67,7 +67,7 @@ impl Patch {
                     );
                     return Err(ApiError::TooLarge(format!("Request entity too large: {text}")));
                 }
-                let read = decode::typed(patch::operations_schema(), decode::Syntax::Json, bytes)
+                let read = decode::typed(patch::operations_schema(), decode::BodySyntax::Json, bytes)
                     .map_err(|error| bad(&error))?;
                 read.strict.into_iter().map(|text| format!("json patch {text}")).collect()
             }
@@ -90,7 +90,7 @@ impl Patch {
     /// and has its defaults, so that the parts that the patch does not change are skipped, and else null.
     pub(super) fn apply(
         &self,
-        context: &Context,
+        context: &RequestContext,
         expected: ExpectedKind<'_>,
         old: &Tree,
         complete: &Tree,
@@ -112,14 +112,15 @@ impl Patch {
             custom::check_identity(expected, &wanted)?;
         }
         self.check_type(expected, &wanted).map_err(|why| invalid(&shown(), &why))?;
-        let Completed { unknown, empties } = match decode::complete(expected.schema, &mut wanted, complete) {
-            Ok(completed) => completed,
-            Err(CompleteError::Defaults(error)) => return Err(error.into()),
-            Err(CompleteError::Type(error)) if self.patch_type == PatchType::Strategic => {
-                return Err(invalid(&shown(), &patch::restore_error(error)));
-            }
-            Err(CompleteError::Type(error)) => return Err(invalid(&shown(), &error.to_string())),
-        };
+        let RemovedFields { unknown, empties } =
+            match decode::complete(expected.schema, &mut wanted, complete) {
+                Ok(completed) => completed,
+                Err(CompleteError::Defaults(error)) => return Err(error.into()),
+                Err(CompleteError::Type(error)) if self.patch_type == PatchType::Strategic => {
+                    return Err(invalid(&shown(), &patch::restore_error(error)));
+                }
+                Err(CompleteError::Type(error)) => return Err(invalid(&shown(), &error.to_string())),
+            };
         context.empties.keep(empties);
         let complaints: Vec<String> = self
             .strict
@@ -164,7 +165,7 @@ fn mismatch(tree: &Tree, patch_type: PatchType) -> String {
 /// The error for a patch whose result is not a valid object: status 422 about the field `patch`.
 fn invalid(shown: &str, why: &str) -> ApiError {
     let message = format!("Invalid value: {}: {why}", kinds::field::quote(shown));
-    let cause = Cause { reason: "FieldValueInvalid".into(), message, field: "patch".into() };
+    let cause = StatusCause { reason: "FieldValueInvalid".into(), message, field: "patch".into() };
     ApiError::Invalid {
         group: String::new(),
         kind: String::new(),

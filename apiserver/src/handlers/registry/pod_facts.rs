@@ -3,13 +3,13 @@
 //! A node may list and watch all pods as soon as the cluster has a policy. Commands, environment variables, images, volumes
 //! and annotations are left out for it. A node to which a role also grants `get` for these pods sees them whole.
 
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::forms::{Form, FormKey};
-use crate::resources::encoding::render::{ListMeta, Renderer};
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::forms::{FormKey, ObjectForm};
+use crate::resources::encoding::render::{ListMeta, ObjectRenderer};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::resources::storage::codec::{Content, set_revision};
-use crate::state::context::Context;
-use access::rbac::Attributes;
+use crate::resources::storage::codec::{ResponseContent, set_revision};
+use crate::state::context::RequestContext;
+use access::rbac::RequestAttributes;
 use bytes::Bytes;
 use json_tree::json;
 use kinds::tree;
@@ -39,12 +39,16 @@ pub(super) struct NodeReader(String);
 
 impl NodeReader {
     /// Returns the reader of a list or a watch if the request has to be answered by this module.
-    pub(super) fn of(context: &Context, kind: &Kind, selected_node: Option<&str>) -> Option<Self> {
+    pub(super) fn of(
+        context: &RequestContext,
+        kind: &ServedKind,
+        selected_node: Option<&str>,
+    ) -> Option<Self> {
         if &*kind.stored_as != "pods" {
             return None;
         }
         let node = access::node::identity(&context.user).filter(|node| selected_node != Some(node))?;
-        let get = Attributes::resource("get", "", "pods").in_namespace(context.namespace());
+        let get = RequestAttributes::resource("get", "", "pods").in_namespace(context.namespace());
         context.check(&get).is_err().then(|| Self(node.to_owned()))
     }
 
@@ -56,7 +60,7 @@ impl NodeReader {
     /// Encodes a list.
     pub(super) fn list(
         &self,
-        renderer: Renderer<'_>,
+        renderer: ObjectRenderer<'_>,
         pods: &[Arc<Entry>],
         meta: &ListMeta,
     ) -> ApiResult<Bytes> {
@@ -64,16 +68,16 @@ impl NodeReader {
             pods.iter().map(|pod| self.hides(pod).then(|| of(renderer, pod, pod.revision)).transpose());
         let facts = facts.collect::<ApiResult<Vec<Option<Tree>>>>()?;
         let contents = pods.iter().zip(&facts).map(|(pod, facts)| match facts {
-            Some(facts) => Content::Tree(facts),
-            None => Content::Entry(pod, pod.revision),
+            Some(facts) => ResponseContent::Tree(facts),
+            None => ResponseContent::Entry(pod, pod.revision),
         });
         renderer.contents(&contents.collect::<Vec<_>>(), meta)
     }
 }
 
 /// The facts of a pod, with this resourceVersion. They are cached, because every node asks for the same ones.
-pub(super) fn of(renderer: Renderer<'_>, pod: &Entry, revision: Revision) -> ApiResult<Tree> {
-    let key = FormKey::new(pod.revision.0, renderer.kind, Form::PodFacts);
+pub(super) fn of(renderer: ObjectRenderer<'_>, pod: &Entry, revision: Revision) -> ApiResult<Tree> {
+    let key = FormKey::new(pod.revision.0, renderer.kind, ObjectForm::PodFacts);
     let json = renderer.forms.get(pod.revision.0, key, || {
         let whole = renderer.codec.tree(renderer.kind, pod, pod.revision)?;
         Ok::<_, ApiError>(Bytes::from(reduced(&whole).to_string()))

@@ -3,41 +3,47 @@
 //! Upstream: `pkg/registry/core/pod/storage`.
 
 use super::body::{self, ExpectedKind};
-use super::delete::{Admission, DeleteOutcome, delete_key};
+use super::delete::{DeleteAdmission, DeleteOutcome, delete_key};
 use super::propose::{ATTEMPTS_MAX, ProposalOutcome, linearizable, propose};
-use crate::handlers::admission::{Effects, Operation, Review, WriteAttributes, ask_about, prepare_binding};
-use crate::resources::catalog::Kind;
+use crate::handlers::admission::{
+    AdmissionEffects, AdmissionOperation, PluginRequest, WriteAttributes, ask_about, prepare_binding,
+};
+use crate::resources::catalog::ServedKind;
 use crate::resources::encoding::negotiate;
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::request::options::{DeleteOptions, WriteOptions, WriteVerb};
-use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
-use crate::state::context::Context;
-use api_objects::copies::VolumeCopy;
+use crate::resources::status::{ApiError, ApiResult, GroupResource, StatusCause};
+use crate::state::context::RequestContext;
+use api_objects::datasets::Dataset;
 use api_objects::directories::claim_uid;
 use bytes::Bytes;
 use json_tree::json;
 use kinds::core::binding as rules;
 use kinds::core::pod::binding;
-use kinds::core::pod::eviction::{self, Verdict};
+use kinds::core::pod::eviction::{self, EvictionDecision};
 use kinds::{Subresource, field, policy, tree};
 use mvcc::{Entry, Key, Precondition, Revision, View};
 use schema::{Schema, Tree};
 use std::sync::{Arc, LazyLock};
 
-fn pods(context: &Context) -> ApiResult<&Arc<Kind>> {
+fn pods(context: &RequestContext) -> ApiResult<&Arc<ServedKind>> {
     context.catalog.find("", "v1", "pods").ok_or(ApiError::NoSuchResource)
 }
 
 /// The response to a binding or an eviction.
-fn created(accepted: negotiate::Accepted) -> Reply {
+fn created(accepted: negotiate::AcceptedMedia) -> ApiResponse {
     static STATUS: LazyLock<Tree> = LazyLock::new(
         || json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
     );
-    reply::tree(201, negotiate::Accepted { shape: negotiate::Shape::Full, ..accepted }, &STATUS)
+    reply::tree(201, negotiate::AcceptedMedia { shape: negotiate::ResponseShape::Full, ..accepted }, &STATUS)
 }
 
 /// Binds a pod to a node: `pods/NAME/binding`, or `bindings` with the name in the body.
-pub(super) async fn bind(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+pub(super) async fn bind(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    bytes: Bytes,
+) -> ApiResult<ApiResponse> {
     static BINDING: LazyLock<Option<&Schema>> = LazyLock::new(|| schema::kind("", "v1", "Binding"));
     let accepted = context.accept_object()?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
@@ -61,7 +67,7 @@ pub(super) async fn bind(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> A
         return Err(ApiError::Plain(field::summary(&errors)));
     }
     let sub = context.info.subresource.as_str();
-    let (operation, dry_run) = (Operation::Create, options.dry_run);
+    let (operation, dry_run) = (AdmissionOperation::Create, options.dry_run);
     let wanted =
         ask_about(WriteAttributes { context, kind, sub, operation, dry_run, delete: None }, wanted).await?;
     let key = Key::new(pods.stored_as.clone(), context.namespace(), name.as_str());
@@ -74,8 +80,8 @@ pub(super) async fn bind(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> A
 }
 
 async fn bind_once(
-    context: &Context,
-    kind: &Kind,
+    context: &RequestContext,
+    kind: &ServedKind,
     key: &Key,
     wanted: &Tree,
     options: &WriteOptions,
@@ -104,13 +110,17 @@ async fn bind_once(
     drop(pod);
     let preconditions = vec![Precondition::AtRevision(key.clone(), entry.revision)];
     Ok(matches!(
-        propose(context, preconditions, vec![mvcc::Operation::Put(object)]).await?,
+        propose(context, preconditions, vec![mvcc::WriteOperation::Put(object)]).await?,
         ProposalOutcome::Applied(..)
     ))
 }
 
 /// Evicts a pod if its disruption budget permits it.
-pub(super) async fn evict(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+pub(super) async fn evict(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    bytes: Bytes,
+) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
     let schema = schema::kind("policy", "v1", "Eviction").ok_or(ApiError::NoSuchResource)?;
@@ -140,12 +150,14 @@ pub(super) async fn evict(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> 
 }
 
 /// The version of the Eviction in the body. The older version v1beta1 is still accepted.
-fn eviction_version(context: &Context, bytes: &[u8]) -> &'static str {
+fn eviction_version(context: &RequestContext, bytes: &[u8]) -> &'static str {
     let version = match negotiate::body_format(context.content_type()) {
-        Ok(negotiate::Format::Protobuf) => {
+        Ok(negotiate::MediaFormat::Protobuf) => {
             schema::protobuf::unwrap(bytes).map(|envelope| envelope.api_version).unwrap_or_default()
         }
-        Ok(negotiate::Format::Yaml) => api_version(schema::decode::yaml(bytes).ok().map(|(tree, _)| tree)),
+        Ok(negotiate::MediaFormat::Yaml) => {
+            api_version(schema::decode::yaml(bytes).ok().map(|(tree, _)| tree))
+        }
         _ => api_version(schema::decode::json(bytes).ok().map(|(tree, _)| tree)),
     };
     if version == "policy/v1beta1" { "v1beta1" } else { "v1" }
@@ -157,18 +169,18 @@ fn api_version(body: Option<Tree>) -> String {
 
 /// Runs admission for the eviction. The deletion that follows is not checked again.
 async fn review_eviction(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     wanted: &mut Tree,
     options: &WriteOptions,
 ) -> ApiResult<()> {
-    let (sub, operation, dry_run) = (Subresource::Eviction, Operation::Create, options.dry_run);
+    let (sub, operation, dry_run) = (Subresource::Eviction, AdmissionOperation::Create, options.dry_run);
     let subject = WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None };
     *wanted = ask_about(subject, std::mem::take(wanted)).await?;
     let view = linearizable(context).await?;
     // Nothing is written with these preconditions: the eviction reads the pod again.
-    let mut effects = Effects::default();
-    let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+    let mut effects = AdmissionEffects::default();
+    let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
     crate::handlers::admission::mutate(&mut review, wanted, None)?;
     crate::handlers::admission::validate(&mut review, wanted, None)
 }
@@ -179,13 +191,17 @@ fn delete_options(wanted: &Tree) -> ApiResult<DeleteOptions> {
     tree::remove(&mut inside, "apiVersion");
     tree::remove(&mut inside, "kind");
     let bytes = serde_json::to_vec(&inside).map_err(|error| ApiError::Internal(error.to_string()))?;
-    DeleteOptions::parse(&crate::resources::request::query::Query::default(), &bytes, || {
-        Ok(negotiate::Format::Json)
+    DeleteOptions::parse(&crate::resources::request::query::QueryParams::default(), &bytes, || {
+        Ok(negotiate::MediaFormat::Json)
     })
 }
 
 /// Evicts the pod, and tries again if the pod or its budget changes meanwhile.
-async fn evict_key(context: &Context, kind: &Arc<Kind>, delete: &DeleteOptions) -> ApiResult<()> {
+async fn evict_key(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    delete: &DeleteOptions,
+) -> ApiResult<()> {
     let key = context.key(kind);
     for _ in 0..ATTEMPTS_MAX {
         let view = linearizable(context).await?;
@@ -203,11 +219,12 @@ async fn evict_key(context: &Context, kind: &Arc<Kind>, delete: &DeleteOptions) 
             delete.revision = delete.revision.map(|_| marked.to_string());
         }
         let is_another = delete.uid.as_deref().is_some_and(|uid| uid != &*entry.object.uid);
-        match delete_key(context, kind, &key, &delete, Admission::Passed).await {
+        match delete_key(context, kind, &key, &delete, DeleteAdmission::Passed).await {
             // The pod changed after the budgets were checked: check them again.
             Err(ApiError::Conflict { .. }) if ties_revision && !is_another => {}
             deleted => {
-                let (DeleteOutcome::Gone(..) | DeleteOutcome::Waiting(_) | DeleteOutcome::Dry(..)) = deleted?;
+                let (DeleteOutcome::Deleted(..) | DeleteOutcome::Waiting(_) | DeleteOutcome::DryRun(..)) =
+                    deleted?;
                 warning.into_iter().for_each(|text| context.warnings.add(text));
                 return Ok(());
             }
@@ -217,15 +234,14 @@ async fn evict_key(context: &Context, kind: &Arc<Kind>, delete: &DeleteOptions) 
 }
 
 /// Tells the user who drains a node that the successor of a pod will wait for it.
-fn volume_warning(context: &Context, view: &View, pod: &Tree) -> Option<String> {
+fn volume_warning(context: &RequestContext, view: &View, pod: &Tree) -> Option<String> {
     let objects = context.objects(view);
     let (namespace, node) = (tree::str_at(pod, "metadata.namespace"), tree::str_at(pod, "spec.nodeName"));
     let is_built_in = |name: &&str| {
         objects.core("persistentvolumeclaims", namespace, name).is_some_and(|claim| {
             let volume = objects.core("persistentvolumes", "", tree::str_at(&claim, "spec.volumeName"));
             volume.is_some_and(|volume| {
-                VolumeCopy::of(&volume).is_some()
-                    && claim_uid(&volume) == tree::str_at(&claim, "metadata.uid")
+                Dataset::of(&volume).is_some() && claim_uid(&volume) == tree::str_at(&claim, "metadata.uid")
             })
         })
     };
@@ -242,7 +258,7 @@ fn volume_warning(context: &Context, view: &View, pod: &Tree) -> Option<String> 
 }
 
 /// The permission to evict a pod.
-struct Grant {
+struct EvictionGrant {
     /// It applies only to the current revision of the pod.
     at_this_revision: bool,
     /// The disruption budget to update, if any.
@@ -251,13 +267,13 @@ struct Grant {
 
 /// A disruption budget with one disruption less, and the stored object that it replaces.
 struct ChargedBudget {
-    kind: Arc<Kind>,
+    kind: Arc<ServedKind>,
     entry: Arc<Entry>,
     tree: Tree,
 }
 
 /// Checks the disruption budgets in the namespace of the pod. Returns an error if they forbid the eviction.
-fn grant(context: &Context, view: &View, pod: &Tree) -> ApiResult<Grant> {
+fn grant(context: &RequestContext, view: &View, pod: &Tree) -> ApiResult<EvictionGrant> {
     let budgets =
         context.catalog.find("policy", "v1", "poddisruptionbudgets").ok_or(ApiError::NoSuchResource)?;
     let namespace = tree::str_at(pod, "metadata.namespace");
@@ -271,20 +287,20 @@ fn grant(context: &Context, view: &View, pod: &Tree) -> ApiResult<Grant> {
     }
     let trees: Vec<Tree> = selecting.iter().map(|(_, budget)| budget.clone()).collect();
     match eviction::decide(pod, &trees, context.now) {
-        Verdict::Delete { at_this_revision } => Ok(Grant { at_this_revision, budget: None }),
-        Verdict::Charge(tree) => {
+        EvictionDecision::Delete { at_this_revision } => Ok(EvictionGrant { at_this_revision, budget: None }),
+        EvictionDecision::Charge(tree) => {
             let charged = selecting.into_iter().next().map(|(entry, _)| ChargedBudget { kind: budgets.clone(), entry, tree: *tree });
-            Ok(Grant { at_this_revision: false, budget: charged })
+            Ok(EvictionGrant { at_this_revision: false, budget: charged })
         }
-        Verdict::TooManyRequests { cause, retry_after_seconds } => Err(ApiError::TooManyRequests {
+        EvictionDecision::TooManyRequests { cause, retry_after_seconds } => Err(ApiError::TooManyRequests {
             text: "Cannot evict pod as it would violate the pod's disruption budget.".to_owned(),
-            causes: vec![Cause { reason: "DisruptionBudget".to_owned(), message: cause, field: String::new() }],
+            causes: vec![StatusCause { reason: "DisruptionBudget".to_owned(), message: cause, field: String::new() }],
             retry_after: retry_after_seconds.unwrap_or(0),
         }),
-        Verdict::Forbidden { budget, text } => {
+        EvictionDecision::Forbidden { budget, text } => {
             Err(ApiError::forbidden(&GroupResource::new("policy", "poddisruptionbudget"), &budget, text))
         }
-        Verdict::SeveralBudgets => Err(ApiError::Plain(
+        EvictionDecision::SeveralBudgets => Err(ApiError::Plain(
             "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support."
                 .to_owned(),
         )),
@@ -302,8 +318,8 @@ fn wanted_is(entry: &Entry, delete: &DeleteOptions) -> bool {
 /// deleted. Returns the new revision. Both are written in one transaction, so that a disruption is not
 /// counted twice.
 async fn mark(
-    context: &Context,
-    kind: &Kind,
+    context: &RequestContext,
+    kind: &ServedKind,
     entry: &Arc<Entry>,
     mut pod: Tree,
     charged: Option<ChargedBudget>,
@@ -315,10 +331,10 @@ async fn mark(
     let mut operations = Vec::new();
     if let Some(ChargedBudget { kind, entry, tree }) = charged {
         let key = entry.object.key.clone();
-        operations.push(mvcc::Operation::Put(codec.object(&kind, key.clone(), &tree)?));
+        operations.push(mvcc::WriteOperation::Put(codec.object(&kind, key.clone(), &tree)?));
         preconditions.push(Precondition::AtRevision(key, entry.revision));
     }
-    operations.push(mvcc::Operation::Put(codec.object(kind, key, &pod)?));
+    operations.push(mvcc::WriteOperation::Put(codec.object(kind, key, &pod)?));
     match propose(context, preconditions, operations).await? {
         ProposalOutcome::Applied(_, revision) => Ok(Some(revision)),
         ProposalOutcome::Refused(_) => Ok(None),

@@ -2,9 +2,9 @@
 
 use super::capacity;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
-use mvcc::{Entry, Operation, Outcome, Precondition, Revision, Transaction, View};
-use raft_store::{ProposeError, ReadError};
+use crate::state::context::RequestContext;
+use mvcc::{CommandOutcome, Entry, Precondition, Revision, Transaction, View, WriteOperation};
+use raft_store::{ProposeError, StoreReadError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(super) const RETRIES_MAX: usize = 1000;
 const WAIT_SECONDS_MAX: u64 = 3;
 
 /// Returns a view that contains all acknowledged writes.
-pub(crate) async fn linearizable(context: &Context) -> ApiResult<View> {
+pub(crate) async fn linearizable(context: &RequestContext) -> ApiResult<View> {
     if let Some(staging) = &context.staging {
         return Ok(staging.view());
     }
@@ -29,7 +29,7 @@ pub(crate) async fn linearizable(context: &Context) -> ApiResult<View> {
 }
 
 /// Returns a view that contains at least `revision`, waiting up to [`WAIT_SECONDS_MAX`] seconds for it.
-pub(crate) async fn view_at_least(context: &Context, revision: u64) -> ApiResult<View> {
+pub(crate) async fn view_at_least(context: &RequestContext, revision: u64) -> ApiResult<View> {
     let view = context.server.store.view();
     if view.revision().0 >= revision {
         return Ok(view);
@@ -44,7 +44,7 @@ pub(crate) async fn view_at_least(context: &Context, revision: u64) -> ApiResult
     }
 }
 
-fn read_error(error: &ReadError) -> ApiError {
+fn read_error(error: &StoreReadError) -> ApiError {
     ApiError::Unavailable(error.to_string())
 }
 
@@ -58,9 +58,9 @@ pub(crate) enum ProposalOutcome {
 
 /// Proposes a transaction with the fence of the request.
 pub(crate) async fn propose(
-    context: &Context,
+    context: &RequestContext,
     preconditions: Vec<Precondition>,
-    operations: Vec<Operation>,
+    operations: Vec<WriteOperation>,
 ) -> ApiResult<ProposalOutcome> {
     let outcome = match &context.staging {
         Some(staging) => {
@@ -79,16 +79,16 @@ pub(crate) async fn propose(
         }
     };
     match outcome {
-        Ok(Outcome::Applied { entries, last, .. }) => Ok(ProposalOutcome::Applied(entries, last)),
-        Ok(Outcome::Refused { .. })
+        Ok(CommandOutcome::Applied { entries, last, .. }) => Ok(ProposalOutcome::Applied(entries, last)),
+        Ok(CommandOutcome::Refused { .. })
             if context.epoch.is_some_and(|epoch| !context.server.store.is_in(epoch)) =>
         {
             Err(crate::state::saved::abandoned())
         }
-        Ok(Outcome::Refused { precondition: mvcc::REFUSED_BY_FENCE, .. }) => {
+        Ok(CommandOutcome::Refused { precondition: mvcc::REFUSED_BY_FENCE, .. }) => {
             Err(ApiError::Unavailable("the client is no longer the leader in its term".into()))
         }
-        Ok(Outcome::Refused { precondition, .. }) => Ok(ProposalOutcome::Refused(precondition)),
+        Ok(CommandOutcome::Refused { precondition, .. }) => Ok(ProposalOutcome::Refused(precondition)),
         Err(error @ ProposeError::TooLarge { .. }) => {
             Err(ApiError::TooLarge(format!("Request entity too large: {error}")))
         }

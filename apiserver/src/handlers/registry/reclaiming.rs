@@ -4,12 +4,12 @@ use api_objects::directories::{self, KEPT, UNUSED};
 use api_objects::kept::COPIES;
 use api_objects::tree::{remove, str_at};
 use json_tree::Value;
-use mvcc::Object;
+use mvcc::StoredObject;
 
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 
 /// Whether the write of a Node or a PersistentVolume is one of the steps that `api_objects::directories` describes.
-pub(super) fn deletes_volume(context: &Context, object: &Object) -> bool {
+pub(super) fn deletes_volume(context: &RequestContext, object: &StoredObject) -> bool {
     let (codec, view) = (&context.server.codec, context.server.store.view());
     let old = view.entry(&object.key).and_then(|entry| codec.stored_tree(&entry.object).ok());
     old.zip(codec.stored_tree(object).ok()).is_some_and(|(old, new)| is_step(old, new))

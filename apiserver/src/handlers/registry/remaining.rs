@@ -1,9 +1,9 @@
 //! The objects that a list or the beginning of a watch still has to send. They cost nothing while the store has their versions.
 //! A slow client keeps them beyond that, and they then count for its party.
 
-use crate::filters::bodies::{Outlet, Room};
+use crate::filters::bodies::{ResponseSender, SendPermit};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use mvcc::{Entry, Revision};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// Interval at which the memory is counted again.
 const COUNT_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) struct Remaining {
+pub(super) struct UnsentObjects {
     entries: VecDeque<Arc<Entry>>,
     stored_bytes: usize,
     /// The revision at which the store has them; `None` for copies that a conversion webhook has made.
@@ -24,7 +24,7 @@ pub(super) struct Remaining {
 }
 
 /// Why no further object is sent.
-pub(super) enum Interruption {
+pub(super) enum SendInterruption {
     ClientGone,
     NoMemory(ApiError),
 }
@@ -33,10 +33,10 @@ pub(super) fn stored_bytes<'a>(entries: impl IntoIterator<Item = &'a Arc<Entry>>
     entries.into_iter().map(|entry| entry.object.bytes.len()).sum()
 }
 
-impl Remaining {
+impl UnsentObjects {
     /// Fails if the party has no room.
     pub(super) fn new(
-        context: &Context,
+        context: &RequestContext,
         entries: Vec<Arc<Entry>>,
         revision: Option<Revision>,
         other_bytes: usize,
@@ -60,23 +60,23 @@ impl Remaining {
     /// Waits for room for the next piece. A watch that takes long gives its seats back.
     pub(super) async fn room(
         &mut self,
-        context: &Context,
-        outlet: &Outlet,
+        context: &RequestContext,
+        outlet: &ResponseSender,
         bytes: usize,
-    ) -> Result<Room, Interruption> {
+    ) -> Result<SendPermit, SendInterruption> {
         loop {
             if Instant::now() >= self.count_at {
                 context.initial_seats.iter().for_each(|seats| seats.release());
-                self.count(context).map_err(Interruption::NoMemory)?;
+                self.count(context).map_err(SendInterruption::NoMemory)?;
                 self.count_at = Instant::now() + COUNT_PAUSE;
             }
             if let Ok(room) = tokio::time::timeout_at(self.count_at, outlet.room(bytes)).await {
-                return room.map_err(|_| Interruption::ClientGone);
+                return room.map_err(|_| SendInterruption::ClientGone);
             }
         }
     }
 
-    fn count(&self, context: &Context) -> ApiResult<()> {
+    fn count(&self, context: &RequestContext) -> ApiResult<()> {
         let is_shared = self.revision.is_some_and(|revision| revision >= context.server.store.oldest());
         context.keep(self.other_bytes + if is_shared { 0 } else { self.stored_bytes })
     }

@@ -2,16 +2,16 @@
 //!
 //! Upstream: `pkg/registry/authentication`, `pkg/registry/authorization`.
 
-use crate::handlers::admission::{Operation, WriteAttributes, ask_about};
+use crate::handlers::admission::{AdmissionOperation, WriteAttributes, ask_about};
 use crate::handlers::registry;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
-use crate::resources::encoding::negotiate::Offer;
-use crate::resources::encoding::reply::Reply;
+use crate::resources::encoding::negotiate::OfferedMedia;
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::options::{WriteOptions, WriteVerb};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::resources::storage::codec::Content;
-use crate::state::context::Context;
+use crate::resources::storage::codec::ResponseContent;
+use crate::state::context::RequestContext;
 use crate::state::record::token_use;
 use access::rbac;
 use bytes::Bytes;
@@ -21,9 +21,17 @@ use schema::Tree;
 use std::sync::Arc;
 
 /// Responds to a review.
-pub(crate) async fn serve(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
-    let accepted =
-        context.negotiate(Offer { table: false, partial: false, partial_list: false, watch: false })?;
+pub(crate) async fn serve(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    bytes: Bytes,
+) -> ApiResult<ApiResponse> {
+    let accepted = context.negotiate(OfferedMedia {
+        table: false,
+        partial: false,
+        partial_list: false,
+        watch: false,
+    })?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
     let mut review = registry::decode_body(context, kind, &bytes, options.validation)?;
     if kind.resource.namespaced {
@@ -44,15 +52,15 @@ pub(crate) async fn serve(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> 
         let (word, group) = kind.strategy.error_kind();
         return Err(ApiError::invalid(group, word, "", &errors));
     }
-    let (operation, dry_run) = (Operation::Create, options.dry_run);
+    let (operation, dry_run) = (AdmissionOperation::Create, options.dry_run);
     let mut review =
         ask_about(WriteAttributes { context, kind, sub: "", operation, dry_run, delete: None }, review)
             .await?;
     answer(context, kind, &mut review).await;
-    context.show(kind, accepted, 201, Content::Tree(&review))
+    context.show(kind, accepted, 201, ResponseContent::Tree(&review))
 }
 
-async fn answer(context: &Context, kind: &Kind, review: &mut Tree) {
+async fn answer(context: &RequestContext, kind: &ServedKind, review: &mut Tree) {
     let server = &context.server;
     let permissions = server.permissions();
     let status = match kind.resource.plural.as_str() {

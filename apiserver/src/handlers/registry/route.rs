@@ -2,11 +2,11 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/endpoints`.
 
-use crate::resources::catalog::{Kind, SubresourceInfo};
+use crate::resources::catalog::{ServedKind, SubresourceInfo};
 use crate::resources::encoding::negotiate;
 use crate::resources::request::info::RequestInfo;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use http::Method;
 use kinds::Subresource;
 
@@ -16,7 +16,7 @@ const CUSTOM_PATCH_TYPES: &str =
 
 /// The operation on a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verb {
+pub(crate) enum ResourceVerb {
     Create,
     Get,
     List,
@@ -30,13 +30,13 @@ pub(crate) enum Verb {
 /// An operation on a resource or a subresource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ResourceOperation {
-    pub(crate) verb: Verb,
+    pub(crate) verb: ResourceVerb,
     pub(crate) sub: Subresource,
 }
 
 /// A subresource that is forwarded to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stream {
+pub(crate) enum StreamSubresource {
     Exec,
     Attach,
     PortForward,
@@ -48,30 +48,32 @@ pub(crate) enum Stream {
 
 /// The handler of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(crate) enum RequestRoute {
     Resource(ResourceOperation),
-    Connect(Stream),
+    Connect(StreamSubresource),
     Review,
 }
 
 /// Finds the handler of a request and checks path, method, patch type and `Accept`.
-pub(crate) fn find(kind: &Kind, context: &Context) -> ApiResult<Route> {
+pub(crate) fn find(kind: &ServedKind, context: &RequestContext) -> ApiResult<RequestRoute> {
     let route = route(kind, &context.info, &context.method, context.query.flag("watch"))?;
-    if let Route::Resource(ResourceOperation { verb: Verb::Patch, .. }) = route {
+    if let RequestRoute::Resource(ResourceOperation { verb: ResourceVerb::Patch, .. }) = route {
         let patch_type = negotiate::patch_type(context.content_type())?;
         if kind.custom.is_some() && patch_type == negotiate::PatchType::Strategic {
             return Err(ApiError::UnsupportedMediaType(CUSTOM_PATCH_TYPES.to_owned()));
         }
     }
-    if !matches!(route, Route::Connect(_)) {
-        let listable =
-            matches!(route, Route::Resource(ResourceOperation { verb: Verb::List | Verb::Watch, .. }));
+    if !matches!(route, RequestRoute::Connect(_)) {
+        let listable = matches!(
+            route,
+            RequestRoute::Resource(ResourceOperation { verb: ResourceVerb::List | ResourceVerb::Watch, .. })
+        );
         negotiate::route_accepts(context.accept(), listable)?;
     }
     Ok(route)
 }
 
-fn route(kind: &Kind, info: &RequestInfo, method: &Method, watch: bool) -> ApiResult<Route> {
+fn route(kind: &ServedKind, info: &RequestInfo, method: &Method, watch: bool) -> ApiResult<RequestRoute> {
     if kind.resource.namespaced != info.in_namespace {
         return across_namespaces(kind, info, method, watch);
     }
@@ -94,7 +96,12 @@ fn route(kind: &Kind, info: &RequestInfo, method: &Method, watch: bool) -> ApiRe
 }
 
 /// A namespaced collection across all namespaces supports only list and watch.
-fn across_namespaces(kind: &Kind, info: &RequestInfo, method: &Method, watch: bool) -> ApiResult<Route> {
+fn across_namespaces(
+    kind: &ServedKind,
+    info: &RequestInfo,
+    method: &Method,
+    watch: bool,
+) -> ApiResult<RequestRoute> {
     let listable = kind.resource.namespaced && kind.has_verb("list");
     if !listable || !info.path_name.is_empty() || !info.subresource.is_empty() {
         return Err(ApiError::NoSuchResource);
@@ -106,52 +113,64 @@ fn across_namespaces(kind: &Kind, info: &RequestInfo, method: &Method, watch: bo
     }
 }
 
-fn collection(kind: &Kind, info: &RequestInfo, method: &Method, watch: bool) -> ApiResult<Route> {
+fn collection(
+    kind: &ServedKind,
+    info: &RequestInfo,
+    method: &Method,
+    watch: bool,
+) -> ApiResult<RequestRoute> {
     let verb = match *method {
-        Method::POST if kind.has_verb("create") && !info.watch_prefix => Verb::Create,
+        Method::POST if kind.has_verb("create") && !info.watch_prefix => ResourceVerb::Create,
         Method::GET if kind.has_verb("list") => {
             if watch || info.watch_prefix {
                 may(kind, "watch")?;
-                Verb::Watch
+                ResourceVerb::Watch
             } else {
-                Verb::List
+                ResourceVerb::List
             }
         }
-        Method::DELETE if kind.has_verb("deletecollection") && !info.watch_prefix => Verb::DeleteCollection,
+        Method::DELETE if kind.has_verb("deletecollection") && !info.watch_prefix => {
+            ResourceVerb::DeleteCollection
+        }
         _ => return Err(ApiError::MethodNotAllowed),
     };
     if kind.is_stored() {
-        return Ok(Route::Resource(ResourceOperation { verb, sub: Subresource::None }));
+        return Ok(RequestRoute::Resource(ResourceOperation { verb, sub: Subresource::None }));
     }
     Ok(if kind.resource.plural == "bindings" {
-        Route::Resource(ResourceOperation { verb, sub: Subresource::Binding })
+        RequestRoute::Resource(ResourceOperation { verb, sub: Subresource::Binding })
     } else {
-        Route::Review
+        RequestRoute::Review
     })
 }
 
-fn item(kind: &Kind, info: &RequestInfo, method: &Method) -> ApiResult<Route> {
+fn item(kind: &ServedKind, info: &RequestInfo, method: &Method) -> ApiResult<RequestRoute> {
     if !kind.is_stored() {
         return Err(ApiError::NoSuchResource);
     }
     let (verb, word) = match *method {
-        Method::GET if info.watch_prefix => (Verb::Watch, "watch"),
+        Method::GET if info.watch_prefix => (ResourceVerb::Watch, "watch"),
         _ if info.watch_prefix => return Err(ApiError::MethodNotAllowed),
-        Method::GET => (Verb::Get, "get"),
-        Method::PUT => (Verb::Update, "update"),
-        Method::PATCH => (Verb::Patch, "patch"),
-        Method::DELETE => (Verb::Delete, "delete"),
+        Method::GET => (ResourceVerb::Get, "get"),
+        Method::PUT => (ResourceVerb::Update, "update"),
+        Method::PATCH => (ResourceVerb::Patch, "patch"),
+        Method::DELETE => (ResourceVerb::Delete, "delete"),
         _ => return Err(ApiError::MethodNotAllowed),
     };
     may(kind, word)?;
-    Ok(Route::Resource(ResourceOperation { verb, sub: Subresource::None }))
+    Ok(RequestRoute::Resource(ResourceOperation { verb, sub: Subresource::None }))
 }
 
-fn may(kind: &Kind, word: &str) -> ApiResult<()> {
+fn may(kind: &ServedKind, word: &str) -> ApiResult<()> {
     if kind.has_verb(word) { Ok(()) } else { Err(ApiError::MethodNotAllowed) }
 }
 
-fn subresource(plural: &str, sub: &SubresourceInfo, info: &RequestInfo, method: &Method) -> ApiResult<Route> {
+fn subresource(
+    plural: &str,
+    sub: &SubresourceInfo,
+    info: &RequestInfo,
+    method: &Method,
+) -> ApiResult<RequestRoute> {
     let word = match *method {
         Method::GET => "get",
         Method::POST => "create",
@@ -169,24 +188,24 @@ fn subresource(plural: &str, sub: &SubresourceInfo, info: &RequestInfo, method: 
         return Err(ApiError::MethodNotAllowed);
     }
     let stream = match (plural, sub.name) {
-        (_, "exec") => Some(Stream::Exec),
-        (_, "attach") => Some(Stream::Attach),
-        (_, "portforward") => Some(Stream::PortForward),
-        (_, "log") => Some(Stream::Log),
-        ("nodes", "proxy") => Some(Stream::NodeProxy),
-        ("pods", "proxy") => Some(Stream::PodProxy),
-        ("services", "proxy") => Some(Stream::ServiceProxy),
+        (_, "exec") => Some(StreamSubresource::Exec),
+        (_, "attach") => Some(StreamSubresource::Attach),
+        (_, "portforward") => Some(StreamSubresource::PortForward),
+        (_, "log") => Some(StreamSubresource::Log),
+        ("nodes", "proxy") => Some(StreamSubresource::NodeProxy),
+        ("pods", "proxy") => Some(StreamSubresource::PodProxy),
+        ("services", "proxy") => Some(StreamSubresource::ServiceProxy),
         _ => None,
     };
     if let Some(stream) = stream {
-        return Ok(Route::Connect(stream));
+        return Ok(RequestRoute::Connect(stream));
     }
     let part = Subresource::parse(sub.name).ok_or(ApiError::NoSuchResource)?;
     let verb = match word {
-        "get" => Verb::Get,
-        "create" => Verb::Create,
-        "update" => Verb::Update,
-        _ => Verb::Patch,
+        "get" => ResourceVerb::Get,
+        "create" => ResourceVerb::Create,
+        "update" => ResourceVerb::Update,
+        _ => ResourceVerb::Patch,
     };
-    Ok(Route::Resource(ResourceOperation { verb, sub: part }))
+    Ok(RequestRoute::Resource(ResourceOperation { verb, sub: part }))
 }

@@ -2,23 +2,23 @@
 //!
 //! Upstream: `pkg/registry/apps/deployment/storage`, `k8s.io/apiextensions-apiserver/pkg/registry/customresource`.
 
-use super::apply::Config;
+use super::apply::ApplyConfiguration;
 use super::body::{self, ExpectedKind};
 use super::update::{self, UpdatedObject};
 use super::{WriteOutcome, get, managed, patch};
 use crate::handlers::custom::conversion;
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::negotiate::{self, Accepted, PatchType, Shape};
-use crate::resources::encoding::render::{self, Include};
-use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::negotiate::{self, AcceptedMedia, PatchType, ResponseShape};
+use crate::resources::encoding::render::{self, IncludeObjectPolicy};
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::request::options::{WriteOptions, WriteVerb};
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
-use crate::resources::storage::codec::Content;
-use crate::state::context::Context;
+use crate::resources::storage::codec::ResponseContent;
+use crate::state::context::RequestContext;
 use bytes::Bytes;
 use kinds::autoscaling::scale;
 use kinds::{Subresource, tree};
-use schema::fields::apply::scale::{self as managers_of, Replicas};
+use schema::fields::apply::scale::{self as managers_of, ReplicasField};
 use schema::{Schema, Tree};
 use std::sync::{Arc, LazyLock};
 
@@ -29,7 +29,7 @@ fn expected() -> ExpectedKind<'static> {
 }
 
 /// The scale of a stored object, with its field managers, as the base of an update.
-fn of(context: &Context, kind: &Kind, parent: &Tree) -> ApiResult<Tree> {
+fn of(context: &RequestContext, kind: &ServedKind, parent: &Tree) -> ApiResult<Tree> {
     let mut current = kind.scale_of(parent);
     let managers = tree::at(parent, "metadata.managedFields");
     let managers = managers_of::of_parent(managers, &versions(context, kind)).map_err(ApiError::Plain)?;
@@ -39,26 +39,32 @@ fn of(context: &Context, kind: &Kind, parent: &Tree) -> ApiResult<Tree> {
     Ok(current)
 }
 
-fn replicas(kind: &Kind) -> Replicas<'_> {
-    Replicas { api_version: &kind.api_version, field: kind.replicas_path().split('.').collect() }
+fn replicas(kind: &ServedKind) -> ReplicasField<'_> {
+    ReplicasField { api_version: &kind.api_version, field: kind.replicas_path().split('.').collect() }
 }
 
 /// The replicas in each version that has a scale.
-fn versions<'a>(context: &'a Context, kind: &'a Kind) -> Vec<Replicas<'a>> {
+fn versions<'a>(context: &'a RequestContext, kind: &'a ServedKind) -> Vec<ReplicasField<'a>> {
     let others = context.catalog.other_versions(kind).filter(|other| other.scale().is_some());
     std::iter::once(kind).chain(others).map(replicas).collect()
 }
 
-fn show(context: &Context, kind: &Kind, accepted: Accepted, code: u16, parent: &Tree) -> ApiResult<Reply> {
+fn show(
+    context: &RequestContext,
+    kind: &ServedKind,
+    accepted: AcceptedMedia,
+    code: u16,
+    parent: &Tree,
+) -> ApiResult<ApiResponse> {
     let scale = kind.scale_of(parent);
     match accepted.shape {
-        Shape::Table(beta) => {
-            let include = Include::parse(context.query.text("includeObject"))?;
+        ResponseShape::Table(beta) => {
+            let include = IncludeObjectPolicy::parse(context.query.text("includeObject"))?;
             let cells = scale::row(&scale, context.now);
             let table = render::table_of_one(scale::COLUMNS, cells, &scale, include, beta);
             Ok(context.reply(code, accepted, render::encode(&table, accepted)))
         }
-        Shape::Partial(beta) => {
+        ResponseShape::Partial(beta) => {
             let body = render::encode(&render::partial(&scale, beta), accepted);
             Ok(context.reply(code, accepted, body))
         }
@@ -67,7 +73,7 @@ fn show(context: &Context, kind: &Kind, accepted: Accepted, code: u16, parent: &
 }
 
 /// Responds with the scale.
-pub(super) async fn get(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply> {
+pub(super) async fn get(context: &RequestContext, kind: &Arc<ServedKind>) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     let view = get::view(context).await?;
     let entry = view
@@ -84,7 +90,11 @@ pub(super) async fn get(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply>
 }
 
 /// Sets the number of replicas to that in the request body.
-pub(super) async fn update(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+pub(super) async fn update(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    bytes: Bytes,
+) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     negotiate::body_format(context.content_type())?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Update)?;
@@ -111,11 +121,15 @@ pub(super) async fn update(context: &Context, kind: &Arc<Kind>, bytes: Bytes) ->
 }
 
 /// Patches the scale.
-pub(super) async fn patch(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+pub(super) async fn patch(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    bytes: Bytes,
+) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     let patch_type = negotiate::patch_type(context.content_type())?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Patch(patch_type))?;
-    let change = Change::read(patch_type, &bytes)?;
+    let change = ScalePatch::read(patch_type, &bytes)?;
     let written = update::apply(context, kind, Subresource::Scale, &options, |old| {
         let current = of(context, kind, old)?;
         let wanted = change.apply(context, &options, &current)?;
@@ -141,20 +155,20 @@ fn other_uid<'a>(scale: &'a Tree, parent: &'a Tree) -> Option<(&'a str, &'a str)
 }
 
 /// A parsed patch or apply configuration for a scale.
-enum Change {
-    Patch(patch::Patch),
-    Apply(Config),
+enum ScalePatch {
+    Patch(patch::ParsedPatch),
+    Apply(ApplyConfiguration),
 }
 
-impl Change {
+impl ScalePatch {
     fn read(patch_type: PatchType, bytes: &[u8]) -> ApiResult<Self> {
         match patch_type {
-            PatchType::Apply => Config::read(bytes).map(Self::Apply),
-            other => patch::Patch::read(other, bytes).map(Self::Patch),
+            PatchType::Apply => ApplyConfiguration::read(bytes).map(Self::Apply),
+            other => patch::ParsedPatch::read(other, bytes).map(Self::Patch),
         }
     }
 
-    fn apply(&self, context: &Context, options: &WriteOptions, current: &Tree) -> ApiResult<Tree> {
+    fn apply(&self, context: &RequestContext, options: &WriteOptions, current: &Tree) -> ApiResult<Tree> {
         match self {
             Self::Apply(config) => config.on_scale(context, expected(), options, current),
             Self::Patch(patch) => {
@@ -170,8 +184,8 @@ impl Change {
 /// Returns the object with the replicas of the scale, and with the field managers of the scale mapped to the
 /// object's fields.
 fn into_parent(
-    context: &Context,
-    kind: &Kind,
+    context: &RequestContext,
+    kind: &ServedKind,
     wanted: &Tree,
     old: &Tree,
     prepare: impl FnOnce(&mut Tree),
@@ -197,7 +211,7 @@ fn into_parent(
     Ok(parent)
 }
 
-fn check(context: &Context, wanted: &Tree) -> ApiResult<()> {
+fn check(context: &RequestContext, wanted: &Tree) -> ApiResult<()> {
     let mut named = wanted.clone();
     if tree::str_at(&named, "metadata.namespace").is_empty() {
         tree::set(&mut named, "metadata.namespace", context.namespace());
@@ -210,10 +224,17 @@ fn check(context: &Context, wanted: &Tree) -> ApiResult<()> {
     }
 }
 
-fn answer(context: &Context, kind: &Kind, accepted: Accepted, written: &WriteOutcome) -> ApiResult<Reply> {
+fn answer(
+    context: &RequestContext,
+    kind: &ServedKind,
+    accepted: AcceptedMedia,
+    written: &WriteOutcome,
+) -> ApiResult<ApiResponse> {
     let content = match written {
-        WriteOutcome::Created(entry) | WriteOutcome::Updated(entry) => Content::Entry(entry, entry.revision),
-        WriteOutcome::Only(tree, _) => Content::Tree(tree),
+        WriteOutcome::Created(entry) | WriteOutcome::Updated(entry) => {
+            ResponseContent::Entry(entry, entry.revision)
+        }
+        WriteOutcome::NotStored(tree, _) => ResponseContent::Tree(tree),
     };
     show(context, kind, accepted, 200, &*context.server.codec.content_tree(kind, content)?)
 }

@@ -4,9 +4,9 @@
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/util/httpstream/wsstream`.
 
-use crate::filters::bodies::Pieces;
-use crate::resources::encoding::negotiate::Format;
-use crate::resources::encoding::reply::{self, Reply};
+use crate::filters::bodies::PieceReceiver;
+use crate::resources::encoding::negotiate::MediaFormat;
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::state::record::ConnectionRecord;
 use axum::body::Body;
 use base64::Engine as _;
@@ -43,7 +43,7 @@ const BASE64: &str = "base64.binary.k8s.io";
 /// The reason in the close message of a log that the node has broken off.
 const CUT: &str = "the log is incomplete";
 
-type Socket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
+type UpgradedSocket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
 
 /// Whether a request asks for an upgrade to a WebSocket.
 pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
@@ -54,7 +54,12 @@ pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
 
 /// Accepts the handshake and sends the events of a watch as messages until the watch ends or the client
 /// closes the connection.
-pub(super) fn serve(headers: &HeaderMap, upgrade: OnUpgrade, format: Format, frames: Pieces) -> Reply {
+pub(super) fn serve(
+    headers: &HeaderMap,
+    upgrade: OnUpgrade,
+    format: MediaFormat,
+    frames: PieceReceiver,
+) -> ApiResponse {
     if let Some(refused) = refusal(headers) {
         return refused;
     }
@@ -63,7 +68,7 @@ pub(super) fn serve(headers: &HeaderMap, upgrade: OnUpgrade, format: Format, fra
 }
 
 /// Accepts the handshake and sends a log until it ends or the client closes the connection.
-pub(crate) fn serve_log(headers: &HeaderMap, upgrade: OnUpgrade, log: Body) -> Reply {
+pub(crate) fn serve_log(headers: &HeaderMap, upgrade: OnUpgrade, log: Body) -> ApiResponse {
     if is_malformed(headers) {
         return malformed();
     }
@@ -82,8 +87,8 @@ fn open<F: Future<Output = ()> + Send>(
     headers: &HeaderMap,
     protocol: Option<&str>,
     upgrade: OnUpgrade,
-    serve: impl FnOnce(Socket) -> F + Send + 'static,
-) -> Reply {
+    serve: impl FnOnce(UpgradedSocket) -> F + Send + 'static,
+) -> ApiResponse {
     let record = ConnectionRecord::default();
     let kept = record.clone();
     tokio::spawn(panics::contained("request", "websocket", async move {
@@ -102,7 +107,7 @@ fn open<F: Future<Output = ()> + Send>(
 }
 
 /// Sends an empty message, which tells the client that the log begins, and then the log.
-async fn send_log(mut socket: Socket, in_base64: bool, log: Body) {
+async fn send_log(mut socket: UpgradedSocket, in_base64: bool, log: Body) {
     let encoded = |bytes: Bytes| {
         if in_base64 { Message::text(STANDARD.encode(bytes)) } else { Message::Binary(bytes) }
     };
@@ -134,7 +139,7 @@ fn is_closed(received: Option<&Result<Message, tungstenite::Error>>) -> bool {
     matches!(received, Some(Ok(Message::Close(_)) | Err(_)) | None)
 }
 
-async fn send(mut socket: Socket, format: Format, mut frames: Pieces) {
+async fn send(mut socket: UpgradedSocket, format: MediaFormat, mut frames: PieceReceiver) {
     let mut sent_bytes = 0;
     loop {
         tokio::select! {
@@ -153,14 +158,14 @@ async fn send(mut socket: Socket, format: Format, mut frames: Pieces) {
 }
 
 /// Sends the close message, and keeps the connection until a slow client has read it.
-async fn close(mut socket: Socket, frame: Option<CloseFrame>, sent_bytes: u64) {
+async fn close(mut socket: UpgradedSocket, frame: Option<CloseFrame>, sent_bytes: u64) {
     if socket.close(frame).await.is_ok() {
         Box::pin(listener::linger(socket.into_inner(), sent_bytes)).await;
     }
 }
 
 /// Writes a message from where it is. tungstenite would copy it into a buffer that keeps its size and is not counted.
-async fn write(socket: &mut Socket, message: Message) -> Result<(), tungstenite::Error> {
+async fn write(socket: &mut UpgradedSocket, message: Message) -> Result<(), tungstenite::Error> {
     // An answer to a ping may be half written.
     socket.flush().await?;
     let opcode = OpCode::Data(if message.is_text() { Data::Text } else { Data::Binary });
@@ -170,8 +175,8 @@ async fn write(socket: &mut Socket, message: Message) -> Result<(), tungstenite:
     Ok(socket.get_mut().flush().await?)
 }
 
-fn message(format: Format, frame: Bytes) -> Message {
-    if format == Format::Protobuf {
+fn message(format: MediaFormat, frame: Bytes) -> Message {
+    if format == MediaFormat::Protobuf {
         return Message::Binary(frame.slice(LENGTH_BYTES..));
     }
     match Utf8Bytes::try_from(frame.clone()) {
@@ -193,14 +198,14 @@ fn is_malformed(headers: &HeaderMap) -> bool {
     text(headers, SEC_WEBSOCKET_VERSION) != VERSION || text(headers, SEC_WEBSOCKET_KEY).is_empty()
 }
 
-fn malformed() -> Reply {
+fn malformed() -> ApiResponse {
     let mut refused = reply::empty(400);
     refused.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static(VERSION));
     refused
 }
 
 /// The response to an invalid handshake for a watch.
-fn refusal(headers: &HeaderMap) -> Option<Reply> {
+fn refusal(headers: &HeaderMap) -> Option<ApiResponse> {
     if is_malformed(headers) || protocols(headers).nth(1).is_some() {
         return Some(malformed());
     }
@@ -209,8 +214,8 @@ fn refusal(headers: &HeaderMap) -> Option<Reply> {
     text(headers, ORIGIN).is_empty().then(|| reply::empty(403))
 }
 
-fn accept(headers: &HeaderMap, protocol: Option<&str>) -> Reply {
-    let mut reply = Reply::new(Body::empty());
+fn accept(headers: &HeaderMap, protocol: Option<&str>) -> ApiResponse {
+    let mut reply = ApiResponse::new(Body::empty());
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let key = text(headers, SEC_WEBSOCKET_KEY);
     let accepted = HeaderValue::try_from(derive_accept_key(key.as_bytes())).expect("base64 is ASCII");

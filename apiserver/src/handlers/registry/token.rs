@@ -6,15 +6,17 @@
 use super::body::{self, ExpectedKind};
 use super::managed;
 use super::propose::linearizable;
-use crate::handlers::admission::{self, Effects, Operation, Review, WriteAttributes};
-use crate::resources::catalog::Kind;
+use crate::handlers::admission::{
+    self, AdmissionEffects, AdmissionOperation, PluginRequest, WriteAttributes,
+};
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
 use crate::resources::encoding::render;
-use crate::resources::encoding::reply::Reply;
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::options::{WriteOptions, WriteVerb};
-use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
-use crate::state::context::Context;
-use access::tokens::request::{self, IssueOptions, RequestError};
+use crate::resources::status::{ApiError, ApiResult, GroupResource, StatusCause};
+use crate::state::context::RequestContext;
+use access::tokens::request::{self, TokenIssueOptions, TokenRequestError};
 use bytes::Bytes;
 use json_tree::json;
 use kinds::{Subresource, tree};
@@ -22,7 +24,11 @@ use schema::Tree;
 use std::sync::Arc;
 
 /// Issues a token.
-pub(super) async fn create(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+pub(super) async fn create(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    bytes: Bytes,
+) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
     let schema =
@@ -36,7 +42,7 @@ pub(super) async fn create(context: &Context, kind: &Arc<Kind>, bytes: Bytes) ->
     let (namespace, name) = (context.namespace(), context.info.path_name.as_str());
     request::check_names(&wanted, namespace, name).map_err(refused)?;
 
-    let (sub, operation, dry_run) = (Subresource::Token, Operation::Create, options.dry_run);
+    let (sub, operation, dry_run) = (Subresource::Token, AdmissionOperation::Create, options.dry_run);
     let subject = WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None };
     tree::set(&mut wanted, "metadata.name", name);
     let mut wanted = admission::ask_about(subject, wanted).await?;
@@ -48,12 +54,12 @@ pub(super) async fn create(context: &Context, kind: &Arc<Kind>, bytes: Bytes) ->
     let account = objects
         .core("serviceaccounts", namespace, name)
         .ok_or_else(|| ApiError::not_found(&kind.group_resource, name))?;
-    let mut effects = Effects::default();
-    let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+    let mut effects = AdmissionEffects::default();
+    let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
     admission::mutate(&mut review, &mut wanted, None)?;
     let (id, settings) = (clock::uid(&context.server.seams), context.server.settings.load_full());
     let (tokens, extends) = (&settings.tokens, settings.extends_tokens);
-    let terms = IssueOptions {
+    let terms = TokenIssueOptions {
         issuer: tokens.issuer(),
         audiences: tokens.audiences(),
         now: context.now,
@@ -70,7 +76,7 @@ pub(super) async fn create(context: &Context, kind: &Arc<Kind>, bytes: Bytes) ->
 }
 
 /// Limits the lifetime of the token, with a warning.
-fn shorten(context: &Context, request: &mut Tree) {
+fn shorten(context: &RequestContext, request: &mut Tree) {
     let wanted = request["spec"]["expirationSeconds"].as_i64().unwrap_or_default();
     if let Some(most) = context.server.config.switches.token_seconds_max.filter(|most| wanted > *most) {
         context.warnings.add(format!("requested expiration of {wanted} seconds shortened to {most} seconds"));
@@ -80,9 +86,9 @@ fn shorten(context: &Context, request: &mut Tree) {
 
 fn render_answer(
     answer: &Tree,
-    accepted: crate::resources::encoding::negotiate::Accepted,
+    accepted: crate::resources::encoding::negotiate::AcceptedMedia,
 ) -> ApiResult<bytes::Bytes> {
-    if accepted.format == crate::resources::encoding::negotiate::Format::Protobuf {
+    if accepted.format == crate::resources::encoding::negotiate::MediaFormat::Protobuf {
         return crate::resources::encoding::protobuf::enveloped(
             "io.k8s.api.authentication.v1.TokenRequest",
             "authentication.k8s.io/v1",
@@ -93,12 +99,12 @@ fn render_answer(
     Ok(render::encode(answer, accepted))
 }
 
-fn refused(error: RequestError) -> ApiError {
+fn refused(error: TokenRequestError) -> ApiError {
     match error {
-        RequestError::Invalid { name, field, value, detail } => {
+        TokenRequestError::Invalid { name, field, value, detail } => {
             let shown = kinds::field::go_json(&value);
             let message = format!("Invalid value: {shown}: {detail}");
-            let cause = Cause { reason: "FieldValueInvalid".into(), message, field: field.into() };
+            let cause = StatusCause { reason: "FieldValueInvalid".into(), message, field: field.into() };
             ApiError::Invalid {
                 group: "authentication.k8s.io".into(),
                 kind: "TokenRequest".into(),
@@ -107,13 +113,13 @@ fn refused(error: RequestError) -> ApiError {
                 joined: None,
             }
         }
-        RequestError::Conflict { resource, group, kind, name, detail } => {
+        TokenRequestError::Conflict { resource, group, kind, name, detail } => {
             let _ = resource;
             ApiError::conflict(&GroupResource::new(group, kind), &name, detail)
         }
-        RequestError::NotFound { resource, name } => {
+        TokenRequestError::NotFound { resource, name } => {
             ApiError::not_found(&GroupResource::new("", resource), &name)
         }
-        RequestError::BadRequest(text) => ApiError::BadRequest(text),
+        TokenRequestError::BadRequest(text) => ApiError::BadRequest(text),
     }
 }

@@ -4,23 +4,25 @@
 use super::body::ExpectedKind;
 use super::propose::{ProposalOutcome, RETRIES_MAX, linearizable, propose};
 use super::{WriteOutcome, body, create, first_then, managed, owners};
-use crate::handlers::admission::{self, Effects, Operation, Review, WriteAttributes};
+use crate::handlers::admission::{
+    self, AdmissionEffects, AdmissionOperation, PluginRequest, WriteAttributes,
+};
 use crate::handlers::custom::conversion;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
-use crate::resources::encoding::reply::Reply;
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::options::{WriteOptions, WriteVerb};
 use crate::resources::request::query::parse_uint;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::depth::TRUNCATED;
 use crate::resources::storage::empties;
-use crate::state::context::Context;
-use crate::state::reviewers::Attempts;
+use crate::state::context::RequestContext;
+use crate::state::reviewers::WriteAttempts;
 use bytes::Bytes;
 use kinds::{Subresource, deletion, meta, tree, write};
 use mvcc::{Entry, Key, Precondition, View};
 use schema::Tree;
-use schema::budget::{Excess, OBJECT, Size};
+use schema::budget::{OBJECT, TreeLimitError, TreeSize};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -30,11 +32,11 @@ pub(super) const MODIFIED: &str =
 
 /// Replaces the object in the request path by the request body.
 pub(super) async fn update(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     sub: Subresource,
     bytes: Bytes,
-) -> ApiResult<Reply> {
+) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     crate::resources::encoding::negotiate::body_format(context.content_type())?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Update)?;
@@ -63,8 +65,8 @@ pub(super) async fn update(
 /// Sets the defaults of a kind. An update of the status keeps the stored spec, so only a mutating webhook or policy would see the
 /// defaults of the spec that was sent.
 pub(super) fn set_defaults(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     sub: Subresource,
     options: &WriteOptions,
     wanted: &mut Tree,
@@ -78,25 +80,25 @@ pub(super) fn set_defaults(
 
 /// Whether a stored object is conformed and has the defaults of its schema as it is read, so that a write can skip its unchanged
 /// parts. The conversion of a built-in kind does not promise that.
-pub(super) fn is_read_complete(kind: &Kind) -> bool {
+pub(super) fn is_read_complete(kind: &ServedKind) -> bool {
     kind.custom.is_some() || !kind.converts
 }
 
 fn attributes<'a>(
-    context: &'a Context,
-    kind: &'a Arc<Kind>,
+    context: &'a RequestContext,
+    kind: &'a Arc<ServedKind>,
     sub: Subresource,
     options: &WriteOptions,
 ) -> WriteAttributes<'a> {
-    let (operation, dry_run) = (Operation::Update, options.dry_run);
+    let (operation, dry_run) = (AdmissionOperation::Update, options.dry_run);
     WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None }
 }
 
 /// Creates the object of a PUT if it does not exist and the kind permits that. The user also needs the
 /// permission to create it.
 async fn create_on_update(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     mut wanted: Tree,
     options: &WriteOptions,
 ) -> ApiResult<WriteOutcome> {
@@ -115,9 +117,9 @@ async fn create_on_update(
 
 /// Checks that the user may create the object, for updates and patches that create it. `sub` is the
 /// subresource of the request.
-pub(super) fn check_may_create(context: &Context, kind: &Kind, sub: &str) -> ApiResult<()> {
+pub(super) fn check_may_create(context: &RequestContext, kind: &ServedKind, sub: &str) -> ApiResult<()> {
     let attributes =
-        access::rbac::Attributes::resource("create", &kind.resource.group, &kind.resource.plural)
+        access::rbac::RequestAttributes::resource("create", &kind.resource.group, &kind.resource.plural)
             .in_namespace(&context.info.namespace)
             .named(&context.info.path_name)
             .subresource(sub);
@@ -125,7 +127,7 @@ pub(super) fn check_may_create(context: &Context, kind: &Kind, sub: &str) -> Api
 }
 
 /// Checks that the name in the body is that in the path.
-pub(super) fn check_name(context: &Context, wanted: &Tree) -> ApiResult<()> {
+pub(super) fn check_name(context: &RequestContext, wanted: &Tree) -> ApiResult<()> {
     let (have, path) = (tree::str_at(wanted, "metadata.name"), &context.info.path_name);
     match have {
         "" => Err(ApiError::BadRequest(format!(
@@ -167,8 +169,8 @@ impl From<Tree> for UpdatedObject {
 /// Updates the object in the request path. `want` returns the wanted object for the stored one; it is called
 /// again if the stored object changes meanwhile.
 pub(super) async fn apply<F, W>(
-    context: &Context,
-    kind: &Arc<Kind>,
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
     sub: Subresource,
     options: &WriteOptions,
     mut want: F,
@@ -179,7 +181,7 @@ where
 {
     let key = context.key(kind);
     let mut attempts = 0;
-    let mut tries = Attempts::default();
+    let mut tries = WriteAttempts::default();
     loop {
         let (view, entry) = stored(context, kind, &key).await?;
         let old = context.server.codec.tree(kind, &entry, entry.revision)?;
@@ -189,11 +191,11 @@ where
         };
         let unconditional =
             wanted.patched || matches!(tree::str_at(&wanted.tree, "metadata.resourceVersion"), "" | "0");
-        let update = Update { context, kind, sub, options, entry: &entry, old };
+        let update = UpdateAttempt { context, kind, sub, options, entry: &entry, old };
         let changed = match update.run(&key, wanted, view, &mut tries).await? {
-            Outcome::Written(written) => return Ok(written),
-            Outcome::Changed => true,
-            Outcome::OtherChanged => false,
+            UpdateOutcome::Written(written) => return Ok(written),
+            UpdateOutcome::Changed => true,
+            UpdateOutcome::OtherChanged => false,
         };
         attempts += 1;
         if changed && unconditional {
@@ -211,7 +213,11 @@ where
 
 /// A stored object in the version of the request, and a view that contains it. No view is held while a conversion webhook is
 /// asked.
-pub(super) async fn stored(context: &Context, kind: &Kind, key: &Key) -> ApiResult<(View, Arc<Entry>)> {
+pub(super) async fn stored(
+    context: &RequestContext,
+    kind: &ServedKind,
+    key: &Key,
+) -> ApiResult<(View, Arc<Entry>)> {
     let view = linearizable(context).await?;
     let entry = view.get(key).ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
     if !kind.is_foreign(&entry.object) {
@@ -222,9 +228,9 @@ pub(super) async fn stored(context: &Context, kind: &Kind, key: &Key) -> ApiResu
     Ok((linearizable(context).await?, entry))
 }
 
-struct Update<'a> {
-    context: &'a Context,
-    kind: &'a Arc<Kind>,
+struct UpdateAttempt<'a> {
+    context: &'a RequestContext,
+    kind: &'a Arc<ServedKind>,
     sub: Subresource,
     options: &'a WriteOptions,
     entry: &'a Arc<Entry>,
@@ -232,17 +238,17 @@ struct Update<'a> {
 }
 
 /// The result of the pinned phase of admission.
-struct Admitted {
+struct AdmittedUpdate {
     /// The object as it will be stored.
     wanted: Tree,
     /// The decision of the quotas.
     charged: ApiResult<()>,
-    consequence: Consequence,
+    consequence: UpdateEffect,
 }
 
 /// What an admitted update does to the stored object.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Consequence {
+enum UpdateEffect {
     Nothing,
     Change,
     /// The update removes the last finalizer of an object that is marked for deletion.
@@ -250,7 +256,7 @@ enum Consequence {
 }
 
 /// The result of one attempt.
-enum Outcome {
+enum UpdateOutcome {
     Written(WriteOutcome),
     /// The object was changed meanwhile.
     Changed,
@@ -258,22 +264,22 @@ enum Outcome {
     OtherChanged,
 }
 
-impl From<usize> for Outcome {
+impl From<usize> for UpdateOutcome {
     /// The first precondition is that for the object itself.
     fn from(refused: usize) -> Self {
-        if refused == 0 { Outcome::Changed } else { Outcome::OtherChanged }
+        if refused == 0 { UpdateOutcome::Changed } else { UpdateOutcome::OtherChanged }
     }
 }
 
-impl Update<'_> {
+impl UpdateAttempt<'_> {
     /// One attempt.
     async fn run(
         &self,
         key: &Key,
         wanted: UpdatedObject,
         view: View,
-        tries: &mut Attempts,
-    ) -> ApiResult<Outcome> {
+        tries: &mut WriteAttempts,
+    ) -> ApiResult<UpdateOutcome> {
         let UpdatedObject { tree: mut wanted, patched, has_managers } = wanted;
         let context = self.context;
         self.check_preconditions(&mut wanted, patched)?;
@@ -290,8 +296,9 @@ impl Update<'_> {
             wanted = admission::ask_to_mutate(subject, wanted, Some(&self.old), tries).await?;
             linearizable(context).await?
         };
-        let mut effects = Effects::requiring(Precondition::AtRevision(key.clone(), self.entry.revision));
-        let Admitted { wanted, charged, consequence } = self.admitted(wanted, &view, &mut effects)?;
+        let mut effects =
+            AdmissionEffects::requiring(Precondition::AtRevision(key.clone(), self.entry.revision));
+        let AdmittedUpdate { wanted, charged, consequence } = self.admitted(wanted, &view, &mut effects)?;
         drop(view);
         admission::ask_to_validate(subject, &wanted, Some(&self.old), tries).await?;
         charged?;
@@ -314,10 +321,15 @@ impl Update<'_> {
     }
 
     /// Runs the pinned phase of admission.
-    fn admitted(&self, mut wanted: Tree, view: &View, effects: &mut Effects) -> ApiResult<Admitted> {
+    fn admitted(
+        &self,
+        mut wanted: Tree,
+        view: &View,
+        effects: &mut AdmissionEffects,
+    ) -> ApiResult<AdmittedUpdate> {
         let (context, kind) = (self.context, self.kind);
-        let (operation, dry_run) = (Operation::Update, self.options.dry_run);
-        let mut review = Review::new(context, kind, self.sub, operation, view, dry_run, effects);
+        let (operation, dry_run) = (AdmissionOperation::Update, self.options.dry_run);
+        let mut review = PluginRequest::new(context, kind, self.sub, operation, view, dry_run, effects);
         admission::mutate(&mut review, &mut wanted, Some(&self.old))?;
         owners::deduplicate_admitted(context, &mut wanted);
         write::prepare_update(&*kind.strategy, context.catalog.gates, self.sub, &mut wanted, &self.old);
@@ -342,12 +354,12 @@ impl Update<'_> {
         let charged = admission::charge(&mut review, &wanted, Some(&self.old));
         wanted = empties::settled(&kind.schema, Cow::Owned(wanted)).into_owned();
         let is_unchanged = managed::keep_times(&mut wanted, &self.old);
-        let mut consequence = if is_unchanged { Consequence::Nothing } else { Consequence::Change };
+        let mut consequence = if is_unchanged { UpdateEffect::Nothing } else { UpdateEffect::Change };
         if deletion::finished_by_update(&wanted, &self.old) && namespace_is_finished(kind, &wanted) {
             admission::release(&mut review, &self.old);
-            consequence = Consequence::Deletion;
+            consequence = UpdateEffect::Deletion;
         }
-        Ok(Admitted { wanted, charged, consequence })
+        Ok(AdmittedUpdate { wanted, charged, consequence })
     }
 
     fn check_preconditions(&self, wanted: &mut Tree, patched: bool) -> ApiResult<()> {
@@ -387,7 +399,7 @@ impl Update<'_> {
             return Err(ApiError::Unprocessable(format!(
                 "the stored object has {}, and this update would drop the deeper ones: delete the object, or remove the \
                  annotation {TRUNCATED} to accept that",
-                Excess::Depth(OBJECT.depth)
+                TreeLimitError::Depth(OBJECT.depth)
             )));
         }
         Ok(())
@@ -398,7 +410,7 @@ impl Update<'_> {
     fn check_size(&self, wanted: &Tree) -> ApiResult<()> {
         OBJECT
             .check(wanted)
-            .or_else(|_| OBJECT.max(Size::of(&self.old)).check(wanted))
+            .or_else(|_| OBJECT.max(TreeSize::of(&self.old)).check(wanted))
             .map_err(ApiError::too_large)
     }
 
@@ -422,61 +434,63 @@ impl Update<'_> {
         &self,
         key: &Key,
         wanted: Tree,
-        consequence: Consequence,
-        effects: Effects,
-    ) -> ApiResult<Outcome> {
+        consequence: UpdateEffect,
+        effects: AdmissionEffects,
+    ) -> ApiResult<UpdateOutcome> {
         self.check_is_whole(&wanted)?;
         if self.options.dry_run {
             self.check_size(&wanted)?;
             let read =
                 Box::pin(conversion::as_if_stored(&self.context.server, self.kind, key.clone(), wanted));
-            return Ok(Outcome::Written(WriteOutcome::Only(read.await?, false)));
+            return Ok(UpdateOutcome::Written(WriteOutcome::NotStored(read.await?, false)));
         }
-        if consequence == Consequence::Deletion {
+        if consequence == UpdateEffect::Deletion {
             self.check_size(&wanted)?;
             return Box::pin(self.finish(key, wanted, effects)).await;
         }
-        if consequence == Consequence::Nothing && !self.is_outdated(key)? {
-            return Ok(Outcome::Written(WriteOutcome::Updated(self.entry.clone())));
+        if consequence == UpdateEffect::Nothing && !self.is_outdated(key)? {
+            return Ok(UpdateOutcome::Written(WriteOutcome::Updated(self.entry.clone())));
         }
         let object =
             create::encode(self.context, self.kind, key.clone(), &wanted, || self.check_size(&wanted))
                 .await?;
         drop(wanted);
-        let (preconditions, operations) = effects.with(mvcc::Operation::Put(object));
+        let (preconditions, operations) = effects.with(mvcc::WriteOperation::Put(object));
         match propose(self.context, preconditions, operations).await? {
             ProposalOutcome::Applied(entries, _) => {
                 let entry = entries.into_iter().last().expect("one entry for each operation");
                 let entry = create::in_version(self.context, self.kind, entry).await?;
-                Ok(Outcome::Written(WriteOutcome::Updated(entry)))
+                Ok(UpdateOutcome::Written(WriteOutcome::Updated(entry)))
             }
             ProposalOutcome::Refused(refused) => Ok(refused.into()),
         }
     }
 
     /// Deletes an object whose last finalizer the update removed.
-    async fn finish(&self, key: &Key, wanted: Tree, effects: Effects) -> ApiResult<Outcome> {
-        let (preconditions, operations) = effects.with(mvcc::Operation::Delete(key.clone()));
+    async fn finish(&self, key: &Key, wanted: Tree, effects: AdmissionEffects) -> ApiResult<UpdateOutcome> {
+        let (preconditions, operations) = effects.with(mvcc::WriteOperation::Delete(key.clone()));
         match propose(self.context, preconditions, operations).await? {
-            ProposalOutcome::Applied(..) => Ok(Outcome::Written(WriteOutcome::Only(wanted, false))),
+            ProposalOutcome::Applied(..) => {
+                Ok(UpdateOutcome::Written(WriteOutcome::NotStored(wanted, false)))
+            }
             ProposalOutcome::Refused(refused) => Ok(refused.into()),
         }
     }
 }
 
 /// Whether no finalizers are left in the spec of a namespace. Always true for other kinds.
-pub(super) fn namespace_is_finished(kind: &Kind, tree: &Tree) -> bool {
+pub(super) fn namespace_is_finished(kind: &ServedKind, tree: &Tree) -> bool {
     &*kind.stored_as != "namespaces" || tree::list_at(tree, "spec.finalizers").is_empty()
 }
 
 /// The error for a body with the UID of another object; the message is that of upstream's storage.
-fn other_uid(context: &Context, kind: &Kind, wanted: &str, have: &str) -> ApiError {
+fn other_uid(context: &RequestContext, kind: &ServedKind, wanted: &str, have: &str) -> ApiError {
     failed_precondition(kind, &context.key(kind), "UID", (wanted, have))
 }
 
 /// The error of upstream's storage for a field of the metadata that does not have the wanted value.
 pub(super) fn failed_precondition(
-    kind: &Kind,
+    kind: &ServedKind,
     key: &Key,
     field: &str,
     (wanted, have): (&str, &str),
@@ -489,7 +503,7 @@ pub(super) fn failed_precondition(
 }
 
 /// The path of the object in upstream's storage, for its error messages.
-fn storage_path(kind: &Kind, key: &Key) -> String {
+fn storage_path(kind: &ServedKind, key: &Key) -> String {
     let namespace = &key.namespace;
     let middle = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
     let group = if kind.custom.is_some() { format!("{}/", kind.resource.group) } else { String::new() };

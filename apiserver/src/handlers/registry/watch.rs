@@ -8,27 +8,27 @@ mod events;
 
 use super::get::revision;
 use super::lean;
-use super::list::{Selection, candidates};
+use super::list::{ListSelection, candidates};
 use super::pod_facts;
 use super::propose::{linearizable, view_at_least};
-use super::remaining::{Interruption, Remaining, stored_bytes};
+use super::remaining::{SendInterruption, UnsentObjects, stored_bytes};
 use super::socket;
-use crate::filters::bodies::{ClientGone, Outlet, PASS_BYTES_MAX, WhenWoken};
-use crate::filters::metrics::activity::{CutReason, Watch};
+use crate::filters::bodies::{ClientGone, PASS_BYTES_MAX, ResponseSender, WhenWoken};
+use crate::filters::metrics::activity::{WatchActivity, WatchEndReason};
 use crate::handlers::custom::{self, DefinitionState, conversion};
-use crate::handlers::history::Horizon;
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::negotiate::{Accepted, Format, Offer, Shape};
-use crate::resources::encoding::reply::Reply;
+use crate::handlers::history::HistoryLimit;
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::negotiate::{AcceptedMedia, MediaFormat, OfferedMedia, ResponseShape};
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::options::ListOptions;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use axum::body::Body;
-use events::Event;
+use events::PendingWatchEvent;
 use futures::FutureExt as _;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use mvcc::{Change, ChangeKind, Compacted, Entry, Interest, Key, Revision, View};
-use raft_store::{WatchEnd, Watcher};
+use raft_store::{StoreWatcher, WatchEnd};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -45,18 +45,18 @@ const BOOKMARK_SECONDS: u64 = 60;
 const TIMEOUT_SECONDS_MIN: u64 = 1800;
 
 /// Responds with a watch.
-pub(super) async fn watch(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply> {
+pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> ApiResult<ApiResponse> {
     let accepted =
-        context.negotiate(Offer { table: true, partial: true, partial_list: true, watch: true })?;
-    let selection = Selection::new(context, kind, ListOptions::parse(&context.query, true)?)?;
+        context.negotiate(OfferedMedia { table: true, partial: true, partial_list: true, watch: true })?;
+    let selection = ListSelection::new(context, kind, ListOptions::parse(&context.query, true)?)?;
     context.renderer(kind, accepted)?;
     let limit = timeout(context, selection.options.timeout_seconds);
-    let silent = matches!(accepted.shape, Shape::PartialList(_));
-    let horizon = Horizon::of(context, &selection.resource);
+    let silent = matches!(accepted.shape, ResponseShape::PartialList(_));
+    let horizon = HistoryLimit::of(context, &selection.resource);
     let start = start(context, &selection, &horizon).await?;
     let is_lean = context.upgrade.is_none() && lean::is_asked(context, accepted);
-    let send = |outlet: Outlet| {
-        let stream = Stream {
+    let send = |outlet: ResponseSender| {
+        let stream = WatchServer {
             reported: reported(context, &outlet),
             context: context.clone(),
             kind: kind.clone(),
@@ -73,7 +73,7 @@ pub(super) async fn watch(context: &Context, kind: &Arc<Kind>) -> ApiResult<Repl
             deadline: Instant::now() + limit,
             first: AtomicBool::new(true),
         };
-        if !matches!(start, Start::State(_)) {
+        if !matches!(start, WatchStart::State(_)) {
             stream.release();
         }
         let sending = panics::contained("request", "watch", async move {
@@ -83,7 +83,7 @@ pub(super) async fn watch(context: &Context, kind: &Arc<Kind>) -> ApiResult<Repl
         sending.map(drop).boxed()
     };
     let body = if is_lean {
-        Outlet::inline(send)
+        ResponseSender::inline(send)
     } else {
         let (outlet, receiver) = context.outlet();
         tokio::spawn(send(outlet));
@@ -92,20 +92,20 @@ pub(super) async fn watch(context: &Context, kind: &Arc<Kind>) -> ApiResult<Repl
         }
         Body::from_stream(ReceiverStream::new(receiver))
     };
-    let mut reply = lean::marked(Reply::new(body), is_lean);
+    let mut reply = lean::marked(ApiResponse::new(body), is_lean);
     let media = match accepted.format {
-        Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
+        MediaFormat::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
         _ => "application/json",
     };
     reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
     Ok(reply)
 }
 
-fn reported(context: &Context, outlet: &Outlet) -> Arc<Watch> {
+fn reported(context: &RequestContext, outlet: &ResponseSender) -> Arc<WatchActivity> {
     let parts =
         [&*context.info.path, context.query.text("labelSelector"), context.query.text("fieldSelector")];
     let activity = &context.server.metrics.activity;
-    activity.watching(Watch {
+    activity.watching(WatchActivity {
         client: activity.client(&context.user.name, context.header(http::header::USER_AGENT)),
         target: parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" "),
         began: context.now,
@@ -114,7 +114,7 @@ fn reported(context: &Context, outlet: &Outlet) -> Arc<Watch> {
     })
 }
 
-fn timeout(context: &Context, requested: Option<i64>) -> Duration {
+fn timeout(context: &RequestContext, requested: Option<i64>) -> Duration {
     match requested.and_then(|seconds| u64::try_from(seconds).ok()).filter(|seconds| *seconds > 0) {
         Some(seconds) => Duration::from_secs(seconds),
         None => Duration::from_secs(
@@ -124,7 +124,7 @@ fn timeout(context: &Context, requested: Option<i64>) -> Duration {
 }
 
 /// Where a watch starts.
-enum Start {
+enum WatchStart {
     /// With all objects in a view.
     State(View),
     /// With the changes after a revision.
@@ -133,36 +133,40 @@ enum Start {
     Error(ApiError),
 }
 
-async fn start(context: &Context, selection: &Selection, horizon: &Horizon) -> ApiResult<Start> {
+async fn start(
+    context: &RequestContext,
+    selection: &ListSelection,
+    horizon: &HistoryLimit,
+) -> ApiResult<WatchStart> {
     let options = &selection.options;
     let requested = match options.revision.as_str() {
         "" => None,
         text => Some(revision(text)?),
     };
     match (options.initial_events, requested) {
-        (Some(true), None) => Ok(Start::State(linearizable(context).await?)),
-        (Some(true), Some(0)) => Ok(Start::State(context.server.store.view())),
+        (Some(true), None) => Ok(WatchStart::State(linearizable(context).await?)),
+        (Some(true), Some(0)) => Ok(WatchStart::State(context.server.store.view())),
         (Some(true), Some(requested)) => match view_at_least(context, requested).await {
-            Ok(view) => Ok(Start::State(view)),
-            Err(error @ ApiError::RevisionTooLarge { .. }) => Ok(Start::Error(error)),
+            Ok(view) => Ok(WatchStart::State(view)),
+            Err(error @ ApiError::RevisionTooLarge { .. }) => Ok(WatchStart::Error(error)),
             Err(error) => Err(error),
         },
-        (_, None) => Ok(Start::After(linearizable(context).await?.revision())),
-        (_, Some(0)) => Ok(Start::After(context.server.store.view().revision())),
+        (_, None) => Ok(WatchStart::After(linearizable(context).await?.revision())),
+        (_, Some(0)) => Ok(WatchStart::After(context.server.store.view().revision())),
         (_, Some(requested)) if requested < context.server.reset_at().0 => {
-            Ok(Start::Error(too_old(Revision(requested), context.server.reset_at())))
+            Ok(WatchStart::Error(too_old(Revision(requested), context.server.reset_at())))
         }
         (_, Some(requested)) if !horizon.includes(context, Revision(requested)) => {
             let store = &context.server.store;
             let oldest = Some(store.oldest()).filter(|oldest| oldest.0 > requested);
-            Ok(Start::Error(too_old(Revision(requested), oldest.unwrap_or_else(|| store.revision()))))
+            Ok(WatchStart::Error(too_old(Revision(requested), oldest.unwrap_or_else(|| store.revision()))))
         }
-        (_, Some(requested)) => Ok(Start::After(Revision(requested))),
+        (_, Some(requested)) => Ok(WatchStart::After(Revision(requested))),
     }
 }
 
 /// Why a watch sends no further event.
-enum Stop {
+enum WatchStop {
     /// The client has disconnected, or the watch is over.
     Ended,
     /// There is no room for this many bytes. The watch has sent everything up to the revision, if that is known.
@@ -170,35 +174,35 @@ enum Stop {
 }
 
 /// What interrupts the changes of a watch.
-enum Interrupt {
+enum WatchInterrupt {
     Defined,
     Bookmark,
     End,
 }
 
-impl From<ClientGone> for Stop {
+impl From<ClientGone> for WatchStop {
     fn from(_: ClientGone) -> Self {
         Self::Ended
     }
 }
 
-struct Stream {
-    context: Context,
-    kind: Arc<Kind>,
-    accepted: Accepted,
+struct WatchServer {
+    context: RequestContext,
+    kind: Arc<ServedKind>,
+    accepted: AcceptedMedia,
     is_lean: bool,
-    selection: Selection,
+    selection: ListSelection,
     /// Set for a node that watches the pods of other nodes.
     node: Option<pod_facts::NodeReader>,
-    horizon: Horizon,
-    outlet: Outlet,
-    reported: Arc<Watch>,
+    horizon: HistoryLimit,
+    outlet: ResponseSender,
+    reported: Arc<WatchActivity>,
     deadline: Instant,
     /// Whether no event has been sent yet. Only the first Table has column definitions.
     first: AtomicBool,
 }
 
-impl Stream {
+impl WatchServer {
     /// Releases the seats and the memory of the initial state.
     fn release(&self) {
         self.context.keep(0).expect("there is always room for nothing");
@@ -216,7 +220,7 @@ impl Stream {
         }
     }
 
-    async fn run(&self, start: Start) {
+    async fn run(&self, start: WatchStart) {
         let (store, epoch) = (self.context.server.store.clone(), self.context.epoch);
         let reset =
             futures::future::OptionFuture::from(epoch.map(|epoch| Box::pin(store.epoch_ended(epoch))));
@@ -226,15 +230,17 @@ impl Stream {
             _ = self.follow(start) => return,
         }
         let text = "too old resource version: the cluster has returned to a saved state".into();
-        let _: Result<(), Stop> = self.fail(&ApiError::Expired { text, resume: None }).await;
+        let _: Result<(), WatchStop> = self.fail(&ApiError::Expired { text, resume: None }).await;
     }
 
-    async fn follow(&self, start: Start) -> Result<(), Stop> {
+    async fn follow(&self, start: WatchStart) -> Result<(), WatchStop> {
         let after = match start {
-            Start::Error(error) => return self.fail(&error).await,
-            Start::After(revision) => revision,
-            Start::State(_) if self.definition().await != DefinitionState::Same => return Err(Stop::Ended),
-            Start::State(view) => {
+            WatchStart::Error(error) => return self.fail(&error).await,
+            WatchStart::After(revision) => revision,
+            WatchStart::State(_) if self.definition().await != DefinitionState::Same => {
+                return Err(WatchStop::Ended);
+            }
+            WatchStart::State(view) => {
                 let revision = view.revision();
                 // Boxed, so that the initial state does not enlarge every open watch.
                 Box::pin(self.send_state(view)).await?;
@@ -247,10 +253,10 @@ impl Stream {
             // The revision does not exist yet: wait for it, then send the changes after it.
             let waiting = store.at_least(after);
             tokio::select! {
-                arrived = waiting => drop(arrived.map_err(|_| Stop::Ended)?),
-                () = tokio::time::sleep_until(self.deadline) => return Err(Stop::Ended),
-                () = self.outlet.closed() => return Err(Stop::Ended),
-                () = self.context.server.stopping.cancelled() => return Err(Stop::Ended),
+                arrived = waiting => drop(arrived.map_err(|_| WatchStop::Ended)?),
+                () = tokio::time::sleep_until(self.deadline) => return Err(WatchStop::Ended),
+                () = self.outlet.closed() => return Err(WatchStop::Ended),
+                () = self.context.server.stopping.cancelled() => return Err(WatchStop::Ended),
             }
         }
         match self.watcher(after) {
@@ -260,9 +266,9 @@ impl Stream {
     }
 
     /// Sends the changes. While the client does not read, it waits without a watcher, which would keep old versions in memory.
-    async fn send_changes_at_pace(&self, mut watcher: Watcher) -> Result<(), Stop> {
+    async fn send_changes_at_pace(&self, mut watcher: StoreWatcher) -> Result<(), WatchStop> {
         loop {
-            let Err(Stop::Stalled { bytes, after }) = self.send_changes(&mut watcher).await else {
+            let Err(WatchStop::Stalled { bytes, after }) = self.send_changes(&mut watcher).await else {
                 return Ok(());
             };
             let after = after.unwrap_or_else(|| watcher.progress());
@@ -275,7 +281,7 @@ impl Stream {
         }
     }
 
-    fn watcher(&self, after: Revision) -> Result<Watcher, Compacted> {
+    fn watcher(&self, after: Revision) -> Result<StoreWatcher, Compacted> {
         let interest = self.interest();
         let name = self.selection.name.as_ref().filter(|_| matches!(interest, Interest::Resource(_)));
         let watcher = self.context.server.store.watch(interest, after)?;
@@ -307,22 +313,27 @@ impl Stream {
         }
     }
 
-    async fn send_state(&self, view: View) -> Result<(), Stop> {
+    async fn send_state(&self, view: View) -> Result<(), WatchStop> {
         let revision = view.revision();
         let mut remaining = match self.initial_objects(view).await {
             Ok(remaining) => remaining,
             Err(error) => return self.fail(&error).await,
         };
         while let Some(entry) = { remaining.iter().next().cloned() } {
-            let event = Event { word: "ADDED", entry: &entry, revision: entry.revision, is_change: false };
+            let event = PendingWatchEvent {
+                word: "ADDED",
+                entry: &entry,
+                revision: entry.revision,
+                is_change: false,
+            };
             let mut bytes = event.expected_bytes();
             loop {
                 let room = match self.wait_for(remaining.room(&self.context, &self.outlet, bytes)).await? {
                     Ok(room) => room,
-                    Err(Interruption::ClientGone) => return Err(Stop::Ended),
-                    Err(Interruption::NoMemory(error)) => {
+                    Err(SendInterruption::ClientGone) => return Err(WatchStop::Ended),
+                    Err(SendInterruption::NoMemory(error)) => {
                         drop((remaining, entry));
-                        self.context.server.metrics.activity.cut(&self.reported, CutReason::Slow);
+                        self.context.server.metrics.activity.cut(&self.reported, WatchEndReason::Slow);
                         return self.fail(&error).await;
                     }
                 };
@@ -343,7 +354,7 @@ impl Stream {
         Ok(())
     }
 
-    async fn initial_objects(&self, view: View) -> ApiResult<Remaining> {
+    async fn initial_objects(&self, view: View) -> ApiResult<UnsentObjects> {
         let (context, selection) = (&self.context, &self.selection);
         if !self.needs_versions() {
             let is_costly = selection.decodes()
@@ -352,7 +363,12 @@ impl Stream {
             let select = || {
                 candidates(&view, selection, None).filter(|entry| selection.matches(entry)).cloned().collect()
             };
-            return Remaining::new(context, context.step(is_costly, select).await, Some(view.revision()), 0);
+            return UnsentObjects::new(
+                context,
+                context.step(is_costly, select).await,
+                Some(view.revision()),
+                0,
+            );
         }
         let entries: Vec<_> =
             view.list(&self.kind.stored_as, selection.namespace.as_deref(), None).cloned().collect();
@@ -360,7 +376,7 @@ impl Stream {
         context.keep(stored_bytes(&entries))?;
         let mut entries = conversion::all(&context.server, &self.kind, entries).await?;
         context.step(selection.decodes(), || entries.retain(|entry| selection.matches(entry))).await;
-        Remaining::new(context, entries, None, 0)
+        UnsentObjects::new(context, entries, None, 0)
     }
 
     /// Whether a conversion webhook has to be asked about the objects. Their metadata is shown as it is stored.
@@ -385,7 +401,7 @@ impl Stream {
         Ok(change)
     }
 
-    async fn send_changes(&self, watcher: &mut Watcher) -> Result<(), Stop> {
+    async fn send_changes(&self, watcher: &mut StoreWatcher) -> Result<(), WatchStop> {
         let stopping = self.context.server.stopping.clone();
         let mut bookmark = tokio::time::interval(Duration::from_secs(BOOKMARK_SECONDS));
         bookmark.reset();
@@ -402,36 +418,36 @@ impl Stream {
                     biased;
                     () = tokio::time::sleep_until(last_bookmark), if !sent_last => {
                         sent_last = true;
-                        Interrupt::Bookmark
+                        WatchInterrupt::Bookmark
                     }
-                    () = tokio::time::sleep_until(self.deadline) => Interrupt::End,
-                    () = self.outlet.closed() => Interrupt::End,
-                    () = stopping.cancelled() => Interrupt::End,
-                    Ok(()) = defined.changed(), if self.kind.custom.is_some() => Interrupt::Defined,
-                    _ = bookmark.tick(), if has_bookmarks => Interrupt::Bookmark,
+                    () = tokio::time::sleep_until(self.deadline) => WatchInterrupt::End,
+                    () = self.outlet.closed() => WatchInterrupt::End,
+                    () = stopping.cancelled() => WatchInterrupt::End,
+                    Ok(()) = defined.changed(), if self.kind.custom.is_some() => WatchInterrupt::Defined,
+                    _ = bookmark.tick(), if has_bookmarks => WatchInterrupt::Bookmark,
                     Ok(()) = progress_due.changed(), if has_bookmarks => {
                         bookmark.reset();
-                        Interrupt::Bookmark
+                        WatchInterrupt::Bookmark
                     }
                 }
             });
             match self.send_until(WhenWoken::new(interrupt), watcher).await? {
-                Interrupt::Defined => self.send_batch(Vec::new(), watcher).await?,
-                Interrupt::Bookmark => {
+                WatchInterrupt::Defined => self.send_batch(Vec::new(), watcher).await?,
+                WatchInterrupt::Bookmark => {
                     // The bookmark covers the changes that have caused it.
                     self.send_next(watcher.try_next(), watcher).await?;
                     self.send_bookmark(watcher.progress()).await?;
                 }
-                Interrupt::End => return Err(Stop::Ended),
+                WatchInterrupt::End => return Err(WatchStop::Ended),
             }
         }
     }
 
     async fn send_until(
         &self,
-        mut interrupt: impl Future<Output = Interrupt> + Unpin,
-        watcher: &mut Watcher,
-    ) -> Result<Interrupt, Stop> {
+        mut interrupt: impl Future<Output = WatchInterrupt> + Unpin,
+        watcher: &mut StoreWatcher,
+    ) -> Result<WatchInterrupt, WatchStop> {
         loop {
             tokio::select! {
                 biased;
@@ -444,8 +460,8 @@ impl Stream {
     async fn send_next(
         &self,
         changes: Result<Vec<Arc<Change>>, WatchEnd>,
-        watcher: &mut Watcher,
-    ) -> Result<(), Stop> {
+        watcher: &mut StoreWatcher,
+    ) -> Result<(), WatchStop> {
         match changes {
             Ok(changes) if changes.is_empty() => Ok(()),
             Ok(changes) => self.send_batch(changes, watcher).await,
@@ -458,12 +474,16 @@ impl Stream {
     }
 
     /// Sends changes, and ends the watch if its definition has changed or is gone.
-    async fn send_batch(&self, mut changes: Vec<Arc<Change>>, watcher: &mut Watcher) -> Result<(), Stop> {
+    async fn send_batch(
+        &self,
+        mut changes: Vec<Arc<Change>>,
+        watcher: &mut StoreWatcher,
+    ) -> Result<(), WatchStop> {
         let state = self.definition().await;
         match state {
             DefinitionState::Same => {}
             // The old schema could drop fields. The client resumes and gets these changes with the new one.
-            DefinitionState::Changed => return Err(Stop::Ended),
+            DefinitionState::Changed => return Err(WatchStop::Ended),
             // The client cannot resume, so it gets the last deletions now.
             DefinitionState::Unserved => {
                 let last = self.context.server.store.view().revision();
@@ -477,34 +497,34 @@ impl Stream {
         }
         for change in &changes {
             match self.send_change(change).await {
-                Err(Stop::Stalled { bytes, .. }) => {
-                    return Err(Stop::Stalled { bytes, after: Some(Revision(change.revision.0 - 1)) });
+                Err(WatchStop::Stalled { bytes, .. }) => {
+                    return Err(WatchStop::Stalled { bytes, after: Some(Revision(change.revision.0 - 1)) });
                 }
                 sent => sent?,
             }
         }
-        if state == DefinitionState::Same { Ok(()) } else { Err(Stop::Ended) }
+        if state == DefinitionState::Same { Ok(()) } else { Err(WatchStop::Ended) }
     }
 
-    async fn end(&self, end: WatchEnd) -> Result<(), Stop> {
+    async fn end(&self, end: WatchEnd) -> Result<(), WatchStop> {
         let activity = &self.context.server.metrics.activity;
         match end {
             WatchEnd::Gone { resume, oldest } => {
-                activity.cut(&self.reported, CutReason::Compacted);
+                activity.cut(&self.reported, WatchEndReason::Compacted);
                 return self.fail(&too_old(resume, oldest)).await;
             }
-            WatchEnd::Lagged { .. } => activity.cut(&self.reported, CutReason::Slow),
+            WatchEnd::Lagged { .. } => activity.cut(&self.reported, WatchEndReason::Slow),
             WatchEnd::Stopped => {}
         }
-        Err(Stop::Ended)
+        Err(WatchStop::Ended)
     }
 
-    async fn send_change(&self, change: &Change) -> Result<(), Stop> {
+    async fn send_change(&self, change: &Change) -> Result<(), WatchStop> {
         if !self.selection.in_scope(change.key()) {
             return Ok(());
         }
         if !self.horizon.admits(&self.context, change) {
-            return Err(Stop::Ended);
+            return Err(WatchStop::Ended);
         }
         if self.selection.translated().is_none() {
             return self.send_known(change).await;
@@ -516,7 +536,7 @@ impl Stream {
     }
 
     /// Sends a change whose selected fields are known.
-    async fn send_known(&self, change: &Change) -> Result<(), Stop> {
+    async fn send_known(&self, change: &Change) -> Result<(), WatchStop> {
         let is_large = stored_bytes(change.previous.iter().chain([&change.entry])) > PASS_BYTES_MAX;
         let select = || {
             let before = match &change.previous {
@@ -536,7 +556,7 @@ impl Stream {
             false => Ok(shown.clone()),
         };
         let event = match &entry {
-            Ok(entry) => Event { word, entry, revision: change.revision, is_change: true },
+            Ok(entry) => PendingWatchEvent { word, entry, revision: change.revision, is_change: true },
             Err(error) => return self.send_small(Err(error.clone())).await,
         };
         let mut bytes = Some(event.expected_bytes());

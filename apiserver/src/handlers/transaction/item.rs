@@ -16,7 +16,7 @@ const ITEMS_MAX: usize = 4000;
 /// An object with what to do with it.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Item<T = Tree> {
+pub(super) enum TransactionItem<T = Tree> {
     Apply(T),
     Create(T),
     Update(T),
@@ -27,13 +27,13 @@ pub(super) enum Item<T = Tree> {
 
 /// An item that this server has built.
 pub(super) struct GeneratedItem {
-    pub(super) item: Item,
-    pub(super) links: Vec<Link>,
+    pub(super) item: TransactionItem,
+    pub(super) links: Vec<ItemLink>,
 }
 
 /// A reference to the object of an earlier item, whose uid is known only after it has been staged.
 #[derive(Clone)]
-pub(super) enum Link {
+pub(super) enum ItemLink {
     /// The owner reference at this index.
     Owner(usize, Key),
     /// The claim of a volume.
@@ -45,15 +45,15 @@ pub(super) enum Link {
 /// The fields that identify an object. One that occurs twice is an error, so the request of the item finds the same values.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", expecting = "an object")]
-pub(super) struct Head {
+pub(super) struct ItemHead {
     pub(super) api_version: Option<String>,
     pub(super) kind: Option<String>,
-    pub(super) metadata: Option<Metadata>,
+    pub(super) metadata: Option<ItemMetadata>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", expecting = "an object")]
-pub(super) struct Metadata {
+pub(super) struct ItemMetadata {
     pub(super) namespace: Option<String>,
     pub(super) name: Option<String>,
     pub(super) uid: Option<String>,
@@ -62,24 +62,25 @@ pub(super) struct Metadata {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wanted<'a> {
+struct TransactionBody<'a> {
     #[serde(borrow)]
-    items: Items<'a>,
+    items: BoundedItems<'a>,
 }
 
 /// The first [`ITEMS_MAX`] items, and the number of all.
 #[derive(Default)]
-struct Items<'a>(Vec<Item<&'a RawValue>>, usize);
+struct BoundedItems<'a>(Vec<TransactionItem<&'a RawValue>>, usize);
 
 /// Splits the body of a transaction into its items, without a copy.
-pub(super) fn split(body: &Bytes) -> ApiResult<Vec<Item<Bytes>>> {
-    let Wanted { items: Items(items, count) } = serde_json::from_slice(body).map_err(|error| {
-        // The error repeats what it has found instead.
-        let error: String = error.to_string().chars().take(1024).collect();
-        ApiError::BadRequest(format!(
-            "the body must have the form {{\"items\": [{{\"apply\": OBJECT}}, …]}}: {error}"
-        ))
-    })?;
+pub(super) fn split(body: &Bytes) -> ApiResult<Vec<TransactionItem<Bytes>>> {
+    let TransactionBody { items: BoundedItems(items, count) } =
+        serde_json::from_slice(body).map_err(|error| {
+            // The error repeats what it has found instead.
+            let error: String = error.to_string().chars().take(1024).collect();
+            ApiError::BadRequest(format!(
+                "the body must have the form {{\"items\": [{{\"apply\": OBJECT}}, …]}}: {error}"
+            ))
+        })?;
     check_count(count)?;
     Ok(items.iter().map(|item| item.map(|text| body.slice_ref(text.get().as_bytes()))).collect())
 }
@@ -91,7 +92,7 @@ pub(super) fn check_count(count: usize) -> ApiResult<()> {
     Ok(())
 }
 
-impl Link {
+impl ItemLink {
     /// Writes the uid into the object. `None` if the view lacks the other object.
     pub(super) fn resolve(&self, staged: &View, object: &mut Tree) -> Option<()> {
         let (Self::Owner(_, key) | Self::Claim(key) | Self::Namespace(key)) = self;
@@ -99,13 +100,13 @@ impl Link {
         match self {
             Self::Owner(at, _) => object["metadata"]["ownerReferences"][*at]["uid"] = uid.into(),
             Self::Claim(_) => api_objects::directories::pass_on(object, uid),
-            Self::Namespace(_) => api_objects::images::Record::pass_on(object, uid)?,
+            Self::Namespace(_) => api_objects::images::PushedImageRecord::pass_on(object, uid)?,
         }
         Some(())
     }
 }
 
-impl<T> Item<T> {
+impl<T> TransactionItem<T> {
     pub(super) fn object(&self) -> &T {
         let (Self::Apply(object)
         | Self::Create(object)
@@ -115,25 +116,25 @@ impl<T> Item<T> {
         object
     }
 
-    pub(super) fn map<U>(&self, convert: impl FnOnce(&T) -> U) -> Item<U> {
+    pub(super) fn map<U>(&self, convert: impl FnOnce(&T) -> U) -> TransactionItem<U> {
         let object = convert(self.object());
         match self {
-            Self::Apply(_) => Item::Apply(object),
-            Self::Create(_) => Item::Create(object),
-            Self::Update(_) => Item::Update(object),
-            Self::Delete(_) => Item::Delete(object),
-            Self::Bind(_) => Item::Bind(object),
+            Self::Apply(_) => TransactionItem::Apply(object),
+            Self::Create(_) => TransactionItem::Create(object),
+            Self::Update(_) => TransactionItem::Update(object),
+            Self::Delete(_) => TransactionItem::Delete(object),
+            Self::Bind(_) => TransactionItem::Bind(object),
         }
     }
 }
 
-impl<'de: 'a, 'a> Deserialize<'de> for Items<'a> {
+impl<'de: 'a, 'a> Deserialize<'de> for BoundedItems<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_seq(Self::default())
     }
 }
 
-impl<'de: 'a, 'a> Visitor<'de> for Items<'a> {
+impl<'de: 'a, 'a> Visitor<'de> for BoundedItems<'a> {
     type Value = Self;
 
     fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -12,20 +12,20 @@ mod undelete;
 pub(crate) use revert::revert;
 pub(crate) use undelete::undelete;
 
-use crate::filters::authentication::{Caller, Origin};
+use crate::filters::authentication::{RequestOrigin, TransportIdentity};
 use crate::filters::bodies::{self, MemoryShare};
 use crate::handlers::registry::propose::{ProposalOutcome, linearizable, propose};
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::resources::storage::staging::Staging;
-use crate::state::context::Context;
+use crate::resources::storage::staging::TransactionStaging;
+use crate::state::context::RequestContext;
 use access::UserInfo;
 use axum::body::Body;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, USER_AGENT, WARNING};
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
-use item::{GeneratedItem, Head, Item, Link, Metadata};
+use item::{GeneratedItem, ItemHead, ItemLink, ItemMetadata, TransactionItem};
 use json_tree::json;
 use kinds::tree;
 use mvcc::{Entry, Key};
@@ -50,21 +50,21 @@ const IMAGE_KEEPER: &str = "kontiki-images";
 
 /// Marks a request as a part of a transaction.
 #[derive(Clone)]
-pub(crate) struct InTransaction(pub(crate) Arc<Staging>);
+pub(crate) struct InTransaction(pub(crate) Arc<TransactionStaging>);
 
 /// An item with its place in the API.
-struct Step {
-    item: Item<Bytes>,
-    kind: Arc<Kind>,
+struct ResolvedItem {
+    item: TransactionItem<Bytes>,
+    kind: Arc<ServedKind>,
     key: Key,
     /// The uid and the resourceVersion that a deletion requires.
     preconditions: [Option<String>; 2],
     /// The references of an undeleted object to others; `None` for the item of a client.
-    links: Option<Vec<Link>>,
+    links: Option<Vec<ItemLink>>,
 }
 
 /// Commits the items of a request body.
-pub(crate) async fn serve(context: &Context, body: &mut Body) -> ApiResult<Tree> {
+pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResult<Tree> {
     let (bodies, mut share) = (&context.server.bodies, context.share());
     let body = bodies.receive(&mut share, body, BYTES_MAX).await?;
     // The items wait for their own weights.
@@ -74,7 +74,7 @@ pub(crate) async fn serve(context: &Context, body: &mut Body) -> ApiResult<Tree>
 }
 
 /// Whether the request only asks what would happen.
-fn is_dry_run(query: &crate::resources::request::query::Query) -> ApiResult<bool> {
+fn is_dry_run(query: &crate::resources::request::query::QueryParams) -> ApiResult<bool> {
     match query.first("dryRun") {
         None => Ok(false),
         Some("All") => Ok(true),
@@ -83,7 +83,7 @@ fn is_dry_run(query: &crate::resources::request::query::Query) -> ApiResult<bool
 }
 
 /// Commits objects that this server has built.
-async fn commit(context: &Context, items: Vec<GeneratedItem>) -> ApiResult<Tree> {
+async fn commit(context: &RequestContext, items: Vec<GeneratedItem>) -> ApiResult<Tree> {
     item::check_count(items.len())?;
     let texts = items.iter().map(|built| built.item.map(|object| object.to_string().into())).collect();
     let mut steps = steps(context, texts)?;
@@ -91,14 +91,14 @@ async fn commit(context: &Context, items: Vec<GeneratedItem>) -> ApiResult<Tree>
     run(context, &steps, (context.share(), 0)).await
 }
 
-fn steps(context: &Context, items: Vec<Item<Bytes>>) -> ApiResult<Vec<Step>> {
+fn steps(context: &RequestContext, items: Vec<TransactionItem<Bytes>>) -> ApiResult<Vec<ResolvedItem>> {
     let (mut keys, mut steps) = (BTreeSet::new(), Vec::new());
     for (index, item) in items.into_iter().enumerate() {
         let refusal = |why| format!("nothing was changed: items[{index}] {why}");
         if item.object().len() > bodies::BYTES_MAX {
             return Err(ApiError::TooLarge(refusal(format!("has more than {} bytes", bodies::BYTES_MAX))));
         }
-        let step = Step::of(context, item).map_err(|why| ApiError::BadRequest(refusal(why)))?;
+        let step = ResolvedItem::of(context, item).map_err(|why| ApiError::BadRequest(refusal(why)))?;
         if !keys.insert(step.key.clone()) {
             return Err(ApiError::BadRequest(refusal(format!("repeats {}", step.name()))));
         }
@@ -109,13 +109,13 @@ fn steps(context: &Context, items: Vec<Item<Bytes>>) -> ApiResult<Vec<Step>> {
 
 /// Stages and proposes the steps. The share holds the bytes of the body, and grows by those of the staged objects.
 async fn run(
-    context: &Context,
-    steps: &[Step],
+    context: &RequestContext,
+    steps: &[ResolvedItem],
     (mut share, body_bytes): (MemoryShare, usize),
 ) -> ApiResult<Tree> {
     let (bodies, dry_run) = (&context.server.bodies, is_dry_run(&context.query)?);
     for _ in 0..ATTEMPTS_MAX {
-        let mut staging = Staging::new(linearizable(context).await?, dry_run);
+        let mut staging = TransactionStaging::new(linearizable(context).await?, dry_run);
         staging.keeps_managers = steps.iter().all(|step| step.links.is_some());
         let (staging, mut staged_bytes) = (Arc::new(staging), 0);
         for step in steps {
@@ -149,14 +149,19 @@ async fn run(
     Err(ApiError::conflict(&resource, "", format!("{text}; nothing was changed")))
 }
 
-fn report(steps: &[Step], staging: &Staging, written: &[Arc<Entry>], last: Option<u64>) -> Tree {
+fn report(
+    steps: &[ResolvedItem],
+    staging: &TransactionStaging,
+    written: &[Arc<Entry>],
+    last: Option<u64>,
+) -> Tree {
     let staged = staging.view();
     let revisions: std::collections::BTreeMap<_, _> =
         written.iter().map(|entry| (&entry.object.key, entry.revision)).collect();
-    let item = |Step { item, kind, key, .. }: &Step| {
+    let item = |ResolvedItem { item, kind, key, .. }: &ResolvedItem| {
         let (before, after) = (staging.base().entry(key), staged.entry(key));
         let result = match (before, after) {
-            _ if matches!(item, Item::Delete(_)) => "deleted",
+            _ if matches!(item, TransactionItem::Delete(_)) => "deleted",
             (None, _) => "created",
             (Some(before), Some(after)) if before.revision == after.revision => "unchanged",
             _ => "configured",
@@ -171,19 +176,21 @@ fn report(steps: &[Step], staging: &Staging, written: &[Arc<Entry>], last: Optio
     json!({"firstRevision": first, "lastRevision": last, "items": steps.iter().map(item).collect::<Tree>()})
 }
 
-impl Step {
-    fn of(context: &Context, item: Item<Bytes>) -> Result<Self, String> {
-        let Head { api_version, kind, metadata } = serde_json::from_slice(item.object())
+impl ResolvedItem {
+    fn of(context: &RequestContext, item: TransactionItem<Bytes>) -> Result<Self, String> {
+        let ItemHead { api_version, kind, metadata } = serde_json::from_slice(item.object())
             .map_err(|error| format!("needs apiVersion, kind and metadata.name: {error}"))?;
-        let Metadata { namespace, name, uid, resource_version } = metadata.unwrap_or_default();
+        let ItemMetadata { namespace, name, uid, resource_version } = metadata.unwrap_or_default();
         let [version, word, namespace, name] =
             [&api_version, &kind, &namespace, &name].map(|text| text.as_deref().unwrap_or_default());
         if [version, word, name].contains(&"") {
             return Err("needs apiVersion, kind and metadata.name".to_owned());
         }
         let word = match item {
-            Item::Bind(_) if word != "Binding" => return Err(format!("is a {word}, but must be a Binding")),
-            Item::Bind(_) => "Pod",
+            TransactionItem::Bind(_) if word != "Binding" => {
+                return Err(format!("is a {word}, but must be a Binding"));
+            }
+            TransactionItem::Bind(_) => "Pod",
             _ => word,
         };
         let kind = context.catalog.of_object(version, word).filter(|kind| kind.is_stored()).ok_or_else(|| {
@@ -204,7 +211,7 @@ impl Step {
     }
 
     /// The size of the object, if this step has changed it.
-    fn written_bytes(&self, staging: &Staging) -> usize {
+    fn written_bytes(&self, staging: &TransactionStaging) -> usize {
         let (view, before) = (staging.view(), staging.base().entry(&self.key).map(|entry| entry.revision));
         view.entry(&self.key)
             .filter(|entry| Some(entry.revision) != before)
@@ -221,7 +228,7 @@ impl Step {
     }
 
     /// The object with the uids that the earlier steps have got.
-    fn linked(&self, staging: &Staging) -> ApiResult<Bytes> {
+    fn linked(&self, staging: &TransactionStaging) -> ApiResult<Bytes> {
         let Some(links) = self.links.as_ref().filter(|links| !links.is_empty()) else {
             return Ok(self.item.object().clone());
         };
@@ -231,16 +238,16 @@ impl Step {
         Ok(object.to_string().into())
     }
 
-    async fn stage(&self, context: &Context, staging: &Arc<Staging>) -> ApiResult<()> {
+    async fn stage(&self, context: &RequestContext, staging: &Arc<TransactionStaging>) -> ApiResult<()> {
         let deputy = self.links.iter().flatten().find_map(|link| match link {
-            Link::Claim(_) => Some(UserInfo::authenticated(BINDER, &[])),
-            Link::Namespace(_) => Some(UserInfo::authenticated(IMAGE_KEEPER, &["system:masters"])),
-            Link::Owner(..) => None,
+            ItemLink::Claim(_) => Some(UserInfo::authenticated(BINDER, &[])),
+            ItemLink::Namespace(_) => Some(UserInfo::authenticated(IMAGE_KEEPER, &["system:masters"])),
+            ItemLink::Owner(..) => None,
         });
         let is_of_sender = deputy.is_none();
         let user =
             deputy.map_or_else(|| context.sender.user.as_ref().unwrap_or(&context.user).clone(), Arc::new);
-        let origin = Origin { caller: Caller::Known(user), peer: context.sender.peer };
+        let origin = RequestOrigin { caller: TransportIdentity::Known(user), peer: context.sender.peer };
         let request = self.request(context, &self.linked(staging)?);
         let mut request = request.map_err(|error| ApiError::BadRequest(error.to_string()))?;
         // Each item impersonates for itself, because the permission for that can depend on the verb and the resource.
@@ -271,7 +278,7 @@ impl Step {
         Err(ApiError::Refused(Box::new(status)))
     }
 
-    fn request(&self, context: &Context, object: &Bytes) -> Result<Request<Body>, http::Error> {
+    fn request(&self, context: &RequestContext, object: &Bytes) -> Result<Request<Body>, http::Error> {
         let resource = &self.kind.resource;
         let mut path =
             format!("/{}/{}", if resource.group.is_empty() { "api" } else { "apis" }, self.kind.api_version);
@@ -288,13 +295,13 @@ impl Step {
             percent::component(validation)
         );
         let (method, uri, body) = match self.item {
-            Item::Apply(_) => {
+            TransactionItem::Apply(_) => {
                 (Method::PATCH, format!("{one}?{options}&force={}", query.flag("force")), object.clone())
             }
-            Item::Create(_) => (Method::POST, format!("{path}?{options}"), object.clone()),
-            Item::Update(_) => (Method::PUT, format!("{one}?{options}"), object.clone()),
-            Item::Bind(_) => (Method::POST, format!("{one}/binding?{options}"), object.clone()),
-            Item::Delete(_) => {
+            TransactionItem::Create(_) => (Method::POST, format!("{path}?{options}"), object.clone()),
+            TransactionItem::Update(_) => (Method::PUT, format!("{one}?{options}"), object.clone()),
+            TransactionItem::Bind(_) => (Method::POST, format!("{one}/binding?{options}"), object.clone()),
+            TransactionItem::Delete(_) => {
                 let [uid, version] = &self.preconditions;
                 let preconditions = json!({"uid": uid, "resourceVersion": version});
                 (

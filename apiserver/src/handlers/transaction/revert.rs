@@ -2,23 +2,23 @@
 //! user. The object keeps its identity, its status, and what the cluster has assigned to it.
 
 use super::commit;
-use super::item::{GeneratedItem, Item};
-use super::rules::Selection;
+use super::item::{GeneratedItem, TransactionItem};
+use super::rules::RestorationScope;
 use super::sources;
-use crate::handlers::history::reach::Reach;
-use crate::handlers::history::{self, Moment};
-use crate::resources::catalog::Kind;
+use crate::handlers::history::reach::ReadableRevisions;
+use crate::handlers::history::{self, HistoryPoint};
+use crate::resources::catalog::ServedKind;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
-use access::rbac::Attributes;
+use crate::state::context::RequestContext;
+use access::rbac::RequestAttributes;
 use json_tree::json;
 use kinds::tree;
 use mvcc::{Key, Revision, View};
-use raft_store::past::{Reader, Scope};
-use restoration::{Decision, Way};
-use restore_plan::{Command, Part};
+use raft_store::history::{HistoryReader, HistoryScope};
+use restoration::{ObjectDecision, RestoreMode};
+use restore_plan::{RestoreCommand, RestoreReportRow};
 use schema::Tree;
-use values::budget::Size;
+use values::budget::TreeSize;
 
 /// Number of times that the update is computed, if a controller keeps writing the status.
 const ATTEMPTS_MAX: usize = 10;
@@ -27,17 +27,22 @@ struct RevertPlan {
     object: Tree,
     from: Revision,
     to: Revision,
-    fields: history::Lines,
+    fields: history::ReportFields,
     warnings: Vec<String>,
-    parts: Vec<Part>,
+    parts: Vec<RestoreReportRow>,
 }
 
 /// Reverts the object that the parameters `resource`, `namespace` and `name` identify to the moment `to`.
-pub(crate) async fn revert(context: &Context) -> ApiResult<Tree> {
+pub(crate) async fn revert(context: &RequestContext) -> ApiResult<Tree> {
     let mut attempts = 1;
     loop {
         let RevertPlan { object, from, to, fields, warnings, parts } = history::read(context, find).await?;
-        match commit(context, vec![GeneratedItem { item: Item::Update(object), links: Vec::new() }]).await {
+        match commit(
+            context,
+            vec![GeneratedItem { item: TransactionItem::Update(object), links: Vec::new() }],
+        )
+        .await
+        {
             Err(ApiError::Refused(status)) if status["reason"] == "Conflict" && attempts < ATTEMPTS_MAX => {
                 attempts += 1;
             }
@@ -54,7 +59,7 @@ pub(crate) async fn revert(context: &Context) -> ApiResult<Tree> {
 }
 
 /// The object that the parameters of a revert or an undelete identify.
-pub(super) fn addressed(context: &Context) -> ApiResult<(&Kind, Key)> {
+pub(super) fn addressed(context: &RequestContext) -> ApiResult<(&ServedKind, Key)> {
     let [resource, namespace, name] = ["resource", "namespace", "name"].map(|name| context.query.text(name));
     let kind = context
         .catalog
@@ -67,11 +72,11 @@ pub(super) fn addressed(context: &Context) -> ApiResult<(&Kind, Key)> {
     Ok((&**kind, Key::new(resource, namespace, name)))
 }
 
-fn find(context: &Context, reader: &mut Reader) -> ApiResult<RevertPlan> {
+fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<RevertPlan> {
     let ((kind, key), codec) = (addressed(context)?, &context.server.codec);
-    let get = Attributes::resource("get", &kind.resource.group, &kind.resource.plural);
-    let reach = Reach::of(context, reader, &get.in_namespace(&key.namespace).named(&key.name))?;
-    let to = Moment::of(context, "to")?;
+    let get = RequestAttributes::resource("get", &kind.resource.group, &kind.resource.plural);
+    let reach = ReadableRevisions::of(context, reader, &get.in_namespace(&key.namespace).named(&key.name))?;
+    let to = HistoryPoint::of(context, "to")?;
     let to = to.ok_or_else(|| ApiError::BadRequest("a revert needs the parameter to".into()))?;
     let refusal = |why: &str| ApiError::conflict(&kind.group_resource, &key.name, why);
     let from = reader.now().revision();
@@ -81,32 +86,38 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RevertPlan> {
     }
     let present = codec.stored_tree(&entry.object)?;
     let mut version = |moment| -> ApiResult<(View, Tree)> {
-        let view = history::view_at(reader, &reach, Scope::of(&key), moment)?;
+        let view = history::view_at(reader, &reach, HistoryScope::of(&key), moment)?;
         let absent = || refusal("it did not exist at that moment; its history lists its versions");
         let object = codec.stored_tree(&view.entry(&key).ok_or_else(absent)?.object)?;
         Ok((view, object))
     };
-    if let Some(moment) = Moment::of(context, "from")? {
+    if let Some(moment) = HistoryPoint::of(context, "from")? {
         let previewed = restoration::continued(&key.resource, &present, &version(moment)?.1);
         if !history::changed_fields(context, kind, &present, &previewed)?.listed.is_empty() {
             return Err(refusal("it has changed since the preview; repeat the preview"));
         }
     }
     let ((then, earlier), keys) = (version(to)?, [key.clone()].into());
-    let selection =
-        Selection { way: Way::Revert, named: (kind, &key), keys: &keys, then: &then, is_last_state: false };
+    let selection = RestorationScope {
+        way: RestoreMode::Revert,
+        named: (kind, &key),
+        keys: &keys,
+        then: &then,
+        is_last_state: false,
+    };
     let mut plan = selection.plan(context, reader.now())?;
     let mut object = match plan.decisions.remove(&key) {
-        Some(Decision::Write(object)) => object.unwrap_or(earlier),
+        Some(ObjectDecision::Write(object)) => object.unwrap_or(earlier),
         _ => present.clone(),
     };
     let fields = history::changed_fields(context, kind, &present, &object)?;
     // The plan stays in memory while its update waits.
-    let Size { values, bytes, .. } = Size::of(&object);
+    let TreeSize { values, bytes, .. } = TreeSize::of(&object);
     context.spend(values * size_of::<Tree>() + bytes + fields.weight)?;
     tree::set(&mut object, "metadata.resourceVersion", entry.revision.to_string());
     let (to, replaces) = (then.revision(), (!fields.listed.is_empty()).then_some(from));
-    let (mut parts, of_images) = sources::images_of(context, reader, (&key, &object), (Command::Revert, to))?;
+    let (mut parts, of_images) =
+        sources::images_of(context, reader, (&key, &object), (RestoreCommand::Revert, to))?;
     parts.insert(0, sources::objects_part(reader, to, replaces)?);
     let warnings = plan.warnings.iter().map(ToString::to_string).chain(of_images).collect();
     Ok(RevertPlan { object, from, to, fields, warnings, parts })

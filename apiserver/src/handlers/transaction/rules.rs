@@ -1,21 +1,21 @@
 //! Applies the rules of the crate `restoration` to the objects of an undelete or a revert, as far as their user may see.
 
 use crate::handlers::history::reach;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use access::GrantScope;
-use access::rbac::Attributes;
-use mvcc::{Key, Object, View};
-use restoration::{Plan, Refusal, Request, State, Way};
+use access::rbac::RequestAttributes;
+use mvcc::{Key, StoredObject, View};
+use restoration::{RestorationPlan, RestorationRefusal, RestorationRequest, RestoreMode, StateAtRevision};
 use std::collections::BTreeSet;
 
 /// The objects that come back.
-pub(super) struct Selection<'a> {
-    pub(super) way: Way,
+pub(super) struct RestorationScope<'a> {
+    pub(super) way: RestoreMode,
     /// The object that the user has named, and its kind.
-    pub(super) named: (&'a Kind, &'a Key),
+    pub(super) named: (&'a ServedKind, &'a Key),
     pub(super) keys: &'a BTreeSet<Key>,
     /// A view in which the objects of `keys` are as they were.
     pub(super) then: &'a View,
@@ -23,15 +23,16 @@ pub(super) struct Selection<'a> {
     pub(super) is_last_state: bool,
 }
 
-impl Selection<'_> {
-    pub(super) fn plan(&self, context: &Context, now: &View) -> ApiResult<Plan> {
-        let open =
-            |object: &Object| context.spend(0).and_then(|()| context.server.codec.stored_tree(object)).ok();
+impl RestorationScope<'_> {
+    pub(super) fn plan(&self, context: &RequestContext, now: &View) -> ApiResult<RestorationPlan> {
+        let open = |object: &StoredObject| {
+            context.spend(0).and_then(|()| context.server.codec.stored_tree(object)).ok()
+        };
         let (kind, key) = self.named;
-        let plan = restoration::plan(Request {
+        let plan = restoration::plan(RestorationRequest {
             way: self.way,
-            now: State { view: now, open: &open },
-            then: State { view: self.then, open: &open },
+            now: StateAtRevision { view: now, open: &open },
+            then: StateAtRevision { view: self.then, open: &open },
             keys: self.keys,
             named: Some(key),
             is_last_state: self.is_last_state,
@@ -42,14 +43,14 @@ impl Selection<'_> {
         });
         // The rules cannot tell a request that has ended from an object that cannot be decoded.
         context.spend(0)?;
-        plan.map_err(|Refusal { what, fix }| {
+        plan.map_err(|RestorationRefusal { what, fix }| {
             ApiError::conflict(&kind.group_resource, &key.name, format!("{what}; {fix}"))
         })
     }
 }
 
 /// Why the user may list a resource, which need not be served.
-pub(super) fn may_list(context: &Context, resource: &str, namespace: &str) -> Option<GrantScope> {
+pub(super) fn may_list(context: &RequestContext, resource: &str, namespace: &str) -> Option<GrantScope> {
     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
-    reach::granted(context, &Attributes::resource("list", group, plural).in_namespace(namespace))
+    reach::granted(context, &RequestAttributes::resource("list", group, plural).in_namespace(namespace))
 }

@@ -2,27 +2,27 @@
 //! objects are new ones, which the user creates in one transaction; their controllers create the dependents again. This
 //! module finds the objects and orders them, and the crate `restoration` decides how they come back.
 
-use super::claims::{self, Claim};
+use super::claims::{self, DeletedClaim};
 use super::commit;
-use super::item::{GeneratedItem, Item, Link};
-use super::rules::{Selection, may_list};
-use super::sources::{self, Images};
+use super::item::{GeneratedItem, ItemLink, TransactionItem};
+use super::rules::{RestorationScope, may_list};
+use super::sources::{self, ImagesAtRevision};
 use crate::filters::bodies::weight;
-use crate::handlers::history::reach::{self, Reach};
-use crate::handlers::history::{self, Moment, too_old, unreadable};
+use crate::handlers::history::reach::{self, ReadableRevisions};
+use crate::handlers::history::{self, HistoryPoint, too_old, unreadable};
 use crate::handlers::registry::propose::linearizable;
-use crate::resources::catalog::{DEFINITIONS, Kind};
+use crate::resources::catalog::{DEFINITIONS, ServedKind};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
+use crate::state::context::RequestContext;
 use access::GrantScope;
-use access::rbac::Attributes;
+use access::rbac::RequestAttributes;
 use jiff::Timestamp;
 use json_tree::json;
 use kinds::tree;
-use mvcc::{ChangeKind, Entry, Key, Object, Revision, View};
-use raft_store::past::{FLEETING, Reader, Record, Scope};
-use restoration::{Decision, Way, shown};
-use restore_plan::{Command, Part};
+use mvcc::{ChangeKind, Entry, Key, Revision, StoredObject, View};
+use raft_store::history::{FLEETING, HistoryReader, HistoryRecord, HistoryScope};
+use restoration::{ObjectDecision, RestoreMode, shown};
+use restore_plan::{RestoreCommand, RestoreReportRow};
 use schema::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,7 +51,7 @@ struct RestoreSet {
     /// The volumes of the claims and the records of images, with their revisions if they exist.
     volumes: Vec<(Key, Option<Revision>)>,
     warnings: Vec<String>,
-    parts: Vec<Part>,
+    parts: Vec<RestoreReportRow>,
     /// The time that the user has asked for.
     at: Option<Timestamp>,
     /// Whether this is a namespace whose tenants get its history back.
@@ -61,7 +61,7 @@ struct RestoreSet {
 }
 
 /// Undeletes the object that the parameters `resource`, `namespace` and `name` identify.
-pub(crate) async fn undelete(context: &Context) -> ApiResult<Tree> {
+pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
     let mut attempts = 0;
     loop {
         let RestoreSet { revision, objects, volumes, warnings, parts, continues, .. } = read(context).await?;
@@ -86,7 +86,7 @@ pub(crate) async fn undelete(context: &Context) -> ApiResult<Tree> {
 }
 
 /// While another namespace writes much, the history removes files that are being read, or is still saving their deletions.
-async fn read(context: &Context) -> ApiResult<RestoreSet> {
+async fn read(context: &RequestContext) -> ApiResult<RestoreSet> {
     let (past, mut attempts) = (context.server.store.past(), 0);
     loop {
         let oldest = past.oldest();
@@ -103,12 +103,13 @@ async fn read(context: &Context) -> ApiResult<RestoreSet> {
     }
 }
 
-fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
+fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<RestoreSet> {
     let (kind, key) = super::revert::addressed(context)?;
     let (resource, namespace, name) = (&*key.resource, &*key.namespace, &*key.name);
-    let reach = Reach::of(context, reader, &permission("get", kind).in_namespace(namespace).named(name))?;
+    let reach =
+        ReadableRevisions::of(context, reader, &permission("get", kind).in_namespace(namespace).named(name))?;
     let missing = || ApiError::not_found(&kind.group_resource, name);
-    let at = Moment::of(context, "at")?;
+    let at = HistoryPoint::of(context, "at")?;
     let is_repeated = is_repeated(context, reader, (kind, &key), at)?;
     let is_last_state = resource == "namespaces" && at.is_none();
     let revision = match at {
@@ -117,8 +118,8 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
     };
     let contents =
         if resource == "namespaces" { resources(context, reader, name, revision)? } else { Vec::new() };
-    let within = contents.iter().map(|resource| Scope { resource, namespace: Some(name), name: None });
-    let scopes: Vec<Scope<'_>> = within.chain([Scope::of(&key)]).collect();
+    let within = contents.iter().map(|resource| HistoryScope { resource, namespace: Some(name), name: None });
+    let scopes: Vec<HistoryScope<'_>> = within.chain([HistoryScope::of(&key)]).collect();
     let view =
         reader.view_at(&scopes, revision).map_err(unreadable)?.ok_or_else(|| too_old(reader, resource))?;
     let main = view.entry(&key).filter(|_| reach.covers(view.revision())).ok_or_else(missing)?;
@@ -137,10 +138,10 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
         volumes: Vec::new(),
         warnings: Vec::new(),
         parts: Vec::new(),
-        at: if let Some(Moment::Time(time)) = at { Some(time) } else { None },
+        at: if let Some(HistoryPoint::Time(time)) = at { Some(time) } else { None },
         continues: false,
         is_at_home: ![CLAIMS, SETS].contains(&resource)
-            || Reach::in_namespace(context, reader, namespace)?.covers(view.revision()),
+            || ReadableRevisions::in_namespace(context, reader, namespace)?.covers(view.revision()),
     };
     if !is_repeated {
         found.select(context, main)?;
@@ -160,10 +161,10 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
 
 /// Whether the user asks for another moment of a namespace that has come back already. Any other existing object is refused.
 fn is_repeated(
-    context: &Context,
-    reader: &mut Reader,
-    (kind, key): (&Kind, &Key),
-    at: Option<Moment>,
+    context: &RequestContext,
+    reader: &mut HistoryReader,
+    (kind, key): (&ServedKind, &Key),
+    at: Option<HistoryPoint>,
 ) -> ApiResult<bool> {
     let Some(entry) = reader.now().get(key) else { return Ok(false) };
     let (resource, name) = (kind.group_resource.clone(), key.name.to_string());
@@ -172,26 +173,28 @@ fn is_repeated(
     }
     if let Some(moment) = at.filter(|_| &*key.resource == "namespaces") {
         let revision = history::revision_of(reader, "namespaces", moment)?;
-        if revision < entry.created && Reach::in_namespace(context, reader, &name)?.covers(revision) {
+        if revision < entry.created
+            && ReadableRevisions::in_namespace(context, reader, &name)?.covers(revision)
+        {
             return Ok(true);
         }
     }
     Err(ApiError::AlreadyExists { resource, name })
 }
 
-fn permission(verb: &str, kind: &Kind) -> Attributes {
-    Attributes::resource(verb, &kind.resource.group, &kind.resource.plural)
+fn permission(verb: &str, kind: &ServedKind) -> RequestAttributes {
+    RequestAttributes::resource(verb, &kind.resource.group, &kind.resource.plural)
 }
 
 /// The last revision before the object was marked for deletion, or removed without a mark.
 fn before_deletion(
-    context: &Context,
-    reader: &mut Reader,
-    reach: &Reach,
+    context: &RequestContext,
+    reader: &mut HistoryReader,
+    reach: &ReadableRevisions,
     key: &Key,
 ) -> ApiResult<Option<Revision>> {
-    let (mut found, mut written) = (None::<Record>, None::<Revision>);
-    let mut visit = |record: &Record| {
+    let (mut found, mut written) = (None::<HistoryRecord>, None::<Revision>);
+    let mut visit = |record: &HistoryRecord| {
         // Of the time before its oldest state, the history has only some changes.
         if written.is_some_and(|written| written != record.revision) {
             return Ok(false);
@@ -210,8 +213,8 @@ fn before_deletion(
 }
 
 /// The kinds in a namespace, in the order of their creation. Quotas come last, because they have no usage yet.
-fn contents(context: &Context) -> Vec<&Kind> {
-    let is_wanted = |kind: &&Kind| {
+fn contents(context: &RequestContext) -> Vec<&ServedKind> {
+    let is_wanted = |kind: &&ServedKind| {
         kind.resource.namespaced
             && kind.is_stored()
             && kind.represents_storage()
@@ -219,7 +222,7 @@ fn contents(context: &Context) -> Vec<&Kind> {
             && (kind.is_storage_version() || kind.translation.is_none())
             && !FLEETING.contains(&&*kind.stored_as)
     };
-    let mut kinds: Vec<&Kind> =
+    let mut kinds: Vec<&ServedKind> =
         context.catalog.kinds().iter().map(|kind| &**kind).filter(is_wanted).collect();
     kinds.sort_by_key(|kind| (&*kind.stored_as == "resourcequotas", !FIRST.contains(&&*kind.stored_as)));
     kinds
@@ -228,8 +231,8 @@ fn contents(context: &Context) -> Vec<&Kind> {
 /// The resources of [`contents`], and those that were defined then and are not served as they were. The rules announce the objects
 /// of the latter, which only a user with permissions in all namespaces may know.
 fn resources(
-    context: &Context,
-    reader: &mut Reader,
+    context: &RequestContext,
+    reader: &mut HistoryReader,
     namespace: &str,
     revision: Revision,
 ) -> ApiResult<Vec<Arc<str>>> {
@@ -238,7 +241,7 @@ fn resources(
     if !may_see(DEFINITIONS) {
         return Ok(resources);
     }
-    let scope = Scope { resource: DEFINITIONS, namespace: None, name: None };
+    let scope = HistoryScope { resource: DEFINITIONS, namespace: None, name: None };
     let then = reader.view_at(&[scope], revision).map_err(unreadable)?.unwrap_or_default();
     let known: BTreeSet<Arc<str>> = resources.iter().cloned().collect();
     for Entry { object, .. } in then.list(DEFINITIONS, None, None).map(Arc::as_ref) {
@@ -251,7 +254,7 @@ fn resources(
 }
 
 impl RestoreSet {
-    fn select(&mut self, context: &Context, entry: &Arc<Entry>) -> ApiResult<()> {
+    fn select(&mut self, context: &RequestContext, entry: &Arc<Entry>) -> ApiResult<()> {
         context.spend(weight::of_json(&entry.object.bytes.read()))?;
         // The error names a missing key.
         context.server.codec.plain(&entry.object)?;
@@ -261,8 +264,8 @@ impl RestoreSet {
 
     fn select_contents(
         &mut self,
-        context: &Context,
-        reader: &mut Reader,
+        context: &RequestContext,
+        reader: &mut HistoryReader,
         (view, resources): (&View, &[Arc<str>]),
         namespace: &str,
     ) -> ApiResult<()> {
@@ -279,8 +282,8 @@ impl RestoreSet {
             for (at, entry) in view.list(resource, Some(namespace), None).enumerate() {
                 if at == 0 {
                     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
-                    let list = Attributes::resource("list", group, plural).in_namespace(namespace);
-                    if !Reach::of(context, reader, &list)?.covers(view.revision()) {
+                    let list = RequestAttributes::resource("list", group, plural).in_namespace(namespace);
+                    if !ReadableRevisions::of(context, reader, &list)?.covers(view.revision()) {
                         return Err(reach::refusal(
                             context,
                             &list,
@@ -303,7 +306,12 @@ impl RestoreSet {
         Ok(())
     }
 
-    fn add_sources(&mut self, context: &Context, reader: &mut Reader, main: &Entry) -> ApiResult<()> {
+    fn add_sources(
+        &mut self,
+        context: &RequestContext,
+        reader: &mut HistoryReader,
+        main: &Entry,
+    ) -> ApiResult<()> {
         self.parts.insert(0, sources::objects_part(reader, self.revision, None)?);
         let key = &main.object.key;
         if &*key.resource == "namespaces" {
@@ -311,18 +319,25 @@ impl RestoreSet {
         }
         let object = context.server.codec.stored_tree(&main.object)?;
         let (parts, warnings) =
-            sources::images_of(context, reader, (key, &object), (Command::Undelete, self.revision))?;
+            sources::images_of(context, reader, (key, &object), (RestoreCommand::Undelete, self.revision))?;
         self.parts.extend(parts);
         self.warnings.extend(warnings);
         Ok(())
     }
 
     /// Gives a namespace its pushed images. One that has come back before gets only those that it lacks.
-    fn add_images(&mut self, context: &Context, reader: &mut Reader, namespace: &Entry) -> ApiResult<()> {
-        let (Object { key, uid, .. }, revision) = (&namespace.object, self.revision);
-        let (images, exists) =
-            (Images { namespace: &key.name, uid, revision, used: None }, reader.now().entry(key).is_some());
-        for (own, image) in images.choose(context, reader, Command::Undelete)? {
+    fn add_images(
+        &mut self,
+        context: &RequestContext,
+        reader: &mut HistoryReader,
+        namespace: &Entry,
+    ) -> ApiResult<()> {
+        let (StoredObject { key, uid, .. }, revision) = (&namespace.object, self.revision);
+        let (images, exists) = (
+            ImagesAtRevision { namespace: &key.name, uid, revision, used: None },
+            reader.now().entry(key).is_some(),
+        );
+        for (own, image) in images.choose(context, reader, RestoreCommand::Undelete)? {
             self.parts.push(image.part(&key.name));
             self.warnings.extend(image.warning(&key.name, revision.0));
             let present = reader.now().entry(&own).map(|entry| entry.revision);
@@ -334,7 +349,7 @@ impl RestoreSet {
         Ok(())
     }
 
-    fn end_repetition(&mut self, kind: &Kind, name: &str) -> ApiResult<()> {
+    fn end_repetition(&mut self, kind: &ServedKind, name: &str) -> ApiResult<()> {
         if self.objects.is_empty() {
             return Err(ApiError::AlreadyExists {
                 resource: kind.group_resource.clone(),
@@ -349,10 +364,15 @@ impl RestoreSet {
     }
 
     /// Selects the claims that have gone with a StatefulSet or after it.
-    fn select_claims_of(&mut self, context: &Context, reader: &mut Reader, set: &Entry) -> ApiResult<()> {
+    fn select_claims_of(
+        &mut self,
+        context: &RequestContext,
+        reader: &mut HistoryReader,
+        set: &Entry,
+    ) -> ApiResult<()> {
         let (Key { namespace, name: set_name, .. }, codec) = (&set.object.key, &context.server.codec);
         let Some(kind) = context.catalog.stored_as(CLAIMS) else { return Ok(()) };
-        let scope = Scope { resource: CLAIMS, namespace: Some(namespace), name: None };
+        let scope = HistoryScope { resource: CLAIMS, namespace: Some(namespace), name: None };
         let view = reader.view_at(&[scope], self.revision).map_err(unreadable)?;
         let (view, set) = (view.ok_or_else(|| too_old(reader, CLAIMS))?, codec.stored_tree(&set.object)?);
         for entry in view.list(CLAIMS, Some(namespace), None) {
@@ -384,9 +404,9 @@ impl RestoreSet {
     /// Builds the items for the selected objects that the rules let come back.
     fn add_selected(
         &mut self,
-        context: &Context,
-        reader: &mut Reader,
-        named: (&Kind, &Key),
+        context: &RequestContext,
+        reader: &mut HistoryReader,
+        named: (&ServedKind, &Key),
         is_last_state: bool,
     ) -> ApiResult<()> {
         let selected = std::mem::take(&mut self.selected);
@@ -394,14 +414,17 @@ impl RestoreSet {
             selected.iter().map(|entry| (entry.object.key.clone(), Some(entry.clone()))).collect();
         let (then, keys) =
             (View::default().rewritten(self.revision, &versions), versions.into_keys().collect());
-        let selection = Selection { way: Way::Undelete, named, keys: &keys, then: &then, is_last_state };
+        let selection =
+            RestorationScope { way: RestoreMode::Undelete, named, keys: &keys, then: &then, is_last_state };
         let mut plan = selection.plan(context, reader.now())?;
         self.warnings.extend(plan.warnings.iter().map(ToString::to_string));
         let returning =
             Vec::from_iter(selected.iter().filter(|it| plan.decisions.contains_key(&it.object.key)));
         let uids: BTreeSet<&str> = returning.iter().map(|entry| &*entry.object.uid).collect();
         for entry in owners_first(&returning) {
-            let Some(Decision::Write(object)) = plan.decisions.remove(&entry.object.key) else { continue };
+            let Some(ObjectDecision::Write(object)) = plan.decisions.remove(&entry.object.key) else {
+                continue;
+            };
             let object = object.map_or_else(|| context.server.codec.stored_tree(&entry.object), Ok)?;
             self.add(context, reader, (entry, object), &uids)?;
         }
@@ -410,8 +433,8 @@ impl RestoreSet {
 
     fn add(
         &mut self,
-        context: &Context,
-        reader: &mut Reader,
+        context: &RequestContext,
+        reader: &mut HistoryReader,
         (entry, mut object): (&Entry, Tree),
         returning: &BTreeSet<&str>,
     ) -> ApiResult<()> {
@@ -420,7 +443,7 @@ impl RestoreSet {
         match &*key.resource {
             "persistentvolumes" => warnings.extend(claims::renew_volume(context, reader.now(), &mut object)?),
             CLAIMS => {
-                let claim = Claim {
+                let claim = DeletedClaim {
                     key,
                     uid: &entry.object.uid,
                     revision: self.revision,
@@ -445,7 +468,7 @@ impl RestoreSet {
         }
         self.warnings.extend(warnings.iter().map(|text| format!("{} {text}", shown(key))));
         self.keys.insert(entry.object.uid.to_string(), key.clone());
-        self.objects.push(GeneratedItem { item: Item::Create(object), links });
+        self.objects.push(GeneratedItem { item: TransactionItem::Create(object), links });
         self.objects.extend(volume);
         Ok(())
     }
@@ -456,7 +479,7 @@ impl RestoreSet {
         object: &mut Tree,
         returning: &BTreeSet<&str>,
         warnings: &mut Vec<String>,
-    ) -> Vec<Link> {
+    ) -> Vec<ItemLink> {
         let Some(owners) = tree::at_mut(object, "metadata.ownerReferences").and_then(Tree::as_array_mut)
         else {
             return Vec::new();
@@ -469,7 +492,8 @@ impl RestoreSet {
         if owners.len() < before {
             warnings.push("comes back without its owners that depend on it".to_owned());
         }
-        let link = |(at, owner)| Some(Link::Owner(at, self.keys.get(tree::str_at(owner, "uid"))?.clone()));
+        let link =
+            |(at, owner)| Some(ItemLink::Owner(at, self.keys.get(tree::str_at(owner, "uid"))?.clone()));
         owners.iter().enumerate().filter_map(link).collect()
     }
 }

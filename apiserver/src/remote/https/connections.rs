@@ -1,7 +1,7 @@
 //! Opens the connections of a client, and keeps them for its next requests.
 
 use super::{HttpsError, failed};
-use crate::remote::proxy::{Route, Stream};
+use crate::remote::proxy::{EgressRoute, EgressStream};
 use access::pki::connect_error;
 use bytes::Bytes;
 use http::{Request, Response};
@@ -24,35 +24,35 @@ const IDLE_MAX: usize = 16;
 /// Time after which a connection is not used again, as in Go. A load balancer may have forgotten it.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(90);
 
-type Sender = SendRequest<Full<Bytes>>;
+type HttpSender = SendRequest<Full<Bytes>>;
 
 /// Clones share the open connections.
 #[derive(Clone)]
-pub(super) struct Connections {
+pub(super) struct HttpsPool {
     connector: TlsConnector,
     /// The name that the server's certificate must have, if it is not the host of the URL.
     pub(super) server_name: Option<ServerName<'static>>,
-    pub(super) route: Route,
-    idle: Option<Arc<Mutex<Vec<Idle>>>>,
+    pub(super) route: EgressRoute,
+    idle: Option<Arc<Mutex<Vec<IdleConnection>>>>,
 }
 
 /// Where a connection leads.
 #[derive(PartialEq, Eq)]
-pub(super) struct Destination {
+pub(super) struct DialTarget {
     pub(super) address: (String, u16),
     /// The host of the URL; `None` without TLS.
     pub(super) secured_host: Option<String>,
 }
 
-struct Idle {
-    destination: Destination,
-    sender: Sender,
+struct IdleConnection {
+    destination: DialTarget,
+    sender: HttpSender,
     since: Instant,
 }
 
-impl Connections {
+impl HttpsPool {
     pub(super) fn new(connector: TlsConnector) -> Self {
-        Self { connector, server_name: None, route: Route::Direct, idle: None }
+        Self { connector, server_name: None, route: EgressRoute::Direct, idle: None }
     }
 
     pub(super) fn keep_idle(&mut self) {
@@ -61,19 +61,19 @@ impl Connections {
 
     pub(super) async fn send(
         &self,
-        destination: Destination,
+        destination: DialTarget,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, HttpsError> {
         let (sender, answer) = self.exchange(&destination, request).await?;
         // It is not ready for another request before the body has ended.
-        self.keep(Idle { destination, sender, since: Instant::now() });
+        self.keep(IdleConnection { destination, sender, since: Instant::now() });
         Ok(answer)
     }
 
     /// Sends a request on a connection that ends with its answer.
     pub(super) async fn send_once(
         &self,
-        destination: &Destination,
+        destination: &DialTarget,
         request: Request<UnsyncBoxBody<Bytes, std::io::Error>>,
     ) -> Result<Response<Incoming>, HttpsError> {
         let mut sender = handshake(self.connect(destination).await?).await?;
@@ -84,9 +84,9 @@ impl Connections {
     /// request only reads.
     async fn exchange(
         &self,
-        destination: &Destination,
+        destination: &DialTarget,
         mut request: Request<Full<Bytes>>,
-    ) -> Result<(Sender, Response<Incoming>), HttpsError> {
+    ) -> Result<(HttpSender, Response<Incoming>), HttpsError> {
         while let Some(mut sender) = self.kept(destination) {
             let copy = request.method().is_safe().then(|| request.clone());
             match sender.try_send_request(request).await {
@@ -102,7 +102,7 @@ impl Connections {
         Ok((sender, answer))
     }
 
-    async fn connect(&self, destination: &Destination) -> Result<Box<dyn Stream>, HttpsError> {
+    async fn connect(&self, destination: &DialTarget) -> Result<Box<dyn EgressStream>, HttpsError> {
         let (host, port) = &destination.address;
         let stream = self.route.connect(host, *port).await.map_err(HttpsError::Dial)?;
         let Some(host) = &destination.secured_host else { return Ok(stream) };
@@ -110,18 +110,18 @@ impl Connections {
         let name = name.map_err(|error| failed(&error))?;
         let secured = self.connector.connect(name, stream).await;
         let secured = secured.map_err(|error| unsecured(&error))?;
-        Ok(Box::new(dialer::AbruptEnd(secured)))
+        Ok(Box::new(dialer::LenientTlsStream(secured)))
     }
 
     /// Takes a connection that is still open.
-    fn kept(&self, destination: &Destination) -> Option<Sender> {
+    fn kept(&self, destination: &DialTarget) -> Option<HttpSender> {
         let mut idle = self.idle.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|one| !one.sender.is_closed() && one.since.elapsed() < IDLE_TIME_MAX);
         let at = idle.iter().rposition(|one| one.destination == *destination && one.sender.is_ready())?;
         Some(idle.remove(at).sender)
     }
 
-    fn keep(&self, connection: Idle) {
+    fn keep(&self, connection: IdleConnection) {
         let Some(idle) = &self.idle else { return };
         let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
         if idle.len() == IDLE_MAX {
@@ -131,7 +131,7 @@ impl Connections {
     }
 }
 
-async fn handshake<B>(stream: Box<dyn Stream>) -> Result<SendRequest<B>, HttpsError>
+async fn handshake<B>(stream: Box<dyn EgressStream>) -> Result<SendRequest<B>, HttpsError>
 where
     B: hyper::body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<tower::BoxError>,

@@ -26,56 +26,60 @@ const PREFERRED_MAX: Duration = Duration::from_secs(3);
 const DIRECT_MAX: Duration = Duration::from_secs(5);
 
 /// A connection, with or without TLS.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+pub(crate) trait EgressStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> EgressStream for T {}
 
 /// How a client reaches its servers.
 #[derive(Clone)]
-pub enum Route {
+pub enum EgressRoute {
     /// Without a proxy.
     Direct,
     /// Through the proxy of this server, unless the host is an exception.
-    OfServer,
+    ServerProxy,
     /// Through this proxy, whatever the host is.
-    Through(Proxy),
+    Through(EgressProxy),
     /// Through this proxy, unless the host is an exception or the proxy opens no connection to it. Earlier versions ignored
     /// the proxy for some clients, whose hosts may therefore be missing from `NO_PROXY`. The flag says that the last
     /// connection had to bypass the proxy.
-    Preferring(Proxy, Arc<AtomicBool>),
+    Preferring(EgressProxy, Arc<AtomicBool>),
 }
 
 /// A server that opens connections for its clients.
 #[derive(Clone)]
-pub struct Proxy {
+pub struct EgressProxy {
     host: String,
     port: u16,
-    protocol: Protocol,
+    protocol: EgressProtocol,
     /// User and password.
     login: Option<[Vec<u8>; 2]>,
 }
 
 #[derive(Clone)]
-enum Protocol {
+enum EgressProtocol {
     Http,
     Https(TlsConnector),
     Socks,
 }
 
-impl Route {
+impl EgressRoute {
     /// Prefers the proxy in `HTTPS_PROXY`. As in Go, a value that is not a URL has no effect.
     pub fn of_environment() -> Self {
         let proxy = variable(HTTPS_PROXY).and_then(|url| url.parse().ok());
         proxy.map_or(Self::Direct, |proxy| Self::Preferring(proxy, Arc::default()))
     }
 
-    pub(in crate::remote) async fn connect(&self, host: &str, port: u16) -> Result<Box<dyn Stream>, String> {
+    pub(in crate::remote) async fn connect(
+        &self,
+        host: &str,
+        port: u16,
+    ) -> Result<Box<dyn EgressStream>, String> {
         let advice = |why: String| format!("{why}; to bypass it, add {host} to NO_PROXY");
         let proxy = match self {
             Self::Preferring(proxy, was_bypassed) if !is_direct(host, port) => {
                 return proxy.tunnel_or_direct(host, port, was_bypassed).await.map_err(advice);
             }
             Self::Direct | Self::Preferring(..) => None,
-            Self::OfServer => for_host(host, port),
+            Self::ServerProxy => for_host(host, port),
             Self::Through(proxy) => return proxy.tunnel(host, port).await,
         };
         match proxy {
@@ -85,7 +89,7 @@ impl Route {
     }
 }
 
-impl std::str::FromStr for Proxy {
+impl std::str::FromStr for EgressProxy {
     /// It does not contain the text, which may have a password.
     type Err = &'static str;
 
@@ -98,14 +102,14 @@ impl std::str::FromStr for Proxy {
             address.filter(|address| address.port().is_some() || address.host() == address.as_str());
         let address = address.ok_or("expected a URL such as http://proxy.example:3128")?;
         let (protocol, port) = match &*scheme.to_ascii_lowercase() {
-            "http" => (Protocol::Http, 80),
+            "http" => (EgressProtocol::Http, 80),
             "https" => {
                 let config = access::pki::trusting(host_roots::read(), None);
                 let config = config.map_err(|_| "the host trusts no authority")?;
-                (Protocol::Https(TlsConnector::from(Arc::new(config))), 443)
+                (EgressProtocol::Https(TlsConnector::from(Arc::new(config))), 443)
             }
             // In Go, the proxy resolves the name with both schemes.
-            "socks5" | "socks5h" => (Protocol::Socks, 1080),
+            "socks5" | "socks5h" => (EgressProtocol::Socks, 1080),
             _ => return Err("the URL must begin with http://, https:// or socks5://"),
         };
         let host = address.host().trim_matches(['[', ']']).to_owned();
@@ -114,16 +118,16 @@ impl std::str::FromStr for Proxy {
 }
 
 /// Host and port, without the login.
-impl std::fmt::Display for Proxy {
+impl std::fmt::Display for EgressProxy {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(&url::authority(&self.host, self.port))
     }
 }
 
-impl Proxy {
+impl EgressProxy {
     /// Whether it speaks SOCKS5.
     pub fn is_socks(&self) -> bool {
-        matches!(self.protocol, Protocol::Socks)
+        matches!(self.protocol, EgressProtocol::Socks)
     }
 
     async fn tunnel_or_direct(
@@ -131,7 +135,7 @@ impl Proxy {
         host: &str,
         port: u16,
         was_bypassed: &AtomicBool,
-    ) -> Result<Box<dyn Stream>, String> {
+    ) -> Result<Box<dyn EgressStream>, String> {
         let direct = || async {
             let stream = timeout(DIRECT_MAX, dial(host, port)).await.ok()?.ok()?;
             was_bypassed.store(true, Ordering::Relaxed);
@@ -159,17 +163,17 @@ impl Proxy {
     }
 
     /// Opens a connection to a host.
-    async fn tunnel(&self, host: &str, port: u16) -> Result<Box<dyn Stream>, String> {
+    async fn tunnel(&self, host: &str, port: u16) -> Result<Box<dyn EgressStream>, String> {
         let opening = async {
             let stream = dial(&self.host, self.port).await?;
             match &self.protocol {
-                Protocol::Http => self.ask_http(Box::new(stream), host, port).await,
-                Protocol::Https(tls) => {
+                EgressProtocol::Http => self.ask_http(Box::new(stream), host, port).await,
+                EgressProtocol::Https(tls) => {
                     let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
                     let secured = tls.connect(name, stream).await?;
                     self.ask_http(Box::new(secured), host, port).await
                 }
-                Protocol::Socks => {
+                EgressProtocol::Socks => {
                     let target = http::Uri::try_from(format!("https://{}", url::authority(host, port)));
                     self.ask_socks(stream, target.map_err(io::Error::other)?).await
                 }
@@ -180,10 +184,10 @@ impl Proxy {
 
     async fn ask_http(
         &self,
-        mut stream: Box<dyn Stream>,
+        mut stream: Box<dyn EgressStream>,
         host: &str,
         port: u16,
-    ) -> io::Result<Box<dyn Stream>> {
+    ) -> io::Result<Box<dyn EgressStream>> {
         let target = url::authority(host, port);
         let mut request =
             format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: {USER_AGENT}\r\n")
@@ -212,7 +216,7 @@ impl Proxy {
         &self,
         stream: TcpStream,
         target: http::Uri,
-    ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
+    ) -> BoxFuture<'static, io::Result<Box<dyn EgressStream>>> {
         let mut stream = Some(TokioIo::new(stream));
         let connected = tower::service_fn(move |_: http::Uri| {
             std::future::ready(stream.take().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
@@ -223,7 +227,7 @@ impl Proxy {
             socks = socks.with_auth(text(user), text(password));
         }
         Box::pin(socks.call(target).map(|opened| match opened {
-            Ok(stream) => Ok(Box::new(stream.into_inner()) as Box<dyn Stream>),
+            Ok(stream) => Ok(Box::new(stream.into_inner()) as Box<dyn EgressStream>),
             Err(error) => Err(io::Error::other(error.to_string())),
         }))
     }
@@ -250,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_proxy_is_shown_without_its_login() {
-        let parsed = |text: &str| text.parse::<Proxy>().map(|proxy| (proxy.to_string(), proxy.login));
+        let parsed = |text: &str| text.parse::<EgressProxy>().map(|proxy| (proxy.to_string(), proxy.login));
         let login = Some([b"me".to_vec(), b"a@b+%".to_vec()]);
         assert_eq!(parsed("http://me:a%40b+%@p.example:3128/a?b"), Ok(("p.example:3128".to_owned(), login)));
         assert_eq!(parsed("[fd00::1]"), Ok(("[fd00::1]:80".to_owned(), None)));

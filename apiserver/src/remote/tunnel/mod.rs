@@ -46,16 +46,16 @@ const HEAD_BYTES_MAX: u32 = 1 << 10;
 const PING_AFTER: Duration = Duration::from_secs(15);
 
 /// A connection to an agent, of whatever kind.
-pub(crate) trait Pipe: AsyncRead + AsyncWrite + Unpin + Send {}
+pub(crate) trait AgentConnection: AsyncRead + AsyncWrite + Unpin + Send {}
 
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Pipe for T {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> AgentConnection for T {}
 
 /// The tunnels that end at this server, at most one for each node.
 #[derive(Default)]
-pub(crate) struct Tunnels(Mutex<HashMap<String, Tunnel>>);
+pub(crate) struct AgentTunnels(Mutex<HashMap<String, AgentTunnel>>);
 
 #[derive(Clone)]
-struct Tunnel {
+struct AgentTunnel {
     sender: SendRequest<Empty<Bytes>>,
     streams: Arc<Semaphore>,
     replaced: CancellationToken,
@@ -63,7 +63,7 @@ struct Tunnel {
 
 /// Why a server has no stream to an agent.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum StreamError {
+pub(crate) enum TunnelStreamError {
     #[error("the node has no open tunnel")]
     Absent,
     #[error("the tunnel of the node already carries {STREAMS_MAX} streams")]
@@ -73,8 +73,8 @@ pub(crate) enum StreamError {
 }
 
 /// Removes a tunnel, unless a newer one has taken its place.
-struct Registration<'a> {
-    tunnels: &'a Tunnels,
+struct TunnelGuard<'a> {
+    tunnels: &'a AgentTunnels,
     node: &'a str,
     streams: Arc<Semaphore>,
 }
@@ -116,7 +116,7 @@ async fn pass_on(request: Request<Incoming>, agent: SocketAddr) -> StatusCode {
     StatusCode::OK
 }
 
-impl Tunnels {
+impl AgentTunnels {
     /// The end of the server: offers the tunnel of a node until it fails, or the node opens another one.
     pub(crate) async fn hold(&self, node: &str, tunnel: impl Read + Write + Unpin + Send + 'static) {
         let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
@@ -132,9 +132,9 @@ impl Tunnels {
             .max_send_buf_size(WINDOW_BYTES as usize);
         let Ok((sender, connection)) = builder.handshake(tunnel).await else { return };
         let (streams, replaced) = (Arc::new(Semaphore::new(STREAMS_MAX as usize)), CancellationToken::new());
-        let _registration = Registration { tunnels: self, node, streams: streams.clone() };
+        let _registration = TunnelGuard { tunnels: self, node, streams: streams.clone() };
         let earlier =
-            self.all().insert(node.to_owned(), Tunnel { sender, streams, replaced: replaced.clone() });
+            self.all().insert(node.to_owned(), AgentTunnel { sender, streams, replaced: replaced.clone() });
         if let Some(earlier) = earlier {
             earlier.replaced.cancel();
         }
@@ -149,27 +149,28 @@ impl Tunnels {
     }
 
     /// Opens a stream to the agent of a node.
-    pub(crate) async fn open(&self, node: &str) -> Result<Box<dyn Pipe>, StreamError> {
-        let Tunnel { mut sender, streams, .. } = self.all().get(node).cloned().ok_or(StreamError::Absent)?;
-        let permit = streams.try_acquire_owned().map_err(|_| StreamError::Full)?;
+    pub(crate) async fn open(&self, node: &str) -> Result<Box<dyn AgentConnection>, TunnelStreamError> {
+        let AgentTunnel { mut sender, streams, .. } =
+            self.all().get(node).cloned().ok_or(TunnelStreamError::Absent)?;
+        let permit = streams.try_acquire_owned().map_err(|_| TunnelStreamError::Full)?;
         let request = Request::connect("agent:0").body(Empty::new()).expect("a constant is valid");
-        let answer = sender.send_request(request).await.map_err(|_| StreamError::Absent)?;
+        let answer = sender.send_request(request).await.map_err(|_| TunnelStreamError::Absent)?;
         if answer.status() != StatusCode::OK {
-            return Err(StreamError::Refused);
+            return Err(TunnelStreamError::Refused);
         }
-        let stream = hyper::upgrade::on(answer).await.map_err(|_| StreamError::Absent)?;
+        let stream = hyper::upgrade::on(answer).await.map_err(|_| TunnelStreamError::Absent)?;
         // The closure only keeps the permit until the stream is dropped.
         Ok(Box::new(InspectReader::new(TokioIo::new(stream), move |_: &[u8]| {
             let _kept = &permit;
         })))
     }
 
-    fn all(&self) -> MutexGuard<'_, HashMap<String, Tunnel>> {
+    fn all(&self) -> MutexGuard<'_, HashMap<String, AgentTunnel>> {
         self.0.lock().expect("no panic while the lock is held")
     }
 }
 
-impl Drop for Registration<'_> {
+impl Drop for TunnelGuard<'_> {
     fn drop(&mut self) {
         let mut all = self.tunnels.all();
         if all.get(self.node).is_some_and(|tunnel| Arc::ptr_eq(&tunnel.streams, &self.streams)) {

@@ -22,7 +22,7 @@ async fn agent(name: u8) -> SocketAddr {
 }
 
 /// Opens the tunnel of a node. Returns the tasks of the server and of the node.
-async fn connect(tunnels: &Arc<Tunnels>, node: &'static str, agent: SocketAddr) -> [JoinHandle<()>; 2] {
+async fn connect(tunnels: &Arc<AgentTunnels>, node: &'static str, agent: SocketAddr) -> [JoinHandle<()>; 2] {
     let ((near, far), held) = (tokio::io::duplex(64 << 10), tunnels.clone());
     let server = tokio::spawn(async move { held.hold(node, TokioIo::new(near)).await });
     let serving = serve(TokioIo::new(far), agent);
@@ -33,18 +33,18 @@ async fn connect(tunnels: &Arc<Tunnels>, node: &'static str, agent: SocketAddr) 
     ends
 }
 
-async fn greeting(tunnels: &Tunnels, node: &str) -> Result<u8, StreamError> {
+async fn greeting(tunnels: &AgentTunnels, node: &str) -> Result<u8, TunnelStreamError> {
     Ok(tunnels.open(node).await?.read_u8().await.unwrap())
 }
 
 #[tokio::test]
 async fn a_node_has_one_tunnel_and_its_newest_counts() {
-    let tunnels = Arc::new(Tunnels::default());
+    let tunnels = Arc::new(AgentTunnels::default());
     let [first, _] = connect(&tunnels, "a", agent(1).await).await;
     connect(&tunnels, "b", agent(2).await).await;
     assert_eq!(greeting(&tunnels, "a").await, Ok(1));
     assert_eq!(greeting(&tunnels, "b").await, Ok(2));
-    assert_eq!(greeting(&tunnels, "c").await, Err(StreamError::Absent));
+    assert_eq!(greeting(&tunnels, "c").await, Err(TunnelStreamError::Absent));
 
     let [second, node] = connect(&tunnels, "a", agent(3).await).await;
     first.await.unwrap();
@@ -70,12 +70,12 @@ async fn a_stream_leads_to_the_agent_whatever_it_asks_for() {
 
 #[tokio::test]
 async fn the_number_of_streams_is_limited() {
-    let (tunnels, mut streams) = (Arc::new(Tunnels::default()), Vec::new());
+    let (tunnels, mut streams) = (Arc::new(AgentTunnels::default()), Vec::new());
     connect(&tunnels, "a", agent(1).await).await;
     for _ in 0..STREAMS_MAX {
         streams.push(tunnels.open("a").await.unwrap());
     }
-    assert_eq!(greeting(&tunnels, "a").await, Err(StreamError::Full));
+    assert_eq!(greeting(&tunnels, "a").await, Err(TunnelStreamError::Full));
     streams.pop();
     assert_eq!(greeting(&tunnels, "a").await, Ok(1));
 }
@@ -84,7 +84,7 @@ async fn the_number_of_streams_is_limited() {
 async fn a_stream_without_a_reader_stops_its_writer_and_no_other_stream() {
     // More than the windows and the largest buffers of two sockets.
     const BUFFERED_MAX: usize = 128 << 20;
-    let tunnels = Arc::new(Tunnels::default());
+    let tunnels = Arc::new(AgentTunnels::default());
     connect(&tunnels, "a", agent(1).await).await;
     let (mut stalled, piece, mut written) = (tunnels.open("a").await.unwrap(), vec![7; 64 << 10], 0);
     while let Ok(count) = tokio::time::timeout(Duration::from_millis(200), stalled.write(&piece)).await {
@@ -99,7 +99,7 @@ async fn a_stream_without_a_reader_stops_its_writer_and_no_other_stream() {
 
 #[tokio::test(start_paused = true)]
 async fn both_ends_give_up_a_silent_tunnel() {
-    let (tunnels, (near, _silent_node)) = (Tunnels::default(), tokio::io::duplex(4096));
+    let (tunnels, (near, _silent_node)) = (AgentTunnels::default(), tokio::io::duplex(4096));
     tunnels.hold("a", TokioIo::new(near)).await;
     assert!(!tunnels.has("a"));
 

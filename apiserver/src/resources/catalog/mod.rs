@@ -4,16 +4,17 @@
 //! whole when a kind is added or removed, and each request uses the one that
 //! was current when it came.
 
+mod conversion;
 mod scale;
 mod subresources;
-mod translation;
 
 use crate::resources::status::GroupResource;
 use bytes::Bytes;
+pub use conversion::{ConversionCache, CustomResourceConverter, WebhookConversion};
 use foldhash::quality::RandomState;
-use kinds::apiextensions::{CustomStrategy, Scale};
+use kinds::apiextensions::{CustomStrategy, ScalePaths};
 use kinds::resource::version_rank;
-use kinds::{Gates, Resource, Strategy};
+use kinds::{FeatureGates, ResourceDescriptor, Strategy};
 use mvcc::Revision;
 use schema::{Schema, Tree};
 use std::borrow::Cow;
@@ -24,7 +25,6 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use subresources::{READ_WRITE, SUBRESOURCES};
-pub use translation::{Translation, TranslationCache, Translator};
 
 /// Resources that are served in several groups or versions, with the version in which they are stored.
 const SHARED: &[(&str, &str)] =
@@ -64,12 +64,12 @@ impl<T: ?Sized> Deref for MaybeStatic<T> {
 }
 
 /// A served resource.
-pub struct Kind {
+pub struct ServedKind {
     /// Unique among all kinds that this process has served.
     pub id: u32,
     pub strategy: MaybeStatic<dyn Strategy>,
     /// Names, scope and verbs.
-    pub resource: MaybeStatic<Resource>,
+    pub resource: MaybeStatic<ResourceDescriptor>,
     pub schema: MaybeStatic<Schema>,
     /// The resource as errors name it.
     pub group_resource: GroupResource,
@@ -84,10 +84,10 @@ pub struct Kind {
     /// The strategy again, if this is a custom resource.
     pub custom: Option<Arc<CustomStrategy>>,
     /// The webhook that converts its objects, if it has one.
-    pub translation: Option<Translation>,
+    pub translation: Option<WebhookConversion>,
     /// The versions of a custom resource that its definition has, but does not serve. Field managers and the rules of
     /// webhooks and policies can still name them.
-    pub unserved: Vec<Arc<Kind>>,
+    pub unserved: Vec<Arc<ServedKind>>,
     /// The revision of the definition that a custom resource was read from.
     pub defined_at: Revision,
 }
@@ -117,7 +117,7 @@ pub struct SubresourceInfo {
     pub verbs: &'static [&'static str],
 }
 
-impl Kind {
+impl ServedKind {
     /// A built-in kind; `None` if the tables have no schema for it.
     fn built_in(strategy: &'static dyn Strategy) -> Option<Self> {
         let resource = strategy.resource();
@@ -187,7 +187,7 @@ impl Kind {
     /// A built-in kind of these parts.
     fn new(
         strategy: MaybeStatic<dyn Strategy>,
-        resource: MaybeStatic<Resource>,
+        resource: MaybeStatic<ResourceDescriptor>,
         schema: MaybeStatic<Schema>,
         subresources: Vec<SubresourceInfo>,
     ) -> Self {
@@ -223,7 +223,7 @@ impl Kind {
     }
 
     /// The fields behind the subresource `scale` of a custom resource.
-    pub fn scale(&self) -> Option<&Scale> {
+    pub fn scale(&self) -> Option<&ScalePaths> {
         self.custom.as_ref().and_then(|custom| custom.version().scale.as_ref())
     }
 
@@ -242,7 +242,7 @@ impl Kind {
     }
 
     /// Converts an object to another version of the same stored kind.
-    pub fn in_version(&self, other: &Kind, tree: &Tree) -> Tree {
+    pub fn in_version(&self, other: &ServedKind, tree: &Tree) -> Tree {
         let mut tree = other.strategy.from_stored(self.strategy.to_stored(tree.clone()));
         tree["apiVersion"] = Tree::String(other.api_version.clone());
         tree["kind"] = Tree::String(other.resource.kind.clone());
@@ -271,8 +271,8 @@ fn next_id() -> u32 {
 }
 
 /// The version in which a shared resource is stored.
-fn shared_version(resource: &Resource) -> Option<Cow<'static, str>> {
-    let Resource { group, plural, stored_as, .. } = resource;
+fn shared_version(resource: &ResourceDescriptor) -> Option<Cow<'static, str>> {
+    let ResourceDescriptor { group, plural, stored_as, .. } = resource;
     let gated =
         || kinds::gates::gate_of(group, plural).map(|(_, version)| format!("{group}/{version}").into());
     SHARED
@@ -288,14 +288,14 @@ pub fn prefix(kind: &str, api_version: &str) -> String {
 }
 
 /// `bindings`: posted like a resource, but a binding becomes part of its pod and is not stored.
-struct Bindings;
+struct BindingsStrategy;
 
-impl Strategy for Bindings {
-    fn resource(&self) -> &'static Resource {
-        Resource::known("", "v1", "bindings")
+impl Strategy for BindingsStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
+        ResourceDescriptor::known("", "v1", "bindings")
     }
 
-    fn validate(&self, binding: &schema::Tree) -> kinds::field::Errors {
+    fn validate(&self, binding: &schema::Tree) -> kinds::field::FieldErrors {
         kinds::core::binding::validate(binding)
     }
 
@@ -304,16 +304,16 @@ impl Strategy for Bindings {
         _: kinds::Subresource,
         _: &schema::Tree,
         _: &schema::Tree,
-    ) -> kinds::field::Errors {
-        kinds::field::Errors::new()
+    ) -> kinds::field::FieldErrors {
+        kinds::field::FieldErrors::new()
     }
 }
 
 /// Everything that is served.
 pub struct Catalog {
     /// The feature gates, which decide about some kinds and fields.
-    pub gates: Gates,
-    kinds: Vec<Arc<Kind>>,
+    pub gates: FeatureGates,
+    kinds: Vec<Arc<ServedKind>>,
     /// The hash of the [`path`] of each kind with its index, sorted.
     index: Vec<(u64, usize)>,
     hasher: RandomState,
@@ -325,20 +325,20 @@ pub struct Catalog {
 impl Catalog {
     /// The built-in kinds that need no feature gate.
     pub fn built_in() -> Self {
-        Self::new(Vec::new(), Gates::default()).with_gates(Gates::default())
+        Self::new(Vec::new(), FeatureGates::default()).with_gates(FeatureGates::default())
     }
 
     /// The same catalog with the built-in kinds of these gates.
-    pub fn with_gates(&self, gates: Gates) -> Self {
-        let strategies = kinds::all().iter().copied().chain([&Bindings as &dyn Strategy]);
+    pub fn with_gates(&self, gates: FeatureGates) -> Self {
+        let strategies = kinds::all().iter().copied().chain([&BindingsStrategy as &dyn Strategy]);
         let served = |strategy: &'static dyn Strategy| {
-            let Resource { group, version, plural, .. } = strategy.resource();
+            let ResourceDescriptor { group, version, plural, .. } = strategy.resource();
             let known = self.find(group, version, plural).filter(|known| known.custom.is_none()).cloned();
             gates
                 .serves(strategy.resource())
-                .then(|| known.or_else(|| Kind::built_in(strategy).map(Arc::new)))?
+                .then(|| known.or_else(|| ServedKind::built_in(strategy).map(Arc::new)))?
         };
-        let mut kinds: Vec<Arc<Kind>> = strategies.filter_map(served).collect();
+        let mut kinds: Vec<Arc<ServedKind>> = strategies.filter_map(served).collect();
         let built_in = kinds.len();
         for kind in self.kinds.iter().filter(|kind| kind.custom.is_some()) {
             if kinds[..built_in].iter().all(|other| path(&other.resource) != path(&kind.resource)) {
@@ -348,7 +348,7 @@ impl Catalog {
         Self::new(kinds, gates)
     }
 
-    fn new(kinds: Vec<Arc<Kind>>, gates: Gates) -> Self {
+    fn new(kinds: Vec<Arc<ServedKind>>, gates: FeatureGates) -> Self {
         let hasher = RandomState::default();
         let mut index =
             Vec::from_iter(kinds.iter().map(|kind| hasher.hash_one(path(&kind.resource))).zip(0..));
@@ -370,8 +370,9 @@ impl Catalog {
 
     /// The same catalog with other custom resources. `changes` contains the new versions of each changed resource by its
     /// name in the store; there are none if it is no longer served. Documents about other groups are kept.
-    pub fn with_custom(&self, changes: HashMap<Arc<str>, Vec<Arc<Kind>>>) -> Self {
-        let is_changed = |kind: &&Arc<Kind>| kind.custom.is_some() && changes.contains_key(&kind.stored_as);
+    pub fn with_custom(&self, changes: HashMap<Arc<str>, Vec<Arc<ServedKind>>>) -> Self {
+        let is_changed =
+            |kind: &&Arc<ServedKind>| kind.custom.is_some() && changes.contains_key(&kind.stored_as);
         let groups: HashSet<String> = self
             .kinds
             .iter()
@@ -386,10 +387,11 @@ impl Catalog {
         let documents = self.documents.lock().expect("no panic while the lock is held");
         let documents = documents.iter().filter(|(name, _)| is_kept(name));
         let documents = documents.map(|(name, document)| (name.clone(), document.clone())).collect();
-        let mut kinds: Vec<Arc<Kind>> = self.kinds.iter().filter(|kind| !is_changed(kind)).cloned().collect();
+        let mut kinds: Vec<Arc<ServedKind>> =
+            self.kinds.iter().filter(|kind| !is_changed(kind)).cloned().collect();
         // A definition cannot replace a built-in resource.
-        let is_free = |kind: &Arc<Kind>| {
-            let Resource { group, version, plural, .. } = &*kind.resource;
+        let is_free = |kind: &Arc<ServedKind>| {
+            let ResourceDescriptor { group, version, plural, .. } = &*kind.resource;
             self.find(group, version, plural).is_none_or(|known| known.custom.is_some())
         };
         kinds.extend(changes.into_values().flatten().filter(is_free));
@@ -397,7 +399,7 @@ impl Catalog {
     }
 
     /// The served resource at a path.
-    pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Kind>> {
+    pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<ServedKind>> {
         let hash = self.hasher.hash_one((plural, group, version));
         let from = &self.index[self.index.partition_point(|(own, _)| *own < hash)..];
         let mut same = from.iter().take_while(|(own, _)| *own == hash).map(|(_, at)| &self.kinds[*at]);
@@ -405,12 +407,12 @@ impl Catalog {
     }
 
     /// The kind of an object, given its `apiVersion` and `kind`.
-    pub fn of_object(&self, api_version: &str, kind: &str) -> Option<&Arc<Kind>> {
+    pub fn of_object(&self, api_version: &str, kind: &str) -> Option<&Arc<ServedKind>> {
         self.kinds.iter().find(|known| known.resource.kind == kind && known.api_version == api_version)
     }
 
     /// The kind for a name in the store, in the stored version if that is served.
-    pub fn stored_as(&self, resource: &str) -> Option<&Arc<Kind>> {
+    pub fn stored_as(&self, resource: &str) -> Option<&Arc<ServedKind>> {
         self.kinds
             .iter()
             .filter(|kind| *kind.stored_as == *resource)
@@ -418,13 +420,13 @@ impl Catalog {
     }
 
     /// Every served resource.
-    pub fn kinds(&self) -> &[Arc<Kind>] {
+    pub fn kinds(&self) -> &[Arc<ServedKind>] {
         &self.kinds
     }
 
     /// The same objects in other groups and versions, including the versions of a definition that are not served.
-    pub fn other_versions<'a>(&'a self, kind: &'a Kind) -> impl Iterator<Item = &'a Kind> {
-        let kinds: Vec<&Kind> = match &kind.custom {
+    pub fn other_versions<'a>(&'a self, kind: &'a ServedKind) -> impl Iterator<Item = &'a ServedKind> {
+        let kinds: Vec<&ServedKind> = match &kind.custom {
             Some(custom) => {
                 let versions = custom.definition.versions.iter().filter(|version| version.served);
                 let (group, plural) = (&kind.resource.group, &kind.resource.plural);
@@ -474,7 +476,7 @@ impl Catalog {
 }
 
 /// The key of a resource; the part that differs most comes first.
-fn path(resource: &Resource) -> (&str, &str, &str) {
+fn path(resource: &ResourceDescriptor) -> (&str, &str, &str) {
     (&resource.plural, &resource.group, &resource.version)
 }
 

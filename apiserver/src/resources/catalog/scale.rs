@@ -4,9 +4,9 @@ use kinds::autoscaling::scale;
 use kinds::tree;
 use schema::Tree;
 
-use super::Kind;
+use super::ServedKind;
 
-impl Kind {
+impl ServedKind {
     /// The path of the wanted number of replicas.
     pub fn replicas_path(&self) -> &str {
         self.scale().map_or("spec.replicas", |scale| &scale.replicas)

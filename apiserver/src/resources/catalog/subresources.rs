@@ -4,7 +4,7 @@ use super::SubresourceInfo;
 use std::borrow::Cow;
 
 /// A subresource of a built-in kind with the group and plural of its parent.
-pub(super) struct Row {
+pub(super) struct BuiltInSubresource {
     pub(super) group: &'static str,
     pub(super) plural: &'static str,
     pub(super) sub: SubresourceInfo,
@@ -16,7 +16,7 @@ const fn sub(
     name: &'static str,
     kind: (&'static str, &'static str, &'static str),
     verbs: &'static [&'static str],
-) -> Row {
+) -> BuiltInSubresource {
     let sub = SubresourceInfo {
         name,
         kind_group: kind.0,
@@ -24,7 +24,7 @@ const fn sub(
         kind: Cow::Borrowed(kind.2),
         verbs,
     };
-    Row { group, plural, sub }
+    BuiltInSubresource { group, plural, sub }
 }
 
 pub(super) const READ_WRITE: &[&str] = &["get", "patch", "update"];
@@ -32,7 +32,7 @@ const CONNECT: &[&str] = &["create", "get"];
 const PROXY: &[&str] = &["create", "delete", "get", "patch", "update"];
 
 /// Every subresource of the built-in kinds, sorted by parent and name.
-pub(super) static SUBRESOURCES: &[Row] = &[
+pub(super) static SUBRESOURCES: &[BuiltInSubresource] = &[
     sub("", "namespaces", "finalize", ("", "", "Namespace"), &["update"]),
     sub("", "namespaces", "status", ("", "", "Namespace"), READ_WRITE),
     sub("", "nodes", "proxy", ("", "", "NodeProxyOptions"), PROXY),

@@ -14,37 +14,37 @@ const SHARDS: u64 = 16;
 const OVERHEAD: usize = 160;
 
 /// The size of a value in bytes.
-pub(crate) trait Weight {
+pub(crate) trait CacheWeight {
     fn weight(&self) -> usize;
 }
 
-impl Weight for Bytes {
+impl CacheWeight for Bytes {
     fn weight(&self) -> usize {
         self.len()
     }
 }
 
 /// A cache with a limit in bytes, divided into shards.
-pub(crate) struct Cache<K, V = Bytes> {
+pub(crate) struct ShardedCache<K, V = Bytes> {
     shards: Vec<Mutex<Shard<K, V>>>,
     /// Size limit of a shard.
     bytes_max: usize,
 }
 
 struct Shard<K, V> {
-    entries: HashMap<K, Entry<V>, foldhash::fast::RandomState>,
+    entries: HashMap<K, ShardEntry<V>, foldhash::fast::RandomState>,
     order: VecDeque<K>,
     bytes: usize,
 }
 
-struct Entry<V> {
+struct ShardEntry<V> {
     value: V,
     used: bool,
     /// Whether the entry was added or used since the last sweep.
     is_recent: bool,
 }
 
-impl<K: Hash + Eq + Copy, V: Clone + Weight> Cache<K, V> {
+impl<K: Hash + Eq + Copy, V: Clone + CacheWeight> ShardedCache<K, V> {
     /// An empty cache with a bound in bytes.
     pub(crate) fn new(bytes_max: usize) -> Self {
         let shard = || Shard { entries: HashMap::default(), order: VecDeque::new(), bytes: 0 };
@@ -78,10 +78,10 @@ impl<K: Hash + Eq + Copy, V: Clone + Weight> Cache<K, V> {
     }
 }
 
-impl<K: Hash + Eq + Copy, V: Weight> Shard<K, V> {
+impl<K: Hash + Eq + Copy, V: CacheWeight> Shard<K, V> {
     fn put(&mut self, key: K, value: V, bytes_max: usize) {
         self.bytes += value.weight() + OVERHEAD;
-        if let Some(replaced) = self.entries.insert(key, Entry { value, used: false, is_recent: true }) {
+        if let Some(replaced) = self.entries.insert(key, ShardEntry { value, used: false, is_recent: true }) {
             self.bytes -= replaced.value.weight() + OVERHEAD;
         } else {
             self.order.push_back(key);
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
     use std::convert::Infallible;
 
-    fn get(cache: &Cache<u64>, key: u64, made: &mut usize) -> usize {
+    fn get(cache: &ShardedCache<u64>, key: u64, made: &mut usize) -> usize {
         let make = || {
             *made += 1;
             Ok::<_, Infallible>(Bytes::from(vec![0; 1000]))
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn used_entries_survive_and_the_bound_holds() {
         let entries_max = 8;
-        let cache = Cache::new(16 * entries_max * (1000 + OVERHEAD));
+        let cache = ShardedCache::new(16 * entries_max * (1000 + OVERHEAD));
         let mut made = 0;
         for key in 0..100 {
             assert_eq!(get(&cache, key, &mut made), 1000);
@@ -142,7 +142,7 @@ mod tests {
     /// The forms of deleted objects stayed until the cache was full.
     #[test]
     fn only_entries_in_use_outlive_two_sweeps() {
-        let (cache, mut made) = (Cache::new(usize::MAX), 0);
+        let (cache, mut made) = (ShardedCache::new(usize::MAX), 0);
         for key in 1..100 {
             get(&cache, key, &mut made);
             get(&cache, 0, &mut made);

@@ -1,9 +1,9 @@
 //! Cache of encoded watch frames, which all watchers with the same encoding
 //! share. Decides only which frames are equal.
 
-use crate::resources::encoding::cache::Cache;
-use crate::resources::encoding::negotiate::Accepted;
-use crate::resources::encoding::render::Include;
+use crate::resources::encoding::cache::ShardedCache;
+use crate::resources::encoding::negotiate::AcceptedMedia;
+use crate::resources::encoding::render::IncludeObjectPolicy;
 
 /// Size of the cache. A burst of 1,000 pod changes of 4 KiB fits; watchers that are further behind encode again.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -17,7 +17,7 @@ pub(crate) struct FrameKey {
     pub(crate) word: &'static str,
     /// The ID of the served kind: an object can be served in several groups and versions.
     pub(crate) kind: u32,
-    pub(crate) accepted: Accepted,
+    pub(crate) accepted: AcceptedMedia,
     /// Set for Tables only.
     pub(crate) table: Option<TableFrame>,
     /// Whether it has only what nodes see of a pod of another node.
@@ -30,15 +30,15 @@ pub(crate) struct TableFrame {
     /// Whether it includes the column definitions, as the first frame of a watch does.
     pub(crate) first: bool,
     /// What the row contains of its object.
-    pub(crate) include: Include,
+    pub(crate) include: IncludeObjectPolicy,
     /// The second for which its ages are computed.
     pub(crate) second: i64,
 }
 
 /// The cache of watch frames.
-pub(crate) type Frames = Cache<FrameKey>;
+pub(crate) type FrameCache = ShardedCache<FrameKey>;
 
 /// An empty cache.
-pub(crate) fn none_yet() -> Frames {
-    Cache::new(BYTES_MAX)
+pub(crate) fn none_yet() -> FrameCache {
+    ShardedCache::new(BYTES_MAX)
 }

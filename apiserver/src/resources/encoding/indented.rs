@@ -8,9 +8,9 @@ use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
 /// A member of the response that has not been parsed.
-enum Member<'a> {
+enum RawMember<'a> {
     Value(&'a RawValue),
-    Items(Vec<Member<'a>>),
+    Items(Vec<RawMember<'a>>),
 }
 
 /// Returns pretty JSON.
@@ -24,7 +24,7 @@ pub(super) fn yaml(json: &[u8]) -> serde_json::Result<Vec<u8>> {
     let mut out = String::new();
     for (key, member) in members {
         match member {
-            Member::Items(items) if !items.is_empty() => {
+            RawMember::Items(items) if !items.is_empty() => {
                 out += &format!("{key}:\n");
                 for item in items {
                     out += &yaml::encode(&Tree::Array(vec![item.tree()?]));
@@ -36,19 +36,19 @@ pub(super) fn yaml(json: &[u8]) -> serde_json::Result<Vec<u8>> {
     Ok(out.into_bytes())
 }
 
-fn members(json: &[u8]) -> serde_json::Result<BTreeMap<String, Member<'_>>> {
+fn members(json: &[u8]) -> serde_json::Result<BTreeMap<String, RawMember<'_>>> {
     let members: BTreeMap<String, &RawValue> = serde_json::from_slice(json)?;
     let split = members.into_iter().map(|(key, value)| {
         if !matches!(key.as_str(), "items" | "rows") || !value.get().starts_with('[') {
-            return Ok((key, Member::Value(value)));
+            return Ok((key, RawMember::Value(value)));
         }
         let items: Vec<&RawValue> = serde_json::from_str(value.get())?;
-        Ok((key, Member::Items(items.into_iter().map(Member::Value).collect())))
+        Ok((key, RawMember::Items(items.into_iter().map(RawMember::Value).collect())))
     });
     split.collect()
 }
 
-impl Member<'_> {
+impl RawMember<'_> {
     fn tree(&self) -> serde_json::Result<Tree> {
         match self {
             Self::Value(value) => serde_json::from_str(value.get()),
@@ -57,7 +57,7 @@ impl Member<'_> {
     }
 }
 
-impl Serialize for Member<'_> {
+impl Serialize for RawMember<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Value(_) => self.tree().map_err(S::Error::custom)?.serialize(serializer),

@@ -1,10 +1,10 @@
-//! Encodes a list one item after the other, in any format. The result is that of [`Renderer::list`].
+//! Encodes a list one item after the other, in any format. The result is that of [`ObjectRenderer::list`].
 
-use crate::resources::encoding::negotiate::{Accepted, Format, Shape};
-use crate::resources::encoding::render::{self, ListMeta, Renderer};
+use crate::resources::encoding::negotiate::{AcceptedMedia, MediaFormat, ResponseShape};
+use crate::resources::encoding::render::{self, ListMeta, ObjectRenderer};
 use crate::resources::encoding::{protobuf, yaml};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::resources::storage::codec::Content;
+use crate::resources::storage::codec::ResponseContent;
 use mvcc::Entry;
 use schema::Tree;
 
@@ -14,29 +14,29 @@ const PLACEHOLDER: &str = "placeholder";
 const ITEM_LINE: &str = "\n    ";
 
 /// The bytes around the items of a list that is not empty.
-pub(crate) struct Layout {
+pub(crate) struct ListLayout {
     /// What precedes the first item; `None` after that is written.
     head: Option<Vec<u8>>,
     tail: Vec<u8>,
 }
 
 /// Whether the list begins with the size of its items. Tables are JSON also for a client that accepts protobuf.
-pub(crate) fn has_lengths(accepted: Accepted) -> bool {
-    accepted.format == Format::Protobuf && !matches!(accepted.shape, Shape::Table(_))
+pub(crate) fn has_lengths(accepted: AcceptedMedia) -> bool {
+    accepted.format == MediaFormat::Protobuf && !matches!(accepted.shape, ResponseShape::Table(_))
 }
 
 /// The size of an item in such a list.
-pub(crate) fn item_bytes(renderer: Renderer<'_>, entry: &Entry) -> ApiResult<usize> {
-    Ok(protobuf::field_length(renderer.item_message(Content::Entry(entry, entry.revision))?.len()))
+pub(crate) fn item_bytes(renderer: ObjectRenderer<'_>, entry: &Entry) -> ApiResult<usize> {
+    Ok(protobuf::field_length(renderer.item_message(ResponseContent::Entry(entry, entry.revision))?.len()))
 }
 
-fn is_pretty(accepted: Accepted) -> bool {
-    accepted.format == Format::Json && accepted.pretty
+fn is_pretty(accepted: AcceptedMedia) -> bool {
+    accepted.format == MediaFormat::Json && accepted.pretty
 }
 
-impl Layout {
+impl ListLayout {
     /// `items_bytes` is the sum of [`item_bytes`], if the list [has lengths](has_lengths).
-    pub(crate) fn new(renderer: Renderer<'_>, meta: &ListMeta, items_bytes: usize) -> ApiResult<Self> {
+    pub(crate) fn new(renderer: ObjectRenderer<'_>, meta: &ListMeta, items_bytes: usize) -> ApiResult<Self> {
         let (frame, accepted) = (renderer.list_frame(false, meta)?, renderer.accepted);
         if has_lengths(accepted) {
             let (head, tail) = protobuf::around_items(
@@ -49,7 +49,7 @@ impl Layout {
             return Ok(Self { head: Some(head), tail });
         }
         let item = match accepted.format {
-            Format::Yaml => format!("- {PLACEHOLDER}\n"),
+            MediaFormat::Yaml => format!("- {PLACEHOLDER}\n"),
             _ if is_pretty(accepted) => format!("\"{PLACEHOLDER}\""),
             _ => return Ok(Self { head: Some(frame.head), tail: frame.tail.to_vec() }),
         };
@@ -60,7 +60,7 @@ impl Layout {
         let whole = String::from_utf8_lossy(&whole);
         // The members are sorted, so the columns of a definition are before the rows, and the metadata after the items.
         let parts = match accepted.shape {
-            Shape::Table(_) => whole.rsplit_once(&item),
+            ResponseShape::Table(_) => whole.rsplit_once(&item),
             _ => whole.split_once(&item),
         };
         let (head, tail) = parts.expect("the list has its item");
@@ -69,24 +69,24 @@ impl Layout {
 
     pub(crate) fn write_item(
         &mut self,
-        renderer: Renderer<'_>,
+        renderer: ObjectRenderer<'_>,
         entry: &Entry,
         out: &mut Vec<u8>,
     ) -> ApiResult<()> {
-        let (content, accepted) = (Content::Entry(entry, entry.revision), renderer.accepted);
+        let (content, accepted) = (ResponseContent::Entry(entry, entry.revision), renderer.accepted);
         let is_first = self.head.take().map(|head| out.extend(head)).is_some();
         if has_lengths(accepted) {
             protobuf::item(&renderer.item_message(content)?, out);
             return Ok(());
         }
-        if accepted.format != Format::Yaml && !is_pretty(accepted) {
+        if accepted.format != MediaFormat::Yaml && !is_pretty(accepted) {
             return renderer.write_item(usize::from(!is_first), content, out);
         }
         let mut json = Vec::new();
         renderer.write_item(0, content, &mut json)?;
         let tree: Tree =
             serde_json::from_slice(&json).map_err(|error| ApiError::Internal(error.to_string()))?;
-        if accepted.format == Format::Yaml {
+        if accepted.format == MediaFormat::Yaml {
             out.extend(yaml::encode(&Tree::Array(vec![tree])).as_bytes());
             return Ok(());
         }

@@ -7,7 +7,7 @@ use crate::resources::status::{ApiError, ApiResult};
 
 /// The serialization format of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Format {
+pub enum MediaFormat {
     /// `application/json`.
     Json,
     /// `application/yaml`.
@@ -18,7 +18,7 @@ pub enum Format {
 
 /// The type of object that a client requests with the parameter `as`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Shape {
+pub enum ResponseShape {
     /// The object itself.
     Full,
     /// A Table; true for `v1beta1`.
@@ -29,7 +29,7 @@ pub enum Shape {
     PartialList(bool),
 }
 
-impl Shape {
+impl ResponseShape {
     /// Whether only the metadata of objects is shown.
     pub fn is_metadata(self) -> bool {
         matches!(self, Self::Partial(_) | Self::PartialList(_))
@@ -38,15 +38,16 @@ impl Shape {
 
 /// The representation of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Accepted {
-    pub format: Format,
-    pub shape: Shape,
+pub struct AcceptedMedia {
+    pub format: MediaFormat,
+    pub shape: ResponseShape,
     /// Whether to indent JSON.
     pub pretty: bool,
 }
 
 /// Compact JSON, the fallback for errors.
-pub const PLAIN: Accepted = Accepted { format: Format::Json, shape: Shape::Full, pretty: false };
+pub const PLAIN: AcceptedMedia =
+    AcceptedMedia { format: MediaFormat::Json, shape: ResponseShape::Full, pretty: false };
 
 /// Media types of objects, in the order of error messages.
 pub const OBJECT_TYPES: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
@@ -56,7 +57,7 @@ pub const STREAM_TYPES: &str =
 
 /// The representations that an endpoint offers.
 #[derive(Clone, Copy, Debug)]
-pub struct Offer {
+pub struct OfferedMedia {
     /// Whether it supports `as=Table`.
     pub table: bool,
     /// Whether it supports `as=PartialObjectMetadata`.
@@ -67,12 +68,12 @@ pub struct Offer {
     pub watch: bool,
 }
 
-impl Offer {
+impl OfferedMedia {
     /// The representations of a Status.
     pub const STATUS: Self = Self { table: false, partial: false, partial_list: false, watch: false };
 }
 
-impl Format {
+impl MediaFormat {
     pub fn media_type(self) -> &'static str {
         match self {
             Self::Json => "application/json",
@@ -97,7 +98,8 @@ pub fn route_accepts(accept: &str, listable: bool) -> ApiResult<()> {
     }
     let known = |clause: &str| {
         let media = clause.split(';').next().unwrap_or_default().trim();
-        media == "*/*" || Format::from_media_type(media).is_some_and(|format| format.media_type() == media)
+        media == "*/*"
+            || MediaFormat::from_media_type(media).is_some_and(|format| format.media_type() == media)
     };
     if accept.split(',').any(known) {
         return Ok(());
@@ -107,8 +109,8 @@ pub fn route_accepts(accept: &str, listable: bool) -> ApiResult<()> {
 }
 
 /// The format that a header without parameters begins with, as those of most clients do. No other range then precedes it.
-fn first_format(accept: &str) -> Option<Format> {
-    [Format::Json, Format::Protobuf].into_iter().find(|format| {
+fn first_format(accept: &str) -> Option<MediaFormat> {
+    [MediaFormat::Json, MediaFormat::Protobuf].into_iter().find(|format| {
         let rest = accept.strip_prefix(format.media_type());
         rest.is_some_and(|rest| {
             rest.is_empty() || (rest.starts_with(',') && !rest.as_bytes().contains(&b';'))
@@ -116,15 +118,15 @@ fn first_format(accept: &str) -> Option<Format> {
     })
 }
 
-struct Clause<'a> {
+struct AcceptClause<'a> {
     media: &'a str,
     quality: f32,
     parameters: Vec<(&'a str, &'a str)>,
 }
 
 /// The media ranges of an `Accept` header, sorted by quality, then by specificity.
-fn clauses(accept: &str) -> Vec<Clause<'_>> {
-    let mut list: Vec<Clause<'_>> = accept
+fn clauses(accept: &str) -> Vec<AcceptClause<'_>> {
+    let mut list: Vec<AcceptClause<'_>> = accept
         .split(',')
         .filter_map(|text| {
             let mut parts = text.split(';').map(str::trim);
@@ -135,10 +137,10 @@ fn clauses(accept: &str) -> Vec<Clause<'_>> {
                 .collect();
             let quality =
                 parameters.iter().find(|(k, _)| *k == "q").and_then(|(_, v)| v.parse().ok()).unwrap_or(1.0);
-            Some(Clause { media, quality, parameters })
+            Some(AcceptClause { media, quality, parameters })
         })
         .collect();
-    let specific = |clause: &Clause<'_>| match clause.media {
+    let specific = |clause: &AcceptClause<'_>| match clause.media {
         "*/*" => 0,
         media if media.ends_with("/*") => 1,
         _ => 2,
@@ -153,17 +155,21 @@ pub fn ranges(accept: &str) -> Vec<&str> {
 }
 
 /// Selects the format of a response.
-pub fn negotiate(accept: &str, offer: Offer) -> ApiResult<Accepted> {
+pub fn negotiate(accept: &str, offer: OfferedMedia) -> ApiResult<AcceptedMedia> {
     select(accept, offer, |_| true)
 }
 
 /// Selects the format of a response with custom resources, which have no protobuf message.
-pub fn negotiate_custom(accept: &str, offer: Offer) -> ApiResult<Accepted> {
-    select(accept, offer, |accepted| accepted.format != Format::Protobuf || accepted.shape != Shape::Full)
+pub fn negotiate_custom(accept: &str, offer: OfferedMedia) -> ApiResult<AcceptedMedia> {
+    select(accept, offer, |accepted| {
+        accepted.format != MediaFormat::Protobuf || accepted.shape != ResponseShape::Full
+    })
 }
 
-fn select(accept: &str, offer: Offer, allows: fn(&Accepted) -> bool) -> ApiResult<Accepted> {
-    if let Some(accepted) = first_format(accept).map(|format| Accepted { format, ..PLAIN }).filter(allows) {
+fn select(accept: &str, offer: OfferedMedia, allows: fn(&AcceptedMedia) -> bool) -> ApiResult<AcceptedMedia> {
+    if let Some(accepted) =
+        first_format(accept).map(|format| AcceptedMedia { format, ..PLAIN }).filter(allows)
+    {
         return Ok(accepted);
     }
     if accept.trim().is_empty() {
@@ -175,26 +181,26 @@ fn select(accept: &str, offer: Offer, allows: fn(&Accepted) -> bool) -> ApiResul
     })
 }
 
-fn accept_clause(clause: &Clause<'_>, offer: Offer) -> Option<Accepted> {
+fn accept_clause(clause: &AcceptClause<'_>, offer: OfferedMedia) -> Option<AcceptedMedia> {
     let format = match clause.media {
-        "*/*" | "application/*" => Format::Json,
-        media => Format::from_media_type(media)?,
+        "*/*" | "application/*" => MediaFormat::Json,
+        media => MediaFormat::from_media_type(media)?,
     };
     let parameter =
         |name: &str| clause.parameters.iter().find(|(key, _)| *key == name).map_or("", |(_, value)| *value);
-    if offer.watch && format == Format::Yaml {
+    if offer.watch && format == MediaFormat::Yaml {
         return None;
     }
     let shape = shape_of(parameter("as"), parameter("g"), parameter("v"), offer)?;
-    if matches!(shape, Shape::Table(_)) && format == Format::Protobuf {
+    if matches!(shape, ResponseShape::Table(_)) && format == MediaFormat::Protobuf {
         return None;
     }
-    Some(Accepted { format, shape, pretty: parameter("pretty") == "1" })
+    Some(AcceptedMedia { format, shape, pretty: parameter("pretty") == "1" })
 }
 
-fn shape_of(kind: &str, group: &str, version: &str, offer: Offer) -> Option<Shape> {
+fn shape_of(kind: &str, group: &str, version: &str, offer: OfferedMedia) -> Option<ResponseShape> {
     if kind.is_empty() {
-        return Some(Shape::Full);
+        return Some(ResponseShape::Full);
     }
     let beta = match version {
         "v1" => false,
@@ -202,19 +208,21 @@ fn shape_of(kind: &str, group: &str, version: &str, offer: Offer) -> Option<Shap
         _ => return None,
     };
     match (kind, group) {
-        ("Table", "meta.k8s.io") if offer.table => Some(Shape::Table(beta)),
-        ("PartialObjectMetadata", "meta.k8s.io") if offer.partial => Some(Shape::Partial(beta)),
-        ("PartialObjectMetadataList", "meta.k8s.io") if offer.partial_list => Some(Shape::PartialList(beta)),
+        ("Table", "meta.k8s.io") if offer.table => Some(ResponseShape::Table(beta)),
+        ("PartialObjectMetadata", "meta.k8s.io") if offer.partial => Some(ResponseShape::Partial(beta)),
+        ("PartialObjectMetadataList", "meta.k8s.io") if offer.partial_list => {
+            Some(ResponseShape::PartialList(beta))
+        }
         _ => None,
     }
 }
 
 /// The format of a request body from its `Content-Type`. The default is JSON.
-pub fn body_format(content_type: &str) -> ApiResult<Format> {
+pub fn body_format(content_type: &str) -> ApiResult<MediaFormat> {
     if content_type.is_empty() {
-        return Ok(Format::Json);
+        return Ok(MediaFormat::Json);
     }
-    Format::from_media_type(without_parameters(content_type))
+    MediaFormat::from_media_type(without_parameters(content_type))
         .ok_or_else(|| ApiError::UnsupportedMediaType(OBJECT_TYPES.to_owned()))
 }
 
@@ -250,7 +258,7 @@ pub fn patch_type(content_type: &str) -> ApiResult<PatchType> {
 mod tests {
     use super::*;
 
-    const ALL: Offer = Offer { table: true, partial: true, partial_list: true, watch: false };
+    const ALL: OfferedMedia = OfferedMedia { table: true, partial: true, partial_list: true, watch: false };
 
     fn check(accept: &str, expect: &str) {
         let got = match negotiate(accept, ALL) {
@@ -263,7 +271,7 @@ mod tests {
     /// A leading blank changes no range, and keeps `first_format` from reading the header.
     #[test]
     fn the_first_format_is_the_one_that_sorting_finds() {
-        let (json, protobuf) = (Format::Json.media_type(), Format::Protobuf.media_type());
+        let (json, protobuf) = (MediaFormat::Json.media_type(), MediaFormat::Protobuf.media_type());
         let ends = [
             "",
             "x",
@@ -278,7 +286,7 @@ mod tests {
         for first in [json, protobuf, "application/yaml", "*/*", "text/html"] {
             for accept in ends.iter().flat_map(|one| ends.map(|other| format!("{first}{one}{other}"))) {
                 let read = |accept: &str| {
-                    let offers = [ALL, Offer { watch: true, ..ALL }];
+                    let offers = [ALL, OfferedMedia { watch: true, ..ALL }];
                     let chosen = offers
                         .map(|offer| (negotiate(accept, offer).ok(), negotiate_custom(accept, offer).ok()));
                     (route_accepts(accept, false).is_ok(), chosen)

@@ -3,29 +3,29 @@
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/runtime/serializer/protobuf`.
 
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::negotiate::Shape;
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::negotiate::ResponseShape;
 use crate::resources::status::{ApiError, ApiResult};
 use bytes::Bytes;
 use json_tree::json;
-use schema::protobuf::Encoder;
+use schema::protobuf::ProtobufEncoder;
 use schema::{Schema, Tree, protobuf};
 
 /// The package of shared types.
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 
 /// The encoder for objects of a kind. Fails if the kind has no protobuf message.
-pub fn encoder(kind: &Kind) -> ApiResult<Encoder> {
-    Encoder::of(&kind.schema.name).map_err(|_| no_message())
+pub fn encoder(kind: &ServedKind) -> ApiResult<ProtobufEncoder> {
+    ProtobufEncoder::of(&kind.schema.name).map_err(|_| no_message())
 }
 
 /// The encoder for PartialObjectMetadata.
-pub fn metadata_encoder() -> ApiResult<Encoder> {
-    Encoder::of(&format!("{META}.PartialObjectMetadata")).map_err(|_| no_message())
+pub fn metadata_encoder() -> ApiResult<ProtobufEncoder> {
+    ProtobufEncoder::of(&format!("{META}.PartialObjectMetadata")).map_err(|_| no_message())
 }
 
 /// Encodes an object from JSON.
-pub fn message(encoder: Encoder, json: &[u8]) -> ApiResult<Bytes> {
+pub fn message(encoder: ProtobufEncoder, json: &[u8]) -> ApiResult<Bytes> {
     crate::resources::storage::exact::bytes(|out| encoder.encode(json, out))
         .map_err(|error| ApiError::Internal(error.to_string()))
 }
@@ -36,7 +36,13 @@ pub fn wrapped(api_version: &str, kind: &str, message: &[u8]) -> Bytes {
 }
 
 /// Encodes a list of messages, with envelope.
-pub fn list(kind: &Kind, shape: Shape, api_version: &str, meta: &Tree, items: &[Bytes]) -> ApiResult<Bytes> {
+pub fn list(
+    kind: &ServedKind,
+    shape: ResponseShape,
+    api_version: &str,
+    meta: &Tree,
+    items: &[Bytes],
+) -> ApiResult<Bytes> {
     let items_bytes = items.iter().map(|item| field_length(item.len())).sum();
     let (mut out, tail) = around_items(kind, shape, api_version, meta, items_bytes)?;
     out.reserve_exact(items_bytes + tail.len());
@@ -52,17 +58,17 @@ pub(super) fn item(message: &[u8], out: &mut Vec<u8>) {
 
 /// What precedes and what follows items of this size in a list with envelope.
 pub(super) fn around_items(
-    kind: &Kind,
-    shape: Shape,
+    kind: &ServedKind,
+    shape: ResponseShape,
     api_version: &str,
     meta: &Tree,
     items_bytes: usize,
 ) -> ApiResult<(Vec<u8>, Vec<u8>)> {
     let (definition, word) = match shape {
-        Shape::Full => (format!("{}List", kind.schema.name), format!("{}List", kind.resource.kind)),
+        ResponseShape::Full => (format!("{}List", kind.schema.name), format!("{}List", kind.resource.kind)),
         _ => (format!("{META}.PartialObjectMetadataList"), "PartialObjectMetadataList".to_owned()),
     };
-    Encoder::of(&definition).map_err(|_| no_message())?;
+    ProtobufEncoder::of(&definition).map_err(|_| no_message())?;
     let meta = protobuf::encode(&format!("{META}.ListMeta"), meta).map_err(|_| no_message())?;
     // The envelope of an empty message, whose field 2 is then replaced.
     let mut end = 0;

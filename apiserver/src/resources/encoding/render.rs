@@ -3,12 +3,12 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/handlers`.
 
-use crate::resources::catalog::Kind;
-use crate::resources::encoding::forms::{Form, FormKey, Forms};
-use crate::resources::encoding::negotiate::{Accepted, Format, Shape};
+use crate::resources::catalog::ServedKind;
+use crate::resources::encoding::forms::{FormCache, FormKey, ObjectForm};
+use crate::resources::encoding::negotiate::{AcceptedMedia, MediaFormat, ResponseShape};
 use crate::resources::encoding::{indented, lean, yaml};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::resources::storage::codec::{Codec, Content};
+use crate::resources::storage::codec::{ResponseContent, StorageCodec};
 use bytes::Bytes;
 use jiff::Timestamp;
 use json_tree::{Map, json};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// What a Table row contains of its object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Include {
+pub enum IncludeObjectPolicy {
     /// The metadata.
     Metadata,
     /// The whole object.
@@ -28,7 +28,7 @@ pub enum Include {
     None,
 }
 
-impl Include {
+impl IncludeObjectPolicy {
     /// Parses the parameter `includeObject`.
     pub fn parse(text: &str) -> ApiResult<Self> {
         match text {
@@ -65,46 +65,46 @@ pub struct ListFrame<'a> {
 
 /// Encodes the objects of one request.
 #[derive(Clone, Copy)]
-pub struct Renderer<'a> {
+pub struct ObjectRenderer<'a> {
     /// Decodes stored bytes.
-    pub codec: &'a Codec,
+    pub codec: &'a StorageCodec,
     /// The cache of other forms.
-    pub forms: &'a Forms,
+    pub forms: &'a FormCache,
     /// The kind that the client asked for.
-    pub kind: &'a Kind,
-    pub accepted: Accepted,
+    pub kind: &'a ServedKind,
+    pub accepted: AcceptedMedia,
     /// What Table rows contain of their objects.
-    pub include: Include,
+    pub include: IncludeObjectPolicy,
     /// The time for ages in Tables.
     pub now: Timestamp,
     /// Whether lists and events have the [lean form](api_objects::lean).
     pub is_lean: bool,
 }
 
-impl Renderer<'_> {
+impl ObjectRenderer<'_> {
     /// Encodes a single object.
-    pub fn single(&self, content: Content<'_>) -> ApiResult<Bytes> {
-        if let Content::Entry(entry, revision) = content
-            && (self.accepted.shape, self.accepted.format) == (Shape::Full, Format::Json)
+    pub fn single(&self, content: ResponseContent<'_>) -> ApiResult<Bytes> {
+        if let ResponseContent::Entry(entry, revision) = content
+            && (self.accepted.shape, self.accepted.format) == (ResponseShape::Full, MediaFormat::Json)
             && let Some(whole) = self.codec.untruncated(self.kind, entry, revision)
         {
             return Ok(whole.into());
         }
         let mut out = match (self.accepted.shape, content) {
-            (Shape::Full, Content::Entry(entry, _)) => {
+            (ResponseShape::Full, ResponseContent::Entry(entry, _)) => {
                 Vec::with_capacity(entry.object.bytes.len() + REVISION_BYTES)
             }
             _ => Vec::with_capacity(1024),
         };
         match self.accepted.shape {
-            Shape::PartialList(_) => {
+            ResponseShape::PartialList(_) => {
                 let text = format!(
                     "you requested PartialObjectMetadataList, but the requested object is not a list (*{})",
                     self.go_type()
                 );
                 return Err(ApiError::UnfitRepresentation(text));
             }
-            Shape::Full if self.accepted.format == Format::Protobuf => {
+            ResponseShape::Full if self.accepted.format == MediaFormat::Protobuf => {
                 let message = self.message(content)?;
                 let resource = &self.kind.resource;
                 return Ok(crate::resources::encoding::protobuf::wrapped(
@@ -113,7 +113,7 @@ impl Renderer<'_> {
                     &message,
                 ));
             }
-            Shape::Partial(beta) if self.accepted.format == Format::Protobuf => {
+            ResponseShape::Partial(beta) if self.accepted.format == MediaFormat::Protobuf => {
                 let message = self.metadata_message(content)?;
                 return Ok(crate::resources::encoding::protobuf::wrapped(
                     meta_version(beta),
@@ -121,9 +121,9 @@ impl Renderer<'_> {
                     &message,
                 ));
             }
-            Shape::Full => self.write(content, false, &mut out)?,
-            Shape::Partial(beta) => self.write_partial(content, beta, &mut out)?,
-            Shape::Table(beta) => {
+            ResponseShape::Full => self.write(content, false, &mut out)?,
+            ResponseShape::Partial(beta) => self.write_partial(content, beta, &mut out)?,
+            ResponseShape::Table(beta) => {
                 self.write_table(&[content], &object_meta(content), beta, true, &mut out)?
             }
         }
@@ -132,21 +132,23 @@ impl Renderer<'_> {
 
     /// Encodes a list of stored objects.
     pub fn list(&self, items: &[Arc<Entry>], meta: &ListMeta) -> ApiResult<Bytes> {
-        let contents: Vec<Content<'_>> =
-            items.iter().map(|entry| Content::Entry(entry, entry.revision)).collect();
+        let contents: Vec<ResponseContent<'_>> =
+            items.iter().map(|entry| ResponseContent::Entry(entry, entry.revision)).collect();
         self.contents(&contents, meta)
     }
 
     /// Encodes a list.
-    pub fn contents(&self, contents: &[Content<'_>], meta: &ListMeta) -> ApiResult<Bytes> {
+    pub fn contents(&self, contents: &[ResponseContent<'_>], meta: &ListMeta) -> ApiResult<Bytes> {
         let frame = self.list_frame(contents.is_empty(), meta)?;
-        if self.accepted.format == Format::Protobuf && !matches!(self.accepted.shape, Shape::Table(_)) {
+        if self.accepted.format == MediaFormat::Protobuf
+            && !matches!(self.accepted.shape, ResponseShape::Table(_))
+        {
             return self.protobuf_list(contents, frame.version, meta);
         }
         let sizes = contents.iter().map(|content| match (self.accepted.shape, content) {
-            (Shape::Table(_), _) => TABLE_ROW_BYTES,
-            (_, Content::Entry(entry, _)) => entry.object.bytes.len() + REVISION_BYTES,
-            (_, Content::Tree(_)) => 256,
+            (ResponseShape::Table(_), _) => TABLE_ROW_BYTES,
+            (_, ResponseContent::Entry(entry, _)) => entry.object.bytes.len() + REVISION_BYTES,
+            (_, ResponseContent::Tree(_)) => 256,
         });
         let mut out = Vec::with_capacity(frame.head.len() + 256 + sizes.sum::<usize>());
         out.extend_from_slice(&frame.head);
@@ -160,22 +162,22 @@ impl Renderer<'_> {
     /// The JSON around the items of a list. Fails for a shape that a list cannot have.
     pub fn list_frame(&self, empty: bool, meta: &ListMeta) -> ApiResult<ListFrame<'_>> {
         let (kind, version) = match self.accepted.shape {
-            Shape::Table(beta) => {
+            ResponseShape::Table(beta) => {
                 let mut head = Vec::with_capacity(4096);
                 self.write_table_head(&meta.tree(), beta, true, &mut head);
                 return Ok(ListFrame { head, tail: b"]}", version: meta_version(beta) });
             }
-            Shape::Partial(_) => {
+            ResponseShape::Partial(_) => {
                 let text = format!(
                     "you requested PartialObjectMetadata, but the requested object is a list (*{}List)",
                     self.go_type()
                 );
                 return Err(ApiError::UnfitRepresentation(text));
             }
-            Shape::PartialList(beta) => ("PartialObjectMetadataList".to_owned(), meta_version(beta)),
-            Shape::Full => (self.kind.list_kind().into_owned(), self.kind.api_version.as_str()),
+            ResponseShape::PartialList(beta) => ("PartialObjectMetadataList".to_owned(), meta_version(beta)),
+            ResponseShape::Full => (self.kind.list_kind().into_owned(), self.kind.api_version.as_str()),
         };
-        let none = empty && self.accepted.shape != Shape::Full;
+        let none = empty && self.accepted.shape != ResponseShape::Full;
         let (open, tail): (&str, &[u8]) = match (none, self.is_lean) {
             (true, _) => ("null", b"}"),
             (false, true) => ("[", b"\n]}"),
@@ -183,7 +185,7 @@ impl Renderer<'_> {
         };
         let mut metadata = meta.tree();
         // Upstream's lists of custom resources always have this field.
-        if self.kind.custom.is_some() && self.accepted.shape == Shape::Full && meta.resume.is_none() {
+        if self.kind.custom.is_some() && self.accepted.shape == ResponseShape::Full && meta.resume.is_none() {
             metadata["continue"] = json!("");
         }
         let head = format!(
@@ -193,7 +195,7 @@ impl Renderer<'_> {
     }
 
     /// Appends an item of a JSON list or a row of a Table.
-    pub fn write_item(&self, index: usize, content: Content<'_>, out: &mut Vec<u8>) -> ApiResult<()> {
+    pub fn write_item(&self, index: usize, content: ResponseContent<'_>, out: &mut Vec<u8>) -> ApiResult<()> {
         if index > 0 {
             out.push(b',');
         }
@@ -201,14 +203,21 @@ impl Renderer<'_> {
             out.push(b'\n');
         }
         match self.accepted.shape {
-            Shape::Table(beta) => self.write_row(content, beta, out),
+            ResponseShape::Table(beta) => self.write_row(content, beta, out),
             // Items of custom resources are whole objects.
-            Shape::Full => self.write(content, self.kind.custom.is_none(), out),
-            Shape::Partial(beta) | Shape::PartialList(beta) => self.write_partial(content, beta, out),
+            ResponseShape::Full => self.write(content, self.kind.custom.is_none(), out),
+            ResponseShape::Partial(beta) | ResponseShape::PartialList(beta) => {
+                self.write_partial(content, beta, out)
+            }
         }
     }
 
-    fn protobuf_list(&self, contents: &[Content<'_>], version: &str, meta: &ListMeta) -> ApiResult<Bytes> {
+    fn protobuf_list(
+        &self,
+        contents: &[ResponseContent<'_>],
+        version: &str,
+        meta: &ListMeta,
+    ) -> ApiResult<Bytes> {
         let messages: Vec<Bytes> =
             contents.iter().map(|content| self.item_message(*content)).collect::<ApiResult<_>>()?;
         crate::resources::encoding::protobuf::list(
@@ -221,9 +230,9 @@ impl Renderer<'_> {
     }
 
     /// The protobuf message of an item of a list.
-    pub(super) fn item_message(&self, content: Content<'_>) -> ApiResult<Bytes> {
+    pub(super) fn item_message(&self, content: ResponseContent<'_>) -> ApiResult<Bytes> {
         match self.accepted.shape {
-            Shape::Full => self.message(content),
+            ResponseShape::Full => self.message(content),
             _ => self.metadata_message(content),
         }
     }
@@ -231,12 +240,12 @@ impl Renderer<'_> {
     /// A form of the content: cached for a stored version, else made again.
     fn form(
         &self,
-        content: Content<'_>,
-        form: Form,
+        content: ResponseContent<'_>,
+        form: ObjectForm,
         make: impl FnOnce() -> ApiResult<Bytes>,
     ) -> ApiResult<Bytes> {
         match content {
-            Content::Entry(entry, revision) if entry.revision == revision => {
+            ResponseContent::Entry(entry, revision) if entry.revision == revision => {
                 self.forms.get(revision.0, FormKey::new(revision.0, self.kind, form), make)
             }
             // A deleted object, which is shown with the revision of its deletion, or an object that is not stored.
@@ -244,8 +253,8 @@ impl Renderer<'_> {
         }
     }
 
-    fn message(&self, content: Content<'_>) -> ApiResult<Bytes> {
-        self.form(content, Form::Message, || {
+    fn message(&self, content: ResponseContent<'_>) -> ApiResult<Bytes> {
+        self.form(content, ObjectForm::Message, || {
             let encoder = crate::resources::encoding::protobuf::encoder(self.kind)?;
             let mut json = Vec::new();
             self.codec.write(self.kind, content, false, &mut json)?;
@@ -253,8 +262,8 @@ impl Renderer<'_> {
         })
     }
 
-    fn metadata_message(&self, content: Content<'_>) -> ApiResult<Bytes> {
-        self.form(content, Form::MetadataMessage, || {
+    fn metadata_message(&self, content: ResponseContent<'_>) -> ApiResult<Bytes> {
+        self.form(content, ObjectForm::MetadataMessage, || {
             let encoder = crate::resources::encoding::protobuf::metadata_encoder()?;
             let mut json = Vec::new();
             self.write_partial(content, false, &mut json)?;
@@ -263,10 +272,10 @@ impl Renderer<'_> {
     }
 
     /// Appends the JSON of an object in the requested version. List items have no kind and apiVersion.
-    fn write(&self, content: Content<'_>, item: bool, out: &mut Vec<u8>) -> ApiResult<()> {
+    fn write(&self, content: ResponseContent<'_>, item: bool, out: &mut Vec<u8>) -> ApiResult<()> {
         let is_as_stored = match content {
-            Content::Entry(entry, _) => !self.kind.converts && entry.object.sealing.is_none(),
-            Content::Tree(_) => true,
+            ResponseContent::Entry(entry, _) => !self.kind.converts && entry.object.sealing.is_none(),
+            ResponseContent::Tree(_) => true,
         };
         if is_as_stored {
             let start = out.len();
@@ -277,7 +286,7 @@ impl Renderer<'_> {
             }
             return Ok(());
         }
-        let whole = self.form(content, Form::Json, || {
+        let whole = self.form(content, ObjectForm::Json, || {
             crate::resources::storage::exact::bytes(|json| self.codec.write(self.kind, content, false, json))
         })?;
         if item {
@@ -290,8 +299,8 @@ impl Renderer<'_> {
     }
 
     /// The stored object, if its managed fields are to be left out and its metadata is written as it is stored.
-    fn lean_object<'a>(&self, content: Content<'a>) -> Option<&'a mvcc::Object> {
-        let Content::Entry(entry, _) = content else { return None };
+    fn lean_object<'a>(&self, content: ResponseContent<'a>) -> Option<&'a mvcc::StoredObject> {
+        let ResponseContent::Entry(entry, _) = content else { return None };
         (self.is_lean && entry.object.sealing.is_none() && !self.codec.is_too_deep(entry))
             .then_some(&entry.object)
     }
@@ -306,22 +315,26 @@ impl Renderer<'_> {
     }
 
     /// Encodes a watch event.
-    pub fn event(&self, word: &str, content: Content<'_>, first: bool) -> ApiResult<Bytes> {
-        if self.accepted.format == Format::Protobuf {
+    pub fn event(&self, word: &str, content: ResponseContent<'_>, first: bool) -> ApiResult<Bytes> {
+        if self.accepted.format == MediaFormat::Protobuf {
             return Ok(crate::resources::encoding::protobuf::event(word, &self.single(content)?));
         }
         let mut out = Vec::with_capacity(match (self.accepted.shape, content) {
-            (Shape::Full, Content::Entry(entry, _)) => entry.object.bytes.len() + EVENT_BYTES,
-            (Shape::Partial(_), Content::Entry(entry, _)) => entry.object.metadata.len() + 2 * EVENT_BYTES,
+            (ResponseShape::Full, ResponseContent::Entry(entry, _)) => entry.object.bytes.len() + EVENT_BYTES,
+            (ResponseShape::Partial(_), ResponseContent::Entry(entry, _)) => {
+                entry.object.metadata.len() + 2 * EVENT_BYTES
+            }
             _ => 1024,
         });
         out.extend_from_slice(b"{\"type\":\"");
         out.extend_from_slice(word.as_bytes());
         out.extend_from_slice(b"\",\"object\":");
         match self.accepted.shape {
-            Shape::Full => self.write(content, false, &mut out)?,
-            Shape::Partial(beta) | Shape::PartialList(beta) => self.write_partial(content, beta, &mut out)?,
-            Shape::Table(beta) => {
+            ResponseShape::Full => self.write(content, false, &mut out)?,
+            ResponseShape::Partial(beta) | ResponseShape::PartialList(beta) => {
+                self.write_partial(content, beta, &mut out)?
+            }
+            ResponseShape::Table(beta) => {
                 self.write_table(&[content], &object_meta(content), beta, first, &mut out)?
             }
         }
@@ -337,15 +350,15 @@ impl Renderer<'_> {
             metadata.insert("annotations".into(), json!({"k8s.io/initial-events-end": "true"}));
         }
         let mut tree = json!({"kind": self.kind.resource.kind, "apiVersion": self.kind.api_version, "metadata": metadata});
-        if self.accepted.shape == Shape::Full {
+        if self.accepted.shape == ResponseShape::Full {
             // Fields that are always printed are part of an empty object, too.
             schema::decode::conform(&self.kind.schema, &mut tree)
                 .map_err(|error| ApiError::Internal(error.to_string()))?;
         }
-        self.event("BOOKMARK", Content::Tree(&tree), first)
+        self.event("BOOKMARK", ResponseContent::Tree(&tree), first)
     }
 
-    fn write_partial(&self, content: Content<'_>, beta: bool, out: &mut Vec<u8>) -> ApiResult<()> {
+    fn write_partial(&self, content: ResponseContent<'_>, beta: bool, out: &mut Vec<u8>) -> ApiResult<()> {
         out.extend_from_slice(br#"{"kind":"PartialObjectMetadata","apiVersion":""#);
         out.extend_from_slice(meta_version(beta).as_bytes());
         out.extend_from_slice(br#"","metadata":"#);
@@ -358,12 +371,12 @@ impl Renderer<'_> {
         Ok(())
     }
 
-    fn write_metadata(&self, content: Content<'_>, out: &mut Vec<u8>) -> ApiResult<()> {
-        let is_sealed = matches!(content, Content::Entry(entry, _) if entry.object.sealing.is_some());
+    fn write_metadata(&self, content: ResponseContent<'_>, out: &mut Vec<u8>) -> ApiResult<()> {
+        let is_sealed = matches!(content, ResponseContent::Entry(entry, _) if entry.object.sealing.is_some());
         if !is_sealed {
             return self.codec.write_metadata(self.kind, content, out);
         }
-        let metadata = self.form(content, Form::Metadata, || {
+        let metadata = self.form(content, ObjectForm::Metadata, || {
             crate::resources::storage::exact::bytes(|json| {
                 self.codec.write_metadata(self.kind, content, json)
             })
@@ -374,7 +387,7 @@ impl Renderer<'_> {
 
     fn write_table(
         &self,
-        rows: &[Content<'_>],
+        rows: &[ResponseContent<'_>],
         meta: &Tree,
         beta: bool,
         columns: bool,
@@ -408,8 +421,8 @@ impl Renderer<'_> {
         self.kind.strategy.own_columns().cloned().unwrap_or_else(|| definitions(self.kind.strategy.columns()))
     }
 
-    fn write_row(&self, content: Content<'_>, beta: bool, out: &mut Vec<u8>) -> ApiResult<()> {
-        let cells = self.form(content, Form::Cells, || self.cells(content, kinds::columns::OPEN))?;
+    fn write_row(&self, content: ResponseContent<'_>, beta: bool, out: &mut Vec<u8>) -> ApiResult<()> {
+        let cells = self.form(content, ObjectForm::Cells, || self.cells(content, kinds::columns::OPEN))?;
         if cells.is_empty() {
             out.extend_from_slice(&self.cells(content, self.now)?);
         } else {
@@ -417,9 +430,9 @@ impl Renderer<'_> {
         }
         out.extend_from_slice(b",\"object\":");
         match self.include {
-            Include::None => out.extend_from_slice(b"null"),
-            Include::Object => self.write(content, false, out)?,
-            Include::Metadata => self.write_partial(content, beta, out)?,
+            IncludeObjectPolicy::None => out.extend_from_slice(b"null"),
+            IncludeObjectPolicy::Object => self.write(content, false, out)?,
+            IncludeObjectPolicy::Metadata => self.write_partial(content, beta, out)?,
         }
         out.push(b'}');
         Ok(())
@@ -427,7 +440,7 @@ impl Renderer<'_> {
 
     /// The beginning of a row with its cells and conditions. With an open time, ages are placeholders. The result is empty if
     /// a text of the object could be mistaken for a placeholder.
-    fn cells(&self, content: Content<'_>, now: Timestamp) -> ApiResult<Bytes> {
+    fn cells(&self, content: ResponseContent<'_>, now: Timestamp) -> ApiResult<Bytes> {
         let mut tree = self.codec.lean_tree(self.kind, content)?;
         // Events are one kind in two groups: their cells are calculated from the stored version.
         if self.kind.converts && self.kind.custom.is_none() {
@@ -475,10 +488,10 @@ fn meta_version(beta: bool) -> &'static str {
 }
 
 /// The list metadata of a Table with one object.
-fn object_meta(content: Content<'_>) -> Tree {
+fn object_meta(content: ResponseContent<'_>) -> Tree {
     let revision = match content {
-        Content::Entry(_, revision) => Some(revision.to_string()),
-        Content::Tree(tree) => {
+        ResponseContent::Entry(_, revision) => Some(revision.to_string()),
+        ResponseContent::Tree(tree) => {
             tree.pointer("/metadata/resourceVersion").and_then(Tree::as_str).map(str::to_owned)
         }
     };
@@ -502,10 +515,10 @@ impl ListMeta {
 }
 
 /// Converts JSON to the accepted format.
-pub(super) fn finish(json: Vec<u8>, accepted: Accepted) -> ApiResult<Bytes> {
+pub(super) fn finish(json: Vec<u8>, accepted: AcceptedMedia) -> ApiResult<Bytes> {
     let converted = match accepted.format {
-        Format::Yaml => indented::yaml(&json),
-        Format::Json if accepted.pretty => indented::json(&json),
+        MediaFormat::Yaml => indented::yaml(&json),
+        MediaFormat::Json if accepted.pretty => indented::json(&json),
         _ => Ok(json),
     };
     converted.map(Bytes::from).map_err(|error| ApiError::Internal(error.to_string()))
@@ -513,21 +526,21 @@ pub(super) fn finish(json: Vec<u8>, accepted: Accepted) -> ApiResult<Bytes> {
 
 /// The Table of one object that is computed from a stored one, such as a scale.
 pub fn table_of_one(
-    columns: &[kinds::Column],
+    columns: &[kinds::TableColumn],
     cells: Vec<Tree>,
     object: &Tree,
-    include: Include,
+    include: IncludeObjectPolicy,
     beta: bool,
 ) -> Tree {
     let shown = match include {
-        Include::None => Tree::Null,
-        Include::Object => object.clone(),
-        Include::Metadata => partial(object, beta),
+        IncludeObjectPolicy::None => Tree::Null,
+        IncludeObjectPolicy::Object => object.clone(),
+        IncludeObjectPolicy::Metadata => partial(object, beta),
     };
     json!({
         "kind": "Table",
         "apiVersion": meta_version(beta),
-        "metadata": object_meta(Content::Tree(object)),
+        "metadata": object_meta(ResponseContent::Tree(object)),
         "columnDefinitions": definitions(columns),
         "rows": [{"cells": cells, "object": shown}],
     })
@@ -539,27 +552,27 @@ pub fn partial(object: &Tree, beta: bool) -> Tree {
     json!({"kind": "PartialObjectMetadata", "apiVersion": meta_version(beta), "metadata": metadata})
 }
 
-fn definitions(columns: &[kinds::Column]) -> Tree {
-    let column = |column: &kinds::Column| json!({"name": column.name, "type": column.r#type, "format": column.format, "description": column.description, "priority": column.priority});
+fn definitions(columns: &[kinds::TableColumn]) -> Tree {
+    let column = |column: &kinds::TableColumn| json!({"name": column.name, "type": column.r#type, "format": column.format, "description": column.description, "priority": column.priority});
     Tree::Array(columns.iter().map(column).collect())
 }
 
 /// A tree in the format of the client, for statuses and other objects that are not stored.
-pub fn encode(tree: &Tree, accepted: Accepted) -> Bytes {
+pub fn encode(tree: &Tree, accepted: AcceptedMedia) -> Bytes {
     match accepted.format {
-        Format::Yaml => yaml::encode(tree).into(),
-        Format::Protobuf => crate::resources::encoding::protobuf::named(tree),
-        Format::Json if accepted.pretty => {
+        MediaFormat::Yaml => yaml::encode(tree).into(),
+        MediaFormat::Protobuf => crate::resources::encoding::protobuf::named(tree),
+        MediaFormat::Json if accepted.pretty => {
             serde_json::to_vec_pretty(tree).expect("serializing into memory does not fail").into()
         }
-        Format::Json => serde_json::to_vec(tree).expect("serializing into memory does not fail").into(),
+        MediaFormat::Json => serde_json::to_vec(tree).expect("serializing into memory does not fail").into(),
     }
 }
 
 /// A watch event with a Status that ends the watch.
-pub fn error_event(error: &ApiError, accepted: Accepted) -> Bytes {
+pub fn error_event(error: &ApiError, accepted: AcceptedMedia) -> Bytes {
     let status = error.status();
-    if accepted.format == Format::Protobuf {
+    if accepted.format == MediaFormat::Protobuf {
         return crate::resources::encoding::protobuf::event(
             "ERROR",
             &crate::resources::encoding::protobuf::status(&status),

@@ -1,6 +1,6 @@
 //! Cache of custom resources in versions that a webhook has converted them to. Decides only which answers are equal.
 
-use crate::resources::encoding::cache::{Cache, Weight};
+use crate::resources::encoding::cache::{CacheWeight, ShardedCache};
 use mvcc::Entry;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
@@ -18,28 +18,28 @@ pub(crate) struct VersionKey {
 
 /// The place of a converted object.
 #[derive(Clone)]
-pub(crate) struct Slot {
+pub(crate) struct VersionSlot {
     pub(crate) cell: Arc<OnceCell<Arc<Entry>>>,
     bytes: usize,
 }
 
-impl Slot {
+impl VersionSlot {
     /// An empty place for an object whose stored form has a size in bytes.
     pub(crate) fn new(bytes: usize) -> Self {
         Self { cell: Arc::default(), bytes }
     }
 }
 
-impl Weight for Slot {
+impl CacheWeight for VersionSlot {
     fn weight(&self) -> usize {
         self.bytes
     }
 }
 
 /// The cache of converted objects.
-pub(crate) type Versions = Cache<VersionKey, Slot>;
+pub(crate) type VersionCache = ShardedCache<VersionKey, VersionSlot>;
 
 /// An empty cache.
-pub(crate) fn none_yet() -> Versions {
-    Cache::new(BYTES_MAX)
+pub(crate) fn none_yet() -> VersionCache {
+    ShardedCache::new(BYTES_MAX)
 }

@@ -4,8 +4,8 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/request`.
 
-use crate::resources::request::query::Query;
-use access::rbac::Attributes;
+use crate::resources::request::query::QueryParams;
+use access::rbac::RequestAttributes;
 use std::ops::{Deref, DerefMut};
 
 /// The target of a request, for authorization and dispatch.
@@ -13,7 +13,7 @@ use std::ops::{Deref, DerefMut};
 pub struct RequestInfo {
     /// What authorizers get, without the selectors. The path is percent-decoded, and the namespace of a Namespace is its name.
     /// These fields are read as fields of the target.
-    pub attributes: Attributes,
+    pub attributes: RequestAttributes,
     /// Whether the resource is below `namespaces/NAME/`.
     pub in_namespace: bool,
     /// The name in the path.
@@ -32,8 +32,9 @@ pub struct RequestInfo {
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 /// Parses a request. `path` must be percent-decoded.
-pub fn parse(method: &str, path: &str, query: &Query) -> RequestInfo {
-    let mut info = RequestInfo::from(Attributes { path: path.to_owned(), ..Attributes::default() });
+pub fn parse(method: &str, path: &str, query: &QueryParams) -> RequestInfo {
+    let mut info =
+        RequestInfo::from(RequestAttributes { path: path.to_owned(), ..RequestAttributes::default() });
     let parts = segments(path);
     let rest = match parts.as_slice() {
         ["api", version, rest @ ..] if !rest.is_empty() => {
@@ -115,7 +116,7 @@ fn read_target(rest: &[&str], info: &mut RequestInfo) {
     info.rest = target.iter().skip(3).map(|part| (*part).to_owned()).collect();
 }
 
-fn adjust_verb(method: &str, query: &Query, info: &mut RequestInfo) {
+fn adjust_verb(method: &str, query: &QueryParams, info: &mut RequestInfo) {
     let collection = info.name.is_empty();
     if collection && matches!(info.verb.as_str(), "get") {
         info.verb = if query.flag("watch") { "watch" } else { "list" }.to_owned();
@@ -133,26 +134,26 @@ fn adjust_verb(method: &str, query: &Query, info: &mut RequestInfo) {
 
 /// The name in a field selector for exactly one `metadata.name`.
 fn name_in_selector(selector: &str) -> Option<String> {
-    let fields = schema::selectors::fields::Selector::parse(selector).ok()?;
+    let fields = schema::selectors::fields::FieldSelector::parse(selector).ok()?;
     fields.required("metadata.name").filter(|name| !name.is_empty()).map(str::to_owned)
 }
 
-impl From<Attributes> for RequestInfo {
-    fn from(attributes: Attributes) -> Self {
+impl From<RequestAttributes> for RequestInfo {
+    fn from(attributes: RequestAttributes) -> Self {
         Self { in_namespace: !attributes.namespace.is_empty(), attributes, ..Self::default() }
     }
 }
 
 impl Deref for RequestInfo {
-    type Target = Attributes;
+    type Target = RequestAttributes;
 
-    fn deref(&self) -> &Attributes {
+    fn deref(&self) -> &RequestAttributes {
         &self.attributes
     }
 }
 
 impl DerefMut for RequestInfo {
-    fn deref_mut(&mut self) -> &mut Attributes {
+    fn deref_mut(&mut self) -> &mut RequestAttributes {
         &mut self.attributes
     }
 }
@@ -176,7 +177,7 @@ mod tests {
     fn check(input: &str, expect: &str) {
         let (method, target) = input.split_once(' ').expect("method and path");
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let info = parse(method, path, &Query::parse(query));
+        let info = parse(method, path, &QueryParams::parse(query));
         let got = if info.is_resource {
             let join = |left: &str, right: &str| {
                 [left, right].iter().filter(|part| !part.is_empty()).copied().collect::<Vec<_>>().join("/")

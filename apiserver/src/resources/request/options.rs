@@ -4,12 +4,12 @@
 //! Upstream: `k8s.io/apimachinery/pkg/apis/meta/v1/validation`,
 //! `k8s.io/apimachinery/pkg/apis/meta/internalversion/validation`.
 
-use crate::resources::encoding::negotiate::{Format, PatchType};
-use crate::resources::request::query::{Query, parse_int};
+use crate::resources::encoding::negotiate::{MediaFormat, PatchType};
+use crate::resources::request::query::{QueryParams, parse_int};
 use crate::resources::status::{ApiError, ApiResult};
 use json_tree::json;
-use kinds::deletion::{self, Propagation};
-use kinds::field::{self, BadValue, Path};
+use kinds::deletion::{self, PropagationPolicy};
+use kinds::field::{self, BadValue, FieldPath};
 use schema::Tree;
 use schema::selectors::{SelectorError, fields, labels};
 
@@ -46,21 +46,24 @@ const FIELD_MANAGER_MAX: usize = 128;
 
 impl WriteOptions {
     /// Parses and checks the options of a write.
-    pub fn parse(query: &Query, verb: WriteVerb) -> ApiResult<Self> {
+    pub fn parse(query: &QueryParams, verb: WriteVerb) -> ApiResult<Self> {
         let mut errors = Vec::new();
         let kind = match verb {
             WriteVerb::Create => "CreateOptions",
             WriteVerb::Update => "UpdateOptions",
             WriteVerb::Patch(PatchType::Apply) => {
                 if query.text("fieldManager").is_empty() {
-                    errors.push(field::required(&Path::new("fieldManager"), "is required for apply patch"));
+                    errors.push(field::required(
+                        &FieldPath::new("fieldManager"),
+                        "is required for apply patch",
+                    ));
                 }
                 "PatchOptions"
             }
             WriteVerb::Patch(_) => {
                 if query.first("force").is_some() {
                     errors.push(field::forbidden(
-                        &Path::new("force"),
+                        &FieldPath::new("force"),
                         "may not be specified for non-apply patch",
                     ));
                 }
@@ -77,7 +80,7 @@ impl WriteOptions {
             "Strict" => FieldValidation::Strict,
             other => {
                 errors.push(field::not_supported(
-                    &Path::new("fieldValidation"),
+                    &FieldPath::new("fieldValidation"),
                     other,
                     &["", "Ignore", "Strict", "Warn"],
                 ));
@@ -92,8 +95,8 @@ impl WriteOptions {
     }
 }
 
-fn check_manager(manager: &str, errors: &mut Vec<field::Error>) {
-    let path = Path::new("fieldManager");
+fn check_manager(manager: &str, errors: &mut Vec<field::FieldError>) {
+    let path = FieldPath::new("fieldManager");
     if manager.len() > FIELD_MANAGER_MAX {
         errors.push(field::too_long(&path, FIELD_MANAGER_MAX));
     }
@@ -106,9 +109,9 @@ fn check_manager(manager: &str, errors: &mut Vec<field::Error>) {
     }
 }
 
-fn check_dry_run(values: &[&str], errors: &mut Vec<field::Error>) {
+fn check_dry_run(values: &[&str], errors: &mut Vec<field::FieldError>) {
     if values.iter().any(|value| *value != "All") {
-        errors.push(field::not_supported(&Path::new("dryRun"), BadValue::Json(json!(values)), &["All"]));
+        errors.push(field::not_supported(&FieldPath::new("dryRun"), BadValue::Json(json!(values)), &["All"]));
     }
 }
 
@@ -123,14 +126,18 @@ pub struct DeleteOptions {
     pub uid: Option<String>,
     /// The resourceVersion that the object must have.
     pub revision: Option<String>,
-    pub propagation: Option<Propagation>,
+    pub propagation: Option<PropagationPolicy>,
     /// The deprecated alternative to `propagation`.
     pub orphan_dependents: Option<bool>,
 }
 
 impl DeleteOptions {
     /// Parses the options. If there is a body, the query is ignored.
-    pub fn parse(query: &Query, body: &[u8], format: impl FnOnce() -> ApiResult<Format>) -> ApiResult<Self> {
+    pub fn parse(
+        query: &QueryParams,
+        body: &[u8],
+        format: impl FnOnce() -> ApiResult<MediaFormat>,
+    ) -> ApiResult<Self> {
         if body.is_empty() {
             let policy = query.first("propagationPolicy").map(str::to_owned);
             let dry: Vec<String> = query.all("dryRun").map(str::to_owned).collect();
@@ -167,7 +174,7 @@ impl DeleteOptions {
 
     fn check(policy: Option<String>, dry: Vec<String>, mut options: Self) -> ApiResult<Self> {
         let mut errors = Vec::new();
-        let path = Path::new("propagationPolicy");
+        let path = FieldPath::new("propagationPolicy");
         if let (Some(_), Some(policy)) = (options.orphan_dependents, &policy) {
             errors.push(field::invalid(
                 &path,
@@ -177,9 +184,9 @@ impl DeleteOptions {
         }
         options.propagation = match policy.as_deref() {
             None => None,
-            Some("Foreground") => Some(Propagation::Foreground),
-            Some("Background") => Some(Propagation::Background),
-            Some("Orphan") => Some(Propagation::Orphan),
+            Some("Foreground") => Some(PropagationPolicy::Foreground),
+            Some("Background") => Some(PropagationPolicy::Background),
+            Some("Orphan") => Some(PropagationPolicy::Orphan),
             Some(other) => {
                 errors.push(field::not_supported(
                     &path,
@@ -202,8 +209,8 @@ impl DeleteOptions {
 
 impl DeleteOptions {
     /// The options that decide the effect of a deletion.
-    pub fn deletion(&self) -> deletion::Options {
-        deletion::Options {
+    pub fn deletion(&self) -> deletion::DeletionOptions {
+        deletion::DeletionOptions {
             grace_period_seconds: self.grace,
             propagation: self.propagation,
             orphan_dependents: self.orphan_dependents,
@@ -211,10 +218,10 @@ impl DeleteOptions {
     }
 }
 
-fn decode_options(body: &[u8], format: Format) -> ApiResult<Tree> {
+fn decode_options(body: &[u8], format: MediaFormat) -> ApiResult<Tree> {
     let schema = schema::definition("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions");
     let decoded = match format {
-        Format::Json => {
+        MediaFormat::Json => {
             let read = schema::decode::json(body).map(|(tree, _)| tree);
             return read
                 .map_err(|error| {
@@ -222,8 +229,8 @@ fn decode_options(body: &[u8], format: Format) -> ApiResult<Tree> {
                 })
                 .and_then(|tree| check_options(tree, schema));
         }
-        Format::Yaml => schema::decode::yaml(body).map(|(tree, _)| tree),
-        Format::Protobuf => match schema {
+        MediaFormat::Yaml => schema::decode::yaml(body).map(|(tree, _)| tree),
+        MediaFormat::Protobuf => match schema {
             Some(schema) => {
                 return crate::resources::encoding::protobuf::decode(schema, body)
                     .map_err(ApiError::BadRequest);
@@ -259,7 +266,7 @@ fn check_options(mut tree: Tree, schema: Option<&'static schema::Schema>) -> Api
 
 /// The meaning of the resourceVersion of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Match {
+pub enum ResourceVersionMatch {
     Exact,
     NotOlderThan,
 }
@@ -267,11 +274,11 @@ pub enum Match {
 /// Options of list, watch and deletecollection.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ListOptions {
-    pub labels: labels::Selector,
-    pub fields: fields::Selector,
+    pub labels: labels::ParsedLabelSelector,
+    pub fields: fields::FieldSelector,
     /// The resourceVersion; empty if not set.
     pub revision: String,
-    pub matching: Option<Match>,
+    pub matching: Option<ResourceVersionMatch>,
     /// Number of items per page; 0 for all.
     pub limit: i64,
     /// The continue token; empty if not set.
@@ -286,10 +293,10 @@ pub struct ListOptions {
 
 impl ListOptions {
     /// Parses and checks the options of a list or watch.
-    pub fn parse(query: &Query, watch: bool) -> ApiResult<Self> {
+    pub fn parse(query: &QueryParams, watch: bool) -> ApiResult<Self> {
         let refused = |SelectorError(text)| ApiError::BadRequest(text);
-        let labels = labels::Selector::parse(query.text("labelSelector")).map_err(refused)?;
-        let fields = fields::Selector::parse(query.text("fieldSelector")).map_err(refused)?;
+        let labels = labels::ParsedLabelSelector::parse(query.text("labelSelector")).map_err(refused)?;
+        let fields = fields::FieldSelector::parse(query.text("fieldSelector")).map_err(refused)?;
         let integer = |key: &str| query.first(key).map(parse_int).transpose().map_err(ApiError::BadRequest);
         let limit = integer("limit")?.unwrap_or(0).max(0);
         let timeout_seconds = integer("timeoutSeconds")?;
@@ -310,8 +317,8 @@ impl ListOptions {
             return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
         }
         let matching = match raw {
-            "Exact" => Some(Match::Exact),
-            "NotOlderThan" => Some(Match::NotOlderThan),
+            "Exact" => Some(ResourceVersionMatch::Exact),
+            "NotOlderThan" => Some(ResourceVersionMatch::NotOlderThan),
             _ => None,
         };
         let bookmarks = query.flag("allowWatchBookmarks");
@@ -334,8 +341,8 @@ fn list_errors(
     revision: &str,
     resume: &str,
     initial_events: Option<bool>,
-) -> Vec<field::Error> {
-    let path = Path::new("resourceVersionMatch");
+) -> Vec<field::FieldError> {
+    let path = FieldPath::new("resourceVersionMatch");
     let mut errors = Vec::new();
     if !matching.is_empty() {
         if revision.is_empty() {
@@ -360,15 +367,15 @@ fn list_errors(
     }
     if initial_events.is_some() {
         errors.push(field::forbidden(
-            &Path::new("sendInitialEvents"),
+            &FieldPath::new("sendInitialEvents"),
             "sendInitialEvents is forbidden for list",
         ));
     }
     errors
 }
 
-fn watch_errors(matching: &str, initial_events: Option<bool>, resume: &str) -> Vec<field::Error> {
-    let path = Path::new("resourceVersionMatch");
+fn watch_errors(matching: &str, initial_events: Option<bool>, resume: &str) -> Vec<field::FieldError> {
+    let path = FieldPath::new("resourceVersionMatch");
     let mut errors = Vec::new();
     if initial_events.is_some() && matching != "NotOlderThan" {
         errors.push(field::forbidden(

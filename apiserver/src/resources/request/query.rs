@@ -9,9 +9,9 @@ use values::percent;
 
 /// Decoded query parameters, in their original order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Query(Vec<(String, String)>);
+pub struct QueryParams(Vec<(String, String)>);
 
-impl Query {
+impl QueryParams {
     /// Whether the selectors are so long that comparing them with all objects is costly.
     pub(crate) fn has_long_selectors(&self) -> bool {
         const BYTES_MAX: usize = 2048;
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn invalid_pairs_are_dropped() {
-        let query = Query::parse("a=b;c=d&limit=2&x=%zz&y=a%20b+c");
+        let query = QueryParams::parse("a=b;c=d&limit=2&x=%zz&y=a%20b+c");
         assert_eq!(
             query.pairs(),
             [("limit".to_owned(), "2".to_owned()), ("y".to_owned(), "a b c".to_owned())]

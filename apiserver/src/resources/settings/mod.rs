@@ -5,19 +5,19 @@ pub mod receivers;
 mod required_quotas;
 mod tokens;
 
-pub(crate) use pod_security::PodSecurity;
+pub(crate) use pod_security::PodSecuritySettings;
 pub(crate) use required_quotas::read as read_required_quotas;
-pub(crate) use tokens::Tokens;
+pub(crate) use tokens::TokenSettings;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api_objects::{copies, directories, images, volume_backups};
+use api_objects::{datasets, directories, images, volume_backups};
 use jiff::{Span, SpanRelativeTo};
 use kinds::core::pod::admission::TolerationSeconds;
-use kinds::quota::Requirement;
+use kinds::quota::QuotaRequirement;
 use mvcc::{Key, View};
-use raft_store::past::Retention;
+use raft_store::history::HistoryRetention;
 use schema::Tree;
 
 /// The name of the ConfigMap in kube-system.
@@ -52,7 +52,7 @@ pub const DEFAULTS: [(&str, &str); 31] = [
     ("service-account-jwks-uri", ""),
     ("service-node-port-range", "30000-32767"),
     images::SHARING,
-    copies::SETTING,
+    datasets::SETTING,
     ("tolerate-not-ready", "300"),
     ("tolerate-unreachable", "300"),
     volume_backups::SETTING,
@@ -73,7 +73,7 @@ const HISTORY_BYTES_MIN: u64 = 64 << 20;
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Settings {
+pub(crate) struct LiveSettings {
     /// Whether the annotations of Ingresses have effect.
     pub(crate) applies_annotations: bool,
     /// Whether the name of a node that is not Ready stays reserved for its host.
@@ -84,16 +84,16 @@ pub(crate) struct Settings {
     pub(crate) encrypted: BTreeSet<String>,
     /// Whether the tokens of pods are valid for a year, for clients that never read them again.
     pub(crate) extends_tokens: bool,
-    pub(crate) gates: kinds::Gates,
-    pub(crate) history: Retention,
+    pub(crate) gates: kinds::FeatureGates,
+    pub(crate) history: HistoryRetention,
     /// The size of all objects from which growth is refused.
     pub(crate) memory_bytes_max: usize,
     /// The first and the last port that Services get.
     pub(crate) node_ports: (u16, u16),
-    pub(crate) pod_security: PodSecurity,
+    pub(crate) pod_security: PodSecuritySettings,
     /// What may be used only in namespaces that have a quota for it.
-    pub(crate) required_quotas: Vec<Requirement>,
-    pub(crate) tokens: Tokens,
+    pub(crate) required_quotas: Vec<QuotaRequirement>,
+    pub(crate) tokens: TokenSettings,
     pub(crate) tolerations: TolerationSeconds,
 }
 
@@ -102,7 +102,7 @@ pub(crate) struct Settings {
 /// # Errors
 /// The text says what is expected.
 pub fn check_setting(name: &str, value: &str) -> Result<(), String> {
-    Settings::of(&View::default()).set(name, value)
+    LiveSettings::of(&View::default()).set(name, value)
 }
 
 pub(crate) fn key() -> Key {
@@ -114,7 +114,7 @@ pub(crate) fn is_own(key: &Key) -> bool {
     &*key.resource == "configmaps" && &*key.namespace == "kube-system" && key.name.starts_with("kontiki-")
 }
 
-impl Settings {
+impl LiveSettings {
     /// The settings in a view. A value that another version has stored and this one does not understand has no effect.
     pub(crate) fn of(view: &View) -> Self {
         let stored =
@@ -126,13 +126,13 @@ impl Settings {
             copy_of: String::new(),
             encrypted: BTreeSet::new(),
             extends_tokens: false,
-            gates: kinds::Gates::default(),
-            history: Retention { age: Duration::ZERO, bytes: 0 },
+            gates: kinds::FeatureGates::default(),
+            history: HistoryRetention { age: Duration::ZERO, bytes: 0 },
             memory_bytes_max: 0,
             node_ports: (0, 0),
-            pod_security: PodSecurity::default(),
+            pod_security: PodSecuritySettings::default(),
             required_quotas: Vec::new(),
-            tokens: Tokens::default(),
+            tokens: TokenSettings::default(),
             tolerations: TolerationSeconds::default(),
         };
         for (name, value) in DEFAULTS.into_iter().chain(kinds::tree::entries_at(&stored, "data")) {
@@ -192,8 +192,10 @@ impl Settings {
                     .ok_or("must be a size of at least 1Mi")?;
                 self.memory_bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX);
             }
-            receivers::NOTIFY | receivers::HEARTBEAT => drop(receivers::Receiver::parse(name, value)?),
-            "pod-security" => self.pod_security = PodSecurity::parse(value)?,
+            receivers::NOTIFY | receivers::HEARTBEAT => {
+                drop(receivers::NotificationReceiver::parse(name, value)?)
+            }
+            "pod-security" => self.pod_security = PodSecuritySettings::parse(value)?,
             "preview" => self.gates.is_preview = is_preview(value)?,
             "pushed-images-size" => drop(images::size(value).ok_or("must be a size such as 20Gi")?),
             "required-quotas" => self.required_quotas = required_quotas::parse(value)?,
@@ -294,8 +296,11 @@ mod tests {
 
     #[test]
     fn values_are_checked() {
-        let mut settings = Settings::of(&View::default());
-        assert_eq!(settings.history, Retention { age: Duration::from_secs(7 * 86_400), bytes: 1 << 30 });
+        let mut settings = LiveSettings::of(&View::default());
+        assert_eq!(
+            settings.history,
+            HistoryRetention { age: Duration::from_secs(7 * 86_400), bytes: 1 << 30 }
+        );
         for (name, value, is_valid) in [
             ("acme", "https://ca.example:14000/dir", true),
             ("acme", "http://ca.example/dir", false),

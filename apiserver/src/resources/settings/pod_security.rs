@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kinds::pod_security::Defaults;
+use kinds::pod_security::SecurityDefaults;
 use schema::Tree;
 use schema::selectors::names::subdomain_problems;
 use serde::Deserialize;
@@ -15,8 +15,8 @@ const SHAPE: &str = "apiVersion kind exemptions{usernames namespaces runtimeClas
     defaults{enforce enforce-version audit audit-version warn warn-version}";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PodSecurity {
-    pub(crate) defaults: Defaults,
+pub(crate) struct PodSecuritySettings {
+    pub(crate) defaults: SecurityDefaults,
     pub(crate) exempt_users: BTreeSet<String>,
     pub(crate) exempt_namespaces: BTreeSet<String>,
     pub(crate) exempt_runtime_classes: BTreeSet<String>,
@@ -31,7 +31,7 @@ struct PodSecurityConfiguration {
     exemptions: Option<BTreeMap<String, Option<Vec<String>>>>,
 }
 
-impl PodSecurity {
+impl PodSecuritySettings {
     /// Reads YAML or JSON, in which `apiVersion` and `kind` may be left out.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
@@ -69,7 +69,7 @@ impl PodSecurity {
             Ok(names)
         };
         Ok(Self {
-            defaults: Defaults::parse(|key| defaults.get(key).map_or("", String::as_str))?,
+            defaults: SecurityDefaults::parse(|key| defaults.get(key).map_or("", String::as_str))?,
             exempt_users: exempt("usernames")?,
             exempt_namespaces: exempt("namespaces")?,
             exempt_runtime_classes: exempt("runtimeClasses")?,

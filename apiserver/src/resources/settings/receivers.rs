@@ -17,7 +17,7 @@ const EXPECTED: &str = "must be a URL with http:// or https://, or secret:NAME f
 
 /// The form of a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum NotificationFormat {
     /// The alerts of Alertmanager's API v2.
     Alertmanager,
     /// An incoming webhook of Slack.
@@ -30,7 +30,7 @@ pub enum Format {
 
 /// Where the URL of a receiver is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Address {
+pub enum ReceiverAddress {
     /// In the setting.
     Url(String),
     /// In the key `url` of this Secret in kube-system.
@@ -39,11 +39,11 @@ pub enum Address {
 
 /// The value of one of the two settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Receiver {
+pub struct NotificationReceiver {
     /// Where requests go.
-    pub address: Address,
+    pub address: ReceiverAddress,
     /// `None` if the URL decides.
-    pub format: Option<Format>,
+    pub format: Option<NotificationFormat>,
     /// The name of the cluster in messages.
     pub cluster: Option<String>,
     /// Whether findings of the severity `info` are sent too.
@@ -52,7 +52,7 @@ pub struct Receiver {
     pub every: Duration,
 }
 
-impl Receiver {
+impl NotificationReceiver {
     /// Parses the value of a setting; `None` for an empty one.
     ///
     /// # Errors
@@ -67,7 +67,7 @@ impl Receiver {
         }
         let (address, options) = value.split_once('#').unwrap_or((value, ""));
         let mut receiver = Self {
-            address: Address::parse(address)?,
+            address: ReceiverAddress::parse(address)?,
             format: None,
             cluster: None,
             includes_info: false,
@@ -81,10 +81,10 @@ impl Receiver {
 
     fn set(&mut self, setting: &str, (name, value): (&str, &str)) -> Result<(), &'static str> {
         match (setting, name, value) {
-            (NOTIFY, "format", "alertmanager") => self.format = Some(Format::Alertmanager),
-            (NOTIFY, "format", "slack") => self.format = Some(Format::Slack),
-            (NOTIFY, "format", "ntfy") => self.format = Some(Format::Ntfy),
-            (NOTIFY, "format", "json") => self.format = Some(Format::Json),
+            (NOTIFY, "format", "alertmanager") => self.format = Some(NotificationFormat::Alertmanager),
+            (NOTIFY, "format", "slack") => self.format = Some(NotificationFormat::Slack),
+            (NOTIFY, "format", "ntfy") => self.format = Some(NotificationFormat::Ntfy),
+            (NOTIFY, "format", "json") => self.format = Some(NotificationFormat::Json),
             (NOTIFY, "format", _) => return Err("format must be alertmanager, slack, ntfy or json"),
             (NOTIFY, "severity", "info" | "warning") => self.includes_info = value == "info",
             (NOTIFY, "severity", _) => return Err("severity must be info or warning"),
@@ -106,7 +106,7 @@ impl Receiver {
     }
 }
 
-impl Address {
+impl ReceiverAddress {
     fn parse(text: &str) -> Result<Self, &'static str> {
         if let Some(name) = text.strip_prefix("secret:") {
             return is_name(name, 253).then(|| Self::Secret(name.to_owned())).ok_or(EXPECTED);
@@ -151,7 +151,7 @@ mod tests {
             (HEARTBEAT, "https://ping.example/a#every=1s", "every must be"),
             (HEARTBEAT, "https://ping.example/a#format=json", "the only option"),
         ] {
-            let found = Receiver::parse(setting, value).err().unwrap_or_default();
+            let found = NotificationReceiver::parse(setting, value).err().unwrap_or_default();
             assert!(found.contains(refusal) && found.is_empty() == refusal.is_empty(), "{value}: {found}");
         }
     }

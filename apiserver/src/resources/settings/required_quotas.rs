@@ -3,7 +3,7 @@
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/resourcequota/apis/resourcequota`.
 
 use json_tree::json;
-use kinds::quota::Requirement;
+use kinds::quota::QuotaRequirement;
 use schema::Tree;
 use serde::Deserialize;
 
@@ -35,19 +35,19 @@ struct LimitedResource {
     api_group: String,
     resource: String,
     match_contains: Vec<String>,
-    match_scopes: Vec<Scope>,
+    match_scopes: Vec<ScopeRequirement>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Scope {
+struct ScopeRequirement {
     scope_name: String,
     operator: String,
     values: Vec<String>,
 }
 
 /// Reads YAML or JSON, in which `apiVersion` and `kind` may be left out.
-pub(super) fn parse(text: &str) -> Result<Vec<Requirement>, String> {
+pub(super) fn parse(text: &str) -> Result<Vec<QuotaRequirement>, String> {
     if text.is_empty() {
         return Ok(Vec::new());
     }
@@ -55,7 +55,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Requirement>, String> {
     if duplicates.is_empty() { read(&tree) } else { Err(duplicates.join(", ")) }
 }
 
-pub(crate) fn read(tree: &Tree) -> Result<Vec<Requirement>, String> {
+pub(crate) fn read(tree: &Tree) -> Result<Vec<QuotaRequirement>, String> {
     values::keys::check(tree, SHAPE)?;
     let written = ResourceQuotaConfiguration::deserialize(tree).map_err(|error| error.to_string())?;
     if written.api_version.is_some_and(|version| version != VERSION)
@@ -66,11 +66,11 @@ pub(crate) fn read(tree: &Tree) -> Result<Vec<Requirement>, String> {
     written.limited_resources.into_iter().flatten().map(requirement).collect()
 }
 
-fn requirement(limited: LimitedResource) -> Result<Requirement, String> {
+fn requirement(limited: LimitedResource) -> Result<QuotaRequirement, String> {
     if limited.resource.is_empty() {
         return Err("each entry of limitedResources needs a resource".to_owned());
     }
-    Ok(Requirement {
+    Ok(QuotaRequirement {
         group: limited.api_group,
         plural: limited.resource,
         parts: limited.match_contains,
@@ -79,7 +79,7 @@ fn requirement(limited: LimitedResource) -> Result<Requirement, String> {
 }
 
 /// A scope with a spelling mistake would match nothing, and so allow everything.
-fn scope(Scope { scope_name, operator, values }: &Scope) -> Result<Tree, String> {
+fn scope(ScopeRequirement { scope_name, operator, values }: &ScopeRequirement) -> Result<Tree, String> {
     if !SCOPES.contains(&scope_name.as_str()) {
         return Err(format!("scopeName must be one of {}", SCOPES.join(", ")));
     }

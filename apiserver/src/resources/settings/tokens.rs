@@ -3,7 +3,7 @@
 use access::tokens::{DEFAULT_ISSUER, legacy};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Tokens {
+pub(crate) struct TokenSettings {
     /// Never empty. The first one issues tokens, and those of all are accepted.
     pub(crate) issuers: Vec<String>,
     audiences: Vec<String>,
@@ -11,13 +11,13 @@ pub(crate) struct Tokens {
     pub(crate) jwks_uri: String,
 }
 
-impl Default for Tokens {
+impl Default for TokenSettings {
     fn default() -> Self {
         Self { issuers: vec![DEFAULT_ISSUER.to_owned()], audiences: Vec::new(), jwks_uri: String::new() }
     }
 }
 
-impl Tokens {
+impl TokenSettings {
     /// The issuer of new tokens.
     pub(crate) fn issuer(&self) -> &str {
         &self.issuers[0]

@@ -10,19 +10,19 @@ use std::time::Duration;
 const TOKEN_LIFE: Duration = Duration::from_secs(300);
 /// Which revision was the newest at some times of the last minutes.
 #[derive(Default)]
-pub(crate) struct Ages {
-    marks: Mutex<Marks>,
+pub(crate) struct RevisionAges {
+    marks: Mutex<RevisionMarks>,
 }
 
 #[derive(Default)]
-struct Marks {
+struct RevisionMarks {
     /// Marks that are younger than the life of a token, oldest first.
     young: VecDeque<(Duration, u64)>,
     /// The newest revision at the last mark that is older than the life of a token.
     ended: u64,
 }
 
-impl Marks {
+impl RevisionMarks {
     fn mark(&mut self, now: Duration, newest: u64) {
         self.young.push_back((now, newest));
         while self.young.front().is_some_and(|(at, _)| *at + TOKEN_LIFE <= now) {
@@ -33,7 +33,7 @@ impl Marks {
     }
 }
 
-impl Ages {
+impl RevisionAges {
     /// Whether the revision was superseded longer ago than a token lives.
     pub(crate) fn is_expired(&self, revision: u64) -> bool {
         revision < self.marks.lock().unwrap_or_else(PoisonError::into_inner).ended
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn a_token_expires_five_minutes_after_its_revision_was_superseded() {
-        let ages = Ages::default();
+        let ages = RevisionAges::default();
         let at = Duration::from_secs;
         ages.mark(at(0), 7);
         ages.mark(at(60), 9);

@@ -4,21 +4,21 @@
 //! without parsing the rest. Decides that layout and encryption; never
 //! validates.
 
-use crate::resources::catalog::Kind;
-use crate::resources::status::{ApiError, ApiResult, Cause};
+use crate::resources::catalog::ServedKind;
+use crate::resources::status::{ApiError, ApiResult, StatusCause};
 use crate::resources::storage::depth;
 use crate::resources::storage::empties;
-use crate::resources::storage::layout::{Printed, attributes, write_tree};
+use crate::resources::storage::layout::{PrintedObject, attributes, write_tree};
 use crate::resources::storage::recent::RecentTexts;
-use access::seal::{AssociatedData, Keyring, SystemRandom};
+use access::seal::{AssociatedData, Keyring, OsRandom};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use jiff::Timestamp;
 use json_tree::json;
 use memchr::memmem::Finder;
-use mvcc::{Entry, Key, Object, ObjectBytes, Revision};
+use mvcc::{Entry, Key, ObjectBytes, Revision, StoredObject};
 use schema::Tree;
-use schema::budget::{Excess, OBJECT};
+use schema::budget::{OBJECT, TreeLimitError};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::borrow::Cow;
@@ -33,7 +33,7 @@ const REVISION_MAX: usize = "\"resourceVersion\":\"18446744073709551615\",".len(
 
 /// Encodes, decodes, encrypts and decrypts stored bytes.
 #[derive(Clone)]
-pub struct Codec {
+pub struct StorageCodec {
     keyring: Option<Arc<Keyring>>,
     /// The resources that are encrypted besides Secrets.
     encrypted: Arc<ArcSwap<BTreeSet<String>>>,
@@ -65,14 +65,14 @@ struct WithDeletionMark {
 
 /// The content of a response.
 #[derive(Clone, Copy)]
-pub enum Content<'a> {
+pub enum ResponseContent<'a> {
     /// A stored version and the revision to show (that of a deletion differs from the entry's).
     Entry(&'a Entry, Revision),
     /// An object that is not stored, such as the result of a dry run, a review or a scale.
     Tree(&'a Tree),
 }
 
-impl Codec {
+impl StorageCodec {
     /// A codec that encrypts with this keyring; without one, everything is stored in plain text.
     pub fn new(keyring: Option<Arc<Keyring>>, accepts_lost: bool) -> Self {
         Self {
@@ -89,7 +89,7 @@ impl Codec {
 
     /// Encodes a tree for the store, with its indexed attributes. Every write passes here, so nothing is stored that is too deep
     /// for a reader.
-    pub fn object(&self, kind: &Kind, key: Key, tree: &Tree) -> ApiResult<Object> {
+    pub fn object(&self, kind: &ServedKind, key: Key, tree: &Tree) -> ApiResult<StoredObject> {
         if let Some(why) = kind.strategy.unstorable() {
             return Err(ApiError::Internal(why));
         }
@@ -98,15 +98,15 @@ impl Codec {
         } else {
             Cow::Borrowed(tree)
         };
-        let mut printed = Printed::of(&kind.stored.prefix, &stored);
+        let mut printed = PrintedObject::of(&kind.stored.prefix, &stored);
         if printed.outline.has_empty_list && !kind.converts {
             stored = empties::settled(&kind.schema, stored);
             if let Cow::Owned(settled) = &stored {
-                printed = Printed::of(&kind.stored.prefix, settled);
+                printed = PrintedObject::of(&kind.stored.prefix, settled);
             }
         }
         if printed.outline.depth > OBJECT.depth && depth::is_excessive(&printed.bytes) {
-            return Err(ApiError::too_large(Excess::Depth(OBJECT.depth)));
+            return Err(ApiError::too_large(TreeLimitError::Depth(OBJECT.depth)));
         }
         if printed.is_canonical {
             self.recent.add(&printed.bytes);
@@ -127,31 +127,31 @@ impl Codec {
         self.keyring.as_deref().filter(|_| &*key.resource == "secrets" || is_chosen())
     }
 
-    fn sealed(&self, object: Object) -> Object {
+    fn sealed(&self, object: StoredObject) -> StoredObject {
         let Some(keyring) = self.keyring_for(&object.key) else { return object };
-        let sealed = keyring.seal(bond(&object), &object.bytes.read(), &mut SystemRandom);
+        let sealed = keyring.seal(bond(&object), &object.bytes.read(), &mut OsRandom);
         let sealing = Keyring::id_of(&sealed).map(Arc::from);
-        Object { sealing, bytes: Bytes::copy_from_slice(&sealed).into(), metadata: 0..0, ..object }
+        StoredObject { sealing, bytes: Bytes::copy_from_slice(&sealed).into(), metadata: 0..0, ..object }
     }
 
     /// Whether a readable object is encrypted otherwise than a new one would be.
-    pub fn is_stale(&self, object: &Object) -> bool {
+    pub fn is_stale(&self, object: &StoredObject) -> bool {
         let wanted = self.keyring_for(&object.key).map(Keyring::current);
         wanted.as_deref() != object.sealing.as_deref() && !self.is_lost(object)
     }
 
     /// The same object, encrypted as a new one would be.
-    pub fn resealed(&self, object: &Object) -> ApiResult<Object> {
+    pub fn resealed(&self, object: &StoredObject) -> ApiResult<StoredObject> {
         let (bytes, start) = (Bytes::copy_from_slice(&self.plain(object)?), object.revision_at - 1);
         let mut rest =
             serde_json::Deserializer::from_slice(&bytes[start as usize..]).into_iter::<IgnoredAny>();
         rest.next().transpose().map_err(|error| ApiError::Internal(error.to_string()))?;
         let metadata = start..start + u32::try_from(rest.byte_offset()).expect("bodies are small");
-        Ok(self.sealed(Object { sealing: None, bytes: bytes.into(), metadata, ..object.clone() }))
+        Ok(self.sealed(StoredObject { sealing: None, bytes: bytes.into(), metadata, ..object.clone() }))
     }
 
     /// The object as a tree in the version in which it is stored, without resourceVersion.
-    pub fn stored_tree(&self, object: &Object) -> ApiResult<Tree> {
+    pub fn stored_tree(&self, object: &StoredObject) -> ApiResult<Tree> {
         let plain = self.plain(object)?;
         let tree = if depth::is_excessive(&plain) {
             depth::truncated(&plain)
@@ -163,7 +163,7 @@ impl Codec {
 
     /// Whether readers get only a part of the object; see [`depth`]. The bytes of a version are looked at once.
     pub fn is_too_deep(&self, entry: &Entry) -> bool {
-        let fits = |object: &Object| {
+        let fits = |object: &StoredObject| {
             let Ok(plain) = self.plain(object) else { return false };
             let is_own = self.recent.contains(&plain);
             if is_own {
@@ -175,7 +175,7 @@ impl Codec {
     }
 
     /// Whether the stored bytes are there, but are no JSON. No release has written such bytes, and checksums protect them.
-    pub fn is_malformed(&self, object: &Object) -> bool {
+    pub fn is_malformed(&self, object: &StoredObject) -> bool {
         self.plain(object).is_ok() && self.stored_tree(object).is_err()
     }
 
@@ -184,21 +184,22 @@ impl Codec {
         let is_known = |id: &str| self.keyring.as_ref().is_some_and(|keyring| keyring.contains(id));
         match &entry.object.sealing {
             Some(id) if !is_known(id) => Some(format!("its encryption key {id} is missing")),
-            _ => self.is_too_deep(entry).then(|| format!("it has {}", Excess::Depth(OBJECT.depth))),
+            _ => self.is_too_deep(entry).then(|| format!("it has {}", TreeLimitError::Depth(OBJECT.depth))),
         }
     }
 
     /// A stored object as a webhook has converted it to the version of `kind`. Its `version` remains that in which it is
     /// stored, which tells it apart from an object that was stored in the version of `kind`.
-    pub fn converted(&self, kind: &Kind, entry: &Entry, tree: &Tree) -> Entry {
+    pub fn converted(&self, kind: &ServedKind, entry: &Entry, tree: &Tree) -> Entry {
         let prefix = crate::resources::catalog::prefix(&kind.resource.kind, &kind.api_version);
         let (key, version) = (entry.object.key.clone(), entry.object.version.clone());
-        let object = Printed::of(&prefix, tree).into_object(key, version, tree, attributes(kind, tree, tree));
+        let object =
+            PrintedObject::of(&prefix, tree).into_object(key, version, tree, attributes(kind, tree, tree));
         Entry::new(object, entry.revision, entry.created)
     }
 
     /// The stored bytes of an object, decrypted if necessary.
-    pub fn plain<'a>(&self, object: &'a Object) -> ApiResult<Cow<'a, [u8]>> {
+    pub fn plain<'a>(&self, object: &'a StoredObject) -> ApiResult<Cow<'a, [u8]>> {
         if object.sealing.is_none() {
             return Ok(object.bytes.read());
         }
@@ -212,34 +213,34 @@ impl Codec {
     }
 
     /// Whether the object cannot be decrypted, and this server was started to accept that.
-    pub fn is_lost(&self, object: &Object) -> bool {
+    pub fn is_lost(&self, object: &StoredObject) -> bool {
         self.accepts_lost && self.plain(object).is_err()
     }
 
     /// The error for a list that contains objects whose key is missing.
-    pub fn check_readable(&self, kind: &Kind, entries: &[Arc<Entry>]) -> ApiResult<()> {
+    pub fn check_readable(&self, kind: &ServedKind, entries: &[Arc<Entry>]) -> ApiResult<()> {
         let Some(keyring) = &self.keyring else { return Ok(()) };
         let key_of = |entry: &Arc<Entry>| entry.object.sealing.clone().filter(|id| !keyring.contains(id));
         let lost = entries.iter().filter_map(|entry| key_of(entry).map(|id| (entry, id)));
-        let cause = |(entry, id): (&Arc<Entry>, Arc<str>)| Cause {
+        let cause = |(entry, id): (&Arc<Entry>, Arc<str>)| StatusCause {
             reason: "UnexpectedServerResponse".into(),
             message: corrupt(&entry.object, &format!("encryption key {id} not found")),
             field: path(&entry.object),
         };
-        let mut causes: Vec<Cause> = lost.take(UNREADABLE_MAX).map(cause).collect();
+        let mut causes: Vec<StatusCause> = lost.take(UNREADABLE_MAX).map(cause).collect();
         if causes.is_empty() {
             return Ok(());
         }
         if causes.len() == UNREADABLE_MAX {
             let message = "too many errors, the list is truncated".into();
-            causes.push(Cause { reason: "FieldValueTooMany".into(), message, field: String::new() });
+            causes.push(StatusCause { reason: "FieldValueTooMany".into(), message, field: String::new() });
         }
         Err(ApiError::Unreadable { resource: kind.group_resource.clone(), causes })
     }
 
     /// What is known about an object that cannot be decrypted. Its owners are left out, so that it is not collected as
     /// garbage.
-    fn remains(&self, kind: &Kind, object: &Object, revision: Revision) -> Tree {
+    fn remains(&self, kind: &ServedKind, object: &StoredObject, revision: Revision) -> Tree {
         let labels = object.labels.iter().map(|(name, value)| (name.to_string(), value.to_string().into()));
         let mut tree = json!({
             "kind": kind.resource.kind,
@@ -257,7 +258,7 @@ impl Codec {
     }
 
     /// The `deletionTimestamp` of the object. Parses only its metadata.
-    pub fn deleted(&self, object: &Object) -> ApiResult<Option<Timestamp>> {
+    pub fn deleted(&self, object: &StoredObject) -> ApiResult<Option<Timestamp>> {
         let metadata: serde_json::Result<DeletionMark> = if object.sealing.is_some() {
             serde_json::from_slice(&self.plain(object)?).map(|whole: WithDeletionMark| whole.metadata)
         } else {
@@ -285,7 +286,7 @@ impl Codec {
 
     /// The object as a tree in the version of `kind`, with its resourceVersion. Its maps are parsed when they are used, and each
     /// of them keeps a copy of all stored bytes in memory.
-    pub fn tree(&self, kind: &Kind, entry: &Entry, revision: Revision) -> ApiResult<Tree> {
+    pub fn tree(&self, kind: &ServedKind, entry: &Entry, revision: Revision) -> ApiResult<Tree> {
         let stored = if self.is_too_deep(entry) {
             self.stored_tree(&entry.object)?
         } else {
@@ -296,7 +297,13 @@ impl Codec {
     }
 
     /// A stored tree as `kind` serves it.
-    fn served(&self, kind: &Kind, object: &Object, mut tree: Tree, revision: Revision) -> ApiResult<Tree> {
+    fn served(
+        &self,
+        kind: &ServedKind,
+        object: &StoredObject,
+        mut tree: Tree,
+        revision: Revision,
+    ) -> ApiResult<Tree> {
         #[cfg(test)]
         self.decodes.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let stored = tree.get("apiVersion").and_then(Tree::as_str).unwrap_or_default();
@@ -314,13 +321,15 @@ impl Codec {
     }
 
     /// The tree of any content, without managedFields if it is read from the store.
-    pub fn lean_tree(&self, kind: &Kind, content: Content<'_>) -> ApiResult<Tree> {
+    pub fn lean_tree(&self, kind: &ServedKind, content: ResponseContent<'_>) -> ApiResult<Tree> {
         match content {
-            Content::Entry(entry, revision) if self.is_lost(&entry.object) => {
+            ResponseContent::Entry(entry, revision) if self.is_lost(&entry.object) => {
                 Ok(self.remains(kind, &entry.object, revision))
             }
-            Content::Entry(entry, revision) if self.is_too_deep(entry) => self.tree(kind, entry, revision),
-            Content::Entry(entry, revision) => {
+            ResponseContent::Entry(entry, revision) if self.is_too_deep(entry) => {
+                self.tree(kind, entry, revision)
+            }
+            ResponseContent::Entry(entry, revision) => {
                 #[cfg(test)]
                 self.lean_decodes.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                 let tree = lazy_tree(entry, self.plain(&entry.object)?);
@@ -330,22 +339,32 @@ impl Codec {
                 }
                 self.served(kind, &entry.object, tree, revision)
             }
-            Content::Tree(tree) => Ok(tree.clone()),
+            ResponseContent::Tree(tree) => Ok(tree.clone()),
         }
     }
 
     /// Decodes an object.
-    pub fn content_tree<'a>(&self, kind: &Kind, content: Content<'a>) -> ApiResult<Cow<'a, Tree>> {
+    pub fn content_tree<'a>(
+        &self,
+        kind: &ServedKind,
+        content: ResponseContent<'a>,
+    ) -> ApiResult<Cow<'a, Tree>> {
         match content {
-            Content::Entry(entry, revision) => self.tree(kind, entry, revision).map(Cow::Owned),
-            Content::Tree(tree) => Ok(Cow::Borrowed(tree)),
+            ResponseContent::Entry(entry, revision) => self.tree(kind, entry, revision).map(Cow::Owned),
+            ResponseContent::Tree(tree) => Ok(Cow::Borrowed(tree)),
         }
     }
 
     /// Writes the JSON of the object as `kind` serves it; list items omit kind and apiVersion.
-    pub fn write(&self, kind: &Kind, content: Content<'_>, item: bool, out: &mut Vec<u8>) -> ApiResult<()> {
+    pub fn write(
+        &self,
+        kind: &ServedKind,
+        content: ResponseContent<'_>,
+        item: bool,
+        out: &mut Vec<u8>,
+    ) -> ApiResult<()> {
         match content {
-            Content::Entry(entry, revision) if !kind.converts && !self.is_too_deep(entry) => {
+            ResponseContent::Entry(entry, revision) if !kind.converts && !self.is_too_deep(entry) => {
                 let object = &entry.object;
                 let opened = object.sealing.as_ref().map(|_| self.plain(object)).transpose()?;
                 let opened = opened.map(|plain| ObjectBytes::from(plain.into_owned()));
@@ -366,7 +385,7 @@ impl Codec {
     }
 
     /// The whole JSON of an object of which [`Self::write`] would leave out content, so that its owner can save it.
-    pub fn untruncated(&self, kind: &Kind, entry: &Entry, revision: Revision) -> Option<Vec<u8>> {
+    pub fn untruncated(&self, kind: &ServedKind, entry: &Entry, revision: Revision) -> Option<Vec<u8>> {
         let is_as_stored =
             !kind.converts || (kind.custom.is_some() && *entry.object.version == *kind.api_version);
         let plain = (is_as_stored && self.is_too_deep(entry)).then(|| self.plain(&entry.object).ok())??;
@@ -378,9 +397,14 @@ impl Codec {
     }
 
     /// Writes the JSON of the metadata with the resourceVersion.
-    pub fn write_metadata(&self, kind: &Kind, content: Content<'_>, out: &mut Vec<u8>) -> ApiResult<()> {
+    pub fn write_metadata(
+        &self,
+        kind: &ServedKind,
+        content: ResponseContent<'_>,
+        out: &mut Vec<u8>,
+    ) -> ApiResult<()> {
         match content {
-            Content::Entry(entry, revision) if is_plain(kind, entry) && !self.is_too_deep(entry) => {
+            ResponseContent::Entry(entry, revision) if is_plain(kind, entry) && !self.is_too_deep(entry) => {
                 let (at, end) = (entry.object.revision_at as usize, entry.object.metadata.end as usize);
                 out.push(b'{');
                 write_revision(revision, out);
@@ -388,7 +412,7 @@ impl Codec {
             }
             content => {
                 let tree = match content {
-                    Content::Entry(entry, revision) if self.is_lost(&entry.object) => {
+                    ResponseContent::Entry(entry, revision) if self.is_lost(&entry.object) => {
                         Cow::Owned(self.remains(kind, &entry.object, revision))
                     }
                     _ => self.content_tree(kind, content)?,
@@ -402,12 +426,12 @@ impl Codec {
 }
 
 /// Whether the stored bytes of the metadata can be served as they are.
-fn is_plain(kind: &Kind, entry: &Entry) -> bool {
+fn is_plain(kind: &ServedKind, entry: &Entry) -> bool {
     entry.object.sealing.is_none() && !kind.strategy.converts_metadata()
 }
 
 /// The JSON of an object after its opening brace, kind and apiVersion.
-pub fn without_type<'a>(kind: &Kind, json: &'a [u8]) -> &'a [u8] {
+pub fn without_type<'a>(kind: &ServedKind, json: &'a [u8]) -> &'a [u8] {
     let start =
         crate::resources::catalog::prefix(&kind.resource.kind, &kind.api_version).len() - METADATA_KEY;
     &json[start..]
@@ -417,7 +441,7 @@ pub fn without_type<'a>(kind: &Kind, json: &'a [u8]) -> &'a [u8] {
 const UNREADABLE_MAX: usize = 100;
 
 /// The text with which upstream reports an object that it cannot decrypt.
-fn corrupt(object: &Object, why: &str) -> String {
+fn corrupt(object: &StoredObject, why: &str) -> String {
     format!(
         "StorageError: corrupt object, Code: 7, Key: {}, ResourceVersion: 0, AdditionalErrorMsg: data from the storage is not transformable revision=0: {why}",
         path(object)
@@ -425,13 +449,13 @@ fn corrupt(object: &Object, why: &str) -> String {
 }
 
 /// The path of an object in upstream's storage.
-fn path(object: &Object) -> String {
+fn path(object: &StoredObject) -> String {
     let Key { resource, namespace, name } = &object.key;
     format!("/registry/{resource}/{namespace}/{name}")
 }
 
 /// The identity that the ciphertext is bound to.
-fn bond(object: &Object) -> AssociatedData<'_> {
+fn bond(object: &StoredObject) -> AssociatedData<'_> {
     AssociatedData {
         resource: &object.key.resource,
         namespace: &object.key.namespace,

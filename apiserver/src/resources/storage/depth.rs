@@ -45,7 +45,7 @@ pub(crate) fn truncated(json: &[u8]) -> Result<Tree, serde_json::Error> {
 /// Whether anything besides managedFields is too deep.
 pub(crate) fn loses_content(json: &[u8]) -> bool {
     !super::without_managed_fields::parse(json)
-        .is_ok_and(|tree| schema::budget::Size::of(&tree).depth <= OBJECT.depth)
+        .is_ok_and(|tree| schema::budget::TreeSize::of(&tree).depth <= OBJECT.depth)
 }
 
 /// The positions of the brackets outside of texts, each with the level of its map or list. The root has level 1.
@@ -76,7 +76,7 @@ fn brackets(json: &[u8]) -> impl Iterator<Item = (usize, usize)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use schema::budget::Size;
+    use schema::budget::TreeSize;
 
     fn nested(levels: usize) -> String {
         format!("{}1{}", r#"{"f:\"{":"#.repeat(levels), "}".repeat(levels))
@@ -94,7 +94,7 @@ mod tests {
         let (fits, deep) = (nested(OBJECT.depth - 1), nested(100_000));
         let json = format!(r#"{{"metadata":{{"name":"a"}},"deep":{deep},"fits":{fits}}}"#);
         let tree = truncated(json.as_bytes()).expect("JSON");
-        assert_eq!(Size::of(&tree).depth, OBJECT.depth);
+        assert_eq!(TreeSize::of(&tree).depth, OBJECT.depth);
         assert_eq!(tree["fits"].to_string(), fits);
         assert!(tree["metadata"]["annotations"][TRUNCATED].is_string());
 

@@ -4,18 +4,18 @@
 //! dry runs.
 
 use json_tree::Map;
-use schema::decode::Empties;
-use schema::{Schema, Shape, Tree};
+use schema::decode::EmptyCollections;
+use schema::{Schema, SchemaShape, Tree};
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex};
 
 /// The empty lists and maps of a request's body, which only validation uses, and whether it had labels before defaulting.
 #[derive(Clone, Default)]
-pub(crate) struct SentEmpty(Arc<Mutex<(Empties, bool)>>);
+pub(crate) struct SentEmpty(Arc<Mutex<(EmptyCollections, bool)>>);
 
 impl SentEmpty {
     /// Keeps those that decoding has found. If a patch is tried again, the last result counts.
-    pub(crate) fn keep(&self, empties: Empties) {
+    pub(crate) fn keep(&self, empties: EmptyCollections) {
         self.0.lock().expect("no panic while the lock is held").0 = empties;
     }
 
@@ -30,7 +30,7 @@ impl SentEmpty {
     }
 
     /// Returns a copy of those that were noted.
-    pub(crate) fn get(&self) -> Empties {
+    pub(crate) fn get(&self) -> EmptyCollections {
         self.0.lock().expect("no panic while the lock is held").0.clone()
     }
 }
@@ -65,10 +65,10 @@ fn is_text_without_empty_list(members: &Map) -> bool {
 fn settle(schema: &Schema, tree: &mut Tree) {
     match (&schema.shape, tree) {
         (_, Tree::Object(members)) if is_text_without_empty_list(members) => {}
-        (Shape::Struct(inner), Tree::Object(members)) => {
+        (SchemaShape::Struct(inner), Tree::Object(members)) => {
             for (name, value) in members.iter_mut() {
                 let Some(field) = inner.field(name) else { continue };
-                let is_list = matches!(field.child.shape, Shape::List(_)) && !field.omission.pointer;
+                let is_list = matches!(field.child.shape, SchemaShape::List(_)) && !field.omission.pointer;
                 if is_list && !field.omission.omit_empty && value.as_array().is_some_and(Vec::is_empty) {
                     *value = Tree::Null;
                 } else {
@@ -76,8 +76,10 @@ fn settle(schema: &Schema, tree: &mut Tree) {
                 }
             }
         }
-        (Shape::List(list), Tree::Array(items)) => items.iter_mut().for_each(|item| settle(&list.item, item)),
-        (Shape::Map(map), Tree::Object(members)) => {
+        (SchemaShape::List(list), Tree::Array(items)) => {
+            items.iter_mut().for_each(|item| settle(&list.item, item))
+        }
+        (SchemaShape::Map(map), Tree::Object(members)) => {
             members.values_mut().for_each(|value| settle(&map.value, value))
         }
         _ => {}

@@ -1,10 +1,10 @@
 //! Prints a tree in the order of stored bytes (kind and apiVersion, metadata, the rest), and collects what the store indexes.
 
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::storage::exact;
 use bytes::Bytes;
-use json_tree::{Outline, Printer};
-use mvcc::{Key, Object};
+use json_tree::{JsonPrinter, TreeOutline};
+use mvcc::{Key, StoredObject};
 use schema::Tree;
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -18,22 +18,22 @@ const NAMES_MAX: usize = 4096;
 type Pairs = Vec<(Arc<str>, Arc<str>)>;
 
 /// The JSON of a tree as it is stored: without resourceVersion.
-pub(super) struct Printed {
+pub(super) struct PrintedObject {
     pub(super) bytes: Bytes,
     /// The place of the metadata object.
     pub(super) metadata: Range<usize>,
-    pub(super) outline: Outline,
+    pub(super) outline: TreeOutline,
     /// Whether [`json_tree::parse_printed`] can read the bytes.
     pub(super) is_canonical: bool,
 }
 
-impl Printed {
+impl PrintedObject {
     /// Prints a tree after `prefix`, which ends with the key of the metadata.
     pub(super) fn of(prefix: &str, tree: &Tree) -> Self {
-        let (mut metadata, mut outline, mut is_canonical) = (0..0, Outline::default(), false);
+        let (mut metadata, mut outline, mut is_canonical) = (0..0, TreeOutline::default(), false);
         let Ok(bytes) = exact::bytes(|out| {
             out.extend_from_slice(prefix.as_bytes());
-            let mut printer = Printer::new(out);
+            let mut printer = JsonPrinter::new(out);
             print_map(&mut printer, &tree["metadata"], 2, |key| key != "resourceVersion");
             metadata = prefix.len()..printer.out.len();
             for (key, value) in members(tree).filter(|(key, _)| !is_envelope(key)) {
@@ -48,17 +48,23 @@ impl Printed {
     }
 
     /// The object in plain JSON. `tree` is the one that was printed.
-    pub(super) fn into_object(self, key: Key, version: Arc<str>, tree: &Tree, attributes: Pairs) -> Object {
+    pub(super) fn into_object(
+        self,
+        key: Key,
+        version: Arc<str>,
+        tree: &Tree,
+        attributes: Pairs,
+    ) -> StoredObject {
         let meta = &tree["metadata"];
         let text = |value: &Tree| Arc::<str>::from(value.as_str().unwrap_or_default());
         let owners = meta["ownerReferences"].as_array().map_or(&[][..], Vec::as_slice);
         // A map has its keys in their order, and knows its length.
-        let labels = |labels: &schema::Object| {
+        let labels = |labels: &schema::JsonObject| {
             labels.iter().map(|(name, value)| (name.as_str().into(), text(value))).collect()
         };
         let [start, end] =
             [self.metadata.start, self.metadata.end].map(|at| u32::try_from(at).expect("bodies are small"));
-        Object {
+        StoredObject {
             key,
             uid: text(&meta["uid"]),
             version,
@@ -74,7 +80,7 @@ impl Printed {
 }
 
 /// The indexed attributes of an object, sorted.
-pub(super) fn attributes(kind: &Kind, tree: &Tree, stored: &Tree) -> Pairs {
+pub(super) fn attributes(kind: &ServedKind, tree: &Tree, stored: &Tree) -> Pairs {
     let found = kind.strategy.attributes(stored);
     let held = match &*kind.stored_as {
         "services" => super::node_ports::attributes(tree),
@@ -108,7 +114,7 @@ fn shared(name: &str) -> Arc<str> {
 
 /// Writes a tree as it is served. An item of a list has neither kind nor apiVersion, and keeps the order of its keys.
 pub(super) fn write_tree(tree: &Tree, item: bool, out: &mut Vec<u8>) {
-    let mut printer = Printer::new(out);
+    let mut printer = JsonPrinter::new(out);
     if item {
         return print_map(&mut printer, tree, 1, |key| !matches!(key, "kind" | "apiVersion"));
     }
@@ -123,18 +129,18 @@ fn is_envelope(key: &str) -> bool {
 }
 
 /// The members of a map. Any other value has none.
-fn members(tree: &Tree) -> json_tree::Members<'_> {
-    static EMPTY: schema::Object = schema::Object::new();
+fn members(tree: &Tree) -> json_tree::MemberIter<'_> {
+    static EMPTY: schema::JsonObject = schema::JsonObject::new();
     tree.as_object().unwrap_or(&EMPTY).members()
 }
 
-fn print_map(printer: &mut Printer<'_>, tree: &Tree, level: usize, keeps: impl Fn(&str) -> bool) {
+fn print_map(printer: &mut JsonPrinter<'_>, tree: &Tree, level: usize, keeps: impl Fn(&str) -> bool) {
     print_members(printer, members(tree).filter(|(key, _)| keeps(key)), level);
 }
 
 fn print_members<'a>(
-    printer: &mut Printer<'_>,
-    members: impl Iterator<Item = (&'a json_tree::Key, &'a Tree)>,
+    printer: &mut JsonPrinter<'_>,
+    members: impl Iterator<Item = (&'a json_tree::JsonKey, &'a Tree)>,
     level: usize,
 ) {
     printer.out.push(b'{');

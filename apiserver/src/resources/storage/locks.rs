@@ -18,11 +18,11 @@ pub(crate) struct WriterLocks {
 }
 
 /// The turn of one writer. Dropping it lets the next writer in.
-pub(crate) type Turn = OwnedMutexGuard<()>;
+pub(crate) type WriterGuard = OwnedMutexGuard<()>;
 
 impl WriterLocks {
     /// Waits for a turn in the queue of this name.
-    pub(crate) async fn take(&self, name: &str) -> Turn {
+    pub(crate) async fn take(&self, name: &str) -> WriterGuard {
         self.queue(name).lock_owned().await
     }
 

@@ -1,17 +1,17 @@
 //! The managedFields of objects that the server updates in addition to the requested object, and the fields
 //! that an update through a subresource cannot own.
 
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
 use jiff::Timestamp;
 use kinds::Subresource;
 use schema::Tree;
-use schema::fields::{self, Set, Write};
+use schema::fields::{self, FieldSet, ManagedUpdate};
 use std::sync::LazyLock;
 
 /// Records a status update of such an object.
-pub(crate) fn record_status(kind: &Kind, manager: &str, now: Timestamp, wanted: &mut Tree, old: &Tree) {
-    let write = Write {
+pub(crate) fn record_status(kind: &ServedKind, manager: &str, now: Timestamp, wanted: &mut Tree, old: &Tree) {
+    let write = ManagedUpdate {
         manager,
         api_version: &kind.api_version,
         subresource: Subresource::Status.as_str(),
@@ -23,11 +23,11 @@ pub(crate) fn record_status(kind: &Kind, manager: &str, now: Timestamp, wanted: 
 }
 
 /// The fields that a write through this part of an object resets, so that its manager does not own them.
-pub(crate) fn reset_fields(kind: &Kind, sub: Subresource) -> &'static Set {
+pub(crate) fn reset_fields(kind: &ServedKind, sub: Subresource) -> &'static FieldSet {
     /// A set that is built once.
     macro_rules! set {
         ($($path:expr),*) => {{
-            static SET: LazyLock<Set> = LazyLock::new(|| Set::of_fields(&[$(&$path),*]));
+            static SET: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of_fields(&[$(&$path),*]));
             &*SET
         }};
     }

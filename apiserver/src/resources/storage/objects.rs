@@ -1,10 +1,10 @@
 //! Objects of one pinned view of the store, as trees. Implements the lookups
 //! that the rules of the access crate need.
 
-use crate::resources::catalog::{Catalog, Kind};
-use crate::resources::storage::codec::Codec;
+use crate::resources::catalog::{Catalog, ServedKind};
+use crate::resources::storage::codec::StorageCodec;
 use access::tokens::legacy::SecretObjects;
-use access::tokens::{BoundObject, BoundObjects, request::Bindable};
+use access::tokens::{BoundObject, BoundObjects, request::BindableObjects};
 use mvcc::View;
 use schema::Tree;
 
@@ -12,15 +12,15 @@ const SIMULATED: &str =
     "is on a simulated node, which runs no containers; use `kontiki local` for a cluster that does";
 
 /// A view of the store.
-pub(crate) struct Objects<'a> {
+pub(crate) struct StoredObjectView<'a> {
     /// Decodes stored bytes.
-    pub(crate) codec: &'a Codec,
+    pub(crate) codec: &'a StorageCodec,
     /// Finds the kinds that are asked for.
     pub(crate) catalog: &'a Catalog,
     pub(crate) view: &'a View,
 }
 
-impl Objects<'_> {
+impl StoredObjectView<'_> {
     /// An object of the core group with its resourceVersion.
     pub(crate) fn core(&self, plural: &str, namespace: &str, name: &str) -> Option<Tree> {
         self.get("", plural, namespace, name)
@@ -32,7 +32,7 @@ impl Objects<'_> {
     }
 
     /// An object of any version with its resourceVersion.
-    pub(crate) fn of_kind(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Tree> {
+    pub(crate) fn of_kind(&self, kind: &ServedKind, namespace: &str, name: &str) -> Option<Tree> {
         let entry = self.view.find(&kind.stored_as, namespace, name)?;
         self.codec.tree(kind, entry, entry.revision).ok()
     }
@@ -104,7 +104,7 @@ impl Objects<'_> {
     }
 }
 
-impl BoundObjects for Objects<'_> {
+impl BoundObjects for StoredObjectView<'_> {
     fn service_account(&self, namespace: &str, name: &str) -> Option<BoundObject> {
         self.stored("serviceaccounts", namespace, name)
     }
@@ -122,7 +122,7 @@ impl BoundObjects for Objects<'_> {
     }
 }
 
-impl SecretObjects for Objects<'_> {
+impl SecretObjects for StoredObjectView<'_> {
     fn whole_secret(&self, namespace: &str, name: &str) -> Option<Tree> {
         self.core("secrets", namespace, name)
     }
@@ -132,7 +132,7 @@ impl SecretObjects for Objects<'_> {
     }
 }
 
-impl Bindable for Objects<'_> {
+impl BindableObjects for StoredObjectView<'_> {
     fn pod(&self, namespace: &str, name: &str) -> Option<Tree> {
         self.core("pods", namespace, name)
     }

@@ -5,8 +5,8 @@
 //! objects are cached by their revision.
 
 use mvcc::{
-    Command, CommandBody, Key, Operation, Outcome, Precondition, ProposalId, Revision, State, Term,
-    Transaction, View,
+    Command, CommandBody, CommandOutcome, Key, Precondition, ProposalId, Revision, StoreState, Term,
+    Transaction, View, WriteOperation,
 };
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,29 +17,30 @@ static NEXT: AtomicU64 = AtomicU64::new(1 << 62);
 /// The number of revisions of one staging. A request writes a few objects at most.
 const REVISIONS: u64 = 1 << 20;
 
-pub(crate) struct Staging {
+pub(crate) struct TransactionStaging {
     /// The state of the store at the beginning.
     base: View,
     /// Whether the transaction will not be proposed. Webhooks are told so.
     pub(crate) dry_run: bool,
     /// Whether created objects keep the field managers that they name, and get no other.
     pub(crate) keeps_managers: bool,
-    staged: Mutex<Staged>,
+    staged: Mutex<StagedWrites>,
 }
 
-struct Staged {
-    state: State,
+struct StagedWrites {
+    state: StoreState,
     /// The objects that must be as they are in the base when the transaction is applied.
     pinned: BTreeSet<Key>,
     /// What admission has required of other objects.
     required: Vec<Precondition>,
-    operations: Vec<Operation>,
+    operations: Vec<WriteOperation>,
 }
 
-impl Staging {
+impl TransactionStaging {
     pub(crate) fn new(base: View, dry_run: bool) -> Self {
-        let state = State::branch(base.clone(), Revision(NEXT.fetch_add(REVISIONS, Ordering::Relaxed)));
-        let staged = Staged { state, pinned: BTreeSet::new(), required: Vec::new(), operations: Vec::new() };
+        let state = StoreState::branch(base.clone(), Revision(NEXT.fetch_add(REVISIONS, Ordering::Relaxed)));
+        let staged =
+            StagedWrites { state, pinned: BTreeSet::new(), required: Vec::new(), operations: Vec::new() };
         Self { base, dry_run, keeps_managers: false, staged: Mutex::new(staged) }
     }
 
@@ -58,11 +59,12 @@ impl Staging {
     }
 
     /// Applies the transaction of one request to the private state.
-    pub(crate) fn stage(&self, transaction: Transaction) -> Outcome {
+    pub(crate) fn stage(&self, transaction: Transaction) -> CommandOutcome {
         let mut staged = self.staged();
         let command = Command::new(ProposalId(0), CommandBody::Transact(transaction));
         let outcome = staged.state.apply(&command, Term(0)).outcome;
-        let (Outcome::Applied { .. }, CommandBody::Transact(transaction)) = (&outcome, command.body) else {
+        let (CommandOutcome::Applied { .. }, CommandBody::Transact(transaction)) = (&outcome, command.body)
+        else {
             return outcome;
         };
         staged.pinned.extend(transaction.operations.iter().map(|operation| operation.key().clone()));
@@ -80,7 +82,7 @@ impl Staging {
     }
 
     /// The transaction that takes the base to the private state, with the last write of each object.
-    pub(crate) fn finish(&self) -> (Vec<Precondition>, Vec<Operation>) {
+    pub(crate) fn finish(&self) -> (Vec<Precondition>, Vec<WriteOperation>) {
         let mut staged = self.staged();
         let pin = |key: &Key| match self.base.entry(key) {
             Some(entry) => Precondition::AtRevision(key.clone(), entry.revision),
@@ -91,14 +93,14 @@ impl Staging {
         operations.reverse();
         operations.retain(|operation| {
             let has_effect =
-                matches!(operation, Operation::Put(_)) || self.base.entry(operation.key()).is_some();
+                matches!(operation, WriteOperation::Put(_)) || self.base.entry(operation.key()).is_some();
             written.insert(operation.key().clone()) && has_effect
         });
         operations.reverse();
         (preconditions, operations)
     }
 
-    fn staged(&self) -> MutexGuard<'_, Staged> {
+    fn staged(&self) -> MutexGuard<'_, StagedWrites> {
         self.staged.lock().expect("no panic while the lock is held")
     }
 }

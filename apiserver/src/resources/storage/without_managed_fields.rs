@@ -82,7 +82,7 @@ impl<'de> Visitor<'de> for WithoutManagedFields {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Tree, A::Error> {
-        let mut object = schema::Object::new();
+        let mut object = schema::JsonObject::new();
         while let Some(key) = members.next_key::<String>()? {
             if self.skips(&key) {
                 members.next_value::<IgnoredAny>()?;

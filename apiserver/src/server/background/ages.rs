@@ -1,8 +1,8 @@
-//! Records the newest revision regularly, so that [`Ages`] knows the age of lists.
+//! Records the newest revision regularly, so that [`RevisionAges`] knows the age of lists.
 //!
-//! [`Ages`]: crate::resources::storage::ages::Ages
+//! [`RevisionAges`]: crate::resources::storage::ages::Ages
 
-use crate::state::State;
+use crate::state::ApiServerState;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 const MARK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Records marks until the server stops.
-pub(crate) async fn run(server: Arc<State>) {
+pub(crate) async fn run(server: Arc<ApiServerState>) {
     let mut ticks = tokio::time::interval(MARK_INTERVAL);
     loop {
         tokio::select! {

@@ -15,7 +15,7 @@ use crate::server::background::api_services::front_proxy;
 use crate::server::background::flow_objects;
 use crate::server::background::objects::{AUTHENTICATION, RETRY_MS, TOKEN_TRACKING, ensure};
 use crate::server::background::standalone;
-use crate::state::State;
+use crate::state::ApiServerState;
 use futures::StreamExt;
 use json_tree::json;
 use kinds::networking::service_cidr;
@@ -31,7 +31,7 @@ const CONCURRENT_MAX: usize = 64;
 const SERVICE: &str = "kubernetes";
 
 /// Creates all objects: first the namespaces, then the objects in them.
-pub(crate) async fn run(server: &Arc<State>) {
+pub(crate) async fn run(server: &Arc<ApiServerState>) {
     let mut first = access::bootstrap::namespaces();
     first.extend(service_range(server));
     each(server, first).await;
@@ -54,7 +54,7 @@ pub(crate) async fn run(server: &Arc<State>) {
 }
 
 /// Creates objects that do not depend on each other.
-async fn each(server: &Arc<State>, objects: Vec<Tree>) {
+async fn each(server: &Arc<ApiServerState>, objects: Vec<Tree>) {
     let creating = futures::stream::iter(objects);
     creating.for_each_concurrent(CONCURRENT_MAX, |object| ensure(server, object)).await;
 }
@@ -62,13 +62,13 @@ async fn each(server: &Arc<State>, objects: Vec<Tree>) {
 /// The state of the endpoints of the API servers at their last update. If it is the same at the next call, there is nothing to
 /// do.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Endpoints {
+pub struct PublishedEndpoints {
     advertised: Vec<IpAddr>,
     revisions: [Option<Revision>; 3],
 }
 
-impl Endpoints {
-    fn now(server: &State) -> Self {
+impl PublishedEndpoints {
+    fn now(server: &ApiServerState) -> Self {
         let view = server.store.view();
         let stored = |resource: &str| view.find(resource, "default", SERVICE).map(|entry| entry.revision);
         Self {
@@ -79,8 +79,8 @@ impl Endpoints {
 }
 
 /// Updates the endpoints of the API servers, unless nothing has changed since `seen`.
-pub(crate) async fn advertise(server: &Arc<State>, seen: &mut Option<Endpoints>) {
-    let now = Endpoints::now(server);
+pub(crate) async fn advertise(server: &Arc<ApiServerState>, seen: &mut Option<PublishedEndpoints>) {
+    let now = PublishedEndpoints::now(server);
     if seen.as_ref() == Some(&now) {
         return;
     }
@@ -92,7 +92,7 @@ pub(crate) async fn advertise(server: &Arc<State>, seen: &mut Option<Endpoints>)
 }
 
 /// The IPAddress objects that Services of an older data directory lack.
-async fn missing_addresses(server: &State) -> Vec<Tree> {
+async fn missing_addresses(server: &ApiServerState) -> Vec<Tree> {
     while !server.stopping.is_cancelled() {
         match server.store.linearizable().await {
             Ok(view) => return service_addresses::missing(&server.catalog(), &server.codec, &view),
@@ -103,7 +103,7 @@ async fn missing_addresses(server: &State) -> Vec<Tree> {
 }
 
 /// The default ServiceCIDR.
-fn service_range(server: &State) -> Option<Tree> {
+fn service_range(server: &ApiServerState) -> Option<Tree> {
     let ranges = &server.config.service_cidrs;
     let cidrs: Vec<String> = ranges.iter().map(|(base, length)| format!("{base}/{length}")).collect();
     (!cidrs.is_empty()).then(|| {
@@ -116,7 +116,7 @@ fn service_range(server: &State) -> Option<Tree> {
 }
 
 /// The ConfigMap from which aggregated API servers read whose certificates they accept.
-fn authentication_config(server: &State) -> Tree {
+fn authentication_config(server: &ApiServerState) -> Tree {
     let rotated = server.trusted.borrow().as_ref().map(|trusted| trusted.pem.clone());
     let mut data = json!({"client-ca-file": rotated.as_ref().unwrap_or(&server.config.authority_pem)});
     if let Some(given) = &server.config.switches.standalone {
@@ -138,7 +138,7 @@ fn authentication_config(server: &State) -> Tree {
 }
 
 /// The ConfigMap with the date since which the use of tokens in Secrets is recorded.
-fn token_tracking(server: &State) -> Tree {
+fn token_tracking(server: &ApiServerState) -> Tree {
     json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": TOKEN_TRACKING, "namespace": "kube-system"},
@@ -147,7 +147,7 @@ fn token_tracking(server: &State) -> Tree {
 }
 
 /// The `kubernetes` Service with its Endpoints and its EndpointSlice.
-fn kubernetes_service(server: &State) -> Vec<Tree> {
+fn kubernetes_service(server: &ApiServerState) -> Vec<Tree> {
     let config = &server.config;
     let Some(address) = config.service_cidrs.first().and_then(|(base, _)| first_address(*base)) else {
         return Vec::new();

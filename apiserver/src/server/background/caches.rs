@@ -1,7 +1,7 @@
 //! Frees the encoded objects that clients no longer ask for. Converted objects stay until their cache is full, because their
 //! webhook may be unable to convert them again.
 
-use crate::state::State;
+use crate::state::ApiServerState;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 const SWEEP_EVERY: Duration = Duration::from_secs(150);
 
 /// Runs until the server stops.
-pub(crate) async fn run(server: Arc<State>) {
+pub(crate) async fn run(server: Arc<ApiServerState>) {
     while server.stopping.run_until_cancelled(tokio::time::sleep(SWEEP_EVERY)).await.is_some() {
         server.forms.sweep();
         server.frames.sweep();

@@ -2,13 +2,13 @@
 //! Event was written again, so a server with old data cannot delete too much.
 //! Close to the memory limit, the oldest Events go at once.
 
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
-use crate::state::State;
+use crate::state::ApiServerState;
 use jiff::Timestamp;
 use kinds::tree;
-use mvcc::{Change, ChangeKind, Interest, Key, Operation, Precondition, Revision, Transaction, View};
-use raft_store::{WatchEnd, Watcher};
+use mvcc::{Change, ChangeKind, Interest, Key, Precondition, Revision, Transaction, View, WriteOperation};
+use raft_store::{StoreWatcher, WatchEnd};
 use schema::Tree;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -26,12 +26,12 @@ const BATCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// When each Event expires. `due` is ordered by time; `known` finds the entry of an Event in it.
 #[derive(Default)]
-struct Schedule {
+struct ExpirySchedule {
     due: BTreeMap<(i64, Key), Revision>,
     known: HashMap<Key, i64>,
 }
 
-impl Schedule {
+impl ExpirySchedule {
     fn put(&mut self, key: &Key, revision: Revision, at: i64) {
         self.forget(key);
         self.known.insert(key.clone(), at);
@@ -59,7 +59,7 @@ impl Schedule {
 }
 
 /// Runs until the server stops. All servers keep the schedule, but only the leader deletes.
-pub(crate) async fn run(server: Arc<State>) {
+pub(crate) async fn run(server: Arc<ApiServerState>) {
     let catalog = server.catalog();
     let Some(kind) = catalog.find("", "v1", "events") else { return };
     while !server.stopping.is_cancelled() {
@@ -81,12 +81,12 @@ pub(crate) async fn run(server: Arc<State>) {
 
 /// The schedule of Events that were written before the server started, by the times in them.
 async fn from_view(
-    server: &State,
-    kind: &Kind,
+    server: &ApiServerState,
+    kind: &ServedKind,
     view: View,
-    watcher: &mut Watcher,
-) -> Result<Schedule, WatchEnd> {
-    let mut schedule = Schedule::default();
+    watcher: &mut StoreWatcher,
+) -> Result<ExpirySchedule, WatchEnd> {
+    let mut schedule = ExpirySchedule::default();
     for (at, entry) in view.list(&kind.stored_as, None, None).enumerate() {
         // A large cluster has events for seconds of work. Meanwhile, requests must be served and the watch must not fall behind.
         if (at + 1).is_multiple_of(BATCH_MAX) {
@@ -116,22 +116,26 @@ fn last_write(event: &Tree) -> Option<i64> {
     managed.chain(own).filter_map(|text| text.parse::<Timestamp>().ok()).map(Timestamp::as_second).max()
 }
 
-fn now(server: &State) -> i64 {
+fn now(server: &ApiServerState) -> i64 {
     clock::now(&server.seams).as_second()
 }
 
 /// The server is stopping.
-struct Stopped;
+struct ServerStopping;
 
 /// Updates the schedule and deletes expired Events until the watch is closed.
-async fn follow(server: &State, schedule: &mut Schedule, mut watcher: Watcher) -> Result<(), Stopped> {
+async fn follow(
+    server: &ApiServerState,
+    schedule: &mut ExpirySchedule,
+    mut watcher: StoreWatcher,
+) -> Result<(), ServerStopping> {
     let mut look = tokio::time::interval(Duration::from_secs(LOOK_SECONDS));
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             changes = watcher.next() => match changes {
                 Ok(changes) => changes.iter().for_each(|change| schedule.on_change(change, now(server))),
-                Err(WatchEnd::Stopped) => return Err(Stopped),
+                Err(WatchEnd::Stopped) => return Err(ServerStopping),
                 Err(_) => return Ok(()),
             },
             _ = look.tick(), if !schedule.due.is_empty() => if delete_due(server, schedule).await {
@@ -140,13 +144,13 @@ async fn follow(server: &State, schedule: &mut Schedule, mut watcher: Watcher) -
             () = server.crowded.notified() => {
                 delete_due(server, schedule).await;
             }
-            () = server.stopping.cancelled() => return Err(Stopped),
+            () = server.stopping.cancelled() => return Err(ServerStopping),
         }
     }
 }
 
 /// Deletes a batch of expired Events, and younger ones while the memory is short. Returns whether more may have expired.
-async fn delete_due(server: &State, schedule: &mut Schedule) -> bool {
+async fn delete_due(server: &ApiServerState, schedule: &mut ExpirySchedule) -> bool {
     let is_crowded = || server.is_crowded(server.store.view().bytes());
     let expired = schedule.due(now(server));
     if !delete(server, schedule, &expired).await {
@@ -165,12 +169,12 @@ async fn delete_due(server: &State, schedule: &mut Schedule) -> bool {
 }
 
 /// Returns false if this server is not the leader, or a deletion has to be repeated.
-async fn delete(server: &State, schedule: &mut Schedule, events: &[(Key, Revision)]) -> bool {
+async fn delete(server: &ApiServerState, schedule: &mut ExpirySchedule, events: &[(Key, Revision)]) -> bool {
     let Some(term) = server.store.term() else { return false };
     let proposals = events.iter().map(|(key, revision)| {
         server.store.propose(Transaction {
             preconditions: vec![Precondition::AtRevision(key.clone(), *revision)],
-            operations: vec![Operation::Delete(key.clone())],
+            operations: vec![WriteOperation::Delete(key.clone())],
             fence: Some(term),
             origin: server.origin("expire"),
         })
@@ -178,7 +182,7 @@ async fn delete(server: &State, schedule: &mut Schedule, events: &[(Key, Revisio
     let mut is_done = true;
     for (outcome, (key, _)) in futures::future::join_all(proposals).await.into_iter().zip(events) {
         match outcome {
-            Err(_) | Ok(mvcc::Outcome::Refused { precondition: mvcc::REFUSED_BY_FENCE, .. }) => {
+            Err(_) | Ok(mvcc::CommandOutcome::Refused { precondition: mvcc::REFUSED_BY_FENCE, .. }) => {
                 tracing::debug!(%key, error = ?outcome.err(), "failed to delete an expired event, retrying");
                 is_done = false;
             }
@@ -196,7 +200,7 @@ mod tests {
     #[test]
     fn events_expire_in_order_and_a_write_renews_them() {
         let key = |name: &str| Key::new("events", "default", name);
-        let mut schedule = Schedule::default();
+        let mut schedule = ExpirySchedule::default();
         schedule.put(&key("a"), Revision(1), 100);
         schedule.put(&key("b"), Revision(2), 50);
         assert_eq!(schedule.due(99), [(key("b"), Revision(2))]);

@@ -4,18 +4,18 @@
 //!
 //! Upstream: `pkg/registry/flowcontrol/ensurer`, `k8s.io/apiserver/pkg/util/flowcontrol`.
 
-use crate::resources::catalog::{Catalog, Kind};
+use crate::resources::catalog::{Catalog, ServedKind};
 use crate::resources::clock;
 use crate::server::background::objects::{FLOW_GROUP, ensure, replace};
-use crate::state::State;
+use crate::state::ApiServerState;
 use futures::StreamExt as _;
 use json_tree::json;
 use kinds::flowcontrol::bootstrap as flow;
 use kinds::tree;
-use mvcc::{Interest, Key, Operation};
-use raft_store::Watcher;
+use mvcc::{Interest, Key, WriteOperation};
+use raft_store::StoreWatcher;
 use schema::Tree;
-use schema::fields::{self, Set, Write};
+use schema::fields::{self, FieldSet, ManagedUpdate};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,9 +30,9 @@ pub(crate) fn shipped() -> impl Iterator<Item = Tree> {
 }
 
 /// Maintains the objects until the server stops.
-pub(crate) async fn run(server: Arc<State>) {
+pub(crate) async fn run(server: Arc<ApiServerState>) {
     while !server.stopping.is_cancelled() {
-        let watchers: Option<Vec<Watcher>> =
+        let watchers: Option<Vec<StoreWatcher>> =
             kinds(&server.catalog()).map(|kind| watch(&server, kind)).collect();
         while server.store.until_rewind(keep(&server)).await.is_none() {}
         // The revision was compacted in the meantime: start again at once.
@@ -44,17 +44,17 @@ pub(crate) async fn run(server: Arc<State>) {
     }
 }
 
-fn kinds(catalog: &Catalog) -> impl Iterator<Item = &Arc<Kind>> {
+fn kinds(catalog: &Catalog) -> impl Iterator<Item = &Arc<ServedKind>> {
     catalog.kinds().iter().filter(|kind| kind.resource.group == FLOW_GROUP)
 }
 
-fn watch(server: &State, kind: &Kind) -> Option<Watcher> {
+fn watch(server: &ApiServerState, kind: &ServedKind) -> Option<StoreWatcher> {
     let after = server.store.view().revision();
     server.store.watch(Interest::Resource(kind.stored_as.clone()), after).ok()
 }
 
 /// Waits for a change of any object; false when the server stops.
-async fn changed(server: &State, mut watchers: Vec<Watcher>) -> bool {
+async fn changed(server: &ApiServerState, mut watchers: Vec<StoreWatcher>) -> bool {
     let mut waiting: futures::stream::FuturesUnordered<_> =
         watchers.iter_mut().map(|watcher| watcher.next()).collect();
     tokio::select! {
@@ -63,7 +63,7 @@ async fn changed(server: &State, mut watchers: Vec<Watcher>) -> bool {
     }
 }
 
-async fn keep(server: &Arc<State>) {
+async fn keep(server: &Arc<ApiServerState>) {
     for object in shipped() {
         ensure(server, object).await;
     }
@@ -74,7 +74,7 @@ async fn keep(server: &Arc<State>) {
             let stored = server.codec.tree(kind, entry, entry.revision);
             if stored.is_ok_and(|stored| flow::is_left_over(&stored)) {
                 // The deletion is refused if the object was changed in the meantime.
-                let _ = replace(server, entry, Operation::Delete(entry.object.key.clone())).await;
+                let _ = replace(server, entry, WriteOperation::Delete(entry.object.key.clone())).await;
             }
         }
     }
@@ -82,7 +82,7 @@ async fn keep(server: &Arc<State>) {
 }
 
 /// Sets in each FlowSchema whether its priority level exists.
-async fn update_conditions(server: &State) {
+async fn update_conditions(server: &ApiServerState) {
     let catalog = server.catalog();
     let find = |plural| catalog.find(FLOW_GROUP, "v1", plural);
     let (Some(schemas), Some(levels)) = (find("flowschemas"), find("prioritylevelconfigurations")) else {
@@ -95,18 +95,18 @@ async fn update_conditions(server: &State) {
         let level = tree::str_at(&old, "spec.priorityLevelConfiguration.name");
         let exists = view.entry(&Key::new(levels.stored_as.clone(), "", level)).is_some();
         let Some(mut new) = with_condition(&old, level, exists, &now) else { continue };
-        let write = Write {
+        let write = ManagedUpdate {
             manager: STATUS_MANAGER,
             api_version: &schemas.api_version,
             subresource: "status",
             time: &now,
-            reset: &Set::default(),
+            reset: &FieldSet::default(),
             others: &[],
         };
         fields::update_managers(&schemas.schema, Some(&old), &mut new, &write);
         if let Ok(object) = server.codec.object(schemas, entry.object.key.clone(), &new) {
             // This fails if the FlowSchema was changed meanwhile. That change triggers another update.
-            let _ = replace(server, entry, Operation::Put(object)).await;
+            let _ = replace(server, entry, WriteOperation::Put(object)).await;
         }
     }
 }

@@ -3,10 +3,10 @@
 //! Upstream: `k8s.io/apiserver/pkg/util/flowcontrol`.
 
 use super::objects::FLOW_GROUP;
-use crate::resources::catalog::{Catalog, Kind};
-use crate::state::State;
+use crate::resources::catalog::{Catalog, ServedKind};
+use crate::state::ApiServerState;
 use mvcc::{Interest, View};
-use raft_store::Watcher;
+use raft_store::StoreWatcher;
 use schema::Tree;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use std::time::Duration;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Updates the table until the server stops.
-pub(crate) async fn run(server: Arc<State>) {
+pub(crate) async fn run(server: Arc<ApiServerState>) {
     let catalog = server.catalog();
     let kinds = kinds(&catalog);
     while !server.stopping.is_cancelled() {
         let view = server.store.view();
         load(&server, &view);
-        let mut watchers: Vec<Watcher> = kinds
+        let mut watchers: Vec<StoreWatcher> = kinds
             .iter()
             .filter_map(|kind| {
                 server.store.watch(Interest::Resource(kind.stored_as.clone()), view.revision()).ok()
@@ -48,7 +48,7 @@ pub(crate) async fn run(server: Arc<State>) {
 }
 
 /// Updates the table to the objects of a view.
-pub(super) fn load(server: &State, view: &View) {
+pub(super) fn load(server: &ApiServerState, view: &View) {
     let catalog = server.catalog();
     let objects: Vec<Tree> = kinds(&catalog)
         .into_iter()
@@ -60,7 +60,7 @@ pub(super) fn load(server: &State, view: &View) {
     }
 }
 
-fn kinds(catalog: &Catalog) -> Vec<&Arc<Kind>> {
+fn kinds(catalog: &Catalog) -> Vec<&Arc<ServedKind>> {
     let plurals = ["flowschemas", "prioritylevelconfigurations"];
     plurals.iter().filter_map(|plural| catalog.find(FLOW_GROUP, "v1", plural)).collect()
 }

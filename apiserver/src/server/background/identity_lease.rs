@@ -5,8 +5,8 @@
 //! Upstream: `pkg/controlplane/apiserver`, `pkg/controlplane/controller/apiserverleasegc`.
 
 use crate::resources::clock;
-use crate::state::State;
-use crate::state::local::Local;
+use crate::state::ApiServerState;
+use crate::state::local::LoopbackClient;
 use access::{UserInfo, groups, users};
 use axum::body::Body;
 use http::Request;
@@ -43,7 +43,7 @@ const SILENT: SignedDuration = SignedDuration::from_mins(3);
 const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
 /// Renews the Lease until the server stops. On the leader, also deletes expired Leases.
-pub(crate) async fn run(server: Arc<State>) {
+pub(crate) async fn run(server: Arc<ApiServerState>) {
     let user = UserInfo::authenticated(users::APISERVER, &[groups::MASTERS]);
     let client = server.client(user, COMPONENT);
     let name = name(&server.config.identity);
@@ -68,7 +68,13 @@ pub(crate) async fn run(server: Arc<State>) {
 }
 
 /// Renews the Lease and returns it. The next renewal starts from it, unless another writer changes it.
-async fn renew(server: &State, client: &Local, name: &str, holder: &str, held: Option<Tree>) -> Option<Tree> {
+async fn renew(
+    server: &ApiServerState,
+    client: &LoopbackClient,
+    name: &str,
+    holder: &str,
+    held: Option<Tree>,
+) -> Option<Tree> {
     let path = format!("{LEASES}/{name}");
     let found = match held {
         Some(lease) => Some(lease),
@@ -95,14 +101,14 @@ async fn renew(server: &State, client: &Local, name: &str, holder: &str, held: O
 }
 
 /// The kinds of webhooks that requests can get around if only some servers have them.
-fn webhooks(server: &State) -> Vec<&'static str> {
+fn webhooks(server: &ApiServerState) -> Vec<&'static str> {
     let audit = server.config.audit.as_ref().is_some_and(|audit| audit.webhook.is_some());
     let all = [("authorization", !server.config.authorization_webhooks.is_empty()), ("audit", audit)];
     all.into_iter().filter(|(_, has)| *has).map(|(kind, _)| kind).collect()
 }
 
 /// Warns about servers that lack a webhook of this one.
-async fn compare_webhooks(server: &State, client: &Local) {
+async fn compare_webhooks(server: &ApiServerState, client: &LoopbackClient) {
     let own = webhooks(server);
     if own.is_empty() {
         return;
@@ -131,7 +137,7 @@ fn lacks(lease: &Tree, webhook: &str, now: Timestamp) -> bool {
     !has && str_at(lease, "spec.renewTime").parse().is_ok_and(|renewed| now.duration_since(renewed) < SILENT)
 }
 
-async fn remove_old(server: &State, client: &Local) {
+async fn remove_old(server: &ApiServerState, client: &LoopbackClient) {
     let path = format!("{LEASES}?labelSelector={LABEL}%3D{COMPONENT}");
     let Some(list) = ask(client, Request::get(path), &Tree::Null).await else { return };
     let now = clock::now(&server.seams);
@@ -145,7 +151,7 @@ async fn remove_old(server: &State, client: &Local) {
 }
 
 /// The object in the answer, if the request succeeded.
-async fn ask(client: &Local, request: http::request::Builder, body: &Tree) -> Option<Tree> {
+async fn ask(client: &LoopbackClient, request: http::request::Builder, body: &Tree) -> Option<Tree> {
     let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
     let Ok(reply) = client.clone().oneshot(request.body(body).ok()?).await;
     let succeeded = reply.status().is_success();

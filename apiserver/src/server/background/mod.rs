@@ -20,12 +20,12 @@ mod trends;
 
 use crate::handlers::admission;
 use crate::handlers::custom;
-use crate::state::State;
+use crate::state::ApiServerState;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Starts all tasks that run until the server stops. The bootstrap objects exist at this point.
-pub(crate) fn start(server: &Arc<State>) {
+pub(crate) fn start(server: &Arc<ApiServerState>) {
     custom::start(server);
     // Upstream checks the types of policies in a controller.
     if !server.config.switches.is_standalone() {
@@ -51,7 +51,7 @@ pub(crate) fn start(server: &Arc<State>) {
     server.has_tasks.store(true, Ordering::Release);
 }
 
-async fn send_audit(server: Arc<State>) {
+async fn send_audit(server: Arc<ApiServerState>) {
     if let Some(webhook) = server.config.audit.as_ref().and_then(|audit| audit.webhook.as_ref()) {
         server.stopping.run_until_cancelled(webhook.run()).await;
     }
@@ -59,9 +59,9 @@ async fn send_audit(server: Arc<State>) {
 
 /// Starts a task, and starts it again after each panic.
 fn spawn<F: Future<Output = ()> + Send + 'static>(
-    server: &Arc<State>,
+    server: &Arc<ApiServerState>,
     name: &'static str,
-    run: fn(Arc<State>) -> F,
+    run: fn(Arc<ApiServerState>) -> F,
 ) {
     let server = server.clone();
     tokio::spawn(panics::retrying(name, move || run(server.clone())));

@@ -2,16 +2,16 @@
 //! the cluster needs.
 
 use crate::handlers::registry;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::ServedKind;
 use crate::resources::request::info::RequestInfo;
 use crate::resources::request::options::{FieldValidation, WriteOptions};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::State;
-use crate::state::context::Context;
-use access::bootstrap::{Reconciled, reconcile};
+use crate::state::ApiServerState;
+use crate::state::context::RequestContext;
+use access::bootstrap::{ReconcileOperation, reconcile};
 use kinds::flowcontrol::bootstrap as flow;
 use kinds::tree;
-use mvcc::{Entry, Key, Operation, Outcome, Precondition, Transaction};
+use mvcc::{CommandOutcome, Entry, Key, Precondition, Transaction, WriteOperation};
 use schema::Tree;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(super) const TOKEN_TRACKING: &str = "kube-apiserver-legacy-service-account-t
 pub(super) const FLOW_GROUP: &str = "flowcontrol.apiserver.k8s.io";
 
 /// Creates an object unless it exists. Retries until the store has a leader.
-pub(crate) async fn ensure(server: &Arc<State>, object: Tree) {
+pub(crate) async fn ensure(server: &Arc<ApiServerState>, object: Tree) {
     while !server.stopping.is_cancelled() {
         match create(server, object.clone()).await {
             Ok(()) => return,
@@ -43,7 +43,7 @@ pub(crate) async fn ensure(server: &Arc<State>, object: Tree) {
     }
 }
 
-async fn create(server: &Arc<State>, mut object: Tree) -> ApiResult<()> {
+async fn create(server: &Arc<ApiServerState>, mut object: Tree) -> ApiResult<()> {
     let (group, version) = split(tree::str_at(&object, "apiVersion"));
     let word = tree::str_at(&object, "kind").to_owned();
     let catalog = server.catalog();
@@ -64,12 +64,12 @@ async fn create(server: &Arc<State>, mut object: Tree) -> ApiResult<()> {
     if let Some(entry) = server.store.view().get(&key) {
         let stored = server.codec.tree(kind, &entry, entry.revision)?;
         match completed(kind, stored, &object) {
-            Reconciled::Keep => return Ok(()),
-            Reconciled::Update(tree) => {
-                let operation = Operation::Put(server.codec.object(kind, key, &tree)?);
+            ReconcileOperation::Keep => return Ok(()),
+            ReconcileOperation::Update(tree) => {
+                let operation = WriteOperation::Put(server.codec.object(kind, key, &tree)?);
                 return replace(server, &entry, operation).await;
             }
-            Reconciled::Recreate(_) => replace(server, &entry, Operation::Delete(key)).await?,
+            ReconcileOperation::Recreate(_) => replace(server, &entry, WriteOperation::Delete(key)).await?,
         }
     }
     let field_manager = if group == FLOW_GROUP { flow::FIELD_MANAGER } else { "" }.to_owned();
@@ -79,7 +79,7 @@ async fn create(server: &Arc<State>, mut object: Tree) -> ApiResult<()> {
 
 /// Decides what to do with an existing object. Endpoints of the API servers are set to their addresses, and missing parts of
 /// roles and bindings are restored. All other objects stay as users left them.
-fn completed(kind: &Kind, mut stored: Tree, shipped: &Tree) -> Reconciled {
+fn completed(kind: &ServedKind, mut stored: Tree, shipped: &Tree) -> ReconcileOperation {
     let parts: &[&str] = match kind.resource.plural.as_str() {
         "clusterroles" | "clusterrolebindings" | "roles" | "rolebindings" => {
             return reconcile(&stored, shipped);
@@ -89,21 +89,21 @@ fn completed(kind: &Kind, mut stored: Tree, shipped: &Tree) -> Reconciled {
         "configmaps" if tree::str_at(shipped, "metadata.name") == AUTHENTICATION => &["data"],
         "configmaps" if tree::str_at(shipped, "metadata.name") == TOKEN_TRACKING => {
             if has_valid_date(&stored) {
-                return Reconciled::Keep;
+                return ReconcileOperation::Keep;
             }
             &["data"]
         }
         "flowschemas" | "prioritylevelconfigurations" => {
             let revised = flow::of(shipped).and_then(|shipped| flow::revised(&stored, shipped));
-            return revised.map_or(Reconciled::Keep, Reconciled::Update);
+            return revised.map_or(ReconcileOperation::Keep, ReconcileOperation::Update);
         }
-        _ => return Reconciled::Keep,
+        _ => return ReconcileOperation::Keep,
     };
     if parts.iter().all(|part| tree::same_at(&stored, shipped, part)) {
-        return Reconciled::Keep;
+        return ReconcileOperation::Keep;
     }
     parts.iter().for_each(|part| tree::carry_over(&mut stored, shipped, part));
-    Reconciled::Update(stored)
+    ReconcileOperation::Update(stored)
 }
 
 /// Whether the ConfigMap has a valid date.
@@ -112,7 +112,11 @@ fn has_valid_date(stored: &Tree) -> bool {
 }
 
 /// Replaces or deletes the object if it has not changed since it was read.
-pub(crate) async fn replace(server: &State, entry: &Entry, operation: Operation) -> ApiResult<()> {
+pub(crate) async fn replace(
+    server: &ApiServerState,
+    entry: &Entry,
+    operation: WriteOperation,
+) -> ApiResult<()> {
     let transaction = Transaction {
         preconditions: vec![Precondition::AtRevision(entry.object.key.clone(), entry.revision)],
         operations: vec![operation],
@@ -120,8 +124,8 @@ pub(crate) async fn replace(server: &State, entry: &Entry, operation: Operation)
         origin: server.origin("repair"),
     };
     match server.store.propose(transaction).await {
-        Ok(Outcome::Applied { .. }) => Ok(()),
-        Ok(Outcome::Refused { .. }) => {
+        Ok(CommandOutcome::Applied { .. }) => Ok(()),
+        Ok(CommandOutcome::Refused { .. }) => {
             Err(ApiError::Unavailable("the object was changed by another writer".into()))
         }
         Err(error) => Err(ApiError::Unavailable(error.to_string())),
@@ -134,9 +138,9 @@ fn split(api_version: &str) -> (String, String) {
 }
 
 /// The context of a create request of the API server itself.
-fn context(server: &Arc<State>, kind: &Kind, object: &Tree) -> Context {
+fn context(server: &Arc<ApiServerState>, kind: &ServedKind, object: &Tree) -> RequestContext {
     let namespace = tree::str_at(object, "metadata.namespace").to_owned();
-    let attributes = access::rbac::Attributes {
+    let attributes = access::rbac::RequestAttributes {
         is_resource: true,
         verb: "create".into(),
         group: kind.resource.group.clone(),
@@ -145,5 +149,5 @@ fn context(server: &Arc<State>, kind: &Kind, object: &Tree) -> Context {
         resource: kind.resource.plural.clone(),
         ..Default::default()
     };
-    Context::of_server(server, RequestInfo::from(attributes))
+    RequestContext::of_server(server, RequestInfo::from(attributes))
 }

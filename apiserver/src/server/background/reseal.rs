@@ -1,8 +1,8 @@
 //! Writes objects again that are not encrypted as a new object would be. Their content stays, so admission is not asked.
 
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::State;
-use mvcc::{Key, Operation, Outcome, Precondition, Transaction};
+use crate::state::ApiServerState;
+use mvcc::{CommandOutcome, Key, Precondition, Transaction, WriteOperation};
 
 /// The limits of one transaction. Small ones rarely conflict with other writers, and do not delay them.
 const OBJECTS_MAX: usize = 32;
@@ -11,7 +11,7 @@ const BYTES_MAX: usize = 1 << 20;
 const PASSES_MAX: usize = 50;
 
 /// Returns the number of objects that it has written.
-pub(crate) async fn all(server: &State) -> ApiResult<usize> {
+pub(crate) async fn all(server: &ApiServerState) -> ApiResult<usize> {
     let unavailable = |error: &dyn std::fmt::Display| ApiError::Unavailable(error.to_string());
     let mut written = 0;
     for _ in 0..PASSES_MAX {
@@ -25,7 +25,7 @@ pub(crate) async fn all(server: &State) -> ApiResult<usize> {
         }
         while let Some(transaction) = next(server, &mut stale)? {
             let outcome = server.store.propose(transaction).await.map_err(|error| unavailable(&error))?;
-            if let Outcome::Applied { entries, .. } = outcome {
+            if let CommandOutcome::Applied { entries, .. } = outcome {
                 written += entries.len();
             }
         }
@@ -33,7 +33,7 @@ pub(crate) async fn all(server: &State) -> ApiResult<usize> {
     Err(ApiError::Timeout("other servers keep writing with another key".into()))
 }
 
-fn next(server: &State, stale: &mut Vec<Key>) -> ApiResult<Option<Transaction>> {
+fn next(server: &ApiServerState, stale: &mut Vec<Key>) -> ApiResult<Option<Transaction>> {
     let (view, mut bytes) = (server.store.view(), 0);
     let mut transaction = Transaction { origin: server.origin("encrypt"), ..Transaction::default() };
     while transaction.operations.len() < OBJECTS_MAX
@@ -44,7 +44,7 @@ fn next(server: &State, stale: &mut Vec<Key>) -> ApiResult<Option<Transaction>> 
             continue;
         };
         bytes += entry.object.cost();
-        transaction.operations.push(Operation::Put(server.codec.resealed(&entry.object)?));
+        transaction.operations.push(WriteOperation::Put(server.codec.resealed(&entry.object)?));
         transaction.preconditions.push(Precondition::AtRevision(key, entry.revision));
     }
     Ok((bytes > 0).then_some(transaction))

@@ -6,15 +6,15 @@
 use super::{api_services, flow_table};
 use crate::resources::catalog::DEFINITIONS;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::State;
+use crate::state::ApiServerState;
 use crate::state::context::panicked;
 use crate::state::saved::SavedStates;
-use mvcc::{Origin, Revision};
-use raft_store::{ProposeError, Rewound};
+use mvcc::{Revision, WriteOrigin};
+use raft_store::{ProposeError, RewindSummary};
 use std::sync::{Arc, PoisonError};
 
 /// Answers the requests until the server stops.
-pub(super) async fn run(server: Arc<State>) {
+pub(super) async fn run(server: Arc<ApiServerState>) {
     let Some(saved) = &server.saved else { return };
     let requests = saved.requests.lock().unwrap_or_else(PoisonError::into_inner).take();
     let Some(mut requests) = requests else { return };
@@ -27,11 +27,11 @@ pub(super) async fn run(server: Arc<State>) {
 }
 
 async fn reset(
-    server: &State,
+    server: &ApiServerState,
     saved: &SavedStates,
     name: &str,
-    origin: Arc<Origin>,
-) -> ApiResult<(Rewound, Revision)> {
+    origin: Arc<WriteOrigin>,
+) -> ApiResult<(RewindSummary, Revision)> {
     let earlier = saved.get(name)?.view;
     let failed = |error: ProposeError| {
         ApiError::Unavailable(format!(

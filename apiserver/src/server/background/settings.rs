@@ -3,28 +3,28 @@
 use crate::resources::settings;
 use crate::server::ApiServer;
 use crate::server::background::objects::ensure;
-use crate::state::State;
-use kinds::Gates;
+use crate::state::ApiServerState;
+use kinds::FeatureGates;
 use mvcc::Interest;
 use raft_store::WatchEnd;
 use std::sync::Arc;
 
 impl ApiServer {
     /// The feature gates that the settings of the cluster enable.
-    pub fn gates(&self) -> Gates {
+    pub fn gates(&self) -> FeatureGates {
         self.inner.catalog().gates
     }
 
     /// Returns when the gates are no longer these.
-    pub async fn gates_changed(&self, gates: Gates) {
+    pub async fn gates_changed(&self, gates: FeatureGates) {
         // `prepare` sends once the roles of the new gates exist. The sender lives as long as `self`.
         drop(self.inner.defined.subscribe().wait_for(|_| self.gates() != gates).await);
     }
 }
 
 /// Runs until the server stops.
-pub(crate) async fn run(server: Arc<State>) {
-    let mut prepared = Gates::default();
+pub(crate) async fn run(server: Arc<ApiServerState>) {
+    let mut prepared = FeatureGates::default();
     loop {
         let view = server.store.view();
         server.apply_settings(&view);
@@ -46,12 +46,12 @@ pub(crate) async fn run(server: Arc<State>) {
 }
 
 /// Creates the roles of the enabled gates, and has the APIServices follow the catalog. Controllers wait for the latter.
-async fn prepare(server: Arc<State>) {
+async fn prepare(server: Arc<ApiServerState>) {
     while server.store.until_rewind(create_roles(&server)).await.is_none() {}
     server.defined.send_modify(|_| {});
 }
 
-async fn create_roles(server: &Arc<State>) {
+async fn create_roles(server: &Arc<ApiServerState>) {
     let gates = server.catalog().gates.enabled();
     let objects = Vec::from_iter(gates.flat_map(|gate| access::bootstrap::objects_of(gate.roles)));
     for object in objects {

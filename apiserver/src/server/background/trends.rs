@@ -4,20 +4,20 @@ use crate::filters::metrics::trends::{NODE_SECONDS, RequestTotals, SERVER_SECOND
 use crate::handlers::connect::usage;
 use crate::resources::clock;
 use crate::resources::request::info;
-use crate::resources::request::query::Query;
-use crate::state::State;
-use crate::state::context::Context;
+use crate::resources::request::query::QueryParams;
+use crate::state::ApiServerState;
+use crate::state::context::RequestContext;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Runs until the server stops.
-pub(crate) async fn run(server: Arc<State>) {
+pub(crate) async fn run(server: Arc<ApiServerState>) {
     let both = futures::future::join(sample_server(&server), sample_nodes(&server));
     server.stopping.run_until_cancelled(both).await;
 }
 
-async fn sample_server(server: &State) {
+async fn sample_server(server: &ApiServerState) {
     let read = || (Instant::now(), RequestTotals::of(&server.metrics), server.store.view().revision());
     let mut last = read();
     loop {
@@ -35,7 +35,7 @@ async fn sample_server(server: &State) {
     }
 }
 
-async fn sample_nodes(server: &Arc<State>) {
+async fn sample_nodes(server: &Arc<ApiServerState>) {
     if !server.config.resource_metrics {
         return;
     }
@@ -43,7 +43,8 @@ async fn sample_nodes(server: &Arc<State>) {
     sleep(Duration::from_secs(2 * SERVER_SECONDS)).await;
     loop {
         let pause = sleep(Duration::from_secs(NODE_SECONDS));
-        let context = Context::of_server(server, info::parse("GET", "/api/v1/nodes", &Query::default()));
+        let context =
+            RequestContext::of_server(server, info::parse("GET", "/api/v1/nodes", &QueryParams::default()));
         server.metrics.trends.add_nodes(context.now.as_second(), usage::of_nodes(&context).await);
         drop(context);
         pause.await;

@@ -1,27 +1,27 @@
 //! Collects the facts about a request for the audit log and the metrics. Every response passes through
-//! [`Record::finish`] last, and the record has no influence on its content.
+//! [`RequestRecord::finish`] last, and the record has no influence on its content.
 
 mod response;
 pub(crate) mod token_use;
 
-use self::response::Content;
+use self::response::AuditedBody;
 use crate::filters::audit::{
-    self, EventDraft, Level, RequestFacts, ResponseFacts, SourceAddresses, Stage, redact,
+    self, AuditEventDraft, AuditLevel, AuditStage, AuditedRequest, AuditedResponse, SourceAddresses, redact,
 };
-use crate::filters::bodies::{MemoryShare, RequestMemory, Streamed};
-use crate::filters::flow_control::{ActiveSchema, SeatGuard, WatchGuard};
-use crate::filters::metrics::activity::Client;
-use crate::filters::metrics::{Labels, Latency};
-use crate::filters::parties::Share;
-use crate::filters::traces::Trace;
-use crate::resources::catalog::Kind;
+use crate::filters::bodies::{MemoryShare, RequestMemory, StreamedResponse};
+use crate::filters::flow_control::{ActiveFlowSchema, SeatGuard, WatchGuard};
+use crate::filters::metrics::activity::ClientActivity;
+use crate::filters::metrics::{RequestLabels, RequestLatency};
+use crate::filters::parties::ShareGuard;
+use crate::filters::traces::RequestTrace;
+use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
 use crate::resources::encoding::negotiate;
-use crate::resources::encoding::negotiate::Format;
-use crate::resources::encoding::reply::Reply;
+use crate::resources::encoding::negotiate::MediaFormat;
+use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::info::RequestInfo;
-use crate::resources::request::query::Query;
-use crate::state::State;
+use crate::resources::request::query::QueryParams;
+use crate::state::ApiServerState;
 use access::{UserInfo, rbac};
 use axum::body::Body;
 use bytes::Bytes;
@@ -49,46 +49,46 @@ pub(crate) struct ConnectionRecord(Arc<Mutex<Option<StreamRecord>>>);
 /// A request body, for the audit log.
 struct RequestBody {
     bytes: Bytes,
-    format: Option<Format>,
-    kind: Arc<Kind>,
+    format: Option<MediaFormat>,
+    kind: Arc<ServedKind>,
 }
 
 /// The facts about one request that the audit log and the metrics report.
-pub(crate) struct Record {
-    server: Arc<State>,
+pub(crate) struct RequestRecord {
+    server: Arc<ApiServerState>,
     audit_id: HeaderValue,
     began: Duration,
-    labels: Option<Labels>,
+    labels: Option<RequestLabels>,
     /// `Some(mutating)` while the request counts as in flight.
     in_flight: Option<bool>,
     is_stream: bool,
     /// How long the request waited for its seats.
     waited: Duration,
     is_answered: bool,
-    draft: Option<EventDraft>,
+    draft: Option<AuditEventDraft>,
     sent: Option<RequestBody>,
     /// The kind of the response, if the audit log may record it. Other pages have sign-in codes, tokens and keys.
-    shown: Option<Arc<Kind>>,
+    shown: Option<Arc<ServedKind>>,
     granted: Option<SeatGuard>,
     /// The memory for the body, which the audit log parses again.
     pub(crate) share: MemoryShare,
     /// `None` for a request of this process and for an item of a transaction.
-    pub(crate) connection: Option<listener::Connection>,
+    pub(crate) connection: Option<listener::TrackedConnection>,
     /// Count the request as open, and as a stream to its node, until its response has ended.
     pub(crate) memory: Option<Arc<RequestMemory>>,
-    pub(crate) node_stream: Option<Share>,
+    pub(crate) node_stream: Option<ShareGuard>,
     /// The flow schema and priority level that admitted or rejected the request.
-    flows: Option<Arc<ActiveSchema>>,
+    flows: Option<Arc<ActiveFlowSchema>>,
     /// Counts the request as a watch until it ends.
     watched: Option<WatchGuard>,
     /// The sender, and whether it asks for a list.
-    client: Option<(Arc<Client>, bool)>,
-    traced: Option<(Arc<Trace>, Arc<RequestInfo>, Arc<UserInfo>)>,
+    client: Option<(Arc<ClientActivity>, bool)>,
+    traced: Option<(Arc<RequestTrace>, Arc<RequestInfo>, Arc<UserInfo>)>,
 }
 
-impl Record {
+impl RequestRecord {
     /// The record is boxed, because it is large and passes through several futures.
-    pub(crate) fn new(server: Arc<State>, audit_id: HeaderValue) -> Box<Self> {
+    pub(crate) fn new(server: Arc<ApiServerState>, audit_id: HeaderValue) -> Box<Self> {
         let began = server.seams.clock.now();
         Box::new(Self {
             server,
@@ -115,12 +115,17 @@ impl Record {
     }
 
     /// Records what the request asks for, and counts it as in flight.
-    pub(crate) fn is_about(&mut self, info: &RequestInfo, kind: Option<&Arc<Kind>>, query: &Query) {
+    pub(crate) fn is_about(
+        &mut self,
+        info: &RequestInfo,
+        kind: Option<&Arc<ServedKind>>,
+        query: &QueryParams,
+    ) {
         self.is_stream = info.is_long_running();
         // A report about the history is no object, and shows values in other places.
         self.shown =
             kind.filter(|_| self.server.config.audit.is_some() && query.first("history").is_none()).cloned();
-        self.labels = Some(Labels::of(info, kind, query.first("dryRun").is_some()));
+        self.labels = Some(RequestLabels::of(info, kind, query.first("dryRun").is_some()));
         if !self.is_stream {
             let mutating = matches!(
                 &*info.verb,
@@ -151,7 +156,7 @@ impl Record {
             self.server.metrics.activity.lists.count(&[&user.name, program, &info.resource, &info.namespace]);
         }
         let Some(audit) = &self.server.config.audit else { return };
-        let arrival = RequestFacts {
+        let arrival = AuditedRequest {
             audit_id: self.audit_id.clone(),
             uri: uri.clone(),
             info: info.clone(),
@@ -168,7 +173,12 @@ impl Record {
     }
 
     /// Sends a trace with the response.
-    pub(crate) fn set_trace(&mut self, trace: &Arc<Trace>, info: &Arc<RequestInfo>, user: &Arc<UserInfo>) {
+    pub(crate) fn set_trace(
+        &mut self,
+        trace: &Arc<RequestTrace>,
+        info: &Arc<RequestInfo>,
+        user: &Arc<UserInfo>,
+    ) {
         self.traced = Some((trace.clone(), info.clone(), user.clone()));
     }
 
@@ -180,14 +190,14 @@ impl Record {
     }
 
     /// Records the result of authorization.
-    pub(crate) fn set_authorization(&mut self, decision: rbac::Decision) {
+    pub(crate) fn set_authorization(&mut self, decision: rbac::AuthorizationDecision) {
         if let Some(draft) = &mut self.draft {
             draft.set_authorization(decision);
         }
     }
 
     /// Records the flow schema and priority level, if the request has them.
-    pub(crate) fn set_flows(&mut self, flows: Option<Arc<ActiveSchema>>) {
+    pub(crate) fn set_flows(&mut self, flows: Option<Arc<ActiveFlowSchema>>) {
         self.flows = flows;
     }
 
@@ -203,12 +213,12 @@ impl Record {
     }
 
     /// Keeps the request body if the audit policy records it.
-    pub(crate) fn sends(&mut self, kind: &Arc<Kind>, content_type: &str, bytes: &Bytes) {
-        let wanted = self.draft.as_ref().is_some_and(|draft| draft.decision.level >= Level::Request);
+    pub(crate) fn sends(&mut self, kind: &Arc<ServedKind>, content_type: &str, bytes: &Bytes) {
+        let wanted = self.draft.as_ref().is_some_and(|draft| draft.decision.level >= AuditLevel::Request);
         if wanted && !self.is_stream && !bytes.is_empty() {
             let is_apply = content_type.starts_with("application/apply-patch+yaml");
             let format =
-                if is_apply { Some(Format::Yaml) } else { negotiate::body_format(content_type).ok() };
+                if is_apply { Some(MediaFormat::Yaml) } else { negotiate::body_format(content_type).ok() };
             self.sent = Some(RequestBody { bytes: bytes.clone(), format, kind: kind.clone() });
         }
     }
@@ -216,7 +226,7 @@ impl Record {
     /// Records the annotations that admission has added.
     pub(crate) fn set_annotations(&mut self, mut annotations: Vec<(String, String)>) {
         if let Some(draft) = &mut self.draft {
-            if draft.decision.level < Level::Request {
+            if draft.decision.level < AuditLevel::Request {
                 annotations.retain(|(key, _)| !key.starts_with(redact::PATCH_PREFIX));
             }
             draft.set_annotations(annotations);
@@ -240,10 +250,10 @@ impl Record {
     /// Records the response in metrics and audit log, and returns it.
     pub(crate) async fn finish(
         mut self: Box<Self>,
-        mut reply: Reply,
+        mut reply: ApiResponse,
         failure: Option<Tree>,
         panicked: bool,
-    ) -> Reply {
+    ) -> ApiResponse {
         let (code, ended) = (reply.status().as_u16(), self.server.seams.clock.now());
         let (granted, share) = (self.granted.take(), std::mem::take(&mut self.share));
         self.is_answered = true;
@@ -252,14 +262,14 @@ impl Record {
         }
         if let Some(labels) = &self.labels {
             let whole = ended.saturating_sub(self.began);
-            let took = Latency { whole, waited: self.waited };
+            let took = RequestLatency { whole, waited: self.waited };
             self.server.metrics.answered(labels, code, (!self.is_stream).then_some(took));
             reply = self.charge(reply, whole);
         }
         self.send_trace(code);
         let streams = self.is_stream && failure.is_none();
         if streams {
-            self.write_event(Stage::ResponseStarted, code, None, None, ended);
+            self.write_event(AuditStage::ResponseStarted, code, None, None, ended);
             if let Some(labels) = &self.labels {
                 self.server.metrics.streams(labels, 1);
             }
@@ -270,16 +280,16 @@ impl Record {
             }
             return reply.map(|body| Body::new(GuardedBody { body, _kept: streaming }));
         }
-        let stage = if panicked { Stage::Panic } else { Stage::ResponseComplete };
-        if self.draft.as_ref().is_some_and(|draft| draft.decision.level >= Level::Request) {
+        let stage = if panicked { AuditStage::Panic } else { AuditStage::ResponseComplete };
+        if self.draft.as_ref().is_some_and(|draft| draft.decision.level >= AuditLevel::Request) {
             let server = self.server.clone();
             let writing = Box::pin(self.write_with_bodies(stage, &share, reply, failure.as_ref()));
             reply = server.bodies.run(&share, writing).await;
         } else {
             self.write_event(stage, code, failure.as_ref(), None, ended);
         }
-        let is_streamed =
-            reply.extensions().get::<Streamed>().is_some() && reply.body().size_hint().exact().is_none();
+        let is_streamed = reply.extensions().get::<StreamedResponse>().is_some()
+            && reply.body().size_hint().exact().is_none();
         let connection = self.connection.take().filter(|_| !is_streamed);
         let reply = reply.map(|body| self.server.bodies.send(&share, connection, body));
         // A response of unknown length holds its seats while it is sent.
@@ -291,29 +301,29 @@ impl Record {
 
     async fn write_with_bodies(
         &mut self,
-        stage: Stage,
+        stage: AuditStage,
         share: &MemoryShare,
-        reply: Reply,
+        reply: ApiResponse,
         failure: Option<&Tree>,
-    ) -> Reply {
+    ) -> ApiResponse {
         let ((parts, mut body), mut tree) = (reply.into_parts(), None);
-        let draft = self.draft.as_mut().filter(|draft| draft.decision.level == Level::RequestResponse);
+        let draft = self.draft.as_mut().filter(|draft| draft.decision.level == AuditLevel::RequestResponse);
         if let Some((draft, kind)) = draft.zip(self.shown.as_ref()) {
             let count = |read| self.server.bodies.send(share, self.connection.clone(), read);
             let content;
             (body, content) = response::read(&parts.headers, body, count).await;
             match content {
-                Content::Whole(whole) => tree = Some(redact::body(&kind.resource.plural, whole)),
-                Content::TooLarge => draft.mark_truncated(),
-                Content::Unreadable => {}
+                AuditedBody::Whole(whole) => tree = Some(redact::body(&kind.resource.plural, whole)),
+                AuditedBody::TooLarge => draft.mark_truncated(),
+                AuditedBody::Unreadable => {}
             }
         }
         self.write_event(stage, parts.status.as_u16(), failure, tree.as_ref(), self.server.seams.clock.now());
-        Reply::from_parts(parts, body)
+        ApiResponse::from_parts(parts, body)
     }
 
     /// Counts the request for its client. A list of unknown length is counted while it is sent.
-    fn charge(&mut self, reply: Reply, took: Duration) -> Reply {
+    fn charge(&mut self, reply: ApiResponse, took: Duration) -> ApiResponse {
         let Some((client, is_list)) = self.client.take() else { return reply };
         client.answered(reply.status().as_u16(), took, is_list);
         if !is_list {
@@ -348,7 +358,7 @@ impl Record {
 
     fn write_event(
         &self,
-        stage: Stage,
+        stage: AuditStage,
         code: u16,
         status: Option<&Tree>,
         response: Option<&Tree>,
@@ -356,12 +366,12 @@ impl Record {
     ) {
         let (Some(audit), Some(draft)) = (&self.server.config.audit, &self.draft) else { return };
         let request = self.sent.as_ref().and_then(RequestBody::tree);
-        let outcome = ResponseFacts { code, status, request: request.as_ref(), response };
+        let outcome = AuditedResponse { code, status, request: request.as_ref(), response };
         audit.record(draft, stage, Some(&outcome), clock::timestamp(at));
     }
 }
 
-impl Drop for Record {
+impl Drop for RequestRecord {
     fn drop(&mut self) {
         if let Some(mutating) = self.in_flight {
             self.server.metrics.in_flight(mutating, -1);
@@ -375,10 +385,10 @@ impl Drop for Record {
 impl RequestBody {
     fn tree(&self) -> Option<Tree> {
         let tree = match self.format {
-            Some(Format::Protobuf) => {
+            Some(MediaFormat::Protobuf) => {
                 crate::resources::encoding::protobuf::decode(&self.kind.schema, &self.bytes).ok()
             }
-            Some(Format::Yaml) => schema::decode::yaml(&self.bytes).ok().map(|(tree, _)| tree),
+            Some(MediaFormat::Yaml) => schema::decode::yaml(&self.bytes).ok().map(|(tree, _)| tree),
             // Only what was weighed as YAML is read as YAML.
             _ => schema::decode::json(&self.bytes).ok().map(|(tree, _)| tree),
         };
@@ -388,14 +398,14 @@ impl RequestBody {
 
 /// A long-running request whose response has started. When it is dropped, the request has ended.
 struct StreamRecord {
-    record: Box<Record>,
+    record: Box<RequestRecord>,
     code: u16,
 }
 
 impl Drop for StreamRecord {
     fn drop(&mut self) {
         let now = self.record.server.seams.clock.now();
-        self.record.write_event(Stage::ResponseComplete, self.code, None, None, now);
+        self.record.write_event(AuditStage::ResponseComplete, self.code, None, None, now);
         if let Some(labels) = &self.record.labels {
             self.record.server.metrics.streams(labels, -1);
         }

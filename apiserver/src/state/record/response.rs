@@ -16,7 +16,7 @@ use std::io::Read as _;
 const BYTES_MAX: usize = 3584 << 10;
 
 /// What the audit log gets of a response.
-pub(super) enum Content {
+pub(super) enum AuditedBody {
     Whole(Tree),
     /// It is broken, or in a format without objects.
     Unreadable,
@@ -29,28 +29,28 @@ pub(super) async fn read(
     headers: &HeaderMap,
     mut body: Body,
     count: impl FnOnce(Body) -> Body,
-) -> (Body, Content) {
+) -> (Body, AuditedBody) {
     if body.size_hint().lower() > BYTES_MAX as u64 {
-        return (body, Content::TooLarge);
+        return (body, AuditedBody::TooLarge);
     }
     // Each piece is dropped before the next, because a list waits until its pieces are written.
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         let Ok(frame) = frame else {
             let broken = futures::stream::iter([frame.map(|_| Bytes::new())]);
-            return (Body::from_stream(broken), Content::Unreadable);
+            return (Body::from_stream(broken), AuditedBody::Unreadable);
         };
         bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
         if bytes.len() > BYTES_MAX {
             let all = count(Body::from(bytes)).into_data_stream().chain(body.into_data_stream());
-            return (Body::from_stream(all), Content::TooLarge);
+            return (Body::from_stream(all), AuditedBody::TooLarge);
         }
     }
     let content = bodies::pass(bytes.len(), || decode(headers, &bytes));
-    (Body::from(bytes), content.unwrap_or(Content::Unreadable))
+    (Body::from(bytes), content.unwrap_or(AuditedBody::Unreadable))
 }
 
-fn decode(headers: &HeaderMap, bytes: &[u8]) -> Option<Content> {
+fn decode(headers: &HeaderMap, bytes: &[u8]) -> Option<AuditedBody> {
     let mut plain = Vec::new();
     let bytes = if headers.contains_key(CONTENT_ENCODING) {
         GzDecoder::new(bytes).take(BYTES_MAX as u64 + 1).read_to_end(&mut plain).ok()?;
@@ -59,7 +59,7 @@ fn decode(headers: &HeaderMap, bytes: &[u8]) -> Option<Content> {
         bytes
     };
     if bytes.len() > BYTES_MAX {
-        return Some(Content::TooLarge);
+        return Some(AuditedBody::TooLarge);
     }
     let media = headers.get(CONTENT_TYPE)?.to_str().ok()?;
     let tree = if media.starts_with("application/vnd.kubernetes.protobuf") {
@@ -69,5 +69,5 @@ fn decode(headers: &HeaderMap, bytes: &[u8]) -> Option<Content> {
     } else {
         serde_json::from_slice(bytes).ok()
     };
-    tree.map(Content::Whole)
+    tree.map(AuditedBody::Whole)
 }

@@ -4,9 +4,9 @@
 //! Upstream: `pkg/serviceaccount`.
 
 use crate::resources::clock;
-use crate::state::State;
-use crate::state::context::Warnings;
-use access::tokens::legacy::{AUTO_GENERATED, LAST_USED, TokenSecret};
+use crate::state::ApiServerState;
+use crate::state::context::ResponseWarnings;
+use access::tokens::legacy::{AUTO_GENERATED, LAST_USED, LegacyTokenSecret};
 use access::{UserInfo, groups, users};
 use axum::body::Body;
 use http::Request;
@@ -19,7 +19,11 @@ use tower::ServiceExt as _;
 const COMPONENT: &str = "kube-apiserver";
 
 /// Records the use of a valid token, and warns if it was generated automatically.
-pub(crate) async fn note(server: &Arc<State>, used: &TokenSecret, warnings: &Warnings) {
+pub(crate) async fn note(
+    server: &Arc<ApiServerState>,
+    used: &LegacyTokenSecret,
+    warnings: &ResponseWarnings,
+) {
     if used.auto_generated {
         warnings.add(AUTO_GENERATED);
     }
@@ -27,9 +31,9 @@ pub(crate) async fn note(server: &Arc<State>, used: &TokenSecret, warnings: &War
 }
 
 /// Records the day on which a token was used, valid or not. This writes once a day at most.
-pub(crate) async fn note_day(server: &Arc<State>, used: &TokenSecret) {
+pub(crate) async fn note_day(server: &Arc<ApiServerState>, used: &LegacyTokenSecret) {
     let Some(day) = used.day_to_note(clock::now(&server.seams)) else { return };
-    let TokenSecret { namespace, name, .. } = used;
+    let LegacyTokenSecret { namespace, name, .. } = used;
     let client = server.client(UserInfo::authenticated(users::APISERVER, &[groups::MASTERS]), COMPONENT);
     let label = json!({"metadata": {"labels": {LAST_USED: day}}});
     let request = Request::patch(format!("/api/v1/namespaces/{namespace}/secrets/{name}"))

@@ -1,6 +1,6 @@
 //! The loop that accepts connections starts again after a panic.
 
-use super::{Config, EVERYTHING, Server, Signer, TcpStream};
+use super::{ApiServerConfig, EVERYTHING, Server, ServiceAccountSigner, TcpStream};
 use std::thread::ThreadId;
 use tracing::span::{Attributes, Id, Record};
 
@@ -30,7 +30,8 @@ impl tracing::Subscriber for PanickingLog {
 async fn after_a_panic_old_and_new_connections_are_served() {
     // The other tests of this program run on other threads.
     tracing::subscriber::set_global_default(PanickingLog(std::thread::current().id())).unwrap();
-    let has_64_anonymous_places = Config { memory_bytes: 64 << 20, ..Config::new(Signer::generate()) };
+    let has_64_anonymous_places =
+        ApiServerConfig { memory_bytes: 64 << 20, ..ApiServerConfig::new(ServiceAccountSigner::generate()) };
     let server = Server::start_as(has_64_anonymous_places, EVERYTHING).await;
     let (mut old, mut silent) = (server.client("old").await, Vec::new());
     while panics::count("listener") == 0 {

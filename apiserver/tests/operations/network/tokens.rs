@@ -1,7 +1,7 @@
 //! The requests that wait for a token webhook are shared by address.
 
-use super::{Client, Config, EVERYTHING, Server, Signer, TcpListener, json};
-use apiserver::{Remotes, TokenWebhook};
+use super::{ApiServerConfig, Client, EVERYTHING, Server, ServiceAccountSigner, TcpListener, json};
+use apiserver::{ExternalAuthenticators, TokenWebhook};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::net::TcpSocket;
 #[tokio::test]
 async fn an_address_cannot_fill_the_memory_while_the_token_webhook_is_silent() {
     let (silent, folder) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), tempfile::tempdir().unwrap());
-    let authority = access::pki::Authority::create("hook", jiff::Timestamp::now()).unwrap();
+    let authority = access::pki::CertificateAuthority::create("hook", jiff::Timestamp::now()).unwrap();
     std::fs::write(folder.path().join("ca"), authority.certificate_pem()).unwrap();
     let cluster = json!({"server": format!("https://{}/", silent.local_addr().unwrap()), "certificate-authority": "ca"});
     let file = json!({
@@ -20,8 +20,12 @@ async fn an_address_cannot_fill_the_memory_while_the_token_webhook_is_silent() {
     let kubeconfig = folder.path().join("hook");
     std::fs::write(&kubeconfig, file.to_string()).unwrap();
     let webhook = TokenWebhook { kubeconfig, version: "v1".to_owned(), cache_ttl: Duration::ZERO };
-    let remotes = Remotes::new(&[], Some(&webhook)).unwrap();
-    let server = Server::start_as(Config { remotes, ..Config::new(Signer::generate()) }, EVERYTHING).await;
+    let remotes = ExternalAuthenticators::new(&[], Some(&webhook)).unwrap();
+    let server = Server::start_as(
+        ApiServerConfig { remotes, ..ApiServerConfig::new(ServiceAccountSigner::generate()) },
+        EVERYTHING,
+    )
+    .await;
 
     let code = async |mut client: Client, token: String| {
         client.send("GET /api", &[("authorization", &format!("Bearer {token}"))], "").await.unwrap().0

@@ -3,11 +3,11 @@
 use super::{SHOP, UNDELETE_SHOP, move_in, move_out};
 use crate::loopback::must;
 use crate::{NONE, object, server};
-use api_objects::copies::{self, LOCK};
+use api_objects::datasets::{self, LOCK};
 use api_objects::directories::{self, KEPT, PROVISIONED_BY, PROVISIONER, RECLAIMING, RELEASED};
 use api_objects::ids;
 use api_objects::volume_backups::{INTERVAL, STATUS};
-use apiserver::{ApiServer, Local};
+use apiserver::{ApiServer, LoopbackClient};
 use json_tree::{Value, json};
 use tower::ServiceExt as _;
 
@@ -19,8 +19,8 @@ const UNDELETE_CLAIM: &str = "/kontiki/v1/undelete?namespace=shop&resource=persi
 
 struct Shop {
     api: ApiServer,
-    admin: Local,
-    tenant: Local,
+    admin: LoopbackClient,
+    tenant: LoopbackClient,
     /// The first uid of the claim.
     owner: String,
 }
@@ -49,7 +49,7 @@ impl Shop {
                 "claimRef": {"namespace": "shop", "name": "data", "uid": owner},
             },
         });
-        copies::VolumeCopy { volume: ids::VolumeName::new("pvc-a"), copy: copy.map(ids::CopyId::new) }
+        datasets::Dataset { volume: ids::VolumeName::new("pvc-a"), copy: copy.map(ids::DatasetId::new) }
             .assign(&mut volume, "n");
         must(&admin, 201, "POST", "/api/v1/persistentvolumes", &volume).await;
         Self { api, admin, tenant, owner: owner.as_str().expect("a uid").to_owned() }
@@ -72,7 +72,7 @@ impl Shop {
     }
 
     /// Undeletes the claim, and returns `bound`, `waits` or `empty` with the warnings.
-    async fn undelete(&self, user: &Local) -> String {
+    async fn undelete(&self, user: &LoopbackClient) -> String {
         let report = must(user, 200, "POST", UNDELETE_CLAIM, NONE).await;
         let claim = must(&self.admin, 200, "GET", CLAIM, NONE).await;
         let volume = crate::send(&self.admin, "GET", VOLUME, NONE).await.1;
@@ -253,7 +253,7 @@ async fn a_copy_comes_back_without_the_lock_of_an_earlier_operation() {
     shop.reclaim().await;
     assert_eq!(shop.undelete(&shop.tenant).await, "bound []");
     let volume = must(&shop.admin, 200, "GET", VOLUME, NONE).await;
-    assert_eq!(copies::VolumeCopy::of(&volume).and_then(|place| place.copy).as_deref(), Some("a1"));
+    assert_eq!(datasets::Dataset::of(&volume).and_then(|place| place.copy).as_deref(), Some("a1"));
     assert_eq!(directories::annotation(&volume, LOCK), None);
 }
 
@@ -275,7 +275,7 @@ async fn the_interval_of_a_claim_is_checked() {
 
 #[tokio::test]
 async fn a_drain_is_told_how_to_move_a_volume() {
-    let shop = Shop::with_copy(PROVISIONER, "Delete", Some(copies::FIRST)).await;
+    let shop = Shop::with_copy(PROVISIONER, "Delete", Some(datasets::FIRST)).await;
     let pods = format!("{SHOP}/pods");
     crate::send(
         &shop.admin,
@@ -294,7 +294,7 @@ async fn a_drain_is_told_how_to_move_a_volume() {
             http::Request::post(format!("{pods}/{name}/eviction")).header("content-type", "application/json");
         let request = request.body(axum::body::Body::from(eviction.to_string())).expect("a request");
         let reply = shop.admin.clone().oneshot(request).await.expect("never fails");
-        let warnings = apiserver::Client::warnings(reply.headers()).concat();
+        let warnings = apiserver::RemoteApiClient::warnings(reply.headers()).concat();
         assert_eq!(reply.status(), 201);
         assert_eq!(warnings.ends_with("kontiki volume move --from-node n"), is_cordoned, "{warnings}");
     }

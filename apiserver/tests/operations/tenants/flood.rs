@@ -3,13 +3,13 @@
 use super::{MAPS, ONE, SHOP, UNDELETE_ONE, UNDELETE_SHOP, bound, move_in, move_out, write};
 use crate::loopback::{must, send};
 use crate::{NONE, assert_says, map, until};
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
 use api_objects::directories;
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient};
 use json_tree::json;
-use raft_store::past::Retention;
-use raft_store::{Options, Seams, Store};
+use raft_store::history::HistoryRetention;
+use raft_store::{Env, Store, StoreOptions};
 use std::time::Duration;
 
 const SECRET: &str = "/api/v1/namespaces/shop/secrets/password";
@@ -19,17 +19,17 @@ const VOLUME: &str = "/api/v1/persistentvolumes/disk";
 struct Cluster {
     api: ApiServer,
     store: Store,
-    admin: Local,
+    admin: LoopbackClient,
     /// An editor of the namespace `default`.
-    eve: Local,
+    eve: LoopbackClient,
     _data: tempfile::TempDir,
 }
 
 impl Cluster {
     async fn start() -> Self {
         let data = tempfile::tempdir().expect("a folder");
-        let store = Store::open(Options::in_dir(data.path()), Seams::system()).await.expect("a store");
-        let api = ApiServer::new(Config::new(Signer::generate()), store.clone());
+        let store = Store::open(StoreOptions::in_dir(data.path()), Env::system()).await.expect("a store");
+        let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store.clone());
         api.bootstrap().await;
         let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
         let eve = bound(&api, &admin, "namespaces/default/rolebindings", "eve", "cluster-admin").await;
@@ -38,11 +38,11 @@ impl Cluster {
 
     /// Creates and deletes large objects until the present has left the history.
     async fn flood(&self) {
-        let (present, random) = (self.store.revision(), Seams::seeded(1).random);
+        let (present, random) = (self.store.revision(), Env::seeded(1).random);
         let noise: String = (0..1 << 19).map(|_| char::from(b'a' + (random.next() % 26) as u8)).collect();
         until(async || {
             // The setting does not allow so little.
-            self.store.past().retain(Retention { age: Duration::from_secs(3600), bytes: 8 << 20 });
+            self.store.past().retain(HistoryRetention { age: Duration::from_secs(3600), bytes: 8 << 20 });
             must(&self.eve, 201, "POST", crate::MAPS, &map("large", &noise)).await;
             must(&self.eve, 200, "DELETE", &format!("{}/large", crate::MAPS), NONE).await;
             self.store.past().oldest().revision > present
@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     /// Gives the namespace a Secret, and a claim with its volume.
-    async fn fill(&self, tenant: &Local) {
+    async fn fill(&self, tenant: &LoopbackClient) {
         let secret = json!({"metadata": {"name": "password"}, "data": {"value": "c2VjcmV0"}});
         must(tenant, 201, "POST", &format!("{SHOP}/secrets"), &secret).await;
         let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Mi"}));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use tempfile::TempDir;
 
-use crate::process::Kontiki;
+use crate::process::KontikiProcess;
 
 /// The counter of a running server.
 pub(super) struct Callgrind {
@@ -20,7 +20,7 @@ pub(super) struct Callgrind {
 }
 
 /// What the server has executed during a load.
-pub(super) struct Count {
+pub(super) struct InstructionCount {
     pub(super) instructions: f64,
     pub(super) took: Duration,
 }
@@ -31,12 +31,12 @@ pub(super) fn is_installed() -> bool {
 
 impl Callgrind {
     /// Starts a server. It is not yet instrumented, so that it starts in seconds.
-    pub(super) fn start(program: &Path, kept: Option<&Path>) -> anyhow::Result<(Self, Kontiki)> {
+    pub(super) fn start(program: &Path, kept: Option<&Path>) -> anyhow::Result<(Self, KontikiProcess)> {
         let folder = TempDir::new()?;
         let mut command = Command::new("valgrind");
         command.args(["--quiet", "--tool=callgrind", "--instr-atstart=no"]);
         command.arg(format!("--callgrind-out-file={}", folder.path().join("profile").display())).arg(program);
-        let kontiki = Kontiki::server_of(command, &[])?;
+        let kontiki = KontikiProcess::server_of(command, &[])?;
         kept.into_iter().try_for_each(std::fs::create_dir_all)?;
         Ok((Self { pid: kontiki.pid(), folder, kept: kept.map(Path::to_owned), dumps: 0 }, kontiki))
     }
@@ -51,7 +51,7 @@ impl Callgrind {
         &mut self,
         name: &str,
         load: impl Future<Output = anyhow::Result<()>>,
-    ) -> anyhow::Result<Count> {
+    ) -> anyhow::Result<InstructionCount> {
         self.control("--zero")?;
         let began = Instant::now();
         load.await.with_context(|| name.to_owned())?;
@@ -65,7 +65,10 @@ impl Callgrind {
         }
         let profile = String::from_utf8_lossy(&profile);
         let total = profile.lines().find_map(|line| line.strip_prefix("totals: "));
-        Ok(Count { instructions: total.context("the profile has no total")?.trim().parse()?, took })
+        Ok(InstructionCount {
+            instructions: total.context("the profile has no total")?.trim().parse()?,
+            took,
+        })
     }
 
     fn control(&self, order: &str) -> anyhow::Result<()> {

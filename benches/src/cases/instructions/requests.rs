@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use super::protobuf;
 use crate::cases::custom;
 use crate::cases::writes::{JSON, STRATEGIC};
-use crate::client::{Call, Connection, Target};
+use crate::client::{EncodedRequest, LoadConnection, LoadTarget};
 use crate::objects::{NAMESPACE, collection};
 
 #[derive(Clone, Copy)]
-pub(super) enum Request {
+pub(super) enum MeasuredRequest {
     CreateConfigMap,
     GetConfigMap,
     RenewLease,
@@ -31,20 +31,20 @@ pub(super) enum Request {
 
 /// The name of a row, its request, and the thousands of instructions that it takes in the `release` build for x86-64. A row
 /// may use the objects of earlier ones.
-pub(super) const ROWS: [(&str, Request, u32); 13] = [
-    ("create_configmap", Request::CreateConfigMap, 206),
-    ("get_configmap", Request::GetConfigMap, 58),
-    ("renew_lease", Request::RenewLease, 222),
-    ("create_pod", Request::CreatePod, 469),
-    ("patch_pod_status", Request::PatchPodStatus, 494),
-    ("create_deployment", Request::CreateDeployment, 851),
-    ("renew_lease_protobuf", Request::RenewLeaseProtobuf, 277),
-    ("create_pod_protobuf", Request::CreatePodProtobuf, 616),
-    ("get_pod_protobuf", Request::GetPodProtobuf, 182),
-    ("apply_deployment", Request::ApplyDeployment, 916),
-    ("apply_unchanged", Request::ApplyDeployment, 369),
-    ("create_custom", Request::CreateCustom, 286),
-    ("patch_custom_status", Request::PatchCustomStatus, 271),
+pub(super) const ROWS: [(&str, MeasuredRequest, u32); 13] = [
+    ("create_configmap", MeasuredRequest::CreateConfigMap, 206),
+    ("get_configmap", MeasuredRequest::GetConfigMap, 58),
+    ("renew_lease", MeasuredRequest::RenewLease, 222),
+    ("create_pod", MeasuredRequest::CreatePod, 469),
+    ("patch_pod_status", MeasuredRequest::PatchPodStatus, 494),
+    ("create_deployment", MeasuredRequest::CreateDeployment, 851),
+    ("renew_lease_protobuf", MeasuredRequest::RenewLeaseProtobuf, 277),
+    ("create_pod_protobuf", MeasuredRequest::CreatePodProtobuf, 616),
+    ("get_pod_protobuf", MeasuredRequest::GetPodProtobuf, 182),
+    ("apply_deployment", MeasuredRequest::ApplyDeployment, 916),
+    ("apply_unchanged", MeasuredRequest::ApplyDeployment, 369),
+    ("create_custom", MeasuredRequest::CreateCustom, 286),
+    ("patch_custom_status", MeasuredRequest::PatchCustomStatus, 271),
 ];
 
 const CUSTOM: &str = "gadgets";
@@ -52,18 +52,18 @@ const CUSTOM: &str = "gadgets";
 const RENEWED: (&str, usize) = ("2026-01-01T00:00:00.000000Z", 1_767_225_600);
 
 /// Sends the requests, one at a time.
-pub(super) struct Client {
-    http1: Connection,
-    http2: Connection,
+pub(super) struct SerialClient {
+    http1: LoadConnection,
+    http2: LoadConnection,
     /// The last versions of a lease in JSON, and of another in protobuf.
     leases: (Value, Bytes),
     /// A pod in protobuf, with `generateName`.
     pod: Bytes,
 }
 
-impl Client {
+impl SerialClient {
     /// Creates what the requests need.
-    pub(super) async fn new(target: &Target) -> Result<Self> {
+    pub(super) async fn new(target: &LoadTarget) -> Result<Self> {
         let (mut http1, mut http2) = (target.connect_http1().await?, target.connect().await?);
         custom::served(&mut http2, CUSTOM).await?;
         let lease = |name: &str| {
@@ -85,7 +85,7 @@ impl Client {
 
     /// Sends the first request of a row as another user. It is slow, because valgrind translates its code, and a server moves
     /// the requests of a user with a slow one to other threads for a while.
-    pub(super) async fn warm_up(&mut self, request: Request) -> Result<()> {
+    pub(super) async fn warm_up(&mut self, request: MeasuredRequest) -> Result<()> {
         self.impersonate(Some("warm-up"));
         self.send(request, 0).await?;
         self.impersonate(None);
@@ -98,54 +98,65 @@ impl Client {
     }
 
     /// Sends one request of a row.
-    pub(super) async fn send(&mut self, request: Request, number: u32) -> Result<()> {
+    pub(super) async fn send(&mut self, request: MeasuredRequest, number: u32) -> Result<()> {
         let call = self.call(request, number)?;
         let connection = if call.accept == JSON { &mut self.http1 } else { &mut self.http2 };
         let body = answer(connection, call).await?;
         match request {
-            Request::RenewLease => self.leases.0 = serde_json::from_slice(&body)?,
-            Request::RenewLeaseProtobuf => self.leases.1 = body,
+            MeasuredRequest::RenewLease => self.leases.0 = serde_json::from_slice(&body)?,
+            MeasuredRequest::RenewLeaseProtobuf => self.leases.1 = body,
             _ => {}
         }
         Ok(())
     }
 
-    fn call(&mut self, request: Request, number: u32) -> Result<Call> {
+    fn call(&mut self, request: MeasuredRequest, number: u32) -> Result<EncodedRequest> {
         let (maps, pods) = (collection(NAMESPACE, "configmaps"), collection(NAMESPACE, "pods"));
         let (leases, deployments) =
             (of_group("coordination.k8s.io", "leases"), of_group("apps", "deployments"));
         let name = format!("a{number}");
-        let patch =
-            |path: String, media, body: Value| Call::with_body(Method::PATCH, path, media, body.to_string());
+        let patch = |path: String, media, body: Value| {
+            EncodedRequest::with_body(Method::PATCH, path, media, body.to_string())
+        };
         Ok(match request {
-            Request::CreateConfigMap => {
+            MeasuredRequest::CreateConfigMap => {
                 post(&maps, &json!({"metadata": {"name": name}, "data": {"key": "x".repeat(1024)}}))
             }
-            Request::GetConfigMap => Call::get(format!("{maps}/{name}")),
-            Request::RenewLease => {
+            MeasuredRequest::GetConfigMap => EncodedRequest::get(format!("{maps}/{name}")),
+            MeasuredRequest::RenewLease => {
                 self.leases.0["spec"]["renewTime"] = format!("2026-01-01T00:00:01.{number:06}Z").into();
-                Call::with_body(Method::PUT, format!("{leases}/json"), JSON, self.leases.0.to_string())
+                EncodedRequest::with_body(
+                    Method::PUT,
+                    format!("{leases}/json"),
+                    JSON,
+                    self.leases.0.to_string(),
+                )
             }
-            Request::CreatePod => post(
+            MeasuredRequest::CreatePod => post(
                 &pods,
                 &json!({"metadata": {"name": name, "labels": {"app": "web"}}, "spec": pod_spec()}),
             ),
-            Request::PatchPodStatus => patch(format!("{pods}/{name}/status"), STRATEGIC, pod_status()),
-            Request::CreateDeployment => post(&deployments, &deployment(&name)),
-            Request::RenewLeaseProtobuf => {
+            MeasuredRequest::PatchPodStatus => {
+                patch(format!("{pods}/{name}/status"), STRATEGIC, pod_status())
+            }
+            MeasuredRequest::CreateDeployment => post(&deployments, &deployment(&name)),
+            MeasuredRequest::RenewLeaseProtobuf => {
                 let lease = protobuf::one_second_later(&self.leases.1, RENEWED.1 + usize::try_from(number)?)?;
-                in_protobuf(Call::with_body(
+                in_protobuf(EncodedRequest::with_body(
                     Method::PUT,
                     format!("{leases}/protobuf"),
                     protobuf::MEDIA_TYPE,
                     lease,
                 ))
             }
-            Request::CreatePodProtobuf => {
-                in_protobuf(Call::with_body(Method::POST, pods, protobuf::MEDIA_TYPE, self.pod.clone()))
-            }
-            Request::GetPodProtobuf => in_protobuf(Call::get(format!("{pods}/{name}"))),
-            Request::ApplyDeployment => {
+            MeasuredRequest::CreatePodProtobuf => in_protobuf(EncodedRequest::with_body(
+                Method::POST,
+                pods,
+                protobuf::MEDIA_TYPE,
+                self.pod.clone(),
+            )),
+            MeasuredRequest::GetPodProtobuf => in_protobuf(EncodedRequest::get(format!("{pods}/{name}"))),
+            MeasuredRequest::ApplyDeployment => {
                 let name = format!("applied-{name}");
                 let mut body = deployment(&name);
                 (body["apiVersion"], body["kind"]) = ("apps/v1".into(), "Deployment".into());
@@ -155,8 +166,8 @@ impl Client {
                     body,
                 )
             }
-            Request::CreateCustom => custom::create(CUSTOM, &name),
-            Request::PatchCustomStatus => {
+            MeasuredRequest::CreateCustom => custom::create(CUSTOM, &name),
+            MeasuredRequest::PatchCustomStatus => {
                 let path = format!("{}/{name}/status", custom::collection(CUSTOM));
                 patch(path, "application/merge-patch+json", json!({"status": {"phase": "Ready"}}))
             }
@@ -164,7 +175,7 @@ impl Client {
     }
 }
 
-async fn answer(connection: &mut Connection, call: Call) -> Result<Bytes> {
+async fn answer(connection: &mut LoadConnection, call: EncodedRequest) -> Result<Bytes> {
     match connection.fetch(&call).await? {
         (200..300, body) => Ok(body),
         (status, body) => {
@@ -177,13 +188,13 @@ fn of_group(group: &str, resource: &str) -> String {
     format!("/apis/{group}/v1/namespaces/{NAMESPACE}/{resource}")
 }
 
-fn post(path: &str, body: &Value) -> Call {
-    Call::with_body(Method::POST, path, JSON, body.to_string())
+fn post(path: &str, body: &Value) -> EncodedRequest {
+    EncodedRequest::with_body(Method::POST, path, JSON, body.to_string())
 }
 
 /// The call with a response in protobuf.
-fn in_protobuf(call: Call) -> Call {
-    Call { accept: protobuf::MEDIA_TYPE, ..call }
+fn in_protobuf(call: EncodedRequest) -> EncodedRequest {
+    EncodedRequest { accept: protobuf::MEDIA_TYPE, ..call }
 }
 
 /// One container with a port, six variables, requests and a probe. The scheduler ignores the pod.

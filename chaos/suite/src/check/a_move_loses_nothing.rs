@@ -1,10 +1,10 @@
 //! Each writer finds the volumes as the previous one has left them, unless a restore or a recovery has taken them back.
 
-use super::verdict::Verdict;
+use super::verdict::CheckVerdict;
 use super::writers;
-use crate::history::Entry;
+use crate::history::HistoryEntry;
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let writers = writers::all(history);
     let until = writers::defined_until(&writers);
     for (previous, next) in writers.iter().zip(writers.iter().skip(1)) {

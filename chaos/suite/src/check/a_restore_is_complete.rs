@@ -2,27 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact, Outcome, SECOND, Time};
+use super::verdict::CheckVerdict;
+use crate::history::{EntryOutcome, HistoryEntry, HistoryFact, RunMicros, SECOND};
 
 /// docs/operate/backup.md promises 0.3 s for a directory, plus the time of the append. The rest is for that append.
-pub const ARCHIVE_DELAY: Time = 2 * SECOND;
+pub const ARCHIVE_DELAY: RunMicros = 2 * SECOND;
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     for restore in history {
-        let Fact::Restored(values) = &restore.fact else { continue };
+        let HistoryFact::Restored(values) = &restore.fact else { continue };
         let values = BTreeSet::from_iter(values);
         for entry in history {
-            let Fact::Saved(value) = &entry.fact else { continue };
+            let HistoryFact::Saved(value) = &entry.fact else { continue };
             let evidence = [entry, restore];
             match entry.outcome {
-                Outcome::Ok if entry.ended + ARCHIVE_DELAY <= restore.began => {
+                EntryOutcome::Ok if entry.ended + ARCHIVE_DELAY <= restore.began => {
                     verdict.demand(values.contains(value), "the restore lacks a write", &evidence);
                 }
-                Outcome::Failed => {
+                EntryOutcome::Failed => {
                     verdict.demand(!values.contains(value), "the restore has a refused write", &evidence);
                 }
-                Outcome::Ok | Outcome::Unknown => {}
+                EntryOutcome::Ok | EntryOutcome::Unknown => {}
             }
         }
     }

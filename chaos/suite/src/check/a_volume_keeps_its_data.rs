@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact};
+use super::verdict::CheckVerdict;
+use crate::history::{HistoryEntry, HistoryFact};
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     // The pods of one volume run one after the other.
-    let mut written = BTreeMap::<u64, Vec<(u64, &Entry)>>::new();
+    let mut written = BTreeMap::<u64, Vec<(u64, &HistoryEntry)>>::new();
     for entry in history {
-        let Fact::Appended { volume, value, found } = &entry.fact else { continue };
+        let HistoryFact::Appended { volume, value, found } = &entry.fact else { continue };
         let earlier = written.entry(*volume).or_default();
         if entry.is_ok() {
             for (value, write) in earlier.iter().filter(|(_, write)| write.is_ok()) {

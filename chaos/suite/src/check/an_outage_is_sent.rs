@@ -1,18 +1,18 @@
 //! If an application fails its clients for five minutes, a notification has named it by then. The first line of that message
 //! names the fault.
 
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact, Finding, SECOND, Time};
+use super::verdict::CheckVerdict;
+use crate::history::{FindingKey, HistoryEntry, HistoryFact, RunMicros, SECOND};
 
 /// The longest outage that needs no notification.
-pub const SILENCE_MAX: Time = 300 * SECOND;
+pub const SILENCE_MAX: RunMicros = 300 * SECOND;
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
-    let visits = Vec::from_iter(history.iter().filter(|entry| entry.fact == Fact::Served));
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
+    let visits = Vec::from_iter(history.iter().filter(|entry| entry.fact == HistoryFact::Served));
     for outage in visits.split(|visit| visit.is_ok()) {
         let Some((first, last)) = outage.first().zip(outage.last()) else { continue };
         let fault = history.iter().find_map(|entry| match &entry.fact {
-            Fact::Lasted(causes) if entry.began <= last.ended && first.began <= entry.ended => {
+            HistoryFact::Lasted(causes) if entry.began <= last.ended && first.began <= entry.ended => {
                 Some((entry, causes))
             }
             _ => None,
@@ -27,15 +27,16 @@ pub fn check(history: &[Entry], verdict: &mut Verdict) {
             }
             continue;
         };
-        let is_named = |Finding { name, subject }: &Finding| line.contains(name) && line.contains(subject);
+        let is_named =
+            |FindingKey { name, subject }: &FindingKey| line.contains(name) && line.contains(subject);
         let holds = fault.is_none_or(|(_, causes)| causes.iter().any(is_named));
         verdict.demand(holds, "the first line does not name the fault", &[first, message]);
     }
 }
 
 /// The first line of a notification that reports the application of the workload `outages` as down.
-pub fn headline(entry: &Entry) -> Option<&str> {
-    let Fact::Notified(text) = &entry.fact else { return None };
+pub fn headline(entry: &HistoryEntry) -> Option<&str> {
+    let HistoryFact::Notified(text) = &entry.fact else { return None };
     let is_down = |line: &str| line.contains("deployment outages/web") && !line.starts_with("resolved");
     text.lines().next().filter(|_| text.lines().any(is_down))
 }
@@ -43,24 +44,26 @@ pub fn headline(entry: &Entry) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Outcome;
+    use crate::history::EntryOutcome;
 
     /// Node a is lost from second 100 on, and the clients fail from second 140 until `end`. One message arrives at `at`.
     fn found(end: u64, at: u64, text: &str) -> String {
-        let entry = |began: u64, ended: u64, outcome, fact| Entry {
+        let entry = |began: u64, ended: u64, outcome, fact| HistoryEntry {
             began: began * SECOND,
             ended: ended * SECOND,
             server: None,
             outcome,
             fact,
         };
-        let outcome = |second| if (140..=end).contains(&second) { Outcome::Failed } else { Outcome::Ok };
-        let mut history =
-            Vec::from_iter((0..600).map(|second| entry(second, second, outcome(second), Fact::Served)));
-        let cause = Finding { name: "NodeNotReady".into(), subject: "node/a".into() };
-        history.push(entry(100, end, Outcome::Ok, Fact::Lasted(vec![cause])));
-        history.push(entry(at, at, Outcome::Ok, Fact::Notified(text.to_owned())));
-        let mut verdict = Verdict { promise: "", checked: 0, violations: Vec::new() };
+        let outcome =
+            |second| if (140..=end).contains(&second) { EntryOutcome::Failed } else { EntryOutcome::Ok };
+        let mut history = Vec::from_iter(
+            (0..600).map(|second| entry(second, second, outcome(second), HistoryFact::Served)),
+        );
+        let cause = FindingKey { name: "NodeNotReady".into(), subject: "node/a".into() };
+        history.push(entry(100, end, EntryOutcome::Ok, HistoryFact::Lasted(vec![cause])));
+        history.push(entry(at, at, EntryOutcome::Ok, HistoryFact::Notified(text.to_owned())));
+        let mut verdict = CheckVerdict { promise: "", checked: 0, violations: Vec::new() };
         check(&history, &mut verdict);
         verdict.violations.first().map_or(verdict.word(), |violation| &violation.text).to_owned()
     }

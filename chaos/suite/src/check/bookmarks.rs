@@ -1,18 +1,18 @@
 //! Every change up to a bookmark has been delivered before it, and a bookmark never leads back.
 
-use super::changes::Changes;
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact, WatchEvent};
+use super::changes::ChangesByRevision;
+use super::verdict::CheckVerdict;
+use crate::history::{HistoryEntry, HistoryFact, RecordedWatchEvent};
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
-    let changes = Changes::of(history);
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
+    let changes = ChangesByRevision::of(history);
     for entry in history {
-        let Fact::Watched { after, events } = &entry.fact else { continue };
+        let HistoryFact::Watched { after, events } = &entry.fact else { continue };
         let mut delivered = *after;
         for event in events {
             match *event {
-                WatchEvent::Change { revision, .. } => delivered = revision,
-                WatchEvent::Bookmark(mark) => {
+                RecordedWatchEvent::Change { revision, .. } => delivered = revision,
+                RecordedWatchEvent::Bookmark(mark) => {
                     match changes.next(delivered).filter(|((next, _), _)| *next <= mark) {
                         Some((_, witness)) => {
                             verdict.fail(format!("bookmark {mark} passes a change"), &[witness, entry])

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Why one transaction must precede another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Edge {
+pub enum DependencyEdge {
     /// The other one wrote the next version.
     WriteWrite,
     /// The other one read its version.
@@ -16,22 +16,26 @@ pub enum Edge {
 }
 
 /// The name of an anomaly, one edge that its cycle has, and the edges that the rest may have. The worst comes first.
-const ANOMALIES: [(&str, Edge, &[Edge]); 4] = [
-    ("G0", Edge::WriteWrite, &[Edge::WriteWrite]),
-    ("G1c", Edge::WriteRead, &[Edge::WriteWrite, Edge::WriteRead]),
-    ("G-single", Edge::ReadWrite, &[Edge::WriteWrite, Edge::WriteRead]),
-    ("G2-item", Edge::ReadWrite, &[Edge::WriteWrite, Edge::WriteRead, Edge::ReadWrite]),
+const ANOMALIES: [(&str, DependencyEdge, &[DependencyEdge]); 4] = [
+    ("G0", DependencyEdge::WriteWrite, &[DependencyEdge::WriteWrite]),
+    ("G1c", DependencyEdge::WriteRead, &[DependencyEdge::WriteWrite, DependencyEdge::WriteRead]),
+    ("G-single", DependencyEdge::ReadWrite, &[DependencyEdge::WriteWrite, DependencyEdge::WriteRead]),
+    (
+        "G2-item",
+        DependencyEdge::ReadWrite,
+        &[DependencyEdge::WriteWrite, DependencyEdge::WriteRead, DependencyEdge::ReadWrite],
+    ),
 ];
 
 /// The edges that leave each transaction.
-pub struct Graph(Vec<Vec<(Edge, usize)>>);
+pub struct DependencyGraph(Vec<Vec<(DependencyEdge, usize)>>);
 
-impl Graph {
+impl DependencyGraph {
     pub fn new(transactions: usize) -> Self {
         Self(vec![Vec::new(); transactions])
     }
 
-    pub fn add(&mut self, from: usize, edge: Edge, to: usize) {
+    pub fn add(&mut self, from: usize, edge: DependencyEdge, to: usize) {
         if from != to {
             self.0[from].push((edge, to));
         }
@@ -42,9 +46,9 @@ impl Graph {
         if self.is_acyclic() {
             return None;
         }
-        for (suffix, more) in [("", None), ("-realtime", Some(Edge::RealTime))] {
+        for (suffix, more) in [("", None), ("-realtime", Some(DependencyEdge::RealTime))] {
             for (name, first, rest) in ANOMALIES {
-                let allowed: Vec<Edge> = rest.iter().copied().chain(more).collect();
+                let allowed: Vec<DependencyEdge> = rest.iter().copied().chain(more).collect();
                 let edges = self
                     .0
                     .iter()
@@ -76,7 +80,7 @@ impl Graph {
     }
 
     /// The shortest path, with both ends.
-    fn path(&self, from: usize, to: usize, allowed: &[Edge]) -> Option<Vec<usize>> {
+    fn path(&self, from: usize, to: usize, allowed: &[DependencyEdge]) -> Option<Vec<usize>> {
         let mut previous = BTreeMap::from([(from, None)]);
         let mut queue = VecDeque::from([from]);
         while !previous.contains_key(&to) {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact};
+use super::verdict::CheckVerdict;
+use crate::history::{HistoryEntry, HistoryFact};
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
-    let mut replaced: BTreeMap<&str, &Entry> = BTreeMap::new();
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
+    let mut replaced: BTreeMap<&str, &HistoryEntry> = BTreeMap::new();
     let mut current = "";
     for entry in history {
-        let Fact::Controllers(instance) = &entry.fact else { continue };
+        let HistoryFact::Controllers(instance) = &entry.fact else { continue };
         let successor = replaced.get(instance.as_str()).copied();
         verdict.demand(
             successor.is_none(),

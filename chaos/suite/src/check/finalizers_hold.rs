@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact, Outcome};
+use super::verdict::CheckVerdict;
+use crate::history::{EntryOutcome, HistoryEntry, HistoryFact};
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let mut released = BTreeSet::new();
     for entry in history {
         match entry.fact {
-            Fact::Release(object) if entry.outcome != Outcome::Failed => drop(released.insert(object)),
-            Fact::Gone(object) => {
+            HistoryFact::Release(object) if entry.outcome != EntryOutcome::Failed => {
+                drop(released.insert(object))
+            }
+            HistoryFact::Gone(object) => {
                 verdict.demand(released.contains(&object), "a finalizer was skipped", &[entry])
             }
             _ => {}

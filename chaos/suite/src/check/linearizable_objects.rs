@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact, Outcome, Revision};
+use super::verdict::CheckVerdict;
+use crate::history::{EntryOutcome, HistoryEntry, HistoryFact, Revision};
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
-    let mut keys: BTreeMap<u64, Vec<&Entry>> = BTreeMap::new();
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
+    let mut keys: BTreeMap<u64, Vec<&HistoryEntry>> = BTreeMap::new();
     for entry in history {
-        if let Fact::Read { key, .. } | Fact::Write { key, .. } = entry.fact {
+        if let HistoryFact::Read { key, .. } | HistoryFact::Write { key, .. } = entry.fact {
             keys.entry(key).or_default().push(entry);
         }
     }
@@ -29,26 +29,28 @@ pub fn check(history: &[Entry], verdict: &mut Verdict) {
 }
 
 /// An operation with the revision that it wrote or read.
-type EntryAtRevision<'a> = (Revision, &'a Entry);
+type EntryAtRevision<'a> = (Revision, &'a HistoryEntry);
 
-fn is_write(entry: &Entry) -> bool {
-    matches!(entry.fact, Fact::Write { .. })
+fn is_write(entry: &HistoryEntry) -> bool {
+    matches!(entry.fact, HistoryFact::Write { .. })
 }
 
-fn may_have_written(entry: &Entry) -> bool {
-    is_write(entry) && entry.outcome != Outcome::Failed
+fn may_have_written(entry: &HistoryEntry) -> bool {
+    is_write(entry) && entry.outcome != EntryOutcome::Failed
 }
 
-fn result(entry: &Entry) -> (u64, Revision) {
+fn result(entry: &HistoryEntry) -> (u64, Revision) {
     match entry.fact {
-        Fact::Read { value, revision, .. } | Fact::Write { value, revision, .. } => (value, revision),
+        HistoryFact::Read { value, revision, .. } | HistoryFact::Write { value, revision, .. } => {
+            (value, revision)
+        }
         _ => unreachable!("only operations on registers are selected"),
     }
 }
 
 /// The revision of each value that was acknowledged or read.
-fn revisions(operations: &[&Entry], verdict: &mut Verdict) -> BTreeMap<u64, Revision> {
-    let mut first: BTreeMap<u64, &Entry> = BTreeMap::new();
+fn revisions(operations: &[&HistoryEntry], verdict: &mut CheckVerdict) -> BTreeMap<u64, Revision> {
+    let mut first: BTreeMap<u64, &HistoryEntry> = BTreeMap::new();
     for entry in operations.iter().filter(|entry| entry.is_ok()) {
         let other = *first.entry(result(entry).0).or_insert(entry);
         if result(other) != result(entry) {
@@ -59,7 +61,7 @@ fn revisions(operations: &[&Entry], verdict: &mut Verdict) -> BTreeMap<u64, Revi
 }
 
 /// No operation has ended before an earlier one in the order began.
-fn agrees_with_real_time(order: &[EntryAtRevision<'_>], verdict: &mut Verdict) {
+fn agrees_with_real_time(order: &[EntryAtRevision<'_>], verdict: &mut CheckVerdict) {
     let Some(mut latest) = order.first().map(|(_, entry)| *entry) else { return };
     for (_, entry) in order {
         let holds = !entry.is_ok() || entry.ended > latest.began;
@@ -75,11 +77,11 @@ fn agrees_with_real_time(order: &[EntryAtRevision<'_>], verdict: &mut Verdict) {
 }
 
 /// Plays the order on a register.
-fn agrees_with_a_register(order: &[EntryAtRevision<'_>], verdict: &mut Verdict) {
+fn agrees_with_a_register(order: &[EntryAtRevision<'_>], verdict: &mut CheckVerdict) {
     let mut last: Option<EntryAtRevision<'_>> = None;
     for &(revision, entry) in order {
         let evidence = [last.map_or(entry, |(_, write)| write), entry];
-        if let Fact::Write { expected, .. } = entry.fact {
+        if let HistoryFact::Write { expected, .. } = entry.fact {
             if last.is_some_and(|(before, _)| before == revision) {
                 verdict.fail("two writes have one resourceVersion", &evidence);
             }
@@ -94,15 +96,22 @@ fn agrees_with_a_register(order: &[EntryAtRevision<'_>], verdict: &mut Verdict) 
 }
 
 /// A compare-and-set fails only if a write that had begun may have replaced the expected version.
-fn conflicts_have_a_cause(operations: &[&Entry], revisions: &BTreeMap<u64, Revision>, verdict: &mut Verdict) {
-    let mut writes: Vec<&Entry> =
+fn conflicts_have_a_cause(
+    operations: &[&HistoryEntry],
+    revisions: &BTreeMap<u64, Revision>,
+    verdict: &mut CheckVerdict,
+) {
+    let mut writes: Vec<&HistoryEntry> =
         operations.iter().copied().filter(|entry| may_have_written(entry)).collect();
     writes.sort_by_key(|write| write.began);
     for entry in operations {
-        let Fact::Write { expected: Some(expected), is_conflict: true, .. } = entry.fact else { continue };
+        let HistoryFact::Write { expected: Some(expected), is_conflict: true, .. } = entry.fact else {
+            continue;
+        };
         let begun = &writes[..writes.partition_point(|write| write.began < entry.ended)];
-        let replaces =
-            |write: &&Entry| revisions.get(&result(write).0).is_none_or(|revision| *revision > expected);
+        let replaces = |write: &&HistoryEntry| {
+            revisions.get(&result(write).0).is_none_or(|revision| *revision > expected)
+        };
         verdict.demand(begun.iter().rev().any(replaces), "a conflict without a newer version", &[entry]);
     }
 }

@@ -31,13 +31,13 @@ mod watch_loses_nothing;
 mod writers;
 
 pub use a_restore_is_complete::ARCHIVE_DELAY;
-pub use verdict::{Verdict, Violation};
+pub use verdict::{CheckVerdict, HistoryViolation};
 
-use crate::history::Entry;
+use crate::history::HistoryEntry;
 
-type Check = fn(&[Entry], &mut Verdict);
+type HistoryCheck = fn(&[HistoryEntry], &mut CheckVerdict);
 
-pub const PROMISES: [(&str, Check); 23] = [
+pub const PROMISES: [(&str, HistoryCheck); 23] = [
     ("linearizable objects", linearizable_objects::check),
     ("acknowledged stays", acknowledged_stays::check),
     ("unknown is said", unknown_is_said::check),
@@ -64,9 +64,9 @@ pub const PROMISES: [(&str, Check); 23] = [
 ];
 
 /// Checks every promise. The violation with the smallest window comes first.
-pub fn all(history: &[Entry]) -> Vec<Verdict> {
-    let judge = |(promise, check): (&'static str, Check)| {
-        let mut verdict = Verdict { promise, checked: 0, violations: Vec::new() };
+pub fn all(history: &[HistoryEntry]) -> Vec<CheckVerdict> {
+    let judge = |(promise, check): (&'static str, HistoryCheck)| {
+        let mut verdict = CheckVerdict { promise, checked: 0, violations: Vec::new() };
         check(history, &mut verdict);
         verdict.violations.sort_by_key(|violation| violation.to - violation.from);
         verdict
@@ -75,6 +75,6 @@ pub fn all(history: &[Entry]) -> Vec<Verdict> {
 }
 
 /// The promises that do not hold.
-pub fn broken(verdicts: &[Verdict]) -> Vec<&'static str> {
+pub fn broken(verdicts: &[CheckVerdict]) -> Vec<&'static str> {
     verdicts.iter().filter(|verdict| !verdict.violations.is_empty()).map(|verdict| verdict.promise).collect()
 }

@@ -1,11 +1,11 @@
 //! Two candidates of an election never act as the leader at the same time.
 
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact};
+use super::verdict::CheckVerdict;
+use crate::history::{HistoryEntry, HistoryFact};
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let reigns = history.iter().filter_map(|entry| match entry.fact {
-        Fact::Leads { candidate, until } if entry.is_ok() && entry.ended < until => {
+        HistoryFact::Leads { candidate, until } if entry.is_ok() && entry.ended < until => {
             Some((entry, candidate, until))
         }
         _ => None,

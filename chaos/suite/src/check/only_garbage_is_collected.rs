@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact};
+use super::verdict::CheckVerdict;
+use crate::history::{HistoryEntry, HistoryFact};
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     for list in history {
-        let Fact::Families { owners, dependents } = &list.fact else { continue };
+        let HistoryFact::Families { owners, dependents } = &list.fact else { continue };
         let (owners, dependents) = (BTreeSet::from_iter(owners), BTreeSet::from_iter(dependents));
         for entry in history {
-            let Fact::Dependent(family) = &entry.fact else { continue };
+            let HistoryFact::Dependent(family) = &entry.fact else { continue };
             let exists = dependents.contains(family);
             if owners.contains(family) {
                 verdict.demand(

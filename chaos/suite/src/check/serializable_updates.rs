@@ -5,20 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cycles::{Edge, Graph};
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact, Outcome, Step};
+use super::cycles::{DependencyEdge, DependencyGraph};
+use super::verdict::CheckVerdict;
+use crate::history::{EntryOutcome, HistoryEntry, HistoryFact, ListOperation};
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
-    let mut objects: BTreeMap<u64, Vec<&Entry>> = BTreeMap::new();
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
+    let mut objects: BTreeMap<u64, Vec<&HistoryEntry>> = BTreeMap::new();
     for entry in history {
-        if let Fact::Transaction { object, .. } = entry.fact {
+        if let HistoryFact::Transaction { object, .. } = entry.fact {
             objects.entry(object).or_default().push(entry);
             verdict.checked += u64::from(entry.is_ok());
         }
     }
     for transactions in objects.values() {
-        let mut graph = Graph::new(transactions.len());
+        let mut graph = DependencyGraph::new(transactions.len());
         for list in lists(transactions).values() {
             if list.has_valid_reads(transactions, verdict) {
                 list.add_dependencies(transactions, &mut graph);
@@ -26,10 +26,10 @@ pub fn check(history: &[Entry], verdict: &mut Verdict) {
         }
         for (from, first) in transactions.iter().enumerate().filter(|(_, first)| first.is_ok()) {
             let later = transactions.iter().enumerate().filter(|(_, second)| first.ended < second.began);
-            later.for_each(|(to, _)| graph.add(from, Edge::RealTime, to));
+            later.for_each(|(to, _)| graph.add(from, DependencyEdge::RealTime, to));
         }
         if let Some((name, cycle)) = graph.anomaly() {
-            let entries: Vec<&Entry> = cycle.iter().map(|index| transactions[*index]).collect();
+            let entries: Vec<&HistoryEntry> = cycle.iter().map(|index| transactions[*index]).collect();
             verdict.fail(
                 format!("{name}: each transaction must precede the next, and the last the first"),
                 &entries,
@@ -40,7 +40,7 @@ pub fn check(history: &[Entry], verdict: &mut Verdict) {
 
 /// What happened to one list. Transactions are given by their index.
 #[derive(Default)]
-struct List<'a> {
+struct ListHistory<'a> {
     /// The transaction of each appended value.
     writers: BTreeMap<u64, usize>,
     /// The last value that each transaction appended.
@@ -49,34 +49,34 @@ struct List<'a> {
     reads: Vec<(usize, &'a [u64])>,
 }
 
-fn lists<'a>(transactions: &[&'a Entry]) -> BTreeMap<u64, List<'a>> {
-    let mut lists: BTreeMap<u64, List<'a>> = BTreeMap::new();
+fn lists<'a>(transactions: &[&'a HistoryEntry]) -> BTreeMap<u64, ListHistory<'a>> {
+    let mut lists: BTreeMap<u64, ListHistory<'a>> = BTreeMap::new();
     for (index, entry) in transactions.iter().enumerate() {
-        let Fact::Transaction { steps, .. } = &entry.fact else { continue };
+        let HistoryFact::Transaction { steps, .. } = &entry.fact else { continue };
         for step in steps {
             match step {
-                Step::Append { list, value } => {
+                ListOperation::Append { list, value } => {
                     let list = lists.entry(*list).or_default();
                     list.writers.insert(*value, index);
                     list.last.insert(index, *value);
                 }
-                Step::Read { list, values } if entry.is_ok() => {
+                ListOperation::Read { list, values } if entry.is_ok() => {
                     lists.entry(*list).or_default().reads.push((index, values))
                 }
-                Step::Read { .. } => {}
+                ListOperation::Read { .. } => {}
             }
         }
     }
     lists
 }
 
-impl List<'_> {
+impl ListHistory<'_> {
     fn longest(&self) -> (usize, &[u64]) {
         self.reads.iter().copied().max_by_key(|(_, values)| values.len()).unwrap_or_default()
     }
 
     /// Reports the first anomaly that is no cycle.
-    fn has_valid_reads(&self, transactions: &[&Entry], verdict: &mut Verdict) -> bool {
+    fn has_valid_reads(&self, transactions: &[&HistoryEntry], verdict: &mut CheckVerdict) -> bool {
         let (witness, order) = self.longest();
         for &(reader, values) in &self.reads {
             let writers = || values.iter().filter_map(|value| self.writers.get(value).copied());
@@ -86,7 +86,7 @@ impl List<'_> {
             } else if BTreeSet::from_iter(values).len() < values.len() {
                 ("duplicate elements: an append took effect twice", reader)
             } else if let Some(writer) =
-                writers().find(|writer| transactions[*writer].outcome == Outcome::Failed)
+                writers().find(|writer| transactions[*writer].outcome == EntryOutcome::Failed)
             {
                 ("G1a: a read of an aborted transaction", writer)
             } else if let Some(writer) = writers().next_back().filter(is_unfinished) {
@@ -102,7 +102,7 @@ impl List<'_> {
         true
     }
 
-    fn add_dependencies(&self, transactions: &[&Entry], graph: &mut Graph) {
+    fn add_dependencies(&self, transactions: &[&HistoryEntry], graph: &mut DependencyGraph) {
         let values = self.longest().1;
         let order: Vec<usize> = values.iter().map(|value| self.writers[value]).collect();
         // Committed appends that no read shows come after all that it shows.
@@ -113,13 +113,17 @@ impl List<'_> {
         let unseen: Vec<usize> = unseen.map(|(_, writer)| *writer).collect();
         let writers_at = |position: usize| order.get(position..=position).unwrap_or(&unseen);
         for (position, writer) in order.iter().enumerate() {
-            writers_at(position + 1).iter().for_each(|next| graph.add(*writer, Edge::WriteWrite, *next));
+            writers_at(position + 1)
+                .iter()
+                .for_each(|next| graph.add(*writer, DependencyEdge::WriteWrite, *next));
         }
         for &(reader, values) in &self.reads {
             if let Some(value) = values.last() {
-                graph.add(self.writers[value], Edge::WriteRead, reader);
+                graph.add(self.writers[value], DependencyEdge::WriteRead, reader);
             }
-            writers_at(values.len()).iter().for_each(|next| graph.add(reader, Edge::ReadWrite, *next));
+            writers_at(values.len())
+                .iter()
+                .for_each(|next| graph.add(reader, DependencyEdge::ReadWrite, *next));
         }
     }
 }

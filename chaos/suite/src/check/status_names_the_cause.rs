@@ -3,41 +3,44 @@
 
 use std::collections::BTreeSet;
 
-use super::verdict::Verdict;
-use crate::history::{Cause, Diagnosis, Effect, Entry, Fact, Finding, Interface, SECOND, Time};
+use super::verdict::CheckVerdict;
+use crate::history::{
+    ExpectedCause, ExpectedDiagnosis, FindingKey, HistoryEntry, HistoryFact, InjectionOutcome, RunMicros,
+    SECOND, StatusInterface,
+};
 
 /// The time in which the status has to follow a fault or its repair.
-pub const DELAY_MAX: Time = 60 * SECOND;
-const INTERFACES: [Interface; 2] = [Interface::Command, Interface::Page];
+pub const DELAY_MAX: RunMicros = 60 * SECOND;
+const INTERFACES: [StatusInterface; 2] = [StatusInterface::Command, StatusInterface::Page];
 
 /// A fault of a run that judges the status.
-pub struct Episode<'a> {
-    history: &'a [Entry],
+pub struct FaultEpisode<'a> {
+    history: &'a [HistoryEntry],
     name: &'a str,
-    fault: &'a Entry,
+    fault: &'a HistoryEntry,
     /// `None` if the fault does not last.
-    held: Option<(&'a Entry, &'a Diagnosis)>,
+    held: Option<(&'a HistoryEntry, &'a ExpectedDiagnosis)>,
 }
 
 /// An entry with the status of a server.
 #[derive(Clone, Copy)]
-struct Report<'a> {
-    entry: &'a Entry,
-    observer: Observer,
+struct StatusObservation<'a> {
+    entry: &'a HistoryEntry,
+    observer: StatusObserver,
     health: &'a str,
-    findings: &'a [Finding],
+    findings: &'a [FindingKey],
 }
 
 /// A server, and how it is asked.
-type Observer = (usize, Interface);
+type StatusObserver = (usize, StatusInterface);
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
-    let episodes = Episode::all(history);
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
+    let episodes = FaultEpisode::all(history);
     for episode in &episodes {
         episode.check_naming(verdict);
         episode.check_recovery(verdict);
     }
-    let is_excused = |entry: &Entry| {
+    let is_excused = |entry: &HistoryEntry| {
         let mut faults = episodes.iter().map(|episode| episode.fault);
         faults.any(|fault| entry.ended >= fault.began && entry.began <= fault.ended + DELAY_MAX)
     };
@@ -47,50 +50,55 @@ pub fn check(history: &[Entry], verdict: &mut Verdict) {
 }
 
 /// The time from `began` until each server had named its causes through each interface.
-pub fn named_after(history: &[Entry], began: Time, diagnosis: &Diagnosis) -> Option<Time> {
+pub fn named_after(
+    history: &[HistoryEntry],
+    began: RunMicros,
+    diagnosis: &ExpectedDiagnosis,
+) -> Option<RunMicros> {
     let mut delays = demands(diagnosis).map(|(observer, cause)| {
         let first = within_delay(history, observer, began).find(|report| report.names(cause))?;
         Some(first.entry.ended - began)
     });
-    delays.try_fold(0, |longest: Time, delay| Some(longest.max(delay?)))
+    delays.try_fold(0, |longest: RunMicros, delay| Some(longest.max(delay?)))
 }
 
-impl<'a> Episode<'a> {
+impl<'a> FaultEpisode<'a> {
     /// The faults that were not skipped. A run in which no client has asked for the status has none.
-    pub fn all(history: &'a [Entry]) -> Vec<Self> {
+    pub fn all(history: &'a [HistoryEntry]) -> Vec<Self> {
         let is_judged = reports(history).next().is_some();
-        let episode = |fault: &'a Entry| {
-            let Fact::Fault { name, effect, .. } = &fault.fact else { return None };
+        let episode = |fault: &'a HistoryEntry| {
+            let HistoryFact::Fault { name, effect, .. } = &fault.fact else { return None };
             let held = history.iter().find_map(|entry| match &entry.fact {
-                Fact::Held(diagnosis) if (fault.began..fault.ended).contains(&entry.began) => {
+                HistoryFact::Held(diagnosis) if (fault.began..fault.ended).contains(&entry.began) => {
                     Some((entry, diagnosis))
                 }
                 _ => None,
             });
-            (*effect != Effect::Skipped).then_some(Self { history, name, fault, held })
+            (*effect != InjectionOutcome::Skipped).then_some(Self { history, name, fault, held })
         };
         history.iter().filter(|_| is_judged).filter_map(episode).collect()
     }
 
     /// The time from the repair until each server had been healthy through each interface.
-    pub fn healthy_after(&self) -> Option<Time> {
+    pub fn healthy_after(&self) -> Option<RunMicros> {
         let mut delays = observers(self.history).into_iter().map(|observer| {
-            let first = within_delay(self.history, observer, self.fault.ended).find(Report::is_clean)?;
+            let first =
+                within_delay(self.history, observer, self.fault.ended).find(StatusObservation::is_clean)?;
             Some(first.entry.ended - self.fault.ended)
         });
-        delays.try_fold(0, |longest: Time, delay| Some(longest.max(delay?)))
+        delays.try_fold(0, |longest: RunMicros, delay| Some(longest.max(delay?)))
     }
 
     /// The name of the fault, the time until it was named, and the time until the cluster was healthy again.
     pub fn cells(&self) -> Vec<String> {
-        let text = |delay: Option<Time>| {
+        let text = |delay: Option<RunMicros>| {
             delay.map_or("NOT IN TIME".to_owned(), |time| format!("{} s", time / SECOND))
         };
         let named = self.held.map(|(held, diagnosis)| named_after(self.history, held.began, diagnosis));
         vec![self.name.to_owned(), named.map_or("-".to_owned(), text), text(self.healthy_after())]
     }
 
-    fn check_naming(&self, verdict: &mut Verdict) {
+    fn check_naming(&self, verdict: &mut CheckVerdict) {
         let Some((held, diagnosis)) = self.held else { return };
         let during = |observer| {
             within_delay(self.history, observer, held.began).filter(|report| report.entry.ended <= held.ended)
@@ -99,7 +107,7 @@ impl<'a> Episode<'a> {
             let is_named = during(observer).any(|report| report.names(cause));
             let last = during(observer).last().map(|report| report.entry);
             let wanted: Vec<String> =
-                cause.any_of.iter().map(|Finding { name, subject }| format!("{name} {subject}")).collect();
+                cause.any_of.iter().map(|FindingKey { name, subject }| format!("{name} {subject}")).collect();
             let text = format!("server {observer:?} does not name the cause: {}", wanted.join(" or "));
             verdict.demand(is_named, &text, &Vec::from_iter([self.fault].into_iter().chain(last)));
         }
@@ -110,7 +118,7 @@ impl<'a> Episode<'a> {
         }
     }
 
-    fn check_recovery(&self, verdict: &mut Verdict) {
+    fn check_recovery(&self, verdict: &mut CheckVerdict) {
         let end = self.history.iter().map(|entry| entry.ended).max().unwrap_or_default();
         for observer in observers(self.history) {
             let after = || within_delay(self.history, observer, self.fault.ended);
@@ -125,36 +133,40 @@ impl<'a> Episode<'a> {
     }
 }
 
-impl Report<'_> {
+impl StatusObservation<'_> {
     fn is_clean(&self) -> bool {
         self.entry.is_ok() && self.health == "healthy" && self.findings.is_empty()
     }
 
     /// A finding beside the word "healthy" does not count: scripts and monitors read only the word.
-    fn names(&self, cause: &Cause) -> bool {
+    fn names(&self, cause: &ExpectedCause) -> bool {
         self.entry.is_ok()
             && self.health != "healthy"
             && self.findings.iter().any(|finding| cause.any_of.contains(finding))
     }
 }
 
-fn demands(diagnosis: &Diagnosis) -> impl Iterator<Item = (Observer, &Cause)> {
+fn demands(diagnosis: &ExpectedDiagnosis) -> impl Iterator<Item = (StatusObserver, &ExpectedCause)> {
     diagnosis.causes.iter().flat_map(|cause| INTERFACES.map(|interface| ((cause.server, interface), cause)))
 }
 
-fn reports(history: &[Entry]) -> impl Iterator<Item = Report<'_>> {
+fn reports(history: &[HistoryEntry]) -> impl Iterator<Item = StatusObservation<'_>> {
     history.iter().filter_map(|entry| {
-        let Fact::Reported { interface, health, findings, .. } = &entry.fact else { return None };
-        Some(Report { entry, observer: (entry.server?, *interface), health, findings })
+        let HistoryFact::Reported { interface, health, findings, .. } = &entry.fact else { return None };
+        Some(StatusObservation { entry, observer: (entry.server?, *interface), health, findings })
     })
 }
 
-fn observers(history: &[Entry]) -> BTreeSet<Observer> {
+fn observers(history: &[HistoryEntry]) -> BTreeSet<StatusObserver> {
     reports(history).map(|report| report.observer).collect()
 }
 
 /// The reports that were requested after an instant, and arrived within the delay.
-fn within_delay(history: &[Entry], observer: Observer, after: Time) -> impl Iterator<Item = Report<'_>> {
+fn within_delay(
+    history: &[HistoryEntry],
+    observer: StatusObserver,
+    after: RunMicros,
+) -> impl Iterator<Item = StatusObservation<'_>> {
     reports(history).filter(move |report| {
         report.observer == observer && report.entry.began >= after && report.entry.ended <= after + DELAY_MAX
     })

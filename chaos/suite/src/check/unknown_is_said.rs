@@ -2,20 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact, Outcome};
+use super::verdict::CheckVerdict;
+use crate::history::{EntryOutcome, HistoryEntry, HistoryFact};
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
-    let creations: BTreeMap<u64, &Entry> = history
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
+    let creations: BTreeMap<u64, &HistoryEntry> = history
         .iter()
-        .filter_map(|entry| if let Fact::Add(element) = entry.fact { Some((element, entry)) } else { None })
+        .filter_map(
+            |entry| if let HistoryFact::Add(element) = entry.fact { Some((element, entry)) } else { None },
+        )
         .collect();
     for list in history {
-        let Fact::Elements(elements) = &list.fact else { continue };
+        let HistoryFact::Elements(elements) = &list.fact else { continue };
         for element in elements {
             match creations.get(element) {
                 Some(entry) => verdict.demand(
-                    entry.outcome != Outcome::Failed,
+                    entry.outcome != EntryOutcome::Failed,
                     "a refused object exists",
                     &[entry, list],
                 ),

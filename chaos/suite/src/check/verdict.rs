@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::history::{Entry, SECOND, Time};
+use crate::history::{HistoryEntry, RunMicros, SECOND};
 
 /// Violations beyond this number are not kept.
 const VIOLATIONS_MAX: usize = 1_000;
@@ -10,27 +10,27 @@ const VIOLATIONS_MAX: usize = 1_000;
 const ENTRY_CHARS_MAX: usize = 600;
 
 #[derive(Debug)]
-pub struct Verdict {
+pub struct CheckVerdict {
     pub promise: &'static str,
     /// The number of operations or states that were examined. With none, the run says nothing about the promise.
     pub checked: u64,
-    pub violations: Vec<Violation>,
+    pub violations: Vec<HistoryViolation>,
 }
 
 #[derive(Debug)]
-pub struct Violation {
+pub struct HistoryViolation {
     pub text: String,
     /// The window that contains the evidence.
-    pub from: Time,
-    pub to: Time,
+    pub from: RunMicros,
+    pub to: RunMicros,
     /// The entries that contradict each other.
     pub evidence: Vec<String>,
 }
 
-impl Verdict {
-    pub(super) fn fail(&mut self, text: impl Into<String>, entries: &[&Entry]) {
+impl CheckVerdict {
+    pub(super) fn fail(&mut self, text: impl Into<String>, entries: &[&HistoryEntry]) {
         if self.violations.len() < VIOLATIONS_MAX {
-            self.violations.push(Violation {
+            self.violations.push(HistoryViolation {
                 text: text.into(),
                 from: entries.iter().map(|entry| entry.began).min().unwrap_or_default(),
                 to: entries.iter().map(|entry| entry.ended).max().unwrap_or_default(),
@@ -43,7 +43,7 @@ impl Verdict {
     }
 
     /// Counts an examination, and fails unless it holds.
-    pub(super) fn demand(&mut self, holds: bool, otherwise: &str, entries: &[&Entry]) {
+    pub(super) fn demand(&mut self, holds: bool, otherwise: &str, entries: &[&HistoryEntry]) {
         self.checked += 1;
         if !holds {
             self.fail(otherwise, entries);
@@ -59,7 +59,7 @@ impl Verdict {
     }
 }
 
-impl fmt::Display for Violation {
+impl fmt::Display for HistoryViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = |time| time as f64 / SECOND as f64;
         write!(f, "{:.3} s to {:.3} s: {}", seconds(self.from), seconds(self.to), self.text)?;

@@ -1,13 +1,13 @@
 //! The events of a watch are ordered, unique and complete: each is the next change after the one before.
 
-use super::changes::{Changes, delivered};
-use super::verdict::Verdict;
-use crate::history::{Entry, Fact};
+use super::changes::{ChangesByRevision, delivered};
+use super::verdict::CheckVerdict;
+use crate::history::{HistoryEntry, HistoryFact};
 
-pub fn check(history: &[Entry], verdict: &mut Verdict) {
-    let changes = Changes::of(history);
+pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
+    let changes = ChangesByRevision::of(history);
     for entry in history {
-        let Fact::Watched { events, .. } = &entry.fact else { continue };
+        let HistoryFact::Watched { events, .. } = &entry.fact else { continue };
         for ((before, _), event) in delivered(events).zip(delivered(events).skip(1)) {
             match changes.next(before).filter(|_| event.0 > before) {
                 Some((next, witness)) => {

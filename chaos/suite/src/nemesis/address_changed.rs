@@ -4,24 +4,24 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use super::injection::{Injection, sent_by};
-use crate::history::Effect;
-use crate::testbed::host::Host;
+use super::injection::{FaultInjection, sent_by};
+use crate::history::InjectionOutcome;
+use crate::testbed::host::TestbedHost;
 use crate::testbed::local::ADDRESS;
 use crate::testbed::shell::{run, wait};
 
 /// The distance between the last parts of the two addresses.
 const OFFSET: u8 = 60;
 
-pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
-    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(InjectionOutcome::Skipped) };
     let (bed, servers) = (injection.bed, injection.shuffled_servers());
     let (host, asked) = (injection.note(servers[0]), servers[1]);
     let [a, b, c, d] = host.address.octets();
     let moved = host.at(Ipv4Addr::new(a, b, c, d + OFFSET));
     let ip =
         |verb| run(host.command("ip").args(["addr", verb, &format!("{}/24", moved.address), "dev", "eth0"]));
-    let start_as = |known: &Host| {
+    let start_as = |known: &TestbedHost| {
         bed.kill(host)?;
         kontiki.set(host, ADDRESS, &known.address.to_string())?;
         bed.start(&[host])?;

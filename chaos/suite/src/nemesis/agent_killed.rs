@@ -2,11 +2,11 @@
 
 use anyhow::Result;
 
-use super::injection::Injection;
-use crate::history::Effect;
+use super::injection::FaultInjection;
+use crate::history::InjectionOutcome;
 
-pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
-    let Some(host) = injection.agent() else { return Ok(Effect::Skipped) };
+pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
+    let Some(host) = injection.agent() else { return Ok(InjectionOutcome::Skipped) };
     injection.bed.kill(host)?;
     let effect = injection.hold();
     injection.bed.start(&[host]).map(|()| effect)

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::injection::Injection;
-use crate::history::Effect;
+use super::injection::FaultInjection;
+use crate::history::InjectionOutcome;
 use crate::testbed::local::CLOCK;
 
 /// Certificates are valid from five minutes before they are issued.
@@ -14,7 +14,7 @@ const FORWARD_MAX: i64 = 900;
 /// The smallest jump that the status has to name.
 const NOTICEABLE: i64 = 10;
 
-pub fn jump(injection: &mut Injection<'_>) -> Result<Effect> {
+pub fn jump(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let seconds = injection.random.below((BACK_MAX + FORWARD_MAX) as u64) as i64 - BACK_MAX;
     let seconds = if injection.judged.is_some() && seconds.abs() < NOTICEABLE { NOTICEABLE } else { seconds };
     injection.notes.push(format!("{seconds:+} s"));
@@ -22,15 +22,15 @@ pub fn jump(injection: &mut Injection<'_>) -> Result<Effect> {
 }
 
 /// The clock stands still, or runs up to five times too fast.
-pub fn drift(injection: &mut Injection<'_>) -> Result<Effect> {
+pub fn drift(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let gain = [-1, 1, 4][injection.random.below(3) as usize];
     injection.notes.push(format!("{gain:+} s per second"));
     misadjust(injection, |second| gain * second)
 }
 
 /// libfaketime reads the offset once per second.
-fn misadjust(injection: &mut Injection<'_>, offset: impl Fn(i64) -> i64) -> Result<Effect> {
-    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+fn misadjust(injection: &mut FaultInjection<'_>, offset: impl Fn(i64) -> i64) -> Result<InjectionOutcome> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(InjectionOutcome::Skipped) };
     let host = injection.server();
     let mut second = 0;
     let mut tick = || {
@@ -42,5 +42,5 @@ fn misadjust(injection: &mut Injection<'_>, offset: impl Fn(i64) -> i64) -> Resu
     if !injection.hold_until_named(&mut tick)? {
         (0..=injection.lasts.as_secs()).try_for_each(|_| tick())?;
     }
-    kontiki.set(host, CLOCK, "+0").map(|()| Effect::Installed)
+    kontiki.set(host, CLOCK, "+0").map(|()| InjectionOutcome::Installed)
 }

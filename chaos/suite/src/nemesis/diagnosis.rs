@@ -1,8 +1,8 @@
 //! What the status has to name for each fault. It follows from the fault and its victims alone, and uses the names of
 //! docs/reference/findings.md. A new fault does not compile until it has a diagnosis, or a reason why it has none.
 
-use crate::history::{Cause, Diagnosis, Finding};
-use crate::plan::Fault;
+use crate::history::{ExpectedCause, ExpectedDiagnosis, FindingKey};
+use crate::plan::ClusterFault;
 
 const UNREACHABLE: &str = "ServerUnreachable";
 const NO_QUORUM: &str = "NoQuorum";
@@ -11,111 +11,119 @@ const NODE_DOWN: [&str; 3] = ["NodeSilent", "NodeNotReady", "NodeUnreachable"];
 
 /// The hosts that a fault has hit, by their names.
 #[derive(Debug, Default)]
-pub struct Victims {
+pub struct AffectedHosts {
     pub hosts: Vec<String>,
     /// The first server of a pair cannot call the second.
     pub cuts: Vec<(String, String)>,
 }
 
 /// The error is the reason why the fault needs no finding. The cluster still has to be healthy after it.
-pub fn of(fault: Fault, servers: &[&str], victims: &Victims) -> Result<Diagnosis, &'static str> {
-    let cluster = Cluster { servers, victims };
+pub fn of(
+    fault: ClusterFault,
+    servers: &[&str],
+    victims: &AffectedHosts,
+) -> Result<ExpectedDiagnosis, &'static str> {
+    let cluster = FaultedCluster { servers, victims };
     Ok(match fault {
-        Fault::PartitionMajority
-        | Fault::PartitionMinority
-        | Fault::PartitionBridge
-        | Fault::PartitionOneWay
-        | Fault::PartitionRing
-        | Fault::PartitionLeader => cluster.partition(),
-        Fault::Kill | Fault::Pause | Fault::LostWrites | Fault::AgentKilled | Fault::HostPowerCut => {
-            cluster.stopped(&[UNREACHABLE])
-        }
-        Fault::RestartStorm => cluster.stopped(&["ServerRestarting", UNREACHABLE]),
-        Fault::HostCutOff => {
-            let mut diagnosis = Diagnosis { wrong: Vec::new(), ..cluster.stopped(&[UNREACHABLE]) };
+        ClusterFault::PartitionMajority
+        | ClusterFault::PartitionMinority
+        | ClusterFault::PartitionBridge
+        | ClusterFault::PartitionOneWay
+        | ClusterFault::PartitionRing
+        | ClusterFault::PartitionLeader => cluster.partition(),
+        ClusterFault::Kill
+        | ClusterFault::Pause
+        | ClusterFault::LostWrites
+        | ClusterFault::AgentKilled
+        | ClusterFault::HostPowerCut => cluster.stopped(&[UNREACHABLE]),
+        ClusterFault::RestartStorm => cluster.stopped(&["ServerRestarting", UNREACHABLE]),
+        ClusterFault::HostCutOff => {
+            let mut diagnosis = ExpectedDiagnosis { wrong: Vec::new(), ..cluster.stopped(&[UNREACHABLE]) };
             diagnosis.causes.extend(cluster.indexes(true).map(no_quorum));
             diagnosis
         }
-        Fault::HostLost => {
+        ClusterFault::HostLost => {
             let mut diagnosis = cluster.stopped(&[UNREACHABLE]);
             diagnosis.causes.extend(cluster.of_each_victim("VolumeLost", "node").causes);
             diagnosis
         }
-        Fault::ClockJump | Fault::ClockDrift => cluster.of_each_victim("ClockSkew", "server"),
-        Fault::SlowDisk => cluster.of_each_victim("DiskSlow", "server"),
-        Fault::FullDisk => cluster.of_each_victim("DiskFull", "server"),
-        Fault::FullVolumeDisk => cluster.of_each_victim("NodeDiskFull", "node"),
+        ClusterFault::ClockJump | ClusterFault::ClockDrift => cluster.of_each_victim("ClockSkew", "server"),
+        ClusterFault::SlowDisk => cluster.of_each_victim("DiskSlow", "server"),
+        ClusterFault::FullDisk => cluster.of_each_victim("DiskFull", "server"),
+        ClusterFault::FullVolumeDisk => cluster.of_each_victim("NodeDiskFull", "node"),
         // Both ends of a link measure it, so either may be named until the second link has been measured.
-        Fault::PacketDelay => {
-            Diagnosis { wrong: Vec::new(), ..cluster.of_each_victim("ServerLinkSlow", "server") }
+        ClusterFault::PacketDelay => {
+            ExpectedDiagnosis { wrong: Vec::new(), ..cluster.of_each_victim("ServerLinkSlow", "server") }
         }
-        Fault::PacketLoss => {
-            Diagnosis { wrong: Vec::new(), ..cluster.of_each_victim("ServerLinkLossy", "server") }
+        ClusterFault::PacketLoss => {
+            ExpectedDiagnosis { wrong: Vec::new(), ..cluster.of_each_victim("ServerLinkLossy", "server") }
         }
-        Fault::FullDestination => {
+        ClusterFault::FullDestination => {
             let any_of = findings(&["BackupFailing", "BackupDiskSpaceLow"], "server", servers);
-            let causes = (0..servers.len()).map(|server| Cause { server, any_of: any_of.clone() });
-            Diagnosis { causes: causes.collect(), wrong: Vec::new() }
+            let causes = (0..servers.len()).map(|server| ExpectedCause { server, any_of: any_of.clone() });
+            ExpectedDiagnosis { causes: causes.collect(), wrong: Vec::new() }
         }
-        Fault::PartitionClients => {
+        ClusterFault::PartitionClients => {
             return Err(
                 "the servers reach each other, and the agents use another server; only a client notices it",
             );
         }
-        Fault::ServerLost | Fault::WitnessAhead => return Err("it ends as soon as writes are back"),
-        Fault::AddressChanged => return Err("the cluster adopts the new address"),
-        Fault::ContainerdKilled => return Err("the host starts containerd again at once"),
-        Fault::NodeDeleted => return Err("the host registers again at once"),
-        Fault::RollingRestart | Fault::Membership | Fault::Transfer => {
+        ClusterFault::ServerLost | ClusterFault::WitnessAhead => {
+            return Err("it ends as soon as writes are back");
+        }
+        ClusterFault::AddressChanged => return Err("the cluster adopts the new address"),
+        ClusterFault::ContainerdKilled => return Err("the host starts containerd again at once"),
+        ClusterFault::NodeDeleted => return Err("the host registers again at once"),
+        ClusterFault::RollingRestart | ClusterFault::Membership | ClusterFault::Transfer => {
             return Err("it is an operation that ends by itself");
         }
     })
 }
 
 /// The findings with which a notification can begin. For an application, a server that is away is a node that is down.
-pub fn of_outage(diagnosis: Diagnosis) -> Vec<Finding> {
-    let as_node = |finding: Finding| match finding.subject.strip_prefix("server/") {
+pub fn of_outage(diagnosis: ExpectedDiagnosis) -> Vec<FindingKey> {
+    let as_node = |finding: FindingKey| match finding.subject.strip_prefix("server/") {
         Some(host) if finding.name == UNREACHABLE => findings(&NODE_DOWN, "node", &[host]),
         _ => vec![finding],
     };
     diagnosis.causes.into_iter().flat_map(|cause| cause.any_of).flat_map(as_node).collect()
 }
 
-struct Cluster<'a> {
+struct FaultedCluster<'a> {
     servers: &'a [&'a str],
-    victims: &'a Victims,
+    victims: &'a AffectedHosts,
 }
 
-impl Cluster<'_> {
+impl FaultedCluster<'_> {
     /// Every server names each victim, and no other server.
-    fn of_each_victim(&self, name: &str, kind: &str) -> Diagnosis {
+    fn of_each_victim(&self, name: &str, kind: &str) -> ExpectedDiagnosis {
         let causes = self.victims.hosts.iter().flat_map(|victim| {
             (0..self.servers.len())
-                .map(move |server| Cause { server, any_of: findings(&[name], kind, &[victim]) })
+                .map(move |server| ExpectedCause { server, any_of: findings(&[name], kind, &[victim]) })
         });
-        Diagnosis { causes: causes.collect(), wrong: findings(&[name], kind, &self.spared()) }
+        ExpectedDiagnosis { causes: causes.collect(), wrong: findings(&[name], kind, &self.spared()) }
     }
 
     /// The servers that still run name each victim, and say so if they are no majority.
-    fn stopped(&self, names: &[&str]) -> Diagnosis {
+    fn stopped(&self, names: &[&str]) -> ExpectedDiagnosis {
         let mut causes = Vec::new();
         for victim in &self.victims.hosts {
             let any_of = match self.servers.contains(&&**victim) {
                 true => findings(names, "server", &[victim]),
                 false => findings(&NODE_DOWN, "node", &[victim]),
             };
-            causes.extend(self.indexes(false).map(|server| Cause { server, any_of: any_of.clone() }));
+            causes.extend(self.indexes(false).map(|server| ExpectedCause { server, any_of: any_of.clone() }));
         }
         // Servers that restart give the others a quorum in between.
         if names == [UNREACHABLE] && !self.is_majority(self.spared().len()) {
             causes.extend(self.indexes(false).map(no_quorum));
         }
-        Diagnosis { causes, wrong: findings(names, "server", &self.spared()) }
+        ExpectedDiagnosis { causes, wrong: findings(names, "server", &self.spared()) }
     }
 
     /// A server without any contact to a majority says so. The others name a server that most of the cuts affect, also if
     /// their own calls work.
-    fn partition(&self) -> Diagnosis {
+    fn partition(&self) -> ExpectedDiagnosis {
         let cuts = &self.victims.cuts;
         let is_cut = |from: &str, to: &str| cuts.iter().any(|cut| cut.0 == from && cut.1 == to);
         let count = |server: &str| cuts.iter().filter(|cut| cut.0 == server || cut.1 == server).count();
@@ -133,9 +141,9 @@ impl Cluster<'_> {
             if !self.is_majority(calls) {
                 any_of.extend(no_quorum(server).any_of);
             }
-            Cause { server, any_of }
+            ExpectedCause { server, any_of }
         };
-        Diagnosis { causes: self.servers.iter().enumerate().map(cause).collect(), wrong: Vec::new() }
+        ExpectedDiagnosis { causes: self.servers.iter().enumerate().map(cause).collect(), wrong: Vec::new() }
     }
 
     fn is_majority(&self, count: usize) -> bool {
@@ -152,14 +160,14 @@ impl Cluster<'_> {
     }
 }
 
-fn no_quorum(server: usize) -> Cause {
-    Cause { server, any_of: vec![Finding { name: NO_QUORUM.to_owned(), subject: String::new() }] }
+fn no_quorum(server: usize) -> ExpectedCause {
+    ExpectedCause { server, any_of: vec![FindingKey { name: NO_QUORUM.to_owned(), subject: String::new() }] }
 }
 
 /// Each name with each host.
-fn findings(names: &[&str], kind: &str, hosts: &[&str]) -> Vec<Finding> {
+fn findings(names: &[&str], kind: &str, hosts: &[&str]) -> Vec<FindingKey> {
     let finding =
-        |name: &str, host: &str| Finding { name: name.to_owned(), subject: format!("{kind}/{host}") };
+        |name: &str, host: &str| FindingKey { name: name.to_owned(), subject: format!("{kind}/{host}") };
     names.iter().flat_map(|name| hosts.iter().map(move |host| finding(name, host))).collect()
 }
 
@@ -170,14 +178,14 @@ mod tests {
     use super::*;
 
     /// The servers are a, b and c. A victim is one letter, and a cut two. Each cause is a line.
-    fn causes(fault: Fault, victims: &str) -> String {
+    fn causes(fault: ClusterFault, victims: &str) -> String {
         let (hosts, cuts): (Vec<&str>, Vec<&str>) = victims.split(' ').partition(|word| word.len() == 1);
-        let victims = Victims {
+        let victims = AffectedHosts {
             hosts: hosts.into_iter().map(str::to_owned).collect(),
             cuts: cuts.into_iter().map(|cut| (cut[..1].to_owned(), cut[1..].to_owned())).collect(),
         };
-        let line = |Cause { server, any_of }| {
-            let texts = any_of.into_iter().map(|Finding { name, subject }| format!("{name} {subject}"));
+        let line = |ExpectedCause { server, any_of }| {
+            let texts = any_of.into_iter().map(|FindingKey { name, subject }| format!("{name} {subject}"));
             format!("{server}: {}\n", Vec::from_iter(texts).join(", ").trim())
         };
         of(fault, &["a", "b", "c"], &victims).unwrap_or_default().causes.into_iter().map(line).collect()
@@ -186,29 +194,35 @@ mod tests {
     #[test]
     fn the_servers_that_run_name_those_that_do_not() {
         assert_eq!(
-            causes(Fault::Kill, "b"),
+            causes(ClusterFault::Kill, "b"),
             "0: ServerUnreachable server/b\n2: ServerUnreachable server/b\n"
         );
         assert_eq!(
-            causes(Fault::Pause, "a b"),
+            causes(ClusterFault::Pause, "a b"),
             "2: ServerUnreachable server/a\n2: ServerUnreachable server/b\n2: NoQuorum\n"
         );
-        assert!(causes(Fault::HostCutOff, "b").ends_with("2: ServerUnreachable server/b\n1: NoQuorum\n"));
-        assert_eq!(causes(Fault::AgentKilled, "n").matches("NodeNotReady node/n").count(), 3);
+        assert!(
+            causes(ClusterFault::HostCutOff, "b").ends_with("2: ServerUnreachable server/b\n1: NoQuorum\n")
+        );
+        assert_eq!(causes(ClusterFault::AgentKilled, "n").matches("NodeNotReady node/n").count(), 3);
     }
 
     #[test]
     fn every_server_names_a_partition() {
         let link = "ServerUnreachable server/a, ServerLinkDown server/a";
         assert_eq!(
-            causes(Fault::PartitionLeader, "ab ba ac ca"),
+            causes(ClusterFault::PartitionLeader, "ab ba ac ca"),
             format!("0: NoQuorum\n1: {link}\n2: {link}\n")
         );
-        assert_eq!(causes(Fault::PartitionOneWay, "ba ca"), format!("0: {link}\n1: {link}\n2: {link}\n"));
-        assert!(
-            causes(Fault::PartitionOneWay, "ab ac").starts_with(&format!("0: {link}, NoQuorum\n1: {link}\n"))
+        assert_eq!(
+            causes(ClusterFault::PartitionOneWay, "ba ca"),
+            format!("0: {link}\n1: {link}\n2: {link}\n")
         );
-        let bridge = causes(Fault::PartitionBridge, "ac ca");
+        assert!(
+            causes(ClusterFault::PartitionOneWay, "ab ac")
+                .starts_with(&format!("0: {link}, NoQuorum\n1: {link}\n"))
+        );
+        let bridge = causes(ClusterFault::PartitionBridge, "ac ca");
         assert_eq!(
             (bridge.matches("ServerLinkDown server/c").count(), bridge.contains("server/b")),
             (3, false)
@@ -219,12 +233,14 @@ mod tests {
     fn the_manual_has_each_name_and_each_fault_without_a_diagnosis() {
         let catalog = include_str!("../../../../docs/reference/findings.md");
         let page = include_str!("../../../../docs/internals/chaos.md");
-        for (fault, host) in Fault::value_variants().iter().flat_map(|fault| [(*fault, "a"), (*fault, "n")]) {
-            let victims = Victims { hosts: vec![host.into()], cuts: vec![("a".into(), "b".into())] };
+        for (fault, host) in
+            ClusterFault::value_variants().iter().flat_map(|fault| [(*fault, "a"), (*fault, "n")])
+        {
+            let victims = AffectedHosts { hosts: vec![host.into()], cuts: vec![("a".into(), "b".into())] };
             match of(fault, &["a", "b", "c"], &victims) {
-                Ok(Diagnosis { causes, .. }) => {
+                Ok(ExpectedDiagnosis { causes, .. }) => {
                     assert!(!causes.is_empty(), "{fault:?}");
-                    for Finding { name, .. } in causes.into_iter().flat_map(|cause| cause.any_of) {
+                    for FindingKey { name, .. } in causes.into_iter().flat_map(|cause| cause.any_of) {
                         assert!(catalog.contains(&format!("| `{name}` |")), "{name}");
                     }
                 }

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::injection::{Injection, Rule, sent_by};
-use crate::cluster::Commands as _;
-use crate::history::{Effect, Fact, Operation, Outcome};
+use super::injection::{DropRule, FaultInjection, sent_by};
+use crate::cluster::AdminCommands as _;
+use crate::history::{EntryOutcome, HistoryFact, InjectionOutcome, VolumeSubcommand};
 
 /// A recovery is refused until the node is NotReady, which takes up to a minute.
 const RECOVERY_MAX: Duration = Duration::from_secs(100);
@@ -15,18 +15,18 @@ const RETRY: Duration = Duration::from_secs(3);
 const INCOMPLETE: i32 = 3;
 
 /// The host reaches no other host of the cluster. Its pods keep running.
-pub fn cut_off(injection: &mut Injection<'_>) -> Result<Effect> {
-    let Some(host) = injection.volume_host() else { return Ok(Effect::Skipped) };
+pub fn cut_off(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
+    let Some(host) = injection.volume_host() else { return Ok(InjectionOutcome::Skipped) };
     let others = || injection.bed.nodes().chain(&injection.bed.witness).filter(|other| *other != host);
-    let mut rules: Vec<Rule<'_>> = others().map(|other| (other, sent_by([host]))).collect();
+    let mut rules: Vec<DropRule<'_>> = others().map(|other| (other, sent_by([host]))).collect();
     rules.push((host, sent_by(others())));
     injection.dropping(&rules, |injection| Ok(injection.hold()))
 }
 
 /// The host loses power: its containers end, and its disks drop everything that was not synced.
-pub fn power_cut(injection: &mut Injection<'_>) -> Result<Effect> {
+pub fn power_cut(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some((kontiki, host)) = injection.bed.kontiki().zip(injection.volume_host()) else {
-        return Ok(Effect::Skipped);
+        return Ok(InjectionOutcome::Skipped);
     };
     kontiki.cut_power(host)?;
     let effect = injection.hold();
@@ -34,9 +34,9 @@ pub fn power_cut(injection: &mut Injection<'_>) -> Result<Effect> {
 }
 
 /// The host with the volumes loses power, and an administrator recovers them elsewhere. Then it returns with its old copies.
-pub fn lost(injection: &mut Injection<'_>) -> Result<Effect> {
+pub fn lost(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some((kontiki, host)) = injection.bed.kontiki().zip(injection.holder()) else {
-        return Ok(Effect::Skipped);
+        return Ok(InjectionOutcome::Skipped);
     };
     kontiki.cut_power(injection.note(host))?;
     // An administrator learns of the loss from the status.
@@ -47,21 +47,27 @@ pub fn lost(injection: &mut Injection<'_>) -> Result<Effect> {
     let (bed, history) = (injection.bed, injection.history);
     let server = bed.servers.iter().position(|server| server != host).unwrap_or_default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (began, deadline, mut outcome) = (history.now(), Instant::now() + RECOVERY_MAX, Outcome::Unknown);
-    while outcome != Outcome::Ok && Instant::now() < deadline {
+    let (began, deadline, mut outcome) =
+        (history.now(), Instant::now() + RECOVERY_MAX, EntryOutcome::Unknown);
+    while outcome != EntryOutcome::Ok && Instant::now() < deadline {
         std::thread::sleep(RETRY);
         let exit =
             runtime.block_on(bed.console().run(server, &["volume", "recover", "--from-node", &host.name]));
-        outcome = if exit.code == Some(INCOMPLETE) { Outcome::Ok } else { exit.outcome() };
-        history.observe(Fact::Request(exit.text));
+        outcome = if exit.code == Some(INCOMPLETE) { EntryOutcome::Ok } else { exit.outcome() };
+        history.observe(HistoryFact::Request(exit.text));
     }
-    history.since(began, outcome, Fact::Operated(Operation::Recover));
+    history.since(began, outcome, HistoryFact::Operated(VolumeSubcommand::Recover));
     if !is_judged {
         injection.hold();
-    } else if outcome == Outcome::Ok {
+    } else if outcome == EntryOutcome::Ok {
         // The status would report the old copy until an administrator removes it.
         kontiki.remove_volumes(host)?;
     }
-    bed.start(&[host])
-        .map(|()| if outcome == Outcome::Ok { Effect::Installed } else { Effect::Indeterminate })
+    bed.start(&[host]).map(|()| {
+        if outcome == EntryOutcome::Ok {
+            InjectionOutcome::Installed
+        } else {
+            InjectionOutcome::Indeterminate
+        }
+    })
 }

@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 
-use super::injection::Injection;
-use crate::history::Effect;
+use super::injection::FaultInjection;
+use crate::history::InjectionOutcome;
 
-pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let victims = injection.stopped();
     victims.iter().try_for_each(|host| injection.bed.kill(host))?;
     let effect = injection.hold();

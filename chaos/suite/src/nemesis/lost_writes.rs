@@ -2,12 +2,12 @@
 
 use anyhow::Result;
 
-use super::injection::Injection;
-use crate::history::Effect;
+use super::injection::FaultInjection;
+use crate::history::InjectionOutcome;
 use crate::testbed::shell::wait;
 
-pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
-    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(InjectionOutcome::Skipped) };
     let victims = injection.stopped();
     victims.iter().try_for_each(|host| kontiki.script(host, "xfs_io -x -c shutdown $data"))?;
     victims.iter().try_for_each(|host| injection.bed.kill(host))?;

@@ -5,12 +5,12 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use tests::process::Process;
 
-use super::injection::{Injection, sent_by};
-use crate::history::Effect;
+use super::injection::{FaultInjection, sent_by};
+use crate::history::InjectionOutcome;
 use crate::testbed::shell::wait;
 
-pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
-    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(InjectionOutcome::Skipped) };
     let (bed, servers) = (injection.bed, injection.shuffled());
     let (alone, others) = (injection.note(servers[0]), &servers[1..]);
     let asked = *others.iter().find(|host| bed.servers.contains(host)).context("two servers")?;
@@ -41,7 +41,7 @@ pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
             votes()
         })
         .with_context(|| format!("the new server's last error is {:?}", last_error(&log)))?;
-        Ok(if remove() { Effect::Installed } else { Effect::Indeterminate })
+        Ok(if remove() { InjectionOutcome::Installed } else { InjectionOutcome::Indeterminate })
     })?;
     wait("the new server is removed", || matches!(kontiki.role(asked, spare), Ok(None)) || remove())?;
     std::fs::remove_dir_all(data)?;

@@ -32,11 +32,11 @@ use anyhow::{Context as _, Result, ensure};
 use tests::random::Random;
 use tokio_util::sync::CancellationToken;
 
-use self::diagnosis::Victims;
-use self::injection::Injection;
-use crate::check::status_names_the_cause::{DELAY_MAX, Episode};
-use crate::history::{Effect, Fact, Outcome, Recorder};
-use crate::plan::{Fault, Plan, Step};
+use self::diagnosis::AffectedHosts;
+use self::injection::FaultInjection;
+use crate::check::status_names_the_cause::{DELAY_MAX, FaultEpisode};
+use crate::history::{EntryOutcome, HistoryFact, HistoryRecorder, InjectionOutcome};
+use crate::plan::{ChaosPlan, ClusterFault, ScheduledFault};
 use crate::testbed::Testbed;
 
 /// Shortest time between the end of a fault and the next one of its lane.
@@ -44,10 +44,10 @@ const RESPITE: Duration = Duration::from_secs(1);
 
 pub struct Nemesis<'a> {
     pub bed: &'a Testbed,
-    pub plan: &'a Plan,
-    pub history: &'a Recorder,
+    pub plan: &'a ChaosPlan,
+    pub history: &'a HistoryRecorder,
     /// The faults that are installed now.
-    pub active: &'a Mutex<Vec<Fault>>,
+    pub active: &'a Mutex<Vec<ClusterFault>>,
     /// Ends the schedule early.
     pub stop: &'a CancellationToken,
 }
@@ -71,7 +71,8 @@ impl Nemesis<'_> {
     fn in_turn(&self, began: Instant) -> Result<()> {
         self.sleep_until(began + Duration::from_millis(self.plan.time_ms));
         for step in self.plan.steps.iter().take_while(|_| !self.stop.is_cancelled()) {
-            if self.perform(step).with_context(|| format!("fault {}", step.fault.name()))? != Effect::Skipped
+            if self.perform(step).with_context(|| format!("fault {}", step.fault.name()))?
+                != InjectionOutcome::Skipped
             {
                 self.await_health();
             }
@@ -89,7 +90,7 @@ impl Nemesis<'_> {
         loop {
             let is_over = !self.sleep_until(Instant::now() + RESPITE) || self.history.now() > end;
             let history = self.history.after(0);
-            let Some(episode) = Episode::all(&history).pop() else { return };
+            let Some(episode) = FaultEpisode::all(&history).pop() else { return };
             if is_over || episode.healthy_after().is_some() {
                 return eprintln!("{}", episode.cells().join("  "));
             }
@@ -133,18 +134,18 @@ impl Nemesis<'_> {
         for host in exited? {
             self.history.since(
                 began,
-                Outcome::Failed,
-                Fact::Finished(format!("{} exited by itself", host.name)),
+                EntryOutcome::Failed,
+                HistoryFact::Finished(format!("{} exited by itself", host.name)),
             );
         }
         Ok(())
     }
 
-    fn perform(&self, step: &Step) -> Result<Effect> {
+    fn perform(&self, step: &ScheduledFault) -> Result<InjectionOutcome> {
         let active = || self.active.lock().expect("no panic while the lock is held");
         let (began, lasts) = (self.history.now(), Duration::from_millis(step.for_ms));
         let Self { bed, history, .. } = *self;
-        let mut injection = Injection {
+        let mut injection = FaultInjection {
             bed,
             history,
             random: Random(step.seed),
@@ -153,54 +154,54 @@ impl Nemesis<'_> {
             judged: self.plan.is_in_turn().then_some(step.fault),
             judges_outages: self.plan.judges_outages(),
             stop: self.stop,
-            victims: Victims::default(),
+            victims: AffectedHosts::default(),
             is_held: false.into(),
         };
         active().push(step.fault);
         let effect = nemesis(step.fault)(&mut injection)?;
         active().retain(|fault| *fault != step.fault);
         ensure!(
-            effect == Effect::Skipped || !injection.owes_hold(),
+            effect == InjectionOutcome::Skipped || !injection.owes_hold(),
             "the fault has a diagnosis, but its nemesis has not held it"
         );
-        let fact = Fact::Fault { name: step.fault.name(), detail: injection.notes.join(", "), effect };
-        self.history.since(began, Outcome::Ok, fact);
+        let fact = HistoryFact::Fault { name: step.fault.name(), detail: injection.notes.join(", "), effect };
+        self.history.since(began, EntryOutcome::Ok, fact);
         Ok(effect)
     }
 }
 
-fn nemesis(fault: Fault) -> fn(&mut Injection<'_>) -> Result<Effect> {
+fn nemesis(fault: ClusterFault) -> fn(&mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     match fault {
-        Fault::PartitionMajority => partition::majority,
-        Fault::PartitionMinority => partition::minority,
-        Fault::PartitionBridge => partition::bridge,
-        Fault::PartitionOneWay => partition::one_way,
-        Fault::PartitionRing => partition::ring,
-        Fault::PartitionLeader => partition::leader,
-        Fault::PartitionClients => partition::clients,
-        Fault::Kill => kill::inject,
-        Fault::Pause => pause::inject,
-        Fault::RestartStorm => restart_storm::inject,
-        Fault::RollingRestart => rolling_restart::inject,
-        Fault::ClockJump => clock::jump,
-        Fault::ClockDrift => clock::drift,
-        Fault::SlowDisk => slow_disk::inject,
-        Fault::FullDisk => full_disk::inject,
-        Fault::LostWrites => lost_writes::inject,
-        Fault::Membership => membership::inject,
-        Fault::Transfer => transfer::inject,
-        Fault::ContainerdKilled => containerd_killed::inject,
-        Fault::AgentKilled => agent_killed::inject,
-        Fault::PacketLoss => packet_loss::inject,
-        Fault::PacketDelay => packet_delay::inject,
-        Fault::AddressChanged => address_changed::inject,
-        Fault::NodeDeleted => node_deleted::inject,
-        Fault::HostCutOff => host::cut_off,
-        Fault::HostPowerCut => host::power_cut,
-        Fault::HostLost => host::lost,
-        Fault::FullVolumeDisk => full_disk::volumes,
-        Fault::FullDestination => full_disk::destination,
-        Fault::ServerLost => server_lost::inject,
-        Fault::WitnessAhead => server_lost::after_a_write,
+        ClusterFault::PartitionMajority => partition::majority,
+        ClusterFault::PartitionMinority => partition::minority,
+        ClusterFault::PartitionBridge => partition::bridge,
+        ClusterFault::PartitionOneWay => partition::one_way,
+        ClusterFault::PartitionRing => partition::ring,
+        ClusterFault::PartitionLeader => partition::leader,
+        ClusterFault::PartitionClients => partition::clients,
+        ClusterFault::Kill => kill::inject,
+        ClusterFault::Pause => pause::inject,
+        ClusterFault::RestartStorm => restart_storm::inject,
+        ClusterFault::RollingRestart => rolling_restart::inject,
+        ClusterFault::ClockJump => clock::jump,
+        ClusterFault::ClockDrift => clock::drift,
+        ClusterFault::SlowDisk => slow_disk::inject,
+        ClusterFault::FullDisk => full_disk::inject,
+        ClusterFault::LostWrites => lost_writes::inject,
+        ClusterFault::Membership => membership::inject,
+        ClusterFault::Transfer => transfer::inject,
+        ClusterFault::ContainerdKilled => containerd_killed::inject,
+        ClusterFault::AgentKilled => agent_killed::inject,
+        ClusterFault::PacketLoss => packet_loss::inject,
+        ClusterFault::PacketDelay => packet_delay::inject,
+        ClusterFault::AddressChanged => address_changed::inject,
+        ClusterFault::NodeDeleted => node_deleted::inject,
+        ClusterFault::HostCutOff => host::cut_off,
+        ClusterFault::HostPowerCut => host::power_cut,
+        ClusterFault::HostLost => host::lost,
+        ClusterFault::FullVolumeDisk => full_disk::volumes,
+        ClusterFault::FullDestination => full_disk::destination,
+        ClusterFault::ServerLost => server_lost::inject,
+        ClusterFault::WitnessAhead => server_lost::after_a_write,
     }
 }

@@ -9,15 +9,15 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-use super::injection::Injection;
-use crate::history::Effect;
+use super::injection::FaultInjection;
+use crate::history::InjectionOutcome;
 use crate::testbed::shell::{inside, ip};
 
 const WIREFILTER: &str = "/usr/bin/wirefilter";
 
-pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     if !Path::new(WIREFILTER).exists() || !Path::new("/dev/net/tun").exists() {
-        return Ok(Effect::Skipped);
+        return Ok(InjectionOutcome::Skipped);
     }
     let (host, millis) = (injection.server(), injection.strength(10..=100, 100));
     injection.notes.push(format!("{millis} ms"));

@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 
-use super::injection::{Injection, sent_by};
-use crate::history::Effect;
+use super::injection::{FaultInjection, sent_by};
+use crate::history::InjectionOutcome;
 
-pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let (host, percent) = (injection.server(), injection.strength(5..=30, 30));
     injection.notes.push(format!("{percent} %"));
     let senders = sent_by(injection.bed.nodes().chain(&injection.bed.witness).filter(|other| *other != host));

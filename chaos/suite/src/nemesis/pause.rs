@@ -3,10 +3,10 @@
 use anyhow::Result;
 use nix::sys::signal::Signal;
 
-use super::injection::Injection;
-use crate::history::Effect;
+use super::injection::FaultInjection;
+use crate::history::InjectionOutcome;
 
-pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let victims = injection.stopped();
     victims.iter().for_each(|host| injection.bed.signal(host, Signal::SIGSTOP));
     let effect = injection.hold();

@@ -2,12 +2,12 @@
 
 use anyhow::Result;
 
-use super::injection::Injection;
-use crate::history::Effect;
+use super::injection::FaultInjection;
+use crate::history::InjectionOutcome;
 
-pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     for host in injection.shuffled() {
         injection.bed.start(&[injection.note(host)])?;
     }
-    Ok(Effect::Installed)
+    Ok(InjectionOutcome::Installed)
 }

@@ -2,12 +2,12 @@
 
 use anyhow::Result;
 
-use super::injection::Injection;
-use crate::history::Effect;
+use super::injection::FaultInjection;
+use crate::history::InjectionOutcome;
 use crate::testbed::local::SYNC;
 
-pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
-    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(InjectionOutcome::Skipped) };
     let (host, millis) = (injection.server(), injection.strength(20..=499, 250));
     injection.notes.push(format!("{millis} ms"));
     kontiki.set(host, SYNC, &format!("slow {}", millis * 1_000))?;

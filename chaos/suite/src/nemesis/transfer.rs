@@ -2,15 +2,15 @@
 
 use anyhow::Result;
 
-use super::injection::Injection;
-use crate::history::Effect;
+use super::injection::FaultInjection;
+use crate::history::InjectionOutcome;
 
-pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
-    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
-    let Some(leader) = injection.bed.leader() else { return Ok(Effect::Skipped) };
+pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(InjectionOutcome::Skipped) };
+    let Some(leader) = injection.bed.leader() else { return Ok(InjectionOutcome::Skipped) };
     Ok(match kontiki.member(injection.note(leader), &["transfer-leader"]) {
-        Ok(answer) if answer.contains("transferred") => Effect::Installed,
-        Ok(_) => Effect::Skipped,
-        Err(_) => Effect::Indeterminate,
+        Ok(answer) if answer.contains("transferred") => InjectionOutcome::Installed,
+        Ok(_) => InjectionOutcome::Skipped,
+        Err(_) => InjectionOutcome::Indeterminate,
     })
 }

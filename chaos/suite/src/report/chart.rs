@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::check::Verdict;
-use crate::history::{Effect, Entry, Fact, Outcome, SECOND, Time};
+use crate::check::CheckVerdict;
+use crate::history::{EntryOutcome, HistoryEntry, HistoryFact, InjectionOutcome, RunMicros, SECOND};
 
 const LEFT: u64 = 140;
 const WIDTH: u64 = 1_120;
@@ -13,8 +13,8 @@ const LATENCIES: u64 = 340;
 /// The height of a factor of ten in the latency.
 const DECADE: u64 = 40;
 const ROW: u64 = 14;
-const COLOURS: [(Outcome, &str); 3] =
-    [(Outcome::Ok, "#0072b2"), (Outcome::Failed, "#999999"), (Outcome::Unknown, "#e69f00")];
+const COLOURS: [(EntryOutcome, &str); 3] =
+    [(EntryOutcome::Ok, "#0072b2"), (EntryOutcome::Failed, "#999999"), (EntryOutcome::Unknown, "#e69f00")];
 
 pub fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
@@ -24,9 +24,9 @@ fn label(x: u64, y: u64, colour: &str, text: &str) -> String {
     format!("<text x='{x}' y='{y}' fill='{colour}' text-anchor='end'>{}</text>", escaped(text))
 }
 
-pub fn svg(history: &[Entry], verdicts: &[Verdict]) -> String {
+pub fn svg(history: &[HistoryEntry], verdicts: &[CheckVerdict]) -> String {
     let end = history.iter().map(|entry| entry.ended).max().unwrap_or_default() + 1;
-    let x = |time: Time| LEFT + time * WIDTH / end;
+    let x = |time: RunMicros| LEFT + time * WIDTH / end;
     let bar = |from, to, y: u64, height: u64, colour: &str, title: &str| {
         let (left, width) = (x(from), (x(to) - x(from)).max(2));
         format!(
@@ -36,14 +36,14 @@ pub fn svg(history: &[Entry], verdicts: &[Verdict]) -> String {
     };
     let (mut body, mut names) = (String::new(), Vec::new());
     for entry in history {
-        let Fact::Fault { name, detail, effect } = &entry.fact else { continue };
+        let HistoryFact::Fault { name, detail, effect } = &entry.fact else { continue };
         let row = names.iter().position(|known| *known == name).unwrap_or(names.len());
         let y = LATENCIES + 25 + row as u64 * ROW;
         if row == names.len() {
             names.push(name);
             body += &label(LEFT - 8, y + 10, "black", name);
         }
-        let colour = if *effect == Effect::Installed { "#555555" } else { "#cccccc" };
+        let colour = if *effect == InjectionOutcome::Installed { "#555555" } else { "#cccccc" };
         body += &bar(entry.began, entry.ended, y, ROW - 2, colour, &format!("{effect:?}: {detail}"));
     }
     let height = LATENCIES + 30 + names.len() as u64 * ROW;
@@ -63,7 +63,7 @@ pub fn svg(history: &[Entry], verdicts: &[Verdict]) -> String {
 }
 
 /// For each outcome, a line for its rate and a dot for each latency.
-fn operations(history: &[Entry], end: Time) -> String {
+fn operations(history: &[HistoryEntry], end: RunMicros) -> String {
     let seconds = 1 + end / SECOND / 400;
     let of = |outcome| history.iter().filter(move |entry| entry.server.is_some() && entry.outcome == outcome);
     let counts = COLOURS.map(|(outcome, _)| {
@@ -80,7 +80,7 @@ fn operations(history: &[Entry], end: Time) -> String {
             format!("{},{} ", LEFT + at * seconds * SECOND * WIDTH / end, RATES - count * 100 / most)
         };
         body.extend((0..).zip(counts).map(point));
-        let dot = |entry: &Entry| {
+        let dot = |entry: &HistoryEntry| {
             let decades = ((entry.ended - entry.began) as f64 / 100.0).log10().clamp(0.0, 5.0);
             ((LEFT + entry.began * WIDTH / end) & !1, (LATENCIES - (decades * DECADE as f64) as u64) & !1)
         };

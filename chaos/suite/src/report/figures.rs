@@ -2,29 +2,31 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Effect, Entry, Fact, Operation, Outcome, SECOND, Time};
+use crate::history::{
+    EntryOutcome, HistoryEntry, HistoryFact, InjectionOutcome, RunMicros, SECOND, VolumeSubcommand,
+};
 
-type Interval = (Time, Time);
+type Interval = (RunMicros, RunMicros);
 
-pub struct Figures<'a> {
+pub struct RunStatistics<'a> {
     /// The requests during the load.
-    requests: Vec<&'a Entry>,
+    requests: Vec<&'a HistoryEntry>,
     /// When the successful ones ended, in order.
-    successes: Vec<Time>,
-    faults: BTreeMap<&'a str, Vec<(Effect, Interval)>>,
+    successes: Vec<RunMicros>,
+    faults: BTreeMap<&'a str, Vec<(InjectionOutcome, Interval)>>,
     load: Interval,
 }
 
 /// The commands for volumes that began during the load: their name, how many have completed, and how many there were.
-pub fn volume_operations(history: &[Entry]) -> [(&'static str, usize, usize); 4] {
+pub fn volume_operations(history: &[HistoryEntry]) -> [(&'static str, usize, usize); 4] {
     let (mut counts, load) =
         (["backup", "move", "restore", "recovery"].map(|name| (name, 0, 0)), load(history));
     for entry in history.iter().filter(|entry| (load.0..load.1).contains(&entry.began)) {
         let (_, completed, all) = &mut counts[match entry.fact {
-            Fact::Operated(Operation::Backup(_)) => 0,
-            Fact::Operated(Operation::Move) => 1,
-            Fact::Operated(Operation::Restore(_)) => 2,
-            Fact::Operated(Operation::Recover) => 3,
+            HistoryFact::Operated(VolumeSubcommand::Backup(_)) => 0,
+            HistoryFact::Operated(VolumeSubcommand::Move) => 1,
+            HistoryFact::Operated(VolumeSubcommand::Restore(_)) => 2,
+            HistoryFact::Operated(VolumeSubcommand::Recover) => 3,
             _ => continue,
         }];
         *completed += usize::from(entry.is_ok());
@@ -34,12 +36,12 @@ pub fn volume_operations(history: &[Entry]) -> [(&'static str, usize, usize); 4]
 }
 
 /// The rows about the time without writes after the loss of a server, if it was measured.
-pub fn interruptions(history: &[Entry]) -> Vec<Vec<String>> {
-    let all = history.iter().filter(|entry| entry.fact == Fact::Interruption);
-    let mut times: Vec<Time> = all.map(|entry| entry.ended - entry.began).collect();
+pub fn interruptions(history: &[HistoryEntry]) -> Vec<Vec<String>> {
+    let all = history.iter().filter(|entry| entry.fact == HistoryFact::Interruption);
+    let mut times: Vec<RunMicros> = all.map(|entry| entry.ended - entry.began).collect();
     times.sort_unstable();
     let Some(longest) = times.last() else { return Vec::new() };
-    let millis = |time: Time| format!("{} ms", time / 1_000);
+    let millis = |time: RunMicros| format!("{} ms", time / 1_000);
     let in_time = times.partition_point(|time| *time <= 3 * SECOND);
     let rows = [
         ("writes back, median", millis(times[times.len() / 2])),
@@ -49,21 +51,25 @@ pub fn interruptions(history: &[Entry]) -> Vec<Vec<String>> {
     rows.map(|(name, value)| vec![name.to_owned(), value]).into()
 }
 
-fn load(history: &[Entry]) -> Interval {
-    history.iter().find(|entry| entry.fact == Fact::Load).map_or((0, 0), |load| (load.began, load.ended))
+fn load(history: &[HistoryEntry]) -> Interval {
+    history
+        .iter()
+        .find(|entry| entry.fact == HistoryFact::Load)
+        .map_or((0, 0), |load| (load.began, load.ended))
 }
 
-impl<'a> Figures<'a> {
-    pub fn of(history: &'a [Entry]) -> Self {
+impl<'a> RunStatistics<'a> {
+    pub fn of(history: &'a [HistoryEntry]) -> Self {
         let load = load(history);
-        let is_request = |entry: &&Entry| entry.server.is_some() && (load.0..load.1).contains(&entry.began);
-        let requests: Vec<&Entry> = history.iter().filter(is_request).collect();
-        let mut successes: Vec<Time> =
+        let is_request =
+            |entry: &&HistoryEntry| entry.server.is_some() && (load.0..load.1).contains(&entry.began);
+        let requests: Vec<&HistoryEntry> = history.iter().filter(is_request).collect();
+        let mut successes: Vec<RunMicros> =
             requests.iter().filter(|entry| entry.is_ok()).map(|entry| entry.ended).collect();
         successes.sort_unstable();
         let mut faults: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for entry in history {
-            if let Fact::Fault { name, effect, .. } = &entry.fact {
+            if let HistoryFact::Fault { name, effect, .. } = &entry.fact {
                 faults.entry(name).or_default().push((*effect, (entry.began, entry.ended)));
             }
         }
@@ -90,9 +96,9 @@ impl<'a> Figures<'a> {
         self.rate(vec![(self.load.0, first.unwrap_or(self.load.1))])
     }
 
-    fn share<'b>(&self, faults: impl Iterator<Item = &'b (Effect, Interval)>) -> String {
+    fn share<'b>(&self, faults: impl Iterator<Item = &'b (InjectionOutcome, Interval)>) -> String {
         let intervals: Vec<Interval> =
-            faults.filter(|fault| fault.0 != Effect::Skipped).map(|fault| fault.1).collect();
+            faults.filter(|fault| fault.0 != InjectionOutcome::Skipped).map(|fault| fault.1).collect();
         if intervals.is_empty() || self.calm_rate() == 0.0 {
             return "-".to_owned();
         }
@@ -103,14 +109,14 @@ impl<'a> Figures<'a> {
         let count =
             |outcome| self.requests.iter().filter(|entry| entry.outcome == outcome).count().to_string();
         let successful = self.requests.iter().filter(|entry| entry.is_ok());
-        let mut latencies: Vec<Time> = successful.map(|entry| entry.ended - entry.began).collect();
+        let mut latencies: Vec<RunMicros> = successful.map(|entry| entry.ended - entry.began).collect();
         latencies.sort_unstable();
-        let millis = |time: Option<Time>| format!("{:.1} ms", time.unwrap_or_default() as f64 / 1e3);
+        let millis = |time: Option<RunMicros>| format!("{:.1} ms", time.unwrap_or_default() as f64 / 1e3);
         let latency = |percent| millis(latencies.get(latencies.len() * percent / 100_usize).copied());
         let rows = [
-            ("ok", count(Outcome::Ok)),
-            ("failed, with conflicts", count(Outcome::Failed)),
-            ("unknown", count(Outcome::Unknown)),
+            ("ok", count(EntryOutcome::Ok)),
+            ("failed, with conflicts", count(EntryOutcome::Failed)),
+            ("unknown", count(EntryOutcome::Unknown)),
             ("calm rate", format!("{:.0} per s", self.calm_rate())),
             ("rate during faults", self.share(self.faults.values().flatten())),
             ("median latency", latency(50_usize)),
@@ -126,7 +132,9 @@ impl<'a> Figures<'a> {
     pub fn faults(&self) -> Vec<Vec<String>> {
         let rows = self.faults.iter().map(|(name, all)| {
             let count = |effect| all.iter().filter(|fault| fault.0 == effect).count().to_string();
-            let counts = [Effect::Installed, Effect::Skipped, Effect::Indeterminate].map(count);
+            let counts =
+                [InjectionOutcome::Installed, InjectionOutcome::Skipped, InjectionOutcome::Indeterminate]
+                    .map(count);
             [(*name).to_owned()].into_iter().chain(counts).chain([self.share(all.iter())]).collect()
         });
         rows.collect()

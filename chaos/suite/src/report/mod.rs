@@ -3,23 +3,23 @@
 mod chart;
 mod figures;
 
-use self::figures::Figures;
+use self::figures::RunStatistics;
 pub use self::figures::volume_operations;
-use crate::check::Verdict;
-use crate::check::status_names_the_cause::Episode;
-use crate::history::{Entry, Fact, SECOND};
+use crate::check::CheckVerdict;
+use crate::check::status_names_the_cause::FaultEpisode;
+use crate::history::{HistoryEntry, HistoryFact, SECOND};
 
 /// The number of entries that are shown of a failing window.
 const WINDOW_ENTRIES_MAX: usize = 200;
 
 /// Rows of cells; the first row is the header.
-type Table = Vec<Vec<String>>;
+type ReportTable = Vec<Vec<String>>;
 
-fn tables(history: &[Entry], verdicts: &[Verdict]) -> Vec<Table> {
-    let table = |header: &[&str], rows: Table| {
+fn tables(history: &[HistoryEntry], verdicts: &[CheckVerdict]) -> Vec<ReportTable> {
+    let table = |header: &[&str], rows: ReportTable| {
         [vec![header.iter().map(ToString::to_string).collect()], rows].concat()
     };
-    let figures = Figures::of(history);
+    let figures = RunStatistics::of(history);
     let promises =
         verdicts.iter().map(|one| vec![one.promise.into(), one.word().into(), one.checked.to_string()]);
     let mut operations = figures.operations();
@@ -33,13 +33,13 @@ fn tables(history: &[Entry], verdicts: &[Verdict]) -> Vec<Table> {
         table(&["operations", ""], operations),
         table(&["fault", "installed", "skipped", "indeterminate", "of calm rate"], figures.faults()),
     ];
-    let episodes: Table = Episode::all(history).iter().map(Episode::cells).collect();
+    let episodes: ReportTable = FaultEpisode::all(history).iter().map(FaultEpisode::cells).collect();
     tables
         .extend((!episodes.is_empty()).then(|| table(&["fault", "named after", "healthy after"], episodes)));
     tables
 }
 
-pub fn text(history: &[Entry], verdicts: &[Verdict]) -> String {
+pub fn text(history: &[HistoryEntry], verdicts: &[CheckVerdict]) -> String {
     let mut text = String::new();
     for table in tables(history, verdicts) {
         for row in table {
@@ -52,14 +52,14 @@ pub fn text(history: &[Entry], verdicts: &[Verdict]) -> String {
 }
 
 /// The smallest violation of each promise.
-pub fn violations(verdicts: &[Verdict]) -> String {
+pub fn violations(verdicts: &[CheckVerdict]) -> String {
     let smallest =
-        |verdict: &Verdict| Some(format!("{}: {}\n", verdict.promise, verdict.violations.first()?));
+        |verdict: &CheckVerdict| Some(format!("{}: {}\n", verdict.promise, verdict.violations.first()?));
     verdicts.iter().filter_map(smallest).collect()
 }
 
 /// A page that needs no other file.
-pub fn html(title: &str, history: &[Entry], verdicts: &[Verdict]) -> String {
+pub fn html(title: &str, history: &[HistoryEntry], verdicts: &[CheckVerdict]) -> String {
     let mut page =
         format!("{}<title>{1}</title><h1>{1}</h1>", include_str!("head.html"), chart::escaped(title));
     page += &chart::svg(history, verdicts);
@@ -74,10 +74,10 @@ pub fn html(title: &str, history: &[Entry], verdicts: &[Verdict]) -> String {
     for verdict in verdicts {
         let Some(smallest) = verdict.violations.first() else { continue };
         let overlaps =
-            |entry: &&Entry| entry.ended + SECOND / 2 >= smallest.from && entry.began <= smallest.to;
+            |entry: &&HistoryEntry| entry.ended + SECOND / 2 >= smallest.from && entry.began <= smallest.to;
         let window = history.iter().filter(overlaps);
         let (faults, others): (Vec<_>, Vec<_>) =
-            window.partition(|entry| matches!(entry.fact, Fact::Fault { .. }));
+            window.partition(|entry| matches!(entry.fact, HistoryFact::Fault { .. }));
         let lines: Vec<String> =
             faults.iter().chain(&others).take(WINDOW_ENTRIES_MAX).map(|entry| format!("{entry:?}")).collect();
         page += &format!(
@@ -94,16 +94,26 @@ pub fn html(title: &str, history: &[Entry], verdicts: &[Verdict]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Effect, Outcome};
+    use crate::history::{EntryOutcome, InjectionOutcome};
 
     #[test]
     fn a_report_shows_rates_and_the_failing_window_as_text() {
-        let entry = |began, ended, server, fact| Entry { began, ended, server, outcome: Outcome::Ok, fact };
-        let fault = Fact::Fault { name: "kill".into(), detail: "<b>".into(), effect: Effect::Installed };
+        let entry = |began, ended, server, fact| HistoryEntry {
+            began,
+            ended,
+            server,
+            outcome: EntryOutcome::Ok,
+            fact,
+        };
+        let fault = HistoryFact::Fault {
+            name: "kill".into(),
+            detail: "<b>".into(),
+            effect: InjectionOutcome::Installed,
+        };
         let mut history =
-            vec![entry(0, 4 * SECOND, None, Fact::Load), entry(2 * SECOND, 4 * SECOND, None, fault)];
-        history.extend([1, 2, 3, 4, 3 * SECOND].map(|at| entry(at, at + 1, Some(0), Fact::Add(at))));
-        history.push(entry(3 * SECOND, 3 * SECOND, None, Fact::Running(vec!["<b>".into(); 2])));
+            vec![entry(0, 4 * SECOND, None, HistoryFact::Load), entry(2 * SECOND, 4 * SECOND, None, fault)];
+        history.extend([1, 2, 3, 4, 3 * SECOND].map(|at| entry(at, at + 1, Some(0), HistoryFact::Add(at))));
+        history.push(entry(3 * SECOND, 3 * SECOND, None, HistoryFact::Running(vec!["<b>".into(); 2])));
         let page = html("run", &history, &crate::check::all(&history));
         assert!(page.contains("<td>kill<td>1<td>0<td>0<td>25 %"), "{page}");
         assert!(page.contains("3.000 s to 3.000 s: a pod runs twice") && !page.contains("<b>"), "{page}");

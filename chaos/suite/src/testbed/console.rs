@@ -7,19 +7,19 @@ use std::time::Duration;
 use anyhow::Result;
 use futures::future::BoxFuture;
 
-use super::host::Host;
-use crate::cluster::{Commands, Exit};
+use super::host::TestbedHost;
+use crate::cluster::{AdminCommands, CommandExit};
 
 /// The commands wait two minutes for a lost server.
 const COMMAND_MAX: Duration = Duration::from_secs(150);
 
-pub struct Console {
+pub struct AdminConsole {
     pub folder: PathBuf,
     /// Client and server.
-    pub pairs: Vec<(Host, Host)>,
+    pub pairs: Vec<(TestbedHost, TestbedHost)>,
 }
 
-impl Console {
+impl AdminConsole {
     async fn output(&self, server: usize, words: &[&str]) -> Result<Output> {
         let (client, server) = &self.pairs[server];
         let mut command = tokio::process::Command::from(client.command(tests::cluster::kontiki()?));
@@ -29,17 +29,17 @@ impl Console {
     }
 }
 
-impl Commands for Console {
-    fn run<'a>(&'a self, server: usize, words: &'a [&'a str]) -> BoxFuture<'a, Exit> {
+impl AdminCommands for AdminConsole {
+    fn run<'a>(&'a self, server: usize, words: &'a [&'a str]) -> BoxFuture<'a, CommandExit> {
         Box::pin(async move {
             let command = format!("kontiki {} on {}", words.join(" "), self.pairs[server].1.name);
             match self.output(server, words).await {
-                Ok(Output { status, stdout, stderr }) => Exit {
+                Ok(Output { status, stdout, stderr }) => CommandExit {
                     code: status.code(),
                     json: serde_json::from_slice(&stdout).unwrap_or_default(),
                     text: format!("{command}: {status}: {}", String::from_utf8_lossy(&stderr).trim()),
                 },
-                Err(error) => Exit { text: format!("{command}: {error}"), ..Exit::default() },
+                Err(error) => CommandExit { text: format!("{command}: {error}"), ..CommandExit::default() },
             }
         })
     }

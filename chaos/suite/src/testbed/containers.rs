@@ -8,21 +8,21 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::host::Host;
-use crate::cluster::{Commands, IDENTITY, NODE_PORT, Nodes};
-use crate::history::Outcome;
+use super::host::TestbedHost;
+use crate::cluster::{AdminCommands, IDENTITY, NODE_PORT, NodeObserver};
+use crate::history::EntryOutcome;
 
 const VISIT_MAX: Duration = Duration::from_millis(500);
 
-pub struct Containers {
+pub struct ContainerObserver {
     /// The name of the cluster, which is part of the cgroups of its containers.
     pub cluster: String,
-    pub client: Host,
-    pub nodes: Vec<Host>,
-    pub commands: Arc<dyn Commands>,
+    pub client: TestbedHost,
+    pub nodes: Vec<TestbedHost>,
+    pub commands: Arc<dyn AdminCommands>,
 }
 
-impl Containers {
+impl ContainerObserver {
     /// The pod of a process, and its cgroup, which tells the containers apart.
     fn identity(&self, process: &Path) -> Option<(String, String)> {
         let command = std::fs::read_to_string(process.join("cmdline")).ok()?;
@@ -33,7 +33,7 @@ impl Containers {
     }
 }
 
-impl Nodes for Containers {
+impl NodeObserver for ContainerObserver {
     fn identities(&self) -> Vec<String> {
         let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.path());
         let found: Vec<PathBuf> = processes.filter(|process| self.identity(process).is_some()).collect();
@@ -42,7 +42,7 @@ impl Nodes for Containers {
         running.into_iter().map(|(pod, _)| pod).collect()
     }
 
-    fn commands(&self) -> Option<Arc<dyn Commands>> {
+    fn commands(&self) -> Option<Arc<dyn AdminCommands>> {
         Some(self.commands.clone())
     }
 
@@ -52,7 +52,7 @@ impl Nodes for Containers {
         Ok(socket.listen(16)?)
     }
 
-    fn visit(&self, attempt: u64) -> BoxFuture<'_, Outcome> {
+    fn visit(&self, attempt: u64) -> BoxFuture<'_, EntryOutcome> {
         let asking = async move {
             let mut stream =
                 self.client.connect(&self.nodes[attempt as usize % self.nodes.len()], NODE_PORT).await?;
@@ -63,9 +63,9 @@ impl Nodes for Containers {
         };
         Box::pin(async move {
             if matches!(tokio::time::timeout(VISIT_MAX, asking).await, Ok(Ok(true))) {
-                Outcome::Ok
+                EntryOutcome::Ok
             } else {
-                Outcome::Failed
+                EntryOutcome::Failed
             }
         })
     }

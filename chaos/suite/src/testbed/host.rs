@@ -15,23 +15,23 @@ pub const API_PORT: u16 = 6443;
 
 /// Its names and its address are those that `kontiki local` gives.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Host {
+pub struct TestbedHost {
     pub name: String,
     pub address: Ipv4Addr,
     namespace: String,
 }
 
 /// The processes of the product under test.
-pub trait Processes: Sync {
+pub trait ProductProcesses: Sync {
     /// Contains the kubeconfig, and a folder for each host.
     fn folder(&self) -> PathBuf;
-    fn ids(&self, host: &Host) -> Vec<Pid>;
+    fn ids(&self, host: &TestbedHost) -> Vec<Pid>;
     /// Stops what runs on a host, starts it and waits until it is ready.
-    fn restart(&self, host: &Host) -> Result<()>;
-    fn leads(&self, host: &Host) -> bool;
+    fn restart(&self, host: &TestbedHost) -> Result<()>;
+    fn leads(&self, host: &TestbedHost) -> bool;
 }
 
-impl Host {
+impl TestbedHost {
     /// Describes hosts whose addresses end with `first` and the following numbers.
     pub fn several(switch: &str, role: &str, first: usize, count: u8) -> Vec<Self> {
         let host = |index: u8| Self {

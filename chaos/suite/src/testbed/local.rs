@@ -10,10 +10,10 @@ use anyhow::{Context as _, Result, bail};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tests::cluster::{faketime, kontiki};
-use tests::disk::{Disk, build_sick_library};
-use tests::local::Local;
+use tests::disk::{LoopDisk, build_sick_library};
+use tests::local::LocalCluster;
 
-use super::host::{Host, Processes};
+use super::host::{ProductProcesses, TestbedHost};
 use super::shell::{run, wait};
 use crate::cluster::DESTINATION;
 
@@ -37,16 +37,16 @@ __attribute__((constructor)) static void forget(int count, char **words) {
 }
 "#;
 
-pub struct Kontiki {
-    local: Local,
+pub struct KontikiProcesses {
+    local: LocalCluster,
     preloaded: String,
 }
 
-impl Kontiki {
+impl KontikiProcesses {
     /// The reason why this machine cannot run the cluster, if there is one.
     pub fn unfit() -> Option<String> {
-        Local::unfit()
-            .or_else(Disk::unfit)
+        LocalCluster::unfit()
+            .or_else(LoopDisk::unfit)
             .or_else(|| faketime().is_none().then(|| "libfaketime is missing".to_owned()))
     }
 
@@ -56,7 +56,7 @@ impl Kontiki {
                 "cannot run a cluster: {reason}; as root, `sh .ci/deps node disks network` installs what is needed"
             );
         }
-        let create = if has_witness { Local::create_with_witness } else { Local::create_hosts };
+        let create = if has_witness { LocalCluster::create_with_witness } else { LocalCluster::create_hosts };
         let local = create("chaos", servers, agents)?;
         let clock = faketime().context("checked above")?.with_file_name("libfaketimeMT.so.1");
         let [source, uninherited] = ["uninherited.c", "uninherited.so"].map(|name| local.folder().join(name));
@@ -81,26 +81,26 @@ impl Kontiki {
     }
 
     /// A file in the folder of a host.
-    pub fn file(&self, host: &Host, name: &str) -> PathBuf {
+    pub fn file(&self, host: &TestbedHost, name: &str) -> PathBuf {
         self.folder().join(&host.name).join(name)
     }
 
     /// Replaces [`CLOCK`], [`SYNC`] or [`ADDRESS`] atomically.
-    pub fn set(&self, host: &Host, name: &str, text: &str) -> Result<()> {
+    pub fn set(&self, host: &TestbedHost, name: &str, text: &str) -> Result<()> {
         let new = self.file(host, &format!("{name}.new"));
         std::fs::write(&new, text)?;
         Ok(std::fs::rename(new, self.file(host, name))?)
     }
 
     /// Moves the data of a stopped server or witness to its own disk.
-    pub fn equip(&self, host: &Host) -> Result<()> {
+    pub fn equip(&self, host: &TestbedHost) -> Result<()> {
         self.set(host, CLOCK, "+0")?;
         std::fs::File::create(self.file(host, "disk"))?.set_len(DISK_BYTES)?;
         self.script(host, &format!("{MKFS} -d $data disk && mount -o loop disk $data && chmod 700 $data"))
     }
 
     /// Mounts the image `volumes.disk` on the empty [`VOLUMES`] of a stopped host.
-    pub fn equip_for_volumes(&self, host: &Host) -> Result<()> {
+    pub fn equip_for_volumes(&self, host: &TestbedHost) -> Result<()> {
         std::fs::File::create(self.file(host, "volumes.disk"))?.set_len(VOLUME_DISK_BYTES)?;
         self.script(
             host,
@@ -123,7 +123,7 @@ impl Kontiki {
     }
 
     /// Kills all processes of a host that has a disk for volumes. Its disks drop what was not synced, and its volumes are unmounted.
-    pub fn cut_power(&self, host: &Host) -> Result<()> {
+    pub fn cut_power(&self, host: &TestbedHost) -> Result<()> {
         self.local.on_host(&["kill", "--containers"], &host.name)?;
         // The /proc of the host has ended with its process 1. The next start replaces this one too.
         self.script_without_init(host, "mount -t proc proc /proc")?;
@@ -146,22 +146,22 @@ impl Kontiki {
     }
 
     /// Removes the copies of volumes from a host whose power is cut.
-    pub fn remove_volumes(&self, host: &Host) -> Result<()> {
+    pub fn remove_volumes(&self, host: &TestbedHost) -> Result<()> {
         self.script_without_init(host, &format!("mountpoint -q {VOLUMES} && rm -r {VOLUMES}/pvc-*"))
     }
 
-    fn script_without_init(&self, host: &Host, script: &str) -> Result<()> {
+    fn script_without_init(&self, host: &TestbedHost, script: &str) -> Result<()> {
         let mounts = format!("--mount={}", self.shared("ns").join(&host.name).display());
         self.script_in(&[&mounts], host, script)
     }
 
     /// Runs a shell script in the folder and the namespaces of a host. `$data` is the data directory on the image `disk`.
-    pub fn script(&self, host: &Host, script: &str) -> Result<()> {
+    pub fn script(&self, host: &TestbedHost, script: &str) -> Result<()> {
         let init = std::fs::read_to_string(self.file(host, "init.pid")).context("process 1 of the host")?;
         self.script_in(&["--mount", "--pid", "-t", &init], host, script)
     }
 
-    fn script_in(&self, namespaces: &[&str], host: &Host, script: &str) -> Result<()> {
+    fn script_in(&self, namespaces: &[&str], host: &TestbedHost, script: &str) -> Result<()> {
         let script = format!("cd \"$0\" && data={} && {script}", host.data());
         run(Command::new("nsenter").args(namespaces).args(["sh", "-c", &script]).arg(self.file(host, "")))
             .map(drop)
@@ -172,12 +172,12 @@ impl Kontiki {
     }
 
     /// Runs `kontiki member` on a server.
-    pub fn member(&self, host: &Host, words: &[&str]) -> Result<String> {
+    pub fn member(&self, host: &TestbedHost, words: &[&str]) -> Result<String> {
         run(host.command(kontiki()?).arg("member").args(words).arg("--token-file").arg(self.token_file()))
     }
 
     /// The role of a host among the members, as a server knows it.
-    pub fn role(&self, asked: &Host, of: &Host) -> Result<Option<String>> {
+    pub fn role(&self, asked: &TestbedHost, of: &TestbedHost) -> Result<Option<String>> {
         let list: Value = serde_json::from_str(&self.member(asked, &["list", "-o", "json"])?)?;
         let mut members = list["members"].as_array().context("a list of members")?.iter();
         let member = members.find(|member| member["address"] == format!("{}:6444", of.address));
@@ -185,19 +185,19 @@ impl Kontiki {
     }
 }
 
-impl Drop for Kontiki {
+impl Drop for KontikiProcesses {
     fn drop(&mut self) {
         // Not every run has this disk. The kernel releases it when the servers have exited.
         let _ = self.script_on_machine(&format!("umount --lazy {DESTINATION}"));
     }
 }
 
-impl Processes for Kontiki {
+impl ProductProcesses for KontikiProcesses {
     fn folder(&self) -> PathBuf {
         self.local.folder()
     }
 
-    fn ids(&self, host: &Host) -> Vec<Pid> {
+    fn ids(&self, host: &TestbedHost) -> Vec<Pid> {
         let id = std::fs::read_to_string(self.file(host, "kontiki.pid"))
             .ok()
             .and_then(|id| id.trim().parse().ok());
@@ -209,7 +209,7 @@ impl Processes for Kontiki {
         id.filter(is_ours).map(Pid::from_raw).into_iter().collect()
     }
 
-    fn restart(&self, host: &Host) -> Result<()> {
+    fn restart(&self, host: &TestbedHost) -> Result<()> {
         let mut command = self.local.for_host(&["restart"], &host.name)?;
         if let Ok(address) = std::fs::read_to_string(self.file(host, ADDRESS)) {
             command.env("KONTIKI_LOCAL_SERVER_ADDRESS", address);
@@ -228,7 +228,7 @@ impl Processes for Kontiki {
         run(&mut command).map(drop)
     }
 
-    fn leads(&self, host: &Host) -> bool {
+    fn leads(&self, host: &TestbedHost) -> bool {
         self.role(host, host).is_ok_and(|role| role.as_deref() == Some("leader"))
     }
 }

@@ -14,10 +14,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use nix::sys::signal::{Signal, kill};
 
-use self::console::Console;
-use self::host::{Host, Processes};
-use self::local::Kontiki;
-use self::upstream::Upstream;
+use self::console::AdminConsole;
+use self::host::{ProductProcesses, TestbedHost};
+use self::local::KontikiProcesses;
+use self::upstream::UpstreamProcesses;
 
 /// The last part of the address of the first client, and that of the spare host.
 const FIRST_CLIENT: usize = 211;
@@ -27,8 +27,8 @@ const WITNESS: usize = 21;
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 enum Product {
-    Kontiki(Kontiki),
-    Upstream(Upstream),
+    Kontiki(KontikiProcesses),
+    Upstream(UpstreamProcesses),
 }
 
 /// A running cluster with its clients. It is deleted when dropped.
@@ -36,21 +36,21 @@ pub struct Testbed {
     product: Product,
     /// The network namespace with the bridge.
     pub switch: String,
-    pub servers: Vec<Host>,
-    pub witness: Option<Host>,
-    pub agents: Vec<Host>,
+    pub servers: Vec<TestbedHost>,
+    pub witness: Option<TestbedHost>,
+    pub agents: Vec<TestbedHost>,
     /// The hosts of the clients, one for each server.
-    pub clients: Vec<Host>,
+    pub clients: Vec<TestbedHost>,
     /// A host for a further server.
-    pub spare: Host,
+    pub spare: TestbedHost,
 }
 
 impl Testbed {
     /// With `upstream`, the folder of its programs, there are no agents.
     pub fn create(servers: u8, has_witness: bool, agents: u8, upstream: Option<&Path>) -> Result<Self> {
         let product = match upstream {
-            Some(programs) => Product::Upstream(Upstream::new(programs, servers)?),
-            None => Product::Kontiki(Kontiki::create(servers, has_witness, agents)?),
+            Some(programs) => Product::Upstream(UpstreamProcesses::new(programs, servers)?),
+            None => Product::Kontiki(KontikiProcesses::create(servers, has_witness, agents)?),
         };
         let (switch, agents) = match &product {
             Product::Kontiki(kontiki) => (kontiki.switch(), agents),
@@ -58,11 +58,11 @@ impl Testbed {
         };
         let bed = Self {
             product,
-            servers: Host::several(&switch, "server", 1, servers),
-            witness: Host::several(&switch, "witness", WITNESS, has_witness.into()).pop(),
-            agents: Host::several(&switch, "agent", 101, agents),
-            clients: Host::several(&switch, "client", FIRST_CLIENT, servers),
-            spare: Host::several(&switch, "spare", SPARE, 1).remove(0),
+            servers: TestbedHost::several(&switch, "server", 1, servers),
+            witness: TestbedHost::several(&switch, "witness", WITNESS, has_witness.into()).pop(),
+            agents: TestbedHost::several(&switch, "agent", 101, agents),
+            clients: TestbedHost::several(&switch, "client", FIRST_CLIENT, servers),
+            spare: TestbedHost::several(&switch, "spare", SPARE, 1).remove(0),
             switch,
         };
         for host in bed.clients.iter().chain([&bed.spare]) {
@@ -76,23 +76,23 @@ impl Testbed {
     }
 
     /// Gives each host a disk for its volumes, and the servers a common one for backups. No volume may exist yet.
-    pub fn add_volume_disks(&self, kontiki: &Kontiki) -> Result<()> {
+    pub fn add_volume_disks(&self, kontiki: &KontikiProcesses) -> Result<()> {
         self.nodes().try_for_each(|host| self.kill(host).and_then(|()| kontiki.equip_for_volumes(host)))?;
         kontiki.equip_destination()?;
         self.start(&self.nodes().collect::<Vec<_>>())
     }
 
-    pub fn console(&self) -> Console {
+    pub fn console(&self) -> AdminConsole {
         let pairs = self.clients.iter().cloned().zip(self.servers.iter().cloned()).collect();
-        Console { folder: self.processes().folder(), pairs }
+        AdminConsole { folder: self.processes().folder(), pairs }
     }
 
     /// `None` for upstream, on which the faults of disks, clocks and nodes are skipped.
-    pub fn kontiki(&self) -> Option<&Kontiki> {
+    pub fn kontiki(&self) -> Option<&KontikiProcesses> {
         if let Product::Kontiki(kontiki) = &self.product { Some(kontiki) } else { None }
     }
 
-    fn processes(&self) -> &dyn Processes {
+    fn processes(&self) -> &dyn ProductProcesses {
         match &self.product {
             Product::Kontiki(kontiki) => kontiki,
             Product::Upstream(upstream) => upstream,
@@ -104,33 +104,33 @@ impl Testbed {
     }
 
     /// The servers and the witness.
-    pub fn voters(&self) -> impl Iterator<Item = &Host> {
+    pub fn voters(&self) -> impl Iterator<Item = &TestbedHost> {
         self.servers.iter().chain(&self.witness)
     }
 
     /// The hosts that have a worker node.
-    pub fn nodes(&self) -> impl Iterator<Item = &Host> {
+    pub fn nodes(&self) -> impl Iterator<Item = &TestbedHost> {
         self.servers.iter().chain(&self.agents)
     }
 
-    fn runs(&self, host: &Host) -> bool {
+    fn runs(&self, host: &TestbedHost) -> bool {
         !self.processes().ids(host).is_empty()
     }
 
-    pub fn signal(&self, host: &Host, signal: Signal) {
+    pub fn signal(&self, host: &TestbedHost, signal: Signal) {
         for process in self.processes().ids(host) {
             // It may have just exited.
             let _ = kill(process, signal);
         }
     }
 
-    pub fn kill(&self, host: &Host) -> Result<()> {
+    pub fn kill(&self, host: &TestbedHost) -> Result<()> {
         self.signal(host, Signal::SIGKILL);
         shell::wait(&format!("{} has exited", host.name), || !self.runs(host))
     }
 
     /// Starts hosts side by side, because each needs a quorum to become ready. Running ones are stopped regularly first.
-    pub fn start(&self, hosts: &[&Host]) -> Result<()> {
+    pub fn start(&self, hosts: &[&TestbedHost]) -> Result<()> {
         std::thread::scope(|scope| {
             let threads: Vec<_> =
                 hosts.iter().map(|host| scope.spawn(|| self.processes().restart(host))).collect();
@@ -139,20 +139,23 @@ impl Testbed {
     }
 
     /// Starts hosts whose process has exited by itself, and returns them. For upstream's programs, that is normal.
-    pub fn revive<'a>(&self, mut hosts: impl Iterator<Item = &'a Host>) -> Result<Vec<&'a Host>> {
+    pub fn revive<'a>(
+        &self,
+        mut hosts: impl Iterator<Item = &'a TestbedHost>,
+    ) -> Result<Vec<&'a TestbedHost>> {
         if let Product::Upstream(upstream) = &self.product {
             return hosts.try_for_each(|host| upstream.complete(host)).map(|()| Vec::new());
         }
-        let exited: Vec<&Host> = hosts.filter(|host| !self.runs(host)).collect();
+        let exited: Vec<&TestbedHost> = hosts.filter(|host| !self.runs(host)).collect();
         self.start(&exited).map(|()| exited)
     }
 
-    pub fn leads(&self, host: &Host) -> bool {
+    pub fn leads(&self, host: &TestbedHost) -> bool {
         self.processes().leads(host)
     }
 
     /// The leader, if there is one within some seconds.
-    pub fn leader(&self) -> Option<&Host> {
+    pub fn leader(&self) -> Option<&TestbedHost> {
         (0..25).find_map(|attempt| {
             std::thread::sleep(LOOK_INTERVAL * attempt.min(1));
             self.servers.iter().find(|host| self.leads(host))
@@ -179,6 +182,6 @@ impl Testbed {
 
 impl Drop for Testbed {
     fn drop(&mut self) {
-        self.clients.iter().chain([&self.spare]).for_each(Host::remove);
+        self.clients.iter().chain([&self.spare]).for_each(TestbedHost::remove);
     }
 }

@@ -12,28 +12,28 @@ use nix::unistd::Pid;
 use tests::process::Process;
 use tests::upstream::{TOKEN, kubeconfig_text};
 
-use super::host::{API_PORT, Host, Processes};
+use super::host::{API_PORT, ProductProcesses, TestbedHost};
 use super::shell::{ip, run, wait};
 
 const ETCD: &str = "http://127.0.0.1:2379";
 const CERTIFICATE: &str = "req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=upstream -keyout key -out certificate \
                            -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE";
 
-pub struct Upstream {
+pub struct UpstreamProcesses {
     pub switch: String,
-    hosts: Vec<Host>,
+    hosts: Vec<TestbedHost>,
     programs: PathBuf,
-    /// The processes of each host, by their position in [`Upstream::commands`].
+    /// The processes of each host, by their position in [`UpstreamProcesses::commands`].
     running: Mutex<BTreeMap<(String, usize), Process>>,
     folder: tempfile::TempDir,
 }
 
-impl Upstream {
+impl UpstreamProcesses {
     /// Creates the hosts and the keys, and starts nothing.
     pub fn new(programs: &Path, servers: u8) -> Result<Self> {
         programs.join("etcd").metadata().with_context(|| format!("no etcd in {}", programs.display()))?;
         let switch = format!("upstream-chaos-{}", std::process::id());
-        let hosts = Host::several(&switch, "server", 1, servers);
+        let hosts = TestbedHost::several(&switch, "server", 1, servers);
         let (programs, folder) = (programs.canonicalize()?, tempfile::tempdir()?);
         let upstream = Self { switch, hosts, programs, running: Mutex::default(), folder };
         let (switch, folder) = (&upstream.switch, upstream.folder());
@@ -52,7 +52,7 @@ impl Upstream {
         Ok(upstream)
     }
 
-    fn commands(&self, Host { name, address, .. }: &Host) -> [String; 4] {
+    fn commands(&self, TestbedHost { name, address, .. }: &TestbedHost) -> [String; 4] {
         let members: Vec<String> =
             self.hosts.iter().map(|host| format!("{}=http://{}:2380", host.name, host.address)).collect();
         [
@@ -80,7 +80,7 @@ impl Upstream {
     }
 
     /// Starts the programs of a host that do not run, as its kubelet would. Controllers exit when they lose their lease.
-    pub fn complete(&self, host: &Host) -> Result<()> {
+    pub fn complete(&self, host: &TestbedHost) -> Result<()> {
         for (position, line) in self.commands(host).iter().enumerate() {
             let (program, flags) = line.split_once(' ').context("a program with flags")?;
             if let std::collections::btree_map::Entry::Vacant(place) =
@@ -102,16 +102,16 @@ fn id(process: &Process) -> Pid {
     Pid::from_raw(process.pid() as i32)
 }
 
-fn fetch(host: &Host, url: &str) -> Result<String> {
+fn fetch(host: &TestbedHost, url: &str) -> Result<String> {
     run(host.command("curl").args(["-skf", "-m", "2", "--noproxy", "*", url]))
 }
 
-impl Processes for Upstream {
+impl ProductProcesses for UpstreamProcesses {
     fn folder(&self) -> PathBuf {
         self.folder.path().to_owned()
     }
 
-    fn ids(&self, host: &Host) -> Vec<Pid> {
+    fn ids(&self, host: &TestbedHost) -> Vec<Pid> {
         self.running()
             .iter()
             .filter(|((name, _), _)| *name == host.name)
@@ -119,7 +119,7 @@ impl Processes for Upstream {
             .collect()
     }
 
-    fn restart(&self, host: &Host) -> Result<()> {
+    fn restart(&self, host: &TestbedHost) -> Result<()> {
         for key in (0..4).rev().map(|position| (host.name.clone(), position)) {
             self.running().get(&key).map(|process| kill(id(process), Signal::SIGTERM)).transpose()?;
             wait("a program of upstream has stopped", || !self.running().contains_key(&key))?;
@@ -131,15 +131,15 @@ impl Processes for Upstream {
         })
     }
 
-    fn leads(&self, host: &Host) -> bool {
+    fn leads(&self, host: &TestbedHost) -> bool {
         let metrics = fetch(host, &format!("{ETCD}/metrics"));
         metrics.is_ok_and(|text| text.lines().any(|line| line == "etcd_server_is_leader 1"))
     }
 }
 
-impl Drop for Upstream {
+impl Drop for UpstreamProcesses {
     fn drop(&mut self) {
-        self.hosts.iter().for_each(Host::remove);
+        self.hosts.iter().for_each(TestbedHost::remove);
         // Its creation may have failed.
         let _ = ip(&format!("netns del {}", self.switch));
     }

@@ -2,22 +2,22 @@
 
 use serde_json::json;
 
-use crate::client::{Client, revision};
-use crate::cluster::Request;
-use crate::history::{Fact, SECOND, Time};
+use crate::client::{WorkloadClient, revision};
+use crate::cluster::WorkloadRequest;
+use crate::history::{HistoryFact, RunMicros, SECOND};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/lease/leases";
-const DURATION: Time = 2 * SECOND;
+const DURATION: RunMicros = 2 * SECOND;
 
-pub async fn prepare(mut client: Client) {
+pub async fn prepare(mut client: WorkloadClient) {
     client.create(LEASES, json!({"metadata": {"name": "leader"}})).await;
 }
 
-pub async fn run(mut client: Client, candidate: u64) {
+pub async fn run(mut client: WorkloadClient, candidate: u64) {
     let (path, identity) = (format!("{LEASES}/leader"), candidate.to_string());
     let (mut known, mut known_since) = (0, 0);
     while client.goes_on(300).await {
-        let read = client.drive(Request::get(&path)).await;
+        let read = client.drive(WorkloadRequest::get(&path)).await;
         if !read.is_ok() {
             continue;
         }
@@ -34,7 +34,7 @@ pub async fn run(mut client: Client, candidate: u64) {
         }
         lease["spec"]["holderIdentity"] = identity.as_str().into();
         lease["metadata"]["annotations"]["renewal"] = client.unique().to_string().into();
-        let answer = client.send(Request::put(&path, lease)).await;
-        client.record(&answer, Fact::Leads { candidate, until: answer.began + DURATION });
+        let answer = client.send(WorkloadRequest::put(&path, lease)).await;
+        client.record(&answer, HistoryFact::Leads { candidate, until: answer.began + DURATION });
     }
 }

@@ -26,12 +26,12 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::client::Client;
-use crate::cluster::Nodes;
+use crate::client::WorkloadClient;
+use crate::cluster::NodeObserver;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub enum Workload {
+pub enum ChaosWorkload {
     Register,
     Set,
     Append,
@@ -51,7 +51,7 @@ pub enum Workload {
     Outages,
 }
 
-impl Workload {
+impl ChaosWorkload {
     pub fn all() -> Vec<Self> {
         <Self as clap::ValueEnum>::value_variants().to_vec()
     }
@@ -66,7 +66,7 @@ impl Workload {
     }
 
     /// Creates the objects of the workload, before the first fault.
-    pub async fn prepare(self, mut client: Client, nodes: Arc<dyn Nodes>) {
+    pub async fn prepare(self, mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
         client.create("/api/v1/namespaces", json!({"metadata": {"name": self.name()}})).await;
         match self {
             Self::Register => register::prepare(client).await,
@@ -89,7 +89,7 @@ impl Workload {
         }
     }
 
-    pub async fn run(self, mut client: Client, nodes: Arc<dyn Nodes>) {
+    pub async fn run(self, mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
         match self {
             Self::Register => drop(join_all((0..5).map(|_| register::run(client.fork()))).await),
             Self::Append => drop(join_all((0..3).map(|_| append::run(client.fork()))).await),

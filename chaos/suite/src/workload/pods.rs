@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::client::{Client, items, name};
-use crate::cluster::Request;
+use crate::client::{WorkloadClient, items, name};
+use crate::cluster::WorkloadRequest;
 
 /// How long controllers may take after the faults.
 const SETTLE_MAX: Duration = Duration::from_secs(120);
@@ -25,16 +25,20 @@ pub fn controller(name: &str, replicas: u64, mut container: Value, grace_seconds
 }
 
 /// Deletes a random object of a collection.
-pub async fn delete_one(client: &mut Client, collection: &str) {
-    let list = client.drive(Request::get(collection)).await.body;
+pub async fn delete_one(client: &mut WorkloadClient, collection: &str) {
+    let list = client.drive(WorkloadRequest::get(collection)).await.body;
     let all = items(&list);
     if let Some(chosen) = all.get(client.random.below(all.len().max(1) as u64) as usize) {
-        client.drive(Request::delete(&format!("{collection}/{}", name(chosen)))).await;
+        client.drive(WorkloadRequest::delete(&format!("{collection}/{}", name(chosen)))).await;
     }
 }
 
 /// Reads a collection when it is as wanted, or when the controllers have had enough time.
-pub async fn settled(client: &mut Client, collection: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+pub async fn settled(
+    client: &mut WorkloadClient,
+    collection: &str,
+    is_wanted: impl Fn(&Value) -> bool,
+) -> Value {
     match tokio::time::timeout(SETTLE_MAX, client.until(collection, is_wanted)).await {
         Ok(list) => list,
         Err(_) => client.until(collection, |_| true).await,

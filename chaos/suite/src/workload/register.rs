@@ -1,28 +1,28 @@
 //! Reads, writes and compare-and-set on a few ConfigMaps. The resourceVersion is what is compared.
 
-use crate::client::{Client, config_map, number, revision};
-use crate::cluster::Request;
-use crate::history::Fact;
+use crate::client::{WorkloadClient, config_map, number, revision};
+use crate::cluster::WorkloadRequest;
+use crate::history::HistoryFact;
 
 const OBJECTS: &str = "/api/v1/namespaces/register/configmaps";
 const KEYS: usize = 2;
 
-pub async fn prepare(mut client: Client) {
+pub async fn prepare(mut client: WorkloadClient) {
     for key in 0..KEYS {
         client.create(OBJECTS, config_map(key, 0)).await;
     }
 }
 
-pub async fn run(mut client: Client) {
+pub async fn run(mut client: WorkloadClient) {
     let mut known = [None; KEYS];
     while client.goes_on(100).await {
         let key = client.random.below(KEYS as u64);
         let (path, known) = (format!("{OBJECTS}/{key}"), &mut known[key as usize]);
         let choice = client.random.below(10);
         let answer = if choice < 5 {
-            let answer = client.send(Request::get(&path)).await;
+            let answer = client.send(WorkloadRequest::get(&path)).await;
             let value = number(&answer.body["data"]["value"]);
-            client.record(&answer, Fact::Read { key, value, revision: revision(&answer.body) });
+            client.record(&answer, HistoryFact::Read { key, value, revision: revision(&answer.body) });
             answer
         } else {
             let (value, expected): (u64, Option<u64>) = (client.unique(), known.filter(|_| choice < 9));
@@ -30,9 +30,9 @@ pub async fn run(mut client: Client) {
             if let Some(expected) = expected {
                 object["metadata"]["resourceVersion"] = expected.to_string().into();
             }
-            let answer = client.send(Request::put(&path, object)).await;
+            let answer = client.send(WorkloadRequest::put(&path, object)).await;
             let (revision, is_conflict) = (revision(&answer.body), answer.code == 409);
-            client.record(&answer, Fact::Write { key, value, expected, revision, is_conflict });
+            client.record(&answer, HistoryFact::Write { key, value, expected, revision, is_conflict });
             answer
         };
         if answer.is_ok() {

@@ -3,18 +3,18 @@
 use serde_json::{Value, json};
 
 use super::pods::{controller, delete_one, settled};
-use crate::client::{Client, items};
-use crate::cluster::Request;
-use crate::history::Fact;
+use crate::client::{WorkloadClient, items};
+use crate::cluster::WorkloadRequest;
+use crate::history::HistoryFact;
 
 const SETS: &str = "/apis/apps/v1/namespaces/replicaset/replicasets";
 const PODS: &str = "/api/v1/namespaces/replicaset/pods";
 
-pub async fn prepare(mut client: Client) {
+pub async fn prepare(mut client: WorkloadClient) {
     client.create(SETS, controller("copy", 2, json!({"command": ["sleep", "100000"]}), 1)).await;
 }
 
-pub async fn run(mut client: Client) {
+pub async fn run(mut client: WorkloadClient) {
     let mut wanted = 2;
     let mut is_certain = true;
     while client.goes_on(5_000).await {
@@ -36,18 +36,18 @@ pub async fn run(mut client: Client) {
     let list = settled(&mut client, PODS, |list| count(list) == wanted && items(list).iter().all(runs)).await;
     let running = items(&list).iter().filter(|pod| runs(pod)).count() as u64;
     for pods in [count(&list), running] {
-        client.history.observe(Fact::Replicas { wanted, pods });
+        client.history.observe(HistoryFact::Replicas { wanted, pods });
     }
 }
 
 /// With a precondition, so that an earlier request that arrives late has no effect.
-async fn scale(client: &mut Client, replicas: u64) -> bool {
+async fn scale(client: &mut WorkloadClient, replicas: u64) -> bool {
     let path = format!("{SETS}/copy");
-    let read = client.drive(Request::get(&path)).await;
+    let read = client.drive(WorkloadRequest::get(&path)).await;
     let metadata = json!({
         "resourceVersion": read.body["metadata"]["resourceVersion"],
         "annotations": {"request": client.unique().to_string()},
     });
     let patch = json!({"metadata": metadata, "spec": {"replicas": replicas}});
-    read.is_ok() && client.drive(Request::patch(&path, patch)).await.is_ok()
+    read.is_ok() && client.drive(WorkloadRequest::patch(&path, patch)).await.is_ok()
 }

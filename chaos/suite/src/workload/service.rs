@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::pods::controller;
-use crate::client::Client;
-use crate::cluster::{NODE_PORT, Nodes, Request};
-use crate::history::{Fact, Outcome};
+use crate::client::WorkloadClient;
+use crate::cluster::{NODE_PORT, NodeObserver, WorkloadRequest};
+use crate::history::{EntryOutcome, HistoryFact};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/service/deployments";
 const REPLICAS: u64 = 2;
@@ -16,13 +16,13 @@ const REPLICAS: u64 = 2;
 /// tries the other nodes, without a pause.
 const ATTEMPTS: u64 = 20;
 
-pub async fn prepare(mut client: Client, nodes: Arc<dyn Nodes>) {
+pub async fn prepare(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     let mut deployment = deployment(REPLICAS);
     deployment["spec"]["strategy"] = json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": 1}});
     client.create(DEPLOYMENTS, deployment).await;
     client.create("/api/v1/namespaces/service/services", node_port()).await;
     client.until(&format!("{DEPLOYMENTS}/web"), is_rolled_out).await;
-    while nodes.visit(0).await != Outcome::Ok {
+    while nodes.visit(0).await != EntryOutcome::Ok {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -47,16 +47,18 @@ fn is_rolled_out(deployment: &Value) -> bool {
         && ["replicas", "updatedReplicas", "availableReplicas"].iter().all(|count| status[count] == REPLICAS)
 }
 
-pub async fn run(mut client: Client, nodes: Arc<dyn Nodes>) {
+pub async fn run(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     tokio::join!(update(client.fork()), visit(client, nodes));
 }
 
-async fn update(mut client: Client) {
+async fn update(mut client: WorkloadClient) {
     let path = format!("{DEPLOYMENTS}/web");
     loop {
-        if is_rolled_out(&client.drive(Request::get(&path)).await.body) {
+        if is_rolled_out(&client.drive(WorkloadRequest::get(&path)).await.body) {
             let metadata = json!({"annotations": {"version": client.unique().to_string()}});
-            client.drive(Request::patch(&path, json!({"spec": {"template": {"metadata": metadata}}}))).await;
+            client
+                .drive(WorkloadRequest::patch(&path, json!({"spec": {"template": {"metadata": metadata}}})))
+                .await;
         }
         if !client.goes_on(10_000).await {
             break;
@@ -65,14 +67,14 @@ async fn update(mut client: Client) {
     client.until(&path, is_rolled_out).await;
 }
 
-async fn visit(mut client: Client, nodes: Arc<dyn Nodes>) {
+async fn visit(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     while client.goes_on(200).await {
         let (began, first) = (client.history.now(), client.random.below(1_000));
-        let (mut outcome, mut attempts) = (Outcome::Failed, 0);
-        while outcome == Outcome::Failed && attempts < ATTEMPTS {
+        let (mut outcome, mut attempts) = (EntryOutcome::Failed, 0);
+        while outcome == EntryOutcome::Failed && attempts < ATTEMPTS {
             outcome = nodes.visit(first + attempts).await;
             attempts += 1;
         }
-        client.history.since(began, outcome, Fact::Visit { attempts });
+        client.history.since(began, outcome, HistoryFact::Visit { attempts });
     }
 }

@@ -2,31 +2,31 @@
 
 use futures::future::join_all;
 
-use crate::client::{Client, config_map, numbered};
-use crate::cluster::Request;
-use crate::history::Fact;
+use crate::client::{WorkloadClient, config_map, numbered};
+use crate::cluster::WorkloadRequest;
+use crate::history::HistoryFact;
 
 pub const OBJECTS: &str = "/api/v1/namespaces/set/configmaps";
 
-pub async fn run(mut client: Client) {
+pub async fn run(mut client: WorkloadClient) {
     join_all((0..2).map(|_| change(client.fork()))).await;
     for server in 0..client.servers.count() {
-        let answer = client.insist(Request::get(OBJECTS), Some(server)).await;
-        client.record(&answer, Fact::Elements(numbered(&answer.body, "")));
+        let answer = client.insist(WorkloadRequest::get(OBJECTS), Some(server)).await;
+        client.record(&answer, HistoryFact::Elements(numbered(&answer.body, "")));
     }
 }
 
-async fn change(mut client: Client) {
+async fn change(mut client: WorkloadClient) {
     let mut added = Vec::new();
     while client.goes_on(150).await {
         if !added.is_empty() && client.random.below(3) == 0 {
             let element = added.swap_remove(client.random.below(added.len() as u64) as usize);
-            let answer = client.send(Request::delete(&format!("{OBJECTS}/{element}"))).await;
-            client.record(&answer, Fact::Remove(element));
+            let answer = client.send(WorkloadRequest::delete(&format!("{OBJECTS}/{element}"))).await;
+            client.record(&answer, HistoryFact::Remove(element));
         } else {
             let element = client.unique();
-            let answer = client.send(Request::post(OBJECTS, config_map(element, element))).await;
-            client.record(&answer, Fact::Add(element));
+            let answer = client.send(WorkloadRequest::post(OBJECTS, config_map(element, element))).await;
+            client.record(&answer, HistoryFact::Add(element));
             added.extend(answer.is_ok().then_some(element));
         }
     }

@@ -6,15 +6,15 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::pods::{controller, delete_one};
-use crate::client::Client;
-use crate::cluster::{IDENTITY, Nodes};
-use crate::history::Fact;
+use crate::client::WorkloadClient;
+use crate::cluster::{IDENTITY, NodeObserver};
+use crate::history::HistoryFact;
 
 const SETS: &str = "/apis/apps/v1/namespaces/statefulset/statefulsets";
 const REPLICAS: u64 = 2;
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
-pub async fn prepare(mut client: Client) {
+pub async fn prepare(mut client: WorkloadClient) {
     // It ignores SIGTERM, so a successor that starts too early runs beside it.
     let container = json!({
         "command": ["sh", "-c", "sleep 100000; true", IDENTITY, "$(POD)"],
@@ -24,18 +24,18 @@ pub async fn prepare(mut client: Client) {
     ready(&mut client).await;
 }
 
-async fn ready(client: &mut Client) {
+async fn ready(client: &mut WorkloadClient) {
     client.until(&format!("{SETS}/member"), |set| set["status"]["readyReplicas"] == REPLICAS).await;
 }
 
-pub async fn run(mut client: Client, nodes: Arc<dyn Nodes>) {
+pub async fn run(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     let history = client.history.clone();
     let observing = async {
         let mut last = Vec::new();
         loop {
             let running = nodes.identities();
             if running != last {
-                history.observe(Fact::Running(running.clone()));
+                history.observe(HistoryFact::Running(running.clone()));
                 last = running;
             }
             tokio::time::sleep(LOOK_INTERVAL).await;

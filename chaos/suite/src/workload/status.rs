@@ -9,9 +9,11 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::pods;
-use crate::client::{Client, items, name};
-use crate::cluster::{Commands, DESTINATION, Nodes, Request, RequestError, STATUS, VOLUME_HOST};
-use crate::history::{Entry, Fact, Finding, Interface, Outcome};
+use crate::client::{WorkloadClient, items, name};
+use crate::cluster::{
+    AdminCommands, DESTINATION, NoReplyError, NodeObserver, STATUS, VOLUME_HOST, WorkloadRequest,
+};
+use crate::history::{EntryOutcome, FindingKey, HistoryEntry, HistoryFact, StatusInterface};
 
 /// The average pause between two questions of one observer. The questions must not load the cluster.
 const PAUSE_MS: u64 = 3_000;
@@ -20,9 +22,9 @@ const ANSWER_MAX: Duration = Duration::from_secs(25);
 /// How long the findings of the preparation may remain. Those that remain longer are recorded, and break the promise.
 const SETTLING_MAX: Duration = Duration::from_secs(90);
 const RETRY: Duration = Duration::from_secs(2);
-const INTERFACES: [Interface; 2] = [Interface::Command, Interface::Page];
+const INTERFACES: [StatusInterface; 2] = [StatusInterface::Command, StatusInterface::Page];
 
-pub async fn prepare(mut client: Client, nodes: Arc<dyn Nodes>) {
+pub async fn prepare(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     let commands = nodes.commands().expect("the workload runs on real hosts only");
     let hosts = client.until("/api/v1/nodes", |_| true).await;
     if items(&hosts).iter().any(|node| name(node) == VOLUME_HOST) {
@@ -32,8 +34,12 @@ pub async fn prepare(mut client: Client, nodes: Arc<dyn Nodes>) {
     for verb in ["schedule", "create"] {
         loop {
             let exit = commands.run(0, &["backup", verb, &destination]).await;
-            client.history.since(client.history.now(), exit.outcome(), Fact::Request(exit.text.clone()));
-            if exit.outcome() == Outcome::Ok {
+            client.history.since(
+                client.history.now(),
+                exit.outcome(),
+                HistoryFact::Request(exit.text.clone()),
+            );
+            if exit.outcome() == EntryOutcome::Ok {
                 break;
             }
             sleep(RETRY).await;
@@ -56,7 +62,7 @@ pub async fn prepare(mut client: Client, nodes: Arc<dyn Nodes>) {
     let _ = timeout(SETTLING_MAX, settling).await;
 }
 
-pub async fn run(mut client: Client, nodes: Arc<dyn Nodes>) {
+pub async fn run(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     let commands = nodes.commands().expect("the workload runs on real hosts only");
     let observers = (0..client.servers.count()).flat_map(|server| INTERFACES.map(|one| (server, one)));
     join_all(observers.map(|(server, interface)| observe(client.fork(), &*commands, server, interface)))
@@ -64,7 +70,7 @@ pub async fn run(mut client: Client, nodes: Arc<dyn Nodes>) {
 }
 
 /// The pod prefers its host and does not require it, so that it can follow a recovered volume.
-async fn create_volume(client: &mut Client) {
+async fn create_volume(client: &mut WorkloadClient) {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "32Mi"}}});
     let claim = json!({"metadata": {"name": "data"}, "spec": spec});
     client.create("/api/v1/namespaces/status/persistentvolumeclaims", claim).await;
@@ -83,14 +89,19 @@ async fn create_volume(client: &mut Client) {
     client.until("/api/v1/namespaces/status/pods", |list| items(list).iter().any(runs)).await;
 }
 
-async fn observe(mut client: Client, commands: &dyn Commands, server: usize, interface: Interface) {
+async fn observe(
+    mut client: WorkloadClient,
+    commands: &dyn AdminCommands,
+    server: usize,
+    interface: StatusInterface,
+) {
     loop {
         let began = client.history.now();
         let (status, failure) = ask(&client, commands, server, interface).await;
         let (outcome, fact) = reported(interface, &status, failure);
         let ended = client.history.now();
-        client.history.record(Entry { began, ended, server: Some(server), outcome, fact });
-        if interface == Interface::Command {
+        client.history.record(HistoryEntry { began, ended, server: Some(server), outcome, fact });
+        if interface == StatusInterface::Command {
             verify_if_advised(commands, server, &status).await;
         }
         if !client.goes_on(PAUSE_MS).await {
@@ -100,7 +111,7 @@ async fn observe(mut client: Client, commands: &dyn Commands, server: usize, int
 }
 
 /// A server may begin a new backup after a fault, and the status recommends to verify each.
-async fn verify_if_advised(commands: &dyn Commands, server: usize, status: &Value) {
+async fn verify_if_advised(commands: &dyn AdminCommands, server: usize, status: &Value) {
     let mut findings = status["findings"].as_array().into_iter().flatten();
     if let Some(finding) = findings.find(|finding| finding["name"] == "BackupNotVerified") {
         let advice =
@@ -111,22 +122,22 @@ async fn verify_if_advised(commands: &dyn Commands, server: usize, status: &Valu
 
 /// The answer, and the text that explains it if it is no status.
 async fn ask(
-    client: &Client,
-    commands: &dyn Commands,
+    client: &WorkloadClient,
+    commands: &dyn AdminCommands,
     server: usize,
-    interface: Interface,
+    interface: StatusInterface,
 ) -> (Value, String) {
     let asking = async {
         match interface {
-            Interface::Command => {
+            StatusInterface::Command => {
                 let exit = commands.run(server, &["status", "-o", "json"]).await;
                 (exit.json, exit.text)
             }
-            Interface::Page => {
-                let mut reply = client.servers.send(server, Request::get(STATUS)).await;
+            StatusInterface::Page => {
+                let mut reply = client.servers.send(server, WorkloadRequest::get(STATUS)).await;
                 // The server may have closed an idle connection. A browser then uses a new one.
-                if reply == Err(RequestError::Unanswered) {
-                    reply = client.servers.send(server, Request::get(STATUS)).await;
+                if reply == Err(NoReplyError::Unanswered) {
+                    reply = client.servers.send(server, WorkloadRequest::get(STATUS)).await;
                 }
                 match reply {
                     Ok((200, status)) => (status, String::new()),
@@ -138,16 +149,20 @@ async fn ask(
     timeout(ANSWER_MAX, asking).await.unwrap_or_else(|_| (Value::Null, "no answer".to_owned()))
 }
 
-fn reported(interface: Interface, status: &Value, failure: String) -> (Outcome, Fact) {
+fn reported(interface: StatusInterface, status: &Value, failure: String) -> (EntryOutcome, HistoryFact) {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let health = text(&status["health"]);
     let Some(all) = status["findings"].as_array() else {
-        return (Outcome::Failed, Fact::Reported { interface, health, findings: Vec::new(), text: failure });
+        return (
+            EntryOutcome::Failed,
+            HistoryFact::Reported { interface, health, findings: Vec::new(), text: failure },
+        );
     };
-    let findings = all.iter().map(|one| Finding { name: text(&one["name"]), subject: text(&one["subject"]) });
+    let findings =
+        all.iter().map(|one| FindingKey { name: text(&one["name"]), subject: text(&one["subject"]) });
     let messages: Vec<String> = all.iter().map(|finding| text(&finding["what"])).collect();
     (
-        Outcome::Ok,
-        Fact::Reported { interface, health, findings: findings.collect(), text: messages.join("; ") },
+        EntryOutcome::Ok,
+        HistoryFact::Reported { interface, health, findings: findings.collect(), text: messages.join("; ") },
     )
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::client::{Client, items, name};
-use crate::cluster::Request;
-use crate::history::{Fact, Outcome};
+use crate::client::{WorkloadClient, items, name};
+use crate::cluster::WorkloadRequest;
+use crate::history::{EntryOutcome, HistoryFact};
 
 const CLAIMS: &str = "/api/v1/namespaces/volume/persistentvolumeclaims";
 const PODS: &str = "/api/v1/namespaces/volume/pods";
@@ -20,12 +20,12 @@ const VISITS_MAX: u64 = 12;
 
 /// One volume, from its first claim to its last.
 struct VolumeLifecycle<'a> {
-    client: &'a mut Client,
+    client: &'a mut WorkloadClient,
     number: u64,
     claim: String,
 }
 
-pub async fn run(mut client: Client) {
+pub async fn run(mut client: WorkloadClient) {
     while !client.over.is_cancelled() {
         let number = client.unique();
         VolumeLifecycle { client: &mut client, number, claim: format!("claim-{number}") }.play().await;
@@ -55,7 +55,7 @@ impl VolumeLifecycle<'_> {
             }
         }
         if self.client.random.below(2) == 0 {
-            self.client.drive(Request::delete(&path)).await;
+            self.client.drive(WorkloadRequest::delete(&path)).await;
         }
         self.delete_claim().await;
         while self.read(&path).await.is_some() {
@@ -83,8 +83,12 @@ impl VolumeLifecycle<'_> {
         let end = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
         let found = end["message"].as_str().unwrap_or_default().lines().filter_map(|line| line.parse().ok());
         let is_done = pod["status"]["phase"] == "Succeeded" && end["exitCode"] == 0;
-        let fact = Fact::Appended { volume: self.number, value, found: found.collect() };
-        self.client.history.since(began, if is_done { Outcome::Ok } else { Outcome::Unknown }, fact);
+        let fact = HistoryFact::Appended { volume: self.number, value, found: found.collect() };
+        self.client.history.since(
+            began,
+            if is_done { EntryOutcome::Ok } else { EntryOutcome::Unknown },
+            fact,
+        );
         self.delete_pods().await;
         is_done
     }
@@ -112,7 +116,9 @@ impl VolumeLifecycle<'_> {
         self.delete_claim().await;
         self.client.goes_on(1_000).await;
         while self.read(&self.claim_path()).await.is_none() {
-            self.client.drive(Request::post(&format!("{UNDELETE}&name={}", self.claim), Value::Null)).await;
+            self.client
+                .drive(WorkloadRequest::post(&format!("{UNDELETE}&name={}", self.claim), Value::Null))
+                .await;
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
     }
@@ -128,7 +134,7 @@ impl VolumeLifecycle<'_> {
         let path = self.claim_path();
         while let Some(claim) = self.read(&path).await {
             let body = json!({"preconditions": {"uid": claim["metadata"]["uid"]}});
-            self.client.drive(Request { body, ..Request::delete(&path) }).await;
+            self.client.drive(WorkloadRequest { body, ..WorkloadRequest::delete(&path) }).await;
             // A creation that arrived late would hold the claim.
             self.delete_pods().await;
             tokio::time::sleep(LOOK_INTERVAL).await;
@@ -137,8 +143,8 @@ impl VolumeLifecycle<'_> {
 
     async fn delete_pods(&mut self) {
         let own = format!("{PODS}?labelSelector=story%3D{}", self.number);
-        for pod in items(&self.client.insist(Request::get(&own), None).await.body) {
-            self.client.drive(Request::delete(&format!("{PODS}/{}", name(pod)))).await;
+        for pod in items(&self.client.insist(WorkloadRequest::get(&own), None).await.body) {
+            self.client.drive(WorkloadRequest::delete(&format!("{PODS}/{}", name(pod)))).await;
         }
     }
 
@@ -151,7 +157,7 @@ impl VolumeLifecycle<'_> {
             let metadata = json!({"resourceVersion": version, "annotations": annotations});
             if self
                 .client
-                .drive(Request::patch(path, json!({"metadata": metadata, "spec": spec})))
+                .drive(WorkloadRequest::patch(path, json!({"metadata": metadata, "spec": spec})))
                 .await
                 .is_ok()
             {
@@ -176,7 +182,7 @@ impl VolumeLifecycle<'_> {
     /// Asks until a server says whether the object exists.
     async fn read(&mut self, path: &str) -> Option<Value> {
         loop {
-            let answer = self.client.send(Request::get(path)).await;
+            let answer = self.client.send(WorkloadRequest::get(path)).await;
             match answer.code {
                 200 => return Some(answer.body),
                 404 => return None,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::tree::{list_at, str_at};
+use controller_runtime::{Action, ObjectKey, PatchKind, Reconcile};
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::{Key, Next, PatchKind, Reconcile};
 
-use super::{Taints, plan, results, within_reach};
+use super::{DeviceTaintController, plan, results, within_reach};
 use crate::resources::TAINT_RULES;
 use crate::views::taint_rule::{allocated, selects};
 
@@ -17,17 +17,17 @@ const CONDITION: &str = "EvictionInProgress";
 /// A rule may select all claims, so they are counted at most so often while its pods are evicted.
 pub(super) const PERIOD: Duration = Duration::from_secs(10);
 
-pub(super) struct Progress(pub(super) Arc<Taints>);
+pub(super) struct TaintProgressController(pub(super) Arc<DeviceTaintController>);
 
-impl Reconcile for Progress {
+impl Reconcile for TaintProgressController {
     fn name(&self) -> &'static str {
         "device-taint-rule-status"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(rule) = self.0.rules.get(key) else {
             self.0.evicted().remove(&key.name);
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         };
         let (reason, mut sentences) = self.describe(&rule.tree);
         let evicted = self
@@ -51,7 +51,7 @@ impl Reconcile for Progress {
             "lastTransitionTime": old.map(|old| &old["lastTransitionTime"]),
         });
         if old != Some(&condition) {
-            condition["lastTransitionTime"] = values::time::format(runtime::clock::now()).into();
+            condition["lastTransitionTime"] = values::time::format(controller_runtime::clock::now()).into();
             let patch =
                 json!({ "metadata": { "uid": rule.metadata.uid }, "status": { "conditions": [condition] } });
             self.0
@@ -59,11 +59,11 @@ impl Reconcile for Progress {
                 .patch(&TAINT_RULES, ("", &key.name, "status"), PatchKind::Strategic, &patch)
                 .await?;
         }
-        Ok(if is_pending { Next::After(PERIOD) } else { Next::Change })
+        Ok(if is_pending { Action::RequeueAfter(PERIOD) } else { Action::AwaitChange })
     }
 }
 
-impl Progress {
+impl TaintProgressController {
     /// The reason and the message.
     fn describe(&self, rule: &Value) -> (&'static str, Vec<String>) {
         let (devices, pods) = self.affected(rule);
@@ -90,7 +90,7 @@ impl Progress {
     }
 
     /// The number of allocated devices that the rule selects, and the pods that it evicts with the effect `NoExecute`.
-    fn affected(&self, rule: &Value) -> (usize, BTreeSet<Key>) {
+    fn affected(&self, rule: &Value) -> (usize, BTreeSet<ObjectKey>) {
         let mut taint = rule["spec"]["taint"].clone();
         taint["effect"] = "NoExecute".into();
         let (mut devices, mut pods) = (0, BTreeSet::new());

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{NodePods, Plan, View};
+use super::{DaemonSetPlan, DaemonSetView, NodePods};
 use crate::views::Pod;
 use crate::views::workload::share_of;
 
-pub(super) fn plan(view: &View<'_>, nodes: &BTreeMap<&str, NodePods<'_>>, plan: &mut Plan) {
+pub(super) fn plan(view: &DaemonSetView<'_>, nodes: &BTreeMap<&str, NodePods<'_>>, plan: &mut DaemonSetPlan) {
     let desired = nodes.values().filter(|node| node.runs()).count();
     let total = i32::try_from(desired).unwrap_or(i32::MAX);
     let count = |number: i32| usize::try_from(number).unwrap_or(0);
@@ -28,7 +28,7 @@ struct NewAndOldPod<'a> {
 
 impl<'a> NewAndOldPod<'a> {
     /// Returns `None` if there are several pods of a template. The next plan deletes the superfluous ones.
-    fn of(view: &View<'_>, node: &NodePods<'a>) -> Option<Self> {
+    fn of(view: &DaemonSetView<'_>, node: &NodePods<'a>) -> Option<Self> {
         let mut pair = NewAndOldPod { new: None, old: None };
         for pod in node.pods.iter().copied().filter(|pod| !pod.metadata.deleting()) {
             let place = if view.is_updated(pod) { &mut pair.new } else { &mut pair.old };
@@ -41,7 +41,12 @@ impl<'a> NewAndOldPod<'a> {
 }
 
 /// Deletes old pods. At most `bound` nodes may have no available pod.
-fn replace(view: &View<'_>, nodes: &BTreeMap<&str, NodePods<'_>>, bound: usize, plan: &mut Plan) {
+fn replace(
+    view: &DaemonSetView<'_>,
+    nodes: &BTreeMap<&str, NodePods<'_>>,
+    bound: usize,
+    plan: &mut DaemonSetPlan,
+) {
     let (mut unavailable, mut available) = (0, Vec::new());
     for node in nodes.values().filter(|node| node.runs() || !node.pods.is_empty()) {
         match NewAndOldPod::of(view, node) {
@@ -61,10 +66,10 @@ fn replace(view: &View<'_>, nodes: &BTreeMap<&str, NodePods<'_>>, bound: usize, 
 
 /// Creates new pods beside old ones. At most `surge` nodes may have a new pod that is not available yet.
 fn add(
-    view: &View<'_>,
+    view: &DaemonSetView<'_>,
     nodes: &BTreeMap<&str, NodePods<'_>>,
     (surge, desired): (usize, usize),
-    plan: &mut Plan,
+    plan: &mut DaemonSetPlan,
 ) {
     let (mut starting, mut available) = (0, 0);
     let (mut candidates, mut leaving) = (Vec::new(), Vec::new());

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::SetState;
+use super::ReplicaSetDraft;
 use crate::deployment::math::bounds;
 use crate::views::workload::{Deployment, DeploymentSpec, DeploymentStatus, WorkloadCondition};
 
@@ -87,11 +87,11 @@ pub(super) fn record_found(spec: &DeploymentSpec, status: &mut DeploymentStatus,
 pub(super) fn counted(
     deployment: &Deployment,
     before: &DeploymentStatus,
-    sets: &[&SetState<'_>],
-    new: Option<&SetState<'_>>,
+    sets: &[&ReplicaSetDraft<'_>],
+    new: Option<&ReplicaSetDraft<'_>>,
     now: Timestamp,
 ) -> DeploymentStatus {
-    let sum = |count: fn(&SetState<'_>) -> i32| sets.iter().map(|set| count(set)).sum::<i32>();
+    let sum = |count: fn(&ReplicaSetDraft<'_>) -> i32| sets.iter().map(|set| count(set)).sum::<i32>();
     let available = sum(|set| set.status().available_replicas);
     let mut status = DeploymentStatus {
         observed_generation: deployment.metadata.generation,
@@ -115,7 +115,7 @@ pub(super) fn counted(
 }
 
 /// The number of terminating pods. `None` if a set with a status does not report it.
-fn terminating(sets: &[&SetState<'_>]) -> Option<i32> {
+fn terminating(sets: &[&ReplicaSetDraft<'_>]) -> Option<i32> {
     let mut total = 0;
     for status in sets.iter().map(|set| set.status()) {
         match status.terminating_replicas {
@@ -199,8 +199,8 @@ pub(super) fn update_progress(
 /// Copies the failure condition of a set, preferably of the new one.
 pub(super) fn copy_failure(
     status: &mut DeploymentStatus,
-    sets: &[&SetState<'_>],
-    new: Option<&SetState<'_>>,
+    sets: &[&ReplicaSetDraft<'_>],
+    new: Option<&ReplicaSetDraft<'_>>,
 ) {
     const KIND: &str = "ReplicaFailure";
     let failure = new

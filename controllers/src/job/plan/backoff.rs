@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use super::{View, ended_at, has_failed, pause, tracked};
+use super::{JobView, ended_at, has_failed, pause, tracked};
 
 /// Failures that are kept. Further ones do not make the pause longer.
 const FAILURES_MAX: usize = 8;
 
 /// The last success of a job, and the failures since then.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Backoff {
+pub(crate) struct JobBackoff {
     success: Option<Timestamp>,
     /// By the uid of the pod.
     failures: BTreeMap<String, Timestamp>,
 }
 
-impl Backoff {
+impl JobBackoff {
     /// Adds the pods of a view to what it remembers. Failures that a policy ignores count too, because no limit ends them.
-    pub(super) fn of(view: &View<'_>) -> Backoff {
-        let Backoff { mut success, mut failures } = view.backoff.clone();
+    pub(super) fn of(view: &JobView<'_>) -> JobBackoff {
+        let JobBackoff { mut success, mut failures } = view.backoff.clone();
         for pod in &view.pods {
             // The time of a deletion lies in the future by the grace period.
             let Some(at) = ended_at(pod).map(|at| at.min(view.now)) else { continue };
@@ -34,7 +34,7 @@ impl Backoff {
         }
         let mut recent: Vec<_> = failures.into_iter().filter(|(_, at)| Some(*at) > success).collect();
         recent.sort_by_key(|(_, at)| *at);
-        Backoff { success, failures: recent.into_iter().rev().take(FAILURES_MAX).collect() }
+        JobBackoff { success, failures: recent.into_iter().rev().take(FAILURES_MAX).collect() }
     }
 
     /// The time before which no pod is created.

@@ -1,77 +1,77 @@
 //! Decides whether a job ends, and sets its conditions: `FailureTarget` or `SuccessCriteriaMet` as soon as
 //! the result is known, and `Failed` or `Complete` when no pod runs and all pods have been counted.
 
+use controller_runtime::EventType;
 use jiff::{SignedDuration, Timestamp};
-use runtime::Severity;
 
-use super::{Event, Step, Tally, View, condition, is_indexed, number};
-use crate::job::policy::{self, Failure};
+use super::{JobEvent, JobPlan, JobPodCounts, JobView, condition, is_indexed, number};
+use crate::job::policy::{self, PodFailureAction};
 use crate::views::Pod;
 use crate::views::batch::JobCondition;
 
 /// The result of a job and its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Outcome {
+pub(super) struct JobOutcome {
     pub(super) succeeds: bool,
     reason: String,
     message: String,
 }
 
-impl Outcome {
-    fn fails(reason: &str, message: impl Into<String>) -> Option<Outcome> {
-        Some(Outcome { succeeds: false, reason: reason.to_owned(), message: message.into() })
+impl JobOutcome {
+    fn fails(reason: &str, message: impl Into<String>) -> Option<JobOutcome> {
+        Some(JobOutcome { succeeds: false, reason: reason.to_owned(), message: message.into() })
     }
 
-    fn succeeds(reason: &str, message: impl Into<String>) -> Option<Outcome> {
-        Some(Outcome { succeeds: true, reason: reason.to_owned(), message: message.into() })
+    fn succeeds(reason: &str, message: impl Into<String>) -> Option<JobOutcome> {
+        Some(JobOutcome { succeeds: true, reason: reason.to_owned(), message: message.into() })
     }
 
-    fn of(condition: &JobCondition, succeeds: bool) -> Outcome {
-        Outcome { succeeds, reason: condition.reason.clone(), message: condition.message.clone() }
+    fn of(condition: &JobCondition, succeeds: bool) -> JobOutcome {
+        JobOutcome { succeeds, reason: condition.reason.clone(), message: condition.message.clone() }
     }
 }
 
 /// The result of the job, if it ends. A result in the conditions is final.
-pub(super) fn outcome(view: &View<'_>, tally: &Tally<'_>) -> Option<Outcome> {
+pub(super) fn outcome(view: &JobView<'_>, tally: &JobPodCounts<'_>) -> Option<JobOutcome> {
     let job = view.job;
     if let Some(condition) = job.condition("FailureTarget") {
-        return Some(Outcome::of(condition, false));
+        return Some(JobOutcome::of(condition, false));
     }
     if let Some(condition) = job.condition("SuccessCriteriaMet") {
-        return Some(Outcome::of(condition, true));
+        return Some(JobOutcome::of(condition, true));
     }
     failure(view, tally).or_else(|| success(view, tally))
 }
 
-fn failure(view: &View<'_>, tally: &Tally<'_>) -> Option<Outcome> {
+fn failure(view: &JobView<'_>, tally: &JobPodCounts<'_>) -> Option<JobOutcome> {
     let job = view.job;
     let by_policy = tally.newly_failed.iter().find_map(|(_, failure)| match failure {
-        Failure::FailsJob(message) => Some(message.clone()),
+        PodFailureAction::FailJob(message) => Some(message.clone()),
         _ => None,
     });
     if let Some(message) = by_policy {
-        return Outcome::fails("PodFailurePolicy", message);
+        return JobOutcome::fails("PodFailurePolicy", message);
     }
     if tally.failed > job.spec.backoff_limit || restarts_exceed(view, tally) {
-        return Outcome::fails("BackoffLimitExceeded", "Job has reached the specified backoff limit");
+        return JobOutcome::fails("BackoffLimitExceeded", "Job has reached the specified backoff limit");
     }
     if deadline(view).is_some_and(|deadline| deadline <= view.now) {
-        return Outcome::fails("DeadlineExceeded", "Job was active longer than specified deadline");
+        return JobOutcome::fails("DeadlineExceeded", "Job was active longer than specified deadline");
     }
     let failed = number(tally.failed_indexes.len());
     if job.spec.max_failed_indexes.is_some_and(|most| failed > most) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
-        return Outcome::fails("MaxFailedIndexesExceeded", message);
+        return JobOutcome::fails("MaxFailedIndexesExceeded", message);
     }
     let ended = failed + number(tally.succeeded_indexes.len());
     if failed > 0 && job.spec.completions.is_some_and(|completions| ended >= completions) {
-        return Outcome::fails("FailedIndexes", "Job has failed indexes");
+        return JobOutcome::fails("FailedIndexes", "Job has failed indexes");
     }
     None
 }
 
 /// Containers that are restarted in place count by their restarts.
-fn restarts_exceed(view: &View<'_>, tally: &Tally<'_>) -> bool {
+fn restarts_exceed(view: &JobView<'_>, tally: &JobPodCounts<'_>) -> bool {
     let job = view.job;
     if job.spec.template.spec.restart_policy != "OnFailure" {
         return false;
@@ -84,18 +84,18 @@ fn restarts_exceed(view: &View<'_>, tally: &Tally<'_>) -> bool {
     if job.spec.backoff_limit == 0 { restarts > 0 } else { restarts >= job.spec.backoff_limit }
 }
 
-fn deadline(view: &View<'_>) -> Option<Timestamp> {
+fn deadline(view: &JobView<'_>) -> Option<Timestamp> {
     let job = view.job;
     let seconds = job.spec.active_deadline_seconds.filter(|_| !job.spec.suspend)?;
     job.status.start_time?.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
-fn success(view: &View<'_>, tally: &Tally<'_>) -> Option<Outcome> {
+fn success(view: &JobView<'_>, tally: &JobPodCounts<'_>) -> Option<JobOutcome> {
     let job = view.job;
     if is_indexed(job)
         && let Some(message) = policy::success(job, &tally.succeeded_indexes)
     {
-        return Outcome::succeeds("SuccessPolicy", message);
+        return JobOutcome::succeeds("SuccessPolicy", message);
     }
     let enough = match job.spec.completions {
         None => tally.succeeded > 0 && tally.active.is_empty(),
@@ -104,11 +104,16 @@ fn success(view: &View<'_>, tally: &Tally<'_>) -> Option<Outcome> {
     if !enough || job.metadata.deleting() {
         return None;
     }
-    Outcome::succeeds("CompletionsReached", "Reached expected number of succeeded pods")
+    JobOutcome::succeeds("CompletionsReached", "Reached expected number of succeeded pods")
 }
 
 /// Sets the conditions of a step and adds their events.
-pub(super) fn conclude(view: &View<'_>, tally: &Tally<'_>, outcome: Option<Outcome>, step: &mut Step) {
+pub(super) fn conclude(
+    view: &JobView<'_>,
+    tally: &JobPodCounts<'_>,
+    outcome: Option<JobOutcome>,
+    step: &mut JobPlan,
+) {
     match outcome {
         Some(outcome) => end(view, tally, &outcome, step),
         None if view.job.metadata.deleting() => {}
@@ -120,7 +125,7 @@ pub(super) fn conclude(view: &View<'_>, tally: &Tally<'_>, outcome: Option<Outco
     }
 }
 
-fn end(view: &View<'_>, tally: &Tally<'_>, outcome: &Outcome, step: &mut Step) {
+fn end(view: &JobView<'_>, tally: &JobPodCounts<'_>, outcome: &JobOutcome, step: &mut JobPlan) {
     let (target, terminal) =
         if outcome.succeeds { ("SuccessCriteriaMet", "Complete") } else { ("FailureTarget", "Failed") };
     let conditions = &mut step.status.conditions;
@@ -140,15 +145,15 @@ fn end(view: &View<'_>, tally: &Tally<'_>, outcome: &Outcome, step: &mut Step) {
         step.status.completion_time = Some(view.now);
         if view.job.spec.completions.is_some_and(|completions| tally.succeeded > completions) {
             let message = "Too many succeeded pods running after completion count reached";
-            add_event(step, Severity::Warning, "TooManySucceededPods", message);
+            add_event(step, EventType::Warning, "TooManySucceededPods", message);
         }
-        add_event(step, Severity::Normal, "Completed", "Job completed");
+        add_event(step, EventType::Normal, "Completed", "Job completed");
     } else {
-        add_event(step, Severity::Warning, &outcome.reason, &outcome.message);
+        add_event(step, EventType::Warning, &outcome.reason, &outcome.message);
     }
 }
 
-fn suspend(view: &View<'_>, step: &mut Step) {
+fn suspend(view: &JobView<'_>, step: &mut JobPlan) {
     let conditions = &mut step.status.conditions;
     let present = conditions.iter_mut().find(|condition| condition.r#type == "Suspended");
     let (status, reason, message, event) = if view.job.spec.suspend {
@@ -165,9 +170,9 @@ fn suspend(view: &View<'_>, step: &mut Step) {
         None => conditions.push(changed),
     }
     step.status.start_time = (!view.job.spec.suspend).then_some(view.now);
-    add_event(step, Severity::Normal, event, message);
+    add_event(step, EventType::Normal, event, message);
 }
 
-fn add_event(step: &mut Step, severity: Severity, reason: &str, message: &str) {
-    step.events.push(Event { severity, reason: reason.to_owned(), message: message.to_owned() });
+fn add_event(step: &mut JobPlan, severity: EventType, reason: &str, message: &str) {
+    step.events.push(JobEvent { severity, reason: reason.to_owned(), message: message.to_owned() });
 }

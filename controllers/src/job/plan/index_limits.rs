@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use super::{NewPod, View, ended_at, has_failed, in_range, index_of, pause, tracked};
-use crate::job::indexes::Indexes;
-use crate::job::policy::{self, Failure};
+use super::{JobView, NewJobPod, ended_at, has_failed, in_range, index_of, pause, tracked};
+use crate::job::indexes::CompletionIndexes;
+use crate::job::policy::{self, PodFailureAction};
 use crate::views::Pod;
 
 /// Annotation with the previous failures of the index that count towards the limit.
@@ -18,18 +18,23 @@ pub(crate) const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-
 
 /// The failures of the indexes of a job.
 #[derive(Default)]
-pub(super) struct IndexLimits<'a> {
+pub(super) struct IndexFailures<'a> {
     /// Indexes that have reached their limit or failed by a policy.
-    pub(super) failed: Indexes,
+    pub(super) failed: CompletionIndexes,
     /// The last failed pod of each index without an active pod.
     last: BTreeMap<i32, &'a Pod>,
 }
 
-impl<'a> IndexLimits<'a> {
+impl<'a> IndexFailures<'a> {
     /// Reads the failures from the pods. `limit` is the allowed number per index, `before` the indexes that
     /// have failed already.
-    pub(super) fn new(view: &View<'a>, limit: i32, before: Indexes, succeeded: &Indexes) -> IndexLimits<'a> {
-        let mut limits = IndexLimits { failed: before, last: BTreeMap::new() };
+    pub(super) fn new(
+        view: &JobView<'a>,
+        limit: i32,
+        before: CompletionIndexes,
+        succeeded: &CompletionIndexes,
+    ) -> IndexFailures<'a> {
+        let mut limits = IndexFailures { failed: before, last: BTreeMap::new() };
         let failed_pods = || {
             let failed = view.pods.iter().copied().filter(|pod| has_failed(view.job, pod));
             // A pod without the finalizer has been counted, or was deleted by the job itself.
@@ -38,8 +43,8 @@ impl<'a> IndexLimits<'a> {
         for pod in failed_pods() {
             let Some(index) = index_of(pod) else { continue };
             let failure = policy::failure(view.job, pod);
-            let counts = failure != Failure::Ignored && annotation(pod, FAILURES) >= limit;
-            if counts || failure == Failure::FailsIndex {
+            let counts = failure != PodFailureAction::Ignore && annotation(pod, FAILURES) >= limit;
+            if counts || failure == PodFailureAction::FailIndex {
                 limits.failed.insert(index);
             }
         }
@@ -66,18 +71,18 @@ impl<'a> IndexLimits<'a> {
     }
 
     /// The next pod of an index, with the failures before it.
-    pub(super) fn next(&self, view: &View<'_>, index: i32) -> NewPod {
+    pub(super) fn next(&self, view: &JobView<'_>, index: i32) -> NewJobPod {
         let Some(last) = self.last.get(&index) else {
-            return NewPod { index: Some(index), failures: Some(0), ignored: None };
+            return NewJobPod { index: Some(index), failures: Some(0), ignored: None };
         };
-        let is_ignored = policy::failure(view.job, last) == Failure::Ignored;
+        let is_ignored = policy::failure(view.job, last) == PodFailureAction::Ignore;
         let failures = annotation(last, FAILURES).saturating_add(i32::from(!is_ignored));
         let ignored = annotation(last, IGNORED).saturating_add(i32::from(is_ignored));
-        NewPod { index: Some(index), failures: Some(failures), ignored: (ignored > 0).then_some(ignored) }
+        NewJobPod { index: Some(index), failures: Some(failures), ignored: (ignored > 0).then_some(ignored) }
     }
 
     /// The time before which no pod is created for an index, because the last ones failed.
-    pub(super) fn backoff_until(&self, view: &View<'_>, index: i32) -> Option<Timestamp> {
+    pub(super) fn backoff_until(&self, view: &JobView<'_>, index: i32) -> Option<Timestamp> {
         let last = self.last.get(&index)?;
         let ended = ended_at(last)?;
         let failures = usize::try_from(count(last)).unwrap_or_default() + 1;

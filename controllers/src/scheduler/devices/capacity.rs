@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api_objects::tree::{at, list_at};
 use json_tree::Value;
-use values::quantity::{self, Format, Quantity};
+use values::quantity::{self, Quantity, QuantityFormat};
 
 /// Thousandths of each capacity, by its name.
 pub(super) type ConsumedCapacity = BTreeMap<String, i128>;
@@ -52,7 +52,8 @@ fn rounded(wanted: i128, policy: &Value) -> Option<i128> {
 
 /// An amount in the notation of the capacity from which it is taken.
 pub(super) fn text(millis: i128, capacity: &Value) -> String {
-    let format = Quantity::from_tree(&capacity["value"]).map_or(Format::DecimalSi, |whole| whole.format());
+    let format =
+        Quantity::from_tree(&capacity["value"]).map_or(QuantityFormat::DecimalSi, |whole| whole.format());
     match i64::try_from(millis) {
         Ok(millis) if millis % 1000 != 0 => Quantity::new_milli(millis, format).to_string(),
         _ => Quantity::new(i64::try_from(millis / 1000).unwrap_or(i64::MAX), format).to_string(),

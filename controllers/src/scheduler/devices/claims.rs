@@ -7,13 +7,13 @@ use api_objects::tree::{at, list_at, str_at};
 use json_tree::{Value, json};
 
 use super::extended::{ExtendedRequests, translate};
-use super::inventory::{Inventory, Object};
-use super::request::{Alternative, Request};
+use super::inventory::{DeviceInventory, DeviceObject};
+use super::request::{DeviceRequest, DeviceSubRequest};
 use super::result::allocation;
-use super::search::{ChosenDevice, SearchError, search};
+use super::search::{ChosenDevice, DeviceSearchError, search};
 use super::slice::NodeScope;
-use crate::scheduler::plugin::{Plugin, Rejection};
-use crate::scheduler::request::Amounts;
+use crate::scheduler::plugin::{NodeRejection, SchedulerPlugin};
+use crate::scheduler::request::ResourceAmounts;
 use crate::scheduler::view::{Node, Pod};
 
 /// Number of pods that can use one claim, as limited by the API.
@@ -24,28 +24,28 @@ const ALTERNATIVES_MAX: usize = 8;
 /// The claims of one pod.
 pub(crate) struct DeviceClaims<'a> {
     pod: &'a Pod,
-    inventory: &'a Inventory,
-    allocated: Vec<(&'a Arc<Object>, NodeScope)>,
-    unallocated: Vec<&'a Arc<Object>>,
-    requests: Vec<Request<'a>>,
-    extended: Vec<Extended<'a>>,
+    inventory: &'a DeviceInventory,
+    allocated: Vec<(&'a Arc<DeviceObject>, NodeScope)>,
+    unallocated: Vec<&'a Arc<DeviceObject>>,
+    requests: Vec<DeviceRequest<'a>>,
+    extended: Vec<ExtendedResource<'a>>,
     retreats: Cell<usize>,
     /// The first failure of a selector. It ends the attempt, so that a wrong expression is noticed.
     pub(crate) failure: OnceCell<String>,
     /// A claim without other users whose devices are the only reason against a node.
-    pub(crate) misplaced: OnceCell<Arc<Object>>,
+    pub(crate) misplaced: OnceCell<Arc<DeviceObject>>,
 }
 
 /// An extended resource. Devices serve it on the nodes that do not report it themselves.
-struct Extended<'a> {
+struct ExtendedResource<'a> {
     resource: String,
     translated: ExtendedRequests,
-    requests: Vec<Request<'a>>,
+    requests: Vec<DeviceRequest<'a>>,
 }
 
 /// A claim that is reserved for a pod before the pod is bound.
 #[derive(Debug, Clone)]
-pub(crate) struct Reservation {
+pub(crate) struct ClaimReservation {
     pub(crate) claim: ReservedClaim,
     /// The new allocation, or null if the claim has one.
     pub(crate) allocation: Value,
@@ -53,7 +53,7 @@ pub(crate) struct Reservation {
 
 #[derive(Debug, Clone)]
 pub(crate) enum ReservedClaim {
-    Existing(Arc<Object>),
+    Existing(Arc<DeviceObject>),
     /// A claim that the scheduler creates for extended resources.
     Extended {
         requests: Vec<Value>,
@@ -61,14 +61,14 @@ pub(crate) enum ReservedClaim {
     },
 }
 
-impl Reservation {
-    /// Keeps the devices from other pods until [`Reservation::release`].
-    pub(crate) fn hold(&self, inventory: &mut Inventory) {
+impl ClaimReservation {
+    /// Keeps the devices from other pods until [`ClaimReservation::release`].
+    pub(crate) fn hold(&self, inventory: &mut DeviceInventory) {
         inventory.count(&self.allocation, 1);
         inventory.allocating.extend(self.allocated_uid().cloned());
     }
 
-    pub(crate) fn release(&self, inventory: &mut Inventory) {
+    pub(crate) fn release(&self, inventory: &mut DeviceInventory) {
         inventory.count(&self.allocation, -1);
         if let Some(uid) = self.allocated_uid() {
             inventory.allocating.remove(uid);
@@ -84,7 +84,7 @@ impl Reservation {
 }
 
 /// Whether all claims of the pod exist and can be used by it. Until then, it is not tried.
-pub(crate) fn are_present(pod: &Pod, inventory: &Inventory) -> bool {
+pub(crate) fn are_present(pod: &Pod, inventory: &DeviceInventory) -> bool {
     pod.device_claims().all(|(key, is_own)| {
         inventory.claim(&key).is_some_and(|claim| {
             let owner = claim.metadata.controller();
@@ -95,16 +95,19 @@ pub(crate) fn are_present(pod: &Pod, inventory: &Inventory) -> bool {
 }
 
 /// The claim for extended resources that still holds devices for an interrupted attempt.
-pub(crate) fn left_over(pod: &Pod, inventory: &Inventory) -> Option<Arc<Object>> {
+pub(crate) fn left_over(pod: &Pod, inventory: &DeviceInventory) -> Option<Arc<DeviceObject>> {
     let name = &pod.status.extended_resource_claim_status.as_ref()?.resource_claim_name;
-    let claim = inventory.claim(&runtime::Key::new(pod.metadata.namespace.as_str(), name.as_str()))?;
+    let claim = inventory
+        .claim(&controller_runtime::ObjectKey::new(pod.metadata.namespace.as_str(), name.as_str()))?;
     at(&claim.tree, "status.allocation").map(|_| Arc::clone(claim))
 }
 
 /// The number of devices that serve an extended resource on a node, and how many of them are in use.
-pub(crate) fn supply(inventory: &Inventory, resource: &str, node: &Node) -> Option<(i64, i64)> {
+pub(crate) fn supply(inventory: &DeviceInventory, resource: &str, node: &Node) -> Option<(i64, i64)> {
     let request = json!({ "exactly": { "deviceClassName": inventory.class_of(resource)?.metadata.name } });
-    let option = Alternative::all(&request, &runtime::Key::new("", ""), inventory).ok()?.pop()?;
+    let option = DeviceSubRequest::all(&request, &controller_runtime::ObjectKey::new("", ""), inventory)
+        .ok()?
+        .pop()?;
     let (mut all, mut used) = (0, 0);
     for ((driver, _), pool) in inventory.pools(&node.metadata.name) {
         for device in pool.devices().filter(|device| device.reach.includes(node)) {
@@ -130,7 +133,11 @@ fn ranks(claim: &Value) -> impl Iterator<Item = usize> {
 
 impl<'a> DeviceClaims<'a> {
     /// An error if the pod can run on no node. `extended` has the resources of the pod that a class provides.
-    pub(crate) fn of(pod: &'a Pod, extended: &[String], inventory: &'a Inventory) -> Result<Self, String> {
+    pub(crate) fn of(
+        pod: &'a Pod,
+        extended: &[String],
+        inventory: &'a DeviceInventory,
+    ) -> Result<Self, String> {
         let mut all = DeviceClaims {
             pod,
             inventory,
@@ -151,15 +158,15 @@ impl<'a> DeviceClaims<'a> {
             let translated = translate(pod, resource, &class.metadata.name);
             let mut requests = Vec::new();
             for request in &translated.requests {
-                let options = Alternative::all(request, &pod.metadata.key(), inventory)?;
-                requests.push(Request { claim: all.unallocated.len(), constraints: &[], options });
+                let options = DeviceSubRequest::all(request, &pod.metadata.key(), inventory)?;
+                requests.push(DeviceRequest { claim: all.unallocated.len(), constraints: &[], options });
             }
-            all.extended.push(Extended { resource: resource.clone(), translated, requests });
+            all.extended.push(ExtendedResource { resource: resource.clone(), translated, requests });
         }
         Ok(all)
     }
 
-    fn add(&mut self, claim: &'a Arc<Object>) -> Result<(), String> {
+    fn add(&mut self, claim: &'a Arc<DeviceObject>) -> Result<(), String> {
         let key = claim.metadata.key();
         if let Some(allocation) = at(&claim.tree, "status.allocation") {
             if self.other_users(claim) >= CONSUMERS_MAX {
@@ -173,14 +180,14 @@ impl<'a> DeviceClaims<'a> {
         }
         let constraints = list_at(&claim.tree, "spec.devices.constraints");
         for request in list_at(&claim.tree, "spec.devices.requests") {
-            let options = Alternative::all(request, &key, self.inventory)?;
-            self.requests.push(Request { claim: self.unallocated.len(), constraints, options });
+            let options = DeviceSubRequest::all(request, &key, self.inventory)?;
+            self.requests.push(DeviceRequest { claim: self.unallocated.len(), constraints, options });
         }
         self.unallocated.push(claim);
         Ok(())
     }
 
-    fn other_users(&self, claim: &Object) -> usize {
+    fn other_users(&self, claim: &DeviceObject) -> usize {
         list_at(&claim.tree, "status.reservedFor")
             .iter()
             .filter(|user| user["uid"] != self.pod.metadata.uid)
@@ -192,14 +199,14 @@ impl<'a> DeviceClaims<'a> {
     }
 
     /// Returns the reason against a node with these resources of its own.
-    pub(crate) fn reject(&self, node: &Node, allocatable: &Amounts) -> Option<Rejection> {
+    pub(crate) fn reject(&self, node: &Node, allocatable: &ResourceAmounts) -> Option<NodeRejection> {
         if self.is_empty() {
             return None;
         }
         let reason = match self.search(node, allocatable, &self.retreats) {
-            Err(SearchError::Unavailable) => "cannot allocate all claims",
-            Err(SearchError::TooHard) => "timed out trying to allocate devices",
-            Err(SearchError::Selector(why)) => {
+            Err(DeviceSearchError::Unavailable) => "cannot allocate all claims",
+            Err(DeviceSearchError::LimitExceeded) => "timed out trying to allocate devices",
+            Err(DeviceSearchError::Selector(why)) => {
                 self.failure.get_or_init(|| why);
                 "cannot allocate all claims"
             }
@@ -211,11 +218,11 @@ impl<'a> DeviceClaims<'a> {
                 "resourceclaim not available on the node"
             }
         };
-        Some(Rejection::new(Plugin::DynamicResources, reason, true))
+        Some(NodeRejection::new(SchedulerPlugin::DynamicResources, reason, true))
     }
 
     /// Higher the more of the preferred alternatives a suitable node has.
-    pub(crate) fn score(&self, node: &Node, allocatable: &Amounts) -> i64 {
+    pub(crate) fn score(&self, node: &Node, allocatable: &ResourceAmounts) -> i64 {
         if self.requests.iter().all(|request| request.options.len() == 1) {
             return 0;
         }
@@ -228,17 +235,17 @@ impl<'a> DeviceClaims<'a> {
     }
 
     /// What must be written for a node. `None` if the node is not suitable.
-    pub(crate) fn choose(&self, node: &Node, allocatable: &Amounts) -> Option<Vec<Reservation>> {
+    pub(crate) fn choose(&self, node: &Node, allocatable: &ResourceAmounts) -> Option<Vec<ClaimReservation>> {
         let picks = self.search(node, allocatable, &Cell::new(0)).ok()?;
         let of_claim = |at: usize, owner: &str, configs: &[Value]| {
             let picks: Vec<&ChosenDevice<'_>> = picks.iter().filter(|pick| pick.claim == at).collect();
             allocation(&picks, owner, configs, &node.metadata.name)
         };
-        let existing = |claim: &Arc<Object>, allocation| Reservation {
+        let existing = |claim: &Arc<DeviceObject>, allocation| ClaimReservation {
             claim: ReservedClaim::Existing(Arc::clone(claim)),
             allocation,
         };
-        let mut all: Vec<Reservation> =
+        let mut all: Vec<ClaimReservation> =
             self.allocated.iter().map(|(claim, _)| existing(claim, Value::Null)).collect();
         for (at, claim) in self.unallocated.iter().enumerate() {
             all.push(existing(
@@ -253,7 +260,7 @@ impl<'a> DeviceClaims<'a> {
         }
         if !requests.is_empty() {
             let allocation = of_claim(self.unallocated.len(), &self.pod.metadata.uid, &[]);
-            all.push(Reservation { claim: ReservedClaim::Extended { requests, mappings }, allocation });
+            all.push(ClaimReservation { claim: ReservedClaim::Extended { requests, mappings }, allocation });
         }
         Some(all)
     }
@@ -261,11 +268,11 @@ impl<'a> DeviceClaims<'a> {
     fn search(
         &self,
         node: &Node,
-        allocatable: &Amounts,
+        allocatable: &ResourceAmounts,
         retreats: &Cell<usize>,
-    ) -> Result<Vec<ChosenDevice<'_>>, SearchError> {
+    ) -> Result<Vec<ChosenDevice<'_>>, DeviceSearchError> {
         let extended = self.extended.iter().filter(|extended| allocatable.get(&extended.resource) == 0);
-        let requests: Vec<&Request<'_>> =
+        let requests: Vec<&DeviceRequest<'_>> =
             self.requests.iter().chain(extended.flat_map(|extended| &extended.requests)).collect();
         if requests.is_empty() { Ok(Vec::new()) } else { search(self.inventory, node, &requests, retreats) }
     }

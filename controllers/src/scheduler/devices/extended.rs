@@ -14,7 +14,7 @@ pub(super) struct ExtendedRequests {
 }
 
 /// What one container asks for.
-struct Demand<'a> {
+struct ContainerDemand<'a> {
     container: &'a str,
     request: String,
     count: i64,
@@ -27,7 +27,7 @@ struct Demand<'a> {
 pub(super) fn translate(pod: &Pod, resource: &str, class: &str) -> ExtendedRequests {
     let demands = demands(pod, resource);
     // No node can serve one request more than a claim has devices. Further ones would only multiply the mappings.
-    let staying: Vec<(usize, &Demand<'_>)> =
+    let staying: Vec<(usize, &ContainerDemand<'_>)> =
         demands.iter().enumerate().filter(|(_, demand)| demand.stays).take(CLAIM_DEVICES_MAX + 1).collect();
     let later =
         |at: usize| staying.iter().filter(move |(position, _)| *position >= at).map(|(_, demand)| *demand);
@@ -55,12 +55,12 @@ pub(super) fn translate(pod: &Pod, resource: &str, class: &str) -> ExtendedReque
     all
 }
 
-fn demands<'a>(pod: &'a Pod, resource: &str) -> Vec<Demand<'a>> {
+fn demands<'a>(pod: &'a Pod, resource: &str) -> Vec<ContainerDemand<'a>> {
     let containers = pod.spec.init_containers.iter().chain(&pod.spec.containers).enumerate();
     let demands = containers.filter_map(|(at, container)| {
         let (position, (_, count)) =
             container.resources.requests.iter().enumerate().find(|(_, (name, _))| *name == resource)?;
-        Some(Demand {
+        Some(ContainerDemand {
             container: &container.name,
             request: format!("container-{at}-request-{position}"),
             count: quantity::whole(count).filter(|count| *count > 0)?,

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api_objects::tree::{list_at, str_at};
+use controller_runtime::ObjectKey;
 use json_tree::Value;
-use kinds::resource_claims::DeviceSelector;
-use runtime::Key;
+use kinds::resource_claims::CelDeviceSelector;
 
 use super::capacity::{ConsumedCapacity, amount, entries};
-use super::slice::{Device, PoolId, Selector, Slice};
+use super::slice::{DevicePoolId, NumberedSelector, ResourceSlice, SliceDevice};
 use crate::scheduler::view::Node;
-use crate::views::{Named, WithTree};
+use crate::views::{MetadataOnly, WithTree};
 
 /// A ResourceClaim or a DeviceClass.
-pub(crate) type Object = WithTree<Named>;
+pub(crate) type DeviceObject = WithTree<MetadataOnly>;
 
 /// Number of compiled expressions that are kept.
 const SELECTORS_MAX: usize = 256;
@@ -22,25 +22,25 @@ const SELECTORS_MAX: usize = 256;
 const CLASS_RESOURCE: &str = "deviceclass.resource.kubernetes.io/";
 
 #[derive(Debug, Default)]
-pub(crate) struct Inventory {
-    pub(crate) classes: BTreeMap<Key, Arc<Object>>,
-    pub(crate) rules: super::rules::Rules,
-    claims: BTreeMap<Key, Arc<Object>>,
-    slices: BTreeMap<String, Arc<Slice>>,
-    pools: BTreeMap<PoolId, Pool>,
+pub(crate) struct DeviceInventory {
+    pub(crate) classes: BTreeMap<ObjectKey, Arc<DeviceObject>>,
+    pub(crate) rules: super::rules::DeviceTaintRules,
+    claims: BTreeMap<ObjectKey, Arc<DeviceObject>>,
+    slices: BTreeMap<String, Arc<ResourceSlice>>,
+    pools: BTreeMap<DevicePoolId, DevicePool>,
     /// The pools with slices for a node. The empty name has those with slices for several nodes.
-    by_node: BTreeMap<String, BTreeSet<PoolId>>,
+    by_node: BTreeMap<String, BTreeSet<DevicePoolId>>,
     /// Uids of the claims whose allocation is being written.
     pub(super) allocating: BTreeSet<String>,
     /// Compiled expressions, and the number of the last one.
-    selectors: Mutex<(BTreeMap<String, Selector>, u64)>,
+    selectors: Mutex<(BTreeMap<String, NumberedSelector>, u64)>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Pool {
-    slices: BTreeMap<String, Arc<Slice>>,
+pub(super) struct DevicePool {
+    slices: BTreeMap<String, Arc<ResourceSlice>>,
     /// The slices of the latest generation. Empty while some are missing or they contradict each other.
-    pub(super) current: Vec<Arc<Slice>>,
+    pub(super) current: Vec<Arc<ResourceSlice>>,
     /// Whether a pod may have to wait for a driver before it can use a device.
     pub(super) has_binding_conditions: bool,
     /// The allocated devices by name.
@@ -55,13 +55,13 @@ pub(super) struct DeviceUsage {
     pub(super) consumed: ConsumedCapacity,
 }
 
-impl Inventory {
-    pub(crate) fn claim(&self, key: &Key) -> Option<&Arc<Object>> {
+impl DeviceInventory {
+    pub(crate) fn claim(&self, key: &ObjectKey) -> Option<&Arc<DeviceObject>> {
         self.claims.get(key)
     }
 
     /// Replaces or removes a claim. Returns whether devices became free.
-    pub(crate) fn set_claim(&mut self, key: Key, claim: Option<Arc<Object>>) -> bool {
+    pub(crate) fn set_claim(&mut self, key: ObjectKey, claim: Option<Arc<DeviceObject>>) -> bool {
         let old = self.claims.remove(&key);
         let [before, after] = [&old, &claim]
             .map(|claim| claim.as_ref().map_or(&Value::Null, |claim| &claim.tree["status"]["allocation"]));
@@ -94,7 +94,7 @@ impl Inventory {
     }
 
     /// Replaces or removes a slice.
-    pub(crate) fn set_slice(&mut self, name: &str, slice: Option<Arc<Slice>>) {
+    pub(crate) fn set_slice(&mut self, name: &str, slice: Option<Arc<ResourceSlice>>) {
         if let Some(old) = self.slices.remove(name) {
             let pool = self.pools.get_mut(&old.pool).expect("a slice has a pool");
             pool.slices.remove(name);
@@ -116,23 +116,23 @@ impl Inventory {
         self.slices.insert(name.to_owned(), slice);
     }
 
-    fn drop_if_empty(&mut self, id: &PoolId) {
+    fn drop_if_empty(&mut self, id: &DevicePoolId) {
         if self.pools.get(id).is_some_and(|pool| pool.slices.is_empty() && pool.used.is_empty()) {
             self.pools.remove(id);
         }
     }
 
     /// The pools that may have devices for a node.
-    pub(super) fn pools(&self, node: &str) -> impl Iterator<Item = (&PoolId, &Pool)> {
-        static NONE: BTreeSet<PoolId> = BTreeSet::new();
+    pub(super) fn pools(&self, node: &str) -> impl Iterator<Item = (&DevicePoolId, &DevicePool)> {
+        static NONE: BTreeSet<DevicePoolId> = BTreeSet::new();
         let of = |node: &str| self.by_node.get(node).unwrap_or(&NONE);
         of(node).union(of("")).filter_map(|id| self.pools.get_key_value(id))
     }
 
     /// The class that provides an extended resource: the newest one, and of those the first by name.
-    pub(crate) fn class_of(&self, resource: &str) -> Option<&Arc<Object>> {
+    pub(crate) fn class_of(&self, resource: &str) -> Option<&Arc<DeviceObject>> {
         if let Some(name) = resource.strip_prefix(CLASS_RESOURCE) {
-            return self.classes.get(&Key::new("", name));
+            return self.classes.get(&ObjectKey::new("", name));
         }
         let named = self
             .classes
@@ -142,7 +142,7 @@ impl Inventory {
         named.max_by_key(|class| class.metadata.creation_timestamp)
     }
 
-    pub(super) fn selector(&self, expression: &str) -> Result<Selector, String> {
+    pub(super) fn selector(&self, expression: &str) -> Result<NumberedSelector, String> {
         let (known, last) = &mut *self.selectors.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(selector) = known.get(expression) {
             return Ok(selector.clone());
@@ -151,20 +151,20 @@ impl Inventory {
             known.clear();
         }
         *last += 1;
-        let selector = Selector { number: *last, program: DeviceSelector::compile(expression)? };
+        let selector = NumberedSelector { number: *last, program: CelDeviceSelector::compile(expression)? };
         known.insert(expression.to_owned(), selector.clone());
         Ok(selector)
     }
 }
 
-impl Pool {
-    pub(super) fn devices(&self) -> impl Iterator<Item = &Device> {
+impl DevicePool {
+    pub(super) fn devices(&self) -> impl Iterator<Item = &SliceDevice> {
         self.current.iter().flat_map(|slice| &slice.devices)
     }
 
     /// Whether the pool concerns a node, and its devices are not known.
     pub(super) fn is_pending(&self, node: &Node) -> bool {
-        let concerns = |slice: &Arc<Slice>| {
+        let concerns = |slice: &Arc<ResourceSlice>| {
             slice.node == node.metadata.name || slice.devices.iter().any(|device| device.reach.includes(node))
         };
         self.current.is_empty() && self.slices.values().any(concerns)

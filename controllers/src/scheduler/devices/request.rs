@@ -3,42 +3,46 @@
 use std::sync::Arc;
 
 use api_objects::tree::{at, list_at, str_at, strings_at};
+use controller_runtime::ObjectKey;
 use json_tree::Value;
-use runtime::Key;
 
 use super::capacity;
-use super::inventory::{Inventory, Object};
-use super::rules::Rules;
-use super::slice::{Device, PoolId, Selector};
+use super::inventory::{DeviceInventory, DeviceObject};
+use super::rules::DeviceTaintRules;
+use super::slice::{DevicePoolId, NumberedSelector, SliceDevice};
 use crate::views::pod::tolerates_device;
 
 /// One entry of `spec.devices.requests`.
-pub(super) struct Request<'a> {
+pub(super) struct DeviceRequest<'a> {
     /// Position of the claim among those of the pod that need devices.
     pub(super) claim: usize,
     pub(super) constraints: &'a [Value],
     /// The alternatives, the preferred one first.
-    pub(super) options: Vec<Alternative<'a>>,
+    pub(super) options: Vec<DeviceSubRequest<'a>>,
 }
 
-pub(super) struct Alternative<'a> {
+pub(super) struct DeviceSubRequest<'a> {
     /// `REQUEST` or `REQUEST/SUBREQUEST`.
     pub(super) name: String,
     /// Position among the alternatives of its request.
     pub(super) rank: usize,
-    pub(super) class: &'a Arc<Object>,
+    pub(super) class: &'a Arc<DeviceObject>,
     /// `None` stands for all matching devices.
     pub(super) count: Option<usize>,
     pub(super) is_admin: bool,
     pub(super) capacity: Value,
     pub(super) tolerations: Vec<Value>,
     /// Each with its place, for messages.
-    selectors: Vec<(String, Selector)>,
+    selectors: Vec<(String, NumberedSelector)>,
 }
 
-impl<'a> Alternative<'a> {
+impl<'a> DeviceSubRequest<'a> {
     /// The alternatives of a request of `claim`.
-    pub(super) fn all(request: &Value, claim: &Key, inventory: &'a Inventory) -> Result<Vec<Self>, String> {
+    pub(super) fn all(
+        request: &Value,
+        claim: &ObjectKey,
+        inventory: &'a DeviceInventory,
+    ) -> Result<Vec<Self>, String> {
         let name = str_at(request, "name");
         if let Some(exactly) = at(request, "exactly") {
             return Ok(vec![Self::of(name.to_owned(), 0, exactly, claim, inventory)?]);
@@ -55,11 +59,11 @@ impl<'a> Alternative<'a> {
         name: String,
         rank: usize,
         tree: &Value,
-        claim: &Key,
-        inventory: &'a Inventory,
+        claim: &ObjectKey,
+        inventory: &'a DeviceInventory,
     ) -> Result<Self, String> {
         let class_name = str_at(tree, "deviceClassName");
-        let class = inventory.classes.get(&Key::new("", class_name));
+        let class = inventory.classes.get(&ObjectKey::new("", class_name));
         let class =
             class.ok_or_else(|| format!("request {name}: device class {class_name} does not exist"))?;
         let mut selectors = Vec::new();
@@ -74,7 +78,7 @@ impl<'a> Alternative<'a> {
             }
         }
         let count = usize::try_from(tree["count"].as_u64().unwrap_or(1)).unwrap_or(usize::MAX);
-        Ok(Alternative {
+        Ok(DeviceSubRequest {
             name,
             rank,
             class,
@@ -87,7 +91,7 @@ impl<'a> Alternative<'a> {
     }
 
     /// Whether the device is of the requested kind, in use or not.
-    pub(super) fn selects(&self, driver: &str, device: &Device) -> Result<bool, String> {
+    pub(super) fn selects(&self, driver: &str, device: &SliceDevice) -> Result<bool, String> {
         for (place, selector) in &self.selectors {
             if !device
                 .matches(driver, selector)
@@ -99,7 +103,12 @@ impl<'a> Alternative<'a> {
         Ok(self.capacity.is_null() || capacity::suffices(&device.tree["capacity"], &self.capacity))
     }
 
-    pub(super) fn tolerates(&self, (driver, pool): &PoolId, device: &Device, rules: &Rules) -> bool {
+    pub(super) fn tolerates(
+        &self,
+        (driver, pool): &DevicePoolId,
+        device: &SliceDevice,
+        rules: &DeviceTaintRules,
+    ) -> bool {
         let is_tolerated = |taint: &Value| {
             !matches!(str_at(taint, "effect"), "NoSchedule" | "NoExecute")
                 || self.tolerations.iter().any(|toleration| tolerates_device(toleration, taint))

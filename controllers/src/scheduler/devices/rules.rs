@@ -5,32 +5,32 @@ use std::fmt;
 use std::time::Duration;
 
 use api_objects::tree::list_at;
+use controller_runtime::{Cache, Client, WatchSource, failure};
 use json_tree::Value;
-use runtime::{Cache, Client, Source, failure};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::resources::TAINT_RULES;
-use crate::views::taint_rule::{self, DeviceId, TaintRule};
+use crate::views::taint_rule::{self, DeviceId, DeviceTaintRule};
 
 const DISCOVERY_EVERY: Duration = Duration::from_secs(5);
 /// A first list that takes longer has probably failed.
 const LIST_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
-pub(crate) struct Rules {
-    pub(crate) cache: Cache<TaintRule>,
+pub(crate) struct DeviceTaintRules {
+    pub(crate) cache: Cache<DeviceTaintRule>,
     /// While there may be rules that have not been listed, no device is allocated.
     pub(crate) are_unknown: bool,
 }
 
-impl fmt::Debug for Rules {
+impl fmt::Debug for DeviceTaintRules {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{} rules", self.cache.count())
     }
 }
 
-impl Rules {
+impl DeviceTaintRules {
     pub(super) fn allow(&self, device: DeviceId<'_>, is_tolerated: impl Fn(&Value) -> bool) -> bool {
         !self.are_unknown
             && taint_rule::of_device(&self.cache, device)
@@ -41,7 +41,7 @@ impl Rules {
 
 /// Fills the cache once the rules are served. It tells `set_known` whether the cache has all of them.
 pub(crate) async fn follow(
-    cache: Cache<TaintRule>,
+    cache: Cache<DeviceTaintRule>,
     client: Client,
     has_devices: &Notify,
     set_known: impl Fn(bool),
@@ -70,7 +70,10 @@ pub(crate) async fn follow(
         }
         set_known(true);
     };
-    tokio::join!(cache.follow(client.clone(), Source::all(&TAINT_RULES), CancellationToken::new()), listed);
+    tokio::join!(
+        cache.follow(client.clone(), WatchSource::all(&TAINT_RULES), CancellationToken::new()),
+        listed
+    );
 }
 
 /// `None` if the server does not say.

@@ -9,10 +9,10 @@ use api_objects::tree::{list_at, str_at};
 use json_tree::Value;
 
 use super::capacity::{self, ConsumedCapacity, amount, entries};
-use super::inventory::{Inventory, Pool};
-use super::request::{Alternative, Request};
-use super::rules::Rules;
-use super::slice::{Device, PoolId};
+use super::inventory::{DeviceInventory, DevicePool};
+use super::request::{DeviceRequest, DeviceSubRequest};
+use super::rules::DeviceTaintRules;
+use super::slice::{DevicePoolId, SliceDevice};
 use crate::scheduler::view::Node;
 
 /// Number of devices that the status of a claim can list.
@@ -27,31 +27,31 @@ const POD_RETREATS_MAX: usize = 200_000;
 /// A device that a node can use.
 #[derive(Clone, Copy)]
 pub(super) struct CandidateDevice<'a> {
-    pub(super) id: &'a PoolId,
-    pool: &'a Pool,
-    rules: &'a Rules,
-    pub(super) device: &'a Device,
+    pub(super) id: &'a DevicePoolId,
+    pool: &'a DevicePool,
+    rules: &'a DeviceTaintRules,
+    pub(super) device: &'a SliceDevice,
 }
 
 /// A device that was chosen for a request.
 pub(super) struct ChosenDevice<'a> {
     pub(super) claim: usize,
-    pub(super) option: &'a Alternative<'a>,
+    pub(super) option: &'a DeviceSubRequest<'a>,
     pub(super) offer: CandidateDevice<'a>,
     /// Empty unless the device is shared.
     pub(super) consumed: ConsumedCapacity,
 }
 
 /// Why a search found no devices.
-pub(super) enum SearchError {
+pub(super) enum DeviceSearchError {
     Unavailable,
     /// The search was given up.
-    TooHard,
+    LimitExceeded,
     /// A selector failed, with this message.
     Selector(String),
 }
 
-struct Search<'a> {
+struct DeviceSearch<'a> {
     offers: Vec<CandidateDevice<'a>>,
     /// Whether the driver of each pool has published all its devices.
     is_complete: bool,
@@ -61,14 +61,14 @@ struct Search<'a> {
 
 /// `retreats` counts how often the searches for this pod went back.
 pub(super) fn search<'a>(
-    inventory: &'a Inventory,
+    inventory: &'a DeviceInventory,
     node: &Node,
-    requests: &[&'a Request<'a>],
+    requests: &[&'a DeviceRequest<'a>],
     retreats: &Cell<usize>,
-) -> Result<Vec<ChosenDevice<'a>>, SearchError> {
+) -> Result<Vec<ChosenDevice<'a>>, DeviceSearchError> {
     let allowed = NODE_RETREATS_MAX.min(POD_RETREATS_MAX - retreats.get());
     let mut search =
-        Search { offers: Vec::new(), is_complete: true, picks: Vec::new(), retreats_left: allowed };
+        DeviceSearch { offers: Vec::new(), is_complete: true, picks: Vec::new(), retreats_left: allowed };
     // Devices that can be used at once come first.
     let mut pools: Vec<_> = inventory.pools(&node.metadata.name).collect();
     pools.sort_by_key(|(_, pool)| pool.has_binding_conditions);
@@ -84,16 +84,16 @@ pub(super) fn search<'a>(
     }
     let found = search.serve(requests);
     retreats.set(retreats.get() + allowed - search.retreats_left);
-    if found? { Ok(search.picks) } else { Err(SearchError::Unavailable) }
+    if found? { Ok(search.picks) } else { Err(DeviceSearchError::Unavailable) }
 }
 
-impl<'a> Search<'a> {
-    fn serve(&mut self, requests: &[&'a Request<'a>]) -> Result<bool, SearchError> {
+impl<'a> DeviceSearch<'a> {
+    fn serve(&mut self, requests: &[&'a DeviceRequest<'a>]) -> Result<bool, DeviceSearchError> {
         let Some(request) = requests.first() else { return Ok(true) };
         for option in &request.options {
             // A later alternative must not be taken because this one cannot be judged yet.
             if option.count.is_none() && !self.is_complete {
-                return Err(SearchError::Unavailable);
+                return Err(DeviceSearchError::Unavailable);
             }
             // If nothing else depends on the choice, the first free devices are as good as any.
             let is_independent = requests.len() == 1 && request.constraints.is_empty();
@@ -102,7 +102,7 @@ impl<'a> Search<'a> {
                 if is_independent && !interfere && Some(free.len()) == option.count {
                     break;
                 }
-                if option.selects(&offer.id.0, offer.device).map_err(SearchError::Selector)? {
+                if option.selects(&offer.id.0, offer.device).map_err(DeviceSearchError::Selector)? {
                     matching += usize::from(share(option, *offer, std::iter::empty()).is_some());
                     interfere |= offer.device.tree.get("consumesCounters").is_some();
                     free.extend(self.pick(request, option, *offer).map(|pick| pick.offer));
@@ -121,11 +121,11 @@ impl<'a> Search<'a> {
     /// Takes `count` of the devices for the first request, and then serves the others.
     fn take(
         &mut self,
-        requests: &[&'a Request<'a>],
-        option: &'a Alternative<'a>,
+        requests: &[&'a DeviceRequest<'a>],
+        option: &'a DeviceSubRequest<'a>,
         free: &[CandidateDevice<'a>],
         count: usize,
-    ) -> Result<bool, SearchError> {
+    ) -> Result<bool, DeviceSearchError> {
         if count == 0 {
             return self.serve(&requests[1..]);
         }
@@ -136,7 +136,7 @@ impl<'a> Search<'a> {
                 return Ok(true);
             }
             self.picks.pop();
-            self.retreats_left = self.retreats_left.checked_sub(1).ok_or(SearchError::TooHard)?;
+            self.retreats_left = self.retreats_left.checked_sub(1).ok_or(DeviceSearchError::LimitExceeded)?;
         }
         Ok(false)
     }
@@ -144,8 +144,8 @@ impl<'a> Search<'a> {
     /// `None` if the device cannot be added to those that are chosen.
     fn pick(
         &self,
-        request: &Request<'_>,
-        option: &'a Alternative<'a>,
+        request: &DeviceRequest<'_>,
+        option: &'a DeviceSubRequest<'a>,
         offer: CandidateDevice<'a>,
     ) -> Option<ChosenDevice<'a>> {
         let device = offer.device;
@@ -170,7 +170,7 @@ impl<'a> Search<'a> {
 
     /// Whether the counters that the device shares with other partitions of the same hardware suffice.
     fn has_counters(&self, offer: CandidateDevice<'_>) -> bool {
-        let is_taken = |device: &&Device| {
+        let is_taken = |device: &&SliceDevice| {
             std::ptr::eq(*device, offer.device)
                 || offer.pool.used.contains_key(&device.name)
                 || self
@@ -210,7 +210,7 @@ impl<'a> Search<'a> {
 
 /// What a request takes from a shared device beside the `chosen` shares. `None` if that much is not left.
 fn share<'a>(
-    option: &Alternative<'_>,
+    option: &DeviceSubRequest<'_>,
     offer: CandidateDevice<'a>,
     chosen: impl Iterator<Item = &'a ConsumedCapacity> + Clone,
 ) -> Option<ConsumedCapacity> {

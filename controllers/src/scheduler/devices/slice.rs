@@ -5,35 +5,35 @@ use std::sync::{Mutex, PoisonError};
 
 use api_objects::node_affinity::NodeSelector;
 use api_objects::tree::{at, list_at, str_at};
+use controller_runtime::{ObjectMetadata, ObjectView};
 use json_tree::Value;
-use kinds::resource_claims::DeviceSelector;
-use runtime::{Metadata, View};
+use kinds::resource_claims::CelDeviceSelector;
 use serde::{Deserialize, Deserializer};
 
 use crate::scheduler::view::Node;
-use crate::views::{Named, WithTree};
+use crate::views::{MetadataOnly, WithTree};
 
 /// Number of selectors whose results a device remembers. A cluster has a few for each class.
 const RESULTS_MAX: usize = 64;
 
 /// The driver and the name of a pool.
-pub(crate) type PoolId = (String, String);
+pub(crate) type DevicePoolId = (String, String);
 
 #[derive(Debug)]
-pub(crate) struct Slice {
-    pub(crate) metadata: Metadata,
-    pub(crate) pool: PoolId,
+pub(crate) struct ResourceSlice {
+    pub(crate) metadata: ObjectMetadata,
+    pub(crate) pool: DevicePoolId,
     pub(super) generation: i64,
     /// Number of slices of the pool in this generation.
     pub(super) count: u64,
     /// Empty unless all devices belong to one node.
     pub(super) node: String,
     pub(super) counters: Vec<Value>,
-    pub(crate) devices: Vec<Device>,
+    pub(crate) devices: Vec<SliceDevice>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Device {
+pub(crate) struct SliceDevice {
     pub(crate) name: String,
     pub(crate) tree: Value,
     pub(super) reach: NodeScope,
@@ -52,34 +52,34 @@ pub(super) enum NodeScope {
 
 /// A compiled expression with a number that no other expression has.
 #[derive(Debug, Clone)]
-pub(super) struct Selector {
+pub(super) struct NumberedSelector {
     pub(super) number: u64,
-    pub(super) program: DeviceSelector,
+    pub(super) program: CelDeviceSelector,
 }
 
-impl View for Slice {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for ResourceSlice {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
     }
 }
 
-impl<'de> Deserialize<'de> for Slice {
+impl<'de> Deserialize<'de> for ResourceSlice {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        WithTree::<Named>::deserialize(deserializer).map(|whole| Slice::of(&whole))
+        WithTree::<MetadataOnly>::deserialize(deserializer).map(|whole| ResourceSlice::of(&whole))
     }
 }
 
-impl Slice {
-    fn of(whole: &WithTree<Named>) -> Slice {
+impl ResourceSlice {
+    fn of(whole: &WithTree<MetadataOnly>) -> ResourceSlice {
         let spec = &whole.tree["spec"];
-        let device = |tree: &Value| Device {
+        let device = |tree: &Value| SliceDevice {
             name: str_at(tree, "name").to_owned(),
             reach: NodeScope::of(if spec["perDeviceNodeSelection"] == true { tree } else { spec }),
             is_shared: tree["allowMultipleAllocations"] == true,
             tree: tree.clone(),
             results: Mutex::default(),
         };
-        Slice {
+        ResourceSlice {
             metadata: whole.metadata.clone(),
             pool: (str_at(spec, "driver").to_owned(), str_at(spec, "pool.name").to_owned()),
             generation: spec["pool"]["generation"].as_i64().unwrap_or(0),
@@ -91,8 +91,8 @@ impl Slice {
     }
 }
 
-impl Device {
-    pub(super) fn matches(&self, driver: &str, selector: &Selector) -> Result<bool, String> {
+impl SliceDevice {
+    pub(super) fn matches(&self, driver: &str, selector: &NumberedSelector) -> Result<bool, String> {
         let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = results.get(&selector.number) {
             return Ok(*known);

@@ -3,21 +3,23 @@
 use std::sync::Arc;
 
 use api_objects::tree::{list_at, str_at};
+use controller_runtime::ObjectKey;
 use json_tree::{Value, from_value, json};
-use runtime::Key;
 
 use super::claims::DeviceClaims;
 use super::extended::translate;
-use super::inventory::Inventory;
-use crate::scheduler::request::Amounts;
+use super::inventory::DeviceInventory;
+use crate::scheduler::request::ResourceAmounts;
 use crate::scheduler::view::{Node, Pod};
 
 const NONE: &str = "cannot allocate all claims";
 
 /// Allocates the `spec.devices` of a claim once for each expected result, from a slice with these fields.
 fn check(mut slice: Value, claim: &Value, expected: &[&str]) {
-    let mut inventory = Inventory::default();
-    inventory.classes.insert(Key::new("", "c"), from_value(json!({ "metadata": { "name": "c" } })).unwrap());
+    let mut inventory = DeviceInventory::default();
+    inventory
+        .classes
+        .insert(ObjectKey::new("", "c"), from_value(json!({ "metadata": { "name": "c" } })).unwrap());
     slice["driver"] = "x.io".into();
     inventory.set_slice("s", from_value(json!({ "spec": slice })).unwrap());
     let pod: Pod =
@@ -27,14 +29,14 @@ fn check(mut slice: Value, claim: &Value, expected: &[&str]) {
     for (number, expected) in expected.iter().enumerate() {
         let claim =
             json!({ "metadata": { "name": "a", "uid": number.to_string() }, "spec": { "devices": claim } });
-        inventory.set_claim(Key::new("", "a"), Some(Arc::new(from_value(claim).unwrap())));
+        inventory.set_claim(ObjectKey::new("", "a"), Some(Arc::new(from_value(claim).unwrap())));
         let claims = DeviceClaims::of(&pod, &[], &inventory).unwrap();
-        if let Some(rejection) = claims.reject(&node, &Amounts::default()) {
+        if let Some(rejection) = claims.reject(&node, &ResourceAmounts::default()) {
             let reason = claims.failure.get().map(String::as_str).or(rejection.reasons.iter().next());
             assert_eq!(reason, Some(*expected));
             continue;
         }
-        let reservation = claims.choose(&node, &Amounts::default()).unwrap().remove(0);
+        let reservation = claims.choose(&node, &ResourceAmounts::default()).unwrap().remove(0);
         let shown = |one: &Value| {
             format!(
                 "{}={}{}",

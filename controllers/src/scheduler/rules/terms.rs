@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Deref;
 
-use super::{Namespaces, Term};
+use super::{AffinityTerm, NamespaceLabels};
 use crate::scheduler::view::Pod;
 
 /// Steps up to which a list has no index.
@@ -14,61 +14,65 @@ const UNINDEXED_STEPS_MAX: usize = 64;
 const CANDIDATE_STEPS_MAX: usize = 1000;
 
 /// The hash of the only namespace of a term, and of the key and the value of a label that it requires. Each may be absent.
-type Mark = u64;
+type TermKey = u64;
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Terms {
-    all: Vec<Term>,
+pub(crate) struct AffinityTerms {
+    all: Vec<AffinityTerm>,
     /// The steps to compare all terms with one pod.
     pub(crate) steps: usize,
-    index: Option<Box<Index>>,
+    index: Option<Box<TermIndex>>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Index {
+struct TermIndex {
     /// For each mark, the steps and the positions of its terms.
-    terms: BTreeMap<Mark, (usize, Vec<usize>)>,
+    terms: BTreeMap<TermKey, (usize, Vec<usize>)>,
     topology_keys: BTreeSet<String>,
 }
 
 /// The marks under which an index has the terms that may select one pod.
-pub(crate) struct Marks(Vec<Mark>);
+pub(crate) struct TermKeys(Vec<TermKey>);
 
 /// Too many terms may select the pod. They have these topology keys.
-pub(crate) struct TooMany<'a>(pub(crate) &'a BTreeSet<String>);
+pub(crate) struct TooManyTerms<'a>(pub(crate) &'a BTreeSet<String>);
 
-impl FromIterator<Term> for Terms {
-    fn from_iter<I: IntoIterator<Item = Term>>(terms: I) -> Terms {
+impl FromIterator<AffinityTerm> for AffinityTerms {
+    fn from_iter<I: IntoIterator<Item = AffinityTerm>>(terms: I) -> AffinityTerms {
         let all = Vec::from_iter(terms);
-        let steps = all.iter().map(Term::steps).sum();
-        Terms { index: (steps > UNINDEXED_STEPS_MAX).then(|| Box::new(Index::of(&all))), all, steps }
+        let steps = all.iter().map(AffinityTerm::steps).sum();
+        AffinityTerms {
+            index: (steps > UNINDEXED_STEPS_MAX).then(|| Box::new(TermIndex::of(&all))),
+            all,
+            steps,
+        }
     }
 }
 
-impl Deref for Terms {
-    type Target = [Term];
+impl Deref for AffinityTerms {
+    type Target = [AffinityTerm];
 
-    fn deref(&self) -> &[Term] {
+    fn deref(&self) -> &[AffinityTerm] {
         &self.all
     }
 }
 
-impl Terms {
+impl AffinityTerms {
     /// Visits the terms that select a pod: all of them, or none.
     pub(crate) fn selecting(
         &self,
-        (pod, marks): (&Pod, &Marks),
-        namespaces: &Namespaces,
-        visit: impl FnMut(&Term),
-    ) -> Result<(), TooMany<'_>> {
-        let selects = |term: &&Term| term.selects(pod, namespaces);
+        (pod, marks): (&Pod, &TermKeys),
+        namespaces: &NamespaceLabels,
+        visit: impl FnMut(&AffinityTerm),
+    ) -> Result<(), TooManyTerms<'_>> {
+        let selects = |term: &&AffinityTerm| term.selects(pod, namespaces);
         let Some(index) = &self.index else {
             self.all.iter().filter(selects).for_each(visit);
             return Ok(());
         };
         let candidates: Vec<_> = marks.0.iter().filter_map(|mark| index.terms.get(mark)).collect();
         if candidates.iter().map(|(steps, _)| steps).sum::<usize>() > CANDIDATE_STEPS_MAX {
-            return Err(TooMany(&index.topology_keys));
+            return Err(TooManyTerms(&index.topology_keys));
         }
         let positions = candidates.into_iter().flat_map(|(_, positions)| positions);
         positions.map(|at| &self.all[*at]).filter(selects).for_each(visit);
@@ -76,9 +80,9 @@ impl Terms {
     }
 }
 
-impl Index {
-    fn of(all: &[Term]) -> Index {
-        let mut index = Index::default();
+impl TermIndex {
+    fn of(all: &[AffinityTerm]) -> TermIndex {
+        let mut index = TermIndex::default();
         for (at, term) in all.iter().enumerate() {
             index.topology_keys.insert(term.key.clone());
             let own = term.steps();
@@ -92,8 +96,8 @@ impl Index {
     }
 }
 
-impl Marks {
-    pub(crate) fn of(pod: &Pod) -> Marks {
+impl TermKeys {
+    pub(crate) fn of(pod: &Pod) -> TermKeys {
         let mut marks = Vec::new();
         for namespace in [Some(&pod.metadata.namespace), None] {
             marks.push(mark(namespace, None, None));
@@ -101,7 +105,7 @@ impl Marks {
                 marks.extend([None, Some(value)].map(|value| mark(namespace, Some(key), value)));
             }
         }
-        Marks(marks)
+        TermKeys(marks)
     }
 
     /// The steps of one search. Those for the first 60 labels are free, because other pods decide how many searches there are.
@@ -111,7 +115,7 @@ impl Marks {
 }
 
 /// A pod that the term selects has exactly one of these marks.
-fn marks_of(term: &Term) -> BTreeSet<Mark> {
+fn marks_of(term: &AffinityTerm) -> BTreeSet<TermKey> {
     let selection = term.selection();
     let Some(selector) = selection.selector else { return BTreeSet::new() };
     let namespace = selection.namespaces.filter(|all| all.len() == 1).and_then(<[_]>::first);
@@ -125,6 +129,6 @@ fn marks_of(term: &Term) -> BTreeSet<Mark> {
     }
 }
 
-fn mark(namespace: Option<&String>, key: Option<&String>, value: Option<&String>) -> Mark {
+fn mark(namespace: Option<&String>, key: Option<&String>, value: Option<&String>) -> TermKey {
     BuildHasherDefault::<DefaultHasher>::default().hash_one((namespace, key, value))
 }

@@ -4,19 +4,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Claims, UnboundClaim, bytes};
+use super::{PodVolumeClaims, UnboundClaim, bytes};
 use crate::scheduler::shape::stepped;
 use crate::scheduler::view::Node;
 use crate::volumes::plan;
 
 /// The bytes of one storage class on a node.
 #[derive(Default)]
-struct Usage {
+struct StorageClassUsage {
     requested: i64,
     capacity: i64,
 }
 
-impl Claims<'_> {
+impl PodVolumeClaims<'_> {
     pub(crate) fn has_unbound(&self) -> bool {
         !self.unbound.is_empty()
     }
@@ -25,7 +25,7 @@ impl Claims<'_> {
     pub(crate) fn score(&self, node: &Node, shape: &[(i64, i64)]) -> i64 {
         let choices = self.choose(node).unwrap_or_default();
         let has_existing = choices.iter().any(|choice| choice.volume.is_some());
-        let mut classes = BTreeMap::<&str, Usage>::new();
+        let mut classes = BTreeMap::<&str, StorageClassUsage>::new();
         for (unbound, choice) in self.unbound.iter().zip(&choices) {
             let capacity = match &choice.volume {
                 Some(volume) => Some(bytes(&volume.tree, "spec.capacity.storage")),
@@ -39,7 +39,7 @@ impl Claims<'_> {
             // The new volumes of a class share one pool.
             usage.capacity = if has_existing { usage.capacity.saturating_add(capacity) } else { capacity };
         }
-        let score = |usage: &Usage| match usage.capacity {
+        let score = |usage: &StorageClassUsage| match usage.capacity {
             ..=0 => stepped(shape, 1, 1),
             capacity => stepped(shape, usage.requested, capacity),
         };

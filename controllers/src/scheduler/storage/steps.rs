@@ -1,7 +1,7 @@
 //! The [steps](crate::scheduler::meter) of the search for volumes. Other namespaces decide how many volumes there are to
 //! search, so the search is free for a pod with an ordinary number of them.
 
-use super::{Claims, Storage, UnboundClaim};
+use super::{PodVolumeClaims, StorageInventory, UnboundClaim};
 use crate::scheduler::node_state::NodeState;
 use crate::scheduler::view::Pod;
 
@@ -12,8 +12,8 @@ const MATCH_STEPS: usize = 8;
 /// Comparisons of names or pointers that count as one step.
 const NAMES_A_STEP: usize = 8;
 
-impl Storage {
-    /// The steps of [`Claims::of`].
+impl StorageInventory {
+    /// The steps of [`PodVolumeClaims::of`].
     pub(crate) fn steps_to_find(&self, pod: &Pod) -> usize {
         let claims = pod.claim_keys().filter_map(|key| self.claims.get(&key));
         let unbound =
@@ -24,8 +24,8 @@ impl Storage {
     }
 }
 
-impl Claims<'_> {
-    /// The steps of [`Claims::reject`].
+impl PodVolumeClaims<'_> {
+    /// The steps of [`PodVolumeClaims::reject`].
     pub(crate) fn steps_on(&self, state: &NodeState) -> usize {
         if self.bound.len() + self.unbound.len() + self.disks.len() <= FREE_MAX {
             return 0;

@@ -1,14 +1,14 @@
 //! Pods with ResourceClaims, on the node a1 with two devices and b1 with four.
 
+use controller_runtime::ObjectKey;
 use json_tree::from_value;
-use runtime::Key;
 
 use super::*;
 
-fn cluster() -> Snapshot {
-    let mut snapshot = Snapshot::default();
+fn cluster() -> SchedulerSnapshot {
+    let mut snapshot = SchedulerSnapshot::default();
     let class = json!({ "metadata": { "name": "c" }, "spec": { "extendedResourceName": "x.io/gpu" } });
-    snapshot.devices.classes.insert(Key::new("", "c"), from_value(class).unwrap());
+    snapshot.devices.classes.insert(ObjectKey::new("", "c"), from_value(class).unwrap());
     for (name, count) in [("a1", 2), ("b1", 4)] {
         snapshot.put_node(node(name, json!({})));
         let devices: Vec<Value> = (0..count).map(|at| json!({ "name": format!("d{at}") })).collect();
@@ -17,15 +17,15 @@ fn cluster() -> Snapshot {
     snapshot
 }
 
-fn add_pool(snapshot: &mut Snapshot, name: &str, change: Value) {
+fn add_pool(snapshot: &mut SchedulerSnapshot, name: &str, change: Value) {
     let mut spec = json!({ "driver": "x.io", "pool": { "name": name } });
     merge(&mut spec, change);
     snapshot.devices.set_slice(name, from_value(json!({ "spec": spec })).unwrap());
 }
 
-fn set_claim(snapshot: &mut Snapshot, mut claim: Value) {
+fn set_claim(snapshot: &mut SchedulerSnapshot, mut claim: Value) {
     merge(&mut claim, json!({ "metadata": { "name": "c", "namespace": "a" } }));
-    snapshot.devices.set_claim(Key::new("a", "c"), from_value(claim).unwrap());
+    snapshot.devices.set_claim(ObjectKey::new("a", "c"), from_value(claim).unwrap());
 }
 
 fn requesting(requests: Value) -> Value {
@@ -36,13 +36,13 @@ fn user() -> Arc<Pod> {
     pod("w", json!({ "resourceClaims": [{ "name": "one", "resourceClaimName": "c" }] }))
 }
 
-fn decide(pod: &Arc<Pod>, snapshot: &Snapshot) -> Decision {
-    schedule(pod, Memo::default().class(pod, &Arc::default(), snapshot), snapshot, None, 0)
+fn decide(pod: &Arc<Pod>, snapshot: &SchedulerSnapshot) -> ScheduleResult {
+    schedule(pod, EquivalenceCache::default().class(pod, &Arc::default(), snapshot), snapshot, None, 0)
 }
 
 /// The pool of the first device that the claim gets.
-fn pool(snapshot: &Snapshot) -> Value {
-    let Decision::Node(assignment) = decide(&user(), snapshot) else { return Value::Null };
+fn pool(snapshot: &SchedulerSnapshot) -> Value {
+    let ScheduleResult::Node(assignment) = decide(&user(), snapshot) else { return Value::Null };
     assignment.devices[0].allocation["devices"]["results"][0]["pool"].clone()
 }
 
@@ -77,7 +77,9 @@ fn an_unused_claim_gives_up_devices_that_no_node_can_reach() {
     {
         let mut snapshot = cluster();
         set_claim(&mut snapshot, json!({ "status": { "allocation": allocation, "reservedFor": users } }));
-        let Decision::Unschedulable { misplaced, .. } = decide(&user(), &snapshot) else { panic!("{users}") };
+        let ScheduleResult::Unschedulable { misplaced, .. } = decide(&user(), &snapshot) else {
+            panic!("{users}")
+        };
         assert_eq!(misplaced.is_some(), expected, "{users}");
     }
 }
@@ -89,17 +91,19 @@ fn only_alternatives_give_points_and_earlier_ones_give_more() {
         { "name": "r", "exactly": { "deviceClassName": "c" } },
         { "name": "s", "firstAvailable": [option("three", 3), option("one", 1)] },
     ]);
-    let (mut snapshot, profile) = (cluster(), Arc::new(only(Plugin::DynamicResources)));
+    let (mut snapshot, profile) = (cluster(), Arc::new(only(SchedulerPlugin::DynamicResources)));
     set_claim(&mut snapshot, requesting(requests));
-    assert_eq!(scores_with(&mut Memo::default(), &profile, &user(), &snapshot), [87, 100]);
+    assert_eq!(scores_with(&mut EquivalenceCache::default(), &profile, &user(), &snapshot), [87, 100]);
 }
 
 #[test]
 fn the_free_devices_of_an_extended_resource_count_for_the_score() {
-    let profile =
-        Arc::new(Profile { scored: vec![("x.io/gpu".to_owned(), 1)], ..only(Plugin::NodeResourcesFit) });
+    let profile = Arc::new(SchedulerProfile {
+        scored: vec![("x.io/gpu".to_owned(), 1)],
+        ..only(SchedulerPlugin::NodeResourcesFit)
+    });
     let waiting = pod("w", json!({ "containers": [{ "resources": { "requests": { "x.io/gpu": "1" } } }] }));
-    let (mut snapshot, mut memo) = (cluster(), Memo::default());
+    let (mut snapshot, mut memo) = (cluster(), EquivalenceCache::default());
     assert_eq!(scores_with(&mut memo, &profile, &waiting, &snapshot), [50, 75]);
     let results = ["d0", "d1"].map(|device| json!({ "driver": "x.io", "pool": "b1", "device": device }));
     set_claim(&mut snapshot, json!({ "status": { "allocation": { "devices": { "results": results } } } }));

@@ -9,7 +9,7 @@ use json_tree::{Value, json};
 use kube::client::Body;
 use tokio_util::sync::CancellationToken;
 
-use crate::scheduler::{Config, run};
+use crate::scheduler::{SchedulerConfig, run};
 
 /// The objects of a cluster with one node, the pending pod `good` and another one.
 fn items(path: &str, other: &str) -> Value {
@@ -51,13 +51,13 @@ async fn a_pod_whose_binding_panics_is_tried_again() {
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         }
     });
-    let (client, mut config) = (kube::Client::new(service, "default"), Config::default());
+    let (client, mut config) = (kube::Client::new(service, "default"), SchedulerConfig::default());
     (config.is_elected, config.backoff.first) = (true, jiff::SignedDuration::from_millis(10));
-    let running = run(|_| client.clone(), config, 0, crate::Metrics::default(), cancel);
+    let running = run(|_| client.clone(), config, 0, crate::ControllerMetrics::default(), cancel);
     tokio::time::timeout(Duration::from_secs(60), running).await.expect("both pods are bound");
     bindings.lock().unwrap().sort();
     assert_eq!(*bindings.lock().unwrap(), ["bad", "bad", "good"]);
-    assert_eq!(runtime::panics::count("scheduler"), 1);
+    assert_eq!(controller_runtime::panics::count("scheduler"), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,9 +78,12 @@ async fn a_pod_that_breaks_the_snapshot_is_set_aside() {
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         }
     });
-    let (client, config) =
-        (kube::Client::new(service, "default"), Config { is_elected: true, ..Config::default() });
-    let running = run(|_| client.clone(), config, 0, crate::Metrics::default(), CancellationToken::new());
+    let (client, config) = (
+        kube::Client::new(service, "default"),
+        SchedulerConfig { is_elected: true, ..SchedulerConfig::default() },
+    );
+    let running =
+        run(|_| client.clone(), config, 0, crate::ControllerMetrics::default(), CancellationToken::new());
     tokio::time::timeout(Duration::from_secs(300), running).await.expect_err("it is not cancelled");
     let count = |path: &str, text: &str| {
         writes.lock().unwrap().iter().filter(|write| write.contains(path) && write.contains(text)).count()
@@ -107,9 +110,12 @@ async fn a_gang_is_tried_for_the_steps_of_ten_attempts() {
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         }
     });
-    let (client, config) =
-        (kube::Client::new(service, "default"), Config { is_elected: true, ..Config::default() });
-    let running = run(|_| client.clone(), config, 0, crate::Metrics::default(), CancellationToken::new());
+    let (client, config) = (
+        kube::Client::new(service, "default"),
+        SchedulerConfig { is_elected: true, ..SchedulerConfig::default() },
+    );
+    let running =
+        run(|_| client.clone(), config, 0, crate::ControllerMetrics::default(), CancellationToken::new());
     tokio::time::timeout(Duration::from_millis(900), running).await.expect_err("it is not cancelled");
     let count = |path: &str, text: &str| {
         writes.lock().unwrap().iter().filter(|write| write.contains(path) && write.contains(text)).count()
@@ -151,7 +157,7 @@ async fn a_pod_that_is_ahead_of_the_watch_of_nodes_gets_no_warning() {
 
 /// The numbers of warnings, conditions and bindings for the pod `good`.
 async fn writes_if_taint_goes_after(delay: Duration) -> (usize, usize, usize) {
-    runtime::clock::simulate(jiff::Timestamp::now());
+    controller_runtime::clock::simulate(jiff::Timestamp::now());
     let writes = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&writes);
     let service = tower::service_fn(move |request: Request<Body>| {
@@ -176,9 +182,12 @@ async fn writes_if_taint_goes_after(delay: Duration) -> (usize, usize, usize) {
             Ok::<_, Infallible>(Response::new(Body::from(format!("{answer}\n").into_bytes())))
         }
     });
-    let (client, config) =
-        (kube::Client::new(service, "default"), Config { is_elected: true, ..Config::default() });
-    let running = run(|_| client.clone(), config, 0, crate::Metrics::default(), CancellationToken::new());
+    let (client, config) = (
+        kube::Client::new(service, "default"),
+        SchedulerConfig { is_elected: true, ..SchedulerConfig::default() },
+    );
+    let running =
+        run(|_| client.clone(), config, 0, crate::ControllerMetrics::default(), CancellationToken::new());
     tokio::time::timeout(Duration::from_secs(30), running).await.expect_err("it is not cancelled");
     let count = |text: &str| {
         writes.lock().unwrap().iter().filter(|write| write.contains("good") && write.contains(text)).count()

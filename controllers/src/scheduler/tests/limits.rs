@@ -19,7 +19,7 @@ fn selector(key: &str, operator: &str, value: &str) -> Value {
 
 #[test]
 fn a_pod_that_needs_too_many_steps_is_refused_and_says_why() {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     let taints = list(300, |_| json!({ "key": "k", "effect": "PreferNoSchedule" }));
     for number in 0..30 {
         let change = json!({ "spec": { "taints": taints }, "status": { "allocatable": { "pods": "99" } } });
@@ -39,7 +39,7 @@ fn a_pod_that_needs_too_many_steps_is_refused_and_says_why() {
             json!({ "tolerations": list(count, |_| json!({ "operator": "Exists" })) }),
         ]
     };
-    let (mut memo, profile) = (Memo::default(), Arc::default());
+    let (mut memo, profile) = (EquivalenceCache::default(), Arc::default());
     for (large, usual) in specs(2000).into_iter().zip(specs(20)) {
         let message = result_with(&mut memo, &profile, &pod("w", large), &snapshot);
         assert!(message.starts_with("the pod needs more than 10150000 steps"), "{message}");
@@ -66,11 +66,13 @@ fn thousands_of_terms_of_a_bound_pod_cost_other_pods_nothing_and_still_hold() {
         // These are not compared, so the pod keeps away from their node.
         (list(2000, |_| anywhere(selector("app", "NotIn", "w"))), "w", false),
     ] {
-        let (mut snapshot, mut memo, first) = (Snapshot::default(), Memo::default(), terms[0].clone());
+        let (mut snapshot, mut memo, first) =
+            (SchedulerSnapshot::default(), EquivalenceCache::default(), terms[0].clone());
         snapshot.put_node(node("a1", json!({})));
         snapshot.place(pod("x", avoiding(terms)), "a1");
-        let mut choose =
-            |snapshot: &Snapshot| result_with(&mut memo, &Arc::default(), &pod(name, json!({})), snapshot);
+        let mut choose = |snapshot: &SchedulerSnapshot| {
+            result_with(&mut memo, &Arc::default(), &pod(name, json!({})), snapshot)
+        };
         assert_eq!(choose(&snapshot) == "a1", fits, "{first} {name}");
         snapshot.unplace("x");
         assert_eq!(choose(&snapshot), "a1");
@@ -80,7 +82,7 @@ fn thousands_of_terms_of_a_bound_pod_cost_other_pods_nothing_and_still_hold() {
 
 #[test]
 fn a_node_with_a_pod_that_was_set_aside_gets_no_other() {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     snapshot.put_node(node("a1", json!({})));
     snapshot.uncounted.insert("x".to_owned(), "a1".to_owned());
     assert!(
@@ -94,7 +96,7 @@ fn too_many_disruption_budgets_count_as_one_that_protects_their_namespace() {
     for (namespace, count, expected) in
         [("a", 1000, "a1: -x"), ("a", 1001, "b1: -y"), ("far", 3000, "a1: -x")]
     {
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = SchedulerSnapshot::default();
         ["a1", "b1"].into_iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
         let mut important = Pod::clone(&ranked("y", 1, 4));
         important.metadata.namespace = "b".to_owned();
@@ -105,7 +107,10 @@ fn too_many_disruption_budgets_count_as_one_that_protects_their_namespace() {
             json_tree::from_value(json!({ "metadata": { "namespace": namespace }, "spec": spec })).unwrap(),
         );
         for number in 0..count {
-            snapshot.set_budget(runtime::Key::new(namespace, number.to_string()), Some(Arc::clone(&budget)));
+            snapshot.set_budget(
+                controller_runtime::ObjectKey::new(namespace, number.to_string()),
+                Some(Arc::clone(&budget)),
+            );
         }
         assert_eq!(result(&ranked("w", 9, 1), &snapshot), expected, "{count} in {namespace}");
     }

@@ -1,18 +1,18 @@
 //! Profiles of a KubeSchedulerConfiguration, on two nodes of which a2 is half full.
 
 use super::*;
-use crate::scheduler::Config;
+use crate::scheduler::SchedulerConfig;
 
 /// The result for a pod, or the reason why the profile is refused, starts with `expected`.
 fn check(profile: Value, pod: &Pod, expected: &str) {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     snapshot.put_node(node("a1", json!({ "status": { "allocatable": { "cpu": "3" } } })));
     snapshot.put_node(node("a2", json!({})));
     snapshot.place(ranked("x", 0, 2), "a2");
     let file = json!({ "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "profiles": [profile] });
-    let result = Config::read(&file, &|_| Err("no extenders".to_owned())).map_or_else(
+    let result = SchedulerConfig::read(&file, &|_| Err("no extenders".to_owned())).map_or_else(
         |why| why,
-        |config| result_with(&mut Memo::default(), &config.profiles[0], pod, &snapshot),
+        |config| result_with(&mut EquivalenceCache::default(), &config.profiles[0], pod, &snapshot),
     );
     assert!(result.starts_with(expected), "{profile}: {result}");
 }

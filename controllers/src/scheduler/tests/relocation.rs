@@ -1,14 +1,14 @@
 //! The nodes a1, a2 and b1 for pods whose volumes are moved. The letter of a node is its zone.
 
 use super::*;
-use crate::scheduler::relocation::Relocation;
+use crate::scheduler::relocation::PodRelocation;
 
 /// Each pod is `NODE` if it stays, `NODE>NODE` if another move takes it, and `NODE>?` if it needs a node. Returns those that fit.
 fn fitting(spec: &Value, pods: &str) -> String {
     let mut nodes = vec!["a1", "a2", "b1"];
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     nodes.iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
-    let mut relocation = Relocation { pods: Vec::new(), arriving: Vec::new() };
+    let mut relocation = PodRelocation { pods: Vec::new(), arriving: Vec::new() };
     for (number, word) in pods.split(' ').enumerate() {
         let (from, to) = word.split_once('>').unwrap_or((word, ""));
         let mut spec = spec.clone();

@@ -4,7 +4,7 @@ use super::*;
 
 /// Whether a node accepts a pod with `spec` beside a pod with `other`.
 fn fits(change: Value, other: Value, spec: Value) -> bool {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     snapshot.put_node(node("a1", change));
     snapshot.place(pod("x", other), "a1");
     result(&pod("w", spec), &snapshot) == "a1"
@@ -60,7 +60,7 @@ fn the_policies_and_the_selector_decide_what_a_spread_counts() {
         (json!({}), &plain, json!({ "namespace": "far" }), true),
         (json!({}), &plain, json!({ "deletionTimestamp": "2026-01-01T00:00:00Z" }), true),
     ] {
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = SchedulerSnapshot::default();
         snapshot.put_node(node("a1", json!({})));
         snapshot
             .put_node(node("b1", json!({ "spec": { "taints": [{ "key": "k", "effect": "NoSchedule" }] } })));
@@ -96,7 +96,7 @@ fn of_equal_victims_the_one_that_started_last_or_not_at_all_is_evicted() {
 
 #[test]
 fn a_pod_evicts_no_others_while_its_victim_ends() {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     ["a1", "b1"].into_iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
     let mut victim = Pod::clone(&ranked("x", 0, 4));
     victim.metadata.deletion_timestamp = Some(jiff::Timestamp::UNIX_EPOCH);
@@ -140,7 +140,7 @@ fn the_nominated_node_is_taken_although_another_is_emptier() {
 
 #[test]
 fn the_pods_of_a_deleted_node_count_when_it_returns() {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     snapshot.put_node(node("a1", json!({})));
     snapshot.place(ranked("x", 0, 4), "a1");
     snapshot.remove_node("a1");
@@ -157,7 +157,7 @@ fn one_pod_must_match_all_terms_of_an_affinity() {
         ([("x", "zone"), ("x", "rack")], false),
         ([("w", "zone"), ("w", "rack")], false),
     ] {
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = SchedulerSnapshot::default();
         snapshot.put_node(node("a1", json!({})));
         for name in ["x", "y"] {
             snapshot.place(pod(name, json!({})), "a1");
@@ -179,7 +179,7 @@ fn a_budget_protects_neither_all_pods_nor_a_disrupted_one() {
         (&all_but_y, json!({ "x": "2026-01-01T00:00:00Z" }), "a", "a1: -x"),
         (&json!({}), json!({}), "far", "a1: -x"),
     ] {
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = SchedulerSnapshot::default();
         ["a1", "b1"].into_iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
         let mut important = Pod::clone(&ranked("y", 1, 4));
         important.metadata.namespace = other.to_owned();
@@ -188,7 +188,10 @@ fn a_budget_protects_neither_all_pods_nor_a_disrupted_one() {
         let status = json!({ "disruptionsAllowed": 0, "disruptedPods": disrupted });
         let budget =
             json!({ "metadata": { "namespace": "a" }, "spec": { "selector": selector }, "status": status });
-        snapshot.set_budget(runtime::Key::new("a", "x"), Some(json_tree::from_value(budget).unwrap()));
+        snapshot.set_budget(
+            controller_runtime::ObjectKey::new("a", "x"),
+            Some(json_tree::from_value(budget).unwrap()),
+        );
         assert_eq!(result(&ranked("w", 9, 1), &snapshot), expected, "{selector}");
     }
 }

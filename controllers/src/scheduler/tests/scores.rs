@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn cluster(placed: &[(Arc<Pod>, &str)]) -> Snapshot {
-    let mut snapshot = Snapshot::default();
+fn cluster(placed: &[(Arc<Pod>, &str)]) -> SchedulerSnapshot {
+    let mut snapshot = SchedulerSnapshot::default();
     ["a1", "b1"].into_iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
     for (pod, node) in placed {
         snapshot.place(Arc::clone(pod), node);
@@ -11,8 +11,8 @@ fn cluster(placed: &[(Arc<Pod>, &str)]) -> Snapshot {
     snapshot
 }
 
-fn scores(profile: Profile, spec: Value, snapshot: &Snapshot) -> Vec<i64> {
-    scores_with(&mut Memo::default(), &Arc::new(profile), &pod("w", spec), snapshot)
+fn scores(profile: SchedulerProfile, spec: Value, snapshot: &SchedulerSnapshot) -> Vec<i64> {
+    scores_with(&mut EquivalenceCache::default(), &Arc::new(profile), &pod("w", spec), snapshot)
 }
 
 fn asking(requests: Value) -> Value {
@@ -22,15 +22,18 @@ fn asking(requests: Value) -> Value {
 #[test]
 fn a_missing_request_counts_with_a_default_and_zero_does_not() {
     let snapshot = cluster(&[(pod("x", json!({})), "a1")]);
-    assert_eq!(scores(only(Plugin::NodeResourcesFit), json!({}), &snapshot), [95, 97]);
+    assert_eq!(scores(only(SchedulerPlugin::NodeResourcesFit), json!({}), &snapshot), [95, 97]);
     let nothing = asking(json!({ "cpu": "0", "memory": "0" }));
-    assert_eq!(scores(only(Plugin::NodeResourcesFit), nothing, &snapshot), [97, 100]);
+    assert_eq!(scores(only(SchedulerPlugin::NodeResourcesFit), nothing, &snapshot), [97, 100]);
 }
 
 #[test]
 fn a_ratio_leaves_out_scores_of_zero_and_is_rounded() {
-    let profile =
-        |is_ratio| Profile { shape: vec![(0, 0), (100, 100)], is_ratio, ..only(Plugin::NodeResourcesFit) };
+    let profile = |is_ratio| SchedulerProfile {
+        shape: vec![(0, 0), (100, 100)],
+        is_ratio,
+        ..only(SchedulerPlugin::NodeResourcesFit)
+    };
     for (memory, is_ratio, expected) in
         [("0", true, 25), ("0", false, 12), ("4Gi", true, 38), ("4Gi", false, 37)]
     {
@@ -43,8 +46,10 @@ fn a_ratio_leaves_out_scores_of_zero_and_is_rounded() {
 fn huge_pages_count_only_for_a_pod_that_requests_them() {
     let mut snapshot = cluster(&[]);
     snapshot.put_node(node("a1", json!({ "status": { "allocatable": { "hugepages-2Mi": "4Mi" } } })));
-    let profile =
-        || Profile { scored: vec![("hugepages-2Mi".to_owned(), 1)], ..only(Plugin::NodeResourcesFit) };
+    let profile = || SchedulerProfile {
+        scored: vec![("hugepages-2Mi".to_owned(), 1)],
+        ..only(SchedulerPlugin::NodeResourcesFit)
+    };
     assert_eq!(scores(profile(), json!({}), &snapshot), [0, 0]);
     assert_eq!(scores(profile(), asking(json!({ "hugepages-2Mi": "2Mi" })), &snapshot), [50, 0]);
 }
@@ -52,7 +57,7 @@ fn huge_pages_count_only_for_a_pod_that_requests_them() {
 #[test]
 fn a_pod_that_evens_out_a_node_scores_higher_there() {
     let snapshot = cluster(&[(pod("x", cpu("2")), "a1")]);
-    let balance = || only(Plugin::NodeResourcesBalancedAllocation);
+    let balance = || only(SchedulerPlugin::NodeResourcesBalancedAllocation);
     assert_eq!(scores(balance(), asking(json!({ "memory": "4Gi" })), &snapshot), [87, 62]);
     assert_eq!(scores(balance(), json!({}), &snapshot), [0, 0]);
 }
@@ -61,7 +66,7 @@ fn a_pod_that_evens_out_a_node_scores_higher_there() {
 fn an_image_counts_by_its_size_and_by_the_nodes_that_have_it() {
     let with_image = json!({ "status": { "images": [{ "names": ["web:latest"], "sizeBytes": 500 << 20 }] } });
     let (mut snapshot, mut memo, profile) =
-        (cluster(&[]), Memo::default(), Arc::new(only(Plugin::ImageLocality)));
+        (cluster(&[]), EquivalenceCache::default(), Arc::new(only(SchedulerPlugin::ImageLocality)));
     snapshot.put_node(node("a1", with_image.clone()));
     let other = |volumes: Value| json!({ "containers": [{ "image": "web:2" }], "volumes": volumes });
     for (spec, expected) in [
@@ -72,7 +77,7 @@ fn an_image_counts_by_its_size_and_by_the_nodes_that_have_it() {
         assert_eq!(scores_with(&mut memo, &profile, &pod("w", spec), &snapshot), expected);
     }
     snapshot.put_node(node("b1", with_image));
-    assert_eq!(scores(only(Plugin::ImageLocality), json!({}), &snapshot), [48, 48]);
+    assert_eq!(scores(only(SchedulerPlugin::ImageLocality), json!({}), &snapshot), [48, 48]);
 }
 
 #[test]
@@ -86,7 +91,11 @@ fn the_terms_of_running_pods_count_for_the_pods_that_they_select() {
         (json!({ "podAntiAffinity": preferred }), [100, 0]),
     ] {
         let snapshot = cluster(&[(pod("x", json!({ "affinity": affinity })), "b1")]);
-        assert_eq!(scores(only(Plugin::InterPodAffinity), json!({}), &snapshot), expected, "{affinity}");
+        assert_eq!(
+            scores(only(SchedulerPlugin::InterPodAffinity), json!({}), &snapshot),
+            expected,
+            "{affinity}"
+        );
     }
 }
 
@@ -103,5 +112,5 @@ fn a_node_without_a_label_of_a_soft_spread_is_no_domain_and_gets_no_points() {
         json!({ "maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector })
     });
     let spec = json!({ "topologySpreadConstraints": constraints });
-    assert_eq!(scores(only(Plugin::PodTopologySpread), spec, &snapshot), [83, 100, 0]);
+    assert_eq!(scores(only(SchedulerPlugin::PodTopologySpread), spec, &snapshot), [83, 100, 0]);
 }

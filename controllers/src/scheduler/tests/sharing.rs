@@ -34,7 +34,7 @@ fn of_class(class: usize, number: usize) -> Arc<Pod> {
 proptest! {
     #[test]
     fn remembered_results_follow_every_change(steps in prop::collection::vec((0..16, 0..8_usize, 0..4_usize), 60)) {
-        let (mut snapshot, mut memo, profile) = (Snapshot::default(), Memo::default(), Arc::default());
+        let (mut snapshot, mut memo, profile) = (SchedulerSnapshot::default(), EquivalenceCache::default(), Arc::default());
         NODES.iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
         for (action, class, number) in steps {
             let (pod, name) = (of_class(class, number), NODES[number]);
@@ -44,7 +44,7 @@ proptest! {
             // The numbers of the domains outlive the classes.
             let nodes = Vec::from_iter(snapshot.nodes().skip(number));
             let incoming = &memo.class(&pod, &profile, &snapshot).incoming;
-            for spread in [true, false].into_iter().flat_map(|hard| super::super::spread::Spread::all(incoming, &snapshot, hard)) {
+            for spread in [true, false].into_iter().flat_map(|hard| super::super::spread::TopologySpread::all(incoming, &snapshot, hard)) {
                 let found = Vec::from_iter(nodes.iter().map(|(node, _)| spread.domain(node)).zip(spread.counts_near(&snapshot, &nodes)));
                 for (domain, (number, count)) in &found {
                     prop_assert_eq!((*count, *number == 0), (domain.map_or(0, |one| spread.count(one)), domain.is_none()));
@@ -66,7 +66,7 @@ proptest! {
 
 #[test]
 fn a_sample_covers_all_zones_and_the_search_reaches_every_node() {
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     for number in 0..1000 {
         snapshot.put_node(node(&format!("{number:03}"), json!({})));
     }
@@ -83,13 +83,17 @@ fn a_sample_covers_all_zones_and_the_search_reaches_every_node() {
 
 #[test]
 fn the_endpoints_of_a_service_are_spread() {
-    let (mut snapshot, mut memo, profile) = (Snapshot::default(), Memo::default(), Arc::default());
+    let (mut snapshot, mut memo, profile) =
+        (SchedulerSnapshot::default(), EquivalenceCache::default(), Arc::default());
     for (name, other) in [("a1", "w1"), ("a2", "x1")] {
         snapshot.put_node(node(name, json!({})));
         snapshot.place(pod(other, json!({})), name);
     }
     assert_eq!(result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot), "a1");
-    snapshot.set_service(runtime::Key::new("a", "w"), [("app".to_owned(), "w".to_owned())].into());
+    snapshot.set_service(
+        controller_runtime::ObjectKey::new("a", "w"),
+        [("app".to_owned(), "w".to_owned())].into(),
+    );
     assert_eq!(result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot), "a2");
 }
 
@@ -104,14 +108,14 @@ fn a_new_class_reads_only_the_nodes_with_pods_that_its_rules_concern() {
     };
     let is = |app: &str| json!({ "matchLabels": { "app": app } });
     let with = |operator: &str| json!({ "matchExpressions": [{ "key": "app", "operator": operator, "values": ["b", "c"] }] });
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = SchedulerSnapshot::default();
     for name in ('a'..='z').map(String::from) {
         snapshot.put_node(node(&format!("{name}1"), json!({})));
         snapshot.place(avoiding(&name, is(&name)), &format!("{name}1"));
     }
-    let read = |snapshot: &Snapshot, selector| {
+    let read = |snapshot: &SchedulerSnapshot, selector| {
         let pod = avoiding("w2", selector);
-        let rules = crate::scheduler::rules::Rules::of(&pod).unwrap();
+        let rules = crate::scheduler::rules::AffinityRules::of(&pod).unwrap();
         String::from_iter(
             snapshot.related(&pod, rules.terms()).map(|(placed, _)| placed.pod.metadata.name.as_str()),
         )

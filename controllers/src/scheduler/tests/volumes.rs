@@ -1,45 +1,45 @@
 //! What claims, volumes and disks say against the nodes a1 and b1.
 
-use api_objects::copies::{self, LOCK, SPACE};
+use api_objects::datasets::{self, LOCK, SPACE};
 use api_objects::directories::{HOSTNAME, PROVISIONER};
 use api_objects::provisioning::{self, SELECTED_NODE};
-use runtime::Key;
+use controller_runtime::ObjectKey;
 
 use super::*;
-use crate::scheduler::storage::Object;
+use crate::scheduler::storage::StorageObject;
 
-fn object(mut tree: Value, change: Value) -> Arc<Object> {
+fn object(mut tree: Value, change: Value) -> Arc<StorageObject> {
     merge(&mut tree, change);
     Arc::new(json_tree::from_value(tree).unwrap())
 }
 
 /// Two nodes, and the class `s` of the driver `d`, which binds late.
-fn cluster(class: Value) -> Snapshot {
-    let mut snapshot = Snapshot::default();
+fn cluster(class: Value) -> SchedulerSnapshot {
+    let mut snapshot = SchedulerSnapshot::default();
     for name in ["a1", "b1"] {
         let labels = json!({ "topology.kubernetes.io/zone": &name[..1] });
         snapshot.put_node(node(name, json!({ "metadata": { "labels": labels } })));
     }
     let late = json!({ "metadata": { "name": "s" }, "provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer" });
-    snapshot.storage.classes.insert(Key::new("", "s"), object(late, class));
+    snapshot.storage.classes.insert(ObjectKey::new("", "s"), object(late, class));
     snapshot
 }
 
-fn add_volume(snapshot: &mut Snapshot, name: &str, change: Value) {
+fn add_volume(snapshot: &mut SchedulerSnapshot, name: &str, change: Value) {
     let volume = json!({
         "metadata": { "name": name },
         "spec": { "storageClassName": "s", "capacity": { "storage": "1Gi" }, "csi": { "driver": "d", "volumeHandle": name } },
         "status": { "phase": "Available" },
     });
-    snapshot.storage.volumes.insert(Key::new("", name), object(volume, change));
+    snapshot.storage.volumes.insert(ObjectKey::new("", name), object(volume, change));
 }
 
-fn add_claim(snapshot: &mut Snapshot, name: &str, change: Value) {
+fn add_claim(snapshot: &mut SchedulerSnapshot, name: &str, change: Value) {
     let claim = json!({
         "metadata": { "name": name, "namespace": "a", "uid": name },
         "spec": { "storageClassName": "s", "resources": { "requests": { "storage": "1Gi" } } },
     });
-    snapshot.storage.claims.insert(Key::new("a", name), object(claim, change));
+    snapshot.storage.claims.insert(ObjectKey::new("a", name), object(claim, change));
 }
 
 fn bound_to(volume: &str) -> Value {
@@ -59,7 +59,7 @@ fn on_b1() -> Value {
 }
 
 #[track_caller]
-fn expect(snapshot: &Snapshot, pod: &Pod, expected: &str) {
+fn expect(snapshot: &SchedulerSnapshot, pod: &Pod, expected: &str) {
     let result = result(pod, snapshot);
     assert!(result.contains(expected), "{result}");
 }
@@ -119,7 +119,7 @@ fn a_new_volume_needs_an_allowed_topology_and_capacity() {
     let both = using("w", &["c", "d"]);
     expect(&snapshot, &both, "b1");
     add_volume(&mut snapshot, "free", json!({}));
-    let key = Key::new("", "d");
+    let key = ObjectKey::new("", "d");
     snapshot
         .storage
         .drivers
@@ -219,9 +219,14 @@ fn the_smallest_claim_chooses_first_and_its_volume_is_kept_from_other_pods() {
         add_volume(&mut snapshot, name, json!({ "spec": { "capacity": { "storage": size } } }));
     }
     let both = using("w", &["large", "small"]);
-    let decision =
-        schedule(&both, Memo::default().class(&both, &Arc::default(), &snapshot), &snapshot, None, 0);
-    let Decision::Node(assignment) = decision else { panic!("{decision:?}") };
+    let decision = schedule(
+        &both,
+        EquivalenceCache::default().class(&both, &Arc::default(), &snapshot),
+        &snapshot,
+        None,
+        0,
+    );
+    let ScheduleResult::Node(assignment) = decision else { panic!("{decision:?}") };
     let pairs = assignment
         .volumes
         .iter()
@@ -256,7 +261,7 @@ fn with_space(name: &str, gibibytes: u64, spec: Value) -> Arc<Node> {
 }
 
 /// The nodes have room for 3Gi and 1Gi, and a1 has the volume pvc-old of the claim `old`, which takes 1Gi.
-fn built_in() -> Snapshot {
+fn built_in() -> SchedulerSnapshot {
     let mut snapshot = cluster(json!({ "provisioner": PROVISIONER }));
     [("a1", 3), ("b1", 1)]
         .into_iter()
@@ -266,9 +271,9 @@ fn built_in() -> Snapshot {
     snapshot
 }
 
-fn provide(snapshot: &mut Snapshot, claim: &str, host: &str, change: Value) {
-    let claim = &snapshot.storage.claims[&Key::new("a", claim)].tree;
-    let volume = object(provisioning::volume(claim, &json!({}), host, Some(copies::FIRST)), change);
+fn provide(snapshot: &mut SchedulerSnapshot, claim: &str, host: &str, change: Value) {
+    let claim = &snapshot.storage.claims[&ObjectKey::new("a", claim)].tree;
+    let volume = object(provisioning::volume(claim, &json!({}), host, Some(datasets::FIRST)), change);
     snapshot.storage.volumes.insert(volume.metadata.key(), volume);
 }
 
@@ -278,14 +283,19 @@ fn the_room_of_a_node_counts_each_volume_once_from_the_choice_of_the_node() {
     let large = json!({ "spec": { "resources": { "requests": { "storage": "2Gi" } } } });
     ["c", "d"].into_iter().for_each(|name| add_claim(&mut snapshot, name, large.clone()));
     let (first, second) = (using("w", &["c"]), using("x", &["d"]));
-    let check = |snapshot: &Snapshot| {
+    let check = |snapshot: &SchedulerSnapshot| {
         assert_eq!(result(&first, snapshot), "a1");
         expect(snapshot, &second, "2 node(s) did not have enough free storage");
         expect(snapshot, &second, "The new volumes need 2Gi, and the most room is 1Gi, on b1");
     };
-    let decision =
-        schedule(&first, Memo::default().class(&first, &Arc::default(), &snapshot), &snapshot, None, 0);
-    let Decision::Node(assignment) = decision else { panic!("{decision:?}") };
+    let decision = schedule(
+        &first,
+        EquivalenceCache::default().class(&first, &Arc::default(), &snapshot),
+        &snapshot,
+        None,
+        0,
+    );
+    let ScheduleResult::Node(assignment) = decision else { panic!("{decision:?}") };
     snapshot.storage.reserve(&assignment.volumes);
     check(&snapshot);
     snapshot.storage.release(&assignment.volumes);
@@ -336,7 +346,7 @@ fn a_driver_can_keep_its_pods_from_nodes_on_which_it_has_not_registered() {
     let pod = using("w", &["c"]);
     for (is_required, expected) in [(false, "a1"), (true, "2 d CSI driver is not installed on the node")] {
         let driver = json!({ "spec": { "preventPodSchedulingIfMissing": is_required } });
-        snapshot.storage.drivers.insert(Key::new("", "d"), object(driver, json!({})));
+        snapshot.storage.drivers.insert(ObjectKey::new("", "d"), object(driver, json!({})));
         expect(&snapshot, &pod, expected);
     }
     for (node, driver) in [("a1", "other"), ("b1", "d")] {
@@ -347,12 +357,12 @@ fn a_driver_can_keep_its_pods_from_nodes_on_which_it_has_not_registered() {
 }
 
 /// The node of a pod with the claim `c`, without the gate StorageCapacityScoring and with it.
-fn without_and_with_scores(snapshot: &Snapshot) -> [String; 2] {
+fn without_and_with_scores(snapshot: &SchedulerSnapshot) -> [String; 2] {
     let pod = using("w", &["c"]);
-    [kinds::Gates::default(), kinds::Gates::ALL].map(|gates| {
-        let profile = &crate::scheduler::Config::default().with_gates(gates).profiles[0];
-        match schedule(&pod, Memo::default().class(&pod, profile, snapshot), snapshot, None, 0) {
-            Decision::Node(assignment) => assignment.node,
+    [kinds::FeatureGates::default(), kinds::FeatureGates::ALL].map(|gates| {
+        let profile = &crate::scheduler::SchedulerConfig::default().with_gates(gates).profiles[0];
+        match schedule(&pod, EquivalenceCache::default().class(&pod, profile, snapshot), snapshot, None, 0) {
+            ScheduleResult::Node(assignment) => assignment.node,
             other => panic!("{other:?}"),
         }
     })
@@ -363,10 +373,10 @@ fn the_node_with_the_most_free_storage_is_preferred_with_the_gate() {
     let mut snapshot = cluster(json!({}));
     add_claim(&mut snapshot, "c", json!({}));
     let driver = object(json!({ "spec": { "storageCapacity": true } }), json!({}));
-    snapshot.storage.drivers.insert(Key::new("", "d"), driver);
+    snapshot.storage.drivers.insert(ObjectKey::new("", "d"), driver);
     for (zone, free) in [("a", "2Gi"), ("b", "9Gi")] {
         let capacity = json!({ "storageClassName": "s", "capacity": free, "nodeTopology": { "matchLabels": { "zone": zone } } });
-        snapshot.storage.capacities.insert(Key::new("", zone), object(capacity, json!({})));
+        snapshot.storage.capacities.insert(ObjectKey::new("", zone), object(capacity, json!({})));
     }
     assert_eq!(without_and_with_scores(&snapshot), ["a1", "b1"]);
 

@@ -10,7 +10,7 @@ const RUNTIME: &str = "simulated://";
 
 /// What the main containers of a pod do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Course {
+pub(super) enum ContainerPhase {
     /// They have not started, for this reason.
     Waiting(String),
     Ready,
@@ -21,7 +21,7 @@ pub(super) enum Course {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
+enum ContainerRole {
     Init,
     Sidecar,
     Main,
@@ -38,18 +38,21 @@ fn is_simulated(status: &Value) -> bool {
 }
 
 /// An object with the three lists of statuses.
-pub(super) fn statuses(pod: &Pod, course: &Course, now: &str) -> Value {
+pub(super) fn statuses(pod: &Pod, course: &ContainerPhase, now: &str) -> Value {
     let mut all = json!({});
     for (specs, list, role) in [
-        ("initContainers", "initContainerStatuses", Role::Init),
-        ("containers", "containerStatuses", Role::Main),
-        ("ephemeralContainers", "ephemeralContainerStatuses", Role::Ephemeral),
+        ("initContainers", "initContainerStatuses", ContainerRole::Init),
+        ("containers", "containerStatuses", ContainerRole::Main),
+        ("ephemeralContainers", "ephemeralContainerStatuses", ContainerRole::Ephemeral),
     ] {
         let of = |spec: &Value| {
             let old = list_at(&pod.status, list).iter().find(|old| old["name"] == spec["name"]);
-            let role =
-                if role == Role::Init && spec["restartPolicy"] == "Always" { Role::Sidecar } else { role };
-            let container = Container { pod, spec, old: old.unwrap_or(&Value::Null), role, now };
+            let role = if role == ContainerRole::Init && spec["restartPolicy"] == "Always" {
+                ContainerRole::Sidecar
+            } else {
+                role
+            };
+            let container = SimulatedContainer { pod, spec, old: old.unwrap_or(&Value::Null), role, now };
             container.status(course)
         };
         if let specs @ [_, ..] = list_at(&pod.spec, specs) {
@@ -59,56 +62,57 @@ pub(super) fn statuses(pod: &Pod, course: &Course, now: &str) -> Value {
     all
 }
 
-struct Container<'a> {
+struct SimulatedContainer<'a> {
     pod: &'a Pod,
     spec: &'a Value,
     /// Its last status, or null.
     old: &'a Value,
-    role: Role,
+    role: ContainerRole,
     now: &'a str,
 }
 
-impl Container<'_> {
-    fn status(&self, of_pod: &Course) -> Value {
+impl SimulatedContainer<'_> {
+    fn status(&self, of_pod: &ContainerPhase) -> Value {
         if self.is_finished() {
             return self.old.clone();
         }
         let course = match (self.role, of_pod) {
-            (Role::Main, _) | (_, Course::Waiting(_)) => of_pod.clone(),
-            (Role::Init, _) | (_, Course::Ended(_)) => Course::Ended(0),
-            (Role::Sidecar, _) => Course::Ready,
-            (Role::Ephemeral, _) => Course::Unready,
+            (ContainerRole::Main, _) | (_, ContainerPhase::Waiting(_)) => of_pod.clone(),
+            (ContainerRole::Init, _) | (_, ContainerPhase::Ended(_)) => ContainerPhase::Ended(0),
+            (ContainerRole::Sidecar, _) => ContainerPhase::Ready,
+            (ContainerRole::Ephemeral, _) => ContainerPhase::Unready,
         };
-        let (image, runs) = (str_at(self.spec, "image"), matches!(course, Course::Ready | Course::Unready));
+        let (image, runs) =
+            (str_at(self.spec, "image"), matches!(course, ContainerPhase::Ready | ContainerPhase::Unready));
         let is_replaced = runs && self.is_replaced();
-        let crashes =
-            course == Course::Crashing && str_at(self.old, "state.waiting.reason") != "CrashLoopBackOff";
+        let crashes = course == ContainerPhase::Crashing
+            && str_at(self.old, "state.waiting.reason") != "CrashLoopBackOff";
         let restarts = int_at(self.old, "restartCount").unwrap_or(0) + i64::from(is_replaced || crashes);
         let mut status = json!({
             "name": self.spec["name"], "image": image, "imageID": "", "restartCount": restarts, "started": runs,
-            "ready": course == Course::Ready || (self.role == Role::Init && course == Course::Ended(0)),
+            "ready": course == ContainerPhase::Ready || (self.role == ContainerRole::Init && course == ContainerPhase::Ended(0)),
             "lastState": at(self.old, "lastState").cloned().unwrap_or_else(|| json!({})),
         });
         if is_replaced || crashes {
             status["lastState"] = self.ended(i64::from(crashes));
         }
         status["state"] = match &course {
-            Course::Waiting(message) => {
+            ContainerPhase::Waiting(message) => {
                 status["state"] = json!({"waiting": {"reason": "ContainerCreating", "message": message}});
                 return status;
             }
-            Course::Crashing => {
+            ContainerPhase::Crashing => {
                 json!({"waiting": {"reason": "CrashLoopBackOff", "message": "the crash is simulated"}})
             }
-            Course::Ended(code) => self.ended(*code),
-            Course::Ready | Course::Unready => {
+            ContainerPhase::Ended(code) => self.ended(*code),
+            ContainerPhase::Ready | ContainerPhase::Unready => {
                 json!({"running": {"startedAt": if is_replaced { self.now } else { self.started() }}})
             }
         };
         let (uid, name) = (&self.pod.metadata.uid, str_at(self.spec, "name"));
         status["containerID"] = format!("{RUNTIME}{uid}-{name}-{restarts}").into();
         status["imageID"] = format!("{RUNTIME}{image}").into();
-        if self.role != Role::Ephemeral {
+        if self.role != ContainerRole::Ephemeral {
             status["resources"] = json!({});
             for part in ["requests", "limits"] {
                 if let Some(amounts) = at(&self.spec["resources"], part) {
@@ -126,9 +130,9 @@ impl Container<'_> {
     fn is_finished(&self) -> bool {
         let Some(code) = int_at(self.old, "state.terminated.exitCode") else { return false };
         let policy = self.spec["restartPolicy"].as_str().unwrap_or(str_at(&self.pod.spec, "restartPolicy"));
-        self.role == Role::Ephemeral
+        self.role == ContainerRole::Ephemeral
             || policy == "Never"
-            || (code == 0 && (self.role == Role::Init || policy == "OnFailure"))
+            || (code == 0 && (self.role == ContainerRole::Init || policy == "OnFailure"))
     }
 
     /// Whether a new image, or a resize with the policy RestartContainer, replaces the running container.

@@ -9,29 +9,31 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api_objects::tree::bool_at;
+use controller_runtime::{
+    Action, Cache, Client, DeleteOptions, ObjectKey, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+};
 use json_tree::json;
-use runtime::{Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, Source, failure};
 
-use self::plan::{Step, View};
+use self::plan::{SimulatedPodAction, SimulatedPodView};
 use super::WORKERS;
-use super::addresses::Addresses;
+use super::addresses::PodAddressAllocator;
 use super::node::plan::{own_addresses, ranges};
 use super::views::{Node, Pod, is_simulated};
 use crate::views::pod::on_node;
-use crate::{Starter, resources};
+use crate::{ControllerContext, resources};
 
 /// Pause until a pod asks again for an address of a range that is full.
 const FULL_PAUSE: Duration = Duration::from_secs(2);
 
-struct Runner {
+struct SimulatedPodController {
     client: Client,
     nodes: Cache<Node>,
     pods: Cache<Pod>,
-    addresses: Mutex<Addresses>,
+    addresses: Mutex<PodAddressAllocator>,
 }
 
-pub(super) fn start(starter: &mut Starter<'_>, nodes: &Cache<Node>) {
-    let (queue, pods) = (Queue::with_retry_max(Duration::from_secs(5)), Cache::<Pod>::new());
+pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
+    let (queue, pods) = (WorkQueue::with_retry_max(Duration::from_secs(5)), Cache::<Pod>::new());
     let due = queue.clone();
     pods.on_change(move |change| due.add(change.latest().metadata.key()));
     let (due, placed) = (queue.clone(), pods.clone());
@@ -42,42 +44,49 @@ pub(super) fn start(starter: &mut Starter<'_>, nodes: &Cache<Node>) {
             pods.iter().for_each(|pod| due.add(pod.metadata.key()));
         }
     });
-    starter.follow(&pods, Source::all(&resources::PODS).fields("spec.nodeName!=").with_managed_fields());
+    starter.follow(&pods, WatchSource::all(&resources::PODS).fields("spec.nodeName!=").with_managed_fields());
     let ready = vec![nodes.synced(), pods.synced()];
-    let runner =
-        Runner { client: starter.reader.clone(), nodes: nodes.clone(), pods, addresses: Mutex::default() };
+    let runner = SimulatedPodController {
+        client: starter.reader.clone(),
+        nodes: nodes.clone(),
+        pods,
+        addresses: Mutex::default(),
+    };
     starter.work(Arc::new(runner), queue, WORKERS, ready);
 }
 
-impl Reconcile for Runner {
+impl Reconcile for SimulatedPodController {
     fn name(&self) -> &'static str {
         "simulated-pods"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let pod = self.pods.get(key);
         if pod.as_ref().is_none_or(|pod| !pod.addresses().is_empty()) {
             self.addresses.lock().unwrap_or_else(PoisonError::into_inner).release(key);
         }
-        let Some(pod) = pod else { return Ok(Next::Change) };
-        let node_key = Key::new("", pod.node());
+        let Some(pod) = pod else { return Ok(Action::AwaitChange) };
+        let node_key = ObjectKey::new("", pod.node());
         let node = self.nodes.get(&node_key);
         let is_orphan = node.is_none() && !self.nodes.is_unreadable(&node_key) && containers::has_run(&pod);
         if !is_orphan && node.as_ref().is_none_or(|node| !is_simulated(node)) {
-            return Ok(Next::Change);
+            return Ok(Action::AwaitChange);
         }
         let host = node.as_ref().map_or_else(Vec::new, |node| own_addresses(&node.tree));
         let addresses = node.and_then(|node| self.addresses_of(&pod, &node, &host));
-        let now = runtime::clock::now();
-        let view = View { pod: &pod, host: &host, addresses: addresses.as_deref(), is_orphan, now };
+        let now = controller_runtime::clock::now();
+        let view =
+            SimulatedPodView { pod: &pod, host: &host, addresses: addresses.as_deref(), is_orphan, now };
         let (namespace, name) = (key.namespace.as_str(), key.name.as_str());
         let written = match plan::plan(&view) {
-            Step::Wait(_) if addresses.is_none() && plan::wants_addresses(&pod) => {
-                return Ok(Next::After(FULL_PAUSE));
+            SimulatedPodAction::Wait(_) if addresses.is_none() && plan::wants_addresses(&pod) => {
+                return Ok(Action::RequeueAfter(FULL_PAUSE));
             }
-            Step::Wait(None) => return Ok(Next::Change),
-            Step::Wait(Some(at)) => return Ok(Next::After(at.duration_since(now).unsigned_abs())),
-            Step::Report(status) => {
+            SimulatedPodAction::Wait(None) => return Ok(Action::AwaitChange),
+            SimulatedPodAction::Wait(Some(at)) => {
+                return Ok(Action::RequeueAfter(at.duration_since(now).unsigned_abs()));
+            }
+            SimulatedPodAction::Report(status) => {
                 let patch =
                     json!({"metadata": {"resourceVersion": pod.metadata.resource_version}, "status": status});
                 self.client
@@ -85,7 +94,7 @@ impl Reconcile for Runner {
                     .await
                     .map(drop)
             }
-            Step::Delete => {
+            SimulatedPodAction::Delete => {
                 let options =
                     DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::of(&pod.metadata.uid) };
                 self.client.delete(&resources::PODS, namespace, name, &options).await
@@ -94,12 +103,12 @@ impl Reconcile for Runner {
         match written {
             // The change that has come in between queues the pod again.
             Err(error) if !failure::is_conflict(&error) && !failure::is_not_found(&error) => Err(error),
-            _ => Ok(Next::Change),
+            _ => Ok(Action::AwaitChange),
         }
     }
 }
 
-impl Runner {
+impl SimulatedPodController {
     /// The addresses that a pod has or is to get. `None` if it needs none, or its node has none for it.
     fn addresses_of(&self, pod: &Pod, node: &Node, host: &[String]) -> Option<Vec<String>> {
         let addresses = match pod.addresses() {

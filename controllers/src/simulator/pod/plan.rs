@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use values::time;
 
-use super::containers::{self, Course};
+use super::containers::{self, ContainerPhase};
 use crate::simulator::BEHAVIOUR;
 use crate::simulator::views::Pod;
 
@@ -16,7 +16,7 @@ const TERMINATED: i64 = 143;
 const BEHAVIOURS: &str =
     "running, gated, unready, pending, crashing, failed, failed=CODE, succeeded and manual";
 
-pub(super) struct View<'a> {
+pub(super) struct SimulatedPodView<'a> {
     pub(super) pod: &'a Pod,
     /// The addresses of its node.
     pub(super) host: &'a [String],
@@ -28,7 +28,7 @@ pub(super) struct View<'a> {
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Step {
+pub(super) enum SimulatedPodAction {
     /// Nothing is to do before this time, or before a change.
     Wait(Option<Timestamp>),
     /// Merge these fields into the status.
@@ -42,38 +42,38 @@ pub(super) fn wants_addresses(pod: &Pod) -> bool {
     is_simulated(pod)
         && !pod.metadata.deleting()
         && pod.addresses().is_empty()
-        && !matches!(course(pod), Course::Waiting(_))
+        && !matches!(course(pod), ContainerPhase::Waiting(_))
 }
 
-pub(super) fn plan(view: &View<'_>) -> Step {
+pub(super) fn plan(view: &SimulatedPodView<'_>) -> SimulatedPodAction {
     let pod = view.pod;
     if pod.metadata.deleting() || view.is_orphan {
         // The owner of a finalizer, such as a Job, waits for a final phase.
         if !pod.is_terminal() && !pod.metadata.finalizers.is_empty() {
-            return Step::Report(status(view, &Course::Ended(TERMINATED)));
+            return SimulatedPodAction::Report(status(view, &ContainerPhase::Ended(TERMINATED)));
         }
-        return if pod.is_removed { Step::Wait(None) } else { Step::Delete };
+        return if pod.is_removed { SimulatedPodAction::Wait(None) } else { SimulatedPodAction::Delete };
     }
     if !is_simulated(pod) {
-        return Step::Wait(None);
+        return SimulatedPodAction::Wait(None);
     }
     let deadline = deadline(pod);
     if deadline.is_some_and(|deadline| deadline <= view.now) {
-        let mut status = status(view, &Course::Ended(TERMINATED));
+        let mut status = status(view, &ContainerPhase::Ended(TERMINATED));
         status["reason"] = "DeadlineExceeded".into();
         status["message"] = "Pod was active on the node longer than the specified deadline".into();
-        return Step::Report(status);
+        return SimulatedPodAction::Report(status);
     }
     let course = match view.addresses {
         None if wants_addresses(pod) => {
-            Course::Waiting("the node has no free address for the pod".to_owned())
+            ContainerPhase::Waiting("the node has no free address for the pod".to_owned())
         }
         _ => course(pod),
     };
     let status = status(view, &course);
     let mut fields = status.as_object().into_iter().flatten();
     let is_stored = fields.all(|(field, value)| same(Some(value), pod.status.get(field.as_str())));
-    if is_stored { Step::Wait(deadline) } else { Step::Report(status) }
+    if is_stored { SimulatedPodAction::Wait(deadline) } else { SimulatedPodAction::Report(status) }
 }
 
 /// Whether the simulator writes the status of a pod.
@@ -85,21 +85,21 @@ fn behaviour(pod: &Pod) -> &str {
     pod.metadata.annotations.get(BEHAVIOUR).map_or("", String::as_str)
 }
 
-fn course(pod: &Pod) -> Course {
+fn course(pod: &Pod) -> ContainerPhase {
     let has_started = str_at(&pod.status, "phase") == "Running";
     let is_of_job = pod.metadata.controller().is_some_and(|owner| owner.kind == "Job");
-    let held = |why: String| if has_started { Course::Unready } else { Course::Waiting(why) };
+    let held = |why: String| if has_started { ContainerPhase::Unready } else { ContainerPhase::Waiting(why) };
     // A controller replaces a pod that has ended at once, so the annotation in its template would create pods without end.
     let is_restarted = pod.metadata.controller().is_some()
         && pod.spec["restartPolicy"] == "Always"
         && list_at(&pod.status, "containerStatuses").iter().all(|one| at(one, "state.running").is_none());
-    let ended = |code| if is_restarted { Course::Crashing } else { Course::Ended(code) };
+    let ended = |code| if is_restarted { ContainerPhase::Crashing } else { ContainerPhase::Ended(code) };
     match behaviour(pod) {
-        "" if is_of_job && has_started => Course::Ended(0),
-        "" | "running" | "gated" => Course::Ready,
-        "unready" => Course::Unready,
+        "" if is_of_job && has_started => ContainerPhase::Ended(0),
+        "" | "running" | "gated" => ContainerPhase::Ready,
+        "unready" => ContainerPhase::Unready,
         "pending" => held(format!("the annotation {BEHAVIOUR} keeps the pod from starting")),
-        "crashing" => Course::Crashing,
+        "crashing" => ContainerPhase::Crashing,
         "succeeded" => ended(0),
         "failed" => ended(1),
         other => match other.strip_prefix("failed=").and_then(|code| code.parse::<u8>().ok()) {
@@ -117,14 +117,14 @@ fn deadline(pod: &Pod) -> Option<Timestamp> {
 }
 
 /// The fields of the status that a node writes.
-fn status(view: &View<'_>, course: &Course) -> Value {
+fn status(view: &SimulatedPodView<'_>, course: &ContainerPhase) -> Value {
     let (pod, now) = (view.pod, time::format(view.now));
     let mut status = containers::statuses(pod, course, &now);
     status["phase"] = match course {
-        Course::Waiting(_) => "Pending",
-        Course::Ready | Course::Unready | Course::Crashing => "Running",
-        Course::Ended(0) => "Succeeded",
-        Course::Ended(_) => "Failed",
+        ContainerPhase::Waiting(_) => "Pending",
+        ContainerPhase::Ready | ContainerPhase::Unready | ContainerPhase::Crashing => "Running",
+        ContainerPhase::Ended(0) => "Succeeded",
+        ContainerPhase::Ended(_) => "Failed",
     }
     .into();
     status["startTime"] = at(&pod.status, "startTime").cloned().unwrap_or_else(|| now.as_str().into());
@@ -144,11 +144,11 @@ fn status(view: &View<'_>, course: &Course) -> Value {
 }
 
 /// All conditions. Those of other clients stay as they are.
-fn conditions(pod: &Pod, course: &Course, status: &Value, now: &str) -> Vec<Value> {
+fn conditions(pod: &Pod, course: &ContainerPhase, status: &Value, now: &str) -> Vec<Value> {
     let mut all = list_at(&pod.status, "conditions").to_vec();
     let gates: Vec<&str> =
         list_at(&pod.spec, "readinessGates").iter().map(|gate| str_at(gate, "conditionType")).collect();
-    for gate in gates.iter().filter(|_| *course == Course::Ready && behaviour(pod) != "gated") {
+    for gate in gates.iter().filter(|_| *course == ContainerPhase::Ready && behaviour(pod) != "gated") {
         if all.iter().all(|condition| condition["type"] != *gate) {
             all.push(json!({"type": gate, "status": "True", "lastTransitionTime": now}));
         }
@@ -157,15 +157,15 @@ fn conditions(pod: &Pod, course: &Course, status: &Value, now: &str) -> Vec<Valu
     let is_ready =
         list_at(status, "containerStatuses").iter().all(|one| one["ready"].as_bool() == Some(true));
     let containers = match course {
-        Course::Ended(0) => Err("PodCompleted"),
-        Course::Ended(_) => Err("PodFailed"),
+        ContainerPhase::Ended(0) => Err("PodCompleted"),
+        ContainerPhase::Ended(_) => Err("PodFailed"),
         _ if is_ready => Ok(()),
         _ => Err("ContainersNotReady"),
     };
     let ready =
         containers.and(if gates.iter().all(is_open) { Ok(()) } else { Err("ReadinessGatesNotReady") });
-    let is_waiting = matches!(course, Course::Waiting(_));
-    let has_sandbox = !is_waiting && !matches!(course, Course::Ended(_));
+    let is_waiting = matches!(course, ContainerPhase::Waiting(_));
+    let has_sandbox = !is_waiting && !matches!(course, ContainerPhase::Ended(_));
     let is_initialized = !is_waiting || list_at(&pod.spec, "initContainers").is_empty();
     for (kind, verdict) in [
         ("PodReadyToStartContainers", if has_sandbox { Ok(()) } else { Err("") }),

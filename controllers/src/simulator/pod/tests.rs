@@ -4,7 +4,7 @@ use api_objects::tree::{list_at, set, str_at};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
-use super::plan::{Step, View, plan};
+use super::plan::{SimulatedPodAction, SimulatedPodView, plan};
 use crate::simulator::BEHAVIOUR;
 use crate::simulator::views::Pod;
 
@@ -14,17 +14,22 @@ fn settled(tree: &mut Value) -> String {
     for second in 0..4 {
         let pod: Pod = json_tree::from_value(tree.clone()).unwrap();
         let now = Timestamp::from_second(second * 10).unwrap();
-        match plan(&View { pod: &pod, host: &addresses, addresses: Some(&addresses), is_orphan: false, now })
-        {
-            Step::Report(status) => {
+        match plan(&SimulatedPodView {
+            pod: &pod,
+            host: &addresses,
+            addresses: Some(&addresses),
+            is_orphan: false,
+            now,
+        }) {
+            SimulatedPodAction::Report(status) => {
                 status
                     .as_object()
                     .into_iter()
                     .flatten()
                     .for_each(|(key, value)| tree["status"][key.as_str()] = value.clone());
             }
-            Step::Delete => return "deleted".to_owned(),
-            Step::Wait(_) => {
+            SimulatedPodAction::Delete => return "deleted".to_owned(),
+            SimulatedPodAction::Wait(_) => {
                 let ready = list_at(tree, "status.conditions").iter().find(|one| one["type"] == "Ready");
                 let restarts = &tree["status"]["containerStatuses"][0]["restartCount"];
                 return format!(

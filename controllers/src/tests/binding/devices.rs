@@ -5,13 +5,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::proxy::{Fault, Proxy};
 use super::start_scheduler;
-use crate::tests::{Api, add_node, lead, pass};
-use crate::{Controller, Options};
+use crate::tests::{FakeApi, add_node, lead, pass};
+use crate::{ControllerName, ControllerOptions};
 
 const CLAIMS: &str = "resourceclaims";
 
 /// Adds a claim with one allocated device.
-fn add_claim(api: &Api, name: &str, mut result: Value) {
+fn add_claim(api: &FakeApi, name: &str, mut result: Value) {
     (result["driver"], result["pool"], result["device"]) = (json!("x.io"), json!("p"), json!("d"));
     let status = json!({ "allocation": { "devices": { "results": [result] } } });
     api.merge(CLAIMS, name, json!({ "metadata": { "namespace": "a" }, "status": status }));
@@ -19,7 +19,7 @@ fn add_claim(api: &Api, name: &str, mut result: Value) {
 
 #[tokio::test(start_paused = true)]
 async fn a_missing_template_does_not_delay_the_other_claims() {
-    let api = Api::new();
+    let api = FakeApi::new();
     api.merge(
         "resourceclaimtemplates",
         "t",
@@ -31,7 +31,7 @@ async fn a_missing_template_does_not_delay_the_other_claims() {
         "db",
         json!({ "spec": { "resourceClaims": [wanted("one", "gone"), wanted("two", "t")] } }),
     );
-    let _leading = lead(&api, &[Controller::ResourceClaim]);
+    let _leading = lead(&api, &[ControllerName::ResourceClaim]);
     pass(10).await;
     let names: Vec<Value> =
         api.all(CLAIMS).iter().map(|claim| claim["metadata"]["generateName"].clone()).collect();
@@ -41,7 +41,7 @@ async fn a_missing_template_does_not_delay_the_other_claims() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_with_a_node_gets_a_named_claim_but_not_the_generated_claim_of_another_pod() {
-    let api = Api::new();
+    let api = FakeApi::new();
     ["named", "foreign"].into_iter().for_each(|name| add_claim(&api, name, json!({})));
     let claims = json!([{ "name": "one", "resourceClaimTemplateName": "t" }, { "name": "two", "resourceClaimName": "named" }]);
     let status = json!({ "resourceClaimStatuses": [{ "name": "one", "resourceClaimName": "foreign" }] });
@@ -50,7 +50,7 @@ async fn a_pod_with_a_node_gets_a_named_claim_but_not_the_generated_claim_of_ano
         "db",
         json!({ "spec": { "nodeName": "east", "resourceClaims": claims }, "status": status }),
     );
-    let _leading = lead(&api, &[Controller::ResourceClaim]);
+    let _leading = lead(&api, &[ControllerName::ResourceClaim]);
     pass(10).await;
     assert_eq!(api.get(CLAIMS, "named")["status"]["reservedFor"][0]["name"], "db");
     assert_eq!(api.get(CLAIMS, "foreign")["status"]["reservedFor"], Value::Null);
@@ -59,7 +59,7 @@ async fn a_pod_with_a_node_gets_a_named_claim_but_not_the_generated_claim_of_ano
 #[tokio::test(start_paused = true)]
 async fn a_pod_waits_for_the_binding_conditions_and_a_failure_ends_only_its_reservation() {
     for (condition, node, users) in [("Attached", json!("east"), 1), ("Broken", Value::Null, 0)] {
-        let api = Api::new();
+        let api = FakeApi::new();
         add_node(&api, "east");
         add_claim(
             &api,
@@ -88,14 +88,17 @@ async fn a_pod_waits_for_the_binding_conditions_and_a_failure_ends_only_its_rese
 }
 
 fn lead_through(proxy: &Proxy) -> DropGuard {
-    let options = Options { controllers: vec![Controller::ResourceClaim], ..Options::new(String::new()) };
+    let options = ControllerOptions {
+        controllers: vec![ControllerName::ResourceClaim],
+        ..ControllerOptions::new(String::new())
+    };
     let cancel = CancellationToken::new();
     tokio::spawn(crate::run(|_| proxy.client(), options, cancel.clone()));
     cancel.drop_guard()
 }
 
 /// Adds pods with a node, and reserves the claim `c` for them.
-fn add_users(api: &Api, names: &[&str]) {
+fn add_users(api: &FakeApi, names: &[&str]) {
     let user = |name: &&str| {
         let pod = api.merge("pods", name, json!({ "spec": { "nodeName": "east" } }));
         json!({ "resource": "pods", "name": name, "uid": pod["metadata"]["uid"] })
@@ -104,7 +107,7 @@ fn add_users(api: &Api, names: &[&str]) {
     api.merge(CLAIMS, "c", json!({ "status": { "reservedFor": users } }));
 }
 
-fn set_taints(api: &Api, is_tainted: bool) {
+fn set_taints(api: &FakeApi, is_tainted: bool) {
     let taints = is_tainted
         .then(|| json!([{ "key": "hot", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z" }]));
     let spec =
@@ -114,7 +117,7 @@ fn set_taints(api: &Api, is_tainted: bool) {
 
 #[tokio::test(start_paused = true)]
 async fn a_claim_that_was_created_before_a_failure_is_not_created_again() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let proxy = Proxy::to(&api);
     api.merge(
         "resourceclaimtemplates",
@@ -138,7 +141,7 @@ async fn a_claim_that_was_created_before_a_failure_is_not_created_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_the_cache_lacks_keeps_its_reservation_if_the_server_has_it() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let proxy = Proxy::to(&api);
     add_claim(&api, "c", json!({}));
     add_users(&api, &["new", "gone"]);
@@ -153,11 +156,11 @@ async fn a_pod_that_the_cache_lacks_keeps_its_reservation_if_the_server_has_it()
 #[tokio::test(start_paused = true)]
 async fn the_removal_of_a_taint_cancels_the_eviction() {
     for stays_tainted in [true, false] {
-        let api = Api::new();
+        let api = FakeApi::new();
         add_claim(&api, "c", json!({ "tolerations": [{ "key": "hot", "tolerationSeconds": 20 }] }));
         add_users(&api, &["db"]);
         set_taints(&api, true);
-        let _leading = lead(&api, &[Controller::ResourceClaim]);
+        let _leading = lead(&api, &[ControllerName::ResourceClaim]);
         pass(5).await;
         assert!(!api.get("pods", "db").is_null());
         set_taints(&api, stays_tainted);
@@ -168,7 +171,7 @@ async fn the_removal_of_a_taint_cancels_the_eviction() {
 
 #[tokio::test(start_paused = true)]
 async fn each_pod_of_a_tainted_device_is_marked_and_deleted_by_its_uid_whatever_happens_to_the_others() {
-    let api = Api::new();
+    let api = FakeApi::new();
     let proxy = Proxy::to(&api);
     add_claim(&api, "c", json!({}));
     add_users(&api, &["first", "second"]);
@@ -186,20 +189,21 @@ async fn each_pod_of_a_tainted_device_is_marked_and_deleted_by_its_uid_whatever_
     assert_eq!(api.get("pods", "first"), Value::Null);
 }
 
-fn set_rule(api: &Api, generation: i64, effect: &str) {
+fn set_rule(api: &FakeApi, generation: i64, effect: &str) {
     api.merge("apiservices", "v1beta2.resource.k8s.io", json!({}));
-    let taint = json!({ "key": "hot", "effect": effect, "timeAdded": runtime::clock::now().to_string() });
+    let taint =
+        json!({ "key": "hot", "effect": effect, "timeAdded": controller_runtime::clock::now().to_string() });
     let spec = json!({ "deviceSelector": { "driver": "x.io" }, "taint": taint });
     api.merge("devicetaintrules", "r", json!({ "metadata": { "generation": generation }, "spec": spec }));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_rule_says_what_it_would_evict_and_evicts_after_the_toleration() {
-    let api = Api::new();
+    let api = FakeApi::new();
     add_claim(&api, "c", json!({ "tolerations": [{ "operator": "Exists", "tolerationSeconds": 60 }] }));
     add_users(&api, &["db", "web"]);
     set_taints(&api, false);
-    let _leading = lead(&api, &[Controller::ResourceClaim]);
+    let _leading = lead(&api, &[ControllerName::ResourceClaim]);
     let after = async |seconds, pods, expected: &str| {
         pass(seconds).await;
         let condition = api.get("devicetaintrules", "r")["status"]["conditions"][0].to_string();
@@ -221,7 +225,7 @@ async fn a_rule_says_what_it_would_evict_and_evicts_after_the_toleration() {
 #[tokio::test(start_paused = true)]
 async fn a_rule_keeps_its_devices_from_being_allocated_whenever_the_gate_was_enabled() {
     for is_late in [false, true] {
-        let api = Api::new();
+        let api = FakeApi::new();
         add_node(&api, "east");
         set_taints(&api, false);
         api.merge("resourceslices", "s", json!({ "spec": { "nodeName": "east" } }));

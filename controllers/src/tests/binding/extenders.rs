@@ -7,27 +7,27 @@ use json_tree::{Value, json};
 
 use super::room::{add_pod, cluster};
 use super::start_with;
-use crate::scheduler::{Config, Transport};
-use crate::tests::{Api, add_node, pass};
+use crate::scheduler::{ExtenderTransport, SchedulerConfig};
+use crate::tests::{FakeApi, add_node, pass};
 
 /// The answer for each verb. Other verbs fail.
 #[derive(Debug)]
 struct Answers(Value);
 
-impl Transport for Answers {
+impl ExtenderTransport for Answers {
     fn post<'a>(&'a self, verb: &'a str, _: &'a Value) -> BoxFuture<'a, Result<Value, String>> {
         Box::pin(async move { self.0.get(verb).cloned().ok_or_else(|| "no answer".to_owned()) })
     }
 }
 
 /// Adds the node `west`, and lets the scheduler run for a while.
-async fn schedule(api: &Api, mut extender: Value, answers: Value) {
+async fn schedule(api: &FakeApi, mut extender: Value, answers: Value) {
     add_node(api, "west");
     api.merge("nodes", "west", json!({ "status": { "allocatable": { "cpu": "4" } } }));
     (extender["urlPrefix"], extender["nodeCacheCapable"]) = (json!("http://localhost"), json!(true));
     let file = json!({ "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "extenders": [extender] });
-    let transport: Arc<dyn Transport> = Arc::new(Answers(answers));
-    let config = Config::read(&file, &move |_| Ok(Arc::clone(&transport))).unwrap();
+    let transport: Arc<dyn ExtenderTransport> = Arc::new(Answers(answers));
+    let config = SchedulerConfig::read(&file, &move |_| Ok(Arc::clone(&transport))).unwrap();
     let _scheduling = start_with(&api.client(), config);
     pass(20).await;
 }

@@ -6,7 +6,7 @@ use http::{Request, Response};
 use json_tree::{Value, json};
 use kube::client::Body;
 
-use crate::tests::Api;
+use crate::tests::FakeApi;
 
 #[derive(Clone, Copy)]
 pub(super) enum Fault {
@@ -22,15 +22,15 @@ pub(super) enum Fault {
 /// A request is named by its method and its path without group and namespace, such as `PATCH pods/db/status`.
 #[derive(Clone)]
 pub(super) struct Proxy {
-    api: Api,
-    empty: Api,
+    api: FakeApi,
+    empty: FakeApi,
     fault: Arc<Mutex<Option<(&'static str, Fault)>>>,
     requests: Arc<Mutex<Vec<(String, Value)>>>,
 }
 
 impl Proxy {
-    pub(super) fn to(api: &Api) -> Proxy {
-        Proxy { api: api.clone(), empty: Api::new(), fault: Arc::default(), requests: Arc::default() }
+    pub(super) fn to(api: &FakeApi) -> Proxy {
+        Proxy { api: api.clone(), empty: FakeApi::new(), fault: Arc::default(), requests: Arc::default() }
     }
 
     pub(super) fn fail(&self, request: &'static str, fault: Fault) {

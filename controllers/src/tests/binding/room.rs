@@ -4,12 +4,12 @@ use json_tree::{Value, json};
 
 use super::proxy::{Fault, Proxy};
 use super::{CLAIMS, start_scheduler, start_with};
-use crate::scheduler::Config;
-use crate::tests::{Api, add_node, pass, using};
+use crate::scheduler::SchedulerConfig;
+use crate::tests::{FakeApi, add_node, pass, using};
 
 /// A cluster with the node `east`, which has four cores.
-pub(super) fn cluster() -> Api {
-    let api = Api::new();
+pub(super) fn cluster() -> FakeApi {
+    let api = FakeApi::new();
     add_node(&api, "east");
     api.merge("nodes", "east", json!({ "status": { "allocatable": { "cpu": "4" } } }));
     api
@@ -19,7 +19,7 @@ fn cores(count: &str) -> Value {
     json!({ "requests": { "cpu": count } })
 }
 
-pub(super) fn add_pod(api: &Api, name: &str, count: &str, mut pod: Value) {
+pub(super) fn add_pod(api: &FakeApi, name: &str, count: &str, mut pod: Value) {
     pod["spec"]["containers"] = json!([{ "name": "c", "resources": cores(count) }]);
     if pod["spec"]["schedulerName"].is_null() {
         pod["spec"]["schedulerName"] = "default-scheduler".into();
@@ -28,7 +28,7 @@ pub(super) fn add_pod(api: &Api, name: &str, count: &str, mut pod: Value) {
 }
 
 /// The pod `web` has no node before the change, and has one soon after it.
-async fn waits_for(api: &Api, change: impl FnOnce()) {
+async fn waits_for(api: &FakeApi, change: impl FnOnce()) {
     let _scheduling = start_scheduler(api);
     pass(20).await;
     assert_eq!(api.get("pods", "web")["status"]["conditions"][0]["reason"], "Unschedulable");
@@ -126,7 +126,7 @@ async fn a_binding_names_its_pod_by_uid_and_a_refused_one_fails_no_other() {
     let proxy = Proxy::to(&api);
     ["one", "two", "three"].into_iter().for_each(|name| add_pod(&api, name, "1", json!({})));
     proxy.fail("POST pods/two/binding", Fault::Refused);
-    let _scheduling = start_with(&proxy.client(), Config::default());
+    let _scheduling = start_with(&proxy.client(), SchedulerConfig::default());
     pass(5).await;
     assert_ne!(proxy.bodies("POST transactions").len(), 0);
     for (name, node) in [("one", json!("east")), ("two", Value::Null), ("three", json!("east"))] {
@@ -140,7 +140,7 @@ async fn a_binding_names_its_pod_by_uid_and_a_refused_one_fails_no_other() {
 }
 
 /// A cluster in which the pod `web` needs the room of `db`.
-fn crowded() -> (Api, Proxy) {
+fn crowded() -> (FakeApi, Proxy) {
     let api = cluster();
     add_pod(&api, "db", "4", json!({ "spec": { "nodeName": "east" } }));
     add_pod(&api, "web", "4", json!({ "spec": { "priority": 9 } }));
@@ -152,7 +152,7 @@ fn crowded() -> (Api, Proxy) {
 async fn a_victim_is_deleted_only_after_it_has_its_condition() {
     let (api, proxy) = crowded();
     proxy.fail("PATCH pods/db/status", Fault::Refused);
-    let _scheduling = start_with(&proxy.client(), Config::default());
+    let _scheduling = start_with(&proxy.client(), SchedulerConfig::default());
     pass(5).await;
     assert_eq!(api.get("pods", "db")["spec"]["nodeName"], "east");
     proxy.repair();
@@ -167,7 +167,7 @@ async fn a_victim_is_deleted_only_after_it_has_its_condition() {
 async fn a_pod_is_not_tried_again_while_its_evictions_are_under_way() {
     let (api, proxy) = crowded();
     proxy.fail("DELETE pods/db", Fault::Stuck);
-    let _scheduling = start_with(&proxy.client(), Config::default());
+    let _scheduling = start_with(&proxy.client(), SchedulerConfig::default());
     pass(2).await;
     add_node(&api, "west");
     pass(5).await;

@@ -3,7 +3,7 @@
 use json_tree::{Value, json};
 
 use super::{Cluster, complete, workload};
-use crate::Controller;
+use crate::ControllerName;
 use crate::tests::pass;
 
 fn job() -> Value {
@@ -24,7 +24,7 @@ fn cronjob(policy: &str) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn the_deadline_of_a_job_holds_while_its_pods_are_refused() {
-    let (cluster, mut job) = (Cluster::start(Controller::Job, &["POST pods"]), job());
+    let (cluster, mut job) = (Cluster::start(ControllerName::Job, &["POST pods"]), job());
     job["spec"]["activeDeadlineSeconds"] = 100.into();
     cluster.put("jobs", "work", job);
     let reason = || cluster.api.get("jobs", "work")["status"]["conditions"][0]["reason"].clone();
@@ -36,10 +36,10 @@ async fn the_deadline_of_a_job_holds_while_its_pods_are_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn the_pause_of_a_job_outlasts_its_failed_pod() {
-    let cluster = Cluster::start(Controller::Job, &[]);
+    let cluster = Cluster::start(ControllerName::Job, &[]);
     cluster.put("jobs", "work", job());
     pass(5).await;
-    let (pod, now) = (cluster.names("pods"), values::time::format(runtime::clock::now()));
+    let (pod, now) = (cluster.names("pods"), values::time::format(controller_runtime::clock::now()));
     let unready = json!({ "type": "Ready", "status": "False", "lastTransitionTime": now });
     cluster.api.merge("pods", &pod, json!({ "status": { "phase": "Failed", "conditions": [unready] } }));
     pass(3).await;
@@ -52,7 +52,7 @@ async fn the_pause_of_a_job_outlasts_its_failed_pod() {
 
 #[tokio::test(start_paused = true)]
 async fn a_job_counts_ended_orphans_and_reports_too_many() {
-    let cluster = Cluster::start(Controller::Job, &[]);
+    let cluster = Cluster::start(ControllerName::Job, &[]);
     for name in ["a", "b"] {
         cluster.put(
             "pods",
@@ -69,7 +69,7 @@ async fn a_job_counts_ended_orphans_and_reports_too_many() {
 
 #[tokio::test(start_paused = true)]
 async fn a_time_to_live_that_the_cache_lacks_is_respected() {
-    let cluster = Cluster::start(Controller::Job, &[]);
+    let cluster = Cluster::start(ControllerName::Job, &[]);
     cluster.put("jobs", "work", json!({ "spec": { "ttlSecondsAfterFinished": 10 }, "status": complete() }));
     pass(5).await;
     cluster.refuse(&["WATCH jobs"]);
@@ -80,7 +80,7 @@ async fn a_time_to_live_that_the_cache_lacks_is_respected() {
 
 #[tokio::test(start_paused = true)]
 async fn a_scheduled_job_waits_for_its_creation_and_for_the_deletion_of_its_predecessor() {
-    let (cluster, mut tick) = (Cluster::start(Controller::CronJob, &["POST jobs"]), cronjob("Replace"));
+    let (cluster, mut tick) = (Cluster::start(ControllerName::CronJob, &["POST jobs"]), cronjob("Replace"));
     tick["spec"]["timeZone"] = "Asia/Tokyo".into();
     cluster.put("cronjobs", "tick", tick);
     let last = || cluster.api.get("cronjobs", "tick")["status"]["lastScheduleTime"].clone();
@@ -97,7 +97,7 @@ async fn a_scheduled_job_waits_for_its_creation_and_for_the_deletion_of_its_pred
 
 #[tokio::test(start_paused = true)]
 async fn an_active_job_counts_without_its_owner_until_it_finishes_or_is_gone() {
-    let cluster = Cluster::start(Controller::CronJob, &[]);
+    let cluster = Cluster::start(ControllerName::CronJob, &[]);
     cluster.put("cronjobs", "tick", cronjob("Forbid"));
     pass(70).await;
     let job = cluster.api.merge("jobs", "tick-29453761", json!({ "metadata": { "ownerReferences": null } }));
@@ -118,7 +118,7 @@ async fn an_active_job_counts_without_its_owner_until_it_finishes_or_is_gone() {
 
 #[tokio::test(start_paused = true)]
 async fn a_zone_in_a_schedule_is_reported_and_a_deleted_cronjob_starts_nothing() {
-    let (cluster, mut tick) = (Cluster::start(Controller::CronJob, &[]), cronjob("Allow"));
+    let (cluster, mut tick) = (Cluster::start(ControllerName::CronJob, &[]), cronjob("Allow"));
     tick["spec"]["schedule"] = "TZ=UTC * * * * *".into();
     cluster.put("cronjobs", "tick", tick);
     pass(70).await;

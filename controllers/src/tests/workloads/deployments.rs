@@ -3,7 +3,7 @@
 use json_tree::{Value, json};
 
 use super::{Cluster, deletion, owner, workload};
-use crate::Controller;
+use crate::ControllerName;
 use crate::tests::pass;
 
 /// A set with another template than [`workload`], and with available pods.
@@ -19,7 +19,7 @@ fn old_set(replicas: i32, owners: Value) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn an_old_set_keeps_its_pods_while_the_new_one_is_refused() {
-    let cluster = Cluster::start(Controller::Deployment, &["POST replicasets"]);
+    let cluster = Cluster::start(ControllerName::Deployment, &["POST replicasets"]);
     cluster.put("replicasets", "old", old_set(2, owner("apps/v1", "Deployment", "web")));
     let mut web = workload(2);
     web["spec"]["progressDeadlineSeconds"] = 600.into();
@@ -40,7 +40,7 @@ async fn an_old_set_keeps_its_pods_while_the_new_one_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deployment_adopts_and_releases_sets_until_it_is_deleted() {
-    let cluster = Cluster::start(Controller::Deployment, &[]);
+    let cluster = Cluster::start(ControllerName::Deployment, &[]);
     cluster.put("replicasets", "old", old_set(0, Value::Null));
     let mut web = workload(0);
     web["spec"]["paused"] = true.into();
@@ -73,7 +73,7 @@ async fn a_deployment_adopts_and_releases_sets_until_it_is_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deployment_with_an_empty_selector_gets_a_warning() {
-    let cluster = Cluster::start(Controller::Deployment, &[]);
+    let cluster = Cluster::start(ControllerName::Deployment, &[]);
     cluster.put("deployments", "web", json!({ "spec": { "replicas": 1, "selector": {} } }));
     pass(3).await;
     assert!(cluster.has_event("SelectingAll") && cluster.names("replicasets").is_empty());
@@ -81,7 +81,7 @@ async fn a_deployment_with_an_empty_selector_gets_a_warning() {
 
 #[tokio::test(start_paused = true)]
 async fn the_rollback_annotation_restores_a_template_and_its_annotations() {
-    let cluster = Cluster::start(Controller::Deployment, &[]);
+    let cluster = Cluster::start(ControllerName::Deployment, &[]);
     cluster.put("replicasets", "old", old_set(0, owner("apps/v1", "Deployment", "web")));
     cluster.put("deployments", "web", workload(0));
     for (revision, reason, hostname, cause) in [
@@ -104,9 +104,9 @@ async fn the_rollback_annotation_restores_a_template_and_its_annotations() {
 #[tokio::test(start_paused = true)]
 async fn ended_and_terminating_pods_are_replaced() {
     for (controller, resource, (version, kind), terminating) in [
-        (Controller::ReplicaSet, "replicasets", ("apps/v1", "ReplicaSet"), json!(1)),
+        (ControllerName::ReplicaSet, "replicasets", ("apps/v1", "ReplicaSet"), json!(1)),
         (
-            Controller::ReplicationController,
+            ControllerName::ReplicationController,
             "replicationcontrollers",
             ("v1", "ReplicationController"),
             Value::Null,
@@ -132,7 +132,7 @@ async fn ended_and_terminating_pods_are_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_deletion_does_not_keep_other_pods() {
-    let cluster = Cluster::start(Controller::ReplicaSet, &["DELETE a"]);
+    let cluster = Cluster::start(ControllerName::ReplicaSet, &["DELETE a"]);
     for name in ["a", "b", "c"] {
         cluster.add_pod(name, "db", owner("apps/v1", "ReplicaSet", "db"));
     }
@@ -144,7 +144,7 @@ async fn a_refused_deletion_does_not_keep_other_pods() {
 
 #[tokio::test(start_paused = true)]
 async fn a_namespace_that_is_being_deleted_causes_no_failure() {
-    let cluster = Cluster::start(Controller::ReplicaSet, &["TERMINATING"]);
+    let cluster = Cluster::start(ControllerName::ReplicaSet, &["TERMINATING"]);
     cluster.put("replicasets", "db", workload(1));
     pass(3).await;
     assert!(cluster.names("pods").is_empty() && !cluster.has_event("FailedCreate"));
@@ -156,7 +156,7 @@ async fn a_namespace_that_is_being_deleted_causes_no_failure() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cache_that_is_behind_causes_no_further_pods() {
-    let cluster = Cluster::start(Controller::ReplicaSet, &[]);
+    let cluster = Cluster::start(ControllerName::ReplicaSet, &[]);
     pass(1).await;
     cluster.refuse(&["WATCH pods", "CONFLICT db"]);
     cluster.put("replicasets", "db", workload(1));

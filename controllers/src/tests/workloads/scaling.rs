@@ -3,14 +3,14 @@
 use json_tree::{Value, json};
 
 use super::{BUDGETS, Cluster, budget, owner, workload};
-use crate::Controller;
+use crate::ControllerName;
 use crate::tests::pass;
 
 const SCALERS: &str = "horizontalpodautoscalers";
 
 /// A `Herd` with an autoscaler that wants a pod for each 10 of these external metrics, without delays.
 fn scaled_herd(replicas: i32, metrics: &[&str], refused: &[&'static str]) -> Cluster {
-    let cluster = Cluster::start(Controller::HorizontalPodAutoscaler, refused);
+    let cluster = Cluster::start(ControllerName::HorizontalPodAutoscaler, refused);
     let status = json!({ "replicas": replicas, "selector": "app=db" });
     cluster.put("herds", "herd", json!({ "spec": { "replicas": replicas }, "status": status }));
     cluster.add_pod("one", "db", Value::Null);
@@ -78,7 +78,7 @@ async fn a_target_without_pods_of_its_own_is_not_scaled() {
 
 #[tokio::test(start_paused = true)]
 async fn a_budget_reads_stateful_sets_and_replication_controllers_and_keeps_other_conditions() {
-    let cluster = Cluster::start(Controller::Disruption, &[]);
+    let cluster = Cluster::start(ControllerName::Disruption, &[]);
     cluster.put("statefulsets", "db", workload(1));
     cluster.put("replicationcontrollers", "web", workload(2));
     cluster.add_pod("a", "db", owner("apps/v1", "StatefulSet", "db"));
@@ -94,14 +94,14 @@ async fn a_budget_reads_stateful_sets_and_replication_controllers_and_keeps_othe
 
 #[tokio::test(start_paused = true)]
 async fn an_allowed_eviction_is_not_overwritten_and_its_expiry_is_reported() {
-    let cluster = Cluster::start(Controller::Disruption, &[]);
+    let cluster = Cluster::start(ControllerName::Disruption, &[]);
     for name in ["a", "b"] {
         cluster.add_pod(name, "db", Value::Null);
     }
     cluster.put(BUDGETS, "one", json!({ "spec": { "minAvailable": 1, "selector": {} } }));
     pass(2).await;
     cluster.refuse(&["WATCH poddisruptionbudgets"]);
-    let evicted = json!({ "a": values::time::format(runtime::clock::now()) });
+    let evicted = json!({ "a": values::time::format(controller_runtime::clock::now()) });
     cluster.put(BUDGETS, "one", json!({ "status": { "disruptionsAllowed": 0, "disruptedPods": evicted } }));
     cluster.add_pod("c", "db", Value::Null);
     pass(2).await;

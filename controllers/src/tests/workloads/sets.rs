@@ -3,7 +3,7 @@
 use json_tree::{Value, json};
 
 use super::{CLAIMS, Cluster, deletion, owner, parallel_set, workload};
-use crate::Controller;
+use crate::ControllerName;
 use crate::tests::{add_node, pass};
 
 const REVISIONS: &str = "controllerrevisions";
@@ -16,7 +16,7 @@ fn touch() -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn a_stateful_set_keeps_its_pods_and_reports_them_while_a_creation_fails() {
-    let cluster = Cluster::start(Controller::StatefulSet, &["POST db-0"]);
+    let cluster = Cluster::start(ControllerName::StatefulSet, &["POST db-0"]);
     for name in ["db-1", "db-5", "stranger"] {
         cluster.add_pod(name, "db", owner("apps/v1", "StatefulSet", "db"));
     }
@@ -34,7 +34,7 @@ async fn a_stateful_set_keeps_its_pods_and_reports_them_while_a_creation_fails()
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_stateful_set_reports_its_pods_and_creates_nothing() {
-    let cluster = Cluster::start(Controller::StatefulSet, &[]);
+    let cluster = Cluster::start(ControllerName::StatefulSet, &[]);
     cluster.put("statefulsets", "db", parallel_set(2));
     pass(5).await;
     assert_eq!(cluster.api.get("statefulsets", "db")["status"]["replicas"], 2);
@@ -50,7 +50,7 @@ async fn a_deleted_stateful_set_reports_its_pods_and_creates_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn an_orphaned_revision_is_adopted_and_a_foreign_one_is_a_collision() {
-    let cluster = Cluster::start(Controller::StatefulSet, &[]);
+    let cluster = Cluster::start(ControllerName::StatefulSet, &[]);
     cluster.put("statefulsets", "db", workload(0));
     pass(5).await;
     let name = cluster.names(REVISIONS);
@@ -82,7 +82,7 @@ async fn an_orphaned_revision_is_adopted_and_a_foreign_one_is_a_collision() {
 
 #[tokio::test(start_paused = true)]
 async fn a_daemon_set_deletes_and_reports_while_a_creation_fails() {
-    let cluster = Cluster::start(Controller::DaemonSet, &["POST pods"]);
+    let cluster = Cluster::start(ControllerName::DaemonSet, &["POST pods"]);
     for node in ["a", "b"] {
         add_node(&cluster.api, node);
     }
@@ -98,7 +98,7 @@ async fn a_daemon_set_deletes_and_reports_while_a_creation_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn a_daemon_set_keeps_the_revisions_of_its_pods_and_of_its_template() {
-    let (cluster, name) = (Cluster::start(Controller::DaemonSet, &[]), "d".repeat(253));
+    let (cluster, name) = (Cluster::start(ControllerName::DaemonSet, &[]), "d".repeat(253));
     add_node(&cluster.api, "a");
     cluster.put("daemonsets", &name, workload(0));
     for hostname in ["first", "second", "third"] {
@@ -120,7 +120,7 @@ async fn a_daemon_set_keeps_the_revisions_of_its_pods_and_of_its_template() {
 
 #[tokio::test(start_paused = true)]
 async fn duplicate_revisions_are_merged_without_replacing_a_pod() {
-    let cluster = Cluster::start(Controller::DaemonSet, &[]);
+    let cluster = Cluster::start(ControllerName::DaemonSet, &[]);
     add_node(&cluster.api, "a");
     let mut set = workload(0);
     set["spec"]["updateStrategy"] = json!({ "type": "RollingUpdate" });
@@ -141,7 +141,7 @@ async fn duplicate_revisions_are_merged_without_replacing_a_pod() {
 
 #[tokio::test(start_paused = true)]
 async fn a_daemon_set_adopts_unless_it_is_being_deleted_or_selects_everything() {
-    let cluster = Cluster::start(Controller::DaemonSet, &[]);
+    let cluster = Cluster::start(ControllerName::DaemonSet, &[]);
     add_node(&cluster.api, "a");
     cluster.add_pod("alone", "db", Value::Null);
     cluster.put("pods", "alone", json!({ "spec": { "nodeName": "a" } }));

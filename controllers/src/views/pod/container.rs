@@ -14,9 +14,9 @@ pub(crate) struct Container {
     pub(crate) name: String,
     pub(crate) image: String,
     pub(crate) restart_policy: String,
-    pub(crate) resources: Resources,
-    #[serde(deserialize_with = "runtime::exact")]
-    pub(crate) ports: Vec<Port>,
+    pub(crate) resources: ResourceRequirements,
+    #[serde(deserialize_with = "controller_runtime::exact")]
+    pub(crate) ports: Vec<ContainerPort>,
     restart_policy_rules: Vec<RestartRule>,
 }
 
@@ -34,13 +34,13 @@ struct RestartRule {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default)]
-pub(crate) struct Resources {
+pub(crate) struct ResourceRequirements {
     pub(crate) requests: ResourceList,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Port {
+pub(crate) struct ContainerPort {
     pub(crate) name: String,
     pub(crate) container_port: i32,
     pub(crate) host_port: i32,
@@ -56,23 +56,23 @@ pub(crate) struct ContainerStatus {
     pub(crate) restart_count: i32,
     pub(crate) state: ContainerState,
     pub(crate) resources: Option<AppliedResources>,
-    pub(crate) allocated_resources: Resizable,
+    pub(crate) allocated_resources: ResizableResources,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default)]
 pub(crate) struct ContainerState {
-    pub(crate) running: Option<Running>,
-    pub(crate) terminated: Option<Terminated>,
+    pub(crate) running: Option<ContainerStateRunning>,
+    pub(crate) terminated: Option<ContainerStateTerminated>,
 }
 
 /// It lacks the time of the start, so that pods can share their statuses.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Deserialize)]
-pub(crate) struct Running {}
+pub(crate) struct ContainerStateRunning {}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Terminated {
+pub(crate) struct ContainerStateTerminated {
     pub(crate) exit_code: i32,
     pub(crate) started_at: Option<Timestamp>,
     pub(crate) finished_at: Option<Timestamp>,
@@ -82,13 +82,13 @@ pub(crate) struct Terminated {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default)]
 pub(crate) struct AppliedResources {
-    pub(crate) requests: Resizable,
+    pub(crate) requests: ResizableResources,
 }
 
 /// The quantities that a resize can change. A [`ResourceList`] would take several times the memory for each pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default)]
-pub(crate) struct Resizable {
+pub(crate) struct ResizableResources {
     pub(crate) cpu: Option<Box<str>>,
     pub(crate) memory: Option<Box<str>>,
 }

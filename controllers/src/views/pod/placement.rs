@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use api_objects::node_affinity::{NAME_FIELD, NodeAffinity};
-use runtime::{LabelSelector, Part};
+use controller_runtime::{Internable, LabelSelector};
 use serde::Deserialize;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
@@ -14,7 +14,7 @@ pub(crate) struct Affinity {
     pub(crate) pod_anti_affinity: PodAffinity,
 }
 
-impl Part for Affinity {
+impl Internable for Affinity {
     fn empty() -> &'static Self {
         static EMPTY: LazyLock<Affinity> = LazyLock::new(Affinity::default);
         &EMPTY
@@ -40,12 +40,12 @@ pub(crate) struct PodAffinity {
     #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
     pub(crate) required: Vec<PodAffinityTerm>,
     #[serde(rename = "preferredDuringSchedulingIgnoredDuringExecution")]
-    pub(crate) preferred: Vec<PreferredPods>,
+    pub(crate) preferred: Vec<WeightedPodAffinityTerm>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct PreferredPods {
+pub(crate) struct WeightedPodAffinityTerm {
     pub(crate) weight: i64,
     pub(crate) pod_affinity_term: PodAffinityTerm,
 }
@@ -63,7 +63,7 @@ pub(crate) struct PodAffinityTerm {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct SpreadConstraint {
+pub(crate) struct TopologySpreadConstraint {
     pub(crate) max_skew: i64,
     pub(crate) topology_key: String,
     pub(crate) when_unsatisfiable: String,
@@ -74,7 +74,7 @@ pub(crate) struct SpreadConstraint {
     pub(crate) match_label_keys: Vec<String>,
 }
 
-impl SpreadConstraint {
+impl TopologySpreadConstraint {
     pub(crate) fn is_hard(&self) -> bool {
         self.when_unsatisfiable == "DoNotSchedule"
     }
@@ -82,7 +82,7 @@ impl SpreadConstraint {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Gate {
+pub(crate) struct PodSchedulingGate {
     pub(crate) name: String,
 }
 

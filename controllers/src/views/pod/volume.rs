@@ -6,31 +6,31 @@ use serde::{Deserialize, Deserializer};
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Volume {
     pub(crate) name: String,
-    pub(crate) persistent_volume_claim: Option<ClaimSource>,
+    pub(crate) persistent_volume_claim: Option<ClaimVolumeSource>,
     pub(crate) ephemeral: Option<serde::de::IgnoredAny>,
-    image: Option<Box<ImageSource>>,
-    iscsi: Option<Box<Disk>>,
-    rbd: Option<Box<Disk>>,
-    gce_persistent_disk: Option<Box<Disk>>,
-    aws_elastic_block_store: Option<Box<Disk>>,
+    image: Option<Box<ImageVolumeSource>>,
+    iscsi: Option<Box<InlineDisk>>,
+    rbd: Option<Box<InlineDisk>>,
+    gce_persistent_disk: Option<Box<InlineDisk>>,
+    aws_elastic_block_store: Option<Box<InlineDisk>>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ClaimSource {
+pub(crate) struct ClaimVolumeSource {
     pub(crate) claim_name: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-struct ImageSource {
+struct ImageVolumeSource {
     reference: String,
 }
 
 /// The fields that identify a disk which a pod names without a claim. Each type has only some of them.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Disk {
+struct InlineDisk {
     #[serde(alias = "iqn", alias = "image", alias = "pdName", alias = "volumeID")]
     name: String,
     lun: i32,
@@ -62,7 +62,7 @@ impl Volume {
         })
     }
 
-    fn disks(&self) -> [Option<&Disk>; 4] {
+    fn disks(&self) -> [Option<&InlineDisk>; 4] {
         [&self.iscsi, &self.rbd, &self.gce_persistent_disk, &self.aws_elastic_block_store]
             .map(Option::as_deref)
     }

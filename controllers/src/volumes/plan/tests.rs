@@ -45,13 +45,13 @@ fn claim(size: &str, class: &str) -> Value {
 fn step(claim: &Value, volumes: &[&str], classes: &[Value]) -> String {
     let volumes: Vec<Value> = volumes.iter().map(|text| volume(text)).collect();
     let trees: Vec<&Value> = volumes.iter().collect();
-    match claim_step(claim, &Objects { volumes: &trees, classes, unscheduled: &[] }) {
-        ClaimStep::Bind(name) => format!("bind {name}"),
-        ClaimStep::Write(..) => "write".to_owned(),
-        ClaimStep::Provision(node) => format!("provision {node}"),
-        ClaimStep::Wait(None) => "wait".to_owned(),
-        ClaimStep::Wait(Some(note)) => format!("wait {}", note.reason),
-        ClaimStep::Lost(note) => format!("lost {}", note.reason),
+    match claim_step(claim, &ClaimView { volumes: &trees, classes, unscheduled: &[] }) {
+        ClaimSyncAction::Bind(name) => format!("bind {name}"),
+        ClaimSyncAction::Write(..) => "write".to_owned(),
+        ClaimSyncAction::Provision(node) => format!("provision {node}"),
+        ClaimSyncAction::Wait(None) => "wait".to_owned(),
+        ClaimSyncAction::Wait(Some(note)) => format!("wait {}", note.reason),
+        ClaimSyncAction::Lost(note) => format!("lost {}", note.reason),
     }
 }
 
@@ -146,13 +146,13 @@ fn the_phase_of_a_volume_follows_its_claim() {
         let claim =
             claim.map(|(uid, volume)| json!({"metadata": {"uid": uid}, "spec": {"volumeName": volume}}));
         let step = match volume_step(&volume(text), claim.as_ref()) {
-            VolumeStep::Phase(phase, note) => {
+            VolumeSyncAction::Phase(phase, note) => {
                 format!("{phase} {}", note.map_or("", |note| note.reason)).trim().to_owned()
             }
-            VolumeStep::Unbind(volume) => format!("unbind {}", volume["spec"]["claimRef"]["uid"]),
-            VolumeStep::QueueClaim => "wake".to_owned(),
-            VolumeStep::Mismatch([event, _]) => event.reason.to_owned(),
-            VolumeStep::Nothing => "nothing".to_owned(),
+            VolumeSyncAction::Unbind(volume) => format!("unbind {}", volume["spec"]["claimRef"]["uid"]),
+            VolumeSyncAction::QueueClaim => "wake".to_owned(),
+            VolumeSyncAction::Mismatch([event, _]) => event.reason.to_owned(),
+            VolumeSyncAction::Nothing => "nothing".to_owned(),
         };
         assert_eq!(step, expected, "{text} {claim:?}");
     };
@@ -199,8 +199,8 @@ fn a_volume_that_is_being_deleted_or_has_other_attributes_is_not_bound() {
         set(&mut volume, field, "x");
         for name in ["", "v"] {
             set(&mut claim, "spec.volumeName", name);
-            let step = claim_step(&claim, &Objects { volumes: &[&volume], classes: &[], unscheduled: &[] });
-            assert!(matches!(step, ClaimStep::Wait(Some(_))), "{field} {name}: {step:?}");
+            let step = claim_step(&claim, &ClaimView { volumes: &[&volume], classes: &[], unscheduled: &[] });
+            assert!(matches!(step, ClaimSyncAction::Wait(Some(_))), "{field} {name}: {step:?}");
         }
     }
 }

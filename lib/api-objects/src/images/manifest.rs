@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use super::{BLOBS_MAX, Blob, is_digest};
+use super::{BLOBS_MAX, ImageBlob, is_digest};
 
 /// Size of a manifest, an index or a configuration, which are read into memory. containerd has the same limit for manifests.
 pub const BYTES_MAX: u64 = 4 << 20;
@@ -17,7 +17,7 @@ pub const MEDIA_TYPES: [&str; 4] = [
 /// A reference to a blob.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Descriptor {
+pub struct OciDescriptor {
     /// The format of the blob.
     pub media_type: String,
     /// `sha256:` and the hash of the blob that it refers to.
@@ -41,18 +41,18 @@ pub struct Platform {
 
 /// A manifest or an index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Manifest {
+pub struct ImageManifest {
     /// One of [`MEDIA_TYPES`].
     pub media_type: String,
     /// The configuration of an image; `None` in an index.
-    pub config: Option<Descriptor>,
+    pub config: Option<OciDescriptor>,
     /// The layers of an image, or the manifests of an index.
-    pub parts: Vec<Descriptor>,
+    pub parts: Vec<OciDescriptor>,
 }
 
 /// The configuration of an image, as far as its files and its platform are concerned.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
+pub struct ImageConfig {
     /// What it runs on.
     pub platform: Platform,
     /// The digests of its layers without compression.
@@ -64,9 +64,9 @@ pub struct Config {
 struct ManifestFields {
     schema_version: u32,
     media_type: Option<String>,
-    config: Option<Descriptor>,
-    layers: Option<Vec<Descriptor>>,
-    manifests: Option<Vec<Descriptor>>,
+    config: Option<OciDescriptor>,
+    layers: Option<Vec<OciDescriptor>>,
+    manifests: Option<Vec<OciDescriptor>>,
 }
 
 #[derive(Deserialize)]
@@ -84,10 +84,10 @@ struct RootFields {
     diff_ids: Option<Vec<String>>,
 }
 
-impl Descriptor {
+impl OciDescriptor {
     /// Its digest and its size.
-    pub fn blob(&self) -> Blob {
-        Blob { digest: self.digest.clone(), size: self.size }
+    pub fn blob(&self) -> ImageBlob {
+        ImageBlob { digest: self.digest.clone(), size: self.size }
     }
 }
 
@@ -100,7 +100,7 @@ impl Platform {
     }
 }
 
-impl Manifest {
+impl ImageManifest {
     /// Reads a manifest or an index.
     ///
     /// # Errors
@@ -128,8 +128,8 @@ impl Manifest {
     }
 
     /// The entry of an index for Linux on an architecture. The variant that all its processors run comes first.
-    pub fn for_architecture(&self, architecture: &str) -> Option<&Descriptor> {
-        let rank = |part: &Descriptor| match &part.platform {
+    pub fn for_architecture(&self, architecture: &str) -> Option<&OciDescriptor> {
+        let rank = |part: &OciDescriptor| match &part.platform {
             _ if !MEDIA_TYPES.contains(&part.media_type.as_str()) => None,
             None => Some(2),
             Some(platform) if platform.os != "linux" || platform.architecture != architecture => None,
@@ -144,7 +144,7 @@ impl Manifest {
     }
 }
 
-impl Config {
+impl ImageConfig {
     /// Reads the configuration of an image with this number of layers.
     ///
     /// # Errors
@@ -184,7 +184,8 @@ mod tests {
             (format!(r#""config": {good}, "layers": [{bad}]"#), Err("hexadecimal")),
             (format!(r#""manifests": [{}]"#, vec![good.as_str(); BLOBS_MAX + 1].join(",")), Err("more than")),
         ] {
-            match (Manifest::parse(format!(r#"{{"schemaVersion": 2, {fields}}}"#).as_bytes()), expected) {
+            match (ImageManifest::parse(format!(r#"{{"schemaVersion": 2, {fields}}}"#).as_bytes()), expected)
+            {
                 (Ok(manifest), Ok(media_type)) => assert_eq!(manifest.media_type, media_type),
                 (Err(why), Err(word)) => assert!(why.contains(word), "{why}"),
                 (parsed, _) => panic!("{fields}: {parsed:?}"),
@@ -207,7 +208,7 @@ mod tests {
             on('4', "linux", "arm", "v7"),
         ];
         let index = format!(r#"{{"schemaVersion": 2, "manifests": [{}]}}"#, parts.join(","));
-        let index = Manifest::parse(index.as_bytes()).unwrap();
+        let index = ImageManifest::parse(index.as_bytes()).unwrap();
         let chosen = ["amd64", "arm", "arm64"].map(|name| Some(&index.for_architecture(name)?.digest[7..8]));
         assert_eq!(chosen, [Some("2"), Some("4"), None]);
     }

@@ -2,11 +2,11 @@
 
 use json_tree::{Value, json};
 
-use super::quantities::{self, Basis, Resources};
+use super::quantities::{self, ResizeBasis, ResourceQuantities};
 use super::*;
 
-fn check(pod: &Value, basis: Basis, expected: &str) {
-    let print = |list: Resources| {
+fn check(pod: &Value, basis: ResizeBasis, expected: &str) {
+    let print = |list: ResourceQuantities| {
         list.iter().map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(" ")
     };
     let (requests, limits) = (quantities::requests(pod, basis), quantities::limits(pod, basis));
@@ -36,7 +36,7 @@ fn an_init_container_runs_beside_the_sidecars_before_it() {
         (json!([cpu("3"), sidecar("1"), cpu("4")]), "5"),
     ] {
         let spec = json!({ "containers": [cpu("1"), cpu("500m")], "initContainers": init_containers });
-        check(&json!({ "spec": spec }), Basis::Spec, &format!("cpu={total} | cpu={total}"));
+        check(&json!({ "spec": spec }), ResizeBasis::Spec, &format!("cpu={total} | cpu={total}"));
     }
 }
 
@@ -52,7 +52,7 @@ fn pod_level_resources_replace_the_sum_and_the_overhead_is_added() {
         (json!({ "resources": { "limits": { "cpu": "0" } }, "overhead": { "cpu": "1" } }), "cpu=2 | cpu=0"),
     ] {
         spec["containers"] = json!([cpu("1")]);
-        check(&json!({ "spec": spec }), Basis::Spec, expected);
+        check(&json!({ "spec": spec }), ResizeBasis::Spec, expected);
     }
 }
 
@@ -69,14 +69,18 @@ fn a_resized_container_counts_with_its_largest_amounts() {
         let conditions = json!([{ "type": "PodResizePending", "reason": reason }]);
         let pod = |list: &str, container: Value, statuses: &str| json!({ "spec": { list: [container] }, "status": { statuses: [status], "conditions": conditions } });
         let of_spec = format!("cpu={desired} | cpu={desired}");
-        check(&pod("containers", cpu(desired), "containerStatuses"), Basis::SpecAndStatus, expected);
-        check(&pod("containers", cpu(desired), "containerStatuses"), Basis::Spec, &of_spec);
+        check(&pod("containers", cpu(desired), "containerStatuses"), ResizeBasis::SpecAndStatus, expected);
+        check(&pod("containers", cpu(desired), "containerStatuses"), ResizeBasis::Spec, &of_spec);
         check(
             &pod("initContainers", sidecar(desired), "initContainerStatuses"),
-            Basis::SpecAndStatus,
+            ResizeBasis::SpecAndStatus,
             expected,
         );
-        check(&pod("initContainers", cpu(desired), "initContainerStatuses"), Basis::SpecAndStatus, &of_spec);
+        check(
+            &pod("initContainers", cpu(desired), "initContainerStatuses"),
+            ResizeBasis::SpecAndStatus,
+            &of_spec,
+        );
     }
 }
 
@@ -85,7 +89,7 @@ fn a_status_without_resources_does_not_count() {
     let status = json!({ "containerStatuses": [{ "name": "c", "allocatedResources": { "cpu": "2" } }] });
     check(
         &json!({ "spec": { "containers": [cpu("1")] }, "status": status }),
-        Basis::SpecAndStatus,
+        ResizeBasis::SpecAndStatus,
         "cpu=1 | cpu=1",
     );
 }

@@ -6,7 +6,7 @@ use std::ops;
 use crate::{Map, Value};
 
 /// A key of a map, or a position in a list.
-pub trait Index {
+pub trait ValueIndex {
     /// The part of a value.
     fn find<'a>(&self, parent: &'a Value) -> Option<&'a Value>;
     /// The part of a value, for a change.
@@ -17,12 +17,12 @@ pub trait Index {
 
 impl Value {
     /// A member of a map, or an item of a list.
-    pub fn get(&self, index: impl Index) -> Option<&Value> {
+    pub fn get(&self, index: impl ValueIndex) -> Option<&Value> {
         index.find(self)
     }
 
     /// Like [`Value::get`], for a change.
-    pub fn get_mut(&mut self, index: impl Index) -> Option<&mut Value> {
+    pub fn get_mut(&mut self, index: impl ValueIndex) -> Option<&mut Value> {
         index.find_mut(self)
     }
 
@@ -48,7 +48,7 @@ impl Value {
     }
 }
 
-impl Index for str {
+impl ValueIndex for str {
     fn find<'a>(&self, parent: &'a Value) -> Option<&'a Value> {
         parent.as_object()?.get(self)
     }
@@ -66,7 +66,7 @@ impl Index for str {
     }
 }
 
-impl Index for usize {
+impl ValueIndex for usize {
     fn find<'a>(&self, parent: &'a Value) -> Option<&'a Value> {
         parent.as_array()?.get(*self)
     }
@@ -84,28 +84,28 @@ impl Index for usize {
 macro_rules! forward {
     () => {
         fn find<'a>(&self, parent: &'a Value) -> Option<&'a Value> {
-            Index::find(&**self, parent)
+            ValueIndex::find(&**self, parent)
         }
 
         fn find_mut<'a>(&self, parent: &'a mut Value) -> Option<&'a mut Value> {
-            Index::find_mut(&**self, parent)
+            ValueIndex::find_mut(&**self, parent)
         }
 
         fn place<'a>(&self, parent: &'a mut Value) -> &'a mut Value {
-            Index::place(&**self, parent)
+            ValueIndex::place(&**self, parent)
         }
     };
 }
 
-impl Index for String {
+impl ValueIndex for String {
     forward!();
 }
 
-impl<T: Index + ?Sized> Index for &T {
+impl<T: ValueIndex + ?Sized> ValueIndex for &T {
     forward!();
 }
 
-impl<I: Index> ops::Index<I> for Value {
+impl<I: ValueIndex> ops::Index<I> for Value {
     type Output = Value;
 
     fn index(&self, index: I) -> &Value {
@@ -113,7 +113,7 @@ impl<I: Index> ops::Index<I> for Value {
     }
 }
 
-impl<I: Index> ops::IndexMut<I> for Value {
+impl<I: ValueIndex> ops::IndexMut<I> for Value {
     fn index_mut(&mut self, index: I) -> &mut Value {
         index.place(self)
     }

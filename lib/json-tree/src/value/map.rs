@@ -1,66 +1,66 @@
 //! A JSON object: members in the order of their keys, which clones share until one of them changes.
 
-mod few;
 pub(crate) mod iter;
 pub(crate) mod lazy;
+mod small;
 
 use std::collections::{BTreeMap, btree_map};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use crate::key::Head;
-use crate::{Key, Outline, Value};
-use few::{FEW_MAX, Few};
-use iter::{Iter, IterMut, Members};
-use lazy::Lazy;
+use crate::key::KeyPrefix;
+use crate::{JsonKey, TreeOutline, Value};
+use iter::{Iter, IterMut, MemberIter};
+use lazy::LazyMap;
+use small::{FEW_MAX, SmallMap};
 
-pub(crate) type Member = (Key, Value);
+pub(crate) type MapMember = (JsonKey, Value);
 
 /// A JSON object.
 #[derive(Clone, Default)]
-pub struct Map(Form);
+pub struct Map(MapRepr);
 
 #[derive(Clone, Default)]
-enum Form {
+enum MapRepr {
     #[default]
     None,
-    Few(Few),
-    Many(Arc<BTreeMap<Key, Value>>),
-    Lazy(Arc<Lazy>),
+    Few(SmallMap),
+    Many(Arc<BTreeMap<JsonKey, Value>>),
+    Lazy(Arc<LazyMap>),
 }
 
 /// The place of a key in a map.
-pub struct Entry<'a> {
+pub struct MapEntry<'a> {
     map: &'a mut Map,
-    key: Key,
+    key: JsonKey,
 }
 
 impl Map {
     /// An empty map. It allocates nothing.
     pub const fn new() -> Self {
-        Self(Form::None)
+        Self(MapRepr::None)
     }
 
     /// An empty map with room for members.
     pub fn with_capacity(members: usize) -> Self {
-        Self(if members == 0 { Form::None } else { Form::Few(Few::with_capacity(members)) })
+        Self(if members == 0 { MapRepr::None } else { MapRepr::Few(SmallMap::with_capacity(members)) })
     }
 
     /// A map of members whose keys ascend, with room for `spare` more.
-    pub fn from_sorted(mut members: impl ExactSizeIterator<Item = (Key, Value)>, spare: usize) -> Self {
+    pub fn from_sorted(mut members: impl ExactSizeIterator<Item = (JsonKey, Value)>, spare: usize) -> Self {
         Self(match members.len() {
-            0 if spare == 0 => Form::None,
+            0 if spare == 0 => MapRepr::None,
             count @ 0..=FEW_MAX => {
-                Form::Few(Few::from_fn(count, spare, || members.next().expect("the length is exact")))
+                MapRepr::Few(SmallMap::from_fn(count, spare, || members.next().expect("the length is exact")))
             }
             _ => many(members.collect()),
         })
     }
 
     /// Takes the members from position `first` on, in any order. Of those with the same key, the last one counts.
-    pub fn split_off(members: &mut Vec<(Key, Value)>, first: usize) -> Self {
+    pub fn split_off(members: &mut Vec<(JsonKey, Value)>, first: usize) -> Self {
         let own = &mut members[first..];
-        let is_sorted = |own: &[Member]| own.is_sorted_by(|one, next| one.0 < next.0);
+        let is_sorted = |own: &[MapMember]| own.is_sorted_by(|one, next| one.0 < next.0);
         let is_distinct = is_sorted(own) || {
             own.sort_by(|one, other| one.0.cmp(&other.0));
             is_sorted(own)
@@ -79,27 +79,27 @@ impl Map {
     #[inline]
     pub fn len(&self) -> usize {
         match &self.0 {
-            Form::None => 0,
-            Form::Few(few) => few.len(),
-            Form::Many(all) => all.len(),
-            Form::Lazy(lazy) => lazy.len(),
+            MapRepr::None => 0,
+            MapRepr::Few(few) => few.len(),
+            MapRepr::Many(all) => all.len(),
+            MapRepr::Lazy(lazy) => lazy.len(),
         }
     }
 
     /// Whether there is no member.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        !matches!(self.0, Form::Lazy(_)) && self.len() == 0
+        !matches!(self.0, MapRepr::Lazy(_)) && self.len() == 0
     }
 
     /// Whether both are unchanged clones of one map, and therefore equal.
     #[inline]
     pub fn is_shared_with(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
-            (Form::None, Form::None) => true,
-            (Form::Few(one), Form::Few(other)) => one.is_shared_with(other),
-            (Form::Many(one), Form::Many(other)) => Arc::ptr_eq(one, other),
-            (Form::Lazy(one), Form::Lazy(other)) => Arc::ptr_eq(one, other),
+            (MapRepr::None, MapRepr::None) => true,
+            (MapRepr::Few(one), MapRepr::Few(other)) => one.is_shared_with(other),
+            (MapRepr::Many(one), MapRepr::Many(other)) => Arc::ptr_eq(one, other),
+            (MapRepr::Lazy(one), MapRepr::Lazy(other)) => Arc::ptr_eq(one, other),
             _ => false,
         }
     }
@@ -112,18 +112,18 @@ impl Map {
     /// The text of a map that was [read lazily](crate::parse_lazily) and is unchanged. It is what [`Map::write`] appends.
     #[inline]
     pub fn text(&self) -> Option<&[u8]> {
-        if let Form::Lazy(lazy) = &self.0 { Some(lazy.text()) } else { None }
+        if let MapRepr::Lazy(lazy) = &self.0 { Some(lazy.text()) } else { None }
     }
 
     /// What a map that has its [text](Map::text) may contain.
     #[inline]
-    pub fn outline(&self) -> Option<Outline> {
-        if let Form::Lazy(lazy) = &self.0 { Some(lazy.outline()) } else { None }
+    pub fn outline(&self) -> Option<TreeOutline> {
+        if let MapRepr::Lazy(lazy) = &self.0 { Some(lazy.outline()) } else { None }
     }
 
     /// The value of a key.
     pub fn get(&self, key: &str) -> Option<&Value> {
-        if let Form::Few(few) = &self.0 {
+        if let MapRepr::Few(few) = &self.0 {
             few.find(key).map(|(_, value)| value)
         } else {
             self.get_indirectly(key)
@@ -134,8 +134,8 @@ impl Map {
     #[inline(never)]
     fn get_indirectly(&self, key: &str) -> Option<&Value> {
         match &self.0 {
-            Form::Lazy(lazy) => lazy.members().get(key),
-            Form::Many(all) => all.get(key),
+            MapRepr::Lazy(lazy) => lazy.members().get(key),
+            MapRepr::Many(all) => all.get(key),
             _ => None,
         }
     }
@@ -143,17 +143,17 @@ impl Map {
     /// The member with a key.
     pub fn get_key_value(&self, key: &str) -> Option<(&String, &Value)> {
         match self.parsed() {
-            Form::Few(few) => few.find(key).map(|(key, value)| (&**key, value)),
-            Form::Many(all) => all.get_key_value(key).map(|(key, value)| (&**key, value)),
+            MapRepr::Few(few) => few.find(key).map(|(key, value)| (&**key, value)),
+            MapRepr::Many(all) => all.get_key_value(key).map(|(key, value)| (&**key, value)),
             _ => None,
         }
     }
 
     /// Like [`Map::get`], without a comparison of texts if the key is the name of a field.
-    pub fn get_key(&self, key: &Key) -> Option<&Value> {
+    pub fn get_key(&self, key: &JsonKey) -> Option<&Value> {
         match self.parsed() {
-            Form::Few(few) => few.find_key(key).map(|(_, value)| value),
-            Form::Many(all) => all.get(key),
+            MapRepr::Few(few) => few.find_key(key).map(|(_, value)| value),
+            MapRepr::Many(all) => all.get(key),
             _ => None,
         }
     }
@@ -161,18 +161,18 @@ impl Map {
     /// The value at a path with dots. The path is not split: the key that matches tells where the next name starts.
     #[inline]
     pub(crate) fn at(&self, path: &[u8]) -> Option<&Value> {
-        let head = Head::of_path(path);
-        if matches!(&self.0, Form::Few(few) if few.lacks(head)) { None } else { self.follow(head, path) }
+        let head = KeyPrefix::of_path(path);
+        if matches!(&self.0, MapRepr::Few(few) if few.lacks(head)) { None } else { self.follow(head, path) }
     }
 
     /// A function of its own, so that a miss saves no registers.
     #[inline(never)]
-    fn follow(&self, mut head: Head, mut path: &[u8]) -> Option<&Value> {
+    fn follow(&self, mut head: KeyPrefix, mut path: &[u8]) -> Option<&Value> {
         let mut map = self;
         loop {
-            let (value, length) = if let Form::Few(few) = &map.0 {
+            let (value, length) = if let MapRepr::Few(few) = &map.0 {
                 few.find_first_of(head, path)?
-            } else if let Form::Lazy(lazy) = &map.0 {
+            } else if let MapRepr::Lazy(lazy) = &map.0 {
                 map = lazy.members();
                 continue;
             } else {
@@ -181,13 +181,13 @@ impl Map {
             let Some(rest) = path.get(length + 1..) else {
                 return Some(value);
             };
-            (map, head, path) = (value.as_object()?, Head::of_path(rest), rest);
+            (map, head, path) = (value.as_object()?, KeyPrefix::of_path(rest), rest);
         }
     }
 
     #[inline(never)]
     fn first_of_many(&self, path: &[u8]) -> Option<(&Value, usize)> {
-        let Form::Many(all) = &self.0 else {
+        let MapRepr::Many(all) = &self.0 else {
             return None;
         };
         let name = std::str::from_utf8(path).ok()?.split('.').next()?;
@@ -204,15 +204,15 @@ impl Map {
     pub fn get_mut(&mut self, key: &str) -> Option<&mut Value> {
         let at = self.position(key)?;
         match self.without_text(0) {
-            Form::Few(few) => Some(&mut few.members_mut()[at].1),
-            Form::Many(all) => Arc::make_mut(all).get_mut(key),
+            MapRepr::Few(few) => Some(&mut few.members_mut()[at].1),
+            MapRepr::Many(all) => Arc::make_mut(all).get_mut(key),
             _ => None,
         }
     }
 
     /// Like [`Map::get_mut`].
     #[inline]
-    pub fn get_key_mut(&mut self, key: &Key) -> Option<&mut Value> {
+    pub fn get_key_mut(&mut self, key: &JsonKey) -> Option<&mut Value> {
         self.get_mut(key)
     }
 
@@ -222,22 +222,22 @@ impl Map {
     }
 
     /// Like [`Map::insert`], without the allocation of a `String`.
-    pub fn put(&mut self, key: Key, value: Value) -> Option<Value> {
+    pub fn put(&mut self, key: JsonKey, value: Value) -> Option<Value> {
         let (place, is_new) = self.place(key);
         Some(std::mem::replace(place, value)).filter(|_| !is_new)
     }
 
     /// The place of a key, which may be missing.
-    pub fn entry(&mut self, key: impl Into<Key>) -> Entry<'_> {
-        Entry { map: self, key: key.into() }
+    pub fn entry(&mut self, key: impl Into<JsonKey>) -> MapEntry<'_> {
+        MapEntry { map: self, key: key.into() }
     }
 
     /// Removes a key, and returns its value. If there is none, the map stays shared.
     pub fn remove(&mut self, key: &str) -> Option<Value> {
         let at = self.position(key)?;
         match self.without_text(0) {
-            Form::Few(few) => Some(few.remove(at)),
-            Form::Many(all) => Arc::make_mut(all).remove(key),
+            MapRepr::Few(few) => Some(few.remove(at)),
+            MapRepr::Many(all) => Arc::make_mut(all).remove(key),
             _ => None,
         }
     }
@@ -254,19 +254,19 @@ impl Map {
 
     fn retain_with(&mut self, keeps: &mut dyn FnMut(&String, &mut Value) -> bool) {
         match self.without_text(0) {
-            Form::Few(few) => few.retain(keeps),
-            Form::Many(all) => Arc::make_mut(all).retain(|key, value| keeps(key, value)),
+            MapRepr::Few(few) => few.retain(keeps),
+            MapRepr::Many(all) => Arc::make_mut(all).retain(|key, value| keeps(key, value)),
             _ => {}
         }
     }
 
     /// The members in the order of their keys.
     #[inline]
-    pub fn members(&self) -> Members<'_> {
+    pub fn members(&self) -> MemberIter<'_> {
         match self.parsed() {
-            Form::Few(few) => Members::Few(few.members().iter()),
-            Form::Many(all) => Members::Many(all.iter()),
-            _ => Members::Few([].iter()),
+            MapRepr::Few(few) => MemberIter::Few(few.members().iter()),
+            MapRepr::Many(all) => MemberIter::Many(all.iter()),
+            _ => MemberIter::Few([].iter()),
         }
     }
 
@@ -279,8 +279,8 @@ impl Map {
     /// The members in the order of their keys, for changes.
     pub fn iter_mut(&mut self) -> IterMut<'_> {
         match self.without_text(0) {
-            Form::Few(few) => IterMut::Few(few.members_mut().iter_mut()),
-            Form::Many(all) => IterMut::Many(Arc::make_mut(all).iter_mut()),
+            MapRepr::Few(few) => IterMut::Few(few.members_mut().iter_mut()),
+            MapRepr::Many(all) => IterMut::Many(Arc::make_mut(all).iter_mut()),
             _ => IterMut::Few([].iter_mut()),
         }
     }
@@ -300,24 +300,24 @@ impl Map {
         self.iter_mut().map(|(_, value)| value)
     }
 
-    fn into_members(mut self) -> Vec<(Key, Value)> {
+    fn into_members(mut self) -> Vec<(JsonKey, Value)> {
         match std::mem::take(self.without_text(0)) {
-            Form::Few(mut few) => few.take_members(),
-            Form::Many(all) => Arc::unwrap_or_clone(all).into_iter().collect(),
+            MapRepr::Few(mut few) => few.take_members(),
+            MapRepr::Many(all) => Arc::unwrap_or_clone(all).into_iter().collect(),
             _ => Vec::new(),
         }
     }
 
     /// The form that has the members. It is not lazy.
     #[inline]
-    fn parsed(&self) -> &Form {
-        if let Form::Lazy(lazy) = &self.0 { &lazy.members().0 } else { &self.0 }
+    fn parsed(&self) -> &MapRepr {
+        if let MapRepr::Lazy(lazy) = &self.0 { &lazy.members().0 } else { &self.0 }
     }
 
     /// The same for a change.
     #[inline]
-    fn without_text(&mut self, spare: usize) -> &mut Form {
-        if let Form::Lazy(lazy) = &mut self.0 {
+    fn without_text(&mut self, spare: usize) -> &mut MapRepr {
+        if let MapRepr::Lazy(lazy) = &mut self.0 {
             *self = lazy.take_members(spare);
         }
         &mut self.0
@@ -326,25 +326,25 @@ impl Map {
     /// The position of a key in the array, or zero if it is in a B-tree.
     fn position(&self, key: &str) -> Option<usize> {
         match self.parsed() {
-            Form::Few(few) => few.position(key),
-            Form::Many(all) => all.contains_key(key).then_some(0),
+            MapRepr::Few(few) => few.position(key),
+            MapRepr::Many(all) => all.contains_key(key).then_some(0),
             _ => None,
         }
     }
 
     /// The value of a key, and whether it has just been added as null.
-    fn place(&mut self, key: Key) -> (&mut Value, bool) {
+    fn place(&mut self, key: JsonKey) -> (&mut Value, bool) {
         let form = self.without_text(1);
         match form {
-            Form::None => *form = Form::Few(Few::with_capacity(3)),
-            Form::Few(few) if few.len() == FEW_MAX && few.find_key(&key).is_none() => {
+            MapRepr::None => *form = MapRepr::Few(SmallMap::with_capacity(3)),
+            MapRepr::Few(few) if few.len() == FEW_MAX && few.find_key(&key).is_none() => {
                 *form = many(few.take_members());
             }
             _ => {}
         }
         match form {
-            Form::Few(few) => few.place(key),
-            Form::Many(all) => {
+            MapRepr::Few(few) => few.place(key),
+            MapRepr::Many(all) => {
                 let entry = Arc::make_mut(all).entry(key);
                 let is_new = matches!(entry, btree_map::Entry::Vacant(_));
                 (entry.or_default(), is_new)
@@ -354,11 +354,11 @@ impl Map {
     }
 }
 
-fn many(members: Vec<Member>) -> Form {
-    Form::Many(Arc::new(members.into_iter().collect()))
+fn many(members: Vec<MapMember>) -> MapRepr {
+    MapRepr::Many(Arc::new(members.into_iter().collect()))
 }
 
-impl<'a> Entry<'a> {
+impl<'a> MapEntry<'a> {
     /// The value of the key, which is `value` if it had none.
     pub fn or_insert(self, value: Value) -> &'a mut Value {
         self.or_insert_with(|| value)
@@ -379,9 +379,9 @@ impl PartialEq for Map {
         match (&self.0, &other.0) {
             _ if self.is_shared_with(other) => true,
             _ if self.len() != other.len() => false,
-            (Form::Lazy(lazy), _) => lazy.equals(other),
-            (_, Form::Lazy(lazy)) => lazy.equals(self),
-            (Form::Few(one), Form::Few(other)) => one.members() == other.members(),
+            (MapRepr::Lazy(lazy), _) => lazy.equals(other),
+            (_, MapRepr::Lazy(lazy)) => lazy.equals(self),
+            (MapRepr::Few(one), MapRepr::Few(other)) => one.members() == other.members(),
             _ => self.members().eq(other.members()),
         }
     }

@@ -35,7 +35,7 @@ struct Direction<Source, Destination> {
 
 /// Why a direction has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum RelayEnd {
     /// The source sends nothing more, and may still read.
     HalfClosed,
     SourceLost,
@@ -44,12 +44,12 @@ enum End {
 
 /// Copies both directions until both have ended. Either peer may close its sending side first.
 pub async fn relay(one: impl AsyncRead + AsyncWrite, other: impl AsyncRead + AsyncWrite) {
-    copy(one, other, End::HalfClosed).await;
+    copy(one, other, RelayEnd::HalfClosed).await;
 }
 
 /// Like [`relay`], for a server that reads nothing after it has closed its sending side.
 pub async fn relay_to_server(client: impl AsyncRead + AsyncWrite, server: impl AsyncRead + AsyncWrite) {
-    copy(client, server, End::SourceLost).await;
+    copy(client, server, RelayEnd::SourceLost).await;
 }
 
 /// Closes a stream to which `sent_bytes` were written, after the peer has had the time to read them.
@@ -58,7 +58,7 @@ pub async fn linger(stream: impl AsyncRead + AsyncWrite, sent_bytes: u64) {
     close(from, to, sent_bytes).await;
 }
 
-async fn copy<One, Other>(one: One, other: Other, other_closed: End)
+async fn copy<One, Other>(one: One, other: Other, other_closed: RelayEnd)
 where
     One: AsyncRead + AsyncWrite,
     Other: AsyncRead + AsyncWrite,
@@ -68,27 +68,27 @@ where
     tokio::select! {
         end = there.run() => Box::pin(conclude(there, end, back)).await,
         end = back.run() => {
-            Box::pin(conclude(back, if end == End::HalfClosed { other_closed } else { end }, there)).await;
+            Box::pin(conclude(back, if end == RelayEnd::HalfClosed { other_closed } else { end }, there)).await;
         }
     }
 }
 
 /// Ends a relay after its first direction has ended. A lost peer is dropped before the other one is waited for.
-async fn conclude<A, B>(mut first: Direction<A, B>, end: End, mut second: Direction<B, A>)
+async fn conclude<A, B>(mut first: Direction<A, B>, end: RelayEnd, mut second: Direction<B, A>)
 where
     A: AsyncRead + AsyncWrite,
     B: AsyncRead + AsyncWrite,
 {
     match end {
-        End::HalfClosed => match tokio::join!(shut_down(&mut first.to), second.finish()).1 {
-            Some(End::DestinationLost) => {}
+        RelayEnd::HalfClosed => match tokio::join!(shut_down(&mut first.to), second.finish()).1 {
+            Some(RelayEnd::DestinationLost) => {}
             // The peer has closed its side, so it sends nothing that could reset the connection.
-            Some(End::HalfClosed | End::SourceLost) => return shut_down(&mut second.to).await,
+            Some(RelayEnd::HalfClosed | RelayEnd::SourceLost) => return shut_down(&mut second.to).await,
             None => return,
         },
-        End::SourceLost => {}
+        RelayEnd::SourceLost => {}
         // What the lost peer has sent can still be read.
-        End::DestinationLost => {
+        RelayEnd::DestinationLost => {
             let discarding = async {
                 discard(&mut first.from).await;
                 std::future::pending().await
@@ -134,7 +134,7 @@ impl<Source: AsyncRead, Destination: AsyncWrite> Direction<Source, Destination> 
         Self { from, to, buffer: vec![0; BUFFER_BYTES].into(), unsent: 0..0, sent_bytes: 0 }
     }
 
-    async fn run(&mut self) -> End {
+    async fn run(&mut self) -> RelayEnd {
         loop {
             if let Err(end) = self.advance().await {
                 return end;
@@ -143,7 +143,7 @@ impl<Source: AsyncRead, Destination: AsyncWrite> Direction<Source, Destination> 
     }
 
     /// Like `run`. `None` if nothing has moved for too long.
-    async fn finish(&mut self) -> Option<End> {
+    async fn finish(&mut self) -> Option<RelayEnd> {
         loop {
             if let Err(end) = timeout(LINGER_MAX, self.advance()).await.ok()? {
                 return Some(end);
@@ -152,14 +152,14 @@ impl<Source: AsyncRead, Destination: AsyncWrite> Direction<Source, Destination> 
     }
 
     /// One read or one write. Nothing is lost if it is cancelled.
-    async fn advance(&mut self) -> Result<(), End> {
+    async fn advance(&mut self) -> Result<(), RelayEnd> {
         if self.unsent.is_empty() {
-            self.to.flush().await.map_err(|_| End::DestinationLost)?;
-            self.unsent = 0..self.from.read(&mut self.buffer).await.map_err(|_| End::SourceLost)?;
-            return if self.unsent.is_empty() { Err(End::HalfClosed) } else { Ok(()) };
+            self.to.flush().await.map_err(|_| RelayEnd::DestinationLost)?;
+            self.unsent = 0..self.from.read(&mut self.buffer).await.map_err(|_| RelayEnd::SourceLost)?;
+            return if self.unsent.is_empty() { Err(RelayEnd::HalfClosed) } else { Ok(()) };
         }
         let Ok(count @ 1..) = self.to.write(&self.buffer[self.unsent.clone()]).await else {
-            return Err(End::DestinationLost);
+            return Err(RelayEnd::DestinationLost);
         };
         self.unsent.start += count;
         self.sent_bytes += count as u64;

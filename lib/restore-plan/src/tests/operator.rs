@@ -4,12 +4,12 @@
 //! State N lasts from second 10 N. Its backup is made at 10 N + 1 for the objects and at 10 N + 2 for the volume, and a user
 //! names it as 10 N + 5.
 
-use api_objects::ids::{CopyId, SnapshotId, VolumeName};
-use api_objects::images::{Image, Record};
-use api_objects::kept::{CopyAt, FormerCopy, Lineage};
+use api_objects::ids::{DatasetId, SnapshotId, VolumeName};
+use api_objects::images::{PushedImage, PushedImageRecord};
+use api_objects::kept::{DatasetLineage, FormerDataset, HostDataset};
 
 use super::second;
-use super::world::{Fate, Saved, StateId, World};
+use super::world::{DatasetState, ModelBackup, RestoreModel, StateId};
 use crate::*;
 
 const SEEDS: u64 = 5000;
@@ -28,12 +28,12 @@ enum Bug {
 }
 
 struct Operator {
-    world: World,
+    world: RestoreModel,
     random: u64,
     bug: Option<Bug>,
     /// The volume in each state, and the record of the image.
-    lineages: Vec<Lineage>,
-    record: Option<Record>,
+    lineages: Vec<DatasetLineage>,
+    record: Option<PushedImageRecord>,
     log: Vec<String>,
 }
 
@@ -51,23 +51,23 @@ fn same<T: PartialEq + std::fmt::Debug>(what: &str, found: T, expected: T) -> Ch
     if found == expected { Ok(()) } else { Err(format!("{what} is {found:?} instead of {expected:?}")) }
 }
 
-fn record(image: u32) -> Record {
-    let image = Image {
+fn record(image: u32) -> PushedImageRecord {
+    let image = PushedImage {
         name: "app".to_owned(),
         digest: image.to_string(),
         nodes: vec!["n".to_owned()],
-        ..Image::default()
+        ..PushedImage::default()
     };
-    Record { image, ..Record::default() }
+    PushedImageRecord { image, ..PushedImageRecord::default() }
 }
 
 fn play(seed: u64, bug: Option<Bug>) -> Checked {
-    let mut world = World::default();
+    let mut world = RestoreModel::default();
     let first = world.add_files(0, 0, 0);
     world.step(None, first);
     let mut operator =
         Operator { world, random: seed, bug, lineages: Vec::new(), record: None, log: Vec::new() };
-    operator.lineages.push(Lineage { named: operator.at(first), former: Vec::new() });
+    operator.lineages.push(DatasetLineage { named: operator.at(first), former: Vec::new() });
     (0..STEPS)
         .try_for_each(|_| operator.act())
         .map_err(|error| format!("seed {seed}: {}: {error}", operator.log.join(", ")))
@@ -119,7 +119,7 @@ impl Operator {
 
     fn back_up(&mut self, is_manual: bool) {
         self.idle();
-        self.world.backups.push(Saved { state: self.world.now(), files: self.world.own, is_manual });
+        self.world.backups.push(ModelBackup { state: self.world.now(), files: self.world.own, is_manual });
         let image = self.world.present().image.filter(|image| self.world.images_on_nodes.contains(image));
         self.world.images_in_backups.extend(image);
     }
@@ -137,9 +137,9 @@ impl Operator {
         self.set_record(image.map(record));
     }
 
-    fn set_record(&mut self, record: Option<Record>) {
+    fn set_record(&mut self, record: Option<PushedImageRecord>) {
         let number = |digest: &str| digest.parse::<u32>().expect("a number");
-        let kept = record.iter().flat_map(Record::kept).filter(|(_, nodes)| !nodes.is_empty());
+        let kept = record.iter().flat_map(PushedImageRecord::kept).filter(|(_, nodes)| !nodes.is_empty());
         self.world.images_on_nodes = kept.map(|(digest, _)| number(digest)).collect();
         self.world.states.last_mut().expect("a state").image =
             record.as_ref().map(|one| number(&one.image.digest));
@@ -149,8 +149,8 @@ impl Operator {
     fn expire(&mut self) {
         self.idle();
         let files = self.below(self.world.files.len());
-        if self.world.files[files].fate == Fate::Kept {
-            self.world.files[files].fate = Fate::Expired;
+        if self.world.files[files].fate == DatasetState::Kept {
+            self.world.files[files].fate = DatasetState::Expired;
         }
         let oldest = self.world.backups.iter().position(|backup| !backup.is_manual);
         oldest.filter(|_| self.below(2) == 0).map(|at| self.world.backups.remove(at));
@@ -159,16 +159,17 @@ impl Operator {
 
     fn create_again(&mut self) {
         let (own, host) = (self.world.own, self.below(HOSTS));
-        self.world.files[own].fate = Fate::Kept;
+        self.world.files[own].fate = DatasetState::Kept;
         let new = self.world.add_files(self.world.present().volume + 1, host, 0);
         self.world.step(None, new);
-        self.lineages.push(Lineage { named: self.at(new), former: Vec::new() });
+        self.lineages.push(DatasetLineage { named: self.at(new), former: Vec::new() });
     }
 
     fn restore(&mut self, moment: StateId, is_deleted: bool) -> Checked {
         let (content, image) = (self.world.expected_content(moment), self.world.expected_image(moment));
-        let at = Moment { at: Some(time(moment, 5)), ..Moment::default() };
-        let request = Request { command: Command::RestoreData, scope: Scope::Whole, moment: at };
+        let at = RestorePoint { at: Some(time(moment, 5)), ..RestorePoint::default() };
+        let request =
+            RestoreRequest { command: RestoreCommand::RestoreData, scope: RestoreScope::Whole, moment: at };
         let before = self.world.present().clone();
         let plan = self.execute(&request, moment, is_deleted);
         same(
@@ -187,12 +188,12 @@ impl Operator {
             Vec::from_iter(self.world.backups.iter().filter(|one| one.is_manual).map(|one| one.state));
         let Some(&state) = manual.get(self.below(manual.len().max(1))) else { return Ok(()) };
         let named = NamedBackup { end: time(state, 1), manual_until: Timestamp::MAX };
-        let moment = Moment {
+        let moment = RestorePoint {
             named: Some(named).filter(|_| self.bug != Some(Bug::IgnoresTheName)),
-            ..Moment::default()
+            ..RestorePoint::default()
         };
         let plan = self.execute(
-            &Request { command: Command::RestoreData, scope: Scope::Object, moment },
+            &RestoreRequest { command: RestoreCommand::RestoreData, scope: RestoreScope::Object, moment },
             state,
             false,
         );
@@ -205,7 +206,11 @@ impl Operator {
         self.world.lost_host = Some(self.world.files[self.world.own].host);
         let content = self.world.expected_content(now);
         let plan = self.execute(
-            &Request { command: Command::Recover, scope: Scope::Object, moment: Moment::default() },
+            &RestoreRequest {
+                command: RestoreCommand::Recover,
+                scope: RestoreScope::Object,
+                moment: RestorePoint::default(),
+            },
             now,
             false,
         );
@@ -216,19 +221,25 @@ impl Operator {
 
     /// These commands replace no data. Only the restore of a namespace changes its image.
     fn without_data(&mut self, moment: StateId) -> Checked {
-        let command = [Command::Undelete, Command::Revert, Command::RestoreObjects][self.below(3)];
+        let command =
+            [RestoreCommand::Undelete, RestoreCommand::Revert, RestoreCommand::RestoreObjects][self.below(3)];
         let before = self.world.present().clone();
         if self.world.states[moment].volume != before.volume {
             return Ok(());
         }
         let (scope, image) = match command {
-            Command::Revert => (Scope::Object, before.image),
-            Command::Undelete => (Scope::Whole, before.image.or(self.world.states[moment].image)),
-            _ => (Scope::Whole, self.world.expected_image(moment)),
+            RestoreCommand::Revert => (RestoreScope::Object, before.image),
+            RestoreCommand::Undelete => {
+                (RestoreScope::Whole, before.image.or(self.world.states[moment].image))
+            }
+            _ => (RestoreScope::Whole, self.world.expected_image(moment)),
         };
-        let request =
-            Request { command, scope, moment: Moment { at: Some(time(moment, 5)), ..Moment::default() } };
-        let plan = self.execute(&request, moment, command != Command::Revert);
+        let request = RestoreRequest {
+            command,
+            scope,
+            moment: RestorePoint { at: Some(time(moment, 5)), ..RestorePoint::default() },
+        };
+        let plan = self.execute(&request, moment, command != RestoreCommand::Revert);
         let is_other = self.world.states[moment].image.is_some_and(|then| Some(then) != image);
         same("the warning", plan.images.iter().any(|one| one.obstacle.is_some()), is_other)?;
         same("the data", self.world.present().content, before.content).and(same(
@@ -239,7 +250,7 @@ impl Operator {
     }
 
     /// The application writes in between, and the undo still gives what it had before the restore.
-    fn undo(&mut self, before: &super::world::State) -> Checked {
+    fn undo(&mut self, before: &super::world::ClaimState) -> Checked {
         let revision = self.world.now() - 1;
         self.log.push("undo".to_owned());
         let has_image = self
@@ -251,9 +262,10 @@ impl Operator {
             1 => self.move_volume(),
             _ => {}
         }
-        let moment = Moment { at: Some(time(revision, 0)), revision: Some(revision as u64), named: None };
+        let moment =
+            RestorePoint { at: Some(time(revision, 0)), revision: Some(revision as u64), named: None };
         self.execute(
-            &Request { command: Command::RestoreData, scope: Scope::Whole, moment },
+            &RestoreRequest { command: RestoreCommand::RestoreData, scope: RestoreScope::Whole, moment },
             revision,
             false,
         );
@@ -268,31 +280,32 @@ impl Operator {
     }
 
     /// The row of the volume names a time at which the claim had the data that it has now.
-    fn check_report(&self, plan: &Plan) -> Checked {
+    fn check_report(&self, plan: &RestorePlan) -> Checked {
         let data = &plan.volumes[0].1;
         let Some(stated) = data.part("shop", "data", Some("n")).time else { return Ok(()) };
-        let state =
-            state_at(stated - jiff::SignedDuration::from_secs(matches!(data, Data::Kept { .. }).into()));
+        let state = state_at(
+            stated - jiff::SignedDuration::from_secs(matches!(data, DataChoice::Kept { .. }).into()),
+        );
         same("the data of the reported time", self.world.states[state].content, self.world.present().content)
     }
 
     /// Plans as the servers do: first without the backups of the volume and its data in use, and if necessary with them.
-    fn execute(&mut self, request: &Request, moment: StateId, is_deleted: bool) -> Plan {
+    fn execute(&mut self, request: &RestoreRequest, moment: StateId, is_deleted: bool) -> RestorePlan {
         let mut inventory = self.inventory(moment, is_deleted);
         let mut result = plan(request, &inventory);
-        if result.volumes[0].1 == Data::Undecided {
+        if result.volumes[0].1 == DataChoice::Undecided {
             inventory = self.inventory(moment, false);
             self.add_backups(&mut inventory.volumes[0][0], request);
             result.volumes = plan(request, &inventory).volumes;
         }
         let revision = self.world.now() as u64;
         match result.volumes[0].1.clone() {
-            Data::Backup { snapshot, time } => {
+            DataChoice::Backup { snapshot, time } => {
                 let state: StateId = snapshot.parse().expect("a number");
                 let new = self.new_files(self.world.states[state].content);
                 self.switch(new, (state, Some(time)), Some(revision));
             }
-            Data::Kept { at, time, .. } => {
+            DataChoice::Kept { at, time, .. } => {
                 let (kept, own) = (self.files_of(&at), &self.world.files[self.world.own]);
                 let files = &self.world.files[kept];
                 let is_in_place = (files.volume, files.host) == (own.volume, own.host);
@@ -301,7 +314,7 @@ impl Operator {
                 let new = if is_in_place { kept } else { self.new_files(files.content) };
                 self.switch(new, (last, Some(time)), Some(revision));
             }
-            Data::Left { .. } if is_deleted && self.bug == Some(Bug::NamesTheEarlierCopy) => {
+            DataChoice::Left { .. } if is_deleted && self.bug == Some(Bug::NamesTheEarlierCopy) => {
                 self.switch(self.files_of(&self.lineages[moment].named), (moment, None), None);
             }
             _ => self.idle(),
@@ -310,24 +323,27 @@ impl Operator {
             let mut record = image.record_at(time(self.world.now(), 0));
             // A server copies an image from its backup to a node, and the leader finds that no node has a lost one.
             for one in record.iter_mut().filter(|_| image.obstacle.is_none()) {
-                one.image.nodes = Vec::from_iter((image.source != ImageSource::Lost).then(|| "n".to_owned()));
+                one.image.nodes =
+                    Vec::from_iter((image.source != BlobLocation::Lost).then(|| "n".to_owned()));
             }
             self.set_record(record.or(self.record.clone()));
         }
         result
     }
 
-    fn inventory(&self, moment: StateId, is_deleted: bool) -> Inventory {
+    fn inventory(&self, moment: StateId, is_deleted: bool) -> RestoreInventory {
         let (world, then) = (&self.world, &self.world.states[moment]);
         let now = self.lineages[world.now()].clone();
         let present = match (then.volume == world.present().volume, is_deleted) {
-            (false, _) => Present::Other,
-            (true, false) => Present::Same(now),
-            (true, true) => Present::Deleted(now),
+            (false, _) => CurrentVolume::Other,
+            (true, false) => CurrentVolume::Same(now),
+            (true, true) => CurrentVolume::Deleted(now),
         };
         let is_listed = |at: &usize| {
             let files = &world.files[*at];
-            files.volume == then.volume && world.can_read(files) && (files.fate != Fate::InUse || is_deleted)
+            files.volume == then.volume
+                && world.can_read(files)
+                && (files.fate != DatasetState::InUse || is_deleted)
         };
         let listed = (0..world.files.len())
             .filter(is_listed)
@@ -343,26 +359,26 @@ impl Operator {
             (ObjectSource::History, Some(moment).filter(|it| *it >= world.history_from)),
         ];
         let state = |(source, state): (_, Option<StateId>)| {
-            Some(ObjectState { source, revision: state? as u64, time: time(state?, 0) })
+            Some(ObjectsAtRevision { source, revision: state? as u64, time: time(state?, 0) })
         };
         let image = then.image.map(|image| {
             let backup = world.images_in_backups.contains(&image).then(|| "/backups".into());
             ImageStates::new(record(image), self.record.clone(), self.record.iter(), backup)
         });
-        Inventory {
+        RestoreInventory {
             objects: sources.into_iter().filter_map(state).collect(),
             volumes: vec![vec![volume]],
             images: Vec::from_iter(image),
         }
     }
 
-    fn add_backups(&self, volume: &mut VolumeStates, request: &Request) {
+    fn add_backups(&self, volume: &mut VolumeStates, request: &RestoreRequest) {
         let own = self
             .world
             .backups
             .iter()
             .filter(|one| self.world.states[one.state].volume.to_string() == *volume.name);
-        let backup = |saved: &Saved| Backup {
+        let backup = |saved: &ModelBackup| BackupCandidate {
             id: SnapshotId::new(saved.state.to_string()),
             time: time(saved.state, 2),
             kind: if saved.is_manual {
@@ -375,7 +391,7 @@ impl Operator {
         };
         volume.backups = Some(own.map(backup).collect());
         if volume.candidate_in_use().is_some()
-            && request.command != Command::Recover
+            && request.command != RestoreCommand::Recover
             && self.bug != Some(Bug::IgnoresKeptData)
         {
             volume.held.push(self.held(self.world.own));
@@ -396,25 +412,34 @@ impl Operator {
         undo_revision: Option<u64>,
     ) {
         let (old, until) = (self.world.own, time(self.world.now() + 1, 0));
-        self.world.files[old].fate =
-            if self.world.can_read(&self.world.files[old]) { Fate::Kept } else { Fate::Stray };
+        self.world.files[old].fate = if self.world.can_read(&self.world.files[old]) {
+            DatasetState::Kept
+        } else {
+            DatasetState::Stray
+        };
         let mut former = self.lineages[self.world.now()].former.clone();
-        former.insert(0, FormerCopy { at: self.at(old), until, rewound_to, undo_revision });
+        former.insert(0, FormerDataset { at: self.at(old), until, rewound_to, undo_revision });
         self.world.step(Some(parent), new);
-        self.lineages.push(Lineage { named: self.at(new), former });
+        self.lineages.push(DatasetLineage { named: self.at(new), former });
     }
 
-    fn at(&self, files: usize) -> CopyAt {
-        CopyAt { host: self.world.files[files].host.to_string(), copy: Some(CopyId::new(files.to_string())) }
+    fn at(&self, files: usize) -> HostDataset {
+        HostDataset {
+            host: self.world.files[files].host.to_string(),
+            copy: Some(DatasetId::new(files.to_string())),
+        }
     }
 
-    fn files_of(&self, at: &CopyAt) -> usize {
+    fn files_of(&self, at: &HostDataset) -> usize {
         at.copy.as_deref().and_then(|id| id.parse().ok()).expect("a number")
     }
 
-    fn held(&self, at: usize) -> Held {
+    fn held(&self, at: usize) -> HeldDataset {
         let files = &self.world.files[at];
-        Held { at: self.at(at), changed: (files.fate != Fate::Stray).then(|| time(files.shows[0], 0)) }
+        HeldDataset {
+            at: self.at(at),
+            changed: (files.fate != DatasetState::Stray).then(|| time(files.shows[0], 0)),
+        }
     }
 }
 

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-/// The number of a state in [`World::states`].
+/// The number of a state in [`RestoreModel::states`].
 pub(super) type StateId = usize;
 
 /// The claim during one step. A restore continues the state that it has taken the data from.
 #[derive(Clone, Debug)]
-pub(super) struct State {
+pub(super) struct ClaimState {
     pub(super) parent: Option<StateId>,
     pub(super) content: u32,
     /// Counts how often the claim was created again, each time with another volume.
@@ -17,7 +17,7 @@ pub(super) struct State {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum DatasetState {
     InUse,
     Kept,
     /// Its host was away when it was replaced.
@@ -27,30 +27,30 @@ pub(super) enum Fate {
 
 /// The files of a volume on one host.
 #[derive(Clone, Debug)]
-pub(super) struct Files {
+pub(super) struct ModelDataset {
     pub(super) volume: u32,
     pub(super) host: usize,
-    pub(super) fate: Fate,
+    pub(super) fate: DatasetState,
     pub(super) content: u32,
     /// The states that they have been in since their last change.
     pub(super) shows: Vec<StateId>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Saved {
+pub(super) struct ModelBackup {
     pub(super) state: StateId,
     pub(super) files: usize,
     pub(super) is_manual: bool,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct World {
+pub(super) struct RestoreModel {
     /// The number of a state is also its time, and the revision of the objects.
-    pub(super) states: Vec<State>,
-    pub(super) files: Vec<Files>,
+    pub(super) states: Vec<ClaimState>,
+    pub(super) files: Vec<ModelDataset>,
     /// The files that the claim has.
     pub(super) own: usize,
-    pub(super) backups: Vec<Saved>,
+    pub(super) backups: Vec<ModelBackup>,
     pub(super) lost_host: Option<usize>,
     pub(super) images_on_nodes: BTreeSet<u32>,
     pub(super) images_in_backups: BTreeSet<u32>,
@@ -58,35 +58,35 @@ pub(super) struct World {
     pub(super) history_from: StateId,
 }
 
-impl World {
+impl RestoreModel {
     pub(super) fn now(&self) -> StateId {
         self.states.len() - 1
     }
 
-    pub(super) fn present(&self) -> &State {
+    pub(super) fn present(&self) -> &ClaimState {
         &self.states[self.now()]
     }
 
     /// Begins the next step, in which the claim continues a state with these files.
     pub(super) fn step(&mut self, parent: Option<StateId>, files: usize) {
-        let Files { volume, content, .. } = self.files[files];
-        self.states.push(State {
+        let ModelDataset { volume, content, .. } = self.files[files];
+        self.states.push(ClaimState {
             parent,
             content,
             volume,
             image: self.states.last().and_then(|last| last.image),
         });
-        (self.own, self.files[files].fate) = (files, Fate::InUse);
+        (self.own, self.files[files].fate) = (files, DatasetState::InUse);
         self.files[files].shows.push(self.states.len() - 1);
     }
 
     pub(super) fn add_files(&mut self, volume: u32, host: usize, content: u32) -> usize {
-        self.files.push(Files { volume, host, fate: Fate::InUse, content, shows: Vec::new() });
+        self.files.push(ModelDataset { volume, host, fate: DatasetState::InUse, content, shows: Vec::new() });
         self.files.len() - 1
     }
 
-    pub(super) fn can_read(&self, files: &Files) -> bool {
-        files.fate != Fate::Expired && self.lost_host != Some(files.host)
+    pub(super) fn can_read(&self, files: &ModelDataset) -> bool {
+        files.fate != DatasetState::Expired && self.lost_host != Some(files.host)
     }
 
     /// The content of the nearest ancestor of a state that still exists. Without one, that of the last backup until then;
@@ -94,8 +94,8 @@ impl World {
     pub(super) fn expected_content(&self, moment: StateId) -> Option<u32> {
         let volume = self.states[moment].volume;
         let exists = |state: &StateId| {
-            let shows = |files: &Files| {
-                self.can_read(files) && files.fate != Fate::Stray && files.shows.contains(state)
+            let shows = |files: &ModelDataset| {
+                self.can_read(files) && files.fate != DatasetState::Stray && files.shows.contains(state)
             };
             self.backups.iter().any(|backup| backup.state == *state) || self.files.iter().any(shows)
         };

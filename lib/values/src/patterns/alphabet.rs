@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::program::{Instruction, Program};
-use super::sets::{ASCII_WORD, LAST, Set, UNICODE_WORD};
+use super::program::{Instruction, Nfa};
+use super::sets::{ASCII_WORD, CharSet, LAST, UNICODE_WORD};
 
 /// The intervals that are visited to find the equal ones. Beyond it, each interval is a class, which only makes rows wider.
 const VISITS_MAX: usize = 1 << 16;
@@ -20,7 +20,7 @@ pub(super) struct Alphabet {
 
 impl Alphabet {
     /// Also returns the memory that building took.
-    pub(super) fn of(program: &Program) -> (Self, usize) {
+    pub(super) fn of(program: &Nfa) -> (Self, usize) {
         let mut ranges = BTreeSet::new();
         for instruction in &program.code {
             if let Instruction::Range(low, high) = instruction {
@@ -30,9 +30,9 @@ impl Alphabet {
         if program.looks.contains_anchor_line() {
             ranges.extend([b'\n', b'\r'].map(|end| [(end.into(), end.into())]));
         }
-        let ascii_word = program.looks.contains_word().then(|| Set::ascii(ASCII_WORD));
+        let ascii_word = program.looks.contains_word().then(|| CharSet::ascii(ASCII_WORD));
         let unicode_word = program.looks.contains_word_unicode().then(|| &*UNICODE_WORD);
-        let sets = program.sets.iter().chain(&ascii_word).chain(unicode_word).map(Set::ranges);
+        let sets = program.sets.iter().chain(&ascii_word).chain(unicode_word).map(CharSet::ranges);
         let sets: Vec<&[(u32, u32)]> = sets.chain(ranges.iter().map(|range| &range[..])).collect();
 
         let ends = sets.iter().copied().flatten().flat_map(|(low, high)| [*low, high + 1]);

@@ -5,7 +5,7 @@ pub(super) const POLL_STEPS: u64 = 1 << 16;
 
 /// Why a search has no result. The text may match or not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Stopped {
+pub enum SearchStopped {
     /// It needs more steps or memory than its budget has.
     #[error("matching the pattern takes too much work")]
     Exceeded,
@@ -46,7 +46,7 @@ impl MatchBudget<'_> {
 
     /// Spends steps. After the first excess, every call fails.
     #[inline]
-    pub fn spend(&mut self, steps: u64) -> Result<(), Stopped> {
+    pub fn spend(&mut self, steps: u64) -> Result<(), SearchStopped> {
         self.spent = self.spent.saturating_add(steps);
         if self.spent < self.checkpoint { Ok(()) } else { self.check() }
     }
@@ -56,17 +56,17 @@ impl MatchBudget<'_> {
     }
 
     /// Checks the memory that a search is about to hold.
-    pub(super) fn hold(&self, bytes: usize) -> Result<(), Stopped> {
-        if bytes > self.bytes_max { Err(Stopped::Exceeded) } else { Ok(()) }
+    pub(super) fn hold(&self, bytes: usize) -> Result<(), SearchStopped> {
+        if bytes > self.bytes_max { Err(SearchStopped::Exceeded) } else { Ok(()) }
     }
 
     #[cold]
-    fn check(&mut self) -> Result<(), Stopped> {
+    fn check(&mut self) -> Result<(), SearchStopped> {
         if self.spent > self.steps_max {
-            return Err(Stopped::Exceeded);
+            return Err(SearchStopped::Exceeded);
         }
         if self.is_cancelled.is_some_and(|is_cancelled| is_cancelled()) {
-            return Err(Stopped::Cancelled);
+            return Err(SearchStopped::Cancelled);
         }
         self.checkpoint = self.spent.saturating_add(POLL_STEPS).min(self.steps_max);
         Ok(())

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use super::alphabet::Alphabet;
-use super::budget::{MatchBudget, POLL_STEPS, Stopped};
-use super::program::{Instruction, Program, Side, Visited, holds};
+use super::budget::{MatchBudget, POLL_STEPS, SearchStopped};
+use super::program::{Instruction, LookSide, Nfa, VisitedSet, holds};
 
 /// The memory and the work for the automaton that is built with a pattern. A name of DNS or a path of 100 characters fits.
 const TABLE_BYTES_MAX: usize = 48 << 10;
@@ -25,12 +25,18 @@ const MATCH: u32 = u32::MAX - 1;
 const NO_MATCH: u32 = u32::MAX - 2;
 
 /// The first states are those without a match in progress, one for each kind of the preceding character.
-const IDLE: [Side; 6] =
-    [Side::Edge, Side::Other, Side::LineFeed, Side::CarriageReturn, Side::AsciiWord, Side::UnicodeWord];
+const IDLE: [LookSide; 6] = [
+    LookSide::Edge,
+    LookSide::Other,
+    LookSide::LineFeed,
+    LookSide::CarriageReturn,
+    LookSide::AsciiWord,
+    LookSide::UnicodeWord,
+];
 
 /// A row for each state, with the next state for each class and for the end of the text. A state is the offset of its row.
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct TransitionTable {
     entries: Vec<u32>,
     width: usize,
     /// The states below it are idle.
@@ -38,31 +44,31 @@ pub(super) struct Table {
 }
 
 pub(super) struct LazyDfa<'p> {
-    program: &'p Program,
+    program: &'p Nfa,
     alphabet: &'p Alphabet,
-    table: Table,
-    states: Vec<State>,
-    rows: HashMap<State, u32>,
+    table: TransitionTable,
+    states: Vec<DfaState>,
+    rows: HashMap<DfaState, u32>,
     state_bytes: usize,
-    visited: Visited,
+    visited: VisitedSet,
     pending: Vec<u32>,
     next: Vec<u32>,
 }
 
 /// The preceding character, and the instructions in ascending order.
-type State = (Side, Rc<[u32]>);
+type DfaState = (LookSide, Rc<[u32]>);
 
 /// How far a search has come.
-struct Cursor {
+struct DfaCursor {
     state: u32,
     at: usize,
     /// The last offset at which no match was in progress.
     idle_at: usize,
 }
 
-impl Table {
+impl TransitionTable {
     /// Builds all states, if they are few. Also returns the memory that the attempt took.
-    pub(super) fn of(program: &Program, alphabet: &Alphabet) -> (Option<Self>, usize) {
+    pub(super) fn of(program: &Nfa, alphabet: &Alphabet) -> (Option<Self>, usize) {
         let mut budget = MatchBudget::new(TABLE_STEPS_MAX, usize::MAX);
         let mut build = || {
             let mut lazy = LazyDfa::new(program, alphabet, &mut budget).ok()?;
@@ -85,20 +91,20 @@ impl Table {
     /// If the text has a match from `at` on, returns an offset before which none starts. The table is complete.
     pub(super) fn scan(
         &self,
-        program: &Program,
+        program: &Nfa,
         alphabet: &Alphabet,
         text: &str,
         at: usize,
         budget: &mut MatchBudget<'_>,
-    ) -> Result<Option<usize>, Stopped> {
+    ) -> Result<Option<usize>, SearchStopped> {
         let mut cursor = self.start(program, text, at);
         let (entry, _) = self.follow(alphabet, text, &mut cursor, budget)?;
         Ok((entry == MATCH).then_some(cursor.idle_at))
     }
 
-    fn start(&self, program: &Program, text: &str, at: usize) -> Cursor {
+    fn start(&self, program: &Nfa, text: &str, at: usize) -> DfaCursor {
         let before = program.side(text[..at].chars().next_back().map(u32::from));
-        Cursor { state: (before as usize * self.width) as u32, at, idle_at: at }
+        DfaCursor { state: (before as usize * self.width) as u32, at, idle_at: at }
     }
 
     /// Moves the cursor up to an entry that is no state, and returns that entry and its column.
@@ -106,10 +112,10 @@ impl Table {
         &self,
         alphabet: &Alphabet,
         text: &str,
-        cursor: &mut Cursor,
+        cursor: &mut DfaCursor,
         budget: &mut MatchBudget<'_>,
-    ) -> Result<(u32, usize), Stopped> {
-        let Cursor { mut state, mut at, mut idle_at } = *cursor;
+    ) -> Result<(u32, usize), SearchStopped> {
+        let DfaCursor { mut state, mut at, mut idle_at } = *cursor;
         let mut last = None;
         while last.is_none() {
             let (from, until) = (at, text.len().min(at + POLL_STEPS as usize / 16));
@@ -130,34 +136,34 @@ impl Table {
             }
             budget.spend((at - from) as u64 + 4)?;
         }
-        *cursor = Cursor { state, at, idle_at };
+        *cursor = DfaCursor { state, at, idle_at };
         Ok(last.expect("the loop has ended"))
     }
 }
 
 impl<'p> LazyDfa<'p> {
     pub(super) fn new(
-        program: &'p Program,
+        program: &'p Nfa,
         alphabet: &'p Alphabet,
         budget: &mut MatchBudget<'_>,
-    ) -> Result<Self, Stopped> {
-        budget.spend(Visited::steps(program))?;
-        let table = Table { entries: Vec::new(), width: alphabet.examples.len() + 1, idle_end: 0 };
+    ) -> Result<Self, SearchStopped> {
+        budget.spend(VisitedSet::steps(program))?;
+        let table = TransitionTable { entries: Vec::new(), width: alphabet.examples.len() + 1, idle_end: 0 };
         let (states, rows, pending, next) = Default::default();
-        let visited = Visited::new(program);
+        let visited = VisitedSet::new(program);
         let mut lazy =
             Self { program, alphabet, table, states, rows, state_bytes: 0, visited, pending, next };
         lazy.reset(budget)?;
         Ok(lazy)
     }
 
-    /// Like [`Table::scan`].
+    /// Like [`TransitionTable::scan`].
     pub(super) fn scan(
         &mut self,
         text: &str,
         at: usize,
         budget: &mut MatchBudget<'_>,
-    ) -> Result<Option<usize>, Stopped> {
+    ) -> Result<Option<usize>, SearchStopped> {
         let mut cursor = self.table.start(self.program, text, at);
         loop {
             let (entry, column) = self.table.follow(self.alphabet, text, &mut cursor, budget)?;
@@ -175,7 +181,7 @@ impl<'p> LazyDfa<'p> {
     }
 
     /// Drops all states but the idle ones.
-    fn reset(&mut self, budget: &mut MatchBudget<'_>) -> Result<(), Stopped> {
+    fn reset(&mut self, budget: &mut MatchBudget<'_>) -> Result<(), SearchStopped> {
         self.table.entries.clear();
         self.states.clear();
         self.rows.clear();
@@ -191,7 +197,7 @@ impl<'p> LazyDfa<'p> {
     }
 
     /// Computes an entry of the table.
-    fn fill(&mut self, state: u32, column: usize, budget: &mut MatchBudget<'_>) -> Result<(), Stopped> {
+    fn fill(&mut self, state: u32, column: usize, budget: &mut MatchBudget<'_>) -> Result<(), SearchStopped> {
         let letter = self.alphabet.examples.get(column).copied();
         let after = self.program.side(letter);
         let has_match = self.advance(state, letter, after);
@@ -210,7 +216,7 @@ impl<'p> LazyDfa<'p> {
     }
 
     /// Collects in `next` the instructions after a character, or returns true if a match ends before it.
-    fn advance(&mut self, state: u32, letter: Option<u32>, after: Side) -> bool {
+    fn advance(&mut self, state: u32, letter: Option<u32>, after: LookSide) -> bool {
         let (before, present) = &self.states[state as usize / self.table.width];
         self.next.clear();
         self.pending.clear();
@@ -235,7 +241,7 @@ impl<'p> LazyDfa<'p> {
     }
 
     /// Finds or adds the row of a state.
-    fn row(&mut self, state: State, budget: &mut MatchBudget<'_>) -> Result<u32, Stopped> {
+    fn row(&mut self, state: DfaState, budget: &mut MatchBudget<'_>) -> Result<u32, SearchStopped> {
         budget.spend(STATE_STEPS)?;
         if let Some(row) = self.rows.get(&state) {
             return Ok(*row);

@@ -1,6 +1,6 @@
 //! The errors of compiling a pattern.
 
-use crate::compilation::Exhausted;
+use crate::compilation::CompileBudgetExhausted;
 
 /// Why a source cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -13,5 +13,5 @@ pub enum PatternError {
     TooLarge,
     /// The patterns of the object exceed their limit.
     #[error(transparent)]
-    Exhausted(#[from] Exhausted),
+    Exhausted(#[from] CompileBudgetExhausted),
 }

@@ -8,8 +8,8 @@
 use regex_syntax::hir::Look;
 
 use super::error::PatternError;
-use super::program::Builder;
-use super::sets::{ASCII_WORD, LAST, Set};
+use super::program::NfaBuilder;
+use super::sets::{ASCII_WORD, CharSet, LAST};
 
 /// The greatest number in `{n,m}`.
 const REPEAT_MAX: u32 = 1000;
@@ -36,33 +36,33 @@ const POSIX_CLASSES: [(&str, &[(u8, u8)]); 14] = [
     ("xdigit", &[(b'0', b'9'), (b'A', b'F'), (b'a', b'f')]),
 ];
 
-type Outcome<T = ()> = Result<T, PatternError>;
+type ParseResult<T = ()> = Result<T, PatternError>;
 
-struct Parser<'s, 'b> {
+struct GoParser<'s, 'b> {
     source: &'s str,
     rest: &'s str,
-    builder: &'b mut Builder,
-    flags: Flags,
+    builder: &'b mut NfaBuilder,
+    flags: PatternFlags,
     /// The flags outside of each open group.
-    outer: Vec<Flags>,
+    outer: Vec<PatternFlags>,
     /// Whether `rest` may contain `:]`. Without it, each `[:` would search the whole source.
     may_have_posix_class: bool,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Flags {
+struct PatternFlags {
     ignores_case: bool,
     is_multiline: bool,
     dot_matches_line_feed: bool,
     is_lazy: bool,
 }
 
-pub(super) fn read(source: &str, builder: &mut Builder) -> Outcome {
+pub(super) fn read(source: &str, builder: &mut NfaBuilder) -> ParseResult {
     // Empty groups and flags add no instruction.
     builder.spend(source.len())?;
-    let flags = Flags::default();
+    let flags = PatternFlags::default();
     let mut parser =
-        Parser { source, rest: source, builder, flags, outer: Vec::new(), may_have_posix_class: true };
+        GoParser { source, rest: source, builder, flags, outer: Vec::new(), may_have_posix_class: true };
     // The source from the preceding part on, if that part is a repetition.
     let mut repeated = None;
     while !parser.rest.is_empty() {
@@ -82,7 +82,7 @@ fn error(what: &str, part: &str) -> PatternError {
     PatternError::Syntax(format!("{what}: `{part}`"))
 }
 
-impl<'s> Parser<'s, '_> {
+impl<'s> GoParser<'s, '_> {
     fn next(&mut self) -> Option<char> {
         let letter = self.rest.chars().next()?;
         self.rest = &self.rest[letter.len_utf8()..];
@@ -99,7 +99,7 @@ impl<'s> Parser<'s, '_> {
     }
 
     /// Reads the operator of a repetition. Braces that have another form than `{2}`, `{2,}` or `{2,5}` are literals.
-    fn counts(&mut self) -> Outcome<Option<(u32, Option<u32>)>> {
+    fn counts(&mut self) -> ParseResult<Option<(u32, Option<u32>)>> {
         let begin = self.rest;
         let counts = match self.next() {
             Some('*') => Some((0, None)),
@@ -134,7 +134,13 @@ impl<'s> Parser<'s, '_> {
         is_number.then(|| digits.parse().unwrap_or(u32::MAX))
     }
 
-    fn repeat(&mut self, least: u32, most: Option<u32>, begin: &'s str, earlier: Option<&'s str>) -> Outcome {
+    fn repeat(
+        &mut self,
+        least: u32,
+        most: Option<u32>,
+        begin: &'s str,
+        earlier: Option<&'s str>,
+    ) -> ParseResult {
         let is_greedy = self.take("?") == self.flags.is_lazy;
         if let Some(earlier) = earlier {
             return Err(error("invalid nested repetition operator", self.since(earlier)));
@@ -146,7 +152,7 @@ impl<'s> Parser<'s, '_> {
     }
 
     /// Reads anything but a repetition.
-    fn part(&mut self) -> Outcome {
+    fn part(&mut self) -> ParseResult {
         let begin = self.rest;
         match self.next().expect("the source has not ended") {
             '(' => self.open(begin),
@@ -157,8 +163,8 @@ impl<'s> Parser<'s, '_> {
             '|' => self.builder.alternate(),
             '^' => self.builder.look(if self.flags.is_multiline { Look::StartLF } else { Look::Start }),
             '$' => self.builder.look(if self.flags.is_multiline { Look::EndLF } else { Look::End }),
-            '.' if self.flags.dot_matches_line_feed => self.builder.set(Set::new(vec![(0, LAST)])),
-            '.' => self.builder.set(Set::ascii(&[(b'\n', b'\n')]).negated()),
+            '.' if self.flags.dot_matches_line_feed => self.builder.set(CharSet::new(vec![(0, LAST)])),
+            '.' => self.builder.set(CharSet::ascii(&[(b'\n', b'\n')]).negated()),
             '[' => self.brackets(begin),
             '\\' if self.take("A") => self.builder.look(Look::Start),
             '\\' if self.take("z") => self.builder.look(Look::End),
@@ -179,15 +185,15 @@ impl<'s> Parser<'s, '_> {
         }
     }
 
-    fn literal(&mut self, code: u32) -> Outcome {
+    fn literal(&mut self, code: u32) -> ParseResult {
         if !self.flags.ignores_case {
             return self.builder.letter(code);
         }
-        self.builder.set(Set::new(vec![(code, code)]).in_any_case().0)
+        self.builder.set(CharSet::new(vec![(code, code)]).in_any_case().0)
     }
 
     /// Reads the start of a group, or flags.
-    fn open(&mut self, begin: &'s str) -> Outcome {
+    fn open(&mut self, begin: &'s str) -> ParseResult {
         let outer = self.flags;
         let name = self.rest.strip_prefix("?P<").or_else(|| self.rest.strip_prefix("?<"));
         if let Some(name) = name.filter(|name| !name.is_empty()) {
@@ -204,7 +210,7 @@ impl<'s> Parser<'s, '_> {
     }
 
     /// Reads flags such as `i-s`, and returns the `:` or `)` after them.
-    fn read_flags(&mut self, begin: &'s str) -> Outcome<char> {
+    fn read_flags(&mut self, begin: &'s str) -> ParseResult<char> {
         let (mut is_set, mut needs_flag) = (true, false);
         loop {
             let letter = self.next();
@@ -222,7 +228,7 @@ impl<'s> Parser<'s, '_> {
     }
 
     /// Reads the rest of a set such as `[^a-z\d]`.
-    fn brackets(&mut self, begin: &'s str) -> Outcome {
+    fn brackets(&mut self, begin: &'s str) -> ParseResult {
         let is_negated = self.take("^");
         let (mut letters, mut classes) = (Vec::new(), Vec::new());
         // A bracket at the start stands for itself.
@@ -242,13 +248,13 @@ impl<'s> Parser<'s, '_> {
             self.builder.spend(RANGE_BYTES)?;
             letters.push((low, high));
         }
-        classes.extend_from_slice(self.with_flags(Set::new(letters), false)?.ranges());
-        let set = Set::new(classes);
+        classes.extend_from_slice(self.with_flags(CharSet::new(letters), false)?.ranges());
+        let set = CharSet::new(classes);
         self.builder.set(if is_negated { set.negated() } else { set })
     }
 
     /// Reads `[:alpha:]` or `[:^alpha:]`.
-    fn posix_class(&mut self) -> Outcome<Option<Set>> {
+    fn posix_class(&mut self) -> ParseResult<Option<CharSet>> {
         let begin = self.rest;
         let Some(inner) = begin.strip_prefix("[:").filter(|_| self.may_have_posix_class) else {
             return Ok(None);
@@ -261,11 +267,11 @@ impl<'s> Parser<'s, '_> {
         let plain = name.strip_prefix('^');
         let known = POSIX_CLASSES.iter().find(|(known, _)| *known == plain.unwrap_or(name));
         let (_, ranges) = known.ok_or_else(|| error("invalid character class range", self.since(begin)))?;
-        self.with_flags(Set::ascii(ranges), plain.is_some()).map(Some)
+        self.with_flags(CharSet::ascii(ranges), plain.is_some()).map(Some)
     }
 
     /// Reads `\d`, `\s`, `\w`, `\p{Greek}` or one of their opposites.
-    fn escaped_class(&mut self) -> Outcome<Option<Set>> {
+    fn escaped_class(&mut self) -> ParseResult<Option<CharSet>> {
         let begin = self.rest;
         let [b'\\', kind @ (b'd' | b'D' | b's' | b'S' | b'w' | b'W' | b'p' | b'P'), ..] = begin.as_bytes()
         else {
@@ -274,9 +280,9 @@ impl<'s> Parser<'s, '_> {
         self.rest = &begin[2..];
         let mut is_negated = kind.is_ascii_uppercase();
         let set = match kind.to_ascii_lowercase() {
-            b'd' => Set::ascii(DIGIT),
-            b's' => Set::ascii(&[(b'\t', b'\n'), (0x0c, b'\r'), (b' ', b' ')]),
-            b'w' => Set::ascii(ASCII_WORD),
+            b'd' => CharSet::ascii(DIGIT),
+            b's' => CharSet::ascii(&[(b'\t', b'\n'), (0x0c, b'\r'), (b' ', b' ')]),
+            b'w' => CharSet::ascii(ASCII_WORD),
             _ => {
                 let name = if self.take("{") {
                     let parts = self.rest.split_once('}');
@@ -289,7 +295,7 @@ impl<'s> Parser<'s, '_> {
                 };
                 is_negated ^= name.starts_with('^');
                 self.builder.spend(LOOKUP_BYTES)?;
-                Set::named(name.strip_prefix('^').unwrap_or(name))
+                CharSet::named(name.strip_prefix('^').unwrap_or(name))
                     .ok_or_else(|| error("invalid character class range", self.since(begin)))?
             }
         };
@@ -297,14 +303,14 @@ impl<'s> Parser<'s, '_> {
     }
 
     /// The other cases are added before a set is negated: `(?i)\W` does not match the Kelvin sign, because `(?i)\w` does.
-    fn with_flags(&mut self, set: Set, is_negated: bool) -> Outcome<Set> {
+    fn with_flags(&mut self, set: CharSet, is_negated: bool) -> ParseResult<CharSet> {
         let (set, pairs) = if self.flags.ignores_case { set.in_any_case() } else { (set, 0) };
         self.builder.spend(size_of_val(set.ranges()) + pairs * 2)?;
         Ok(if is_negated { set.negated() } else { set })
     }
 
     /// Reads one character, which may be escaped. The source can only have ended inside of the brackets at `brackets`.
-    fn letter(&mut self, brackets: &str) -> Outcome<u32> {
+    fn letter(&mut self, brackets: &str) -> ParseResult<u32> {
         let begin = self.rest;
         match self.next().ok_or_else(|| error("missing closing ]", brackets))? {
             '\\' => {}

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use regex_syntax::hir::{Look, LookSet};
 
 use super::error::PatternError;
-use super::sets::{Set, UNICODE_WORD};
+use super::sets::{CharSet, UNICODE_WORD};
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Instruction {
@@ -27,9 +27,9 @@ pub(super) enum Instruction {
 }
 
 #[derive(Debug)]
-pub(super) struct Program {
+pub(super) struct Nfa {
     pub(super) code: Vec<Instruction>,
-    pub(super) sets: Vec<Set>,
+    pub(super) sets: Vec<CharSet>,
     pub(super) looks: LookSet,
     pub(super) slots: usize,
     /// Whether a match can only start at the start of the text.
@@ -38,7 +38,7 @@ pub(super) struct Program {
 
 /// What a [`Look`] needs to know about the character on one side of a position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Side {
+pub(super) enum LookSide {
     /// The text starts or ends here.
     Edge,
     Other,
@@ -49,19 +49,19 @@ pub(super) enum Side {
 }
 
 /// Receives the parts of a pattern from left to right.
-pub(super) struct Builder {
+pub(super) struct NfaBuilder {
     code: Vec<Instruction>,
-    sets: BTreeMap<Set, u32>,
+    sets: BTreeMap<CharSet, u32>,
     /// The innermost open group, which is at first the whole pattern, and those around it.
-    group: Group,
-    outer: Vec<Group>,
+    group: OpenGroup,
+    outer: Vec<OpenGroup>,
     slots: usize,
     bytes: usize,
     bytes_max: usize,
 }
 
 #[derive(Default)]
-struct Group {
+struct OpenGroup {
     start: usize,
     number: Option<u32>,
     /// The jumps at the ends of the finished alternatives, and whether one of these matches the empty text.
@@ -71,22 +71,22 @@ struct Group {
     /// Whether the parts of this alternative before `last` read at least one character.
     has_read: bool,
     /// What a repetition would apply to.
-    last: Option<Part>,
+    last: Option<NfaFragment>,
 }
 
 #[derive(Clone, Copy)]
-struct Part {
+struct NfaFragment {
     start: usize,
     may_be_empty: bool,
 }
 
 /// The instructions that a search has visited at one position.
-pub(super) struct Visited {
+pub(super) struct VisitedSet {
     bits: Vec<u64>,
     list: Vec<u32>,
 }
 
-impl Program {
+impl Nfa {
     /// Whether an instruction reads this character.
     #[inline]
     pub(super) fn reads(&self, instruction: Instruction, code: u32) -> bool {
@@ -99,21 +99,21 @@ impl Program {
 
     /// Tells only the differences that this program looks at, so that a deterministic automaton has no needless states.
     #[inline]
-    pub(super) fn side(&self, code: Option<u32>) -> Side {
-        let Some(code) = code else { return Side::Edge };
+    pub(super) fn side(&self, code: Option<u32>) -> LookSide {
+        let Some(code) = code else { return LookSide::Edge };
         match u8::try_from(code) {
-            Ok(b'\n') if self.looks.contains_anchor_line() => Side::LineFeed,
-            Ok(b'\r') if self.looks.contains_anchor_line() => Side::CarriageReturn,
-            _ if !self.looks.contains_word() => Side::Other,
-            Ok(b'0'..=b'9' | b'A'..=b'Z' | b'_' | b'a'..=b'z') => Side::AsciiWord,
-            _ if self.looks.contains_word_unicode() && UNICODE_WORD.contains(code) => Side::UnicodeWord,
-            _ => Side::Other,
+            Ok(b'\n') if self.looks.contains_anchor_line() => LookSide::LineFeed,
+            Ok(b'\r') if self.looks.contains_anchor_line() => LookSide::CarriageReturn,
+            _ if !self.looks.contains_word() => LookSide::Other,
+            Ok(b'0'..=b'9' | b'A'..=b'Z' | b'_' | b'a'..=b'z') => LookSide::AsciiWord,
+            _ if self.looks.contains_word_unicode() && UNICODE_WORD.contains(code) => LookSide::UnicodeWord,
+            _ => LookSide::Other,
         }
     }
 
     /// Whether a path from the start reaches a character or the end without passing the start of the text.
     fn may_start_later(&self) -> bool {
-        let (mut visited, mut pending) = (Visited::new(self), vec![0]);
+        let (mut visited, mut pending) = (VisitedSet::new(self), vec![0]);
         while let Some(at) = pending.pop() {
             match self.code[at as usize] {
                 _ if !visited.insert(at) => {}
@@ -131,8 +131,8 @@ impl Program {
 }
 
 /// Whether a position between two characters is what a [`Look`] requires.
-pub(super) fn holds(look: Look, before: Side, after: Side) -> bool {
-    use Side::{AsciiWord, CarriageReturn, Edge, LineFeed, UnicodeWord};
+pub(super) fn holds(look: Look, before: LookSide, after: LookSide) -> bool {
+    use LookSide::{AsciiWord, CarriageReturn, Edge, LineFeed, UnicodeWord};
     let is_unicode = LookSet::singleton(look).contains_word_unicode();
     let [word_before, word_after] =
         [before, after].map(|side| side == AsciiWord || (is_unicode && side == UnicodeWord));
@@ -153,10 +153,10 @@ pub(super) fn holds(look: Look, before: Side, after: Side) -> bool {
     }
 }
 
-impl Builder {
+impl NfaBuilder {
     pub(super) fn new(bytes_max: usize) -> Self {
         let (code, sets, outer) = Default::default();
-        Self { code, sets, group: Group::default(), outer, slots: 2, bytes: 0, bytes_max }
+        Self { code, sets, group: OpenGroup::default(), outer, slots: 2, bytes: 0, bytes_max }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -173,12 +173,12 @@ impl Builder {
         self.part(Instruction::Range(code, code), false)
     }
 
-    pub(super) fn set(&mut self, set: Set) -> Result<(), PatternError> {
+    pub(super) fn set(&mut self, set: CharSet) -> Result<(), PatternError> {
         if let [(low, high)] = set.ranges() {
             return self.part(Instruction::Range(*low, *high), false);
         }
         if !self.sets.contains_key(&set) {
-            self.spend(size_of_val(set.ranges()) + 2 * size_of::<(Set, u32)>())?;
+            self.spend(size_of_val(set.ranges()) + 2 * size_of::<(CharSet, u32)>())?;
         }
         let count = self.sets.len() as u32;
         let index = *self.sets.entry(set).or_insert(count);
@@ -192,14 +192,14 @@ impl Builder {
     /// Opens a group. With a number, it records what it has matched.
     pub(super) fn open(&mut self, number: Option<u32>) -> Result<(), PatternError> {
         if self.outer.len() == self.outer.capacity() {
-            self.spend(self.outer.len().max(4) * size_of::<Group>())?;
+            self.spend(self.outer.len().max(4) * size_of::<OpenGroup>())?;
         }
         let start = self.code.len();
         if let Some(number) = number {
             self.slots = self.slots.max(2 * number as usize + 2);
             self.push(Instruction::Save(2 * number))?;
         }
-        let inner = Group { start, number, alternative_start: self.code.len(), ..Group::default() };
+        let inner = OpenGroup { start, number, alternative_start: self.code.len(), ..OpenGroup::default() };
         self.outer.push(std::mem::replace(&mut self.group, inner));
         Ok(())
     }
@@ -224,7 +224,7 @@ impl Builder {
         if let Some(number) = inner.number {
             self.push(Instruction::Save(2 * number + 1))?;
         }
-        self.group.append(Part { start: inner.start, may_be_empty: inner.may_be_empty() });
+        self.group.append(NfaFragment { start: inner.start, may_be_empty: inner.may_be_empty() });
         Ok(())
     }
 
@@ -240,7 +240,7 @@ impl Builder {
         is_greedy: bool,
     ) -> Result<(), PatternError> {
         let part = self.group.last.expect("there is a part to repeat");
-        self.group.last = Some(Part { may_be_empty: part.may_be_empty || least == 0, ..part });
+        self.group.last = Some(NfaFragment { may_be_empty: part.may_be_empty || least == 0, ..part });
         let length = self.code.len() - part.start;
         if length == 0 {
             return Ok(());
@@ -279,7 +279,7 @@ impl Builder {
     }
 
     /// The caller has closed all groups.
-    pub(super) fn finish(mut self) -> Program {
+    pub(super) fn finish(mut self) -> Nfa {
         self.join_alternatives();
         self.code.reserve_exact(1);
         self.code.push(Instruction::Match);
@@ -291,13 +291,13 @@ impl Builder {
             _ => looks,
         });
         let sets = sets.into_iter().map(|(set, _)| set).collect();
-        let mut program = Program { code: self.code, sets, looks, slots: self.slots, is_anchored: false };
+        let mut program = Nfa { code: self.code, sets, looks, slots: self.slots, is_anchored: false };
         program.is_anchored = !program.may_start_later();
         program
     }
 
     fn part(&mut self, instruction: Instruction, may_be_empty: bool) -> Result<(), PatternError> {
-        self.group.append(Part { start: self.code.len(), may_be_empty });
+        self.group.append(NfaFragment { start: self.code.len(), may_be_empty });
         self.push(instruction)
     }
 
@@ -314,8 +314,8 @@ impl Builder {
     }
 }
 
-impl Group {
-    fn append(&mut self, part: Part) {
+impl OpenGroup {
+    fn append(&mut self, part: NfaFragment) {
         self.has_read |= self.last.replace(part).is_some_and(|last| !last.may_be_empty);
     }
 
@@ -324,13 +324,13 @@ impl Group {
     }
 }
 
-impl Visited {
-    pub(super) fn new(program: &Program) -> Self {
+impl VisitedSet {
+    pub(super) fn new(program: &Nfa) -> Self {
         Self { bits: vec![0; program.code.len().div_ceil(64)], list: Vec::new() }
     }
 
-    /// The steps that [`Visited::new`] and the first allocations of a search take.
-    pub(super) fn steps(program: &Program) -> u64 {
+    /// The steps that [`VisitedSet::new`] and the first allocations of a search take.
+    pub(super) fn steps(program: &Nfa) -> u64 {
         32 + program.code.len() as u64 / 256
     }
 

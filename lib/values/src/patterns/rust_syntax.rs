@@ -3,14 +3,14 @@
 use regex_syntax::hir::{self, Hir, HirKind, Visitor};
 
 use super::error::PatternError;
-use super::program::Builder;
-use super::sets::Set;
+use super::program::NfaBuilder;
+use super::sets::CharSet;
 
 /// The memory that parsing one pattern may take. The parser has no limit of its own.
 const PARSED_BYTES_MAX: usize = 16 << 20;
 
 /// Also returns the memory that parsing took.
-pub(super) fn read(source: &str, builder: &mut Builder) -> (usize, Result<(), PatternError>) {
+pub(super) fn read(source: &str, builder: &mut NfaBuilder) -> (usize, Result<(), PatternError>) {
     let parsed = parsed_bytes(source);
     if parsed > PARSED_BYTES_MAX {
         return (0, Err(PatternError::TooLarge));
@@ -37,7 +37,7 @@ fn parsed_bytes(source: &str) -> usize {
     source.len() * 256 + categories * (16 << 10) + words * (8 << 10) + folded * (512 << 10)
 }
 
-impl Visitor for &mut Builder {
+impl Visitor for &mut NfaBuilder {
     type Output = ();
     type Err = PatternError;
 
@@ -52,7 +52,7 @@ impl Visitor for &mut Builder {
             HirKind::Literal(literal) => {
                 String::from_utf8_lossy(&literal.0).chars().try_for_each(|letter| self.letter(letter.into()))
             }
-            HirKind::Class(class) => self.set(Set::of(class)),
+            HirKind::Class(class) => self.set(CharSet::of(class)),
             HirKind::Look(look) => self.look(*look),
             HirKind::Capture(group) => self.open(Some(group.index)),
             HirKind::Repetition(_) | HirKind::Alternation(_) => self.open(None),

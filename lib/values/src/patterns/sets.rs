@@ -9,14 +9,14 @@ pub(super) const LAST: u32 = char::MAX as u32;
 pub(super) const ASCII_WORD: &[(u8, u8)] = &[(b'0', b'9'), (b'A', b'Z'), (b'_', b'_'), (b'a', b'z')];
 
 /// The characters of words in all scripts.
-pub(super) static UNICODE_WORD: LazyLock<Set> =
-    LazyLock::new(|| Set::parsed(r"\w").expect("the feature unicode is enabled"));
+pub(super) static UNICODE_WORD: LazyLock<CharSet> =
+    LazyLock::new(|| CharSet::parsed(r"\w").expect("the feature unicode is enabled"));
 
 /// Each character with each one that differs from it only in case, in ascending order. The crate would look up every character of
 /// a range, which takes milliseconds for a wide one.
 static CASE_PAIRS: LazyLock<Vec<(u32, u32)>> = LazyLock::new(|| {
     let cased =
-        Set::parsed(r"[\p{Cased}\p{Changes_When_Casemapped}]").expect("the feature unicode is enabled");
+        CharSet::parsed(r"[\p{Cased}\p{Changes_When_Casemapped}]").expect("the feature unicode is enabled");
     let mut pairs = Vec::new();
     for letter in cased.0.iter().flat_map(|(low, high)| *low..=*high).filter_map(char::from_u32) {
         let mut class = ClassUnicode::new([ClassUnicodeRange::new(letter, letter)]);
@@ -29,9 +29,9 @@ static CASE_PAIRS: LazyLock<Vec<(u32, u32)>> = LazyLock::new(|| {
 
 /// Ascending ranges of code points that do not touch each other. Both ends belong to a range.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Set(Vec<(u32, u32)>);
+pub(super) struct CharSet(Vec<(u32, u32)>);
 
-impl Set {
+impl CharSet {
     pub(super) fn new(mut ranges: Vec<(u32, u32)>) -> Self {
         ranges.sort();
         ranges.dedup_by(|next, kept| {

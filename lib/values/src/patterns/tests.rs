@@ -9,7 +9,7 @@ fn ample() -> MatchBudget<'static> {
 }
 
 /// All matches. The table, the lazy automaton and the simulation must agree.
-fn found<'t>(syntax: Syntax, source: &str, text: &'t str) -> Vec<&'t str> {
+fn found<'t>(syntax: PatternSyntax, source: &str, text: &'t str) -> Vec<&'t str> {
     let (full, plain) =
         (syntax.compile(source).expect(source), syntax.compile_plain(source).0.expect(source));
     let [all, others] = [&*full, &plain].map(|pattern| {
@@ -38,8 +38,9 @@ fn irregular(length: usize) -> String {
 
 #[test]
 fn patterns_have_the_meaning_that_they_have_in_go() {
-    let check =
-        |source, text, expected: &[&str]| assert_eq!(found(Syntax::Go, source, text), expected, "{source}");
+    let check = |source, text, expected: &[&str]| {
+        assert_eq!(found(PatternSyntax::Go, source, text), expected, "{source}")
+    };
     check(r"\d+|\w+", "١2 été", &["2", "t"]);
     check(r"\s", "\u{b}\u{a0}\t", &["\t"]);
     check(r"\b.", "éa b", &["a", " ", "b"]);
@@ -87,7 +88,7 @@ fn malformed_patterns_get_the_errors_of_go() {
         ("a{1001}", "invalid repeat count: `{1001}`"),
         ("a{2,1}", "invalid repeat count: `{2,1}`"),
     ] {
-        assert_eq!(Syntax::Go.check(source), Err(PatternError::Syntax(expected.to_owned())));
+        assert_eq!(PatternSyntax::Go.check(source), Err(PatternError::Syntax(expected.to_owned())));
     }
 }
 
@@ -99,10 +100,10 @@ fn published_patterns_with_repeated_categories_are_small_and_checked() {
         (r"^[\p{L}\p{M}\p{S}\p{N}\p{P}]{1,1000}$", 1000),
         (r"(?i)^\P{C}{0,1000}$", 1000),
     ] {
-        assert!(Syntax::Go.compile(source).expect(source).bytes < 128 << 10, "{source}");
-        assert_eq!(found(Syntax::Go, source, &"漢".repeat(most)).len(), 1, "{source}");
-        assert!(found(Syntax::Go, source, &"漢".repeat(most + 1)).is_empty(), "{source}");
-        assert!(found(Syntax::Go, source, "a\u{1}").is_empty(), "{source}");
+        assert!(PatternSyntax::Go.compile(source).expect(source).bytes < 128 << 10, "{source}");
+        assert_eq!(found(PatternSyntax::Go, source, &"漢".repeat(most)).len(), 1, "{source}");
+        assert!(found(PatternSyntax::Go, source, &"漢".repeat(most + 1)).is_empty(), "{source}");
+        assert!(found(PatternSyntax::Go, source, "a\u{1}").is_empty(), "{source}");
     }
 }
 
@@ -113,7 +114,7 @@ fn deep_patterns_need_no_stack() {
             [("(", ")", 999), ("(b|", ")", 499), ("(?:", ")+", 999), ("(?:", ")", 20_000)]
         {
             let source = [&open.repeat(depth), "a", &close.repeat(depth)].concat();
-            assert_eq!(found(Syntax::Go, &source, "xa"), ["a"]);
+            assert_eq!(found(PatternSyntax::Go, &source, "xa"), ["a"]);
         }
     };
     std::thread::Builder::new().stack_size(64 << 10).spawn(run).unwrap().join().unwrap();
@@ -122,8 +123,9 @@ fn deep_patterns_need_no_stack() {
 #[test]
 fn patterns_have_the_meaning_that_they_have_in_the_crate() {
     let long = "a".repeat(2000);
-    let check =
-        |source, text, expected: &[&str]| assert_eq!(found(Syntax::Rust, source, text), expected, "{source}");
+    let check = |source, text, expected: &[&str]| {
+        assert_eq!(found(PatternSyntax::Rust, source, text), expected, "{source}")
+    };
     check(r"\b\w+\b", "été, ١", &["été", "١"]);
     check(r"\<.|.\>", "ébc", &["é", "c"]);
     check(r"(?Rm)^.*$", "a\r\nb", &["a", "b"]);
@@ -143,7 +145,7 @@ fn an_ordinary_pattern_takes_one_step_for_each_byte() {
         [r"^[a-z]+$", r"^([A-Za-z0-9+/]{4})*={0,2}$", r"^[\p{L}\p{N} ]*$", r"\d{3}-\d{4}", r"x.{30}y"]
     {
         let mut budget = MatchBudget::new(text.len() as u64 + 5000, 64 << 10);
-        assert!(Syntax::Go.compile(source).unwrap().matches(&text, &mut budget).is_ok(), "{source}");
+        assert!(PatternSyntax::Go.compile(source).unwrap().matches(&text, &mut budget).is_ok(), "{source}");
     }
 }
 
@@ -151,9 +153,9 @@ fn an_ordinary_pattern_takes_one_step_for_each_byte() {
 fn a_costly_search_ends_at_its_budget_and_can_be_repeated() {
     let (pattern, text) = (compile("^.*a.{1000}c").unwrap(), irregular(3000));
     let mut small = MatchBudget::new(100_000, 1 << 20);
-    assert_eq!(pattern.matches(&text, &mut small), Err(Stopped::Exceeded));
+    assert_eq!(pattern.matches(&text, &mut small), Err(SearchStopped::Exceeded));
     assert!(small.spent() < 110_000);
-    assert_eq!(pattern.matches("", &mut small), Err(Stopped::Exceeded), "the budget stays exceeded");
+    assert_eq!(pattern.matches("", &mut small), Err(SearchStopped::Exceeded), "the budget stays exceeded");
     let steps = [0, 1].map(|_| {
         // With this memory, the automaton drops its states many times.
         let mut large = MatchBudget::new(u64::MAX, 256 << 10);
@@ -169,7 +171,7 @@ fn a_search_ends_when_it_is_cancelled() {
     let is_cancelled = || polls.fetch_add(1, Ordering::Relaxed) >= 3;
     let mut budget = ample().cancelled_by(&is_cancelled);
     let result = compile("^.*a.{1000}c").unwrap().matches(&irregular(30_000), &mut budget);
-    assert_eq!(result, Err(Stopped::Cancelled));
+    assert_eq!(result, Err(SearchStopped::Cancelled));
     assert!(budget.spent() < 4 * budget::POLL_STEPS);
 }
 
@@ -181,15 +183,15 @@ fn groups_have_a_limit_of_memory() {
     let long = format!("/x{}", "a".repeat(200));
     assert_eq!(
         pattern.groups(&long, &mut MatchBudget::new(u64::MAX, 2 << 20)).err(),
-        Some(Stopped::Exceeded)
+        Some(SearchStopped::Exceeded)
     );
 }
 
 #[test]
 fn finding_all_matches_counts_each_pass_over_the_text() {
-    let pattern = Syntax::Go.compile("a*b|a").unwrap();
+    let pattern = PatternSyntax::Go.compile("a*b|a").unwrap();
     let mut budget = MatchBudget::new(1_000_000, 1 << 20);
-    assert_eq!(pattern.find_each(&"a".repeat(10_000), &mut budget, |_| true), Err(Stopped::Exceeded));
+    assert_eq!(pattern.find_each(&"a".repeat(10_000), &mut budget, |_| true), Err(SearchStopped::Exceeded));
 }
 
 #[test]
@@ -197,9 +199,9 @@ fn a_source_is_shared_as_long_as_it_is_used() {
     let first = compile("^a{7}$").unwrap();
     (0..5000).for_each(|number| check(&number.to_string()).unwrap());
     assert!(Arc::ptr_eq(&first, &compile("^a{7}$").unwrap()), "other sources do not displace it");
-    assert!(!Arc::ptr_eq(&first, &Syntax::Go.compile("^a{7}$").unwrap()));
+    assert!(!Arc::ptr_eq(&first, &PatternSyntax::Go.compile("^a{7}$").unwrap()));
     drop(first);
-    assert!(!shared().contains_key(&(Syntax::Rust, "^a{7}$".into())));
+    assert!(!shared().contains_key(&(PatternSyntax::Rust, "^a{7}$".into())));
 }
 
 #[test]
@@ -208,10 +210,10 @@ fn one_pattern_has_a_limit() {
     for source in ["a{1000}{1000}", "((a{4000000000}){4000000000})", &"a".repeat(70_000), &folded] {
         assert_eq!(check(source), Err(PatternError::TooLarge));
     }
-    assert_eq!(Syntax::Go.check(&"a{1000}".repeat(600)), Ok(()));
+    assert_eq!(PatternSyntax::Go.check(&"a{1000}".repeat(600)), Ok(()));
     let deep = ["(".repeat(10_000), "a".repeat(10_000), ")*".repeat(10_000)].concat();
     for source in ["a{1000}".repeat(800), r"\pL".repeat(2000), "(".repeat(1 << 20), deep] {
-        assert_eq!(Syntax::Go.check(&source), Err(PatternError::TooLarge));
+        assert_eq!(PatternSyntax::Go.check(&source), Err(PatternError::TooLarge));
     }
 }
 

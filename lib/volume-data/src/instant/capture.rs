@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::failure::{Context as _, Error, Result};
-use crate::jobs::{Scratch, Source};
+use crate::failure::{ErrorContext as _, Result, WorkerError};
+use crate::jobs::{ScratchSpace, SourceVolume};
 use crate::link::lock;
-use crate::tree::{Contents, Entry, Root};
+use crate::tree::{FileContents, FileEntry, TreeRoot};
 
 /// A smaller file is copied faster than a file is created and the original is synced.
 const CLONE_BYTES_MIN: u64 = 256 << 10;
@@ -30,15 +30,15 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Where a captured file is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Slot {
+pub(crate) enum CaptureSlot {
     /// At this offset of the spool file, with its holes.
     Spool(u64),
     Clone(usize),
 }
 
 /// The capture of all volumes of a job.
-pub(super) struct Capture {
-    scratch: Scratch,
+pub(super) struct JobCapture {
+    scratch: ScratchSpace,
     spool: Arc<File>,
     spool_length: u64,
     copied_bytes: u64,
@@ -47,7 +47,7 @@ pub(super) struct Capture {
 }
 
 pub(super) struct VolumeCapture<'a> {
-    capture: &'a mut Capture,
+    capture: &'a mut JobCapture,
     clones: Option<Arc<Clones>>,
     kept: Vec<Option<Arc<File>>>,
     cloned_bytes: u64,
@@ -56,7 +56,7 @@ pub(super) struct VolumeCapture<'a> {
 }
 
 /// The captured files of one volume.
-pub(super) struct Captured {
+pub(super) struct CapturedFiles {
     spool: Arc<File>,
     clones: Option<Arc<Clones>>,
     kept: Mutex<Vec<Option<Arc<File>>>>,
@@ -70,8 +70,8 @@ struct Clones {
     is_given_up: AtomicBool,
 }
 
-impl Capture {
-    pub fn new(scratch: &Scratch, sources: &[&Source]) -> Result<Self> {
+impl JobCapture {
+    pub fn new(scratch: &ScratchSpace, sources: &[&SourceVolume]) -> Result<Self> {
         let spool = tempfile::tempfile_in(&scratch.directory);
         let spool = Arc::new(spool.cannot(&format!("create a file in {}", scratch.directory.display()))?);
         let clones = sources.iter().map(|source| Clones::start(source.reflinks.as_ref()?).ok()).collect();
@@ -87,7 +87,7 @@ impl Capture {
         if needed <= self.scratch.bytes_max {
             return Ok(());
         }
-        Err(Error::Limit(format!(
+        Err(WorkerError::Limit(format!(
             "the files that are being written need at least {} MiB in {}, which has room for {} MiB; free space on that disk",
             needed.div_ceil(1 << 20),
             self.scratch.directory.display(),
@@ -106,7 +106,7 @@ impl VolumeCapture<'_> {
         if self.began.elapsed() < self.pause_max {
             return Ok(());
         }
-        Err(Error::Limit(format!(
+        Err(WorkerError::Limit(format!(
             "the pods were paused for {} s, which was not enough to list the files and copy the changed ones ({} MiB so far); \
              use a volume with the file system xfs and free space, where they need no copy",
             self.pause_max.as_secs(),
@@ -114,11 +114,11 @@ impl VolumeCapture<'_> {
         )))
     }
 
-    pub fn take(&mut self, root: &Arc<Root>, entry: &Entry, data_bytes: u64) -> Result<Slot> {
+    pub fn take(&mut self, root: &Arc<TreeRoot>, entry: &FileEntry, data_bytes: u64) -> Result<CaptureSlot> {
         if entry.bytes() == 0 {
-            return Ok(Slot::Spool(0));
+            return Ok(CaptureSlot::Spool(0));
         }
-        let contents = Contents::open(root, entry).cannot_at("read", &entry.path)?;
+        let contents = FileContents::open(root, entry).cannot_at("read", &entry.path)?;
         let slot = match self.try_clone(&contents, data_bytes) {
             Some(slot) => slot,
             None => self.copy(&contents, &entry.path)?,
@@ -126,15 +126,15 @@ impl VolumeCapture<'_> {
         contents.verify().cannot_at("capture", &entry.path).map(|()| slot)
     }
 
-    pub fn finish(self) -> Result<Captured> {
+    pub fn finish(self) -> Result<CapturedFiles> {
         self.check_time()?;
         let spool = self.capture.spool.clone();
         spool.set_len(self.capture.spool_length).cannot("extend the copy of the changed files")?;
-        Ok(Captured { spool, clones: self.clones, kept: Mutex::new(self.kept) })
+        Ok(CapturedFiles { spool, clones: self.clones, kept: Mutex::new(self.kept) })
     }
 
     /// If cloning fails for any reason, the file is copied.
-    fn try_clone(&mut self, contents: &Contents, bytes: u64) -> Option<Slot> {
+    fn try_clone(&mut self, contents: &FileContents, bytes: u64) -> Option<CaptureSlot> {
         let clones =
             self.clones.as_ref().filter(|_| bytes >= CLONE_BYTES_MIN && self.kept.len() < CLONES_MAX)?;
         let room = space(&clones.directory).ok()?.0.checked_sub(2 * clones.reserve_bytes)?;
@@ -148,10 +148,10 @@ impl VolumeCapture<'_> {
         lock(&clones.files).push(Arc::downgrade(&clone));
         self.cloned_bytes += bytes;
         self.kept.push(Some(clone));
-        Some(Slot::Clone(self.kept.len() - 1))
+        Some(CaptureSlot::Clone(self.kept.len() - 1))
     }
 
-    fn copy(&mut self, contents: &Contents, path: &[u8]) -> Result<Slot> {
+    fn copy(&mut self, contents: &FileContents, path: &[u8]) -> Result<CaptureSlot> {
         // Holes survive only at the borders of blocks.
         let alignment = if contents.bytes() > BLOCK_BYTES { BLOCK_BYTES } else { 1 };
         let base = self.capture.spool_length.next_multiple_of(alignment);
@@ -167,7 +167,7 @@ impl VolumeCapture<'_> {
             }
             offset = data.end;
         }
-        Ok(Slot::Spool(base))
+        Ok(CaptureSlot::Spool(base))
     }
 }
 
@@ -182,14 +182,14 @@ fn copy_part((mut from, start): (&File, u64), (mut to, offset): (&File, u64), by
     }
 }
 
-impl Captured {
+impl CapturedFiles {
     /// A clone is freed when its contents are dropped.
-    pub fn open(&self, slot: Slot, bytes: u64) -> io::Result<Contents> {
+    pub fn open(&self, slot: CaptureSlot, bytes: u64) -> io::Result<FileContents> {
         match slot {
-            Slot::Spool(base) => Ok(Contents::of_copy(self.spool.clone(), base..base + bytes)),
-            Slot::Clone(number) => {
+            CaptureSlot::Spool(base) => Ok(FileContents::of_copy(self.spool.clone(), base..base + bytes)),
+            CaptureSlot::Clone(number) => {
                 let clone = lock(&self.kept)[number].take().ok_or(io::ErrorKind::NotFound)?;
-                Ok(Contents::of_copy(clone, 0..bytes))
+                Ok(FileContents::of_copy(clone, 0..bytes))
             }
         }
     }
@@ -197,7 +197,7 @@ impl Captured {
     pub fn check(&self) -> Result<()> {
         match self.clones.as_ref().filter(|clones| clones.is_given_up.load(Ordering::SeqCst)) {
             None => Ok(()),
-            Some(clones) => Err(Error::Limit(format!(
+            Some(clones) => Err(WorkerError::Limit(format!(
                 "the copy was given up because less than {} MiB of the volume were free; enlarge the volume",
                 clones.reserve_bytes >> 20
             ))),

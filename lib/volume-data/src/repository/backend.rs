@@ -12,39 +12,40 @@ use rustic_core::{
     RepositoryBackends, RepositoryOptions, RusticError, RusticResult, WriteBackend,
 };
 
-use crate::failure::{Context as _, Error, Result};
-use crate::link::{Link, lock};
-use crate::orders::{RepositoryKey, Snapshot};
-use crate::requests::{Action, FILE_BYTES_MAX, Kind, Name};
+use crate::failure::{ErrorContext as _, Result, WorkerError};
+use crate::link::{WorkerPipes, lock};
+use crate::requests::{FILE_BYTES_MAX, RepositoryFileKind, RepositoryFileName, StorageOperation};
+use crate::volume_commands::{RepositoryKey, ResticSnapshot};
 
 /// The compressed directories and the index of about 200,000 files.
 const CACHE_BYTES_MAX: usize = 32 << 20;
 
-pub(super) struct Backend {
-    link: Arc<Link>,
+pub(super) struct RusticBackend {
+    link: Arc<WorkerPipes>,
     number: usize,
     credentials: Credentials,
-    cache: Mutex<Cache>,
+    cache: Mutex<FileCache>,
     /// Blobs that are about to be read, by pack and offset.
     prefetched: Mutex<HashMap<(Id, u32), Bytes>>,
     /// The snapshots that rustic has written, one or a few for each pass. Only [`Self::publish`] sends one to the server.
-    drafts: Mutex<Vec<(Name, Bytes)>>,
+    drafts: Mutex<Vec<(RepositoryFileName, Bytes)>>,
     /// The first error. rustic ignores some errors, and replaces others with their consequences.
-    failure: Mutex<Option<Error>>,
+    failure: Mutex<Option<WorkerError>>,
 }
 
 /// Whole files. The oldest is evicted first.
 #[derive(Default)]
-struct Cache {
-    files: HashMap<Name, Bytes>,
-    order: VecDeque<Name>,
+struct FileCache {
+    files: HashMap<RepositoryFileName, Bytes>,
+    order: VecDeque<RepositoryFileName>,
     bytes: usize,
 }
 
-impl Backend {
-    pub fn new(link: &Arc<Link>, number: usize, key: &RepositoryKey) -> Result<Arc<Self>> {
-        let key =
-            key.bytes().ok_or_else(|| Error::Invalid("the key of the repository is invalid".to_owned()))?;
+impl RusticBackend {
+    pub fn new(link: &Arc<WorkerPipes>, number: usize, key: &RepositoryKey) -> Result<Arc<Self>> {
+        let key = key
+            .bytes()
+            .ok_or_else(|| WorkerError::Invalid("the key of the repository is invalid".to_owned()))?;
         let mut master = MasterKey::new();
         (master.encrypt, master.mac.k, master.mac.r) =
             (key[..32].to_vec(), key[32..48].to_vec(), key[48..].to_vec());
@@ -63,7 +64,7 @@ impl Backend {
     }
 
     pub fn exists(&self) -> Result<bool> {
-        Ok(self.fetch(Name { kind: Kind::Config, id: Id::default() })?.is_some())
+        Ok(self.fetch(RepositoryFileName { kind: RepositoryFileKind::Config, id: Id::default() })?.is_some())
     }
 
     fn unopened(self: &Arc<Self>) -> Result<Repository<()>> {
@@ -76,10 +77,10 @@ impl Backend {
 
     pub fn open(self: &Arc<Self>) -> Result<Repository<OpenStatus>> {
         if !self.exists()? {
-            return Err(Error::Damaged("the destination has no repository for the volume".to_owned()));
+            return Err(WorkerError::Damaged("the destination has no repository for the volume".to_owned()));
         }
         self.unopened()?.open(&self.credentials).map_err(|_| {
-            Error::Damaged("cannot decrypt the configuration of the repository: it is damaged, or was written with other keys".to_owned())
+            WorkerError::Damaged("cannot decrypt the configuration of the repository: it is damaged, or was written with other keys".to_owned())
         })
     }
 
@@ -99,8 +100,8 @@ impl Backend {
     /// All snapshots, the oldest first. A damaged one gets a warning, so that it does not make the others unusable.
     pub fn snapshots(self: &Arc<Self>, warnings: &mut Vec<String>) -> Result<Vec<SnapshotFile>> {
         let (repository, mut snapshots) = (self.open()?, Vec::new());
-        for (id, _) in self.files(Kind::Snapshot)? {
-            if self.fetch(Name { kind: Kind::Snapshot, id })?.is_none() {
+        for (id, _) in self.files(RepositoryFileKind::Snapshot)? {
+            if self.fetch(RepositoryFileName { kind: RepositoryFileKind::Snapshot, id })?.is_none() {
                 continue;
             }
             let id = SnapshotId::from(id);
@@ -126,26 +127,28 @@ impl Backend {
         lock(&self.failure).is_some() || self.link.is_broken()
     }
 
-    pub fn files(&self, kind: Kind) -> Result<Vec<(Id, u32)>> {
+    pub fn files(&self, kind: RepositoryFileKind) -> Result<Vec<(Id, u32)>> {
         let operation = format!("list {} at the destination", kind.directory());
-        let listed = self.link.request(&operation, self.number, Action::List(kind), &[])?;
+        let listed = self.link.request(&operation, self.number, StorageOperation::List(kind), &[])?;
         serde_json::from_slice(&listed.unwrap_or_default()).cannot(&operation)
     }
 
     /// Reads a file, and checks it against its name.
-    pub fn whole(&self, name: Name) -> Result<Bytes> {
+    pub fn whole(&self, name: RepositoryFileName) -> Result<Bytes> {
         if let Some((_, content)) = lock(&self.drafts).iter().find(|(draft, _)| *draft == name) {
             return Ok(content.clone());
         }
-        if let Some(content) = lock(&self.cache).files.get(&name).filter(|_| name.kind != Kind::Snapshot) {
+        if let Some(content) =
+            lock(&self.cache).files.get(&name).filter(|_| name.kind != RepositoryFileKind::Snapshot)
+        {
             return Ok(content.clone());
         }
         let content = self.fetch(name)?.ok_or_else(|| damaged(name, "is missing"))?;
         if name.fits(&content) { Ok(content) } else { Err(damaged(name, "is damaged")) }
     }
 
-    pub fn part(&self, name: Name, range: Range<u32>) -> Result<Bytes> {
-        let action = Action::Read(name, Some(range.start.into()..range.end.into()));
+    pub fn part(&self, name: RepositoryFileName, range: Range<u32>) -> Result<Bytes> {
+        let action = StorageOperation::Read(name, Some(range.start.into()..range.end.into()));
         let part = self
             .link
             .request(&reading(name), self.number, action, &[])?
@@ -158,7 +161,7 @@ impl Backend {
     }
 
     /// Writes a small file that this job will read again.
-    pub fn add(&self, name: Name, content: Bytes) -> Result<()> {
+    pub fn add(&self, name: RepositoryFileName, content: Bytes) -> Result<()> {
         self.put(name, std::slice::from_ref(&content)).map(|()| lock(&self.cache).insert(name, content))
     }
 
@@ -176,22 +179,23 @@ impl Backend {
     }
 
     /// Reads a file without checking it. Only snapshots are cached if they are damaged, and these are checked at each use.
-    fn fetch(&self, name: Name) -> Result<Option<Bytes>> {
+    fn fetch(&self, name: RepositoryFileName) -> Result<Option<Bytes>> {
         if let Some(content) = lock(&self.cache).files.get(&name) {
             return Ok(Some(content.clone()));
         }
-        let content = self.link.request(&reading(name), self.number, Action::Read(name, None), &[])?;
+        let content =
+            self.link.request(&reading(name), self.number, StorageOperation::Read(name, None), &[])?;
         if let Some(content) =
-            content.as_ref().filter(|content| name.kind == Kind::Snapshot || name.fits(content))
+            content.as_ref().filter(|content| name.kind == RepositoryFileKind::Snapshot || name.fits(content))
         {
             lock(&self.cache).insert(name, content.clone());
         }
         Ok(content)
     }
 
-    fn put(&self, name: Name, content: &[Bytes]) -> Result<()> {
+    fn put(&self, name: RepositoryFileName, content: &[Bytes]) -> Result<()> {
         if content.iter().map(Bytes::len).sum::<usize>() > FILE_BYTES_MAX {
-            return Err(Error::Limit(
+            return Err(WorkerError::Limit(
                 "a directory of the volume has too many entries for a backup; spread them over several"
                     .to_owned(),
             ));
@@ -200,7 +204,7 @@ impl Backend {
             .request(
                 &format!("write {} to the destination", name.path()),
                 self.number,
-                Action::Put(name),
+                StorageOperation::Put(name),
                 content,
             )
             .map(drop)
@@ -214,14 +218,16 @@ impl Backend {
     }
 }
 
-impl ReadBackend for Backend {
+impl ReadBackend for RusticBackend {
     fn location(&self) -> String {
         "the destination".to_owned()
     }
 
     fn list_with_size(&self, file_type: FileType) -> RusticResult<Vec<(Id, u32)>> {
         self.noted(match kind(file_type) {
-            Kind::Config => self.exists().map(|exists| Vec::from_iter(exists.then_some((Id::default(), 0)))),
+            RepositoryFileKind::Config => {
+                self.exists().map(|exists| Vec::from_iter(exists.then_some((Id::default(), 0))))
+            }
             kind => self.files(kind),
         })
     }
@@ -263,7 +269,7 @@ impl ReadBackend for Backend {
     }
 }
 
-impl WriteBackend for Backend {
+impl WriteBackend for RusticBackend {
     fn write_bytes(
         &self,
         file_type: FileType,
@@ -272,16 +278,16 @@ impl WriteBackend for Backend {
         content: BytesList,
     ) -> RusticResult<()> {
         let name = name(file_type, id);
-        if name.kind == Kind::Snapshot {
+        if name.kind == RepositoryFileKind::Snapshot {
             lock(&self.drafts).push((name, content.slice().concat().into()));
             return Ok(());
         }
         // Another server may have created the repository meanwhile.
-        if name.kind == Kind::Config && self.noted(self.exists())? {
+        if name.kind == RepositoryFileKind::Config && self.noted(self.exists())? {
             return Ok(());
         }
         self.noted(self.put(name, content.slice()))?;
-        if cacheable || name.kind == Kind::Index {
+        if cacheable || name.kind == RepositoryFileKind::Index {
             lock(&self.cache).insert(name, content.slice().concat().into());
         }
         Ok(())
@@ -290,12 +296,12 @@ impl WriteBackend for Backend {
     fn remove(&self, file_type: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
         let name = name(file_type, id);
         let operation = format!("remove {} from the destination", name.path());
-        self.noted(self.link.request(&operation, self.number, Action::Remove(name), &[]).map(drop))
+        self.noted(self.link.request(&operation, self.number, StorageOperation::Remove(name), &[]).map(drop))
     }
 }
 
-impl Cache {
-    fn insert(&mut self, name: Name, content: Bytes) {
+impl FileCache {
+    fn insert(&mut self, name: RepositoryFileName, content: Bytes) {
         if self.files.contains_key(&name) {
             return;
         }
@@ -308,8 +314,8 @@ impl Cache {
     }
 }
 
-pub(super) fn describe(snapshot: &SnapshotFile) -> Snapshot {
-    Snapshot {
+pub(super) fn describe(snapshot: &SnapshotFile) -> ResticSnapshot {
+    ResticSnapshot {
         id: ids::SnapshotId::new(snapshot.id.to_hex().as_str()),
         time: snapshot.time.timestamp(),
         bytes: snapshot.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed),
@@ -323,24 +329,27 @@ pub(super) fn one_line(text: &str) -> String {
     Vec::from_iter(text.trim_start_matches("Error: ").split_whitespace().take(WORDS_MAX)).join(" ")
 }
 
-fn kind(file_type: FileType) -> Kind {
+fn kind(file_type: FileType) -> RepositoryFileKind {
     match file_type {
-        FileType::Config => Kind::Config,
-        FileType::Key => Kind::Key,
-        FileType::Snapshot => Kind::Snapshot,
-        FileType::Index => Kind::Index,
-        FileType::Pack => Kind::Pack,
+        FileType::Config => RepositoryFileKind::Config,
+        FileType::Key => RepositoryFileKind::Key,
+        FileType::Snapshot => RepositoryFileKind::Snapshot,
+        FileType::Index => RepositoryFileKind::Index,
+        FileType::Pack => RepositoryFileKind::Pack,
     }
 }
 
-fn name(file_type: FileType, id: &Id) -> Name {
-    Name { kind: kind(file_type), id: if file_type == FileType::Config { Id::default() } else { *id } }
+fn name(file_type: FileType, id: &Id) -> RepositoryFileName {
+    RepositoryFileName {
+        kind: kind(file_type),
+        id: if file_type == FileType::Config { Id::default() } else { *id },
+    }
 }
 
-fn reading(name: Name) -> String {
+fn reading(name: RepositoryFileName) -> String {
     format!("read {} from the destination", name.path())
 }
 
-fn damaged(name: Name, predicate: &str) -> Error {
-    Error::Damaged(format!("the file {} of the repository {predicate}", name.path()))
+fn damaged(name: RepositoryFileName, predicate: &str) -> WorkerError {
+    WorkerError::Damaged(format!("the file {} of the repository {predicate}", name.path()))
 }

@@ -9,18 +9,18 @@ use rustic_core::repofile::{SnapshotFile, SnapshotId};
 use rustic_core::{BackupOptions, Repository};
 
 use super::TOP;
-use super::backend::{Backend, describe};
+use super::backend::{RusticBackend, describe};
 use super::gaps::{self, HOLE_BYTES_MAX};
-use super::source::Source;
-use crate::failure::{Error, Result};
-use crate::instant::{Copier, Procedure, Tuning, View};
-use crate::jobs::{BackupVolume, Scratch};
-use crate::link::Link;
-use crate::orders::{Outcome, Snapshot, Stillness};
+use super::source::ListingSource;
+use crate::failure::{Result, WorkerError};
+use crate::instant::{FileListing, PassCopier, PassThresholds, PointInTimeCopy};
+use crate::jobs::{BackupVolume, ScratchSpace};
+use crate::link::WorkerPipes;
+use crate::volume_commands::{QuiesceMode, ResticSnapshot, VolumeCommandOutcome};
 
 struct Archiver {
-    link: Arc<Link>,
-    backend: Arc<Backend>,
+    link: Arc<WorkerPipes>,
+    backend: Arc<RusticBackend>,
     /// The newest earlier backup.
     parent: Option<SnapshotId>,
     /// The result of the last pass.
@@ -28,25 +28,25 @@ struct Archiver {
 }
 
 pub(crate) fn back_up(
-    link: &Arc<Link>,
-    tuning: Tuning,
+    link: &Arc<WorkerPipes>,
+    tuning: PassThresholds,
     volumes: &[BackupVolume],
-    scratch: &Scratch,
+    scratch: &ScratchSpace,
     host: &str,
-) -> Result<Outcome> {
+) -> Result<VolumeCommandOutcome> {
     let (mut archivers, mut warnings) = (Vec::new(), Vec::new());
     for (number, volume) in volumes.iter().enumerate() {
-        let backend = Backend::new(link, number, &volume.key)?;
+        let backend = RusticBackend::new(link, number, &volume.key)?;
         let parent = backend.snapshots(&mut warnings)?.last().map(|snapshot| snapshot.id);
         archivers.push(Archiver { link: link.clone(), backend, parent, draft: None });
     }
     let sources = Vec::from_iter(volumes.iter().map(|volume| &volume.source));
-    let taken =
-        Procedure { link, tuning, scratch, stillness: Stillness::Paused }.run(&sources, &mut archivers)?;
+    let taken = PointInTimeCopy { link, tuning, scratch, stillness: QuiesceMode::Paused }
+        .run(&sources, &mut archivers)?;
     let publish =
         |(archiver, volume): (Archiver, &BackupVolume)| archiver.publish(taken.time, host, &volume.tags);
     let snapshots = archivers.into_iter().zip(volumes).map(publish).collect::<Result<_>>()?;
-    Ok(Outcome {
+    Ok(VolumeCommandOutcome {
         snapshots,
         pause_ms: taken.pause_ms(),
         warnings: [warnings, taken.warnings].concat(),
@@ -55,7 +55,7 @@ pub(crate) fn back_up(
 }
 
 impl Archiver {
-    fn publish(self, time: Timestamp, host: &str, tags: &[String]) -> Result<Snapshot> {
+    fn publish(self, time: Timestamp, host: &str, tags: &[String]) -> Result<ResticSnapshot> {
         let mut snapshot = self.draft.expect("each volume has a live pass");
         (snapshot.time, snapshot.hostname) = (time.to_zoned(TimeZone::UTC), host.to_owned());
         (snapshot.parent, snapshot.parents) = (self.parent, Vec::new());
@@ -65,10 +65,10 @@ impl Archiver {
     }
 }
 
-impl Copier for Archiver {
-    fn copy(&mut self, view: &Arc<View>) -> Result<()> {
+impl PassCopier for Archiver {
+    fn copy(&mut self, view: &Arc<FileListing>) -> Result<()> {
         if view.summary.hole_bytes > HOLE_BYTES_MAX {
-            return Err(Error::Limit(format!(
+            return Err(WorkerError::Limit(format!(
                 "the sparse files of the volume have more than {} TiB of holes; shorten or remove some",
                 HOLE_BYTES_MAX >> 40
             )));
@@ -80,7 +80,7 @@ impl Copier for Archiver {
         options.parent_opts.parents = parent.iter().map(|id| id.to_hex().to_string()).collect();
         // rustic 0.13 compares inodes only if this is set. Without it, two exchanged directories could pass as unchanged.
         options.parent_opts.ignore_inode = true;
-        let source = Source::new(&self.link, &self.backend, view);
+        let source = ListingSource::new(&self.link, &self.backend, view);
         let indexed = || self.backend.indexed(Repository::to_indexed_ids);
         let archived =
             indexed()?.archive(&options, &source, SnapshotFile::default(), &[Path::new("/").join(TOP)]);

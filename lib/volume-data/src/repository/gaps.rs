@@ -14,9 +14,9 @@ use rustic_core::repofile::{BlobType, Node, SnapshotFile};
 use rustic_core::{DataId, Id, IndexedIdsStatus, Repository, TreeId};
 
 use super::BLOB_BYTES;
-use super::backend::Backend;
-use super::packs::Packs;
-use crate::failure::{Context as _, Error, Result};
+use super::backend::RusticBackend;
+use super::packs::Packer;
+use crate::failure::{ErrorContext as _, Result, WorkerError};
 use crate::requests::hash;
 
 /// The blob of a directory without entries. An application may well have a file with this content.
@@ -28,7 +28,7 @@ const ZERO_SIZES: usize = 7;
 pub(super) const HOLE_BYTES_MAX: u64 = 64 << 40;
 
 /// What a file in the snapshot lacks.
-pub(super) enum Gaps {
+pub(super) enum GapKind {
     /// For each hole, the number of stored blobs before it and its length in usual blobs.
     Holes(Vec<(usize, u64)>),
     /// Its whole content, which is [`EMPTY_DIRECTORY`].
@@ -36,29 +36,29 @@ pub(super) enum Gaps {
 }
 
 /// The files with gaps, by the components of their paths.
-pub(super) type Incomplete = BTreeMap<Vec<OsString>, Gaps>;
+pub(super) type IncompleteFiles = BTreeMap<Vec<OsString>, GapKind>;
 
-struct Filler<'a> {
-    backend: &'a Backend,
+struct GapFiller<'a> {
+    backend: &'a RusticBackend,
     repository: &'a Repository<IndexedIdsStatus>,
-    packs: Packs<'a>,
-    files: Incomplete,
+    packs: Packer<'a>,
+    files: IncompleteFiles,
     /// The length of what was inserted.
     bytes: u64,
 }
 
 /// Completes a snapshot. The repository must have been indexed after rustic wrote it.
 pub(super) fn fill(
-    backend: &Backend,
+    backend: &RusticBackend,
     repository: &Repository<IndexedIdsStatus>,
     snapshot: &mut SnapshotFile,
-    files: Incomplete,
+    files: IncompleteFiles,
 ) -> Result<()> {
-    let packs = Packs::new(backend, &repository.key());
-    let mut filler = Filler { backend, repository, packs, files, bytes: 0 };
+    let packs = Packer::new(backend, &repository.key());
+    let mut filler = GapFiller { backend, repository, packs, files, bytes: 0 };
     snapshot.tree = filler.directory(snapshot.tree, &mut Vec::new())?;
     if !filler.files.is_empty() {
-        return Err(Error::Incomplete);
+        return Err(WorkerError::Incomplete);
     }
     snapshot.summary.iter_mut().for_each(|summary| summary.total_bytes_processed += filler.bytes);
     filler.packs.finish()
@@ -79,7 +79,7 @@ fn zeros(size: usize) -> Id {
     })
 }
 
-impl Filler<'_> {
+impl GapFiller<'_> {
     /// Returns the id of the completed directory. The depth of the recursion is bounded by that of a path.
     fn directory(&mut self, id: TreeId, path: &mut Vec<OsString>) -> Result<TreeId> {
         let mut tree =
@@ -99,15 +99,15 @@ impl Filler<'_> {
         self.packs.add(BlobType::Tree, (*id, blob.len()), &blob[..]).map(|()| id)
     }
 
-    fn content(&mut self, node: &Node, gaps: Gaps) -> Result<Vec<DataId>> {
+    fn content(&mut self, node: &Node, gaps: GapKind) -> Result<Vec<DataId>> {
         let (mut stored, mut content, mut taken) = (node.content.iter().flatten(), Vec::new(), 0);
         match gaps {
-            Gaps::Holes(holes) => {
+            GapKind::Holes(holes) => {
                 // With blobs of another size than ours, the holes would end up in the wrong places.
                 let blobs =
                     holes.iter().map(|(_, length)| length).sum::<u64>() + stored.clone().count() as u64;
                 if blobs != node.meta.size.div_ceil(BLOB_BYTES as u64) {
-                    return Err(Error::Incomplete);
+                    return Err(WorkerError::Incomplete);
                 }
                 for (blobs_before, length) in holes {
                     content.extend(stored.by_ref().take(blobs_before - taken));
@@ -115,7 +115,7 @@ impl Filler<'_> {
                     self.hole(length, &mut content)?;
                 }
             }
-            Gaps::Content => {
+            GapKind::Content => {
                 for half in EMPTY_DIRECTORY.chunks(EMPTY_DIRECTORY.len() / 2 + 1) {
                     self.packs.add(BlobType::Data, (hash(half), half.len()), half)?;
                     self.bytes += half.len() as u64;

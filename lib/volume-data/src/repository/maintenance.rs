@@ -14,12 +14,12 @@ use rustic_core::repofile::{Chunker, ConfigFile, SnapshotId};
 use rustic_core::{CheckOptions, CheckResults, Id, KeyOptions, LimitOption, PruneOptions, ReadSubsetOption};
 
 use super::BLOB_BYTES;
-use super::backend::{Backend, describe, one_line};
-use crate::failure::{Context as _, Error, Result};
-use crate::jobs::{Share, Task};
-use crate::link::Link;
-use crate::orders::{Outcome, RepositoryKey};
-use crate::requests::{Action, Kind, Name, hash};
+use super::backend::{RusticBackend, describe, one_line};
+use crate::failure::{ErrorContext as _, Result, WorkerError};
+use crate::jobs::{DataSubset, RepositoryTask};
+use crate::link::WorkerPipes;
+use crate::requests::{RepositoryFileKind, RepositoryFileName, StorageOperation, hash};
+use crate::volume_commands::{RepositoryKey, VolumeCommandOutcome};
 
 /// rustic holds up to eight packs in memory, and a server one for each stream.
 const DATA_PACK_BYTES: u32 = 8 << 20;
@@ -32,31 +32,41 @@ pub(super) const COMPRESSION: i32 = 1;
 /// A backup that ends during each of this many prunes in a row is left to the next task.
 const PRUNES_MAX: usize = 4;
 
-pub(crate) fn maintain(link: &Arc<Link>, key: &RepositoryKey, task: &Task) -> Result<Outcome> {
-    let backend = Backend::new(link, 0, key)?;
+pub(crate) fn maintain(
+    link: &Arc<WorkerPipes>,
+    key: &RepositoryKey,
+    task: &RepositoryTask,
+) -> Result<VolumeCommandOutcome> {
+    let backend = RusticBackend::new(link, 0, key)?;
     match task {
-        Task::Init { password } => init(&backend, key, password).map(|()| Outcome::default()),
-        Task::Snapshots | Task::Prune { .. } if is_unused(&backend)? => Ok(Outcome::default()),
-        Task::Snapshots => list(link, &backend),
-        Task::Prune { forget, grace } => prune(&backend, forget, *grace).map(|()| Outcome::default()),
-        Task::Verify(share) => verify(link, &backend, *share).and_then(|()| list(link, &backend)),
+        RepositoryTask::Init { password } => {
+            init(&backend, key, password).map(|()| VolumeCommandOutcome::default())
+        }
+        RepositoryTask::Snapshots | RepositoryTask::Prune { .. } if is_unused(&backend)? => {
+            Ok(VolumeCommandOutcome::default())
+        }
+        RepositoryTask::Snapshots => list(link, &backend),
+        RepositoryTask::Prune { forget, grace } => {
+            prune(&backend, forget, *grace).map(|()| VolumeCommandOutcome::default())
+        }
+        RepositoryTask::Verify(share) => verify(link, &backend, *share).and_then(|()| list(link, &backend)),
     }
 }
 
 /// Snapshots without a configuration are a damaged repository, and not a missing one.
-fn is_unused(backend: &Backend) -> Result<bool> {
-    Ok(!backend.exists()? && backend.files(Kind::Snapshot)?.is_empty())
+fn is_unused(backend: &RusticBackend) -> Result<bool> {
+    Ok(!backend.exists()? && backend.files(RepositoryFileKind::Snapshot)?.is_empty())
 }
 
-fn init(backend: &Arc<Backend>, key: &RepositoryKey, password: &str) -> Result<()> {
+fn init(backend: &Arc<RusticBackend>, key: &RepositoryKey, password: &str) -> Result<()> {
     if !backend.exists()? {
         if !is_unused(backend)? {
-            return Err(Error::Damaged("the repository has snapshots, but its file config is missing; put it back, or move the repository away".to_owned()));
+            return Err(WorkerError::Damaged("the repository has snapshots, but its file config is missing; put it back, or move the repository away".to_owned()));
         }
         backend.create(configuration(key))?;
     }
     let repository = backend.open()?;
-    if backend.files(Kind::Key)?.is_empty() {
+    if backend.files(RepositoryFileKind::Key)?.is_empty() {
         backend.explain("write the key file", repository.add_key(password, &KeyOptions::default()))?;
     }
     Ok(())
@@ -76,19 +86,19 @@ fn configuration(key: &RepositoryKey) -> ConfigFile {
     }
 }
 
-fn list(link: &Link, backend: &Arc<Backend>) -> Result<Outcome> {
+fn list(link: &WorkerPipes, backend: &Arc<RusticBackend>) -> Result<VolumeCommandOutcome> {
     let mut warnings = Vec::new();
     let snapshots = Vec::from_iter(backend.snapshots(&mut warnings)?.iter().map(describe));
     link.request(
         "report the snapshots",
         0,
-        Action::Report,
+        StorageOperation::Report,
         &[serde_json::to_vec(&snapshots).cannot("encode the snapshots")?.into()],
     )?;
-    Ok(Outcome { warnings, ..Outcome::default() })
+    Ok(VolumeCommandOutcome { warnings, ..VolumeCommandOutcome::default() })
 }
 
-fn prune(backend: &Arc<Backend>, forget: &[ids::SnapshotId], grace: Duration) -> Result<()> {
+fn prune(backend: &Arc<RusticBackend>, forget: &[ids::SnapshotId], grace: Duration) -> Result<()> {
     let repository = backend.open()?;
     let forget = Vec::from_iter(forget.iter().filter_map(|id| id.parse::<SnapshotId>().ok()));
     backend.explain("remove the snapshots", repository.delete_snapshots(&forget))?;
@@ -103,22 +113,26 @@ fn prune(backend: &Arc<Backend>, forget: &[ids::SnapshotId], grace: Duration) ->
     };
     let mut result = if grace.is_zero() { once() } else { Ok(()) };
     for _ in 0..PRUNES_MAX {
-        let before = ids(backend, Kind::Snapshot)?;
+        let before = ids(backend, RepositoryFileKind::Snapshot)?;
         result = result.and(once());
         // A backup that has ended meanwhile may use packs that are now marked. Another prune removes these marks.
-        if ids(backend, Kind::Snapshot)?.is_subset(&before) {
+        if ids(backend, RepositoryFileKind::Snapshot)?.is_subset(&before) {
             break;
         }
     }
     result
 }
 
-fn verify(link: &Link, backend: &Arc<Backend>, share: Share) -> Result<()> {
+fn verify(link: &WorkerPipes, backend: &Arc<RusticBackend>, share: DataSubset) -> Result<()> {
     link.set_total(
-        backend.files(Kind::Pack)?.iter().map(|(_, bytes)| u64::from(*bytes)).sum::<u64>()
+        backend.files(RepositoryFileKind::Pack)?.iter().map(|(_, bytes)| u64::from(*bytes)).sum::<u64>()
             / u64::from(share.of),
     );
-    let known = || Ok::<_, Error>(&ids(backend, Kind::Index)? | &ids(backend, Kind::Snapshot)?);
+    let known = || {
+        Ok::<_, WorkerError>(
+            &ids(backend, RepositoryFileKind::Index)? | &ids(backend, RepositoryFileKind::Snapshot)?,
+        )
+    };
     let before = known()?;
     match check(backend, share) {
         // A prune has removed files under the check.
@@ -127,12 +141,16 @@ fn verify(link: &Link, backend: &Arc<Backend>, share: Share) -> Result<()> {
     }
 }
 
-fn check(backend: &Arc<Backend>, Share { number, of }: Share) -> Result<()> {
+fn check(backend: &Arc<RusticBackend>, DataSubset { number, of }: DataSubset) -> Result<()> {
     let repository = backend.open()?;
-    let keys = ids(backend, Kind::Key)?;
-    keys.iter().try_for_each(|id| backend.whole(Name { kind: Kind::Key, id: *id }).map(drop))?;
-    if keys.is_empty() && !ids(backend, Kind::Snapshot)?.is_empty() {
-        return Err(Error::Damaged("the repository has no key file, so restic cannot open it".to_owned()));
+    let keys = ids(backend, RepositoryFileKind::Key)?;
+    keys.iter().try_for_each(|id| {
+        backend.whole(RepositoryFileName { kind: RepositoryFileKind::Key, id: *id }).map(drop)
+    })?;
+    if keys.is_empty() && !ids(backend, RepositoryFileKind::Snapshot)?.is_empty() {
+        return Err(WorkerError::Damaged(
+            "the repository has no key file, so restic cannot open it".to_owned(),
+        ));
     }
     assert!(number < of, "rustic would read no pack");
     let options =
@@ -152,9 +170,9 @@ fn verdict(results: &CheckResults) -> Result<()> {
     let mut errors =
         results.0.iter().filter(|(level, _)| format!("{level:?}") == "Error").map(|(_, error)| error);
     let first = errors.next().map(|error| one_line(&error.to_string())).unwrap_or_default();
-    Err(Error::Damaged(format!("the repository is damaged: {first} (errors: {})", errors.count() + 1)))
+    Err(WorkerError::Damaged(format!("the repository is damaged: {first} (errors: {})", errors.count() + 1)))
 }
 
-fn ids(backend: &Backend, kind: Kind) -> Result<BTreeSet<Id>> {
+fn ids(backend: &RusticBackend, kind: RepositoryFileKind) -> Result<BTreeSet<Id>> {
     Ok(backend.files(kind)?.into_iter().map(|(id, _)| id).collect())
 }

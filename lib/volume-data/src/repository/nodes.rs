@@ -9,8 +9,8 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 
-use crate::failure::{Context as _, Result};
-use crate::tree::{Entry, Kind, Stamp, Time};
+use crate::failure::{ErrorContext as _, Result};
+use crate::tree::{FileEntry, FileEntryKind, FileTime, InodeStamp};
 
 /// The bits for setuid, setgid and sticky: in the kernel, and in the file modes of Go, which restic stores.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
@@ -18,15 +18,17 @@ const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o
 const SECONDS: (i64, i64) = (-62_135_510_400, 253_370_764_799);
 
 /// The time of the last access is stored as that of the last modification. Otherwise reading a file would change its directory.
-pub(super) fn node(name: &OsStr, entry: &Entry) -> Result<Node> {
+pub(super) fn node(name: &OsStr, entry: &FileEntry) -> Result<Node> {
     let (node_type, type_bits) = match &entry.kind {
-        Kind::File => (NodeType::File, 0),
-        Kind::Directory => (NodeType::Dir, 1 << 31),
-        Kind::Symlink(target) => (NodeType::from_link(OsStr::from_bytes(target).as_ref()), 1 << 27),
-        Kind::Fifo => (NodeType::Fifo, 1 << 25),
-        Kind::Socket => (NodeType::Socket, 1 << 24),
-        Kind::BlockDevice(device) => (NodeType::Dev { device: *device }, 1 << 26),
-        Kind::CharacterDevice(device) => (NodeType::Chardev { device: *device }, (1 << 26) | (1 << 21)),
+        FileEntryKind::File => (NodeType::File, 0),
+        FileEntryKind::Directory => (NodeType::Dir, 1 << 31),
+        FileEntryKind::Symlink(target) => (NodeType::from_link(OsStr::from_bytes(target).as_ref()), 1 << 27),
+        FileEntryKind::Fifo => (NodeType::Fifo, 1 << 25),
+        FileEntryKind::Socket => (NodeType::Socket, 1 << 24),
+        FileEntryKind::BlockDevice(device) => (NodeType::Dev { device: *device }, 1 << 26),
+        FileEntryKind::CharacterDevice(device) => {
+            (NodeType::Chardev { device: *device }, (1 << 26) | (1 << 21))
+        }
     };
     let stamp = &entry.stamp;
     let special: u32 =
@@ -57,22 +59,22 @@ pub(super) fn node(name: &OsStr, entry: &Entry) -> Result<Node> {
     Ok(Node::new_node(name, node_type, metadata))
 }
 
-pub(super) fn entry(path: Bytes, node: &Node) -> Entry {
+pub(super) fn entry(path: Bytes, node: &Node) -> FileEntry {
     let kind = match node.node_type {
-        NodeType::File => Kind::File,
-        NodeType::Dir => Kind::Directory,
+        NodeType::File => FileEntryKind::File,
+        NodeType::Dir => FileEntryKind::Directory,
         NodeType::Symlink { .. } => {
-            Kind::Symlink(Bytes::copy_from_slice(node.node_type.to_link().as_os_str().as_bytes()))
+            FileEntryKind::Symlink(Bytes::copy_from_slice(node.node_type.to_link().as_os_str().as_bytes()))
         }
-        NodeType::Fifo => Kind::Fifo,
-        NodeType::Socket => Kind::Socket,
-        NodeType::Dev { device } => Kind::BlockDevice(device),
-        NodeType::Chardev { device } => Kind::CharacterDevice(device),
+        NodeType::Fifo => FileEntryKind::Fifo,
+        NodeType::Socket => FileEntryKind::Socket,
+        NodeType::Dev { device } => FileEntryKind::BlockDevice(device),
+        NodeType::Chardev { device } => FileEntryKind::CharacterDevice(device),
     };
     let metadata = &node.meta;
     let mode = metadata.mode.unwrap_or(0);
     let special: u32 = SPECIAL_BITS.iter().filter(|(_, go)| mode & go != 0).map(|(kernel, _)| kernel).sum();
-    let stamp = Stamp {
+    let stamp = InodeStamp {
         device: metadata.device_id,
         inode: metadata.inode,
         links: metadata.links,
@@ -81,14 +83,14 @@ pub(super) fn entry(path: Bytes, node: &Node) -> Entry {
         group: metadata.gid.unwrap_or(0),
         bytes: metadata.size,
         modified: metadata.mtime.unwrap_or_default().into(),
-        changed: Time::default(),
+        changed: FileTime::default(),
     };
     let attributes = metadata.extended_attributes.iter().cloned();
     let attributes =
         attributes.map(|attribute| (attribute.name.into(), attribute.value.unwrap_or_default().into()));
-    Entry { path, kind, stamp, attributes: attributes.collect() }
+    FileEntry { path, kind, stamp, attributes: attributes.collect() }
 }
 
-fn timestamp(Time(seconds, nanoseconds): Time) -> Timestamp {
+fn timestamp(FileTime(seconds, nanoseconds): FileTime) -> Timestamp {
     Timestamp::new(seconds.clamp(SECONDS.0, SECONDS.1), nanoseconds.cast_signed()).unwrap_or_default()
 }

@@ -11,14 +11,14 @@ use rustic_core::Id;
 use rustic_core::repofile::{BlobType, MasterKey};
 use serde_json::{Value, json};
 
-use super::backend::Backend;
+use super::backend::RusticBackend;
 use super::maintenance::{COMPRESSION, TREE_PACK_BYTES};
-use crate::failure::{Context as _, Result};
-use crate::requests::{Kind, Name, hash};
+use crate::failure::{ErrorContext as _, Result};
+use crate::requests::{RepositoryFileKind, RepositoryFileName, hash};
 
-/// Blobs that no snapshot may use before [`Packs::finish`].
-pub(super) struct Packs<'a> {
-    backend: &'a Backend,
+/// Blobs that no snapshot may use before [`Packer::finish`].
+pub(super) struct Packer<'a> {
+    backend: &'a RusticBackend,
     cipher: Aes256CtrPoly1305Aes,
     /// A pack has blobs of one type.
     data: Pack,
@@ -36,8 +36,8 @@ struct Pack {
     ids: BTreeSet<Id>,
 }
 
-impl<'a> Packs<'a> {
-    pub fn new(backend: &'a Backend, key: &MasterKey) -> Self {
+impl<'a> Packer<'a> {
+    pub fn new(backend: &'a RusticBackend, key: &MasterKey) -> Self {
         let key = [&key.encrypt[..], &key.mac.k, &key.mac.r].concat();
         let cipher = Aes256CtrPoly1305Aes::new(key.as_slice().into());
         Self { backend, cipher, data: Pack::default(), trees: Pack::default(), sent: Vec::new() }
@@ -65,7 +65,8 @@ impl<'a> Packs<'a> {
     pub fn finish(mut self) -> Result<()> {
         self.send(BlobType::Data).and_then(|()| self.send(BlobType::Tree))?;
         let index = self.seal(json!({ "packs": self.sent }).to_string().as_bytes())?;
-        self.backend.add(Name { kind: Kind::Index, id: hash(&index) }, index.into())
+        self.backend
+            .add(RepositoryFileName { kind: RepositoryFileKind::Index, id: hash(&index) }, index.into())
     }
 
     fn pack(&mut self, kind: BlobType) -> &mut Pack {
@@ -81,7 +82,7 @@ impl<'a> Packs<'a> {
         content.extend(header.iter().chain(&number(header.len())?));
         let id = hash(&content);
         self.sent.push(json!({ "id": id, "blobs": blobs, "time": jiff::Timestamp::now() }));
-        self.backend.add(Name { kind: Kind::Pack, id }, Bytes::from(content))
+        self.backend.add(RepositoryFileName { kind: RepositoryFileKind::Pack, id }, Bytes::from(content))
     }
 
     fn seal(&self, plain: &[u8]) -> Result<Vec<u8>> {

@@ -12,13 +12,13 @@ use bytes::Bytes;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile, SnapshotId};
 use rustic_core::{DataId, Id, IndexedFullStatus, Repository, TreeId};
 
-use super::backend::Backend;
+use super::backend::RusticBackend;
 use super::{TOP, gaps, nodes};
-use crate::failure::{Context as _, Error, Result, quoted};
-use crate::link::Link;
-use crate::orders::{Outcome, RepositoryKey};
-use crate::requests::{Kind as FileKind, Name, hash};
-use crate::tree::{Entry, FileChange, Kind, Writer, join};
+use crate::failure::{ErrorContext as _, Result, WorkerError, quoted};
+use crate::link::WorkerPipes;
+use crate::requests::{RepositoryFileKind, RepositoryFileName, hash};
+use crate::tree::{FileChange, FileEntry, FileEntryKind, TreeWriter, join};
+use crate::volume_commands::{RepositoryKey, VolumeCommandOutcome};
 
 /// The limits of a batch: two packs, or as many small files as fit into half of one.
 const BATCH_BYTES_MAX: u64 = 16 << 20;
@@ -28,12 +28,12 @@ const GAP_BYTES_MAX: u32 = 256 << 10;
 /// Blocks of zeros become holes. The format does not say where a file had them.
 static ZEROS: [u8; 4096] = [0; 4096];
 
-struct Restore<'a> {
-    link: &'a Link,
-    backend: &'a Backend,
+struct SnapshotRestorer<'a> {
+    link: &'a WorkerPipes,
+    backend: &'a RusticBackend,
     repository: &'a Repository<IndexedFullStatus>,
-    writer: Writer,
-    batch: Vec<Item>,
+    writer: TreeWriter,
+    batch: Vec<RestoreItem>,
     /// The pack and position of each blob of the batch.
     locations: Vec<(Id, Range<u32>)>,
     batch_bytes: u64,
@@ -41,25 +41,26 @@ struct Restore<'a> {
     is_link: bool,
 }
 
-enum Item {
+enum RestoreItem {
     Change(FileChange),
-    Entry(Entry),
+    Entry(FileEntry),
     Blob { id: DataId, offset: u64 },
     Close,
 }
 
 pub(crate) fn restore(
-    link: &Arc<Link>,
+    link: &Arc<WorkerPipes>,
     files: &Path,
     key: &RepositoryKey,
     snapshot: &str,
-) -> Result<Outcome> {
-    let (writer, backend) = (Writer::new(files)?, Backend::new(link, 0, key)?);
-    let id: SnapshotId =
-        snapshot.parse().map_err(|_| Error::Invalid(format!("{snapshot:?} is not the id of a snapshot")))?;
+) -> Result<VolumeCommandOutcome> {
+    let (writer, backend) = (TreeWriter::new(files)?, RusticBackend::new(link, 0, key)?);
+    let id: SnapshotId = snapshot
+        .parse()
+        .map_err(|_| WorkerError::Invalid(format!("{snapshot:?} is not the id of a snapshot")))?;
     let snapshot: SnapshotFile = backend.explain("read the snapshot", backend.open()?.get_file(&id))?;
     link.expect_bytes(snapshot.summary.map_or(0, |summary| summary.total_bytes_processed));
-    let mut restore = Restore {
+    let mut restore = SnapshotRestorer {
         link,
         backend: &backend,
         repository: &backend.indexed(Repository::to_indexed)?,
@@ -72,21 +73,20 @@ pub(crate) fn restore(
     match &restore.nodes(Some(snapshot.tree))?[..] {
         [top] if top.name == TOP && top.is_dir() => restore.node(Bytes::new(), top)?,
         _ => {
-            return Err(Error::Damaged(format!(
+            return Err(WorkerError::Damaged(format!(
                 "the snapshot {id} is not a backup of a volume: it must have only the directory {TOP}"
             )));
         }
     }
-    restore.flush().map(|()| Outcome::default())
+    restore.flush().map(|()| VolumeCommandOutcome::default())
 }
 
-impl Restore<'_> {
+impl SnapshotRestorer<'_> {
     fn nodes(&self, tree: Option<TreeId>) -> Result<Vec<Node>> {
         let tree =
-            self.repository
-                .get_tree(&tree.ok_or_else(|| {
-                    Error::Damaged("a directory of the snapshot has no content".to_owned())
-                })?);
+            self.repository.get_tree(&tree.ok_or_else(|| {
+                WorkerError::Damaged("a directory of the snapshot has no content".to_owned())
+            })?);
         self.backend.explain("read a directory of the snapshot", tree).map(|tree| tree.nodes)
     }
 
@@ -94,24 +94,27 @@ impl Restore<'_> {
     fn node(&mut self, path: Bytes, node: &Node) -> Result<()> {
         let entry = nodes::entry(path.clone(), node);
         match entry.kind {
-            Kind::Directory => {
+            FileEntryKind::Directory => {
                 if !path.is_empty() {
-                    self.push(Item::Change(FileChange::Directory(path.clone())))?;
+                    self.push(RestoreItem::Change(FileChange::Directory(path.clone())))?;
                 }
                 for node in self.nodes(node.subtree)? {
                     self.node(join(&path, node.name().as_bytes())?, &node)?;
                 }
-                self.push(Item::Change(FileChange::Complete(entry)))
+                self.push(RestoreItem::Change(FileChange::Complete(entry)))
             }
-            Kind::File => self.push(Item::Entry(entry)).and_then(|()| self.content(&path, node)),
-            _ => self.push(Item::Entry(entry)),
+            FileEntryKind::File => {
+                self.push(RestoreItem::Entry(entry)).and_then(|()| self.content(&path, node))
+            }
+            _ => self.push(RestoreItem::Entry(entry)),
         }
     }
 
     fn content(&mut self, path: &[u8], node: &Node) -> Result<()> {
         let mut offset = 0;
         for id in node.content.iter().flatten() {
-            let missing = |_| Error::Damaged(format!("the repository lacks a part of {}", quoted(path)));
+            let missing =
+                |_| WorkerError::Damaged(format!("the repository lacks a part of {}", quoted(path)));
             let indexed = self.repository.get_index_entry(id).map_err(missing)?;
             let (location, length) = (indexed.location, u64::from(indexed.data_length()));
             if gaps::is_hole(*id, length) {
@@ -120,20 +123,20 @@ impl Restore<'_> {
                 self.locations
                     .push((*indexed.pack, location.offset..location.offset.saturating_add(location.length)));
                 self.batch_bytes += u64::from(location.length);
-                self.push(Item::Blob { id: *id, offset })?;
+                self.push(RestoreItem::Blob { id: *id, offset })?;
             }
             offset += length;
         }
         if offset != node.meta.size {
-            return Err(Error::Damaged(format!(
+            return Err(WorkerError::Damaged(format!(
                 "the content of {} in the snapshot does not have its length",
                 quoted(path)
             )));
         }
-        self.push(Item::Close)
+        self.push(RestoreItem::Close)
     }
 
-    fn push(&mut self, item: Item) -> Result<()> {
+    fn push(&mut self, item: RestoreItem) -> Result<()> {
         self.batch.push(item);
         if self.batch.len() >= BATCH_ITEMS_MAX || self.batch_bytes >= BATCH_BYTES_MAX {
             self.flush()
@@ -164,7 +167,9 @@ impl Restore<'_> {
         for run in locations.chunk_by(is_near) {
             let (pack, start) = (run[0].0, run[0].1.start);
             let end = run.iter().map(|(_, range)| range.end).fold(start, u32::max);
-            let part = self.backend.part(Name { kind: FileKind::Pack, id: pack }, start..end)?;
+            let part = self
+                .backend
+                .part(RepositoryFileName { kind: RepositoryFileKind::Pack, id: pack }, start..end)?;
             for (_, range) in run {
                 blobs.insert(
                     (pack, range.start),
@@ -176,10 +181,10 @@ impl Restore<'_> {
         Ok(())
     }
 
-    fn write(&mut self, item: Item) -> Result<()> {
+    fn write(&mut self, item: RestoreItem) -> Result<()> {
         match item {
-            Item::Change(step) => self.writer.apply(step),
-            Item::Entry(entry) => {
+            RestoreItem::Change(step) => self.writer.apply(step),
+            RestoreItem::Entry(entry) => {
                 let key = entry.is_linked().then_some((entry.stamp.device, entry.stamp.inode));
                 let known = key.filter(|key| self.writer.has_link(*key));
                 self.is_link = known.is_some();
@@ -191,9 +196,9 @@ impl Restore<'_> {
                     None => self.writer.apply(FileChange::Create(entry, key)),
                 }
             }
-            Item::Blob { .. } | Item::Close if self.is_link => Ok(()),
-            Item::Blob { id, offset } => self.blob(id, offset),
-            Item::Close => self.writer.apply(FileChange::Close),
+            RestoreItem::Blob { .. } | RestoreItem::Close if self.is_link => Ok(()),
+            RestoreItem::Blob { id, offset } => self.blob(id, offset),
+            RestoreItem::Close => self.writer.apply(FileChange::Close),
         }
     }
 
@@ -202,7 +207,8 @@ impl Restore<'_> {
             .backend
             .explain("read the snapshot", self.repository.cat_blob(BlobType::Data, &id.to_hex()))?;
         if hash(&blob) != *id {
-            return Err(Error::Damaged(format!("the blob {id} is damaged"))).cannot("read the snapshot");
+            return Err(WorkerError::Damaged(format!("the blob {id} is damaged")))
+                .cannot("read the snapshot");
         }
         let mut start = 0;
         // The empty block at the end writes the last run.

@@ -9,86 +9,86 @@ use std::sync::{Arc, Mutex};
 use jiff::Timestamp;
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
 
-use super::backend::Backend;
-use super::gaps::{EMPTY_DIRECTORY, Gaps, Incomplete};
+use super::backend::RusticBackend;
+use super::gaps::{EMPTY_DIRECTORY, GapKind, IncompleteFiles};
 use super::{BLOB_BYTES, TOP, nodes};
-use crate::failure::{Error, Result};
-use crate::instant::{Content, Record, View};
-use crate::link::{Link, lock};
-use crate::tree::{Contents, Kind, Records};
+use crate::failure::{Result, WorkerError};
+use crate::instant::{ContentState, FileListing, ListedFile};
+use crate::link::{WorkerPipes, lock};
+use crate::tree::{FileContents, FileEntryKind, SpillLogReader};
 
 /// The source of one run of rustic.
 #[derive(Clone)]
-pub(super) struct Source(Arc<Run>);
+pub(super) struct ListingSource(Arc<ArchiveRun>);
 
-pub(super) struct Entries {
-    run: Arc<Run>,
-    records: Records<Record>,
+pub(super) struct SourceEntries {
+    run: Arc<ArchiveRun>,
+    records: SpillLogReader<ListedFile>,
 }
 
 /// Opens its file at the first read. rustic drops it unread if a parent has the file.
-pub(super) struct Reader {
-    run: Arc<Run>,
-    record: Record,
-    contents: Option<Contents>,
+pub(super) struct LazyFileReader {
+    run: Arc<ArchiveRun>,
+    record: ListedFile,
+    contents: Option<FileContents>,
     offset: u64,
     /// Up to here, each blob is known to have data.
     data_end: u64,
     /// The bytes that rustic has got.
     given: u64,
-    /// As in [`Gaps::Holes`].
+    /// As in [`GapKind::Holes`].
     holes: Vec<(usize, u64)>,
     is_like_empty_directory: bool,
 }
 
-struct Run {
-    link: Arc<Link>,
-    backend: Arc<Backend>,
-    view: Arc<View>,
-    tally: Mutex<Tally>,
+struct ArchiveRun {
+    link: Arc<WorkerPipes>,
+    backend: Arc<RusticBackend>,
+    view: Arc<FileListing>,
+    tally: Mutex<ArchiveCounts>,
 }
 
 #[derive(Default)]
-struct Tally {
+struct ArchiveCounts {
     /// The entries other than directories that were given to rustic, and those of them that could not be read.
     given: u64,
     missed: u64,
-    incomplete: Incomplete,
+    incomplete: IncompleteFiles,
     is_complete: bool,
-    failure: Option<Error>,
+    failure: Option<WorkerError>,
 }
 
-impl Source {
-    pub fn new(link: &Arc<Link>, backend: &Arc<Backend>, view: &Arc<View>) -> Self {
+impl ListingSource {
+    pub fn new(link: &Arc<WorkerPipes>, backend: &Arc<RusticBackend>, view: &Arc<FileListing>) -> Self {
         let (link, backend, view) = (link.clone(), backend.clone(), view.clone());
-        Self(Arc::new(Run { link, backend, view, tally: Mutex::default() }))
+        Self(Arc::new(ArchiveRun { link, backend, view, tally: Mutex::default() }))
     }
 
     /// Checks that each file is stored, or reported to the view as missed. Returns those that are stored with gaps.
-    pub fn account(&self, stored: u64) -> Result<Incomplete> {
+    pub fn account(&self, stored: u64) -> Result<IncompleteFiles> {
         let tally = std::mem::take(&mut *lock(&self.0.tally));
         match tally.failure {
             None if tally.is_complete && stored + tally.missed == tally.given => Ok(tally.incomplete),
-            failure => Err(failure.unwrap_or(Error::Incomplete)),
+            failure => Err(failure.unwrap_or(WorkerError::Incomplete)),
         }
     }
 }
 
-impl ReadSource for Source {
-    type Open = Reader;
-    type Iter = Entries;
+impl ReadSource for ListingSource {
+    type Open = LazyFileReader;
+    type Iter = SourceEntries;
 
     fn size(&self) -> RusticResult<Option<u64>> {
         Ok(None)
     }
 
-    fn entries(&self) -> Entries {
-        Entries { run: self.0.clone(), records: self.0.view.records.records() }
+    fn entries(&self) -> SourceEntries {
+        SourceEntries { run: self.0.clone(), records: self.0.view.records.records() }
     }
 }
 
-impl Iterator for Entries {
-    type Item = RusticResult<ReadSourceEntry<Reader>>;
+impl Iterator for SourceEntries {
+    type Item = RusticResult<ReadSourceEntry<LazyFileReader>>;
 
     fn next(&mut self) -> Option<Self::Item> {
         match self.next_entry() {
@@ -101,8 +101,8 @@ impl Iterator for Entries {
     }
 }
 
-impl Entries {
-    fn next_entry(&mut self) -> Result<Option<ReadSourceEntry<Reader>>> {
+impl SourceEntries {
+    fn next_entry(&mut self) -> Result<Option<ReadSourceEntry<LazyFileReader>>> {
         let run = self.run.clone();
         while self.records.take_if(|record| run.skips(record))?.is_some() {}
         if run.backend.has_failed() {
@@ -114,13 +114,13 @@ impl Entries {
         };
         let path = path_of(&record);
         let mut node = nodes::node(path.file_name().expect("a path ends with a name"), &record.entry)?;
-        if let Content::Captured(_) = record.content {
+        if let ContentState::Captured(_) = record.content {
             // A mapped page of the file may still be dirty, and so change without a new ctime. With this value, the live pass of the
             // next backup does not find the file in its parent.
             node.meta.ctime = Some(Timestamp::UNIX_EPOCH);
         }
         lock(&run.tally).given += u64::from(!record.entry.is_directory());
-        let reader = Reader {
+        let reader = LazyFileReader {
             run,
             record,
             contents: None,
@@ -134,14 +134,15 @@ impl Entries {
     }
 }
 
-impl Run {
+impl ArchiveRun {
     /// The pause captures hot and missed files anyway.
-    fn skips(&self, record: &Record) -> bool {
-        (record.content == Content::Hot && record.entry.kind == Kind::File) || self.view.has_missed(record)
+    fn skips(&self, record: &ListedFile) -> bool {
+        (record.content == ContentState::Hot && record.entry.kind == FileEntryKind::File)
+            || self.view.has_missed(record)
     }
 }
 
-impl Read for Reader {
+impl Read for LazyFileReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.read_next(buffer)
             .inspect_err(|error| {
@@ -153,7 +154,7 @@ impl Read for Reader {
     }
 }
 
-impl Reader {
+impl LazyFileReader {
     fn read_next(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         const BLOB: u64 = BLOB_BYTES as u64;
         let bytes = self.record.entry.bytes();
@@ -185,32 +186,32 @@ impl Reader {
 
     fn report_gaps(&mut self) {
         let gaps = match std::mem::take(&mut self.holes) {
-            _ if self.is_like_empty_directory => Gaps::Content,
+            _ if self.is_like_empty_directory => GapKind::Content,
             holes if holes.is_empty() => return,
-            holes => Gaps::Holes(holes),
+            holes => GapKind::Holes(holes),
         };
         let components = path_of(&self.record).iter().map(OsStr::to_owned).collect();
         lock(&self.run.tally).incomplete.insert(components, gaps);
     }
 
     fn advance(&self, bytes: u64) {
-        if self.record.content != Content::Same {
+        if self.record.content != ContentState::Same {
             self.run.link.advance(bytes);
         }
     }
 }
 
-impl Drop for Reader {
+impl Drop for LazyFileReader {
     fn drop(&mut self) {
         self.advance(self.record.data_bytes.saturating_sub(self.given));
     }
 }
 
-fn path_of(record: &Record) -> PathBuf {
+fn path_of(record: &ListedFile) -> PathBuf {
     PathBuf::from_iter([OsStr::new(TOP), OsStr::from_bytes(&record.entry.path)])
 }
 
-fn is_like_empty_directory(contents: &Contents) -> io::Result<bool> {
+fn is_like_empty_directory(contents: &FileContents) -> io::Result<bool> {
     let mut content = [0; EMPTY_DIRECTORY.len()];
     if contents.bytes() == content.len() as u64 {
         contents.read(&mut content, 0)?;

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::trees::{Application, Random, assert_same};
 use super::*;
-use crate::cache::Cached;
-use crate::orders::Snapshot;
-use crate::tree::Contents;
+use crate::cache::CachedStorage;
+use crate::tree::FileContents;
+use crate::volume_commands::ResticSnapshot;
 
 #[test]
 fn random_trees_that_keep_changing_are_restored_as_they_were_during_the_pause() {
@@ -23,7 +23,10 @@ fn random_trees_that_keep_changing_are_restored_as_they_were_during_the_pause() 
                 order(&site.job(), tuning, &[&site.repository], |message| application.on(message)).unwrap();
             assert_same(&site.restore(&outcome.snapshots[0].id).unwrap(), &application.held, seed);
         }
-        assert_eq!(maintain(&site.repository, Task::Verify(Share::ALL)).unwrap().snapshots.len(), 2);
+        assert_eq!(
+            maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap().snapshots.len(),
+            2
+        );
     }
 }
 
@@ -55,18 +58,21 @@ fn two_volumes_have_one_pause_and_one_time() {
     let mut messages = Vec::new();
     let job = backup_job(&[&a, &b], a.scratch());
     let outcome = order(&job, TUNING, &[&a.repository, &b.repository], |message| {
-        if let Message::Hold | Message::Release = message {
+        if let ControlMessage::Hold | ControlMessage::Release = message {
             messages.push(message.clone());
         }
-        if *message == Message::Hold {
+        if *message == ControlMessage::Hold {
             a.write("a", "1");
             b.write("b", "22");
         }
     });
     let [first, second] = &outcome.unwrap().snapshots[..] else { panic!("not two snapshots") };
-    assert_eq!(messages, [Message::Hold, Message::Release]);
+    assert_eq!(messages, [ControlMessage::Hold, ControlMessage::Release]);
     assert_eq!((first.time, first.bytes, second.bytes), (second.time, 1, 2));
-    assert_eq!(maintain(&b.repository, Task::Snapshots).unwrap().snapshots, std::slice::from_ref(second));
+    assert_eq!(
+        maintain(&b.repository, RepositoryTask::Snapshots).unwrap().snapshots,
+        std::slice::from_ref(second)
+    );
     assert_same(&a.restore(&first.id).unwrap(), &describe(&a.files), 0);
     assert_same(&b.restore(&second.id).unwrap(), &describe(&b.files), 0);
 }
@@ -77,7 +83,7 @@ fn an_unchanged_volume_costs_one_snapshot_file_and_no_scratch_space() {
     Random(1).change(&site.files, 100);
     site.back_up();
     let before = site.repository.files().len();
-    let job = backup_job(&[&site], Scratch { bytes_max: 0, ..site.scratch() });
+    let job = backup_job(&[&site], ScratchSpace { bytes_max: 0, ..site.scratch() });
     order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
     assert_eq!((site.repository.files().len(), site.repository.count("snapshots")), (before + 1, 2));
 }
@@ -111,7 +117,7 @@ fn exchanged_directories_with_equal_files_are_noticed() {
     let (snapshot, expected) = site.back_up();
     assert_same(&site.restore(&snapshot).unwrap(), &expected, 0);
     let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
-        (*message == Message::Hold).then(exchange).unwrap_or(())
+        (*message == ControlMessage::Hold).then(exchange).unwrap_or(())
     });
     assert_same(&site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), &describe(&site.files), 0);
 }
@@ -128,7 +134,7 @@ fn a_file_that_the_live_pass_could_not_read_is_captured() {
         rename.take_if(|_| path == "index").map_or(Ok(()), |(a, b)| fs::rename(a, b))
     });
     let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
-        if *message == Message::Hold {
+        if *message == ControlMessage::Hold {
             fs::rename(&away, &there).unwrap();
         }
     });
@@ -155,11 +161,11 @@ fn writes_to_a_mapped_file_are_noticed() {
     cool_down();
     let mut held = Description::new();
     let outcome = order(&site.job(), TUNING, &[&site.repository], |message| match message {
-        Message::Hold => {
+        ControlMessage::Hold => {
             write();
             held = describe(&site.files);
         }
-        Message::Release => write(),
+        ControlMessage::Release => write(),
         _ => {}
     });
     assert_same(&site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), &held, 0);
@@ -175,15 +181,18 @@ fn holes_and_sockets_survive_a_capture_and_a_restore() {
     let file = fs::File::create(site.files.join("sparse")).unwrap();
     file.set_len(20 << 20).unwrap();
     std::os::unix::net::UnixListener::bind(site.files.join("socket")).unwrap();
-    let job = backup_job(&[&site], Scratch { bytes_max: 64 << 10, ..site.scratch() });
+    let job = backup_job(&[&site], ScratchSpace { bytes_max: 64 << 10, ..site.scratch() });
     let outcome = order(&job, TUNING, &[&site.repository], |message| {
-        if *message == Message::Hold {
+        if *message == ControlMessage::Hold {
             file.write_all_at(b"data", 9_000_000).unwrap();
         }
     });
     let files = site.empty_directory();
-    let job =
-        Job::Restore { files: files.clone(), key: key(), snapshot: outcome.unwrap().snapshots[0].id.clone() };
+    let job = WorkerJob::Restore {
+        files: files.clone(),
+        key: key(),
+        snapshot: outcome.unwrap().snapshots[0].id.clone(),
+    };
     order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
     assert_same(&describe(&files), &describe(&site.files), 0);
     assert!(files.join("sparse").metadata().unwrap().blocks() <= 128);
@@ -192,7 +201,7 @@ fn holes_and_sockets_survive_a_capture_and_a_restore() {
 /// The length of a file, and each byte that is not zero with its offset.
 fn islands(path: &Path) -> (u64, Vec<(u64, u8)>) {
     let file = Arc::new(fs::File::open(path).unwrap());
-    let contents = Contents::of_copy(file.clone(), 0..file.metadata().unwrap().len());
+    let contents = FileContents::of_copy(file.clone(), 0..file.metadata().unwrap().len());
     let (mut found, mut offset) = (Vec::new(), 0);
     while let Some(data) = contents.next_data(offset).unwrap() {
         let mut bytes = vec![0; (data.end - data.start) as usize];
@@ -224,23 +233,23 @@ fn terabytes_of_holes_are_neither_read_nor_written() {
     // The first backup reads the files, the second takes them from the first, and the third captures one.
     for round in 0..3 {
         let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
-            if *message == Message::Hold && round == 2 {
+            if *message == ControlMessage::Hold && round == 2 {
                 let file = fs::File::options().write(true).open(site.files.join("a/b/huge")).unwrap();
                 file.write_all_at(b"y", (1 << 40) - 1).unwrap();
             }
         });
-        let Snapshot { id, bytes, .. } = outcome.unwrap().snapshots.remove(0);
+        let ResticSnapshot { id, bytes, .. } = outcome.unwrap().snapshots.remove(0);
         assert_eq!(bytes, files.iter().map(|(_, length, _)| length).sum::<u64>());
         let restored = site.empty_directory();
-        let job = Job::Restore { files: restored.clone(), key: key(), snapshot: id };
+        let job = WorkerJob::Restore { files: restored.clone(), key: key(), snapshot: id };
         order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
         for (path, ..) in files {
             assert_eq!(islands(&restored.join(path)), islands(&site.files.join(path)), "{path} {round}");
         }
     }
     assert!(site.repository.bytes() < 1 << 20);
-    maintain(&site.repository, Task::Prune { forget: Vec::new(), grace: Duration::ZERO }).unwrap();
-    maintain(&site.repository, Task::Verify(Share::ALL)).unwrap();
+    maintain(&site.repository, RepositoryTask::Prune { forget: Vec::new(), grace: Duration::ZERO }).unwrap();
+    maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
 
     for number in 0..65 {
         fs::File::create(site.files.join(number.to_string())).unwrap().set_len(1 << 40).unwrap();
@@ -260,11 +269,15 @@ fn with_a_cache_the_requests_of_a_backup_do_not_grow_with_the_kept_ones() {
     let back_up = |round: usize| {
         site.write(&format!("{round}/file"), round.to_string());
         cool_down();
-        let cached = Arc::new(Cached::new(site.repository.clone(), cache.clone(), Box::new(|_| true)));
+        let cached = Arc::new(CachedStorage::new(site.repository.clone(), cache.clone(), Box::new(|_| true)));
         calls.store(0, Ordering::Relaxed);
-        let outcome =
-            order_with(&site.job(), TUNING, &[cached.clone() as Arc<dyn crate::storage::Storage>], |_| {})
-                .unwrap();
+        let outcome = order_with(
+            &site.job(),
+            TUNING,
+            &[cached.clone() as Arc<dyn crate::storage::RepositoryStorage>],
+            |_| {},
+        )
+        .unwrap();
         cached.trim();
         (calls.load(Ordering::Relaxed), outcome.snapshots[0].id.clone())
     };
@@ -276,7 +289,7 @@ fn with_a_cache_the_requests_of_a_backup_do_not_grow_with_the_kept_ones() {
     cached().iter().for_each(|path| fs::write(path, "").unwrap());
     assert_same(&site.restore(&back_up(8).1).unwrap(), &describe(&site.files), 0);
     let before = cached().len();
-    maintain(&site.repository, Task::Prune { forget: snapshots, grace: Duration::ZERO }).unwrap();
+    maintain(&site.repository, RepositoryTask::Prune { forget: snapshots, grace: Duration::ZERO }).unwrap();
     assert_same(&site.restore(&back_up(9).1).unwrap(), &describe(&site.files), 0);
     assert!(cached().len() < before - 8);
 }
@@ -284,13 +297,13 @@ fn with_a_cache_the_requests_of_a_backup_do_not_grow_with_the_kept_ones() {
 #[test]
 fn a_capture_beyond_its_room_or_its_time_fails_and_leaves_no_snapshot() {
     let site = Site::new();
-    let small = backup_job(&[&site], Scratch { bytes_max: 1000, ..site.scratch() });
-    let hurried = Tuning { pause_max: Duration::ZERO, ..TUNING };
+    let small = backup_job(&[&site], ScratchSpace { bytes_max: 1000, ..site.scratch() });
+    let hurried = PassThresholds { pause_max: Duration::ZERO, ..TUNING };
     for (job, tuning, expected) in
         [(small, TUNING, "free space on that disk"), (site.job(), hurried, "paused for 0 s")]
     {
         let result = order(&job, tuning, &[&site.repository], |message| {
-            if *message == Message::Hold {
+            if *message == ControlMessage::Hold {
                 site.write("file", [1; 2000]);
             }
         });

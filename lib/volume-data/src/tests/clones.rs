@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use super::transfers::transfer;
 use super::trees::{Random, assert_same};
 use super::*;
-use crate::orders::Stillness;
+use crate::volume_commands::QuiesceMode;
 
 /// Unmounts when it is dropped.
 struct Mount(PathBuf);
@@ -38,22 +38,22 @@ fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
     let Some(mount) = mount_image(&mut site) else { return };
     site.write("table", Random(0).bytes(3 << 20));
     let table = fs::File::options().write(true).open(site.files.join("table")).unwrap();
-    let job = backup_job(&[&site], Scratch { bytes_max: 0, ..site.scratch() });
+    let job = backup_job(&[&site], ScratchSpace { bytes_max: 0, ..site.scratch() });
     let mut held = Description::new();
-    let mut on = |message: &Message| match message {
-        Message::Hold => {
+    let mut on = |message: &ControlMessage| match message {
+        ControlMessage::Hold => {
             table.write_all_at(b"before", 5).unwrap();
             held = describe(&site.files);
         }
-        Message::Release => table.write_all_at(b"after", 2 << 20).unwrap(),
+        ControlMessage::Release => table.write_all_at(b"after", 2 << 20).unwrap(),
         _ => {}
     };
     let outcome = order(&job, TUNING, &[&site.repository], &mut on).unwrap();
-    let copy = transfer(&site, TUNING, Stillness::Paused, |message, _| on(message)).unwrap();
+    let copy = transfer(&site, TUNING, QuiesceMode::Paused, |message, _| on(message)).unwrap();
     assert_same(&describe(&copy), &held, 0);
     let restored = site.empty_directory();
     let restore =
-        Job::Restore { files: restored.clone(), key: key(), snapshot: outcome.snapshots[0].id.clone() };
+        WorkerJob::Restore { files: restored.clone(), key: key(), snapshot: outcome.snapshots[0].id.clone() };
     order(&restore, TUNING, &[&site.repository], |_| {}).unwrap();
     let mut expected = Random(0).bytes(3 << 20);
     expected[5..11].copy_from_slice(b"before");
@@ -62,8 +62,8 @@ fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
 
     // The worker needs the server before it reads the clone, and so waits for this callback.
     let result = order(&job, TUNING, &[&site.repository], |message| match message {
-        Message::Hold => table.write_all_at(b"again", 5).unwrap(),
-        Message::Release => {
+        ControlMessage::Hold => table.write_all_at(b"again", 5).unwrap(),
+        ControlMessage::Release => {
             let space = rustix::fs::statvfs(&site.files).unwrap();
             let bytes = space.f_bavail * space.f_frsize - (8 << 20);
             rustix::fs::fallocate(&table, rustix::fs::FallocateFlags::KEEP_SIZE, 3 << 20, bytes).unwrap();

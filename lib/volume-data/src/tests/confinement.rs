@@ -6,34 +6,41 @@ use rustic_core::Id;
 
 use super::trees::Random;
 use super::*;
-use crate::orders::Snapshot;
-use crate::requests::{Action, Kind, Name, Request, hash};
-use crate::tree::{self, Entry, FileChange, Stamp, Writer};
+use crate::requests::{RepositoryFileKind, RepositoryFileName, StorageOperation, StorageRequest, hash};
+use crate::tree::{self, FileChange, FileEntry, InodeStamp, TreeWriter};
+use crate::volume_commands::ResticSnapshot;
 
 /// Sends requests with their content and then `Done`, as a node without a worker.
 fn request(
     site: &Site,
-    rights: Rights,
-    requests: &[(usize, Action, &[u8])],
+    rights: RepositoryAccess,
+    requests: &[(usize, StorageOperation, &[u8])],
     named: Option<Id>,
-) -> Result<Outcome, Error> {
+) -> Result<VolumeCommandOutcome, SessionError> {
     block_on(async {
         let (server_end, mut node_end) = tokio::io::duplex(1 << 20);
         for (repository, action, content) in requests {
-            let request = Request { repository: *repository, action: action.clone(), bytes: content.len() };
-            Frame::Data(serde_json::to_vec(&request).unwrap().into()).write(&mut node_end).await.unwrap();
+            let request =
+                StorageRequest { repository: *repository, action: action.clone(), bytes: content.len() };
+            VolumeFrame::Data(serde_json::to_vec(&request).unwrap().into())
+                .write(&mut node_end)
+                .await
+                .unwrap();
             if !content.is_empty() {
-                Frame::Data(content.to_vec().into()).write(&mut node_end).await.unwrap();
+                VolumeFrame::Data(content.to_vec().into()).write(&mut node_end).await.unwrap();
             }
         }
-        let snapshot = |id: Id| Snapshot {
+        let snapshot = |id: Id| ResticSnapshot {
             id: SnapshotId::new(id.to_hex().as_str()),
             time: jiff::Timestamp::UNIX_EPOCH,
             bytes: 0,
             tags: Vec::new(),
         };
-        let outcome = Outcome { snapshots: Vec::from_iter(named.map(snapshot)), ..Outcome::default() };
-        Frame::Control(Message::Done(outcome)).write(&mut node_end).await.unwrap();
+        let outcome = VolumeCommandOutcome {
+            snapshots: Vec::from_iter(named.map(snapshot)),
+            ..VolumeCommandOutcome::default()
+        };
+        VolumeFrame::Control(ControlMessage::Done(outcome)).write(&mut node_end).await.unwrap();
         server::serve(server_end, &storages(&[&site.repository]), rights, |_| {}).await
     })
 }
@@ -42,47 +49,62 @@ fn request(
 fn the_forbidden_requests_of_a_node_are_refused() {
     let site = Site::new();
     site.write("file", "content");
-    let existing = Name { kind: Kind::Snapshot, id: site.back_up().0.parse().unwrap() };
+    let existing =
+        RepositoryFileName { kind: RepositoryFileKind::Snapshot, id: site.back_up().0.parse().unwrap() };
     let before = site.repository.files();
-    let named = |kind, content: &[u8]| Name { kind, id: hash(content) };
+    let named = |kind, content: &[u8]| RepositoryFileName { kind, id: hash(content) };
     let large = vec![0; 100_000];
-    let forbidden: [(Rights, usize, Action, &[u8]); 11] = [
-        (Rights::Append, 1, Action::List(Kind::Snapshot), b""),
-        (Rights::Append, 0, Action::Remove(existing), b""),
-        (Rights::Append, 0, Action::Put(existing), b"x"),
-        (Rights::Append, 0, Action::Put(named(Kind::Pack, b"y")), b"x"),
-        (Rights::Append, 0, Action::Put(named(Kind::Config, b"x")), b"x"),
-        (Rights::Append, 0, Action::Put(named(Kind::Key, b"x")), b"x"),
-        (Rights::Append, 0, Action::Put(named(Kind::Snapshot, &large)), &large),
-        (Rights::Append, 0, Action::List(Kind::Key), b""),
-        (Rights::Append, 0, Action::Read(existing, Some(0..1 << 40)), b""),
-        (Rights::Read, 0, Action::Report, b"[]"),
-        (Rights::Read, 0, Action::Put(named(Kind::Pack, b"x")), b"x"),
+    let forbidden: [(RepositoryAccess, usize, StorageOperation, &[u8]); 11] = [
+        (RepositoryAccess::Append, 1, StorageOperation::List(RepositoryFileKind::Snapshot), b""),
+        (RepositoryAccess::Append, 0, StorageOperation::Remove(existing), b""),
+        (RepositoryAccess::Append, 0, StorageOperation::Put(existing), b"x"),
+        (RepositoryAccess::Append, 0, StorageOperation::Put(named(RepositoryFileKind::Pack, b"y")), b"x"),
+        (RepositoryAccess::Append, 0, StorageOperation::Put(named(RepositoryFileKind::Config, b"x")), b"x"),
+        (RepositoryAccess::Append, 0, StorageOperation::Put(named(RepositoryFileKind::Key, b"x")), b"x"),
+        (
+            RepositoryAccess::Append,
+            0,
+            StorageOperation::Put(named(RepositoryFileKind::Snapshot, &large)),
+            &large,
+        ),
+        (RepositoryAccess::Append, 0, StorageOperation::List(RepositoryFileKind::Key), b""),
+        (RepositoryAccess::Append, 0, StorageOperation::Read(existing, Some(0..1 << 40)), b""),
+        (RepositoryAccess::Read, 0, StorageOperation::Report, b"[]"),
+        (RepositoryAccess::Read, 0, StorageOperation::Put(named(RepositoryFileKind::Pack, b"x")), b"x"),
     ];
     // With the valid snapshot at its end, an order would succeed if the request before were permitted.
-    let valid = (0, Action::Put(named(Kind::Snapshot, b"valid")), &b"valid"[..]);
+    let valid = (0, StorageOperation::Put(named(RepositoryFileKind::Snapshot, b"valid")), &b"valid"[..]);
     for (rights, repository, action, content) in forbidden {
         let mut requests = vec![(repository, action.clone(), content)];
-        requests.extend((rights == Rights::Append).then(|| valid.clone()));
+        requests.extend((rights == RepositoryAccess::Append).then(|| valid.clone()));
         let result = request(&site, rights, &requests, Some(hash(b"valid")));
-        assert!(matches!(result, Err(Error::Refused(_))), "{action:?}: {result:?}");
+        assert!(matches!(result, Err(SessionError::Refused(_))), "{action:?}: {result:?}");
     }
     let valid = [valid];
     for (requests, named) in
         [(&valid[..], None), (&valid[..], Some(hash(b"other"))), (&[], Some(hash(b"valid")))]
     {
-        assert!(matches!(request(&site, Rights::Append, requests, named), Err(Error::Refused(_))));
+        assert!(matches!(
+            request(&site, RepositoryAccess::Append, requests, named),
+            Err(SessionError::Refused(_))
+        ));
     }
     assert_eq!(site.repository.files(), before);
-    request(&site, Rights::Append, &valid, Some(hash(b"valid"))).unwrap();
+    request(&site, RepositoryAccess::Append, &valid, Some(hash(b"valid"))).unwrap();
     assert_eq!(site.repository.count("snapshots"), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_node_is_given_up() {
     let (server_end, mut node_end) = tokio::io::duplex(1 << 20);
-    assert!(matches!(server::serve(server_end, &[], Rights::Read, |_| {}).await, Err(Error::Silent)));
-    assert_eq!(Frame::read(&mut node_end).await.unwrap(), Some(Frame::Control(Message::Alive)));
+    assert!(matches!(
+        server::serve(server_end, &[], RepositoryAccess::Read, |_| {}).await,
+        Err(SessionError::Silent)
+    ));
+    assert_eq!(
+        VolumeFrame::read(&mut node_end).await.unwrap(),
+        Some(VolumeFrame::Control(ControlMessage::Alive))
+    );
 }
 
 #[test]
@@ -90,26 +112,26 @@ fn no_step_writes_outside_of_the_volume() {
     let site = Site::new();
     site.write("secret", "outside");
     let before = describe(&site.files);
-    let stamp = Stamp {
+    let stamp = InodeStamp {
         mode: 0o777,
         user: rustix::process::getuid().as_raw(),
         group: rustix::process::getgid().as_raw(),
-        ..Stamp::default()
+        ..InodeStamp::default()
     };
     let entry =
-        |path: &str, kind| Entry { path: path.to_owned().into(), kind, stamp, attributes: Vec::new() };
+        |path: &str, kind| FileEntry { path: path.to_owned().into(), kind, stamp, attributes: Vec::new() };
     let link = |path: &str, to: &Path| {
         FileChange::Create(
-            entry(path, tree::Kind::Symlink(to.display().to_string().into())),
+            entry(path, tree::FileEntryKind::Symlink(to.display().to_string().into())),
             Some((0, path.len() as u64)),
         )
     };
     let secret = site.files.join("secret");
-    let mut writer = Writer::new(&site.empty_directory()).unwrap();
+    let mut writer = TreeWriter::new(&site.empty_directory()).unwrap();
     for step in [
         link("directory", &site.files),
         link("file", &secret),
-        FileChange::Create(entry("fifo", tree::Kind::Fifo), None),
+        FileChange::Create(entry("fifo", tree::FileEntryKind::Fifo), None),
     ] {
         writer.apply(step).unwrap();
     }
@@ -124,21 +146,24 @@ fn no_step_writes_outside_of_the_volume() {
         "a\0b",
     ] {
         let steps = [
-            FileChange::Create(entry(path, tree::Kind::File), None),
-            FileChange::Patch(entry(path, tree::Kind::File)),
+            FileChange::Create(entry(path, tree::FileEntryKind::File), None),
+            FileChange::Patch(entry(path, tree::FileEntryKind::File)),
             FileChange::Directory(path.to_owned().into()),
             FileChange::Remove(path.to_owned().into()),
             FileChange::Link(path.to_owned().into(), (0, 4)),
-            FileChange::Complete(entry(path, tree::Kind::Directory)),
+            FileChange::Complete(entry(path, tree::FileEntryKind::Directory)),
         ];
         steps.into_iter().for_each(|step| assert!(writer.apply(step).is_err(), "{path}"));
     }
     for path in ["directory", "file", "fifo"] {
-        assert!(writer.apply(FileChange::Patch(entry(path, tree::Kind::File))).is_err(), "{path}");
-        assert!(writer.apply(FileChange::Complete(entry(path, tree::Kind::Directory))).is_err(), "{path}");
+        assert!(writer.apply(FileChange::Patch(entry(path, tree::FileEntryKind::File))).is_err(), "{path}");
+        assert!(
+            writer.apply(FileChange::Complete(entry(path, tree::FileEntryKind::Directory))).is_err(),
+            "{path}"
+        );
     }
     for step in [
-        FileChange::Create(entry("file", tree::Kind::File), None),
+        FileChange::Create(entry("file", tree::FileEntryKind::File), None),
         FileChange::Data(0, "x".into()),
         FileChange::Close,
         FileChange::Remove("directory".into()),
@@ -146,7 +171,7 @@ fn no_step_writes_outside_of_the_volume() {
         writer.apply(step).unwrap();
     }
     assert_eq!(describe(&site.files), before);
-    assert!(Writer::new(&site.files).is_err_and(|error| error.to_string().contains("not empty")));
+    assert!(TreeWriter::new(&site.files).is_err_and(|error| error.to_string().contains("not empty")));
 }
 
 /// The live pass has listed a file, and finds a link to the outside or a FIFO in its place when it opens it.

@@ -24,8 +24,8 @@ fn heal(repository: &Memory) {
     repository.on_call(|_, _| Ok(()));
 }
 
-fn prune(forget: &[&str], grace: Duration) -> Task {
-    Task::Prune { forget: forget.iter().map(|id| SnapshotId::new(*id)).collect(), grace }
+fn prune(forget: &[&str], grace: Duration) -> RepositoryTask {
+    RepositoryTask::Prune { forget: forget.iter().map(|id| SnapshotId::new(*id)).collect(), grace }
 }
 
 /// Returns the first and the second backup. They share a file in a pack of which the second needs only a part.
@@ -51,16 +51,16 @@ fn the_key_of_a_repository_never_changes() {
 #[test]
 fn init_completes_an_interrupted_one_and_replaces_nothing() {
     let (site, _, (snapshot, expected)) = with_two_backups();
-    let init = || maintain(&site.repository, Task::Init { password: PASSWORD.to_owned() });
+    let init = || maintain(&site.repository, RepositoryTask::Init { password: PASSWORD.to_owned() });
     let before = site.repository.files();
     init().unwrap();
     assert_eq!(site.repository.files(), before);
 
     // Another server has found no repository, and writes its configuration late.
     let other = Memory::with(Files::new());
-    assert_eq!(maintain(&other, Task::Snapshots).unwrap().snapshots, []);
+    assert_eq!(maintain(&other, RepositoryTask::Snapshots).unwrap().snapshots, []);
     other.on_call(|_, path| if path == "keys" { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) });
-    maintain(&other, Task::Init { password: PASSWORD.to_owned() }).unwrap_err();
+    maintain(&other, RepositoryTask::Init { password: PASSWORD.to_owned() }).unwrap_err();
     site.repository.put("config", other.files()["config"].clone()).unwrap();
     assert_eq!(site.restore(&snapshot).unwrap(), expected);
 
@@ -71,7 +71,7 @@ fn init_completes_an_interrupted_one_and_replaces_nothing() {
 
     site.repository.remove("config").unwrap();
     assert!(init().unwrap_err().to_string().contains("config is missing"));
-    assert!(maintain(&site.repository, Task::Snapshots).is_err());
+    assert!(maintain(&site.repository, RepositoryTask::Snapshots).is_err());
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_backup_whose_destination_fails_at_any_request_leaves_all_snapshots_or_none(
         let has_failed = fail_at(&a.repository, number, false);
         let result =
             order(&backup_job(&[&b, &a], a.scratch()), TUNING, &[&b.repository, &a.repository], |message| {
-                if *message == Message::Hold {
+                if *message == ControlMessage::Hold {
                     a.write("hot", "content");
                 }
             });
@@ -98,7 +98,7 @@ fn a_backup_whose_destination_fails_at_any_request_leaves_all_snapshots_or_none(
             "{number}"
         );
         assert_eq!(a.restore(&earlier).unwrap(), expected);
-        maintain(&a.repository, Task::Verify(Share::ALL)).unwrap();
+        maintain(&a.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
         match result {
             Ok(outcome) => assert_eq!(a.restore(&outcome.snapshots[1].id).unwrap(), describe(&a.files)),
             Err(error) => assert!(error.to_string().contains("no storage space"), "{error}"),
@@ -129,7 +129,7 @@ fn a_prune_frees_space_after_the_grace_period_and_restic_accepts_the_result() {
     assert!(site.repository.bytes() > 350_000);
     assert_eq!(
         Vec::from_iter(
-            maintain(&site.repository, Task::Verify(Share::ALL))
+            maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL))
                 .unwrap()
                 .snapshots
                 .iter()
@@ -154,7 +154,7 @@ fn a_prune_that_is_interrupted_at_any_request_damages_nothing() {
         heal(&site.repository);
         assert_eq!(result.is_err(), has_failed.load(Ordering::SeqCst), "{number}");
         assert_eq!(site.restore(&second).unwrap(), expected, "{number}");
-        maintain(&site.repository, Task::Verify(Share::ALL)).unwrap();
+        maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
         if result.is_ok() {
             return assert!(number > 10);
         }
@@ -165,12 +165,12 @@ fn a_prune_that_is_interrupted_at_any_request_damages_nothing() {
 fn a_backup_fails_if_a_prune_has_marked_what_it_uses() {
     let (site, first, (second, _)) = with_two_backups();
     let result = order(&site.job(), TUNING, &[&site.repository], |message| {
-        if let Message::Done(_) = message {
+        if let ControlMessage::Done(_) = message {
             let run = || maintain(&site.repository, prune(&[&first, &second], PRUNE_GRACE)).unwrap();
             std::thread::scope(|scope| scope.spawn(run).join().unwrap());
         }
     });
-    assert!(matches!(result, Err(Error::Pruned)), "{result:?}");
+    assert!(matches!(result, Err(SessionError::Pruned)), "{result:?}");
     assert_eq!(site.repository.count("snapshots"), 0);
     let (snapshot, expected) = site.back_up();
     assert_eq!(site.restore(&snapshot).unwrap(), expected);
@@ -207,8 +207,8 @@ fn verify_names_the_damage_in_a_slow_store() {
         }
         Ok(())
     });
-    let result = maintain(&site.repository, Task::Verify(Share::ALL));
-    assert!(matches!(result, Err(Error::Damaged(_))), "{result:?}");
+    let result = maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL));
+    assert!(matches!(result, Err(SessionError::Damaged(_))), "{result:?}");
 }
 
 #[test]
@@ -220,22 +220,28 @@ fn verify_finds_a_flipped_byte_or_a_loss_in_any_file() {
         flipped[content.len() / 2] ^= 1;
         site.repository.put(path, flipped.into()).unwrap();
         assert!(
-            matches!(maintain(&site.repository, Task::Verify(Share::ALL)), Err(Error::Damaged(_))),
+            matches!(
+                maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)),
+                Err(SessionError::Damaged(_))
+            ),
             "{path}"
         );
         if path.starts_with("snapshots") {
-            let listed = maintain(&site.repository, Task::Snapshots).unwrap();
+            let listed = maintain(&site.repository, RepositoryTask::Snapshots).unwrap();
             assert_eq!((listed.snapshots.len(), listed.warnings.len()), (1, 1));
         } else {
             site.repository.remove(path).unwrap();
             assert!(
-                matches!(maintain(&site.repository, Task::Verify(Share::ALL)), Err(Error::Damaged(_))),
+                matches!(
+                    maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)),
+                    Err(SessionError::Damaged(_))
+                ),
                 "{path}"
             );
         }
         site.repository.put(path, content.clone()).unwrap();
     }
-    maintain(&site.repository, Task::Verify(Share::ALL)).unwrap();
+    maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
 }
 
 #[test]
@@ -246,7 +252,8 @@ fn one_share_finds_a_flipped_byte_and_each_finds_a_loss() {
     let failures = || {
         (0..3)
             .filter(|number| {
-                maintain(&site.repository, Task::Verify(Share { number: *number, of: 3 })).is_err()
+                maintain(&site.repository, RepositoryTask::Verify(DataSubset { number: *number, of: 3 }))
+                    .is_err()
             })
             .count()
     };
@@ -262,8 +269,8 @@ fn a_destination_that_does_not_answer_is_not_damaged() {
     site.repository.on_call(|_, path| {
         if path.starts_with("data/") { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
     });
-    let verified = maintain(&site.repository, Task::Verify(Share::ALL));
-    assert!(matches!(verified, Err(Error::Failed(_))), "{verified:?}");
+    let verified = maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL));
+    assert!(matches!(verified, Err(SessionError::Failed(_))), "{verified:?}");
 }
 
 #[test]
@@ -284,11 +291,11 @@ fn a_file_that_reads_like_an_empty_directory_survives_a_prune() {
     site.write("graphs/cold.json", EMPTY);
     let (third, _) = site.back_up();
     let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
-        if *message == Message::Hold {
+        if *message == ControlMessage::Hold {
             site.write("hot.json", EMPTY);
         }
     });
     maintain(&site.repository, prune(&[&first, &second, &third], Duration::ZERO)).unwrap();
     assert_eq!(site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), describe(&site.files));
-    maintain(&site.repository, Task::Verify(Share::ALL)).unwrap();
+    maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{CWD, FileType, Mode, RenameFlags, XattrFlags};
 
-use crate::orders::Message;
+use crate::volume_commands::ControlMessage;
 
 /// The first three test the order of a walk, in which `a/x` comes before `a b`.
 const NAMES: [&[u8]; 9] = [b"a", b"a b", b"a.", b"b", b"c", b"\xff\xfe", b"q\"\\\n", "ü".as_bytes(), b"data"];
@@ -147,13 +147,13 @@ impl Application {
         Self { root: root.to_owned(), is_running, thread: Some(thread), held: Description::new() }
     }
 
-    pub fn on(&mut self, message: &Message) {
+    pub fn on(&mut self, message: &ControlMessage) {
         match message {
-            Message::Hold => {
+            ControlMessage::Hold => {
                 *self.is_running.lock().unwrap() = false;
                 self.held = describe(&self.root);
             }
-            Message::Release => *self.is_running.lock().unwrap() = true,
+            ControlMessage::Release => *self.is_running.lock().unwrap() = true,
             _ => {}
         }
     }

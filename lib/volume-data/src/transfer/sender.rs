@@ -11,67 +11,68 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::failure::{Context as _, Error, Result};
-use crate::instant::{Content, Copier, Record, View};
-use crate::link::{Link, Stream};
+use crate::failure::{ErrorContext as _, Result, WorkerError};
+use crate::instant::{ContentState, FileListing, ListedFile, PassCopier};
+use crate::link::{DataStream, WorkerPipes};
 use crate::requests::sha256;
 use crate::tree::{
-    Contents, Entry, FileChange, Kind, LinkKey, Log, LogWriter, Records, Time, compare, encode,
+    FileChange, FileContents, FileEntry, FileEntryKind, FileTime, LinkKey, SpillLog, SpillLogReader,
+    SpillLogWriter, compare, encode,
 };
 
 /// The hashes of a terabyte take 350 MB of scratch space.
 const PIECE_BYTES: u64 = 128 << 10;
 const BUFFER_BYTES: usize = 512 << 10;
 
-pub(super) struct Sender<'a> {
-    link: &'a Link,
-    stream: BufWriter<Stream<'a>>,
+pub(super) struct VolumeSender<'a> {
+    link: &'a WorkerPipes,
+    stream: BufWriter<DataStream<'a>>,
     scratch: &'a Path,
     /// What the receiver has.
-    sent: Option<(Arc<View>, Log<Piece>)>,
+    sent: Option<(Arc<FileListing>, SpillLog<SentPiece>)>,
     /// The files with several names that were sent exactly, by device, inode and ctime.
-    linked: HashMap<(u64, u64, Time), LinkKey>,
+    linked: HashMap<(u64, u64, FileTime), LinkKey>,
     keys_used: u64,
 }
 
 /// A part of a file that the receiver has, and that has no other name there.
 #[derive(Serialize, Deserialize)]
-struct Piece {
+struct SentPiece {
     /// The number of the file's record.
     file: u64,
     offset: u64,
     hash: [u8; 32],
 }
 
-struct Pass<'a, 'b> {
-    sender: &'a mut Sender<'b>,
-    view: &'a View,
-    before: Option<(Records<Record>, Records<Piece>)>,
+struct SendPass<'a, 'b> {
+    sender: &'a mut VolumeSender<'b>,
+    view: &'a FileListing,
+    before: Option<(SpillLogReader<ListedFile>, SpillLogReader<SentPiece>)>,
     /// The last entry that was removed, with all that is below it.
-    removed: Option<Entry>,
-    pieces: LogWriter<Piece>,
+    removed: Option<FileEntry>,
+    pieces: SpillLogWriter<SentPiece>,
 }
 
 /// Why a file was not sent to its end.
-enum Interruption {
+enum SendFileError {
     Unreadable(io::Error),
-    Fatal(Error),
+    Fatal(WorkerError),
 }
 
-impl From<io::Error> for Interruption {
+impl From<io::Error> for SendFileError {
     fn from(error: io::Error) -> Self {
         Self::Unreadable(error)
     }
 }
 
-impl From<Error> for Interruption {
-    fn from(reason: Error) -> Self {
+impl From<WorkerError> for SendFileError {
+    fn from(reason: WorkerError) -> Self {
         Self::Fatal(reason)
     }
 }
 
-impl<'a> Sender<'a> {
-    pub fn new(link: &'a Link, scratch: &'a Path, version: u8) -> Result<Self> {
+impl<'a> VolumeSender<'a> {
+    pub fn new(link: &'a WorkerPipes, scratch: &'a Path, version: u8) -> Result<Self> {
         let stream = BufWriter::with_capacity(BUFFER_BYTES, link.stream());
         let mut sender = Self { link, stream, scratch, sent: None, linked: HashMap::new(), keys_used: 0 };
         sender.send(&version).map(|()| sender)
@@ -80,8 +81,8 @@ impl<'a> Sender<'a> {
     /// Completes each directory after those below it.
     pub fn finish(mut self) -> Result<()> {
         let (view, _) = self.sent.take().expect("each volume has a live pass");
-        let (mut records, mut open) = (view.records.records(), Vec::<Entry>::new());
-        while let Some(Record { entry, .. }) = records.take()? {
+        let (mut records, mut open) = (view.records.records(), Vec::<FileEntry>::new());
+        while let Some(ListedFile { entry, .. }) = records.take()? {
             while let Some(directory) = open.pop_if(|directory| !directory.contains(&entry.path)) {
                 self.send(&FileChange::Complete(directory))?;
             }
@@ -98,12 +99,12 @@ impl<'a> Sender<'a> {
     }
 }
 
-impl Copier for Sender<'_> {
-    fn copy(&mut self, view: &Arc<View>) -> Result<()> {
+impl PassCopier for VolumeSender<'_> {
+    fn copy(&mut self, view: &Arc<FileListing>) -> Result<()> {
         self.link.set_total(view.summary.data_bytes);
         let before = self.sent.take().map(|(view, pieces)| (view.records.records(), pieces.records()));
-        let pieces = LogWriter::new(self.scratch);
-        let mut pass = Pass { sender: self, view, before, removed: None, pieces };
+        let pieces = SpillLogWriter::new(self.scratch);
+        let mut pass = SendPass { sender: self, view, before, removed: None, pieces };
         let mut records = view.records.records();
         while let Some(record) = records.take()? {
             pass.record(&record)?;
@@ -117,8 +118,8 @@ impl Copier for Sender<'_> {
     }
 }
 
-impl Pass<'_, '_> {
-    fn record(&mut self, record: &Record) -> Result<()> {
+impl SendPass<'_, '_> {
+    fn record(&mut self, record: &ListedFile) -> Result<()> {
         let entry = &record.entry;
         while let Some(gone) = self.take_before(|path| compare(path, &entry.path).is_lt())? {
             self.remove(gone.entry)?;
@@ -132,9 +133,9 @@ impl Pass<'_, '_> {
         match (entry.is_directory(), record.content) {
             (true, _) if before.is_some() || entry.path.is_empty() => Ok(()),
             (true, _) => self.sender.send(&FileChange::Directory(entry.path.clone())),
-            (false, Content::Same) => {
+            (false, ContentState::Same) => {
                 while let Some(piece) = self.take_piece(before, u64::MAX)? {
-                    self.pieces.push(&Piece { file: record.number, ..piece })?;
+                    self.pieces.push(&SentPiece { file: record.number, ..piece })?;
                 }
                 Ok(())
             }
@@ -143,14 +144,14 @@ impl Pass<'_, '_> {
         }
     }
 
-    fn take_before(&mut self, condition: impl FnOnce(&[u8]) -> bool) -> Result<Option<Record>> {
+    fn take_before(&mut self, condition: impl FnOnce(&[u8]) -> bool) -> Result<Option<ListedFile>> {
         self.before
             .as_mut()
             .map_or(Ok(None), |(records, _)| records.take_if(|record| condition(&record.entry.path)))
     }
 
     /// The next piece of a file of the view before, up to this offset.
-    fn take_piece(&mut self, file: Option<u64>, offset_max: u64) -> Result<Option<Piece>> {
+    fn take_piece(&mut self, file: Option<u64>, offset_max: u64) -> Result<Option<SentPiece>> {
         let (Some(file), Some((_, pieces))) = (file, &mut self.before) else { return Ok(None) };
         while pieces.take_if(|piece| piece.file < file)?.is_some() {}
         pieces.take_if(|piece| piece.file == file && piece.offset <= offset_max)
@@ -162,7 +163,7 @@ impl Pass<'_, '_> {
         Ok(pieces.peek()?.is_some_and(|piece| piece.file == file))
     }
 
-    fn remove(&mut self, entry: Entry) -> Result<()> {
+    fn remove(&mut self, entry: FileEntry) -> Result<()> {
         if self.removed.as_ref().is_some_and(|removed| removed.contains(&entry.path)) {
             return Ok(());
         }
@@ -170,11 +171,11 @@ impl Pass<'_, '_> {
     }
 
     /// A hot file waits for a later pass, because a further name must not be linked to an inexact copy.
-    fn linked(&mut self, record: &Record) -> Result<()> {
+    fn linked(&mut self, record: &ListedFile) -> Result<()> {
         let (entry, sender) = (&record.entry, &mut *self.sender);
         let identity = (entry.stamp.device, entry.stamp.inode, entry.stamp.changed);
         let known = sender.linked.get(&identity).copied();
-        if known.is_some() || record.content == Content::Hot {
+        if known.is_some() || record.content == ContentState::Hot {
             return known.map_or(Ok(()), |key| sender.send(&FileChange::Link(entry.path.clone(), key)));
         }
         sender.keys_used += 1;
@@ -186,12 +187,12 @@ impl Pass<'_, '_> {
     }
 
     /// Sends anything but a directory, and returns whether the receiver has it exactly.
-    fn entry(&mut self, record: &Record, before: Option<u64>, key: Option<LinkKey>) -> Result<bool> {
+    fn entry(&mut self, record: &ListedFile, before: Option<u64>, key: Option<LinkKey>) -> Result<bool> {
         let entry = record.entry.clone();
-        if entry.kind != Kind::File {
+        if entry.kind != FileEntryKind::File {
             return self.sender.send(&FileChange::Create(entry, key)).map(|()| true);
         }
-        let sent = self.view.open(record).map_err(Interruption::from).and_then(|contents| {
+        let sent = self.view.open(record).map_err(SendFileError::from).and_then(|contents| {
             let patched = if self.has_pieces(before)? { before } else { None };
             self.sender.send(&if patched.is_some() {
                 FileChange::Patch(entry)
@@ -204,8 +205,8 @@ impl Pass<'_, '_> {
         });
         match sent {
             Ok(()) => Ok(true),
-            Err(Interruption::Fatal(reason)) => Err(reason),
-            Err(Interruption::Unreadable(error)) => {
+            Err(SendFileError::Fatal(reason)) => Err(reason),
+            Err(SendFileError::Unreadable(error)) => {
                 self.view.miss(record, &error);
                 Ok(false)
             }
@@ -214,10 +215,10 @@ impl Pass<'_, '_> {
 
     fn contents(
         &mut self,
-        record: &Record,
-        contents: &Contents,
+        record: &ListedFile,
+        contents: &FileContents,
         patched: Option<u64>,
-    ) -> std::result::Result<(), Interruption> {
+    ) -> std::result::Result<(), SendFileError> {
         let mut offset = 0;
         while offset < contents.bytes() {
             let data = contents.next_data(offset)?.unwrap_or(contents.bytes()..contents.bytes());
@@ -237,11 +238,11 @@ impl Pass<'_, '_> {
 
     fn piece(
         &mut self,
-        record: &Record,
-        contents: &Contents,
+        record: &ListedFile,
+        contents: &FileContents,
         patched: Option<u64>,
         range: Range<u64>,
-    ) -> std::result::Result<(), Interruption> {
+    ) -> std::result::Result<(), SendFileError> {
         let (offset, mut bytes) = (range.start, vec![0; (range.end - range.start) as usize]);
         contents.read(&mut bytes, offset)?;
         let mut is_there = false;
@@ -250,7 +251,7 @@ impl Pass<'_, '_> {
             while let Some(piece) = self.take_piece(patched, offset)? {
                 is_there = piece.offset == offset && piece.hash == hash;
             }
-            self.pieces.push(&Piece { file: record.number, offset, hash })?;
+            self.pieces.push(&SentPiece { file: record.number, offset, hash })?;
         }
         if !is_there {
             self.sender.send(&FileChange::Data(offset, bytes.into()))?;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rustix::fs::{Statx, StatxTimestamp, makedev};
 use serde::{Deserialize, Serialize};
 
-use crate::failure::{Error, Result, quoted};
+use crate::failure::{Result, WorkerError, quoted};
 
 /// The kernel resolves no longer path in one call, and restic restores none.
 const PATH_BYTES_MAX: usize = 4000;
@@ -16,16 +16,16 @@ const PATH_BYTES_MAX: usize = 4000;
 const DEPTH_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub(crate) struct FileEntry {
     pub path: Bytes,
-    pub kind: Kind,
-    pub stamp: Stamp,
+    pub kind: FileEntryKind,
+    pub stamp: InodeStamp,
     /// Names and values, sorted. They include access control lists and capabilities.
     pub attributes: Vec<(Bytes, Bytes)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Kind {
+pub(crate) enum FileEntryKind {
     File,
     Directory,
     Symlink(Bytes),
@@ -38,7 +38,7 @@ pub(crate) enum Kind {
 /// The fields of an inode. Any change of a file also changes them, unless it falls into the same tick of the clock as the one
 /// before, or is a write to a mapped page that is already dirty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stamp {
+pub(crate) struct InodeStamp {
     /// 0 for the device of the top directory, whose number may change with each mount. Subvolumes of btrfs have other ones.
     pub device: u64,
     pub inode: u64,
@@ -48,22 +48,22 @@ pub(crate) struct Stamp {
     pub user: u32,
     pub group: u32,
     pub bytes: u64,
-    pub modified: Time,
-    pub changed: Time,
+    pub modified: FileTime,
+    pub changed: FileTime,
 }
 
 /// Seconds and nanoseconds since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(crate) struct Time(pub i64, pub u32);
+pub(crate) struct FileTime(pub i64, pub u32);
 
-impl Entry {
+impl FileEntry {
     pub fn is_directory(&self) -> bool {
-        self.kind == Kind::Directory
+        self.kind == FileEntryKind::Directory
     }
 
     /// The length of the content.
     pub fn bytes(&self) -> u64 {
-        if self.kind == Kind::File { self.stamp.bytes } else { 0 }
+        if self.kind == FileEntryKind::File { self.stamp.bytes } else { 0 }
     }
 
     /// Whether the inode has other names.
@@ -77,9 +77,9 @@ impl Entry {
     }
 }
 
-impl Stamp {
+impl InodeStamp {
     pub fn new(status: &Statx, top_device: u64) -> Self {
-        let time = |time: StatxTimestamp| Time(time.tv_sec, time.tv_nsec);
+        let time = |time: StatxTimestamp| FileTime(time.tv_sec, time.tv_nsec);
         let device = makedev(status.stx_dev_major, status.stx_dev_minor);
         Self {
             device: if device == top_device { 0 } else { device },
@@ -95,7 +95,7 @@ impl Stamp {
     }
 }
 
-impl From<jiff::Timestamp> for Time {
+impl From<jiff::Timestamp> for FileTime {
     fn from(time: jiff::Timestamp) -> Self {
         let nanoseconds = time.subsec_nanosecond();
         Self(
@@ -113,7 +113,7 @@ pub(crate) fn compare(a: &[u8], b: &[u8]) -> Ordering {
 /// The path of an entry of a directory.
 pub(crate) fn join(directory: &[u8], name: &[u8]) -> Result<Bytes> {
     if !is_name(name) {
-        return Err(Error::Invalid(format!(
+        return Err(WorkerError::Invalid(format!(
             "{} has an entry with the invalid name {:?}",
             quoted(directory),
             name.escape_ascii().to_string()
@@ -127,7 +127,7 @@ pub(crate) fn join(directory: &[u8], name: &[u8]) -> Result<Bytes> {
 pub(super) fn split(path: &[u8]) -> Result<(&[u8], &[u8])> {
     check_bounds(path)?;
     if !components(path).all(is_name) {
-        return Err(Error::Invalid(format!("the path of {} is invalid", quoted(path))));
+        return Err(WorkerError::Invalid(format!("the path of {} is invalid", quoted(path))));
     }
     Ok(path
         .iter()
@@ -139,7 +139,7 @@ fn check_bounds(path: &[u8]) -> Result<()> {
     // A shorter path has no room for too many components.
     if path.len() > PATH_BYTES_MAX || (path.len() > 2 * DEPTH_MAX && components(path).count() > DEPTH_MAX) {
         let bounds = format!("more than {DEPTH_MAX} directories or {PATH_BYTES_MAX} bytes");
-        return Err(Error::Limit(format!("the path {} has {bounds}; move or remove it", quoted(path))));
+        return Err(WorkerError::Limit(format!("the path {} has {bounds}; move or remove it", quoted(path))));
     }
     Ok(())
 }

@@ -12,14 +12,14 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::failure::{Context as _, Result};
+use crate::failure::{ErrorContext as _, Result};
 
 /// The list of 20,000 files fits, so that a usual volume can be moved away from a full disk.
 const MEMORY_BYTES_MAX: usize = 2 << 20;
 /// Twice the extended attributes of a file, which are the largest part of any record.
 const RECORD_BYTES_MAX: u64 = 2 << 20;
 
-pub(crate) struct LogWriter<T> {
+pub(crate) struct SpillLogWriter<T> {
     directory: PathBuf,
     file: Option<File>,
     tail: Vec<u8>,
@@ -27,27 +27,27 @@ pub(crate) struct LogWriter<T> {
     record: PhantomData<fn() -> T>,
 }
 
-pub(crate) struct Log<T> {
+pub(crate) struct SpillLog<T> {
     file: Option<Arc<File>>,
     tail: Bytes,
     count: u64,
     record: PhantomData<fn() -> T>,
 }
 
-/// Reads a [`Log`].
-pub(crate) struct Records<T> {
-    reader: BufReader<Position>,
+/// Reads a [`SpillLog`].
+pub(crate) struct SpillLogReader<T> {
+    reader: BufReader<SpillCursor>,
     left: u64,
     peeked: Option<T>,
 }
 
-struct Position {
+struct SpillCursor {
     file: Option<Arc<File>>,
     offset: u64,
     tail: io::Cursor<Bytes>,
 }
 
-impl<T: Serialize> LogWriter<T> {
+impl<T: Serialize> SpillLogWriter<T> {
     pub fn new(directory: &Path) -> Self {
         Self { directory: directory.to_owned(), file: None, tail: Vec::new(), count: 0, record: PhantomData }
     }
@@ -65,8 +65,13 @@ impl<T: Serialize> LogWriter<T> {
         self.count
     }
 
-    pub fn finish(self) -> Log<T> {
-        Log { file: self.file.map(Arc::new), tail: self.tail.into(), count: self.count, record: PhantomData }
+    pub fn finish(self) -> SpillLog<T> {
+        SpillLog {
+            file: self.file.map(Arc::new),
+            tail: self.tail.into(),
+            count: self.count,
+            record: PhantomData,
+        }
     }
 
     fn spill(&mut self) -> io::Result<()> {
@@ -78,19 +83,23 @@ impl<T: Serialize> LogWriter<T> {
     }
 }
 
-impl<T> Log<T> {
+impl<T> SpillLog<T> {
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    pub fn records(&self) -> Records<T> {
+    pub fn records(&self) -> SpillLogReader<T> {
         let position =
-            Position { file: self.file.clone(), offset: 0, tail: io::Cursor::new(self.tail.clone()) };
-        Records { reader: BufReader::with_capacity(64 << 10, position), left: self.count, peeked: None }
+            SpillCursor { file: self.file.clone(), offset: 0, tail: io::Cursor::new(self.tail.clone()) };
+        SpillLogReader {
+            reader: BufReader::with_capacity(64 << 10, position),
+            left: self.count,
+            peeked: None,
+        }
     }
 }
 
-impl<T: DeserializeOwned> Records<T> {
+impl<T: DeserializeOwned> SpillLogReader<T> {
     pub fn peek(&mut self) -> Result<Option<&T>> {
         if self.peeked.is_none() && self.left > 0 {
             self.left -= 1;
@@ -109,7 +118,7 @@ impl<T: DeserializeOwned> Records<T> {
     }
 }
 
-impl Read for Position {
+impl Read for SpillCursor {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.as_ref().map_or(Ok(0), |file| file.read_at(buffer, self.offset))?;
         self.offset += read as u64;

@@ -11,53 +11,59 @@ use bytes::Bytes;
 use rustix::fs::{self, FileType, OFlags, SeekFrom, Statx, StatxAttributes};
 use rustix::io::Errno;
 
-use super::entry::{self, Entry, Kind, Stamp};
-use super::root::{self, ATTRIBUTE_BYTES_MAX, Root};
-use crate::failure::{Context as _, Error, Result, quoted};
+use super::entry::{self, FileEntry, FileEntryKind, InodeStamp};
+use super::root::{self, ATTRIBUTE_BYTES_MAX, TreeRoot};
+use crate::failure::{ErrorContext as _, Result, WorkerError, quoted};
 
 /// The limit for all extended attributes of a file together.
 const ATTRIBUTES_BYTES_MAX: usize = 1 << 20;
 const CHANGED: &str = "it was changed while it was read";
 
 /// Gets the entries of a walk, in the order of [`entry::compare`].
-pub(crate) trait Visit {
+pub(crate) trait EntryVisitor {
     /// Returns the entry if it is known with this stamp, which saves reading its link and its attributes.
-    fn known(&mut self, path: &[u8], stamp: &Stamp) -> Result<Option<Entry>>;
+    fn known(&mut self, path: &[u8], stamp: &InodeStamp) -> Result<Option<FileEntry>>;
 
-    fn found(&mut self, found: Found) -> Result<()>;
+    fn found(&mut self, found: FoundEntry) -> Result<()>;
 
     /// Something else is mounted at this path, which is left out.
     fn mount(&mut self, path: &[u8]);
 }
 
-pub(crate) struct Found {
-    pub entry: Entry,
+pub(crate) struct FoundEntry {
+    pub entry: FileEntry,
     pub is_known: bool,
     /// The length of the content without its holes.
     pub data_bytes: u64,
 }
 
-pub(crate) struct Walk<'a> {
-    pub root: &'a Root,
+pub(crate) struct VolumeWalk<'a> {
+    pub root: &'a TreeRoot,
     /// If the tree may be changing, entries that disappear are left out. Otherwise they are errors.
     pub is_live: bool,
 }
 
 /// The content of a file: in the volume, or in a copy.
-pub(crate) struct Contents {
+pub(crate) struct FileContents {
     file: Arc<File>,
     /// Where the content is in `file`.
     range: Range<u64>,
     /// For a file of the volume, the stamp that it must keep.
-    expected: Option<(Arc<Root>, Stamp)>,
+    expected: Option<(Arc<TreeRoot>, InodeStamp)>,
 }
 
-impl Walk<'_> {
-    pub fn run(&self, visit: &mut dyn Visit) -> Result<()> {
+impl VolumeWalk<'_> {
+    pub fn run(&self, visit: &mut dyn EntryVisitor) -> Result<()> {
         self.entry(visit, self.root.as_fd(), b".", &Bytes::new())
     }
 
-    fn entry(&self, visit: &mut dyn Visit, parent: BorrowedFd<'_>, name: &[u8], path: &Bytes) -> Result<()> {
+    fn entry(
+        &self,
+        visit: &mut dyn EntryVisitor,
+        parent: BorrowedFd<'_>,
+        name: &[u8],
+        path: &Bytes,
+    ) -> Result<()> {
         let Some(status) = self.tolerate(root::status(parent, name), path)? else { return Ok(()) };
         if status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) && !path.is_empty() {
             visit.mount(path);
@@ -67,7 +73,7 @@ impl Walk<'_> {
         let known = visit.known(path, &stamp)?;
         let is_known = known.is_some();
         let read = || {
-            Ok(Entry {
+            Ok(FileEntry {
                 path: path.clone(),
                 kind: kind(parent, name, &status)?,
                 stamp,
@@ -77,13 +83,13 @@ impl Walk<'_> {
         let Some(entry) = self.tolerate(known.map_or_else(read, Ok), path)? else { return Ok(()) };
         let (is_directory, data_bytes) =
             (entry.is_directory(), entry.bytes().min(status.stx_blocks.saturating_mul(512)));
-        visit.found(Found { entry, is_known, data_bytes })?;
+        visit.found(FoundEntry { entry, is_known, data_bytes })?;
         if is_directory { self.directory(visit, parent, name, path) } else { Ok(()) }
     }
 
     fn directory(
         &self,
-        visit: &mut dyn Visit,
+        visit: &mut dyn EntryVisitor,
         parent: BorrowedFd<'_>,
         name: &[u8],
         path: &[u8],
@@ -103,7 +109,7 @@ impl Walk<'_> {
             {
                 Ok(None)
             }
-            Err(Errno::TOOBIG) => Err(Error::Limit(format!(
+            Err(Errno::TOOBIG) => Err(WorkerError::Limit(format!(
                 "the extended attributes of {} exceed 1 MiB; remove some",
                 quoted(path)
             ))),
@@ -112,16 +118,18 @@ impl Walk<'_> {
     }
 }
 
-fn kind(parent: BorrowedFd<'_>, name: &[u8], status: &Statx) -> rustix::io::Result<Kind> {
+fn kind(parent: BorrowedFd<'_>, name: &[u8], status: &Statx) -> rustix::io::Result<FileEntryKind> {
     let device = fs::makedev(status.stx_rdev_major, status.stx_rdev_minor);
     Ok(match root::file_type(status) {
-        FileType::RegularFile => Kind::File,
-        FileType::Directory => Kind::Directory,
-        FileType::Symlink => Kind::Symlink(fs::readlinkat(parent, name, Vec::new())?.into_bytes().into()),
-        FileType::Fifo => Kind::Fifo,
-        FileType::Socket => Kind::Socket,
-        FileType::BlockDevice => Kind::BlockDevice(device),
-        FileType::CharacterDevice => Kind::CharacterDevice(device),
+        FileType::RegularFile => FileEntryKind::File,
+        FileType::Directory => FileEntryKind::Directory,
+        FileType::Symlink => {
+            FileEntryKind::Symlink(fs::readlinkat(parent, name, Vec::new())?.into_bytes().into())
+        }
+        FileType::Fifo => FileEntryKind::Fifo,
+        FileType::Socket => FileEntryKind::Socket,
+        FileType::BlockDevice => FileEntryKind::BlockDevice(device),
+        FileType::CharacterDevice => FileEntryKind::CharacterDevice(device),
         FileType::Unknown => return Err(Errno::NOTSUP),
     })
 }
@@ -144,9 +152,9 @@ fn attributes(parent: BorrowedFd<'_>, name: &[u8]) -> rustix::io::Result<Vec<(By
     Ok(attributes)
 }
 
-impl Contents {
+impl FileContents {
     /// Opens the file of an entry. [`Self::verify`] says whether it still has the content that it had for the entry.
-    pub fn open(root: &Arc<Root>, entry: &Entry) -> io::Result<Self> {
+    pub fn open(root: &Arc<TreeRoot>, entry: &FileEntry) -> io::Result<Self> {
         let (file, status) = root::open_file(&**root, &entry.path, OFlags::RDONLY)?;
         if status.stx_ino != entry.stamp.inode {
             return Err(io::Error::other(CHANGED));

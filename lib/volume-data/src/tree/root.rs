@@ -11,20 +11,20 @@ use bytes::Bytes;
 use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, RawDir, ResolveFlags, Statx, StatxFlags};
 use rustix::io::Errno;
 
-use super::entry::Stamp;
-use crate::failure::{Context as _, Result};
+use super::entry::InodeStamp;
+use crate::failure::{ErrorContext as _, Result};
 
 const CONFINED: ResolveFlags =
     ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS).union(ResolveFlags::NO_XDEV);
 /// The kernel's limit for the names of a file's extended attributes, and for each value.
 pub(super) const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
-pub(crate) struct Root {
+pub(crate) struct TreeRoot {
     directory: OwnedFd,
     device: u64,
 }
 
-impl Root {
+impl TreeRoot {
     pub fn open(path: &Path) -> Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let open = || {
@@ -40,16 +40,16 @@ impl Root {
         fs::syncfs(&self.directory).cannot("write the volume to the disk")
     }
 
-    pub fn stamp(&self, status: &Statx) -> Stamp {
-        Stamp::new(status, self.device)
+    pub fn stamp(&self, status: &Statx) -> InodeStamp {
+        InodeStamp::new(status, self.device)
     }
 
-    pub fn stamp_of(&self, file: &File) -> io::Result<Stamp> {
+    pub fn stamp_of(&self, file: &File) -> io::Result<InodeStamp> {
         Ok(self.stamp(&status(file, b"")?))
     }
 }
 
-impl AsFd for Root {
+impl AsFd for TreeRoot {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.directory.as_fd()
     }

@@ -19,9 +19,9 @@ use rustix::fs::{
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::entry::{self, Entry, Kind, Time};
-use super::root::{self, Root};
-use crate::failure::{Context as _, Error, Result};
+use super::entry::{self, FileEntry, FileEntryKind, FileTime};
+use super::root::{self, TreeRoot};
+use crate::failure::{ErrorContext as _, Result, WorkerError};
 
 /// The policy of the host assigns this attribute, and may refuse the value of another host.
 const SELINUX: &[u8] = b"security.selinux";
@@ -38,9 +38,9 @@ pub(crate) enum FileChange {
     /// Removes a path with all that is below it, if it exists.
     Remove(Bytes),
     /// Creates or replaces anything but a directory. A regular file stays open until `Close`.
-    Create(Entry, Option<LinkKey>),
+    Create(FileEntry, Option<LinkKey>),
     /// Opens an existing regular file until `Close`.
-    Patch(Entry),
+    Patch(FileEntry),
     /// Writes at an offset of the open file.
     Data(u64, Bytes),
     Hole(Range<u64>),
@@ -48,11 +48,11 @@ pub(crate) enum FileChange {
     /// Creates or replaces a further name of a file.
     Link(Bytes, LinkKey),
     /// Completes a directory. The top directory is the last step.
-    Complete(Entry),
+    Complete(FileEntry),
 }
 
-pub(crate) struct Writer {
-    root: Root,
+pub(crate) struct TreeWriter {
+    root: TreeRoot,
     /// The directory of the last step.
     parent: Option<(Vec<u8>, Arc<OwnedFd>)>,
     open: Option<OpenFile>,
@@ -64,16 +64,16 @@ pub(crate) struct Writer {
 
 struct OpenFile {
     file: File,
-    entry: Entry,
+    entry: FileEntry,
     is_new: bool,
 }
 
-impl Writer {
+impl TreeWriter {
     pub fn new(path: &Path) -> Result<Self> {
-        let root = Root::open(path)?;
+        let root = TreeRoot::open(path)?;
         let names = root::open_directory(&root, b"").and_then(root::names).cannot_at("read", b"")?;
         if !names.is_empty() {
-            return Err(Error::Invalid(format!(
+            return Err(WorkerError::Invalid(format!(
                 "cannot fill the directory {}: it is not empty",
                 path.display()
             )));
@@ -109,7 +109,7 @@ impl Writer {
             }
             (FileChange::Remove(path), None) => self.at(&path, "remove", remove),
             (FileChange::Create(entry, key), None) => self.create(entry, key),
-            (FileChange::Patch(entry), None) if entry.kind == Kind::File => {
+            (FileChange::Patch(entry), None) if entry.kind == FileEntryKind::File => {
                 let (file, _) = self
                     .at(&entry.path, "open", |parent, name| root::open_file(parent, name, OFlags::WRONLY))?;
                 self.open = Some(OpenFile { file, entry, is_new: false });
@@ -117,7 +117,7 @@ impl Writer {
             }
             (FileChange::Link(path, key), None) => self.link(&path, key),
             (FileChange::Complete(entry), None) if entry.is_directory() => self.complete(&entry),
-            _ => Err(Error::Invalid("the files arrive in an invalid order".to_owned())),
+            _ => Err(WorkerError::Invalid("the files arrive in an invalid order".to_owned())),
         }
     }
 
@@ -141,7 +141,7 @@ impl Writer {
         run(parent.as_fd(), name).cannot_at(operation, path)
     }
 
-    fn create(&mut self, entry: Entry, key: Option<LinkKey>) -> Result<()> {
+    fn create(&mut self, entry: FileEntry, key: Option<LinkKey>) -> Result<()> {
         let file = self.at(&entry.path, "create", |parent, name| {
             let file = replacing(parent, name, || create(parent, name, &entry.kind))?;
             if file.is_none() {
@@ -191,7 +191,7 @@ impl Writer {
         self.links.insert(root::open_directory(&self.root, self.links_name.as_bytes())?).try_clone()
     }
 
-    fn complete(&mut self, entry: &Entry) -> Result<()> {
+    fn complete(&mut self, entry: &FileEntry) -> Result<()> {
         if !entry.path.is_empty() {
             return self.at(&entry.path, "complete", |parent, name| {
                 set_metadata(root::open_directory(parent, name)?.as_fd(), b".", entry)
@@ -220,18 +220,18 @@ fn replacing<T>(
 }
 
 /// Fails if the name exists, and so follows no link.
-fn create(parent: BorrowedFd<'_>, name: &[u8], kind: &Kind) -> rustix::io::Result<Option<File>> {
+fn create(parent: BorrowedFd<'_>, name: &[u8], kind: &FileEntryKind) -> rustix::io::Result<Option<File>> {
     let (file_type, device) = match kind {
-        Kind::File => {
+        FileEntryKind::File => {
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             return fs::openat(parent, name, flags, PRIVATE).map(|file| Some(file.into()));
         }
-        Kind::Symlink(target) => return fs::symlinkat(&**target, parent, name).map(|()| None),
-        Kind::Directory => return Err(Errno::ISDIR),
-        Kind::Fifo => (FileType::Fifo, 0),
-        Kind::Socket => (FileType::Socket, 0),
-        Kind::BlockDevice(device) => (FileType::BlockDevice, *device),
-        Kind::CharacterDevice(device) => (FileType::CharacterDevice, *device),
+        FileEntryKind::Symlink(target) => return fs::symlinkat(&**target, parent, name).map(|()| None),
+        FileEntryKind::Directory => return Err(Errno::ISDIR),
+        FileEntryKind::Fifo => (FileType::Fifo, 0),
+        FileEntryKind::Socket => (FileType::Socket, 0),
+        FileEntryKind::BlockDevice(device) => (FileType::BlockDevice, *device),
+        FileEntryKind::CharacterDevice(device) => (FileType::CharacterDevice, *device),
     };
     fs::mknodat(parent, name, file_type, PRIVATE, device).map(|()| None)
 }
@@ -251,7 +251,7 @@ fn remove(parent: BorrowedFd<'_>, name: &[u8]) -> io::Result<()> {
 
 /// The name must not be a symbolic link unless the entry is one, because changing the mode follows it. A change of the owner
 /// removes capabilities and the bits for setuid and setgid, so it comes first.
-fn set_metadata(parent: BorrowedFd<'_>, name: &[u8], entry: &Entry) -> io::Result<()> {
+fn set_metadata(parent: BorrowedFd<'_>, name: &[u8], entry: &FileEntry) -> io::Result<()> {
     let stamp = &entry.stamp;
     if stamp.user == u32::MAX || stamp.group == u32::MAX {
         return Err(io::Error::other("its owner is invalid"));
@@ -269,10 +269,10 @@ fn set_metadata(parent: BorrowedFd<'_>, name: &[u8], entry: &Entry) -> io::Resul
             _ => {}
         }
     }
-    if !matches!(entry.kind, Kind::Symlink(_)) {
+    if !matches!(entry.kind, FileEntryKind::Symlink(_)) {
         fs::chmodat(parent, name, Mode::from_raw_mode(stamp.mode & 0o7777), AtFlags::empty())?;
     }
-    let Time(seconds, nanoseconds) = stamp.modified;
+    let FileTime(seconds, nanoseconds) = stamp.modified;
     let time = Timespec { tv_sec: seconds, tv_nsec: nanoseconds.into() };
     Ok(fs::utimensat(
         parent,

@@ -10,8 +10,8 @@ use nix::sched::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 use nix::unistd::Pid;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::link::Link;
-use crate::orders::Message;
+use crate::link::WorkerPipes;
+use crate::volume_commands::ControlMessage;
 
 /// The variable that replaces [`MEMORY_MIB_MAX`].
 const MEMORY_VARIABLE: &str = "KONTIKI_VOLUME_WORKER_MIB";
@@ -32,7 +32,7 @@ pub(super) fn apply() {
 }
 
 /// Ends the process if it takes too much memory, if a thread panics, or if the parent has stopped reading.
-pub(super) fn watch(link: &Arc<Link>) {
+pub(super) fn watch(link: &Arc<WorkerPipes>) {
     let limit =
         std::env::var(MEMORY_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(MEMORY_MIB_MAX);
     let (watched, link) = (link.clone(), link.clone());
@@ -52,11 +52,11 @@ pub(super) fn watch(link: &Arc<Link>) {
     });
 }
 
-fn end(link: &Arc<Link>, reason: String) -> ! {
+fn end(link: &Arc<WorkerPipes>, reason: String) -> ! {
     /// The parent may not be reading, and the other threads go on meanwhile.
     const WAIT_MAX: Duration = Duration::from_millis(500);
     let (link, (sender, sent)) = (link.clone(), std::sync::mpsc::channel());
-    let _ = std::thread::Builder::new().spawn(move || sender.send(link.say(Message::Failed(reason))));
+    let _ = std::thread::Builder::new().spawn(move || sender.send(link.say(ControlMessage::Failed(reason))));
     let _ = sent.recv_timeout(WAIT_MAX);
     std::process::exit(1)
 }

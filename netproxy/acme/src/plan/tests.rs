@@ -1,10 +1,10 @@
 //! Plans for the Secret `shop/tls`. A stored certificate is valid for the first 90 days of 1970.
 
+use controller_runtime::ObjectMetadata;
 use json_tree::{Value, json};
-use runtime::Metadata;
 
 use super::*;
-use crate::certificate::Pair;
+use crate::certificate::PemKeyPair;
 
 fn ingress(name: &str, hosts: &str) -> Value {
     let tls = json!({"secretName": "tls", "hosts": Vec::from_iter(hosts.split_whitespace())});
@@ -17,7 +17,8 @@ fn secret(hosts: &str, directory: &str) -> Value {
     (params.not_before, params.not_after) =
         (rcgen::date_time_ymd(1970, 1, 1), rcgen::date_time_ymd(1970, 4, 1));
     let key = rcgen::KeyPair::generate().unwrap();
-    Pair { chain: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() }.secret("tls", directory)
+    PemKeyPair { chain: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() }
+        .secret("tls", directory)
 }
 
 /// Checks the hosts of the order, and a part of the refusal.
@@ -29,18 +30,18 @@ fn check(ingresses: &[Value], secret: Option<&Value>, day: i64, (order, refusal)
         ("shop", "api", "c.x"),
         ("bank", "bank", "bank.x raced.x *.bank"),
     ] {
-        let metadata = Metadata { name: name.into(), ..Metadata::default() };
+        let metadata = ObjectMetadata { name: name.into(), ..ObjectMetadata::default() };
         held.insert(HeldHosts {
             metadata,
-            ingress: Key::new(namespace, name),
+            ingress: ObjectKey::new(namespace, name),
             hosts: hosts.split(' ').map(String::from).collect(),
         });
     }
     let ingresses =
         &Vec::from_iter(ingresses.iter().map(|one| Arc::new(json_tree::from_value(one.clone()).unwrap())));
-    let secret: Option<Object> = secret.map(|secret| json_tree::from_value(secret.clone()).unwrap());
+    let secret: Option<UntypedObject> = secret.map(|secret| json_tree::from_value(secret.clone()).unwrap());
     let view = SecretView {
-        key: &Key::new("shop", "tls"),
+        key: &ObjectKey::new("shop", "tls"),
         secret: secret.as_ref(),
         ingresses,
         held: &held,

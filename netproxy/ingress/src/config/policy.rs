@@ -2,16 +2,16 @@
 
 use std::net::IpAddr;
 
-use netproxy::model::Range;
+use netproxy::model::IpRange;
 use serde::{Deserialize, Serialize};
 
-use super::Backend;
+use super::BackendConfig;
 
 /// What applies to all rules of an Ingress.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Policy {
-    pub access: Access,
+pub struct IngressPolicy {
+    pub access: AccessRules,
     /// Whether hosts with a certificate are redirected to HTTPS.
     pub prefers_https: bool,
     /// The status, and a template of the URL.
@@ -26,24 +26,24 @@ pub struct Policy {
     pub send_seconds: Option<u32>,
     pub read_seconds: Option<u32>,
     pub cors: Option<Cors>,
-    pub affinity: Option<Affinity>,
+    pub affinity: Option<CookieAffinity>,
 }
 
 /// Which requests are admitted.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Access {
-    pub allowed: Option<Ranges>,
-    pub denied: Ranges,
+pub struct AccessRules {
+    pub allowed: Option<SourceRanges>,
+    pub denied: SourceRanges,
     pub basic: Option<BasicAuth>,
     pub external: Option<ExternalAuth>,
     /// Whether one of the address, the password and the external service is enough.
     pub satisfies_any: bool,
-    pub rates: Vec<Rate>,
+    pub rates: Vec<RateLimit>,
     /// Number of requests of one client at a time.
     pub requests_max: Option<u32>,
     /// The clients to which `rates` and `requests_max` do not apply.
-    pub unlimited: Ranges,
+    pub unlimited: SourceRanges,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ pub struct BasicAuth {
 #[serde(default)]
 pub struct ExternalAuth {
     /// The service and its host. `None` if the rules for the host of the request select it.
-    pub backend: Option<(Backend, String)>,
+    pub backend: Option<(BackendConfig, String)>,
     /// A template of the path and query.
     pub path: String,
     pub method: Option<String>,
@@ -73,7 +73,7 @@ pub struct ExternalAuth {
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Rate {
+pub struct RateLimit {
     /// The mean time between two requests.
     pub interval_ns: u64,
     /// Number of requests that may come early.
@@ -124,7 +124,7 @@ pub struct Cors {
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Affinity {
+pub struct CookieAffinity {
     pub cookie: String,
     pub path: Option<String>,
     pub is_secure: bool,
@@ -136,7 +136,7 @@ pub struct Affinity {
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Canary {
-    pub backend: Backend,
+    pub backend: BackendConfig,
     pub header: Option<String>,
     pub header_value: Option<String>,
     pub header_pattern: Option<String>,
@@ -151,18 +151,18 @@ pub type Fraction = (u32, u32);
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ListenerSettings {
-    pub trusted_proxies: Ranges,
+    pub trusted_proxies: SourceRanges,
     /// The peers that begin each connection with a header of the PROXY protocol.
-    pub proxy_protocol: Ranges,
+    pub proxy_protocol: SourceRanges,
     /// Whether names without a certificate get a self-signed one.
     pub has_fallback_certificate: bool,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Ranges(Vec<Range>);
+pub struct SourceRanges(Vec<IpRange>);
 
-impl Access {
+impl AccessRules {
     pub fn restricts(&self) -> bool {
         self.allowed.is_some() || !self.denied.0.is_empty() || self.needs_requests()
     }
@@ -181,15 +181,15 @@ impl Access {
     }
 }
 
-impl Ranges {
+impl SourceRanges {
     /// Each request is compared with all of them.
     const COUNT_MAX: usize = 4096;
 
     /// Reads addresses and ranges between commas.
     pub fn parse(text: &str) -> Result<Self, String> {
         let range = |text: &str| match text.parse::<IpAddr>() {
-            Ok(address) => Ok(Range::around(address, if address.is_ipv4() { 32 } else { 128 })),
-            Err(_) => Range::parse(text)
+            Ok(address) => Ok(IpRange::around(address, if address.is_ipv4() { 32 } else { 128 })),
+            Err(_) => IpRange::parse(text)
                 .ok_or_else(|| format!("{text:.64} is not an address, or a range such as 10.0.0.0/8")),
         };
         let texts = text.split(',').map(str::trim).filter(|text| !text.is_empty());
@@ -212,7 +212,7 @@ impl Ranges {
     }
 }
 
-impl TryFrom<String> for Ranges {
+impl TryFrom<String> for SourceRanges {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -220,8 +220,8 @@ impl TryFrom<String> for Ranges {
     }
 }
 
-impl From<Ranges> for String {
-    fn from(ranges: Ranges) -> Self {
-        ranges.0.iter().map(Range::to_string).collect::<Vec<_>>().join(",")
+impl From<SourceRanges> for String {
+    fn from(ranges: SourceRanges) -> Self {
+        ranges.0.iter().map(IpRange::to_string).collect::<Vec<_>>().join(",")
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the annotations of ingress-nginx. `access` and `traffic` take those that they apply from a [`Reader`], which reports all
+//! Reads the annotations of ingress-nginx. `access` and `traffic` take those that they apply from a [`AnnotationReader`], which reports all
 //! that are invalid or left over. If such an annotation protects, the rules of the Ingress answer 503.
 //!
 //! Upstream: `k8s.io/ingress-nginx/internal/ingress/annotations`.
@@ -9,11 +9,11 @@ pub mod traffic;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use netproxy::views::Object;
+use netproxy::views::UntypedObject;
 
 use super::context::NGINX;
-use super::plan::Problem;
-use crate::config::{BackendTls, ClientAuth, Policy, Ranges};
+use super::plan::PlanProblem;
+use crate::config::{BackendTls, ClientAuth, IngressPolicy, SourceRanges};
 
 /// The annotation with the names of the annotations that an Ingress can do without.
 const IGNORED: &str = "kontiki.local/ignore-annotations";
@@ -57,8 +57,8 @@ const TUNING: [&str; 7] = [
 
 /// What the annotations of an Ingress ask for.
 #[derive(Default)]
-pub struct Annotations {
-    pub policy: Policy,
+pub struct IngressAnnotations {
+    pub policy: IngressPolicy,
     pub client_auth: Option<Arc<ClientAuth>>,
     pub backend_tls: Option<BackendTls>,
     pub is_grpc: bool,
@@ -69,17 +69,17 @@ pub struct Annotations {
 }
 
 /// The annotations of other controllers on one Ingress.
-pub struct Reader<'a> {
-    pub ingress: &'a Object,
+pub struct AnnotationReader<'a> {
+    pub ingress: &'a UntypedObject,
     unread: BTreeMap<&'a str, &'a str>,
     /// Those about protecting annotations come first.
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<PlanProblem>,
     /// Whether a protecting annotation is not applied.
     pub lacks_protection: bool,
 }
 
-impl<'a> Reader<'a> {
-    pub fn of(ingress: &'a Object) -> Self {
+impl<'a> AnnotationReader<'a> {
+    pub fn of(ingress: &'a UntypedObject) -> Self {
         let all = &ingress.metadata.annotations;
         let mut unread: BTreeMap<_, _> =
             all.iter().map(|(name, value)| (name.as_str(), value.trim())).collect();
@@ -138,7 +138,7 @@ impl<'a> Reader<'a> {
 
     /// Takes the lists of allowed addresses that exclude none.
     pub fn skip_open_ranges(&mut self) {
-        let is_open = |value| Ranges::parse(value).is_ok_and(|ranges| ranges.contains_all());
+        let is_open = |value| SourceRanges::parse(value).is_ok_and(|ranges| ranges.contains_all());
         self.unread.retain(|name, value| !(name.ends_with("/whitelist-source-range") && is_open(value)));
     }
 

@@ -1,23 +1,25 @@
 //! Decides to which listeners of a Gateway a route belongs, and for which hosts.
 
+use controller_runtime::{LabelSelector, ObjectKey};
 use json_tree::Value;
-use netproxy::views::{Object, items, port, text};
-use runtime::{Key, LabelSelector};
+use netproxy::views::{UntypedObject, items, port, text};
 use serde::Deserialize as _;
 
-use super::context::{GATEWAY_GROUP, Kind, PlanContext};
-use super::plan::{self, CONTROLLER, Problem};
-use crate::config::Listener;
+use super::context::{GATEWAY_GROUP, PlanContext, PlanInputKind};
+use super::plan::{self, CONTROLLER, PlanProblem};
+use crate::config::ListenerConfig;
 
-pub const ROUTES: [Kind; 3] = [Kind::HttpRoute, Kind::GrpcRoute, Kind::TlsRoute];
+pub const ROUTES: [PlanInputKind; 3] =
+    [PlanInputKind::HttpRoute, PlanInputKind::GrpcRoute, PlanInputKind::TlsRoute];
 
-pub fn is_ours(context: &PlanContext<'_>, gateway: &Object) -> bool {
-    let class = context.get(Kind::GatewayClass, &Key::new("", text(&gateway.spec["gatewayClassName"])));
+pub fn is_ours(context: &PlanContext<'_>, gateway: &UntypedObject) -> bool {
+    let class = context
+        .get(PlanInputKind::GatewayClass, &ObjectKey::new("", text(&gateway.spec["gatewayClassName"])));
     class.is_some_and(|class| class.spec["controllerName"] == CONTROLLER)
 }
 
 /// The references of a route to Gateways.
-pub fn parents(route: &Object) -> impl Iterator<Item = &Value> {
+pub fn parents(route: &UntypedObject) -> impl Iterator<Item = &Value> {
     items(&route.spec["parentRefs"])
         .iter()
         .filter(|parent| parent["group"] == GATEWAY_GROUP && parent["kind"] == "Gateway")
@@ -32,7 +34,7 @@ pub fn is_passthrough(listener: &Value) -> bool {
 }
 
 /// Whether another listener has the port of this one. HTTPS and TLS can share a port if their hosts differ.
-pub fn conflicts(gateway: &Object, listener: &Value) -> bool {
+pub fn conflicts(gateway: &UntypedObject, listener: &Value) -> bool {
     let mut others = items(&gateway.spec["listeners"])
         .iter()
         .filter(|other| is_http(other) && other["port"] == listener["port"]);
@@ -42,32 +44,39 @@ pub fn conflicts(gateway: &Object, listener: &Value) -> bool {
     }
 }
 
-pub fn compiled(gateway: &Object, listener: &Value) -> Listener {
-    let address =
-        (plan::name_of(Kind::Gateway, &gateway.metadata.key()), port(&listener["port"]).unwrap_or_default());
-    Listener { address, host: text(&listener["hostname"]).to_owned(), is_tls: listener["protocol"] != "HTTP" }
+pub fn compiled(gateway: &UntypedObject, listener: &Value) -> ListenerConfig {
+    let address = (
+        plan::name_of(PlanInputKind::Gateway, &gateway.metadata.key()),
+        port(&listener["port"]).unwrap_or_default(),
+    );
+    ListenerConfig {
+        address,
+        host: text(&listener["hostname"]).to_owned(),
+        is_tls: listener["protocol"] != "HTTP",
+    }
 }
 
 /// The kinds of routes that a listener takes.
-pub fn kinds(listener: &Value) -> Vec<Kind> {
+pub fn kinds(listener: &Value) -> Vec<PlanInputKind> {
     let wanted = items(&listener["allowedRoutes"]["kinds"]);
-    let is_wanted = |kind: &Kind| {
+    let is_wanted = |kind: &PlanInputKind| {
         wanted
             .iter()
             .any(|wanted| wanted["group"] == GATEWAY_GROUP && wanted["kind"] == *kind.resource().kind)
     };
-    let fits =
-        |kind: &Kind| if *kind == Kind::TlsRoute { is_passthrough(listener) } else { is_http(listener) };
+    let fits = |kind: &PlanInputKind| {
+        if *kind == PlanInputKind::TlsRoute { is_passthrough(listener) } else { is_http(listener) }
+    };
     ROUTES.into_iter().filter(|kind| fits(kind) && (wanted.is_empty() || is_wanted(kind))).collect()
 }
 
 /// Returns the listeners that one reference of a route selects, and that have one of its hosts.
 pub fn attach<'a>(
     context: &PlanContext<'_>,
-    gateway: &'a Object,
-    (kind, route): (Kind, &Object),
+    gateway: &'a UntypedObject,
+    (kind, route): (PlanInputKind, &UntypedObject),
     parent: &Value,
-) -> Result<Vec<&'a Value>, Problem> {
+) -> Result<Vec<&'a Value>, PlanProblem> {
     let fits = |wanted: &Value, present: &Value| wanted.is_null() || wanted == present;
     let (all, namespace) = (items(&gateway.spec["listeners"]), &route.metadata.namespace);
     let mut listeners: Vec<(usize, &Value)> = all.iter().enumerate().collect();
@@ -103,7 +112,7 @@ pub fn attach<'a>(
 }
 
 /// The hosts for which a route applies on a listener.
-pub fn hosts<'a>(route: &'a Object, listener: &'a Value) -> impl Iterator<Item = &'a str> {
+pub fn hosts<'a>(route: &'a UntypedObject, listener: &'a Value) -> impl Iterator<Item = &'a str> {
     let own = text(&listener["hostname"]);
     let hosts = match items(&route.spec["hostnames"]) {
         [] => &[Value::Null],
@@ -114,14 +123,14 @@ pub fn hosts<'a>(route: &'a Object, listener: &'a Value) -> impl Iterator<Item =
     shared.map(move |host| if host.is_empty() { own } else { host })
 }
 
-fn admits(context: &PlanContext<'_>, gateway: &Object, listener: &Value, namespace: &str) -> bool {
+fn admits(context: &PlanContext<'_>, gateway: &UntypedObject, listener: &Value, namespace: &str) -> bool {
     let allowed = &listener["allowedRoutes"]["namespaces"];
     match text(&allowed["from"]) {
         "All" => true,
         "Selector" => {
             let both = LabelSelector::deserialize(&allowed["selector"])
                 .ok()
-                .zip(context.get(Kind::Namespace, &Key::new("", namespace)));
+                .zip(context.get(PlanInputKind::Namespace, &ObjectKey::new("", namespace)));
             both.is_some_and(|(selector, namespace)| selector.matches(&namespace.metadata.labels))
         }
         "" | "Same" => namespace == gateway.metadata.namespace,

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use controller_runtime::ObjectKey;
 use json_tree::{Value, json};
-use netproxy::views::{Object, items, text};
-use runtime::Key;
+use netproxy::views::{UntypedObject, items, text};
 
 use super::attach::{self, ROUTES};
-use super::context::{CachedObject, GATEWAY_GROUP, Kind, PlanContext, target};
-use super::plan::{self, Plan, Problem};
+use super::context::{CachedObject, GATEWAY_GROUP, PlanContext, PlanInputKind, target};
+use super::plan::{self, ConfigPlan, PlanProblem};
 use crate::certificates;
 use crate::config::BackendTls;
 
@@ -17,17 +17,21 @@ use crate::config::BackendTls;
 const ANCESTORS_MAX: usize = 16;
 
 /// The TLS for a port of a Service, if it has a policy.
-pub fn of_port(context: &PlanContext<'_>, service: &Key, port: &str) -> Option<Result<BackendTls, Problem>> {
+pub fn of_port(
+    context: &PlanContext<'_>,
+    service: &ObjectKey,
+    port: &str,
+) -> Option<Result<BackendTls, PlanProblem>> {
     let policy = oldest(context, service, port).or_else(|| oldest(context, service, ""))?;
     Some(compiled(context, &policy))
 }
 
-pub fn policy(context: &PlanContext<'_>, policy: &Object) -> Plan {
+pub fn policy(context: &PlanContext<'_>, policy: &UntypedObject) -> ConfigPlan {
     let (mut gateways, mut refusal) = (BTreeSet::new(), None);
     for reference in
         items(&policy.spec["targetRefs"]).iter().filter(|reference| reference["kind"] == "Service")
     {
-        let service = Key::new(&policy.metadata.namespace, text(&reference["name"]));
+        let service = ObjectKey::new(&policy.metadata.namespace, text(&reference["name"]));
         for route in ROUTES.into_iter().flat_map(|kind| context.group(kind, &format!("backend={service}"))) {
             gateways.extend(attach::parents(&route).map(|parent| target(parent, &route)));
         }
@@ -40,7 +44,7 @@ pub fn policy(context: &PlanContext<'_>, policy: &Object) -> Plan {
         }
     }
     gateways.retain(|key| {
-        context.get(Kind::Gateway, key).is_some_and(|gateway| attach::is_ours(context, &gateway))
+        context.get(PlanInputKind::Gateway, key).is_some_and(|gateway| attach::is_ours(context, &gateway))
     });
     let ancestors: Vec<Value> = gateways
         .iter()
@@ -57,24 +61,25 @@ pub fn policy(context: &PlanContext<'_>, policy: &Object) -> Plan {
         ancestors,
         [refusal, unresolved],
     );
-    Plan { status, ..Plan::default() }
+    ConfigPlan { status, ..ConfigPlan::default() }
 }
 
-fn oldest(context: &PlanContext<'_>, service: &Key, section: &str) -> Option<Arc<CachedObject>> {
-    let policies = context.group(Kind::BackendTlsPolicy, &format!("target={service}/{section}"));
+fn oldest(context: &PlanContext<'_>, service: &ObjectKey, section: &str) -> Option<Arc<CachedObject>> {
+    let policies = context.group(PlanInputKind::BackendTlsPolicy, &format!("target={service}/{section}"));
     policies.into_iter().min_by_key(|policy| policy.age())
 }
 
-fn compiled(context: &PlanContext<'_>, policy: &Object) -> Result<BackendTls, Problem> {
+fn compiled(context: &PlanContext<'_>, policy: &UntypedObject) -> Result<BackendTls, PlanProblem> {
     let (validation, mut authorities) = (&policy.spec["validation"], String::new());
     for reference in items(&validation["caCertificateRefs"]) {
         if reference["group"] != "" || reference["kind"] != "ConfigMap" {
             return Err(("InvalidKind", "caCertificateRefs must name ConfigMaps".to_owned()));
         }
-        let key = Key::new(&policy.metadata.namespace, text(&reference["name"]));
+        let key = ObjectKey::new(&policy.metadata.namespace, text(&reference["name"]));
         let invalid =
             |why: &str| ("InvalidCACertificateRef", format!("cannot use the ConfigMap {key}: {why}"));
-        let found = context.get(Kind::ConfigMap, &key).ok_or_else(|| invalid("it does not exist"))?;
+        let found =
+            context.get(PlanInputKind::ConfigMap, &key).ok_or_else(|| invalid("it does not exist"))?;
         let pem = found.data.get("ca.crt").map_or("", String::as_str);
         certificates::authorities(pem).map_err(|why| invalid(&why))?;
         authorities.extend([pem, "\n"]);

@@ -5,30 +5,30 @@ use std::io;
 
 use serde::Serialize;
 
-use super::plan::Problem;
+use super::plan::PlanProblem;
 use crate::config::{BYTES_MAX, CompiledConfig, MATCHES_MAX};
 
 /// The reason of the event about an object that is too large.
 pub const TOO_LARGE: &str = "SyncFailed";
 
 /// The bytes that a configuration can still take.
-pub struct Budget(usize);
+pub struct ConfigBudget(usize);
 
-impl Default for Budget {
+impl Default for ConfigBudget {
     fn default() -> Self {
         Self(BYTES_MAX)
     }
 }
 
-impl Budget {
+impl ConfigBudget {
     /// Counts a piece before it is added to the configuration. After one piece was too large, all are.
-    pub fn take<T: Serialize>(&mut self, piece: T) -> Result<T, Problem> {
+    pub fn take<T: Serialize>(&mut self, piece: T) -> Result<T, PlanProblem> {
         let why = "the compiled rules and certificates exceed the limit of 1 MiB; divide them among several objects";
         serde_json::to_writer(self, &piece).map(|()| piece).map_err(|_| (TOO_LARGE, why.to_owned()))
     }
 }
 
-impl io::Write for Budget {
+impl io::Write for ConfigBudget {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let left = self.0.checked_sub(bytes.len());
         self.0 = left.unwrap_or(0);
@@ -41,7 +41,7 @@ impl io::Write for Budget {
 }
 
 /// Checks a finished configuration, which also has the punctuation between its pieces.
-pub fn checked(config: CompiledConfig) -> Result<CompiledConfig, Problem> {
+pub fn checked(config: CompiledConfig) -> Result<CompiledConfig, PlanProblem> {
     let matches = config.matches();
     if matches > MATCHES_MAX {
         let why = format!(
@@ -49,5 +49,5 @@ pub fn checked(config: CompiledConfig) -> Result<CompiledConfig, Problem> {
         );
         return Err((TOO_LARGE, why));
     }
-    Budget::default().take(config)
+    ConfigBudget::default().take(config)
 }

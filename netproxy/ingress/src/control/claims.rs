@@ -11,24 +11,24 @@ use crate::config::CompiledConfig;
 
 /// The Ingress behind a claim. The oldest is the lowest.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Claimant {
+pub struct HostClaimant {
     age: String,
     pub namespace: String,
 }
 
 /// The claims that have the host precede the others.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Claim {
+pub struct HostClaim {
     is_contested: bool,
-    pub by: Arc<Claimant>,
+    pub by: Arc<HostClaimant>,
 }
 
 #[derive(Default)]
-pub struct Claims {
+pub struct HostClaims {
     /// By the topics of [`filed_under`].
-    of_topic: BTreeMap<String, BTreeSet<Claim>>,
+    of_topic: BTreeMap<String, BTreeSet<HostClaim>>,
     /// By the name of the configuration, then by host.
-    of_config: BTreeMap<String, BTreeMap<String, Claim>>,
+    of_config: BTreeMap<String, BTreeMap<String, HostClaim>>,
 }
 
 /// The wildcard that matches a name.
@@ -48,15 +48,15 @@ pub fn overlapping(host: &str) -> [String; 2] {
     [format!("host={host}"), other]
 }
 
-fn claims_of(config: &CompiledConfig) -> BTreeMap<String, Claim> {
-    let by = Arc::new(Claimant { age: config.age.clone(), namespace: config.namespace().to_owned() });
+fn claims_of(config: &CompiledConfig) -> BTreeMap<String, HostClaim> {
+    let by = Arc::new(HostClaimant { age: config.age.clone(), namespace: config.namespace().to_owned() });
     let routed = config.routes.iter().flat_map(|route| &route.places).map(|(_, host)| host);
     let served = routed.chain(config.certificates.iter().flat_map(|certificate| &certificate.hosts));
     let mut claims = BTreeMap::new();
     for (host, is_contested) in
         served.map(|host| (host, false)).chain(config.contested.iter().map(|host| (host, true)))
     {
-        claims.insert(host.clone(), Claim { is_contested, by: Arc::clone(&by) });
+        claims.insert(host.clone(), HostClaim { is_contested, by: Arc::clone(&by) });
     }
     claims
 }
@@ -66,7 +66,7 @@ pub fn held(config: &CompiledConfig) -> BTreeSet<String> {
     claims_of(config).into_iter().filter(|(_, claim)| !claim.is_contested).map(|(host, _)| host).collect()
 }
 
-impl Claims {
+impl HostClaims {
     /// Replaces the claims of a configuration. Returns the topics in which the first rival of a namespace has changed: only these concern
     /// other plans, however many Ingresses share a host.
     pub fn set(&mut self, name: &str, config: Option<&CompiledConfig>) -> Vec<String> {
@@ -97,18 +97,18 @@ impl Claims {
     }
 
     /// The first claim of a topic, and the first one of another namespace.
-    fn leading(&self, topic: &str) -> Option<(Claim, Option<Claim>)> {
+    fn leading(&self, topic: &str) -> Option<(HostClaim, Option<HostClaim>)> {
         let first = self.of_topic.get(topic)?.first()?;
         Some((first.clone(), self.rival(topic, &first.by.namespace).cloned()))
     }
 
     /// The first claim of a topic that is not of this namespace.
-    pub fn rival(&self, topic: &str, namespace: &str) -> Option<&Claim> {
+    pub fn rival(&self, topic: &str, namespace: &str) -> Option<&HostClaim> {
         self.of_topic.get(topic)?.iter().find(|claim| claim.by.namespace != namespace)
     }
 
     /// Whether a rival has a host instead of the configuration with this name.
-    pub fn yields(&self, name: &str, host: &str, rival: &Claim) -> bool {
+    pub fn yields(&self, name: &str, host: &str, rival: &HostClaim) -> bool {
         let own = self.of_config.get(name).and_then(|claims| claims.get(host));
         !rival.is_contested && own.is_none_or(|own| rival < own)
     }

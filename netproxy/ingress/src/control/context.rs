@@ -7,13 +7,13 @@ use std::sync::{Arc, OnceLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use controller_runtime::{Cache, ObjectKey, ObjectMetadata, ObjectView, ResourceType, WatchSource};
 use json_tree::Value;
 use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::views::{self, NAMESPACES, Object, SERVICES, items, text};
-use runtime::{Cache, Key, Metadata, Resource, Source, View};
+use netproxy::views::{self, NAMESPACES, SERVICES, UntypedObject, items, text};
 use serde::Deserialize;
 
-use super::claims::{self, Claim, Claims};
+use super::claims::{self, HostClaim, HostClaims};
 use crate::certificates;
 use crate::config::{KEY, SECRETS};
 
@@ -27,7 +27,7 @@ const READ_KEYS: [&str; 6] = ["auth", "ca.crl", "ca.crt", "tls.crt", "tls.key", 
 const HASH_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum PlanInputKind {
     Settings,
     Namespace,
     Service,
@@ -45,7 +45,7 @@ pub enum Kind {
     ConfigMap,
 }
 
-impl Kind {
+impl PlanInputKind {
     pub const BUILT_IN: [Self; 7] = [
         Self::Settings,
         Self::Namespace,
@@ -75,32 +75,34 @@ impl Kind {
         Self::BUILT_IN.into_iter().chain(Self::CUSTOM).chain(Self::OPTIONAL).chain([Self::ConfigMap])
     }
 
-    pub fn resource(self) -> Resource {
+    pub fn resource(self) -> ResourceType {
         match self {
-            Self::Settings | Self::ConfigMap => Resource::namespaced("", "v1", "configmaps", "ConfigMap"),
+            Self::Settings | Self::ConfigMap => ResourceType::namespaced("", "v1", "configmaps", "ConfigMap"),
             Self::Namespace => NAMESPACES,
             Self::Service => SERVICES,
             Self::Secret | Self::CompiledConfig => SECRETS,
             Self::IngressClass => {
-                Resource::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass")
+                ResourceType::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass")
             }
-            Self::Ingress => Resource::namespaced("networking.k8s.io", "v1", "ingresses", "Ingress"),
-            Self::GatewayClass => Resource::cluster(GATEWAY_GROUP, "v1", "gatewayclasses", "GatewayClass"),
-            Self::Gateway => Resource::namespaced(GATEWAY_GROUP, "v1", "gateways", "Gateway"),
-            Self::HttpRoute => Resource::namespaced(GATEWAY_GROUP, "v1", "httproutes", "HTTPRoute"),
-            Self::GrpcRoute => Resource::namespaced(GATEWAY_GROUP, "v1", "grpcroutes", "GRPCRoute"),
-            Self::TlsRoute => Resource::namespaced(GATEWAY_GROUP, "v1", "tlsroutes", "TLSRoute"),
+            Self::Ingress => ResourceType::namespaced("networking.k8s.io", "v1", "ingresses", "Ingress"),
+            Self::GatewayClass => {
+                ResourceType::cluster(GATEWAY_GROUP, "v1", "gatewayclasses", "GatewayClass")
+            }
+            Self::Gateway => ResourceType::namespaced(GATEWAY_GROUP, "v1", "gateways", "Gateway"),
+            Self::HttpRoute => ResourceType::namespaced(GATEWAY_GROUP, "v1", "httproutes", "HTTPRoute"),
+            Self::GrpcRoute => ResourceType::namespaced(GATEWAY_GROUP, "v1", "grpcroutes", "GRPCRoute"),
+            Self::TlsRoute => ResourceType::namespaced(GATEWAY_GROUP, "v1", "tlsroutes", "TLSRoute"),
             Self::BackendTlsPolicy => {
-                Resource::namespaced(GATEWAY_GROUP, "v1", "backendtlspolicies", "BackendTLSPolicy")
+                ResourceType::namespaced(GATEWAY_GROUP, "v1", "backendtlspolicies", "BackendTLSPolicy")
             }
             Self::Grant => {
-                Resource::namespaced(GATEWAY_GROUP, "v1beta1", "referencegrants", "ReferenceGrant")
+                ResourceType::namespaced(GATEWAY_GROUP, "v1beta1", "referencegrants", "ReferenceGrant")
             }
         }
     }
 
-    pub fn source(self) -> Source {
-        let all = Source::all(&self.resource());
+    pub fn source(self) -> WatchSource {
+        let all = WatchSource::all(&self.resource());
         match self {
             Self::Settings => views::settings(SETTINGS),
             Self::Secret => all.fields("type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token"),
@@ -113,17 +115,17 @@ impl Kind {
 /// An object in a cache, indexed by its namespace, and by the objects and hosts that it affects. It memoizes the values that each of
 /// thousands of references to the object would otherwise compute again.
 #[derive(Debug, Deserialize)]
-#[serde(from = "Object")]
+#[serde(from = "UntypedObject")]
 pub struct CachedObject {
-    object: Object,
+    object: UntypedObject,
     /// The positions of the TCP ports of a Service, by their names and numbers as JSON.
     ports: OnceLock<BTreeMap<String, usize>>,
     key_problem: OnceLock<Option<String>>,
     names: OnceLock<Vec<String>>,
 }
 
-impl From<Object> for CachedObject {
-    fn from(mut object: Object) -> Self {
+impl From<UntypedObject> for CachedObject {
+    fn from(mut object: UntypedObject) -> Self {
         object.metadata.annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
         if object.metadata.name != SETTINGS {
             object
@@ -180,15 +182,15 @@ impl CachedObject {
 }
 
 impl Deref for CachedObject {
-    type Target = Object;
+    type Target = UntypedObject;
 
-    fn deref(&self) -> &Object {
+    fn deref(&self) -> &UntypedObject {
         &self.object
     }
 }
 
-impl View for CachedObject {
-    fn metadata(&self) -> &Metadata {
+impl ObjectView for CachedObject {
+    fn metadata(&self) -> &ObjectMetadata {
         &self.object.metadata
     }
 
@@ -219,22 +221,25 @@ impl View for CachedObject {
 }
 
 /// The object that a reference in `from` names.
-pub fn target(reference: &Value, from: &Object) -> Key {
-    Key::new(reference["namespace"].as_str().unwrap_or(&from.metadata.namespace), text(&reference["name"]))
+pub fn target(reference: &Value, from: &UntypedObject) -> ObjectKey {
+    ObjectKey::new(
+        reference["namespace"].as_str().unwrap_or(&from.metadata.namespace),
+        text(&reference["name"]),
+    )
 }
 
 /// What a plan has read of a kind: the key of an object, a group, or all objects if the text is empty.
-pub type Dependency = (Kind, String);
+pub type PlanDependency = (PlanInputKind, String);
 
 /// Gives one plan access to the caches, and records its dependencies.
 pub struct PlanContext<'a> {
-    pub caches: &'a BTreeMap<Kind, Cache<CachedObject>>,
-    pub claims: &'a Claims,
-    pub read: RefCell<BTreeSet<Dependency>>,
+    pub caches: &'a BTreeMap<PlanInputKind, Cache<CachedObject>>,
+    pub claims: &'a HostClaims,
+    pub read: RefCell<BTreeSet<PlanDependency>>,
     /// Whether an object was not found because it cannot be decoded.
     pub has_gap: Cell<bool>,
     /// Whether each listener of a Gateway admits the routes of a namespace.
-    pub admitted: RefCell<BTreeMap<(Key, String), Vec<bool>>>,
+    pub admitted: RefCell<BTreeMap<(ObjectKey, String), Vec<bool>>>,
     /// The present configuration of the planned object, and the weight that its namespace leaves for a new one.
     pub stored: Option<Arc<CachedObject>>,
     pub weight_max: usize,
@@ -245,19 +250,19 @@ pub struct PlanContext<'a> {
 
 impl PlanContext<'_> {
     /// The first claim of another namespace that overlaps a host.
-    pub fn rival(&self, host: &str, namespace: &str) -> Option<&Claim> {
+    pub fn rival(&self, host: &str, namespace: &str) -> Option<&HostClaim> {
         let topics = claims::overlapping(host);
         let rival = topics.iter().filter_map(|topic| self.claims.rival(topic, namespace)).min();
-        self.read.borrow_mut().extend(topics.map(|topic| (Kind::CompiledConfig, topic)));
+        self.read.borrow_mut().extend(topics.map(|topic| (PlanInputKind::CompiledConfig, topic)));
         rival
     }
 
-    fn cache(&self, kind: Kind, topic: String) -> &Cache<CachedObject> {
+    fn cache(&self, kind: PlanInputKind, topic: String) -> &Cache<CachedObject> {
         self.read.borrow_mut().insert((kind, topic));
         &self.caches[&kind]
     }
 
-    pub fn get(&self, kind: Kind, key: &Key) -> Option<Arc<CachedObject>> {
+    pub fn get(&self, kind: PlanInputKind, key: &ObjectKey) -> Option<Arc<CachedObject>> {
         let cache = self.cache(kind, key.to_string());
         let is_unreadable = cache.is_unreadable(key);
         let found = cache.get(key);
@@ -265,31 +270,31 @@ impl PlanContext<'_> {
         found
     }
 
-    pub fn group(&self, kind: Kind, group: &str) -> Vec<Arc<CachedObject>> {
+    pub fn group(&self, kind: PlanInputKind, group: &str) -> Vec<Arc<CachedObject>> {
         self.cache(kind, group.to_owned()).group(group)
     }
 
     /// Whether some object is wanted. While one is, changes of the others do not repeat the plan.
-    pub fn any(&self, kind: Kind, is_wanted: impl Fn(&Object) -> bool) -> bool {
+    pub fn any(&self, kind: PlanInputKind, is_wanted: impl Fn(&UntypedObject) -> bool) -> bool {
         let found = self.caches[&kind].all().into_iter().find(|object| is_wanted(object));
         self.cache(kind, found.as_ref().map(|object| object.metadata.key().to_string()).unwrap_or_default());
         found.is_some()
     }
 
-    pub fn all(&self, kind: Kind) -> Vec<Arc<CachedObject>> {
+    pub fn all(&self, kind: PlanInputKind) -> Vec<Arc<CachedObject>> {
         self.cache(kind, String::new()).all()
     }
 }
 
 /// Which plans have read what.
 #[derive(Default)]
-pub struct Readers {
-    of_topic: BTreeSet<(Dependency, Key)>,
-    of_plan: BTreeMap<Key, BTreeSet<Dependency>>,
+pub struct DependencyIndex {
+    of_topic: BTreeSet<(PlanDependency, ObjectKey)>,
+    of_plan: BTreeMap<ObjectKey, BTreeSet<PlanDependency>>,
 }
 
-impl Readers {
-    pub fn set(&mut self, plan: &Key, topics: BTreeSet<Dependency>) {
+impl DependencyIndex {
+    pub fn set(&mut self, plan: &ObjectKey, topics: BTreeSet<PlanDependency>) {
         for topic in self.of_plan.remove(plan).unwrap_or_default() {
             self.of_topic.remove(&(topic, plan.clone()));
         }
@@ -298,17 +303,17 @@ impl Readers {
     }
 
     /// The plans that a change of an object concerns.
-    pub fn of(&self, kind: Kind, object: &CachedObject) -> Vec<Key> {
+    pub fn of(&self, kind: PlanInputKind, object: &CachedObject) -> Vec<ObjectKey> {
         self.of_topics(
             kind,
             object.groups().into_iter().chain([object.metadata.key().to_string(), String::new()]).collect(),
         )
     }
 
-    pub fn of_topics(&self, kind: Kind, topics: Vec<String>) -> Vec<Key> {
+    pub fn of_topics(&self, kind: PlanInputKind, topics: Vec<String>) -> Vec<ObjectKey> {
         let mut plans = Vec::new();
         for topic in topics {
-            let first = ((kind, topic), Key::default());
+            let first = ((kind, topic), ObjectKey::default());
             plans.extend(
                 self.of_topic
                     .range(&first..)

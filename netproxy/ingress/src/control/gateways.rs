@@ -4,31 +4,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use json_tree::{Value, json};
-use netproxy::views::{Object, items, text};
+use netproxy::views::{UntypedObject, items, text};
 
 use super::attach::{self, ROUTES};
-use super::budget::Budget;
-use super::context::{CachedObject, GATEWAY_GROUP, Kind, PlanContext, target};
-use super::plan::{self, CONTROLLER, Plan, Problem, condition, stated};
+use super::budget::ConfigBudget;
+use super::context::{CachedObject, GATEWAY_GROUP, PlanContext, PlanInputKind, target};
+use super::plan::{self, CONTROLLER, ConfigPlan, PlanProblem, condition, stated};
 use super::{settings, shares};
-use crate::config::{Certificate, CompiledConfig, Listener};
+use crate::config::{CertificateConfig, CompiledConfig, ListenerConfig};
 
-pub fn class(context: &PlanContext<'_>, class: &Object) -> Plan {
+pub fn class(context: &PlanContext<'_>, class: &UntypedObject) -> ConfigPlan {
     if class.spec["controllerName"] != CONTROLLER {
-        return Plan::default();
+        return ConfigPlan::default();
     }
     let accepted = condition(context, (class, &class.status), "Accepted", parameters(&class.spec).as_ref());
-    Plan { status: json!({"conditions": [accepted]}), ..Plan::default() }
+    ConfigPlan { status: json!({"conditions": [accepted]}), ..ConfigPlan::default() }
 }
 
-fn parameters(holder: &Value) -> Option<Problem> {
+fn parameters(holder: &Value) -> Option<PlanProblem> {
     holder
         .get("parametersRef")
         .map(|_| ("InvalidParameters", "this controller has no parameters; remove parametersRef".to_owned()))
 }
 
 /// Why a Gateway is not served at all.
-fn refusal(gateway: &Object) -> Option<Problem> {
+fn refusal(gateway: &UntypedObject) -> Option<PlanProblem> {
     let addresses = items(&gateway.spec["addresses"]);
     if addresses.len() > 1 || addresses.iter().any(|address| address["type"] != "IPAddress") {
         return Some((
@@ -42,14 +42,14 @@ fn refusal(gateway: &Object) -> Option<Problem> {
     parameters(&gateway.spec["infrastructure"])
 }
 
-pub fn gateway(context: &PlanContext<'_>, gateway: &Object) -> Plan {
+pub fn gateway(context: &PlanContext<'_>, gateway: &UntypedObject) -> ConfigPlan {
     if !attach::is_ours(context, gateway) {
         let class = text(&gateway.spec["gatewayClassName"]);
         let why = format!("its GatewayClass {class:.253} does not exist or belongs to another controller");
-        return Plan { disowned: Some(why), ..Plan::default() };
+        return ConfigPlan { disowned: Some(why), ..ConfigPlan::default() };
     }
     let (refusal, counts) = (refusal(gateway), attached(context, gateway));
-    let mut built = (CompiledConfig::of(gateway), Budget::default());
+    let mut built = (CompiledConfig::of(gateway), ConfigBudget::default());
     built.0.settings = settings::of_listeners(context);
     // The fields around the lists.
     let _ = built.1.take(&built.0);
@@ -64,7 +64,7 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &Object) -> Plan {
         Err((_, why)) => (CompiledConfig::default(), Some(why)),
     };
     let (address, own) = (gateway.spec["addresses"][0]["value"].clone(), (gateway, &gateway.status));
-    let entries = plan::addresses(context, &plan::name_of(Kind::Gateway, &gateway.metadata.key()));
+    let entries = plan::addresses(context, &plan::name_of(PlanInputKind::Gateway, &gateway.metadata.key()));
     let accepted = match (
         &refusal,
         listeners.iter().filter(|status| status["conditions"][0]["status"] == "True").count(),
@@ -97,17 +97,17 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &Object) -> Plan {
     // The API allows 16 addresses.
     let addresses: Vec<Value> = entries.iter().flatten().take(16).map(shown).collect();
     let conditions = [accepted, condition(context, own, "Programmed", unprogrammed.as_ref())];
-    Plan {
+    ConfigPlan {
         ports: config.listeners.iter().map(|listener| listener.address.1).collect(),
         config: (!config.listeners.is_empty()).then_some(config),
         address,
         status: json!({"addresses": addresses, "listeners": listeners, "conditions": conditions}),
-        ..Plan::default()
+        ..ConfigPlan::default()
     }
 }
 
 /// The number of routes of each listener.
-fn attached<'a>(context: &PlanContext<'_>, gateway: &'a Object) -> BTreeMap<&'a str, usize> {
+fn attached<'a>(context: &PlanContext<'_>, gateway: &'a UntypedObject) -> BTreeMap<&'a str, usize> {
     let (key, mut counts) = (gateway.metadata.key(), BTreeMap::new());
     for kind in ROUTES {
         for route in context.group(kind, &format!("parent={key}")) {
@@ -126,9 +126,9 @@ fn attached<'a>(context: &PlanContext<'_>, gateway: &'a Object) -> BTreeMap<&'a 
 /// Adds a valid listener to the configuration, and returns its status.
 fn listener(
     context: &PlanContext<'_>,
-    gateway: &Object,
+    gateway: &UntypedObject,
     given: &Value,
-    config: Option<&mut (CompiledConfig, Budget)>,
+    config: Option<&mut (CompiledConfig, ConfigBudget)>,
 ) -> Value {
     let (compiled, kinds) = (attach::compiled(gateway, given), attach::kinds(given));
     let conflicts = attach::conflicts(gateway, given);
@@ -181,10 +181,10 @@ fn listener(
 
 /// Adds a listener with its certificate, unless the configuration would be too large. Listeners of one port share a copy of a certificate.
 fn add(
-    (config, budget): &mut (CompiledConfig, Budget),
-    listener: Listener,
+    (config, budget): &mut (CompiledConfig, ConfigBudget),
+    listener: ListenerConfig,
     secret: Option<&CachedObject>,
-) -> Result<(), Problem> {
+) -> Result<(), PlanProblem> {
     let (address, host) = (listener.address.clone(), listener.host.clone());
     let pair = secret.map(CachedObject::pair);
     let known = config
@@ -195,7 +195,7 @@ fn add(
     budget.take((&listener, &listener, pair.filter(|_| known.is_none())))?;
     match (known, pair) {
         (Some(at), _) => config.certificates[at].hosts.push(host),
-        (None, Some(pair)) => config.certificates.push(Certificate {
+        (None, Some(pair)) => config.certificates.push(CertificateConfig {
             address,
             hosts: vec![host],
             names: Vec::new(),
@@ -209,13 +209,13 @@ fn add(
 
 fn certificate(
     context: &PlanContext<'_>,
-    gateway: &Object,
+    gateway: &UntypedObject,
     reference: &Value,
-) -> Result<Arc<CachedObject>, Problem> {
+) -> Result<Arc<CachedObject>, PlanProblem> {
     if reference["group"] != "" || reference["kind"] != "Secret" {
         return Err(("InvalidCertificateRef", "certificateRefs must name a Secret".to_owned()));
     }
     let key = target(reference, gateway);
-    plan::permitted(context, (Kind::Gateway, gateway), ("Secret", &key))?;
+    plan::permitted(context, (PlanInputKind::Gateway, gateway), ("Secret", &key))?;
     plan::certificate(context, &key)
 }

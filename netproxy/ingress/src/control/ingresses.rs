@@ -4,19 +4,19 @@ mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use controller_runtime::ObjectKey;
 use json_tree::{Value, json};
 use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::views::{Object, items, text};
-use runtime::Key;
+use netproxy::views::{UntypedObject, items, text};
 
-use super::annotations::{Annotations, Reader, traffic};
-use super::budget::{self, Budget};
+use super::annotations::{AnnotationReader, IngressAnnotations, traffic};
+use super::budget::{self, ConfigBudget};
 use super::claims::wildcard;
-use super::context::{Kind, PlanContext};
-use super::plan::{self, CLASS, CONTROLLER, Plan, Problem};
+use super::context::{PlanContext, PlanInputKind};
+use super::plan::{self, CLASS, CONTROLLER, ConfigPlan, PlanProblem};
 use super::settings::{self, SHARED_HOSTS};
 use super::shares;
-use crate::config::{Certificate, CompiledConfig, INGRESS, Listener};
+use crate::config::{CertificateConfig, CompiledConfig, INGRESS, ListenerConfig};
 
 /// The annotation with the seconds that a backend may take to begin its response.
 const TIMEOUT: &str = "kontiki.local/timeout-seconds";
@@ -25,37 +25,37 @@ pub const TRAEFIK: &str = "traefik";
 /// Number of warnings about the references and hosts of one Ingress. Each becomes an event.
 const WARNINGS_MAX: usize = 16;
 
-fn listeners() -> [Listener; 2] {
-    [(80, false), (443, true)].map(|(port, is_tls)| Listener {
+fn listeners() -> [ListenerConfig; 2] {
+    [(80, false), (443, true)].map(|(port, is_tls)| ListenerConfig {
         address: (INGRESS.to_owned(), port),
         host: String::new(),
         is_tls,
     })
 }
 
-fn class_of(ingress: &Object) -> Option<&str> {
+fn class_of(ingress: &UntypedObject) -> Option<&str> {
     let annotated = ingress.metadata.annotations.get("kubernetes.io/ingress.class").map(String::as_str);
     ingress.spec["ingressClassName"].as_str().or(annotated)
 }
 
-fn is_ours(context: &PlanContext<'_>, ingress: &Object) -> bool {
+fn is_ours(context: &PlanContext<'_>, ingress: &UntypedObject) -> bool {
     disowned(context, ingress).is_none()
 }
 
-fn disowned(context: &PlanContext<'_>, ingress: &Object) -> Option<String> {
+fn disowned(context: &PlanContext<'_>, ingress: &UntypedObject) -> Option<String> {
     let classes = match class_of(ingress) {
-        Some(name) => Vec::from_iter(context.get(Kind::IngressClass, &Key::new("", name))),
-        None => context.all(Kind::IngressClass),
+        Some(name) => Vec::from_iter(context.get(PlanInputKind::IngressClass, &ObjectKey::new("", name))),
+        None => context.all(PlanInputKind::IngressClass),
     };
     foreign_because(ingress, classes.iter().map(|class| &***class))
 }
 
 /// Why Kontiki leaves an Ingress to other controllers. One without a class is ours while the cluster has no other controller.
 pub fn foreign_because<'a>(
-    ingress: &Object,
-    mut classes: impl Iterator<Item = &'a Object>,
+    ingress: &UntypedObject,
+    mut classes: impl Iterator<Item = &'a UntypedObject>,
 ) -> Option<String> {
-    let is_foreign = |class: &&Object| class.spec["controller"] != CONTROLLER;
+    let is_foreign = |class: &&UntypedObject| class.spec["controller"] != CONTROLLER;
     let Some(name) = class_of(ingress) else {
         let other = classes.filter(is_foreign).map(|class| &class.metadata.name).min()?;
         return Some(format!("it has no class, and the IngressClass {other} belongs to another controller"));
@@ -69,26 +69,26 @@ pub fn foreign_because<'a>(
 }
 
 /// The ports 80 and 443 are taken only while an Ingress needs them.
-pub fn entrance(context: &PlanContext<'_>) -> Plan {
-    if !context.any(Kind::Ingress, |ingress| is_ours(context, ingress)) {
-        return Plan::default();
+pub fn entrance(context: &PlanContext<'_>) -> ConfigPlan {
+    if !context.any(PlanInputKind::Ingress, |ingress| is_ours(context, ingress)) {
+        return ConfigPlan::default();
     }
     let mut settings = settings::of_listeners(context);
     settings.has_fallback_certificate = settings::applies_annotations(context);
     let config = CompiledConfig { listeners: listeners().into(), settings, ..CompiledConfig::default() };
-    Plan {
+    ConfigPlan {
         config: Some(config),
         ports: listeners().map(|listener| listener.address.1).into(),
-        ..Plan::default()
+        ..ConfigPlan::default()
     }
 }
 
-pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
+pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan {
     if let disowned @ Some(_) = disowned(context, ingress) {
-        return Plan {
+        return ConfigPlan {
             warnings: Vec::from_iter(missing_class(context, ingress)),
             disowned,
-            ..Plan::default()
+            ..ConfigPlan::default()
         };
     }
     let restrictions = restrictions_of_traefik(ingress);
@@ -99,9 +99,14 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
         );
         let disowned = Some("it may rely on Traefik for its protection".to_owned());
         let status = json!({"loadBalancer": {"ingress": []}});
-        return Plan { status, warnings: vec![("UnsupportedAnnotation", why)], disowned, ..Plan::default() };
+        return ConfigPlan {
+            status,
+            warnings: vec![("UnsupportedAnnotation", why)],
+            disowned,
+            ..ConfigPlan::default()
+        };
     }
-    let mut compiler = Compiler::new(context, ingress);
+    let mut compiler = IngressCompiler::new(context, ingress);
     let config = compiler.config().and_then(|config| shares::admitted(context, config));
     // An Ingress that has grown too large keeps its earlier rules, unless these may be for a host of another namespace.
     let mut keeps_config = config.is_err() && compiler.refused.is_empty();
@@ -110,9 +115,12 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
     warnings.extend(summarized(compiler.annotation_warnings));
     let mut config = config.ok();
     // The earlier rules may lack a protection that the Ingress has now.
-    if keeps_config && compiler.applies_annotations && Reader::of(ingress).protections().next().is_some() {
-        let name = plan::name_of(Kind::Ingress, &ingress.metadata.key());
-        let stored = context.get(Kind::CompiledConfig, &Key::new(INGRESS_NAMESPACE, name));
+    if keeps_config
+        && compiler.applies_annotations
+        && AnnotationReader::of(ingress).protections().next().is_some()
+    {
+        let name = plan::name_of(PlanInputKind::Ingress, &ingress.metadata.key());
+        let stored = context.get(PlanInputKind::CompiledConfig, &ObjectKey::new(INGRESS_NAMESPACE, name));
         config = stored.and_then(|secret| budget::checked(CompiledConfig::decode(&secret)?.closed()).ok());
         keeps_config = false;
     }
@@ -132,11 +140,17 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
             json!({"ingress": []})
         }
     };
-    Plan { config, keeps_config, status: json!({"loadBalancer": balancer}), warnings, ..Plan::default() }
+    ConfigPlan {
+        config,
+        keeps_config,
+        status: json!({"loadBalancer": balancer}),
+        warnings,
+        ..ConfigPlan::default()
+    }
 }
 
 /// The recorder merges ten events with one reason and different messages, so the last warning of a long list names the rest.
-fn summarized(mut warnings: Vec<Problem>) -> Vec<Problem> {
+fn summarized(mut warnings: Vec<PlanProblem>) -> Vec<PlanProblem> {
     const SINGLE_MAX: usize = 8;
     if warnings.len() > SINGLE_MAX + 1 {
         let rest = warnings.split_off(SINGLE_MAX);
@@ -151,9 +165,9 @@ fn summarized(mut warnings: Vec<Problem>) -> Vec<Problem> {
 }
 
 /// The warning for an Ingress whose class does not exist.
-fn missing_class(context: &PlanContext<'_>, ingress: &Object) -> Option<Problem> {
-    let name =
-        class_of(ingress).filter(|name| context.get(Kind::IngressClass, &Key::new("", *name)).is_none())?;
+fn missing_class(context: &PlanContext<'_>, ingress: &UntypedObject) -> Option<PlanProblem> {
+    let name = class_of(ingress)
+        .filter(|name| context.get(PlanInputKind::IngressClass, &ObjectKey::new("", *name)).is_none())?;
     let fix = match name {
         TRAEFIK => "run `kontiki config set k3s-classes=true`",
         "nginx" => "create this class with the controller kontiki.local/ingress",
@@ -167,38 +181,38 @@ fn missing_class(context: &PlanContext<'_>, ingress: &Object) -> Option<Problem>
 
 /// Whether the class `traefik` is from the setting `k3s-classes`. The Ingresses of one that a user has made stay served.
 fn has_added_traefik(context: &PlanContext<'_>) -> bool {
-    context.get(Kind::IngressClass, &Key::new("", TRAEFIK)).is_some_and(|class| {
+    context.get(PlanInputKind::IngressClass, &ObjectKey::new("", TRAEFIK)).is_some_and(|class| {
         class.metadata.labels.get("app.kubernetes.io/managed-by").is_some_and(|manager| manager == "kontiki")
     })
 }
 
 /// The annotations of Traefik that may restrict the access to an Ingress of that class.
-fn restrictions_of_traefik(ingress: &Object) -> Vec<&str> {
+fn restrictions_of_traefik(ingress: &UntypedObject) -> Vec<&str> {
     let is_of_router = |name: &&str| {
         class_of(ingress) == Some(TRAEFIK) && name.starts_with("traefik.ingress.kubernetes.io/router.")
     };
-    Reader::of(ingress).protections().map(|(name, _)| name).filter(is_of_router).collect()
+    AnnotationReader::of(ingress).protections().map(|(name, _)| name).filter(is_of_router).collect()
 }
 
 /// Compiles one Ingress.
-struct Compiler<'a> {
+struct IngressCompiler<'a> {
     context: &'a PlanContext<'a>,
-    ingress: &'a Object,
-    budget: Budget,
+    ingress: &'a UntypedObject,
+    budget: ConfigBudget,
     timeout_ms: Option<u64>,
     applies_annotations: bool,
-    annotations: Annotations,
-    siblings: rules::Siblings,
+    annotations: IngressAnnotations,
+    siblings: rules::SiblingIngresses,
     /// Whether all rules answer 503.
     is_closed: bool,
-    annotation_warnings: Vec<Problem>,
+    annotation_warnings: Vec<PlanProblem>,
     /// The hosts that are left out because other namespaces have them.
     refused: BTreeSet<&'a str>,
-    warnings: Vec<Problem>,
+    warnings: Vec<PlanProblem>,
 }
 
-impl<'a> Compiler<'a> {
-    fn new(context: &'a PlanContext<'a>, ingress: &'a Object) -> Self {
+impl<'a> IngressCompiler<'a> {
+    fn new(context: &'a PlanContext<'a>, ingress: &'a UntypedObject) -> Self {
         let timeout = ingress.metadata.annotations.get(TIMEOUT).map(|text| text.parse::<u32>()).transpose();
         let invalid =
             timeout.is_err().then(|| ("InvalidAnnotation", format!("{TIMEOUT} must be a number of seconds")));
@@ -206,11 +220,11 @@ impl<'a> Compiler<'a> {
         Self {
             context,
             ingress,
-            budget: Budget::default(),
+            budget: ConfigBudget::default(),
             timeout_ms,
             applies_annotations: settings::applies_annotations(context),
-            annotations: Annotations::default(),
-            siblings: rules::Siblings::default(),
+            annotations: IngressAnnotations::default(),
+            siblings: rules::SiblingIngresses::default(),
             is_closed: false,
             annotation_warnings: Vec::new(),
             refused: BTreeSet::new(),
@@ -218,9 +232,9 @@ impl<'a> Compiler<'a> {
         }
     }
 
-    fn config(&mut self) -> Result<CompiledConfig, Problem> {
+    fn config(&mut self) -> Result<CompiledConfig, PlanProblem> {
         let is_exclusive = settings::refuses_shared_hosts(self.context);
-        let (contested, mut reader) = (self.contested(is_exclusive), Reader::of(self.ingress));
+        let (contested, mut reader) = (self.contested(is_exclusive), AnnotationReader::of(self.ingress));
         let is_canary = self.applies_annotations && traffic::canary(&mut reader).is_some();
         if is_canary {
             reader.ignore_unread("a canary has the annotations of the Ingress with the same host and path");
@@ -253,7 +267,7 @@ impl<'a> Compiler<'a> {
         })
     }
 
-    fn warn(&mut self, problem: Problem) {
+    fn warn(&mut self, problem: PlanProblem) {
         if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&problem) {
             self.warnings.push(problem);
         }
@@ -266,7 +280,7 @@ impl<'a> Compiler<'a> {
         let named = routed
             .chain(secured(self.ingress).flat_map(hosts_of))
             .chain(spec["defaultBackend"].is_object().then_some(""));
-        let (name, mut contested) = (plan::name_of(Kind::Ingress, &metadata.key()), Vec::new());
+        let (name, mut contested) = (plan::name_of(PlanInputKind::Ingress, &metadata.key()), Vec::new());
         for host in named.collect::<BTreeSet<_>>() {
             let Some(rival) = context.rival(host, &metadata.namespace) else { continue };
             let yields = context.claims.yields(&name, host, rival);
@@ -285,7 +299,7 @@ impl<'a> Compiler<'a> {
         let (spec, namespace) = (&self.ingress.spec, &self.ingress.metadata.namespace);
         let unlisted = secured(self.ingress).filter(|tls| items(&tls["hosts"]).is_empty());
         let secrets = BTreeSet::from_iter(unlisted.map(|tls| text(&tls["secretName"])));
-        let found = |name| plan::certificate(self.context, &Key::new(namespace, name)).ok();
+        let found = |name| plan::certificate(self.context, &ObjectKey::new(namespace, name)).ok();
         let secrets = Vec::from_iter(secrets.into_iter().filter_map(found));
         let names = BTreeSet::from_iter(secrets.iter().flat_map(|secret| secret.names()).map(String::as_str));
         let is_named =
@@ -297,12 +311,13 @@ impl<'a> Compiler<'a> {
     }
 
     /// One for each Secret, however often it is named. The first usable Secret of a host counts.
-    fn certificates(&mut self) -> Result<Vec<Certificate>, Problem> {
+    fn certificates(&mut self) -> Result<Vec<CertificateConfig>, PlanProblem> {
         let (mut certificates, mut positions, mut taken) =
             (Vec::new(), BTreeMap::new(), self.refused.clone());
         for tls in secured(self.ingress) {
             let name = text(&tls["secretName"]);
-            let found = plan::certificate(self.context, &Key::new(&self.ingress.metadata.namespace, name));
+            let found =
+                plan::certificate(self.context, &ObjectKey::new(&self.ingress.metadata.namespace, name));
             let Ok(secret) = found.map_err(|problem| self.warn(problem)) else { continue };
             let hosts = Vec::from_iter(hosts_of(tls).filter(|host| taken.insert(host)));
             let names = if items(&tls["hosts"]).is_empty() { secret.names() } else { &[] };
@@ -312,10 +327,10 @@ impl<'a> Compiler<'a> {
             let at = *positions.entry(name).or_insert(certificates.len());
             if at == certificates.len() {
                 let pair = self.budget.take(secret.pair())?.map(str::to_owned);
-                certificates.push(Certificate {
+                certificates.push(CertificateConfig {
                     address: (INGRESS.to_owned(), 443),
                     pair,
-                    ..Certificate::default()
+                    ..CertificateConfig::default()
                 });
             }
             for host in hosts {
@@ -330,7 +345,7 @@ impl<'a> Compiler<'a> {
 }
 
 /// The entries of `spec.tls` that name a Secret.
-fn secured(ingress: &Object) -> impl Iterator<Item = &Value> {
+fn secured(ingress: &UntypedObject) -> impl Iterator<Item = &Value> {
     items(&ingress.spec["tls"]).iter().filter(|tls| tls["secretName"].is_string())
 }
 
@@ -340,7 +355,7 @@ fn hosts_of(tls: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// The warning about a host that an Ingress of another namespace names too, directly or by a wildcard.
-fn conflict(host: &str, namespace: &str, (yields, refuses): (bool, bool)) -> Problem {
+fn conflict(host: &str, namespace: &str, (yields, refuses): (bool, bool)) -> PlanProblem {
     let host = if host.is_empty() { "* (rules and certificates without a host)" } else { host };
     let setting = format!("the cluster setting {SHARED_HOSTS}");
     match (yields, refuses) {

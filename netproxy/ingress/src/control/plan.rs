@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use controller_runtime::ObjectKey;
 use json_tree::{Value, json};
 use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::views::{self, Object, items, text};
-use runtime::Key;
+use netproxy::views::{self, UntypedObject, items, text};
 use sha2::{Digest as _, Sha256};
 
-use super::context::{CachedObject, GATEWAY_GROUP, Kind, PlanContext};
+use super::context::{CachedObject, GATEWAY_GROUP, PlanContext, PlanInputKind};
 use super::settings;
-use crate::config::{Backend, CompiledConfig, INGRESS};
+use crate::config::{BackendConfig, CompiledConfig, INGRESS};
 
 /// The controller in the classes that Kontiki serves.
 pub const CONTROLLER: &str = "kontiki.local/ingress";
@@ -20,7 +20,7 @@ pub const CLASS: &str = "kontiki";
 
 /// What has to exist for one object.
 #[derive(Default)]
-pub struct Plan {
+pub struct ConfigPlan {
     pub config: Option<CompiledConfig>,
     /// Whether the stored configuration stays as it is, because the new one is too large.
     pub keeps_config: bool,
@@ -30,17 +30,17 @@ pub struct Plan {
     pub address: Value,
     /// The fields of its status that this controller sets.
     pub status: Value,
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<PlanProblem>,
     /// Why an Ingress or a Gateway is not served. What its status has from an earlier plan is then withdrawn.
     pub disowned: Option<String>,
 }
 
 /// A reason and a message.
-pub type Problem = (&'static str, String);
+pub type PlanProblem = (&'static str, String);
 
 /// The name of the configuration and of the entrance of an object.
-pub fn name_of(kind: Kind, key: &Key) -> String {
-    if kind == Kind::IngressClass {
+pub fn name_of(kind: PlanInputKind, key: &ObjectKey) -> String {
+    if kind == PlanInputKind::IngressClass {
         return INGRESS.to_owned();
     }
     let hash = format!("{:x}", Sha256::digest(key.to_string()));
@@ -49,7 +49,8 @@ pub fn name_of(kind: Kind, key: &Key) -> String {
 
 /// The entries of an entrance's `status.loadBalancer.ingress`, or why it has none.
 pub fn addresses(context: &PlanContext<'_>, entrance: &str) -> Result<Vec<Value>, Option<String>> {
-    let service = context.get(Kind::Service, &Key::new(INGRESS_NAMESPACE, entrance)).ok_or(None)?;
+    let service =
+        context.get(PlanInputKind::Service, &ObjectKey::new(INGRESS_NAMESPACE, entrance)).ok_or(None)?;
     match items(&service.status["loadBalancer"]["ingress"]) {
         [] => {
             let failed = items(&service.status["conditions"]).iter().find(|one| one["status"] == "False");
@@ -60,8 +61,12 @@ pub fn addresses(context: &PlanContext<'_>, entrance: &str) -> Result<Vec<Value>
 }
 
 /// Resolves a Service and the name or number of a port.
-pub fn backend(context: &PlanContext<'_>, key: &Key, port: &Value) -> Result<Backend, Problem> {
-    let service = context.get(Kind::Service, key).ok_or_else(|| missing(key, "does not exist"))?;
+pub fn backend(
+    context: &PlanContext<'_>,
+    key: &ObjectKey,
+    port: &Value,
+) -> Result<BackendConfig, PlanProblem> {
+    let service = context.get(PlanInputKind::Service, key).ok_or_else(|| missing(key, "does not exist"))?;
     if service.spec["type"] != "ExternalName" {
         return backend_at(&service, port);
     }
@@ -75,21 +80,27 @@ pub fn backend(context: &PlanContext<'_>, key: &Key, port: &Value) -> Result<Bac
     let name = text(&service.spec["externalName"]);
     if let Some(other) = service_of(name) {
         // A Service of another namespace would be published without the restrictions of its own Ingresses.
-        let found = (other.namespace == key.namespace).then(|| context.get(Kind::Service, &other)).flatten();
+        let found =
+            (other.namespace == key.namespace).then(|| context.get(PlanInputKind::Service, &other)).flatten();
         let found = found.ok_or_else(|| {
             missing(key, &format!("names {other}, which is not a Service of its namespace"))
         })?;
         return backend_at(&found, &number.into());
     }
     let declared = backend_at(&service, port).unwrap_or_default();
-    Ok(Backend { service: key.to_string(), weight: 1, external: Some((name.to_owned(), number)), ..declared })
+    Ok(BackendConfig {
+        service: key.to_string(),
+        weight: 1,
+        external: Some((name.to_owned(), number)),
+        ..declared
+    })
 }
 
-fn backend_at(service: &CachedObject, port: &Value) -> Result<Backend, Problem> {
+fn backend_at(service: &CachedObject, port: &Value) -> Result<BackendConfig, PlanProblem> {
     let key = service.metadata.key();
     let found = service.tcp_port(port).ok_or_else(|| missing(&key, &format!("has no TCP port {port}")))?;
     let protocol = text(&found["appProtocol"]).to_lowercase();
-    Ok(Backend {
+    Ok(BackendConfig {
         service: key.to_string(),
         port: text(&found["name"]).to_owned(),
         weight: 1,
@@ -99,31 +110,31 @@ fn backend_at(service: &CachedObject, port: &Value) -> Result<Backend, Problem> 
     })
 }
 
-fn missing(service: &Key, why: &str) -> Problem {
+fn missing(service: &ObjectKey, why: &str) -> PlanProblem {
     ("BackendNotFound", format!("the Service {service} {why}"))
 }
 
 /// The Service behind a name of the cluster's DNS, which the resolver of a node does not know.
-pub fn service_of(host: &str) -> Option<Key> {
+pub fn service_of(host: &str) -> Option<ObjectKey> {
     let host = host.trim_end_matches('.');
     let (name, namespace) =
         host.strip_suffix(".cluster.local").unwrap_or(host).strip_suffix(".svc")?.split_once('.')?;
-    Some(Key::new(namespace, name))
+    Some(ObjectKey::new(namespace, name))
 }
 
 /// Resolves a Secret with a certificate and its key.
-pub fn certificate(context: &PlanContext<'_>, key: &Key) -> Result<Arc<CachedObject>, Problem> {
+pub fn certificate(context: &PlanContext<'_>, key: &ObjectKey) -> Result<Arc<CachedObject>, PlanProblem> {
     let invalid = |why: &str| ("InvalidCertificateRef", format!("cannot use the Secret {key}: {why}"));
-    let secret = context.get(Kind::Secret, key).ok_or_else(|| invalid("it does not exist"))?;
+    let secret = context.get(PlanInputKind::Secret, key).ok_or_else(|| invalid("it does not exist"))?;
     secret.key_problem().map(invalid).map_or(Ok(secret), Err)
 }
 
 /// Checks that a ReferenceGrant allows a reference to another namespace.
 pub fn permitted(
     context: &PlanContext<'_>,
-    (kind, from): (Kind, &Object),
-    (to_kind, to): (&str, &Key),
-) -> Result<(), Problem> {
+    (kind, from): (PlanInputKind, &UntypedObject),
+    (to_kind, to): (&str, &ObjectKey),
+) -> Result<(), PlanProblem> {
     let (kind, namespace) = (kind.resource().kind, &from.metadata.namespace);
     let is_from = |entry: &Value| {
         entry["group"] == GATEWAY_GROUP && entry["kind"] == *kind && entry["namespace"] == *namespace
@@ -133,12 +144,12 @@ pub fn permitted(
             && entry["kind"] == to_kind
             && (entry["name"].is_null() || entry["name"] == to.name)
     };
-    let allows = |grant: &Object| {
+    let allows = |grant: &UntypedObject| {
         items(&grant.spec["from"]).iter().any(is_from) && items(&grant.spec["to"]).iter().any(is_to)
     };
     if *namespace == to.namespace
         || context
-            .group(Kind::Grant, &format!("namespace={}", to.namespace))
+            .group(PlanInputKind::Grant, &format!("namespace={}", to.namespace))
             .iter()
             .any(|grant| allows(grant))
     {
@@ -153,10 +164,10 @@ pub fn permitted(
 /// The status of a route or a policy, or null if it has it already. Each parent comes with the reason why the route is not attached to it.
 pub fn status_by_parent(
     context: &PlanContext<'_>,
-    route: &Object,
+    route: &UntypedObject,
     [list, reference]: [&str; 2],
-    parents: Vec<(&Value, Option<Problem>)>,
-    [refusal, unresolved]: [Option<Problem>; 2],
+    parents: Vec<(&Value, Option<PlanProblem>)>,
+    [refusal, unresolved]: [Option<PlanProblem>; 2],
 ) -> Value {
     let (old, mut own) = (items(&route.status[list]), Vec::new());
     for (parent, detached) in parents {
@@ -180,9 +191,9 @@ pub fn status_by_parent(
 /// A condition of `object` that is true unless there is a problem. `old` is the status that contains it now.
 pub fn condition(
     context: &PlanContext<'_>,
-    (object, old): (&Object, &Value),
+    (object, old): (&UntypedObject, &Value),
     kind: &str,
-    problem: Option<&Problem>,
+    problem: Option<&PlanProblem>,
 ) -> Value {
     let said = problem.map_or((true, kind, ""), |(reason, message)| (false, *reason, message.as_str()));
     stated(context, (object, old), kind, said)
@@ -191,7 +202,7 @@ pub fn condition(
 /// A condition with any status, reason and message.
 pub fn stated(
     context: &PlanContext<'_>,
-    (object, old): (&Object, &Value),
+    (object, old): (&UntypedObject, &Value),
     kind: &str,
     said: (bool, &str, &str),
 ) -> Value {

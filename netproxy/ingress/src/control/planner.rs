@@ -3,44 +3,44 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
+use controller_runtime::{Cache, ObjectKey, WorkQueue};
 use netproxy::model::INGRESS_NAMESPACE;
-use runtime::{Cache, Key, Queue};
 
-use super::claims::Claims;
-use super::context::{CachedObject, Kind, PlanContext, Readers};
-use super::plan::{self, CLASS, Plan};
-use super::shares::Shares;
+use super::claims::HostClaims;
+use super::context::{CachedObject, DependencyIndex, PlanContext, PlanInputKind};
+use super::plan::{self, CLASS, ConfigPlan};
+use super::shares::ConfigShares;
 use super::{backend_tls, gateways, ingresses, routes};
 use crate::config::{CompiledConfig, INGRESS, SOURCE};
 
-pub struct Planner {
-    pub caches: BTreeMap<Kind, Cache<CachedObject>>,
-    changes: Arc<Changes>,
+pub struct IngressPlanner {
+    pub caches: BTreeMap<PlanInputKind, Cache<CachedObject>>,
+    changes: Arc<PlannerChanges>,
 }
 
 /// A plan locks the indexes, and can take a second. The caches do not wait for it: their changes are indexed after it.
-struct Changes {
-    queue: Queue,
-    waiting: Mutex<Vec<(Kind, Versions)>>,
-    indexes: Mutex<Indexes>,
+struct PlannerChanges {
+    queue: WorkQueue,
+    waiting: Mutex<Vec<(PlanInputKind, ObjectTransition)>>,
+    indexes: Mutex<PlannerIndexes>,
 }
 
 /// An object before and after a change.
-type Versions = [Option<Arc<CachedObject>>; 2];
+type ObjectTransition = [Option<Arc<CachedObject>>; 2];
 
 #[derive(Default)]
-struct Indexes {
-    readers: Readers,
-    claims: Claims,
-    shares: Shares,
+struct PlannerIndexes {
+    readers: DependencyIndex,
+    claims: HostClaims,
+    shares: ConfigShares,
 }
 
 /// The plan for one key of the queue.
 pub struct ObjectPlan {
-    pub kind: Kind,
+    pub kind: PlanInputKind,
     /// The name of the configuration and of the entrance.
     pub name: String,
-    pub plan: Plan,
+    pub plan: ConfigPlan,
     /// The object, its entrance and its configuration.
     pub present: [Option<Arc<CachedObject>>; 3],
     /// Whether the plan relies on no cache that is not filled yet, and on no unreadable object.
@@ -49,13 +49,14 @@ pub struct ObjectPlan {
     pub lacks_room: bool,
 }
 
-impl Planner {
+impl IngressPlanner {
     /// Empty caches whose changes queue the plans that they concern.
-    pub fn new(queue: &Queue) -> Self {
-        let changes = Changes { queue: queue.clone(), waiting: Mutex::default(), indexes: Mutex::default() };
+    pub fn new(queue: &WorkQueue) -> Self {
+        let changes =
+            PlannerChanges { queue: queue.clone(), waiting: Mutex::default(), indexes: Mutex::default() };
         let (mut caches, changes) = (BTreeMap::new(), Arc::new(changes));
-        queue.add(queued(Kind::IngressClass, &Key::default()));
-        for kind in Kind::all() {
+        queue.add(queued(PlanInputKind::IngressClass, &ObjectKey::default()));
+        for kind in PlanInputKind::all() {
             let (cache, changes) = (Cache::new(), changes.clone());
             cache.on_change(move |change| {
                 lock(&changes.waiting).push((kind, [change.old.cloned(), change.new.cloned()]));
@@ -67,7 +68,7 @@ impl Planner {
     }
 
     /// `filled` has the kinds whose first list has been read. Returns `None` for a key that names no kind with plans.
-    pub fn plan(&self, queued: &Key, filled: &[Kind]) -> Option<ObjectPlan> {
+    pub fn plan(&self, queued: &ObjectKey, filled: &[PlanInputKind]) -> Option<ObjectPlan> {
         let mut indexes = lock(&self.changes.indexes);
         self.changes.index(&mut indexes);
         let plan = self.plan_with(&mut indexes, queued, filled);
@@ -77,13 +78,18 @@ impl Planner {
     }
 
     /// A change that arrives meanwhile looks for its readers afterwards, and so finds this plan.
-    fn plan_with(&self, indexes: &mut Indexes, queued: &Key, filled: &[Kind]) -> Option<ObjectPlan> {
+    fn plan_with(
+        &self,
+        indexes: &mut PlannerIndexes,
+        queued: &ObjectKey,
+        filled: &[PlanInputKind],
+    ) -> Option<ObjectPlan> {
         let (kind, key) = queued.name.split_once('/')?;
-        let kind = Kind::PLANNED.into_iter().find(|planned| planned.resource().kind == kind)?;
+        let kind = PlanInputKind::PLANNED.into_iter().find(|planned| planned.resource().kind == kind)?;
         let (namespace, name) = key.split_once('/').unwrap_or(("", key));
-        let key = Key::new(namespace, name);
-        let own = Key::new(INGRESS_NAMESPACE, plan::name_of(kind, &key));
-        let Indexes { readers, claims, shares } = indexes;
+        let key = ObjectKey::new(namespace, name);
+        let own = ObjectKey::new(INGRESS_NAMESPACE, plan::name_of(kind, &key));
+        let PlannerIndexes { readers, claims, shares } = indexes;
         let (read, has_gap, admitted, lacks_room) = Default::default();
         let context = PlanContext {
             caches: &self.caches,
@@ -91,23 +97,23 @@ impl Planner {
             read,
             has_gap,
             admitted,
-            stored: self.caches[&Kind::CompiledConfig].get(&own),
+            stored: self.caches[&PlanInputKind::CompiledConfig].get(&own),
             weight_max: shares.left_for(&own.name, namespace),
             lacks_room,
             now: jiff::Timestamp::now(),
         };
         let present = [
             context.get(kind, &key),
-            context.get(Kind::Service, &own),
-            context.get(Kind::CompiledConfig, &own),
+            context.get(PlanInputKind::Service, &own),
+            context.get(PlanInputKind::CompiledConfig, &own),
         ];
         let plan = values::compilation::within(|| match (kind, &present[0]) {
-            (Kind::IngressClass, _) => Some(ingresses::entrance(&context)),
+            (PlanInputKind::IngressClass, _) => Some(ingresses::entrance(&context)),
             (_, None) => None,
-            (Kind::Ingress, Some(object)) => Some(ingresses::ingress(&context, object)),
-            (Kind::GatewayClass, Some(object)) => Some(gateways::class(&context, object)),
-            (Kind::Gateway, Some(object)) => Some(gateways::gateway(&context, object)),
-            (Kind::BackendTlsPolicy, Some(object)) => Some(backend_tls::policy(&context, object)),
+            (PlanInputKind::Ingress, Some(object)) => Some(ingresses::ingress(&context, object)),
+            (PlanInputKind::GatewayClass, Some(object)) => Some(gateways::class(&context, object)),
+            (PlanInputKind::Gateway, Some(object)) => Some(gateways::gateway(&context, object)),
+            (PlanInputKind::BackendTlsPolicy, Some(object)) => Some(backend_tls::policy(&context, object)),
             (_, Some(object)) => Some(routes::route(&context, kind, object)),
         });
         let read = context.read.into_inner();
@@ -122,7 +128,7 @@ impl Planner {
     }
 }
 
-impl Changes {
+impl PlannerChanges {
     /// Each holder of the indexes calls this after it has unlocked them, so no change stays behind.
     fn index_unless_locked(&self) {
         while !lock(&self.waiting).is_empty() {
@@ -134,7 +140,7 @@ impl Changes {
         }
     }
 
-    fn index(&self, indexes: &mut Indexes) {
+    fn index(&self, indexes: &mut PlannerIndexes) {
         let waiting = std::mem::take(&mut *lock(&self.waiting));
         for (kind, versions) in waiting {
             concerned(kind, &versions, indexes).into_iter().for_each(|key| self.queue.add(key));
@@ -148,25 +154,25 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// All IngressClasses have one plan, that of their entrance.
-fn queued(kind: Kind, key: &Key) -> Key {
-    let name = if kind == Kind::IngressClass { CLASS.to_owned() } else { key.to_string() };
+fn queued(kind: PlanInputKind, key: &ObjectKey) -> ObjectKey {
+    let name = if kind == PlanInputKind::IngressClass { CLASS.to_owned() } else { key.to_string() };
     of_source(&format!("{}/{name}", kind.resource().kind))
 }
 
 /// The key of the plan for `KIND/NAME` or `KIND/NAMESPACE/NAME`.
-fn of_source(source: &str) -> Key {
+fn of_source(source: &str) -> ObjectKey {
     let namespace = source.split_once('/').and_then(|(_, key)| key.split_once('/'));
-    Key::new(namespace.map_or("", |(namespace, _)| namespace), source)
+    ObjectKey::new(namespace.map_or("", |(namespace, _)| namespace), source)
 }
 
 /// Records the claims and the weight of a changed configuration, and returns the plans that a change concerns.
 fn concerned(
-    kind: Kind,
-    [old, new]: &Versions,
-    Indexes { readers, claims, shares }: &mut Indexes,
-) -> Vec<Key> {
+    kind: PlanInputKind,
+    [old, new]: &ObjectTransition,
+    PlannerIndexes { readers, claims, shares }: &mut PlannerIndexes,
+) -> Vec<ObjectKey> {
     let mut keys = Vec::new();
-    if let Some(latest) = new.as_ref().or(old.as_ref()).filter(|_| kind == Kind::CompiledConfig) {
+    if let Some(latest) = new.as_ref().or(old.as_ref()).filter(|_| kind == PlanInputKind::CompiledConfig) {
         let (name, config) =
             (&latest.metadata.name, new.as_ref().and_then(|secret| CompiledConfig::decode(secret)));
         shares.set(name, config.as_ref());
@@ -176,7 +182,7 @@ fn concerned(
     }
     for object in old.iter().chain(new) {
         keys.extend(readers.of(kind, object));
-        keys.extend(Kind::PLANNED.contains(&kind).then(|| queued(kind, &object.metadata.key())));
+        keys.extend(PlanInputKind::PLANNED.contains(&kind).then(|| queued(kind, &object.metadata.key())));
         let source = object
             .metadata
             .annotations

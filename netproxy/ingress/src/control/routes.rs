@@ -2,32 +2,34 @@
 //! skipped could be one that protects a backend.
 
 use json_tree::Value;
-use netproxy::views::{Object, items, text};
+use netproxy::views::{UntypedObject, items, text};
 use serde::de::DeserializeOwned;
 
-use super::budget::{self, Budget};
-use super::context::{Kind, PlanContext, target};
-use super::plan::{self, Plan, Problem};
+use super::budget::{self, ConfigBudget};
+use super::context::{PlanContext, PlanInputKind, target};
+use super::plan::{self, ConfigPlan, PlanProblem};
 use super::withdrawal::NO_LONGER_SERVED;
 use super::{attach, backend_tls, shares};
-use crate::config::{Backend, CompiledConfig, Cors, Fraction, Match, Pair, PathKind, Route, Rule};
+use crate::config::{
+    BackendConfig, CompiledConfig, Cors, Fraction, PathKind, RouteConfig, RouteMatch, RouteRule, ValueMatch,
+};
 
-pub fn route(context: &PlanContext<'_>, kind: Kind, route: &Object) -> Plan {
+pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObject) -> ConfigPlan {
     let mut unresolved = None;
     let mut resolve = |reference: &Value| {
         let found = backend(context, (kind, route), reference).unwrap_or_else(|problem| {
             unresolved.get_or_insert(problem);
-            Backend::default()
+            BackendConfig::default()
         });
         let weight = reference["weight"].as_u64().and_then(|weight| weight.try_into().ok()).unwrap_or(1);
-        Backend { weight, is_http2: found.is_http2 || kind == Kind::GrpcRoute, ..found }
+        BackendConfig { weight, is_http2: found.is_http2 || kind == PlanInputKind::GrpcRoute, ..found }
     };
-    let mut budget = Budget::default();
-    let rules: Result<Vec<Rule>, Problem> =
+    let mut budget = ConfigBudget::default();
+    let rules: Result<Vec<RouteRule>, PlanProblem> =
         items(&route.spec["rules"]).iter().map(|given| budget.take(rule(given, &mut resolve)?)).collect();
     let (mut places, mut parents) = (Ok(Vec::new()), Vec::new());
     for parent in attach::parents(route) {
-        let gateway = context.get(Kind::Gateway, &target(parent, route));
+        let gateway = context.get(PlanInputKind::Gateway, &target(parent, route));
         let Some(gateway) = gateway.filter(|gateway| attach::is_ours(context, gateway)) else { continue };
         let attached = attach::attach(context, &gateway, (kind, route), parent);
         for listener in attached.iter().flatten() {
@@ -44,9 +46,9 @@ pub fn route(context: &PlanContext<'_>, kind: Kind, route: &Object) -> Plan {
     // A route that has become too large loses its configuration, which may rely on a ReferenceGrant that no longer exists.
     let config = rules.and_then(|rules| {
         let (routes, config) =
-            (vec![Route { places: places?, rules, client_auth: None }], CompiledConfig::of(route));
+            (vec![RouteConfig { places: places?, rules, client_auth: None }], CompiledConfig::of(route));
         budget::checked(match kind {
-            Kind::TlsRoute => CompiledConfig { streams: routes, ..config },
+            PlanInputKind::TlsRoute => CompiledConfig { streams: routes, ..config },
             _ => CompiledConfig { routes, ..config },
         })
     });
@@ -58,23 +60,27 @@ pub fn route(context: &PlanContext<'_>, kind: Kind, route: &Object) -> Plan {
     let config = config.ok().filter(|config| config.matches() > 0);
     let why = "Kontiki no longer serves this route, because no Gateway of its classes accepts it";
     let warning = (config.is_none() && context.stored.is_some()).then(|| (NO_LONGER_SERVED, why.to_owned()));
-    Plan { config, status, warnings: Vec::from_iter(warning), ..Plan::default() }
+    ConfigPlan { config, status, warnings: Vec::from_iter(warning), ..ConfigPlan::default() }
 }
 
-fn backend(context: &PlanContext<'_>, from: (Kind, &Object), reference: &Value) -> Result<Backend, Problem> {
+fn backend(
+    context: &PlanContext<'_>,
+    from: (PlanInputKind, &UntypedObject),
+    reference: &Value,
+) -> Result<BackendConfig, PlanProblem> {
     if reference["group"] != "" || reference["kind"] != "Service" {
         return Err(("InvalidKind", "only a Service can be a backend".to_owned()));
     }
     let key = target(reference, from.1);
     plan::permitted(context, from, ("Service", &key))?;
     let found = plan::backend(context, &key, &reference["port"])?;
-    if from.0 == Kind::TlsRoute {
-        return Ok(Backend { tls: None, ..found });
+    if from.0 == PlanInputKind::TlsRoute {
+        return Ok(BackendConfig { tls: None, ..found });
     }
     match backend_tls::of_port(context, &key, &found.port) {
-        Some(Ok(tls)) => Ok(Backend { tls: Some(Box::new(tls)), ..found }),
+        Some(Ok(tls)) => Ok(BackendConfig { tls: Some(Box::new(tls)), ..found }),
         // The status of the policy says why.
-        Some(Err(_)) => Ok(Backend::default()),
+        Some(Err(_)) => Ok(BackendConfig::default()),
         None if found.tls.is_some() => Err((
             "UnsupportedProtocol",
             format!("the port of the Service {key} needs TLS; create a BackendTLSPolicy for it"),
@@ -83,15 +89,15 @@ fn backend(context: &PlanContext<'_>, from: (Kind, &Object), reference: &Value) 
     }
 }
 
-fn unsupported(what: impl std::fmt::Display) -> Problem {
+fn unsupported(what: impl std::fmt::Display) -> PlanProblem {
     ("UnsupportedValue", format!("not supported: {what}"))
 }
 
-fn read<T: DeserializeOwned>(value: &Value) -> Result<T, Problem> {
+fn read<T: DeserializeOwned>(value: &Value) -> Result<T, PlanProblem> {
     serde_json::from_slice(value.to_string().as_bytes()).map_err(unsupported)
 }
 
-fn rule(given: &Value, resolve: &mut dyn FnMut(&Value) -> Backend) -> Result<Rule, Problem> {
+fn rule(given: &Value, resolve: &mut dyn FnMut(&Value) -> BackendConfig) -> Result<RouteRule, PlanProblem> {
     let references = items(&given["backendRefs"]);
     if references.iter().any(|reference| !items(&reference["filters"]).is_empty()) {
         return Err(unsupported("filters of a backend"));
@@ -103,13 +109,13 @@ fn rule(given: &Value, resolve: &mut dyn FnMut(&Value) -> Backend) -> Result<Rul
     let timeouts = ["request", "backendRequest"]
         .into_iter()
         .filter_map(|name| text(&given["timeouts"][name]).parse::<jiff::SignedDuration>().ok());
-    let mut rule = Rule {
+    let mut rule = RouteRule {
         matches: matches.iter().map(matched).collect::<Result<_, _>>()?,
         backends: references.iter().map(&mut *resolve).collect(),
         timeout_ms: timeouts
             .filter_map(|timeout| u64::try_from(timeout.as_millis()).ok())
             .min_by_key(|ms| (*ms == 0, *ms)),
-        ..Rule::default()
+        ..RouteRule::default()
     };
     for filter in items(&given["filters"]) {
         match text(&filter["type"]) {
@@ -125,7 +131,7 @@ fn rule(given: &Value, resolve: &mut dyn FnMut(&Value) -> Backend) -> Result<Rul
             other => return Err(unsupported(format_args!("the filter {other}"))),
         }
     }
-    for Pair { name, value, .. } in [&rule.request_headers, &rule.response_headers]
+    for ValueMatch { name, value, .. } in [&rule.request_headers, &rule.response_headers]
         .iter()
         .flat_map(|edits| edits.set.iter().chain(&edits.add))
     {
@@ -165,7 +171,7 @@ fn share(mirror: &Value) -> Fraction {
 }
 
 /// A pattern that matches whole texts.
-fn anchored(source: &str) -> Result<String, Problem> {
+fn anchored(source: &str) -> Result<String, PlanProblem> {
     let whole = format!("^(?:{source})$");
     let checked = values::patterns::check(&whole);
     checked
@@ -173,14 +179,14 @@ fn anchored(source: &str) -> Result<String, Problem> {
         .map_err(|error| unsupported(format_args!("the regular expression {source}: {error}")))
 }
 
-fn pair(given: &Value) -> Result<Pair, Problem> {
+fn pair(given: &Value) -> Result<ValueMatch, PlanProblem> {
     let (value, is_pattern) = (text(&given["value"]), given["type"] == "RegularExpression");
     let value = if is_pattern { anchored(value)? } else { value.to_owned() };
-    Ok(Pair { name: text(&given["name"]).to_owned(), value, is_pattern })
+    Ok(ValueMatch { name: text(&given["name"]).to_owned(), value, is_pattern })
 }
 
 /// In an HTTPRoute `method` is a string, and in a GRPCRoute an object that stands for a path.
-fn matched(given: &Value) -> Result<Match, Problem> {
+fn matched(given: &Value) -> Result<RouteMatch, PlanProblem> {
     let (path, method, headers, query) =
         (&given["path"], &given["method"], items(&given["headers"]), items(&given["queryParams"]));
     let source = match (text(&path["type"]), text(&method["type"])) {
@@ -201,7 +207,7 @@ fn matched(given: &Value) -> Result<Match, Problem> {
         (None, None) => (PathKind::Prefix, text(&path["value"]).trim_end_matches('/').to_owned()),
     };
     let pairs = |given: &[Value]| given.iter().map(pair).collect::<Result<_, _>>();
-    Ok(Match {
+    Ok(RouteMatch {
         kind,
         path,
         method: method.as_str().map(str::to_owned),

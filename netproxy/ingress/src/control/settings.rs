@@ -1,14 +1,14 @@
 //! The settings of the cluster that plans read. The API server has checked their values.
 
-use runtime::Key;
+use controller_runtime::ObjectKey;
 
-use super::context::{Kind, PlanContext, SETTINGS};
-use crate::config::{ListenerSettings, Ranges};
+use super::context::{PlanContext, PlanInputKind, SETTINGS};
+use crate::config::{ListenerSettings, SourceRanges};
 
 pub const SHARED_HOSTS: &str = "ingress-shared-hosts";
 
 fn value(context: &PlanContext<'_>, name: &str) -> String {
-    let settings = context.get(Kind::Settings, &Key::new("kube-system", SETTINGS));
+    let settings = context.get(PlanInputKind::Settings, &ObjectKey::new("kube-system", SETTINGS));
     settings.and_then(|settings| Some(settings.data.get(name)?.trim().to_owned())).unwrap_or_default()
 }
 
@@ -29,7 +29,7 @@ pub fn check_external_names(context: &PlanContext<'_>) -> Result<(), &'static st
 }
 
 pub fn of_listeners(context: &PlanContext<'_>) -> ListenerSettings {
-    let ranges = |name| Ranges::parse(&value(context, name)).unwrap_or_default();
+    let ranges = |name| SourceRanges::parse(&value(context, name)).unwrap_or_default();
     ListenerSettings {
         trusted_proxies: ranges("ingress-trusted-proxies"),
         proxy_protocol: ranges("ingress-proxy-protocol"),

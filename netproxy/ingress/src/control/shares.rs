@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use values::patterns::Syntax;
+use values::patterns::PatternSyntax;
 
-use super::budget::{Budget, TOO_LARGE};
+use super::budget::{ConfigBudget, TOO_LARGE};
 use super::context::PlanContext;
-use super::plan::Problem;
-use crate::config::{CompiledConfig, Match};
+use super::plan::PlanProblem;
+use crate::config::{CompiledConfig, RouteMatch};
 
 /// The limit of a namespace. One object at all of its own limits fits.
 const BYTES_MAX: usize = 128 << 20;
@@ -22,13 +22,13 @@ const AUTOMATON_BYTES: usize = 48 << 10;
 
 /// The weights of the configurations that have one.
 #[derive(Default)]
-pub struct Shares {
+pub struct ConfigShares {
     /// By the name of the configuration, with its namespace.
     of_config: BTreeMap<String, (String, usize)>,
     of_namespace: BTreeMap<String, usize>,
 }
 
-impl Shares {
+impl ConfigShares {
     pub fn set(&mut self, name: &str, config: Option<&CompiledConfig>) {
         if let Some((namespace, weight)) = self.of_config.remove(name) {
             let left = self.of_namespace.remove(&namespace).unwrap_or(0) - weight;
@@ -49,14 +49,14 @@ impl Shares {
 }
 
 /// Weighs a configuration. One that is no heavier than the stored one is always admitted, so an upgrade removes no rule.
-pub fn admitted(context: &PlanContext<'_>, config: CompiledConfig) -> Result<CompiledConfig, Problem> {
+pub fn admitted(context: &PlanContext<'_>, config: CompiledConfig) -> Result<CompiledConfig, PlanProblem> {
     let weight = weight_of(&config);
     let stored = || {
         Some(weight_of(&CompiledConfig { weight: 0, ..CompiledConfig::decode(context.stored.as_ref()?)? }))
     };
     if weight <= context.weight_max || stored().is_some_and(|stored| weight <= stored) {
         // The field itself must fit into the Secret too.
-        return Budget::default().take(CompiledConfig { weight, ..config });
+        return ConfigBudget::default().take(CompiledConfig { weight, ..config });
     }
     context.lacks_room.set(true);
     let why = format!(
@@ -71,7 +71,7 @@ fn weight_of(config: &CompiledConfig) -> usize {
     for route in &config.routes {
         sources.extend(route.client_auth.iter().flat_map(|auth| &auth.subject));
         for rule in &route.rules {
-            sources.extend(rule.matches.iter().flat_map(Match::patterns));
+            sources.extend(rule.matches.iter().flat_map(RouteMatch::patterns));
             sources.extend(rule.canary.iter().flat_map(|canary| &canary.header_pattern));
         }
     }
@@ -86,5 +86,5 @@ fn pattern_bytes(source: &str) -> Option<usize> {
     if bytes <= AUTOMATON_BYTES {
         return Some(bytes);
     }
-    Some(bytes.min(Syntax::Rust.compile_plain(source).0.ok()?.bytes + AUTOMATON_BYTES))
+    Some(bytes.min(PatternSyntax::Rust.compile_plain(source).0.ok()?.bytes + AUTOMATON_BYTES))
 }

@@ -2,14 +2,16 @@
 //!
 //! The managed fields show which controller has written the addresses. Those of another controller are never removed.
 
+use controller_runtime::{
+    Client, EventRecorder, EventType, ObjectMetadata, ObjectReference, PatchKind, failure,
+};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{self, SERVICES, items, text};
-use runtime::{Client, Metadata, PatchKind, Recorder, Regarding, Severity, failure};
 
 use super::attach::ROUTES;
-use super::context::Kind;
+use super::context::PlanInputKind;
 use super::plan::{CLASS, CONTROLLER};
 
 /// The annotation of an Ingress with the time at which Kontiki stopped serving it. It stays until the Ingress is served again.
@@ -21,44 +23,45 @@ pub const STATUS_MANAGER: &str = "kontiki-network";
 
 /// Why an object is not served, and whether it has compiled rules.
 #[derive(Clone, Copy)]
-pub struct Cause<'a> {
+pub struct WithdrawalCause<'a> {
     pub why: &'a str,
     pub was_compiled: bool,
 }
 
 /// Withdraws the status of one object as the API returns it, and records an event if that changes it.
 pub async fn withdraw(
-    (client, recorder): (&Client, &Recorder),
-    kind: Kind,
+    (client, recorder): (&Client, &EventRecorder),
+    kind: PlanInputKind,
     object: &Value,
-    cause: Cause<'_>,
+    cause: WithdrawalCause<'_>,
 ) -> Result<(), kube::Error> {
     let Some(mut patch) = patch(kind, object, cause, Timestamp::now()) else { return Ok(()) };
     let [namespace, name, uid] =
         ["namespace", "name", "uid"].map(|field| text(&object["metadata"][field]).to_owned());
-    let (metadata, resource) = (Metadata { namespace, name, uid, ..Metadata::default() }, kind.resource());
+    let (metadata, resource) =
+        (ObjectMetadata { namespace, name, uid, ..ObjectMetadata::default() }, kind.resource());
     patch["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
     client
         .patch(&resource, (&metadata.namespace, &metadata.name, "status"), PatchKind::Merge, &patch)
         .await?;
     let message = format!("Kontiki no longer serves this {}, because {}", resource.kind, cause.why);
-    recorder.event(Regarding::new(&resource, &metadata), Severity::Warning, NO_LONGER_SERVED, message);
+    recorder.event(ObjectReference::new(&resource, &metadata), EventType::Warning, NO_LONGER_SERVED, message);
     Ok(())
 }
 
 /// Withdraws the status of all objects, in a cluster whose controller is switched off. One failure does not stop the others.
-pub async fn withdraw_all(client: &Client, recorder: &Recorder) -> Result<(), kube::Error> {
+pub async fn withdraw_all(client: &Client, recorder: &EventRecorder) -> Result<(), kube::Error> {
     let (cause, mut result) =
-        (Cause { why: "the servers run with --disable ingress", was_compiled: false }, Ok(()));
+        (WithdrawalCause { why: "the servers run with --disable ingress", was_compiled: false }, Ok(()));
     let balancers = [("fieldSelector", "spec.type=LoadBalancer")];
     let balancers = client.list::<Value>(&SERVICES, "", &balancers).await?.items;
-    for kind in [Kind::Ingress, Kind::Gateway].into_iter().chain(ROUTES) {
+    for kind in [PlanInputKind::Ingress, PlanInputKind::Gateway].into_iter().chain(ROUTES) {
         let objects = match client.list::<Value>(&kind.resource(), "", &[]).await {
             Err(error) if failure::is_not_found(&error) => continue,
             listed => listed?.items,
         };
         for object in &objects {
-            let written = if kind == Kind::Ingress && is_taken_over(object, &balancers) {
+            let written = if kind == PlanInputKind::Ingress && is_taken_over(object, &balancers) {
                 unmark(client, object).await
             } else {
                 withdraw((client, recorder), kind, object, cause).await
@@ -80,9 +83,13 @@ fn is_taken_over(ingress: &Value, balancers: &[Value]) -> bool {
             && items(&service["spec"]["ports"]).iter().any(is_web)
             && addresses.iter().all(|address| own.iter().any(|entry| entry["ip"] == address["ip"]))
     };
-    let is_written_by_kontiki =
-        patch(Kind::Ingress, ingress, Cause { why: "", was_compiled: false }, Timestamp::UNIX_EPOCH)
-            .is_some();
+    let is_written_by_kontiki = patch(
+        PlanInputKind::Ingress,
+        ingress,
+        WithdrawalCause { why: "", was_compiled: false },
+        Timestamp::UNIX_EPOCH,
+    )
+    .is_some();
     let is_shared = ingress["spec"]["ingressClassName"] != CLASS && balancers.iter().any(serves_them);
     !addresses.is_empty() && (!is_written_by_kontiki || is_shared)
 }
@@ -95,20 +102,20 @@ async fn unmark(client: &Client, ingress: &Value) -> Result<(), kube::Error> {
     let version = text(&metadata["resourceVersion"]);
     let patch = json!({"metadata": {"resourceVersion": version, "annotations": {NOT_SERVED_SINCE: null}}});
     let target = (text(&metadata["namespace"]), text(&metadata["name"]), "status");
-    client.patch(&Kind::Ingress.resource(), target, PatchKind::Merge, &patch).await.map(drop)
+    client.patch(&PlanInputKind::Ingress.resource(), target, PatchKind::Merge, &patch).await.map(drop)
 }
 
-fn patch(kind: Kind, object: &Value, cause: Cause<'_>, now: Timestamp) -> Option<Value> {
+fn patch(kind: PlanInputKind, object: &Value, cause: WithdrawalCause<'_>, now: Timestamp) -> Option<Value> {
     let status = &object["status"];
     match kind {
-        Kind::Ingress => {
+        PlanInputKind::Ingress => {
             let path = ["f:status", "f:loadBalancer", "f:ingress"];
             is_due(object, &status["loadBalancer"]["ingress"], &path, cause).then(|| {
                 let annotations = json!({NOT_SERVED_SINCE: format!("{now:.0}")});
                 json!({"metadata": {"annotations": annotations}, "status": {"loadBalancer": {"ingress": null}}})
             })
         }
-        Kind::Gateway => is_due(object, &status["addresses"], &["f:status", "f:addresses"], cause).then(|| {
+        PlanInputKind::Gateway => is_due(object, &status["addresses"], &["f:status", "f:addresses"], cause).then(|| {
             let conditions = ["Accepted", "Programmed"].map(|kind| {
                 let mut condition = views::condition(&Value::Null, kind, (false, NO_LONGER_SERVED, cause.why), now);
                 condition["observedGeneration"] = object["metadata"]["generation"].clone();
@@ -125,7 +132,7 @@ fn patch(kind: Kind, object: &Value, cause: Cause<'_>, now: Timestamp) -> Option
 }
 
 /// Whether the object shows that Kontiki serves it. `path` leads to its `addresses` in the managed fields.
-fn is_due(object: &Value, addresses: &Value, path: &[&str], cause: Cause<'_>) -> bool {
+fn is_due(object: &Value, addresses: &Value, path: &[&str], cause: WithdrawalCause<'_>) -> bool {
     let owns =
         |entry: &&Value| path.iter().fold(&entry["fieldsV1"], |fields, name| &fields[*name]).is_object();
     let owners = Vec::from_iter(items(&object["metadata"]["managedFields"]).iter().filter(owns));
@@ -185,8 +192,9 @@ mod tests {
             let addresses = Vec::from_iter(has_address.then(|| json!({"ip": "192.0.2.1"})));
             let status = json!({"addresses": addresses, "loadBalancer": {"ingress": addresses}});
             let object = json!({"metadata": {"managedFields": entries}, "status": status});
-            for kind in [Kind::Ingress, Kind::Gateway] {
-                let patch = patch(kind, &object, Cause { why: "", was_compiled }, Timestamp::UNIX_EPOCH);
+            for kind in [PlanInputKind::Ingress, PlanInputKind::Gateway] {
+                let patch =
+                    patch(kind, &object, WithdrawalCause { why: "", was_compiled }, Timestamp::UNIX_EPOCH);
                 assert_eq!(patch.is_some(), expected, "{kind:?} {was_compiled} {object}");
             }
         }

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeSet;
 
+use controller_runtime::{Client, DeleteOptions, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
 use netproxy::model::{BALANCER_CONDITION, INGRESS_NAMESPACE};
-use netproxy::views::{NAMESPACES, Object, SERVICES, SLICES, items, port};
-use runtime::{Client, DeleteOptions, PatchKind, Resource, failure};
+use netproxy::views::{NAMESPACES, SERVICES, SLICES, UntypedObject, items, port};
 
-use super::plan::Plan;
+use super::plan::ConfigPlan;
 use crate::config::{CompiledConfig, KEY, SECRETS, SOURCE};
 
 /// The label of a configuration with a protection that is not applied: `ignored` if its rules are served, or `closed`.
 pub const PROTECTION: &str = "kontiki.local/protection";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-type WriteResult = Result<(), kube::Error>;
+type PlanWriteResult = Result<(), kube::Error>;
 
 /// Writes the objects of one plan.
-pub struct Writer<'a> {
+pub struct PlanWriter<'a> {
     pub client: &'a Client,
     /// The name of the configuration and of the entrance.
     pub name: &'a str,
@@ -26,7 +26,7 @@ pub struct Writer<'a> {
 
 /// MetalLB announces only a Service that has a ready endpoint. An entrance needs none, because each node sends its packets to its
 /// own proxy. Its cluster IP therefore stands for all nodes.
-fn slice_for_another_balancer(Object { metadata, spec, status, .. }: &Object) -> Option<Value> {
+fn slice_for_another_balancer(UntypedObject { metadata, spec, status, .. }: &UntypedObject) -> Option<Value> {
     let is_built_in = items(&status["conditions"]).iter().any(|one| one["type"] == BALANCER_CONDITION);
     if is_built_in || items(&status["loadBalancer"]["ingress"]).is_empty() {
         return None;
@@ -40,8 +40,8 @@ fn slice_for_another_balancer(Object { metadata, spec, status, .. }: &Object) ->
     }))
 }
 
-impl Writer<'_> {
-    pub async fn entrance(&self, plan: &Plan, present: Option<&Object>) -> WriteResult {
+impl PlanWriter<'_> {
+    pub async fn entrance(&self, plan: &ConfigPlan, present: Option<&UntypedObject>) -> PlanWriteResult {
         let ports = present
             .iter()
             .flat_map(|service| items(&service.spec["ports"]))
@@ -73,7 +73,7 @@ impl Writer<'_> {
         .await
     }
 
-    pub async fn config(&self, plan: &Plan, present: Option<&Object>) -> WriteResult {
+    pub async fn config(&self, plan: &ConfigPlan, present: Option<&UntypedObject>) -> PlanWriteResult {
         match plan.config.as_ref().map(CompiledConfig::encode) {
             _ if plan.keeps_config => Ok(()),
             wanted if wanted.as_ref() == present.and_then(|secret| secret.data.get(KEY)) => Ok(()),
@@ -91,10 +91,10 @@ impl Writer<'_> {
 
     pub async fn status(
         &self,
-        plan: &Plan,
-        resource: &Resource,
-        Object { metadata, status, .. }: &Object,
-    ) -> WriteResult {
+        plan: &ConfigPlan,
+        resource: &ResourceType,
+        UntypedObject { metadata, status, .. }: &UntypedObject,
+    ) -> PlanWriteResult {
         if plan.status.is_null() || contains(status, &plan.status) {
             return Ok(());
         }
@@ -107,19 +107,20 @@ impl Writer<'_> {
     }
 
     /// Creates the namespace, and lets nodes read the configurations in it.
-    async fn namespace(&self) -> WriteResult {
+    async fn namespace(&self) -> PlanWriteResult {
         self.apply(&NAMESPACES, INGRESS_NAMESPACE, json!({})).await?;
         let role =
             json!({"rules": [{"apiGroups": [""], "resources": ["secrets"], "verbs": ["list", "watch"]}]});
-        self.apply(&Resource::namespaced(RBAC, "v1", "roles", "Role"), "proxy", role).await?;
+        self.apply(&ResourceType::namespaced(RBAC, "v1", "roles", "Role"), "proxy", role).await?;
         let subjects = [("Group", "system:nodes"), ("User", "system:kube-proxy")]
             .map(|(kind, name)| json!({"apiGroup": RBAC, "kind": kind, "name": name}));
         let binding =
             json!({"roleRef": {"apiGroup": RBAC, "kind": "Role", "name": "proxy"}, "subjects": subjects});
-        self.apply(&Resource::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"), "proxy", binding).await
+        self.apply(&ResourceType::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"), "proxy", binding)
+            .await
     }
 
-    async fn apply(&self, resource: &Resource, name: &str, mut object: Value) -> WriteResult {
+    async fn apply(&self, resource: &ResourceType, name: &str, mut object: Value) -> PlanWriteResult {
         object["apiVersion"] = resource.api_version().into();
         object["kind"] = resource.kind.clone().into();
         object["metadata"]["name"] = name.into();
@@ -127,7 +128,7 @@ impl Writer<'_> {
     }
 }
 
-pub async fn delete(client: &Client, resource: &Resource, name: &str) -> WriteResult {
+pub async fn delete(client: &Client, resource: &ResourceType, name: &str) -> PlanWriteResult {
     let deleted = client.delete(resource, INGRESS_NAMESPACE, name, &DeleteOptions::default()).await;
     deleted.or_else(|error| if failure::is_not_found(&error) { Ok(()) } else { Err(error) })
 }

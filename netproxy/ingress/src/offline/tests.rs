@@ -9,8 +9,8 @@ use crate::control::ingress_class;
 
 const GROUP: &str = "gateway.networking.k8s.io";
 
-impl Offline {
-    /// Like [`Offline::backend`], on a node that knows only the fields of the first version.
+impl OfflineIngress {
+    /// Like [`OfflineIngress::backend`], on a node that knows only the fields of the first version.
     pub(crate) fn backend_of_earlier_version(&self, host: &str, path: &str) -> Option<String> {
         fn strip(value: &mut serde_json::Value) {
             let known = "age listeners routes door host is_tls places rules matches backends kind path service port weight";
@@ -21,7 +21,7 @@ impl Offline {
             value.as_array_mut().into_iter().flatten().for_each(strip);
         }
         let earlier = Self::default();
-        for secret in self.planner.caches[&Kind::CompiledConfig].all() {
+        for secret in self.planner.caches[&PlanInputKind::CompiledConfig].all() {
             let mut stored = serde_json::from_str(&secret.decoded(KEY)).unwrap();
             strip(&mut stored);
             earlier.table.replace(
@@ -35,8 +35,8 @@ impl Offline {
 }
 
 /// A cluster with the Service `web` in the namespaces `a`, `b` and `c`.
-fn cluster(shared_hosts: &str) -> Offline {
-    let mut cluster = Offline::default();
+fn cluster(shared_hosts: &str) -> OfflineIngress {
+    let mut cluster = OfflineIngress::default();
     cluster.apply(&ingress_class());
     set(&mut cluster, shared_hosts);
     for namespace in ["a", "b", "c"] {
@@ -47,7 +47,7 @@ fn cluster(shared_hosts: &str) -> Offline {
     cluster
 }
 
-fn set(cluster: &mut Offline, shared_hosts: &str) {
+fn set(cluster: &mut OfflineIngress, shared_hosts: &str) {
     let metadata = json!({"namespace": "kube-system", "name": "kontiki-settings"});
     cluster.apply(
         &json!({"kind": "ConfigMap", "metadata": metadata, "data": {"ingress-shared-hosts": shared_hosts}}),
@@ -56,7 +56,7 @@ fn set(cluster: &mut Offline, shared_hosts: &str) {
 }
 
 /// Creates the Secret `tls`, with a comment of this length behind the certificate. Returns the certificate.
-fn secret(cluster: &mut Offline, namespace: &str, padding: usize) -> Vec<u8> {
+fn secret(cluster: &mut OfflineIngress, namespace: &str, padding: usize) -> Vec<u8> {
     let made = rcgen::generate_simple_self_signed(["x.example".to_owned()]).unwrap();
     let [chain, key] = [made.cert.pem() + &"#".repeat(padding), made.signing_key.serialize_pem()]
         .map(|pem| STANDARD.encode(pem));
@@ -85,18 +85,18 @@ fn ingress(key: &str, words: &str) -> Value {
     json!({"kind": "Ingress", "metadata": metadata, "spec": spec})
 }
 
-fn apply(cluster: &mut Offline, key: &str, words: &str) {
+fn apply(cluster: &mut OfflineIngress, key: &str, words: &str) {
     cluster.apply(&ingress(key, words));
     cluster.settle();
 }
 
-fn reasons(cluster: &Offline, key: &str) -> String {
+fn reasons(cluster: &OfflineIngress, key: &str) -> String {
     let warnings = &cluster.outcomes[&format!("Ingress/{key}")].warnings;
     warnings.iter().map(|(reason, _)| *reason).collect::<Vec<_>>().join(" ")
 }
 
 /// The namespace that answers `HOST/PATH`.
-fn answers(cluster: &Offline, url: &str) -> String {
+fn answers(cluster: &OfflineIngress, url: &str) -> String {
     let (host, path) = url.split_at(url.find('/').unwrap());
     cluster.backend(host, path).map_or("none".to_owned(), |service| service.replace("/web", ""))
 }
@@ -104,7 +104,7 @@ fn answers(cluster: &Offline, url: &str) -> String {
 #[test]
 fn an_ingress_for_traefik_is_served_on_request_and_never_without_its_protection() {
     let mut cluster = cluster("warn");
-    let check = |cluster: &mut Offline, annotation: &str, value: &str| {
+    let check = |cluster: &mut OfflineIngress, annotation: &str, value: &str| {
         let mut object = ingress("a/2001", "x.example/");
         object["spec"]["ingressClassName"] = json!("traefik");
         object["metadata"]["annotations"] =
@@ -193,7 +193,7 @@ fn of_two_ingresses_that_have_a_host_the_older_keeps_it() {
     let (mut earlier, mut cluster) = (cluster("warn"), cluster("refuse"));
     apply(&mut earlier, "b/2002", "x.example/login");
     apply(&mut cluster, "a/2001", "x.example/");
-    let secret = earlier.planner.caches[&Kind::CompiledConfig].all().pop().unwrap();
+    let secret = earlier.planner.caches[&PlanInputKind::CompiledConfig].all().pop().unwrap();
     cluster.store(&secret.metadata.name, None, CompiledConfig::decode(&secret).as_ref());
     apply(&mut cluster, "b/2002", "x.example/login");
     assert_eq!([answers(&cluster, "x.example/login"), reasons(&cluster, "b/2002")], ["a", "HostRefused"]);
@@ -217,7 +217,7 @@ fn refusal_also_covers_certificates_and_rules_without_a_host() {
 
 /// Applies an [`ingress`] with one more entry of `tls` without hosts for each word `has=NAME,…`. Its certificate has these DNS
 /// names, and the key of the Ingress as its common name.
-fn apply_with_certificates(cluster: &mut Offline, key: &str, words: &str) {
+fn apply_with_certificates(cluster: &mut OfflineIngress, key: &str, words: &str) {
     let mut ingress = ingress(key, words);
     let (namespace, name) = key.split_once('/').unwrap();
     for (at, names) in words.split_whitespace().filter_map(|word| word.strip_prefix("has=")).enumerate() {
@@ -238,7 +238,7 @@ fn apply_with_certificates(cluster: &mut Offline, key: &str, words: &str) {
 }
 
 /// The common name of the certificate for a host: the key of its Ingress, with `+` for a second one, or `listed`.
-fn served(cluster: &Offline, host: &str) -> String {
+fn served(cluster: &OfflineIngress, host: &str) -> String {
     let Some(found) = cluster.table.certificate(&(INGRESS.to_owned(), 443), host) else {
         return "none".to_owned();
     };
@@ -338,7 +338,7 @@ fn an_ingress_has_few_warnings() {
 }
 
 /// A Gateway with 64 listeners, which `listener` completes.
-fn gateway(cluster: &mut Offline, name: &str, listener: impl Fn(u16) -> Value) {
+fn gateway(cluster: &mut OfflineIngress, name: &str, listener: impl Fn(u16) -> Value) {
     cluster.apply(&json!({"kind": "GatewayClass", "metadata": {"name": "c"}, "spec": {"controllerName": "kontiki.local/ingress"}}));
     let named = |at| {
         let mut listener = listener(at);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto;
-use listener::{Connection, Limits, Socket};
+use listener::{ConnectionLimits, TrackedConnection, TrackedStream};
 use netproxy::shares::network;
 use rustls::ServerConfig;
 use rustls::server::danger::ClientCertVerifier;
@@ -19,22 +19,22 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::client_tls::PresentedChain;
-use super::effort::Effort;
-use super::forwarded::Client;
+use super::effort::WorkBudget;
+use super::forwarded::ForwardedClient;
 use super::memory::HEAD_BYTES_MAX;
-use super::observed::Observed;
-use super::relay::{Proxy, Session};
+use super::observed::ObservedStream;
+use super::relay::{ClientSession, IngressProxy};
 use super::rule::ActiveRule;
-use super::stream::{ClientStream, Replayed, Stream};
-use super::table::Table;
-use super::workers::Workers;
+use super::stream::{ByteStream, ClientStream, ReplayedStream};
+use super::table::RoutingTable;
+use super::workers::ProxyWorkers;
 use super::{opening, pool};
 use crate::certificates::PROVIDER;
 use crate::config::{INGRESS, ListenerAddress};
 
 /// Time for the first byte, the header of the PROXY protocol and the TLS handshake.
 const OPENING_MAX: Duration = Duration::from_secs(10);
-const LIMITS: Limits = Limits {
+const LIMITS: ConnectionLimits = ConnectionLimits {
     first_head: Duration::from_secs(75),
     idle: Duration::from_secs(75),
     head_bytes: HEAD_BYTES_MAX,
@@ -60,11 +60,13 @@ static FALLBACK: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
 pub async fn serve(
     listener: TcpListener,
     ranges: netproxy::model::OpenRanges,
-    (proxy, workers): (Arc<Proxy>, Arc<Workers>),
+    (proxy, workers): (Arc<IngressProxy>, Arc<ProxyWorkers>),
     address: ListenerAddress,
 ) {
-    let mut tls =
-        tls_config(Arc::new(Certificates(proxy.table.clone(), address.clone())), Arc::new(NoClientAuth));
+    let mut tls = tls_config(
+        Arc::new(CertificateResolver(proxy.table.clone(), address.clone())),
+        Arc::new(NoClientAuth),
+    );
     // A client keeps its ticket itself, so other clients cannot displace its session. Without one, it repeats the handshake.
     if let Ok(ticketer) = rustls::crypto::aws_lc_rs::Ticketer::new() {
         tls.ticketer = ticketer;
@@ -77,11 +79,11 @@ pub async fn serve(
             continue;
         };
         let (worker, generation) = (workers.least_busy(), proxy.drain.generation());
-        let session = Session {
+        let session = ClientSession {
             proxy: proxy.clone(),
             worker: worker.clone(),
             address: address.clone(),
-            peer: Client::new(from.ip(), is_tls, &settings.trusted_proxies),
+            peer: ForwardedClient::new(from.ip(), is_tls, &settings.trusted_proxies),
             settings,
             chain: (!is_tls).then(PresentedChain::default),
             state: Arc::default(),
@@ -102,25 +104,29 @@ pub async fn serve(
 async fn serve_connection(
     stream: std::net::TcpStream,
     tls: Arc<ServerConfig>,
-    mut session: Session,
-    connection: Connection,
+    mut session: ClientSession,
+    connection: TrackedConnection,
     closing: CancellationToken,
 ) -> io::Result<()> {
     let (deadline, mut ahead) = (Instant::now() + OPENING_MAX, BytesMut::new());
-    let opened =
-        closing.run_until_cancelled(Socket::opened(TcpStream::from_std(stream)?, &connection, OPENING_MAX));
+    let opened = closing.run_until_cancelled(TrackedStream::opened(
+        TcpStream::from_std(stream)?,
+        &connection,
+        OPENING_MAX,
+    ));
     let meter = session.state.meter.clone();
-    let mut socket = Observed(opened.await.ok_or(io::ErrorKind::ConnectionAborted)??, meter.clone());
+    let mut socket = ObservedStream(opened.await.ok_or(io::ErrorKind::ConnectionAborted)??, meter.clone());
     meter.attach(Some(&session.hold));
     meter.add_layer(HEAD_BYTES_MAX, 0);
     if session.settings.proxy_protocol.contains(session.peer.address)
         && let Some(address) = timeout_at(deadline, opening::proxy_header(&mut socket, &mut ahead)).await??
     {
-        session.peer = Client::new(address, session.peer.is_https, &session.settings.trusted_proxies);
+        session.peer =
+            ForwardedClient::new(address, session.peer.is_https, &session.settings.trusted_proxies);
     }
-    let stream: Box<dyn Stream> = if session.peer.is_https {
+    let stream: Box<dyn ByteStream> = if session.peer.is_https {
         let name = timeout_at(deadline, Box::pin(opening::server_name(&mut socket, &mut ahead))).await??;
-        let socket = Replayed::new(ahead.freeze(), socket);
+        let socket = ReplayedStream::new(ahead.freeze(), socket);
         if let Some(rule) = session.proxy.table.stream(&session.address, &name) {
             let _busy = connection.busy();
             session
@@ -140,7 +146,7 @@ async fn serve_connection(
         meter.add_layer(HEAD_BYTES_MAX, 0);
         timeout_at(deadline, Box::pin(handshake(&mut session, tls, &name, socket))).await??
     } else {
-        Box::new(Replayed::new(ahead.freeze(), socket))
+        Box::new(ReplayedStream::new(ahead.freeze(), socket))
     };
     let (stream, session) = (ClientStream::new(stream, session.state.clone()), Arc::new(session));
     let mut builder = auto::Builder::new(TokioExecutor::new());
@@ -152,11 +158,11 @@ async fn serve_connection(
 }
 
 async fn handshake(
-    session: &mut Session,
+    session: &mut ClientSession,
     tls: Arc<ServerConfig>,
     name: &str,
-    socket: impl Stream,
-) -> io::Result<Box<dyn Stream>> {
+    socket: impl ByteStream,
+) -> io::Result<Box<dyn ByteStream>> {
     let (table, address) = (&session.proxy.table, &session.address);
     let asking = table.verifier(address, name).map(|verifier| {
         let mut config = tls_config(tls.cert_resolver.clone(), verifier);
@@ -166,7 +172,7 @@ async fn handshake(
     let accepting = TlsAcceptor::from(asking.clone().unwrap_or(tls)).accept(socket);
     let stream = match table.owner_of_slow_key(address, name) {
         Some(namespace) => {
-            Effort::new(&session.proxy.turns, &session.hold).handshake(&namespace, accepting).await?
+            WorkBudget::new(&session.proxy.turns, &session.hold).handshake(&namespace, accepting).await?
         }
         None => accepting.await?,
     };
@@ -189,7 +195,7 @@ pub fn tls_config(
 }
 
 /// Connects a client with a backend that terminates TLS itself.
-async fn pass_through(session: &Session, rule: &ActiveRule, stream: ClientStream) -> io::Result<()> {
+async fn pass_through(session: &ClientSession, rule: &ActiveRule, stream: ClientStream) -> io::Result<()> {
     if rule.config.is_closed || !rule.policy.config.access.admits(session.peer.address) {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
@@ -209,9 +215,9 @@ async fn pass_through(session: &Session, rule: &ActiveRule, stream: ClientStream
 }
 
 /// Each handshake reads the table, so a renewed certificate is used at once.
-struct Certificates(Arc<Table>, ListenerAddress);
+struct CertificateResolver(Arc<RoutingTable>, ListenerAddress);
 
-impl ResolvesServerCert for Certificates {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let found =
             self.0.certificate(&self.1, hello.server_name().unwrap_or_default().trim_end_matches('.'));
@@ -219,7 +225,7 @@ impl ResolvesServerCert for Certificates {
     }
 }
 
-impl std::fmt::Debug for Certificates {
+impl std::fmt::Debug for CertificateResolver {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.1.fmt(out)
     }

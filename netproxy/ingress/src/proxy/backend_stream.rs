@@ -6,19 +6,19 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 use tokio::net::TcpStream;
 
-use super::observed::{Observed, Observer};
-use super::stream::Stream;
+use super::observed::{ObservedStream, StreamObserver};
+use super::stream::ByteStream;
 
-pub type TlsStream = tokio_rustls::client::TlsStream<Observed<TcpStream, Records>>;
+pub type TlsStream = tokio_rustls::client::TlsStream<ObservedStream<TcpStream, TlsRecordTracker>>;
 
-pub trait BackendStream: Stream {
+pub trait BackendStream: ByteStream {
     /// Whether the backend has neither closed the connection nor sent a byte that was not read.
     fn is_quiet(&mut self) -> bool;
 }
 
 /// Follows the records of TLS. rustls does not tell whether it keeps the beginning of one.
 #[derive(Default)]
-pub struct Records {
+pub struct TlsRecordTracker {
     /// The number of bytes of the header so far. Its last two are the length.
     header: usize,
     length: usize,
@@ -35,7 +35,7 @@ impl BackendStream for TcpStream {
 
 impl BackendStream for TlsStream {
     fn is_quiet(&mut self) -> bool {
-        let (Observed(socket, records), tls) = self.get_mut();
+        let (ObservedStream(socket, records), tls) = self.get_mut();
         let state = tls.process_new_packets();
         records.header == 0
             && state.is_ok_and(|state| state.plaintext_bytes_to_read() == 0 && !state.peer_has_closed())
@@ -43,7 +43,7 @@ impl BackendStream for TlsStream {
     }
 }
 
-impl Observer for Records {
+impl StreamObserver for TlsRecordTracker {
     fn read(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while let Some(first) = bytes.first() {
             let mut used = 1;

@@ -15,8 +15,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::{Connect, TlsConnector};
 use x509_parser::extensions::GeneralName;
 
-use super::backend_stream::Records;
-use super::observed::Observed;
+use super::backend_stream::TlsRecordTracker;
+use super::observed::ObservedStream;
 use crate::certificates::{self, PROVIDER};
 use crate::config::BackendTls;
 
@@ -26,7 +26,7 @@ static AUTHORITIES_OF_NODE: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     Arc::new(roots)
 });
 
-pub struct Connector {
+pub struct BackendConnector {
     /// Unique in this process.
     pub number: u64,
     /// Whether the author of the rule chooses the work of a handshake, by a key or by authorities and their chains.
@@ -38,12 +38,12 @@ pub struct Connector {
 /// Without authorities it accepts every backend, as nginx does by default. It then checks no signature either, which would prove
 /// nothing and would refuse old certificates.
 #[derive(Debug)]
-struct Verifier {
+struct BackendVerifier {
     authorities: Option<Arc<RootCertStore>>,
     alternatives: Vec<String>,
 }
 
-impl Connector {
+impl BackendConnector {
     pub fn new(tls: &BackendTls) -> Result<Self, String> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let authorities = match tls.authorities.as_deref() {
@@ -55,7 +55,7 @@ impl Connector {
             .with_safe_default_protocol_versions()
             .expect("the provider supports the default versions")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier {
+            .with_custom_certificate_verifier(Arc::new(BackendVerifier {
                 authorities,
                 alternatives: tls.alternatives.clone(),
             }));
@@ -78,11 +78,12 @@ impl Connector {
         &self,
         stream: TcpStream,
         is_http2: bool,
-    ) -> io::Result<Connect<Observed<TcpStream, Records>>> {
+    ) -> io::Result<Connect<ObservedStream<TcpStream, TlsRecordTracker>>> {
         let mut config = self.config.clone();
         config.alpn_protocols.extend(is_http2.then(|| b"h2".to_vec()));
         let name = self.name.clone().unwrap_or(stream.peer_addr()?.ip().into());
-        Ok(TlsConnector::from(Arc::new(config)).connect(name, Observed(stream, Records::default())))
+        Ok(TlsConnector::from(Arc::new(config))
+            .connect(name, ObservedStream(stream, TlsRecordTracker::default())))
     }
 }
 
@@ -92,7 +93,7 @@ fn has_uri(certificate: &[u8], uri: &str) -> bool {
     names.is_some_and(|names| names.value.general_names.contains(&GeneralName::URI(uri)))
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for BackendVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

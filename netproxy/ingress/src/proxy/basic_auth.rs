@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
 use sha2::{Digest as _, Sha256};
 
-use super::effort::Effort;
-use super::refusal::{Refusal, UNAUTHORIZED};
+use super::effort::WorkBudget;
+use super::refusal::{ProxyRefusal, UNAUTHORIZED};
 use crate::config::BasicAuth;
 use crate::passwords::PasswordHash;
 
@@ -21,15 +21,15 @@ const ACCEPTED_MAX: usize = 16_384;
 
 /// Digests of the credentials that were right, with their hashes.
 #[derive(Default, Clone)]
-pub struct Logins(Arc<Mutex<HashSet<[u8; 32]>>>);
+pub struct LoginCache(Arc<Mutex<HashSet<[u8; 32]>>>);
 
-impl Logins {
+impl LoginCache {
     pub async fn check(
         &self,
-        (effort, namespace): (&Effort<'_>, &Arc<str>),
+        (effort, namespace): (&WorkBudget<'_>, &Arc<str>),
         auth: &BasicAuth,
         header: Option<&HeaderValue>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ProxyRefusal> {
         let (user, password) = header.and_then(credentials).ok_or(UNAUTHORIZED)?;
         let hash =
             auth.users.get(&user).filter(|hash| hash.len() <= HASH_BYTES_MAX).ok_or(UNAUTHORIZED)?.clone();

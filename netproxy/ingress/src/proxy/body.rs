@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
-use netproxy::shares::Hold;
+use netproxy::shares::CapacityHold;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use super::memory::{self, Unread};
+use super::memory::{self, UnreadBodyGuard};
 use super::stream::StreamState;
 
 /// Number of frames by which a mirror may lag before it loses the request.
@@ -23,14 +23,14 @@ const MIRRORED_FRAMES_MAX: usize = 32;
 
 pub type PolledFrame = Poll<Option<io::Result<Frame<Bytes>>>>;
 
-pub enum Body {
+pub enum ProxyBody {
     Whole(Bytes),
     Received(Incoming),
-    Streamed(Box<dyn Frames>),
+    Streamed(Box<dyn FrameSource>),
 }
 
 /// A source of frames.
-pub trait Frames: Send {
+pub trait FrameSource: Send {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame;
 
     /// The bytes that are still to come, if that is known.
@@ -38,30 +38,30 @@ pub trait Frames: Send {
 }
 
 /// The body of a request, on its way to a backend.
-pub struct Upload {
-    body: Body,
+pub struct RequestUpload {
+    body: ProxyBody,
     allowed_bytes: u64,
-    progress: Arc<Progress>,
+    progress: Arc<UploadProgress>,
     /// `None` marks the end, so that a mirror never takes a part of the body for the whole.
-    mirrors: Vec<(mpsc::Sender<Option<Bytes>>, Hold)>,
+    mirrors: Vec<(mpsc::Sender<Option<Bytes>>, CapacityHold)>,
 }
 
 /// The body of a request, which tells its connection how far it has been read.
-struct Arriving {
-    body: Body,
+struct InboundBody {
+    body: ProxyBody,
     stream: Arc<StreamState>,
-    unread: Option<Unread>,
+    unread: Option<UnreadBodyGuard>,
 }
 
 /// The body of a response. Its frames count until the client has read them.
-struct Leaving {
-    body: Body,
-    hold: Hold,
+struct OutboundBody {
+    body: ProxyBody,
+    hold: CapacityHold,
     eviction: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 /// The state of an upload, and the time of its last frame.
-pub struct Progress(Mutex<(UploadState, Instant)>);
+pub struct UploadProgress(Mutex<(UploadState, Instant)>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum UploadState {
@@ -72,23 +72,23 @@ pub enum UploadState {
     Broken,
 }
 
-struct Holding<T>(Body, Option<T>);
+struct BodyWithGuard<T>(ProxyBody, Option<T>);
 
-struct Mirrored(mpsc::Receiver<Option<Bytes>>, Option<u64>);
+struct MirroredBody(mpsc::Receiver<Option<Bytes>>, Option<u64>);
 
-struct Timed {
-    body: Body,
+struct TimeoutBody {
+    body: ProxyBody,
     pause_max: Duration,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Default for Body {
+impl Default for ProxyBody {
     fn default() -> Self {
         Self::Whole(Bytes::new())
     }
 }
 
-impl Body {
+impl ProxyBody {
     fn is_complete(&self) -> bool {
         matches!(self, Self::Whole(_)) || self.is_end_stream()
     }
@@ -96,7 +96,7 @@ impl Body {
     pub fn arriving(body: Incoming, stream: &Arc<StreamState>) -> Self {
         match stream.meter.took_head(!body.is_end_stream()) {
             None => Self::default(),
-            unread => Self::Streamed(Box::new(Arriving {
+            unread => Self::Streamed(Box::new(InboundBody {
                 body: Self::Received(body),
                 stream: stream.clone(),
                 unread,
@@ -105,7 +105,7 @@ impl Body {
     }
 
     /// Makes the body count against a holder, and fail when that is evicted.
-    pub fn leaving(self, hold: &Hold) -> Self {
+    pub fn leaving(self, hold: &CapacityHold) -> Self {
         match self {
             body if body.is_end_stream() => body,
             Self::Whole(bytes) => {
@@ -114,26 +114,26 @@ impl Body {
             }
             body => {
                 let eviction = Box::pin(hold.eviction().clone().cancelled_owned());
-                Self::Streamed(Box::new(Leaving { body, hold: hold.clone(), eviction }))
+                Self::Streamed(Box::new(OutboundBody { body, hold: hold.clone(), eviction }))
             }
         }
     }
 
     /// Keeps a value until the body has ended.
     pub fn holding(self, held: impl Send + 'static) -> Self {
-        if self.is_complete() { self } else { Self::Streamed(Box::new(Holding(self, Some(held)))) }
+        if self.is_complete() { self } else { Self::Streamed(Box::new(BodyWithGuard(self, Some(held)))) }
     }
 
     /// Makes the body fail if its sender pauses for too long.
     pub fn timed(self, pause_max: Option<Duration>) -> Self {
         match pause_max.filter(|_| !self.is_complete()) {
-            Some(pause_max) => Self::Streamed(Box::new(Timed { body: self, pause_max, timer: None })),
+            Some(pause_max) => Self::Streamed(Box::new(TimeoutBody { body: self, pause_max, timer: None })),
             None => self,
         }
     }
 }
 
-impl Frames for Body {
+impl FrameSource for ProxyBody {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         match self {
             Self::Whole(bytes) => {
@@ -153,7 +153,7 @@ impl Frames for Body {
     }
 }
 
-impl http_body::Body for Body {
+impl http_body::Body for ProxyBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -174,25 +174,25 @@ impl http_body::Body for Body {
     }
 }
 
-impl Upload {
-    pub fn new(body: Body, bytes_max: Option<u64>) -> Self {
-        let progress = Arc::new(Progress(Mutex::new((UploadState::Running, Instant::now()))));
+impl RequestUpload {
+    pub fn new(body: ProxyBody, bytes_max: Option<u64>) -> Self {
+        let progress = Arc::new(UploadProgress(Mutex::new((UploadState::Running, Instant::now()))));
         Self { body, allowed_bytes: bytes_max.unwrap_or(u64::MAX), progress, mirrors: Vec::new() }
     }
 
-    pub fn progress(&self) -> Arc<Progress> {
+    pub fn progress(&self) -> Arc<UploadProgress> {
         self.progress.clone()
     }
 
     /// Returns a copy that never slows the original.
-    pub fn mirror(&mut self, hold: &Hold) -> Body {
+    pub fn mirror(&mut self, hold: &CapacityHold) -> ProxyBody {
         let (sender, receiver) = mpsc::channel(MIRRORED_FRAMES_MAX);
         self.mirrors.push((sender, hold.clone()));
-        Body::Streamed(Box::new(Mirrored(receiver, self.remaining())))
+        ProxyBody::Streamed(Box::new(MirroredBody(receiver, self.remaining())))
     }
 }
 
-impl Frames for Upload {
+impl FrameSource for RequestUpload {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         let frame = ready!(self.body.poll_next(context));
         let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
@@ -221,7 +221,7 @@ impl Frames for Upload {
     }
 }
 
-impl Frames for Arriving {
+impl FrameSource for InboundBody {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         let polled = self.body.poll_next(context);
         let has_ended = match &polled {
@@ -244,7 +244,7 @@ impl Frames for Arriving {
     }
 }
 
-impl Frames for Leaving {
+impl FrameSource for OutboundBody {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         self.hold.set_stalled(false);
         let polled = self.body.poll_next(context)?;
@@ -262,13 +262,13 @@ impl Frames for Leaving {
     }
 }
 
-impl Progress {
+impl UploadProgress {
     pub fn get(&self) -> (UploadState, Instant) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<T: Send> Frames for Holding<T> {
+impl<T: Send> FrameSource for BodyWithGuard<T> {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         let frame = ready!(self.0.poll_next(context));
         self.1.take_if(|_| frame.is_none());
@@ -280,7 +280,7 @@ impl<T: Send> Frames for Holding<T> {
     }
 }
 
-impl Frames for Mirrored {
+impl FrameSource for MirroredBody {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         let data = ready!(self.0.poll_recv(context)).ok_or(io::Error::from(io::ErrorKind::BrokenPipe))?;
         self.1 = self.1.map(|bytes| bytes.saturating_sub(data.as_ref().map_or(0, Bytes::len) as u64));
@@ -292,7 +292,7 @@ impl Frames for Mirrored {
     }
 }
 
-impl Frames for Timed {
+impl FrameSource for TimeoutBody {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         if let polled @ Poll::Ready(_) = self.body.poll_next(context) {
             self.timer = None;

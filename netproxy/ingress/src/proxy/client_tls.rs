@@ -11,13 +11,13 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use values::patterns::{self, MatchBudget, Pattern, Stopped};
+use values::patterns::{self, MatchBudget, Pattern, SearchStopped};
 use values::percent;
 use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
-use super::effort::Effort;
-use super::refusal::{self, Refusal};
+use super::effort::WorkBudget;
+use super::refusal::{self, ProxyRefusal};
 use crate::certificates;
 use crate::config::ClientAuth;
 
@@ -25,7 +25,7 @@ use crate::config::ClientAuth;
 const VERIFIED_FOR: Duration = Duration::from_secs(60);
 
 /// The headers for the backend.
-type Verdict = Result<HeaderMap, Refusal>;
+type ClientVerification = Result<HeaderMap, ProxyRefusal>;
 
 #[derive(Debug)]
 pub struct ClientVerifier {
@@ -38,7 +38,7 @@ pub struct ClientVerifier {
 #[derive(Default)]
 pub struct PresentedChain {
     chain: Arc<[CertificateDer<'static>]>,
-    latest: Mutex<Option<(Arc<ClientVerifier>, Instant, Verdict)>>,
+    latest: Mutex<Option<(Arc<ClientVerifier>, Instant, ClientVerification)>>,
 }
 
 impl PresentedChain {
@@ -49,9 +49,9 @@ impl PresentedChain {
     /// A chain can need a hundred checks of signatures, so it is verified on another thread.
     pub async fn verified_by(
         &self,
-        (effort, namespace): (&Effort<'_>, &Arc<str>),
+        (effort, namespace): (&WorkBudget<'_>, &Arc<str>),
         verifier: &Arc<ClientVerifier>,
-    ) -> Verdict {
+    ) -> ClientVerification {
         let latest = || self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         let known =
             latest().clone().filter(|(by, at, _)| Arc::ptr_eq(by, verifier) && at.elapsed() < VERIFIED_FOR);
@@ -76,7 +76,11 @@ impl ClientVerifier {
         Ok(Self { config: config.clone(), chains: certificates::client_verifier(config)?, subject })
     }
 
-    fn verify(&self, chain: &[CertificateDer<'_>], budget: &mut MatchBudget<'_>) -> Result<Verdict, Stopped> {
+    fn verify(
+        &self,
+        chain: &[CertificateDer<'_>],
+        budget: &mut MatchBudget<'_>,
+    ) -> Result<ClientVerification, SearchStopped> {
         Ok(match (self.describe(chain), &self.subject) {
             (Ok((_, subject)), Some(pattern)) if !pattern.matches(&subject, budget)? => {
                 Err(refusal::FORBIDDEN)
@@ -86,7 +90,7 @@ impl ClientVerifier {
     }
 
     /// The headers for a valid chain, and its subject.
-    fn describe(&self, chain: &[CertificateDer<'_>]) -> Result<(HeaderMap, String), Refusal> {
+    fn describe(&self, chain: &[CertificateDer<'_>]) -> Result<(HeaderMap, String), ProxyRefusal> {
         let (mut values, mut subject) = (Vec::new(), String::new());
         if let [own, intermediates @ ..] = chain {
             let intermediates = &intermediates[..intermediates.len().min(self.config.intermediates_max)];

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use values::metrics::{Histogram, MILLISECONDS, Text};
+use values::metrics::{Histogram, MILLISECONDS, MetricsPage};
 
 /// Five minutes, which is more than the interval of scrapes.
 const UNUSED_SWEEPS_MAX: u16 = 60;
@@ -13,13 +13,13 @@ const UNUSED_SWEEPS_MAX: u16 = 60;
 const CODES_MAX: usize = 32;
 
 #[derive(Default)]
-pub struct Counts(Mutex<Services>);
+pub struct IngressMetrics(Mutex<MetricsByService>);
 
 /// The requests by status code, their durations, and the number of sweeps since the last one.
-type Services = HashMap<String, (BTreeMap<u16, u64>, Histogram, u16)>;
+type MetricsByService = HashMap<String, (BTreeMap<u16, u64>, Histogram, u16)>;
 
-impl Counts {
-    fn services(&self) -> MutexGuard<'_, Services> {
+impl IngressMetrics {
+    fn services(&self) -> MutexGuard<'_, MetricsByService> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -48,7 +48,7 @@ impl Counts {
         });
     }
 
-    pub fn write(&self, out: &mut Text) {
+    pub fn write(&self, out: &mut MetricsPage) {
         let (services, name) = (self.services(), "kontiki_ingress_requests_total");
         out.family(name, "counter", "Requests to Ingresses and Gateways.");
         for (service, (codes, ..)) in services.iter() {

@@ -14,25 +14,25 @@ pub const DRAIN_MAX: [Duration; 2] = [Duration::from_secs(6), Duration::from_sec
 const NOTICE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
-pub struct Drain {
+pub struct ConnectionDrain {
     has_begun: AtomicBool,
-    generations: [Generation; 2],
+    generations: [ConnectionGeneration; 2],
 }
 
 #[derive(Default)]
-pub struct Generation {
+pub struct ConnectionGeneration {
     pub connections: TaskTracker,
     /// Makes the connections refuse further requests.
     pub closing: CancellationToken,
 }
 
-impl Drain {
+impl ConnectionDrain {
     pub fn has_begun(&self) -> bool {
         self.has_begun.load(Relaxed)
     }
 
     /// The generation of a new connection.
-    pub fn generation(&self) -> &Generation {
+    pub fn generation(&self) -> &ConnectionGeneration {
         &self.generations[usize::from(self.has_begun())]
     }
 
@@ -49,7 +49,7 @@ impl Drain {
     }
 }
 
-impl Generation {
+impl ConnectionGeneration {
     async fn end(&self, limit: Duration) {
         self.connections.close();
         let _ = timeout(NOTICE, self.connections.wait()).await;

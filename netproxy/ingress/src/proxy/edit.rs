@@ -6,7 +6,7 @@ use http::header::{CONTENT_LENGTH, COOKIE, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use values::percent;
 
-use crate::config::{HeaderEdits, Match, Pair, UrlChange};
+use crate::config::{HeaderEdits, RouteMatch, UrlChange, ValueMatch};
 
 /// Removes the headers that concern one connection (RFC 9110, section 7.6.1). gRPC needs `TE: trailers`.
 pub fn remove_hop_headers(headers: &mut HeaderMap) {
@@ -63,8 +63,9 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 }
 
 pub fn apply(edits: &HeaderEdits, headers: &mut HeaderMap) {
-    let parsed =
-        |pair: &Pair| HeaderName::try_from(&pair.name).ok().zip(HeaderValue::try_from(&pair.value).ok());
+    let parsed = |pair: &ValueMatch| {
+        HeaderName::try_from(&pair.name).ok().zip(HeaderValue::try_from(&pair.value).ok())
+    };
     for name in &edits.remove {
         headers.remove(name);
     }
@@ -140,7 +141,7 @@ fn with_query(path: &str, uri: &Uri) -> String {
 }
 
 /// The path and query after a redirect or a rewrite.
-pub fn replaced(target: &UrlChange, matched: &Match, uri: &Uri) -> String {
+pub fn replaced(target: &UrlChange, matched: &RouteMatch, uri: &Uri) -> String {
     let merged = merged(uri.path());
     let rest =
         uri.path().strip_prefix(&matched.path).or(merged.strip_prefix(&matched.path)).unwrap_or_default();

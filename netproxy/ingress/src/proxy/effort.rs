@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use netproxy::shares::{Hold, Turns};
+use netproxy::shares::{CapacityHold, FairSemaphore};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use values::patterns::{MatchBudget, Pattern, Stopped};
+use values::patterns::{MatchBudget, Pattern, SearchStopped};
 
-use super::refusal::{BUSY, COSTLY, Refusal};
+use super::refusal::{BUSY, COSTLY, ProxyRefusal};
 
 /// Steps and bytes on the thread of the connection, which take less than a millisecond.
 const INLINE_MAX: (u64, usize) = (100_000, 256 << 10);
@@ -23,9 +23,9 @@ const THREADS_MAX: usize = 4;
 const WAITING_MAX: Duration = Duration::from_secs(30);
 
 /// What a request may still spend.
-pub struct Effort<'a> {
-    turns: &'a Turns,
-    hold: &'a Hold,
+pub struct WorkBudget<'a> {
+    turns: &'a FairSemaphore,
+    hold: &'a CapacityHold,
     inline: AtomicU64,
     pooled: AtomicU64,
 }
@@ -33,13 +33,13 @@ pub struct Effort<'a> {
 struct Wakeup(Notify);
 
 /// The threads for costly work take a quarter of the cores.
-pub fn turns() -> Turns {
+pub fn turns() -> FairSemaphore {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).div_ceil(4).min(THREADS_MAX);
-    Turns::new(threads, threads)
+    FairSemaphore::new(threads, threads)
 }
 
-impl<'a> Effort<'a> {
-    pub fn new(turns: &'a Turns, hold: &'a Hold) -> Self {
+impl<'a> WorkBudget<'a> {
+    pub fn new(turns: &'a FairSemaphore, hold: &'a CapacityHold) -> Self {
         Self { turns, hold, inline: INLINE_MAX.0.into(), pooled: POOLED_MAX.0.into() }
     }
 
@@ -56,8 +56,8 @@ impl<'a> Effort<'a> {
     pub async fn pooled<T: Send + 'static>(
         &self,
         namespace: &Arc<str>,
-        work: impl FnOnce(&mut MatchBudget<'_>) -> Result<T, Stopped> + Send + 'static,
-    ) -> Result<T, Refusal> {
+        work: impl FnOnce(&mut MatchBudget<'_>) -> Result<T, SearchStopped> + Send + 'static,
+    ) -> Result<T, ProxyRefusal> {
         self.hold.assign(namespace);
         let waiting = tokio::time::timeout(WAITING_MAX, self.turns.take(namespace, self.hold.client()));
         let (turn, left) = (waiting.await.map_err(|_| BUSY)?, self.pooled.load(Relaxed));
@@ -78,7 +78,7 @@ impl<'a> Effort<'a> {
         namespace: &Arc<str>,
         pattern: &Arc<Pattern>,
         text: &str,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, ProxyRefusal> {
         if let Ok(matches) = self.inline(|budget| pattern.matches(text, budget)) {
             return Ok(matches);
         }
@@ -119,9 +119,9 @@ mod tests {
 
     #[tokio::test]
     async fn work_has_one_budget_for_a_request_and_ends_with_it() {
-        let (turns, namespace) = (Turns::new(1, 1), Arc::from("a"));
-        let hold = netproxy::shares::Room::new(0, 0).enter([127, 0, 0, 1].into(), None);
-        let effort = || Effort::new(&turns, &hold);
+        let (turns, namespace) = (FairSemaphore::new(1, 1), Arc::from("a"));
+        let hold = netproxy::shares::CapacityPool::new(0, 0).enter([127, 0, 0, 1].into(), None);
+        let effort = || WorkBudget::new(&turns, &hold);
         let first = effort();
         for expected in [Ok(()), Err(COSTLY)] {
             assert_eq!(first.pooled(&namespace, |budget| budget.spend(POOLED_MAX.0 / 3 * 2)).await, expected);
@@ -138,6 +138,6 @@ mod tests {
             _ = second.pooled(&namespace, work) => panic!("the work waits"),
             _ = start => resume.send(()).unwrap(),
         }
-        assert_eq!(end.await.unwrap(), Err(Stopped::Cancelled));
+        assert_eq!(end.await.unwrap(), Err(SearchStopped::Cancelled));
     }
 }

@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, RwLock};
 
-use netproxy::views::{Slice, items, port, text};
+use netproxy::views::{EndpointSlice, items, port, text};
 
-use crate::config::Backend;
+use crate::config::BackendConfig;
 
 /// Number of endpoints of a Service among which that of an affinity cookie is searched.
 const PINNED_MAX: usize = 16_384;
@@ -17,29 +17,29 @@ const FNV_INVERSE: u64 = 0xce96_5057_aff6_957b;
 
 /// By `NAMESPACE/NAME`.
 #[derive(Default)]
-pub struct Endpoints(RwLock<HashMap<String, Service>>);
+pub struct EndpointTable(RwLock<HashMap<String, ServiceBackends>>);
 
 #[derive(Default)]
-struct Service {
+struct ServiceBackends {
     /// The names of the ports of each slice.
     slices: BTreeMap<Arc<str>, Vec<String>>,
     /// By the name of the port: the ready endpoints, and those that are terminating but still serve.
-    ports: BTreeMap<String, [Arc<Sockets>; 2]>,
+    ports: BTreeMap<String, [Arc<SliceAddresses>; 2]>,
     turn: AtomicUsize,
 }
 
 /// Lists of addresses with their port, by the name of their slice.
 #[derive(Default, Clone)]
-struct Sockets {
+struct SliceAddresses {
     lists: BTreeMap<Arc<str>, (Arc<[IpAddr]>, u16)>,
     count: usize,
 }
 
 /// The addresses of a backend, and the position of the one whose turn it is.
-pub struct Addresses(Arc<Sockets>, usize);
+pub struct BackendAddresses(Arc<SliceAddresses>, usize);
 
 /// The value of an affinity cookie for an endpoint. It is FNV-1a, so that all nodes and versions agree.
-pub fn fingerprint(backend: &Backend, address: SocketAddr) -> u64 {
+pub fn fingerprint(backend: &BackendConfig, address: SocketAddr) -> u64 {
     backend.service.bytes().fold(hash_of(address), mixed)
 }
 
@@ -55,14 +55,14 @@ fn mixed(hash: u64, byte: u8) -> u64 {
     (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME)
 }
 
-impl Addresses {
+impl BackendAddresses {
     pub fn of(all: Arc<[IpAddr]>, port: u16) -> Option<Self> {
-        let sockets = Sockets { count: all.len(), lists: [(Arc::default(), (all, port))].into() };
+        let sockets = SliceAddresses { count: all.len(), lists: [(Arc::default(), (all, port))].into() };
         (sockets.count > 0).then(|| Self(Arc::new(sockets), 0))
     }
 
     /// Begins with the endpoint that has this [`fingerprint`], if there is one.
-    pub fn beginning_at(self, backend: &Backend, wanted: u64) -> Option<Self> {
+    pub fn beginning_at(self, backend: &BackendConfig, wanted: u64) -> Option<Self> {
         // The name of the Service is taken out of the value once, instead of being added to each address.
         let unmixed = |hash: u64, byte: u8| hash.wrapping_mul(FNV_INVERSE) ^ u64::from(byte);
         let wanted = backend.service.bytes().rev().fold(wanted, unmixed);
@@ -76,7 +76,7 @@ impl Addresses {
     }
 }
 
-impl Sockets {
+impl SliceAddresses {
     /// The addresses after the first `skipped`.
     fn from(&self, mut skipped: usize) -> impl Iterator<Item = SocketAddr> {
         self.lists.values().flat_map(move |(addresses, port)| {
@@ -93,7 +93,7 @@ impl Sockets {
     }
 }
 
-impl Service {
+impl ServiceBackends {
     fn remove(&mut self, slice: &Arc<str>) {
         for name in self.slices.remove(slice).unwrap_or_default() {
             let Some(both) = self.ports.get_mut(&name) else { continue };
@@ -104,7 +104,7 @@ impl Service {
         }
     }
 
-    fn insert(&mut self, name: &Arc<str>, slice: &Slice, serving: &[Arc<[IpAddr]>; 2]) {
+    fn insert(&mut self, name: &Arc<str>, slice: &EndpointSlice, serving: &[Arc<[IpAddr]>; 2]) {
         let names = self.slices.entry(name.clone()).or_default();
         for entry in items(&slice.ports) {
             let Some(number) = port(&entry["port"]) else { continue };
@@ -117,9 +117,9 @@ impl Service {
     }
 }
 
-impl Endpoints {
+impl EndpointTable {
     /// Replaces a slice. Only addresses of the families of `own` are used.
-    pub fn replace(&self, old: Option<&Slice>, new: Option<&Slice>, own: &[IpAddr]) {
+    pub fn replace(&self, old: Option<&EndpointSlice>, new: Option<&EndpointSlice>, own: &[IpAddr]) {
         let addresses = new.map(|slice| [true, false].map(|is_ready| serving(slice, own, is_ready)));
         let mut services = self.0.write().expect("no writer panics");
         for (slice, addresses) in [(old, None), (new, addresses)] {
@@ -139,15 +139,15 @@ impl Endpoints {
     }
 
     /// Terminating endpoints are used only for a port without ready ones.
-    pub fn of(&self, backend: &Backend) -> Option<Addresses> {
+    pub fn of(&self, backend: &BackendConfig) -> Option<BackendAddresses> {
         let services = self.0.read().expect("no writer panics");
         let service = services.get(&backend.service)?;
         let sockets = service.ports.get(&backend.port)?.iter().find(|sockets| sockets.count > 0)?;
-        Some(Addresses(sockets.clone(), service.turn.fetch_add(1, Relaxed) % sockets.count))
+        Some(BackendAddresses(sockets.clone(), service.turn.fetch_add(1, Relaxed) % sockets.count))
     }
 }
 
-fn serving(slice: &Slice, own: &[IpAddr], is_ready: bool) -> Arc<[IpAddr]> {
+fn serving(slice: &EndpointSlice, own: &[IpAddr], is_ready: bool) -> Arc<[IpAddr]> {
     // The API does not check such addresses, so they could lead to the loopback interface of the node.
     if slice.address_type == "FQDN" {
         return Arc::default();
@@ -171,7 +171,7 @@ mod tests {
 
     use super::*;
 
-    fn slice(name: &str, hosts: std::ops::Range<u32>, is_ready: bool) -> Slice {
+    fn slice(name: &str, hosts: std::ops::Range<u32>, is_ready: bool) -> EndpointSlice {
         let endpoint = |host: u32| json!({"addresses": [IpAddr::from(host.to_be_bytes()).to_string()], "conditions": {"ready": is_ready, "serving": true}});
         let ports: Vec<Value> =
             (1..=200).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
@@ -183,8 +183,12 @@ mod tests {
 
     #[test]
     fn all_ports_have_all_endpoints_and_terminating_ones_come_last() {
-        let (endpoints, own) = (Endpoints::default(), [[127, 0, 0, 1].into()]);
-        let backend = Backend { service: "a/web".to_owned(), port: "p200".to_owned(), ..Backend::default() };
+        let (endpoints, own) = (EndpointTable::default(), [[127, 0, 0, 1].into()]);
+        let backend = BackendConfig {
+            service: "a/web".to_owned(),
+            port: "p200".to_owned(),
+            ..BackendConfig::default()
+        };
         let slices = [slice("x", 0..1000, true), slice("y", 1000..1002, true), slice("z", 2000..2001, false)];
         slices.iter().for_each(|slice| endpoints.replace(None, Some(slice), &own));
         let last = "0.0.3.233:200".parse().unwrap();
@@ -200,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_name_that_looks_like_an_address_is_no_endpoint() {
-        let names = Slice { address_type: "FQDN".to_owned(), ..slice("x", 1..2, true) };
+        let names = EndpointSlice { address_type: "FQDN".to_owned(), ..slice("x", 1..2, true) };
 
         assert!(serving(&names, &[[192, 0, 2, 1].into()], true).is_empty());
     }

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::edit;
-use crate::config::Ranges;
+use crate::config::SourceRanges;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
@@ -44,7 +44,7 @@ const RESERVED: [&str; 24] = [
 ];
 
 #[derive(Clone)]
-pub struct Client {
+pub struct ForwardedClient {
     pub address: IpAddr,
     pub is_https: bool,
     /// Whether the connection is from a trusted proxy.
@@ -52,9 +52,9 @@ pub struct Client {
     text: HeaderValue,
 }
 
-impl Client {
+impl ForwardedClient {
     /// The other end of a connection.
-    pub fn new(address: IpAddr, is_https: bool, trusted: &Ranges) -> Self {
+    pub fn new(address: IpAddr, is_https: bool, trusted: &SourceRanges) -> Self {
         let address = address.to_canonical();
         let text = address.to_string().try_into().expect("an address is a valid header");
         Self { address, is_https, is_proxied: trusted.contains(address), text }
@@ -65,7 +65,7 @@ impl Client {
     }
 
     /// The client of a request on this connection. Each proxy appends its peer, so that is the last address that is not trusted.
-    pub fn of_request(&self, headers: &HeaderMap, trusted: &Ranges) -> Cow<'_, Self> {
+    pub fn of_request(&self, headers: &HeaderMap, trusted: &SourceRanges) -> Cow<'_, Self> {
         if !self.is_proxied {
             return Cow::Borrowed(self);
         }

@@ -16,40 +16,40 @@ use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use http_body::Body as _;
-use netproxy::shares::{Charge, Hold};
+use netproxy::shares::{CapacityHold, MemoryCharge};
 use tokio::io::AsyncWrite as _;
 
 use super::backend_stream::BackendStream;
-use super::body::{Body, Frames, PolledFrame};
-use super::stream::{Replayed, Stream};
-use response::{Decoded, Framing};
+use super::body::{FrameSource, PolledFrame, ProxyBody};
+use super::stream::{ByteStream, ReplayedStream};
+use response::{BodyFraming, DecodedFrame};
 pub use response::{HEAD_BYTES_MAX, decode_response};
 
 /// The room for one read of a head, and of a body that arrives quickly.
 const READ_BYTES: [usize; 2] = [8 << 10, 64 << 10];
 
 /// A connection, and the state of its current request.
-pub struct Connection {
+pub struct Http1Connection {
     stream: Box<dyn BackendStream>,
     input: BytesMut,
     output: Vec<u8>,
     written: usize,
     /// The rest of the request's body, and its length unless it is sent in chunks.
-    upload: Option<(Body, Option<u64>)>,
+    upload: Option<(ProxyBody, Option<u64>)>,
     needs_flush: bool,
-    framing: Framing,
+    framing: BodyFraming,
     is_reusable: bool,
     /// The room for the next read of a body.
     room: usize,
     /// The largest capacity of `input`, whose allocation stays.
     input_peak: usize,
-    charge: Option<Charge>,
+    charge: Option<MemoryCharge>,
 }
 
 /// The body of a response, and what takes its connection back.
-struct Download<F>(Option<(Box<Connection>, F)>);
+struct Http1ResponseBody<F>(Option<(Box<Http1Connection>, F)>);
 
-impl Connection {
+impl Http1Connection {
     pub fn new(stream: Box<dyn BackendStream>) -> Box<Self> {
         let (input, output) = Default::default();
         Box::new(Self {
@@ -59,7 +59,7 @@ impl Connection {
             written: 0,
             upload: None,
             needs_flush: false,
-            framing: Framing::Length(0),
+            framing: BodyFraming::Length(0),
             is_reusable: true,
             room: READ_BYTES[0],
             input_peak: 0,
@@ -73,7 +73,12 @@ impl Connection {
     }
 
     /// Sends a request, and returns the head of the final response. The upload continues while the response is read.
-    pub async fn send(&mut self, head: &Parts, body: Body, hold: &Hold) -> io::Result<Response<()>> {
+    pub async fn send(
+        &mut self,
+        head: &Parts,
+        body: ProxyBody,
+        hold: &CapacityHold,
+    ) -> io::Result<Response<()>> {
         self.charge = Some(hold.charge(0));
         self.begin(head, body)?;
         let (has_body, mut examined) = (self.upload.is_some(), 0_usize);
@@ -118,19 +123,19 @@ impl Connection {
     }
 
     /// Returns the body of the response. At its end, `release` gets the connection if it can be used again.
-    pub fn into_body(mut self: Box<Self>, release: impl FnOnce(Box<Self>) + Send + 'static) -> Body {
+    pub fn into_body(mut self: Box<Self>, release: impl FnOnce(Box<Self>) + Send + 'static) -> ProxyBody {
         match self.framing {
-            Framing::Length(length) if length <= self.input.len() as u64 => {
+            BodyFraming::Length(length) if length <= self.input.len() as u64 => {
                 let whole = self.input.split_to(length as usize).freeze();
                 self.finish(release);
-                Body::Whole(whole)
+                ProxyBody::Whole(whole)
             }
-            _ => Body::Streamed(Box::new(Download(Some((self, release))))),
+            _ => ProxyBody::Streamed(Box::new(Http1ResponseBody(Some((self, release))))),
         }
     }
 
     /// Returns the stream after the status 101, once the request is sent.
-    pub async fn into_tunnel(mut self: Box<Self>) -> io::Result<impl Stream> {
+    pub async fn into_tunnel(mut self: Box<Self>) -> io::Result<impl ByteStream> {
         std::future::poll_fn(|context| {
             self.advance_upload(context)?;
             if self.upload.is_some() || self.needs_flush {
@@ -140,7 +145,7 @@ impl Connection {
             }
         })
         .await?;
-        Ok(Replayed::new(Bytes::copy_from_slice(&self.input), self.stream))
+        Ok(ReplayedStream::new(Bytes::copy_from_slice(&self.input), self.stream))
     }
 
     fn finish(mut self: Box<Self>, release: impl FnOnce(Box<Self>)) {
@@ -154,7 +159,7 @@ impl Connection {
         }
     }
 
-    fn begin(&mut self, head: &Parts, body: Body) -> io::Result<()> {
+    fn begin(&mut self, head: &Parts, body: ProxyBody) -> io::Result<()> {
         let (out, query) = (&mut self.output, head.uri.query());
         for part in [
             head.method.as_str(),
@@ -272,16 +277,16 @@ impl Connection {
     }
 }
 
-impl<F: FnOnce(Box<Connection>) + Send> Frames for Download<F> {
+impl<F: FnOnce(Box<Http1Connection>) + Send> FrameSource for Http1ResponseBody<F> {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         let Some((connection, _)) = &mut self.0 else { return Poll::Ready(None) };
         connection.advance_upload(context)?;
         let frame = loop {
             match connection.framing.decode(&mut connection.input)? {
-                Decoded::Frame(frame) => break Some(Ok(frame)),
-                Decoded::End => break None,
-                Decoded::Incomplete => match ready!(connection.poll_fill(context, connection.room))? {
-                    0 if connection.framing == Framing::UntilClosed => break None,
+                DecodedFrame::Frame(frame) => break Some(Ok(frame)),
+                DecodedFrame::End => break None,
+                DecodedFrame::Incomplete => match ready!(connection.poll_fill(context, connection.room))? {
+                    0 if connection.framing == BodyFraming::UntilClosed => break None,
                     0 => break Some(Err(io::ErrorKind::UnexpectedEof.into())),
                     count if count >= READ_BYTES[0] / 2 => connection.room = READ_BYTES[1],
                     _ => {}
@@ -290,7 +295,7 @@ impl<F: FnOnce(Box<Connection>) + Send> Frames for Download<F> {
         };
         // The server does not poll again after the last byte of a known length.
         if let Some((connection, release)) =
-            self.0.take_if(|(connection, _)| connection.framing == Framing::Length(0))
+            self.0.take_if(|(connection, _)| connection.framing == BodyFraming::Length(0))
         {
             connection.finish(release);
         }
@@ -298,8 +303,8 @@ impl<F: FnOnce(Box<Connection>) + Send> Frames for Download<F> {
     }
 
     fn remaining(&self) -> Option<u64> {
-        match self.0.as_ref().map_or(Framing::Length(0), |(connection, _)| connection.framing) {
-            Framing::Length(length) => Some(length),
+        match self.0.as_ref().map_or(BodyFraming::Length(0), |(connection, _)| connection.framing) {
+            BodyFraming::Length(length) => Some(length),
             _ => None,
         }
     }

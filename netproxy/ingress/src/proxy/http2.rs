@@ -10,14 +10,14 @@ use http::{Request, Response, Version};
 use http_body::Body as _;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use netproxy::shares::Hold;
+use netproxy::shares::CapacityHold;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::body::{Body, Frames, PolledFrame};
+use super::body::{FrameSource, PolledFrame, ProxyBody};
 use super::http1::HEAD_BYTES_MAX;
-use super::memory::{Meter, Unread};
-use super::observed::Observed;
-use super::stream::Stream;
+use super::memory::{BufferMeter, UnreadBodyGuard};
+use super::observed::ObservedStream;
+use super::stream::ByteStream;
 
 /// The part of a response that waits for a slow client. It allows 500 MB/s with a round trip of half a millisecond.
 const WINDOW_BYTES: u32 = 256 << 10;
@@ -25,10 +25,10 @@ const WINDOW_BYTES: u32 = 256 << 10;
 const SENDING_BYTES: usize = 32 << 10;
 
 /// Its tasks end when it is dropped, also if the backend has stopped reading.
-pub struct Connection {
-    sender: http2::SendRequest<Body>,
+pub struct Http2Connection {
+    sender: http2::SendRequest<ProxyBody>,
     scheme: &'static str,
-    meter: Meter,
+    meter: BufferMeter,
     /// The body of a request has a clone until it is sent.
     upload: Arc<()>,
     _tasks: DropGuard,
@@ -38,10 +38,10 @@ pub struct Connection {
 struct Tasks(CancellationToken);
 
 /// The body of a response, and what takes its connection back.
-struct Download<F: FnOnce(Connection)> {
-    body: Body,
-    unread: Option<Unread>,
-    connection: Option<(Connection, F)>,
+struct Http2ResponseBody<F: FnOnce(Http2Connection)> {
+    body: ProxyBody,
+    unread: Option<UnreadBodyGuard>,
+    connection: Option<(Http2Connection, F)>,
 }
 
 impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Tasks {
@@ -50,9 +50,9 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Tasks 
     }
 }
 
-impl Connection {
-    pub async fn new(stream: impl Stream, scheme: &'static str, hold: &Hold) -> io::Result<Self> {
-        let (meter, tasks) = (Meter::default(), Tasks(CancellationToken::new()));
+impl Http2Connection {
+    pub async fn new(stream: impl ByteStream, scheme: &'static str, hold: &CapacityHold) -> io::Result<Self> {
+        let (meter, tasks) = (BufferMeter::default(), Tasks(CancellationToken::new()));
         let (_tasks, mut builder) = (tasks.0.clone().drop_guard(), http2::Builder::new(tasks.clone()));
         meter.attach(Some(hold));
         // The codec, and the state of the streams and of TLS.
@@ -63,7 +63,7 @@ impl Connection {
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .max_send_buf_size(SENDING_BYTES);
-        let handshake = builder.handshake(TokioIo::new(Observed(stream, meter.clone())));
+        let handshake = builder.handshake(TokioIo::new(ObservedStream(stream, meter.clone())));
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
         hyper::rt::Executor::execute(&tasks, connection);
         Ok(Self { sender, scheme, meter, upload: Arc::default(), _tasks })
@@ -77,10 +77,10 @@ impl Connection {
     /// used again.
     pub async fn send(
         mut self,
-        (head, unsent): (&Parts, &mut Option<Body>),
-        hold: &Hold,
+        (head, unsent): (&Parts, &mut Option<ProxyBody>),
+        hold: &CapacityHold,
         release: impl FnOnce(Self) + Send + 'static,
-    ) -> io::Result<Response<Body>> {
+    ) -> io::Result<Response<ProxyBody>> {
         self.meter.attach(Some(hold));
         let mut head = head.clone();
         let host = head.headers.remove(HOST).ok_or(io::ErrorKind::InvalidInput)?;
@@ -95,9 +95,12 @@ impl Connection {
         match self.sender.try_send_request(request).await {
             Ok(response) => Ok(response.map(|body| {
                 let (is_empty, unread) = (body.is_end_stream(), self.meter.took_head(true));
-                let download =
-                    Download { body: Body::Received(body), unread, connection: Some((self, release)) };
-                if is_empty { Body::default() } else { Body::Streamed(Box::new(download)) }
+                let download = Http2ResponseBody {
+                    body: ProxyBody::Received(body),
+                    unread,
+                    connection: Some((self, release)),
+                };
+                if is_empty { ProxyBody::default() } else { ProxyBody::Streamed(Box::new(download)) }
             })),
             Err(mut error) => {
                 *unsent = error.take_message().map(Request::into_body);
@@ -107,7 +110,7 @@ impl Connection {
     }
 }
 
-impl<F: FnOnce(Connection) + Send> Frames for Download<F> {
+impl<F: FnOnce(Http2Connection) + Send> FrameSource for Http2ResponseBody<F> {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         let polled = self.body.poll_next(context);
         if let Some((connection, _)) = self.connection.as_ref().filter(|_| polled.is_pending()) {
@@ -122,7 +125,7 @@ impl<F: FnOnce(Connection) + Send> Frames for Download<F> {
     }
 }
 
-impl<F: FnOnce(Connection)> Drop for Download<F> {
+impl<F: FnOnce(Http2Connection)> Drop for Http2ResponseBody<F> {
     /// An upload that the backend has not read could use up the window of the next request.
     fn drop(&mut self) {
         let Some((connection, release)) = self.connection.take() else { return };

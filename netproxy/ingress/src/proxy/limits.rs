@@ -7,41 +7,41 @@ use std::time::{Duration, Instant};
 
 use netproxy::shares::network;
 
-use crate::config::Rate;
+use crate::config::RateLimit;
 
 /// A client is forgotten after this number of other clients, or twice this number at the latest. They take 9 MiB.
 const CLIENTS_MAX: usize = 57_000;
 
 /// The number of a policy, and the network of a client.
-type Client = (u64, IpAddr);
+type LimiterKey = (u64, IpAddr);
 
 #[derive(Default)]
-pub struct Limiter(Arc<Mutex<Clients>>);
+pub struct ClientLimiter(Arc<Mutex<LimiterState>>);
 
 #[derive(Default)]
-struct Clients {
+struct LimiterState {
     /// For each rate, the time at which the next request of a client is not early. The recent clients are in the first map.
-    due: [HashMap<Client, [Instant; 2]>; 2],
-    running: HashMap<Client, u32>,
+    due: [HashMap<LimiterKey, [Instant; 2]>; 2],
+    running: HashMap<LimiterKey, u32>,
 }
 
 /// Counts a request until it is dropped.
-pub struct RunningRequest(Limiter, Client);
+pub struct RequestPermit(ClientLimiter, LimiterKey);
 
-impl Limiter {
-    fn clients(&self) -> MutexGuard<'_, Clients> {
+impl ClientLimiter {
+    fn clients(&self) -> MutexGuard<'_, LimiterState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a request is within the rates, of which there are two at most. A refused request does not count.
-    pub fn admits(&self, (policy, client): Client, rates: &[Rate], now: Instant) -> bool {
+    pub fn admits(&self, (policy, client): LimiterKey, rates: &[RateLimit], now: Instant) -> bool {
         let (client, mut clients) = ((policy, network(client)), self.clients());
         let [recent, earlier] = &mut clients.due;
         if recent.len() >= CLIENTS_MAX {
             *earlier = std::mem::take(recent);
         }
         let due = recent.entry(client).or_insert_with(|| earlier.remove(&client).unwrap_or([now; 2]));
-        let is_within = |(rate, due): (&Rate, &Instant)| {
+        let is_within = |(rate, due): (&RateLimit, &Instant)| {
             due.saturating_duration_since(now)
                 <= Duration::from_nanos(rate.interval_ns.saturating_mul(rate.burst))
         };
@@ -52,14 +52,14 @@ impl Limiter {
         admits
     }
 
-    pub fn begin(&self, (policy, client): Client, requests_max: u32) -> Option<RunningRequest> {
+    pub fn begin(&self, (policy, client): LimiterKey, requests_max: u32) -> Option<RequestPermit> {
         let (client, mut clients) = ((policy, network(client)), self.clients());
         *Some(clients.running.entry(client).or_default()).filter(|count| **count < requests_max)? += 1;
-        Some(RunningRequest(Self(self.0.clone()), client))
+        Some(RequestPermit(Self(self.0.clone()), client))
     }
 }
 
-impl Drop for RunningRequest {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         let running = &mut self.0.clients().running;
         let others = running.remove(&self.1).filter(|count| *count > 1);
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn a_client_gets_its_burst_and_then_its_rate_among_many_others() {
         let (limiter, rates, start) =
-            (Limiter::default(), [Rate { interval_ns: 500_000_000, burst: 10 }], Instant::now());
+            (ClientLimiter::default(), [RateLimit { interval_ns: 500_000_000, burst: 10 }], Instant::now());
         let admitted = |seconds| {
             let hosts = (0..50).map(|host| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, host]));
             hosts

@@ -4,32 +4,32 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use netproxy::views::Object;
-use runtime::Change;
-use runtime::turns::Turns;
+use controller_runtime::CacheChange;
+use controller_runtime::fair_queue::FairQueue;
+use netproxy::views::UntypedObject;
 use tokio::sync::Notify;
 
-use super::table::Table;
+use super::table::RoutingTable;
 use crate::config::{CompiledConfig, SOURCE};
 
 #[derive(Default)]
-pub struct Loader {
-    backlog: Mutex<Backlog>,
+pub struct ConfigLoader {
+    backlog: Mutex<LoaderBacklog>,
     changed: Notify,
 }
 
 #[derive(Default)]
-struct Backlog {
+struct LoaderBacklog {
     /// The changed Secrets by the namespace of their objects, in the order of their first changes.
-    names: Turns<String>,
-    versions: BTreeMap<String, Versions>,
+    names: FairQueue<String>,
+    versions: BTreeMap<String, SecretVersions>,
 }
 
 /// The Secret that the table has, and the latest one.
-type Versions = [Option<Arc<Object>>; 2];
+type SecretVersions = [Option<Arc<UntypedObject>>; 2];
 
-impl Loader {
-    pub fn on_change(&self, change: &Change<'_, Object>) {
+impl ConfigLoader {
+    pub fn on_change(&self, change: &CacheChange<'_, UntypedObject>) {
         let (metadata, backlog) = (&change.latest().metadata, &mut *self.backlog());
         if let Some([_, latest]) = backlog.versions.get_mut(&metadata.name) {
             *latest = change.new.cloned();
@@ -42,14 +42,14 @@ impl Loader {
     }
 
     /// Loads the changes up to now. Until then, a request could get the wrong rule.
-    pub async fn catch_up(&self, table: &Arc<Table>) {
+    pub async fn catch_up(&self, table: &Arc<RoutingTable>) {
         let mut backlog = std::mem::take(&mut *self.backlog());
         while let Some(change) = backlog.pop() {
             load(table.clone(), change).await;
         }
     }
 
-    pub async fn run(self: Arc<Self>, table: Arc<Table>) {
+    pub async fn run(self: Arc<Self>, table: Arc<RoutingTable>) {
         loop {
             let next = self.backlog().pop();
             match next {
@@ -59,20 +59,20 @@ impl Loader {
         }
     }
 
-    fn backlog(&self) -> MutexGuard<'_, Backlog> {
+    fn backlog(&self) -> MutexGuard<'_, LoaderBacklog> {
         self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Backlog {
-    fn pop(&mut self) -> Option<(String, Versions)> {
+impl LoaderBacklog {
+    fn pop(&mut self) -> Option<(String, SecretVersions)> {
         self.versions.remove_entry(&self.names.pop()?)
     }
 }
 
-async fn load(table: Arc<Table>, (name, versions): (String, Versions)) {
+async fn load(table: Arc<RoutingTable>, (name, versions): (String, SecretVersions)) {
     let replace = move || {
-        runtime::panics::contain("ingress", &name, || {
+        controller_runtime::panics::contain("ingress", &name, || {
             let [old, new] = versions
                 .map(|secret| secret.and_then(|secret| CompiledConfig::decode(&secret)).unwrap_or_default());
             table.replace(&name, &old, new);
@@ -88,14 +88,14 @@ mod tests {
 
     #[test]
     fn namespaces_take_turns_and_only_the_latest_version_is_loaded() {
-        let loader = Loader::default();
+        let loader = ConfigLoader::default();
         for (version, name) in ["a2", "a1", "a2", "a3", "b1"].into_iter().enumerate() {
-            let mut secret = Object::default();
+            let mut secret = UntypedObject::default();
             (secret.metadata.name, secret.metadata.resource_version) = (name.to_owned(), version.to_string());
             secret.metadata.annotations.insert(SOURCE.to_owned(), format!("Ingress/{name:.1}/{name}"));
-            loader.on_change(&Change { old: None, new: Some(&Arc::new(secret)) });
+            loader.on_change(&CacheChange { old: None, new: Some(&Arc::new(secret)) });
         }
-        let shown = |(name, [_, new]): (String, Versions)| {
+        let shown = |(name, [_, new]): (String, SecretVersions)| {
             format!("{name}@{}", new.unwrap().metadata.resource_version)
         };
         let loaded: Vec<_> = std::iter::from_fn(|| loader.backlog().pop()).map(shown).collect();

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use http::HeaderMap;
-use netproxy::shares::{Charge, Hold};
+use netproxy::shares::{CapacityHold, MemoryCharge};
 
-use super::observed::Observer;
+use super::observed::StreamObserver;
 
 /// The head of a request. hyper's buffers of a connection have the same limit.
 /// One HTTP/2 connection can make the proxy decode the headers of 250 requests at once, and a Kerberos token of 64,000 bytes
@@ -29,15 +29,15 @@ const ROOM_BYTES: [usize; 2] = [64 << 20, 3 << 30];
 
 /// Estimates the buffers of one connection. Clones share it.
 #[derive(Clone, Default)]
-pub struct Meter(Arc<Mutex<Buffers>>);
+pub struct BufferMeter(Arc<Mutex<Buffers>>);
 
 /// Marks a body that may have bytes in the buffers, until it is dropped.
-pub struct Unread(Meter);
+pub struct UnreadBodyGuard(BufferMeter);
 
 #[derive(Default)]
 struct Buffers {
     /// `None` while a connection to a backend is unused.
-    charge: Option<Charge>,
+    charge: Option<MemoryCharge>,
     fixed: usize,
     /// The limit of a head, and the window of HTTP/2.
     unread_max: [usize; 2],
@@ -53,7 +53,7 @@ struct Buffers {
 /// A frame that counts until it has been sent.
 struct ChargedFrame {
     bytes: Bytes,
-    _charge: Charge,
+    _charge: MemoryCharge,
 }
 
 /// An eighth of the memory that the process may use, which an API server may share. Its limits can change while it runs.
@@ -68,7 +68,7 @@ pub fn header_bytes(headers: &HeaderMap) -> usize {
 }
 
 /// Makes the bytes of a frame count until their last user drops them.
-pub fn charged(bytes: Bytes, hold: &Hold) -> Bytes {
+pub fn charged(bytes: Bytes, hold: &CapacityHold) -> Bytes {
     let bytes = match bytes.len() {
         0 => return Bytes::new(),
         1..COPIED_BYTES_MAX => Bytes::copy_from_slice(&bytes),
@@ -83,9 +83,9 @@ impl AsRef<[u8]> for ChargedFrame {
     }
 }
 
-impl Meter {
+impl BufferMeter {
     /// Begins to count against a holder, or stops.
-    pub fn attach(&self, hold: Option<&Hold>) {
+    pub fn attach(&self, hold: Option<&CapacityHold>) {
         self.change(|buffers| (buffers.charge, buffers.unread) = (hold.map(|hold| hold.charge(0)), 0));
     }
 
@@ -98,7 +98,7 @@ impl Meter {
     }
 
     /// Notes that a head has left the buffers. If it has a body, the result marks that.
-    pub fn took_head(&self, has_body: bool) -> Option<Unread> {
+    pub fn took_head(&self, has_body: bool) -> Option<UnreadBodyGuard> {
         self.change(|buffers| {
             if buffers.unread_bodies == 0 {
                 buffers.unread = 0;
@@ -107,9 +107,9 @@ impl Meter {
         has_body.then(|| self.unread())
     }
 
-    pub fn unread(&self) -> Unread {
+    pub fn unread(&self) -> UnreadBodyGuard {
         self.buffers().unread_bodies += 1;
-        Unread(self.clone())
+        UnreadBodyGuard(self.clone())
     }
 
     /// Notes bytes that are handed over for sending, and that count nowhere else.
@@ -142,7 +142,7 @@ impl Meter {
     }
 }
 
-impl Observer for Meter {
+impl StreamObserver for BufferMeter {
     /// An unused connection gets only pings and settings.
     fn read(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut is_unexpected = false;
@@ -166,7 +166,7 @@ impl Observer for Meter {
     }
 }
 
-impl Drop for Unread {
+impl Drop for UnreadBodyGuard {
     fn drop(&mut self) {
         self.0.buffers().unread_bodies -= 1;
         self.0.took_head(false);

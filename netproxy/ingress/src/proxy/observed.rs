@@ -6,9 +6,9 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-pub struct Observed<S, O>(pub S, pub O);
+pub struct ObservedStream<S, O>(pub S, pub O);
 
-pub trait Observer: Unpin {
+pub trait StreamObserver: Unpin {
     /// An error fails the read.
     fn read(&mut self, bytes: &[u8]) -> io::Result<()>;
 
@@ -16,7 +16,7 @@ pub trait Observer: Unpin {
     fn written(&mut self, _count: Option<usize>) {}
 }
 
-impl<S: AsyncRead + Unpin, O: Observer> AsyncRead for Observed<S, O> {
+impl<S: AsyncRead + Unpin, O: StreamObserver> AsyncRead for ObservedStream<S, O> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -28,7 +28,7 @@ impl<S: AsyncRead + Unpin, O: Observer> AsyncRead for Observed<S, O> {
     }
 }
 
-impl<S: AsyncWrite + Unpin, O: Observer> AsyncWrite for Observed<S, O> {
+impl<S: AsyncWrite + Unpin, O: StreamObserver> AsyncWrite for ObservedStream<S, O> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use bytes::{Buf as _, BytesMut};
 use tokio::io::AsyncReadExt as _;
 
-use super::stream::Stream;
+use super::stream::ByteStream;
 
 const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// The limit of version 1 of the protocol.
@@ -15,7 +15,7 @@ const LINE_BYTES_MAX: usize = 107;
 const AHEAD_BYTES_MAX: usize = 80 << 10;
 
 /// Takes the header, and returns the address of the client. The health checks of a load balancer have none.
-pub async fn proxy_header(stream: &mut impl Stream, ahead: &mut BytesMut) -> io::Result<Option<IpAddr>> {
+pub async fn proxy_header(stream: &mut impl ByteStream, ahead: &mut BytesMut) -> io::Result<Option<IpAddr>> {
     let invalid =
         || io::Error::other("the connection does not begin with a valid header of the PROXY protocol");
     fill(stream, ahead, "PROXY UNKNOWN\r\n".len()).await?;
@@ -48,7 +48,7 @@ pub async fn proxy_header(stream: &mut impl Stream, ahead: &mut BytesMut) -> io:
 
 /// Returns the name that the client asks for, and leaves the message in `ahead`. The name is empty if there is none, and if the
 /// message is invalid, which the handshake then reports to the client.
-pub async fn server_name(stream: &mut impl Stream, ahead: &mut BytesMut) -> io::Result<String> {
+pub async fn server_name(stream: &mut impl ByteStream, ahead: &mut BytesMut) -> io::Result<String> {
     let (mut acceptor, mut used) = (rustls::server::Acceptor::default(), 0);
     loop {
         fill(stream, ahead, used + 1).await?;
@@ -68,7 +68,7 @@ pub async fn server_name(stream: &mut impl Stream, ahead: &mut BytesMut) -> io::
     }
 }
 
-async fn fill(stream: &mut impl Stream, ahead: &mut BytesMut, length: usize) -> io::Result<()> {
+async fn fill(stream: &mut impl ByteStream, ahead: &mut BytesMut, length: usize) -> io::Result<()> {
     while ahead.len() < length {
         ahead.reserve(2048);
         if length > AHEAD_BYTES_MAX || stream.read_buf(ahead).await? == 0 {

@@ -9,18 +9,18 @@ use std::time::Duration;
 use http::request::Parts;
 use http::{Response, StatusCode};
 use http_body::Body as _;
-use netproxy::shares::{Hold, Turns};
+use netproxy::shares::{CapacityHold, FairSemaphore};
 use tokio::net::TcpStream;
 
 use super::backend_stream::BackendStream;
-use super::backend_tls::Connector;
-use super::body::Body;
-use super::effort::Effort;
-use super::endpoints::Addresses;
+use super::backend_tls::BackendConnector;
+use super::body::ProxyBody;
+use super::effort::WorkBudget;
+use super::endpoints::BackendAddresses;
 use super::memory::LAYER_BYTES;
 use super::{http1, http2};
 
-/// Time between two calls of [`Pool::close_idle`], and the number of calls after which an unused connection is closed.
+/// Time between two calls of [`BackendConnectionPool::close_idle`], and the number of calls after which an unused connection is closed.
 pub const SWEEP: Duration = Duration::from_secs(5);
 const IDLE_SWEEPS_MAX: u8 = 7;
 pub const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -31,9 +31,9 @@ pub const ATTEMPTS_MAX: usize = 3;
 /// The unused connections of one thread. Each carries one request at a time, so that long streams never make others wait for a
 /// backend's limit.
 #[derive(Clone)]
-pub struct Pool(Arc<Mutex<Kept>>);
+pub struct BackendConnectionPool(Arc<Mutex<ConnectionPoolState>>);
 
-struct Kept {
+struct ConnectionPoolState {
     free: usize,
     namespaces: HashMap<Arc<str>, IdleConnections>,
 }
@@ -42,34 +42,34 @@ struct Kept {
 #[derive(Default)]
 struct IdleConnections {
     count: usize,
-    senders: HashMap<PoolKey, Vec<(Sender, u8)>>,
+    senders: HashMap<PoolKey, Vec<(BackendConnection, u8)>>,
 }
 
-/// The address, whether it is HTTP/2, and the number of the [`Connector`]. So a rule never gets a connection that was verified
+/// The address, whether it is HTTP/2, and the number of the [`BackendConnector`]. So a rule never gets a connection that was verified
 /// or authenticated for another one.
 type PoolKey = (SocketAddr, bool, Option<u64>);
 
 /// How a backend is reached.
-pub struct Transport<'a> {
+pub struct BackendTransport<'a> {
     pub is_http2: bool,
-    pub tls: Option<&'a Connector>,
+    pub tls: Option<&'a BackendConnector>,
     pub connect_max: Duration,
     /// The namespace of the rule, and what the buffers of the connection count against.
     pub namespace: &'a Arc<str>,
-    pub hold: &'a Hold,
-    pub turns: &'a Turns,
+    pub hold: &'a CapacityHold,
+    pub turns: &'a FairSemaphore,
 }
 
 pub struct BackendResponse {
-    pub response: Response<Body>,
+    pub response: Response<ProxyBody>,
     pub address: SocketAddr,
     /// The connection, if the status is 101.
-    pub upgraded: Option<Box<http1::Connection>>,
+    pub upgraded: Option<Box<http1::Http1Connection>>,
 }
 
-enum Sender {
-    One(Box<http1::Connection>),
-    Two(Box<http2::Connection>),
+enum BackendConnection {
+    Http1(Box<http1::Http1Connection>),
+    Http2(Box<http2::Http2Connection>),
 }
 
 pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
@@ -78,14 +78,14 @@ pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-impl Sender {
-    async fn connect(address: SocketAddr, transport: &Transport<'_>) -> io::Result<Self> {
+impl BackendConnection {
+    async fn connect(address: SocketAddr, transport: &BackendTransport<'_>) -> io::Result<Self> {
         let connecting = async {
             let stream = connect(address).await?;
             let stream: Box<dyn BackendStream> = match transport.tls {
                 Some(tls) if tls.is_costly => {
                     let (effort, connecting) = (
-                        Effort::new(transport.turns, transport.hold),
+                        WorkBudget::new(transport.turns, transport.hold),
                         tls.connect(stream, transport.is_http2)?,
                     );
                     Box::new(effort.handshake(transport.namespace, connecting).await?)
@@ -94,23 +94,23 @@ impl Sender {
                 None => Box::new(stream),
             };
             if !transport.is_http2 {
-                return Ok(Self::One(http1::Connection::new(stream)));
+                return Ok(Self::Http1(http1::Http1Connection::new(stream)));
             }
             let scheme = if transport.tls.is_some() { "https" } else { "http" };
-            Ok(Self::Two(Box::new(http2::Connection::new(stream, scheme, transport.hold).await?)))
+            Ok(Self::Http2(Box::new(http2::Http2Connection::new(stream, scheme, transport.hold).await?)))
         };
         tokio::time::timeout(transport.connect_max, connecting).await?
     }
 
     fn is_usable(&mut self) -> bool {
         match self {
-            Self::One(connection) => connection.is_quiet(),
-            Self::Two(connection) => connection.is_open(),
+            Self::Http1(connection) => connection.is_quiet(),
+            Self::Http2(connection) => connection.is_open(),
         }
     }
 }
 
-impl Kept {
+impl ConnectionPoolState {
     /// Closes a connection of the namespace that has the most, unless that would then have fewer than this one.
     fn make_room(&mut self, namespace: &str) -> Option<()> {
         let own = self.namespaces.get(namespace).map_or(0, |idle| idle.count);
@@ -122,7 +122,7 @@ impl Kept {
 }
 
 impl IdleConnections {
-    fn pop(&mut self, key: &PoolKey) -> Option<Sender> {
+    fn pop(&mut self, key: &PoolKey) -> Option<BackendConnection> {
         let senders = self.senders.get_mut(key)?;
         let (sender, _) = senders.pop()?;
         if senders.is_empty() {
@@ -133,24 +133,24 @@ impl IdleConnections {
     }
 }
 
-impl Pool {
+impl BackendConnectionPool {
     pub fn new(kept_max: usize) -> Self {
-        Self(Arc::new(Mutex::new(Kept { free: kept_max, namespaces: HashMap::new() })))
+        Self(Arc::new(Mutex::new(ConnectionPoolState { free: kept_max, namespaces: HashMap::new() })))
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, ConnectionPoolState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take(&self, namespace: &str, key: &PoolKey) -> Option<Sender> {
-        let Kept { free, namespaces } = &mut *self.kept();
+    fn take(&self, namespace: &str, key: &PoolKey) -> Option<BackendConnection> {
+        let ConnectionPoolState { free, namespaces } = &mut *self.kept();
         let idle = namespaces.get_mut(namespace)?;
         std::iter::from_fn(|| idle.pop(key))
             .inspect(|_| *free += 1)
             .find_map(|mut sender| sender.is_usable().then_some(sender))
     }
 
-    fn keep(&self, namespace: Arc<str>, key: PoolKey, sender: Sender) {
+    fn keep(&self, namespace: Arc<str>, key: PoolKey, sender: BackendConnection) {
         let kept = &mut *self.kept();
         if kept.free == 0 && kept.make_room(&namespace).is_none() {
             return;
@@ -164,7 +164,7 @@ impl Pool {
     }
 
     pub fn close_idle(&self) {
-        let Kept { free, namespaces } = &mut *self.kept();
+        let ConnectionPoolState { free, namespaces } = &mut *self.kept();
         namespaces.retain(|_, idle| {
             idle.senders.retain(|_, senders| {
                 senders.retain_mut(|(sender, sweeps)| {
@@ -182,10 +182,10 @@ impl Pool {
     /// Sends a request to the first address. It goes to the next one if it was not sent, or if it is safe and has no body.
     pub async fn send(
         &self,
-        addresses: &Addresses,
-        transport: &Transport<'_>,
+        addresses: &BackendAddresses,
+        transport: &BackendTransport<'_>,
         head: &Parts,
-        body: Body,
+        body: ProxyBody,
     ) -> io::Result<BackendResponse> {
         let is_repeatable = head.method.is_safe() && body.is_end_stream();
         let (mut failure, mut unsent) = (None, Some(body));
@@ -195,23 +195,28 @@ impl Pool {
             // After a failure, the other unused connections may be just as stale.
             let sender = match failure.is_none().then(|| self.take(transport.namespace, &key)).flatten() {
                 Some(sender) => Ok(sender),
-                None => Box::pin(Sender::connect(address, transport)).await,
+                None => Box::pin(BackendConnection::connect(address, transport)).await,
             };
             let (pool, namespace) = (self.clone(), transport.namespace.clone());
             let keep = move |sender| pool.keep(namespace, key, sender);
             let sent = match sender {
-                Ok(Sender::One(mut connection)) => {
+                Ok(BackendConnection::Http1(mut connection)) => {
                     let sent = connection.send(head, unsent.take().unwrap_or_default(), transport.hold).await;
                     sent.map(|response| match response.status() {
                         StatusCode::SWITCHING_PROTOCOLS => {
-                            (response.map(|()| Body::default()), Some(connection))
+                            (response.map(|()| ProxyBody::default()), Some(connection))
                         }
-                        _ => (response.map(|()| connection.into_body(|used| keep(Sender::One(used)))), None),
+                        _ => (
+                            response
+                                .map(|()| connection.into_body(|used| keep(BackendConnection::Http1(used)))),
+                            None,
+                        ),
                     })
                 }
-                Ok(Sender::Two(connection)) => {
-                    let sending = connection
-                        .send((head, &mut unsent), transport.hold, |used| keep(Sender::Two(used.into())));
+                Ok(BackendConnection::Http2(connection)) => {
+                    let sending = connection.send((head, &mut unsent), transport.hold, |used| {
+                        keep(BackendConnection::Http2(used.into()))
+                    });
                     Box::pin(sending).await.map(|response| (response, None))
                 }
                 Err(error) => Err(error),
@@ -238,11 +243,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_namespace_with_the_most_unused_connections_makes_room() {
-        let (listener, pool) = (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), Pool::new(4));
+        let (listener, pool) =
+            (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), BackendConnectionPool::new(4));
         let key = (listener.local_addr().unwrap(), false, None);
         for namespace in ["a", "a", "a", "a", "a", "b", "b", "b"] {
-            let connection = http1::Connection::new(Box::new(connect(key.0).await.unwrap()));
-            pool.keep(namespace.into(), key, Sender::One(connection));
+            let connection = http1::Http1Connection::new(Box::new(connect(key.0).await.unwrap()));
+            pool.keep(namespace.into(), key, BackendConnection::Http1(connection));
         }
         pool.close_idle();
         assert_eq!(

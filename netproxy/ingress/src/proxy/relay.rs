@@ -16,25 +16,25 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
-use listener::{Connections, share_of_files};
-use netproxy::challenges::Challenges;
-use netproxy::shares::{Charge, Hold, Room, Turns, network};
+use listener::{ConnectionTracker, share_of_files};
+use netproxy::challenges::AcmeChallenges;
+use netproxy::shares::{CapacityHold, CapacityPool, FairSemaphore, MemoryCharge, network};
 
-use super::body::Body;
+use super::body::ProxyBody;
 use super::client_tls::PresentedChain;
-use super::counts::Counts;
-use super::drain::Drain;
-use super::effort::{self, Effort};
-use super::endpoints::{Addresses, Endpoints};
-use super::forwarded::Client;
+use super::counts::IngressMetrics;
+use super::drain::ConnectionDrain;
+use super::effort::{self, WorkBudget};
+use super::endpoints::{BackendAddresses, EndpointTable};
+use super::forwarded::ForwardedClient;
 use super::memory::{self, HEAD_BYTES_MAX, REQUEST_BYTES};
-use super::refusal::{self, BUSY, CLOSED, INVALID, Refusal, TOO_LARGE};
-use super::resolver::{self, Resolver};
-use super::routing::{Readings, Routed};
+use super::refusal::{self, BUSY, CLOSED, INVALID, ProxyRefusal, TOO_LARGE};
+use super::resolver::{self, ExternalResolver};
+use super::routing::{PathReadings, SelectedRule};
 use super::rule::{ActiveBackend, ActiveRule};
-use super::stream::{Answering, StreamState};
-use super::table::Table;
-use super::workers::Worker;
+use super::stream::{ResponseGuard, StreamState};
+use super::table::RoutingTable;
+use super::workers::ProxyWorker;
 use super::{cors, edit};
 use crate::config::{ACME_PATH, INGRESS, ListenerAddress, ListenerSettings};
 
@@ -49,80 +49,80 @@ const WINDOW_BYTES: usize = 1 << 20;
 const HOST_BYTES_MAX: usize = 260;
 
 /// What all connections share.
-pub struct Proxy {
-    pub table: Arc<Table>,
-    pub endpoints: Endpoints,
-    pub resolver: Resolver,
-    pub challenges: Challenges,
-    pub counts: Counts,
-    pub connections: Connections,
-    pub drain: Drain,
+pub struct IngressProxy {
+    pub table: Arc<RoutingTable>,
+    pub endpoints: EndpointTable,
+    pub resolver: ExternalResolver,
+    pub challenges: AcmeChallenges,
+    pub counts: IngressMetrics,
+    pub connections: ConnectionTracker,
+    pub drain: ConnectionDrain,
     /// The memory of connections and requests, and the slots of requests.
-    pub room: Room,
+    pub room: CapacityPool,
     /// The threads for costly work.
-    pub turns: Turns,
-    mirrors: Room,
+    pub turns: FairSemaphore,
+    mirrors: CapacityPool,
     logs_requests: bool,
 }
 
 /// The connection of a client.
-pub struct Session {
-    pub proxy: Arc<Proxy>,
-    pub worker: Arc<Worker>,
+pub struct ClientSession {
+    pub proxy: Arc<IngressProxy>,
+    pub worker: Arc<ProxyWorker>,
     pub address: ListenerAddress,
     pub settings: Arc<ListenerSettings>,
-    pub peer: Client,
+    pub peer: ForwardedClient,
     /// `None` if the handshake has not asked for a certificate.
     pub chain: Option<PresentedChain>,
     pub state: Arc<StreamState>,
-    pub hold: Hold,
+    pub hold: CapacityHold,
 }
 
 /// What a request holds from its arrival on.
-struct Arrival {
-    client: Client,
-    hold: Hold,
+struct RequestResources {
+    client: ForwardedClient,
+    hold: CapacityHold,
     /// The memory of its head.
-    charge: Charge,
-    answering: Option<Answering>,
+    charge: MemoryCharge,
+    answering: Option<ResponseGuard>,
 }
 
 /// A request that has a rule.
-struct Exchange<'a, 'h> {
-    session: &'h Session,
-    client: &'h Client,
+struct RoutedRequest<'a, 'h> {
+    session: &'h ClientSession,
+    client: &'h ForwardedClient,
     head: &'h mut Parts,
     /// In lower case, and without a port.
     host: &'h str,
     rule: &'a ActiveRule,
-    routed: &'a Routed,
-    effort: &'h Effort<'h>,
-    hold: &'h Hold,
+    routed: &'a SelectedRule,
+    effort: &'h WorkBudget<'h>,
+    hold: &'h CapacityHold,
     /// The Service that the request counts for.
     service: &'a str,
     /// Further headers of the response, whichever step makes it.
     added: HeaderMap,
 }
 
-impl Proxy {
-    pub fn new(table: Arc<Table>, logs_requests: bool) -> Self {
+impl IngressProxy {
+    pub fn new(table: Arc<RoutingTable>, logs_requests: bool) -> Self {
         let clients_max = share_of_files(CLIENTS_MAX, 4);
         Self {
             table,
-            endpoints: Endpoints::default(),
-            resolver: Resolver::new(resolver::is_remote),
-            challenges: Challenges::default(),
-            counts: Counts::default(),
-            connections: Connections::public("ingress", clients_max),
-            drain: Drain::default(),
-            room: Room::new(memory::room_bytes(), clients_max - clients_max / 16),
+            endpoints: EndpointTable::default(),
+            resolver: ExternalResolver::new(resolver::is_remote),
+            challenges: AcmeChallenges::default(),
+            counts: IngressMetrics::default(),
+            connections: ConnectionTracker::public("ingress", clients_max),
+            drain: ConnectionDrain::default(),
+            room: CapacityPool::new(memory::room_bytes(), clients_max - clients_max / 16),
             turns: effort::turns(),
-            mirrors: Room::new(MIRRORED_MAX.0, share_of_files(MIRRORED_MAX.1, 16)),
+            mirrors: CapacityPool::new(MIRRORED_MAX.0, share_of_files(MIRRORED_MAX.1, 16)),
             logs_requests,
         }
     }
 
-    pub async fn addresses(&self, namespace: &Arc<str>, backend: &ActiveBackend) -> Option<Addresses> {
+    pub async fn addresses(&self, namespace: &Arc<str>, backend: &ActiveBackend) -> Option<BackendAddresses> {
         match &backend.config.external {
             Some(host) => Box::pin(self.resolver.resolve(namespace, host)).await,
             None => self.endpoints.of(&backend.config),
@@ -130,15 +130,15 @@ impl Proxy {
     }
 }
 
-impl Session {
+impl ClientSession {
     /// hyper looks for the end of the connection before it polls the result, and moves the result several times.
-    pub fn answer(self: &Arc<Self>, request: Request<Incoming>) -> BoxFuture<'static, Response<Body>> {
+    pub fn answer(self: &Arc<Self>, request: Request<Incoming>) -> BoxFuture<'static, Response<ProxyBody>> {
         let (mut head, body) = request.into_parts();
         let answering = (head.version < Version::HTTP_2).then(|| self.state.answering(!body.is_end_stream()));
         if answering.is_none() && !self.state.is_http2.swap(true, Relaxed) {
             self.state.meter.add_layer(HEAD_BYTES_MAX, WINDOW_BYTES);
         }
-        let body = Body::arriving(body, &self.state);
+        let body = ProxyBody::arriving(body, &self.state);
         let client = self.peer.of_request(&head.headers, &self.settings.trusted_proxies).into_owned();
         let hold = self.proxy.room.enter(network(client.address), Some(&self.hold));
         let charge = hold.charge(head_bytes(&head));
@@ -149,11 +149,16 @@ impl Session {
             (head.uri, head.headers) =
                 (Default::default(), kind.map(|kind| (CONTENT_TYPE, kind)).into_iter().collect());
         }
-        Box::pin(self.clone().respond(head, body, Arrival { client, hold, charge, answering }))
+        Box::pin(self.clone().respond(head, body, RequestResources { client, hold, charge, answering }))
     }
 
-    async fn respond(self: Arc<Self>, mut head: Parts, body: Body, arrival: Arrival) -> Response<Body> {
-        let (began, Arrival { client, hold, charge, answering }) = (Instant::now(), arrival);
+    async fn respond(
+        self: Arc<Self>,
+        mut head: Parts,
+        body: ProxyBody,
+        arrival: RequestResources,
+    ) -> Response<ProxyBody> {
+        let (began, RequestResources { client, hold, charge, answering }) = (Instant::now(), arrival);
         let (host, mut routed) = (normalize(&mut head), None);
         let logged =
             self.proxy.logs_requests.then(|| Box::new((head.headers.get(HOST).cloned(), head.uri.clone())));
@@ -184,7 +189,7 @@ impl Session {
         }
         self.state.meter.sending(memory::header_bytes(response.headers()));
         values::http_date::dated(response, jiff::Timestamp::now()).map(|body| match body {
-            body if hold.eviction().is_cancelled() && matches!(body, Body::Whole(_)) => body,
+            body if hold.eviction().is_cancelled() && matches!(body, ProxyBody::Whole(_)) => body,
             body => body.leaving(&hold).holding((answering, charge)),
         })
     }
@@ -192,30 +197,31 @@ impl Session {
     /// Finds the rule and applies it. Returns the response, and the Service that it counts for.
     async fn dispatch<'a>(
         &self,
-        (client, hold): (&Client, &Hold),
-        (host, head, body): (Result<String, Refusal>, &mut Parts, Body),
-        routed: &'a mut Option<Routed>,
-    ) -> Result<(Response<Body>, &'a str), Refusal> {
-        let (host, effort) = (&host?, &Effort::new(&self.proxy.turns, hold));
+        (client, hold): (&ForwardedClient, &CapacityHold),
+        (host, head, body): (Result<String, ProxyRefusal>, &mut Parts, ProxyBody),
+        routed: &'a mut Option<SelectedRule>,
+    ) -> Result<(Response<ProxyBody>, &'a str), ProxyRefusal> {
+        let (host, effort) = (&host?, &WorkBudget::new(&self.proxy.turns, hold));
         if let Some(text) =
             self.proxy.challenges.answer(host, head.uri.path()).filter(|_| self.address.0 == INGRESS)
         {
             return Ok((refusal::text(StatusCode::OK, text), ""));
         }
         let found =
-            Routed::find((&self.proxy.table, effort), (&self.address, host), head, Readings::All).await?;
+            SelectedRule::find((&self.proxy.table, effort), (&self.address, host), head, PathReadings::All)
+                .await?;
         let routed = &*routed.insert(found);
         let (rule, added) = (&*routed.rule, HeaderMap::new());
         [hold, &self.hold].into_iter().for_each(|hold| hold.assign(&rule.policy.tenant.name));
         let service = rule.backends.first().map_or("", |backend| &backend.config.service);
         let mut exchange =
-            Exchange { session: self, client, head, host, rule, routed, effort, hold, service, added };
+            RoutedRequest { session: self, client, head, host, rule, routed, effort, hold, service, added };
         Ok((exchange.answer(body).await, exchange.service))
     }
 }
 
-impl Exchange<'_, '_> {
-    async fn answer(&mut self, body: Body) -> Response<Body> {
+impl RoutedRequest<'_, '_> {
+    async fn answer(&mut self, body: ProxyBody) -> Response<ProxyBody> {
         let cors = self.rule.config.cors.as_deref().or(self.rule.policy.config.cors.as_ref());
         let granted = cors.map(|cors| cors::granted(cors, &self.head.headers));
         let mut response = match self.apply(body, cors.is_some()).await {
@@ -235,7 +241,7 @@ impl Exchange<'_, '_> {
     }
 
     /// The steps have the order of nginx.
-    async fn apply(&mut self, body: Body, has_cors: bool) -> Result<Response<Body>, Refusal> {
+    async fn apply(&mut self, body: ProxyBody, has_cors: bool) -> Result<Response<ProxyBody>, ProxyRefusal> {
         let (rule, policy) = (&self.rule.config, &self.rule.policy.config);
         if rule.is_closed {
             return Err(CLOSED);
@@ -272,7 +278,7 @@ impl Exchange<'_, '_> {
         self.forward(body, upgrade, running).await
     }
 
-    fn refuse(&self, refused: Refusal) -> Response<Body> {
+    fn refuse(&self, refused: ProxyRefusal) -> Response<ProxyBody> {
         let page = match refused {
             refusal::UNAUTHORIZED => {
                 self.rule.policy.config.access.external.as_ref().and_then(|auth| auth.sign_in.as_ref())
@@ -290,7 +296,7 @@ impl Exchange<'_, '_> {
 }
 
 /// Brings a request into the form of HTTP/1.1, and returns its host.
-fn normalize(head: &mut Parts) -> Result<String, Refusal> {
+fn normalize(head: &mut Parts) -> Result<String, ProxyRefusal> {
     if head.method == Method::CONNECT || head.headers.get_all(HOST).iter().count() > 1 {
         return Err(INVALID);
     }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
-use netproxy::shares::Turns;
+use netproxy::shares::FairSemaphore;
 
-use super::endpoints::Addresses;
+use super::endpoints::BackendAddresses;
 
 /// How long an answer is used, and a failure.
 const VALID_FOR: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(2)];
@@ -17,11 +17,11 @@ const VALID_FOR: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(2
 const LOOKUPS_MAX: (usize, usize) = (32, 8);
 
 /// By namespace and host. The hosts come from rules, and never from requests, which bounds their number.
-type Lookups = HashMap<(Arc<str>, String), (Instant, Shared<BoxFuture<'static, Arc<[IpAddr]>>>)>;
+type HostLookups = HashMap<(Arc<str>, String), (Instant, Shared<BoxFuture<'static, Arc<[IpAddr]>>>)>;
 
-pub struct Resolver {
-    lookups: Mutex<Lookups>,
-    turns: Turns,
+pub struct ExternalResolver {
+    lookups: Mutex<HostLookups>,
+    turns: FairSemaphore,
     is_allowed: fn(IpAddr) -> bool,
 }
 
@@ -36,23 +36,31 @@ pub fn is_remote(address: IpAddr) -> bool {
     !(is_of_link || address.is_loopback() || address.is_unspecified() || address.is_multicast())
 }
 
-impl Resolver {
+impl ExternalResolver {
     pub fn new(is_allowed: fn(IpAddr) -> bool) -> Self {
-        Self { lookups: Mutex::default(), turns: Turns::new(LOOKUPS_MAX.0, LOOKUPS_MAX.1), is_allowed }
+        Self {
+            lookups: Mutex::default(),
+            turns: FairSemaphore::new(LOOKUPS_MAX.0, LOOKUPS_MAX.1),
+            is_allowed,
+        }
     }
 
-    fn lookups(&self) -> MutexGuard<'_, Lookups> {
+    fn lookups(&self) -> MutexGuard<'_, HostLookups> {
         self.lookups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub async fn resolve(&self, namespace: &Arc<str>, (host, port): &(String, u16)) -> Option<Addresses> {
+    pub async fn resolve(
+        &self,
+        namespace: &Arc<str>,
+        (host, port): &(String, u16),
+    ) -> Option<BackendAddresses> {
         let key = (namespace.clone(), host.clone());
         let start = || {
             let task = tokio::spawn(look_up(self.turns.clone(), key.clone(), self.is_allowed));
             (Instant::now(), task.map(Result::unwrap_or_default).boxed().shared())
         };
         let lookup = self.lookups().entry(key.clone()).or_insert_with(start).1.clone();
-        Addresses::of(lookup.await, *port)
+        BackendAddresses::of(lookup.await, *port)
     }
 
     pub fn forget_expired(&self) {
@@ -66,7 +74,7 @@ impl Resolver {
 }
 
 async fn look_up(
-    turns: Turns,
+    turns: FairSemaphore,
     (namespace, host): (Arc<str>, String),
     is_allowed: fn(IpAddr) -> bool,
 ) -> Arc<[IpAddr]> {

@@ -4,17 +4,17 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use http::request::Parts;
-use values::patterns::{MatchBudget, Stopped};
+use values::patterns::{MatchBudget, SearchStopped};
 
 use super::edit;
-use super::effort::Effort;
-use super::refusal::{INVALID, NO_RULE, Refusal};
+use super::effort::WorkBudget;
+use super::refusal::{INVALID, NO_RULE, ProxyRefusal};
 use super::rule::ActiveRule;
-use super::table::{HostRules, MatchedRule, Table, Unfinished, select};
-use crate::config::{INGRESS, ListenerAddress, Match};
+use super::table::{HostRules, MatchedRule, RoutingTable, SearchExhausted, select};
+use crate::config::{INGRESS, ListenerAddress, RouteMatch};
 
 /// The rule of a request.
-pub struct Routed {
+pub struct SelectedRule {
     pub rule: Arc<ActiveRule>,
     index: usize,
     /// The path that the pattern has matched, and the groups in it that templates use.
@@ -23,36 +23,36 @@ pub struct Routed {
 
 /// Which readings of a path select a rule.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Readings {
+pub enum PathReadings {
     Literal,
     All,
 }
 
-impl Routed {
+impl SelectedRule {
     pub async fn find(
-        (table, effort): (&Arc<Table>, &Effort<'_>),
+        (table, effort): (&Arc<RoutingTable>, &WorkBudget<'_>),
         (address, host): (&ListenerAddress, &str),
         head: &Parts,
-        readings: Readings,
-    ) -> Result<Self, Refusal> {
-        let readings = if address.0 == INGRESS { readings } else { Readings::Literal };
+        readings: PathReadings,
+    ) -> Result<Self, ProxyRefusal> {
+        let readings = if address.0 == INGRESS { readings } else { PathReadings::Literal };
         let namespace = match effort
             .inline(|budget| table.with_hosts(address, host, |hosts| route(hosts, head, readings, budget)))
         {
             Ok(routed) => return routed,
-            Err(Unfinished(namespace)) => namespace,
+            Err(SearchExhausted(namespace)) => namespace,
         };
         let (table, address, host, head) = (table.clone(), address.clone(), host.to_owned(), head.clone());
         let searching = effort.pooled(&namespace, move |budget| {
             // The table stays unlocked meanwhile: a waiting change would make all requests wait.
             let kept: Vec<_> =
                 table.with_hosts(&address, &host, |hosts| hosts.iter().copied().cloned().collect());
-            route(&Vec::from_iter(&kept), &head, readings, budget).map_err(|_| Stopped::Exceeded)
+            route(&Vec::from_iter(&kept), &head, readings, budget).map_err(|_| SearchStopped::Exceeded)
         });
         Box::pin(searching).await?
     }
 
-    pub fn matched(&self) -> &Match {
+    pub fn matched(&self) -> &RouteMatch {
         &self.rule.config.matches[self.index]
     }
 
@@ -70,14 +70,14 @@ impl Routed {
 fn route(
     hosts: &[&Arc<HostRules>],
     head: &Parts,
-    readings: Readings,
+    readings: PathReadings,
     budget: &mut MatchBudget<'_>,
-) -> Result<Result<Routed, Refusal>, Unfinished> {
+) -> Result<Result<SelectedRule, ProxyRefusal>, SearchExhausted> {
     let path = edit::merged(head.uri.path());
     let mut find = |path: &str| select(hosts, path, head, budget);
     let chosen = match (find(&path)?, readings) {
-        (chosen, Readings::Literal) => chosen.ok_or(NO_RULE),
-        (chosen, Readings::All) => strictest(chosen, &path, find)?,
+        (chosen, PathReadings::Literal) => chosen.ok_or(NO_RULE),
+        (chosen, PathReadings::All) => strictest(chosen, &path, find)?,
     };
     let (rule, index) = match chosen {
         Ok(chosen) => chosen,
@@ -85,7 +85,7 @@ fn route(
     };
     let mut groups = None;
     if let Some((pattern, last)) = rule.pattern_of(&rule.config.matches[index]).zip(rule.last_group) {
-        let found = pattern.groups(&path, budget).map_err(|_| Unfinished::of(&rule))?;
+        let found = pattern.groups(&path, budget).map_err(|_| SearchExhausted::of(&rule))?;
         let range = |part: &str| {
             let start = part.as_ptr().addr() - path.as_ptr().addr();
             start..start + part.len()
@@ -94,15 +94,15 @@ fn route(
             (path.to_string(), (0..=last).map(|number| found.get(number).map_or(0..0, range)).collect())
         });
     }
-    Ok(Ok(Routed { rule, index, groups }))
+    Ok(Ok(SelectedRule { rule, index, groups }))
 }
 
 /// Backends read some paths in several ways. If one reading leads to a rule with restrictions, that rule applies.
 fn strictest(
     mut chosen: Option<MatchedRule>,
     path: &str,
-    mut find: impl FnMut(&str) -> Result<Option<MatchedRule>, Unfinished>,
-) -> Result<Result<MatchedRule, Refusal>, Unfinished> {
+    mut find: impl FnMut(&str) -> Result<Option<MatchedRule>, SearchExhausted>,
+) -> Result<Result<MatchedRule, ProxyRefusal>, SearchExhausted> {
     let mut readings = edit::other_readings(path);
     // A pattern ignores case, and must not take `/ADMIN` from a protected `/admin`.
     let ignores_case =

@@ -6,17 +6,20 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use http::HeaderMap;
 use http::request::Parts;
-use values::patterns::{self, MatchBudget, Pattern, Stopped};
+use values::patterns::{self, MatchBudget, Pattern, SearchStopped};
 use values::percent;
 
-use super::backend_tls::Connector;
-use super::basic_auth::Logins;
+use super::backend_tls::BackendConnector;
+use super::basic_auth::LoginCache;
 use super::client_tls::ClientVerifier;
 use super::edit;
-use super::effort::Effort;
-use super::limits::Limiter;
-use super::refusal::{CLOSED, Refusal};
-use crate::config::{Backend, BackendTls, Fraction, Match, Pair, PathKind, Policy, Route, Rule};
+use super::effort::WorkBudget;
+use super::limits::ClientLimiter;
+use super::refusal::{CLOSED, ProxyRefusal};
+use crate::config::{
+    BackendConfig, BackendTls, Fraction, IngressPolicy, PathKind, RouteConfig, RouteMatch, RouteRule,
+    ValueMatch,
+};
 use crate::template;
 
 /// The steps of a budget for looking at one match or one of its conditions, and the bytes that are compared in a step.
@@ -25,22 +28,22 @@ const STEP_BYTES: usize = 4;
 
 pub struct ActiveRule {
     /// Its backends and mirrors are moved to the fields below.
-    pub config: Rule,
+    pub config: RouteRule,
     pub policy: Arc<ActivePolicy>,
     pub verifier: Option<Arc<ClientVerifier>>,
     pub backends: Vec<ActiveBackend>,
     pub canary: Option<Box<ActiveBackend>>,
-    pub mirrors: Vec<(Arc<ActiveBackend>, Fraction, Sequence)>,
+    pub mirrors: Vec<(Arc<ActiveBackend>, Fraction, TrafficSplitSequence)>,
     /// The highest group of its pattern that a template uses. A rewrite needs at least the whole match.
     pub last_group: Option<usize>,
     /// By their sources.
     patterns: HashMap<String, Arc<Pattern>>,
-    sequence: Sequence,
+    sequence: TrafficSplitSequence,
 }
 
 #[derive(Default)]
 pub struct ActivePolicy {
-    pub config: Policy,
+    pub config: IngressPolicy,
     /// Empty for a rule that is exempt from the policy of its object.
     pub namespace: String,
     /// Unique in this process.
@@ -53,19 +56,19 @@ pub struct ActivePolicy {
 #[derive(Default)]
 pub struct Tenant {
     pub name: Arc<str>,
-    pub limiter: Limiter,
-    pub logins: Logins,
+    pub limiter: ClientLimiter,
+    pub logins: LoginCache,
 }
 
 #[derive(Default)]
 pub struct ActiveBackend {
-    pub config: Backend,
-    pub tls: Option<Arc<Connector>>,
+    pub config: BackendConfig,
+    pub tls: Option<Arc<BackendConnector>>,
 }
 
 /// Numbers for shares of requests. Steps of the golden ratio spread them evenly, also over short times.
 #[derive(Default)]
-pub struct Sequence(AtomicU64);
+pub struct TrafficSplitSequence(AtomicU64);
 
 /// Builds the rules of one configuration. The leader has checked it, but may have another version: what fails here is closed.
 pub struct RuleBuilder {
@@ -76,9 +79,9 @@ pub struct RuleBuilder {
 }
 
 #[derive(Default)]
-struct Connectors(HashMap<BackendTls, Option<Arc<Connector>>>);
+struct Connectors(HashMap<BackendTls, Option<Arc<BackendConnector>>>);
 
-impl Sequence {
+impl TrafficSplitSequence {
     pub fn next_below(&self, total: u64) -> u64 {
         ((u128::from(self.0.fetch_add(1, Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15)) * u128::from(total))
             >> 64) as u64
@@ -95,7 +98,7 @@ impl ActiveRule {
         self.config.is_closed || self.verifier.is_some() || self.policy.config.access.restricts()
     }
 
-    pub fn pattern_of(&self, wanted: &Match) -> Option<&Pattern> {
+    pub fn pattern_of(&self, wanted: &RouteMatch) -> Option<&Pattern> {
         self.patterns.get(&wanted.pattern.as_ref()?.0).map(Arc::as_ref)
     }
 
@@ -105,7 +108,7 @@ impl ActiveRule {
         path: &str,
         request: &Parts,
         budget: &mut MatchBudget<'_>,
-    ) -> Result<bool, Stopped> {
+    ) -> Result<bool, SearchStopped> {
         let wanted = &self.config.matches[index];
         let source = wanted.pattern.as_ref().map_or(&wanted.path, |(source, _)| source);
         spend(budget, source.len())?;
@@ -139,7 +142,12 @@ impl ActiveRule {
         Ok(true)
     }
 
-    fn fits(&self, pair: &Pair, value: Option<&[u8]>, budget: &mut MatchBudget<'_>) -> Result<bool, Stopped> {
+    fn fits(
+        &self,
+        pair: &ValueMatch,
+        value: Option<&[u8]>,
+        budget: &mut MatchBudget<'_>,
+    ) -> Result<bool, SearchStopped> {
         spend(budget, pair.name.len() + pair.value.len())?;
         let Some(value) = value else { return Ok(false) };
         if !pair.is_pattern {
@@ -154,8 +162,8 @@ impl ActiveRule {
     pub async fn choose(
         &self,
         headers: &HeaderMap,
-        effort: &Effort<'_>,
-    ) -> Result<Option<&ActiveBackend>, Refusal> {
+        effort: &WorkBudget<'_>,
+    ) -> Result<Option<&ActiveBackend>, ProxyRefusal> {
         Ok(if self.is_for_canary(headers, effort).await? { self.canary.as_deref() } else { self.by_weight() })
     }
 
@@ -173,7 +181,11 @@ impl ActiveRule {
         })
     }
 
-    async fn is_for_canary(&self, headers: &HeaderMap, effort: &Effort<'_>) -> Result<bool, Refusal> {
+    async fn is_for_canary(
+        &self,
+        headers: &HeaderMap,
+        effort: &WorkBudget<'_>,
+    ) -> Result<bool, ProxyRefusal> {
         let Some(canary) = &self.config.canary else { return Ok(false) };
         let choice = |value: &[u8]| matches!(value, b"always" | b"never").then_some(value == b"always");
         let header = canary.header.as_ref().and_then(|name| headers.get(name));
@@ -193,12 +205,12 @@ impl ActiveRule {
 }
 
 /// Counts the comparison or the lookup of some bytes.
-pub fn spend(budget: &mut MatchBudget<'_>, bytes: usize) -> Result<(), Stopped> {
+pub fn spend(budget: &mut MatchBudget<'_>, bytes: usize) -> Result<(), SearchStopped> {
     budget.spend(LOOK_STEPS + (bytes / STEP_BYTES) as u64)
 }
 
 impl RuleBuilder {
-    pub fn new(config: Policy, tenant: Arc<Tenant>) -> Self {
+    pub fn new(config: IngressPolicy, tenant: Arc<Tenant>) -> Self {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let (number, namespace) = (COUNT.fetch_add(1, Relaxed), tenant.name.to_string());
         let mut connectors = Connectors::default();
@@ -212,23 +224,25 @@ impl RuleBuilder {
     }
 
     /// Takes the rules out of a route.
-    pub fn rules(&mut self, route: &mut Route) -> Vec<Arc<ActiveRule>> {
+    pub fn rules(&mut self, route: &mut RouteConfig) -> Vec<Arc<ActiveRule>> {
         let verifier =
             route.client_auth.as_ref().and_then(|auth| usable(ClientVerifier::new(auth))).map(Arc::new);
         let is_unverified = route.client_auth.is_some() && verifier.is_none();
-        let rules =
-            route.rules.drain(..).map(|rule| Rule { is_closed: rule.is_closed || is_unverified, ..rule });
+        let rules = route
+            .rules
+            .drain(..)
+            .map(|rule| RouteRule { is_closed: rule.is_closed || is_unverified, ..rule });
         rules.map(|rule| Arc::new(self.rule(rule, verifier.clone()))).collect()
     }
 
-    fn rule(&mut self, mut config: Rule, verifier: Option<Arc<ClientVerifier>>) -> ActiveRule {
+    fn rule(&mut self, mut config: RouteRule, verifier: Option<Arc<ClientVerifier>>) -> ActiveRule {
         for wanted in &mut config.matches {
             wanted.path = edit::merged(&wanted.path).into_owned();
         }
         let sources = config
             .matches
             .iter()
-            .flat_map(Match::patterns)
+            .flat_map(RouteMatch::patterns)
             .chain(config.canary.iter().flat_map(|canary| &canary.header_pattern));
         let mut compiled = |source: &String| {
             self.patterns.entry(source.clone()).or_insert_with(|| usable(patterns::compile(source))).clone()
@@ -240,7 +254,9 @@ impl RuleBuilder {
         config.is_closed |= patterns.is_none();
         let (backends, connectors) =
             (config.withheld.take().unwrap_or(std::mem::take(&mut config.backends)), &mut self.connectors);
-        let mirror = |(backend, share)| (Arc::new(connectors.backend(backend)), share, Sequence::default());
+        let mirror = |(backend, share)| {
+            (Arc::new(connectors.backend(backend)), share, TrafficSplitSequence::default())
+        };
         let mirrors = config.mirrors.drain(..).map(mirror).collect();
         ActiveRule {
             policy: if config.is_exempt { Arc::new(exempt()) } else { self.policy.clone() },
@@ -253,13 +269,13 @@ impl RuleBuilder {
             mirrors,
             last_group,
             patterns: patterns.unwrap_or_default(),
-            sequence: Sequence::default(),
+            sequence: TrafficSplitSequence::default(),
             config,
         }
     }
 }
 
-fn last_group(rule: &Rule, policy: &Policy, verifier: Option<&ClientVerifier>) -> Option<usize> {
+fn last_group(rule: &RouteRule, policy: &IngressPolicy, verifier: Option<&ClientVerifier>) -> Option<usize> {
     rule.matches.iter().find(|wanted| wanted.pattern.is_some())?;
     let (auth, page) =
         (policy.access.external.as_ref(), verifier.and_then(|found| found.config.error_page.as_ref()));
@@ -274,15 +290,21 @@ fn last_group(rule: &Rule, policy: &Policy, verifier: Option<&ClientVerifier>) -
 }
 
 impl Connectors {
-    fn backend(&mut self, mut config: Backend) -> ActiveBackend {
+    fn backend(&mut self, mut config: BackendConfig) -> ActiveBackend {
         let Some(mut tls) = config.tls.take() else { return ActiveBackend { config, tls: None } };
         if let Some((host, _)) = config.external.as_ref().filter(|_| tls.name.is_empty()) {
             tls.name.clone_from(host);
         }
-        match self.0.entry(*tls).or_insert_with_key(|tls| usable(Connector::new(tls)).map(Arc::new)).clone() {
-            None => {
-                ActiveBackend { config: Backend { weight: config.weight, ..Backend::default() }, tls: None }
-            }
+        match self
+            .0
+            .entry(*tls)
+            .or_insert_with_key(|tls| usable(BackendConnector::new(tls)).map(Arc::new))
+            .clone()
+        {
+            None => ActiveBackend {
+                config: BackendConfig { weight: config.weight, ..BackendConfig::default() },
+                tls: None,
+            },
             tls => ActiveBackend { config, tls },
         }
     }

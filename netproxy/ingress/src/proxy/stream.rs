@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::memory::Meter;
+use super::memory::BufferMeter;
 
 /// A connection without a byte in either direction is closed after this time, or twice this time at the latest.
 const SILENCE_SECONDS: u32 = 600;
@@ -21,11 +21,11 @@ const HALF_CLOSED_MAX: Duration = Duration::from_secs(5);
 /// or head is discarded, until it pauses or for the second time at most.
 const DISCARDING_MAX: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(30)];
 
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for T {}
 
 /// A stream that begins with bytes that were read before.
-pub struct Replayed<S> {
+pub struct ReplayedStream<S> {
     ahead: Bytes,
     stream: S,
 }
@@ -37,16 +37,16 @@ pub struct StreamState {
     /// Whether a request of HTTP/1 has a body that was not read to its end.
     pub may_have_unread: AtomicBool,
     pub is_http2: AtomicBool,
-    pub meter: Meter,
+    pub meter: BufferMeter,
     /// Applies if it is above the usual limit.
     pub silence_seconds: AtomicU32,
 }
 
 /// Marks a response of HTTP/1 as incomplete until it is dropped.
-pub struct Answering(Arc<StreamState>);
+pub struct ResponseGuard(Arc<StreamState>);
 
 pub struct ClientStream {
-    stream: Box<dyn Stream>,
+    stream: Box<dyn ByteStream>,
     state: Arc<StreamState>,
     check: Pin<Box<Sleep>>,
     has_moved: bool,
@@ -56,21 +56,21 @@ pub struct ClientStream {
 }
 
 impl StreamState {
-    pub fn answering(self: &Arc<Self>, has_body: bool) -> Answering {
+    pub fn answering(self: &Arc<Self>, has_body: bool) -> ResponseGuard {
         self.is_answering.store(true, Relaxed);
         self.may_have_unread.store(has_body, Relaxed);
-        Answering(self.clone())
+        ResponseGuard(self.clone())
     }
 }
 
-impl Drop for Answering {
+impl Drop for ResponseGuard {
     fn drop(&mut self) {
         self.0.is_answering.store(false, Relaxed);
     }
 }
 
 impl ClientStream {
-    pub fn new(stream: Box<dyn Stream>, state: Arc<StreamState>) -> Self {
+    pub fn new(stream: Box<dyn ByteStream>, state: Arc<StreamState>) -> Self {
         let check = Box::pin(sleep(Duration::from_secs(SILENCE_SECONDS.into())));
         Self {
             stream,
@@ -180,13 +180,13 @@ impl AsyncWrite for ClientStream {
     }
 }
 
-impl<S> Replayed<S> {
+impl<S> ReplayedStream<S> {
     pub fn new(ahead: Bytes, stream: S) -> Self {
         Self { ahead, stream }
     }
 }
 
-impl<S: Stream> AsyncRead for Replayed<S> {
+impl<S: ByteStream> AsyncRead for ReplayedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -201,7 +201,7 @@ impl<S: Stream> AsyncRead for Replayed<S> {
     }
 }
 
-impl<S: Stream> AsyncWrite for Replayed<S> {
+impl<S: ByteStream> AsyncWrite for ReplayedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

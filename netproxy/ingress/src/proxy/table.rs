@@ -15,7 +15,7 @@ use values::patterns::MatchBudget;
 use super::client_tls::ClientVerifier;
 use super::rule::{ActiveRule, RuleBuilder, Tenant};
 use crate::certificates;
-use crate::config::{CompiledConfig, INGRESS, ListenerAddress, ListenerSettings, MATCHES_MAX, Route};
+use crate::config::{CompiledConfig, INGRESS, ListenerAddress, ListenerSettings, MATCHES_MAX, RouteConfig};
 pub use host::HostRules;
 
 /// The positions in [`AddressTable::rules`].
@@ -28,16 +28,16 @@ const UNLOCKED_FOR: Duration = Duration::from_millis(1);
 const QUICK_KEY_BYTES_MAX: usize = 450;
 
 #[derive(Default)]
-pub struct Table {
-    tables: RwLock<Tables>,
+pub struct RoutingTable {
+    tables: RwLock<AddressTables>,
     tenants: Mutex<HashMap<String, Weak<Tenant>>>,
 }
 
-type Tables = HashMap<ListenerAddress, AddressTable>;
+type AddressTables = HashMap<ListenerAddress, AddressTable>;
 
 /// A search has used up its budget at a rule of this namespace.
 #[derive(Debug)]
-pub struct Unfinished(pub Arc<str>);
+pub struct SearchExhausted(pub Arc<str>);
 
 /// The keys are hosts. That of a wildcard is its domain with the dot, so that a lookup builds no string.
 #[derive(Default)]
@@ -45,29 +45,29 @@ struct AddressTable {
     /// Whether each listener has TLS.
     listeners: HashMap<String, bool>,
     /// By the hosts that objects list for them.
-    certificates: Certificates,
+    certificates: CertificatesByHost,
     /// Those without listed hosts, by the names that they contain.
-    named: Certificates,
+    named: CertificatesByHost,
     settings: Arc<ListenerSettings>,
     /// For requests and for TLS connections. By listener, then by the host of the route. A long search keeps a clone.
     rules: [HashMap<String, HashMap<String, Arc<HostRules>>>; 2],
 }
 
 /// The oldest configuration comes first.
-type Certificates = HashMap<String, Vec<Entry<Arc<CertifiedKey>>>>;
+type CertificatesByHost = HashMap<String, Vec<OwnedEntry<Arc<CertifiedKey>>>>;
 
 /// A rule and the index of one of its matches.
 pub type MatchedRule = (Arc<ActiveRule>, usize);
 
 #[derive(Clone)]
-struct Entry<T> {
-    owner: Arc<Owner>,
+struct OwnedEntry<T> {
+    owner: Arc<ConfigOwner>,
     value: T,
 }
 
 /// The configuration of an entry. The oldest is the lowest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct Owner {
+pub struct ConfigOwner {
     age: String,
     name: String,
     namespace: String,
@@ -77,13 +77,13 @@ pub struct Owner {
 /// The address, the listener and the host of a route.
 type RouteKey<'a> = (&'a ListenerAddress, &'a str, &'a str);
 
-impl Unfinished {
+impl SearchExhausted {
     pub fn of(rule: &ActiveRule) -> Self {
         Self(rule.policy.tenant.name.clone())
     }
 }
 
-impl Owner {
+impl ConfigOwner {
     fn of(name: &str, config: &CompiledConfig) -> Self {
         let (age, namespace) = (config.age.clone(), config.namespace().to_owned());
         Self { age, name: name.to_owned(), namespace, is_exclusive: config.is_exclusive }
@@ -109,7 +109,7 @@ impl AddressTable {
 
     /// The most specific certificate for a host. Any namespace can put any name into a certificate, so a name counts only for
     /// the namespace that has the host, or while none has it.
-    fn certificate(&self, address: &ListenerAddress, host: &str) -> Option<&Entry<Arc<CertifiedKey>>> {
+    fn certificate(&self, address: &ListenerAddress, host: &str) -> Option<&OwnedEntry<Arc<CertifiedKey>>> {
         let specific = || keys(address, host).filter(|key| !key.is_empty());
         let listed = |key: &str| self.certificates.get(key)?.first();
         let routed = |key: &str| self.rules[REQUESTS].get("")?.get(key)?.holder();
@@ -149,17 +149,17 @@ fn prune<K: Hash + Eq, V>(map: &mut HashMap<K, V>, key: &K, change: impl FnOnce(
     }
 }
 
-fn without<T>(entries: &mut Vec<Entry<T>>, name: &str) -> bool {
+fn without<T>(entries: &mut Vec<OwnedEntry<T>>, name: &str) -> bool {
     entries.retain(|entry| entry.owner.name != name);
     entries.is_empty()
 }
 
-impl Table {
-    fn read(&self) -> RwLockReadGuard<'_, Tables> {
+impl RoutingTable {
+    fn read(&self) -> RwLockReadGuard<'_, AddressTables> {
         self.tables.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Tables> {
+    fn write(&self) -> RwLockWriteGuard<'_, AddressTables> {
         self.tables.write().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -186,7 +186,7 @@ impl Table {
             new.routes.clear();
             new.streams.clear();
         }
-        let (owner, settings) = (Arc::new(Owner::of(name, &new)), Arc::new(new.settings));
+        let (owner, settings) = (Arc::new(ConfigOwner::of(name, &new)), Arc::new(new.settings));
         let mut builder = RuleBuilder::new(new.policy, self.tenant(&owner.namespace));
         let layers = [&mut new.routes, &mut new.streams].map(|routes| matches_by_place(routes, &mut builder));
         let certified: Vec<_> = new
@@ -208,7 +208,7 @@ impl Table {
                     let all = if is_listed { &mut table.certificates } else { &mut table.named };
                     let entries = all.entry(key(host)).or_default();
                     let at = entries.partition_point(|entry| entry.owner <= owner);
-                    entries.insert(at, Entry { owner: owner.clone(), value: value.clone() });
+                    entries.insert(at, OwnedEntry { owner: owner.clone(), value: value.clone() });
                 }
             }
         }
@@ -223,12 +223,12 @@ impl Table {
     /// The hosts that only the old configuration has are removed last, so that no request falls to a wider rule meanwhile.
     fn replace_rules<'a>(
         &'a self,
-        mut tables: RwLockWriteGuard<'a, Tables>,
-        (old, owner): (&CompiledConfig, &Arc<Owner>),
+        mut tables: RwLockWriteGuard<'a, AddressTables>,
+        (old, owner): (&CompiledConfig, &Arc<ConfigOwner>),
         layers: [BTreeMap<RouteKey<'_>, Vec<MatchedRule>>; 2],
         contested: &BTreeSet<&str>,
     ) {
-        let (former, mut entries) = (Owner::of(&owner.name, old), 0);
+        let (former, mut entries) = (ConfigOwner::of(&owner.name, old), 0);
         for (layer, (new, old)) in layers.into_iter().zip([&old.routes, &old.streams]).enumerate() {
             let stale: Vec<_> = places(old).into_iter().filter(|place| !new.contains_key(place)).collect();
             for ((address, listener, host), matches) in
@@ -286,7 +286,7 @@ impl Table {
     /// The namespace of the certificate for a host, if its signatures take milliseconds.
     pub fn owner_of_slow_key(&self, address: &ListenerAddress, host: &str) -> Option<Arc<str>> {
         let tables = self.read();
-        let Entry { owner, value } = tables.get(address)?.certificate(address, host)?;
+        let OwnedEntry { owner, value } = tables.get(address)?.certificate(address, host)?;
         (value.key.public_key()?.len() > QUICK_KEY_BYTES_MAX).then(|| owner.namespace.as_str().into())
     }
 
@@ -332,7 +332,7 @@ pub fn select(
     path: &str,
     request: &Parts,
     budget: &mut MatchBudget<'_>,
-) -> Result<Option<MatchedRule>, Unfinished> {
+) -> Result<Option<MatchedRule>, SearchExhausted> {
     let (mut fallback, mut keeper) = (None, None);
     for rules in hosts {
         keeper = keeper.or(rules.keeper());
@@ -348,7 +348,7 @@ pub fn select(
 
 /// Takes the rules out of routes.
 fn matches_by_place<'a>(
-    routes: &'a mut [Route],
+    routes: &'a mut [RouteConfig],
     builder: &mut RuleBuilder,
 ) -> BTreeMap<RouteKey<'a>, Vec<MatchedRule>> {
     let mut found = BTreeMap::<_, Vec<_>>::new();
@@ -367,13 +367,17 @@ fn matches_by_place<'a>(
 }
 
 /// The addresses, listeners and hosts of routes. Each comes once, because thousands of routes can have the same.
-fn places(routes: &[Route]) -> BTreeSet<RouteKey<'_>> {
+fn places(routes: &[RouteConfig]) -> BTreeSet<RouteKey<'_>> {
     let places = routes.iter().flat_map(|route| &route.places);
     places.map(|(listener, host)| (&listener.address, listener.host.as_str(), host.as_str())).collect()
 }
 
 /// Changes the table of an address, and removes it if it is empty.
-fn change_address(tables: &mut Tables, address: &ListenerAddress, change: impl FnOnce(&mut AddressTable)) {
+fn change_address(
+    tables: &mut AddressTables,
+    address: &ListenerAddress,
+    change: impl FnOnce(&mut AddressTable),
+) {
     prune(tables, address, |table| {
         change(table);
         table.listeners.is_empty()
@@ -384,7 +388,7 @@ fn change_address(tables: &mut Tables, address: &ListenerAddress, change: impl F
 }
 
 /// Removes the listeners and the certificates of a configuration.
-fn remove_listeners(tables: &mut Tables, name: &str, old: &CompiledConfig) {
+fn remove_listeners(tables: &mut AddressTables, name: &str, old: &CompiledConfig) {
     for listener in &old.listeners {
         change_address(tables, &listener.address, |table| table.listeners.clear());
     }

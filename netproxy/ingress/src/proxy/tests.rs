@@ -76,7 +76,8 @@ async fn start() -> SocketAddr {
             json!({"rewrite": {"path": {"replacePrefixMatch": "/"}}, "request_headers": {"set": [{"name": "A", "value": "b"}]}}),
         ),
     ];
-    let (proxy, listener) = (Arc::new(Proxy::new(Arc::default(), false)), json!({"door": ["gateway", 80]}));
+    let (proxy, listener) =
+        (Arc::new(IngressProxy::new(Arc::default(), false)), json!({"door": ["gateway", 80]}));
     let config =
         json!({"listeners": [listener], "routes": [{"places": [[listener, "*.example"]], "rules": rules}]});
     proxy.table.replace("part", &CompiledConfig::default(), json_tree::from_value(config).expect("a part"));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::pool::{self, Pool};
+use super::pool::{self, BackendConnectionPool};
 
 /// The proxy takes half of the cores, and leaves the rest to the pods. Each thread has its own unused connections.
 const THREADS_MAX: usize = 16;
@@ -15,17 +15,17 @@ const THREADS_MAX: usize = 16;
 const KEPT_MAX: usize = 1024;
 
 /// The threads end with their connections when this is dropped.
-pub struct Workers {
-    all: Vec<Arc<Worker>>,
+pub struct ProxyWorkers {
+    all: Vec<Arc<ProxyWorker>>,
     _running: DropGuard,
 }
 
-pub struct Worker {
+pub struct ProxyWorker {
     pub runtime: Handle,
-    pub pool: Pool,
+    pub pool: BackendConnectionPool,
 }
 
-impl Workers {
+impl ProxyWorkers {
     pub async fn start() -> io::Result<Self> {
         let (ended, cores) =
             (CancellationToken::new(), std::thread::available_parallelism().map_or(1, usize::from));
@@ -33,7 +33,8 @@ impl Workers {
         let threads = cores.div_ceil(2).min(THREADS_MAX);
         let kept_max = listener::share_of_files(KEPT_MAX, 8 * threads);
         for _ in 0..threads {
-            let (pool, (started, handle)) = (Pool::new(kept_max), tokio::sync::oneshot::channel());
+            let (pool, (started, handle)) =
+                (BackendConnectionPool::new(kept_max), tokio::sync::oneshot::channel());
             let sweeping = ended.clone().run_until_cancelled_owned(sweep(pool.clone()));
             std::thread::Builder::new().name("ingress".to_owned()).spawn(move || {
                 match Builder::new_current_thread().enable_all().build() {
@@ -44,18 +45,20 @@ impl Workers {
                     Err(error) => drop(started.send(Err(error))),
                 }
             })?;
-            workers.all.push(Arc::new(Worker { runtime: handle.await.map_err(io::Error::other)??, pool }));
+            workers
+                .all
+                .push(Arc::new(ProxyWorker { runtime: handle.await.map_err(io::Error::other)??, pool }));
         }
         Ok(workers)
     }
 
     /// The thread with the fewest connections. Each of them holds its worker.
-    pub fn least_busy(&self) -> Arc<Worker> {
+    pub fn least_busy(&self) -> Arc<ProxyWorker> {
         self.all.iter().min_by_key(|worker| Arc::strong_count(worker)).expect("there is a core").clone()
     }
 }
 
-async fn sweep(pool: Pool) {
+async fn sweep(pool: BackendConnectionPool) {
     loop {
         tokio::time::sleep(pool::SWEEP).await;
         pool.close_idle();

@@ -2,11 +2,12 @@
 //! cannot handle alone.
 
 use crate::compile::nftables::{
-    MASQUERADE_MARK, Networks, Syntax, TABLE, address_definitions, loopback_guard, prerouting, syntax,
+    ClusterNetworks, FamilySyntax, MASQUERADE_MARK, TABLE, address_definitions, loopback_guard, prerouting,
+    syntax,
 };
 
 /// Returns a script that replaces the whole table by one without Services.
-pub fn base(networks: &Networks) -> String {
+pub fn base(networks: &ClusterNetworks) -> String {
     let syntax = syntax(networks.family);
     let has_node_ports = format!("{} {} daddr != @own-ips", networks.has_node_ports(), syntax.ip);
 
@@ -20,7 +21,7 @@ pub fn base(networks: &Networks) -> String {
     script
 }
 
-fn sets(Syntax { ip, address, .. }: &Syntax, of_foreign_addresses: &str) -> String {
+fn sets(FamilySyntax { ip, address, .. }: &FamilySyntax, of_foreign_addresses: &str) -> String {
     let socket = format!("{address} . inet_proto . inet_service");
     format!(
         "table {ip} {TABLE} {{
@@ -41,7 +42,7 @@ fn sets(Syntax { ip, address, .. }: &Syntax, of_foreign_addresses: &str) -> Stri
 
 /// Chains for foreign addresses and for Services with their own rules. They replace the destination by a backend's address
 /// before IPVS sees the packet.
-fn services(Syntax { ip, .. }: &Syntax, has_node_ports: &str) -> String {
+fn services(FamilySyntax { ip, .. }: &FamilySyntax, has_node_ports: &str) -> String {
     format!(
         "table {ip} {TABLE} {{
   chain mark-for-masquerade {{ meta mark set meta mark or {MASQUERADE_MARK}; }}
@@ -62,7 +63,7 @@ fn services(Syntax { ip, .. }: &Syntax, has_node_ports: &str) -> String {
 /// Chains around IPVS, which handles packets from other hosts at the input hook (priority 98) and packets from this
 /// node at the output hook (priority -99). A packet that IPVS does not handle loses its mark again, because the packet
 /// inside of a tunnel's packet would inherit it.
-fn around_ipvs(Syntax { ip, .. }: &Syntax, pods: &str) -> String {
+fn around_ipvs(FamilySyntax { ip, .. }: &FamilySyntax, pods: &str) -> String {
     let to = format!("{ip} daddr . meta l4proto . th dport");
     format!(
         "table {ip} {TABLE} {{

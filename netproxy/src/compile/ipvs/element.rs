@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use crate::compile::nftables::{Element, ElementChange, Field, LOOPS};
-use crate::model::{Family, Protocol};
+use crate::compile::nftables::{ElementChange, LOOPS, NftElement, NftField};
+use crate::model::{IpFamily, Protocol};
 
 /// A fact about a Service that the nftables rules need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,31 +16,31 @@ pub enum SetElement {
     /// backend would respond to itself directly.
     Loop(IpAddr),
     /// Packets to this address and port keep their source address.
-    KeepSource(Socket),
+    KeepSource(ServiceSocket),
     /// Packets to this address and port are dropped.
-    Silent(Socket),
+    Silent(ServiceSocket),
     /// Packets from other hosts to this address and port are dropped.
-    SilentOutside(Socket),
+    SilentOutside(ServiceSocket),
 }
 
 /// An address, a transport protocol and a port.
-pub type Socket = (IpAddr, Protocol, u16);
+pub type ServiceSocket = (IpAddr, Protocol, u16);
 
 impl SetElement {
     /// Returns the addition or removal of this element.
     pub fn change(self, is_added: bool) -> ElementChange {
-        let of_socket = |set, (address, protocol, port): Socket| {
-            (set, address, vec![Field::Protocol(protocol), Field::Port(port)])
+        let of_socket = |set, (address, protocol, port): ServiceSocket| {
+            (set, address, vec![NftField::Protocol(protocol), NftField::Port(port)])
         };
         let (set, address, mut key) = match self {
             Self::Cluster(address) => ("cluster-ips", address, Vec::new()),
             Self::Service(address) => ("own-ips", address, Vec::new()),
-            Self::Loop(address) => (LOOPS, address, vec![Field::Address(address)]),
+            Self::Loop(address) => (LOOPS, address, vec![NftField::Address(address)]),
             Self::KeepSource(socket) => of_socket("keep-source", socket),
             Self::Silent(socket) => of_socket("silent", socket),
             Self::SilentOutside(socket) => of_socket("silent-outside", socket),
         };
-        key.insert(0, Field::Address(address));
-        ElementChange { family: Family::of(address), is_added, element: Element::of(set, &key) }
+        key.insert(0, NftField::Address(address));
+        ElementChange { family: IpFamily::of(address), is_added, element: NftElement::of(set, &key) }
     }
 }

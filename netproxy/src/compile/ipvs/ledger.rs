@@ -8,39 +8,39 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Objects, Server, ServerKey, SetElement};
+use super::{IpvsObjects, SetElement, VirtualServer, VirtualServerKey};
 use crate::model::{Protocol, ServiceId};
 
 /// One command to the kernel. If commands are executed in order, every packet in between is forwarded, rejected or
 /// dropped as before or as after the whole change, and never reaches a program on the node itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
+pub enum IpvsCommand {
     /// Adds a set element for the nftables rules.
     AddElement(SetElement),
     /// Creates a virtual server without backends.
-    AddServer(ServerKey, Server),
-    /// Changes the affinity of a virtual server. The backends in [`Server`] are ignored.
-    EditServer(ServerKey, Server),
+    AddServer(VirtualServerKey, VirtualServer),
+    /// Changes the affinity of a virtual server. The backends in [`VirtualServer`] are ignored.
+    EditServer(VirtualServerKey, VirtualServer),
     /// Adds a backend that gets new connections.
-    AddBackend(ServerKey, SocketAddr),
+    AddBackend(VirtualServerKey, SocketAddr),
     /// Gives new connections to a backend that was being drained.
-    ReviveBackend(ServerKey, SocketAddr),
+    ReviveBackend(VirtualServerKey, SocketAddr),
     /// Lets a backend keep its connections but gives it no new ones.
-    DrainBackend(ServerKey, SocketAddr),
+    DrainBackend(VirtualServerKey, SocketAddr),
     /// Removes a backend.
-    RemoveBackend(ServerKey, SocketAddr),
+    RemoveBackend(VirtualServerKey, SocketAddr),
     /// Assigns an address to the dummy device, so that the node accepts packets to it.
     AddAddress(IpAddr),
     /// Removes an address from the dummy device.
     RemoveAddress(IpAddr),
     /// Removes a virtual server with its backends.
-    RemoveServer(ServerKey),
+    RemoveServer(VirtualServerKey),
     /// Removes a set element.
     RemoveElement(SetElement),
 }
 
-impl Command {
-    /// Returns the element that this command adds, if it is [`Command::AddElement`].
+impl IpvsCommand {
+    /// Returns the element that this command adds, if it is [`IpvsCommand::AddElement`].
     pub fn added_element(&self) -> Option<SetElement> {
         match self {
             Self::AddElement(element) => Some(*element),
@@ -53,31 +53,31 @@ impl Command {
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct InstalledObjects {
     /// The virtual servers, each with its active backends and with those that are being drained.
-    pub servers: BTreeMap<ServerKey, (Server, BTreeSet<SocketAddr>)>,
+    pub servers: BTreeMap<VirtualServerKey, (VirtualServer, BTreeSet<SocketAddr>)>,
     /// The addresses of the dummy device.
     pub addresses: BTreeSet<IpAddr>,
 }
 
 /// The objects that the kernel has for all Services.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct IpvsLedger {
     addresses: BTreeMap<IpAddr, usize>,
     elements: BTreeMap<SetElement, usize>,
-    owners: BTreeMap<ServerKey, ServiceId>,
-    draining: BTreeMap<ServerKey, BTreeSet<SocketAddr>>,
+    owners: BTreeMap<VirtualServerKey, ServiceId>,
+    draining: BTreeMap<VirtualServerKey, BTreeSet<SocketAddr>>,
 }
 
-impl Ledger {
+impl IpvsLedger {
     /// Returns the ledger for the given Services, and the commands that turn the objects of an earlier run into theirs.
     /// Objects in both sets are not touched, so that a restart of the proxy interrupts no connection. The nftables sets
     /// are expected to be empty.
-    pub fn new(found: InstalledObjects, wanted: &[(ServiceId, Objects)]) -> (Self, Vec<Command>) {
+    pub fn new(found: InstalledObjects, wanted: &[(ServiceId, IpvsObjects)]) -> (Self, Vec<IpvsCommand>) {
         let mut ledger = Self::default();
-        let mut whole = Objects::default();
+        let mut whole = IpvsObjects::default();
         for (service, objects) in wanted {
             ledger.count(service, objects, &mut whole);
         }
-        let mut existing = Objects { addresses: found.addresses, ..Objects::default() };
+        let mut existing = IpvsObjects { addresses: found.addresses, ..IpvsObjects::default() };
         for (key, (server, mut draining)) in found.servers {
             draining.retain(|backend| !server.backends.contains(backend));
             if whole.servers.contains_key(&key) && !draining.is_empty() {
@@ -93,7 +93,7 @@ impl Ledger {
     }
 
     /// Counts the objects of one Service and adds them to `whole`.
-    fn count(&mut self, service: &ServiceId, objects: &Objects, whole: &mut Objects) {
+    fn count(&mut self, service: &ServiceId, objects: &IpvsObjects, whole: &mut IpvsObjects) {
         for (key, server) in &objects.servers {
             if !self.owners.contains_key(key) {
                 self.owners.insert(*key, service.clone());
@@ -111,9 +111,9 @@ impl Ledger {
     }
 
     /// Records that a Service needs the objects `new` instead of `old`, and returns the commands for that.
-    pub fn change(&mut self, service: &ServiceId, old: &Objects, new: &Objects) -> Vec<Command> {
-        let mut from = Objects::default();
-        let mut to = Objects::default();
+    pub fn change(&mut self, service: &ServiceId, old: &IpvsObjects, new: &IpvsObjects) -> Vec<IpvsCommand> {
+        let mut from = IpvsObjects::default();
+        let mut to = IpvsObjects::default();
         // Of several Services that want the same address and port, the first one owns the virtual server. Another one
         // gets it at its own next change after the owner has released it.
         for (key, server) in old.servers.iter().filter(|(key, _)| self.owners.get(key) == Some(service)) {
@@ -132,63 +132,69 @@ impl Ledger {
     }
 
     /// The backends that are being drained. The caller has to check regularly whether their connections have ended.
-    pub fn draining(&self) -> &BTreeMap<ServerKey, BTreeSet<SocketAddr>> {
+    pub fn draining(&self) -> &BTreeMap<VirtualServerKey, BTreeSet<SocketAddr>> {
         &self.draining
     }
 
     /// Returns the commands that remove those drained backends of a virtual server that have no connections any more.
-    pub fn drained(&mut self, key: ServerKey, backends: &BTreeSet<SocketAddr>) -> Vec<Command> {
+    pub fn drained(&mut self, key: VirtualServerKey, backends: &BTreeSet<SocketAddr>) -> Vec<IpvsCommand> {
         let Some(draining) = self.draining.get_mut(&key) else { return Vec::new() };
         let ended: Vec<SocketAddr> = draining.intersection(backends).copied().collect();
         draining.retain(|backend| !backends.contains(backend));
         if draining.is_empty() {
             self.draining.remove(&key);
         }
-        ended.into_iter().map(|backend| Command::RemoveBackend(key, backend)).collect()
+        ended.into_iter().map(|backend| IpvsCommand::RemoveBackend(key, backend)).collect()
     }
 
-    fn commands(&mut self, from: &Objects, to: &Objects) -> Vec<Command> {
+    fn commands(&mut self, from: &IpvsObjects, to: &IpvsObjects) -> Vec<IpvsCommand> {
         let mut commands = Vec::new();
-        commands.extend(to.elements.difference(&from.elements).copied().map(Command::AddElement));
+        commands.extend(to.elements.difference(&from.elements).copied().map(IpvsCommand::AddElement));
         for (key, server) in &to.servers {
             match from.servers.get(key) {
-                None => commands.push(Command::AddServer(*key, server.clone())),
+                None => commands.push(IpvsCommand::AddServer(*key, server.clone())),
                 Some(old) if old.affinity != server.affinity => {
-                    commands.push(Command::EditServer(*key, server.clone()));
+                    commands.push(IpvsCommand::EditServer(*key, server.clone()));
                 }
                 Some(_) => {}
             }
-            let no_server = Server::default();
+            let no_server = VirtualServer::default();
             self.backends(&mut commands, *key, from.servers.get(key).unwrap_or(&no_server), server);
         }
-        commands.extend(to.addresses.difference(&from.addresses).copied().map(Command::AddAddress));
-        commands.extend(from.addresses.difference(&to.addresses).copied().map(Command::RemoveAddress));
+        commands.extend(to.addresses.difference(&from.addresses).copied().map(IpvsCommand::AddAddress));
+        commands.extend(from.addresses.difference(&to.addresses).copied().map(IpvsCommand::RemoveAddress));
         for key in from.servers.keys().filter(|key| !to.servers.contains_key(key)) {
             assert!(!self.owners.contains_key(key), "a virtual server is removed only if no Service owns it");
             self.draining.remove(key);
-            commands.push(Command::RemoveServer(*key));
+            commands.push(IpvsCommand::RemoveServer(*key));
         }
-        commands.extend(from.elements.difference(&to.elements).copied().map(Command::RemoveElement));
+        commands.extend(from.elements.difference(&to.elements).copied().map(IpvsCommand::RemoveElement));
         commands
     }
 
-    fn backends(&mut self, commands: &mut Vec<Command>, key: ServerKey, old: &Server, new: &Server) {
+    fn backends(
+        &mut self,
+        commands: &mut Vec<IpvsCommand>,
+        key: VirtualServerKey,
+        old: &VirtualServer,
+        new: &VirtualServer,
+    ) {
         assert!(self.owners.contains_key(&key), "a virtual server that has backends is owned by a Service");
         let draining = self.draining.entry(key).or_default();
         for backend in new.backends.difference(&old.backends) {
             commands.push(if draining.remove(backend) {
-                Command::ReviveBackend(key, *backend)
+                IpvsCommand::ReviveBackend(key, *backend)
             } else {
-                Command::AddBackend(key, *backend)
+                IpvsCommand::AddBackend(key, *backend)
             });
         }
         for backend in old.backends.difference(&new.backends) {
             // Only TCP connections have an end to wait for. The next datagram of a UDP flow must go to another backend.
             commands.push(if key.protocol == Protocol::Tcp {
                 draining.insert(*backend);
-                Command::DrainBackend(key, *backend)
+                IpvsCommand::DrainBackend(key, *backend)
             } else {
-                Command::RemoveBackend(key, *backend)
+                IpvsCommand::RemoveBackend(key, *backend)
             });
         }
         assert!(

@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::SetElement;
-use crate::model::{Backends, Family, Frontend, Protocol};
+use crate::model::{Frontend, FrontendBackends, IpFamily, Protocol};
 
 /// Identifies a virtual server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ServerKey {
+pub struct VirtualServerKey {
     /// The transport protocol.
     pub protocol: Protocol,
     /// The address and port that clients send to.
@@ -18,7 +18,7 @@ pub struct ServerKey {
 
 /// The configuration of a virtual server.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Server {
+pub struct VirtualServer {
     /// How long connections of one client go to the same backend; `None` disables affinity.
     pub affinity: Option<Duration>,
     /// The backends. Without any, IPVS rejects the packets.
@@ -27,9 +27,9 @@ pub struct Server {
 
 /// The objects that a Service needs. If they are equal, the kernel needs no change.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Objects {
+pub struct IpvsObjects {
     /// The virtual servers.
-    pub servers: BTreeMap<ServerKey, Server>,
+    pub servers: BTreeMap<VirtualServerKey, VirtualServer>,
     /// The addresses that Kontiki has allocated for the Service, which have to be assigned to the dummy device.
     pub addresses: BTreeSet<IpAddr>,
     /// The set elements for the nftables rules.
@@ -37,21 +37,21 @@ pub struct Objects {
 }
 
 /// Compiles the frontends of one Service on a node with the addresses `node`.
-pub fn objects(frontends: &[Frontend], node: &BTreeSet<IpAddr>) -> Objects {
-    let mut objects = Objects::default();
+pub fn objects(frontends: &[Frontend], node: &BTreeSet<IpAddr>) -> IpvsObjects {
+    let mut objects = IpvsObjects::default();
     for frontend in frontends {
-        Compiler { frontend, node, objects: &mut objects }.compile();
+        IpvsCompiler { frontend, node, objects: &mut objects }.compile();
     }
     objects
 }
 
-struct Compiler<'a> {
+struct IpvsCompiler<'a> {
     frontend: &'a Frontend,
     node: &'a BTreeSet<IpAddr>,
-    objects: &'a mut Objects,
+    objects: &'a mut IpvsObjects,
 }
 
-impl Compiler<'_> {
+impl IpvsCompiler<'_> {
     fn compile(&mut self) {
         let Frontend { cluster, announced, internal, outside, port, .. } = self.frontend;
         for address in cluster {
@@ -65,12 +65,12 @@ impl Compiler<'_> {
         }
         if let Some(node_port) = port.node_port {
             let family = self.frontend.family;
-            for address in self.node.iter().filter(|address| Family::of(**address) == family) {
+            for address in self.node.iter().filter(|address| IpFamily::of(**address) == family) {
                 self.serve_outside(*address, node_port);
             }
         }
         for backends in [internal, outside] {
-            if let Backends::To(backends) = backends {
+            if let FrontendBackends::To(backends) = backends {
                 let loops = backends.iter().map(|backend| SetElement::Loop(backend.ip()));
                 self.objects.elements.extend(loops);
             }
@@ -99,19 +99,19 @@ impl Compiler<'_> {
         &mut self,
         address: IpAddr,
         port: u16,
-        backends: &Backends,
+        backends: &FrontendBackends,
         silent: fn((IpAddr, Protocol, u16)) -> SetElement,
     ) {
         let protocol = self.frontend.port.protocol;
-        let mut server = Server { affinity: self.frontend.affinity, backends: BTreeSet::new() };
+        let mut server = VirtualServer { affinity: self.frontend.affinity, backends: BTreeSet::new() };
         match backends {
-            Backends::To(to) => server.backends.extend(to),
-            Backends::Reject => {}
-            Backends::Drop => {
+            FrontendBackends::To(to) => server.backends.extend(to),
+            FrontendBackends::Reject => {}
+            FrontendBackends::Drop => {
                 self.objects.elements.insert(silent((address, protocol, port)));
             }
         }
-        let key = ServerKey { protocol, address: SocketAddr::new(address, port) };
+        let key = VirtualServerKey { protocol, address: SocketAddr::new(address, port) };
         self.objects.servers.insert(key, server);
     }
 }

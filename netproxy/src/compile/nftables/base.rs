@@ -3,16 +3,16 @@
 use std::fmt::Write as _;
 
 use super::slots;
-use crate::model::{Family, OpenRanges};
+use crate::model::{IpFamily, OpenRanges};
 
 /// The mark of packets whose source address is rewritten when they leave the node. kube-proxy uses the same bit.
 pub const MASQUERADE_MARK: &str = "0x4000";
 
 /// The addresses inside the cluster, for one address family.
 #[derive(Debug, Clone)]
-pub struct Networks {
+pub struct ClusterNetworks {
     /// The address family.
-    pub family: Family,
+    pub family: IpFamily,
     /// The range of the pods' addresses in CIDR notation.
     pub pods: String,
     /// Whether `nft` can define the maps of `slots`. Without them, every Service gets its own chains.
@@ -30,10 +30,10 @@ pub const POD_SET: &str = "pods";
 /// Services share its elements.
 pub const ANNOUNCED: &str = "announced-ips";
 
-impl Networks {
+impl ClusterNetworks {
     /// The condition that the destination of a packet is an address with node ports.
     pub fn has_node_ports(&self) -> String {
-        let Syntax { ip, loopback, .. } = syntax(self.family);
+        let FamilySyntax { ip, loopback, .. } = syntax(self.family);
         let local = format!("fib daddr type local {ip} daddr != {loopback}");
         match self.node_ports.of(self.family) {
             None => local,
@@ -56,7 +56,7 @@ impl Networks {
         if !self.has_foreign_pods {
             return String::new();
         }
-        let (Syntax { ip, address, .. }, range) = (syntax(self.family), &self.pods);
+        let (FamilySyntax { ip, address, .. }, range) = (syntax(self.family), &self.pods);
         format!(
             "table {ip} {TABLE} {{\n  comment \"Kubernetes services\"\n  set {POD_SET} {{ type {address}; flags interval; elements = {{ {range} }}; }}\n}}\n"
         )
@@ -64,7 +64,7 @@ impl Networks {
 }
 
 /// The nftables keywords for one address family.
-pub struct Syntax {
+pub struct FamilySyntax {
     /// The family of a table.
     pub ip: &'static str,
     /// The type of an address in a set.
@@ -74,10 +74,10 @@ pub struct Syntax {
 }
 
 /// Returns the keywords for `family`.
-pub fn syntax(family: Family) -> Syntax {
+pub fn syntax(family: IpFamily) -> FamilySyntax {
     match family {
-        Family::V4 => Syntax { ip: "ip", address: "ipv4_addr", loopback: "127.0.0.0/8" },
-        Family::V6 => Syntax { ip: "ip6", address: "ipv6_addr", loopback: "::1" },
+        IpFamily::V4 => FamilySyntax { ip: "ip", address: "ipv4_addr", loopback: "127.0.0.0/8" },
+        IpFamily::V6 => FamilySyntax { ip: "ip6", address: "ipv6_addr", loopback: "::1" },
     }
 }
 
@@ -86,7 +86,7 @@ pub const TABLE: &str = "kontiki";
 
 /// A chain that keeps pods and neighbours from the programs that listen on loopback. The CNI plugin for host ports sets
 /// `route_localnet`, with which the kernel accepts such packets.
-pub fn loopback_guard(Syntax { ip, loopback, .. }: &Syntax) -> String {
+pub fn loopback_guard(FamilySyntax { ip, loopback, .. }: &FamilySyntax) -> String {
     format!(
         "table {ip} {TABLE} {{
   chain filter-loopback {{
@@ -100,8 +100,8 @@ pub fn loopback_guard(Syntax { ip, loopback, .. }: &Syntax) -> String {
 
 /// The chain that sends packets from pods and other machines to the chain `services`. A pod of another node is recognized by
 /// arriving at the device that has the destination address.
-pub fn prerouting(networks: &Networks, has_node_ports: &str) -> String {
-    let Syntax { ip, address, .. } = syntax(networks.family);
+pub fn prerouting(networks: &ClusterNetworks, has_node_ports: &str) -> String {
+    let FamilySyntax { ip, address, .. } = syntax(networks.family);
     let pods = networks.pod_match();
 
     format!(
@@ -123,15 +123,15 @@ pub fn prerouting(networks: &Networks, has_node_ports: &str) -> String {
 }
 
 /// The sets and chains for frontends at addresses.
-pub fn address_definitions(networks: &Networks) -> String {
-    let Syntax { ip, address, .. } = syntax(networks.family);
+pub fn address_definitions(networks: &ClusterNetworks) -> String {
+    let FamilySyntax { ip, address, .. } = syntax(networks.family);
     let key = format!("{ip} daddr . meta l4proto . th dport");
 
     definitions(networks, "ips", &key, &format!("{address} . inet_proto . inet_service"))
 }
 
 /// The sets and chains that exist once for addresses and once for node ports.
-fn definitions(networks: &Networks, kind: &str, key: &str, key_type: &str) -> String {
+fn definitions(networks: &ClusterNetworks, kind: &str, key: &str, key_type: &str) -> String {
     let mut text = if networks.has_slots {
         slots::definitions(syntax(networks.family).ip, kind, key)
     } else {
@@ -145,8 +145,8 @@ fn definitions(networks: &Networks, kind: &str, key: &str, key_type: &str) -> St
 }
 
 /// Returns a script that replaces the whole table by one without Services, in one transaction.
-pub fn base(networks: &Networks) -> String {
-    let Syntax { ip, address, .. } = syntax(networks.family);
+pub fn base(networks: &ClusterNetworks) -> String {
+    let FamilySyntax { ip, address, .. } = syntax(networks.family);
     let mut script = format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n");
     script.push_str(&networks.pod_definitions());
     let (to, port) = (format!("{ip} daddr . meta l4proto . th dport"), "meta l4proto . th dport");

@@ -9,7 +9,7 @@ use crate::model::Protocol;
 
 /// One part of a key or of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Field {
+pub enum NftField {
     /// An IP address.
     Address(IpAddr),
     /// A transport protocol.
@@ -22,32 +22,32 @@ pub enum Field {
 
 /// An element of a set or of a map.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Element {
+pub struct NftElement {
     /// The name of the set or map.
     pub set: Cow<'static, str>,
     /// An address, or several fields.
-    pub key: Vec<Field>,
+    pub key: Vec<NftField>,
     /// Empty in a set.
-    pub value: Vec<Field>,
+    pub value: Vec<NftField>,
 }
 
-impl Element {
+impl NftElement {
     /// An element of a set.
-    pub fn of(set: impl Into<Cow<'static, str>>, key: &[Field]) -> Self {
+    pub fn of(set: impl Into<Cow<'static, str>>, key: &[NftField]) -> Self {
         Self { set: set.into(), key: key.to_vec(), value: Vec::new() }
     }
 }
 
 /// Fields as the kernel stores them: each is padded to a multiple of four bytes.
-pub fn bytes(fields: &[Field]) -> Vec<u8> {
+pub fn bytes(fields: &[NftField]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for field in fields {
         match field {
-            Field::Address(IpAddr::V4(address)) => bytes.extend(address.octets()),
-            Field::Address(IpAddr::V6(address)) => bytes.extend(address.octets()),
-            Field::Protocol(protocol) => bytes.push(protocol.number()),
-            Field::Port(port) => bytes.extend(port.to_be_bytes()),
-            Field::Slot(slot) => bytes.extend(slot.to_ne_bytes()),
+            NftField::Address(IpAddr::V4(address)) => bytes.extend(address.octets()),
+            NftField::Address(IpAddr::V6(address)) => bytes.extend(address.octets()),
+            NftField::Protocol(protocol) => bytes.push(protocol.number()),
+            NftField::Port(port) => bytes.extend(port.to_be_bytes()),
+            NftField::Slot(slot) => bytes.extend(slot.to_ne_bytes()),
         }
         bytes.resize(bytes.len().next_multiple_of(4), 0);
     }
@@ -55,18 +55,18 @@ pub fn bytes(fields: &[Field]) -> Vec<u8> {
 }
 
 /// The syntax of `nft`.
-impl fmt::Display for Element {
+impl fmt::Display for NftElement {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, field) in self.key.iter().chain(&self.value).enumerate() {
             if index > 0 {
                 out.write_str(if index == self.key.len() { " : " } else { " . " })?;
             }
             match field {
-                Field::Address(address) => address.fmt(out),
+                NftField::Address(address) => address.fmt(out),
                 // For a name, `nft` would read /etc/protocols each time.
-                Field::Protocol(protocol) => protocol.number().fmt(out),
-                Field::Port(port) => port.fmt(out),
-                Field::Slot(slot) => slot.fmt(out),
+                NftField::Protocol(protocol) => protocol.number().fmt(out),
+                NftField::Port(port) => port.fmt(out),
+                NftField::Slot(slot) => slot.fmt(out),
             }?;
         }
         Ok(())

@@ -2,11 +2,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::base::{ANNOUNCED, Networks, syntax};
-use super::element::{Element, Field};
+use super::base::{ANNOUNCED, ClusterNetworks, syntax};
+use super::element::{NftElement, NftField};
 use super::slots::{self, SLOTS_MAX};
 use super::transaction::TableObjects;
-use crate::model::{Backends, Family, Frontend};
+use crate::model::{Frontend, FrontendBackends, IpFamily};
 
 /// The set of backends, whose connections to themselves need another source address. Services share its elements.
 pub const LOOPS: &str = "loops";
@@ -18,25 +18,28 @@ const FRONTEND_SLOTS_MAX: usize = 4 * SLOTS_MAX;
 const NAME_MAX: usize = 120;
 
 /// Compiles those frontends of one Service that belong to the address family of `networks`.
-pub fn table_objects(frontends: &[Frontend], networks: &Networks) -> TableObjects {
+pub fn table_objects(frontends: &[Frontend], networks: &ClusterNetworks) -> TableObjects {
     let mut objects = TableObjects::default();
     for frontend in frontends.iter().filter(|frontend| frontend.family == networks.family) {
-        Compiler { frontend, networks, objects: &mut objects }.compile();
+        NftCompiler { frontend, networks, objects: &mut objects }.compile();
     }
     objects
 }
 
 /// Compiles only the rules that IPVS needs in addition to its virtual servers: source restrictions, other backends
 /// for clients inside the cluster if `externalTrafficPolicy` is `Local`, and everything for foreign addresses.
-pub fn ipvs_exceptions(frontends: &[Frontend], networks: &Networks) -> TableObjects {
+pub fn ipvs_exceptions(frontends: &[Frontend], networks: &ClusterNetworks) -> TableObjects {
     let mut objects = TableObjects::default();
 
     for frontend in frontends.iter().filter(|frontend| frontend.family == networks.family) {
-        let mut compiler = Compiler { frontend, networks, objects: &mut objects };
+        let mut compiler = NftCompiler { frontend, networks, objects: &mut objects };
         let node_port = frontend.port.node_port;
         let has_virtual_servers = node_port.is_some() || !frontend.announced.is_empty();
 
-        if frontend.external_local && matches!(frontend.anywhere, Backends::To(_)) && has_virtual_servers {
+        if frontend.external_local
+            && matches!(frontend.anywhere, FrontendBackends::To(_))
+            && has_virtual_servers
+        {
             let chain = compiler.external_chain("inside", &[]);
             compiler.map_to(&chain, &frontend.announced, node_port);
         }
@@ -53,21 +56,21 @@ pub fn ipvs_exceptions(frontends: &[Frontend], networks: &Networks) -> TableObje
 }
 
 /// The kind of a frontend's sets, `ips` or `nodeports`, and its key in them.
-type Entry = (&'static str, Vec<Field>);
+type FrontendSetKey = (&'static str, Vec<NftField>);
 
-struct Compiler<'a> {
+struct NftCompiler<'a> {
     frontend: &'a Frontend,
-    networks: &'a Networks,
+    networks: &'a ClusterNetworks,
     objects: &'a mut TableObjects,
 }
 
-impl Compiler<'_> {
+impl NftCompiler<'_> {
     fn compile(&mut self) {
         for address in &self.frontend.cluster {
-            self.objects.elements.insert(Element::of(CLUSTER_IPS, &[Field::Address(*address)]));
+            self.objects.elements.insert(NftElement::of(CLUSTER_IPS, &[NftField::Address(*address)]));
         }
         for address in &self.frontend.announced {
-            self.objects.elements.insert(Element::of(ANNOUNCED, &[Field::Address(*address)]));
+            self.objects.elements.insert(NftElement::of(ANNOUNCED, &[NftField::Address(*address)]));
         }
         self.inside();
         self.outside(&self.frontend.external, self.frontend.port.node_port);
@@ -79,10 +82,10 @@ impl Compiler<'_> {
         let chain = self.name("service");
         let entries = self.entries(&self.frontend.cluster, None);
         match &self.frontend.internal {
-            Backends::To(backends) if self.fits_slots(&entries, backends) => {
+            FrontendBackends::To(backends) if self.fits_slots(&entries, backends) => {
                 self.fill_slots(&entries, backends)
             }
-            Backends::To(backends) => {
+            FrontendBackends::To(backends) => {
                 let mut rules = Vec::new();
                 for address in &self.frontend.cluster {
                     self.verdict("service-ips", self.key(*address), format!("goto {chain}"));
@@ -93,8 +96,8 @@ impl Compiler<'_> {
                 rules.extend(self.balance(backends));
                 self.objects.chains.insert(chain, rules);
             }
-            Backends::Reject => self.add_to("rejected", &entries),
-            Backends::Drop => self.add_to("dropped", &entries),
+            FrontendBackends::Reject => self.add_to("rejected", &entries),
+            FrontendBackends::Drop => self.add_to("dropped", &entries),
         }
     }
 
@@ -105,18 +108,18 @@ impl Compiler<'_> {
         }
 
         match &self.frontend.outside {
-            Backends::To(backends)
+            FrontendBackends::To(backends)
                 if self.fits_slots(&entries, backends) && !self.frontend.external_local =>
             {
                 self.add_to("external", &entries);
                 self.fill_slots(&entries, backends);
             }
-            Backends::To(backends) => {
+            FrontendBackends::To(backends) => {
                 let chain = self.external_chain("external", backends);
                 self.map_to(&chain, addresses, node_port);
             }
-            Backends::Reject => self.add_to("rejected", &entries),
-            Backends::Drop => {
+            FrontendBackends::Reject => self.add_to("rejected", &entries),
+            FrontendBackends::Drop => {
                 // Packets from clients inside the cluster get another destination here. The rule that drops packets
                 // only matches those whose destination is unchanged.
                 let chain = self.external_chain("external", &[]);
@@ -126,30 +129,31 @@ impl Compiler<'_> {
         }
     }
 
-    fn entries(&self, addresses: &[IpAddr], node_port: Option<u16>) -> Vec<Entry> {
+    fn entries(&self, addresses: &[IpAddr], node_port: Option<u16>) -> Vec<FrontendSetKey> {
         let (protocol, port) =
-            (Field::Protocol(self.frontend.port.protocol), Field::Port(self.frontend.port.port));
+            (NftField::Protocol(self.frontend.port.protocol), NftField::Port(self.frontend.port.port));
         let addresses =
-            addresses.iter().map(|address| ("ips", vec![Field::Address(*address), protocol, port]));
-        addresses.chain(node_port.map(|port| ("nodeports", vec![protocol, Field::Port(port)]))).collect()
+            addresses.iter().map(|address| ("ips", vec![NftField::Address(*address), protocol, port]));
+        addresses.chain(node_port.map(|port| ("nodeports", vec![protocol, NftField::Port(port)]))).collect()
     }
 
-    fn add_to(&mut self, set: &str, entries: &[Entry]) {
+    fn add_to(&mut self, set: &str, entries: &[FrontendSetKey]) {
         self.objects
             .elements
-            .extend(entries.iter().map(|(kind, key)| Element::of(format!("{set}-{kind}"), key)));
+            .extend(entries.iter().map(|(kind, key)| NftElement::of(format!("{set}-{kind}"), key)));
     }
 
-    fn fits_slots(&self, entries: &[Entry], backends: &[SocketAddr]) -> bool {
+    fn fits_slots(&self, entries: &[FrontendSetKey], backends: &[SocketAddr]) -> bool {
         let fits = backends.len() <= SLOTS_MAX && entries.len() * backends.len() <= FRONTEND_SLOTS_MAX;
         self.networks.has_slots && self.frontend.affinity.is_none() && fits
     }
 
-    fn fill_slots(&mut self, entries: &[Entry], backends: &[SocketAddr]) {
+    fn fill_slots(&mut self, entries: &[FrontendSetKey], backends: &[SocketAddr]) {
         let elements = &mut self.objects.elements;
         elements.extend(entries.iter().flat_map(|(kind, key)| slots::elements(kind, key, backends)));
-        elements
-            .extend(backends.iter().map(|backend| Element::of(LOOPS, &[Field::Address(backend.ip()); 2])));
+        elements.extend(
+            backends.iter().map(|backend| NftElement::of(LOOPS, &[NftField::Address(backend.ip()); 2])),
+        );
     }
 
     /// Sends the packets for these addresses and this node port to a chain.
@@ -172,14 +176,14 @@ impl Compiler<'_> {
     /// another source address.
     fn pods_of_other_nodes(&mut self) {
         let frontend = self.frontend;
-        let Backends::To(all) = &frontend.anywhere else { return };
+        let FrontendBackends::To(all) = &frontend.anywhere else { return };
         if frontend.outside == frontend.anywhere {
             return;
         }
 
         let rules = match &frontend.outside {
-            Backends::To(local) => self.balance(local),
-            Backends::Reject | Backends::Drop => {
+            FrontendBackends::To(local) => self.balance(local),
+            FrontendBackends::Reject | FrontendBackends::Drop => {
                 [vec!["jump mark-for-masquerade".to_owned()], self.balance(all)].concat()
             }
         };
@@ -228,7 +232,7 @@ impl Compiler<'_> {
     }
 
     fn inside_clients_rules(&mut self) -> Vec<String> {
-        let Backends::To(backends) = &self.frontend.anywhere else { return Vec::new() };
+        let FrontendBackends::To(backends) = &self.frontend.anywhere else { return Vec::new() };
         let rules = self.balance(backends);
         let chain = self.name("anywhere");
         self.objects.chains.insert(chain.clone(), rules);
@@ -291,7 +295,8 @@ impl Compiler<'_> {
         let Frontend { service, port, .. } = self.frontend;
         let readable =
             format!("{}/{}/{}/{}", service.namespace, service.name, port.protocol.name(), port.name);
-        let kind = if self.frontend.family == Family::V6 { kind.replace(':', "_") } else { kind.to_owned() };
+        let kind =
+            if self.frontend.family == IpFamily::V6 { kind.replace(':', "_") } else { kind.to_owned() };
         // The hash distinguishes names that are equal after truncation, and names whose parts contain a slash.
         let mut name = format!(
             "{}-{:08x}-{readable}",

@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use super::element::{Element, Field};
+use super::element::{NftElement, NftField};
 
 /// Highest number of backends. A frontend with more gets its own chains.
 pub const SLOTS_MAX: usize = 4096;
@@ -33,13 +33,13 @@ pub fn definitions(ip: &str, kind: &str, key: &str) -> String {
 }
 
 /// Returns the elements that send the packets of one frontend to `backends`.
-pub fn elements(kind: &str, key: &[Field], backends: &[SocketAddr]) -> Vec<Element> {
+pub fn elements(kind: &str, key: &[NftField], backends: &[SocketAddr]) -> Vec<NftElement> {
     assert!((1..=SLOTS_MAX).contains(&backends.len()), "a chain exists for this number of backends");
-    let size = Element::of(format!("{kind}-up-to-{}", backends.len().next_power_of_two()), key);
-    let slots = backends.iter().zip(0..).map(|(backend, slot)| Element {
+    let size = NftElement::of(format!("{kind}-up-to-{}", backends.len().next_power_of_two()), key);
+    let slots = backends.iter().zip(0..).map(|(backend, slot)| NftElement {
         set: format!("{kind}-backends").into(),
-        key: [key, &[Field::Slot(slot)]].concat(),
-        value: vec![Field::Address(backend.ip()), Field::Port(backend.port())],
+        key: [key, &[NftField::Slot(slot)]].concat(),
+        value: vec![NftField::Address(backend.ip()), NftField::Port(backend.port())],
     });
     slots.chain([size]).collect()
 }

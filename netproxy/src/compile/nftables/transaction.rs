@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use super::base::syntax;
-use super::element::Element;
-use crate::model::Family;
+use super::element::NftElement;
+use crate::model::IpFamily;
 
 /// Objects in the table of one address family. If they are equal, the table needs no change.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct TableObjects {
     /// Elements of verdict maps: (map, key) → verdict.
     pub verdicts: BTreeMap<(&'static str, String), String>,
     /// Elements of sets and of other maps.
-    pub elements: BTreeSet<Element>,
+    pub elements: BTreeSet<NftElement>,
 }
 
 impl TableObjects {
@@ -36,14 +36,14 @@ impl TableObjects {
 #[allow(missing_docs, reason = "the field names say everything")]
 #[derive(Debug)]
 pub struct ElementChange {
-    pub family: Family,
+    pub family: IpFamily,
     pub is_added: bool,
-    pub element: Element,
+    pub element: NftElement,
 }
 
 /// Changes of the tables with one name.
 #[derive(Debug, Default)]
-pub struct Transaction {
+pub struct NftTransaction {
     /// The name of the tables.
     pub table: &'static str,
     /// The commands that precede the changes of elements.
@@ -54,14 +54,14 @@ pub struct Transaction {
     pub after: String,
 }
 
-impl Transaction {
+impl NftTransaction {
     /// A transaction that changes nothing.
     pub fn new(table: &'static str) -> Self {
         Self { table, ..Self::default() }
     }
 
     /// Adds the commands that turn `old` into `new` in the table of `family`.
-    pub fn change(&mut self, family: Family, old: &TableObjects, new: &TableObjects) {
+    pub fn change(&mut self, family: IpFamily, old: &TableObjects, new: &TableObjects) {
         let table = format!("{} {}", syntax(family).ip, self.table);
         add_objects(&mut self.before, &table, old, new);
         change_chains(&mut self.before, &table, old, new);

@@ -10,14 +10,14 @@ fn query(name: &str, record: RecordType) -> Message {
     query
 }
 
-fn send(zone: &Zone, query: &Message, datagram: bool) -> Message {
+fn send(zone: &DnsZone, query: &Message, datagram: bool) -> Message {
     match answer(zone, &query.to_vec().expect("encodes"), datagram) {
-        Outcome::Reply(bytes) => Message::from_vec(&bytes).expect("decodes"),
-        Outcome::Forward(_) | Outcome::Alias(_) | Outcome::Ignore => panic!("no reply"),
+        QueryOutcome::Reply(bytes) => Message::from_vec(&bytes).expect("decodes"),
+        QueryOutcome::Forward(_) | QueryOutcome::Alias(_) | QueryOutcome::Ignore => panic!("no reply"),
     }
 }
 
-fn ask(zone: &Zone, name: &str, record: RecordType) -> Message {
+fn ask(zone: &DnsZone, name: &str, record: RecordType) -> Message {
     send(zone, &query(name, record), true)
 }
 
@@ -35,8 +35,8 @@ fn id(name: &str) -> ServiceId {
     ServiceId { namespace: "ns".into(), name: name.into() }
 }
 
-fn zone(addresses: usize) -> Zone {
-    let mut zone = Zone::new("cluster.local").served_at(vec![IpAddr::from([10, 96, 0, 10])]);
+fn zone(addresses: usize) -> DnsZone {
+    let mut zone = DnsZone::new("cluster.local").served_at(vec![IpAddr::from([10, 96, 0, 10])]);
     let records = ServiceRecords {
         addresses: (0..addresses)
             .map(|last| IpAddr::from([10, 96, 0, u8::try_from(last).expect("small")]))
@@ -48,7 +48,7 @@ fn zone(addresses: usize) -> Zone {
     zone
 }
 
-fn add_external(zone: &mut Zone, name: &str, target: &str) {
+fn add_external(zone: &mut DnsZone, name: &str, target: &str) {
     let records = ServiceRecords { external_name: Some(target.into()), ..ServiceRecords::default() };
     zone.set_service(&id(name), Some(records));
 }
@@ -138,11 +138,11 @@ fn aliases_of_outside_names_are_completed_by_a_lookup() {
     add_external(&mut zone, "far", "example.com");
     let resolve = |found: &dyn Fn(Message) -> Option<Vec<u8>>| {
         let asked = query("far.ns.svc.cluster.local.", RecordType::A).to_vec().expect("encodes");
-        let Outcome::Alias(alias) = answer(&zone, &asked, true) else { panic!("no alias") };
+        let QueryOutcome::Alias(alias) = answer(&zone, &asked, true) else { panic!("no alias") };
         let lookup = Message::from_vec(&alias.lookup().expect("encodes")).expect("decodes");
         assert!(lookup.metadata.recursion_desired);
         match alias.resolved(found(lookup).as_deref(), true) {
-            Outcome::Reply(bytes) => shown(&Message::from_vec(&bytes).expect("decodes")),
+            QueryOutcome::Reply(bytes) => shown(&Message::from_vec(&bytes).expect("decodes")),
             _ => panic!("no reply"),
         }
     };
@@ -162,8 +162,8 @@ fn aliases_of_outside_names_are_completed_by_a_lookup() {
 /// After a start, names must not seem to be missing because the API has not been read yet.
 #[test]
 fn names_fail_until_the_zone_is_complete() {
-    let mut zone = Zone::new("cluster.local").incomplete();
-    let code = |zone: &Zone, name: &str| ask(zone, name, RecordType::A).metadata.response_code;
+    let mut zone = DnsZone::new("cluster.local").incomplete();
+    let code = |zone: &DnsZone, name: &str| ask(zone, name, RecordType::A).metadata.response_code;
     assert_eq!(code(&zone, "web.ns.svc.cluster.local."), ResponseCode::ServFail);
     assert_eq!(code(&zone, "10-0-0-1.ns.pod.cluster.local."), ResponseCode::ServFail);
     assert_eq!(code(&zone, "example.cluster.local."), ResponseCode::NXDomain);
@@ -197,7 +197,7 @@ fn a_reply_repeats_only_the_first_of_many_questions() {
     asked.queries = vec![asked.queries[0].clone(); 1000];
     let bytes = asked.to_vec().expect("encodes");
     for outcome in [answer(&zone(1), &bytes, true), refused(&bytes, true), shortened(&bytes, &asked)] {
-        let Outcome::Reply(reply) = outcome else { panic!("no reply") };
+        let QueryOutcome::Reply(reply) = outcome else { panic!("no reply") };
         assert!(reply.len() <= PLAIN_MAX, "{} bytes", reply.len());
         assert_eq!(Message::from_vec(&reply).expect("decodes").queries, asked.queries[..1]);
     }
@@ -205,8 +205,8 @@ fn a_reply_repeats_only_the_first_of_many_questions() {
 
 #[test]
 fn an_invalid_query_is_ignored() {
-    assert!(matches!(answer(&zone(1), b"\x00\x01", true), Outcome::Ignore));
-    assert!(matches!(refused(b"\x00\x01", true), Outcome::Ignore));
+    assert!(matches!(answer(&zone(1), b"\x00\x01", true), QueryOutcome::Ignore));
+    assert!(matches!(refused(b"\x00\x01", true), QueryOutcome::Ignore));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use hickory_proto::rr::rdata::{SOA, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::*;
-use crate::model::Range;
+use crate::model::IpRange;
 use tokio::net::TcpStream;
 
 const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -50,16 +50,16 @@ async fn send(stream: &mut TcpStream, bytes: &[u8]) {
 }
 
 /// Starts a resolver for `clients` and returns its address.
-async fn start(clients: Clients) -> SocketAddr {
+async fn start(clients: AllowedClients) -> SocketAddr {
     let sockets = loop {
         // The port of the datagrams may be in use for streams.
         let free = std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
-        if let Ok(sockets) = Sockets::bind(free.expect("an address")) {
+        if let Ok(sockets) = DnsSockets::bind(free.expect("an address")) {
             break sockets;
         }
     };
     let address = sockets.udp.local_addr().expect("an address");
-    let resolver = Resolver::new(Zone::new("cluster.local"), vec![outside().await]).only_for(clients);
+    let resolver = DnsResolver::new(DnsZone::new("cluster.local"), vec![outside().await]).only_for(clients);
     tokio::spawn(serve(Arc::new(resolver), sockets, CancellationToken::new()));
     address
 }
@@ -78,7 +78,7 @@ fn shown(reply: &[u8]) -> String {
 
 #[tokio::test]
 async fn a_query_is_forwarded_as_it_came() {
-    let address = start(Clients::All).await;
+    let address = start(AllowedClients::All).await;
     let client = UdpSocket::bind("127.0.0.1:0").await.expect("binds");
     client.send_to(&query("example.com."), address).await.expect("sends");
     let mut packet = vec![0; PACKET_MAX];
@@ -92,8 +92,9 @@ async fn a_query_is_forwarded_as_it_came() {
 
 #[tokio::test]
 async fn other_clients_are_refused() {
-    let pods = vec![Range::parse("10.244.0.0/16").expect("a range")];
-    let resolver = Resolver::new(Zone::new("cluster.local"), Vec::new()).only_for(Clients::Local(pods));
+    let pods = vec![IpRange::parse("10.244.0.0/16").expect("a range")];
+    let resolver =
+        DnsResolver::new(DnsZone::new("cluster.local"), Vec::new()).only_for(AllowedClients::Local(pods));
     let ask = async |client: &str, name| {
         let reply = resolver.reply(&query(name), client.parse().expect("an address"), true).await;
         shown(&reply.expect("a reply"))
@@ -105,8 +106,8 @@ async fn other_clients_are_refused() {
 
 #[tokio::test]
 async fn a_stub_domain_has_its_own_resolvers() {
-    let resolver = Resolver::new(Zone::new("cluster.local"), Vec::new());
-    let routes = |text: &str| Routes::parse(&[("stubDomains".to_owned(), text.to_owned())].into());
+    let resolver = DnsResolver::new(DnsZone::new("cluster.local"), Vec::new());
+    let routes = |text: &str| DnsRoutes::parse(&[("stubDomains".to_owned(), text.to_owned())].into());
     resolver.route(routes(&format!(r#"{{"corp.example": ["{}"]}}"#, outside().await)).expect("valid"));
     for (name, right) in [("a.CORP.example.", "NoError udp"), ("acorp.example.", "ServFail ")] {
         assert_eq!(
@@ -114,7 +115,7 @@ async fn a_stub_domain_has_its_own_resolvers() {
             right
         );
     }
-    let mut page = values::metrics::Text::default();
+    let mut page = values::metrics::MetricsPage::default();
     resolver.counts.write(&mut page);
     assert!(page.into_string().contains(r#"proto="udp",type="TXT"} 2"#));
     assert!(routes(r#"{"a": ["b"]}"#).is_err_and(|why| why.contains("ADDRESS:PORT")));
@@ -123,11 +124,13 @@ async fn a_stub_domain_has_its_own_resolvers() {
 
 #[tokio::test]
 async fn a_rewritten_name_has_the_records_of_its_target() {
-    let resolver = Resolver::new(Zone::new("cluster.local"), vec![outside().await]);
+    let resolver = DnsResolver::new(DnsZone::new("cluster.local"), vec![outside().await]);
     let text = "rewrite name in.example dns-version.cluster.local\nrewrite name out.example other.example";
-    let custom =
-        crate::dns::Custom::parse(&[("a.override".to_owned(), text.to_owned())].into(), "cluster.local");
-    resolver.route(Routes::default().with(custom));
+    let custom = crate::dns::CustomCorefile::parse(
+        &[("a.override".to_owned(), text.to_owned())].into(),
+        "cluster.local",
+    );
+    resolver.route(DnsRoutes::default().with(custom));
     for (name, right) in [("IN.example.", "NoError 1.1.0"), ("out.example.", "NoError udp")] {
         let reply = resolver.reply(&query(name), [127, 0, 0, 1].into(), true).await.expect("a reply");
         assert_eq!(shown(&reply), right);
@@ -140,7 +143,7 @@ async fn a_rewritten_name_has_the_records_of_its_target() {
 async fn replies_and_denials_are_kept_for_their_time() {
     let [found, denied, failed] = ["a.example.", "b.example.", "c.example."]
         .map(|name| Message::from_vec(&query(name)).expect("decodes"));
-    let mut cache = Cache::default();
+    let mut cache = DnsCache::default();
     cache.put(CLIENT, &found, &reply(&query("A.example."), "text"));
     cache.put(CLIENT, &failed, &reply(&query("other.example."), "text"));
     for (query, code) in [(&denied, ResponseCode::NXDomain), (&failed, ResponseCode::ServFail)] {
@@ -179,7 +182,7 @@ async fn a_forwarded_reply_is_cut_to_the_size_that_the_client_accepts() {
     for (records, size, right) in
         [(4, None, 4), (9, None, 4), (9, Some(600), 4), (20, Some(4096), 20), (50, Some(8192), 0)]
     {
-        let resolver = Resolver::new(Zone::new("cluster.local"), vec![unreliable(0, records).await]);
+        let resolver = DnsResolver::new(DnsZone::new("cluster.local"), vec![unreliable(0, records).await]);
         let mut asked = Message::from_vec(&query("large.example.")).expect("decodes");
         if let Some(size) = size {
             asked.edns.get_or_insert_default().set_max_payload(size);
@@ -200,12 +203,13 @@ async fn a_forwarded_reply_is_cut_to_the_size_that_the_client_accepts() {
 
 #[tokio::test]
 async fn a_lost_query_is_repeated_and_a_silent_resolver_is_asked_last_for_a_time() {
-    let records = async |resolver: &Resolver, name| {
+    let records = async |resolver: &DnsResolver, name| {
         let reply = resolver.reply(&query(name), [127, 0, 0, 1].into(), true).await;
         Message::from_vec(&reply.expect("a reply")).expect("decodes").answers.len()
     };
-    let one = Resolver::new(Zone::new("cluster.local"), vec![unreliable(1, 1).await]);
-    let two = Resolver::new(Zone::new("cluster.local"), vec![unreliable(1, 1).await, unreliable(0, 2).await]);
+    let one = DnsResolver::new(DnsZone::new("cluster.local"), vec![unreliable(1, 1).await]);
+    let two =
+        DnsResolver::new(DnsZone::new("cluster.local"), vec![unreliable(1, 1).await, unreliable(0, 2).await]);
     assert_eq!(tokio::join!(records(&one, "a.example."), records(&two, "a.example.")), (1, 2));
     assert_eq!(records(&two, "b.example.").await, 2);
     tokio::time::pause();
@@ -216,7 +220,7 @@ async fn a_lost_query_is_repeated_and_a_silent_resolver_is_asked_last_for_a_time
 
 #[tokio::test(start_paused = true)]
 async fn one_client_neither_fills_the_cache_nor_displaces_the_replies_of_others() {
-    let mut cache = Cache::default();
+    let mut cache = DnsCache::default();
     let mut put = |client: u8, name: &str| {
         let asked = query(name);
         cache.put(
@@ -235,10 +239,10 @@ async fn one_client_neither_fills_the_cache_nor_displaces_the_replies_of_others(
 
 #[tokio::test]
 async fn a_client_that_waits_for_a_silent_resolver_leaves_room_for_the_others() {
-    let mut resolver = Resolver::new(Zone::new("cluster.local"), vec![outside().await]);
-    resolver.forwarding = Room::new(usize::MAX, 8);
+    let mut resolver = DnsResolver::new(DnsZone::new("cluster.local"), vec![outside().await]);
+    resolver.forwarding = CapacityPool::new(usize::MAX, 8);
     let domains = format!(r#"{{"silent.example": ["{}"]}}"#, unreliable(usize::MAX, 0).await);
-    resolver.route(Routes::parse(&[("stubDomains".to_owned(), domains)].into()).expect("valid"));
+    resolver.route(DnsRoutes::parse(&[("stubDomains".to_owned(), domains)].into()).expect("valid"));
     let (silent, other) = (query("silent.example."), query("other.example."));
     let mut flood =
         Box::pin(futures::future::join_all((0..20).map(|_| resolver.reply(&silent, CLIENT, true))));

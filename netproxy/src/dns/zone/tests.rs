@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn zone() -> Zone {
-    let mut zone = Zone::new("cluster.local");
+fn zone() -> DnsZone {
+    let mut zone = DnsZone::new("cluster.local");
     let id = |name: &str| ServiceId { namespace: "ns".into(), name: name.into() };
     let address = |text: &str| text.parse::<IpAddr>().expect("an address");
     zone.set_service(
@@ -46,19 +46,22 @@ fn zone() -> Zone {
     zone
 }
 
-fn check(name: &str, question: Question, wanted: &str) {
+fn check(name: &str, question: QueryType, wanted: &str) {
     let shown = match zone().answer(name, question) {
-        Answer::NotInZone => "not in zone".to_owned(),
-        Answer::NoSuchName => "no name".to_owned(),
-        Answer::Unknown => "unknown".to_owned(),
-        Answer::Records(records) => {
+        ZoneAnswer::NotInZone => "not in zone".to_owned(),
+        ZoneAnswer::NoSuchName => "no name".to_owned(),
+        ZoneAnswer::Unknown => "unknown".to_owned(),
+        ZoneAnswer::Records(records) => {
             let texts: Vec<String> = records
                 .iter()
                 .map(|data| match data {
-                    Data::Address(address) => address.to_string(),
-                    Data::Srv { port, weight, target, .. } => format!("{weight} {port} {target}"),
-                    Data::Ptr(name) | Data::Txt(name) | Data::Cname(name) | Data::Ns(name) => name.clone(),
-                    Data::Soa => "soa".to_owned(),
+                    RecordData::Address(address) => address.to_string(),
+                    RecordData::Srv { port, weight, target, .. } => format!("{weight} {port} {target}"),
+                    RecordData::Ptr(name)
+                    | RecordData::Txt(name)
+                    | RecordData::Cname(name)
+                    | RecordData::Ns(name) => name.clone(),
+                    RecordData::Soa => "soa".to_owned(),
                 })
                 .collect();
             texts.join(", ")
@@ -69,51 +72,51 @@ fn check(name: &str, question: Question, wanted: &str) {
 
 #[test]
 fn services_with_a_cluster_ip() {
-    check("web.ns.svc.cluster.local", Question::A, "10.96.0.7");
-    check("WEB.ns.svc.Cluster.Local", Question::Aaaa, "fd00::7");
-    check("web.ns.svc.cluster.local", Question::Txt, "");
+    check("web.ns.svc.cluster.local", QueryType::A, "10.96.0.7");
+    check("WEB.ns.svc.Cluster.Local", QueryType::Aaaa, "fd00::7");
+    check("web.ns.svc.cluster.local", QueryType::Txt, "");
     // As in CoreDNS, the weight counts both addresses of the target.
-    check("web.ns.svc.cluster.local", Question::Srv, "50 80 web.ns.svc.cluster.local");
-    check("_http._tcp.web.ns.svc.cluster.local", Question::Srv, "50 80 web.ns.svc.cluster.local");
-    check("_http._tcp.web.ns.svc.cluster.local", Question::A, "10.96.0.7");
-    check("plain.ns.svc.cluster.local", Question::Srv, "100 80 plain.ns.svc.cluster.local");
-    check("10-244-0-8.web.ns.svc.cluster.local", Question::A, "10.244.0.8");
-    check("8.0.244.10.in-addr.arpa", Question::Ptr, "10-244-0-8.web.ns.svc.cluster.local");
-    check("_http._udp.web.ns.svc.cluster.local", Question::Srv, "no name");
-    check("a.web.ns.svc.cluster.local", Question::A, "no name");
-    check("7.0.96.10.in-addr.arpa", Question::Ptr, "web.ns.svc.cluster.local");
+    check("web.ns.svc.cluster.local", QueryType::Srv, "50 80 web.ns.svc.cluster.local");
+    check("_http._tcp.web.ns.svc.cluster.local", QueryType::Srv, "50 80 web.ns.svc.cluster.local");
+    check("_http._tcp.web.ns.svc.cluster.local", QueryType::A, "10.96.0.7");
+    check("plain.ns.svc.cluster.local", QueryType::Srv, "100 80 plain.ns.svc.cluster.local");
+    check("10-244-0-8.web.ns.svc.cluster.local", QueryType::A, "10.244.0.8");
+    check("8.0.244.10.in-addr.arpa", QueryType::Ptr, "10-244-0-8.web.ns.svc.cluster.local");
+    check("_http._udp.web.ns.svc.cluster.local", QueryType::Srv, "no name");
+    check("a.web.ns.svc.cluster.local", QueryType::A, "no name");
+    check("7.0.96.10.in-addr.arpa", QueryType::Ptr, "web.ns.svc.cluster.local");
 }
 
 #[test]
 fn headless_services_have_names_for_their_endpoints() {
-    check("db.ns.svc.cluster.local", Question::A, "10.244.0.5, 10.244.0.6");
-    check("db-0.db.ns.svc.cluster.local", Question::A, "10.244.0.5");
-    check("10-244-0-6.db.ns.svc.cluster.local", Question::A, "10.244.0.6");
-    check("db-2.db.ns.svc.cluster.local", Question::A, "no name");
+    check("db.ns.svc.cluster.local", QueryType::A, "10.244.0.5, 10.244.0.6");
+    check("db-0.db.ns.svc.cluster.local", QueryType::A, "10.244.0.5");
+    check("10-244-0-6.db.ns.svc.cluster.local", QueryType::A, "10.244.0.6");
+    check("db-2.db.ns.svc.cluster.local", QueryType::A, "no name");
     check(
         "_sql._tcp.db.ns.svc.cluster.local",
-        Question::Srv,
+        QueryType::Srv,
         "50 5432 10-244-0-6.db.ns.svc.cluster.local, 50 5432 db-0.db.ns.svc.cluster.local",
     );
-    check("db-0.db.ns.svc.cluster.local", Question::Aaaa, "");
-    check("7.0.244.10.in-addr.arpa", Question::Ptr, "not in zone");
-    check("idle.ns.svc.cluster.local", Question::A, "10.244.0.9");
-    check("idle.ns.svc.cluster.local", Question::Srv, "");
-    check("5.0.244.10.in-addr.arpa", Question::Ptr, "db-0.db.ns.svc.cluster.local");
+    check("db-0.db.ns.svc.cluster.local", QueryType::Aaaa, "");
+    check("7.0.244.10.in-addr.arpa", QueryType::Ptr, "not in zone");
+    check("idle.ns.svc.cluster.local", QueryType::A, "10.244.0.9");
+    check("idle.ns.svc.cluster.local", QueryType::Srv, "");
+    check("5.0.244.10.in-addr.arpa", QueryType::Ptr, "db-0.db.ns.svc.cluster.local");
 }
 
 #[test]
 fn other_names() {
-    check("far.ns.svc.cluster.local", Question::A, "example.com");
-    check("10-244-0-9.ns.pod.cluster.local", Question::A, "10.244.0.9");
-    check("10-244-0-9.nope.pod.cluster.local", Question::A, "no name");
-    check("dns-version.cluster.local", Question::Txt, "1.1.0");
-    check("nope.ns.svc.cluster.local", Question::A, "no name");
-    check("nope.cluster.local", Question::A, "no name");
-    check("ns.svc.cluster.local", Question::A, "");
-    check("example.com", Question::A, "not in zone");
-    check("notcluster.local", Question::A, "not in zone");
-    check("1.1.168.192.in-addr.arpa", Question::Ptr, "not in zone");
+    check("far.ns.svc.cluster.local", QueryType::A, "example.com");
+    check("10-244-0-9.ns.pod.cluster.local", QueryType::A, "10.244.0.9");
+    check("10-244-0-9.nope.pod.cluster.local", QueryType::A, "no name");
+    check("dns-version.cluster.local", QueryType::Txt, "1.1.0");
+    check("nope.ns.svc.cluster.local", QueryType::A, "no name");
+    check("nope.cluster.local", QueryType::A, "no name");
+    check("ns.svc.cluster.local", QueryType::A, "");
+    check("example.com", QueryType::A, "not in zone");
+    check("notcluster.local", QueryType::A, "not in zone");
+    check("1.1.168.192.in-addr.arpa", QueryType::Ptr, "not in zone");
 }
 
 #[test]
@@ -121,10 +124,10 @@ fn removed_services_and_slices_have_no_names() {
     let mut zone = zone();
     let id = ServiceId { namespace: "ns".into(), name: "db".into() };
     zone.set_slice(&id, "db-1", Vec::new());
-    assert_eq!(zone.answer("db.ns.svc.cluster.local", Question::A), Answer::NoSuchName);
-    assert_eq!(zone.answer("5.0.244.10.in-addr.arpa", Question::Ptr), Answer::NotInZone);
+    assert_eq!(zone.answer("db.ns.svc.cluster.local", QueryType::A), ZoneAnswer::NoSuchName);
+    assert_eq!(zone.answer("5.0.244.10.in-addr.arpa", QueryType::Ptr), ZoneAnswer::NotInZone);
     zone.set_service(&id, None);
-    assert_eq!(zone.answer("db.ns.svc.cluster.local", Question::Srv), Answer::NoSuchName);
+    assert_eq!(zone.answer("db.ns.svc.cluster.local", QueryType::Srv), ZoneAnswer::NoSuchName);
 }
 
 #[test]
@@ -135,10 +138,10 @@ fn an_endpoint_without_ports_keeps_its_names_when_it_moves_to_another_slice() {
     zone.set_slice(&id, "db-2", vec![moved]);
     zone.set_slice(&id, "db-1", Vec::new());
     let name = "db-0.db.ns.svc.cluster.local";
-    assert_eq!(zone.answer(name, Question::A), Answer::Records(vec![Data::Address(address)]));
+    assert_eq!(zone.answer(name, QueryType::A), ZoneAnswer::Records(vec![RecordData::Address(address)]));
     assert_eq!(
-        zone.answer("5.0.244.10.in-addr.arpa", Question::Ptr),
-        Answer::Records(vec![Data::Ptr(name.into())])
+        zone.answer("5.0.244.10.in-addr.arpa", QueryType::Ptr),
+        ZoneAnswer::Records(vec![RecordData::Ptr(name.into())])
     );
 }
 
@@ -155,11 +158,11 @@ fn endpoints_and_ports_do_not_multiply_beyond_a_reply() {
     zone.set_service(&id, Some(ServiceRecords::default()));
     zone.set_slice(&id, "one", (0..1000).map(endpoint).collect());
     for (prefix, question, count) in
-        [("", Question::A, 1000), ("", Question::Srv, RECORDS_MAX), ("_p20000._tcp.", Question::Srv, 1000)]
+        [("", QueryType::A, 1000), ("", QueryType::Srv, RECORDS_MAX), ("_p20000._tcp.", QueryType::Srv, 1000)]
     {
         let answer = zone.answer(&format!("{prefix}db.wide.svc.cluster.local"), question);
         assert!(
-            matches!(answer, Answer::Records(records) if records.len() == count),
+            matches!(answer, ZoneAnswer::Records(records) if records.len() == count),
             "{prefix} {question:?}"
         );
     }
@@ -169,8 +172,8 @@ fn endpoints_and_ports_do_not_multiply_beyond_a_reply() {
 fn ipv6_addresses_have_reverse_names_and_pod_names() {
     let reverse_name = format!("7.{}d.f.ip6.arpa", "0.".repeat(29));
 
-    check(&reverse_name, Question::Ptr, "web.ns.svc.cluster.local");
-    check("fd00--9.ns.pod.cluster.local", Question::Aaaa, "fd00::9");
+    check(&reverse_name, QueryType::Ptr, "web.ns.svc.cluster.local");
+    check("fd00--9.ns.pod.cluster.local", QueryType::Aaaa, "fd00::9");
 }
 
 #[test]
@@ -182,10 +185,10 @@ fn a_service_can_publish_its_unready_endpoints() {
 
     let name = "db-2.db.ns.svc.cluster.local";
     let address = IpAddr::from([10, 244, 0, 7]);
-    assert_eq!(zone.answer(name, Question::A), Answer::Records(vec![Data::Address(address)]));
+    assert_eq!(zone.answer(name, QueryType::A), ZoneAnswer::Records(vec![RecordData::Address(address)]));
     assert_eq!(
-        zone.answer("7.0.244.10.in-addr.arpa", Question::Ptr),
-        Answer::Records(vec![Data::Ptr(name.into())])
+        zone.answer("7.0.244.10.in-addr.arpa", QueryType::Ptr),
+        ZoneAnswer::Records(vec![RecordData::Ptr(name.into())])
     );
 }
 
@@ -204,10 +207,10 @@ fn a_hostname_has_the_addresses_of_all_its_endpoints() {
 
     let name = "db-0.db.ns.svc.cluster.local";
     assert_eq!(
-        zone.answer(name, Question::A),
-        Answer::Records(vec![Data::Address(first), Data::Address(second)])
+        zone.answer(name, QueryType::A),
+        ZoneAnswer::Records(vec![RecordData::Address(first), RecordData::Address(second)])
     );
-    assert_eq!(zone.answer(name, Question::Aaaa), Answer::Records(vec![Data::Address(ipv6)]));
+    assert_eq!(zone.answer(name, QueryType::Aaaa), ZoneAnswer::Records(vec![RecordData::Address(ipv6)]));
 }
 
 #[test]
@@ -215,8 +218,8 @@ fn a_namespace_without_services_has_a_name_until_it_is_deleted() {
     let mut zone = zone();
 
     zone.set_namespace("empty", true);
-    assert_eq!(zone.answer("empty.svc.cluster.local", Question::A), Answer::Records(Vec::new()));
+    assert_eq!(zone.answer("empty.svc.cluster.local", QueryType::A), ZoneAnswer::Records(Vec::new()));
 
     zone.set_namespace("empty", false);
-    assert_eq!(zone.answer("empty.svc.cluster.local", Question::A), Answer::NoSuchName);
+    assert_eq!(zone.answer("empty.svc.cluster.local", QueryType::A), ZoneAnswer::NoSuchName);
 }

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::super::members::PORTS;
-use crate::model::{Family, Range};
+use crate::model::{IpFamily, IpRange};
 
 /// The name of each policy, and the zone of the packets' destination.
 pub(super) const POLICIES: [(&str, &str); 2] = [("kontiki-input", "HOST"), ("kontiki-forward", "ANY")];
 
 /// A rich rule that accepts packets.
-pub(super) struct Rule {
-    family: Family,
+pub(super) struct RichRule {
+    family: IpFamily,
     /// `source` or `destination`.
     end: &'static str,
     address: String,
@@ -19,9 +19,9 @@ pub(super) struct Rule {
 }
 
 /// The rules of each of [`POLICIES`].
-pub(super) fn rules(pods: &[Range], hosts: &BTreeSet<IpAddr>) -> [Vec<Rule>; 2] {
+pub(super) fn rules(pods: &[IpRange], hosts: &BTreeSet<IpAddr>) -> [Vec<RichRule>; 2] {
     let of_pods = |end| {
-        pods.iter().map(move |range| Rule {
+        pods.iter().map(move |range| RichRule {
             family: range.family(),
             end,
             address: range.to_string(),
@@ -29,8 +29,8 @@ pub(super) fn rules(pods: &[Range], hosts: &BTreeSet<IpAddr>) -> [Vec<Rule>; 2] 
         })
     };
     let of_hosts = hosts.iter().flat_map(|host| {
-        PORTS.map(|port| Rule {
-            family: Family::of(*host),
+        PORTS.map(|port| RichRule {
+            family: IpFamily::of(*host),
             end: "source",
             address: host.to_string(),
             port: Some(port),
@@ -39,14 +39,14 @@ pub(super) fn rules(pods: &[Range], hosts: &BTreeSet<IpAddr>) -> [Vec<Rule>; 2] 
     [of_pods("source").chain(of_hosts).collect(), of_pods("source").chain(of_pods("destination")).collect()]
 }
 
-impl Rule {
+impl RichRule {
     fn parts(&self) -> (&'static str, Vec<String>) {
         let mut parts = vec![format!("{} address=\"{}\"", self.end, self.address)];
         parts.extend(
             self.port.map(|(protocol, port)| format!("port port=\"{port}\" protocol=\"{protocol}\"")),
         );
         parts.push("accept".to_owned());
-        (if self.family == Family::V4 { "ipv4" } else { "ipv6" }, parts)
+        (if self.family == IpFamily::V4 { "ipv4" } else { "ipv6" }, parts)
     }
 
     /// As `firewall-cmd` prints it.
@@ -57,8 +57,8 @@ impl Rule {
 }
 
 /// The file of a policy. With a positive priority, it follows the rules of all zones, so that their restrictions hold.
-pub(super) fn file(egress: &str, rules: &[Rule]) -> String {
-    let element = |rule: &Rule| {
+pub(super) fn file(egress: &str, rules: &[RichRule]) -> String {
+    let element = |rule: &RichRule| {
         let (family, parts) = rule.parts();
         format!("  <rule family=\"{family}\"><{}/></rule>\n", parts.join("/><"))
     };
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_file_remembers_the_hosts() {
-        let pods = ["10.244.0.0/16", "fd00:244::/56"].map(|range| Range::parse(range).expect("a range"));
+        let pods = ["10.244.0.0/16", "fd00:244::/56"].map(|range| IpRange::parse(range).expect("a range"));
         let wanted = ["10.0.0.1", "fd00::1"].map(|host| host.parse().expect("an address")).into();
         let [input, forward] = rules(&pods, &wanted);
         assert_eq!(hosts(&file("HOST", &input)), wanted);

@@ -10,7 +10,7 @@ use std::ops::Bound;
 
 use super::super::addresses;
 use super::{Ipvs, SETTINGS};
-use crate::compile::ipvs::{Command, DEVICE, InstalledObjects, Server, ServerKey};
+use crate::compile::ipvs::{DEVICE, InstalledObjects, IpvsCommand, VirtualServer, VirtualServerKey};
 use crate::model::Protocol;
 
 /// The number of virtual servers that one check reads.
@@ -19,10 +19,10 @@ const SERVERS_PER_CHECK: usize = 500;
 /// What the kernel has, unless another program has changed it. Backends that are being drained are left out.
 #[derive(Debug, Default)]
 pub(super) struct ExpectedObjects {
-    servers: BTreeMap<ServerKey, Server>,
+    servers: BTreeMap<VirtualServerKey, VirtualServer>,
     addresses: BTreeSet<IpAddr>,
     /// The last virtual server of the last check, if others follow it.
-    checked: Option<ServerKey>,
+    checked: Option<VirtualServerKey>,
 }
 
 impl ExpectedObjects {
@@ -31,25 +31,25 @@ impl ExpectedObjects {
         Self { servers, addresses: found.addresses.clone(), checked: None }
     }
 
-    pub(super) fn record(&mut self, command: &Command) {
+    pub(super) fn record(&mut self, command: &IpvsCommand) {
         match command {
-            Command::AddServer(key, server) | Command::EditServer(key, server) => {
+            IpvsCommand::AddServer(key, server) | IpvsCommand::EditServer(key, server) => {
                 self.servers.entry(*key).or_default().affinity = server.affinity;
             }
-            Command::RemoveServer(key) => drop(self.servers.remove(key)),
-            Command::AddBackend(key, backend) | Command::ReviveBackend(key, backend) => {
+            IpvsCommand::RemoveServer(key) => drop(self.servers.remove(key)),
+            IpvsCommand::AddBackend(key, backend) | IpvsCommand::ReviveBackend(key, backend) => {
                 self.servers.entry(*key).or_default().backends.insert(*backend);
             }
-            Command::DrainBackend(key, backend) | Command::RemoveBackend(key, backend) => {
+            IpvsCommand::DrainBackend(key, backend) | IpvsCommand::RemoveBackend(key, backend) => {
                 if let Some(server) = self.servers.get_mut(key) {
                     server.backends.remove(backend);
                 }
             }
-            Command::AddAddress(address) => self.addresses.extend([*address]),
-            Command::RemoveAddress(address) => {
+            IpvsCommand::AddAddress(address) => self.addresses.extend([*address]),
+            IpvsCommand::RemoveAddress(address) => {
                 self.addresses.remove(address);
             }
-            Command::AddElement(_) | Command::RemoveElement(_) => {}
+            IpvsCommand::AddElement(_) | IpvsCommand::RemoveElement(_) => {}
         }
     }
 }
@@ -96,20 +96,20 @@ impl Ipvs {
         addresses::enable(&mut self.route, self.device)?;
         let mut commands = Vec::new();
         for (key, server) in &self.expected.servers {
-            commands.push(Command::AddServer(*key, server.clone()));
+            commands.push(IpvsCommand::AddServer(*key, server.clone()));
             let both = |backend: &SocketAddr| {
-                [Command::AddBackend(*key, *backend), Command::ReviveBackend(*key, *backend)]
+                [IpvsCommand::AddBackend(*key, *backend), IpvsCommand::ReviveBackend(*key, *backend)]
             };
             commands.extend(server.backends.iter().flat_map(both));
         }
-        commands.extend(self.expected.addresses.iter().copied().map(Command::AddAddress));
+        commands.extend(self.expected.addresses.iter().copied().map(IpvsCommand::AddAddress));
         self.execute(&commands)
     }
 }
 
 /// The commands that fail if the kernel has IPVS without its scheduler, which is another module. The address is reserved for
 /// documentation, and no packet is sent to it.
-pub(super) fn trial() -> [Command; 2] {
-    let key = ServerKey { protocol: Protocol::Tcp, address: SocketAddr::from(([192, 0, 2, 0], 9)) };
-    [Command::AddServer(key, Server::default()), Command::RemoveServer(key)]
+pub(super) fn trial() -> [IpvsCommand; 2] {
+    let key = VirtualServerKey { protocol: Protocol::Tcp, address: SocketAddr::from(([192, 0, 2, 0], 9)) };
+    [IpvsCommand::AddServer(key, VirtualServer::default()), IpvsCommand::RemoveServer(key)]
 }

@@ -5,9 +5,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use super::super::netlink::{Body, Netlink, Request, attribute, number, short};
+use super::super::netlink::{Netlink, NetlinkBody, NetlinkRequest, attribute, number, short};
 use super::check;
-use crate::compile::ipvs::{Command, Server, ServerKey};
+use crate::compile::ipvs::{IpvsCommand, VirtualServer, VirtualServerKey};
 use crate::model::Protocol;
 
 /// Round robin, which is also the default of kube-proxy.
@@ -76,7 +76,7 @@ mod dest {
 
 /// The state of a virtual server in the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ServerState {
+pub(super) struct VirtualServerState {
     /// How long connections of one client go to the same backend.
     pub affinity: Option<Duration>,
     /// Whether it has the mark of the proxy. Earlier versions set none.
@@ -85,7 +85,7 @@ pub(super) struct ServerState {
 
 /// The state of a backend in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct BackendState {
+pub(super) struct RealServerState {
     /// The address and port that the backend listens on.
     pub address: SocketAddr,
     /// The share of new connections; 0 means that the backend is being drained.
@@ -96,16 +96,16 @@ pub(super) struct BackendState {
 
 /// The id of IPVS's generic netlink family.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Family(u16);
+pub(super) struct IpvsFamilyId(u16);
 
-impl Family {
+impl IpvsFamilyId {
     /// Requests the id from the kernel, which loads the ip_vs module if necessary.
     ///
     /// # Errors
     /// The kernel does not support IPVS.
     pub fn find(generic: &mut Netlink) -> io::Result<Self> {
-        let body = Body::new(&[controller::GET_FAMILY, 2, 0, 0]).text(controller::FAMILY_NAME, "IPVS");
-        let request = Request { kind: controller::KIND, flags: 0, body: body.0 };
+        let body = NetlinkBody::new(&[controller::GET_FAMILY, 2, 0, 0]).text(controller::FAMILY_NAME, "IPVS");
+        let request = NetlinkRequest { kind: controller::KIND, flags: 0, body: body.0 };
         let answers = generic.query(&request, false).map_err(|error| match error.raw_os_error() {
             Some(nix::libc::ENOENT) => {
                 io::Error::new(error.kind(), "the kernel module ip_vs is not available")
@@ -117,14 +117,21 @@ impl Family {
     }
 
     /// Returns all virtual servers, except for those that are selected by a packet mark.
-    pub(super) fn servers(self, generic: &mut Netlink) -> io::Result<BTreeMap<ServerKey, ServerState>> {
-        let answers = generic.query(&self.request(command::GET_SERVICE, 0, Body::default()), true)?;
+    pub(super) fn servers(
+        self,
+        generic: &mut Netlink,
+    ) -> io::Result<BTreeMap<VirtualServerKey, VirtualServerState>> {
+        let answers = generic.query(&self.request(command::GET_SERVICE, 0, NetlinkBody::default()), true)?;
         Ok(answers.iter().filter_map(|answer| server(answer.get(4..)?)).collect())
     }
 
     /// Returns the backends of a virtual server; none if it does not exist.
-    pub(super) fn backends(self, generic: &mut Netlink, key: ServerKey) -> io::Result<Vec<BackendState>> {
-        let about = Body::default().nested(top_level::SERVICE, &key_attributes(key));
+    pub(super) fn backends(
+        self,
+        generic: &mut Netlink,
+        key: VirtualServerKey,
+    ) -> io::Result<Vec<RealServerState>> {
+        let about = NetlinkBody::default().nested(top_level::SERVICE, &key_attributes(key));
         let answers = generic.query(&self.request(command::GET_DEST, 0, about), true)?;
         let family = if key.address.is_ipv4() { AF_INET } else { AF_INET6 };
         Ok(answers.iter().filter_map(|answer| backend(answer.get(4..)?, family)).collect())
@@ -132,7 +139,7 @@ impl Family {
 
     /// Lets IPVS keep idle TCP connections for at least these seconds: open ones, and those that the backend has closed.
     pub(super) fn raise_timeouts(self, generic: &mut Netlink, seconds: [u64; 2]) -> io::Result<()> {
-        let answers = generic.query(&self.request(command::GET_CONFIG, 0, Body::default()), false)?;
+        let answers = generic.query(&self.request(command::GET_CONFIG, 0, NetlinkBody::default()), false)?;
         let present = answers.first().and_then(|answer| answer.get(4..)).unwrap_or_default();
 
         let mut requests = Vec::new();
@@ -140,7 +147,11 @@ impl Family {
         {
             let wanted = u32::try_from(wanted).unwrap_or(u32::MAX).min(TIMEOUT_SECONDS_MAX);
             if number(present, timeout) < Some(wanted) {
-                requests.push(self.request(command::SET_CONFIG, 0, Body::default().number(timeout, wanted)));
+                requests.push(self.request(
+                    command::SET_CONFIG,
+                    0,
+                    NetlinkBody::default().number(timeout, wanted),
+                ));
             }
         }
 
@@ -148,61 +159,65 @@ impl Family {
     }
 
     /// Executes commands for virtual servers and backends.
-    pub(super) fn change(self, generic: &mut Netlink, commands: &[Command]) -> io::Result<()> {
-        let requests: Vec<Request> = commands.iter().map(|command| self.request_for(command)).collect();
+    pub(super) fn change(self, generic: &mut Netlink, commands: &[IpvsCommand]) -> io::Result<()> {
+        let requests: Vec<NetlinkRequest> =
+            commands.iter().map(|command| self.request_for(command)).collect();
         let outcomes = generic.send_requests(&requests)?;
         check(commands, outcomes, expected_errors)
     }
 
-    fn request_for(self, command: &Command) -> Request {
-        let about = |key: ServerKey| Body::default().nested(top_level::SERVICE, &key_attributes(key));
-        let whole = |key: ServerKey, server: &Server| {
-            Body::default().nested(top_level::SERVICE, &server_attributes(key, server))
+    fn request_for(self, command: &IpvsCommand) -> NetlinkRequest {
+        let about =
+            |key: VirtualServerKey| NetlinkBody::default().nested(top_level::SERVICE, &key_attributes(key));
+        let whole = |key: VirtualServerKey, server: &VirtualServer| {
+            NetlinkBody::default().nested(top_level::SERVICE, &server_attributes(key, server))
         };
         let with = |key, backend: SocketAddr, weight| {
             about(key).nested(top_level::DEST, &backend_attributes(backend, weight))
         };
         let (verb, body) = match command {
-            Command::AddServer(key, server) => (command::NEW_SERVICE, whole(*key, server)),
-            Command::EditServer(key, server) => (command::SET_SERVICE, whole(*key, server)),
-            Command::RemoveServer(key) => (command::DEL_SERVICE, about(*key)),
-            Command::AddBackend(key, backend) => (command::NEW_DEST, with(*key, *backend, 1)),
-            Command::ReviveBackend(key, backend) => (command::SET_DEST, with(*key, *backend, 1)),
-            Command::DrainBackend(key, backend) => (command::SET_DEST, with(*key, *backend, 0)),
-            Command::RemoveBackend(key, backend) => (command::DEL_DEST, with(*key, *backend, 0)),
+            IpvsCommand::AddServer(key, server) => (command::NEW_SERVICE, whole(*key, server)),
+            IpvsCommand::EditServer(key, server) => (command::SET_SERVICE, whole(*key, server)),
+            IpvsCommand::RemoveServer(key) => (command::DEL_SERVICE, about(*key)),
+            IpvsCommand::AddBackend(key, backend) => (command::NEW_DEST, with(*key, *backend, 1)),
+            IpvsCommand::ReviveBackend(key, backend) => (command::SET_DEST, with(*key, *backend, 1)),
+            IpvsCommand::DrainBackend(key, backend) => (command::SET_DEST, with(*key, *backend, 0)),
+            IpvsCommand::RemoveBackend(key, backend) => (command::DEL_DEST, with(*key, *backend, 0)),
             other => unreachable!("{other:?} does not change a virtual server"),
         };
         self.request(verb, 0, body)
     }
 
-    fn request(self, verb: u8, flags: u16, attributes: Body) -> Request {
-        let mut body = Body::new(&[verb, 1, 0, 0]);
+    fn request(self, verb: u8, flags: u16, attributes: NetlinkBody) -> NetlinkRequest {
+        let mut body = NetlinkBody::new(&[verb, 1, 0, 0]);
         body.0.extend(attributes.0);
-        Request { kind: self.0, flags, body: body.0 }
+        NetlinkRequest { kind: self.0, flags, body: body.0 }
     }
 }
 
 /// Returns the errors that mean that the kernel already has the desired state, because another program may have created
 /// or removed a virtual server. A missing backend is an error if the command should give it new connections.
-fn expected_errors(command: &Command) -> &'static [i32] {
+fn expected_errors(command: &IpvsCommand) -> &'static [i32] {
     match command {
-        Command::AddServer(..) | Command::AddBackend(..) => &[nix::libc::EEXIST],
-        Command::RemoveServer(_) => &[nix::libc::ESRCH],
-        Command::RemoveBackend(..) | Command::DrainBackend(..) => &[nix::libc::ENOENT, nix::libc::ESRCH],
+        IpvsCommand::AddServer(..) | IpvsCommand::AddBackend(..) => &[nix::libc::EEXIST],
+        IpvsCommand::RemoveServer(_) => &[nix::libc::ESRCH],
+        IpvsCommand::RemoveBackend(..) | IpvsCommand::DrainBackend(..) => {
+            &[nix::libc::ENOENT, nix::libc::ESRCH]
+        }
         _ => &[],
     }
 }
 
-fn key_attributes(key: ServerKey) -> Body {
+fn key_attributes(key: VirtualServerKey) -> NetlinkBody {
     let family = if key.address.is_ipv4() { AF_INET } else { AF_INET6 };
-    Body::default()
+    NetlinkBody::default()
         .short(service::FAMILY, family)
         .short(service::PROTOCOL, u16::from(key.protocol.number()))
         .with(service::ADDRESS, &encode_address(key.address.ip()))
         .with(service::PORT, &key.address.port().to_be_bytes())
 }
 
-fn server_attributes(key: ServerKey, server: &Server) -> Body {
+fn server_attributes(key: VirtualServerKey, server: &VirtualServer) -> NetlinkBody {
     let (flags, seconds) = match server.affinity {
         Some(affinity) => (OWN | PERSISTENT, u32::try_from(affinity.as_secs()).unwrap_or(u32::MAX)),
         None => (OWN, 0),
@@ -216,8 +231,8 @@ fn server_attributes(key: ServerKey, server: &Server) -> Body {
         .number(service::NETMASK, netmask)
 }
 
-fn backend_attributes(backend: SocketAddr, weight: u32) -> Body {
-    Body::default()
+fn backend_attributes(backend: SocketAddr, weight: u32) -> NetlinkBody {
+    NetlinkBody::default()
         .with(dest::ADDRESS, &encode_address(backend.ip()))
         .with(dest::PORT, &backend.port().to_be_bytes())
         .short(dest::FAMILY, if backend.is_ipv4() { AF_INET } else { AF_INET6 })
@@ -248,7 +263,7 @@ fn decode_address(bytes: &[u8], family: u16) -> Option<IpAddr> {
     Some(IpAddr::from(octets))
 }
 
-fn server(attributes: &[u8]) -> Option<(ServerKey, ServerState)> {
+fn server(attributes: &[u8]) -> Option<(VirtualServerKey, VirtualServerState)> {
     let about = attribute(attributes, top_level::SERVICE)?;
     let address = decode_address(attribute(about, service::ADDRESS)?, short(about, service::FAMILY)?)?;
     let port = u16::from_be_bytes(attribute(about, service::PORT)?.try_into().ok()?);
@@ -261,16 +276,16 @@ fn server(attributes: &[u8]) -> Option<(ServerKey, ServerState)> {
     let flags = attribute(about, service::FLAGS)?.get(..4)?.try_into().ok().map(u32::from_ne_bytes)?;
     let seconds = number(about, service::TIMEOUT).map(u64::from).map(Duration::from_secs);
     let affinity = seconds.filter(|_| flags & PERSISTENT != 0);
-    let state = ServerState { affinity, is_marked: flags & OWN != 0 };
-    Some((ServerKey { protocol, address: SocketAddr::new(address, port) }, state))
+    let state = VirtualServerState { affinity, is_marked: flags & OWN != 0 };
+    Some((VirtualServerKey { protocol, address: SocketAddr::new(address, port) }, state))
 }
 
-fn backend(attributes: &[u8], family: u16) -> Option<BackendState> {
+fn backend(attributes: &[u8], family: u16) -> Option<RealServerState> {
     let about = attribute(attributes, top_level::DEST)?;
     let address =
         decode_address(attribute(about, dest::ADDRESS)?, short(about, dest::FAMILY).unwrap_or(family))?;
     let port = u16::from_be_bytes(attribute(about, dest::PORT)?.try_into().ok()?);
-    Some(BackendState {
+    Some(RealServerState {
         address: SocketAddr::new(address, port),
         weight: number(about, dest::WEIGHT)?,
         connections: number(about, dest::ACTIVE)?.saturating_add(number(about, dest::INACTIVE)?),
@@ -284,16 +299,18 @@ mod tests {
     #[test]
     fn a_server_and_its_backend_are_decoded_as_they_were_encoded() {
         for text in ["10.96.0.7:80", "[fd00:10:96::7]:80"] {
-            let key = ServerKey { protocol: Protocol::Tcp, address: text.parse().expect("an address") };
+            let key =
+                VirtualServerKey { protocol: Protocol::Tcp, address: text.parse().expect("an address") };
             for affinity in [None, Some(Duration::from_secs(10_800))] {
-                let wanted = Server { affinity, ..Server::default() };
-                let body = Body::default().nested(top_level::SERVICE, &server_attributes(key, &wanted));
-                assert_eq!(server(&body.0), Some((key, ServerState { affinity, is_marked: true })));
+                let wanted = VirtualServer { affinity, ..VirtualServer::default() };
+                let body =
+                    NetlinkBody::default().nested(top_level::SERVICE, &server_attributes(key, &wanted));
+                assert_eq!(server(&body.0), Some((key, VirtualServerState { affinity, is_marked: true })));
             }
             let written =
                 backend_attributes(key.address, 1).number(dest::ACTIVE, 2).number(dest::INACTIVE, 3);
-            let body = Body::default().nested(top_level::DEST, &written);
-            let wanted = BackendState { address: key.address, weight: 1, connections: 5 };
+            let body = NetlinkBody::default().nested(top_level::DEST, &written);
+            let wanted = RealServerState { address: key.address, weight: 1, connections: 5 };
             assert_eq!(backend(&body.0, AF_INET6), Some(wanted));
         }
     }

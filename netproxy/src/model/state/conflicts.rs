@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use super::State;
-use crate::model::hosts::Conflict;
-use crate::model::{LocalHost, Port, Protocol, Reservations, Service, ServiceId};
+use super::ServiceModel;
+use crate::model::hosts::HostConflict;
+use crate::model::{HostReservations, LocalHost, Protocol, Service, ServiceId, ServicePort};
 
-impl State {
+impl ServiceModel {
     /// Sets what the configuration keeps from Services. It is called before the first Service is added.
-    pub fn set_reservations(&mut self, reservations: Reservations) {
+    pub fn set_reservations(&mut self, reservations: HostReservations) {
         self.hosts.reservations = reservations;
     }
 
@@ -59,10 +59,10 @@ impl State {
         service.balancer.iter().copied().filter(is_free).collect()
     }
 
-    pub(super) fn external_conflict(&self, address: IpAddr, port: &Port) -> Option<Conflict> {
+    pub(super) fn external_conflict(&self, address: IpAddr, port: &ServicePort) -> Option<HostConflict> {
         let has_node_ports = self.hosts.has(address) && self.openings.ranges.contains(address);
         if has_node_ports && self.ports.is_node_port(port.protocol, port.port) {
-            return Some(Conflict::NodePort);
+            return Some(HostConflict::NodePort);
         }
 
         self.hosts.external_conflict(SocketAddr::new(address, port.port), port.protocol)
@@ -78,7 +78,10 @@ impl State {
 
         for port in &service.ports {
             if let Some(number) = port.node_port.filter(|number| self.hosts.needs(port.protocol, *number)) {
-                return Some(format!("the node port {number} is not served, because {}", Conflict::HostPort));
+                return Some(format!(
+                    "the node port {number} is not served, because {}",
+                    HostConflict::HostPort
+                ));
             }
 
             for address in &service.external {
@@ -97,7 +100,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Endpoint, Frontend, Hints, Range, Slice};
+    use crate::model::{EndpointHints, Frontend, IpRange, PortEndpoint, SliceEndpoints};
 
     const THIS_HOST: &str = "192.0.2.1";
     const OTHER_NODE: &str = "198.51.100.2";
@@ -112,31 +115,31 @@ mod tests {
         ServiceId { namespace: "default".into(), name: name.into() }
     }
 
-    fn slice(service: &str, backend: &str) -> Slice {
-        let endpoint = Endpoint {
+    fn slice(service: &str, backend: &str) -> SliceEndpoints {
+        let endpoint = PortEndpoint {
             port_name: String::new(),
             protocol: Protocol::Tcp,
             address: backend.parse().unwrap(),
             node: None,
             ready: true,
             serving_while_terminating: false,
-            hints: Hints::default(),
+            hints: EndpointHints::default(),
         };
-        Slice { service: id(service), name: service.into(), endpoints: vec![endpoint] }
+        SliceEndpoints { service: id(service), name: service.into(), endpoints: vec![endpoint] }
     }
 
     /// Two nodes. The SSH server of this one has port 2222.
-    fn cluster() -> State {
-        let mut state = State::default();
-        state.set_reservations(Reservations {
-            service_ranges: vec![Range::parse("10.96.0.0/16").unwrap()],
-            pod_ranges: vec![Range::parse("10.244.0.0/16").unwrap()],
-            ..Reservations::default()
+    fn cluster() -> ServiceModel {
+        let mut state = ServiceModel::default();
+        state.set_reservations(HostReservations {
+            service_ranges: vec![IpRange::parse("10.96.0.0/16").unwrap()],
+            pod_ranges: vec![IpRange::parse("10.244.0.0/16").unwrap()],
+            ..HostReservations::default()
         });
         state.set_local_host(LocalHost {
             addresses: [ip(THIS_HOST)].into(),
             floating: [ip(FLOATING)].into(),
-            networks: [Range::parse("192.0.2.0/24").unwrap()].into(),
+            networks: [IpRange::parse("192.0.2.0/24").unwrap()].into(),
             ssh_ports: [2222].into(),
         });
         state.set_node_addresses("other", [ip(OTHER_NODE)].into());
@@ -150,18 +153,18 @@ mod tests {
             cluster: vec![ip("10.96.0.7")],
             external: vec![ip(address)],
             balancer: vec![ip(address)],
-            ports: vec![Port { name: String::new(), protocol: Protocol::Tcp, port, node_port: None }],
+            ports: vec![ServicePort { name: String::new(), protocol: Protocol::Tcp, port, node_port: None }],
             ..Service::default()
         }
     }
 
-    fn cluster_with(service: Service) -> State {
+    fn cluster_with(service: Service) -> ServiceModel {
         let mut state = cluster();
         state.set_service(id("web"), Some(service));
         state
     }
 
-    fn frontend(state: &State) -> Frontend {
+    fn frontend(state: &ServiceModel) -> Frontend {
         state.frontends(&id("web"), "this").remove(0)
     }
 

@@ -4,14 +4,14 @@ use prost::Message;
 
 /// The response of List. That of Get has the same encoding, with one pod.
 #[derive(Clone, PartialEq, Message)]
-pub struct PodList {
+pub struct ListPodResourcesResponse {
     #[prost(message, repeated, tag = "1")]
     pub pods: Vec<PodResources>,
 }
 
 /// The request of Get.
 #[derive(Clone, PartialEq, Message)]
-pub struct PodName {
+pub struct GetPodResourcesRequest {
     #[prost(string, tag = "1")]
     pub name: String,
     #[prost(string, tag = "2")]
@@ -20,13 +20,13 @@ pub struct PodName {
 
 /// The response of GetAllocatableResources.
 #[derive(Clone, PartialEq, Message)]
-pub struct Allocatable {
+pub struct AllocatableResourcesResponse {
     #[prost(message, repeated, tag = "1")]
-    pub devices: Vec<Devices>,
+    pub devices: Vec<ContainerDevices>,
     #[prost(int64, repeated, tag = "2")]
     pub cpus: Vec<i64>,
     #[prost(message, repeated, tag = "3")]
-    pub memory: Vec<Memory>,
+    pub memory: Vec<ContainerMemory>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -44,37 +44,37 @@ pub struct ContainerResources {
     #[prost(string, tag = "1")]
     pub name: String,
     #[prost(message, repeated, tag = "2")]
-    pub devices: Vec<Devices>,
+    pub devices: Vec<ContainerDevices>,
     #[prost(int64, repeated, tag = "3")]
     pub cpus: Vec<i64>,
     #[prost(message, repeated, tag = "4")]
-    pub memory: Vec<Memory>,
+    pub memory: Vec<ContainerMemory>,
     #[prost(message, repeated, tag = "5")]
-    pub claims: Vec<Claim>,
+    pub claims: Vec<DynamicResource>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Devices {
+pub struct ContainerDevices {
     #[prost(string, tag = "1")]
     pub resource: String,
     #[prost(string, repeated, tag = "2")]
     pub ids: Vec<String>,
     #[prost(message, optional, tag = "3")]
-    pub topology: Option<Topology>,
+    pub topology: Option<TopologyInfo>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Memory {
+pub struct ContainerMemory {
     #[prost(string, tag = "1")]
     pub resource: String,
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
     #[prost(message, optional, tag = "3")]
-    pub topology: Option<Topology>,
+    pub topology: Option<TopologyInfo>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Topology {
+pub struct TopologyInfo {
     #[prost(message, repeated, tag = "1")]
     pub nodes: Vec<NumaNode>,
 }
@@ -86,7 +86,7 @@ pub struct NumaNode {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Claim {
+pub struct DynamicResource {
     #[prost(string, tag = "2")]
     pub name: String,
     #[prost(string, tag = "3")]

@@ -22,8 +22,8 @@ pub fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
         () if is(&[".tar"]) => Box::new(file),
         () if is(&[".tar.gz", ".tgz"]) => Box::new(flate2::read::MultiGzDecoder::new(file)),
         () if is(&[".tar.zst", ".tzst"]) => Box::new(zstd::Decoder::new(file)?),
-        () if is(&[".tar.bz2", ".tbz"]) => Box::new(Filter::start("bzip2", file)?),
-        () if is(&[".tar.lz4"]) => Box::new(Filter::start("lz4", file)?),
+        () if is(&[".tar.bz2", ".tbz"]) => Box::new(Decompressor::start("bzip2", file)?),
+        () if is(&[".tar.lz4"]) => Box::new(Decompressor::start("lz4", file)?),
         () => {
             let endings = ".tar, .tar.gz, .tgz, .tar.zst, .tzst, .tar.bz2, .tbz or .tar.lz4";
             return Err(io::Error::other(format!("the name of an archive must end with {endings}")));
@@ -35,7 +35,7 @@ pub fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
 pub fn copy(archive: impl Read, to: &mut impl Write) -> io::Result<BTreeSet<String>> {
     let (mut index, mut manifest) = (Value::Null, Value::Null);
     // The library would read extended headers of any size into memory, and the names of the lists need none.
-    for entry in tar::Archive::new(Passing { from: archive, to: &mut *to }).entries()?.raw(true) {
+    for entry in tar::Archive::new(TeeReader { from: archive, to: &mut *to }).entries()?.raw(true) {
         let mut entry = entry.map_err(|error| match error.kind() {
             // The library's message repeats the bytes of the header.
             ErrorKind::Other => io::Error::other("it is not a tar archive"),
@@ -59,12 +59,12 @@ pub fn copy(archive: impl Read, to: &mut impl Write) -> io::Result<BTreeSet<Stri
 }
 
 /// Passes on all that is read.
-struct Passing<From, To> {
+struct TeeReader<From, To> {
     from: From,
     to: To,
 }
 
-impl<From: Read, To: Write> Read for Passing<From, To> {
+impl<From: Read, To: Write> Read for TeeReader<From, To> {
     /// The library would take the end of the file for that of the archive. The kind `Other` is left to its own errors.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.from.read(buffer).map_err(|error| match error.kind() {
@@ -94,9 +94,9 @@ fn names(index: &Value, manifest: &Value) -> BTreeSet<String> {
 }
 
 /// The output of a program that decompresses a file.
-struct Filter(Child);
+struct Decompressor(Child);
 
-impl Filter {
+impl Decompressor {
     fn start(program: &str, file: File) -> io::Result<Self> {
         let mut command = Command::new(program);
         let child = command.arg("-dc").stdin(file).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
@@ -109,13 +109,13 @@ impl Filter {
     }
 }
 
-impl Read for Filter {
+impl Read for Decompressor {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.stdout.as_mut().expect("a piped stdout").read(buffer)
     }
 }
 
-impl Drop for Filter {
+impl Drop for Decompressor {
     fn drop(&mut self) {
         // The program may have ended already.
         let _ = self.0.kill();

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use prost::Message;
 
-pub type Labels = HashMap<String, String>;
+pub type ContentLabels = HashMap<String, String>;
 
 /// Values of [`WriteRequest::action`].
 pub const STAT: i32 = 0;
@@ -16,37 +16,37 @@ pub const COMMIT: i32 = 2;
 
 /// A response whose fields are not needed.
 #[derive(Clone, PartialEq, Message)]
-pub struct Ignored {}
+pub struct IgnoredResponse {}
 
 /// A request for one blob or lease.
 #[derive(Clone, PartialEq, Message)]
-pub struct ById {
+pub struct IdRequest {
     #[prost(string, tag = "1")]
     pub id: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Info {
+pub struct ContentInfo {
     #[prost(string, tag = "1")]
     pub digest: String,
     #[prost(uint64, tag = "2")]
     pub size: u64,
     #[prost(map = "string, string", tag = "5")]
-    pub labels: Labels,
+    pub labels: ContentLabels,
 }
 
 /// The response of Info, and the request of Update.
 #[derive(Clone, PartialEq, Message)]
-pub struct WithInfo {
+pub struct ContentInfoMessage {
     #[prost(message, optional, tag = "1")]
-    pub info: Option<Info>,
+    pub info: Option<ContentInfo>,
     #[prost(message, optional, tag = "2")]
-    pub update_mask: Option<Strings>,
+    pub update_mask: Option<StringList>,
 }
 
 /// A field mask, or the filters of a list.
 #[derive(Clone, PartialEq, Message)]
-pub struct Strings {
+pub struct StringList {
     #[prost(string, repeated, tag = "1")]
     pub items: Vec<String>,
 }
@@ -75,21 +75,21 @@ pub struct WriteRequest {
 
 /// A lease, and the request that creates one.
 #[derive(Clone, PartialEq, Message)]
-pub struct Lease {
+pub struct ContainerdLease {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(map = "string, string", tag = "3")]
-    pub labels: Labels,
+    pub labels: ContentLabels,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Leases {
+pub struct ListLeasesResponse {
     #[prost(message, repeated, tag = "1")]
-    pub leases: Vec<Lease>,
+    pub leases: Vec<ContainerdLease>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct DeleteLease {
+pub struct DeleteLeaseRequest {
     #[prost(string, tag = "1")]
     pub id: String,
     /// Whether the call waits for a garbage collection.
@@ -98,7 +98,7 @@ pub struct DeleteLease {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Resource {
+pub struct LeaseResource {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(string, tag = "2")]
@@ -106,22 +106,22 @@ pub struct Resource {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct AddResource {
+pub struct AddResourceRequest {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(message, optional, tag = "2")]
-    pub resource: Option<Resource>,
+    pub resource: Option<LeaseResource>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Resources {
+pub struct ListResourcesResponse {
     #[prost(message, repeated, tag = "1")]
-    pub resources: Vec<Resource>,
+    pub resources: Vec<LeaseResource>,
 }
 
 /// The request of Prepare, and without a parent that of Stat.
 #[derive(Clone, PartialEq, Message)]
-pub struct Snapshot {
+pub struct PrepareSnapshotRequest {
     #[prost(string, tag = "1")]
     pub snapshotter: String,
     #[prost(string, tag = "2")]
@@ -131,7 +131,7 @@ pub struct Snapshot {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct CommitSnapshot {
+pub struct CommitSnapshotRequest {
     #[prost(string, tag = "1")]
     pub snapshotter: String,
     #[prost(string, tag = "2")]
@@ -142,13 +142,13 @@ pub struct CommitSnapshot {
 
 /// Encoded mounts, which are passed on with all their fields.
 #[derive(Clone, PartialEq, Message)]
-pub struct Mounts {
+pub struct EncodedMounts {
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub mounts: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Descriptor {
+pub struct LayerDescriptor {
     #[prost(string, tag = "1")]
     pub media_type: String,
     #[prost(string, tag = "2")]
@@ -159,15 +159,15 @@ pub struct Descriptor {
 
 /// The request of Apply with a layer, and its response with the layer without compression.
 #[derive(Clone, PartialEq, Message)]
-pub struct Apply {
+pub struct ApplyLayerMessage {
     #[prost(message, optional, tag = "1")]
-    pub layer: Option<Descriptor>,
+    pub layer: Option<LayerDescriptor>,
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub mounts: Vec<Vec<u8>>,
 }
 
-impl From<&api_objects::images::manifest::Descriptor> for Descriptor {
-    fn from(part: &api_objects::images::manifest::Descriptor) -> Self {
+impl From<&api_objects::images::manifest::OciDescriptor> for LayerDescriptor {
+    fn from(part: &api_objects::images::manifest::OciDescriptor) -> Self {
         Self { media_type: part.media_type.clone(), digest: part.digest.clone(), size: part.size }
     }
 }

@@ -14,13 +14,13 @@ const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
 /// A program that returns logins.
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Provider {
+pub struct CredentialProvider {
     pub name: String,
     pub match_images: Vec<String>,
     default_cache_duration: String,
     pub api_version: String,
     pub args: Option<Vec<String>>,
-    pub env: Option<Vec<Variable>>,
+    pub env: Option<Vec<ExecEnvVar>>,
     pub token_attributes: Option<TokenAttributes>,
     #[serde(skip)]
     pub program: PathBuf,
@@ -30,7 +30,7 @@ pub struct Provider {
 }
 
 #[derive(Clone, Deserialize)]
-pub struct Variable {
+pub struct ExecEnvVar {
     pub name: String,
     #[serde(default)]
     pub value: String,
@@ -41,7 +41,7 @@ pub struct Variable {
 #[serde(rename_all = "camelCase")]
 pub struct TokenAttributes {
     pub service_account_token_audience: String,
-    pub cache_type: CacheType,
+    pub cache_type: TokenCacheType,
     pub require_service_account: bool,
     #[serde(default, rename = "requiredServiceAccountAnnotationKeys")]
     pub required: Vec<String>,
@@ -51,13 +51,13 @@ pub struct TokenAttributes {
 
 /// What an answer is valid for.
 #[derive(Clone, Copy, Deserialize, PartialEq, Eq)]
-pub enum CacheType {
+pub enum TokenCacheType {
     Token,
     ServiceAccount,
 }
 
 /// Reads a file, or the files of a folder in the order of their names. `programs` is the folder of the providers.
-pub fn read(path: &Path, programs: &Path) -> Result<Vec<Provider>, String> {
+pub fn read(path: &Path, programs: &Path) -> Result<Vec<CredentialProvider>, String> {
     let mut files = vec![path.to_owned()];
     if path.is_dir() {
         let entries = std::fs::read_dir(path).map_err(|error| error.to_string())?;
@@ -68,7 +68,7 @@ pub fn read(path: &Path, programs: &Path) -> Result<Vec<Provider>, String> {
         files = entries.flatten().map(|entry| entry.path()).filter(is_config).collect();
         files.sort();
     }
-    let mut providers: Vec<Provider> = Vec::new();
+    let mut providers: Vec<CredentialProvider> = Vec::new();
     for file in files {
         let place = if file == path { String::new() } else { format!("{}: ", file.display()) };
         let text = std::fs::read(&file).map_err(|error| format!("{place}{error}"))?;
@@ -82,7 +82,7 @@ pub fn read(path: &Path, programs: &Path) -> Result<Vec<Provider>, String> {
     if providers.is_empty() { Err("it names no provider".to_owned()) } else { Ok(providers) }
 }
 
-fn parse(text: &[u8], programs: &Path) -> Result<Vec<Provider>, String> {
+fn parse(text: &[u8], programs: &Path) -> Result<Vec<CredentialProvider>, String> {
     let (tree, duplicates) = schema::decode::yaml(text).map_err(|error| error.to_string())?;
     if !duplicates.is_empty() {
         return Err(duplicates.join(", "));
@@ -98,7 +98,7 @@ fn parse(text: &[u8], programs: &Path) -> Result<Vec<Provider>, String> {
     }
     values::keys::check(&tree, KEYS)?;
     let read = |(index, entry): (usize, &json_tree::Value)| {
-        let provider = Provider::deserialize(entry).map_err(|error| error.to_string());
+        let provider = CredentialProvider::deserialize(entry).map_err(|error| error.to_string());
         provider
             .and_then(|provider| provider.checked(programs))
             .map_err(|why| format!("providers[{index}]: {why}"))
@@ -106,7 +106,7 @@ fn parse(text: &[u8], programs: &Path) -> Result<Vec<Provider>, String> {
     tree["providers"].as_array().into_iter().flatten().enumerate().map(read).collect()
 }
 
-impl Provider {
+impl CredentialProvider {
     fn checked(mut self, programs: &Path) -> Result<Self, String> {
         if self.name.contains(['/', ' ']) || matches!(&*self.name, "" | "." | "..") {
             return Err("name must be the name of a file, without spaces".to_owned());

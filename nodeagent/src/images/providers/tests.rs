@@ -6,9 +6,9 @@ use super::*;
 
 const V1: &str = "credentialprovider.kubelet.k8s.io/v1";
 
-struct Rig(tempfile::TempDir, Providers);
+struct Rig(tempfile::TempDir, CredentialProviders);
 
-fn configured(folder: &Path, changes: &Value) -> Result<Providers, String> {
+fn configured(folder: &Path, changes: &Value) -> Result<CredentialProviders, String> {
     let mut provider = json!({
         "name": "sh", "apiVersion": V1, "matchImages": ["*.example"], "defaultCacheDuration": "10m",
         "args": ["-c", "cat >> $FOLDER/requests; cat $FOLDER/answer"], "env": [{"name": "FOLDER", "value": folder}],
@@ -16,7 +16,7 @@ fn configured(folder: &Path, changes: &Value) -> Result<Providers, String> {
     provider.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
     let file = json!({"apiVersion": "kubelet.config.k8s.io/v1", "kind": "CredentialProviderConfig", "providers": [provider]});
     std::fs::write(folder.join("a.json"), file.to_string()).unwrap();
-    Providers::read(folder, Path::new("/bin"))
+    CredentialProviders::read(folder, Path::new("/bin"))
 }
 
 fn token(cache: &str) -> Value {
@@ -40,8 +40,8 @@ impl Rig {
         repository: &str,
         who: Option<(&str, &str)>,
         minute: i64,
-    ) -> Result<Vec<Login>, String> {
-        let account = who.map(|(uid, token)| Account {
+    ) -> Result<Vec<PullAuth>, String> {
+        let account = who.map(|(uid, token)| ProviderAccount {
             id: SecretId { uid: uid.to_owned(), ..SecretId::default() },
             token: token.to_owned(),
             annotations: Map::new(),
@@ -73,7 +73,9 @@ async fn answers_are_kept_for_their_images_and_their_time() {
         ];
         for ((repository, minute), runs) in asked.into_iter().zip(runs) {
             let logins = rig.ask(repository, None, minute).await.expect("an answer");
-            let [Login { auth, owner: None }] = logins.as_slice() else { panic!("one login for all pods") };
+            let [PullAuth { auth, owner: None }] = logins.as_slice() else {
+                panic!("one login for all pods")
+            };
             assert_eq!((&*auth.username, &auth.server_address[8..]), ("u", registry(repository)));
             assert_eq!(rig.runs(), runs, "{answer} for {repository} at {minute}");
         }
@@ -130,7 +132,8 @@ fn wrong_configurations_are_refused() {
 
 #[test]
 fn a_pod_keeps_its_account_while_the_server_is_away() {
-    let (known, account) = (Accounts::default(), json!({"metadata": {"uid": "1", "annotations": {}}}));
+    let (known, account) =
+        (ServiceAccountCache::default(), json!({"metadata": {"uid": "1", "annotations": {}}}));
     let away = |pod| or_last(&known, pod, Err("away".into())).ok();
     assert!(or_last(&known, "p", Ok(Some(account.clone()))).is_ok());
     assert_eq!((away("p"), away("other")), (Some(account), None));

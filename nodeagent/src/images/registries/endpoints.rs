@@ -4,9 +4,9 @@ use json_tree::Value;
 use k8s_openapi::api::core::v1::Secret;
 use proto::cri::AuthConfig;
 
-use super::super::keyring::Keyring;
+use super::super::keyring::PullKeyring;
 use super::super::reference;
-use super::{Registries, Tls, server_of};
+use super::{RegistriesConfig, RegistryTls, server_of};
 
 /// The name of an image in the form that runtimes list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct ManifestSource {
     /// Whether this is the host in the name of the image. Only that one gets pull secrets.
     pub is_registry: bool,
     /// The settings for TLS.
-    pub tls: Tls,
+    pub tls: RegistryTls,
     /// The logins of registries.yaml, which every pod has.
     pub logins: Vec<AuthConfig>,
 }
@@ -51,7 +51,7 @@ impl ImageName {
 
     /// The entries of these Secrets for the image, in the order in which a node tries them.
     pub fn logins(&self, secrets: impl IntoIterator<Item = Value>) -> Vec<PullLogin> {
-        let mut keyring = Keyring::default();
+        let mut keyring = PullKeyring::default();
         for secret in secrets.into_iter().filter_map(|secret| json_tree::from_value::<Secret>(secret).ok()) {
             // The node reports what is wrong with a secret.
             let _ = keyring.add(&secret);
@@ -69,7 +69,7 @@ impl std::fmt::Display for ImageName {
     }
 }
 
-impl Registries {
+impl RegistriesConfig {
     /// The registries and mirrors that the file names, each with its port if it has one.
     pub fn named_hosts(&self) -> Vec<String> {
         let mirrors =
@@ -100,8 +100,8 @@ impl Registries {
             }
         }
         let (host, _) = super::super::keyring::split_port(registry);
-        let is_plain =
-            ["localhost", "127.0.0.1", "[::1]"].contains(&host) && self.tls(registry) == Tls::default();
+        let is_plain = ["localhost", "127.0.0.1", "[::1]"].contains(&host)
+            && self.tls(registry) == RegistryTls::default();
         let scheme = if is_plain { "http" } else { "https" };
         sources.push(source(
             registry,

@@ -9,13 +9,15 @@ use regex::Regex;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::{ANY, Config, Endpoint, HUB, HUB_SERVER, Mirrors, Registries, Tls, server_of};
+use super::{
+    ANY, HUB, HUB_SERVER, Mirrors, RegistriesConfig, RegistryConfig, RegistryEndpoint, RegistryTls, server_of,
+};
 use crate::images::keyring;
 
 const KEYS: &str = "mirrors{*{endpoint rewrite}} auths{*{username password auth identity_token}} \
      configs{*{auth{username password auth identity_token} tls{ca_file cert_file key_file insecure_skip_verify}}}";
 
-impl Registries {
+impl RegistriesConfig {
     /// Reads the text of a file. Relative paths in it start at `folder`.
     pub fn parse(text: &[u8], folder: &Path) -> Result<Self, String> {
         let (tree, duplicates) = schema::decode::yaml(text).map_err(|error| position(&error.to_string()))?;
@@ -35,12 +37,12 @@ impl Registries {
             let tls = tls(&entry["tls"], folder).map_err(|why| format!("tls: {why}"))?;
             Ok((auth(host, &entry["auth"]).map_err(|why| format!("auth: {why}"))?, tls))
         });
-        let (mut configs, mut with_login) = (BTreeMap::<String, Config>::new(), Vec::new());
+        let (mut configs, mut with_login) = (BTreeMap::<String, RegistryConfig>::new(), Vec::new());
         for (name, (login, tls)) in current {
             let config = configs.entry(canonical(&name).to_owned()).or_default();
             with_login.extend(login.is_some().then_some(name));
             config.logins.extend(login);
-            if config.tls == Tls::default() {
+            if config.tls == RegistryTls::default() {
                 config.tls = tls;
             }
         }
@@ -147,7 +149,7 @@ fn mirrors(registry: &str, entry: &Value) -> Result<Mirrors, String> {
     Ok(mirrors)
 }
 
-fn endpoint(url: &str) -> Result<Endpoint, String> {
+fn endpoint(url: &str) -> Result<RegistryEndpoint, String> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     if rest.contains('@') {
@@ -167,7 +169,7 @@ fn endpoint(url: &str) -> Result<Endpoint, String> {
         return Err("the path may contain only letters, digits and /.-_~".to_owned());
     }
     let path = Some(path.trim_end_matches('/')).filter(|path| !path.is_empty()).unwrap_or("/v2");
-    Ok(Endpoint { url: format!("{scheme}://{}{path}", server_of(&host)), host })
+    Ok(RegistryEndpoint { url: format!("{scheme}://{}{path}", server_of(&host)), host })
 }
 
 fn auth(host: &str, entry: &Value) -> Result<Option<AuthConfig>, String> {
@@ -190,7 +192,7 @@ fn auth(host: &str, entry: &Value) -> Result<Option<AuthConfig>, String> {
     Ok(Some(auth))
 }
 
-fn tls(entry: &Value, folder: &Path) -> Result<Tls, String> {
+fn tls(entry: &Value, folder: &Path) -> Result<RegistryTls, String> {
     entries(entry)?;
     let file = |key: &str, is_valid: fn(&[u8]) -> bool| -> Result<Option<PathBuf>, String> {
         let name = text(entry, key)?;
@@ -217,5 +219,5 @@ fn tls(entry: &Value, folder: &Path) -> Result<Tls, String> {
         Value::Null => false,
         value => value.as_bool().ok_or("insecure_skip_verify must be true or false")?,
     };
-    Ok(Tls { authority: file("ca_file", has_certificate)?, client, skips_verification })
+    Ok(RegistryTls { authority: file("ca_file", has_certificate)?, client, skips_verification })
 }

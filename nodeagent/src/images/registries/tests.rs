@@ -4,19 +4,19 @@ use std::path::Path;
 
 use super::*;
 
-fn parsed(text: &str) -> Result<Registries, String> {
-    Registries::parse(text.as_bytes(), Path::new("/nonexistent"))
+fn parsed(text: &str) -> Result<RegistriesConfig, String> {
+    RegistriesConfig::parse(text.as_bytes(), Path::new("/nonexistent"))
 }
 
 /// The pod has the login `pod` for the registry of the image.
 fn check(file: &str, image: &str, expected: &[&str]) {
     let auth = AuthConfig { username: "pod".to_owned(), ..AuthConfig::default() };
-    let attempts = parsed(file).expect("a valid file").attempts(image, &[Login { auth, owner: None }]);
-    let describe = |Attempt { name, mirror, login }: Attempt| {
+    let attempts = parsed(file).expect("a valid file").attempts(image, &[PullAuth { auth, owner: None }]);
+    let describe = |PullAttempt { name, mirror, login }: PullAttempt| {
         assert_eq!(is_alias(&name), mirror.is_some());
         let name = mirror.map_or(name.clone(), |url| format!("<{url}>/{}", name.split_once('/').unwrap().1));
         let login =
-            login.map(|Login { auth, .. }| format!(" {}@{}", auth.username, &auth.server_address[8..]));
+            login.map(|PullAuth { auth, .. }| format!(" {}@{}", auth.username, &auth.server_address[8..]));
         name + &login.unwrap_or_default()
     };
     assert_eq!(attempts.into_iter().map(describe).collect::<Vec<_>>(), expected, "{file}");
@@ -102,10 +102,11 @@ fn the_star_applies_to_registries_without_settings() {
     let file = "mirrors: {'*': {endpoint: [m.example]}, a.example: }\n\
                 configs: {'*': {tls: {insecure_skip_verify: true}}, b.example: {auth: {identity_token: t}}}";
     let registries = parsed(file).unwrap();
-    let (hosts, insecure) = (registries.hosts(), Tls { skips_verification: true, ..Tls::default() });
+    let (hosts, insecure) =
+        (registries.hosts(), RegistryTls { skips_verification: true, ..RegistryTls::default() });
     assert_eq!(hosts[ANY].mirrors, [("https://m.example/v2".to_owned(), insecure.clone())]);
-    assert_eq!(hosts["a.example"], Host { tls: insecure, ..Host::default() });
-    assert_eq!(hosts["b.example"], Host::default());
+    assert_eq!(hosts["a.example"], RegistryHost { tls: insecure, ..RegistryHost::default() });
+    assert_eq!(hosts["b.example"], RegistryHost::default());
     assert!(registries.needs_hosts("c.example/x:1"));
     assert!(!registries.needs_hosts("b.example/x:1"));
 }

@@ -10,7 +10,7 @@ use super::*;
 /// A deleted request is null.
 type Requests = Arc<Mutex<Vec<Value>>>;
 
-fn server() -> (Certificates, Requests) {
+fn server() -> (PodCertificates, Requests) {
     let requests = Requests::default();
     let all = requests.clone();
     let service = tower::service_fn(move |request: Request<Body>| {
@@ -31,7 +31,7 @@ fn server() -> (Certificates, Requests) {
             Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
         }
     });
-    (Certificates::new(Client::new(kube::Client::new(service, "default"))), requests)
+    (PodCertificates::new(Client::new(kube::Client::new(service, "default"))), requests)
 }
 
 fn hour(number: i64) -> Timestamp {
@@ -39,7 +39,7 @@ fn hour(number: i64) -> Timestamp {
 }
 
 async fn get(
-    certificates: &Certificates,
+    certificates: &PodCertificates,
     key_type: &str,
     now: Timestamp,
 ) -> Result<(String, bool), CertificateError> {

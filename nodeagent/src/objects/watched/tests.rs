@@ -22,7 +22,7 @@ struct Server {
 struct Bench {
     server: watch::Sender<Server>,
     requests: Arc<Mutex<Vec<String>>>,
-    cache: Watched<ConfigMap>,
+    cache: WatchedObjects<ConfigMap>,
     changed: Arc<Notify>,
 }
 
@@ -66,14 +66,15 @@ impl Bench {
                 Ok::<_, Infallible>(Response::builder().status(code).body(body).expect("a response"))
             })
         });
-        let cache = Watched::new(Client::new(kube::Client::new(service, "a")), CancellationToken::new());
+        let cache =
+            WatchedObjects::new(Client::new(kube::Client::new(service, "a")), CancellationToken::new());
         let changed = Arc::new(Notify::new());
         ["one", "two"].into_iter().for_each(|pod| cache.register(pod, &changed));
         Bench { server, requests, cache, changed }
     }
 
     async fn get(&self, pod: &str, name: &str) -> String {
-        let object = self.cache.get(pod, &Key::new("a", name)).await.expect("an answer");
+        let object = self.cache.get(pod, &ObjectKey::new("a", name)).await.expect("an answer");
         object.and_then(|object| object.data?.remove("v")).unwrap_or_default()
     }
 

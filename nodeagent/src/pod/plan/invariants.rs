@@ -3,31 +3,31 @@
 //! They compare a plan with the view that it was made for, so they hold whatever the runtime and the API report. A failed
 //! assertion is a fault of the planner.
 
-use super::{Goal, Plan, View};
-use crate::model::observed::{Container, State};
-use crate::model::spec::{self, Role};
-use crate::pod::action::Action;
-use crate::pod::memory::Volumes;
+use super::{PodGoal, PodSyncPlan, PodSyncView};
+use crate::model::observed::{ObservedContainer, RuntimeContainerState};
+use crate::model::spec::{self, ContainerType};
+use crate::pod::action::PodAction;
+use crate::pod::worker_state::VolumeSetupState;
 
 /// Panics if the plan breaks a rule.
-pub(super) fn check(view: &View<'_>, plan: &Plan) {
+pub(super) fn check(view: &PodSyncView<'_>, plan: &PodSyncPlan) {
     let is_running = view.observed.running().next().is_some();
     for action in &plan.actions {
         match action {
-            Action::SetUp
-            | Action::RunSandbox { .. }
-            | Action::Start { .. }
-            | Action::Replace(_)
-            | Action::Resize => {
-                assert!(view.goal == Goal::Run, "nothing is started for a pod that has to end");
+            PodAction::SetUp
+            | PodAction::RunSandbox { .. }
+            | PodAction::Start { .. }
+            | PodAction::Replace(_)
+            | PodAction::Resize => {
+                assert!(view.goal == PodGoal::Run, "nothing is started for a pod that has to end");
             }
-            Action::TearDown => {
-                assert!(view.goal != Goal::Run, "a pod that should run keeps its volumes");
+            PodAction::TearDown => {
+                assert!(view.goal != PodGoal::Run, "a pod that should run keeps its volumes");
                 assert!(!is_running, "volumes are unmounted only after all containers have stopped");
             }
-            Action::RemoveDirectories => {
+            PodAction::RemoveDirectories => {
                 assert!(
-                    view.goal == Goal::Forget,
+                    view.goal == PodGoal::Forget,
                     "the directories remain as long as the pod's object exists"
                 );
                 assert!(
@@ -35,10 +35,10 @@ pub(super) fn check(view: &View<'_>, plan: &Plan) {
                     "directories are removed only after the volumes are unmounted"
                 );
             }
-            Action::StopSandbox { .. }
-            | Action::RemoveSandbox { .. }
-            | Action::Kill(_)
-            | Action::Remove { .. } => {}
+            PodAction::StopSandbox { .. }
+            | PodAction::RemoveSandbox { .. }
+            | PodAction::Kill(_)
+            | PodAction::Remove { .. } => {}
         }
     }
     assert!(!plan.stopped || !is_running, "a pod has stopped only when none of its containers runs");
@@ -55,18 +55,18 @@ pub(super) fn check(view: &View<'_>, plan: &Plan) {
 }
 
 /// Checks one action against the actions that come `before` it in the plan.
-fn check_order(view: &View<'_>, before: &[Action], action: &Action) {
+fn check_order(view: &PodSyncView<'_>, before: &[PodAction], action: &PodAction) {
     let observed = view.observed;
-    let has_volumes = matches!(view.memory.volumes, Volumes::Ready { .. });
+    let has_volumes = matches!(view.memory.volumes, VolumeSetupState::Ready { .. });
     match action {
-        Action::RunSandbox { .. } => {
+        PodAction::RunSandbox { .. } => {
             debug_assert!(has_volumes, "a sandbox is created only after the volumes are set up");
             debug_assert!(
                 observed.running().next().is_none(),
                 "no container runs while its sandbox is replaced"
             );
         }
-        Action::Start { sandbox, name, role, attempt } => {
+        PodAction::Start { sandbox, name, role, attempt } => {
             debug_assert!(has_volumes, "a container starts only after the volumes are set up");
             let usable = observed.usable_sandbox(spec::host_network(view.pod));
             debug_assert!(
@@ -78,11 +78,13 @@ fn check_order(view: &View<'_>, before: &[Action], action: &Action) {
                 "a plan starts a container at most once"
             );
             let previous = match role {
-                Role::Main | Role::Ephemeral => observed.latest(name),
+                ContainerType::Main | ContainerType::Ephemeral => observed.latest(name),
                 // Init containers run again in each sandbox.
-                Role::Init | Role::Sidecar => observed.latest_in(sandbox, name),
+                ContainerType::Init | ContainerType::Sidecar => observed.latest_in(sandbox, name),
             };
-            let may_run = |container: &&Container| matches!(container.state, State::Running | State::Unknown);
+            let may_run = |container: &&ObservedContainer| {
+                matches!(container.state, RuntimeContainerState::Running | RuntimeContainerState::Unknown)
+            };
             debug_assert!(
                 previous.filter(may_run).is_none_or(|previous| kills(before, &previous.id)),
                 "a container is stopped before its successor starts"
@@ -92,12 +94,12 @@ fn check_order(view: &View<'_>, before: &[Action], action: &Action) {
                 "a container has a higher attempt than its predecessor"
             );
         }
-        Action::Remove { id } => debug_assert!(
+        PodAction::Remove { id } => debug_assert!(
             kills(before, id)
                 || observed.containers.iter().any(|other| other.id == *id && !other.is_running()),
             "a container is stopped before it is removed"
         ),
-        Action::RemoveSandbox { id } => debug_assert!(
+        PodAction::RemoveSandbox { id } => debug_assert!(
             observed.sandboxes.iter().any(|sandbox| sandbox.id == *id && !sandbox.ready),
             "a sandbox is stopped before it is removed"
         ),
@@ -106,19 +108,22 @@ fn check_order(view: &View<'_>, before: &[Action], action: &Action) {
 }
 
 /// Returns how many of the actions start a container with this name.
-fn starts(actions: &[Action], container: &str) -> usize {
-    actions.iter().filter(|action| matches!(action, Action::Start { name, .. } if name == container)).count()
+fn starts(actions: &[PodAction], container: &str) -> usize {
+    actions
+        .iter()
+        .filter(|action| matches!(action, PodAction::Start { name, .. } if name == container))
+        .count()
 }
 
 /// Returns how many containers of the pod have this name. It is one, unless the API has accepted an invalid pod.
-fn declared(view: &View<'_>, name: &str) -> usize {
+fn declared(view: &PodSyncView<'_>, name: &str) -> usize {
     let regular = spec::containers(view.pod).filter(|(_, container)| container.name == name).count();
     regular + spec::ephemeral(view.pod).iter().filter(|container| container.name == name).count()
 }
 
 /// Whether one of the actions stops the container with this id.
-fn kills(actions: &[Action], id: &str) -> bool {
+fn kills(actions: &[PodAction], id: &str) -> bool {
     actions
         .iter()
-        .any(|action| matches!(action, Action::Kill(kills) if kills.iter().any(|kill| kill.id == id)))
+        .any(|action| matches!(action, PodAction::Kill(kills) if kills.iter().any(|kill| kill.id == id)))
 }

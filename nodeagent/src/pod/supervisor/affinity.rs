@@ -3,24 +3,24 @@
 //! The watch of the Node can lag behind that of the pods, and a rejection is final. The supervisor therefore reads the Node
 //! before it rejects a pod for its labels or taints.
 
-use ::runtime::Event;
+use ::controller_runtime::WatcherEvent;
 use api_objects::node_affinity::NodeIdentity;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Supervisor, needs_admission};
 use crate::model::failure::PodFailure;
 use crate::model::spec;
-use crate::node::labels::{Labels, note_taints};
+use crate::node::labels::{NodeLabels, note_taints};
 use crate::node::sync;
 use crate::pod::admission;
 
 impl Supervisor {
     /// Reads the labels of the node if those of the watch exclude a new pod of the event.
-    pub(super) async fn read_labels_for(&mut self, event: &Event<Pod>) {
+    pub(super) async fn read_labels_for(&mut self, event: &WatcherEvent<Pod>) {
         let pods = match event {
-            Event::Listed(pods) => pods.as_slice(),
-            Event::Applied(pod) => std::slice::from_ref(pod),
-            Event::Deleted(_) => return,
+            WatcherEvent::Listed(pods) => pods.as_slice(),
+            WatcherEvent::Applied(pod) => std::slice::from_ref(pod),
+            WatcherEvent::Deleted(_) => return,
         };
         let is_new = |pod: &&Pod| {
             let is_mirror = spec::annotation(pod, spec::MIRROR).is_some();
@@ -53,7 +53,7 @@ impl Supervisor {
         admission::admit_storage(pod, &self.others(pod), &self.shared.facts)
     }
 
-    fn selects(&self, pod: &Pod, labels: &Labels) -> Result<(), PodFailure> {
+    fn selects(&self, pod: &Pod, labels: &NodeLabels) -> Result<(), PodFailure> {
         admission::admit_affinity(pod, NodeIdentity { name: &self.shared.options.node_name, labels })?;
         admission::admit_taints(pod, &self.shared.node_pressure.borrow().taints)
     }

@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::runtime::panics;
+use ::controller_runtime::panics;
 use proto::cri::PodSandboxState;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::container::{NODE_LABEL, labels};
-use crate::model::observed::{Observed, State};
+use crate::context::AgentContext;
+use crate::model::observed::{RuntimeContainerState, RuntimePod};
 use crate::pod::observe;
-use crate::runtime::Inventory;
-use crate::shared::Shared;
+use crate::runtime::RuntimeInventory;
 
 /// Pauses between an event and the looks after it. One look is not enough, because the event can arrive before the runtime has
 /// updated its own state.
@@ -24,18 +24,18 @@ const PAUSES: [Duration; 4] =
     [Duration::from_millis(20), Duration::from_millis(180), Duration::from_secs(1), Duration::from_secs(3)];
 
 /// What the supervisor learns about the runtime.
-pub enum Change {
+pub enum RuntimeChange {
     /// The sandbox or container with this id has ended.
     Ended(String),
     /// All sandboxes and containers of the node.
-    Listed(Inventory),
+    Listed(RuntimeInventory),
 }
 
 /// The id and the state of each sandbox and container. A sandbox counts as running or exited.
-pub type States<'a> = BTreeSet<(&'a str, State)>;
+pub type RuntimeStates<'a> = BTreeSet<(&'a str, RuntimeContainerState)>;
 
 /// Reports changes until `shutdown`.
-pub fn follow(shared: Arc<Shared>, shutdown: CancellationToken) -> mpsc::Receiver<Change> {
+pub fn follow(shared: Arc<AgentContext>, shutdown: CancellationToken) -> mpsc::Receiver<RuntimeChange> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(panics::retrying("runtime-list", move || {
         let (shared, sender, shutdown) = (Arc::clone(&shared), sender.clone(), shutdown.clone());
@@ -50,20 +50,20 @@ pub fn follow(shared: Arc<Shared>, shutdown: CancellationToken) -> mpsc::Receive
     receiver
 }
 
-async fn report_ends(shared: &Shared, sender: &mpsc::Sender<Change>) {
+async fn report_ends(shared: &AgentContext, sender: &mpsc::Sender<RuntimeChange>) {
     loop {
         let (id, sender) = (shared.runtime.ended().await, sender.clone());
         tokio::spawn(async move {
             for pause in PAUSES {
                 tokio::time::sleep(pause).await;
                 // Fails only if the supervisor has ended.
-                let _ = sender.send(Change::Ended(id.clone())).await;
+                let _ = sender.send(RuntimeChange::Ended(id.clone())).await;
             }
         });
     }
 }
 
-async fn report_lists(shared: &Shared, sender: &mpsc::Sender<Change>) {
+async fn report_lists(shared: &AgentContext, sender: &mpsc::Sender<RuntimeChange>) {
     /// Time between two lists while no event is lost.
     const PERIOD: Duration = Duration::from_secs(30);
     let label = (NODE_LABEL.to_owned(), shared.options.node_name.clone());
@@ -73,7 +73,7 @@ async fn report_lists(shared: &Shared, sender: &mpsc::Sender<Change>) {
         match shared.runtime.inventory(label.clone()).await {
             Ok(inventory) => {
                 shared.options.metrics.listed(began.elapsed());
-                if sender.send(Change::Listed(inventory)).await.is_err() {
+                if sender.send(RuntimeChange::Listed(inventory)).await.is_err() {
                     return;
                 }
             }
@@ -87,7 +87,9 @@ async fn report_lists(shared: &Shared, sender: &mpsc::Sender<Change>) {
 }
 
 /// The uid of the pod, the id and the state of each listed sandbox and container.
-pub fn listed(inventory: &Inventory) -> impl Iterator<Item = (&String, (&str, State))> {
+pub fn listed(
+    inventory: &RuntimeInventory,
+) -> impl Iterator<Item = (&String, (&str, RuntimeContainerState))> {
     let sandboxes = inventory.sandboxes.iter().map(|sandbox| {
         (&sandbox.labels, (&*sandbox.id, of_sandbox(sandbox.state() == PodSandboxState::SandboxReady)))
     });
@@ -97,11 +99,11 @@ pub fn listed(inventory: &Inventory) -> impl Iterator<Item = (&String, (&str, St
 }
 
 /// The id and the state of each sandbox and container that a worker has seen.
-pub fn seen(observed: &Observed) -> impl Iterator<Item = (&str, State)> {
+pub fn seen(observed: &RuntimePod) -> impl Iterator<Item = (&str, RuntimeContainerState)> {
     let sandboxes = observed.sandboxes.iter().map(|sandbox| (&*sandbox.id, of_sandbox(sandbox.ready)));
     sandboxes.chain(observed.containers.iter().map(|container| (&*container.id, container.state)))
 }
 
-fn of_sandbox(is_ready: bool) -> State {
-    if is_ready { State::Running } else { State::Exited }
+fn of_sandbox(is_ready: bool) -> RuntimeContainerState {
+    if is_ready { RuntimeContainerState::Running } else { RuntimeContainerState::Exited }
 }

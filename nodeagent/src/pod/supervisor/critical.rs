@@ -8,11 +8,11 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::Supervisor;
-use crate::events::Severity;
-use crate::model::ending::Ending;
-use crate::model::failure::{PodFailure, Reason};
+use crate::events::EventType;
+use crate::model::failure::{PodFailure, PodFailureReason};
+use crate::model::termination::PodTermination;
 use crate::model::{resources, spec};
-use crate::pod::admission::{self, Capacity};
+use crate::pod::admission::{self, NodeCapacity};
 use crate::pod::preemption;
 
 /// Time after the grace period of a preempted pod at which the critical pod starts in any case.
@@ -26,7 +26,7 @@ impl Supervisor {
         }
         // No pod ends for one that is also refused for another reason than room.
         let (others, endless) =
-            (self.others(pod), Capacity { cpu: i128::MAX, memory: i128::MAX, pods: usize::MAX });
+            (self.others(pod), NodeCapacity { cpu: i128::MAX, memory: i128::MAX, pods: usize::MAX });
         admission::admit(pod, others.iter().map(Arc::as_ref), endless, &self.node_labels())?;
         preemption::victims(pod, &others, self.capacity()).ok_or(refusal)
     }
@@ -42,11 +42,16 @@ impl Supervisor {
                 critical = spec::full_name(critical),
                 "preempting pod"
             );
-            let why = PodFailure { reason: Reason::Preempting, message: preemption::MESSAGE.to_owned() };
-            self.shared.recorder.pod(pod, Severity::Warning, &why.reason.to_string(), preemption::MESSAGE);
+            let why =
+                PodFailure { reason: PodFailureReason::Preempting, message: preemption::MESSAGE.to_owned() };
+            self.shared.recorder.pod(pod, EventType::Warning, &why.reason.to_string(), preemption::MESSAGE);
             let grace = spec::grace_seconds(pod);
             entry.desired.send_modify(|desired| {
-                desired.ending.get_or_insert(Ending { why, grace, disrupted: Some(Timestamp::now()) });
+                desired.ending.get_or_insert(PodTermination {
+                    why,
+                    grace,
+                    disrupted: Some(Timestamp::now()),
+                });
             });
             stops.push(async move {
                 let stopped = entry.observation.wait_for(|seen| spec::is_final(&seen.status));

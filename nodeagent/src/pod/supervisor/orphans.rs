@@ -7,17 +7,17 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::container::{config, labels};
-use crate::runtime::Inventory;
+use crate::runtime::RuntimeInventory;
 
 /// Pause before the directory of a pod is removed again.
 const SWEEP_RETRY: Duration = Duration::from_secs(60);
 
 /// When to search the directories for pods that no longer exist: at the start, and after a removal has failed.
-pub struct Sweep(Option<Instant>);
+pub struct OrphanSweep(Option<Instant>);
 
-impl Sweep {
+impl OrphanSweep {
     pub fn at(start: Instant) -> Self {
-        Sweep(Some(start))
+        OrphanSweep(Some(start))
     }
 
     /// Plans another search if the worker of a pod has left its directory behind.
@@ -33,7 +33,7 @@ impl Sweep {
 }
 
 /// Reconstructs a pod whose object no longer exists from the labels and annotations of its containers.
-pub fn remembered(uid: &str, inventory: &Inventory) -> Pod {
+pub fn remembered(uid: &str, inventory: &RuntimeInventory) -> Pod {
     let is_its =
         |labels: &HashMap<String, String>| labels.get(labels::POD_UID).is_some_and(|other| other == uid);
     let sandboxes = inventory.sandboxes.iter().map(|sandbox| &sandbox.labels);
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn a_directory_that_remains_is_searched_for_again() {
         let (folder, now) = (tempfile::tempdir().expect("a directory"), Instant::now());
-        let mut sweep = Sweep::at(now);
+        let mut sweep = OrphanSweep::at(now);
         assert!(sweep.take_due(now));
         sweep.after_worker(&folder.path().join("removed"), now);
         assert!(!sweep.take_due(now + SWEEP_RETRY));

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{DesiredPod, Supervisor};
-use crate::events::Severity;
-use crate::model::failure::Reason;
+use crate::events::EventType;
+use crate::model::failure::PodFailureReason;
 use crate::model::spec;
-use crate::node::labels::Labels;
+use crate::node::labels::NodeLabels;
 use crate::node::object;
-use crate::statics::mirror::{Mirror, StaticPod, View};
+use crate::statics::mirror::{MirrorPod, MirrorView, StaticPod};
 
 impl Supervisor {
     /// Starts the pods of new files, and ends those whose files no longer exist.
@@ -38,14 +38,15 @@ impl Supervisor {
         let (refused, victims) = match self.admit(&pod) {
             Ok(victims) => (None, victims),
             // A static pod also starts if no preemption can make room.
-            Err(refused) => {
-                (Some(refused).filter(|refused| !matches!(refused.reason, Reason::OutOf(_))), Vec::new())
-            }
+            Err(refused) => (
+                Some(refused).filter(|refused| !matches!(refused.reason, PodFailureReason::OutOf(_))),
+                Vec::new(),
+            ),
         };
         if let Some(refused) = &refused {
             self.shared.recorder.pod(
                 &pod,
-                Severity::Warning,
+                EventType::Warning,
                 &refused.reason.to_string(),
                 refused.message.clone(),
             );
@@ -59,7 +60,7 @@ impl Supervisor {
 
     /// Passes the status that the API has to the workers of the static pods, and tells what the API has to show.
     pub(super) fn sync_mirrors(&mut self) {
-        let mut view = View { is_known: *self.pods.is_listed.borrow(), ..View::default() };
+        let mut view = MirrorView { is_known: *self.pods.is_listed.borrow(), ..MirrorView::default() };
         for handle in self.handles.values() {
             let desired = handle.desired.borrow().clone();
             if !spec::is_static(&desired.pod) {
@@ -82,7 +83,7 @@ impl Supervisor {
             view.pods.push(StaticPod { pod: self.plain(&desired.pod), ends: desired.removed });
         }
         view.pods.sort_by(|a, b| spec::uid(&a.pod).cmp(spec::uid(&b.pod)));
-        view.mirrors = self.mirrors.values().map(Mirror::of).collect();
+        view.mirrors = self.mirrors.values().map(MirrorPod::of).collect();
         self.sources.mirrors.set(view);
     }
 
@@ -93,7 +94,7 @@ impl Supervisor {
     }
 
     /// The labels of the node. Before its registration, only those that the agent sets are known.
-    pub(super) fn node_labels(&self) -> Labels {
+    pub(super) fn node_labels(&self) -> NodeLabels {
         let known = self.fresh_labels.clone().or_else(|| self.sources.labels.borrow().clone());
         known.unwrap_or_else(|| object::own_labels(&self.shared.options, &self.shared.facts))
     }

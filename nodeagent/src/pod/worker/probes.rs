@@ -6,62 +6,62 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::Worker;
-use crate::model::observed::Container;
-use crate::model::probe::Kind;
+use super::PodWorker;
+use crate::model::observed::ObservedContainer;
+use crate::model::probe::ProbeType;
 use crate::model::spec;
-use crate::pod::memory::FailedProbe;
-use crate::pod::plan::Goal;
+use crate::pod::plan::PodGoal;
+use crate::pod::worker_state::FailedProbe;
 use crate::probe;
 use crate::probe::attempt::ProbedContainer;
-use crate::probe::task::{Task, TaskInputs, Verdict};
+use crate::probe::task::{ProbeVerdict, ProbeWorker, ProbeWorkerInputs};
 
-impl Worker {
-    pub(super) fn on_verdict(&mut self, verdict: Verdict) {
-        let Verdict { id, kind, good } = verdict;
+impl PodWorker {
+    pub(super) fn on_verdict(&mut self, verdict: ProbeVerdict) {
+        let ProbeVerdict { id, kind, good } = verdict;
         match (kind, good) {
-            (Kind::Readiness, _) => {
+            (ProbeType::Readiness, _) => {
                 self.memory.ready.insert(id, good);
             }
-            (Kind::Startup, true) => {
+            (ProbeType::Startup, true) => {
                 self.memory.started.insert(id, true);
             }
-            (Kind::Startup, false) => {
+            (ProbeType::Startup, false) => {
                 self.memory.unhealthy.insert(id, FailedProbe::Startup);
             }
-            (Kind::Liveness, true) => {}
-            (Kind::Liveness, false) => {
+            (ProbeType::Liveness, true) => {}
+            (ProbeType::Liveness, false) => {
                 self.memory.unhealthy.insert(id, FailedProbe::Liveness);
             }
         }
     }
 
     /// Starts and ends probe tasks, so that each probe that is due has one.
-    pub(super) fn sync_probes(&mut self, pod: &Arc<Pod>, goal: Goal) {
+    pub(super) fn sync_probes(&mut self, pod: &Arc<Pod>, goal: PodGoal) {
         let observed = Arc::clone(&self.observed);
-        let is_due = |id: &str, kind: Kind| {
+        let is_due = |id: &str, kind: ProbeType| {
             let running = observed.running().any(|container| container.id == id);
-            running && (goal == Goal::Run || kind == Kind::Readiness)
+            running && (goal == PodGoal::Run || kind == ProbeType::Readiness)
         };
         self.probes.retain(|(id, kind), _| is_due(id, *kind));
         for ((id, kind), task) in &mut self.probes {
-            if *kind == Kind::Readiness && self.memory.ready.get(id) != Some(&true) {
+            if *kind == ProbeType::Readiness && self.memory.ready.get(id) != Some(&true) {
                 task.on_pod(pod);
             }
         }
         for running in observed.running() {
             let Some((role, container)) = spec::container(pod, &running.name) else { continue };
             let container = container.as_ref();
-            if matches!(role, spec::Role::Init | spec::Role::Ephemeral)
+            if matches!(role, spec::ContainerType::Init | spec::ContainerType::Ephemeral)
                 || self.memory.in_hook.contains(&running.id)
             {
                 continue;
             }
             let started =
                 container.startup_probe.is_none() || self.memory.started.get(&running.id) == Some(&true);
-            for kind in Kind::ALL {
+            for kind in ProbeType::ALL {
                 let Some(question) = kind.of(container) else { continue };
-                let turn = started != (kind == Kind::Startup);
+                let turn = started != (kind == ProbeType::Startup);
                 let key = (running.id.clone(), kind);
                 if !turn || !is_due(&running.id, kind) || self.probes.contains_key(&key) {
                     continue;
@@ -71,7 +71,7 @@ impl Worker {
             }
         }
         debug_assert!(
-            goal == Goal::Run || self.probes.keys().all(|(_, kind)| *kind == Kind::Readiness),
+            goal == PodGoal::Run || self.probes.keys().all(|(_, kind)| *kind == ProbeType::Readiness),
             "only readiness is probed while a pod ends"
         );
     }
@@ -79,14 +79,14 @@ impl Worker {
     fn spawn_probe(
         &self,
         pod: &Arc<Pod>,
-        running: &Container,
+        running: &ObservedContainer,
         container: &k8s_openapi::api::core::v1::Container,
-        kind: Kind,
+        kind: ProbeType,
         probe: &k8s_openapi::api::core::v1::Probe,
-    ) -> Task {
+    ) -> ProbeWorker {
         let ips = self.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
         let downward_values = self.shared.downward_values(pod, &ips);
-        probe::task::spawn(TaskInputs {
+        probe::task::spawn(ProbeWorkerInputs {
             pod: Arc::clone(pod),
             subject: ProbedContainer {
                 runtime: Arc::clone(&self.shared.runtime),

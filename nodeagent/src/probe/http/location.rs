@@ -88,7 +88,7 @@ fn without_dots(path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Purpose;
+    use super::super::RequestPurpose;
     use super::*;
 
     #[test]
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn redirects_on_the_same_host_are_resolved() {
         let target = HttpRequest {
-            purpose: Purpose::Probe,
+            purpose: RequestPurpose::Probe,
             https: false,
             host: "10.0.0.1".into(),
             port: 8080,

@@ -20,7 +20,7 @@ pub(crate) const DATA_MAX: usize = 32 * 1024;
 
 /// A frame. Fields that the agent does not use are left out.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Frame {
+pub enum SpdyFrame {
     /// Bytes of a stream; `fin` half-closes it.
     #[allow(missing_docs, reason = "the field names say everything")]
     Data { stream: u32, fin: bool, data: Bytes },
@@ -43,21 +43,21 @@ pub enum Frame {
 
 /// Encodes the frames of one connection.
 #[derive(Debug, Default)]
-pub struct Encoder {
+pub struct SpdyEncoder {
     /// Whether the head of the zlib stream was written.
     begun: bool,
 }
 
-impl Encoder {
+impl SpdyEncoder {
     /// Appends a frame.
-    pub fn encode(&mut self, frame: &Frame, out: &mut BytesMut) {
+    pub fn encode(&mut self, frame: &SpdyFrame, out: &mut BytesMut) {
         match frame {
-            Frame::Data { stream, fin, data } => {
+            SpdyFrame::Data { stream, fin, data } => {
                 out.put_u32(*stream & 0x7fff_ffff);
                 put_length(out, *fin, data.len());
                 out.put_slice(data);
             }
-            Frame::Open { stream, fin, headers } => {
+            SpdyFrame::Open { stream, fin, headers } => {
                 let block = self.header_block(headers);
                 put_control(out, 1, *fin, 10 + block.len());
                 out.put_u32(*stream);
@@ -66,26 +66,26 @@ impl Encoder {
                 out.put_u16(0);
                 out.put_slice(&block);
             }
-            Frame::Accepted { stream, fin } => {
+            SpdyFrame::Accepted { stream, fin } => {
                 let block = self.header_block(&[]);
                 put_control(out, 2, *fin, 4 + block.len());
                 out.put_u32(*stream);
                 out.put_slice(&block);
             }
-            Frame::Reset { stream, status } => {
+            SpdyFrame::Reset { stream, status } => {
                 put_control(out, 3, false, 8);
                 out.put_u32(*stream);
                 out.put_u32(*status);
             }
-            Frame::Ping(id) => {
+            SpdyFrame::Ping(id) => {
                 put_control(out, 6, false, 4);
                 out.put_u32(*id);
             }
-            Frame::GoAway => {
+            SpdyFrame::GoAway => {
                 put_control(out, 7, false, 8);
                 out.put_u64(0);
             }
-            Frame::Other(_) => {}
+            SpdyFrame::Other(_) => {}
         }
     }
 
@@ -107,13 +107,13 @@ impl Encoder {
     }
 }
 
-impl Frame {
+impl SpdyFrame {
     /// Removes the first frame from `input`; `None` if it is incomplete. The headers of an opened stream are not decoded.
     pub fn decode(input: &mut BytesMut) -> io::Result<Option<Self>> {
         Self::split(input)?.map(Self::parse).transpose()
     }
 
-    /// Like [`Frame::decode`], with the bytes of the frame. A long data frame is taken as several frames.
+    /// Like [`SpdyFrame::decode`], with the bytes of the frame. A long data frame is taken as several frames.
     pub(crate) fn take(input: &mut BytesMut) -> io::Result<Option<(Self, Bytes)>> {
         let bytes = match header(input) {
             Some((stream, fin, length)) if stream >> 31 == 0 && length > DATA_MAX => {
@@ -121,7 +121,7 @@ impl Frame {
                     return Ok(None);
                 };
                 let (mut first, mut rest) = (BytesMut::new(), BytesMut::from(&input[..4]));
-                Encoder::default().encode(&Frame::Data { stream, fin: false, data }, &mut first);
+                SpdyEncoder::default().encode(&SpdyFrame::Data { stream, fin: false, data }, &mut first);
                 put_length(&mut rest, fin, length - DATA_MAX);
                 input.advance(DATA_MAX);
                 input[..8].copy_from_slice(&rest);
@@ -144,7 +144,7 @@ impl Frame {
         let (head, fin, _) = header(&payload).expect("a whole frame has a header");
         payload.advance(8);
         if head >> 31 == 0 {
-            return Ok(Frame::Data { stream: head, fin, data: payload });
+            return Ok(SpdyFrame::Data { stream: head, fin, data: payload });
         }
         let kind = (head & 0xffff) as u16;
         let needed = match kind {
@@ -157,12 +157,12 @@ impl Frame {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "SPDY frame is too short"));
         }
         Ok(match kind {
-            1 => Frame::Open { stream: payload.get_u32(), fin, headers: Vec::new() },
-            2 => Frame::Accepted { stream: payload.get_u32(), fin },
-            3 => Frame::Reset { stream: payload.get_u32(), status: payload.get_u32() },
-            6 => Frame::Ping(payload.get_u32()),
-            7 => Frame::GoAway,
-            other => Frame::Other(other),
+            1 => SpdyFrame::Open { stream: payload.get_u32(), fin, headers: Vec::new() },
+            2 => SpdyFrame::Accepted { stream: payload.get_u32(), fin },
+            3 => SpdyFrame::Reset { stream: payload.get_u32(), status: payload.get_u32() },
+            6 => SpdyFrame::Ping(payload.get_u32()),
+            7 => SpdyFrame::GoAway,
+            other => SpdyFrame::Other(other),
         })
     }
 }
@@ -198,15 +198,15 @@ fn stored(plain: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn frames() -> Vec<Frame> {
+    fn frames() -> Vec<SpdyFrame> {
         vec![
-            Frame::Open { stream: 1, fin: false, headers: Vec::new() },
-            Frame::Accepted { stream: 1, fin: true },
-            Frame::Data { stream: 1, fin: false, data: Bytes::from_static(b"hello") },
-            Frame::Data { stream: 3, fin: true, data: Bytes::new() },
-            Frame::Reset { stream: 3, status: 5 },
-            Frame::Ping(2),
-            Frame::GoAway,
+            SpdyFrame::Open { stream: 1, fin: false, headers: Vec::new() },
+            SpdyFrame::Accepted { stream: 1, fin: true },
+            SpdyFrame::Data { stream: 1, fin: false, data: Bytes::from_static(b"hello") },
+            SpdyFrame::Data { stream: 3, fin: true, data: Bytes::new() },
+            SpdyFrame::Reset { stream: 3, status: 5 },
+            SpdyFrame::Ping(2),
+            SpdyFrame::GoAway,
         ]
     }
 
@@ -214,13 +214,13 @@ mod tests {
     #[test]
     fn round_trip_byte_by_byte() {
         let mut out = BytesMut::new();
-        let mut encoder = Encoder::default();
+        let mut encoder = SpdyEncoder::default();
         frames().iter().for_each(|frame| encoder.encode(frame, &mut out));
         let mut input = BytesMut::new();
         let mut read = Vec::new();
         for byte in out {
             input.put_u8(byte);
-            while let Some(frame) = Frame::decode(&mut input).expect("valid") {
+            while let Some(frame) = SpdyFrame::decode(&mut input).expect("valid") {
                 read.push(frame);
             }
         }
@@ -231,9 +231,10 @@ mod tests {
     /// The header blocks of two streams are one zlib stream that an ordinary decompressor reads.
     #[test]
     fn header_blocks_are_one_zlib_stream() {
-        let mut encoder = Encoder::default();
-        let block =
-            |kind: &str, encoder: &mut Encoder| encoder.header_block(&[("streamtype".into(), kind.into())]);
+        let mut encoder = SpdyEncoder::default();
+        let block = |kind: &str, encoder: &mut SpdyEncoder| {
+            encoder.header_block(&[("streamtype".into(), kind.into())])
+        };
         let blocks = [block("error", &mut encoder), block("stdin", &mut encoder)].concat();
         let mut plain = Vec::with_capacity(1024);
         flate2::Decompress::new(true)
@@ -246,8 +247,8 @@ mod tests {
     #[test]
     fn a_frame_with_an_invalid_length_is_rejected() {
         let mut input = BytesMut::from(&[0x80, 3, 0, 6, 0, 0, 0, 2, 0, 0][..]);
-        assert!(Frame::decode(&mut input).is_err());
+        assert!(SpdyFrame::decode(&mut input).is_err());
         let mut input = BytesMut::from(&[0, 0, 0, 1, 0, 0xff, 0xff, 0xff][..]);
-        assert!(Frame::decode(&mut input).is_err());
+        assert!(SpdyFrame::decode(&mut input).is_err());
     }
 }

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::frame::{DATA_MAX, Encoder, Frame};
+use super::frame::{DATA_MAX, SpdyEncoder, SpdyFrame};
 use super::peer;
 
 /// The error message for a client if the stream ends without the exit status of the command.
@@ -44,14 +44,14 @@ const SETTLE_MAX: Duration = Duration::from_secs(600);
 const DISCARDED_BYTES_MAX: u64 = 16 << 20;
 
 /// The connection. One future reads from it while another one writes.
-pub struct Link {
+pub struct SpdyConnection {
     stream: TcpStream,
-    state: Mutex<State>,
+    state: Mutex<SpdyConnectionState>,
     receipts: watch::Sender<Receipts>,
     is_stalled: Notify,
 }
 
-struct State {
+struct SpdyConnectionState {
     received: BytesMut,
     received_bytes: u64,
     /// Frames since the last request for a receipt.
@@ -72,10 +72,11 @@ pub fn cut(as_status: bool) -> Vec<u8> {
     if as_status { status.into_bytes() } else { CUT.into() }
 }
 
-impl Link {
+impl SpdyConnection {
     /// `early` holds bytes that were read together with the answer's head.
     pub fn new(stream: TcpStream, early: BytesMut) -> Self {
-        let state = State { received: early, received_bytes: 0, batch_frames: 0, used: Instant::now() };
+        let state =
+            SpdyConnectionState { received: early, received_bytes: 0, batch_frames: 0, used: Instant::now() };
         Self {
             stream,
             state: Mutex::new(state),
@@ -111,11 +112,11 @@ impl Link {
     }
 
     /// The next frame of the runtime, and its bytes. `None` at the end. Nothing is lost if this is cancelled.
-    pub async fn next(&self) -> Option<(Frame, Bytes)> {
+    pub async fn next(&self) -> Option<(SpdyFrame, Bytes)> {
         loop {
-            let taken = Frame::take(&mut self.state().received);
+            let taken = SpdyFrame::take(&mut self.state().received);
             let result = match taken {
-                Ok(Some((Frame::Ping(PING), _))) => {
+                Ok(Some((SpdyFrame::Ping(PING), _))) => {
                     self.receipts.send_modify(|all| all.unanswered = all.unanswered.saturating_sub(1));
                     continue;
                 }
@@ -205,7 +206,7 @@ impl Link {
     async fn ping(&self, count: u64) {
         let mut pings = BytesMut::new();
         for _ in 0..count {
-            Encoder::default().encode(&Frame::Ping(PING), &mut pings);
+            SpdyEncoder::default().encode(&SpdyFrame::Ping(PING), &mut pings);
         }
         self.receipts.send_modify(|all| all.unanswered += count);
         self.write(&pings).await;
@@ -245,7 +246,7 @@ impl Link {
         self.receipts.send_modify(|all| all.is_closed = true);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, SpdyConnectionState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -258,7 +259,7 @@ mod tests {
     async fn a_session_ends_if_its_client_disconnects_while_the_runtime_takes_no_input() {
         let runtime = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let stream = TcpStream::connect(runtime.local_addr().expect("an address")).await.expect("connected");
-        let link = Link::new(stream, BytesMut::new());
+        let link = SpdyConnection::new(stream, BytesMut::new());
         tokio::time::pause();
         let input = async {
             for _ in 0..3 * BATCH_FRAMES {

@@ -12,30 +12,30 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinHandle;
 
-use super::frame::{DATA_MAX, Encoder, Frame};
+use super::frame::{DATA_MAX, SpdyEncoder, SpdyFrame};
 
 /// Chunks that wait for a slow reader of one stream. Beyond that, the whole connection waits, because there is no flow
 /// control per stream.
 const CHUNKS_MAX: usize = 16;
 
 /// Receivers of the streams that the peer has not closed, by stream id.
-type Incoming = Arc<std::sync::Mutex<HashMap<u32, mpsc::Sender<Bytes>>>>;
+type IncomingStreams = Arc<std::sync::Mutex<HashMap<u32, mpsc::Sender<Bytes>>>>;
 
 /// A connection. Dropping it closes all streams.
-pub struct Session {
-    writer: Arc<Mutex<Writer>>,
-    incoming: Incoming,
+pub struct SpdySession {
+    writer: Arc<Mutex<SpdyWriter>>,
+    incoming: IncomingStreams,
     next: AtomicU32,
     reader: JoinHandle<()>,
 }
 
-struct Writer {
+struct SpdyWriter {
     half: OwnedWriteHalf,
-    encoder: Encoder,
+    encoder: SpdyEncoder,
 }
 
-impl Writer {
-    async fn send(&mut self, frame: &Frame) -> io::Result<()> {
+impl SpdyWriter {
+    async fn send(&mut self, frame: &SpdyFrame) -> io::Result<()> {
         let mut out = BytesMut::new();
         self.encoder.encode(frame, &mut out);
         self.half.write_all(&out).await
@@ -44,16 +44,16 @@ impl Writer {
 
 /// The sending side of a stream.
 #[derive(Clone)]
-pub struct Sink {
-    writer: Arc<Mutex<Writer>>,
+pub struct SpdySink {
+    writer: Arc<Mutex<SpdyWriter>>,
     id: u32,
 }
 
-impl Sink {
+impl SpdySink {
     /// Sends bytes.
     pub async fn send(&self, data: &[u8]) -> io::Result<()> {
         for chunk in data.chunks(DATA_MAX) {
-            let frame = Frame::Data { stream: self.id, fin: false, data: Bytes::copy_from_slice(chunk) };
+            let frame = SpdyFrame::Data { stream: self.id, fin: false, data: Bytes::copy_from_slice(chunk) };
             self.writer.lock().await.send(&frame).await?;
         }
         Ok(())
@@ -61,24 +61,24 @@ impl Sink {
 
     /// Half-closes the stream: the peer learns that no more data will follow.
     pub async fn close(&self) -> io::Result<()> {
-        let frame = Frame::Data { stream: self.id, fin: true, data: Bytes::new() };
+        let frame = SpdyFrame::Data { stream: self.id, fin: true, data: Bytes::new() };
         self.writer.lock().await.send(&frame).await
     }
 }
 
 /// A stream. `source` ends when the peer has closed its side.
 #[allow(missing_docs, reason = "the field names say everything")]
-pub struct Stream {
-    pub sink: Sink,
+pub struct SpdyStream {
+    pub sink: SpdySink,
     pub source: mpsc::Receiver<Bytes>,
 }
 
-impl Session {
+impl SpdySession {
     /// Starts a session on an upgraded connection. `early` holds bytes that were read together with the answer's head.
     pub fn new(stream: TcpStream, early: BytesMut) -> Self {
         let (read, write) = stream.into_split();
-        let writer = Arc::new(Mutex::new(Writer { half: write, encoder: Encoder::default() }));
-        let incoming = Incoming::default();
+        let writer = Arc::new(Mutex::new(SpdyWriter { half: write, encoder: SpdyEncoder::default() }));
+        let incoming = IncomingStreams::default();
         let reader = tokio::spawn({
             let (writer, incoming) = (Arc::clone(&writer), Arc::clone(&incoming));
             async move {
@@ -89,23 +89,23 @@ impl Session {
                 incoming.lock().expect("no panic while held").clear();
             }
         });
-        Session { writer, incoming, next: AtomicU32::new(1), reader }
+        SpdySession { writer, incoming, next: AtomicU32::new(1), reader }
     }
 
     /// Opens a stream.
-    pub async fn open(&self, headers: &[(&str, &str)]) -> io::Result<Stream> {
+    pub async fn open(&self, headers: &[(&str, &str)]) -> io::Result<SpdyStream> {
         // The ids of a client's streams are odd and must arrive in ascending order, so the lock covers id and frame.
         let mut writer = self.writer.lock().await;
         let id = self.next.fetch_add(2, Ordering::Relaxed);
         let (sender, source) = mpsc::channel(CHUNKS_MAX);
         self.incoming.lock().expect("no panic while held").insert(id, sender);
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        writer.send(&Frame::Open { stream: id, fin: false, headers }).await?;
-        Ok(Stream { sink: Sink { writer: Arc::clone(&self.writer), id }, source })
+        writer.send(&SpdyFrame::Open { stream: id, fin: false, headers }).await?;
+        Ok(SpdyStream { sink: SpdySink { writer: Arc::clone(&self.writer), id }, source })
     }
 }
 
-impl Drop for Session {
+impl Drop for SpdySession {
     fn drop(&mut self) {
         self.reader.abort();
     }
@@ -114,11 +114,11 @@ impl Drop for Session {
 async fn read_frames(
     mut half: OwnedReadHalf,
     mut input: BytesMut,
-    writer: &Mutex<Writer>,
-    incoming: &Incoming,
+    writer: &Mutex<SpdyWriter>,
+    incoming: &IncomingStreams,
 ) -> io::Result<()> {
     loop {
-        while let Some(frame) = Frame::decode(&mut input)? {
+        while let Some(frame) = SpdyFrame::decode(&mut input)? {
             on_frame(frame, writer, incoming).await?;
         }
         if half.read_buf(&mut input).await? == 0 {
@@ -127,10 +127,14 @@ async fn read_frames(
     }
 }
 
-async fn on_frame(frame: Frame, writer: &Mutex<Writer>, incoming: &Incoming) -> io::Result<()> {
+async fn on_frame(
+    frame: SpdyFrame,
+    writer: &Mutex<SpdyWriter>,
+    incoming: &IncomingStreams,
+) -> io::Result<()> {
     let end = |stream| drop(incoming.lock().expect("no panic while held").remove(&stream));
     match frame {
-        Frame::Data { stream, fin, data } => {
+        SpdyFrame::Data { stream, fin, data } => {
             let sender = incoming.lock().expect("no panic while held").get(&stream).cloned();
             if let Some(sender) = sender.filter(|_| !data.is_empty()) {
                 // Fails only if the reader was dropped, which means that the data is not needed.
@@ -140,11 +144,13 @@ async fn on_frame(frame: Frame, writer: &Mutex<Writer>, incoming: &Incoming) -> 
                 end(stream);
             }
         }
-        Frame::Accepted { stream, fin: true } | Frame::Reset { stream, .. } => end(stream),
-        Frame::Ping(id) => writer.lock().await.send(&Frame::Ping(id)).await?,
+        SpdyFrame::Accepted { stream, fin: true } | SpdyFrame::Reset { stream, .. } => end(stream),
+        SpdyFrame::Ping(id) => writer.lock().await.send(&SpdyFrame::Ping(id)).await?,
         // The agent accepts no streams; 3 is REFUSED_STREAM.
-        Frame::Open { stream, .. } => writer.lock().await.send(&Frame::Reset { stream, status: 3 }).await?,
-        Frame::Accepted { .. } | Frame::GoAway | Frame::Other(_) => {}
+        SpdyFrame::Open { stream, .. } => {
+            writer.lock().await.send(&SpdyFrame::Reset { stream, status: 3 }).await?
+        }
+        SpdyFrame::Accepted { .. } | SpdyFrame::GoAway | SpdyFrame::Other(_) => {}
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use proto::plugins::{Abilities, Code, Usage, usage};
 use values::csi::digest;
 
-use crate::Options;
+use crate::AgentOptions;
 use crate::model::spec;
 use crate::volumes::error::CsiError;
 
@@ -34,7 +34,7 @@ impl NodeCapability {
 }
 
 /// A volume of one pod.
-pub(super) struct Source {
+pub(super) struct CsiVolume {
     /// The specification of the PersistentVolume. An inline volume has only the field `csi`.
     pub(super) spec: Value,
     pub(super) driver: String,
@@ -53,10 +53,10 @@ pub(super) fn texts(tree: &Value, path: &str) -> HashMap<String, String> {
     entries_at(tree, path).into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-impl Source {
-    pub(super) fn inline(pod: &Pod, volume: &Volume, pod_dir: &Path) -> Source {
+impl CsiVolume {
+    pub(super) fn inline(pod: &Pod, volume: &Volume, pod_dir: &Path) -> CsiVolume {
         let spec = json!({ "csi": volume.csi });
-        Source {
+        CsiVolume {
             driver: str_at(&spec, "csi.driver").to_owned(),
             handle: format!("csi-{}", digest(&format!("{}{}", spec::uid(pod), volume.name))),
             target: target(pod_dir, &volume.name),
@@ -66,7 +66,7 @@ impl Source {
         }
     }
 
-    pub(super) fn persistent(pod: &Pod, volume: &Value, options: &Options) -> Source {
+    pub(super) fn persistent(pod: &Pod, volume: &Value, options: &AgentOptions) -> CsiVolume {
         let (spec, name) = (volume["spec"].clone(), str_at(volume, "metadata.name"));
         let (driver, handle) =
             (str_at(&spec, "csi.driver").to_owned(), str_at(&spec, "csi.volumeHandle").to_owned());
@@ -93,7 +93,7 @@ impl Source {
             .map(|claim| claim.read_only == Some(true))
             .min();
         let read_only = spec["csi"]["readOnly"] == true || only_reads == Some(true);
-        Source { spec, driver, handle, target, staging: Some(staging), read_only }
+        CsiVolume { spec, driver, handle, target, staging: Some(staging), read_only }
     }
 
     /// The path and the content of [`DATA_FILE`]. A block volume has none in the pod's directory.
@@ -191,10 +191,10 @@ impl Source {
 mod tests {
     use super::*;
 
-    fn source(mode: &str, system: &str) -> Source {
+    fn source(mode: &str, system: &str) -> CsiVolume {
         let spec = json!({ "accessModes": [mode], "csi": { "fsType": system } });
         let (target, staging) = (PathBuf::new(), Some(PathBuf::new()));
-        Source { spec, driver: "d".into(), handle: "h".into(), target, staging, read_only: false }
+        CsiVolume { spec, driver: "d".into(), handle: "h".into(), target, staging, read_only: false }
     }
 
     #[test]
@@ -213,16 +213,19 @@ mod tests {
                 expected,
                 "{policy} {mode} {system}"
             );
-            assert!(!Source { read_only: true, ..source(mode, system) }.changes_group(&settings, &abilities));
+            assert!(
+                !CsiVolume { read_only: true, ..source(mode, system) }.changes_group(&settings, &abilities)
+            );
         }
     }
 
     #[test]
     fn a_driver_must_declare_inline_volumes() {
-        let inline = Source { staging: None, ..source("", "") };
+        let inline = CsiVolume { staging: None, ..source("", "") };
         let declared = json!({ "volumeLifecycleModes": ["Ephemeral"] });
-        let accepts =
-            |source: &Source| [&Value::Null, &declared].map(|settings| source.check_mode(settings).is_ok());
+        let accepts = |source: &CsiVolume| {
+            [&Value::Null, &declared].map(|settings| source.check_mode(settings).is_ok())
+        };
         assert_eq!([accepts(&inline), accepts(&source("", ""))], [[false, true], [true, false]]);
     }
 }

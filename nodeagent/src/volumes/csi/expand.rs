@@ -4,39 +4,39 @@ use k8s_openapi::api::core::v1::Pod;
 use proto::plugins::{Abilities, Expand, expand};
 use tonic::Code;
 
-use super::describe::{NodeCapability, Source};
+use super::describe::{CsiVolume, NodeCapability};
 use super::mount::secrets;
 use super::record::driver;
-use crate::plugins::registry::CallError;
-use crate::shared::Shared;
-use crate::volumes::error::{CsiError, ExpansionError, FailureKind};
+use crate::context::AgentContext;
+use crate::plugins::registry::PluginCallError;
+use crate::volumes::error::{CsiError, ExpansionError, VolumeFailureKind};
 
 pub(super) async fn grow(
-    shared: &Shared,
+    shared: &AgentContext,
     pod: &Pod,
-    source: &Source,
+    source: &CsiVolume,
     bytes: i64,
 ) -> Result<(), ExpansionError> {
     call(shared, pod, source, bytes).await.map_err(|error| {
         let kind = match &error {
-            CsiError::Expand(CallError::Rpc(error)) => match error.code {
-                Code::FailedPrecondition => FailureKind::InUse,
-                Code::InvalidArgument | Code::OutOfRange | Code::NotFound => FailureKind::Infeasible,
+            CsiError::Expand(PluginCallError::Rpc(error)) => match error.code {
+                Code::FailedPrecondition => VolumeFailureKind::InUse,
+                Code::InvalidArgument | Code::OutOfRange | Code::NotFound => VolumeFailureKind::Infeasible,
                 Code::Cancelled
                 | Code::DeadlineExceeded
                 | Code::Unavailable
                 | Code::ResourceExhausted
-                | Code::Aborted => FailureKind::Uncertain,
-                _ => FailureKind::Final,
+                | Code::Aborted => VolumeFailureKind::Uncertain,
+                _ => VolumeFailureKind::Final,
             },
-            CsiError::Secret { .. } => FailureKind::Final,
-            _ => FailureKind::Uncertain,
+            CsiError::Secret { .. } => VolumeFailureKind::Final,
+            _ => VolumeFailureKind::Uncertain,
         };
         ExpansionError::Failed { kind, message: error.to_string() }
     })
 }
 
-async fn call(shared: &Shared, pod: &Pod, source: &Source, bytes: i64) -> Result<(), CsiError> {
+async fn call(shared: &AgentContext, pod: &Pod, source: &CsiVolume, bytes: i64) -> Result<(), CsiError> {
     let socket = driver(shared, &source.driver).await?;
     let abilities: Abilities =
         socket.call("/csi.v1.Node/NodeGetCapabilities", &()).await.map_err(CsiError::Call)?;

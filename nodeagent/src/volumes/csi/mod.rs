@@ -20,14 +20,14 @@ use futures::future::BoxFuture;
 use json_tree::Value;
 use k8s_openapi::api::core::v1::Volume as Spec;
 
-use self::describe::Source;
+use self::describe::CsiVolume;
 pub(super) use self::mount::acquire;
 pub use self::record::{in_use, release, report, unstage_left};
-use super::{Request, Volume, VolumeError, expansion};
+use super::{VolumeError, VolumePlugin, VolumeSetupRequest, expansion};
 
-pub struct Inline;
+pub struct InlineCsiVolume;
 
-impl Volume for Inline {
+impl VolumePlugin for InlineCsiVolume {
     fn matches(&self, volume: &Spec) -> bool {
         volume.csi.is_some()
     }
@@ -40,9 +40,9 @@ impl Volume for Inline {
         describe::target(pod_dir, &volume.name)
     }
 
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(async move {
-            let source = Source::inline(request.pod, request.volume, request.context.pod_dir);
+            let source = CsiVolume::inline(request.pod, request.volume, request.context.pod_dir);
             mount::ensure(request.context.shared, request.pod, &source).await?;
             if request.is_update {
                 stats::collect(request.context.shared, &source).await;
@@ -62,12 +62,12 @@ impl Volume for Inline {
 
 /// Mounts a persistent volume, enlarges it if its claim waits for that, and returns its path.
 pub(super) async fn persistent(
-    request: Request<'_>,
+    request: VolumeSetupRequest<'_>,
     claim: &Value,
     volume: &Value,
 ) -> Result<PathBuf, VolumeError> {
     let (shared, pod) = (request.context.shared, request.pod);
-    let mut source = Source::persistent(pod, volume, &shared.options);
+    let mut source = CsiVolume::persistent(pod, volume, &shared.options);
     // The paths contain the name of the volume, and the node may already have the disk through another one.
     let own = format!("{}/", crate::model::spec::uid(pod));
     for (key, known) in shared.state.all::<record::MountRecord>("")? {

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
-use ::runtime::Resource;
+use ::controller_runtime::ResourceType;
 use api_objects::tree::{list_at, str_at};
 use jiff::Timestamp;
 use json_tree::{Value, json};
@@ -18,14 +18,14 @@ use proto::plugins::{Abilities, Publish, Stage};
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::describe::{Source, texts};
+use super::describe::{CsiVolume, texts};
 use super::record::{MountPhase, MountRecord, driver, report};
+use crate::context::AgentContext;
 use crate::model::spec;
 use crate::objects::TokenKey;
-use crate::plugins::registry::{CallError, Socket};
+use crate::plugins::registry::{PluginCallError, PluginSocket};
 use crate::registration::csi_node;
-use crate::shared::Shared;
-use crate::state::State;
+use crate::state::StateDb;
 use crate::volumes::error::CsiError;
 use crate::volumes::{VolumeError, may_hang, ownership};
 
@@ -34,7 +34,7 @@ const ATTACH_MAX: Duration = Duration::from_mins(2);
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
 /// Makes the volume available at its target, unless it is.
-pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Result<(), VolumeError> {
+pub(super) async fn ensure(shared: &AgentContext, pod: &Pod, source: &CsiVolume) -> Result<(), VolumeError> {
     let key = format!("{}/{}", spec::uid(pod), values::csi::unique_name(&source.driver, &source.handle));
     let known = shared.state.get::<MountRecord>(&key)?;
     let is_ready = known.as_ref().is_some_and(MountRecord::is_ready);
@@ -43,7 +43,7 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
         let _ = write_data(shared, source);
         return Ok(());
     }
-    let settings = shared.objects.tree(&Resource::of::<CSIDriver>(), "", &source.driver).await;
+    let settings = shared.objects.tree(&ResourceType::of::<CSIDriver>(), "", &source.driver).await;
     let settings =
         settings.map_err(|error| CsiError::ReadDriver(Box::new(error)))?.unwrap_or_default()["spec"].take();
     source.check_mode(&settings)?;
@@ -89,7 +89,7 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
     begin(&shared.state, &key, &mut mounted, MountPhase::Ready).await
 }
 
-fn write_data(shared: &Shared, source: &Source) -> Result<(), VolumeError> {
+fn write_data(shared: &AgentContext, source: &CsiVolume) -> Result<(), VolumeError> {
     let Some((path, data)) = source.data(&shared.options.node_name) else { return Ok(()) };
     let text = format!("{data}\n");
     if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
@@ -100,8 +100,8 @@ fn write_data(shared: &Shared, source: &Source) -> Result<(), VolumeError> {
 
 /// Stages a volume, and returns its new record.
 async fn stage(
-    state: State,
-    socket: Socket,
+    state: StateDb,
+    socket: PluginSocket,
     (key, before): (String, MountRecord),
     request: Stage,
 ) -> Result<MountRecord, VolumeError> {
@@ -119,7 +119,7 @@ async fn stage(
 }
 
 /// Whether the driver has certainly not executed a call. A connection that breaks shows as Unknown or Internal.
-fn is_refusal(error: &CallError) -> bool {
+fn is_refusal(error: &PluginCallError) -> bool {
     const REFUSALS: [Code; 7] = [
         Code::InvalidArgument,
         Code::NotFound,
@@ -129,11 +129,11 @@ fn is_refusal(error: &CallError) -> bool {
         Code::Unimplemented,
         Code::Unauthenticated,
     ];
-    matches!(error, CallError::Rpc(error) if REFUSALS.contains(&error.code))
+    matches!(error, PluginCallError::Rpc(error) if REFUSALS.contains(&error.code))
 }
 
 async fn begin(
-    state: &State,
+    state: &StateDb,
     key: &str,
     mounted: &mut MountRecord,
     step: MountPhase,
@@ -153,9 +153,9 @@ fn directory(path: &Path) -> Result<(), VolumeError> {
 }
 
 async fn publishing(
-    shared: &Shared,
+    shared: &AgentContext,
     pod: &Pod,
-    source: &Source,
+    source: &CsiVolume,
     (settings, abilities): (&Value, &Abilities),
 ) -> Result<Publish, CsiError> {
     let mut request = Publish {
@@ -199,9 +199,9 @@ async fn publishing(
 
 /// The content of the Secret that a field of the volume refers to, if it does.
 pub(super) async fn secrets(
-    shared: &Shared,
+    shared: &AgentContext,
     pod: &Pod,
-    source: &Source,
+    source: &CsiVolume,
     field: &'static str,
 ) -> Result<HashMap<String, String>, CsiError> {
     let secret = crate::volumes::secret_ref::referenced_secret(shared, pod, &source.spec["csi"][field]).await;
@@ -214,7 +214,11 @@ pub(super) async fn secrets(
 }
 
 /// Waits until this node may use the disk of a persistent volume that has no driver.
-pub(in crate::volumes) async fn acquire(shared: &Shared, pod: &Pod, volume: &str) -> Result<(), VolumeError> {
+pub(in crate::volumes) async fn acquire(
+    shared: &AgentContext,
+    pod: &Pod,
+    volume: &str,
+) -> Result<(), VolumeError> {
     let mounted = MountRecord {
         driver: values::csi::DISKS.to_owned(),
         handle: volume.to_owned(),
@@ -231,7 +235,7 @@ pub(in crate::volumes) async fn acquire(shared: &Shared, pod: &Pod, volume: &str
 /// Waits until the volume is attached, and returns what the driver has noted about that. The volume is reported as in use
 /// first, so that the controller does not detach it after the check.
 pub(super) async fn attachment(
-    shared: &Shared,
+    shared: &AgentContext,
     mounted: &MountRecord,
     settings: &Value,
 ) -> Result<HashMap<String, String>, VolumeError> {
@@ -239,9 +243,10 @@ pub(super) async fn attachment(
     let (began, node, id) = (Instant::now(), &shared.options.node_name, mounted.unique_name());
     let name = values::csi::attachment_name(&mounted.driver, &mounted.handle, node);
     while began.elapsed() < ATTACH_MAX {
-        let object = shared.objects.required(&Resource::of::<Node>(), "", node).await?;
+        let object = shared.objects.required(&ResourceType::of::<Node>(), "", node).await?;
         if list_at(&object, "status.volumesAttached").iter().any(|volume| volume["name"] == id) {
-            let attachment = shared.objects.required(&Resource::of::<VolumeAttachment>(), "", &name).await?;
+            let attachment =
+                shared.objects.required(&ResourceType::of::<VolumeAttachment>(), "", &name).await?;
             return Ok(texts(&attachment, "status.attachmentMetadata"));
         }
         tokio::time::sleep(Duration::from_millis(100) + began.elapsed() / 20).await;
@@ -249,7 +254,7 @@ pub(super) async fn attachment(
     // The limit of such a driver changes, so the scheduler may have chosen a node that has no room.
     if settings["nodeAllocatableUpdatePeriodSeconds"].as_i64() > Some(0)
         && let Ok(Some(attachment)) =
-            shared.objects.tree(&Resource::of::<VolumeAttachment>(), "", &name).await
+            shared.objects.tree(&ResourceType::of::<VolumeAttachment>(), "", &name).await
         && attachment["status"]["attachError"]["errorCode"] == Code::ResourceExhausted as i32
     {
         csi_node::update_limit(shared, &mounted.driver).await;

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use ::runtime::{PatchKind, Resource};
+use ::controller_runtime::{PatchKind, ResourceType};
 use json_tree::json;
 use k8s_openapi::api::core::v1::Node;
 use proto::plugins::Unmount;
 use serde::{Deserialize, Serialize};
 
 use super::describe::DATA_FILE;
-use crate::plugins::registry::{STORAGE, Socket};
+use crate::context::AgentContext;
+use crate::plugins::registry::{PluginSocket, STORAGE};
 use crate::request::{LONG, within};
-use crate::shared::Shared;
-use crate::state::{Record, StateError};
+use crate::state::{StateError, StateRecord};
 use crate::volumes::VolumeError;
 use crate::volumes::error::CsiError;
 
@@ -50,7 +50,7 @@ pub(super) struct MountRecord {
     pub(super) step: MountPhase,
 }
 
-impl Record for MountRecord {
+impl StateRecord for MountRecord {
     const KIND: &'static str = "csi";
 }
 
@@ -70,7 +70,7 @@ impl MountRecord {
     }
 
     /// The uses of the same volume by other pods.
-    pub(super) fn others(&self, shared: &Shared) -> Result<Vec<MountRecord>, StateError> {
+    pub(super) fn others(&self, shared: &AgentContext) -> Result<Vec<MountRecord>, StateError> {
         let all = shared.state.all::<MountRecord>("")?.into_iter().map(|(_, other)| other);
         Ok(all
             .filter(|other| {
@@ -80,32 +80,34 @@ impl MountRecord {
     }
 }
 
-pub(super) async fn driver(shared: &Shared, name: &str) -> Result<Socket, CsiError> {
+pub(super) async fn driver(shared: &AgentContext, name: &str) -> Result<PluginSocket, CsiError> {
     let plugin = shared.plugins.find(STORAGE, name).await;
     Ok(plugin.ok_or_else(|| CsiError::NotRegistered { driver: name.to_owned() })?.socket)
 }
 
 /// The volumes that must not be detached, in order.
-pub fn in_use(shared: &Shared) -> Result<Vec<String>, StateError> {
+pub fn in_use(shared: &AgentContext) -> Result<Vec<String>, StateError> {
     let all = shared.state.all::<MountRecord>("")?;
     let used = all.iter().filter(|(_, one)| one.is_attached && one.step > MountPhase::Released);
     Ok(Vec::from_iter(used.map(|(_, one)| one.unique_name()).collect::<BTreeSet<_>>()))
 }
 
 /// Lists the volumes that must not be detached in the Node object.
-pub async fn report(shared: &Shared) -> Result<(), VolumeError> {
+pub async fn report(shared: &AgentContext) -> Result<(), VolumeError> {
     let _guard = shared.locks.lock("volumesInUse").await;
     let used = in_use(shared)?;
     let (place, patch) =
         (("", shared.options.node_name.as_str(), "status"), json!({ "status": { "volumesInUse": used } }));
-    let written =
-        within(LONG, shared.objects.client().patch(&Resource::of::<Node>(), place, PatchKind::Merge, &patch))
-            .await;
+    let written = within(
+        LONG,
+        shared.objects.client().patch(&ResourceType::of::<Node>(), place, PatchKind::Merge, &patch),
+    )
+    .await;
     written.map(drop).map_err(|error| CsiError::ReportInUse(Box::new(error)).into())
 }
 
 /// Unpublishes the volumes of a pod, and unstages those that no other pod uses. A driver that fails keeps no other volume.
-pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
+pub async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), VolumeError> {
     let mut result = Ok(());
     for (key, mounted) in shared.state.all::<MountRecord>(&format!("{pod_uid}/"))? {
         result = result.and(release_one(shared, &key, &mounted.unique_name()).await);
@@ -114,7 +116,7 @@ pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> 
 }
 
 /// Unstages the volumes that have outlived their pods. Runs until it is dropped.
-pub async fn unstage_left(shared: &Shared) {
+pub async fn unstage_left(shared: &AgentContext) {
     let mut pause = PAUSE_MIN;
     loop {
         tokio::time::sleep(pause).await;
@@ -128,7 +130,7 @@ pub async fn unstage_left(shared: &Shared) {
     }
 }
 
-async fn release_one(shared: &Shared, key: &str, unique_name: &str) -> Result<(), VolumeError> {
+async fn release_one(shared: &AgentContext, key: &str, unique_name: &str) -> Result<(), VolumeError> {
     let _guard = shared.locks.lock(unique_name).await;
     // A new pod may have taken over a volume that was left.
     let Some(mut mounted) = shared.state.get::<MountRecord>(key)? else { return Ok(()) };
@@ -159,7 +161,7 @@ async fn release_one(shared: &Shared, key: &str, unique_name: &str) -> Result<()
 }
 
 async fn unmount(
-    shared: &Shared,
+    shared: &AgentContext,
     mounted: &MountRecord,
     method: &'static str,
     path: &str,

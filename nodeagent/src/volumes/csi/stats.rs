@@ -1,10 +1,10 @@
 //! Asks a driver how much of a volume is used.
 
-use super::describe::{NodeCapability, Source};
+use super::describe::{CsiVolume, NodeCapability};
 use super::record::driver;
+use crate::context::AgentContext;
 use crate::request::SHORT;
-use crate::shared::Shared;
-use crate::usage::disk::FileSystem;
+use crate::usage::disk::FsStats;
 
 /// The units of the CSI specification.
 const BYTES: i32 = 1;
@@ -24,11 +24,11 @@ struct StatsRequest {
 #[derive(Clone, PartialEq, prost::Message)]
 struct StatsResponse {
     #[prost(message, repeated, tag = "1")]
-    amounts: Vec<Amount>,
+    amounts: Vec<CsiVolumeUsage>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Amount {
+struct CsiVolumeUsage {
     #[prost(int64, tag = "1")]
     available: i64,
     #[prost(int64, tag = "2")]
@@ -40,13 +40,13 @@ struct Amount {
 }
 
 /// Stores the driver's figures for the summary. Without them, the summary has those of the mounted file system.
-pub(super) async fn collect(shared: &Shared, source: &Source) {
+pub(super) async fn collect(shared: &AgentContext, source: &CsiVolume) {
     if let Ok(Some(figures)) = tokio::time::timeout(SHORT, ask(shared, source)).await {
         shared.options.metrics.sizes().report(&source.target, figures, std::time::Instant::now());
     }
 }
 
-async fn ask(shared: &Shared, source: &Source) -> Option<FileSystem> {
+async fn ask(shared: &AgentContext, source: &CsiVolume) -> Option<FsStats> {
     let socket = driver(shared, &source.driver).await.ok()?;
     let abilities = socket.call("/csi.v1.Node/NodeGetCapabilities", &()).await.ok()?;
     if !NodeCapability::Stats.is_in(&abilities) {
@@ -61,5 +61,5 @@ async fn ask(shared: &Shared, source: &Source) -> Option<FileSystem> {
     };
     let ([capacity, available, used], [inodes, inodes_free, _]) =
         (amounts(BYTES)?, amounts(INODES).unwrap_or_default());
-    Some(FileSystem { capacity, available, used, inodes, inodes_free })
+    Some(FsStats { capacity, available, used, inodes, inodes_free })
 }

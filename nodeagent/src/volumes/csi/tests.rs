@@ -14,20 +14,20 @@ use prost::Message;
 use proto::plugins::{Abilities, Identity, Publish, StorageNode, abilities};
 use tonic::Code;
 
-use super::describe::Source;
+use super::describe::CsiVolume;
 use super::record::{MountPhase, MountRecord};
 use super::{in_use, mount, release, unstage_left};
 use crate::plugins::registry;
 use crate::registration::{csi_node, discovery};
-use crate::volumes::testing::{Bench, CLAIMS, objects};
+use crate::volumes::testing::{CLAIMS, VolumeFixture, objects};
 
 const STORAGE: &str = "/apis/storage.k8s.io/v1";
 
 #[derive(Clone, Default)]
-struct Driver(Arc<Mutex<State>>);
+struct Driver(Arc<Mutex<FakeDriverState>>);
 
 #[derive(Default)]
-struct State {
+struct FakeDriverState {
     /// The status and the message for each method. Other methods succeed with an empty message.
     answers: BTreeMap<String, (Code, Vec<u8>)>,
     /// The calls that change a volume: the method without `Node` and `Volume`, and the request.
@@ -38,7 +38,7 @@ struct State {
 
 impl Driver {
     /// Registers a driver that needs no attachment. `capabilities` are numbers of the CSI specification.
-    async fn start(bench: &Bench, name: &str, capabilities: &[i32], mut settings: Value) -> Driver {
+    async fn start(bench: &VolumeFixture, name: &str, capabilities: &[i32], mut settings: Value) -> Driver {
         settings["attachRequired"] = false.into();
         settings["volumeLifecycleModes"] = json!(["Persistent", "Ephemeral"]);
         bench
@@ -141,7 +141,7 @@ async fn skip(seconds: u64) {
 #[tokio::test]
 async fn a_driver_gets_the_group_and_its_tokens_without_an_attachment() {
     for in_secrets in [false, true] {
-        let (bench, mut objects) = (Bench::new().await, of_driver());
+        let (bench, mut objects) = (VolumeFixture::new().await, of_driver());
         let settings = json!({ "tokenRequests": [{ "audience": "vault" }], "serviceAccountTokenInSecrets": in_secrets,
             "fsGroupPolicy": "File" });
         let driver = Driver::start(&bench, "d", &[6], settings).await;
@@ -160,7 +160,7 @@ async fn a_driver_gets_the_group_and_its_tokens_without_an_attachment() {
 
 #[tokio::test]
 async fn a_volume_has_its_description_beside_its_mount_until_it_is_unpublished() {
-    let bench = Bench::new().await;
+    let bench = VolumeFixture::new().await;
     let _driver = Driver::start(&bench, "d", &[], json!({})).await;
     assert_eq!(bench.set_up(&of_driver()).await, Ok(()));
     let volumes = bench.shared.options.pod_dir("u").join("volumes");
@@ -176,13 +176,13 @@ async fn a_volume_has_its_description_beside_its_mount_until_it_is_unpublished()
 
 #[tokio::test]
 async fn a_mounted_volume_is_published_again_only_if_its_driver_requires_that() {
-    let (bench, objects) = (Bench::new().await, of_driver());
+    let (bench, objects) = (VolumeFixture::new().await, of_driver());
     let driver = Driver::start(&bench, "d", &[1], json!({ "requiresRepublish": true })).await;
     let pod = json_tree::from_value(objects["pod"].clone()).expect("a pod");
     // The agent only looks this path up in the table of mounts.
-    let source = Source {
+    let source = CsiVolume {
         target: "/proc".into(),
-        ..Source::persistent(&pod, &objects["volume"], &bench.shared.options)
+        ..CsiVolume::persistent(&pod, &objects["volume"], &bench.shared.options)
     };
     for (repeats, expected) in [(false, ""), (true, "Publish")] {
         let known = MountRecord { repeats, ..record("d", "/proc", MountPhase::Ready) };
@@ -194,7 +194,7 @@ async fn a_mounted_volume_is_published_again_only_if_its_driver_requires_that() 
 
 #[tokio::test]
 async fn a_call_is_undone_unless_the_driver_has_refused_to_stage() {
-    let bench = Bench::new().await;
+    let bench = VolumeFixture::new().await;
     let driver = Driver::start(&bench, "d", &[1], json!({})).await;
     for (verb, code, expected) in [
         ("Stage", Code::InvalidArgument, "Stage"),
@@ -212,7 +212,7 @@ async fn a_call_is_undone_unless_the_driver_has_refused_to_stage() {
 
 #[tokio::test]
 async fn the_end_of_a_pod_waits_for_the_answer_to_a_call_in_progress() {
-    let (bench, objects) = (Bench::new().await, of_driver());
+    let (bench, objects) = (VolumeFixture::new().await, of_driver());
     let driver = Driver::start(&bench, "d", &[1], json!({})).await;
     for (verb, code, afterwards) in [
         ("Stage", Code::InvalidArgument, ""),
@@ -237,7 +237,7 @@ async fn the_end_of_a_pod_waits_for_the_answer_to_a_call_in_progress() {
 
 #[tokio::test]
 async fn a_pod_ends_although_its_volume_cannot_be_unstaged_yet() {
-    let (bench, mut objects) = (Bench::new().await, of_driver());
+    let (bench, mut objects) = (VolumeFixture::new().await, of_driver());
     let driver = Driver::start(&bench, "d", &[1], json!({})).await;
     driver.ends_with("Unstage", Code::InvalidArgument);
     for uid in ["first", "second"] {
@@ -259,7 +259,7 @@ async fn a_pod_ends_although_its_volume_cannot_be_unstaged_yet() {
 
 #[tokio::test]
 async fn a_volume_that_cannot_be_unpublished_keeps_no_other() {
-    let bench = Bench::new().await;
+    let bench = VolumeFixture::new().await;
     let driver = Driver::start(&bench, "d", &[], json!({})).await;
     driver.ends_with("Unpublish", Code::Internal);
     let target = bench.folder.path().join("a/mount").display().to_string();
@@ -273,7 +273,7 @@ async fn a_volume_that_cannot_be_unpublished_keeps_no_other() {
 
 #[tokio::test]
 async fn a_failed_expansion_is_reported_and_keeps_only_a_new_pod_from_starting() {
-    let bench = Bench::new().await;
+    let bench = VolumeFixture::new().await;
     let driver = Driver::start(&bench, "d", &[3], json!({})).await;
     let status = || bench.api.get(&format!("{CLAIMS}/web-v")).expect("the claim")["status"].take();
     let mut objects = of_driver();
@@ -301,7 +301,7 @@ async fn a_failed_expansion_is_reported_and_keeps_only_a_new_pod_from_starting()
 
 #[tokio::test]
 async fn a_shared_volume_is_enlarged_once_after_another_node_has_reported_its_size() {
-    let (bench, mut objects) = (Bench::new().await, of_driver());
+    let (bench, mut objects) = (VolumeFixture::new().await, of_driver());
     let driver = Driver::start(&bench, "d", &[3], json!({})).await;
     objects["claim"]["spec"]["accessModes"] = json!(["ReadWriteMany"]);
     for (size, expected) in [("1", false), ("2", true), ("2", false)] {
@@ -314,7 +314,7 @@ async fn a_shared_volume_is_enlarged_once_after_another_node_has_reported_its_si
 
 #[tokio::test]
 async fn an_update_collects_the_figures_of_the_driver() {
-    let bench = Bench::new().await;
+    let bench = VolumeFixture::new().await;
     let driver = Driver::start(&bench, "d", &[2], json!({})).await;
     // 5 of 9 bytes are available and 4 are used; 2 of 3 inodes are available.
     let amounts = [[10, 8, 8, 5, 16, 9, 24, 4, 32, 1], [10, 8, 8, 2, 16, 3, 24, 1, 32, 2]];
@@ -330,7 +330,7 @@ async fn an_update_collects_the_figures_of_the_driver() {
 
 #[tokio::test]
 async fn the_volume_limit_follows_a_driver_that_has_a_period() {
-    let bench = Bench::new().await;
+    let bench = VolumeFixture::new().await;
     let driver = Driver::start(&bench, "d", &[], json!({ "nodeAllocatableUpdatePeriodSeconds": 10 })).await;
     // The API in memory answers a request for this collection with the object at its path.
     let items = bench.api.all(&format!("{STORAGE}/csidrivers"));
@@ -352,7 +352,7 @@ async fn the_volume_limit_follows_a_driver_that_has_a_period() {
 
 #[tokio::test]
 async fn an_attachment_beyond_a_changing_limit_ends_the_wait_of_the_pod() {
-    let bench = Bench::new().await;
+    let bench = VolumeFixture::new().await;
     tokio::time::pause();
     for (period, code, is_limit) in [(10, 8, true), (0, 8, false), (10, 13, false)] {
         let metadata = json!({ "name": values::csi::attachment_name("d", "h", "node-a") });

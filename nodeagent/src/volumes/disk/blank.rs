@@ -17,7 +17,7 @@ const SIZE_MIN: u64 = 4096;
 
 /// What a device contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Content {
+pub(super) enum DeviceContent {
     Blank,
     FileSystem,
     /// Any other signature: a partition table, swap space, or a member of RAID, LVM or LUKS.
@@ -25,7 +25,7 @@ pub(super) enum Content {
 }
 
 /// Probes a device with the command `blkid`.
-pub(super) async fn probe(blkid: &[&str], device: &Path) -> Result<Content, DiskError> {
+pub(super) async fn probe(blkid: &[&str], device: &Path) -> Result<DeviceContent, DiskError> {
     let path = device.to_owned();
     let read = tokio::task::spawn_blocking(move || read_edges(&path)).await;
     read.unwrap_or_else(|error| Err(error.into()))
@@ -52,16 +52,16 @@ fn read_edges(device: &Path) -> io::Result<()> {
 }
 
 /// `None` if the answer proves nothing. BusyBox's blkid, for example, succeeds without output for a partition table.
-fn classify(code: Option<i32>, found: &str, errors: &str) -> Option<Content> {
+fn classify(code: Option<i32>, found: &str, errors: &str) -> Option<DeviceContent> {
     let facts: Vec<&str> =
         found.lines().filter(|line| !line.is_empty() && !line.starts_with("DEVNAME=")).collect();
     // These describe the entry of a partition in the table of its disk, not its content.
     let is_entry = |line: &&str| line.starts_with("PART_ENTRY_");
     match code? {
-        0 if facts.contains(&"USAGE=filesystem") => Some(Content::FileSystem),
-        0 if !facts.iter().all(is_entry) => Some(Content::Other),
-        0 if !facts.is_empty() && errors.is_empty() => Some(Content::Blank),
-        NOT_FOUND if facts.is_empty() && errors.is_empty() => Some(Content::Blank),
+        0 if facts.contains(&"USAGE=filesystem") => Some(DeviceContent::FileSystem),
+        0 if !facts.iter().all(is_entry) => Some(DeviceContent::Other),
+        0 if !facts.is_empty() && errors.is_empty() => Some(DeviceContent::Blank),
+        NOT_FOUND if facts.is_empty() && errors.is_empty() => Some(DeviceContent::Blank),
         _ => None,
     }
 }
@@ -80,14 +80,17 @@ mod tests {
     async fn a_device_is_blank_only_if_blkid_says_so_without_a_doubt() {
         let device = device(3 << 20);
         for (script, expected) in [
-            ("exit 2", Some(Content::Blank)),
-            ("echo DEVNAME=d; echo PART_ENTRY_SCHEME=gpt", Some(Content::Blank)),
-            ("echo TYPE=xfs; echo USAGE=filesystem; echo PART_ENTRY_SCHEME=gpt", Some(Content::FileSystem)),
-            ("echo PTTYPE=dos", Some(Content::Other)),
-            ("echo PTTYPE=dos; echo PART_ENTRY_TYPE=0x5", Some(Content::Other)),
-            ("echo TYPE=crypto_LUKS; echo USAGE=crypto", Some(Content::Other)),
-            ("echo TYPE=LVM2_member; echo USAGE=raid", Some(Content::Other)),
-            (r#"echo '/dev/d: TYPE="ext4"'"#, Some(Content::Other)),
+            ("exit 2", Some(DeviceContent::Blank)),
+            ("echo DEVNAME=d; echo PART_ENTRY_SCHEME=gpt", Some(DeviceContent::Blank)),
+            (
+                "echo TYPE=xfs; echo USAGE=filesystem; echo PART_ENTRY_SCHEME=gpt",
+                Some(DeviceContent::FileSystem),
+            ),
+            ("echo PTTYPE=dos", Some(DeviceContent::Other)),
+            ("echo PTTYPE=dos; echo PART_ENTRY_TYPE=0x5", Some(DeviceContent::Other)),
+            ("echo TYPE=crypto_LUKS; echo USAGE=crypto", Some(DeviceContent::Other)),
+            ("echo TYPE=LVM2_member; echo USAGE=raid", Some(DeviceContent::Other)),
+            (r#"echo '/dev/d: TYPE="ext4"'"#, Some(DeviceContent::Other)),
             ("exit 0", None),
             ("echo DEVNAME=d", None),
             ("echo PTTYPE=gpt; exit 2", None),

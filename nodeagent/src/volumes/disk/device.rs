@@ -13,7 +13,7 @@ use std::time::Duration;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-use super::blank::{self, Content};
+use super::blank::{self, DeviceContent};
 use crate::locks::KeyedGuard;
 use crate::volumes::error::DiskError;
 use crate::volumes::program;
@@ -78,7 +78,7 @@ enum Preparation {
 
 /// The state of a device and of the mount that is asked for.
 #[derive(Clone, Copy)]
-struct Use {
+struct DeviceUse {
     is_read_only: bool,
     is_busy: bool,
 }
@@ -97,7 +97,7 @@ pub(super) async fn mount(
     }
     let options: Vec<&str> = options.iter().flat_map(|option| option.split(',')).collect();
     let content = blank::probe(&blank::BLKID, device).await?;
-    let state = Use { is_read_only: options.contains(&"ro"), is_busy: is_busy(device) };
+    let state = DeviceUse { is_read_only: options.contains(&"ro"), is_busy: is_busy(device) };
     let (preparation, device) = (preparation(device, content, state)?, &*device.to_string_lossy());
     // A disk that is formatted in part is neither blank nor usable, so the end of the pod does not interrupt this.
     guard.run_to_end(prepare(preparation, device.to_owned(), system.to_owned())).await?;
@@ -127,16 +127,16 @@ async fn prepare(preparation: Preparation, device: String, system: String) -> Re
     }
 }
 
-fn preparation(device: &Path, content: Content, state: Use) -> Result<Preparation, DiskError> {
+fn preparation(device: &Path, content: DeviceContent, state: DeviceUse) -> Result<Preparation, DiskError> {
     match content {
-        Content::Blank if state.is_read_only => {
+        DeviceContent::Blank if state.is_read_only => {
             Err(DiskError::Unformatted { device: device.display().to_string() })
         }
         // Encryption without a header has no signature, for example.
-        Content::Blank if state.is_busy => Err(DiskError::Busy { device: device.to_owned() }),
-        Content::Blank => Ok(Preparation::Format),
-        Content::FileSystem if !state.is_read_only && !state.is_busy => Ok(Preparation::Check),
-        Content::FileSystem | Content::Other => Ok(Preparation::Nothing),
+        DeviceContent::Blank if state.is_busy => Err(DiskError::Busy { device: device.to_owned() }),
+        DeviceContent::Blank => Ok(Preparation::Format),
+        DeviceContent::FileSystem if !state.is_read_only && !state.is_busy => Ok(Preparation::Check),
+        DeviceContent::FileSystem | DeviceContent::Other => Ok(Preparation::Nothing),
     }
 }
 
@@ -228,12 +228,12 @@ mod tests {
         let states = [(false, false), (true, false), (false, true), (true, true)];
         let plan = |content| {
             states.map(|(is_read_only, is_busy)| {
-                preparation(Path::new("d"), content, Use { is_read_only, is_busy }).ok()
+                preparation(Path::new("d"), content, DeviceUse { is_read_only, is_busy }).ok()
             })
         };
         let nothing = Some(Preparation::Nothing);
-        assert_eq!(plan(Content::Blank), [Some(Preparation::Format), None, None, None]);
-        assert_eq!(plan(Content::FileSystem), [Some(Preparation::Check), nothing, nothing, nothing]);
-        assert_eq!(plan(Content::Other), [nothing; 4]);
+        assert_eq!(plan(DeviceContent::Blank), [Some(Preparation::Format), None, None, None]);
+        assert_eq!(plan(DeviceContent::FileSystem), [Some(Preparation::Check), nothing, nothing, nothing]);
+        assert_eq!(plan(DeviceContent::Other), [nothing; 4]);
     }
 }

@@ -20,14 +20,16 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::device::judge_check;
 use self::iscsi::IscsiTarget;
 use super::error::DiskError;
-use super::{Request, Volume, VolumeError, empty_dir, layout, mounts, ownership, volumes_dir};
+use super::{
+    VolumeError, VolumePlugin, VolumeSetupRequest, empty_dir, layout, mounts, ownership, volumes_dir,
+};
+use crate::context::AgentContext;
 use crate::model::spec;
-use crate::shared::Shared;
-use crate::state::Record;
+use crate::state::StateRecord;
 
-pub struct Disk;
+pub struct DiskVolume;
 
-impl Volume for Disk {
+impl VolumePlugin for DiskVolume {
     fn matches(&self, volume: &Spec) -> bool {
         volume.iscsi.is_some() || volume.fc.is_some()
     }
@@ -44,7 +46,7 @@ impl Volume for Disk {
         let _ = std::fs::remove_dir(volumes_dir(pod_dir, self.directory()).join(&volume.name));
     }
 
-    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(
             async move { mount(request, &json!(request.volume), self.is_read_only(request.volume)).await },
         )
@@ -64,7 +66,7 @@ struct DiskRecord {
     links: Vec<String>,
 }
 
-impl Record for DiskRecord {
+impl StateRecord for DiskRecord {
     const KIND: &'static str = "disk";
 }
 
@@ -99,7 +101,7 @@ pub(super) fn links(volume: &Value) -> Vec<String> {
 }
 
 /// Makes the disk of a volume available, and returns its device.
-pub(super) async fn connect(request: Request<'_>, volume: &Value) -> Result<PathBuf, VolumeError> {
+pub(super) async fn connect(request: VolumeSetupRequest<'_>, volume: &Value) -> Result<PathBuf, VolumeError> {
     let (shared, record) = (request.context.shared, DiskRecord::of(volume));
     let _guard = shared.locks.lock(record.lock_name()).await;
     shared.state.put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&record)).await?;
@@ -115,7 +117,7 @@ pub(super) async fn connect(request: Request<'_>, volume: &Value) -> Result<Path
 
 /// Mounts the disk of a volume, unless something is mounted at the path.
 pub(super) async fn mount(
-    request: Request<'_>,
+    request: VolumeSetupRequest<'_>,
     volume: &Value,
     is_read_only: bool,
 ) -> Result<(), VolumeError> {
@@ -129,7 +131,7 @@ pub(super) async fn mount(
 
 /// Mounts the file system of a device. `source` is the field of `volume` that has the type of the file system.
 pub(super) async fn mount_device(
-    request: Request<'_>,
+    request: VolumeSetupRequest<'_>,
     device: &Path,
     (volume, source): (&Value, &Value),
     is_read_only: bool,
@@ -159,7 +161,7 @@ fn file_system(source: &Value) -> &str {
 }
 
 /// Removes the disks and ends the sessions that only this pod has used. Its volumes must be unmounted.
-pub(super) async fn release(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
+pub(super) async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), VolumeError> {
     for (key, record) in shared.state.all::<DiskRecord>(&format!("{pod_uid}/"))? {
         let _guard = shared.locks.lock(record.lock_name()).await;
         let mut others = shared.state.all::<DiskRecord>("")?;

@@ -1,9 +1,9 @@
 //! The errors of volumes with a storage driver.
 
-use ::runtime::failure;
+use ::controller_runtime::failure;
 
 use super::SecretRefError;
-use crate::plugins::registry::CallError;
+use crate::plugins::registry::PluginCallError;
 
 /// The reason why a volume of a storage driver cannot be mounted, enlarged or released.
 #[derive(Debug, thiserror::Error)]
@@ -23,11 +23,11 @@ pub enum CsiError {
     #[error("Node has reached its volume attachment limit; see the VolumeAttachment {attachment}")]
     AttachLimit { attachment: String },
     #[error(transparent)]
-    Call(CallError),
+    Call(PluginCallError),
     #[error("cannot change the group of the volume: {0}")]
     ChangeGroup(std::io::Error),
     #[error(transparent)]
-    Expand(CallError),
+    Expand(PluginCallError),
     #[error("cannot report the volumes in use: {}", failure::message(.0))]
     ReportInUse(Box<kube::Error>),
 }

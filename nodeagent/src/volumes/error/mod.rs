@@ -1,22 +1,22 @@
 //! The errors of all volume types. They are below the types, which all return a [`VolumeError`].
 
-mod copies;
 mod csi;
+mod datasets;
 mod disk;
 mod sources;
 
 use std::path::{Path, PathBuf};
 
-use ::runtime::failure;
+use ::controller_runtime::failure;
 
-pub use self::copies::CopyError;
 pub use self::csi::CsiError;
+pub use self::datasets::DatasetError;
 pub use self::disk::DiskError;
 pub use self::sources::{
-    ClaimError, ContentError, ExpansionError, FailureKind, FlexError, HostPathError, MediumError, NfsError,
-    SecretRefError, SubPathError,
+    ClaimError, ExpansionError, FlexError, HostPathError, MediumError, NfsError, SecretRefError,
+    SubPathError, VolumeContentError, VolumeFailureKind,
 };
-use crate::objects::ReadError;
+use crate::objects::ObjectReadError;
 use crate::state::StateError;
 
 /// The reason why a volume could not be set up or released.
@@ -31,11 +31,11 @@ pub enum VolumeError {
     #[error(transparent)]
     State(#[from] StateError),
     #[error(transparent)]
-    Read(#[from] ReadError),
+    Read(#[from] ObjectReadError),
     #[error(transparent)]
     SecretRef(#[from] SecretRefError),
     #[error(transparent)]
-    Content(#[from] ContentError),
+    Content(#[from] VolumeContentError),
     #[error(transparent)]
     Medium(#[from] MediumError),
     #[error(transparent)]
@@ -50,7 +50,7 @@ pub enum VolumeError {
     #[error("cannot list the pods of the node: {}", failure::message(.0))]
     ListPods(Box<kube::Error>),
     #[error(transparent)]
-    Copy(#[from] CopyError),
+    Copy(#[from] DatasetError),
     #[error(transparent)]
     Csi(#[from] CsiError),
     #[error(transparent)]

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ::runtime::failure;
+use ::controller_runtime::failure;
 use json_tree::Value;
 
 use crate::volumes::program::ProgramError;
@@ -18,7 +18,7 @@ pub enum SecretRefError {
 
 /// The reason why the files of a volume cannot be generated.
 #[derive(Debug, thiserror::Error)]
-pub enum ContentError {
+pub enum VolumeContentError {
     /// The request for a ConfigMap or a Secret has failed.
     #[error("{0}")]
     Read(Box<kube::Error>),
@@ -29,7 +29,7 @@ pub enum ContentError {
     #[error("failed to fetch token: {0}")]
     Token(Box<kube::Error>),
     #[error(transparent)]
-    TrustBundle(#[from] crate::objects::trust_bundles::BundleError),
+    TrustBundle(#[from] crate::objects::trust_bundles::TrustBundleError),
     #[error(transparent)]
     Certificate(#[from] Box<crate::objects::certificates::CertificateError>),
     /// A field or a resource of the downward API is unknown. The text is upstream's.
@@ -107,14 +107,14 @@ pub enum ClaimError {
 #[derive(Debug, thiserror::Error)]
 pub enum ExpansionError {
     #[error("cannot expand the volume: {message}")]
-    Failed { kind: FailureKind, message: String },
+    Failed { kind: VolumeFailureKind, message: String },
     #[error("cannot report the new size: {}", failure::message(.0))]
     Report(Box<kube::Error>),
 }
 
 /// What a failure means for the next attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FailureKind {
+pub enum VolumeFailureKind {
     /// The operation may still be running.
     Uncertain,
     Final,

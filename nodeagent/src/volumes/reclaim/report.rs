@@ -6,16 +6,16 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use api_objects::copies::{FULL, MISSING_DISK, OVERSIZED, SETTING, SPACE, STRAY, Space, VolumeCopy};
+use api_objects::datasets::{Dataset, FULL, MISSING_DISK, OVERSIZED, SETTING, SPACE, STRAY, VolumeSpace};
 use api_objects::directories::ROOT;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Node;
 
-use crate::shared::Shared;
-use crate::usage::disk::{FileSystem, file_system};
-use crate::volumes::copies::deleted::{self, DeletedVolume};
-use crate::volumes::copies::room::Gauge;
-use crate::volumes::copies::{self, Listed};
+use crate::context::AgentContext;
+use crate::usage::disk::{FsStats, file_system};
+use crate::volumes::datasets::deleted::{self, DeletedVolume};
+use crate::volumes::datasets::room::VolumeDiskMeter;
+use crate::volumes::datasets::{self, ListedDataset};
 
 /// Items of an annotation. They add about 3 KiB to the Node object.
 const LISTED_MAX: usize = 50;
@@ -27,55 +27,56 @@ const CONFIRM_AFTER: Duration = Duration::from_secs(20);
 const SETTINGS_EVERY: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
-pub(super) struct Reporter {
-    /// The space of each deleted `VolumeCopy`, which does not change.
+pub(super) struct VolumeDiskReporter {
+    /// The space of each deleted `Dataset`, which does not change.
     deleted: BTreeMap<DeletedVolume, u64>,
-    /// Each `VolumeCopy` that no volume named at the last check, and whether that was so at the check before.
-    strays: BTreeMap<VolumeCopy, bool>,
+    /// Each `Dataset` that no volume named at the last check, and whether that was so at the check before.
+    strays: BTreeMap<Dataset, bool>,
     checked: Option<Instant>,
     /// Whether the cluster has no sized volumes, and when that was read.
     advisory: Option<(bool, Instant)>,
 }
 
 /// The value of [`SPACE`] for a Node that has none. It reads no directory, and therefore errs on the side of less room.
-pub async fn first_space(shared: &Shared) -> String {
-    let room = Gauge::new(shared).await.read();
+pub async fn first_space(shared: &AgentContext) -> String {
+    let room = VolumeDiskMeter::new(shared).await.read();
     let is_advisory = is_advisory(shared).await.unwrap_or(false);
-    json!(Space { is_advisory, ..copies::space(room, &copies::list().unwrap_or_default(), 0) }).to_string()
+    json!(VolumeSpace { is_advisory, ..datasets::space(room, &datasets::list().unwrap_or_default(), 0) })
+        .to_string()
 }
 
 /// `None` if the settings cannot be read.
-async fn is_advisory(shared: &Shared) -> Option<bool> {
+async fn is_advisory(shared: &AgentContext) -> Option<bool> {
     let settings = shared.objects.config_map("kube-system", super::SETTINGS).await.ok()?;
     let value = settings.and_then(|settings| settings.data?.remove(SETTING.0));
     Some(value.is_none_or(|value| value.trim() != "true"))
 }
 
 /// Returns whether the disk with the volumes is there. Without it, the node offers no room to new claims.
-pub(super) async fn has_disk(shared: &Shared, node: &Node) -> io::Result<bool> {
-    let missing = copies::missing_disk(shared).await;
+pub(super) async fn has_disk(shared: &AgentContext, node: &Node) -> io::Result<bool> {
+    let missing = datasets::missing_disk(shared).await;
     if missing.as_ref() != node.metadata.annotations.as_ref().and_then(|all| all.get(MISSING_DISK)) {
         let mut annotations = json!({ MISSING_DISK: missing });
         if let Some(reason) = &missing {
             tracing::warn!(reason, "waiting for a disk");
             annotations[SPACE] =
-                json!(Space { bytes: 0, has_images: true, is_advisory: false }).to_string().into();
+                json!(VolumeSpace { bytes: 0, has_images: true, is_advisory: false }).to_string().into();
         }
         deleted::patch_node(shared, json!({ "annotations": annotations })).await?;
     }
     Ok(missing.is_none())
 }
 
-impl Reporter {
-    pub(super) async fn sync(&mut self, shared: &Shared, node: &Node) -> io::Result<()> {
+impl VolumeDiskReporter {
+    pub(super) async fn sync(&mut self, shared: &AgentContext, node: &Node) -> io::Result<()> {
         let annotation = |key: &str| node.metadata.annotations.as_ref()?.get(key).map(String::as_str);
         let Some(directories) = shared.options.metrics.sizes().volumes() else { return Ok(()) };
         let loose = self.deleted_bytes().await? + directories.values().map(|one| one.used.bytes).sum::<u64>();
-        let (gauge, all) = (Gauge::new(shared).await, copies::list()?);
+        let (gauge, all) = (VolumeDiskMeter::new(shared).await, datasets::list()?);
         let mut changes = BTreeMap::<&str, Value>::new();
-        let reported = annotation(SPACE).and_then(Space::parse);
+        let reported = annotation(SPACE).and_then(VolumeSpace::parse);
         let is_advisory = self.is_advisory(shared, reported.is_some_and(|space| space.is_advisory)).await;
-        let space = Space { is_advisory, ..copies::space(gauge.read(), &all, loose) };
+        let space = VolumeSpace { is_advisory, ..datasets::space(gauge.read(), &all, loose) };
         let of_images = all.iter().filter_map(|copy| Some(copy.image?.size)).sum();
         if reported.is_none_or(|reported| differs(reported, space, of_images)) {
             changes.insert(SPACE, json!(space).to_string().into());
@@ -99,7 +100,7 @@ impl Reporter {
         }
     }
 
-    async fn is_advisory(&mut self, shared: &Shared, reported: bool) -> bool {
+    async fn is_advisory(&mut self, shared: &AgentContext, reported: bool) -> bool {
         if self.advisory.is_none_or(|(_, read)| read.elapsed() >= SETTINGS_EVERY) {
             self.advisory = Some((is_advisory(shared).await.unwrap_or(reported), Instant::now()));
         }
@@ -115,18 +116,23 @@ impl Reporter {
         Ok(self.deleted.values().sum())
     }
 
-    /// Each `VolumeCopy` that no volume has named at two checks in a row, or at one if the Node lists it already.
-    async fn strays(&mut self, shared: &Shared, all: &[Listed], reported: &str) -> BTreeSet<String> {
+    /// Each `Dataset` that no volume has named at two checks in a row, or at one if the Node lists it already.
+    async fn strays(
+        &mut self,
+        shared: &AgentContext,
+        all: &[ListedDataset],
+        reported: &str,
+    ) -> BTreeSet<String> {
         self.strays.retain(|place, _| all.iter().any(|copy| copy.place == *place));
         let pause =
             if self.strays.values().all(|is_confirmed| *is_confirmed) { STRAYS_EVERY } else { CONFIRM_AFTER };
         if self.checked.is_none_or(|at| at.elapsed() >= pause) {
             self.checked = Some(Instant::now());
-            for Listed { place, .. } in all.iter().filter(|copy| copy.is_complete) {
+            for ListedDataset { place, .. } in all.iter().filter(|copy| copy.is_complete) {
                 let Ok(volume) = deleted::volume(shared, &place.volume).await else { continue };
                 let was_suspect = self.strays.remove(place).is_some()
                     || reported.split(',').any(|name| name == place.directory());
-                if volume.is_none_or(|volume| VolumeCopy::of(&volume).is_some_and(|named| named != *place)) {
+                if volume.is_none_or(|volume| Dataset::of(&volume).is_some_and(|named| named != *place)) {
                     self.strays.insert(place.clone(), was_suspect);
                 }
             }
@@ -140,22 +146,22 @@ impl Reporter {
 }
 
 /// Whether the room beside the volume files has changed by more than 5 %.
-fn differs(reported: Space, present: Space, of_images: u64) -> bool {
+fn differs(reported: VolumeSpace, present: VolumeSpace, of_images: u64) -> bool {
     let free = reported.bytes.max(present.bytes).saturating_sub(of_images);
-    reported != Space { bytes: reported.bytes, ..present }
+    reported != VolumeSpace { bytes: reported.bytes, ..present }
         || reported.bytes.abs_diff(present.bytes) > (free / 20).max(8 << 20)
 }
 
 /// The used part of the size of a mounted volume file, and the size.
-fn use_of_image(copy: &Listed) -> Option<(&VolumeCopy, u64, u64)> {
+fn use_of_image(copy: &ListedDataset) -> Option<(&Dataset, u64, u64)> {
     let (size, disk) = (copy.image?.size, file_system(&Path::new(ROOT).join(copy.place.files()))?);
     let used =
         (u128::from(size) * u128::from(disk.used)).checked_div(u128::from(disk.used + disk.available))?;
     copy.is_complete.then_some((&copy.place, u64::try_from(used).ok()?, size))
 }
 
-/// The item of [`FULL`] for a `VolumeCopy`. A volume file that is not mounted stays as it was, until it is enlarged.
-fn full(reported: &str, copy: &Listed) -> Option<String> {
+/// The item of [`FULL`] for a `Dataset`. A volume file that is not mounted stays as it was, until it is enlarged.
+fn full(reported: &str, copy: &ListedDataset) -> Option<String> {
     let (name, size) = (copy.place.volume.as_str(), copy.image.filter(|_| copy.is_complete)?.size);
     let before = reported.split(',').find(|item| item.split_once('=').is_some_and(|(own, _)| own == name));
     match file_system(&Path::new(ROOT).join(copy.place.files())) {
@@ -165,7 +171,7 @@ fn full(reported: &str, copy: &Listed) -> Option<String> {
 }
 
 /// Databases grow their files in large steps, and so fail before the last byte is used. The shortage ends with half as much again.
-fn shortage(disk: FileSystem, was_short: bool) -> Option<&'static str> {
+fn shortage(disk: FsStats, was_short: bool) -> Option<&'static str> {
     let is_short = |free: u64, limit: u64| free < if was_short { limit + limit / 2 } else { limit };
     if is_short(disk.available, ((disk.used + disk.available) / 20).min(1 << 30)) {
         return Some("bytes");
@@ -175,18 +181,18 @@ fn shortage(disk: FileSystem, was_short: bool) -> Option<&'static str> {
 
 /// The items of [`OVERSIZED`] for data with its use and size. A volume is listed from 90 % of its size, and until it is
 /// below 85 %. Its number changes when it passes the size, doubles or halves.
-fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a VolumeCopy, u64, u64)>) -> BTreeSet<String> {
+fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a Dataset, u64, u64)>) -> BTreeSet<String> {
     let pairs = reported.split(',').filter_map(|item| item.split_once('='));
     let reported: BTreeMap<&str, u64> =
         pairs.filter_map(|(name, bytes)| Some((name, bytes.parse().ok()?))).collect();
-    let item = |(place, used, size): (&VolumeCopy, u64, u64)| {
+    let item = |(place, used, size): (&Dataset, u64, u64)| {
         let before = reported.get(place.volume.as_str()).copied();
         let is_similar =
             |before: &u64| (*before > size) == (used > size) && (before / 2..before * 2).contains(&used);
         let is_listed = used > size / 100 * if before.is_some() { 85 } else { 90 };
         is_listed.then(|| (place.volume.to_string(), before.filter(is_similar).unwrap_or(used)))
     };
-    // A stray `VolumeCopy` has the name of its volume too.
+    // A stray `Dataset` has the name of its volume too.
     let items: BTreeMap<String, u64> = uses.filter_map(item).collect();
     items.into_iter().map(|(name, bytes)| format!("{name}={bytes}")).collect()
 }
@@ -197,7 +203,7 @@ mod tests {
 
     #[test]
     fn the_report_of_a_full_volume_changes_rarely() {
-        let (place, mut reported) = (VolumeCopy::parse("pvc-a").unwrap(), String::new());
+        let (place, mut reported) = (Dataset::parse("pvc-a").unwrap(), String::new());
         for (used, expected) in [
             (900, ""),
             (910, "pvc-a=910"),
@@ -223,24 +229,19 @@ mod tests {
             (98_000, 2000, 900, false, None),
             (10, 90, 49, false, Some("inodes")),
         ] {
-            let disk = FileSystem {
-                capacity: 0,
-                used: used << 20,
-                available: free << 20,
-                inodes: 1000,
-                inodes_free,
-            };
+            let disk =
+                FsStats { capacity: 0, used: used << 20, available: free << 20, inodes: 1000, inodes_free };
             assert_eq!(shortage(disk, was_short), expected, "{used} {free}");
         }
     }
 
     #[test]
     fn small_changes_of_the_room_are_not_reported() {
-        let space = |gib: u64| Space { bytes: gib << 30, has_images: true, is_advisory: false };
+        let space = |gib: u64| VolumeSpace { bytes: gib << 30, has_images: true, is_advisory: false };
         assert!(!differs(space(100), space(96), 0));
         assert!(differs(space(100), space(94), 0));
         assert!(differs(space(100), space(96), 90 << 30));
-        assert!(differs(space(100), Space { has_images: false, ..space(100) }, 0));
-        assert!(differs(space(100), Space { is_advisory: true, ..space(100) }, 0));
+        assert!(differs(space(100), VolumeSpace { has_images: false, ..space(100) }, 0));
+        assert!(differs(space(100), VolumeSpace { is_advisory: true, ..space(100) }, 0));
     }
 }

@@ -1,17 +1,17 @@
 //! The division of a restore, with objects of some MiB.
 
 use json_tree::{Value, json};
-use raft_store::{Options, Seams, View};
+use raft_store::{Env, StoreOptions, View};
 
 use super::*;
 
 /// An object of this many MiB. Its uid is its name.
-fn object(resource: &str, name: &str, owner: Option<&str>, mib: usize) -> Object {
+fn object(resource: &str, name: &str, owner: Option<&str>, mib: usize) -> StoredObject {
     let reference = json!({"namespace": "shop", "name": name.trim_end_matches("-held")});
     let mut bytes = json!({"spec": {"claimRef": reference, "parentRef": reference}}).to_string().into_bytes();
     bytes.resize(bytes.len().max(mib << 20), b' ');
     let is_namespaced = resource != NAMESPACES && !name.ends_with("-held");
-    Object {
+    StoredObject {
         key: Key::new(resource, if is_namespaced { "shop" } else { "" }, name),
         uid: name.into(),
         version: "v1".into(),
@@ -25,20 +25,20 @@ fn object(resource: &str, name: &str, owner: Option<&str>, mib: usize) -> Object
     }
 }
 
-fn open(object: &Object) -> Option<Value> {
+fn open(object: &StoredObject) -> Option<Value> {
     serde_json::from_slice(&object.bytes.read()).ok()
 }
 
-fn creation(objects: &[Object]) -> Transaction {
+fn creation(objects: &[StoredObject]) -> Transaction {
     Transaction {
         preconditions: objects.iter().map(|object| Precondition::Absent(object.key.clone())).collect(),
-        operations: objects.iter().cloned().map(Operation::Put).collect(),
+        operations: objects.iter().cloned().map(WriteOperation::Put).collect(),
         ..Transaction::default()
     }
 }
 
-async fn store_with(objects: &[Object]) -> Store {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.unwrap();
+async fn store_with(objects: &[StoredObject]) -> Store {
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
     for object in objects.chunks(1) {
         store.propose(creation(object)).await.unwrap();
     }
@@ -46,11 +46,11 @@ async fn store_with(objects: &[Object]) -> Store {
 }
 
 /// The names in each part.
-async fn parts(objects: &[Object]) -> Vec<String> {
+async fn parts(objects: &[StoredObject]) -> Vec<String> {
     let then = store_with(objects).await.view();
     let parts = split(
         creation(objects),
-        States { now: &View::default(), then: &then, open: &open },
+        RestoreStates { now: &View::default(), then: &then, open: &open },
         &WrittenKeys::new(),
     );
     let names =
@@ -97,12 +97,14 @@ async fn a_refused_part_keeps_the_earlier_ones_which_the_next_plan_leaves_alone(
     let (then, store) =
         (store_with(&objects).await.view(), store_with(&[object("configmaps", "c", None, 0)]).await);
     let (states, mut written) =
-        (States { now: &View::default(), then: &then, open: &open }, WrittenKeys::new());
+        (RestoreStates { now: &View::default(), then: &then, open: &open }, WrittenKeys::new());
     assert_eq!(write(&store, creation(&objects), states, &mut written).await, Ok(false));
     assert_eq!(written.iter().map(|key| &*key.name).collect::<Vec<_>>(), ["a", "b", "shop"]);
 
-    let deletion =
-        Transaction { operations: vec![Operation::Delete(objects[3].key.clone())], ..Transaction::default() };
+    let deletion = Transaction {
+        operations: vec![WriteOperation::Delete(objects[3].key.clone())],
+        ..Transaction::default()
+    };
     store.propose(deletion).await.unwrap();
     assert_eq!(write(&store, creation(&objects), states, &mut written).await, Ok(true));
     assert!(

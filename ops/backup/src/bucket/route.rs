@@ -12,15 +12,15 @@ use object_store::{ClientConfigKey, ClientOptions};
 const VARIABLES: [&str; 3] = [HTTPS_PROXY, HTTP_PROXY, "ALL_PROXY"];
 
 #[derive(Debug)]
-pub(super) struct Connector;
+pub(super) struct BucketConnector;
 
 #[derive(Debug)]
-struct Clients {
+struct RoutedClients {
     direct: HttpClient,
     other: HttpClient,
 }
 
-impl HttpConnector for Connector {
+impl HttpConnector for BucketConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let other = ReqwestConnector::default().connect(options)?;
         let is_set = |name: &&str| std::env::var_os(name).or(std::env::var_os(name.to_lowercase())).is_some();
@@ -31,11 +31,11 @@ impl HttpConnector for Connector {
         // Only another proxy switches off that of the environment. This one is used for no host.
         let direct =
             options.clone().with_proxy_url("http://127.0.0.1:0").with_proxy_excludes("*,0.0.0.0/0,::/0");
-        Ok(HttpClient::new(Clients { direct: ReqwestConnector::default().connect(&direct)?, other }))
+        Ok(HttpClient::new(RoutedClients { direct: ReqwestConnector::default().connect(&direct)?, other }))
     }
 }
 
-impl HttpService for Clients {
+impl HttpService for RoutedClients {
     fn call<'own, 'call>(
         &'own self,
         request: HttpRequest,

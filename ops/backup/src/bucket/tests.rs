@@ -107,7 +107,7 @@ fn a_download_does_not_join_two_objects() {
 #[test]
 fn a_download_without_progress_ends() {
     let bucket = served(|_| Some(("one", 0, false)));
-    let download = Download::new(bucket.store.clone(), "snapshot".into(), Duration::from_millis(100));
+    let download = ObjectDownload::new(bucket.store.clone(), "snapshot".into(), Duration::from_millis(100));
     assert!(bucket.runtime.block_on(download.into_stream().try_collect::<Vec<_>>()).is_err());
 }
 
@@ -115,7 +115,7 @@ fn a_download_without_progress_ends() {
 fn each_part_of_an_archive_is_written_once_and_a_missing_one_is_noticed() {
     let (store, prefix) = (Arc::new(InMemory::new()), Name::from("archive"));
     let bucket: &'static Bucket = Box::leak(Box::new(Bucket::new(store.clone(), store.clone()).unwrap()));
-    let mut tail = Tail::new(bucket, prefix.clone(), 0);
+    let mut tail = ArchiveAppender::new(bucket, prefix.clone(), 0);
     for frame in ["one", "two", "three"] {
         tail.append(frame.as_bytes()).unwrap();
     }

@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use api_objects::images::Blob;
+use api_objects::images::ImageBlob;
 use command::failure::Failure;
 use jiff::{SignedDuration, Timestamp};
 
 use super::{BLOBS, ImageBackups, MANUAL, StoredBlobs, digits};
 use crate::folder::Backup;
-use crate::tree::Tree;
+use crate::tree::BackupFolder;
 
 const UNUSED: &str = "unused";
 
@@ -21,7 +21,7 @@ impl ImageBackups {
     /// is left.
     pub fn sweep(
         &self,
-        used: &BTreeSet<Blob>,
+        used: &BTreeSet<ImageBlob>,
         objects: &[Backup],
         keep: SignedDuration,
         now: Timestamp,
@@ -39,7 +39,7 @@ impl ImageBackups {
                 if since.iter().all(|second| horizon.is_some_and(|horizon| *second < horizon.as_second())) {
                     let mut numbers = stored.0.remove(&name).into_iter().flat_map(BTreeMap::into_keys).rev();
                     numbers.try_for_each(|number| self.tree.remove(&format!("{BLOBS}/{name}/{number}")))?;
-                    Tree(self.tree.0.join(BLOBS).join(&name)).remove_empty()?;
+                    BackupFolder(self.tree.0.join(BLOBS).join(&name)).remove_empty()?;
                     notes.insert(name, since);
                 }
             }
@@ -53,7 +53,7 @@ impl ImageBackups {
     }
 
     /// Withdraws the notes of blobs that an image has again, which may be gone once more before the next sweep.
-    pub fn mark_used(&self, blobs: &[Blob]) -> Result<(), Failure> {
+    pub fn mark_used(&self, blobs: &[ImageBlob]) -> Result<(), Failure> {
         let marking = || {
             let notes = self.notes()?;
             let mut own = blobs
@@ -65,7 +65,7 @@ impl ImageBackups {
         self.explained(marking())
     }
 
-    fn needed(&self, used: &BTreeSet<Blob>, objects: &[Backup]) -> io::Result<BTreeSet<String>> {
+    fn needed(&self, used: &BTreeSet<ImageBlob>, objects: &[Backup]) -> io::Result<BTreeSet<String>> {
         let mut needed = used.clone();
         for file in self.tree.list(MANUAL)? {
             let name = file.path.rsplit('/').next().unwrap_or_default();

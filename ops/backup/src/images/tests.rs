@@ -5,12 +5,12 @@ use jiff::{SignedDuration, Timestamp};
 use super::*;
 use crate::folder::Backup;
 
-fn blob(bytes: &[u8]) -> Blob {
+fn blob(bytes: &[u8]) -> ImageBlob {
     let digest = format!("sha256:{}", hexadecimal(digest::digest(&digest::SHA256, bytes).as_ref()));
-    Blob { digest, size: bytes.len() as u64 }
+    ImageBlob { digest, size: bytes.len() as u64 }
 }
 
-fn save(backups: &ImageBackups, blob: &Blob, mut bytes: &[u8]) -> Result<(), Failure> {
+fn save(backups: &ImageBackups, blob: &ImageBlob, mut bytes: &[u8]) -> Result<(), Failure> {
     let mut writer = backups.writer(blob);
     while let Some(length) = writer.wanted() {
         writer.write(bytes.split_off(..length).unwrap().to_vec())?;
@@ -41,7 +41,7 @@ fn a_blob_is_stored_encrypted_and_only_with_its_own_bytes() {
 
     sealed[99] ^= 1;
     backups.tree.put(&path(&large, 0), &sealed).unwrap();
-    assert_eq!(backups.verify(&large).unwrap_err().code(), command::failure::Code::Damaged as u8);
+    assert_eq!(backups.verify(&large).unwrap_err().code(), command::failure::FailureCode::Damaged as u8);
     backups.tree.put(&path(&large, 0), &sealed[1..]).unwrap();
     assert!(!backups.stored().unwrap().has(&large), "a copy was cut off");
 }
@@ -52,7 +52,7 @@ fn the_format_stays_readable() {
     let dir = tempfile::tempdir().unwrap();
     let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
     let file = format!("images/d969824b2cce9fdc/blobs/{}/0", digits(&blob(b"layer")));
-    Tree(dir.path().to_owned())
+    BackupFolder(dir.path().to_owned())
         .put(&file, &STANDARD.decode("fD/iqP11fNpe+eqBPfE9cQkzdCsDyPNNBnv3KL2Sfv80").unwrap())
         .unwrap();
     assert_eq!(backups.read(&blob(b"layer"), 0).unwrap(), b"layer");

@@ -6,15 +6,15 @@ use api_objects::tree::{str_at, strings_at};
 use command::failure::Failure;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use raft_store::{Interest, Key, Object, Precondition, View};
+use raft_store::{Interest, Key, Precondition, StoredObject, View};
 
-use super::{Encoder, Plan, States, new_uid};
+use super::{RestoreEncoder, RestoreStates, SelectionPlan, new_uid};
 
 const ADDRESSES: &str = "ipaddresses.networking.k8s.io";
 const RANGE: &str = "service-node-port-range";
 
 /// The present range of node ports.
-pub(super) fn node_ports(States { now, open, .. }: States<'_>) -> (u16, u16) {
+pub(super) fn node_ports(RestoreStates { now, open, .. }: RestoreStates<'_>) -> (u16, u16) {
     let parse = |text: &str| {
         let (first, last) = text.trim().split_once('-')?;
         first.parse().ok().zip(last.parse().ok())
@@ -26,15 +26,15 @@ pub(super) fn node_ports(States { now, open, .. }: States<'_>) -> (u16, u16) {
     own.or_else(default).expect("the setting has a valid default")
 }
 
-impl Plan {
+impl SelectionPlan {
     /// `services` has the Services that are written or deleted.
     pub(super) fn move_addresses(
         &mut self,
-        services: &BTreeMap<Key, Option<Object>>,
-        encoder: &mut Encoder<'_>,
+        services: &BTreeMap<Key, Option<StoredObject>>,
+        encoder: &mut RestoreEncoder<'_>,
     ) -> Result<(), Failure> {
-        let States { now, then, open } = encoder.states;
-        let addresses = |service: &Object| {
+        let RestoreStates { now, then, open } = encoder.states;
+        let addresses = |service: &StoredObject| {
             let tree = open(service).unwrap_or_default();
             let all = strings_at(&tree, "spec.clusterIPs").into_iter().filter(|address| *address != "None");
             Vec::from_iter(all.map(|address| Key::new(ADDRESSES, "", address)))
@@ -66,7 +66,7 @@ impl Plan {
         Ok(())
     }
 
-    fn hold_ports(&mut self, service: &Object, now: &View) {
+    fn hold_ports(&mut self, service: &StoredObject, now: &View) {
         for (name, value) in service.attributes.iter().filter(|(name, _)| name.starts_with("held.port.")) {
             let (resource, name, value) = (service.key.resource.clone(), name.clone(), value.clone());
             let range = Interest::Attribute { resource, name, value };

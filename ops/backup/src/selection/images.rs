@@ -3,14 +3,14 @@
 
 use std::path::PathBuf;
 
-use api_objects::images::{self, Record};
+use api_objects::images::{self, PushedImageRecord};
 use command::failure::Failure;
 use jiff::Timestamp;
 use raft_store::{Key, View};
 use restore_plan::{ImageChoice, ImageStates};
 
 use super::volumes::tree;
-use super::{Encoder, NAMESPACES, Plan, States, new_uid};
+use super::{NAMESPACES, RestoreEncoder, RestoreStates, SelectionPlan, new_uid};
 
 /// What exists of the images that the namespace had; with `named`, of those that this object uses. A present namespace
 /// that is not known to continue the earlier one gets only images that it has owned before, as after the restore of an older uid.
@@ -18,8 +18,8 @@ pub(super) fn states(
     namespace: &str,
     named: Option<&Key>,
     is_at_home: bool,
-    backup_of: &dyn Fn(&Record) -> Option<PathBuf>,
-    states: States<'_>,
+    backup_of: &dyn Fn(&PushedImageRecord) -> Option<PathBuf>,
+    states: RestoreStates<'_>,
 ) -> Vec<(Key, ImageStates)> {
     let uid = |view: &View| view.find(NAMESPACES, "", namespace).map(|entry| entry.object.uid.to_string());
     let Some(uid_then) = uid(states.then) else { return Vec::new() };
@@ -33,7 +33,7 @@ pub(super) fn states(
             && used.as_ref().is_none_or(|used| record.is_among(used))
     });
     now.retain(|(_, record)| record.belongs_to(&uid_after));
-    let described = |(key, mut then): (Key, Record)| {
+    let described = |(key, mut then): (Key, PushedImageRecord)| {
         if !then.belongs_to(&uid_after) {
             then.pass_to(&uid_after);
         }
@@ -45,18 +45,18 @@ pub(super) fn states(
     then.into_iter().map(described).collect()
 }
 
-impl Plan {
+impl SelectionPlan {
     pub(super) fn write_images(
         &mut self,
         images: &[(Key, ImageChoice)],
         time: Timestamp,
-        encoder: &mut Encoder<'_>,
+        encoder: &mut RestoreEncoder<'_>,
     ) -> Result<(), Failure> {
         let states = encoder.states;
         for (key, choice) in images {
             let (stored, wanted) = (tree(states, states.now, key), choice.record_at(time));
-            let Some(record) =
-                wanted.filter(|record| stored.as_ref().and_then(Record::of).as_ref() != Some(record))
+            let Some(record) = wanted
+                .filter(|record| stored.as_ref().and_then(PushedImageRecord::of).as_ref() != Some(record))
             else {
                 continue;
             };

@@ -7,38 +7,45 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use api_objects::directories;
-use api_objects::images::Record;
-use api_objects::kept::Lineage;
+use api_objects::images::PushedImageRecord;
+use api_objects::kept::DatasetLineage;
 use api_objects::tree::{list_at, str_at};
 use json_tree::Value;
 use raft_store::Key;
-use restore_plan::{Command, Data, ImageChoice, Inventory, Moment, Present, Request, Scope, VolumeStates};
+use restore_plan::{
+    CurrentVolume, DataChoice, ImageChoice, RestoreCommand, RestoreInventory, RestorePoint, RestoreRequest,
+    RestoreScope, VolumeStates,
+};
 
 use super::volumes::{CLAIMS, VOLUMES, is_at_home, node_of, tree};
-use super::{NAMESPACES, Plan, RestoredClaim, Selection, States, images};
-use crate::past::Past;
+use super::{NAMESPACES, RestoreSelection, RestoreStates, RestoredClaim, SelectionPlan, images};
+use crate::server_history::ServerHistory;
 
 /// What a restore can read besides the two states.
-pub(crate) struct Sources<'a> {
-    pub(crate) moment: Moment,
-    pub(crate) past: &'a dyn Past,
+pub(crate) struct RestoreSources<'a> {
+    pub(crate) moment: RestorePoint,
+    pub(crate) past: &'a dyn ServerHistory,
     /// The directory or URL of backups that have all blobs of an image.
-    pub(crate) backup_of: &'a dyn Fn(&Record) -> Option<PathBuf>,
+    pub(crate) backup_of: &'a dyn Fn(&PushedImageRecord) -> Option<PathBuf>,
 }
 
-impl Plan {
+impl SelectionPlan {
     /// Returns the choices for the images, each with the key of its record.
     pub(super) fn choose_sources(
         &mut self,
-        selection: &Selection,
+        selection: &RestoreSelection,
         named: Option<&Key>,
-        sources: &Sources<'_>,
-        states: States<'_>,
+        sources: &RestoreSources<'_>,
+        states: RestoreStates<'_>,
     ) -> Vec<(Key, ImageChoice)> {
         let namespace = selection.namespace.as_str();
-        let request = Request {
-            command: if selection.with_data { Command::RestoreData } else { Command::RestoreObjects },
-            scope: if named.is_some() { Scope::Object } else { Scope::Whole },
+        let request = RestoreRequest {
+            command: if selection.with_data {
+                RestoreCommand::RestoreData
+            } else {
+                RestoreCommand::RestoreObjects
+            },
+            scope: if named.is_some() { RestoreScope::Object } else { RestoreScope::Whole },
             moment: sources.moment,
         };
         // A later namespace of that name may belong to another tenant.
@@ -46,7 +53,7 @@ impl Plan {
         let found = images::states(namespace, named, is_at_home, sources.backup_of, states);
         let (keys, images): (Vec<Key>, _) = found.into_iter().unzip();
         let inventory =
-            Inventory { objects: Vec::new(), volumes: self.volume_states(namespace, states), images };
+            RestoreInventory { objects: Vec::new(), volumes: self.volume_states(namespace, states), images };
         let plan = restore_plan::plan(&request, &inventory);
         let mut chosen = BTreeMap::from_iter(plan.volumes);
         for claim in &mut self.claims {
@@ -66,7 +73,7 @@ impl Plan {
     }
 
     /// The built-in volumes, in the groups that the pods of the moment make.
-    fn volume_states(&mut self, namespace: &str, states: States<'_>) -> Vec<Vec<VolumeStates>> {
+    fn volume_states(&mut self, namespace: &str, states: RestoreStates<'_>) -> Vec<Vec<VolumeStates>> {
         let all = self.claims.iter().filter_map(|claim| self.states_of(namespace, claim, states));
         let mut all = BTreeMap::from_iter(all.map(|one| (one.claim.clone(), one)));
         let pods = if all.len() > 1 { claims_of_pods(namespace, states) } else { Vec::new() };
@@ -80,33 +87,38 @@ impl Plan {
         groups.iter().map(|group| group.iter().filter_map(|name| all.remove(name)).collect()).collect()
     }
 
-    fn states_of(&self, namespace: &str, claim: &RestoredClaim, states: States<'_>) -> Option<VolumeStates> {
+    fn states_of(
+        &self,
+        namespace: &str,
+        claim: &RestoredClaim,
+        states: RestoreStates<'_>,
+    ) -> Option<VolumeStates> {
         let (key, name) = (Key::new(CLAIMS, namespace, &*claim.name), claim.volume.clone()?);
         let existing = tree(states, states.now, &Key::new(VOLUMES, "", name.as_str()));
         let is_bound = |volume: &&Value| {
             states.now.entry(&key).is_some_and(|entry| *entry.object.uid == *directories::claim_uid(volume))
         };
         let after = self.returning.get(&key).or(existing.as_ref().filter(is_bound));
-        let present = match after.and_then(Lineage::of) {
-            Some(lineage) if existing.is_some() => Present::Same(lineage),
-            Some(lineage) => Present::Deleted(lineage),
-            None => Present::Other,
+        let present = match after.and_then(DatasetLineage::of) {
+            Some(lineage) if existing.is_some() => CurrentVolume::Same(lineage),
+            Some(lineage) => CurrentVolume::Deleted(lineage),
+            None => CurrentVolume::Other,
         };
         let (claim, then) = (claim.name.clone(), claim.then.clone());
         let own = VolumeStates { claim, name, then, present, held: Vec::new(), backups: None };
         Some(own.with_kept_copies(&|host| node_of(host, states)))
     }
 
-    fn report_volumes(&mut self, namespace: &str, moment: Moment, states: States<'_>) {
+    fn report_volumes(&mut self, namespace: &str, moment: RestorePoint, states: RestoreStates<'_>) {
         for RestoredClaim { name, data, .. } in &self.claims {
             let has_claim = states.now.find(CLAIMS, namespace, name).is_some();
             match data {
-                Some(data @ (Data::Left { at, .. } | Data::Unchanged { at, .. })) => {
+                Some(data @ (DataChoice::Left { at, .. } | DataChoice::Unchanged { at, .. })) => {
                     self.parts.push(data.part(namespace, name, has_claim.then_some(&at.host)));
                     let later = moment.at.filter(|_| !self.is_undo).and_then(|at| data.later_than(at, namespace, name));
                     self.warnings.extend(later.map(|text| format!("{CLAIMS}/{name} {text}")));
                 }
-                Some(Data::Undecided) if self.is_undo => self.warnings.push(format!(
+                Some(DataChoice::Undecided) if self.is_undo => self.warnings.push(format!(
                     "{CLAIMS}/{name} gets earlier data, because no Ready node reports all that the undone command has replaced"
                 )),
                 _ => {}
@@ -116,7 +128,7 @@ impl Plan {
 }
 
 /// The names of the claims of each pod at the moment.
-fn claims_of_pods(namespace: &str, states: States<'_>) -> Vec<Vec<String>> {
+fn claims_of_pods(namespace: &str, states: RestoreStates<'_>) -> Vec<Vec<String>> {
     let pods =
         states.then.list("pods", Some(namespace), None).filter_map(|entry| (states.open)(&entry.object));
     let name = |volume: &Value| str_at(volume, "persistentVolumeClaim.claimName").to_owned();

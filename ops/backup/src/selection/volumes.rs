@@ -5,18 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_objects::copies::VolumeCopy;
-use api_objects::directories::{self, Data, HOSTNAME, PROVISIONED_BY, ROOT, USED};
-use api_objects::kept::{FORMER, Lineage};
+use api_objects::datasets::Dataset;
+use api_objects::directories::{self, DeletedDataState, HOSTNAME, PROVISIONED_BY, ROOT, USED};
+use api_objects::kept::{DatasetLineage, FORMER};
 use api_objects::provisioning;
-use api_objects::volume_backups::{STATUS, Status};
+use api_objects::volume_backups::{STATUS, VolumeBackupStatus};
 use command::failure::Failure;
 use json_tree::Value;
-use raft_store::{Entry, Key, Operation, Precondition, View};
-use restoration::{Decision, shown};
+use raft_store::{Entry, Key, Precondition, View, WriteOperation};
+use restoration::{ObjectDecision, shown};
 
-use super::{Effect, Plan, RestoredClaim, States, refused};
-use crate::past::Past;
+use super::{RestoreEffect, RestoreStates, RestoredClaim, SelectionPlan, refused};
+use crate::server_history::ServerHistory;
 
 pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 pub(super) const VOLUMES: &str = "persistentvolumes";
@@ -36,7 +36,7 @@ enum ClaimRepair {
 }
 
 /// Adds the claims of a single StatefulSet that are gone. Its controller would replace them with empty ones.
-pub(super) fn with_claims(mut keys: BTreeSet<Key>, states: States<'_>) -> BTreeSet<Key> {
+pub(super) fn with_claims(mut keys: BTreeSet<Key>, states: RestoreStates<'_>) -> BTreeSet<Key> {
     let set = keys.first().filter(|key| keys.len() == 1 && &*key.resource == "statefulsets.apps").cloned();
     let Some(key) = set else { return keys };
     let set = tree(states, states.then, &key).unwrap_or_default();
@@ -47,20 +47,20 @@ pub(super) fn with_claims(mut keys: BTreeSet<Key>, states: States<'_>) -> BTreeS
     keys
 }
 
-impl Plan {
+impl SelectionPlan {
     pub(super) fn add_volumes(
         &mut self,
         keys: &BTreeSet<Key>,
         with_data: bool,
-        states: States<'_>,
-        past: &dyn Past,
+        states: RestoreStates<'_>,
+        past: &dyn ServerHistory,
     ) -> Result<(), Failure> {
         let mut untouched = 0;
         for key in keys {
             match (&*key.resource, tree(states, states.then, key)) {
                 (CLAIMS, Some(claim)) => {
                     let Some(was) = volume_of(&claim, states) else { continue };
-                    let (place, before) = (VolumeCopy::of(&was), self.warnings.len());
+                    let (place, before) = (Dataset::of(&was), self.warnings.len());
                     self.add_volume_of((key, &claim), &was, states, past)?;
                     untouched += usize::from(place.is_some() && states.now.entry(key).is_some());
                     // The claim of an ephemeral volume lives no longer than its pod.
@@ -77,7 +77,7 @@ impl Plan {
                         name: key.name.to_string(),
                         volume: place.map(|place| place.volume),
                         spec: claim["spec"].clone(),
-                        then: Lineage::of(&was),
+                        then: DatasetLineage::of(&was),
                         partners: Vec::new(),
                         data: None,
                     });
@@ -110,10 +110,10 @@ impl Plan {
         &mut self,
         (key, claim): (&Key, &Value),
         was: &Value,
-        states: States<'_>,
-        past: &dyn Past,
+        states: RestoreStates<'_>,
+        past: &dyn ServerHistory,
     ) -> Result<(), Failure> {
-        let States { now, then, .. } = states;
+        let RestoreStates { now, then, .. } = states;
         let (volume, uid) =
             (Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"])), &claim["metadata"]["uid"]);
         if let Some(present) = tree(states, now, key) {
@@ -146,13 +146,16 @@ impl Plan {
         match (need, present) {
             (ClaimRepair::Rescue, Some(entry)) => {
                 self.transaction.preconditions.push(Precondition::AtRevision(volume, entry.revision));
-                self.transaction.operations.push(Operation::Put(entry.object.clone()));
+                self.transaction.operations.push(WriteOperation::Put(entry.object.clone()));
             }
             (ClaimRepair::Volume, _) if after != *was => {
-                self.rewritten.insert(volume, Decision::Write(Some(after.clone())));
+                self.rewritten.insert(volume, ObjectDecision::Write(Some(after.clone())));
             }
             (ClaimRepair::Volume, _) => {
-                self.effects.insert(shown(&volume), present.map_or(Effect::Returns, |_| Effect::Changes));
+                self.effects.insert(
+                    shown(&volume),
+                    present.map_or(RestoreEffect::Created, |_| RestoreEffect::Updated),
+                );
                 self.write(&volume, present, earlier.map(|entry| &entry.object));
             }
             _ => self.write(&volume, present, present.map(|entry| &entry.object)),
@@ -162,10 +165,14 @@ impl Plan {
     }
 
     /// Adds the volumes to the decisions, and gives their claims the sizes that they have by now.
-    pub(super) fn fit_claims(&mut self, decisions: &mut BTreeMap<Key, Decision>, states: States<'_>) {
+    pub(super) fn fit_claims(
+        &mut self,
+        decisions: &mut BTreeMap<Key, ObjectDecision>,
+        states: RestoreStates<'_>,
+    ) {
         decisions.append(&mut self.rewritten);
         for (key, volume) in &self.returning {
-            if let Some(Decision::Write(written)) = decisions.get_mut(key)
+            if let Some(ObjectDecision::Write(written)) = decisions.get_mut(key)
                 && let Some(mut claim) = written.clone().or_else(|| tree(states, states.then, key))
                 && provisioning::take_size(&mut claim, volume)
             {
@@ -179,11 +186,11 @@ impl Plan {
 /// does not take data back, and the earlier version would name the data from before a move.
 fn with_data_of(was: &Value, last: &Value) -> Value {
     let mut volume = was.clone();
-    let Some(place) = VolumeCopy::of(last).filter(|_| directories::owner(last) == directories::owner(was))
+    let Some(place) = Dataset::of(last).filter(|_| directories::owner(last) == directories::owner(was))
     else {
         return volume;
     };
-    if VolumeCopy::of(was).as_ref() != Some(&place) {
+    if Dataset::of(was).as_ref() != Some(&place) {
         place.assign(&mut volume, directories::hostname(last));
     }
     if last["spec"]["capacity"] != was["spec"]["capacity"] {
@@ -198,13 +205,17 @@ fn with_data_of(was: &Value, last: &Value) -> Value {
 }
 
 /// The volume that a claim was bound to.
-fn volume_of(claim: &Value, states: States<'_>) -> Option<Value> {
+fn volume_of(claim: &Value, states: RestoreStates<'_>) -> Option<Value> {
     let volume = tree(states, states.then, &Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"])))?;
     (volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]).then_some(volume)
 }
 
 /// Whether the namespace of a claim is the one that it had. A later one with that name may belong to another tenant.
-pub(super) fn is_at_home(claim: &Key, States { now, then, .. }: States<'_>, past: &dyn Past) -> bool {
+pub(super) fn is_at_home(
+    claim: &Key,
+    RestoreStates { now, then, .. }: RestoreStates<'_>,
+    past: &dyn ServerHistory,
+) -> bool {
     let uid =
         |view: &View| view.find("namespaces", "", &claim.namespace).map(|entry| entry.object.uid.clone());
     uid(now).is_none()
@@ -213,7 +224,12 @@ pub(super) fn is_at_home(claim: &Key, States { now, then, .. }: States<'_>, past
 }
 
 /// A backup may go into another namespace only if its volume has gone there too, as after an undelete.
-fn check_home(claim: &Key, was: &Value, states: States<'_>, past: &dyn Past) -> Result<(), Failure> {
+fn check_home(
+    claim: &Key,
+    was: &Value,
+    states: RestoreStates<'_>,
+    past: &dyn ServerHistory,
+) -> Result<(), Failure> {
     // A tenant can write any name into a claim, so the volume must name the claim too.
     let has_it = tree(states, states.now, claim).is_some_and(|now| {
         let volume = tree(states, states.now, &Key::new(VOLUMES, "", text(&was["metadata"]["name"])));
@@ -249,13 +265,17 @@ fn of_present(was: &Value, present: &Value) -> (Option<ClaimRepair>, Option<Stri
     (Some(need), warning)
 }
 
-fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<ClaimRepair>, Option<String>) {
-    let has_backup = Status::of(was).last.is_some();
+fn of_deleted(
+    was: &Value,
+    is_at_home: bool,
+    states: RestoreStates<'_>,
+) -> (Option<ClaimRepair>, Option<String>) {
+    let has_backup = VolumeBackupStatus::of(was).last.is_some();
     let lost = |why: &str| match has_backup {
         true => (None, Some(format!("was deleted, and {why}; {FROM_BACKUP}"))),
         false => (None, Some(format!("was deleted, {why}, and backups do not contain its data; {ANEW}"))),
     };
-    let Some(place) = VolumeCopy::of(was) else {
+    let Some(place) = Dataset::of(was) else {
         if is_deleted_with_claim(was) {
             return lost("its driver has removed it");
         }
@@ -271,11 +291,11 @@ fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<Clai
         return (Some(ClaimRepair::Volume), Some(text));
     };
     let doubt = match directories::data(&node, was) {
-        Data::Kept => return (Some(ClaimRepair::Volume), None),
-        Data::OfAnother => return lost("another claim had it last"),
-        Data::Gone if !is_at_home => return lost("its node no longer keeps it"),
-        Data::Gone if directories::goes_with_claim(was) => "no longer has",
-        Data::Gone | Data::Unknown => "may no longer have",
+        DeletedDataState::Kept => return (Some(ClaimRepair::Volume), None),
+        DeletedDataState::Overwritten => return lost("another claim had it last"),
+        DeletedDataState::Gone if !is_at_home => return lost("its node no longer keeps it"),
+        DeletedDataState::Gone if directories::goes_with_claim(was) => "no longer has",
+        DeletedDataState::Gone | DeletedDataState::Unknown => "may no longer have",
     };
     if has_backup {
         return (
@@ -298,7 +318,7 @@ fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<Clai
 }
 
 /// The present node with this value of the host name label.
-pub(super) fn node_of(host: &str, states: States<'_>) -> Option<Value> {
+pub(super) fn node_of(host: &str, states: RestoreStates<'_>) -> Option<Value> {
     let mut nodes = states.now.list("nodes", None, None);
     (states.open)(
         &nodes.find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host))?.object,
@@ -311,7 +331,7 @@ fn is_deleted_with_claim(volume: &Value) -> bool {
         && !directories::claim_uid(volume).is_empty()
 }
 
-pub(super) fn tree(states: States<'_>, view: &View, key: &Key) -> Option<Value> {
+pub(super) fn tree(states: RestoreStates<'_>, view: &View, key: &Key) -> Option<Value> {
     (states.open)(&view.entry(key)?.object)
 }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use controller_runtime::{Client, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
-use runtime::{Client, PatchKind, Resource, failure};
 
 use crate::joining::{AUTHORITY, CONFIG_MAP};
 use crate::keys::signing::LINKS;
@@ -26,7 +26,7 @@ pub(super) async fn publish(client: Client, pem: String) {
 }
 
 async fn correct(client: &Client, pem: &str) -> Result<(), kube::Error> {
-    let maps = Resource::of::<ConfigMap>();
+    let maps = ResourceType::of::<ConfigMap>();
     let nodes: Value = client.get(&maps, "kube-system", CONFIG_MAP).await?;
     let before = nodes["data"][AUTHORITY].as_str().unwrap_or(pem);
     // From the first rotation on, the leader publishes the authorities.

@@ -7,10 +7,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use apiserver::signing::HOST_KEY;
+use controller_runtime::{PatchKind, ResourceType, failure};
 use futures::StreamExt as _;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node};
-use runtime::{PatchKind, Resource, failure};
 
 /// The number of nodes that are called at the same time.
 const CALLS_MAX: usize = 16;
@@ -24,7 +24,7 @@ pub(super) async fn tell(client: kube::Client, from: SocketAddr, to: SocketAddr)
     if to.ip().is_loopback() {
         return;
     }
-    let (api, mut pause) = (runtime::Client::new(client.clone()), PAUSE_MIN);
+    let (api, mut pause) = (controller_runtime::Client::new(client.clone()), PAUSE_MIN);
     let mut untold = loop {
         match tokio::try_join!(agents(&api), correct_cluster_info(&api, from, to)) {
             Ok((names, ())) => break names,
@@ -41,8 +41,8 @@ pub(super) async fn tell(client: kube::Client, from: SocketAddr, to: SocketAddr)
 }
 
 /// The names of the nodes that run `kontiki agent`.
-async fn agents(api: &runtime::Client) -> Result<Vec<String>, kube::Error> {
-    let nodes = api.list::<Node>(&Resource::of::<Node>(), "", &[]).await?.items;
+async fn agents(api: &controller_runtime::Client) -> Result<Vec<String>, kube::Error> {
+    let nodes = api.list::<Node>(&ResourceType::of::<Node>(), "", &[]).await?.items;
     let is_agent =
         |node: &Node| node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(HOST_KEY));
     Ok(nodes.into_iter().filter(is_agent).filter_map(|node| node.metadata.name).collect())
@@ -61,11 +61,11 @@ async fn call(client: kube::Client, name: String, address: SocketAddr) -> Option
 
 /// Another address than `from`, such as that of a load balancer, stays.
 async fn correct_cluster_info(
-    api: &runtime::Client,
+    api: &controller_runtime::Client,
     from: SocketAddr,
     to: SocketAddr,
 ) -> Result<(), kube::Error> {
-    let (resource, (namespace, name)) = (Resource::of::<ConfigMap>(), ("kube-public", "cluster-info"));
+    let (resource, (namespace, name)) = (ResourceType::of::<ConfigMap>(), ("kube-public", "cluster-info"));
     let info: Value = match api.get(&resource, namespace, name).await {
         Err(error) if failure::is_not_found(&error) => return Ok(()),
         found => found?,

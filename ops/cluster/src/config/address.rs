@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use nix::sys::socket::{getsockopt, sockopt};
 
 /// Addresses of the documentation networks. A route to them is the route to other networks.
@@ -14,7 +14,7 @@ const ELSEWHERE: [(IpAddr, IpAddr); 2] = [
 
 /// The addresses of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Addresses {
+pub struct ServerAddresses {
     /// The address that other servers and pods use.
     pub advertise: IpAddr,
     /// The address in the kubeconfig. The API server listens on it.
@@ -35,7 +35,7 @@ pub struct ListenScope {
 
 /// The addresses of this host.
 #[derive(Clone, Debug, Default)]
-pub struct Host {
+pub struct HostAddresses {
     /// The addresses that the host sends from, the preferred one first.
     outgoing: Vec<IpAddr>,
     /// The addresses of all interfaces.
@@ -62,13 +62,13 @@ impl ListenScope {
         self.address.is_unspecified() && self.accepts_family(address)
     }
 
-    fn accepts(&self, address: IpAddr, host: &Host) -> bool {
+    fn accepts(&self, address: IpAddr, host: &HostAddresses) -> bool {
         let is_own = address.is_loopback() || host.all.contains(&address);
         self.address == address || (self.address.is_unspecified() && self.accepts_family(address) && is_own)
     }
 }
 
-impl Host {
+impl HostAddresses {
     /// Reads the addresses of this host. Sends nothing: connecting a UDP socket only makes the kernel choose the source
     /// address from the routing table.
     pub fn read() -> Self {
@@ -96,12 +96,12 @@ impl Host {
             Some(given) => {
                 let all = self.all.iter().filter(|address| !address.is_loopback());
                 let all: Vec<String> = all.map(ToString::to_string).collect();
-                Err(Failure::new(Code::Usage, format!("{given} cannot be the address of this node"))
+                Err(Failure::new(FailureCode::Usage, format!("{given} cannot be the address of this node"))
                     .why(format!("the addresses of this host are: {}", all.join(", ")))
                     .fix("pass one of them with --node-ip; a public address that the host does not have belongs into --node-external-ip"))
             }
             None => self.reachable(|_| true).ok_or_else(|| {
-                Failure::new(Code::Unfit, "cannot determine the address of this host")
+                Failure::new(FailureCode::Unfit, "cannot determine the address of this host")
                     .why("no interface has an address that other hosts can reach")
                     .fix("connect this host to the network of the servers, or set its address with --node-ip")
             }),
@@ -126,7 +126,7 @@ impl Host {
     }
 }
 
-impl Addresses {
+impl ServerAddresses {
     /// Chooses the addresses of a server that listens on `bound`, with the addresses of `--advertise-address` and
     /// `--node-ip` if given.
     ///
@@ -136,10 +136,10 @@ impl Addresses {
         bound: ListenScope,
         given: Option<IpAddr>,
         node: Option<IpAddr>,
-        host: &Host,
+        host: &HostAddresses,
     ) -> Result<Self, Failure> {
         if let Some(given) = given.filter(|given| given.is_unspecified() || given.is_multicast()) {
-            return Err(Failure::new(Code::Usage, format!("{given} is not the address of a host"))
+            return Err(Failure::new(FailureCode::Usage, format!("{given} is not the address of a host"))
                 .fix("pass an address of this host with --advertise-address"));
         }
         let node = node.map(|node| host.node_address(Some(node))).transpose()?;
@@ -150,7 +150,7 @@ impl Addresses {
                 .or_else(|| host.reachable(|address| bound.accepts_family(address))),
         };
         let advertise = given.or_else(own).ok_or_else(|| {
-            Failure::new(Code::Unfit, "cannot determine the address of this host")
+            Failure::new(FailureCode::Unfit, "cannot determine the address of this host")
                 .why("no interface has an address that other hosts can reach")
                 .fix("set it with --advertise-address IP; for this host only: --bind 127.0.0.1")
         })?;
@@ -186,15 +186,17 @@ mod tests {
 
     /// Compares the addresses that are chosen for `BIND ADVERTISE [NODE]` with `advertise kubeconfig node [inner]`. `-` is an
     /// address that is not given, and `::+` the wildcard address of IPv6 that includes IPv4.
-    fn check(host: &Host, given: &str, expected: &str) {
+    fn check(host: &HostAddresses, given: &str, expected: &str) {
         let (bind, advertise) = given.split_once(' ').expect("two addresses");
         let (advertise, node) =
             advertise.split_once(' ').map_or((advertise, None), |(first, node)| (first, Some(ip(node))));
         let bound = ListenScope { address: ip(bind.trim_end_matches('+')), is_dual: bind.ends_with('+') };
         let advertise = (advertise != "-").then(|| ip(advertise));
-        let chosen = match Addresses::choose(bound, advertise, node, host) {
-            Ok(Addresses { advertise, public, node, inner: None }) => format!("{advertise} {public} {node}"),
-            Ok(Addresses { advertise, public, node, inner: Some(inner) }) => {
+        let chosen = match ServerAddresses::choose(bound, advertise, node, host) {
+            Ok(ServerAddresses { advertise, public, node, inner: None }) => {
+                format!("{advertise} {public} {node}")
+            }
+            Ok(ServerAddresses { advertise, public, node, inner: Some(inner) }) => {
                 format!("{advertise} {public} {node} {inner}")
             }
             Err(failure) => format!("exit code {}", failure.code()),
@@ -204,24 +206,24 @@ mod tests {
 
     #[test]
     fn a_node_has_an_address_of_its_host() {
-        let host = Host {
+        let host = HostAddresses {
             outgoing: vec![ip("10.0.0.5")],
             all: ["127.0.0.1", "10.0.0.5", "10.1.0.5"].map(ip).into(),
         };
         let chosen = |given| host.node_address(given).map_err(|failure| failure.code());
         assert_eq!(chosen(None), Ok(ip("10.0.0.5")));
         assert_eq!(chosen(Some(ip("10.1.0.5"))), Ok(ip("10.1.0.5")));
-        assert_eq!(chosen(Some(ip("10.2.0.5"))), Err(Code::Usage as u8));
-        assert_eq!(chosen(Some(ip("127.0.0.1"))), Err(Code::Usage as u8));
+        assert_eq!(chosen(Some(ip("10.2.0.5"))), Err(FailureCode::Usage as u8));
+        assert_eq!(chosen(Some(ip("127.0.0.1"))), Err(FailureCode::Usage as u8));
         assert_eq!(
-            Host::default().node_address(None).map_err(|failure| failure.code()),
-            Err(Code::Unfit as u8)
+            HostAddresses::default().node_address(None).map_err(|failure| failure.code()),
+            Err(FailureCode::Unfit as u8)
         );
     }
 
     #[test]
     fn the_kubeconfig_has_an_address_that_the_server_listens_on() {
-        let host = Host {
+        let host = HostAddresses {
             outgoing: vec![ip("10.0.0.5"), ip("fd00::5")],
             all: ["127.0.0.1", "10.0.0.5", "10.1.0.5", "::1", "fd00::5", "fe80::5"].map(ip).into(),
         };
@@ -260,9 +262,9 @@ mod tests {
 
     #[test]
     fn a_host_without_a_route_uses_the_address_of_an_interface() {
-        let host = Host { outgoing: Vec::new(), all: vec![ip("127.0.0.1"), ip("10.0.0.5")] };
+        let host = HostAddresses { outgoing: Vec::new(), all: vec![ip("127.0.0.1"), ip("10.0.0.5")] };
         check(&host, "0.0.0.0 -", "10.0.0.5 10.0.0.5 10.0.0.5");
-        let alone = Host { outgoing: Vec::new(), all: vec![ip("127.0.0.1")] };
+        let alone = HostAddresses { outgoing: Vec::new(), all: vec![ip("127.0.0.1")] };
         check(&alone, "0.0.0.0 -", "exit code 4");
         check(&alone, "127.0.0.1 -", "127.0.0.1 127.0.0.1 127.0.0.1");
     }

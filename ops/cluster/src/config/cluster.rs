@@ -8,12 +8,12 @@ use std::path::Path;
 
 use apiserver::label_names::subdomain_problems;
 use clap::Args;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
-use netproxy::model::Family;
+use netproxy::model::IpFamily;
 use serde::{Deserialize, Serialize};
 
-use super::ranges::Ranges;
+use super::ranges::CidrRanges;
 
 /// The file in a server's data directory. Clusters without it have the default settings.
 pub const FILE: &str = "cluster.json";
@@ -29,9 +29,9 @@ pub const SERVICES: [&str; 2] = ["10.96.0.0/16", "fd00:10:96::/112"];
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct ClusterSettings {
     /// The ranges from which pods get their addresses.
-    pub cluster_cidr: Ranges,
+    pub cluster_cidr: CidrRanges,
     /// The ranges from which Services get their cluster IPs.
-    pub service_cidr: Ranges,
+    pub service_cidr: CidrRanges,
     /// The address of the cluster's DNS.
     pub cluster_dns: IpAddr,
     /// The domain of the names of Services and pods.
@@ -48,10 +48,10 @@ pub struct ClusterSettings {
 pub struct ClusterFlags {
     /// Pod CIDR: IPv4, IPv6, or both with a comma; 10.244.0.0/16 if not given.
     #[arg(long, env = "KONTIKI_CLUSTER_CIDR", value_name = "CIDR")]
-    cluster_cidr: Option<Ranges>,
+    cluster_cidr: Option<CidrRanges>,
     /// Service CIDR, in the same address families; 10.96.0.0/16 if not given.
     #[arg(long, env = "KONTIKI_SERVICE_CIDR", value_name = "CIDR")]
-    service_cidr: Option<Ranges>,
+    service_cidr: Option<CidrRanges>,
     /// Address of the cluster's DNS, in the Service CIDR; its tenth address if not given.
     #[arg(long, env = "KONTIKI_CLUSTER_DNS", value_name = "ADDRESS")]
     cluster_dns: Option<IpAddr>,
@@ -75,8 +75,8 @@ pub struct RequestedSettings {
 
 impl ClusterFlags {
     /// The default ranges of these address families.
-    pub fn of_families(families: &[Family]) -> Self {
-        Self { cluster_cidr: Some(Ranges::selected(PODS, families)), ..Self::default() }
+    pub fn of_families(families: &[IpFamily]) -> Self {
+        Self { cluster_cidr: Some(CidrRanges::selected(PODS, families)), ..Self::default() }
     }
 
     /// These settings, and where they are silent those `below`.
@@ -145,17 +145,18 @@ impl ClusterSettings {
     /// The wanted settings are invalid.
     pub fn new(wishes: &RequestedSettings) -> Result<Self, Failure> {
         let wanted = wishes.flags.clone().over(wishes.file.clone());
-        let families = wanted.cluster_cidr.or(wanted.service_cidr).map_or(vec![Family::V4], Ranges::families);
-        let service_cidr = wanted.service_cidr.unwrap_or(Ranges::selected(SERVICES, &families));
+        let families =
+            wanted.cluster_cidr.or(wanted.service_cidr).map_or(vec![IpFamily::V4], CidrRanges::families);
+        let service_cidr = wanted.service_cidr.unwrap_or(CidrRanges::selected(SERVICES, &families));
         let settings = Self {
-            cluster_cidr: wanted.cluster_cidr.unwrap_or(Ranges::selected(PODS, &families)),
+            cluster_cidr: wanted.cluster_cidr.unwrap_or(CidrRanges::selected(PODS, &families)),
             service_cidr,
             cluster_dns: wanted.cluster_dns.unwrap_or_else(|| service_cidr.address(DNS_INDEX)),
             cluster_domain: wanted.cluster_domain.unwrap_or_else(|| "cluster.local".to_owned()),
             pod_encryption: wanted.pod_encryption.unwrap_or(false),
         };
         settings.check().map_err(|why| {
-            Failure::new(Code::Usage, "cannot use the cluster settings")
+            Failure::new(FailureCode::Usage, "cannot use the cluster settings")
                 .why(why)
                 .fix("change the flag of this name, or the block `cluster` of the configuration file")
         })?;
@@ -173,7 +174,7 @@ impl ClusterSettings {
         for (pods, services) in cluster_cidr.all().zip(service_cidr.all()) {
             // Each node gets a /24 or a /64 of the pods' range.
             let lengths =
-                if pods.family() == Family::V4 { [(8, 24), (12, 28)] } else { [(48, 64), (108, 124)] };
+                if pods.family() == IpFamily::V4 { [(8, 24), (12, 28)] } else { [(48, 64), (108, 124)] };
             for ((name, range), (least, most)) in
                 [("cluster-cidr", pods), ("service-cidr", services)].into_iter().zip(lengths)
             {
@@ -214,7 +215,7 @@ impl ClusterSettings {
     /// A flag asks for another setting.
     pub fn compare(&self, wishes: &RequestedSettings) -> Result<(), Failure> {
         if let Some((name, wanted, present)) = self.differences(&wishes.flags).first() {
-            return Err(Failure::new(Code::Conflict, format!("this cluster has another {name}"))
+            return Err(Failure::new(FailureCode::Conflict, format!("this cluster has another {name}"))
                 .why(format!(
                     "--{name} asks for {wanted}, and the cluster has {present}, which cannot change after its first start"
                 ))
@@ -270,7 +271,7 @@ mod tests {
             ("fd00::/64,10.0.0.0/8", Err("and then one of IPv6")),
             ("pods/16", Err("not a range")),
         ] {
-            match (text.parse::<Ranges>(), right) {
+            match (text.parse::<CidrRanges>(), right) {
                 (Ok(range), Ok(right)) => assert_eq!(range.to_string(), right),
                 (Err(why), Err(part)) => assert!(why.contains(part), "{text}: {why}"),
                 (parsed, _) => panic!("{text}: {parsed:?}"),

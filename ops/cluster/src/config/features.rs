@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "clap would add the comments of the values to the help")]
-pub enum Feature {
+pub enum OptionalComponent {
     Ingress,
     Servicelb,
     NetworkPolicy,
@@ -26,10 +26,10 @@ pub enum CloudProvider {
 /// Which parts run.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Replaceable parts")]
-pub struct Features {
+pub struct EnabledComponents {
     /// Switch off a built-in part. Give the same values on all hosts.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "PART")]
-    pub disable: Vec<Feature>,
+    pub disable: Vec<OptionalComponent>,
     /// Leave load balancers and the addresses of nodes to a cloud-controller-manager.
     #[arg(long, value_enum, value_name = "PROVIDER")]
     pub cloud_provider: Option<CloudProvider>,
@@ -38,9 +38,10 @@ pub struct Features {
     pub ingress_access_log: bool,
 }
 
-impl Features {
+impl EnabledComponents {
     /// Whether a part runs. A cloud provider replaces the built-in load balancers.
-    pub fn has(&self, feature: Feature) -> bool {
-        !self.disable.contains(&feature) && (feature != Feature::Servicelb || self.cloud_provider.is_none())
+    pub fn has(&self, feature: OptionalComponent) -> bool {
+        !self.disable.contains(&feature)
+            && (feature != OptionalComponent::Servicelb || self.cloud_provider.is_none())
     }
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use command::failure::{Code, Failure, Step, with_causes};
+use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use json_tree::Value;
 
 use super::cluster::ClusterFlags;
@@ -36,7 +36,7 @@ pub struct Setting {
 
 /// The settings of a server or of a worker node by the name of their flag.
 #[derive(Debug, Default)]
-pub struct Settings {
+pub struct HostSettings {
     /// The settings of this host.
     pub node: BTreeMap<String, Setting>,
     /// The `cluster` blocks of the files.
@@ -47,7 +47,7 @@ pub struct Settings {
     pub(crate) shapeless: Vec<(String, String)>,
 }
 
-impl Settings {
+impl HostSettings {
     /// Reads the given file, or those in /etc/kontiki.
     ///
     /// # Errors
@@ -81,12 +81,12 @@ impl Settings {
     /// The file cannot be read or is invalid.
     pub fn add_file(&mut self, path: &Path) -> Result<(), Failure> {
         let refused = |why: String| {
-            Failure::new(Code::Usage, format!("cannot use {}", path.display()))
+            Failure::new(FailureCode::Usage, format!("cannot use {}", path.display()))
                 .why(why)
                 .fix("each key is a flag of `kontiki server` without --, for example port: 6443")
         };
         let tree = apiserver::read_yaml(path).map_err(|error| {
-            Failure::new(Code::Usage, "cannot read the configuration file").why(with_causes(&error))
+            Failure::new(FailureCode::Usage, "cannot read the configuration file").why(with_causes(&error))
         })?;
         let keys = match tree {
             Value::Object(keys) => keys,
@@ -159,8 +159,11 @@ impl Settings {
             if let Err(error) = root.clone().try_get_matches_from(probe) {
                 let text = error.to_string();
                 let first = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-                return Err(Failure::new(Code::Usage, format!("cannot use {name} from {}", setting.origin))
-                    .why(first));
+                return Err(Failure::new(
+                    FailureCode::Usage,
+                    format!("cannot use {name} from {}", setting.origin),
+                )
+                .why(first));
             }
             let is_given = |argument: &Arg| {
                 let source = given.and_then(|given| given.value_source(argument.get_id().as_str()));
@@ -219,7 +222,7 @@ impl Settings {
             true => "`kontiki config translate FILE` prints the whole file for Kontiki".to_owned(),
             false => format!("see the flags of `kontiki {} --help`, without --", server.get_name()),
         };
-        Err(Failure::new(Code::Usage, format!("cannot use {}", files.join(", ")))
+        Err(Failure::new(FailureCode::Usage, format!("cannot use {}", files.join(", ")))
             .why(wrong.iter().map(reason).collect::<Vec<_>>().join("; "))
             .fix(fix))
     }
@@ -231,7 +234,7 @@ impl Setting {
             return match self.values.as_slice() {
                 [value] if value == "true" => Ok(vec![format!("--{name}").into()]),
                 [value] if value == "false" => Ok(Vec::new()),
-                _ => Err(Failure::new(Code::Usage, format!("cannot use {name} from {}", self.origin))
+                _ => Err(Failure::new(FailureCode::Usage, format!("cannot use {name} from {}", self.origin))
                     .why("it must be true or false")),
             };
         }

@@ -9,7 +9,7 @@ use std::fmt;
 
 use json_tree::Value;
 
-pub use options::Options;
+pub use options::K3sOptions;
 
 const TABLE: &str = include_str!("k3s.tsv");
 /// The settings of Kontiki that are lists.
@@ -26,16 +26,16 @@ pub const LISTS: [&str; 8] = [
 
 /// A configuration file of Kontiki, which `Display` writes with the remarks as comments.
 #[derive(Debug, Default)]
-pub struct Translation {
+pub struct K3sTranslation {
     node: BTreeMap<&'static str, Vec<String>>,
     cluster: BTreeMap<&'static str, Vec<String>>,
     /// The keys that need the user's attention.
-    pub remarks: Vec<Remark>,
+    pub remarks: Vec<K3sRemark>,
 }
 
 /// What the user has to know about a key of k3s.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Remark {
+pub struct K3sRemark {
     /// The key as the file of k3s has it.
     pub key: String,
     /// What became of the key, or what the user has to do.
@@ -46,7 +46,7 @@ pub struct Remark {
 
 /// A line of `k3s.tsv`.
 #[derive(Clone, Copy)]
-pub struct Row {
+pub struct K3sMapping {
     /// The key of k3s.
     pub key: &'static str,
     /// Where the setting belongs in Kontiki, or that it has no counterpart.
@@ -58,16 +58,16 @@ pub struct Row {
 }
 
 /// A flag of k3s with its value, and the line of the table that says what becomes of it.
-pub struct Flag {
+pub struct K3sFlag {
     /// Such as `node-name` or `kubelet-arg:max-pods`.
     pub key: String,
     /// It may be a secret, unless the action of the row writes it to a setting.
     pub value: String,
     /// For a flag that the table lacks, this row has the action `manual`.
-    pub row: Row,
+    pub row: K3sMapping,
 }
 
-impl Flag {
+impl K3sFlag {
     /// The name and the value of the setting of Kontiki.
     pub fn setting(&self) -> (&'static str, &str) {
         self.row.setting.split_once('=').unwrap_or((self.row.setting, &self.value))
@@ -76,7 +76,7 @@ impl Flag {
     /// Nothing is returned for a switch that is off.
     fn of(key: &str, value: &str) -> Option<Self> {
         let (with_value, switched_on) = (format!("{key}={value}"), format!("{key}=true"));
-        let manual = |remark| Row { key: "", action: "manual", setting: "", remark };
+        let manual = |remark| K3sMapping { key: "", action: "manual", setting: "", remark };
         let row = match rows().find(|row| row.key == with_value || matches(row.key, key)) {
             Some(row) => row,
             None if !rows().any(|row| row.key == switched_on) => manual("this key is unknown"),
@@ -88,21 +88,21 @@ impl Flag {
 }
 
 /// The flags that are in effect, with one for each item of `disable`.
-pub fn flags(options: &Options) -> Vec<Flag> {
+pub fn flags(options: &K3sOptions) -> Vec<K3sFlag> {
     let mut flags = Vec::new();
     for key in options.keys() {
         let value = [options.value(key).unwrap_or_default()];
         match key {
-            "disable" => flags.extend(parts(&value).filter_map(|part| Flag::of(key, part))),
-            _ => flags.extend(Flag::of(key, &value[0])),
+            "disable" => flags.extend(parts(&value).filter_map(|part| K3sFlag::of(key, part))),
+            _ => flags.extend(K3sFlag::of(key, &value[0])),
         }
     }
     flags
 }
 
 /// The configuration file of Kontiki for these flags.
-pub fn translate(options: &Options) -> Translation {
-    let mut translation = Translation::default();
+pub fn translate(options: &K3sOptions) -> K3sTranslation {
+    let mut translation = K3sTranslation::default();
     for key in &options.shapeless {
         translation.remark(key, "its value is neither a text nor a list of texts", true);
     }
@@ -116,9 +116,9 @@ pub(crate) fn equivalent(key: &str, values: &[String]) -> Option<String> {
         return None;
     }
     let key = key.trim_end_matches('+');
-    let is_of_key = |row: Row| matches(row.key.split(['=', ':']).next().unwrap_or_default(), key);
+    let is_of_key = |row: K3sMapping| matches(row.key.split(['=', ':']).next().unwrap_or_default(), key);
     rows().find(|row| is_of_key(*row))?;
-    let mut options = Options::default();
+    let mut options = K3sOptions::default();
     values.iter().for_each(|value| options.push(key, value));
     let translation = translate(&options);
     let node = translation.node.iter().map(|setting| format!("write {}", line(setting)));
@@ -157,9 +157,9 @@ pub(crate) fn texts(value: &Value) -> Option<Vec<String>> {
     }
 }
 
-impl Translation {
-    fn add(&mut self, flag: &Flag) {
-        let (Flag { key, row, .. }, (setting, value)) = (flag, flag.setting());
+impl K3sTranslation {
+    fn add(&mut self, flag: &K3sFlag) {
+        let (K3sFlag { key, row, .. }, (setting, value)) = (flag, flag.setting());
         let shown = &if key == "disable" { format!("{key} {}", flag.value) } else { key.replace(':', " ") };
         match row.action {
             "node" | "cluster" => self.set(row.action == "cluster", setting, value),
@@ -195,11 +195,11 @@ impl Translation {
     }
 
     fn remark(&mut self, key: &str, text: &str, is_missing: bool) {
-        self.remarks.push(Remark { key: key.to_owned(), text: text.to_owned(), is_missing });
+        self.remarks.push(K3sRemark { key: key.to_owned(), text: text.to_owned(), is_missing });
     }
 }
 
-impl fmt::Display for Translation {
+impl fmt::Display for K3sTranslation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.node.iter().try_for_each(|setting| writeln!(out, "{}", line(setting)))?;
         if !self.cluster.is_empty() {
@@ -211,7 +211,7 @@ impl fmt::Display for Translation {
             if remarks.peek().is_some() {
                 writeln!(out, "# {title}")?;
             }
-            for Remark { key, text, .. } in remarks {
+            for K3sRemark { key, text, .. } in remarks {
                 // A line break in a key or a value must not end the comment.
                 writeln!(out, "#   {}", format!("{key}: {text}").replace(char::is_control, " "))?;
             }
@@ -242,11 +242,11 @@ fn matches(pattern: &str, key: &str) -> bool {
 }
 
 /// The lines of `k3s.tsv`. The first one that matches a key counts.
-pub fn rows() -> impl Iterator<Item = Row> {
+pub fn rows() -> impl Iterator<Item = K3sMapping> {
     TABLE.lines().filter(|line| !line.starts_with('#')).map(|line| {
         let mut cells = line.split('\t');
         let [key, action, setting, remark] = [(); 4].map(|()| cells.next().unwrap_or_default());
-        Row { key, action, setting, remark }
+        K3sMapping { key, action, setting, remark }
     })
 }
 
@@ -268,7 +268,7 @@ mod tests {
         });
         let later =
             json!({"node-name": "new", "tls-san+": ["c"], "kube-apiserver-arg": "anonymous-auth=false"});
-        let text = translate(&Options::of_mappings(&[main, later])).to_string();
+        let text = translate(&K3sOptions::of_mappings(&[main, later])).to_string();
         let (file, remarks) = text.split_once("# Not carried over:\n").expect("some keys are missing");
         let expected = r#"anonymous-auth: false
 disable: ["ingress", "network-policy"]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, Command};
 use command::failure::Failure;
 
-use super::files::Settings;
+use super::files::HostSettings;
 
 /// The file in the directory of a server that has the address of its last start, which may come from flags.
 const FILE: &str = "api-address";
@@ -25,20 +25,20 @@ pub fn note(dir: &Path, address: SocketAddr) {
 ///
 /// # Errors
 /// A configuration file cannot be read or is invalid.
-pub fn settings() -> Result<Settings, Failure> {
+pub fn settings() -> Result<HostSettings, Failure> {
     let flags = Command::new("server").args(["bind", "port"].map(|name| Arg::new(name).long(name)));
-    Settings::of_command(&flags, std::env::var_os("KONTIKI_CONFIG").map(PathBuf::from).as_deref())
+    HostSettings::of_command(&flags, std::env::var_os("KONTIKI_CONFIG").map(PathBuf::from).as_deref())
 }
 
 /// The URL from the last start of the server with this data directory, or else from the settings.
-pub fn find(data_dir: &Path, settings: &Settings) -> String {
+pub fn find(data_dir: &Path, settings: &HostSettings) -> String {
     let noted = std::fs::read_to_string(data_dir.join("server").join(FILE)).ok();
     let noted = noted.and_then(|text| text.trim().parse::<SocketAddr>().ok());
     noted.map_or_else(|| configured(settings), |address| format!("https://{address}"))
 }
 
 /// The URL of a server with these settings.
-pub fn configured(settings: &Settings) -> String {
+pub fn configured(settings: &HostSettings) -> String {
     let value = |name: &str| settings.node.get(name)?.values.first();
     let bind = value("bind").and_then(|bind| bind.parse::<IpAddr>().ok());
     let host = bind.filter(|bind| !bind.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
@@ -62,7 +62,8 @@ mod tests {
             let setting = |(name, value): (&str, &str)| {
                 (name.to_owned(), Setting { values: vec![value.to_owned()], origin: String::new() })
             };
-            let settings = Settings { node: given.into_iter().map(setting).collect(), ..Settings::default() };
+            let settings =
+                HostSettings { node: given.into_iter().map(setting).collect(), ..HostSettings::default() };
             assert_eq!(find(Path::new("/dev/null"), &settings), url);
         }
     }

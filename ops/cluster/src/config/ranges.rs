@@ -4,29 +4,29 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use netproxy::model::{Family, Range};
+use netproxy::model::{IpFamily, IpRange};
 use serde::{Deserialize, Serialize};
-use values::cidr::{self, ParseError};
+use values::cidr::{self, CidrError};
 
 /// One range, or one of IPv4 and then one of IPv6, separated by a comma.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Ranges(Range, Option<Range>);
+pub struct CidrRanges(IpRange, Option<IpRange>);
 
-impl Ranges {
+impl CidrRanges {
     /// The range of the cluster's primary family.
-    pub fn primary(self) -> Range {
+    pub fn primary(self) -> IpRange {
         self.0
     }
 
     /// The ranges, the primary one first.
-    pub fn all(self) -> impl Iterator<Item = Range> {
+    pub fn all(self) -> impl Iterator<Item = IpRange> {
         std::iter::once(self.0).chain(self.1)
     }
 
     /// The address family of each range.
-    pub fn families(self) -> Vec<Family> {
-        self.all().map(Range::family).collect()
+    pub fn families(self) -> Vec<IpFamily> {
+        self.all().map(IpRange::family).collect()
     }
 
     /// Each range in CIDR notation.
@@ -43,22 +43,22 @@ impl Ranges {
     }
 
     /// Those of a range of IPv4 and one of IPv6 that belong to `families`.
-    pub fn selected([v4, v6]: [&str; 2], families: &[Family]) -> Self {
+    pub fn selected([v4, v6]: [&str; 2], families: &[IpFamily]) -> Self {
         let texts: Vec<&str> =
-            families.iter().map(|family| if *family == Family::V4 { v4 } else { v6 }).collect();
+            families.iter().map(|family| if *family == IpFamily::V4 { v4 } else { v6 }).collect();
         texts.join(",").parse().expect("constant ranges")
     }
 }
 
-fn range(text: &str) -> Result<Range, String> {
+fn range(text: &str) -> Result<IpRange, String> {
     let given = cidr::parse(text.trim()).map_err(|error| match error {
-        ParseError::NoLength => "it has no length; an example is 10.96.0.0/16".to_owned(),
-        ParseError::Address => "it is not a range such as 10.96.0.0/16 or fd00:10:96::/112".to_owned(),
-        ParseError::Length { bits_max } => {
+        CidrError::NoLength => "it has no length; an example is 10.96.0.0/16".to_owned(),
+        CidrError::Address => "it is not a range such as 10.96.0.0/16 or fd00:10:96::/112".to_owned(),
+        CidrError::Length { bits_max } => {
             format!("the length after / must be a number from 0 to {bits_max}")
         }
     })?;
-    let range = Range::around(given.addr(), given.prefix_len());
+    let range = IpRange::around(given.addr(), given.prefix_len());
     if given == given.trunc() {
         Ok(range)
     } else {
@@ -66,7 +66,7 @@ fn range(text: &str) -> Result<Range, String> {
     }
 }
 
-impl FromStr for Ranges {
+impl FromStr for CidrRanges {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -78,13 +78,13 @@ impl FromStr for Ranges {
     }
 }
 
-impl fmt::Display for Ranges {
+impl fmt::Display for CidrRanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.texts().join(","))
     }
 }
 
-impl TryFrom<String> for Ranges {
+impl TryFrom<String> for CidrRanges {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -92,8 +92,8 @@ impl TryFrom<String> for Ranges {
     }
 }
 
-impl From<Ranges> for String {
-    fn from(ranges: Ranges) -> Self {
+impl From<CidrRanges> for String {
+    fn from(ranges: CidrRanges) -> Self {
         ranges.to_string()
     }
 }

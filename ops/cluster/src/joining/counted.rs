@@ -9,11 +9,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use controller_runtime::{Client, DeleteOptions, ObjectMetadata, ResourceType, failure};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s::k8s_openapi::api::core::v1::Secret;
-use runtime::{Client, DeleteOptions, Metadata, Resource, failure};
 
 use super::{SECRET_PREFIX, answered};
 
@@ -27,20 +27,21 @@ const NAMESPACE: &str = "kube-system";
 pub(crate) const USES: &str = "kontiki-uses";
 pub(crate) const USED_BY: &str = "kontiki-used-by";
 const EXPIRATION: &str = "expiration";
-pub(crate) const LEASES: Resource = Resource::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
+pub(crate) const LEASES: ResourceType =
+    ResourceType::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
 /// The beginning of the name of the Lease, which the id of the token follows.
 pub(crate) const LEASE_PREFIX: &str = "kontiki-token-";
 
 /// The number of nodes that may join with a token, and the nodes that have used it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Uses {
+pub(crate) struct TokenUses {
     pub(crate) max: usize,
     pub(crate) nodes: Vec<String>,
 }
 
-impl Uses {
+impl TokenUses {
     /// Reads the uses of a token from its Secret and its Lease. Returns `None` if it has no limit.
-    pub(crate) fn of(secret: &Secret, lease: Option<&Metadata>) -> Option<Self> {
+    pub(crate) fn of(secret: &Secret, lease: Option<&ObjectMetadata>) -> Option<Self> {
         let stored = Self::read(|key| text(secret, key));
         let Some(mut kept) = lease.and_then(|lease| Self::read(|key| lease.annotations.get(key).cloned()))
         else {
@@ -85,7 +86,7 @@ pub(super) fn is_counted(request: &CertificateSigningRequest) -> bool {
 }
 
 /// Reads the metadata of a Lease in kube-system, if it exists.
-pub(crate) async fn lease(client: &Client, name: &str) -> Result<Option<Metadata>, kube::Error> {
+pub(crate) async fn lease(client: &Client, name: &str) -> Result<Option<ObjectMetadata>, kube::Error> {
     match client.get_metadata(&LEASES, NAMESPACE, name).await {
         Err(error) if failure::is_not_found(&error) => Ok(None),
         found => Ok(Some(found?.metadata)),
@@ -95,9 +96,9 @@ pub(crate) async fn lease(client: &Client, name: &str) -> Result<Option<Metadata
 /// Creates a Lease in kube-system with this metadata, or replaces the one that was read unless it has changed since.
 pub(crate) async fn write_lease(
     client: &Client,
-    (name, read): (&str, Option<&Metadata>),
+    (name, read): (&str, Option<&ObjectMetadata>),
     metadata: Value,
-) -> Result<Metadata, kube::Error> {
+) -> Result<ObjectMetadata, kube::Error> {
     let mut lease = json!({"apiVersion": LEASES.api_version(), "kind": "Lease", "metadata": metadata});
     lease["metadata"]["name"] = name.into();
     let written = match read {
@@ -120,7 +121,7 @@ pub(super) async fn answer(
     let user = request.spec.username.as_deref().unwrap_or_default();
     let id = user.strip_prefix(USER_PREFIX).unwrap_or_default();
     let node = asked.strip_prefix("system:node:").unwrap_or_default();
-    let secrets = Resource::of::<Secret>();
+    let secrets = ResourceType::of::<Secret>();
     let (place, lease_name) = (format!("{SECRET_PREFIX}{id}"), format!("{LEASE_PREFIX}{id}"));
     let mut secret: Value = match client.get(&secrets, NAMESPACE, &place).await {
         Ok(secret) => secret,
@@ -129,9 +130,9 @@ pub(super) async fn answer(
         }
         Err(error) => return Err(error),
     };
-    let typed: Secret = runtime::client::decode(&secret.to_string())?;
+    let typed: Secret = controller_runtime::client::decode(&secret.to_string())?;
     let lease = lease(client, &lease_name).await?;
-    let mut uses = Uses::of(&typed, lease.as_ref()).unwrap_or(Uses { max: 0, nodes: Vec::new() });
+    let mut uses = TokenUses::of(&typed, lease.as_ref()).unwrap_or(TokenUses { max: 0, nodes: Vec::new() });
     let is_allowed = !node.is_empty() && uses.add(node);
     let nodes = uses.nodes.join(",");
     if !nodes.is_empty() && lease.as_ref().and_then(|lease| lease.annotations.get(USED_BY)) != Some(&nodes) {
@@ -155,7 +156,7 @@ pub(super) async fn answer(
 /// Deletes the Leases of tokens that have expired.
 pub(super) async fn forget_expired(client: &Client) -> Result<(), kube::Error> {
     for lease in client.list_metadata(&LEASES, NAMESPACE).await?.items {
-        let Metadata { name, uid, annotations, .. } = &lease.metadata;
+        let ObjectMetadata { name, uid, annotations, .. } = &lease.metadata;
         let expiration = annotations.get(EXPIRATION).and_then(|text| text.parse::<Timestamp>().ok());
         if name.starts_with(LEASE_PREFIX) && expiration.is_some_and(|at| at < Timestamp::now()) {
             client.delete(&LEASES, NAMESPACE, name, &DeleteOptions::of(uid)).await?;
@@ -170,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_node_counts_once() {
-        let mut uses = Uses { max: 2, nodes: vec!["a".to_owned()] };
+        let mut uses = TokenUses { max: 2, nodes: vec!["a".to_owned()] };
         assert!(uses.add("a") && uses.add("b") && uses.add("b"));
         assert!(!uses.add("c"), "a third node");
         assert_eq!(uses.nodes, ["a", "b"]);

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use apiserver::signing::{SERVERS, ServerNames};
+use controller_runtime::{Client, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent, failure};
 use json_tree::{Map, Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Endpoints};
 use raft_store::{MemberId, Store};
-use runtime::{Client, Event, PatchKind, Resource, Source, Watch, failure};
 
 /// The annotation of the ConfigMap from the time of three voters until there is only one. Two are then an unfinished repair.
 const HAD_THREE: &str = "kontiki.local/had-three-voters";
@@ -28,8 +28,8 @@ pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host
     }
     let own = (member.id.to_string(), entry.to_string());
     let selector = format!("metadata.namespace={NAMESPACE},metadata.name={SERVERS}");
-    let source = Source::all(&Resource::of::<ConfigMap>()).fields(&selector);
-    let mut watch = Watch::<ConfigMap>::new(client.clone(), source);
+    let source = WatchSource::all(&ResourceType::of::<ConfigMap>()).fields(&selector);
+    let mut watch = TypedWatcher::<ConfigMap>::new(client.clone(), source);
     let (mut membership, mut leadership) = (store.membership(), store.leadership());
     let (mut stored, mut has_failed) = (current(watch.next().await), false);
     loop {
@@ -87,9 +87,10 @@ fn new_witnesses(store: &Store) -> Map {
 
 /// The names and addresses of all servers. Those of an older version publish only their address, as an endpoint.
 pub(super) async fn names(client: &Client) -> Result<Vec<String>, kube::Error> {
-    let published: ConfigMap = or_empty(client.get(&Resource::of::<ConfigMap>(), NAMESPACE, SERVERS).await)?;
+    let published: ConfigMap =
+        or_empty(client.get(&ResourceType::of::<ConfigMap>(), NAMESPACE, SERVERS).await)?;
     let endpoints: Endpoints =
-        or_empty(client.get(&Resource::of::<Endpoints>(), "default", "kubernetes").await)?;
+        or_empty(client.get(&ResourceType::of::<Endpoints>(), "default", "kubernetes").await)?;
     let names = published.data.into_iter().flatten().flat_map(|(_, text)| ServerNames::parse(&text).names);
     let addresses = endpoints.subsets.into_iter().flatten().flat_map(|subset| subset.addresses).flatten();
     Ok(names.chain(addresses.map(|address| address.ip)).collect())
@@ -99,11 +100,11 @@ fn or_empty<T: Default>(found: Result<T, kube::Error>) -> Result<T, kube::Error>
     found.or_else(|error| if failure::is_not_found(&error) { Ok(T::default()) } else { Err(error) })
 }
 
-fn current(event: Event<ConfigMap>) -> Option<ConfigMap> {
+fn current(event: WatcherEvent<ConfigMap>) -> Option<ConfigMap> {
     match event {
-        Event::Listed(mut found) => found.pop(),
-        Event::Applied(found) => Some(found),
-        Event::Deleted(_) => None,
+        WatcherEvent::Listed(mut found) => found.pop(),
+        WatcherEvent::Applied(found) => Some(found),
+        WatcherEvent::Deleted(_) => None,
     }
 }
 
@@ -131,7 +132,7 @@ async fn write(
     mark: Option<Value>,
     labels: Map,
 ) -> Result<(), kube::Error> {
-    let resource = Resource::of::<ConfigMap>();
+    let resource = ResourceType::of::<ConfigMap>();
     let written = match stored {
         _ if data.is_empty() && mark.is_none() && labels.is_empty() => return Ok(()),
         Some(_) => {

@@ -12,12 +12,12 @@ use crate::config::cluster::ClusterSettings;
 
 /// A host name or an address in canonical form. A host name that reads as an address is that address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Name {
+enum SubjectAltName {
     Host(String),
     Address(IpAddr),
 }
 
-impl Name {
+impl SubjectAltName {
     fn of(text: &str) -> Self {
         let text = text.trim().trim_end_matches('.').to_ascii_lowercase();
         match text.trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -38,32 +38,34 @@ impl Name {
 }
 
 /// The owners of names and addresses in a cluster.
-pub(super) struct Owners<'a> {
+pub(super) struct NameOwners<'a> {
     pub(super) cluster: &'a ClusterSettings,
     /// The names and addresses of all servers.
     pub(super) servers: &'a [String],
     pub(super) nodes: &'a [Node],
 }
 
-impl Owners<'_> {
+impl NameOwners<'_> {
     /// Returns why a node gets no certificate for these names.
     pub(super) fn refusal(&self, node: &str, names: &[String]) -> Option<String> {
         if let Some(problem) = subdomain_problems(node).first() {
             return Some(format!("the name of the node is invalid: {problem}"));
         }
-        names.iter().find_map(|text| Some(format!("{text:?} {}", self.problem(node, &Name::of(text))?)))
+        names
+            .iter()
+            .find_map(|text| Some(format!("{text:?} {}", self.problem(node, &SubjectAltName::of(text))?)))
     }
 
-    fn problem(&self, node: &str, name: &Name) -> Option<String> {
+    fn problem(&self, node: &str, name: &SubjectAltName) -> Option<String> {
         let own = self.nodes.iter().find(|found| name_of(found) == node);
         let is_own = match name {
-            Name::Host(host) => host == node,
-            Name::Address(_) => own.is_some_and(|own| lists(own, name)),
+            SubjectAltName::Host(host) => host == node,
+            SubjectAltName::Address(_) => own.is_some_and(|own| lists(own, name)),
         };
         if !is_own {
             return Some(format!("is not the name or an address of {node}"));
         }
-        if self.servers.iter().any(|server| Name::of(server).covers(name)) {
+        if self.servers.iter().any(|server| SubjectAltName::of(server).covers(name)) {
             return Some("belongs to a server".to_owned());
         }
         if self.is_of_service(name) {
@@ -72,17 +74,19 @@ impl Owners<'_> {
         // A node cannot take the name from an older one by listing it. Nothing tells which node really has an address.
         let created = |node: &Node| node.metadata.creation_timestamp.as_ref().map(|time| time.0);
         let is_later = |other: &Node| {
-            matches!(name, Name::Host(_)) && own.is_some_and(|own| created(own) < created(other))
+            matches!(name, SubjectAltName::Host(_)) && own.is_some_and(|own| created(own) < created(other))
         };
         let mut others = self.nodes.iter().filter(|other| name_of(other) != node);
         let other = others.find(|other| lists(other, name) && !is_later(other))?;
         Some(format!("is also listed by node {}", name_of(other)))
     }
 
-    fn is_of_service(&self, name: &Name) -> bool {
+    fn is_of_service(&self, name: &SubjectAltName) -> bool {
         match name {
-            Name::Address(address) => self.cluster.service_cidr.all().any(|range| range.contains(*address)),
-            Name::Host(host) => {
+            SubjectAltName::Address(address) => {
+                self.cluster.service_cidr.all().any(|range| range.contains(*address))
+            }
+            SubjectAltName::Host(host) => {
                 let domain = format!(".{}", self.cluster.cluster_domain.to_ascii_lowercase());
                 host.strip_suffix(&domain).unwrap_or(host).ends_with(".svc")
             }
@@ -94,9 +98,9 @@ fn name_of(node: &Node) -> &str {
     node.metadata.name.as_deref().unwrap_or_default()
 }
 
-fn lists(node: &Node, name: &Name) -> bool {
+fn lists(node: &Node, name: &SubjectAltName) -> bool {
     let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.any(|listed| Name::of(&listed.address) == *name)
+    addresses.any(|listed| SubjectAltName::of(&listed.address) == *name)
 }
 
 #[cfg(test)]
@@ -132,7 +136,7 @@ mod tests {
         let nodes: Vec<Node> = NODES.into_iter().enumerate().map(node).collect();
         let own = ["10.0.0.7", "10.0.0.9", "API.Example.com.", "*.lb.example.com"].map(str::to_owned);
         let servers = serving_names(IpAddr::from([10, 96, 0, 1]), "cluster.local", &own);
-        let owners = Owners { cluster: &ClusterSettings::default(), servers: &servers, nodes: &nodes };
+        let owners = NameOwners { cluster: &ClusterSettings::default(), servers: &servers, nodes: &nodes };
         let words: Vec<String> = request.split(' ').map(str::to_owned).collect();
         let refusal = owners.refusal(&words[0], &words[1..]);
         match (&refusal, expected) {

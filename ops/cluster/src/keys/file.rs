@@ -6,9 +6,9 @@ use std::path::Path;
 use access::seal::Keyring;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 
-use super::kms::Kms;
+use super::kms::KmsProvider;
 
 /// The name of the file in the directory of a server.
 pub const NAME: &str = crate::data_dir::ENCRYPTION_KEY;
@@ -16,7 +16,7 @@ pub const NAME: &str = crate::data_dir::ENCRYPTION_KEY;
 /// The content of the file, unwrapped.
 pub struct KeyFile {
     /// The provider that wraps the keys in the file, if any.
-    pub kms: Option<Kms>,
+    pub kms: Option<KmsProvider>,
     /// The keys in plain form.
     pub keyring: Keyring,
 }
@@ -29,11 +29,11 @@ impl KeyFile {
     }
 
     /// Parses the content. `moved` is asked if the provider in the file does not answer.
-    pub fn unlock(text: &str, moved: Option<&Kms>) -> Result<Self, Failure> {
+    pub fn unlock(text: &str, moved: Option<&KmsProvider>) -> Result<Self, Failure> {
         let (kms, plain) = match text.strip_prefix("kms ").and_then(|rest| rest.split_once('\n')) {
             None => (None, text.to_owned()),
             Some((endpoint, keys)) => {
-                let kms: Kms = endpoint.trim().parse().step(&format!("cannot use {NAME}"))?;
+                let kms: KmsProvider = endpoint.trim().parse().step(&format!("cannot use {NAME}"))?;
                 let elsewhere = |failure| {
                     moved.filter(|moved| **moved != kms).map_or(Err(failure), |moved| unwrapped(moved, keys))
                 };
@@ -61,7 +61,7 @@ impl KeyFile {
     }
 }
 
-fn unwrapped(kms: &Kms, keys: &str) -> Result<String, Failure> {
+fn unwrapped(kms: &KmsProvider, keys: &str) -> Result<String, Failure> {
     converted(keys, |key| kms.unwrap(key))
 }
 
@@ -75,7 +75,7 @@ fn converted(keys: &str, convert: impl Fn(&[u8]) -> Result<Vec<u8>, Failure>) ->
 }
 
 fn malformed() -> Failure {
-    Failure::new(Code::Other, "cannot read the key that encrypts Secrets")
+    Failure::new(FailureCode::Other, "cannot read the key that encrypts Secrets")
         .why(format!("no encryption keys in {NAME}"))
         .fix("copy the file from another server of the cluster, or from the exported keys")
 }

@@ -4,13 +4,13 @@
 use std::path::Path;
 
 use access::pki::JoinToken;
-use access::seal::{AssociatedData, Keyring, SystemRandom};
+use access::seal::{AssociatedData, Keyring, OsRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
+use controller_runtime::{PatchKind, ResourceType};
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::Secret;
-use runtime::{PatchKind, Resource};
 
 use super::file::KeyFile;
 
@@ -22,7 +22,7 @@ const BOND: AssociatedData<'_> =
 
 /// The Secret with a token, encrypted with the key in the data directory of a server.
 pub(crate) fn secret(token: &JoinToken, dir: &Path) -> Result<Value, Failure> {
-    let sealed = KeyFile::read(dir)?.keyring.seal(BOND, token.to_string().as_bytes(), &mut SystemRandom);
+    let sealed = KeyFile::read(dir)?.keyring.seal(BOND, token.to_string().as_bytes(), &mut OsRandom);
     Ok(json!({
         "apiVersion": "v1", "kind": "Secret", "type": "kontiki/server-token",
         "metadata": {"name": NAME, "namespace": NAMESPACE},
@@ -34,17 +34,17 @@ pub(crate) fn secret(token: &JoinToken, dir: &Path) -> Result<Value, Failure> {
 ///
 /// # Errors
 /// The cluster does not answer.
-pub async fn reseal(client: &runtime::Client, keyring: &Keyring) -> Result<(), Failure> {
+pub async fn reseal(client: &controller_runtime::Client, keyring: &Keyring) -> Result<(), Failure> {
     const WHAT: &str = "cannot encrypt the join token again";
-    let secrets = Resource::of::<Secret>();
+    let secrets = ResourceType::of::<Secret>();
     let secret: Secret = match client.get(&secrets, NAMESPACE, NAME).await {
-        Err(error) if runtime::failure::is_not_found(&error) => return Ok(()),
+        Err(error) if controller_runtime::failure::is_not_found(&error) => return Ok(()),
         found => found.step(WHAT)?,
     };
     let sealed = secret.data.as_ref().and_then(|data| data.get(KEY));
     let stale = sealed.filter(|sealed| Keyring::id_of(&sealed.0) != Some(&keyring.current()));
     let Some(plain) = stale.and_then(|sealed| keyring.open(BOND, &sealed.0).ok()) else { return Ok(()) };
-    let data = json!({KEY: STANDARD.encode(keyring.seal(BOND, &plain, &mut SystemRandom))});
+    let data = json!({KEY: STANDARD.encode(keyring.seal(BOND, &plain, &mut OsRandom))});
     let patch = json!({"metadata": {"resourceVersion": secret.metadata.resource_version}, "data": data});
     client.patch(&secrets, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch).await.map(drop).step(WHAT)
 }

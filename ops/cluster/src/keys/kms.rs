@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use nodeagent::grpc;
 use prost::Message;
 use proto::kms::{Health, Plain, Unwrap, Wrapped};
@@ -15,9 +15,9 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// The socket of a provider.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kms(PathBuf);
+pub struct KmsProvider(PathBuf);
 
-impl std::str::FromStr for Kms {
+impl std::str::FromStr for KmsProvider {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -27,13 +27,13 @@ impl std::str::FromStr for Kms {
     }
 }
 
-impl std::fmt::Display for Kms {
+impl std::fmt::Display for KmsProvider {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "unix://{}", self.0.display())
     }
 }
 
-impl Kms {
+impl KmsProvider {
     /// Wraps a key. It is unwrapped at once, because a key that the provider cannot return is lost with all its objects.
     pub(crate) fn wrap(&self, key: &[u8]) -> Result<Vec<u8>, Failure> {
         let Health { version, state } = self.call("/v2.KeyManagementService/Status", Vec::new())?;
@@ -73,12 +73,12 @@ impl Kms {
     }
 
     fn failed(&self, why: impl std::fmt::Display) -> Failure {
-        Failure::new(Code::Unavailable, format!("cannot use the KMS provider at {self}"))
+        Failure::new(FailureCode::Unavailable, format!("cannot use the KMS provider at {self}"))
             .why(why)
             .fix("start the provider on this host, with access to the key that it has used so far")
     }
 }
 
 fn request_id() -> String {
-    format!("{:016x}", raft_store::Seams::system().random.next())
+    format!("{:016x}", raft_store::Env::system().random.next())
 }

@@ -15,24 +15,24 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use access::seal::{AssociatedData, Keyring, SystemRandom};
+use access::seal::{AssociatedData, Keyring, OsRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
+use controller_runtime::{Client, PatchKind, ResourceType, panics};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use json_tree::{Value, json};
-use kontiki_backup::schedule::Backups;
+use kontiki_backup::schedule::BackupRunner;
 use raft_store::{Interest, Key, Store, View};
-use runtime::{Client, PatchKind, Resource, panics};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::file::KeyFile;
-use super::signing::{Action, Rotation, Signing, Subject};
+use super::signing::{RotationAction, RotationStatus, RotationSubject, SigningRotator};
 pub use removal::PruneReport;
 
-const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kontiki-encryption";
 const BOND: AssociatedData<'_> =
@@ -49,7 +49,7 @@ static CHANGING: Mutex<()> = Mutex::new(());
 /// What `kontiki secrets` and `kontiki cert` ask of a server.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Request {
+pub enum KeyRequest {
     /// Report the state of the keys, without waiting for a running rotation.
     Status,
     /// Create a key, and let all servers encrypt with it.
@@ -64,12 +64,12 @@ pub enum Request {
         ignores_backups: bool,
     },
     /// Take a step in the rotation of the CAs or of the key that signs tokens.
-    Signing(Subject, Action),
+    Signing(RotationSubject, RotationAction),
 }
 
 /// The answer to every request.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Report {
+pub struct KeyReport {
     /// The id of the key that encrypts.
     pub current: String,
     /// The number of objects that each key encrypts.
@@ -78,20 +78,20 @@ pub struct Report {
     pub kms: Option<String>,
     /// The number of objects that the request has written.
     pub written: usize,
-    /// The answer to [`Request::Prune`].
+    /// The answer to [`KeyRequest::Prune`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pruned: Option<PruneReport>,
-    /// The answer to [`Request::Signing`].
+    /// The answer to [`KeyRequest::Signing`].
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub rotation: Option<Rotation>,
+    pub rotation: Option<RotationStatus>,
 }
 
 /// A request with the channel for its result.
-pub type PendingRequest = (Request, oneshot::Sender<Result<Report, Failure>>);
+pub type PendingKeyRequest = (KeyRequest, oneshot::Sender<Result<KeyReport, Failure>>);
 
 /// The data of the ConfigMap. Each server adds the entry `server-ID` with the step that it has taken.
 #[derive(Deserialize)]
-struct Offer {
+struct KeyOffer {
     id: String,
     /// The key as the text of a key file with a provider, or else sealed and in base64.
     key: String,
@@ -103,7 +103,7 @@ struct Offer {
 
 /// The keys of a running server.
 #[derive(Clone)]
-pub struct Keys {
+pub struct ServerKeys {
     /// The data directory of the server.
     pub dir: PathBuf,
     /// The keys that the API server uses.
@@ -112,7 +112,7 @@ pub struct Keys {
     pub store: Store,
 }
 
-impl Offer {
+impl KeyOffer {
     /// The offer in a view, with the revision of its ConfigMap.
     fn of(view: &View) -> Option<(Self, String)> {
         let entry = view.find("configmaps", NAMESPACE, NAME)?;
@@ -133,7 +133,9 @@ impl Offer {
                 Some(KeyFile::unlock(&format!("kms {kms}\n{keys}"), None)?.keyring)
             }
             (None, Some(_)) => {
-                return Err(Failure::new(Code::Conflict, WHAT).why("this server has no --kms-endpoint"));
+                return Err(
+                    Failure::new(FailureCode::Conflict, WHAT).why("this server has no --kms-endpoint")
+                );
             }
             (_, None) => {
                 Keyring::parse(&carrier(dir)?.open(BOND, &STANDARD.decode(&self.key).step(WHAT)?).step(WHAT)?)
@@ -150,13 +152,13 @@ fn carrier(dir: &Path) -> Result<Keyring, Failure> {
 
 /// Whether a new key was offered to the servers, and has not become the current one.
 pub fn is_offered(view: &View) -> bool {
-    Offer::of(view).is_some_and(|(offer, _)| offer.state != "current")
+    KeyOffer::of(view).is_some_and(|(offer, _)| offer.state != "current")
 }
 
-impl Keys {
+impl ServerKeys {
     /// Takes the step that the state of this server asks for. It blocks.
     pub fn adopt(&self) -> Result<(), Failure> {
-        let Some((offer, _)) = Offer::of(&self.store.view()) else { return Ok(()) };
+        let Some((offer, _)) = KeyOffer::of(&self.store.view()) else { return Ok(()) };
         let is_current = offer.state == "current";
         if self.keyring.contains(&offer.id) && (!is_current || self.keyring.current() == offer.id) {
             return Ok(());
@@ -178,7 +180,12 @@ impl Keys {
     }
 
     /// Follows the offers and answers requests, for as long as it is polled.
-    pub async fn run(self, signing: Signing, backups: Backups, mut requests: mpsc::Receiver<PendingRequest>) {
+    pub async fn run(
+        self,
+        signing: SigningRotator,
+        backups: BackupRunner,
+        mut requests: mpsc::Receiver<PendingKeyRequest>,
+    ) {
         let turn = Semaphore::new(1);
         let answering = async {
             let mut running = FuturesUnordered::new();
@@ -201,9 +208,9 @@ impl Keys {
     }
 
     /// Requests that change encryption keys wait for `turn`. The steps of `signing` have preconditions, and need not.
-    async fn serve(&self, (request, answer): PendingRequest, signing: &Signing, turn: &Semaphore) {
+    async fn serve(&self, (request, answer): PendingKeyRequest, signing: &SigningRotator, turn: &Semaphore) {
         let _turn = match request {
-            Request::Status | Request::Signing(..) => None,
+            KeyRequest::Status | KeyRequest::Signing(..) => None,
             _ => turn.acquire().await.ok(),
         };
         if let Some(answered) = panics::contained("keys", "", self.answer(request, signing)).await {
@@ -232,7 +239,8 @@ impl Keys {
     }
 
     async fn confirm(&self, client: &Client) -> Result<(), Failure> {
-        let (Some((offer, _)), Some(own)) = (Offer::of(&self.store.view()), self.store.own_member()) else {
+        let (Some((offer, _)), Some(own)) = (KeyOffer::of(&self.store.view()), self.store.own_member())
+        else {
             return Ok(());
         };
         let (keys, name) = (self.clone(), format!("server-{}", own.id));
@@ -247,27 +255,27 @@ impl Keys {
         Ok(())
     }
 
-    async fn answer(&self, request: Request, signing: &Signing) -> Result<Report, Failure> {
-        let (Signing { api, client, .. }, mut pruned, mut rotation) = (signing, None, None);
-        if let Request::Rotate = request {
+    async fn answer(&self, request: KeyRequest, signing: &SigningRotator) -> Result<KeyReport, Failure> {
+        let (SigningRotator { api, client, .. }, mut pruned, mut rotation) = (signing, None, None);
+        if let KeyRequest::Rotate = request {
             self.rotate(client).await?;
         }
-        if !matches!(request, Request::Status | Request::Signing(..)) {
+        if !matches!(request, KeyRequest::Status | KeyRequest::Signing(..)) {
             // The encrypted parts of these objects are opaque to the API server.
             signing.reseal().await?;
             super::join_token::reseal(client, &self.keyring).await?;
         }
         match request {
-            Request::Prune { removes, ignores_backups } => {
+            KeyRequest::Prune { removes, ignores_backups } => {
                 pruned = Some(self.prune(client, removes, ignores_backups).await?);
             }
-            Request::Signing(subject, action) => rotation = Some(signing.answer(subject, action).await?),
-            Request::Status | Request::Rotate | Request::Reencrypt => {}
+            KeyRequest::Signing(subject, action) => rotation = Some(signing.answer(subject, action).await?),
+            KeyRequest::Status | KeyRequest::Rotate | KeyRequest::Reencrypt => {}
         }
         let written = match request {
-            Request::Status | Request::Prune { .. } | Request::Signing(..) => 0,
-            Request::Rotate | Request::Reencrypt => api.reseal().await.map_err(|why| {
-                Failure::new(Code::Unavailable, "not all objects were written again")
+            KeyRequest::Status | KeyRequest::Prune { .. } | KeyRequest::Signing(..) => 0,
+            KeyRequest::Rotate | KeyRequest::Reencrypt => api.reseal().await.map_err(|why| {
+                Failure::new(FailureCode::Unavailable, "not all objects were written again")
                     .why(why)
                     .fix("kontiki secrets reencrypt")
             })?,
@@ -275,7 +283,7 @@ impl Keys {
         let objects = self.store.view().sealings().map(|(id, count)| (id.to_string(), count)).collect();
         let text = std::fs::read_to_string(self.dir.join(super::file::NAME)).unwrap_or_default();
         let kms = text.lines().next().and_then(|line| line.strip_prefix("kms ")).map(str::to_owned);
-        Ok(Report { current: self.keyring.current(), objects, kms, written, pruned, rotation })
+        Ok(KeyReport { current: self.keyring.current(), objects, kms, written, pruned, rotation })
     }
 
     async fn rotate(&self, client: &Client) -> Result<(), Failure> {
@@ -286,7 +294,9 @@ impl Keys {
         let object =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": data});
         let unavailable = |error| {
-            Failure::new(Code::Unavailable, "the key was not replaced").why(error).fix("see `kontiki status`")
+            Failure::new(FailureCode::Unavailable, "the key was not replaced")
+                .why(error)
+                .fix("see `kontiki status`")
         };
         client.apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object).await.map_err(unavailable)?;
         // With the revision, so that the offer of another rotation does not become current unconfirmed.
@@ -303,7 +313,7 @@ impl Keys {
     async fn confirmed(&self, step: &str) -> Result<String, Failure> {
         let deadline = tokio::time::Instant::now() + CONFIRMED_MAX;
         loop {
-            let offer = Offer::of(&self.store.view()).filter(|(offer, _)| offer.step() == step);
+            let offer = KeyOffer::of(&self.store.view()).filter(|(offer, _)| offer.step() == step);
             let mut missing = self.store.servers();
             missing.retain(|member| {
                 let taken = offer
@@ -317,7 +327,7 @@ impl Keys {
             if tokio::time::Instant::now() >= deadline {
                 let names: Vec<&str> = missing.iter().map(|member| member.address.as_str()).collect();
                 return Err(Failure::new(
-                    Code::Conflict,
+                    FailureCode::Conflict,
                     "the rotation has stopped; all objects are readable",
                 )
                 .why(format!("these servers have not stored the new key: {}", names.join(", ")))
@@ -330,10 +340,10 @@ impl Keys {
 
 /// The id of a new key, and the key as an offer contains it.
 fn new_key(dir: &Path) -> Result<(String, String), Failure> {
-    let new = KeyFile { keyring: Keyring::generate(&mut SystemRandom), ..KeyFile::read(dir)? };
+    let new = KeyFile { keyring: Keyring::generate(&mut OsRandom), ..KeyFile::read(dir)? };
     let key = match &new.kms {
         Some(_) => new.text()?,
-        None => STANDARD.encode(carrier(dir)?.seal(BOND, new.text()?.as_bytes(), &mut SystemRandom)),
+        None => STANDARD.encode(carrier(dir)?.seal(BOND, new.text()?.as_bytes(), &mut OsRandom)),
     };
     Ok((new.keyring.current(), key))
 }

@@ -4,18 +4,18 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use access::seal::{Keyring, SystemRandom};
-use command::failure::{Code, Failure};
+use access::seal::{Keyring, OsRandom};
+use command::failure::{Failure, FailureCode};
 use raft_store::Store;
 
 use crate::data_dir;
 use crate::keys::file::{KeyFile, NAME as FILE};
-use crate::keys::kms::Kms;
-use crate::keys::rotation::Keys;
+use crate::keys::kms::KmsProvider;
+use crate::keys::rotation::ServerKeys;
 
 /// The value of `--kms-endpoint`: a provider, or none any more.
 #[derive(Clone, Debug)]
-pub struct KmsEndpoint(Option<Kms>);
+pub struct KmsEndpoint(Option<KmsProvider>);
 
 impl std::str::FromStr for KmsEndpoint {
     type Err = &'static str;
@@ -38,7 +38,7 @@ pub fn keys(
     store: &Store,
     holder: Option<&KmsEndpoint>,
     accepts_lost: bool,
-) -> Result<Keys, Failure> {
+) -> Result<ServerKeys, Failure> {
     let path = dir.join(FILE);
     let is_missing = !path.exists();
     // Servers of a cluster share their keys. With a key of its own, this one would write Secrets that others cannot
@@ -54,8 +54,11 @@ pub fn keys(
     {
         return Err(missing(&path, &why));
     }
-    let keys =
-        Keys { dir: dir.to_owned(), keyring: Arc::new(load_or_create(dir, holder)?), store: store.clone() };
+    let keys = ServerKeys {
+        dir: dir.to_owned(),
+        keyring: Arc::new(load_or_create(dir, holder)?),
+        store: store.clone(),
+    };
     if let Err(failure) = keys.adopt() {
         tracing::warn!(failure = failure.summary(), "cannot take over an encryption key");
     }
@@ -83,7 +86,7 @@ fn load_or_create(dir: &Path, holder: Option<&KmsEndpoint>) -> Result<Keyring, F
     let kms = wanted.or(before.clone()).flatten();
     let file = KeyFile {
         kms,
-        keyring: present.map_or_else(|| Keyring::generate(&mut SystemRandom), |file| file.keyring),
+        keyring: present.map_or_else(|| Keyring::generate(&mut OsRandom), |file| file.keyring),
     };
     if before.as_ref() != Some(&file.kms) {
         file.write(dir)?;
@@ -101,7 +104,7 @@ fn unreadable(keys: &[(String, usize)]) -> Option<String> {
 
 fn missing(path: &Path, why: &str) -> Failure {
     let state = if path.exists() { "does not contain the key of all Secrets" } else { "is missing" };
-    Failure::new(Code::Conflict, format!("{} {state}", path.display())).why(why).fix(format!(
+    Failure::new(FailureCode::Conflict, format!("{} {state}", path.display())).why(why).fix(format!(
         "copy {FILE} from the data directory of another server of the cluster, or from a backup\n\
          if it is lost, start with {ACCEPT}, then delete the unreadable Secrets and create them again"
     ))

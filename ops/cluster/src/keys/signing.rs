@@ -16,21 +16,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::pki::{Lineage, Phase, Succession};
+use access::credential_uses::CredentialUses;
+use access::pki::{KeyLineage, RotationPhase, SigningLineages};
 use access::seal::Keyring;
-use access::sightings::Sightings;
 use apiserver::ApiServer;
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
+use controller_runtime::Client;
 use jiff::Timestamp;
 use raft_store::{Interest, Key, MemberId, Store};
-use runtime::Client;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use dependents::NODE_AUTHORITY;
 pub(crate) use publish::LINKS;
-use record::{Confirmation, NAME, NAMESPACE, Record};
-pub use steps::{Action, Rotation};
+use record::{NAME, NAMESPACE, RotationRecord, ServerConfirmation};
+pub use steps::{RotationAction, RotationStatus};
 
 const RETRY: Duration = Duration::from_secs(2);
 /// Interval at which the leader repairs what it has published.
@@ -41,7 +41,7 @@ const SIGHTINGS_EVERY: Duration = Duration::from_millis(500);
 /// What a rotation replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Subject {
+pub enum RotationSubject {
     /// The authorities of the cluster, of the front proxy and of the peers.
     Authority,
     /// The key that signs the tokens of service accounts.
@@ -52,16 +52,16 @@ pub enum Subject {
 #[derive(Clone, PartialEq, Eq)]
 pub struct SigningKeys {
     /// The CAs of the cluster and of the front proxy, and the keys that sign tokens.
-    pub succession: Succession,
+    pub succession: SigningLineages,
     /// The CAs for the connections between servers.
-    pub peers: Lineage,
+    pub peers: KeyLineage,
 }
 
 /// Asks the server to store and to use a state.
-pub type Adoption = (SigningKeys, oneshot::Sender<Result<(), Failure>>);
+pub type AdoptKeys = (SigningKeys, oneshot::Sender<Result<(), Failure>>);
 
 /// The part of a running server in rotations.
-pub struct Signing {
+pub struct SigningRotator {
     /// The folder with the certificates.
     pub pki: PathBuf,
     /// Encrypts the private keys in the record of the rotation.
@@ -73,11 +73,11 @@ pub struct Signing {
     /// The API server, which knows the credentials that its clients have used.
     pub api: ApiServer,
     /// Signs the tokens of service accounts.
-    pub signer: access::tokens::Signer,
+    pub signer: access::tokens::ServiceAccountSigner,
     /// The name of the node in the process of the server.
     pub node: Option<String>,
     /// Receives each step that the components of this server have to take.
-    pub adoptions: mpsc::Sender<Adoption>,
+    pub adoptions: mpsc::Sender<AdoptKeys>,
 }
 
 /// The key of the ConfigMap, which changes with each step.
@@ -90,16 +90,17 @@ pub(crate) async fn confirm_witness(
     (client, store): (&Client, &Store),
     witness: MemberId,
     serial: u64,
-    peers: &Lineage,
+    peers: &KeyLineage,
 ) -> Result<(), Failure> {
-    let (record, confirmation) = (Record::in_view(&store.view()), Confirmation::of_witness(serial, peers));
+    let (record, confirmation) =
+        (RotationRecord::in_view(&store.view()), ServerConfirmation::of_witness(serial, peers));
     if record.is_none_or(|record| record.confirmation(witness).as_ref() == Some(&confirmation)) {
         return Ok(());
     }
     record::confirm(client, witness, &confirmation).await
 }
 
-impl Subject {
+impl RotationSubject {
     const ALL: [Self; 2] = [Self::Authority, Self::TokenKey];
 
     /// The command that replaces it.
@@ -120,15 +121,15 @@ impl Subject {
 }
 
 impl SigningKeys {
-    fn lineage(&self, subject: Subject) -> &Lineage {
+    fn lineage(&self, subject: RotationSubject) -> &KeyLineage {
         match subject {
-            Subject::Authority => &self.succession.cluster,
-            Subject::TokenKey => &self.succession.tokens,
+            RotationSubject::Authority => &self.succession.cluster,
+            RotationSubject::TokenKey => &self.succession.tokens,
         }
     }
 }
 
-impl Signing {
+impl SigningRotator {
     /// Follows the ConfigMap for as long as it is polled.
     pub(super) async fn follow(&self) {
         let (mut used, mut leadership) = (None, self.store.leadership());
@@ -155,7 +156,7 @@ impl Signing {
     /// Encrypts the ConfigMap with the current key, so that it needs no older one.
     pub(super) async fn reseal(&self) -> Result<(), Failure> {
         loop {
-            let record = Record::read(&self.client).await?;
+            let record = RotationRecord::read(&self.client).await?;
             let Some(state) = self.latest(&record)?.filter(|_| !record.is_sealed_with(&self.keyring)) else {
                 return Ok(());
             };
@@ -168,10 +169,10 @@ impl Signing {
     /// `used` is the state that this process has taken over.
     async fn sync(&self, used: &mut Option<SigningKeys>) -> Result<(), Failure> {
         let is_recorded = self.store.view().find("configmaps", NAMESPACE, NAME).is_some();
-        if !is_recorded && !self.pki.join(Succession::FILE).exists() {
+        if !is_recorded && !self.pki.join(SigningLineages::FILE).exists() {
             return Ok(());
         }
-        let record = Record::read(&self.client).await?;
+        let record = RotationRecord::read(&self.client).await?;
         let Some(state) = self.latest(&record)? else {
             return record.check_absent();
         };
@@ -200,15 +201,18 @@ impl Signing {
     /// The state in the files of this server. A damaged file is written again.
     fn own(&self) -> Result<Option<SigningKeys>, Failure> {
         let peers = self.own_peers()?;
-        Ok(Succession::read(&self.pki).ok().flatten().map(|succession| SigningKeys { succession, peers }))
+        Ok(SigningLineages::read(&self.pki)
+            .ok()
+            .flatten()
+            .map(|succession| SigningKeys { succession, peers }))
     }
 
-    fn own_peers(&self) -> Result<Lineage, Failure> {
-        Succession::peers(&self.pki).step("cannot read the peer CA")
+    fn own_peers(&self) -> Result<KeyLineage, Failure> {
+        SigningLineages::peers(&self.pki).step("cannot read the peer CA")
     }
 
     /// The later one of the recorded state and that of this server; `None` before the first rotation.
-    fn latest(&self, record: &Record) -> Result<Option<SigningKeys>, Failure> {
+    fn latest(&self, record: &RotationRecord) -> Result<Option<SigningKeys>, Failure> {
         let both = [self.own()?, record.open(&self.keyring, &self.own_peers()?)];
         Ok(both.into_iter().flatten().max_by_key(|state| state.succession.serial))
     }
@@ -225,17 +229,18 @@ impl Signing {
         Ok(())
     }
 
-    async fn confirm(&self, record: &Record, state: &SigningKeys) -> Result<(), Failure> {
+    async fn confirm(&self, record: &RotationRecord, state: &SigningKeys) -> Result<(), Failure> {
         let Some(own) = self.store.own_member() else { return Ok(()) };
         let before = record.confirmation(own.id);
-        let confirmation = Confirmation::of(state, before.as_ref(), self.node.clone(), Timestamp::now());
+        let confirmation =
+            ServerConfirmation::of(state, before.as_ref(), self.node.clone(), Timestamp::now());
         if before.as_ref() == Some(&confirmation) {
             return Ok(());
         }
         record::confirm(&self.client, own.id, &confirmation).await
     }
 
-    async fn record_sightings(&self, record: &Record, state: &SigningKeys) -> Result<(), Failure> {
+    async fn record_sightings(&self, record: &RotationRecord, state: &SigningKeys) -> Result<(), Failure> {
         for (subject, sightings) in self.awaited(state) {
             let taken = sightings.take();
             let recorded = record.note(&self.client, (subject, state.lineage(subject)), &taken).await;
@@ -257,8 +262,8 @@ impl Signing {
     }
 
     /// The sightings of the rotations whose next step retires something.
-    fn awaited(&self, state: &SigningKeys) -> Vec<(Subject, &Sightings)> {
-        let all = Subject::ALL.into_iter().zip([self.api.sightings(), self.signer.sightings()]);
-        all.filter(|(subject, _)| state.lineage(*subject).phase() == Phase::Switched).collect()
+    fn awaited(&self, state: &SigningKeys) -> Vec<(RotationSubject, &CredentialUses)> {
+        let all = RotationSubject::ALL.into_iter().zip([self.api.sightings(), self.signer.sightings()]);
+        all.filter(|(subject, _)| state.lineage(*subject).phase() == RotationPhase::Switched).collect()
     }
 }

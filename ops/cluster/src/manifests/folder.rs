@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::plan::{Manifest, checksum};
+use super::plan::{ParsedManifest, checksum};
 
 /// The entry that stands for the folder itself if it cannot be listed.
 const WHOLE: &str = ".";
@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: u64 = 32 << 20;
 const DEPTH_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Content {
+pub(super) enum ManifestContent {
     /// The file has appeared, changed or vanished since the reading before.
     Changing,
     Unreadable(String),
@@ -28,28 +28,28 @@ pub(super) enum Content {
     Read(String),
 }
 
-pub(super) struct Folder {
+pub(super) struct ManifestDirectory {
     path: PathBuf,
-    files: Files,
+    files: ManifestFiles,
 }
 
 /// By their paths in the folder.
-type Files = BTreeMap<String, (Stamp, Content)>;
+type ManifestFiles = BTreeMap<String, (FileStamp, ManifestContent)>;
 
 /// Changes with each write to a file, and with its permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Stamp {
+enum FileStamp {
     File { inode: u64, bytes: u64, changed: (i64, i64) },
     Failed(String),
     Missing,
 }
 
-impl Folder {
+impl ManifestDirectory {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, files: Files::new() }
+        Self { path, files: ManifestFiles::new() }
     }
 
-    pub(super) fn files(&self) -> BTreeMap<String, Content> {
+    pub(super) fn files(&self) -> BTreeMap<String, ManifestContent> {
         self.files.iter().map(|(file, (_, content))| (file.clone(), content.clone())).collect()
     }
 
@@ -69,49 +69,49 @@ impl Folder {
         self.read().await.is_some_and(|files| files == self.files)
     }
 
-    async fn read(&self) -> Option<Files> {
+    async fn read(&self) -> Option<ManifestFiles> {
         let (path, before) = (self.path.clone(), self.files.clone());
         tokio::task::spawn_blocking(move || scan(&path, &before)).await.ok()
     }
 
     /// The objects of a file; `None` if it no longer has this checksum.
-    pub(super) async fn parse(&self, file: &str, expected: &str) -> Option<Result<Manifest, String>> {
+    pub(super) async fn parse(&self, file: &str, expected: &str) -> Option<Result<ParsedManifest, String>> {
         let (path, expected) = (self.path.join(file), expected.to_owned());
         let parse = move || {
             let bytes = read(&path).ok().filter(|bytes| checksum(bytes) == expected)?;
             let text = access::text_file::decode(&bytes).map_err(|error| error.to_string());
-            Some(text.and_then(|text| Manifest::parse(&text)))
+            Some(text.and_then(|text| ParsedManifest::parse(&text)))
         };
         tokio::task::spawn_blocking(parse).await.unwrap_or_else(|error| Some(Err(error.to_string())))
     }
 }
 
-fn scan(folder: &Path, before: &Files) -> Files {
+fn scan(folder: &Path, before: &ManifestFiles) -> ManifestFiles {
     let mut stamps = BTreeMap::new();
     let is_absent = folder.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
     if !is_absent && let Err(error) = list(folder, "", &mut stamps) {
-        stamps = BTreeMap::from([(WHOLE.to_owned(), Stamp::Failed(error.to_string()))]);
+        stamps = BTreeMap::from([(WHOLE.to_owned(), FileStamp::Failed(error.to_string()))]);
     }
     // Some editors move a file away before they write it.
-    for (file, _) in before.iter().filter(|(_, (stamp, _))| *stamp != Stamp::Missing) {
-        stamps.entry(file.clone()).or_insert(Stamp::Missing);
+    for (file, _) in before.iter().filter(|(_, (stamp, _))| *stamp != FileStamp::Missing) {
+        stamps.entry(file.clone()).or_insert(FileStamp::Missing);
     }
-    let content = |file: &str, stamp: &Stamp| match (before.get(file).filter(|(old, _)| old == stamp), stamp)
-    {
-        (None, _) | (_, Stamp::Missing) => Content::Changing,
-        (Some((_, known @ Content::Read(_))), _) => known.clone(),
-        (Some(_), Stamp::Failed(why)) => Content::Unreadable(why.clone()),
-        (Some(_), Stamp::File { .. }) => match read(&folder.join(file)) {
-            Ok(_) if Stamp::of(&folder.join(file)) != *stamp => Content::Changing,
-            Ok(bytes) => Content::Read(checksum(&bytes)),
-            Err(error) => Content::Unreadable(error.to_string()),
-        },
-    };
+    let content =
+        |file: &str, stamp: &FileStamp| match (before.get(file).filter(|(old, _)| old == stamp), stamp) {
+            (None, _) | (_, FileStamp::Missing) => ManifestContent::Changing,
+            (Some((_, known @ ManifestContent::Read(_))), _) => known.clone(),
+            (Some(_), FileStamp::Failed(why)) => ManifestContent::Unreadable(why.clone()),
+            (Some(_), FileStamp::File { .. }) => match read(&folder.join(file)) {
+                Ok(_) if FileStamp::of(&folder.join(file)) != *stamp => ManifestContent::Changing,
+                Ok(bytes) => ManifestContent::Read(checksum(&bytes)),
+                Err(error) => ManifestContent::Unreadable(error.to_string()),
+            },
+        };
     stamps.into_iter().map(|(file, stamp)| (file.clone(), (stamp.clone(), content(&file, &stamp)))).collect()
 }
 
 /// Adds the manifests in `folder`, whose path in the top folder is `prefix`.
-fn list(folder: &Path, prefix: &str, stamps: &mut BTreeMap<String, Stamp>) -> io::Result<()> {
+fn list(folder: &Path, prefix: &str, stamps: &mut BTreeMap<String, FileStamp>) -> io::Result<()> {
     if prefix.matches('/').count() > DEPTH_MAX {
         return Err(io::Error::other(format!("{prefix} is deeper than {DEPTH_MAX} directories")));
     }
@@ -127,7 +127,7 @@ fn list(folder: &Path, prefix: &str, stamps: &mut BTreeMap<String, Stamp>) -> io
         if path.is_dir() {
             list(&path, &format!("{prefix}{name}/"), stamps)?;
         } else if is_manifest {
-            stamps.insert(format!("{prefix}{name}"), Stamp::of(&path));
+            stamps.insert(format!("{prefix}{name}"), FileStamp::of(&path));
         }
         if stamps.len() > FILES_MAX {
             return Err(io::Error::other(format!("the directory has more than {FILES_MAX} manifests")));
@@ -136,7 +136,7 @@ fn list(folder: &Path, prefix: &str, stamps: &mut BTreeMap<String, Stamp>) -> io
     Ok(())
 }
 
-impl Stamp {
+impl FileStamp {
     fn of(path: &Path) -> Self {
         match path.metadata() {
             // Reading a pipe would never end.
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn a_manifest_counts_when_it_was_the_same_twice() {
         let folder = std::env::temp_dir().join(format!("kontiki-manifests-{}", std::process::id()));
-        let mut files = Files::new();
+        let mut files = ManifestFiles::new();
         let mut next = || {
             files = scan(&folder, &files);
             let shown =

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use controller_runtime::client::Preconditions;
+use controller_runtime::failure::{is_not_found, message};
+use controller_runtime::{Client, DeleteOptions, ObjectMetadata, PatchKind, ResourceType};
 use json_tree::{Value, json};
 use netproxy::views::{items, text};
-use runtime::client::Preconditions;
-use runtime::failure::{is_not_found, message};
-use runtime::{Client, DeleteOptions, Metadata, PatchKind, Resource};
 
 use super::plan::{self, CREATED, FILE, ObjectId};
 
@@ -18,18 +18,18 @@ use super::plan::{self, CREATED, FILE, ObjectId};
 const MANAGER: &str = "kontiki-manifests";
 
 /// Serves one attempt, and asks once for the resources of each API version.
-pub(super) struct Writer {
+pub(super) struct ManifestApplier {
     client: Client,
     file: String,
     discovered: BTreeMap<String, Value>,
 }
 
-impl Writer {
+impl ManifestApplier {
     pub(super) fn new(client: &Client, file: &str) -> Self {
         Self { client: client.clone(), file: file.to_owned(), discovered: BTreeMap::new() }
     }
 
-    pub(super) async fn resource(&mut self, object: &Value) -> Result<Resource, String> {
+    pub(super) async fn resource(&mut self, object: &Value) -> Result<ResourceType, String> {
         let api_version = text(&object["apiVersion"]);
         let found = self.find(api_version, text(&object["kind"])).await?;
         found.ok_or_else(|| {
@@ -40,12 +40,12 @@ impl Writer {
     /// Only an object that did not exist gets the mark that allows its deletion.
     pub(super) async fn apply(
         &self,
-        resource: &Resource,
+        resource: &ResourceType,
         id: &ObjectId,
         object: &Value,
     ) -> Result<(), String> {
         let (present, mut object) = (self.present(resource, id).await?, object.clone());
-        if present.as_ref().is_some_and(Metadata::deleting) {
+        if present.as_ref().is_some_and(ObjectMetadata::deleting) {
             return Err("it is being deleted".to_owned());
         }
         if present.is_none_or(|present| present.annotations.contains_key(CREATED)) {
@@ -57,8 +57,8 @@ impl Writer {
     }
 
     /// Names this file in a Job or Pod that is not applied again, if it exists.
-    pub(super) async fn mark(&self, resource: &Resource, id: &ObjectId) -> Result<(), String> {
-        let is_unmarked = |present: &Metadata| present.annotations.get(FILE) != Some(&self.file);
+    pub(super) async fn mark(&self, resource: &ResourceType, id: &ObjectId) -> Result<(), String> {
+        let is_unmarked = |present: &ObjectMetadata| present.annotations.get(FILE) != Some(&self.file);
         let Some(present) = self.present(resource, id).await?.filter(is_unmarked) else { return Ok(()) };
         let patch = json!({"metadata": {"uid": present.uid, "annotations": {FILE: self.file}}});
         let patched =
@@ -107,7 +107,11 @@ impl Writer {
         }
     }
 
-    async fn present(&self, resource: &Resource, id: &ObjectId) -> Result<Option<Metadata>, String> {
+    async fn present(
+        &self,
+        resource: &ResourceType,
+        id: &ObjectId,
+    ) -> Result<Option<ObjectMetadata>, String> {
         match self.client.get_metadata(resource, &id.namespace, &id.name).await {
             Ok(found) => Ok(Some(found.metadata)),
             Err(error) if is_not_found(&error) => Ok(None),
@@ -116,7 +120,7 @@ impl Writer {
     }
 
     /// The resource in any version: the one that the file had may no longer be served.
-    async fn find_any(&mut self, id: &ObjectId) -> Result<Option<Resource>, String> {
+    async fn find_any(&mut self, id: &ObjectId) -> Result<Option<ResourceType>, String> {
         if id.group.is_empty() {
             return self.find("v1", &id.kind).await;
         }
@@ -129,13 +133,13 @@ impl Writer {
         Ok(None)
     }
 
-    async fn find(&mut self, api_version: &str, kind: &str) -> Result<Option<Resource>, String> {
+    async fn find(&mut self, api_version: &str, kind: &str) -> Result<Option<ResourceType>, String> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let root = if group.is_empty() { "api" } else { "apis" };
         let listed = self.discover(format!("/{root}/{api_version}")).await?;
         let mut resources = items(&listed["resources"]).iter();
         let found = resources.find(|found| found["kind"] == kind && !text(&found["name"]).contains('/'));
-        Ok(found.map(|found| Resource {
+        Ok(found.map(|found| ResourceType {
             group: group.to_owned().into(),
             version: version.to_owned().into(),
             plural: text(&found["name"]).to_owned().into(),

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use controller_runtime::ObjectMetadata;
 use json_tree::{Value, json};
-use netproxy::views::{Object, text};
-use runtime::Metadata;
+use netproxy::views::{UntypedObject, text};
 use serde::{Deserialize, Serialize};
 
 /// The namespace and the label of the ConfigMaps with the records.
@@ -41,7 +41,7 @@ const MESSAGES_MAX: usize = 10;
 const MESSAGE_CHARS_MAX: usize = 500;
 
 /// The content of a file.
-pub(super) struct Manifest {
+pub(super) struct ParsedManifest {
     /// In the order in which they are applied.
     pub(super) objects: Vec<Value>,
     /// Whether the text ends as a complete file does.
@@ -59,14 +59,14 @@ pub(super) struct ObjectId {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Record {
+pub(super) struct ManifestRecord {
     #[serde(skip)]
     pub(super) file: String,
     /// The resourceVersion; empty if the record is not stored.
     #[serde(skip)]
     pub(super) version: String,
     /// What each server has, by its id.
-    pub(super) copies: BTreeMap<String, FileCopy>,
+    pub(super) copies: BTreeMap<String, ServerFile>,
     /// The checksums of the versions that `objects` and `problems` describe, and of the last one without a problem.
     pub(super) listed: String,
     pub(super) attempted: String,
@@ -86,7 +86,7 @@ pub(super) struct Record {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct FileCopy {
+pub(super) struct ServerFile {
     pub(super) server: String,
     pub(super) checksum: String,
     /// Why the server cannot read the file.
@@ -95,7 +95,7 @@ pub(super) struct FileCopy {
 
 /// A file as `kontiki status` shows it.
 #[derive(Debug, Serialize)]
-pub struct FileState {
+pub struct ManifestStatus {
     /// The name of the file in the folder of manifests.
     pub file: String,
     /// `applied`, `pending`, `failed` or `differs`.
@@ -107,7 +107,7 @@ pub struct FileState {
     pub findings: Vec<(String, &'static str)>,
 }
 
-impl Manifest {
+impl ParsedManifest {
     pub(super) fn parse(file: &str) -> Result<Self, String> {
         let mut objects = apiserver::documents(file)?;
         if objects.is_empty() {
@@ -164,13 +164,13 @@ impl fmt::Display for ObjectId {
     }
 }
 
-impl Record {
+impl ManifestRecord {
     pub(super) fn of(file: &str) -> Self {
         Self { file: file.to_owned(), ..Self::default() }
     }
 
     /// A damaged record names no objects, and so deletes none.
-    pub(super) fn read(Object { metadata, data, .. }: &Object) -> Option<Self> {
+    pub(super) fn read(UntypedObject { metadata, data, .. }: &UntypedObject) -> Option<Self> {
         let stored: Self =
             data.get("record").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
         let record =
@@ -196,7 +196,7 @@ impl Record {
     }
 
     /// Takes the objects of a version, and notes those that it no longer has.
-    pub(super) fn list(&mut self, checksum: &str, manifest: &Manifest) -> Result<(), String> {
+    pub(super) fn list(&mut self, checksum: &str, manifest: &ParsedManifest) -> Result<(), String> {
         // An object that is cut off would lose the fields after the cut.
         if self.is_terminated && !manifest.is_terminated {
             return Err("it no longer ends with a line break, and may be incomplete".to_owned());
@@ -249,9 +249,10 @@ impl Record {
         Some(format!("{} may have them, and is invalid, unreadable or differs between servers", unknown.file))
     }
 
-    pub(super) fn state(&self) -> FileState {
+    pub(super) fn state(&self) -> ManifestStatus {
         let mut findings = Vec::new();
-        for FileCopy { server, problem, .. } in self.copies.values().filter(|copy| !copy.problem.is_empty()) {
+        for ServerFile { server, problem, .. } in self.copies.values().filter(|copy| !copy.problem.is_empty())
+        {
             findings
                 .push((format!("server {server} cannot read it: {problem}"), "repair or remove it there"));
         }
@@ -279,7 +280,7 @@ impl Record {
             }
         };
         let servers = self.copies.values().map(|copy| copy.server.clone()).collect();
-        FileState { file: self.file.clone(), state, servers, objects: self.objects.len(), findings }
+        ManifestStatus { file: self.file.clone(), state, servers, objects: self.objects.len(), findings }
     }
 
     fn notes(&self) -> impl Iterator<Item = (String, &'static str)> {
@@ -311,7 +312,7 @@ impl Record {
 
 /// Whether any file has an object.
 pub(super) fn is_listed<'a>(
-    mut records: impl Iterator<Item = &'a Record>,
+    mut records: impl Iterator<Item = &'a ManifestRecord>,
     id: &ObjectId,
     is_namespaced: bool,
 ) -> bool {
@@ -319,7 +320,7 @@ pub(super) fn is_listed<'a>(
 }
 
 /// Whether an object that no file has is deleted, because the record of `file` names it.
-pub(super) fn may_delete(file: &str, id: &ObjectId, present: &Metadata) -> bool {
+pub(super) fn may_delete(file: &str, id: &ObjectId, present: &ObjectMetadata) -> bool {
     present.annotations.contains_key(CREATED)
         && present.annotations.get(FILE).is_some_and(|applied_by| applied_by == file)
         && !WITH_DATA.contains(&&*id.kind)
@@ -342,27 +343,27 @@ mod tests {
     use super::*;
 
     /// A manifest from words of the form `KIND/NAMESPACE/NAME`.
-    fn manifest(words: &str) -> Result<Manifest, String> {
+    fn manifest(words: &str) -> Result<ParsedManifest, String> {
         let document = |word: &str| {
             let [kind, namespace, name] = word.split('/').collect::<Vec<_>>()[..] else { panic!("{word}") };
             format!(
                 "---\n{{apiVersion: v1, kind: {kind}, metadata: {{name: '{name}', namespace: '{namespace}'}}}}\n"
             )
         };
-        Manifest::parse(&words.split_whitespace().map(document).collect::<String>())
+        ParsedManifest::parse(&words.split_whitespace().map(document).collect::<String>())
     }
 
     /// The record of a file that has had these versions. Each letter of `copies` is the checksum that a server has, and that
     /// of the last version is `n`.
-    fn record(file: &str, versions: &[&str], copies: &str) -> Record {
-        let mut record = Record::of(file);
+    fn record(file: &str, versions: &[&str], copies: &str) -> ManifestRecord {
+        let mut record = ManifestRecord::of(file);
         versions.iter().for_each(|words| record.list("n", &manifest(words).unwrap()).unwrap());
         for (number, letter) in copies.chars().enumerate() {
             let (checksum, problem) =
                 if letter == '!' { (String::new(), "denied") } else { (letter.into(), "") };
             record.copies.insert(
                 number.to_string(),
-                FileCopy { server: "s".into(), checksum, problem: problem.into() },
+                ServerFile { server: "s".into(), checksum, problem: problem.into() },
             );
         }
         record
@@ -394,7 +395,7 @@ mod tests {
         assert_eq!(deleted(false), ["Role c"], "another namespace names the same object of the cluster");
         let shared = other.objects.first().unwrap();
         assert_eq!(own.preceding([&other].into_iter(), shared, true), Some("a"));
-        assert_eq!(Record::of("0").preceding([&other].into_iter(), shared, true), None);
+        assert_eq!(ManifestRecord::of("0").preceding([&other].into_iter(), shared, true), None);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use crate::disk_space::{Trend, lacks_bytes, lacks_inodes};
+use crate::disk_space::{FreeSpaceTrend, lacks_bytes, lacks_inodes};
 
 /// A network file system without its server never responds.
 const MEASURE_MAX: Duration = Duration::from_secs(10);
@@ -17,7 +17,7 @@ const MEASURE_MAX: Duration = Duration::from_secs(10);
 /// What a node uses a disk for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Disk {
+pub enum DiskPurpose {
     /// The files of pods.
     Pods,
     /// The images of containers.
@@ -42,28 +42,28 @@ pub enum DiskState {
 }
 
 #[derive(Default)]
-pub(super) struct Disks(BTreeMap<Disk, Watched>);
+pub(super) struct DiskMonitor(BTreeMap<DiskPurpose, WatchedDisk>);
 
 #[derive(Default)]
-struct Watched {
-    trend: Trend,
+struct WatchedDisk {
+    trend: FreeSpaceTrend,
     state: Option<DiskState>,
-    hanging: Option<oneshot::Receiver<Measured>>,
+    hanging: Option<oneshot::Receiver<DiskMeasurement>>,
 }
 
 /// The device and its levels.
-type Measured = io::Result<(u64, Levels)>;
+type DiskMeasurement = io::Result<(u64, DiskLevels)>;
 
 /// What is free, and the capacity.
 #[derive(Clone, Copy)]
-struct Levels {
+struct DiskLevels {
     bytes: (u64, u64),
     inodes: (u64, u64),
 }
 
-impl Disks {
+impl DiskMonitor {
     /// Measures the disk of a directory. `None` if it needs no attention.
-    pub(super) async fn sample(&mut self, disk: Disk, path: PathBuf) -> Option<DiskState> {
+    pub(super) async fn sample(&mut self, disk: DiskPurpose, path: PathBuf) -> Option<DiskState> {
         let watched = self.0.entry(disk).or_default();
         let (device, levels) = match watched.run(MEASURE_MAX, move || measure(&path)).await {
             // The directory of the volumes is created with the first one.
@@ -71,21 +71,21 @@ impl Disks {
             Err(_) => return Some(DiskState::Unknown),
             Ok(measured) => measured,
         };
-        let Watched { trend, state, .. } = watched;
+        let WatchedDisk { trend, state, .. } = watched;
         let is_filling = trend.extend(device, [levels.bytes.0, levels.inodes.0], Instant::now()).is_some();
         *state = shortage(levels, *state).or(is_filling.then_some(DiskState::FillingUp));
         *state
     }
 }
 
-impl Watched {
+impl WatchedDisk {
     /// Runs a measurement, unless an earlier one still hangs. It gets a thread of its own, because the process would wait for
     /// a blocking task when it stops.
     async fn run(
         &mut self,
         limit: Duration,
-        measure: impl FnOnce() -> Measured + Send + 'static,
-    ) -> Measured {
+        measure: impl FnOnce() -> DiskMeasurement + Send + 'static,
+    ) -> DiskMeasurement {
         let (mut result, limit) = if let Some(hanging) = self.hanging.take() {
             (hanging, Duration::ZERO)
         } else {
@@ -103,10 +103,10 @@ impl Watched {
     }
 }
 
-fn measure(path: &Path) -> Measured {
+fn measure(path: &Path) -> DiskMeasurement {
     let stat = nix::sys::statvfs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
-    let levels = Levels {
+    let levels = DiskLevels {
         bytes: (bytes(stat.blocks_available()), bytes(stat.blocks())),
         inodes: (stat.files_free(), stat.files()),
     };
@@ -114,7 +114,7 @@ fn measure(path: &Path) -> Measured {
 }
 
 /// A shortage ends a little above the limit at which it begins, so that a disk near the limit does not cause writes.
-fn shortage(Levels { bytes, inodes }: Levels, before: Option<DiskState>) -> Option<DiskState> {
+fn shortage(DiskLevels { bytes, inodes }: DiskLevels, before: Option<DiskState>) -> Option<DiskState> {
     let counted = |free: u64, state| if before == Some(state) { free - free / 10 } else { free };
     match () {
         () if lacks_bytes(counted(bytes.0, DiskState::Full), bytes.1) => Some(DiskState::Full),
@@ -138,7 +138,7 @@ fn a_disk_near_the_limit_keeps_its_state() {
         (120, 52, Some(WithoutInodes)),
         (120, 60, None),
     ] {
-        state = shortage(Levels { bytes: (bytes, 1000), inodes: (inodes, 1000) }, state);
+        state = shortage(DiskLevels { bytes: (bytes, 1000), inodes: (inodes, 1000) }, state);
         assert_eq!(state, expected, "{bytes} {inodes}");
     }
 }
@@ -146,10 +146,11 @@ fn a_disk_near_the_limit_keeps_its_state() {
 #[cfg(test)]
 #[tokio::test]
 async fn a_measurement_that_hangs_fails_and_is_not_started_twice() {
-    let of_device = |device: u64| -> Measured { Ok((device, Levels { bytes: (1, 1), inodes: (1, 1) })) };
+    let of_device =
+        |device: u64| -> DiskMeasurement { Ok((device, DiskLevels { bytes: (1, 1), inodes: (1, 1) })) };
     let (release, released) = std::sync::mpsc::channel::<()>();
     let hangs = move || released.recv().map_err(io::Error::other).and(of_device(1));
-    let (mut watched, long) = (Watched::default(), Duration::from_secs(600));
+    let (mut watched, long) = (WatchedDisk::default(), Duration::from_secs(600));
     assert!(watched.run(Duration::ZERO, hangs).await.is_err());
     assert!(watched.run(long, move || of_device(2)).await.is_err());
     release.send(()).expect("the thread waits");

@@ -15,13 +15,13 @@ pub type LastContact = (MemberLevel, Option<Duration>);
 
 /// The last answers of the other members.
 #[derive(Default)]
-pub struct Contacts {
+pub struct PeerContacts {
     /// The time of the last answer of each server.
     times: Mutex<BTreeMap<MemberId, Instant>>,
     last: Mutex<Vec<LastContact>>,
 }
 
-impl Contacts {
+impl PeerContacts {
     /// Asks all servers of the cluster now. Returns their answers, each with the time since the server last answered;
     /// `None` if it has not answered since this process started.
     pub async fn ask(&self, store: &Store) -> Vec<LastContact> {

@@ -5,10 +5,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use access::pki::{JoinToken, Lineage, PkiError, Succession, WitnessCertificate};
+use access::pki::{JoinToken, KeyLineage, PkiError, SigningLineages, WitnessCertificate};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use http::Method;
 use raft_store::peers::grpc::{PEER_NAME, WITNESS_NAME};
 use raft_store::{Feature, MemberId, Store};
@@ -25,12 +25,12 @@ const NEW_TOKEN: &str = "create one on a server: kontiki token create --role wit
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// The cluster that a witness joins.
-pub struct Enrolment(TokenClient);
+pub struct WitnessEnrolment(TokenClient);
 
 /// What a server gives to a witness. Texts are in PEM format. Versions exchange it as JSON, so each field has a default.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Grant {
+pub(crate) struct WitnessGrant {
     /// The number of steps of rotations so far.
     pub(crate) step: u64,
     /// The certificates of the trusted authorities of the peers. The first one signs.
@@ -43,18 +43,18 @@ pub(crate) struct Grant {
 
 /// The answer to a witness that joins.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Welcome {
-    pub(crate) grant: Grant,
+pub(crate) struct WitnessJoinResponse {
+    pub(crate) grant: WitnessGrant,
     pub(crate) members: Vec<KnownMember>,
 }
 
 /// The authorities of the peers, as the files of a server have them.
-pub(crate) struct Authorities {
+pub(crate) struct PeerAuthorities {
     pub(crate) step: u64,
-    pub(crate) peers: Lineage,
+    pub(crate) peers: KeyLineage,
 }
 
-impl Enrolment {
+impl WitnessEnrolment {
     /// Parses the URL of a server and a token for witnesses.
     ///
     /// # Errors
@@ -74,19 +74,19 @@ impl Enrolment {
             Some(_) => "it is one for servers, and would give this host all keys of the cluster",
             None => "it is incomplete, or one for worker nodes",
         };
-        Err(Failure::new(Code::Usage, "the token is not one for witnesses").why(why).fix(NEW_TOKEN))
+        Err(Failure::new(FailureCode::Usage, "the token is not one for witnesses").why(why).fix(NEW_TOKEN))
     }
 
     /// Asks for a certificate for a public key in PEM format. That uses the token once.
-    pub(crate) async fn ask(&self, public_key: &str) -> Result<Welcome, Failure> {
+    pub(crate) async fn ask(&self, public_key: &str) -> Result<WitnessJoinResponse, Failure> {
         clock::check(self.0.server()).await?;
         let path = format!("{PATH}?{}", URL_SAFE_NO_PAD.encode(public_key));
         let body =
             self.0.ask(&Method::POST, &path, ANSWER_MAX).await.map_err(|failure| match failure.code() {
-                code if code == Code::Permission as u8 => {
+                code if code == FailureCode::Permission as u8 => {
                     failure.fix(format!("check --join, or {NEW_TOKEN}"))
                 }
-                code if code == Code::Conflict as u8 => failure
+                code if code == FailureCode::Conflict as u8 => failure
                     .fix("upgrade all servers, run `kontiki upgrade commit`, and start the witness again"),
                 _ => failure,
             })?;
@@ -94,25 +94,30 @@ impl Enrolment {
     }
 }
 
-impl Authorities {
+impl PeerAuthorities {
     /// Reads them from the data directory of a server. A rotation writes the number of a step last, so the authorities are
     /// never older than the number.
     pub(crate) fn read(dir: &Path) -> Result<Self, PkiError> {
         let pki = dir.join("pki");
-        let step = Succession::read(&pki)?.map_or(0, |succession| succession.serial);
-        Ok(Self { step, peers: Succession::peers(&pki)? })
+        let step = SigningLineages::read(&pki)?.map_or(0, |succession| succession.serial);
+        Ok(Self { step, peers: SigningLineages::peers(&pki)? })
     }
 
     /// The grant without a certificate.
-    pub(crate) fn grant(&self) -> Grant {
-        Grant { step: self.step, authorities: self.peers.bundle(), links: self.peers.links(), chain: None }
+    pub(crate) fn grant(&self) -> WitnessGrant {
+        WitnessGrant {
+            step: self.step,
+            authorities: self.peers.bundle(),
+            links: self.peers.links(),
+            chain: None,
+        }
     }
 
     /// The grant with a certificate for a public key in PEM format.
-    pub(crate) fn certify(&self, witness: MemberId, public_key: &str) -> Result<Grant, PkiError> {
+    pub(crate) fn certify(&self, witness: MemberId, public_key: &str) -> Result<WitnessGrant, PkiError> {
         let (names, now) = ([PEER_NAME, WITNESS_NAME].map(str::to_owned), jiff::Timestamp::now());
         let chain = WitnessCertificate::sign(&self.peers.signing, (witness.0, public_key), &names, now)?;
-        Ok(Grant { chain: Some(chain), ..self.grant() })
+        Ok(WitnessGrant { chain: Some(chain), ..self.grant() })
     }
 }
 
@@ -126,13 +131,13 @@ pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
     if !store.has(Feature::Witnesses) {
         return (409, "the feature level of the cluster does not allow a witness\n".to_owned());
     }
-    let Ok(authorities) = Authorities::read(dir) else {
+    let Ok(authorities) = PeerAuthorities::read(dir) else {
         return (503, "cannot read the peer CA\n".to_owned());
     };
     let key = URL_SAFE_NO_PAD.decode(query).unwrap_or_default();
     match authorities.certify(join::new_id(), &String::from_utf8_lossy(&key)) {
         Ok(grant) => {
-            let welcome = Welcome { grant, members: join::known_members(store) };
+            let welcome = WitnessJoinResponse { grant, members: join::known_members(store) };
             (200, serde_json::to_string(&welcome).expect("texts and numbers"))
         }
         Err(_) => (400, "the query is not a public key\n".to_owned()),

@@ -11,7 +11,7 @@ const CONTACT_MAX: Duration = Duration::from_secs(5);
 
 /// The state of the cluster as one of its servers knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Cluster {
+struct MembershipView {
     members: Vec<MemberInfo>,
     leader: Option<MemberId>,
     /// Whether the leader, or a quorum if this server leads, has answered lately.
@@ -20,42 +20,46 @@ struct Cluster {
 
 /// A change of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Event {
+enum MembershipEvent {
     Joined(MemberInfo),
     Promoted(MemberInfo),
     Moved(MemberInfo),
     Left(MemberInfo),
-    Led(MemberId),
+    LeaderElected(MemberId),
     QuorumLost,
     QuorumRestored,
 }
 
-impl Cluster {
+impl MembershipView {
     fn of(store: &Store) -> Self {
         Self { members: store.members(), leader: store.leader(), has_quorum: store.in_contact(CONTACT_MAX) }
     }
 
     /// The changes since an earlier state. A leader that is temporarily unknown is not a change.
-    fn events_since(&self, before: &Self) -> Vec<Event> {
+    fn events_since(&self, before: &Self) -> Vec<MembershipEvent> {
         let known = |members: &[MemberInfo], id| members.iter().find(|member| member.id == id).cloned();
         let joined = self.members.iter().filter_map(|member| match known(&before.members, member.id) {
-            None => Some(Event::Joined(member.clone())),
-            Some(earlier) if member.is_voter && !earlier.is_voter => Some(Event::Promoted(member.clone())),
-            Some(earlier) if member.address != earlier.address => Some(Event::Moved(member.clone())),
+            None => Some(MembershipEvent::Joined(member.clone())),
+            Some(earlier) if member.is_voter && !earlier.is_voter => {
+                Some(MembershipEvent::Promoted(member.clone()))
+            }
+            Some(earlier) if member.address != earlier.address => {
+                Some(MembershipEvent::Moved(member.clone()))
+            }
             Some(_) => None,
         });
         let left = before.members.iter().filter(|member| known(&self.members, member.id).is_none());
-        let led = self.leader.filter(|_| self.leader != before.leader).map(Event::Led);
+        let led = self.leader.filter(|_| self.leader != before.leader).map(MembershipEvent::LeaderElected);
         let quorum = match (before.has_quorum, self.has_quorum) {
-            (true, false) => Some(Event::QuorumLost),
-            (false, true) => Some(Event::QuorumRestored),
+            (true, false) => Some(MembershipEvent::QuorumLost),
+            (false, true) => Some(MembershipEvent::QuorumRestored),
             _ => None,
         };
-        joined.chain(left.cloned().map(Event::Left)).chain(led).chain(quorum).collect()
+        joined.chain(left.cloned().map(MembershipEvent::Left)).chain(led).chain(quorum).collect()
     }
 }
 
-impl Event {
+impl MembershipEvent {
     fn log(&self) {
         match self {
             Self::Joined(MemberInfo { id, address, is_voter, is_witness: true }) => {
@@ -79,7 +83,7 @@ impl Event {
             Self::Left(MemberInfo { id, address, .. }) => {
                 tracing::info!(server = %id, %address, "server left the cluster");
             }
-            Self::Led(id) => tracing::info!(server = %id, "leader elected"),
+            Self::LeaderElected(id) => tracing::info!(server = %id, "leader elected"),
             Self::QuorumLost => tracing::info!("quorum lost, refusing writes"),
             Self::QuorumRestored => tracing::info!("quorum restored, accepting writes"),
         }
@@ -90,7 +94,7 @@ impl Event {
 pub(super) async fn log(store: Store) {
     let mut membership = store.membership();
     // The state at the start is not a change, except that a restarted server first has to find the quorum.
-    let mut before = Cluster { leader: None, ..Cluster::of(&store) };
+    let mut before = MembershipView { leader: None, ..MembershipView::of(&store) };
     loop {
         if before.members.len() > 1 {
             tokio::time::sleep(INTERVAL).await;
@@ -98,8 +102,8 @@ pub(super) async fn log(store: Store) {
             // A server that is alone has nothing to log. The sender lives as long as `store`.
             let _ = membership.changed().await;
         }
-        let mut now = Cluster::of(&store);
-        now.events_since(&before).iter().for_each(Event::log);
+        let mut now = MembershipView::of(&store);
+        now.events_since(&before).iter().for_each(MembershipEvent::log);
         now.leader = now.leader.or(before.leader);
         before = now;
     }
@@ -109,7 +113,7 @@ pub(super) async fn log(store: Store) {
 mod tests {
     use super::*;
 
-    fn cluster(voters: &[u64], learners: &[u64], leader: Option<u64>, has_quorum: bool) -> Cluster {
+    fn cluster(voters: &[u64], learners: &[u64], leader: Option<u64>, has_quorum: bool) -> MembershipView {
         let member = |id: &u64, is_voter| MemberInfo {
             id: MemberId(*id),
             address: format!("server-{id}"),
@@ -118,7 +122,7 @@ mod tests {
         };
         let voters = voters.iter().map(|id| member(id, true));
         let members = voters.chain(learners.iter().map(|id| member(id, false))).collect();
-        Cluster { members, leader: leader.map(MemberId), has_quorum }
+        MembershipView { members, leader: leader.map(MemberId), has_quorum }
     }
 
     #[test]
@@ -132,15 +136,18 @@ mod tests {
         };
         for (now, events) in [
             (cluster(&[1], &[2], Some(1), true), vec![]),
-            (cluster(&[1, 2], &[], Some(1), true), vec![Event::Promoted(member(2, true))]),
-            (cluster(&[1], &[2, 4], Some(1), true), vec![Event::Joined(member(4, false))]),
-            (cluster(&[1], &[], Some(1), true), vec![Event::Left(member(2, false))]),
-            (cluster(&[1], &[2], Some(2), true), vec![Event::Led(MemberId(2))]),
-            (cluster(&[1], &[2], None, false), vec![Event::QuorumLost]),
+            (cluster(&[1, 2], &[], Some(1), true), vec![MembershipEvent::Promoted(member(2, true))]),
+            (cluster(&[1], &[2, 4], Some(1), true), vec![MembershipEvent::Joined(member(4, false))]),
+            (cluster(&[1], &[], Some(1), true), vec![MembershipEvent::Left(member(2, false))]),
+            (cluster(&[1], &[2], Some(2), true), vec![MembershipEvent::LeaderElected(MemberId(2))]),
+            (cluster(&[1], &[2], None, false), vec![MembershipEvent::QuorumLost]),
         ] {
             assert_eq!(now.events_since(&before), events, "{now:?}");
         }
         let lost = cluster(&[1], &[2], None, false);
-        assert_eq!(before.events_since(&lost), [Event::Led(MemberId(1)), Event::QuorumRestored]);
+        assert_eq!(
+            before.events_since(&lost),
+            [MembershipEvent::LeaderElected(MemberId(1)), MembershipEvent::QuorumRestored]
+        );
     }
 }

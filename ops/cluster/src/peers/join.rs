@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use access::pki::{Authority, IssuedCertificate, JoinToken, Succession, cluster_id};
+use access::pki::{CertificateAuthority, IssuedCertificate, JoinToken, SigningLineages, cluster_id};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
 use http::Method;
 use raft_store::peers::Member;
-use raft_store::{MemberId, Seams, Store};
+use raft_store::{Env, MemberId, Store};
 use serde::{Deserialize, Serialize};
 
 use super::token_client::TokenClient;
@@ -41,13 +41,13 @@ const SETTINGS: &str = crate::config::cluster::FILE;
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// The client with which a new server fetches the shared files and the members from a server of the cluster.
-pub struct Join {
+pub struct JoinClient {
     client: TokenClient,
 }
 
 /// The data that a joining server receives.
 #[derive(Serialize, Deserialize)]
-struct Bundle {
+struct JoinBundle {
     /// The shared files by path, in base64.
     files: BTreeMap<String, String>,
     members: Vec<KnownMember>,
@@ -70,7 +70,7 @@ impl From<KnownMember> for Member {
     }
 }
 
-impl Join {
+impl JoinClient {
     /// Parses the URL of a server and a join token.
     ///
     /// # Errors
@@ -78,7 +78,7 @@ impl Join {
     pub fn new(url: &str, token: &str) -> Result<Self, Failure> {
         let client = TokenClient::new(url, token)?;
         if client.token().is_for_witness() {
-            return Err(Failure::new(Code::Usage, "the token is not one for servers")
+            return Err(Failure::new(FailureCode::Usage, "the token is not one for servers")
                 .why("it is one for witnesses")
                 .fix("create one on a server: kontiki token create --role server"));
         }
@@ -104,7 +104,7 @@ impl Join {
             let content = bundle.files.get(name).and_then(|text| STANDARD.decode(text).ok());
             let text = content.and_then(|bytes| String::from_utf8(bytes).ok());
             let text = text.ok_or_else(|| {
-                Failure::new(Code::Other, "the answer of the server is incomplete")
+                Failure::new(FailureCode::Other, "the answer of the server is incomplete")
                     .why(format!("{name} is missing"))
             })?;
             // The authority's certificate is written last. Its presence means that the other files are complete.
@@ -132,7 +132,7 @@ impl Join {
         let ours = std::fs::read(dir.join(PEER_AUTHORITY)).ok()?;
         let id = |authority: &[u8]| cluster_id(&String::from_utf8_lossy(authority));
         (id(&theirs) != id(&ours)).then(|| {
-            Failure::new(Code::Conflict, "the cluster was recovered without this server")
+            Failure::new(FailureCode::Conflict, "the cluster was recovered without this server")
                 .why(format!(
                     "`kontiki recover` has replaced the cluster to which the data in {} belongs",
                     dir.display()
@@ -144,28 +144,28 @@ impl Join {
     fn check_belongs(&self, dir: &Path) -> Result<(), Failure> {
         let read = |name: &str| std::fs::read(dir.join(name)).step("cannot read the cluster CA");
         let issued = IssuedCertificate::from_pem(&read(SHARED[0])?, &read(SHARED[1])?);
-        let authority = issued.and_then(|issued| Authority::from_issued(issued).ok());
+        let authority = issued.and_then(|issued| CertificateAuthority::from_issued(issued).ok());
         let ours = authority.is_some_and(|authority| self.client.token().is_for(&authority));
         // The token in the configuration may be from before a rotation.
-        let (token, rotated) = (self.client.token(), Succession::read(&dir.join("pki")).ok().flatten());
+        let (token, rotated) = (self.client.token(), SigningLineages::read(&dir.join("pki")).ok().flatten());
         let is_earlier = rotated.is_some_and(|rotated| token.is_for_any(&rotated.cluster))
             || read("join-token").is_ok_and(|own| token.is(&String::from_utf8_lossy(&own)));
         if ours || is_earlier {
             return Ok(());
         }
-        Err(Failure::new(Code::Conflict, format!("{} belongs to another cluster", dir.display()))
+        Err(Failure::new(FailureCode::Conflict, format!("{} belongs to another cluster", dir.display()))
             .why("its CA is not the one that the join token names")
             .fix("choose another --data-dir, or remove this one if its data is not needed"))
     }
 
     /// Asks with the join token that came with the shared files, because the given token may have been good for one use.
     /// If that one was replaced meanwhile, the given one may be the new one.
-    async fn fetch_again(&self, dir: &Path) -> Result<Bundle, Failure> {
+    async fn fetch_again(&self, dir: &Path) -> Result<JoinBundle, Failure> {
         let own =
             std::fs::read_to_string(dir.join("join-token")).ok().and_then(|text| JoinToken::parse(&text));
         if let Some(own) = own.filter(|own| own != self.client.token()) {
             match fetch(&self.client.with(own), WITHOUT_KEYS).await {
-                Err(failure) if failure.code() == Code::Permission as u8 => {}
+                Err(failure) if failure.code() == FailureCode::Permission as u8 => {}
                 answer => return answer,
             }
         }
@@ -173,7 +173,7 @@ impl Join {
     }
 }
 
-async fn fetch(client: &TokenClient, query: &str) -> Result<Bundle, Failure> {
+async fn fetch(client: &TokenClient, query: &str) -> Result<JoinBundle, Failure> {
     let path = if query.is_empty() { PATH.to_owned() } else { format!("{PATH}?{query}") };
     let body = client.ask(&Method::POST, &path, ANSWER_MAX).await?;
     serde_json::from_slice(&body).step("cannot read the answer of the server")
@@ -191,7 +191,7 @@ pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
     }
 }
 
-fn bundle(dir: &Path, store: &Store) -> std::io::Result<Bundle> {
+fn bundle(dir: &Path, store: &Store) -> std::io::Result<JoinBundle> {
     let mut files = BTreeMap::new();
     for name in SHARED {
         files.insert(name.to_owned(), STANDARD.encode(std::fs::read(dir.join(name))?));
@@ -201,7 +201,7 @@ fn bundle(dir: &Path, store: &Store) -> std::io::Result<Bundle> {
             files.insert(name.to_owned(), STANDARD.encode(content));
         }
     }
-    Ok(Bundle { files, members: known_members(store), version: VERSION.to_owned() })
+    Ok(JoinBundle { files, members: known_members(store), version: VERSION.to_owned() })
 }
 
 /// The members that a newcomer asks for admission.
@@ -226,5 +226,5 @@ pub(super) fn known_members(store: &Store) -> Vec<KnownMember> {
 
 /// The number for a member that joins. It is even, so that it differs from that of the founder.
 pub(super) fn new_id() -> MemberId {
-    MemberId((Seams::system().random.next() >> 1) << 1)
+    MemberId((Env::system().random.next() >> 1) << 1)
 }

@@ -7,15 +7,15 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use raft_store::peers::grpc::Grpc;
+use raft_store::peers::grpc::GrpcTransport;
 use raft_store::peers::message::{Envelope, SummaryReply, SummaryRequest};
-use raft_store::peers::{PeerReply, PeerRequest, Transport as _};
+use raft_store::peers::{PeerReply, PeerRequest, PeerTransport as _};
 use raft_store::{MemberId, MemberInfo};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::retransmits::Losses;
+use super::retransmits::PacketLoss;
 
 /// How long all probes of a link may take.
 const PROBING_MAX: Duration = Duration::from_secs(3);
@@ -32,7 +32,7 @@ const SUMMARY_WAIT_MAX: Duration = Duration::from_secs(6);
 /// The way from one server to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Link {
+pub struct PeerLink {
     /// The number of the other server.
     pub to: String,
     /// The time of the shortest probe.
@@ -47,7 +47,7 @@ pub struct Link {
 
 /// The reason why a server has given no summary.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unreported {
+pub enum SummaryError {
     /// The request for the summary got no reply.
     #[error("it sends no report")]
     Silent,
@@ -63,15 +63,15 @@ pub enum Unreported {
 }
 
 /// The connections of this server for probes and summaries.
-pub struct Links {
-    transport: Grpc,
+pub struct PeerLinks {
+    transport: GrpcTransport,
     cluster: String,
     member: MemberId,
-    losses: Mutex<BTreeMap<String, Losses>>,
+    losses: Mutex<BTreeMap<String, PacketLoss>>,
 }
 
-impl Links {
-    pub(super) fn new(transport: Grpc, cluster: String, member: MemberId) -> Self {
+impl PeerLinks {
+    pub(super) fn new(transport: GrpcTransport, cluster: String, member: MemberId) -> Self {
         Self { transport, cluster, member, losses: Mutex::default() }
     }
 
@@ -84,8 +84,8 @@ impl Links {
     }
 
     /// Measures the link to a member.
-    pub async fn probe(&self, member: &MemberInfo) -> Link {
-        let (deadline, mut link) = (Instant::now() + PROBING_MAX, Link::default());
+    pub async fn probe(&self, member: &MemberInfo) -> PeerLink {
+        let (deadline, mut link) = (Instant::now() + PROBING_MAX, PeerLink::default());
         let (mut times, is_counted) = (Vec::<Duration>::new(), self.loss_percent(&member.address).is_some());
         while times.len() < PROBES_MAX {
             let (sent, sent_ms) = (Instant::now(), Timestamp::now().as_millisecond());
@@ -117,21 +117,21 @@ impl Links {
                 link.round_trip_ms = link.round_trip_ms.map(|time| time.min(of_kernel));
             }
         }
-        Link { to: member.id.to_string(), ..link }
+        PeerLink { to: member.id.to_string(), ..link }
     }
 
     /// Fetches the summary of a member.
-    pub async fn summary<T: DeserializeOwned>(&self, member: &MemberInfo) -> Result<T, Unreported> {
+    pub async fn summary<T: DeserializeOwned>(&self, member: &MemberInfo) -> Result<T, SummaryError> {
         let asking = async {
             timeout(PROBING_MAX, self.call(member, true)).await.ok()?.ok()?;
             timeout(SUMMARY_WAIT_MAX, self.call(member, false)).await.ok()?.ok()
         };
         match asking.await {
-            None => Err(Unreported::Silent),
-            Some(reply) if reply.time_ms == 0 => Err(Unreported::EarlierVersion),
-            Some(reply) if reply.summary.is_empty() => Err(Unreported::NotRunning),
+            None => Err(SummaryError::Silent),
+            Some(reply) if reply.time_ms == 0 => Err(SummaryError::EarlierVersion),
+            Some(reply) if reply.summary.is_empty() => Err(SummaryError::NotRunning),
             Some(reply) => serde_json::from_slice(&reply.summary)
-                .map_err(|error| Unreported::Unreadable(error.to_string())),
+                .map_err(|error| SummaryError::Unreadable(error.to_string())),
         }
     }
 
@@ -145,7 +145,7 @@ impl Links {
         let late = |_| format!("no answer within {SUMMARY_WAIT_MAX:?}");
         let reply = timeout(SUMMARY_WAIT_MAX, self.send(witness, request)).await.map_err(late)??;
         if reply.summary.is_empty() {
-            return Err(Unreported::NotRunning.to_string());
+            return Err(SummaryError::NotRunning.to_string());
         }
         serde_json::from_slice(&reply.summary).map_err(|error| error.to_string())
     }
@@ -174,7 +174,7 @@ impl Links {
         self.losses().entry(address.to_owned()).or_default().sample(to).ok()
     }
 
-    fn losses(&self) -> MutexGuard<'_, BTreeMap<String, Losses>> {
+    fn losses(&self) -> MutexGuard<'_, BTreeMap<String, PacketLoss>> {
         self.losses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

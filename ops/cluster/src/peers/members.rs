@@ -11,16 +11,16 @@ use std::time::Duration;
 use access::pki::{AgentToken, JoinToken};
 use access::text_file::{self, TextFileError};
 use apiserver::signing::SERVERS;
-use command::failure::{Code, Failure, Step, with_causes};
+use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use http::Method;
 use json_tree::Value;
 use raft_store::{MemberLevel, Store};
 use serde::{Deserialize, Serialize};
 
-use super::contacts::{Contacts, LastContact};
+use super::contacts::{LastContact, PeerContacts};
 use super::token_client::TokenClient;
-use crate::kubeconfig::Remote;
-use client::PageClient;
+use crate::kubeconfig::KubeconfigClient;
+use client::AdminClient;
 
 pub(super) const PATH: &str = "/kontiki/v1/members";
 pub(super) const STATUS_PATH: &str = "/kontiki/v1/status";
@@ -36,7 +36,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// The role of a server in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Role {
+pub enum MemberRole {
     /// Accepts writes and replicates them.
     Leader,
     /// Votes, and takes over if the leader fails.
@@ -56,7 +56,7 @@ pub struct ListedMember {
     /// `HOST:PORT` at which the other servers reach it.
     pub address: String,
     /// Whether the member leads, votes or only receives the log.
-    pub role: Role,
+    pub role: MemberRole,
     /// Whether it is a witness. That is no value of `role`, so that earlier versions can read the list.
     #[serde(default, rename = "witness", skip_serializing_if = "std::ops::Not::not")]
     pub is_witness: bool,
@@ -75,7 +75,7 @@ pub struct ListedMember {
 
 /// All servers of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Membership {
+pub struct MemberList {
     /// The servers, sorted by number.
     pub members: Vec<ListedMember>,
 }
@@ -92,7 +92,7 @@ impl ListedMember {
     }
 }
 
-impl Membership {
+impl MemberList {
     /// Finds servers by their number, address, name or host. Several servers may run on one host, and have its name.
     pub fn find(&self, name: &str) -> Vec<&ListedMember> {
         let host = |address: &str| {
@@ -116,9 +116,12 @@ impl Membership {
         let found = self.find(name);
         if found.len() > 1 {
             let ids: Vec<&str> = found.iter().map(|member| &*member.id).collect();
-            return Err(Failure::new(Code::Conflict, format!("{} servers run on {name}", found.len()))
-                .why(format!("their ids are {}", ids.join(", ")))
-                .fix("give the id of the server; `kontiki member list` shows which one is reachable"));
+            return Err(Failure::new(
+                FailureCode::Conflict,
+                format!("{} servers run on {name}", found.len()),
+            )
+            .why(format!("their ids are {}", ids.join(", ")))
+            .fix("give the id of the server; `kontiki member list` shows which one is reachable"));
         }
         Ok(found.first().copied())
     }
@@ -132,9 +135,9 @@ impl Membership {
     /// Names a leader only if it can lead. A server remembers the last leader until another one is elected.
     fn without_former_leader(mut self) -> Self {
         let has_quorum = self.may_fail().is_some();
-        for member in self.members.iter_mut().filter(|member| member.role == Role::Leader) {
+        for member in self.members.iter_mut().filter(|member| member.role == MemberRole::Leader) {
             if !has_quorum || member.reachable == Some(false) {
-                member.role = Role::Voter;
+                member.role = MemberRole::Voter;
             }
         }
         self
@@ -145,37 +148,37 @@ impl Membership {
         let answering = self
             .members
             .iter()
-            .filter(|member| member.role != Role::Learner && member.reachable != Some(false));
+            .filter(|member| member.role != MemberRole::Learner && member.reachable != Some(false));
         answering.count().checked_sub(self.voters() / 2 + 1)
     }
 
     /// The number of witnesses among the voters.
     pub fn witnesses(&self) -> usize {
-        self.members.iter().filter(|member| member.is_witness && member.role != Role::Learner).count()
+        self.members.iter().filter(|member| member.is_witness && member.role != MemberRole::Learner).count()
     }
 
     /// The number of voters, including the leader and the witnesses.
     pub fn voters(&self) -> usize {
-        self.members.iter().filter(|member| member.role != Role::Learner).count()
+        self.members.iter().filter(|member| member.role != MemberRole::Learner).count()
     }
 }
 
 /// Answers with the list of servers, after asking each of them.
-pub(super) async fn page(store: &Store, contacts: &Contacts) -> (u16, String) {
+pub(super) async fn page(store: &Store, contacts: &PeerContacts) -> (u16, String) {
     (200, serde_json::to_string(&membership(store, contacts.ask(store).await)).expect("texts and numbers"))
 }
 
 /// The members of the cluster, with what they have answered.
-pub fn membership(store: &Store, asked: Vec<LastContact>) -> Membership {
+pub fn membership(store: &Store, asked: Vec<LastContact>) -> MemberList {
     let (leader, own) = (store.leader(), store.own_member().map(|member| member.id));
     let most = asked.iter().filter_map(|(answer, _)| answer.last_index).max().unwrap_or_default();
     let mut names = names(store);
     let listed = |(answer, since): LastContact| ListedMember {
         name: names.remove(&answer.member.id.to_string()),
         role: match answer.member.is_voter {
-            _ if leader == Some(answer.member.id) => Role::Leader,
-            true => Role::Voter,
-            false => Role::Learner,
+            _ if leader == Some(answer.member.id) => MemberRole::Leader,
+            true => MemberRole::Voter,
+            false => MemberRole::Learner,
         },
         is_witness: answer.member.is_witness,
         silent_seconds: since.filter(|_| own != Some(answer.member.id)).map(|since| since.as_secs()),
@@ -186,10 +189,10 @@ pub fn membership(store: &Store, asked: Vec<LastContact>) -> Membership {
         version: answer.version,
         skew_ms: answer.skew_ms,
     };
-    Membership { members: asked.into_iter().map(listed).collect() }.without_former_leader()
+    MemberList { members: asked.into_iter().map(listed).collect() }.without_former_leader()
 }
 
-/// The word that selects this server in a command, as [`Membership::handle`] gives it at any server.
+/// The word that selects this server in a command, as [`MemberList::handle`] gives it at any server.
 pub fn own_handle(store: &Store) -> Option<String> {
     let silent = |member| {
         (
@@ -251,9 +254,9 @@ pub(super) async fn transfer(store: &Store) -> (u16, String) {
 }
 
 /// The administrator's client for the servers of a cluster. It connects to one of them, with the join token or a kubeconfig.
-pub struct Members(PageClient);
+pub struct MembersClient(AdminClient);
 
-impl Members {
+impl MembersClient {
     /// Creates a client from the URL of a server and a file that contains the join token.
     ///
     /// # Errors
@@ -265,28 +268,28 @@ impl Members {
                 TextFileError::NotText { .. } => None,
             };
             let code = match kind {
-                Some(std::io::ErrorKind::PermissionDenied) => Code::Permission,
-                Some(std::io::ErrorKind::NotFound) => Code::NotFound,
-                _ => Code::Other,
+                Some(std::io::ErrorKind::PermissionDenied) => FailureCode::Permission,
+                Some(std::io::ErrorKind::NotFound) => FailureCode::NotFound,
+                _ => FailureCode::Other,
             };
             Failure::new(code, "cannot read the join token")
                 .why(with_causes(&error))
                 .fix("run this command as root on a server, or select a cluster with --kubeconfig FILE, --name LOCAL or --token-file FILE")
         })?;
-        Ok(Self(PageClient::Token(TokenClient::new(url, &token)?)))
+        Ok(Self(AdminClient::Token(TokenClient::new(url, &token)?)))
     }
 
     /// Creates a client that acts as the user of a kubeconfig.
-    pub fn through(remote: Remote) -> Self {
-        Self(PageClient::User(Box::new(remote)))
+    pub fn through(remote: KubeconfigClient) -> Self {
+        Self(AdminClient::User(Box::new(remote)))
     }
 
-    pub(super) fn client(&self) -> &PageClient {
+    pub(super) fn client(&self) -> &AdminClient {
         &self.0
     }
 
     pub(super) fn has_token(&self) -> bool {
-        matches!(self.0, PageClient::Token(_))
+        matches!(self.0, AdminClient::Token(_))
     }
 
     /// A new token for worker nodes that is not stored yet, and the id of the one that belongs to the join token.
@@ -306,16 +309,16 @@ impl Members {
     ///
     /// # Errors
     /// The server does not answer.
-    pub async fn list(&self) -> Result<Membership, Failure> {
+    pub async fn list(&self) -> Result<MemberList, Failure> {
         let body = match self.0.ask(&Method::GET, PATH, ANSWER_MAX).await {
             // Earlier versions show the servers to a kubeconfig only as a part of the status.
-            Err(failure) if failure.code() == Code::Skew as u8 => {
+            Err(failure) if failure.code() == FailureCode::Skew as u8 => {
                 self.0.ask(&Method::GET, STATUS_PATH, ANSWER_MAX).await?
             }
             body => body?,
         };
         serde_json::from_slice(&body)
-            .map(Membership::without_former_leader)
+            .map(MemberList::without_former_leader)
             .step("cannot read the answer of the server")
     }
 
@@ -325,7 +328,7 @@ impl Members {
     /// # Errors
     /// The server does not answer, or refuses the token.
     pub async fn status(&self) -> Result<Option<Value>, Failure> {
-        let PageClient::Token(client) = &self.0 else { return Ok(None) };
+        let AdminClient::Token(client) = &self.0 else { return Ok(None) };
         match client.get_once(STATUS_PATH, ANSWER_MAX).await? {
             Some(body) => serde_json::from_slice(&body).step("cannot read the answer of the server"),
             // Every version answers this page, so it tells a wrong token from an earlier version.
@@ -337,7 +340,7 @@ impl Members {
     ///
     /// # Errors
     /// The server does not answer; or it reaches no majority, which is a failure with `code`.
-    pub async fn with_quorum(&self, code: Code) -> Result<Membership, Failure> {
+    pub async fn with_quorum(&self, code: FailureCode) -> Result<MemberList, Failure> {
         let deadline = tokio::time::Instant::now() + QUORUM_WAIT_MAX;
         loop {
             let membership = self.list().await?;
@@ -382,13 +385,13 @@ impl Members {
         loop {
             let membership = self.list().await?;
             let found = membership.find_one(name)?;
-            if let Some(voter) = found.filter(|member| member.role != Role::Learner) {
+            if let Some(voter) = found.filter(|member| member.role != MemberRole::Learner) {
                 return Ok(voter.clone());
             }
             if tokio::time::Instant::now() >= deadline {
                 let state = if found.is_some() { "caught up with the log" } else { "joined the cluster" };
                 return Err(Failure::new(
-                    Code::TimedOut,
+                    FailureCode::TimedOut,
                     format!("{name} has not {state} within {within:?}"),
                 )
                 .fix("start it with: kontiki server --join URL --token-file FILE; a witness with `kontiki witness`"));
@@ -416,13 +419,13 @@ mod tests {
             version: None,
             skew_ms: None,
         };
-        let membership = Membership {
+        let membership = MemberList {
             members: vec![
-                listed("1", "10.0.0.11:6444", Role::Leader),
-                listed("18", "[fd00::1]:6444", Role::Voter),
-                listed("20", "10.0.0.13:6444", Role::Learner),
-                listed("22", "127.0.0.1:6444", Role::Voter),
-                listed("24", "127.0.0.1:7444", Role::Voter),
+                listed("1", "10.0.0.11:6444", MemberRole::Leader),
+                listed("18", "[fd00::1]:6444", MemberRole::Voter),
+                listed("20", "10.0.0.13:6444", MemberRole::Learner),
+                listed("22", "127.0.0.1:6444", MemberRole::Voter),
+                listed("24", "127.0.0.1:7444", MemberRole::Voter),
             ],
         };
         for (name, ids) in [
@@ -455,9 +458,9 @@ mod tests {
             let member = |(role, reachable)| json_tree::json!({"id": "", "address": "", "role": role, "reachable": reachable});
             let members: Value =
                 ["leader", "voter", "voter"].into_iter().zip(reachable).map(member).collect();
-            let membership = Membership { members: json_tree::from_value(members).expect("valid") };
+            let membership = MemberList { members: json_tree::from_value(members).expect("valid") };
             assert_eq!(
-                membership.without_former_leader().members[0].role == Role::Leader,
+                membership.without_former_leader().members[0].role == MemberRole::Leader,
                 leads,
                 "{reachable:?}"
             );

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_store::{AnnounceOutcome, MemberInfo, Store};
 
-use super::join::Join;
+use super::join::JoinClient;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pause after a refusal, which mostly needs an administrator.
@@ -14,7 +14,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(3);
 const ASKING_MAX: Duration = Duration::from_secs(5);
 
 /// Tells the other servers the address of this one whenever the membership has another. Never returns.
-pub(super) async fn keep_listed(store: &Store, join: Option<&Join>, dir: &Path) {
+pub(super) async fn keep_listed(store: &Store, join: Option<&JoinClient>, dir: &Path) {
     let own = store.own_member().expect("the store has peers");
     let other_address = |members: &Vec<MemberInfo>| {
         members

@@ -10,20 +10,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use access::UserInfo;
-use access::authn::{self, Bearer};
+use access::authn::{self, BearerCredential};
 use access::pki::JoinToken;
-use apiserver::{Authorized, OwnPageResponse, OwnPages};
+use apiserver::{AuthorizedRequest, OwnPageResponse, OwnPages};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::Method;
-use kontiki_backup::schedule::Backups;
+use kontiki_backup::schedule::BackupRunner;
 use raft_store::{MemberId, MembershipError, Store};
 use tokio::time::Instant;
 
-use super::contacts::Contacts;
+use super::contacts::PeerContacts;
 use super::{enrolment, join, members, requests, upgrade};
-use crate::invitation::Redemption;
-use crate::keys::rotation::PendingRequest;
+use crate::invitation::InvitationUse;
+use crate::keys::rotation::PendingKeyRequest;
 use crate::server_token::{self, AcceptedToken};
 
 /// The users that logs name for the join token and, followed by its public id, for a token from `kontiki token create`.
@@ -40,23 +40,30 @@ pub type StatusPage = Arc<dyn Fn() -> BoxFuture<'static, Option<json_tree::Value
 pub(super) fn pages(
     token: AcceptedToken,
     dir: PathBuf,
-    backups: Backups,
-    keys: tokio::sync::mpsc::Sender<PendingRequest>,
-    (contacts, status): (Arc<Contacts>, StatusPage),
+    backups: BackupRunner,
+    keys: tokio::sync::mpsc::Sender<PendingKeyRequest>,
+    (contacts, status): (Arc<PeerContacts>, StatusPage),
 ) -> OwnPages {
-    let pages =
-        Arc::new(Pages { token, dir, backups, keys, contacts, status, refusal_logged: Mutex::default() });
+    let pages = Arc::new(AdminPages {
+        token,
+        dir,
+        backups,
+        keys,
+        contacts,
+        status,
+        refusal_logged: Mutex::default(),
+    });
     Arc::new(move |parts, peer| {
-        let page = Page::of(&parts.method, parts.uri.path())?;
+        let page = AdminPage::of(&parts.method, parts.uri.path())?;
         let shown = match authn::bearer(&parts.headers) {
-            Ok(Bearer::Token(token)) => token,
-            Ok(Bearer::None) | Err(_) => String::new(),
+            Ok(BearerCredential::Token(token)) => token,
+            Ok(BearerCredential::None) | Err(_) => String::new(),
         };
-        let is_authorized = parts.extensions.get::<Authorized>().is_some();
+        let is_authorized = parts.extensions.get::<AuthorizedRequest>().is_some();
         let is_ours = match page {
-            Page::Join | Page::Witness => !is_authorized,
+            AdminPage::Join | AdminPage::Witness => !is_authorized,
             // The API server has this page for its users.
-            Page::Status => !is_authorized && JoinToken::parse(&shown).is_some(),
+            AdminPage::Status => !is_authorized && JoinToken::parse(&shown).is_some(),
             _ => is_authorized || JoinToken::parse(&shown).is_some(),
         };
         if !is_ours {
@@ -74,12 +81,12 @@ pub(super) fn pages(
     })
 }
 
-struct Pages {
+struct AdminPages {
     token: AcceptedToken,
     dir: PathBuf,
-    backups: Backups,
-    keys: tokio::sync::mpsc::Sender<PendingRequest>,
-    contacts: Arc<Contacts>,
+    backups: BackupRunner,
+    keys: tokio::sync::mpsc::Sender<PendingKeyRequest>,
+    contacts: Arc<PeerContacts>,
     status: StatusPage,
     /// When the last unknown token was logged.
     refusal_logged: Mutex<Option<Instant>>,
@@ -88,46 +95,54 @@ struct Pages {
 /// A status code with its text, and the user that the audit log names.
 type PageResponse = ((u16, String), Option<UserInfo>);
 
-impl Pages {
+impl AdminPages {
     /// `shown` is the token of the client, and `peer` its address.
-    async fn answer(&self, page: Page, (shown, peer): (&str, Option<IpAddr>), query: &str) -> PageResponse {
+    async fn answer(
+        &self,
+        page: AdminPage,
+        (shown, peer): (&str, Option<IpAddr>),
+        query: &str,
+    ) -> PageResponse {
         let from = peer.map(tracing::field::display);
         // A host with the join token would have all keys, so that token does not add a witness.
-        if !self.token.is(shown) || page == Page::Witness {
-            let opened = |token: &JoinToken| if token.is_for_witness() { Page::Witness } else { Page::Join };
+        if !self.token.is(shown) || page == AdminPage::Witness {
+            let opened =
+                |token: &JoinToken| if token.is_for_witness() { AdminPage::Witness } else { AdminPage::Join };
             return match JoinToken::parse(shown).filter(|token| page == opened(token)) {
                 Some(token) => self.invited(token, (page, query), peer).await,
                 None => self.unknown(peer),
             };
         }
         let answer = self.content(page, query).await;
-        if page == Page::Join && answer.0 == 200 && query != join::WITHOUT_KEYS {
+        if page == AdminPage::Join && answer.0 == 200 && query != join::WITHOUT_KEYS {
             // A member of an earlier version also asks for them when it has lost its leader.
             tracing::info!(from, token = %JOIN_USER, "sent the keys of the cluster to a client with the join token");
         }
         (answer, Some(UserInfo::authenticated(JOIN_USER, &[])))
     }
 
-    async fn content(&self, page: Page, query: &str) -> (u16, String) {
+    async fn content(&self, page: AdminPage, query: &str) -> (u16, String) {
         let store = &self.backups.store;
         match page {
-            Page::Backups => requests::backups(query, self.backups.clone(), self.dir.clone()).await,
-            Page::Keys => requests::keys(query, self.keys.clone()).await,
-            Page::Join => join::page(&self.dir, store, query),
-            Page::Witness => enrolment::page(&self.dir, store, query),
-            Page::Members => members::page(store, &self.contacts).await,
-            Page::Status => match (self.status)().await {
+            AdminPage::Backups => requests::backups(query, self.backups.clone(), self.dir.clone()).await,
+            AdminPage::Keys => requests::keys(query, self.keys.clone()).await,
+            AdminPage::Join => join::page(&self.dir, store, query),
+            AdminPage::Witness => enrolment::page(&self.dir, store, query),
+            AdminPage::Members => members::page(store, &self.contacts).await,
+            AdminPage::Status => match (self.status)().await {
                 Some(status) => (200, status.to_string()),
                 None => (503, "the server is starting or stopping\n".to_owned()),
             },
-            Page::Remove(member) => removed(store, member).await,
-            Page::TransferLeader => members::transfer(store).await,
-            Page::FeatureLevel => upgrade::page(store).await,
-            Page::CommitUpgrade => upgrade::commit(store).await,
-            Page::TokenDraft => {
+            AdminPage::Remove(member) => removed(store, member).await,
+            AdminPage::TransferLeader => members::transfer(store).await,
+            AdminPage::FeatureLevel => upgrade::page(store).await,
+            AdminPage::CommitUpgrade => upgrade::commit(store).await,
+            AdminPage::TokenDraft => {
                 let join = std::fs::read_to_string(self.dir.join(server_token::FILE)).unwrap_or_default();
                 match JoinToken::parse(&join) {
-                    Some(join) => (200, json_tree::json!(members::Members::draft_of(&join)).to_string()),
+                    Some(join) => {
+                        (200, json_tree::json!(members::MembersClient::draft_of(&join)).to_string())
+                    }
                     None => (503, "cannot read the file join-token\n".to_owned()),
                 }
             }
@@ -138,31 +153,31 @@ impl Pages {
     async fn invited(
         &self,
         token: JoinToken,
-        (page, query): (Page, &str),
+        (page, query): (AdminPage, &str),
         peer: Option<IpAddr>,
     ) -> PageResponse {
         // Only an answer with the keys or the certificate counts as a use.
-        let content = match self.content(page, if page == Page::Join { "" } else { query }).await {
+        let content = match self.content(page, if page == AdminPage::Join { "" } else { query }).await {
             (200, content) => content,
             (503, _) => return ((503, "not ready yet\n".to_owned()), None),
             refusal => return (refusal, None),
         };
         let (user, noun, sent) = match page {
-            Page::Witness => (WITNESS_USER, "witness", "a peer certificate"),
+            AdminPage::Witness => (WITNESS_USER, "witness", "a peer certificate"),
             _ => (INVITED_USER, "server", "the keys of the cluster"),
         };
         let (from, user) = (peer.map(tracing::field::display), format!("{user}{}", token.id()));
-        let claimant = (page == Page::Witness).then(|| enrolment::claimant(query));
+        let claimant = (page == AdminPage::Witness).then(|| enrolment::claimant(query));
         let answer = match self.token.redeem(token, claimant, &self.dir).await {
-            Ok(Redemption::Counted { used, uses }) => {
+            Ok(InvitationUse::Counted { used, uses }) => {
                 tracing::info!(from, token = %user, used, uses, "sent {sent} to a {noun} that joins");
                 (200, content)
             }
-            Ok(Redemption::Ended(why)) => {
+            Ok(InvitationUse::Ended(why)) => {
                 tracing::warn!(from, token = %user, why, "refused a {noun} that asked to join");
                 refusal()
             }
-            Ok(Redemption::Unknown) => return self.unknown(peer),
+            Ok(InvitationUse::Unknown) => return self.unknown(peer),
             Err(why) => return ((503, format!("cannot check the token: {why}\n")), None),
         };
         (answer, Some(UserInfo::authenticated(&user, &[])))
@@ -186,7 +201,7 @@ fn refusal() -> (u16, String) {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Page {
+enum AdminPage {
     Backups,
     Keys,
     Join,
@@ -200,7 +215,7 @@ enum Page {
     TokenDraft,
 }
 
-impl Page {
+impl AdminPage {
     fn of(method: &Method, path: &str) -> Option<Self> {
         let member = path.strip_prefix(members::PATH).map(|rest| rest.strip_prefix('/'));
         match (method, path, member) {
@@ -238,20 +253,20 @@ mod tests {
     #[test]
     fn a_page_has_a_method() {
         for (method, path, page) in [
-            (Method::POST, "/kontiki/v1/join", Some(Page::Join)),
+            (Method::POST, "/kontiki/v1/join", Some(AdminPage::Join)),
             (Method::GET, "/kontiki/v1/join", None),
-            (Method::GET, "/kontiki/v1/members", Some(Page::Members)),
+            (Method::GET, "/kontiki/v1/members", Some(AdminPage::Members)),
             (Method::DELETE, "/kontiki/v1/members", None),
             (Method::DELETE, "/kontiki/v1/members/", None),
             (Method::DELETE, "/kontiki/v1/members/x", None),
-            (Method::DELETE, "/kontiki/v1/members/8", Some(Page::Remove(MemberId(8)))),
+            (Method::DELETE, "/kontiki/v1/members/8", Some(AdminPage::Remove(MemberId(8)))),
             (Method::POST, "/kontiki/v1/members/8", None),
-            (Method::GET, "/kontiki/v1/feature-level", Some(Page::FeatureLevel)),
-            (Method::POST, "/kontiki/v1/feature-level", Some(Page::CommitUpgrade)),
+            (Method::GET, "/kontiki/v1/feature-level", Some(AdminPage::FeatureLevel)),
+            (Method::POST, "/kontiki/v1/feature-level", Some(AdminPage::CommitUpgrade)),
             (Method::DELETE, "/kontiki/v1/feature-level", None),
             (Method::GET, "/kontiki/v1/other", None),
         ] {
-            assert_eq!(Page::of(&method, path), page, "{method} {path}");
+            assert_eq!(AdminPage::of(&method, path), page, "{method} {path}");
         }
     }
 }

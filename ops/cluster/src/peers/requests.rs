@@ -4,22 +4,22 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use command::failure::{Code, Failure, Step};
-use kontiki_backup::request::Request;
-use kontiki_backup::schedule::Backups;
+use command::failure::{Failure, FailureCode, FailureContext};
+use kontiki_backup::request::BackupRequest;
+use kontiki_backup::schedule::BackupRunner;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
-use super::members::Members;
+use super::members::MembersClient;
 use crate::keys::file::KeyFile;
 use crate::keys::rotation;
 
 pub(super) const BACKUPS: &str = "/kontiki/v1/backups";
 pub(super) const KEYS: &str = "/kontiki/v1/keys";
 
-pub(super) async fn backups(query: &str, backups: Backups, dir: PathBuf) -> (u16, String) {
-    let request = decode::<Request>(query);
+pub(super) async fn backups(query: &str, backups: BackupRunner, dir: PathBuf) -> (u16, String) {
+    let request = decode::<BackupRequest>(query);
     let answering = move || request?.answer(&backups, &dir, || Ok(KeyFile::read(&dir)?.keyring));
     let answered = tokio::task::spawn_blocking(answering).await;
     (
@@ -28,7 +28,7 @@ pub(super) async fn backups(query: &str, backups: Backups, dir: PathBuf) -> (u16
     )
 }
 
-pub(super) async fn keys(query: &str, keys: mpsc::Sender<rotation::PendingRequest>) -> (u16, String) {
+pub(super) async fn keys(query: &str, keys: mpsc::Sender<rotation::PendingKeyRequest>) -> (u16, String) {
     let answering = async {
         let (sender, answer) = oneshot::channel();
         keys.send((decode(query)?, sender)).await.step("the server is stopping")?;
@@ -40,19 +40,19 @@ pub(super) async fn keys(query: &str, keys: mpsc::Sender<rotation::PendingReques
 fn decode<T: DeserializeOwned>(query: &str) -> Result<T, Failure> {
     let request = URL_SAFE_NO_PAD.decode(query).ok().and_then(|json| serde_json::from_slice(&json).ok());
     request.ok_or_else(|| {
-        Failure::new(Code::Skew, "the server does not understand the request")
+        Failure::new(FailureCode::Skew, "the server does not understand the request")
             .fix("use the kontiki program of the server")
     })
 }
 
-impl Members {
+impl MembersClient {
     /// Sends a request about backups.
-    pub async fn backups<T: DeserializeOwned>(&self, request: &Request) -> Result<T, Failure> {
+    pub async fn backups<T: DeserializeOwned>(&self, request: &BackupRequest) -> Result<T, Failure> {
         self.request(BACKUPS, request).await
     }
 
     /// Sends a request about the encryption keys.
-    pub async fn keys(&self, request: rotation::Request) -> Result<rotation::Report, Failure> {
+    pub async fn keys(&self, request: rotation::KeyRequest) -> Result<rotation::KeyReport, Failure> {
         self.request(KEYS, &request).await
     }
 

@@ -33,20 +33,20 @@ const DATA_SEGS_OUT: usize = 156;
 const DSACK_DUPS: usize = 216;
 
 /// The segments that each connection has sent and lost, by its cookie.
-type Connections = BTreeMap<[u8; 8], (u64, u64)>;
+type SegmentCounts = BTreeMap<[u8; 8], (u64, u64)>;
 
 /// The recent segments to one address.
 #[derive(Default)]
-pub(super) struct Losses {
+pub(super) struct PacketLoss {
     /// `None` before the first sample.
-    last: Option<Connections>,
+    last: Option<SegmentCounts>,
     /// The segments that were sent and lost until each sample, since the previous one.
     samples: VecDeque<(Instant, u64, u64)>,
     /// The shortest smoothed round trip of a connection in the last sample.
     pub(super) round_trip_ms: Option<u64>,
 }
 
-impl Losses {
+impl PacketLoss {
     /// Reads the counters of the connections to an address, and returns the percentage of lost segments.
     pub(super) fn sample(&mut self, to: SocketAddr) -> io::Result<u64> {
         self.round_trip_ms = None;
@@ -55,7 +55,7 @@ impl Losses {
         Ok(self.add(present, Instant::now()))
     }
 
-    fn add(&mut self, present: Connections, now: Instant) -> u64 {
+    fn add(&mut self, present: SegmentCounts, now: Instant) -> u64 {
         if let Some(last) = &self.last {
             let (sent, lost) = present.iter().fold((0, 0), |sum, (cookie, (sent, lost))| {
                 let before = last.get(cookie).copied().unwrap_or_default();
@@ -76,11 +76,11 @@ impl Losses {
 /// Also returns the shortest round trip in microseconds.
 ///
 /// The kernel prepares each part of the answer during the previous call, so none of them waits.
-fn connections(to: SocketAddr) -> io::Result<(Connections, Option<u64>)> {
+fn connections(to: SocketAddr) -> io::Result<(SegmentCounts, Option<u64>)> {
     let kernel =
         socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkSockDiag)?;
     send(kernel.as_raw_fd(), &request(to), MsgFlags::empty())?;
-    let (mut found, mut buffer) = (Connections::new(), vec![0; 32 << 10]);
+    let (mut found, mut buffer) = (SegmentCounts::new(), vec![0; 32 << 10]);
     let mut times = Vec::new();
     loop {
         let length = recv(kernel.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT)?;
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn only_recent_and_repeated_losses_count() {
-        let (mut losses, began) = (Losses::default(), Instant::now());
+        let (mut losses, began) = (PacketLoss::default(), Instant::now());
         // The second of the sample, the connection, its sent and lost segments, and the resulting percentage.
         for (second, cookie, sent, lost, percent) in [
             (0, 1, 500, 400, 0),
@@ -191,6 +191,6 @@ mod tests {
                 return assert_eq!(error.kind(), io::ErrorKind::Unsupported, "only without the module");
             }
         }
-        assert_eq!(connections(other).expect("as before"), (Connections::new(), None));
+        assert_eq!(connections(other).expect("as before"), (SegmentCounts::new(), None));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::pki::{JoinToken, PkiError, connect_error};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
@@ -41,7 +41,7 @@ impl TokenClient {
     pub(super) fn new(url: &str, token: &str) -> Result<Self, Failure> {
         let server = server_of(url)?;
         let token = JoinToken::parse(token).ok_or_else(|| {
-            Failure::new(Code::Usage, "the token is not complete")
+            Failure::new(FailureCode::Usage, "the token is not complete")
                 .why("a token has the form KT1.HEX.HEX")
                 .fix("copy the file join-token from a server's data directory")
         })?;
@@ -75,18 +75,21 @@ impl TokenClient {
             let why = match attempt {
                 Ok(Ok((StatusCode::OK, body))) => return Ok(body),
                 Ok(Ok((StatusCode::UNAUTHORIZED, _))) => {
-                    return Err(Failure::new(Code::Permission, "the cluster does not accept this token")
-                        .why("it is wrong, has expired, is used up, or was replaced with `kontiki token replace`")
-                        .fix("copy the file join-token from a server's data directory"));
+                    return Err(Failure::new(
+                        FailureCode::Permission,
+                        "the cluster does not accept this token",
+                    )
+                    .why("it is wrong, has expired, is used up, or was replaced with `kontiki token replace`")
+                    .fix("copy the file join-token from a server's data directory"));
                 }
                 Ok(Ok((StatusCode::CONFLICT, body))) => {
-                    return Err(Failure::new(Code::Conflict, String::from_utf8_lossy(&body).trim()));
+                    return Err(Failure::new(FailureCode::Conflict, String::from_utf8_lossy(&body).trim()));
                 }
                 Ok(Ok((NOT_NOW, body))) => String::from_utf8_lossy(&body).trim().to_owned(),
                 Ok(Ok((status, body))) => format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
                 Ok(Err(error)) if error.certificate_problem() == Some(&CertificateError::UnknownIssuer) => {
                     return Err(Failure::new(
-                        Code::Permission,
+                        FailureCode::Permission,
                         format!("the join token is not for the cluster of {}", self.server),
                     )
                     .why("the server's certificate was not issued by the CA that the token names")
@@ -106,7 +109,7 @@ impl TokenClient {
             };
             if tokio::time::Instant::now() >= deadline {
                 let what = if has_answered { "cannot carry out the request" } else { "does not answer" };
-                return Err(Failure::new(Code::TimedOut, format!("{} {what}", self.server)).why(why));
+                return Err(Failure::new(FailureCode::TimedOut, format!("{} {what}", self.server)).why(why));
             }
             if why != told {
                 tracing::info!(server = self.server, reason = why, timeout = ?within, "waiting for an answer");
@@ -121,15 +124,17 @@ impl TokenClient {
         match self.attempt(&Method::POST, path).await {
             Ok((StatusCode::OK, body)) => Ok(body),
             Ok((status, body)) => Err(refusal(&self.server, status, &body)),
-            Err(error) => Err(Failure::new(Code::Unavailable, format!("{} does not answer", self.server))
-                .why(error)
-                .fix("start the server, or name it with --server")),
+            Err(error) => {
+                Err(Failure::new(FailureCode::Unavailable, format!("{} does not answer", self.server))
+                    .why(error)
+                    .fix("start the server, or name it with --server"))
+            }
         }
     }
 
     /// Requests a page that may take long, and does not repeat the request. `None` if the server refuses the token for it.
     pub(super) async fn get_once(&self, path: &str, within: Duration) -> Result<Option<Bytes>, Failure> {
-        let silent = Failure::new(Code::Unavailable, format!("{} does not answer", self.server));
+        let silent = Failure::new(FailureCode::Unavailable, format!("{} does not answer", self.server));
         let fix = "see its log, or ask another server with --server";
         match tokio::time::timeout(within, self.attempt(&Method::GET, path)).await {
             Ok(Ok((StatusCode::OK, body))) => Ok(Some(body)),
@@ -165,11 +170,11 @@ impl TokenClient {
 /// The failure for a response to a request that is not repeated.
 fn refusal(server: &str, status: StatusCode, body: &[u8]) -> Failure {
     if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-        return Failure::new(Code::Unavailable, format!("{server} cannot carry out the request"))
+        return Failure::new(FailureCode::Unavailable, format!("{server} cannot carry out the request"))
             .why(format!("{status}: {}", String::from_utf8_lossy(body).trim()))
             .fix("see `kontiki status`");
     }
-    Failure::new(Code::Permission, format!("{server} refuses the request: {status}"))
+    Failure::new(FailureCode::Permission, format!("{server} refuses the request: {status}"))
         .fix("check that the join token is that of this cluster, and that the server is not older than this binary")
 }
 
@@ -180,7 +185,7 @@ fn refusal(server: &str, status: StatusCode, body: &[u8]) -> Failure {
 pub fn server_of(url: &str) -> Result<String, Failure> {
     let rest = url.strip_prefix("https://").map(|rest| rest.trim_end_matches('/'));
     let server = rest.filter(|rest| !rest.is_empty() && !rest.contains('/')).ok_or_else(|| {
-        Failure::new(Code::Usage, format!("{url} is not the address of a server"))
+        Failure::new(FailureCode::Usage, format!("{url} is not the address of a server"))
             .fix("use the form https://HOST:6443")
     })?;
     Ok(if has_port(server) { server.to_owned() } else { format!("{server}:6443") })

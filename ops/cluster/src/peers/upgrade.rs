@@ -4,12 +4,12 @@
 //! rollback. A member that does not answer blocks the request in the same way as one that is too old, because its version is
 //! unknown.
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use http::Method;
-use raft_store::{FEATURE_LEVEL_MAX, MemberLevel, RaiseError, Store};
+use raft_store::{FEATURE_LEVEL_MAX, MemberLevel, RaiseLevelError, Store};
 use serde::{Deserialize, Serialize};
 
-use super::members::{ANSWER_MAX, Members};
+use super::members::{ANSWER_MAX, MembersClient};
 
 pub(super) const PATH: &str = "/kontiki/v1/feature-level";
 
@@ -89,17 +89,19 @@ pub(super) async fn page(store: &Store) -> (u16, String) {
 pub(super) async fn commit(store: &Store) -> (u16, String) {
     match store.raise_feature_level().await {
         Ok(_) => page(store).await,
-        Err(error @ (RaiseError::Unsupported { .. } | RaiseError::Unanswered { .. })) => {
+        Err(error @ (RaiseLevelError::Unsupported { .. } | RaiseLevelError::Unanswered { .. })) => {
             (409, format!("{error}\n"))
         }
         // The client asks again. A level that is already raised is not an error.
-        Err(error @ (RaiseError::MembersChanged | RaiseError::Unconfirmed(_) | RaiseError::Propose(_))) => {
-            (503, format!("{error}\n"))
-        }
+        Err(
+            error @ (RaiseLevelError::MembersChanged
+            | RaiseLevelError::Unconfirmed(_)
+            | RaiseLevelError::Propose(_)),
+        ) => (503, format!("{error}\n")),
     }
 }
 
-impl Members {
+impl MembersClient {
     /// The feature levels of the cluster.
     ///
     /// # Errors
@@ -114,9 +116,9 @@ impl Members {
     /// # Errors
     /// A server does not support the level or does not answer, or there is no leader.
     pub async fn commit_upgrade(&self) -> Result<FeatureLevels, Failure> {
-        self.with_quorum(Code::Conflict).await?;
+        self.with_quorum(FailureCode::Conflict).await?;
         self.ask_level(&Method::POST).await.map_err(|failure| {
-            if failure.code() == Code::Conflict as u8 {
+            if failure.code() == FailureCode::Conflict as u8 {
                 return failure.fix(
                     "upgrade and start that server, or remove it from the cluster; then repeat this command",
                 );
@@ -129,9 +131,12 @@ impl Members {
         // Every version answers this page, so a refusal of the next one is not caused by the token.
         let servers = self.list().await?;
         let body = self.client().ask(method, PATH, ANSWER_MAX).await.map_err(|failure| {
-            if failure.code() == Code::Permission as u8 && self.has_token() {
-                return Failure::new(Code::Conflict, "the server runs a version without feature levels")
-                    .fix("upgrade and start it again, or name an upgraded server with --server");
+            if failure.code() == FailureCode::Permission as u8 && self.has_token() {
+                return Failure::new(
+                    FailureCode::Conflict,
+                    "the server runs a version without feature levels",
+                )
+                .fix("upgrade and start it again, or name an upgraded server with --server");
             }
             failure
         })?;

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_objects::images::Record;
+use api_objects::images::PushedImageRecord;
 use api_objects::rehearsal::{confine, refusal};
 use api_objects::tree::{at, entries_at, list_at, remove, set, str_at};
 use json_tree::{Value, json};
 use raft_store::Key;
 
-use super::{Original, VolumeData};
+use super::{CopyVolumeMode, OriginalCluster};
 
 /// The settings that name other servers, with what the servers do if they are set.
 pub(super) const OUTWARD_SETTINGS: [(&str, &str); 3] = [
@@ -52,19 +52,19 @@ const OF_SERVERS: [&str; 14] = [
 const OF_NODES: [u64; 8] = [22, 6443, 6444, 8472, 10_053, 10_250, 10_256, 51_820];
 
 /// Examines one object, and may change it.
-type Rule<'a> = fn(&mut Plan<'a>, &Key, &mut Value) -> Fate;
+type CopyRule<'a> = fn(&mut CopyPlan<'a>, &Key, &mut Value) -> CopyDecision;
 
 /// What becomes of an object.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum CopyDecision {
     /// The copy has it as the rule leaves it.
     Kept,
     LeftOut,
 }
 
-pub(super) struct Plan<'a> {
-    pub(super) original: Original<'a>,
-    pub(super) data: &'a VolumeData,
+pub(super) struct CopyPlan<'a> {
+    pub(super) original: OriginalCluster<'a>,
+    pub(super) data: &'a CopyVolumeMode,
     /// The new content of objects; `None` leaves one out.
     pub(super) edits: BTreeMap<Key, Option<Value>>,
     /// What differs in the copy.
@@ -79,8 +79,8 @@ pub(super) struct Plan<'a> {
     ports: BTreeMap<String, Key>,
 }
 
-impl<'a> Plan<'a> {
-    pub(super) fn new(original: Original<'a>, data: &'a VolumeData) -> Self {
+impl<'a> CopyPlan<'a> {
+    pub(super) fn new(original: OriginalCluster<'a>, data: &'a CopyVolumeMode) -> Self {
         let (edits, said, ports) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let mut plan =
             Self { original, data, edits, changes: vec![], effects: vec![], volumes: 0, said, ports };
@@ -101,9 +101,11 @@ impl<'a> Plan<'a> {
                 };
                 let mut object = before.clone();
                 match rule(&mut plan, key, &mut object) {
-                    Fate::LeftOut => drop(plan.edits.insert(key.clone(), None)),
-                    Fate::Kept if object != before => drop(plan.edits.insert(key.clone(), Some(object))),
-                    Fate::Kept => {}
+                    CopyDecision::LeftOut => drop(plan.edits.insert(key.clone(), None)),
+                    CopyDecision::Kept if object != before => {
+                        drop(plan.edits.insert(key.clone(), Some(object)))
+                    }
+                    CopyDecision::Kept => {}
                 }
             }
         }
@@ -114,8 +116,8 @@ impl<'a> Plan<'a> {
         plan
     }
 
-    fn rule(resource: &str) -> Option<Rule<'a>> {
-        let rule: Rule<'a> = match resource {
+    fn rule(resource: &str) -> Option<CopyRule<'a>> {
+        let rule: CopyRule<'a> = match resource {
             "apiservices.apiregistration.k8s.io" => Self::api_service,
             "clustertrustbundles.certificates.k8s.io" => Self::trust_bundle,
             "configmaps" => Self::config_map,
@@ -160,7 +162,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn config_map(&mut self, key: &Key, object: &mut Value) -> Fate {
+    fn config_map(&mut self, key: &Key, object: &mut Value) -> CopyDecision {
         if let Some(why) = refusal(&key.resource, object) {
             self.change(key, &format!("is left out: it {why}"));
             let effect = match object["data"]["directory"].as_str() {
@@ -170,16 +172,16 @@ impl<'a> Plan<'a> {
                 None => format!("{why}: the nodes announce them"),
             };
             self.effect(key, &effect);
-            return Fate::LeftOut;
+            return CopyDecision::LeftOut;
         }
         // Without its record, the pods of a copy would ask a public registry for the name of a pushed image.
-        let has_nodes = !matches!(self.data, VolumeData::Simulated);
-        let record =
-            Record::of(object).filter(|record| &*key.namespace == "kube-system" && record.orphaned.is_none());
+        let has_nodes = !matches!(self.data, CopyVolumeMode::Simulated);
+        let record = PushedImageRecord::of(object)
+            .filter(|record| &*key.namespace == "kube-system" && record.orphaned.is_none());
         if let Some(mut record) = record.filter(|_| has_nodes) {
             (record.image.nodes, record.replaced, record.backup) = Default::default();
             object["data"] = record.config_map(&key.name)["data"].take();
-            return Fate::Kept;
+            return CopyDecision::Kept;
         }
         match (&*key.namespace, &*key.name) {
             ("kube-system", apiserver::SETTINGS_NAME) => {
@@ -189,21 +191,21 @@ impl<'a> Plan<'a> {
                         self.effect(key, &format!("has the setting {name}: the servers {effect}"));
                     }
                 }
-                Fate::Kept
+                CopyDecision::Kept
             }
             (_, "kube-root-ca.crt")
             | ("kube-public", "cluster-info")
-            | ("kube-system", "extension-apiserver-authentication") => Fate::LeftOut,
+            | ("kube-system", "extension-apiserver-authentication") => CopyDecision::LeftOut,
             ("kube-system", name) if name.starts_with("kontiki-") => self.reserved(key),
             // A server that lacks the file of such a record would delete its objects.
             ("kube-system", _) if !object["metadata"]["labels"]["kontiki.local/manifest"].is_null() => {
-                Fate::LeftOut
+                CopyDecision::LeftOut
             }
-            _ => Fate::Kept,
+            _ => CopyDecision::Kept,
         }
     }
 
-    fn secret(&mut self, key: &Key, secret: &mut Value) -> Fate {
+    fn secret(&mut self, key: &Key, secret: &mut Value) -> CopyDecision {
         if secret["type"] == "kubernetes.io/service-account-token" {
             // The controller fills it again.
             if let Some(data) = secret.get_mut("data").and_then(Value::as_object_mut) {
@@ -211,7 +213,7 @@ impl<'a> Plan<'a> {
             }
             remove(secret, "immutable");
             self.change(key, "gets a new token");
-            return Fate::Kept;
+            return CopyDecision::Kept;
         }
         if &*key.namespace == "kube-system" && key.name.starts_with("kontiki-") {
             return self.reserved(key);
@@ -219,27 +221,31 @@ impl<'a> Plan<'a> {
         let is_of_servers = key.name.ends_with(".node-password.k3s")
             || &*key.name == "front-proxy-ca"
             || secret["type"] == "bootstrap.kubernetes.io/token";
-        if &*key.namespace == "kube-system" && is_of_servers { Fate::LeftOut } else { Fate::Kept }
+        if &*key.namespace == "kube-system" && is_of_servers {
+            CopyDecision::LeftOut
+        } else {
+            CopyDecision::Kept
+        }
     }
 
     /// Leaves out an object that has a name like those of the servers' records, and reports it unless it is one.
-    fn reserved(&mut self, key: &Key) -> Fate {
+    fn reserved(&mut self, key: &Key) -> CopyDecision {
         let rest = key.name.strip_prefix("kontiki-").unwrap_or_default();
         if !OF_SERVERS.iter().any(|own| rest == *own || (own.ends_with('-') && rest.starts_with(*own))) {
             self.change(key, "is left out: names that begin with kontiki- belong to the servers there");
         }
-        Fate::LeftOut
+        CopyDecision::LeftOut
     }
 
-    fn trust_bundle(&mut self, _: &Key, bundle: &mut Value) -> Fate {
+    fn trust_bundle(&mut self, _: &Key, bundle: &mut Value) -> CopyDecision {
         if str_at(bundle, "spec.signerName").starts_with("kubernetes.io/") {
-            Fate::LeftOut
+            CopyDecision::LeftOut
         } else {
-            Fate::Kept
+            CopyDecision::Kept
         }
     }
 
-    fn service(&mut self, key: &Key, service: &mut Value) -> Fate {
+    fn service(&mut self, key: &Key, service: &mut Value) -> CopyDecision {
         let is_balancer = str_at(service, "spec.type") == "LoadBalancer";
         let effect = match is_balancer {
             true => "has a load balancer, whose addresses the cluster keeps using",
@@ -247,7 +253,7 @@ impl<'a> Plan<'a> {
         };
         if !is_balancer {
             self.confine(key, service, effect);
-            return Fate::Kept;
+            return CopyDecision::Kept;
         }
         let mut changes = confine(&key.resource, service);
         if !changes.is_empty() {
@@ -263,12 +269,16 @@ impl<'a> Plan<'a> {
         // A cloud controller deletes the load balancer of a Service that has its finalizer and another class.
         remove(service, "metadata.finalizers");
         set(service, "status", json!({"loadBalancer": {}}));
-        if at(service, "metadata.deletionTimestamp").is_some() { Fate::LeftOut } else { Fate::Kept }
+        if at(service, "metadata.deletionTimestamp").is_some() {
+            CopyDecision::LeftOut
+        } else {
+            CopyDecision::Kept
+        }
     }
 
     /// Says why a load balancer may stay without an address. A copy has no pool, so all of them share the ports of its nodes.
     fn lack_of_address(&mut self, key: &Key, service: &Value) -> Option<String> {
-        if matches!(self.data, VolumeData::Simulated) {
+        if matches!(self.data, CopyVolumeMode::Simulated) {
             return Some("gets no address: kontiki dev runs no load balancer".to_owned());
         }
         let mut wanted = Vec::new();
@@ -289,20 +299,20 @@ impl<'a> Plan<'a> {
         None
     }
 
-    fn ingress(&mut self, _: &Key, ingress: &mut Value) -> Fate {
+    fn ingress(&mut self, _: &Key, ingress: &mut Value) -> CopyDecision {
         set(ingress, "status", json!({"loadBalancer": {}}));
-        Fate::Kept
+        CopyDecision::Kept
     }
 
     /// All addresses are those of the original. The controllers write the objects of Services with selectors again.
     /// Other Endpoints stay, because programs such as Patroni keep their state in the annotations.
-    fn endpoints(&mut self, key: &Key, object: &mut Value) -> Fate {
+    fn endpoints(&mut self, key: &Key, object: &mut Value) -> CopyDecision {
         let labels = &object["metadata"]["labels"];
         let manager = labels["endpointslice.kubernetes.io/managed-by"].as_str().unwrap_or_default();
         if manager == "endpointslicemirroring-controller.k8s.io"
             || (&*key.namespace, &*key.name) == ("default", "kubernetes")
         {
-            return Fate::LeftOut;
+            return CopyDecision::LeftOut;
         }
         let is_written_again = manager == "endpointslice-controller.k8s.io"
             || labels["endpoints.kubernetes.io/managed-by"] == "endpoint-controller";
@@ -317,15 +327,15 @@ impl<'a> Plan<'a> {
                 self.change(key, &format!("loses its addresses: they {why}"));
             }
             remove(object, "subsets");
-            return Fate::Kept;
+            return CopyDecision::Kept;
         }
         if is_outside || !is_written_again {
             self.change(key, &format!("is left out: its addresses {why}"));
         }
-        Fate::LeftOut
+        CopyDecision::LeftOut
     }
 
-    fn webhooks(&mut self, key: &Key, configuration: &mut Value) -> Fate {
+    fn webhooks(&mut self, key: &Key, configuration: &mut Value) -> CopyDecision {
         for webhook in list_at(configuration, "webhooks") {
             let (name, client) = (str_at(webhook, "name"), &webhook["clientConfig"]);
             if self.is_outside(client) {
@@ -335,11 +345,13 @@ impl<'a> Plan<'a> {
                 self.change(key, &format!("has the webhook {name}, which is not called"));
             }
         }
-        Fate::Kept
+        CopyDecision::Kept
     }
 
-    fn definition(&mut self, key: &Key, definition: &mut Value) -> Fate {
-        let Some(client) = at(definition, "spec.conversion.webhook.clientConfig") else { return Fate::Kept };
+    fn definition(&mut self, key: &Key, definition: &mut Value) -> CopyDecision {
+        let Some(client) = at(definition, "spec.conversion.webhook.clientConfig") else {
+            return CopyDecision::Kept;
+        };
         if self.is_outside(client) {
             self.effect(key, "has a conversion webhook, which is called outside the cluster");
         }
@@ -347,22 +359,22 @@ impl<'a> Plan<'a> {
             let text = "has a conversion webhook, which is not called: its objects can be read only in their stored version";
             self.change(key, text);
         }
-        Fate::Kept
+        CopyDecision::Kept
     }
 
     /// An APIService that never becomes available would fail discovery, and block the deletion of namespaces.
-    fn api_service(&mut self, key: &Key, object: &mut Value) -> Fate {
+    fn api_service(&mut self, key: &Key, object: &mut Value) -> CopyDecision {
         if at(object, "spec.service").is_none() {
-            return Fate::Kept;
+            return CopyDecision::Kept;
         }
         if self.is_outside(&object["spec"]) {
             self.effect(key, "passes requests to a server outside the cluster");
         }
         if !self.is_unreachable(&object["spec"]) {
-            return Fate::Kept;
+            return CopyDecision::Kept;
         }
         self.change(key, "is left out: its server does not run in the copy");
-        Fate::LeftOut
+        CopyDecision::LeftOut
     }
 
     /// Whether the server of a `clientConfig` is other than pods of the cluster.
@@ -374,7 +386,7 @@ impl<'a> Plan<'a> {
     }
 
     fn is_unreachable(&self, client: &Value) -> bool {
-        matches!(self.data, VolumeData::Simulated) || self.is_outside(client)
+        matches!(self.data, CopyVolumeMode::Simulated) || self.is_outside(client)
     }
 }
 

@@ -3,7 +3,7 @@
 //! Any other volume refers to storage that the original still uses, which the copy would mount and might delete together
 //! with the claim. Such a volume is left out. Its claim is kept but unbound, so that it can get an empty volume.
 
-use api_objects::copies::{LOCK, VolumeCopy};
+use api_objects::datasets::{Dataset, LOCK};
 use api_objects::directories::{self, HOSTNAME, annotation};
 use api_objects::kept::FORMER;
 use api_objects::provisioning::{FILLED_BY, SELECTED_NODE};
@@ -13,8 +13,8 @@ use api_objects::volume_backups::{STATUS, is_ephemeral};
 use json_tree::{Value, json};
 use raft_store::Key;
 
-use super::VolumeData;
-use super::plan::{Fate, Plan};
+use super::CopyVolumeMode;
+use super::plan::{CopyDecision, CopyPlan};
 
 /// The host of what was on a node of the original. A node of the copy may have the name of such a node.
 pub const GONE: &str = "node-of-the-original";
@@ -30,56 +30,56 @@ const OF_BINDING: [&str; 5] = [
     "volume.kubernetes.io/storage-provisioner",
 ];
 
-impl Plan<'_> {
-    pub(super) fn class(&mut self, key: &Key, class: &mut Value) -> Fate {
+impl CopyPlan<'_> {
+    pub(super) fn class(&mut self, key: &Key, class: &mut Value) -> CopyDecision {
         let effect = format!("gets its volumes from {}", str_at(class, "provisioner"));
         self.confine(key, class, &effect);
-        Fate::Kept
+        CopyDecision::Kept
     }
 
     /// Attachments and snapshots. A driver that runs in the copy would detach or delete what they name.
-    pub(super) fn of_driver(&mut self, key: &Key, _: &mut Value) -> Fate {
+    pub(super) fn of_driver(&mut self, key: &Key, _: &mut Value) -> CopyDecision {
         self.change(key, "is left out: it belongs to a storage driver");
         self.effect(key, "is managed by its storage driver");
-        Fate::LeftOut
+        CopyDecision::LeftOut
     }
 
-    pub(super) fn volume(&mut self, key: &Key, volume: &mut Value) -> Fate {
-        let Some(place) = VolumeCopy::of(volume) else {
+    pub(super) fn volume(&mut self, key: &Key, volume: &mut Value) -> CopyDecision {
+        let Some(place) = Dataset::of(volume) else {
             self.change(key, "is left out: it is not a built-in volume");
             let is_deleted = str_at(volume, "spec.persistentVolumeReclaimPolicy") == "Delete";
             let end = if is_deleted { ", and deleted together with its claim" } else { "" };
             self.effect(key, &format!("is not a built-in volume: its storage is mounted by pods{end}"));
-            return Fate::LeftOut;
+            return CopyDecision::LeftOut;
         };
         if self.obstacle(volume).is_some() {
-            return Fate::LeftOut;
+            return CopyDecision::LeftOut;
         }
         // No pod gets the volume until the restore has given it data on a new node.
         place.assign(volume, GONE);
-        if matches!(self.data, VolumeData::Simulated) {
+        if matches!(self.data, CopyVolumeMode::Simulated) {
             let term = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "Exists"}]});
             set(volume, "spec.nodeAffinity.required.nodeSelectorTerms", json!([term]));
         }
         directories::unmark(volume);
         unannotate(volume, &[FORMER, LOCK, STATUS]);
         self.volumes += 1;
-        Fate::Kept
+        CopyDecision::Kept
     }
 
-    pub(super) fn claim(&mut self, key: &Key, claim: &mut Value) -> Fate {
+    pub(super) fn claim(&mut self, key: &Key, claim: &mut Value) -> CopyDecision {
         unannotate(claim, &[SELECTED_NODE]);
         let name = str_at(claim, "spec.volumeName");
         if !name.is_empty() {
             let why = match self.original.object("persistentvolumes", "", name) {
                 None => "its volume does not exist",
-                Some(volume) if VolumeCopy::of(&volume).is_none() => "its volume is not a built-in one",
+                Some(volume) if Dataset::of(&volume).is_none() => "its volume is not a built-in one",
                 Some(volume) if directories::claim_uid(&volume) != str_at(claim, "metadata.uid") => {
                     "its volume belongs to another claim"
                 }
                 Some(volume) => match self.obstacle(&volume) {
                     Some(why) => why,
-                    None => return Fate::Kept,
+                    None => return CopyDecision::Kept,
                 },
             };
             let text = match self.lack_of_volume(claim) {
@@ -95,7 +95,7 @@ impl Plan<'_> {
         }
         unannotate(claim, &OF_BINDING);
         set(claim, "status", json!({"phase": "Pending"}));
-        Fate::Kept
+        CopyDecision::Kept
     }
 
     /// Why an unbound claim gets no empty volume. Its class is not replaced, because a chart could not be applied again.
@@ -134,11 +134,11 @@ impl Plan<'_> {
             return Some("it was being deleted");
         }
         match self.data {
-            VolumeData::Simulated => None,
-            VolumeData::Omitted(why) => Some(*why),
-            VolumeData::Restored(_) if is_ephemeral(&claim) => Some("it belongs to an ephemeral volume"),
-            VolumeData::Restored(names) if names.contains(name) => None,
-            VolumeData::Restored(_) => Some("its volume has no backup of that time in this directory"),
+            CopyVolumeMode::Simulated => None,
+            CopyVolumeMode::Omitted(why) => Some(*why),
+            CopyVolumeMode::Restored(_) if is_ephemeral(&claim) => Some("it belongs to an ephemeral volume"),
+            CopyVolumeMode::Restored(names) if names.contains(name) => None,
+            CopyVolumeMode::Restored(_) => Some("its volume has no backup of that time in this directory"),
         }
     }
 }

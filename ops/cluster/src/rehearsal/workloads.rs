@@ -6,8 +6,8 @@ use api_objects::tree::{at, bool_at, entries_at, list_at, remove, set, str_at};
 use json_tree::{Value, json};
 use raft_store::Key;
 
-use super::VolumeData;
-use super::plan::{Fate, Plan, sentence};
+use super::CopyVolumeMode;
+use super::plan::{CopyDecision, CopyPlan, sentence};
 use super::storage::GONE;
 
 /// The conditions of a Job that starts no further pod.
@@ -15,13 +15,13 @@ const ENDED: [&str; 4] = ["Complete", "Failed", "FailureTarget", "SuccessCriteri
 /// The labels that every node has, and that say nothing about the place of a node.
 const OF_PLATFORM: [&str; 2] = ["kubernetes.io/arch", "kubernetes.io/os"];
 
-impl Plan<'_> {
-    pub(super) fn cron_job(&mut self, key: &Key, object: &mut Value) -> Fate {
+impl CopyPlan<'_> {
+    pub(super) fn cron_job(&mut self, key: &Key, object: &mut Value) -> CopyDecision {
         self.confine(key, object, "starts Jobs");
-        Fate::Kept
+        CopyDecision::Kept
     }
 
-    pub(super) fn job(&mut self, key: &Key, job: &mut Value) -> Fate {
+    pub(super) fn job(&mut self, key: &Key, job: &mut Value) -> CopyDecision {
         let has_ended = |one: &Value| ENDED.contains(&str_at(one, "type")) && one["status"] == "True";
         if bool_at(job, "spec.suspend") != Some(true)
             && !list_at(job, "status.conditions").iter().any(has_ended)
@@ -30,21 +30,21 @@ impl Plan<'_> {
             self.change(key, "is suspended: it had not finished");
             self.effect(key, "had not finished, and continues");
         }
-        Fate::Kept
+        CopyDecision::Kept
     }
 
-    pub(super) fn pod(&mut self, key: &Key, pod: &mut Value) -> Fate {
+    pub(super) fn pod(&mut self, key: &Key, pod: &mut Value) -> CopyDecision {
         if at(pod, "metadata.deletionTimestamp").is_some()
             || annotation(pod, "kubernetes.io/config.mirror").is_some()
         {
-            return Fate::LeftOut;
+            return CopyDecision::LeftOut;
         }
         if matches!(str_at(pod, "status.phase"), "Succeeded" | "Failed") {
             set(pod, "spec.nodeName", GONE);
             for path in ["status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"] {
                 remove(pod, path);
             }
-            return Fate::Kept;
+            return CopyDecision::Kept;
         }
         let owner = list_at(pod, "metadata.ownerReferences").iter().find(|one| one["controller"] == true);
         let kind = owner.map_or("", |owner| str_at(owner, "kind"));
@@ -53,14 +53,14 @@ impl Plan<'_> {
                 self.change(key, "is left out: it had not finished, and would begin its work again");
                 self.effect(key, "had not finished, and may run again");
             }
-            return Fate::LeftOut;
+            return CopyDecision::LeftOut;
         }
-        if let Some(why) = refusal("pods", pod).filter(|_| !matches!(self.data, VolumeData::Simulated)) {
+        if let Some(why) = refusal("pods", pod).filter(|_| !matches!(self.data, CopyVolumeMode::Simulated)) {
             self.change_of_pods(key, owner, &format!("is left out: it {why}"));
-            return Fate::LeftOut;
+            return CopyDecision::LeftOut;
         }
         if kind == "DaemonSet" {
-            return Fate::LeftOut;
+            return CopyDecision::LeftOut;
         }
         let is_pinned = list_at(pod, "metadata.managedFields")
             .iter()
@@ -77,18 +77,18 @@ impl Plan<'_> {
         }
         let class = str_at(pod, "status.qosClass").to_owned();
         set(pod, "status", json!({"phase": "Pending", "qosClass": class}));
-        Fate::Kept
+        CopyDecision::Kept
     }
 
     /// The devices are those of the original's nodes. A pod gets a new claim from its template.
-    pub(super) fn device_claim(&mut self, _: &Key, claim: &mut Value) -> Fate {
+    pub(super) fn device_claim(&mut self, _: &Key, claim: &mut Value) -> CopyDecision {
         let is_of_pod = list_at(claim, "metadata.ownerReferences").iter().any(|owner| owner["kind"] == "Pod");
         if is_of_pod || at(claim, "metadata.deletionTimestamp").is_some() {
-            return Fate::LeftOut;
+            return CopyDecision::LeftOut;
         }
         remove(claim, "metadata.finalizers");
         set(claim, "status", json!({}));
-        Fate::Kept
+        CopyDecision::Kept
     }
 
     /// Reports only the first of the pods of one controller.

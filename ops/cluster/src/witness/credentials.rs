@@ -11,18 +11,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use access::pki::{
-    PeerMaterial, RequestKey, Roots, WitnessCertificate, certificates, is_endorsed, is_rotated, is_signed_by,
-    renewal,
+    PeerCertificates, RequestKey, TrustedRoots, WitnessCertificate, certificates, is_endorsed, is_rotated,
+    is_signed_by, renewal,
 };
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
 use jiff::Timestamp;
 use raft_store::MemberId;
 use raft_store::peers::Member;
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::needed::{are_certificates, unusable};
-use crate::peers::enrolment::{Enrolment, Grant, Welcome};
+use crate::data_dir::required::{are_certificates, unusable};
+use crate::peers::enrolment::{WitnessEnrolment, WitnessGrant, WitnessJoinResponse};
 use crate::peers::join::KnownMember;
 
 const CERTIFICATE: &str = "pki/peer.pem";
@@ -31,13 +31,13 @@ const STEP: &str = "pki/step";
 const MEMBERS: &str = "members.json";
 
 /// The credentials of a running witness.
-pub(super) struct Credentials {
+pub(super) struct WitnessCredentials {
     dir: PathBuf,
     name: String,
     step: u64,
     authorities: String,
     certificate: WitnessCertificate,
-    material: Arc<PeerMaterial>,
+    material: Arc<PeerCertificates>,
     /// The key for which a certificate was requested.
     next_key: Option<RequestKey>,
 }
@@ -45,7 +45,7 @@ pub(super) struct Credentials {
 /// The answer of a witness to a grant. Versions exchange it as JSON, so each field has a default.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Receipt {
+pub(super) struct GrantReceipt {
     /// The name under which commands show the witness.
     pub(super) name: String,
     /// The public key in PEM format, if the witness needs a new certificate.
@@ -59,9 +59,9 @@ pub(super) fn exist(dir: &Path) -> bool {
 }
 
 /// Fetches the first certificate. Its file is written last: its presence means that the others are complete.
-pub(super) async fn enrol(dir: &Path, enrolment: &Enrolment) -> Result<(), Failure> {
+pub(super) async fn enrol(dir: &Path, enrolment: &WitnessEnrolment) -> Result<(), Failure> {
     let key = RequestKey::generate().step("cannot create a key")?;
-    let Welcome { grant, members } = enrolment.ask(&key.public_pem()).await?;
+    let WitnessJoinResponse { grant, members } = enrolment.ask(&key.public_pem()).await?;
     let chain = grant.chain.ok_or("it has no certificate").step("cannot read the answer of the server")?;
     write_private(&dir.join(MEMBERS), &serde_json::to_string(&members).expect("texts and numbers"))?;
     write_private(&dir.join(AUTHORITIES), &grant.authorities)?;
@@ -86,7 +86,7 @@ pub(super) fn join_again(dir: &Path, member: Option<MemberId>) -> String {
     )
 }
 
-impl Credentials {
+impl WitnessCredentials {
     pub(super) fn read(dir: &Path, name: &str) -> Result<Self, Failure> {
         let read = |file: &str| std::fs::read_to_string(dir.join(file)).unwrap_or_default();
         let flaw = |file: &str, member| {
@@ -103,12 +103,12 @@ impl Credentials {
             return Err(flaw(AUTHORITIES, member));
         }
         if certificate.expires() <= Timestamp::now() {
-            return Err(Failure::new(Code::Conflict, "the certificate of this witness has expired")
+            return Err(Failure::new(FailureCode::Conflict, "the certificate of this witness has expired")
                 .why(format!("it ended {:.0}, and no server accepts it any more", certificate.expires()))
                 .fix(format!("correct the clock if it is wrong; otherwise, {}", join_again(dir, member))));
         }
-        let material =
-            PeerMaterial::of_witness(&authorities, &certificate).step("cannot use the peer certificate")?;
+        let material = PeerCertificates::of_witness(&authorities, &certificate)
+            .step("cannot use the peer certificate")?;
         Ok(Self {
             dir: dir.to_owned(),
             name: name.to_owned(),
@@ -125,23 +125,23 @@ impl Credentials {
         MemberId(self.certificate.member())
     }
 
-    pub(super) fn material(&self) -> Arc<PeerMaterial> {
+    pub(super) fn material(&self) -> Arc<PeerCertificates> {
         self.material.clone()
     }
 
     /// Stores and uses what is new in a grant, and asks for a certificate if one is due. It blocks.
-    pub(super) fn take(&mut self, grant: &Grant, now: Timestamp) -> Receipt {
+    pub(super) fn take(&mut self, grant: &WitnessGrant, now: Timestamp) -> GrantReceipt {
         let taken = self.trust(grant).and_then(|()| self.replace(grant));
         let (public_key, refusal) = match taken.and_then(|()| self.request(now)) {
             Ok(public_key) => (public_key, None),
             Err(failure) => (None, Some(failure.summary())),
         };
-        Receipt { name: self.name.clone(), public_key, refusal }
+        GrantReceipt { name: self.name.clone(), public_key, refusal }
     }
 
     /// A server that lags takes no step back, and no member can introduce an authority that the present one has not signed.
-    fn trust(&mut self, grant: &Grant) -> Result<(), Failure> {
-        let refusal = |why| Err(Failure::new(Code::Conflict, "the witness refuses the CAs").why(why));
+    fn trust(&mut self, grant: &WitnessGrant) -> Result<(), Failure> {
+        let refusal = |why| Err(Failure::new(FailureCode::Conflict, "the witness refuses the CAs").why(why));
         if grant.step < self.step {
             return refusal("it has taken a later step of a rotation");
         }
@@ -161,7 +161,7 @@ impl Credentials {
         Ok(())
     }
 
-    fn replace(&mut self, grant: &Grant) -> Result<(), Failure> {
+    fn replace(&mut self, grant: &WitnessGrant) -> Result<(), Failure> {
         const WHAT: &str = "the witness refuses the new certificate";
         // Without a key, the witness has restarted since its request, and asks again.
         let (Some(chain), Some(key)) = (&grant.chain, &self.next_key) else { return Ok(()) };
@@ -169,7 +169,7 @@ impl Credentials {
         let certificate =
             WitnessCertificate::from_pem(&text).filter(|read| read.member() == self.certificate.member());
         let certificate = certificate.ok_or("it is for another key or member").step(WHAT)?;
-        if !Roots::new(&certificates(&self.authorities)).accepts_client(&certificates(chain)) {
+        if !TrustedRoots::new(&certificates(&self.authorities)).accepts_client(&certificates(chain)) {
             return Err("it is not valid now; compare the clocks").step(WHAT);
         }
         write_private(&self.dir.join(CERTIFICATE), &text)?;
@@ -195,29 +195,29 @@ impl Credentials {
 
 #[cfg(test)]
 mod tests {
-    use access::pki::{Authority, Generation, Lineage};
+    use access::pki::{CertificateAuthority, KeyGeneration, KeyLineage};
     use jiff::SignedDuration;
 
     use super::*;
-    use crate::peers::enrolment::Authorities;
+    use crate::peers::enrolment::PeerAuthorities;
 
     const MEMBER: MemberId = MemberId(8);
 
-    fn first() -> Authorities {
-        let authority = Authority::create("kontiki-peers", Timestamp::now()).unwrap();
-        Authorities { step: 0, peers: Lineage::new(Generation::of(authority.issued())) }
+    fn first() -> PeerAuthorities {
+        let authority = CertificateAuthority::create("kontiki-peers", Timestamp::now()).unwrap();
+        PeerAuthorities { step: 0, peers: KeyLineage::new(KeyGeneration::of(authority.issued())) }
     }
 
-    fn enrolled(dir: &Path, server: &Authorities) -> Credentials {
+    fn enrolled(dir: &Path, server: &PeerAuthorities) -> WitnessCredentials {
         let key = RequestKey::generate().unwrap();
         let grant = server.certify(MEMBER, &key.public_pem()).unwrap();
         write_private(&dir.join(AUTHORITIES), &grant.authorities).unwrap();
         write_private(&dir.join(CERTIFICATE), &(grant.chain.unwrap() + &key.pem())).unwrap();
-        Credentials::read(dir, "w").unwrap()
+        WitnessCredentials::read(dir, "w").unwrap()
     }
 
     /// Plays the part of the leader at a time, and returns whether the certificate was renewed.
-    fn visit(witness: &mut Credentials, server: &Authorities, now: Timestamp) -> bool {
+    fn visit(witness: &mut WitnessCredentials, server: &PeerAuthorities, now: Timestamp) -> bool {
         let receipt = witness.take(&server.grant(), now);
         assert_eq!(receipt.refusal, None);
         let Some(key) = receipt.public_key else { return false };
@@ -230,12 +230,12 @@ mod tests {
     fn a_certificate_is_renewed_before_its_end_with_a_new_key() {
         let (dir, server, now) = (tempfile::tempdir().unwrap(), first(), Timestamp::now());
         let mut witness = enrolled(dir.path(), &server);
-        let key = |witness: &Credentials| access::pki::key_id(witness.certificate.leaf());
+        let key = |witness: &WitnessCredentials| access::pki::key_id(witness.certificate.leaf());
         let (before, day) = (key(&witness), SignedDuration::from_hours(24));
         assert!(!visit(&mut witness, &server, now + day * 274));
         assert!(visit(&mut witness, &server, now + day * 276));
         assert_ne!(key(&witness), before);
-        assert_eq!(key(&Credentials::read(dir.path(), "w").unwrap()), key(&witness));
+        assert_eq!(key(&WitnessCredentials::read(dir.path(), "w").unwrap()), key(&witness));
     }
 
     #[test]
@@ -243,18 +243,18 @@ mod tests {
         let (dir, mut server, now) = (tempfile::tempdir().unwrap(), first(), Timestamp::now());
         let mut witness = enrolled(dir.path(), &server);
         let (cluster, old) = (witness.material.cluster(), server.grant());
-        server.peers.introduce(PeerMaterial::successor(&server.peers, now).unwrap());
-        let steps: [fn(&mut Lineage); 3] = [|_| {}, Lineage::switch, Lineage::finish];
+        server.peers.introduce(PeerCertificates::successor(&server.peers, now).unwrap());
+        let steps: [fn(&mut KeyLineage); 3] = [|_| {}, KeyLineage::switch, KeyLineage::finish];
         for (step, renews) in steps.into_iter().zip([false, true, false]) {
             step(&mut server.peers);
             server.step += 1;
             assert_eq!(visit(&mut witness, &server, now), renews, "step {}", server.step);
-            witness = Credentials::read(dir.path(), "w").unwrap();
+            witness = WitnessCredentials::read(dir.path(), "w").unwrap();
             assert!(witness.take(&old, now).refusal.is_some(), "an earlier step");
         }
         assert_eq!(witness.material.cluster(), cluster);
         for foreign in [old, first().grant()] {
-            assert!(witness.take(&Grant { step: 9, ..foreign }, now).refusal.is_some());
+            assert!(witness.take(&WitnessGrant { step: 9, ..foreign }, now).refusal.is_some());
         }
         assert_eq!(witness.authorities, server.peers.signing.certificate);
     }

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apiserver::signing::SERVERS;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
+use controller_runtime::{Client, PatchKind, ResourceType};
 use futures::future::{BoxFuture, join_all};
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
 use raft_store::{Interest, MemberId, MemberInfo, Store};
-use runtime::{Client, PatchKind, Resource};
 
-use super::credentials::Receipt;
+use super::credentials::GrantReceipt;
 use crate::keys::signing;
-use crate::peers::enrolment::{Authorities, Grant};
-use crate::peers::links::Links;
-use crate::peers::{Peers, members};
+use crate::peers::enrolment::{PeerAuthorities, WitnessGrant};
+use crate::peers::links::PeerLinks;
+use crate::peers::{ClusterPeers, members};
 
 /// Interval between two visits. A server looks at its own certificates as often.
 const VISIT_EVERY: Duration = Duration::from_secs(10);
@@ -27,16 +27,16 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// Looks after the witnesses while this server leads.
 #[derive(Clone)]
-pub struct Supervision {
+pub struct WitnessSupervisor {
     dir: PathBuf,
     store: Store,
     client: Client,
-    links: Arc<Links>,
+    links: Arc<PeerLinks>,
 }
 
-impl Supervision {
+impl WitnessSupervisor {
     /// `client` has the permissions of the administrator.
-    pub fn new(peers: &Peers, store: Store, client: kube::Client) -> Self {
+    pub fn new(peers: &ClusterPeers, store: Store, client: kube::Client) -> Self {
         Self { dir: peers.dir.clone(), store, client: Client::new(client), links: peers.links.clone() }
     }
 
@@ -87,7 +87,7 @@ impl Supervision {
     }
 
     async fn visit(&self, witness: &MemberInfo) -> Result<(), Failure> {
-        let authorities = Authorities::read(&self.dir).step("cannot read the peer CA")?;
+        let authorities = PeerAuthorities::read(&self.dir).step("cannot read the peer CA")?;
         let mut receipt = self.send(witness, &authorities.grant()).await?;
         // A refused write must not stop the renewal.
         let published = self.publish(witness.id, &receipt.name).await;
@@ -96,9 +96,9 @@ impl Supervision {
             receipt = self.send(witness, &grant).await?;
         }
         match receipt {
-            Receipt { refusal: Some(why), .. } => Err(Failure::new(Code::Conflict, why)),
-            Receipt { public_key: Some(_), .. } => {
-                Err(Failure::new(Code::Conflict, "the witness asks for another certificate"))
+            GrantReceipt { refusal: Some(why), .. } => Err(Failure::new(FailureCode::Conflict, why)),
+            GrantReceipt { public_key: Some(_), .. } => {
+                Err(Failure::new(FailureCode::Conflict, "the witness asks for another certificate"))
             }
             _ if authorities.step == 0 => published,
             _ => signing::confirm_witness(
@@ -112,7 +112,7 @@ impl Supervision {
         }
     }
 
-    async fn send(&self, witness: &MemberInfo, grant: &Grant) -> Result<Receipt, Failure> {
+    async fn send(&self, witness: &MemberInfo, grant: &WitnessGrant) -> Result<GrantReceipt, Failure> {
         let message = serde_json::to_vec(grant).expect("texts and numbers");
         self.links.exchange(witness, message).await.step("the witness does not answer")
     }
@@ -125,7 +125,7 @@ impl Supervision {
             return Ok(());
         }
         let patch = json!({"data": {id: json!({"host": name}).to_string()}});
-        let (maps, place) = (Resource::of::<ConfigMap>(), ("kube-system", SERVERS, ""));
+        let (maps, place) = (ResourceType::of::<ConfigMap>(), ("kube-system", SERVERS, ""));
         let patched = self.client.patch(&maps, place, PatchKind::Merge, &patch).await;
         patched.map(drop).step("cannot publish the name of the witness")
     }

@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use access::pki::{IssuedCertificate, certificates, is_endorsed, is_signed_by, subject_name, trusting};
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use command::private_file::write_private;
+use controller_runtime::{Client, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use jiff::Timestamp;
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node};
-use runtime::{Client, Event, PatchKind, Resource, Source, Watch};
 use tokio::sync::watch;
 
-use super::certificates::{Certificate, Purpose};
+use super::certificates::{NodeCertificate, NodeCertificateKind};
 use crate::joining;
 use crate::keys::signing::{LINKS, NODE_AUTHORITY};
 
@@ -24,12 +24,12 @@ const UNREPORTED_EVERY: Duration = Duration::from_millis(250);
 const REPORTED_EVERY: Duration = Duration::from_secs(30);
 
 /// The certificates of the trusted authorities in PEM format, and their file. The first one signs.
-pub(super) struct Authorities {
+pub(super) struct TrustedAuthorities {
     path: PathBuf,
     bundle: watch::Sender<String>,
 }
 
-impl Authorities {
+impl TrustedAuthorities {
     pub(super) fn new(path: &Path, bundle: String) -> Self {
         Self { path: path.to_owned(), bundle: watch::Sender::new(bundle) }
     }
@@ -45,7 +45,7 @@ impl Authorities {
     }
 
     /// Waits until a certificate has to be renewed, also because another authority signs.
-    pub(super) async fn due(&self, current: Option<&Certificate>) {
+    pub(super) async fn due(&self, current: Option<&NodeCertificate>) {
         let replaced = async {
             let mut bundle = self.bundle.subscribe();
             let is_replaced = |bundle: &String| current.is_none_or(|current| !has_signed(bundle, current));
@@ -57,21 +57,21 @@ impl Authorities {
             let _ = bundle.wait_for(is_replaced).await;
         };
         tokio::select! {
-            () = Certificate::due(current) => {}
+            () = NodeCertificate::due(current) => {}
             () = replaced => {}
         }
     }
 
     /// Takes over the authorities that the cluster publishes, for as long as it is polled. `changed` applies them.
     pub(super) async fn follow(&self, client: kube::Client, changed: impl Fn()) {
-        let source = Source::all(&Resource::of::<ConfigMap>()).namespace("kube-system");
+        let source = WatchSource::all(&ResourceType::of::<ConfigMap>()).namespace("kube-system");
         let source = source.fields(&format!("metadata.name={}", joining::CONFIG_MAP));
-        let mut maps = Watch::<ConfigMap>::new(Client::new(client), source);
+        let mut maps = TypedWatcher::<ConfigMap>::new(Client::new(client), source);
         loop {
             let data = match maps.next().await {
-                Event::Listed(found) => found.into_iter().next().and_then(|map| map.data),
-                Event::Applied(map) => map.data,
-                Event::Deleted(_) => continue,
+                WatcherEvent::Listed(found) => found.into_iter().next().and_then(|map| map.data),
+                WatcherEvent::Applied(map) => map.data,
+                WatcherEvent::Deleted(_) => continue,
             };
             let data = data.unwrap_or_default();
             let (Some(offered), Some(links)) = (data.get(joining::AUTHORITY), data.get(LINKS)) else {
@@ -101,14 +101,15 @@ impl Authorities {
             let pem = bundle.borrow_and_update().clone();
             let roots = certificates(&pem);
             let is_signed = |purpose| {
-                Certificate::load(dir, purpose, Timestamp::now()).is_some_and(|own| has_signed(&pem, &own))
+                NodeCertificate::load(dir, purpose, Timestamp::now())
+                    .is_some_and(|own| has_signed(&pem, &own))
             };
             let pause = if roots.len() < 2 {
                 None
-            } else if is_signed(Purpose::Client) && is_signed(Purpose::Serving) {
+            } else if is_signed(NodeCertificateKind::Client) && is_signed(NodeCertificateKind::Serving) {
                 let patch = json!({"metadata": {"annotations": {NODE_AUTHORITY: subject_name(&roots[0])}}});
                 let patched =
-                    client.patch(&Resource::of::<Node>(), ("", node, ""), PatchKind::Merge, &patch).await;
+                    client.patch(&ResourceType::of::<Node>(), ("", node, ""), PatchKind::Merge, &patch).await;
                 Some(if patched.is_ok() { REPORTED_EVERY } else { RETRY })
             } else {
                 Some(UNREPORTED_EVERY)
@@ -122,6 +123,6 @@ impl Authorities {
 }
 
 /// Whether the first authority of a bundle has signed a certificate.
-fn has_signed(bundle: &str, own: &Certificate) -> bool {
+fn has_signed(bundle: &str, own: &NodeCertificate) -> bool {
     certificates(bundle).first().is_some_and(|signing| is_signed_by(&own.issued.certificate, signing))
 }

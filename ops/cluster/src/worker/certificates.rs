@@ -13,10 +13,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::Failure;
 use command::private_file::write_private;
+use controller_runtime::ResourceType;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
-use runtime::Resource;
 
 use crate::joining::SERVING_SIGNER;
 
@@ -30,7 +30,7 @@ const POLL: Duration = Duration::from_millis(100);
 const RENEW_AFTER: i32 = 70;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum NodeCertificateKind {
     /// The node as a client of the API.
     Client,
     /// The HTTPS server of the node agent.
@@ -38,12 +38,12 @@ pub(super) enum Purpose {
 }
 
 /// A certificate of this node with its key, and the file that contains both.
-pub(super) struct Certificate {
+pub(super) struct NodeCertificate {
     pub(super) issued: IssuedCertificate,
     path: PathBuf,
 }
 
-impl Purpose {
+impl NodeCertificateKind {
     fn file(self) -> &'static str {
         match self {
             Self::Client => "client.pem",
@@ -52,9 +52,9 @@ impl Purpose {
     }
 }
 
-impl Certificate {
+impl NodeCertificate {
     /// Reads the certificate of a node from its data directory. One that is missing, unreadable or expired counts as none.
-    pub(super) fn load(dir: &Path, purpose: Purpose, now: Timestamp) -> Option<Self> {
+    pub(super) fn load(dir: &Path, purpose: NodeCertificateKind, now: Timestamp) -> Option<Self> {
         let path = dir.join(purpose.file());
         let pem = std::fs::read(&path).ok()?;
         let issued = IssuedCertificate::from_pem(&pem, &pem)?;
@@ -67,33 +67,38 @@ impl Certificate {
     /// # Errors
     /// The API refuses the request, or does not sign it in time.
     pub(super) async fn request(
-        client: &runtime::Client,
+        client: &controller_runtime::Client,
         dir: &Path,
-        purpose: Purpose,
+        purpose: NodeCertificateKind,
         subject: (&str, &[String]),
-    ) -> Result<Self, RequestError> {
-        let key = RequestKey::generate().map_err(|error| RequestError::Refused(error.to_string()))?;
+    ) -> Result<Self, CertificateRequestError> {
+        let key =
+            RequestKey::generate().map_err(|error| CertificateRequestError::Refused(error.to_string()))?;
         Self::request_for(client, dir, (purpose, &key), subject).await
     }
 
     /// Like [`Self::request`], for an existing key.
     pub(super) async fn request_for(
-        client: &runtime::Client,
+        client: &controller_runtime::Client,
         dir: &Path,
-        (purpose, key): (Purpose, &RequestKey),
+        (purpose, key): (NodeCertificateKind, &RequestKey),
         (node, names): (&str, &[String]),
-    ) -> Result<Self, RequestError> {
+    ) -> Result<Self, CertificateRequestError> {
         let user = format!("system:node:{node}");
         let request = CertificateRequest::with_key(key, &user, groups::NODES, names)
-            .map_err(|error| RequestError::Refused(error.to_string()))?;
+            .map_err(|error| CertificateRequestError::Refused(error.to_string()))?;
         let signing = signed(client, purpose, &request.request_pem);
-        let certificate =
-            tokio::time::timeout(SIGNED_MAX, signing).await.map_err(|_| RequestError::TimedOut)??;
+        let certificate = tokio::time::timeout(SIGNED_MAX, signing)
+            .await
+            .map_err(|_| CertificateRequestError::TimedOut)??;
         let issued = IssuedCertificate::from_pem(certificate.as_bytes(), request.key_pem.as_bytes())
-            .ok_or_else(|| RequestError::Refused("the signed certificate cannot be read".to_owned()))?;
+            .ok_or_else(|| {
+                CertificateRequestError::Refused("the signed certificate cannot be read".to_owned())
+            })?;
         let path = dir.join(purpose.file());
         // One file for both, so that a crash cannot separate them.
-        write_private(&path, &format!("{certificate}{}", request.key_pem)).map_err(RequestError::File)?;
+        write_private(&path, &format!("{certificate}{}", request.key_pem))
+            .map_err(CertificateRequestError::File)?;
         Ok(Self { issued, path })
     }
 
@@ -125,7 +130,7 @@ pub fn renewal(from: Timestamp, until: Timestamp) -> Timestamp {
 
 /// Why a node has got no certificate.
 #[derive(Debug)]
-pub(super) enum RequestError {
+pub(super) enum CertificateRequestError {
     /// The request was denied or is invalid.
     Refused(String),
     /// The name of the node belongs to another host.
@@ -140,9 +145,9 @@ pub(super) enum RequestError {
 }
 
 /// The API reports a name that is taken only in the message of its refusal.
-impl From<kube::Error> for RequestError {
+impl From<kube::Error> for CertificateRequestError {
     fn from(error: kube::Error) -> Self {
-        let message = runtime::failure::message(&error);
+        let message = controller_runtime::failure::message(&error);
         if message.contains(IS_TAKEN) {
             Self::NameTaken { is_ready: message.contains(IS_READY), message }
         } else {
@@ -151,24 +156,28 @@ impl From<kube::Error> for RequestError {
     }
 }
 
-impl std::fmt::Display for RequestError {
+impl std::fmt::Display for CertificateRequestError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Refused(why) | Self::NameTaken { message: why, .. } => f.write_str(why),
             Self::TimedOut => write!(f, "the request was not approved and signed within {SIGNED_MAX:?}"),
-            Self::Api(error) => f.write_str(&runtime::failure::message(error)),
+            Self::Api(error) => f.write_str(&controller_runtime::failure::message(error)),
             Self::File(failure) => write!(f, "{failure}"),
         }
     }
 }
 
 /// Sends a request, and waits until it is signed.
-async fn signed(client: &runtime::Client, purpose: Purpose, request: &str) -> Result<String, RequestError> {
+async fn signed(
+    client: &controller_runtime::Client,
+    purpose: NodeCertificateKind,
+    request: &str,
+) -> Result<String, CertificateRequestError> {
     let (signer, usage) = match purpose {
-        Purpose::Client => (CLIENT_SIGNER, "client auth"),
-        Purpose::Serving => (SERVING_SIGNER, "server auth"),
+        NodeCertificateKind::Client => (CLIENT_SIGNER, "client auth"),
+        NodeCertificateKind::Serving => (SERVING_SIGNER, "server auth"),
     };
-    let resource = Resource::of::<CertificateSigningRequest>();
+    let resource = ResourceType::of::<CertificateSigningRequest>();
     let object = json!({
         "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
         "metadata": {"generateName": "csr-"},
@@ -188,7 +197,9 @@ async fn signed(client: &runtime::Client, purpose: Purpose, request: &str) -> Re
         if let Some(end) =
             conditions.into_iter().find(|one| one["type"] == "Denied" || one["type"] == "Failed")
         {
-            return Err(RequestError::Refused(end["message"].as_str().unwrap_or("it was denied").to_owned()));
+            return Err(CertificateRequestError::Refused(
+                end["message"].as_str().unwrap_or("it was denied").to_owned(),
+            ));
         }
         tokio::time::sleep(POLL).await;
     }

@@ -8,7 +8,7 @@ use command::failure::Failure;
 use super::host_key::BOUND;
 use super::join::AUTHORITY;
 use crate::config::cluster;
-use crate::data_dir::needed::{Needed, are_certificates, unusable};
+use crate::data_dir::required::{RequiredFiles, are_certificates, unusable};
 
 /// The file with the addresses of all servers, one per line.
 pub(super) const SERVERS: &str = "servers";
@@ -39,13 +39,13 @@ pub(super) fn check(dir: &Path, may_join: bool) -> Result<(), Failure> {
             .why("the default address ranges may not be those of the cluster")
             .fix(copy(cluster::FILE)));
     }
-    match Needed::HostKey.flaw(dir)? {
+    match RequiredFiles::HostKey.flaw(dir)? {
         Some(flaw) if flaw.is_given_up() => flaw.give_up(dir),
         // The node has joined with a version that had no such key.
         Some(flaw) if flaw.is_missing() && !dir.join(BOUND).exists() => Ok(()),
         Some(flaw) => Err(flaw.failure(Path::new(""))),
         None => {
-            Needed::HostKey.unmark(dir);
+            RequiredFiles::HostKey.unmark(dir);
             Ok(())
         }
     }

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use access::pki::RequestKey;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
 
 const FILE: &str = "host.key";
@@ -21,7 +21,7 @@ pub(super) fn load_or_create(dir: &Path) -> Result<RequestKey, Failure> {
     let path = dir.join(FILE);
     let key = match std::fs::read(&path) {
         Ok(bytes) => RequestKey::from_pem(&String::from_utf8_lossy(&bytes)).ok_or_else(|| {
-            Failure::new(Code::Other, format!("cannot use {}", path.display()))
+            Failure::new(FailureCode::Other, format!("cannot use {}", path.display()))
                 .why("it contains no private key")
                 .fix("put the file back from a copy of this host, or move it away and join again")
         }),

@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use access::pki::AgentToken;
 use apiserver::label_names::subdomain_problems;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
+use controller_runtime::ResourceType;
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
-use runtime::Resource;
 use rustls::{CertificateError, Error as TlsError};
 
-use super::certificates::{Certificate, Purpose, RequestError};
+use super::certificates::{CertificateRequestError, NodeCertificate, NodeCertificateKind};
 use super::host_key;
 use crate::config::cluster;
-use crate::servers::Servers;
+use crate::servers::ServerPool;
 use crate::skew::{self, JoiningRole};
 use crate::{clock, joining, node_name, transport};
 
@@ -51,7 +51,7 @@ impl JoinTarget {
     pub fn new(url: &str, token: &str) -> Result<Self, Failure> {
         let server = crate::peers::server_of(url)?;
         let token = AgentToken::parse(token).ok_or_else(|| {
-            Failure::new(Code::Usage, "the token is not complete")
+            Failure::new(FailureCode::Usage, "the token is not complete")
                 .why("a token for nodes has the form KT1.HEX.ID.SECRET")
                 .fix(NEW_TOKEN)
         })?;
@@ -68,12 +68,12 @@ impl JoinTarget {
     /// No server answers, the token is not accepted, or the cluster has a node of this name.
     pub(super) async fn join(&self, dir: &Path, (name, address): (&str, IpAddr)) -> Result<(), Failure> {
         if let Some(problem) = subdomain_problems(name).first() {
-            return Err(Failure::new(Code::Usage, format!("{name:?} cannot be the name of a node"))
+            return Err(Failure::new(FailureCode::Usage, format!("{name:?} cannot be the name of a node"))
                 .why(problem)
                 .fix("choose another name with --name"));
         }
         let tls = self.token.client().step("cannot use the token")?;
-        let servers = Servers::new(vec![self.server.clone()], tls);
+        let servers = ServerPool::new(vec![self.server.clone()], tls);
         self.wait_for(&servers).await?;
         clock::check(&self.server).await?;
         let api = transport::client(&servers, "kontiki-agent", Some(self.token.bootstrap_token()));
@@ -81,7 +81,7 @@ impl JoinTarget {
         if let Ok(version) = api.apiserver_version().await {
             skew::check(JoiningRole::Node, &self.server, &version.git_version)?;
         }
-        let api = runtime::Client::new(api);
+        let api = controller_runtime::Client::new(api);
         let settings = self.settings(&api, &servers).await?;
         let data = settings.data.unwrap_or_default();
         if let Some(taken) =
@@ -92,7 +92,7 @@ impl JoinTarget {
         self.certificate(&api, dir, name).await?;
         for (key, file) in [(cluster::FILE, cluster::FILE), (joining::AUTHORITY, AUTHORITY)] {
             let text = data.get(key).ok_or_else(|| {
-                Failure::new(Code::Other, "the settings of the cluster are incomplete")
+                Failure::new(FailureCode::Other, "the settings of the cluster are incomplete")
                     .why(format!("the ConfigMap kube-system/{} has no {key}", joining::CONFIG_MAP))
             })?;
             write_private(&dir.join(file), text)?;
@@ -102,12 +102,19 @@ impl JoinTarget {
 
     /// Gets the first client certificate. A Ready node of this name has the address of this host, so it is probably this
     /// host before it lost its data, and is not Ready for long.
-    async fn certificate(&self, api: &runtime::Client, dir: &Path, name: &str) -> Result<(), Failure> {
+    async fn certificate(
+        &self,
+        api: &controller_runtime::Client,
+        dir: &Path,
+        name: &str,
+    ) -> Result<(), Failure> {
         let (key, deadline) = (host_key::load_or_create(dir)?, tokio::time::Instant::now() + READY_MAX);
         loop {
-            match Certificate::request_for(api, dir, (Purpose::Client, &key), (name, &[])).await {
+            match NodeCertificate::request_for(api, dir, (NodeCertificateKind::Client, &key), (name, &[]))
+                .await
+            {
                 Ok(_) => return Ok(()),
-                Err(RequestError::NameTaken { is_ready: true, .. })
+                Err(CertificateRequestError::NameTaken { is_ready: true, .. })
                     if tokio::time::Instant::now() < deadline =>
                 {
                     tracing::info!(node = name, "a Ready node has this name, waiting until it is not Ready");
@@ -118,22 +125,22 @@ impl JoinTarget {
         }
     }
 
-    fn no_certificate(&self, name: &str, error: RequestError) -> Failure {
+    fn no_certificate(&self, name: &str, error: CertificateRequestError) -> Failure {
         match error {
-            RequestError::NameTaken { .. } => {
-                Failure::new(Code::Conflict, format!("the cluster already has a node {name}"))
+            CertificateRequestError::NameTaken { .. } => {
+                Failure::new(FailureCode::Conflict, format!("the cluster already has a node {name}"))
                     .why(error)
                     .fix("choose another name with --name, or free this one and start again")
             }
-            RequestError::Api(error) => self.refused(&error),
-            RequestError::File(failure) => failure,
-            RequestError::Refused(why) => {
-                Failure::new(Code::Permission, "the cluster refuses a certificate for this node")
+            CertificateRequestError::Api(error) => self.refused(&error),
+            CertificateRequestError::File(failure) => failure,
+            CertificateRequestError::Refused(why) => {
+                Failure::new(FailureCode::Permission, "the cluster refuses a certificate for this node")
                     .why(why)
                     .fix(NEW_TOKEN)
             }
-            RequestError::TimedOut => {
-                Failure::new(Code::TimedOut, "the cluster has not issued a certificate for this node")
+            CertificateRequestError::TimedOut => {
+                Failure::new(FailureCode::TimedOut, "the cluster has not issued a certificate for this node")
                     .why(error)
                     .fix("see the requests: kubectl get certificatesigningrequests")
             }
@@ -142,8 +149,12 @@ impl JoinTarget {
 
     /// Reads the settings of the cluster. A server that has just started may not have created the token and its permissions
     /// yet.
-    async fn settings(&self, api: &runtime::Client, servers: &Servers) -> Result<ConfigMap, Failure> {
-        let resource = Resource::of::<ConfigMap>();
+    async fn settings(
+        &self,
+        api: &controller_runtime::Client,
+        servers: &ServerPool,
+    ) -> Result<ConfigMap, Failure> {
+        let resource = ResourceType::of::<ConfigMap>();
         let read = || api.get::<ConfigMap>(&resource, "kube-system", joining::CONFIG_MAP);
         repeat_while_starting(read, || servers.may_be_starting(&self.server))
             .await
@@ -151,7 +162,7 @@ impl JoinTarget {
     }
 
     /// Waits until the server is ready.
-    async fn wait_for(&self, servers: &Arc<Servers>) -> Result<(), Failure> {
+    async fn wait_for(&self, servers: &Arc<ServerPool>) -> Result<(), Failure> {
         let deadline = tokio::time::Instant::now() + ANSWER_MAX;
         let mut told = String::new();
         loop {
@@ -161,7 +172,7 @@ impl JoinTarget {
                     return Ok(());
                 }
                 if tokio::time::Instant::now() >= deadline {
-                    return Err(Failure::new(Code::TimedOut, format!("{} is not ready", self.server))
+                    return Err(Failure::new(FailureCode::TimedOut, format!("{} is not ready", self.server))
                         .fix("see the log of the server"));
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -170,7 +181,7 @@ impl JoinTarget {
             match certificate_problem(&error) {
                 Some(CertificateError::UnknownIssuer) => {
                     return Err(Failure::new(
-                        Code::Permission,
+                        FailureCode::Permission,
                         format!("the token is not for the cluster of {}", self.server),
                     )
                     .why("the server's certificate was not issued by the CA that the token names")
@@ -179,7 +190,7 @@ impl JoinTarget {
                 Some(_) => {
                     clock::check(&self.server).await?;
                     let what = format!("the certificate of {} is not valid", self.server);
-                    return Err(Failure::new(Code::Permission, what)
+                    return Err(Failure::new(FailureCode::Permission, what)
                         .why(access::pki::connect_error(&error))
                         .fix("restart the server, which renews its certificate"));
                 }
@@ -187,7 +198,7 @@ impl JoinTarget {
             }
             let why = access::pki::connect_error(&error);
             if tokio::time::Instant::now() >= deadline {
-                return Err(Failure::new(Code::TimedOut, format!("{} does not answer", self.server))
+                return Err(Failure::new(FailureCode::TimedOut, format!("{} does not answer", self.server))
                     .why(why)
                     .fix("check that the server runs, and that this host reaches its port"));
             }
@@ -205,16 +216,16 @@ impl JoinTarget {
             _ => 0,
         };
         match code {
-            401 => Failure::new(Code::Permission, "the cluster does not accept this token")
+            401 => Failure::new(FailureCode::Permission, "the cluster does not accept this token")
                 .why("it is wrong, has expired or was revoked")
                 .fix(NEW_TOKEN),
-            403 => Failure::new(Code::Permission, "the token does not let nodes join")
-                .why(runtime::failure::message(error))
+            403 => Failure::new(FailureCode::Permission, "the token does not let nodes join")
+                .why(controller_runtime::failure::message(error))
                 .fix(NEW_TOKEN),
-            404 => Failure::new(Code::Other, format!("{} does not support worker nodes", self.server))
+            404 => Failure::new(FailureCode::Other, format!("{} does not support worker nodes", self.server))
                 .why(format!("the ConfigMap kube-system/{} is missing", joining::CONFIG_MAP))
                 .fix("start all servers with this version of Kontiki first"),
-            _ => Failure::new(Code::Other, "the cluster has not answered")
+            _ => Failure::new(FailureCode::Other, "the cluster has not answered")
                 .why(command::failure::with_causes(error)),
         }
     }

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tower::BoxError;
 
 use crate::annotation;
-use crate::servers::{SERVER_NAME, Servers};
+use crate::servers::{SERVER_NAME, ServerPool};
 
 /// The pause before the next attempt. It doubles while no server answers.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
@@ -38,7 +38,7 @@ pub enum TunnelMode {
     Never,
 }
 
-pub(super) struct Tunnel {
+pub(super) struct NodeTunnel {
     mode: TunnelMode,
     /// The address of the node agent, to which every stream leads.
     agent: SocketAddr,
@@ -48,18 +48,18 @@ pub(super) struct Tunnel {
 
 enum TunnelResponse {
     Opened(Upgraded),
-    /// The server sees the address that this host sends from. The token is that of [`Servers::steady`].
-    Needless(CancellationToken),
+    /// The server sees the address that this host sends from. The token is that of [`ServerPool::steady`].
+    NotNeeded(CancellationToken),
     Refused(StatusCode, CancellationToken),
 }
 
-impl Tunnel {
+impl NodeTunnel {
     pub(super) fn new(mode: TunnelMode, agent: SocketAddr) -> Self {
         Self { mode, agent, is_needed: watch::Sender::new(None) }
     }
 
     /// Keeps the tunnel and its annotation for as long as it is polled.
-    pub(super) async fn keep(&self, servers: &Servers, client: kube::Client, name: &str) {
+    pub(super) async fn keep(&self, servers: &ServerPool, client: kube::Client, name: &str) {
         tokio::join!(self.keep_open(servers), self.publish(client, name));
     }
 
@@ -69,7 +69,7 @@ impl Tunnel {
         let _ = self.is_needed.subscribe().wait_for(|is_needed| *is_needed == Some(true)).await;
     }
 
-    async fn keep_open(&self, servers: &Servers) {
+    async fn keep_open(&self, servers: &ServerPool) {
         if self.mode == TunnelMode::Never {
             return self.set_needed(false);
         }
@@ -86,7 +86,7 @@ impl Tunnel {
                     );
                     pause = PAUSE_MIN;
                 }
-                Ok(TunnelResponse::Needless(left)) => {
+                Ok(TunnelResponse::NotNeeded(left)) => {
                     self.set_needed(false);
                     left.cancelled().await;
                 }
@@ -103,7 +103,7 @@ impl Tunnel {
         }
     }
 
-    async fn ask(&self, servers: &Servers) -> Result<TunnelResponse, BoxError> {
+    async fn ask(&self, servers: &ServerPool) -> Result<TunnelResponse, BoxError> {
         let stream = servers.connect().await?;
         let (source, left) = (stream.source()?, servers.steady());
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -117,7 +117,7 @@ impl Tunnel {
         let answer = tokio::time::timeout(ANSWER_MAX, asking).await??;
         Ok(match answer.status() {
             StatusCode::SWITCHING_PROTOCOLS => TunnelResponse::Opened(hyper::upgrade::on(answer).await?),
-            StatusCode::NO_CONTENT => TunnelResponse::Needless(left),
+            StatusCode::NO_CONTENT => TunnelResponse::NotNeeded(left),
             status => TunnelResponse::Refused(status, left),
         })
     }

@@ -4,15 +4,15 @@ use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use apiserver::receivers::{Address, Format, Receiver};
+use apiserver::receivers::{NotificationFormat, NotificationReceiver, ReceiverAddress};
 use base64::Engine as _;
+use controller_runtime::Client;
 use dialer::proxy::Proxies;
 use json_tree::Value;
 use netproxy::views::{items, text};
 use reqwest::{StatusCode, Url};
-use runtime::Client;
 
-use super::forms::Encoded;
+use super::formats::EncodedNotification;
 use kontiki_cluster::config::cluster::ClusterSettings;
 
 const REQUEST_MAX: Duration = Duration::from_secs(10);
@@ -23,16 +23,16 @@ const REPLICAS_MAX: usize = 8;
 const REQUESTS_MAX: usize = 10;
 
 /// A receiver whose Secret has been read.
-pub(super) struct Destination {
+pub(super) struct ReceiverEndpoint {
     url: Url,
-    pub(super) format: Format,
+    pub(super) format: NotificationFormat,
     authorization: Option<String>,
     roots: Option<String>,
 }
 
 /// Why a request has not succeeded.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SendError {
+pub(super) enum DeliveryError {
     #[error("it answers {0}")]
     Refused(StatusCode),
     #[error("it answers {0}; give the URL that it redirects to")]
@@ -41,14 +41,14 @@ pub(super) enum SendError {
     Unreached(String),
 }
 
-impl SendError {
+impl DeliveryError {
     /// Whether receivers refuse long messages in this way.
     pub(super) fn may_be_too_long(&self) -> bool {
         matches!(self, Self::Refused(status) if matches!(status.as_u16(), 400 | 413 | 422))
     }
 }
 
-impl From<String> for SendError {
+impl From<String> for DeliveryError {
     fn from(why: String) -> Self {
         Self::Unreached(why)
     }
@@ -58,14 +58,16 @@ impl From<String> for SendError {
 async fn read(client: &Client, path: &str, query: &str) -> Result<Value, String> {
     let path = format!("{path}?resourceVersion=0{query}");
     let answer = tokio::time::timeout(REQUEST_MAX, client.get_path(&path)).await;
-    answer.map_err(|_| "the API does not answer")?.map_err(|error| runtime::failure::message(&error))
+    answer
+        .map_err(|_| "the API does not answer")?
+        .map_err(|error| controller_runtime::failure::message(&error))
 }
 
-impl Destination {
-    pub(super) async fn of(receiver: &Receiver, client: &Client) -> Result<Self, String> {
+impl ReceiverEndpoint {
+    pub(super) async fn of(receiver: &NotificationReceiver, client: &Client) -> Result<Self, String> {
         let (url, authorization, roots) = match &receiver.address {
-            Address::Url(url) => (url.clone(), None, None),
-            Address::Secret(name) => {
+            ReceiverAddress::Url(url) => (url.clone(), None, None),
+            ReceiverAddress::Secret(name) => {
                 let secret =
                     read(client, &format!("/api/v1/namespaces/kube-system/secrets/{name}"), "").await;
                 let secret =
@@ -105,16 +107,16 @@ impl Destination {
     /// Posts a message, or calls the URL with GET.
     pub(super) async fn send(
         &self,
-        message: Option<Encoded>,
+        message: Option<EncodedNotification>,
         client: &Client,
         cluster: &ClusterSettings,
-    ) -> Result<(), SendError> {
+    ) -> Result<(), DeliveryError> {
         let mut endpoints = self.endpoints(client, &cluster.cluster_domain).await?;
         if endpoints.is_empty() {
             return self.request(message.as_ref(), None).await;
         }
         // Replicas of Alertmanager do not pass alerts to each other.
-        endpoints.truncate(if message.is_some() && self.format == Format::Alertmanager {
+        endpoints.truncate(if message.is_some() && self.format == NotificationFormat::Alertmanager {
             REPLICAS_MAX
         } else {
             1
@@ -125,9 +127,9 @@ impl Destination {
 
     async fn request(
         &self,
-        message: Option<&Encoded>,
+        message: Option<&EncodedNotification>,
         endpoint: Option<SocketAddr>,
-    ) -> Result<(), SendError> {
+    ) -> Result<(), DeliveryError> {
         let (mut url, mut builder) = (self.url.clone(), self.builder(message.is_some())?);
         if let Some(endpoint) = endpoint {
             builder = builder.resolve(self.host(), endpoint).no_proxy();
@@ -136,8 +138,8 @@ impl Destination {
         let http = builder.build().map_err(causes)?;
         let mut request = match message {
             None => http.get(url),
-            Some(Encoded { headers, body }) => {
-                if self.format == Format::Alertmanager && !url.path().ends_with("/alerts") {
+            Some(EncodedNotification { headers, body }) => {
+                if self.format == NotificationFormat::Alertmanager && !url.path().ends_with("/alerts") {
                     url.set_path(&format!("{}{ALERTS}", url.path().trim_end_matches('/')));
                 }
                 headers.iter().fold(http.post(url).body(body.clone()), |request, (name, value)| {
@@ -150,8 +152,8 @@ impl Destination {
         }
         match request.send().await.map_err(causes)?.status() {
             status if status.is_success() => Ok(()),
-            status if status.is_redirection() => Err(SendError::Redirected(status)),
-            status => Err(SendError::Refused(status)),
+            status if status.is_redirection() => Err(DeliveryError::Redirected(status)),
+            status => Err(DeliveryError::Refused(status)),
         }
     }
 
@@ -226,17 +228,17 @@ fn follows(code: u16, previous: &[Url], next: &Url, has_message: bool) -> bool {
         && previous.iter().all(|url| url.origin() == next.origin())
 }
 
-fn format_of(url: &Url) -> Format {
+fn format_of(url: &Url) -> NotificationFormat {
     let host = url.host_str().unwrap_or_default();
     if url.path().ends_with(ALERTS) || url.port() == Some(ALERTMANAGER_PORT) || host.contains("alertmanager")
     {
-        Format::Alertmanager
+        NotificationFormat::Alertmanager
     } else if host == "hooks.slack.com" {
-        Format::Slack
+        NotificationFormat::Slack
     } else if host.contains("ntfy") {
-        Format::Ntfy
+        NotificationFormat::Ntfy
     } else {
-        Format::Json
+        NotificationFormat::Json
     }
 }
 
@@ -287,12 +289,12 @@ mod tests {
     #[test]
     fn the_url_decides_the_format() {
         for (url, format) in [
-            ("http://192.0.2.1:9093", Format::Alertmanager),
-            ("https://watch.example/am/api/v2/alerts", Format::Alertmanager),
-            ("http://alertmanager-operated.monitoring.svc", Format::Alertmanager),
-            ("https://hooks.slack.com/services/a/b/c", Format::Slack),
-            ("https://ntfy.example/topic", Format::Ntfy),
-            ("https://chat.example/hooks/ntfy", Format::Json),
+            ("http://192.0.2.1:9093", NotificationFormat::Alertmanager),
+            ("https://watch.example/am/api/v2/alerts", NotificationFormat::Alertmanager),
+            ("http://alertmanager-operated.monitoring.svc", NotificationFormat::Alertmanager),
+            ("https://hooks.slack.com/services/a/b/c", NotificationFormat::Slack),
+            ("https://ntfy.example/topic", NotificationFormat::Ntfy),
+            ("https://chat.example/hooks/ntfy", NotificationFormat::Json),
         ] {
             assert_eq!(format_of(&Url::parse(url).unwrap()), format, "{url}");
         }

@@ -5,28 +5,28 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use controller_runtime::{Client, ResourceType};
 use json_tree::{Value, json};
 use netproxy::views::text;
 use raft_store::{Key, View};
-use runtime::{Client, Resource};
 
-use super::plan::{Alert, Alerts, Id, Message};
+use super::plan::{Alert, AlertId, Alerts, Notification};
 
 const NAME: &str = "kontiki-notified";
 /// The file in the data directory with what is not in the ConfigMap yet. The repair of an outage often restarts the server.
 const FILE: &str = "notified.json";
 /// The file always has at least this size, so that it can be rewritten on a full disk.
 const FILE_BYTES: usize = 32 << 10;
-const MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+const MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 const WRITE_MAX: Duration = Duration::from_secs(5);
 
 /// What this server has sent and could not record yet. It also sends while the cluster cannot write.
-pub(super) struct Ledger {
+pub(super) struct DeliveryLog {
     file: PathBuf,
     /// The fingerprint of the receiver.
     receiver: String,
     /// `None` for a resolved alert.
-    unsaved: BTreeMap<Id, Option<Alert>>,
+    unsaved: BTreeMap<AlertId, Option<Alert>>,
 }
 
 pub(super) fn key(name: &str) -> Key {
@@ -57,10 +57,10 @@ pub(super) async fn write(
         None => client.create(&MAPS, ("kube-system", "", ""), &object),
     };
     let written = tokio::time::timeout(WRITE_MAX, writing).await.map_err(|_| "the write has timed out")?;
-    written.map(drop).map_err(|error| runtime::failure::message(&error))
+    written.map(drop).map_err(|error| controller_runtime::failure::message(&error))
 }
 
-impl Ledger {
+impl DeliveryLog {
     /// A file that is missing or damaged has no alerts. At worst, one is then sent again or not resolved.
     pub(super) fn open(dir: &Path) -> Self {
         let file = dir.join(FILE);
@@ -111,7 +111,7 @@ impl Ledger {
         sent
     }
 
-    pub(super) async fn add(&mut self, Message { new, resolved, .. }: Message) {
+    pub(super) async fn add(&mut self, Notification { new, resolved, .. }: Notification) {
         if new.is_empty() && resolved.is_empty() {
             return;
         }

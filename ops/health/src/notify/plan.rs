@@ -10,7 +10,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::status::{Cause, namespace};
+use crate::status::{FindingCause, namespace};
 
 /// A finding is sent after it has lasted this long, and resolved after it has been absent as long. A restart of a server is shorter.
 pub(super) const LASTING: Duration = Duration::from_secs(10);
@@ -30,7 +30,7 @@ const TEXT_CHARS_MAX: usize = 400;
 
 /// What identifies an alert. The severity is a label in Alertmanager, so another severity is another alert.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Id {
+pub(super) struct AlertId {
     pub(super) name: String,
     pub(super) subject: String,
     pub(super) severity: String,
@@ -40,13 +40,13 @@ pub(super) struct Id {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Alert {
     #[serde(flatten)]
-    pub(super) id: Id,
+    pub(super) id: AlertId,
     pub(super) what: String,
     #[serde(skip)]
     pub(super) fix: String,
     pub(super) since: Timestamp,
     #[serde(skip)]
-    pub(super) cause: Option<Cause>,
+    pub(super) cause: Option<FindingCause>,
     /// Its position in the status.
     #[serde(skip)]
     pub(super) position: usize,
@@ -55,20 +55,20 @@ pub(super) struct Alert {
     pub(super) count: Option<usize>,
 }
 
-pub(super) type Alerts = BTreeMap<Id, Alert>;
+pub(super) type Alerts = BTreeMap<AlertId, Alert>;
 
 /// One evaluation of the cluster.
-pub(super) struct Round<'a> {
+pub(super) struct AlertEvaluation<'a> {
     /// The time since any fixed moment.
     pub(super) now: Duration,
     pub(super) found: Vec<Alert>,
     /// Whether the check behind an alert was made. An alert is not resolved because its check has failed.
-    pub(super) is_checked: &'a dyn Fn(&Id) -> bool,
+    pub(super) is_checked: &'a dyn Fn(&AlertId) -> bool,
 }
 
 /// What a receiver is to get.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Message {
+pub(super) struct Notification {
     /// In the order of the status.
     pub(super) new: Vec<Alert>,
     pub(super) resolved: Vec<Alert>,
@@ -82,11 +82,11 @@ pub(super) struct Message {
 
 /// What a server remembers between its rounds.
 #[derive(Default)]
-pub(super) struct Tracker {
+pub(super) struct AlertTracker {
     /// The present findings, with the beginning of each.
-    present: BTreeMap<Id, (Duration, Timestamp)>,
+    present: BTreeMap<AlertId, (Duration, Timestamp)>,
     /// Since when alerts that were sent have been absent.
-    absent: BTreeMap<Id, Duration>,
+    absent: BTreeMap<AlertId, Duration>,
     /// They stay until they are delivered, also if their finding ends before.
     due: Alerts,
     /// When the recent alerts of each namespace became due.
@@ -94,7 +94,7 @@ pub(super) struct Tracker {
 }
 
 impl Alert {
-    pub(super) fn new(id: Id, what: &str, fix: &str, since: Timestamp) -> Self {
+    pub(super) fn new(id: AlertId, what: &str, fix: &str, since: Timestamp) -> Self {
         let [what, fix] = [what, fix].map(|text| match text.char_indices().nth(TEXT_CHARS_MAX) {
             Some((end, _)) => format!("{}…", &text[..end]),
             None => text.to_owned(),
@@ -103,13 +103,13 @@ impl Alert {
     }
 }
 
-impl Message {
+impl Notification {
     pub(super) fn has_changes(&self) -> bool {
         !self.new.is_empty() || !self.resolved.is_empty()
     }
 
     /// Whether a resolved alert has only changed its severity, or has become a worse one.
-    pub(super) fn continues(&self, Id { name, subject, .. }: &Id) -> bool {
+    pub(super) fn continues(&self, AlertId { name, subject, .. }: &AlertId) -> bool {
         let worse = [("NodeSilent", "NodeNotReady"), ("VolumeNearlyFull", "VolumeFull")];
         let follows = |other: &str| other == name || worse.contains(&(name, other));
         self.new
@@ -119,10 +119,10 @@ impl Message {
     }
 }
 
-impl Tracker {
+impl AlertTracker {
     /// `sent` are the alerts that the receiver has got from any server.
-    pub(super) fn plan(&mut self, sent: &Alerts, round: Round<'_>) -> Message {
-        let Round { now, found, is_checked } = round;
+    pub(super) fn plan(&mut self, sent: &Alerts, round: AlertEvaluation<'_>) -> Notification {
+        let AlertEvaluation { now, found, is_checked } = round;
         let is_news = |alert: &Alert| sent.get(&alert.id).is_none_or(|known| alert.count > known.count);
         self.due.retain(|_, alert| is_news(alert));
         self.spent.retain(|_, times| {
@@ -144,11 +144,12 @@ impl Tracker {
             }
         }
         // Without a budget, the end of this alert would only prepare the next one.
-        let is_held = |id: &Id| id.subject.starts_with(OTHERS) && !has_budget(&self.spent, &id.subject);
+        let is_held = |id: &AlertId| id.subject.starts_with(OTHERS) && !has_budget(&self.spent, &id.subject);
         let is_absent =
-            |id: &Id| sent.contains_key(id) && !found.contains_key(id) && is_checked(id) && !is_held(id);
+            |id: &AlertId| sent.contains_key(id) && !found.contains_key(id) && is_checked(id) && !is_held(id);
         self.absent.retain(|id, _| is_absent(id));
-        let mut message = Message { new: self.due.values().cloned().collect(), ..Message::default() };
+        let mut message =
+            Notification { new: self.due.values().cloned().collect(), ..Notification::default() };
         message.new.sort_by_key(|alert| alert.position);
         for (id, alert) in sent.iter().filter(|(id, _)| !self.due.contains_key(id)) {
             if is_absent(id) && now >= *self.absent.entry(id.clone()).or_insert(now) + LASTING {
@@ -162,13 +163,13 @@ impl Tracker {
 
     /// Applies the limits. Alerts that the receiver knows keep their places.
     fn limited(&self, sent: &Alerts, found: Vec<Alert>) -> Alerts {
-        let group = |id: &Id| (id.name.clone(), namespace(&id.subject).map(str::to_owned));
+        let group = |id: &AlertId| (id.name.clone(), namespace(&id.subject).map(str::to_owned));
         let (mut of_group, mut of_name) = (BTreeMap::<_, usize>::new(), BTreeMap::<String, usize>::new());
         for id in sent.keys().chain(self.due.keys()).filter(|id| !id.subject.starts_with(OTHERS)) {
             *of_group.entry(group(id)).or_default() += 1;
             *of_name.entry(id.name.clone()).or_default() += 1;
         }
-        let (mut alerts, mut others) = (Alerts::new(), BTreeMap::<Id, Vec<Alert>>::new());
+        let (mut alerts, mut others) = (Alerts::new(), BTreeMap::<AlertId, Vec<Alert>>::new());
         for (position, alert) in found.into_iter().enumerate() {
             let alert = Alert { position, ..alert };
             let (id, namespace) = (&alert.id, namespace(&alert.id.subject));
@@ -183,7 +184,7 @@ impl Tracker {
             }
             let own = namespace.filter(|_| *in_all < OF_NAME_MAX);
             let subject = own.map_or(OTHERS.to_owned(), |namespace| format!("{OTHERS}/{namespace}/*"));
-            others.entry(Id { subject, ..id.clone() }).or_default().push(alert);
+            others.entry(AlertId { subject, ..id.clone() }).or_default().push(alert);
         }
         for (id, all) in others {
             let subjects = Vec::from_iter(all.iter().map(|alert| alert.id.subject.as_str()));
@@ -204,23 +205,23 @@ mod tests {
     use super::*;
 
     fn alert(subject: &str) -> Alert {
-        let id = Id { name: "Some".into(), subject: subject.into(), severity: "warning".into() };
+        let id = AlertId { name: "Some".into(), subject: subject.into(), severity: "warning".into() };
         Alert::new(id, "what", "fix", Timestamp::UNIX_EPOCH)
     }
 
     /// Each round has the subjects that are found, `?` if they cannot be checked, `!` if the receiver is down, and `^` if another
     /// server takes over. Returns what the receiver gets in each round.
     fn play(rounds: &[&str]) -> Vec<String> {
-        let (mut tracker, mut sent) = (Tracker::default(), Alerts::new());
+        let (mut tracker, mut sent) = (AlertTracker::default(), Alerts::new());
         let step = |(number, round): (u32, &&str)| {
             if round.contains('^') {
-                tracker = Tracker::default();
+                tracker = AlertTracker::default();
             }
             let found =
                 round.split(' ').filter(|word| word.starts_with(char::is_alphanumeric)).map(alert).collect();
-            let is_checked = |_: &Id| !round.contains('?');
-            let message =
-                tracker.plan(&sent, Round { now: LASTING * number, found, is_checked: &is_checked });
+            let is_checked = |_: &AlertId| !round.contains('?');
+            let message = tracker
+                .plan(&sent, AlertEvaluation { now: LASTING * number, found, is_checked: &is_checked });
             let mut got = String::new();
             for alert in message.new.into_iter().filter(|_| !round.contains('!')) {
                 got += &format!("+{}", alert.id.subject);

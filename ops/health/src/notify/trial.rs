@@ -1,24 +1,24 @@
 //! The server's part of `kontiki notify test`. The command writes a ConfigMap, and the leader adds the results to it. So the test
 //! takes the same way as a finding, and needs the permission to write in kube-system, as the settings do.
 
-use apiserver::receivers::{HEARTBEAT, NOTIFY, Receiver};
+use apiserver::receivers::{HEARTBEAT, NOTIFY, NotificationReceiver};
 use jiff::Timestamp;
 use json_tree::json;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 
-use super::destination::{Destination, SendError};
-use super::plan::{Alert, Id, Message};
-use super::{Notifier, Receivers, forms, ledger};
+use super::destination::{DeliveryError, ReceiverEndpoint};
+use super::plan::{Alert, AlertId, Notification};
+use super::{Notifier, Receivers, formats, ledger};
 
 /// The name of the ConfigMap in kube-system.
 pub const NAME: &str = "kontiki-notify-test";
-/// Its key with a list of [`Outcome`] as JSON. A ConfigMap without it asks for a test.
+/// Its key with a list of [`ReceiverTestResult`] as JSON. A ConfigMap without it asks for a test.
 pub const RESULTS: &str = "results";
 
 /// The result for one receiver.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Outcome {
+pub struct ReceiverTestResult {
     /// The name of the setting.
     pub setting: String,
     /// The host of the URL.
@@ -39,7 +39,8 @@ impl Notifier {
         let mut outcomes = Vec::new();
         for (setting, receiver) in [(NOTIFY, &receivers.notify), (HEARTBEAT, &receivers.heartbeat)] {
             let Some(receiver) = receiver else { continue };
-            let mut outcome = Outcome { setting: setting.to_owned(), ..Outcome::default() };
+            let mut outcome =
+                ReceiverTestResult { setting: setting.to_owned(), ..ReceiverTestResult::default() };
             outcome.error = match receivers.is_copy {
                 true => {
                     Some("this cluster is a copy, which sends nothing; see the setting copy-of".to_owned())
@@ -54,17 +55,29 @@ impl Notifier {
         }
     }
 
-    async fn try_out(&self, receiver: &Receiver, outcome: &mut Outcome) -> Result<(), SendError> {
-        let destination = Destination::of(receiver, &self.client).await?;
+    async fn try_out(
+        &self,
+        receiver: &NotificationReceiver,
+        outcome: &mut ReceiverTestResult,
+    ) -> Result<(), DeliveryError> {
+        let destination = ReceiverEndpoint::of(receiver, &self.client).await?;
         destination.host().clone_into(&mut outcome.host);
         if outcome.setting == HEARTBEAT {
             return destination.send(None, &self.client, &self.cluster).await;
         }
-        forms::word(destination.format).clone_into(&mut outcome.format);
-        let id = Id { name: forms::TEST.to_owned(), subject: String::new(), severity: "warning".to_owned() };
+        formats::word(destination.format).clone_into(&mut outcome.format);
+        let id = AlertId {
+            name: formats::TEST.to_owned(),
+            subject: String::new(),
+            severity: "warning".to_owned(),
+        };
         let alert =
             Alert::new(id, "this is a test from kontiki notify test", "nothing to do", Timestamp::now());
-        self.post(&destination, &self.name(receiver), &Message { new: vec![alert], ..Message::default() })
-            .await
+        self.post(
+            &destination,
+            &self.name(receiver),
+            &Notification { new: vec![alert], ..Notification::default() },
+        )
+        .await
     }
 }

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use super::catalog::Name;
-use super::finding::Finding;
+use super::catalog::FindingName;
+use super::finding::HealthFinding;
 
 /// The advice for a server whose log has the cause.
 pub const LOG: &str = "journalctl -u kontiki";
@@ -17,9 +17,9 @@ pub const RENEW: &str = "sudo kontiki cert rotate";
 
 /// A server, by the word that selects it in a command. In a sentence it is `server WORD` or `witness WORD`.
 #[derive(Clone, Debug)]
-pub(super) struct Server(pub(super) String, pub(super) &'static str);
+pub(super) struct ServerSelector(pub(super) String, pub(super) &'static str);
 
-impl Server {
+impl ServerSelector {
     pub(super) fn named(word: String) -> Self {
         Self(word, "server")
     }
@@ -29,14 +29,19 @@ impl Server {
         Self(word, "witness")
     }
 
-    pub(super) fn finding(&self, name: Name, what: impl Into<String>, fix: impl Into<String>) -> Finding {
-        Finding::new(name, format!("server/{}", self.0), what, fix)
+    pub(super) fn finding(
+        &self,
+        name: FindingName,
+        what: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> HealthFinding {
+        HealthFinding::new(name, format!("server/{}", self.0), what, fix)
     }
 
     /// A check of this server that could not be made.
-    pub(super) fn unchecked(&self, check: &str, why: impl fmt::Display) -> Finding {
+    pub(super) fn unchecked(&self, check: &str, why: impl fmt::Display) -> HealthFinding {
         self.finding(
-            Name::ServerCheckIncomplete,
+            FindingName::ServerCheckIncomplete,
             format!("cannot check {check} of {self}: {why}"),
             self.log(),
         )
@@ -52,7 +57,7 @@ impl Server {
     }
 }
 
-impl fmt::Display for Server {
+impl fmt::Display for ServerSelector {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} {}", self.1, self.0)
     }

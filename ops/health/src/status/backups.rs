@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::files::is_url;
-use kontiki_backup::request::Report;
-use kontiki_backup::schedule::{Backups, Schedule};
+use kontiki_backup::request::BackupReport;
+use kontiki_backup::schedule::{BackupRunner, BackupSchedule};
 
-use super::advice::{RESTART, Server, quoted, span};
-use super::catalog::Name;
-use super::finding::Finding;
+use super::advice::{RESTART, ServerSelector, quoted, span};
+use super::catalog::FindingName;
+use super::finding::HealthFinding;
 
 /// An object store charges for a list, so it is not repeated earlier.
 pub(super) const LISTED_AGE_MAX: Duration = Duration::from_secs(60);
@@ -32,41 +32,41 @@ const BACKUP_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
 
 /// The backups of this server. Clones share the last list.
 #[derive(Clone)]
-pub(super) struct Listing {
-    backups: Backups,
+pub(super) struct BackupLister {
+    backups: BackupRunner,
     data: PathBuf,
-    state: Arc<(Mutex<Listings>, Condvar)>,
+    state: Arc<(Mutex<BackupListerState>, Condvar)>,
 }
 
 #[derive(Default)]
-struct Listings {
+struct BackupListerState {
     /// The last list, when it was begun, and the backup that was being continued then.
-    last: Option<(Report, Instant, Option<String>)>,
+    last: Option<(BackupReport, Instant, Option<String>)>,
     running: Option<Instant>,
     /// The schedule, and since when this server could follow it.
-    followed: Option<(Schedule, Instant)>,
+    followed: Option<(BackupSchedule, Instant)>,
 }
 
 /// The backups of this server, and how certain that is.
-pub(super) struct Listed {
-    pub(super) report: Report,
+pub(super) struct BackupListing {
+    pub(super) report: BackupReport,
     /// Whether the destination has not answered.
     is_late: bool,
     /// When the backup was made whose archive is being written.
     open: Option<Timestamp>,
 }
 
-impl Listing {
-    pub(super) fn new(backups: Backups, data: PathBuf) -> Self {
+impl BackupLister {
+    pub(super) fn new(backups: BackupRunner, data: PathBuf) -> Self {
         Self { backups, data, state: Arc::default() }
     }
 
     /// The present schedule and its progress, with a list that is at most `max_age` old if a new one takes at most
     /// `wait_max`. It blocks for that time.
-    pub(super) fn read(&self, max_age: Duration, wait_max: Duration) -> Listed {
+    pub(super) fn read(&self, max_age: Duration, wait_max: Duration) -> BackupListing {
         let (asked, step) = (Instant::now(), self.backups.last_step());
         let (name, mut state) = (step.backup.as_ref().map(|backup| backup.name.clone()), self.lock());
-        let is_fresh = |state: &Listings| {
+        let is_fresh = |state: &BackupListerState| {
             state.last.as_ref().is_some_and(|(report, began, continued)| {
                 let max_age =
                     if report.directory.as_deref().is_some_and(is_url) { LISTED_AGE_MAX } else { max_age };
@@ -87,27 +87,34 @@ impl Listing {
         let mut report = state.last.as_ref().map(|last| last.0.clone()).unwrap_or_default();
         drop(state);
         // An invalid schedule is the failure of the step.
-        report.schedule = Schedule::of(&self.backups.store.view()).unwrap_or_default();
-        if let Some(Schedule { directory, .. }) = &report.schedule
+        report.schedule = BackupSchedule::of(&self.backups.store.view()).unwrap_or_default();
+        if let Some(BackupSchedule { directory, .. }) = &report.schedule
             && report.directory.as_ref() != Some(directory)
         {
             let (schedule, directory) = (report.schedule.clone(), Some(directory.clone()));
             // A list that has ended in a panic has no directory.
             let unlisted = report.unlisted.filter(|_| report.directory.is_none());
-            report = Report { schedule, directory, unlisted, ..Report::default() };
+            report = BackupReport { schedule, directory, unlisted, ..BackupReport::default() };
         }
         let open = step.backup.filter(|_| step.archives_to == report.directory);
         report.lost.take_if(|lost| open.as_ref().is_none_or(|open| open.name != *lost));
         let (archives_to, archived_until, failure) = (step.archives_to, step.archived_until, step.failure);
         let last = report.last.take().or(open.clone().filter(|_| report.lost.is_none()));
         let (images_failure, verification) = (self.backups.images_failure(), self.backups.verification());
-        let report =
-            Report { archives_to, archived_until, failure, last, images_failure, verification, ..report };
-        Listed { report, is_late, open: open.map(|open| open.time) }
+        let report = BackupReport {
+            archives_to,
+            archived_until,
+            failure,
+            last,
+            images_failure,
+            verification,
+            ..report
+        };
+        BackupListing { report, is_late, open: open.map(|open| open.time) }
     }
 
     /// How long this server has been able to follow the present schedule. Must be called regularly.
-    pub(super) fn followed_for(&self, schedule: Option<&Schedule>, has_quorum: bool) -> Duration {
+    pub(super) fn followed_for(&self, schedule: Option<&BackupSchedule>, has_quorum: bool) -> Duration {
         let (schedule, mut state) = (schedule.filter(|_| has_quorum), self.lock());
         if state.followed.as_ref().map(|(followed, _)| followed) != schedule {
             state.followed = schedule.map(|schedule| (schedule.clone(), Instant::now()));
@@ -118,7 +125,7 @@ impl Listing {
     fn start(&self, continued: Option<String>) -> Instant {
         let (listing, began) = (self.clone(), Instant::now());
         std::thread::spawn(move || {
-            let report = contained(|| Report::of(&listing.backups, &listing.data));
+            let report = contained(|| BackupReport::of(&listing.backups, &listing.data));
             let mut state = listing.lock();
             (state.last, state.running) = (Some((report, began, continued)), None);
             listing.state.1.notify_all();
@@ -126,23 +133,31 @@ impl Listing {
         began
     }
 
-    fn lock(&self) -> MutexGuard<'_, Listings> {
+    fn lock(&self) -> MutexGuard<'_, BackupListerState> {
         self.state.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// After a panic the backups count as not checked, because an empty report would say that there are none.
-fn contained(list: impl FnOnce() -> Report) -> Report {
-    runtime::panics::contain("status", "", list).unwrap_or_else(|| Report {
-        unlisted: Some(Failure::new(Code::Other, "an internal error has ended the list; the log has it")),
-        ..Report::default()
+fn contained(list: impl FnOnce() -> BackupReport) -> BackupReport {
+    controller_runtime::panics::contain("status", "", list).unwrap_or_else(|| BackupReport {
+        unlisted: Some(Failure::new(
+            FailureCode::Other,
+            "an internal error has ended the list; the log has it",
+        )),
+        ..BackupReport::default()
     })
 }
 
-impl Listed {
+impl BackupListing {
     /// `followed` is the time for which the server has had this schedule and a quorum.
-    pub(super) fn findings(&self, server: &Server, followed: Duration, now: Timestamp) -> Vec<Finding> {
-        let Report { schedule, failure, unlisted, lost, .. } = &self.report;
+    pub(super) fn findings(
+        &self,
+        server: &ServerSelector,
+        followed: Duration,
+        now: Timestamp,
+    ) -> Vec<HealthFinding> {
+        let BackupReport { schedule, failure, unlisted, lost, .. } = &self.report;
         if let Some(failure) = failure {
             let what = format!("backups fail on {server}: {}", failure.summary());
             let fix = match failure.advice().filter(|advice| advice.contains(command::disk_identity::CONSENT))
@@ -153,7 +168,7 @@ impl Listed {
                     server.0
                 ),
             };
-            return vec![server.finding(Name::BackupFailing, what, fix)];
+            return vec![server.finding(FindingName::BackupFailing, what, fix)];
         }
         let Some(schedule) = schedule else { return Vec::new() };
         let (place, mut found) = (schedule.directory.display(), self.of_images_and_verification(server));
@@ -166,7 +181,7 @@ impl Listed {
             let what =
                 format!("the backup {name}, whose archive {server} continues, is no longer in {place}");
             server.finding(
-                Name::BackupLost,
+                FindingName::BackupLost,
                 what,
                 format!("let the server write a new one; run {}", server.run(RESTART)),
             )
@@ -181,16 +196,16 @@ impl Listed {
         }
         found.extend(delay.map(|delay| {
             let fix = format!("check that {place} responds and is fast enough, and {}", server.log());
-            server.finding(Name::BackupOverdue, format!("{server} {delay}"), fix)
+            server.finding(FindingName::BackupOverdue, format!("{server} {delay}"), fix)
         }));
         found
     }
 
-    fn of_images_and_verification(&self, server: &Server) -> Vec<Finding> {
-        let Report { images_failure, verification, .. } = &self.report;
+    fn of_images_and_verification(&self, server: &ServerSelector) -> Vec<HealthFinding> {
+        let BackupReport { images_failure, verification, .. } = &self.report;
         let unsaved = images_failure.as_ref().map(|failure| {
             let what = format!("backups of pushed images fail on {server}: {}", failure.summary());
-            server.finding(Name::BackupFailing, what, format!("correct that on {}", server.0))
+            server.finding(FindingName::BackupFailing, what, format!("correct that on {}", server.0))
         });
         let damaged = verification.as_ref().and_then(|own| {
             let what = format!(
@@ -199,7 +214,7 @@ impl Listed {
             );
             let command = format!("kontiki backup verify {}", quoted(own.directory.display()));
             Some(server.finding(
-                Name::BackupDamaged,
+                FindingName::BackupDamaged,
                 what,
                 format!("see what to do; run {}", server.run(&command)),
             ))
@@ -208,7 +223,7 @@ impl Listed {
     }
 
     /// Whether the recorded times alone show a delay.
-    fn looks_late(&self, schedule: &Schedule, now: Timestamp) -> bool {
+    fn looks_late(&self, schedule: &BackupSchedule, now: Timestamp) -> bool {
         let allowed = schedule.every.saturating_add(schedule.every.clamp(BACKUP_DELAYS.0, BACKUP_DELAYS.1));
         let newest = self.open.or(self.report.last.as_ref().map(|last| last.time));
         let archived = self.report.archived_until.filter(|_| self.open.is_some());
@@ -216,7 +231,7 @@ impl Listed {
             || archived.is_some_and(|until| now.duration_since(until) > ARCHIVE_DELAY_MAX)
     }
 
-    fn delay(&self, schedule: &Schedule, followed: Duration, now: Timestamp) -> Option<String> {
+    fn delay(&self, schedule: &BackupSchedule, followed: Duration, now: Timestamp) -> Option<String> {
         let followed = SignedDuration::try_from(followed).unwrap_or(SignedDuration::MAX);
         let allowed = schedule.every.clamp(BACKUP_DELAYS.0, BACKUP_DELAYS.1);
         let words = |time: SignedDuration| span(time.as_secs().unsigned_abs());
@@ -235,10 +250,10 @@ impl Listed {
 }
 
 /// The recommendation for a cluster whose servers have given these reports.
-pub(super) fn recommendation(reports: &[&Report], now: Timestamp) -> Option<Finding> {
+pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Option<HealthFinding> {
     let is_scheduled = reports.iter().any(|report| report.schedule.is_some());
     let mut recent: Vec<(&Path, bool)> = Vec::new();
-    for Report { last, directory, verification, .. } in reports {
+    for BackupReport { last, directory, verification, .. } in reports {
         // The schedule verifies its backups itself, and damage has a finding of its own.
         let is_verified =
             verification.as_ref().is_some_and(|own| own.failure.is_none() || own.damage().is_some());
@@ -251,14 +266,14 @@ pub(super) fn recommendation(reports: &[&Report], now: Timestamp) -> Option<Find
     match recent.first() {
         // The servers name the cause.
         None if reports.iter().any(|report| report.failure.is_some() || report.lost.is_some()) => None,
-        None if is_scheduled => Some(Finding::new(
-            Name::NoRecentBackup,
+        None if is_scheduled => Some(HealthFinding::new(
+            FindingName::NoRecentBackup,
             "",
             "the first backup is not complete yet",
             "wait for it",
         )),
-        None => Some(Finding::new(
-            Name::NoRecentBackup,
+        None => Some(HealthFinding::new(
+            FindingName::NoRecentBackup,
             "",
             "there is no recent backup",
             "kontiki backup schedule DIR",
@@ -266,7 +281,12 @@ pub(super) fn recommendation(reports: &[&Report], now: Timestamp) -> Option<Find
         Some(_) if recent.iter().any(|(_, is_verified)| *is_verified) => None,
         Some((dir, _)) => {
             let fix = format!("kontiki backup verify --boot {}", quoted(dir.display()));
-            Some(Finding::new(Name::BackupNotVerified, "", "the last backup is not verified", fix))
+            Some(HealthFinding::new(
+                FindingName::BackupNotVerified,
+                "",
+                "the last backup is not verified",
+                fix,
+            ))
         }
     }
 }
@@ -278,14 +298,16 @@ mod tests {
     #[test]
     fn backups_are_not_checked_after_a_panic() {
         let every = SignedDuration::from_hours(1);
-        let schedule = Some(Schedule { directory: "/b".into(), every, keep: every, verify_every: None });
-        let report = Report { schedule, ..contained(|| panic!("planted")) };
-        let listed = Listed { report, is_late: false, open: None };
-        let found = listed.findings(&Server::named("a".into()), Duration::ZERO, Timestamp::UNIX_EPOCH);
+        let schedule =
+            Some(BackupSchedule { directory: "/b".into(), every, keep: every, verify_every: None });
+        let report = BackupReport { schedule, ..contained(|| panic!("planted")) };
+        let listed = BackupListing { report, is_late: false, open: None };
+        let found =
+            listed.findings(&ServerSelector::named("a".into()), Duration::ZERO, Timestamp::UNIX_EPOCH);
         assert!(
             found
                 .iter()
-                .any(|one| one.is(Name::ServerCheckIncomplete) && one.what.contains("internal error"))
+                .any(|one| one.is(FindingName::ServerCheckIncomplete) && one.what.contains("internal error"))
         );
     }
 
@@ -294,7 +316,8 @@ mod tests {
         let now = Timestamp::UNIX_EPOCH;
         let ago = |seconds: Option<i64>| seconds.map(|seconds| now - SignedDuration::from_secs(seconds));
         let every = SignedDuration::from_hours(1);
-        let schedule = Some(Schedule { directory: "/b".into(), every, keep: every, verify_every: None });
+        let schedule =
+            Some(BackupSchedule { directory: "/b".into(), every, keep: every, verify_every: None });
         // The seconds for which the schedule was followed, and since the backup and the last frame.
         for (followed, backup, frame, expected) in [
             (800, None, None, None),
@@ -304,12 +327,16 @@ mod tests {
             (5, Some(90_000), Some(90_000), None),
             (9000, Some(100), Some(50), Some("has not archived the changes of the last 50 seconds")),
         ] {
-            let report =
-                Report { schedule: schedule.clone(), archived_until: ago(frame), ..Report::default() };
-            let listed = Listed { report, is_late: false, open: ago(backup) };
-            let found = listed.findings(&Server::named("a".into()), Duration::from_secs(followed), now);
+            let report = BackupReport {
+                schedule: schedule.clone(),
+                archived_until: ago(frame),
+                ..BackupReport::default()
+            };
+            let listed = BackupListing { report, is_late: false, open: ago(backup) };
+            let found =
+                listed.findings(&ServerSelector::named("a".into()), Duration::from_secs(followed), now);
             assert_eq!(
-                found.iter().any(|one| one.is(Name::ServerCheckIncomplete)),
+                found.iter().any(|one| one.is(FindingName::ServerCheckIncomplete)),
                 followed == 5,
                 "{backup:?}"
             );

@@ -21,28 +21,28 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Clones share the value.
 #[derive(Clone)]
-pub(super) struct Cached<T>(Arc<Mutex<Computations<T>>>);
+pub(super) struct CachedValue<T>(Arc<Mutex<Computations<T>>>);
 
 struct Computations<T> {
-    last: Option<Computed<T>>,
+    last: Option<ComputedValue<T>>,
     /// When the last computation began. Its task holds the sender.
     running: Option<(Instant, watch::Receiver<()>)>,
 }
 
 #[derive(Clone)]
-pub(super) struct Computed<T> {
+pub(super) struct ComputedValue<T> {
     pub(super) value: T,
     pub(super) began: Instant,
     took: Duration,
 }
 
-impl<T> Default for Cached<T> {
+impl<T> Default for CachedValue<T> {
     fn default() -> Self {
         Self(Arc::new(Mutex::new(Computations { last: None, running: None })))
     }
 }
 
-impl<T: Clone + Send + 'static> Cached<T> {
+impl<T: Clone + Send + 'static> CachedValue<T> {
     /// A value whose computation began at most `max_age` before this call; `None` if the computation has panicked.
     pub(super) async fn get<F>(&self, max_age: Duration, compute: impl Fn() -> F) -> Option<T>
     where
@@ -76,13 +76,14 @@ impl<T: Clone + Send + 'static> Cached<T> {
             Err(_) => {
                 let is_patient =
                     self.lock().running.as_ref().is_some_and(|(began, _)| began.elapsed() < PATIENCE);
-                let is_recent = |last: &Computed<T>| last.began.elapsed() < last.took + PAUSE_MAX + PATIENCE;
+                let is_recent =
+                    |last: &ComputedValue<T>| last.began.elapsed() < last.took + PAUSE_MAX + PATIENCE;
                 self.last().filter(|last| is_patient && is_recent(last)).map(|last| last.value)
             }
         }
     }
 
-    pub(super) fn last(&self) -> Option<Computed<T>> {
+    pub(super) fn last(&self) -> Option<ComputedValue<T>> {
         self.lock().last.clone()
     }
 
@@ -108,8 +109,8 @@ impl<T: Clone + Send + 'static> Cached<T> {
         drop(state);
         let (cached, computing) = (self.clone(), compute());
         tokio::spawn(async move {
-            if let Some(value) = runtime::panics::contained("status", "", computing).await {
-                cached.lock().last = Some(Computed { value, began, took: began.elapsed() });
+            if let Some(value) = controller_runtime::panics::contained("status", "", computing).await {
+                cached.lock().last = Some(ComputedValue { value, began, took: began.elapsed() });
             }
             drop(sender);
         });
@@ -138,7 +139,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn callers_share_a_computation_that_began_late_enough() {
-        let (cached, count) = (Cached::default(), AtomicU32::new(0));
+        let (cached, count) = (CachedValue::default(), AtomicU32::new(0));
         let compute = || {
             let number = count.fetch_add(1, Ordering::Relaxed);
             async move {

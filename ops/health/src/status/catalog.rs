@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The state of a cluster, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Health {
+pub enum ClusterHealth {
     /// Nothing needs attention.
     Healthy,
     /// Nothing is known to be wrong, but a check could not be made.
@@ -20,7 +20,7 @@ pub enum Health {
 /// How urgent a finding is, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Severity {
+pub enum FindingSeverity {
     /// A recommendation, or a problem of a single pod. The cluster stays healthy.
     Info,
     /// An operator has to act: an application is down, data is not protected, or something is about to fail.
@@ -29,7 +29,7 @@ pub enum Severity {
     Critical,
 }
 
-/// Defines [`Name`] from three groups of rows.
+/// Defines [`FindingName`] from three groups of rows.
 macro_rules! catalog {
     (
         members { $($member:ident: $member_severity:ident,)* }
@@ -39,13 +39,13 @@ macro_rules! catalog {
         /// The name of a finding.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[allow(missing_docs, reason = "docs/reference/findings.md explains each name")]
-        pub enum Name {
+        pub enum FindingName {
             $($member,)*
             $($server,)*
             $($object,)*
         }
 
-        impl Name {
+        impl FindingName {
             /// The names of all three groups, in the order of the catalog.
             pub const ALL: &[Self] = &[$(Self::$member,)* $(Self::$server,)* $(Self::$object,)*];
 
@@ -59,11 +59,11 @@ macro_rules! catalog {
             }
 
             /// The severity of every finding with this name.
-            pub fn severity(self) -> Severity {
+            pub fn severity(self) -> FindingSeverity {
                 match self {
-                    $(Self::$member => Severity::$member_severity,)*
-                    $(Self::$server => Severity::$server_severity,)*
-                    $(Self::$object => Severity::$object_severity,)*
+                    $(Self::$member => FindingSeverity::$member_severity,)*
+                    $(Self::$server => FindingSeverity::$server_severity,)*
+                    $(Self::$object => FindingSeverity::$object_severity,)*
                 }
             }
 
@@ -220,26 +220,26 @@ catalog! {
     }
 }
 
-impl Name {
+impl FindingName {
     /// The name with this text, if this version knows it.
     pub fn of(text: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|name| name.as_str() == text)
     }
 
     /// The state of a cluster that has this finding.
-    pub fn health(self) -> Health {
+    pub fn health(self) -> ClusterHealth {
         match (self, self.severity()) {
-            (Self::NoQuorum | Self::NoLeader | Self::ApiUnavailable, _) => Health::Unavailable,
+            (Self::NoQuorum | Self::NoLeader | Self::ApiUnavailable, _) => ClusterHealth::Unavailable,
             (Self::ServerNotChecked | Self::ServerCheckIncomplete | Self::CheckIncomplete, _) => {
-                Health::Unknown
+                ClusterHealth::Unknown
             }
-            (_, Severity::Info) => Health::Healthy,
-            (_, Severity::Warning | Severity::Critical) => Health::Degraded,
+            (_, FindingSeverity::Info) => ClusterHealth::Healthy,
+            (_, FindingSeverity::Warning | FindingSeverity::Critical) => ClusterHealth::Degraded,
         }
     }
 }
 
-impl Health {
+impl ClusterHealth {
     /// The states from best to worst. The metric `kontiki_health` has a series for each.
     pub const ALL: [Self; 4] = [Self::Healthy, Self::Unknown, Self::Degraded, Self::Unavailable];
 
@@ -254,7 +254,7 @@ impl Health {
     }
 }
 
-impl Severity {
+impl FindingSeverity {
     /// The word in JSON and in metrics.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -281,8 +281,8 @@ mod tests {
             assert!(!meaning.is_empty() && !next.is_empty(), "{line}");
             listed.push(format!("{} {severity}", name.trim_matches('`')));
         }
-        let row = |name: &Name| format!("{} {}", name.as_str(), name.severity().as_str());
-        let mut known: Vec<String> = Name::ALL.iter().map(row).collect();
+        let row = |name: &FindingName| format!("{} {}", name.as_str(), name.severity().as_str());
+        let mut known: Vec<String> = FindingName::ALL.iter().map(row).collect();
         listed.sort();
         known.sort();
         assert_eq!(listed, known);

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use raft_store::backup::Frozen;
-use raft_store::{Key, Origin};
+use raft_store::backup::FrozenState;
+use raft_store::{Key, WriteOrigin};
 
 use super::advice::{arguments, subject};
-use super::catalog::Name;
-use super::finding::Finding;
-use kontiki_cluster::manifests::FileState;
+use super::catalog::FindingName;
+use super::finding::HealthFinding;
+use kontiki_cluster::manifests::ManifestStatus;
 
 /// Number of changes that are looked at, and their greatest age.
 const CHANGES_MAX: usize = 5000;
@@ -20,12 +20,12 @@ const TURNS_MIN: usize = 20;
 /// Number of objects and of files that are named.
 const NAMED_MAX: usize = 50;
 
-pub(super) fn of_manifests(files: &[FileState]) -> Vec<Finding> {
+pub(super) fn of_manifests(files: &[ManifestStatus]) -> Vec<HealthFinding> {
     let failing = files.iter().filter(|file| !file.findings.is_empty()).take(NAMED_MAX);
-    let of_file = |FileState { file, findings, .. }: &FileState| {
+    let of_file = |ManifestStatus { file, findings, .. }: &ManifestStatus| {
         let finding = |(what, fix): &(String, &str)| {
-            Finding::new(
-                Name::ManifestNotApplied,
+            HealthFinding::new(
+                FindingName::ManifestNotApplied,
                 format!("manifest/{file}"),
                 format!("manifest {file}: {what}"),
                 *fix,
@@ -37,15 +37,15 @@ pub(super) fn of_manifests(files: &[FileState]) -> Vec<Finding> {
 }
 
 /// The objects whose specifications two writers change in turn. A controller that only follows with the status is no rival.
-pub(super) fn of_writers(state: &Frozen, now: Timestamp) -> Vec<Finding> {
+pub(super) fn of_writers(state: &FrozenState, now: Timestamp) -> Vec<HealthFinding> {
     let changes = state.newest_changes().take(CHANGES_MAX);
     let written = changes.filter_map(|change| Some((change.key(), change.origin.as_deref()?)));
     rivals(written.filter(|(_, origin)| now.as_microsecond() - origin.time_us < AGE_US_MAX))
 }
 
-fn rivals<'a>(writes: impl Iterator<Item = (&'a Key, &'a Origin)>) -> Vec<Finding> {
+fn rivals<'a>(writes: impl Iterator<Item = (&'a Key, &'a WriteOrigin)>) -> Vec<HealthFinding> {
     let mut writers = BTreeMap::<(&Key, bool), Vec<(&str, &str)>>::new();
-    for (key, Origin { user, client, request, .. }) in writes {
+    for (key, WriteOrigin { user, client, request, .. }) in writes {
         let turns = writers.entry((key, request.ends_with("status"))).or_default();
         if turns.last() != Some(&(&**client, &**user)) {
             turns.push((client, user));
@@ -60,7 +60,7 @@ fn rivals<'a>(writes: impl Iterator<Item = (&'a Key, &'a Origin)>) -> Vec<Findin
             "let only one of them set the field: kontiki history {}",
             arguments(resource, namespace, name)
         );
-        Finding::new(Name::WritersFighting, object, what, fix)
+        HealthFinding::new(FindingName::WritersFighting, object, what, fix)
     };
     writers.into_iter().filter(|(_, turns)| turns.len() > TURNS_MIN).take(NAMED_MAX).map(finding).collect()
 }
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn writers_fight_if_they_alternate_on_one_part() {
         let key = Key::new("configmaps", "n", "c");
-        let origin = |(client, request): (&str, &str)| Origin {
+        let origin = |(client, request): (&str, &str)| WriteOrigin {
             time_us: 0,
             user: "u".into(),
             client: client.into(),

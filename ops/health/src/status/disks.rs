@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use raft_store::Volume;
+use raft_store::MountedFileSystem;
 use serde::{Deserialize, Serialize};
 
-use super::advice::{Server, quoted, span};
-use super::cached::{Cached, on_thread};
-use super::catalog::Name;
-use super::finding::Finding;
-use kontiki_cluster::disk_space::{Trend, lacks_bytes, lacks_inodes};
+use super::advice::{ServerSelector, quoted, span};
+use super::cached::{CachedValue, on_thread};
+use super::catalog::FindingName;
+use super::finding::HealthFinding;
+use kontiki_cluster::disk_space::{FreeSpaceTrend, lacks_bytes, lacks_inodes};
 
 /// The uses of a disk.
 pub(super) const DATA: &str = "data";
@@ -26,7 +26,7 @@ const MEASURING_MAX: Duration = Duration::from_secs(2);
 /// A file system that a server writes to.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Disk {
+pub(super) struct ServerDisk {
     #[serde(rename = "use")]
     usage: String,
     path: PathBuf,
@@ -45,14 +45,14 @@ pub(super) struct Disk {
 
 /// Follows one directory. Clones share the samples.
 #[derive(Clone, Default)]
-pub(super) struct Gauge {
-    trend: Arc<Mutex<Trend>>,
-    measured: Cached<Result<Disk, String>>,
+pub(super) struct DiskGauge {
+    trend: Arc<Mutex<FreeSpaceTrend>>,
+    measured: CachedValue<Result<ServerDisk, String>>,
 }
 
-impl Gauge {
+impl DiskGauge {
     /// Measures the file system of a directory, which need not exist yet, and keeps a sample if one is due.
-    pub(super) async fn measure(&self, usage: &'static str, dir: &Path) -> Result<Disk, String> {
+    pub(super) async fn measure(&self, usage: &'static str, dir: &Path) -> Result<ServerDisk, String> {
         let compute = || {
             let (trend, dir) = (self.trend.clone(), dir.to_owned());
             on_thread(move || {
@@ -69,27 +69,31 @@ impl Gauge {
     }
 }
 
-fn measured(usage: &str, dir: &Path) -> io::Result<Disk> {
+fn measured(usage: &str, dir: &Path) -> io::Result<ServerDisk> {
     // The backups of a local cluster are on the machine, and its data is in the mounts of a host.
     let path = if usage == BACKUPS { command::machine::path(dir)? } else { dir.into() };
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(&path);
     let found = nix::sys::statvfs::statvfs(existing)?;
-    Ok(Disk {
+    Ok(ServerDisk {
         usage: usage.to_owned(),
         path: dir.to_owned(),
-        free_bytes: Volume::free_bytes(existing)?,
+        free_bytes: MountedFileSystem::free_bytes(existing)?,
         total_bytes: found.blocks().saturating_mul(found.fragment_size()),
         free_inodes: found.files_free(),
         total_inodes: found.files(),
         device: existing.metadata()?.dev(),
-        mount: Volume::of(existing).mount,
+        mount: MountedFileSystem::of(existing).mount,
         full_in_seconds: None,
     })
 }
 
-impl Disk {
+impl ServerDisk {
     /// The findings about little space and about the trend, with these names.
-    pub(super) fn findings(&self, server: &Server, [low, filling]: [Name; 2]) -> Vec<Finding> {
+    pub(super) fn findings(
+        &self,
+        server: &ServerSelector,
+        [low, filling]: [FindingName; 2],
+    ) -> Vec<HealthFinding> {
         let (free, path) = (self.free_bytes, self.path.display());
         let disk = format!("the disk of {server} for {path}");
         let mut found = Vec::new();
@@ -111,7 +115,7 @@ impl Disk {
         found
     }
 
-    pub(super) fn advice(&self, server: &Server) -> String {
+    pub(super) fn advice(&self, server: &ServerSelector) -> String {
         let listing = format!("sudo du -xhd2 {} | sort -h | tail", self.mount());
         format!(
             "delete other files, or enlarge the disk; list the largest directories {}",
@@ -157,8 +161,12 @@ mod tests {
             [(4, 50, 50, 100, 1), (4, 20, 50, 100, 0), (6, 900, 0, 0, 0), (9, 10, 4, 100, 1), (0, 0, 0, 0, 0)]
         {
             let (free_bytes, total_bytes) = (free_gib << 30, total_gib << 30);
-            let disk = Disk { free_bytes, total_bytes, free_inodes, total_inodes, ..Disk::default() };
-            let found = disk.findings(&Server::named("a".into()), [Name::DiskSpaceLow, Name::DiskFillingUp]);
+            let disk =
+                ServerDisk { free_bytes, total_bytes, free_inodes, total_inodes, ..ServerDisk::default() };
+            let found = disk.findings(
+                &ServerSelector::named("a".into()),
+                [FindingName::DiskSpaceLow, FindingName::DiskFillingUp],
+            );
             assert_eq!(found.len(), count, "{disk:?}");
         }
     }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use runtime::turns::Turns;
+use controller_runtime::fair_queue::FairQueue;
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{Health, Name, Severity};
+use super::catalog::{ClusterHealth, FindingName, FindingSeverity};
 
 /// Length of the text of a finding. Texts contain what users and other programs have written.
 const TEXT_BYTES_MAX: usize = 2000;
@@ -15,15 +15,15 @@ const TEXTS_MAX: usize = 4;
 
 /// Something that needs attention. `name` and `subject` identify it over time and at every server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
-    /// A [`Name`]. It is text, because a server of a later version may report names that this one does not know.
+pub struct HealthFinding {
+    /// A [`FindingName`]. It is text, because a server of a later version may report names that this one does not know.
     pub name: String,
     /// The urgency that the catalog assigns to the name.
-    pub severity: Severity,
+    pub severity: FindingSeverity,
     /// What it is about, such as `server/s2` or `ingress/shop/web`; empty for the cluster.
     pub subject: String,
     /// The state of the cluster because of this finding.
-    pub health: Health,
+    pub health: ClusterHealth,
     /// Describes the problem to the user. It may quote text that users or other programs have written.
     pub what: String,
     /// What the user can do.
@@ -33,10 +33,10 @@ pub struct Finding {
     pub server: Option<String>,
     /// What a finding without a subject lists. Notifications treat each as a finding of its own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub items: Vec<Item>,
+    pub items: Vec<FindingItem>,
     /// The finding of which this one is a symptom. In a status, symptoms directly follow their cause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cause: Option<Cause>,
+    pub cause: Option<FindingCause>,
     /// The subjects whose failure would explain this finding, such as the node of a pod.
     #[serde(skip)]
     pub(crate) needs: Vec<String>,
@@ -47,8 +47,8 @@ pub struct Finding {
 
 /// One of the subjects of a finding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Item {
-    /// Names one affected object, in the same form as [`Finding::subject`].
+pub struct FindingItem {
+    /// Names one affected object, in the same form as [`HealthFinding::subject`].
     pub subject: String,
     /// What is wrong with this one.
     pub what: String,
@@ -57,7 +57,7 @@ pub struct Item {
 /// Refers to the first finding of an incident, or to one of its items.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Cause {
+pub struct FindingCause {
     /// The name of the finding that explains the other one, such as `NodeNotReady`.
     pub name: String,
     /// The subject of that finding. Together with the name, it identifies the incident.
@@ -66,10 +66,10 @@ pub struct Cause {
     pub has_next_step: bool,
 }
 
-impl Finding {
+impl HealthFinding {
     /// A finding with the severity and the health that the catalog has for its name.
     pub fn new(
-        name: Name,
+        name: FindingName,
         subject: impl Into<String>,
         what: impl Into<String>,
         fix: impl Into<String>,
@@ -92,7 +92,7 @@ impl Finding {
     /// A check of the cluster that could not be made. `check` is a plural such as `pods`.
     pub fn unchecked(check: &str, why: impl Display, fix: impl Into<String>) -> Self {
         Self::new(
-            Name::CheckIncomplete,
+            FindingName::CheckIncomplete,
             format!("check/{check}"),
             format!("cannot check the {check}: {why}"),
             fix,
@@ -100,7 +100,7 @@ impl Finding {
     }
 
     /// Whether the finding has this name.
-    pub fn is(&self, name: Name) -> bool {
+    pub fn is(&self, name: FindingName) -> bool {
         self.name == name.as_str()
     }
 
@@ -118,25 +118,28 @@ impl Finding {
     /// Whether this finding means that the check behind another one may not have been made. The absence of the other one then
     /// does not mean that it is resolved.
     pub fn hides(&self, name: &str, subject: &str) -> bool {
-        let Some(own) = Name::of(&self.name) else { return self.health == Health::Unknown };
-        let other = Name::of(name);
-        let is_of_servers = other.is_none_or(Name::is_reported_by_servers);
-        let is_of_objects = other.is_none_or(Name::is_read_from_objects);
+        let Some(own) = FindingName::of(&self.name) else { return self.health == ClusterHealth::Unknown };
+        let other = FindingName::of(name);
+        let is_of_servers = other.is_none_or(FindingName::is_reported_by_servers);
+        let is_of_objects = other.is_none_or(FindingName::is_read_from_objects);
         match own {
-            Name::NoQuorum | Name::NoLeader | Name::ApiUnavailable => is_of_objects,
+            FindingName::NoQuorum | FindingName::NoLeader | FindingName::ApiUnavailable => is_of_objects,
             // A server also reports about the cluster and about its clients, under other subjects than its own.
-            Name::ServerNotChecked | Name::ServerCheckIncomplete => {
+            FindingName::ServerNotChecked | FindingName::ServerCheckIncomplete => {
                 is_of_servers && (subject == self.subject || !subject.starts_with("server/"))
             }
             // The Leases of nodes are not judged meanwhile.
-            Name::ClockSkew => matches!(other, Some(Name::NodeSilent | Name::NodeClockSkew)),
-            Name::CheckIncomplete => is_of_objects && other != Some(Name::CheckIncomplete),
-            Name::NodeNotReady | Name::NodeSilent | Name::NodeUnreachable => {
+            FindingName::ClockSkew => {
+                matches!(other, Some(FindingName::NodeSilent | FindingName::NodeClockSkew))
+            }
+            FindingName::CheckIncomplete => is_of_objects && other != Some(FindingName::CheckIncomplete),
+            FindingName::NodeNotReady | FindingName::NodeSilent | FindingName::NodeUnreachable => {
                 // Only these two are judged without the help of the node.
-                subject == self.subject && !matches!(other, Some(Name::NodeNotReady | Name::NodeSilent))
+                subject == self.subject
+                    && !matches!(other, Some(FindingName::NodeNotReady | FindingName::NodeSilent))
             }
             // The volumes of such a node are neither measured nor backed up.
-            Name::VolumeLost => self.explains.iter().any(|claim| claim == subject),
+            FindingName::VolumeLost => self.explains.iter().any(|claim| claim == subject),
             _ => false,
         }
     }
@@ -150,24 +153,24 @@ pub(crate) fn namespace(subject: &str) -> Option<&str> {
 
 /// Takes one item of each namespace in turn, so that a limit lets no namespace hide another one.
 pub(crate) fn in_turns<T>(items: impl IntoIterator<Item = T>, subject: impl Fn(&T) -> &str) -> Vec<T> {
-    let mut turns = Turns::<T>::default();
+    let mut turns = FairQueue::<T>::default();
     for item in items {
         turns.push_for(namespace(subject(&item)).unwrap_or_default().into(), item);
     }
     std::iter::from_fn(|| turns.pop()).collect()
 }
 
-impl Health {
+impl ClusterHealth {
     /// The health that findings amount to.
-    pub fn of(findings: &[Finding]) -> Self {
+    pub fn of(findings: &[HealthFinding]) -> Self {
         findings.iter().map(|finding| finding.health).max().unwrap_or(Self::Healthy)
     }
 }
 
 /// Leaves one finding for each name and subject, and puts the worst first. Others keep their order.
-pub(super) fn merged(findings: Vec<Finding>) -> Vec<Finding> {
+pub(super) fn merged(findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
     let mut places = BTreeMap::new();
-    let mut unique: Vec<(Finding, Vec<String>)> = Vec::new();
+    let mut unique: Vec<(HealthFinding, Vec<String>)> = Vec::new();
     for finding in findings {
         let place = *places.entry((finding.name.clone(), finding.subject.clone())).or_insert(unique.len());
         match unique.get_mut(place) {
@@ -176,7 +179,7 @@ pub(super) fn merged(findings: Vec<Finding>) -> Vec<Finding> {
             None => unique.push((finding, Vec::new())),
         }
     }
-    let joined = |(mut first, others): (Finding, Vec<String>)| {
+    let joined = |(mut first, others): (HealthFinding, Vec<String>)| {
         for other in others.iter().take(TEXTS_MAX - 1) {
             first.what = format!("{}; {other}", first.what);
         }
@@ -185,7 +188,7 @@ pub(super) fn merged(findings: Vec<Finding>) -> Vec<Finding> {
         }
         first
     };
-    let mut all: Vec<Finding> = unique.into_iter().map(joined).collect();
+    let mut all: Vec<HealthFinding> = unique.into_iter().map(joined).collect();
     all.sort_by_key(|finding| std::cmp::Reverse((finding.health, finding.severity)));
     all
 }
@@ -204,9 +207,11 @@ mod tests {
 
     #[test]
     fn a_name_and_a_subject_occur_once() {
-        let of = |subject: &str, what: &str| Finding::new(Name::CertificateExpiring, subject, what, "");
+        let of = |subject: &str, what: &str| {
+            HealthFinding::new(FindingName::CertificateExpiring, subject, what, "")
+        };
         let mut all = Vec::from(["a", "a", "b", "c", "d", "e", "f"].map(|what| of("server/1", what)));
-        all.extend([of("server/2", "g"), Finding::new(Name::NoQuorum, "", "h", "")]);
+        all.extend([of("server/2", "g"), HealthFinding::new(FindingName::NoQuorum, "", "h", "")]);
         let texts: Vec<String> = merged(all).into_iter().map(|finding| finding.what).collect();
         assert_eq!(texts, ["h", "a; b; c; d; and 2 more", "g"]);
         assert_eq!(of("", &"ä".repeat(TEXT_BYTES_MAX)).what.len(), TEXT_BYTES_MAX + '…'.len_utf8());
@@ -215,22 +220,22 @@ mod tests {
     #[test]
     fn a_check_that_was_not_made_hides_its_findings() {
         for (present, subject, absent, about, hides) in [
-            (Name::ServerNotChecked, "server/a", "BackupFailing", "server/a", true),
-            (Name::ServerNotChecked, "server/a", "BackupFailing", "server/b", false),
-            (Name::ServerNotChecked, "server/a", "ServerUnreachable", "server/a", false),
-            (Name::ServerNotChecked, "server/a", "NodeNotReady", "node/a", false),
-            (Name::CheckIncomplete, "check/ingresses", "IngressNoLongerServed", "ingress/a/b", true),
-            (Name::CheckIncomplete, "check/ingresses", "BackupFailing", "server/a", false),
-            (Name::ServerCheckIncomplete, "server/a", "WritesRefused", "", true),
-            (Name::ClockSkew, "server/a", "NodeSilent", "node/a", true),
-            (Name::NoLeader, "", "NodeNotReady", "node/a", true),
-            (Name::NodeNotReady, "node/a", "NodeDiskFull", "node/a", true),
-            (Name::NodeNotReady, "node/a", "NodeSilent", "node/a", false),
-            (Name::NodeNotReady, "node/a", "NodeUnreachable", "node/a", true),
-            (Name::DiskFull, "server/a", "DiskSpaceLow", "server/a", false),
+            (FindingName::ServerNotChecked, "server/a", "BackupFailing", "server/a", true),
+            (FindingName::ServerNotChecked, "server/a", "BackupFailing", "server/b", false),
+            (FindingName::ServerNotChecked, "server/a", "ServerUnreachable", "server/a", false),
+            (FindingName::ServerNotChecked, "server/a", "NodeNotReady", "node/a", false),
+            (FindingName::CheckIncomplete, "check/ingresses", "IngressNoLongerServed", "ingress/a/b", true),
+            (FindingName::CheckIncomplete, "check/ingresses", "BackupFailing", "server/a", false),
+            (FindingName::ServerCheckIncomplete, "server/a", "WritesRefused", "", true),
+            (FindingName::ClockSkew, "server/a", "NodeSilent", "node/a", true),
+            (FindingName::NoLeader, "", "NodeNotReady", "node/a", true),
+            (FindingName::NodeNotReady, "node/a", "NodeDiskFull", "node/a", true),
+            (FindingName::NodeNotReady, "node/a", "NodeSilent", "node/a", false),
+            (FindingName::NodeNotReady, "node/a", "NodeUnreachable", "node/a", true),
+            (FindingName::DiskFull, "server/a", "DiskSpaceLow", "server/a", false),
         ] {
             assert_eq!(
-                Finding::new(present, subject, "", "").hides(absent, about),
+                HealthFinding::new(present, subject, "", "").hides(absent, about),
                 hides,
                 "{present:?} {absent}"
             );

@@ -6,51 +6,55 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::catalog::Name;
-use super::finding::{Cause, Finding};
+use super::catalog::FindingName;
+use super::finding::{FindingCause, HealthFinding};
 
 /// What can explain other findings. Each can itself be explained only by those before it.
-const CAUSES: [Name; 9] = [
-    Name::NodeRuntimeDown,
-    Name::NodeNotReady,
-    Name::NodeSilent,
-    Name::ServerUnreachable,
-    Name::VolumeLost,
-    Name::VolumeDiskMissing,
-    Name::NodePressure,
-    Name::VolumeFull,
-    Name::WorkloadDown,
+const CAUSES: [FindingName; 9] = [
+    FindingName::NodeRuntimeDown,
+    FindingName::NodeNotReady,
+    FindingName::NodeSilent,
+    FindingName::ServerUnreachable,
+    FindingName::VolumeLost,
+    FindingName::VolumeDiskMissing,
+    FindingName::NodePressure,
+    FindingName::VolumeFull,
+    FindingName::WorkloadDown,
 ];
 /// What can be explained, in the order in which users care. Any other finding needs attention also when the cause is gone.
-const SYMPTOMS: [Name; 15] = [
-    Name::WorkloadDown,
-    Name::VolumeLost,
-    Name::ImageLost,
-    Name::ServerUnreachable,
-    Name::NodeNotReady,
-    Name::NodeUnreachable,
-    Name::ServerNotChecked,
-    Name::ServerLagging,
-    Name::ImageHasOneCopy,
-    Name::PodUnschedulable,
-    Name::PodImagePullFailing,
-    Name::PodCrashLooping,
-    Name::PodVolumeNotMounted,
-    Name::PodNotStarting,
-    Name::ServiceWithoutEndpoints,
+const SYMPTOMS: [FindingName; 15] = [
+    FindingName::WorkloadDown,
+    FindingName::VolumeLost,
+    FindingName::ImageLost,
+    FindingName::ServerUnreachable,
+    FindingName::NodeNotReady,
+    FindingName::NodeUnreachable,
+    FindingName::ServerNotChecked,
+    FindingName::ServerLagging,
+    FindingName::ImageHasOneCopy,
+    FindingName::PodUnschedulable,
+    FindingName::PodImagePullFailing,
+    FindingName::PodCrashLooping,
+    FindingName::PodVolumeNotMounted,
+    FindingName::PodNotStarting,
+    FindingName::ServiceWithoutEndpoints,
 ];
 /// Their next step says what to do if the host does not come back.
-const WITH_NEXT_STEP: [Name; 3] = [Name::VolumeLost, Name::ImageLost, Name::ServerUnreachable];
+const WITH_NEXT_STEP: [FindingName; 3] =
+    [FindingName::VolumeLost, FindingName::ImageLost, FindingName::ServerUnreachable];
 
 /// Sets the causes, and returns the worst incident first. Otherwise the order stays.
-pub(super) fn arranged(mut findings: Vec<Finding>) -> Vec<Finding> {
+pub(super) fn arranged(mut findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
     let roots = roots(&findings);
     for (index, (root, subject)) in roots.iter().enumerate().filter(|(index, (root, _))| index != root) {
         let has_next_step = rank(&findings[index], &WITH_NEXT_STEP).is_some();
-        findings[index].cause =
-            Some(Cause { name: findings[*root].name.clone(), subject: subject.clone(), has_next_step });
+        findings[index].cause = Some(FindingCause {
+            name: findings[*root].name.clone(),
+            subject: subject.clone(),
+            has_next_step,
+        });
     }
-    let mut incidents = BTreeMap::<usize, Vec<Finding>>::new();
+    let mut incidents = BTreeMap::<usize, Vec<HealthFinding>>::new();
     for (finding, (root, _)) in findings.into_iter().zip(roots) {
         incidents.entry(root).or_default().push(finding);
     }
@@ -66,22 +70,22 @@ pub(super) fn arranged(mut findings: Vec<Finding>) -> Vec<Finding> {
 }
 
 /// For each finding, the position of the first one of its incident, and the subject by which that one is the cause.
-fn roots(findings: &[Finding]) -> Vec<(usize, String)> {
+fn roots(findings: &[HealthFinding]) -> Vec<(usize, String)> {
     // For each subject, the earliest of the causes that explain it.
     let mut explained = BTreeMap::<String, (usize, usize)>::new();
     for (index, finding) in findings.iter().enumerate() {
         let Some(own) = rank(finding, &CAUSES) else { continue };
-        let is_silent = finding.is(Name::NodeNotReady) || finding.is(Name::NodeSilent);
+        let is_silent = finding.is(FindingName::NodeNotReady) || finding.is(FindingName::NodeSilent);
         let server =
             finding.subject.strip_prefix("node/").filter(|_| is_silent).map(|host| format!("server/{host}"));
         // A node under pressure explains only the pods that it refuses.
-        let subjects = finding.subjects().filter(|_| !finding.is(Name::NodePressure));
+        let subjects = finding.subjects().filter(|_| !finding.is(FindingName::NodePressure));
         for subject in subjects.map(str::to_owned).chain(finding.explains.iter().cloned()).chain(server) {
             let known = explained.entry(subject).or_insert((own, index));
             *known = (own, index).min(*known);
         }
     }
-    let direct = |finding: &Finding| {
+    let direct = |finding: &HealthFinding| {
         rank(finding, &SYMPTOMS)?;
         let own = rank(finding, &CAUSES).unwrap_or(usize::MAX);
         let subjects = std::iter::once(&finding.subject).chain(&finding.needs);
@@ -97,23 +101,23 @@ fn roots(findings: &[Finding]) -> Vec<(usize, String)> {
     (0..findings.len()).map(root).collect()
 }
 
-fn rank(finding: &Finding, names: &[Name]) -> Option<usize> {
+fn rank(finding: &HealthFinding, names: &[FindingName]) -> Option<usize> {
     names.iter().position(|name| finding.is(*name))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::finding::{Item, merged};
+    use crate::status::finding::{FindingItem, merged};
 
-    fn finding(name: Name, subject: &str, needs: &str, explains: &str) -> Finding {
+    fn finding(name: FindingName, subject: &str, needs: &str, explains: &str) -> HealthFinding {
         let [needs, explains] =
             [needs, explains].map(|all| all.split_whitespace().map(str::to_owned).collect());
-        Finding { needs, explains, ..Finding::new(name, subject, "", "") }
+        HealthFinding { needs, explains, ..HealthFinding::new(name, subject, "", "") }
     }
 
-    fn lines(findings: Vec<Finding>) -> Vec<String> {
-        let line = |one: Finding| match one.cause {
+    fn lines(findings: Vec<HealthFinding>) -> Vec<String> {
+        let line = |one: HealthFinding| match one.cause {
             Some(cause) => format!(
                 "  {} < {}{}",
                 one.name,
@@ -128,15 +132,15 @@ mod tests {
     #[test]
     fn a_dead_host_is_one_incident_and_comes_first() {
         let all = vec![
-            finding(Name::ImageHasOneCopy, "image/shop/a", "node/a", ""),
-            finding(Name::BackupFailing, "server/b", "", ""),
-            finding(Name::ServiceWithoutEndpoints, "service/shop/web", "", ""),
-            finding(Name::ServerNotChecked, "server/a", "", ""),
-            finding(Name::ServerUnreachable, "server/a", "", ""),
-            finding(Name::VolumeLost, "node/a", "", "claim/shop/data"),
-            finding(Name::NodeNotReady, "node/a", "", ""),
-            finding(Name::NodeCertificateExpired, "node/a", "", ""),
-            finding(Name::WorkloadDown, "deployment/shop/web", "claim/shop/data", "service/shop/web"),
+            finding(FindingName::ImageHasOneCopy, "image/shop/a", "node/a", ""),
+            finding(FindingName::BackupFailing, "server/b", "", ""),
+            finding(FindingName::ServiceWithoutEndpoints, "service/shop/web", "", ""),
+            finding(FindingName::ServerNotChecked, "server/a", "", ""),
+            finding(FindingName::ServerUnreachable, "server/a", "", ""),
+            finding(FindingName::VolumeLost, "node/a", "", "claim/shop/data"),
+            finding(FindingName::NodeNotReady, "node/a", "", ""),
+            finding(FindingName::NodeCertificateExpired, "node/a", "", ""),
+            finding(FindingName::WorkloadDown, "deployment/shop/web", "claim/shop/data", "service/shop/web"),
         ];
         let expected = [
             "NodeNotReady",
@@ -154,13 +158,18 @@ mod tests {
 
     #[test]
     fn a_full_volume_explains_only_the_workload_that_has_it() {
-        let items = vec![Item { subject: "claim/shop/data".to_owned(), what: String::new() }];
+        let items = vec![FindingItem { subject: "claim/shop/data".to_owned(), what: String::new() }];
         let all = vec![
-            finding(Name::WorkloadDown, "deployment/lab/web", "node/a", ""),
-            finding(Name::WorkloadDown, "statefulset/shop/db", "node/a claim/shop/data", "pod/shop/db-0"),
-            finding(Name::PodCrashLooping, "pod/shop/db-0", "", ""),
-            finding(Name::ServerUnreachable, "server/a", "", ""),
-            Finding { items, ..finding(Name::VolumeFull, "", "", "") },
+            finding(FindingName::WorkloadDown, "deployment/lab/web", "node/a", ""),
+            finding(
+                FindingName::WorkloadDown,
+                "statefulset/shop/db",
+                "node/a claim/shop/data",
+                "pod/shop/db-0",
+            ),
+            finding(FindingName::PodCrashLooping, "pod/shop/db-0", "", ""),
+            finding(FindingName::ServerUnreachable, "server/a", "", ""),
+            HealthFinding { items, ..finding(FindingName::VolumeFull, "", "", "") },
         ];
         let of_volume =
             ["VolumeFull", "  WorkloadDown < claim/shop/data", "  PodCrashLooping < claim/shop/data"];

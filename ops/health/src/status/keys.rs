@@ -5,20 +5,20 @@
 
 use std::path::Path;
 
-use access::pki::{Phase, Succession};
+use access::pki::{RotationPhase, SigningLineages};
 use access::seal::Keyring;
-use command::failure::Code;
+use command::failure::FailureCode;
 use jiff::{SignedDuration, Timestamp};
 use raft_store::View;
 
-use super::advice::{RENEW, RESTART, Server, quoted};
-use super::catalog::Name;
-use super::finding::Finding;
-use kontiki_cluster::certificates::CertificateInfo;
-use kontiki_cluster::data_dir::needed::Needed;
+use super::advice::{RENEW, RESTART, ServerSelector, quoted};
+use super::catalog::FindingName;
+use super::finding::HealthFinding;
+use kontiki_cluster::certificates::ListedCertificate;
+use kontiki_cluster::data_dir::required::RequiredFiles;
 use kontiki_cluster::keys::file::{self, KeyFile};
 use kontiki_cluster::keys::rotation;
-use kontiki_cluster::keys::signing::Subject;
+use kontiki_cluster::keys::signing::RotationSubject;
 use kontiki_cluster::witness;
 
 /// A server looks every ten seconds whether a certificate is due.
@@ -29,11 +29,11 @@ const DEFAULT_DATA_DIR: &str = "/var/lib/kontiki";
 
 /// The findings about the certificates of the server with this directory.
 pub(super) fn of_certificates(
-    server: &Server,
+    server: &ServerSelector,
     dir: &Path,
-    all: &[CertificateInfo],
+    all: &[ListedCertificate],
     now: Timestamp,
-) -> Vec<Finding> {
+) -> Vec<HealthFinding> {
     let data_dir = dir.parent().filter(|parent| *parent != Path::new(DEFAULT_DATA_DIR));
     let flag = data_dir.map(|dir| format!(" --data-dir {}", quoted(dir.display()))).unwrap_or_default();
     // The command looks only in these folders of a data directory, which `kontiki dev` does not have.
@@ -42,24 +42,25 @@ pub(super) fn of_certificates(
     } else {
         "read the cause in the output of `kontiki dev`, which keeps trying".to_owned()
     };
-    let finding = |certificate: &CertificateInfo| {
-        let CertificateInfo { identity, expires, next_renewal, .. } = certificate;
+    let finding = |certificate: &ListedCertificate| {
+        let ListedCertificate { identity, expires, next_renewal, .. } = certificate;
         let tense = if *expires <= now { "has expired" } else { "expires" };
         let (what, fix) = match next_renewal {
             Some(_) => (
                 format!("the certificate of {identity} on {server} is not renewed, and {tense} {expires:.0}"),
                 renewal.clone(),
             ),
-            None => {
-                (format!("the CA {identity} {tense} {expires:.0}"), Subject::Authority.command().to_owned())
-            }
+            None => (
+                format!("the CA {identity} {tense} {expires:.0}"),
+                RotationSubject::Authority.command().to_owned(),
+            ),
         };
         let name = match next_renewal {
-            _ if *expires <= now => Name::CertificateExpired,
-            Some(due) if now.duration_since(*due) > RENEWAL_DELAY_MAX => Name::CertificateExpiring,
-            None if expires.duration_since(now) < AUTHORITY_LEFT_MIN => Name::CertificateExpiring,
+            _ if *expires <= now => FindingName::CertificateExpired,
+            Some(due) if now.duration_since(*due) > RENEWAL_DELAY_MAX => FindingName::CertificateExpiring,
+            None if expires.duration_since(now) < AUTHORITY_LEFT_MIN => FindingName::CertificateExpiring,
             None if certificate.state != "ok" => {
-                return Some(Finding::new(Name::AuthorityExpiring, "", what, fix));
+                return Some(HealthFinding::new(FindingName::AuthorityExpiring, "", what, fix));
             }
             _ => return None,
         };
@@ -69,29 +70,34 @@ pub(super) fn of_certificates(
 }
 
 /// The findings about the files without which a member would not start again. It blocks.
-pub(super) fn of_files(server: &Server, dir: &Path) -> Vec<Finding> {
+pub(super) fn of_files(server: &ServerSelector, dir: &Path) -> Vec<HealthFinding> {
     let mut found = Vec::new();
-    for needed in
-        [Needed::Authority, Needed::PeerAuthority, Needed::TokenKey, Needed::EncryptionKey, Needed::JoinToken]
-    {
+    for needed in [
+        RequiredFiles::Authority,
+        RequiredFiles::PeerAuthority,
+        RequiredFiles::TokenKey,
+        RequiredFiles::EncryptionKey,
+        RequiredFiles::JoinToken,
+    ] {
         match needed.flaw(dir) {
             // The first start generates this key while the server already answers.
             Ok(Some(_))
-                if needed == Needed::TokenKey && dir.join(kontiki_cluster::inventory::FOUNDING).exists() => {}
+                if needed == RequiredFiles::TokenKey
+                    && dir.join(kontiki_cluster::inventory::FOUNDING).exists() => {}
             Ok(Some(flaw)) => {
                 let what = format!("{server} would not start again: {}", flaw.failure(dir).summary());
                 let fix = "copy the file from another server, or from the exported keys; see docs/operate/damaged-files.md";
-                found.push(server.finding(Name::DataFileDamaged, what, fix));
+                found.push(server.finding(FindingName::DataFileDamaged, what, fix));
             }
             Ok(None) => {}
             Err(failure) => found.push(server.unchecked("the keys", failure.summary())),
         }
     }
-    match Succession::read(&dir.join("pki")) {
+    match SigningLineages::read(&dir.join("pki")) {
         Ok(succession) => found.extend(succession.iter().flat_map(|succession| {
             [
-                (Subject::Authority, "ca", &succession.cluster),
-                (Subject::TokenKey, "token-key", &succession.tokens),
+                (RotationSubject::Authority, "ca", &succession.cluster),
+                (RotationSubject::TokenKey, "token-key", &succession.tokens),
             ]
             .into_iter()
             .filter_map(|(subject, word, lineage)| of_rotation(subject, word, lineage.phase()))
@@ -101,19 +107,26 @@ pub(super) fn of_files(server: &Server, dir: &Path) -> Vec<Finding> {
     found
 }
 
-fn of_rotation(subject: Subject, word: &str, phase: Phase) -> Option<Finding> {
+fn of_rotation(subject: RotationSubject, word: &str, phase: RotationPhase) -> Option<HealthFinding> {
     let (noun, command) = (subject.noun(), subject.command());
     let (state, fix) = match phase {
-        Phase::Single => return None,
-        Phase::Trusted => (format!("the new {noun} does not sign yet"), command.to_owned()),
-        Phase::Switched => (format!("the old {noun} is still trusted"), format!("{command} --finish")),
+        RotationPhase::Single => return None,
+        RotationPhase::Trusted => (format!("the new {noun} does not sign yet"), command.to_owned()),
+        RotationPhase::Switched => {
+            (format!("the old {noun} is still trusted"), format!("{command} --finish"))
+        }
     };
     let what = format!("a rotation is unfinished: {state}");
-    Some(Finding::new(Name::RotationUnfinished, format!("rotation/{word}"), what, fix))
+    Some(HealthFinding::new(FindingName::RotationUnfinished, format!("rotation/{word}"), what, fix))
 }
 
 /// Whether the next start would get the keys of the stored objects. It asks the KMS provider, if there is one, and blocks.
-pub(super) fn of_key_file(server: &Server, dir: &Path, view: &View, used: &Keyring) -> Option<Finding> {
+pub(super) fn of_key_file(
+    server: &ServerSelector,
+    dir: &Path,
+    view: &View,
+    used: &Keyring,
+) -> Option<HealthFinding> {
     match KeyFile::read(dir) {
         Ok(stored) => {
             let lost = view
@@ -125,23 +138,23 @@ pub(super) fn of_key_file(server: &Server, dir: &Path, view: &View, used: &Keyri
                 lost?.0
             );
             Some(server.finding(
-                Name::DataFileDamaged,
+                FindingName::DataFileDamaged,
                 what,
                 "copy the file from another server, or from the exported keys",
             ))
         }
-        Err(failure) if failure.code() == Code::Unavailable as u8 => {
+        Err(failure) if failure.code() == FailureCode::Unavailable as u8 => {
             let what = format!("{server} would not start again: {}", failure.summary());
             let fix = format!(
                 "start the provider on the host of {}, with access to the key that it has used so far",
                 server.0
             );
-            Some(server.finding(Name::KmsFailing, what, fix))
+            Some(server.finding(FindingName::KmsFailing, what, fix))
         }
         Err(failure) => {
             let what = format!("{server} would not start again: {}", failure.summary());
             Some(server.finding(
-                Name::DataFileDamaged,
+                FindingName::DataFileDamaged,
                 what,
                 "copy the file from another server, or from the exported keys",
             ))
@@ -150,7 +163,7 @@ pub(super) fn of_key_file(server: &Server, dir: &Path, view: &View, used: &Keyri
 }
 
 /// The findings about the keys with which the stored objects are encrypted.
-pub(super) fn of_keyring(server: &Server, view: &View, keyring: &Keyring) -> Vec<Finding> {
+pub(super) fn of_keyring(server: &ServerSelector, view: &View, keyring: &Keyring) -> Vec<HealthFinding> {
     let (current, mut found, mut outdated) = (keyring.current(), Vec::new(), 0);
     for (id, count) in view.sealings().filter(|(id, count)| *count > 0 && ***id != *current) {
         if keyring.contains(id) {
@@ -163,10 +176,11 @@ pub(super) fn of_keyring(server: &Server, view: &View, keyring: &Keyring) -> Vec
             file::NAME,
             server.run(RESTART)
         );
-        found.push(server.finding(Name::EncryptionKeyMissing, what, fix));
+        found.push(server.finding(FindingName::EncryptionKeyMissing, what, fix));
     }
-    let unfinished =
-        |what: &str, fix| Finding::new(Name::RotationUnfinished, "rotation/encryption-key", what, fix);
+    let unfinished = |what: &str, fix| {
+        HealthFinding::new(FindingName::RotationUnfinished, "rotation/encryption-key", what, fix)
+    };
     if rotation::is_offered(view) {
         found.push(unfinished(
             "a rotation is unfinished: the new encryption key is not used yet",
@@ -211,7 +225,7 @@ mod tests {
             (300, None, "expiring", Some(("AuthorityExpiring", "kontiki cert rotate-ca"))),
             (29, None, "expiring", Some(("CertificateExpiring", "kontiki cert rotate-ca"))),
         ] {
-            let certificate = CertificateInfo {
+            let certificate = ListedCertificate {
                 identity: "x".into(),
                 usage: "server",
                 expires: now + day * end,
@@ -221,10 +235,11 @@ mod tests {
             };
             let all = [certificate];
             for dir in ["/my data/server", "/my data/witness"] {
-                let found = of_certificates(&Server::named("a".into()), Path::new(dir), &all, now);
+                let found = of_certificates(&ServerSelector::named("a".into()), Path::new(dir), &all, now);
                 assert_eq!(found.first().map(|one| (&*one.name, &*one.fix)), expected, "{dir}: {end}");
             }
-            let of_dev = of_certificates(&Server::named("a".into()), Path::new("/dev-data"), &all, now);
+            let of_dev =
+                of_certificates(&ServerSelector::named("a".into()), Path::new("/dev-data"), &all, now);
             assert!(of_dev.iter().all(|one| !one.fix.contains("--data-dir")), "{end}");
         }
     }

@@ -3,33 +3,33 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use kontiki_backup::request::Report;
-use values::metrics::{Text, label};
+use kontiki_backup::request::BackupReport;
+use values::metrics::{MetricsPage, label};
 
-use super::catalog::{Health, Severity};
-use super::finding::Finding;
-use kontiki_cluster::certificates::CertificateInfo;
-use kontiki_cluster::peers::{ListedMember, Membership, Role};
+use super::catalog::{ClusterHealth, FindingSeverity};
+use super::finding::HealthFinding;
+use kontiki_cluster::certificates::ListedCertificate;
+use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole};
 
 /// Number of subjects of one name that get a series. Users choose the names of objects.
 const SUBJECTS_MAX: usize = 20;
 
 /// `findings` is `None` if there is no recent evaluation.
-pub(super) fn write_findings(findings: Option<&[Finding]>, out: &mut Text) {
-    let health = findings.map_or(Health::Unknown, Health::of);
+pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut MetricsPage) {
+    let health = findings.map_or(ClusterHealth::Unknown, ClusterHealth::of);
     out.family("kontiki_health", "gauge", "1 for the health of the cluster, and 0 for the other values.");
-    for one in Health::ALL {
+    for one in ClusterHealth::ALL {
         out.sample("kontiki_health", &label("health", one.as_str()), u8::from(one == health));
     }
     let findings = findings.unwrap_or_default();
     out.family("kontiki_findings", "gauge", "Number of findings of kontiki status.");
-    for severity in [Severity::Critical, Severity::Warning, Severity::Info] {
+    for severity in [FindingSeverity::Critical, FindingSeverity::Warning, FindingSeverity::Info] {
         let count = findings.iter().filter(|finding| finding.severity == severity).count();
         out.sample("kontiki_findings", &label("severity", severity.as_str()), count);
     }
     out.family("kontiki_finding", "gauge", "1 for each finding of kontiki status, up to 20 of one name.");
     let mut counts = BTreeMap::<&str, usize>::new();
-    for Finding { name, severity, subject, .. } in findings {
+    for HealthFinding { name, severity, subject, .. } in findings {
         let count = counts.entry(name).or_default();
         *count += 1;
         if *count <= SUBJECTS_MAX {
@@ -40,14 +40,14 @@ pub(super) fn write_findings(findings: Option<&[Finding]>, out: &mut Text) {
     }
 }
 
-pub(super) fn write_servers(servers: &Membership, out: &mut Text) {
+pub(super) fn write_servers(servers: &MemberList, out: &mut MetricsPage) {
     out.family("kontiki_build_info", "gauge", "Version of this server.");
     out.sample("kontiki_build_info", &label("version", env!("CARGO_PKG_VERSION")), 1);
     out.family("kontiki_members", "gauge", "Number of servers, as this one reaches them.");
     let state = |member: &ListedMember| match member.role {
         _ if member.reachable == Some(false) => "unreachable",
-        Role::Learner => "learner",
-        Role::Leader | Role::Voter => "voter",
+        MemberRole::Learner => "learner",
+        MemberRole::Leader | MemberRole::Voter => "voter",
     };
     for word in ["voter", "learner", "unreachable"] {
         let count = servers.members.iter().filter(|one| state(one) == word).count();
@@ -66,7 +66,7 @@ pub(super) fn write_servers(servers: &Membership, out: &mut Text) {
     }
 }
 
-pub(super) fn write_backups(backups: Report, out: &mut Text) {
+pub(super) fn write_backups(backups: BackupReport, out: &mut MetricsPage) {
     for (word, time, help) in [
         ("last_success", backups.last.map(|last| last.time), "Time of the last backup; 0 without one."),
         ("last_verified", backups.last_verified, "Time of the last verification of a backup; 0 without one."),
@@ -84,7 +84,7 @@ pub(super) fn write_backups(backups: Report, out: &mut Text) {
     }
 }
 
-pub(super) fn write_certificates(certificates: &[CertificateInfo], out: &mut Text) {
+pub(super) fn write_certificates(certificates: &[ListedCertificate], out: &mut MetricsPage) {
     let name = "kontiki_certificate_expiry_timestamp_seconds";
     out.family(name, "gauge", "End of each certificate of this server.");
     for one in certificates {
@@ -96,19 +96,20 @@ pub(super) fn write_certificates(certificates: &[CertificateInfo], out: &mut Tex
 
 #[cfg(test)]
 mod tests {
-    use super::super::catalog::Name;
+    use super::super::catalog::FindingName;
     use super::*;
 
     #[test]
     fn the_series_are_bounded_and_no_evaluation_is_not_healthy() {
-        let page = |findings: Option<&[Finding]>| {
-            let mut out = Text::default();
+        let page = |findings: Option<&[HealthFinding]>| {
+            let mut out = MetricsPage::default();
             write_findings(findings, &mut out);
             out.into_string()
         };
         assert!(page(None).contains("kontiki_health{health=\"unknown\"} 1\n"));
         let many = Vec::from_iter(
-            (0..5000).map(|node| Finding::new(Name::NodeNotReady, format!("node/\"{node}"), "", "")),
+            (0..5000)
+                .map(|node| HealthFinding::new(FindingName::NodeNotReady, format!("node/\"{node}"), "", "")),
         );
         let text = page(Some(&many));
         assert_eq!(text.matches("\nkontiki_finding{").count(), SUBJECTS_MAX);

@@ -12,21 +12,21 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use json_tree::Value;
 use kontiki_backup::files::is_url;
-use kontiki_backup::request::Report;
-use kontiki_backup::schedule::{Backups, Schedule};
+use kontiki_backup::request::BackupReport;
+use kontiki_backup::schedule::{BackupRunner, BackupSchedule};
 use raft_store::{MemberInfo, Store};
 
-use super::advice::{RESTART, Server};
-use super::backups::Listing;
-use super::cached::{Cached, on_thread};
-use super::catalog::Name;
-use super::disks::{self, Disk, Gauge};
-use super::finding::Finding;
-use super::storage::{self, Storage};
-use super::summary::Summary;
+use super::advice::{RESTART, ServerSelector};
+use super::backups::BackupLister;
+use super::cached::{CachedValue, on_thread};
+use super::catalog::FindingName;
+use super::disks::{self, DiskGauge, ServerDisk};
+use super::finding::HealthFinding;
+use super::storage::{self, DataDirChecks};
+use super::summary::ServerSummary;
 use super::{keys, process};
-use kontiki_cluster::certificates::{self, CertificateInfo};
-use kontiki_cluster::peers::links::{Link, Links};
+use kontiki_cluster::certificates::{self, ListedCertificate};
+use kontiki_cluster::peers::links::{PeerLink, PeerLinks};
 use kontiki_cluster::peers::members::own_handle;
 
 /// How long each check may take. The server that has asked waits twice as long.
@@ -41,7 +41,7 @@ const KEY_FILE_AGE_MAX: Duration = Duration::from_secs(30);
 /// The parts of a server that its status depends on.
 pub struct ServerParts {
     /// The backups of the server, which also give access to its store.
-    pub backups: Backups,
+    pub backups: BackupRunner,
     /// Its directory; `None` if it keeps its data in memory.
     pub dir: Option<PathBuf>,
     /// The keys with which it encrypts objects.
@@ -53,17 +53,17 @@ pub struct ServerParts {
 }
 
 /// The checks of this server, and what they remember.
-pub(super) struct OwnChecks {
+pub(super) struct ServerChecks {
     parts: ServerParts,
     /// `None` for a server that never has peers, and so no backups.
-    pub(super) links: Option<Arc<Links>>,
-    pub(super) listing: Option<Listing>,
-    storage: Storage,
-    backup_disk: Gauge,
-    files: Cached<Vec<Finding>>,
-    key_file: Cached<Option<Finding>>,
-    certificates: Cached<Result<Vec<CertificateInfo>, String>>,
-    unreadable: Cached<Result<Value, String>>,
+    pub(super) links: Option<Arc<PeerLinks>>,
+    pub(super) listing: Option<BackupLister>,
+    storage: DataDirChecks,
+    backup_disk: DiskGauge,
+    files: CachedValue<Vec<HealthFinding>>,
+    key_file: CachedValue<Option<HealthFinding>>,
+    certificates: CachedValue<Result<Vec<ListedCertificate>, String>>,
+    unreadable: CachedValue<Result<Value, String>>,
     /// When this server started, and the number of its recent crashes.
     started: OnceLock<(Instant, usize)>,
     pub(super) notification_failure: Mutex<Option<(String, String)>>,
@@ -71,26 +71,26 @@ pub(super) struct OwnChecks {
 
 /// The summary of this server, with the details that only its own status shows.
 #[derive(Default)]
-pub(super) struct OwnFacts {
-    pub(super) summary: Summary,
-    pub(super) certificates: Vec<CertificateInfo>,
+pub(super) struct ServerFacts {
+    pub(super) summary: ServerSummary,
+    pub(super) certificates: Vec<ListedCertificate>,
     pub(super) store: Option<Value>,
     pub(super) unreadable: Option<Value>,
 }
 
-impl OwnChecks {
-    pub(super) fn new(parts: ServerParts, links: Option<Arc<Links>>) -> Self {
+impl ServerChecks {
+    pub(super) fn new(parts: ServerParts, links: Option<Arc<PeerLinks>>) -> Self {
         let dir = parts.dir.clone().filter(|_| links.is_some());
         Self {
-            listing: dir.map(|dir| Listing::new(parts.backups.clone(), dir)),
+            listing: dir.map(|dir| BackupLister::new(parts.backups.clone(), dir)),
             parts,
             links,
-            storage: Storage::default(),
-            backup_disk: Gauge::default(),
-            files: Cached::default(),
-            key_file: Cached::default(),
-            certificates: Cached::default(),
-            unreadable: Cached::default(),
+            storage: DataDirChecks::default(),
+            backup_disk: DiskGauge::default(),
+            files: CachedValue::default(),
+            key_file: CachedValue::default(),
+            certificates: CachedValue::default(),
+            unreadable: CachedValue::default(),
             started: OnceLock::new(),
             notification_failure: Mutex::default(),
         }
@@ -107,8 +107,8 @@ impl OwnChecks {
     }
 
     /// The schedule that this server follows. An invalid one is a failure of its backups.
-    pub(super) fn schedule(&self) -> Option<Schedule> {
-        self.listing.as_ref().and_then(|_| Schedule::of(&self.store().view()).ok()?)
+    pub(super) fn schedule(&self) -> Option<BackupSchedule> {
+        self.listing.as_ref().and_then(|_| BackupSchedule::of(&self.store().view()).ok()?)
     }
 
     /// The directory of a member of a cluster.
@@ -144,8 +144,9 @@ impl OwnChecks {
         }
     }
 
-    pub(super) async fn check(&self, client: &kube::Client) -> OwnFacts {
-        let server = &Server::named(own_handle(self.store()).unwrap_or_else(|| self.parts.hostname.clone()));
+    pub(super) async fn check(&self, client: &kube::Client) -> ServerFacts {
+        let server =
+            &ServerSelector::named(own_handle(self.store()).unwrap_or_else(|| self.parts.hostname.clone()));
         let stored = async {
             let Some(dir) = &self.parts.dir else { return (None, Vec::new()) };
             self.storage.check(server, self.store(), dir).await
@@ -162,19 +163,21 @@ impl OwnChecks {
         if let Some(other) =
             backup_disk.as_ref().filter(|other| disk.as_ref().is_none_or(|disk| disk.device != other.device))
         {
-            found.extend(other.findings(server, [Name::BackupDiskSpaceLow, Name::BackupDiskFillingUp]));
+            found.extend(
+                other.findings(server, [FindingName::BackupDiskSpaceLow, FindingName::BackupDiskFillingUp]),
+            );
         }
         let certificate_expires = certificates.first().map(|certificate| certificate.expires);
         let disks = disk.into_iter().chain(backup_disk).collect();
         facts.summary.has_leader = self.store().in_contact(CONTACT_MAX);
-        facts.summary = Summary { disks, links, backups, certificate_expires, ..facts.summary };
-        OwnFacts { certificates, ..facts }
+        facts.summary = ServerSummary { disks, links, backups, certificate_expires, ..facts.summary };
+        ServerFacts { certificates, ..facts }
     }
 
     /// The certificates on the disk, the next to expire first. It blocks.
     pub(super) fn certificates(
         &self,
-    ) -> impl FnOnce() -> Result<Vec<CertificateInfo>, String> + Send + use<> {
+    ) -> impl FnOnce() -> Result<Vec<ListedCertificate>, String> + Send + use<> {
         let dir = self.parts.dir.clone();
         move || {
             let listed = dir.map_or(Ok(Vec::new()), |dir| certificates::of_server(&dir, Timestamp::now()));
@@ -182,17 +185,22 @@ impl OwnChecks {
         }
     }
 
-    async fn probe(&self) -> Vec<Link> {
+    async fn probe(&self) -> Vec<PeerLink> {
         let Some(links) = &self.links else { return Vec::new() };
         join_all(self.others().iter().map(|other| links.probe(other))).await
     }
 
     /// These pages of the API server need no quorum.
-    async fn ask_api(&self, server: &Server, client: &kube::Client) -> OwnFacts {
+    async fn ask_api(&self, server: &ServerSelector, client: &kube::Client) -> ServerFacts {
         let late = || format!("no answer within {CHECK_MAX:?}");
         let get = |path: &'static str| {
-            let client = runtime::Client::new(client.clone());
-            async move { client.get_path::<Value>(path).await.map_err(|error| runtime::failure::message(&error)) }
+            let client = controller_runtime::Client::new(client.clone());
+            async move {
+                client
+                    .get_path::<Value>(path)
+                    .await
+                    .map_err(|error| controller_runtime::failure::message(&error))
+            }
         };
         let in_time =
             async |path| tokio::time::timeout(CHECK_MAX, get(path)).await.unwrap_or_else(|_| Err(late()));
@@ -206,7 +214,7 @@ impl OwnChecks {
             Vec::from_iter(ready.unwrap_or_else(|_| Some(server.unchecked("the readiness", late()))));
         let mut checked = |check,
                            report: Result<Value, String>,
-                           evaluate: &dyn Fn(&Value) -> Vec<Finding>| {
+                           evaluate: &dyn Fn(&Value) -> Vec<HealthFinding>| {
             findings.extend(report.as_ref().map_or_else(|why| vec![server.unchecked(check, why)], evaluate));
             report.ok()
         };
@@ -214,15 +222,15 @@ impl OwnChecks {
         checked("the clients", strain, &|report| process::of_strain(server, report));
         let unreadable =
             checked("the stored objects", unreadable.unwrap_or_else(|| Err(late())), &storage::of_unreadable);
-        OwnFacts {
-            summary: Summary { findings, ..Summary::default() },
+        ServerFacts {
+            summary: ServerSummary { findings, ..ServerSummary::default() },
             store,
             unreadable,
-            ..OwnFacts::default()
+            ..ServerFacts::default()
         }
     }
 
-    async fn check_keys(&self, server: &Server) -> (Vec<CertificateInfo>, Vec<Finding>) {
+    async fn check_keys(&self, server: &ServerSelector) -> (Vec<ListedCertificate>, Vec<HealthFinding>) {
         let Some(dir) = &self.parts.dir else { return Default::default() };
         let files = || {
             let (server, store, dir) = (server.clone(), self.store().clone(), self.member_dir());
@@ -273,7 +281,10 @@ impl OwnChecks {
         (certificates, found)
     }
 
-    async fn check_backups(&self, server: &Server) -> (Option<Report>, Option<Disk>, Vec<Finding>) {
+    async fn check_backups(
+        &self,
+        server: &ServerSelector,
+    ) -> (Option<BackupReport>, Option<ServerDisk>, Vec<HealthFinding>) {
         let Some(listing) = &self.listing else { return Default::default() };
         let (reading, schedule) = (listing.clone(), self.schedule());
         let (listed, disk) = tokio::join!(
@@ -288,23 +299,23 @@ impl OwnChecks {
         (Some(listed.report), disk, found)
     }
 
-    async fn backup_disk(&self, schedule: Option<&Schedule>) -> Option<Result<Disk, String>> {
+    async fn backup_disk(&self, schedule: Option<&BackupSchedule>) -> Option<Result<ServerDisk, String>> {
         let dir = schedule.map(|schedule| &schedule.directory).filter(|dir| !is_url(dir))?;
         Some(self.backup_disk.measure(disks::BACKUPS, dir).await)
     }
 
-    fn check_process(&self, server: &Server) -> Vec<Finding> {
+    fn check_process(&self, server: &ServerSelector) -> Vec<HealthFinding> {
         let mut found = process::of_components(server, &self.store().view());
         let young = self.started.get().filter(|(started, _)| started.elapsed() < process::STABLE);
         found.extend(young.and_then(|(_, crashes)| process::of_crashes(server, *crashes)));
         if self.parts.is_without_controllers {
             let (name, state) = match self.store().term() {
                 Some(_) => (
-                    Name::ControllersPaused,
+                    FindingName::ControllersPaused,
                     "leads with --no-controllers, so no pod is created, scheduled or replaced",
                 ),
                 None => (
-                    Name::ControllersPausedIfLeader,
+                    FindingName::ControllersPausedIfLeader,
                     "has --no-controllers, so the controllers stop if it is elected",
                 ),
             };
@@ -315,15 +326,15 @@ impl OwnChecks {
             found.push(server.finding(name, format!("{server} {state}"), fix));
         }
         let failure = self.notification_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        found.extend(failure.map(|(what, fix)| server.finding(Name::NotificationsFailing, what, fix)));
+        found.extend(failure.map(|(what, fix)| server.finding(FindingName::NotificationsFailing, what, fix)));
         found
     }
 }
 
 /// Repeats a check that has found a fault, and returns the second result. It blocks.
-pub(super) fn confirmed(check: impl Fn() -> Vec<Finding>) -> Vec<Finding> {
+pub(super) fn confirmed(check: impl Fn() -> Vec<HealthFinding>) -> Vec<HealthFinding> {
     let first = check();
-    if first.iter().all(|finding| finding.is(Name::RotationUnfinished)) {
+    if first.iter().all(|finding| finding.is(FindingName::RotationUnfinished)) {
         return first;
     }
     std::thread::sleep(CONFIRMATION_PAUSE);

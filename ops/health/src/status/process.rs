@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use controller_runtime::undecoded::UndecodedObject;
 use http_body_util::BodyExt as _;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use netproxy::views::{items, text};
 use raft_store::View;
-use runtime::undecoded::Undecoded;
 
-use super::advice::{Server, arguments, quoted, subject};
-use super::catalog::Name;
-use super::finding::Finding;
+use super::advice::{ServerSelector, arguments, quoted, subject};
+use super::catalog::FindingName;
+use super::finding::HealthFinding;
 
 /// The file in the data directory with the times of the starts since the last orderly shutdown.
 const STARTS: &str = "starts";
@@ -52,13 +52,13 @@ pub(super) fn note_stop(dir: &Path) {
     let _ = std::fs::remove_file(dir.join(STARTS));
 }
 
-pub(super) fn of_crashes(server: &Server, crashes: usize) -> Option<Finding> {
+pub(super) fn of_crashes(server: &ServerSelector, crashes: usize) -> Option<HealthFinding> {
     let what = format!("{server} has crashed or was killed {CRASHES_MIN} times in 10 minutes");
-    (crashes >= CRASHES_MIN).then(|| server.finding(Name::ServerRestarting, what, server.log()))
+    (crashes >= CRASHES_MIN).then(|| server.finding(FindingName::ServerRestarting, what, server.log()))
 }
 
 /// The checks of `/readyz` that fail. A full disk has a finding of its own.
-pub(super) async fn readiness(server: &Server, client: &kube::Client) -> Option<Finding> {
+pub(super) async fn readiness(server: &ServerSelector, client: &kube::Client) -> Option<HealthFinding> {
     let asking = async {
         let response = client.send(http::Request::get("/readyz").body(kube::client::Body::empty())?).await?;
         Ok::<_, tower::BoxError>((response.status(), response.into_body().collect().await?.to_bytes()))
@@ -76,25 +76,26 @@ pub(super) async fn readiness(server: &Server, client: &kube::Client) -> Option<
         [] => return Some(server.unchecked("the readiness", format_args!("/readyz answers {status}"))),
         _ => format!("{server} fails these checks of /readyz: {}", failed.join(", ")),
     };
-    Some(server.finding(Name::ServerNotReady, what, server.log()))
+    Some(server.finding(FindingName::ServerNotReady, what, server.log()))
 }
 
 /// The components that keep panicking, and the objects that components cannot work with.
-pub(super) fn of_components(server: &Server, view: &View) -> Vec<Finding> {
+pub(super) fn of_components(server: &ServerSelector, view: &View) -> Vec<HealthFinding> {
     let report = format!("this is a bug, please report it; {}", server.log());
-    let panicking = runtime::panics::series().into_iter().filter(|(_, count)| *count >= PANICS_MIN);
+    let panicking =
+        controller_runtime::panics::series().into_iter().filter(|(_, count)| *count >= PANICS_MIN);
     let mut found = Vec::from_iter(panicking.map(|(component, count)| {
         let what = format!("the component {component} of {server} has panicked {count} times in a row");
-        server.finding(Name::ComponentPanicking, what, &report)
+        server.finding(FindingName::ComponentPanicking, what, &report)
     }));
     found.extend(super::served::of_virtual_address(server));
-    found.extend(set_aside(&runtime::panics::set_aside(), view));
-    found.extend(runtime::undecoded::all().iter().filter_map(|object| undecoded(object, view)));
+    found.extend(set_aside(&controller_runtime::panics::set_aside(), view));
+    found.extend(controller_runtime::undecoded::all().iter().filter_map(|object| undecoded(object, view)));
     found
 }
 
 /// Only the uids are known, so all objects are visited, but only after such a bug has occurred.
-fn set_aside(uids: &BTreeMap<String, String>, view: &View) -> Vec<Finding> {
+fn set_aside(uids: &BTreeMap<String, String>, view: &View) -> Vec<HealthFinding> {
     if uids.is_empty() {
         return Vec::new();
     }
@@ -106,13 +107,13 @@ fn set_aside(uids: &BTreeMap<String, String>, view: &View) -> Vec<Finding> {
             "report this bug; create the object again after: kubectl delete {}",
             arguments(resource, namespace, name)
         );
-        Finding::new(Name::ObjectSetAside, object, what, fix)
+        HealthFinding::new(FindingName::ObjectSetAside, object, what, fix)
     };
     present.map(|entry| finding(&entry.object.key)).collect()
 }
 
-fn undecoded(object: &Undecoded, view: &View) -> Option<Finding> {
-    let Undecoded { resource, namespace, name, resource_version, error } = object;
+fn undecoded(object: &UndecodedObject, view: &View) -> Option<HealthFinding> {
+    let UndecodedObject { resource, namespace, name, resource_version, error } = object;
     let resource = match &*resource.group {
         "" => resource.plural.to_string(),
         group => format!("{}.{group}", resource.plural),
@@ -121,11 +122,11 @@ fn undecoded(object: &Undecoded, view: &View) -> Option<Finding> {
     let object = subject(&resource, namespace, name);
     let what = format!("a component cannot decode {object}, and uses its last readable version: {error}");
     let fix = format!("correct that field: kubectl edit {}", arguments(&resource, namespace, name));
-    Some(Finding::new(Name::ObjectNotDecoded, object, what, fix))
+    Some(HealthFinding::new(FindingName::ObjectNotDecoded, object, what, fix))
 }
 
 /// The findings in the report of `/kontiki/v1/clients?recent=true`.
-pub(super) fn of_strain(server: &Server, recent: &Value) -> Vec<Finding> {
+pub(super) fn of_strain(server: &ServerSelector, recent: &Value) -> Vec<HealthFinding> {
     let counted = |field: &'static str, least: u64| {
         let all = items(&recent[field]).iter().filter_map(|row| Some((&row["key"], row["count"].as_u64()?)));
         all.filter(move |(_, count)| *count >= least)
@@ -135,8 +136,8 @@ pub(super) fn of_strain(server: &Server, recent: &Value) -> Vec<Finding> {
         let what = format!(
             "{program} of the user {user} has listed {resource} {count} times at {server} in half a minute"
         );
-        Finding::new(
-            Name::ClientPolling,
+        HealthFinding::new(
+            FindingName::ClientPolling,
             format!("user/{user}"),
             what,
             "let it watch instead; see its cost: kontiki top clients",
@@ -149,18 +150,18 @@ pub(super) fn of_strain(server: &Server, recent: &Value) -> Vec<Finding> {
             "slow its clients down, or raise its shares: kubectl edit prioritylevelconfiguration {}",
             quoted(level)
         );
-        Finding::new(Name::RequestsThrottled, format!("prioritylevelconfiguration/{level}"), what, fix)
+        HealthFinding::new(FindingName::RequestsThrottled, format!("prioritylevelconfiguration/{level}"), what, fix)
     });
     let kinds = [
-        ("slowWebhooks", Name::WebhookSlow, "took a second or more"),
-        ("failedWebhooks", Name::WebhookFailing, "failed"),
+        ("slowWebhooks", FindingName::WebhookSlow, "took a second or more"),
+        ("failedWebhooks", FindingName::WebhookFailing, "failed"),
     ];
     let webhooks = kinds.into_iter().flat_map(|(field, name, how)| {
         counted(field, 1).map(move |(key, count)| {
             let webhook = text(&key[0]);
             let what = format!("{count} calls of the admission webhook {webhook} {how} at {server} in half a minute");
             let fix = "repair its server, or narrow its rules: kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations";
-            Finding::new(name, format!("webhook/{webhook}"), what, fix)
+            HealthFinding::new(name, format!("webhook/{webhook}"), what, fix)
         })
     });
     polling.chain(throttled).chain(webhooks).collect()

@@ -5,32 +5,32 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use controller_runtime::panics::retrying;
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use raft_store::{FEATURE_LEVEL_MAX, MemberId, Store};
-use runtime::panics::retrying;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
-use values::metrics::Text;
+use values::metrics::MetricsPage;
 
 use super::backups::LISTED_AGE_MAX;
-use super::cached::Cached;
-use super::facts::{Facts, Objects, Status};
-use super::finding::Finding;
-use super::own::{CONTACT_MAX, OwnChecks, OwnFacts, ServerParts};
-use super::served::{Circumstances, Inspector};
-use super::servers::{Servers, wrong_clocks};
-use super::summary::Summary;
+use super::cached::CachedValue;
+use super::facts::{ApiFacts, ClusterFacts, ClusterStatus};
+use super::finding::HealthFinding;
+use super::own::{CONTACT_MAX, ServerChecks, ServerFacts, ServerParts};
+use super::served::{CheckContext, ObjectInspector};
+use super::servers::{MemberFacts, wrong_clocks};
+use super::summary::ServerSummary;
 use super::{content, metrics};
 use kontiki_cluster::disk_space::SAMPLE_EVERY;
 use kontiki_cluster::manifests::manifest_states;
-use kontiki_cluster::peers::contacts::{Contacts, LastContact};
-use kontiki_cluster::peers::links::Unreported;
+use kontiki_cluster::peers::contacts::{LastContact, PeerContacts};
+use kontiki_cluster::peers::links::SummaryError;
 use kontiki_cluster::peers::members::membership;
-use kontiki_cluster::peers::{Peers, StatusPage};
+use kontiki_cluster::peers::{ClusterPeers, StatusPage};
 
 /// A server that joins gives up after this time.
 const LEARNING_MAX: Duration = Duration::from_secs(60);
@@ -46,15 +46,15 @@ const LISTING_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Evaluates the health of the cluster. Clones share their results.
 #[derive(Clone)]
-pub struct Reporter(Arc<Shared>);
+pub struct HealthReporter(Arc<ReporterState>);
 
-struct Shared {
-    own: OwnChecks,
+struct ReporterState {
+    own: ServerChecks,
     /// `None` for a server that never has peers.
-    contacts: Option<Arc<Contacts>>,
-    inspector: Inspector,
-    status: Cached<Arc<Status>>,
-    /// The client of [`Reporter::run`]. It refers to the API server, which refers to this reporter.
+    contacts: Option<Arc<PeerContacts>>,
+    inspector: ObjectInspector,
+    status: CachedValue<Arc<ClusterStatus>>,
+    /// The client of [`HealthReporter::run`]. It refers to the API server, which refers to this reporter.
     client: Mutex<Option<kube::Client>>,
     /// Since when each learner has been one.
     learners: Mutex<BTreeMap<MemberId, Instant>>,
@@ -65,14 +65,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Reporter {
+impl HealthReporter {
     /// A reporter for a server. It has `peers` if other servers can join it.
-    pub fn new(parts: ServerParts, peers: Option<&Peers>) -> Self {
-        Self(Arc::new(Shared {
-            own: OwnChecks::new(parts, peers.map(|peers| peers.links.clone())),
+    pub fn new(parts: ServerParts, peers: Option<&ClusterPeers>) -> Self {
+        Self(Arc::new(ReporterState {
+            own: ServerChecks::new(parts, peers.map(|peers| peers.links.clone())),
             contacts: peers.map(|peers| peers.contacts.clone()),
-            inspector: Inspector::default(),
-            status: Cached::default(),
+            inspector: ObjectInspector::default(),
+            status: CachedValue::default(),
             client: Mutex::default(),
             learners: Mutex::default(),
             scrape: Notify::new(),
@@ -90,7 +90,8 @@ impl Reporter {
                 Some((requests.recv().await?, requests))
             });
             let answering = requests.for_each_concurrent(SUMMARIES_MAX, |(_, answer)| async move {
-                if let Some(facts) = runtime::panics::contained("status", "", own.check(client).boxed()).await
+                if let Some(facts) =
+                    controller_runtime::panics::contained("status", "", own.check(client).boxed()).await
                 {
                     // The other server may have given up.
                     let _ = answer.send(serde_json::to_vec(&facts.summary).unwrap_or_default().into());
@@ -108,7 +109,7 @@ impl Reporter {
     }
 
     /// The findings of an evaluation that began at most `max_age` ago, the worst first. `client` has all permissions.
-    pub async fn findings(&self, client: kube::Client, max_age: Duration) -> Vec<Finding> {
+    pub async fn findings(&self, client: kube::Client, max_age: Duration) -> Vec<HealthFinding> {
         self.evaluated(client, max_age).await.findings.clone()
     }
 
@@ -165,7 +166,7 @@ impl Reporter {
         }
     }
 
-    fn evaluated(&self, client: kube::Client, max_age: Duration) -> BoxFuture<'_, Arc<Status>> {
+    fn evaluated(&self, client: kube::Client, max_age: Duration) -> BoxFuture<'_, Arc<ClusterStatus>> {
         // The reads of that client do not fill the audit log.
         let client = lock(&self.0.client).clone().unwrap_or(client);
         Box::pin(async move {
@@ -173,11 +174,15 @@ impl Reporter {
                 let (reporter, client) = (self.clone(), client.clone());
                 async move { Arc::new(reporter.collect(&client).await.status(Timestamp::now())) }.boxed()
             };
-            self.0.status.get(max_age, evaluate).await.unwrap_or_else(|| Arc::new(Status::interrupted()))
+            self.0
+                .status
+                .get(max_age, evaluate)
+                .await
+                .unwrap_or_else(|| Arc::new(ClusterStatus::interrupted()))
         })
     }
 
-    async fn collect(&self, client: &kube::Client) -> Facts {
+    async fn collect(&self, client: &kube::Client) -> ClusterFacts {
         let store = self.store();
         let asking = async {
             let Some(contacts) = &self.0.contacts else { return Vec::new() };
@@ -198,7 +203,7 @@ impl Reporter {
         };
         let (asked, own, mut summaries, objects) =
             tokio::join!(asking.clone(), self.0.own.check(client).boxed(), self.summaries().boxed(), reading);
-        let OwnFacts { summary, certificates, store: report, unreadable } = own;
+        let ServerFacts { summary, certificates, store: report, unreadable } = own;
         let own = store.own_member().map(|own| own.id.to_string()).unwrap_or_default();
         let mut listed = membership(store, asked.clone());
         // The shortest of several probes compares the clocks more exactly than a single answer does.
@@ -210,7 +215,7 @@ impl Reporter {
         let is_upgraded = |(answer, _): &LastContact| {
             answer.supported.as_ref().is_ok_and(|level| *level >= FEATURE_LEVEL_MAX)
         };
-        let servers = Servers {
+        let servers = MemberFacts {
             is_uncommitted: !asked.is_empty()
                 && store.feature_level() < FEATURE_LEVEL_MAX
                 && asked.iter().all(is_upgraded),
@@ -221,10 +226,10 @@ impl Reporter {
             summaries,
             own,
         };
-        Facts { servers, certificates, store: report, unreadable, objects, copy_of: copy_of(store) }
+        ClusterFacts { servers, certificates, store: report, unreadable, objects, copy_of: copy_of(store) }
     }
 
-    async fn summaries(&self) -> BTreeMap<String, Result<Summary, Unreported>> {
+    async fn summaries(&self) -> BTreeMap<String, Result<ServerSummary, SummaryError>> {
         let Some(links) = &self.0.own.links else { return BTreeMap::new() };
         let others = self.0.own.others();
         let summaries = join_all(others.iter().map(|other| links.summary(other))).await;
@@ -232,7 +237,7 @@ impl Reporter {
     }
 
     /// `None` without contact with a leader.
-    async fn read_objects(&self, client: &kube::Client) -> Option<Objects> {
+    async fn read_objects(&self, client: &kube::Client) -> Option<ApiFacts> {
         let store = self.store();
         if !store.in_contact(CONTACT_MAX) {
             return None;
@@ -245,21 +250,21 @@ impl Reporter {
         let now = Timestamp::now()
             .checked_sub(SignedDuration::from_millis(ahead_ms))
             .unwrap_or_else(|_| Timestamp::now());
-        let circumstances = Circumstances {
+        let circumstances = CheckContext {
             now,
             clocks_agree: wrong.is_empty(),
             has_schedule: self.0.own.schedule().is_some(),
         };
-        let api = runtime::Client::new(client.clone());
+        let api = controller_runtime::Client::new(client.clone());
         let (inspection, manifests) = tokio::join!(
             self.0.inspector.inspect((client.clone(), store.clone()), circumstances),
             tokio::time::timeout(MANIFESTS_WAIT_MAX, manifest_states(&api))
         );
         let manifests = match manifests {
-            Ok(read) => read.map_err(|error| runtime::failure::message(&error)),
+            Ok(read) => read.map_err(|error| controller_runtime::failure::message(&error)),
             Err(_) => Err(format!("no answer within {MANIFESTS_WAIT_MAX:?}")),
         };
-        Some(Objects { inspection, manifests, writers: content::of_writers(&store.frozen(), now) })
+        Some(ApiFacts { inspection, manifests, writers: content::of_writers(&store.frozen(), now) })
     }
 
     /// The members that have been learners for too long. The time counts from the first call that saw each learner, so this
@@ -282,15 +287,15 @@ fn copy_of(store: &Store) -> Option<String> {
     (!original.is_empty()).then(|| original.to_owned())
 }
 
-impl apiserver::Host for Reporter {
-    fn status(&self, client: apiserver::Local) -> BoxFuture<'_, Value> {
+impl apiserver::EmbeddingProgram for HealthReporter {
+    fn status(&self, client: apiserver::LoopbackClient) -> BoxFuture<'_, Value> {
         Box::pin(async move {
             self.evaluated(kontiki_cluster::client::unfenced(client), Duration::ZERO).await.json.clone()
         })
     }
 
     /// Serves the last evaluation, and asks for the next one.
-    fn metrics(&self, out: &mut Text) {
+    fn metrics(&self, out: &mut MetricsPage) {
         self.0.scrape.notify_one();
         let last = self.0.status.last().filter(|last| last.began.elapsed() < SERVED_AGE_MAX);
         metrics::write_findings(last.as_ref().map(|last| &last.value.findings[..]), out);

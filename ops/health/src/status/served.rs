@@ -28,18 +28,18 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join_all};
-use netproxy::troubles::{self, Trouble};
+use netproxy::problems::{self, NetworkProblem};
 use raft_store::Store;
 use serde::{Deserialize, Serialize};
 
-use super::advice::Server;
-use super::catalog::Name;
-use super::finding::Finding;
-use outcome::{Outcome, VolumeBackups, capped};
+use super::advice::ServerSelector;
+use super::catalog::FindingName;
+use super::finding::HealthFinding;
+use outcome::{CheckOutput, VolumeBackupCoverage, capped};
 pub use outcome::{UnhealthyObject, age};
-use reach::Probes;
-pub use sources::Circumstances;
-use sources::{Gap, Sources};
+use reach::AgentProbes;
+pub use sources::CheckContext;
+use sources::{CheckError, CheckSources};
 
 /// How long a status waits for a check. The check continues, and a later status uses its result.
 const WAIT_MAX: Duration = Duration::from_secs(8);
@@ -55,12 +55,12 @@ const REUSE_MAX: Duration = Duration::from_secs(20);
 /// How long the result of a check that is slower than [`WAIT_MAX`] stands in for the next one.
 const SLOW_REUSE_MAX: Duration = Duration::from_secs(180);
 
-type Check = for<'a> fn(&'a Sources) -> BoxFuture<'a, Checked>;
-type Checked = Result<Outcome, Gap>;
+type ObjectCheck = for<'a> fn(&'a CheckSources) -> BoxFuture<'a, ObjectCheckResult>;
+type ObjectCheckResult = Result<CheckOutput, CheckError>;
 
 const NODES: &str = "nodes";
 const RUNNING_PODS: &str = "running-pods";
-const CHECKS: [(&str, Check); 17] = [
+const CHECKS: [(&str, ObjectCheck); 17] = [
     (NODES, |sources| nodes::check(sources).boxed()),
     ("leases", |sources| nodes::check_leases(sources).boxed()),
     ("pending-pods", |sources| pods::check_pending(sources).boxed()),
@@ -82,28 +82,28 @@ const CHECKS: [(&str, Check); 17] = [
 
 /// Runs the checks when it is asked. Clones share the results that are reused.
 #[derive(Clone, Default)]
-pub struct Inspector {
-    runs: Arc<Mutex<BTreeMap<&'static str, Runs>>>,
-    probes: Arc<Probes>,
+pub struct ObjectInspector {
+    runs: Arc<Mutex<BTreeMap<&'static str, CheckRuns>>>,
+    probes: Arc<AgentProbes>,
 }
 
 /// What the checks have found.
 #[derive(Debug, Default)]
-pub struct Inspection {
+pub struct ObjectInspection {
     /// `None` if the nodes were not listed.
-    pub workers: Option<Workers>,
+    pub workers: Option<WorkerSummary>,
     /// What the API has answered in the place of the nodes.
     pub refusal: Option<String>,
     /// `None` without built-in volumes that were used.
-    pub volume_backups: Option<VolumeBackups>,
+    pub volume_backups: Option<VolumeBackupCoverage>,
     /// The findings of all checks.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<HealthFinding>,
 }
 
 /// The nodes of a cluster, and the nodes and pods that need attention. These lists have no grace periods.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Workers {
+pub struct WorkerSummary {
     /// The number of Node objects.
     pub nodes: usize,
     unready_nodes: Vec<UnhealthyObject>,
@@ -114,36 +114,41 @@ pub struct Workers {
 
 /// The run of a check that has not ended, and the last one that has succeeded.
 #[derive(Default)]
-struct Runs {
-    running: Option<Shared<BoxFuture<'static, Checked>>>,
-    last: Option<Finished>,
+struct CheckRuns {
+    running: Option<Shared<BoxFuture<'static, ObjectCheckResult>>>,
+    last: Option<FinishedCheck>,
 }
 
-struct Finished {
-    outcome: Outcome,
+struct FinishedCheck {
+    outcome: CheckOutput,
     took: Duration,
     is_expensive: bool,
     ended: Instant,
 }
 
-impl Inspector {
+impl ObjectInspector {
     /// Checks the cluster through a client that may read everything.
     pub fn inspect(
         &self,
         (client, store): (kube::Client, Store),
-        circumstances: Circumstances,
-    ) -> BoxFuture<'_, Inspection> {
+        circumstances: CheckContext,
+    ) -> BoxFuture<'_, ObjectInspection> {
         Box::pin(async move {
-            let sources = Arc::new(Sources::new(client, store, circumstances));
+            let sources = Arc::new(CheckSources::new(client, store, circumstances));
             let results = join_all(CHECKS.iter().map(|(name, check)| self.result(name, *check, &sources)));
             let probing = tokio::time::timeout(WAIT_MAX, reach::check(&sources, &self.probes));
             let (results, probed) = tokio::join!(results, probing);
             let named = CHECKS.iter().map(|(name, _)| *name).zip(results);
-            merged(named.chain([("node-agents", probed.unwrap_or(Err(Gap::Late)))]))
+            merged(named.chain([("node-agents", probed.unwrap_or(Err(CheckError::TimedOut)))]))
         })
     }
 
-    async fn result(&self, name: &'static str, check: Check, sources: &Arc<Sources>) -> Checked {
+    async fn result(
+        &self,
+        name: &'static str,
+        check: ObjectCheck,
+        sources: &Arc<CheckSources>,
+    ) -> ObjectCheckResult {
         let running = {
             let mut all = self.runs();
             let runs = all.entry(name).or_default();
@@ -155,7 +160,7 @@ impl Inspector {
         tokio::time::timeout(WAIT_MAX, running).await.unwrap_or_else(|_| {
             let all = self.runs();
             let last = all.get(name).and_then(|runs| runs.last.as_ref());
-            last.filter(|last| last.stands_in()).map(|last| last.outcome.clone()).ok_or(Gap::Late)
+            last.filter(|last| last.stands_in()).map(|last| last.outcome.clone()).ok_or(CheckError::TimedOut)
         })
     }
 
@@ -163,30 +168,37 @@ impl Inspector {
     fn start(
         &self,
         name: &'static str,
-        check: Check,
-        sources: Arc<Sources>,
-    ) -> Shared<BoxFuture<'static, Checked>> {
+        check: ObjectCheck,
+        sources: Arc<CheckSources>,
+    ) -> Shared<BoxFuture<'static, ObjectCheckResult>> {
         let inspector = self.clone();
         let task = tokio::spawn(async move {
             let began = Instant::now();
-            let checking =
-                runtime::panics::contained("status", name, tokio::time::timeout(RUN_MAX, check(&sources)));
-            let checked = checking.await.map_or(Err(Gap::Panicked), |ended| ended.unwrap_or(Err(Gap::Late)));
+            let checking = controller_runtime::panics::contained(
+                "status",
+                name,
+                tokio::time::timeout(RUN_MAX, check(&sources)),
+            );
+            let checked = checking
+                .await
+                .map_or(Err(CheckError::Panicked), |ended| ended.unwrap_or(Err(CheckError::TimedOut)));
             let took = began.elapsed();
             let is_expensive = took > CHEAP_MAX && sources.read_bytes() > CHEAP_BYTES_MAX;
-            let finished = |outcome| Finished { outcome, took, is_expensive, ended: Instant::now() };
-            inspector.runs().insert(name, Runs { running: None, last: checked.clone().ok().map(finished) });
+            let finished = |outcome| FinishedCheck { outcome, took, is_expensive, ended: Instant::now() };
+            inspector
+                .runs()
+                .insert(name, CheckRuns { running: None, last: checked.clone().ok().map(finished) });
             checked
         });
-        task.map(|ended| ended.unwrap_or(Err(Gap::Late))).boxed().shared()
+        task.map(|ended| ended.unwrap_or(Err(CheckError::TimedOut))).boxed().shared()
     }
 
-    fn runs(&self) -> MutexGuard<'_, BTreeMap<&'static str, Runs>> {
+    fn runs(&self) -> MutexGuard<'_, BTreeMap<&'static str, CheckRuns>> {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Finished {
+impl FinishedCheck {
     fn is_fresh(&self) -> bool {
         self.is_expensive && self.ended.elapsed() < (self.took * REUSE_FACTOR).min(REUSE_MAX)
     }
@@ -197,32 +209,34 @@ impl Finished {
 }
 
 /// The finding of this server about the address of `--vip`. It may have no node that could report it.
-pub(super) fn of_virtual_address(server: &Server) -> Option<Finding> {
+pub(super) fn of_virtual_address(server: &ServerSelector) -> Option<HealthFinding> {
     let (_, detail) =
-        troubles::lasting().into_iter().find(|(trouble, _)| *trouble == Trouble::VirtualAddress)?;
+        problems::lasting().into_iter().find(|(trouble, _)| *trouble == NetworkProblem::VirtualAddress)?;
     let what = format!("the address of --vip does not work for {server}: {detail}");
     let fix = format!("start every server with the same --vip; {}", server.log());
-    Some(server.finding(Name::VirtualAddressNotHeld, what, fix))
+    Some(server.finding(FindingName::VirtualAddressNotHeld, what, fix))
 }
 
-fn merged(results: impl Iterator<Item = (&'static str, Checked)>) -> Inspection {
-    let (mut inspection, mut all, mut has_failing) = (Inspection::default(), Outcome::default(), true);
+fn merged(results: impl Iterator<Item = (&'static str, ObjectCheckResult)>) -> ObjectInspection {
+    let (mut inspection, mut all, mut has_failing) =
+        (ObjectInspection::default(), CheckOutput::default(), true);
     for (name, checked) in results {
         match checked {
             Ok(outcome) => all.append(outcome),
             Err(gap) => {
                 has_failing &= name != RUNNING_PODS;
-                if name == NODES && gap != Gap::Late {
+                if name == NODES && gap != CheckError::TimedOut {
                     inspection.refusal = Some(gap.to_string());
                 }
-                all.findings.push(Finding::unchecked(name, &gap, gap.fix()));
+                all.findings.push(HealthFinding::unchecked(name, &gap, gap.fix()));
             }
         }
     }
-    let Outcome { findings, nodes, unready_nodes, pending_pods, failing_pods, volume_backups } = all;
+    let CheckOutput { findings, nodes, unready_nodes, pending_pods, failing_pods, volume_backups } = all;
     inspection.volume_backups = volume_backups;
     let failing_pods = has_failing.then_some(failing_pods);
-    inspection.workers = nodes.map(|nodes| Workers { nodes, unready_nodes, pending_pods, failing_pods });
+    inspection.workers =
+        nodes.map(|nodes| WorkerSummary { nodes, unready_nodes, pending_pods, failing_pods });
     inspection.findings = capped(findings);
     inspection
 }
@@ -230,17 +244,24 @@ fn merged(results: impl Iterator<Item = (&'static str, Checked)>) -> Inspection 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::catalog::Health;
+    use crate::status::catalog::ClusterHealth;
 
     #[test]
     fn a_check_that_was_not_made_is_unknown_and_hides_no_other() {
-        let listed = Outcome { nodes: Some(2), ..Outcome::default() };
-        let refused =
-            Gap::Refused { resource: "persistentvolumes".to_owned(), code: 500, message: "no".to_owned() };
-        let results = [(NODES, Ok(listed)), (RUNNING_PODS, Err(Gap::Late)), ("volumes", Err(refused))];
-        let Inspection { workers, refusal, findings, .. } = merged(results.into_iter());
+        let listed = CheckOutput { nodes: Some(2), ..CheckOutput::default() };
+        let refused = CheckError::Refused {
+            resource: "persistentvolumes".to_owned(),
+            code: 500,
+            message: "no".to_owned(),
+        };
+        let results =
+            [(NODES, Ok(listed)), (RUNNING_PODS, Err(CheckError::TimedOut)), ("volumes", Err(refused))];
+        let ObjectInspection { workers, refusal, findings, .. } = merged(results.into_iter());
         let found = Vec::from_iter(findings.iter().map(|finding| (finding.subject.as_str(), finding.health)));
-        assert_eq!(found, [("check/running-pods", Health::Unknown), ("check/volumes", Health::Unknown)]);
+        assert_eq!(
+            found,
+            [("check/running-pods", ClusterHealth::Unknown), ("check/volumes", ClusterHealth::Unknown)]
+        );
         assert!(workers.is_some_and(|workers| workers.nodes == 2 && workers.failing_pods.is_none()));
         assert_eq!(refusal, None);
     }

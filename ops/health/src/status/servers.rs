@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::advice::{RESTART, Server, span};
-use super::catalog::Name;
-use super::finding::Finding;
-use super::summary::Summary;
-use kontiki_cluster::peers::links::{Link, Unreported};
-use kontiki_cluster::peers::{ListedMember, Membership, Role};
+use super::advice::{RESTART, ServerSelector, span};
+use super::catalog::FindingName;
+use super::finding::HealthFinding;
+use super::summary::ServerSummary;
+use kontiki_cluster::peers::links::{PeerLink, SummaryError};
+use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole};
 
 /// A server that lacks more entries of the log is not keeping up.
 const BEHIND_MAX: u64 = 1000;
@@ -20,12 +20,12 @@ const LOSS_PERCENT_MAX: u64 = 3;
 
 /// The servers of a cluster as the asked one knows them.
 #[derive(Default)]
-pub(super) struct Servers {
-    pub(super) membership: Membership,
+pub(super) struct MemberFacts {
+    pub(super) membership: MemberList,
     /// The number of the asked server.
     pub(super) own: String,
     /// By the numbers of the servers.
-    pub(super) summaries: BTreeMap<String, Result<Summary, Unreported>>,
+    pub(super) summaries: BTreeMap<String, Result<ServerSummary, SummaryError>>,
     /// The servers that have been learners for too long.
     pub(super) late_learners: BTreeSet<String>,
     /// Whether all servers support a higher feature level than the cluster uses.
@@ -37,10 +37,10 @@ pub(super) struct Servers {
 }
 
 /// The calling and the called server, and the text about their link.
-type Pair<'a> = ([&'a ListedMember; 2], String);
+type LinkDescription<'a> = ([&'a ListedMember; 2], String);
 
-impl Servers {
-    pub(super) fn findings(&self) -> Vec<Finding> {
+impl MemberFacts {
+    pub(super) fn findings(&self) -> Vec<HealthFinding> {
         let members = &self.membership.members;
         let mut down = self.pairs(|[one, other], link| {
             let error = link.error.as_ref().filter(|_| !self.is_unreachable(other))?;
@@ -50,7 +50,7 @@ impl Servers {
         for (pair, _) in &mut down {
             pair.sort_by_key(|end| members.iter().position(|member| member == *end));
         }
-        let mut found: Vec<Finding> =
+        let mut found: Vec<HealthFinding> =
             members.iter().flat_map(|member| self.of_member(member, &down)).collect();
         let slow = self.pairs(|[one, other], link| {
             // A busy host delays the answers in one direction only.
@@ -66,16 +66,16 @@ impl Servers {
         });
         for (name, pairs, fix) in [
             (
-                Name::ServerLinkDown,
+                FindingName::ServerLinkDown,
                 down,
                 "allow connections to the peer port in both directions; check the firewalls and routes of",
             ),
             (
-                Name::ServerLinkSlow,
+                FindingName::ServerLinkSlow,
                 slow,
                 "no write succeeds beyond 300 ms; move the servers closer, or check the network of",
             ),
-            (Name::ServerLinkLossy, lossy, "check the cables, switches and load of the network of"),
+            (FindingName::ServerLinkLossy, lossy, "check the cables, switches and load of the network of"),
         ] {
             found.extend(pairs.iter().map(|(pair, what)| {
                 let count =
@@ -95,11 +95,11 @@ impl Servers {
         self.membership.may_fail().is_some() && self.has_leader
     }
 
-    fn name(&self, member: &ListedMember) -> Server {
-        Server(self.membership.handle(member).to_owned(), member.noun())
+    fn name(&self, member: &ListedMember) -> ServerSelector {
+        ServerSelector(self.membership.handle(member).to_owned(), member.noun())
     }
 
-    fn link(&self, from: &ListedMember, to: &ListedMember) -> Option<&Link> {
+    fn link(&self, from: &ListedMember, to: &ListedMember) -> Option<&PeerLink> {
         self.summaries.get(&from.id)?.as_ref().ok()?.links.iter().find(|link| link.to == to.id)
     }
 
@@ -110,7 +110,10 @@ impl Servers {
     }
 
     /// The pairs of servers for which `describe` has a text in either direction.
-    fn pairs(&self, describe: impl Fn([&ListedMember; 2], &Link) -> Option<String>) -> Vec<Pair<'_>> {
+    fn pairs(
+        &self,
+        describe: impl Fn([&ListedMember; 2], &PeerLink) -> Option<String>,
+    ) -> Vec<LinkDescription<'_>> {
         let (members, mut found) = (&self.membership.members, Vec::new());
         for (index, one) in members.iter().enumerate() {
             for other in &members[index + 1..] {
@@ -121,14 +124,14 @@ impl Servers {
         found
     }
 
-    fn of_member(&self, member: &ListedMember, down: &[Pair<'_>]) -> Vec<Finding> {
+    fn of_member(&self, member: &ListedMember, down: &[LinkDescription<'_>]) -> Vec<HealthFinding> {
         let (server, mut found) = (self.name(member), Vec::new());
         let label = format!("{} {}", member.noun(), member.label());
         let summary = self.summaries.get(&member.id);
         let has_fault = summary.is_some_and(|summary| {
-            summary
-                .as_ref()
-                .is_ok_and(|summary| summary.findings.iter().any(|finding| finding.is(Name::DiskFailing)))
+            summary.as_ref().is_ok_and(|summary| {
+                summary.findings.iter().any(|finding| finding.is(FindingName::DiskFailing))
+            })
         });
         if self.is_unreachable(member) {
             let fix = match self.can_write() {
@@ -138,41 +141,42 @@ impl Servers {
                 ),
                 false => "start it, or repair the network to it".to_owned(),
             };
-            let finding = server.finding(Name::ServerUnreachable, format!("{label} is unreachable"), fix);
-            found.push(Finding { server: member.name.clone(), ..finding });
+            let finding =
+                server.finding(FindingName::ServerUnreachable, format!("{label} is unreachable"), fix);
+            found.push(HealthFinding { server: member.name.clone(), ..finding });
         } else if member.reachable == Some(false)
             && !has_fault
             && !down.iter().any(|(pair, _)| pair.contains(&member))
         {
             let what = format!("{label} runs, but takes no part in replication");
-            found.push(server.finding(Name::ServerNotReady, what, server.log()));
+            found.push(server.finding(FindingName::ServerNotReady, what, server.log()));
         }
         if let Some(Err(why)) = summary {
             let fix = match why {
-                Unreported::EarlierVersion => {
+                SummaryError::EarlierVersion => {
                     format!("install this version, and run {}", server.run(RESTART))
                 }
-                Unreported::NotRunning => format!("wait; if it lasts, {}", server.log()),
-                Unreported::Silent | Unreported::Unreadable(_) => {
+                SummaryError::NotRunning => format!("wait; if it lasts, {}", server.log()),
+                SummaryError::Silent | SummaryError::Unreadable(_) => {
                     "start it, or repair the network to it".to_owned()
                 }
             };
             let what = format!("the disks, backups and certificates of {server} are not checked: {why}");
-            found.push(server.finding(Name::ServerNotChecked, what, fix));
+            found.push(server.finding(FindingName::ServerNotChecked, what, fix));
         }
         let test = format!("check its disk and network {}", server.run("sudo kontiki check"));
         if let Some(behind) = member.behind.filter(|behind| *behind >= BEHIND_MAX) {
             found.push(server.finding(
-                Name::ServerLagging,
+                FindingName::ServerLagging,
                 format!("{label} lacks {behind} entries of the log"),
                 test,
             ));
         }
-        if member.role == Role::Learner && self.late_learners.contains(&member.id) {
+        if member.role == MemberRole::Learner && self.late_learners.contains(&member.id) {
             let fix =
                 format!("start it again with --join; or give it up: kontiki member remove {}", server.0);
             found.push(server.finding(
-                Name::ServerStaysLearner,
+                FindingName::ServerStaysLearner,
                 format!("{label} has joined, but does not become a voter"),
                 fix,
             ));
@@ -180,7 +184,7 @@ impl Servers {
         found
     }
 
-    fn of_clocks(&self) -> Vec<Finding> {
+    fn of_clocks(&self) -> Vec<HealthFinding> {
         let own = self.membership.members.iter().find(|member| member.id == self.own);
         let skew = |member: &ListedMember| match own.and_then(|own| self.link(own, member)) {
             _ if member.id == self.own => Some(0),
@@ -191,7 +195,7 @@ impl Servers {
             let (server, amount) = (self.name(member), span((ahead_ms.unsigned_abs() + 500) / 1000));
             let what = format!("the clock of {server} is {amount} {direction} that of the other servers");
             server.finding(
-                Name::ClockSkew,
+                FindingName::ClockSkew,
                 what,
                 format!("synchronize it {}", server.run("sudo timedatectl set-ntp true")),
             )
@@ -199,7 +203,7 @@ impl Servers {
         wrong_clocks(&self.membership, skew).into_iter().map(finding).collect()
     }
 
-    fn of_group(&self) -> Vec<Finding> {
+    fn of_group(&self) -> Vec<HealthFinding> {
         let mut found = Vec::new();
         if self.membership.voters() == 2 {
             let (members, fix) = match self.membership.witnesses() {
@@ -214,16 +218,16 @@ impl Servers {
             );
             if self.had_three_voters {
                 let what = "a member was removed and not replaced, so the repair is not finished: two voters are left";
-                found.push(Finding::new(Name::VoterNotReplaced, "", what, fix));
+                found.push(HealthFinding::new(FindingName::VoterNotReplaced, "", what, fix));
             }
-            found.push(Finding::new(Name::TwoVoters, "", what, fix));
+            found.push(HealthFinding::new(FindingName::TwoVoters, "", what, fix));
         }
         let versions: BTreeSet<&str> =
             self.membership.members.iter().filter_map(|member| member.version.as_deref()).collect();
         if versions.len() > 1 {
             let what = format!("the servers run different versions: {}", Vec::from_iter(versions).join(", "));
-            found.push(Finding::new(
-                Name::VersionsDiffer,
+            found.push(HealthFinding::new(
+                FindingName::VersionsDiffer,
                 "",
                 what,
                 "upgrade the others: kontiki upgrade plan",
@@ -231,7 +235,7 @@ impl Servers {
         } else if self.is_uncommitted {
             let what = "all servers are upgraded, but the cluster does not use their new features";
             let fix = "once you will not go back to the earlier version: kontiki upgrade commit";
-            found.push(Finding::new(Name::UpgradeUncommitted, "", what, fix));
+            found.push(HealthFinding::new(FindingName::UpgradeUncommitted, "", what, fix));
         }
         found
     }
@@ -240,7 +244,7 @@ impl Servers {
 /// The servers whose clocks differ from that with which most agree, each with how far it is ahead. Between equally large
 /// groups, that of the leader is right. `skew` compares a clock with that of any one server.
 pub(super) fn wrong_clocks(
-    membership: &Membership,
+    membership: &MemberList,
     skew: impl Fn(&ListedMember) -> Option<i64>,
 ) -> Vec<(&ListedMember, i64)> {
     let clocks: Vec<(&ListedMember, i64)> =
@@ -248,7 +252,7 @@ pub(super) fn wrong_clocks(
     let support = |(member, own): &&(&ListedMember, i64)| {
         (
             clocks.iter().filter(|(_, other)| own.abs_diff(*other) <= SKEW_MS_MAX).count(),
-            member.role == Role::Leader,
+            member.role == MemberRole::Leader,
         )
     };
     let Some((_, right)) = clocks.iter().rev().max_by_key(support) else { return Vec::new() };
@@ -264,12 +268,12 @@ mod tests {
 
     /// The servers a, b and c as one of them knows them. `a` leads. A fault names the caller and the called server, and then
     /// `x` if the call fails, `s` if it is slow or `l` if it loses packets. One letter and `+` is a clock that is ahead.
-    fn servers(asked: char, faults: &str) -> Servers {
+    fn servers(asked: char, faults: &str) -> MemberFacts {
         let has = |fault: String| faults.split(' ').any(|one| one == fault);
         let clock = |server: char| if has(format!("{server}+")) { 5000 } else { 0 };
         let link = |from: char, to: char| match has(format!("{from}{to}x")) {
-            true => Link { to: to.into(), error: Some("refused".into()), ..Link::default() },
-            false => Link {
+            true => PeerLink { to: to.into(), error: Some("refused".into()), ..PeerLink::default() },
+            false => PeerLink {
                 to: to.into(),
                 round_trip_ms: Some(if has(format!("{from}{to}s")) { 100 } else { 99 }),
                 loss_percent: Some(if has(format!("{from}{to}l")) { 3 } else { 2 }),
@@ -286,16 +290,18 @@ mod tests {
             let links = "abc".chars().filter(|to| *to != from).map(|to| link(from, to)).collect();
             (
                 from.into(),
-                answers(from).then(|| Summary { links, ..Summary::default() }).ok_or(Unreported::Silent),
+                answers(from)
+                    .then(|| ServerSummary { links, ..ServerSummary::default() })
+                    .ok_or(SummaryError::Silent),
             )
         };
         let members: Value = "abc".chars().map(member).collect();
-        Servers {
-            membership: Membership { members: json_tree::from_value(members).expect("valid") },
+        MemberFacts {
+            membership: MemberList { members: json_tree::from_value(members).expect("valid") },
             own: asked.into(),
             summaries: "abc".chars().map(summary).collect(),
             has_leader: true,
-            ..Servers::default()
+            ..MemberFacts::default()
         }
     }
 
@@ -320,7 +326,7 @@ mod tests {
             for asked in asked.chars() {
                 let found = crate::status::finding::merged(servers(asked, faults).findings());
                 let (silent, causes): (Vec<_>, Vec<_>) =
-                    found.iter().partition(|one| one.is(Name::ServerNotChecked));
+                    found.iter().partition(|one| one.is(FindingName::ServerNotChecked));
                 let causes: Vec<String> =
                     causes.iter().map(|one| format!("{} {}", one.name, one.subject)).collect();
                 assert_eq!(causes.join(", "), expected, "{faults} at {asked}");
@@ -333,12 +339,13 @@ mod tests {
 
     #[test]
     fn a_removal_is_recommended_only_if_it_can_work() {
-        let advice = |servers: Servers| servers.findings().remove(0).fix;
+        let advice = |servers: MemberFacts| servers.findings().remove(0).fix;
         assert_eq!(
             advice(servers('a', "acx bcx")),
             "start or connect it; if it is lost, join another host in its place after: kontiki member remove c"
         );
-        for servers in [servers('a', "abx acx"), Servers { has_leader: false, ..servers('a', "acx bcx") }] {
+        for servers in [servers('a', "abx acx"), MemberFacts { has_leader: false, ..servers('a', "acx bcx") }]
+        {
             assert_eq!(advice(servers), "start it, or repair the network to it");
         }
     }
@@ -369,29 +376,29 @@ mod tests {
 
     #[test]
     fn the_members_are_judged_by_role_progress_and_version() {
-        let names = |change: fn(&mut Servers)| {
+        let names = |change: fn(&mut MemberFacts)| {
             let mut servers = servers('a', "");
             change(&mut servers);
             Vec::from_iter(servers.findings().into_iter().map(|finding| finding.name)).join(" ")
         };
         assert_eq!(names(|all| all.membership.members[1].behind = Some(BEHIND_MAX)), "ServerLagging");
         assert_eq!(names(|all| all.membership.members[1].reachable = Some(false)), "ServerNotReady");
-        assert_eq!(names(|all| all.membership.members[2].role = Role::Learner), "TwoVoters");
-        let late = |all: &mut Servers| {
-            (all.membership.members[2].role, all.late_learners) = (Role::Learner, ["c".into()].into())
+        assert_eq!(names(|all| all.membership.members[2].role = MemberRole::Learner), "TwoVoters");
+        let late = |all: &mut MemberFacts| {
+            (all.membership.members[2].role, all.late_learners) = (MemberRole::Learner, ["c".into()].into())
         };
         assert_eq!(names(late), "ServerStaysLearner TwoVoters");
-        let removed = |all: &mut Servers| {
+        let removed = |all: &mut MemberFacts| {
             all.membership.members.pop();
             all.had_three_voters = true;
         };
         assert!(names(removed).contains("VoterNotReplaced"));
         assert_eq!(names(|all| all.is_uncommitted = true), "UpgradeUncommitted");
         assert_eq!(
-            names(|all| drop(all.summaries.insert("b".into(), Err(Unreported::EarlierVersion)))),
+            names(|all| drop(all.summaries.insert("b".into(), Err(SummaryError::EarlierVersion)))),
             "ServerNotChecked"
         );
-        let versions = |all: &mut Servers| {
+        let versions = |all: &mut MemberFacts| {
             all.membership.members.iter_mut().for_each(|one| one.version = Some(one.id.clone()))
         };
         assert_eq!(names(versions), "VersionsDiffer");

@@ -7,11 +7,11 @@ use std::time::Duration;
 use json_tree::Value;
 use raft_store::Store;
 
-use super::advice::{Server, arguments, subject};
-use super::cached::{Cached, on_thread};
-use super::catalog::Name;
-use super::disks::{self, Disk, Gauge};
-use super::finding::Finding;
+use super::advice::{ServerSelector, arguments, subject};
+use super::cached::{CachedValue, on_thread};
+use super::catalog::FindingName;
+use super::disks::{self, DiskGauge, ServerDisk};
+use super::finding::HealthFinding;
 
 /// A sync of the log this recent replaces a probe, unless it was slow.
 const SYNC_AGE_MAX: Duration = Duration::from_secs(5);
@@ -28,18 +28,18 @@ const OBJECTS_MAX: usize = 50;
 
 /// The checks of the data directory. Clones share their results.
 #[derive(Clone, Default)]
-pub(super) struct Storage {
-    pub(super) gauge: Gauge,
-    synced: Cached<Result<Option<Duration>, String>>,
+pub(super) struct DataDirChecks {
+    pub(super) gauge: DiskGauge,
+    synced: CachedValue<Result<Option<Duration>, String>>,
 }
 
-impl Storage {
+impl DataDirChecks {
     pub(super) async fn check(
         &self,
-        server: &Server,
+        server: &ServerSelector,
         store: &Store,
         dir: &Path,
-    ) -> (Option<Disk>, Vec<Finding>) {
+    ) -> (Option<ServerDisk>, Vec<HealthFinding>) {
         let (disk, synced) =
             tokio::join!(self.gauge.measure(disks::DATA, dir), self.sync_finding(server, store, dir));
         let mut found = Vec::from_iter(synced);
@@ -48,16 +48,15 @@ impl Storage {
         match store.full_disk() {
             Some(shortage) => {
                 found.push(server.finding(
-                    Name::DiskFull,
+                    FindingName::DiskFull,
                     format!("the disk of {server} is full: {shortage}"),
                     &advice,
                 ));
             }
             None => {
-                found.extend(
-                    disk.iter()
-                        .flat_map(|disk| disk.findings(server, [Name::DiskSpaceLow, Name::DiskFillingUp])),
-                );
+                found.extend(disk.iter().flat_map(|disk| {
+                    disk.findings(server, [FindingName::DiskSpaceLow, FindingName::DiskFillingUp])
+                }));
             }
         }
         // A server that is led by another one passes the writes on.
@@ -68,8 +67,8 @@ impl Storage {
             (None, None) => None,
         };
         found.extend(refusal.filter(|_| decides).map(|(why, fix)| {
-            Finding::new(
-                Name::WritesRefused,
+            HealthFinding::new(
+                FindingName::WritesRefused,
                 "",
                 format!("{server} refuses the writes of the cluster: {why}"),
                 fix,
@@ -78,12 +77,14 @@ impl Storage {
         if store.past().is_failing() {
             let what = format!("{server} cannot write the history, and keeps only the last minutes");
             found.push(match disk.as_ref().is_some_and(|disk| disk.total_bytes < HISTORY_DISK_BYTES_MIN) {
-                true => {
-                    server.finding(Name::DiskTooSmallForHistory, what, "enlarge its disk to 2 GiB or more")
-                }
+                true => server.finding(
+                    FindingName::DiskTooSmallForHistory,
+                    what,
+                    "enlarge its disk to 2 GiB or more",
+                ),
                 false => {
                     let fix = format!("it needs 256 MiB of free space; for other causes, {}", server.log());
-                    server.finding(Name::HistoryNotWritten, what, fix)
+                    server.finding(FindingName::HistoryNotWritten, what, fix)
                 }
             });
         }
@@ -91,10 +92,15 @@ impl Storage {
     }
 
     /// An idle cluster may not have written anything since its disk became slow or was repaired, so the disk is probed.
-    async fn sync_finding(&self, server: &Server, store: &Store, dir: &Path) -> Option<Finding> {
+    async fn sync_finding(
+        &self,
+        server: &ServerSelector,
+        store: &Store,
+        dir: &Path,
+    ) -> Option<HealthFinding> {
         let failing = |error: &str| {
             server.finding(
-                Name::DiskFailing,
+                FindingName::DiskFailing,
                 format!("{server} cannot write to its disk: {error}"),
                 failed_disk_advice(server),
             )
@@ -104,7 +110,7 @@ impl Storage {
                 "stop other load on that disk, or move the data to a faster one; test it {}",
                 server.run("sudo kontiki check")
             );
-            server.finding(Name::DiskSlow, format!("the disk of {server} is slow: {how}"), fix)
+            server.finding(FindingName::DiskSlow, format!("the disk of {server} is slow: {how}"), fix)
         };
         let mut vitals = store.vitals().recent_disk();
         // The finding about the full disk names this, and has the right advice.
@@ -138,7 +144,7 @@ impl Storage {
     }
 }
 
-fn failed_disk_advice(server: &Server) -> String {
+fn failed_disk_advice(server: &ServerSelector) -> String {
     format!(
         "repair or remount the disk, and the server continues; see the errors {}",
         server.run("sudo dmesg | tail")
@@ -146,22 +152,22 @@ fn failed_disk_advice(server: &Server) -> String {
 }
 
 /// The findings in the report of `/kontiki/v1/store`.
-pub(super) fn of_store(server: &Server, store: &Value) -> Vec<Finding> {
+pub(super) fn of_store(server: &ServerSelector, store: &Value) -> Vec<HealthFinding> {
     let mut found = Vec::new();
     if store["isSound"] == false {
         let what = format!("the state of {server} differs from that of the majority, and is being replaced");
         let fix =
             format!("wait; if it lasts or happens again, test the memory of its host, and {}", server.log());
-        found.push(server.finding(Name::ServerDiverged, what, fix));
+        found.push(server.finding(FindingName::ServerDiverged, what, fix));
     }
     let [bytes, limit] = ["bytes", "limitBytes"].map(|field| store[field].as_u64().unwrap_or(0));
     if let Some(percent) = (bytes * 100).checked_div(limit).filter(|percent| *percent >= MEMORY_PERCENT_MAX) {
         let fix = "raise the setting memory-limit, or delete objects: kontiki top objects";
         let what = format!("the objects take {percent} % of the memory limit");
-        found.push(Finding::new(Name::MemoryLimitNear, "", what, fix));
+        found.push(HealthFinding::new(FindingName::MemoryLimitNear, "", what, fix));
         if bytes + ROOM_BYTES_MIN > limit {
             let what = "the cluster refuses new and larger objects: the memory limit is reached";
-            found.push(Finding::new(Name::WritesRefused, "", what, fix));
+            found.push(HealthFinding::new(FindingName::WritesRefused, "", what, fix));
         }
     }
     let [used, allowed] =
@@ -169,7 +175,7 @@ pub(super) fn of_store(server: &Server, store: &Value) -> Vec<Finding> {
     if let Some(percent) = (used * 100).checked_div(allowed).filter(|_| store["memory"]["isShort"] == true) {
         let what = format!("{server} takes {percent} % of the memory that its host allows");
         found.push(server.finding(
-            Name::HostMemoryShort,
+            FindingName::HostMemoryShort,
             what,
             "add memory, or delete objects: kontiki top objects",
         ));
@@ -178,7 +184,7 @@ pub(super) fn of_store(server: &Server, store: &Value) -> Vec<Finding> {
 }
 
 /// One finding for each of the first objects in the report of `/kontiki/v1/unreadable`, and one for the others.
-pub(super) fn of_unreadable(report: &Value) -> Vec<Finding> {
+pub(super) fn of_unreadable(report: &Value) -> Vec<HealthFinding> {
     let items = report["items"].as_array().map_or(&[][..], Vec::as_slice);
     let named = items.iter().take(OBJECTS_MAX).map(|item| {
         let [resource, namespace, name, reason] =
@@ -189,12 +195,12 @@ pub(super) fn of_unreadable(report: &Value) -> Vec<Finding> {
             "see \"Unreadable objects\" in docs/reference/limits.md; to give it up: kubectl delete {}",
             arguments(resource, namespace, name)
         );
-        Finding::new(Name::ObjectUnreadable, subject(resource, namespace, name), what, fix)
+        HealthFinding::new(FindingName::ObjectUnreadable, subject(resource, namespace, name), what, fix)
     });
     let others = report["count"].as_u64().unwrap_or(0).saturating_sub(items.len().min(OBJECTS_MAX) as u64);
     let others = (others > 0).then(|| {
-        Finding::new(
-            Name::ObjectUnreadable,
+        HealthFinding::new(
+            FindingName::ObjectUnreadable,
             "",
             format!("{others} more objects cannot be read"),
             "deal with the others first",
@@ -204,7 +210,7 @@ pub(super) fn of_unreadable(report: &Value) -> Vec<Finding> {
 }
 
 /// The finding about a missing or damaged file of the store. It blocks.
-pub(super) fn damaged_file(server: &Server, store: &Store, dir: &Path) -> Option<Finding> {
+pub(super) fn damaged_file(server: &ServerSelector, store: &Store, dir: &Path) -> Option<HealthFinding> {
     let damage = raft_store::inspect_running(dir, store.progress().snapshot_bytes > 0).err()?;
     let what = format!(
         "{server} would not start again: {} is missing or damaged: {}",
@@ -218,7 +224,7 @@ pub(super) fn damaged_file(server: &Server, store: &Store, dir: &Path) -> Option
         }
         _ => format!("let it join again without its data, after: kontiki member remove {}", server.0),
     };
-    Some(server.finding(Name::DataFileDamaged, what, fix))
+    Some(server.finding(FindingName::DataFileDamaged, what, fix))
 }
 
 #[cfg(test)]
@@ -240,8 +246,10 @@ mod tests {
             (used(1020), "MemoryLimitNear WritesRefused"),
             (json!({"isSound": false}), "ServerDiverged"),
         ] {
-            let found: Vec<String> =
-                of_store(&Server::named("a".into()), &store).into_iter().map(|one| one.name).collect();
+            let found: Vec<String> = of_store(&ServerSelector::named("a".into()), &store)
+                .into_iter()
+                .map(|one| one.name)
+                .collect();
             assert_eq!(found.join(" "), names, "{store}");
         }
     }

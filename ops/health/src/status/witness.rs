@@ -8,36 +8,36 @@ use jiff::Timestamp;
 use json_tree::json;
 use raft_store::{MemberInfo, Store};
 
-use super::advice::Server;
+use super::advice::ServerSelector;
 use super::cached::on_thread;
-use super::finding::Finding;
+use super::finding::HealthFinding;
 use super::own::{CHECK_MAX, CONTACT_MAX, confirmed};
-use super::storage::{self, Storage};
-use super::summary::Summary;
+use super::storage::{self, DataDirChecks};
+use super::summary::ServerSummary;
 use super::{disks, keys};
 use kontiki_cluster::certificates;
 use kontiki_cluster::disk_space::SAMPLE_EVERY;
-use kontiki_cluster::peers::Peers;
-use kontiki_cluster::peers::links::Links;
+use kontiki_cluster::peers::ClusterPeers;
+use kontiki_cluster::peers::links::PeerLinks;
 use kontiki_cluster::peers::members::own_handle;
-use kontiki_cluster::witness::Checks;
+use kontiki_cluster::witness::WitnessHealthChecks;
 
 /// The checks of this witness, and what they remember.
 pub struct WitnessChecks {
     store: Store,
     dir: PathBuf,
     name: String,
-    links: Arc<Links>,
-    storage: Storage,
+    links: Arc<PeerLinks>,
+    storage: DataDirChecks,
 }
 
-impl Checks for WitnessChecks {
-    fn new(store: Store, dir: PathBuf, name: String, peers: &Peers) -> Self {
-        Self { store, dir, name, links: peers.links.clone(), storage: Storage::default() }
+impl WitnessHealthChecks for WitnessChecks {
+    fn new(store: Store, dir: PathBuf, name: String, peers: &ClusterPeers) -> Self {
+        Self { store, dir, name, links: peers.links.clone(), storage: DataDirChecks::default() }
     }
 
     async fn summary(&self) -> Vec<u8> {
-        let witness = &Server::witness(own_handle(&self.store).unwrap_or_else(|| self.name.clone()));
+        let witness = &ServerSelector::witness(own_handle(&self.store).unwrap_or_else(|| self.name.clone()));
         let others = self.others();
         let (links, (disk, mut findings), (certificate_expires, of_files)) = tokio::join!(
             join_all(others.iter().map(|other| self.links.probe(other))),
@@ -47,7 +47,8 @@ impl Checks for WitnessChecks {
         findings.extend(of_files);
         findings.extend(storage::of_store(witness, &json!({"isSound": self.store.is_sound()})));
         let (has_leader, disks) = (self.store.in_contact(CONTACT_MAX), Vec::from_iter(disk));
-        let summary = Summary { findings, has_leader, disks, links, backups: None, certificate_expires };
+        let summary =
+            ServerSummary { findings, has_leader, disks, links, backups: None, certificate_expires };
         serde_json::to_vec(&summary).unwrap_or_default()
     }
 
@@ -68,7 +69,7 @@ impl WitnessChecks {
     }
 
     /// Also returns the end of the next certificate.
-    async fn check_files(&self, witness: &Server) -> (Option<Timestamp>, Vec<Finding>) {
+    async fn check_files(&self, witness: &ServerSelector) -> (Option<Timestamp>, Vec<HealthFinding>) {
         let (own, store, dir) = (witness.clone(), self.store.clone(), self.dir.clone());
         let checking = on_thread(move || {
             let mut found = confirmed(|| Vec::from_iter(storage::damaged_file(&own, &store, &dir)));

@@ -4,19 +4,19 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use access::Mode;
-use kontiki_cluster::config::files::Settings;
+use access::AuthorizationMode;
+use kontiki_cluster::config::files::HostSettings;
 use serde::Serialize;
 
 use crate::files::{CONFIG, UNIT};
-use crate::role::Role;
+use crate::role::ServiceRole;
 
 const CONTROLS: &str = include_str!("cis.tsv");
 
 /// Whether an installation meets a control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verdict {
+pub enum CisVerdict {
     /// It meets the control.
     Pass,
     /// It does not meet the control.
@@ -29,11 +29,11 @@ pub enum Verdict {
 
 /// One control of the benchmark with its result.
 #[derive(Debug, Serialize)]
-pub struct ControlResult {
+pub struct CisControlResult {
     /// The number of the control in the benchmark.
     pub control: &'static str,
     /// Whether the installation meets it.
-    pub result: Verdict,
+    pub result: CisVerdict,
     /// What is required, or what the operator can do.
     pub text: &'static str,
     /// What is wrong, and how to correct it.
@@ -42,25 +42,25 @@ pub struct ControlResult {
 }
 
 /// The installation that is compared with the benchmark.
-pub struct Subject<'a> {
+pub struct CisTarget<'a> {
     /// Whether it is a server or a worker node.
-    pub role: Role,
+    pub role: ServiceRole,
     /// Whether pods run on the host.
     pub has_node: bool,
     /// The data directory, which contains that of the role.
     pub data_dir: &'a Path,
     /// The settings from the configuration files and the environment.
-    pub settings: &'a Settings,
+    pub settings: &'a HostSettings,
     /// The setting of the cluster, or why it cannot be read.
     pub extends_tokens: Result<bool, String>,
 }
 
 /// The result of one way to answer, with the problem.
-type Assessment = (Verdict, Option<String>);
+type Assessment = (CisVerdict, Option<String>);
 
-impl Subject<'_> {
+impl CisTarget<'_> {
     /// The answers in the order of the benchmark.
-    pub fn answers(&self) -> Vec<ControlResult> {
+    pub fn answers(&self) -> Vec<CisControlResult> {
         let mut answers = Vec::new();
         for line in CONTROLS.lines().filter(|line| !line.starts_with('#')) {
             let [controls, how, text] = line.split('\t').collect::<Vec<_>>()[..] else {
@@ -68,9 +68,9 @@ impl Subject<'_> {
             };
             let (result, problem) = self.answer(how);
             let applies = |control: &&str| {
-                if control.starts_with("4.") { self.has_node } else { self.role == Role::Server }
+                if control.starts_with("4.") { self.has_node } else { self.role == ServiceRole::Server }
             };
-            answers.extend(controls.split(' ').filter(applies).map(|control| ControlResult {
+            answers.extend(controls.split(' ').filter(applies).map(|control| CisControlResult {
                 control,
                 result,
                 text,
@@ -85,9 +85,9 @@ impl Subject<'_> {
 
     fn answer(&self, how: &str) -> Assessment {
         match how.split_once(' ').unwrap_or((how, "")) {
-            ("built", _) => (Verdict::Pass, None),
-            ("absent", _) => (Verdict::NotApplicable, None),
-            ("manual", _) => (Verdict::Manual, None),
+            ("built", _) => (CisVerdict::Pass, None),
+            ("absent", _) => (CisVerdict::NotApplicable, None),
+            ("manual", _) => (CisVerdict::Manual, None),
             ("test", name) => self.test(name),
             (place, wanted) => files(&self.place(place), wanted),
         }
@@ -101,7 +101,7 @@ impl Subject<'_> {
         let within =
             |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.path());
         let own = self.data_dir.join(self.role.to_string());
-        let pki = || within(if self.role == Role::Server { own.join("pki") } else { own.clone() });
+        let pki = || within(if self.role == ServiceRole::Server { own.join("pki") } else { own.clone() });
         let configuration = || within("/etc/kontiki/config.d".into()).chain([CONFIG.into()]);
         match name {
             "service" => configuration().chain([UNIT.into()]).collect(),
@@ -123,7 +123,7 @@ impl Subject<'_> {
         let at_least = |setting, least| {
             self.value(setting).is_none_or(|value| value.parse::<u64>().is_ok_and(|value| value >= least))
         };
-        let or_manual = |holds| (if holds { Verdict::Pass } else { Verdict::Manual }, None);
+        let or_manual = |holds| (if holds { CisVerdict::Pass } else { CisVerdict::Manual }, None);
         let holds = match name {
             "anonymous" => return or_manual(self.value("anonymous-auth") == Some("false")),
             "policies" => {
@@ -142,18 +142,18 @@ impl Subject<'_> {
             "authorizers" => self.value("authorization-config").map_or(Ok(true), |file| {
                 let modes =
                     apiserver::read_authorizers(Path::new(file)).map_err(|error| error.to_string())?.modes;
-                Ok(Mode::DEFAULT.iter().all(|mode| modes.contains(mode))
-                    && !modes.contains(&Mode::AlwaysAllow))
+                Ok(AuthorizationMode::DEFAULT.iter().all(|mode| modes.contains(mode))
+                    && !modes.contains(&AuthorizationMode::AlwaysAllow))
             }),
             _ => unreachable!("no test {name}"),
         };
-        (if holds == Ok(true) { Verdict::Pass } else { Verdict::Fail }, holds.err())
+        (if holds == Ok(true) { CisVerdict::Pass } else { CisVerdict::Fail }, holds.err())
     }
 }
 
 /// Checks the owner or the mode of the files that exist.
 fn files(paths: &[PathBuf], wanted: &str) -> Assessment {
-    let mut verdict = Verdict::NotApplicable;
+    let mut verdict = CisVerdict::NotApplicable;
     for path in paths {
         let problem =
             match (std::fs::metadata(path), u32::from_str_radix(wanted, 8)) {
@@ -165,9 +165,9 @@ fn files(paths: &[PathBuf], wanted: &str) -> Assessment {
                     .then(|| format!("chown root:root {}", path.display())),
             };
         if problem.is_some() {
-            return (Verdict::Fail, problem);
+            return (CisVerdict::Fail, problem);
         }
-        verdict = Verdict::Pass;
+        verdict = CisVerdict::Pass;
     }
     (verdict, None)
 }
@@ -178,10 +178,15 @@ mod tests {
 
     #[test]
     fn every_control_is_answered_once() {
-        let (data_dir, settings) = (Path::new("/nonexistent"), &Settings::default());
-        let answers =
-            Subject { role: Role::Server, has_node: true, data_dir, settings, extends_tokens: Ok(true) }
-                .answers();
+        let (data_dir, settings) = (Path::new("/nonexistent"), &HostSettings::default());
+        let answers = CisTarget {
+            role: ServiceRole::Server,
+            has_node: true,
+            data_dir,
+            settings,
+            extends_tokens: Ok(true),
+        }
+        .answers();
         let sections = [
             ("1.1", 21),
             ("1.2", 30),
@@ -205,6 +210,6 @@ mod tests {
             .flat_map(|(section, count)| (1..=*count).map(move |last| format!("{section}.{last}")))
             .collect();
         assert_eq!(answers.iter().map(|answer| answer.control).collect::<Vec<_>>(), all);
-        assert!(answers.iter().any(|answer| answer.control == "1.2.30" && answer.result == Verdict::Fail));
+        assert!(answers.iter().any(|answer| answer.control == "1.2.30" && answer.result == CisVerdict::Fail));
     }
 }

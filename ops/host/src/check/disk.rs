@@ -5,9 +5,9 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use raft_store::{FREE_BYTES_MIN, Volume};
+use raft_store::{FREE_BYTES_MIN, MountedFileSystem};
 
-use crate::finding::Finding;
+use crate::finding::HostFinding;
 
 const NAME: &str = "disk";
 const GIBIBYTE: u64 = 1 << 30;
@@ -23,49 +23,49 @@ const MEASURE_MAX: Duration = Duration::from_secs(2);
 const ENTRY_BYTES: usize = 2048;
 
 /// `is_new` says whether the directory has no data yet. A server with data starts on a full disk.
-pub(super) fn check(data_dir: &Path, is_new: bool) -> Vec<Finding> {
+pub(super) fn check(data_dir: &Path, is_new: bool) -> Vec<HostFinding> {
     // The directory is created later.
     let dir = data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/"));
-    let volume = Volume::of(dir);
+    let volume = MountedFileSystem::of(dir);
     let place = format!("{} ({volume})", data_dir.display());
-    let space = match Volume::free_bytes(dir) {
-        Ok(free) if free < FREE_BYTES_MIN && is_new => Finding::fail(
+    let space = match MountedFileSystem::free_bytes(dir) {
+        Ok(free) if free < FREE_BYTES_MIN && is_new => HostFinding::fail(
             NAME,
             format!("{place} has {} free; a new server needs {}", human(free), human(FREE_BYTES_MIN)),
             "delete files, or choose a directory on another disk with --data-dir",
         ),
-        Ok(free) if free < FREE_BYTES_WARNING => Finding::warn(
+        Ok(free) if free < FREE_BYTES_WARNING => HostFinding::warn(
             NAME,
             format!("{place} has only {} free for data, images and logs", human(free)),
             "delete files, or choose a directory on another disk with --data-dir",
         ),
-        Ok(free) => Finding::ok(NAME, format!("{place} has {} free", human(free))),
+        Ok(free) => HostFinding::ok(NAME, format!("{place} has {} free", human(free))),
         Err(error) => {
-            Finding::fail(NAME, format!("cannot read the free space of {place}: {error}"), "mount it")
+            HostFinding::fail(NAME, format!("cannot read the free space of {place}: {error}"), "mount it")
         }
     };
     vec![space, sync(dir)]
 }
 
-fn sync(dir: &Path) -> Finding {
+fn sync(dir: &Path) -> HostFinding {
     const NAME: &str = "fsync";
     match measure(dir) {
         Ok(times) => {
             let slowest = times.get(times.len() * 99 / 100).copied().unwrap_or_default();
             let text = format!("a synced write takes up to {slowest:.1?} (99 % of {})", times.len());
             match slowest > SYNC_WARNING {
-                true => Finding::warn(
+                true => HostFinding::warn(
                     NAME,
                     text,
                     "use a local SSD for --data-dir; each write of the cluster waits for it",
                 ),
-                false => Finding::ok(NAME, text),
+                false => HostFinding::ok(NAME, text),
             }
         }
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            Finding::ok(NAME, "synced writes are measured for root only")
+            HostFinding::ok(NAME, "synced writes are measured for root only")
         }
-        Err(error) => Finding::fail(
+        Err(error) => HostFinding::fail(
             NAME,
             format!("cannot write to {}: {error}", dir.display()),
             "make the directory writable, or choose another one with --data-dir",
@@ -105,7 +105,7 @@ fn human(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::Outcome;
+    use crate::finding::HostCheckResult;
 
     #[test]
     fn a_missing_directory_is_measured_at_its_parent() {
@@ -116,6 +116,6 @@ mod tests {
         assert!(findings[1].message.contains("synced write"), "{findings:?}");
         assert!(!dir.exists());
         let refused = check(Path::new("/proc/1"), true);
-        assert_ne!(refused[1].result, Outcome::Ok, "{refused:?}");
+        assert_ne!(refused[1].result, HostCheckResult::Ok, "{refused:?}");
     }
 }

@@ -4,15 +4,15 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use command::failure::{Failure, Step};
+use command::failure::{Failure, FailureContext};
 use command::process::run;
 use command::shell;
-use netproxy::host::{self, Fault, Requirements, Verdict};
-use netproxy::model::Range;
+use netproxy::host::{self, HostFault, NetworkReadiness, NetworkRequirements};
+use netproxy::model::IpRange;
 
 use super::IntendedUse;
-use crate::finding::Finding;
-use crate::finding::Repair;
+use crate::finding::HostFinding;
+use crate::finding::HostRepair;
 
 /// The controllers with which the resources of pods are limited.
 const CONTROLLERS: [&str; 4] = ["cpu", "cpuset", "memory", "pids"];
@@ -24,11 +24,11 @@ const INOTIFY_WATCHES_MIN: u64 = 65_536;
 pub const SYSCTL_FILE: &str = "/etc/sysctl.d/90-kontiki.conf";
 pub const MODULES_FILE: &str = "/etc/modules-load.d/kontiki.conf";
 
-pub(super) fn check(wanted: &IntendedUse) -> Vec<Finding> {
+pub(super) fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
     [cgroups(), overlay()].into_iter().chain(network(wanted)).chain([swap(), inotify()]).collect()
 }
 
-fn cgroups() -> Finding {
+fn cgroups() -> HostFinding {
     const NAME: &str = "cgroups";
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let (version, present) = match fs::read_to_string(Path::new(CGROUPS).join("cgroup.controllers")) {
@@ -42,54 +42,59 @@ fn cgroups() -> Finding {
         CONTROLLERS.into_iter().filter(|name| !present.iter().any(|known| known == name)).collect();
     if missing.is_empty() {
         let text = format!("kernel {}, cgroup {version} with {}", release.trim(), CONTROLLERS.join(" "));
-        return Finding::ok(NAME, text);
+        return HostFinding::ok(NAME, text);
     }
     let options: Vec<String> = missing.iter().map(|name| format!("cgroup_enable={name}")).collect();
     let text = format!("cgroup {version} lacks the controllers {}", missing.join(", "));
-    Finding::fail(NAME, text, format!("add to the kernel's command line and restart: {}", options.join(" ")))
+    HostFinding::fail(
+        NAME,
+        text,
+        format!("add to the kernel's command line and restart: {}", options.join(" ")),
+    )
 }
 
-fn overlay() -> Finding {
+fn overlay() -> HostFinding {
     const NAME: &str = "overlay";
     let known = fs::read_to_string("/proc/filesystems").unwrap_or_default();
-    let supported = Finding::ok(NAME, "the kernel supports overlay, the file system of containers");
+    let supported = HostFinding::ok(NAME, "the kernel supports overlay, the file system of containers");
     if known.lines().any(|line| line.trim_start_matches("nodev").trim() == NAME) {
         return supported;
     }
     if run(async { Ok(host::has_module(NAME).await) }).unwrap_or(false) {
-        return supported.with_repair(Repair::Module(NAME));
+        return supported.with_repair(HostRepair::Module(NAME));
     }
     let text = "the kernel module overlay is not available; containerd needs it for containers";
-    Finding::fail(NAME, text, "install the package kmod and the modules of the running kernel")
+    HostFinding::fail(NAME, text, "install the package kmod and the modules of the running kernel")
 }
 
 /// The faults with which the node would not be Ready. It loads modules and changes sysctls itself.
-fn network(wanted: &IntendedUse) -> Vec<Finding> {
+fn network(wanted: &IntendedUse) -> Vec<HostFinding> {
     let faults = run(async { Ok(host::examine(&wanted.network).await) }).unwrap_or_default();
-    let is_inherited =
-        Verdict::is_inherited(&nodeagent::Options::new("", Ipv4Addr::LOCALHOST.into()).state_dir());
+    let is_inherited = NetworkReadiness::is_inherited(
+        &nodeagent::AgentOptions::new("", Ipv4Addr::LOCALHOST.into()).state_dir(),
+    );
     let passed = [
         ("nftables", "the kernel supports nftables"),
         ("bridge", "Services reach pods of the same node"),
         ("network", "the node can prepare the network and the firewall of this host"),
     ];
     let passed = passed.into_iter().filter(|(check, _)| faults.iter().all(|fault| fault.check != *check));
-    let mut findings: Vec<Finding> = passed.map(|(check, text)| Finding::ok(check, text)).collect();
-    findings.extend(faults.into_iter().map(|Fault { check, cause, fix, is_fatal }| {
+    let mut findings: Vec<HostFinding> = passed.map(|(check, text)| HostFinding::ok(check, text)).collect();
+    findings.extend(faults.into_iter().map(|HostFault { check, cause, fix, is_fatal }| {
         if is_fatal && !is_inherited {
-            Finding::fail(check, cause, fix)
+            HostFinding::fail(check, cause, fix)
         } else {
-            Finding::warn(check, cause, fix)
+            HostFinding::warn(check, cause, fix)
         }
     }));
     findings
 }
 
 /// What a node with these settings needs; `value` returns the one of a flag.
-pub(super) fn needs(value: &impl Fn(&str) -> Option<String>) -> Requirements {
+pub(super) fn needs(value: &impl Fn(&str) -> Option<String>) -> NetworkRequirements {
     let (cni, pods) = (value("cni"), value("cluster-cidr").unwrap_or_else(|| "10.244.0.0/16".to_owned()));
-    Requirements {
-        pods: pods.split(',').filter_map(Range::parse).collect(),
+    NetworkRequirements {
+        pods: pods.split(',').filter_map(IpRange::parse).collect(),
         connects_pods: cni.as_deref() != Some("none"),
         always_tunnels: cni.as_deref() == Some("vxlan"),
         encrypts: value("pod-encryption").as_deref() == Some("true"),
@@ -97,7 +102,7 @@ pub(super) fn needs(value: &impl Fn(&str) -> Option<String>) -> Requirements {
     }
 }
 
-fn swap() -> Finding {
+fn swap() -> HostFinding {
     const NAME: &str = "swap";
     let kibibytes: u64 = fs::read_to_string("/proc/swaps")
         .unwrap_or_default()
@@ -106,13 +111,13 @@ fn swap() -> Finding {
         .filter_map(|line| line.split_whitespace().nth(2)?.parse::<u64>().ok())
         .sum();
     if kibibytes == 0 {
-        return Finding::ok(NAME, "swap is off");
+        return HostFinding::ok(NAME, "swap is off");
     }
     let text = format!("swap is on ({} MiB): pods become slow when memory is short", kibibytes >> 10);
-    Finding::warn(NAME, text, "swapoff -a, and remove swap from /etc/fstab")
+    HostFinding::warn(NAME, text, "swapoff -a, and remove swap from /etc/fstab")
 }
 
-fn inotify() -> Finding {
+fn inotify() -> HostFinding {
     const NAME: &str = "inotify";
     for (key, wanted) in [
         ("fs.inotify.max_user_instances", INOTIFY_INSTANCES_MIN),
@@ -120,11 +125,11 @@ fn inotify() -> Finding {
     ] {
         if let Some(present) = number(key).filter(|present| *present < wanted) {
             let text = format!("{key} is {present}: many pods fail with \"too many open files\"");
-            return Finding::warn(NAME, text, format!("sysctl -w {key}={wanted}"))
-                .with_repair(Repair::Sysctl(key, wanted));
+            return HostFinding::warn(NAME, text, format!("sysctl -w {key}={wanted}"))
+                .with_repair(HostRepair::Sysctl(key, wanted));
         }
     }
-    Finding::ok(NAME, "the limits of inotify suffice")
+    HostFinding::ok(NAME, "the limits of inotify suffice")
 }
 
 fn path(key: &str) -> String {
@@ -136,16 +141,16 @@ fn number(key: &str) -> Option<u64> {
 }
 
 /// Makes changes, now and for the next start of the host. Returns what was done.
-pub(super) fn repair<'a>(repairs: impl Iterator<Item = &'a Repair>) -> Result<Vec<String>, Failure> {
+pub(super) fn repair<'a>(repairs: impl Iterator<Item = &'a HostRepair>) -> Result<Vec<String>, Failure> {
     let mut done = Vec::new();
     for repair in repairs {
         match repair {
-            Repair::Module(name) => {
+            HostRepair::Module(name) => {
                 shell::run_for(&format!("cannot load the kernel module {name}"), &["modprobe", name])?;
                 remember(MODULES_FILE, name)?;
                 done.push(format!("kernel module {name} loaded"));
             }
-            Repair::Sysctl(key, value) => {
+            HostRepair::Sysctl(key, value) => {
                 fs::write(path(key), value.to_string()).step(&format!("cannot set {key}"))?;
                 remember(SYSCTL_FILE, &format!("{key} = {value}"))?;
                 done.push(format!("{key} set to {value}"));

@@ -5,8 +5,8 @@
 
 use std::fs;
 
-use crate::finding::Finding;
-use crate::role::Role;
+use crate::finding::HostFinding;
+use crate::role::ServiceRole;
 
 const NAME: &str = "ports";
 /// The state of a listening socket in /proc/net/tcp.
@@ -14,7 +14,7 @@ const LISTENING: &str = "0A";
 
 /// A process with a listening socket.
 #[derive(Debug, PartialEq, Eq)]
-struct Owner {
+struct ListeningProcess {
     pid: u32,
     command: String,
 }
@@ -26,7 +26,7 @@ pub fn user_of(port: u16) -> Option<String> {
 }
 
 /// Checks that no other process listens on the ports.
-pub(super) fn check(ports: &[(u16, Option<&'static str>)]) -> Vec<Finding> {
+pub(super) fn check(ports: &[(u16, Option<&'static str>)]) -> Vec<HostFinding> {
     let listening = listening();
     let mut free = Vec::new();
     let mut findings = Vec::new();
@@ -37,7 +37,7 @@ pub(super) fn check(ports: &[(u16, Option<&'static str>)]) -> Vec<Finding> {
         };
         let owner = owner(*inode);
         if owner.as_ref().is_some_and(|owner| is_own(&owner.command)) {
-            findings.push(Finding::ok(NAME, format!("port {port} is used by the installed kontiki")));
+            findings.push(HostFinding::ok(NAME, format!("port {port} is used by the installed kontiki")));
             continue;
         }
         findings.push(in_use(*port, *flag, owner.as_ref()));
@@ -45,12 +45,12 @@ pub(super) fn check(ports: &[(u16, Option<&'static str>)]) -> Vec<Finding> {
     if !free.is_empty() {
         let noun = if free.len() == 1 { "port" } else { "ports" };
         let verb = if free.len() == 1 { "is" } else { "are" };
-        findings.push(Finding::ok(NAME, format!("{noun} {} {verb} free", free.join(", "))));
+        findings.push(HostFinding::ok(NAME, format!("{noun} {} {verb} free", free.join(", "))));
     }
     findings
 }
 
-fn in_use(port: u16, flag: Option<&str>, owner: Option<&Owner>) -> Finding {
+fn in_use(port: u16, flag: Option<&str>, owner: Option<&ListeningProcess>) -> HostFinding {
     let by = owner.map_or_else(
         || "another process; `sudo kontiki check` names it".to_owned(),
         |owner| format!("pid {} ({})", owner.pid, owner.command),
@@ -61,14 +61,14 @@ fn in_use(port: u16, flag: Option<&str>, owner: Option<&Owner>) -> Finding {
         Some(flag) => format!("{stop}, or choose another port with {flag}"),
         None => format!("{stop}; it may be another kontiki or a kubelet"),
     };
-    Finding::fail(NAME, format!("port {port} is in use by {by}"), fix)
+    HostFinding::fail(NAME, format!("port {port} is in use by {by}"), fix)
 }
 
 /// Whether a process is the installed service, which `kontiki install` restarts.
 fn is_own(command: &str) -> bool {
     let mut words = command.split(' ');
     let is_kontiki = words.next().is_some_and(|program| program.ends_with("/kontiki"));
-    is_kontiki && Role::installed().is_some_and(|role| words.next() == Some(&role.to_string()))
+    is_kontiki && ServiceRole::installed().is_some_and(|role| words.next() == Some(&role.to_string()))
 }
 
 /// Port and inode of each listening socket of this host.
@@ -89,7 +89,7 @@ fn sockets(table: &str) -> impl Iterator<Item = (u16, u64)> {
 }
 
 /// The process that has opened a socket. Only root sees those of other users.
-fn owner(inode: u64) -> Option<Owner> {
+fn owner(inode: u64) -> Option<ListeningProcess> {
     let link = format!("socket:[{inode}]");
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
@@ -102,7 +102,7 @@ fn owner(inode: u64) -> Option<Owner> {
     let pid = pids.into_iter().find(has_socket)?;
     let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let command = String::from_utf8_lossy(&command).trim_end_matches('\0').replace('\0', " ");
-    Some(Owner { pid, command: command.chars().take(80).collect() })
+    Some(ListeningProcess { pid, command: command.chars().take(80).collect() })
 }
 
 #[cfg(test)]
@@ -110,7 +110,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-    use crate::finding::Outcome;
+    use crate::finding::HostCheckResult;
 
     #[test]
     fn a_used_port_names_its_process() {
@@ -118,9 +118,9 @@ mod tests {
         let port = listener.local_addr().expect("an address").port();
         let findings = check(&[(port, Some("--port"))]);
         let [finding] = findings.as_slice() else { panic!("{findings:?}") };
-        assert_eq!(finding.result, Outcome::Fail);
+        assert_eq!(finding.result, HostCheckResult::Fail);
         assert!(finding.message.contains(&format!("pid {}", std::process::id())), "{}", finding.message);
         drop(listener);
-        assert_eq!(check(&[(port, None)])[0].result, Outcome::Ok);
+        assert_eq!(check(&[(port, None)])[0].result, HostCheckResult::Ok);
     }
 }

@@ -3,14 +3,14 @@
 use command::shell;
 
 use super::IntendedUse;
-use crate::finding::Finding;
+use crate::finding::HostFinding;
 use crate::{containerd, packages};
 
 /// Programs with the Debian package that contains them, and what needs them.
 const PROGRAMS: [(&str, &str, &str); 2] =
     [("nft", "nftables", "Services"), ("iptables", "iptables", "the network of pods")];
 
-pub(super) fn check(wanted: &IntendedUse) -> Finding {
+pub(super) fn check(wanted: &IntendedUse) -> HostFinding {
     let mut missing: Vec<(&str, &str, &str)> =
         PROGRAMS.into_iter().filter(|(program, _, _)| shell::find(program).is_none()).collect();
     // Another runtime says itself where it looks for them.
@@ -20,34 +20,38 @@ pub(super) fn check(wanted: &IntendedUse) -> Finding {
     if missing.is_empty() {
         let names =
             if wanted.has_own_runtime { "nft, iptables and the CNI plugins" } else { "nft and iptables" };
-        Finding::ok("programs", format!("{names} are installed"))
+        HostFinding::ok("programs", format!("{names} are installed"))
     } else {
         let names: Vec<String> =
             missing.iter().map(|(program, _, purpose)| format!("{program} (for {purpose})")).collect();
         let packages: Vec<&str> = missing.iter().map(|(_, package, _)| *package).collect();
         let text = format!("missing programs: {}", names.join(", "));
-        Finding::fail("programs", text, packages::advice(&packages))
+        HostFinding::fail("programs", text, packages::advice(&packages))
     }
 }
 
 /// Whether the volumes of the default class can have volume files, which limit them to their size.
-pub(super) fn check_volumes() -> Finding {
+pub(super) fn check_volumes() -> HostFinding {
     let lacks = |programs: &[&str]| programs.iter().any(|program| shell::find(program).is_none());
     let unlimited = "so volumes are directories without a size limit";
     if lacks(&["mkfs.ext4", "e2fsck", "resize2fs", "losetup", "mount"]) {
         let fix = packages::advice(&["e2fsprogs", "xfsprogs", "mount"]);
-        Finding::warn("volumes", format!("e2fsprogs or losetup is missing, {unlimited}"), fix)
+        HostFinding::warn("volumes", format!("e2fsprogs or losetup is missing, {unlimited}"), fix)
     } else if let Some(obstacle) = nodeagent::obstacle_to_sized_volumes() {
         let fix = if obstacle.contains("loop") {
             "modprobe loop; in a container, mount the /dev of its host"
         } else {
             "mount a disk with ext4, xfs or btrfs on /var/lib/kontiki/volumes"
         };
-        Finding::warn("volumes", format!("the host cannot mount volume files, {unlimited}: {obstacle}"), fix)
+        HostFinding::warn(
+            "volumes",
+            format!("the host cannot mount volume files, {unlimited}: {obstacle}"),
+            fix,
+        )
     } else if lacks(&["mkfs.xfs", "xfs_growfs"]) {
         let text = "xfsprogs is missing, so large volumes get ext4, whose backups pause pods for longer";
-        Finding::warn("volumes", text, packages::advice(&["xfsprogs"]))
+        HostFinding::warn("volumes", text, packages::advice(&["xfsprogs"]))
     } else {
-        Finding::ok("volumes", "the host has loop devices, e2fsprogs and xfsprogs")
+        HostFinding::ok("volumes", "the host has loop devices, e2fsprogs and xfsprogs")
     }
 }

@@ -5,21 +5,21 @@ use std::path::Path;
 
 use command::process::run;
 use command::shell;
-use nodeagent::runtime::report::{self, NETWORKS_DIR, Problem, Report};
+use nodeagent::runtime::report::{self, NETWORKS_DIR, RuntimeProblem, RuntimeReport};
 use nodeagent::selinux;
 
 use super::IntendedUse;
 use crate::containerd;
-use crate::finding::Finding;
+use crate::finding::HostFinding;
 use crate::own_runtime::{self, SERVICE};
-use crate::role::Role;
+use crate::role::ServiceRole;
 
 const NAME: &str = "containerd";
 const PROGRAMS: [&str; 4] = ["containerd", "containerd-shim-runc-v2", "ctr", "runc"];
 /// The first version of containerd with version 1 of CRI.
 const VERSION_MIN: (u32, u32) = (1, 6);
 
-pub(super) fn check(wanted: &IntendedUse) -> Vec<Finding> {
+pub(super) fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
     let mut findings = if wanted.has_own_runtime { vec![own(wanted)] } else { foreign(wanted) };
     findings.extend(earlier_network().filter(|_| wanted.has_own_network));
     if !wanted.has_own_runtime {
@@ -28,11 +28,11 @@ pub(super) fn check(wanted: &IntendedUse) -> Vec<Finding> {
     if own_runtime::has_systemd_cgroups() && shell::run("busctl --system status").is_err() {
         let text = "systemd cannot be reached through D-Bus, so pods get no cgroups";
         let fix = "apt-get install dbus (or: dnf install dbus), then: systemctl start dbus";
-        findings.push(Finding::fail("dbus", text, fix));
+        findings.push(HostFinding::fail("dbus", text, fix));
     }
     if selinux::is_enabled() && !selinux::knows_containers() {
         let text = "the policy of SELinux has no types for containers, so pods run without labels";
-        findings.push(Finding::warn("selinux", text, "dnf install container-selinux"));
+        findings.push(HostFinding::warn("selinux", text, "dnf install container-selinux"));
     }
     findings
 }
@@ -41,7 +41,7 @@ fn installation() -> String {
     format!("{}, or set --runtime-endpoint", crate::packages::advice(&["containerd", "runc"]))
 }
 
-fn own(wanted: &IntendedUse) -> Finding {
+fn own(wanted: &IntendedUse) -> HostFinding {
     let missing: Vec<&str> =
         PROGRAMS.into_iter().filter(|name| containerd::program(name).is_none()).collect();
     if !missing.is_empty() {
@@ -49,20 +49,20 @@ fn own(wanted: &IntendedUse) -> Finding {
         return absent(wanted, text, &installation());
     }
     let Some(version) = own_runtime::version() else {
-        return Finding::fail(NAME, "`containerd --version` fails", "install containerd again");
+        return HostFinding::fail(NAME, "`containerd --version` fails", "install containerd again");
     };
     if is_too_old(&version) {
         let text = format!("containerd {version} is too old");
-        return Finding::fail(NAME, text, "install containerd 1.6 or newer");
+        return HostFinding::fail(NAME, text, "install containerd 1.6 or newer");
     }
     if !own_runtime::is_installed() {
         let text = format!("containerd {version} is installed; `kontiki install` starts it as {SERVICE}");
-        return Finding::ok(NAME, text);
+        return HostFinding::ok(NAME, text);
     }
     match run(async { Ok(report::ask(&wanted.runtime_endpoint).await) }) {
         Ok(Ok((name, _))) => answers(&name, &wanted.runtime_endpoint),
         // No failure, because `kontiki install` configures and starts the service.
-        _ => Finding::warn(
+        _ => HostFinding::warn(
             NAME,
             format!("the service {SERVICE} does not answer"),
             format!("systemctl restart kontiki; read the log with: journalctl -u {SERVICE}"),
@@ -70,13 +70,13 @@ fn own(wanted: &IntendedUse) -> Finding {
     }
 }
 
-fn foreign(wanted: &IntendedUse) -> Vec<Finding> {
+fn foreign(wanted: &IntendedUse) -> Vec<HostFinding> {
     let socket = &wanted.runtime_endpoint;
     let (name, report) = match run(async { Ok(report::ask(socket).await) }) {
         Ok(Ok(answer)) => answer,
         Ok(Err(error)) => {
-            if let Some(Problem { what, fix }) = Problem::of_error(&error) {
-                return vec![Finding::fail(NAME, format!("{}: {what}", socket.display()), fix)];
+            if let Some(RuntimeProblem { what, fix }) = RuntimeProblem::of_error(&error) {
+                return vec![HostFinding::fail(NAME, format!("{}: {what}", socket.display()), fix)];
             }
             // The error of the call does not say why a connection has failed.
             let why = UnixStream::connect(socket).map_or_else(|error| error.to_string(), |_| error.message);
@@ -87,22 +87,22 @@ fn foreign(wanted: &IntendedUse) -> Vec<Finding> {
             };
             return vec![absent(wanted, text, fix)];
         }
-        Err(failure) => return vec![Finding::fail(NAME, failure.summary(), "run the command again")],
+        Err(failure) => return vec![HostFinding::fail(NAME, failure.summary(), "run the command again")],
     };
     std::iter::once(answers(&name, socket)).chain(wanted.has_own_network.then(|| network(&report))).collect()
 }
 
-fn network(report: &Report) -> Finding {
+fn network(report: &RuntimeReport) -> HostFinding {
     const NAME: &str = "cni";
     let problem = report.missing_plugins().or_else(|| report.other_networks(Path::new(NETWORKS_DIR)));
     match problem {
-        Some(Problem { what, fix }) => Finding::fail(NAME, what, fix),
-        None if report.plugin_dirs.is_empty() => Finding::warn(
+        Some(RuntimeProblem { what, fix }) => HostFinding::fail(NAME, what, fix),
+        None if report.plugin_dirs.is_empty() => HostFinding::warn(
             NAME,
             "the container runtime does not say where it looks for CNI plugins",
             format!("make sure that it finds {} and reads {NETWORKS_DIR}", report::PLUGINS.join(", ")),
         ),
-        None => Finding::ok(
+        None => HostFinding::ok(
             NAME,
             format!("the runtime finds the CNI plugins in {}", report.plugin_dirs.join(", ")),
         ),
@@ -110,7 +110,7 @@ fn network(report: &Report) -> Finding {
 }
 
 /// The runtime uses the first file of the folder. That is intended with a plugin such as Multus, which calls the next one.
-fn earlier_network() -> Option<Finding> {
+fn earlier_network() -> Option<HostFinding> {
     let files = std::fs::read_dir(NETWORKS_DIR).ok()?.flatten().map(|entry| entry.path());
     let is_network = |file: &std::path::PathBuf| {
         file.extension().is_some_and(|end| end == "conf" || end == "conflist" || end == "json")
@@ -119,18 +119,20 @@ fn earlier_network() -> Option<Finding> {
     let first = files.filter(is_network).min().filter(|first| *first < own)?;
     let text = format!("pods get their network from {}, and not from Kontiki", first.display());
     let fix = "remove the file if an earlier cluster has left it, or use that network with --cni none";
-    Some(Finding::warn("cni-order", text, fix))
+    Some(HostFinding::warn("cni-order", text, fix))
 }
 
-fn answers(name: &str, socket: &Path) -> Finding {
-    Finding::ok(NAME, format!("{name} answers at {}", socket.display()))
+fn answers(name: &str, socket: &Path) -> HostFinding {
+    HostFinding::ok(NAME, format!("{name} answers at {}", socket.display()))
 }
 
-fn absent(wanted: &IntendedUse, text: String, fix: &str) -> Finding {
+fn absent(wanted: &IntendedUse, text: String, fix: &str) -> HostFinding {
     match wanted.role {
-        Role::Agent | Role::Witness => Finding::fail(NAME, text, fix),
+        ServiceRole::Agent | ServiceRole::Witness => HostFinding::fail(NAME, text, fix),
         // The API is served without a runtime, and the node joins when the runtime answers.
-        Role::Server => Finding::warn(NAME, text, format!("{fix}; for a server without pods: --no-agent")),
+        ServiceRole::Server => {
+            HostFinding::warn(NAME, text, format!("{fix}; for a server without pods: --no-agent"))
+        }
     }
 }
 

@@ -7,20 +7,22 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use command::failure::Failure;
+use controller_runtime::{Client, DeleteOptions, ResourceType, failure};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use netproxy::views::{items, text};
-use nodeagent::check::{Kind, PORT, State, Step, answering, asking, steps_to};
-use runtime::{Client, DeleteOptions, Resource, failure};
+use nodeagent::check::{
+    CheckPodState, NetworkCheckKind, NetworkCheckStep, PORT, answering, asking, steps_to,
+};
 use tokio_util::sync::CancellationToken;
 
-use super::{Limits, Results, interrupted, request};
+use super::{ConnectivityTimeouts, ProbeStates, interrupted, request};
 
-static NAMESPACES: Resource = Resource::cluster("", "v1", "namespaces", "Namespace");
-static ACCOUNTS: Resource = Resource::namespaced("", "v1", "serviceaccounts", "ServiceAccount");
-static SERVICES: Resource = Resource::namespaced("", "v1", "services", "Service");
-static PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
-static EVENTS: Resource = Resource::namespaced("", "v1", "events", "Event");
+static NAMESPACES: ResourceType = ResourceType::cluster("", "v1", "namespaces", "Namespace");
+static ACCOUNTS: ResourceType = ResourceType::namespaced("", "v1", "serviceaccounts", "ServiceAccount");
+static SERVICES: ResourceType = ResourceType::namespaced("", "v1", "services", "Service");
+static PODS: ResourceType = ResourceType::namespaced("", "v1", "pods", "Pod");
+static EVENTS: ResourceType = ResourceType::namespaced("", "v1", "events", "Event");
 const LABEL: &str = "kontiki.local/check";
 /// The name of the service account. That of the default one may not exist yet.
 const ACCOUNT: &str = "check";
@@ -29,17 +31,17 @@ const ABANDONED_AFTER: SignedDuration = SignedDuration::from_mins(30);
 const REMOVAL_MAX: Duration = Duration::from_secs(60);
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
-struct Group<'a> {
+struct ProbeGroup<'a> {
     client: &'a Client,
     namespace: String,
-    limits: Limits,
+    limits: ConnectivityTimeouts,
 }
 
 /// A pod of the check.
-struct Probe {
+struct ProbePod {
     name: String,
     node: String,
-    state: State,
+    state: CheckPodState,
     status: Value,
 }
 
@@ -47,9 +49,9 @@ struct Probe {
 pub(super) async fn run(
     client: &Client,
     nodes: Vec<String>,
-    limits: Limits,
+    limits: ConnectivityTimeouts,
     stop: &CancellationToken,
-) -> Result<Results, Failure> {
+) -> Result<ProbeStates, Failure> {
     if stop.is_cancelled() {
         return Err(interrupted());
     }
@@ -57,7 +59,7 @@ pub(super) async fn run(
     let labels = json!({LABEL: "true", "pod-security.kubernetes.io/enforce": "restricted"});
     let object =
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace, "labels": labels}});
-    let group = Group { client, namespace, limits };
+    let group = ProbeGroup { client, namespace, limits };
     // It is not interrupted, so that the deletion cannot overtake it.
     let result =
         match request("cannot create a namespace", client.create_whole(&NAMESPACES, ("", "", ""), &object))
@@ -70,7 +72,7 @@ pub(super) async fn run(
                 };
                 stop.run_until_cancelled(Box::pin(checking)).await.unwrap_or_else(|| Err(interrupted()))
             }
-            Err(refused) if refused.code() == command::failure::Code::Permission as u8 => {
+            Err(refused) if refused.code() == command::failure::FailureCode::Permission as u8 => {
                 return Err(refused);
             }
             Err(unknown) => Err(unknown),
@@ -84,8 +86,8 @@ pub(super) async fn run(
     result
 }
 
-impl Group<'_> {
-    async fn check(&self, nodes: &[String]) -> Result<Results, Failure> {
+impl ProbeGroup<'_> {
+    async fn check(&self, nodes: &[String]) -> Result<ProbeStates, Failure> {
         let api = request(
             "cannot read the Service kubernetes",
             self.client.get(&SERVICES, "default", "kubernetes"),
@@ -99,12 +101,12 @@ impl Group<'_> {
             services.push(self.create(&SERVICES, &name, Some(spec)).await?);
             answerers.push(self.start(&name, node, answering(&name)).await?);
         }
-        let has_begun = |probe: &Probe| probe.state.is_final() || probe.answers();
+        let has_begun = |probe: &ProbePod| probe.state.is_final() || probe.answers();
         self.wait(&mut answerers, &[], self.limits.start, has_begun).await?;
         for (probe, service) in answerers.iter().zip(&services).filter(|(probe, _)| probe.answers()) {
             steps.extend(probe.steps().chain(steps_to(service, Some(&probe.node))));
         }
-        let (running, mut probes): (Vec<_>, Vec<_>) = answerers.into_iter().partition(Probe::answers);
+        let (running, mut probes): (Vec<_>, Vec<_>) = answerers.into_iter().partition(ProbePod::answers);
         let mut askers = Vec::new();
         for probe in running {
             let name = probe.name.replace("answer", "ask");
@@ -117,18 +119,23 @@ impl Group<'_> {
         Ok(probes.into_iter().map(|probe| (probe.node, probe.state)).collect())
     }
 
-    async fn start(&self, name: &str, node: &str, mut spec: Value) -> Result<Probe, Failure> {
+    async fn start(&self, name: &str, node: &str, mut spec: Value) -> Result<ProbePod, Failure> {
         spec["nodeName"] = json!(node);
         spec["serviceAccountName"] = json!(ACCOUNT);
         // The pod also ends if this command is killed.
         spec["activeDeadlineSeconds"] =
             json!(3 * self.limits.start.as_secs() + self.limits.retry.as_secs() + 60);
         self.create(&PODS, name, Some(spec)).await?;
-        let state = State::Starting(String::new());
-        Ok(Probe { name: name.to_owned(), node: node.to_owned(), state, status: Value::Null })
+        let state = CheckPodState::Starting(String::new());
+        Ok(ProbePod { name: name.to_owned(), node: node.to_owned(), state, status: Value::Null })
     }
 
-    async fn create(&self, resource: &Resource, name: &str, spec: Option<Value>) -> Result<Value, Failure> {
+    async fn create(
+        &self,
+        resource: &ResourceType,
+        name: &str,
+        spec: Option<Value>,
+    ) -> Result<Value, Failure> {
         let mut object = json!({"apiVersion": "v1", "kind": resource.kind, "metadata": {"name": name, "labels": {LABEL: name}}});
         if let Some(spec) = spec {
             object["spec"] = spec;
@@ -140,10 +147,10 @@ impl Group<'_> {
     /// Updates the probes until all are `done`, for `time` at most.
     async fn wait(
         &self,
-        probes: &mut [Probe],
-        steps: &[Step],
+        probes: &mut [ProbePod],
+        steps: &[NetworkCheckStep],
         time: Duration,
-        done: impl Fn(&Probe) -> bool,
+        done: impl Fn(&ProbePod) -> bool,
     ) -> Result<(), Failure> {
         let began = Instant::now();
         while !probes.iter().all(&done) && began.elapsed() < time {
@@ -155,9 +162,9 @@ impl Group<'_> {
                 match pods.items.iter().find(|pod| pod["metadata"]["name"] == probe.name) {
                     Some(pod) => {
                         (probe.state, probe.status) =
-                            (State::of(&pod["status"], steps), pod["status"].clone())
+                            (CheckPodState::of(&pod["status"], steps), pod["status"].clone())
                     }
-                    None => probe.state = State::Broken("the pod was deleted".to_owned()),
+                    None => probe.state = CheckPodState::Broken("the pod was deleted".to_owned()),
                 }
             }
         }
@@ -165,8 +172,8 @@ impl Group<'_> {
     }
 
     /// Only an event says why a pod has no sandbox.
-    async fn explain(&self, probes: &mut [Probe]) -> Result<(), Failure> {
-        let unexplained = State::Starting(String::new());
+    async fn explain(&self, probes: &mut [ProbePod]) -> Result<(), Failure> {
+        let unexplained = CheckPodState::Starting(String::new());
         if probes.iter().all(|probe| probe.state != unexplained) {
             return Ok(());
         }
@@ -180,7 +187,8 @@ impl Group<'_> {
             .map(|event| (text(&event["involvedObject"]["name"]), text(&event["message"])))
             .collect();
         for probe in probes.iter_mut().filter(|probe| probe.state == unexplained) {
-            probe.state = State::Starting(last.get(&*probe.name).copied().unwrap_or_default().to_owned());
+            probe.state =
+                CheckPodState::Starting(last.get(&*probe.name).copied().unwrap_or_default().to_owned());
         }
         Ok(())
     }
@@ -215,16 +223,21 @@ impl Group<'_> {
     }
 }
 
-impl Probe {
+impl ProbePod {
     fn answers(&self) -> bool {
-        self.state == State::Running && self.steps().next().is_some()
+        self.state == CheckPodState::Running && self.steps().next().is_some()
     }
 
     /// The steps that reach this pod at each of its addresses.
-    fn steps(&self) -> impl Iterator<Item = Step> {
+    fn steps(&self) -> impl Iterator<Item = NetworkCheckStep> {
         items(&self.status["podIPs"]).iter().filter_map(|address| {
             let target = SocketAddr::new(text(&address["ip"]).parse().ok()?, PORT).to_string();
-            Some(Step { kind: Kind::Pod, peer: self.node.clone(), target, expected: self.name.clone() })
+            Some(NetworkCheckStep {
+                kind: NetworkCheckKind::Pod,
+                peer: self.node.clone(),
+                target,
+                expected: self.name.clone(),
+            })
         })
     }
 }

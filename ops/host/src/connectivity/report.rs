@@ -3,38 +3,38 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use command::terminal::line;
-use nodeagent::check::{Kind, State, Step};
+use nodeagent::check::{CheckPodState, NetworkCheckKind, NetworkCheckStep};
 use serde::Serialize;
 
-use crate::finding::Outcome;
+use crate::finding::HostCheckResult;
 
 /// Failed targets that a message names.
 const NAMED_MAX: usize = 3;
 
 /// What the check has found about a node.
 #[derive(Debug, Serialize)]
-pub struct Finding {
+pub struct ConnectivityFinding {
     node: String,
     #[serde(flatten)]
-    pub(super) finding: crate::finding::Finding,
+    pub(super) finding: crate::finding::HostFinding,
     /// The nodes whose pods or Services were not reached.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     peers: BTreeSet<String>,
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for ConnectivityFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.finding.fmt(f)
     }
 }
 
 /// The findings about a node, from its result in each of its groups.
-pub(super) fn findings(node: &str, states: Vec<State>) -> Vec<Finding> {
-    let about = |finding| Finding { node: node.to_owned(), finding, peers: BTreeSet::new() };
+pub(super) fn findings(node: &str, states: Vec<CheckPodState>) -> Vec<ConnectivityFinding> {
+    let about = |finding| ConnectivityFinding { node: node.to_owned(), finding, peers: BTreeSet::new() };
     let fail = |step, what: &str, why: &str, fix: String| {
-        vec![about(crate::finding::Finding::fail(step, format!("{node}: {what}: {}", line(why)), fix))]
+        vec![about(crate::finding::HostFinding::fail(step, format!("{node}: {what}: {}", line(why)), fix))]
     };
     let log = format!(
         "check that the service kontiki runs on {node}, and read its log there: journalctl -u kontiki"
@@ -42,26 +42,28 @@ pub(super) fn findings(node: &str, states: Vec<State>) -> Vec<Finding> {
     let (mut failures, mut unchecked) = (Vec::new(), None);
     for state in states {
         match state {
-            State::Ended(more) => failures.extend(more),
-            State::Unchecked(why) => unchecked = Some(why),
-            State::NotReady(why) => return fail("node", "the node is not Ready", &why, log),
-            State::Starting(why) if !why.is_empty() => return fail("pod", "a pod does not start", &why, log),
-            State::Starting(_) => {
+            CheckPodState::Ended(more) => failures.extend(more),
+            CheckPodState::Unchecked(why) => unchecked = Some(why),
+            CheckPodState::NotReady(why) => return fail("node", "the node is not Ready", &why, log),
+            CheckPodState::Starting(why) if !why.is_empty() => {
+                return fail("pod", "a pod does not start", &why, log);
+            }
+            CheckPodState::Starting(_) => {
                 return fail("pod", "a pod does not start", "the node reports no reason in time", log);
             }
-            State::Running => {
+            CheckPodState::Running => {
                 return fail("pod", "a pod does not finish", "the node reports no result in time", log);
             }
-            State::Broken(why) => return fail("pod", "a pod cannot run", &why, log),
+            CheckPodState::Broken(why) => return fail("pod", "a pod cannot run", &why, log),
         }
     }
     match unchecked {
         _ if !failures.is_empty() => of_steps(node, failures),
         Some(why) => {
             let fix = "change that, and then run: kontiki check cluster";
-            vec![about(crate::finding::Finding::warn("pod", format!("{node}: not checked: {why}"), fix))]
+            vec![about(crate::finding::HostFinding::warn("pod", format!("{node}: not checked: {why}"), fix))]
         }
-        None => vec![about(crate::finding::Finding::ok(
+        None => vec![about(crate::finding::HostFinding::ok(
             "pod",
             format!("{node}: a pod resolved names and reached Services"),
         ))],
@@ -69,57 +71,57 @@ pub(super) fn findings(node: &str, states: Vec<State>) -> Vec<Finding> {
 }
 
 /// One finding for each kind of step, without the failures that follow from another one.
-fn of_steps(node: &str, mut failures: Vec<(Step, String)>) -> Vec<Finding> {
+fn of_steps(node: &str, mut failures: Vec<(NetworkCheckStep, String)>) -> Vec<ConnectivityFinding> {
     let unreached: BTreeSet<String> = failures
         .iter()
-        .filter(|(step, _)| step.kind == Kind::Pod)
+        .filter(|(step, _)| step.kind == NetworkCheckKind::Pod)
         .map(|(step, _)| step.peer.clone())
         .collect();
-    failures.retain(|(step, _)| step.kind != Kind::Service || !unreached.contains(&step.peer));
+    failures.retain(|(step, _)| step.kind != NetworkCheckKind::Service || !unreached.contains(&step.peer));
     failures.sort_by_key(|(step, _)| step.kind);
-    let of_kind = |failures: &[(Step, String)]| {
+    let of_kind = |failures: &[(NetworkCheckStep, String)]| {
         let peers: BTreeSet<String> = failures
             .iter()
-            .filter(|(step, _)| matches!(step.kind, Kind::Pod | Kind::Service))
+            .filter(|(step, _)| matches!(step.kind, NetworkCheckKind::Pod | NetworkCheckKind::Service))
             .map(|(step, _)| step.peer.clone())
             .collect();
         let (name, what, fix) = advice(failures[0].0.kind, node, peers.contains(node));
-        let target = |(step, error): &(Step, String)| match peers.contains(&step.peer) {
+        let target = |(step, error): &(NetworkCheckStep, String)| match peers.contains(&step.peer) {
             true => format!("{} on {} ({})", step.target, step.peer, line(error)),
             false => format!("{} ({})", step.target, line(error)),
         };
         let mut targets: Vec<String> = failures.iter().take(NAMED_MAX).map(target).collect();
         targets
             .extend((failures.len() > NAMED_MAX).then(|| format!("and {} more", failures.len() - NAMED_MAX)));
-        let finding = crate::finding::Finding::fail(
+        let finding = crate::finding::HostFinding::fail(
             name,
             format!("{node}: a pod cannot {what} {}", targets.join(", ")),
             fix,
         );
-        Finding { node: node.to_owned(), finding, peers }
+        ConnectivityFinding { node: node.to_owned(), finding, peers }
     };
     failures.chunk_by(|a, b| a.0.kind == b.0.kind).map(of_kind).collect()
 }
 
 /// The name of a step, what it does, and the fix. `is_own` says that a pod on the same node was not reached either.
-fn advice(kind: Kind, node: &str, is_own: bool) -> (&'static str, &'static str, String) {
+fn advice(kind: NetworkCheckKind, node: &str, is_own: bool) -> (&'static str, &'static str, String) {
     match kind {
-        Kind::Pod if is_own => {
+        NetworkCheckKind::Pod if is_own => {
             ("network", "reach the pod", format!("let the firewall of {node} forward the packets of pods; see: nft list ruleset"))
         }
-        Kind::Pod => (
+        NetworkCheckKind::Pod => (
             "network",
             "reach the pod",
             "let the firewalls of the hosts and between them pass the packets of pods; if the network drops foreign addresses, \
              as clouds do, use --cni vxlan and open its UDP port; if large packets are lost, give all hosts the same MTU"
                 .to_owned(),
         ),
-        Kind::Service => (
+        NetworkCheckKind::Service => (
             "service",
             "reach the Service",
             format!("the pod behind it answers, so the service proxy of {node} is at fault; see its log: journalctl -u kontiki"),
         ),
-        Kind::Api => (
+        NetworkCheckKind::Api => (
             "api",
             "reach the Service kubernetes at",
             format!(
@@ -127,7 +129,7 @@ fn advice(kind: Kind, node: &str, is_own: bool) -> (&'static str, &'static str, 
                  the log of the service proxy is in: journalctl -u kontiki"
             ),
         ),
-        Kind::Name => (
+        NetworkCheckKind::Name => (
             "dns",
             "resolve",
             format!(
@@ -142,19 +144,21 @@ fn advice(kind: Kind, node: &str, is_own: bool) -> (&'static str, &'static str, 
 ///
 /// # Errors
 /// The first step that failed.
-pub fn verdict(findings: &[Finding]) -> Result<(), Failure> {
+pub fn verdict(findings: &[ConnectivityFinding]) -> Result<(), Failure> {
     let with = |result| findings.iter().map(|one| &one.finding).find(move |finding| finding.result == result);
-    match (with(Outcome::Fail), with(Outcome::Ok)) {
-        (Some(first), _) => Err(Failure::new(Code::Degraded, format!("the step `{}` failed", first.check))
-            .why(&first.message)
-            .fix(first.fix.clone().unwrap_or_default())),
+    match (with(HostCheckResult::Fail), with(HostCheckResult::Ok)) {
+        (Some(first), _) => {
+            Err(Failure::new(FailureCode::Degraded, format!("the step `{}` failed", first.check))
+                .why(&first.message)
+                .fix(first.fix.clone().unwrap_or_default()))
+        }
         (None, Some(_)) => Ok(()),
         (None, None) if findings.is_empty() => {
-            Err(Failure::new(Code::Degraded, "the cluster has no node to check")
+            Err(Failure::new(FailureCode::Degraded, "the cluster has no node to check")
                 .fix("add one with: kontiki install agent"))
         }
         (None, None) => {
-            Err(Failure::new(Code::Degraded, "no node could be checked").fix("follow the fixes above"))
+            Err(Failure::new(FailureCode::Degraded, "no node could be checked").fix("follow the fixes above"))
         }
     }
 }
@@ -163,17 +167,22 @@ pub fn verdict(findings: &[Finding]) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    fn ended(failures: &[(Kind, &str)]) -> State {
-        let failure = |(kind, peer): &(Kind, &str)| {
+    fn ended(failures: &[(NetworkCheckKind, &str)]) -> CheckPodState {
+        let failure = |(kind, peer): &(NetworkCheckKind, &str)| {
             (
-                Step { kind: *kind, peer: (*peer).to_owned(), target: "T".into(), expected: String::new() },
+                NetworkCheckStep {
+                    kind: *kind,
+                    peer: (*peer).to_owned(),
+                    target: "T".into(),
+                    expected: String::new(),
+                },
                 "E".to_owned(),
             )
         };
-        State::Ended(failures.iter().map(failure).collect())
+        CheckPodState::Ended(failures.iter().map(failure).collect())
     }
 
-    fn check(states: Vec<State>, expected: &[&str], code: u8) {
+    fn check(states: Vec<CheckPodState>, expected: &[&str], code: u8) {
         let findings = findings("a", states);
         let lines: Vec<String> =
             findings.iter().map(|one| format!("{} {}", one.finding.check, one.finding.message)).collect();
@@ -186,8 +195,12 @@ mod tests {
         check(vec![ended(&[]), ended(&[])], &["pod a: a pod resolved names and reached Services"], 0);
         check(
             vec![
-                ended(&[(Kind::Name, "b"), (Kind::Service, "b"), (Kind::Pod, "b")]),
-                ended(&[(Kind::Service, "c")]),
+                ended(&[
+                    (NetworkCheckKind::Name, "b"),
+                    (NetworkCheckKind::Service, "b"),
+                    (NetworkCheckKind::Pod, "b"),
+                ]),
+                ended(&[(NetworkCheckKind::Service, "c")]),
             ],
             &[
                 "network a: a pod cannot reach the pod T on b (E)",
@@ -197,17 +210,17 @@ mod tests {
             3,
         );
         check(
-            vec![ended(&[(Kind::Name, ""); 5])],
+            vec![ended(&[(NetworkCheckKind::Name, ""); 5])],
             &["dns a: a pod cannot resolve T (E), T (E), T (E), and 2 more"],
             3,
         );
         check(
-            vec![ended(&[]), State::Starting("no plugin".into())],
+            vec![ended(&[]), CheckPodState::Starting("no plugin".into())],
             &["pod a: a pod does not start: no plugin"],
             3,
         );
-        check(vec![State::NotReady("off".into())], &["node a: the node is not Ready: off"], 3);
-        check(vec![State::Unchecked("full".into())], &["pod a: not checked: full"], 3);
+        check(vec![CheckPodState::NotReady("off".into())], &["node a: the node is not Ready: off"], 3);
+        check(vec![CheckPodState::Unchecked("full".into())], &["pod a: not checked: full"], 3);
         assert!(verdict(&[]).is_err());
     }
 }

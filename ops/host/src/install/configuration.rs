@@ -10,18 +10,18 @@ use access::text_file;
 use clap::builder::ValueParser;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use command::failure::{Code, Failure, Step, with_causes};
+use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use json_tree::Value;
 use kontiki_cluster::config::files::{is_of_cluster, is_setting};
 
 use crate::files::TOKEN;
-use crate::role::Role;
+use crate::role::ServiceRole;
 
 /// The settings of a new installation.
 #[derive(Debug, Default)]
-pub struct Configuration {
+pub struct InstallSettings {
     /// The role whose flags the settings are.
-    pub role: Role,
+    pub role: ServiceRole,
     /// Keys with their values, in the order of their names.
     pub node: Vec<(String, Value)>,
     /// Keys of the block `cluster`.
@@ -30,12 +30,12 @@ pub struct Configuration {
     pub token: Option<String>,
 }
 
-impl Configuration {
+impl InstallSettings {
     /// Takes the flags that `given` contains. `command` is the part of the command line that describes them.
     ///
     /// # Errors
     /// A file cannot be named in the configuration, or the token cannot be read.
-    pub fn of_flags(role: Role, command: &Command, given: &ArgMatches) -> Result<Self, Failure> {
+    pub fn of_flags(role: ServiceRole, command: &Command, given: &ArgMatches) -> Result<Self, Failure> {
         let mut configuration = Self { role, token: token(given)?, ..Self::default() };
         for argument in command.get_arguments() {
             let Some(name) = argument.get_long() else { continue };
@@ -44,7 +44,7 @@ impl Configuration {
                 continue;
             }
             if name == "config" {
-                return Err(Failure::new(Code::Usage, "--config cannot be installed").fix(format!(
+                return Err(Failure::new(FailureCode::Usage, "--config cannot be installed").fix(format!(
                     "copy the file to /etc/kontiki/config.yaml, and run `kontiki install {role}`"
                 )));
             }
@@ -128,7 +128,7 @@ fn absolute(raw: &OsStr) -> Result<Value, Failure> {
 
 fn text(raw: &OsStr) -> Result<Value, Failure> {
     let text = raw.to_str().ok_or_else(|| {
-        Failure::new(Code::Usage, format!("cannot write {} to a configuration file", raw.display()))
+        Failure::new(FailureCode::Usage, format!("cannot write {} to a configuration file", raw.display()))
             .why("it is not valid UTF-8")
     })?;
     // A number stays one, so that the file looks as if a person had written it.

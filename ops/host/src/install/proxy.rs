@@ -4,7 +4,7 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::shell;
 use kontiki_cluster::config::proxy::{self, PROXIES, variable};
 
@@ -68,7 +68,7 @@ fn text(variable: impl Fn(&str) -> Option<String>) -> Result<Option<String>, Fai
     for name in PROXIES.into_iter().chain(["NO_PROXY"]) {
         let Some(value) = variable(name) else { continue };
         if value.contains(char::is_control) {
-            return Err(Failure::new(Code::Usage, format!("cannot use the variable {name}"))
+            return Err(Failure::new(FailureCode::Usage, format!("cannot use the variable {name}"))
                 .why("it contains a line break or another control character")
                 .fix("correct it, or unset it"));
         }

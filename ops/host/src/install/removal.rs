@@ -7,11 +7,11 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
-use command::progress::Progress;
+use command::progress::ProgressReporter;
 use command::shell;
-use kontiki_cluster::config::files::Settings;
+use kontiki_cluster::config::files::HostSettings;
 use kontiki_cluster::witness;
 
 use super::need_root;
@@ -19,7 +19,7 @@ use crate::check::{MODULES_FILE, SYSCTL_FILE};
 use crate::data_disk::{DROP_IN, DataDisk};
 use crate::files::{BINARY, SETTINGS, UNIT, UPGRADE_DIR};
 use crate::own_runtime;
-use crate::role::Role;
+use crate::role::ServiceRole;
 
 /// The data directory of servers and agents without a setting. Nodes keep the data of volumes here in any case.
 const DATA: &str = "/var/lib/kontiki";
@@ -31,10 +31,10 @@ const OWN: [&str; 4] = ["server", "agent", "volumes", witness::FOLDER];
 /// # Errors
 /// The user does not agree, or something cannot be removed.
 pub fn uninstall(
-    settings: &Settings,
+    settings: &HostSettings,
     keep_data: bool,
     yes: bool,
-    progress: &Progress,
+    progress: &ProgressReporter,
 ) -> Result<(), Failure> {
     need_root("uninstall")?;
     let value = |name: &str| settings.node.get(name).and_then(|setting| setting.values.first().cloned());
@@ -44,7 +44,7 @@ pub fn uninstall(
         folders.iter().flat_map(|folder| OWN.map(|name| folder.join(name))).collect();
     data.retain(|path| path.exists());
     let has_only_witness = !data.is_empty() && data.iter().all(|path| path.ends_with(witness::FOLDER));
-    let is_witness = Role::installed().map_or(has_only_witness, |role| role == Role::Witness);
+    let is_witness = ServiceRole::installed().map_or(has_only_witness, |role| role == ServiceRole::Witness);
     if !keep_data && !data.is_empty() && !yes {
         confirm(&data)?;
     }
@@ -69,10 +69,11 @@ pub fn uninstall(
         data.extend(value("kubeconfig").map(PathBuf::from));
         data.push(SETTINGS.into());
         let kubeconfig = value("kubeconfig").map(PathBuf::from);
-        for (folder, role) in
-            folders.iter().flat_map(|one| [Role::Server, Role::Agent, Role::Witness].map(|role| (one, role)))
-        {
-            DataDisk::new(folder, role, kubeconfig.as_deref().filter(|_| role == Role::Server)).forget();
+        for (folder, role) in folders.iter().flat_map(|one| {
+            [ServiceRole::Server, ServiceRole::Agent, ServiceRole::Witness].map(|role| (one, role))
+        }) {
+            DataDisk::new(folder, role, kubeconfig.as_deref().filter(|_| role == ServiceRole::Server))
+                .forget();
         }
     }
     // Written by `kontiki check --fix`. The kernel keeps the values until its next start.
@@ -94,7 +95,7 @@ pub fn uninstall(
 fn remove_node(
     value: &impl Fn(&str) -> Option<String>,
     keep_data: bool,
-    progress: &Progress,
+    progress: &ProgressReporter,
 ) -> Result<(), Failure> {
     let running = progress.step("removing pods");
     let options = node_options(value)?;
@@ -121,14 +122,14 @@ fn remove_node(
     Ok(())
 }
 
-fn node_options(value: &impl Fn(&str) -> Option<String>) -> Result<nodeagent::Options, Failure> {
+fn node_options(value: &impl Fn(&str) -> Option<String>) -> Result<nodeagent::AgentOptions, Failure> {
     let name = match value("name") {
         Some(name) => name,
         None => {
             nix::unistd::gethostname().step("cannot read the host name")?.to_string_lossy().to_lowercase()
         }
     };
-    let mut options = nodeagent::Options::new(&name, std::net::Ipv4Addr::LOCALHOST.into());
+    let mut options = nodeagent::AgentOptions::new(&name, std::net::Ipv4Addr::LOCALHOST.into());
     options.runtime_endpoint =
         value("runtime-endpoint").unwrap_or_else(|| own_runtime::default_socket().to_owned());
     Ok(options)
@@ -150,7 +151,7 @@ fn remove(path: &Path) -> std::io::Result<bool> {
 fn confirm(data: &[PathBuf]) -> Result<(), Failure> {
     let paths: Vec<String> = data.iter().map(|path| path.display().to_string()).collect();
     let paths = paths.join(", ");
-    let refused = Failure::new(Code::Conflict, "kontiki uninstall deletes data")
+    let refused = Failure::new(FailureCode::Conflict, "kontiki uninstall deletes data")
         .why(format!("the data of the cluster and of its volumes is in {paths}"))
         .fix("confirm with --yes, or keep the data with --keep-data");
     if !std::io::stdin().is_terminal() {

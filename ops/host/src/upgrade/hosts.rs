@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use json_tree::Value;
-use kontiki_cluster::peers::{ListedMember, Membership, Role as MemberRole};
+use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole};
 use netproxy::views::{items, text};
 
 use crate::files::BINARY;
-use crate::role::Role;
+use crate::role::ServiceRole;
 
 /// The binary of the .deb and the .rpm.
 const PACKAGED: &str = "/usr/bin/kontiki";
@@ -22,11 +22,11 @@ const BEHIND_MAX: u64 = 1000;
 
 /// A server or a worker node that an upgrade may change.
 #[derive(Debug)]
-pub struct Host {
+pub struct UpgradeHost {
     /// The name by which the user selects it.
     pub name: String,
     /// Whether it is a server or a worker node.
-    pub role: Role,
+    pub role: ServiceRole,
     /// The number of the server, or the uid of the Node.
     pub id: String,
     /// The address of the host in the cluster, without a port.
@@ -41,12 +41,12 @@ pub struct Host {
 }
 
 /// What the step `inspect` of `steps.sh` has found.
-pub struct Inspection(BTreeMap<String, String>);
+pub struct HostInspection(BTreeMap<String, String>);
 
 /// The servers and then the worker nodes. A server that is down comes first, and the leader last, so that the quorum stays
 /// and the leadership changes once.
-pub fn list(servers: &Membership, nodes: &[Value]) -> Vec<Host> {
-    let mut workers: Vec<Host> = nodes.iter().map(Host::of_node).collect();
+pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
+    let mut workers: Vec<UpgradeHost> = nodes.iter().map(UpgradeHost::of_node).collect();
     let mut members: Vec<&ListedMember> = servers.members.iter().collect();
     members.sort_by_key(|one| {
         (one.reachable != Some(false), one.role == MemberRole::Leader, !one.is_witness, &one.address)
@@ -55,8 +55,9 @@ pub fn list(servers: &Membership, nodes: &[Value]) -> Vec<Host> {
         let address =
             member.address.rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
         // Servers of earlier versions publish no name.
-        let is_own =
-            |node: &Host| member.name.as_ref().map_or(node.address == address, |name| *name == node.name);
+        let is_own = |node: &UpgradeHost| {
+            member.name.as_ref().map_or(node.address == address, |name| *name == node.name)
+        };
         let node = workers
             .iter()
             .position(is_own)
@@ -64,9 +65,9 @@ pub fn list(servers: &Membership, nodes: &[Value]) -> Vec<Host> {
             .map(|index| workers.remove(index).name);
         let name = node.clone().unwrap_or_else(|| servers.handle(member).to_owned());
         let (id, version) = (member.id.clone(), member.version.clone());
-        Host {
+        UpgradeHost {
             name,
-            role: if member.is_witness { Role::Witness } else { Role::Server },
+            role: if member.is_witness { ServiceRole::Witness } else { ServiceRole::Server },
             id,
             address,
             node,
@@ -75,13 +76,13 @@ pub fn list(servers: &Membership, nodes: &[Value]) -> Vec<Host> {
             boot: String::new(),
         }
     };
-    let mut hosts: Vec<Host> = members.into_iter().map(server).collect();
+    let mut hosts: Vec<UpgradeHost> = members.into_iter().map(server).collect();
     hosts.append(&mut workers);
     hosts
 }
 
 /// Says why the servers other than `except` cannot carry the cluster.
-pub fn unhealthy(servers: &Membership, except: Option<&Host>) -> Option<String> {
+pub fn unhealthy(servers: &MemberList, except: Option<&UpgradeHost>) -> Option<String> {
     let mut others = servers.members.iter().filter(|member| except.is_none_or(|host| host.id != member.id));
     others.find_map(|member| match (member.reachable, member.behind) {
         (Some(false), _) => Some(format!("{} {} does not answer", member.noun(), member.label())),
@@ -97,7 +98,7 @@ pub fn is_ready(node: &Value) -> bool {
     items(&node["status"]["conditions"]).iter().any(|one| one["type"] == "Ready" && one["status"] == "True")
 }
 
-impl Host {
+impl UpgradeHost {
     fn of_node(node: &Value) -> Self {
         let (name, info) = (text(&node["metadata"]["name"]), &node["status"]["nodeInfo"]);
         // A node reports its addresses itself, so only an IP address is passed on to ssh.
@@ -107,7 +108,7 @@ impl Host {
         let version = text(&info["kubeletVersion"]).split_once("+kontiki");
         Self {
             name: name.to_owned(),
-            role: Role::Agent,
+            role: ServiceRole::Agent,
             id: text(&node["metadata"]["uid"]).to_owned(),
             address: address.map(|address| address.to_string()),
             node: Some(name.to_owned()),
@@ -120,16 +121,16 @@ impl Host {
     /// The host in a message: its role and its name.
     pub fn label(&self) -> String {
         match self.role {
-            Role::Agent => format!("node {}", self.name),
+            ServiceRole::Agent => format!("node {}", self.name),
             role => format!("{role} {}", self.name),
         }
     }
 
     /// Refuses a machine that is not this host, or whose program something else manages.
-    pub fn check(&self, found: &Inspection) -> Result<(), Failure> {
+    pub fn check(&self, found: &HostInspection) -> Result<(), Failure> {
         let (label, name) = (self.label(), &self.name);
         let unfit = |why: &str| {
-            Failure::new(Code::Unfit, format!("this command cannot replace the binary of {label}"))
+            Failure::new(FailureCode::Unfit, format!("this command cannot replace the binary of {label}"))
                 .why(why)
                 .fix(format!("replace it yourself, and leave the host out with --skip {name}"))
         };
@@ -142,24 +143,26 @@ impl Host {
             _ => return Err(unfit("the machine has no service as `kontiki install` writes it")),
         };
         let is_confirmed = match self.role {
-            Role::Agent => found.get("boot") == self.boot,
-            Role::Witness => {
+            ServiceRole::Agent => found.get("boot") == self.boot,
+            ServiceRole::Witness => {
                 let listed: Value = serde_json::from_str(found.get("certificates")).unwrap_or_default();
                 let name = self.id.parse().map(access::pki::WitnessCertificate::name);
                 name.is_ok_and(|name| items(&listed).iter().any(|one| text(&one["identity"]) == name))
             }
-            Role::Server => serde_json::from_str(found.get("members")).is_ok_and(|seen: Membership| {
-                let is_asked =
-                    |one: &&ListedMember| one.silent_seconds.is_none() && one.reachable != Some(false);
-                seen.members.iter().filter(is_asked).any(|one| one.id == self.id)
-            }),
+            ServiceRole::Server => {
+                serde_json::from_str(found.get("members")).is_ok_and(|seen: MemberList| {
+                    let is_asked =
+                        |one: &&ListedMember| one.silent_seconds.is_none() && one.reachable != Some(false);
+                    seen.members.iter().filter(is_asked).any(|one| one.id == self.id)
+                })
+            }
         };
         // The saved id identifies a host whose service is down.
         if role == self.role.to_string() && (is_confirmed || found.get("id") == self.id) {
             return Ok(());
         }
         Err(Failure::new(
-            Code::Conflict,
+            FailureCode::Conflict,
             format!("the machine that was reached does not identify itself as {label}"),
         )
         .why("it is another machine, or its service does not run")
@@ -167,8 +170,8 @@ impl Host {
     }
 
     /// Refuses to go back without a saved program that can read the data. `level` is the feature level of the cluster.
-    pub fn check_rollback(&self, found: &Inspection, level: u32) -> Result<(), Failure> {
-        let refusal = Failure::new(Code::Conflict, format!("{} cannot roll back", self.label()));
+    pub fn check_rollback(&self, found: &HostInspection, level: u32) -> Result<(), Failure> {
+        let refusal = Failure::new(FailureCode::Conflict, format!("{} cannot roll back", self.label()));
         match found.get("level").parse::<u32>() {
             Ok(saved) if saved < level => Err(refusal
                 .why(format!("the upgrade is committed: the feature level has risen from {saved} to {level}"))
@@ -182,7 +185,7 @@ impl Host {
     }
 }
 
-impl Inspection {
+impl HostInspection {
     /// Reads the lines `NAME=VALUE` that the step prints.
     pub fn parse(output: &str) -> Self {
         let pairs = output.lines().filter_map(|line| line.split_once('='));
@@ -215,7 +218,7 @@ mod tests {
         ]})
     }
 
-    fn hosts() -> Vec<Host> {
+    fn hosts() -> Vec<UpgradeHost> {
         let node = |name: &str, address: &str, version: &str| {
             json!({"metadata": {"name": name, "uid": "u"}, "status": {
                 "addresses": [{"type": "InternalIP", "address": address}],
@@ -236,7 +239,7 @@ mod tests {
     fn servers_come_first_and_the_leader_is_their_last() {
         let hosts = hosts();
         assert_eq!(
-            Vec::from_iter(hosts.iter().map(Host::label)),
+            Vec::from_iter(hosts.iter().map(UpgradeHost::label)),
             ["server c", "server b", "server a", "node w", "node k"]
         );
         assert_eq!(
@@ -253,19 +256,20 @@ mod tests {
         let node = json!({"metadata": {"name": "b"}, "status": status});
         let hosts = list(&json_tree::from_value(members).unwrap(), &[node]);
         assert_eq!(
-            Vec::from_iter(hosts.iter().map(Host::label)),
+            Vec::from_iter(hosts.iter().map(UpgradeHost::label)),
             ["server c", "witness 2", "server a", "node b"]
         );
         for (id, is_it) in [(2, true), (4, false)] {
             let certificates = json!([{"identity": format!("kontiki-witness:{id}")}]);
-            let found = Inspection::parse(&format!("service={BINARY} witness\ncertificates={certificates}"));
+            let found =
+                HostInspection::parse(&format!("service={BINARY} witness\ncertificates={certificates}"));
             assert_eq!(hosts[1].check(&found).is_ok(), is_it);
         }
     }
 
     #[test]
     fn only_the_server_that_is_down_may_be_stopped() {
-        let (mut servers, hosts): (Membership, _) = (json_tree::from_value(servers()).unwrap(), hosts());
+        let (mut servers, hosts): (MemberList, _) = (json_tree::from_value(servers()).unwrap(), hosts());
         assert_eq!(unhealthy(&servers, Some(&hosts[0])), None);
         assert_eq!(unhealthy(&servers, Some(&hosts[1])).unwrap(), "server c (z:6444) does not answer");
         servers.members[1].behind = Some(BEHIND_MAX + 1);
@@ -288,7 +292,7 @@ mod tests {
             (3, "/usr/bin/kontiki agent\nboot=b\npackage=rpm", 0),
             (3, "", 4),
         ] {
-            let result = hosts()[host].check(&Inspection::parse(&format!("service={service}")));
+            let result = hosts()[host].check(&HostInspection::parse(&format!("service={service}")));
             assert_eq!(result.map_or_else(|failure| failure.code(), |()| 0), code, "{host} {service}");
         }
     }
@@ -302,7 +306,7 @@ mod tests {
             ("level=2\ninstalled=other\nrecorded=new", false),
             ("installed=other", false),
         ] {
-            assert_eq!(hosts()[0].check_rollback(&Inspection::parse(found), 2).is_ok(), may, "{found}");
+            assert_eq!(hosts()[0].check_rollback(&HostInspection::parse(found), 2).is_ok(), may, "{found}");
         }
     }
 }

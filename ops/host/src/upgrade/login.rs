@@ -6,7 +6,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Output, Stdio};
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 
 const SCRIPT: &str = include_str!("steps.sh");
 const AS_ROOT: &str = r#"if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -n "$@"; fi"#;
@@ -16,7 +16,7 @@ const SSH_OPTIONS: &str = "-T -o BatchMode=yes -o ConnectTimeout=20 -o ServerAli
 const SSH_FAILED: i32 = 255;
 
 /// How the steps of an upgrade are run on one host.
-pub struct Login {
+pub struct HostLogin {
     /// The host in a message.
     pub label: String,
     /// The command for SSH in the syntax of the shell, and its destination. `None` for this machine.
@@ -24,9 +24,9 @@ pub struct Login {
 }
 
 /// The lock of a host, which ends with this value or with this process.
-pub struct Hold(Child);
+pub struct HostLock(Child);
 
-impl Login {
+impl HostLogin {
     /// Runs a step, and returns its output. `what` completes "cannot … HOST".
     pub fn run(&self, what: &str, step: &[&str]) -> Result<String, Failure> {
         self.run_with(what, step, Stdio::null())
@@ -42,7 +42,7 @@ impl Login {
     }
 
     /// Locks the host against other upgrades.
-    pub fn hold(&self) -> Result<Hold, Failure> {
+    pub fn hold(&self) -> Result<HostLock, Failure> {
         let mut command = self.command(&["hold"]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().step("cannot run sh")?;
@@ -51,14 +51,14 @@ impl Login {
             BufReader::new(child.stdout.as_mut().expect("piped above")).lines().map_while(Result::ok);
         let answer = lines.find(|line| line == "held" || line == "taken");
         if answer.as_deref() == Some("held") {
-            return Ok(Hold(child));
+            return Ok(HostLock(child));
         }
         let output = child.wait_with_output().step("cannot run sh")?;
         Err(match answer {
             None => self
                 .failure("become root on", &output)
                 .or_fix("use root, or an account whose sudo needs no password"),
-            Some(_) => Failure::new(Code::Conflict, "another command is upgrading this cluster")
+            Some(_) => Failure::new(FailureCode::Conflict, "another command is upgrading this cluster")
                 .why(format!("it holds /run/kontiki-upgrade.lock on {}", self.label))
                 .fix("wait for it, or stop it"),
         })
@@ -87,28 +87,33 @@ impl Login {
 
     fn failure(&self, what: &str, output: &Output) -> Failure {
         let failure = match &self.ssh {
-            Some((ssh, destination)) if output.status.code() == Some(SSH_FAILED) => {
-                Failure::new(Code::Unavailable, format!("cannot reach {} with SSH", self.label)).fix(format!(
-                    "make `{ssh} {destination} true` work without a question, or use --ssh, --host or --skip"
-                ))
-            }
-            _ => Failure::new(Code::Other, format!("cannot {what} {}", self.label)),
+            Some((ssh, destination)) if output.status.code() == Some(SSH_FAILED) => Failure::new(
+                FailureCode::Unavailable,
+                format!("cannot reach {} with SSH", self.label),
+            )
+            .fix(format!(
+                "make `{ssh} {destination} true` work without a question, or use --ssh, --host or --skip"
+            )),
+            _ => Failure::new(FailureCode::Other, format!("cannot {what} {}", self.label)),
         };
         failure.why(String::from_utf8_lossy(&output.stderr).trim())
     }
 }
 
-impl Hold {
+impl HostLock {
     /// Fails if the lock has been lost.
     pub fn check(&mut self) -> Result<(), Failure> {
         match self.0.try_wait() {
             Ok(None) => Ok(()),
-            _ => Err(Failure::new(Code::Unavailable, "the connection that locks the upgrade has closed")),
+            _ => Err(Failure::new(
+                FailureCode::Unavailable,
+                "the connection that locks the upgrade has closed",
+            )),
         }
     }
 }
 
-impl Drop for Hold {
+impl Drop for HostLock {
     fn drop(&mut self) {
         // Waiting closes the input of the step, which ends it.
         let _ = self.0.wait();

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use aws_lc_rs::digest::{Context, SHA256};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 
 const SUMS: &str = "SHA256SUMS";
 /// The list of a release has about a dozen lines.
@@ -21,7 +21,7 @@ const SUMS_BYTES_MAX: u64 = 1 << 20;
 const ARCHIVE_BYTES_MAX: u64 = 1 << 30;
 
 /// A release of Kontiki in a directory or at a URL.
-pub struct Release {
+pub struct KontikiRelease {
     source: String,
     /// The checksum of SHA256SUMS. It tells two builds with the same version apart.
     pub id: String,
@@ -35,11 +35,11 @@ pub struct Release {
     verified: BTreeMap<String, File>,
 }
 
-impl Release {
+impl KontikiRelease {
     /// Reads the list of files, whose checksum must be `pinned` if that is given.
     pub fn open(source: &str, pinned: Option<&str>) -> Result<Self, Failure> {
         if source.starts_with("http://") && pinned.is_none() {
-            return Err(Failure::new(Code::Usage, "a release over HTTP needs --sha256")
+            return Err(Failure::new(FailureCode::Usage, "a release over HTTP needs --sha256")
                 .why("others on the network could replace the binary that all hosts run as root")
                 .fix("use HTTPS, or give the checksum of its file SHA256SUMS"));
         }
@@ -49,7 +49,7 @@ impl Release {
         let id = verify(SUMS, &bytes[..], pinned)?;
         let list = String::from_utf8_lossy(&bytes).into_owned();
         let (version, sums) = archives(&list).map_err(|why| {
-            Failure::new(Code::Usage, format!("{source} is not a release")).why(why).fix(
+            Failure::new(FailureCode::Usage, format!("{source} is not a release")).why(why).fix(
                 "name a directory with SHA256SUMS and the files kontiki-VERSION-PROCESSOR.tar.gz of one version",
             )
         })?;
@@ -60,20 +60,20 @@ impl Release {
     pub fn archive(&mut self, machine: &str) -> Result<(File, String), Failure> {
         let processor = processor(machine);
         let sum = self.sums.get(processor).cloned().ok_or_else(|| {
-            Failure::new(Code::NotFound, format!("the release has no archive for {processor}"))
+            Failure::new(FailureCode::NotFound, format!("the release has no archive for {processor}"))
                 .fix("name a release that was built for the processors of all hosts")
         })?;
         self.file(&format!("kontiki-{}-{processor}.tar.gz", self.version), sum)
     }
 
-    /// Like [`Release::archive`], for the package in the format `deb` or `rpm`.
+    /// Like [`KontikiRelease::archive`], for the package in the format `deb` or `rpm`.
     pub fn package(&mut self, machine: &str, format: &str) -> Result<(File, String), Failure> {
         let end =
             if format == "deb" { format!("_{}.deb", processor(machine)) } else { format!(".{machine}.rpm") };
         let found = Vec::from_iter(entries(&self.list).filter(|(name, _)| name.ends_with(&end)));
         let [(name, sum)] = &found[..] else {
             return Err(Failure::new(
-                Code::NotFound,
+                FailureCode::NotFound,
                 format!("the release has no single package kontiki*{end}"),
             )
             .why(format!("a host was installed from a .{format}, and SHA256SUMS lists {}", found.len()))
@@ -137,7 +137,7 @@ fn verify(name: &str, mut file: impl std::io::Read, expected: Option<&str>) -> R
     let found: String = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     match expected.filter(|expected| !expected.eq_ignore_ascii_case(&found)) {
         None => Ok(found),
-        Some(expected) => Err(Failure::new(Code::Damaged, format!("{name} has the wrong checksum"))
+        Some(expected) => Err(Failure::new(FailureCode::Damaged, format!("{name} has the wrong checksum"))
             .why(format!("it is {found}, not {expected}"))
             .fix("nothing was installed; get the release again")),
     }
@@ -148,7 +148,7 @@ fn fetch(source: &str, name: &str, bytes_max: u64) -> Result<File, Failure> {
     let Some((scheme @ ("http" | "https"), _)) = source.split_once("://") else {
         let path = Path::new(source).join(name);
         return File::open(&path).map_err(|error| {
-            Failure::new(Code::NotFound, format!("cannot read {}", path.display()))
+            Failure::new(FailureCode::NotFound, format!("cannot read {}", path.display()))
                 .why(error)
                 .fix("name the directory or the URL of a whole release")
         });
@@ -164,12 +164,12 @@ fn fetch(source: &str, name: &str, bytes_max: u64) -> Result<File, Failure> {
         .stdin(Stdio::null())
         .output()
         .map_err(|error| {
-            Failure::new(Code::Unfit, "cannot run curl")
+            Failure::new(FailureCode::Unfit, "cannot run curl")
                 .why(error)
                 .fix("install it, or name a directory with the release")
         })?;
     if !output.status.success() {
-        return Err(Failure::new(Code::Unavailable, what)
+        return Err(Failure::new(FailureCode::Unavailable, what)
             .why(String::from_utf8_lossy(&output.stderr).trim())
             .fix("check the URL; sudo passes HTTPS_PROXY only with --preserve-env"));
     }
@@ -196,18 +196,19 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (source, name) = (folder.path().to_str().unwrap(), "kontiki-1.0.0-amd64.tar.gz");
         let code = |source, pinned, machine| {
-            let archive = Release::open(source, pinned).and_then(|mut release| release.archive(machine));
+            let archive =
+                KontikiRelease::open(source, pinned).and_then(|mut release| release.archive(machine));
             archive.map_or_else(|failure| failure.code(), |_| 0)
         };
-        assert_eq!(code(source, None, "x86_64"), Code::NotFound as u8);
+        assert_eq!(code(source, None, "x86_64"), FailureCode::NotFound as u8);
         let sum = verify("", &b"whole"[..], None).unwrap();
         std::fs::write(folder.path().join(SUMS), format!("{sum}  {name}\n")).unwrap();
         std::fs::write(folder.path().join(name), "who").unwrap();
-        assert_eq!(code(source, None, "x86_64"), Code::Damaged as u8);
+        assert_eq!(code(source, None, "x86_64"), FailureCode::Damaged as u8);
         std::fs::write(folder.path().join(name), "whole").unwrap();
         assert_eq!(code(source, None, "x86_64"), 0);
-        assert_eq!(code(source, None, "aarch64"), Code::NotFound as u8);
-        assert_eq!(code(source, Some(&sum), "x86_64"), Code::Damaged as u8);
-        assert_eq!(code("http://127.0.0.1:1", None, "x86_64"), Code::Usage as u8);
+        assert_eq!(code(source, None, "aarch64"), FailureCode::NotFound as u8);
+        assert_eq!(code(source, Some(&sum), "x86_64"), FailureCode::Damaged as u8);
+        assert_eq!(code("http://127.0.0.1:1", None, "x86_64"), FailureCode::Usage as u8);
     }
 }

@@ -8,8 +8,8 @@ use super::*;
 
 /// Each image as its name, its number of layers and of other blobs, and its omitted platforms; then the warnings. A failure is
 /// its exit code and its text.
-fn outcome(result: Result<(Vec<Image>, Vec<String>), Failure>) -> String {
-    let shown = |image: &Image| {
+fn outcome(result: Result<(Vec<VerifiedImage>, Vec<String>), Failure>) -> String {
+    let shown = |image: &VerifiedImage| {
         let layers = image.blobs.values().filter(|blob| blob.is_layer).count();
         assert!(image.blobs.contains_key(&image.digest));
         for (digest, blob) in &image.blobs {

@@ -3,14 +3,14 @@
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 
-use api_objects::images::{self, Begin, Upload};
+use api_objects::images::{self, PushRequest, PushResponse};
 use bytes::Bytes;
-use command::failure::Code;
+use command::failure::FailureCode;
 use http::Method;
 use http_body_util::BodyExt as _;
 
 use super::*;
-use crate::upload::{Body, Server, push};
+use crate::upload::{PushTransport, UploadBody, push};
 
 #[derive(Default)]
 struct Cluster {
@@ -19,33 +19,37 @@ struct Cluster {
     script: RefCell<VecDeque<char>>,
 }
 
-impl Server for Cluster {
+impl PushTransport for Cluster {
     async fn send(
         &self,
         _: Method,
         path: &str,
         query: &[(&str, &str)],
-        body: Body,
+        body: UploadBody,
     ) -> Result<Bytes, Failure> {
         let step = self.script.borrow_mut().pop_front();
         match step {
             Some('h') => std::future::pending().await,
-            Some('f') => return Err(Failure::new(Code::Permission, "forbidden")),
+            Some('f') => return Err(Failure::new(FailureCode::Permission, "forbidden")),
             Some(step @ ('u' | 'l')) => {
                 self.blobs.borrow_mut().retain(|_| step == 'u');
-                return Err(Failure::new(Code::Unavailable, "unavailable"));
+                return Err(Failure::new(FailureCode::Unavailable, "unavailable"));
             }
             _ => {}
         }
-        let body = body.collect().await.map_err(|_| Failure::new(Code::Unavailable, "broken"))?.to_bytes();
+        let body =
+            body.collect().await.map_err(|_| Failure::new(FailureCode::Unavailable, "broken"))?.to_bytes();
         let parameter = |key: &str| query.iter().find(|(own, _)| *own == key).unwrap().1.to_owned();
         let mut blobs = self.blobs.borrow_mut();
         let answer = match path.rsplit('/').next().unwrap() {
             "begin" => {
-                let all =
-                    serde_json::from_slice::<Begin>(&body).unwrap().blobs.into_iter().map(|blob| blob.digest);
+                let all = serde_json::from_slice::<PushRequest>(&body)
+                    .unwrap()
+                    .blobs
+                    .into_iter()
+                    .map(|blob| blob.digest);
                 let missing = all.filter(|digest| !blobs.contains(digest)).collect();
-                json!(Upload { name: parameter("name"), node: "node".to_owned(), missing })
+                json!(PushResponse { name: parameter("name"), node: "node".to_owned(), missing })
             }
             "blob" => {
                 assert_eq!(
@@ -57,7 +61,7 @@ impl Server for Cluster {
             }
             _ => {
                 assert!(blobs.contains(&parameter("digest")));
-                json!(images::Image { name: parameter("name"), ..Default::default() })
+                json!(images::PushedImage { name: parameter("name"), ..Default::default() })
             }
         };
         Ok(answer.to_string().into())

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kontiki_cluster::administration::{Administration, Probe};
-use kontiki_cluster::servers::Health;
+use kontiki_cluster::administration::{AdminAccess, ServerProbe};
+use kontiki_cluster::servers::ProbeResponse;
 use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use super::super::host::API_PORT;
-use super::super::layout::{Cluster, Host, Role};
+use super::super::layout::{ClusterLayout, HostLayout, LocalRole};
 use super::CONNECT_MAX;
 use crate::clusters::hosts;
 
@@ -29,28 +29,28 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 const LIST_EVERY: Duration = Duration::from_secs(1);
 
 /// The servers of a cluster, with their health.
-pub struct Backends {
-    cluster: Cluster,
-    servers: Mutex<BTreeMap<String, Server>>,
+pub struct BalancerBackends {
+    cluster: ClusterLayout,
+    servers: Mutex<BTreeMap<String, BackendServer>>,
     /// Rotates the list of servers for each connection, so that servers of equal health take turns.
     turn: AtomicUsize,
 }
 
-struct Server {
-    host: Host,
-    health: Health,
+struct BackendServer {
+    host: HostLayout,
+    health: ProbeResponse,
     /// Cancelled when the server is silent while another one is ready.
     given_up: CancellationToken,
 }
 
-impl Backends {
-    pub fn new(cluster: Cluster) -> Self {
+impl BalancerBackends {
+    pub fn new(cluster: ClusterLayout) -> Self {
         Self { cluster, servers: Mutex::default(), turn: AtomicUsize::new(0) }
     }
 
     /// The servers in the order in which a client should try them, each with a token that is cancelled when it is given up.
-    pub fn servers(&self) -> Vec<(Host, CancellationToken)> {
-        let mut servers: Vec<(Health, Host, CancellationToken)> = self
+    pub fn servers(&self) -> Vec<(HostLayout, CancellationToken)> {
+        let mut servers: Vec<(ProbeResponse, HostLayout, CancellationToken)> = self
             .state()
             .values()
             .map(|server| (server.health, server.host.clone(), server.given_up.clone()))
@@ -70,7 +70,7 @@ impl Backends {
     ///
     /// # Errors
     /// No host reaches the address. The error is that of the last one.
-    pub async fn connect(&self, address: impl Fn(&Host) -> SocketAddr) -> io::Result<TcpStream> {
+    pub async fn connect(&self, address: impl Fn(&HostLayout) -> SocketAddr) -> io::Result<TcpStream> {
         let mut last = io::Error::new(io::ErrorKind::NotFound, "the cluster has no host");
         for host in self.hosts() {
             match connect_from(&host, address(&host)).await {
@@ -81,25 +81,26 @@ impl Backends {
         Err(last)
     }
 
-    fn hosts(&self) -> Vec<Host> {
+    fn hosts(&self) -> Vec<HostLayout> {
         let mut hosts = hosts(&self.cluster);
-        hosts.retain(Host::has_node);
+        hosts.retain(HostLayout::has_node);
         let state = self.state();
         // Agents have no known health. They come before servers that do not work.
-        hosts.sort_by_key(|host| state.get(&host.name).map_or(Health::Unready, |server| server.health));
+        hosts
+            .sort_by_key(|host| state.get(&host.name).map_or(ProbeResponse::Unready, |server| server.health));
         hosts
     }
 
     /// Follows the servers of the cluster and their health. Never returns.
-    pub async fn follow(&self, access: &Administration) {
+    pub async fn follow(&self, access: &AdminAccess) {
         let mut checks = FuturesUnordered::new();
         let mut listing = tokio::time::interval(LIST_EVERY);
         loop {
             tokio::select! {
                 _ = listing.tick() => {
-                    let servers: Vec<Host> =
-                        hosts(&self.cluster).into_iter().filter(|host| host.role == Role::Server).collect();
-                    let address = |host: &Host| format!("{}:{API_PORT}", host.address());
+                    let servers: Vec<HostLayout> =
+                        hosts(&self.cluster).into_iter().filter(|host| host.role == LocalRole::Server).collect();
+                    let address = |host: &HostLayout| format!("{}:{API_PORT}", host.address());
                     access.set_servers(servers.iter().map(address).collect());
                     for host in servers.into_iter().filter(|host| self.is_new(host)) {
                         let probe = access.probe(address(&host));
@@ -112,19 +113,22 @@ impl Backends {
     }
 
     /// Remembers a server, and returns whether it was unknown.
-    fn is_new(&self, host: &Host) -> bool {
+    fn is_new(&self, host: &HostLayout) -> bool {
         let mut servers = self.state();
         if servers.contains_key(&host.name) {
             return false;
         }
-        let server =
-            Server { host: host.clone(), health: Health::Unready, given_up: CancellationToken::new() };
+        let server = BackendServer {
+            host: host.clone(),
+            health: ProbeResponse::Unready,
+            given_up: CancellationToken::new(),
+        };
         servers.insert(host.name.clone(), server);
         true
     }
 
     /// Checks a server until it is removed from the cluster.
-    async fn check(&self, host: Host, mut probe: Probe) {
+    async fn check(&self, host: HostLayout, mut probe: ServerProbe) {
         while host.dir().exists() {
             let health = probe.check().await;
             self.learn(&host, health);
@@ -134,7 +138,7 @@ impl Backends {
     }
 
     /// Records the health of a server.
-    pub fn learn(&self, host: &Host, health: Health) {
+    pub fn learn(&self, host: &HostLayout, health: ProbeResponse) {
         let mut servers = self.state();
         if let Some(server) = servers.get_mut(&host.name)
             && server.health != health
@@ -145,20 +149,20 @@ impl Backends {
                 server.given_up = CancellationToken::new();
             }
         }
-        if servers.values().any(|server| server.health == Health::Ready) {
-            for server in servers.values().filter(|server| server.health == Health::Silent) {
+        if servers.values().any(|server| server.health == ProbeResponse::Ready) {
+            for server in servers.values().filter(|server| server.health == ProbeResponse::Silent) {
                 server.given_up.cancel();
             }
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, BTreeMap<String, Server>> {
+    fn state(&self) -> MutexGuard<'_, BTreeMap<String, BackendServer>> {
         self.servers.lock().expect("no panic while the lock is held")
     }
 }
 
 /// Connects from the network namespace of a host, to which the socket then belongs.
-async fn connect_from(host: &Host, address: SocketAddr) -> io::Result<TcpStream> {
+async fn connect_from(host: &HostLayout, address: SocketAddr) -> io::Result<TcpStream> {
     let namespace = host.namespace_file();
     let create = move || {
         // A thread of its own, because the one of the runtime must stay in its namespace.

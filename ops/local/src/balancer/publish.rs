@@ -12,7 +12,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use k8s::k8s_openapi::api::core::v1::{Service, ServicePort};
 use kube::Client;
 use nix::sched::{CloneFlags, setns};
@@ -22,9 +22,9 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::backends::Backends;
-use crate::layout::Cluster;
-use crate::published::{PortTarget, Published};
+use super::backends::BalancerBackends;
+use crate::layout::ClusterLayout;
+use crate::published::{PortTarget, PublishedPort};
 
 /// Maximum number of connections per published port. Each holds two sockets and 16 KiB of buffers.
 const CONNECTIONS_MAX: usize = 1024;
@@ -40,7 +40,7 @@ const ANSWER_MAX: Duration = Duration::from_millis(300);
 
 /// The published ports of a cluster before a server runs.
 pub struct BoundPorts {
-    ports: Vec<(TcpListener, Published)>,
+    ports: Vec<(TcpListener, PublishedPort)>,
     requests: UnixListener,
     /// The machine's network namespace, for ports that are published later.
     machine: File,
@@ -54,9 +54,9 @@ struct PortError {
 }
 
 impl PortError {
-    fn failure(self, cluster: &Cluster) -> Failure {
+    fn failure(self, cluster: &ClusterLayout) -> Failure {
         let forget = crate::clusters::about(&format!("port remove {}", self.port), &cluster.name);
-        Failure::new(Code::Conflict, format!("cannot listen on port {} of 127.0.0.1", self.port))
+        Failure::new(FailureCode::Conflict, format!("cannot listen on port {} of 127.0.0.1", self.port))
             .why(self.why)
             .fix(format!(
                 "choose another port with -p HOST_PORT:SERVICE, or stop the program that uses port {}\n\
@@ -70,7 +70,7 @@ impl PortError {
 ///
 /// # Errors
 /// A port is in use.
-pub fn bind(ports: &[Published], cluster: &Cluster) -> Result<BoundPorts, Failure> {
+pub fn bind(ports: &[PublishedPort], cluster: &ClusterLayout) -> Result<BoundPorts, Failure> {
     let bound = ports.iter().map(|to| Ok((listen(to.port)?, to.clone())));
     let bound = bound.collect::<Result<_, PortError>>().map_err(|refused| refused.failure(cluster))?;
     let socket = cluster.ports_socket();
@@ -92,7 +92,7 @@ fn listen(port: u16) -> Result<TcpListener, PortError> {
 ///
 /// # Errors
 /// A port is in use; then the published ports remain as they are. Or the load balancer does not respond.
-pub fn change(cluster: &Cluster, ports: &[Published]) -> Result<(), Failure> {
+pub fn change(cluster: &ClusterLayout, ports: &[PublishedPort]) -> Result<(), Failure> {
     use std::io::{Read, Write};
     let asked = || -> std::io::Result<Option<PortError>> {
         let mut stream = UnixStream::connect(cluster.ports_socket())?;
@@ -106,33 +106,34 @@ pub fn change(cluster: &Cluster, ports: &[Published]) -> Result<(), Failure> {
     match asked() {
         Ok(None) => Ok(()),
         Ok(Some(refused)) => Err(refused.failure(cluster)),
-        Err(error) => {
-            Err(Failure::new(Code::Conflict, format!("cannot change the ports of cluster {}", cluster.name))
-                .why(error)
-                .fix(format!("start it again: {}", crate::clusters::restart(&cluster.name, ""))))
-        }
+        Err(error) => Err(Failure::new(
+            FailureCode::Conflict,
+            format!("cannot change the ports of cluster {}", cluster.name),
+        )
+        .why(error)
+        .fix(format!("start it again: {}", crate::clusters::restart(&cluster.name, "")))),
     }
 }
 
 /// The published ports of a running cluster.
-struct Ports {
+struct OpenPorts {
     /// The task of a port ends when its sender is dropped.
-    open: HashMap<u16, watch::Sender<Published>>,
+    open: HashMap<u16, watch::Sender<PublishedPort>>,
     machine: File,
     inside: Arc<ServiceResolver>,
 }
 
 /// Finds the address of a published Service, and the hosts through which it is reached.
 struct ServiceResolver {
-    backends: Arc<Backends>,
+    backends: Arc<BalancerBackends>,
     client: Client,
     /// The last known address of each target, with the time when it was read.
-    known: Mutex<HashMap<PortTarget, (Instant, Address)>>,
+    known: Mutex<HashMap<PortTarget, (Instant, ForwardAddress)>>,
 }
 
 /// What a published port leads to in the network of the cluster.
 #[derive(Clone, Copy)]
-enum Address {
+enum ForwardAddress {
     Service(SocketAddr),
     /// A port of every node.
     Node(u16),
@@ -145,12 +146,12 @@ impl BoundPorts {
     /// A socket cannot be used.
     pub fn start(
         self,
-        backends: Arc<Backends>,
+        backends: Arc<BalancerBackends>,
         client: Client,
         stop: CancellationToken,
     ) -> Result<(), Failure> {
         let inside = Arc::new(ServiceResolver { backends, client, known: Mutex::default() });
-        let mut ports = Ports { open: HashMap::new(), machine: self.machine, inside };
+        let mut ports = OpenPorts { open: HashMap::new(), machine: self.machine, inside };
         for (listener, to) in self.ports {
             ports.serve(listener, to).step("cannot listen on a published port")?;
         }
@@ -171,7 +172,7 @@ impl BoundPorts {
     }
 }
 
-impl Ports {
+impl OpenPorts {
     async fn respond(&mut self, mut stream: tokio::net::UnixStream) {
         let responded = tokio::time::timeout(REQUEST_MAX, async {
             let mut request = Vec::new();
@@ -185,7 +186,7 @@ impl Ports {
     }
 
     /// Opens and closes ports until they are those of `wanted`. Changes nothing if one of them cannot be opened.
-    fn change(&mut self, wanted: Vec<Published>) -> Result<(), PortError> {
+    fn change(&mut self, wanted: Vec<PublishedPort>) -> Result<(), PortError> {
         let mut opened = Vec::new();
         for to in wanted.iter().filter(|to| !self.open.contains_key(&to.port)) {
             opened.push((self.listen_on_machine(to.port)?, to.clone()));
@@ -213,7 +214,7 @@ impl Ports {
         std::thread::scope(|scope| scope.spawn(bind).join()).expect("the thread does not panic")
     }
 
-    fn serve(&mut self, listener: TcpListener, to: Published) -> std::io::Result<()> {
+    fn serve(&mut self, listener: TcpListener, to: PublishedPort) -> std::io::Result<()> {
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let port = to.port;
         let (sender, current) = watch::channel(to);
@@ -226,7 +227,7 @@ impl Ports {
 /// Forwards the connections of one published port until the sender of `to` is dropped.
 async fn serve(
     listener: tokio::net::TcpListener,
-    mut to: watch::Receiver<Published>,
+    mut to: watch::Receiver<PublishedPort>,
     inside: Arc<ServiceResolver>,
 ) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
@@ -265,9 +266,9 @@ impl ServiceResolver {
         to: &PortTarget,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let address = self.address(to).await?;
-        let seen_from = |host: &crate::layout::Host| match address {
-            Address::Service(address) => address,
-            Address::Node(port) => SocketAddr::from((host.address(), port)),
+        let seen_from = |host: &crate::layout::HostLayout| match address {
+            ForwardAddress::Service(address) => address,
+            ForwardAddress::Node(port) => SocketAddr::from((host.address(), port)),
         };
         let outbound = self.backends.connect(seen_from).await?;
         listener::relay(inbound, outbound).await;
@@ -275,7 +276,7 @@ impl ServiceResolver {
     }
 
     /// The address of a target. While no server answers, it is the last known one.
-    async fn address(&self, to: &PortTarget) -> Result<Address, AddressError> {
+    async fn address(&self, to: &PortTarget) -> Result<ForwardAddress, AddressError> {
         let known = self.known.lock().expect("no panic while the lock is held").get(to).copied();
         let reading = read_address(to, self.client.clone());
         let read = match known {
@@ -316,13 +317,14 @@ impl AddressError {
     }
 }
 
-async fn read_address(to: &PortTarget, client: Client) -> Result<Address, AddressError> {
+async fn read_address(to: &PortTarget, client: Client) -> Result<ForwardAddress, AddressError> {
     let (namespace, name, port) = match to {
-        PortTarget::NodePort(port) => return Ok(Address::Node(*port)),
+        PortTarget::NodePort(port) => return Ok(ForwardAddress::Node(*port)),
         PortTarget::Service { namespace, name, port } => (namespace, name, port),
     };
-    let service: Service =
-        runtime::Client::new(client).get(&runtime::Resource::of::<Service>(), namespace, name).await?;
+    let service: Service = controller_runtime::Client::new(client)
+        .get(&controller_runtime::ResourceType::of::<Service>(), namespace, name)
+        .await?;
     let spec = service.spec.unwrap_or_default();
     let ports = spec.ports.unwrap_or_default();
     let port = select_port(&ports, port.as_deref())
@@ -330,10 +332,10 @@ async fn read_address(to: &PortTarget, client: Client) -> Result<Address, Addres
     // The machine reaches nodes with IPv4, where a Service of IPv6 has no node port.
     let is_ipv4 = spec.cluster_ip.as_ref().is_some_and(|address| !address.contains(':'));
     if let Some(node_port) = port.node_port.filter(|_| is_ipv4) {
-        return Ok(Address::Node(u16::try_from(node_port)?));
+        return Ok(ForwardAddress::Node(u16::try_from(node_port)?));
     }
     let address: IpAddr = spec.cluster_ip.unwrap_or_default().parse()?;
-    Ok(Address::Service(SocketAddr::from((address, u16::try_from(port.port)?))))
+    Ok(ForwardAddress::Service(SocketAddr::from((address, u16::try_from(port.port)?))))
 }
 
 fn select_port<'a>(ports: &'a [ServicePort], wanted: Option<&str>) -> Option<&'a ServicePort> {

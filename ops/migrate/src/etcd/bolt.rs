@@ -36,10 +36,10 @@ const PAGE_SIZES: [u64; 5] = [4096, 8192, 16_384, 32_768, 65_536];
 const DEPTH_MAX: usize = 64;
 
 /// Receives a key, its value, and the offset of the value in the file.
-pub(super) type Visitor<'a> = dyn FnMut(&[u8], &[u8], u64) -> io::Result<()> + 'a;
+pub(super) type BoltVisitor<'a> = dyn FnMut(&[u8], &[u8], u64) -> io::Result<()> + 'a;
 
 /// A database that is only read.
-pub(super) struct Reader {
+pub(super) struct BoltReader {
     file: File,
     page_bytes: u64,
     pages: u64,
@@ -51,7 +51,7 @@ pub(super) fn has_magic(start: &[u8]) -> bool {
     number(start, HEAD, 4).is_ok_and(|magic| magic == MAGIC)
 }
 
-impl Reader {
+impl BoltReader {
     /// Opens the newest state in the first `length` bytes of a file.
     pub(super) fn open(file: File, length: u64) -> io::Result<Self> {
         let meta = |offset: u64| {
@@ -77,7 +77,7 @@ impl Reader {
     }
 
     /// Visits the elements of a bucket in the order of their keys. Returns whether the bucket exists.
-    pub(super) fn visit(&self, bucket: &str, visitor: &mut Visitor<'_>) -> io::Result<bool> {
+    pub(super) fn visit(&self, bucket: &str, visitor: &mut BoltVisitor<'_>) -> io::Result<bool> {
         let (mut found, mut seen) = (None, HashSet::new());
         self.descend(self.root, 0, &mut seen, &mut |key, value, offset| {
             if key == bucket.as_bytes() {
@@ -105,7 +105,7 @@ impl Reader {
         id: u64,
         depth: usize,
         seen: &mut HashSet<u64>,
-        visitor: &mut Visitor<'_>,
+        visitor: &mut BoltVisitor<'_>,
     ) -> io::Result<()> {
         if id >= self.pages || depth > DEPTH_MAX || !seen.insert(id) {
             return Err(damaged(&format!("a reference to page {id} is invalid")));
@@ -127,7 +127,7 @@ impl Reader {
     }
 }
 
-fn leaf(page: &[u8], offset: u64, visitor: &mut Visitor<'_>) -> io::Result<()> {
+fn leaf(page: &[u8], offset: u64, visitor: &mut BoltVisitor<'_>) -> io::Result<()> {
     if number(page, 8, 2)? != LEAF {
         return Err(damaged("a page of a tree is neither a branch nor a leaf"));
     }
@@ -141,22 +141,22 @@ fn leaf(page: &[u8], offset: u64, visitor: &mut Visitor<'_>) -> io::Result<()> {
 }
 
 /// A key and its value.
-type Element = (Vec<u8>, Vec<u8>);
+type BoltElement = (Vec<u8>, Vec<u8>);
 
 /// Writes a new database, one bucket after the other.
-pub(super) struct Writer {
+pub(super) struct BoltWriter {
     file: File,
     /// The first free page.
     next: u64,
     /// The buckets that are complete, with their roots.
-    buckets: Vec<Element>,
+    buckets: Vec<BoltElement>,
     /// The elements of the open leaf, and their size.
-    open: (Vec<Element>, usize),
+    open: (Vec<BoltElement>, usize),
     /// The first key and the page of each leaf of the open bucket.
     leaves: Vec<(Vec<u8>, u64)>,
 }
 
-impl Writer {
+impl BoltWriter {
     pub(super) fn new(file: File) -> Self {
         Self { file, next: 2, buckets: Vec::new(), open: (Vec::new(), 0), leaves: Vec::new() }
     }

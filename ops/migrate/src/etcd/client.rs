@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use http::Uri;
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
@@ -22,7 +22,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 use tonic::transport::{Channel, Endpoint};
 
-use super::snapshot::{EVENT_SECONDS, Snapshot};
+use super::snapshot::{EVENT_SECONDS, EtcdSnapshot};
 
 const UNFINISHED: &str = "/kontiki/unfinished-export";
 /// By default, etcd accepts 128 operations and 1.5 MiB in one request. A larger object is sent alone.
@@ -58,16 +58,16 @@ pub struct EmptyEtcd {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Transaction {
+struct TxnRequest {
     #[prost(message, repeated, tag = "1")]
-    conditions: Vec<Absence>,
+    conditions: Vec<Compare>,
     #[prost(message, repeated, tag = "2")]
-    operations: Vec<Operation>,
+    operations: Vec<RequestOp>,
 }
 
 /// etcd's `Compare`, whose defaults ask for an equal version. A key that does not exist has the version 0.
 #[derive(Clone, PartialEq, Message)]
-struct Absence {
+struct Compare {
     #[prost(string, tag = "3")]
     key: String,
     #[prost(uint64, optional, tag = "4")]
@@ -75,15 +75,15 @@ struct Absence {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Operation {
+struct RequestOp {
     #[prost(message, optional, tag = "2")]
-    put: Option<Put>,
+    put: Option<PutRequest>,
     #[prost(message, optional, tag = "3")]
     delete: Option<KeyRange>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Put {
+struct PutRequest {
     #[prost(string, tag = "1")]
     key: String,
     #[prost(bytes = "vec", tag = "2")]
@@ -109,19 +109,19 @@ struct RangeResponse {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct TransactionResponse {
+struct TxnResponse {
     #[prost(bool, tag = "2")]
     succeeded: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct LeaseRequest {
+struct LeaseGrantRequest {
     #[prost(uint64, tag = "1")]
     seconds: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct LeaseResponse {
+struct LeaseGrantResponse {
     #[prost(uint64, tag = "2")]
     id: u64,
 }
@@ -131,7 +131,7 @@ impl EtcdFlags {
     pub async fn connect(&self) -> Result<Option<EmptyEtcd>, Failure> {
         let Some(url) = &self.endpoint else { return Ok(None) };
         let channel = self.channel(url).map_err(|error| {
-            Failure::new(Code::Usage, format!("cannot use the etcd at {url}"))
+            Failure::new(FailureCode::Usage, format!("cannot use the etcd at {url}"))
                 .why(format!("{error:#}"))
                 .fix("name one member: --endpoint https://HOST:2379 --cacert FILE --cert FILE --key FILE")
         })?;
@@ -190,7 +190,7 @@ impl EtcdFlags {
 
 impl EmptyEtcd {
     /// Writes every key of a snapshot. They get new revisions.
-    pub(crate) async fn fill(&self, snapshot: &Snapshot) -> Result<(), Failure> {
+    pub(crate) async fn fill(&self, snapshot: &EtcdSnapshot) -> Result<(), Failure> {
         self.check_empty().await?;
         self.copy(snapshot).await.map_err(|failure| {
             failure.fix(
@@ -206,14 +206,14 @@ impl EmptyEtcd {
             (count, 0) => format!("it has {count} keys, and an export never replaces data"),
             (count, _) => format!("it has {count} keys of an export that has not finished"),
         };
-        let failure = Failure::new(Code::Conflict, format!("the etcd at {} is not empty", self.url));
+        let failure = Failure::new(FailureCode::Conflict, format!("the etcd at {} is not empty", self.url));
         Err(failure.why(why).fix("start an etcd with a new data directory, and no API server on it"))
     }
 
-    async fn copy(&self, snapshot: &Snapshot) -> Result<(), Failure> {
-        self.create(vec![Put { key: UNFINISHED.to_owned(), ..Put::default() }]).await?;
-        let request = LeaseRequest { seconds: EVENT_SECONDS };
-        let lease: LeaseResponse =
+    async fn copy(&self, snapshot: &EtcdSnapshot) -> Result<(), Failure> {
+        self.create(vec![PutRequest { key: UNFINISHED.to_owned(), ..PutRequest::default() }]).await?;
+        let request = LeaseGrantRequest { seconds: EVENT_SECONDS };
+        let lease: LeaseGrantResponse =
             self.call("create a lease", "/etcdserverpb.Lease/LeaseGrant", request).await?;
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for key in snapshot.keys() {
@@ -224,26 +224,26 @@ impl EmptyEtcd {
             }
             bytes += value.len();
             let lease = if key.starts_with("/registry/events/") { lease.id } else { 0 };
-            batch.push(Put { key: key.clone(), value, lease });
+            batch.push(PutRequest { key: key.clone(), value, lease });
         }
         self.create(batch).await?;
         if self.count(ALL, ALL).await? != snapshot.keys().count() as u64 + 1 {
             return Err(self.in_use());
         }
         let delete = Some(KeyRange { key: UNFINISHED.to_owned(), ..KeyRange::default() });
-        let operations = vec![Operation { put: None, delete }];
-        self.commit("finish the export", Transaction { conditions: Vec::new(), operations }).await
+        let operations = vec![RequestOp { put: None, delete }];
+        self.commit("finish the export", TxnRequest { conditions: Vec::new(), operations }).await
     }
 
-    async fn create(&self, puts: Vec<Put>) -> Result<(), Failure> {
+    async fn create(&self, puts: Vec<PutRequest>) -> Result<(), Failure> {
         let Some(action) = puts.first().map(|first| format!("write {}", first.key)) else { return Ok(()) };
-        let conditions = puts.iter().map(|put| Absence { key: put.key.clone(), version: Some(0) }).collect();
-        let operations = puts.into_iter().map(|put| Operation { put: Some(put), delete: None }).collect();
-        self.commit(&action, Transaction { conditions, operations }).await
+        let conditions = puts.iter().map(|put| Compare { key: put.key.clone(), version: Some(0) }).collect();
+        let operations = puts.into_iter().map(|put| RequestOp { put: Some(put), delete: None }).collect();
+        self.commit(&action, TxnRequest { conditions, operations }).await
     }
 
-    async fn commit(&self, action: &str, transaction: Transaction) -> Result<(), Failure> {
-        let response: TransactionResponse = self.call(action, "/etcdserverpb.KV/Txn", transaction).await?;
+    async fn commit(&self, action: &str, transaction: TxnRequest) -> Result<(), Failure> {
+        let response: TxnResponse = self.call(action, "/etcdserverpb.KV/Txn", transaction).await?;
         if response.succeeded { Ok(()) } else { Err(self.in_use()) }
     }
 
@@ -274,11 +274,12 @@ impl EmptyEtcd {
             }
             Err(_) => format!("it has not answered within {} seconds", ANSWER_MAX.as_secs()),
         };
-        let failure = Failure::new(Code::Unavailable, format!("cannot {action} in the etcd at {}", self.url));
+        let failure =
+            Failure::new(FailureCode::Unavailable, format!("cannot {action} in the etcd at {}", self.url));
         Err(failure.why(why).fix("check the URL and the certificates with: etcdctl endpoint health"))
     }
 
     fn in_use(&self) -> Failure {
-        Failure::new(Code::Conflict, format!("another program writes to the etcd at {}", self.url))
+        Failure::new(FailureCode::Conflict, format!("another program writes to the etcd at {}", self.url))
     }
 }

@@ -17,7 +17,7 @@ use aws_lc_rs::cipher::{
 use aws_lc_rs::iv::FixedLength;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Code, Failure, with_causes};
+use command::failure::{Failure, FailureCode, with_causes};
 use json_tree::Value;
 use poly1305::Poly1305;
 use poly1305::universal_hash::KeyInit as _;
@@ -25,30 +25,33 @@ use salsa20::XSalsa20;
 use salsa20::cipher::{KeyIvInit as _, StreamCipher as _};
 
 const PREFIX: &str = "k8s:enc:";
-const PROVIDERS: [(&str, Provider); 3] =
-    [("aescbc", Provider::AesCbc), ("aesgcm", Provider::AesGcm), ("secretbox", Provider::Secretbox)];
+const PROVIDERS: [(&str, EncryptionProvider); 3] = [
+    ("aescbc", EncryptionProvider::AesCbc),
+    ("aesgcm", EncryptionProvider::AesGcm),
+    ("secretbox", EncryptionProvider::Secretbox),
+];
 
 /// The content of the file. The default has no keys and encrypts nothing.
 #[derive(Default)]
-pub struct Encryption(Vec<Rule>);
+pub struct EncryptionConfiguration(Vec<ResourceConfiguration>);
 
 /// An item of `resources`.
-pub struct Rule {
+pub struct ResourceConfiguration {
     resources: Vec<String>,
     /// The name of the provider that writes.
     first: String,
-    keys: Vec<Key>,
+    keys: Vec<ProviderKey>,
 }
 
-struct Key {
-    provider: Provider,
+struct ProviderKey {
+    provider: EncryptionProvider,
     /// The beginning of the values that it has encrypted.
     prefix: String,
     secret: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Provider {
+enum EncryptionProvider {
     AesCbc,
     AesGcm,
     Secretbox,
@@ -58,12 +61,12 @@ pub(crate) fn is_encrypted(value: &[u8]) -> bool {
     value.starts_with(PREFIX.as_bytes())
 }
 
-impl Encryption {
+impl EncryptionConfiguration {
     /// Reads a file of YAML or JSON.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let tree = apiserver::read_yaml(path).map_err(|error| with_causes(&error));
         tree.and_then(|tree| Self::of(&tree)).map_err(|why| {
-            Failure::new(Code::Usage, format!("cannot use {}", path.display()))
+            Failure::new(FailureCode::Usage, format!("cannot use {}", path.display()))
                 .why(why)
                 .fix("pass the file that kube-apiserver has as --encryption-provider-config")
         })
@@ -73,7 +76,7 @@ impl Encryption {
         if tree["kind"] != "EncryptionConfiguration" {
             return Err("its kind is not EncryptionConfiguration".to_owned());
         }
-        list_at(tree, "resources").iter().map(Rule::of).collect::<Result<_, _>>().map(Self)
+        list_at(tree, "resources").iter().map(ResourceConfiguration::of).collect::<Result<_, _>>().map(Self)
     }
 
     /// Whether upstream encrypts the objects of a resource, such as `deployments.apps`, when it writes them.
@@ -110,7 +113,7 @@ impl Encryption {
         }
         let keys =
             self.0.iter().flat_map(|rule| &rule.keys).filter(|key| value.starts_with(key.prefix.as_bytes()));
-        let keys: Vec<&Key> = keys.collect();
+        let keys: Vec<&ProviderKey> = keys.collect();
         // CBC has no authentication: with a wrong key, the padding is valid once in 256 times.
         let is_object = |plain: &Vec<u8>| plain.starts_with(b"k8s\0") || plain.starts_with(b"{\"");
         let mut opened = keys.iter().filter_map(|key| key.open(path, &value[key.prefix.len()..]));
@@ -122,12 +125,15 @@ impl Encryption {
         let Some(rule) = self.rule(resource).filter(|_| self.covers(resource)) else { return Ok(value) };
         let key = rule.keys.first().filter(|key| key.prefix.starts_with(&format!("{PREFIX}{}:", rule.first)));
         key.and_then(|key| Some([key.prefix.as_bytes(), &key.seal(path, value)?].concat())).ok_or_else(|| {
-            Failure::new(Code::Usage, format!("cannot encrypt {resource} with the provider {}", rule.first))
-                .fix("pass a file whose first provider is aescbc, aesgcm or secretbox, and change it afterwards")
+            Failure::new(
+                FailureCode::Usage,
+                format!("cannot encrypt {resource} with the provider {}", rule.first),
+            )
+            .fix("pass a file whose first provider is aescbc, aesgcm or secretbox, and change it afterwards")
         })
     }
 
-    fn rule(&self, resource: &str) -> Option<&Rule> {
+    fn rule(&self, resource: &str) -> Option<&ResourceConfiguration> {
         let wildcard = format!("*.{}", resource.split_once('.').map_or("", |(_, group)| group));
         let matches = |name: &String| name == resource || *name == wildcard || name == "*.*";
         self.0.iter().find(|rule| rule.resources.iter().any(matches))
@@ -137,7 +143,7 @@ impl Encryption {
         let mut words = value.split(|byte| *byte == b':').skip(2).map(String::from_utf8_lossy);
         let (provider, name) = (words.next().unwrap_or_default(), words.nth(1).unwrap_or_default());
         let name: String = name.chars().take(64).collect();
-        let failure = Failure::new(Code::Conflict, format!("cannot decrypt {path}"));
+        let failure = Failure::new(FailureCode::Conflict, format!("cannot decrypt {path}"));
         if provider == "kms" {
             return failure
                 .why("a KMS provider has encrypted it")
@@ -154,7 +160,7 @@ impl Encryption {
     }
 }
 
-impl Rule {
+impl ResourceConfiguration {
     fn of(tree: &Value) -> Result<Self, String> {
         let providers = list_at(tree, "providers");
         let mut keys = Vec::new();
@@ -163,14 +169,15 @@ impl Rule {
         {
             for key in list_at(&entry[name], "keys") {
                 let id = str_at(key, "name");
-                let sizes: &[usize] = if provider == Provider::Secretbox { &[32] } else { &[16, 24, 32] };
+                let sizes: &[usize] =
+                    if provider == EncryptionProvider::Secretbox { &[32] } else { &[16, 24, 32] };
                 let secret = STANDARD
                     .decode(str_at(key, "secret"))
                     .ok()
                     .filter(|secret| sizes.contains(&secret.len()));
                 let secret = secret
                     .ok_or_else(|| format!("the key {id} of {name} is not base64 of {sizes:?} bytes"))?;
-                keys.push(Key { provider, prefix: format!("{PREFIX}{name}:v1:{id}:"), secret });
+                keys.push(ProviderKey { provider, prefix: format!("{PREFIX}{name}:v1:{id}:"), secret });
             }
         }
         let first = providers
@@ -188,10 +195,10 @@ impl Rule {
     }
 }
 
-impl Key {
+impl ProviderKey {
     fn open(&self, path: &str, sealed: &[u8]) -> Option<Vec<u8>> {
         match self.provider {
-            Provider::AesCbc => {
+            EncryptionProvider::AesCbc => {
                 let (start, text) = sealed.split_first_chunk::<16>().filter(|(_, text)| !text.is_empty())?;
                 let (key, mut text) =
                     (PaddedBlockDecryptingKey::cbc_pkcs7(self.block()?).ok()?, text.to_vec());
@@ -199,14 +206,14 @@ impl Key {
                     .ok()
                     .map(|plain| plain.to_vec())
             }
-            Provider::AesGcm => {
+            EncryptionProvider::AesGcm => {
                 let (nonce, text) = sealed.split_first_chunk::<12>()?;
                 let (key, mut text) = (self.galois()?, text.to_vec());
                 let plain =
                     key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(path), &mut text);
                 plain.ok().map(|plain| plain.to_vec())
             }
-            Provider::Secretbox => {
+            EncryptionProvider::Secretbox => {
                 let (nonce, rest) = sealed.split_first_chunk::<24>()?;
                 let (tag, text) = rest.split_first_chunk::<16>()?;
                 let ((mut stream, authenticator), mut text) = (self.secretbox(nonce)?, text.to_vec());
@@ -223,19 +230,19 @@ impl Key {
 
     fn seal(&self, path: &str, mut text: Vec<u8>) -> Option<Vec<u8>> {
         match self.provider {
-            Provider::AesCbc => {
+            EncryptionProvider::AesCbc => {
                 let (start, key) =
                     (random::<16>()?, PaddedBlockEncryptingKey::cbc_pkcs7(self.block()?).ok()?);
                 key.less_safe_encrypt(&mut text, EncryptionContext::Iv128(FixedLength::from(&start))).ok()?;
                 Some([&start[..], &text].concat())
             }
-            Provider::AesGcm => {
+            EncryptionProvider::AesGcm => {
                 let nonce = random::<12>()?;
                 let unique = Nonce::assume_unique_for_key(nonce);
                 self.galois()?.seal_in_place_append_tag(unique, Aad::from(path), &mut text).ok()?;
                 Some([&nonce[..], &text].concat())
             }
-            Provider::Secretbox => {
+            EncryptionProvider::Secretbox => {
                 let nonce = random::<24>()?;
                 let (mut stream, authenticator) = self.secretbox(&nonce)?;
                 stream.apply_keystream(&mut text);
@@ -281,11 +288,11 @@ mod tests {
 
     use super::*;
 
-    fn with(provider: &str, secret: u8) -> Encryption {
+    fn with(provider: &str, secret: u8) -> EncryptionConfiguration {
         let keys = json!({"keys": [{"name": "one", "secret": STANDARD.encode([secret; 32])}]});
         let plain = json!({"resources": ["events"], "providers": [{"identity": {}}, {(provider): keys}]});
         let sealed = json!({"resources": ["*."], "providers": [{(provider): keys}, {"identity": {}}]});
-        Encryption::of(&json!({"kind": "EncryptionConfiguration", "resources": [plain, sealed]}))
+        EncryptionConfiguration::of(&json!({"kind": "EncryptionConfiguration", "resources": [plain, sealed]}))
             .expect("valid")
     }
 

@@ -14,7 +14,7 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
 
-use super::Record;
+use super::EtcdRecord;
 use super::bolt::{self, damaged};
 
 const SUM_BYTES: u64 = 32;
@@ -28,7 +28,7 @@ const EMPTY: [&str; 7] = ["alarm", "auth", "authRoles", "authUsers", "cluster", 
 /// The time for which upstream keeps Events.
 pub(super) const EVENT_SECONDS: u64 = 3600;
 /// The only lease in a written snapshot.
-const LEASE: Lease = Lease { id: 1, seconds: EVENT_SECONDS };
+const LEASE: EtcdLease = EtcdLease { id: 1, seconds: EVENT_SECONDS };
 
 #[derive(Clone, PartialEq, Message)]
 struct KeyValue {
@@ -47,7 +47,7 @@ struct KeyValue {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Lease {
+struct EtcdLease {
     #[prost(uint64, tag = "1")]
     id: u64,
     #[prost(uint64, tag = "2")]
@@ -55,8 +55,8 @@ struct Lease {
 }
 
 /// An open snapshot. Only the keys are in memory.
-pub struct Snapshot {
-    database: bolt::Reader,
+pub struct EtcdSnapshot {
+    database: bolt::BoltReader,
     /// The offset and the length of the newest version of each key that exists.
     index: BTreeMap<String, (u64, usize)>,
     pub revision: u64,
@@ -69,8 +69,8 @@ pub fn has_magic(start: &[u8]) -> bool {
     bolt::has_magic(start)
 }
 
-impl Snapshot {
-    /// Verifies a file and reads its keys. Damage is reported as [`ErrorKind::InvalidData`].
+impl EtcdSnapshot {
+    /// Verifies a file and reads its keys. Damage is reported as [`EvalErrorKind::InvalidData`].
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
@@ -78,7 +78,7 @@ impl Snapshot {
         }
         let length = file.metadata()?.len();
         let rest = length % SECTOR_BYTES;
-        let database = bolt::Reader::open(file.try_clone()?, length - rest)?;
+        let database = bolt::BoltReader::open(file.try_clone()?, length - rest)?;
         match rest {
             0 => {}
             SUM_BYTES if database.value(length - rest, SUM_BYTES as usize)? == sum(&file, length - rest)? => {
@@ -116,27 +116,31 @@ impl Snapshot {
         self.index.keys()
     }
 
-    pub fn get(&self, key: &str) -> io::Result<Record> {
+    pub fn get(&self, key: &str) -> io::Result<EtcdRecord> {
         let (offset, length) = self.index.get(key).ok_or(ErrorKind::NotFound)?;
         let KeyValue { revision, created, value, .. } = decoded(&self.database.value(*offset, *length)?)?;
-        Ok(Record { key: key.to_owned(), revision, created, value })
+        Ok(EtcdRecord { key: key.to_owned(), revision, created, value })
     }
 }
 
 /// Builds a snapshot of etcd key by key. The file is valid only after [`Writer::finish`].
-pub struct Writer {
-    database: bolt::Writer,
+pub struct EtcdSnapshotWriter {
+    database: bolt::BoltWriter,
     last: u64,
 }
 
-impl Writer {
+impl EtcdSnapshotWriter {
     /// The file must be empty, and open for reading and writing.
     pub fn new(file: File) -> Self {
-        Self { database: bolt::Writer::new(file), last: 0 }
+        Self { database: bolt::BoltWriter::new(file), last: 0 }
     }
 
     /// Adds a key. The revisions must ascend. If it `expires`, etcd deletes it an hour after its start.
-    pub fn put(&mut self, Record { key, revision, created, value }: Record, expires: bool) -> io::Result<()> {
+    pub fn put(
+        &mut self,
+        EtcdRecord { key, revision, created, value }: EtcdRecord,
+        expires: bool,
+    ) -> io::Result<()> {
         if revision <= self.last {
             return Err(damaged(&format!("two objects have the revision {revision}")));
         }
@@ -198,14 +202,14 @@ mod tests {
         let path = std::env::temp_dir().join(format!("kontiki-{name}-{}", std::process::id()));
         let file =
             File::options().create(true).truncate(true).read(true).write(true).open(&path).expect("a file");
-        let mut writer = Writer::new(file.try_clone().expect("a file"));
+        let mut writer = EtcdSnapshotWriter::new(file.try_clone().expect("a file"));
         for revision in 1..=count {
             let value = vec![b'v'; (revision * 7 % 5000) as usize];
-            let record = Record { key: format!("/{revision}"), revision, created: 1, value };
+            let record = EtcdRecord { key: format!("/{revision}"), revision, created: 1, value };
             writer.put(record, false).expect("written");
         }
         writer.finish(count + 5).expect("written");
-        assert!(Snapshot::open(&path).expect("a snapshot").has_checksum);
+        assert!(EtcdSnapshot::open(&path).expect("a snapshot").has_checksum);
         file.set_len(file.metadata().expect("a file").len() - SUM_BYTES).expect("shorter");
         path
     }
@@ -213,7 +217,7 @@ mod tests {
     #[test]
     fn a_tree_of_three_levels_is_read_back() {
         let path = written("levels", 1000);
-        let snapshot = Snapshot::open(&path).expect("a snapshot");
+        let snapshot = EtcdSnapshot::open(&path).expect("a snapshot");
         assert_eq!((snapshot.keys().count(), snapshot.revision), (1000, 1005));
         assert_eq!(snapshot.get("/700").expect("a key").value.len(), 4900);
         std::fs::remove_file(path).expect("our own file");
@@ -228,7 +232,7 @@ mod tests {
         for at in (0..whole.len()).filter(|at| at % 4096 < 48) {
             for byte in [0, 0xff] {
                 file.write_all_at(&[byte], at as u64).expect("written");
-                refused += usize::from(Snapshot::open(&path).is_err());
+                refused += usize::from(EtcdSnapshot::open(&path).is_err());
             }
             file.write_all_at(&whole[at..=at], at as u64).expect("written");
         }

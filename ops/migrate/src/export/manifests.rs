@@ -23,7 +23,7 @@ const OF_ONE_LIFE: [&str; 10] = [
 const ANNOTATIONS: [&str; 10] = [
     "deployment.kubernetes.io/revision",
     "deprecated.daemonset.template.generation",
-    api_objects::copies::LOCK,
+    api_objects::datasets::LOCK,
     api_objects::provisioning::FILLED_BY,
     "kubectl.kubernetes.io/last-applied-configuration",
     "kubernetes.io/service-account.uid",

@@ -1,6 +1,6 @@
 //! Tells the user of an export what becomes of the data in built-in volumes.
 
-use api_objects::copies::{LOCK, VolumeCopy};
+use api_objects::datasets::{Dataset, LOCK};
 use api_objects::directories::{ROOT, annotation};
 use json_tree::Value;
 
@@ -8,7 +8,7 @@ use json_tree::Value;
 pub(super) fn warnings(volumes: impl Iterator<Item = Value>) -> Vec<String> {
     let (mut all, mut copies, mut locked) = (0_usize, 0_usize, 0_usize);
     for volume in volumes {
-        let Some(place) = VolumeCopy::of(&volume) else { continue };
+        let Some(place) = Dataset::of(&volume) else { continue };
         all += 1;
         copies += usize::from(place.copy.is_some());
         locked += usize::from(annotation(&volume, LOCK).is_some());

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api_objects::tree::{at, list_at, str_at, strings_at};
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use http::{Request, StatusCode, header};
 use json_tree::Value;
-use kontiki_cluster::kubeconfig::{ANSWER_MAX, Remote};
+use kontiki_cluster::kubeconfig::{ANSWER_MAX, KubeconfigClient};
 
 use super::entries::{NO_VERSION, RUNNING};
-use super::objects::Objects;
+use super::objects::ObjectCollector;
 
 const JSON: &str = "application/json";
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -20,14 +20,14 @@ const PAGE: &str = "250";
 const ATTEMPTS_MAX: usize = 30;
 
 /// A resource in the version in which it is read.
-struct Collection {
+struct SourceResource {
     api_version: String,
     plural: String,
     kind: String,
 }
 
 /// Reads the cluster. Returns the revision of its state.
-pub(super) async fn read(remote: &Remote, objects: &mut Objects) -> Result<u64, Failure> {
+pub(super) async fn read(remote: &KubeconfigClient, objects: &mut ObjectCollector) -> Result<u64, Failure> {
     let version = get(remote, "/version", &[], JSON).await?;
     objects.survey.server_version = str_at(&version, "gitVersion").to_owned();
     objects.survey.release()?;
@@ -38,12 +38,15 @@ pub(super) async fn read(remote: &Remote, objects: &mut Objects) -> Result<u64, 
     let revision = str_at(&first, "metadata.resourceVersion");
     let (mut custom, mut skipped) = (Vec::new(), BTreeSet::from(["events.k8s.io/v1".to_owned()]));
     let mut known = BTreeSet::new();
-    let definitions =
-        Collection::new("apiextensions.k8s.io/v1", "customresourcedefinitions", "CustomResourceDefinition");
-    let services = Collection::new("apiregistration.k8s.io/v1", "apiservices", "APIService");
+    let definitions = SourceResource::new(
+        "apiextensions.k8s.io/v1",
+        "customresourcedefinitions",
+        "CustomResourceDefinition",
+    );
+    let services = SourceResource::new("apiregistration.k8s.io/v1", "apiservices", "APIService");
     let mut define = |definition: Value| {
         known.insert(str_at(&definition, "metadata.name").to_owned());
-        custom.extend(Collection::of_definition(&definition, objects));
+        custom.extend(SourceResource::of_definition(&definition, objects));
         objects.add_listed(definition);
     };
     definitions.list(remote, revision, &mut define).await?;
@@ -68,13 +71,13 @@ pub(super) async fn read(remote: &Remote, objects: &mut Objects) -> Result<u64, 
     revision.parse().step("cannot read the revision of the source")
 }
 
-impl Collection {
+impl SourceResource {
     fn new(api_version: &str, plural: &str, kind: &str) -> Self {
         Self { api_version: api_version.to_owned(), plural: plural.to_owned(), kind: kind.to_owned() }
     }
 
     /// Prefers the stored version, because a conversion may lose fields.
-    fn of_definition(definition: &Value, objects: &mut Objects) -> Option<Self> {
+    fn of_definition(definition: &Value, objects: &mut ObjectCollector) -> Option<Self> {
         let conditions = list_at(definition, "status.conditions");
         conditions.iter().find(|one| one["type"] == "Established" && one["status"] == "True")?;
         let served = list_at(definition, "spec.versions").iter().filter(|version| version["served"] == true);
@@ -90,7 +93,7 @@ impl Collection {
     /// Passes on the objects at a revision, or the present ones if it is empty.
     async fn list(
         &self,
-        remote: &Remote,
+        remote: &KubeconfigClient,
         revision: &str,
         receive: &mut dyn FnMut(Value),
     ) -> Result<(), Failure> {
@@ -120,16 +123,15 @@ impl Collection {
 
 /// The stored resources by their qualified names, each in a version of Kontiki if the source serves one.
 async fn discover(
-    remote: &Remote,
+    remote: &KubeconfigClient,
     skipped: &BTreeSet<String>,
-) -> Result<BTreeMap<String, Collection>, Failure> {
-    let mut found: BTreeMap<String, (bool, Collection)> = BTreeMap::new();
+) -> Result<BTreeMap<String, SourceResource>, Failure> {
+    let mut found: BTreeMap<String, (bool, SourceResource)> = BTreeMap::new();
     for root in ["/api", "/apis"] {
         let document = get(remote, root, &[], DISCOVERY).await?;
         if document["kind"] != "APIGroupDiscoveryList" {
-            return Err(
-                Failure::new(Code::Skew, "the source has no aggregated discovery").fix("import a snapshot")
-            );
+            return Err(Failure::new(FailureCode::Skew, "the source has no aggregated discovery")
+                .fix("import a snapshot"));
         }
         let groups = list_at(&document, "items").iter();
         for (group, version) in
@@ -144,7 +146,7 @@ async fn discover(
                 let is_better = found.get(&qualified).is_none_or(|(was_ours, _)| is_ours && !was_ours);
                 if is_better && verbs.contains(&"list") && verbs.contains(&"create") {
                     let collection =
-                        Collection::new(&api_version, plural, str_at(&resource["responseKind"], "kind"));
+                        SourceResource::new(&api_version, plural, str_at(&resource["responseKind"], "kind"));
                     found.insert(qualified, (is_ours, collection));
                 }
             }
@@ -153,10 +155,16 @@ async fn discover(
     Ok(found.into_iter().map(|(name, (_, collection))| (name, collection)).collect())
 }
 
-async fn get(remote: &Remote, path: &str, query: &[(&str, &str)], accept: &str) -> Result<Value, Failure> {
+async fn get(
+    remote: &KubeconfigClient,
+    path: &str,
+    query: &[(&str, &str)],
+    accept: &str,
+) -> Result<Value, Failure> {
     let mut attempts = 1..ATTEMPTS_MAX;
     let (status, body) = loop {
-        let request = Request::get(apiserver::Client::target(path, query)).header(header::ACCEPT, accept);
+        let request =
+            Request::get(apiserver::RemoteApiClient::target(path, query)).header(header::ACCEPT, accept);
         let request = request.body(kube::client::Body::empty()).step("cannot encode the request")?;
         let asked = remote.ask(request, Some(ANSWER_MAX)).await;
         let answer =
@@ -168,13 +176,13 @@ async fn get(remote: &Remote, path: &str, query: &[(&str, &str)], accept: &str) 
     };
     let (code, fix) = match status.as_u16() {
         200 => return body.step(&format!("cannot read the answer to {path}")),
-        401 | 403 => (Code::Permission, "use the kubeconfig of an administrator"),
+        401 | 403 => (FailureCode::Permission, "use the kubeconfig of an administrator"),
         410 => (
-            Code::Conflict,
+            FailureCode::Conflict,
             "the source has compacted the revision meanwhile; repeat the command, or import a snapshot",
         ),
         _ => (
-            Code::Unavailable,
+            FailureCode::Unavailable,
             "repair the source until kubectl can list this resource, or import a snapshot",
         ),
     };

@@ -1,4 +1,4 @@
-//! All texts of the report. No other module can make an [`Entry`].
+//! All texts of the report. No other module can make an [`FindingTemplate`].
 //!
 //! `{}` stands for a value, and a command for the user is between backquotes. tests/server/imports/covered.py fails unless a
 //! test checks each sentence and runs each command.
@@ -8,7 +8,7 @@ use serde::Serialize;
 /// How much a finding matters, the most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub enum ImportSeverity {
     /// Data would be lost. The import needs the user's consent.
     Loss,
     /// Something stops working, or a protection ends, unless the user acts.
@@ -19,16 +19,16 @@ pub enum Level {
 
 /// A kind of finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Entry {
-    level: Level,
+pub(super) struct FindingTemplate {
+    level: ImportSeverity,
     topic: &'static str,
     id: &'static str,
     text: &'static str,
 }
 
-impl Entry {
+impl FindingTemplate {
     /// The level, the topic and the name of the constant.
-    pub(super) fn head(self) -> (Level, &'static str, &'static str) {
+    pub(super) fn head(self) -> (ImportSeverity, &'static str, &'static str) {
         (self.level, self.topic, self.id)
     }
 
@@ -40,7 +40,7 @@ impl Entry {
 
 macro_rules! entries {
     ($($id:ident $level:ident $topic:literal $text:literal)*) => {
-        $(pub(super) const $id: Entry = Entry { level: Level::$level, topic: $topic, id: stringify!($id), text: $text };)*
+        $(pub(super) const $id: FindingTemplate = FindingTemplate { level: ImportSeverity::$level, topic: $topic, id: stringify!($id), text: $text };)*
     };
 }
 

@@ -7,16 +7,16 @@ use std::io::{self, ErrorKind, Read as _};
 use std::path::Path;
 
 use apiserver::transfer::{DEFINITIONS_PREFIX, PREFIX};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use prost::Message;
 
 use super::entries::{FOREIGN_KEYS, NO_CHECKSUM, OTHER_ETCD, OTHER_ETCD_OF_EVENTS};
-use super::objects::Objects;
-use super::sqlite::{self, Datastore};
+use super::objects::ObjectCollector;
+use super::sqlite::{self, SqliteDatastore};
 use super::survey::API_SERVER;
-use crate::etcd::Record;
-use crate::etcd::encryption::{Encryption, is_encrypted};
-use crate::etcd::snapshot::{self, Snapshot};
+use crate::etcd::EtcdRecord;
+use crate::etcd::encryption::{EncryptionConfiguration, is_encrypted};
+use crate::etcd::snapshot::{self, EtcdSnapshot};
 
 /// The beginnings of keys that belong to the programs of the source, and that no client can read.
 const INTERNAL: [&str; 10] = [
@@ -40,11 +40,15 @@ struct SecondField {
 }
 
 /// Reads a file of either format. Returns its last revision.
-pub(super) fn read(path: &Path, encryption: &Encryption, objects: &mut Objects) -> Result<u64, Failure> {
+pub(super) fn read(
+    path: &Path,
+    encryption: &EncryptionConfiguration,
+    objects: &mut ObjectCollector,
+) -> Result<u64, Failure> {
     let (mut start, failed) = (Vec::new(), |error| unreadable(path, &error));
     File::open(path).and_then(|file| file.take(64).read_to_end(&mut start)).map_err(failed)?;
     if sqlite::has_magic(&start) {
-        let datastore = Datastore::open(path).map_err(failed)?;
+        let datastore = SqliteDatastore::open(path).map_err(failed)?;
         if let Some(entry) = sqlite::doubt_about_log(path, &start).map_err(failed)? {
             objects.findings.add(entry, &[], None);
         }
@@ -54,7 +58,7 @@ pub(super) fn read(path: &Path, encryption: &Encryption, objects: &mut Objects) 
     if !snapshot::has_magic(&start) {
         return Err(other_format(path, &start));
     }
-    let snapshot = Snapshot::open(path).map_err(failed)?;
+    let snapshot = EtcdSnapshot::open(path).map_err(failed)?;
     if !snapshot.has_checksum {
         objects.findings.add(NO_CHECKSUM, &[], None);
     }
@@ -64,12 +68,12 @@ pub(super) fn read(path: &Path, encryption: &Encryption, objects: &mut Objects) 
 
 fn each(
     mut keys: Vec<&String>,
-    get: &dyn Fn(&str) -> Result<Record, Failure>,
-    encryption: &Encryption,
-    objects: &mut Objects,
+    get: &dyn Fn(&str) -> Result<EtcdRecord, Failure>,
+    encryption: &EncryptionConfiguration,
+    objects: &mut ObjectCollector,
 ) -> Result<(), Failure> {
     if !keys.iter().any(|key| key.starts_with(&format!("{PREFIX}namespaces/"))) {
-        return Err(Failure::new(Code::Usage, "the file contains no cluster of Kubernetes")
+        return Err(Failure::new(FailureCode::Usage, "the file contains no cluster of Kubernetes")
             .why(format!("it has {} keys, and no namespace in {PREFIX}", keys.len()))
             .fix("if the source has another --etcd-prefix, import from its API server: --kubeconfig FILE"));
     }
@@ -91,7 +95,7 @@ fn each(
                 let record = get(key)?;
                 let was_encrypted = is_encrypted(&record.value);
                 objects.add_record(
-                    &Record { value: encryption.open(key, record.value)?, ..record },
+                    &EtcdRecord { value: encryption.open(key, record.value)?, ..record },
                     was_encrypted,
                 );
             }
@@ -102,7 +106,7 @@ fn each(
 }
 
 /// An API server can keep resources in further clusters of etcd. Each item of its flag is `GROUP/RESOURCE#URLS`.
-fn report_other_datastores(Objects { survey, findings, .. }: &mut Objects) {
+fn report_other_datastores(ObjectCollector { survey, findings, .. }: &mut ObjectCollector) {
     let overrides = survey.flag(API_SERVER, "etcd-servers-overrides");
     for (resource, _) in overrides.split(',').filter_map(|item| item.split_once('#')) {
         let entry = if resource == "/events" { OTHER_ETCD_OF_EVENTS } else { OTHER_ETCD };
@@ -131,20 +135,22 @@ fn other_format(path: &Path, start: &[u8]) -> Failure {
             "name the file of `etcdctl snapshot save` or server/db/state.db of k3s; for a kubeconfig, use --kubeconfig",
         ),
     };
-    Failure::new(Code::Usage, format!("cannot import {}", path.display())).why(why).fix(fix)
+    Failure::new(FailureCode::Usage, format!("cannot import {}", path.display())).why(why).fix(fix)
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Failure {
     let (code, fix) = match error.kind() {
         ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
-            return Failure::new(Code::Damaged, format!("{} is damaged", path.display()))
+            return Failure::new(FailureCode::Damaged, format!("{} is damaged", path.display()))
                 .why(error)
                 .fix("copy the file again, or take another snapshot");
         }
-        ErrorKind::ResourceBusy => (Code::Conflict, "stop that program, or take a snapshot"),
-        ErrorKind::PermissionDenied => (Code::Permission, "run the command with sudo"),
-        ErrorKind::NotFound => (Code::NotFound, "name a snapshot of etcd, or server/db/state.db of k3s"),
-        _ => (Code::Other, "name a snapshot of etcd, or server/db/state.db of k3s"),
+        ErrorKind::ResourceBusy => (FailureCode::Conflict, "stop that program, or take a snapshot"),
+        ErrorKind::PermissionDenied => (FailureCode::Permission, "run the command with sudo"),
+        ErrorKind::NotFound => {
+            (FailureCode::NotFound, "name a snapshot of etcd, or server/db/state.db of k3s")
+        }
+        _ => (FailureCode::Other, "name a snapshot of etcd, or server/db/state.db of k3s"),
     };
     Failure::new(code, format!("cannot read {}", path.display())).why(error).fix(fix)
 }

@@ -6,9 +6,9 @@ use json_tree::Value;
 use raft_store::Key;
 
 use super::entries::{FINALIZER_KEPT, FINALIZER_REMOVED};
-use super::findings::Findings;
+use super::findings::ImportFindings;
 use super::inspection;
-use super::survey::Survey;
+use super::survey::SourceSurvey;
 
 const PATH: &str = "metadata.finalizers";
 /// Their controllers run only in the servers of k3s and RKE2. The last is for in-tree volumes in kube-controller-manager.
@@ -30,7 +30,12 @@ pub(super) fn are_doubtful(key: &Key, tree: &Value) -> bool {
 }
 
 /// Removes the finalizers whose controller ends. Returns whether the object has changed.
-pub(super) fn release(survey: &Survey, key: &Key, tree: &mut Value, findings: &mut Findings) -> bool {
+pub(super) fn release(
+    survey: &SourceSurvey,
+    key: &Key,
+    tree: &mut Value,
+    findings: &mut ImportFindings,
+) -> bool {
     let (all, mut kept) = (strings_at(tree, PATH), Vec::new());
     for finalizer in all.iter().copied() {
         let ends = match finalizer {

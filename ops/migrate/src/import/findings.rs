@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::entries::{Entry, Level};
+use super::entries::{FindingTemplate, ImportSeverity};
 
 /// The number of objects that a finding names.
 const NAMED_MAX: usize = 5;
@@ -12,9 +12,9 @@ const NAMED_MAX: usize = 5;
 /// Something that does not carry over from the source.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
-pub struct Finding {
+pub struct ImportFinding {
     /// How much it matters.
-    pub level: Level,
+    pub level: ImportSeverity,
     /// What it is about. Programs that read the output can rely on this name.
     pub topic: &'static str,
     /// The kind of finding, which is stable too.
@@ -28,22 +28,23 @@ pub struct Finding {
 }
 
 #[derive(Default)]
-pub(super) struct Findings(BTreeMap<(Entry, String), (usize, Vec<String>)>);
+pub(super) struct ImportFindings(BTreeMap<(FindingTemplate, String), (usize, Vec<String>)>);
 
-impl Findings {
+impl ImportFindings {
     /// `values` fill the gaps in the text of the entry.
-    pub(super) fn add(&mut self, entry: Entry, values: &[&str], object: Option<&str>) {
+    pub(super) fn add(&mut self, entry: FindingTemplate, values: &[&str], object: Option<&str>) {
         let (count, objects) = self.0.entry((entry, entry.text(values))).or_default();
         *count += usize::from(object.is_some());
         objects.extend(object.filter(|_| *count <= NAMED_MAX).map(str::to_owned));
     }
 
     /// The most serious ones first.
-    pub(super) fn sorted(self) -> Vec<Finding> {
-        let finding = |((entry, text), (count, objects)): ((Entry, String), (usize, Vec<String>))| {
-            let (level, topic, id) = entry.head();
-            Finding { level, topic, id, text, count, objects }
-        };
+    pub(super) fn sorted(self) -> Vec<ImportFinding> {
+        let finding =
+            |((entry, text), (count, objects)): ((FindingTemplate, String), (usize, Vec<String>))| {
+                let (level, topic, id) = entry.head();
+                ImportFinding { level, topic, id, text, count, objects }
+            };
         self.0.into_iter().map(finding).collect()
     }
 }

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_cluster::config::k3s::{self, Flag};
+use kontiki_cluster::config::k3s::{self, K3sFlag};
 
 use super::entries::{FLAG_OF_KUBELET, FLAG_WITH_COUNTERPART, FLAG_WITHOUT_COUNTERPART};
-use super::findings::Findings;
-use super::survey::{API_SERVER, CONTROLLERS, Host, SCHEDULER, Survey};
+use super::findings::ImportFindings;
+use super::survey::{API_SERVER, CONTROLLERS, SCHEDULER, SourceHost, SourceSurvey};
 
 /// The flags that the import carries over, or that only connect the programs of the source with each other. `NAME=VALUE` is
 /// harmless only with this value, and `*` matches any text.
@@ -44,7 +44,7 @@ const HARMLESS: [(&str, &str); 5] = [
 const OF_ONE_HOST: [&str; 5] = ["advertise-address", "bind", "name", "node-external-ip", "node-ip"];
 
 /// Adds the findings. Returns the flags with which a server of Kontiki does what the servers of the source did.
-pub(super) fn report(survey: &Survey, findings: &mut Findings) -> Vec<String> {
+pub(super) fn report(survey: &SourceSurvey, findings: &mut ImportFindings) -> Vec<String> {
     let mut of_servers: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for host in &survey.hosts {
         for flag in k3s::flags(&host.options).iter().filter(|flag| !is_harmless(flag)) {
@@ -69,7 +69,7 @@ pub(super) fn report(survey: &Survey, findings: &mut Findings) -> Vec<String> {
     arguments
 }
 
-fn describe(survey: &Survey, host: &Host, flag: &Flag, findings: &mut Findings) {
+fn describe(survey: &SourceSurvey, host: &SourceHost, flag: &K3sFlag, findings: &mut ImportFindings) {
     let own = survey.distribution.unwrap_or("the source");
     let (program, name) = flag.key.split_once("-arg:").unwrap_or((own, &flag.key));
     // Other values may be secrets.
@@ -102,7 +102,7 @@ fn argument(name: &str, value: &str) -> Option<String> {
     }
 }
 
-fn is_of_all_servers(flag: &Flag) -> bool {
+fn is_of_all_servers(flag: &K3sFlag) -> bool {
     let component = flag.key.split_once(':').map_or("", |(component, _)| component);
     let is_shared = match flag.setting() {
         // k3s can switch these off on some of its servers.
@@ -115,7 +115,7 @@ fn is_of_all_servers(flag: &Flag) -> bool {
     flag.row.action == "node" && is_shared
 }
 
-fn is_harmless(Flag { key, value, .. }: &Flag) -> bool {
+fn is_harmless(K3sFlag { key, value, .. }: &K3sFlag) -> bool {
     let (component, name) = key.split_once(':').unwrap_or(("", key));
     let whole = format!("{name}={value}");
     let matches = |pattern: &str| {

@@ -6,14 +6,14 @@ use json_tree::Value;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use raft_store::Key;
 
-use super::entries::{self, Entry};
-use super::findings::Findings;
-use super::pki::Pki;
-use super::survey::{API_SERVER, Survey};
-use crate::etcd::encryption::Encryption;
+use super::entries::{self, FindingTemplate};
+use super::findings::ImportFindings;
+use super::pki::SourcePki;
+use super::survey::{API_SERVER, SourceSurvey};
+use crate::etcd::encryption::EncryptionConfiguration;
 
 /// The beginnings of the name of a Deployment or DaemonSet, and what happens to the add-on.
-const ADD_ONS: [(&str, Entry); 9] = [
+const ADD_ONS: [(&str, FindingTemplate); 9] = [
     ("coredns rke2-coredns", entries::CORE_DNS),
     ("kube-proxy", entries::KUBE_PROXY),
     ("traefik rke2-traefik rke2-ingress-nginx ingress-nginx-controller", entries::INGRESS_CONTROLLER),
@@ -60,7 +60,7 @@ pub(super) fn name(key: &Key) -> String {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
 }
 
-pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut Findings) {
+pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut ImportFindings) {
     let mut add = |entry, values: &[&str]| findings.add(entry, values, Some(&name(key)));
     match &*key.resource {
         "deployments.apps" | "daemonsets.apps" => {
@@ -103,14 +103,14 @@ pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut Findings) {
     }
 }
 
-fn of_volume(source: &Value, add: &mut impl FnMut(Entry, &[&str])) {
+fn of_volume(source: &Value, add: &mut impl FnMut(FindingTemplate, &[&str])) {
     IN_TREE
         .into_iter()
         .filter(|kind| source[*kind].is_object())
         .for_each(|kind| add(entries::IN_TREE, &[kind]));
 }
 
-pub(super) fn of_cluster(survey: &Survey, pki: Option<&Pki>, findings: &mut Findings) {
+pub(super) fn of_cluster(survey: &SourceSurvey, pki: Option<&SourcePki>, findings: &mut ImportFindings) {
     let is_on = |key: &str| survey.option(key) == "true";
     let is_unsigned = survey.kubelet.is_object() && survey.kubelet["serverTLSBootstrap"] != true;
     let facts = [
@@ -138,10 +138,10 @@ pub(super) fn of_cluster(survey: &Survey, pki: Option<&Pki>, findings: &mut Find
 
 /// Says which encryption of the source the new cluster lacks.
 pub(super) fn of_encryption(
-    survey: &Survey,
+    survey: &SourceSurvey,
     cluster: &ClusterSettings,
-    encryption: &Encryption,
-    findings: &mut Findings,
+    encryption: &EncryptionConfiguration,
+    findings: &mut ImportFindings,
 ) {
     if survey.encrypts_pods() {
         let entry = if cluster.pod_encryption { entries::ENCRYPTED_PODS } else { entries::UNENCRYPTED_PODS };

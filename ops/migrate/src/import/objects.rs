@@ -8,22 +8,22 @@ use std::sync::Arc;
 
 use access::seal::Keyring;
 use api_objects::tree::{at, remove, str_at};
-use apiserver::transfer::{Converter, Decoded, TransferError};
-use command::failure::{Code, Failure, Step};
+use apiserver::transfer::{DecodedObject, StorageConverter, TransferError};
+use command::failure::{Failure, FailureCode, FailureContext};
 use json_tree::{Value, json};
-use raft_store::backup::Frozen;
-use raft_store::{Entry, Key, Object, Revision};
-use restoration::{Decision, State, Warning};
+use raft_store::backup::FrozenState;
+use raft_store::{Entry, Key, Revision, StoredObject};
+use restoration::{ObjectDecision, RestorationWarning, StateAtRevision};
 
 use super::entries::{
     MISPLACED, NEW_TOKENS, OBJECTS_AFFECTED, OBJECTS_LOST, OLD_VERSION, UNKNOWN_FIELD, UNREADABLE,
     UNREADABLE_EVENTS, UNSERVED, WILDCARD,
 };
-use super::findings::{Finding, Findings};
-use super::survey::Survey;
+use super::findings::{ImportFinding, ImportFindings};
+use super::survey::SourceSurvey;
 use super::{finalizers, inspection};
-use crate::etcd::Record;
-use crate::etcd::encryption::Encryption;
+use crate::etcd::EtcdRecord;
+use crate::etcd::encryption::EncryptionConfiguration;
 
 /// The distance from the last known revision of the source to those of changed objects. The source may have gone on.
 const REVISION_GAP: u64 = 1_000_000_000;
@@ -31,34 +31,34 @@ const REVISION_GAP: u64 = 1_000_000_000;
 const REVISION_MAX: u64 = 1 << 62;
 
 /// The settings of the running cluster, by their names.
-type Settings = BTreeMap<String, String>;
+type ImportedSettings = BTreeMap<String, String>;
 
-pub(super) struct Objects {
-    pub(super) survey: Survey,
-    pub(super) findings: Findings,
+pub(super) struct ObjectCollector {
+    pub(super) survey: SourceSurvey,
+    pub(super) findings: ImportFindings,
     /// The number of imported objects of each resource.
     pub(super) counts: BTreeMap<String, usize>,
-    converter: Converter,
+    converter: StorageConverter,
     entries: Vec<Arc<Entry>>,
     /// The revisions of the entries. The store needs them to be unique.
     revisions: HashSet<u64>,
     /// The objects that get a new revision.
-    changed: Vec<Object>,
+    changed: Vec<StoredObject>,
     /// The objects whose finalizers depend on the flags of the source, with their revisions.
-    doubtful: Vec<(Decoded, Option<(u64, u64)>)>,
+    doubtful: Vec<(DecodedObject, Option<(u64, u64)>)>,
     /// The resources that the source encrypts.
     encrypted: BTreeSet<String>,
     /// Whether the cluster keeps the authority and the key that signs tokens.
     keeps_keys: bool,
 }
 
-impl Objects {
-    pub(super) fn new(keyring: Arc<Keyring>, encryption: &Encryption, keeps_keys: bool) -> Self {
+impl ObjectCollector {
+    pub(super) fn new(keyring: Arc<Keyring>, encryption: &EncryptionConfiguration, keeps_keys: bool) -> Self {
         let mut objects = Self {
-            survey: Survey::default(),
-            findings: Findings::default(),
+            survey: SourceSurvey::default(),
+            findings: ImportFindings::default(),
             counts: BTreeMap::new(),
-            converter: Converter::new(keyring),
+            converter: StorageConverter::new(keyring),
             entries: Vec::new(),
             revisions: HashSet::new(),
             changed: Vec::new(),
@@ -74,7 +74,7 @@ impl Objects {
     }
 
     /// Adds a decrypted value of etcd.
-    pub(super) fn add_record(&mut self, record: &Record, was_encrypted: bool) {
+    pub(super) fn add_record(&mut self, record: &EtcdRecord, was_encrypted: bool) {
         let decoded = match self.converter.decode(&record.value) {
             Ok(decoded) => decoded,
             Err(error) => return self.lose(&record.key, &error),
@@ -111,18 +111,18 @@ impl Objects {
         let changed =
             self.changed.iter().map(|object| Arc::new(Entry::new(object.clone(), Revision(1), Revision(1))));
         let last = Revision(self.revisions.iter().copied().fold(1, u64::max));
-        let whole = Frozen::of(last, self.entries.iter().cloned().chain(changed).collect());
-        let open = |object: &Object| self.converter.tree(object).ok();
-        let plan = restoration::imported(State { view: whole.view(), open: &open });
-        for Warning { key, text } in &plan.warnings {
-            let is_lost = plan.decisions.get(key) == Some(&Decision::Delete);
+        let whole = FrozenState::of(last, self.entries.iter().cloned().chain(changed).collect());
+        let open = |object: &StoredObject| self.converter.tree(object).ok();
+        let plan = restoration::imported(StateAtRevision { view: whole.view(), open: &open });
+        for RestorationWarning { key, text } in &plan.warnings {
+            let is_lost = plan.decisions.get(key) == Some(&ObjectDecision::Delete);
             let entry = if is_lost { OBJECTS_LOST } else { OBJECTS_AFFECTED };
             self.findings.add(entry, &[text], Some(&inspection::name(key)));
         }
         self.entries.retain(|entry| !plan.decisions.contains_key(&entry.object.key));
         self.changed.retain(|object| !plan.decisions.contains_key(&object.key));
         for (key, decision) in plan.decisions {
-            if let Decision::Write(Some(tree)) = decision {
+            if let ObjectDecision::Write(Some(tree)) = decision {
                 let object = self.converter.adopt(tree).and_then(|decoded| self.converter.object(&decoded));
                 self.changed.push(object.step(&format!("cannot adapt {}", inspection::name(&key)))?);
             } else if let Some(count) = self.counts.get_mut(&*key.resource) {
@@ -136,9 +136,9 @@ impl Objects {
     pub(super) fn finish(
         mut self,
         source_revision: u64,
-        mut settings: Settings,
+        mut settings: ImportedSettings,
         front_proxy: Option<Value>,
-    ) -> Result<(Frozen, Settings, Vec<Finding>), Failure> {
+    ) -> Result<(FrozenState, ImportedSettings, Vec<ImportFinding>), Failure> {
         let given = settings.remove("encrypt-resources").unwrap_or_default();
         given.split(',').map(str::trim).filter(|name| !name.is_empty()).for_each(|name| self.encrypt(name));
         if !self.encrypted.is_empty() {
@@ -160,7 +160,7 @@ impl Objects {
         let last = self.revisions.iter().copied().fold(source_revision, u64::max);
         if last > REVISION_MAX {
             return Err(Failure::new(
-                Code::Damaged,
+                FailureCode::Damaged,
                 format!("the source has the implausible revision {last}"),
             ));
         }
@@ -169,12 +169,12 @@ impl Objects {
             revision = revision.next();
             self.entries.push(Arc::new(Entry::new(object, revision, revision)));
         }
-        let (count, state) = (self.entries.len(), Frozen::of(revision, self.entries));
+        let (count, state) = (self.entries.len(), FrozenState::of(revision, self.entries));
         assert_eq!(state.view().len(), count, "the source has each key once");
         Ok((state, settings, self.findings.sorted()))
     }
 
-    fn add(&mut self, mut decoded: Decoded, mut revisions: Option<(u64, u64)>) {
+    fn add(&mut self, mut decoded: DecodedObject, mut revisions: Option<(u64, u64)>) {
         let key = decoded.key();
         self.survey.note(&key, &decoded.tree);
         if self.is_replaced(&key, &decoded.tree) {
@@ -196,7 +196,7 @@ impl Objects {
     }
 
     /// `revisions` are those of the last change and of the creation. An object without them gets a new one.
-    fn store(&mut self, decoded: &Decoded, revisions: Option<(u64, u64)>) {
+    fn store(&mut self, decoded: &DecodedObject, revisions: Option<(u64, u64)>) {
         let key = decoded.key();
         let object = match self.converter.object(decoded) {
             Ok(object) => object,

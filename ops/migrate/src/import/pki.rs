@@ -6,30 +6,30 @@
 use std::path::Path;
 
 use access::pki::{
-    Authority, Generation, IssuedCertificate, JoinToken, Lineage, RenewableCertificate, Succession,
-    certificates, key_id,
+    CertificateAuthority, IssuedCertificate, JoinToken, KeyGeneration, KeyLineage, RenewableCertificate,
+    SigningLineages, certificates, key_id,
 };
-use access::tokens::Key;
+use access::tokens::TokenSigningKey;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Code, Failure, Step, with_causes};
+use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use command::private_file::write_private;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
-use super::entries::{Entry, SEVERAL_CERTIFICATES, SEVERAL_KEYS, TWO_AUTHORITIES};
+use super::entries::{FindingTemplate, SEVERAL_CERTIFICATES, SEVERAL_KEYS, TWO_AUTHORITIES};
 
 /// The names of the files of a distribution. Those of authorities lack `.crt` and `.key`.
-struct Layout {
+struct PkiLayout {
     servers: &'static str,
     clients: &'static str,
     front_proxy: &'static str,
     tokens: &'static str,
 }
 
-const LAYOUTS: [Layout; 2] = [
-    Layout { servers: "ca", clients: "ca", front_proxy: "front-proxy-ca", tokens: "sa.key" },
-    Layout {
+const LAYOUTS: [PkiLayout; 2] = [
+    PkiLayout { servers: "ca", clients: "ca", front_proxy: "front-proxy-ca", tokens: "sa.key" },
+    PkiLayout {
         servers: "server-ca",
         clients: "client-ca",
         front_proxy: "request-header-ca",
@@ -40,24 +40,27 @@ const FIX: &str =
     "name /etc/kubernetes/pki, /var/lib/k0s/pki, or server/tls in the data directory of k3s or RKE2";
 
 /// The CAs of the source, and its key that signs tokens.
-pub struct Pki {
+pub struct SourcePki {
     /// The CA with which the new cluster signs certificates. Of two CAs, it is that of the servers.
-    authority: Authority,
+    authority: CertificateAuthority,
     /// Both authorities, if clients have one of their own.
-    lineage: Option<Lineage>,
-    front_proxy: Option<Authority>,
-    tokens: Key,
+    lineage: Option<KeyLineage>,
+    front_proxy: Option<CertificateAuthority>,
+    tokens: TokenSigningKey,
     /// What the user has to know, with the file that it concerns.
-    pub(super) remarks: Vec<(Entry, Option<String>)>,
+    pub(super) remarks: Vec<(FindingTemplate, Option<String>)>,
 }
 
-impl Pki {
+impl SourcePki {
     /// Reads a folder, and checks that each key belongs to its certificate.
     pub fn read(dir: &Path) -> Result<Self, Failure> {
         let has = |name: &str| dir.join(name).with_extension("crt").exists();
         let layout = LAYOUTS.iter().find(|layout| has(layout.servers)).ok_or_else(|| {
-            Failure::new(Code::Usage, format!("cannot find ca.crt or server-ca.crt in {}", dir.display()))
-                .fix(format!("{FIX}; reading it needs sudo"))
+            Failure::new(
+                FailureCode::Usage,
+                format!("cannot find ca.crt or server-ca.crt in {}", dir.display()),
+            )
+            .fix(format!("{FIX}; reading it needs sudo"))
         })?;
         let mut remarks = Vec::new();
         let mut read = |name: &str| authority(dir, name, &mut remarks);
@@ -66,7 +69,7 @@ impl Pki {
         let front_proxy = has(layout.front_proxy).then(|| read(layout.front_proxy)).transpose()?;
         let clients = clients.filter(|clients| clients.certificate() != authority.certificate());
         let both = |clients| {
-            Lineage::of_two(&authority, &clients).ok_or_else(|| unusable(dir, "its CAs cannot be linked"))
+            KeyLineage::of_two(&authority, &clients).ok_or_else(|| unusable(dir, "its CAs cannot be linked"))
         };
         let lineage = clients.map(both).transpose()?;
         if lineage.is_some() {
@@ -74,7 +77,7 @@ impl Pki {
         }
         let path = dir.join(layout.tokens);
         let text = text(&path)?;
-        let tokens = Key::from_pem(text.as_bytes())
+        let tokens = TokenSigningKey::from_pem(text.as_bytes())
             .ok_or_else(|| unusable(&path, "it does not begin with an RSA key"))?;
         if text.matches("-----BEGIN").count() > 1 {
             remarks.push((SEVERAL_KEYS, Some(layout.tokens.to_owned())));
@@ -83,8 +86,9 @@ impl Pki {
     }
 
     pub(super) fn generate() -> Result<Self, Failure> {
-        let authority = Authority::create("kubernetes", Timestamp::now()).step("cannot create a CA")?;
-        let tokens = Key::generate().step("cannot create the key that signs tokens")?;
+        let authority =
+            CertificateAuthority::create("kubernetes", Timestamp::now()).step("cannot create a CA")?;
+        let tokens = TokenSigningKey::generate().step("cannot create the key that signs tokens")?;
         Ok(Self { authority, lineage: None, front_proxy: None, tokens, remarks: Vec::new() })
     }
 
@@ -94,7 +98,7 @@ impl Pki {
         if trusted.is_empty() || trusted.iter().any(|known| key_id(known) == own) {
             return Ok(());
         }
-        Err(Failure::new(Code::Conflict, "the CA in --pki belongs to another cluster")
+        Err(Failure::new(FailureCode::Conflict, "the CA in --pki belongs to another cluster")
             .why("the ConfigMap kube-system/kube-root-ca.crt of the source does not contain it")
             .fix("pass the directory from a host of the source's control plane"))
     }
@@ -120,19 +124,22 @@ impl Pki {
         write_private(&pki.join("service-account.key"), &self.tokens.to_pem().step(WRITE)?)?;
         JoinToken::load_or_create(&dir.join("join-token"), &self.authority).step(WRITE)?;
         let Some(cluster) = self.lineage else { return Ok(()) };
-        let created = || Authority::create(crate::export::FRONT_PROXY, Timestamp::now());
-        let front_proxy =
-            Lineage::new(Generation::of(self.front_proxy.map_or_else(created, Ok).step(WRITE)?.issued()));
-        let tokens = Lineage::new(self.tokens.generation().step(WRITE)?);
-        Succession { serial: 1, tokens_serial: 0, cluster, front_proxy, tokens }.store(&pki, None).step(WRITE)
+        let created = || CertificateAuthority::create(crate::export::FRONT_PROXY, Timestamp::now());
+        let front_proxy = KeyLineage::new(KeyGeneration::of(
+            self.front_proxy.map_or_else(created, Ok).step(WRITE)?.issued(),
+        ));
+        let tokens = KeyLineage::new(self.tokens.generation().step(WRITE)?);
+        SigningLineages { serial: 1, tokens_serial: 0, cluster, front_proxy, tokens }
+            .store(&pki, None)
+            .step(WRITE)
     }
 }
 
 fn authority(
     dir: &Path,
     name: &str,
-    remarks: &mut Vec<(Entry, Option<String>)>,
-) -> Result<Authority, Failure> {
+    remarks: &mut Vec<(FindingTemplate, Option<String>)>,
+) -> Result<CertificateAuthority, Failure> {
     let (path, key_path) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
     let (certificate, key) = (text(&path)?, text(&key_path)?);
     let issued = IssuedCertificate::from_pem(certificate.as_bytes(), key.as_bytes());
@@ -146,7 +153,7 @@ fn authority(
     if certificates(&certificate).len() > 1 {
         remarks.push((SEVERAL_CERTIFICATES, Some(format!("{name}.crt"))));
     }
-    Authority::from_issued(issued).map_err(|error| unusable(&path, &with_causes(&error)))
+    CertificateAuthority::from_issued(issued).map_err(|error| unusable(&path, &with_causes(&error)))
 }
 
 fn text(path: &Path) -> Result<String, Failure> {
@@ -154,5 +161,5 @@ fn text(path: &Path) -> Result<String, Failure> {
 }
 
 fn unusable(path: &Path, why: &str) -> Failure {
-    Failure::new(Code::Usage, format!("cannot use {}", path.display())).why(why).fix(FIX)
+    Failure::new(FailureCode::Usage, format!("cannot use {}", path.display())).why(why).fix(FIX)
 }

@@ -6,18 +6,18 @@
 
 use std::collections::BTreeMap;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use json_tree::{Value, json};
 use kontiki_cluster::config::cluster::{ClusterFlags, ClusterSettings, RequestedSettings};
-use kontiki_cluster::config::k3s::Options;
-use netproxy::model::Range;
+use kontiki_cluster::config::k3s::K3sOptions;
+use netproxy::model::IpRange;
 
 use super::entries::{GATES, UNKNOWN_ISSUER};
-use super::findings::Findings;
-use super::survey::{API_SERVER, CONTROLLERS, Survey};
+use super::findings::ImportFindings;
+use super::survey::{API_SERVER, CONTROLLERS, SourceSurvey};
 
 /// The settings that never change. They must fit the addresses that Services and nodes have.
-pub(super) fn fixed(survey: &Survey, flags: &ClusterFlags) -> Result<ClusterSettings, Failure> {
+pub(super) fn fixed(survey: &SourceSurvey, flags: &ClusterFlags) -> Result<ClusterSettings, Failure> {
     let of_object =
         survey.service_ranges.get("kubernetes").map(|ranges| ranges.join(",")).unwrap_or_default();
     let allocated: Vec<&str> =
@@ -52,7 +52,7 @@ pub(super) fn fixed(survey: &Survey, flags: &ClusterFlags) -> Result<ClusterSett
             values.iter().find(|value| !value.is_empty()).map_or(Value::Null, |value| (*value).into());
     }
     let file = json_tree::from_value(found).map_err(|error| {
-        Failure::new(Code::Conflict, "Kontiki cannot use the address ranges of the source")
+        Failure::new(FailureCode::Conflict, "Kontiki cannot use the address ranges of the source")
             .why(error)
             .fix("create a new cluster, and apply the manifests there")
     })?;
@@ -61,10 +61,10 @@ pub(super) fn fixed(survey: &Survey, flags: &ClusterFlags) -> Result<ClusterSett
     check_ranges(survey, &settings).map(|()| settings)
 }
 
-fn check_ranges(survey: &Survey, settings: &ClusterSettings) -> Result<(), Failure> {
+fn check_ranges(survey: &SourceSurvey, settings: &ClusterSettings) -> Result<(), Failure> {
     let ClusterSettings { service_cidr, cluster_cidr, .. } = settings;
     let refusal = |flag: &str, range: String, why: String| {
-        Err(Failure::new(Code::Conflict, format!("{flag} {range} is not the range of the source"))
+        Err(Failure::new(FailureCode::Conflict, format!("{flag} {range} is not the range of the source"))
             .why(why)
             .fix(format!("pass that of the source with --{flag}")))
     };
@@ -77,16 +77,17 @@ fn check_ranges(survey: &Survey, settings: &ClusterSettings) -> Result<(), Failu
     if !survey.api_address.is_empty() && survey.api_address != service_cidr.address(1).to_string() {
         return services(format!("the Service kubernetes has the address {}", survey.api_address));
     }
-    let further = survey.service_ranges.values().flatten().filter_map(|text| Range::parse(text));
-    let ranges: Vec<Range> = service_cidr.all().chain(further).collect();
+    let further = survey.service_ranges.values().flatten().filter_map(|text| IpRange::parse(text));
+    let ranges: Vec<IpRange> = service_cidr.all().chain(further).collect();
     if let Some(address) =
         survey.service_addresses.iter().find(|one| !ranges.iter().any(|range| range.contains(**one)))
     {
         return services(format!("a Service has the address {address}"));
     }
-    let is_outside =
-        |node: &Range| !cluster_cidr.all().any(|all| all.contains(node.first()) && all.contains(node.last()));
-    match survey.node_ranges.iter().filter_map(|text| Range::parse(text)).find(is_outside) {
+    let is_outside = |node: &IpRange| {
+        !cluster_cidr.all().any(|all| all.contains(node.first()) && all.contains(node.last()))
+    };
+    match survey.node_ranges.iter().filter_map(|text| IpRange::parse(text)).find(is_outside) {
         Some(range) => {
             refusal("cluster-cidr", cluster_cidr.to_string(), format!("a node has the range {range}"))
         }
@@ -96,10 +97,10 @@ fn check_ranges(survey: &Survey, settings: &ClusterSettings) -> Result<(), Failu
 
 /// The settings that can change later, without those that have their defaults. `given` precedes what the source shows.
 pub(super) fn running(
-    survey: &Survey,
+    survey: &SourceSurvey,
     cluster: &ClusterSettings,
     given: BTreeMap<String, String>,
-    findings: &mut Findings,
+    findings: &mut ImportFindings,
 ) -> Result<BTreeMap<String, String>, Failure> {
     let usual = match survey.distribution {
         Some("k0s") => "https://kubernetes.default.svc".to_owned(),
@@ -140,7 +141,7 @@ pub(super) fn running(
     settings.extend(given);
     for (name, value) in &settings {
         apiserver::check_setting(name, value).map_err(|why| {
-            Failure::new(Code::Usage, format!("cannot use the setting {name}={value}"))
+            Failure::new(FailureCode::Usage, format!("cannot use the setting {name}={value}"))
                 .why(why)
                 .fix(format!("pass another value: --set {name}=VALUE"))
         })?;
@@ -153,8 +154,8 @@ pub(super) fn running(
 }
 
 /// The gates of the source that Kontiki has. The others are reported.
-fn gates(survey: &Survey, findings: &mut Findings) -> String {
-    let of_host = |options: &Options| {
+fn gates(survey: &SourceSurvey, findings: &mut ImportFindings) -> String {
+    let of_host = |options: &K3sOptions| {
         let keys = options.keys().filter(|key| key.ends_with(":feature-gates"));
         keys.filter_map(|key| options.value(key)).collect::<Vec<_>>()
     };

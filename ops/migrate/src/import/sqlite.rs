@@ -11,11 +11,11 @@ use std::path::Path;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use values::percent;
 
-use super::entries::{Entry, LOG_DAMAGED, LOG_MISSING};
-use crate::etcd::Record;
+use super::entries::{FindingTemplate, LOG_DAMAGED, LOG_MISSING};
+use crate::etcd::EtcdRecord;
 
 /// An open file. All reads are in one transaction, so they see one state although k3s may be running.
-pub(super) struct Datastore {
+pub(super) struct SqliteDatastore {
     connection: Connection,
     /// The row with the newest version of each key that exists.
     index: BTreeMap<String, i64>,
@@ -29,7 +29,7 @@ pub(super) fn has_magic(start: &[u8]) -> bool {
 
 /// Whether the write-ahead log of a database with this beginning is missing or cut off. SQLite then shows an earlier state
 /// without an error.
-pub(super) fn doubt_about_log(path: &Path, start: &[u8]) -> io::Result<Option<Entry>> {
+pub(super) fn doubt_about_log(path: &Path, start: &[u8]) -> io::Result<Option<FindingTemplate>> {
     const LOG_HEAD_BYTES: u64 = 32;
     const FRAME_HEAD_BYTES: u64 = 24;
     let mut name = path.canonicalize()?.into_os_string();
@@ -53,8 +53,8 @@ pub(super) fn doubt_about_log(path: &Path, start: &[u8]) -> io::Result<Option<En
     Ok((!is_whole).then_some(LOG_DAMAGED))
 }
 
-impl Datastore {
-    /// Verifies a file and reads its keys. Damage is reported as [`ErrorKind::InvalidData`].
+impl SqliteDatastore {
+    /// Verifies a file and reads its keys. Damage is reported as [`EvalErrorKind::InvalidData`].
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let path = path.canonicalize()?;
         let has_log = ["-wal", "-journal"].into_iter().any(|suffix| {
@@ -81,7 +81,7 @@ impl Datastore {
         self.index.keys()
     }
 
-    pub(super) fn get(&self, key: &str) -> io::Result<Record> {
+    pub(super) fn get(&self, key: &str) -> io::Result<EtcdRecord> {
         const ROW: &str = "SELECT create_revision, CAST(value AS BLOB) FROM kine WHERE id = ?";
         let id = *self.index.get(key).ok_or(ErrorKind::NotFound)?;
         let row = self.connection.query_row(ROW, [id], |row| Ok((row.get(0)?, row.get(1)?)));
@@ -89,7 +89,12 @@ impl Datastore {
         let revision = |id: i64| u64::try_from(id).unwrap_or_default();
         // The row that creates a key does not know its own id.
         let created = revision(created.filter(|created| *created > 0).unwrap_or(id));
-        Ok(Record { key: key.to_owned(), revision: revision(id), created, value: value.unwrap_or_default() })
+        Ok(EtcdRecord {
+            key: key.to_owned(),
+            revision: revision(id),
+            created,
+            value: value.unwrap_or_default(),
+        })
     }
 }
 

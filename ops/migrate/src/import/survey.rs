@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use api_objects::tree::{entries_at, list_at, str_at, strings_at};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use json_tree::Value;
-use kontiki_cluster::config::k3s::{self, Options};
+use kontiki_cluster::config::k3s::{self, K3sOptions};
 use raft_store::Key;
 
 /// The oldest minor release that is imported.
@@ -22,18 +22,18 @@ const COMPONENTS: [(&str, &str); 3] =
     [(API_SERVER, "apiServer"), (CONTROLLERS, "controllerManager"), (SCHEDULER, "scheduler")];
 
 /// The flags that one object or file shows.
-pub(super) struct Host {
+pub(super) struct SourceHost {
     /// The object or the file, as a finding names it.
     pub(super) name: String,
     /// Whether the flags are those of the control plane. A worker node writes its own annotations and static pods, so their
     /// flags are only reported.
     pub(super) is_server: bool,
-    pub(super) options: Options,
+    pub(super) options: K3sOptions,
 }
 
 #[derive(Default)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent facts")]
-pub(super) struct Survey {
+pub(super) struct SourceSurvey {
     /// The answer to `/version`, or the tag of the image of kube-apiserver. Empty if it is unknown, like the other texts.
     pub(super) server_version: String,
     /// The version of the kubelet on a host of the control plane.
@@ -43,7 +43,7 @@ pub(super) struct Survey {
     /// `k3s`, `rke2` or `k0s`.
     pub(super) distribution: Option<&'static str>,
     /// If they differ, the last one counts.
-    pub(super) hosts: Vec<Host>,
+    pub(super) hosts: Vec<SourceHost>,
     /// Whether they include those with which an API server has run.
     pub(super) shows_flags: bool,
     /// The nodes of the control plane. Each source lists nodes before pods.
@@ -78,7 +78,7 @@ pub(super) struct Survey {
     pub(super) own_settings: BTreeMap<String, String>,
 }
 
-impl Survey {
+impl SourceSurvey {
     pub(super) fn note(&mut self, key: &Key, tree: &Value) {
         let owned = |path| strings_at(tree, path).into_iter().map(str::to_owned).collect();
         match (&*key.resource, &*key.namespace) {
@@ -100,16 +100,16 @@ impl Survey {
     }
 
     /// Adds the flags of a server of k3s or RKE2, with the one that these programs pass to restrict their API.
-    pub(super) fn note_server(&mut self, name: String, mut options: Options) {
+    pub(super) fn note_server(&mut self, name: String, mut options: K3sOptions) {
         let has = |flag: &str| options.value(&format!("{API_SERVER}:{flag}")).is_some();
         if !has("anonymous-auth") && !has("authentication-config") {
             options.push(API_SERVER, "anonymous-auth=false");
         }
         self.shows_flags = true;
-        self.hosts.push(Host { name, is_server: true, options });
+        self.hosts.push(SourceHost { name, is_server: true, options });
     }
 
-    pub(super) fn servers(&self) -> impl DoubleEndedIterator<Item = &Options> {
+    pub(super) fn servers(&self) -> impl DoubleEndedIterator<Item = &K3sOptions> {
         self.hosts.iter().filter(|host| host.is_server).map(|host| &host.options)
     }
 
@@ -159,7 +159,7 @@ impl Survey {
             .find_map(|text| Some((text, minor(text)?)));
         let why = match known {
             Some((text, minor)) if minor > newest => {
-                return Err(Failure::new(Code::Skew, "the source is too new")
+                return Err(Failure::new(FailureCode::Skew, "the source is too new")
                     .why(format!(
                         "it runs Kubernetes {text}, whose objects may have fields that 1.{newest} would drop"
                     ))
@@ -174,7 +174,7 @@ impl Survey {
                 "it has no node of 1.{MINOR_MIN} or later, and lacks the ClusterRole {ROLE_OF_OLDEST}"
             ),
         };
-        Err(Failure::new(Code::Skew, "the source is too old")
+        Err(Failure::new(FailureCode::Skew, "the source is too old")
             .why(why)
             .fix(format!("upgrade it to 1.{MINOR_MIN} or later")))
     }
@@ -186,7 +186,7 @@ impl Survey {
         let container = &pod["spec"]["containers"][0];
         let mut words =
             strings_at(container, "command").into_iter().chain(strings_at(container, "args")).peekable();
-        let mut options = Options::default();
+        let mut options = K3sOptions::default();
         while let Some(word) = words.next() {
             match words.next_if(|next| word.starts_with('-') && !word.contains('=') && !next.starts_with('-'))
             {
@@ -198,7 +198,7 @@ impl Survey {
         let node = str_at(pod, "spec.nodeName");
         let is_server = node.is_empty() || self.server_nodes.contains(node);
         self.shows_flags |= is_server && program == API_SERVER;
-        self.hosts.push(Host { name: format!("pods/kube-system/{name}"), is_server, options });
+        self.hosts.push(SourceHost { name: format!("pods/kube-system/{name}"), is_server, options });
         let image = str_at(container, "image").split('@').next().unwrap_or_default();
         let tag = image.rsplit(':').next().unwrap_or_default();
         if is_server && program == API_SERVER && minor(tag) > minor(&self.server_version) {
@@ -224,9 +224,9 @@ impl Survey {
         let annotation = |key: &str| annotations[format!("{program}.io/{key}")].as_str().unwrap_or_default();
         let Ok(words) = serde_json::from_str::<Vec<String>>(annotation("node-args")) else { return };
         let variables = serde_json::from_str(annotation("node-env")).unwrap_or_default();
-        let (name, options) = (format!("nodes/{name}"), Options::of_node(&words, &variables));
+        let (name, options) = (format!("nodes/{name}"), K3sOptions::of_node(&words, &variables));
         if !is_server {
-            return self.hosts.push(Host { name, is_server, options });
+            return self.hosts.push(SourceHost { name, is_server, options });
         }
         let backend = annotations["flannel.alpha.coreos.com/backend-type"].as_str();
         self.has_encrypting_flannel |= program == "k3s"
@@ -237,7 +237,7 @@ impl Survey {
 
     /// The ClusterConfiguration has the names of the API server, and the flags of components whose pods the source lacks.
     fn note_kubeadm(&mut self, cluster: &Value) {
-        let mut options = Options::default();
+        let mut options = K3sOptions::default();
         for (component, field) in COMPONENTS {
             // A map before v1beta4.
             let arguments = &cluster[field]["extraArgs"];
@@ -263,16 +263,16 @@ impl Survey {
             options.push(key, str_at(&cluster["networking"], field));
         }
         let name = "configmaps/kube-system/kubeadm-config".to_owned();
-        self.hosts.push(Host { name, is_server: true, options });
+        self.hosts.push(SourceHost { name, is_server: true, options });
     }
 
     fn note_proxy(&mut self, proxy: &Value) {
         self.proxy_range = str_at(proxy, "clusterCIDR").to_owned();
-        let mut options = Options::default();
+        let mut options = K3sOptions::default();
         for range in strings_at(proxy, "nodePortAddresses") {
             options.push("kube-proxy-arg", &format!("nodeport-addresses={range}"));
         }
-        self.hosts.push(Host {
+        self.hosts.push(SourceHost {
             name: "configmaps/kube-system/kube-proxy".to_owned(),
             is_server: false,
             options,

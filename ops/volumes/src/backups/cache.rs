@@ -1,32 +1,32 @@
-//! Gives each volume a folder for [`Cached`] in the directory of the server, and removes those that are no longer needed.
+//! Gives each volume a folder for [`CachedStorage`] in the directory of the server, and removes those that are no longer needed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_backup::room::{Writing, check_room};
-use volume_data::cache::Cached;
+use kontiki_backup::free_space::{BackupContent, check_room};
+use volume_data::cache::CachedStorage;
 
-use super::repository::{Repository, destination, is_shared};
-use crate::context::Context;
+use super::repository::{VolumeRepository, destination, is_shared};
+use crate::context::VolumeOpsContext;
 use crate::inventory::VOLUMES;
 
 const FOLDER: &str = "backup-cache";
 const SWEEP_EVERY: Duration = Duration::from_hours(1);
 
 /// The repository with its cache, for one backup. A directory needs none.
-pub(super) fn of(context: &Context, repository: &Repository) -> Option<Arc<Cached>> {
+pub(super) fn of(context: &VolumeOpsContext, repository: &VolumeRepository) -> Option<Arc<CachedStorage>> {
     let own = context.server_dir.clone();
     let has_room = move |bytes| {
-        rustix::fs::statfs(&*own).is_ok_and(|disk| check_room(&disk, bytes, Writing::Data).is_ok())
+        rustix::fs::statfs(&*own).is_ok_and(|disk| check_room(&disk, bytes, BackupContent::Data).is_ok())
     };
     let folder = context.server_dir.join(FOLDER).join(repository.volume.as_str());
     is_shared(repository.path())
-        .then(|| Arc::new(Cached::new(repository.storage(), folder, Box::new(has_room))))
+        .then(|| Arc::new(CachedStorage::new(repository.storage(), folder, Box::new(has_room))))
 }
 
 /// Runs for as long as it is polled.
-pub(super) async fn sweep(context: &Context) {
+pub(super) async fn sweep(context: &VolumeOpsContext) {
     loop {
         tokio::time::sleep(SWEEP_EVERY).await;
         let (state, top) = (context.state(), context.server_dir.join(FOLDER));

@@ -6,44 +6,44 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api_objects::ids::VolumeName;
-use command::failure::{Failure, Step as _};
+use command::failure::{Failure, FailureContext as _};
 use jiff::Timestamp;
 use kontiki_backup::folder::{self, Backup};
-use kontiki_backup::schedule::{CONFIG_MAP, Schedule};
+use kontiki_backup::schedule::{BackupSchedule, CONFIG_MAP};
 use raft_store::{Interest, Key};
 use restore_plan::BackupKind;
 use tokio::time::Instant;
-use volume_data::jobs::{PRUNE_GRACE, Task};
-use volume_data::orders::Snapshot;
+use volume_data::jobs::{PRUNE_GRACE, RepositoryTask};
+use volume_data::volume_commands::ResticSnapshot;
 
-use super::password::Password;
-use super::repository::{DELETED, Destination, Repository, SNAPSHOTS};
-use super::retention::{self, Candidate, Use};
+use super::password::RepositoryPassword;
+use super::repository::{DELETED, SNAPSHOTS, VolumeBackupDestination, VolumeRepository};
+use super::retention::{self, RepositoryUse, RetentionCandidate};
 use super::tags::described;
 use super::{coverage, plan};
-use crate::context::{Context, Server};
-use crate::inventory::{StoredObjects, VOLUMES, Volume};
+use crate::context::{MemberServer, VolumeOpsContext};
+use crate::inventory::{BuiltInVolume, DecryptingView, VOLUMES};
 
 const NOTE: &[u8] = b"The volume is deleted. Kontiki removes its scheduled backups after the kept time.\n";
 
 /// When this process last marked the unused data of a repository; `None` once that data is deleted too.
-type Marked = BTreeMap<VolumeName, Option<Instant>>;
+type PruneMarks = BTreeMap<VolumeName, Option<Instant>>;
 
 /// One pass over a destination.
-struct Sweep<'a> {
-    context: &'a Context,
-    schedule: &'a Schedule,
+struct RepositorySweep<'a> {
+    context: &'a VolumeOpsContext,
+    schedule: &'a BackupSchedule,
     horizon: Timestamp,
-    password: Password,
+    password: RepositoryPassword,
     /// The servers that write to the same files.
-    servers: Vec<Server>,
+    servers: Vec<MemberServer>,
 }
 
 /// Cleans up regularly, for as long as it is polled.
-pub(super) async fn run(context: &Context) {
+pub(super) async fn run(context: &VolumeOpsContext) {
     loop {
         let view = context.store.view();
-        let (schedule, seen) = (Schedule::of(&view).unwrap_or_default(), view.revision());
+        let (schedule, seen) = (BackupSchedule::of(&view).unwrap_or_default(), view.revision());
         drop(view);
         let changed = async {
             let interest = Interest::Object(Key::new("configmaps", "kube-system", CONFIG_MAP));
@@ -59,9 +59,9 @@ pub(super) async fn run(context: &Context) {
     }
 }
 
-async fn follow(context: &Context, schedule: Option<Schedule>) {
+async fn follow(context: &VolumeOpsContext, schedule: Option<BackupSchedule>) {
     let Some(schedule) = schedule else { return std::future::pending().await };
-    let mut marked = Marked::new();
+    let mut marked = PruneMarks::new();
     tokio::time::sleep(schedule.first_sweep_after()).await;
     loop {
         if let Err(failure) = sweep(context, &schedule, &mut marked).await {
@@ -71,11 +71,16 @@ async fn follow(context: &Context, schedule: Option<Schedule>) {
     }
 }
 
-async fn sweep(context: &Context, schedule: &Schedule, marked: &mut Marked) -> Result<(), Failure> {
-    let Some(password) = Password::in_state(&context.state()).filter(|_| context.is_enabled()) else {
+async fn sweep(
+    context: &VolumeOpsContext,
+    schedule: &BackupSchedule,
+    marked: &mut PruneMarks,
+) -> Result<(), Failure> {
+    let Some(password) = RepositoryPassword::in_state(&context.state()).filter(|_| context.is_enabled())
+    else {
         return Ok(());
     };
-    let repositories = Destination::new(&schedule.directory).repositories().await?;
+    let repositories = VolumeBackupDestination::new(&schedule.directory).repositories().await?;
     marked.retain(|volume, _| repositories.binary_search_by(|one| one.volume.cmp(volume)).is_ok());
     if repositories.is_empty() {
         return Ok(());
@@ -90,7 +95,7 @@ async fn sweep(context: &Context, schedule: &Schedule, marked: &mut Marked) -> R
     let Some(horizon) = retention::horizon(schedule, times.collect(), Timestamp::now()) else {
         return Ok(());
     };
-    let sweep = Sweep { context, schedule, horizon, password, servers };
+    let sweep = RepositorySweep { context, schedule, horizon, password, servers };
     for repository in &repositories {
         if let Err(failure) = sweep.clean(repository, marked).await {
             tracing::warn!(
@@ -103,8 +108,8 @@ async fn sweep(context: &Context, schedule: &Schedule, marked: &mut Marked) -> R
     Ok(())
 }
 
-impl Sweep<'_> {
-    async fn clean(&self, repository: &Repository, marked: &mut Marked) -> Result<(), Failure> {
+impl RepositorySweep<'_> {
+    async fn clean(&self, repository: &VolumeRepository, marked: &mut PruneMarks) -> Result<(), Failure> {
         let name = &repository.volume;
         if self.usage(&self.context.state(), name).is_none() {
             return Ok(());
@@ -113,20 +118,23 @@ impl Sweep<'_> {
         let Some(usage) = self.usage(&self.context.current().await?, name) else { return Ok(()) };
         let usage = self.after_deletion(repository, usage).await?;
         let files = repository.backup_files().await?;
-        if usage != Use::Orphaned && files.iter().all(|file| file.modified >= self.horizon) {
+        if usage != RepositoryUse::Orphaned && files.iter().all(|file| file.modified >= self.horizon) {
             return Ok(());
         }
-        let snapshots = repository.execute(&self.password, Task::Snapshots).await?.snapshots;
+        let snapshots = repository.execute(&self.password, RepositoryTask::Snapshots).await?.snapshots;
         let written: BTreeMap<String, Timestamp> =
             files.into_iter().map(|file| (file.path, file.modified)).collect();
-        let candidate = |snapshot: &Snapshot| {
+        let candidate = |snapshot: &ResticSnapshot| {
             let written = written.get(&format!("{SNAPSHOTS}/{}", snapshot.id)).unwrap_or(&Timestamp::MAX);
-            Candidate { id: snapshot.id.clone(), time: snapshot.time.max(*written) }
+            RetentionCandidate { id: snapshot.id.clone(), time: snapshot.time.max(*written) }
         };
         let scheduled = snapshots.iter().filter(|snapshot| described(snapshot).kind == BackupKind::Scheduled);
         let forget =
             retention::expired(scheduled.map(candidate).collect(), usage, self.schedule.keep, self.horizon);
-        if usage == Use::Orphaned && forget.len() == written.len() && forget.len() == snapshots.len() {
+        if usage == RepositoryUse::Orphaned
+            && forget.len() == written.len()
+            && forget.len() == snapshots.len()
+        {
             return self.remove(repository).await;
         }
         let is_ripe = |at: Instant| at.elapsed() > PRUNE_GRACE;
@@ -135,7 +143,7 @@ impl Sweep<'_> {
             return Ok(());
         }
         let removed = forget.len();
-        repository.execute(&self.password, Task::Prune { forget, grace: PRUNE_GRACE }).await?;
+        repository.execute(&self.password, RepositoryTask::Prune { forget, grace: PRUNE_GRACE }).await?;
         marked.insert(name.clone(), (!is_finishing).then(Instant::now));
         tracing::info!(volume = %name, removed, "cleaned up the backups of a volume");
         Ok(())
@@ -143,16 +151,20 @@ impl Sweep<'_> {
 
     /// The last backup of a deleted volume has the data for all times up to the deletion, however old it is. So the repository
     /// notes when the volume was found missing, and is only a former one until that time has expired.
-    async fn after_deletion(&self, repository: &Repository, usage: Use) -> Result<Use, Failure> {
+    async fn after_deletion(
+        &self,
+        repository: &VolumeRepository,
+        usage: RepositoryUse,
+    ) -> Result<RepositoryUse, Failure> {
         let note = repository.with_tree(|tree| tree.list(DELETED)).await?.pop();
         match (usage, note) {
-            (Use::Orphaned, Some(note)) if note.modified < self.horizon => return Ok(usage),
-            (Use::Orphaned, Some(_)) => {}
-            (Use::Orphaned, None) => {
+            (RepositoryUse::Orphaned, Some(note)) if note.modified < self.horizon => return Ok(usage),
+            (RepositoryUse::Orphaned, Some(_)) => {}
+            (RepositoryUse::Orphaned, None) => {
                 // Some object stores keep listing a folder that has no files.
                 if repository.files().await?.iter().any(|file| file.path == "config") {
                     // This fails for the repository of another cluster.
-                    repository.execute(&self.password, Task::Snapshots).await?;
+                    repository.execute(&self.password, RepositoryTask::Snapshots).await?;
                     repository.with_tree(|tree| tree.put(&format!("{DELETED}/note"), NOTE)).await?;
                 }
             }
@@ -161,11 +173,11 @@ impl Sweep<'_> {
             }
             (_, None) => return Ok(usage),
         }
-        Ok(Use::Former)
+        Ok(RepositoryUse::Former)
     }
 
     /// The volume may have come back while the snapshots were read.
-    async fn remove(&self, repository: &Repository) -> Result<(), Failure> {
+    async fn remove(&self, repository: &VolumeRepository) -> Result<(), Failure> {
         if self.context.current().await?.find(VOLUMES, "", &repository.volume).is_none() {
             repository.remove().await?;
             tracing::info!(volume = %repository.volume, "removed the backups of a deleted volume");
@@ -174,17 +186,17 @@ impl Sweep<'_> {
     }
 
     /// What a repository is needed for, if this server cleans it up.
-    fn usage(&self, state: &StoredObjects, name: &str) -> Option<Use> {
-        let volume = state.find(VOLUMES, "", name).map(|entry| Volume::of(state, entry));
+    fn usage(&self, state: &DecryptingView, name: &str) -> Option<RepositoryUse> {
+        let volume = state.find(VOLUMES, "", name).map(|entry| BuiltInVolume::of(state, entry));
         let last = volume.iter().flatten().find_map(|volume| volume.status().last);
         let writer = last.as_ref().map(|last| &*last.server);
         if plan::in_charge(&self.servers, name, writer, None)?.id != self.context.own().id {
             return None;
         }
-        let Some(volume) = volume else { return Some(Use::Orphaned) };
+        let Some(volume) = volume else { return Some(RepositoryUse::Orphaned) };
         let is_here = self.servers.iter().any(|server| Some(&*server.name) == writer);
         let is_replaced = !is_here && last.is_some_and(|last| last.time >= self.horizon);
         let interval = coverage::interval_for(state, &volume?, &coverage::setting(state));
-        Some(interval.filter(|_| !is_replaced).map_or(Use::Former, Use::Current))
+        Some(interval.filter(|_| !is_replaced).map_or(RepositoryUse::Former, RepositoryUse::Current))
     }
 }

@@ -4,47 +4,47 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use api_objects::images::{Blob, Record};
-use api_objects::volume_backups::Completed;
-use command::failure::{Code, Failure, Step as _};
+use api_objects::images::{ImageBlob, PushedImageRecord};
+use api_objects::volume_backups::CompletedBackup;
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use kontiki_backup::folder::{self, Backup};
 use kontiki_backup::images::{self, ImageBackups, ImageKey};
-use kontiki_backup::schedule::Schedule;
-use volume_data::jobs::Share;
+use kontiki_backup::schedule::BackupSchedule;
+use volume_data::jobs::DataSubset;
 
-use super::password::Password;
-use super::repository::{Destination, Repository, is_shared};
-use super::verification::Checked;
-use crate::inventory::{StoredObjects, VOLUMES, Volume};
+use super::password::RepositoryPassword;
+use super::repository::{VolumeBackupDestination, VolumeRepository, is_shared};
+use super::verification::VerifiedRepository;
+use crate::inventory::{BuiltInVolume, DecryptingView, VOLUMES};
 
 /// The inputs for checking that one backup can be restored with its volumes and pushed images.
-pub struct Verifier<'a> {
+pub struct CompletenessCheck<'a> {
     /// The directory or URL.
     pub dir: &'a Path,
     /// The backup in `dir` that is checked.
     pub backup: &'a Backup,
     /// The last state of that backup.
-    pub state: &'a StoredObjects,
+    pub state: &'a DecryptingView,
     /// Without it, only checksums are compared.
-    pub password: Option<&'a Password>,
+    pub password: Option<&'a RepositoryPassword>,
     /// Whether the password is known to be that of the backup's cluster.
     pub is_own_password: bool,
     /// The part of the data that is read.
-    pub share: Share,
+    pub share: DataSubset,
 }
 
-/// What [`Verifier::check_complete`] has found.
+/// What [`CompletenessCheck::check_complete`] has found.
 #[derive(Debug, Default)]
-pub struct Completeness {
+pub struct CompletenessReport {
     /// The number of pushed images that are whole.
     pub images: usize,
     /// What is in another place, or in no backup.
     pub unchecked: Vec<String>,
 }
 
-impl Destination {
+impl VolumeBackupDestination {
     /// The repositories that have a backup.
-    pub async fn used_repositories(&self) -> Result<Vec<Repository>, Failure> {
+    pub async fn used_repositories(&self) -> Result<Vec<VolumeRepository>, Failure> {
         let mut found = Vec::new();
         for repository in self.repositories().await? {
             if !repository.backup_files().await?.is_empty() {
@@ -55,19 +55,19 @@ impl Destination {
     }
 }
 
-impl Verifier<'_> {
+impl CompletenessCheck<'_> {
     /// Reads one repository. A directory may also have the volumes of other clusters, which the password need not open.
-    pub async fn check(&self, repository: &Repository) -> Result<Checked, Failure> {
+    pub async fn check(&self, repository: &VolumeRepository) -> Result<VerifiedRepository, Failure> {
         let Some(password) = self.password else { return repository.verify(None, self.share).await };
         let failure = match repository.verify(Some(password), self.share).await {
-            Err(failure) if failure.code() == Code::Damaged as u8 => failure,
+            Err(failure) if failure.code() == FailureCode::Damaged as u8 => failure,
             other => return other,
         };
         let Err(refusal) = repository.snapshots(password).await else { return Err(failure) };
         let checked = repository.verify(None, self.share).await?;
         if self.is_own_password && self.state.find(VOLUMES, "", &repository.volume).is_some() {
             return Err(Failure::new(
-                Code::Damaged,
+                FailureCode::Damaged,
                 format!("cannot open the backups of the volume {}", repository.volume),
             )
             .why(refusal.summary())
@@ -79,15 +79,18 @@ impl Verifier<'_> {
     }
 
     /// Fails if a backup of a volume or an image belongs here and is missing. `repositories` are those that have a backup.
-    pub async fn check_complete(&self, repositories: &[Repository]) -> Result<Completeness, Failure> {
+    pub async fn check_complete(
+        &self,
+        repositories: &[VolumeRepository],
+    ) -> Result<CompletenessReport, Failure> {
         let dir = self.dir.to_owned();
         let listing = tokio::task::spawn_blocking(move || folder::list(&dir));
         let mut of_objects = listing.await.step("cannot list the backups")??;
         of_objects.retain(|backup| backup.cluster == self.backup.cluster);
-        let scheduled = Schedule::of(self.state).ok().flatten().map(|schedule| schedule.directory);
-        let origin = Origin { dir: self.dir, scheduled, of_objects };
-        let mut found = Completeness::default();
-        for volume in Volume::all(self.state) {
+        let scheduled = BackupSchedule::of(self.state).ok().flatten().map(|schedule| schedule.directory);
+        let origin = DestinationMatcher { dir: self.dir, scheduled, of_objects };
+        let mut found = CompletenessReport::default();
+        for volume in BuiltInVolume::all(self.state) {
             let repository = repositories.iter().find(|one| one.volume == volume.name);
             self.check_volume(&volume, repository, &origin, &mut found).await?;
         }
@@ -96,14 +99,16 @@ impl Verifier<'_> {
 
     async fn check_volume(
         &self,
-        volume: &Volume,
-        repository: Option<&Repository>,
-        origin: &Origin<'_>,
-        found: &mut Completeness,
+        volume: &BuiltInVolume,
+        repository: Option<&VolumeRepository>,
+        origin: &DestinationMatcher<'_>,
+        found: &mut CompletenessReport,
     ) -> Result<(), Failure> {
         let (label, folder) = (volume.label(), format!("{}/volumes/{}", self.dir.display(), volume.name));
         let missing = |why: String| {
-            Failure::new(Code::Damaged, format!("the backups of {label} are missing")).why(why).fix(COMPLETE)
+            Failure::new(FailureCode::Damaged, format!("the backups of {label} are missing"))
+                .why(why)
+                .fix(COMPLETE)
         };
         if let Some(id) = self.backup.volumes.get(&volume.name) {
             let files = match repository {
@@ -139,7 +144,11 @@ impl Verifier<'_> {
         }
     }
 
-    async fn check_images(&self, origin: &Origin<'_>, found: &mut Completeness) -> Result<(), Failure> {
+    async fn check_images(
+        &self,
+        origin: &DestinationMatcher<'_>,
+        found: &mut CompletenessReport,
+    ) -> Result<(), Failure> {
         let records = images::all_records(self.state, &|object| self.state.open(object));
         let Some(password) = self.password.filter(|_| !records.is_empty()) else {
             found
@@ -148,7 +157,7 @@ impl Verifier<'_> {
             return Ok(());
         };
         let backups = ImageBackups::new(self.dir, ImageKey::derive(password.text()));
-        let is_expected = |record: &Record| {
+        let is_expected = |record: &PushedImageRecord| {
             self.backup.images.contains(&record.image.digest)
                 || (self.backup.scheduled
                     && record.backup.as_deref().is_some_and(|place| origin.is_copy_of(place)))
@@ -162,7 +171,7 @@ impl Verifier<'_> {
                 blobs.extend(record.blobs.into_iter().filter(|blob| is_in_share(blob, self.share)));
             } else if is_expected(&record) {
                 return Err(Failure::new(
-                    Code::Damaged,
+                    FailureCode::Damaged,
                     format!("the backup of the pushed image {} is missing", record.label()),
                 )
                 .why(format!("{} lacks some of its blobs", backups.folder().display()))
@@ -186,7 +195,7 @@ impl Verifier<'_> {
 const COMPLETE: &str = "complete the copy; or find out what removes files, such as a lifecycle rule, and run `kontiki backup create` for that place";
 
 /// Tells which destination a directory is, or is a copy of.
-struct Origin<'a> {
+struct DestinationMatcher<'a> {
     dir: &'a Path,
     /// The destination of the schedule.
     scheduled: Option<PathBuf>,
@@ -194,7 +203,7 @@ struct Origin<'a> {
     of_objects: Vec<Backup>,
 }
 
-impl Origin<'_> {
+impl DestinationMatcher<'_> {
     fn is_copy_of(&self, place: &Path) -> bool {
         place == self.dir
             || (self.scheduled.as_deref() == Some(place)
@@ -203,14 +212,14 @@ impl Origin<'_> {
 
     /// Each server has a directory of the same name, and only one of them has a volume. A record of an earlier version does not
     /// say which, and counts again after the next backup.
-    fn has_volume(&self, last: &Completed) -> bool {
+    fn has_volume(&self, last: &CompletedBackup) -> bool {
         let place = Path::new(&last.destination);
         let has_server = self.of_objects.iter().any(|backup| backup.server == last.server_id);
         self.is_copy_of(place) && (is_shared(place) || has_server)
     }
 }
 
-fn is_in_share(blob: &Blob, Share { number, of }: Share) -> bool {
+fn is_in_share(blob: &ImageBlob, DataSubset { number, of }: DataSubset) -> bool {
     let end = blob.digest.get(blob.digest.len().saturating_sub(8)..).unwrap_or_default();
     u32::from_str_radix(end, 16).map_or(true, |end| end % of == number)
 }
@@ -239,8 +248,11 @@ mod tests {
             let last = json_tree::from_value(last).expect("a backup");
             let mut backup = Backup::default();
             (backup.server, backup.scheduled) = ("1".to_owned(), is_scheduled);
-            let origin =
-                Origin { dir: dir.as_ref(), scheduled: Some(written_to.into()), of_objects: vec![backup] };
+            let origin = DestinationMatcher {
+                dir: dir.as_ref(),
+                scheduled: Some(written_to.into()),
+                of_objects: vec![backup],
+            };
             assert_eq!(origin.has_volume(&last), expected, "{written_to} {server} {dir}");
         }
     }
@@ -248,9 +260,9 @@ mod tests {
     #[test]
     fn each_blob_is_in_one_share() {
         for end in ["00000000", "0000000b", "ffffffff"] {
-            let blob = Blob { digest: format!("sha256:{end:0>64}"), size: 1 };
+            let blob = ImageBlob { digest: format!("sha256:{end:0>64}"), size: 1 };
             assert_eq!(
-                (0..7).filter(|number| is_in_share(&blob, Share { number: *number, of: 7 })).count(),
+                (0..7).filter(|number| is_in_share(&blob, DataSubset { number: *number, of: 7 })).count(),
                 1
             );
         }

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 use api_objects::directories::{self, annotation};
 use api_objects::tree::str_at;
 use api_objects::volume_backups::{INTERVAL, SETTING, interval, interval_of, is_ephemeral};
 use apiserver::SETTINGS_NAME;
-use command::failure::{Failure, Step as _};
+use command::failure::{Failure, FailureContext as _};
+use controller_runtime::{Client, ResourceType, failure};
 use json_tree::Value;
-use runtime::{Client, Resource, failure};
 
-use crate::inventory::{CLAIMS, PERSISTENT_VOLUMES, StoredObjects, Volume};
+use crate::inventory::{BuiltInVolume, CLAIMS, DecryptingView, PERSISTENT_VOLUMES};
 
 /// The failure of a volume whose claim has an invalid interval.
 pub(super) const INVALID_INTERVAL: &str = "the annotation kontiki.local/backup-interval of the claim is ignored: expected a time of at least 1m, such as 15m or 6h, or never";
 
 /// What backups contain of the bound volumes of a cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Coverage {
+pub struct BackupCoverage {
     /// The interval of claims that name none.
     pub interval: Option<Duration>,
     /// The built-in volumes that are backed up, without those that no pod has used.
@@ -30,11 +30,11 @@ pub struct Coverage {
     pub foreign: usize,
 }
 
-impl Coverage {
+impl BackupCoverage {
     /// Asks a running cluster. `default` replaces its setting.
     pub async fn read(client: &Client, default: Option<&str>) -> Result<Self, Failure> {
-        let config_maps = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
-        let claims = Resource::namespaced("", "v1", CLAIMS, "PersistentVolumeClaim");
+        let config_maps = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
+        let claims = ResourceType::namespaced("", "v1", CLAIMS, "PersistentVolumeClaim");
         let settings = match client.get::<Value>(&config_maps, "kube-system", SETTINGS_NAME).await {
             Err(error) if failure::is_not_found(&error) => Value::Null,
             read => read.step("cannot read the settings of the cluster")?,
@@ -51,7 +51,7 @@ impl Coverage {
         for volume in volumes {
             match claims.get(directories::claim_uid(&volume)) {
                 None => {}
-                Some(_) if VolumeCopy::of(&volume).is_none() => coverage.foreign += 1,
+                Some(_) if Dataset::of(&volume).is_none() => coverage.foreign += 1,
                 Some(_) if annotation(&volume, directories::USED).is_none() => {}
                 Some(claim) if interval_of(claim, setting).is_none() => {
                     coverage.excluded += usize::from(!is_ephemeral(claim))
@@ -64,12 +64,16 @@ impl Coverage {
 }
 
 /// The interval of claims that name none, as text.
-pub(super) fn setting(state: &StoredObjects) -> String {
+pub(super) fn setting(state: &DecryptingView) -> String {
     setting_in(&state.object("configmaps", "kube-system", SETTINGS_NAME).unwrap_or_default()).to_owned()
 }
 
 /// The interval at which a schedule backs up a volume, if it does.
-pub(super) fn interval_for(state: &StoredObjects, volume: &Volume, setting: &str) -> Option<Duration> {
+pub(super) fn interval_for(
+    state: &DecryptingView,
+    volume: &BuiltInVolume,
+    setting: &str,
+) -> Option<Duration> {
     interval_of(&volume.bound_claim(state)?, setting).filter(|_| volume.is_used())
 }
 
@@ -94,7 +98,7 @@ mod tests {
         let volume = |uid: &str, annotations: Value| {
             let name = format!("pvc-{uid}");
             let mut volume = json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"claimRef": {"uid": uid}}});
-            VolumeCopy::parse(&name).unwrap().assign(&mut volume, "host");
+            Dataset::parse(&name).unwrap().assign(&mut volume, "host");
             volume
         };
         let used = || json!({PROVISIONED_BY: PROVISIONER, USED: "yes"});
@@ -115,7 +119,7 @@ mod tests {
         for (setting, included, excluded) in
             [("1h", &["plain", "own", "wrong"][..], 1), ("never", &["own"], 3)]
         {
-            let coverage = Coverage::of(volumes.clone(), &claims, setting);
+            let coverage = BackupCoverage::of(volumes.clone(), &claims, setting);
             assert_eq!(Vec::from_iter(coverage.included.iter().map(directories::claim_uid)), included);
             assert_eq!((coverage.excluded, coverage.foreign), (excluded, 1));
         }

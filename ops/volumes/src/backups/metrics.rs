@@ -1,16 +1,16 @@
 //! The metrics of the backups of volumes. They come from the status of the volumes, so all servers report the same.
 
-use api_objects::volume_backups::Completed;
-use values::metrics::{Text, label};
+use api_objects::volume_backups::CompletedBackup;
+use values::metrics::{MetricsPage, label};
 
 use super::{coverage, repository};
-use crate::inventory::{StoredObjects, Volume};
+use crate::inventory::{BuiltInVolume, DecryptingView};
 
 /// The name of a gauge after its prefix, its help, and its value for the last backup.
-type Gauge = (&'static str, &'static str, fn(&Completed) -> f64);
+type BackupGauge = (&'static str, &'static str, fn(&CompletedBackup) -> f64);
 
 const PREFIX: &str = "kontiki_volume_backup";
-const OF_LAST: [Gauge; 2] = [
+const OF_LAST: [BackupGauge; 2] = [
     ("last_success_timestamp_seconds", "Time of the last backup of a volume; 0 without one.", |last| {
         last.time.as_second() as f64
     }),
@@ -20,16 +20,16 @@ const OF_LAST: [Gauge; 2] = [
 ];
 
 /// Adds the volumes that the schedule backs up to a page.
-pub fn write_metrics(state: &StoredObjects, out: &mut Text) {
+pub fn write_metrics(state: &DecryptingView, out: &mut MetricsPage) {
     if repository::destination(state).is_none() {
         return;
     }
     let setting = coverage::setting(state);
-    let row = |volume: Volume| {
+    let row = |volume: BuiltInVolume| {
         let labels = [label("namespace", &volume.namespace), label("persistentvolumeclaim", &volume.claim)];
         Some((labels.join(","), coverage::interval_for(state, &volume, &setting)?, volume.status()))
     };
-    let rows: Vec<_> = Volume::all(state).filter_map(row).collect();
+    let rows: Vec<_> = BuiltInVolume::all(state).filter_map(row).collect();
     let mut gauge = |name: &str, help: &str, values: Vec<f64>| {
         let name = format!("{PREFIX}_{name}");
         out.family(&name, "gauge", help);

@@ -5,32 +5,32 @@
 //! missing although a volume has backups, this module fails instead of creating another one.
 
 use api_objects::ids::VolumeName;
-use api_objects::volume_backups::{SECRET, Status};
+use api_objects::volume_backups::{SECRET, VolumeBackupStatus};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Failure, FailureCode, FailureContext as _};
+use controller_runtime::{Client, ResourceType, failure};
 use json_tree::{Value, json};
 use kontiki_backup::images::{self, hexadecimal};
-use runtime::{Client, Resource, failure};
-use volume_data::orders::RepositoryKey;
+use volume_data::volume_commands::RepositoryKey;
 
-use crate::inventory::{PERSISTENT_VOLUMES, StoredObjects};
+use crate::inventory::{DecryptingView, PERSISTENT_VOLUMES};
 
-const SECRETS: Resource = Resource::namespaced("", "v1", "secrets", "Secret");
+const SECRETS: ResourceType = ResourceType::namespaced("", "v1", "secrets", "Secret");
 const NAMESPACE: &str = "kube-system";
 
 /// The password from which the key of each repository is derived. The stock restic opens every repository with it.
 #[derive(Clone)]
-pub struct Password(String);
+pub struct RepositoryPassword(String);
 
-impl Password {
+impl RepositoryPassword {
     /// A password from the file of the keys.
     pub fn new(text: &str) -> Self {
         Self(text.to_owned())
     }
 
     /// The password in a state whose keys decrypt its Secret.
-    pub fn in_state(state: &StoredObjects) -> Option<Self> {
+    pub fn in_state(state: &DecryptingView) -> Option<Self> {
         Self::of(&state.object("secrets", NAMESPACE, SECRET)?)
     }
 
@@ -52,7 +52,7 @@ impl Password {
         }
         let volumes =
             client.list::<Value>(&PERSISTENT_VOLUMES, "", &[]).await.step("cannot list the volumes")?;
-        if volumes.items.iter().all(|volume| Status::of(volume).last.is_none()) {
+        if volumes.items.iter().all(|volume| VolumeBackupStatus::of(volume).last.is_none()) {
             let mut random = [0; 32];
             aws_lc_rs::rand::fill(&mut random).step("cannot generate a password")?;
             let data = json!({"password": STANDARD.encode(hexadecimal(&random))});
@@ -77,7 +77,7 @@ impl Password {
 
     /// The failure for existing backups.
     pub(super) fn missing() -> Failure {
-        Failure::new(Code::Conflict, "the password of the backups of volumes is missing")
+        Failure::new(FailureCode::Conflict, "the password of the backups of volumes is missing")
             .why(format!("there are backups, and no Secret {NAMESPACE}/{SECRET} with the key password"))
             .fix(format!(
                 "take volumePassword from the file of `kontiki backup export-keys`, and run: kubectl -n {NAMESPACE} create secret generic {SECRET} --from-literal password=PASSWORD"

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aws_lc_rs::digest::{SHA256, digest};
 use jiff::SignedDuration;
 
-use crate::context::Server;
+use crate::context::MemberServer;
 
 /// The pause after a failure doubles between these. It is never longer than the interval.
 const RETRY_MIN: Duration = Duration::from_secs(10);
@@ -16,7 +16,7 @@ const SKEW_MAX: SignedDuration = SignedDuration::from_mins(1);
 
 /// What a server knows about the last backups of a volume in the present destination.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Past {
+pub(super) struct RecentBackups {
     /// The age of the one in the volume's status, by the clocks of two hosts.
     pub(super) recorded: Option<SignedDuration>,
     /// The time since this process began its last complete one, by a clock that does not jump.
@@ -26,7 +26,10 @@ pub(super) struct Past {
 }
 
 /// The time until the next backup.
-pub(super) fn next_in(interval: Duration, Past { recorded, own, failed }: Past) -> Duration {
+pub(super) fn next_in(
+    interval: Duration,
+    RecentBackups { recorded, own, failed }: RecentBackups,
+) -> Duration {
     let recorded = recorded.filter(|age| *age > -SKEW_MAX).map(|age| age.try_into().unwrap_or_default());
     let regular = own.or(recorded).map_or(Duration::ZERO, |age| interval.saturating_sub(age));
     let retry = failed.map_or(Duration::ZERO, |(count, since)| {
@@ -39,11 +42,11 @@ pub(super) fn next_in(interval: Duration, Past { recorded, own, failed }: Past) 
 /// The live server that works on a volume. It is `last` if possible, so that a directory keeps getting incremental backups, and
 /// not on the host of `avoided` if another one lives.
 pub(super) fn in_charge<'a>(
-    servers: &'a [Server],
+    servers: &'a [MemberServer],
     volume: &str,
     last: Option<&str>,
     avoided: Option<&str>,
-) -> Option<&'a Server> {
+) -> Option<&'a MemberServer> {
     servers.iter().filter(|server| server.is_live).max_by_key(|server| {
         let is_elsewhere = !avoided.is_some_and(|node| is_on_host(server, node));
         // The highest of these hashes stays the highest when other servers come or go.
@@ -53,7 +56,7 @@ pub(super) fn in_charge<'a>(
 }
 
 /// Whether a server runs on the host of a node. A server without a node has the name of its host.
-pub(super) fn is_on_host(server: &Server, node: &str) -> bool {
+pub(super) fn is_on_host(server: &MemberServer, node: &str) -> bool {
     server.node.as_ref().unwrap_or(&server.name) == node
 }
 
@@ -64,10 +67,10 @@ mod tests {
     use super::*;
 
     /// Each letter is a server with a node of that name. Capital ones are dead.
-    fn servers(letters: &str) -> Vec<Server> {
+    fn servers(letters: &str) -> Vec<MemberServer> {
         let server = |letter: char| {
             let name = letter.to_ascii_lowercase().to_string();
-            Server {
+            MemberServer {
                 id: format!("id-{name}"),
                 node: Some(name.clone()),
                 name,
@@ -131,14 +134,14 @@ mod tests {
             (None, None, Some((u32::MAX, 0)), 900),
             (Some(600), None, Some((1, 0)), 3000),
         ] {
-            let past = Past {
+            let past = RecentBackups {
                 recorded: recorded.map(SignedDuration::from_secs),
                 own: own.map(Duration::from_secs),
                 failed: failed.map(|(count, since)| (count, Duration::from_secs(since))),
             };
             assert_eq!(next_in(Duration::from_hours(1), past).as_secs(), expected, "{past:?}");
         }
-        let failing = Past { failed: Some((9, Duration::ZERO)), ..Past::default() };
+        let failing = RecentBackups { failed: Some((9, Duration::ZERO)), ..RecentBackups::default() };
         assert_eq!(next_in(Duration::from_mins(1), failing).as_secs(), 60);
     }
 }

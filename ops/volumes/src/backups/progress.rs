@@ -4,39 +4,46 @@ use std::convert::Infallible;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use api_objects::volume_backups::{PROGRESS_EVERY, Running, Status};
-use command::failure::{Code, Failure};
+use api_objects::volume_backups::{BackupProgress, PROGRESS_EVERY, VolumeBackupStatus};
+use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
-use volume_data::orders::Progress;
+use volume_data::volume_commands::CommandProgress;
 
 use super::status;
-use crate::context::Context;
-use crate::inventory::Volume;
+use crate::context::VolumeOpsContext;
+use crate::inventory::BuiltInVolume;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Writes the progress into the volumes for as long as it is polled. A manual backup has it in its operation.
-pub(super) async fn show(context: &Context, group: &[Volume], progress: &Mutex<Progress>) -> Infallible {
+pub(super) async fn show(
+    context: &VolumeOpsContext,
+    group: &[BuiltInVolume],
+    progress: &Mutex<CommandProgress>,
+) -> Infallible {
     loop {
         tokio::time::sleep(PROGRESS_EVERY).await;
-        let Progress { bytes, total } = *progress.lock().expect("no holder panics");
-        let running = Some(Running { updated: Timestamp::now(), bytes, total });
+        let CommandProgress { bytes, total } = *progress.lock().expect("no holder panics");
+        let running = Some(BackupProgress { updated: Timestamp::now(), bytes, total });
         for volume in group {
-            status::write(context, volume, &|before| Status { running, ..before }).await;
+            status::write(context, volume, &|before| VolumeBackupStatus { running, ..before }).await;
         }
     }
 }
 
 /// Returns when a volume or its claim has been deleted. The node cannot free its space while a backup reads it.
-pub(super) async fn deletion(context: &Context, group: &[Volume]) -> Failure {
+pub(super) async fn deletion(context: &VolumeOpsContext, group: &[BuiltInVolume]) -> Failure {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let state = context.state();
-        let is_gone = |volume: &&Volume| {
-            Volume::read(&state, &volume.name).is_none_or(|now| now.bound_claim(&state).is_none())
+        let is_gone = |volume: &&BuiltInVolume| {
+            BuiltInVolume::read(&state, &volume.name).is_none_or(|now| now.bound_claim(&state).is_none())
         };
         if let Some(volume) = group.iter().find(is_gone) {
-            return Failure::new(Code::NotFound, format!("{} was deleted during its backup", volume.label()));
+            return Failure::new(
+                FailureCode::NotFound,
+                format!("{} was deleted during its backup", volume.label()),
+            );
         }
     }
 }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use api_objects::ids::VolumeName;
-use runtime::turns::Turns;
+use controller_runtime::fair_queue::FairQueue;
 
 /// Backups at a time. Each holds some tens of MiB in the server.
 const RUNNING_MAX: usize = 4;
@@ -24,7 +24,7 @@ const WITH_LONG_MAX: usize = 3 * RUNNING_MAX;
 
 /// A volume that needs a backup, with the facts that decide when it may begin.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Due {
+pub(super) struct DueVolume {
     pub(super) volume: VolumeName,
     pub(super) namespace: String,
     pub(super) hostname: String,
@@ -34,12 +34,12 @@ pub(super) struct Due {
 
 /// The caller adds each volume at most once.
 #[derive(Default)]
-pub(super) struct Queue {
-    waiting: Turns<Due>,
+pub(super) struct BackupQueue {
+    waiting: FairQueue<DueVolume>,
 }
 
-impl Queue {
-    pub(super) fn push(&mut self, due: Due) {
+impl BackupQueue {
+    pub(super) fn push(&mut self, due: DueVolume) {
         self.waiting.push_for(due.namespace.as_str().into(), due);
     }
 
@@ -48,11 +48,11 @@ impl Queue {
     }
 
     /// Takes the next volume that may begin beside the running ones, which come with their age.
-    pub(super) fn pop(&mut self, running: &[(&Due, Duration)]) -> Option<Due> {
+    pub(super) fn pop(&mut self, running: &[(&DueVolume, Duration)]) -> Option<DueVolume> {
         let all = Vec::from_iter(running.iter().map(|(due, _)| *due));
         let short = Vec::from_iter(running.iter().filter(|(_, age)| *age < LONG).map(|(due, _)| *due));
         // The last places are left to namespaces that have few.
-        let may_pass = |due: &Due| {
+        let may_pass = |due: &DueVolume| {
             let own = all.iter().filter(|one| one.namespace == due.namespace).count();
             due.last_bytes <= SMALL_BYTES_MAX && own < WITH_LONG_MAX / 2
         };
@@ -62,14 +62,18 @@ impl Queue {
         })
     }
 
-    fn pop_beside(&mut self, running: &[&Due], is_eligible: impl Fn(&Due) -> bool) -> Option<Due> {
+    fn pop_beside(
+        &mut self,
+        running: &[&DueVolume],
+        is_eligible: impl Fn(&DueVolume) -> bool,
+    ) -> Option<DueVolume> {
         if running.len() >= RUNNING_MAX {
             return None;
         }
         let has_room = |namespace: &str| {
             running.iter().filter(|one| one.namespace == namespace).count() < OF_NAMESPACE_MAX
         };
-        let fits = |due: &Due| {
+        let fits = |due: &DueVolume| {
             let mut beside = running.iter().filter(|one| one.hostname == due.hostname);
             is_eligible(due)
                 && beside.clone().count() < OF_NODE_MAX
@@ -85,10 +89,10 @@ mod tests {
     use super::*;
 
     /// A volume is named by its namespace and its node. That of a large one ends with a plus.
-    fn queue(volumes: &str) -> Queue {
-        let mut queue = Queue::default();
+    fn queue(volumes: &str) -> BackupQueue {
+        let mut queue = BackupQueue::default();
         for volume in volumes.split(' ') {
-            queue.push(Due {
+            queue.push(DueVolume {
                 volume: VolumeName::new(volume),
                 namespace: volume[..1].into(),
                 hostname: volume[1..2].into(),
@@ -98,7 +102,7 @@ mod tests {
         queue
     }
 
-    fn names(volumes: impl IntoIterator<Item = Due>) -> String {
+    fn names(volumes: impl IntoIterator<Item = DueVolume>) -> String {
         Vec::from_iter(volumes.into_iter().map(|due| due.volume.to_string())).join(" ")
     }
 

@@ -11,20 +11,20 @@ use std::sync::Arc;
 use api_objects::directories;
 use api_objects::ids::VolumeName;
 use bytes::Bytes;
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::files::is_url;
 use kontiki_backup::folder::failed;
-use kontiki_backup::schedule::Schedule;
-use kontiki_backup::tree::{Listed, Tree, UNFINISHED, file_system};
+use kontiki_backup::schedule::BackupSchedule;
+use kontiki_backup::tree::{BackupFile, BackupFolder, UNFINISHED, file_system};
 use rustix::fs::StatFs;
-use volume_data::jobs::Task;
-use volume_data::orders::{Outcome, Snapshot};
+use volume_data::jobs::RepositoryTask;
 use volume_data::server;
-use volume_data::storage::{self, Storage};
+use volume_data::storage::{self, RepositoryStorage};
+use volume_data::volume_commands::{ResticSnapshot, VolumeCommandOutcome};
 
-use super::password::Password;
-use crate::inventory::StoredObjects;
+use super::password::RepositoryPassword;
+use crate::inventory::DecryptingView;
 
 /// The folder of the repositories in a destination.
 const FOLDER: &str = "volumes";
@@ -40,25 +40,25 @@ const NETWORK_FILE_SYSTEMS: [u32; 8] =
 
 /// The directory or URL of backups.
 #[derive(Clone, Debug)]
-pub struct Destination(PathBuf);
+pub struct VolumeBackupDestination(PathBuf);
 
 /// The backups of one volume in a destination. It need not exist.
 #[derive(Clone, Debug)]
-pub struct Repository {
+pub struct VolumeRepository {
     /// The name of the PersistentVolume.
     pub volume: VolumeName,
-    tree: Tree,
+    tree: BackupFolder,
 }
 
 /// The files of a repository as a `Worker` uses them.
-struct Files {
-    tree: Tree,
+struct RepositoryFiles {
+    tree: BackupFolder,
     keeps_reserve: bool,
 }
 
 /// The directory or URL of the schedule.
-pub fn destination(state: &StoredObjects) -> Option<PathBuf> {
-    Some(Schedule::of(state).ok()??.directory)
+pub fn destination(state: &DecryptingView) -> Option<PathBuf> {
+    Some(BackupSchedule::of(state).ok()??.directory)
 }
 
 /// Whether all servers are sure to see the same files in a destination.
@@ -66,91 +66,101 @@ pub fn is_shared(destination: &Path) -> bool {
     is_url(destination)
 }
 
-impl Destination {
+impl VolumeBackupDestination {
     /// Nothing is read yet.
     pub fn new(path: &Path) -> Self {
         Self(path.to_owned())
     }
 
     /// All repositories, by the names of their volumes.
-    pub async fn repositories(&self) -> Result<Vec<Repository>, Failure> {
-        let names = blocking(&Tree(self.0.join(FOLDER)), Tree::folders).await?;
+    pub async fn repositories(&self) -> Result<Vec<VolumeRepository>, Failure> {
+        let names = blocking(&BackupFolder(self.0.join(FOLDER)), BackupFolder::folders).await?;
         Ok(names.iter().filter_map(|name| self.repository(&VolumeName::new(name)).ok()).collect())
     }
 
     /// The repository of a volume, which need not exist. The name becomes a path, so only that of a built-in volume is
     /// valid.
-    pub fn repository(&self, volume: &VolumeName) -> Result<Repository, Failure> {
+    pub fn repository(&self, volume: &VolumeName) -> Result<VolumeRepository, Failure> {
         if !directories::is_name(volume) {
-            return Err(Failure::new(Code::Usage, format!("{volume} is not the name of a built-in volume")));
+            return Err(Failure::new(
+                FailureCode::Usage,
+                format!("{volume} is not the name of a built-in volume"),
+            ));
         }
-        Ok(Repository { volume: volume.clone(), tree: Tree(self.0.join(FOLDER).join(volume.as_str())) })
+        Ok(VolumeRepository {
+            volume: volume.clone(),
+            tree: BackupFolder(self.0.join(FOLDER).join(volume.as_str())),
+        })
     }
 
     /// Whether its files are lost together with this host. In doubt, they are.
     pub async fn is_on_this_host(&self) -> bool {
-        let is_remote = |tree: &Tree| {
+        let is_remote = |tree: &BackupFolder| {
             let is_network = |found: StatFs| NETWORK_FILE_SYSTEMS.contains(&(found.f_type as u32));
             Ok(file_system(&tree.0)?.is_none_or(is_network))
         };
-        !blocking(&Tree(self.0.clone()), is_remote).await.unwrap_or(false)
+        !blocking(&BackupFolder(self.0.clone()), is_remote).await.unwrap_or(false)
     }
 }
 
-impl Repository {
+impl VolumeRepository {
     /// The directory or URL that restic takes as `--repo`.
     pub fn path(&self) -> &Path {
         &self.tree.0
     }
 
     /// Lists the backups, the oldest first. A repository that does not exist has none.
-    pub async fn snapshots(&self, password: &Password) -> Result<Vec<Snapshot>, Failure> {
+    pub async fn snapshots(&self, password: &RepositoryPassword) -> Result<Vec<ResticSnapshot>, Failure> {
         if self.backup_files().await?.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(self.execute(password, Task::Snapshots).await?.snapshots)
+        Ok(self.execute(password, RepositoryTask::Snapshots).await?.snapshots)
     }
 
     /// The file of each backup, which can be listed without the password.
-    pub async fn backup_files(&self) -> Result<Vec<Listed>, Failure> {
+    pub async fn backup_files(&self) -> Result<Vec<BackupFile>, Failure> {
         self.with_tree(|tree| tree.list(SNAPSHOTS)).await
     }
 
     /// Lists the files of all kinds, which needs no password.
-    pub async fn files(&self) -> Result<Vec<Listed>, Failure> {
+    pub async fn files(&self) -> Result<Vec<BackupFile>, Failure> {
         self.with_tree(|tree| tree.list("")).await
     }
 
     /// Removes the files that killed processes have left unfinished, and initializes the repository if it is new.
-    pub(super) async fn prepare(&self, password: &Password) -> Result<(), Failure> {
+    pub(super) async fn prepare(&self, password: &RepositoryPassword) -> Result<(), Failure> {
         let storage = self.storage();
         let is_initialized = self.with_tree(move |tree| {
             remove_unfinished(tree)?;
             storage::is_initialized(&*storage)
         });
         if !is_initialized.await? {
-            self.execute(password, Task::Init { password: password.text().to_owned() }).await?;
+            self.execute(password, RepositoryTask::Init { password: password.text().to_owned() }).await?;
         }
         Ok(())
     }
 
     /// The storage that answers the requests of a node. Writes through it leave the reserve of the disk free.
-    pub(super) fn storage(&self) -> Arc<dyn Storage> {
-        Arc::new(Files { tree: self.tree.clone(), keeps_reserve: true })
+    pub(super) fn storage(&self) -> Arc<dyn RepositoryStorage> {
+        Arc::new(RepositoryFiles { tree: self.tree.clone(), keeps_reserve: true })
     }
 
     /// Executes a task in a `Worker` on this host.
-    pub(super) async fn execute(&self, password: &Password, task: Task) -> Result<Outcome, Failure> {
+    pub(super) async fn execute(
+        &self,
+        password: &RepositoryPassword,
+        task: RepositoryTask,
+    ) -> Result<VolumeCommandOutcome, Failure> {
         let verb = match task {
-            Task::Init { .. } => "create",
-            Task::Prune { .. } => "remove backups from",
-            Task::Snapshots | Task::Verify(_) => "read",
+            RepositoryTask::Init { .. } => "create",
+            RepositoryTask::Prune { .. } => "remove backups from",
+            RepositoryTask::Snapshots | RepositoryTask::Verify(_) => "read",
         };
-        let files = Arc::new(Files { tree: self.tree.clone(), keeps_reserve: false });
+        let files = Arc::new(RepositoryFiles { tree: self.tree.clone(), keeps_reserve: false });
         let outcome = server::run(files, &password.key(&self.volume), task, |_| {}).await;
         let what = format!("cannot {verb} {}", self.path().display());
         match outcome {
-            Err(server::Error::Damaged(why)) => Err(Failure::new(Code::Damaged, what).why(why)),
+            Err(server::SessionError::Damaged(why)) => Err(Failure::new(FailureCode::Damaged, what).why(why)),
             outcome => outcome.step(&what),
         }
     }
@@ -171,13 +181,13 @@ impl Repository {
     /// Works on its files in a thread that may block.
     pub(super) async fn with_tree<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Tree) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&BackupFolder) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
         blocking(&self.tree, work).await
     }
 }
 
-impl Storage for Files {
+impl RepositoryStorage for RepositoryFiles {
     fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
         Ok(self.tree.list(directory)?.into_iter().map(|file| (file.path, file.bytes)).collect())
     }
@@ -200,19 +210,19 @@ impl Storage for Files {
 }
 
 async fn blocking<T: Send + 'static>(
-    tree: &Tree,
-    work: impl FnOnce(&Tree) -> io::Result<T> + Send + 'static,
+    tree: &BackupFolder,
+    work: impl FnOnce(&BackupFolder) -> io::Result<T> + Send + 'static,
 ) -> Result<T, Failure> {
     let own = tree.clone();
     let done = tokio::task::spawn_blocking(move || work(&own)).await;
     done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| failed(&tree.0, &error))
 }
 
-fn remove_unfinished(tree: &Tree) -> io::Result<()> {
+fn remove_unfinished(tree: &BackupFolder) -> io::Result<()> {
     if is_url(&tree.0) {
         return Ok(());
     }
-    let is_left = |file: &&Listed| Timestamp::now().duration_since(file.modified) > WRITE_MAX;
+    let is_left = |file: &&BackupFile| Timestamp::now().duration_since(file.modified) > WRITE_MAX;
     tree.list(UNFINISHED)?.iter().filter(is_left).try_for_each(|file| tree.remove(&file.path))
 }
 
@@ -223,7 +233,7 @@ mod tests {
     #[tokio::test]
     async fn only_what_a_killed_write_has_left_and_the_files_of_restic_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let destination = Destination::new(dir.path());
+        let destination = VolumeBackupDestination::new(dir.path());
         assert!(destination.repository(&VolumeName::new("../pvc-a")).is_err());
         let repository = destination.repository(&VolumeName::new("pvc-a")).unwrap();
         for path in ["config", "data/ab/abc", "snapshots/d", "unfinished/new", "unfinished/old", "notes"] {
@@ -231,7 +241,7 @@ mod tests {
         }
         let old = std::fs::File::open(repository.path().join("unfinished/old")).unwrap();
         old.set_modified(std::time::UNIX_EPOCH).unwrap();
-        let paths = |files: Vec<Listed>| Vec::from_iter(files.into_iter().map(|file| file.path));
+        let paths = |files: Vec<BackupFile>| Vec::from_iter(files.into_iter().map(|file| file.path));
         remove_unfinished(&repository.tree).unwrap();
         assert_eq!(paths(repository.tree.list(UNFINISHED).unwrap()), ["unfinished/new"]);
 

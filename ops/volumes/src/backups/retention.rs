@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use api_objects::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
-use kontiki_backup::schedule::Schedule;
+use kontiki_backup::schedule::BackupSchedule;
 
 /// A scheduled backup that the retention may remove.
 #[derive(Clone, Debug)]
-pub(super) struct Candidate {
+pub(super) struct RetentionCandidate {
     pub(super) id: SnapshotId,
     /// The later of its own time and that of its file, so that a node whose clock is behind loses no backup.
     pub(super) time: Timestamp,
@@ -19,7 +19,7 @@ pub(super) struct Candidate {
 
 /// What a repository is still needed for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Use {
+pub(super) enum RepositoryUse {
     /// Its volume is backed up here at this interval, or should be.
     Current(Duration),
     /// Its volume is excluded, or has recent backups in another place.
@@ -30,7 +30,11 @@ pub(super) enum Use {
 
 /// The horizon, given the times of this server's scheduled backups of the objects. They show that the kept time has really passed,
 /// which a clock that jumps ahead does not.
-pub(super) fn horizon(schedule: &Schedule, mut objects: Vec<Timestamp>, now: Timestamp) -> Option<Timestamp> {
+pub(super) fn horizon(
+    schedule: &BackupSchedule,
+    mut objects: Vec<Timestamp>,
+    now: Timestamp,
+) -> Option<Timestamp> {
     objects.sort();
     let first =
         objects.len().saturating_sub(needed(schedule.keep, schedule.every.unsigned_abs()).saturating_add(1));
@@ -39,17 +43,17 @@ pub(super) fn horizon(schedule: &Schedule, mut objects: Vec<Timestamp>, now: Tim
 
 /// The ids of the backups to remove.
 pub(super) fn expired(
-    mut backups: Vec<Candidate>,
-    usage: Use,
+    mut backups: Vec<RetentionCandidate>,
+    usage: RepositoryUse,
     keep: SignedDuration,
     horizon: Timestamp,
 ) -> Vec<SnapshotId> {
     backups.sort_by_key(|backup| backup.time);
     let old = backups.partition_point(|backup| backup.time < horizon);
     let removed = match usage {
-        Use::Orphaned if old == backups.len() => old,
-        Use::Orphaned | Use::Former => old.saturating_sub(1),
-        Use::Current(interval) => {
+        RepositoryUse::Orphaned if old == backups.len() => old,
+        RepositoryUse::Orphaned | RepositoryUse::Former => old.saturating_sub(1),
+        RepositoryUse::Current(interval) => {
             old.saturating_sub(1).min(backups.len().saturating_sub(needed(keep, interval)))
         }
     };
@@ -66,16 +70,18 @@ mod tests {
     use super::*;
 
     const KEEP: SignedDuration = SignedDuration::from_secs(30);
-    const CURRENT: Use = Use::Current(Duration::from_secs(10));
+    const CURRENT: RepositoryUse = RepositoryUse::Current(Duration::from_secs(10));
 
     fn time(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
     }
 
     /// The times of the backups that stay.
-    fn kept(times: &[i64], usage: Use, horizon: i64) -> Vec<i64> {
-        let backups =
-            times.iter().rev().map(|at| Candidate { id: SnapshotId::new(at.to_string()), time: time(*at) });
+    fn kept(times: &[i64], usage: RepositoryUse, horizon: i64) -> Vec<i64> {
+        let backups = times
+            .iter()
+            .rev()
+            .map(|at| RetentionCandidate { id: SnapshotId::new(at.to_string()), time: time(*at) });
         let expired = expired(backups.collect(), usage, KEEP, time(horizon));
         times.iter().copied().filter(|at| !expired.contains(&SnapshotId::new(at.to_string()))).collect()
     }
@@ -89,9 +95,9 @@ mod tests {
             (CURRENT, 21, &times[2..]),
             // The backups have been failing.
             (CURRENT, 9999, &times[3..]),
-            (Use::Former, 9999, &times[5..]),
-            (Use::Orphaned, 50, &times[4..]),
-            (Use::Orphaned, 51, &[]),
+            (RepositoryUse::Former, 9999, &times[5..]),
+            (RepositoryUse::Orphaned, 50, &times[4..]),
+            (RepositoryUse::Orphaned, 51, &[]),
         ] {
             assert_eq!(kept(&times, usage, horizon), expected, "{usage:?} {horizon}");
         }
@@ -101,8 +107,9 @@ mod tests {
     fn every_time_after_the_horizon_restores_the_same_data_as_before() {
         for pattern in 0..64 {
             let times: Vec<i64> = (0..6).filter(|bit| pattern >> bit & 1 == 1).map(|bit| bit * 7).collect();
-            for (usage, horizon) in
-                [CURRENT, Use::Former].into_iter().flat_map(|usage| (0..45).map(move |at| (usage, at)))
+            for (usage, horizon) in [CURRENT, RepositoryUse::Former]
+                .into_iter()
+                .flat_map(|usage| (0..45).map(move |at| (usage, at)))
             {
                 let (kept, at) = (kept(&times, usage, horizon), |all: &[i64], at| {
                     all.iter().copied().rfind(|one| *one <= at)
@@ -117,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_jumps_ahead_does_not_move_the_horizon() {
-        let schedule = Schedule {
+        let schedule = BackupSchedule {
             directory: "/b".into(),
             every: SignedDuration::from_secs(10),
             keep: KEEP,

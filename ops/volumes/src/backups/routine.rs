@@ -5,19 +5,19 @@
 
 use std::time::Duration;
 
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::folder::{self, Backup};
 use kontiki_backup::images;
-use kontiki_backup::moment::Moment;
-use kontiki_backup::schedule::{Backups, CONFIG_MAP, Schedule, Verification};
+use kontiki_backup::moment::RestoreTarget;
+use kontiki_backup::schedule::{BackupRunner, BackupSchedule, BackupVerification, CONFIG_MAP};
 use raft_store::{Interest, Key};
-use volume_data::jobs::Share;
+use volume_data::jobs::DataSubset;
 
-use super::completeness::Verifier;
-use super::password::Password;
-use super::repository::{Destination, is_shared};
-use crate::context::Context;
+use super::completeness::CompletenessCheck;
+use super::password::RepositoryPassword;
+use super::repository::{VolumeBackupDestination, is_shared};
+use crate::context::VolumeOpsContext;
 
 /// The data that one verification reads, on average. Object stores charge for it, and the server decrypts it beside its work.
 const READ_BYTES_MAX: u64 = 4 << 30;
@@ -31,22 +31,22 @@ const WAIT_MAX: Duration = Duration::from_hours(1);
 const FILE: &str = "backup-verification.json";
 
 /// Runs for as long as it is polled.
-pub(super) async fn run(context: &Context, backups: &Backups) {
+pub(super) async fn run(context: &VolumeOpsContext, backups: &BackupRunner) {
     let file = context.server_dir.join(FILE);
     let mut last =
-        std::fs::read(&file).ok().and_then(|text| serde_json::from_slice::<Verification>(&text).ok());
+        std::fs::read(&file).ok().and_then(|text| serde_json::from_slice::<BackupVerification>(&text).ok());
     loop {
         let (schedule, seen) = {
             let view = context.store.view();
-            (Schedule::of(&view).unwrap_or_default(), view.revision())
+            (BackupSchedule::of(&view).unwrap_or_default(), view.revision())
         };
         let mut wait = None;
         if let Some((schedule, every)) = schedule.and_then(|one| Some((one.clone(), one.verify_every?))) {
             let (before, now) = (last.clone(), Timestamp::now());
-            let fresh = || Verification {
+            let fresh = || BackupVerification {
                 directory: schedule.directory.clone(),
                 attempted: now,
-                ..Verification::default()
+                ..BackupVerification::default()
             };
             let own = last.insert(
                 before.clone().filter(|own| own.directory == schedule.directory).unwrap_or_else(fresh),
@@ -75,7 +75,7 @@ pub(super) async fn run(context: &Context, backups: &Backups) {
 }
 
 /// The time until the next attempt. One that seems to be in the future shows that the date was set back.
-fn due_in(last: &Verification, every: SignedDuration, now: Timestamp) -> Duration {
+fn due_in(last: &BackupVerification, every: SignedDuration, now: Timestamp) -> Duration {
     let pause = match (&last.failure, last.passed) {
         (Some(_), _) => every.min(RETRY),
         (None, None) => every.min(FIRST_AFTER),
@@ -85,7 +85,7 @@ fn due_in(last: &Verification, every: SignedDuration, now: Timestamp) -> Duratio
     since.map_or(Duration::ZERO, |since| pause.unsigned_abs().saturating_sub(since))
 }
 
-async fn attempt(context: &Context, backups: &Backups, last: &mut Verification) {
+async fn attempt(context: &VolumeOpsContext, backups: &BackupRunner, last: &mut BackupVerification) {
     let mut result = verify(context, backups, last).await;
     // The retention may have removed files while they were being read.
     if result.is_err() {
@@ -101,7 +101,7 @@ async fn attempt(context: &Context, backups: &Backups, last: &mut Verification) 
         Err(failure) => {
             tracing::warn!(failure = failure.summary(), "the verification of the backups has failed");
             // A destination that does not answer says nothing about known damage.
-            if failure.code() == Code::Damaged as u8 || last.damage().is_none() {
+            if failure.code() == FailureCode::Damaged as u8 || last.damage().is_none() {
                 last.failure = Some(failure);
             }
         }
@@ -109,29 +109,35 @@ async fn attempt(context: &Context, backups: &Backups, last: &mut Verification) 
 }
 
 /// Returns the name of the backup.
-async fn verify(context: &Context, backups: &Backups, last: &Verification) -> Result<String, Failure> {
+async fn verify(
+    context: &VolumeOpsContext,
+    backups: &BackupRunner,
+    last: &BackupVerification,
+) -> Result<String, Failure> {
     let (dir, open) = (last.directory.clone(), backups.last_step().backup);
-    let name = open.ok_or_else(|| Failure::new(Code::Unavailable, "this server has no backup yet"))?.name;
+    let name =
+        open.ok_or_else(|| Failure::new(FailureCode::Unavailable, "this server has no backup yet"))?.name;
     let loading = tokio::task::spawn_blocking(move || {
-        let gone =
-            || Failure::new(Code::Damaged, format!("the backup {name} is missing in {}", dir.display()));
+        let gone = || {
+            Failure::new(FailureCode::Damaged, format!("the backup {name} is missing in {}", dir.display()))
+        };
         let backup: Backup =
             folder::list(&dir)?.into_iter().find(|backup| backup.name == name).ok_or_else(gone)?;
-        backup.load(Moment::Latest).map(|loaded| (backup, loaded.state.view().clone()))
+        backup.load(RestoreTarget::Latest).map(|loaded| (backup, loaded.state.view().clone()))
     });
     let (backup, view) = loading.await.step("cannot read the backup")??;
     if is_shared(&last.directory) && context.store.term().is_none() {
         return Ok(backup.name);
     }
-    let (state, password) = (context.state_of(view), Password::in_state(&context.state()));
-    let repositories = Destination::new(&last.directory).used_repositories().await?;
+    let (state, password) = (context.state_of(view), RepositoryPassword::in_state(&context.state()));
+    let repositories = VolumeBackupDestination::new(&last.directory).used_repositories().await?;
     let records = images::all_records(&state, &|object| state.open(object));
     let mut bytes: u64 = records.iter().map(|record| record.image.size).sum();
     for repository in &repositories {
         bytes += repository.files().await?.iter().map(|file| file.bytes).sum::<u64>();
     }
     let (dir, share) = (&last.directory, share(bytes, last.round));
-    let verifier = Verifier {
+    let verifier = CompletenessCheck {
         dir,
         backup: &backup,
         state: &state,
@@ -146,9 +152,9 @@ async fn verify(context: &Context, backups: &Backups, last: &Verification) -> Re
     Ok(backup.name)
 }
 
-fn share(bytes: u64, round: u32) -> Share {
+fn share(bytes: u64, round: u32) -> DataSubset {
     let of = u32::try_from(bytes.div_ceil(READ_BYTES_MAX)).unwrap_or(u32::MAX).max(1);
-    Share { number: round % of, of }
+    DataSubset { number: round % of, of }
 }
 
 #[cfg(test)]
@@ -157,10 +163,10 @@ mod tests {
 
     #[test]
     fn the_shares_are_bounded_and_take_turns() {
-        assert_eq!(share(0, 5), Share::ALL);
+        assert_eq!(share(0, 5), DataSubset::ALL);
         assert_eq!(
             [0, 1, 2, 3].map(|round| share(9 << 30, round)),
-            [0, 1, 2, 0].map(|number| Share { number, of: 3 })
+            [0, 1, 2, 0].map(|number| DataSubset { number, of: 3 })
         );
     }
 
@@ -175,8 +181,9 @@ mod tests {
             (true, false, 9, 0),
         ] {
             let (passed, failure) =
-                (has_passed.then(|| hour(10)), has_failed.then(|| Failure::new(Code::Damaged, "")));
-            let last = Verification { attempted: hour(10), passed, failure, ..Verification::default() };
+                (has_passed.then(|| hour(10)), has_failed.then(|| Failure::new(FailureCode::Damaged, "")));
+            let last =
+                BackupVerification { attempted: hour(10), passed, failure, ..BackupVerification::default() };
             assert_eq!(
                 due_in(&last, SignedDuration::from_hours(168), hour(now)),
                 Duration::from_hours(hours)

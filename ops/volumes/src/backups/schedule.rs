@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 use api_objects::ids::VolumeName;
-use api_objects::volume_backups::Status;
+use api_objects::volume_backups::VolumeBackupStatus;
 use apiserver::SETTINGS_NAME;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -21,11 +21,11 @@ use restore_plan::BackupKind;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::plan::{self, Past};
-use super::queue::{Due, Queue};
-use super::{coverage, orders, progress, repository, status};
-use crate::context::Context;
-use crate::inventory::{self, CLAIMS, Node, StoredObjects, VOLUMES, Volume};
+use super::plan::{self, RecentBackups};
+use super::queue::{BackupQueue, DueVolume};
+use super::{coverage, progress, repository, status, volume_commands};
+use crate::context::VolumeOpsContext;
+use crate::inventory::{self, BuiltInVolume, CLAIMS, DecryptingView, VOLUMES, VolumeNode};
 
 /// A due volume is looked at again after this time if another server is in charge, which may die.
 const RECHECK: Duration = Duration::from_secs(15);
@@ -35,41 +35,41 @@ const SETTLE: Duration = Duration::from_secs(2);
 const TIMER_MAX: Duration = Duration::from_hours(24);
 
 /// The timers and the running backups of one server.
-struct Scheduler<'a> {
-    context: &'a Context,
+struct VolumeBackupScheduler<'a> {
+    context: &'a VolumeOpsContext,
     destination: Option<PathBuf>,
     setting: String,
-    volumes: BTreeMap<VolumeName, Tracked>,
+    volumes: BTreeMap<VolumeName, TrackedVolume>,
     timers: BTreeSet<(Instant, VolumeName)>,
-    queue: Queue,
+    queue: BackupQueue,
     /// By the volume that was due.
-    running: BTreeMap<VolumeName, Running>,
-    work: FuturesUnordered<BoxFuture<'a, (VolumeName, Ending)>>,
+    running: BTreeMap<VolumeName, ActiveVolumeBackup>,
+    work: FuturesUnordered<BoxFuture<'a, (VolumeName, VolumeBackupOutcome)>>,
 }
 
 /// What this process knows about a volume. It has a timer, is queued, is in a running group, or needs nothing.
 #[derive(Default)]
-struct Tracked {
+struct TrackedVolume {
     timer: Option<Instant>,
     is_queued: bool,
     /// When the last complete backup began.
     completed: Option<Instant>,
     /// The number of failures since, and the time of the last one.
     failed: Option<(u32, Instant)>,
-    /// The `VolumeCopy` that these are about.
-    place: Option<VolumeCopy>,
-    /// The time of the last backup of an earlier `VolumeCopy`.
+    /// The `Dataset` that these are about.
+    place: Option<Dataset>,
+    /// The time of the last backup of an earlier `Dataset`.
     outdated: Option<Timestamp>,
 }
 
-struct Running {
-    due: Due,
-    group: Vec<Volume>,
+struct ActiveVolumeBackup {
+    due: DueVolume,
+    group: Vec<BuiltInVolume>,
     began: Instant,
     cancel: CancellationToken,
 }
 
-enum Ending {
+enum VolumeBackupOutcome {
     Completed,
     Failed,
     /// No backup was attempted to its end.
@@ -77,7 +77,7 @@ enum Ending {
 }
 
 /// What a volume needs next.
-enum Need {
+enum VolumeNeed {
     /// A backup after this time.
     Backup(Duration),
     /// Another failure in its status.
@@ -85,14 +85,14 @@ enum Need {
 }
 
 /// Follows the schedule for as long as it is polled.
-pub(super) async fn run(context: &Context) {
-    let mut scheduler = Scheduler {
+pub(super) async fn run(context: &VolumeOpsContext) {
+    let mut scheduler = VolumeBackupScheduler {
         context,
         destination: None,
         setting: String::new(),
         volumes: BTreeMap::new(),
         timers: BTreeSet::new(),
-        queue: Queue::default(),
+        queue: BackupQueue::default(),
         running: BTreeMap::new(),
         work: FuturesUnordered::new(),
     };
@@ -103,7 +103,7 @@ pub(super) async fn run(context: &Context) {
     }
 }
 
-impl Scheduler<'_> {
+impl VolumeBackupScheduler<'_> {
     /// Reads all volumes, and follows their changes until a watch ends.
     async fn follow(&mut self) -> Option<()> {
         let (store, revision) = (&self.context.store, self.context.store.revision());
@@ -166,42 +166,44 @@ impl Scheduler<'_> {
         let Some((_, name)) = self.timers.pop_first() else { return };
         self.volumes.entry(name.clone()).or_default().timer = None;
         let state = self.context.state();
-        match Volume::read(&state, &name).filter(|volume| self.next_work(&state, volume).is_some()) {
+        match BuiltInVolume::read(&state, &name).filter(|volume| self.next_work(&state, volume).is_some()) {
             Some(volume) => {
                 // The size of the files includes their holes.
                 let last_bytes = volume.status().last.map_or(0, |last| last.bytes.min(volume.bytes()));
-                let Volume { namespace, hostname, .. } = volume;
+                let BuiltInVolume { namespace, hostname, .. } = volume;
                 self.volumes.entry(name.clone()).or_default().is_queued = true;
-                self.queue.push(Due { volume: name, namespace, hostname, last_bytes });
+                self.queue.push(DueVolume { volume: name, namespace, hostname, last_bytes });
             }
             None => self.set_timer(&state, &name, RECHECK),
         }
     }
 
-    fn on_end(&mut self, name: &VolumeName, ending: &Ending) {
-        let Some(Running { group, began, cancel, .. }) = self.running.remove(name) else { return };
+    fn on_end(&mut self, name: &VolumeName, ending: &VolumeBackupOutcome) {
+        let Some(ActiveVolumeBackup { group, began, cancel, .. }) = self.running.remove(name) else { return };
         let state = self.context.state();
         for volume in group {
             let tracked = self.volumes.entry(volume.name.clone()).or_default();
             let failures = tracked.failed.map_or(0, |(count, _)| count);
             match ending {
                 _ if cancel.is_cancelled() => {}
-                Ending::Completed => (tracked.completed, tracked.failed) = (Some(began), None),
-                Ending::Failed => tracked.failed = Some((failures.saturating_add(1), Instant::now())),
-                Ending::Other => {}
+                VolumeBackupOutcome::Completed => (tracked.completed, tracked.failed) = (Some(began), None),
+                VolumeBackupOutcome::Failed => {
+                    tracked.failed = Some((failures.saturating_add(1), Instant::now()))
+                }
+                VolumeBackupOutcome::Other => {}
             }
             // A backup that takes longer than its interval is followed by a pause, and so is a status that cannot be written.
             self.set_timer(
                 &state,
                 &volume.name,
-                if matches!(ending, Ending::Other) { RECHECK } else { SETTLE },
+                if matches!(ending, VolumeBackupOutcome::Other) { RECHECK } else { SETTLE },
             );
         }
     }
 
     /// Sets the timer of a volume to its next need, and at least to a time. Cancels a backup whose data is being replaced.
-    fn set_timer(&mut self, state: &StoredObjects, name: &VolumeName, at_least: Duration) {
-        let volume = Volume::read(state, name);
+    fn set_timer(&mut self, state: &DecryptingView, name: &VolumeName, at_least: Duration) {
+        let volume = BuiltInVolume::read(state, name);
         if let Some(volume) = &volume {
             self.volumes.entry(name.clone()).or_default().note_copy(volume);
         }
@@ -224,7 +226,7 @@ impl Scheduler<'_> {
         };
         let wait = match self.need(state, &volume) {
             None => return,
-            Some(Need::Backup(wait)) if !wait.is_zero() => wait.clamp(at_least.min(SETTLE), TIMER_MAX),
+            Some(VolumeNeed::Backup(wait)) if !wait.is_zero() => wait.clamp(at_least.min(SETTLE), TIMER_MAX),
             Some(_) => SETTLE.max(at_least),
         };
         // Frequent changes must not postpone it for ever.
@@ -233,13 +235,13 @@ impl Scheduler<'_> {
         self.timers.insert((at, name.clone()));
     }
 
-    fn running_with(&self, name: &VolumeName) -> Option<(&Running, &Volume)> {
+    fn running_with(&self, name: &VolumeName) -> Option<(&ActiveVolumeBackup, &BuiltInVolume)> {
         self.running
             .values()
             .find_map(|one| Some((one, one.group.iter().find(|volume| volume.name == *name)?)))
     }
 
-    fn need(&self, state: &StoredObjects, volume: &Volume) -> Option<Need> {
+    fn need(&self, state: &DecryptingView, volume: &BuiltInVolume) -> Option<VolumeNeed> {
         if volume.is_locked() {
             return None;
         }
@@ -250,12 +252,12 @@ impl Scheduler<'_> {
             interval.is_some() && failure.as_deref().is_some_and(|text| text != coverage::INVALID_INTERVAL);
         let wait = interval.map(|interval| plan::next_in(interval, self.past(volume)));
         if !has_failed && failure != mistake && wait != Some(Duration::ZERO) {
-            return Some(Need::Correction(mistake));
+            return Some(VolumeNeed::Correction(mistake));
         }
-        wait.map(Need::Backup)
+        wait.map(VolumeNeed::Backup)
     }
 
-    fn past(&self, volume: &Volume) -> Past {
+    fn past(&self, volume: &BuiltInVolume) -> RecentBackups {
         let last = volume
             .status()
             .last
@@ -264,7 +266,7 @@ impl Scheduler<'_> {
         let last = last.filter(|last| !last.is_on_same_host || last.server == self.context.own().name);
         let tracked = self.volumes.get(&volume.name);
         let last = last.filter(|last| tracked.is_none_or(|tracked| tracked.outdated != Some(last.time)));
-        Past {
+        RecentBackups {
             recorded: last.map(|last| Timestamp::now().duration_since(last.time)),
             own: tracked.and_then(|tracked| Some(tracked.completed?.elapsed())),
             failed: tracked.and_then(|tracked| tracked.failed).map(|(count, at)| (count, at.elapsed())),
@@ -272,20 +274,25 @@ impl Scheduler<'_> {
     }
 
     /// What this server has to do for a volume now, and the volumes that it concerns.
-    fn next_work(&self, state: &StoredObjects, volume: &Volume) -> Option<(Need, Vec<Volume>)> {
+    fn next_work(
+        &self,
+        state: &DecryptingView,
+        volume: &BuiltInVolume,
+    ) -> Option<(VolumeNeed, Vec<BuiltInVolume>)> {
         let need = self.need(state, volume).filter(|_| self.context.is_enabled())?;
-        let includes = |other: &Volume| coverage::interval_for(state, other, &self.setting).is_some();
+        let includes = |other: &BuiltInVolume| coverage::interval_for(state, other, &self.setting).is_some();
         let group = match need {
-            Need::Backup(Duration::ZERO) => inventory::group(state, volume, &includes),
-            Need::Backup(_) => return None,
-            Need::Correction(_) => vec![volume.clone()],
+            VolumeNeed::Backup(Duration::ZERO) => inventory::group(state, volume, &includes),
+            VolumeNeed::Backup(_) => return None,
+            VolumeNeed::Correction(_) => vec![volume.clone()],
         };
         let is_busy = group.iter().any(|one| one.is_locked() || self.running_with(&one.name).is_some());
         let mut lasts = group.iter().filter_map(|one| one.status().last);
         let last = lasts.find(|last| self.destination.as_deref() == Some(last.destination.as_ref()));
         let is_directory =
             self.destination.as_deref().is_some_and(|destination| !repository::is_shared(destination));
-        let avoided = Node::of_host(state, &volume.hostname).filter(|_| is_directory).map(|node| node.name);
+        let avoided =
+            VolumeNode::of_host(state, &volume.hostname).filter(|_| is_directory).map(|node| node.name);
         let servers = self.context.servers();
         let last = last.as_ref().map(|last| &*last.server);
         let chosen = plan::in_charge(&servers, &group.first()?.name, last, avoided.as_deref())?;
@@ -299,7 +306,7 @@ impl Scheduler<'_> {
             let (state, name) = (self.context.state(), due.volume.clone());
             self.volumes.entry(name.clone()).or_default().is_queued = false;
             let Some((need, group)) =
-                Volume::read(&state, &name).and_then(|volume| self.next_work(&state, &volume))
+                BuiltInVolume::read(&state, &name).and_then(|volume| self.next_work(&state, &volume))
             else {
                 self.set_timer(&state, &name, RECHECK);
                 continue;
@@ -307,16 +314,16 @@ impl Scheduler<'_> {
             let cancel = CancellationToken::new();
             let work = execute(self.context, need, group.clone(), self.destination.clone());
             let (work, key) = (cancel.clone().run_until_cancelled_owned(work), name.clone());
-            self.work.push(Box::pin(async move { (key, work.await.unwrap_or(Ending::Other)) }));
-            self.running.insert(name, Running { due, group, began: Instant::now(), cancel });
+            self.work.push(Box::pin(async move { (key, work.await.unwrap_or(VolumeBackupOutcome::Other)) }));
+            self.running.insert(name, ActiveVolumeBackup { due, group, began: Instant::now(), cancel });
         }
     }
 }
 
-impl Tracked {
-    /// A new `VolumeCopy` is backed up at once. Otherwise a recovery would undo a restore, or need a backup on the host that is
+impl TrackedVolume {
+    /// A new `Dataset` is backed up at once. Otherwise a recovery would undo a restore, or need a backup on the host that is
     /// lost.
-    fn note_copy(&mut self, volume: &Volume) {
+    fn note_copy(&mut self, volume: &BuiltInVolume) {
         if self.place.replace(volume.place.clone()).is_some_and(|before| before != volume.place) {
             (self.completed, self.failed) = (None, None);
             self.outdated = volume.status().last.map(|last| last.time);
@@ -324,30 +331,36 @@ impl Tracked {
     }
 }
 
-async fn execute(context: &Context, need: Need, group: Vec<Volume>, destination: Option<PathBuf>) -> Ending {
+async fn execute(
+    context: &VolumeOpsContext,
+    need: VolumeNeed,
+    group: Vec<BuiltInVolume>,
+    destination: Option<PathBuf>,
+) -> VolumeBackupOutcome {
     let (failure, ending) = match (need, destination) {
-        (Need::Backup(_), Some(destination)) => {
+        (VolumeNeed::Backup(_), Some(destination)) => {
             let latest = Mutex::default();
             let note = |progress| *latest.lock().expect("no holder panics") = progress;
             let result = tokio::select! {
-                result = orders::back_up(context, &group, &destination, BackupKind::Scheduled, &note) => result,
+                result = volume_commands::back_up(context, &group, &destination, BackupKind::Scheduled, &note) => result,
                 never = progress::show(context, &group, &latest) => match never {},
             };
-            let Err(failure) = result else { return Ending::Completed };
+            let Err(failure) = result else { return VolumeBackupOutcome::Completed };
             let state = context.state();
-            let is_away = |now: Volume| now.is_locked() || now.bound_claim(&state).is_none();
-            if group.iter().any(|one| Volume::read(&state, &one.name).is_none_or(is_away)) {
-                return Ending::Other;
+            let is_away = |now: BuiltInVolume| now.is_locked() || now.bound_claim(&state).is_none();
+            if group.iter().any(|one| BuiltInVolume::read(&state, &one.name).is_none_or(is_away)) {
+                return VolumeBackupOutcome::Other;
             }
-            let (volume, failure) = (group.first().map(Volume::label), status::shortened(&failure.summary()));
+            let (volume, failure) =
+                (group.first().map(BuiltInVolume::label), status::shortened(&failure.summary()));
             tracing::warn!(volume, failure, "cannot back up a volume, retrying");
-            (Some(failure), Ending::Failed)
+            (Some(failure), VolumeBackupOutcome::Failed)
         }
-        (Need::Backup(_), None) => return Ending::Other,
-        (Need::Correction(failure), _) => (failure, Ending::Other),
+        (VolumeNeed::Backup(_), None) => return VolumeBackupOutcome::Other,
+        (VolumeNeed::Correction(failure), _) => (failure, VolumeBackupOutcome::Other),
     };
     for volume in &group {
-        status::write(context, volume, &|before| Status {
+        status::write(context, volume, &|before| VolumeBackupStatus {
             failure: failure.clone(),
             running: None,
             ..before

@@ -3,13 +3,13 @@
 //! A backup can end after a move or a restore has replaced the data of its volume. Its result is then dropped, because the new
 //! data would otherwise count as backed up.
 
-use api_objects::volume_backups::{STATUS, Status};
-use command::failure::{Failure, Step as _};
+use api_objects::volume_backups::{STATUS, VolumeBackupStatus};
+use command::failure::{Failure, FailureContext as _};
+use controller_runtime::{EventType, PatchKind, failure};
 use json_tree::json;
-use runtime::{PatchKind, Severity, failure};
 
-use crate::context::Context;
-use crate::inventory::{PERSISTENT_VOLUMES, Volume};
+use crate::context::VolumeOpsContext;
+use crate::inventory::{BuiltInVolume, PERSISTENT_VOLUMES};
 
 /// A write is repeated if the volume changes meanwhile.
 const ATTEMPTS_MAX: usize = 5;
@@ -18,7 +18,11 @@ const TEXT_BYTES_MAX: usize = 600;
 
 /// Changes the status if the volume still names the same `VolumeCopy`, and reports a new failure as an event. An equal status is
 /// not written. A failed write is only logged: the backup does not depend on it.
-pub(super) async fn write(context: &Context, volume: &Volume, change: &(dyn Fn(Status) -> Status + Sync)) {
+pub(super) async fn write(
+    context: &VolumeOpsContext,
+    volume: &BuiltInVolume,
+    change: &(dyn Fn(VolumeBackupStatus) -> VolumeBackupStatus + Sync),
+) {
     if let Err(failure) = attempt(context, volume, change).await {
         tracing::warn!(
             volume = %volume.name,
@@ -35,13 +39,13 @@ pub(super) fn shortened(text: &str) -> String {
 }
 
 async fn attempt(
-    context: &Context,
-    volume: &Volume,
-    change: &(dyn Fn(Status) -> Status + Sync),
+    context: &VolumeOpsContext,
+    volume: &BuiltInVolume,
+    change: &(dyn Fn(VolumeBackupStatus) -> VolumeBackupStatus + Sync),
 ) -> Result<(), Failure> {
     let mut attempts = 0;
     loop {
-        let now = Volume::read(&context.current().await?, &volume.name);
+        let now = BuiltInVolume::read(&context.current().await?, &volume.name);
         let Some(now) = now.filter(|now| now.uid == volume.uid && now.place == volume.place) else {
             return Ok(());
         };
@@ -49,7 +53,7 @@ async fn attempt(
         if before == after {
             return Ok(());
         }
-        let text = (after != Status::default()).then(|| json!(after).to_string());
+        let text = (after != VolumeBackupStatus::default()).then(|| json!(after).to_string());
         let patch = json!({"metadata": {"resourceVersion": now.revision.0.to_string(), "annotations": {STATUS: text}}});
         attempts += 1;
         match context.client.patch(&PERSISTENT_VOLUMES, ("", &now.name, ""), PatchKind::Merge, &patch).await {
@@ -57,7 +61,7 @@ async fn attempt(
             written => written.step("cannot update the volume")?,
         };
         if let Some(failure) = after.failure.filter(|failure| before.failure.as_ref() != Some(failure)) {
-            context.event(&now, Severity::Warning, "BackupFailed", failure);
+            context.event(&now, EventType::Warning, "BackupFailed", failure);
         }
         return Ok(());
     }

@@ -1,10 +1,10 @@
 //! The tags of a snapshot, by which a user finds it with restic and the retention knows its own.
 
-use api_objects::ids::{CopyId, VolumeName};
-use restore_plan::{Backup, BackupKind};
-use volume_data::orders::Snapshot;
+use api_objects::ids::{DatasetId, VolumeName};
+use restore_plan::{BackupCandidate, BackupKind};
+use volume_data::volume_commands::ResticSnapshot;
 
-use crate::inventory::Volume;
+use crate::inventory::BuiltInVolume;
 
 /// The tag of the snapshots of a kind.
 pub fn kind_tag(kind: BackupKind) -> &'static str {
@@ -15,23 +15,23 @@ pub fn kind_tag(kind: BackupKind) -> &'static str {
 }
 
 /// What the tags of a snapshot say. Those that a user has added with restic are manual.
-pub fn described(snapshot: &Snapshot) -> Backup {
+pub fn described(snapshot: &ResticSnapshot) -> BackupCandidate {
     let kind = match snapshot.tags.iter().any(|tag| tag == kind_tag(BackupKind::Scheduled)) {
         true => BackupKind::Scheduled,
         false => BackupKind::Manual(tag(snapshot, "objects").and_then(|time| time.parse().ok())),
     };
     let partners = snapshot.tags.iter().filter_map(|tag| tag.strip_prefix("with=")).map(VolumeName::new);
-    let copy = tag(snapshot, "copy").map(CopyId::new);
-    Backup { id: snapshot.id.clone(), time: snapshot.time, kind, copy, partners: partners.collect() }
+    let copy = tag(snapshot, "copy").map(DatasetId::new);
+    BackupCandidate { id: snapshot.id.clone(), time: snapshot.time, kind, copy, partners: partners.collect() }
 }
 
 /// The value of the tag `namespace`, `claim`, `node` or `copy`.
-pub fn tag<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a str> {
+pub fn tag<'a>(snapshot: &'a ResticSnapshot, name: &str) -> Option<&'a str> {
     snapshot.tags.iter().find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// The tags of a new snapshot.
-pub(super) fn tags(volume: &Volume, node: &str, kind: BackupKind) -> Vec<String> {
+pub(super) fn tags(volume: &BuiltInVolume, node: &str, kind: BackupKind) -> Vec<String> {
     let named = [("namespace", &*volume.namespace), ("claim", &*volume.claim), ("node", node)];
     let named = named.into_iter().chain(volume.place.copy.as_deref().map(|copy| ("copy", copy)));
     let of_objects =

@@ -4,19 +4,19 @@ use std::io::{self, ErrorKind};
 
 use api_objects::ids::VolumeName;
 use aws_lc_rs::digest::{SHA256, digest};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use kontiki_backup::images::hexadecimal;
-use kontiki_backup::tree::Tree;
+use kontiki_backup::tree::BackupFolder;
 use serde::Serialize;
-use volume_data::jobs::{Share, Task};
+use volume_data::jobs::{DataSubset, RepositoryTask};
 
-use super::password::Password;
-use super::repository::{Repository, SNAPSHOTS};
+use super::password::RepositoryPassword;
+use super::repository::{SNAPSHOTS, VolumeRepository};
 
 /// What a verification has found whole.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Checked {
+pub struct VerifiedRepository {
     /// The name of the PersistentVolume.
     pub volume: VolumeName,
     /// The number of its backups.
@@ -26,15 +26,19 @@ pub struct Checked {
     pub is_decrypted: bool,
 }
 
-impl Repository {
+impl VolumeRepository {
     /// Reads a share of the data. Without a password, a missing file is not noticed.
-    pub async fn verify(&self, password: Option<&Password>, share: Share) -> Result<Checked, Failure> {
+    pub async fn verify(
+        &self,
+        password: Option<&RepositoryPassword>,
+        share: DataSubset,
+    ) -> Result<VerifiedRepository, Failure> {
         let backups = self.backup_files().await?.len();
         let damage = match password {
-            Some(password) => match self.with_tree(|tree| damage(tree, &["keys"], Share::ALL)).await? {
-                None => match self.execute(password, Task::Verify(share)).await {
+            Some(password) => match self.with_tree(|tree| damage(tree, &["keys"], DataSubset::ALL)).await? {
+                None => match self.execute(password, RepositoryTask::Verify(share)).await {
                     // A destination that does not answer is not damaged.
-                    Err(failure) if failure.code() != Code::Damaged as u8 => return Err(failure),
+                    Err(failure) if failure.code() != FailureCode::Damaged as u8 => return Err(failure),
                     verified => verified.err().map(|failure| failure.summary()),
                 },
                 of_keys => of_keys,
@@ -44,8 +48,8 @@ impl Repository {
             }
         };
         match damage {
-            None => Ok(Checked { volume: self.volume.clone(), backups, is_decrypted: password.is_some() }),
-            Some(why) => Err(Failure::new(Code::Damaged, format!("the backups of the volume {} are not whole", self.volume))
+            None => Ok(VerifiedRepository { volume: self.volume.clone(), backups, is_decrypted: password.is_some() }),
+            Some(why) => Err(Failure::new(FailureCode::Damaged, format!("the backups of the volume {} are not whole", self.volume))
                 .why(why)
                 .fix(format!("use another copy; later backups may need the same files, so move {} away, and the next backup is a full one", self.path().display()))),
         }
@@ -53,7 +57,7 @@ impl Repository {
 }
 
 /// The first file whose name is not its checksum, or what restic needs to open the backups.
-fn damage(tree: &Tree, folders: &[&str], share: Share) -> io::Result<Option<String>> {
+fn damage(tree: &BackupFolder, folders: &[&str], share: DataSubset) -> io::Result<Option<String>> {
     for folder in folders {
         for file in tree.list(folder)? {
             let name = file.path.rsplit('/').next().unwrap_or_default();
@@ -72,7 +76,7 @@ fn damage(tree: &Tree, folders: &[&str], share: Share) -> io::Result<Option<Stri
     Ok((!opens).then(|| "the file config or the key is missing".to_owned()))
 }
 
-fn read(tree: &Tree, path: &str) -> io::Result<Option<bytes::Bytes>> {
+fn read(tree: &BackupFolder, path: &str) -> io::Result<Option<bytes::Bytes>> {
     match tree.read(path, None) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         read => read.map(Some),
@@ -81,22 +85,25 @@ fn read(tree: &Tree, path: &str) -> io::Result<Option<bytes::Bytes>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::repository::Destination;
+    use super::super::repository::VolumeBackupDestination;
     use super::*;
 
     #[tokio::test]
     async fn a_changed_file_is_found_without_the_password() {
         let dir = tempfile::tempdir().unwrap();
-        let repository = Destination::new(dir.path()).repository(&VolumeName::new("pvc-a")).unwrap();
-        let (tree, id) = (Tree(repository.path().to_owned()), hexadecimal(digest(&SHA256, b"x").as_ref()));
+        let repository =
+            VolumeBackupDestination::new(dir.path()).repository(&VolumeName::new("pvc-a")).unwrap();
+        let (tree, id) =
+            (BackupFolder(repository.path().to_owned()), hexadecimal(digest(&SHA256, b"x").as_ref()));
         for path in
             ["config".to_owned(), format!("keys/{id}"), format!("snapshots/{id}"), format!("data/2d/{id}")]
         {
             tree.put(&path, b"x").unwrap();
         }
-        let checked = Checked { volume: VolumeName::new("pvc-a"), backups: 1, is_decrypted: false };
-        assert_eq!(repository.verify(None, Share::ALL).await.unwrap(), checked);
-        let why = async || repository.verify(None, Share::ALL).await.unwrap_err().summary();
+        let checked =
+            VerifiedRepository { volume: VolumeName::new("pvc-a"), backups: 1, is_decrypted: false };
+        assert_eq!(repository.verify(None, DataSubset::ALL).await.unwrap(), checked);
+        let why = async || repository.verify(None, DataSubset::ALL).await.unwrap_err().summary();
         tree.remove("config").unwrap();
         assert!(why().await.ends_with("the file config or the key is missing"));
         tree.put(&format!("data/2d/{id}"), b"y").unwrap();

@@ -6,19 +6,22 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_objects::copies::VolumeCopy;
-use command::failure::{Code, Failure};
+use api_objects::datasets::Dataset;
+use command::failure::{Failure, FailureCode};
 use restore_plan::VolumeStates;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use volume_data::orders::{Order, Outcome};
+use volume_data::volume_commands::{VolumeCommand, VolumeCommandOutcome};
 
-use super::environment::Environment;
-use super::objects::{Objects, Write};
-use super::plan::attempt::{self, Abort};
+use super::environment::OperationEnv;
+use super::objects::{ConditionalWrite, ObjectLookup};
+use super::plan::attempt::{self, AbortReason};
 use super::plan::{admission, cleanup, offers};
-use super::record::{Disposal, Leftover, Location, Offer, Operation, Phase, Record};
+use super::record::{
+    DataOffer, DatasetDisposal, DatasetPlacement, LeftoverDataset, OperationPhase, OperationRecord,
+    StoredOperation,
+};
 use super::{executor, transfer};
 use crate::backups;
 
@@ -43,33 +46,33 @@ const UPDATES_MAX: usize = 10;
 
 /// The work for one record that runs beside the passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Job {
+enum DispatchedTask {
     Attempt,
     Offer,
     /// A step of `plan::cleanup`, or the end of an attempt.
     Step,
-    Orders,
+    VolumeCommands,
 }
 
 struct Dispatcher {
-    environment: Arc<dyn Environment>,
-    tasks: JoinSet<(String, Job, Result<(), Failure>)>,
-    running: BTreeSet<(Job, String)>,
-    known: BTreeMap<String, Known>,
+    environment: Arc<dyn OperationEnv>,
+    tasks: JoinSet<(String, DispatchedTask, Result<(), Failure>)>,
+    running: BTreeSet<(DispatchedTask, String)>,
+    known: BTreeMap<String, TrackedOperation>,
 }
 
 /// What this server remembers about a record.
-struct Known {
+struct TrackedOperation {
     revision: u64,
     /// When this server first saw that revision.
     since: Instant,
     decided: Option<Instant>,
     /// When a job may run again, and the pause after its next failure.
-    paused: BTreeMap<Job, (Instant, Duration)>,
+    paused: BTreeMap<DispatchedTask, (Instant, Duration)>,
 }
 
 /// `changed` reports the changes of records and of the leadership.
-pub(super) async fn run(environment: Arc<dyn Environment>, changed: &Notify) {
+pub(super) async fn run(environment: Arc<dyn OperationEnv>, changed: &Notify) {
     let mut dispatcher =
         Dispatcher { environment, tasks: JoinSet::new(), running: BTreeSet::new(), known: BTreeMap::new() };
     loop {
@@ -92,7 +95,7 @@ impl Dispatcher {
     /// Returns the time until the next pass, if one is needed without a change.
     async fn pass(&mut self) -> Option<Duration> {
         let (term, objects) = (self.environment.term(), self.environment.objects());
-        let all = Operation::all(&*objects);
+        let all = StoredOperation::all(&*objects);
         self.remember(&all);
         let own = self.environment.id();
         for operation in &all {
@@ -108,7 +111,7 @@ impl Dispatcher {
         {
             tracing::debug!(failure = failure.summary(), "cannot admit an operation");
         }
-        let urgency = |Operation { record, .. }: &Operation| match record.phase.is_finished() {
+        let urgency = |StoredOperation { record, .. }: &StoredOperation| match record.phase.is_finished() {
             false => 0,
             true if record.pods.len() + record.leftovers.len() > 0 => 1,
             true => 2,
@@ -116,14 +119,14 @@ impl Dispatcher {
         all.iter().map(urgency).min().map(|urgency| PASS_EVERY[urgency])
     }
 
-    fn remember(&mut self, all: &[Operation]) {
+    fn remember(&mut self, all: &[StoredOperation]) {
         let (mut before, now) = (std::mem::take(&mut self.known), Instant::now());
         for operation in all {
             let revision = operation.revision();
-            let fresh = || Known { revision, since: now, decided: None, paused: BTreeMap::new() };
+            let fresh = || TrackedOperation { revision, since: now, decided: None, paused: BTreeMap::new() };
             let known = match before.remove(&operation.id) {
                 Some(known) if known.revision == revision => known,
-                Some(known) => Known { paused: known.paused, ..fresh() },
+                Some(known) => TrackedOperation { paused: known.paused, ..fresh() },
                 None => fresh(),
             };
             self.known.insert(operation.id.clone(), known);
@@ -131,19 +134,19 @@ impl Dispatcher {
     }
 
     /// What every server does.
-    fn take_part(&mut self, objects: &dyn Objects, operation: &Operation, own: &str) {
-        let (environment, Operation { id, record, .. }) = (self.environment.clone(), operation);
+    fn take_part(&mut self, objects: &dyn ObjectLookup, operation: &StoredOperation, own: &str) {
+        let (environment, StoredOperation { id, record, .. }) = (self.environment.clone(), operation);
         let offered = record.request.search().and_then(|search| search.offers.get(own));
         let has_offered =
             offered.is_some_and(|offer| offer.failure.is_none() || record.request.cluster().is_none());
-        if record.phase == Phase::Pending && !has_offered && offers::are_needed(objects, record) {
-            self.start(id, Job::Offer, || offer(environment, operation.clone()));
+        if record.phase == OperationPhase::Pending && !has_offered && offers::are_needed(objects, record) {
+            self.start(id, DispatchedTask::Offer, || offer(environment, operation.clone()));
         } else if record.phase.is_running()
             && record.server == own
-            && !self.running.contains(&(Job::Attempt, id.clone()))
+            && !self.running.contains(&(DispatchedTask::Attempt, id.clone()))
         {
             if record.beat == 0 {
-                self.start(id, Job::Attempt, || executor::run(environment, operation.clone()));
+                self.start(id, DispatchedTask::Attempt, || executor::run(environment, operation.clone()));
             } else {
                 self.give_up(objects, operation, "its server was restarted or cut off", None);
             }
@@ -151,8 +154,8 @@ impl Dispatcher {
     }
 
     /// What the leader does, except admissions.
-    fn supervise(&mut self, objects: &dyn Objects, operation: &Operation, term: u64) {
-        let (environment, Operation { id, record, .. }) = (self.environment.clone(), operation);
+    fn supervise(&mut self, objects: &dyn ObjectLookup, operation: &StoredOperation, term: u64) {
+        let (environment, StoredOperation { id, record, .. }) = (self.environment.clone(), operation);
         let unchanged = self.known[id].since.elapsed();
         if record.phase.is_running() {
             if unchanged >= SILENCE_MAX {
@@ -161,32 +164,41 @@ impl Dispatcher {
             return;
         }
         if let Some(step) = cleanup::next(objects, operation, unchanged, environment.now()) {
-            self.start(id, Job::Step, || clean_up(environment.clone(), id.clone(), step));
+            self.start(id, DispatchedTask::Step, || clean_up(environment.clone(), id.clone(), step));
         }
         let due = cleanup::due(objects, record);
         if !due.is_empty() {
-            self.start(id, Job::Orders, || dispose(environment, id.clone(), due));
+            self.start(id, DispatchedTask::VolumeCommands, || dispose(environment, id.clone(), due));
         }
     }
 
-    fn give_up(&mut self, objects: &dyn Objects, operation: &Operation, why: &str, term: Option<u64>) {
-        let failure = Failure::new(Code::Unavailable, "the operation was interrupted")
+    fn give_up(
+        &mut self,
+        objects: &dyn ObjectLookup,
+        operation: &StoredOperation,
+        why: &str,
+        term: Option<u64>,
+    ) {
+        let failure = Failure::new(FailureCode::Unavailable, "the operation was interrupted")
             .why(why)
             .fix("repeat the command");
         let environment = self.environment.clone();
-        let writes = attempt::roll_back(objects, operation, Abort::Retry(failure), environment.now());
-        self.start(
-            &operation.id,
-            Job::Step,
-            || async move { environment.commit(writes, term).await.map(drop) },
-        );
+        let writes = attempt::roll_back(objects, operation, AbortReason::Retry(failure), environment.now());
+        self.start(&operation.id, DispatchedTask::Step, || async move {
+            environment.commit(writes, term).await.map(drop)
+        });
     }
 
     /// The write for one pending record. The next pass decides about the others, so that it sees this one.
-    fn admit(&mut self, objects: &dyn Objects, all: &[Operation], own: &str) -> Option<Write> {
-        let is_due = |one: &&Operation| {
-            let (Record { phase, is_dry_run, .. }, kind) = (&one.record, one.record.kind());
-            *phase == Phase::Pending
+    fn admit(
+        &mut self,
+        objects: &dyn ObjectLookup,
+        all: &[StoredOperation],
+        own: &str,
+    ) -> Option<ConditionalWrite> {
+        let is_due = |one: &&StoredOperation| {
+            let (OperationRecord { phase, is_dry_run, .. }, kind) = (&one.record, one.record.kind());
+            *phase == OperationPhase::Pending
                 && self.known[&one.id].decided.is_none_or(|at| at.elapsed() >= ADMISSION_EVERY)
                 && (*is_dry_run || one.is_cancelled() || admission::has_turn(kind, all))
         };
@@ -202,28 +214,28 @@ impl Dispatcher {
             known.decided = Some(Instant::now());
             let (copy, unchanged) = (&format!("{:016x}", environment.random()), known.since.elapsed());
             let (is_enabled, filters) = (environment.is_enabled(), environment.filters());
-            let inputs = admission::Inputs { now, own, servers: &servers, is_enabled, operations: all, copy, unchanged, filters };
+            let inputs = admission::AdmissionInputs { now, own, servers: &servers, is_enabled, operations: all, copy, unchanged, filters };
             let record = admission::next(objects, operation, &inputs)?;
             tracing::info!(id = operation.id, kind = ?record.kind(), phase = ?record.phase, note = record.message, "operation on volumes");
             Some(operation.write(record, now))
         })
     }
 
-    fn start<F>(&mut self, id: &str, job: Job, work: impl FnOnce() -> F)
+    fn start<F>(&mut self, id: &str, job: DispatchedTask, work: impl FnOnce() -> F)
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         let is_paused = self.known[id].paused.get(&job).is_some_and(|(until, _)| Instant::now() < *until);
-        let is_full =
-            job != Job::Attempt && self.running.iter().filter(|(other, _)| *other == job).count() >= JOBS_MAX;
+        let is_full = job != DispatchedTask::Attempt
+            && self.running.iter().filter(|(other, _)| *other == job).count() >= JOBS_MAX;
         if !is_paused && !is_full && self.running.insert((job, id.to_owned())) {
             let (id, work) = (id.to_owned(), work());
             self.tasks.spawn(async move { (id, job, work.await) });
         }
     }
 
-    fn on_end(&mut self, id: String, job: Job, result: Result<(), Failure>) {
-        if let Some(Known { paused, .. }) = self.known.get_mut(&id) {
+    fn on_end(&mut self, id: String, job: DispatchedTask, result: Result<(), Failure>) {
+        if let Some(TrackedOperation { paused, .. }) = self.known.get_mut(&id) {
             let pause = paused.remove(&job).map_or(RETRY[0], |(_, pause)| pause);
             if let Err(failure) = result {
                 tracing::warn!(
@@ -233,7 +245,7 @@ impl Dispatcher {
                     "a step of an operation on volumes failed, retrying"
                 );
                 // The end of an attempt is a step too, and unlocks volumes.
-                let longest = if job == Job::Orders { RETRY[1] } else { SILENCE_MAX / 2 };
+                let longest = if job == DispatchedTask::VolumeCommands { RETRY[1] } else { SILENCE_MAX / 2 };
                 paused.insert(job, (Instant::now() + pause, (pause * 2).min(longest)));
             }
         }
@@ -242,7 +254,7 @@ impl Dispatcher {
 }
 
 /// Adds the best backups of this server to a record. Only the first failure is written, although a restored cluster asks again.
-async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Result<(), Failure> {
+async fn offer(environment: Arc<dyn OperationEnv>, operation: StoredOperation) -> Result<(), Failure> {
     let record = &operation.record;
     let (destinations, states, in_use) = {
         let objects = &*environment.objects();
@@ -252,15 +264,19 @@ async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Resul
     let mut all = Vec::new();
     for destination in destinations {
         all.push(match listed(&*environment, &destination, states.clone()).await {
-            Ok(listed) => Offer { destination, snapshots: offers::pick(record, listed), ..Offer::default() },
-            Err(failure) => Offer { destination, failure: Some(failure), ..Offer::default() },
+            Ok(listed) => {
+                DataOffer { destination, snapshots: offers::pick(record, listed), ..DataOffer::default() }
+            }
+            Err(failure) => DataOffer { destination, failure: Some(failure), ..DataOffer::default() },
         });
     }
     let mut best = all.into_iter().max_by_key(offers::rank).unwrap_or_default();
-    for (claim, volume, Location { node, copy, .. }) in in_use {
+    for (claim, volume, DatasetPlacement { node, copy, .. }) in in_use {
         // Without an answer, as from an agent of an earlier version, the data counts as changed. The restore then keeps it.
-        let asking = transfer::execute(&*environment, &node, Order::LastChange(VolumeCopy { volume, copy }));
-        let Ok(Ok(Outcome { last_change: Some(changed), .. })) = timeout(WALK_MAX, asking).await else {
+        let asking =
+            transfer::execute(&*environment, &node, VolumeCommand::LastChange(Dataset { volume, copy }));
+        let Ok(Ok(VolumeCommandOutcome { last_change: Some(changed), .. })) = timeout(WALK_MAX, asking).await
+        else {
             break;
         };
         best.changed.insert(claim, changed);
@@ -270,7 +286,7 @@ async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Resul
     }
     let own = environment.id();
     update(&*environment, &operation.id, &|now| {
-        let is_asked = now.phase == Phase::Pending && now.attempt == record.attempt;
+        let is_asked = now.phase == OperationPhase::Pending && now.attempt == record.attempt;
         let before =
             now.request.search_mut().and_then(|search| search.offers.insert(own.clone(), best.clone()));
         is_asked && before.is_none_or(|before| before.failure.is_some() && best.failure.is_none())
@@ -280,7 +296,7 @@ async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Resul
 }
 
 async fn listed(
-    environment: &dyn Environment,
+    environment: &dyn OperationEnv,
     destination: &Path,
     mut all: Vec<VolumeStates>,
 ) -> Result<Vec<VolumeStates>, Failure> {
@@ -295,19 +311,21 @@ async fn listed(
 }
 
 async fn clean_up(
-    environment: Arc<dyn Environment>,
+    environment: Arc<dyn OperationEnv>,
     id: String,
-    step: cleanup::CleanupAction,
+    step: cleanup::AttemptCleanupAction,
 ) -> Result<(), Failure> {
     let result = match step {
-        cleanup::CleanupAction::Commit(writes) => environment.commit(writes, None).await.map(drop),
-        cleanup::CleanupAction::DeletePods(deletions) => {
+        cleanup::AttemptCleanupAction::Commit(writes) => environment.commit(writes, None).await.map(drop),
+        cleanup::AttemptCleanupAction::DeletePods(deletions) => {
             executor::delete_pods(&*environment, deletions).await
         }
-        cleanup::CleanupAction::CreatePod(pod) => environment.create_pod(pod).await,
+        cleanup::AttemptCleanupAction::CreatePod(pod) => environment.create_pod(pod).await,
     };
     // The text of a refusal may change each time, and one is enough.
-    if let Some(refusal) = result.as_ref().err().filter(|failure| failure.code() == Code::Permission as u8) {
+    if let Some(refusal) =
+        result.as_ref().err().filter(|failure| failure.code() == FailureCode::Permission as u8)
+    {
         let warning = format!("the servers keep trying: {}", refusal.summary());
         update(&*environment, &id, &|record| {
             let is_new =
@@ -321,12 +339,16 @@ async fn clean_up(
 }
 
 /// Gives the nodes their orders. A node that fails does not delay the others.
-async fn dispose(environment: Arc<dyn Environment>, id: String, due: Vec<Leftover>) -> Result<(), Failure> {
+async fn dispose(
+    environment: Arc<dyn OperationEnv>,
+    id: String,
+    due: Vec<LeftoverDataset>,
+) -> Result<(), Failure> {
     let (mut done, mut result) = (Vec::new(), Ok(()));
     for leftover in due {
         let order = match leftover.order {
-            Disposal::Retire => Order::Retire(leftover.place.clone()),
-            Disposal::Discard => Order::Discard(leftover.place.clone()),
+            DatasetDisposal::Retire => VolumeCommand::Retire(leftover.place.clone()),
+            DatasetDisposal::Discard => VolumeCommand::Discard(leftover.place.clone()),
         };
         match transfer::execute(&*environment, &leftover.node, order).await {
             Ok(_) => done.push(leftover),
@@ -342,12 +364,12 @@ async fn dispose(environment: Arc<dyn Environment>, id: String, due: Vec<Leftove
 
 /// Changes the newest version of a record, if `change` returns true.
 async fn update(
-    environment: &dyn Environment,
+    environment: &dyn OperationEnv,
     id: &str,
-    change: &(dyn Fn(&mut Record) -> bool + Sync),
+    change: &(dyn Fn(&mut OperationRecord) -> bool + Sync),
 ) -> Result<(), Failure> {
     for _ in 0..UPDATES_MAX {
-        let Some(operation) = Operation::read(&*environment.objects(), id) else { return Ok(()) };
+        let Some(operation) = StoredOperation::read(&*environment.objects(), id) else { return Ok(()) };
         let mut record = operation.record.clone();
         if !change(&mut record)
             || environment.commit(vec![operation.write(record, environment.now())], None).await?
@@ -356,5 +378,5 @@ async fn update(
         }
         sleep(PASS_GAP).await;
     }
-    Err(Failure::new(Code::Conflict, "cannot update the record").why("other servers keep changing it"))
+    Err(Failure::new(FailureCode::Conflict, "cannot update the record").why("other servers keep changing it"))
 }

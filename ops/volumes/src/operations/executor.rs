@@ -7,19 +7,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use futures::StreamExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use volume_data::orders::Order;
+use volume_data::volume_commands::VolumeCommand;
 
-use super::environment::Environment;
-use super::objects::{CONFIG_MAPS, Write};
-use super::plan::attempt::{self, Abort, AttemptAction, Inputs, Orders, Stage, Users};
-use super::plan::pods::Deletion;
-use super::record::{CANCEL, Operation, Phase, Record};
-use super::transfer::{self, Transfer};
+use super::environment::OperationEnv;
+use super::objects::{CONFIG_MAPS, ConditionalWrite};
+use super::plan::attempt::{
+    self, AbortReason, AttemptAction, AttemptInputs, TransferStage, TransferStatus, VolumeUsers,
+};
+use super::plan::pods::PodDeletion;
+use super::record::{CANCEL, OperationPhase, OperationRecord, StoredOperation};
+use super::transfer::{self, VolumeTransfer};
 
 /// A server that has written nothing for this time ends its orders, before the leader gives the attempt up.
 const LEASE: Duration = Duration::from_secs(15);
@@ -31,32 +33,35 @@ const COMMAND_SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Requests to delete pods at a time.
 const DELETIONS_MAX: usize = 16;
 
-struct Attempt<'a> {
-    environment: &'a dyn Environment,
+struct AttemptExecutor<'a> {
+    environment: &'a dyn OperationEnv,
     /// The last version that was read.
-    operation: Operation,
-    orders: &'a watch::Sender<Orders>,
+    operation: StoredOperation,
+    orders: &'a watch::Sender<TransferStatus>,
     written: Instant,
     /// When the sign of life of the command last changed.
     followed: Instant,
-    locked: Option<(Users, Instant)>,
+    locked: Option<(VolumeUsers, Instant)>,
     /// Whether a volume may name the new data.
     may_have_switched: bool,
 }
 
 /// Executes an attempt that has not begun, until it has ended or is no longer this server's.
-pub(super) async fn run(environment: Arc<dyn Environment>, operation: Operation) -> Result<(), Failure> {
-    let (record, written) = (Record { beat: 1, ..operation.record.clone() }, Instant::now());
+pub(super) async fn run(
+    environment: Arc<dyn OperationEnv>,
+    operation: StoredOperation,
+) -> Result<(), Failure> {
+    let (record, written) = (OperationRecord { beat: 1, ..operation.record.clone() }, Instant::now());
     if !environment.commit(vec![operation.write(record.clone(), environment.now())], None).await? {
         return Ok(());
     }
-    let orders = Arc::new(watch::Sender::new(Orders::default()));
+    let orders = Arc::new(watch::Sender::new(TransferStatus::default()));
     // The data flows while this task waits for the store.
     let transferring = AbortOnDropHandle::new(tokio::spawn({
         let (environment, record, orders) = (environment.clone(), record.clone(), orders.clone());
-        async move { Transfer::new(&*environment, &record, &orders).run().await }
+        async move { VolumeTransfer::new(&*environment, &record, &orders).run().await }
     }));
-    let mut attempt = Attempt {
+    let mut attempt = AttemptExecutor {
         environment: &*environment,
         operation,
         orders: &orders,
@@ -75,7 +80,10 @@ pub(super) async fn run(environment: Arc<dyn Environment>, operation: Operation)
     // The leader may have had the new data removed before the orders of this server created it.
     if !is_ended_here && !attempt.may_have_switched {
         for (node, target) in record.claims.iter().filter_map(|claim| claim.target()) {
-            drop(timeout(LEASE, transfer::execute(&*environment, node, Order::Discard(target.place))).await);
+            drop(
+                timeout(LEASE, transfer::execute(&*environment, node, VolumeCommand::Discard(target.place)))
+                    .await,
+            );
         }
     }
     Ok(())
@@ -83,15 +91,15 @@ pub(super) async fn run(environment: Arc<dyn Environment>, operation: Operation)
 
 /// Deletes pods, and returns the first failure.
 pub(super) async fn delete_pods(
-    environment: &dyn Environment,
-    deletions: Vec<Deletion>,
+    environment: &dyn OperationEnv,
+    deletions: Vec<PodDeletion>,
 ) -> Result<(), Failure> {
     let requests = Vec::from_iter(deletions.into_iter().map(|deletion| environment.delete_pod(deletion)));
     let results: Vec<_> = futures::stream::iter(requests).buffer_unordered(DELETIONS_MAX).collect().await;
     results.into_iter().collect()
 }
 
-impl Attempt<'_> {
+impl AttemptExecutor<'_> {
     /// Returns whether this server has ended the attempt in the store.
     async fn follow(&mut self) -> bool {
         let mut changes = self.orders.subscribe();
@@ -106,16 +114,16 @@ impl Attempt<'_> {
                 | AttemptAction::End(writes) => self.commit(writes).await,
                 AttemptAction::DeletePods(deletions) => {
                     match delete_pods(self.environment, deletions).await {
-                        Err(failure) if failure.code() == Code::Permission as u8 => {
+                        Err(failure) if failure.code() == FailureCode::Permission as u8 => {
                             return self.fail(failure).await;
                         }
                         _ => false,
                     }
                 }
                 AttemptAction::Proceed => self.orders.send_if_modified(|orders| {
-                    let is_waiting = matches!(orders.stage, Stage::Filled);
+                    let is_waiting = matches!(orders.stage, TransferStage::Filled);
                     if is_waiting {
-                        orders.stage = Stage::Draining;
+                        orders.stage = TransferStage::Draining;
                     }
                     is_waiting
                 }),
@@ -135,11 +143,11 @@ impl Attempt<'_> {
     /// `None` if the attempt has ended.
     fn next(&mut self) -> Option<AttemptAction> {
         let objects = self.environment.objects();
-        let Some(operation) = Operation::read(&*objects, &self.operation.id) else {
+        let Some(operation) = StoredOperation::read(&*objects, &self.operation.id) else {
             // A deletion cancels. The record comes back, because only it leads to the cleanup.
             let mut object = self.operation.record.config_map(&self.operation.id);
             object["data"][CANCEL] = "true".into();
-            return Some(AttemptAction::Commit(vec![Write::put(CONFIG_MAPS, object)]));
+            return Some(AttemptAction::Commit(vec![ConditionalWrite::put(CONFIG_MAPS, object)]));
         };
         let (own, read) = (&self.operation.record, &operation.record);
         if !read.phase.is_running() || read.attempt != own.attempt || read.claims != own.claims {
@@ -154,11 +162,11 @@ impl Attempt<'_> {
         {
             return Some(AttemptAction::Commit(vec![operation.cancel()]));
         }
-        if read.phase == Phase::Stopping && self.locked.is_none() {
-            self.locked = Some((Users::of(&*objects, read), Instant::now()));
+        if read.phase == OperationPhase::Stopping && self.locked.is_none() {
+            self.locked = Some((VolumeUsers::of(&*objects, read), Instant::now()));
         }
         let orders = self.orders.borrow().clone();
-        let inputs = Inputs {
+        let inputs = AttemptInputs {
             now: self.environment.now(),
             orders: &orders,
             since_write: self.written.elapsed(),
@@ -172,12 +180,16 @@ impl Attempt<'_> {
 
     async fn fail(&mut self, failure: Failure) -> bool {
         let now = self.environment.now();
-        let writes =
-            attempt::roll_back(&*self.environment.objects(), &self.operation, Abort::Fail(failure), now);
+        let writes = attempt::roll_back(
+            &*self.environment.objects(),
+            &self.operation,
+            AbortReason::Fail(failure),
+            now,
+        );
         self.commit(writes).await
     }
 
-    async fn commit(&mut self, writes: Vec<Write>) -> bool {
+    async fn commit(&mut self, writes: Vec<ConditionalWrite>) -> bool {
         let began = Instant::now();
         let reply =
             timeout(LEASE.saturating_sub(self.written.elapsed()), self.environment.commit(writes, None))

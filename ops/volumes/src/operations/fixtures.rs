@@ -1,17 +1,17 @@
 //! Objects for the tests: the nodes `m` and `n`, and claims of the namespace `shop` whose volumes are on `m`.
 
-use api_objects::copies::SPACE;
+use api_objects::datasets::SPACE;
 use api_objects::directories::PROVISIONER;
 use api_objects::provisioning;
 use json_tree::{Value, json};
 
-use super::objects::{CLAIMS, CLASSES, Listed, NODES, VOLUMES};
+use super::objects::{CLAIMS, CLASSES, InMemoryObjects, NODES, VOLUMES};
 
 pub(super) const SHOP: &str = "shop";
 
 /// The claims `a` and `b` have 1 GiB each, and a node has room for 10 GiB.
-pub(super) fn cluster() -> Listed {
-    let mut objects = Listed::default();
+pub(super) fn cluster() -> InMemoryObjects {
+    let mut objects = InMemoryObjects::default();
     objects.insert("namespaces", json!({"metadata": {"name": SHOP}}));
     objects.insert(CLASSES, class());
     ["m", "n"].into_iter().for_each(|name| objects.insert(NODES, node(name)));
@@ -19,7 +19,7 @@ pub(super) fn cluster() -> Listed {
     objects
 }
 
-pub(super) fn add_volume(objects: &mut Listed, name: &str) {
+pub(super) fn add_volume(objects: &mut InMemoryObjects, name: &str) {
     let mut claim = claim(name);
     let mut volume = provisioning::volume(&claim, &class(), "m", Some("first"));
     volume["metadata"]["resourceVersion"] = "1".into();

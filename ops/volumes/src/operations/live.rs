@@ -7,42 +7,43 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_objects::copies::OPERATION;
+use api_objects::datasets::OPERATION;
 use api_objects::ids::VolumeName;
 use api_objects::tree::set;
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Failure, FailureCode, FailureContext as _};
+use controller_runtime::{DeleteOptions, ResourceType, failure};
 use jiff::Timestamp;
 use json_tree::Value;
 use raft_store::{
-    Entry, Interest, Operation, Origin, Precondition, Random, Revision, Seams, Term, Transaction,
+    Entry, Env, Interest, Precondition, RandomSource, Revision, Term, Transaction, WriteOperation,
+    WriteOrigin,
 };
 use restore_plan::BackupKind;
-use runtime::{DeleteOptions, Resource, failure};
 use tokio::sync::Notify;
-use volume_data::orders::{Order, Outcome, Snapshot, Target};
+use volume_data::volume_commands::{ResticSnapshot, TargetDataset, VolumeCommand, VolumeCommandOutcome};
 
-use super::environment::{Environment, Reply};
-use super::objects::{self, CONFIG_MAPS, Change, Objects, Write};
-use super::plan::pods::Deletion;
+use super::environment::{EnvFuture, OperationEnv};
+use super::objects::{self, CONFIG_MAPS, ConditionalWrite, ObjectLookup, WriteEffect};
+use super::plan::pods::PodDeletion;
 use super::record::NAMESPACE;
-use crate::backups::{self, OnProgress, Source};
-use crate::context::{Context, Filters, Server};
-use crate::inventory::{StoredObjects, Volume};
-use crate::nodes::{self, Receiver, Sender};
+use crate::backups::{self, OnProgress, SnapshotLocation};
+use crate::context::{MemberServer, SchedulerFilters, VolumeOpsContext};
+use crate::inventory::{BuiltInVolume, DecryptingView};
+use crate::nodes::{self, NodeReceiver, NodeSender};
 
-const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
+const PODS: ResourceType = ResourceType::namespaced("", "v1", "pods", "Pod");
 /// The time for a request about a pod, in which an attempt gives no sign of life.
 const REQUEST_MAX: Duration = Duration::from_secs(8);
 
-pub(super) struct Live {
-    pub(super) context: Context,
-    filters: Arc<Filters<'static>>,
-    random: Arc<dyn Random>,
+pub(super) struct LiveOperationEnv {
+    pub(super) context: VolumeOpsContext,
+    filters: Arc<SchedulerFilters<'static>>,
+    random: Arc<dyn RandomSource>,
 }
 
-impl Live {
-    pub(super) fn new(context: Context, filters: Arc<Filters<'static>>) -> Self {
-        Self { context, filters, random: Seams::system().random }
+impl LiveOperationEnv {
+    pub(super) fn new(context: VolumeOpsContext, filters: Arc<SchedulerFilters<'static>>) -> Self {
+        Self { context, filters, random: Env::system().random }
     }
 
     /// Reports each change of a record or of the leadership.
@@ -67,9 +68,9 @@ impl Live {
         }
     }
 
-    fn transaction(&self, writes: Vec<Write>, term: Option<u64>) -> Result<Transaction, Failure> {
+    fn transaction(&self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> Result<Transaction, Failure> {
         let (now, name) = (Timestamp::now(), Arc::<str>::from("kontiki-volumes"));
-        let origin = Origin {
+        let origin = WriteOrigin {
             time_us: now.as_microsecond(),
             user: name.clone(),
             client: name,
@@ -77,20 +78,20 @@ impl Live {
         };
         let mut transaction =
             Transaction { fence: term.map(Term), origin: Some(Arc::new(origin)), ..Default::default() };
-        for Write { key, revision, change } in writes {
+        for ConditionalWrite { key, revision, change } in writes {
             transaction.preconditions.push(match revision {
                 Some(revision) => Precondition::AtRevision(key.clone(), Revision(revision)),
                 None => Precondition::Absent(key.clone()),
             });
             transaction.operations.extend(match change {
-                Change::Nothing => None,
-                Change::Delete => Some(Operation::Delete(key)),
-                Change::Put(mut object) => {
+                WriteEffect::Nothing => None,
+                WriteEffect::Delete => Some(WriteOperation::Delete(key)),
+                WriteEffect::Put(mut object) => {
                     if revision.is_none() {
                         set(&mut object, "metadata.uid", self.uid());
                         set(&mut object, "metadata.creationTimestamp", format!("{now:.0}"));
                     }
-                    Some(Operation::Put(
+                    Some(WriteOperation::Put(
                         self.context.api.encode(key, &object).step("cannot encode an object")?,
                     ))
                 }
@@ -107,12 +108,12 @@ impl Live {
     }
 }
 
-impl Environment for Live {
+impl OperationEnv for LiveOperationEnv {
     fn id(&self) -> String {
         self.context.store.own_member().map(|member| member.id.to_string()).unwrap_or_default()
     }
 
-    fn servers(&self) -> Vec<Server> {
+    fn servers(&self) -> Vec<MemberServer> {
         self.context.servers()
     }
 
@@ -136,22 +137,25 @@ impl Environment for Live {
         self.random.next()
     }
 
-    fn filters(&self) -> &Filters<'static> {
+    fn filters(&self) -> &SchedulerFilters<'static> {
         &*self.filters
     }
 
-    fn objects(&self) -> Box<dyn Objects> {
+    fn objects(&self) -> Box<dyn ObjectLookup> {
         Box::new(self.context.state())
     }
 
-    fn commit(&self, writes: Vec<Write>, term: Option<u64>) -> Reply<'_, bool> {
+    fn commit(&self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> EnvFuture<'_, bool> {
         Box::pin(async move {
             let outcome = self.context.store.propose(self.transaction(writes, term)?).await;
-            Ok(matches!(outcome.step("cannot write to the store")?, raft_store::Outcome::Applied { .. }))
+            Ok(matches!(
+                outcome.step("cannot write to the store")?,
+                raft_store::CommandOutcome::Applied { .. }
+            ))
         })
     }
 
-    fn delete_pod(&self, Deletion { namespace, name, uid, is_forced }: Deletion) -> Reply<'_, ()> {
+    fn delete_pod(&self, PodDeletion { namespace, name, uid, is_forced }: PodDeletion) -> EnvFuture<'_, ()> {
         Box::pin(async move {
             let options =
                 DeleteOptions { grace_period_seconds: is_forced.then_some(0), ..DeleteOptions::of(&uid) };
@@ -161,7 +165,7 @@ impl Environment for Live {
         })
     }
 
-    fn create_pod(&self, pod: Value) -> Reply<'_, ()> {
+    fn create_pod(&self, pod: Value) -> EnvFuture<'_, ()> {
         Box::pin(async move {
             let (namespace, name) = (objects::namespace(&pod), objects::name(&pod));
             let creating = self.context.client.create(&PODS, (namespace, "", ""), &pod);
@@ -170,7 +174,7 @@ impl Environment for Live {
         })
     }
 
-    fn open<'a>(&'a self, node: &'a str, order: Order) -> Reply<'a, (Sender, Receiver)> {
+    fn open<'a>(&'a self, node: &'a str, order: VolumeCommand) -> EnvFuture<'a, (NodeSender, NodeReceiver)> {
         Box::pin(async move { Ok(nodes::open(&self.context, node, order).await?) })
     }
 
@@ -178,16 +182,20 @@ impl Environment for Live {
         backups::destination(&self.context.state())
     }
 
-    fn snapshots<'a>(&'a self, destination: &'a Path, volume: &'a VolumeName) -> Reply<'a, Vec<Snapshot>> {
+    fn snapshots<'a>(
+        &'a self,
+        destination: &'a Path,
+        volume: &'a VolumeName,
+    ) -> EnvFuture<'a, Vec<ResticSnapshot>> {
         backups::snapshots(&self.context, destination, volume)
     }
 
     fn restore<'a>(
         &'a self,
-        source: &'a Source,
-        to: (&'a str, Target),
+        source: &'a SnapshotLocation,
+        to: (&'a str, TargetDataset),
         progress: OnProgress<'a>,
-    ) -> Reply<'a, Outcome> {
+    ) -> EnvFuture<'a, VolumeCommandOutcome> {
         backups::restore(&self.context, source, to.0, to.1, progress)
     }
 
@@ -197,13 +205,13 @@ impl Environment for Live {
         of_objects: Option<Timestamp>,
         destination: &'a Path,
         progress: OnProgress<'a>,
-    ) -> Reply<'a, Outcome> {
+    ) -> EnvFuture<'a, VolumeCommandOutcome> {
         Box::pin(async move {
-            let group: Option<Vec<Volume>> = {
+            let group: Option<Vec<BuiltInVolume>> = {
                 let state = self.context.current().await?;
-                volumes.iter().map(|name| Volume::read(&state, name)).collect()
+                volumes.iter().map(|name| BuiltInVolume::read(&state, name)).collect()
             };
-            let group = group.ok_or_else(|| Failure::new(Code::NotFound, "a volume was deleted"))?;
+            let group = group.ok_or_else(|| Failure::new(FailureCode::NotFound, "a volume was deleted"))?;
             backups::back_up(&self.context, &group, destination, BackupKind::Manual(of_objects), progress)
                 .await
         })
@@ -220,14 +228,15 @@ async fn request<T>(
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) if is_harmless(&error) => Ok(()),
         Ok(Err(error)) => {
-            let code = if failure::is_refusal(&error) { Code::Permission } else { Code::Unavailable };
+            let code =
+                if failure::is_refusal(&error) { FailureCode::Permission } else { FailureCode::Unavailable };
             Err(Failure::new(code, what).why(failure::message(&error)))
         }
-        Err(error) => Err(Failure::new(Code::TimedOut, what).why(error)),
+        Err(error) => Err(Failure::new(FailureCode::TimedOut, what).why(error)),
     }
 }
 
-impl Objects for StoredObjects {
+impl ObjectLookup for DecryptingView {
     fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         versioned(self, self.find(resource, namespace, name)?)
     }
@@ -245,7 +254,7 @@ pub(super) fn may_contain(entry: &Entry, text: &str) -> bool {
         || std::str::from_utf8(&entry.object.bytes.read()).is_ok_and(|json| json.contains(text))
 }
 
-fn versioned(state: &StoredObjects, entry: &Entry) -> Option<Value> {
+fn versioned(state: &DecryptingView, entry: &Entry) -> Option<Value> {
     let mut object = state.decode(entry)?;
     set(&mut object, "metadata.resourceVersion", entry.revision.to_string());
     Some(object)

@@ -15,9 +15,9 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::dispatcher;
-use super::record::{Kind, Phase};
+use super::record::{OperationKind, OperationPhase};
 use servers::ModelServer;
-use world::{Bug, SERVERS, Shared, Violation};
+use world::{OperationBug, OperationViolation, SERVERS, SharedModel};
 
 const TICK: Duration = Duration::from_millis(100);
 /// The ticks with faults, and the ticks after which the operation must have ended.
@@ -27,17 +27,18 @@ const TICKS_MAX: usize = 3000;
 const QUIET_TICKS: usize = 300;
 
 struct Run {
-    violations: BTreeSet<Violation>,
+    violations: BTreeSet<OperationViolation>,
     /// The kind, the last phase, and whether there was more than one attempt.
     end: String,
 }
 
-fn run(seed: u64, bug: Option<Bug>) -> Run {
+fn run(seed: u64, bug: Option<OperationBug>) -> Run {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
-        let kind = [Kind::Move, Kind::Move, Kind::Restore, Kind::Recover][seed as usize % 4];
-        let shared = Arc::new(Shared::new(seed, kind, bug));
+        let kind = [OperationKind::Move, OperationKind::Move, OperationKind::Restore, OperationKind::Recover]
+            [seed as usize % 4];
+        let shared = Arc::new(SharedModel::new(seed, kind, bug));
         let (mut tasks, mut quiet) = ([const { None }; SERVERS], 0);
         for tick in 0..TICKS_MAX {
             let is_up = shared.tick(tick < FAULTY_TICKS);
@@ -64,7 +65,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Run {
         let world = shared.world();
         let record = world.record();
         let violations = world.violations.iter().copied().chain(world.unfinished()).collect();
-        let again = if record.phase == Phase::Done && record.attempt > 1 { " again" } else { "" };
+        let again = if record.phase == OperationPhase::Done && record.attempt > 1 { " again" } else { "" };
         Run { violations, end: format!("{kind:?} {:?}{again}", record.phase) }
     })
 }
@@ -88,13 +89,13 @@ fn an_operation_ends_wholly_old_or_wholly_new_whatever_fails() {
 #[test]
 fn each_check_finds_its_planted_bug() {
     for (bug, violation) in [
-        (Bug::IdleAtOnce, Violation::LostWrite),
-        (Bug::IgnoredLock, Violation::TwoWriters),
-        (Bug::NoPreconditions, Violation::NamedCopyIsGone),
-        (Bug::PartialSwitch, Violation::Mixed),
-        (Bug::LastingLock, Violation::Locked),
-        (Bug::NoPodCreation, Violation::PodIsNotBack),
-        (Bug::NoRetirement, Violation::NotCleanedUp),
+        (OperationBug::IdleAtOnce, OperationViolation::LostWrite),
+        (OperationBug::IgnoredLock, OperationViolation::TwoWriters),
+        (OperationBug::NoPreconditions, OperationViolation::NamedCopyIsGone),
+        (OperationBug::PartialSwitch, OperationViolation::Mixed),
+        (OperationBug::LastingLock, OperationViolation::Locked),
+        (OperationBug::NoPodCreation, OperationViolation::PodIsNotBack),
+        (OperationBug::NoRetirement, OperationViolation::NotCleanedUp),
     ] {
         assert!(
             (0..400).any(|seed| run(seed, Some(bug)).violations.contains(&violation)),

@@ -16,7 +16,7 @@ pub(super) const CLASSES: &str = "storageclasses.storage.k8s.io";
 pub(super) const CONFIG_MAPS: &str = "configmaps";
 
 /// The objects at one revision, each with its resource version.
-pub trait Objects: Send + Sync {
+pub trait ObjectLookup: Send + Sync {
     /// One object. The namespace is empty if the resource has none.
     fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Value>;
 
@@ -26,32 +26,32 @@ pub trait Objects: Send + Sync {
 
 /// A fixed set of objects in memory, which decisions read in place of the store.
 #[derive(Clone, Debug, Default)]
-pub struct Listed(pub(super) BTreeMap<Key, Value>);
+pub struct InMemoryObjects(pub(super) BTreeMap<Key, Value>);
 
 /// One part of a transaction, which is refused if the object is not as it was read.
 #[derive(Clone, Debug)]
-pub(super) struct Write {
+pub(super) struct ConditionalWrite {
     pub(super) key: Key,
     /// `None` if the object was absent.
     pub(super) revision: Option<u64>,
-    pub(super) change: Change,
+    pub(super) change: WriteEffect,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Change {
+pub(super) enum WriteEffect {
     Nothing,
     Put(Value),
     Delete,
 }
 
-impl Listed {
+impl InMemoryObjects {
     /// Adds or replaces an object.
     pub fn insert(&mut self, resource: &str, object: Value) {
         self.0.insert(key(resource, &object), object);
     }
 }
 
-impl Objects for Listed {
+impl ObjectLookup for InMemoryObjects {
     fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         self.0.get(&Key::new(resource, namespace, name)).cloned()
     }
@@ -64,22 +64,22 @@ impl Objects for Listed {
     }
 }
 
-impl Write {
+impl ConditionalWrite {
     /// Replaces the version that was read, or creates an object that has no resource version.
     pub(super) fn put(resource: &str, object: Value) -> Self {
-        Self { key: key(resource, &object), revision: revision(&object), change: Change::Put(object) }
+        Self { key: key(resource, &object), revision: revision(&object), change: WriteEffect::Put(object) }
     }
 
     pub(super) fn delete(resource: &str, object: &Value) -> Self {
-        Self { key: key(resource, object), revision: revision(object), change: Change::Delete }
+        Self { key: key(resource, object), revision: revision(object), change: WriteEffect::Delete }
     }
 
     pub(super) fn unchanged(resource: &str, object: &Value) -> Self {
-        Self { change: Change::Nothing, ..Self::delete(resource, object) }
+        Self { change: WriteEffect::Nothing, ..Self::delete(resource, object) }
     }
 
     pub(super) fn absent(key: Key) -> Self {
-        Self { key, revision: None, change: Change::Nothing }
+        Self { key, revision: None, change: WriteEffect::Nothing }
     }
 }
 

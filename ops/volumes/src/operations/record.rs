@@ -9,17 +9,20 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-use api_objects::copies::{OPERATION, VolumeCopy};
+use api_objects::datasets::{Dataset, OPERATION};
 pub use api_objects::volume_operations::LABEL;
 use command::failure::Failure;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use serde::{Deserialize, Serialize};
-use volume_data::orders::Progress;
+use volume_data::volume_commands::CommandProgress;
 
-pub use self::claim::{Claim, Location, Origin};
-pub use self::request::{Backup, ClusterRestore, Kind, Move, Offer, Recover, Request, Restore, Search};
-use super::objects::{self, CONFIG_MAPS, Objects, Write};
+pub use self::claim::{ClaimEntry, DataOrigin, DatasetPlacement};
+pub use self::request::{
+    BackupParams, ClusterRestore, DataOffer, DataSearch, MoveParams, OperationKind, OperationRequest,
+    RecoverParams, RestoreParams,
+};
+use super::objects::{self, CONFIG_MAPS, ConditionalWrite, ObjectLookup};
 
 /// The namespace of the records.
 pub const NAMESPACE: &str = "kube-system";
@@ -33,28 +36,28 @@ const RECORD: &str = "record";
 
 /// A record with its ConfigMap.
 #[derive(Clone, Debug)]
-pub struct Operation {
+pub struct StoredOperation {
     /// The end of the name of the ConfigMap.
     pub id: String,
     /// The request and its progress, decoded from the ConfigMap.
-    pub record: Record,
+    pub record: OperationRecord,
     object: Value,
 }
 
 /// One operation on claims that share pods.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Record {
+pub struct OperationRecord {
     /// What is to be done.
     #[serde(flatten)]
-    pub request: Request,
+    pub request: OperationRequest,
     /// How far it is.
     #[serde(default)]
-    pub phase: Phase,
+    pub phase: OperationPhase,
     /// The namespace of the claims.
     pub namespace: String,
     /// The claims. A move gets the other claims of their pods.
-    pub claims: Vec<Claim>,
+    pub claims: Vec<ClaimEntry>,
     /// Whether it ends after the choice of backups and nodes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_dry_run: bool,
@@ -78,7 +81,7 @@ pub struct Record {
     pub finished: Option<Timestamp>,
     /// The sum over all claims.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub progress: Progress,
+    pub progress: CommandProgress,
     /// Why it waits, or why it has failed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
@@ -93,13 +96,13 @@ pub struct Record {
     pub pods: Vec<Value>,
     /// The orders that nodes are still to get.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub leftovers: Vec<Leftover>,
+    pub leftovers: Vec<LeftoverDataset>,
 }
 
 /// The phases of an operation, in their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Phase {
+pub enum OperationPhase {
     /// The operation waits for its first attempt, or for the next one.
     #[default]
     Pending,
@@ -117,28 +120,28 @@ pub enum Phase {
     Cancelled,
 }
 
-/// A `VolumeCopy` that no volume names.
+/// A `Dataset` that no volume names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leftover {
+pub struct LeftoverDataset {
     /// The name of its node.
     pub node: String,
     /// Identifies the data on that node.
-    pub place: VolumeCopy,
+    pub place: Dataset,
     /// What becomes of it.
-    pub order: Disposal,
+    pub order: DatasetDisposal,
 }
 
-/// What becomes of a [`Leftover`].
+/// What becomes of a [`LeftoverDataset`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Disposal {
+pub enum DatasetDisposal {
     /// The volume has named it, so it is kept like deleted data.
     Retire,
     /// No volume has named it, so it is removed.
     Discard,
 }
 
-impl Operation {
+impl StoredOperation {
     /// Reads a ConfigMap. `None` if it is no valid record.
     pub fn of(object: Value) -> Option<Self> {
         let id = objects::name(&object).strip_prefix(OPERATION)?.to_owned();
@@ -156,18 +159,18 @@ impl Operation {
         self.object["data"][FOLLOWED].as_str()
     }
 
-    pub(super) fn cancel(&self) -> Write {
+    pub(super) fn cancel(&self) -> ConditionalWrite {
         let mut object = self.object.clone();
         object["data"][CANCEL] = "true".into();
-        Write::put(CONFIG_MAPS, object)
+        ConditionalWrite::put(CONFIG_MAPS, object)
     }
 
-    pub(super) fn read(objects: &dyn Objects, id: &str) -> Option<Self> {
+    pub(super) fn read(objects: &dyn ObjectLookup, id: &str) -> Option<Self> {
         Self::of(objects.get(CONFIG_MAPS, NAMESPACE, &format!("{OPERATION}{id}"))?)
     }
 
     /// All operations, the oldest first.
-    pub(super) fn all(objects: &dyn Objects) -> Vec<Self> {
+    pub(super) fn all(objects: &dyn ObjectLookup) -> Vec<Self> {
         let mut all: Vec<Self> =
             objects.list(CONFIG_MAPS, NAMESPACE, LABEL).into_iter().filter_map(Self::of).collect();
         all.sort_by_cached_key(|one| one.object["metadata"]["creationTimestamp"].as_str().map(str::to_owned));
@@ -179,25 +182,25 @@ impl Operation {
     }
 
     /// Replaces the record, unless it has changed since it was read.
-    pub(super) fn write(&self, record: Record, now: Timestamp) -> Write {
+    pub(super) fn write(&self, record: OperationRecord, now: Timestamp) -> ConditionalWrite {
         let mut object = self.object.clone();
-        object["data"][RECORD] = Record { updated: Some(now), ..record }.text().into();
-        Write::put(CONFIG_MAPS, object)
+        object["data"][RECORD] = OperationRecord { updated: Some(now), ..record }.text().into();
+        ConditionalWrite::put(CONFIG_MAPS, object)
     }
 
-    pub(super) fn delete(&self) -> Write {
-        Write::delete(CONFIG_MAPS, &self.object)
+    pub(super) fn delete(&self) -> ConditionalWrite {
+        ConditionalWrite::delete(CONFIG_MAPS, &self.object)
     }
 }
 
-impl Record {
+impl OperationRecord {
     /// A pending operation on the claims with these names. The admission fills in their other fields.
-    pub fn new(request: Request, namespace: &str, claims: impl IntoIterator<Item = String>) -> Self {
+    pub fn new(request: OperationRequest, namespace: &str, claims: impl IntoIterator<Item = String>) -> Self {
         Self {
             request,
-            phase: Phase::Pending,
+            phase: OperationPhase::Pending,
             namespace: namespace.to_owned(),
-            claims: claims.into_iter().map(|name| Claim { name, ..Claim::default() }).collect(),
+            claims: claims.into_iter().map(|name| ClaimEntry { name, ..ClaimEntry::default() }).collect(),
             is_dry_run: false,
             is_automatic: false,
             server: String::new(),
@@ -205,7 +208,7 @@ impl Record {
             beat: 0,
             updated: None,
             finished: None,
-            progress: Progress::default(),
+            progress: CommandProgress::default(),
             message: String::new(),
             failure: None,
             warnings: Vec::new(),
@@ -215,7 +218,7 @@ impl Record {
     }
 
     /// The kind of its request.
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> OperationKind {
         self.request.kind()
     }
 
@@ -247,7 +250,7 @@ impl Record {
     }
 
     /// The record of an operation that has ended in this phase.
-    pub(super) fn ended(self, phase: Phase, failure: Option<Failure>, now: Timestamp) -> Self {
+    pub(super) fn ended(self, phase: OperationPhase, failure: Option<Failure>, now: Timestamp) -> Self {
         let message = failure.as_ref().map(Failure::summary).unwrap_or_default();
         Self { phase, message, failure, finished: Some(now), ..self.without_offers() }
     }
@@ -257,7 +260,7 @@ impl Record {
     }
 }
 
-impl Phase {
+impl OperationPhase {
     /// Whether the operation has ended. Its cleanup may still be due.
     pub fn is_finished(self) -> bool {
         matches!(self, Self::Done | Self::Failed | Self::Cancelled)

@@ -5,21 +5,24 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use api_objects::copies::OPERATION;
+use api_objects::datasets::OPERATION;
 use api_objects::tree::str_at;
-use command::failure::{Failure, Step as _};
+use command::failure::{Failure, FailureContext as _};
 use jiff::{SignedDuration, Timestamp};
-use restore_plan::{Moment, NamedBackup};
+use restore_plan::{NamedBackup, RestorePoint};
 use serde::{Deserialize, Serialize};
 
-use super::environment::Environment as _;
+use super::environment::OperationEnv as _;
 use super::executor::delete_pods;
-use super::live::Live;
-use super::objects::{self, CONFIG_MAPS, Objects, PODS, Write};
-use super::plan::nodes::Nodes;
-use super::plan::pods::{self, Deletion};
+use super::live::LiveOperationEnv;
+use super::objects::{self, CONFIG_MAPS, ConditionalWrite, ObjectLookup, PODS};
+use super::plan::nodes::NodeLookup;
+use super::plan::pods::{self, PodDeletion};
 use super::plan::volumes;
-use super::record::{ClusterRestore, NAMESPACE, OF_CLUSTER, Operation, Record, Request, Restore, Search};
+use super::record::{
+    ClusterRestore, DataSearch, NAMESPACE, OF_CLUSTER, OperationRecord, OperationRequest, RestoreParams,
+    StoredOperation,
+};
 
 /// The file in the directory of the store.
 const FILE: &str = "restored.json";
@@ -27,7 +30,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// The content of the file.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Restored {
+pub struct RestoredClusterMarker {
     /// No object of the backup has a higher revision, and every later write has one.
     pub revision: u64,
     /// Set if the volumes are restored too.
@@ -52,7 +55,7 @@ pub struct VolumeRestore {
     pub password: Option<String>,
 }
 
-impl Restored {
+impl RestoredClusterMarker {
     /// Writes the file into the directory of a new store.
     pub fn leave(&self, server_dir: &Path) -> Result<(), Failure> {
         let text = serde_json::to_string(self).step("cannot encode the request for the first start")?;
@@ -61,16 +64,22 @@ impl Restored {
 
     /// One transaction that replaces the operations of the backup with those for the volumes, and what these know about the
     /// nodes. It is empty if an earlier start has committed it.
-    pub(super) fn plan(&self, objects: &dyn Objects, now: Timestamp) -> (Vec<Write>, Option<ClusterRestore>) {
+    pub(super) fn plan(
+        &self,
+        objects: &dyn ObjectLookup,
+        now: Timestamp,
+    ) -> (Vec<ConditionalWrite>, Option<ClusterRestore>) {
         let mut old = objects.list(CONFIG_MAPS, NAMESPACE, OPERATION);
         old.retain(|one| {
             objects::name(one).starts_with(OPERATION) && objects::revision(one) <= Some(self.revision)
         });
-        let mut writes = Vec::from_iter(old.iter().map(|record| Write::delete(CONFIG_MAPS, record)));
+        let mut writes =
+            Vec::from_iter(old.iter().map(|record| ConditionalWrite::delete(CONFIG_MAPS, record)));
         let Some(VolumeRestore { at, named, destination, wait, .. }) = &self.volumes else {
             return (writes, None);
         };
-        let mut begun = Operation::all(objects).into_iter().filter_map(|one| one.record.request.cluster());
+        let mut begun =
+            StoredOperation::all(objects).into_iter().filter_map(|one| one.record.request.cluster());
         if let Some(cluster) = begun.find(|cluster| cluster.revision == self.revision) {
             return (writes, Some(cluster));
         }
@@ -81,12 +90,15 @@ impl Restored {
         let mut number = 0;
         for (namespace, claims) in volumes::claims_on(objects, None) {
             for group in pods::groups(objects, &namespace, &claims) {
-                let moment = Moment { at: Some(*at), revision: None, named: *named };
-                let search = Search { destination: Some(destination.clone()), ..Search::default() };
-                let record =
-                    Record::new(Request::Restore(Restore { moment, cluster, search }), &namespace, group);
+                let moment = RestorePoint { at: Some(*at), revision: None, named: *named };
+                let search = DataSearch { destination: Some(destination.clone()), ..DataSearch::default() };
+                let record = OperationRecord::new(
+                    OperationRequest::Restore(RestoreParams { moment, cluster, search }),
+                    &namespace,
+                    group,
+                );
                 number += 1;
-                writes.push(Write::put(
+                writes.push(ConditionalWrite::put(
                     CONFIG_MAPS,
                     record.config_map(&format!("{OF_CLUSTER}{}-{number}", self.revision)),
                 ));
@@ -97,7 +109,7 @@ impl Restored {
 }
 
 /// Replaces the operations. This server must take no part in any before.
-pub(super) async fn begin(live: &Live, server_dir: &Path) -> Option<ClusterRestore> {
+pub(super) async fn begin(live: &LiveOperationEnv, server_dir: &Path) -> Option<ClusterRestore> {
     loop {
         match try_begin(live, server_dir).await {
             Ok(cluster) => return cluster,
@@ -110,9 +122,9 @@ pub(super) async fn begin(live: &Live, server_dir: &Path) -> Option<ClusterResto
     }
 }
 
-async fn try_begin(live: &Live, server_dir: &Path) -> Result<Option<ClusterRestore>, Failure> {
+async fn try_begin(live: &LiveOperationEnv, server_dir: &Path) -> Result<Option<ClusterRestore>, Failure> {
     let what = format!("cannot read {}", server_dir.join(FILE).display());
-    let restored: Restored = match std::fs::read(server_dir.join(FILE)) {
+    let restored: RestoredClusterMarker = match std::fs::read(server_dir.join(FILE)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => serde_json::from_slice(&read.step(&what)?).step(&what)?,
     };
@@ -128,7 +140,7 @@ async fn try_begin(live: &Live, server_dir: &Path) -> Result<Option<ClusterResto
 
 /// Removes the pods of the nodes that have not come back in time, and then the file. A copy needs the password in it until
 /// its volumes are restored.
-pub(super) async fn finish(live: &Live, server_dir: &Path, cluster: Option<ClusterRestore>) {
+pub(super) async fn finish(live: &LiveOperationEnv, server_dir: &Path, cluster: Option<ClusterRestore>) {
     if let Some(cluster) = cluster {
         tokio::time::sleep(cluster.wait_until.duration_since(live.now()).try_into().unwrap_or_default())
             .await;
@@ -137,8 +149,11 @@ pub(super) async fn finish(live: &Live, server_dir: &Path, cluster: Option<Clust
             tracing::warn!(failure = failure.summary(), "cannot remove the pods of the lost nodes");
         }
     }
-    let is_open = |one: &Operation| one.record.request.cluster().is_some() && !one.record.phase.is_finished();
-    while live.context.original_password().is_some() && Operation::all(&*live.objects()).iter().any(is_open) {
+    let is_open =
+        |one: &StoredOperation| one.record.request.cluster().is_some() && !one.record.phase.is_finished();
+    while live.context.original_password().is_some()
+        && StoredOperation::all(&*live.objects()).iter().any(is_open)
+    {
         tokio::time::sleep(RETRY).await;
     }
     live.context.set_original_password(None);
@@ -151,8 +166,8 @@ pub(super) async fn finish(live: &Live, server_dir: &Path, cluster: Option<Clust
 }
 
 /// The pods on absent nodes that a controller replaces. A StatefulSet would wait for them forever.
-pub(super) fn dead_pods(objects: &dyn Objects, cluster: ClusterRestore) -> Vec<Deletion> {
-    let nodes = Nodes { objects, cluster: Some(cluster) };
+pub(super) fn dead_pods(objects: &dyn ObjectLookup, cluster: ClusterRestore) -> Vec<PodDeletion> {
+    let nodes = NodeLookup { objects, cluster: Some(cluster) };
     let absent = Vec::from_iter(nodes.all().into_iter().filter(|node| !nodes.has_reported(node.name())));
     let is_dead = |pod: &&json_tree::Value| {
         let is_of_daemon = api_objects::tree::list_at(pod, "metadata.ownerReferences")

@@ -5,82 +5,91 @@
 
 use std::time::Duration;
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 use api_objects::ids::SnapshotId;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use futures::future::{try_join, try_join_all};
 use tokio::sync::watch;
-use volume_data::frames::Frame;
-use volume_data::orders::{Message, Order, Outcome, Progress, Stillness};
+use volume_data::frames::VolumeFrame;
+use volume_data::volume_commands::{
+    CommandProgress, ControlMessage, QuiesceMode, VolumeCommand, VolumeCommandOutcome,
+};
 
-use super::environment::Environment;
-use super::plan::attempt::{Orders, Stage};
-use super::record::{Backup, Claim, Location, Origin, Record, Request};
-use crate::backups::Source;
-use crate::nodes::{Receiver, Sender};
+use super::environment::OperationEnv;
+use super::plan::attempt::{TransferStage, TransferStatus};
+use super::record::{
+    BackupParams, ClaimEntry, DataOrigin, DatasetPlacement, OperationRecord, OperationRequest,
+};
+use crate::backups::SnapshotLocation;
+use crate::nodes::{NodeReceiver, NodeSender};
 
 /// A node reports its progress at least this often.
 const PROGRESS_WAIT: Duration = Duration::from_secs(5);
 
 /// The orders of an attempt.
-pub(super) struct Transfer<'a> {
-    environment: &'a dyn Environment,
-    record: &'a Record,
+pub(super) struct VolumeTransfer<'a> {
+    environment: &'a dyn OperationEnv,
+    record: &'a OperationRecord,
     /// The executor reads it, and changes `Filled` to `Draining`.
-    orders: &'a watch::Sender<Orders>,
+    orders: &'a watch::Sender<TransferStatus>,
     /// The number of nodes that wait for the pods to stop.
     holding: watch::Sender<usize>,
 }
 
 /// The two streams of one volume.
-struct Ends {
+struct TransferStreams {
     /// The position of its claim.
     index: usize,
     /// Whether the source is a directory of the type hostPath.
     is_old: bool,
-    to_source: Sender,
-    to_target: Sender,
+    to_source: NodeSender,
+    to_target: NodeSender,
 }
 
 /// Executes an order that has no data.
 pub(super) async fn execute(
-    environment: &dyn Environment,
+    environment: &dyn OperationEnv,
     node: &str,
-    order: Order,
-) -> Result<Outcome, Failure> {
+    order: VolumeCommand,
+) -> Result<VolumeCommandOutcome, Failure> {
     let (_sender, receiver) = environment.open(node, order).await?;
     outcome(receiver).await
 }
 
-async fn outcome(mut receiver: Receiver) -> Result<Outcome, Failure> {
+async fn outcome(mut receiver: NodeReceiver) -> Result<VolumeCommandOutcome, Failure> {
     loop {
-        if let Frame::Control(Message::Done(outcome)) = receiver.next().await? {
+        if let VolumeFrame::Control(ControlMessage::Done(outcome)) = receiver.next().await? {
             return Ok(outcome);
         }
     }
 }
 
-impl<'a> Transfer<'a> {
+impl<'a> VolumeTransfer<'a> {
     pub(super) fn new(
-        environment: &'a dyn Environment,
-        record: &'a Record,
-        orders: &'a watch::Sender<Orders>,
+        environment: &'a dyn OperationEnv,
+        record: &'a OperationRecord,
+        orders: &'a watch::Sender<TransferStatus>,
     ) -> Self {
-        orders.send_modify(|orders| orders.progress = vec![Progress::default(); record.claims.len()]);
+        orders.send_modify(|orders| orders.progress = vec![CommandProgress::default(); record.claims.len()]);
         Self { environment, record, orders, holding: watch::Sender::new(0) }
     }
 
     /// Ends in the stage `Complete` or `Failed`. Dropping the future cancels all orders.
     pub(super) async fn run(&self) {
         let result = match &self.record.request {
-            Request::Backup(request) => self.back_up(request).await,
-            Request::Move(_) => self.pipe_all().await,
-            Request::Clone | Request::Restore(_) | Request::Recover(_) => self.fill_all().await,
+            OperationRequest::Backup(request) => self.back_up(request).await,
+            OperationRequest::Move(_) => self.pipe_all().await,
+            OperationRequest::Clone | OperationRequest::Restore(_) | OperationRequest::Recover(_) => {
+                self.fill_all().await
+            }
         };
-        self.enter(result.map_or_else(Stage::Failed, Stage::Complete));
+        self.enter(result.map_or_else(TransferStage::Failed, TransferStage::Complete));
     }
 
-    async fn back_up(&self, Backup { destination, of_objects }: &Backup) -> Result<Outcome, Failure> {
+    async fn back_up(
+        &self,
+        BackupParams { destination, of_objects }: &BackupParams,
+    ) -> Result<VolumeCommandOutcome, Failure> {
         let volumes = self.record.claims.iter().map(|claim| claim.volume.clone()).collect();
         self.environment
             .back_up(volumes, *of_objects, destination, &|progress| self.report(0, progress))
@@ -88,9 +97,9 @@ impl<'a> Transfer<'a> {
     }
 
     /// The last pass of a move runs after the pods have stopped.
-    async fn pipe_all(&self) -> Result<Outcome, Failure> {
+    async fn pipe_all(&self) -> Result<VolumeCommandOutcome, Failure> {
         let claims = self.record.claims.iter().enumerate();
-        let pipes = try_join_all(claims.map(|(index, claim)| self.pipe(index, claim, Stillness::Stopped)));
+        let pipes = try_join_all(claims.map(|(index, claim)| self.pipe(index, claim, QuiesceMode::Stopped)));
         let stopping = async {
             drop(self.holding.subscribe().wait_for(|count| *count == self.record.claims.len()).await);
             self.drain().await
@@ -99,65 +108,78 @@ impl<'a> Transfer<'a> {
     }
 
     /// The new data is complete before the pods stop. The volumes are filled one after another, so a node needs only one process.
-    async fn fill_all(&self) -> Result<Outcome, Failure> {
+    async fn fill_all(&self) -> Result<VolumeCommandOutcome, Failure> {
         let mut outcomes = Vec::new();
         for (index, claim) in
             self.record.claims.iter().enumerate().filter(|(_, claim)| !claim.returns_to_kept())
         {
             outcomes.push(match &claim.origin {
-                Origin::Backup { snapshot, .. } => self.restore(index, claim, snapshot).await?,
-                Origin::Clone { .. } | Origin::Kept { .. } => {
-                    self.pipe(index, claim, Stillness::Paused).await?
+                DataOrigin::Backup { snapshot, .. } => self.restore(index, claim, snapshot).await?,
+                DataOrigin::Clone { .. } | DataOrigin::Kept { .. } => {
+                    self.pipe(index, claim, QuiesceMode::Paused).await?
                 }
-                Origin::Unchanged { .. } | Origin::Own {} => return Err(incomplete()),
+                DataOrigin::Unchanged { .. } | DataOrigin::Own {} => return Err(incomplete()),
             });
         }
         self.drain().await?;
         Ok(merged(outcomes))
     }
 
-    async fn restore(&self, index: usize, claim: &Claim, snapshot: &SnapshotId) -> Result<Outcome, Failure> {
+    async fn restore(
+        &self,
+        index: usize,
+        claim: &ClaimEntry,
+        snapshot: &SnapshotId,
+    ) -> Result<VolumeCommandOutcome, Failure> {
         let destination = self.record.request.destination().cloned().ok_or_else(incomplete)?;
-        let source = Source { destination, volume: claim.source.clone(), snapshot: snapshot.clone() };
+        let source =
+            SnapshotLocation { destination, volume: claim.source.clone(), snapshot: snapshot.clone() };
         let to = claim.target().ok_or_else(incomplete)?;
         self.environment.restore(&source, to, &|progress| self.report(index, progress)).await
     }
 
     /// Waits for the lock, and then until no pod has the old data.
     async fn drain(&self) -> Result<(), Failure> {
-        self.enter(Stage::Filled);
-        self.reach(|stage| matches!(stage, Stage::Draining)).await;
+        self.enter(TransferStage::Filled);
+        self.reach(|stage| matches!(stage, TransferStage::Draining)).await;
         for claim in &self.record.claims {
             if let Some(from) = claim.reachable() {
-                execute(self.environment, &from.node, Order::AwaitIdle(claim.place(from))).await?;
+                execute(self.environment, &from.node, VolumeCommand::AwaitIdle(claim.place(from))).await?;
             }
         }
-        self.enter(Stage::Finishing);
+        self.enter(TransferStage::Finishing);
         Ok(())
     }
 
-    async fn pipe(&self, index: usize, claim: &Claim, stillness: Stillness) -> Result<Outcome, Failure> {
+    async fn pipe(
+        &self,
+        index: usize,
+        claim: &ClaimEntry,
+        stillness: QuiesceMode,
+    ) -> Result<VolumeCommandOutcome, Failure> {
         let of_source =
-            |copy: &Location| VolumeCopy { volume: claim.source.clone(), copy: copy.copy.clone() };
+            |copy: &DatasetPlacement| Dataset { volume: claim.source.clone(), copy: copy.copy.clone() };
         let (from, order) = match &claim.origin {
-            Origin::Clone { original } => (original, Order::Send { place: of_source(original), stillness }),
-            Origin::Kept { kept, changed, .. } => {
-                (kept, Order::SendKept { place: of_source(kept), changed: *changed })
+            DataOrigin::Clone { original } => {
+                (original, VolumeCommand::Send { place: of_source(original), stillness })
+            }
+            DataOrigin::Kept { kept, changed, .. } => {
+                (kept, VolumeCommand::SendKept { place: of_source(kept), changed: *changed })
             }
             _ => {
                 let from = claim.from.as_ref().ok_or_else(incomplete)?;
-                (from, Order::Send { place: claim.place(from), stillness })
+                (from, VolumeCommand::Send { place: claim.place(from), stillness })
             }
         };
         let (node, target) = claim.target().ok_or_else(incomplete)?;
-        let (to_target, of_target) = self.environment.open(node, Order::Receive(target)).await?;
+        let (to_target, of_target) = self.environment.open(node, VolumeCommand::Receive(target)).await?;
         let (to_source, mut of_source) = self.environment.open(&from.node, order).await?;
-        let ends = Ends { index, is_old: from.copy.is_none(), to_source, to_target };
+        let ends = TransferStreams { index, is_old: from.copy.is_none(), to_source, to_target };
         let result = try_join(outcome(of_target), self.forward(&ends, &mut of_source, stillness)).await;
         // A target can be full before the source has reported its size, which explains the failure.
         let measuring = async {
             while let Ok(frame) = of_source.next().await {
-                if let Frame::Control(Message::Progress(progress)) = frame {
+                if let VolumeFrame::Control(ControlMessage::Progress(progress)) = frame {
                     return self.report(index, progress);
                 }
             }
@@ -171,35 +193,36 @@ impl<'a> Transfer<'a> {
     /// After a failed send, the receiver of that stream has the reason.
     async fn forward(
         &self,
-        ends: &Ends,
-        of_source: &mut Receiver,
-        stillness: Stillness,
-    ) -> Result<Outcome, Failure> {
-        let (mut is_holding, mut is_counted, mut is_held) = (false, false, stillness == Stillness::Paused);
+        ends: &TransferStreams,
+        of_source: &mut NodeReceiver,
+        stillness: QuiesceMode,
+    ) -> Result<VolumeCommandOutcome, Failure> {
+        let (mut is_holding, mut is_counted, mut is_held) = (false, false, stillness == QuiesceMode::Paused);
         loop {
             let frame = tokio::select! {
                 biased;
-                () = self.reach(|stage| matches!(stage, Stage::Finishing)), if is_counted && !is_held => {
-                    drop(ends.to_source.send(Frame::Control(Message::Held)).await);
+                () = self.reach(|stage| matches!(stage, TransferStage::Finishing)), if is_counted && !is_held => {
+                    drop(ends.to_source.send(VolumeFrame::Control(ControlMessage::Held)).await);
                     is_held = true;
                     continue;
                 }
                 frame = of_source.next() => frame?,
             };
             // No pod is stopped before the size of an old directory is known, which may be too large.
-            let is_measured = !ends.is_old || matches!(frame, Frame::Control(Message::Progress(_)));
+            let is_measured =
+                !ends.is_old || matches!(frame, VolumeFrame::Control(ControlMessage::Progress(_)));
             match frame {
-                Frame::Data(_) => drop(ends.to_target.send(frame).await),
-                Frame::Control(Message::Progress(progress)) => self.report(ends.index, progress),
-                Frame::Control(Message::Hold) => is_holding = true,
-                Frame::Control(Message::Done(outcome)) if is_held => return Ok(outcome),
-                Frame::Control(Message::Done(_)) => {
+                VolumeFrame::Data(_) => drop(ends.to_target.send(frame).await),
+                VolumeFrame::Control(ControlMessage::Progress(progress)) => self.report(ends.index, progress),
+                VolumeFrame::Control(ControlMessage::Hold) => is_holding = true,
+                VolumeFrame::Control(ControlMessage::Done(outcome)) if is_held => return Ok(outcome),
+                VolumeFrame::Control(ControlMessage::Done(_)) => {
                     return Err(Failure::new(
-                        Code::Other,
+                        FailureCode::Other,
                         "a node has ended a transfer before the pods were stopped",
                     ));
                 }
-                Frame::Control(_) => {}
+                VolumeFrame::Control(_) => {}
             }
             if is_holding && is_measured && !std::mem::replace(&mut is_counted, true) {
                 self.holding.send_modify(|count| *count += 1);
@@ -207,22 +230,22 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    async fn reach(&self, is_reached: fn(&Stage) -> bool) {
+    async fn reach(&self, is_reached: fn(&TransferStage) -> bool) {
         drop(self.orders.subscribe().wait_for(|orders| is_reached(&orders.stage)).await);
     }
 
-    fn enter(&self, stage: Stage) {
+    fn enter(&self, stage: TransferStage) {
         self.orders.send_modify(|orders| orders.stage = stage);
     }
 
     /// The executor looks at the progress by itself, so nothing is woken.
-    fn report(&self, index: usize, progress: Progress) {
+    fn report(&self, index: usize, progress: CommandProgress) {
         self.orders.send_if_modified(|orders| {
             // A node that waits repeats an empty progress.
             orders
                 .progress
                 .get_mut(index)
-                .filter(|_| progress != Progress::default())
+                .filter(|_| progress != CommandProgress::default())
                 .into_iter()
                 .for_each(|own| *own = progress);
             false
@@ -230,14 +253,14 @@ impl<'a> Transfer<'a> {
     }
 }
 
-fn merged(mut outcomes: Vec<Outcome>) -> Outcome {
-    Outcome {
+fn merged(mut outcomes: Vec<VolumeCommandOutcome>) -> VolumeCommandOutcome {
+    VolumeCommandOutcome {
         warnings: outcomes.iter_mut().flat_map(|one| one.warnings.drain(..)).collect(),
-        ..Outcome::default()
+        ..VolumeCommandOutcome::default()
     }
 }
 
 fn incomplete() -> Failure {
-    Failure::new(Code::Usage, "the record of the operation is incomplete")
+    Failure::new(FailureCode::Usage, "the record of the operation is incomplete")
         .fix("use the commands to create operations")
 }

@@ -5,24 +5,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api_objects::copies::LOCK;
+use api_objects::datasets::LOCK;
 use api_objects::directories::annotation;
+use controller_runtime::events::EventApi;
+use controller_runtime::{EventRecorder, EventType, ObjectReference};
 use futures::StreamExt as _;
 use json_tree::Value;
 use raft_store::{ChangeKind, Entry, Interest, Key, View};
-use runtime::events::Style;
-use runtime::{Recorder, Regarding, Severity};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::environment::Environment as _;
-use super::live::{Live, may_contain};
-use super::objects::{self, CLAIMS, NODES, Objects, VOLUMES, Write};
+use super::environment::OperationEnv as _;
+use super::live::{LiveOperationEnv, may_contain};
+use super::objects::{self, CLAIMS, ConditionalWrite, NODES, ObjectLookup, VOLUMES};
 use super::plan::automatic::{self, ClaimAction};
 use super::plan::cleanup;
 use super::plan::nodes::{OUT_OF_SERVICE, is_out_of_service};
-use super::record::Operation;
-use crate::inventory::StoredObjects;
+use super::record::StoredOperation;
+use crate::inventory::DecryptingView;
 
 /// The time between two looks at a watched object, and at a node, whose volumes must be searched.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -32,32 +32,32 @@ const ROUND_GAP: Duration = Duration::from_millis(250);
 const LOOKS_MAX: usize = 32;
 
 /// A resource, a text in the JSON of its objects of interest, and the exact test.
-type Filter = (&'static str, &'static str, fn(&Value) -> bool);
+type TriggerFilter = (&'static str, &'static str, fn(&Value) -> bool);
 
-const FILTERS: [Filter; 3] = [
+const FILTERS: [TriggerFilter; 3] = [
     (CLAIMS, "dataSource", automatic::awaits_clone),
     (NODES, OUT_OF_SERVICE, is_out_of_service),
     (VOLUMES, LOCK, |volume| annotation(volume, LOCK).is_some()),
 ];
 
-struct Triggers<'a> {
-    live: &'a Live,
-    recorder: &'a Recorder,
-    watched: BTreeMap<Key, Watched>,
+struct OperationTriggers<'a> {
+    live: &'a LiveOperationEnv,
+    recorder: &'a EventRecorder,
+    watched: BTreeMap<Key, TriggerState>,
 }
 
-struct Watched {
+struct TriggerState {
     due: Instant,
     /// The last event about each claim, by its uid.
     said: BTreeMap<String, String>,
 }
 
-pub(super) async fn run(live: &Live, stop: &CancellationToken) {
+pub(super) async fn run(live: &LiveOperationEnv, stop: &CancellationToken) {
     let recorder =
-        Recorder::start(live.context.client.clone(), "kontiki-volumes", Style::Count, stop.clone());
+        EventRecorder::start(live.context.client.clone(), "kontiki-volumes", EventApi::Count, stop.clone());
     let mut leadership = live.context.store.leadership();
     while leadership.wait_for(Option::is_some).await.is_ok() {
-        let mut triggers = Triggers { live, recorder: &recorder, watched: BTreeMap::new() };
+        let mut triggers = OperationTriggers { live, recorder: &recorder, watched: BTreeMap::new() };
         tokio::select! {
             _ = leadership.changed() => {}
             () = triggers.follow() => sleep(LOOK_EVERY).await,
@@ -65,7 +65,7 @@ pub(super) async fn run(live: &Live, stop: &CancellationToken) {
     }
 }
 
-impl Triggers<'_> {
+impl OperationTriggers<'_> {
     /// Returns if a watch has ended.
     async fn follow(&mut self) {
         let (state, mut watches) = (self.live.context.state(), Vec::new());
@@ -102,7 +102,7 @@ impl Triggers<'_> {
         }
     }
 
-    fn note(&mut self, state: &StoredObjects, entry: &Entry) {
+    fn note(&mut self, state: &DecryptingView, entry: &Entry) {
         let key = &entry.object.key;
         let is_of_interest = FILTERS.iter().any(|(resource, text, test)| {
             **resource == *key.resource
@@ -112,7 +112,7 @@ impl Triggers<'_> {
         if is_of_interest {
             self.watched
                 .entry(key.clone())
-                .or_insert_with(|| Watched { due: Instant::now(), said: BTreeMap::new() });
+                .or_insert_with(|| TriggerState { due: Instant::now(), said: BTreeMap::new() });
         } else {
             self.watched.remove(key);
         }
@@ -138,14 +138,18 @@ impl Triggers<'_> {
     }
 
     /// The transactions for an object. `operations` keeps the records until one is written.
-    fn look(&mut self, key: &Key, operations: &mut Option<Vec<Operation>>) -> Vec<Vec<Write>> {
+    fn look(
+        &mut self,
+        key: &Key,
+        operations: &mut Option<Vec<StoredOperation>>,
+    ) -> Vec<Vec<ConditionalWrite>> {
         let (objects, is_enabled) = (self.live.objects(), self.live.is_enabled());
         let Some(watched) = self.watched.get_mut(key) else { return Vec::new() };
         watched.due = Instant::now() + if &*key.resource == NODES { NODE_EVERY } else { LOOK_EVERY };
         if &*key.resource == VOLUMES {
             return Vec::from_iter(cleanup::release(&*objects, &key.name));
         }
-        let operations = operations.get_or_insert_with(|| Operation::all(&*objects));
+        let operations = operations.get_or_insert_with(|| StoredOperation::all(&*objects));
         let (reasons, steps) = if &*key.resource == CLAIMS {
             let claim = objects.get(CLAIMS, &key.namespace, &key.name).unwrap_or_default();
             let step = automatic::clone(&*objects, &claim, operations, is_enabled);
@@ -160,10 +164,10 @@ impl Triggers<'_> {
                 ClaimAction::Request(write) => {
                     let message = format!("requested the ConfigMap kube-system/{}", write.key.name);
                     transactions.push(vec![write]);
-                    (Severity::Normal, reasons[0], message)
+                    (EventType::Normal, reasons[0], message)
                 }
-                ClaimAction::Note(message) => (Severity::Normal, reasons[0], message),
-                ClaimAction::Warn(message) => (Severity::Warning, reasons[1], message),
+                ClaimAction::Note(message) => (EventType::Normal, reasons[0], message),
+                ClaimAction::Warn(message) => (EventType::Warning, reasons[1], message),
                 ClaimAction::Nothing => continue,
             };
             if let Some(claim) = regarding(&*objects, namespace, claim)
@@ -176,8 +180,8 @@ impl Triggers<'_> {
     }
 }
 
-fn regarding(objects: &dyn Objects, namespace: String, name: String) -> Option<Regarding> {
+fn regarding(objects: &dyn ObjectLookup, namespace: String, name: String) -> Option<ObjectReference> {
     let uid = objects::uid(&objects.get(CLAIMS, &namespace, &name)?).to_owned();
     let (api_version, kind) = ("v1".to_owned(), "PersistentVolumeClaim".to_owned());
-    Some(Regarding { api_version, kind, namespace, name, uid, resource_version: String::new() })
+    Some(ObjectReference { api_version, kind, namespace, name, uid, resource_version: String::new() })
 }

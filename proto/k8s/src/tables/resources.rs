@@ -6,7 +6,7 @@ static TABLE: &str = include_str!("../../tables/resources.tsv");
 
 /// Whether the objects of a resource belong to a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
+pub enum ResourceScope {
     /// Objects belong to a namespace.
     Namespaced,
     /// Objects belong to the cluster.
@@ -15,7 +15,7 @@ pub enum Scope {
 
 /// A served resource.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Resource {
+pub struct ResourceRow {
     /// The API group, which is empty for the core group.
     pub group: &'static str,
     /// The API version.
@@ -27,7 +27,7 @@ pub struct Resource {
     /// The kind of the objects.
     pub kind: &'static str,
     /// The scope of the objects.
-    pub scope: Scope,
+    pub scope: ResourceScope,
     /// The short names that kubectl accepts.
     pub short_names: Vec<&'static str>,
     /// The categories, such as `all` and `api-extensions`.
@@ -37,12 +37,12 @@ pub struct Resource {
     /// The hash of the storage version in discovery documents. Empty if objects are not stored.
     pub storage_version_hash: &'static str,
     /// The subresources in ascending order.
-    pub subresources: Vec<Subresource>,
+    pub subresources: Vec<SubresourceRow>,
 }
 
 /// A subresource such as `status` or `scale`.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Subresource {
+pub struct SubresourceRow {
     /// The name, which is the part after the slash.
     pub name: &'static str,
     /// The API group of the kind. It is that of the resource unless the table contains another one.
@@ -57,10 +57,10 @@ pub struct Subresource {
     pub verbs: Vec<&'static str>,
 }
 
-impl Resource {
+impl ResourceRow {
     /// Returns whether objects belong to a namespace.
     pub fn namespaced(&self) -> bool {
-        self.scope == Scope::Namespaced
+        self.scope == ResourceScope::Namespaced
     }
 
     /// Returns `group/version`, or only the version for the core group.
@@ -78,26 +78,26 @@ impl Resource {
     }
 
     /// Returns the subresource with this name.
-    pub fn subresource(&self, name: &str) -> Option<&Subresource> {
+    pub fn subresource(&self, name: &str) -> Option<&SubresourceRow> {
         self.subresources.iter().find(|subresource| subresource.name == name)
     }
 }
 
 /// Returns all served resources in the order of discovery documents.
-pub fn resources() -> &'static [Resource] {
-    static RESOURCES: OnceLock<Vec<Resource>> = OnceLock::new();
+pub fn resources() -> &'static [ResourceRow] {
+    static RESOURCES: OnceLock<Vec<ResourceRow>> = OnceLock::new();
     RESOURCES.get_or_init(|| parse(TABLE))
 }
 
 /// Returns the resource with this group, version and plural name.
-pub fn resource(group: &str, version: &str, plural: &str) -> Option<&'static Resource> {
+pub fn resource(group: &str, version: &str, plural: &str) -> Option<&'static ResourceRow> {
     resources()
         .iter()
         .find(|resource| resource.plural == plural && resource.group == group && resource.version == version)
 }
 
-fn parse(table: &'static str) -> Vec<Resource> {
-    let mut resources: Vec<Resource> = Vec::with_capacity(80);
+fn parse(table: &'static str) -> Vec<ResourceRow> {
+    let mut resources: Vec<ResourceRow> = Vec::with_capacity(80);
     for line in table.lines().skip(1) {
         let columns: Vec<&'static str> = line.split('\t').collect();
         let [group, version, plural, kind, singular, scope, short, categories, verbs, hash] = columns[..]
@@ -113,13 +113,13 @@ fn parse(table: &'static str) -> Vec<Resource> {
                 .expect("a subresource follows its resource");
             parent.subresources.push(subresource(name, (group, version), kind, verbs));
         } else {
-            resources.push(Resource {
+            resources.push(ResourceRow {
                 group,
                 version,
                 plural,
                 singular,
                 kind,
-                scope: if scope == "Namespaced" { Scope::Namespaced } else { Scope::Cluster },
+                scope: if scope == "Namespaced" { ResourceScope::Namespaced } else { ResourceScope::Cluster },
                 short_names: words(short),
                 categories: words(categories),
                 verbs: words(verbs),
@@ -136,12 +136,12 @@ fn subresource(
     parent: (&'static str, &'static str),
     kind: &'static str,
     verbs: &'static str,
-) -> Subresource {
+) -> SubresourceRow {
     let mut parts = kind.rsplitn(3, '/');
     let kind = parts.next().unwrap_or(kind);
     let version = parts.next();
     let group = parts.next();
-    Subresource {
+    SubresourceRow {
         name,
         group: group.unwrap_or(parent.0),
         version: version.unwrap_or(parent.1),
@@ -170,7 +170,7 @@ mod tests {
             ("autoscaling", "v1", "Scale", true)
         );
         let nodes = resource("", "v1", "nodes").expect("served");
-        assert_eq!((nodes.scope, nodes.qualified()), (Scope::Cluster, "nodes".to_owned()));
+        assert_eq!((nodes.scope, nodes.qualified()), (ResourceScope::Cluster, "nodes".to_owned()));
         assert_eq!(resources().iter().map(|r| 1 + r.subresources.len()).sum::<usize>(), 130);
     }
 }

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use mvcc::{ChangeKind, Interest, Key, Object, Operation, Precondition, Term, Transaction};
+use mvcc::{ChangeKind, Interest, Key, Precondition, StoredObject, Term, Transaction, WriteOperation};
 
 /// An object, the revision that wrote it and the revision that created it.
-pub type Version = (Object, u64, u64);
+pub type Version = (StoredObject, u64, u64);
 
 type Objects = BTreeMap<Key, Version>;
 
@@ -92,18 +92,18 @@ impl Model {
             let revision = first + index as u64;
             let before = objects.get(operation.key()).cloned();
             match (operation, before) {
-                (Operation::Put(object), before) => {
+                (WriteOperation::Put(object), before) => {
                     let created = before.as_ref().map_or(revision, |(_, _, created)| *created);
                     let kind = if before.is_some() { ChangeKind::Updated } else { ChangeKind::Created };
                     let version = (object.clone(), revision, created);
                     objects.insert(object.key.clone(), version.clone());
                     events.push((revision, kind, version, before));
                 }
-                (Operation::Delete(key), Some(before)) => {
+                (WriteOperation::Delete(key), Some(before)) => {
                     objects.remove(key);
                     events.push((revision, ChangeKind::Deleted, before.clone(), Some(before)));
                 }
-                (Operation::Delete(_), None) => {
+                (WriteOperation::Delete(_), None) => {
                     return Verdict::Refused { precondition: transaction.preconditions.len() + index };
                 }
             }
@@ -138,7 +138,7 @@ impl Model {
     }
 }
 
-pub fn matches(interest: &Interest, object: &Object) -> bool {
+pub fn matches(interest: &Interest, object: &StoredObject) -> bool {
     let key = &object.key;
     match interest {
         Interest::Resource(resource) => key.resource == *resource,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use mvcc::{
-    Applied, Change, Command, CommandBody, Entry, Interest, Key, Object, Operation, Outcome, Precondition,
-    ProposalId, Revision, State, Term, Transaction, View,
+    ApplyResult, Change, Command, CommandBody, CommandOutcome, Entry, Interest, Key, Precondition,
+    ProposalId, Revision, StoreState, StoredObject, Term, Transaction, View, WriteOperation,
 };
 use proptest::prelude::*;
 
@@ -12,7 +12,7 @@ use crate::model::{Model, Verdict, Version, matches};
 use crate::sharing::{raise, restarted};
 
 #[derive(Debug, Clone)]
-enum Step {
+enum ModelStep {
     Transact {
         transaction: Transaction,
         term: u64,
@@ -42,11 +42,11 @@ fn key() -> impl Strategy<Value = Key> {
     })
 }
 
-fn object() -> impl Strategy<Value = Object> {
+fn object() -> impl Strategy<Value = StoredObject> {
     let attributes = prop::collection::btree_map(word(&["node", "phase"]), word(&["1", "2"]), 0..3);
     let owners = prop::collection::btree_set(word(&["o1", "o2"]), 0..3);
     (key(), word(&["u1", "u2"]), attributes, owners, any::<u16>()).prop_map(
-        |(key, uid, attributes, owners, content)| Object {
+        |(key, uid, attributes, owners, content)| StoredObject {
             key,
             uid,
             version: "v1".into(),
@@ -96,8 +96,8 @@ fn precondition() -> impl Strategy<Value = Precondition> {
 
 fn transaction() -> impl Strategy<Value = Transaction> {
     let operation = prop_oneof![
-        3 => object().prop_map(Operation::Put),
-        1 => key().prop_map(Operation::Delete),
+        3 => object().prop_map(WriteOperation::Put),
+        1 => key().prop_map(WriteOperation::Delete),
     ];
     let preconditions = prop_oneof![
         2 => Just(Vec::new()),
@@ -113,12 +113,12 @@ fn transaction() -> impl Strategy<Value = Transaction> {
     )
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ModelStep> {
     prop_oneof![
-        12 => (transaction(), 1_u64..3).prop_map(|(transaction, term)| Step::Transact { transaction, term }),
-        1 => any::<u8>().prop_map(Step::Compact),
-        1 => Just(Step::Restart),
-        1 => Just(Step::Raise),
+        12 => (transaction(), 1_u64..3).prop_map(|(transaction, term)| ModelStep::Transact { transaction, term }),
+        1 => any::<u8>().prop_map(ModelStep::Compact),
+        1 => Just(ModelStep::Restart),
+        1 => Just(ModelStep::Raise),
     ]
 }
 
@@ -134,17 +134,17 @@ proptest! {
         steps in prop::collection::vec(step(), 1..40),
         interest in interest(),
     ) {
-        let (mut state, mut model) = (State::default(), Model::new());
+        let (mut state, mut model) = (StoreState::default(), Model::new());
         for step in &steps {
             match step {
-                Step::Transact { transaction, term } => transact(&mut state, &mut model, transaction, *term)?,
-                Step::Compact(share) => {
+                ModelStep::Transact { transaction, term } => transact(&mut state, &mut model, transaction, *term)?,
+                ModelStep::Compact(share) => {
                     let at = model.revision() * u64::from(*share) / 256;
                     state.apply(&command(CommandBody::Compact(Revision(at))), Term(1));
                     model.compact(at);
                 }
-                Step::Restart => state = restarted(&state),
-                Step::Raise => raise(&mut state),
+                ModelStep::Restart => state = restarted(&state),
+                ModelStep::Raise => raise(&mut state),
             }
             prop_assert_eq!(state.history().oldest().0, model.compacted());
             same_objects(state.view(), &model, model.revision())?;
@@ -164,10 +164,10 @@ proptest! {
     /// The hash depends only on the stored objects, and not on the commands that created them.
     #[test]
     fn equal_states_have_equal_hashes(steps in prop::collection::vec(step(), 1..30)) {
-        let mut state = State::default();
+        let mut state = StoreState::default();
         let mut views = vec![state.view().clone()];
         for step in &steps {
-            if let Step::Transact { transaction, term } = step {
+            if let ModelStep::Transact { transaction, term } = step {
                 state.apply(&command(CommandBody::Transact(transaction.clone())), Term(*term));
                 views.push(state.view().clone());
             }
@@ -181,22 +181,22 @@ proptest! {
 }
 
 fn transact(
-    state: &mut State,
+    state: &mut StoreState,
     model: &mut Model,
     transaction: &Transaction,
     term: u64,
 ) -> Result<(), TestCaseError> {
     let before = state.view().clone();
     let verdict = model.transact(transaction, Term(term));
-    let Applied { outcome, changes } =
+    let ApplyResult { outcome, changes } =
         state.apply(&command(CommandBody::Transact(transaction.clone())), Term(term));
     match outcome {
-        Outcome::Applied { first, last, entries } => {
+        CommandOutcome::Applied { first, last, entries } => {
             prop_assert_eq!(verdict, Verdict::Applied { first: first.0, last: last.0 });
             prop_assert_eq!(entries.len(), transaction.operations.len());
             prop_assert!(changes.iter().all(|change| change.visible == last));
         }
-        Outcome::Refused { precondition, .. } => {
+        CommandOutcome::Refused { precondition, .. } => {
             prop_assert_eq!(verdict, Verdict::Refused { precondition });
             prop_assert!(changes.is_empty());
             prop_assert_eq!(before.hash(), state.hash());
@@ -272,7 +272,7 @@ fn versions<'a>(entries: impl Iterator<Item = &'a Arc<Entry>>) -> Vec<Version> {
     entries.map(|entry| version(entry)).collect()
 }
 
-fn same_past(state: &State, model: &Model) -> Result<(), TestCaseError> {
+fn same_past(state: &StoreState, model: &Model) -> Result<(), TestCaseError> {
     for at in 0..=model.revision() {
         match state.view_at(Revision(at)) {
             Ok(view) => {
@@ -288,7 +288,7 @@ fn same_past(state: &State, model: &Model) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-fn same_changes(state: &State, model: &Model, interest: &Interest) -> Result<(), TestCaseError> {
+fn same_changes(state: &StoreState, model: &Model, interest: &Interest) -> Result<(), TestCaseError> {
     for after in 0..=model.revision() {
         let told = state
             .history()

@@ -1,11 +1,11 @@
 //! Similar objects share their bytes, in memory and in records, and neither a reader nor the hash sees it.
 
 use bytes::Bytes;
-use mvcc::records::{self, Restorer, StateHasher};
-use mvcc::wire::Malformed;
+use mvcc::records::{self, StateHasher, StateRestorer};
+use mvcc::wire::MalformedMessage;
 use mvcc::{
-    Command, CommandBody, Entry, FEATURE_LEVEL_MAX, HashForm, Key, Object, Operation, ProposalId, Revision,
-    State, Term, Transaction,
+    Command, CommandBody, Entry, FEATURE_LEVEL_MAX, HashForm, Key, ProposalId, Revision, StoreState,
+    StoredObject, Term, Transaction, WriteOperation,
 };
 use proptest::prelude::*;
 use prost::Message as _;
@@ -13,16 +13,16 @@ use sha2::{Digest as _, Sha256};
 
 use crate::wire::{hex, unhex};
 
-pub fn raise(state: &mut State) {
+pub fn raise(state: &mut StoreState) {
     apply(state, CommandBody::RaiseFeatureLevel { level: FEATURE_LEVEL_MAX, membership: 0 });
 }
 
 /// Converts a state to records and back.
-pub fn restarted(state: &State) -> State {
+pub fn restarted(state: &StoreState) -> StoreState {
     restored(state, &written(state)).expect("what was written is valid")
 }
 
-fn written(state: &State) -> Vec<Bytes> {
+fn written(state: &StoreState) -> Vec<Bytes> {
     let mut all = Vec::new();
     let Ok(()) = records::write::<std::convert::Infallible>(state, |record| {
         all.push(Bytes::copy_from_slice(record));
@@ -31,37 +31,37 @@ fn written(state: &State) -> Vec<Bytes> {
     all
 }
 
-fn restored(like: &State, records: &[Bytes]) -> Result<State, Malformed> {
+fn restored(like: &StoreState, records: &[Bytes]) -> Result<StoreState, MalformedMessage> {
     let (mut restorer, (entries, changes)) =
-        (Restorer::new(like.feature_level()), records.split_at(like.view().len()));
+        (StateRestorer::new(like.feature_level()), records.split_at(like.view().len()));
     entries.iter().try_for_each(|entry| restorer.entry(entry))?;
     changes.iter().try_for_each(|change| restorer.change(change.clone()))?;
     restorer.finish(like.revision(), like.history().oldest())
 }
 
-fn apply(state: &mut State, body: CommandBody) {
+fn apply(state: &mut StoreState, body: CommandBody) {
     state.apply(&Command::new(ProposalId(0), body), Term(1));
 }
 
-fn run(state: &mut State, operation: Operation) {
+fn run(state: &mut StoreState, operation: WriteOperation) {
     apply(
         state,
         CommandBody::Transact(Transaction { operations: vec![operation], ..Transaction::default() }),
     );
 }
 
-fn compact(state: &mut State) {
+fn compact(state: &mut StoreState) {
     apply(state, CommandBody::Compact(state.revision()));
 }
 
-fn raised() -> State {
-    let mut state = State::default();
+fn raised() -> StoreState {
+    let mut state = StoreState::default();
     raise(&mut state);
     state
 }
 
-fn object(name: &str, owner: &str, bytes: impl Into<mvcc::ObjectBytes>) -> Object {
-    Object {
+fn object(name: &str, owner: &str, bytes: impl Into<mvcc::ObjectBytes>) -> StoredObject {
+    StoredObject {
         key: Key::new("pods", "default", name),
         uid: "7b1c".into(),
         version: "v1".into(),
@@ -82,7 +82,7 @@ fn noise(seed: impl std::fmt::Debug, len: usize) -> String {
 }
 
 /// A pod that is created (stage 0), bound (1) or running (2). Its owner decides its spec.
-fn pod(owner: usize, number: usize, stage: usize) -> Object {
+fn pod(owner: usize, number: usize, stage: usize) -> StoredObject {
     let members = |part: &str, seed: usize, count: usize| {
         String::from_iter((0..count).map(|at| format!(r#""{part}{at}":"{}","#, noise((part, seed, at), 20))))
     };
@@ -103,14 +103,14 @@ fn pod(owner: usize, number: usize, stage: usize) -> Object {
 }
 
 /// The bytes that the objects take, in percent of their size.
-fn percent(state: &State) -> usize {
+fn percent(state: &StoreState) -> usize {
     let sum = |len: fn(&mvcc::ObjectBytes) -> usize| {
         state.view().entries().map(|entry| len(&entry.object.bytes)).sum::<usize>()
     };
     100 * sum(mvcc::ObjectBytes::own_len) / sum(mvcc::ObjectBytes::len)
 }
 
-fn assert_same(one: &State, other: &State) {
+fn assert_same(one: &StoreState, other: &StoreState) {
     assert!(one.view().entries().eq(other.view().entries()));
     assert!(one.history().iter().eq(other.history().iter()));
     assert_eq!((one.hash(), one.view().bytes()), (other.hash(), other.view().bytes()));
@@ -118,10 +118,10 @@ fn assert_same(one: &State, other: &State) {
 
 #[test]
 fn pods_of_a_template_share_their_bytes_and_only_the_new_format_shows_it() {
-    let mut state = State::default();
+    let mut state = StoreState::default();
     for (stage, number, owner) in (0..3 * 40 * 2).map(|at| (at / 80, at / 2 % 40, at % 2)) {
         let pod = pod(owner, number, stage);
-        run(&mut state, Operation::Put(pod.clone()));
+        run(&mut state, WriteOperation::Put(pod.clone()));
         assert_eq!(state.view().entry(&pod.key).unwrap().object, pod);
     }
     assert!(percent(&state) <= 8, "{}", percent(&state));
@@ -155,10 +155,10 @@ fn records_have_nothing_of_a_deleted_base() {
     let with = |name: &str, password: &str| {
         object(name, "o", format!(r#"{{"a":"{password}","b":"{}"}}"#, noise(0, 900)))
     };
-    run(&mut state, Operation::Put(with("first", "hunter2")));
-    run(&mut state, Operation::Put(with("second", "other")));
-    run(&mut state, Operation::Delete(Key::new("pods", "default", "first")));
-    let has_it = |state: &State| written(state).concat().windows(7).any(|part| part == b"hunter2");
+    run(&mut state, WriteOperation::Put(with("first", "hunter2")));
+    run(&mut state, WriteOperation::Put(with("second", "other")));
+    run(&mut state, WriteOperation::Delete(Key::new("pods", "default", "first")));
+    let has_it = |state: &StoreState| written(state).concat().windows(7).any(|part| part == b"hunter2");
     assert!(has_it(&state) && percent(&state) < 10);
     compact(&mut state);
     assert!(!has_it(&state));
@@ -169,12 +169,16 @@ fn a_base_outside_of_the_window_is_neither_used_nor_accepted() {
     for (between, distance) in [(1023, 1024), (1024, 0)] {
         let mut state = raised();
         let similar = |name| object(name, "o", format!(r#"{{"a":"{name}","b":"{}"}}"#, noise(0, 2000)));
-        run(&mut state, Operation::Put(similar("a")));
-        run(&mut state, Operation::Put(similar("z")));
+        run(&mut state, WriteOperation::Put(similar("a")));
+        run(&mut state, WriteOperation::Put(similar("z")));
         for number in 0..between {
             run(
                 &mut state,
-                Operation::Put(object(&format!("n{number:04}"), "p", format!("{number:04}").repeat(128))),
+                WriteOperation::Put(object(
+                    &format!("n{number:04}"),
+                    "p",
+                    format!("{number:04}").repeat(128),
+                )),
             );
         }
         compact(&mut state);
@@ -185,7 +189,7 @@ fn a_base_outside_of_the_window_is_neither_used_nor_accepted() {
         records.push(proto::store::Entry { base_distance: 1025, ..last }.encode_to_vec().into());
         assert_eq!(
             restored(&state, &records).err(),
-            Some(Malformed { what: "the base of an entry is missing" })
+            Some(MalformedMessage { what: "the base of an entry is missing" })
         );
     }
 }
@@ -193,7 +197,7 @@ fn a_base_outside_of_the_window_is_neither_used_nor_accepted() {
 #[test]
 fn every_damaged_byte_of_an_edited_record_is_refused_or_changes_the_hash() {
     let mut state = raised();
-    (0..2).for_each(|number| run(&mut state, Operation::Put(pod(0, number, 1))));
+    (0..2).for_each(|number| run(&mut state, WriteOperation::Put(pod(0, number, 1))));
     compact(&mut state);
     let records = written(&state);
     assert_eq!(proto::store::Entry::decode(records[1].clone()).unwrap().base_distance, 1);
@@ -225,7 +229,7 @@ fn the_forms_of_the_hash_do_not_change() {
     let content = std::mem::take(&mut header.object.as_mut().unwrap().bytes);
     let sha256 =
         Sha256::new().chain_update(header.encode_length_delimited_to_vec()).chain_update(content).finalize();
-    let mut state = State::restored(3, Revision(300), Revision(300), [stored.into()], []);
+    let mut state = StoreState::restored(3, Revision(300), Revision(300), [stored.into()], []);
     assert_eq!(state.hash().to_bytes()[..], sha256[..]);
     assert_eq!(state.hash().to_string().len(), 64);
     raise(&mut state);
@@ -239,9 +243,9 @@ fn golden_records_with_edits_are_read() {
     let mut state = raised();
     let text = |own: &str| format!(r#"{{"a":"{own}","b":"{}","c":"{own}{own}"}}"#, noise(0, 512));
     for (name, own) in [("a", "1"), ("b", "22"), ("c", ""), ("a", "333")] {
-        run(&mut state, Operation::Put(object(name, "o", text(own))));
+        run(&mut state, WriteOperation::Put(object(name, "o", text(own))));
     }
-    run(&mut state, Operation::Delete(Key::new("pods", "default", "c")));
+    run(&mut state, WriteOperation::Delete(Key::new("pods", "default", "c")));
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mvcc/golden/edits.hex");
     if std::env::var_os("UPDATE").is_some() && !path.exists() {
         let records = Vec::from_iter(written(&state).iter().map(|record| hex(record)));
@@ -255,7 +259,7 @@ fn golden_records_with_edits_are_read() {
 
 #[test]
 fn the_hash_covers_every_field() {
-    let changes: [fn(&mut Object); 15] = [
+    let changes: [fn(&mut StoredObject); 15] = [
         |_| (),
         |object| object.key.resource = "nodes".into(),
         |object| object.key.namespace = "other".into(),
@@ -278,7 +282,9 @@ fn the_hash_covers_every_field() {
         let mut object = object("a", "o", "{}");
         change(&mut object);
         let entry = Entry::new(object, Revision(revision), Revision(created));
-        State::restored(FEATURE_LEVEL_MAX, Revision(3), Revision(3), [entry.into()], []).hash().to_bytes()
+        StoreState::restored(FEATURE_LEVEL_MAX, Revision(3), Revision(3), [entry.into()], [])
+            .hash()
+            .to_bytes()
     }));
     assert_eq!(hashes.len(), 17);
 }
@@ -289,7 +295,7 @@ fn the_largest_shared_object_and_the_next_size_are_read_back() {
     for (len, is_shared) in [(65_535, true), (65_536, false)] {
         for last in [b'1', b'2'] {
             let text = [vec![b'x'; len - 1], vec![last]].concat();
-            run(&mut state, Operation::Put(object("a", "o", text.clone())));
+            run(&mut state, WriteOperation::Put(object("a", "o", text.clone())));
             assert_eq!(*state.view().entries().next().unwrap().object.bytes.read(), *text);
         }
         assert_eq!(percent(&state) == 0, is_shared);
@@ -311,7 +317,7 @@ proptest! {
             let at = at % (text.len() + 1);
             text.splice(at..text.len().min(at + removed), inserted.into_bytes());
             let put = object(&(number % 2).to_string(), "o", text.clone());
-            run(&mut state, Operation::Put(put.clone()));
+            run(&mut state, WriteOperation::Put(put.clone()));
             let (stored, [one, other]) = (state.view().entry(&put.key).unwrap(), range.map(|at| at % (text.len() + 1)));
             let range = one.min(other)..one.max(other);
             prop_assert_eq!(&*stored.object.bytes.read_part(range.clone()), &text[range]);

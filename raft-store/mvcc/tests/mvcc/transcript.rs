@@ -15,8 +15,9 @@ use std::fs;
 use std::path::Path;
 
 use mvcc::{
-    Change, ChangeKind, Command, CommandBody, Compacted, Entry, Interest, Key, Object, Operation, Outcome,
-    Precondition, ProposalId, REFUSED_BY_FENCE, REFUSED_BY_LEVEL, Revision, State, Term, Transaction,
+    Change, ChangeKind, Command, CommandBody, CommandOutcome, Compacted, Entry, Interest, Key, Precondition,
+    ProposalId, REFUSED_BY_FENCE, REFUSED_BY_LEVEL, Revision, StoreState, StoredObject, Term, Transaction,
+    WriteOperation,
 };
 
 const TERM: Term = Term(5);
@@ -41,7 +42,7 @@ fn transcripts() {
 
 /// Runs the command of every block and returns the transcript with the actual results.
 fn play(golden: &str) -> String {
-    let mut state = State::default();
+    let mut state = StoreState::default();
     let blocks = golden.trim_end().split("\n\n").map(|block| {
         let comments = block.lines().take_while(|line| line.starts_with('#'));
         let comment: String = comments.flat_map(|line| [line, "\n"]).collect();
@@ -54,7 +55,7 @@ fn play(golden: &str) -> String {
     blocks.collect::<Vec<_>>().join("\n\n") + "\n"
 }
 
-fn run(state: &mut State, command: &str) -> String {
+fn run(state: &mut StoreState, command: &str) -> String {
     let words: Vec<&str> = command.split_whitespace().collect();
     let at = option(&words, "at").map(|at| Revision(number(at)));
     match words[0] {
@@ -74,10 +75,10 @@ fn run(state: &mut State, command: &str) -> String {
             let feature_level = u32::try_from(number(words[1])).expect("a level");
             let body = CommandBody::Transact(Transaction::default());
             match state.apply(&Command { proposal: ProposalId(0), feature_level, body }, TERM).outcome {
-                Outcome::Refused { precondition: REFUSED_BY_LEVEL, .. } => {
+                CommandOutcome::Refused { precondition: REFUSED_BY_LEVEL, .. } => {
                     "refused by the feature level".into()
                 }
-                outcome => format!("applied: {}", matches!(outcome, Outcome::Applied { .. })),
+                outcome => format!("applied: {}", matches!(outcome, CommandOutcome::Applied { .. })),
             }
         }
         "get" => match view(state, at) {
@@ -96,11 +97,11 @@ fn run(state: &mut State, command: &str) -> String {
     }
 }
 
-fn view(state: &State, at: Option<Revision>) -> Result<mvcc::View, Compacted> {
+fn view(state: &StoreState, at: Option<Revision>) -> Result<mvcc::View, Compacted> {
     at.map_or_else(|| Ok(state.view().clone()), |at| state.view_at(at))
 }
 
-fn watch(state: &State, words: &[&str]) -> String {
+fn watch(state: &StoreState, words: &[&str]) -> String {
     let interest = match (option(words, "attribute"), option(words, "owner"), option(words, "name")) {
         (Some(value), ..) => {
             Interest::Attribute { resource: "r".into(), name: "a".into(), value: value.into() }
@@ -131,7 +132,7 @@ fn tell(change: &Change) -> String {
     format!("{} {kind} {}, visible at {}{before}", change.revision, show(&change.entry), change.visible)
 }
 
-fn transact(state: &mut State, command: &str) -> String {
+fn transact(state: &mut StoreState, command: &str) -> String {
     let (operations, conditions) = command.split_once(" if ").unwrap_or((command, ""));
     let mut transaction = Transaction::default();
     for operation in operations.split(';') {
@@ -147,10 +148,10 @@ fn transact(state: &mut State, command: &str) -> String {
     let body = CommandBody::Transact(transaction);
     let applied = state.apply(&Command { proposal: ProposalId(0), feature_level: 0, body }, TERM);
     match applied.outcome {
-        Outcome::Applied { first, last, .. } if first == last => format!("revision {last}"),
-        Outcome::Applied { first, last, .. } => format!("revisions {first}..={last}"),
-        Outcome::Refused { precondition: REFUSED_BY_FENCE, .. } => "refused by the fence".into(),
-        Outcome::Refused { precondition, current } => {
+        CommandOutcome::Applied { first, last, .. } if first == last => format!("revision {last}"),
+        CommandOutcome::Applied { first, last, .. } => format!("revisions {first}..={last}"),
+        CommandOutcome::Refused { precondition: REFUSED_BY_FENCE, .. } => "refused by the fence".into(),
+        CommandOutcome::Refused { precondition, current } => {
             format!(
                 "refused by {precondition}, there is {}",
                 current.map_or("nothing".into(), |entry| show(&entry))
@@ -159,11 +160,11 @@ fn transact(state: &mut State, command: &str) -> String {
     }
 }
 
-fn parse(words: Vec<&str>) -> Operation {
+fn parse(words: Vec<&str>) -> WriteOperation {
     if words[0] == "delete" {
-        return Operation::Delete(key(words[1]));
+        return WriteOperation::Delete(key(words[1]));
     }
-    Operation::Put(Object {
+    WriteOperation::Put(StoredObject {
         key: key(words[1]),
         uid: option(&words, "uid").unwrap_or("u").into(),
         version: "v1".into(),

@@ -8,11 +8,11 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use mvcc::decode::Transactions;
-use mvcc::encode::Fields;
+use mvcc::decode::TransactionDecoder;
+use mvcc::encode::FieldWriter;
 use mvcc::{
-    Command, CommandBody, Interest, Key, Object, Operation, Precondition, ProposalId, Revision, Term,
-    Transaction, wire,
+    Command, CommandBody, Interest, Key, Precondition, ProposalId, Revision, StoredObject, Term, Transaction,
+    WriteOperation, wire,
 };
 use prost::Message as _;
 
@@ -20,8 +20,8 @@ fn key() -> Key {
     Key::new("pods", "default", "web-0")
 }
 
-fn object() -> Object {
-    Object {
+fn object() -> StoredObject {
+    StoredObject {
         key: key(),
         uid: "7b1c".into(),
         version: "v1".into(),
@@ -70,14 +70,14 @@ fn check(name: &str, command: &Command) {
     let bytes = Bytes::from(unhex(&golden));
     let read = wire::read_command(proto::store::Command::decode(bytes).expect("valid")).expect("valid");
     assert_eq!(read, *command, "{name}");
-    check_direct(command, &mut Transactions::default());
+    check_direct(command, &mut TransactionDecoder::default());
 }
 
 /// A command is written and read without its message exactly as with it.
-pub fn check_direct(command: &Command, reader: &mut Transactions) {
+pub fn check_direct(command: &Command, reader: &mut TransactionDecoder) {
     let (message, mut direct, mut generated) = (wire::command(command), Vec::new(), Vec::new());
-    Fields::after(&mut direct).command(3, command);
-    Fields::after(&mut generated).generated(3, &message);
+    FieldWriter::after(&mut direct).command(3, command);
+    FieldWriter::after(&mut generated).generated(3, &message);
     assert_eq!(direct, generated);
     let bytes = Bytes::from(message.encode_to_vec());
     let expected = matches!(command.body, CommandBody::Transact(_)).then_some(command);
@@ -87,7 +87,7 @@ pub fn check_direct(command: &Command, reader: &mut Transactions) {
 fn everything() -> Transaction {
     Transaction {
         preconditions: every_precondition(),
-        operations: vec![Operation::Put(object()), Operation::Delete(key())],
+        operations: vec![WriteOperation::Put(object()), WriteOperation::Delete(key())],
         fence: Some(Term(7)),
         origin: None,
     }
@@ -115,7 +115,7 @@ fn a_transaction_with_everything() {
 #[test]
 fn a_transaction_with_its_origin() {
     let (user, client, request) = ("ann".into(), "kubectl".into(), "patch scale".into());
-    let origin = Some(mvcc::Origin { time_us: 1_700_000_000_000_001, user, client, request }.into());
+    let origin = Some(mvcc::WriteOrigin { time_us: 1_700_000_000_000_001, user, client, request }.into());
     let transaction = Transaction { origin, ..Transaction::default() };
     check("origin.hex", &command(CommandBody::Transact(transaction)));
 }
@@ -133,7 +133,7 @@ fn a_raised_feature_level() {
 /// The state hash covers these bytes, so members that differ here would find each other wrong.
 #[test]
 fn fields_are_written_as_the_generated_code_writes_them() {
-    let empty = Object {
+    let empty = StoredObject {
         key: Key::new("", "", ""),
         uid: "".into(),
         version: "".into(),
@@ -147,13 +147,14 @@ fn fields_are_written_as_the_generated_code_writes_them() {
     };
     // Around the sizes at which a length needs another byte.
     let sized =
-        (0..140).chain(16_280..16_400).map(|bytes| Object { bytes: vec![7; bytes].into(), ..object() });
-    let mut reader = Transactions::default();
+        (0..140).chain(16_280..16_400).map(|bytes| StoredObject { bytes: vec![7; bytes].into(), ..object() });
+    let mut reader = TransactionDecoder::default();
     for (revision, object) in
-        (0_i64..).zip([empty, Object { sealing: None, ..object() }].into_iter().chain(sized))
+        (0_i64..).zip([empty, StoredObject { sealing: None, ..object() }].into_iter().chain(sized))
     {
-        let origin = mvcc::Origin { time_us: 1 - revision, user: "ann".into(), ..mvcc::Origin::default() };
-        let operations = vec![Operation::Put(object.clone())];
+        let origin =
+            mvcc::WriteOrigin { time_us: 1 - revision, user: "ann".into(), ..mvcc::WriteOrigin::default() };
+        let operations = vec![WriteOperation::Put(object.clone())];
         let (fence, shared) = (Some(Term(revision.cast_unsigned())), Some(origin.clone().into()));
         let transaction = Transaction { operations, fence, origin: shared, ..Transaction::default() };
         check_direct(&command(CommandBody::Transact(transaction)), &mut reader);
@@ -180,9 +181,10 @@ fn fields_are_written_as_the_generated_code_writes_them() {
 
 #[test]
 fn a_changed_message_is_read_as_the_generated_code_reads_it_or_not_at_all() {
-    let origin = Some(mvcc::Origin { time_us: 5, user: "ann".into(), ..mvcc::Origin::default() }.into());
+    let origin =
+        Some(mvcc::WriteOrigin { time_us: 5, user: "ann".into(), ..mvcc::WriteOrigin::default() }.into());
     let valid = wire::command(&command(CommandBody::Transact(Transaction { origin, ..everything() })));
-    let (valid, mut reader, mut understood) = (valid.encode_to_vec(), Transactions::default(), 0);
+    let (valid, mut reader, mut understood) = (valid.encode_to_vec(), TransactionDecoder::default(), 0);
     for at in 0..valid.len() {
         let replaced = (0..=255).map(|byte| [&valid[..at], &[byte], &valid[at + 1..]].concat());
         for changed in replaced.chain([valid[..at].to_vec(), [&valid[..], &valid[at..]].concat()]) {
@@ -198,15 +200,16 @@ fn a_changed_message_is_read_as_the_generated_code_reads_it_or_not_at_all() {
 
 #[test]
 fn consecutive_transactions_share_equal_strings() {
-    let mut reader = Transactions::default();
+    let mut reader = TransactionDecoder::default();
     let [first, second] = ["web-0", "web-1"].map(|name| {
-        let operations = vec![Operation::Put(Object { key: Key::new("pods", "default", name), ..object() })];
+        let operations =
+            vec![WriteOperation::Put(StoredObject { key: Key::new("pods", "default", name), ..object() })];
         let written = command(CommandBody::Transact(Transaction { operations, ..Transaction::default() }));
         let bytes = Bytes::from(wire::command(&written).encode_to_vec());
         let CommandBody::Transact(mut read) = reader.read(&bytes, &bytes).expect("valid").body else {
             panic!()
         };
-        let Some(Operation::Put(object)) = read.operations.pop() else { panic!() };
+        let Some(WriteOperation::Put(object)) = read.operations.pop() else { panic!() };
         assert_eq!(&*object.key.name, name);
         object
     });

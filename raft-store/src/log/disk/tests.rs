@@ -6,18 +6,18 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::*;
-use crate::log::Record;
+use crate::log::LogRecord;
 
-fn append(index: u64) -> Vec<Op> {
+fn append(index: u64) -> Vec<LogOp> {
     append_of(index, 300)
 }
 
-fn append_of(index: u64, size: usize) -> Vec<Op> {
-    vec![Op::Append(vec![Record { index, bytes: Bytes::from(vec![b'r'; size]) }])]
+fn append_of(index: u64, size: usize) -> Vec<LogOp> {
+    vec![LogOp::Append(vec![LogRecord { index, bytes: Bytes::from(vec![b'r'; size]) }])]
 }
 
-fn purge(through: u64) -> Vec<Op> {
-    vec![Op::Purge { through, marker: Bytes::from_static(b"purged") }]
+fn purge(through: u64) -> Vec<LogOp> {
+    vec![LogOp::Purge { through, marker: Bytes::from_static(b"purged") }]
 }
 
 fn raft(dir: &TempDir) -> PathBuf {
@@ -33,7 +33,7 @@ fn written(records: u64) -> TempDir {
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let mut log = opened(&dir);
     log.load().expect("readable");
-    log.commit(vec![Op::Vote(Bytes::from_static(b"vote"))]).expect("writable");
+    log.commit(vec![LogOp::Vote(Bytes::from_static(b"vote"))]).expect("writable");
     for index in 0..records {
         log.commit(append(index)).expect("writable");
     }
@@ -154,7 +154,7 @@ fn a_crash_between_two_files_loses_nothing() {
     let (kept, before) = (found(&dir), segments(&dir));
     // A file that sled does not list yet.
     let next = before.last().expect("several") + 1;
-    drop(Segment::create(&raft(&dir), next, SMALL, None).expect("writable"));
+    drop(LogSegment::create(&raft(&dir), next, SMALL, None).expect("writable"));
     assert_eq!(found(&dir), kept);
     assert_eq!(segments(&dir), before);
 

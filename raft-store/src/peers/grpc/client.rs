@@ -14,35 +14,35 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
 use super::chunks::{sent, spool};
-use super::rights::Holder;
-use super::streams::Streams;
+use super::rights::PeerRole;
+use super::streams::AppendStreams;
 use super::{CONNECT_MAX, KEEP_ALIVE, MESSAGE_BYTES_MAX, PEER_NAME};
 use crate::member_id::MemberId;
-use crate::peers::{PeerReply, PeerRequest, Transport, TransportError};
+use crate::peers::{PeerReply, PeerRequest, PeerTransport, TransportError};
 
 /// Sends requests to members over gRPC.
-pub struct Grpc {
+pub struct GrpcTransport {
     tls: TlsConnector,
-    connections: Arc<Mutex<Connections>>,
+    connections: Arc<Mutex<PeerConnections>>,
     /// The addresses at which servers of other clusters answered. Each is logged once.
     foreign_servers: Arc<Mutex<HashSet<String>>>,
 }
 
 /// By member and address: a new witness may have the address of one that was removed.
-type Connections = HashMap<(MemberId, String), Arc<Connection>>;
+type PeerConnections = HashMap<(MemberId, String), Arc<PeerConnection>>;
 
-struct Connection {
+struct PeerConnection {
     channel: Channel,
-    streams: Streams,
+    streams: AppendStreams,
 }
 
-impl Connection {
+impl PeerConnection {
     fn client(&self) -> PeerClient<Channel> {
         PeerClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 }
 
-impl Grpc {
+impl GrpcTransport {
     /// Uses the client certificate and the trusted authority of a TLS configuration.
     pub fn new(mut tls: rustls::ClientConfig) -> Self {
         tls.alpn_protocols = vec![b"h2".to_vec()];
@@ -54,7 +54,7 @@ impl Grpc {
     }
 }
 
-impl Transport for Grpc {
+impl PeerTransport for GrpcTransport {
     fn call(
         &self,
         to: MemberId,
@@ -79,7 +79,7 @@ impl Transport for Grpc {
                         TransportError { reason: error.to_string(), may_have_arrived: false }
                     })?;
                     lock(&foreign_servers).remove(address);
-                    let connection = Arc::new(Connection { channel, streams: Streams::default() });
+                    let connection = Arc::new(PeerConnection { channel, streams: AppendStreams::default() });
                     lock(&connections).insert(key.clone(), connection.clone());
                     connection
                 }
@@ -153,7 +153,7 @@ async fn connected(tls: TlsConnector, member: MemberId, address: &str) -> Result
             tcp.set_nodelay(true)?;
             let name = ServerName::try_from(PEER_NAME).expect("a name of letters");
             let stream = tls.connect(name, tcp).await?;
-            if !Holder::of(stream.get_ref().1.peer_certificates()).may_answer_for(member) {
+            if !PeerRole::of(stream.get_ref().1.peer_certificates()).may_answer_for(member) {
                 return Err(std::io::Error::other("a witness with another number answers at this address"));
             }
             Ok(TokioIo::new(stream))

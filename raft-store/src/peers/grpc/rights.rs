@@ -14,14 +14,14 @@ use crate::peers::PeerRequest;
 
 /// The owner of the certificate at the other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Holder {
+pub(super) enum PeerRole {
     Server,
     Witness(MemberId),
     /// The certificate cannot be read, and allows nothing.
     Unknown,
 }
 
-impl Holder {
+impl PeerRole {
     /// `chain` has been verified. The common name of a witness ends with `:` and its number.
     pub(super) fn of(chain: Option<&[CertificateDer<'_>]>) -> Self {
         let read = || {

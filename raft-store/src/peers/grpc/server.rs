@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
-use listener::{Connections, Socket};
+use listener::{ConnectionTracker, TrackedStream};
 use proto::peer as wire;
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::snapshot_chunk::Part;
@@ -26,10 +26,10 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::chunks::{sent, spool};
-use super::rights::Holder;
+use super::rights::PeerRole;
 use super::{CONNECT_MAX, KEEP_ALIVE, MESSAGE_BYTES_MAX};
 use crate::member_id::MemberId;
-use crate::peers::{PeerReply, PeerRequest, Refused, SnapshotDestination};
+use crate::peers::{PeerRefusal, PeerReply, PeerRequest, SnapshotDestination};
 use crate::store::Store;
 
 /// Maximum number of accepted connections that wait for the gRPC server. There are only a few members.
@@ -104,8 +104,12 @@ fn serve_here(
     })
 }
 
-async fn accept(listener: TcpListener, tls: TlsAcceptor, opened: mpsc::Sender<io::Result<Connection>>) {
-    let connections = Connections::authenticating("peers", CONNECTIONS_MAX, CONNECTIONS_MAX);
+async fn accept(
+    listener: TcpListener,
+    tls: TlsAcceptor,
+    opened: mpsc::Sender<io::Result<AcceptedConnection>>,
+) {
+    let connections = ConnectionTracker::authenticating("peers", CONNECTIONS_MAX, CONNECTIONS_MAX);
     let warned = Arc::new(Mutex::new(None::<Instant>));
     loop {
         let (tcp, from) = match listener.accept().await {
@@ -120,7 +124,7 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, opened: mpsc::Sender<io
         let Some(connection) = connections.admit(from.ip()) else { continue };
         let (tls, opened, warned) = (tls.clone(), opened.clone(), warned.clone());
         tokio::spawn(async move {
-            match open(&tls, Socket::new(tcp, &connection), &connection, from.ip()).await {
+            match open(&tls, TrackedStream::new(tcp, &connection), &connection, from.ip()).await {
                 // Sending fails if the server is stopping.
                 Ok(stream) => drop(opened.send(Ok(stream)).await),
                 Err(error) => {
@@ -137,10 +141,10 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, opened: mpsc::Sender<io
 
 async fn open(
     tls: &TlsAcceptor,
-    socket: Socket,
-    connection: &listener::Connection,
+    socket: TrackedStream,
+    connection: &listener::TrackedConnection,
     from: std::net::IpAddr,
-) -> io::Result<Connection> {
+) -> io::Result<AcceptedConnection> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
     let mut stream = timeout(CONNECT_MAX, tls.accept(socket)).await.map_err(late)??;
     // All members have the same name.
@@ -149,21 +153,21 @@ async fn open(
         connection.close_at(expiry);
     }
     timeout(SILENCE_MAX, stream.fill_buf()).await??;
-    Ok(Connection(stream))
+    Ok(AcceptedConnection(stream))
 }
 
 /// A connection after the TLS handshake. The client has a valid certificate.
-struct Connection(TlsStream<Socket>);
+struct AcceptedConnection(TlsStream<TrackedStream>);
 
-impl Connected for Connection {
-    type ConnectInfo = Holder;
+impl Connected for AcceptedConnection {
+    type ConnectInfo = PeerRole;
 
-    fn connect_info(&self) -> Holder {
-        Holder::of(self.0.get_ref().1.peer_certificates())
+    fn connect_info(&self) -> PeerRole {
+        PeerRole::of(self.0.get_ref().1.peer_certificates())
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -173,7 +177,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -199,20 +203,20 @@ struct PeerService {
 }
 
 impl PeerService {
-    async fn answer(&self, caller: Holder, request: PeerRequest) -> Result<PeerReply, Status> {
+    async fn answer(&self, caller: PeerRole, request: PeerRequest) -> Result<PeerReply, Status> {
         caller.check(&request, |id| (self.is_removed)(&self.store, id))?;
         let from = request.envelope().map_or(0, |envelope| envelope.from);
         self.store.answer(request).await.map_err(|refused| match refused {
-            Refused::Cluster { .. }
-            | Refused::Member { .. }
-            | Refused::NotLeader
-            | Refused::History { .. } => Status::failed_precondition(refused.to_string()),
-            Refused::Malformed { .. } => {
+            PeerRefusal::Cluster { .. }
+            | PeerRefusal::Member { .. }
+            | PeerRefusal::NotLeader
+            | PeerRefusal::History { .. } => Status::failed_precondition(refused.to_string()),
+            PeerRefusal::Malformed { .. } => {
                 // The sender runs a newer version or is damaged. Without this line the reason would only be in its log.
                 tracing::error!(from, error = %refused, "refused a request of another server");
                 Status::invalid_argument(refused.to_string())
             }
-            Refused::Stopped => Status::unavailable(refused.to_string()),
+            PeerRefusal::Stopped => Status::unavailable(refused.to_string()),
         })
     }
 }
@@ -220,7 +224,7 @@ impl PeerService {
 /// Returns the reply that belongs to the request. Any other reply is a bug in this member.
 macro_rules! answered {
     ($self:ident, $name:ident($request:ident)) => {
-        answered!($self, Holder::of_request(&$request), PeerRequest::$name($request.into_inner()), $name)
+        answered!($self, PeerRole::of_request(&$request), PeerRequest::$name($request.into_inner()), $name)
     };
     ($self:ident, $caller:expr, $request:expr, $name:ident) => {
         match $self.answer($caller, $request).await? {
@@ -247,7 +251,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<wire::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let caller = Holder::of_request(&request);
+        let caller = PeerRole::of_request(&request);
         let step = move |(service, mut requests): (Self, Streaming<wire::AppendRequest>)| async move {
             let Some(request) = requests.message().await? else { return Ok(None) };
             match service.answer(caller, PeerRequest::Append(request)).await? {
@@ -268,14 +272,14 @@ impl Peer for PeerService {
         &self,
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteReply>, Status> {
-        answered!(self, Holder::of_request(&request), PeerRequest::PreVote(request.into_inner()), Vote)
+        answered!(self, PeerRole::of_request(&request), PeerRequest::PreVote(request.into_inner()), Vote)
     }
 
     async fn install_snapshot(
         &self,
         request: Request<Streaming<wire::SnapshotChunk>>,
     ) -> Result<Response<wire::SnapshotReply>, Status> {
-        let caller = Holder::of_request(&request);
+        let caller = PeerRole::of_request(&request);
         let mut chunks = request.into_inner();
         let first = chunks.message().await?.and_then(|chunk| chunk.part);
         let Some(Part::Offer(offer)) = first else {
@@ -343,7 +347,7 @@ impl Peer for PeerService {
         &self,
         request: Request<wire::FetchRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
-        let caller = Holder::of_request(&request);
+        let caller = PeerRole::of_request(&request);
         let request = PeerRequest::Fetch(request.into_inner(), SnapshotDestination::nowhere());
         match self.answer(caller, request).await? {
             PeerReply::Fetch(body) => {

@@ -20,12 +20,12 @@ const STREAMED_BYTES_MAX: usize = 1 << 20;
 
 /// The streams of one connection. Each has at most one append without a reply, and is closed if its caller is cancelled.
 #[derive(Default)]
-pub(super) struct Streams {
+pub(super) struct AppendStreams {
     idle: Mutex<Vec<(mpsc::Sender<AppendRequest>, Streaming<AppendReply>)>>,
     is_unsupported: AtomicBool,
 }
 
-impl Streams {
+impl AppendStreams {
     /// Sends an append and waits for its reply. `client` is only called if no open stream can be used.
     pub(super) async fn append(
         &self,

@@ -11,11 +11,11 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tracing::span::{Attributes, Id, Record};
 
-use super::{Grpc, PEER_NAME, WITNESS_NAME, serve};
-use crate::past::{Retention, Scope};
-use crate::peers::{Begin, PeerRequest, Peering, Transport as _, message};
+use super::{GrpcTransport, PEER_NAME, WITNESS_NAME, serve};
+use crate::history::{HistoryRetention, HistoryScope};
+use crate::peers::{BootstrapMode, PeerConfig, PeerRequest, PeerTransport as _, message};
 use crate::tests::fixture::{applied, content, put};
-use crate::{Limits, MemberId, Options, Seams, Store};
+use crate::{Env, MemberId, Store, StoreLimits, StoreOptions};
 
 /// The number in each certificate. It counts only in that of a witness.
 const WITNESS: u64 = 8;
@@ -88,24 +88,33 @@ struct Running {
     _data: tempfile::TempDir,
 }
 
-async fn start(authority: &Authority, member: u64, begin: Begin) -> Running {
-    start_with(authority, member, begin, Limits::default()).await
+async fn start(authority: &Authority, member: u64, begin: BootstrapMode) -> Running {
+    start_with(authority, member, begin, StoreLimits::default()).await
 }
 
-async fn start_with(authority: &Authority, member: u64, begin: Begin, limits: Limits) -> Running {
+async fn start_with(
+    authority: &Authority,
+    member: u64,
+    begin: BootstrapMode,
+    limits: StoreLimits,
+) -> Running {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     let data = tempfile::tempdir().expect("a writable temporary directory");
-    let peering = Peering {
+    let peering = PeerConfig {
         cluster: "test".into(),
         address: address.as_str().into(),
-        transport: Arc::new(Grpc::new(authority.client(authority))),
+        transport: Arc::new(GrpcTransport::new(authority.client(authority))),
         begin,
         is_witness: false,
     };
-    let options =
-        Options { member: MemberId(member), peering: Some(peering), limits, ..Options::in_dir(data.path()) };
-    let store = Store::open(options, Seams::system()).await.expect("an empty directory");
+    let options = StoreOptions {
+        member: MemberId(member),
+        peering: Some(peering),
+        limits,
+        ..StoreOptions::in_dir(data.path())
+    };
+    let store = Store::open(options, Env::system()).await.expect("an empty directory");
     let stop = CancellationToken::new();
     tokio::spawn(serve(store.clone(), listener, authority.server(), is_removed, stop.clone()));
     Running { store, address, stop, _data: data }
@@ -124,8 +133,8 @@ fn admission(from: u64, address: &str) -> PeerRequest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_certificate_of_a_witness_allows_no_write_and_no_change_of_other_members() {
     let authority = Authority::new();
-    let server = start(&authority, 1, Begin::NewCluster).await;
-    let witness = Grpc::new(authority.client_named(&authority, &[PEER_NAME, WITNESS_NAME]));
+    let server = start(&authority, 1, BootstrapMode::NewCluster).await;
+    let witness = GrpcTransport::new(authority.client_named(&authority, &[PEER_NAME, WITNESS_NAME]));
     let envelope = || message::Envelope { cluster: "test".into(), from: 8, to: 1 };
     let other = proto::store::Member { id: 6, address: server.address.clone(), is_witness: true };
     let envelope_only = Some(envelope());
@@ -151,9 +160,9 @@ async fn the_certificate_of_a_witness_allows_no_write_and_no_change_of_other_mem
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_witness_speaks_only_for_itself_and_only_until_it_is_removed() {
     let authority = Authority::new();
-    let server = start(&authority, 1, Begin::NewCluster).await;
+    let server = start(&authority, 1, BootstrapMode::NewCluster).await;
     let names = [PEER_NAME, WITNESS_NAME];
-    let witness = Grpc::new(authority.client_named(&authority, &names));
+    let witness = GrpcTransport::new(authority.client_named(&authority, &names));
     let requests = |from: u64| {
         let sender = message::Envelope { cluster: "test".into(), from, to: 1 };
         let envelope = || Some(sender.clone());
@@ -188,7 +197,7 @@ async fn a_witness_speaks_only_for_itself_and_only_until_it_is_removed() {
     let address = listener.local_addr().expect("bound").to_string();
     let tls = authority.server_named(&names);
     tokio::spawn(serve(server.store.clone(), listener, tls, is_removed, server.stop.clone()));
-    let sent = Grpc::new(authority.client(&authority)).call(MemberId(1), &address, read(2)).await;
+    let sent = GrpcTransport::new(authority.client(&authority)).call(MemberId(1), &address, read(2)).await;
     assert!(sent.is_err_and(|error| error.reason.contains("another number") && !error.may_have_arrived));
     server.store.shutdown().await;
     server.stop.cancel();
@@ -197,9 +206,9 @@ async fn a_witness_speaks_only_for_itself_and_only_until_it_is_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_over_tls() {
     let authority = Authority::new();
-    let first = start(&authority, 1, Begin::NewCluster).await;
-    let newcomers = join_all([2, 3].map(|member| start(&authority, member, Begin::Join))).await;
-    let way = Grpc::new(authority.client(&authority));
+    let first = start(&authority, 1, BootstrapMode::NewCluster).await;
+    let newcomers = join_all([2, 3].map(|member| start(&authority, member, BootstrapMode::Join))).await;
+    let way = GrpcTransport::new(authority.client(&authority));
     for (newcomer, id) in newcomers.iter().zip(2..) {
         let reply = way.call(MemberId(1), &first.address, admission(id, &newcomer.address)).await;
         let Ok(crate::peers::PeerReply::Admit(reply)) = reply else { panic!("{reply:?}") };
@@ -217,7 +226,7 @@ async fn three_members_over_tls() {
     let large = "x".repeat(7 << 20);
     applied(stores[1], put("large", &large)).await;
     stores[0].snapshot().await.expect("it runs");
-    let late = start(&authority, 4, Begin::Join).await;
+    let late = start(&authority, 4, BootstrapMode::Join).await;
     let leader = stores.iter().find(|store| store.term().is_some()).expect("there is a leader");
     leader.admit(MemberId(4), late.address.as_str()).await.expect("it catches up");
     late.store.linearizable().await.expect("a leader");
@@ -231,16 +240,16 @@ async fn three_members_over_tls() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
     let authority = Authority::new();
-    let retention = Retention { age: Duration::from_secs(3600), bytes: 1 << 30 };
-    let limits = Limits { history_changes_max: 4, ..Limits::default() };
-    let first = start_with(&authority, 1, Begin::NewCluster, limits).await;
+    let retention = HistoryRetention { age: Duration::from_secs(3600), bytes: 1 << 30 };
+    let limits = StoreLimits { history_changes_max: 4, ..StoreLimits::default() };
+    let first = start_with(&authority, 1, BootstrapMode::NewCluster, limits).await;
     first.store.past().retain(retention);
     let oldest = applied(&first.store, put("a", "oldest")).await;
     while first.store.oldest() <= oldest {
         applied(&first.store, put("a", "later")).await;
     }
     first.store.snapshot().await.expect("it runs");
-    let late = start(&authority, 2, Begin::Join).await;
+    let late = start(&authority, 2, BootstrapMode::Join).await;
     late.store.past().retain(retention);
     first.store.admit(MemberId(2), late.address.as_str()).await.expect("it catches up");
     late.store.linearizable().await.expect("a leader");
@@ -252,7 +261,7 @@ async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
     };
     tokio::time::timeout(Duration::from_secs(60), copied).await.expect("it does not hang");
     let key = crate::tests::fixture::key("a");
-    let view = late.store.past().reader().view_at(&[Scope::of(&key)], oldest).expect("readable");
+    let view = late.store.past().reader().view_at(&[HistoryScope::of(&key)], oldest).expect("readable");
     assert_eq!(view.expect("it reaches back").get(&key).expect("it existed").object.bytes, "oldest");
     for running in [late, first] {
         running.store.shutdown().await;
@@ -263,8 +272,8 @@ async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
 #[tokio::test]
 async fn a_certificate_of_another_authority_is_refused() {
     let (ours, theirs) = (Authority::new(), Authority::new());
-    let member = start(&ours, 1, Begin::NewCluster).await;
-    let call = |way: Grpc| {
+    let member = start(&ours, 1, BootstrapMode::NewCluster).await;
+    let call = |way: GrpcTransport| {
         let address = member.address.clone();
         async move {
             let calling = way.call(MemberId(1), &address, admission(9, "127.0.0.1:1"));
@@ -272,19 +281,21 @@ async fn a_certificate_of_another_authority_is_refused() {
         }
     };
     // The client has a certificate of another authority, and trusts the server.
-    call(Grpc::new(theirs.client(&ours))).await.expect_err("the certificate is of another authority");
+    call(GrpcTransport::new(theirs.client(&ours)))
+        .await
+        .expect_err("the certificate is of another authority");
     // A member does not trust a server of another authority either.
-    call(Grpc::new(ours.client(&theirs))).await.expect_err("the server is of another authority");
+    call(GrpcTransport::new(ours.client(&theirs))).await.expect_err("the server is of another authority");
     assert_eq!(member.store.members().len(), 1);
 }
 
 #[tokio::test]
 async fn a_member_of_another_cluster_is_refused() {
     let authority = Authority::new();
-    let member = start(&authority, 1, Begin::NewCluster).await;
+    let member = start(&authority, 1, BootstrapMode::NewCluster).await;
     let PeerRequest::Admit(mut request) = admission(9, "127.0.0.1:1") else { unreachable!() };
     request.envelope.as_mut().expect("made above").cluster = "other".into();
-    let way = Grpc::new(authority.client(&authority));
+    let way = GrpcTransport::new(authority.client(&authority));
     let reply = way.call(MemberId(1), &member.address, PeerRequest::Admit(request)).await;
     let error = reply.expect_err("it is of another cluster");
     assert!(error.reason.contains("cluster"), "{error}");
@@ -318,7 +329,7 @@ async fn a_panic_of_the_accept_loop_reaches_the_caller_which_serves_the_same_por
     // No other test of this program opens so many connections.
     tracing::subscriber::set_global_default(PanickingLog).expect("no other test has a log");
     let authority = Authority::new();
-    let member = start(&authority, 1, Begin::NewCluster).await;
+    let member = start(&authority, 1, BootstrapMode::NewCluster).await;
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
     let socket = socket.listen(1024).and_then(TcpListener::into_std).expect("a listener");
@@ -341,7 +352,8 @@ async fn a_panic_of_the_accept_loop_reaches_the_caller_which_serves_the_same_por
     assert!(first.is_err_and(|error| error.is_panic()));
     drop(silent);
     let second = attempt();
-    let (newcomer, way) = (start(&authority, 2, Begin::Join).await, Grpc::new(authority.client(&authority)));
+    let (newcomer, way) =
+        (start(&authority, 2, BootstrapMode::Join).await, GrpcTransport::new(authority.client(&authority)));
     let reply = way.call(MemberId(1), &address, admission(2, &newcomer.address)).await;
     assert!(matches!(&reply, Ok(crate::peers::PeerReply::Admit(reply)) if reply.admitted), "{reply:?}");
     assert!(!second.is_finished());

@@ -1,4 +1,4 @@
-//! Sends the engine's appends to one member, one at a time and at the times that [`Pace`] allows.
+//! Sends the engine's appends to one member, one at a time and at the times that [`AppendPacer`] allows.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
 
 use super::PeerClient;
-use crate::replica::pace::{COMMIT_HOLD, Pace, REST};
+use crate::replica::pace::{AppendPacer, COMMIT_HOLD, REST};
 use crate::replica::types::TypeConfig;
 
-type Request = AppendEntriesRequest<TypeConfig>;
-pub(super) type Reply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type EngineAppend = AppendEntriesRequest<TypeConfig>;
+pub(super) type EngineAppendResult = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-struct Appends<'a> {
+struct AppendSender<'a> {
     client: &'a mut PeerClient,
     /// The engine makes a request when it is asked for one, with the entries that it has then.
-    requests: Fuse<BoxStream<'static, Request>>,
+    requests: Fuse<BoxStream<'static, EngineAppend>>,
     option: RPCOption,
-    pace: Arc<Pace>,
+    pace: Arc<AppendPacer>,
     member: u64,
     wake: Arc<Notify>,
     /// One timer for all waits: moving it to a later time does not wake the runtime, as starting a new one would.
@@ -37,14 +37,23 @@ struct Appends<'a> {
 pub(super) fn replies<'a>(
     client: &'a mut PeerClient,
     member: u64,
-    pace: Arc<Pace>,
-    requests: BoxStream<'static, Request>,
+    pace: Arc<AppendPacer>,
+    requests: BoxStream<'static, EngineAppend>,
     option: RPCOption,
-) -> BoxStream<'a, Reply> {
+) -> BoxStream<'a, EngineAppendResult> {
     let (requests, wake, timer) = (requests.fuse(), pace.wake_of(member), Box::pin(tokio::time::sleep(REST)));
-    let appends =
-        Appends { client, requests, option, pace, member, wake, timer, rests_until: None, has_sent: false };
-    let step = |appends: Option<Box<Appends<'a>>>| async move {
+    let appends = AppendSender {
+        client,
+        requests,
+        option,
+        pace,
+        member,
+        wake,
+        timer,
+        rests_until: None,
+        has_sent: false,
+    };
+    let step = |appends: Option<Box<AppendSender<'a>>>| async move {
         let mut appends = appends?;
         let request = appends.next().await?;
         let (reply, is_whole) = appends.send(request).await;
@@ -53,8 +62,8 @@ pub(super) fn replies<'a>(
     futures::stream::unfold(Some(Box::new(appends)), step).boxed()
 }
 
-impl Appends<'_> {
-    async fn next(&mut self) -> Option<Request> {
+impl AppendSender<'_> {
+    async fn next(&mut self) -> Option<EngineAppend> {
         if let Some(until) = self.rests_until.take() {
             self.timer.as_mut().reset(until);
             wait(&self.pace, self.member, &self.wake, self.timer.as_mut()).await;
@@ -80,7 +89,7 @@ impl Appends<'_> {
     }
 
     /// Returns the reply, and whether the member has accepted the whole request.
-    async fn send(&mut self, request: Request) -> (Reply, bool) {
+    async fn send(&mut self, request: EngineAppend) -> (EngineAppendResult, bool) {
         let (last, newest) = (request.last_log_id(), request.entries.last().map(|entry| entry.log_id));
         let (began, is_behind) = (Instant::now(), newest < request.leader_commit);
         let response = match self.client.append_entries(request, self.option.clone()).await {
@@ -97,7 +106,7 @@ impl Appends<'_> {
     }
 }
 
-impl Drop for Appends<'_> {
+impl Drop for AppendSender<'_> {
     fn drop(&mut self) {
         if self.has_sent {
             self.pace.forget(self.member);
@@ -106,7 +115,7 @@ impl Drop for Appends<'_> {
 }
 
 /// Waits for the timer, unless or until the member is urgent.
-async fn wait(pace: &Pace, member: u64, wake: &Notify, timer: Pin<&mut Sleep>) {
+async fn wait(pace: &AppendPacer, member: u64, wake: &Notify, timer: Pin<&mut Sleep>) {
     let woken = wake.notified();
     if pace.may_wait(member) {
         tokio::select! {

@@ -13,16 +13,16 @@ use super::{lock, spend_budget};
 /// An empty queue keeps the memory for this many messages.
 const KEPT_MAX: usize = 256;
 
-pub(crate) struct Queue;
+pub(crate) struct BoundedQueue;
 
-pub(crate) struct Sender<T>(Arc<Mutex<State<T>>>);
+pub(crate) struct QueueSender<T>(Arc<Mutex<QueueState<T>>>);
 
 /// A sender that does not keep the queue open.
-pub(crate) struct WeakSender<T>(Arc<Mutex<State<T>>>);
+pub(crate) struct WeakQueueSender<T>(Arc<Mutex<QueueState<T>>>);
 
-pub(crate) struct Receiver<T>(Arc<Mutex<State<T>>>);
+pub(crate) struct QueueReceiver<T>(Arc<Mutex<QueueState<T>>>);
 
-struct State<T> {
+struct QueueState<T> {
     messages: VecDeque<T>,
     capacity: usize,
     senders: usize,
@@ -32,17 +32,18 @@ struct State<T> {
     sending: Vec<Waker>,
 }
 
-impl Mpsc for Queue {
-    type Sender<T: Send> = Sender<T>;
-    type Receiver<T: Send> = Receiver<T>;
-    type WeakSender<T: Send> = WeakSender<T>;
+impl Mpsc for BoundedQueue {
+    type Sender<T: Send> = QueueSender<T>;
+    type Receiver<T: Send> = QueueReceiver<T>;
+    type WeakSender<T: Send> = WeakQueueSender<T>;
 
-    fn channel<T: Send>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+    fn channel<T: Send>(capacity: usize) -> (QueueSender<T>, QueueReceiver<T>) {
         assert!(capacity > 0, "a queue has room for a message");
         let (messages, sending) = (VecDeque::new(), Vec::new());
-        let state = State { messages, capacity, senders: 1, has_receiver: true, receiving: None, sending };
+        let state =
+            QueueState { messages, capacity, senders: 1, has_receiver: true, receiving: None, sending };
         let state = Arc::new(Mutex::new(state));
-        (Sender(state.clone()), Receiver(state))
+        (QueueSender(state.clone()), QueueReceiver(state))
     }
 
     fn buffer_size_range() -> RangeInclusive<usize> {
@@ -50,7 +51,7 @@ impl Mpsc for Queue {
     }
 }
 
-impl<T> Sender<T> {
+impl<T> QueueSender<T> {
     /// Returns the message if the queue is full or closed.
     pub(crate) fn try_send(&self, message: T) -> Result<(), T> {
         let state = lock(&self.0);
@@ -58,7 +59,7 @@ impl<T> Sender<T> {
     }
 }
 
-fn push<T>(mut state: MutexGuard<'_, State<T>>, message: T) -> Result<(), T> {
+fn push<T>(mut state: MutexGuard<'_, QueueState<T>>, message: T) -> Result<(), T> {
     if !state.has_receiver {
         return Err(message);
     }
@@ -67,13 +68,13 @@ fn push<T>(mut state: MutexGuard<'_, State<T>>, message: T) -> Result<(), T> {
     Ok(())
 }
 
-fn wake_receiver<T>(mut state: MutexGuard<'_, State<T>>) {
+fn wake_receiver<T>(mut state: MutexGuard<'_, QueueState<T>>) {
     let receiving = state.receiving.take();
     drop(state);
     receiving.into_iter().for_each(Waker::wake);
 }
 
-impl<T: Send> MpscSender<Queue, T> for Sender<T> {
+impl<T: Send> MpscSender<BoundedQueue, T> for QueueSender<T> {
     fn send(&self, message: T) -> impl Future<Output = Result<(), SendError<T>>> + Send {
         let mut message = Some(message);
         poll_fn(move |context| {
@@ -88,19 +89,19 @@ impl<T: Send> MpscSender<Queue, T> for Sender<T> {
         })
     }
 
-    fn downgrade(&self) -> WeakSender<T> {
-        WeakSender(self.0.clone())
+    fn downgrade(&self) -> WeakQueueSender<T> {
+        WeakQueueSender(self.0.clone())
     }
 }
 
-impl<T> Clone for Sender<T> {
+impl<T> Clone for QueueSender<T> {
     fn clone(&self) -> Self {
         lock(&self.0).senders += 1;
         Self(self.0.clone())
     }
 }
 
-impl<T> Drop for Sender<T> {
+impl<T> Drop for QueueSender<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0);
         state.senders -= 1;
@@ -110,23 +111,23 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-impl<T: Send> MpscWeakSender<Queue, T> for WeakSender<T> {
-    fn upgrade(&self) -> Option<Sender<T>> {
+impl<T: Send> MpscWeakSender<BoundedQueue, T> for WeakQueueSender<T> {
+    fn upgrade(&self) -> Option<QueueSender<T>> {
         let mut state = lock(&self.0);
         (state.senders > 0).then(|| {
             state.senders += 1;
-            Sender(self.0.clone())
+            QueueSender(self.0.clone())
         })
     }
 }
 
-impl<T> Clone for WeakSender<T> {
+impl<T> Clone for WeakQueueSender<T> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<T> Receiver<T> {
+impl<T> QueueReceiver<T> {
     /// The number of messages in the queue.
     pub(crate) fn waiting(&self) -> usize {
         lock(&self.0).messages.len()
@@ -147,7 +148,7 @@ impl<T> Receiver<T> {
     }
 }
 
-fn pop<T>(mut state: MutexGuard<'_, State<T>>) -> Option<T> {
+fn pop<T>(mut state: MutexGuard<'_, QueueState<T>>) -> Option<T> {
     let message = state.messages.pop_front();
     if state.messages.is_empty() {
         state.messages.shrink_to(KEPT_MAX);
@@ -156,7 +157,7 @@ fn pop<T>(mut state: MutexGuard<'_, State<T>>) -> Option<T> {
     message
 }
 
-fn wake_senders<T>(mut state: MutexGuard<'_, State<T>>) {
+fn wake_senders<T>(mut state: MutexGuard<'_, QueueState<T>>) {
     if !state.sending.is_empty() {
         let sending = std::mem::take(&mut state.sending);
         drop(state);
@@ -164,7 +165,7 @@ fn wake_senders<T>(mut state: MutexGuard<'_, State<T>>) {
     }
 }
 
-impl<T: Send> MpscReceiver<T> for Receiver<T> {
+impl<T: Send> MpscReceiver<T> for QueueReceiver<T> {
     fn recv(&mut self) -> impl Future<Output = Option<T>> + Send {
         poll_fn(|context| self.poll_recv(context))
     }
@@ -179,7 +180,7 @@ impl<T: Send> MpscReceiver<T> for Receiver<T> {
     }
 }
 
-impl<T> Drop for Receiver<T> {
+impl<T> Drop for QueueReceiver<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0);
         state.has_receiver = false;
@@ -189,7 +190,7 @@ impl<T> Drop for Receiver<T> {
     }
 }
 
-impl<T> State<T> {
+impl<T> QueueState<T> {
     /// A closed queue is empty.
     fn is_full(&self) -> bool {
         self.messages.len() >= self.capacity

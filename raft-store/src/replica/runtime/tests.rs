@@ -11,7 +11,7 @@ use openraft::rt::{
 };
 
 use super::*;
-use crate::Seams;
+use crate::Env;
 
 const SEEDS: u64 = 300;
 const CALLS: u64 = 60;
@@ -38,7 +38,7 @@ impl Task {
 }
 
 fn queue_results<Q: Mpsc>(seed: u64) -> Vec<String> {
-    let (random, task) = (Seams::seeded(seed).random, Arc::<Task>::default());
+    let (random, task) = (Env::seeded(seed).random, Arc::<Task>::default());
     let (sender, receiver) = Q::channel::<u64>(3);
     let (weak, mut senders, mut receiver) = (sender.downgrade(), vec![sender], Some(receiver));
     let call = |number| match random.next() % 24 {
@@ -57,7 +57,7 @@ fn queue_results<Q: Mpsc>(seed: u64) -> Vec<String> {
 }
 
 fn watch_results<W: Watch>(seed: u64) -> Vec<String> {
-    let (random, task) = (Seams::seeded(seed).random, Arc::<Task>::default());
+    let (random, task) = (Env::seeded(seed).random, Arc::<Task>::default());
     let (sender, receiver) = W::channel(0_u64);
     let (mut senders, mut receivers) = (vec![sender], vec![receiver]);
     let call = |number| {
@@ -83,16 +83,16 @@ fn watch_results<W: Watch>(seed: u64) -> Vec<String> {
 fn the_channels_behave_like_those_of_tokio() {
     for seed in 0..SEEDS {
         let expected = queue_results::<<Tokio as AsyncRuntime>::Mpsc>(seed);
-        assert_eq!(queue_results::<queue::Queue>(seed), expected, "seed {seed}");
+        assert_eq!(queue_results::<queue::BoundedQueue>(seed), expected, "seed {seed}");
         let expected = watch_results::<<Tokio as AsyncRuntime>::Watch>(seed);
-        assert_eq!(watch_results::<watch::Latest>(seed), expected, "seed {seed}");
+        assert_eq!(watch_results::<watch::LatestChannel>(seed), expected, "seed {seed}");
     }
 }
 
 #[test]
 fn a_queue_wakes_each_task_that_can_continue() {
     let [first, second, reading] = [(); 3].map(|()| Arc::<Task>::default());
-    let (sender, mut receiver) = queue::Queue::channel(1);
+    let (sender, mut receiver) = queue::BoundedQueue::channel(1);
     assert!(first.poll(receiver.recv()).is_pending() && reading.poll(receiver.recv()).is_pending());
     assert_eq!(sender.try_send(1), Ok(()));
     assert!(reading.was_woken() && !first.was_woken(), "the receiver has moved to another task");
@@ -103,7 +103,7 @@ fn a_queue_wakes_each_task_that_can_continue() {
     drop(sender);
     assert!(reading.was_woken());
 
-    let (sender, receiver) = queue::Queue::channel(1);
+    let (sender, receiver) = queue::BoundedQueue::channel(1);
     let unread = Arc::new(());
     assert!(sender.try_send(unread.clone()).is_ok() && second.poll(sender.send(Arc::default())).is_pending());
     drop(receiver);
@@ -114,7 +114,7 @@ fn a_queue_wakes_each_task_that_can_continue() {
 #[test]
 fn a_watch_wakes_each_receiver_for_a_change_and_for_its_end() {
     for count in 1..4 {
-        let (sender, receiver) = watch::Latest::channel(0);
+        let (sender, receiver) = watch::LatestChannel::channel(0);
         let mut receivers = Vec::from_iter((0..count).map(|_| (Arc::<Task>::default(), receiver.clone())));
         let mut check = |event: Box<dyn FnOnce()>| {
             for (task, receiver) in &mut receivers {
@@ -134,7 +134,7 @@ fn a_watch_wakes_each_receiver_for_a_change_and_for_its_end() {
 /// openraft's own requirements. Its tests of timers, which are tokio's, depend on the speed of the machine.
 #[tokio::test(start_paused = true)]
 async fn the_channels_pass_the_suite_of_openraft() {
-    type Suite = openraft::rt::testing::Suite<Runtime>;
+    type Suite = openraft::rt::testing::Suite<EngineRuntime>;
     Suite::test_mpsc_recv_channel_closed().await;
     Suite::test_mpsc_weak_sender_wont_prevent_channel_close().await;
     Suite::test_mpsc_weak_sender_upgrade().await;

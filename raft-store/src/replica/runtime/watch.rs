@@ -9,24 +9,24 @@ use openraft::rt::{RecvError, Watch, WatchReceiver, WatchSender};
 
 use super::{lock, spend_budget};
 
-pub(crate) struct Latest;
+pub(crate) struct LatestChannel;
 
-pub(crate) struct Sender<T>(Arc<Shared<T>>);
+pub(crate) struct LatestSender<T>(Arc<LatestShared<T>>);
 
-pub(crate) struct Receiver<T> {
-    shared: Arc<Shared<T>>,
+pub(crate) struct LatestReceiver<T> {
+    shared: Arc<LatestShared<T>>,
     number: u64,
     /// The last version that this receiver has seen.
     seen: u64,
 }
 
-struct Shared<T> {
+struct LatestShared<T> {
     value: RwLock<T>,
-    state: Mutex<State>,
+    state: Mutex<LatestState>,
 }
 
 #[derive(Default)]
-struct State {
+struct LatestState {
     version: u64,
     senders: usize,
     receivers: usize,
@@ -36,26 +36,26 @@ struct State {
     waiting: Vec<(u64, Waker)>,
 }
 
-impl Watch for Latest {
-    type Sender<T: Send + Sync> = Sender<T>;
-    type Receiver<T: Send + Sync> = Receiver<T>;
+impl Watch for LatestChannel {
+    type Sender<T: Send + Sync> = LatestSender<T>;
+    type Receiver<T: Send + Sync> = LatestReceiver<T>;
     type Ref<'a, T: Send + 'a> = RwLockReadGuard<'a, T>;
 
-    fn channel<T: Send + Sync>(value: T) -> (Sender<T>, Receiver<T>) {
-        let state = Mutex::new(State { senders: 1, ..State::default() });
-        let shared = Arc::new(Shared { value: RwLock::new(value), state });
-        let receiver = Receiver::new(&shared, None);
-        (Sender(shared), receiver)
+    fn channel<T: Send + Sync>(value: T) -> (LatestSender<T>, LatestReceiver<T>) {
+        let state = Mutex::new(LatestState { senders: 1, ..LatestState::default() });
+        let shared = Arc::new(LatestShared { value: RwLock::new(value), state });
+        let receiver = LatestReceiver::new(&shared, None);
+        (LatestSender(shared), receiver)
     }
 }
 
-impl<T> Shared<T> {
+impl<T> LatestShared<T> {
     fn read(&self) -> RwLockReadGuard<'_, T> {
         self.value.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn wake_all(mut state: MutexGuard<'_, State>) {
+fn wake_all(mut state: MutexGuard<'_, LatestState>) {
     if state.waiting.len() > 1 {
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
@@ -66,7 +66,7 @@ fn wake_all(mut state: MutexGuard<'_, State>) {
     }
 }
 
-impl<T: Send + Sync> WatchSender<Latest, T> for Sender<T> {
+impl<T: Send + Sync> WatchSender<LatestChannel, T> for LatestSender<T> {
     fn send(&self, mut value: T) -> Result<(), SendError<T>> {
         if lock(&self.0.state).receivers == 0 {
             return Err(SendError(value));
@@ -94,19 +94,19 @@ impl<T: Send + Sync> WatchSender<Latest, T> for Sender<T> {
         self.0.read()
     }
 
-    fn subscribe(&self) -> Receiver<T> {
-        Receiver::new(&self.0, None)
+    fn subscribe(&self) -> LatestReceiver<T> {
+        LatestReceiver::new(&self.0, None)
     }
 }
 
-impl<T> Clone for Sender<T> {
+impl<T> Clone for LatestSender<T> {
     fn clone(&self) -> Self {
         lock(&self.0.state).senders += 1;
         Self(self.0.clone())
     }
 }
 
-impl<T> Drop for Sender<T> {
+impl<T> Drop for LatestSender<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
         state.senders -= 1;
@@ -116,9 +116,9 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-impl<T> Receiver<T> {
+impl<T> LatestReceiver<T> {
     /// `None` has seen the present value.
-    fn new(shared: &Arc<Shared<T>>, seen: Option<u64>) -> Self {
+    fn new(shared: &Arc<LatestShared<T>>, seen: Option<u64>) -> Self {
         let mut state = lock(&shared.state);
         state.receivers += 1;
         state.numbered += 1;
@@ -140,7 +140,7 @@ impl<T> Receiver<T> {
     }
 }
 
-impl<T: Send + Sync> WatchReceiver<Latest, T> for Receiver<T> {
+impl<T: Send + Sync> WatchReceiver<LatestChannel, T> for LatestReceiver<T> {
     fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
         poll_fn(|context| self.poll_changed(context))
     }
@@ -156,13 +156,13 @@ impl<T: Send + Sync> WatchReceiver<Latest, T> for Receiver<T> {
     }
 }
 
-impl<T> Clone for Receiver<T> {
+impl<T> Clone for LatestReceiver<T> {
     fn clone(&self) -> Self {
         Self::new(&self.shared, Some(self.seen))
     }
 }
 
-impl<T> Drop for Receiver<T> {
+impl<T> Drop for LatestReceiver<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.shared.state);
         state.receivers -= 1;

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::verifier::Verifier;
-use super::{Image, Snapshots, UNFINISHED};
+use super::verifier::SnapshotVerifier;
+use super::{SnapshotBytes, SnapshotStorage, UNFINISHED};
 use crate::replica::types::SnapshotMeta;
 
 /// The complete file of a received snapshot. It is removed with the last reference, unless it was installed.
 #[derive(Debug)]
-pub(crate) struct Spooled {
-    file: Unfinished,
+pub(crate) struct SpooledSnapshot {
+    file: PartialSnapshotFile,
     meta: SnapshotMeta,
 }
 
-impl Spooled {
+impl SpooledSnapshot {
     pub(super) fn path(&self) -> &Path {
         &self.file.0
     }
@@ -30,9 +30,9 @@ impl Spooled {
 
 /// A file that is removed when this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Unfinished(PathBuf);
+pub(crate) struct PartialSnapshotFile(PathBuf);
 
-impl Drop for Unfinished {
+impl Drop for PartialSnapshotFile {
     fn drop(&mut self) {
         // An installed file has been renamed, so this does not remove it.
         let _ = fs::remove_file(&self.0);
@@ -44,47 +44,47 @@ impl Drop for Unfinished {
 static ARRIVED: AtomicU64 = AtomicU64::new(0);
 
 /// A snapshot that is being received. A file that a crash has left is removed at the next start.
-pub(crate) struct Incoming {
-    verifier: Verifier,
-    sink: Sink,
+pub(crate) struct IncomingSnapshot {
+    verifier: SnapshotVerifier,
+    sink: SnapshotSink,
 }
 
-enum Sink {
-    File(Unfinished, BufWriter<File>),
+enum SnapshotSink {
+    File(PartialSnapshotFile, BufWriter<File>),
     Memory(Vec<u8>),
 }
 
-impl Incoming {
-    pub(crate) fn new(snapshots: &Snapshots) -> io::Result<Self> {
+impl IncomingSnapshot {
+    pub(crate) fn new(snapshots: &SnapshotStorage) -> io::Result<Self> {
         let sink = match snapshots {
-            Snapshots::Dir(dir) => {
+            SnapshotStorage::Dir(dir) => {
                 let number = ARRIVED.fetch_add(1, Ordering::Relaxed);
                 let path = dir.join(format!("incoming-{number}")).with_extension(UNFINISHED);
                 let file = File::options().write(true).create_new(true).open(&path)?;
-                Sink::File(Unfinished(path), BufWriter::new(file))
+                SnapshotSink::File(PartialSnapshotFile(path), BufWriter::new(file))
             }
-            Snapshots::Memory(_) | Snapshots::Frozen(_) => Sink::Memory(Vec::new()),
+            SnapshotStorage::Memory(_) | SnapshotStorage::Frozen(_) => SnapshotSink::Memory(Vec::new()),
         };
-        Ok(Self { verifier: Verifier::default(), sink })
+        Ok(Self { verifier: SnapshotVerifier::default(), sink })
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.verifier.take(bytes)?;
         match &mut self.sink {
-            Sink::File(_, file) => file.write_all(bytes),
-            Sink::Memory(all) => all.write_all(bytes),
+            SnapshotSink::File(_, file) => file.write_all(bytes),
+            SnapshotSink::Memory(all) => all.write_all(bytes),
         }
     }
 
     /// Must be called after the last byte. Syncs the file.
-    pub(crate) fn finish(self) -> io::Result<Image> {
+    pub(crate) fn finish(self) -> io::Result<SnapshotBytes> {
         let meta = self.verifier.finish()?;
         match self.sink {
-            Sink::File(file, writer) => {
+            SnapshotSink::File(file, writer) => {
                 writer.into_inner()?.sync_all()?;
-                Ok(Image::Spooled(Arc::new(Spooled { file, meta })))
+                Ok(SnapshotBytes::Spooled(Arc::new(SpooledSnapshot { file, meta })))
             }
-            Sink::Memory(all) => Ok(Image::Memory(all.into())),
+            SnapshotSink::Memory(all) => Ok(SnapshotBytes::Memory(all.into())),
         }
     }
 }

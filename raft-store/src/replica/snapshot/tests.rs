@@ -3,16 +3,16 @@
 use mvcc::{Command, CommandBody, FEATURE_LEVEL_MAX, ProposalId, Term};
 
 use super::*;
-use crate::replica::backup::Frozen;
+use crate::replica::backup::FrozenState;
 use crate::tests::fixture::put;
 
-fn apply(state: &mut State, body: CommandBody) {
+fn apply(state: &mut StoreState, body: CommandBody) {
     state.apply(&Command::new(ProposalId(0), body), Term(1));
 }
 
 /// Three similar versions, of which one is only in the history.
-fn state(level: u32) -> State {
-    let mut state = State::default();
+fn state(level: u32) -> StoreState {
+    let mut state = StoreState::default();
     apply(&mut state, CommandBody::RaiseFeatureLevel { level, membership: 0 });
     for (number, name) in ["a", "b", "a"].into_iter().enumerate() {
         let content = format!(r#"{{"a":"{number}","b":"{}"}}"#, "x".repeat(520));
@@ -21,16 +21,19 @@ fn state(level: u32) -> State {
     state
 }
 
-fn file(state: &State) -> Vec<u8> {
+fn file(state: &StoreState) -> Vec<u8> {
     let mut file = Vec::new();
-    encode(&Contents { state: state.clone(), last_applied: None, membership: Default::default() }, &mut file)
-        .unwrap();
+    encode(
+        &SnapshotContents { state: state.clone(), last_applied: None, membership: Default::default() },
+        &mut file,
+    )
+    .unwrap();
     file
 }
 
 /// Whether the file is loaded, and whether it is accepted from another member.
 fn accepted(file: &[u8]) -> [bool; 2] {
-    let image = Image::Memory(Bytes::copy_from_slice(file));
+    let image = SnapshotBytes::Memory(Bytes::copy_from_slice(file));
     [image.load().is_ok(), image.verified().is_ok()]
 }
 
@@ -46,7 +49,7 @@ fn the_feature_level_decides_the_format() {
         let (state, file) = (state(level), file(&state(level)));
         assert_eq!((file[HEAD - 1], file.len() / 520), (format, copies), "{level}");
         assert_eq!(again(&file).unwrap(), file);
-        let read = Image::Memory(file.into()).load().unwrap().state;
+        let read = SnapshotBytes::Memory(file.into()).load().unwrap().state;
         assert_eq!((read.hash(), read.feature_level()), (state.hash(), level));
         assert!(read.history().iter().eq(state.history().iter()));
     }
@@ -93,10 +96,10 @@ fn an_archive_ends_where_the_level_is_raised_and_is_not_taken_for_another_histor
     let (mut state, other) =
         (state(3), state(FEATURE_LEVEL_MAX).view_at(Revision(2)).unwrap().hash().to_string());
     let (revision, hash) = (state.revision(), state.hash());
-    assert!(Frozen(state.clone()).contradicts(revision, &other));
-    assert!(Frozen(state.clone()).contradicts(Revision(2), &hash.to_string()));
+    assert!(FrozenState(state.clone()).contradicts(revision, &other));
+    assert!(FrozenState(state.clone()).contradicts(Revision(2), &hash.to_string()));
     apply(&mut state, CommandBody::RaiseFeatureLevel { level: FEATURE_LEVEL_MAX, membership: 0 });
-    let raised = Frozen(state);
+    let raised = FrozenState(state);
     assert!(raised.frame((revision, hash), 0).is_none());
     assert!(!raised.contradicts(revision, &hash.to_string()));
     assert!(!raised.contradicts(Revision(2), &other) && raised.contradicts(revision, &other));
@@ -111,7 +114,7 @@ fn many_objects_are_read_in_order_and_only_if_complete() -> io::Result<()> {
         let entry = wire::Entry { object, revision, created: revision, ..Default::default() };
         write_record(&mut bytes, &entry.encode_to_vec())?;
     }
-    let read = |mut bytes: &[u8], count| read_objects(&mut bytes, Restorer::new(0), count);
+    let read = |mut bytes: &[u8], count| read_objects(&mut bytes, StateRestorer::new(0), count);
     let state = read(&bytes, 3000)?.finish(Revision(3000), Revision(3000)).map_err(invalid)?;
     assert_eq!(state.view().len(), 3000);
     assert!(read(&bytes[..bytes.len() - 1], 3000).is_err());

@@ -19,10 +19,10 @@ const RECORD_BYTES_MAX: usize = 32 << 20;
 const LENGTH_BYTES: usize = 4;
 
 /// Accepts the bytes of a snapshot in pieces of any size.
-pub(crate) struct Verifier {
+pub(crate) struct SnapshotVerifier {
     /// The received bytes of the current part.
     pending: BytesMut,
-    next: Section,
+    next: SnapshotSection,
     /// It and `state_hash` are replaced once the header has named their form.
     hash: Checksum,
     /// Magic and format version.
@@ -34,7 +34,7 @@ pub(crate) struct Verifier {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Section {
+enum SnapshotSection {
     Magic,
     Header,
     Entries,
@@ -43,15 +43,15 @@ enum Section {
     End,
 }
 
-impl Default for Verifier {
+impl Default for SnapshotVerifier {
     fn default() -> Self {
         let (pending, head, header, entries, changes) = Default::default();
         let (hash, state_hash) = (Checksum::new(HashForm::Sha256), StateHasher::new(HashForm::Sha256));
-        Self { pending, next: Section::Magic, hash, head, header, state_hash, entries, changes }
+        Self { pending, next: SnapshotSection::Magic, hash, head, header, state_hash, entries, changes }
     }
 }
 
-impl Verifier {
+impl SnapshotVerifier {
     /// Verifies the next bytes.
     ///
     /// # Errors
@@ -67,7 +67,7 @@ impl Verifier {
     /// # Errors
     /// The snapshot is incomplete.
     pub(crate) fn finish(self) -> io::Result<SnapshotMeta> {
-        if self.next != Section::End || !self.pending.is_empty() {
+        if self.next != SnapshotSection::End || !self.pending.is_empty() {
             return Err(damaged("a snapshot is incomplete"));
         }
         meta_of(self.header)
@@ -76,50 +76,50 @@ impl Verifier {
     /// Verifies the next part if it has arrived completely.
     fn step(&mut self) -> io::Result<bool> {
         self.next = match self.next {
-            Section::Magic if self.pending.len() >= HEAD => {
+            SnapshotSection::Magic if self.pending.len() >= HEAD => {
                 self.head = self.hashed(HEAD);
                 check_head(&self.head)?;
-                Section::Header
+                SnapshotSection::Header
             }
-            Section::Header => {
+            SnapshotSection::Header => {
                 let Some(record) = self.record()? else { return Ok(false) };
                 (self.header, self.hash) = checked_header(&self.head, &record)?;
                 self.state_hash = StateHasher::new(self.hash.form());
-                Section::Entries
+                SnapshotSection::Entries
             }
-            Section::Entries if self.entries == self.header.entries => {
+            SnapshotSection::Entries if self.entries == self.header.entries => {
                 if self.state_hash.hash().to_bytes()[..] != self.header.state_hash[..] {
                     return Err(damaged("a snapshot has a wrong state hash"));
                 }
-                Section::Changes
+                SnapshotSection::Changes
             }
-            Section::Entries => {
+            SnapshotSection::Entries => {
                 let Some(record) = self.record()? else { return Ok(false) };
                 // A copy, so that a base does not keep the whole buffer in memory.
                 self.state_hash.entry(&Bytes::copy_from_slice(&record)).map_err(invalid)?;
                 self.entries += 1;
-                Section::Entries
+                SnapshotSection::Entries
             }
-            Section::Changes if self.changes == self.header.changes => Section::Checksum,
-            Section::Changes => {
+            SnapshotSection::Changes if self.changes == self.header.changes => SnapshotSection::Checksum,
+            SnapshotSection::Changes => {
                 let Some(record) = self.record()? else { return Ok(false) };
                 let revision = self.state_hash.change(Bytes::copy_from_slice(&record)).map_err(invalid)?;
                 self.changes += 1;
                 if Some(revision.0) != self.header.compacted.checked_add(self.changes) {
                     return Err(damaged("the history of a snapshot has a gap"));
                 }
-                Section::Changes
+                SnapshotSection::Changes
             }
-            Section::Checksum if self.pending.len() >= CHECKSUM => {
+            SnapshotSection::Checksum if self.pending.len() >= CHECKSUM => {
                 if self.pending.split_to(CHECKSUM)[..] != self.hash.value() {
                     return Err(damaged("a snapshot has a wrong checksum"));
                 }
-                Section::End
+                SnapshotSection::End
             }
-            Section::End if !self.pending.is_empty() => {
+            SnapshotSection::End if !self.pending.is_empty() => {
                 return Err(damaged("a snapshot is followed by other bytes"));
             }
-            Section::Magic | Section::Checksum | Section::End => return Ok(false),
+            SnapshotSection::Magic | SnapshotSection::Checksum | SnapshotSection::End => return Ok(false),
         };
         Ok(true)
     }
@@ -144,7 +144,7 @@ impl Verifier {
     }
 }
 
-impl Write for Verifier {
+impl Write for SnapshotVerifier {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.take(bytes)?;
         Ok(bytes.len())

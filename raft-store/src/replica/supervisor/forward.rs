@@ -24,7 +24,7 @@ const REPLY_WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// The result of forwarding a proposal to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Forwarded {
+pub(crate) enum ForwardOutcome {
     /// The leader has applied it.
     Appended,
     /// The proposal is in no log and will not be appended.
@@ -35,16 +35,16 @@ pub(crate) enum Forwarded {
 
 struct PendingProposal {
     command: Arc<Command>,
-    answer: oneshot::Sender<Forwarded>,
+    answer: oneshot::Sender<ForwardOutcome>,
 }
 
 /// The queue of proposals for the leader. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Forwarder {
+pub(crate) struct ProposalForwarder {
     queue: mpsc::Sender<PendingProposal>,
 }
 
-impl Forwarder {
+impl ProposalForwarder {
     /// Creates a queue and the task that sends its proposals.
     pub(crate) fn new(sender: u64) -> (Self, ForwardTask) {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
@@ -52,16 +52,16 @@ impl Forwarder {
     }
 
     /// Sends a proposal to the leader and waits for the result.
-    pub(crate) async fn forward(&self, command: Arc<Command>) -> Forwarded {
+    pub(crate) async fn forward(&self, command: Arc<Command>) -> ForwardOutcome {
         let (answer, receiver) = oneshot::channel();
         if self.queue.send(PendingProposal { command, answer }).await.is_err() {
-            return Forwarded::NotAppended;
+            return ForwardOutcome::NotAppended;
         }
-        receiver.await.unwrap_or(Forwarded::Unknown)
+        receiver.await.unwrap_or(ForwardOutcome::Unknown)
     }
 }
 
-/// Sends the proposals of a [`Forwarder`].
+/// Sends the proposals of a [`ProposalForwarder`].
 pub(crate) struct ForwardTask {
     waiting: mpsc::Receiver<PendingProposal>,
     sender: u64,
@@ -104,24 +104,24 @@ async fn send(replica: &Replica, batch: Vec<PendingProposal>, sender: u64, seque
             let _ = waiting.answer.send(outcome);
         }
     };
-    let Some((client, term)) = replica.leader() else { return all(batch, Forwarded::NotAppended) };
+    let Some((client, term)) = replica.leader() else { return all(batch, ForwardOutcome::NotAppended) };
     let commands = batch.iter().map(|waiting| mvcc::wire::command(&waiting.command)).collect();
     let request = wire::ProposeRequest { envelope: client.envelope(), commands, term, sender, sequence };
     let calling = client.call(PeerRequest::Propose(request), REPLY_WAIT_MAX);
     let reply = tokio::select! {
         reply = calling => reply,
-        () = replica.leads_no_more(term) => return all(batch, Forwarded::Unknown),
+        () = replica.leads_no_more(term) => return all(batch, ForwardOutcome::Unknown),
     };
     let outcomes = match reply {
         Ok(PeerReply::Propose(reply)) if reply.outcomes.len() == batch.len() => reply.outcomes,
-        Err(error) if !error.may_have_arrived => return all(batch, Forwarded::NotAppended),
-        _ => return all(batch, Forwarded::Unknown),
+        Err(error) if !error.may_have_arrived => return all(batch, ForwardOutcome::NotAppended),
+        _ => return all(batch, ForwardOutcome::Unknown),
     };
     for (waiting, outcome) in batch.into_iter().zip(outcomes) {
         let forwarded = match outcome.outcome {
-            Some(Outcome::Position(_)) => Forwarded::Appended,
-            Some(Outcome::NotLeader(_)) => Forwarded::NotAppended,
-            Some(Outcome::Unknown(_)) | None => Forwarded::Unknown,
+            Some(Outcome::Position(_)) => ForwardOutcome::Appended,
+            Some(Outcome::NotLeader(_)) => ForwardOutcome::NotAppended,
+            Some(Outcome::Unknown(_)) | None => ForwardOutcome::Unknown,
         };
         let _ = waiting.answer.send(forwarded);
     }

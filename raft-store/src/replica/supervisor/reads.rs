@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::error::ReadError;
+use crate::error::StoreReadError;
 
 /// Maximum number of waiting reads. Each belongs to an API request, and those are limited too.
 const WAITING_MAX: usize = 4096;
@@ -18,7 +18,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A waiting read.
 struct PendingRead {
-    answer: oneshot::Sender<Result<(), ReadError>>,
+    answer: oneshot::Sender<Result<(), StoreReadError>>,
     deadline: Instant,
 }
 
@@ -36,15 +36,17 @@ impl ReadGate {
     }
 
     /// Returns once every write that was acknowledged before the call is published here.
-    pub(crate) async fn pass(&self) -> Result<(), ReadError> {
+    pub(crate) async fn pass(&self) -> Result<(), StoreReadError> {
         let (answer, receiver) = oneshot::channel();
         let deadline = Instant::now() + LEADER_WAIT_MAX;
         let passing = async {
-            self.queue.send(PendingRead { answer, deadline }).await.map_err(|_| ReadError::Stopped)?;
-            receiver.await.unwrap_or(Err(ReadError::Stopped))
+            self.queue.send(PendingRead { answer, deadline }).await.map_err(|_| StoreReadError::Stopped)?;
+            receiver.await.unwrap_or(Err(StoreReadError::Stopped))
         };
         // The read task answers in time, unless its thread waits for a disk that has stopped.
-        tokio::time::timeout_at(deadline + LEADER_WAIT_MAX, passing).await.unwrap_or(Err(ReadError::NoLeader))
+        tokio::time::timeout_at(deadline + LEADER_WAIT_MAX, passing)
+            .await
+            .unwrap_or(Err(StoreReadError::NoLeader))
     }
 }
 
@@ -70,8 +72,9 @@ impl ReadTask {
             let latest = waiting.iter().map(|waiting| waiting.deadline).max().expect("filled above");
             let result = replica.confirm_once(latest).await;
             let now = Instant::now();
-            let is_over =
-                |waiting: &mut PendingRead| result != Err(ReadError::NoLeader) || waiting.deadline <= now;
+            let is_over = |waiting: &mut PendingRead| {
+                result != Err(StoreReadError::NoLeader) || waiting.deadline <= now
+            };
             for over in waiting.extract_if(.., is_over) {
                 // The caller may have been cancelled.
                 let _ = over.answer.send(result.clone());

@@ -6,8 +6,8 @@ use mvcc::Term;
 use tokio::sync::watch;
 
 use super::Replica;
+use crate::raft_metrics::ElectionCause;
 use crate::replica::membership::{HANDOVER_MAX, MemberInfo};
-use crate::vitals::Cause;
 
 /// Pause between two attempts of a witness to hand over.
 const HANDOVER_PAUSE: Duration = Duration::from_millis(100);
@@ -32,7 +32,7 @@ impl Replica {
         if member.is_sole() || !self.has_peers() || member.leads().is_none() {
             return false;
         }
-        self.factory.vitals.expect(Cause::Transfer);
+        self.factory.vitals.expect(ElectionCause::Transfer);
         self.uncancellable(async move { member.hand_over(HANDOVER_MAX).await }).await.unwrap_or(false)
     }
 

@@ -20,8 +20,8 @@ use super::Replica;
 use crate::error::ProposeError;
 use crate::proposal::TRANSACTION_BYTES_MAX;
 use crate::replica::member::{BATCH_MAX, COMMIT_WAIT_MAX};
-use crate::replica::runtime::queue::{self, Queue};
-use crate::replica::types::{Observer, Proposal, Responder, TypeConfig};
+use crate::replica::runtime::queue::{self, BoundedQueue};
+use crate::replica::types::{Proposal, TypeConfig, WriteObserver, WriteResponder};
 
 /// The unit in which the size of proposals in flight is counted.
 const UNIT_BYTES: usize = 1024;
@@ -55,22 +55,22 @@ struct Submission {
 
 /// The queue of proposals. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Submitter {
-    queue: queue::Sender<Submission>,
+pub(crate) struct ProposalSubmitter {
+    queue: queue::QueueSender<Submission>,
     room: Arc<Semaphore>,
 }
 
-/// Writes the proposals of a [`Submitter`].
-pub(super) struct Batcher {
-    waiting: queue::Receiver<Submission>,
+/// Writes the proposals of a [`ProposalSubmitter`].
+pub(super) struct ProposalBatcher {
+    waiting: queue::QueueReceiver<Submission>,
     /// The batches that the engine may not have answered yet, oldest first, with their deadlines.
-    written: VecDeque<(Instant, Arc<Batch>)>,
+    written: VecDeque<(Instant, Arc<ProposalBatch>)>,
     /// Ends at or before the first of these deadlines. One timer serves many batches.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 /// Proposals that the engine appends together or not at all. It reports only about the last one: when that is applied, all are.
-struct Batch {
+struct ProposalBatch {
     /// The engine holds the batch, which must not keep the engine running.
     replica: Weak<Replica>,
     state: Mutex<BatchState>,
@@ -84,11 +84,11 @@ struct BatchState {
     next: Option<Waker>,
 }
 
-impl Submitter {
-    pub(super) fn new() -> (Self, Batcher) {
+impl ProposalSubmitter {
+    pub(super) fn new() -> (Self, ProposalBatcher) {
         // A place for each unit of room, and one for housekeeping.
-        let (queue, waiting) = Queue::channel(IN_FLIGHT_UNITS_MAX + 1);
-        let batcher = Batcher { waiting, written: VecDeque::new(), timer: None };
+        let (queue, waiting) = BoundedQueue::channel(IN_FLIGHT_UNITS_MAX + 1);
+        let batcher = ProposalBatcher { waiting, written: VecDeque::new(), timer: None };
         (Self { queue, room: Arc::new(Semaphore::new(IN_FLIGHT_UNITS_MAX)) }, batcher)
     }
 
@@ -127,7 +127,7 @@ impl Submitter {
     }
 }
 
-impl Batcher {
+impl ProposalBatcher {
     /// Writes proposals until the queue is closed.
     pub(super) async fn run(mut self, replica: Replica) {
         let replica = Arc::new(replica);
@@ -207,8 +207,8 @@ impl Batcher {
             submissions.iter().map(|submission| (Proposal::new(submission.command.clone()), None));
         let mut writes: Vec<_> = proposals.collect();
         let state = Mutex::new(BatchState { submissions, is_committed: false, next: None });
-        let batch = Arc::new(Batch { replica: Arc::downgrade(replica), state });
-        writes.last_mut().expect("a batch is not empty").1 = Some(Responder::new(batch.clone()));
+        let batch = Arc::new(ProposalBatch { replica: Arc::downgrade(replica), state });
+        writes.last_mut().expect("a batch is not empty").1 = Some(WriteResponder::new(batch.clone()));
         while self.written.pop_front_if(|(_, batch)| batch.state().submissions.is_empty()).is_some() {}
         self.written.push_back((deadline, batch));
         self.timer.get_or_insert_with(|| timer(deadline));
@@ -226,13 +226,13 @@ fn timer(deadline: Instant) -> Pin<Box<Sleep>> {
     Box::pin(tokio::time::sleep_until(deadline))
 }
 
-impl Batch {
+impl ProposalBatch {
     fn state(&self) -> MutexGuard<'_, BatchState> {
         self.state.lock().expect("no panic while the lock is held")
     }
 }
 
-impl Observer<EngineResult> for Batch {
+impl WriteObserver<EngineResult> for ProposalBatch {
     fn on_commit(&self) {
         let mut state = self.state();
         state.is_committed = true;

@@ -1,9 +1,9 @@
 //! Tests of the flags of the program `kube-apiserver`. `tests/server/dev/assets.rs` checks their effects.
 
-use ::access::Mode;
-use ::access::pki::Authority;
+use ::access::AuthorizationMode;
+use ::access::pki::CertificateAuthority;
 
-use super::super::Folder;
+use super::super::TemporaryFolder;
 use super::*;
 
 /// The flags that envtest passes, without the files that the server does not need.
@@ -12,10 +12,11 @@ const DEFAULTS: &str = "--allow-privileged=true --authorization-mode=RBAC --bind
     --service-account-issuer=https://127.0.0.1:1234/ --service-cluster-ip-range=10.0.0.0/24";
 
 /// A directory of certificates as envtest makes it.
-fn certificates(test: &str) -> Folder {
-    let dir = Folder(std::env::temp_dir().join(format!("kontiki-flags-{test}-{}", std::process::id())));
+fn certificates(test: &str) -> TemporaryFolder {
+    let dir =
+        TemporaryFolder(std::env::temp_dir().join(format!("kontiki-flags-{test}-{}", std::process::id())));
     std::fs::create_dir_all(&dir.0).expect("a folder");
-    let authority = Authority::create("test", jiff::Timestamp::now()).expect("an authority");
+    let authority = CertificateAuthority::create("test", jiff::Timestamp::now()).expect("an authority");
     let (certificate, key) = (authority.issued().certificate_pem(), authority.issued().key_pem());
     for (name, text) in [("apiserver.crt", &certificate), ("apiserver.key", &key), ("sa-signer.key", &key)] {
         std::fs::write(dir.0.join(name), text).expect("a file");
@@ -23,7 +24,7 @@ fn certificates(test: &str) -> Folder {
     dir
 }
 
-fn words(dir: &Folder, more: &str) -> Vec<OsString> {
+fn words(dir: &TemporaryFolder, more: &str) -> Vec<OsString> {
     let dir = dir.0.display().to_string();
     let files = "--cert-dir=DIR --service-account-key-file=DIR/sa-signer.crt --service-account-signing-key-file=DIR/sa-signer.key";
     let all = format!("kube-apiserver {DEFAULTS} {files} {more}");
@@ -37,7 +38,7 @@ fn the_ordinary_mode_warns_of_the_flags_that_it_ignores() {
     assert_eq!(notice("--v=4 --watch-cache=false"), None);
     let more = "--feature-gates=A=true --feature-gates=B=true --authorization-mode=Node --enable-garbage-collector \
         --disable-admission-plugins=Priority";
-    let Some(Notice::Warning(text)) = notice(more) else { panic!("no warning") };
+    let Some(FlagNotice::Warning(text)) = notice(more) else { panic!("no warning") };
     let named = ": --authorization-mode, --enable-garbage-collector, --feature-gates, --disable-admission-plugins=Priority; ";
     assert!(text.contains(named) && text.contains("--exact"), "{text}");
     assert!(describe(&words(&dir, "--no-such-flag"), false).is_err());
@@ -72,7 +73,7 @@ fn the_exact_mode_refuses_what_it_cannot_do() {
         let Err(failure) = describe(&words, true) else { panic!("{flags} is accepted") };
         assert!(failure.summary().contains(expected), "{flags}: {failure}");
         let notice = refusing(&words, &failure).expect("a server that reports it").test.switches.notice;
-        let Some(Notice::Refusal(text)) = notice else { panic!("{flags}: {notice:?}") };
+        let Some(FlagNotice::Refusal(text)) = notice else { panic!("{flags}: {notice:?}") };
         let has_parts = text.contains("; why: ") && text.contains("; fix: ");
         assert!(text.starts_with("kontiki: cannot use ") && has_parts, "{text}");
     }
@@ -83,9 +84,12 @@ fn the_exact_mode_reads_flags_as_upstream_does() {
     let dir = certificates("accepted");
     let more = "--v=4 --event-ttl=1h --service-account-lookup --allow-privileged=0 --authorization-mode=Node,AlwaysDeny \
         --enable-admission-plugins= --disable-admission-plugins=EventRateLimit --service-cluster-ip-range=fd00::1/112,10.1.0.0/16";
-    let Described { test, access, .. } = describe(&words(&dir, more), true).expect("accepted");
+    let ApiServerDescription { test, access, .. } = describe(&words(&dir, more), true).expect("accepted");
     assert!(!test.switches.allows_privileged && test.switches.notice.is_none());
-    assert_eq!(access.authorizers, [Mode::Rbac, Mode::Node, Mode::AlwaysDeny]);
+    assert_eq!(
+        access.authorizers,
+        [AuthorizationMode::Rbac, AuthorizationMode::Node, AuthorizationMode::AlwaysDeny]
+    );
     let ranges =
         [("fd00::", 112), ("10.1.0.0", 16)].map(|(first, bits)| (first.parse().expect("an address"), bits));
     assert_eq!(test.service_ranges, Some(ranges.to_vec()));

@@ -5,31 +5,31 @@ use std::time::{Duration, Instant};
 
 use api_objects::provisioning::FILLED_BY;
 use api_objects::tree::{remove, str_at};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
+use controller_runtime::client::ResponseFuture;
+use controller_runtime::{DeleteOptions, PatchKind, ResourceType};
 use json_tree::{Value, json};
 use kontiki_backup::request::RestoreReport;
 use kontiki_backup::selection::RestoredClaim;
-use kontiki_volumes::operations::objects::{CLAIMS, Objects as _, VOLUMES};
-use kontiki_volumes::operations::record::Record;
-use restore_plan::Data;
-use runtime::client::ResponseFuture;
-use runtime::{DeleteOptions, PatchKind, Resource};
+use kontiki_volumes::operations::objects::{CLAIMS, ObjectLookup as _, VOLUMES};
+use kontiki_volumes::operations::record::OperationRecord;
+use restore_plan::DataChoice;
 use values::quantity::whole;
 
-use super::{Ended, PATIENCE, POLL_EVERY, Session, ask};
+use super::{OperationResults, PATIENCE, POLL_EVERY, VolumeSession, ask};
 
-const CLAIM: Resource = Resource::namespaced("", "v1", CLAIMS, "PersistentVolumeClaim");
+const CLAIM: ResourceType = ResourceType::namespaced("", "v1", CLAIMS, "PersistentVolumeClaim");
 /// How long the controller may take to enlarge a volume. It needs no node for that.
 const ENLARGEMENT_WAIT: Duration = Duration::from_secs(30);
 
-impl Session<'_> {
+impl VolumeSession<'_> {
     /// Gives claims the data that their volumes had, or the backup of one claim to a new claim.
     pub(in crate::cli) async fn restore(
         &self,
-        request: Record,
+        request: OperationRecord,
         RestoreReport { claims, is_undo, .. }: &RestoreReport,
         into: Option<&str>,
-    ) -> Result<Ended, Failure> {
+    ) -> Result<OperationResults, Failure> {
         let namespace = request.namespace.as_str();
         let claims =
             Vec::from_iter(claims.iter().cloned().map(
@@ -64,7 +64,11 @@ impl Session<'_> {
     }
 
     /// The operations for the claims whose data is replaced, or not chosen yet.
-    async fn records(&self, request: &Record, claims: &[&RestoredClaim]) -> Result<Vec<Record>, Failure> {
+    async fn records(
+        &self,
+        request: &OperationRecord,
+        claims: &[&RestoredClaim],
+    ) -> Result<Vec<OperationRecord>, Failure> {
         let open = claims.iter().filter(|claim| needs_operation(claim));
         let by_name = BTreeMap::from_iter(open.map(|claim| (claim.name.clone(), claim)));
         let group = |claim: &&&RestoredClaim| [std::slice::from_ref(&claim.name), &claim.partners].concat();
@@ -81,7 +85,11 @@ impl Session<'_> {
 
     /// Gives the claims that were created again at a smaller size the size of their backups, and returns a line for each. It
     /// asks as a user would, so quotas apply. After a refusal the restore goes on, because the files may fit anyway.
-    async fn enlarge_all(&self, request: &Record, claims: &[&RestoredClaim]) -> Result<Vec<String>, Failure> {
+    async fn enlarge_all(
+        &self,
+        request: &OperationRecord,
+        claims: &[&RestoredClaim],
+    ) -> Result<Vec<String>, Failure> {
         let namespace = request.namespace.as_str();
         let objects = self.read(&[CLAIMS], namespace).await?;
         let mut lines = Vec::new();
@@ -123,7 +131,8 @@ impl Session<'_> {
             }
             tokio::time::sleep(POLL_EVERY).await;
         }
-        Err(Failure::new(Code::TimedOut, "its volume has not grown").why("see the events of the claim"))
+        Err(Failure::new(FailureCode::TimedOut, "its volume has not grown")
+            .why("see the events of the claim"))
     }
 
     /// Creates a claim that waits for the operation, and returns its uid.
@@ -146,16 +155,16 @@ impl Session<'_> {
 }
 
 fn needs_operation(claim: &RestoredClaim) -> bool {
-    !matches!(claim.data, Some(Data::Unchanged { .. } | Data::Left { .. }))
+    !matches!(claim.data, Some(DataChoice::Unchanged { .. } | DataChoice::Left { .. }))
 }
 
 /// The line for a claim that needs no operation.
 fn note(namespace: &str, RestoredClaim { name, data, .. }: &RestoredClaim) -> Option<String> {
     match data.as_ref()? {
-        Data::Unchanged { changed, .. } => Some(format!(
+        DataChoice::Unchanged { changed, .. } => Some(format!(
             "{namespace}/{name} comes back with the data that its node has kept, which is unchanged since {changed:.0}"
         )),
-        Data::Left { .. } => Some(format!(
+        DataChoice::Left { .. } => Some(format!(
             "{namespace}/{name} keeps its data: this revision undoes a restore, and nothing is to undo for it"
         )),
         _ => None,

@@ -5,15 +5,15 @@ use schema::Tree;
 
 use super::documents::nested;
 use super::expressions::expression;
-use super::object::Object;
+use super::object::GrownObject;
 use super::server::{APPLY, JSON, MERGE, SERVER, until};
 use super::{depth, patterns, pick, size, uses};
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 /// A definition, and an object for it.
-pub(super) fn definitions(numbers: &mut Numbers) {
+pub(super) fn definitions(numbers: &mut SplitMix64) {
     let (bytes, group) = (size(numbers) / 2, format!("g{}.example.com", numbers.below(usize::MAX)));
     let (item, value) = item(numbers, bytes);
     let list = json!({"type": "array", "maxItems": 2, "items": item});
@@ -35,7 +35,7 @@ pub(super) fn definitions(numbers: &mut Numbers) {
 }
 
 /// A small definition whose patterns, rules or columns are costly for the objects that pass through it.
-pub(super) fn schemas(numbers: &mut Numbers) {
+pub(super) fn schemas(numbers: &mut SplitMix64) {
     let group = format!("s{}.example.com", numbers.below(usize::MAX));
     let (field, value, columns) = match numbers.below(3) {
         0 => columns(numbers),
@@ -55,18 +55,18 @@ pub(super) fn schemas(numbers: &mut Numbers) {
 }
 
 /// Creates a definition and waits until it is served. Returns it, and an object of its kind that does not exist yet.
-fn served(group: &str, body: &Tree) -> Option<(Object, Object)> {
-    let mut definition = Object::new(DEFINITIONS, &format!("things.{group}"));
+fn served(group: &str, body: &Tree) -> Option<(GrownObject, GrownObject)> {
+    let mut definition = GrownObject::new(DEFINITIONS, &format!("things.{group}"));
     definition.create(JSON, body.to_string().into())?;
     let things = format!("/apis/{group}/v1/things");
     until("the definition is served", || {
         SERVER.send("GET", &things, [JSON; 2], Vec::new(), definition.stored_bytes).0 == 200
     });
-    Some((definition, Object::new(&things, "a")))
+    Some((definition, GrownObject::new(&things, "a")))
 }
 
 /// The schema of a list of texts that patterns or rules examine, the JSON of such a list, and no columns.
-fn texts(numbers: &mut Numbers) -> (Tree, String, Tree) {
+fn texts(numbers: &mut SplitMix64) -> (Tree, String, Tree) {
     let (sources, text) = (patterns::sources(numbers), patterns::text(numbers));
     let count = *pick(numbers, &[1, 1, 20]);
     let mut item = json!({"type": "string", "maxLength": text.len() / count + 1});
@@ -85,7 +85,7 @@ fn texts(numbers: &mut Numbers) -> (Tree, String, Tree) {
 }
 
 /// A schema that accepts anything, a value that is wide or deep, and columns whose paths visit much of it.
-fn columns(numbers: &mut Numbers) -> (Tree, String, Tree) {
+fn columns(numbers: &mut SplitMix64) -> (Tree, String, Tree) {
     let bytes = size(numbers);
     let step = pick(numbers, &["", ".a", "..a", ".*", "..*", ".a[*]", ".a[0,0]", "['a','a']", ".a[?(@..a)]"]);
     let path = format!(".spec{}", step.repeat(*pick(numbers, &[1, 2, 8, 40])));
@@ -107,7 +107,7 @@ pub(super) fn definition(group: &str, schema: &Tree) -> Tree {
 }
 
 /// The schema of a list item, and the JSON of such an item.
-fn item(numbers: &mut Numbers, bytes: usize) -> (Tree, String) {
+fn item(numbers: &mut SplitMix64, bytes: usize) -> (Tree, String) {
     let object = |properties: Tree| json!({"type": "object", "properties": properties});
     let many = |one: &dyn Fn(usize) -> Tree| -> Tree {
         (0..=bytes / (one(0).to_string().len() + 8))

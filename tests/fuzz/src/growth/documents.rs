@@ -1,14 +1,14 @@
 //! Texts for the decoders: aliases, repeated keys, nesting and many small values.
 
 use schema::budget::DOCUMENT;
-use schema::decode::{self, Syntax};
+use schema::decode::{self, BodySyntax};
 use schema::protobuf;
 
 use super::{depth, pick, size, within};
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 /// A document in JSON, YAML or protobuf, as any value and as a pod.
-pub(super) fn decoders(numbers: &mut Numbers) {
+pub(super) fn decoders(numbers: &mut SplitMix64) {
     let generate = pick(numbers, &[aliases, aliases, repeated, messages]);
     let text = generate(numbers);
     println!("{} bytes: {}", text.len(), text[..text.len().min(400)].escape_ascii());
@@ -22,7 +22,7 @@ pub(super) fn decoders(numbers: &mut Numbers) {
             drop(tree);
             serde_json::from_str::<schema::Tree>(&json).expect("an accepted tree can be decoded again");
         }
-        for syntax in [Syntax::Json, Syntax::Yaml] {
+        for syntax in [BodySyntax::Json, BodySyntax::Yaml] {
             let _ = decode::typed(pod, syntax, &text);
         }
     });
@@ -33,7 +33,7 @@ pub(super) fn nested(open: &str, inner: &str, close: &str, levels: usize) -> Str
 }
 
 /// YAML in which each anchor uses the one before: many times, below many levels, as a key, or merged into a map.
-pub(super) fn aliases(numbers: &mut Numbers) -> Vec<u8> {
+pub(super) fn aliases(numbers: &mut SplitMix64) -> Vec<u8> {
     let (bytes, anchors) = (size(numbers), 1 + numbers.below(40));
     let first = [
         format!("\"{}\"", "x".repeat(bytes / 2)),
@@ -57,7 +57,7 @@ pub(super) fn aliases(numbers: &mut Numbers) -> Vec<u8> {
 }
 
 /// JSON that repeats one small piece, below a long key or many levels, at a place that a pod has or not.
-fn repeated(numbers: &mut Numbers) -> Vec<u8> {
+fn repeated(numbers: &mut SplitMix64) -> Vec<u8> {
     let bytes = size(numbers);
     let [open, piece, last, close] = pick(
         numbers,
@@ -85,7 +85,7 @@ fn repeated(numbers: &mut Numbers) -> Vec<u8> {
 }
 
 /// The message of a pod whose spec repeats a field of a few bytes: volumes (1) or containers (2), empty or with an empty message.
-fn messages(numbers: &mut Numbers) -> Vec<u8> {
+fn messages(numbers: &mut SplitMix64) -> Vec<u8> {
     let piece = *pick(numbers, &[&b"\x0a\x00"[..], b"\x12\x00", b"\x12\x02\x42\x00", b"\x12\x02\x32\x00"]);
     let spec = piece.repeat(size(numbers) / piece.len());
     let mut message = Vec::new();

@@ -1,10 +1,10 @@
 //! Expressions that double their type, their value or their syntax tree with each step.
 
-use cel_k8s::{Environment, Type, Value, Variables, limits};
+use cel_k8s::{CelEnvironment, CelType, CelValue, Variables, limits};
 use json_tree::json;
 
 use super::{pick, size, within};
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 /// Steps on the variable `a` that make a larger value. `dyn` hides the growth from the type checker.
 const STEPS: [&str; 16] = [
@@ -36,17 +36,17 @@ const ENDS: [&str; 6] = [
 ];
 
 /// Compiles and evaluates an expression, and converts its result to JSON as a mutating policy does.
-pub(super) fn cel(numbers: &mut Numbers) {
+pub(super) fn cel(numbers: &mut SplitMix64) {
     let source = expression(numbers, "object");
     let mut object = pick(numbers, &[json!("a"), json!([1]), json!([{"a": "b"}])]).clone();
     let bytes = *pick(numbers, &[0, 1]) * size(numbers);
     super::inflate::inflate(&mut object, super::inflate::Filling::Copies, bytes);
     println!("{bytes} bytes of {object:.20}: {source:.600}");
     within(source.len() + bytes, || {
-        let environment = Environment::new().with("object", Type::Dyn).with_mutations();
+        let environment = CelEnvironment::new().with("object", CelType::Dyn).with_mutations();
         let Ok(program) = environment.compile(&source) else { return };
         let evaluation =
-            program.evaluate(&Variables::new().with("object", Value::json(&object)), limits::EXPRESSION);
+            program.evaluate(&Variables::new().with("object", CelValue::json(&object)), limits::EXPRESSION);
         if let Ok(tree) = evaluation.result.and_then(|value| value.to_json()) {
             schema::decode::json(tree.to_string().as_bytes()).expect("the result can be decoded");
         }
@@ -54,7 +54,7 @@ pub(super) fn cel(numbers: &mut Numbers) {
 }
 
 /// A list that starts with a variable or a literal, and grows by one or two kinds of steps.
-pub(super) fn expression(numbers: &mut Numbers, variable: &str) -> String {
+pub(super) fn expression(numbers: &mut SplitMix64, variable: &str) -> String {
     let long = format!("'{}'", "x".repeat(size(numbers).min(50_000)));
     let first = *pick(numbers, &[variable, variable, "1", "'ab'", "[]", &long]);
     let steps = [*pick(numbers, &STEPS), *pick(numbers, &STEPS)];

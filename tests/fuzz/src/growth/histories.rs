@@ -4,10 +4,10 @@ use fields::bases::Target;
 use json_tree::json;
 
 use super::inflate::{Filling, inflate_from, places};
-use super::object::Object;
+use super::object::GrownObject;
 use super::server::{JSON, SERVER};
 use super::{FILL, pick, size};
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 /// The versions of one object have up to this multiple of the largest size together.
 const FILLS_MAX: usize = 16;
@@ -15,7 +15,7 @@ const FILLS_MAX: usize = 16;
 const FILL_PER_VERSION: usize = 8000;
 
 /// Two managers replace an object in turn. The members are all new, partly new, or those of the version before the last.
-pub(super) fn histories(numbers: &mut Numbers) {
+pub(super) fn histories(numbers: &mut SplitMix64) {
     let (mut base, collection) = loop {
         let base = pick(numbers, &SERVER.bases);
         if let Target::Collection { path, .. } = &base.target {
@@ -47,7 +47,7 @@ pub(super) fn histories(numbers: &mut Numbers) {
         base["metadata"]["managedFields"] = json!([{}]);
     }
     println!("{versions} versions with {bytes} bytes at {place}");
-    let mut object = Object::new(collection, &name);
+    let mut object = GrownObject::new(collection, &name);
     let Some(mut stored) = object.create(JSON, base.to_string().into()) else { return };
     for version in 0..versions {
         let mut tree = base.clone();

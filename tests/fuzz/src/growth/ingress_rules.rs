@@ -1,34 +1,34 @@
 //! Ingresses, Gateways and routes whose lists multiply: hosts, paths, Secrets, listeners, parents and matches.
 //!
 //! The lists of the Gateway API stay within the limits of its definitions, which the API server enforces. Those of Ingresses
-//! have none. [`Offline::settle`] checks that each part fits into a Secret, is read back, and arrives in the table of a proxy.
+//! have none. [`OfflineIngress::settle`] checks that each part fits into a Secret, is read back, and arrives in the table of a proxy.
 
 use std::sync::LazyLock;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ingress::Offline;
+use ingress::OfflineIngress;
 use json_tree::{Value, json};
 
 use super::within;
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 const GROUP: &str = "gateway.networking.k8s.io";
 const NAMESPACES: [&str; 2] = ["a", "b"];
 
 /// A certificate and its key in PEM.
 static PAIR: LazyLock<[String; 2]> = LazyLock::new(|| {
-    let authority =
-        access::pki::Authority::create("fuzz", jiff::Timestamp::UNIX_EPOCH).expect("a certificate");
+    let authority = access::pki::CertificateAuthority::create("fuzz", jiff::Timestamp::UNIX_EPOCH)
+        .expect("a certificate");
     [authority.issued().certificate_pem(), authority.issued().key_pem()]
 });
 
 /// Compiles a generated cluster, looks up requests in its rules, and then deletes its objects.
-pub fn ingress_rules(numbers: &mut Numbers) {
+pub fn ingress_rules(numbers: &mut SplitMix64) {
     let objects = cluster(numbers);
     let input_bytes = objects.iter().map(|object| object.to_string().len()).sum();
     within(input_bytes, || {
-        let mut offline = Offline::default();
+        let mut offline = OfflineIngress::default();
         objects.iter().for_each(|object| offline.apply(object));
         offline.settle();
         for host in ["h0.example", "other.example", &format!("{}example", "a.".repeat(120))] {
@@ -46,7 +46,7 @@ pub fn ingress_rules(numbers: &mut Numbers) {
     });
 }
 
-fn cluster(numbers: &mut Numbers) -> Vec<Value> {
+fn cluster(numbers: &mut SplitMix64) -> Vec<Value> {
     let data =
         json!({"ingress-shared-hosts": pick(numbers, &["warn", "refuse"]), "ingress-annotations": "apply"});
     let mut objects = vec![
@@ -87,15 +87,15 @@ fn object(kind: &str, namespace: &str, name: &str, spec: Value) -> Value {
     json!({"kind": kind, "metadata": {"namespace": namespace, "name": name}, "spec": spec})
 }
 
-fn pick<T: Copy>(numbers: &mut Numbers, choices: &[T]) -> T {
+fn pick<T: Copy>(numbers: &mut SplitMix64, choices: &[T]) -> T {
     choices[numbers.below(choices.len())]
 }
 
 /// A list that is short, or as long as it may be. Its items are distinct, or a few are repeated.
 fn list(
-    numbers: &mut Numbers,
+    numbers: &mut SplitMix64,
     most: usize,
-    mut item: impl FnMut(&mut Numbers, usize) -> Value,
+    mut item: impl FnMut(&mut SplitMix64, usize) -> Value,
 ) -> Vec<Value> {
     let any = numbers.below(most + 1);
     let (length, distinct) =
@@ -103,7 +103,7 @@ fn list(
     (0..length).map(|at| item(numbers, at % distinct)).collect()
 }
 
-fn host(numbers: &mut Numbers, at: usize) -> Value {
+fn host(numbers: &mut SplitMix64, at: usize) -> Value {
     match numbers.below(8) {
         0 => "*.example".into(),
         1 => format!("h{at}.{}.example", ["x".repeat(60).as_str(); 3].join(".")).into(),
@@ -111,7 +111,7 @@ fn host(numbers: &mut Numbers, at: usize) -> Value {
     }
 }
 
-fn ingress(numbers: &mut Numbers) -> Value {
+fn ingress(numbers: &mut SplitMix64) -> Value {
     let backend = |at: usize| json!({"service": {"name": "web", "port": {"number": at + 1}}});
     let (rules_max, paths_max) = pick(numbers, &[(4000, 1), (2, 3000), (70, 70)]);
     let rules = list(numbers, rules_max, |numbers, at| {
@@ -128,7 +128,7 @@ fn ingress(numbers: &mut Numbers) -> Value {
 }
 
 /// Annotations of ingress-nginx, most of them with a valid value.
-fn annotations(numbers: &mut Numbers) -> Value {
+fn annotations(numbers: &mut SplitMix64) -> Value {
     let all = "canary=true canary-weight=5 rewrite-target=/$1 app-root=/a auth-type=basic auth-secret=s0 auth-tls-secret=s0 \
         auth-url=http://web.a.svc:1/$uri backend-protocol=HTTPS proxy-ssl-secret=s1 ssl-passthrough=true limit-rpm=7 \
         whitelist-source-range=10.0.0.0/8 proxy-body-size=8m enable-cors=true cors-allow-origin=https://*.a affinity=cookie";
@@ -143,7 +143,7 @@ fn annotations(numbers: &mut Numbers) -> Value {
     annotations
 }
 
-fn gateway(numbers: &mut Numbers) -> Value {
+fn gateway(numbers: &mut SplitMix64) -> Value {
     let (protocol, ports) = (pick(numbers, &["HTTP", "HTTPS"]), pick(numbers, &[1, 64]));
     let listener = |at: usize| {
         let secret = json!({"group": "", "kind": "Secret", "name": format!("s{}", numbers.below(2))});
@@ -158,7 +158,7 @@ fn gateway(numbers: &mut Numbers) -> Value {
     json!({"gatewayClassName": "c", "listeners": listeners[..pick(numbers, &[1, 8, 64])]})
 }
 
-fn route(numbers: &mut Numbers) -> Value {
+fn route(numbers: &mut SplitMix64) -> Value {
     let parents = list(
         numbers,
         32,

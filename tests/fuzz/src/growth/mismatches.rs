@@ -5,19 +5,19 @@ use schema::Tree;
 
 use super::definitions::{DEFINITIONS, definition};
 use super::inflate::places;
-use super::object::Object;
+use super::object::GrownObject;
 use super::server::{APPLY, JSON, MERGE, YAML};
 use super::writes::stored_base;
 use super::{depth, pick, size};
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 /// A create in both text formats, an apply, and patches of all three types.
-pub(super) fn mismatches(numbers: &mut Numbers) {
+pub(super) fn mismatches(numbers: &mut SplitMix64) {
     let (base, mut object, (place, value)) = if numbers.below(4) == 0 {
         let mut base = definition("mismatches.example.com", &json!({"type": "object"}));
         base["apiVersion"] = json!("apiextensions.k8s.io/v1");
         base["kind"] = json!("CustomResourceDefinition");
-        (base, Object::new(DEFINITIONS, "things.mismatches.example.com"), deep_schema(numbers))
+        (base, GrownObject::new(DEFINITIONS, "things.mismatches.example.com"), deep_schema(numbers))
     } else {
         let (base, object) = stored_base(numbers);
         (base.tree.clone(), object, any_place(&base.tree, numbers))
@@ -42,7 +42,7 @@ pub(super) fn mismatches(numbers: &mut Numbers) {
 }
 
 /// A list or a map of the object, and one in its place whose members are all of one arbitrary type.
-fn any_place(base: &Tree, numbers: &mut Numbers) -> (String, Tree) {
+fn any_place(base: &Tree, numbers: &mut SplitMix64) -> (String, Tree) {
     let mut all = places(base);
     all.retain(|place| base.pointer(place).is_some_and(|value| value.is_array() || value.is_object()));
     let place = if all.is_empty() { "/metadata".to_owned() } else { pick(numbers, &all).clone() };
@@ -56,7 +56,7 @@ fn any_place(base: &Tree, numbers: &mut Numbers) -> (String, Tree) {
 }
 
 /// The schema of a definition, which is the only built-in type that contains itself. Each error has all levels in its path.
-fn deep_schema(numbers: &mut Numbers) -> (String, Tree) {
+fn deep_schema(numbers: &mut SplitMix64) -> (String, Tree) {
     let wrong = json!({"required": vec![1; size(numbers) / 2]});
     let schema = (0..depth(numbers).min(110)).fold(wrong, |inner, _| json!({"not": inner}));
     ("/spec/versions/0/schema/openAPIV3Schema".to_owned(), schema)

@@ -6,13 +6,13 @@ use std::sync::Mutex;
 use schema::{Tree, decode};
 
 use super::server::{JSON, MERGE, SERVER};
-use super::uses::Stored;
-use crate::mutate::Numbers;
+use super::uses::ObjectUnderTest;
+use crate::mutate::SplitMix64;
 
 /// The size of all versions so far, by path. The history of a name also has the objects of earlier inputs.
 static HISTORY_BYTES: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
 
-pub(super) struct Object {
+pub(super) struct GrownObject {
     collection: String,
     path: String,
     /// The size of the stored object, which is a part of the input of later requests.
@@ -22,7 +22,7 @@ pub(super) struct Object {
     revisions: Vec<u64>,
 }
 
-impl Object {
+impl GrownObject {
     pub(super) fn new(collection: &str, name: &str) -> Self {
         let (collection, path) = (collection.to_owned(), format!("{collection}/{name}"));
         Self { collection, path, stored_bytes: 0, definition_bytes: 0, revisions: Vec::new() }
@@ -46,7 +46,7 @@ impl Object {
     }
 
     /// The second phase for an object that was stored: changes, reads and watches it, deletes it, and asks for its past.
-    pub(super) fn use_and_delete(mut self, numbers: &mut Numbers) {
+    pub(super) fn use_and_delete(mut self, numbers: &mut SplitMix64) {
         if self.revisions.is_empty() {
             return;
         }
@@ -84,8 +84,8 @@ impl Object {
         self.stored_bytes + self.definition_bytes
     }
 
-    fn stored(&self) -> Stored<'_> {
-        Stored {
+    fn stored(&self) -> ObjectUnderTest<'_> {
+        ObjectUnderTest {
             collection: &self.collection,
             path: &self.path,
             bytes: self.input_bytes(),

@@ -1,7 +1,7 @@
 //! Patterns that compile within the limits but are costly to match, and texts that keep many of their states alive.
 
 use super::{pick, size};
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 /// Pieces that are repeated. `#` stands for a count.
 const PIECES: [&str; 14] = [
@@ -24,7 +24,7 @@ const PIECES: [&str; 14] = [
 const ALPHABETS: [&str; 5] = ["a", "ab", "aaab", "aaab", "aaé"];
 
 /// One pattern, or many that differ in their end, so that no two share a result.
-pub(super) fn sources(numbers: &mut Numbers) -> Vec<String> {
+pub(super) fn sources(numbers: &mut SplitMix64) -> Vec<String> {
     let (bytes, patterns) = (size(numbers).min(60_000), *pick(numbers, &[1, 1, 20, 200]));
     let count = pick(numbers, &["20", "100", "1000"]);
     let piece = pick(numbers, &PIECES);
@@ -37,7 +37,7 @@ pub(super) fn sources(numbers: &mut Numbers) -> Vec<String> {
 }
 
 /// Half of the texts have the end of the first pattern.
-pub(super) fn text(numbers: &mut Numbers) -> String {
+pub(super) fn text(numbers: &mut SplitMix64) -> String {
     let alphabet: Vec<char> = pick(numbers, &ALPHABETS).chars().collect();
     let long = size(numbers);
     let text: String = (0..*pick(numbers, &[200, long, long])).map(|_| *pick(numbers, &alphabet)).collect();
@@ -45,7 +45,7 @@ pub(super) fn text(numbers: &mut Numbers) -> String {
 }
 
 /// For each pattern, a CEL expression that searches a text with it. All are true, so that the next one is evaluated too.
-pub(super) fn calls(numbers: &mut Numbers, text: &str, sources: &[String]) -> Vec<String> {
+pub(super) fn calls(numbers: &mut SplitMix64, text: &str, sources: &[String]) -> Vec<String> {
     let call = pick(
         numbers,
         &[

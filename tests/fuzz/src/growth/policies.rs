@@ -4,16 +4,16 @@ use json_tree::json;
 use schema::Tree;
 
 use super::expressions::expression;
-use super::object::Object;
+use super::object::GrownObject;
 use super::server::{JSON, SERVER, until};
 use super::{patterns, pick};
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 const DRY_RUN: &str = "/api/v1/namespaces/fields/configmaps?dryRun=All";
 
 /// A validating or a mutating policy with its binding, and a ConfigMap that only this policy selects.
-pub(super) fn policies(numbers: &mut Numbers) {
+pub(super) fn policies(numbers: &mut SplitMix64) {
     let name = format!("p{}", numbers.below(usize::MAX));
     let expressions = match numbers.below(3) {
         0 => vec![format!("[{}].size() > 0", expression(numbers, "object.data")); *pick(numbers, &[1, 20])],
@@ -31,11 +31,11 @@ pub(super) fn policies(numbers: &mut Numbers) {
         json!({"resourceRules": [rule], "objectSelector": {"matchLabels": {"policy": name}}});
     bound["policyName"] = json!(name);
     let body = |spec: &Tree| json!({"metadata": {"name": name}, "spec": spec}).to_string().into_bytes();
-    let mut policy = Object::new(&format!("{GROUP}/{kind}admissionpolicies"), &name);
+    let mut policy = GrownObject::new(&format!("{GROUP}/{kind}admissionpolicies"), &name);
     if policy.create(JSON, body(&spec)).is_none() {
         return;
     }
-    let mut binding = Object::new(&format!("{GROUP}/{kind}admissionpolicybindings"), &name);
+    let mut binding = GrownObject::new(&format!("{GROUP}/{kind}admissionpolicybindings"), &name);
     binding.create(JSON, body(&bound)).expect("a valid binding");
     let pass = |data: Tree| {
         let map = json!({"metadata": {"name": "a", "labels": {"policy": name}}, "data": data});
@@ -52,7 +52,7 @@ pub(super) fn policies(numbers: &mut Numbers) {
 }
 
 /// The expressions are validations, variables, conditions, or the messages of validations that fail.
-fn validating(expressions: &[String], numbers: &mut Numbers) -> Tree {
+fn validating(expressions: &[String], numbers: &mut SplitMix64) -> Tree {
     let each = |entry: &dyn Fn(usize, &String) -> Tree| -> Tree {
         expressions.iter().enumerate().map(|(number, expression)| entry(number, expression)).collect()
     };

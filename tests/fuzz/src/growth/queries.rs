@@ -3,19 +3,19 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use netproxy::dns::{self, EndpointRecord, Outcome, ServiceRecords, Zone};
+use netproxy::dns::{self, DnsZone, EndpointRecord, QueryOutcome, ServiceRecords};
 use netproxy::model::{Protocol, ServiceId};
 use schema::selectors::{fields, labels};
 
 use super::server::{JSON, SERVER};
 use super::{pick, size, within};
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 /// The longest URL that the server reads, without the path.
 const QUERY_BYTES_MAX: usize = 60_000;
 
 /// Parses and matches a selector, alone and in a list request. `#` stands for the number of a term.
-pub(super) fn selectors(numbers: &mut Numbers) {
+pub(super) fn selectors(numbers: &mut SplitMix64) {
     let [open, term, close] = pick(
         numbers,
         &[
@@ -35,8 +35,8 @@ pub(super) fn selectors(numbers: &mut Numbers) {
     let text = [open, &*terms.collect::<String>(), close].concat();
     println!("{} bytes: {text:.100}", text.len());
     within(text.len(), || {
-        let _ = labels::Selector::parse(&text).map(|selector| selector.matches(|_| Some("b")));
-        let _ = fields::Selector::parse(&text).map(|selector| selector.matches(|_| Some("b")));
+        let _ = labels::ParsedLabelSelector::parse(&text).map(|selector| selector.matches(|_| Some("b")));
+        let _ = fields::FieldSelector::parse(&text).map(|selector| selector.matches(|_| Some("b")));
     });
     let escaped = text.replace(' ', "+").replace('\\', "%5C");
     for parameter in
@@ -49,7 +49,7 @@ pub(super) fn selectors(numbers: &mut Numbers) {
 }
 
 /// A query whose names point to each other, for a headless Service with many endpoints and ports.
-pub(super) fn dns(numbers: &mut Numbers) {
+pub(super) fn dns(numbers: &mut SplitMix64) {
     let bytes = size(numbers);
     let query = query(numbers, bytes.min(usize::from(u16::MAX)));
     let (ports, endpoints) = *pick(numbers, &[(1, bytes / 40), (100, 1000.min(bytes / 40))]);
@@ -67,11 +67,11 @@ pub(super) fn dns(numbers: &mut Numbers) {
             ports: ports.clone(),
         };
         let (mut zone, id) =
-            (Zone::new("cluster.local"), ServiceId { namespace: "ns".into(), name: "web".into() });
+            (DnsZone::new("cluster.local"), ServiceId { namespace: "ns".into(), name: "web".into() });
         zone.set_service(&id, Some(ServiceRecords { ports: ports.to_vec(), ..ServiceRecords::default() }));
         zone.set_slice(&id, "one", (0..endpoints).map(endpoint).collect());
         for (is_datagram, bytes_max) in [(true, 1232), (false, usize::from(u16::MAX))] {
-            if let Outcome::Reply(reply) = dns::answer(&zone, &query, is_datagram) {
+            if let QueryOutcome::Reply(reply) = dns::answer(&zone, &query, is_datagram) {
                 assert!(reply.len() <= bytes_max, "{} bytes", reply.len());
                 hickory_proto::op::Message::from_vec(&reply).expect("a client can decode the reply");
             }
@@ -80,7 +80,7 @@ pub(super) fn dns(numbers: &mut Numbers) {
 }
 
 /// One question, and further questions or records. Their names point to the first name, to the one before, or to themselves.
-fn query(numbers: &mut Numbers, bytes: usize) -> Vec<u8> {
+fn query(numbers: &mut SplitMix64, bytes: usize) -> Vec<u8> {
     const HEADER_BYTES: u16 = 12;
     let long = format!("{}svc.cluster.local", "a.".repeat(110));
     let name = *pick(numbers, &["web.ns.svc.cluster.local", "_p0._tcp.web.ns.svc.cluster.local", &long]);

@@ -3,18 +3,18 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient};
 use bytes::Bytes;
 use fields::bases::{self, Base, Target};
 use http_body_util::{BodyExt as _, Full};
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tower::ServiceExt as _;
 
-use super::wire::Wire;
+use super::wire::TlsClient;
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const YAML: &str = "application/yaml";
@@ -25,17 +25,17 @@ pub(super) const APPLY: &str = "application/apply-patch+yaml";
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// One server for all inputs. Each input deletes what it has created.
-pub(super) static SERVER: LazyLock<Server> = LazyLock::new(Server::start);
+pub(super) static SERVER: LazyLock<FuzzedServer> = LazyLock::new(FuzzedServer::start);
 
-pub(super) struct Server {
+pub(super) struct FuzzedServer {
     pub(super) runtime: Runtime,
-    pub(super) client: Local,
+    pub(super) client: LoopbackClient,
     /// Valid objects that set every field, for each kind.
     pub(super) bases: Vec<Base>,
-    pub(super) wire: Wire,
+    pub(super) wire: TlsClient,
 }
 
-impl Server {
+impl FuzzedServer {
     pub(super) fn start() -> Self {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder
@@ -80,7 +80,7 @@ impl Server {
         answer
     }
 
-    /// Like [`Server::send`], for a caller that applies the oracle to several steps together.
+    /// Like [`FuzzedServer::send`], for a caller that applies the oracle to several steps together.
     pub(super) fn unmeasured(
         &self,
         method: &str,
@@ -106,12 +106,12 @@ impl Server {
 }
 
 /// Starts an API server without controllers, and returns both clients of its administrator.
-async fn serve() -> (Local, Wire) {
+async fn serve() -> (LoopbackClient, TlsClient) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let (wire, tls) = Wire::to(&listener);
-    let mut config = Config::new(Signer::generate());
+    let (wire, tls) = TlsClient::to(&listener);
+    let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
     config.tls = Some(tls);
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a store in memory");
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a store in memory");
     let api = ApiServer::new(config, store);
     api.bootstrap().await;
     let client = api.local(UserInfo::authenticated("kubernetes-admin", &[groups::MASTERS]), "fields");

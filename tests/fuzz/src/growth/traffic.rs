@@ -10,15 +10,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::LazyLock;
 
 use json_tree::json;
-use netproxy::model::{INGRESS_NAMESPACE, OpenRanges, Range};
+use netproxy::model::{INGRESS_NAMESPACE, IpRange, OpenRanges};
 use schema::{Tree, decode};
 use tokio_util::sync::CancellationToken;
 use values::patterns::MatchBudget;
 
 use super::definitions::DEFINITIONS;
-use super::server::{JSON, PATIENCE, Server, until};
+use super::server::{FuzzedServer, JSON, PATIENCE, until};
 use super::{patterns, pick, size, within};
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 const GROUP: &str = "gateway.networking.k8s.io";
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/fields/ingresses";
@@ -31,7 +31,7 @@ const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 static CLUSTER: LazyLock<Cluster> = LazyLock::new(Cluster::start);
 
 struct Cluster {
-    server: Server,
+    server: FuzzedServer,
     ingress_port: u16,
     gateway_port: u16,
 }
@@ -46,7 +46,7 @@ struct Input {
 }
 
 /// Stores an Ingress or an HTTPRoute, waits until the proxy has it, and sends a text in each part of a request that rules examine.
-pub(super) fn traffic(numbers: &mut Numbers) {
+pub(super) fn traffic(numbers: &mut SplitMix64) {
     let Input { name, is_route, object, text, .. } = Input::of(numbers);
     let (collection, port) =
         if is_route { (ROUTES, CLUSTER.gateway_port) } else { (INGRESSES, CLUSTER.ingress_port) };
@@ -83,8 +83,8 @@ pub(super) fn traffic(numbers: &mut Numbers) {
 /// shows that the oracle notices a proxy whose memory grows with the groups. It needs the default size of inputs.
 pub fn many_groups() {
     const SEED: u64 = 538;
-    traffic(&mut Numbers::new(SEED));
-    let Input { sources, object, text, .. } = Input::of(&mut Numbers::new(SEED));
+    traffic(&mut SplitMix64::new(SEED));
+    let Input { sources, object, text, .. } = Input::of(&mut SplitMix64::new(SEED));
     let body = object.to_string();
     assert!(
         body.contains("rewrite-target") && sources[0].ends_with(&"(a?)".repeat(3073)),
@@ -99,7 +99,7 @@ pub fn many_groups() {
 }
 
 impl Input {
-    fn of(numbers: &mut Numbers) -> Self {
+    fn of(numbers: &mut SplitMix64) -> Self {
         let (name, sources) = (format!("t{}", numbers.below(usize::MAX)), patterns::sources(numbers));
         let is_route = numbers.below(3) == 0;
         let object = if is_route {
@@ -132,7 +132,7 @@ fn ingress(name: &str, sources: &[String], annotations: Tree) -> Tree {
 }
 
 /// The annotations that make the paths patterns, and some whose templates repeat a part of the request.
-fn annotations(numbers: &mut Numbers) -> Tree {
+fn annotations(numbers: &mut SplitMix64) -> Tree {
     let variable =
         pick(numbers, &["$1", "$1", "$9", "$uri", "$request_uri", "$escaped_request_uri", "$args"]);
     let most = size(numbers).min(60_000) / variable.len();
@@ -151,7 +151,7 @@ fn annotations(numbers: &mut Numbers) -> Tree {
 }
 
 /// Stays within the limits of the published definitions: 128 matches, paths and parameters of 1,024 bytes, headers of 4,096.
-fn route(name: &str, sources: &[String], numbers: &mut Numbers) -> Tree {
+fn route(name: &str, sources: &[String], numbers: &mut SplitMix64) -> Tree {
     let (part, bytes_max) = *pick(numbers, &[("path", 1023), ("headers", 4096), ("queryParams", 1024)]);
     let wanted = |source: &String| match part {
         "path" => json!({"path": {"type": "RegularExpression", "value": format!("/{source}")}}),
@@ -188,7 +188,7 @@ fn status(port: u16, name: &str, target: &str, headers: &str) -> Option<u16> {
 
 impl Cluster {
     fn start() -> Self {
-        let mut cluster = Self { server: Server::start(), ingress_port: 0, gateway_port: 0 };
+        let mut cluster = Self { server: FuzzedServer::start(), ingress_port: 0, gateway_port: 0 };
         cluster.define_gateway_api();
         let settings =
             json!({"metadata": {"name": "kontiki-settings"}, "data": {"ingress-annotations": "apply"}});
@@ -241,12 +241,13 @@ impl Cluster {
 
     fn start_ingress(&self) {
         let _entered = self.server.runtime.enter();
-        let client = runtime::Client::new(kube::Client::new(self.server.client.clone(), "default"));
-        let options = ingress::Options {
+        let client =
+            controller_runtime::Client::new(kube::Client::new(self.server.client.clone(), "default"));
+        let options = ingress::IngressProxyOptions {
             addresses: vec![LOOPBACK],
-            node_ports: OpenRanges::new([Range::around(LOOPBACK, 8)]),
+            node_ports: OpenRanges::new([IpRange::around(LOOPBACK, 8)]),
             logs_requests: false,
-            metrics: netproxy::Metrics::default(),
+            metrics: netproxy::ProxyMetrics::default(),
         };
         tokio::spawn(ingress::control(client.clone(), CancellationToken::new()));
         tokio::spawn(ingress::serve(client, options, CancellationToken::new()));

@@ -9,7 +9,7 @@ use tower::ServiceExt as _;
 
 use super::server::{JSON, PATIENCE, PROTOBUF, SERVER, YAML, request};
 use super::{FILL, FILL_DEFAULT, pick, within};
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
@@ -22,7 +22,7 @@ const USES_PER_SAMPLE: usize = 5;
 /// An input gets one unread watch for so many bytes of the largest size.
 const FILL_PER_UNREAD_WATCH: usize = 2000;
 
-pub(super) struct Stored<'a> {
+pub(super) struct ObjectUnderTest<'a> {
     pub(super) collection: &'a str,
     pub(super) path: &'a str,
     pub(super) bytes: usize,
@@ -31,8 +31,8 @@ pub(super) struct Stored<'a> {
     pub(super) revisions: &'a [u64],
 }
 
-impl Stored<'_> {
-    pub(super) fn use_present(&self, numbers: &mut Numbers) {
+impl ObjectUnderTest<'_> {
+    pub(super) fn use_present(&self, numbers: &mut SplitMix64) {
         self.read(numbers);
         for accept in sample(numbers, [JSON, PROTOBUF, TABLE, METADATA]) {
             self.watch(accept);
@@ -43,7 +43,7 @@ impl Stored<'_> {
         self.read_past(numbers);
     }
 
-    pub(super) fn use_deleted(&self, numbers: &mut Numbers) {
+    pub(super) fn use_deleted(&self, numbers: &mut SplitMix64) {
         let (path, last, named) = (self.path, self.revisions[self.revisions.len() - 1], self.parameters());
         let requests = [
             ("GET", format!("{path}?history=versions")),
@@ -57,7 +57,7 @@ impl Stored<'_> {
         }
     }
 
-    fn read(&self, numbers: &mut Numbers) {
+    fn read(&self, numbers: &mut SplitMix64) {
         let (list, path, name) = (self.collection, self.path, self.name());
         let lists = [
             ("", JSON),
@@ -91,7 +91,7 @@ impl Stored<'_> {
         }
     }
 
-    fn read_past(&self, numbers: &mut Numbers) {
+    fn read_past(&self, numbers: &mut SplitMix64) {
         let (path, first, any) = (self.path, self.revisions[0], *pick(numbers, self.revisions));
         let requests = [
             ("GET", format!("{path}?history=versions&limit=1000"), JSON),
@@ -179,7 +179,7 @@ impl Stored<'_> {
 }
 
 /// Reads what discovery and OpenAPI make of the definition in a group.
-pub(super) fn discover(group: &str, definition_bytes: usize, numbers: &mut Numbers) {
+pub(super) fn discover(group: &str, definition_bytes: usize, numbers: &mut SplitMix64) {
     let binary = |version| format!("application/com.github.proto-openapi.spec.{version}@v1.0+protobuf");
     let mut documents = vec![
         ("/apis".to_owned(), DISCOVERY.to_owned()),
@@ -219,10 +219,10 @@ fn event_bytes(unread: &[u8], accept: &str) -> Option<usize> {
     (bytes <= unread.len()).then_some(bytes)
 }
 
-fn sample<T>(numbers: &mut Numbers, uses: impl IntoIterator<Item = T>) -> Vec<T> {
+fn sample<T>(numbers: &mut SplitMix64, uses: impl IntoIterator<Item = T>) -> Vec<T> {
     uses.into_iter().filter(|_| is_sampled(numbers)).collect()
 }
 
-fn is_sampled(numbers: &mut Numbers) -> bool {
+fn is_sampled(numbers: &mut SplitMix64) -> bool {
     *FILL > FILL_DEFAULT || numbers.below(USES_PER_SAMPLE) == 0
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use access::groups;
-use access::pki::{Authority, RenewableCertificate, trusting};
-use apiserver::Tls;
+use access::pki::{CertificateAuthority, RenewableCertificate, trusting};
+use apiserver::ServingTls;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
@@ -20,16 +20,16 @@ const STREAMS_A_CONNECTION: usize = 200;
 const WINDOW_BYTES: u32 = 16 << 10;
 
 /// The administrator as a client with TLS and HTTP/2.
-pub(super) struct Wire {
+pub(super) struct TlsClient {
     port: u16,
     connector: TlsConnector,
 }
 
-impl Wire {
+impl TlsClient {
     /// Also returns the certificates of the server on this listener.
-    pub(super) fn to(listener: &TcpListener) -> (Self, Tls) {
+    pub(super) fn to(listener: &TcpListener) -> (Self, ServingTls) {
         let now = jiff::Timestamp::now();
-        let authority = Authority::create("kubernetes", now).expect("a CA");
+        let authority = CertificateAuthority::create("kubernetes", now).expect("a CA");
         let server = authority.server("localhost", &["127.0.0.1".to_owned()], now).expect("a certificate");
         let admin = authority.client("admin", Some(groups::MASTERS), now).expect("a certificate");
         let roots = vec![authority.certificate().clone()];
@@ -37,7 +37,7 @@ impl Wire {
         let connector = Arc::new(trusting(roots.clone(), Some(identity)).expect("a client")).into();
         let certificate = RenewableCertificate::of(&server).expect("a certificate with its key");
         let port = listener.local_addr().expect("an address").port();
-        (Self { port, connector }, Tls { certificate, client_roots: roots })
+        (Self { port, connector }, ServingTls { certificate, client_roots: roots })
     }
 
     /// Sends a request several times. The responses stay open until they are dropped.

@@ -6,13 +6,13 @@ use schema::{Tree, protobuf};
 
 use super::documents::{aliases, nested};
 use super::inflate::{FILLINGS, inflate, places};
-use super::object::Object;
+use super::object::GrownObject;
 use super::server::{APPLY, JSON, MERGE, PROTOBUF, SERVER, YAML};
 use super::{depth, pick, size};
-use crate::mutate::Numbers;
+use crate::mutate::SplitMix64;
 
 /// A create in any format, and updates of the object and of its status.
-pub(super) fn objects(numbers: &mut Numbers) {
+pub(super) fn objects(numbers: &mut SplitMix64) {
     let base = pick(numbers, &SERVER.bases);
     let large = inflated(&base.tree, numbers);
     let (media, body) = match numbers.below(4) {
@@ -29,7 +29,7 @@ pub(super) fn objects(numbers: &mut Numbers) {
             return drop(SERVER.send("PUT", &format!("{path}?dryRun=All"), [media, JSON], body, 0));
         }
     };
-    let mut object = Object::new(collection, base.name());
+    let mut object = GrownObject::new(collection, base.name());
     let stored = object.create(media, body).or_else(|| object.create(JSON, base.tree.to_string().into()));
     let mut version = stored.map(|stored| stored["metadata"]["resourceVersion"].clone());
     for (rest, mut tree) in
@@ -43,7 +43,7 @@ pub(super) fn objects(numbers: &mut Numbers) {
 }
 
 /// Patches of all three types for an object that may be large already.
-pub(super) fn patches(numbers: &mut Numbers) {
+pub(super) fn patches(numbers: &mut SplitMix64) {
     let (base, mut object) = stored_base(numbers);
     let large = inflated(&base.tree, numbers);
     let _ = object
@@ -65,7 +65,7 @@ pub(super) fn patches(numbers: &mut Numbers) {
 }
 
 /// Server-side apply by several managers, which conflict and take their fields back.
-pub(super) fn apply(numbers: &mut Numbers) {
+pub(super) fn apply(numbers: &mut SplitMix64) {
     let (base, mut object) = stored_base(numbers);
     let large = inflated(&base.tree, numbers).to_string();
     let with_aliases = [apiserver::untrusted::yaml_of(&base.tree).into_bytes(), aliases(numbers)].concat();
@@ -98,11 +98,11 @@ pub(super) fn apply(numbers: &mut Numbers) {
     object.use_and_delete(numbers);
 }
 
-pub(super) fn stored_base(numbers: &mut Numbers) -> (&'static Base, Object) {
+pub(super) fn stored_base(numbers: &mut SplitMix64) -> (&'static Base, GrownObject) {
     loop {
         let base = pick(numbers, &SERVER.bases);
         if let Target::Collection { path, .. } = &base.target {
-            return (base, Object::new(path, base.name()));
+            return (base, GrownObject::new(path, base.name()));
         }
     }
 }
@@ -117,7 +117,7 @@ fn message(base: &Base, tree: &Tree) -> Vec<u8> {
 }
 
 /// Inflates two places, because many checks compare one list with another. Lists are preferred.
-fn inflated(base: &Tree, numbers: &mut Numbers) -> Tree {
+fn inflated(base: &Tree, numbers: &mut SplitMix64) -> Tree {
     let (mut tree, all, bytes) = (base.clone(), places(base), size(numbers) / 2);
     let lists: Vec<String> =
         all.iter().filter(|place| base.pointer(place).is_some_and(Tree::is_array)).cloned().collect();
@@ -136,7 +136,7 @@ fn inflated(base: &Tree, numbers: &mut Numbers) -> Tree {
 }
 
 /// A merge patch that sets managedFields: deep ones, or many managers.
-fn managers(base: &Tree, numbers: &mut Numbers) -> String {
+fn managers(base: &Tree, numbers: &mut SplitMix64) -> String {
     let (count, levels) = if numbers.below(2) == 0 { (1, depth(numbers)) } else { (size(numbers) / 140, 2) };
     let entry = |number| {
         let (version, fields) = (&base["apiVersion"], nested("{\"f:spec\":", "{}", "}", levels));
@@ -148,7 +148,7 @@ fn managers(base: &Tree, numbers: &mut Numbers) -> String {
 }
 
 /// Adds the directives of a strategic merge patch to the maps of an object.
-fn with_directives(mut tree: Tree, numbers: &mut Numbers) -> Tree {
+fn with_directives(mut tree: Tree, numbers: &mut SplitMix64) -> Tree {
     let Tree::Object(members) = &mut tree else { return tree };
     for (key, value) in std::mem::take(members) {
         let directive = pick(numbers, &["$setElementOrder", "$deleteFromPrimitiveList", "", ""]);
@@ -164,7 +164,7 @@ fn with_directives(mut tree: Tree, numbers: &mut Numbers) -> Tree {
 }
 
 /// A JSON patch that repeats a few operations: copies into themselves, moves into the depth, and inserts at the front of a list.
-fn operations(base: &Tree, numbers: &mut Numbers) -> Tree {
+fn operations(base: &Tree, numbers: &mut SplitMix64) -> Tree {
     let (bytes, from) = (size(numbers), pick(numbers, &places(base)).clone());
     let at = *pick(numbers, &["/x", "/metadata/managedFields/0/fieldsV1"]);
     let mut first = pick(numbers, &[json!([1]), json!(["x"]), json!([{"a": 1}])]).clone();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use json_tree::Value;
-use kinds::Resource;
+use kinds::ResourceDescriptor;
 use schema::Schema;
 
 /// The name of the file with objects that the others need.
@@ -107,7 +107,7 @@ fn base(document: &str) -> Result<Base> {
     if let Some(path) = directive("# put:") {
         return Ok(Base { id: last_words(&path), tree, schema, target: Target::Put(path) });
     }
-    let is_it = |resource: &&Resource| {
+    let is_it = |resource: &&ResourceDescriptor| {
         resource.kind == text("kind") && resource.group == group && resource.version == version
     };
     let resource = kinds::resource::catalogue().iter().find(is_it).context("a served kind")?;
@@ -124,7 +124,7 @@ fn last_words(path: &str) -> String {
     path.rsplit("/fields/").next().map_or(path, |rest| rest.rsplit("/v1/").next().unwrap_or(rest)).to_owned()
 }
 
-fn collection(resource: &Resource, namespace: &str) -> String {
+fn collection(resource: &ResourceDescriptor, namespace: &str) -> String {
     let root = match resource.group.as_str() {
         "" => format!("/api/{}", resource.version),
         group => format!("/apis/{group}/{}", resource.version),

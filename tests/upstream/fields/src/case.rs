@@ -11,7 +11,7 @@ const DRY: &str = "dryRun=All&fieldManager=fields";
 
 /// An operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Act {
+pub enum CaseOperation {
     /// A create with strict validation of fields.
     Create,
     /// A create without the parameter fieldValidation.
@@ -24,32 +24,32 @@ pub enum Act {
     Patch,
 }
 
-impl Act {
+impl CaseOperation {
     fn name(self) -> &'static str {
         match self {
-            Act::Create => "create",
-            Act::Lax => "lax",
-            Act::Update => "update",
-            Act::Status => "status",
-            Act::Patch => "patch",
+            CaseOperation::Create => "create",
+            CaseOperation::Lax => "lax",
+            CaseOperation::Update => "update",
+            CaseOperation::Status => "status",
+            CaseOperation::Patch => "patch",
         }
     }
 
     /// Whether the object must exist before.
     pub fn needs_stored(self) -> bool {
-        matches!(self, Act::Update | Act::Status | Act::Patch)
+        matches!(self, CaseOperation::Update | CaseOperation::Status | CaseOperation::Patch)
     }
 }
 
 /// One change of one base, sent with one operation.
 pub struct Case<'a> {
     pub base: &'a Base,
-    pub act: Act,
+    pub act: CaseOperation,
     pub mutation: Mutation,
 }
 
 /// A request without credentials.
-pub struct Ask {
+pub struct CaseRequest {
     pub method: &'static str,
     /// Path and query.
     pub path: String,
@@ -64,28 +64,37 @@ impl Case<'_> {
     }
 
     /// The request for a stored object. Returns `None` if the object has no value at this place.
-    pub fn ask(&self, stored: &Value) -> Option<Ask> {
+    pub fn ask(&self, stored: &Value) -> Option<CaseRequest> {
         let Mutation { place, value, .. } = &self.mutation;
         let base = self.base;
         let object = |collection: &str| format!("{collection}/{}", base.name());
         let strict = format!("{DRY}&fieldValidation=Strict");
-        let put = |path: String, body: Value| Ask { method: "PUT", path, media: "application/json", body };
+        let put =
+            |path: String, body: Value| CaseRequest { method: "PUT", path, media: "application/json", body };
         Some(match (&base.target, self.act) {
-            (Target::Collection { path, .. } | Target::Post(path), Act::Create | Act::Lax) => {
-                let query = if self.act == Act::Lax { DRY } else { &strict };
+            (
+                Target::Collection { path, .. } | Target::Post(path),
+                CaseOperation::Create | CaseOperation::Lax,
+            ) => {
+                let query = if self.act == CaseOperation::Lax { DRY } else { &strict };
                 let body = place.changed(&base.tree, value.as_ref())?;
-                Ask { method: "POST", path: format!("{path}?{query}"), media: "application/json", body }
+                CaseRequest {
+                    method: "POST",
+                    path: format!("{path}?{query}"),
+                    media: "application/json",
+                    body,
+                }
             }
             (Target::Put(path), _) => {
                 put(format!("{path}?{strict}"), place.changed(&base.tree, value.as_ref())?)
             }
-            (Target::Collection { path, .. }, Act::Update) => {
+            (Target::Collection { path, .. }, CaseOperation::Update) => {
                 put(format!("{}?{strict}", object(path)), changed(place, stored, value.as_ref())?)
             }
-            (Target::Collection { path, .. }, Act::Status) => {
+            (Target::Collection { path, .. }, CaseOperation::Status) => {
                 put(format!("{}/status?{strict}", object(path)), changed(place, stored, value.as_ref())?)
             }
-            (Target::Collection { path, .. }, Act::Patch) => Ask {
+            (Target::Collection { path, .. }, CaseOperation::Patch) => CaseRequest {
                 method: "PATCH",
                 path: format!("{}?{strict}", object(path)),
                 media: "application/merge-patch+json",
@@ -119,25 +128,25 @@ fn is_asked_elsewhere(base: &Base, mutation: &Mutation) -> bool {
     mutation.is_new && base.id != WHOLE && mutation.place.form().contains(".template.spec.")
 }
 
-fn acts(base: &Base, mutation: &Mutation) -> Vec<Act> {
+fn acts(base: &Base, mutation: &Mutation) -> Vec<CaseOperation> {
     let Target::Collection { has_status, .. } = base.target else {
         return match base.target {
-            Target::Put(_) => vec![Act::Update],
-            _ => vec![Act::Create],
+            Target::Put(_) => vec![CaseOperation::Update],
+            _ => vec![CaseOperation::Create],
         };
     };
     if mutation.place.first() == "status" {
-        return if has_status { vec![Act::Status] } else { Vec::new() };
+        return if has_status { vec![CaseOperation::Status] } else { Vec::new() };
     }
-    let mut acts = vec![Act::Create];
+    let mut acts = vec![CaseOperation::Create];
     if mutation.way == mutation::UNKNOWN {
-        acts.push(Act::Lax);
+        acts.push(CaseOperation::Lax);
     }
     if mutation::OF_UPDATES.contains(&mutation.way) {
-        acts.push(Act::Update);
+        acts.push(CaseOperation::Update);
     }
     if mutation::OF_PATCHES.contains(&mutation.way) && mutation.place.is_mergeable() {
-        acts.push(Act::Patch);
+        acts.push(CaseOperation::Patch);
     }
     acts
 }

@@ -11,7 +11,7 @@ use crate::round::Answered;
 
 /// The result of a comparison.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct ComparisonResult {
     /// Number of cases.
     pub total: usize,
     /// Number of cases with equal answers.
@@ -23,10 +23,10 @@ pub struct Outcome {
 }
 
 /// Compares our answers with upstream's, case by case.
-pub fn compare(ours: &[Answered], theirs: &[Answered], accepted: &[Accepted]) -> Outcome {
+pub fn compare(ours: &[Answered], theirs: &[Answered], accepted: &[Accepted]) -> ComparisonResult {
     let theirs: BTreeMap<&str, &Answer> = theirs.iter().map(|(id, answer)| (id.as_str(), answer)).collect();
     let mine: BTreeMap<&str, &Answer> = ours.iter().map(|(id, answer)| (id.as_str(), answer)).collect();
-    let mut outcome = Outcome { accepted: vec![0; accepted.len()], ..Outcome::default() };
+    let mut outcome = ComparisonResult { accepted: vec![0; accepted.len()], ..ComparisonResult::default() };
     let only_theirs = theirs.keys().filter(|id| !mine.contains_key(*id)).copied();
     for id in ours.iter().map(|(id, _)| id.as_str()).chain(only_theirs) {
         outcome.total += 1;

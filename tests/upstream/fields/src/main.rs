@@ -12,8 +12,8 @@ use std::time::Instant;
 use anyhow::Result;
 use clap::Parser;
 use fields::bases::{self, Base, Suite};
-use fields::compare::{self, Outcome};
-use fields::peer::Peer;
+use fields::compare::{self, ComparisonResult};
+use fields::peer::ComparedServer;
 use fields::record::{self, Accepted};
 use fields::round::{self, Answered};
 use regex::Regex;
@@ -53,7 +53,7 @@ async fn main() -> Result<ExitCode> {
     bases.retain(|base| is_chosen(&base.id));
     let theirs = theirs(&options, &bases).await?;
     let began = Instant::now();
-    let peer = Peer::ours(options.suite()).await?;
+    let peer = ComparedServer::ours(options.suite()).await?;
     let ours = round::play(&peer, &bases).await?;
     peer.stop().await;
     println!("ours: {} requests in {:.1} s", ours.len(), began.elapsed().as_secs_f64());
@@ -71,7 +71,7 @@ async fn theirs(options: &Options, bases: &[Base]) -> Result<Vec<Answered>> {
         return Ok(answers);
     }
     let Some(binaries) = upstream::folder() else { return record::kept(options.suite(), &of_chosen) };
-    let peer = Peer::upstream(options.suite(), &binaries)?;
+    let peer = ComparedServer::upstream(options.suite(), &binaries)?;
     let began = Instant::now();
     let answers = round::play(&peer, bases).await?;
     println!("upstream: {} requests in {:.1} s", answers.len(), began.elapsed().as_secs_f64());
@@ -85,7 +85,7 @@ async fn theirs(options: &Options, bases: &[Base]) -> Result<Vec<Answered>> {
     Ok(answers)
 }
 
-fn report(outcome: &Outcome, accepted: &[Accepted]) -> ExitCode {
+fn report(outcome: &ComparisonResult, accepted: &[Accepted]) -> ExitCode {
     for case in &outcome.different {
         println!("{case}");
     }

@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use json_tree::{Value, json};
-use schema::{Child, Field, Schema, Shape};
+use schema::{ChildSchema, Schema, SchemaShape, StructField};
 
-use crate::place::{Place, Step};
+use crate::place::{Place, PlaceSegment};
 
 /// A change of one value.
 #[derive(Debug, Clone)]
@@ -61,10 +61,10 @@ impl Walk {
             self.add(place, way, Some(value));
         }
         match (&schema.shape, tree) {
-            (Shape::Struct(inner), Value::Object(fields)) => {
-                self.add(&place.then(Step::Field("noSuchField".to_owned())), UNKNOWN, Some(json!(1)));
+            (SchemaShape::Struct(inner), Value::Object(fields)) => {
+                self.add(&place.then(PlaceSegment::Field("noSuchField".to_owned())), UNKNOWN, Some(json!(1)));
                 for field in &inner.fields {
-                    let here = place.then(Step::Field(field.name.to_string()));
+                    let here = place.then(PlaceSegment::Field(field.name.to_string()));
                     match fields.get(&field.name) {
                         Some(value) if !is_of_servers(&here) => self.field(schema, field, value, &here),
                         None if !is_of_servers(&here) && place.first() != "metadata" => {
@@ -74,26 +74,26 @@ impl Walk {
                     }
                 }
             }
-            (Shape::Map(map), Value::Object(entries)) => {
+            (SchemaShape::Map(map), Value::Object(entries)) => {
                 for (key, value) in entries {
-                    self.value(&map.value, &[], value, &place.then(Step::Entry(key.clone())));
+                    self.value(&map.value, &[], value, &place.then(PlaceSegment::Entry(key.clone())));
                 }
             }
-            (Shape::List(list), Value::Array(items)) => {
+            (SchemaShape::List(list), Value::Array(items)) => {
                 for (index, item) in items.iter().enumerate() {
-                    self.value(&list.item, values, item, &place.then(Step::Item(index)));
+                    self.value(&list.item, values, item, &place.then(PlaceSegment::Item(index)));
                 }
             }
             _ => {}
         }
     }
 
-    fn field(&mut self, owner: &Schema, field: &Field, value: &Value, place: &Place) {
+    fn field(&mut self, owner: &Schema, field: &StructField, value: &Value, place: &Place) {
         self.add(place, REMOVED, None);
         self.value(&field.child, &enumeration(owner, &field.name), value, place);
     }
 
-    fn missing(&mut self, owner: &Schema, field: &Field, place: &Place) {
+    fn missing(&mut self, owner: &Schema, field: &StructField, place: &Place) {
         for (way, value) in ways(&field.child, &enumeration(owner, &field.name), None) {
             self.absent.push(Mutation { place: place.clone(), way, value: Some(value), is_new: true });
         }
@@ -119,12 +119,12 @@ fn enumeration(owner: &Schema, field: &str) -> Vec<String> {
 /// The ways to change a value of this schema, with the new values.
 fn ways(schema: &Schema, values: &[String], have: Option<&Value>) -> Vec<(&'static str, Value)> {
     match &schema.shape {
-        Shape::String => texts(values, have),
-        Shape::Boolean => {
+        SchemaShape::String => texts(values, have),
+        SchemaShape::Boolean => {
             let have = have.and_then(Value::as_bool).unwrap_or_default();
             vec![("flipped", json!(!have)), ("type", json!("x"))]
         }
-        Shape::Integer { bits } => {
+        SchemaShape::Integer { bits } => {
             let beyond = if *bits == 32 { json!(2_147_483_648_i64) } else { json!(i64::MAX) };
             let have = have.and_then(Value::as_i64).unwrap_or(6);
             vec![
@@ -135,8 +135,8 @@ fn ways(schema: &Schema, values: &[String], have: Option<&Value>) -> Vec<(&'stat
                 ("type", json!("x")),
             ]
         }
-        Shape::Number => vec![("minus", json!(-1)), ("type", json!("x"))],
-        Shape::IntOrString => vec![
+        SchemaShape::Number => vec![("minus", json!(-1)), ("type", json!("x"))],
+        SchemaShape::IntOrString => vec![
             ("minus", json!(-1)),
             ("zero", json!(0)),
             ("other", json!(7)),
@@ -145,22 +145,24 @@ fn ways(schema: &Schema, values: &[String], have: Option<&Value>) -> Vec<(&'stat
             ("percent", json!("101%")),
             ("type", json!(true)),
         ],
-        Shape::Quantity => vec![
+        SchemaShape::Quantity => vec![
             ("minus", json!("-1")),
             ("zero", json!("0")),
             ("other", json!("7")),
             ("fraction", json!("1500m")),
             ("bad", json!("abc")),
         ],
-        Shape::Time => times("2030-01-01T00:00:00Z"),
-        Shape::MicroTime => times("2030-01-01T00:00:00.000001Z"),
-        Shape::Bytes => {
+        SchemaShape::Time => times("2030-01-01T00:00:00Z"),
+        SchemaShape::MicroTime => times("2030-01-01T00:00:00.000001Z"),
+        SchemaShape::Bytes => {
             vec![("empty", json!("")), ("other", json!("eHl6")), ("bad", json!("!")), ("type", json!(7))]
         }
-        Shape::Struct(_) => vec![("empty", json!({})), ("null", Value::Null), ("type", json!("x"))],
-        Shape::Map(map) => maps(&map.value, have),
-        Shape::List(list) => lists(&list.item, have),
-        Shape::Any | Shape::Embedded | Shape::Either { .. } => vec![("other", json!({"z": 1}))],
+        SchemaShape::Struct(_) => vec![("empty", json!({})), ("null", Value::Null), ("type", json!("x"))],
+        SchemaShape::Map(map) => maps(&map.value, have),
+        SchemaShape::List(list) => lists(&list.item, have),
+        SchemaShape::Any | SchemaShape::Embedded | SchemaShape::Either { .. } => {
+            vec![("other", json!({"z": 1}))]
+        }
     }
 }
 
@@ -181,7 +183,7 @@ fn times(other: &str) -> Vec<(&'static str, Value)> {
     vec![("other", json!(other)), ("bad", json!("yesterday")), ("type", json!(7))]
 }
 
-fn maps(value: &Child, have: Option<&Value>) -> Vec<(&'static str, Value)> {
+fn maps(value: &ChildSchema, have: Option<&Value>) -> Vec<(&'static str, Value)> {
     let entries = have.and_then(Value::as_object).cloned().unwrap_or_default();
     let sample = entries.values().next().cloned().unwrap_or_else(|| plain(value));
     let with = |key: &str| {
@@ -198,7 +200,7 @@ fn maps(value: &Child, have: Option<&Value>) -> Vec<(&'static str, Value)> {
     ]
 }
 
-fn lists(item: &Child, have: Option<&Value>) -> Vec<(&'static str, Value)> {
+fn lists(item: &ChildSchema, have: Option<&Value>) -> Vec<(&'static str, Value)> {
     let items = have.and_then(Value::as_array).cloned().unwrap_or_default();
     let sample = items.first().cloned().unwrap_or_else(|| plain(item));
     let twice = items.iter().chain([&sample]).cloned().collect();
@@ -214,10 +216,13 @@ fn lists(item: &Child, have: Option<&Value>) -> Vec<(&'static str, Value)> {
 /// The smallest value of a schema.
 fn plain(schema: &Schema) -> Value {
     match schema.shape {
-        Shape::String | Shape::Bytes | Shape::Time | Shape::MicroTime => json!(""),
-        Shape::Boolean => json!(false),
-        Shape::Integer { .. } | Shape::Number | Shape::IntOrString | Shape::Quantity => json!(0),
-        Shape::List(_) => json!([]),
+        SchemaShape::String | SchemaShape::Bytes | SchemaShape::Time | SchemaShape::MicroTime => json!(""),
+        SchemaShape::Boolean => json!(false),
+        SchemaShape::Integer { .. }
+        | SchemaShape::Number
+        | SchemaShape::IntOrString
+        | SchemaShape::Quantity => json!(0),
+        SchemaShape::List(_) => json!([]),
         _ => json!({}),
     }
 }

@@ -1,43 +1,43 @@
 //! The two servers: ours in memory, and upstream's over the network.
 
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
 use anyhow::Result;
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, ApiServerConfig, LoopbackClient};
 use axum::body::Body;
 use bytes::Bytes;
 use http::{Method, Request, Response, header};
 use http_body_util::{BodyExt as _, Full};
-use raft_store::{Options, Seams, Store};
-use tests::api::{Access, Api};
-use tests::upstream::Upstream;
+use raft_store::{Env, Store, StoreOptions};
+use tests::api::{ApiAccess, ApiConnection};
+use tests::upstream::UpstreamControlPlane;
 use tower::ServiceExt as _;
 
 use crate::answer::Answer;
 use crate::bases::Suite;
-use crate::case::Ask;
+use crate::case::CaseRequest;
 
 /// A server.
-pub enum Peer {
+pub enum ComparedServer {
     /// Our API server without controllers.
     Ours { api: ApiServer, store: Store },
     /// Upstream's API server without controllers.
-    Upstream { processes: Upstream, access: Box<Access> },
+    Upstream { processes: UpstreamControlPlane, access: Box<ApiAccess> },
 }
 
 /// A connection to a server, which carries one request at a time.
-pub enum Line {
+pub enum ServerConnection {
     /// Calls in memory.
-    Local(Local),
+    Local(LoopbackClient),
     /// A network connection, and the access with which a new one is opened.
-    Connection(Box<Api>, Box<Access>),
+    Connection(Box<ApiConnection>, Box<ApiAccess>),
 }
 
-impl Peer {
+impl ComparedServer {
     /// Starts our server in memory.
     pub async fn ours(suite: Suite) -> Result<Self> {
-        let store = Store::open(Options::in_memory(), Seams::system()).await?;
-        let api = ApiServer::new(Config::new(Signer::generate()), store.clone());
+        let store = Store::open(StoreOptions::in_memory(), Env::system()).await?;
+        let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store.clone());
         api.bootstrap().await;
         if suite == Suite::Gated {
             enable_preview(&api).await?;
@@ -47,7 +47,7 @@ impl Peer {
 
     /// Starts upstream's etcd and API server from a folder with their programs.
     pub fn upstream(suite: Suite, binaries: &std::path::Path) -> Result<Self> {
-        let (mut gates, mut flags) = (kinds::Gates::default(), Vec::new());
+        let (mut gates, mut flags) = (kinds::FeatureGates::default(), Vec::new());
         gates.is_preview = suite == Suite::Gated;
         for gate in gates.enabled() {
             flags.push(format!("--feature-gates={}=true", gate.name));
@@ -57,21 +57,21 @@ impl Peer {
                 }),
             );
         }
-        let processes = Upstream::serve_with(binaries, "", &flags)?;
-        let access = Box::new(Access::read(&processes.kubeconfig)?);
+        let processes = UpstreamControlPlane::serve_with(binaries, "", &flags)?;
+        let access = Box::new(ApiAccess::read(&processes.kubeconfig)?);
         Ok(Self::Upstream { processes, access })
     }
 
     /// Connects as the administrator.
-    pub async fn line(&self) -> Result<Line> {
+    pub async fn line(&self) -> Result<ServerConnection> {
         Ok(match self {
             Self::Ours { api, .. } => {
                 let mut user = UserInfo::authenticated("kubernetes-admin", &[groups::MASTERS]);
                 "admin".clone_into(&mut user.uid);
-                Line::Local(api.local(user, "fields"))
+                ServerConnection::Local(api.local(user, "fields"))
             }
             Self::Upstream { access, .. } => {
-                Line::Connection(Box::new(access.connect().await?), access.clone())
+                ServerConnection::Connection(Box::new(access.connect().await?), access.clone())
             }
         })
     }
@@ -103,10 +103,10 @@ async fn enable_preview(api: &ApiServer) -> Result<()> {
     Ok(())
 }
 
-impl Line {
+impl ServerConnection {
     /// Sends a request and returns the answer. Upstream closes the connection when a handler panics, which counts as an
     /// answer.
-    pub async fn ask(&mut self, ask: &Ask) -> Result<Answer> {
+    pub async fn ask(&mut self, ask: &CaseRequest) -> Result<Answer> {
         let (parts, body) = match self.fetch(ask).await {
             Ok(answer) => answer.into_parts(),
             Err(broken) => {
@@ -120,7 +120,7 @@ impl Line {
         Ok(Answer::new(parts.status.as_u16(), warnings, &body))
     }
 
-    pub async fn fetch(&mut self, ask: &Ask) -> Result<Response<Bytes>> {
+    pub async fn fetch(&mut self, ask: &CaseRequest) -> Result<Response<Bytes>> {
         let bytes = Bytes::from(ask.body.to_string());
         let request = Request::builder()
             .method(Method::from_bytes(ask.method.as_bytes())?)

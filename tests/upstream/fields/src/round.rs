@@ -8,8 +8,8 @@ use tokio::task::JoinSet;
 
 use crate::answer::Answer;
 use crate::bases::{self, Base, Target};
-use crate::case::{self, Ask, Case};
-use crate::peer::{Line, Peer};
+use crate::case::{self, Case, CaseRequest};
+use crate::peer::{ComparedServer, ServerConnection};
 
 /// Number of parallel requests. Both servers have at least two threads.
 const LINES: usize = 12;
@@ -26,7 +26,7 @@ struct Kept<'a> {
 }
 
 /// Sends all cases to a server and returns the answers in the order of the cases.
-pub async fn play(peer: &Peer, bases: &[Base]) -> Result<Vec<Answered>> {
+pub async fn play(peer: &ComparedServer, bases: &[Base]) -> Result<Vec<Answered>> {
     let mut line = peer.line().await?;
     for base in bases::setup()? {
         let answer = store(&mut line, &base).await?;
@@ -61,7 +61,7 @@ pub async fn play(peer: &Peer, bases: &[Base]) -> Result<Vec<Answered>> {
 }
 
 /// Sends the requests over several connections.
-async fn at_once(peer: &Peer, asks: Vec<(String, Ask)>) -> Result<Vec<Answered>> {
+async fn at_once(peer: &ComparedServer, asks: Vec<(String, CaseRequest)>) -> Result<Vec<Answered>> {
     let asks = Arc::new(asks);
     let mut lines = JoinSet::new();
     for index in 0..LINES {
@@ -77,8 +77,8 @@ async fn at_once(peer: &Peer, asks: Vec<(String, Ask)>) -> Result<Vec<Answered>>
 
 /// Sends every request whose number modulo [`LINES`] is `index`.
 async fn one_line(
-    mut line: Line,
-    asks: Arc<Vec<(String, Ask)>>,
+    mut line: ServerConnection,
+    asks: Arc<Vec<(String, CaseRequest)>>,
     index: usize,
 ) -> Result<Vec<(usize, Answer)>> {
     let mut answers = Vec::new();
@@ -98,11 +98,11 @@ async fn one_line(
 }
 
 /// Creates a base and writes its status.
-async fn store(line: &mut Line, base: &Base) -> Result<Vec<Answer>> {
+async fn store(line: &mut ServerConnection, base: &Base) -> Result<Vec<Answer>> {
     let Target::Collection { path, has_status } = &base.target else { return Ok(Vec::new()) };
     let media = "application/json";
     let query = "fieldManager=fields";
-    let ask = Ask { method: "POST", path: format!("{path}?{query}"), media, body: base.tree.clone() };
+    let ask = CaseRequest { method: "POST", path: format!("{path}?{query}"), media, body: base.tree.clone() };
     let mut retries = RETRIES;
     loop {
         let created = line.ask(&ask).await?;
@@ -113,23 +113,24 @@ async fn store(line: &mut Line, base: &Base) -> Result<Vec<Answer>> {
         let has_conditions = !body["status"]["conditions"].is_null();
         body["status"] = base.tree["status"].clone();
         let path = format!("{path}/{}", base.name());
-        let updated =
-            line.ask(&Ask { method: "PUT", path: format!("{path}/status?{query}"), media, body }).await?;
+        let updated = line
+            .ask(&CaseRequest { method: "PUT", path: format!("{path}/status?{query}"), media, body })
+            .await?;
         // Both servers write the status of a new FlowSchema. The answers are comparable only if this update is the first.
         let is_late = base.tree["kind"] == "FlowSchema" && (has_conditions || updated.code == 409);
         if !is_late || retries == 0 {
             return Ok(vec![created, updated]);
         }
         retries -= 1;
-        line.ask(&Ask { method: "DELETE", path, media, body: json_tree::json!({}) }).await?;
+        line.ask(&CaseRequest { method: "DELETE", path, media, body: json_tree::json!({}) }).await?;
     }
 }
 
 /// Reads the stored object.
-async fn read(line: &mut Line, base: &Base) -> Result<Value> {
+async fn read(line: &mut ServerConnection, base: &Base) -> Result<Value> {
     let Target::Collection { path, .. } = &base.target else { return Ok(Value::Null) };
     let path = format!("{path}/{}", base.name());
-    let ask = Ask { method: "GET", path, media: "application/json", body: Value::Null };
+    let ask = CaseRequest { method: "GET", path, media: "application/json", body: Value::Null };
     let answer = line.fetch(&ask).await?;
     Ok(if answer.status().is_success() { serde_json::from_slice(answer.body())? } else { Value::Null })
 }

@@ -2,7 +2,7 @@
 //! match a difference.
 
 use fields::bases::Suite;
-use fields::peer::Peer;
+use fields::peer::ComparedServer;
 use fields::{bases, compare, record, round};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -17,7 +17,7 @@ async fn the_fields_of_the_preview_are_answered_as_upstream_answers_with_their_g
 
 async fn compare_with_recorded(suite: Suite) {
     let bases = bases::all(suite).expect("the bases");
-    let peer = Peer::ours(suite).await.expect("a server in memory");
+    let peer = ComparedServer::ours(suite).await.expect("a server in memory");
     let ours = round::play(&peer, &bases).await.expect("answers");
     peer.stop().await;
     let accepted = record::accepted(suite).expect("the accepted differences");

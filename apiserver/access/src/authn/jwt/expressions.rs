@@ -5,13 +5,13 @@ use json_tree::json;
 
 use crate::Tree;
 use crate::authn::configuration::{ClaimMappings, JwtConfiguration};
-use crate::expression::{ExpressionKind, Programs};
+use crate::expression::{CompiledExpressions, ExpressionKind};
 use crate::user::UserInfo;
 
 /// Completes a user, and fails unless all rules hold.
 pub(super) fn apply(
     configuration: &JwtConfiguration,
-    programs: &Programs,
+    programs: &CompiledExpressions,
     mut claims: Tree,
     mut user: UserInfo,
 ) -> Result<UserInfo, String> {
@@ -39,7 +39,7 @@ pub(super) fn apply(
 
 fn map(
     mappings: &ClaimMappings,
-    programs: &Programs,
+    programs: &CompiledExpressions,
     claims: &Tree,
     user: &mut UserInfo,
 ) -> Result<(), String> {

@@ -12,12 +12,12 @@ pub const ALGORITHMS: [&str; 9] =
 
 /// The keys of one issuer.
 #[derive(Debug, Default)]
-pub struct KeySet {
-    keys: Vec<Key>,
+pub struct IssuerKeySet {
+    keys: Vec<IssuerPublicKey>,
 }
 
 #[derive(Debug)]
-struct Key {
+struct IssuerPublicKey {
     id: String,
     public: PublicKey,
 }
@@ -65,12 +65,15 @@ struct WebKey {
     y: String,
 }
 
-impl KeySet {
+impl IssuerKeySet {
     /// Reads a key set. Keys of unknown types are ignored, because the algorithms that use them are not accepted.
-    pub fn parse(bytes: &[u8]) -> Result<KeySet, String> {
+    pub fn parse(bytes: &[u8]) -> Result<IssuerKeySet, String> {
         let set: WebKeySet = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-        let keys = set.keys.into_iter().filter_map(|key| Some(Key { public: public(&key)?, id: key.kid }));
-        Ok(KeySet { keys: keys.collect() })
+        let keys = set
+            .keys
+            .into_iter()
+            .filter_map(|key| Some(IssuerPublicKey { public: public(&key)?, id: key.kid }));
+        Ok(IssuerKeySet { keys: keys.collect() })
     }
 
     /// Returns whether one of the keys with this id made the signature. An empty id stands for every key.

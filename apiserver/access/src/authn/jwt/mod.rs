@@ -9,14 +9,14 @@ mod expressions;
 mod keys;
 mod mappings;
 
-pub use keys::{ALGORITHMS, KeySet};
+pub use keys::{ALGORITHMS, IssuerKeySet};
 
 use jiff::{SignedDuration, Timestamp};
 use values::go;
 
 use super::configuration::JwtConfiguration;
-use crate::expression::Programs;
-use crate::tokens::Compact;
+use crate::expression::CompiledExpressions;
+use crate::tokens::CompactJws;
 use crate::user::UserInfo;
 use crate::{Tree, tokens};
 
@@ -76,14 +76,14 @@ pub struct ClaimSource {
 
 /// Returns the issuer that a token names. The token is not verified.
 pub fn issuer_of(token: &str) -> Option<String> {
-    tokens::peek_issuer(&Compact::parse(token)?.payload)
+    tokens::peek_issuer(&CompactJws::parse(token)?.payload)
 }
 
 /// Verifies the tokens of one issuer.
 #[derive(Clone, Debug)]
 pub struct JwtAuthenticator {
     configuration: JwtConfiguration,
-    programs: Programs,
+    programs: CompiledExpressions,
 }
 
 impl JwtAuthenticator {
@@ -108,13 +108,13 @@ impl JwtAuthenticator {
     }
 
     /// Verifies a token that names this issuer, and returns its user.
-    pub fn user(&self, token: &str, keys: &KeySet, now: Timestamp) -> Result<UserInfo, JwtError> {
+    pub fn user(&self, token: &str, keys: &IssuerKeySet, now: Timestamp) -> Result<UserInfo, JwtError> {
         self.user_of(self.claims(token, keys, now)?)
     }
 
     /// Verifies the signature, the audience and the time limits of a token, and returns its claims.
-    pub fn claims(&self, token: &str, keys: &KeySet, now: Timestamp) -> Result<Tree, JwtError> {
-        let token = Compact::parse(token).ok_or(JwtError::Malformed)?;
+    pub fn claims(&self, token: &str, keys: &IssuerKeySet, now: Timestamp) -> Result<Tree, JwtError> {
+        let token = CompactJws::parse(token).ok_or(JwtError::Malformed)?;
         let header = &token.header;
         if !header.crit.is_empty() {
             return Err(JwtError::Malformed);

@@ -20,12 +20,12 @@ fn rsa() -> &'static RsaKeyPair {
     KEY.get_or_init(|| RsaKeyPair::generate(KeySize::Rsa2048).expect("a key"))
 }
 
-fn rsa_set(id: &str) -> KeySet {
+fn rsa_set(id: &str) -> IssuerKeySet {
     let public = rsa().public_key();
     let n = encode(public.modulus().big_endian_without_leading_zero());
     let e = encode(public.exponent().big_endian_without_leading_zero());
     let set = json!({"keys": [{"kty": "oct", "kid": id}, {"kty": "RSA", "kid": id, "n": n, "e": e}]});
-    KeySet::parse(set.to_string().as_bytes()).expect("a key set")
+    IssuerKeySet::parse(set.to_string().as_bytes()).expect("a key set")
 }
 
 fn token(algorithm: &str, claims: &Tree, sign: impl Fn(&[u8]) -> Vec<u8>) -> String {
@@ -212,7 +212,7 @@ fn only_the_keys_of_the_issuer_verify_its_tokens() {
     assert!(!jwt.is_named_by(&rsa_token(&claims(json!({"iss": "https://other.example"})))));
     assert!(!jwt.is_named_by("abcdef.0123456789abcdef"));
     assert_eq!(jwt.user(&good, &rsa_set("other"), now()), Err(JwtError::Signature), "another kid");
-    assert_eq!(jwt.user(&good, &KeySet::default(), now()), Err(JwtError::Signature));
+    assert_eq!(jwt.user(&good, &IssuerKeySet::default(), now()), Err(JwtError::Signature));
     let (signed, _) = good.rsplit_once('.').expect("three parts");
     let forged = format!("{signed}.{}", encode(&[7; 256]));
     assert_eq!(jwt.user(&forged, &rsa_set("k"), now()), Err(JwtError::Signature));
@@ -243,7 +243,7 @@ fn every_algorithm_is_verified() {
         let point = pair.public_key().as_ref();
         let (x, y) = (encode(&point[1..=bytes]), encode(&point[1 + bytes..]));
         let set = json!({"keys": [{"kty": "EC", "crv": curve, "kid": "k", "x": x, "y": y}]});
-        let keys = KeySet::parse(set.to_string().as_bytes()).expect("a key set");
+        let keys = IssuerKeySet::parse(set.to_string().as_bytes()).expect("a key set");
         let sign = |input: &[u8]| pair.sign(&SystemRandom::new(), input).expect("signed").as_ref().to_vec();
         let good = token(algorithm, &claims(json!({})), sign);
         assert!(jwt.user(&good, &keys, now()).is_ok(), "{algorithm}");

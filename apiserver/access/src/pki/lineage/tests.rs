@@ -6,15 +6,17 @@ use rustls::client::danger::ServerCertVerifier as _;
 use rustls_pki_types::{ServerName, UnixTime};
 
 use super::*;
-use crate::pki::{Identity, Material, PeerMaterial, Roots, Succession};
-use crate::tokens::Key;
+use crate::pki::{CertificateNames, PeerCertificates, ServerCertificates, SigningLineages, TrustedRoots};
+use crate::tokens::TokenSigningKey;
 
-fn first() -> Lineage {
-    Lineage::new(Generation::of(Authority::create("first", Timestamp::now()).unwrap().issued()))
+fn first() -> KeyLineage {
+    KeyLineage::new(KeyGeneration::of(
+        CertificateAuthority::create("first", Timestamp::now()).unwrap().issued(),
+    ))
 }
 
 /// The lineage in the phases `Trusted`, `Switched` and `Single` of its next rotation.
-fn rotated(before: &Lineage, name: &str) -> [Lineage; 3] {
+fn rotated(before: &KeyLineage, name: &str) -> [KeyLineage; 3] {
     let mut lineage = before.clone();
     lineage.introduce(before.signing.successor(name, Timestamp::now()).unwrap());
     let trusted = lineage.clone();
@@ -24,17 +26,18 @@ fn rotated(before: &Lineage, name: &str) -> [Lineage; 3] {
     [trusted, switched, lineage]
 }
 
-fn accepts_server(client: &Lineage, server: &Lineage) -> bool {
+fn accepts_server(client: &KeyLineage, server: &KeyLineage) -> bool {
     let leaf = server.signing.authority().unwrap().server("a", &["a".to_owned()], Timestamp::now()).unwrap();
     let (name, issuers) = (ServerName::try_from("a").unwrap(), server.server_issuers());
-    Roots::new(&client.roots())
+    TrustedRoots::new(&client.roots())
         .verify_server_cert(&leaf.certificate, &issuers, &name, &[], UnixTime::now())
         .is_ok()
 }
 
-fn accepts_client(server: &Lineage, client: &Lineage) -> bool {
+fn accepts_client(server: &KeyLineage, client: &KeyLineage) -> bool {
     let leaf = client.signing.authority().unwrap().client("a", None, Timestamp::now()).unwrap();
-    Roots::new(&server.roots()).accepts_client(&[vec![leaf.certificate], client.client_issuers()].concat())
+    TrustedRoots::new(&server.roots())
+        .accepts_client(&[vec![leaf.certificate], client.client_issuers()].concat())
 }
 
 #[test]
@@ -67,7 +70,8 @@ fn the_chain_of_a_server_leads_to_three_predecessors() {
 fn a_node_takes_only_authorities_that_a_trusted_one_has_signed() {
     let before = first();
     let [trusted, switched, finished] = rotated(&before, "second");
-    let takes = |own: &Lineage, offer: &Lineage| is_endorsed(&own.bundle(), &offer.bundle(), &offer.links());
+    let takes =
+        |own: &KeyLineage, offer: &KeyLineage| is_endorsed(&own.bundle(), &offer.bundle(), &offer.links());
     assert!(takes(&before, &trusted) && takes(&before, &switched) && takes(&switched, &finished));
     assert!(takes(&trusted, &before), "an abort");
     assert!(!takes(&finished, &before) && !takes(&finished, &switched), "a restored offer");
@@ -80,8 +84,8 @@ fn a_node_takes_only_authorities_that_a_trusted_one_has_signed() {
 }
 
 const FILES: [&str; 7] = [
-    Succession::PEERS_FILE,
-    Succession::FILE,
+    SigningLineages::PEERS_FILE,
+    SigningLineages::FILE,
     "ca.key",
     "ca.crt",
     "service-account.key",
@@ -91,11 +95,15 @@ const FILES: [&str; 7] = [
 
 /// Starts a server as far as its keys go, and returns the names of what signs and the id of its cluster.
 fn start(directory: &Path) -> (String, String) {
-    Succession::settle(directory).unwrap();
-    let material =
-        Material::load_or_create(directory, &Identity::privileged(Vec::new()), Timestamp::now()).unwrap();
+    SigningLineages::settle(directory).unwrap();
+    let material = ServerCertificates::load_or_create(
+        directory,
+        &CertificateNames::privileged(Vec::new()),
+        Timestamp::now(),
+    )
+    .unwrap();
     assert!(is_signed_by(&material.admin.certificate, &material.lineage.roots()[0]));
-    let peers = PeerMaterial::load_or_create(directory, "peer", Timestamp::now()).unwrap();
+    let peers = PeerCertificates::load_or_create(directory, "peer", Timestamp::now()).unwrap();
     (material.lineage.signing.name(), peers.cluster())
 }
 
@@ -104,17 +112,21 @@ fn a_step_is_completed_after_a_crash_between_any_two_writes() {
     let folder = tempfile::tempdir().unwrap();
     let directory = folder.path();
     let (_, cluster) = start(directory);
-    std::fs::write(directory.join("service-account.key"), Key::generate().unwrap().to_pem().unwrap())
-        .unwrap();
-    let mut succession = Succession::first(directory, first().signing.authority().unwrap().issued()).unwrap();
-    let mut peers = Succession::peers(directory).unwrap();
-    peers.introduce(PeerMaterial::successor(&peers, Timestamp::now()).unwrap());
+    std::fs::write(
+        directory.join("service-account.key"),
+        TokenSigningKey::generate().unwrap().to_pem().unwrap(),
+    )
+    .unwrap();
+    let mut succession =
+        SigningLineages::first(directory, first().signing.authority().unwrap().issued()).unwrap();
+    let mut peers = SigningLineages::peers(directory).unwrap();
+    peers.introduce(PeerCertificates::successor(&peers, Timestamp::now()).unwrap());
     succession.cluster.introduce(succession.cluster.signing.successor("second", Timestamp::now()).unwrap());
-    succession.tokens.introduce(Key::generate().unwrap().generation().unwrap());
+    succession.tokens.introduce(TokenSigningKey::generate().unwrap().generation().unwrap());
     let contents = || FILES.map(|name| std::fs::read(directory.join(name)).unwrap());
     succession.store(directory, Some(&peers)).unwrap();
     let before = contents();
-    [&mut peers, &mut succession.cluster, &mut succession.tokens].into_iter().for_each(Lineage::switch);
+    [&mut peers, &mut succession.cluster, &mut succession.tokens].into_iter().for_each(KeyLineage::switch);
     succession.store(directory, Some(&peers)).unwrap();
     let after = contents();
 
@@ -130,11 +142,11 @@ fn a_step_is_completed_after_a_crash_between_any_two_writes() {
 
     let foreign = first().bundle();
     std::fs::write(directory.join("ca.crt"), &foreign).unwrap();
-    assert!(matches!(Succession::settle(directory), Err(PkiError::Foreign { .. })));
+    assert!(matches!(SigningLineages::settle(directory), Err(PkiError::Foreign { .. })));
     assert_eq!(std::fs::read_to_string(directory.join("ca.crt")).unwrap(), foreign);
     std::fs::remove_file(directory.join("ca.crt")).unwrap();
 
-    let recovered = PeerMaterial::replace(directory, "peer", Timestamp::now()).unwrap().cluster();
+    let recovered = PeerCertificates::replace(directory, "peer", Timestamp::now()).unwrap().cluster();
     assert_ne!(recovered, cluster);
     assert_eq!(start(directory), ("second".to_owned(), recovered));
 }

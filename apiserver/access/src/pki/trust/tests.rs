@@ -45,7 +45,7 @@ fn authority(params: CertificateParams) -> CertifiedIssuer<'static, KeyPair> {
 fn said(root: &CertificateDer<'static>, leaf: &CertificateDer<'static>, host: &str) -> String {
     let name = ServerName::try_from(host.to_owned()).expect("a name");
     let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
-    let verified = Trust::new([root.clone()]).verify_server_cert(leaf, &[], &name, &[], now);
+    let verified = TrustStore::new([root.clone()]).verify_server_cert(leaf, &[], &name, &[], now);
     verified.err().map(|error| connect_error(&std::io::Error::other(error))).unwrap_or_default()
 }
 

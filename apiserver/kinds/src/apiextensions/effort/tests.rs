@@ -7,8 +7,8 @@ use json_tree::{Value, json};
 
 use super::*;
 use crate::Strategy;
-use crate::apiextensions::definition::CustomResourceDefinitions;
-use crate::apiextensions::{CustomStrategy, Definition, DefinitionLoader};
+use crate::apiextensions::definition::CrdStrategy;
+use crate::apiextensions::{CustomDefinition, CustomStrategy, DefinitionLoader};
 use crate::field::summary;
 use crate::write;
 
@@ -30,7 +30,7 @@ fn definition(spec: &Value) -> Value {
 fn strategy(definition: Value) -> CustomStrategy {
     let whole = definition.clone();
     let source: DefinitionLoader = Arc::new(move || whole.clone());
-    CustomStrategy::new(Arc::new(Definition::read(&definition, &source).unwrap()), 0, String::new())
+    CustomStrategy::new(Arc::new(CustomDefinition::read(&definition, &source).unwrap()), 0, String::new())
 }
 
 fn object(spec: &Value) -> Value {
@@ -38,7 +38,7 @@ fn object(spec: &Value) -> Value {
 }
 
 fn refusal(definition: &Value) -> String {
-    summary(&write::validate_create(&CustomResourceDefinitions, definition))
+    summary(&write::validate_create(&CrdStrategy, definition))
 }
 
 fn list(items: &Value) -> Value {
@@ -101,7 +101,7 @@ fn an_ordinary_object_takes_few_steps_for_each_byte() {
     let strategy = strategy(definition(&list(&item)));
     let object = object(&json!(vec![json!({"key": "example.com/größe", "value": "n7"}); 2000]));
     let bytes = object.to_string().len() as u64;
-    assert_eq!(work::limited(10 * bytes, || strategy.validate(&object)), Ok(Errors::new()));
+    assert_eq!(work::limited(10 * bytes, || strategy.validate(&object)), Ok(FieldErrors::new()));
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_definition_with_many_versions_is_loaded_once() {
         counter.fetch_add(1, Ordering::Relaxed);
         copy.clone()
     });
-    for version in Definition::read(&whole, &source).unwrap().versions {
+    for version in CustomDefinition::read(&whole, &source).unwrap().versions {
         assert_eq!(version.published_schema(), json!({"title": version.name}));
     }
     assert_eq!(loads.load(Ordering::Relaxed), 1);

@@ -1,15 +1,15 @@
 //! Applies the rules of a custom resource to an object.
 
-use cel_k8s::{Program, Value as Cel, Variables, limits};
+use cel_k8s::{CelValue, Program, Variables, limits};
 use json_tree::Value;
-use schema::structural::Structural;
+use schema::structural::StructuralSchema;
 
-use super::ratchet::{Pair, Ratchet};
-use super::{Node, Rule};
+use super::ratchet::{CorrelatedValue, Ratchet};
+use super::{CompiledRule, RuleNode};
 use crate::apiextensions::effort::{self, VISIT};
 use crate::apiextensions::keyed::ItemsByKey;
 use crate::apiextensions::value::NOWHERE;
-use crate::field::{self, BadValue, Error, ErrorType, Errors, Path, quote};
+use crate::field::{self, BadValue, FieldError, FieldErrorType, FieldErrors, FieldPath, quote};
 
 /// The cost of all rules for one write.
 pub(in crate::apiextensions) const BUDGET: u64 = limits::REQUEST;
@@ -18,11 +18,11 @@ pub(in crate::apiextensions) const STEPS_MAX: u64 = BUDGET * limits::STEPS_PER_C
 
 /// What the rules say about an object.
 #[derive(Default)]
-pub(in crate::apiextensions) struct Evaluation {
+pub(in crate::apiextensions) struct RuleEvaluation {
     /// The violations.
-    pub(in crate::apiextensions) errors: Errors,
+    pub(in crate::apiextensions) errors: FieldErrors,
     /// Violations of values that the update does not change.
-    pub(in crate::apiextensions) ignored: Errors,
+    pub(in crate::apiextensions) ignored: FieldErrors,
     /// The rest of the budget; `None` if it did not suffice.
     pub(in crate::apiextensions) rest: Option<u64>,
 }
@@ -30,45 +30,45 @@ pub(in crate::apiextensions) struct Evaluation {
 /// Applies all rules to a value at a path. `old` is the value that it replaces, with the schema that finds unchanged parts;
 /// without the schema, violations of unchanged values count.
 pub(in crate::apiextensions) fn evaluate(
-    node: &Node,
-    path: &Path,
+    node: &RuleNode,
+    path: &FieldPath,
     value: &Value,
-    old: Option<(&Value, Option<&Structural>)>,
+    old: Option<(&Value, Option<&StructuralSchema>)>,
     budget: u64,
-) -> Evaluation {
-    let pair = old.and_then(|(old, schema)| Some(Pair::new(schema?, value, old)));
-    let mut machine = Evaluator { evaluation: Evaluation::default(), budget };
+) -> RuleEvaluation {
+    let pair = old.and_then(|(old, schema)| Some(CorrelatedValue::new(schema?, value, old)));
+    let mut machine = RuleEvaluator { evaluation: RuleEvaluation::default(), budget };
     let done = machine.value(node, path, value, old.map(|(old, _)| old), Ratchet::new(pair.as_ref()));
-    Evaluation { rest: done.ok().map(|()| machine.budget), ..machine.evaluation }
+    RuleEvaluation { rest: done.ok().map(|()| machine.budget), ..machine.evaluation }
 }
 
 /// The budget is used up, so no further rules run.
 struct BudgetExhausted;
 
-struct Evaluator {
-    evaluation: Evaluation,
+struct RuleEvaluator {
+    evaluation: RuleEvaluation,
     budget: u64,
 }
 
 /// The value that a rule checks.
-struct Subject<'a> {
-    node: &'a Node,
-    path: &'a Path<'a>,
+struct RuleInput<'a> {
+    node: &'a RuleNode,
+    path: &'a FieldPath<'a>,
     value: &'a Value,
     has_old: bool,
     ratchet: Ratchet<'a>,
 }
 
-impl Subject<'_> {
+impl RuleInput<'_> {
     /// An error that contains the type of the value.
-    fn failed(&self, path: &Path, text: String) -> Error {
+    fn failed(&self, path: &FieldPath, text: String) -> FieldError {
         field::invalid(&shown(path), &self.node.ty, text)
     }
 }
 
 /// The path of the whole object has its own text in errors.
-fn shown<'a>(path: &Path<'a>) -> Path<'a> {
-    if path.to_string().is_empty() { Path::new(NOWHERE) } else { *path }
+fn shown<'a>(path: &FieldPath<'a>) -> FieldPath<'a> {
+    if path.to_string().is_empty() { FieldPath::new(NOWHERE) } else { *path }
 }
 
 /// Counts the visit of a value or a rule, and further steps.
@@ -76,11 +76,11 @@ fn visit(steps: usize) -> Result<(), BudgetExhausted> {
     if effort::spend(VISIT + steps) { Ok(()) } else { Err(BudgetExhausted) }
 }
 
-impl Evaluator {
+impl RuleEvaluator {
     fn value(
         &mut self,
-        node: &Node,
-        path: &Path,
+        node: &RuleNode,
+        path: &FieldPath,
         value: &Value,
         old: Option<&Value>,
         ratchet: Ratchet<'_>,
@@ -92,7 +92,7 @@ impl Evaluator {
         let members = value.as_object().map_or(0, |fields| fields.len());
         visit(value.as_str().map_or(0, str::len) / 4 + effort::LOOKUP * members)?;
         let old = old.filter(|old| !old.is_null());
-        self.rules(&Subject { node, path, value, has_old: old.is_some(), ratchet }, old)?;
+        self.rules(&RuleInput { node, path, value, has_old: old.is_some(), ratchet }, old)?;
         for part in &node.all_of {
             self.value(part, path, value, old, ratchet.for_parts())?;
         }
@@ -106,7 +106,7 @@ impl Evaluator {
                     };
                     let old = old.and_then(|old| old.get(name));
                     let schema = ratchet.field(name);
-                    let pair = old.and_then(|old| Some(Pair::new(schema?, value, old)));
+                    let pair = old.and_then(|old| Some(CorrelatedValue::new(schema?, value, old)));
                     let is_type = ratchet.is_root() && matches!(&**name, "apiVersion" | "kind");
                     let below = if is_type { Ratchet::default() } else { ratchet.below(pair.as_ref()) };
                     self.value(node, &path, value, old, below)?;
@@ -120,8 +120,8 @@ impl Evaluator {
 
     fn items(
         &mut self,
-        node: &Node,
-        path: &Path,
+        node: &RuleNode,
+        path: &FieldPath,
         items: &[Value],
         old: Option<&Value>,
         ratchet: Ratchet<'_>,
@@ -130,20 +130,20 @@ impl Evaluator {
         let keyed = ItemsByKey::new(node.list.as_ref(), old);
         for (index, item) in items.iter().enumerate() {
             let old = keyed.get(item);
-            let pair = old.and_then(|old| Some(Pair::new(ratchet.items()?, item, old)));
+            let pair = old.and_then(|old| Some(CorrelatedValue::new(ratchet.items()?, item, old)));
             self.value(below, &path.index(index), item, old, ratchet.below(pair.as_ref()))?;
         }
         Ok(())
     }
 
     /// Applies the rules of a value itself.
-    fn rules(&mut self, subject: &Subject<'_>, old: Option<&Value>) -> Result<(), BudgetExhausted> {
-        let Subject { node, path, value, .. } = subject;
+    fn rules(&mut self, subject: &RuleInput<'_>, old: Option<&Value>) -> Result<(), BudgetExhausted> {
+        let RuleInput { node, path, value, .. } = subject;
         let Some(types) = &node.types else { return Ok(()) };
         if self.budget == 0 {
             return self.exhausted(subject);
         }
-        let read = |value| Cel::typed(value, types);
+        let read = |value| CelValue::typed(value, types);
         let values = read(value).and_then(|value| Ok((value, old.map(read).transpose()?)));
         let (value, old) = match values {
             Ok(values) => values,
@@ -157,14 +157,14 @@ impl Evaluator {
             Some(old) => variables.clone().with("oldSelf", old.clone()),
             None => variables.clone(),
         };
-        let optional = variables.with("oldSelf", Cel::optional(old));
+        let optional = variables.with("oldSelf", CelValue::optional(old));
         for rule in &node.rules {
             self.rule(subject, rule, if rule.is_old_optional { &optional } else { &plain })?;
         }
         Ok(())
     }
 
-    fn exhausted(&mut self, subject: &Subject<'_>) -> Result<(), BudgetExhausted> {
+    fn exhausted(&mut self, subject: &RuleInput<'_>) -> Result<(), BudgetExhausted> {
         let text =
             "validation failed due to running out of cost budget, no further validation rules will be run";
         self.evaluation.errors.push(subject.failed(subject.path, text.to_owned()));
@@ -173,8 +173,8 @@ impl Evaluator {
 
     fn rule(
         &mut self,
-        subject: &Subject<'_>,
-        rule: &Rule,
+        subject: &RuleInput<'_>,
+        rule: &CompiledRule,
         variables: &Variables<'_>,
     ) -> Result<(), BudgetExhausted> {
         visit(0)?;
@@ -193,7 +193,7 @@ impl Evaluator {
         let Some(rest) = self.budget.checked_sub(evaluation.cost) else { return self.exhausted(subject) };
         self.budget = rest;
         let error = match evaluation.result {
-            Ok(Cel::Bool(true)) => return Ok(()),
+            Ok(CelValue::Bool(true)) => return Ok(()),
             Ok(_) => return self.violated(subject, rule, variables),
             Err(error) => error,
         };
@@ -217,8 +217,8 @@ impl Evaluator {
     /// Reports a violation.
     fn violated(
         &mut self,
-        subject: &Subject<'_>,
-        rule: &Rule,
+        subject: &RuleInput<'_>,
+        rule: &CompiledRule,
         variables: &Variables<'_>,
     ) -> Result<(), BudgetExhausted> {
         visit((rule.title.len() + subject.value.as_str().map_or(0, str::len)) / 4 + 2 * VISIT)?;
@@ -242,9 +242,9 @@ impl Evaluator {
             "object" | "array" => BadValue::Omitted,
             _ => subject.value.into(),
         };
-        let detail = if rule.reason == ErrorType::Duplicate { String::new() } else { detail };
+        let detail = if rule.reason == FieldErrorType::Duplicate { String::new() } else { detail };
         if !list.is_full() {
-            list.push(Error {
+            list.push(FieldError {
                 ty: rule.reason,
                 bad_value: value,
                 ..field::invalid(&shown(&path), "", detail)
@@ -257,14 +257,14 @@ impl Evaluator {
     fn message(
         &mut self,
         program: &Program,
-        rule: &Rule,
+        rule: &CompiledRule,
         variables: &Variables<'_>,
     ) -> Result<Option<String>, String> {
         let evaluation = program.evaluate(variables, limits::EXPRESSION);
         let Some(rest) = self.budget.checked_sub(evaluation.cost) else {
             return Err("messageExpression evaluation failed due to running out of cost budget, no further validation rules will be run".to_owned());
         };
-        if evaluation.result.as_ref().is_err_and(cel_k8s::Error::is_cost_exceeded) {
+        if evaluation.result.as_ref().is_err_and(cel_k8s::EvalError::is_cost_exceeded) {
             let source = quote(&rule.message_source);
             return Err(format!(
                 "no further validation rules will be run due to call cost exceeds limit for messageExpression: {source}"

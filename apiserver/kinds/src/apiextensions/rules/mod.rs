@@ -1,6 +1,6 @@
 //! Validation rules of custom resources (`x-kubernetes-validations`).
 //!
-//! [`Rule`] compiles one rule, [`Node`] contains the rules of a whole schema, and [`evaluate`] applies them to an object.
+//! [`CompiledRule`] compiles one rule, [`RuleNode`] contains the rules of a whole schema, and [`evaluate`] applies them to an object.
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel`.
 
@@ -9,22 +9,22 @@ mod ratchet;
 
 use std::sync::Arc;
 
-use cel_k8s::{CompileError, Environment, Program, Schema, Type};
+use cel_k8s::{CelEnvironment, CelType, CompileError, DeclType, Program};
 use json_tree::Value;
 use schema::ListKind;
-use schema::structural::Structural;
+use schema::structural::StructuralSchema;
 
 use super::{effort, field_path};
-use crate::field::ErrorType;
+use crate::field::FieldErrorType;
 use crate::tree::{at, bool_at, list_at, str_at};
 
-pub(super) use evaluate::{BUDGET, Evaluation, STEPS_MAX, evaluate};
+pub(super) use evaluate::{BUDGET, RuleEvaluation, STEPS_MAX, evaluate};
 
 /// The name of the extension.
 pub(super) const RULES: &str = "x-kubernetes-validations";
 
 /// A compiled rule.
-pub(super) struct Rule {
+pub(super) struct CompiledRule {
     /// The expression, or why it cannot be used.
     pub(super) program: Result<Program, String>,
     /// The expression that returns the message.
@@ -35,46 +35,46 @@ pub(super) struct Rule {
     title: String,
     has_message: bool,
     message_source: String,
-    reason: ErrorType,
+    reason: FieldErrorType,
     /// The field below the value to which errors belong.
     field: Option<String>,
 }
 
-impl Rule {
+impl CompiledRule {
     /// Compiles the rules of a schema. Returns `None` if expressions cannot see such values.
     pub(super) fn read_all(
         rules: &[Value],
         schema: &Value,
         is_resource: bool,
-    ) -> Option<(Arc<Schema>, Vec<Self>)> {
+    ) -> Option<(Arc<DeclType>, Vec<Self>)> {
         if !spend_types(schema, 0) {
             return None;
         }
-        let types = Arc::new(Schema::from_openapi(schema, is_resource)?);
-        let environments = [false, true].map(|optional| Environment::for_rules(types.clone(), optional));
+        let types = Arc::new(DeclType::from_openapi(schema, is_resource)?);
+        let environments = [false, true].map(|optional| CelEnvironment::for_rules(types.clone(), optional));
         let has_paths = rules.iter().any(|rule| !str_at(rule, "fieldPath").is_empty());
-        let fields = if has_paths { Structural::read(schema) } else { Structural::default() };
+        let fields = if has_paths { StructuralSchema::read(schema) } else { StructuralSchema::default() };
         Some((types, rules.iter().map(|rule| Self::read(rule, &environments, &fields)).collect()))
     }
 
-    fn read(rule: &Value, environments: &[Environment; 2], fields: &Structural) -> Self {
+    fn read(rule: &Value, environments: &[CelEnvironment; 2], fields: &StructuralSchema) -> Self {
         let is_old_optional = bool_at(rule, "optionalOldSelf") == Some(true);
         let environment = &environments[usize::from(is_old_optional)];
         let text = |name: &str| str_at(rule, name);
-        let program = compile(environment, text("rule"), &Type::Bool).map_err(|problem| match problem {
-            Problem::Type => "cel expression must evaluate to a bool".to_owned(),
-            Problem::Compile(error) => error.to_string(),
+        let program = compile(environment, text("rule"), &CelType::Bool).map_err(|problem| match problem {
+            RuleCompileError::Type => "cel expression must evaluate to a bool".to_owned(),
+            RuleCompileError::Compile(error) => error.to_string(),
         });
         let message_program = if program.is_err() || text("messageExpression").is_empty() {
             Ok(None)
         } else {
-            let compiled = compile(environment, text("messageExpression"), &Type::String);
+            let compiled = compile(environment, text("messageExpression"), &CelType::String);
             compiled.map(Some).map_err(|problem| match problem {
-                Problem::Type => "messageExpression must evaluate to a string".to_owned(),
-                Problem::Compile(CompileError::Invalid(why)) => {
+                RuleCompileError::Type => "messageExpression must evaluate to a string".to_owned(),
+                RuleCompileError::Compile(CompileError::Invalid(why)) => {
                     format!("messageExpression compilation failed: {why}")
                 }
-                Problem::Compile(CompileError::Constant(why)) => {
+                RuleCompileError::Compile(CompileError::Constant(why)) => {
                     format!("messageExpression instantiation failed: {why}")
                 }
             })
@@ -88,10 +88,10 @@ impl Rule {
             has_message,
             message_source: text("messageExpression").to_owned(),
             reason: match text("reason") {
-                "FieldValueForbidden" => ErrorType::Forbidden,
-                "FieldValueRequired" => ErrorType::Required,
-                "FieldValueDuplicate" => ErrorType::Duplicate,
-                _ => ErrorType::Invalid,
+                "FieldValueForbidden" => FieldErrorType::Forbidden,
+                "FieldValueRequired" => FieldErrorType::Required,
+                "FieldValueDuplicate" => FieldErrorType::Duplicate,
+                _ => FieldErrorType::Invalid,
             },
             field: field_path::place(text("fieldPath"), fields),
         }
@@ -116,33 +116,37 @@ fn spend_types(schema: &Value, path_bytes: usize) -> bool {
             .all(|(name, child)| spend_types(child, path_bytes + name.len()))
 }
 
-enum Problem {
+enum RuleCompileError {
     Type,
     Compile(CompileError),
 }
 
-fn compile(environment: &Environment, source: &str, wanted: &Type) -> Result<Program, Problem> {
-    let program = environment.compile(source).map_err(Problem::Compile)?;
-    if program.result_type() == wanted { Ok(program) } else { Err(Problem::Type) }
+fn compile(
+    environment: &CelEnvironment,
+    source: &str,
+    wanted: &CelType,
+) -> Result<Program, RuleCompileError> {
+    let program = environment.compile(source).map_err(RuleCompileError::Compile)?;
+    if program.result_type() == wanted { Ok(program) } else { Err(RuleCompileError::Type) }
 }
 
 /// The rules of a schema and of the schemas below it.
-pub(super) struct Node {
+pub(super) struct RuleNode {
     /// The type in the schema, which some errors contain instead of the value.
     ty: String,
     /// The CEL type of the value; absent if expressions cannot read it.
-    types: Option<Arc<Schema>>,
-    rules: Vec<Rule>,
+    types: Option<Arc<DeclType>>,
+    rules: Vec<CompiledRule>,
     /// How items of a list are identified.
     list: Option<ListKind>,
-    items: Option<Box<Node>>,
+    items: Option<Box<RuleNode>>,
     /// The properties in ascending order of their names.
-    properties: Vec<(Box<str>, Node)>,
-    additional: Option<Box<Node>>,
-    all_of: Vec<Node>,
+    properties: Vec<(Box<str>, RuleNode)>,
+    additional: Option<Box<RuleNode>>,
+    all_of: Vec<RuleNode>,
 }
 
-impl Node {
+impl RuleNode {
     fn property(&self, name: &str) -> Option<&Self> {
         self.properties.binary_search_by(|(key, _)| (**key).cmp(name)).ok().map(|at| &self.properties[at].1)
     }
@@ -182,7 +186,7 @@ impl Node {
         if is_empty {
             return None;
         }
-        let compiled = (!own.is_empty()).then(|| Rule::read_all(own, schema, is_resource)).flatten();
+        let compiled = (!own.is_empty()).then(|| CompiledRule::read_all(own, schema, is_resource)).flatten();
         let (types, rules) = compiled.map_or((None, Vec::new()), |(types, rules)| (Some(types), rules));
         let ty = str_at(schema, "type").to_owned();
         let list = items.is_some().then(|| ListKind::read(schema)).flatten();

@@ -5,20 +5,20 @@ use std::cell::OnceCell;
 
 use json_tree::Value;
 use schema::ListKind;
-use schema::structural::Structural;
+use schema::structural::StructuralSchema;
 
 use crate::apiextensions::keyed::ItemsByKey;
 
 /// A value and its predecessor.
-pub(super) struct Pair<'a> {
-    schema: &'a Structural,
+pub(super) struct CorrelatedValue<'a> {
+    schema: &'a StructuralSchema,
     new: &'a Value,
     old: &'a Value,
     is_same: OnceCell<bool>,
 }
 
-impl<'a> Pair<'a> {
-    pub(super) fn new(schema: &'a Structural, new: &'a Value, old: &'a Value) -> Self {
+impl<'a> CorrelatedValue<'a> {
+    pub(super) fn new(schema: &'a StructuralSchema, new: &'a Value, old: &'a Value) -> Self {
         Self { schema, new, old, is_same: OnceCell::new() }
     }
 
@@ -31,19 +31,19 @@ impl<'a> Pair<'a> {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Ratchet<'a> {
     /// That of the value itself.
-    own: Option<&'a Pair<'a>>,
+    own: Option<&'a CorrelatedValue<'a>>,
     /// That of the closest value above it that has one.
-    above: Option<&'a Pair<'a>>,
+    above: Option<&'a CorrelatedValue<'a>>,
 }
 
 impl<'a> Ratchet<'a> {
-    pub(super) fn new(root: Option<&'a Pair<'a>>) -> Self {
+    pub(super) fn new(root: Option<&'a CorrelatedValue<'a>>) -> Self {
         Self { own: root, above: None }
     }
 
     /// Whether the value, or the value that contains it, is unchanged.
     pub(super) fn is_unchanged(&self) -> bool {
-        self.own.or(self.above).is_some_and(Pair::is_same)
+        self.own.or(self.above).is_some_and(CorrelatedValue::is_same)
     }
 
     /// For the parts of `allOf`, whose violations count if the value itself is unchanged.
@@ -52,12 +52,12 @@ impl<'a> Ratchet<'a> {
     }
 
     /// The schema of a field below the value, if its predecessor is known.
-    pub(super) fn field(&self, name: &str) -> Option<&'a Structural> {
+    pub(super) fn field(&self, name: &str) -> Option<&'a StructuralSchema> {
         self.own?.schema.member(name)
     }
 
     /// The schema of the items of the value, if its predecessor is known.
-    pub(super) fn items(&self) -> Option<&'a Structural> {
+    pub(super) fn items(&self) -> Option<&'a StructuralSchema> {
         self.own?.schema.items.as_deref()
     }
 
@@ -67,7 +67,7 @@ impl<'a> Ratchet<'a> {
     }
 
     /// For a value below this one.
-    pub(super) fn below<'b>(&self, child: Option<&'b Pair<'b>>) -> Ratchet<'b>
+    pub(super) fn below<'b>(&self, child: Option<&'b CorrelatedValue<'b>>) -> Ratchet<'b>
     where
         'a: 'b,
     {
@@ -76,7 +76,7 @@ impl<'a> Ratchet<'a> {
 }
 
 /// Compares two values. As in upstream, a value with fields that the schema does not know counts as changed.
-fn is_same(schema: &Structural, new: &Value, old: &Value) -> bool {
+fn is_same(schema: &StructuralSchema, new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(new), Value::Object(old)) => {
             let is_same_field = |(name, new): (&String, &Value)| {

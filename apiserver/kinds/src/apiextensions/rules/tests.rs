@@ -2,9 +2,9 @@
 
 use json_tree::json;
 
-use super::evaluate::Evaluation;
+use super::evaluate::RuleEvaluation;
 use super::*;
-use crate::field::{self, Path};
+use crate::field::{self, FieldPath};
 
 /// Baskets, whose rules cover every part of a rule.
 fn schema() -> Value {
@@ -25,11 +25,11 @@ fn schema() -> Value {
         RULES: [{"rule": "self.metadata.name != 'bad'", "reason": "FieldValueDuplicate"}]})
 }
 
-fn apply(new: &Value, old: Option<&Value>) -> Evaluation {
+fn apply(new: &Value, old: Option<&Value>) -> RuleEvaluation {
     let tree = schema();
-    let structural = Structural::read(&tree);
-    let node = Node::read(&tree, true).expect("it has rules");
-    evaluate(&node, &Path::root(), new, old.map(|old| (old, Some(&structural))), BUDGET)
+    let structural = StructuralSchema::read(&tree);
+    let node = RuleNode::read(&tree, true).expect("it has rules");
+    evaluate(&node, &FieldPath::root(), new, old.map(|old| (old, Some(&structural))), BUDGET)
 }
 
 fn basket(spec: &Value) -> Value {
@@ -113,8 +113,8 @@ fn the_cost_of_all_rules_is_limited() {
     assert_eq!(found.rest, None);
 
     let tree = schema();
-    let node = Node::read(&tree, true).expect("it has rules");
-    let found = evaluate(&node, &Path::root(), &basket(&json!({"max": 1})), None, 4);
+    let node = RuleNode::read(&tree, true).expect("it has rules");
+    let found = evaluate(&node, &FieldPath::root(), &basket(&json!({"max": 1})), None, 4);
     assert_eq!(
         field::summary(&found.errors),
         r#"spec: Invalid value: "object": validation failed due to running out of cost budget, no further validation rules will be run"#

@@ -3,26 +3,27 @@
 use json_tree::Value;
 
 use super::label;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{dns_subdomain, port_number};
 use crate::tree::{at, int_at, str_at, strings_at};
 
 /// Versions of ConversionReview that the server can send.
 const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
 
-pub(super) fn validate(conversion: Option<&Value>, path: &Path) -> Errors {
-    let Some(conversion) = conversion else { return Errors::new() };
+pub(super) fn validate(conversion: Option<&Value>, path: &FieldPath) -> FieldErrors {
+    let Some(conversion) = conversion else { return FieldErrors::new() };
     let (config_path, reviews_path) =
         (path.child("webhookClientConfig"), path.child("conversionReviewVersions"));
     let config = at(conversion, "webhook.clientConfig");
     let reviews = strings_at(conversion, "webhook.conversionReviewVersions");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match str_at(conversion, "strategy") {
         "Webhook" => {
             errors.extend(match config {
-                None => {
-                    Errors::from(field::required(&config_path, "required when strategy is set to Webhook"))
-                }
+                None => FieldErrors::from(field::required(
+                    &config_path,
+                    "required when strategy is set to Webhook",
+                )),
                 Some(config) => client_config(config, &config_path),
             });
             errors.extend(review_versions(
@@ -46,7 +47,7 @@ pub(super) fn validate(conversion: Option<&Value>, path: &Path) -> Errors {
     errors
 }
 
-fn client_config(config: &Value, path: &Path) -> Errors {
+fn client_config(config: &Value, path: &FieldPath) -> FieldErrors {
     match (at(config, "url").and_then(Value::as_str), at(config, "service")) {
         (Some(address), None) => url(address, &path.child("url")),
         (None, Some(service)) => self::service(service, &path.child("service")),
@@ -54,7 +55,7 @@ fn client_config(config: &Value, path: &Path) -> Errors {
     }
 }
 
-fn url(address: &str, path: &Path) -> Errors {
+fn url(address: &str, path: &FieldPath) -> FieldErrors {
     const FORM: &str = "; desired format: https://host[/path]";
     let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
@@ -62,7 +63,7 @@ fn url(address: &str, path: &Path) -> Errors {
     let authority = if scheme.is_empty() { "" } else { rest.split('/').next().unwrap_or_default() };
     let (user, host) =
         authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if scheme != "https" {
         errors.push(field::invalid(path, scheme, format!("'https' is the only allowed URL scheme{FORM}")));
     }
@@ -81,8 +82,8 @@ fn url(address: &str, path: &Path) -> Errors {
     errors
 }
 
-fn service(service: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn service(service: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for name in ["name", "namespace"].into_iter().filter(|name| str_at(service, name).is_empty()) {
         errors.push(field::required(&path.child(name), ""));
     }
@@ -109,11 +110,11 @@ fn service(service: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn review_versions(versions: &[&str], value: Option<&Value>, path: &Path) -> Errors {
+fn review_versions(versions: &[&str], value: Option<&Value>, path: &FieldPath) -> FieldErrors {
     if versions.is_empty() {
         return field::required(path, "").into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, version) in versions.iter().enumerate() {
         if versions[..index].contains(version) {
             errors.push(field::invalid(&path.index(index), *version, "duplicate version"));

@@ -3,21 +3,27 @@
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/defaulting`.
 
 use json_tree::Value;
-use schema::structural::Structural;
+use schema::structural::StructuralSchema;
 
-use crate::apiextensions::rules::{self, Node};
+use crate::apiextensions::rules::{self, RuleNode};
 use crate::apiextensions::{embedded, value};
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 
 /// Validates the defaults of a schema and of the schemas below it. `tree` is the schema in JSON.
-pub(super) fn validate(schema: &Structural, tree: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn validate(schema: &StructuralSchema, tree: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     below(schema, tree, path, &mut Some(rules::BUDGET), &mut errors);
     errors
 }
 
 /// `budget` is the rest of the cost that validation rules may have.
-fn below(schema: &Structural, tree: &Value, path: &Path, budget: &mut Option<u64>, errors: &mut Errors) {
+fn below(
+    schema: &StructuralSchema,
+    tree: &Value,
+    path: &FieldPath,
+    budget: &mut Option<u64>,
+    errors: &mut FieldErrors,
+) {
     if let Some(default) = &schema.default {
         let place = path.child("default");
         if !schema.is_pruned(default) {
@@ -42,13 +48,13 @@ fn below(schema: &Structural, tree: &Value, path: &Path, budget: &mut Option<u64
 
 /// The validation rules that a default violates, both where it replaces the same value and where there was none.
 fn break_rules(
-    schema: &Structural,
+    schema: &StructuralSchema,
     tree: &Value,
     default: &Value,
-    path: &Path,
+    path: &FieldPath,
     budget: &mut Option<u64>,
-) -> Errors {
-    let Some(rules) = Node::read(tree, schema.embedded) else { return Errors::new() };
+) -> FieldErrors {
+    let Some(rules) = RuleNode::read(tree, schema.embedded) else { return FieldErrors::new() };
     for old in [Some((default, None)), None] {
         let Some(rest) = *budget else { break };
         let evaluation = rules::evaluate(&rules, path, default, old, rest);
@@ -57,5 +63,5 @@ fn break_rules(
             return evaluation.errors;
         }
     }
-    Errors::new()
+    FieldErrors::new()
 }

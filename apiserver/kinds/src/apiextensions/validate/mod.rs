@@ -14,23 +14,23 @@ mod version;
 use std::collections::{BTreeMap, BTreeSet};
 
 use json_tree::Value;
-use schema::Options;
+use schema::SchemaValidationOptions;
 
 use super::status::is_true;
 use super::{approval, effort};
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::meta;
 use crate::names::{dns_1035_label, dns_subdomain, subdomain_rule};
 use crate::tree::{at, bool_at, by_text, list_at, same, str_at, strings_at};
 
 /// Validates a new definition.
-pub(super) fn definition(obj: &Value) -> Errors {
+pub(super) fn definition(obj: &Value) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let name = str_at(obj, "metadata.name");
     if name != format!("{}.{}", str_at(obj, "spec.names.plural"), str_at(obj, "spec.group")) {
         let named = errors.iter().take_while(|error| error.field == "metadata.name").count();
         let text = "must be spec.names.plural+\".\"+spec.group";
-        errors.insert(named, field::invalid(&Path::new("metadata.name"), name, text));
+        errors.insert(named, field::invalid(&FieldPath::new("metadata.name"), name, text));
     }
     errors.extend(spec(obj, None));
     errors.extend(rest(obj, None));
@@ -38,7 +38,7 @@ pub(super) fn definition(obj: &Value) -> Errors {
 }
 
 /// Validates an update of a definition, except its metadata.
-pub(super) fn update(new: &Value, old: &Value) -> Errors {
+pub(super) fn update(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = spec(new, Some(old));
     let mut fixed = Vec::new();
     if is_true(old, "Established") {
@@ -51,32 +51,33 @@ pub(super) fn update(new: &Value, old: &Value) -> Errors {
 }
 
 /// Validates the status.
-pub(super) fn status(obj: &Value) -> Errors {
+pub(super) fn status(obj: &Value) -> FieldErrors {
     let accepted = at(obj, "status.acceptedNames");
-    accepted.map_or_else(Errors::new, |names| self::names(names, &Path::new("status.acceptedNames")))
+    accepted
+        .map_or_else(FieldErrors::new, |names| self::names(names, &FieldPath::new("status.acceptedNames")))
 }
 
-fn rest(new: &Value, old: Option<&Value>) -> Errors {
+fn rest(new: &Value, old: Option<&Value>) -> FieldErrors {
     let mut errors = status(new);
     errors.extend(stored_versions(new));
     errors.extend(approval::validate(new, old));
     let preserves = |obj: &Value| bool_at(obj, "spec.preserveUnknownFields") == Some(true);
     if preserves(new) && !old.is_some_and(preserves) {
         let text = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
-        errors.push(field::invalid(&Path::new("spec.preserveUnknownFields"), true, text));
+        errors.push(field::invalid(&FieldPath::new("spec.preserveUnknownFields"), true, text));
     }
     errors
 }
 
-fn stored_versions(obj: &Value) -> Errors {
-    let path = Path::new("status.storedVersions");
+fn stored_versions(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("status.storedVersions");
     let stored = strings_at(obj, "status.storedVersions");
     if stored.is_empty() {
         return field::invalid(&path, None, "must have at least one stored version").into();
     }
     let versions = list_at(obj, "spec.versions");
     let (by_name, listed) = (by_text(versions, "name"), BTreeSet::from_iter(&stored));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for version in versions {
         let name = str_at(version, "name");
         if bool_at(version, "storage") == Some(true) && !listed.contains(&name) && !errors.is_full() {
@@ -129,15 +130,15 @@ fn keeps_schema(version: &Value, old: &BTreeMap<&str, &Value>) -> bool {
     old.get(name(version)).is_some_and(|before| same(at(before, "schema"), at(version, "schema")))
 }
 
-fn spec(obj: &Value, old: Option<&Value>) -> Errors {
-    let checked = effort::limited(effort::STEPS_MAX, &Path::new("spec"), || spec_fields(obj, old));
+fn spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
+    let checked = effort::limited(effort::STEPS_MAX, &FieldPath::new("spec"), || spec_fields(obj, old));
     let mut errors = checked.unwrap_or_else(|excess| excess);
     errors.extend(sizes::lists(obj, old));
     errors
 }
 
-fn spec_fields(obj: &Value, old: Option<&Value>) -> Errors {
-    let path = Path::new("spec");
+fn spec_fields(obj: &Value, old: Option<&Value>) -> FieldErrors {
+    let path = FieldPath::new("spec");
     let old = &by_text(old.into_iter().flat_map(|old| list_at(old, "spec.versions")), "name");
     let versions = list_at(obj, "spec.versions");
     let [schema, subresources, columns, selectable] =
@@ -157,7 +158,10 @@ fn spec_fields(obj: &Value, old: Option<&Value>) -> Errors {
         errors.extend(label(str_at(version, "name"), &place.child("name")));
         errors.extend(version::deprecation(version, &place.child("deprecationWarning")));
         if let Some(own) = schema.own(version) {
-            let options = Options { has_status: has_status(version), unchanged: keeps_schema(version, old) };
+            let options = SchemaValidationOptions {
+                has_status: has_status(version),
+                unchanged: keeps_schema(version, old),
+            };
             errors.extend(schema::validate(own, &options, &place.child("schema")));
         }
         errors.extend(version::subresources(subresources.own(version), &place.child("subresources")));
@@ -167,10 +171,11 @@ fn spec_fields(obj: &Value, old: Option<&Value>) -> Errors {
     }
     errors.extend(version_list(versions, &path));
     errors.extend(required_names(obj));
-    errors.extend(at(obj, "spec.names").map_or_else(Errors::new, |all| names(all, &path.child("names"))));
+    errors
+        .extend(at(obj, "spec.names").map_or_else(FieldErrors::new, |all| names(all, &path.child("names"))));
     if let Some(common) = schema.common() {
         let unchanged = versions.first().is_some_and(|first| keeps_schema(first, old));
-        let options = Options { has_status: versions.iter().any(has_status), unchanged };
+        let options = SchemaValidationOptions { has_status: versions.iter().any(has_status), unchanged };
         errors.extend(schema::validate(common, &options, &path.child("validation")));
     }
     errors.extend(version::subresources(subresources.common(), &path.child("subresources")));
@@ -182,9 +187,9 @@ fn spec_fields(obj: &Value, old: Option<&Value>) -> Errors {
     errors
 }
 
-fn group_and_scope(obj: &Value) -> Errors {
-    let mut errors = Errors::new();
-    let (path, group) = (Path::new("spec.group"), str_at(obj, "spec.group"));
+fn group_and_scope(obj: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
+    let (path, group) = (FieldPath::new("spec.group"), str_at(obj, "spec.group"));
     let problems = dns_subdomain(group);
     if group.is_empty() {
         errors.push(field::required(&path, ""));
@@ -194,11 +199,13 @@ fn group_and_scope(obj: &Value) -> Errors {
         errors.push(field::invalid(&path, group, "should be a domain with at least one dot"));
     }
     match str_at(obj, "spec.scope") {
-        "" => errors.push(field::required(&Path::new("spec.scope"), "")),
+        "" => errors.push(field::required(&FieldPath::new("spec.scope"), "")),
         "Cluster" | "Namespaced" => {}
-        other => {
-            errors.push(field::not_supported(&Path::new("spec.scope"), other, &["Cluster", "Namespaced"]))
-        }
+        other => errors.push(field::not_supported(
+            &FieldPath::new("spec.scope"),
+            other,
+            &["Cluster", "Namespaced"],
+        )),
     }
     errors
 }
@@ -208,8 +215,8 @@ fn name(version: &Value) -> &str {
 }
 
 /// The names and flags of the versions.
-fn version_list(versions: &[Value], path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn version_list(versions: &[Value], path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let value = || BadValue::Json(Value::Array(versions.to_vec()));
     let place = path.child("versions");
     if by_text(versions, "name").len() < versions.len() {
@@ -224,24 +231,24 @@ fn version_list(versions: &[Value], path: &Path) -> Errors {
     errors
 }
 
-fn with_value(path: &Path, value: BadValue, detail: &str) -> Error {
-    Error { bad_value: value, ..field::invalid(path, "", detail) }
+fn with_value(path: &FieldPath, value: BadValue, detail: &str) -> FieldError {
+    FieldError { bad_value: value, ..field::invalid(path, "", detail) }
 }
 
-fn required_names(obj: &Value) -> Errors {
+fn required_names(obj: &Value) -> FieldErrors {
     let missing = |name: &&str| str_at(obj, &format!("spec.names.{name}")).is_empty();
     let names = ["plural", "singular", "kind", "listKind"].into_iter().filter(missing);
-    names.map(|name| field::required(&Path::new("spec.names").child(name), "")).collect()
+    names.map(|name| field::required(&FieldPath::new("spec.names").child(name), "")).collect()
 }
 
 /// A name that must be a label which starts with a letter.
-fn label(value: &str, path: &Path) -> Option<Error> {
+fn label(value: &str, path: &FieldPath) -> Option<FieldError> {
     let problems = dns_1035_label(value);
     (!problems.is_empty()).then(|| field::invalid(path, value, problems.join(",")))
 }
 
-fn names(names: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn names(names: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let text = |name: &str| str_at(names, name);
     for name in ["plural", "singular"].into_iter().filter(|name| !text(name).is_empty()) {
         errors.extend(label(text(name), &path.child(name)));

@@ -9,8 +9,8 @@ use cel_k8s::limits;
 use json_tree::Value;
 
 use super::children;
-use crate::apiextensions::rules::{RULES, Rule};
-use crate::field::{self, BadValue, Error, Errors, Path, go_json};
+use crate::apiextensions::rules::{CompiledRule, RULES};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath, go_json};
 use crate::tree::{at, int_at, list_at, str_at};
 
 /// Number of rules that are named if all rules together cost too much.
@@ -19,15 +19,21 @@ const ADVICE: &str = "(try simplifying the rule, or adding maxItems, maxProperti
 
 /// Validates the rules of a schema whose form has been checked. Rules at and above the paths in `wrong` are not
 /// compiled. The cost of a single rule is not limited if the schema is `unchanged`.
-pub(super) fn validate(schema: &Value, path: &Path, wrong: &[Error], unchanged: bool) -> Errors {
+pub(super) fn validate(
+    schema: &Value,
+    path: &FieldPath,
+    wrong: &[FieldError],
+    unchanged: bool,
+) -> FieldErrors {
     let wrong = wrong.iter().map(|error| &*error.field).collect();
-    let mut rules = Rules { wrong, unchanged, errors: Errors::new(), total: 0, expensive: Vec::new() };
-    rules.below(schema, path, &Scope { values_max: Some(1), unrelated: None, is_resource: true });
+    let mut rules =
+        RuleValidator { wrong, unchanged, errors: FieldErrors::new(), total: 0, expensive: Vec::new() };
+    rules.below(schema, path, &RuleScope { values_max: Some(1), unrelated: None, is_resource: true });
     let mut errors = rules.errors;
     if rules.total > limits::DEFINITION_ESTIMATE {
         let text =
             "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
-        errors.extend(rules.expensive.iter().map(|(_, path)| field::forbidden(&Path::new(path), text)));
+        errors.extend(rules.expensive.iter().map(|(_, path)| field::forbidden(&FieldPath::new(path), text)));
         let name = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
         errors.push(field::forbidden(path, too_expensive(name, rules.total, limits::DEFINITION_ESTIMATE)));
     }
@@ -35,7 +41,7 @@ pub(super) fn validate(schema: &Value, path: &Path, wrong: &[Error], unchanged: 
 }
 
 /// The facts that a schema inherits from the schemas above it.
-struct Scope {
+struct RuleScope {
     /// How many values the schemas above allow; `None` if they do not limit the number.
     values_max: Option<u64>,
     /// The closest list to the root whose items have no predecessors.
@@ -43,18 +49,18 @@ struct Scope {
     is_resource: bool,
 }
 
-struct Rules<'a> {
+struct RuleValidator<'a> {
     /// The paths of other errors.
     wrong: BTreeSet<&'a str>,
     unchanged: bool,
-    errors: Errors,
+    errors: FieldErrors,
     total: u64,
     /// The rules with the highest cost, in descending order.
     expensive: Vec<(u64, String)>,
 }
 
-impl Rules<'_> {
-    fn below(&mut self, schema: &Value, path: &Path, scope: &Scope) {
+impl RuleValidator<'_> {
+    fn below(&mut self, schema: &Value, path: &FieldPath, scope: &RuleScope) {
         let values_max = scope.values_max.and_then(|max| Some(max.saturating_mul(elements_max(schema)?)));
         for (name, child) in children(schema) {
             let is_item = name == "items";
@@ -64,14 +70,14 @@ impl Rules<'_> {
             let has_relatives = !is_item || str_at(schema, "x-kubernetes-list-type") == "map";
             let unrelated = scope.unrelated.clone().or_else(|| (!has_relatives).then(|| path.to_string()));
             let is_resource = at(child, "x-kubernetes-embedded-resource") == Some(&Value::Bool(true));
-            self.below(child, &path.child(&name), &Scope { values_max, unrelated, is_resource });
+            self.below(child, &path.child(&name), &RuleScope { values_max, unrelated, is_resource });
         }
         let rules = list_at(schema, RULES);
         if rules.is_empty() || self.is_wrong(path) {
             return;
         }
         let path = path.child(RULES);
-        let Some((types, compiled)) = Rule::read_all(rules, schema, scope.is_resource) else {
+        let Some((types, compiled)) = CompiledRule::read_all(rules, schema, scope.is_resource) else {
             let text = "unable to convert structural schema to CEL declarations";
             let text =
                 format!("internal error: failed to construct type information for {RULES} rules: {text}");
@@ -86,14 +92,14 @@ impl Rules<'_> {
     }
 
     /// Whether there are other errors at a path or below it.
-    fn is_wrong(&self, path: &Path) -> bool {
+    fn is_wrong(&self, path: &FieldPath) -> bool {
         let path = &*path.to_string();
         let mut next = self.wrong.range::<str, _>((Bound::Included(path), Bound::Unbounded));
         next.next().is_some_and(|field| field.starts_with(path))
     }
 
     /// Checks the expressions of a rule and what they cost.
-    fn rule(&mut self, source: &Value, rule: &Rule, values_max: u64, path: &Path) {
+    fn rule(&mut self, source: &Value, rule: &CompiledRule, values_max: u64, path: &FieldPath) {
         let place = path.child("rule");
         match &rule.program {
             Ok(program) => {
@@ -101,7 +107,7 @@ impl Rules<'_> {
                 self.cost("estimated rule cost", cost, &place);
             }
             Err(why) => {
-                self.errors.push(Error { bad_value: shown(source), ..field::invalid(&place, "", why) })
+                self.errors.push(FieldError { bad_value: shown(source), ..field::invalid(&place, "", why) })
             }
         }
         let place = path.child("messageExpression");
@@ -109,13 +115,13 @@ impl Rules<'_> {
             Ok(Some(program)) => self.cost("estimated messageExpression cost", program.cost_max(), &place),
             Ok(None) => {}
             Err(why) => {
-                self.errors.push(Error { bad_value: shown(source), ..field::invalid(&place, "", why) })
+                self.errors.push(FieldError { bad_value: shown(source), ..field::invalid(&place, "", why) })
             }
         }
     }
 
     /// Checks whether a rule can use the old value.
-    fn predecessor(&mut self, source: &Value, rule: &Rule, scope: &Scope, path: &Path) {
+    fn predecessor(&mut self, source: &Value, rule: &CompiledRule, scope: &RuleScope, path: &FieldPath) {
         if rule.uses_old() {
             if let Some(list) = &scope.unrelated {
                 let text = format!(
@@ -129,7 +135,7 @@ impl Rules<'_> {
         }
     }
 
-    fn cost(&mut self, name: &str, cost: u64, path: &Path) {
+    fn cost(&mut self, name: &str, cost: u64, path: &FieldPath) {
         if !self.unchanged && cost > limits::RULE_ESTIMATE {
             self.errors.push(field::forbidden(path, too_expensive(name, cost, limits::RULE_ESTIMATE)));
         }

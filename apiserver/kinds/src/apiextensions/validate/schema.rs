@@ -6,11 +6,11 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use json_tree::Value;
-use schema::structural::Structural;
+use schema::structural::StructuralSchema;
 
 use super::{children, defaults, rules, structural};
 use crate::apiextensions::field_path;
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::tree::{at, bool_at, list_at, str_at, strings_at};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
@@ -44,7 +44,7 @@ const UNSUPPORTED: [&str; 6] =
     ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
 
 /// The facts from the rest of the definition that the validation of a schema depends on.
-pub(super) struct Options {
+pub(super) struct SchemaValidationOptions {
     /// Whether the status subresource is enabled.
     pub(super) has_status: bool,
     /// Whether an update does not change the schema.
@@ -52,10 +52,10 @@ pub(super) struct Options {
 }
 
 /// Validates a schema. `outer` is the object that contains `openAPIV3Schema`.
-pub(super) fn validate(outer: &Value, options: &Options, path: &Path) -> Errors {
-    let Some(schema) = at(outer, "openAPIV3Schema") else { return Errors::new() };
+pub(super) fn validate(outer: &Value, options: &SchemaValidationOptions, path: &FieldPath) -> FieldErrors {
+    let Some(schema) = at(outer, "openAPIV3Schema") else { return FieldErrors::new() };
     let path = path.child("openAPIV3Schema");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if options.has_status {
         errors.extend(root_with_status(schema, &path));
     }
@@ -66,15 +66,18 @@ pub(super) fn validate(outer: &Value, options: &Options, path: &Path) -> Errors 
     if is_structural {
         let mut found = structural::validate(schema, &path);
         if found.is_empty() {
-            found = defaults::validate(&Structural::read(schema), schema, &path);
+            found = defaults::validate(&StructuralSchema::read(schema), schema, &path);
         }
         is_structural = found.is_empty();
         errors.extend(found);
     }
-    let mut found = Errors::new();
+    let mut found = FieldErrors::new();
     Restrictions { no_default: None, in_meta: false }.check(schema, true, &path, &mut found);
-    let expressions =
-        if is_structural { rules::validate(schema, &path, &found, options.unchanged) } else { Errors::new() };
+    let expressions = if is_structural {
+        rules::validate(schema, &path, &found, options.unchanged)
+    } else {
+        FieldErrors::new()
+    };
     errors.extend(found);
     errors.extend(expressions);
     if errors.is_empty() && is_structural && !options.unchanged {
@@ -83,7 +86,7 @@ pub(super) fn validate(outer: &Value, options: &Options, path: &Path) -> Errors 
     errors
 }
 
-fn root_with_status(schema: &Value, path: &Path) -> Option<Error> {
+fn root_with_status(schema: &Value, path: &FieldPath) -> Option<FieldError> {
     let ty = str_at(schema, "type");
     if ty != "object" {
         let text = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";
@@ -114,7 +117,7 @@ struct Restrictions {
 }
 
 impl Restrictions {
-    fn check(&self, schema: &Value, is_root: bool, path: &Path, errors: &mut Errors) {
+    fn check(&self, schema: &Value, is_root: bool, path: &FieldPath, errors: &mut FieldErrors) {
         self.parts(schema, path, errors);
         if bool_at(schema, "uniqueItems") == Some(true) {
             let text = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
@@ -158,7 +161,7 @@ impl Restrictions {
     }
 
     /// Fields that no schema, or not this part, can have.
-    fn parts(&self, schema: &Value, path: &Path, errors: &mut Errors) {
+    fn parts(&self, schema: &Value, path: &FieldPath, errors: &mut FieldErrors) {
         let ty = str_at(schema, "type");
         if !ty.is_empty() && !TYPES.contains(&ty) {
             errors.push(field::not_supported(&path.child("type"), ty, &TYPES));
@@ -187,7 +190,7 @@ impl Restrictions {
 }
 
 /// The type that an extension demands.
-fn demanded_type(schema: &Value, wanted: &str, extension: &str, path: &Path) -> Option<Error> {
+fn demanded_type(schema: &Value, wanted: &str, extension: &str, path: &FieldPath) -> Option<FieldError> {
     let text = format!("must be {wanted} if {extension} is specified");
     match str_at(schema, "type") {
         ty if ty == wanted => None,
@@ -196,10 +199,10 @@ fn demanded_type(schema: &Value, wanted: &str, extension: &str, path: &Path) -> 
     }
 }
 
-fn map_type(schema: &Value, path: &Path) -> Errors {
+fn map_type(schema: &Value, path: &FieldPath) -> FieldErrors {
     const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
     const MAP: &str = "x-kubernetes-map-type";
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if bool_at(schema, PRESERVE) == Some(false) {
         errors.push(field::invalid(&path.child(PRESERVE), false, "must be true or undefined"));
     }
@@ -212,10 +215,10 @@ fn map_type(schema: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn list_type(schema: &Value, path: &Path) -> Errors {
+fn list_type(schema: &Value, path: &FieldPath) -> FieldErrors {
     const LIST: &str = "x-kubernetes-list-type";
     const MAP: &str = "x-kubernetes-map-type";
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let kind = at(schema, LIST).and_then(Value::as_str);
     let items = at(schema, "items").filter(|items| items.is_object());
     if kind.is_some() {
@@ -247,10 +250,10 @@ fn list_type(schema: &Value, path: &Path) -> Errors {
 }
 
 /// A list whose items have keys.
-fn keyed_list(schema: &Value, path: &Path) -> Errors {
+fn keyed_list(schema: &Value, path: &FieldPath) -> FieldErrors {
     const KEYS: &str = "x-kubernetes-list-map-keys";
     let keys = strings_at(schema, KEYS);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if keys.is_empty() {
         let text = "must not be empty if x-kubernetes-list-type is map";
         errors.push(field::required(&path.child(KEYS), text));
@@ -293,13 +296,13 @@ fn keyed_list(schema: &Value, path: &Path) -> Errors {
 }
 
 /// Items with an identity, and their keys, cannot be null.
-fn nullable_items(schema: &Value, path: &Path) -> Errors {
+fn nullable_items(schema: &Value, path: &FieldPath) -> FieldErrors {
     let kind = str_at(schema, "x-kubernetes-list-type");
     let Some(items) = at(schema, "items").filter(|items| items.is_object() && matches!(kind, "set" | "map"))
     else {
-        return Errors::new();
+        return FieldErrors::new();
     };
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let place = path.child("items");
     if bool_at(items, "nullable") == Some(true) {
         let text = format!("cannot be nullable when x-kubernetes-list-type is {kind}");
@@ -327,11 +330,11 @@ const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
 /// The form of the validation rules.
-fn expressions(schema: &Value, path: &Path) -> Errors {
+fn expressions(schema: &Value, path: &FieldPath) -> FieldErrors {
     let rules = list_at(schema, "x-kubernetes-validations");
-    let fields = LazyCell::new(|| Structural::read(schema));
+    let fields = LazyCell::new(|| StructuralSchema::read(schema));
     let has_lines = |text: &str| text.contains(['\n', '\r']);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, rule) in rules.iter().enumerate() {
         let place = path.item("x-kubernetes-validations", index);
         let text = |name: &str| str_at(rule, name);
@@ -364,8 +367,8 @@ fn expressions(schema: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn rule_path(schema: &Structural, value: &str, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn rule_path(schema: &StructuralSchema, value: &str, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if value.trim().is_empty() {
         errors.push(field::invalid(path, value, "must be non-empty if specified"));
     }

@@ -6,8 +6,8 @@ use json_tree::Value;
 use schema::compilation;
 
 use super::children;
-use crate::apiextensions::rules::{Node, RULES};
-use crate::field::{self, Errors, Path};
+use crate::apiextensions::rules::{RULES, RuleNode};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::tree::list_at;
 
 /// Each version is an endpoint, with its own names in discovery and its own paths in the OpenAPI documents.
@@ -18,7 +18,7 @@ const NAMES_MAX: usize = 256;
 const KEYS_MAX: usize = 64;
 
 /// Checks the lists of a definition.
-pub(super) fn lists(new: &Value, old: Option<&Value>) -> Errors {
+pub(super) fn lists(new: &Value, old: Option<&Value>) -> FieldErrors {
     let limits = [
         ("spec.versions", VERSIONS_MAX),
         ("spec.names.shortNames", NAMES_MAX),
@@ -26,24 +26,24 @@ pub(super) fn lists(new: &Value, old: Option<&Value>) -> Errors {
     ];
     let check = |(path, max): (&str, usize)| {
         let (count, before) = (list_at(new, path).len(), old.map_or(0, |old| list_at(old, path).len()));
-        (count > max.max(before)).then(|| field::too_many(&Path::new(path), count, max))
+        (count > max.max(before)).then(|| field::too_many(&FieldPath::new(path), count, max))
     };
     limits.into_iter().filter_map(check).collect()
 }
 
 /// Checks a new or changed schema that is structural.
-pub(super) fn schema(schema: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn schema(schema: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     // As in upstream, the rules in `allOf` are not validated. They are compiled with the first object, so they count as well.
     if below(schema, path, false, &mut errors) {
-        Node::read(schema, true);
+        RuleNode::read(schema, true);
         errors.extend(compilation::spend(0).err().map(|why| field::forbidden(path, why.to_string())));
     }
     errors
 }
 
 /// Checks the keys of lists. Returns whether there are rules in a part of an `allOf`.
-fn below(schema: &Value, path: &Path, is_part: bool, errors: &mut Errors) -> bool {
+fn below(schema: &Value, path: &FieldPath, is_part: bool, errors: &mut FieldErrors) -> bool {
     const KEYS: &str = "x-kubernetes-list-map-keys";
     let keys = list_at(schema, KEYS).len();
     if keys > KEYS_MAX {

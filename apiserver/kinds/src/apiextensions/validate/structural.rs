@@ -3,14 +3,14 @@
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema`.
 
 use json_tree::{Value, json};
-use schema::structural::Pattern;
+use schema::structural::LazyPattern;
 
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::tree::{at, bool_at, list_at, str_at};
 
 /// The place of a schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Level {
+enum SchemaLevel {
     Root,
     Item,
     Field,
@@ -21,11 +21,11 @@ const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// All violations, sorted by their texts.
-pub(super) fn validate(schema: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
-    node(schema, Level::Root, path, &mut errors);
+pub(super) fn validate(schema: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
+    node(schema, SchemaLevel::Root, path, &mut errors);
     complete(schema, Some(schema), path, path, &mut errors);
-    errors.sort_by_cached_key(Error::to_string);
+    errors.sort_by_cached_key(FieldError::to_string);
     errors
 }
 
@@ -37,23 +37,23 @@ fn properties(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
     at(schema, "properties").and_then(Value::as_object).into_iter().flatten()
 }
 
-fn node(schema: &Value, level: Level, path: &Path, errors: &mut Errors) {
+fn node(schema: &Value, level: SchemaLevel, path: &FieldPath, errors: &mut FieldErrors) {
     let ty = str_at(schema, "type");
     match at(schema, "items") {
         None if ty == "array" => errors.push(field::required(&path.child("items"), "must be specified")),
         None => {}
-        Some(items) => node(items, Level::Item, &path.child("items"), errors),
+        Some(items) => node(items, SchemaLevel::Item, &path.child("items"), errors),
     }
     for (name, property) in properties(schema) {
-        node(property, Level::Field, &path.child("properties").key(name), errors);
+        node(property, SchemaLevel::Field, &path.child("properties").key(name), errors);
     }
     if let Some(other) = at(schema, "additionalProperties") {
         let place = path.child("additionalProperties");
-        if level == Level::Root {
+        if level == SchemaLevel::Root {
             errors.push(field::forbidden(&place, "must not be used at the root"));
         }
         if other.is_object() {
-            node(other, Level::Field, &place, errors);
+            node(other, SchemaLevel::Field, &place, errors);
         }
     }
     errors.extend(extensions(schema, path));
@@ -62,16 +62,16 @@ fn node(schema: &Value, level: Level, path: &Path, errors: &mut Errors) {
     errors.extend(object_fields(schema, level, path));
 }
 
-fn extensions(schema: &Value, path: &Path) -> Errors {
+fn extensions(schema: &Value, path: &FieldPath) -> FieldErrors {
     let text = "must be false if x-kubernetes-int-or-string is true";
     let others =
         [PRESERVE, EMBEDDED].into_iter().filter(|name| flag(schema, INT_OR_STRING) && flag(schema, name));
     others.map(|name| field::invalid(&path.child(name), true, text)).collect()
 }
 
-fn types(schema: &Value, level: Level, path: &Path) -> Errors {
+fn types(schema: &Value, level: SchemaLevel, path: &FieldPath) -> FieldErrors {
     let (ty, place) = (str_at(schema, "type"), path.child("type"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if flag(schema, EMBEDDED) && ty != "object" {
         let text = "must be object if x-kubernetes-embedded-resource is true";
         errors.push(if ty.is_empty() {
@@ -81,9 +81,9 @@ fn types(schema: &Value, level: Level, path: &Path) -> Errors {
         });
     } else if ty.is_empty() && !flag(schema, INT_OR_STRING) && !flag(schema, PRESERVE) {
         let text = match level {
-            Level::Root => "must not be empty at the root",
-            Level::Item => "must not be empty for specified array items",
-            Level::Field => "must not be empty for specified object fields",
+            SchemaLevel::Root => "must not be empty at the root",
+            SchemaLevel::Item => "must not be empty for specified array items",
+            SchemaLevel::Field => "must not be empty for specified object fields",
         };
         errors.push(field::required(&place, text));
     }
@@ -91,16 +91,16 @@ fn types(schema: &Value, level: Level, path: &Path) -> Errors {
         let text = "must not be used if x-kubernetes-embedded-resource is set";
         errors.push(field::forbidden(&path.child("additionalProperties"), text));
     }
-    if level == Level::Root && !ty.is_empty() && ty != "object" {
+    if level == SchemaLevel::Root && !ty.is_empty() && ty != "object" {
         errors.push(field::invalid(&place, ty, "must be object at the root"));
     }
     errors
 }
 
 /// The fields that every object has.
-fn object_fields(schema: &Value, level: Level, path: &Path) -> Errors {
-    let mut errors = Errors::new();
-    let is_object = level == Level::Root || flag(schema, EMBEDDED);
+fn object_fields(schema: &Value, level: SchemaLevel, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
+    let is_object = level == SchemaLevel::Root || flag(schema, EMBEDDED);
     let places = path.child("properties");
     let all = at(schema, "properties");
     let property = |name: &str| all.and_then(|all| all.get(name));
@@ -120,7 +120,7 @@ fn object_fields(schema: &Value, level: Level, path: &Path) -> Errors {
         if is_object && ty != "object" {
             errors.push(field::invalid(&places.key("metadata").child("type"), ty, "must be object"));
         }
-        if level == Level::Root && !names_only(metadata) {
+        if level == SchemaLevel::Root && !names_only(metadata) {
             let text = "must not specify anything other than name and generateName, but metadata is implicitly specified";
             errors.push(field::forbidden(&places.key("metadata"), text));
         }
@@ -153,7 +153,7 @@ fn is_either(parts: &[Value]) -> bool {
 }
 
 /// The conditions of a schema or of a part in `allOf` and the like.
-fn conditions(schema: &Value, path: &Path, errors: &mut Errors) {
+fn conditions(schema: &Value, path: &FieldPath, errors: &mut FieldErrors) {
     for name in ["anyOf", "allOf", "oneOf"] {
         let parts = list_at(schema, name);
         if name == "anyOf" && is_either(parts) {
@@ -167,7 +167,7 @@ fn conditions(schema: &Value, path: &Path, errors: &mut Errors) {
         nested(not, &path.child("not"), errors);
     }
     let source = str_at(schema, "pattern");
-    if let Some(why) = Pattern::problem(source) {
+    if let Some(why) = LazyPattern::problem(source) {
         let text = format!("must be a valid regular expression, but isn't: {why}");
         errors.push(field::invalid(&path.child("pattern"), source, text));
     }
@@ -189,7 +189,7 @@ const OWN: [(&str, &str); 12] = [
     ("x-kubernetes-map-type", "must be undefined to be structural"),
 ];
 
-fn nested(part: &Value, path: &Path, errors: &mut Errors) {
+fn nested(part: &Value, path: &FieldPath, errors: &mut FieldErrors) {
     conditions(part, path, errors);
     if let Some(items) = at(part, "items") {
         nested(items, &path.child("items"), errors);
@@ -216,8 +216,14 @@ fn nested(part: &Value, path: &Path, errors: &mut Errors) {
 }
 
 /// Checks that the schema itself has every field that a condition mentions. `owner` is the schema at the same place.
-fn complete(part: &Value, owner: Option<&Value>, at_owner: &Path, at_part: &Path, errors: &mut Errors) {
-    let mut inner: Vec<(Path, &Value)> = Vec::new();
+fn complete(
+    part: &Value,
+    owner: Option<&Value>,
+    at_owner: &FieldPath,
+    at_part: &FieldPath,
+    errors: &mut FieldErrors,
+) {
+    let mut inner: Vec<(FieldPath, &Value)> = Vec::new();
     inner.extend(at(part, "not").map(|not| (at_part.child("not"), not)));
     for name in ["allOf", "anyOf", "oneOf"] {
         let parts = list_at(part, name).iter().enumerate();
@@ -229,7 +235,13 @@ fn complete(part: &Value, owner: Option<&Value>, at_owner: &Path, at_part: &Path
     }
 }
 
-fn mentioned(part: &Value, owner: Option<&Value>, at_owner: &Path, at_part: &Path, errors: &mut Errors) {
+fn mentioned(
+    part: &Value,
+    owner: Option<&Value>,
+    at_owner: &FieldPath,
+    at_part: &FieldPath,
+    errors: &mut FieldErrors,
+) {
     let Some(owner) = owner else {
         errors.push(field::required(at_owner, format!("because it is defined in {at_part}")));
         return;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use json_tree::Value;
-use schema::structural::{JsonType, Structural};
+use schema::structural::{JsonType, StructuralSchema};
 
 use crate::apiextensions::field_path;
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::tree::{at, bool_at, str_at};
 
 /// Maximum length of the warning of a deprecated version.
@@ -16,15 +16,15 @@ const SELECTABLE_MAX: usize = 8;
 const TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const FORMATS: [&str; 8] = ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
 
-pub(super) fn deprecation(version: &Value, path: &Path) -> Errors {
+pub(super) fn deprecation(version: &Value, path: &FieldPath) -> FieldErrors {
     let Some(warning) = at(version, "deprecationWarning").and_then(Value::as_str) else {
-        return Errors::new();
+        return FieldErrors::new();
     };
     let error = |text: String| field::invalid(path, warning, text);
     if bool_at(version, "deprecated") != Some(true) {
         return error("can only be set for deprecated versions".to_owned()).into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if warning.len() > WARNING_MAX {
         errors.push(error(format!("must be <= {WARNING_MAX} characters long")));
     }
@@ -38,8 +38,8 @@ pub(super) fn deprecation(version: &Value, path: &Path) -> Errors {
     errors
 }
 
-pub(super) fn subresources(subresources: Option<&Value>, path: &Path) -> Errors {
-    let Some(scale) = subresources.and_then(|all| at(all, "scale")) else { return Errors::new() };
+pub(super) fn subresources(subresources: Option<&Value>, path: &FieldPath) -> FieldErrors {
+    let Some(scale) = subresources.and_then(|all| at(all, "scale")) else { return FieldErrors::new() };
     let check = |name: &str, parents: &[&str], detail: &str| {
         let value = str_at(scale, name);
         let path = path.child("scale");
@@ -49,7 +49,7 @@ pub(super) fn subresources(subresources: Option<&Value>, path: &Path) -> Errors 
             (!fits).then(|| field::invalid(&path, value, detail))
         })
     };
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (name, parent) in [("specReplicasPath", ".spec."), ("statusReplicasPath", ".status.")] {
         let detail = format!("should be a json path under {}", parent.trim_end_matches('.'));
         errors.extend(if str_at(scale, name).is_empty() {
@@ -65,18 +65,18 @@ pub(super) fn subresources(subresources: Option<&Value>, path: &Path) -> Errors 
     errors
 }
 
-fn simple_path(value: &str, path: &Path) -> Option<Error> {
+fn simple_path(value: &str, path: &FieldPath) -> Option<FieldError> {
     (!value.starts_with('.'))
         .then(|| field::invalid(path, value, "must be a simple json path starting with ."))
 }
 
-pub(super) fn columns(columns: Option<&Value>, path: &Path) -> Errors {
+pub(super) fn columns(columns: Option<&Value>, path: &FieldPath) -> FieldErrors {
     let columns = columns.and_then(Value::as_array).into_iter().flatten();
     columns.enumerate().flat_map(|(index, column)| self::column(column, &path.index(index))).collect()
 }
 
-fn column(column: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn column(column: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let text = |name: &str| str_at(column, name);
     if text("name").is_empty() {
         errors.push(field::required(&path.child("name"), ""));
@@ -100,13 +100,13 @@ fn column(column: &Value, path: &Path) -> Errors {
 }
 
 /// Checks the selectable fields against the schema of the version.
-pub(super) fn selectable(fields: Option<&Value>, version: &Value, path: &Path) -> Errors {
+pub(super) fn selectable(fields: Option<&Value>, version: &Value, path: &FieldPath) -> FieldErrors {
     let fields = fields.and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     let Some(schema) = at(version, "schema.openAPIV3Schema").filter(|_| !fields.is_empty()) else {
-        return Errors::new();
+        return FieldErrors::new();
     };
-    let schema = Structural::read(schema);
-    let mut errors = Errors::new();
+    let schema = StructuralSchema::read(schema);
+    let mut errors = FieldErrors::new();
     let mut seen = BTreeSet::new();
     for (index, field) in fields.iter().enumerate() {
         let path = path.index(index);

@@ -10,34 +10,41 @@ mod number;
 mod place;
 
 use json_tree::{Map, Value};
-use schema::budget::Size;
-use schema::structural::{Additional, Checks, JsonType, Pattern, Structural, Undecided};
+use schema::budget::TreeSize;
+use schema::structural::{
+    AdditionalProperties, JsonType, LazyPattern, MatchError, StructuralSchema, ValueValidation,
+};
 
 use super::effort::{self, LOOKUP, VISIT};
 use super::keyed::ItemsByKey;
-use crate::field::{self, BadValue, Error, ErrorType, Errors, Path};
-use place::Place;
+use crate::field::{self, BadValue, FieldError, FieldErrorType, FieldErrors, FieldPath};
+use place::ValuePath;
 
 /// The path of errors that belong to no field.
 pub(super) const NOWHERE: &str = "<nil>";
 
 /// Validates a value. `old` is the value that it replaces, `base` the path of the value in errors, which is
 /// empty for a whole object.
-pub(super) fn validate(schema: &Structural, value: &Value, old: Option<&Value>, base: &str) -> Errors {
-    Checker { base, root: &Path::new(base), is_alternative: false }
-        .value(schema, value, old, &Place::default())
+pub(super) fn validate(
+    schema: &StructuralSchema,
+    value: &Value,
+    old: Option<&Value>,
+    base: &str,
+) -> FieldErrors {
+    ValueValidator { base, root: &FieldPath::new(base), is_alternative: false }
+        .value(schema, value, old, &ValuePath::default())
         .errors
 }
 
 /// The errors of a value, and how many checks it passed. The second number selects the alternative whose errors are
 /// reported if none fits.
 #[derive(Default)]
-struct Outcome {
-    errors: Errors,
+struct ValidationResult {
+    errors: FieldErrors,
     passed: usize,
 }
 
-impl Outcome {
+impl ValidationResult {
     fn merge(&mut self, other: Self) {
         if !other.errors.is_empty() {
             self.errors.extend(other.errors);
@@ -51,9 +58,9 @@ impl Outcome {
 }
 
 #[derive(Clone, Copy)]
-struct Checker<'a> {
+struct ValueValidator<'a> {
     base: &'a str,
-    root: &'a Path<'a>,
+    root: &'a FieldPath<'a>,
     /// Whether the number of passed checks has an effect.
     is_alternative: bool,
 }
@@ -71,50 +78,62 @@ fn type_of(value: &Value) -> (&'static str, &'static str) {
     }
 }
 
-impl<'a> Checker<'a> {
+impl<'a> ValueValidator<'a> {
     /// The path of a field in errors.
-    fn place(self, path: &'a str) -> Path<'a> {
+    fn place(self, path: &'a str) -> FieldPath<'a> {
         let path = path.strip_prefix('.').unwrap_or(path);
         match (self.base, path) {
-            ("", "") => Path::new(NOWHERE),
+            ("", "") => FieldPath::new(NOWHERE),
             (_, "") => *self.root,
             (_, path) => self.root.child(path),
         }
     }
 
-    fn invalid(self, path: &Place<'_>, value: impl Into<BadValue>, text: &str) -> Error {
+    fn invalid(self, path: &ValuePath<'_>, value: impl Into<BadValue>, text: &str) -> FieldError {
         field::invalid(&self.place(path.text()), value, format!("{path} in body {text}"))
     }
 
     /// An error of the whole value, which upstream reports without a field.
-    fn plain(self, text: String) -> Error {
+    fn plain(self, text: String) -> FieldError {
         field::invalid(&self.place(""), "", text)
     }
 
-    fn wrong_type(self, path: &Place<'_>, wanted: &str, have: &str) -> Error {
+    fn wrong_type(self, path: &ValuePath<'_>, wanted: &str, have: &str) -> FieldError {
         let text = format!("must be of type {wanted}: {}", field::quote(have));
-        Error { ty: ErrorType::TypeInvalid, ..self.invalid(path, have, &text) }
+        FieldError { ty: FieldErrorType::TypeInvalid, ..self.invalid(path, have, &text) }
     }
 
-    fn value(self, schema: &Structural, value: &Value, old: Option<&Value>, path: &Place<'_>) -> Outcome {
+    fn value(
+        self,
+        schema: &StructuralSchema,
+        value: &Value,
+        old: Option<&Value>,
+        path: &ValuePath<'_>,
+    ) -> ValidationResult {
         // The errors of an unchanged value would be dropped below.
         let is_copy =
             matches!((value, old), (Value::Object(new), Some(Value::Object(old))) if new.is_copy_of(old));
         if is_copy && path.bytes() > 0 && !self.is_alternative {
-            return Outcome::default();
+            return ValidationResult::default();
         }
         effort::spend(path.bytes() / 32);
         let mut outcome = self.node(schema, value, old, path);
         let is_unchanged =
-            |old| effort::spend(0) && effort::spend(effort::of_pass(Size::of(value))) && old == value;
+            |old| effort::spend(0) && effort::spend(effort::of_pass(TreeSize::of(value))) && old == value;
         if !outcome.errors.is_empty() && old.is_some_and(is_unchanged) {
-            outcome.errors = Errors::new();
+            outcome.errors = FieldErrors::new();
         }
         outcome
     }
 
-    fn node(self, schema: &Structural, value: &Value, old: Option<&Value>, path: &Place<'_>) -> Outcome {
-        let mut outcome = Outcome::default();
+    fn node(
+        self,
+        schema: &StructuralSchema,
+        value: &Value,
+        old: Option<&Value>,
+        path: &ValuePath<'_>,
+    ) -> ValidationResult {
+        let mut outcome = ValidationResult::default();
         if !effort::spend(VISIT) {
             return outcome;
         }
@@ -148,7 +167,7 @@ impl<'a> Checker<'a> {
         outcome
     }
 
-    fn ty(self, schema: &Structural, value: &Value, path: &Place<'_>) -> Option<Error> {
+    fn ty(self, schema: &StructuralSchema, value: &Value, path: &ValuePath<'_>) -> Option<FieldError> {
         let types: &[&str] = match schema.ty {
             _ if schema.int_or_string => &["integer", "string"],
             Some(JsonType::Array) => &["array"],
@@ -184,7 +203,12 @@ impl<'a> Checker<'a> {
         (!fits).then(|| self.wrong_type(path, &types.join(","), have))
     }
 
-    fn one_of_values(self, checks: &Checks, value: &Value, path: &Place<'_>) -> Option<Error> {
+    fn one_of_values(
+        self,
+        checks: &ValueValidation,
+        value: &Value,
+        path: &ValuePath<'_>,
+    ) -> Option<FieldError> {
         let equals = |other: &Value| match (value.as_f64(), other.as_f64()) {
             (Some(value), Some(other)) => (value - other).abs() == 0.0,
             _ => value == other,
@@ -193,7 +217,7 @@ impl<'a> Checker<'a> {
         if checks.values.is_empty() || !effort::spend(steps) || checks.values.iter().any(equals) {
             return None;
         }
-        effort::spend(VISIT * (steps + effort::of_pass(Size::of(value))));
+        effort::spend(VISIT * (steps + effort::of_pass(TreeSize::of(value))));
         let shown = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let values: Vec<String> = checks.values.iter().map(shown).collect();
         let values: Vec<&str> = values.iter().map(String::as_str).collect();
@@ -201,11 +225,11 @@ impl<'a> Checker<'a> {
     }
 
     /// Checks a string. The first violation is reported.
-    fn text(self, checks: Option<&Checks>, text: &str, path: &Place<'_>) -> Errors {
-        let Some(checks) = checks else { return Errors::new() };
+    fn text(self, checks: Option<&ValueValidation>, text: &str, path: &ValuePath<'_>) -> FieldErrors {
+        let Some(checks) = checks else { return FieldErrors::new() };
         effort::spend(text.len() / 16 + if checks.format.is_empty() { 0 } else { 4 * text.len() });
         let length = || i64::try_from(text.chars().count()).unwrap_or(i64::MAX);
-        let mut errors = Errors::new();
+        let mut errors = FieldErrors::new();
         if let Some(max) = checks.max_length.filter(|max| length() > *max) {
             errors.push(field::too_long(&self.place(path.text()), usize::try_from(max).unwrap_or_default()));
         } else if let Some(min) = checks.min_length.filter(|min| length() < *min) {
@@ -219,12 +243,12 @@ impl<'a> Checker<'a> {
         errors
     }
 
-    fn pattern(self, pattern: &Pattern, text: &str, path: &Place<'_>) -> Option<Error> {
+    fn pattern(self, pattern: &LazyPattern, text: &str, path: &ValuePath<'_>) -> Option<FieldError> {
         let remark = match pattern.matches(text) {
             Ok(true) => return None,
             Ok(false) => String::new(),
-            Err(Undecided::Invalid(why)) => format!(", but pattern is invalid: {why}"),
-            Err(Undecided::Stopped(_)) => {
+            Err(MatchError::Invalid(why)) => format!(", but pattern is invalid: {why}"),
+            Err(MatchError::Stopped(_)) => {
                 // A search can also end for lack of memory. No alternative may take that for a mismatch.
                 schema::work::exhaust();
                 String::new()
@@ -235,11 +259,11 @@ impl<'a> Checker<'a> {
 
     fn items(
         self,
-        schema: &Structural,
+        schema: &StructuralSchema,
         items: &[Value],
         old: Option<&Value>,
-        path: &Place<'_>,
-        outcome: &mut Outcome,
+        path: &ValuePath<'_>,
+        outcome: &mut ValidationResult,
     ) {
         if let Some(item_schema) = &schema.items {
             let old = ItemsByKey::new(schema.list.as_ref(), old);
@@ -260,17 +284,17 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn too_many(self, path: &Place<'_>, count: usize, max: i64) -> Error {
+    fn too_many(self, path: &ValuePath<'_>, count: usize, max: i64) -> FieldError {
         field::too_many(&self.place(path.text()), count, usize::try_from(max).unwrap_or_default())
     }
 
     fn object(
         self,
-        schema: &Structural,
+        schema: &StructuralSchema,
         object: &Map,
         old: Option<&Value>,
-        path: &Place<'_>,
-        outcome: &mut Outcome,
+        path: &ValuePath<'_>,
+        outcome: &mut ValidationResult,
     ) {
         let checks = schema.checks.as_deref();
         let required = checks.map_or(&[][..], |checks| &checks.required[..]);
@@ -283,15 +307,18 @@ impl<'a> Checker<'a> {
             outcome.errors.push(self.too_many(path, object.len(), max));
         }
         let old = |key: &str| old.and_then(|old| old.get(key));
-        let has_rule = matches!(schema.additional, Additional::Allowed(false) | Additional::Schema(_));
+        let has_rule = matches!(
+            schema.additional,
+            AdditionalProperties::Allowed(false) | AdditionalProperties::Schema(_)
+        );
         for (key, value) in object.iter().filter(|(key, _)| has_rule && schema.property(key).is_none()) {
             match &schema.additional {
                 _ if outcome.errors.is_full() => break,
-                Additional::Allowed(false) => {
+                AdditionalProperties::Allowed(false) => {
                     let text = format!("{path}.{key} in body is a forbidden property");
                     outcome.errors.push(field::invalid(&self.place(path.text()), key, text));
                 }
-                Additional::Schema(other) => {
+                AdditionalProperties::Schema(other) => {
                     outcome.merge(self.value(other, value, old(key), &path.key(key)));
                 }
                 _ => {}
@@ -311,11 +338,11 @@ impl<'a> Checker<'a> {
     /// Checks `anyOf`, `oneOf`, `allOf` and `not`.
     fn alternatives(
         self,
-        checks: &Checks,
+        checks: &ValueValidation,
         value: &Value,
         old: Option<&Value>,
-        path: &Place<'_>,
-        outcome: &mut Outcome,
+        path: &ValuePath<'_>,
+        outcome: &mut ValidationResult,
     ) {
         let results = |parts| self.results(parts, value, old, path);
         let name = || field::quote(path.text());
@@ -361,19 +388,19 @@ impl<'a> Checker<'a> {
     /// The outcomes are created one at a time, because each can hold a copy of the value.
     fn results(
         self,
-        parts: &[Structural],
+        parts: &[StructuralSchema],
         value: &Value,
         old: Option<&Value>,
-        path: &Place<'_>,
-    ) -> impl Iterator<Item = Outcome> {
+        path: &ValuePath<'_>,
+    ) -> impl Iterator<Item = ValidationResult> {
         let checker = Self { is_alternative: true, ..self };
         parts.iter().map(move |part| checker.node(part, value, old, path))
     }
 }
 
 /// The number of alternatives that fit, and the one whose result counts: the first that fits, or the one that comes closest.
-fn best(alternatives: impl Iterator<Item = Outcome>) -> (usize, Outcome) {
-    let (mut valid, mut best) = (0, None::<Outcome>);
+fn best(alternatives: impl Iterator<Item = ValidationResult>) -> (usize, ValidationResult) {
+    let (mut valid, mut best) = (0, None::<ValidationResult>);
     for one in alternatives {
         let fits = one.errors.is_empty();
         if valid == 0 && (fits || best.as_ref().is_none_or(|best| one.passed > best.passed)) {

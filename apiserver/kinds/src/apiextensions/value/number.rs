@@ -1,10 +1,10 @@
 //! Conditions on numbers.
 
 use json_tree::Value;
-use schema::structural::{JsonType, Structural};
+use schema::structural::{JsonType, StructuralSchema};
 
-use super::{Checker, Place};
-use crate::field::Errors;
+use super::{ValuePath, ValueValidator};
+use crate::field::FieldErrors;
 
 /// A number as Go prints it.
 fn shown(number: f64) -> String {
@@ -12,7 +12,7 @@ fn shown(number: f64) -> String {
 }
 
 /// Why a number does not fit into the type and format of a schema.
-fn misfit(schema: &Structural, number: f64, what: &str, path: &Place<'_>) -> Option<String> {
+fn misfit(schema: &StructuralSchema, number: f64, what: &str, path: &ValuePath<'_>) -> Option<String> {
     let format = schema.checks.as_deref().map_or("", |checks| &*checks.format);
     let (name, format, fits) = match (schema.ty.filter(|_| !schema.int_or_string)?, format) {
         (JsonType::Integer, "int32") => {
@@ -33,12 +33,17 @@ fn misfit(schema: &Structural, number: f64, what: &str, path: &Place<'_>) -> Opt
     Some(format!("{what} value must be of type {name} {format} in {path}"))
 }
 
-impl Checker<'_> {
-    pub(super) fn number(self, schema: &Structural, value: &Value, path: &Place<'_>) -> Errors {
+impl ValueValidator<'_> {
+    pub(super) fn number(
+        self,
+        schema: &StructuralSchema,
+        value: &Value,
+        path: &ValuePath<'_>,
+    ) -> FieldErrors {
         let number = value.as_f64().unwrap_or_default();
         // The largest integers become larger as a double.
         let exact = if value.is_i64() { number.clamp(-9e18, 9e18) } else { number };
-        let mut errors: Errors =
+        let mut errors: FieldErrors =
             misfit(schema, exact, "Checked", path).map(|text| self.plain(text)).into_iter().collect();
         let Some(checks) = schema.checks.as_deref() else { return errors };
         let mut check = |bound: Option<f64>, what: &str, holds: &dyn Fn(f64) -> bool, text: &str| {

@@ -4,8 +4,8 @@ use super::*;
 use crate::field::summary;
 use json_tree::json;
 
-fn tree() -> Structural {
-    Structural::read(
+fn tree() -> StructuralSchema {
+    StructuralSchema::read(
         &json!({"type": "object", "properties": {"spec": {"type": "object", "required": ["species"], "properties": {
             "species": {"type": "string", "enum": ["apple", "cherry"]},
             "height": {"type": "number", "minimum": 0, "exclusiveMinimum": true, "maximum": 60},

@@ -4,7 +4,7 @@
 use json_tree::{Map, Value, json};
 
 use crate::core::pod::internal::lower_first;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::NOT_NEGATIVE;
 use crate::quantity;
 use crate::tree::{at, int_at, list_at, set, str_at};
@@ -30,7 +30,7 @@ pub(super) fn default(obj: &mut Value) {
 }
 
 /// Validates the behavior.
-pub(super) fn errors(spec: &Value, path: &Path) -> Errors {
+pub(super) fn errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     ["scaleUp", "scaleDown"]
         .into_iter()
         .filter_map(|name| Some((name, at(spec, &format!("behavior.{name}"))?)))
@@ -38,9 +38,9 @@ pub(super) fn errors(spec: &Value, path: &Path) -> Errors {
         .collect()
 }
 
-fn rule_errors(rules: &Value, path: &Path) -> Errors {
+fn rule_errors(rules: &Value, path: &FieldPath) -> FieldErrors {
     const SELECT: [&str; 3] = ["Disabled", "Max", "Min"];
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let window_path = path.child("stabilizationWindowSeconds");
     match int_at(rules, "stabilizationWindowSeconds") {
         Some(window) if window < 0 => {
@@ -71,9 +71,9 @@ fn rule_errors(rules: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn policy_errors(policy: &Value, path: &Path) -> Errors {
+fn policy_errors(policy: &Value, path: &FieldPath) -> FieldErrors {
     const TYPES: [&str; 2] = ["Percent", "Pods"];
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let ty = str_at(policy, "type");
     if !TYPES.contains(&ty) {
         errors.push(field::not_supported(&path.child("type"), ty, &TYPES));

@@ -2,14 +2,14 @@
 
 use json_tree::{Map, Value, json};
 
-use super::ordered::{self, Fields};
+use super::ordered::{self, OrderedFields};
 use crate::field::go_json;
 use crate::quantity;
 use crate::tree::{at, set, str_at};
 
 /// How a value is converted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Conversion {
+enum FieldConversion {
     /// A string or number that is always present.
     Always,
     /// A value that may be absent.
@@ -23,54 +23,54 @@ enum Conversion {
 }
 
 /// The name in the annotation, the path in version 2 below the source, and the conversion.
-type Row = (&'static str, &'static str, Conversion);
+type FieldMapping = (&'static str, &'static str, FieldConversion);
 
 /// A metric source: its name in a metric, and its fields in the order in which the annotation contains them.
-type MetricSource = (&'static str, &'static [Row]);
+type MetricSource = (&'static str, &'static [FieldMapping]);
 
 const SPECS: [MetricSource; 5] = [
     (
         "object",
         &[
-            ("target", "describedObject", Conversion::Reference),
-            ("metricName", "metric.name", Conversion::Always),
-            ("targetValue", "target.value", Conversion::Quantity),
-            ("selector", "metric.selector", Conversion::Selector),
-            ("averageValue", "target.averageValue", Conversion::OptionalQuantity),
+            ("target", "describedObject", FieldConversion::Reference),
+            ("metricName", "metric.name", FieldConversion::Always),
+            ("targetValue", "target.value", FieldConversion::Quantity),
+            ("selector", "metric.selector", FieldConversion::Selector),
+            ("averageValue", "target.averageValue", FieldConversion::OptionalQuantity),
         ],
     ),
     (
         "pods",
         &[
-            ("metricName", "metric.name", Conversion::Always),
-            ("targetAverageValue", "target.averageValue", Conversion::Quantity),
-            ("selector", "metric.selector", Conversion::Selector),
+            ("metricName", "metric.name", FieldConversion::Always),
+            ("targetAverageValue", "target.averageValue", FieldConversion::Quantity),
+            ("selector", "metric.selector", FieldConversion::Selector),
         ],
     ),
     (
         "resource",
         &[
-            ("name", "name", Conversion::Always),
-            ("targetAverageUtilization", "target.averageUtilization", Conversion::Optional),
-            ("targetAverageValue", "target.averageValue", Conversion::OptionalQuantity),
+            ("name", "name", FieldConversion::Always),
+            ("targetAverageUtilization", "target.averageUtilization", FieldConversion::Optional),
+            ("targetAverageValue", "target.averageValue", FieldConversion::OptionalQuantity),
         ],
     ),
     (
         "containerResource",
         &[
-            ("name", "name", Conversion::Always),
-            ("targetAverageUtilization", "target.averageUtilization", Conversion::Optional),
-            ("targetAverageValue", "target.averageValue", Conversion::OptionalQuantity),
-            ("container", "container", Conversion::Always),
+            ("name", "name", FieldConversion::Always),
+            ("targetAverageUtilization", "target.averageUtilization", FieldConversion::Optional),
+            ("targetAverageValue", "target.averageValue", FieldConversion::OptionalQuantity),
+            ("container", "container", FieldConversion::Always),
         ],
     ),
     (
         "external",
         &[
-            ("metricName", "metric.name", Conversion::Always),
-            ("metricSelector", "metric.selector", Conversion::Selector),
-            ("targetValue", "target.value", Conversion::OptionalQuantity),
-            ("targetAverageValue", "target.averageValue", Conversion::OptionalQuantity),
+            ("metricName", "metric.name", FieldConversion::Always),
+            ("metricSelector", "metric.selector", FieldConversion::Selector),
+            ("targetValue", "target.value", FieldConversion::OptionalQuantity),
+            ("targetAverageValue", "target.averageValue", FieldConversion::OptionalQuantity),
         ],
     ),
 ];
@@ -79,45 +79,45 @@ const STATUSES: [MetricSource; 5] = [
     (
         "object",
         &[
-            ("target", "describedObject", Conversion::Reference),
-            ("metricName", "metric.name", Conversion::Always),
-            ("currentValue", "current.value", Conversion::Quantity),
-            ("selector", "metric.selector", Conversion::Selector),
-            ("averageValue", "current.averageValue", Conversion::OptionalQuantity),
+            ("target", "describedObject", FieldConversion::Reference),
+            ("metricName", "metric.name", FieldConversion::Always),
+            ("currentValue", "current.value", FieldConversion::Quantity),
+            ("selector", "metric.selector", FieldConversion::Selector),
+            ("averageValue", "current.averageValue", FieldConversion::OptionalQuantity),
         ],
     ),
     (
         "pods",
         &[
-            ("metricName", "metric.name", Conversion::Always),
-            ("currentAverageValue", "current.averageValue", Conversion::Quantity),
-            ("selector", "metric.selector", Conversion::Selector),
+            ("metricName", "metric.name", FieldConversion::Always),
+            ("currentAverageValue", "current.averageValue", FieldConversion::Quantity),
+            ("selector", "metric.selector", FieldConversion::Selector),
         ],
     ),
     (
         "resource",
         &[
-            ("name", "name", Conversion::Always),
-            ("currentAverageUtilization", "current.averageUtilization", Conversion::Optional),
-            ("currentAverageValue", "current.averageValue", Conversion::Quantity),
+            ("name", "name", FieldConversion::Always),
+            ("currentAverageUtilization", "current.averageUtilization", FieldConversion::Optional),
+            ("currentAverageValue", "current.averageValue", FieldConversion::Quantity),
         ],
     ),
     (
         "containerResource",
         &[
-            ("name", "name", Conversion::Always),
-            ("currentAverageUtilization", "current.averageUtilization", Conversion::Optional),
-            ("currentAverageValue", "current.averageValue", Conversion::Quantity),
-            ("container", "container", Conversion::Always),
+            ("name", "name", FieldConversion::Always),
+            ("currentAverageUtilization", "current.averageUtilization", FieldConversion::Optional),
+            ("currentAverageValue", "current.averageValue", FieldConversion::Quantity),
+            ("container", "container", FieldConversion::Always),
         ],
     ),
     (
         "external",
         &[
-            ("metricName", "metric.name", Conversion::Always),
-            ("metricSelector", "metric.selector", Conversion::Selector),
-            ("currentValue", "current.value", Conversion::Quantity),
-            ("currentAverageValue", "current.averageValue", Conversion::OptionalQuantity),
+            ("metricName", "metric.name", FieldConversion::Always),
+            ("metricSelector", "metric.selector", FieldConversion::Selector),
+            ("currentValue", "current.value", FieldConversion::Quantity),
+            ("currentAverageValue", "current.averageValue", FieldConversion::OptionalQuantity),
         ],
     ),
 ];
@@ -133,7 +133,7 @@ pub(super) fn status_to_v1(metric: &Value) -> String {
 }
 
 fn to_v1(metric: &Value, sources: &[MetricSource]) -> String {
-    let mut fields = Fields::default();
+    let mut fields = OrderedFields::default();
     fields.raw("type", &go_json(&json!(str_at(metric, "type"))));
     for (name, rows) in sources {
         if let Some(source) = at(metric, name) {
@@ -143,17 +143,19 @@ fn to_v1(metric: &Value, sources: &[MetricSource]) -> String {
     fields.finish()
 }
 
-fn write(source: &Value, rows: &[Row]) -> String {
-    let mut fields = Fields::default();
+fn write(source: &Value, rows: &[FieldMapping]) -> String {
+    let mut fields = OrderedFields::default();
     for (name, path, form) in rows {
         let value = at(source, path);
         match (form, value) {
-            (Conversion::Optional | Conversion::OptionalQuantity, value) => fields.optional(name, value),
-            (Conversion::Always, value) => fields.raw(name, &go_json(value.unwrap_or(&json!("")))),
-            (Conversion::Quantity, value) => fields.raw(name, &go_json(value.unwrap_or(&json!("0")))),
-            (Conversion::Selector, Some(value)) => fields.raw(name, &ordered::selector(value)),
-            (Conversion::Selector, None) => {}
-            (Conversion::Reference, value) => {
+            (FieldConversion::Optional | FieldConversion::OptionalQuantity, value) => {
+                fields.optional(name, value)
+            }
+            (FieldConversion::Always, value) => fields.raw(name, &go_json(value.unwrap_or(&json!("")))),
+            (FieldConversion::Quantity, value) => fields.raw(name, &go_json(value.unwrap_or(&json!("0")))),
+            (FieldConversion::Selector, Some(value)) => fields.raw(name, &ordered::selector(value)),
+            (FieldConversion::Selector, None) => {}
+            (FieldConversion::Reference, value) => {
                 fields.raw(name, &ordered::reference(value.unwrap_or(&Value::Null)))
             }
         }
@@ -207,18 +209,18 @@ fn to_v2(metric: &Value, sources: &[MetricSource]) -> Value {
     Value::Object(wide)
 }
 
-fn read(source: &Value, rows: &[Row]) -> Value {
+fn read(source: &Value, rows: &[FieldMapping]) -> Value {
     let mut wide = json!({});
     for (name, path, form) in rows {
         let value = source.get(*name).filter(|value| !value.is_null());
         let value = match form {
-            Conversion::Always => Some(value.cloned().unwrap_or_else(|| json!(""))),
-            Conversion::Quantity => {
+            FieldConversion::Always => Some(value.cloned().unwrap_or_else(|| json!(""))),
+            FieldConversion::Quantity => {
                 Some(value.map_or_else(|| json!("0"), |value| json!(quantity::of(value).to_string())))
             }
-            Conversion::OptionalQuantity => value.map(|value| json!(quantity::of(value).to_string())),
-            Conversion::Optional | Conversion::Selector => value.cloned(),
-            Conversion::Reference => {
+            FieldConversion::OptionalQuantity => value.map(|value| json!(quantity::of(value).to_string())),
+            FieldConversion::Optional | FieldConversion::Selector => value.cloned(),
+            FieldConversion::Reference => {
                 let text = |name: &str| value.map_or("", |value| str_at(value, name));
                 let mut reference = json!({"kind": text("kind"), "name": text("name")});
                 if !text("apiVersion").is_empty() {
@@ -236,7 +238,7 @@ fn read(source: &Value, rows: &[Row]) -> Value {
 
 /// Converts a condition of the status to the format of the annotation.
 pub(super) fn condition(condition: &Value) -> String {
-    let mut fields = Fields::default();
+    let mut fields = OrderedFields::default();
     for name in ["type", "status"] {
         fields.raw(name, &go_json(&json!(str_at(condition, name))));
     }

@@ -4,14 +4,14 @@
 use json_tree::Value;
 
 use crate::core::pod::validate::resources::container_name;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::names::{dns_label, path_segment_rule};
 use crate::quantity;
 use crate::tree::{at, int_at, list_at, str_at};
 
 /// Which `apiVersion` a reference may have.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct References {
+pub(super) struct ReferenceOptions {
     /// Versions of the core group are allowed.
     pub(super) any_group: bool,
     /// Every version is allowed.
@@ -30,9 +30,9 @@ const SOURCES: [(&str, &str); 5] = [
 ];
 
 /// Validates the metrics.
-pub(super) fn errors(spec: &Value, path: &Path, references: References) -> Errors {
+pub(super) fn errors(spec: &Value, path: &FieldPath, references: ReferenceOptions) -> FieldErrors {
     let metrics = list_at(spec, "metrics");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, metric) in metrics.iter().enumerate() {
         errors.extend(metric_errors(metric, &path.index(index), references));
     }
@@ -45,10 +45,10 @@ pub(super) fn errors(spec: &Value, path: &Path, references: References) -> Error
     errors
 }
 
-fn metric_errors(metric: &Value, path: &Path, references: References) -> Errors {
+fn metric_errors(metric: &Value, path: &FieldPath, references: ReferenceOptions) -> FieldErrors {
     let ty = str_at(metric, "type");
     let type_path = path.child("type");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if ty.is_empty() {
         errors.push(field::required(&type_path, "must specify a metric source type"));
     }
@@ -80,7 +80,7 @@ fn metric_errors(metric: &Value, path: &Path, references: References) -> Errors 
     errors
 }
 
-fn source_errors(name: &str, source: &Value, path: &Path, references: References) -> Errors {
+fn source_errors(name: &str, source: &Value, path: &FieldPath, references: ReferenceOptions) -> FieldErrors {
     match name {
         "object" => object_errors(source, path, references),
         "external" => external_errors(source, path),
@@ -94,7 +94,7 @@ fn has(source: &Value, field: &str) -> bool {
     at(source, &format!("target.{field}")).is_some()
 }
 
-fn object_errors(source: &Value, path: &Path, references: References) -> Errors {
+fn object_errors(source: &Value, path: &FieldPath, references: ReferenceOptions) -> FieldErrors {
     let mut errors = reference_errors(source, "describedObject", path, references);
     errors.extend(identifier_errors(source, path));
     errors.extend(target_errors(source, path));
@@ -105,7 +105,7 @@ fn object_errors(source: &Value, path: &Path, references: References) -> Errors 
     errors
 }
 
-fn external_errors(source: &Value, path: &Path) -> Errors {
+fn external_errors(source: &Value, path: &FieldPath) -> FieldErrors {
     let target = path.child("target");
     let mut errors = identifier_errors(source, path);
     errors.extend(target_errors(source, path));
@@ -123,7 +123,7 @@ fn external_errors(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn pods_errors(source: &Value, path: &Path) -> Errors {
+fn pods_errors(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = identifier_errors(source, path);
     errors.extend(target_errors(source, path));
     if !has(source, "averageValue") {
@@ -133,10 +133,10 @@ fn pods_errors(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn resource_errors(source: &Value, path: &Path, of_container: bool) -> Errors {
+fn resource_errors(source: &Value, path: &FieldPath, of_container: bool) -> FieldErrors {
     let name = str_at(source, "name");
     let target = path.child("target");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if name.is_empty() {
         errors.push(field::required(&path.child("name"), "must specify a resource name"));
     } else if of_container {
@@ -165,10 +165,10 @@ fn resource_errors(source: &Value, path: &Path, of_container: bool) -> Errors {
     errors
 }
 
-fn target_errors(source: &Value, path: &Path) -> Errors {
+fn target_errors(source: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("target");
     let ty = str_at(source, "target.type");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if ty.is_empty() {
         errors.push(field::required(&path.child("type"), "must specify a metric target type"));
     }
@@ -188,7 +188,7 @@ fn target_errors(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn identifier_errors(source: &Value, path: &Path) -> Errors {
+fn identifier_errors(source: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("metric.name");
     let name = str_at(source, "metric.name");
     if name.is_empty() {
@@ -198,11 +198,16 @@ fn identifier_errors(source: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the reference at `name` of `owner`.
-pub(super) fn reference_errors(owner: &Value, name: &str, path: &Path, allowed: References) -> Errors {
+pub(super) fn reference_errors(
+    owner: &Value,
+    name: &str,
+    path: &FieldPath,
+    allowed: ReferenceOptions,
+) -> FieldErrors {
     let null = Value::Null;
     let reference = at(owner, name).unwrap_or(&null);
     let path = path.child(name);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for name in ["kind", "name"] {
         let (value, path) = (str_at(reference, name), path.child(name));
         if value.is_empty() {
@@ -219,7 +224,7 @@ pub(super) fn reference_errors(owner: &Value, name: &str, path: &Path, allowed: 
 }
 
 /// Returns the error text for the version of a reference.
-pub(super) fn version_error(reference: &Value, allowed: References) -> Option<String> {
+pub(super) fn version_error(reference: &Value, allowed: ReferenceOptions) -> Option<String> {
     if allowed.any {
         return None;
     }

@@ -7,9 +7,9 @@ use crate::tree::{at, list_at, str_at};
 
 /// The fields that have been written so far.
 #[derive(Default)]
-pub(super) struct Fields(Vec<String>);
+pub(super) struct OrderedFields(Vec<String>);
 
-impl Fields {
+impl OrderedFields {
     /// Adds a field whose value is already JSON.
     pub(super) fn raw(&mut self, name: &str, json: &str) {
         self.0.push(format!("\"{name}\":{json}"));
@@ -37,7 +37,7 @@ impl Fields {
 
 /// A label selector.
 pub(super) fn selector(selector: &Value) -> String {
-    let mut fields = Fields::default();
+    let mut fields = OrderedFields::default();
     fields.optional("matchLabels", at(selector, "matchLabels"));
     let expressions: Vec<String> = list_at(selector, "matchExpressions").iter().map(expression).collect();
     if !expressions.is_empty() {
@@ -47,7 +47,7 @@ pub(super) fn selector(selector: &Value) -> String {
 }
 
 fn expression(expression: &Value) -> String {
-    let mut fields = Fields::default();
+    let mut fields = OrderedFields::default();
     for name in ["key", "operator"] {
         fields.raw(name, &go_json(&Value::from(str_at(expression, name))));
     }
@@ -57,7 +57,7 @@ fn expression(expression: &Value) -> String {
 
 /// A reference to an object of any version.
 pub(super) fn reference(reference: &Value) -> String {
-    let mut fields = Fields::default();
+    let mut fields = OrderedFields::default();
     for name in ["kind", "name"] {
         fields.raw(name, &go_json(&Value::from(str_at(reference, name))));
     }

@@ -13,8 +13,8 @@ fn wide(spec: Value) -> Value {
     for (name, value) in spec.as_object().expect("an object") {
         set(&mut obj, &format!("spec.{name}"), value.clone());
     }
-    v2::Autoscalers.default(&mut obj);
-    v2::Autoscalers.prepare_create(&mut obj);
+    v2::HpaV2Strategy.default(&mut obj);
+    v2::HpaV2Strategy.prepare_create(&mut obj);
     obj
 }
 
@@ -33,7 +33,7 @@ fn converting_to_version_1_and_back_keeps_every_metric() {
             {"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 70}}},
         ],
     }));
-    let narrow = v1::Autoscalers.from_stored(obj.clone());
+    let narrow = v1::HpaV1Strategy.from_stored(obj.clone());
     assert_eq!(at(&narrow, "spec.targetCPUUtilizationPercentage"), Some(&json!(70)));
     assert_eq!(
         narrow["metadata"]["annotations"]["autoscaling.alpha.kubernetes.io/behavior"],
@@ -41,25 +41,25 @@ fn converting_to_version_1_and_back_keeps_every_metric() {
             r#"{"ScaleUp":{"StabilizationWindowSeconds":5,"SelectPolicy":"Max","Policies":[{"Type":"Pods","Value":4,"PeriodSeconds":15},{"Type":"Percent","Value":100,"PeriodSeconds":15}],"Tolerance":null},"ScaleDown":{"StabilizationWindowSeconds":null,"SelectPolicy":"Disabled","Policies":[{"Type":"Percent","Value":100,"PeriodSeconds":15}],"Tolerance":null}}"#
         )
     );
-    assert_eq!(v1::Autoscalers.to_stored(narrow), obj);
+    assert_eq!(v1::HpaV1Strategy.to_stored(narrow), obj);
 }
 
 #[test]
 fn version_1_defaults_to_80_percent_cpu_utilization() {
     let mut obj = json!({"metadata": {"name": "h"}, "spec": {"maxReplicas": 3}});
-    v1::Autoscalers.default(&mut obj);
+    v1::HpaV1Strategy.default(&mut obj);
     assert_eq!(at(&obj, "spec.targetCPUUtilizationPercentage"), Some(&json!(80)));
     assert_eq!(at(&obj, "metadata.annotations"), None);
 }
 
 #[test]
 fn a_status_update_in_version_1_keeps_the_annotations_of_the_spec() {
-    let old = v1::Autoscalers.from_stored(wide(json!({"metrics": [
+    let old = v1::HpaV1Strategy.from_stored(wide(json!({"metrics": [
         {"type": "Pods", "pods": {"metric": {"name": "m"}, "target": {"type": "AverageValue", "averageValue": "5"}}}]})));
     let mut new = old.clone();
     new["metadata"]["annotations"] = json!({});
     new["status"] = json!({"currentReplicas": 1, "desiredReplicas": 2});
-    v1::Autoscalers.prepare_update(crate::Subresource::Status, &mut new, &old);
+    v1::HpaV1Strategy.prepare_update(crate::Subresource::Status, &mut new, &old);
     assert_eq!(at(&new, "metadata.annotations"), at(&old, "metadata.annotations"));
     assert_eq!(at(&new, "status.desiredReplicas"), Some(&json!(2)));
 }
@@ -68,7 +68,7 @@ fn a_status_update_in_version_1_keeps_the_annotations_of_the_spec() {
 fn invalid_replicas_and_metrics_are_rejected() {
     let check = |spec: Value, errors: &[&str]| {
         let texts: Vec<String> =
-            v2::Autoscalers.validate(&wide(spec)).iter().map(ToString::to_string).collect();
+            v2::HpaV2Strategy.validate(&wide(spec)).iter().map(ToString::to_string).collect();
         assert_eq!(texts, errors);
     };
     check(json!({}), &[]);

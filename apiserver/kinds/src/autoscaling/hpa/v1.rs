@@ -7,16 +7,16 @@ use jiff::Timestamp;
 use json_tree::{Map, Value, json};
 
 use super::{legacy, v2};
-use crate::columns::Column;
+use crate::columns::TableColumn;
 use crate::core::pod::internal;
-use crate::field::{BadValue, Errors};
+use crate::field::{BadValue, FieldErrors};
 use crate::tree::{at, int_at, list_at, map_at, remove, set, set_default, str_at};
-use crate::{Resource, Strategy, Subresource, Tree};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree};
 
-pub(crate) struct Autoscalers;
+pub(crate) struct HpaV1Strategy;
 
-static RESOURCE: LazyLock<&'static Resource> =
-    LazyLock::new(|| Resource::known("autoscaling", "v1", "horizontalpodautoscalers"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("autoscaling", "v1", "horizontalpodautoscalers"));
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
@@ -33,8 +33,8 @@ const CONVERSION_ANNOTATIONS: [&str; 6] = [
     "autoscaling.alpha.kubernetes.io/scale-up-tolerance",
 ];
 
-impl Strategy for Autoscalers {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for HpaV1Strategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -46,30 +46,30 @@ impl Strategy for Autoscalers {
 
     fn prepare_create(&self, obj: &mut Tree) {
         let mut wide = to_v2(obj);
-        v2::Autoscalers.prepare_create(&mut wide);
+        v2::HpaV2Strategy.prepare_create(&mut wide);
         *obj = to_v1(&wide);
     }
 
     fn prepare_update(&self, sub: Subresource, new: &mut Tree, old: &Tree) {
         let mut wide = to_v2(new);
-        v2::Autoscalers.prepare_update(sub, &mut wide, &to_v2(old));
+        v2::HpaV2Strategy.prepare_update(sub, &mut wide, &to_v2(old));
         *new = to_v1(&wide);
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
-        v2::Autoscalers.validate(&to_v2(obj))
+    fn validate(&self, obj: &Tree) -> FieldErrors {
+        v2::HpaV2Strategy.validate(&to_v2(obj))
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
-        v2::Autoscalers.validate_update(sub, &to_v2(new), &to_v2(old))
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
+        v2::HpaV2Strategy.validate_update(sub, &to_v2(new), &to_v2(old))
     }
 
-    fn columns(&self) -> &'static [Column] {
-        v2::Autoscalers.columns()
+    fn columns(&self) -> &'static [TableColumn] {
+        v2::HpaV2Strategy.columns()
     }
 
     fn row(&self, stored: &Tree, now: Timestamp) -> Vec<Tree> {
-        v2::Autoscalers.row(stored, now)
+        v2::HpaV2Strategy.row(stored, now)
     }
 
     fn to_stored(&self, obj: Tree) -> Tree {

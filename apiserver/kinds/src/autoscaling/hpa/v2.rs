@@ -5,35 +5,35 @@ use std::sync::LazyLock;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
-use super::metrics::{self, References};
+use super::metrics::{self, ReferenceOptions};
 use super::{behavior, cells};
-use crate::columns::{self, Column};
-use crate::field::{self, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
 use crate::tree::{at, carry_over, int_at, list_at, set, set_default, str_at};
-use crate::{Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, Tree, meta};
 
-pub(crate) struct Autoscalers;
+pub(crate) struct HpaV2Strategy;
 
-static RESOURCE: LazyLock<&'static Resource> =
-    LazyLock::new(|| Resource::known("autoscaling", "v2", "horizontalpodautoscalers"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("autoscaling", "v2", "horizontalpodautoscalers"));
 
 /// Default target for the CPU utilization, in percent of the requested CPU.
 pub(super) const CPU_UTILIZATION: i64 = 80;
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Reference", "Kind and name of the scaled object."),
-    Column::text("Targets", "Current and target value of each metric."),
-    Column::text("MinPods", "Minimum number of pods."),
-    Column::text("MaxPods", "Maximum number of pods."),
-    Column::text("Replicas", "Current number of pods."),
-    Column::AGE,
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Reference", "Kind and name of the scaled object."),
+    TableColumn::text("Targets", "Current and target value of each metric."),
+    TableColumn::text("MinPods", "Minimum number of pods."),
+    TableColumn::text("MaxPods", "Maximum number of pods."),
+    TableColumn::text("Replicas", "Current number of pods."),
+    TableColumn::AGE,
 ];
 
-impl Strategy for Autoscalers {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for HpaV2Strategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -53,19 +53,19 @@ impl Strategy for Autoscalers {
         carry_over(new, old, if sub == Subresource::Status { "spec" } else { "status" });
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
+    fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj, None));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             let null = Value::Null;
             let status = at(new, "status").unwrap_or(&null);
             for name in ["currentReplicas", "desiredReplicas"] {
-                errors.extend(not_negative(status, name, &Path::new("status")));
+                errors.extend(not_negative(status, name, &FieldPath::new("status")));
             }
         } else {
             errors.extend(spec_errors(new, Some(old)));
@@ -73,7 +73,7 @@ impl Strategy for Autoscalers {
         errors
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -99,10 +99,10 @@ pub(super) fn cpu_metric(percent: i64) -> Value {
     json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})
 }
 
-fn spec_errors(obj: &Value, old: Option<&Value>) -> Errors {
+fn spec_errors(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
-    let path = Path::new("spec");
+    let path = FieldPath::new("spec");
     let mut errors = bound_errors(spec, old, &path);
     errors.extend(metrics::reference_errors(spec, "scaleTargetRef", &path, target_references(spec, old)));
     errors.extend(metrics::errors(spec, &path.child("metrics"), described_references(old)));
@@ -110,12 +110,12 @@ fn spec_errors(obj: &Value, old: Option<&Value>) -> Errors {
     errors
 }
 
-fn bound_errors(spec: &Value, old: Option<&Value>, path: &Path) -> Errors {
+fn bound_errors(spec: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErrors {
     let was_zero = old.is_some_and(|old| int_at(old, "spec.minReplicas") == Some(0));
     let lowest = i64::from(!was_zero);
     let (min, max) = (int_at(spec, "minReplicas"), int_at(spec, "maxReplicas").unwrap_or(0));
     let max_path = path.child("maxReplicas");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if let Some(min) = min.filter(|min| *min < lowest) {
         let text = format!("must be greater than or equal to {lowest}");
         errors.push(field::invalid(&path.child("minReplicas"), min, text));
@@ -133,14 +133,14 @@ fn bound_errors(spec: &Value, old: Option<&Value>, path: &Path) -> Errors {
 
 /// An update that does not change the target may keep an invalid version. Of the core group, only
 /// ReplicationControllers can be scaled.
-fn target_references(spec: &Value, old: Option<&Value>) -> References {
+fn target_references(spec: &Value, old: Option<&Value>) -> ReferenceOptions {
     let kept = |old: &Value| {
         ["apiVersion", "kind"].iter().all(|name| {
             str_at(old, &format!("spec.scaleTargetRef.{name}"))
                 == str_at(spec, &format!("scaleTargetRef.{name}"))
         })
     };
-    References {
+    ReferenceOptions {
         any: old.is_some_and(kept),
         any_group: str_at(spec, "scaleTargetRef.kind") == "ReplicationController",
     }
@@ -148,13 +148,13 @@ fn target_references(spec: &Value, old: Option<&Value>) -> References {
 
 /// Described objects may belong to any group. If a stored metric has an invalid version, every version is
 /// accepted.
-fn described_references(old: Option<&Value>) -> References {
-    let strict = References { any_group: true, any: false };
+fn described_references(old: Option<&Value>) -> ReferenceOptions {
+    let strict = ReferenceOptions { any_group: true, any: false };
     let is_broken = |metric: &Value| {
         str_at(metric, "type") == "Object"
             && at(metric, "object.describedObject")
                 .is_some_and(|reference| metrics::version_error(reference, strict).is_some())
     };
     let any = old.is_some_and(|old| list_at(old, "spec.metrics").iter().any(is_broken));
-    References { any, ..strict }
+    ReferenceOptions { any, ..strict }
 }

@@ -7,7 +7,7 @@ use x509_parser::extensions::GeneralName;
 
 use super::key;
 use crate::certificates::{certificate, pem};
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::tree::{int_at, str_at};
 
 const CHAIN: &str = "status.certificateChain";
@@ -15,14 +15,14 @@ const CHAIN_BYTES_MAX: usize = 100 << 10;
 /// The renewal begins at least so long after the start of a certificate, and before its end.
 const MARGIN_SECONDS: i64 = 600;
 
-pub(super) fn errors(spec: &Value, status: &Value) -> Errors {
+pub(super) fn errors(spec: &Value, status: &Value) -> FieldErrors {
     const ONLY_CERTIFICATES: &str =
         "issued certificate chain must consist entirely of CERTIFICATE PEM blocks";
     let chain = str_at(status, "certificateChain");
     if chain.len() > CHAIN_BYTES_MAX {
-        return field::too_long(&Path::new(CHAIN), CHAIN_BYTES_MAX).into();
+        return field::too_long(&FieldPath::new(CHAIN), CHAIN_BYTES_MAX).into();
     }
-    let invalid = |text: &str| field::invalid(&Path::new(CHAIN), chain, text);
+    let invalid = |text: &str| field::invalid(&FieldPath::new(CHAIN), chain, text);
     let blocks = pem::blocks(chain.as_bytes());
     let leaf = match blocks.first().map(certificate) {
         None => return invalid("issued certificate chain must contain at least one certificate").into(),
@@ -42,7 +42,7 @@ pub(super) fn errors(spec: &Value, status: &Value) -> Errors {
     for (name, rule) in [("notBefore", consistent), ("notAfter", consistent), ("beginRefreshAt", ranged)] {
         if str_at(status, name).is_empty() {
             errors.push(field::required(
-                &Path::new("status").child(name),
+                &FieldPath::new("status").child(name),
                 format!("must be present and {rule}"),
             ));
         }
@@ -56,11 +56,11 @@ pub(super) fn errors(spec: &Value, status: &Value) -> Errors {
     errors
 }
 
-fn name_errors(leaf: &X509Certificate<'_>) -> Errors {
-    let mut errors = Errors::new();
+fn name_errors(leaf: &X509Certificate<'_>) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let mut refuse = |is_wrong: bool, name: &str, text: &str| {
         errors.extend(
-            is_wrong.then(|| field::invalid(&Path::new(CHAIN), name, format!("leaf certificate{text}"))),
+            is_wrong.then(|| field::invalid(&FieldPath::new(CHAIN), name, format!("leaf certificate{text}"))),
         );
     };
     let names = leaf.subject_alternative_name().ok().flatten();
@@ -84,14 +84,19 @@ fn name_errors(leaf: &X509Certificate<'_>) -> Errors {
     errors
 }
 
-fn time_error(leaf: &X509Certificate<'_>, status: &Value, seconds_max: i64) -> Option<Error> {
+fn time_error(leaf: &X509Certificate<'_>, status: &Value, seconds_max: i64) -> Option<FieldError> {
     let (start, end) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
     let time = |name| str_at(status, name).parse().ok().map(Timestamp::as_second);
-    let of_field =
-        |name: &str, text: &str| field::invalid(&Path::new("status").child(name), str_at(status, name), text);
+    let of_field = |name: &str, text: &str| {
+        field::invalid(&FieldPath::new("status").child(name), str_at(status, name), text)
+    };
     let of_lifetime = |rule: &str| {
         let nanoseconds = (end - start).saturating_mul(1_000_000_000);
-        field::invalid(&Path::new(CHAIN), nanoseconds, format!("leaf certificate lifetime must be {rule}"))
+        field::invalid(
+            &FieldPath::new(CHAIN),
+            nanoseconds,
+            format!("leaf certificate lifetime must be {rule}"),
+        )
     };
     Some(if time("notBefore") != Some(start) {
         of_field("notBefore", "must be set to the NotBefore time encoded in the leaf certificate")

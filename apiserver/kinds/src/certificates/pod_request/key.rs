@@ -11,7 +11,7 @@ use x509_parser::prelude::FromDer as _;
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, FieldError, FieldPath};
 use crate::tree::str_at;
 
 const BYTES_MAX: usize = 10 << 10;
@@ -36,10 +36,10 @@ enum KeyType {
 }
 
 /// Returns the key as SubjectPublicKeyInfo in DER.
-pub(super) fn proven(spec: &Value) -> Result<Vec<u8>, Box<Error>> {
+pub(super) fn proven(spec: &Value) -> Result<Vec<u8>, Box<FieldError>> {
     let bytes = |name: &str| {
         let bytes = STANDARD.decode(str_at(spec, name)).unwrap_or_default();
-        let too_long = || Box::new(field::too_long(&Path::new("spec").child(name), BYTES_MAX));
+        let too_long = || Box::new(field::too_long(&FieldPath::new("spec").child(name), BYTES_MAX));
         Some(bytes).filter(|bytes| bytes.len() <= BYTES_MAX).ok_or_else(too_long)
     };
     match [STUB, KEY, PROOF].map(|name| !str_at(spec, name).is_empty()) {
@@ -47,12 +47,12 @@ pub(super) fn proven(spec: &Value) -> Result<Vec<u8>, Box<Error>> {
         [false, true, true] => of_proof(&bytes(KEY)?, &bytes(PROOF)?, spec),
         _ => {
             let text = "exactly one of (stubPKCS10Request) or (pkixPublicKey, proofOfPossession) must be set";
-            Err(Box::new(field::invalid(&Path::new("spec"), BadValue::Omitted, text)))
+            Err(Box::new(field::invalid(&FieldPath::new("spec"), BadValue::Omitted, text)))
         }
     }
 }
 
-fn of_stub(der: &[u8]) -> Result<Vec<u8>, Box<Error>> {
+fn of_stub(der: &[u8]) -> Result<Vec<u8>, Box<FieldError>> {
     let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
         return Err(invalid(STUB, BadValue::Omitted, "must be a valid PKCS#10 CSR"));
     };
@@ -63,7 +63,7 @@ fn of_stub(der: &[u8]) -> Result<Vec<u8>, Box<Error>> {
         .ok_or_else(|| invalid(STUB, BadValue::Omitted, "invalid signature"))
 }
 
-fn of_proof(der: &[u8], proof: &[u8], spec: &Value) -> Result<Vec<u8>, Box<Error>> {
+fn of_proof(der: &[u8], proof: &[u8], spec: &Value) -> Result<Vec<u8>, Box<FieldError>> {
     let Ok(([], key)) = SubjectPublicKeyInfo::from_der(der) else {
         return Err(invalid(KEY, str_at(spec, KEY), "must be a valid PKIX-serialized public key"));
     };
@@ -74,7 +74,7 @@ fn of_proof(der: &[u8], proof: &[u8], spec: &Value) -> Result<Vec<u8>, Box<Error
         .ok_or_else(|| invalid(PROOF, BadValue::Omitted, "could not verify proof-of-possession signature"))
 }
 
-fn type_of(key: &SubjectPublicKeyInfo<'_>, name: &str) -> Result<KeyType, Box<Error>> {
+fn type_of(key: &SubjectPublicKeyInfo<'_>, name: &str) -> Result<KeyType, Box<FieldError>> {
     match key.parsed() {
         _ if key.algorithm.algorithm.to_id_string() == ED25519 => Ok(KeyType::Ed25519),
         Ok(PublicKey::EC(_)) => {
@@ -137,6 +137,6 @@ fn verified(
     Some(key.raw.to_vec())
 }
 
-fn invalid(name: &str, value: impl Into<BadValue>, text: &str) -> Box<Error> {
-    Box::new(field::invalid(&Path::new("spec").child(name), value, text))
+fn invalid(name: &str, value: impl Into<BadValue>, text: &str) -> Box<FieldError> {
+    Box::new(field::invalid(&FieldPath::new("spec").child(name), value, text))
 }

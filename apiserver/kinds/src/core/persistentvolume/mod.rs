@@ -12,16 +12,16 @@ use super::pod::defaults::{round_quantities, volumes};
 use super::pod::internal;
 use super::pod::validate::scheduling::has_invalid_node_value;
 use super::pod::{diff, warnings};
-use crate::columns::{self, Column};
-use crate::field::{self, Error, Errors, Path};
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta::{self, annotation};
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, carry_over, list_at, list_at_mut, same, same_at, set, set_default, str_at};
-use crate::{Resource, Strategy, Subresource};
+use crate::{ResourceDescriptor, Strategy, Subresource};
 
 /// The object that contains the spec of a volume.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum SpecOwner<'a> {
+pub(crate) enum VolumeSpecOwner<'a> {
     /// A PersistentVolume.
     Volume {
         name: &'a str,
@@ -79,24 +79,24 @@ const RENAMED_LABELS: [(&str, &str); 5] = [
     ("beta.kubernetes.io/instance-type", "node.kubernetes.io/instance-type"),
 ];
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Capacity", "Size of the volume."),
-    Column::text("Access Modes", "Access modes that the volume supports."),
-    Column::text("Reclaim Policy", "What happens to the volume when its claim is deleted."),
-    Column::text("Status", "Phase of the volume, such as Available, Bound or Released."),
-    Column::text("Claim", "Claim that the volume is bound to."),
-    Column::text("StorageClass", "Storage class of the volume."),
-    Column::text("VolumeAttributesClass", "Class of the volume's mutable parameters."),
-    Column::text("Reason", "Reason for the phase."),
-    Column::AGE,
-    Column::text("VolumeMode", "Whether the volume is a file system or a device.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Capacity", "Size of the volume."),
+    TableColumn::text("Access Modes", "Access modes that the volume supports."),
+    TableColumn::text("Reclaim Policy", "What happens to the volume when its claim is deleted."),
+    TableColumn::text("Status", "Phase of the volume, such as Available, Bound or Released."),
+    TableColumn::text("Claim", "Claim that the volume is bound to."),
+    TableColumn::text("StorageClass", "Storage class of the volume."),
+    TableColumn::text("VolumeAttributesClass", "Class of the volume's mutable parameters."),
+    TableColumn::text("Reason", "Reason for the phase."),
+    TableColumn::AGE,
+    TableColumn::text("VolumeMode", "Whether the volume is a file system or a device.").wide(),
 ];
 
-pub(super) struct PersistentVolumes;
+pub(super) struct PersistentVolumeStrategy;
 
-impl Strategy for PersistentVolumes {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for PersistentVolumeStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "persistentvolumes")
     }
 
@@ -138,13 +138,13 @@ impl Strategy for PersistentVolumes {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta_and_spec(obj, false);
         errors.extend(mount_options(obj));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         if sub == Subresource::Status {
             return meta::validate_update(new, old);
         }
@@ -154,19 +154,22 @@ impl Strategy for PersistentVolumes {
         errors.extend(meta_and_spec(new, any_values));
         errors.extend(fixed_source(new, old));
         if !same_at(new, old, "spec.volumeMode") {
-            let path = Path::new("volumeMode");
+            let path = FieldPath::new("volumeMode");
             errors.push(field::invalid(&path, at(new, "spec.volumeMode"), meta::IMMUTABLE));
         }
         errors.extend(fixed_affinity(new, old));
         let class = "spec.volumeAttributesClassName";
         if at(old, class).is_some() && at(new, class).is_none() {
-            errors.push(field::forbidden(&Path::new(class), "update from non-nil value to nil is forbidden"));
+            errors.push(field::forbidden(
+                &FieldPath::new(class),
+                "update from non-nil value to nil is forbidden",
+            ));
         }
         errors
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        let annotations = Path::new("metadata.annotations");
+        let annotations = FieldPath::new("metadata.annotations");
         let mut warnings: Vec<String> = OLD_ANNOTATIONS
             .iter()
             .filter(|(name, _)| annotation(new, name).is_some())
@@ -176,7 +179,7 @@ impl Strategy for PersistentVolumes {
             warnings.push(OLD_RECYCLE.to_owned());
         }
         let terms = "spec.nodeAffinity.required.nodeSelectorTerms";
-        let path = Path::new(terms);
+        let path = FieldPath::new(terms);
         for (index, term) in list_at(new, terms).iter().enumerate() {
             warnings.extend(warnings::node_term(term, false, &path.index(index)));
         }
@@ -185,7 +188,7 @@ impl Strategy for PersistentVolumes {
         warnings
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 
@@ -213,24 +216,24 @@ impl Strategy for PersistentVolumes {
     }
 }
 
-fn meta_and_spec(obj: &Value, any_values: bool) -> Errors {
+fn meta_and_spec(obj: &Value, any_values: bool) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
-    let owner = SpecOwner::Volume { name: str_at(obj, "metadata.name"), any_values };
+    let owner = VolumeSpecOwner::Volume { name: str_at(obj, "metadata.name"), any_values };
     let null = Value::Null;
-    errors.extend(spec::validate(at(obj, "spec").unwrap_or(&null), owner, &Path::new("spec")));
+    errors.extend(spec::validate(at(obj, "spec").unwrap_or(&null), owner, &FieldPath::new("spec")));
     errors
 }
 
-fn mount_options(obj: &Value) -> Option<Error> {
+fn mount_options(obj: &Value) -> Option<FieldError> {
     annotation(obj, MOUNT_OPTIONS)?;
     let mounted = MOUNTED.iter().any(|name| at(obj, &format!("spec.{name}")).is_some());
-    let path = Path::new("metadata.annotations");
+    let path = FieldPath::new("metadata.annotations");
     let path = path.child(MOUNT_OPTIONS);
     (!mounted).then(|| field::forbidden(&path, "may not specify mount options for this volume type"))
 }
 
 /// The source of a volume is immutable, except that a missing secret for expanding the volume can be added.
-fn fixed_source(new: &Value, old: &Value) -> Option<Error> {
+fn fixed_source(new: &Value, old: &Value) -> Option<FieldError> {
     const SECRET: &str = "csi.controllerExpandSecretRef";
     let (mut new, old) = (sources::of(new), sources::of(old));
     if at(&old, "csi").is_some() && at(&old, SECRET).is_none() {
@@ -240,14 +243,14 @@ fn fixed_source(new: &Value, old: &Value) -> Option<Error> {
         return None;
     }
     let pretty = |source| internal::pretty("PersistentVolumeSource", source);
-    let path = Path::new("spec.persistentvolumesource");
+    let path = FieldPath::new("spec.persistentvolumesource");
     let diff = diff::unified(&pretty(&old), &pretty(&new));
     Some(field::forbidden(&path, format!("{path} is immutable after creation\n{diff}")))
 }
 
 /// The node affinity is immutable once it is set, except that deprecated label names can be replaced by the
 /// current ones.
-fn fixed_affinity(new: &Value, old: &Value) -> Option<Error> {
+fn fixed_affinity(new: &Value, old: &Value) -> Option<FieldError> {
     let mut before = at(old, "spec.nodeAffinity")?.clone();
     let now = at(new, "spec.nodeAffinity");
     let newer = |now: Option<&Value>| now.cloned().unwrap_or_default();
@@ -264,5 +267,5 @@ fn fixed_affinity(new: &Value, old: &Value) -> Option<Error> {
     }
     let text = format!("{}, except for updating from beta label to GA", meta::IMMUTABLE);
     let value = || internal::bad_value("*VolumeNodeAffinity", now);
-    (!same(now, Some(&before))).then(|| field::invalid(&Path::new("nodeAffinity"), value(), text))
+    (!same(now, Some(&before))).then(|| field::invalid(&FieldPath::new("nodeAffinity"), value(), text))
 }

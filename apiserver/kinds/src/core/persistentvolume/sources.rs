@@ -4,12 +4,12 @@
 
 use json_tree::{Map, Value};
 
-use super::SpecOwner;
-use crate::core::pod::validate::Options;
+use super::VolumeSpecOwner;
+use crate::core::pod::validate::PodValidationOptions;
 use crate::core::pod::validate::mounts::no_backsteps;
 use crate::core::pod::validate::volume_sources as of_pod;
 use crate::driver::driver_name;
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::names::{dns_label, dns_subdomain, label_rule};
 use crate::tree::{at, str_at};
 
@@ -57,8 +57,8 @@ pub(super) fn of(volume: &Value) -> Value {
 }
 
 /// Validates the sources of a spec.
-pub(super) fn validate(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn validate(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let mut found = false;
     for (name, second, own) in SOURCES {
         let Some(source) = at(spec, name) else { continue };
@@ -80,28 +80,28 @@ pub(super) fn validate(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Error
     errors
 }
 
-fn source_errors(name: &str, source: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
+fn source_errors(name: &str, source: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldErrors {
     match name {
         "iscsi" => iscsi(source, owner, path),
         "csi" => csi(source, path),
         "local" => local(source, path),
         "storageos" => storage_os(source, path),
         _ => {
-            let mut errors = of_pod::validate(name, source, path, &Options::default());
+            let mut errors = of_pod::validate(name, source, path, &PodValidationOptions::default());
             errors.extend(match name {
                 "glusterfs" => endpoints_namespace(source, &path.child("endpointsNamespace")),
                 "azureFile" => secret_namespace(source, &path.child("secretNamespace")),
                 "cinder" => reference_namespace(source, path),
-                _ => Errors::new(),
+                _ => FieldErrors::new(),
             });
             errors
         }
     }
 }
 
-fn endpoints_namespace(source: &Value, path: &Path) -> Errors {
+fn endpoints_namespace(source: &Value, path: &FieldPath) -> FieldErrors {
     match at(source, "endpointsNamespace").and_then(Value::as_str) {
-        None => Errors::new(),
+        None => FieldErrors::new(),
         Some("") => {
             field::invalid(path, "", "if the endpointnamespace is set, it must be a valid namespace name")
                 .into()
@@ -110,37 +110,37 @@ fn endpoints_namespace(source: &Value, path: &Path) -> Errors {
     }
 }
 
-fn secret_namespace(source: &Value, path: &Path) -> Errors {
+fn secret_namespace(source: &Value, path: &FieldPath) -> FieldErrors {
     let empty = at(source, "secretNamespace").is_some() && str_at(source, "secretNamespace").is_empty();
     empty.then(|| field::required(path, "")).into_iter().collect()
 }
 
 /// Requires the namespace of a secret, because a PersistentVolume has none.
-fn reference_namespace(source: &Value, path: &Path) -> Errors {
+fn reference_namespace(source: &Value, path: &FieldPath) -> FieldErrors {
     let missing = at(source, "secretRef").is_some() && str_at(source, "secretRef.namespace").is_empty();
     missing.then(|| field::required(&path.child("secretRef").child("namespace"), "")).into_iter().collect()
 }
 
-fn local(source: &Value, path: &Path) -> Errors {
+fn local(source: &Value, path: &FieldPath) -> FieldErrors {
     match str_at(source, "path") {
         "" => field::required(&path.child("path"), "").into(),
         local => no_backsteps(local, &path.child("path")).into_iter().collect(),
     }
 }
 
-fn storage_os(source: &Value, path: &Path) -> Errors {
-    let mut errors = of_pod::validate("storageos", source, path, &Options::default());
+fn storage_os(source: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = of_pod::validate("storageos", source, path, &PodValidationOptions::default());
     errors.extend(reference_namespace(source, path));
     errors
 }
 
-fn iscsi(source: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
+fn iscsi(source: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldErrors {
     let portal = str_at(source, "targetPortal");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if portal.is_empty() {
         errors.push(field::required(&path.child("targetPortal"), ""));
     }
-    let volume = if let SpecOwner::Volume { name, .. } = owner { name } else { "" };
+    let volume = if let VolumeSpecOwner::Volume { name, .. } = owner { name } else { "" };
     let initiator = at(source, "initiatorName").and_then(Value::as_str);
     if initiator.is_some() && volume.len() + 1 + portal.len() > 64 {
         errors.push(field::invalid(&path.child("targetportal"), portal, of_pod::LONG_ISCSI));
@@ -158,11 +158,11 @@ fn iscsi(source: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
 }
 
 /// For PersistentVolumes, all invalid names have the same error text.
-fn iscsi_name(name: &str, path: &Path) -> Option<Error> {
+fn iscsi_name(name: &str, path: &FieldPath) -> Option<FieldError> {
     of_pod::iscsi_name(name, path).map(|_| field::invalid(path, name, "must be valid format"))
 }
 
-fn csi(source: &Value, path: &Path) -> Errors {
+fn csi(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = driver_name(str_at(source, "driver"), &path.child("driver"));
     if str_at(source, "volumeHandle").is_empty() {
         errors.push(field::required(&path.child("volumeHandle"), ""));

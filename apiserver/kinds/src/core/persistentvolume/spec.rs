@@ -2,22 +2,22 @@
 
 use json_tree::Value;
 
-use super::{SpecOwner, sources};
+use super::{VolumeSpecOwner, sources};
 use crate::core::claims::access_mode_errors;
 use crate::core::pod::validate::scheduling::node_selector;
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::names::dns_subdomain;
 use crate::quantity;
 use crate::tree::{at, map_at, str_at, strings_at};
 
 /// Validates a spec.
-pub(crate) fn validate(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
-    if let SpecOwner::Inline = owner {
+pub(crate) fn validate(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
+    if let VolumeSpecOwner::Inline = owner {
         errors.extend(inline(spec, path));
     }
     errors.extend(access_modes(spec, &path.child("accessModes")));
-    if let SpecOwner::Volume { .. } = owner {
+    if let VolumeSpecOwner::Volume { .. } = owner {
         errors.extend(capacity(spec, &path.child("capacity")));
     }
     errors.extend(reclaim_policy(spec, owner, &path.child("persistentVolumeReclaimPolicy")));
@@ -29,7 +29,7 @@ pub(crate) fn validate(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Error
     }
     errors.extend(class(spec, owner, &path.child("storageClassName")));
     errors.extend(volume_mode(spec, owner, &path.child("volumeMode")));
-    if let SpecOwner::Volume { .. } = owner {
+    if let VolumeSpecOwner::Volume { .. } = owner {
         errors.extend(attributes_class(spec, path));
     }
     errors
@@ -37,8 +37,8 @@ pub(crate) fn validate(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Error
 
 const INLINE: &str = "may not be specified in the context of inline volumes";
 
-fn inline(spec: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn inline(spec: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if at(spec, "claimRef").is_some() {
         errors.push(field::forbidden(&path.child("claimRef"), INLINE));
     }
@@ -54,17 +54,17 @@ fn inline(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn access_modes(spec: &Value, path: &Path) -> Errors {
+fn access_modes(spec: &Value, path: &FieldPath) -> FieldErrors {
     if strings_at(spec, "accessModes").is_empty() {
         return field::required(path, "").into();
     }
     access_mode_errors(spec, path)
 }
 
-fn capacity(spec: &Value, path: &Path) -> Errors {
+fn capacity(spec: &Value, path: &FieldPath) -> FieldErrors {
     let none = json_tree::Map::new();
     let capacity = map_at(spec, "capacity").unwrap_or(&none);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if capacity.is_empty() {
         errors.push(field::required(path, ""));
     }
@@ -84,11 +84,11 @@ fn capacity(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn reclaim_policy(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Option<Error> {
+fn reclaim_policy(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> Option<FieldError> {
     let policies = ["Delete", "Recycle", "Retain"];
     match (str_at(spec, "persistentVolumeReclaimPolicy"), owner) {
         ("" | "Retain", _) => None,
-        (_, SpecOwner::Inline) => {
+        (_, VolumeSpecOwner::Inline) => {
             Some(field::forbidden(path, "may only be Retain in the context of inline volumes"))
         }
         (policy, _) if policies.contains(&policy) => None,
@@ -96,9 +96,11 @@ fn reclaim_policy(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Option<Err
     }
 }
 
-fn node_affinity(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
-    let Some(affinity) = at(spec, "nodeAffinity") else { return Errors::new() };
-    let SpecOwner::Volume { any_values, .. } = owner else { return field::forbidden(path, INLINE).into() };
+fn node_affinity(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldErrors {
+    let Some(affinity) = at(spec, "nodeAffinity") else { return FieldErrors::new() };
+    let VolumeSpecOwner::Volume { any_values, .. } = owner else {
+        return field::forbidden(path, INLINE).into();
+    };
     match at(affinity, "required") {
         Some(selector) => node_selector(selector, any_values, &path.child("required")),
         None => field::required(&path.child("required"), "must specify required node constraints").into(),
@@ -118,19 +120,19 @@ fn is_root(path: &str) -> bool {
     path.starts_with('/') && depth == 0
 }
 
-fn class(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
+fn class(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldErrors {
     match (str_at(spec, "storageClassName"), owner) {
-        ("", _) => Errors::new(),
-        (_, SpecOwner::Inline) => field::forbidden(path, INLINE).into(),
+        ("", _) => FieldErrors::new(),
+        (_, VolumeSpecOwner::Inline) => field::forbidden(path, INLINE).into(),
         (class, _) => field::invalid_each(path, class, dns_subdomain(class)),
     }
 }
 
-fn volume_mode(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Option<Error> {
+fn volume_mode(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> Option<FieldError> {
     let mode = at(spec, "volumeMode").and_then(Value::as_str)?;
     match (mode, owner) {
-        ("Filesystem", _) | ("Block", SpecOwner::Volume { .. }) => None,
-        (_, SpecOwner::Inline) => {
+        ("Filesystem", _) | ("Block", VolumeSpecOwner::Volume { .. }) => None,
+        (_, VolumeSpecOwner::Inline) => {
             let text = "may not specify volumeMode other than Filesystem in the context of inline volumes";
             Some(field::forbidden(path, text))
         }
@@ -138,13 +140,13 @@ fn volume_mode(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Option<Error>
     }
 }
 
-fn attributes_class(spec: &Value, path: &Path) -> Errors {
+fn attributes_class(spec: &Value, path: &FieldPath) -> FieldErrors {
     let Some(class) = at(spec, "volumeAttributesClassName").and_then(Value::as_str) else {
-        return Errors::new();
+        return FieldErrors::new();
     };
     let class_path = path.child("volumeAttributesClassName");
     let mut errors = match class {
-        "" => Errors::from(field::required(&class_path, "an empty string is disallowed")),
+        "" => FieldErrors::from(field::required(&class_path, "an empty string is disallowed")),
         class => field::invalid_each(&class_path, class, dns_subdomain(class)),
     };
     if at(spec, "csi").is_none() {

@@ -5,7 +5,7 @@ use json_tree::{Value, json};
 use super::containers;
 use super::validate::annotations::{APP_ARMOR, has_profile};
 use super::validate::security::app_armor_profile;
-use crate::field::Path;
+use crate::field::FieldPath;
 use crate::meta::annotation;
 use crate::tree::{at, set, str_at};
 
@@ -22,7 +22,7 @@ pub(super) fn profile_of(annotation: &str) -> Option<Value> {
 }
 
 /// The warning for the annotation at `path`.
-pub(super) fn deprecated(path: &Path) -> String {
+pub(super) fn deprecated(path: &FieldPath) -> String {
     format!("{path}: deprecated since v1.30; use the \"appArmorProfile\" field instead")
 }
 
@@ -42,7 +42,7 @@ pub(super) fn annotations_to_fields(pod: &mut Value) {
 /// Warnings for deprecated annotations. `pod` is the object as the client sent it, before the annotations
 /// were copied.
 pub(super) fn warnings(pod: &Value) -> Vec<String> {
-    let path = Path::new("metadata.annotations");
+    let path = FieldPath::new("metadata.annotations");
     pending(pod)
         .into_iter()
         .map(|(container, _)| deprecated(&path.key(&format!("{APP_ARMOR}{container}"))))
@@ -63,7 +63,7 @@ fn pending(pod: &Value) -> Vec<(String, Option<Value>)> {
             let name = str_at(container, "name");
             let text = annotation(pod, &format!("{APP_ARMOR}{name}"))?;
             let profile =
-                profile_of(text).filter(|profile| app_armor_profile(profile, &Path::root()).is_empty());
+                profile_of(text).filter(|profile| app_armor_profile(profile, &FieldPath::root()).is_empty());
             let differs = profile.is_none() || profile.as_ref() != of_pod;
             differs.then(|| (name.to_owned(), profile))
         })

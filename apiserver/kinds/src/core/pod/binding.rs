@@ -6,7 +6,7 @@
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
-use super::conditions::{self, Condition};
+use super::conditions::{self, PodCondition};
 use crate::field;
 use crate::meta::print_time;
 use crate::tree::{at, list_at, map_at, remove, set, str_at};
@@ -30,7 +30,7 @@ pub fn bind(pod: &mut Value, binding: &Value, now: Timestamp) -> Result<(), Stri
     for map in ["metadata.annotations", "metadata.labels"] {
         merge(pod, binding, map);
     }
-    let scheduled = Condition { ty: "PodScheduled", status: "True", reason: "", message: "" };
+    let scheduled = PodCondition { ty: "PodScheduled", status: "True", reason: "", message: "" };
     conditions::update(pod, scheduled, &json!(print_time(now)));
     Ok(())
 }

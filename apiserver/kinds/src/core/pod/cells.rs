@@ -7,19 +7,20 @@ use jiff::Timestamp;
 use json_tree::{Value, json};
 
 use super::conditions::is_true;
-use crate::columns::{self, Column, or_none};
+use crate::columns::{self, TableColumn, or_none};
 use crate::tree::{at, bool_at, by_text, int_at, list_at, str_at};
 
-pub(super) const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Ready", "Number of ready containers and of all containers."),
-    Column::text("Status", "Phase of the pod, or the reason why it is not running."),
-    Column::text("Restarts", "Number of container restarts and the time of the last one."),
-    Column::AGE,
-    Column::text("IP", "Address of the pod.").wide(),
-    Column::text("Node", "Node the pod runs on.").wide(),
-    Column::text("Nominated Node", "Node on which pods are preempted for the pod.").wide(),
-    Column::text("Readiness Gates", "Number of fulfilled readiness gates and of all readiness gates.").wide(),
+pub(super) const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Ready", "Number of ready containers and of all containers."),
+    TableColumn::text("Status", "Phase of the pod, or the reason why it is not running."),
+    TableColumn::text("Restarts", "Number of container restarts and the time of the last one."),
+    TableColumn::AGE,
+    TableColumn::text("IP", "Address of the pod.").wide(),
+    TableColumn::text("Node", "Node the pod runs on.").wide(),
+    TableColumn::text("Nominated Node", "Node on which pods are preempted for the pod.").wide(),
+    TableColumn::text("Readiness Gates", "Number of fulfilled readiness gates and of all readiness gates.")
+        .wide(),
 ];
 
 pub(super) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
@@ -49,7 +50,7 @@ pub(super) fn conditions(pod: &Value) -> Vec<Value> {
 }
 
 /// The values of the cells that are computed from the containers.
-struct Summary {
+struct ContainerCells {
     ready: usize,
     total: usize,
     reason: String,
@@ -80,9 +81,9 @@ impl Restarts {
     }
 }
 
-fn summarize(pod: &Value) -> Summary {
+fn summarize(pod: &Value) -> ContainerCells {
     let init = list_at(pod, "spec.initContainers");
-    let mut summary = Summary {
+    let mut summary = ContainerCells {
         ready: 0,
         total: list_at(pod, "spec.containers").len()
             + init.iter().filter(|container| is_sidecar(container)).count(),
@@ -118,7 +119,7 @@ fn first_reason(pod: &Value) -> String {
 }
 
 /// Evaluates the init containers up to the first that has not finished. Returns whether there is one.
-fn summarize_init(pod: &Value, summary: &mut Summary, of_sidecars: &mut Restarts) -> bool {
+fn summarize_init(pod: &Value, summary: &mut ContainerCells, of_sidecars: &mut Restarts) -> bool {
     let specs = list_at(pod, "spec.initContainers");
     let sidecars = by_text(specs.iter().filter(|spec| is_sidecar(spec)), "name");
     for (index, status) in list_at(pod, "status.initContainerStatuses").iter().enumerate() {
@@ -146,7 +147,7 @@ fn summarize_init(pod: &Value, summary: &mut Summary, of_sidecars: &mut Restarts
     false
 }
 
-fn summarize_main(pod: &Value, summary: &mut Summary) {
+fn summarize_main(pod: &Value, summary: &mut ContainerCells) {
     let mut running = false;
     let mut failure = None;
     for status in list_at(pod, "status.containerStatuses").iter().rev() {

@@ -6,7 +6,7 @@ use crate::tree::{at, list_at, set, str_at};
 
 /// One condition without its timestamps. The reason and the message may be empty.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Condition<'a> {
+pub(crate) struct PodCondition<'a> {
     pub(crate) ty: &'a str,
     pub(crate) status: &'a str,
     pub(crate) reason: &'a str,
@@ -22,7 +22,7 @@ pub(super) fn is_true(pod: &Value, ty: &str) -> bool {
 }
 
 /// Sets the condition of this type. The transition time only changes if the status changes.
-pub(crate) fn update(pod: &mut Value, condition: Condition<'_>, now: &Value) {
+pub(crate) fn update(pod: &mut Value, condition: PodCondition<'_>, now: &Value) {
     let mut conditions = list_at(pod, "status.conditions").to_vec();
     let position = conditions.iter().position(|candidate| str_at(candidate, "type") == condition.ty);
     let since = position

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use json_tree::Value;
 
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::names::numeric_id;
 use crate::tree::{at, by_text, int_at, list_at, map_at, str_at};
 
@@ -20,8 +20,8 @@ const LISTS: [(&str, Option<&str>); 3] = [
 ];
 
 /// Validates the container statuses in `status`.
-pub(super) fn validate(pod: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn validate(pod: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let statuses = LISTS.map(|(list, _)| list_at(&pod["status"], list));
     for ((list, _), statuses) in LISTS.into_iter().zip(statuses) {
         let path = path.child(list);
@@ -45,14 +45,14 @@ pub(super) fn validate(pod: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn user(pod: &Value, status: &Value, path: &Path) -> Errors {
-    let Some(linux) = at(status, "user.linux") else { return Errors::new() };
+fn user(pod: &Value, status: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(linux) = at(status, "user.linux") else { return FieldErrors::new() };
     match str_at(pod, "spec.os.name") {
         "windows" => return field::forbidden(path, "cannot be set for a windows pod").into(),
         "" | "linux" => {}
-        _ => return Errors::new(),
+        _ => return FieldErrors::new(),
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for name in ["uid", "gid"] {
         let id = int_at(linux, name).unwrap_or(0);
         errors.extend(numeric_id(id).map(|text| field::invalid(&path.child(name), id, text)));
@@ -70,8 +70,8 @@ fn devices<'a>(
     status: &'a Value,
     containers: Option<&BTreeMap<&str, &Value>>,
     claims: &mut BTreeMap<&'a str, BTreeSet<String>>,
-    path: &Path,
-) -> Errors {
+    path: &FieldPath,
+) -> FieldErrors {
     let resources = list_at(status, "allocatedResourcesStatus");
     let Some(containers) = containers else {
         let text = "must not be specified in container status";
@@ -79,7 +79,7 @@ fn devices<'a>(
     };
     let name = str_at(status, "name");
     let container = containers.get(name);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, resource) in resources.iter().enumerate() {
         let path = path.index(index);
         // The spec may no longer contain the container of a status.
@@ -105,8 +105,8 @@ fn unknown_resource(
     container: &Value,
     claims: &BTreeSet<String>,
     resource: &Value,
-    path: &Path,
-) -> Option<Error> {
+    path: &FieldPath,
+) -> Option<FieldError> {
     let name = str_at(resource, "name");
     let (known, text) = if name.starts_with("claim:") {
         let text = "must match one of the container's resource claims in a format 'claim:<claimName>/<request>' or 'claim:<claimName>' if request is empty";
@@ -121,10 +121,10 @@ fn unknown_resource(
     (!known).then(|| field::invalid(path, name, text))
 }
 
-fn health(resource: &Value, path: &Path) -> Errors {
+fn health(resource: &Value, path: &FieldPath) -> FieldErrors {
     const VALUES: [&str; 3] = ["Healthy", "Unhealthy", "Unknown"];
     let mut seen = BTreeSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, device) in list_at(resource, "resources").iter().enumerate() {
         let path = path.index(index);
         let (health, id) = (str_at(device, "health"), str_at(device, "resourceID"));

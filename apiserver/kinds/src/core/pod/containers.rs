@@ -2,7 +2,7 @@
 
 use json_tree::Value;
 
-use crate::field::Path;
+use crate::field::FieldPath;
 use crate::members::change_items;
 use crate::tree::list_at;
 
@@ -12,8 +12,8 @@ pub(crate) const LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralC
 /// Every container of the spec with its path.
 pub(crate) fn all<'a>(
     spec: &'a Value,
-    spec_path: &'a Path<'a>,
-) -> impl Iterator<Item = (Path<'a>, &'a Value)> {
+    spec_path: &'a FieldPath<'a>,
+) -> impl Iterator<Item = (FieldPath<'a>, &'a Value)> {
     LISTS.into_iter().flat_map(move |list| {
         list_at(spec, list)
             .iter()

@@ -11,7 +11,7 @@ pub(crate) mod volumes;
 
 use json_tree::{Value, json};
 
-use super::fields::{Container, Spec};
+use super::fields::{Container, PodSpec};
 use super::image;
 use super::resource_defaults;
 use crate::members::{change_at, change_items, present};
@@ -67,7 +67,7 @@ fn change_spec(owner: &mut Value, change: impl FnOnce(&mut Value)) {
 
 fn spec(spec: &mut Value) {
     let given = spec.clone();
-    let has = Spec::of(&given);
+    let has = PodSpec::of(&given);
     service_account(spec, &has);
     for (name, member, text) in [
         ("dnsPolicy", has.dns_policy, "ClusterFirst"),
@@ -101,7 +101,7 @@ fn spec(spec: &mut Value) {
 }
 
 /// `serviceAccount` is the deprecated name of `serviceAccountName`. Both always have the same value.
-fn service_account(spec: &mut Value, has: &Spec<'_>) {
+fn service_account(spec: &mut Value, has: &PodSpec<'_>) {
     let name = match has.service_account_name.text() {
         "" => has.service_account.text(),
         name => name,

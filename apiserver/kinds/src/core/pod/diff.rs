@@ -114,7 +114,7 @@ fn edits(old: &[&str], new: &[&str]) -> Vec<Edit> {
 
 /// `size` equal lines that start at these positions.
 #[derive(Debug, Clone, Copy)]
-struct Block {
+struct MatchingBlock {
     old: usize,
     new: usize,
     size: usize,
@@ -143,10 +143,10 @@ impl<'a> Matcher<'a> {
 
     /// All matching blocks in order. Adjacent blocks are merged, and an empty block marks the end of both
     /// texts.
-    fn blocks(&self) -> Vec<Block> {
+    fn blocks(&self) -> Vec<MatchingBlock> {
         let mut found = Vec::new();
         self.collect(0..self.old.len(), 0..self.new.len(), &mut found);
-        let mut merged: Vec<Block> = Vec::new();
+        let mut merged: Vec<MatchingBlock> = Vec::new();
         for block in found {
             match merged.last_mut() {
                 Some(last) if last.old + last.size == block.old && last.new + last.size == block.new => {
@@ -155,11 +155,11 @@ impl<'a> Matcher<'a> {
                 _ => merged.push(block),
             }
         }
-        merged.push(Block { old: self.old.len(), new: self.new.len(), size: 0 });
+        merged.push(MatchingBlock { old: self.old.len(), new: self.new.len(), size: 0 });
         merged
     }
 
-    fn collect(&self, old: Range<usize>, new: Range<usize>, found: &mut Vec<Block>) {
+    fn collect(&self, old: Range<usize>, new: Range<usize>, found: &mut Vec<MatchingBlock>) {
         let longest = self.longest(old.clone(), new.clone());
         if longest.size == 0 {
             return;
@@ -174,8 +174,8 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn longest(&self, old: Range<usize>, new: Range<usize>) -> Block {
-        let mut best = Block { old: old.start, new: new.start, size: 0 };
+    fn longest(&self, old: Range<usize>, new: Range<usize>) -> MatchingBlock {
+        let mut best = MatchingBlock { old: old.start, new: new.start, size: 0 };
         let mut lengths: HashMap<usize, usize> = HashMap::new();
         for i in old.clone().take_while(|_| self.steps.get() < STEPS_MAX) {
             let mut next = HashMap::new();
@@ -191,7 +191,7 @@ impl<'a> Matcher<'a> {
                 let size = j.checked_sub(1).and_then(|before| lengths.get(&before)).copied().unwrap_or(0) + 1;
                 next.insert(j, size);
                 if size > best.size {
-                    best = Block { old: i + 1 - size, new: j + 1 - size, size };
+                    best = MatchingBlock { old: i + 1 - size, new: j + 1 - size, size };
                 }
             }
             lengths = next;
@@ -200,12 +200,12 @@ impl<'a> Matcher<'a> {
     }
 
     /// Extends a match to adjacent equal lines, including popular ones.
-    fn widen(&self, mut block: Block, old: &Range<usize>, new: &Range<usize>) -> Block {
+    fn widen(&self, mut block: MatchingBlock, old: &Range<usize>, new: &Range<usize>) -> MatchingBlock {
         while block.old > old.start
             && block.new > new.start
             && self.old[block.old - 1] == self.new[block.new - 1]
         {
-            block = Block { old: block.old - 1, new: block.new - 1, size: block.size + 1 };
+            block = MatchingBlock { old: block.old - 1, new: block.new - 1, size: block.size + 1 };
         }
         while block.old + block.size < old.end
             && block.new + block.size < new.end

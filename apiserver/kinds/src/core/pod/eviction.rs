@@ -6,9 +6,9 @@
 
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use schema::selectors::labels::Selector;
+use schema::selectors::labels::ParsedLabelSelector;
 
-use super::conditions::{self, Condition};
+use super::conditions::{self, PodCondition};
 use crate::meta::print_time;
 use crate::tree::{at, int_at, list_at, list_at_mut, map_at, set, str_at};
 
@@ -18,7 +18,7 @@ const DISRUPTED_PODS_MAX: usize = 2000;
 /// The decision about an eviction.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(missing_docs, reason = "the other fields are explained by their names and types")]
-pub enum Verdict {
+pub enum EvictionDecision {
     /// Delete the pod without updating a budget.
     Delete {
         /// Whether the pod may only be deleted if it has not changed since, because it may become ready or
@@ -49,41 +49,42 @@ pub(crate) fn ignores_budgets(pod: &Value) -> bool {
 
 /// Whether a budget selects a pod in its namespace. An empty selector selects all pods, a missing one none.
 pub fn selects(budget: &Value, pod: &Value) -> bool {
-    Selector::from_tree(at(budget, "spec.selector")).is_ok_and(|selector| selector.matches_object(pod))
+    ParsedLabelSelector::from_tree(at(budget, "spec.selector"))
+        .is_ok_and(|selector| selector.matches_object(pod))
 }
 
 /// Decides whether `pod` can be evicted. `budgets` are the budgets that select it.
-pub fn decide(pod: &Value, budgets: &[Value], now: Timestamp) -> Verdict {
+pub fn decide(pod: &Value, budgets: &[Value], now: Timestamp) -> EvictionDecision {
     if ignores_budgets(pod) {
         let may_still_start =
             str_at(pod, "status.phase") == "Pending" && at(pod, "metadata.deletionTimestamp").is_none();
-        return Verdict::Delete { at_this_revision: may_still_start };
+        return EvictionDecision::Delete { at_this_revision: may_still_start };
     }
     let budget = match budgets {
-        [] => return Verdict::Delete { at_this_revision: false },
+        [] => return EvictionDecision::Delete { at_this_revision: false },
         [budget] => budget,
-        _ => return Verdict::SeveralBudgets,
+        _ => return EvictionDecision::SeveralBudgets,
     };
     if !conditions::is_true(pod, "Ready") {
         let healthy = int_at(budget, "status.currentHealthy").unwrap_or(0);
         let desired = int_at(budget, "status.desiredHealthy").unwrap_or(0);
         let always = str_at(budget, "spec.unhealthyPodEvictionPolicy") == "AlwaysAllow";
         if always || (healthy >= desired && desired > 0) {
-            return Verdict::Delete { at_this_revision: true };
+            return EvictionDecision::Delete { at_this_revision: true };
         }
     }
     charge(pod, budget, now)
 }
 
-fn charge(pod: &Value, budget: &Value, now: Timestamp) -> Verdict {
+fn charge(pod: &Value, budget: &Value, now: Timestamp) -> EvictionDecision {
     let name = str_at(budget, "metadata.name");
     let allowed = int_at(budget, "status.disruptionsAllowed").unwrap_or(0);
     let observed = int_at(budget, "status.observedGeneration").unwrap_or(0);
     if observed < int_at(budget, "metadata.generation").unwrap_or(0) {
         let cause = format!("The disruption budget {name} is still being processed by the server.");
-        return Verdict::TooManyRequests { cause, retry_after_seconds: Some(10) };
+        return EvictionDecision::TooManyRequests { cause, retry_after_seconds: Some(10) };
     }
-    let forbidden = |text| Verdict::Forbidden { budget: name.to_owned(), text };
+    let forbidden = |text| EvictionDecision::Forbidden { budget: name.to_owned(), text };
     if allowed < 0 {
         return forbidden("pdb disruptions allowed is negative");
     }
@@ -91,9 +92,9 @@ fn charge(pod: &Value, budget: &Value, now: Timestamp) -> Verdict {
         return forbidden("DisruptedPods map too big - too many evictions not confirmed by PDB controller");
     }
     if allowed == 0 {
-        return Verdict::TooManyRequests { cause: refusal(budget), retry_after_seconds: None };
+        return EvictionDecision::TooManyRequests { cause: refusal(budget), retry_after_seconds: None };
     }
-    Verdict::Charge(Box::new(charged(pod, budget, allowed - 1, now)))
+    EvictionDecision::Charge(Box::new(charged(pod, budget, allowed - 1, now)))
 }
 
 fn refusal(budget: &Value) -> String {
@@ -147,7 +148,7 @@ fn charged(pod: &Value, budget: &Value, left: i64, now: Timestamp) -> Value {
 
 /// Sets the condition that the pod is being evicted.
 pub fn mark(pod: &mut Value, now: Timestamp) {
-    let condition = Condition {
+    let condition = PodCondition {
         ty: "DisruptionTarget",
         status: "True",
         reason: "EvictionByEvictionAPI",
@@ -170,18 +171,18 @@ mod tests {
             "status": {"phase": phase, "conditions": [{"type": "Ready", "status": ready}]}});
         let budgets: Vec<Value> = budgets.iter().map(|text| budget(text)).collect();
         let text = match decide(&pod, &budgets, NOW.parse().expect("a time")) {
-            Verdict::Delete { at_this_revision: false } => "delete".to_owned(),
-            Verdict::Delete { at_this_revision: true } => "delete if unchanged".to_owned(),
-            Verdict::Charge(budget) => {
+            EvictionDecision::Delete { at_this_revision: false } => "delete".to_owned(),
+            EvictionDecision::Delete { at_this_revision: true } => "delete if unchanged".to_owned(),
+            EvictionDecision::Charge(budget) => {
                 let left = int_at(&budget, "status.disruptionsAllowed").unwrap_or(0);
                 assert_eq!(at(&budget, "status.disruptedPods.p"), Some(&json!(NOW)));
                 format!("charge, {left} left")
             }
-            Verdict::TooManyRequests { cause, retry_after_seconds } => {
+            EvictionDecision::TooManyRequests { cause, retry_after_seconds } => {
                 format!("{retry_after_seconds:?} {cause}")
             }
-            Verdict::Forbidden { text, .. } => text.to_owned(),
-            Verdict::SeveralBudgets => "several".to_owned(),
+            EvictionDecision::Forbidden { text, .. } => text.to_owned(),
+            EvictionDecision::SeveralBudgets => "several".to_owned(),
         };
         assert_eq!(text, expected);
     }

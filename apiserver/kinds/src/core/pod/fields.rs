@@ -4,7 +4,7 @@ use crate::members::members;
 
 members! {
     /// The spec of a pod or a template.
-    pub(super) struct Spec {
+    pub(super) struct PodSpec {
         active_deadline_seconds: "activeDeadlineSeconds",
         affinity: "affinity",
         containers: "containers",

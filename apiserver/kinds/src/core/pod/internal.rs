@@ -17,42 +17,42 @@ use crate::tree::at;
 /// `*SecurityContext` or `[]PodIP`.
 pub(crate) fn bad_value(ty: &'static str, value: Option<&Value>) -> BadValue {
     let mut text = String::new();
-    node(&Type::parse(ty), value, &Value::Null).compact(&mut text);
+    node(&GoType::parse(ty), value, &Value::Null).compact(&mut text);
     BadValue::Printed(text)
 }
 
 /// The value as an indented struct for diffs.
 pub(crate) fn pretty(ty: &'static str, value: &Value) -> String {
     let mut text = String::new();
-    node(&Type::parse(ty), Some(value), &Value::Null).pretty(&mut text, 0);
+    node(&GoType::parse(ty), Some(value), &Value::Null).pretty(&mut text, 0);
     text
 }
 
 /// A printed value that preserves the order of its fields.
-enum Node {
+enum PrintedValue {
     Leaf(String),
-    List(Vec<Node>),
-    Fields(Vec<(String, Node)>),
+    List(Vec<PrintedValue>),
+    Fields(Vec<(String, PrintedValue)>),
 }
 
 /// A type in the tables.
 #[derive(Debug, Clone)]
-enum Type {
+enum GoType {
     /// Printed as its zero value when absent.
     Scalar(&'static str),
     AsIs,
     Selector,
     Struct(&'static str),
-    Pointer(Box<Type>),
-    List(Box<Type>),
-    Map(Box<Type>),
+    Pointer(Box<GoType>),
+    List(Box<GoType>),
+    Map(Box<GoType>),
     Optional,
 }
 
 /// One field of a struct.
-struct Field {
+struct GoField {
     name: &'static str,
-    ty: Type,
+    ty: GoType,
     /// The dotted path of the JSON value.
     json: String,
     /// Whether the path starts at the enclosing object.
@@ -67,53 +67,53 @@ const TABLES: &[&str] = &[
     include_str!("../../resource_claims/internal.txt"),
 ];
 
-static STRUCTS: LazyLock<HashMap<&'static str, Vec<Field>>> = LazyLock::new(|| {
-    let mut structs: HashMap<&str, Vec<Field>> = HashMap::new();
+static STRUCTS: LazyLock<HashMap<&'static str, Vec<GoField>>> = LazyLock::new(|| {
+    let mut structs: HashMap<&str, Vec<GoField>> = HashMap::new();
     let mut current = "";
     let lines = TABLES.iter().flat_map(|table| table.lines()).filter(|line| !line.starts_with('#'));
     for line in lines {
         match line.strip_prefix(' ') {
-            Some(field) => structs.entry(current).or_default().push(Field::parse(field)),
+            Some(field) => structs.entry(current).or_default().push(GoField::parse(field)),
             None => current = line,
         }
     }
     structs
 });
 
-impl Field {
-    fn parse(line: &'static str) -> Field {
+impl GoField {
+    fn parse(line: &'static str) -> GoField {
         let mut words = line.split(' ');
         let name = words.next().unwrap_or("");
-        let ty = Type::parse(words.next().unwrap_or("v"));
+        let ty = GoType::parse(words.next().unwrap_or("v"));
         let json = words.next().map_or_else(|| lower_first(name), str::to_owned);
         match json.strip_prefix('^') {
-            Some(json) => Field { name, ty, json: json.to_owned(), enclosing: true },
-            None => Field { name, ty, json, enclosing: false },
+            Some(json) => GoField { name, ty, json: json.to_owned(), enclosing: true },
+            None => GoField { name, ty, json, enclosing: false },
         }
     }
 }
 
-impl Type {
-    fn parse(text: &'static str) -> Type {
+impl GoType {
+    fn parse(text: &'static str) -> GoType {
         if let Some(inner) = text.strip_prefix('*') {
-            return Type::Pointer(Box::new(Type::parse(inner)));
+            return GoType::Pointer(Box::new(GoType::parse(inner)));
         }
         if let Some(inner) = text.strip_prefix("[]") {
-            return Type::List(Box::new(Type::parse(inner)));
+            return GoType::List(Box::new(GoType::parse(inner)));
         }
         if let Some(inner) = text.strip_prefix("{}") {
-            return Type::Map(Box::new(Type::parse(inner)));
+            return GoType::Map(Box::new(GoType::parse(inner)));
         }
         match text {
-            "s" => Type::Scalar("\"\""),
-            "i" => Type::Scalar("0"),
-            "b" => Type::Scalar("false"),
-            "q" => Type::Scalar("\"0\""),
-            "t" => Type::Scalar("null"),
-            "v" => Type::AsIs,
-            "l" => Type::Selector,
-            "o" => Type::Optional,
-            name => Type::Struct(name),
+            "s" => GoType::Scalar("\"\""),
+            "i" => GoType::Scalar("0"),
+            "b" => GoType::Scalar("false"),
+            "q" => GoType::Scalar("\"0\""),
+            "t" => GoType::Scalar("null"),
+            "v" => GoType::AsIs,
+            "l" => GoType::Selector,
+            "o" => GoType::Optional,
+            name => GoType::Struct(name),
         }
     }
 }
@@ -124,66 +124,66 @@ pub(crate) fn lower_first(name: &str) -> String {
     characters.next().map_or_else(String::new, |first| first.to_lowercase().chain(characters).collect())
 }
 
-fn node(ty: &Type, value: Option<&Value>, enclosing: &Value) -> Node {
+fn node(ty: &GoType, value: Option<&Value>, enclosing: &Value) -> PrintedValue {
     let value = value.filter(|value| !value.is_null());
     match (ty, value) {
-        (Type::Scalar(zero), None) => Node::Leaf((*zero).to_owned()),
-        (Type::Struct(name), value) => fields(name, value.unwrap_or(&Value::Null), enclosing),
-        (_, None) => Node::Leaf("null".to_owned()),
-        (Type::Pointer(inner), value) => node(inner, value, enclosing),
-        (Type::List(inner), Some(Value::Array(items))) => {
-            Node::List(items.iter().map(|item| node(inner, Some(item), enclosing)).collect())
+        (GoType::Scalar(zero), None) => PrintedValue::Leaf((*zero).to_owned()),
+        (GoType::Struct(name), value) => fields(name, value.unwrap_or(&Value::Null), enclosing),
+        (_, None) => PrintedValue::Leaf("null".to_owned()),
+        (GoType::Pointer(inner), value) => node(inner, value, enclosing),
+        (GoType::List(inner), Some(Value::Array(items))) => {
+            PrintedValue::List(items.iter().map(|item| node(inner, Some(item), enclosing)).collect())
         }
-        (Type::Map(inner), Some(Value::Object(entries))) => {
+        (GoType::Map(inner), Some(Value::Object(entries))) => {
             let mut entries: Vec<(&String, &Value)> = entries.iter().collect();
             entries.sort_by_key(|(key, _)| *key);
-            Node::Fields(
+            PrintedValue::Fields(
                 entries
                     .into_iter()
                     .map(|(key, item)| (key.clone(), node(inner, Some(item), enclosing)))
                     .collect(),
             )
         }
-        (Type::Selector, Some(selector)) => selector_node(selector),
+        (GoType::Selector, Some(selector)) => selector_node(selector),
         (_, Some(value)) => plain(value),
     }
 }
 
-fn fields(name: &'static str, value: &Value, enclosing: &Value) -> Node {
+fn fields(name: &'static str, value: &Value, enclosing: &Value) -> PrintedValue {
     let declared = STRUCTS.get(name).map_or(&[][..], Vec::as_slice);
     let mut printed = Vec::with_capacity(declared.len());
     for field in declared {
         let source = if field.enclosing { enclosing } else { value };
         let content = at(source, &field.json);
-        if matches!(field.ty, Type::Optional) && content.is_none() {
+        if matches!(field.ty, GoType::Optional) && content.is_none() {
             continue;
         }
         printed.push((field.name.to_owned(), node(&field.ty, content, value)));
     }
-    Node::Fields(printed)
+    PrintedValue::Fields(printed)
 }
 
 /// Label selectors are printed with JSON names even inside internal structs, with the labels first.
-fn selector_node(selector: &Value) -> Node {
+fn selector_node(selector: &Value) -> PrintedValue {
     let part = |name: &str| at(selector, name).map(|value| (name.to_owned(), plain(value)));
-    Node::Fields([part("matchLabels"), part("matchExpressions")].into_iter().flatten().collect())
+    PrintedValue::Fields([part("matchLabels"), part("matchExpressions")].into_iter().flatten().collect())
 }
 
-fn plain(value: &Value) -> Node {
+fn plain(value: &Value) -> PrintedValue {
     match value {
-        Value::Array(items) => Node::List(items.iter().map(plain).collect()),
+        Value::Array(items) => PrintedValue::List(items.iter().map(plain).collect()),
         Value::Object(entries) => {
-            Node::Fields(entries.iter().map(|(key, value)| (key.clone(), plain(value))).collect())
+            PrintedValue::Fields(entries.iter().map(|(key, value)| (key.clone(), plain(value))).collect())
         }
-        scalar => Node::Leaf(go_json(scalar)),
+        scalar => PrintedValue::Leaf(go_json(scalar)),
     }
 }
 
-impl Node {
+impl PrintedValue {
     fn compact(&self, text: &mut String) {
         match self {
-            Node::Leaf(leaf) => text.push_str(leaf),
-            Node::List(items) => {
+            PrintedValue::Leaf(leaf) => text.push_str(leaf),
+            PrintedValue::List(items) => {
                 text.push('[');
                 for (index, item) in items.iter().enumerate() {
                     separate(text, index);
@@ -191,7 +191,7 @@ impl Node {
                 }
                 text.push(']');
             }
-            Node::Fields(fields) => {
+            PrintedValue::Fields(fields) => {
                 text.push('{');
                 for (index, (name, item)) in fields.iter().enumerate() {
                     separate(text, index);
@@ -206,7 +206,7 @@ impl Node {
 
     fn pretty(&self, text: &mut String, depth: usize) {
         match self {
-            Node::List(items) if !items.is_empty() => {
+            PrintedValue::List(items) if !items.is_empty() => {
                 text.push('[');
                 for (index, item) in items.iter().enumerate() {
                     separate(text, index);
@@ -216,7 +216,7 @@ impl Node {
                 new_line(text, depth);
                 text.push(']');
             }
-            Node::Fields(fields) if !fields.is_empty() => {
+            PrintedValue::Fields(fields) if !fields.is_empty() => {
                 text.push('{');
                 for (index, (name, item)) in fields.iter().enumerate() {
                     separate(text, index);
@@ -252,10 +252,10 @@ mod tests {
 
     #[test]
     fn every_struct_type_of_a_field_is_defined() {
-        fn mentioned(ty: &Type) -> Option<&'static str> {
+        fn mentioned(ty: &GoType) -> Option<&'static str> {
             match ty {
-                Type::Struct(name) => Some(name),
-                Type::Pointer(inner) | Type::List(inner) | Type::Map(inner) => mentioned(inner),
+                GoType::Struct(name) => Some(name),
+                GoType::Pointer(inner) | GoType::List(inner) | GoType::Map(inner) => mentioned(inner),
                 _ => None,
             }
         }

@@ -2,7 +2,7 @@
 //! with the values of the pod's labels.
 
 use json_tree::{Value, json};
-use schema::budget::{Budget, OBJECT};
+use schema::budget::{OBJECT, TreeBudget};
 
 use super::validate::selectors::{PREFERRED, REQUIRED};
 use crate::tree::{at, list_at, list_at_mut, map_at, set, strings_at};
@@ -14,7 +14,7 @@ pub(super) fn merge(pod: &mut Value) {
     }
     let labels = map_at(pod, "metadata.labels").cloned().unwrap_or_default();
     // A pod that exceeds this budget also exceeds the limit of stored objects, so it is never stored with a part missing.
-    let mut added = Budget::new(OBJECT);
+    let mut added = TreeBudget::new(OBJECT);
     let mut merge = |owner: &mut Value| merge_into(owner, &labels, &mut added);
     for kind in ["podAffinity", "podAntiAffinity"] {
         let weighted = format!("spec.affinity.{kind}.{PREFERRED}");
@@ -29,7 +29,7 @@ pub(super) fn merge(pod: &mut Value) {
     list_at_mut(pod, "spec.topologySpreadConstraints").iter_mut().for_each(merge);
 }
 
-fn merge_into(owner: &mut Value, labels: &json_tree::Map, added: &mut Budget) {
+fn merge_into(owner: &mut Value, labels: &json_tree::Map, added: &mut TreeBudget) {
     if at(owner, "labelSelector").is_none() {
         // Without a selector, the term matches no pod regardless of the keys.
         return;

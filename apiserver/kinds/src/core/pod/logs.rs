@@ -3,7 +3,7 @@
 use json_tree::Value;
 
 use super::validate::whole;
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::NOT_NEGATIVE;
 use crate::tree::{at, int_at};
 
@@ -11,10 +11,10 @@ use crate::tree::{at, int_at};
 pub const ERROR_KIND: (&str, &str) = ("PodLogOptions", "");
 
 /// Validates the options of a log request, given as a `PodLogOptions` object.
-pub fn validate(options: &Value) -> Errors {
-    let mut errors = Errors::new();
+pub fn validate(options: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if let Some(lines) = int_at(options, "tailLines").filter(|lines| *lines < 0) {
-        errors.push(field::invalid(&Path::new("tailLines"), lines, NOT_NEGATIVE));
+        errors.push(field::invalid(&FieldPath::new("tailLines"), lines, NOT_NEGATIVE));
     }
     let since_time = at(options, "sinceTime").is_some();
     for name in ["limitBytes", "sinceSeconds"] {
@@ -23,11 +23,11 @@ pub fn validate(options: &Value) -> Errors {
             let text = "at most one of `sinceTime` or `sinceSeconds` may be specified";
             errors.push(field::forbidden(&whole(), text));
         } else if number < 1 {
-            errors.push(field::invalid(&Path::new(name), number, "must be greater than 0"));
+            errors.push(field::invalid(&FieldPath::new(name), number, "must be greater than 0"));
         }
     }
     if at(options, "stream").is_some() {
-        errors.push(field::forbidden(&Path::new("stream"), "may not be specified"));
+        errors.push(field::forbidden(&FieldPath::new("stream"), "may not be specified"));
     }
     errors
 }

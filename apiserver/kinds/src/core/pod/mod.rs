@@ -39,21 +39,22 @@ use std::sync::LazyLock;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
-use crate::field::Errors;
+use crate::field::FieldErrors;
 use crate::names::dns_label;
 use crate::tree::{at, bool_at, carry_over, int_at, list_at, remove, same_at, set, str_at};
-use crate::{Column, Resource, Strategy, Subresource, Tree, meta};
+use crate::{ResourceDescriptor, Strategy, Subresource, TableColumn, Tree, meta};
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&Pods]
+    vec![&PodStrategy]
 }
 
-struct Pods;
+struct PodStrategy;
 
-static RESOURCE: LazyLock<&'static Resource> = LazyLock::new(|| Resource::known("", "v1", "pods"));
+static RESOURCE: LazyLock<&'static ResourceDescriptor> =
+    LazyLock::new(|| ResourceDescriptor::known("", "v1", "pods"));
 
-impl Strategy for Pods {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for PodStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         &RESOURCE
     }
 
@@ -103,11 +104,11 @@ impl Strategy for Pods {
         }
     }
 
-    fn validate(&self, obj: &Tree) -> Errors {
-        validate::create(obj, &validate::Options::pod(None))
+    fn validate(&self, obj: &Tree) -> FieldErrors {
+        validate::create(obj, &validate::PodValidationOptions::pod(None))
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         match sub {
             Subresource::Status => status::validate(new, old),
             Subresource::EphemeralContainers => update::ephemeral_containers(new, old),
@@ -137,7 +138,7 @@ impl Strategy for Pods {
         warnings
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         cells::COLUMNS
     }
 
@@ -202,7 +203,7 @@ impl Strategy for Pods {
 /// Sets the condition that scheduling is blocked by a gate. Its transition time is the pod's creation time.
 fn set_gated(pod: &mut Value) {
     let now = at(pod, "metadata.creationTimestamp").cloned().unwrap_or(Value::Null);
-    let condition = conditions::Condition {
+    let condition = conditions::PodCondition {
         ty: "PodScheduled",
         status: "False",
         reason: "SchedulingGated",

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `plugin/pkg/admission/podresize`, `k8s.io/component-helpers/nodedeclaredfeatures`.
 
-use api_objects::pod_resources::quantities::{Basis, Resources, requests, resources_at};
+use api_objects::pod_resources::quantities::{ResizeBasis, ResourceQuantities, requests, resources_at};
 use json_tree::Value;
 
 use crate::quantity::{self, Quantity};
@@ -29,7 +29,7 @@ pub fn check(pod: &Value, node: &Value) -> Result<(), FitError> {
         let text = format!("pod resize is only supported on linux nodes, node {name:?} is {os:?}");
         return Err(FitError { text, reason: "UnsupportedPlatform" });
     }
-    let wanted = requests(pod, Basis::Spec);
+    let wanted = requests(pod, ResizeBasis::Spec);
     let short: Vec<String> =
         [("cpu", Quantity::milli_value as fn(&Quantity) -> i64), ("memory", Quantity::value)]
             .into_iter()
@@ -63,7 +63,12 @@ pub fn missing_features(pod: &Value, old: &Value, node: &Value) -> Vec<&'static 
     needs.into_iter().filter(|(_, is_needed)| *is_needed).map(|(name, _)| name).filter(is_missing).collect()
 }
 
-fn shortage(wanted: &Resources, node: &Value, name: &str, number: fn(&Quantity) -> i64) -> Option<String> {
+fn shortage(
+    wanted: &ResourceQuantities,
+    node: &Value,
+    name: &str,
+    number: fn(&Quantity) -> i64,
+) -> Option<String> {
     let wanted = wanted.get(name)?;
     let have = map_at(node, "status.allocatable")
         .and_then(|all| all.get(name))

@@ -44,12 +44,12 @@ fn may_warn(volume: &Value) -> bool {
 
 /// A file and its source.
 #[derive(Debug, Clone, PartialEq)]
-struct File {
+struct ProjectedFile {
     path: String,
     source: String,
 }
 
-impl File {
+impl ProjectedFile {
     fn text(&self) -> String {
         let path = quote(&self.path);
         match self.source.as_str() {
@@ -94,15 +94,15 @@ fn quote(name: &str) -> String {
     crate::field::quote(&abridged(name, PATH_BYTES_MAX))
 }
 
-fn items(items: &[Value], source: &str) -> Vec<File> {
+fn items(items: &[Value], source: &str) -> Vec<ProjectedFile> {
     items
         .iter()
-        .map(|item| File { path: str_at(item, "path").to_owned(), source: source.to_owned() })
+        .map(|item| ProjectedFile { path: str_at(item, "path").to_owned(), source: source.to_owned() })
         .collect()
 }
 
-fn projected(source: &Value) -> Vec<File> {
-    let one = |path: &str, source: String| File { path: path.to_owned(), source };
+fn projected(source: &Value) -> Vec<ProjectedFile> {
+    let one = |path: &str, source: String| ProjectedFile { path: path.to_owned(), source };
     for (name, title) in [("configMap", "ConfigMap"), ("secret", "Secret")] {
         if let Some(keyed) = at(source, name).filter(|keyed| at(keyed, "items").is_some()) {
             return items(list_at(keyed, "items"), &format!("{title} {}", quote(str_at(keyed, "name"))));
@@ -129,14 +129,14 @@ fn projected(source: &Value) -> Vec<File> {
 /// The earlier files of a volume by their path, with their positions.
 #[derive(Default)]
 struct EarlierFiles {
-    files: BTreeMap<String, Vec<(usize, File)>>,
+    files: BTreeMap<String, Vec<(usize, ProjectedFile)>>,
     count: usize,
     clashes: usize,
 }
 
 impl EarlierFiles {
     /// The files with the same path, below it, and above it.
-    fn overlapping<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a (usize, File)> {
+    fn overlapping<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a (usize, ProjectedFile)> {
         // `0` is the character after the slash.
         let below = self.files.range(format!("{path}/")..format!("{path}0")).map(|(_, files)| files);
         let ends = path.match_indices('/').map(|(end, _)| end).take(FOLDERS_MAX).chain([path.len()]);
@@ -145,7 +145,7 @@ impl EarlierFiles {
 }
 
 /// Returns the pairs of files whose paths are equal or contain each other, and adds the files to `seen`.
-fn clashes(files: Vec<File>, seen: &mut EarlierFiles) -> Vec<String> {
+fn clashes(files: Vec<ProjectedFile>, seen: &mut EarlierFiles) -> Vec<String> {
     let mut clashes = Vec::new();
     for mut file in files {
         file.path.truncate(file.path.trim_end_matches('/').len());

@@ -4,8 +4,8 @@ use api_objects::pod_resources::quantities::is_sidecar;
 use json_tree::{Map, Value};
 
 use super::qos;
-use super::validate::{self, Options, annotations, whole};
-use crate::field::{self, Errors, Path};
+use super::validate::{self, PodValidationOptions, annotations, whole};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta;
 use crate::tree::{at, carry_over, list_at, list_at_mut, map_at, remove, same, set, str_at};
 
@@ -47,9 +47,9 @@ fn merged(new: &[Value], old: &[Value]) -> Vec<Value> {
 }
 
 /// Validates a resize.
-pub(super) fn validate(new: &Value, old: &Value) -> Errors {
-    let options = Options::pod(Some(old));
-    let spec_path = Path::new("spec");
+pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
+    let options = PodValidationOptions::pod(Some(old));
+    let spec_path = FieldPath::new("spec");
     let mut errors = meta::validate_update(new, old);
     errors.extend(validate::metadata_and_spec(new, &options));
     if meta::annotation(old, annotations::MIRROR).is_some() {
@@ -97,7 +97,7 @@ fn node_can_resize(pod: &Value) -> bool {
 }
 
 /// Validates the pod-level resources. Afterwards `masked` contains their old CPU and memory.
-fn pod_level(new: &Value, old: &Value, masked: &mut Value) -> Errors {
+fn pod_level(new: &Value, old: &Value, masked: &mut Value) -> FieldErrors {
     let amounts = |pod: &Value| {
         ["spec.resources.requests", "spec.resources.limits"]
             .iter()
@@ -105,15 +105,15 @@ fn pod_level(new: &Value, old: &Value, masked: &mut Value) -> Errors {
             .sum::<usize>()
     };
     if amounts(new) + amounts(old) == 0 {
-        return Errors::new();
+        return FieldErrors::new();
     }
-    let path = Path::new("spec");
+    let path = FieldPath::new("spec");
     let of_old = at(old, "spec.resources");
     let resources_path = path.child("resources");
     if of_old.is_some() && at(new, "spec.resources").is_none() {
         return field::forbidden(&resources_path, "pod-level resources cannot be removed").into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (list, noun) in [("requests", "requests"), ("limits", "limits")] {
         let name = format!("spec.resources.{list}");
         if of_old.is_some() && removed(map_at(new, &name), map_at(old, &name)) {
@@ -132,11 +132,11 @@ fn pod_level(new: &Value, old: &Value, masked: &mut Value) -> Errors {
     errors
 }
 
-fn container_order(new: &Value, old: &Value) -> Errors {
-    let mut errors = Errors::new();
+fn container_order(new: &Value, old: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for list in ["containers", "initContainers"] {
         let name = format!("spec.{list}");
-        let path = Path::new(&name);
+        let path = FieldPath::new(&name);
         let (new, old) = (list_at(new, &name), list_at(old, &name));
         if new.len() != old.len() {
             errors.push(field::forbidden(&path, format!("{list} may not be added or removed on resize")));
@@ -152,10 +152,10 @@ fn container_order(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-fn nothing_removed(new: &Value, old: &Value, list: &str) -> Errors {
+fn nothing_removed(new: &Value, old: &Value, list: &str) -> FieldErrors {
     let name = format!("spec.{list}");
-    let path = Path::new(&name);
-    let mut errors = Errors::new();
+    let path = FieldPath::new(&name);
+    let mut errors = FieldErrors::new();
     for (index, (new, old)) in list_at(new, &name).iter().zip(list_at(old, &name)).enumerate() {
         for which in ["requests", "limits"] {
             let field_name = format!("resources.{which}");
@@ -173,9 +173,9 @@ fn removed(new: Option<&Map>, old: Option<&Map>) -> bool {
 }
 
 /// Restores the old CPU and memory, and rejects the update if the containers still differ.
-fn only_processor_and_memory(masked: &mut Value, old: &Value) -> Errors {
-    let path = Path::new("spec");
-    let mut errors = Errors::new();
+fn only_processor_and_memory(masked: &mut Value, old: &Value) -> FieldErrors {
+    let path = FieldPath::new("spec");
+    let mut errors = FieldErrors::new();
     for (container, old) in list_at_mut(masked, "containers").iter_mut().zip(list_at(old, "spec.containers"))
     {
         mask(container, "resources", at(old, "resources").unwrap_or(&Value::Null));

@@ -3,7 +3,7 @@
 //!
 //! Upstream: `pkg/apis/core/v1`.
 
-use api_objects::pod_resources::quantities::{Resources, aggregate, resources_at};
+use api_objects::pod_resources::quantities::{ResourceQuantities, aggregate, resources_at};
 use api_objects::pod_resources::{is_huge_page, is_pod_level};
 use json_tree::{Map, Value, json};
 
@@ -40,7 +40,7 @@ fn huge_page_limits(spec: &mut Value) {
     if limits.is_empty() && requests.is_empty() {
         return;
     }
-    let sums: Resources = aggregate(spec, "resources.limits");
+    let sums: ResourceQuantities = aggregate(spec, "resources.limits");
     for (name, sum) in sums.iter().filter(|(name, _)| is_huge_page(name) && !requests.contains_key(*name)) {
         limits.entry(name.clone()).or_insert_with(|| json!(sum.to_string()));
     }

@@ -8,13 +8,13 @@ use json_tree::{Value, json};
 use values::cidr::parse_address_sloppy;
 
 use super::update::annotation_changes;
-use super::validate::Options;
+use super::validate::PodValidationOptions;
 use super::{container_status, internal};
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::members::change_items;
 use crate::meta;
 use crate::names::{dns_label, dns_subdomain, qualified_name};
-use crate::network::{Strictness, validate_legacy_ip};
+use crate::network::{AddressStrictness, validate_legacy_ip};
 use crate::tree::{at, by_text, carry_over, int_at, list_at, map_at, set, str_at};
 
 /// Keeps the observed generations that an older client did not send.
@@ -42,9 +42,9 @@ pub(super) fn keep_observed_generations(new: &mut Value, old: &Value) {
 }
 
 /// Validates a new status.
-pub(super) fn validate(new: &Value, old: &Value) -> Errors {
-    let options = Options::annotations(new, old);
-    let path = Path::new("status");
+pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
+    let options = PodValidationOptions::annotations(new, old);
+    let path = FieldPath::new("status");
     let mut errors = meta::validate_update(new, old);
     errors.extend(annotation_changes(new, old, &options));
     errors.extend(conditions(new, &path.child("conditions")));
@@ -67,8 +67,8 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-fn conditions(pod: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn conditions(pod: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (index, condition) in list_at(pod, "status.conditions").iter().enumerate() {
         let path = path.index(index);
         errors.extend(observed_generation(
@@ -85,17 +85,17 @@ fn conditions(pod: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn observed_generation(owner: &Value, name: &str, path: &Path) -> Option<Error> {
+fn observed_generation(owner: &Value, name: &str, path: &FieldPath) -> Option<FieldError> {
     let generation = int_at(owner, name)?;
     (generation < 0).then(|| field::invalid(path, generation, "must be a non-negative integer"))
 }
 
-fn nomination(new: &Value, old: &Value, path: &Path) -> Errors {
+fn nomination(new: &Value, old: &Value, path: &FieldPath) -> FieldErrors {
     let node = str_at(new, "status.nominatedNodeName");
     if node.is_empty() || node == str_at(old, "status.nominatedNodeName") {
-        return Errors::new();
+        return FieldErrors::new();
     }
-    let mut errors: Errors = field::invalid_each(path, node, dns_subdomain(node));
+    let mut errors: FieldErrors = field::invalid_each(path, node, dns_subdomain(node));
     if !str_at(old, "spec.nodeName").is_empty() {
         errors.push(field::forbidden(path, "may not be set on pods that are already bound to a node"));
     }
@@ -103,11 +103,11 @@ fn nomination(new: &Value, old: &Value, path: &Path) -> Errors {
 }
 
 /// Rejects statuses in which a terminated container runs again although it is not restarted.
-fn state_errors(new: &Value, old: &Value, list: &str, specs: Option<&str>, path: &Path) -> Errors {
+fn state_errors(new: &Value, old: &Value, list: &str, specs: Option<&str>, path: &FieldPath) -> FieldErrors {
     let is_ended = |status: &Value| at(status, "state.terminated").is_some();
     let before = list_at(&old["status"], list);
     if !before.iter().any(is_ended) {
-        return Errors::new();
+        return FieldErrors::new();
     }
     let mut running: BTreeMap<&str, usize> = BTreeMap::new();
     for status in list_at(&new["status"], list).iter().filter(|status| !is_ended(status)) {
@@ -116,10 +116,10 @@ fn state_errors(new: &Value, old: &Value, list: &str, specs: Option<&str>, path:
     // The spec is read only if a container runs again.
     let runs_again = |status: &Value| is_ended(status) && running.contains_key(str_at(status, "name"));
     if !before.iter().any(runs_again) || (specs.is_some() && any_restarts_all(old)) {
-        return Errors::new();
+        return FieldErrors::new();
     }
     let containers = by_text(specs.map_or(&[][..], |specs| list_at(old, specs)), "name");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, ended) in before.iter().enumerate() {
         let Some(terminated) = at(ended, "state.terminated") else { continue };
         let container_name = str_at(ended, "name");
@@ -172,10 +172,10 @@ fn restarts(pod: &Value, container: &Value, exit_code: i64) -> bool {
         || by(policy)
 }
 
-fn claim_statuses(pod: &Value, path: &Path) -> Errors {
+fn claim_statuses(pod: &Value, path: &FieldPath) -> FieldErrors {
     let claims = LazyCell::new(|| by_text(list_at(pod, "spec.resourceClaims"), "name"));
     let mut seen = BTreeSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, status) in list_at(pod, "status.resourceClaimStatuses").iter().enumerate() {
         let (name, path) = (str_at(status, "name"), path.index(index));
         if !claims.contains_key(name) {
@@ -191,15 +191,15 @@ fn claim_statuses(pod: &Value, path: &Path) -> Errors {
         }
     }
     if let Some(status) = at(pod, "status.extendedResourceClaimStatus") {
-        errors.extend(extended_claim(pod, status, &Path::new("status.extendedResourceClaimStatus")));
+        errors.extend(extended_claim(pod, status, &FieldPath::new("status.extendedResourceClaimStatus")));
     }
     errors
 }
 
-fn extended_claim(pod: &Value, status: &Value, path: &Path) -> Errors {
+fn extended_claim(pod: &Value, status: &Value, path: &FieldPath) -> FieldErrors {
     let mappings = list_at(status, "requestMappings");
     let mappings_path = path.child("requestMappings");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if mappings.is_empty() {
         errors.push(field::required(&mappings_path, "at least one request mapping is required"));
     }
@@ -222,10 +222,15 @@ fn extended_claim(pod: &Value, status: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn request_mapping(found: Option<&Value>, mapping: &Value, status_path: &Path, path: &Path) -> Errors {
+fn request_mapping(
+    found: Option<&Value>,
+    mapping: &Value,
+    status_path: &FieldPath,
+    path: &FieldPath,
+) -> FieldErrors {
     let (container, resource) = (str_at(mapping, "containerName"), str_at(mapping, "resourceName"));
     let request = str_at(mapping, "requestName");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match found {
         None => {
             let text = "must match the name of an entry in spec.initContainers.name or spec.containers.name";
@@ -246,17 +251,17 @@ fn request_mapping(found: Option<&Value>, mapping: &Value, status_path: &Path, p
 }
 
 /// Allows at most one address of each family. Stored addresses are accepted as they are.
-fn addresses(new: &Value, old: &Value, list: &str, path: &Path) -> Errors {
+fn addresses(new: &Value, old: &Value, list: &str, path: &FieldPath) -> FieldErrors {
     let (new, old) = (&new["status"], &old["status"]);
     // A single address that is stored already has no error.
     if list_at(new, list).len() < 2 && at(new, list) == at(old, list) {
-        return Errors::new();
+        return FieldErrors::new();
     }
     let ips = |status| list_at(status, list).iter().map(|entry| str_at(entry, "ip"));
     let (given, stored): (Vec<&str>, BTreeSet<&str>) = (ips(new).collect(), ips(old).collect());
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, ip) in given.iter().enumerate() {
-        errors.extend(validate_legacy_ip(&path.index(index), ip, Strictness::Strict, &stored));
+        errors.extend(validate_legacy_ip(&path.index(index), ip, AddressStrictness::Strict, &stored));
     }
     if given.len() < 2 {
         return errors;
@@ -276,11 +281,11 @@ fn addresses(new: &Value, old: &Value, list: &str, path: &Path) -> Errors {
     errors
 }
 
-fn host_addresses(new: &Value, old: &Value, path: &Path) -> Errors {
+fn host_addresses(new: &Value, old: &Value, path: &FieldPath) -> FieldErrors {
     let Some(first) = list_at(new, "status.hostIPs").first().map(|entry| str_at(entry, "ip")) else {
-        return Errors::new();
+        return FieldErrors::new();
     };
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if first != str_at(new, "status.hostIP") {
         errors.push(field::invalid(&path.index(0).child("ip"), first, "must be equal to `hostIP`"));
     }

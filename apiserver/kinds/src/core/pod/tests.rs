@@ -147,7 +147,7 @@ fn an_update_accepts_values_that_are_already_stored() {
     assert_eq!(pods().validate(&stored).len(), 1);
     let mut new = stored.clone();
     set(&mut new, "metadata.labels", json!({"a": "b"}));
-    assert_eq!(pods().validate_update(Subresource::None, &new, &stored), crate::field::Errors::new());
+    assert_eq!(pods().validate_update(Subresource::None, &new, &stored), crate::field::FieldErrors::new());
 }
 
 #[test]
@@ -232,13 +232,16 @@ fn budgets_decide_about_evictions_of_running_pods() {
     };
     let decide = |pod: &Value, budgets: &[Value]| eviction::decide(pod, budgets, now());
 
-    assert_eq!(decide(&running, &[]), eviction::Verdict::Delete { at_this_revision: false });
-    assert_eq!(decide(&running, &[budget(1, 2, 1), budget(1, 2, 1)]), eviction::Verdict::SeveralBudgets);
+    assert_eq!(decide(&running, &[]), eviction::EvictionDecision::Delete { at_this_revision: false });
+    assert_eq!(
+        decide(&running, &[budget(1, 2, 1), budget(1, 2, 1)]),
+        eviction::EvictionDecision::SeveralBudgets
+    );
     let cause = "The disruption budget b needs 2 healthy pods and has 2 currently".to_owned();
-    let refused = eviction::Verdict::TooManyRequests { cause, retry_after_seconds: None };
+    let refused = eviction::EvictionDecision::TooManyRequests { cause, retry_after_seconds: None };
     assert_eq!(decide(&running, &[budget(0, 2, 2)]), refused);
     match decide(&running, &[budget(1, 2, 1)]) {
-        eviction::Verdict::Charge(charged) => {
+        eviction::EvictionDecision::Charge(charged) => {
             assert_eq!(at(&charged, "status.disruptionsAllowed"), Some(&json!(0)));
             assert_eq!(at(&charged, "status.disruptedPods"), Some(&json!({"p": "2026-01-01T00:00:00Z"})));
         }
@@ -247,10 +250,16 @@ fn budgets_decide_about_evictions_of_running_pods() {
 
     let mut unready = running.clone();
     set(&mut unready, "status.conditions", json!([]));
-    assert_eq!(decide(&unready, &[budget(0, 2, 2)]), eviction::Verdict::Delete { at_this_revision: true });
+    assert_eq!(
+        decide(&unready, &[budget(0, 2, 2)]),
+        eviction::EvictionDecision::Delete { at_this_revision: true }
+    );
     let mut pending = running;
     set(&mut pending, "status.phase", "Pending");
-    assert_eq!(decide(&pending, &[budget(0, 0, 2)]), eviction::Verdict::Delete { at_this_revision: true });
+    assert_eq!(
+        decide(&pending, &[budget(0, 0, 2)]),
+        eviction::EvictionDecision::Delete { at_this_revision: true }
+    );
 }
 
 #[test]

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use json_tree::Value;
 
-use super::validate::{self, Options, annotations, scheduling, whole};
+use super::validate::{self, PodValidationOptions, annotations, scheduling, whole};
 use super::{diff, internal};
-use crate::field::{self, Error, Errors, Path};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::members::only_if;
 use crate::meta;
 use crate::names::inclusive_range;
@@ -21,8 +21,8 @@ const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].imag
 const NODE_TERMS: &str = "requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
 
 /// Validates replacing the pod `old` by `new`.
-pub(super) fn validate(new: &Value, old: &Value) -> Errors {
-    let options = Options::pod(Some(old));
+pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
+    let options = PodValidationOptions::pod(Some(old));
     let mut errors = meta::validate_update(new, old);
     errors.extend(validate::metadata_and_spec(new, &options));
     errors.extend(annotation_changes(new, old, &options));
@@ -30,7 +30,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     let null = Value::Null;
     let (new_spec, old_spec) = (at(new, "spec").unwrap_or(&null), at(old, "spec").unwrap_or(&null));
     for list in ["containers", "initContainers"] {
-        let path = Path::new("spec");
+        let path = FieldPath::new("spec");
         let path = path.child(list);
         if list_at(new_spec, list).len() != list_at(old_spec, list).len() {
             errors.push(field::forbidden(&path, "pod updates may not add or remove containers"));
@@ -39,9 +39,9 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
         errors.extend(images(list_at(new_spec, list), &path));
     }
     match deadline(new_spec, old_spec) {
-        Deadline::Valid => {}
-        Deadline::Removed(error) => errors.push(error),
-        Deadline::Invalid(error) => {
+        DeadlineChange::Valid => {}
+        DeadlineChange::Removed(error) => errors.push(error),
+        DeadlineChange::Invalid(error) => {
             errors.push(error);
             return errors;
         }
@@ -55,16 +55,16 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
 }
 
 /// Rejects changes of immutable annotations, and validates the others.
-pub(super) fn annotation_changes(new: &Value, old: &Value, options: &Options) -> Errors {
-    let path = Path::new("metadata.annotations");
+pub(super) fn annotation_changes(new: &Value, old: &Value, options: &PodValidationOptions) -> FieldErrors {
+    let path = FieldPath::new("metadata.annotations");
     let is_changed = at(new, "metadata.annotations") != at(old, "metadata.annotations");
     let mut errors = only_if(is_changed, || immutable_annotations(new, old, &path));
     errors.extend(annotations::validate(new, &new["spec"], &path, options));
     errors
 }
 
-fn immutable_annotations(new: &Value, old: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn immutable_annotations(new: &Value, old: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (name, value) in entries_at(old, "metadata.annotations") {
         if meta::annotation(new, name) == Some(value) {
             continue;
@@ -90,8 +90,8 @@ fn immutable_annotations(new: &Value, old: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn images(containers: &[Value], path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn images(containers: &[Value], path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (index, container) in containers.iter().enumerate() {
         let image = str_at(container, "image");
         let path = path.index(index);
@@ -107,34 +107,36 @@ fn images(containers: &[Value], path: &Path) -> Errors {
 }
 
 /// The result of comparing two deadlines.
-enum Deadline {
+enum DeadlineChange {
     Valid,
     /// The deadline was removed. Validation continues.
-    Removed(Error),
+    Removed(FieldError),
     /// The deadline is out of range or was extended. Validation stops.
-    Invalid(Error),
+    Invalid(FieldError),
 }
 
-fn deadline(new: &Value, old: &Value) -> Deadline {
-    let path = Path::new("spec.activeDeadlineSeconds");
+fn deadline(new: &Value, old: &Value) -> DeadlineChange {
+    let path = FieldPath::new("spec.activeDeadlineSeconds");
     match (int_at(new, "activeDeadlineSeconds"), int_at(old, "activeDeadlineSeconds")) {
         (Some(new), _) if !(0..=i64::from(i32::MAX)).contains(&new) => {
-            Deadline::Invalid(field::invalid(&path, new, inclusive_range(0, i64::from(i32::MAX))))
+            DeadlineChange::Invalid(field::invalid(&path, new, inclusive_range(0, i64::from(i32::MAX))))
         }
-        (Some(new), Some(old)) if old < new => {
-            Deadline::Invalid(field::invalid(&path, new, "must be less than or equal to previous value"))
-        }
-        (None, Some(_)) => Deadline::Removed(field::invalid(
+        (Some(new), Some(old)) if old < new => DeadlineChange::Invalid(field::invalid(
+            &path,
+            new,
+            "must be less than or equal to previous value",
+        )),
+        (None, Some(_)) => DeadlineChange::Removed(field::invalid(
             &path,
             None,
             "must not update from a positive integer to nil value",
         )),
-        _ => Deadline::Valid,
+        _ => DeadlineChange::Valid,
     }
 }
 
-fn only_more_tolerations(new: &Value, old: &Value, options: &Options) -> Errors {
-    let path = Path::new("spec.tolerations");
+fn only_more_tolerations(new: &Value, old: &Value, options: &PodValidationOptions) -> FieldErrors {
+    let path = FieldPath::new("spec.tolerations");
     let without_seconds = |toleration: &Value| {
         let mut toleration = toleration.clone();
         remove(&mut toleration, "tolerationSeconds");
@@ -153,8 +155,8 @@ fn only_more_tolerations(new: &Value, old: &Value, options: &Options) -> Errors 
     scheduling::tolerations(tolerations, options, &path)
 }
 
-fn only_fewer_gates(new: &Value, old: &Value) -> Errors {
-    let path = Path::new("spec.schedulingGates");
+fn only_fewer_gates(new: &Value, old: &Value) -> FieldErrors {
+    let path = FieldPath::new("spec.schedulingGates");
     let known = by_text(list_at(old, "schedulingGates"), "name");
     let added = list_at(new, "schedulingGates")
         .iter()
@@ -170,7 +172,7 @@ fn only_fewer_gates(new: &Value, old: &Value) -> Errors {
 }
 
 /// Restores all mutable fields, and rejects the update if the specs still differ.
-fn nothing_else(new: &Value, old: &Value) -> Errors {
+fn nothing_else(new: &Value, old: &Value) -> FieldErrors {
     let mut munged = new.clone();
     for list in ["containers", "initContainers"] {
         for (container, old) in list_at_mut(&mut munged, list).iter_mut().zip(list_at(old, list)) {
@@ -184,28 +186,32 @@ fn nothing_else(new: &Value, old: &Value) -> Errors {
     if grace(old).is_some_and(|seconds| seconds < 0) && grace(&munged) == Some(1) {
         carry_over(&mut munged, old, "terminationGracePeriodSeconds");
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !list_at(old, "schedulingGates").is_empty() {
         errors.extend(tighten_while_gated(&mut munged, old));
     }
     if !same(Some(&munged), Some(old)) {
         let diff = diff::unified(&internal::pretty("PodSpec", old), &internal::pretty("PodSpec", &munged));
         let text = format!("pod updates may not change fields other than {UPDATABLE}\n{diff}");
-        errors.push(field::forbidden(&Path::new("spec"), text));
+        errors.push(field::forbidden(&FieldPath::new("spec"), text));
     }
     errors
 }
 
 /// Node selectors and node affinity may become stricter while a scheduling gate blocks the pod.
-fn tighten_while_gated(munged: &mut Value, old: &Value) -> Errors {
-    let mut errors = Errors::new();
+fn tighten_while_gated(munged: &mut Value, old: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if !same_at(munged, old, "nodeSelector") {
         let is_removed = entries_at(old, "nodeSelector")
             .into_iter()
             .any(|entry| !entries_at(munged, "nodeSelector").contains(&entry));
         if is_removed {
             let text = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
-            errors.push(field::invalid(&Path::new("spec.nodeSelector"), at(munged, "nodeSelector"), text));
+            errors.push(field::invalid(
+                &FieldPath::new("spec.nodeSelector"),
+                at(munged, "nodeSelector"),
+                text,
+            ));
         }
         carry_over(munged, old, "nodeSelector");
     }
@@ -224,9 +230,9 @@ fn put_back_node_affinity(munged: &mut Value, old: &Value) {
     }
 }
 
-fn node_affinity_change(new: &Value, old: &Value) -> Errors {
+fn node_affinity_change(new: &Value, old: &Value) -> FieldErrors {
     let name = format!("affinity.nodeAffinity.{NODE_TERMS}");
-    let path = Path::new("spec");
+    let path = FieldPath::new("spec");
     let path = path.child(&name);
     let (new_terms, old_terms) = (list_at(new, &name), list_at(old, &name));
     if !old_terms.is_empty() && new_terms.len() != old_terms.len() {
@@ -255,15 +261,15 @@ fn only_adds(new: &Value, old: &Value) -> bool {
 }
 
 /// Validates an update of the ephemeral containers.
-pub(super) fn ephemeral_containers(new: &Value, old: &Value) -> Errors {
-    let options = Options::pod(Some(old));
+pub(super) fn ephemeral_containers(new: &Value, old: &Value) -> FieldErrors {
+    let options = PodValidationOptions::pod(Some(old));
     let mut errors = meta::validate_update(new, old);
     errors.extend(validate::metadata_and_spec(new, &options));
     errors.extend(annotation_changes(new, old, &options));
     if meta::annotation(old, annotations::MIRROR).is_some() {
         return field::forbidden(&whole(), "static pods do not support ephemeral containers").into();
     }
-    let path = Path::new("spec.ephemeralContainers");
+    let path = FieldPath::new("spec.ephemeralContainers");
     let containers = list_at(new, "spec.ephemeralContainers");
     for old in list_at(old, "spec.ephemeralContainers") {
         let name = str_at(old, "name");

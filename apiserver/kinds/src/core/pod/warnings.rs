@@ -9,12 +9,12 @@ use json_tree::Value;
 use schema::budget::FINDINGS_MAX;
 
 use super::containers as walk;
-use super::fields::Spec;
+use super::fields::PodSpec;
 use super::overlaps;
 use super::validate::annotations::{APP_ARMOR, SECCOMP_CONTAINER, SECCOMP_POD, has_profile};
 use super::validate::selectors::{PREFERRED, REQUIRED};
-use crate::field::{Path, quote};
-use crate::members::{Seen, only_if, present};
+use crate::field::{FieldPath, quote};
+use crate::members::{SeenSet, only_if, present};
 use crate::meta::annotation;
 use crate::names::label_value;
 use crate::network::ip_warning;
@@ -73,19 +73,19 @@ const OLD_VOLUMES: [(&str, &str, &str); 9] = [
 
 /// Returns the warnings for a pod.
 pub(super) fn pod(pod: &Value) -> Vec<String> {
-    collect(pod, &Path::root(), false)
+    collect(pod, &FieldPath::root(), false)
 }
 
 /// Returns the warnings for the template at `path`.
-pub(crate) fn template(template: &Value, path: &Path) -> Vec<String> {
+pub(crate) fn template(template: &Value, path: &FieldPath) -> Vec<String> {
     collect(template, path, true)
 }
 
-fn collect(owner: &Value, path: &Path, is_template: bool) -> Vec<String> {
+fn collect(owner: &Value, path: &FieldPath, is_template: bool) -> Vec<String> {
     let spec = at(owner, "spec").unwrap_or(&Value::Null);
     let spec_path = path.child("spec");
     let annotations_path = path.child("metadata.annotations");
-    let (has, has_profile) = (Spec::of(spec), has_profile(owner));
+    let (has, has_profile) = (PodSpec::of(spec), has_profile(owner));
     let mut warnings =
         only_if(has.node_selector.is_set() || has.affinity.is_set(), || node_labels(spec, &spec_path));
     warnings
@@ -117,7 +117,7 @@ fn collect(owner: &Value, path: &Path, is_template: bool) -> Vec<String> {
         warnings.extend(container_fractions(&container["resources"], &path.child("resources")));
         warnings.extend(hidden_variables(container, &path.child("env")));
         let ports = list_at(container, "ports").iter().enumerate();
-        all_ports.extend(ports.map(|(index, port)| Port::read(path, index, port)));
+        all_ports.extend(ports.map(|(index, port)| DeclaredPort::read(path, index, port)));
     }
     warnings.extend(ports(&all_ports));
     if has.grace.int() < 0 {
@@ -138,7 +138,7 @@ pub(crate) fn old_node_label(label: &str) -> Option<&'static str> {
     OLD_NODE_LABELS.iter().find(|(name, _)| *name == label).map(|(_, text)| *text)
 }
 
-fn node_labels(spec: &Value, path: &Path) -> Vec<String> {
+fn node_labels(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
     for (label, _) in entries_at(spec, "nodeSelector") {
         if let Some(text) = old_node_label(label) {
@@ -160,7 +160,7 @@ fn node_labels(spec: &Value, path: &Path) -> Vec<String> {
     warnings
 }
 
-pub(crate) fn node_term(term: &Value, check_values: bool, path: &Path) -> Vec<String> {
+pub(crate) fn node_term(term: &Value, check_values: bool, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
     for (index, expression) in list_at(term, "matchExpressions").iter().enumerate() {
         let key = str_at(expression, "key");
@@ -180,7 +180,7 @@ pub(crate) fn node_term(term: &Value, check_values: bool, path: &Path) -> Vec<St
     warnings
 }
 
-fn spread(spec: &Value, path: &Path) -> Vec<String> {
+fn spread(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
     for (index, constraint) in list_at(spec, "topologySpreadConstraints").iter().enumerate() {
         let (key, path) = (str_at(constraint, "topologyKey"), path.index(index));
@@ -194,11 +194,11 @@ fn spread(spec: &Value, path: &Path) -> Vec<String> {
     warnings
 }
 
-fn no_selector(path: &Path) -> String {
+fn no_selector(path: &FieldPath) -> String {
     format!("{path}: a null labelSelector results in matching no pod")
 }
 
-fn volumes(volumes: &[Value], path: &Path) -> Vec<String> {
+fn volumes(volumes: &[Value], path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
     for (index, volume) in volumes.iter().enumerate() {
         let is_common = |(name, _)| {
@@ -227,7 +227,7 @@ fn volumes(volumes: &[Value], path: &Path) -> Vec<String> {
 }
 
 /// Warnings for duplicate entries, and for pull secrets without a name.
-fn repeated(spec: &Value, path: &Path) -> Vec<String> {
+fn repeated(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
     for (list, name) in [("hostAliases", "ip"), ("imagePullSecrets", "name")] {
         let mut seen = BTreeSet::new();
@@ -250,11 +250,11 @@ fn repeated(spec: &Value, path: &Path) -> Vec<String> {
     warnings
 }
 
-fn fractions(amounts: &Value, path: &Path) -> Vec<String> {
+fn fractions(amounts: &Value, path: &FieldPath) -> Vec<String> {
     ["memory", "ephemeral-storage"].iter().filter_map(|name| fraction(amounts, name, path)).collect()
 }
 
-fn container_fractions(resources: &Value, path: &Path) -> Vec<String> {
+fn container_fractions(resources: &Value, path: &FieldPath) -> Vec<String> {
     let lists = ["limits", "requests"].map(|list| (list, &resources[list]));
     let mut warnings = Vec::new();
     for name in ["memory", "ephemeral-storage"] {
@@ -266,7 +266,7 @@ fn container_fractions(resources: &Value, path: &Path) -> Vec<String> {
 }
 
 /// The warning for an amount that is not a whole number of bytes.
-fn fraction(amounts: &Value, name: &str, path: &Path) -> Option<String> {
+fn fraction(amounts: &Value, name: &str, path: &FieldPath) -> Option<String> {
     let amount = quantity::of(amounts.get(name).filter(|amount| !quantity::is_plainly_whole(amount))?);
     (!quantity::is_whole(&amount)).then(|| {
         format!(
@@ -282,7 +282,7 @@ fn profile_annotations(
     spec: &Value,
     container: &Value,
     is_template: bool,
-    path: &Path,
+    path: &FieldPath,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     let name = str_at(container, "name");
@@ -304,8 +304,8 @@ fn profile_annotations(
 }
 
 /// Warnings for variables that replace an earlier one without referring to it.
-fn hidden_variables(container: &Value, path: &Path) -> Vec<String> {
-    let mut seen = Seen::new();
+fn hidden_variables(container: &Value, path: &FieldPath) -> Vec<String> {
+    let mut seen = SeenSet::new();
     let mut warnings = Vec::new();
     for (index, variable) in list_at(container, "env").iter().enumerate() {
         let name = str_at(variable, "name");
@@ -327,8 +327,8 @@ fn hidden_variables(container: &Value, path: &Path) -> Vec<String> {
 }
 
 /// One port of a container, for the search for conflicts. It is printed as its path.
-struct Port<'a> {
-    container: Path<'a>,
+struct DeclaredPort<'a> {
+    container: FieldPath<'a>,
     index: usize,
     name: &'a str,
     number: i64,
@@ -337,8 +337,8 @@ struct Port<'a> {
     host_port: i64,
 }
 
-impl<'a> Port<'a> {
-    fn read(container: Path<'a>, index: usize, port: &'a Value) -> Self {
+impl<'a> DeclaredPort<'a> {
+    fn read(container: FieldPath<'a>, index: usize, port: &'a Value) -> Self {
         Self {
             container,
             index,
@@ -351,14 +351,14 @@ impl<'a> Port<'a> {
     }
 }
 
-impl fmt::Display for Port<'_> {
+impl fmt::Display for DeclaredPort<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.container.item("ports", self.index).fmt(f)
     }
 }
 
-fn ports(all: &[Port<'_>]) -> Vec<String> {
-    let (mut numbers, mut names) = (Seen::new(), Seen::new());
+fn ports(all: &[DeclaredPort<'_>]) -> Vec<String> {
+    let (mut numbers, mut names) = (SeenSet::new(), SeenSet::new());
     let may_clash =
         all.iter().any(|port| !port.host_ip.is_empty() || !numbers.insert((port.number, port.protocol)));
     let repeats_name = all.iter().any(|port| !port.name.is_empty() && !names.insert(port.name));
@@ -367,11 +367,11 @@ fn ports(all: &[Port<'_>]) -> Vec<String> {
     warnings
 }
 
-fn port_numbers(all: &[Port<'_>]) -> Vec<String> {
+fn port_numbers(all: &[DeclaredPort<'_>]) -> Vec<String> {
     let mut warnings = Vec::new();
-    let mut by_number: BTreeMap<(i64, &str), Vec<&Port<'_>>> = BTreeMap::new();
+    let mut by_number: BTreeMap<(i64, &str), Vec<&DeclaredPort<'_>>> = BTreeMap::new();
     for port in all {
-        let Port { name, number, protocol, host_ip, host_port, .. } = *port;
+        let DeclaredPort { name, number, protocol, host_ip, host_port, .. } = *port;
         if !host_ip.is_empty() && host_port == 0 {
             let printed = format!(
                 "{{Name:{name} HostPort:0 ContainerPort:{number} Protocol:{protocol} HostIP:{host_ip}}}"
@@ -387,7 +387,7 @@ fn port_numbers(all: &[Port<'_>]) -> Vec<String> {
     warnings
 }
 
-fn clash(own: &Port<'_>, other: &Port<'_>) -> Option<String> {
+fn clash(own: &DeclaredPort<'_>, other: &DeclaredPort<'_>) -> Option<String> {
     let what = if own.host_ip == other.host_ip && own.host_port == other.host_port {
         "duplicate"
     } else if own.host_port == 0 || other.host_port == 0 {
@@ -400,8 +400,8 @@ fn clash(own: &Port<'_>, other: &Port<'_>) -> Option<String> {
     Some(format!("{own}: {what} port definition with {other}"))
 }
 
-fn port_names(all: &[Port<'_>]) -> Vec<String> {
-    let mut first: BTreeMap<&str, &Port<'_>> = BTreeMap::new();
+fn port_names(all: &[DeclaredPort<'_>]) -> Vec<String> {
+    let mut first: BTreeMap<&str, &DeclaredPort<'_>> = BTreeMap::new();
     let mut warnings = Vec::new();
     for port in all.iter().filter(|port| !port.name.is_empty()) {
         match first.get(port.name) {
@@ -415,7 +415,7 @@ fn port_names(all: &[Port<'_>]) -> Vec<String> {
     warnings
 }
 
-fn affinity(spec: &Value, path: &Path) -> Vec<String> {
+fn affinity(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
     for kind in ["podAffinity", "podAntiAffinity"] {
         let Some(affinity) = at(&spec["affinity"], kind) else { continue };
@@ -436,7 +436,7 @@ fn affinity(spec: &Value, path: &Path) -> Vec<String> {
     warnings
 }
 
-fn addresses(spec: &Value, path: &Path) -> Vec<String> {
+fn addresses(spec: &Value, path: &FieldPath) -> Vec<String> {
     let nameservers_path = path.child("dnsConfig.nameservers");
     let nameservers = strings_at(spec, "dnsConfig.nameservers").into_iter().enumerate();
     let aliases = list_at(spec, "hostAliases").iter().enumerate();
@@ -452,7 +452,7 @@ fn addresses(spec: &Value, path: &Path) -> Vec<String> {
 pub(super) fn status(pod: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     for list in ["podIPs", "hostIPs"] {
-        let path = Path::new("status");
+        let path = FieldPath::new("status");
         let path = path.child(list);
         for (index, entry) in list_at(&pod["status"], list).iter().enumerate() {
             warnings.extend(ip_warning(&path.index(index).child("ip"), str_at(entry, "ip")));

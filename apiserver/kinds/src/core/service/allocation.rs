@@ -2,7 +2,7 @@
 //! addresses.
 //!
 //! This module knows the IP families of the cluster, but not the pools. The caller allocates free values or
-//! checks the requested ones, and assigns them with the items of [`Needs`]. [`released`] returns the values
+//! checks the requested ones, and assigns them with the items of [`AllocationNeeds`]. [`released`] returns the values
 //! that a service no longer uses after a write.
 //!
 //! Upstream: `pkg/registry/core/service/storage`.
@@ -13,7 +13,7 @@ use json_tree::{Value, json};
 
 use super::validate::cluster_ips;
 use super::{allocates_node_ports, needs_cluster_ip, needs_health_check, node_port, node_ports};
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::network::{is_ipv4, is_ipv6};
 use crate::tree::{
     at, by_text, carry_over, int_at, list_at, list_at_mut, map_at, remove, set, str_at, strings_at,
@@ -27,37 +27,37 @@ pub const PORT_TAKEN: &str = "provided port is already allocated";
 
 /// An address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Family {
+pub enum ServiceIpFamily {
     /// IPv4.
     V4,
     /// IPv6.
     V6,
 }
 
-impl Family {
+impl ServiceIpFamily {
     /// The name in `ipFamilies`.
     pub fn as_str(self) -> &'static str {
         match self {
-            Family::V4 => "IPv4",
-            Family::V6 => "IPv6",
+            ServiceIpFamily::V4 => "IPv4",
+            ServiceIpFamily::V6 => "IPv6",
         }
     }
 
-    fn other(self) -> Family {
+    fn other(self) -> ServiceIpFamily {
         match self {
-            Family::V4 => Family::V6,
-            Family::V6 => Family::V4,
+            ServiceIpFamily::V4 => ServiceIpFamily::V6,
+            ServiceIpFamily::V6 => ServiceIpFamily::V4,
         }
     }
 
-    fn parse(name: &str) -> Option<Family> {
-        [Family::V4, Family::V6].into_iter().find(|family| family.as_str() == name)
+    fn parse(name: &str) -> Option<ServiceIpFamily> {
+        [ServiceIpFamily::V4, ServiceIpFamily::V6].into_iter().find(|family| family.as_str() == name)
     }
 
-    fn of(ip: &str) -> Option<Family> {
+    fn of(ip: &str) -> Option<ServiceIpFamily> {
         match () {
-            () if is_ipv4(ip) => Some(Family::V4),
-            () if is_ipv6(ip) => Some(Family::V6),
+            () if is_ipv4(ip) => Some(ServiceIpFamily::V4),
+            () if is_ipv6(ip) => Some(ServiceIpFamily::V6),
             () => None,
         }
     }
@@ -67,7 +67,7 @@ impl Family {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressNeed {
     /// The family of the pool.
-    pub family: Family,
+    pub family: ServiceIpFamily,
     /// The requested address, or `None` for any address.
     pub requested: Option<String>,
     index: usize,
@@ -87,7 +87,7 @@ impl AddressNeed {
     }
 
     /// The error for an address that could not be allocated.
-    pub fn refused(&self, service: &Value, reason: &str) -> Error {
+    pub fn refused(&self, service: &Value, reason: &str) -> FieldError {
         // Addresses that have not been allocated yet are printed as empty strings.
         let mut ips = strings_at(service, "spec.clusterIPs");
         ips.resize(ips.len().max(list_at(service, "spec.ipFamilies").len()), "");
@@ -95,7 +95,7 @@ impl AddressNeed {
             Some(ip) => format!("failed to allocate IP {ip}: {reason}"),
             None => format!("failed to allocate IP: {reason}"),
         };
-        field::invalid(&Path::new("spec.clusterIPs"), json!(ips), text)
+        field::invalid(&FieldPath::new("spec.clusterIPs"), json!(ips), text)
     }
 }
 
@@ -117,9 +117,9 @@ impl PortNeed {
     }
 
     /// The error for a port that could not be allocated.
-    pub fn refused(&self, reason: &str) -> Error {
+    pub fn refused(&self, reason: &str) -> FieldError {
         let index = self.indexes.first().copied().unwrap_or(0);
-        let path = Path::new("spec.ports");
+        let path = FieldPath::new("spec.ports");
         let path = path.index(index);
         let path = path.child("nodePort");
         field::invalid(&path, self.requested.unwrap_or(0), reason)
@@ -128,7 +128,7 @@ impl PortNeed {
 
 /// Everything that must be allocated, in this order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Needs {
+pub struct AllocationNeeds {
     /// The cluster IP addresses.
     pub addresses: Vec<AddressNeed>,
     /// The node ports.
@@ -139,21 +139,25 @@ pub struct Needs {
 
 /// The reason why a write is rejected.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Refusal {
+pub enum AllocationError {
     /// Fields are invalid.
-    Invalid(Errors),
+    Invalid(FieldErrors),
     /// The service would use a node port twice. Upstream returns this error with status 500.
     DuplicateNodePort(String),
 }
 
 /// Sets the fields that follow from others, and returns what must be allocated. `families` are the IP
 /// families of the cluster, starting with the default.
-pub fn begin(new: &mut Value, old: Option<&Value>, families: &[Family]) -> Result<Needs, Refusal> {
+pub fn begin(
+    new: &mut Value,
+    old: Option<&Value>,
+    families: &[ServiceIpFamily],
+) -> Result<AllocationNeeds, AllocationError> {
     if let Some(old) = old {
         keep_allocated(new, old);
     }
     mirror_cluster_ip(new, old);
-    complete_families(new, old, families).map_err(Refusal::Invalid)?;
+    complete_families(new, old, families).map_err(AllocationError::Invalid)?;
     let addresses = address_needs(new, old);
     let (node_ports, health_check) = match old {
         None => (new_port_needs(new), needs_health_check(new).then(|| requested_health_check(new))),
@@ -162,12 +166,12 @@ pub fn begin(new: &mut Value, old: Option<&Value>, families: &[Family]) -> Resul
             (changed_port_needs(new, old)?, is_first.then(|| requested_health_check(new)))
         }
     };
-    Ok(Needs { addresses, node_ports, health_check })
+    Ok(AllocationNeeds { addresses, node_ports, health_check })
 }
 
 /// Allocated addresses and node ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Allocations {
+pub struct ServiceAllocations {
     /// The cluster IP addresses.
     pub addresses: Vec<String>,
     /// The node ports, including the port of the health check.
@@ -175,8 +179,8 @@ pub struct Allocations {
 }
 
 /// The addresses and ports that a service uses.
-pub fn held(service: &Value) -> Allocations {
-    let mut held = Allocations::default();
+pub fn held(service: &Value) -> ServiceAllocations {
+    let mut held = ServiceAllocations::default();
     if needs_cluster_ip(service) {
         let ips = strings_at(service, "spec.clusterIPs");
         held.addresses =
@@ -192,9 +196,9 @@ pub fn held(service: &Value) -> Allocations {
 }
 
 /// The addresses and ports that `old` used and `new` does not use. If `new` is absent, these are all of them.
-pub fn released(new: Option<&Value>, old: &Value) -> Allocations {
+pub fn released(new: Option<&Value>, old: &Value) -> ServiceAllocations {
     let (before, after) = (held(old), new.map(held).unwrap_or_default());
-    Allocations {
+    ServiceAllocations {
         addresses: before.addresses.into_iter().filter(|ip| !after.addresses.contains(ip)).collect(),
         ports: before.ports.into_iter().filter(|port| !after.ports.contains(port)).collect(),
     }
@@ -297,7 +301,11 @@ fn is_selectorless_headless(service: &Value) -> bool {
         && map_at(service, "spec.selector").is_none_or(json_tree::Map::is_empty)
 }
 
-fn complete_families(new: &mut Value, old: Option<&Value>, families: &[Family]) -> Result<(), Errors> {
+fn complete_families(
+    new: &mut Value,
+    old: Option<&Value>,
+    families: &[ServiceIpFamily],
+) -> Result<(), FieldErrors> {
     if !needs_cluster_ip(new) || old.is_some_and(|old| keeps_preference(new, old)) {
         return Ok(());
     }
@@ -309,7 +317,7 @@ fn complete_families(new: &mut Value, old: Option<&Value>, families: &[Family]) 
     errors.extend(infer_families(new, families));
     reject(errors)?;
 
-    let default = families.first().copied().unwrap_or(Family::V4);
+    let default = families.first().copied().unwrap_or(ServiceIpFamily::V4);
     if is_selectorless_headless(new) {
         // The client that creates the endpoints determines their families, so those of the cluster are
         // irrelevant.
@@ -323,7 +331,7 @@ fn complete_families(new: &mut Value, old: Option<&Value>, families: &[Family]) 
     Ok(())
 }
 
-fn reject(errors: Errors) -> Result<(), Errors> {
+fn reject(errors: FieldErrors) -> Result<(), FieldErrors> {
     if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 
@@ -336,7 +344,7 @@ fn infer_policy(new: &mut Value, old: Option<&Value>) {
     set(new, "spec.ipFamilyPolicy", stored.unwrap_or(fallback));
 }
 
-fn follow_policy(new: &mut Value, old: &Value) -> Errors {
+fn follow_policy(new: &mut Value, old: &Value) -> FieldErrors {
     if policy(new) == "SingleStack" {
         for path in ["spec.clusterIPs", "spec.ipFamilies"] {
             if same_list(new, old, path) && list_at(new, path).len() > 1 {
@@ -344,7 +352,7 @@ fn follow_policy(new: &mut Value, old: &Value) -> Errors {
                 set(new, path, json!([first]));
             }
         }
-        return Errors::new();
+        return FieldErrors::new();
     }
     let lists = [("spec.clusterIPs", "cluster IP"), ("spec.ipFamilies", "IP family")];
     let is_reduced = |path: &str| {
@@ -357,13 +365,13 @@ fn follow_policy(new: &mut Value, old: &Value) -> Errors {
         .collect()
 }
 
-fn policy_error(service: &Value, text: impl Into<String>) -> Error {
-    field::invalid(&Path::new("spec.ipFamilyPolicy"), at(service, "spec.ipFamilyPolicy"), text)
+fn policy_error(service: &Value, text: impl Into<String>) -> FieldError {
+    field::invalid(&FieldPath::new("spec.ipFamilyPolicy"), at(service, "spec.ipFamilyPolicy"), text)
 }
 
-fn needs_dual_stack(new: &Value) -> Errors {
+fn needs_dual_stack(new: &Value) -> FieldErrors {
     if policy(new) != "SingleStack" {
-        return Errors::new();
+        return FieldErrors::new();
     }
     let lists = [("spec.clusterIPs", "cluster IPs"), ("spec.ipFamilies", "IP families")];
     let doubled = lists.into_iter().filter(|(path, _)| list_at(new, path).len() == 2);
@@ -378,20 +386,20 @@ fn needs_dual_stack(new: &Value) -> Errors {
 }
 
 /// Adds the families of the given addresses.
-fn infer_families(new: &mut Value, families: &[Family]) -> Errors {
+fn infer_families(new: &mut Value, families: &[ServiceIpFamily]) -> FieldErrors {
     let ips: Vec<String> = strings_at(new, "spec.clusterIPs").into_iter().map(str::to_owned).collect();
     let mut named: Vec<String> = strings_at(new, "spec.ipFamilies").into_iter().map(str::to_owned).collect();
     let before = named.len();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, ip) in ips.iter().enumerate().take_while(|(_, ip)| *ip != "None") {
         if index < named.len() {
             continue;
         }
-        match Family::of(ip).filter(|family| families.contains(family)) {
+        match ServiceIpFamily::of(ip).filter(|family| families.contains(family)) {
             Some(family) => named.push(family.as_str().to_owned()),
             None => {
-                let family = Family::of(ip).map_or("unknown", Family::as_str);
-                let path = Path::new("spec.clusterIPs");
+                let family = ServiceIpFamily::of(ip).map_or("unknown", ServiceIpFamily::as_str);
+                let path = FieldPath::new("spec.clusterIPs");
                 let path = path.index(index);
                 errors.push(field::invalid(
                     &path,
@@ -407,14 +415,14 @@ fn infer_families(new: &mut Value, families: &[Family]) -> Errors {
     errors
 }
 
-fn unconfigured(new: &Value, families: &[Family]) -> Errors {
-    let mut errors = Errors::new();
+fn unconfigured(new: &Value, families: &[ServiceIpFamily]) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if policy(new) == "RequireDualStack" && families.len() < 2 {
         errors.push(policy_error(new, "this cluster is not configured for dual-stack services"));
     }
     for (index, name) in strings_at(new, "spec.ipFamilies").into_iter().enumerate() {
-        if !Family::parse(name).is_some_and(|family| families.contains(&family)) {
-            let path = Path::new("spec.ipFamilies");
+        if !ServiceIpFamily::parse(name).is_some_and(|family| families.contains(&family)) {
+            let path = FieldPath::new("spec.ipFamilies");
             let path = path.index(index);
             errors.push(field::invalid(&path, BadValue::from(name), "not configured on this cluster"));
         }
@@ -422,16 +430,16 @@ fn unconfigured(new: &Value, families: &[Family]) -> Errors {
     errors
 }
 
-fn fill_families(new: &mut Value, default: Family, wants_two: bool) {
-    let mut families: Vec<Family> =
-        strings_at(new, "spec.ipFamilies").into_iter().filter_map(Family::parse).collect();
+fn fill_families(new: &mut Value, default: ServiceIpFamily, wants_two: bool) {
+    let mut families: Vec<ServiceIpFamily> =
+        strings_at(new, "spec.ipFamilies").into_iter().filter_map(ServiceIpFamily::parse).collect();
     if families.is_empty() {
         families.push(default);
     }
     if wants_two && families.len() == 1 {
         families.push(families[0].other());
     }
-    let names: Vec<&str> = families.into_iter().map(Family::as_str).collect();
+    let names: Vec<&str> = families.into_iter().map(ServiceIpFamily::as_str).collect();
     set(new, "spec.ipFamilies", json!(names));
 }
 
@@ -454,8 +462,11 @@ fn address_needs(new: &Value, old: Option<&Value>) -> Vec<AddressNeed> {
 
 fn family_needs(new: &Value, from: usize) -> Vec<AddressNeed> {
     let ips = strings_at(new, "spec.clusterIPs");
-    let families =
-        strings_at(new, "spec.ipFamilies").into_iter().filter_map(Family::parse).enumerate().skip(from);
+    let families = strings_at(new, "spec.ipFamilies")
+        .into_iter()
+        .filter_map(ServiceIpFamily::parse)
+        .enumerate()
+        .skip(from);
     families
         .map(|(index, family)| {
             let requested = ips.get(index).filter(|ip| !ip.is_empty()).map(|ip| (*ip).to_owned());
@@ -507,7 +518,7 @@ fn new_port_needs(new: &mut Value) -> Vec<PortNeed> {
     needs
 }
 
-fn changed_port_needs(new: &Value, old: &Value) -> Result<Vec<PortNeed>, Refusal> {
+fn changed_port_needs(new: &Value, old: &Value) -> Result<Vec<PortNeed>, AllocationError> {
     if !is_node_port_type(new) {
         return Ok(Vec::new());
     }
@@ -528,7 +539,10 @@ fn changed_port_needs(new: &Value, old: &Value) -> Result<Vec<PortNeed>, Refusal
         }
         let pair = (str_at(port, "protocol"), number);
         if !seen.insert(pair) {
-            return Err(Refusal::DuplicateNodePort(format!("duplicate nodePort: {{{} {}}}", pair.0, pair.1)));
+            return Err(AllocationError::DuplicateNodePort(format!(
+                "duplicate nodePort: {{{} {}}}",
+                pair.0, pair.1
+            )));
         }
     }
     Ok(needs)

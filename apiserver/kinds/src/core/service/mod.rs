@@ -13,28 +13,28 @@ mod warnings;
 
 use json_tree::{Value, json};
 
-use crate::columns::{self, Column};
-use crate::field::Errors;
+use crate::columns::{self, TableColumn};
+use crate::field::FieldErrors;
 use crate::tree::{at, bool_at, carry_over, int_at, list_at, list_at_mut, remove, set, str_at, strings_at};
-use crate::{Resource, Strategy, Subresource, meta, names};
+use crate::{ResourceDescriptor, Strategy, Subresource, meta, names};
 
 /// The default time in seconds for which a client's connections go to the same endpoint.
 const AFFINITY_SECONDS: i64 = 10_800;
 
-const COLUMNS: &[Column] = &[
-    Column::NAME,
-    Column::text("Type", "Type of the service, which determines how clients reach it."),
-    Column::text("Cluster-IP", "Address inside the cluster."),
-    Column::text("External-IP", "Addresses outside the cluster."),
-    Column::text("Port(s)", "Ports, with the node port after a colon."),
-    Column::AGE,
-    Column::text("Selector", "Labels of the pods behind the service.").wide(),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Type", "Type of the service, which determines how clients reach it."),
+    TableColumn::text("Cluster-IP", "Address inside the cluster."),
+    TableColumn::text("External-IP", "Addresses outside the cluster."),
+    TableColumn::text("Port(s)", "Ports, with the node port after a colon."),
+    TableColumn::AGE,
+    TableColumn::text("Selector", "Labels of the pods behind the service.").wide(),
 ];
 
-pub(super) struct Services;
+pub(super) struct ServiceStrategy;
 
-impl Strategy for Services {
-    fn resource(&self) -> &'static Resource {
+impl Strategy for ServiceStrategy {
+    fn resource(&self) -> &'static ResourceDescriptor {
         crate::resource!("", "v1", "services")
     }
 
@@ -82,13 +82,13 @@ impl Strategy for Services {
         drop_unused_policy(new);
     }
 
-    fn validate(&self, obj: &Value) -> Errors {
+    fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, names::label_rule);
         errors.extend(validate::service(obj, None));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(validate::load_balancer_status(new, Some(old)));
@@ -99,7 +99,7 @@ impl Strategy for Services {
         errors
     }
 
-    fn review_update(&self, sub: Subresource, new: &Value, old: &Value) -> (Errors, Vec<String>) {
+    fn review_update(&self, sub: Subresource, new: &Value, old: &Value) -> (FieldErrors, Vec<String>) {
         let warnings = if sub == Subresource::Status { warnings::of_status(new) } else { Vec::new() };
         (self.validate_update(sub, new, old), warnings)
     }
@@ -108,7 +108,7 @@ impl Strategy for Services {
         warnings::of(new)
     }
 
-    fn columns(&self) -> &'static [Column] {
+    fn columns(&self) -> &'static [TableColumn] {
         COLUMNS
     }
 

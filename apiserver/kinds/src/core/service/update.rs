@@ -4,7 +4,7 @@ use json_tree::{Value, json};
 
 use super::validate::load_balancer_class;
 use super::{is_externally_accessible, is_headless, needs_cluster_ip, needs_health_check, node_ports};
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::tree::{at, bool_at, int_at, list_at_mut, remove, set, str_at, strings_at};
 
 const FIXED: &str = "may not change once set";
@@ -68,7 +68,7 @@ fn same(new: &Value, old: &Value, path: &str) -> bool {
 }
 
 /// Validates the fields that an update may not change.
-pub(super) fn validate(new: &Value, old: &Value) -> Errors {
+pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = cluster_ips(new, old);
     errors.extend(ip_families(new, old));
     errors.extend(class(new, old));
@@ -76,7 +76,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
         && needs_health_check(new)
         && int_at(new, "spec.healthCheckNodePort") != int_at(old, "spec.healthCheckNodePort")
     {
-        errors.push(field::forbidden(&Path::new("spec.healthCheckNodePort"), "field is immutable"));
+        errors.push(field::forbidden(&FieldPath::new("spec.healthCheckNodePort"), "field is immutable"));
     }
     errors
 }
@@ -90,20 +90,20 @@ fn printed(list: &[&str]) -> BadValue {
     if list.is_empty() { BadValue::Json(Value::Null) } else { BadValue::Json(json!(list)) }
 }
 
-fn releasing_without_policy(new: &Value, what: &str) -> Option<Error> {
+fn releasing_without_policy(new: &Value, what: &str) -> Option<FieldError> {
     let policy = at(new, "spec.ipFamilyPolicy");
     let text = format!("must be set to 'SingleStack' when releasing the secondary {what}");
     (policy.and_then(Value::as_str) != Some("SingleStack"))
-        .then(|| field::invalid(&Path::new("spec.ipFamilyPolicy"), policy, text))
+        .then(|| field::invalid(&FieldPath::new("spec.ipFamilyPolicy"), policy, text))
 }
 
-fn cluster_ips(new: &Value, old: &Value) -> Errors {
+fn cluster_ips(new: &Value, old: &Value) -> FieldErrors {
     if touches_external_name(new, old) || (is_headless(old) && is_headless(new)) {
-        return Errors::new();
+        return FieldErrors::new();
     }
-    let path = Path::new("spec.clusterIPs");
+    let path = FieldPath::new("spec.clusterIPs");
     let (before, after) = (strings_at(old, "spec.clusterIPs"), strings_at(new, "spec.clusterIPs"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if before.len() == after.len() {
         for (index, (before, now)) in before.iter().zip(&after).enumerate() {
             if before != now {
@@ -126,15 +126,15 @@ fn cluster_ips(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-fn ip_families(new: &Value, old: &Value) -> Errors {
+fn ip_families(new: &Value, old: &Value) -> FieldErrors {
     if touches_external_name(new, old) || is_headless(new) || is_headless(old) {
-        return Errors::new();
+        return FieldErrors::new();
     }
-    let path = Path::new("spec.ipFamilies");
+    let path = FieldPath::new("spec.ipFamilies");
     let path = path.index(0);
     let ips = strings_at(new, "spec.clusterIPs");
     let (before, after) = (strings_at(old, "spec.ipFamilies"), strings_at(new, "spec.ipFamilies"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if before.len() == after.len() {
         let changed = before.iter().zip(&after).filter(|(before, now)| before != now);
         errors.extend(changed.map(|_| field::invalid(&path, printed(&after), FIXED)));
@@ -155,11 +155,11 @@ fn ip_families(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-fn class(new: &Value, old: &Value) -> Errors {
-    let spec = Path::new("spec");
+fn class(new: &Value, old: &Value) -> FieldErrors {
+    let spec = FieldPath::new("spec");
     let both_balance =
         str_at(new, "spec.type") == "LoadBalancer" && str_at(old, "spec.type") == "LoadBalancer";
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if both_balance && !same(new, old, "spec.loadBalancerClass") {
         errors.push(field::invalid(
             &spec.child("loadBalancerClass"),

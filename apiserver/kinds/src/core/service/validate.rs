@@ -6,11 +6,11 @@ use json_tree::{Value, json};
 use values::cidr::parse_address_sloppy;
 
 use super::{is_externally_accessible, is_headless, needs_health_check, node_port};
-use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
 use crate::meta::{annotation, validate_labels};
 use crate::names::{dns_label, dns_subdomain, port_number, qualified_name};
 use crate::network::{
-    Strictness, is_ipv4, is_ipv6, validate_endpoint_ip, validate_legacy_cidr, validate_legacy_ip,
+    AddressStrictness, is_ipv4, is_ipv6, validate_endpoint_ip, validate_legacy_cidr, validate_legacy_ip,
     validate_port,
 };
 use crate::tree::{at, int_at, list_at, str_at, strings_at};
@@ -26,9 +26,9 @@ const RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source
 const BALANCER_ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
 
 /// Validates the spec and the annotations that extend it.
-pub(super) fn service(obj: &Value, old: Option<&Value>) -> Errors {
-    let spec = Path::new("spec");
-    let mut errors: Errors = topology_annotations(obj).into_iter().collect();
+pub(super) fn service(obj: &Value, old: Option<&Value>) -> FieldErrors {
+    let spec = FieldPath::new("spec");
+    let mut errors: FieldErrors = topology_annotations(obj).into_iter().collect();
     if list_at(obj, "spec.ports").is_empty()
         && !is_headless(obj)
         && str_at(obj, "spec.type") != "ExternalName"
@@ -60,9 +60,9 @@ pub(super) fn service(obj: &Value, old: Option<&Value>) -> Errors {
     errors
 }
 
-fn topology_annotations(obj: &Value) -> Option<Error> {
+fn topology_annotations(obj: &Value) -> Option<FieldError> {
     let (mode, hints) = (annotation(obj, MODE_ANNOTATION)?, annotation(obj, HINTS_ANNOTATION)?);
-    let path = Path::new("metadata.annotations");
+    let path = FieldPath::new("metadata.annotations");
     let path = path.key(MODE_ANNOTATION);
     (mode != hints).then(|| {
         field::invalid(
@@ -73,7 +73,7 @@ fn topology_annotations(obj: &Value) -> Option<Error> {
     })
 }
 
-fn by_type(obj: &Value, spec: &Path) -> Errors {
+fn by_type(obj: &Value, spec: &FieldPath) -> FieldErrors {
     let kind = str_at(obj, "spec.type");
     match kind {
         "LoadBalancer" | "NodePort" if is_headless(obj) => {
@@ -81,13 +81,13 @@ fn by_type(obj: &Value, spec: &Path) -> Errors {
             field::invalid(&spec.child("clusterIPs").index(0), "None", text).into()
         }
         "ExternalName" => external_name(obj, spec),
-        _ => Errors::new(),
+        _ => FieldErrors::new(),
     }
 }
 
-fn external_name(obj: &Value, spec: &Path) -> Errors {
+fn external_name(obj: &Value, spec: &FieldPath) -> FieldErrors {
     const TEXT: &str = "may not be set for ExternalName services";
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for name in ["clusterIPs", "ipFamilies"] {
         if !list_at(obj, &format!("spec.{name}")).is_empty() {
             errors.push(field::forbidden(&spec.child(name), TEXT));
@@ -106,10 +106,10 @@ fn external_name(obj: &Value, spec: &Path) -> Errors {
     errors
 }
 
-fn ports(obj: &Value, path: &Path) -> Errors {
+fn ports(obj: &Value, path: &FieldPath) -> FieldErrors {
     let ports = list_at(obj, "spec.ports");
     let mut names = HashSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, port) in ports.iter().enumerate() {
         let path = path.index(index);
         let name = str_at(port, "name");
@@ -128,8 +128,8 @@ fn ports(obj: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn port_values(port: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn port_values(port: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let number = int_at(port, "port").unwrap_or(0);
     errors.extend(port_number(number).map(|text| field::invalid(&path.child("port"), number, text)));
     match str_at(port, "protocol") {
@@ -145,7 +145,7 @@ fn port_values(port: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn affinity(obj: &Value, spec: &Path) -> Errors {
+fn affinity(obj: &Value, spec: &FieldPath) -> FieldErrors {
     let path = spec.child("sessionAffinity");
     let config = spec.child("sessionAffinityConfig");
     match str_at(obj, "spec.sessionAffinity") {
@@ -159,7 +159,7 @@ fn affinity(obj: &Value, spec: &Path) -> Errors {
     }
 }
 
-fn client_affinity(obj: &Value, path: &Path) -> Option<Error> {
+fn client_affinity(obj: &Value, path: &FieldPath) -> Option<FieldError> {
     const TEXT: &str = "when session affinity type is ClientIP";
     let Some(config) = at(obj, "spec.sessionAffinityConfig") else {
         return Some(field::required(path, TEXT));
@@ -180,13 +180,13 @@ fn client_affinity(obj: &Value, path: &Path) -> Option<Error> {
 }
 
 /// Validates the addresses and the IP families. Allocation does the same before it infers other fields.
-pub(super) fn cluster_ips(obj: &Value, old: Option<&Value>) -> Errors {
+pub(super) fn cluster_ips(obj: &Value, old: Option<&Value>) -> FieldErrors {
     if str_at(obj, "spec.type") == "ExternalName" {
-        return Errors::new();
+        return FieldErrors::new();
     }
-    let path = Path::new("spec.clusterIPs");
+    let path = FieldPath::new("spec.clusterIPs");
     let (ip, ips) = (str_at(obj, "spec.clusterIP"), strings_at(obj, "spec.clusterIPs"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match (ip.is_empty(), ips.first()) {
         (false, None) => errors.push(field::required(&path, "")),
         (false, Some(first)) if *first != ip => {
@@ -209,9 +209,9 @@ pub(super) fn cluster_ips(obj: &Value, old: Option<&Value>) -> Errors {
     errors
 }
 
-fn families(obj: &Value) -> Errors {
-    let path = Path::new("spec.ipFamilies");
-    let mut errors = Errors::new();
+fn families(obj: &Value) -> FieldErrors {
+    let path = FieldPath::new("spec.ipFamilies");
+    let mut errors = FieldErrors::new();
     let mut seen = HashSet::new();
     for (index, family) in strings_at(obj, "spec.ipFamilies").into_iter().enumerate() {
         if !FAMILIES.contains(&family) {
@@ -224,14 +224,14 @@ fn families(obj: &Value) -> Errors {
     if let Some(policy) = at(obj, "spec.ipFamilyPolicy").and_then(Value::as_str)
         && !POLICIES.contains(&policy)
     {
-        errors.push(field::not_supported(&Path::new("spec.ipFamilyPolicy"), policy, POLICIES));
+        errors.push(field::not_supported(&FieldPath::new("spec.ipFamilyPolicy"), policy, POLICIES));
     }
     errors
 }
 
-fn each_ip(ips: &[&str], old: Option<&Value>, path: &Path) -> (Errors, bool) {
+fn each_ip(ips: &[&str], old: Option<&Value>, path: &FieldPath) -> (FieldErrors, bool) {
     let stored = old.into_iter().flat_map(|old| strings_at(old, "spec.clusterIPs")).collect();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, ip) in ips.iter().enumerate() {
         if index == 0 && *ip == "None" {
             if ips.len() > 1 {
@@ -239,14 +239,14 @@ fn each_ip(ips: &[&str], old: Option<&Value>, path: &Path) -> (Errors, bool) {
             }
             continue;
         }
-        errors.extend(validate_legacy_ip(&path.index(index), ip, Strictness::Strict, &stored));
+        errors.extend(validate_legacy_ip(&path.index(index), ip, AddressStrictness::Strict, &stored));
     }
     let are_valid = errors.is_empty();
     (errors, are_valid)
 }
 
-fn ip_families_match(obj: &Value, ips: &[&str], path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn ip_families_match(obj: &Value, ips: &[&str], path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if ips.len() > 1 {
         let has_both = ips.iter().any(|ip| is_ipv4(ip)) && ips.iter().any(|ip| is_ipv6(ip));
         if !has_both {
@@ -274,12 +274,12 @@ fn ip_families_match(obj: &Value, ips: &[&str], path: &Path) -> Errors {
     errors
 }
 
-fn external_ips(obj: &Value, old: Option<&Value>, path: &Path) -> Errors {
+fn external_ips(obj: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErrors {
     let stored = old.into_iter().flat_map(|old| strings_at(old, "spec.externalIPs")).collect();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, ip) in strings_at(obj, "spec.externalIPs").into_iter().enumerate() {
         let path = path.index(index);
-        let syntax = validate_legacy_ip(&path, ip, Strictness::Strict, &stored);
+        let syntax = validate_legacy_ip(&path, ip, AddressStrictness::Strict, &stored);
         if syntax.is_empty() {
             errors.extend(validate_endpoint_ip(&path, ip));
         } else {
@@ -289,9 +289,9 @@ fn external_ips(obj: &Value, old: Option<&Value>, path: &Path) -> Errors {
     errors
 }
 
-fn node_ports(obj: &Value, path: &Path) -> Errors {
+fn node_ports(obj: &Value, path: &FieldPath) -> FieldErrors {
     let ports = list_at(obj, "spec.ports");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if str_at(obj, "spec.type") == "ClusterIP" {
         for (index, port) in ports.iter().enumerate() {
             if node_port(port) != 0 {
@@ -311,9 +311,9 @@ fn node_ports(obj: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn duplicate_ports(obj: &Value, path: &Path) -> Errors {
+fn duplicate_ports(obj: &Value, path: &FieldPath) -> FieldErrors {
     let mut seen = HashSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, port) in list_at(obj, "spec.ports").iter().enumerate() {
         let (protocol, number) = (str_at(port, "protocol"), int_at(port, "port").unwrap_or(0));
         if !seen.insert((protocol, number)) {
@@ -327,12 +327,12 @@ fn duplicate_ports(obj: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn source_ranges(obj: &Value, old: Option<&Value>) -> Errors {
+fn source_ranges(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let is_balancer = str_at(obj, "spec.type") == "LoadBalancer";
     let ranges = strings_at(obj, "spec.loadBalancerSourceRanges");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !ranges.is_empty() {
-        let path = Path::new("spec.LoadBalancerSourceRanges");
+        let path = FieldPath::new("spec.LoadBalancerSourceRanges");
         if !is_balancer {
             errors.push(field::forbidden(&path, BALANCER_ONLY));
         }
@@ -342,14 +342,14 @@ fn source_ranges(obj: &Value, old: Option<&Value>) -> Errors {
             errors.extend(validate_legacy_cidr(
                 &path.index(index),
                 range.trim(),
-                Strictness::Strict,
+                AddressStrictness::Strict,
                 &stored,
             ));
         }
         return errors;
     }
     let Some(value) = annotation(obj, RANGES_ANNOTATION) else { return errors };
-    let path = Path::new("metadata.annotations");
+    let path = FieldPath::new("metadata.annotations");
     let path = path.key(RANGES_ANNOTATION);
     if !is_balancer {
         errors.push(field::forbidden(&path, BALANCER_ONLY));
@@ -357,20 +357,25 @@ fn source_ranges(obj: &Value, old: Option<&Value>) -> Errors {
     let is_stored = old.and_then(|old| annotation(old, RANGES_ANNOTATION)) == Some(value);
     if !is_stored && !value.trim().is_empty() {
         for range in value.trim().split(',') {
-            errors.extend(validate_legacy_cidr(&path, range.trim(), Strictness::Strict, &Default::default()));
+            errors.extend(validate_legacy_cidr(
+                &path,
+                range.trim(),
+                AddressStrictness::Strict,
+                &Default::default(),
+            ));
         }
     }
     errors
 }
 
-fn load_balancer_fields(obj: &Value, spec: &Path) -> Errors {
+fn load_balancer_fields(obj: &Value, spec: &FieldPath) -> FieldErrors {
     let is_balancer = str_at(obj, "spec.type") == "LoadBalancer";
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match (is_balancer, at(obj, "spec.allocateLoadBalancerNodePorts").is_some()) {
         (false, true) => {
             errors.push(field::forbidden(&spec.child("allocateLoadBalancerNodePorts"), BALANCER_ONLY))
         }
-        (true, false) => errors.push(field::required(&Path::new("allocateLoadBalancerNodePorts"), "")),
+        (true, false) => errors.push(field::required(&FieldPath::new("allocateLoadBalancerNodePorts"), "")),
         _ => {}
     }
     errors.extend(load_balancer_class(obj, spec));
@@ -378,10 +383,10 @@ fn load_balancer_fields(obj: &Value, spec: &Path) -> Errors {
 }
 
 /// Validates the class itself. [`super::update`] rejects changes of it.
-pub(super) fn load_balancer_class(obj: &Value, spec: &Path) -> Errors {
+pub(super) fn load_balancer_class(obj: &Value, spec: &FieldPath) -> FieldErrors {
     let path = spec.child("loadBalancerClass");
     match at(obj, "spec.loadBalancerClass").and_then(Value::as_str) {
-        None => Errors::new(),
+        None => FieldErrors::new(),
         Some(_) if str_at(obj, "spec.type") != "LoadBalancer" => {
             field::forbidden(&path, BALANCER_ONLY).into()
         }
@@ -389,8 +394,8 @@ pub(super) fn load_balancer_class(obj: &Value, spec: &Path) -> Errors {
     }
 }
 
-fn external_policy(obj: &Value, spec: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn external_policy(obj: &Value, spec: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let path = spec.child("externalTrafficPolicy");
     match (is_externally_accessible(obj), str_at(obj, "spec.externalTrafficPolicy")) {
         (false, "") | (true, "Cluster" | "Local") => {}
@@ -414,7 +419,7 @@ fn external_policy(obj: &Value, spec: &Path) -> Errors {
     errors
 }
 
-fn internal_policy(obj: &Value, path: &Path) -> Option<Error> {
+fn internal_policy(obj: &Value, path: &FieldPath) -> Option<FieldError> {
     let needs_policy = ["NodePort", "LoadBalancer", "ClusterIP"].contains(&str_at(obj, "spec.type"));
     match at(obj, "spec.internalTrafficPolicy").and_then(Value::as_str) {
         None => needs_policy.then(|| field::required(path, "")),
@@ -423,15 +428,15 @@ fn internal_policy(obj: &Value, path: &Path) -> Option<Error> {
     }
 }
 
-fn distribution(obj: &Value, path: &Path) -> Option<Error> {
+fn distribution(obj: &Value, path: &FieldPath) -> Option<FieldError> {
     const SUPPORTED: &[&str] = &["PreferClose", "PreferSameZone", "PreferSameNode"];
     let value = at(obj, "spec.trafficDistribution")?.as_str()?;
     (!SUPPORTED.contains(&value)).then(|| field::not_supported(path, value, SUPPORTED))
 }
 
 /// Validates the addresses that a load balancer reports.
-pub(super) fn load_balancer_status(obj: &Value, old: Option<&Value>) -> Errors {
-    let path = Path::new("status.loadBalancer.ingress");
+pub(super) fn load_balancer_status(obj: &Value, old: Option<&Value>) -> FieldErrors {
+    let path = FieldPath::new("status.loadBalancer.ingress");
     let ingresses = list_at(obj, "status.loadBalancer.ingress");
     if str_at(obj, "spec.type") != "LoadBalancer" && !ingresses.is_empty() {
         return field::forbidden(&path, "may only be used when `spec.type` is 'LoadBalancer'").into();
@@ -446,11 +451,11 @@ pub(super) fn load_balancer_status(obj: &Value, old: Option<&Value>) -> Errors {
     each.flat_map(|(index, ingress)| load_balancer_ingress(ingress, &stored, &path.index(index))).collect()
 }
 
-fn load_balancer_ingress(ingress: &Value, stored: &BTreeSet<&str>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn load_balancer_ingress(ingress: &Value, stored: &BTreeSet<&str>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let (ip, hostname) = (str_at(ingress, "ip"), str_at(ingress, "hostname"));
     if !ip.is_empty() {
-        errors.extend(validate_legacy_ip(&path.child("ip"), ip, Strictness::Strict, stored));
+        errors.extend(validate_legacy_ip(&path.child("ip"), ip, AddressStrictness::Strict, stored));
     }
     let mode_path = path.child("ipMode");
     match at(ingress, "ipMode").and_then(Value::as_str) {

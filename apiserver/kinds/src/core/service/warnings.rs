@@ -5,14 +5,14 @@
 use json_tree::Value;
 
 use super::validate::{HINTS_ANNOTATION, MODE_ANNOTATION};
-use crate::field::Path;
+use crate::field::FieldPath;
 use crate::meta::annotation;
 use crate::network::{cidr_warnings, ip_warning};
 use crate::tree::{list_at, str_at, strings_at};
 
 /// Returns the warnings for a service in upstream's order.
 pub(super) fn of(obj: &Value) -> Vec<String> {
-    let spec = Path::new("spec");
+    let spec = FieldPath::new("spec");
     let (kind, ip) = (str_at(obj, "spec.type"), str_at(obj, "spec.clusterIP"));
     let external_ips = strings_at(obj, "spec.externalIPs");
     let is_headless = kind == "ClusterIP" && ip == "None";
@@ -56,13 +56,13 @@ pub(super) fn of(obj: &Value) -> Vec<String> {
 
 /// Returns the warnings for an update of the status, which say nothing about the spec.
 pub(super) fn of_status(obj: &Value) -> Vec<String> {
-    let path = Path::new("status.loadBalancer.ingress");
+    let path = FieldPath::new("status.loadBalancer.ingress");
     let ingresses = list_at(obj, "status.loadBalancer.ingress").iter().enumerate();
     ingresses.filter_map(|(index, ingress)| ip_warning(&path.index(index), str_at(ingress, "ip"))).collect()
 }
 
 fn ips(obj: &Value, name: &str) -> Vec<String> {
-    let path = Path::new("spec");
+    let path = FieldPath::new("spec");
     let path = path.child(name);
     let ips = strings_at(&obj["spec"], name).into_iter().enumerate();
     ips.filter_map(|(index, ip)| ip_warning(&path.index(index), ip)).collect()

@@ -2,16 +2,16 @@
 
 use json_tree::Value;
 
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::meta::not_negative;
 use crate::tree::{at, int_at};
 
 /// Validates the status of a ReplicaSet or a ReplicationController.
-pub(crate) fn status_errors(obj: &Value) -> Errors {
+pub(crate) fn status_errors(obj: &Value) -> FieldErrors {
     let null = Value::Null;
     let status = at(obj, "status").unwrap_or(&null);
-    let path = Path::new("status");
-    let mut errors = Errors::new();
+    let path = FieldPath::new("status");
+    let mut errors = FieldErrors::new();
     for name in [
         "replicas",
         "fullyLabeledReplicas",
@@ -31,11 +31,11 @@ pub(crate) fn status_errors(obj: &Value) -> Errors {
 }
 
 /// Validates that no count in `names` exceeds the number of replicas, and that all available replicas are ready.
-pub(crate) fn count_errors(status: &Value, names: &[&str], path: &Path) -> Errors {
+pub(crate) fn count_errors(status: &Value, names: &[&str], path: &FieldPath) -> FieldErrors {
     let number = |name: &str| int_at(status, name).unwrap_or(0);
     let invalid = |name: &str, text: &str| field::invalid(&path.child(name), number(name), text);
     let exceeding = names.iter().filter(|name| number(name) > number("replicas"));
-    let mut errors: Errors =
+    let mut errors: FieldErrors =
         exceeding.map(|name| invalid(name, "cannot be greater than status.replicas")).collect();
     if number("availableReplicas") > number("readyReplicas") {
         errors.push(invalid("availableReplicas", "cannot be greater than readyReplicas"));

@@ -1,17 +1,17 @@
 //! The selector of a workload, which is required, must not be empty and must match the template's labels.
 
 use json_tree::Value;
-use schema::selectors::labels::Selector;
+use schema::selectors::labels::ParsedLabelSelector;
 
-use crate::field::{self, BadValue, Error, Errors, Path};
-use crate::selector::{Leniency, validate_label_selector};
+use crate::field::{self, BadValue, FieldError, FieldErrors, FieldPath};
+use crate::selector::{SelectorValidationOptions, validate_label_selector};
 use crate::tree::{at, list_at, map_at};
 
 /// Validates the selector in `spec`.
-pub(crate) fn validate(spec: &Value, path: &Path) -> Errors {
+pub(crate) fn validate(spec: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("selector");
     let Some(selector) = at(spec, "selector") else { return field::required(&path, "").into() };
-    let mut errors = validate_label_selector(spec, "selector", Leniency::default(), &path);
+    let mut errors = validate_label_selector(spec, "selector", SelectorValidationOptions::default(), &path);
     if is_empty(selector) {
         errors.push(field::invalid(
             &path,
@@ -30,18 +30,19 @@ fn is_empty(selector: &Value) -> bool {
 /// Whether upstream can evaluate the selector. If not, upstream reports one more error besides those of
 /// [`validate`].
 pub(crate) fn is_usable(spec: &Value) -> bool {
-    validate_label_selector(spec, "selector", Leniency::default(), &Path::root()).is_empty()
+    validate_label_selector(spec, "selector", SelectorValidationOptions::default(), &FieldPath::root())
+        .is_empty()
 }
 
 /// Whether the selector in `spec` selects pods with the labels of `template`. An absent selector selects nothing.
 fn matches_template(spec: &Value, template: &Value) -> bool {
     let labels = map_at(template, "metadata.labels");
-    Selector::from_tree(at(spec, "selector"))
+    ParsedLabelSelector::from_tree(at(spec, "selector"))
         .is_ok_and(|selector| selector.matches(|key| labels?.get(key)?.as_str()))
 }
 
 /// Returns an error when the selector in `spec` does not match the labels of the template at `path`.
-pub(crate) fn mismatch(spec: &Value, template: &Value, path: &Path) -> Option<Error> {
+pub(crate) fn mismatch(spec: &Value, template: &Value, path: &FieldPath) -> Option<FieldError> {
     let path = path.child("metadata.labels");
     let text = "`selector` does not match template `labels`";
     (!matches_template(spec, template)).then(|| field::invalid(&path, at(template, "metadata.labels"), text))
@@ -61,10 +62,10 @@ pub(crate) fn printed(selector: Option<&Value>) -> BadValue {
 }
 
 /// Returns an error when the selector changes.
-pub(crate) fn immutable(new: &Value, old: &Value) -> Option<Error> {
+pub(crate) fn immutable(new: &Value, old: &Value) -> Option<FieldError> {
     let (new, old) = (at(new, "spec.selector"), at(old, "spec.selector"));
     let same = crate::tree::same(new, old);
-    (!same).then(|| field::invalid(&Path::new("spec.selector"), printed(new), crate::meta::IMMUTABLE))
+    (!same).then(|| field::invalid(&FieldPath::new("spec.selector"), printed(new), crate::meta::IMMUTABLE))
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 use json_tree::{Value, json};
 
 use super::selector;
-use crate::core::pod::validate::{self, Options};
+use crate::core::pod::validate::{self, PodValidationOptions};
 use crate::core::pod::{defaults, features, warnings as pod_warnings};
-use crate::field::{self, Errors, Path};
+use crate::field::{self, FieldErrors, FieldPath};
 use crate::members::change_at;
 use crate::names::dns_label;
 use crate::tree::{at, set_default, str_at};
@@ -23,13 +23,13 @@ pub(crate) fn drop_disabled(obj: &mut Value, old: Option<&Value>) {
 }
 
 /// The relaxed rules for a template that replaces the one in `old`.
-pub(crate) fn options(old: Option<&Value>) -> Options {
-    Options::template(old.and_then(|old| at(old, "spec.template")))
+pub(crate) fn options(old: Option<&Value>) -> PodValidationOptions {
+    PodValidationOptions::template(old.and_then(|old| at(old, "spec.template")))
 }
 
 /// Validates the selector and the template of a workload whose pods run until they are deleted. The template
 /// is validated only when the selector can be evaluated.
-pub(crate) fn selected(spec: &Value, path: &Path, options: &Options) -> Errors {
+pub(crate) fn selected(spec: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let mut errors = selector::validate(spec, path);
     if errors.is_empty() || selector::is_usable(spec) {
         errors.extend(always_running(spec, path, options));
@@ -41,11 +41,11 @@ pub(crate) fn selected(spec: &Value, path: &Path, options: &Options) -> Errors {
 }
 
 /// Validates the template.
-fn always_running(spec: &Value, path: &Path, options: &Options) -> Errors {
+fn always_running(spec: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let null = Value::Null;
     let template = at(spec, "template").unwrap_or(&null);
     let path = path.child("template");
-    let mut errors: Errors = selector::mismatch(spec, template, &path).into_iter().collect();
+    let mut errors: FieldErrors = selector::mismatch(spec, template, &path).into_iter().collect();
     errors.extend(validate::template(template, &path, options));
     errors.extend(runs_always(spec, &path, "ReplicaSet"));
     errors
@@ -53,9 +53,9 @@ fn always_running(spec: &Value, path: &Path, options: &Options) -> Errors {
 
 /// Validates the fields of a template at `path` whose pods must run until they are deleted. `kind` is the
 /// workload's kind in the error text.
-pub(crate) fn runs_always(spec: &Value, path: &Path, kind: &str) -> Errors {
+pub(crate) fn runs_always(spec: &Value, path: &FieldPath, kind: &str) -> FieldErrors {
     let path = path.child("spec");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let policy = str_at(spec, "template.spec.restartPolicy");
     if policy != "Always" {
         errors.push(field::not_supported(&path.child("restartPolicy"), policy, &["Always"]));
@@ -92,6 +92,6 @@ pub(crate) fn content_warnings(new: &Value, old: Option<&Value>) -> Vec<String> 
     if old.is_some_and(|old| crate::meta::generation(old) == crate::meta::generation(new)) {
         return Vec::new();
     }
-    let path = Path::new("spec.template");
+    let path = FieldPath::new("spec.template");
     at(new, "spec.template").map_or_else(Vec::new, |template| pod_warnings::template(template, &path))
 }

@@ -2,36 +2,41 @@
 
 use std::borrow::Cow;
 
-use json_tree::{Key, plain_len};
+use json_tree::{JsonKey, plain_len};
 
-use super::{Assembly, DEPTH_MAX, Defaults, Ordinary, printed, scalar};
-use crate::decode::scan::{self, Step};
-use crate::node::{Schema, Shape, Struct};
-use crate::{Object, Tree};
+use super::{ConformedObject, DEPTH_MAX, DefaultsMode, ObjectAssembler, printed, scalar};
+use crate::decode::scan::{self, PathStep};
+use crate::node::{Schema, SchemaShape, StructSchema};
+use crate::{JsonObject, Tree};
 
 /// Reads a whole document.
-pub(in crate::decode) fn read(schema: Option<&Schema>, bytes: &[u8]) -> Option<Ordinary> {
-    let mut assembly = Assembly::new(Defaults::Set, bytes.len())?;
+pub(in crate::decode) fn read(schema: Option<&Schema>, bytes: &[u8]) -> Option<ConformedObject> {
+    let mut assembly = ObjectAssembler::new(DefaultsMode::Set, bytes.len())?;
     let tree = read_part(&mut assembly, schema, bytes)?;
     assembly.finish(tree)
 }
 
-pub(super) fn read_part(assembly: &mut Assembly, schema: Option<&Schema>, bytes: &[u8]) -> Option<Tree> {
-    let mut reader = Reader { text: std::str::from_utf8(bytes).ok()?, at: 0, assembly, keeps_texts: true };
+pub(super) fn read_part(
+    assembly: &mut ObjectAssembler,
+    schema: Option<&Schema>,
+    bytes: &[u8],
+) -> Option<Tree> {
+    let mut reader =
+        OnePassReader { text: std::str::from_utf8(bytes).ok()?, at: 0, assembly, keeps_texts: true };
     let tree = reader.value(schema)?;
     reader.peek();
     (reader.at == bytes.len()).then_some(tree)
 }
 
-struct Reader<'a> {
+struct OnePassReader<'a> {
     text: &'a str,
     at: usize,
-    assembly: &'a mut Assembly,
+    assembly: &'a mut ObjectAssembler,
     /// Whether untyped maps may still stay text. It ends with the first that cannot, so that no byte is read more than twice.
     keeps_texts: bool,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> OnePassReader<'a> {
     #[inline]
     fn value(&mut self, schema: Option<&Schema>) -> Option<Tree> {
         self.assembly.count(1)?;
@@ -43,13 +48,13 @@ impl<'a> Reader<'a> {
 
     fn typed(&mut self, schema: &Schema) -> Option<Tree> {
         match (&schema.shape, self.peek()) {
-            (Shape::String, b'"') => Some(Tree::String(self.string()?.into_owned())),
-            (Shape::Struct(inner), b'{') => self.structure(schema, inner),
-            (Shape::Map(map), b'{') => self.map(Some(&map.value)),
-            (Shape::List(list), b'[') => self.list(Some(&list.item)),
-            (Shape::Any | Shape::Embedded, _) => self.unparsed(),
+            (SchemaShape::String, b'"') => Some(Tree::String(self.string()?.into_owned())),
+            (SchemaShape::Struct(inner), b'{') => self.structure(schema, inner),
+            (SchemaShape::Map(map), b'{') => self.map(Some(&map.value)),
+            (SchemaShape::List(list), b'[') => self.list(Some(&list.item)),
+            (SchemaShape::Any | SchemaShape::Embedded, _) => self.unparsed(),
             (_, b'n') => None,
-            (Shape::Either { object, other }, first) => {
+            (SchemaShape::Either { object, other }, first) => {
                 let known = self.assembly.empties.len();
                 let value = self.typed(if first == b'{' { object } else { other });
                 self.assembly.empties.truncate(known);
@@ -79,14 +84,14 @@ impl<'a> Reader<'a> {
             if let Some((length, weight)) = printed::measure(rest, DEPTH_MAX - self.assembly.depth) {
                 self.assembly.count(weight)?;
                 self.at += length;
-                return Some(Tree::Object(Object::from_text(rest[..length].to_vec().into())));
+                return Some(Tree::Object(JsonObject::from_text(rest[..length].to_vec().into())));
             }
             self.keeps_texts = false;
         }
         self.untyped()
     }
 
-    fn structure(&mut self, schema: &Schema, inner: &Struct) -> Option<Tree> {
+    fn structure(&mut self, schema: &Schema, inner: &StructSchema) -> Option<Tree> {
         let mut open = self.assembly.open_struct(inner)?;
         let mut has_more = self.begins(b'}');
         while has_more {
@@ -99,7 +104,7 @@ impl<'a> Reader<'a> {
             } else {
                 let known = self.assembly.empties.len();
                 let value = self.typed(&field.child)?;
-                self.assembly.locate_empties(known, Step::Key(&field.name))?;
+                self.assembly.locate_empties(known, PathStep::Key(&field.name))?;
                 self.assembly.set(&mut open, position, value)?;
             }
             has_more = self.continues(b'}')?;
@@ -119,8 +124,8 @@ impl<'a> Reader<'a> {
             } else {
                 self.value(schema)?
             };
-            self.assembly.locate_empties(known, Step::Key(&key))?;
-            self.assembly.put(Key::from(&*key), value);
+            self.assembly.locate_empties(known, PathStep::Key(&key))?;
+            self.assembly.put(JsonKey::from(&*key), value);
             has_more = self.continues(b'}')?;
         }
         self.assembly.close_map(first)
@@ -133,7 +138,7 @@ impl<'a> Reader<'a> {
         while has_more {
             let known = self.assembly.empties.len();
             let item = self.value(schema)?;
-            self.assembly.locate_empties(known, Step::Index(items.len()))?;
+            self.assembly.locate_empties(known, PathStep::Index(items.len()))?;
             items.push(item);
             has_more = self.continues(b']')?;
         }

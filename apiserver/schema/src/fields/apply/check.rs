@@ -8,35 +8,35 @@ use std::fmt::Write as _;
 
 use super::super::element;
 use crate::Tree;
-use crate::budget::{self, Budget, DOCUMENT, FINDINGS_MAX};
+use crate::budget::{self, DOCUMENT, FINDINGS_MAX, TreeBudget};
 use crate::list_kind::ListKind;
-use crate::node::{List, Schema, Shape};
+use crate::node::{ListSchema, Schema, SchemaShape};
 
 /// An error: the path and the message.
-type Finding = (String, String);
+type ConfigViolation = (String, String);
 
-struct Findings {
-    list: Vec<Finding>,
+struct ConfigViolations {
+    list: Vec<ConfigViolation>,
     /// The identities of list items. They become a part of managedFields, and each can repeat the default of a key.
-    identities: Budget,
+    identities: TreeBudget,
 }
 
 /// The place of a value. It becomes text only for an error.
-struct Place<'a> {
+struct ConfigPath<'a> {
     /// The place above, and the step from there. The root has none.
-    way: Option<(&'a Place<'a>, Step<'a>)>,
+    way: Option<(&'a ConfigPath<'a>, ConfigPathStep<'a>)>,
     text: OnceCell<String>,
 }
 
 #[derive(Clone, Copy)]
-enum Step<'a> {
+enum ConfigPathStep<'a> {
     Key(&'a str),
     Index(usize),
     Element(&'a str),
 }
 
-impl<'a> Place<'a> {
-    fn below(&'a self, step: Step<'a>) -> Self {
+impl<'a> ConfigPath<'a> {
+    fn below(&'a self, step: ConfigPathStep<'a>) -> Self {
         Self { way: Some((self, step)), text: OnceCell::new() }
     }
 
@@ -45,9 +45,9 @@ impl<'a> Place<'a> {
         let text = self.text.get_or_init(|| {
             let above = above.text();
             budget::path(match step {
-                Step::Key(key) => format!("{above}.{key}"),
-                Step::Index(index) => format!("{above}[{index}]"),
-                Step::Element(name) => above + &element::describe(name),
+                ConfigPathStep::Key(key) => format!("{above}.{key}"),
+                ConfigPathStep::Index(index) => format!("{above}[{index}]"),
+                ConfigPathStep::Element(name) => above + &element::describe(name),
             })
         });
         text.clone()
@@ -56,14 +56,15 @@ impl<'a> Place<'a> {
 
 /// Checks a configuration. The error has upstream's message.
 pub(super) fn check(schema: &Schema, config: &Tree) -> Result<(), String> {
-    let mut findings = Findings { list: Vec::new(), identities: Budget::new(DOCUMENT) };
-    value(schema, config, &Place { way: None, text: OnceCell::new() }, &mut findings);
+    let mut findings = ConfigViolations { list: Vec::new(), identities: TreeBudget::new(DOCUMENT) };
+    value(schema, config, &ConfigPath { way: None, text: OnceCell::new() }, &mut findings);
     findings
         .identities
         .spend(0, 0)
         .map_err(|excess| format!("the keys of its list items, with their defaults, have {excess}"))?;
-    let line =
-        |(path, text): &Finding| if path.is_empty() { text.clone() } else { format!("{path}: {text}") };
+    let line = |(path, text): &ConfigViolation| {
+        if path.is_empty() { text.clone() } else { format!("{path}: {text}") }
+    };
     match findings.list.as_slice() {
         [] => Ok(()),
         [one] => Err(line(one)),
@@ -74,46 +75,53 @@ pub(super) fn check(schema: &Schema, config: &Tree) -> Result<(), String> {
     }
 }
 
-fn value(schema: &Schema, tree: &Tree, path: &Place<'_>, findings: &mut Findings) {
+fn value(schema: &Schema, tree: &Tree, path: &ConfigPath<'_>, findings: &mut ConfigViolations) {
     if tree.is_null() || findings.list.len() >= FINDINGS_MAX || findings.identities.spend(0, 0).is_err() {
         return;
     }
     let wrong = match (&schema.shape, tree) {
-        (Shape::Any | Shape::Embedded, _)
-        | (Shape::String | Shape::Bytes, Tree::String(_))
-        | (Shape::Boolean, Tree::Bool(_))
-        | (Shape::Integer { .. } | Shape::Number, Tree::Number(_)) => return,
+        (SchemaShape::Any | SchemaShape::Embedded, _)
+        | (SchemaShape::String | SchemaShape::Bytes, Tree::String(_))
+        | (SchemaShape::Boolean, Tree::Bool(_))
+        | (SchemaShape::Integer { .. } | SchemaShape::Number, Tree::Number(_)) => return,
         (
-            Shape::IntOrString | Shape::Quantity | Shape::Time | Shape::MicroTime,
+            SchemaShape::IntOrString | SchemaShape::Quantity | SchemaShape::Time | SchemaShape::MicroTime,
             Tree::Number(_) | Tree::String(_) | Tree::Bool(_),
         ) => return,
         // Upstream publishes no type for these parts of a CRD, such as `items`. Their unknown fields are dropped later.
-        (Shape::Either { .. }, _) => return,
-        (Shape::Struct(_) | Shape::Map(_), Tree::Object(_)) => return members(schema, tree, path, findings),
-        (Shape::List(list), Tree::Array(items)) => return list_items(list, items, path, findings),
-        (Shape::String | Shape::Bytes, _) => {
+        (SchemaShape::Either { .. }, _) => return,
+        (SchemaShape::Struct(_) | SchemaShape::Map(_), Tree::Object(_)) => {
+            return members(schema, tree, path, findings);
+        }
+        (SchemaShape::List(list), Tree::Array(items)) => return list_items(list, items, path, findings),
+        (SchemaShape::String | SchemaShape::Bytes, _) => {
             format!("expected string, got &value.valueUnstructured{{Value:{}}}", go_syntax(tree))
         }
-        (Shape::Boolean, _) => format!("expected boolean, got &{{{}}}", go_value(tree)),
-        (Shape::Integer { .. } | Shape::Number, _) => {
+        (SchemaShape::Boolean, _) => format!("expected boolean, got &{{{}}}", go_value(tree)),
+        (SchemaShape::Integer { .. } | SchemaShape::Number, _) => {
             format!("expected numeric (int or float), got {}", go_type(tree))
         }
-        (Shape::IntOrString | Shape::Quantity | Shape::Time | Shape::MicroTime, _) => {
+        (
+            SchemaShape::IntOrString | SchemaShape::Quantity | SchemaShape::Time | SchemaShape::MicroTime,
+            _,
+        ) => {
             format!("expected any scalar, got &{{{}}}", go_value(tree))
         }
-        (Shape::Struct(_) | Shape::Map(_), _) => format!("expected map, got &{{{}}}", go_value(tree)),
-        (Shape::List(_), _) => format!("expected list, got &{{{}}}", go_value(tree)),
+        (SchemaShape::Struct(_) | SchemaShape::Map(_), _) => {
+            format!("expected map, got &{{{}}}", go_value(tree))
+        }
+        (SchemaShape::List(_), _) => format!("expected list, got &{{{}}}", go_value(tree)),
     };
     findings.list.push((path.text(), wrong));
 }
 
 /// Checks the members of an object. It stops at the first unknown field, as upstream does.
-fn members(schema: &Schema, tree: &Tree, path: &Place<'_>, findings: &mut Findings) {
+fn members(schema: &Schema, tree: &Tree, path: &ConfigPath<'_>, findings: &mut ConfigViolations) {
     for (key, member) in tree.as_object().into_iter().flatten() {
-        let path = path.below(Step::Key(key));
+        let path = path.below(ConfigPathStep::Key(key));
         match &schema.shape {
-            Shape::Map(map) => value(&map.value, member, &path, findings),
-            Shape::Struct(inner) => match inner.field(key) {
+            SchemaShape::Map(map) => value(&map.value, member, &path, findings),
+            SchemaShape::Struct(inner) => match inner.field(key) {
                 Some(field) => value(&field.child, member, &path, findings),
                 // An object without properties has a free form. Its content is pruned later.
                 None if inner.preserve_unknown || inner.fields.is_empty() => {}
@@ -127,11 +135,11 @@ fn members(schema: &Schema, tree: &Tree, path: &Place<'_>, findings: &mut Findin
     }
 }
 
-fn list_items(list: &List, items: &[Tree], path: &Place<'_>, findings: &mut Findings) {
+fn list_items(list: &ListSchema, items: &[Tree], path: &ConfigPath<'_>, findings: &mut ConfigViolations) {
     let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
         if list.kind == ListKind::Atomic {
-            value(&list.item, item, &path.below(Step::Index(index)), findings);
+            value(&list.item, item, &path.below(ConfigPathStep::Index(index)), findings);
             continue;
         }
         let Some(name) = element::item(list, item) else {
@@ -146,7 +154,7 @@ fn list_items(list: &List, items: &[Tree], path: &Place<'_>, findings: &mut Find
                 .list
                 .push((path.text(), format!("duplicate entries for key {}", element::describe(&name))));
         }
-        value(&list.item, item, &path.below(Step::Element(&name)), findings);
+        value(&list.item, item, &path.below(ConfigPathStep::Element(&name)), findings);
         if index + 1 < items.len() {
             seen.insert(name);
         }
@@ -288,8 +296,9 @@ mod tests {
         let key = json!({"type": "string", "default": "x".repeat(1 << 20)});
         let items = json!({"type": "object", "properties": {"a": key, "b": {"type": "integer"}}});
         let list = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["a", "b"], "items": items});
-        let structural =
-            crate::structural::Structural::read(&json!({"type": "object", "properties": {"list": list}}));
+        let structural = crate::structural::StructuralSchema::read(
+            &json!({"type": "object", "properties": {"list": list}}),
+        );
         let schema = Schema::from_structural(String::new(), structural);
         let config = |count: usize| json!({"list": (0..count).map(|b| json!({"b": b})).collect::<Tree>()});
         assert_eq!(super::check(&schema, &config(2)), Ok(()));

@@ -6,11 +6,11 @@
 
 use super::super::compare::changes;
 use super::super::of;
-use super::super::set::{Level, Set};
+use super::super::set::{FieldSet, SetLevel};
 use super::check;
-use super::{ApplyError, Conflicts};
+use super::{ApplyError, FieldConflicts};
 use crate::node::Schema;
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// The name of the manager.
 pub(super) const MANAGER: &str = "kubectl";
@@ -27,7 +27,7 @@ pub(super) fn left_over(
     schema: &Schema,
     live: &Tree,
     api_version: &str,
-    conflicts: Conflicts,
+    conflicts: FieldConflicts,
 ) -> Result<(), ApplyError> {
     let Some(own) = last_applied_fields(schema, live, api_version) else {
         return Err(ApplyError::Conflicts(conflicts));
@@ -36,7 +36,7 @@ pub(super) fn left_over(
 }
 
 /// Returns the fields in the annotation's configuration that still have the same value in the object.
-fn last_applied_fields(schema: &Schema, live: &Tree, api_version: &str) -> Option<Set> {
+fn last_applied_fields(schema: &Schema, live: &Tree, api_version: &str) -> Option<FieldSet> {
     let text = annotation(live)?;
     let last: Tree = serde_json::from_str(text).ok()?;
     if last.get("apiVersion").and_then(Tree::as_str) != Some(api_version) {
@@ -44,7 +44,7 @@ fn last_applied_fields(schema: &Schema, live: &Tree, api_version: &str) -> Optio
     }
     check::check(schema, &last).ok()?;
     check::check(schema, live).ok()?;
-    Some(of(schema, &last).difference(&changes(schema, &last, live, Level::NONE)))
+    Some(of(schema, &last).difference(&changes(schema, &last, live, SetLevel::NONE)))
 }
 
 fn annotation(object: &Tree) -> Option<&str> {
@@ -74,6 +74,6 @@ pub(super) fn follow(object: &mut Tree, config: &Tree) {
     }
 }
 
-fn bytes(annotations: &Object) -> usize {
+fn bytes(annotations: &JsonObject) -> usize {
     annotations.iter().map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum()
 }

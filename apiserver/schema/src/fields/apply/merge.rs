@@ -13,13 +13,13 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::element;
-use super::super::set::{Level, Set};
-use super::super::shape::{self, Form};
-use crate::node::{List, Schema};
-use crate::{Object, Tree};
+use super::super::set::{FieldSet, SetLevel};
+use super::super::shape::{self, Granularity};
+use crate::node::{ListSchema, Schema};
+use crate::{JsonObject, Tree};
 
 /// The result of a merge.
-pub(super) struct Merged<'a> {
+pub(super) struct MergedObject<'a> {
     /// The object. It shares all maps with the live one that the configuration does not change.
     pub(super) object: Cow<'a, Tree>,
     /// Whether the configuration has a hollow field: `null` or `{}` where the object has a list with identities. Pruning can empty
@@ -28,10 +28,15 @@ pub(super) struct Merged<'a> {
 }
 
 /// Merges `config`, which has passed the check, into `live`. The fields in `reset` do not count as hollow.
-pub(super) fn merge<'a>(schema: &Schema, live: &'a Tree, config: &'a Tree, reset: &Set) -> Merged<'a> {
+pub(super) fn merge<'a>(
+    schema: &Schema,
+    live: &'a Tree,
+    config: &'a Tree,
+    reset: &FieldSet,
+) -> MergedObject<'a> {
     let mut merger = Merger { has_hollows: false };
     let object = merger.value(schema, Some(live), config, None, reset.level()).unwrap_or_default();
-    Merged { object, has_hollows: merger.has_hollows }
+    MergedObject { object, has_hollows: merger.has_hollows }
 }
 
 struct Merger {
@@ -46,13 +51,13 @@ impl Merger {
         live: Option<&'a Tree>,
         config: &'a Tree,
         atomic: Option<bool>,
-        reset: Level<'_>,
+        reset: SetLevel<'_>,
     ) -> Option<Cow<'a, Tree>> {
         let whole = Some(Cow::Borrowed(config));
         let Some(live) = live else { return whole };
         match shape::form(schema, if config.is_null() { live } else { config }, atomic) {
-            Form::Leaf => whole,
-            Form::Map => {
+            Granularity::Leaf => whole,
+            Granularity::Map => {
                 let [mine, theirs] =
                     [live, config].map(|tree| tree.as_object().filter(|map| !map.is_empty()));
                 let Some(mine) = mine else { return whole };
@@ -65,7 +70,7 @@ impl Merger {
                     Some(merged) => (!merged.is_empty()).then_some(Cow::Owned(Tree::Object(merged))),
                 }
             }
-            Form::List(list) => {
+            Granularity::List(list) => {
                 let [mine, theirs] =
                     [live, config].map(|tree| tree.as_array().map_or(&[][..], Vec::as_slice));
                 if mine.is_empty() {
@@ -82,10 +87,10 @@ impl Merger {
     fn objects(
         &mut self,
         schema: &Schema,
-        live: &Object,
-        config: &Object,
-        reset: Level<'_>,
-    ) -> Option<Object> {
+        live: &JsonObject,
+        config: &JsonObject,
+        reset: SetLevel<'_>,
+    ) -> Option<JsonObject> {
         let mut merged = None;
         for (key, theirs) in config.members() {
             let (mine, reset, had_hollows) = (live.get_key(key), reset.field(key), self.has_hollows);
@@ -108,12 +113,12 @@ impl Merger {
     }
 
     /// Merges two lists. Items without an identity cannot be merged and are left out.
-    fn lists(&mut self, list: &List, live: &[Tree], config: &[Tree]) -> Vec<Tree> {
+    fn lists(&mut self, list: &ListSchema, live: &[Tree], config: &[Tree]) -> Vec<Tree> {
         let (mut live_text, mut config_text) = (String::new(), String::new());
         let live = element::named(list, live, &mut live_text);
         let config = element::named(list, config, &mut config_text);
         let mut both = |live: Option<&Tree>, config: &Tree| {
-            self.value(&list.item, live, config, None, Level::NONE).map(Cow::into_owned)
+            self.value(&list.item, live, config, None, SetLevel::NONE).map(Cow::into_owned)
         };
         if live.len() == config.len() && live.iter().zip(&config).all(|(mine, theirs)| mine.0 == theirs.0) {
             return live
@@ -129,8 +134,8 @@ impl Merger {
 /// Returns whether each part of a value has a path, whatever is removed from it.
 fn is_solid(schema: &Schema, tree: &Tree, atomic: Option<bool>) -> bool {
     match (shape::form(schema, tree, atomic), tree) {
-        (Form::Leaf, _) => true,
-        (Form::Map, Tree::Object(object)) => object.iter().all(|(key, value)| {
+        (Granularity::Leaf, _) => true,
+        (Granularity::Map, Tree::Object(object)) => object.iter().all(|(key, value)| {
             let (child, atomic) = shape::member(schema, key);
             is_solid(child, value, atomic)
         }),
@@ -210,7 +215,7 @@ mod tests {
     use json_tree::json;
 
     fn merged(schema: &Schema, live: &Tree, config: &Tree) -> Tree {
-        merge(schema, live, config, &Set::default()).object.into_owned()
+        merge(schema, live, config, &FieldSet::default()).object.into_owned()
     }
 
     /// Finalizers are a set. Each letter is an item.

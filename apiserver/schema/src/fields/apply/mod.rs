@@ -26,13 +26,13 @@ use std::collections::BTreeMap;
 use super::compare::{changes, reset_in_other_version};
 use super::extract;
 use super::managers::{name_or_unknown, never_owned, put_managers_if_any, take_managers};
-use super::record::{self, Head, Operation, Record};
-use super::set::{GAINED, MEMBER, Set};
+use super::record::{self, ManagerHeader, ManagerOperation, ManagerRecord};
+use super::set::{FieldSet, GAINED, MEMBER};
 use crate::decode::TypeError;
 use crate::node::Schema;
 use crate::patch::restore_error;
-use crate::{Object, Tree, decode, double};
-pub use conflict::{Conflict, Conflicts};
+use crate::{JsonObject, Tree, decode, double};
+pub use conflict::{FieldConflict, FieldConflicts};
 pub use overlay::overlay;
 
 /// The manager that owns the existing fields of an object without managers, from the first apply on.
@@ -40,11 +40,11 @@ const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 /// Converts an object between versions: `convert(object, from, to)`, where versions are `group/version`. Returns `None`
 /// if a version is not served. The lifetime `'s` is that of the schemas of all versions.
-pub type Convert<'a, 's> = &'a dyn Fn(&Tree, &str, &str) -> Option<(&'s Schema, Tree)>;
+pub type ConvertFn<'a, 's> = &'a dyn Fn(&Tree, &str, &str) -> Option<(&'s Schema, Tree)>;
 
 /// An apply request.
 #[derive(Clone, Copy)]
-pub struct Apply<'a, 's> {
+pub struct ApplyRequest<'a, 's> {
     /// The name of the manager. An empty name is replaced by `unknown`.
     pub manager: &'a str,
     /// Whether to take over fields from other managers instead of returning a conflict.
@@ -60,16 +60,16 @@ pub struct Apply<'a, 's> {
     /// The current time in RFC 3339 with whole seconds.
     pub time: &'a str,
     /// The fields that this endpoint resets. A manager does not become their owner.
-    pub reset: &'a Set,
+    pub reset: &'a FieldSet,
     /// Converts the object to other versions.
-    pub convert: Convert<'a, 's>,
+    pub convert: ConvertFn<'a, 's>,
     /// Whether the live object is known to be conformed, so that only the changed parts of the result have to be.
     pub is_conformed: bool,
 }
 
 /// The result of an apply.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Applied {
+pub struct AppliedObject {
     /// The new object, conformed and with its managers.
     pub object: Tree,
     /// Whether values have changed, not only ownership. In this case, the caller has to set defaults.
@@ -87,7 +87,7 @@ pub enum ApplyError {
     Malformed(String),
     /// Other managers own some of the fields with other values.
     #[error("{0}")]
-    Conflicts(Conflicts),
+    Conflicts(FieldConflicts),
 }
 
 /// Applies a configuration to the live object, or to an empty one (`decode::zero`) if there is none.
@@ -95,16 +95,22 @@ pub fn apply(
     schema: &Schema,
     live: &Tree,
     config: &Tree,
-    apply: &Apply<'_, '_>,
-) -> Result<Applied, ApplyError> {
+    apply: &ApplyRequest<'_, '_>,
+) -> Result<AppliedObject, ApplyError> {
     check_kind(config, apply)?;
     let config = if has_doubles(config) { Cow::Owned(double::normal(config)) } else { Cow::Borrowed(config) };
     let mut bare = live.clone();
     let stored = take_managers(&mut bare).unwrap_or_default();
-    let Apply { group, version, .. } = *apply;
+    let ApplyRequest { group, version, .. } = *apply;
     let api_version = if group.is_empty() { version.to_owned() } else { [group, "/", version].concat() };
-    let attempt =
-        Attempt { schema, live: &bare, stored: &stored, config: &config, apply, api_version: &api_version };
+    let attempt = ApplyContext {
+        schema,
+        live: &bare,
+        stored: &stored,
+        config: &config,
+        apply,
+        api_version: &api_version,
+    };
     let (merged, managers) = match attempt.run(apply.force) {
         Err(ApplyError::Conflicts(conflicts)) if apply.manager == kubectl::MANAGER => {
             kubectl::left_over(schema, &bare, &api_version, conflicts)?;
@@ -125,11 +131,11 @@ pub fn apply(
         kubectl::follow(&mut object, &config);
     }
     put_managers_if_any(&mut object, managers);
-    Ok(Applied { object, changed })
+    Ok(AppliedObject { object, changed })
 }
 
 /// Checks that the configuration has the kind of the endpoint.
-fn check_kind(config: &Tree, apply: &Apply<'_, '_>) -> Result<(), ApplyError> {
+fn check_kind(config: &Tree, apply: &ApplyRequest<'_, '_>) -> Result<(), ApplyError> {
     let text = |name: &str| config.get(name).and_then(Tree::as_str).unwrap_or_default();
     let (api_version, mut kind) = (text("apiVersion"), text("kind"));
     let (group, version) = match api_version.split_once('/') {
@@ -154,19 +160,19 @@ fn has_doubles(tree: &Tree) -> bool {
     }
 }
 
-struct Attempt<'a, 's> {
+struct ApplyContext<'a, 's> {
     schema: &'a Schema,
     /// The live object without its managers.
     live: &'a Tree,
     /// Its managers.
     stored: &'a Tree,
     config: &'a Tree,
-    apply: &'a Apply<'a, 's>,
+    apply: &'a ApplyRequest<'a, 's>,
     /// The `group/version` of the request.
     api_version: &'a str,
 }
 
-impl<'a> Attempt<'a, '_> {
+impl<'a> ApplyContext<'a, '_> {
     /// Returns the new object if values have changed, and the new managers.
     fn run(&self, force: bool) -> Result<(Option<Tree>, Tree), ApplyError> {
         let mut managers = record::decode(self.stored)
@@ -181,15 +187,15 @@ impl<'a> Attempt<'a, '_> {
             managers.extend(self.before_first());
         }
         self.reconcile(&mut managers);
-        let head = self.head(name_or_unknown(self.apply.manager), Operation::Apply);
+        let head = self.head(name_or_unknown(self.apply.manager), ManagerOperation::Apply);
         let last = managers.iter().position(|manager| manager.head().is_same(&head));
         let mut last = last.map(|at| managers.remove(at));
         let applied = extract::outside(self.schema, self.config, self.apply.reset);
-        let merge::Merged { object: mut merged, has_hollows } =
+        let merge::MergedObject { object: mut merged, has_hollows } =
             merge::merge(self.schema, self.live, self.config, self.apply.reset);
         if let Some(last) = &mut last {
             // Most applies repeat all fields of the previous one. Only a conversion or a hollow field could then lose one of them.
-            let is_converted = |manager: &Record<'_>| manager.head().api_version != self.api_version;
+            let is_converted = |manager: &ManagerRecord<'_>| manager.head().api_version != self.api_version;
             let converts = is_converted(last) || managers.iter().any(is_converted);
             if converts || has_hollows || last.fields().exceeds(MEMBER, &applied) {
                 merged = Cow::Owned(self.pruned(merged.into_owned(), last, &mut managers, &applied));
@@ -197,29 +203,44 @@ impl<'a> Attempt<'a, '_> {
         }
         self.settle(&mut managers, &merged, force)?;
         let changed = *merged != *self.live;
-        let mut applier = last.unwrap_or_else(|| Record::new(Head { time: None, ..head }, Set::default()));
-        applier.set_head(if changed { head } else { Head { time: applier.head().time, ..head } });
-        applier.set_text(Set::default().text_after(&applied, never_owned()));
+        let mut applier = last
+            .unwrap_or_else(|| ManagerRecord::new(ManagerHeader { time: None, ..head }, FieldSet::default()));
+        applier.set_head(if changed { head } else { ManagerHeader { time: applier.head().time, ..head } });
+        applier.set_text(FieldSet::default().text_after(&applied, never_owned()));
         managers.push(applier);
         Ok((changed.then(|| merged.into_owned()), record::encode(managers)))
     }
 
     /// Removes the fields that the manager no longer applies, and that no other manager owns.
-    fn pruned(&self, merged: Tree, last: &mut Record<'_>, others: &mut [Record<'_>], applied: &Set) -> Tree {
+    fn pruned(
+        &self,
+        merged: Tree,
+        last: &mut ManagerRecord<'_>,
+        others: &mut [ManagerRecord<'_>],
+        applied: &FieldSet,
+    ) -> Tree {
         let mut owned = BTreeMap::from([(self.api_version, vec![applied.clone()])]);
         for other in others {
             owned.entry(other.head().api_version).or_default().push(other.fields().clone());
         }
-        let owned = owned.into_iter().map(|(version, sets)| (version, Set::union_of(sets))).collect();
-        let steps =
-            prune::Steps { schema: self.schema, version: self.api_version, convert: self.apply.convert };
+        let owned = owned.into_iter().map(|(version, sets)| (version, FieldSet::union_of(sets))).collect();
+        let steps = prune::PruneContext {
+            schema: self.schema,
+            version: self.api_version,
+            convert: self.apply.convert,
+        };
         steps.prune(merged, last.head().api_version, last.fields(), owned)
     }
 
     /// Removes the changed fields from the other managers, or returns a conflict. Fields that no longer exist lose
     /// their owners in any case.
-    fn settle(&self, managers: &mut Vec<Record<'a>>, merged: &Tree, force: bool) -> Result<(), ApplyError> {
-        let mut versions: BTreeMap<&str, Option<Set>> = BTreeMap::new();
+    fn settle(
+        &self,
+        managers: &mut Vec<ManagerRecord<'a>>,
+        merged: &Tree,
+        force: bool,
+    ) -> Result<(), ApplyError> {
+        let mut versions: BTreeMap<&str, Option<FieldSet>> = BTreeMap::new();
         let mut contested = Vec::new();
         managers.retain_mut(|manager| {
             let head = manager.head();
@@ -233,12 +254,12 @@ impl<'a> Attempt<'a, '_> {
             manager.lose(changes);
             true
         });
-        Conflicts::of(contested).map_or(Ok(()), |conflicts| Err(ApplyError::Conflicts(conflicts)))
+        FieldConflicts::of(contested).map_or(Ok(()), |conflicts| Err(ApplyError::Conflicts(conflicts)))
     }
 
     /// Returns what the apply changes in one version.
-    fn changes(&self, merged: &Tree, version: &str) -> Option<Set> {
-        let Apply { subresource, reset, convert, .. } = *self.apply;
+    fn changes(&self, merged: &Tree, version: &str) -> Option<FieldSet> {
+        let ApplyRequest { subresource, reset, convert, .. } = *self.apply;
         if version == self.api_version {
             return Some(changes(self.schema, self.live, merged, reset.level()));
         }
@@ -249,7 +270,7 @@ impl<'a> Attempt<'a, '_> {
 
     /// Replaces paths inside of values that the current schema treats as atomic. Leaves out managers whose version no
     /// longer exists.
-    fn reconcile(&self, managers: &mut Vec<Record<'a>>) {
+    fn reconcile(&self, managers: &mut Vec<ManagerRecord<'a>>) {
         let mut schemas = BTreeMap::new();
         managers.retain_mut(|manager| {
             let version = manager.head().api_version;
@@ -265,21 +286,22 @@ impl<'a> Attempt<'a, '_> {
     }
 
     /// Returns the manager that owns all fields of an object without managers.
-    fn before_first(&self) -> Option<Record<'a>> {
+    fn before_first(&self) -> Option<ManagerRecord<'a>> {
         let changes = changes(self.schema, &decode::zero(self.schema), self.live, self.apply.reset.level());
         let fields = changes.marked_in(&changes, GAINED).difference(never_owned());
-        (!fields.is_empty()).then(|| Record::new(self.head(BEFORE_FIRST_APPLY, Operation::Update), fields))
+        (!fields.is_empty())
+            .then(|| ManagerRecord::new(self.head(BEFORE_FIRST_APPLY, ManagerOperation::Update), fields))
     }
 
-    fn head(&self, name: &'a str, operation: Operation) -> Head<'a> {
-        let Apply { subresource, time, .. } = *self.apply;
-        Head { name, operation, api_version: self.api_version, subresource, time: Some(time) }
+    fn head(&self, name: &'a str, operation: ManagerOperation) -> ManagerHeader<'a> {
+        let ApplyRequest { subresource, time, .. } = *self.apply;
+        ManagerHeader { name, operation, api_version: self.api_version, subresource, time: Some(time) }
     }
 
     /// Returns the error for a result that does not have the form of its kind.
     fn unconverted(&self, why: TypeError) -> ApplyError {
         let called = self.called();
-        let Apply { group, version, kind, .. } = self.apply;
+        let ApplyRequest { group, version, kind, .. } = self.apply;
         ApplyError::Malformed(if self.schema.custom.is_some() {
             format!("failed to convert new typed object ({called}) to object: {why}")
         } else {
@@ -296,11 +318,11 @@ impl<'a> Attempt<'a, '_> {
         let text = |name: &str| {
             let metadata = self.config.get("metadata").and_then(Tree::as_object);
             metadata
-                .and_then(|metadata: &Object| metadata.get(name))
+                .and_then(|metadata: &JsonObject| metadata.get(name))
                 .and_then(Tree::as_str)
                 .unwrap_or_default()
         };
-        let Apply { group, version, kind, .. } = self.apply;
+        let ApplyRequest { group, version, kind, .. } = self.apply;
         format!("{}/{}; {group}/{version}, Kind={kind}", text("namespace"), text("name"))
     }
 }

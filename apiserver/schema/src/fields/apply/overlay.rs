@@ -2,12 +2,12 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/mutating/patch`.
 
-use super::super::set::Set;
+use super::super::set::FieldSet;
 use super::super::shape::{is_atom, member, resolved};
 use super::{check, merge};
 use crate::Tree;
 use crate::budget::{self, FINDINGS_MAX};
-use crate::node::{Schema, Shape};
+use crate::node::{Schema, SchemaShape};
 
 /// Merges a configuration into an object. As in upstream, it may not contain values that are owned as a whole, because the
 /// fields that it does not mention would be lost. The error is upstream's message.
@@ -22,7 +22,7 @@ pub fn overlay(schema: &Schema, object: &Tree, config: &Tree) -> Result<Tree, St
             "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {atoms}"
         ));
     }
-    Ok(merge::merge(schema, object, config, &Set::default()).object.into_owned())
+    Ok(merge::merge(schema, object, config, &FieldSet::default()).object.into_owned())
 }
 
 /// Collects the paths of lists, maps and structs that are owned as a whole.
@@ -34,13 +34,13 @@ fn find_atoms(schema: &Schema, atomic: Option<bool>, config: &Tree, path: &str, 
         atoms.push(path.to_owned());
     }
     match (&resolved(schema).shape, config) {
-        (Shape::Struct(_), Tree::Object(fields)) => {
+        (SchemaShape::Struct(_), Tree::Object(fields)) => {
             for (key, value) in fields {
                 let (child, atomic) = member(schema, key);
                 find_atoms(child, atomic, value, &budget::path(format!("{path}.{key}")), atoms);
             }
         }
-        (Shape::List(list), Tree::Array(items)) => {
+        (SchemaShape::List(list), Tree::Array(items)) => {
             for (index, item) in items.iter().enumerate() {
                 find_atoms(&list.item, None, item, &format!("{path}[{index}]"), atoms);
             }

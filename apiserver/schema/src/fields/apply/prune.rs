@@ -2,29 +2,29 @@
 
 use std::collections::BTreeMap;
 
-use super::super::set::{Entry, Level, Set};
-use super::super::shape::{self, Form};
+use super::super::set::{FieldSet, SetEntry, SetLevel};
+use super::super::shape::{self, Granularity};
 use super::super::{element, of};
-use super::Convert;
+use super::ConvertFn;
 use crate::node::Schema;
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// The schema and the `group/version` of a request, and how to get to other versions.
-pub(super) struct Steps<'a, 's> {
+pub(super) struct PruneContext<'a, 's> {
     pub(super) schema: &'a Schema,
     pub(super) version: &'a str,
-    pub(super) convert: Convert<'a, 's>,
+    pub(super) convert: ConvertFn<'a, 's>,
 }
 
-impl<'a, 's: 'a> Steps<'a, 's> {
+impl<'a, 's: 'a> PruneContext<'a, 's> {
     /// Removes from `merged` the fields in the manager's last set that are in no manager's current set. `owned` has the current sets
     /// by their version, including the new set of the applying manager.
     pub(super) fn prune(
         &self,
         merged: Tree,
         last_version: &str,
-        last: &Set,
-        owned: BTreeMap<&str, Set>,
+        last: &FieldSet,
+        owned: BTreeMap<&str, FieldSet>,
     ) -> Tree {
         if last.is_empty() {
             return merged;
@@ -60,7 +60,7 @@ impl<'a, 's: 'a> Steps<'a, 's> {
         merged: &Tree,
         pruned: Tree,
         version: &str,
-        mut owned: BTreeMap<&str, Set>,
+        mut owned: BTreeMap<&str, FieldSet>,
     ) -> (Tree, String) {
         let first = owned.remove_entry(version);
         let (mut merged, mut pruned, mut at) = (merged.clone(), pruned, version.to_owned());
@@ -80,7 +80,7 @@ impl<'a, 's: 'a> Steps<'a, 's> {
 }
 
 /// Adds the fields that were removed together with a parent, but were not in the manager's last set, which has its structs.
-fn add_back_foreign(schema: &Schema, merged: &Tree, pruned: &Tree, last: &Set) -> Tree {
+fn add_back_foreign(schema: &Schema, merged: &Tree, pruned: &Tree, last: &FieldSet) -> Tree {
     let gone = of(schema, merged).with_structs(schema).difference(&of(schema, pruned).with_structs(schema));
     without(schema, merged, gone.intersection(last).level(), None)
 }
@@ -88,17 +88,21 @@ fn add_back_foreign(schema: &Schema, merged: &Tree, pruned: &Tree, last: &Set) -
 /// Removes the paths of a set from a value. A map or a list of which nothing remains becomes `null`.
 ///
 /// Upstream 1.36.1 leaves it empty instead, which a schema with required fields refuses. Upstream 1.36.3 has reverted that.
-fn without(schema: &Schema, tree: &Tree, paths: Level<'_>, atomic: Option<bool>) -> Tree {
+fn without(schema: &Schema, tree: &Tree, paths: SetLevel<'_>, atomic: Option<bool>) -> Tree {
     match (shape::form(schema, tree, atomic), tree) {
-        (Form::Map, Tree::Object(object)) => {
+        (Granularity::Map, Tree::Object(object)) => {
             let mut kept = Vec::with_capacity(object.len());
             for (key, value) in object.members() {
                 let (child, atomic) = shape::member(schema, key);
                 kept.extend(rest(child, value, paths.field(key), atomic).map(|rest| (key.clone(), rest)));
             }
-            if kept.is_empty() { Tree::Null } else { Tree::Object(Object::from_sorted(kept.into_iter(), 0)) }
+            if kept.is_empty() {
+                Tree::Null
+            } else {
+                Tree::Object(JsonObject::from_sorted(kept.into_iter(), 0))
+            }
         }
-        (Form::List(list), Tree::Array(items)) => {
+        (Granularity::List(list), Tree::Array(items)) => {
             let rest = |item| match element::item(list, item) {
                 Some(element) => rest(&list.item, item, paths.get(&element), None),
                 None => Some(item.clone()),
@@ -112,7 +116,7 @@ fn without(schema: &Schema, tree: &Tree, paths: Level<'_>, atomic: Option<bool>)
 }
 
 /// Returns the rest of a member of a map or an item of a list, or `None` if it is removed itself.
-fn rest(schema: &Schema, value: &Tree, paths: Entry<'_>, atomic: Option<bool>) -> Option<Tree> {
+fn rest(schema: &Schema, value: &Tree, paths: SetEntry<'_>, atomic: Option<bool>) -> Option<Tree> {
     if paths.is_member() {
         return None;
     }

@@ -3,8 +3,8 @@
 //! A scale contains one field of the object, which is `spec.replicas` for built-in kinds. The owners of this field in the object own it in the
 //! scale, with the API version of the scale. Changes of the ownership in the scale are transferred to the object.
 
-use super::super::record::{self, Head, Operation, Record};
-use super::super::set::Set;
+use super::super::record::{self, ManagerHeader, ManagerOperation, ManagerRecord};
+use super::super::set::FieldSet;
 use crate::Tree;
 
 /// The API version of the scale subresource.
@@ -14,7 +14,7 @@ const REPLICAS: &[&str] = &["spec", "replicas"];
 
 /// The field with the replicas in one version of a kind.
 #[derive(Debug, Clone)]
-pub struct Replicas<'a> {
+pub struct ReplicasField<'a> {
     /// The `group/version`.
     pub api_version: &'a str,
     /// The path of the field.
@@ -22,13 +22,13 @@ pub struct Replicas<'a> {
 }
 
 /// Returns the `managedFields` of the scale for those of the object. `versions` are the versions that have a scale.
-pub fn of_parent(parent: Option<&Tree>, versions: &[Replicas<'_>]) -> Result<Tree, String> {
+pub fn of_parent(parent: Option<&Tree>, versions: &[ReplicasField<'_>]) -> Result<Tree, String> {
     let mut owners = Vec::new();
     for mut manager in decoded(parent)? {
         if owned_replicas(&mut manager, versions).is_some() {
-            owners.push(Record::new(
-                Head { api_version: SCALE, ..manager.head() },
-                Set::of_fields(&[REPLICAS]),
+            owners.push(ManagerRecord::new(
+                ManagerHeader { api_version: SCALE, ..manager.head() },
+                FieldSet::of_fields(&[REPLICAS]),
             ));
         }
     }
@@ -42,8 +42,8 @@ pub fn of_parent(parent: Option<&Tree>, versions: &[Replicas<'_>]) -> Result<Tre
 pub fn to_parent(
     parent: Option<&Tree>,
     scale: Option<&Tree>,
-    request: &Replicas<'_>,
-    versions: &[Replicas<'_>],
+    request: &ReplicasField<'_>,
+    versions: &[ReplicasField<'_>],
 ) -> Result<Tree, String> {
     let mut managers = decoded(parent)?;
     let mut scales = decoded(scale)?;
@@ -51,37 +51,40 @@ pub fn to_parent(
         let Some(field) = owned_replicas(manager, versions) else { continue };
         let head = manager.head();
         // An earlier update of the scale is replaced by one in the version of this request.
-        let is_replaced = head.operation == Operation::Update
+        let is_replaced = head.operation == ManagerOperation::Update
             && head.subresource == "scale"
             && head.api_version != request.api_version;
         match scales.iter().position(|scale| !is_replaced && is_seen_as(head, scale.head())) {
             Some(at) => drop(scales.remove(at)),
-            None => manager.lose(&Set::of_fields(&[field])),
+            None => manager.lose(&FieldSet::of_fields(&[field])),
         }
     }
     for mut scale in scales {
         if scale.fields().contains_field(REPLICAS) {
-            let head = Head { api_version: request.api_version, time: None, ..scale.head() };
-            managers.push(Record::new(head, Set::of_fields(&[&request.field])));
+            let head = ManagerHeader { api_version: request.api_version, time: None, ..scale.head() };
+            managers.push(ManagerRecord::new(head, FieldSet::of_fields(&[&request.field])));
         }
     }
     Ok(record::encode(managers))
 }
 
 /// Returns whether both entries belong to the same manager.
-fn is_seen_as(parent: Head<'_>, scale: Head<'_>) -> bool {
+fn is_seen_as(parent: ManagerHeader<'_>, scale: ManagerHeader<'_>) -> bool {
     parent.operation == scale.operation
         && parent.name == scale.name
         && parent.subresource == scale.subresource
 }
 
 /// Returns the path of the replicas in the version of a manager, if the manager owns them.
-fn owned_replicas<'a>(manager: &mut Record<'_>, versions: &'a [Replicas<'a>]) -> Option<&'a [&'a str]> {
+fn owned_replicas<'a>(
+    manager: &mut ManagerRecord<'_>,
+    versions: &'a [ReplicasField<'a>],
+) -> Option<&'a [&'a str]> {
     let replicas = versions.iter().find(|replicas| replicas.api_version == manager.head().api_version)?;
     manager.fields().contains_field(&replicas.field).then_some(&replicas.field[..])
 }
 
-fn decoded(managers: Option<&Tree>) -> Result<Vec<Record<'_>>, String> {
+fn decoded(managers: Option<&Tree>) -> Result<Vec<ManagerRecord<'_>>, String> {
     managers.map_or_else(|| Ok(Vec::new()), record::decode)
 }
 
@@ -103,7 +106,7 @@ mod tests {
             entry("b", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})),
             entry("c", "Update", "apps/v1", both.clone()),
         ]);
-        let versions = [Replicas { api_version: "apps/v1", field: REPLICAS.to_vec() }];
+        let versions = [ReplicasField { api_version: "apps/v1", field: REPLICAS.to_vec() }];
         let seen = of_parent(Some(&parent), &versions).expect("managers");
         let expected = json!([
             entry("a", "Apply", "autoscaling/v1", only.clone()),
@@ -125,8 +128,8 @@ mod tests {
     #[test]
     fn managers_of_other_versions_lose_only_their_replicas() {
         let versions = [
-            Replicas { api_version: "a.example/v2", field: REPLICAS.to_vec() },
-            Replicas { api_version: "a.example/v1", field: vec!["spec", "size"] },
+            ReplicasField { api_version: "a.example/v2", field: REPLICAS.to_vec() },
+            ReplicasField { api_version: "a.example/v1", field: vec!["spec", "size"] },
         ];
         let (only, rest) = (json!({"f:spec": {"f:replicas": {}}}), json!({"f:spec": {"f:colour": {}}}));
         let unscaled = entry("b", "Apply", "a.example/v0", only.clone());

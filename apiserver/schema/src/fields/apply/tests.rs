@@ -3,7 +3,7 @@
 use json_tree::json;
 use proptest::prelude::*;
 
-use super::super::{Write, decode_managers, update_managers};
+use super::super::{ManagedUpdate, decode_managers, update_managers};
 use super::*;
 
 /// An object that is written by several managers.
@@ -34,12 +34,12 @@ impl Story {
 
     fn try_apply(&mut self, manager: &str, force: bool, config: Tree) -> Result<bool, ApplyError> {
         let time = self.tick();
-        let reset = Set::of_fields(&[&["status"]]);
+        let reset = FieldSet::of_fields(&[&["status"]]);
         let mut config = config;
         config["apiVersion"] = json!(self.api_version());
         config["kind"] = json!(self.kind);
         config["metadata"]["name"] = json!("x");
-        let request = Apply {
+        let request = ApplyRequest {
             manager,
             force,
             group: self.group,
@@ -83,9 +83,9 @@ impl Story {
         change(&mut new);
         decode::conform(self.schema(), &mut new).expect("of the kind");
         crate::default::built_in(self.schema(), &mut new);
-        let (time, reset) = (self.tick(), Set::default());
+        let (time, reset) = (self.tick(), FieldSet::default());
         let api_version = self.api_version();
-        let write = Write {
+        let write = ManagedUpdate {
             manager,
             api_version: &api_version,
             subresource: "",
@@ -344,8 +344,8 @@ fn managers_and_other_kinds_in_a_configuration_are_refused() {
         assert_eq!(refused, "metadata.managedFields must be nil");
     }
     let check = |config: Tree, expected: &str| {
-        let reset = Set::default();
-        let request = Apply {
+        let reset = FieldSet::default();
+        let request = ApplyRequest {
             manager: "m",
             force: false,
             group: "",
@@ -378,7 +378,7 @@ fn any_config(letters: &'static [&'static str]) -> impl Strategy<Value = Tree> {
     let containers = prop::collection::vec(container, 0..3);
     let finalizers = prop::collection::btree_set(prop::sample::select(letters), 0..3);
     (labels, containers, finalizers).prop_map(|(labels, containers, finalizers)| {
-        let labels: Object = labels.into_iter().map(|(key, value)| (key.to_owned(), json!(value))).collect();
+        let labels: JsonObject = labels.into_iter().map(|(key, value)| (key.to_owned(), json!(value))).collect();
         let mut items: Vec<Tree> = Vec::new();
         for (name, image, env) in containers {
             if items.iter().any(|item| item["name"] == name) {

@@ -2,7 +2,7 @@
 
 use json_tree::json;
 
-use super::super::record::{Manager, decode_managers, encode_managers};
+use super::super::record::{FieldManager, decode_managers, encode_managers};
 use super::*;
 
 /// An object that is written several times. `write` returns the fields of each manager after the write.
@@ -32,8 +32,8 @@ impl Written {
         let api_version = if group.is_empty() { "v1".to_owned() } else { format!("{group}/v1") };
         self.clock += 1;
         let time = format!("2025-01-01T00:00:{:02}Z", self.clock);
-        let reset = Set::of_fields(reset);
-        let write = Write {
+        let reset = FieldSet::of_fields(reset);
+        let write = ManagedUpdate {
             manager,
             api_version: &api_version,
             subresource,
@@ -210,7 +210,7 @@ fn a_create_cannot_claim_fields_for_other_managers() {
 #[test]
 fn the_oldest_managers_are_merged() {
     let mut map = Written::new("", "ConfigMap");
-    let mut data = Object::new();
+    let mut data = JsonObject::new();
     let mut got = Vec::new();
     for number in 0..12 {
         data.insert(format!("k{number:02}"), json!("v"));
@@ -224,13 +224,13 @@ fn the_oldest_managers_are_merged() {
 /// A manager that is older than the entry for merged managers remains separate until it is merged, too.
 #[test]
 fn a_manager_older_than_the_merged_entry_remains() {
-    let manager = |name: &str, time: u32| Manager {
+    let manager = |name: &str, time: u32| FieldManager {
         name: name.to_owned(),
-        operation: Operation::Update,
+        operation: ManagerOperation::Update,
         api_version: "v1".to_owned(),
         subresource: String::new(),
         time: Some(format!("2025-01-01T00:00:{time:02}Z")),
-        fields: Set::of_fields(&[&["data", name]]),
+        fields: FieldSet::of_fields(&[&["data", name]]),
     };
     let mut managers = vec![manager("old", 1), manager(ANCIENT, 2)];
     managers.extend((3..12).map(|number| manager(&format!("u{number:02}"), number)));

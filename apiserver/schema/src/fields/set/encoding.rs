@@ -3,17 +3,17 @@
 //! A set is written as the text of a map, and read from the text that a stored map still has. No tree is built in between. Only
 //! what a client or a webhook has spelled in another way is read member by member.
 
-use super::{Builder, GAINED, Level, MEMBER, Set, Span};
+use super::{FieldSet, FieldSetBuilder, GAINED, IndexRange, MEMBER, SetLevel};
 use crate::fields::element::{self, FieldsError};
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// The member that says that a path with paths below it is in the set, too. It sorts before all elements.
 const OWN: &[u8; 7] = br#"".":{},"#;
 
-impl Set {
+impl FieldSet {
     /// Reads the set from a `fieldsV1` object. Elements of unknown types are left out with everything below them.
     pub fn from_tree(tree: &Tree) -> Result<Self, FieldsError> {
-        let mut set = Builder::new();
+        let mut set = FieldSetBuilder::new();
         set.members(tree)?;
         Ok(set.finish())
     }
@@ -27,8 +27,8 @@ impl Set {
         copy.push_str(text);
         let nodes = text.len() / 12;
         let set =
-            Set { text: copy, top: Vec::with_capacity(nodes.min(24)), nodes: Vec::with_capacity(nodes) };
-        let mut reader = Reader { text, at: 0, set: Builder(set) };
+            FieldSet { text: copy, top: Vec::with_capacity(nodes.min(24)), nodes: Vec::with_capacity(nodes) };
+        let mut reader = FieldSetReader { text, at: 0, set: FieldSetBuilder(set) };
         let is_read = reader.skip(b"{") && reader.members().is_some();
         is_read.then(|| reader.set.finish())
     }
@@ -36,7 +36,7 @@ impl Set {
     /// Returns the set as a `fieldsV1` object.
     pub fn to_tree(&self) -> Tree {
         let none = Self::default();
-        Tree::Object(Object::from_printed(self.text_after(&none, &none).into()))
+        Tree::Object(JsonObject::from_printed(self.text_after(&none, &none).into()))
     }
 
     /// Returns the text of the `fieldsV1` of a writer that had this set: it has lost the changed paths, and has then gained those
@@ -59,7 +59,12 @@ impl Set {
 }
 
 /// Writes the members of an object, each with a comma after it.
-fn write_members<'a>(mut had: Level<'a>, mut changes: Level<'a>, mut unowned: Level<'_>, out: &mut Vec<u8>) {
+fn write_members<'a>(
+    mut had: SetLevel<'a>,
+    mut changes: SetLevel<'a>,
+    mut unowned: SetLevel<'_>,
+    out: &mut Vec<u8>,
+) {
     while let Some((element, before, change)) = had.next_with(&mut changes) {
         let unowned = unowned.seek(element);
         let is_own = if change.is_member() {
@@ -93,19 +98,19 @@ fn write_members<'a>(mut had: Level<'a>, mut changes: Level<'a>, mut unowned: Le
     }
 }
 
-fn meets(mut level: Level<'_>, tree: &Tree) -> bool {
+fn meets(mut level: SetLevel<'_>, tree: &Tree) -> bool {
     let Some(theirs) = tree.as_object().filter(|_| !level.is_empty()) else { return false };
     let is_own =
         |below: &Tree| below.as_object().is_none_or(|below| below.is_empty() || below.contains_key("."));
     let meet =
-        |entry: super::Entry<'_>, below| (entry.is_member() && is_own(below)) || meets(entry.below, below);
+        |entry: super::SetEntry<'_>, below| (entry.is_member() && is_own(below)) || meets(entry.below, below);
     if theirs.len() < level.nodes.len() {
         return theirs.iter().any(|(element, below)| meet(level.seek(element), below));
     }
     level.any(|(element, entry)| theirs.get(element).is_some_and(|below| meet(entry, below)))
 }
 
-impl Builder {
+impl FieldSetBuilder {
     /// Adds the members of any `fieldsV1` object.
     fn members(&mut self, tree: &Tree) -> Result<(), FieldsError> {
         let start = self.open();
@@ -136,13 +141,13 @@ impl Builder {
 }
 
 /// Reads a canonical text. It recurses no deeper than the map that has the text.
-struct Reader<'a> {
+struct FieldSetReader<'a> {
     text: &'a str,
     at: usize,
-    set: Builder,
+    set: FieldSetBuilder,
 }
 
-impl Reader<'_> {
+impl FieldSetReader<'_> {
     /// Reads the members of an object that has some, and its closing brace.
     fn members(&mut self) -> Option<()> {
         let start = self.set.open();
@@ -164,7 +169,7 @@ impl Reader<'_> {
 
     /// Reads a key, and returns its place in the text of the set.
     #[inline]
-    fn element(&mut self) -> Option<Span> {
+    fn element(&mut self) -> Option<IndexRange> {
         let is_field = self.text.as_bytes()[self.at..].starts_with(b"\"f:");
         self.skip(b"\"").then_some(())?;
         let mut part = self.unescaped();
@@ -186,7 +191,7 @@ impl Reader<'_> {
 
     /// Skips to the next quotation mark or backslash.
     #[inline]
-    fn unescaped(&mut self) -> Span {
+    fn unescaped(&mut self) -> IndexRange {
         let start = self.at;
         self.at += json_tree::plain_len(&self.text.as_bytes()[start..]);
         (start, self.at)

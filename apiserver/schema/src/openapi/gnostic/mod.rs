@@ -9,7 +9,7 @@ mod v2;
 mod v3;
 
 use crate::protobuf::wire::{put_bytes, put_double, put_number};
-use crate::{Object, Tree};
+use crate::{JsonObject, Tree};
 
 /// Encodes an OpenAPI v2 document.
 pub fn v2(document: &Tree) -> Vec<u8> {
@@ -23,38 +23,38 @@ pub fn v3(document: &Tree) -> Vec<u8> {
 
 /// A message for a JSON object. If `$ref` is a field and extensions have the number 31, `{"$ref": "#/a", "x-b": 1}`
 /// becomes `1: "#/a", 31: {1: "x-b", 2: {2: "1"}}`.
-struct Message {
+struct GnosticMessage {
     /// The key, the number and the form of each field.
-    fields: &'static [(&'static str, u32, Shape)],
+    fields: &'static [(&'static str, u32, ValueEncoding)],
     /// The number of the repeated pairs `{1: key, 2: value}` for keys that are not fields, and the form of their
     /// values.
-    others: Option<(u32, Shape)>,
+    others: Option<(u32, ValueEncoding)>,
     /// The number of the repeated pairs for keys that begin with `x-`.
     extensions: Option<u32>,
 }
 
 /// The encoding of a JSON value.
-enum Shape {
+enum ValueEncoding {
     Text,
     Flag,
     Number,
     /// Any JSON, as a YAML text.
     Any,
-    Message(&'static Message),
+    Message(&'static GnosticMessage),
     /// A message whose only field has this number and contains the value.
-    Within(u32, &'static Shape),
+    Within(u32, &'static ValueEncoding),
     /// A repeated field with the items of a list.
-    Each(&'static Shape),
+    Each(&'static ValueEncoding),
     /// The encoding depends on the value.
-    Choice(fn(&Tree) -> &'static Shape),
+    Choice(fn(&Tree) -> &'static ValueEncoding),
 }
 
 /// Returns a message that consists of repeated pairs only.
-const fn map(shape: Shape) -> Message {
-    Message { fields: &[], others: Some((1, shape)), extensions: None }
+const fn map(shape: ValueEncoding) -> GnosticMessage {
+    GnosticMessage { fields: &[], others: Some((1, shape)), extensions: None }
 }
 
-fn message(layout: &Message, tree: &Tree) -> Vec<u8> {
+fn message(layout: &GnosticMessage, tree: &Tree) -> Vec<u8> {
     let mut out = Vec::new();
     let Some(object) = tree.as_object() else { return out };
     for (key, number, shape) in layout.fields {
@@ -64,7 +64,7 @@ fn message(layout: &Message, tree: &Tree) -> Vec<u8> {
     }
     for (key, value) in unnamed(layout, object) {
         if let Some(number) = layout.extensions.filter(|_| key.starts_with("x-")) {
-            pair(number, key, &Shape::Any, value, &mut out);
+            pair(number, key, &ValueEncoding::Any, value, &mut out);
         } else if let Some((number, shape)) = &layout.others {
             pair(*number, key, shape, value, &mut out);
         }
@@ -73,39 +73,42 @@ fn message(layout: &Message, tree: &Tree) -> Vec<u8> {
 }
 
 /// Returns the entries that are not fields of the message.
-fn unnamed<'a>(layout: &Message, object: &'a Object) -> impl Iterator<Item = (&'a String, &'a Tree)> {
+fn unnamed<'a>(
+    layout: &GnosticMessage,
+    object: &'a JsonObject,
+) -> impl Iterator<Item = (&'a String, &'a Tree)> {
     object.iter().filter(|(key, _)| !layout.fields.iter().any(|(name, ..)| name == key))
 }
 
-fn pair(number: u32, key: &str, shape: &Shape, value: &Tree, out: &mut Vec<u8>) {
+fn pair(number: u32, key: &str, shape: &ValueEncoding, value: &Tree, out: &mut Vec<u8>) {
     let mut nested = Vec::new();
     put_bytes(&mut nested, 1, key.as_bytes());
     field(2, shape, value, &mut nested);
     put_bytes(out, number, &nested);
 }
 
-fn field(number: u32, shape: &Shape, value: &Tree, out: &mut Vec<u8>) {
+fn field(number: u32, shape: &ValueEncoding, value: &Tree, out: &mut Vec<u8>) {
     match shape {
-        Shape::Text => put_bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
-        Shape::Flag => put_number(out, number, u64::from(value.as_bool().unwrap_or_default())),
-        Shape::Number => put_double(out, number, value.as_f64().unwrap_or_default()),
-        Shape::Any => {
+        ValueEncoding::Text => put_bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
+        ValueEncoding::Flag => put_number(out, number, u64::from(value.as_bool().unwrap_or_default())),
+        ValueEncoding::Number => put_double(out, number, value.as_f64().unwrap_or_default()),
+        ValueEncoding::Any => {
             let mut nested = Vec::new();
             put_bytes(&mut nested, 2, format!("{value}\n").as_bytes());
             put_bytes(out, number, &nested);
         }
-        Shape::Message(layout) => put_bytes(out, number, &message(layout, value)),
-        Shape::Within(inner, shape) => {
+        ValueEncoding::Message(layout) => put_bytes(out, number, &message(layout, value)),
+        ValueEncoding::Within(inner, shape) => {
             let mut nested = Vec::new();
             field(*inner, shape, value, &mut nested);
             put_bytes(out, number, &nested);
         }
-        Shape::Each(shape) => {
+        ValueEncoding::Each(shape) => {
             for item in value.as_array().into_iter().flatten() {
                 field(number, shape, item, out);
             }
         }
-        Shape::Choice(choose) => field(number, choose(value), value, out),
+        ValueEncoding::Choice(choose) => field(number, choose(value), value, out),
     }
 }
 

@@ -2,16 +2,16 @@
 
 use super::*;
 use crate::openapi;
-use crate::protobuf::wire::{Reader, Value};
+use crate::protobuf::wire::{WireReader, WireValue};
 use k8s::tables;
 use std::collections::BTreeSet;
 
 /// Returns the values of a field that contains bytes.
 fn fields(message: &[u8], wanted: u32) -> Vec<&[u8]> {
-    let mut reader = Reader::new(message, "a document");
+    let mut reader = WireReader::new(message, "a document");
     let mut found = Vec::new();
     while let Some((number, value)) = reader.field().expect("well formed") {
-        if let Value::Bytes(bytes) = value
+        if let WireValue::Bytes(bytes) = value
             && number == wanted
         {
             found.push(bytes);

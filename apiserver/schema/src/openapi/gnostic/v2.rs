@@ -1,54 +1,57 @@
 //! The messages of `openapi.v2` that the documents use.
 
-use super::Shape::{Any, Choice, Each, Flag, Text, Within};
-use super::{Message, Shape, map};
+use super::ValueEncoding::{Any, Choice, Each, Flag, Text, Within};
+use super::{GnosticMessage, ValueEncoding, map};
 use crate::Tree;
 
-pub(super) static DOCUMENT: Message = Message {
+pub(super) static DOCUMENT: GnosticMessage = GnosticMessage {
     fields: &[
         ("swagger", 1, Text),
-        ("info", 2, Shape::Message(&INFO)),
-        ("paths", 8, Shape::Message(&PATHS)),
-        ("definitions", 9, Shape::Message(&SCHEMAS)),
-        ("security", 12, Each(&Shape::Message(&REQUIREMENT))),
-        ("securityDefinitions", 13, Shape::Message(&SECURITY)),
+        ("info", 2, ValueEncoding::Message(&INFO)),
+        ("paths", 8, ValueEncoding::Message(&PATHS)),
+        ("definitions", 9, ValueEncoding::Message(&SCHEMAS)),
+        ("security", 12, Each(&ValueEncoding::Message(&REQUIREMENT))),
+        ("securityDefinitions", 13, ValueEncoding::Message(&SECURITY)),
     ],
     others: None,
     extensions: Some(16),
 };
 
-static INFO: Message =
-    Message { fields: &[("title", 1, Text), ("version", 2, Text)], others: None, extensions: Some(7) };
+static INFO: GnosticMessage =
+    GnosticMessage { fields: &[("title", 1, Text), ("version", 2, Text)], others: None, extensions: Some(7) };
 
-static REQUIREMENT: Message = map(Within(1, &Each(&Text)));
+static REQUIREMENT: GnosticMessage = map(Within(1, &Each(&Text)));
 
-static SECURITY: Message = map(Within(2, &Shape::Message(&API_KEY)));
+static SECURITY: GnosticMessage = map(Within(2, &ValueEncoding::Message(&API_KEY)));
 
-static API_KEY: Message = Message {
+static API_KEY: GnosticMessage = GnosticMessage {
     fields: &[("type", 1, Text), ("name", 2, Text), ("in", 3, Text), ("description", 4, Text)],
     others: None,
     extensions: Some(5),
 };
 
-static PATHS: Message =
-    Message { fields: &[], others: Some((2, Shape::Message(&PATH_ITEM))), extensions: Some(1) };
+static PATHS: GnosticMessage = GnosticMessage {
+    fields: &[],
+    others: Some((2, ValueEncoding::Message(&PATH_ITEM))),
+    extensions: Some(1),
+};
 
-static PATH_ITEM: Message = Message {
+static PATH_ITEM: GnosticMessage = GnosticMessage {
     fields: &[
-        ("get", 2, Shape::Message(&OPERATION)),
-        ("put", 3, Shape::Message(&OPERATION)),
-        ("post", 4, Shape::Message(&OPERATION)),
-        ("delete", 5, Shape::Message(&OPERATION)),
-        ("options", 6, Shape::Message(&OPERATION)),
-        ("head", 7, Shape::Message(&OPERATION)),
-        ("patch", 8, Shape::Message(&OPERATION)),
+        ("get", 2, ValueEncoding::Message(&OPERATION)),
+        ("put", 3, ValueEncoding::Message(&OPERATION)),
+        ("post", 4, ValueEncoding::Message(&OPERATION)),
+        ("delete", 5, ValueEncoding::Message(&OPERATION)),
+        ("options", 6, ValueEncoding::Message(&OPERATION)),
+        ("head", 7, ValueEncoding::Message(&OPERATION)),
+        ("patch", 8, ValueEncoding::Message(&OPERATION)),
         ("parameters", 9, Each(&PARAMETER)),
     ],
     others: None,
     extensions: Some(10),
 };
 
-static OPERATION: Message = Message {
+static OPERATION: GnosticMessage = GnosticMessage {
     fields: &[
         ("tags", 1, Each(&Text)),
         ("description", 3, Text),
@@ -56,7 +59,7 @@ static OPERATION: Message = Message {
         ("produces", 6, Each(&Text)),
         ("consumes", 7, Each(&Text)),
         ("parameters", 8, Each(&PARAMETER)),
-        ("responses", 9, Shape::Message(&RESPONSES)),
+        ("responses", 9, ValueEncoding::Message(&RESPONSES)),
         ("schemes", 10, Each(&Text)),
         ("deprecated", 11, Flag),
     ],
@@ -64,13 +67,13 @@ static OPERATION: Message = Message {
     extensions: Some(13),
 };
 
-static PARAMETER: Shape = Within(1, &Choice(parameter));
+static PARAMETER: ValueEncoding = Within(1, &Choice(parameter));
 
 /// Returns the message for a parameter, which is in the body, the path or the query.
-fn parameter(tree: &Tree) -> &'static Shape {
-    static OF_BODY: Shape = Within(1, &Shape::Message(&BODY));
-    static OF_PATH: Shape = Within(2, &Within(4, &Shape::Message(&IN_PATH)));
-    static OF_QUERY: Shape = Within(2, &Within(3, &Shape::Message(&IN_QUERY)));
+fn parameter(tree: &Tree) -> &'static ValueEncoding {
+    static OF_BODY: ValueEncoding = Within(1, &ValueEncoding::Message(&BODY));
+    static OF_PATH: ValueEncoding = Within(2, &Within(4, &ValueEncoding::Message(&IN_PATH)));
+    static OF_QUERY: ValueEncoding = Within(2, &Within(3, &ValueEncoding::Message(&IN_QUERY)));
     match tree["in"].as_str() {
         Some("body") => &OF_BODY,
         Some("path") => &OF_PATH,
@@ -78,19 +81,19 @@ fn parameter(tree: &Tree) -> &'static Shape {
     }
 }
 
-static BODY: Message = Message {
+static BODY: GnosticMessage = GnosticMessage {
     fields: &[
         ("description", 1, Text),
         ("name", 2, Text),
         ("in", 3, Text),
         ("required", 4, Flag),
-        ("schema", 5, Shape::Message(&SCHEMA)),
+        ("schema", 5, ValueEncoding::Message(&SCHEMA)),
     ],
     others: None,
     extensions: Some(6),
 };
 
-static IN_PATH: Message = Message {
+static IN_PATH: GnosticMessage = GnosticMessage {
     fields: &[
         ("required", 1, Flag),
         ("in", 2, Text),
@@ -104,7 +107,7 @@ static IN_PATH: Message = Message {
     extensions: Some(22),
 };
 
-static IN_QUERY: Message = Message {
+static IN_QUERY: GnosticMessage = GnosticMessage {
     fields: &[
         ("required", 1, Flag),
         ("in", 2, Text),
@@ -118,19 +121,22 @@ static IN_QUERY: Message = Message {
     extensions: Some(23),
 };
 
-static RESPONSES: Message =
-    Message { fields: &[], others: Some((1, Within(1, &Shape::Message(&RESPONSE)))), extensions: Some(2) };
+static RESPONSES: GnosticMessage = GnosticMessage {
+    fields: &[],
+    others: Some((1, Within(1, &ValueEncoding::Message(&RESPONSE)))),
+    extensions: Some(2),
+};
 
-static RESPONSE: Message = Message {
-    fields: &[("description", 1, Text), ("schema", 2, Within(1, &Shape::Message(&SCHEMA)))],
+static RESPONSE: GnosticMessage = GnosticMessage {
+    fields: &[("description", 1, Text), ("schema", 2, Within(1, &ValueEncoding::Message(&SCHEMA)))],
     others: None,
     extensions: Some(5),
 };
 
 /// Definitions and properties.
-static SCHEMAS: Message = map(Shape::Message(&SCHEMA));
+static SCHEMAS: GnosticMessage = map(ValueEncoding::Message(&SCHEMA));
 
-static SCHEMA: Message = Message {
+static SCHEMA: GnosticMessage = GnosticMessage {
     fields: &[
         ("$ref", 1, Text),
         ("format", 2, Text),
@@ -138,11 +144,11 @@ static SCHEMA: Message = Message {
         ("default", 5, Any),
         ("required", 19, Each(&Text)),
         ("enum", 20, Each(&Any)),
-        ("additionalProperties", 21, Within(1, &Shape::Message(&SCHEMA))),
+        ("additionalProperties", 21, Within(1, &ValueEncoding::Message(&SCHEMA))),
         ("type", 22, Within(1, &Text)),
-        ("items", 23, Within(1, &Shape::Message(&SCHEMA))),
-        ("allOf", 24, Each(&Shape::Message(&SCHEMA))),
-        ("properties", 25, Shape::Message(&SCHEMAS)),
+        ("items", 23, Within(1, &ValueEncoding::Message(&SCHEMA))),
+        ("allOf", 24, Each(&ValueEncoding::Message(&SCHEMA))),
+        ("properties", 25, ValueEncoding::Message(&SCHEMAS)),
     ],
     others: None,
     extensions: Some(31),

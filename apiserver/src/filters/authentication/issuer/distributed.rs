@@ -2,8 +2,8 @@
 //!
 //! The issuer has signed the URL, and the answer is a token that must be signed by the issuer that it names.
 
-use super::{Issuer, Keys};
-use crate::filters::parties::Slots;
+use super::{IssuerKeyCache, OidcIssuer};
+use crate::filters::parties::FairSlots;
 use access::authn::jwt::{ClaimSource, JwtError, issuer_of};
 use jiff::Timestamp;
 use schema::Tree;
@@ -26,13 +26,13 @@ const FETCH_MAX: Duration = Duration::from_secs(30);
 pub(super) struct DistributedClaims {
     /// By the hash of the token.
     answers: Mutex<HashMap<[u8; 32], (Instant, Tree)>>,
-    issuers: Mutex<HashMap<String, Arc<Keys>>>,
-    fetches: Slots,
+    issuers: Mutex<HashMap<String, Arc<IssuerKeyCache>>>,
+    fetches: FairSlots,
 }
 
 impl DistributedClaims {
     pub(super) fn new() -> Self {
-        Self { answers: Mutex::default(), issuers: Mutex::default(), fetches: Slots::new(FETCHES_MAX) }
+        Self { answers: Mutex::default(), issuers: Mutex::default(), fetches: FairSlots::new(FETCHES_MAX) }
     }
 
     fn kept(&self, key: &[u8; 32]) -> Option<Tree> {
@@ -49,7 +49,7 @@ impl DistributedClaims {
     }
 }
 
-impl Issuer {
+impl OidcIssuer {
     /// The value of the claim that a verified token of this subject has left to another server.
     pub(super) async fn distributed_claim(
         &self,
@@ -96,13 +96,13 @@ impl Issuer {
         claims.get(claim).cloned().ok_or_else(|| failed(&"the answer does not contain it"))
     }
 
-    async fn keys_of(&self, issuer: String) -> Result<Arc<Keys>, String> {
+    async fn keys_of(&self, issuer: String) -> Result<Arc<IssuerKeyCache>, String> {
         let issuers = || self.distributed.issuers.lock().unwrap_or_else(PoisonError::into_inner);
         let known = issuers().get(&issuer).cloned();
         if let Some(keys) = known {
             return Ok(keys);
         }
-        let keys = Arc::new(Keys::new(self.https.clone()));
+        let keys = Arc::new(IssuerKeyCache::new(self.https.clone()));
         keys.discover(&issuer, None).await.map_err(|error| error.to_string())?;
         let mut issuers = issuers();
         if issuers.len() >= ISSUERS_MAX {

@@ -6,11 +6,11 @@ use super::*;
 /// six milliseconds after its response, `.` lets three milliseconds pass, `-` ends the request that has run
 /// longest. The result has an entry for each request that runs (`+`), waits (`?`) or is rejected (`!`); a
 /// waiting request that runs later gets a second entry.
-fn play(queuing: Option<Queuing>, seats: u32, script: &str) -> String {
-    let mut level = Queues::new(queuing, seats, Duration::ZERO);
+fn play(queuing: Option<QueuingConfiguration>, seats: u32, script: &str) -> String {
+    let mut level = QueueSet::new(queuing, seats, Duration::ZERO);
     let (mut now, mut results) = (Duration::ZERO, Vec::new());
-    let mut running: VecDeque<Seat> = VecDeque::new();
-    let mut names: Vec<(Ticket, String)> = Vec::new();
+    let mut running: VecDeque<SeatAssignment> = VecDeque::new();
+    let mut names: Vec<(QueueTicket, String)> = Vec::new();
     for step in script.split(' ') {
         match step {
             "." | "-" => {
@@ -31,17 +31,17 @@ fn play(queuing: Option<Queuing>, seats: u32, script: &str) -> String {
                 let (initial, last) = name[1..].split_once('/').unwrap_or((&name[1..], "0"));
                 let last = last.parse().expect("seats");
                 let lingers = Duration::from_millis(if last > 0 { 6 } else { 0 });
-                let work = Work { initial: initial.parse().expect("seats"), last, lingers };
+                let work = WorkEstimate { initial: initial.parse().expect("seats"), last, lingers };
                 match level.arrive(flow, work, now) {
-                    Arrival::Runs(seat) => {
+                    EnqueueOutcome::Dispatched(seat) => {
                         running.push_back(seat);
                         results.push(format!("{name}+"));
                     }
-                    Arrival::Waits(ticket) => {
+                    EnqueueOutcome::Queued(ticket) => {
                         names.push((ticket, name.to_owned()));
                         results.push(format!("{name}?"));
                     }
-                    Arrival::Rejected(_) => results.push(format!("{name}!")),
+                    EnqueueOutcome::Rejected(_) => results.push(format!("{name}!")),
                 }
             }
         }
@@ -49,9 +49,9 @@ fn play(queuing: Option<Queuing>, seats: u32, script: &str) -> String {
     results.join(" ")
 }
 
-const THREE: Option<Queuing> = Some(Queuing { queues: 3, hand: 1, length_max: 3 });
+const THREE: Option<QueuingConfiguration> = Some(QueuingConfiguration { queues: 3, hand: 1, length_max: 3 });
 
-fn check(queuing: Option<Queuing>, seats: u32, script: &str, want: &str) {
+fn check(queuing: Option<QueuingConfiguration>, seats: u32, script: &str, want: &str) {
     assert_eq!(play(queuing, seats, script), want, "{script}");
 }
 
@@ -94,19 +94,27 @@ fn seats_stay_held_while_watches_are_notified() {
 
 #[test]
 fn work_for_more_seats_than_the_level_has_takes_longer() {
-    let work = Work { initial: 1, last: 10, lingers: Duration::from_millis(5) };
-    assert_eq!(work.narrowed(4), Work { initial: 1, last: 4, lingers: Duration::from_micros(12_500) });
+    let work = WorkEstimate { initial: 1, last: 10, lingers: Duration::from_millis(5) };
+    assert_eq!(
+        work.narrowed(4),
+        WorkEstimate { initial: 1, last: 4, lingers: Duration::from_micros(12_500) }
+    );
     assert_eq!(work.narrowed(10), work);
 }
 
 #[test]
 fn the_next_free_seats_are_known_while_a_request_waits() {
-    let mut level = Queues::new(THREE, 1, Duration::ZERO);
-    let work = Work { initial: 1, last: 1, lingers: Duration::from_millis(5) };
-    let Arrival::Runs(seat) = level.arrive(0, work, Duration::ZERO) else { panic!("a seat is free") };
+    let mut level = QueueSet::new(THREE, 1, Duration::ZERO);
+    let work = WorkEstimate { initial: 1, last: 1, lingers: Duration::from_millis(5) };
+    let EnqueueOutcome::Dispatched(seat) = level.arrive(0, work, Duration::ZERO) else {
+        panic!("a seat is free")
+    };
     level.leave(seat, Duration::from_millis(1));
     assert_eq!((level.held(), level.executing(), level.due()), (1, 0, None));
-    assert!(matches!(level.arrive(1, Work::of(1), Duration::from_millis(2)), Arrival::Waits(_)));
+    assert!(matches!(
+        level.arrive(1, WorkEstimate::of(1), Duration::from_millis(2)),
+        EnqueueOutcome::Queued(_)
+    ));
     assert_eq!(level.due(), Some(Duration::from_millis(6)));
     assert!(level.next(Duration::from_millis(5)).is_none());
     assert!(level.next(Duration::from_millis(6)).is_some());
@@ -115,10 +123,16 @@ fn the_next_free_seats_are_known_while_a_request_waits() {
 
 #[test]
 fn a_cancelled_request_gets_no_seat() {
-    let mut level = Queues::new(THREE, 1, Duration::ZERO);
-    let Arrival::Runs(seat) = level.arrive(0, Work::of(1), Duration::ZERO) else { panic!("a seat is free") };
-    let Arrival::Waits(first) = level.arrive(1, Work::of(1), Duration::ZERO) else { panic!("none is free") };
-    let Arrival::Waits(second) = level.arrive(2, Work::of(1), Duration::ZERO) else { panic!("none is free") };
+    let mut level = QueueSet::new(THREE, 1, Duration::ZERO);
+    let EnqueueOutcome::Dispatched(seat) = level.arrive(0, WorkEstimate::of(1), Duration::ZERO) else {
+        panic!("a seat is free")
+    };
+    let EnqueueOutcome::Queued(first) = level.arrive(1, WorkEstimate::of(1), Duration::ZERO) else {
+        panic!("none is free")
+    };
+    let EnqueueOutcome::Queued(second) = level.arrive(2, WorkEstimate::of(1), Duration::ZERO) else {
+        panic!("none is free")
+    };
     assert!(level.cancel(first, Duration::ZERO));
     level.leave(seat, Duration::ZERO);
     assert_eq!(level.next(Duration::ZERO).map(|(ticket, _)| ticket), Some(second));
@@ -127,9 +141,9 @@ fn a_cancelled_request_gets_no_seat() {
 
 #[test]
 fn more_seats_run_more_requests() {
-    let mut level = Queues::new(THREE, 1, Duration::ZERO);
+    let mut level = QueueSet::new(THREE, 1, Duration::ZERO);
     for flow in 0..3 {
-        level.arrive(flow, Work::of(1), Duration::ZERO);
+        level.arrive(flow, WorkEstimate::of(1), Duration::ZERO);
     }
     assert_eq!((level.held(), level.waiting(), level.take_peak()), (1, 2, 3));
     level.resize(3, Duration::ZERO);
@@ -154,8 +168,9 @@ fn hands_have_different_queues_and_use_all_queues() {
 /// while enough seats are free for the next one.
 #[test]
 fn seats_are_neither_lost_nor_assigned_twice() {
-    let mut level = Queues::new(Some(Queuing { queues: 8, hand: 3, length_max: 5 }), 7, Duration::ZERO);
-    let (mut running, mut waiting): (Vec<Seat>, Vec<Ticket>) = (Vec::new(), Vec::new());
+    let mut level =
+        QueueSet::new(Some(QueuingConfiguration { queues: 8, hand: 3, length_max: 5 }), 7, Duration::ZERO);
+    let (mut running, mut waiting): (Vec<SeatAssignment>, Vec<QueueTicket>) = (Vec::new(), Vec::new());
     let mut lingering: Vec<(Duration, u32)> = Vec::new();
     let mut random = 7_u64;
     for step in 0..20_000_u64 {
@@ -166,10 +181,10 @@ fn seats_are_neither_lost_nor_assigned_twice() {
             0..=2 => {
                 let (initial, last) = (small(choice % 4) + 1, small(choice / 7 % 3));
                 let lingers = Duration::from_micros(if last > 0 { choice % 900 } else { 0 });
-                match level.arrive(choice % 13, Work { initial, last, lingers }, now) {
-                    Arrival::Runs(seat) => running.push(seat),
-                    Arrival::Waits(ticket) => waiting.push(ticket),
-                    Arrival::Rejected(rejection) => assert_eq!(rejection, Rejection::QueueFull),
+                match level.arrive(choice % 13, WorkEstimate { initial, last, lingers }, now) {
+                    EnqueueOutcome::Dispatched(seat) => running.push(seat),
+                    EnqueueOutcome::Queued(ticket) => waiting.push(ticket),
+                    EnqueueOutcome::Rejected(rejection) => assert_eq!(rejection, RejectReason::QueueFull),
                 }
             }
             3 if !running.is_empty() => {

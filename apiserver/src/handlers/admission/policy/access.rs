@@ -5,25 +5,25 @@
 
 use super::GROUP;
 use super::params::ParamKind;
-use crate::handlers::admission::{Operation, Review};
+use crate::handlers::admission::{AdmissionOperation, PluginRequest};
 use crate::resources::status::{ApiError, ApiResult};
-use access::rbac::Attributes;
+use access::rbac::RequestAttributes;
 use access::{UserInfo, groups};
 use kinds::Subresource;
-use kinds::field::{self, Path};
+use kinds::field::{self, FieldPath};
 use kinds::tree;
 use schema::Tree;
 
 /// Checks the permissions for the parameters of a new or changed policy or binding.
 pub(in crate::handlers::admission) fn validate(
-    review: &Review<'_>,
+    review: &PluginRequest<'_>,
     object: &Tree,
     old: Option<&Tree>,
 ) -> ApiResult<()> {
     let resource = &review.kind.resource;
     let is_checked = resource.group == GROUP
         && review.sub == Subresource::None
-        && review.operation != Operation::Delete
+        && review.operation != AdmissionOperation::Delete
         && !review.context.user.groups.iter().any(|group| group == groups::MASTERS);
     if !is_checked {
         return Ok(());
@@ -41,33 +41,33 @@ pub(in crate::handlers::admission) fn validate(
         _ => return Ok(()),
     };
     checked.map_err(|why| {
-        let errors = [field::forbidden(&Path::new("spec").child(place), why)];
+        let errors = [field::forbidden(&FieldPath::new("spec").child(place), why)];
         let (word, group) = review.kind.strategy.error_kind();
         ApiError::invalid(group, word, tree::str_at(object, "metadata.name"), &errors)
     })
 }
 
 /// Group, version and resource of a kind. What is not known must be permitted for all.
-fn place(review: &Review<'_>, kind: &ParamKind) -> (String, String, String) {
+fn place(review: &PluginRequest<'_>, kind: &ParamKind) -> (String, String, String) {
     let (group, version) = kind.version();
     let found = kind.find(&review.context.catalog);
     let plural = found.map_or("*", |found| found.resource.plural.as_str());
     (group.to_owned(), version.to_owned(), plural.to_owned())
 }
 
-fn is_allowed(review: &Review<'_>, attributes: &Attributes) -> bool {
+fn is_allowed(review: &PluginRequest<'_>, attributes: &RequestAttributes) -> bool {
     let permissions = review.context.server.permissions();
     permissions.authorizer().authorize(&review.context.user, attributes).is_allowed()
 }
 
-fn check_policy(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> Result<(), String> {
+fn check_policy(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> Result<(), String> {
     let Some(kind) = tree::at(object, "spec.paramKind") else { return Ok(()) };
     if old.is_some_and(|old| tree::same_at(object, old, "spec.paramKind")) {
         return Ok(());
     }
     let kind = ParamKind::read(kind);
     let (group, version, plural) = place(review, &kind);
-    let attributes = Attributes { version, ..Attributes::resource("get", &group, &plural) };
+    let attributes = RequestAttributes { version, ..RequestAttributes::resource("get", &group, &plural) };
     if is_allowed(review, &attributes.in_namespace("*").named("*")) {
         return Ok(());
     }
@@ -79,7 +79,7 @@ fn check_policy(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> Resul
     ))
 }
 
-fn check_binding(review: &Review<'_>, object: &Tree, policies: &str) -> Result<(), String> {
+fn check_binding(review: &PluginRequest<'_>, object: &Tree, policies: &str) -> Result<(), String> {
     let Some(reference) = tree::at(object, "spec.paramRef") else { return Ok(()) };
     let (name, policy_name) = (tree::str_at(reference, "name"), tree::str_at(object, "spec.policyName"));
     let policy = review.objects().get(GROUP, policies, "", policy_name);
@@ -87,7 +87,7 @@ fn check_binding(review: &Review<'_>, object: &Tree, policies: &str) -> Result<(
     let all = || ("*".to_owned(), "*".to_owned(), "*".to_owned());
     let (group, version, plural) = kind.as_ref().map_or_else(all, |kind| place(review, kind));
     let verb = if name.is_empty() { "list" } else { "get" };
-    let attributes = Attributes { version, ..Attributes::resource(verb, &group, &plural) };
+    let attributes = RequestAttributes { version, ..RequestAttributes::resource(verb, &group, &plural) };
     let attributes = attributes.in_namespace(tree::str_at(reference, "namespace")).named(name);
     if is_allowed(review, &attributes) {
         return Ok(());

@@ -3,32 +3,32 @@
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/matching`.
 
 use crate::handlers::admission::form;
-use crate::handlers::admission::rule::{self, Rule};
-use crate::handlers::admission::selectors::Selectors;
-use crate::resources::catalog::Kind;
+use crate::handlers::admission::rule::{self, RuleWithOperations};
+use crate::handlers::admission::selectors::AdmissionSelectors;
+use crate::resources::catalog::ServedKind;
 use crate::resources::status::ApiResult;
-use crate::state::reviewers::{Write, WriteTarget};
+use crate::state::reviewers::{ReviewedWrite, WriteTarget};
 use kinds::tree;
 use schema::Tree;
 
 /// The `matchConstraints` of a policy or the `matchResources` of a binding.
-pub(super) struct Constraints {
+pub(super) struct MatchResources {
     rules: Vec<NamedRule>,
     excluded: Vec<NamedRule>,
     matches_equivalent: bool,
-    selectors: Selectors,
+    selectors: AdmissionSelectors,
 }
 
 /// A rule that can be limited to objects with certain names.
 struct NamedRule {
-    rule: Rule,
+    rule: RuleWithOperations,
     names: Vec<String>,
 }
 
 impl NamedRule {
     fn read(rule: &Tree) -> Self {
         let names = tree::strings_at(rule, "resourceNames").into_iter();
-        Self { rule: Rule::read(rule), names: names.map(str::to_owned).collect() }
+        Self { rule: RuleWithOperations::read(rule), names: names.map(str::to_owned).collect() }
     }
 
     fn is_about(&self, name: &str) -> bool {
@@ -36,14 +36,14 @@ impl NamedRule {
     }
 }
 
-impl Constraints {
+impl MatchResources {
     pub(super) fn read(resources: &Tree) -> Self {
         let rules = |name: &str| tree::list_at(resources, name).iter().map(NamedRule::read).collect();
         Self {
             rules: rules("resourceRules"),
             excluded: rules("excludeResourceRules"),
             matches_equivalent: tree::str_at(resources, "matchPolicy") != "Exact",
-            selectors: Selectors::read(resources),
+            selectors: AdmissionSelectors::read(resources),
         }
     }
 
@@ -61,10 +61,10 @@ impl Constraints {
     /// The kind in whose version the policy sees the object; `None` if the constraints do not match.
     pub(super) fn kind<'a>(
         &self,
-        write: &Write<'a>,
+        write: &ReviewedWrite<'a>,
         object: &Tree,
         old: Option<&Tree>,
-    ) -> ApiResult<Option<&'a Kind>> {
+    ) -> ApiResult<Option<&'a ServedKind>> {
         let (target, name) = (&write.target, form::name(write, object));
         let find = |rules: &[NamedRule]| {
             let rules = rules.iter().filter(|named| named.is_about(name)).map(|named| &named.rule);

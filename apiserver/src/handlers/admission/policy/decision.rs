@@ -2,22 +2,24 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/validating`.
 
-use super::source::{Policy, Validation};
-use crate::handlers::admission::expression::{ExpressionError, Inputs, OutOfBudget, Values};
+use super::source::{CompiledPolicy, PolicyValidation};
+use crate::handlers::admission::expression::{
+    ExpressionError, ExpressionInputs, OutOfBudget, VariableValues,
+};
 use crate::handlers::admission::variables::PolicyVariables;
-use cel_k8s::{Value, limits};
+use cel_k8s::{CelValue, limits};
 use schema::Tree;
 use std::time::{Duration, Instant};
 
 /// The result of one validation.
 #[derive(Debug)]
-pub(super) struct Decision {
-    pub(super) verdict: Verdict,
+pub(super) struct PolicyDecision {
+    pub(super) verdict: PolicyVerdict,
     pub(super) took: Duration,
 }
 
 #[derive(Debug)]
-pub(super) enum Verdict {
+pub(super) enum PolicyVerdict {
     Accepted,
     Refused {
         message: String,
@@ -29,32 +31,32 @@ pub(super) enum Verdict {
 
 /// The results of all validations, and the audit annotations with their keys. An annotation without a value is left out.
 #[derive(Debug, Default)]
-pub(super) struct Decisions {
-    pub(super) validations: Vec<Decision>,
-    pub(super) annotations: Annotations,
+pub(super) struct PolicyDecisions {
+    pub(super) validations: Vec<PolicyDecision>,
+    pub(super) annotations: PolicyAnnotations,
 }
 
-impl Decisions {
+impl PolicyDecisions {
     /// The policy as a whole failed.
     fn failed(why: impl Into<ExpressionError>) -> Self {
-        let decision = Decision { verdict: Verdict::Failed(why.into()), took: Duration::ZERO };
+        let decision = PolicyDecision { verdict: PolicyVerdict::Failed(why.into()), took: Duration::ZERO };
         Self { validations: vec![decision], ..Self::default() }
     }
 }
 
 /// Evaluates the expressions of a policy with one object of parameters.
 pub(super) fn decide(
-    policy: &Policy,
-    inputs: &Inputs<'_>,
+    policy: &CompiledPolicy,
+    inputs: &ExpressionInputs<'_>,
     params: Option<&Tree>,
     namespace: &Tree,
-) -> Decisions {
+) -> PolicyDecisions {
     if !policy.conditions.is_empty() {
         let composed = PolicyVariables::new(&policy.variables);
         match policy.conditions.hold(&composed.with(inputs.full(params, &Tree::Null))) {
             Ok(true) => {}
-            Ok(false) => return Decisions::default(),
-            Err(why) => return Decisions::failed(why),
+            Ok(false) => return PolicyDecisions::default(),
+            Err(why) => return PolicyDecisions::failed(why),
         }
     }
     let composed = PolicyVariables::new(&policy.variables);
@@ -64,35 +66,35 @@ pub(super) fn decide(
     for validation in &policy.validations {
         let began = Instant::now();
         let verdict = match validation.expression.evaluate(&values, &mut budget) {
-            Ok(Ok(Value::Bool(true))) => Verdict::Accepted,
-            Ok(Ok(_)) => Verdict::Refused { message: String::new(), reason: validation.reason.clone() },
-            Ok(Err(why)) => Verdict::Failed(why),
-            Err(why) => return Decisions::failed(why),
+            Ok(Ok(CelValue::Bool(true))) => PolicyVerdict::Accepted,
+            Ok(Ok(_)) => PolicyVerdict::Refused { message: String::new(), reason: validation.reason.clone() },
+            Ok(Err(why)) => PolicyVerdict::Failed(why),
+            Err(why) => return PolicyDecisions::failed(why),
         };
-        validations.push(Decision { verdict, took: began.elapsed() });
+        validations.push(PolicyDecision { verdict, took: began.elapsed() });
     }
     explain(policy, inputs, (params, namespace), budget, &mut validations);
     match annotations(policy, &values) {
-        Ok(annotations) => Decisions { validations, annotations },
-        Err(why) => Decisions::failed(why),
+        Ok(annotations) => PolicyDecisions { validations, annotations },
+        Err(why) => PolicyDecisions::failed(why),
     }
 }
 
 /// Adds the messages of refusals. As in upstream, their variables have no authorizer.
 fn explain(
-    policy: &Policy,
-    inputs: &Inputs<'_>,
+    policy: &CompiledPolicy,
+    inputs: &ExpressionInputs<'_>,
     (params, namespace): (Option<&Tree>, &Tree),
     mut budget: u64,
-    decisions: &mut [Decision],
+    decisions: &mut [PolicyDecision],
 ) {
     let composed = PolicyVariables::new(&policy.variables);
     let values = composed.with(inputs.plain(params, namespace));
     for (validation, decision) in policy.validations.iter().zip(decisions) {
-        if let Verdict::Refused { message, .. } = &mut decision.verdict {
+        if let PolicyVerdict::Refused { message, .. } = &mut decision.verdict {
             match text(validation, &values, &mut budget) {
                 Ok(text) => *message = text,
-                Err(why) => decision.verdict = Verdict::Failed(ExpressionError::Message(why)),
+                Err(why) => decision.verdict = PolicyVerdict::Failed(ExpressionError::Message(why)),
             }
         }
     }
@@ -100,7 +102,11 @@ fn explain(
 
 /// The message of a validation: the result of its message expression if it is a single line, or else its fixed message or the
 /// expression.
-fn text(validation: &Validation, values: &Values<'_>, budget: &mut u64) -> Result<String, OutOfBudget> {
+fn text(
+    validation: &PolicyValidation,
+    values: &VariableValues<'_>,
+    budget: &mut u64,
+) -> Result<String, OutOfBudget> {
     if let Some(expression) = &validation.message_expression
         && let Ok(value) = expression.evaluate(values, budget)?
     {
@@ -116,9 +122,12 @@ fn text(validation: &Validation, values: &Values<'_>, budget: &mut u64) -> Resul
     })
 }
 
-type Annotations = Vec<(String, Result<Option<String>, ExpressionError>)>;
+type PolicyAnnotations = Vec<(String, Result<Option<String>, ExpressionError>)>;
 
-fn annotations(policy: &Policy, values: &Values<'_>) -> Result<Annotations, OutOfBudget> {
+fn annotations(
+    policy: &CompiledPolicy,
+    values: &VariableValues<'_>,
+) -> Result<PolicyAnnotations, OutOfBudget> {
     let mut budget = limits::REQUEST;
     let mut annotations = Vec::with_capacity(policy.annotations.len());
     for annotation in &policy.annotations {

@@ -15,10 +15,12 @@ mod types;
 mod validate;
 
 use super::self_repair;
-use crate::resources::catalog::TranslationCache;
+use crate::resources::catalog::ConversionCache;
 use crate::resources::status::ApiResult;
-use crate::state::reviewers::{Operation, Phase, Reviewer, Rounds, Write, WriteTarget};
-use crate::state::switches::Plugin;
+use crate::state::options::AdmissionPlugin;
+use crate::state::reviewers::{
+    AdmissionOperation, AdmissionPhase, AdmissionReviewer, ReinvocationContext, ReviewedWrite, WriteTarget,
+};
 use futures::future::BoxFuture;
 use mvcc::View;
 use params::ConvertedParams;
@@ -32,12 +34,12 @@ pub(crate) use status::follow as follow_types;
 const GROUP: &str = "admissionregistration.k8s.io";
 
 /// The policies of a cluster.
-pub(crate) struct Policies {
+pub(crate) struct AdmissionPolicies {
     mutating: PolicySource,
     validating: PolicySource,
 }
 
-impl Default for Policies {
+impl Default for AdmissionPolicies {
     fn default() -> Self {
         Self {
             mutating: PolicySource::new(
@@ -80,7 +82,7 @@ fn concern(source: &PolicySource, target: &WriteTarget<'_>) -> bool {
 /// Asks conversion webhooks for the parameters of the bindings that match a write, because the evaluation cannot wait.
 async fn convert_params(
     index: &PolicyIndex,
-    write: &Write<'_>,
+    write: &ReviewedWrite<'_>,
     object: &Tree,
     old: Option<&Tree>,
 ) -> ApiResult<ConvertedParams> {
@@ -106,22 +108,23 @@ async fn convert_params(
     Ok(converted)
 }
 
-impl Reviewer for Policies {
-    fn is_configured(&self, view: &View, phase: Phase) -> bool {
+impl AdmissionReviewer for AdmissionPolicies {
+    fn is_configured(&self, view: &View, phase: AdmissionPhase) -> bool {
         match phase {
-            Phase::Mutating => self.mutating.exists(view),
-            Phase::Validating => self.validating.exists(view),
+            AdmissionPhase::Mutating => self.mutating.exists(view),
+            AdmissionPhase::Validating => self.validating.exists(view),
         }
     }
 
     fn mutates(&self, target: &WriteTarget<'_>) -> bool {
-        target.operation != Operation::Delete
-            && target.cluster.switches.has(Plugin::MutatingAdmissionPolicy)
+        target.operation != AdmissionOperation::Delete
+            && target.cluster.switches.has(AdmissionPlugin::MutatingAdmissionPolicy)
             && concern(&self.mutating, target)
     }
 
     fn validates(&self, target: &WriteTarget<'_>) -> bool {
-        target.cluster.switches.has(Plugin::ValidatingAdmissionPolicy) && concern(&self.validating, target)
+        target.cluster.switches.has(AdmissionPlugin::ValidatingAdmissionPolicy)
+            && concern(&self.validating, target)
     }
 
     /// Only the conversion of a custom resource has to wait.
@@ -131,10 +134,10 @@ impl Reviewer for Policies {
 
     fn mutate<'a>(
         &'a self,
-        write: &'a Write<'a>,
+        write: &'a ReviewedWrite<'a>,
         object: Tree,
         old: Option<&'a Tree>,
-        rounds: &'a mut Rounds,
+        rounds: &'a mut ReinvocationContext,
     ) -> BoxFuture<'a, ApiResult<Tree>> {
         Box::pin(async move {
             match self.mutating.current(&write.target.cluster) {
@@ -149,13 +152,13 @@ impl Reviewer for Policies {
 
     fn validate<'a>(
         &'a self,
-        write: &'a Write<'a>,
+        write: &'a ReviewedWrite<'a>,
         object: &'a Tree,
         old: Option<&'a Tree>,
     ) -> BoxFuture<'a, ApiResult<()>> {
         Box::pin(async move {
             let Some(index) = self.validating.current(&write.target.cluster) else { return Ok(()) };
-            let translated = TranslationCache::default();
+            let translated = ConversionCache::default();
             if write.target.kind.translation.is_some() {
                 // A conversion webhook is asked first, because the evaluation cannot wait.
                 let convert = || validate::convert(&index, write, object, old, &translated);

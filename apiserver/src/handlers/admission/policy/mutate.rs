@@ -5,31 +5,31 @@
 
 use super::params::{self, ConvertedParams};
 use super::refusal;
-use super::source::{Binding, Mutation, Policy, PolicyIndex};
+use super::source::{CompiledPolicy, PolicyBinding, PolicyIndex, PolicyMutation};
 use super::validate::{missing_kind, namespace};
-use crate::filters::metrics::admission::{ErrorType, PolicyCheck};
-use crate::handlers::admission::expression::{ExpressionError, Inputs};
-use crate::handlers::admission::form::{Form, UnknownFields};
+use crate::filters::metrics::admission::{PolicyCheck, PolicyErrorType};
+use crate::handlers::admission::expression::{ExpressionError, ExpressionInputs};
+use crate::handlers::admission::form::{ReviewedForm, UnknownFields};
 use crate::handlers::admission::json_patch;
 use crate::handlers::admission::self_repair;
 use crate::handlers::admission::variables::PolicyVariables;
-use crate::resources::catalog::TranslationCache;
+use crate::resources::catalog::ConversionCache;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::reviewers::{Rounds, Write};
-use cel_k8s::{Struct, Value, limits};
+use crate::state::reviewers::{ReinvocationContext, ReviewedWrite};
+use cel_k8s::{CelValue, StructValue, limits};
 use json_tree::{Map, json};
 use kinds::tree;
 use schema::Tree;
-use schema::budget::{self, Budget, FINDINGS_MAX, GROWTH};
+use schema::budget::{self, FINDINGS_MAX, GROWTH, TreeBudget};
 use schema::fields::apply::overlay;
 use schema::go::quote;
 use std::time::Instant;
 
 /// A policy that runs for a write, with one object of parameters.
 struct Invocation<'a> {
-    policy: &'a Policy,
-    binding: &'a Binding,
-    form: Form<'a>,
+    policy: &'a CompiledPolicy,
+    binding: &'a PolicyBinding,
+    form: ReviewedForm<'a>,
     params: Option<Tree>,
 }
 
@@ -44,19 +44,19 @@ enum MutationError {
 }
 
 /// Messages with the reasons of the response.
-type Failures = Vec<(String, &'static str)>;
+type MutationFailures = Vec<(String, &'static str)>;
 
 /// Returns the object as the policies change it.
 pub(super) async fn run(
     index: &PolicyIndex,
-    write: &Write<'_>,
+    write: &ReviewedWrite<'_>,
     mut object: Tree,
     old: Option<&Tree>,
     converted: &ConvertedParams,
-    rounds: &mut Rounds,
+    rounds: &mut ReinvocationContext,
 ) -> ApiResult<Tree> {
-    let mut failures = Failures::new();
-    let translated = TranslationCache::default();
+    let mut failures = MutationFailures::new();
+    let translated = ConversionCache::default();
     let invocations = find(index, write, &object, old, converted, &translated, &mut failures)?;
     let uses_namespace = invocations.iter().any(|invocation| invocation.policy.uses_namespace);
     let namespace = if uses_namespace { namespace(write)? } else { Tree::Null };
@@ -102,7 +102,7 @@ pub(super) async fn run(
                     invocation.note(write, &why.to_string(), &mut failures);
                 }
                 Err(MutationError::Patch(why)) => {
-                    metrics.mutated(&check, Some(ErrorType::Invalid));
+                    metrics.mutated(&check, Some(PolicyErrorType::Invalid));
                     invocation.note(write, &why, &mut failures);
                 }
                 Err(MutationError::Request(error)) => return Err(*error),
@@ -116,18 +116,18 @@ pub(super) async fn run(
 /// Finds the policies that match a write.
 fn find<'a>(
     index: &'a PolicyIndex,
-    write: &Write<'a>,
+    write: &ReviewedWrite<'a>,
     object: &Tree,
     old: Option<&Tree>,
     converted: &ConvertedParams,
-    translated: &'a TranslationCache,
-    failures: &mut Failures,
+    translated: &'a ConversionCache,
+    failures: &mut MutationFailures,
 ) -> ApiResult<Vec<Invocation<'a>>> {
     let mut invocations = Vec::new();
     for bound in index.candidates(&write.target) {
         let policy = &*bound.policy;
         let Some(kind) = policy.constraints.kind(write, object, old)? else { continue };
-        let form = Form::new(&write.target, kind, translated);
+        let form = ReviewedForm::new(&write.target, kind, translated);
         let ignores = policy.ignores_failures || self_repair::reports_state(&write.target);
         for binding in &bound.bindings {
             if let Some(constraints) = &binding.constraints
@@ -170,7 +170,7 @@ fn find<'a>(
 
 impl Invocation<'_> {
     /// Notes a failure, unless the policy ignores it.
-    fn note(&self, write: &Write<'_>, why: &str, failures: &mut Failures) {
+    fn note(&self, write: &ReviewedWrite<'_>, why: &str, failures: &mut MutationFailures) {
         let Self { policy, binding, .. } = self;
         if !policy.ignores_failures && !self_repair::reports_state(&write.target) {
             let text =
@@ -181,7 +181,7 @@ impl Invocation<'_> {
 
     fn conditions_hold(
         &self,
-        write: &Write<'_>,
+        write: &ReviewedWrite<'_>,
         object: &Tree,
         old: Option<&Tree>,
     ) -> Result<bool, ExpressionError> {
@@ -189,7 +189,7 @@ impl Invocation<'_> {
         if conditions.is_empty() {
             return Ok(true);
         }
-        let inputs = Inputs::new(write, self.form, object, old);
+        let inputs = ExpressionInputs::new(write, self.form, object, old);
         let composed = PolicyVariables::new(&self.policy.variables);
         conditions.hold(&composed.with(inputs.full(self.params.as_ref(), &Tree::Null)))
     }
@@ -197,13 +197,13 @@ impl Invocation<'_> {
     /// Returns the object after one mutation.
     fn apply(
         &self,
-        mutation: &Mutation,
-        write: &Write<'_>,
+        mutation: &PolicyMutation,
+        write: &ReviewedWrite<'_>,
         object: &Tree,
         old: Option<&Tree>,
         namespace: &Tree,
     ) -> Result<Tree, MutationError> {
-        let inputs = Inputs::new(write, self.form, object, old);
+        let inputs = ExpressionInputs::new(write, self.form, object, old);
         let composed = PolicyVariables::new(&self.policy.variables);
         let values = composed.with(inputs.full(self.params.as_ref(), namespace));
         let mut budget = limits::REQUEST;
@@ -237,19 +237,19 @@ impl Invocation<'_> {
 }
 
 /// The operations of a JSON patch that an expression returned.
-fn operations(value: &Value<'_>) -> Result<Tree, String> {
-    let Value::List(list) = value else {
+fn operations(value: &CelValue<'_>) -> Result<Tree, String> {
+    let CelValue::List(list) = value else {
         return Err("type mismatch: JSONPatchType.expression should evaluate to array".to_owned());
     };
-    let (mut operations, mut growth) = (Vec::new(), Budget::new(GROWTH));
+    let (mut operations, mut growth) = (Vec::new(), TreeBudget::new(GROWTH));
     for item in list.iter() {
         let item = item.map_err(|error| error.to_string())?;
-        let Value::Struct(patch) = &item else {
+        let CelValue::Struct(patch) = &item else {
             return Err(
                 "type mismatch: JSONPatchType.expression should evaluate to array of JSONPatch".into()
             );
         };
-        if let Some(Value::Struct(inner)) = patch.fields.get("value") {
+        if let Some(CelValue::Struct(inner)) = patch.fields.get("value") {
             check_names(inner)?;
         }
         let mut operation = Map::new();
@@ -267,8 +267,8 @@ fn operations(value: &Value<'_>) -> Result<Tree, String> {
 }
 
 /// The configuration that an expression returned, with the type of the object.
-fn configuration(value: &Value<'_>, object: &Tree) -> Result<Tree, String> {
-    let Value::Struct(root) = value else {
+fn configuration(value: &CelValue<'_>, object: &Tree) -> Result<Tree, String> {
+    let CelValue::Struct(root) = value else {
         return Err(format!(
             "unsupported return type from ApplyConfiguration expression: {}",
             value.type_name()
@@ -283,7 +283,7 @@ fn configuration(value: &Value<'_>, object: &Tree) -> Result<Tree, String> {
 }
 
 /// Checks that objects have the type names of their places, such as `Object.spec`.
-fn check_names(root: &Struct<'_>) -> Result<(), String> {
+fn check_names(root: &StructValue<'_>) -> Result<(), String> {
     let mut errors = Vec::new();
     for (name, value) in &root.fields {
         check_name(value, &format!("{}.{name}", root.name), &mut errors);
@@ -291,9 +291,9 @@ fn check_names(root: &Struct<'_>) -> Result<(), String> {
     if errors.is_empty() { Ok(()) } else { Err(format!("type mismatch: {}", errors.join("\n"))) }
 }
 
-fn check_name(value: &Value<'_>, place: &str, errors: &mut Vec<String>) {
+fn check_name(value: &CelValue<'_>, place: &str, errors: &mut Vec<String>) {
     match value {
-        Value::Struct(object) => {
+        CelValue::Struct(object) => {
             if *object.name != *place && errors.len() < FINDINGS_MAX {
                 errors.push(format!(
                     "unexpected type name {}, expected {}, which matches field name path from root Object type",
@@ -305,9 +305,9 @@ fn check_name(value: &Value<'_>, place: &str, errors: &mut Vec<String>) {
                 check_name(value, &budget::path(format!("{place}.{name}")), errors);
             }
         }
-        Value::List(list) => list.iter().flatten().for_each(|item| check_name(&item, place, errors)),
+        CelValue::List(list) => list.iter().flatten().for_each(|item| check_name(&item, place, errors)),
         // Only maps that the expression created can contain objects.
-        Value::Map(cel_k8s::Map::Shared(entries)) => {
+        CelValue::Map(cel_k8s::MapValue::Shared(entries)) => {
             entries.values().for_each(|value| check_name(value, place, errors));
         }
         _ => {}

@@ -1,12 +1,12 @@
 //! The parameters of policies.
 
-use crate::resources::catalog::{Catalog, Kind};
+use crate::resources::catalog::{Catalog, ServedKind};
 use crate::resources::status::ApiResult;
 use crate::state::reviewers::WriteTarget;
 use kinds::tree;
 use mvcc::{Entry, Key, Revision};
 use schema::Tree;
-use schema::selectors::labels::Selector;
+use schema::selectors::labels::ParsedLabelSelector;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -17,7 +17,7 @@ const CONVERSIONS_MAX: usize = 1024;
 pub(super) type ConvertedParams = BTreeMap<Arc<str>, Result<Vec<Tree>, String>>;
 
 /// The answer of a conversion webhook about a stored object.
-struct Conversion {
+struct ParamConversion {
     stored: Arc<Entry>,
     /// The revision of the definition.
     defined_at: Revision,
@@ -30,7 +30,7 @@ pub(super) struct ParamKind {
     pub(super) kind: String,
     /// The plural name, once it is known.
     plural: OnceLock<String>,
-    conversions: Mutex<BTreeMap<Key, Conversion>>,
+    conversions: Mutex<BTreeMap<Key, ParamConversion>>,
 }
 
 impl ParamKind {
@@ -49,8 +49,8 @@ impl ParamKind {
     }
 
     /// The served kind; `None` if there is none.
-    pub(super) fn find<'a>(&self, catalog: &'a Catalog) -> Option<&'a Arc<Kind>> {
-        let is_same = |kind: &&Arc<Kind>| {
+    pub(super) fn find<'a>(&self, catalog: &'a Catalog) -> Option<&'a Arc<ServedKind>> {
+        let is_same = |kind: &&Arc<ServedKind>| {
             kind.api_version == self.api_version && kind.resource.kind == self.kind && kind.is_stored()
         };
         let (group, version) = self.version();
@@ -65,7 +65,7 @@ impl ParamKind {
     /// The parameters of a binding in the version of `kind`, whose objects a webhook converts.
     pub(super) async fn converted(
         &self,
-        kind: &Kind,
+        kind: &ServedKind,
         reference: &ParamRef,
         target: &WriteTarget<'_>,
     ) -> Result<Vec<Tree>, String> {
@@ -79,7 +79,7 @@ impl ParamKind {
 
     async fn convert(
         &self,
-        kind: &Kind,
+        kind: &ServedKind,
         stored: Arc<Entry>,
         target: &WriteTarget<'_>,
     ) -> ApiResult<Arc<Entry>> {
@@ -90,7 +90,7 @@ impl ParamKind {
         };
         let (key, defined_at, codec) = (stored.object.key.clone(), kind.defined_at, target.cluster.codec);
         let is_current =
-            |known: &&Conversion| Arc::ptr_eq(&known.stored, &stored) && known.defined_at == defined_at;
+            |known: &&ParamConversion| Arc::ptr_eq(&known.stored, &stored) && known.defined_at == defined_at;
         let known = self.conversions().get(&key).filter(is_current).map(|known| known.converted.clone());
         if let Some(converted) = known {
             return Ok(converted);
@@ -104,11 +104,11 @@ impl ParamKind {
         if conversions.len() == CONVERSIONS_MAX {
             conversions.pop_first();
         }
-        conversions.insert(key, Conversion { stored, defined_at, converted: converted.clone() });
+        conversions.insert(key, ParamConversion { stored, defined_at, converted: converted.clone() });
         Ok(converted)
     }
 
-    fn conversions(&self) -> MutexGuard<'_, BTreeMap<Key, Conversion>> {
+    fn conversions(&self) -> MutexGuard<'_, BTreeMap<Key, ParamConversion>> {
         self.conversions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -117,7 +117,7 @@ impl ParamKind {
 pub(super) struct ParamRef {
     name: String,
     namespace: String,
-    selector: Option<Selector>,
+    selector: Option<ParsedLabelSelector>,
     /// Whether a request is refused if there are none.
     are_required: bool,
 }
@@ -125,17 +125,17 @@ pub(super) struct ParamRef {
 impl ParamRef {
     pub(super) fn read(reference: &Tree) -> Self {
         let selector = tree::at(reference, "selector");
-        let selector = selector.map(|selector| Selector::from_tree(Some(selector)));
+        let selector = selector.map(|selector| ParsedLabelSelector::from_tree(Some(selector)));
         Self {
             name: tree::str_at(reference, "name").to_owned(),
             namespace: tree::str_at(reference, "namespace").to_owned(),
-            selector: selector.map(|selector| selector.unwrap_or_else(|_| Selector::nothing())),
+            selector: selector.map(|selector| selector.unwrap_or_else(|_| ParsedLabelSelector::nothing())),
             are_required: tree::str_at(reference, "parameterNotFoundAction") == "Deny",
         }
     }
 
     /// Finds the parameters for a request. The error is upstream's message.
-    fn find(&self, kind: &Kind, target: &WriteTarget<'_>) -> Result<Vec<Arc<Entry>>, String> {
+    fn find(&self, kind: &ServedKind, target: &WriteTarget<'_>) -> Result<Vec<Arc<Entry>>, String> {
         let namespace = match (kind.resource.namespaced, self.namespace.as_str(), target.namespace) {
             (false, "", _) => "",
             (false, ..) => {
@@ -167,14 +167,14 @@ impl ParamRef {
     }
 }
 
-fn decode(kind: &Kind, entry: &Arc<Entry>, target: &WriteTarget<'_>) -> Result<Tree, String> {
+fn decode(kind: &ServedKind, entry: &Arc<Entry>, target: &WriteTarget<'_>) -> Result<Tree, String> {
     target.cluster.codec.tree(kind, entry, entry.revision).map_err(|error| error.to_string())
 }
 
 /// The parameters with which a policy runs for a binding: one run for each object, or one without parameters. `converted`
 /// has them if their kind has a conversion webhook.
 pub(super) fn collect(
-    kind: Option<&Arc<Kind>>,
+    kind: Option<&Arc<ServedKind>>,
     reference: Option<&ParamRef>,
     converted: Option<&Result<Vec<Tree>, String>>,
     target: &WriteTarget<'_>,

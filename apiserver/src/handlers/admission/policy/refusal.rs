@@ -2,13 +2,18 @@
 
 use crate::handlers::admission::form;
 use crate::resources::status::ApiError;
-use crate::state::reviewers::Write;
+use crate::state::reviewers::ReviewedWrite;
 use json_tree::json;
 use kinds::tree;
 use schema::Tree;
 
 /// The response of a ValidatingAdmissionPolicy with upstream's status code for the reason.
-pub(super) fn of_validation(write: &Write<'_>, object: &Tree, message: &str, reason: &str) -> ApiError {
+pub(super) fn of_validation(
+    write: &ReviewedWrite<'_>,
+    object: &Tree,
+    message: &str,
+    reason: &str,
+) -> ApiError {
     let reason = if reason.is_empty() { "Invalid" } else { reason };
     let mut status = forbidden(write, object, message);
     status["reason"] = json!(reason);
@@ -23,7 +28,11 @@ pub(super) fn of_validation(write: &Write<'_>, object: &Tree, message: &str, rea
 }
 
 /// The response of MutatingAdmissionPolicies: the first failure, and all of them as causes.
-pub(super) fn of_mutations(write: &Write<'_>, object: &Tree, failures: &[(String, &str)]) -> ApiError {
+pub(super) fn of_mutations(
+    write: &ReviewedWrite<'_>,
+    object: &Tree,
+    failures: &[(String, &str)],
+) -> ApiError {
     let mut status = forbidden(write, object, "");
     if let Some((message, reason)) = failures.first() {
         status["message"] = json!(message);
@@ -34,7 +43,7 @@ pub(super) fn of_mutations(write: &Write<'_>, object: &Tree, failures: &[(String
     ApiError::Refused(Box::new(status))
 }
 
-fn forbidden(write: &Write<'_>, object: &Tree, message: &str) -> Tree {
+fn forbidden(write: &ReviewedWrite<'_>, object: &Tree, message: &str) -> Tree {
     let names = [
         form::name(write, object),
         tree::str_at(object, "metadata.name"),

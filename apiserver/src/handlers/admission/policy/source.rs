@@ -1,12 +1,12 @@
 //! Policies with their bindings, compiled once after each change.
 
-use super::constraints::Constraints;
+use super::constraints::MatchResources;
 use super::params::{ParamKind, ParamRef};
-use crate::handlers::admission::expression::{Conditions, Expression};
-use crate::handlers::admission::variables::Variable;
+use crate::handlers::admission::expression::{AdmissionExpression, MatchConditions};
+use crate::handlers::admission::variables::PolicyVariable;
 use crate::handlers::admission::watched::WatchedValue;
-use crate::state::reviewers::{Cluster, WriteTarget};
-use cel_k8s::{Environment, Type};
+use crate::state::reviewers::{AdmissionContext, WriteTarget};
+use cel_k8s::{CelEnvironment, CelType};
 use kinds::tree;
 use mvcc::{Entry, Revision, View};
 use schema::Tree;
@@ -14,50 +14,50 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock};
 
 /// A compiled policy. One that validates has no mutations, and one that mutates has no validations.
-pub(super) struct Policy {
+pub(super) struct CompiledPolicy {
     pub(super) name: Arc<str>,
     revision: Revision,
-    pub(super) constraints: Constraints,
+    pub(super) constraints: MatchResources,
     pub(super) param_kind: Option<ParamKind>,
     /// Whether a request is accepted if an expression fails.
     pub(super) ignores_failures: bool,
-    pub(super) variables: Vec<Variable>,
-    pub(super) conditions: Conditions,
-    pub(super) validations: Vec<Validation>,
-    pub(super) annotations: Vec<Annotation>,
-    pub(super) mutations: Vec<Mutation>,
+    pub(super) variables: Vec<PolicyVariable>,
+    pub(super) conditions: MatchConditions,
+    pub(super) validations: Vec<PolicyValidation>,
+    pub(super) annotations: Vec<PolicyAuditAnnotation>,
+    pub(super) mutations: Vec<PolicyMutation>,
     /// Whether the policy runs again if the object changes after it.
     pub(super) is_reinvoked: bool,
     /// Whether an expression uses `namespaceObject`.
     pub(super) uses_namespace: bool,
 }
 
-pub(super) struct Validation {
-    pub(super) expression: Expression,
+pub(super) struct PolicyValidation {
+    pub(super) expression: AdmissionExpression,
     pub(super) message: String,
-    pub(super) message_expression: Option<Expression>,
+    pub(super) message_expression: Option<AdmissionExpression>,
     pub(super) reason: String,
 }
 
 /// An audit annotation.
-pub(super) struct Annotation {
+pub(super) struct PolicyAuditAnnotation {
     pub(super) key: String,
-    pub(super) value: Expression,
+    pub(super) value: AdmissionExpression,
 }
 
-pub(super) struct Mutation {
-    pub(super) expression: Expression,
+pub(super) struct PolicyMutation {
+    pub(super) expression: AdmissionExpression,
     /// Whether the expression returns a JSON patch instead of a configuration.
     pub(super) is_json_patch: bool,
 }
 
 /// A binding of a policy.
-pub(super) struct Binding {
+pub(super) struct PolicyBinding {
     pub(super) name: Arc<str>,
     revision: Revision,
     policy: String,
     /// Absent if the binding is about everything that its policy is about.
-    pub(super) constraints: Option<Constraints>,
+    pub(super) constraints: Option<MatchResources>,
     pub(super) params: Option<ParamRef>,
     /// `Deny`, `Warn` and `Audit`.
     pub(super) actions: Vec<String>,
@@ -65,8 +65,8 @@ pub(super) struct Binding {
 
 /// A policy with at least one binding.
 pub(super) struct BoundPolicy {
-    pub(super) policy: Arc<Policy>,
-    pub(super) bindings: Vec<Arc<Binding>>,
+    pub(super) policy: Arc<CompiledPolicy>,
+    pub(super) bindings: Vec<Arc<PolicyBinding>>,
 }
 
 /// All effective policies, ordered by name.
@@ -78,7 +78,7 @@ pub(super) struct PolicyIndex {
     /// The positions of the policies for all resources.
     everywhere: Vec<usize>,
     /// Bindings, also those without a policy, to keep them as long as they do not change.
-    bindings: Vec<Arc<Binding>>,
+    bindings: Vec<Arc<PolicyBinding>>,
 }
 
 /// Provides the current [`PolicyIndex`].
@@ -99,32 +99,32 @@ impl PolicySource {
     }
 
     /// The policies as they are stored now; `None` if there are no bindings.
-    pub(super) fn current(&self, cluster: &Cluster<'_>) -> Option<Arc<PolicyIndex>> {
+    pub(super) fn current(&self, cluster: &AdmissionContext<'_>) -> Option<Arc<PolicyIndex>> {
         self.index.current(cluster, |view, known| PolicyIndex::read(self.plurals, cluster, view, known))
     }
 }
 
 impl PolicyIndex {
-    fn read(plurals: [&str; 2], cluster: &Cluster<'_>, view: &View, known: &Self) -> Self {
+    fn read(plurals: [&str; 2], cluster: &AdmissionContext<'_>, view: &View, known: &Self) -> Self {
         let [policies, bindings] = plurals.map(|plural| cluster.catalog.find(super::GROUP, "v1", plural));
         let (Some(policies), Some(kind)) = (policies, bindings) else { return Self::default() };
         let read_binding = |entry: &Arc<Entry>| {
-            let is_same = |known: &&Arc<Binding>| {
+            let is_same = |known: &&Arc<PolicyBinding>| {
                 known.revision == entry.revision && known.name == entry.object.key.name
             };
             if let Some(known) = known.bindings.iter().find(is_same) {
                 return Some(known.clone());
             }
             let tree = cluster.codec.tree(kind, entry, entry.revision).ok()?;
-            Some(Arc::new(Binding::read(&tree, entry)))
+            Some(Arc::new(PolicyBinding::read(&tree, entry)))
         };
-        let bindings: Vec<Arc<Binding>> =
+        let bindings: Vec<Arc<PolicyBinding>> =
             view.list(&kind.stored_as, None, None).filter_map(read_binding).collect();
-        let mut by_policy: BTreeMap<&str, Vec<Arc<Binding>>> = BTreeMap::new();
+        let mut by_policy: BTreeMap<&str, Vec<Arc<PolicyBinding>>> = BTreeMap::new();
         for binding in &bindings {
             by_policy.entry(&binding.policy).or_default().push(binding.clone());
         }
-        let read_policy = |(name, bindings): (&str, Vec<Arc<Binding>>)| {
+        let read_policy = |(name, bindings): (&str, Vec<Arc<PolicyBinding>>)| {
             let entry = view.find(&policies.stored_as, "", name)?;
             let known = known.policies.iter().map(|bound| &bound.policy);
             let mut known = known.filter(|known| known.revision == entry.revision && &*known.name == name);
@@ -132,7 +132,7 @@ impl PolicyIndex {
                 Some(known) => known.clone(),
                 None => {
                     let tree = cluster.codec.tree(policies, entry, entry.revision).ok()?;
-                    Arc::new(Policy::read(&tree, entry))
+                    Arc::new(CompiledPolicy::read(&tree, entry))
                 }
             };
             Some(BoundPolicy { policy, bindings })
@@ -141,7 +141,7 @@ impl PolicyIndex {
         Self::of(policies, bindings)
     }
 
-    fn of(policies: Vec<BoundPolicy>, bindings: Vec<Arc<Binding>>) -> Self {
+    fn of(policies: Vec<BoundPolicy>, bindings: Vec<Arc<PolicyBinding>>) -> Self {
         let mut index = Self { policies, bindings, ..Self::default() };
         for (at, bound) in index.policies.iter().enumerate() {
             let mut resources: Vec<&str> = bound.policy.constraints.resources().collect();
@@ -173,45 +173,46 @@ impl PolicyIndex {
     }
 }
 
-impl Binding {
+impl PolicyBinding {
     fn read(binding: &Tree, entry: &Entry) -> Self {
         let actions = tree::strings_at(binding, "spec.validationActions").into_iter();
         Self {
             name: entry.object.key.name.clone(),
             revision: entry.revision,
             policy: tree::str_at(binding, "spec.policyName").to_owned(),
-            constraints: tree::at(binding, "spec.matchResources").map(Constraints::read),
+            constraints: tree::at(binding, "spec.matchResources").map(MatchResources::read),
             params: tree::at(binding, "spec.paramRef").map(ParamRef::read),
             actions: actions.map(str::to_owned).collect(),
         }
     }
 }
 
-impl Policy {
+impl CompiledPolicy {
     fn read(policy: &Tree, entry: &Entry) -> Self {
-        static PLAIN: LazyLock<Environment> = LazyLock::new(|| Environment::for_admission().composed());
+        static PLAIN: LazyLock<CelEnvironment> = LazyLock::new(|| CelEnvironment::for_admission().composed());
         let param_kind = tree::at(policy, "spec.paramKind").map(ParamKind::read);
         let mut environment = PLAIN.clone();
         if param_kind.is_some() {
-            environment = environment.with("params", Type::Dyn);
+            environment = environment.with("params", CelType::Dyn);
         }
-        let variables = Variable::read_all(policy, &mut environment);
+        let variables = PolicyVariable::read_all(policy, &mut environment);
         let messages = environment.clone().without_authorizer();
         let validations = tree::list_at(policy, "spec.validations").iter();
         let annotations = tree::list_at(policy, "spec.auditAnnotations").iter();
-        let annotation = |annotation: &Tree| Annotation {
+        let annotation = |annotation: &Tree| PolicyAuditAnnotation {
             key: tree::str_at(annotation, "key").to_owned(),
-            value: Expression::read(&environment, tree::str_at(annotation, "valueExpression")),
+            value: AdmissionExpression::read(&environment, tree::str_at(annotation, "valueExpression")),
         };
-        let validations: Vec<Validation> =
-            validations.map(|validation| Validation::read(validation, &environment, &messages)).collect();
-        let annotations: Vec<Annotation> = annotations.map(annotation).collect();
-        let conditions = Conditions::read(&environment, tree::list_at(policy, "spec.matchConditions"));
+        let validations: Vec<PolicyValidation> = validations
+            .map(|validation| PolicyValidation::read(validation, &environment, &messages))
+            .collect();
+        let annotations: Vec<PolicyAuditAnnotation> = annotations.map(annotation).collect();
+        let conditions = MatchConditions::read(&environment, tree::list_at(policy, "spec.matchConditions"));
         let environment = environment.with_mutations();
         let mutations = tree::list_at(policy, "spec.mutations").iter();
-        let mutations: Vec<Mutation> =
-            mutations.map(|mutation| Mutation::read(mutation, &environment)).collect();
-        let uses = |expression: &Expression| expression.uses("namespaceObject");
+        let mutations: Vec<PolicyMutation> =
+            mutations.map(|mutation| PolicyMutation::read(mutation, &environment)).collect();
+        let uses = |expression: &AdmissionExpression| expression.uses("namespaceObject");
         let uses_namespace = variables.iter().any(|variable| variable.uses("namespaceObject"))
             || validations.iter().any(|validation| {
                 uses(&validation.expression) || validation.message_expression.as_ref().is_some_and(uses)
@@ -221,7 +222,9 @@ impl Policy {
         Self {
             name: entry.object.key.name.clone(),
             revision: entry.revision,
-            constraints: Constraints::read(tree::at(policy, "spec.matchConstraints").unwrap_or(&Tree::Null)),
+            constraints: MatchResources::read(
+                tree::at(policy, "spec.matchConstraints").unwrap_or(&Tree::Null),
+            ),
             param_kind,
             ignores_failures: tree::str_at(policy, "spec.failurePolicy") == "Ignore",
             variables,
@@ -235,23 +238,26 @@ impl Policy {
     }
 }
 
-impl Validation {
-    fn read(validation: &Tree, environment: &Environment, messages: &Environment) -> Self {
+impl PolicyValidation {
+    fn read(validation: &Tree, environment: &CelEnvironment, messages: &CelEnvironment) -> Self {
         let text = |name: &str| tree::str_at(validation, name);
         let message = text("messageExpression");
         Self {
-            expression: Expression::read(environment, text("expression")),
+            expression: AdmissionExpression::read(environment, text("expression")),
             message: text("message").trim().to_owned(),
-            message_expression: (!message.is_empty()).then(|| Expression::read(messages, message)),
+            message_expression: (!message.is_empty()).then(|| AdmissionExpression::read(messages, message)),
             reason: text("reason").to_owned(),
         }
     }
 }
 
-impl Mutation {
-    fn read(mutation: &Tree, environment: &Environment) -> Self {
+impl PolicyMutation {
+    fn read(mutation: &Tree, environment: &CelEnvironment) -> Self {
         let is_json_patch = tree::str_at(mutation, "patchType") == "JSONPatch";
         let place = if is_json_patch { "jsonPatch.expression" } else { "applyConfiguration.expression" };
-        Self { expression: Expression::read(environment, tree::str_at(mutation, place)), is_json_patch }
+        Self {
+            expression: AdmissionExpression::read(environment, tree::str_at(mutation, place)),
+            is_json_patch,
+        }
     }
 }

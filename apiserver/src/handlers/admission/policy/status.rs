@@ -6,11 +6,11 @@
 use super::{GROUP, types};
 use crate::resources::clock;
 use crate::resources::storage::managed::record_status;
-use crate::state::State;
+use crate::state::ApiServerState;
 use json_tree::json;
 use kinds::{meta, tree};
-use mvcc::{Entry, Interest, Operation, Outcome, Precondition, Revision, Transaction};
-use raft_store::Watcher;
+use mvcc::{CommandOutcome, Entry, Interest, Precondition, Revision, Transaction, WriteOperation};
+use raft_store::StoreWatcher;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,12 +26,12 @@ const RETRY: Duration = Duration::from_millis(100);
 type CheckedRevisions = HashMap<Arc<str>, Revision>;
 
 /// Starts to check the types of policies.
-pub(crate) fn follow(server: &Arc<State>) {
+pub(crate) fn follow(server: &Arc<ApiServerState>) {
     let server = server.clone();
     tokio::spawn(panics::retrying("policy-status", move || run(server.clone())));
 }
 
-async fn run(server: Arc<State>) {
+async fn run(server: Arc<ApiServerState>) {
     while !server.stopping.is_cancelled() {
         let revision = server.store.revision();
         if let Ok(watcher) = server.store.watch(Interest::Resource(POLICIES.into()), revision) {
@@ -42,7 +42,7 @@ async fn run(server: Arc<State>) {
 }
 
 /// Checks all policies after each change, until the watch or the server ends.
-async fn follow_changes(server: &State, mut watcher: Watcher) {
+async fn follow_changes(server: &ApiServerState, mut watcher: StoreWatcher) {
     let mut leadership = server.store.leadership();
     let mut seen = CheckedRevisions::new();
     loop {
@@ -57,7 +57,7 @@ async fn follow_changes(server: &State, mut watcher: Watcher) {
 }
 
 /// Returns whether the status of each policy is current.
-async fn check_all(server: &State, seen: &mut CheckedRevisions) -> bool {
+async fn check_all(server: &ApiServerState, seen: &mut CheckedRevisions) -> bool {
     let view = server.store.view();
     let entries: Vec<Arc<Entry>> = view.list(POLICIES, None, None).cloned().collect();
     drop(view);
@@ -78,7 +78,7 @@ async fn check_all(server: &State, seen: &mut CheckedRevisions) -> bool {
 }
 
 /// Writes the status of a policy unless it belongs to the current generation. Returns whether this was possible.
-async fn check(server: &State, entry: &Entry) -> bool {
+async fn check(server: &ApiServerState, entry: &Entry) -> bool {
     let catalog = server.catalog();
     let Some(kind) = catalog.find(GROUP, "v1", "validatingadmissionpolicies") else { return true };
     let Ok(old) = server.codec.tree(kind, entry, entry.revision) else { return true };
@@ -100,13 +100,13 @@ async fn check(server: &State, entry: &Entry) -> bool {
     };
     let transaction = Transaction {
         preconditions: vec![Precondition::AtRevision(key.clone(), entry.revision)],
-        operations: vec![Operation::Put(object)],
+        operations: vec![WriteOperation::Put(object)],
         fence: server.store.term(),
         origin: server.origin("update status"),
     };
     match server.store.propose(transaction).await {
-        Ok(Outcome::Applied { .. }) => true,
-        Ok(Outcome::Refused { .. }) => false,
+        Ok(CommandOutcome::Applied { .. }) => true,
+        Ok(CommandOutcome::Refused { .. }) => false,
         Err(error) => {
             tracing::debug!(%key, %error, "failed to write the status of a policy, retrying");
             false

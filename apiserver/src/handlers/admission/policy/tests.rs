@@ -1,18 +1,20 @@
 //! Policies as clients see them while the server runs. The texts of responses are compared with upstream in
 //! tests/upstream/recorded.
 
-use super::{GROUP, Policies};
+use super::{AdmissionPolicies, GROUP};
 use crate::resources::catalog::Catalog;
-use crate::state::State;
-use crate::state::reviewers::{Cluster, Notes, Operation, Reviewer as _, Write, WriteTarget};
-use crate::{ApiServer, Config};
-use access::tokens::Signer;
+use crate::state::ApiServerState;
+use crate::state::reviewers::{
+    AdmissionContext, AdmissionOperation, AdmissionReviewer as _, ReviewNotes, ReviewedWrite, WriteTarget,
+};
+use crate::{ApiServer, ApiServerConfig};
+use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
 use json_tree::json;
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use schema::Tree;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +26,9 @@ struct Server(ApiServer);
 
 impl Server {
     async fn start() -> Self {
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-        let server = ApiServer::new(Config::new(Signer::generate()), store);
+        let store =
+            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+        let server = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
         server.bootstrap().await;
         Self(server)
     }
@@ -131,8 +134,8 @@ async fn mutations_are_repeated_after_later_changes() {
     assert_eq!(created["data"], json!({"a": "3", "b": "2", "x": "1"}));
 }
 
-fn cluster<'a>(state: &'a State, catalog: &'a Catalog) -> Cluster<'a> {
-    Cluster {
+fn cluster<'a>(state: &'a ApiServerState, catalog: &'a Catalog) -> AdmissionContext<'a> {
+    AdmissionContext {
         staging: None,
         store: &state.store,
         codec: &state.codec,
@@ -159,12 +162,13 @@ async fn the_audit_log_gets_annotations_of_accepted_writes() {
     assert_eq!(server.ask("PATCH", &binding, audit).await.0, 200);
 
     let state = &server.0.inner;
-    let (catalog, notes, user) = (state.catalog(), Notes::default(), UserInfo::authenticated("una", &[]));
-    let write = Write {
+    let (catalog, notes, user) =
+        (state.catalog(), ReviewNotes::default(), UserInfo::authenticated("una", &[]));
+    let write = ReviewedWrite {
         target: WriteTarget {
             kind: catalog.find("", "v1", "configmaps").expect("a served kind"),
             sub: "",
-            operation: Operation::Create,
+            operation: AdmissionOperation::Create,
             namespace: "default",
             cluster: cluster(state, &catalog),
         },
@@ -175,7 +179,7 @@ async fn the_audit_log_gets_annotations_of_accepted_writes() {
         notes: &notes,
         plugins: &|_| Ok(()),
     };
-    Policies::default().validate(&write, &map("a", json!({})), None).await.expect("only audited");
+    AdmissionPolicies::default().validate(&write, &map("a", json!({})), None).await.expect("only audited");
     let annotations = notes.into_inner().annotations;
     let failure = json!([{"message": "no a", "policy": "audited", "binding": "audited", "expressionIndex": 0,
         "validationActions": ["Audit"]}]);
@@ -190,7 +194,7 @@ async fn unchanged_policies_are_not_compiled_again() {
     let server = Server::start().await;
     let validations = || json!({"validations": [{"expression": "true"}]});
     let state = &server.0.inner;
-    let (catalog, policies) = (state.catalog(), Policies::default());
+    let (catalog, policies) = (state.catalog(), AdmissionPolicies::default());
     let cluster = cluster(state, &catalog);
     assert!(policies.validating.current(&cluster).is_none(), "there are no bindings");
     server.bind(VALIDATING, "a", json!(["configmaps"]), validations()).await;

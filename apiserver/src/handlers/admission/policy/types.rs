@@ -4,11 +4,11 @@
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/validating`.
 
 use super::params::ParamKind;
-use crate::resources::catalog::{Catalog, Kind};
-use cel_k8s::{CompileError, Environment, Type};
+use crate::resources::catalog::{Catalog, ServedKind};
+use cel_k8s::{CelEnvironment, CelType, CompileError};
 use json_tree::{Map, json};
 use kinds::tree;
-use schema::{Schema, Shape, Tree};
+use schema::{Schema, SchemaShape, Tree};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -19,8 +19,8 @@ const KINDS_MAX: usize = 10;
 pub(super) fn check(catalog: &Catalog, policy: &Tree) -> Tree {
     let kinds = kinds(catalog, policy);
     let params = tree::at(policy, "spec.paramKind").map(ParamKind::read);
-    let params = params.map(|kind| kind.find(catalog).map_or(Type::Dyn, |kind| type_of(kind)));
-    let environments: Vec<(String, Environment)> = kinds
+    let params = params.map(|kind| kind.find(catalog).map_or(CelType::Dyn, |kind| type_of(kind)));
+    let environments: Vec<(String, CelEnvironment)> = kinds
         .iter()
         .map(|kind| {
             let resource = &kind.resource;
@@ -50,10 +50,10 @@ pub(super) fn check(catalog: &Catalog, policy: &Tree) -> Tree {
 }
 
 /// The environment in which the objects have the types of a kind.
-fn environment(policy: &Tree, kind: &Kind, params: Option<Type>) -> Environment {
+fn environment(policy: &Tree, kind: &ServedKind, params: Option<CelType>) -> CelEnvironment {
     let object = type_of(kind);
     let mut environment =
-        Environment::for_admission().with("object", object.clone()).with("oldObject", object);
+        CelEnvironment::for_admission().with("object", object.clone()).with("oldObject", object);
     if let Some(params) = params {
         environment = environment.with("params", params);
     }
@@ -67,7 +67,7 @@ fn environment(policy: &Tree, kind: &Kind, params: Option<Type>) -> Environment 
 }
 
 /// The kinds that the rules of a policy name, without wildcards and subresources.
-fn kinds<'a>(catalog: &'a Catalog, policy: &Tree) -> Vec<&'a Arc<Kind>> {
+fn kinds<'a>(catalog: &'a Catalog, policy: &Tree) -> Vec<&'a Arc<ServedKind>> {
     let mut found = BTreeMap::new();
     for rule in tree::list_at(policy, "spec.matchConstraints.resourceRules") {
         let texts = |name: &str| tree::strings_at(rule, name);
@@ -89,9 +89,9 @@ fn kinds<'a>(catalog: &'a Catalog, policy: &Tree) -> Vec<&'a Arc<Kind>> {
     found.into_values().take(KINDS_MAX).collect()
 }
 
-fn type_of(kind: &Kind) -> Type {
+fn type_of(kind: &ServedKind) -> CelType {
     let schema = describe(&kind.schema, &mut Vec::new());
-    cel_k8s::Schema::from_openapi(&schema, true).map_or(Type::Dyn, |schema| schema.type_of().clone())
+    cel_k8s::DeclType::from_openapi(&schema, true).map_or(CelType::Dyn, |schema| schema.type_of().clone())
 }
 
 /// The schema in the form of OpenAPI. `within` contains the definitions around this one: one that contains itself can have any
@@ -103,22 +103,28 @@ fn describe<'a>(schema: &'a Schema, within: &mut Vec<&'a str>) -> Tree {
     }
     within.push(&schema.name);
     let described = match &schema.shape {
-        Shape::Any | Shape::Embedded | Shape::IntOrString | Shape::Quantity | Shape::Either { .. } => any(),
-        Shape::String => json!({"type": "string"}),
-        Shape::Bytes => json!({"type": "string", "format": "byte"}),
-        Shape::Boolean => json!({"type": "boolean"}),
-        Shape::Integer { .. } => json!({"type": "integer"}),
-        Shape::Number => json!({"type": "number"}),
-        Shape::Time | Shape::MicroTime => json!({"type": "string", "format": "date-time"}),
-        Shape::Struct(inner) if inner.fields.is_empty() => any(),
-        Shape::Struct(inner) => {
+        SchemaShape::Any
+        | SchemaShape::Embedded
+        | SchemaShape::IntOrString
+        | SchemaShape::Quantity
+        | SchemaShape::Either { .. } => any(),
+        SchemaShape::String => json!({"type": "string"}),
+        SchemaShape::Bytes => json!({"type": "string", "format": "byte"}),
+        SchemaShape::Boolean => json!({"type": "boolean"}),
+        SchemaShape::Integer { .. } => json!({"type": "integer"}),
+        SchemaShape::Number => json!({"type": "number"}),
+        SchemaShape::Time | SchemaShape::MicroTime => json!({"type": "string", "format": "date-time"}),
+        SchemaShape::Struct(inner) if inner.fields.is_empty() => any(),
+        SchemaShape::Struct(inner) => {
             let fields = inner.fields.iter();
             let fields = fields.map(|field| (field.name.to_string(), describe(&field.child, within)));
             let fields: Map = fields.collect();
             json!({"type": "object", "properties": fields})
         }
-        Shape::Map(map) => json!({"type": "object", "additionalProperties": describe(&map.value, within)}),
-        Shape::List(list) => json!({"type": "array", "items": describe(&list.item, within)}),
+        SchemaShape::Map(map) => {
+            json!({"type": "object", "additionalProperties": describe(&map.value, within)})
+        }
+        SchemaShape::List(list) => json!({"type": "array", "items": describe(&list.item, within)}),
     };
     within.pop();
     described

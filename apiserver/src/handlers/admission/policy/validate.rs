@@ -2,17 +2,17 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/validating`.
 
-use super::decision::{Decisions, Verdict, decide};
+use super::decision::{PolicyDecisions, PolicyVerdict, decide};
 use super::params::{self, ConvertedParams};
 use super::refusal;
-use super::source::{Binding, BoundPolicy, Policy, PolicyIndex};
+use super::source::{BoundPolicy, CompiledPolicy, PolicyBinding, PolicyIndex};
 use crate::filters::metrics::admission::PolicyCheck;
-use crate::handlers::admission::expression::Inputs;
-use crate::handlers::admission::form::Form;
+use crate::handlers::admission::expression::ExpressionInputs;
+use crate::handlers::admission::form::ReviewedForm;
 use crate::handlers::admission::self_repair;
-use crate::resources::catalog::TranslationCache;
+use crate::resources::catalog::ConversionCache;
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
-use crate::state::reviewers::Write;
+use crate::state::reviewers::ReviewedWrite;
 use json_tree::json;
 use schema::Tree;
 use std::collections::BTreeMap;
@@ -25,11 +25,11 @@ const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
 /// Fails if a policy refuses the write. All policies are evaluated, because each can add warnings and audit annotations.
 pub(super) fn run(
     index: &PolicyIndex,
-    write: &Write<'_>,
+    write: &ReviewedWrite<'_>,
     object: &Tree,
     old: Option<&Tree>,
     params: &ConvertedParams,
-    translated: &TranslationCache,
+    translated: &ConversionCache,
 ) -> ApiResult<()> {
     let mut run = ValidationRun { write, object, old, params, translated, refusal: None, namespace: None };
     for bound in index.candidates(&write.target) {
@@ -41,14 +41,14 @@ pub(super) fn run(
 /// Converts the objects to the versions in which policies see them.
 pub(super) fn convert(
     index: &PolicyIndex,
-    write: &Write<'_>,
+    write: &ReviewedWrite<'_>,
     object: &Tree,
     old: Option<&Tree>,
-    translated: &TranslationCache,
+    translated: &ConversionCache,
 ) -> ApiResult<()> {
     for bound in index.candidates(&write.target) {
         if let Some(kind) = bound.policy.constraints.kind(write, object, old)? {
-            let form = Form::new(&write.target, kind, translated);
+            let form = ReviewedForm::new(&write.target, kind, translated);
             form.show(object);
             if let Some(old) = old {
                 form.show(old);
@@ -60,11 +60,11 @@ pub(super) fn convert(
 
 /// The policies of one write.
 struct ValidationRun<'a> {
-    write: &'a Write<'a>,
+    write: &'a ReviewedWrite<'a>,
     object: &'a Tree,
     old: Option<&'a Tree>,
     params: &'a ConvertedParams,
-    translated: &'a TranslationCache,
+    translated: &'a ConversionCache,
     /// The first refusal, which is the response.
     refusal: Option<ApiError>,
     /// The namespace of the object, read for the first policy that uses it.
@@ -107,7 +107,7 @@ impl ValidationRun<'_> {
                 self.namespace = Some(namespace(write)?);
             }
             let inputs = inputs.get_or_insert_with(|| {
-                Inputs::new(write, Form::new(&write.target, kind, translated), object, old)
+                ExpressionInputs::new(write, ReviewedForm::new(&write.target, kind, translated), object, old)
             });
             for params in &params {
                 let namespace = self.namespace.as_ref().unwrap_or(&Tree::Null);
@@ -122,19 +122,19 @@ impl ValidationRun<'_> {
     }
 
     /// Whether a failed expression is ignored.
-    fn ignores_failures(&self, policy: &Policy) -> bool {
+    fn ignores_failures(&self, policy: &CompiledPolicy) -> bool {
         policy.ignores_failures || self_repair::reports_state(&self.write.target)
     }
 
     /// Refuses the write because a policy or binding cannot be used, unless the failure policy ignores this.
-    fn misconfigured(&mut self, policy: &Policy, binding: Option<&Binding>, why: &str) {
+    fn misconfigured(&mut self, policy: &CompiledPolicy, binding: Option<&PolicyBinding>, why: &str) {
         if !self.ignores_failures(policy) {
             let object = if binding.is_some() { "binding" } else { "policy" };
             self.refuse(policy, binding, &format!("failed to configure {object}: {why}"), "");
         }
     }
 
-    fn refuse(&mut self, policy: &Policy, binding: Option<&Binding>, why: &str, reason: &str) {
+    fn refuse(&mut self, policy: &CompiledPolicy, binding: Option<&PolicyBinding>, why: &str, reason: &str) {
         if self.refusal.is_some() {
             return;
         }
@@ -147,16 +147,16 @@ impl ValidationRun<'_> {
     /// Does what the binding says about failed validations.
     fn apply(
         &mut self,
-        policy: &Policy,
-        binding: &Binding,
-        decisions: Decisions,
+        policy: &CompiledPolicy,
+        binding: &PolicyBinding,
+        decisions: PolicyDecisions,
         annotations: &mut BTreeMap<String, Vec<String>>,
     ) {
         for (index, decision) in decisions.validations.into_iter().enumerate() {
             let (message, reason, error) = match decision.verdict {
-                Verdict::Accepted => continue,
-                Verdict::Refused { message, reason } => (message, reason, None),
-                Verdict::Failed(why) => (why.to_string(), String::new(), Some(why.error_type())),
+                PolicyVerdict::Accepted => continue,
+                PolicyVerdict::Refused { message, reason } => (message, reason, None),
+                PolicyVerdict::Failed(why) => (why.to_string(), String::new(), Some(why.error_type())),
             };
             let check = PolicyCheck { policy: &policy.name, binding: &binding.name, took: decision.took };
             let metrics = self.write.target.cluster.metrics;
@@ -207,7 +207,7 @@ pub(super) fn missing_kind(kind: &params::ParamKind) -> String {
 }
 
 /// The namespace of the object as expressions see it; `null` for objects without one and for namespaces themselves.
-pub(super) fn namespace(write: &Write<'_>) -> ApiResult<Tree> {
+pub(super) fn namespace(write: &ReviewedWrite<'_>) -> ApiResult<Tree> {
     let target = &write.target;
     if target.namespace.is_empty() || target.is_namespace() {
         return Ok(Tree::Null);
@@ -218,7 +218,7 @@ pub(super) fn namespace(write: &Write<'_>) -> ApiResult<Tree> {
 }
 
 /// The value of the audit annotation about a failed validation.
-fn failure(policy: &Policy, binding: &Binding, index: usize, message: &str) -> String {
+fn failure(policy: &CompiledPolicy, binding: &PolicyBinding, index: usize, message: &str) -> String {
     json!([{
         "message": message,
         "policy": &*policy.name,

@@ -1,11 +1,11 @@
 //! The garbage collector can end a deletion, also of the objects that only users with further permissions may change.
 
 use super::{ask, ask_as};
-use crate::{ApiServer, Config};
+use crate::{ApiServer, ApiServerConfig};
 use access::UserInfo;
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use json_tree::json;
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use schema::Tree;
 
 const COLLECTOR: &str = "system:serviceaccount:kube-system:generic-garbage-collector";
@@ -13,8 +13,8 @@ const COLLECTOR: &str = "system:serviceaccount:kube-system:generic-garbage-colle
 /// Argo CD deletes in the foreground, and waited for ever for a RoleBinding.
 #[tokio::test]
 async fn the_collector_removes_its_finalizers_from_guarded_objects() {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-    let server = ApiServer::new(Config::new(Signer::generate()), store);
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let server = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     server.bootstrap().await;
     let rbac = |path: &str| format!("/apis/rbac.authorization.k8s.io/v1/{path}");
     let rules = json!({"rules": [{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]});

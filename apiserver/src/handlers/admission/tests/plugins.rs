@@ -1,11 +1,11 @@
 //! What the built-in plugins do with stored objects, where no recorded answer of upstream shows it.
 
 use super::ask;
-use crate::{ApiServer, Audit, AuditLimits, Config};
-use access::tokens::Signer;
+use crate::{ApiServer, ApiServerConfig, AuditLimits, Auditor};
+use access::tokens::ServiceAccountSigner;
 use json_tree::json;
-use mvcc::{Key, Operation, Transaction};
-use raft_store::{Options, Seams, Store};
+use mvcc::{Key, Transaction, WriteOperation};
+use raft_store::{Env, Store, StoreOptions};
 use schema::Tree;
 use std::time::Duration;
 
@@ -18,11 +18,12 @@ struct Server(ApiServer);
 
 impl Server {
     async fn start() -> Self {
-        Self::with(Config::new(Signer::generate())).await
+        Self::with(ApiServerConfig::new(ServiceAccountSigner::generate())).await
     }
 
-    async fn with(config: Config) -> Self {
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
+    async fn with(config: ApiServerConfig) -> Self {
+        let store =
+            Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
         let server = Self(ApiServer::new(config, store));
         server.0.bootstrap().await;
         server.create(&format!("{CORE}/serviceaccounts"), named("default")).await;
@@ -57,7 +58,7 @@ impl Server {
         let (state, catalog) = (&self.0.inner, self.0.inner.catalog());
         let kind = catalog.find(group, "v1", plural).unwrap();
         let key = Key::new(&*kind.stored_as, "", object["metadata"]["name"].as_str().unwrap());
-        let operations = vec![Operation::Put(state.codec.object(kind, key, object).unwrap())];
+        let operations = vec![WriteOperation::Put(state.codec.object(kind, key, object).unwrap())];
         state.store.propose(Transaction { operations, ..Transaction::default() }).await.unwrap();
     }
 }
@@ -244,10 +245,11 @@ async fn a_file_requires_quotas_also_in_namespaces_that_have_none() {
 
 #[tokio::test]
 async fn stored_invalid_labels_of_pod_security_stop_no_update_and_are_audited() {
-    let (mut config, folder) = (Config::new(Signer::generate()), tempfile::tempdir().unwrap());
+    let (mut config, folder) =
+        (ApiServerConfig::new(ServiceAccountSigner::generate()), tempfile::tempdir().unwrap());
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata, resources: [{resources: [pods]}]}]}";
     let log = folder.path().join("audit.log");
-    config.audit = Some(Audit::open(Some(policy), &log, AuditLimits::default()).unwrap());
+    config.audit = Some(Auditor::open(Some(policy), &log, AuditLimits::default()).unwrap());
     let server = Server::with(config).await;
     let mut namespace = server.must(200, "GET", CORE, Tree::Null).await;
     namespace["metadata"]["labels"]["pod-security.kubernetes.io/warn"] = json!("odd");

@@ -1,11 +1,11 @@
 //! Who can write the records of the servers.
 
 use super::{ask, ask_as};
-use crate::{ApiServer, Config};
+use crate::{ApiServer, ApiServerConfig};
 use access::UserInfo;
-use access::tokens::Signer;
+use access::tokens::ServiceAccountSigner;
 use json_tree::json;
-use raft_store::{Options, Seams, Store};
+use raft_store::{Env, Store, StoreOptions};
 use schema::Tree;
 
 const MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
@@ -14,8 +14,8 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases
 
 /// A server on which `writer` has all permissions in kube-system, and `operator` has them in the cluster.
 async fn start() -> ApiServer {
-    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-    let server = ApiServer::new(Config::new(Signer::generate()), store);
+    let store = Store::open(StoreOptions::in_memory(), Env::system()).await.expect("a memory store opens");
+    let server = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     server.bootstrap().await;
     for (user, path) in
         [("writer", "namespaces/kube-system/rolebindings"), ("operator", "clusterrolebindings")]

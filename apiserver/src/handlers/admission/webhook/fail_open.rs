@@ -1,10 +1,10 @@
 //! Writes that are accepted although a webhook does not answer.
 
-use super::hook::Hook;
+use super::hook::AdmissionWebhook;
 use crate::handlers::admission::self_repair;
-use crate::remote::Reach;
-use crate::resources::storage::objects::Objects;
-use crate::state::reviewers::Write;
+use crate::remote::EgressScope;
+use crate::resources::storage::objects::StoredObjectView;
+use crate::state::reviewers::ReviewedWrite;
 use access::{groups, users};
 use kinds::tree;
 use schema::Tree;
@@ -15,7 +15,12 @@ const POD_UID: &str = "authentication.kubernetes.io/pod-uid";
 /// Whether a write is accepted although the webhook does not answer, whatever its failure policy: the state of nodes, pods
 /// and endpoints, without which no webhook can be reached again, and the pods of the webhook with their workload and what
 /// they need to start.
-pub(super) fn is_accepted_without(hook: &Hook, write: &Write<'_>, object: &Tree, old: Option<&Tree>) -> bool {
+pub(super) fn is_accepted_without(
+    hook: &AdmissionWebhook,
+    write: &ReviewedWrite<'_>,
+    object: &Tree,
+    old: Option<&Tree>,
+) -> bool {
     let target = &write.target;
     if target.cluster.switches.is_standalone() {
         return false;
@@ -49,11 +54,11 @@ pub(super) fn is_accepted_without(hook: &Hook, write: &Write<'_>, object: &Tree,
 
 /// Whether a write gives a copy of a cluster its credentials or its nodes. A copy has the webhooks of its original before it
 /// has a node for their pods.
-fn founds_copy(write: &Write<'_>, object: &Tree) -> bool {
+fn founds_copy(write: &ReviewedWrite<'_>, object: &Tree) -> bool {
     let target = &write.target;
     let is_record =
         || target.namespace == "kube-system" && tree::str_at(object, "metadata.name").starts_with("kontiki-");
-    target.cluster.reach != Reach::Anywhere
+    target.cluster.reach != EgressScope::Anywhere
         && match target.kind.resource.plural.as_str() {
             _ if write.user.name == users::APISERVER => true,
             // The approval of a node's certificate needs a review.
@@ -69,14 +74,14 @@ fn founds_copy(write: &Write<'_>, object: &Tree) -> bool {
 
 /// The pods that the Service of a webhook selects.
 struct WebhookPods<'a> {
-    objects: Objects<'a>,
+    objects: StoredObjectView<'a>,
     namespace: &'a str,
     selector: Vec<(String, String)>,
 }
 
 impl WebhookPods<'_> {
     /// Whether one of the pods cannot start without this write.
-    fn need(&self, write: &Write<'_>, object: &Tree) -> bool {
+    fn need(&self, write: &ReviewedWrite<'_>, object: &Tree) -> bool {
         let (resource, name) = (&write.target.kind.resource, tree::str_at(object, "metadata.name"));
         let is_component = is_component(write);
         match (resource.group.as_str(), resource.plural.as_str(), write.target.sub) {
@@ -144,7 +149,7 @@ impl WebhookPods<'_> {
 }
 
 /// Whether the writer is a node, the scheduler or a controller in `kube-system`.
-fn is_component(write: &Write<'_>) -> bool {
+fn is_component(write: &ReviewedWrite<'_>) -> bool {
     let user = write.user;
     user.in_group(groups::NODES)
         || [users::CONTROLLER_MANAGER, users::SCHEDULER].contains(&user.name.as_str())

@@ -3,14 +3,14 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/configuration`.
 
-use crate::handlers::admission::expression::Conditions;
-use crate::handlers::admission::rule::{self, Rule};
-use crate::handlers::admission::selectors::Selectors;
+use crate::handlers::admission::expression::MatchConditions;
+use crate::handlers::admission::rule::{self, RuleWithOperations};
+use crate::handlers::admission::selectors::AdmissionSelectors;
 use crate::handlers::admission::watched::WatchedValue;
-use crate::remote::{ANSWER_BYTES_MAX, Users, Webhook};
-use crate::resources::catalog::Kind;
-use crate::state::reviewers::{Cluster, WriteTarget};
-use cel_k8s::Environment;
+use crate::remote::{ANSWER_BYTES_MAX, KubeconfigUsers, WebhookClient};
+use crate::resources::catalog::ServedKind;
+use crate::state::reviewers::{AdmissionContext, WriteTarget};
+use cel_k8s::CelEnvironment;
 use kinds::tree;
 use mvcc::{Entry, Revision, View};
 use schema::Tree;
@@ -21,13 +21,13 @@ use std::time::Duration;
 const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
 
 /// One webhook.
-pub(super) struct Hook {
+pub(super) struct AdmissionWebhook {
     pub(super) configuration: String,
     pub(super) name: String,
-    rules: Vec<Rule>,
+    rules: Vec<RuleWithOperations>,
     /// Whether rules also match the same objects in other versions.
     matches_equivalent: bool,
-    pub(super) selectors: Selectors,
+    pub(super) selectors: AdmissionSelectors,
     /// Whether a write is accepted if the webhook does not answer.
     pub(super) ignores_failures: bool,
     pub(super) supports_dry_run: bool,
@@ -36,13 +36,13 @@ pub(super) struct Hook {
     pub(super) timeout: Duration,
     /// The version of AdmissionReview that it is sent.
     pub(super) version: &'static str,
-    pub(super) conditions: Conditions,
-    pub(super) client: Webhook,
+    pub(super) conditions: MatchConditions,
+    pub(super) client: WebhookClient,
 }
 
-impl Hook {
-    fn read(configuration: &str, hook: &Tree, users: &Users) -> Self {
-        static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(Environment::for_admission);
+impl AdmissionWebhook {
+    fn read(configuration: &str, hook: &Tree, users: &KubeconfigUsers) -> Self {
+        static ENVIRONMENT: LazyLock<CelEnvironment> = LazyLock::new(CelEnvironment::for_admission);
         let text = |name: &str| tree::str_at(hook, name);
         let versions = tree::strings_at(hook, "admissionReviewVersions");
         let version = versions.iter().find_map(|version| match *version {
@@ -54,51 +54,58 @@ impl Hook {
         Self {
             configuration: configuration.to_owned(),
             name: text("name").to_owned(),
-            rules: tree::list_at(hook, "rules").iter().map(Rule::read).collect(),
+            rules: tree::list_at(hook, "rules").iter().map(RuleWithOperations::read).collect(),
             matches_equivalent: text("matchPolicy") != "Exact",
-            selectors: Selectors::read(hook),
+            selectors: AdmissionSelectors::read(hook),
             ignores_failures: text("failurePolicy") == "Ignore",
             supports_dry_run: matches!(text("sideEffects"), "None" | "NoneOnDryRun"),
             is_reinvoked: text("reinvocationPolicy") == "IfNeeded",
             timeout: Duration::from_secs(seconds.unwrap_or(DEFAULT_TIMEOUT_SECONDS)),
             version: version.unwrap_or("v1"),
-            conditions: Conditions::read(&ENVIRONMENT, tree::list_at(hook, "matchConditions")),
-            client: Webhook::read(tree::at(hook, "clientConfig").unwrap_or(&Tree::Null), ANSWER_BYTES_MAX)
-                .with_credentials(users),
+            conditions: MatchConditions::read(&ENVIRONMENT, tree::list_at(hook, "matchConditions")),
+            client: WebhookClient::read(
+                tree::at(hook, "clientConfig").unwrap_or(&Tree::Null),
+                ANSWER_BYTES_MAX,
+            )
+            .with_credentials(users),
         }
     }
 
     /// The kind in whose version the webhook sees the object; `None` if no rule matches.
-    pub(super) fn kind<'a>(&self, target: &WriteTarget<'a>) -> Option<&'a Kind> {
+    pub(super) fn kind<'a>(&self, target: &WriteTarget<'a>) -> Option<&'a ServedKind> {
         rule::matching_kind(self.rules.iter(), target, self.matches_equivalent)
     }
 }
 
 /// A stored configuration.
-struct Configuration {
+struct ParsedWebhookConfig {
     name: Arc<str>,
     revision: Revision,
-    hooks: Vec<Arc<Hook>>,
+    hooks: Vec<Arc<AdmissionWebhook>>,
 }
 
 /// The webhooks of all configurations of one kind, in the order in which they are called: by the name of the
 /// configuration, and then as in its list.
 #[derive(Default)]
-pub(super) struct Hooks {
-    configurations: Vec<Arc<Configuration>>,
-    pub(super) all: Vec<Arc<Hook>>,
+pub(super) struct WebhookList {
+    configurations: Vec<Arc<ParsedWebhookConfig>>,
+    pub(super) all: Vec<Arc<AdmissionWebhook>>,
 }
 
-/// Provides the current [`Hooks`].
-pub(super) struct HookSource {
+/// Provides the current [`WebhookList`].
+pub(super) struct WebhookSource {
     plural: &'static str,
-    hooks: WatchedValue<Hooks>,
-    users: Users,
+    hooks: WatchedValue<WebhookList>,
+    users: KubeconfigUsers,
 }
 
-impl HookSource {
+impl WebhookSource {
     /// The webhooks of a resource, whose name in the store is `stored_as`.
-    pub(super) fn new(plural: &'static str, stored_as: &'static [&'static str; 1], users: Users) -> Self {
+    pub(super) fn new(
+        plural: &'static str,
+        stored_as: &'static [&'static str; 1],
+        users: KubeconfigUsers,
+    ) -> Self {
         Self { plural, hooks: WatchedValue::new(stored_as), users }
     }
 
@@ -107,13 +114,13 @@ impl HookSource {
     }
 
     /// The webhooks as they are stored now; `None` if there are none.
-    pub(super) fn current(&self, cluster: &Cluster<'_>) -> Option<Arc<Hooks>> {
+    pub(super) fn current(&self, cluster: &AdmissionContext<'_>) -> Option<Arc<WebhookList>> {
         self.hooks.current(cluster, |view, known| self.read(cluster, view, known))
     }
 
-    fn read(&self, cluster: &Cluster<'_>, view: &View, known: &Hooks) -> Hooks {
+    fn read(&self, cluster: &AdmissionContext<'_>, view: &View, known: &WebhookList) -> WebhookList {
         let Some(kind) = cluster.catalog.find(super::GROUP, "v1", self.plural) else {
-            return Hooks::default();
+            return WebhookList::default();
         };
         let read = |entry: &Arc<Entry>| {
             let name = &entry.object.key.name;
@@ -123,12 +130,12 @@ impl HookSource {
             }
             let tree = cluster.codec.tree(kind, entry, entry.revision).ok()?;
             let hooks = tree::list_at(&tree, "webhooks").iter();
-            let hooks = hooks.map(|hook| Arc::new(Hook::read(name, hook, &self.users))).collect();
-            Some(Arc::new(Configuration { name: name.clone(), revision: entry.revision, hooks }))
+            let hooks = hooks.map(|hook| Arc::new(AdmissionWebhook::read(name, hook, &self.users))).collect();
+            Some(Arc::new(ParsedWebhookConfig { name: name.clone(), revision: entry.revision, hooks }))
         };
         let configurations: Vec<_> = view.list(&kind.stored_as, None, None).filter_map(read).collect();
         let all =
             configurations.iter().flat_map(|configuration| configuration.hooks.iter().cloned()).collect();
-        Hooks { configurations, all }
+        WebhookList { configurations, all }
     }
 }

@@ -8,20 +8,22 @@ mod fail_open;
 mod hook;
 mod review;
 
-use super::expression::{ExpressionError, Inputs, Values};
-use super::form::{self, Form};
+use super::expression::{ExpressionError, ExpressionInputs, VariableValues};
+use super::form::{self, ReviewedForm};
 use super::self_repair;
 use crate::filters::audit::redact;
 use crate::filters::metrics::admission::{WebhookCall, WebhookOutcome};
 use crate::remote::{WebhookCredentials, WebhookError};
-use crate::resources::catalog::TranslationCache;
+use crate::resources::catalog::ConversionCache;
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::reviewers::{Phase, Reviewer, Rounds, Write, WriteTarget};
-use crate::state::switches::Plugin;
+use crate::state::options::AdmissionPlugin;
+use crate::state::reviewers::{
+    AdmissionPhase, AdmissionReviewer, ReinvocationContext, ReviewedWrite, WriteTarget,
+};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use hook::{Hook, HookSource};
+use hook::{AdmissionWebhook, WebhookSource};
 use json_tree::json;
 use mvcc::View;
 use review::AdmissionResponse;
@@ -39,20 +41,20 @@ const FAILED_OPEN: &str = "failed-open";
 const NOT_CALLED: &str = "not-called";
 
 /// The webhooks of a cluster.
-pub(crate) struct Webhooks {
-    mutating: HookSource,
-    validating: HookSource,
+pub(crate) struct AdmissionWebhooks {
+    mutating: WebhookSource,
+    validating: WebhookSource,
 }
 
-impl Webhooks {
+impl AdmissionWebhooks {
     pub(crate) fn new(credentials: &WebhookCredentials) -> Self {
         Self {
-            mutating: HookSource::new(
+            mutating: WebhookSource::new(
                 "mutatingwebhookconfigurations",
                 &["mutatingwebhookconfigurations.admissionregistration.k8s.io"],
                 credentials.mutating.clone(),
             ),
-            validating: HookSource::new(
+            validating: WebhookSource::new(
                 "validatingwebhookconfigurations",
                 &["validatingwebhookconfigurations.admissionregistration.k8s.io"],
                 credentials.validating.clone(),
@@ -69,8 +71,8 @@ enum CallOutcome {
 }
 
 /// One call of a webhook.
-struct Call<'a> {
-    hook: &'a Hook,
+struct WebhookInvocation<'a> {
+    hook: &'a AdmissionWebhook,
     /// Its place among all webhooks, for audit annotations.
     index: usize,
     /// 1 when the webhook is called again.
@@ -79,7 +81,7 @@ struct Call<'a> {
 }
 
 /// Whether a webhook may be called about a write.
-fn concern(source: &HookSource, target: &WriteTarget<'_>) -> bool {
+fn concern(source: &WebhookSource, target: &WriteTarget<'_>) -> bool {
     let hooks = source.current(&target.cluster);
     hooks.is_some_and(|hooks| {
         !self_repair::is_configuration(target)
@@ -88,28 +90,30 @@ fn concern(source: &HookSource, target: &WriteTarget<'_>) -> bool {
     })
 }
 
-impl Reviewer for Webhooks {
-    fn is_configured(&self, view: &View, phase: Phase) -> bool {
+impl AdmissionReviewer for AdmissionWebhooks {
+    fn is_configured(&self, view: &View, phase: AdmissionPhase) -> bool {
         match phase {
-            Phase::Mutating => self.mutating.exists(view),
-            Phase::Validating => self.validating.exists(view),
+            AdmissionPhase::Mutating => self.mutating.exists(view),
+            AdmissionPhase::Validating => self.validating.exists(view),
         }
     }
 
     fn mutates(&self, target: &WriteTarget<'_>) -> bool {
-        target.cluster.switches.has(Plugin::MutatingAdmissionWebhook) && concern(&self.mutating, target)
+        target.cluster.switches.has(AdmissionPlugin::MutatingAdmissionWebhook)
+            && concern(&self.mutating, target)
     }
 
     fn validates(&self, target: &WriteTarget<'_>) -> bool {
-        target.cluster.switches.has(Plugin::ValidatingAdmissionWebhook) && concern(&self.validating, target)
+        target.cluster.switches.has(AdmissionPlugin::ValidatingAdmissionWebhook)
+            && concern(&self.validating, target)
     }
 
     fn mutate<'a>(
         &'a self,
-        write: &'a Write<'a>,
+        write: &'a ReviewedWrite<'a>,
         mut object: Tree,
         old: Option<&'a Tree>,
-        rounds: &'a mut Rounds,
+        rounds: &'a mut ReinvocationContext,
     ) -> BoxFuture<'a, ApiResult<Tree>> {
         Box::pin(async move {
             let hooks = self.mutating.current(&write.target.cluster);
@@ -118,7 +122,7 @@ impl Reviewer for Webhooks {
                 if !rounds.includes(id) {
                     continue;
                 }
-                let call = Call { hook, index, round: rounds.number(), mutates: true };
+                let call = WebhookInvocation { hook, index, round: rounds.number(), mutates: true };
                 let CallOutcome::Answered(answer) = call.run(write, &object, old).await? else { continue };
                 if !answer.allowed {
                     return Err(answer.refusal(&hook.name));
@@ -139,14 +143,14 @@ impl Reviewer for Webhooks {
 
     fn validate<'a>(
         &'a self,
-        write: &'a Write<'a>,
+        write: &'a ReviewedWrite<'a>,
         object: &'a Tree,
         old: Option<&'a Tree>,
     ) -> BoxFuture<'a, ApiResult<()>> {
         Box::pin(async move {
             let Some(hooks) = self.validating.current(&write.target.cluster) else { return Ok(()) };
             let calls = hooks.all.iter().enumerate().map(|(index, hook)| {
-                let call = Call { hook, index, round: 0, mutates: false };
+                let call = WebhookInvocation { hook, index, round: 0, mutates: false };
                 call.check(write, object, old)
             });
             join_all(calls).await.into_iter().collect()
@@ -154,9 +158,9 @@ impl Reviewer for Webhooks {
     }
 }
 
-impl Call<'_> {
+impl WebhookInvocation<'_> {
     /// Fails if the webhook refuses the object.
-    async fn check(self, write: &Write<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    async fn check(self, write: &ReviewedWrite<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
         match self.run(write, object, old).await? {
             CallOutcome::Answered(answer) if !answer.allowed => Err(answer.refusal(&self.hook.name)),
             _ => Ok(()),
@@ -164,11 +168,16 @@ impl Call<'_> {
     }
 
     /// Calls the webhook if it is configured for the write.
-    async fn run(&self, write: &Write<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<CallOutcome> {
+    async fn run(
+        &self,
+        write: &ReviewedWrite<'_>,
+        object: &Tree,
+        old: Option<&Tree>,
+    ) -> ApiResult<CallOutcome> {
         let Self { hook, mutates, .. } = *self;
         let metrics = write.target.cluster.metrics;
         let asked = WebhookCall { webhook: &hook.name, mutates, operation: write.target.operation.name() };
-        let translated = TranslationCache::default();
+        let translated = ConversionCache::default();
         let Some(form) = self.form(write, &translated) else { return Ok(CallOutcome::Skipped) };
         if !hook.selectors.select(write, object, old)? {
             return Ok(CallOutcome::Skipped);
@@ -230,14 +239,18 @@ impl Call<'_> {
     }
 
     /// How the webhook sees the objects of a write; `None` if no rule matches.
-    fn form<'a>(&self, write: &Write<'a>, translated: &'a TranslationCache) -> Option<Form<'a>> {
-        self.hook.kind(&write.target).map(|kind| Form::new(&write.target, kind, translated))
+    fn form<'a>(
+        &self,
+        write: &ReviewedWrite<'a>,
+        translated: &'a ConversionCache,
+    ) -> Option<ReviewedForm<'a>> {
+        self.hook.kind(&write.target).map(|kind| ReviewedForm::new(&write.target, kind, translated))
     }
 
     fn conditions_hold(
         &self,
-        write: &Write<'_>,
-        form: Form<'_>,
+        write: &ReviewedWrite<'_>,
+        form: ReviewedForm<'_>,
         object: &Tree,
         old: Option<&Tree>,
     ) -> Result<bool, ExpressionError> {
@@ -245,11 +258,16 @@ impl Call<'_> {
         if conditions.is_empty() {
             return Ok(true);
         }
-        let inputs = Inputs::new(write, form, object, old);
-        conditions.hold(&Values { variables: inputs.full(None, &Tree::Null), variables_cost: None })
+        let inputs = ExpressionInputs::new(write, form, object, old);
+        conditions.hold(&VariableValues { variables: inputs.full(None, &Tree::Null), variables_cost: None })
     }
 
-    async fn ask(&self, write: &Write<'_>, request: Tree, uid: &str) -> Result<AdmissionResponse, String> {
+    async fn ask(
+        &self,
+        write: &ReviewedWrite<'_>,
+        request: Tree,
+        uid: &str,
+    ) -> Result<AdmissionResponse, String> {
         let hook = self.hook;
         let body = Bytes::from(review::review(hook.version, request).to_string());
         let services = write.target.cluster.services();
@@ -261,36 +279,36 @@ impl Call<'_> {
     }
 
     /// Passes on the warnings and audit annotations of an answer.
-    fn report(&self, write: &Write<'_>, answer: &AdmissionResponse) {
+    fn report(&self, write: &ReviewedWrite<'_>, answer: &AdmissionResponse) {
         answer.warnings.iter().for_each(|text| write.notes.warn(text));
         for (key, value) in &answer.annotations {
             write.notes.annotate(&format!("{}/{key}", self.hook.name), value);
         }
     }
 
-    async fn patched(&self, write: &Write<'_>, object: &Tree, operations: &Tree) -> ApiResult<Tree> {
+    async fn patched(&self, write: &ReviewedWrite<'_>, object: &Tree, operations: &Tree) -> ApiResult<Tree> {
         if object.is_null() {
             return Err(ApiError::Internal(format!(
                 "admission webhook {} attempted to modify the object, which is not supported for this operation",
                 quote(&self.hook.name)
             )));
         }
-        let translated = TranslationCache::default();
+        let translated = ConversionCache::default();
         let form = self.form(write, &translated).expect("the webhook was called");
         let patched = || review::patched(form, object, operations).map_err(ApiError::Internal);
         translated.complete(write.target.kind, patched).await
     }
 
-    fn note_patch(&self, write: &Write<'_>, operations: &Tree) {
-        let Hook { configuration, name, .. } = self.hook;
+    fn note_patch(&self, write: &ReviewedWrite<'_>, operations: &Tree) {
+        let AdmissionWebhook { configuration, name, .. } = self.hook;
         let patch = redact::body(&write.target.kind.resource.plural, operations.clone());
         let value = json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
         let key = format!("{}round_{}_index_{}", redact::PATCH_PREFIX, self.round, self.index);
         write.notes.annotate(&key, &value.to_string());
     }
 
-    fn note_change(&self, write: &Write<'_>, mutated: bool) {
-        let Hook { configuration, name, .. } = self.hook;
+    fn note_change(&self, write: &ReviewedWrite<'_>, mutated: bool) {
+        let AdmissionWebhook { configuration, name, .. } = self.hook;
         let value = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
         let place = format!("round_{}_index_{}", self.round, self.index);
         write.notes.annotate(&format!("{MUTATED}/{place}"), &value.to_string());

@@ -2,11 +2,11 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/webhook/request`.
 
-use crate::handlers::admission::form::{self, Form, UnknownFields};
+use crate::handlers::admission::form::{self, ReviewedForm, UnknownFields};
 use crate::handlers::admission::json_patch;
 use crate::remote::decode_review;
 use crate::resources::status::{self, ApiError};
-use crate::state::reviewers::Write;
+use crate::state::reviewers::ReviewedWrite;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use json_tree::json;
@@ -20,8 +20,8 @@ const GROUP: &str = "admission.k8s.io";
 
 /// The `request` of an AdmissionReview.
 pub(super) fn request(
-    write: &Write<'_>,
-    form: Form<'_>,
+    write: &ReviewedWrite<'_>,
+    form: ReviewedForm<'_>,
     uid: &str,
     object: &Tree,
     old: Option<&Tree>,
@@ -137,7 +137,7 @@ impl AdmissionResponse {
 }
 
 /// Applies a patch to what the webhook saw, and returns the object of the request.
-pub(super) fn patched(form: Form<'_>, object: &Tree, operations: &Tree) -> Result<Tree, String> {
+pub(super) fn patched(form: ReviewedForm<'_>, object: &Tree, operations: &Tree) -> Result<Tree, String> {
     let mut shown = form.show(object).into_owned();
     json_patch::apply(&mut shown, operations).map_err(|failure| failure.text)?;
     form.take_back(shown, object, UnknownFields::Dropped)

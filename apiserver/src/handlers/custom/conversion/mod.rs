@@ -7,19 +7,19 @@
 
 mod review;
 
-use crate::remote::{Services, Webhook};
-use crate::resources::catalog::{Kind, Translator};
+use crate::remote::{EndpointResolver, WebhookClient};
+use crate::resources::catalog::{CustomResourceConverter, ServedKind};
 use crate::resources::clock;
-use crate::resources::encoding::versions::{Slot, VersionKey};
+use crate::resources::encoding::versions::{VersionKey, VersionSlot};
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::State;
+use crate::state::ApiServerState;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kinds::tree;
-use mvcc::{Entry, Key, Object};
+use mvcc::{Entry, Key, StoredObject};
 use schema::Tree;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -36,16 +36,16 @@ const BATCH_OBJECTS: usize = 500;
 const BATCHES_AT_ONCE: usize = 4;
 
 /// The conversion webhook of a definition.
-pub(super) struct Converter {
-    server: Weak<State>,
-    webhook: Webhook,
+pub(super) struct WebhookConverter {
+    server: Weak<ApiServerState>,
+    webhook: WebhookClient,
     /// The version of ConversionReview that it gets.
     version: &'static str,
 }
 
-impl Converter {
+impl WebhookConverter {
     /// Reads `spec.conversion` of a definition.
-    pub(super) fn read(server: Weak<State>, conversion: &Tree) -> Self {
+    pub(super) fn read(server: Weak<ApiServerState>, conversion: &Tree) -> Self {
         let mut config = tree::at(conversion, "webhook.clientConfig").cloned().unwrap_or_default();
         // As in upstream, a bundle of white space stands for the authorities of the host.
         let bundle = STANDARD.decode(tree::str_at(&config, "caBundle")).unwrap_or_default();
@@ -58,7 +58,7 @@ impl Converter {
             "v1beta1" => Some("v1beta1"),
             _ => None,
         });
-        let webhook = Webhook::read(&config, ANSWER_BYTES_MAX);
+        let webhook = WebhookClient::read(&config, ANSWER_BYTES_MAX);
         Self { server, webhook, version: version.unwrap_or("v1") }
     }
 
@@ -69,7 +69,7 @@ impl Converter {
         let uid = clock::uid(&server.seams);
         let body = Bytes::from(review::request(self.version, &uid, api_version, &objects));
         let catalog = server.catalog();
-        let services = Services {
+        let services = EndpointResolver {
             store: &server.store,
             codec: &server.codec,
             catalog: &catalog,
@@ -83,7 +83,7 @@ impl Converter {
     }
 }
 
-impl Translator for Converter {
+impl CustomResourceConverter for WebhookConverter {
     fn translate<'a>(
         &'a self,
         objects: Vec<Tree>,
@@ -94,7 +94,11 @@ impl Translator for Converter {
 }
 
 /// Converts stored objects to the version of a kind.
-async fn convert(server: &State, kind: &Kind, entries: &[Arc<Entry>]) -> ApiResult<Vec<Arc<Entry>>> {
+async fn convert(
+    server: &ApiServerState,
+    kind: &ServedKind,
+    entries: &[Arc<Entry>],
+) -> ApiResult<Vec<Arc<Entry>>> {
     let (Some(translation), Some(custom)) = (&kind.translation, &kind.custom) else {
         return Ok(entries.to_vec());
     };
@@ -110,7 +114,11 @@ async fn convert(server: &State, kind: &Kind, entries: &[Arc<Entry>]) -> ApiResu
 }
 
 /// A stored object in the version of a kind.
-pub(crate) async fn entry(server: &State, kind: &Kind, entry: &Arc<Entry>) -> ApiResult<Arc<Entry>> {
+pub(crate) async fn entry(
+    server: &ApiServerState,
+    kind: &ServedKind,
+    entry: &Arc<Entry>,
+) -> ApiResult<Arc<Entry>> {
     if !kind.is_foreign(&entry.object) {
         return Ok(entry.clone());
     }
@@ -120,7 +128,11 @@ pub(crate) async fn entry(server: &State, kind: &Kind, entry: &Arc<Entry>) -> Ap
 
 /// The same for a reader that sees many objects, such as a watch: the answer is kept, and readers that ask at the same time
 /// share one request.
-pub(crate) async fn shared(server: &State, kind: &Kind, stored: &Arc<Entry>) -> ApiResult<Arc<Entry>> {
+pub(crate) async fn shared(
+    server: &ApiServerState,
+    kind: &ServedKind,
+    stored: &Arc<Entry>,
+) -> ApiResult<Arc<Entry>> {
     if !kind.is_foreign(&stored.object) {
         return Ok(stored.clone());
     }
@@ -130,8 +142,8 @@ pub(crate) async fn shared(server: &State, kind: &Kind, stored: &Arc<Entry>) -> 
 
 /// Stored objects in the version of a kind. Those that are not known yet are converted in batches.
 pub(crate) async fn all(
-    server: &State,
-    kind: &Kind,
+    server: &ApiServerState,
+    kind: &ServedKind,
     mut entries: Vec<Arc<Entry>>,
 ) -> ApiResult<Vec<Arc<Entry>>> {
     let mut batches: Vec<Vec<usize>> = Vec::new();
@@ -172,17 +184,22 @@ pub(crate) async fn all(
     Ok(entries)
 }
 
-fn slot(server: &State, kind: &Kind, entry: &Entry) -> Slot {
+fn slot(server: &ApiServerState, kind: &ServedKind, entry: &Entry) -> VersionSlot {
     let revision = entry.revision.0;
     let slot = server.versions.get(revision, VersionKey { revision, kind: kind.id }, || {
-        Ok::<_, std::convert::Infallible>(Slot::new(entry.object.bytes.len()))
+        Ok::<_, std::convert::Infallible>(VersionSlot::new(entry.object.bytes.len()))
     });
     let Ok(slot) = slot;
     slot
 }
 
 /// Encodes an object for the store, in the version in which objects of its kind are stored.
-pub(crate) async fn object(server: &State, kind: &Kind, key: Key, object: &Tree) -> ApiResult<Object> {
+pub(crate) async fn object(
+    server: &ApiServerState,
+    kind: &ServedKind,
+    key: Key,
+    object: &Tree,
+) -> ApiResult<StoredObject> {
     let translation = kind.translation.as_ref();
     let Some((translation, storage)) = translation.and_then(|own| Some((own, own.storage.as_ref()?))) else {
         return server.codec.object(kind, key, object);
@@ -195,7 +212,12 @@ pub(crate) async fn object(server: &State, kind: &Kind, key: Key, object: &Tree)
 
 /// The result of a dry run: the object as it would be read after it was stored. The version in which a custom resource is
 /// stored may lack fields, and may have defaults.
-pub(crate) async fn as_if_stored(server: &State, kind: &Kind, key: Key, wanted: Tree) -> ApiResult<Tree> {
+pub(crate) async fn as_if_stored(
+    server: &ApiServerState,
+    kind: &ServedKind,
+    key: Key,
+    wanted: Tree,
+) -> ApiResult<Tree> {
     if kind.custom.is_none() || *kind.api_version == *kind.stored.api_version {
         return Ok(wanted);
     }

@@ -8,7 +8,7 @@ use crate::remote::RemoteDiscovery;
 use crate::resources::catalog::Catalog;
 use bytes::Bytes;
 use json_tree::{Map, json};
-use k8s::tables::Resource;
+use k8s::tables::ResourceRow;
 use schema::Tree;
 use schema::openapi::custom::add_to_v2;
 use schema::openapi::{gnostic, v2};
@@ -55,7 +55,7 @@ impl BuiltIn {
 pub(crate) fn built_in(catalog: &Catalog) -> Tree {
     let paths: Vec<String> =
         all_paths(catalog).into_iter().filter(|path| !is_custom(catalog, path)).collect();
-    let resources: Vec<&Resource> = paths.iter().flat_map(|path| resources(catalog, path)).collect();
+    let resources: Vec<&ResourceRow> = paths.iter().flat_map(|path| resources(catalog, path)).collect();
     let plain: Vec<String> = paths.iter().map(|path| format!("/{path}/")).collect();
     v2::document(&resources, &plain.iter().map(String::as_str).collect::<Vec<_>>())
 }

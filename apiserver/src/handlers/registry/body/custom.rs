@@ -3,11 +3,11 @@
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver`.
 
 use super::{DecodedBody, ExpectedKind, parse, report, unhandled, unrecognized};
-use crate::resources::encoding::negotiate::Format;
+use crate::resources::encoding::negotiate::MediaFormat;
 use crate::resources::request::options::FieldValidation;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::context::Context;
-use kinds::field::{self, Path};
+use crate::state::context::RequestContext;
+use kinds::field::{self, FieldPath};
 use kinds::tree;
 use schema::{Tree, decode};
 
@@ -16,13 +16,13 @@ const BODY_TYPES: &str = "application/json, application/yaml";
 
 /// Decodes a body, removes unknown fields and sets defaults.
 pub(super) fn decode(
-    context: &Context,
+    context: &RequestContext,
     expected: ExpectedKind<'_>,
-    format: Format,
+    format: MediaFormat,
     bytes: &[u8],
     validation: FieldValidation,
 ) -> ApiResult<DecodedBody> {
-    if format == Format::Protobuf {
+    if format == MediaFormat::Protobuf {
         return Err(ApiError::UnsupportedMediaType(BODY_TYPES.to_owned()));
     }
     let (mut tree, duplicates) = parse(expected, format, bytes)?;
@@ -43,7 +43,7 @@ pub(super) fn decode(
     let unknown = decode::conform(expected.schema, &mut tree)
         .map_err(|error| unhandled(expected, expected.version, expected.kind, &error.to_string()))?;
     let duplicates = duplicates.into_iter().map(|found| match format {
-        Format::Json => decode::duplicate_field(&found),
+        MediaFormat::Json => decode::duplicate_field(&found),
         _ => found,
     });
     let strict: Vec<String> =
@@ -61,7 +61,7 @@ pub(crate) fn check_identity(expected: ExpectedKind<'_>, tree: &Tree) -> ApiResu
     for (name, wanted) in [("kind", expected.kind), ("apiVersion", wanted.as_str())] {
         let value = tree::str_at(tree, name);
         if value != wanted {
-            errors.push(field::invalid(&Path::new(name), value, format!("must be {wanted}")));
+            errors.push(field::invalid(&FieldPath::new(name), value, format!("must be {wanted}")));
         }
     }
     if errors.is_empty() {

@@ -1,14 +1,14 @@
 //! Encodes the events of a watch, and sends each when there is room for it.
 
-use super::{Stop, Stream};
-use crate::filters::bodies::{PASS_BYTES_MAX, Room};
+use super::{WatchServer, WatchStop};
+use crate::filters::bodies::{PASS_BYTES_MAX, SendPermit};
 use crate::handlers::registry::pod_facts;
 use crate::resources::clock;
 use crate::resources::encoding::frames::{FrameKey, TableFrame};
-use crate::resources::encoding::negotiate::Shape;
+use crate::resources::encoding::negotiate::ResponseShape;
 use crate::resources::encoding::render;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::resources::storage::codec::Content;
+use crate::resources::storage::codec::ResponseContent;
 use bytes::Bytes;
 use mvcc::{Entry, Revision};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const ENVELOPE_BYTES: usize = 128;
 
 /// An event that is not encoded yet.
 #[derive(Clone, Copy)]
-pub(super) struct Event<'a> {
+pub(super) struct PendingWatchEvent<'a> {
     pub(super) word: &'static str,
     pub(super) entry: &'a Arc<Entry>,
     pub(super) revision: Revision,
@@ -30,15 +30,19 @@ pub(super) struct Event<'a> {
     pub(super) is_change: bool,
 }
 
-impl Event<'_> {
+impl PendingWatchEvent<'_> {
     pub(super) fn expected_bytes(&self) -> usize {
         self.entry.object.bytes.len() + ENVELOPE_BYTES
     }
 }
 
-impl Stream {
+impl WatchServer {
     /// Encodes and sends an event. If it does not fit into the room, this returns its size.
-    pub(super) async fn try_send(&self, room: Room, event: Event<'_>) -> Result<Option<usize>, Stop> {
+    pub(super) async fn try_send(
+        &self,
+        room: SendPermit,
+        event: PendingWatchEvent<'_>,
+    ) -> Result<Option<usize>, WatchStop> {
         let is_costly = event.expected_bytes() > PASS_BYTES_MAX;
         let frame = self.encoded(self.context.step(is_costly, || self.frame(event)).await);
         if !room.fits(frame.len()) {
@@ -49,9 +53,13 @@ impl Stream {
 
     /// Encodes an event. Events for changes are cached and shared with other watches; those of the initial
     /// state are not, and neither are lean ones, which cost less than the cache.
-    fn frame(&self, Event { word, entry, revision, is_change }: Event<'_>) -> ApiResult<Bytes> {
+    fn frame(
+        &self,
+        PendingWatchEvent { word, entry, revision, is_change }: PendingWatchEvent<'_>,
+    ) -> ApiResult<Bytes> {
         let mut renderer = self.context.renderer(&self.kind, self.accepted)?;
-        let (is_table, first) = (matches!(self.accepted.shape, Shape::Table(_)), self.first.load(Relaxed));
+        let (is_table, first) =
+            (matches!(self.accepted.shape, ResponseShape::Table(_)), self.first.load(Relaxed));
         renderer.is_lean = self.is_lean;
         if is_table {
             // A watch lasts long: ages in tables refer to the time of the event.
@@ -59,8 +67,10 @@ impl Stream {
         }
         let is_reduced = self.node.as_ref().is_some_and(|node| node.hides(entry));
         let make = || match is_reduced {
-            true => renderer.event(word, Content::Tree(&pod_facts::of(renderer, entry, revision)?), first),
-            false => renderer.event(word, Content::Entry(entry, revision), first),
+            true => {
+                renderer.event(word, ResponseContent::Tree(&pod_facts::of(renderer, entry, revision)?), first)
+            }
+            false => renderer.event(word, ResponseContent::Entry(entry, revision), first),
         };
         if !is_change || self.is_lean {
             return make();
@@ -83,14 +93,14 @@ impl Stream {
         )
     }
 
-    pub(super) async fn send_bookmark(&self, revision: Revision) -> Result<(), Stop> {
+    pub(super) async fn send_bookmark(&self, revision: Revision) -> Result<(), WatchStop> {
         self.send_small(self.bookmark(revision, false)).await
     }
 
-    pub(super) async fn fail(&self, error: &ApiError) -> Result<(), Stop> {
+    pub(super) async fn fail(&self, error: &ApiError) -> Result<(), WatchStop> {
         self.release();
         self.send_at_last(render::error_event(error, self.accepted)).await?;
-        Err(Stop::Ended)
+        Err(WatchStop::Ended)
     }
 
     /// The event, or one with its error.
@@ -99,40 +109,40 @@ impl Stream {
     }
 
     /// Sends an event without an object.
-    pub(super) async fn send_small(&self, frame: ApiResult<Bytes>) -> Result<(), Stop> {
+    pub(super) async fn send_small(&self, frame: ApiResult<Bytes>) -> Result<(), WatchStop> {
         let frame = self.encoded(frame);
         let room = self.room(frame.len()).await?;
         self.send(room, frame)
     }
 
     /// Sends an event without an object, however long the client needs.
-    pub(super) async fn send_at_last(&self, frame: Bytes) -> Result<(), Stop> {
+    pub(super) async fn send_at_last(&self, frame: Bytes) -> Result<(), WatchStop> {
         let room = self.room_at_last(frame.len()).await?;
         self.send(room, frame)
     }
 
-    fn send(&self, room: Room, frame: Bytes) -> Result<(), Stop> {
+    fn send(&self, room: SendPermit, frame: Bytes) -> Result<(), WatchStop> {
         self.first.store(false, Relaxed);
         self.reported.blocked_ms.store(0, Relaxed);
         Ok(self.outlet.send(room, frame)?)
     }
 
     /// Waits for room. A client that takes long stalls the watch.
-    pub(super) async fn room(&self, bytes: usize) -> Result<Room, Stop> {
+    pub(super) async fn room(&self, bytes: usize) -> Result<SendPermit, WatchStop> {
         if let Some(room) = self.outlet.room_now(bytes) {
             return Ok(room?);
         }
         let patience = if self.context.memory.is_some() { STALL_AFTER } else { Duration::MAX };
         let waiting = Box::pin(tokio::time::timeout(patience, self.room_at_last(bytes)));
-        waiting.await.unwrap_or(Err(Stop::Stalled { bytes, after: None }))
+        waiting.await.unwrap_or(Err(WatchStop::Stalled { bytes, after: None }))
     }
 
-    pub(super) async fn room_at_last(&self, bytes: usize) -> Result<Room, Stop> {
+    pub(super) async fn room_at_last(&self, bytes: usize) -> Result<SendPermit, WatchStop> {
         Ok(Box::pin(self.wait_for(self.outlet.room(bytes))).await??)
     }
 
     /// Waits for the client until the watch is over, and reports it as blocked until its next event.
-    pub(super) async fn wait_for<T>(&self, room: impl Future<Output = T>) -> Result<T, Stop> {
+    pub(super) async fn wait_for<T>(&self, room: impl Future<Output = T>) -> Result<T, WatchStop> {
         let blocked = async {
             let now_ms = clock::now(&self.context.server.seams).as_millisecond();
             let _ = self.reported.blocked_ms.compare_exchange(0, now_ms, Relaxed, Relaxed);
@@ -141,7 +151,7 @@ impl Stream {
         tokio::select! {
             biased;
             room = room => Ok(room),
-            _ = blocked => Err(Stop::Ended),
+            _ = blocked => Err(WatchStop::Ended),
         }
     }
 }

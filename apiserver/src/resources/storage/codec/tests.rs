@@ -7,7 +7,7 @@ use crate::resources::catalog::Catalog;
 fn a_list_item_omits_kind_and_api_version() {
     let tree = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a", "resourceVersion": "3"}, "data": {"k": "v"}});
     let prefix = crate::resources::catalog::prefix("ConfigMap", "v1");
-    let Printed { bytes, metadata, .. } = Printed::of(&prefix, &tree);
+    let PrintedObject { bytes, metadata, .. } = PrintedObject::of(&prefix, &tree);
     assert_eq!(&bytes[metadata.clone()], br#"{"name":"a"}"#);
     let mut out = Vec::new();
     splice(&bytes.clone().into(), metadata.start + 1, Revision(7), true, &mut out);
@@ -22,28 +22,28 @@ fn a_list_item_omits_kind_and_api_version() {
     assert_eq!(read["kind"], "ConfigMap");
 }
 
-fn pods() -> Arc<Kind> {
+fn pods() -> Arc<ServedKind> {
     Catalog::built_in().find("", "v1", "pods").unwrap().clone()
 }
 
-fn stored(codec: &Codec, tree: &Tree) -> Entry {
+fn stored(codec: &StorageCodec, tree: &Tree) -> Entry {
     Entry::new(codec.object(&pods(), Key::new("pods", "a", "b"), tree).unwrap(), Revision(7), Revision(7))
 }
 
 fn edited(entry: &Entry, from: &str, to: &str) -> Entry {
     let bytes = String::from_utf8_lossy(&entry.object.bytes.read()).replace(from, to).into();
-    Entry::new(Object { bytes, ..entry.object.clone() }, Revision(7), Revision(7))
+    Entry::new(StoredObject { bytes, ..entry.object.clone() }, Revision(7), Revision(7))
 }
 
 #[test]
 fn only_canonical_bytes_are_trusted() {
-    let (codec, kind) = (Codec::new(None, false), pods());
+    let (codec, kind) = (StorageCodec::new(None, false), pods());
     let own = stored(&codec, &json!({"metadata": {"name": "b"}, "spec": {"os": {"a": 1, "b": 2}}}));
     assert!(!codec.is_too_deep(&own) && own.is_canonical(), "the codec knows its own text");
     let expected = codec.tree(&kind, &own, Revision(7)).unwrap().to_string();
     assert!(expected.ends_with(r#""resourceVersion":"7"},"spec":{"os":{"a":1,"b":2}}}"#), "{expected}");
 
-    let other = Codec::new(None, false);
+    let other = StorageCodec::new(None, false);
     for (to, is_canonical) in
         [(r#""a":1,"b":2"#, true), (r#""b":2,"a":1"#, false), (r#""a": 1,"b":2"#, false)]
     {
@@ -62,7 +62,7 @@ fn only_canonical_bytes_are_trusted() {
 
 #[test]
 fn malformed_bytes_give_an_error_at_once() {
-    let (codec, kind) = (Codec::new(None, false), pods());
+    let (codec, kind) = (StorageCodec::new(None, false), pods());
     let own = stored(&codec, &json!({"metadata": {"labels": {"a": "b"}, "name": "b"}}));
     let entry = edited(&own, r#""a":"b""#, r#""a";"b""#);
     for _ in 0..2 {
@@ -76,7 +76,7 @@ fn malformed_bytes_give_an_error_at_once() {
 
 #[test]
 fn only_the_field_marks_a_deletion() {
-    let (codec, time) = (Codec::new(None, false), "2026-01-01T00:00:00Z");
+    let (codec, time) = (StorageCodec::new(None, false), "2026-01-01T00:00:00Z");
     let mark = json!({"deletionTimestamp": time});
     for (metadata, expected) in
         [(json!({"name": "b"}), None), (json!({"labels": mark}), None), (mark, time.parse().ok())]
@@ -87,7 +87,7 @@ fn only_the_field_marks_a_deletion() {
 
 #[test]
 fn the_depth_of_an_unparsed_map_counts() {
-    let (codec, kind) = (Codec::new(None, false), pods());
+    let (codec, kind) = (StorageCodec::new(None, false), pods());
     for (levels, fits) in [(OBJECT.depth - 1, true), (OBJECT.depth, false)] {
         let spec = format!("{}1{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
         let mut tree = json!({"metadata": {"name": "b"}});

@@ -6,11 +6,11 @@ use super::{RESOURCE, describe};
 use crate::handlers::connect::aggregated;
 use crate::handlers::custom::write_status;
 use crate::remote::services::ready_endpoints;
-use crate::remote::{AggregatedServer, ApiService, Backend, Services, url};
+use crate::remote::{AggregatedServer, ApiService, BackendClient, EndpointResolver, url};
 use crate::resources::clock;
-use crate::resources::storage::objects::Objects;
-use crate::state::State;
-use kinds::apiregistration::{Condition, is_available, with_condition};
+use crate::resources::storage::objects::StoredObjectView;
+use crate::state::ApiServerState;
+use kinds::apiregistration::{AvailableCondition, is_available, with_condition};
 use kinds::tree;
 use mvcc::Revision;
 use schema::Tree;
@@ -43,7 +43,7 @@ struct CheckInputs {
 
 impl LastCheck {
     /// Checks the server if something has changed, or if the last check was long ago.
-    pub(super) async fn refresh(&mut self, server: &Arc<State>, service: &ApiService) {
+    pub(super) async fn refresh(&mut self, server: &Arc<ApiServerState>, service: &ApiService) {
         let Some(remote) = &service.remote else { return };
         let view = server.store.view();
         let revision = |resource: &str| {
@@ -78,7 +78,7 @@ impl LastCheck {
 }
 
 /// Writes the condition unless it is the same. Returns whether it is stored.
-async fn note(server: &State, service: &ApiService, condition: &Condition) -> bool {
+async fn note(server: &ApiServerState, service: &ApiService, condition: &AvailableCondition) -> bool {
     let catalog = server.catalog();
     let kind = catalog.find("apiregistration.k8s.io", "v1", "apiservices");
     let entry = server.store.view().find(RESOURCE, "", &service.name).cloned();
@@ -93,13 +93,17 @@ async fn note(server: &State, service: &ApiService, condition: &Condition) -> bo
     is_stored
 }
 
-async fn condition(server: &Arc<State>, service: &ApiService, remote: &AggregatedServer) -> Condition {
+async fn condition(
+    server: &Arc<ApiServerState>,
+    service: &ApiService,
+    remote: &AggregatedServer,
+) -> AvailableCondition {
     if let Some(problem) = unreachable(server, remote) {
         return problem;
     }
     let path = format!("/apis/{}/{}", service.group, service.version);
     let catalog = server.catalog();
-    let services = Services {
+    let services = EndpointResolver {
         store: &server.store,
         codec: &server.codec,
         catalog: &catalog,
@@ -107,7 +111,7 @@ async fn condition(server: &Arc<State>, service: &ApiService, remote: &Aggregate
         slices: &server.slices,
         reach: server.reach(),
     };
-    let failed = |why: String| Condition::new("False", "FailedDiscoveryCheck", why);
+    let failed = |why: String| AvailableCondition::new("False", "FailedDiscoveryCheck", why);
     let addresses = match services.addresses(&remote.namespace, &remote.service, remote.port) {
         Ok(addresses) => addresses,
         Err(why) => return failed(why),
@@ -122,12 +126,12 @@ async fn condition(server: &Arc<State>, service: &ApiService, remote: &Aggregate
         checks.push(Box::pin(check(backend, address, &path)));
     }
     match futures::future::select_ok(checks).await {
-        Ok(_) => Condition::new("True", "Passed", "all checks passed"),
+        Ok(_) => AvailableCondition::new("True", "Passed", "all checks passed"),
         Err(why) => failed(why),
     }
 }
 
-async fn check(backend: &Arc<Backend>, address: &(String, u16), path: &str) -> Result<(), String> {
+async fn check(backend: &Arc<BackendClient>, address: &(String, u16), path: &str) -> Result<(), String> {
     let url = format!("https://{}{path}", url::authority(&address.0, address.1));
     let asked = tokio::time::timeout(CHECK_MAX, aggregated::ask(backend, address, path, "*/*")).await;
     let why = match asked {
@@ -140,13 +144,13 @@ async fn check(backend: &Arc<Backend>, address: &(String, u16), path: &str) -> R
 }
 
 /// Why no server can be reached through the Service.
-fn unreachable(server: &State, remote: &AggregatedServer) -> Option<Condition> {
+fn unreachable(server: &ApiServerState, remote: &AggregatedServer) -> Option<AvailableCondition> {
     let AggregatedServer { namespace, service: name, port, .. } = remote;
     let (catalog, view) = (server.catalog(), server.store.view());
-    let objects = Objects { codec: &server.codec, catalog: &catalog, view: &view };
+    let objects = StoredObjectView { codec: &server.codec, catalog: &catalog, view: &view };
     let place = format!("service/{name} in {}", quote(namespace));
     let Some(service) = objects.core("services", namespace, name) else {
-        return Some(Condition::new("False", "ServiceNotFound", format!("{place} is not present")));
+        return Some(AvailableCondition::new("False", "ServiceNotFound", format!("{place} is not present")));
     };
     if !matches!(tree::str_at(&service, "spec.type"), "" | "ClusterIP") {
         return None;
@@ -155,13 +159,13 @@ fn unreachable(server: &State, remote: &AggregatedServer) -> Option<Condition> {
     let found = ports.find(|own| tree::int_at(own, "port") == Some(*port));
     let Some(found) = found else {
         let text = format!("{place} is not listening on port {port}");
-        return Some(Condition::new("False", "ServicePortError", text));
+        return Some(AvailableCondition::new("False", "ServicePortError", text));
     };
     let port_name = tree::str_at(found, "name");
     let Some(ready) = ready_endpoints(&objects, &server.slices, &service, port_name) else {
         let text = format!("cannot find endpointslices for {place}");
-        return Some(Condition::new("False", "EndpointsNotFound", text));
+        return Some(AvailableCondition::new("False", "EndpointsNotFound", text));
     };
     let text = format!("endpointslices for {place} have no addresses with port name {}", quote(port_name));
-    ready.is_empty().then(|| Condition::new("False", "MissingEndpoints", text))
+    ready.is_empty().then(|| AvailableCondition::new("False", "MissingEndpoints", text))
 }

@@ -5,9 +5,9 @@
 
 use crate::handlers::connect::aggregated;
 use crate::handlers::discovery;
-use crate::remote::{AggregatedServer, ApiService, Backend, RemoteDiscovery, Services};
+use crate::remote::{AggregatedServer, ApiService, BackendClient, EndpointResolver, RemoteDiscovery};
 use crate::resources::catalog::Catalog;
-use crate::state::State;
+use crate::state::ApiServerState;
 use http::header::CONTENT_TYPE;
 use http_body_util::{BodyExt as _, Limited};
 use json_tree::{Map, json};
@@ -37,7 +37,7 @@ pub(super) struct LastRequest {
 
 impl LastRequest {
     /// Asks the server if it was not asked yet, or long ago.
-    pub(super) async fn refresh(&mut self, server: &Arc<State>, service: &ApiService) {
+    pub(super) async fn refresh(&mut self, server: &Arc<ApiServerState>, service: &ApiService) {
         let Some(remote) = service.remote.as_ref().filter(|remote| remote.is_available) else {
             self.last = None;
             return;
@@ -63,7 +63,7 @@ impl LastRequest {
 }
 
 /// Reads the resources of a server that is about to be reported as available: clients look for them at once.
-pub(super) async fn introduce(server: &Arc<State>, service: &ApiService, remote: &AggregatedServer) {
+pub(super) async fn introduce(server: &Arc<ApiServerState>, service: &ApiService, remote: &AggregatedServer) {
     let found = match place(server, remote) {
         Ok((backend, address)) => resources(backend, &address, service).await,
         Err(why) => Err(why),
@@ -81,11 +81,11 @@ pub(super) async fn introduce(server: &Arc<State>, service: &ApiService, remote:
 
 /// How to connect to a server, and its address.
 fn place<'r>(
-    server: &State,
+    server: &ApiServerState,
     remote: &'r AggregatedServer,
-) -> Result<(&'r Arc<Backend>, (String, u16)), String> {
+) -> Result<(&'r Arc<BackendClient>, (String, u16)), String> {
     let catalog = server.catalog();
-    let services = Services {
+    let services = EndpointResolver {
         store: &server.store,
         codec: &server.codec,
         catalog: &catalog,
@@ -98,7 +98,7 @@ fn place<'r>(
 }
 
 async fn described(
-    backend: &Arc<Backend>,
+    backend: &Arc<BackendClient>,
     address: &(String, u16),
     service: &ApiService,
     catalog: &Catalog,
@@ -123,7 +123,7 @@ async fn described(
 
 /// The resources of a group version in the form of aggregated discovery.
 async fn resources(
-    backend: &Arc<Backend>,
+    backend: &Arc<BackendClient>,
     address: &(String, u16),
     service: &ApiService,
 ) -> Result<Tree, String> {
@@ -142,7 +142,7 @@ async fn resources(
 
 /// Content type and content of a JSON document.
 async fn read(
-    backend: &Arc<Backend>,
+    backend: &Arc<BackendClient>,
     address: &(String, u16),
     path: &str,
     accept: &str,

@@ -1,11 +1,11 @@
 //! The authority of the certificates with which the servers prove to aggregated API servers that they may name users. All
 //! servers share it through a Secret. It is not the authority of the cluster, whose certificates users can request.
 
-use crate::remote::FrontProxy;
+use crate::remote::FrontProxyCertificate;
 use crate::resources::clock;
 use crate::server::background::objects::ensure;
-use crate::state::State;
-use access::pki::{Authority, Generation, IssuedCertificate, Lineage};
+use crate::state::ApiServerState;
+use access::pki::{CertificateAuthority, IssuedCertificate, KeyGeneration, KeyLineage};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use json_tree::json;
@@ -17,20 +17,21 @@ const NAMESPACE: &str = "kube-system";
 const NAME: &str = "front-proxy-ca";
 
 /// Creates the authority if there is none, and issues the certificate of this server.
-pub(in crate::server::background) async fn prepare(server: &Arc<State>) {
+pub(in crate::server::background) async fn prepare(server: &Arc<ApiServerState>) {
     // After a rotation, the owner of the server knows more than the Secret does.
     if server.front_proxy.load().is_some() {
         return;
     }
     let now = clock::now(&server.seams);
     if stored(server).is_none() {
-        match Authority::create(NAME, now) {
+        match CertificateAuthority::create(NAME, now) {
             Ok(authority) => ensure(server, secret(authority.issued())).await,
             Err(error) => tracing::error!(%error, "cannot create the authority of the front proxy"),
         }
     }
-    match stored(server).and_then(|authority| FrontProxy::new(&Lineage::new(Generation::of(&authority)), now))
-    {
+    match stored(server).and_then(|authority| {
+        FrontProxyCertificate::new(&KeyLineage::new(KeyGeneration::of(&authority)), now)
+    }) {
         Some(front_proxy) => server.front_proxy.store(Some(Arc::new(front_proxy))),
         None => tracing::error!(
             "cannot use Secret {NAMESPACE}/{NAME}, so that aggregated API servers refuse this server"
@@ -47,7 +48,7 @@ fn secret(authority: &IssuedCertificate) -> Tree {
     })
 }
 
-fn stored(server: &State) -> Option<IssuedCertificate> {
+fn stored(server: &ApiServerState) -> Option<IssuedCertificate> {
     let catalog = server.catalog();
     let kind = catalog.find("", "v1", "secrets")?;
     let entry = server.store.view().find("secrets", NAMESPACE, NAME)?.clone();

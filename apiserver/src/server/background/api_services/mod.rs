@@ -8,8 +8,8 @@ mod describe;
 pub(super) mod front_proxy;
 mod register;
 
-use crate::remote::{AggregatedServer, ApiService, ApiServices, Backend};
-use crate::state::State;
+use crate::remote::{AggregatedServer, ApiService, BackendClient, RegisteredApiServices};
+use crate::state::ApiServerState;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kinds::{apiregistration, tree};
@@ -30,7 +30,7 @@ const RETRY: Duration = Duration::from_millis(100);
 const LOOK: Duration = Duration::from_millis(200);
 
 /// Reads all APIServices, and starts to follow them.
-pub(super) fn start(server: &Arc<State>) {
+pub(super) fn start(server: &Arc<ApiServerState>) {
     let (server, mut after) = (server.clone(), panics::contain(COMPONENT, "", || load(server)));
     tokio::spawn(panics::retrying(COMPONENT, move || {
         run(server.clone(), after.take().unwrap_or_else(|| load(&server)))
@@ -38,11 +38,11 @@ pub(super) fn start(server: &Arc<State>) {
 }
 
 /// Reads the APIServices of the present view. Those that have not changed are kept.
-pub(super) fn load(server: &State) -> Revision {
+pub(super) fn load(server: &ApiServerState) -> Revision {
     load_after(server, &server.registered.load_full())
 }
 
-fn load_after(server: &State, known: &ApiServices) -> Revision {
+fn load_after(server: &ApiServerState, known: &RegisteredApiServices) -> Revision {
     let (catalog, view) = (server.catalog(), server.store.view());
     let Some(kind) = catalog.find("apiregistration.k8s.io", "v1", "apiservices") else {
         return view.revision();
@@ -59,11 +59,11 @@ fn load_after(server: &State, known: &ApiServices) -> Revision {
     };
     let services: Vec<Arc<ApiService>> = view.list(RESOURCE, None, None).filter_map(read).collect();
     let remotes = services.iter().filter(|service| service.remote.is_some()).cloned().collect();
-    server.registered.store(Arc::new(ApiServices { services, remotes }));
+    server.registered.store(Arc::new(RegisteredApiServices { services, remotes }));
     view.revision()
 }
 
-fn service(server: &State, entry: &Entry, object: &Tree, known: Option<&ApiService>) -> ApiService {
+fn service(server: &ApiServerState, entry: &Entry, object: &Tree, known: Option<&ApiService>) -> ApiService {
     let text = |path: &str| tree::str_at(object, path).to_owned();
     let number = |path: &str| tree::int_at(object, path).unwrap_or_default();
     let is_remote = tree::at(object, "spec.service").is_some();
@@ -79,7 +79,7 @@ fn service(server: &State, entry: &Entry, object: &Tree, known: Option<&ApiServi
     }
 }
 
-fn remote(server: &State, object: &Tree, known: Option<&AggregatedServer>) -> AggregatedServer {
+fn remote(server: &ApiServerState, object: &Tree, known: Option<&AggregatedServer>) -> AggregatedServer {
     let spec = tree::at(object, "spec").cloned().unwrap_or_default();
     let text = |path: &str| tree::str_at(&spec, path).to_owned();
     let (namespace, service) = (text("service.namespace"), text("service.name"));
@@ -90,7 +90,7 @@ fn remote(server: &State, object: &Tree, known: Option<&AggregatedServer>) -> Ag
         let is_unverified = tree::bool_at(&spec, "insecureSkipTLSVerify") == Some(true);
         let client = server.front_proxy.load_full().map(|front_proxy| front_proxy.identity());
         let bundle = (!is_unverified).then_some(bundle.as_str());
-        Backend::new(bundle, format!("{service}.{namespace}.svc"), client).map(Arc::new)
+        BackendClient::new(bundle, format!("{service}.{namespace}.svc"), client).map(Arc::new)
     };
     AggregatedServer {
         port: tree::int_at(&spec, "service.port").unwrap_or_default(),
@@ -103,7 +103,7 @@ fn remote(server: &State, object: &Tree, known: Option<&AggregatedServer>) -> Ag
     }
 }
 
-async fn run(server: Arc<State>, mut after: Revision) {
+async fn run(server: Arc<ApiServerState>, mut after: Revision) {
     let mut tended: HashMap<Arc<str>, AbortOnDropHandle<()>> = HashMap::new();
     let mut defined = server.defined.subscribe();
     let mut trusted = server.trusted.subscribe();
@@ -124,7 +124,7 @@ async fn run(server: Arc<State>, mut after: Revision) {
                 _ = leadership.changed() => {}
                 // Open connections show the certificate of the last authority.
                 _ = trusted.changed() => {
-                    load_after(&server, &ApiServices::default());
+                    load_after(&server, &RegisteredApiServices::default());
                 }
                 () = tokio::time::sleep(RETRY), if !is_finished => {}
                 () = server.stopping.cancelled() => return,
@@ -142,7 +142,7 @@ async fn run(server: Arc<State>, mut after: Revision) {
 }
 
 /// Runs one task for each other server.
-fn tend(server: &Arc<State>, tended: &mut HashMap<Arc<str>, AbortOnDropHandle<()>>) {
+fn tend(server: &Arc<ApiServerState>, tended: &mut HashMap<Arc<str>, AbortOnDropHandle<()>>) {
     let registered = server.registered.load_full();
     tended.retain(|name, _| registered.remotes.iter().any(|service| service.name == *name));
     for service in &registered.remotes {
@@ -154,7 +154,7 @@ fn tend(server: &Arc<State>, tended: &mut HashMap<Arc<str>, AbortOnDropHandle<()
 }
 
 /// Keeps what is known about another server up to date, until its APIService is deleted.
-async fn tend_one(server: Arc<State>, name: Arc<str>) {
+async fn tend_one(server: Arc<ApiServerState>, name: Arc<str>) {
     let mut checked = availability::LastCheck::default();
     let mut described = describe::LastRequest::default();
     while !server.stopping.is_cancelled() {

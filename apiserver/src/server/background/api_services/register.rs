@@ -6,11 +6,11 @@
 use super::RESOURCE;
 use crate::resources::catalog::{CUSTOM, Catalog, REGISTRATION, priorities};
 use crate::server::background::objects::{ensure, replace};
-use crate::state::State;
+use crate::state::ApiServerState;
 use futures::StreamExt as _;
 use json_tree::json;
 use kinds::apiregistration::MANAGED;
-use mvcc::Operation;
+use mvcc::WriteOperation;
 use schema::Tree;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 const CONCURRENT_MAX: usize = 16;
 
 /// Creates missing APIServices and deletes those of removed definitions. Returns whether nothing is left to do.
-pub(super) async fn all(server: &Arc<State>) -> bool {
+pub(super) async fn all(server: &Arc<ApiServerState>) -> bool {
     let catalog = server.catalog();
     if !server.has_registered.swap(true, Ordering::AcqRel) {
         create(server, built_in(&catalog)).await;
@@ -42,13 +42,14 @@ pub(super) async fn all(server: &Arc<State>) -> bool {
     {
         let entry = server.store.view().find(RESOURCE, "", &service.name).cloned();
         if let Some(entry) = entry.filter(|entry| entry.revision == service.revision) {
-            is_clean &= replace(server, &entry, Operation::Delete(entry.object.key.clone())).await.is_ok();
+            is_clean &=
+                replace(server, &entry, WriteOperation::Delete(entry.object.key.clone())).await.is_ok();
         }
     }
     is_finished && is_clean
 }
 
-async fn create(server: &Arc<State>, objects: Vec<Tree>) {
+async fn create(server: &Arc<ApiServerState>, objects: Vec<Tree>) {
     let creating = futures::stream::iter(objects);
     creating.for_each_concurrent(CONCURRENT_MAX, |object| ensure(server, object)).await;
 }
@@ -61,7 +62,7 @@ fn custom(catalog: &Catalog) -> impl Iterator<Item = (&str, &str)> {
 
 fn is_permanent(group: &str, version: &str) -> bool {
     let mut resources = kinds::resource::catalogue().iter();
-    let is_gated = |resource| !kinds::Gates::default().serves(resource);
+    let is_gated = |resource| !kinds::FeatureGates::default().serves(resource);
     resources.any(|resource| resource.group == group && resource.version == version && !is_gated(resource))
 }
 

@@ -9,8 +9,8 @@ mod plan;
 
 use crate::handlers::admission::service_addresses;
 use crate::resources::clock;
-use crate::state::State;
-use crate::state::local::Local;
+use crate::state::ApiServerState;
+use crate::state::local::LoopbackClient;
 use access::{UserInfo, groups, users};
 use axum::body::Body;
 use http::Request;
@@ -18,7 +18,7 @@ use http::header::CONTENT_TYPE;
 use jiff::Timestamp;
 use json_tree::json;
 use kinds::tree::str_at;
-use plan::{Note, Repair};
+use plan::{AddressRepair, RepairEvent};
 use schema::Tree;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const REPORTER: &str = "ipallocator-repair-controller";
 const ADDRESSES: &str = "/apis/networking.k8s.io/v1/ipaddresses";
 
 /// Repairs all addresses regularly until the server stops.
-pub(crate) async fn run(server: Arc<State>) {
+pub(crate) async fn run(server: Arc<ApiServerState>) {
     let user = UserInfo::authenticated(users::APISERVER, &[groups::MASTERS]);
     let client = server.client(user, "kube-apiserver");
     loop {
@@ -49,7 +49,7 @@ pub(crate) async fn run(server: Arc<State>) {
 const SERVICES_INLINE_MAX: usize = 16;
 
 /// Checks all addresses once.
-async fn once(server: &Arc<State>, client: &Local) {
+async fn once(server: &Arc<ApiServerState>, client: &LoopbackClient) {
     let now = clock::now(&server.seams);
     let looking = server.clone();
     let plan = move || {
@@ -75,7 +75,7 @@ async fn once(server: &Arc<State>, client: &Local) {
     }
 }
 
-async fn perform(server: &State, client: &Local, repair: &Repair, now: Timestamp) {
+async fn perform(server: &ApiServerState, client: &LoopbackClient, repair: &AddressRepair, now: Timestamp) {
     let note = repair.note();
     tracing::warn!(note = %note.text, "repairing the address of a service");
     report(server, client, note, now).await;
@@ -94,7 +94,7 @@ async fn perform(server: &State, client: &Local, repair: &Repair, now: Timestamp
     }
 }
 
-async fn report(server: &State, client: &Local, note: &Note, now: Timestamp) {
+async fn report(server: &ApiServerState, client: &LoopbackClient, note: &RepairEvent, now: Timestamp) {
     let namespace = match str_at(&note.about, "namespace") {
         "" => "default",
         namespace => namespace,
@@ -114,7 +114,7 @@ async fn report(server: &State, client: &Local, note: &Note, now: Timestamp) {
 }
 
 /// Sends a request and returns whether it succeeded.
-async fn ask(client: &Local, request: http::request::Builder, body: &Tree) -> bool {
+async fn ask(client: &LoopbackClient, request: http::request::Builder, body: &Tree) -> bool {
     let request = request.header(CONTENT_TYPE, "application/json").body(Body::from(body.to_string()));
     let Ok(request) = request else { return false };
     let Ok(reply) = client.clone().oneshot(request).await;

@@ -15,7 +15,7 @@ const SETTLE: SignedDuration = SignedDuration::from_secs(5);
 
 /// The content of an Event.
 #[derive(Debug, PartialEq)]
-pub(super) struct Note {
+pub(super) struct RepairEvent {
     pub(super) reason: &'static str,
     pub(super) action: &'static str,
     pub(super) text: String,
@@ -25,14 +25,14 @@ pub(super) struct Note {
 
 /// A repair of one address.
 #[derive(Debug, PartialEq)]
-pub(super) struct Repair {
-    note: Note,
+pub(super) struct AddressRepair {
+    note: RepairEvent,
     removed: Option<Tree>,
     made: Option<(Tree, String)>,
 }
 
-impl Repair {
-    pub(super) fn note(&self) -> &Note {
+impl AddressRepair {
+    pub(super) fn note(&self) -> &RepairEvent {
         &self.note
     }
 
@@ -48,14 +48,14 @@ impl Repair {
 }
 
 /// The repairs for all Services and addresses of one view.
-pub(super) fn plan(services: &[Tree], addresses: &[Tree], now: Timestamp) -> Vec<Repair> {
+pub(super) fn plan(services: &[Tree], addresses: &[Tree], now: Timestamp) -> Vec<AddressRepair> {
     let known: HashMap<&str, &Tree> =
         addresses.iter().map(|address| (str_at(address, "metadata.name"), address)).collect();
     let named: HashMap<(&str, &str), &Tree> = services
         .iter()
         .map(|service| ((str_at(service, "metadata.namespace"), str_at(service, "metadata.name")), service))
         .collect();
-    let mut repairs: Vec<Repair> =
+    let mut repairs: Vec<AddressRepair> =
         services.iter().flat_map(|service| of_service(service, &known, &named)).collect();
     // An address that is created again for its Service is not checked a second time.
     let anew: HashSet<String> = repairs
@@ -72,7 +72,7 @@ fn of_service(
     service: &Tree,
     known: &HashMap<&str, &Tree>,
     named: &HashMap<(&str, &str), &Tree>,
-) -> Vec<Repair> {
+) -> Vec<AddressRepair> {
     let (namespace, name) = (str_at(service, "metadata.namespace"), str_at(service, "metadata.name"));
     let repair = |ip: String| {
         let family = family(&ip);
@@ -94,8 +94,8 @@ fn of_service(
             Some(address) if has_labels(address) => return None,
             Some(_) => wrong(),
         };
-        Some(Repair {
-            note: Note {
+        Some(AddressRepair {
+            note: RepairEvent {
                 reason: "ClusterIPNotAllocated",
                 action: "ClusterIPAllocation",
                 text,
@@ -109,7 +109,7 @@ fn of_service(
 }
 
 /// The repair of an allocated address that no Service has.
-fn of_address(address: &Tree, named: &HashMap<(&str, &str), &Tree>, now: Timestamp) -> Option<Repair> {
+fn of_address(address: &Tree, named: &HashMap<(&str, &str), &Tree>, now: Timestamp) -> Option<AddressRepair> {
     if !is_managed(address) {
         return None;
     }
@@ -118,8 +118,8 @@ fn of_address(address: &Tree, named: &HashMap<(&str, &str), &Tree>, now: Timesta
     let age = age(address, now);
     let cleanup = |reason, text| {
         let about = reference("networking.k8s.io/v1", "IPAddress", address);
-        let note = Note { reason, action: "IPAddressAllocation", text, about };
-        Some(Repair { note, removed: Some(address.clone()), made: None })
+        let note = RepairEvent { reason, action: "IPAddressAllocation", text, about };
+        Some(AddressRepair { note, removed: Some(address.clone()), made: None })
     };
     if !is_of_services(address) {
         let parent = &address["spec"]["parentRef"];

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::history::{Contents, Entry, Fact, Outcome, Recorder, Records};
+use crate::history::{EntryOutcome, HistoryEntry, HistoryFact, HistoryRecorder, RecordRange, VolumeContents};
 
 pub const CLAIMS: [&str; 2] = ["first", "second"];
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,9 +34,9 @@ while :; do
     sleep 0.05
 done"#;
 
-pub struct Journal(pub PathBuf);
+pub struct WriterJournal(pub PathBuf);
 
-impl Journal {
+impl WriterJournal {
     /// The spec of the pod that writes.
     pub fn writer(&self) -> Value {
         let mut spec = self.pod(WRITER, &CLAIMS.map(|claim| (claim, claim)));
@@ -71,7 +71,7 @@ impl Journal {
     }
 
     /// The files that a pod has reported under a number. A missing file counts as an empty one.
-    pub fn contents(&self, number: u64) -> Contents {
+    pub fn contents(&self, number: u64) -> VolumeContents {
         std::array::from_fn(|index| {
             let name = format!("{number}.{}.{}", CLAIMS[index / 2], ["log", "head"][index % 2]);
             records(&String::from_utf8_lossy(&std::fs::read(self.0.join(name)).unwrap_or_default()))
@@ -91,18 +91,18 @@ impl Journal {
     }
 
     /// Records what the writers report, and passes each entry to `see`. Never returns.
-    pub async fn follow(&self, history: Recorder, see: impl Fn(&Entry)) {
+    pub async fn follow(&self, history: HistoryRecorder, see: impl Fn(&HistoryEntry)) {
         let (mut offset, mut began) = (0, 0);
         loop {
             let (looked, text, ended) = (history.now(), self.lines(offset), history.now());
             offset += text.len() as u64;
-            let mut facts: Vec<Fact> =
+            let mut facts: Vec<HistoryFact> =
                 text.lines().map(|line| self.fact(line).expect("a line of a writer")).collect();
             // Of consecutive acknowledgements of a writer, the last one says everything.
             facts.reverse();
-            facts.dedup_by(|one, other| matches!((one, other), (Fact::Synced { writer: a, .. }, Fact::Synced { writer: b, .. }) if a == b));
+            facts.dedup_by(|one, other| matches!((one, other), (HistoryFact::Synced { writer: a, .. }, HistoryFact::Synced { writer: b, .. }) if a == b));
             for fact in facts.into_iter().rev() {
-                let entry = Entry { began, ended, server: None, outcome: Outcome::Ok, fact };
+                let entry = HistoryEntry { began, ended, server: None, outcome: EntryOutcome::Ok, fact };
                 see(&entry);
                 history.record(entry);
             }
@@ -111,24 +111,24 @@ impl Journal {
         }
     }
 
-    fn fact(&self, line: &str) -> Option<Fact> {
+    fn fact(&self, line: &str) -> Option<HistoryFact> {
         let [verb, writer, last] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
         let writer = writer.parse().ok()?;
         Some(match verb {
-            "opened" => Fact::Opened { writer, node: last.to_owned(), found: self.contents(writer) },
-            _ => Fact::Synced { writer, number: last.parse().ok()? },
+            "opened" => HistoryFact::Opened { writer, node: last.to_owned(), found: self.contents(writer) },
+            _ => HistoryFact::Synced { writer, number: last.parse().ok()? },
         })
     }
 }
 
-fn records(text: &str) -> Vec<Records> {
-    let mut all: Vec<Records> = Vec::new();
+fn records(text: &str) -> Vec<RecordRange> {
+    let mut all: Vec<RecordRange> = Vec::new();
     for line in text.split_inclusive('\n') {
         let words = line.strip_suffix('\n').and_then(|line| line.split_once(' '));
         let (writer, number) = words.and_then(|(a, b)| a.parse().ok().zip(b.parse().ok())).unwrap_or((0, 0));
         match all.last_mut() {
             Some(last) if last.0 == writer && last.2 + 1 == number => last.2 = number,
-            _ => all.push(Records(writer, number, number)),
+            _ => all.push(RecordRange(writer, number, number)),
         }
     }
     all
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn gaps_and_damage_stay_visible() {
         let found = records("07 01\n07 02\n07 04\n\0\0\0\n08 01\n08 02");
-        let damage = Records(0, 0, 0);
-        assert_eq!(found, [Records(7, 1, 2), Records(7, 4, 4), damage, Records(8, 1, 1), damage]);
+        let damage = RecordRange(0, 0, 0);
+        assert_eq!(found, [RecordRange(7, 1, 2), RecordRange(7, 4, 4), damage, RecordRange(8, 1, 1), damage]);
     }
 }

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use self::journal::{CLAIMS, Journal};
-use crate::client::{Client, items, name};
-use crate::cluster::{Commands, DESTINATION, Exit, Nodes, Request};
-use crate::history::{Entry, Fact, Operation, Outcome, Time};
+use self::journal::{CLAIMS, WriterJournal};
+use crate::client::{WorkloadClient, items, name};
+use crate::cluster::{AdminCommands, CommandExit, DESTINATION, NodeObserver, WorkloadRequest};
+use crate::history::{EntryOutcome, HistoryEntry, HistoryFact, RunMicros, VolumeSubcommand};
 
 const NAMESPACE: &str = "records";
 const CLAIMS_PATH: &str = "/api/v1/namespaces/records/persistentvolumeclaims";
@@ -29,17 +29,17 @@ const READING_MAX: Duration = Duration::from_secs(40);
 const RETRY: Duration = Duration::from_secs(1);
 
 /// What both clients share.
-struct Story {
-    commands: Arc<dyn Commands>,
-    journal: Journal,
+struct RecordsWorkload {
+    commands: Arc<dyn AdminCommands>,
+    journal: WriterJournal,
     /// The number and the time of the last completed backup.
     last: watch::Sender<Option<(u64, String)>>,
     /// The node of the last writer, and a time before the last acknowledgement.
-    writing: watch::Sender<(String, Time)>,
+    writing: watch::Sender<(String, RunMicros)>,
 }
 
-pub async fn prepare(mut client: Client, nodes: Arc<dyn Nodes>) {
-    let story = Story::new(&*nodes);
+pub async fn prepare(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
+    let story = RecordsWorkload::new(&*nodes);
     std::fs::create_dir_all(&story.journal.0).expect("the folder of the cluster is writable");
     for claim in CLAIMS {
         let metadata = json!({"name": claim, "annotations": {"kontiki.local/backup-interval": "1m"}});
@@ -60,18 +60,20 @@ pub async fn prepare(mut client: Client, nodes: Arc<dyn Nodes>) {
         sleep(RETRY / 4).await;
     }
     let settings = json!({"data": {"deleted-volumes-age": "1m"}});
-    client.insist(Request::patch(&format!("{CONFIG_MAPS}/kontiki-settings"), settings), None).await;
+    client.insist(WorkloadRequest::patch(&format!("{CONFIG_MAPS}/kontiki-settings"), settings), None).await;
     let destination = story.destination();
-    while story.command(&mut client, &["backup", "schedule", &destination]).await.outcome() != Outcome::Ok {
+    while story.command(&mut client, &["backup", "schedule", &destination]).await.outcome()
+        != EntryOutcome::Ok
+    {
         sleep(RETRY).await;
     }
 }
 
-pub async fn run(client: Client, nodes: Arc<dyn Nodes>) {
-    let story = Story::new(&*nodes);
-    let see = |entry: &Entry| {
+pub async fn run(client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
+    let story = RecordsWorkload::new(&*nodes);
+    let see = |entry: &HistoryEntry| {
         story.writing.send_modify(|(holder, time)| match &entry.fact {
-            Fact::Opened { node, .. } => holder.clone_from(node),
+            HistoryFact::Opened { node, .. } => holder.clone_from(node),
             _ => *time = entry.began,
         });
     };
@@ -81,14 +83,14 @@ pub async fn run(client: Client, nodes: Arc<dyn Nodes>) {
     }
 }
 
-impl Story {
-    fn new(nodes: &dyn Nodes) -> Self {
+impl RecordsWorkload {
+    fn new(nodes: &dyn NodeObserver) -> Self {
         let commands = nodes.commands().expect("the workload runs on real hosts only");
-        let journal = Journal(commands.shared("journal"));
+        let journal = WriterJournal(commands.shared("journal"));
         Self { commands, journal, last: watch::Sender::default(), writing: watch::Sender::default() }
     }
 
-    async fn play(&self, mut client: Client) {
+    async fn play(&self, mut client: WorkloadClient) {
         let mut other = client.fork();
         let backing_up = async {
             while other.goes_on(2_000).await {
@@ -117,12 +119,16 @@ impl Story {
     }
 
     /// Makes a backup and inspects it. Returns whether both have completed.
-    async fn back_up(&self, client: &mut Client) -> bool {
+    async fn back_up(&self, client: &mut WorkloadClient) -> bool {
         let (backup, destination) = (client.unique(), self.destination());
         let exit = self
-            .operate(client, Operation::Backup(backup), &["backup", "create", &destination, "-o", "json"])
+            .operate(
+                client,
+                VolumeSubcommand::Backup(backup),
+                &["backup", "create", &destination, "-o", "json"],
+            )
             .await;
-        if exit.outcome() != Outcome::Ok {
+        if exit.outcome() != EntryOutcome::Ok {
             return false;
         }
         let time = instant(&exit.json).expect("a completed backup names the time of its volumes").to_string();
@@ -131,8 +137,8 @@ impl Story {
         if is_read {
             client.history.since(
                 began,
-                Outcome::Ok,
-                Fact::Inspected { backup, found: self.journal.contents(backup) },
+                EntryOutcome::Ok,
+                HistoryFact::Inspected { backup, found: self.journal.contents(backup) },
             );
         }
         for collection in [PODS, CLAIMS_PATH] {
@@ -143,12 +149,12 @@ impl Story {
         is_read
     }
 
-    async fn inspect(&self, client: &mut Client, backup: u64, time: &str) -> bool {
+    async fn inspect(&self, client: &mut WorkloadClient, backup: u64, time: &str) -> bool {
         let names = CLAIMS.map(|claim| format!("{INSPECTION}-{backup}-{claim}"));
         for (claim, new) in CLAIMS.iter().zip(&names) {
             let source = format!("pvc/{claim}");
             let words = ["restore", "--volumes", "--at", time, &source, "-n", NAMESPACE, "--into", new];
-            if self.command(client, &words).await.outcome() != Outcome::Ok {
+            if self.command(client, &words).await.outcome() != EntryOutcome::Ok {
                 return false;
             }
             client
@@ -166,23 +172,23 @@ impl Story {
         timeout(READING_MAX, reading).await.is_ok()
     }
 
-    async fn move_and_maybe_cancel(&self, client: &mut Client) {
+    async fn move_and_maybe_cancel(&self, client: &mut WorkloadClient) {
         let (mut other, is_cancelled) = (client.fork(), client.random.below(4) == 0);
         let cancelling = async {
             if is_cancelled && other.goes_on(1_500).await {
-                let list = other.drive(Request::get(OPERATIONS)).await.body;
+                let list = other.drive(WorkloadRequest::get(OPERATIONS)).await.body;
                 for operation in
                     items(&list).iter().filter(|operation| unfinished(operation) == Some("move".into()))
                 {
                     let path = format!("{CONFIG_MAPS}/{}", name(operation));
-                    other.drive(Request::patch(&path, json!({"data": {"cancel": "true"}}))).await;
+                    other.drive(WorkloadRequest::patch(&path, json!({"data": {"cancel": "true"}}))).await;
                 }
             }
         };
         tokio::join!(self.move_away(client), cancelling);
     }
 
-    async fn move_away(&self, client: &mut Client) -> bool {
+    async fn move_away(&self, client: &mut WorkloadClient) -> bool {
         let (nodes, holder) =
             (client.until("/api/v1/nodes", |_| true).await, self.writing.borrow().0.clone());
         let others: Vec<&str> = items(&nodes).iter().map(name).filter(|node| *node != holder).collect();
@@ -190,41 +196,46 @@ impl Story {
             return false;
         };
         let words = ["volume", "move", CLAIMS[0], CLAIMS[1], "-n", NAMESPACE, "--to", to];
-        let exit = self.operate(client, Operation::Move, &words).await;
+        let exit = self.operate(client, VolumeSubcommand::Move, &words).await;
         self.settle(client).await;
-        exit.outcome() == Outcome::Ok
+        exit.outcome() == EntryOutcome::Ok
     }
 
-    async fn restore(&self, client: &mut Client) -> bool {
+    async fn restore(&self, client: &mut WorkloadClient) -> bool {
         let Some((backup, time)) = self.last.borrow().clone() else { return false };
         let words = ["restore", "--volumes", "--at", &time, "-n", NAMESPACE];
-        let exit = self.operate(client, Operation::Restore(backup), &words).await;
+        let exit = self.operate(client, VolumeSubcommand::Restore(backup), &words).await;
         self.settle(client).await;
-        exit.outcome() == Outcome::Ok
+        exit.outcome() == EntryOutcome::Ok
     }
 
     /// Waits until no operation changes the volumes, none is locked, and a pod writes to them.
-    async fn settle(&self, client: &mut Client) {
+    async fn settle(&self, client: &mut WorkloadClient) {
         let began = client.history.now();
         let is_harmless = |operation: &Value| unfinished(operation).is_none_or(|kind| kind == "backup");
         client.until(OPERATIONS, |list| items(list).iter().all(is_harmless)).await;
         let is_unlocked = |volume: &Value| volume["metadata"]["annotations"][LOCK].is_null();
         client.until("/api/v1/persistentvolumes", |list| items(list).iter().all(is_unlocked)).await;
-        client.history.since(began, Outcome::Ok, Fact::Settled);
+        client.history.since(began, EntryOutcome::Ok, HistoryFact::Settled);
         let (now, mut writing) = (client.history.now(), self.writing.subscribe());
         writing.wait_for(|(_, time)| *time > now).await.map(drop).expect("the story has the sender");
     }
 
-    async fn operate(&self, client: &mut Client, operation: Operation, words: &[&str]) -> Exit {
+    async fn operate(
+        &self,
+        client: &mut WorkloadClient,
+        operation: VolumeSubcommand,
+        words: &[&str],
+    ) -> CommandExit {
         let (began, exit) = (client.history.now(), self.command(client, words).await);
-        client.history.since(began, exit.outcome(), Fact::Operated(operation));
+        client.history.since(began, exit.outcome(), HistoryFact::Operated(operation));
         exit
     }
 
-    async fn command(&self, client: &mut Client, words: &[&str]) -> Exit {
+    async fn command(&self, client: &mut WorkloadClient, words: &[&str]) -> CommandExit {
         client.move_on();
         let (began, exit) = (client.history.now(), self.commands.run(client.server, words).await);
-        client.history.since(began, exit.outcome(), Fact::Request(exit.text.clone()));
+        client.history.since(began, exit.outcome(), HistoryFact::Request(exit.text.clone()));
         exit
     }
 
@@ -234,12 +245,12 @@ impl Story {
 }
 
 /// Returns whether the collection had no object of an inspection any more.
-async fn delete_inspections(client: &mut Client, collection: &str) -> bool {
+async fn delete_inspections(client: &mut WorkloadClient, collection: &str) -> bool {
     let list = client.until(collection, |_| true).await;
     let names: Vec<&str> =
         items(&list).iter().map(name).filter(|name| name.starts_with(INSPECTION)).collect();
     for name in &names {
-        client.drive(Request::delete(&format!("{collection}/{name}"))).await;
+        client.drive(WorkloadRequest::delete(&format!("{collection}/{name}"))).await;
     }
     names.is_empty()
 }

@@ -3,35 +3,35 @@
 use std::collections::btree_map;
 use std::{slice, vec};
 
-use crate::value::map::Member;
-use crate::{Key, Map, Value};
+use crate::value::map::MapMember;
+use crate::{JsonKey, Map, Value};
 
 /// See [`Map::members`].
 #[derive(Clone)]
-pub enum Members<'a> {
+pub enum MemberIter<'a> {
     #[doc(hidden)]
-    Few(slice::Iter<'a, Member>),
+    Few(slice::Iter<'a, MapMember>),
     #[doc(hidden)]
-    Many(btree_map::Iter<'a, Key, Value>),
+    Many(btree_map::Iter<'a, JsonKey, Value>),
 }
 
 /// See [`Map::iter_mut`].
 pub enum IterMut<'a> {
     #[doc(hidden)]
-    Few(slice::IterMut<'a, Member>),
+    Few(slice::IterMut<'a, MapMember>),
     #[doc(hidden)]
-    Many(btree_map::IterMut<'a, Key, Value>),
+    Many(btree_map::IterMut<'a, JsonKey, Value>),
 }
 
 /// See [`Map::iter`].
 #[derive(Clone)]
-pub struct Iter<'a>(pub(super) Members<'a>);
+pub struct Iter<'a>(pub(super) MemberIter<'a>);
 
 /// The members of a map that is consumed.
-pub type IntoIter = std::iter::Map<vec::IntoIter<Member>, fn(Member) -> (String, Value)>;
+pub type IntoIter = std::iter::Map<vec::IntoIter<MapMember>, fn(MapMember) -> (String, Value)>;
 
-impl<'a> Iterator for Members<'a> {
-    type Item = (&'a Key, &'a Value);
+impl<'a> Iterator for MemberIter<'a> {
+    type Item = (&'a JsonKey, &'a Value);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
@@ -52,11 +52,11 @@ impl<'a> Iterator for Members<'a> {
 
 /// Large maps are rare, so this code is not repeated in each loop of the program.
 #[inline(never)]
-fn next_of_many<'a>(rest: &mut btree_map::Iter<'a, Key, Value>) -> Option<(&'a Key, &'a Value)> {
+fn next_of_many<'a>(rest: &mut btree_map::Iter<'a, JsonKey, Value>) -> Option<(&'a JsonKey, &'a Value)> {
     rest.next()
 }
 
-impl DoubleEndedIterator for Members<'_> {
+impl DoubleEndedIterator for MemberIter<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
         match self {
             Self::Few(rest) => rest.next_back().map(|(key, value)| (key, value)),
@@ -65,7 +65,7 @@ impl DoubleEndedIterator for Members<'_> {
     }
 }
 
-impl ExactSizeIterator for Members<'_> {}
+impl ExactSizeIterator for MemberIter<'_> {}
 
 impl<'a> Iterator for Iter<'a> {
     type Item = (&'a String, &'a Value);

@@ -2,21 +2,21 @@
 
 use std::sync::{Arc, OnceLock};
 
-use super::few::{FEW_MAX, Few};
-use super::{Form, Map};
-use crate::outline::{Outline, Span};
+use super::small::{FEW_MAX, SmallMap};
+use super::{Map, MapRepr};
+use crate::outline::{ContainerSpan, TreeOutline};
 use crate::text::{plain_string, read_number, unescape};
-use crate::{Key, Value};
+use crate::{JsonKey, Value};
 
 /// A checked text, which all of its lazy maps share.
 struct Document {
     text: String,
-    spans: Vec<Span>,
-    outline: Outline,
+    spans: Vec<ContainerSpan>,
+    outline: TreeOutline,
 }
 
 /// A map with members. Its text is exactly what printing them gives.
-pub(super) struct Lazy {
+pub(super) struct LazyMap {
     document: Arc<Document>,
     start: u32,
     /// The index of its span.
@@ -25,16 +25,16 @@ pub(super) struct Lazy {
 }
 
 /// The tree of a text with these spans, in which maps are lazy.
-pub(crate) fn lazy_tree(text: String, spans: Vec<Span>, outline: Outline) -> Value {
-    Parser::lazy(&Arc::new(Document { text, spans, outline }), 0, 0).value()
+pub(crate) fn lazy_tree(text: String, spans: Vec<ContainerSpan>, outline: TreeOutline) -> Value {
+    LazyParser::lazy(&Arc::new(Document { text, spans, outline }), 0, 0).value()
 }
 
 /// The whole tree of a text with these spans.
-pub(crate) fn whole_tree(text: &str, spans: &[Span]) -> Value {
-    Parser { text, spans, document: None, at: 0, span: 0 }.value()
+pub(crate) fn whole_tree(text: &str, spans: &[ContainerSpan]) -> Value {
+    LazyParser { text, spans, document: None, at: 0, span: 0 }.value()
 }
 
-impl Lazy {
+impl LazyMap {
     #[inline]
     pub(super) fn text(&self) -> &[u8] {
         &self.document.text.as_bytes()[self.start as usize..self.span().end as usize]
@@ -44,7 +44,7 @@ impl Lazy {
         self.span().count as usize
     }
 
-    pub(super) fn outline(&self) -> Outline {
+    pub(super) fn outline(&self) -> TreeOutline {
         self.document.outline
     }
 
@@ -72,19 +72,19 @@ impl Lazy {
     }
 
     #[inline]
-    fn span(&self) -> Span {
+    fn span(&self) -> ContainerSpan {
         self.document.spans[self.span as usize]
     }
 
     fn parse(&self, spare: usize) -> Map {
-        Parser::lazy(&self.document, self.start as usize, self.span as usize).map(spare)
+        LazyParser::lazy(&self.document, self.start as usize, self.span as usize).map(spare)
     }
 }
 
 /// A position in a checked text.
-struct Parser<'a> {
+struct LazyParser<'a> {
     text: &'a str,
-    spans: &'a [Span],
+    spans: &'a [ContainerSpan],
     /// The owner of the text, if maps are to be lazy.
     document: Option<&'a Arc<Document>>,
     at: usize,
@@ -92,7 +92,7 @@ struct Parser<'a> {
     span: usize,
 }
 
-impl<'a> Parser<'a> {
+impl<'a> LazyParser<'a> {
     fn lazy(document: &'a Arc<Document>, at: usize, span: usize) -> Self {
         Self { text: &document.text, spans: &document.spans, document: Some(document), at, span }
     }
@@ -139,17 +139,18 @@ impl<'a> Parser<'a> {
     fn skip_map(&mut self) -> Option<Map> {
         let span = self.spans[self.span];
         let document = self.document.filter(|_| span.count > 0)?.clone();
-        let lazy = Lazy { document, start: self.at as u32, span: self.span as u32, members: OnceLock::new() };
+        let lazy =
+            LazyMap { document, start: self.at as u32, span: self.span as u32, members: OnceLock::new() };
         (self.at, self.span) = (span.end as usize, span.next as usize);
-        Some(Map(Form::Lazy(Arc::new(lazy))))
+        Some(Map(MapRepr::Lazy(Arc::new(lazy))))
     }
 
     #[inline(never)]
     fn map(&mut self, spare: usize) -> Map {
-        let Span { count, end, .. } = self.spans[self.span];
+        let ContainerSpan { count, end, .. } = self.spans[self.span];
         self.span += 1;
         let map = match count as usize {
-            count @ 1..=FEW_MAX => Map(Form::Few(Few::from_fn(count, spare, || self.member()))),
+            count @ 1..=FEW_MAX => Map(MapRepr::Few(SmallMap::from_fn(count, spare, || self.member()))),
             _ => self.any_map(end as usize),
         };
         self.at += 1;
@@ -168,7 +169,7 @@ impl<'a> Parser<'a> {
     /// Reads a member and the brace or comma before it.
     #[expect(clippy::inline_always, reason = "the member is built in its place")]
     #[inline(always)]
-    fn member(&mut self) -> (Key, Value) {
+    fn member(&mut self) -> (JsonKey, Value) {
         let key = match plain_string(self.text, self.at + 2) {
             Some(name) => {
                 self.at += name.len() + 3;

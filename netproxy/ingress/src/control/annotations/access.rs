@@ -3,33 +3,35 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runtime::Key;
+use controller_runtime::ObjectKey;
 
-use super::{Reader, line, pattern, token, tokens};
-use crate::config::{Access, Backend, BackendTls, BasicAuth, ClientAuth, ExternalAuth, Ranges, Rate};
-use crate::control::context::{CachedObject, Kind, PlanContext};
+use super::{AnnotationReader, line, pattern, token, tokens};
+use crate::config::{
+    AccessRules, BackendConfig, BackendTls, BasicAuth, ClientAuth, ExternalAuth, RateLimit, SourceRanges,
+};
+use crate::control::context::{CachedObject, PlanContext, PlanInputKind};
 use crate::control::{plan, settings};
 use crate::passwords::PasswordHash;
 use crate::{certificates, template};
 
-pub fn access(context: &PlanContext<'_>, reader: &mut Reader<'_>) -> Access {
-    let [allowed, former] =
-        ["allowlist-source-range", "whitelist-source-range"].map(|name| reader.parsed(name, Ranges::parse));
+pub fn access(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> AccessRules {
+    let [allowed, former] = ["allowlist-source-range", "whitelist-source-range"]
+        .map(|name| reader.parsed(name, SourceRanges::parse));
     let [unlimited, formerly] =
-        ["limit-allowlist", "limit-whitelist"].map(|name| reader.parsed(name, Ranges::parse));
+        ["limit-allowlist", "limit-whitelist"].map(|name| reader.parsed(name, SourceRanges::parse));
     let factor = reader.number("limit-burst-multiplier").filter(|factor| *factor > 0).unwrap_or(5);
     let rates = [("limit-rps", 1), ("limit-rpm", 60)].map(|(name, seconds): (_, u64)| {
         let count = u64::from(reader.number(name)?);
-        Some(Rate {
+        Some(RateLimit {
             interval_ns: (seconds * 1_000_000_000).checked_div(count)?,
             burst: count * u64::from(factor),
         })
     });
     let satisfies_any = reader.one_of("satisfy", &["all", "any"]) == Some("any");
-    Access {
+    AccessRules {
         // The solvers of cert-manager allow all addresses, and must be served by nodes of all versions.
         allowed: allowed.or(former).filter(|ranges| satisfies_any || !ranges.contains_all()),
-        denied: reader.parsed("denylist-source-range", Ranges::parse).unwrap_or_default(),
+        denied: reader.parsed("denylist-source-range", SourceRanges::parse).unwrap_or_default(),
         basic: basic(context, reader),
         external: external(context, reader),
         satisfies_any,
@@ -42,7 +44,7 @@ pub fn access(context: &PlanContext<'_>, reader: &mut Reader<'_>) -> Access {
 /// Reads the Secret that an annotation names. It must be in the namespace of the Ingress.
 fn secret<T>(
     context: &PlanContext<'_>,
-    reader: &mut Reader<'_>,
+    reader: &mut AnnotationReader<'_>,
     annotation: &str,
     read: impl FnOnce(Arc<CachedObject>) -> Result<T, String>,
 ) -> Option<T> {
@@ -52,12 +54,12 @@ fn secret<T>(
         if namespace != own {
             return Err(format!("the Secret must be in the namespace {own}"));
         }
-        let found = context.get(Kind::Secret, &Key::new(own, name));
+        let found = context.get(PlanInputKind::Secret, &ObjectKey::new(own, name));
         read(found.ok_or_else(|| format!("the Secret {own}/{name:.253} does not exist"))?)
     })
 }
 
-fn basic(context: &PlanContext<'_>, reader: &mut Reader<'_>) -> Option<BasicAuth> {
+fn basic(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> Option<BasicAuth> {
     reader.one_of("auth-type", &["basic"])?;
     let is_map = reader.one_of("auth-secret-type", &["auth-file", "auth-map"]) == Some("auth-map");
     let realm = reader.parsed("auth-realm", line).unwrap_or_default();
@@ -93,7 +95,7 @@ fn users(secret: &CachedObject, is_map: bool) -> Result<BTreeMap<String, String>
     }
 }
 
-fn external(context: &PlanContext<'_>, reader: &mut Reader<'_>) -> Option<ExternalAuth> {
+fn external(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> Option<ExternalAuth> {
     let mut is_given = false;
     let located = reader.parsed("auth-url", |url| {
         is_given = true;
@@ -154,7 +156,7 @@ fn locate(context: &PlanContext<'_>, url: &str) -> Result<ExternalAuth, String> 
         None => {
             settings::check_external_names(context)
                 .map_err(|why| format!("{name} is not SERVICE.NAMESPACE.svc but an external name, {why}"))?;
-            Backend { external: Some((name.to_owned(), port)), ..Backend::default() }
+            BackendConfig { external: Some((name.to_owned(), port)), ..BackendConfig::default() }
         }
     };
     let authorities = backend.service.is_empty().then(String::new);
@@ -163,7 +165,7 @@ fn locate(context: &PlanContext<'_>, url: &str) -> Result<ExternalAuth, String> 
     Ok(ExternalAuth { backend: Some((backend, host.to_owned())), path, ..ExternalAuth::default() })
 }
 
-pub fn client_auth(context: &PlanContext<'_>, reader: &mut Reader<'_>) -> Option<ClientAuth> {
+pub fn client_auth(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> Option<ClientAuth> {
     let mode = reader.one_of("auth-tls-verify-client", &["on", "off", "optional", "optional_no_ca"]);
     let auth = ClientAuth {
         intermediates_max: reader.number("auth-tls-verify-depth").unwrap_or(1) as usize,
@@ -191,7 +193,7 @@ pub fn client_auth(context: &PlanContext<'_>, reader: &mut Reader<'_>) -> Option
     auth
 }
 
-pub fn backend_tls(context: &PlanContext<'_>, reader: &mut Reader<'_>) -> BackendTls {
+pub fn backend_tls(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> BackendTls {
     let name = reader.parsed("proxy-ssl-name", |name| match rustls::pki_types::ServerName::try_from(name) {
         Ok(_) => Ok(name.to_owned()),
         Err(_) => Err("use a DNS name".to_owned()),

@@ -1,7 +1,7 @@
 //! The annotations that direct and change requests.
 
-use super::{Annotations, Reader, access, line, list, pattern, token, tokens};
-use crate::config::{Affinity, Canary, Cors, Policy};
+use super::{AnnotationReader, IngressAnnotations, access, line, list, pattern, token, tokens};
+use crate::config::{Canary, CookieAffinity, Cors, IngressPolicy};
 use crate::control::context::PlanContext;
 use crate::template;
 
@@ -11,14 +11,18 @@ const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modifi
 const CORS_AGE_SECONDS: u32 = 1_728_000;
 
 /// Takes all supported annotations. `prefers_https` is the default of `ssl-redirect`.
-pub fn read(context: &PlanContext<'_>, reader: &mut Reader<'_>, prefers_https: bool) -> Annotations {
+pub fn read(
+    context: &PlanContext<'_>,
+    reader: &mut AnnotationReader<'_>,
+    prefers_https: bool,
+) -> IngressAnnotations {
     let (rewrite, uses_regex) =
         (reader.parsed("rewrite-target", template::checked), reader.flag("use-regex"));
     let has_patterns = rewrite.is_some() || uses_regex == Some(true);
     let is_url =
         |target: &String| ["http://", "https://", "$scheme"].iter().any(|start| target.starts_with(start));
     let redirects = [redirect(reader, "temporal-redirect", 302), redirect(reader, "permanent-redirect", 301)];
-    let policy = Policy {
+    let policy = IngressPolicy {
         access: access::access(context, reader),
         redirect: redirects.into_iter().flatten().next().or(rewrite.clone().filter(is_url).map(
             |url| match url.contains('?') {
@@ -43,7 +47,7 @@ pub fn read(context: &PlanContext<'_>, reader: &mut Reader<'_>, prefers_https: b
     if is_passthrough && (policy.access.needs_requests() || client_auth.is_some()) {
         reader.refuse("ssl-passthrough", "hides the requests from authentication and rate limits");
     }
-    Annotations {
+    IngressAnnotations {
         policy,
         client_auth: client_auth.map(Into::into),
         backend_tls: (protocol.ends_with('S') || is_passthrough)
@@ -60,7 +64,7 @@ pub fn read(context: &PlanContext<'_>, reader: &mut Reader<'_>, prefers_https: b
 }
 
 /// The result has no backend yet. An invalid value of `canary` must not make the Ingress take all requests.
-pub fn canary(reader: &mut Reader<'_>) -> Option<Canary> {
+pub fn canary(reader: &mut AnnotationReader<'_>) -> Option<Canary> {
     let warnings = reader.warnings.len();
     if reader.flag("canary") != Some(true) {
         return (reader.warnings.len() > warnings).then(Canary::default);
@@ -78,7 +82,7 @@ pub fn canary(reader: &mut Reader<'_>) -> Option<Canary> {
     })
 }
 
-fn redirect(reader: &mut Reader<'_>, name: &str, usual: u16) -> Option<(u16, String)> {
+fn redirect(reader: &mut AnnotationReader<'_>, name: &str, usual: u16) -> Option<(u16, String)> {
     let url = reader.parsed(name, template::checked)?;
     let code = reader.one_of(&format!("{name}-code"), &["301", "302", "303", "307", "308"]);
     Some((code.and_then(|code| code.parse().ok()).unwrap_or(usual), url))
@@ -98,7 +102,7 @@ fn seconds(value: &str) -> Result<u32, String> {
 }
 
 /// An invalid value switches CORS off, because the defaults allow more.
-fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
+fn cors(reader: &mut AnnotationReader<'_>) -> Option<Cors> {
     reader.flag("enable-cors").filter(|is_on| *is_on)?;
     let warnings = reader.warnings.len();
     let [methods, headers, exposed] = [
@@ -129,7 +133,7 @@ fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
     (reader.warnings.len() == warnings).then_some(cors)
 }
 
-fn affinity(reader: &mut Reader<'_>) -> Option<Affinity> {
+fn affinity(reader: &mut AnnotationReader<'_>) -> Option<CookieAffinity> {
     reader.one_of("affinity", &["cookie"])?;
     reader.one_of("affinity-mode", &["persistent"]);
     let attribute =
@@ -142,7 +146,7 @@ fn affinity(reader: &mut Reader<'_>) -> Option<Affinity> {
             .one_of("session-cookie-samesite", &["None", "Lax", "Strict"])
             .map(|site| format!("; SameSite={site}")),
     ];
-    Some(Affinity {
+    Some(CookieAffinity {
         cookie: reader.parsed("session-cookie-name", token).unwrap_or_else(|| "INGRESSCOOKIE".to_owned()),
         path: reader.parsed("session-cookie-path", attribute),
         is_secure: reader.flag("session-cookie-secure") == Some(true),

@@ -3,19 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use controller_runtime::ObjectKey;
 use json_tree::Value;
-use netproxy::views::{Object, items, text};
-use runtime::Key;
+use netproxy::views::{UntypedObject, items, text};
 use values::percent;
 
-use super::{Compiler, hosts_of, is_ours, listeners};
+use super::{IngressCompiler, hosts_of, is_ours, listeners};
 use crate::config::{
-    ACME_PATH, Backend, Canary, Certificate, ClientAuth, Listener, Match, PathKind, Route, Rule,
+    ACME_PATH, BackendConfig, Canary, CertificateConfig, ClientAuth, ListenerConfig, PathKind, RouteConfig,
+    RouteMatch, RouteRule,
 };
-use crate::control::annotations::{Reader, access, traffic};
+use crate::control::annotations::{AnnotationReader, access, traffic};
 use crate::control::claims::wildcard;
-use crate::control::context::{CachedObject, Kind};
-use crate::control::plan::{self, Problem};
+use crate::control::context::{CachedObject, PlanInputKind};
+use crate::control::plan::{self, PlanProblem};
 
 /// The beginning of the names of the Services with which cert-manager answers challenges.
 const SOLVER: &str = "cm-acme-http-solver-";
@@ -32,7 +33,7 @@ struct HostOptions {
 
 /// What another Ingress contributes. It is read once, however many hosts the two share.
 #[derive(Default)]
-pub struct Siblings {
+pub struct SiblingIngresses {
     /// By the name of the Ingress. An error closes the host.
     client_auths: BTreeMap<String, Result<Option<Arc<ClientAuth>>, ()>>,
     read_canaries: BTreeSet<String>,
@@ -40,8 +41,11 @@ pub struct Siblings {
     canaries: BTreeMap<(String, String), (Arc<Canary>, Value)>,
 }
 
-impl Compiler<'_> {
-    pub(super) fn routes(&mut self, certificates: &[Certificate]) -> Result<Vec<Route>, Problem> {
+impl IngressCompiler<'_> {
+    pub(super) fn routes(
+        &mut self,
+        certificates: &[CertificateConfig],
+    ) -> Result<Vec<RouteConfig>, PlanProblem> {
         let (spec, mut routes, mut hosts) = (&self.ingress.spec, Vec::new(), BTreeMap::new());
         let mut secured: BTreeSet<&str> = certificates
             .iter()
@@ -60,13 +64,12 @@ impl Compiler<'_> {
             let options = hosts.entry(host).or_insert_with(|| self.host_options(host, &secured));
             let mut route = self.route(host, options)?;
             if let Some(path) = &self.annotations.app_root {
-                let matches = vec![Match { kind: PathKind::Exact, path: "/".to_owned(), ..Match::default() }];
-                route.rules.push(
-                    self.finished(
-                        Rule { matches, app_root: Some(path.clone()), ..Rule::default() },
-                        options,
-                    )?,
-                );
+                let matches =
+                    vec![RouteMatch { kind: PathKind::Exact, path: "/".to_owned(), ..RouteMatch::default() }];
+                route.rules.push(self.finished(
+                    RouteRule { matches, app_root: Some(path.clone()), ..RouteRule::default() },
+                    options,
+                )?);
             }
             for path in items(&given["http"]["paths"]) {
                 route.rules.push(self.rule(host, path, options)?);
@@ -83,8 +86,11 @@ impl Compiler<'_> {
     }
 
     /// Hosts with equal options share one route.
-    fn default_routes(&mut self, hosts: &BTreeMap<&str, HostOptions>) -> Result<Vec<Route>, Problem> {
-        let (mut routes, mut positions) = (Vec::<Route>::new(), BTreeMap::new());
+    fn default_routes(
+        &mut self,
+        hosts: &BTreeMap<&str, HostOptions>,
+    ) -> Result<Vec<RouteConfig>, PlanProblem> {
+        let (mut routes, mut positions) = (Vec::<RouteConfig>::new(), BTreeMap::new());
         for (host, options) in hosts {
             let key = (
                 options.redirects_to_https,
@@ -96,19 +102,22 @@ impl Compiler<'_> {
                 continue;
             }
             positions.insert(key, routes.len());
-            let rule = Rule {
-                matches: vec![Match::default()],
+            let rule = RouteRule {
+                matches: vec![RouteMatch::default()],
                 backends: vec![self.backend(&self.ingress.spec["defaultBackend"])],
                 canary: self.canary("", ""),
-                ..Rule::default()
+                ..RouteRule::default()
             };
-            routes.push(Route { rules: vec![self.finished(rule, options)?], ..self.route(host, options)? });
+            routes.push(RouteConfig {
+                rules: vec![self.finished(rule, options)?],
+                ..self.route(host, options)?
+            });
         }
         Ok(routes)
     }
 
     /// The hosts whose connections go to the backend of `/` without being decrypted.
-    pub(super) fn streams(&mut self, contested: &[String]) -> Result<Vec<Route>, Problem> {
+    pub(super) fn streams(&mut self, contested: &[String]) -> Result<Vec<RouteConfig>, PlanProblem> {
         let mut streams = Vec::new();
         if !self.annotations.is_passthrough {
             return Ok(streams);
@@ -129,47 +138,56 @@ impl Compiler<'_> {
                 ));
                 break;
             };
-            let backends = vec![Backend { tls: None, ..self.backend(&root["backend"]) }];
-            let rules = vec![Rule { matches: vec![Match::default()], backends, ..Rule::default() }];
+            let backends = vec![BackendConfig { tls: None, ..self.backend(&root["backend"]) }];
+            let rules =
+                vec![RouteRule { matches: vec![RouteMatch::default()], backends, ..RouteRule::default() }];
             let [_, place] = self.places(host)?;
-            streams.push(Route { places: vec![place], rules: self.budget.take(rules)?, client_auth: None });
+            streams.push(RouteConfig {
+                places: vec![place],
+                rules: self.budget.take(rules)?,
+                client_auth: None,
+            });
         }
         Ok(if self.is_closed { Vec::new() } else { streams })
     }
 
-    fn places(&mut self, host: &str) -> Result<[(Listener, String); 2], Problem> {
+    fn places(&mut self, host: &str) -> Result<[(ListenerConfig, String); 2], PlanProblem> {
         self.budget.take(listeners().map(|listener| (listener, host.to_owned())))
     }
 
-    fn route(&mut self, host: &str, options: &HostOptions) -> Result<Route, Problem> {
+    fn route(&mut self, host: &str, options: &HostOptions) -> Result<RouteConfig, PlanProblem> {
         let client_auth = options.client_auth.clone().map(|auth| self.budget.take(auth)).transpose()?;
-        Ok(Route { places: self.places(host)?.into(), rules: Vec::new(), client_auth })
+        Ok(RouteConfig { places: self.places(host)?.into(), rules: Vec::new(), client_auth })
     }
 
-    fn rule(&mut self, host: &str, given: &Value, options: &HostOptions) -> Result<Rule, Problem> {
+    fn rule(&mut self, host: &str, given: &Value, options: &HostOptions) -> Result<RouteRule, PlanProblem> {
         let (path, kind) = (text(&given["path"]), text(&given["pathType"]));
         let mut wanted = match kind {
-            "Exact" => Match { kind: PathKind::Exact, path: path.to_owned(), ..Match::default() },
-            _ => Match {
+            "Exact" => RouteMatch { kind: PathKind::Exact, path: path.to_owned(), ..RouteMatch::default() },
+            _ => RouteMatch {
                 kind: PathKind::Prefix,
                 path: path.trim_end_matches('/').to_owned(),
-                ..Match::default()
+                ..RouteMatch::default()
             },
         };
         // cert-manager can add its path to the Ingress that needs the certificate.
         if path.starts_with(ACME_PATH) && text(&given["backend"]["service"]["name"]).starts_with(SOLVER) {
             let backends = vec![self.resolved(&given["backend"])];
-            return self.budget.take(Rule {
+            return self.budget.take(RouteRule {
                 matches: vec![wanted],
                 backends,
                 is_exempt: true,
-                ..Rule::default()
+                ..RouteRule::default()
             });
         }
         let (backends, canary) = (vec![self.backend(&given["backend"])], self.canary(host, path));
         let policy = &self.annotations.policy;
-        let mut rule =
-            Rule { backends, canary, keeps_path: policy.rewrite.as_deref() == Some(path), ..Rule::default() };
+        let mut rule = RouteRule {
+            backends,
+            canary,
+            keeps_path: policy.rewrite.as_deref() == Some(path),
+            ..RouteRule::default()
+        };
         let restricts = self.is_closed || policy.access.restricts();
         // In nginx such a path is a prefix of the text, so `/admin` also protects `/admin.php`.
         wanted.is_partial = kind == "ImplementationSpecific" && !path.ends_with('/') && restricts;
@@ -185,15 +203,15 @@ impl Compiler<'_> {
             }
         }
         // Escapes have several spellings. The proxy also looks for the path without them.
-        let plain = (restricts && path.contains('%')).then(|| Match {
+        let plain = (restricts && path.contains('%')).then(|| RouteMatch {
             path: percent::decode_lossy(&wanted.path).into_owned(),
             pattern: None,
             ..wanted.clone()
         });
-        self.finished(Rule { matches: [wanted].into_iter().chain(plain).collect(), ..rule }, options)
+        self.finished(RouteRule { matches: [wanted].into_iter().chain(plain).collect(), ..rule }, options)
     }
 
-    fn finished(&mut self, mut rule: Rule, options: &HostOptions) -> Result<Rule, Problem> {
+    fn finished(&mut self, mut rule: RouteRule, options: &HostOptions) -> Result<RouteRule, PlanProblem> {
         rule.timeout_ms = self.timeout_ms;
         rule.redirects_to_https = options.redirects_to_https;
         rule.is_closed |= self.is_closed || options.is_closed;
@@ -206,24 +224,24 @@ impl Compiler<'_> {
         self.budget.take(rule)
     }
 
-    fn backend(&mut self, given: &Value) -> Backend {
+    fn backend(&mut self, given: &Value) -> BackendConfig {
         let found = self.resolved(given);
         let tls = self.annotations.backend_tls.clone().map(Box::new).or(found.tls);
-        Backend { is_http2: found.is_http2 || self.annotations.is_grpc, tls, ..found }
+        BackendConfig { is_http2: found.is_http2 || self.annotations.is_grpc, tls, ..found }
     }
 
-    fn resolved(&mut self, given: &Value) -> Backend {
+    fn resolved(&mut self, given: &Value) -> BackendConfig {
         let service = &given["service"];
         let port = service["port"].get("name").unwrap_or(&service["port"]["number"]);
         let found = match service["name"].as_str() {
             Some(name) => {
-                plan::backend(self.context, &Key::new(&self.ingress.metadata.namespace, name), port)
+                plan::backend(self.context, &ObjectKey::new(&self.ingress.metadata.namespace, name), port)
             }
             None => Err(("InvalidKind", "only a Service can be a backend".to_owned())),
         };
         found.unwrap_or_else(|problem| {
             self.warn(problem);
-            Backend { weight: 1, ..Backend::default() }
+            BackendConfig { weight: 1, ..BackendConfig::default() }
         })
     }
 
@@ -260,16 +278,17 @@ impl Compiler<'_> {
     /// The other Ingresses of this namespace that have an annotation and a host, the oldest first.
     fn others(&self, annotation: &str, host: &str) -> Vec<Arc<CachedObject>> {
         let own = &self.ingress.metadata;
-        let mut others = self.context.group(Kind::Ingress, &format!("{annotation}={}/{host}", own.namespace));
+        let mut others =
+            self.context.group(PlanInputKind::Ingress, &format!("{annotation}={}/{host}", own.namespace));
         others.retain(|other| other.metadata.name != own.name && is_ours(self.context, other));
         others.sort_by_cached_key(|other| other.age());
         others
     }
 
-    fn client_auth_of(&mut self, other: &Object) -> Result<Option<Arc<ClientAuth>>, ()> {
+    fn client_auth_of(&mut self, other: &UntypedObject) -> Result<Option<Arc<ClientAuth>>, ()> {
         let name = &other.metadata.name;
         let found = self.siblings.client_auths.entry(name.clone()).or_insert_with(|| {
-            let mut reader = Reader::of(other);
+            let mut reader = AnnotationReader::of(other);
             let auth = access::client_auth(self.context, &mut reader);
             if reader.lacks_protection { Err(()) } else { Ok(auth.map(Arc::new)) }
         });
@@ -280,14 +299,14 @@ impl Compiler<'_> {
     }
 
     /// A canary gets its requests through the rules of this Ingress, which must therefore protect it as it asks.
-    fn read_canary(&mut self, other: &Object) {
+    fn read_canary(&mut self, other: &UntypedObject) {
         let name = &other.metadata.name;
         if !self.siblings.read_canaries.insert(name.clone()) {
             return;
         }
-        let mut reader = Reader::of(other);
+        let mut reader = AnnotationReader::of(other);
         let Some(canary) = traffic::canary(&mut reader).map(Arc::new) else { return };
-        let own: BTreeSet<_> = Reader::of(self.ingress).protections().collect();
+        let own: BTreeSet<_> = AnnotationReader::of(self.ingress).protections().collect();
         if let Some((missing, _)) = reader.protections().find(|protection| !own.contains(protection)) {
             let why = format!(
                 "the canary {name} gets no requests, because this Ingress lacks its value of {missing}"

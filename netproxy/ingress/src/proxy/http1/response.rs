@@ -22,7 +22,7 @@ const TRAILERS_MAX: usize = 100;
 
 /// What a body continues with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Framing {
+pub enum BodyFraming {
     Length(u64),
     ChunkSize,
     /// The rest of a chunk, and the end of its line.
@@ -31,7 +31,7 @@ pub enum Framing {
     UntilClosed,
 }
 
-pub enum Decoded {
+pub enum DecodedFrame {
     Frame(Frame<Bytes>),
     Incomplete,
     End,
@@ -104,7 +104,7 @@ fn header_map(text: &[u8], lines: &[httparse::Header<'_>]) -> io::Result<HeaderM
 }
 
 /// How the body of a response ends, and whether another request may follow it.
-pub fn framing(method: &Method, response: &Response<()>) -> io::Result<(Framing, bool)> {
+pub fn framing(method: &Method, response: &Response<()>) -> io::Result<(BodyFraming, bool)> {
     let (mut length, mut is_chunked, mut closes, mut stays) =
         (None, false, false, response.version() == Version::HTTP_11);
     for (name, value) in response.headers() {
@@ -127,25 +127,25 @@ pub fn framing(method: &Method, response: &Response<()>) -> io::Result<(Framing,
     }
     let (is_persistent, code) = (stays && !closes, response.status().as_u16());
     Ok(match length {
-        _ if code == 101 => (Framing::Length(0), false),
+        _ if code == 101 => (BodyFraming::Length(0), false),
         // Backends that send a body with these do not always announce it.
-        _ if method == Method::HEAD => (Framing::Length(0), false),
+        _ if method == Method::HEAD => (BodyFraming::Length(0), false),
         _ if code == 204 || code == 304 => {
-            (Framing::Length(0), is_persistent && !is_chunked && length.unwrap_or(0) == 0)
+            (BodyFraming::Length(0), is_persistent && !is_chunked && length.unwrap_or(0) == 0)
         }
-        _ if is_chunked => (Framing::ChunkSize, is_persistent && length.is_none()),
-        Some(length) => (Framing::Length(length), is_persistent),
-        None => (Framing::UntilClosed, false),
+        _ if is_chunked => (BodyFraming::ChunkSize, is_persistent && length.is_none()),
+        Some(length) => (BodyFraming::Length(length), is_persistent),
+        None => (BodyFraming::UntilClosed, false),
     })
 }
 
-impl Framing {
+impl BodyFraming {
     /// Takes the next frame from the buffer. After the last one, the state is `Length(0)`.
-    pub fn decode(&mut self, input: &mut BytesMut) -> io::Result<Decoded> {
+    pub fn decode(&mut self, input: &mut BytesMut) -> io::Result<DecodedFrame> {
         let malformed = || io::Error::other("the response has a malformed chunk");
         loop {
             let (used, next) = match self {
-                Self::Length(0) => return Ok(Decoded::End),
+                Self::Length(0) => return Ok(DecodedFrame::End),
                 _ if input.is_empty() => break,
                 Self::Chunk(0) if **input == *b"\r" => break,
                 Self::Chunk(0) if input.starts_with(b"\r\n") => (2, Self::ChunkSize),
@@ -153,9 +153,9 @@ impl Framing {
                 Self::Length(left) | Self::Chunk(left) => {
                     let count = (*left).min(input.len() as u64);
                     *left -= count;
-                    return Ok(Decoded::Frame(Frame::data(input.split_to(count as usize).freeze())));
+                    return Ok(DecodedFrame::Frame(Frame::data(input.split_to(count as usize).freeze())));
                 }
-                Self::UntilClosed => return Ok(Decoded::Frame(Frame::data(input.split().freeze()))),
+                Self::UntilClosed => return Ok(DecodedFrame::Frame(Frame::data(input.split().freeze()))),
                 Self::ChunkSize if !input[0].is_ascii_hexdigit() => return Err(malformed()),
                 Self::ChunkSize => match httparse::parse_chunk_size(input).map_err(|_| malformed())? {
                     Status::Complete((used, 0)) => (used, Self::Trailers),
@@ -170,13 +170,13 @@ impl Framing {
                     let trailers = header_map(&input[..used], lines)?;
                     input.advance(used);
                     *self = Self::Length(0);
-                    return Ok(Decoded::Frame(Frame::trailers(trailers)));
+                    return Ok(DecodedFrame::Frame(Frame::trailers(trailers)));
                 }
             };
             input.advance(used);
             *self = next;
         }
-        if input.len() > FRAMING_BYTES_MAX { Err(malformed()) } else { Ok(Decoded::Incomplete) }
+        if input.len() > FRAMING_BYTES_MAX { Err(malformed()) } else { Ok(DecodedFrame::Incomplete) }
     }
 }
 
@@ -191,14 +191,14 @@ pub fn decode_response(text: &[u8], size: usize) -> Option<(String, bool)> {
             state = head(&mut input).ok()?.map(|found| framing(&Method::GET, &found)).transpose().ok()?;
         }
         let Some((framing, _)) = &mut state else { continue };
-        while let Decoded::Frame(frame) = framing.decode(&mut input).ok()? {
+        while let DecodedFrame::Frame(frame) = framing.decode(&mut input).ok()? {
             body.extend(
                 frame.into_data().unwrap_or_else(|frame| format!("{:?}", frame.trailers_ref()).into()),
             );
         }
     }
     let (_, is_persistent) =
-        state.filter(|(framing, _)| matches!(framing, Framing::Length(0) | Framing::UntilClosed))?;
+        state.filter(|(framing, _)| matches!(framing, BodyFraming::Length(0) | BodyFraming::UntilClosed))?;
     Some((String::from_utf8_lossy(&body).into_owned(), is_persistent && input.is_empty()))
 }
 

@@ -7,20 +7,23 @@ use http::header::{AUTHORIZATION, CONTENT_LENGTH, EXPECT, SET_COOKIE, WWW_AUTHEN
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 
-use super::{Exchange, forward, head_bytes};
+use super::{RoutedRequest, forward, head_bytes};
 use crate::config::{BasicAuth, ExternalAuth};
-use crate::proxy::body::Body;
+use crate::proxy::body::ProxyBody;
 use crate::proxy::client_tls::ClientVerifier;
 use crate::proxy::edit;
-use crate::proxy::limits::RunningRequest;
-use crate::proxy::refusal::{FORBIDDEN, LIMITED, MISDIRECTED, Refusal, UNAUTHORIZED, UNDECIDED};
-use crate::proxy::routing::{Readings, Routed};
+use crate::proxy::limits::RequestPermit;
+use crate::proxy::refusal::{FORBIDDEN, LIMITED, MISDIRECTED, ProxyRefusal, UNAUTHORIZED, UNDECIDED};
+use crate::proxy::routing::{PathReadings, SelectedRule};
 
 /// The default of nginx.
 const AUTHENTICATION_MAX: Duration = Duration::from_secs(60);
 
-impl Exchange<'_, '_> {
-    pub(super) async fn check_certificate(&mut self, verifier: &Arc<ClientVerifier>) -> Result<(), Refusal> {
+impl RoutedRequest<'_, '_> {
+    pub(super) async fn check_certificate(
+        &mut self,
+        verifier: &Arc<ClientVerifier>,
+    ) -> Result<(), ProxyRefusal> {
         // Browsers use a connection for all hosts of its certificate, and open another one after this status.
         let chain = self.session.chain.as_ref().ok_or(MISDIRECTED)?;
         let headers = chain.verified_by((self.effort, &self.rule.policy.tenant.name), verifier).await?;
@@ -29,7 +32,7 @@ impl Exchange<'_, '_> {
         Ok(())
     }
 
-    pub(super) async fn admit(&mut self) -> Result<Option<RunningRequest>, Refusal> {
+    pub(super) async fn admit(&mut self) -> Result<Option<RequestPermit>, ProxyRefusal> {
         let (access, running) = (&self.rule.policy.config.access, self.count()?);
         // Only the authentication service can set these, also if it is not asked.
         for reserved in access.external.iter().flat_map(|auth| &auth.headers) {
@@ -41,7 +44,7 @@ impl Exchange<'_, '_> {
             true => access.allowed.as_ref().map(|_| Ok(())),
             false => Some(Err(FORBIDDEN)),
         };
-        let is_open = |verdict: Option<Result<(), Refusal>>| {
+        let is_open = |verdict: Option<Result<(), ProxyRefusal>>| {
             verdict.is_none_or(|last| last.is_ok() != access.satisfies_any)
         };
         if let Some(auth) = access.basic.as_ref().filter(|_| is_open(verdict)) {
@@ -65,7 +68,7 @@ impl Exchange<'_, '_> {
         Ok(running)
     }
 
-    fn count(&self) -> Result<Option<RunningRequest>, Refusal> {
+    fn count(&self) -> Result<Option<RequestPermit>, ProxyRefusal> {
         let policy = &self.rule.policy;
         let (access, limiter, client) =
             (&policy.config.access, &policy.tenant.limiter, (policy.number, self.client.address));
@@ -78,7 +81,7 @@ impl Exchange<'_, '_> {
         access.requests_max.map(|limit| limiter.begin(client, limit).ok_or(LIMITED)).transpose()
     }
 
-    async fn check_password(&mut self, auth: &BasicAuth) -> Result<(), Refusal> {
+    async fn check_password(&mut self, auth: &BasicAuth) -> Result<(), ProxyRefusal> {
         let (tenant, header) = (&self.rule.policy.tenant, self.head.headers.get(AUTHORIZATION));
         let checked = tenant.logins.check((self.effort, &tenant.name), auth, header).await;
         checked.inspect_err(|_| {
@@ -89,7 +92,7 @@ impl Exchange<'_, '_> {
     }
 
     /// Returns the headers for the backend. The client never sees the body of the service's response.
-    async fn check_externally(&mut self, auth: &ExternalAuth) -> Result<HeaderMap, Refusal> {
+    async fn check_externally(&mut self, auth: &ExternalAuth) -> Result<HeaderMap, ProxyRefusal> {
         let response =
             tokio::time::timeout(AUTHENTICATION_MAX, self.ask(auth)).await.ok().flatten().ok_or(UNDECIDED)?;
         let copy = |name: HeaderName, to: &mut HeaderMap| {
@@ -113,16 +116,17 @@ impl Exchange<'_, '_> {
         verdict.map(|()| granted)
     }
 
-    async fn ask(&self, auth: &ExternalAuth) -> Option<Response<Body>> {
+    async fn ask(&self, auth: &ExternalAuth) -> Option<Response<ProxyBody>> {
         let (mut head, session) = (self.subrequest(auth)?, self.session);
         let (owner, _charge) =
             ((&self.rule.policy.tenant.name, self.hold), self.hold.charge(head_bytes(&head)));
         let through = (&*session.proxy, &*session.worker);
         if let Some(backend) = &self.rule.policy.authenticator {
-            return forward::send(through, owner, backend, &head, Body::default()).await;
+            return forward::send(through, owner, backend, &head, ProxyBody::default()).await;
         }
         let (table, place) = (&session.proxy.table, (&session.address, self.host));
-        let routed = &Routed::find((table, self.effort), place, &head, Readings::Literal).await.ok()?;
+        let routed =
+            &SelectedRule::find((table, self.effort), place, &head, PathReadings::Literal).await.ok()?;
         let (rule, matched) = (&*routed.rule, routed.matched());
         // Another namespace must not decide. Nor must an application that gets all paths and answers each with 200.
         let is_service = rule.policy.namespace == self.rule.policy.namespace
@@ -131,10 +135,21 @@ impl Exchange<'_, '_> {
                 || rule.policy.config.access.authenticates());
         let backend = rule.backends.first().filter(|_| is_service)?;
         let (Self { client, host, effort, hold, .. }, added) = (self, HeaderMap::new());
-        Exchange { session, client, head: &mut head, host, rule, routed, effort, hold, service: "", added }
-            .rewrite()
-            .ok()?;
-        forward::send(through, owner, backend, &head, Body::default()).await
+        RoutedRequest {
+            session,
+            client,
+            head: &mut head,
+            host,
+            rule,
+            routed,
+            effort,
+            hold,
+            service: "",
+            added,
+        }
+        .rewrite()
+        .ok()?;
+        forward::send(through, owner, backend, &head, ProxyBody::default()).await
     }
 
     /// Services read either the headers of nginx or those of Traefik, so a client can choose none of them.

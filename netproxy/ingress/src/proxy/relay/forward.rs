@@ -11,19 +11,19 @@ use http::{HeaderMap, HeaderValue, Response};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use netproxy::shares::Hold;
+use netproxy::shares::CapacityHold;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Exchange, Proxy, head_bytes, is_grpc};
+use super::{IngressProxy, RoutedRequest, head_bytes, is_grpc};
 use crate::config::INGRESS;
-use crate::proxy::body::{Body, Frames as _, Progress, Upload, UploadState};
-use crate::proxy::endpoints::{Addresses, fingerprint};
-use crate::proxy::limits::RunningRequest;
+use crate::proxy::body::{FrameSource as _, ProxyBody, RequestUpload, UploadProgress, UploadState};
+use crate::proxy::endpoints::{BackendAddresses, fingerprint};
+use crate::proxy::limits::RequestPermit;
 use crate::proxy::memory::LAYER_BYTES;
-use crate::proxy::pool::{BackendResponse, CONNECT_MAX, Transport};
-use crate::proxy::refusal::{BROKEN, FAILED, LATE, NO_BACKEND, NO_ENDPOINT, Refusal, TOO_LARGE};
+use crate::proxy::pool::{BackendResponse, BackendTransport, CONNECT_MAX};
+use crate::proxy::refusal::{BROKEN, FAILED, LATE, NO_BACKEND, NO_ENDPOINT, ProxyRefusal, TOO_LARGE};
 use crate::proxy::rule::ActiveBackend;
-use crate::proxy::workers::Worker;
+use crate::proxy::workers::ProxyWorker;
 use crate::proxy::{edit, http1};
 
 /// How long an upload may pause, and a backend may then take to begin its response, unless the rule says otherwise. Clients of
@@ -31,11 +31,11 @@ use crate::proxy::{edit, http1};
 const RESPONSE_MAX: Duration = Duration::from_secs(60);
 
 /// The connection of a client that asks for another protocol, and the name of that.
-pub type Upgrade = (OnUpgrade, HeaderValue);
+pub type ClientUpgrade = (OnUpgrade, HeaderValue);
 
-impl<'a> Exchange<'a, '_> {
+impl<'a> RoutedRequest<'a, '_> {
     /// Sets the headers for the backend. A connection cannot be upgraded to HTTP or TLS: further requests would bypass the rules.
-    pub(super) fn prepare(&mut self) -> Option<Upgrade> {
+    pub(super) fn prepare(&mut self) -> Option<ClientUpgrade> {
         let carries_requests = |name: &[u8]| {
             let name = name
                 .split(|byte| matches!(byte, b'/' | b' ' | b'\t' | b';'))
@@ -60,13 +60,14 @@ impl<'a> Exchange<'a, '_> {
 
     pub(super) async fn forward(
         &mut self,
-        body: Body,
-        upgrade: Option<Upgrade>,
-        running: Option<RunningRequest>,
-    ) -> Result<Response<Body>, Refusal> {
+        body: ProxyBody,
+        upgrade: Option<ClientUpgrade>,
+        running: Option<RequestPermit>,
+    ) -> Result<Response<ProxyBody>, ProxyRefusal> {
         let (policy, session) = (&self.rule.policy.config, self.session);
         let (backend, addresses) = self.select().await?;
-        let mut upload = (!body.is_end_stream()).then(|| Box::new(Upload::new(body, policy.body_bytes_max)));
+        let mut upload =
+            (!body.is_end_stream()).then(|| Box::new(RequestUpload::new(body, policy.body_bytes_max)));
         self.mirror(upload.as_deref_mut());
         if let Some((_, protocol)) = &upgrade {
             name_protocol(&mut self.head.headers, protocol.clone());
@@ -74,7 +75,7 @@ impl<'a> Exchange<'a, '_> {
         if let Some(seconds) = policy.read_seconds.max(policy.send_seconds) {
             session.state.silence_seconds.fetch_max(seconds, Relaxed);
         }
-        let transport = Transport {
+        let transport = BackendTransport {
             is_http2: (backend.config.is_http2 || is_grpc(self.head)) && upgrade.is_none(),
             tls: backend.tls.as_deref(),
             connect_max: duration(policy.connect_seconds).unwrap_or(CONNECT_MAX),
@@ -82,8 +83,8 @@ impl<'a> Exchange<'a, '_> {
             hold: self.hold,
             turns: &session.proxy.turns,
         };
-        let progress = upload.as_deref().map(Upload::progress);
-        let body = upload.map_or(Body::default(), |upload| Body::Streamed(upload));
+        let progress = upload.as_deref().map(RequestUpload::progress);
+        let body = upload.map_or(ProxyBody::default(), |upload| ProxyBody::Streamed(upload));
         let sent = tokio::select! {
             biased;
             sent = session.worker.pool.send(&addresses, &transport, self.head, body) => sent,
@@ -115,7 +116,7 @@ impl<'a> Exchange<'a, '_> {
     }
 
     /// The endpoint in the client's cookie precedes the weights. A canary without endpoints gets no requests.
-    async fn select(&mut self) -> Result<(&'a ActiveBackend, Addresses), Refusal> {
+    async fn select(&mut self) -> Result<(&'a ActiveBackend, BackendAddresses), ProxyRefusal> {
         let (rule, proxy) = (self.rule, &self.session.proxy);
         let pinned = self.pinned().and_then(|wanted| {
             let mut backends = rule.backends.iter().chain(rule.canary.as_deref());
@@ -165,7 +166,7 @@ impl<'a> Exchange<'a, '_> {
         }
     }
 
-    async fn until_late(&self, progress: Option<&Progress>) {
+    async fn until_late(&self, progress: Option<&UploadProgress>) {
         let (policy, began) = (&self.rule.policy.config, Instant::now());
         // An upload may take longer while it makes progress, unless the rule limits the whole time.
         let ([sending, reading], progress) = match self.rule.config.timeout_ms {
@@ -181,7 +182,7 @@ impl<'a> Exchange<'a, '_> {
         };
         let mut now = began;
         loop {
-            let (state, moved) = progress.map_or((UploadState::Complete, began), Progress::get);
+            let (state, moved) = progress.map_or((UploadState::Complete, began), UploadProgress::get);
             let deadline = moved + if state == UploadState::Running { sending } else { reading };
             if deadline <= now {
                 return;
@@ -191,7 +192,7 @@ impl<'a> Exchange<'a, '_> {
         }
     }
 
-    fn mirror(&self, mut upload: Option<&mut Upload>) {
+    fn mirror(&self, mut upload: Option<&mut RequestUpload>) {
         for (backend, ..) in
             self.rule.mirrors.iter().filter(|(_, share, sequence)| sequence.is_next_in(*share))
         {
@@ -224,13 +225,13 @@ impl<'a> Exchange<'a, '_> {
 
 /// Sends a request whose response the client does not get.
 pub async fn send(
-    (proxy, worker): (&Proxy, &Worker),
-    (namespace, hold): (&Arc<str>, &Hold),
+    (proxy, worker): (&IngressProxy, &ProxyWorker),
+    (namespace, hold): (&Arc<str>, &CapacityHold),
     backend: &ActiveBackend,
     head: &Parts,
-    body: Body,
-) -> Option<Response<Body>> {
-    let transport = Transport {
+    body: ProxyBody,
+) -> Option<Response<ProxyBody>> {
+    let transport = BackendTransport {
         is_http2: backend.config.is_http2 || is_grpc(head),
         tls: backend.tls.as_deref(),
         connect_max: CONNECT_MAX,
@@ -252,7 +253,7 @@ fn name_protocol(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(UPGRADE, protocol);
 }
 
-async fn tunnel(client: OnUpgrade, backend: Box<http1::Connection>, _held: impl Send) {
+async fn tunnel(client: OnUpgrade, backend: Box<http1::Http1Connection>, _held: impl Send) {
     let backend = tokio::time::timeout(RESPONSE_MAX, backend.into_tunnel());
     if let (Ok(client), Ok(Ok(backend))) = tokio::join!(client, backend) {
         listener::relay(TokioIo::new(client), backend).await;

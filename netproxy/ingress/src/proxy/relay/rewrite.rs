@@ -4,17 +4,17 @@ use http::header::HOST;
 use http::{HeaderValue, Uri};
 use values::percent::{self, AsciiSet};
 
-use super::Exchange;
+use super::RoutedRequest;
 use crate::proxy::edit;
-use crate::proxy::refusal::{INVALID, NO_BACKEND, Refusal, TOO_LONG};
+use crate::proxy::refusal::{INVALID, NO_BACKEND, ProxyRefusal, TOO_LONG};
 use crate::template;
 
 const METHOD: &AsciiSet = &percent::keeping(b"-_");
 /// A group is a part of a path, which is already encoded.
 const GROUP_IN_QUERY: &AsciiSet = &percent::keeping(b"-._~/%");
 
-impl Exchange<'_, '_> {
-    pub(super) fn redirection(&self) -> Result<Option<(u16, String)>, Refusal> {
+impl RoutedRequest<'_, '_> {
+    pub(super) fn redirection(&self) -> Result<Option<(u16, String)>, ProxyRefusal> {
         if let Some(target) = &self.rule.config.redirect {
             let origin = edit::origin(target, (self.client.scheme(), self.host, self.session.address.1));
             let url = origin + &edit::replaced(target, self.routed.matched(), &self.head.uri);
@@ -31,7 +31,7 @@ impl Exchange<'_, '_> {
         )))
     }
 
-    pub(super) fn rewrite(&mut self) -> Result<(), Refusal> {
+    pub(super) fn rewrite(&mut self) -> Result<(), ProxyRefusal> {
         let (rule, policy) = (&self.rule.config, &self.rule.policy.config);
         let header = |text: String| HeaderValue::try_from(text).map_err(|_| NO_BACKEND);
         if let Some(prefix) = &policy.forwarded_prefix {
@@ -56,7 +56,7 @@ impl Exchange<'_, '_> {
     }
 
     /// As in nginx, the query of the request follows that of the target, unless the target ends with `?`.
-    fn rewritten(&self, target: &str) -> Result<Uri, Refusal> {
+    fn rewritten(&self, target: &str) -> Result<Uri, ProxyRefusal> {
         if self.routed.lacks_groups() {
             return Err(INVALID);
         }
@@ -70,7 +70,7 @@ impl Exchange<'_, '_> {
     }
 
     /// Replaces the variables of a template. The parts of a path keep their escapes, and cannot add parameters to a query.
-    pub(super) fn expand(&self, text: &str) -> Result<String, Refusal> {
+    pub(super) fn expand(&self, text: &str) -> Result<String, ProxyRefusal> {
         let (uri, path) = (&self.head.uri, edit::merged(self.head.uri.path()));
         let expanded = template::expand(text, |name, out| match name {
             "args" => out.push_str(uri.query().unwrap_or_default()),

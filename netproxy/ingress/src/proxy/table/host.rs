@@ -7,39 +7,39 @@ use std::sync::Arc;
 use http::request::Parts;
 use values::patterns::MatchBudget;
 
-use super::{Entry, MatchedRule, Owner, Unfinished, prune, without};
-use crate::config::{Match, PathKind};
+use super::{ConfigOwner, MatchedRule, OwnedEntry, SearchExhausted, prune, without};
+use crate::config::{PathKind, RouteMatch};
 use crate::proxy::client_tls::ClientVerifier;
 use crate::proxy::rule::spend;
 
-type Entries = Vec<Entry<MatchedRule>>;
+type RuleEntries = Vec<OwnedEntry<MatchedRule>>;
 
 #[derive(Default, Clone)]
 pub struct HostRules {
     /// Exact paths and prefixes, by their length.
-    literal: BTreeMap<usize, HashMap<String, Entries>>,
+    literal: BTreeMap<usize, HashMap<String, RuleEntries>>,
     /// Patterns and suffixes.
-    scanned: Entries,
-    fallbacks: Entries,
+    scanned: RuleEntries,
+    fallbacks: RuleEntries,
     /// The matches of each configuration, with which it is removed.
-    owners: BTreeMap<Arc<Owner>, Vec<MatchedRule>>,
-    verifiers: BTreeMap<Arc<Owner>, Arc<ClientVerifier>>,
+    owners: BTreeMap<Arc<ConfigOwner>, Vec<MatchedRule>>,
+    verifiers: BTreeMap<Arc<ConfigOwner>, Arc<ClientVerifier>>,
     /// The configurations that have rules here although another namespace has the host.
-    guests: BTreeSet<Arc<Owner>>,
+    guests: BTreeSet<Arc<ConfigOwner>>,
 }
 
 impl HostRules {
     /// Adds all matches that a configuration has for this host. It decides about the handshake only if it has the host.
-    pub fn insert(&mut self, owner: &Arc<Owner>, matches: Vec<MatchedRule>, has_host: bool) {
+    pub fn insert(&mut self, owner: &Arc<ConfigOwner>, matches: Vec<MatchedRule>, has_host: bool) {
         for value in &matches {
             let entries = match (wanted(value), literal(value)) {
                 (_, Some(path)) => {
                     self.literal.entry(path.len()).or_default().entry(path.clone()).or_default()
                 }
-                (Match { kind: PathKind::Fallback, .. }, _) => &mut self.fallbacks,
+                (RouteMatch { kind: PathKind::Fallback, .. }, _) => &mut self.fallbacks,
                 _ => &mut self.scanned,
             };
-            let entry = Entry { owner: owner.clone(), value: value.clone() };
+            let entry = OwnedEntry { owner: owner.clone(), value: value.clone() };
             entries.reserve_exact(usize::from(entries.is_empty()));
             entries.insert(entries.partition_point(|other| rank(other) <= rank(&entry)), entry);
         }
@@ -50,7 +50,7 @@ impl HostRules {
     }
 
     /// Returns the number of removed matches.
-    pub fn remove(&mut self, owner: &Owner) -> usize {
+    pub fn remove(&mut self, owner: &ConfigOwner) -> usize {
         let matches = self.owners.remove(owner).unwrap_or_default();
         for path in matches.iter().map(literal).collect::<BTreeSet<_>>() {
             let Some(path) = path else {
@@ -107,21 +107,21 @@ impl HostRules {
         namespace: Option<&str>,
         (path, request): (&str, &Parts),
         budget: &mut MatchBudget<'_>,
-    ) -> Result<Option<&MatchedRule>, Unfinished> {
-        let fits = |entry: &Entry<MatchedRule>, budget: &mut MatchBudget<'_>| {
+    ) -> Result<Option<&MatchedRule>, SearchExhausted> {
+        let fits = |entry: &OwnedEntry<MatchedRule>, budget: &mut MatchBudget<'_>| {
             let (rule, index) = &entry.value;
             let tried = match is_of(entry, namespace) {
                 true => rule.matches(*index, path, request, budget),
                 false => spend(budget, 0).map(|()| false),
             };
-            tried.map_err(|_| Unfinished::of(rule))
+            tried.map_err(|_| SearchExhausted::of(rule))
         };
         let mut literal = None;
         'lengths: for (length, paths) in self.literal.range(..=path.len()).rev() {
             if spend(budget, *length).is_err()
                 && let Some(entry) = paths.values().flatten().next()
             {
-                return Err(Unfinished::of(&entry.value.0));
+                return Err(SearchExhausted::of(&entry.value.0));
             }
             for entry in path.get(..*length).and_then(|prefix| paths.get(prefix)).into_iter().flatten() {
                 if fits(entry, budget)? {
@@ -144,12 +144,12 @@ impl HostRules {
         &self,
         namespace: Option<&str>,
         budget: &mut MatchBudget<'_>,
-    ) -> Result<Option<&MatchedRule>, Unfinished> {
+    ) -> Result<Option<&MatchedRule>, SearchExhausted> {
         for entry in &self.fallbacks {
             if is_of(entry, namespace) {
                 return Ok(Some(&entry.value));
             }
-            spend(budget, 0).map_err(|_| Unfinished::of(&entry.value.0))?;
+            spend(budget, 0).map_err(|_| SearchExhausted::of(&entry.value.0))?;
         }
         Ok(None)
     }
@@ -160,11 +160,11 @@ impl HostRules {
     }
 }
 
-fn is_of(entry: &Entry<MatchedRule>, namespace: Option<&str>) -> bool {
+fn is_of(entry: &OwnedEntry<MatchedRule>, namespace: Option<&str>) -> bool {
     namespace.is_none_or(|namespace| namespace == entry.owner.namespace)
 }
 
-fn wanted((rule, index): &MatchedRule) -> &Match {
+fn wanted((rule, index): &MatchedRule) -> &RouteMatch {
     &rule.config.matches[*index]
 }
 
@@ -176,7 +176,7 @@ fn literal(value: &MatchedRule) -> Option<&String> {
 
 /// The order that the Gateway API prescribes, which includes that of Ingresses. As in ingress-nginx, a pattern counts like a
 /// prefix of its length.
-fn rank(entry: &Entry<MatchedRule>) -> (Reverse<[usize; 5]>, &Owner) {
+fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 5]>, &ConfigOwner) {
     let wanted = wanted(&entry.value);
     let kind = match wanted.kind {
         _ if wanted.pattern.is_some() => 2,

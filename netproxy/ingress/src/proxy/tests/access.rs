@@ -13,15 +13,15 @@ fn login(credentials: &str) -> String {
     format!("/|Authorization: Basic {}", STANDARD.encode(credentials))
 }
 
-async fn with_users() -> Cluster {
-    let mut cluster = Cluster::start().await;
+async fn with_users() -> IngressFixture {
+    let mut cluster = IngressFixture::start().await;
     cluster.secret("a/users", &[("auth", "ada:{PLAIN}right")]);
     cluster
 }
 
 #[tokio::test]
 async fn passwords_are_checked_with_each_kind_of_hash() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     cluster.ingress("a/i", ROOT, &format!("{BASIC}; auth-realm=The \"shop\""));
     for hash in [
         "$apr1$abcd$1DzNVG00UCraAI2zF29xm.",
@@ -210,7 +210,7 @@ async fn addresses_are_allowed_and_denied() {
 
 #[tokio::test]
 async fn each_client_has_its_own_limits() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     for list in ["limit-whitelist", "limit-allowlist"] {
         cluster.ingress("a/i", ROOT, "");
         assert_eq!(
@@ -240,7 +240,7 @@ async fn each_client_has_its_own_limits() {
 
 #[tokio::test]
 async fn a_service_decides_about_each_request() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     let url = "auth-url=http://web.b.svc.cluster.local/auth?for=$escaped_request_uri; auth-response-headers=X-User, X-Groups";
     assert_eq!(cluster.ingress("a/i", ROOT, url), "");
     let forged = "X-User: forged|X_User: forged|X-Groups: forged|Connection: x-user|X-Original-Url: other";
@@ -278,7 +278,7 @@ async fn a_service_decides_about_each_request() {
 
 #[tokio::test]
 async fn a_service_on_the_same_host_must_be_of_the_same_namespace() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     cluster.ingress("a/i", "x.example/app>web", "auth-url=https://$host/auth/check");
     for (key, rules, status) in [
         ("a/open", ROOT, "500"),
@@ -293,7 +293,7 @@ async fn a_service_on_the_same_host_must_be_of_the_same_namespace() {
 
 #[tokio::test]
 async fn clients_need_a_certificate_of_the_authority() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     let (own, between, other) =
         (Authority::new("own"), cluster.authority.intermediate(), Authority::new("other"));
     let revoked = rcgen::CertificateRevocationListParams {
@@ -352,7 +352,7 @@ async fn clients_need_a_certificate_of_the_authority() {
 
 #[tokio::test]
 async fn client_certificates_cover_the_whole_host_and_no_other() {
-    let (mut cluster, other) = (Cluster::start().await, Authority::new("other"));
+    let (mut cluster, other) = (IngressFixture::start().await, Authority::new("other"));
     cluster.secret("b/ca", &[("ca.crt", &other.0.pem())]);
     cluster.ingress("a/second", "x.example/second>web z.example/>web", "");
     cluster.ingress("a/i", "x.example/>web tls", "auth-tls-secret=tls");

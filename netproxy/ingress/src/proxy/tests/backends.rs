@@ -8,7 +8,7 @@ use super::cluster::*;
 use super::*;
 use crate::certificates;
 use crate::proxy::backend_stream::BackendStream as _;
-use crate::proxy::stream::Stream;
+use crate::proxy::stream::ByteStream;
 
 const OK: &str = "HTTP/1.1 200 OK|Content-Length: 0||";
 const STRAY: &str = "HTTP/1.1 200 Stray|Content-Length: 0||";
@@ -19,14 +19,14 @@ fn acceptor(authority: &Authority) -> TlsAcceptor {
     Arc::new(accept::tls_config(own, Arc::new(rustls::server::NoClientAuth))).into()
 }
 
-async fn write(stream: &mut impl Stream, text: &str) {
+async fn write(stream: &mut impl ByteStream, text: &str) {
     stream.write_all(text.replace('|', "\r\n").as_bytes()).await.unwrap();
     stream.flush().await.unwrap();
 }
 
 /// The backend answers a request, and later sends further bytes. Returns whether the next request comes on the same connection.
 async fn is_used_again(
-    cluster: &Cluster,
+    cluster: &IngressFixture,
     (listener, tls): (&TcpListener, Option<&TlsAcceptor>),
     [request, response, later]: [&str; 3],
 ) -> bool {
@@ -34,7 +34,7 @@ async fn is_used_again(
         let (stream, _) = listener.accept().await.unwrap();
         stream.set_nodelay(true).unwrap();
         match tls {
-            Some(tls) => Box::new(tls.accept(stream).await.unwrap()) as Box<dyn Stream>,
+            Some(tls) => Box::new(tls.accept(stream).await.unwrap()) as Box<dyn ByteStream>,
             None => Box::new(stream),
         }
     };
@@ -62,7 +62,7 @@ async fn is_used_again(
 
 #[tokio::test]
 async fn a_connection_with_unexpected_bytes_is_not_given_to_another_client() {
-    let (mut cluster, (listener, address)) = (Cluster::start().await, listen().await);
+    let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
     cluster.service("a/played", &[address]);
     for tls in [None, Some(&acceptor(&cluster.authority))] {
         cluster.ingress("a/i", "x.example/>played", tls.map_or("", |_| "backend-protocol=HTTPS"));
@@ -89,7 +89,7 @@ async fn a_connection_with_unexpected_bytes_is_not_given_to_another_client() {
 
 #[tokio::test]
 async fn a_stray_answer_of_an_authentication_service_admits_no_client() {
-    let (mut cluster, (listener, address)) = (Cluster::start().await, listen().await);
+    let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>web", "auth-url=http://played.a.svc/");
     let mut kept = Vec::new();

@@ -11,13 +11,13 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::config::{BackendTls, INGRESS};
-use crate::proxy::stream::Stream;
-use crate::{Offline, certificates};
+use crate::proxy::stream::ByteStream;
+use crate::{OfflineIngress, certificates};
 
-pub struct Cluster {
-    pub objects: Offline,
-    pub proxy: Arc<Proxy>,
-    workers: Arc<Workers>,
+pub struct IngressFixture {
+    pub objects: OfflineIngress,
+    pub proxy: Arc<IngressProxy>,
+    workers: Arc<ProxyWorkers>,
     /// For HTTP and HTTPS.
     pub ports: [SocketAddr; 2],
     pub listeners: Vec<AbortOnDropHandle<()>>,
@@ -59,19 +59,19 @@ impl Authority {
     }
 }
 
-impl Cluster {
+impl IngressFixture {
     /// It has the Services `a/web`, `a/next`, `a/secure` with TLS and `b/web`, and the Secret `a/tls` for `x.example`.
     pub async fn start() -> Self {
         Self::reaching(resolver::is_remote).await
     }
 
     pub async fn reaching(is_allowed: fn(IpAddr) -> bool) -> Self {
-        Self::with(|proxy| proxy.resolver = resolver::Resolver::new(is_allowed)).await
+        Self::with(|proxy| proxy.resolver = resolver::ExternalResolver::new(is_allowed)).await
     }
 
-    pub async fn with(change: impl FnOnce(&mut Proxy)) -> Self {
-        let objects = Offline::default();
-        let mut proxy = Proxy::new(objects.table.clone(), false);
+    pub async fn with(change: impl FnOnce(&mut IngressProxy)) -> Self {
+        let objects = OfflineIngress::default();
+        let mut proxy = IngressProxy::new(objects.table.clone(), false);
         change(&mut proxy);
         let mut cluster = Self {
             objects,
@@ -166,7 +166,7 @@ impl Cluster {
         );
         let tls = TlsAcceptor::from(Arc::new(config));
         let serve = move |stream: TcpStream, peer: SocketAddr| async move {
-            let (stream, about): (Box<dyn Stream>, _) = if name == "a/secure" {
+            let (stream, about): (Box<dyn ByteStream>, _) = if name == "a/secure" {
                 let stream = tls.accept(stream).await.ok()?;
                 let state = stream.get_ref().1;
                 let about = format!(
@@ -234,7 +234,7 @@ pub async fn secure(
     pair: Option<[String; 2]>,
 ) -> std::io::Result<backend_stream::TlsStream> {
     let tls = BackendTls { name: name.to_owned(), pair, ..BackendTls::default() };
-    backend_tls::Connector::new(&tls).unwrap().connect(stream, false)?.await
+    backend_tls::BackendConnector::new(&tls).unwrap().connect(stream, false)?.await
 }
 
 pub fn metadata(key: &str) -> Value {
@@ -273,13 +273,13 @@ pub fn message(request: &str) -> String {
     format!("{method} {path} HTTP/1.1|Host: {host}|Connection: close{headers}||{body}").replace('|', "\r\n")
 }
 
-pub async fn exchange(mut stream: impl Stream, request: &str) -> String {
+pub async fn exchange(mut stream: impl ByteStream, request: &str) -> String {
     stream.write_all(message(request).as_bytes()).await.unwrap();
     rest(stream).await
 }
 
 /// Reads until the connection ends, in whichever way.
-pub async fn rest(mut stream: impl Stream) -> String {
+pub async fn rest(mut stream: impl ByteStream) -> String {
     let mut bytes = Vec::new();
     let _ = tokio::time::timeout(Duration::from_secs(50), stream.read_to_end(&mut bytes))
         .await
@@ -287,7 +287,7 @@ pub async fn rest(mut stream: impl Stream) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-pub async fn read_head(stream: &mut impl Stream) -> String {
+pub async fn read_head(stream: &mut impl ByteStream) -> String {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         let Ok(byte) = stream.read_u8().await else { break };

@@ -6,8 +6,8 @@ use super::cluster::*;
 use super::*;
 
 /// A cluster whose backend the test plays itself.
-async fn played() -> (Cluster, TcpListener) {
-    let (mut cluster, (listener, address)) = (Cluster::start().await, listen().await);
+async fn played() -> (IngressFixture, TcpListener) {
+    let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>played x.example/web>web", "");
     (cluster, listener)
@@ -26,7 +26,7 @@ async fn write(stream: &mut TcpStream, text: &str) {
 
 #[tokio::test]
 async fn only_a_trusted_proxy_can_describe_the_client() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     cluster.set(json!({"ingress-annotations": "apply", "ingress-trusted-proxies": "127.0.0.2,10.0.0.0/8"}));
     cluster.ingress("a/i", "x.example/>web", "");
     cluster.ingress(
@@ -59,7 +59,7 @@ async fn only_a_trusted_proxy_can_describe_the_client() {
 
 #[tokio::test]
 async fn the_proxy_protocol_is_required_of_the_balancers_and_refused_of_others() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     cluster.set(json!({"ingress-proxy-protocol": "127.0.0.2"}));
     cluster.ingress("a/i", "x.example/>web tls", "");
     let (line, binary) = (b"PROXY TCP4 192.0.2.1 192.0.2.2 1 80\r\n".to_vec(), |rest: &[u8]| {

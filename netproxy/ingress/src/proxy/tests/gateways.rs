@@ -5,8 +5,8 @@ use super::*;
 
 const GROUP: &str = "gateway.networking.k8s.io";
 
-async fn gateway() -> Cluster {
-    let mut cluster = Cluster::start().await;
+async fn gateway() -> IngressFixture {
+    let mut cluster = IngressFixture::start().await;
     cluster.apply(&json!({"kind": "GatewayClass", "metadata": {"name": "c"}, "spec": {"controllerName": "kontiki.local/ingress"}}));
     let listeners = json!([
         {"name": "plain", "protocol": "HTTP", "port": 80},
@@ -14,7 +14,12 @@ async fn gateway() -> Cluster {
         {"name": "passed", "protocol": "TLS", "port": 443, "tls": {"mode": "Passthrough"}},
     ]);
     cluster.apply(&json!({"kind": "Gateway", "metadata": metadata("a/g"), "spec": {"gatewayClassName": "c", "listeners": listeners}}));
-    cluster.open(&crate::control::name_of(crate::control::Kind::Gateway, &runtime::Key::new("a", "g"))).await;
+    cluster
+        .open(&crate::control::name_of(
+            crate::control::PlanInputKind::Gateway,
+            &controller_runtime::ObjectKey::new("a", "g"),
+        ))
+        .await;
     cluster
 }
 
@@ -23,7 +28,7 @@ fn reference(kind: &str, name: &str) -> Value {
 }
 
 /// Applies a route with one rule, and returns its status.
-fn route(cluster: &mut Cluster, kind: &str, service: &str, mut rule: Value) -> String {
+fn route(cluster: &mut IngressFixture, kind: &str, service: &str, mut rule: Value) -> String {
     rule["backendRefs"] = json!([reference("Service", service)]);
     let spec = json!({"parentRefs": [{"group": GROUP, "kind": "Gateway", "name": "g"}], "hostnames": ["*.example"], "rules": [rule]});
     cluster.apply(&json!({"kind": kind, "metadata": metadata("a/r"), "spec": spec}));

@@ -9,7 +9,7 @@ fn letters(count: u64) -> String {
 }
 
 /// Occupies the threads for costly work.
-fn all_turns(cluster: &Cluster) -> Vec<netproxy::shares::Turn> {
+fn all_turns(cluster: &IngressFixture) -> Vec<netproxy::shares::FairPermit> {
     let take = || futures::FutureExt::now_or_never(cluster.proxy.turns.take(&"c".into(), [0; 4].into()));
     std::iter::from_fn(take).collect()
 }
@@ -20,7 +20,7 @@ async fn send(stream: &mut TcpStream, text: &str) {
 
 #[tokio::test]
 async fn a_pattern_with_many_groups_is_served_or_refused_and_never_skipped() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     let rules = format!("x.example/x{}>web", "(a?)".repeat(5000));
     assert_eq!(cluster.ingress("a/i", &rules, "rewrite-target=/$1"), "");
     cluster.ingress("a/wider", "x.example/>next", "");
@@ -31,7 +31,7 @@ async fn a_pattern_with_many_groups_is_served_or_refused_and_never_skipped() {
 
 #[tokio::test]
 async fn costly_patterns_wait_for_their_turn_while_other_hosts_are_served() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     let rules: String = (0..20).map(|number| format!("x.example/.*a.{{1000}}c{number}>web ")).collect();
     assert_eq!(cluster.ingress("a/i", &format!("{rules}x.example/>next"), "use-regex=true"), "");
     cluster.ingress("b/i", "y.example/(.*)>web", "rewrite-target=/$1");
@@ -51,7 +51,7 @@ async fn costly_patterns_wait_for_their_turn_while_other_hosts_are_served() {
 
 #[tokio::test]
 async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_served() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     let key = rcgen::KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, rcgen::RsaKeySize::_4096).unwrap();
     let chain = rcgen::CertificateParams::default().self_signed(&key).unwrap().pem();
     cluster
@@ -76,7 +76,7 @@ async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_serve
 
 #[tokio::test]
 async fn the_pattern_of_a_canary_and_the_expansion_of_a_template_have_limits() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     cluster.ingress("a/i", "x.example/>web", &format!("x-forwarded-prefix={}", "$uri".repeat(16)));
     cluster.ingress(
         "a/j",
@@ -90,7 +90,7 @@ async fn the_pattern_of_a_canary_and_the_expansion_of_a_template_have_limits() {
 #[tokio::test]
 async fn clients_that_do_not_read_and_heads_that_do_not_end_leave_memory_for_others() {
     const ROOM: usize = 2 << 20;
-    let (mut cluster, (listener, address)) = (Cluster::start().await, listen().await);
+    let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>played", "");
     cluster.ingress("b/i", "y.example/>web", "");
@@ -129,7 +129,8 @@ async fn clients_that_do_not_read_and_heads_that_do_not_end_leave_memory_for_oth
 
 #[tokio::test]
 async fn a_namespace_whose_backend_does_not_answer_leaves_slots_for_others() {
-    let mut cluster = Cluster::with(|proxy| proxy.room = netproxy::shares::Room::new(usize::MAX, 4)).await;
+    let mut cluster =
+        IngressFixture::with(|proxy| proxy.room = netproxy::shares::CapacityPool::new(usize::MAX, 4)).await;
     cluster.ingress("a/i", "x.example/>web", "");
     cluster.ingress("b/i", "y.example/>web", "");
     let mut waiting = tokio::task::JoinSet::new();
@@ -143,7 +144,7 @@ async fn a_namespace_whose_backend_does_not_answer_leaves_slots_for_others() {
 
 #[tokio::test]
 async fn large_heads_pass_in_both_directions() {
-    let (mut cluster, (listener, address)) = (Cluster::start().await, listen().await);
+    let (mut cluster, (listener, address)) = (IngressFixture::start().await, listen().await);
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>played", "");
     let lines = |count| (0..count).map(|number| format!("|N{number}: a")).collect::<String>();
@@ -157,7 +158,7 @@ async fn large_heads_pass_in_both_directions() {
 
 #[tokio::test]
 async fn a_refusal_leaves_the_connection_usable_or_says_that_it_closes() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     cluster.ingress("a/i", "x.example/web>web", "proxy-body-size=1k");
     for (request, status, closes) in [
         ("GET /other HTTP/1.1|Host: x.example||", "404", false),

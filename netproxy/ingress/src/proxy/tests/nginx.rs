@@ -6,7 +6,7 @@ use tokio::net::UnixStream;
 
 use super::cluster::*;
 use super::*;
-use crate::proxy::stream::Stream;
+use crate::proxy::stream::ByteStream;
 
 /// The directives of ingress-nginx that concern these requests, with a `proxy-buffer-size` for large headers.
 const SERVER: &str = "proxy_http_version 1.1; proxy_set_header Host x.example; proxy_set_header Proxy '';
@@ -24,7 +24,11 @@ fn rows() -> Vec<[String; 4]> {
     text.lines().filter(|line| !line.starts_with('#')).map(row).collect()
 }
 
-async fn play(mut client: impl Stream, played: &TcpListener, [request, answer, ..]: &[String; 4]) -> String {
+async fn play(
+    mut client: impl ByteStream,
+    played: &TcpListener,
+    [request, answer, ..]: &[String; 4],
+) -> String {
     let request = if request.contains(" HTTP/") {
         request.replace('|', "\r\n").replace("\\n", "\n")
     } else {
@@ -44,7 +48,7 @@ async fn play(mut client: impl Stream, played: &TcpListener, [request, answer, .
 
 #[tokio::test]
 async fn the_proxy_answers_as_the_table_says() {
-    let (mut cluster, (played, address)) = (Cluster::start().await, listen().await);
+    let (mut cluster, (played, address)) = (IngressFixture::start().await, listen().await);
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "/>web /app/>next /played/>played", "");
     for row in rows() {
@@ -55,7 +59,7 @@ async fn the_proxy_answers_as_the_table_says() {
 #[tokio::test]
 async fn nginx_answers_as_the_table_says() {
     let (cluster, (played, address), folder) =
-        (Cluster::start().await, listen().await, tempfile::tempdir().unwrap());
+        (IngressFixture::start().await, listen().await, tempfile::tempdir().unwrap());
     let backends = [
         ("/", cluster.backend("a/web").await),
         ("/app/", cluster.backend("a/next").await),

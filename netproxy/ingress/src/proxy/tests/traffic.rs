@@ -7,7 +7,7 @@ const ROOT: &str = "x.example/>web";
 
 #[tokio::test]
 async fn requests_are_redirected_and_rewritten() {
-    let (mut cluster, secured) = (Cluster::start().await, "x.example/>web y.example/>web tls");
+    let (mut cluster, secured) = (IngressFixture::start().await, "x.example/>web y.example/>web tls");
     for (rules, annotations, request, wanted) in [
         (secured, "", "x.example:80/a?b|X-Forwarded-Proto: https", "308|Location: https://x.example/a?b\r"),
         (secured, "", "y.example/", "200"),
@@ -75,7 +75,7 @@ async fn requests_are_redirected_and_rewritten() {
 
 #[tokio::test]
 async fn bodies_are_limited_however_they_are_sent() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     for (limit, size, status) in
         [("1k", 1024, "200"), ("1k", 1025, "413"), ("1M", 20 << 20, "413"), ("0", 2 << 20, "200")]
     {
@@ -97,7 +97,7 @@ async fn bodies_are_limited_however_they_are_sent() {
 #[tokio::test]
 async fn backends_and_uploads_have_the_time_of_the_annotations() {
     let (mut cluster, (pausing, first), (_silent, second)) =
-        (Cluster::start().await, listen().await, listen().await);
+        (IngressFixture::start().await, listen().await, listen().await);
     cluster.service("a/pausing", &[first]);
     cluster.service("a/silent", &[second]);
     cluster.ingress("a/read", "x.example/never>web x.example/pause>pausing", "proxy-read-timeout=1");
@@ -123,7 +123,7 @@ async fn backends_and_uploads_have_the_time_of_the_annotations() {
 
 #[tokio::test]
 async fn backends_are_reached_with_their_protocol_and_verified_on_request() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     cluster.secret("a/other", &[("ca.crt", &Authority::new("other").0.pem())]);
     let verified = "HTTPS; proxy-ssl-verify=on; proxy-ssl-secret=a/tls; proxy-ssl-name=backend.example";
     for (service, annotations, wanted) in [
@@ -155,7 +155,7 @@ async fn backends_are_reached_with_their_protocol_and_verified_on_request() {
 
 #[tokio::test]
 async fn tls_is_passed_through_for_allowed_clients_and_own_hosts() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     cluster.ingress("b/i", "y.example/>web", "");
     assert_eq!(
         cluster.ingress("a/i", "x.example/>secure", "ssl-passthrough=true; denylist-source-range=127.0.0.2"),
@@ -173,7 +173,7 @@ async fn tls_is_passed_through_for_allowed_clients_and_own_hosts() {
 
 #[tokio::test]
 async fn only_listed_origins_are_granted() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     let preflight = |origin: &str| format!("OPTIONS /|Origin: {origin}|Access-Control-Request-Method: PUT");
     cluster.ingress("a/i", ROOT, "enable-cors=true; auth-url=http://web.a.svc/auth");
     let granted = "204|Allow-Origin: *\r|Credentials: true|Max-Age: 1728000|Methods: GET, PUT";
@@ -208,7 +208,7 @@ async fn only_listed_origins_are_granted() {
 
 #[tokio::test]
 async fn a_cookie_keeps_a_client_at_its_endpoint() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     let addresses = [cluster.backend("one").await, cluster.backend("two").await];
     cluster.service("a/web", &addresses);
     cluster.ingress("a/canary", ROOT.replace("web", "next").as_str(), "canary=true; canary-weight=30");
@@ -245,7 +245,7 @@ async fn a_cookie_keeps_a_client_at_its_endpoint() {
 
 #[tokio::test]
 async fn a_canary_gets_its_share_behind_the_protection_of_the_main_ingress() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     cluster.ingress("b/canary", ROOT, "canary=true; canary-weight=100");
     cluster.check(&[("/", "404")]).await;
     cluster.ingress("a/main", ROOT, "denylist-source-range=127.0.0.2");
@@ -277,8 +277,8 @@ async fn a_canary_gets_its_share_behind_the_protection_of_the_main_ingress() {
 #[tokio::test]
 async fn external_names_need_the_setting_and_never_lead_to_the_node() {
     for (mut cluster, statuses) in [
-        (Cluster::start().await, ["503", "500"]),
-        (Cluster::reaching(|address| address.is_loopback()).await, ["200|from outside", "200"]),
+        (IngressFixture::start().await, ["503", "500"]),
+        (IngressFixture::reaching(|address| address.is_loopback()).await, ["200|from outside", "200"]),
     ] {
         let (port, secure) =
             (cluster.backend("outside").await.port(), cluster.backend("a/secure").await.port());
@@ -310,7 +310,7 @@ async fn external_names_need_the_setting_and_never_lead_to_the_node() {
 
 #[tokio::test]
 async fn the_patterns_of_an_ingress_are_limited_by_their_size_and_not_by_their_number() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = IngressFixture::start().await;
     let rules: String = (0..300).map(|number| format!("x.example/{number}$>web ")).collect();
     assert_eq!(cluster.ingress("a/i", &rules, "use-regex=true"), "");
     cluster.check(&[("/299", "200")]).await;

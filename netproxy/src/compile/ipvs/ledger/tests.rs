@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::objects;
 use super::*;
-use crate::model::{Backends, Family, Frontend, Port};
+use crate::model::{Frontend, FrontendBackends, IpFamily, ServicePort};
 
 /// Parses a Service: `web` or `dns` (TCP or UDP port 80 of 10.96.0.7), then the last octets of its backends, `reject`
 /// or `drop`, then flags: `x` for an address of the pool, `n` for a node port, `l` for `externalTrafficPolicy: Local`, and
@@ -13,22 +13,22 @@ fn frontends(text: &str) -> Vec<Frontend> {
     let mut text = text.split(' ').filter(|word| !word.is_empty());
     let Some(name) = text.next() else { return Vec::new() };
     let to = match text.next().expect("backends") {
-        "reject" => Backends::Reject,
-        "drop" => Backends::Drop,
-        octets => Backends::To(octets.split(',').map(backend).collect()),
+        "reject" => FrontendBackends::Reject,
+        "drop" => FrontendBackends::Drop,
+        octets => FrontendBackends::To(octets.split(',').map(backend).collect()),
     };
     let flags: Vec<&str> = text.collect();
     let protocol = if name == "dns" { Protocol::Udp } else { Protocol::Tcp };
     let announced: Vec<IpAddr> = flags.contains(&"x").then(|| address("203.0.113.9")).into_iter().collect();
     vec![Frontend {
         service: id(name),
-        port: Port {
+        port: ServicePort {
             name: String::new(),
             protocol,
             port: 80,
             node_port: flags.contains(&"n").then_some(30_080),
         },
-        family: Family::V4,
+        family: IpFamily::V4,
         cluster: vec![address("10.96.0.7")],
         external: announced.clone(),
         announced,
@@ -53,7 +53,7 @@ fn id(name: &str) -> ServiceId {
     ServiceId { namespace: "ns".into(), name: name.into() }
 }
 
-fn compiled(text: &str) -> Objects {
+fn compiled(text: &str) -> IpvsObjects {
     let node = BTreeSet::from([address("192.0.2.1"), address("2001:db8::1")]);
     objects(&frontends(text), &node)
 }
@@ -63,7 +63,7 @@ fn name_of(text: &str) -> &str {
 }
 
 #[derive(Default)]
-struct Kernel(Ledger);
+struct Kernel(IpvsLedger);
 
 impl Kernel {
     /// Checks the commands for the change of one Service from `old` to `new`.
@@ -74,32 +74,32 @@ impl Kernel {
     }
 }
 
-fn shown(commands: &[Command]) -> String {
-    let key = |key: &ServerKey| format!("{}{}", &key.protocol.name()[..1], key.address);
+fn shown(commands: &[IpvsCommand]) -> String {
+    let key = |key: &VirtualServerKey| format!("{}{}", &key.protocol.name()[..1], key.address);
     let octet =
         |backend: &SocketAddr| backend.ip().to_string().rsplit('.').next().unwrap_or_default().to_owned();
     let text = commands.iter().map(|command| match command {
-        Command::AddElement(element) => {
+        IpvsCommand::AddElement(element) => {
             let element = element.change(true).element;
             format!("+{}({element})", element.set)
         }
-        Command::RemoveElement(element) => {
+        IpvsCommand::RemoveElement(element) => {
             let element = element.change(true).element;
             format!("-{}({element})", element.set)
         }
-        Command::AddServer(server, with) => {
+        IpvsCommand::AddServer(server, with) => {
             format!("+{}{}", key(server), if with.affinity.is_some() { " sticky" } else { "" })
         }
-        Command::EditServer(server, with) => {
+        IpvsCommand::EditServer(server, with) => {
             format!("={}{}", key(server), if with.affinity.is_some() { " sticky" } else { " free" })
         }
-        Command::RemoveServer(server) => format!("-{}", key(server)),
-        Command::AddBackend(_, backend) => format!("+{}", octet(backend)),
-        Command::ReviveBackend(_, backend) => format!("^{}", octet(backend)),
-        Command::DrainBackend(_, backend) => format!("~{}", octet(backend)),
-        Command::RemoveBackend(_, backend) => format!("-{}", octet(backend)),
-        Command::AddAddress(address) => format!("+{address}"),
-        Command::RemoveAddress(address) => format!("-{address}"),
+        IpvsCommand::RemoveServer(server) => format!("-{}", key(server)),
+        IpvsCommand::AddBackend(_, backend) => format!("+{}", octet(backend)),
+        IpvsCommand::ReviveBackend(_, backend) => format!("^{}", octet(backend)),
+        IpvsCommand::DrainBackend(_, backend) => format!("~{}", octet(backend)),
+        IpvsCommand::RemoveBackend(_, backend) => format!("-{}", octet(backend)),
+        IpvsCommand::AddAddress(address) => format!("+{address}"),
+        IpvsCommand::RemoveAddress(address) => format!("-{address}"),
     });
     text.collect::<Vec<_>>().join(" ")
 }
@@ -193,11 +193,12 @@ fn a_waiting_service_creates_the_server_that_its_owner_released() {
 #[test]
 fn a_restart_changes_only_differences() {
     let wanted = [(id("web"), compiled("web 5,6 x"))];
-    let server = |octets: &[&str]| Server {
+    let server = |octets: &[&str]| VirtualServer {
         backends: octets.iter().map(|octet| backend(octet)).collect(),
-        ..Server::default()
+        ..VirtualServer::default()
     };
-    let key = |text: &str| ServerKey { protocol: Protocol::Tcp, address: text.parse().expect("an address") };
+    let key =
+        |text: &str| VirtualServerKey { protocol: Protocol::Tcp, address: text.parse().expect("an address") };
     let found = InstalledObjects {
         servers: BTreeMap::from([
             (key("10.96.0.7:80"), (server(&["5"]), BTreeSet::from([backend("6"), backend("7")]))),
@@ -205,9 +206,9 @@ fn a_restart_changes_only_differences() {
         ]),
         addresses: BTreeSet::from([address("10.96.0.7"), address("10.96.0.8")]),
     };
-    let (ledger, commands) = Ledger::new(found, &wanted);
-    let without_members: Vec<Command> =
-        commands.into_iter().filter(|command| !matches!(command, Command::AddElement(_))).collect();
+    let (ledger, commands) = IpvsLedger::new(found, &wanted);
+    let without_members: Vec<IpvsCommand> =
+        commands.into_iter().filter(|command| !matches!(command, IpvsCommand::AddElement(_))).collect();
     assert_eq!(shown(&without_members), "^6 +t203.0.113.9:80 +5 +6 +203.0.113.9 -10.96.0.8 -t10.96.0.8:80");
     assert_eq!(ledger.draining().values().next(), Some(&BTreeSet::from([backend("7")])));
 }

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use access::seal::{Keyring, SystemRandom};
-use api_objects::copies::OPERATION;
+use access::seal::{Keyring, OsRandom};
+use api_objects::datasets::OPERATION;
 use api_objects::directories::{KEPT, PROVISIONER};
-use api_objects::images::{self, Image, Record};
-use api_objects::kept::{CopyAt, FormerCopy};
+use api_objects::images::{self, PushedImage, PushedImageRecord};
+use api_objects::kept::{FormerDataset, HostDataset};
 use api_objects::{kept, volume_backups};
 use json_tree::json;
-use raft_store::{Object, Revision};
+use raft_store::{Revision, StoredObject};
 
 use super::*;
-use crate::selection::{Selection, Sources};
+use crate::selection::{RestoreSelection, RestoreSources};
 
 type Stored = (Key, Value);
 
@@ -45,7 +45,7 @@ fn volume(provisioner: &str, policy: &str, claim: &str) -> Stored {
 
 fn view(objects: &[Stored]) -> View {
     let entry = |(key, tree): &Stored| {
-        let object = Object {
+        let object = StoredObject {
             key: key.clone(),
             uid: text(&tree["metadata"]["uid"]).into(),
             version: "v1".into(),
@@ -62,12 +62,12 @@ fn view(objects: &[Stored]) -> View {
     View::default().rewritten(Revision(7), &objects.iter().map(entry).collect())
 }
 
-fn shop(with_data: bool) -> Selection {
-    Selection { namespace: "shop".into(), object: None, with_data }
+fn shop(with_data: bool) -> RestoreSelection {
+    RestoreSelection { namespace: "shop".into(), object: None, with_data }
 }
 
 /// The last versions of deleted objects. A namespace among them was undeleted.
-impl Past for View {
+impl ServerHistory for View {
     fn last_version(&self, key: &Key) -> Option<Arc<Entry>> {
         self.entry(key).cloned()
     }
@@ -77,21 +77,30 @@ impl Past for View {
     }
 }
 
-fn plan(selection: &Selection, then: &[Stored], now: &[Stored]) -> Result<Plan, Failure> {
+fn plan(selection: &RestoreSelection, then: &[Stored], now: &[Stored]) -> Result<SelectionPlan, Failure> {
     plan_after(selection, [then, &[], now])
 }
 
-fn plan_after(selection: &Selection, [then, deleted, now]: [&[Stored]; 3]) -> Result<Plan, Failure> {
+fn plan_after(
+    selection: &RestoreSelection,
+    [then, deleted, now]: [&[Stored]; 3],
+) -> Result<SelectionPlan, Failure> {
     let (now, then) = (view(now), view(then));
-    let states =
-        States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes.read()).ok() };
-    let moment =
-        restore_plan::Moment { at: Some(jiff::Timestamp::constant(5, 0)), revision: Some(7), named: None };
-    let backup_of = &|record: &Record| record.image.digest.ends_with("saved").then(|| "/b".into());
+    let states = RestoreStates {
+        now: &now,
+        then: &then,
+        open: &|object| serde_json::from_slice(&object.bytes.read()).ok(),
+    };
+    let moment = restore_plan::RestorePoint {
+        at: Some(jiff::Timestamp::constant(5, 0)),
+        revision: Some(7),
+        named: None,
+    };
+    let backup_of = &|record: &PushedImageRecord| record.image.digest.ends_with("saved").then(|| "/b".into());
     selection.plan(
         states,
-        &Sources { moment, past: &view(deleted), backup_of },
-        &Arc::new(Keyring::generate(&mut SystemRandom)),
+        &RestoreSources { moment, past: &view(deleted), backup_of },
+        &Arc::new(Keyring::generate(&mut OsRandom)),
     )
 }
 
@@ -151,15 +160,18 @@ fn a_stateful_set_comes_back_with_the_claims_that_are_gone() {
     let [gone, present, other] =
         ["data-db-0", "data-db-1", "data-db-other"].map(|name| (Key::new(CLAIMS, "shop", name), json!({})));
     let (then, now) = (view(&[set.clone(), gone.clone(), present.clone(), other]), view(&[present]));
-    let states =
-        States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes.read()).ok() };
+    let states = RestoreStates {
+        now: &now,
+        then: &then,
+        open: &|object| serde_json::from_slice(&object.bytes.read()).ok(),
+    };
     assert_eq!(with_claims([set.0.clone()].into(), states), [set.0, gone.0].into());
 }
 
 #[test]
 fn a_copy_comes_back_like_a_directory_and_names_its_backup() {
     let (key, mut copy) = volume(PROVISIONER, "Delete", "a");
-    VolumeCopy::parse("pvc-a_first").expect("a place").assign(&mut copy, "n");
+    Dataset::parse("pvc-a_first").expect("a place").assign(&mut copy, "n");
     check(&(key.clone(), copy.clone()), &[node("pvc-a")], true, "");
     check(&(key.clone(), copy.clone()), &[node("")], true, "To continue with an empty volume");
     let last = json!({
@@ -210,16 +222,18 @@ fn a_deleted_volume_comes_back_with_the_copy_and_the_size_that_it_had_last() {
     let then = [namespace("1"), small, of("a", "1Gi")];
     for (owner, expected) in [("a", "pvc-a_moved m 2Gi 2Gi"), ("stranger", "pvc-a n 1Gi 1Gi")] {
         let mut last = of(owner, "2Gi");
-        VolumeCopy::parse("pvc-a_moved").expect("a place").assign(&mut last.1, "m");
+        Dataset::parse("pvc-a_moved").expect("a place").assign(&mut last.1, "m");
         let plan = plan_after(&shop(false), [&then, &[last], &[]]).expect("a plan");
         let [claim, volume]: [Value; 2] = [CLAIMS, VOLUMES].map(|resource| {
             match plan.transaction.operations.iter().find(|one| *one.key().resource == *resource) {
-                Some(Operation::Put(object)) => serde_json::from_slice(&object.bytes.read()).expect("JSON"),
+                Some(WriteOperation::Put(object)) => {
+                    serde_json::from_slice(&object.bytes.read()).expect("JSON")
+                }
                 _ => panic!("no write of {resource}"),
             }
         });
         let found = [
-            &*VolumeCopy::of(&volume).expect("a place").directory(),
+            &*Dataset::of(&volume).expect("a place").directory(),
             directories::hostname(&volume),
             text(&volume["spec"]["capacity"]["storage"]),
             text(&claim["spec"]["resources"]["requests"]["storage"]),
@@ -243,7 +257,7 @@ fn operations_and_the_password_of_backups_are_not_rolled_back() {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {text: ""}});
         (Key::new("secrets", "kube-system", volume_backups::SECRET), secret)
     };
-    let selection = Selection { namespace: "kube-system".into(), object: None, with_data: false };
+    let selection = RestoreSelection { namespace: "kube-system".into(), object: None, with_data: false };
     let written = |then: &[Stored], now: &[Stored]| {
         plan(&selection, then, now).expect("a plan").transaction.operations.len()
     };
@@ -268,7 +282,7 @@ fn sources(volumes: &str, changes: &str) -> String {
     let mut now = then.clone();
     let mut listed = Vec::new();
     for ((name, word), changed) in ["a", "b"].into_iter().zip(volumes.split(' ')).zip(changes.split(' ')) {
-        let place = |copy: &str| VolumeCopy::parse(&format!("pvc-{name}_{copy}")).expect("a place");
+        let place = |copy: &str| Dataset::parse(&format!("pvc-{name}_{copy}")).expect("a place");
         let own = (Key::new(CLAIMS, "shop", name), claim(name, &place("first").volume).1);
         let mut stored =
             (Key::new(VOLUMES, "", place("first").volume.as_str()), volume(PROVISIONER, "Delete", name).1);
@@ -278,10 +292,10 @@ fn sources(volumes: &str, changes: &str) -> String {
         place(word.trim_end_matches(['!', '>']))
             .assign(&mut stored.1, if word.ends_with('>') { "m" } else { "n" });
         if word.contains('!') {
-            let at = CopyAt { host: "n".to_owned(), copy: place("first").copy };
+            let at = HostDataset { host: "n".to_owned(), copy: place("first").copy };
             kept::record_former(
                 &mut stored.1,
-                FormerCopy { at, until: second(8), rewound_to: None, undo_revision: Some(7) },
+                FormerDataset { at, until: second(8), rewound_to: None, undo_revision: Some(7) },
             );
         }
         now.extend([own, stored].into_iter().filter(|_| !word.ends_with('-')));
@@ -326,13 +340,14 @@ fn a_kept_copy_is_restored_if_it_is_the_data_of_the_moment_or_what_a_restore_has
 fn the_name_of_an_image_goes_back_with_its_namespace() {
     let key = Key::new("configmaps", "kube-system", format!("{}app", images::prefix("shop")));
     let pushed = |digest: &str, uid: &str| {
-        let image = Image {
+        let image = PushedImage {
             name: "app:1".into(),
             digest: digest.into(),
             nodes: vec!["n".into()],
-            ..Image::default()
+            ..PushedImage::default()
         };
-        let mut map = Record { image, namespace_uid: uid.into(), ..Record::default() }.config_map(&key.name);
+        let mut map = PushedImageRecord { image, namespace_uid: uid.into(), ..PushedImageRecord::default() }
+            .config_map(&key.name);
         map["metadata"]["uid"] = "record".into();
         (key.clone(), map)
     };
@@ -346,8 +361,10 @@ fn the_name_of_an_image_goes_back_with_its_namespace() {
     ] {
         let plan = plan(&shop(false), &[namespace("1"), pushed(then, "1")], &now).expect("a plan");
         let written = plan.transaction.operations.iter().find_map(|operation| match operation {
-            Operation::Put(object) => Record::of(&serde_json::from_slice(&object.bytes.read()).ok()?),
-            Operation::Delete(_) => None,
+            WriteOperation::Put(object) => {
+                PushedImageRecord::of(&serde_json::from_slice(&object.bytes.read()).ok()?)
+            }
+            WriteOperation::Delete(_) => None,
         });
         let digests = written.map(|record| Vec::from_iter(record.kept().map(|(digest, _)| digest)).join(" "));
         let said = plan.warnings.concat();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use json_tree::Value;
 
 use super::{rows, texts};
@@ -47,20 +47,20 @@ const OWN_ISSUER: &str = "\0";
 
 /// The flags of one host. One that k3s passes to a component has a key such as `kubelet-arg:max-pods`.
 #[derive(Clone, Debug, Default)]
-pub struct Options {
+pub struct K3sOptions {
     values: BTreeMap<String, Vec<String>>,
     /// The keys of a file whose values are neither texts nor lists of texts.
     pub(super) shapeless: Vec<String>,
 }
 
-impl Options {
+impl K3sOptions {
     /// Reads a file together with the files in the directory `FILE.d`. One of the two may be missing.
     ///
     /// # Errors
     /// A file cannot be read or is invalid.
     pub fn read(file: &Path) -> Result<Self, Failure> {
         let refused = |path: &Path, why: String| {
-            Failure::new(Code::Usage, "cannot read the configuration of k3s")
+            Failure::new(FailureCode::Usage, "cannot read the configuration of k3s")
                 .why(format!("{}: {why}", path.display()))
                 .fix("name its config.yaml; reading it may need sudo")
         };

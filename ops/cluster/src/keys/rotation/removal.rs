@@ -9,20 +9,20 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::time::Duration;
 
-use access::seal::{AssociatedData, Keyring, SystemRandom};
+use access::seal::{AssociatedData, Keyring, OsRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
+use controller_runtime::{Client, PatchKind};
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use kontiki_backup::schedule::Backups;
+use kontiki_backup::schedule::BackupRunner;
 use kontiki_backup::{files, folder, request};
 use raft_store::{Interest, Key, MemberId, Store, View};
-use runtime::{Client, PatchKind};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{CHANGING, CONFIG_MAPS, Keys, LOOK_PAUSE, NAMESPACE, Offer, RETRY, carrier};
+use super::{CHANGING, CONFIG_MAPS, KeyOffer, LOOK_PAUSE, NAMESPACE, RETRY, ServerKeys, carrier};
 use crate::keys::file::KeyFile;
 
 const NAME: &str = "kontiki-encryption-removal";
@@ -47,21 +47,21 @@ pub struct PruneReport {
 
 /// The entry `order`. It is encrypted, so that only a server of this cluster can give it.
 #[derive(Serialize, Deserialize)]
-struct Order {
+struct PruneRequest {
     remove: Vec<String>,
     ignores_backups: bool,
 }
 
 /// The entry `server-ID`, in which one server reports the keys that it still needs.
 #[derive(Serialize, Deserialize)]
-struct ServerReport {
+struct ServerKeyNeeds {
     /// The entry `order` that is answered.
     order: String,
     /// `None` while the server looks.
     needs: Option<KeyUses>,
 }
 
-impl Keys {
+impl ServerKeys {
     /// Finds the keys that no server needs, and with `removes` removes them from all.
     pub(super) async fn prune(
         &self,
@@ -69,20 +69,20 @@ impl Keys {
         removes: bool,
         ignores_backups: bool,
     ) -> Result<PruneReport, Failure> {
-        let before = self.order(client, &Order { remove: Vec::new(), ignores_backups }).await?;
+        let before = self.order(client, &PruneRequest { remove: Vec::new(), ignores_backups }).await?;
         let unused = before.iter().filter(|(_, needs)| needs.is_empty());
         let mut remove: Vec<String> = unused.map(|(id, _)| id.clone()).collect();
         if !removes || remove.is_empty() {
             return Ok(PruneReport { removed: Vec::new(), kept: before });
         }
-        let kept = self.order(client, &Order { remove: remove.clone(), ignores_backups }).await?;
+        let kept = self.order(client, &PruneRequest { remove: remove.clone(), ignores_backups }).await?;
         remove.retain(|id| !kept.contains_key(id));
         Ok(PruneReport { removed: remove, kept })
     }
 
     /// Gives an order, and merges the answers of all servers.
-    async fn order(&self, client: &Client, order: &Order) -> Result<KeyUses, Failure> {
-        let sealed = carrier(&self.dir)?.seal(BOND, json!(order).to_string().as_bytes(), &mut SystemRandom);
+    async fn order(&self, client: &Client, order: &PruneRequest) -> Result<KeyUses, Failure> {
+        let sealed = carrier(&self.dir)?.seal(BOND, json!(order).to_string().as_bytes(), &mut OsRandom);
         let (order, began) = (STANDARD.encode(sealed), Instant::now());
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": {"order": order}});
         client.apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object).await.map_err(unavailable)?;
@@ -106,16 +106,19 @@ impl Keys {
                 return Ok(merged);
             }
             if !late.is_empty() {
-                return Err(Failure::new(Code::Conflict, "not all servers have said which keys they need")
-                    .why(format!("these servers do not answer: {}", late.join(", ")))
-                    .fix("start, upgrade or remove them, or see their logs; then repeat the command"));
+                return Err(Failure::new(
+                    FailureCode::Conflict,
+                    "not all servers have said which keys they need",
+                )
+                .why(format!("these servers do not answer: {}", late.join(", ")))
+                .fix("start, upgrade or remove them, or see their logs; then repeat the command"));
             }
             tokio::time::sleep(LOOK_PAUSE).await;
         }
     }
 
     /// Carries out orders for as long as it is polled.
-    pub(super) async fn follow_orders(&self, client: &Client, backups: &Backups) {
+    pub(super) async fn follow_orders(&self, client: &Client, backups: &BackupRunner) {
         loop {
             let key = Key::new("configmaps", NAMESPACE, NAME);
             let watcher = self.store.watch(Interest::Object(key), self.store.revision());
@@ -136,19 +139,19 @@ impl Keys {
         }
     }
 
-    async fn obey(&self, client: &Client, backups: &Backups) -> Result<(), Failure> {
+    async fn obey(&self, client: &Client, backups: &BackupRunner) -> Result<(), Failure> {
         let is_there = self.store.view().find("configmaps", NAMESPACE, NAME).is_some();
         let Some(own) = self.store.own_member().filter(|_| is_there) else { return Ok(()) };
         let (data, carrier) = (read(client).await?, carrier(&self.dir)?);
         let text = data["order"].as_str().unwrap_or_default();
         let plain = STANDARD.decode(text).ok().and_then(|sealed| carrier.open(BOND, &sealed).ok());
-        let Some(order) = plain.and_then(|plain| serde_json::from_slice::<Order>(&plain).ok()) else {
+        let Some(order) = plain.and_then(|plain| serde_json::from_slice::<PruneRequest>(&plain).ok()) else {
             return Ok(());
         };
         match answer(&data, own.id).filter(|answer| answer.order == text) {
-            Some(ServerReport { needs: Some(_), .. }) => return Ok(()),
+            Some(ServerKeyNeeds { needs: Some(_), .. }) => return Ok(()),
             Some(_) => {}
-            None => reply(client, own.id, ServerReport { order: text.to_owned(), needs: None }).await?,
+            None => reply(client, own.id, ServerKeyNeeds { order: text.to_owned(), needs: None }).await?,
         }
         if !order.remove.is_empty() {
             // The next start begins with this snapshot, and needs the keys of its objects.
@@ -157,11 +160,11 @@ impl Keys {
         let (keys, backups) = (self.clone(), backups.clone());
         let carrying = tokio::task::spawn_blocking(move || {
             let directory =
-                request::Report::of(&backups, &keys.dir).directory.filter(|_| !order.ignores_backups);
+                request::BackupReport::of(&backups, &keys.dir).directory.filter(|_| !order.ignores_backups);
             keys.remove_unused(&order.remove, directory.as_deref())
         });
         let needs = carrying.await.step("the search was interrupted")??;
-        reply(client, own.id, ServerReport { order: text.to_owned(), needs: Some(needs) }).await
+        reply(client, own.id, ServerKeyNeeds { order: text.to_owned(), needs: Some(needs) }).await
     }
 
     /// Removes those of the keys `wanted` that this server does not need, and returns what needs its other old keys. It blocks.
@@ -197,7 +200,7 @@ impl Keys {
 fn in_objects(view: &View) -> KeyUses {
     let objects = |count| vec![format!("{count} objects; run `kontiki secrets reencrypt`")];
     let mut needs: KeyUses = view.sealings().map(|(id, count)| (id.to_string(), objects(count))).collect();
-    if let Some((offer, _)) = Offer::of(view) {
+    if let Some((offer, _)) = KeyOffer::of(view) {
         needs
             .entry(offer.id)
             .or_default()
@@ -287,7 +290,7 @@ fn merge(all: &mut KeyUses, more: impl IntoIterator<Item = (String, Vec<String>)
     }
 }
 
-fn answer(data: &Value, server: MemberId) -> Option<ServerReport> {
+fn answer(data: &Value, server: MemberId) -> Option<ServerKeyNeeds> {
     serde_json::from_str(data[format!("server-{server}")].as_str()?).ok()
 }
 
@@ -296,7 +299,7 @@ async fn read(client: &Client) -> Result<Value, Failure> {
     Ok(object["data"].take())
 }
 
-async fn reply(client: &Client, server: MemberId, answer: ServerReport) -> Result<(), Failure> {
+async fn reply(client: &Client, server: MemberId, answer: ServerKeyNeeds) -> Result<(), Failure> {
     let patch = json!({"data": {format!("server-{server}"): json!(answer).to_string()}});
     client
         .patch(&CONFIG_MAPS, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
@@ -306,20 +309,20 @@ async fn reply(client: &Client, server: MemberId, answer: ServerReport) -> Resul
 }
 
 fn unavailable(error: kube::Error) -> Failure {
-    Failure::new(Code::Unavailable, "the cluster did not confirm the request")
-        .why(runtime::failure::message(&error))
+    Failure::new(FailureCode::Unavailable, "the cluster did not confirm the request")
+        .why(controller_runtime::failure::message(&error))
         .fix("see `kontiki status`, and repeat the command")
 }
 
 #[cfg(test)]
 mod tests {
-    use raft_store::{Object, Operation, Options, Seams, Transaction};
+    use raft_store::{Env, StoreOptions, StoredObject, Transaction, WriteOperation};
 
     use super::*;
 
     /// Writes a Secret as the key `id` would.
     async fn put(store: &Store, id: &str) {
-        let object = Object {
+        let object = StoredObject {
             key: Key::new("secrets", "default", "a"),
             uid: "u".into(),
             version: "v1".into(),
@@ -331,18 +334,18 @@ mod tests {
             revision_at: Default::default(),
             bytes: Keyring::mark(id).into(),
         };
-        let operations = vec![Operation::Put(object)];
+        let operations = vec![WriteOperation::Put(object)];
         store.propose(Transaction { operations, ..Transaction::default() }).await.unwrap();
     }
 
     #[tokio::test]
     async fn a_key_is_removed_only_after_its_objects_its_history_and_its_backups() {
         let dir = std::env::temp_dir().join(format!("kontiki-removal-{}", std::process::id()));
-        let text = [(); 2].map(|()| Keyring::generate(&mut SystemRandom).to_text()).concat();
+        let text = [(); 2].map(|()| Keyring::generate(&mut OsRandom).to_text()).concat();
         let parsed = || Keyring::parse(text.as_bytes()).unwrap();
         KeyFile { kms: None, keyring: parsed() }.write(&dir).unwrap();
-        let store = Store::open(Options::in_memory(), Seams::system()).await.unwrap();
-        let keys = Keys { dir: dir.clone(), keyring: parsed().into(), store: store.clone() };
+        let store = Store::open(StoreOptions::in_memory(), Env::system()).await.unwrap();
+        let keys = ServerKeys { dir: dir.clone(), keyring: parsed().into(), store: store.clone() };
         let ids = keys.keyring.ids();
         let needs = |backups: Option<&Path>| -> Vec<String> {
             keys.remove_unused(&ids, backups).unwrap().into_values().flatten().collect()

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use access::pki::Lineage;
-use access::sightings::Sighting;
-use access::tokens::Key;
+use access::credential_uses::CredentialUse;
+use access::pki::KeyLineage;
+use access::tokens::TokenSigningKey;
+use controller_runtime::{Client, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret};
-use runtime::{Client, Resource};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use values::percent;
@@ -27,7 +27,7 @@ const PAGE: &str = "500";
 
 /// A party that would be refused without the old generation, or still trusts it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Dependent {
+pub struct RotationDependent {
     /// The party as the command shows it.
     pub name: String,
     /// The reason, with what ends it.
@@ -35,18 +35,21 @@ pub struct Dependent {
 }
 
 /// What the servers have confirmed and seen.
-pub(super) struct Facts<'a> {
-    pub(super) lineage: &'a Lineage,
+pub(super) struct RotationFacts<'a> {
+    pub(super) lineage: &'a KeyLineage,
     /// The nodes in the processes of servers.
     pub(super) server_nodes: BTreeSet<String>,
     /// Since when all servers sign tokens with the new key.
     pub(super) tokens_since: Timestamp,
-    pub(super) clients: Vec<Sighting>,
+    pub(super) clients: Vec<CredentialUse>,
     pub(super) now: Timestamp,
 }
 
 /// The parties that need the old authority.
-pub(super) async fn of_authority(client: &Client, facts: &Facts<'_>) -> Result<Vec<Dependent>, kube::Error> {
+pub(super) async fn of_authority(
+    client: &Client,
+    facts: &RotationFacts<'_>,
+) -> Result<Vec<RotationDependent>, kube::Error> {
     let (mut found, signing) = (Vec::new(), facts.lineage.signing.name());
     each(client, "", |node: Node| found.extend(facts.node(&node, &signing))).await?;
     each(client, "metadata.name=kube-root-ca.crt", |map: ConfigMap| found.extend(facts.root_map(&map)))
@@ -56,7 +59,10 @@ pub(super) async fn of_authority(client: &Client, facts: &Facts<'_>) -> Result<V
 }
 
 /// The parties that need the old key.
-pub(super) async fn of_token_key(client: &Client, facts: &Facts<'_>) -> Result<Vec<Dependent>, kube::Error> {
+pub(super) async fn of_token_key(
+    client: &Client,
+    facts: &RotationFacts<'_>,
+) -> Result<Vec<RotationDependent>, kube::Error> {
     let (mut found, mut is_ready, mut running) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
     each(client, "", |node: Node| {
         is_ready.insert(node.metadata.name.clone().unwrap_or_default(), ready(&node));
@@ -73,8 +79,8 @@ pub(super) async fn of_token_key(client: &Client, facts: &Facts<'_>) -> Result<V
     Ok(found)
 }
 
-impl Facts<'_> {
-    fn node(&self, node: &Node, signing: &str) -> Option<Dependent> {
+impl RotationFacts<'_> {
+    fn node(&self, node: &Node, signing: &str) -> Option<RotationDependent> {
         let name = node.metadata.name.as_deref()?;
         let reported = node.metadata.annotations.as_ref().and_then(|all| all.get(NODE_AUTHORITY));
         if self.server_nodes.contains(name) || reported.is_some_and(|reported| reported == signing) {
@@ -86,22 +92,25 @@ impl Facts<'_> {
             }
             false => "it is not Ready and has certificates of the old CA; start it, or delete the Node",
         };
-        Some(Dependent { name: format!("node {name}"), why: why.to_owned() })
+        Some(RotationDependent { name: format!("node {name}"), why: why.to_owned() })
     }
 
-    fn root_map(&self, map: &ConfigMap) -> Option<Dependent> {
+    fn root_map(&self, map: &ConfigMap) -> Option<RotationDependent> {
         let bundle = map.data.as_ref().and_then(|data| data.get("ca.crt"));
-        bundle.is_none_or(|bundle| !bundle.contains(&self.lineage.signing.certificate)).then(|| Dependent {
-            name: format!("namespace {}", map.metadata.namespace.as_deref().unwrap_or_default()),
-            why: "the controllers have not added the new CA to its kube-root-ca.crt".to_owned(),
+        bundle.is_none_or(|bundle| !bundle.contains(&self.lineage.signing.certificate)).then(|| {
+            RotationDependent {
+                name: format!("namespace {}", map.metadata.namespace.as_deref().unwrap_or_default()),
+                why: "the controllers have not added the new CA to its kube-root-ca.crt".to_owned(),
+            }
         })
     }
 
-    fn secret(&self, secret: &Secret) -> Option<Dependent> {
-        let signer = Key::id_in(std::str::from_utf8(&secret.data.as_ref()?.get("token")?.0).ok()?)?;
+    fn secret(&self, secret: &Secret) -> Option<RotationDependent> {
+        let signer =
+            TokenSigningKey::id_in(std::str::from_utf8(&secret.data.as_ref()?.get("token")?.0).ok()?)?;
         let is_old = signer.is_empty() || self.lineage.trusted().skip(1).any(|old| old.id == signer);
         let (namespace, name) = (secret.metadata.namespace.as_deref()?, secret.metadata.name.as_deref()?);
-        is_old.then(|| Dependent {
+        is_old.then(|| RotationDependent {
             name: format!("secret {namespace}/{name}"),
             why: format!(
                 "it has a token of the old key; replace that, and its copies: \
@@ -110,7 +119,7 @@ impl Facts<'_> {
         })
     }
 
-    fn pod(&self, pod: &Pod, is_ready: &BTreeMap<String, bool>) -> Option<Dependent> {
+    fn pod(&self, pod: &Pod, is_ready: &BTreeMap<String, bool>) -> Option<RotationDependent> {
         let (spec, created) = (pod.spec.as_ref()?, pod.metadata.creation_timestamp.as_ref()?.0);
         let node = spec.node_name.as_ref().filter(|_| created <= self.tokens_since)?;
         let volumes = spec.volumes.iter().flatten();
@@ -127,15 +136,15 @@ impl Facts<'_> {
             _ => format!("it may have a token of the old key, and its node {node} is not Ready"),
         };
         let (namespace, name) = (pod.metadata.namespace.as_deref()?, pod.metadata.name.as_deref()?);
-        Some(Dependent { name: format!("pod {namespace}/{name}"), why })
+        Some(RotationDependent { name: format!("pod {namespace}/{name}"), why })
     }
 
     /// The clients whose old credential is still valid. `pods` has the uids of the pods that have not ended.
-    fn clients(&self, pods: &BTreeSet<String>, why: &str) -> Vec<Dependent> {
-        let is_valid = |seen: &&Sighting| {
+    fn clients(&self, pods: &BTreeSet<String>, why: &str) -> Vec<RotationDependent> {
+        let is_valid = |seen: &&CredentialUse| {
             self.now < seen.expires && seen.pod.as_ref().is_none_or(|uid| pods.contains(uid))
         };
-        let dependent = |seen: &Sighting| Dependent {
+        let dependent = |seen: &CredentialUse| RotationDependent {
             name: seen.client.clone(),
             why: format!("{why}, valid until {:.0}; let it use a new one", seen.expires),
         };
@@ -154,15 +163,15 @@ where
     K: k8s::k8s_openapi::Resource<Scope: 'static> + DeserializeOwned,
 {
     #[derive(Deserialize)]
-    struct Page<K> {
+    struct TypedPage<K> {
         metadata: k8s::k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta,
         items: Vec<K>,
     }
-    let (path, mut next) = (Resource::of::<K>().path("", "", ""), String::new());
+    let (path, mut next) = (ResourceType::of::<K>().path("", "", ""), String::new());
     let encoded = |text: &str| percent::encode(text, percent::EVERYTHING);
     loop {
         let query = format!("limit={PAGE}&fieldSelector={}&continue={}", encoded(fields), encoded(&next));
-        let page: Page<K> = client.get_path(&format!("{path}?{query}")).await?;
+        let page: TypedPage<K> = client.get_path(&format!("{path}?{query}")).await?;
         page.items.into_iter().for_each(&mut visit);
         next = page.metadata.continue_.unwrap_or_default();
         if next.is_empty() {

@@ -1,12 +1,12 @@
 //! Writes the trusted authorities into the objects that servers create only once. Controllers write them into the namespaces
 //! and into the Secrets of service accounts.
 
-use access::pki::Succession;
+use access::pki::SigningLineages;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use controller_runtime::{Client, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use runtime::{Client, PatchKind, Resource, failure};
 
 /// The entry of the ConfigMap for worker nodes in which each authority signs its successor.
 pub const LINKS: &str = "links.crt";
@@ -14,9 +14,10 @@ pub const LINKS: &str = "links.crt";
 pub(super) const FRONT_PROXY: &str = "front-proxy-ca";
 const AUTHORITY_DATA: &str = "certificate-authority-data: ";
 
-pub(super) async fn all(client: &Client, succession: &Succession) -> Result<(), kube::Error> {
-    let Succession { cluster, front_proxy, .. } = succession;
-    let (maps, secrets, bundle) = (Resource::of::<ConfigMap>(), Resource::of::<Secret>(), cluster.bundle());
+pub(super) async fn all(client: &Client, succession: &SigningLineages) -> Result<(), kube::Error> {
+    let SigningLineages { cluster, front_proxy, .. } = succession;
+    let (maps, secrets, bundle) =
+        (ResourceType::of::<ConfigMap>(), ResourceType::of::<Secret>(), cluster.bundle());
     let nodes = |_: &Value| json!({"ca.crt": bundle, LINKS: cluster.links()});
     let aggregated =
         |_: &Value| json!({"client-ca-file": bundle, "requestheader-client-ca-file": front_proxy.bundle()});
@@ -37,7 +38,7 @@ pub(super) async fn all(client: &Client, succession: &Succession) -> Result<(), 
 /// Sets the entries that `wanted` computes from the present data, if the object exists.
 async fn set(
     client: &Client,
-    (resource, namespace, name): (&Resource, &str, &str),
+    (resource, namespace, name): (&ResourceType, &str, &str),
     wanted: impl FnOnce(&Value) -> Value,
 ) -> Result<(), kube::Error> {
     let object: Value = match client.get(resource, namespace, name).await {

@@ -12,21 +12,21 @@
 
 use std::collections::BTreeMap;
 
-use access::pki::{Generation, Lineage, Phase, Succession};
-use access::seal::{AssociatedData, Keyring, SystemRandom};
-use access::sightings::{Sighting, TimedSighting};
+use access::credential_uses::{CredentialUse, TimedCredentialUse};
+use access::pki::{KeyGeneration, KeyLineage, RotationPhase, SigningLineages};
+use access::seal::{AssociatedData, Keyring, OsRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
+use controller_runtime::{Client, PatchKind, ResourceType, failure};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
 use raft_store::{MemberId, View};
-use runtime::{Client, PatchKind, Resource, failure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{SigningKeys, Subject};
+use super::{RotationSubject, SigningKeys};
 
 pub(super) const NAMESPACE: &str = "kube-system";
 pub(super) const NAME: &str = "kontiki-signing-keys";
@@ -41,7 +41,7 @@ const CLIENT_NAME_MAX: usize = 240;
 
 /// The ConfigMap as it was read.
 #[derive(Default)]
-pub(super) struct Record {
+pub(super) struct RotationRecord {
     /// `None` if it does not exist.
     version: Option<String>,
     data: BTreeMap<String, String>,
@@ -49,8 +49,8 @@ pub(super) struct Record {
 
 /// The content of the entry `state`.
 #[derive(Serialize, Deserialize)]
-struct Sealed {
-    succession: Succession,
+struct SealedKeys {
+    succession: SigningLineages,
     /// The generations of the peers' authority, once for each trusted key.
     peers: Vec<String>,
 }
@@ -58,7 +58,7 @@ struct Sealed {
 /// What a server uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Confirmation {
+pub(super) struct ServerConfirmation {
     serial: u64,
     /// The authorities of the peers that it trusts.
     peers: Vec<String>,
@@ -68,7 +68,7 @@ pub(super) struct Confirmation {
     pub(super) tokens_since: Timestamp,
 }
 
-impl Confirmation {
+impl ServerConfirmation {
     pub(super) fn of(
         state: &SigningKeys,
         before: Option<&Self>,
@@ -82,7 +82,7 @@ impl Confirmation {
     }
 
     /// That of a witness, which has only the authorities of the peers and signs no tokens.
-    pub(super) fn of_witness(serial: u64, peers: &Lineage) -> Self {
+    pub(super) fn of_witness(serial: u64, peers: &KeyLineage) -> Self {
         Self { serial, peers: ids(peers), node: None, tokens_since: Timestamp::UNIX_EPOCH }
     }
 
@@ -91,9 +91,9 @@ impl Confirmation {
     }
 }
 
-impl Record {
+impl RotationRecord {
     pub(super) async fn read(client: &Client) -> Result<Self, Failure> {
-        match client.get::<ConfigMap>(&Resource::of::<ConfigMap>(), NAMESPACE, NAME).await {
+        match client.get::<ConfigMap>(&ResourceType::of::<ConfigMap>(), NAMESPACE, NAME).await {
             Ok(map) => {
                 Ok(Self { version: map.metadata.resource_version, data: map.data.unwrap_or_default() })
             }
@@ -110,9 +110,9 @@ impl Record {
     }
 
     /// The state, if it can be decrypted. `own_peers` opens the part of the peers, or else takes its place.
-    pub(super) fn open(&self, keyring: &Keyring, own_peers: &Lineage) -> Option<SigningKeys> {
-        let Sealed { succession, peers } = opened(keyring, self.data.get(STATE)?)?;
-        let open_with = |known: &Generation| peers.iter().find_map(|text| opened(&carrier(known), text));
+    pub(super) fn open(&self, keyring: &Keyring, own_peers: &KeyLineage) -> Option<SigningKeys> {
+        let SealedKeys { succession, peers } = opened(keyring, self.data.get(STATE)?)?;
+        let open_with = |known: &KeyGeneration| peers.iter().find_map(|text| opened(&carrier(known), text));
         let peers = own_peers.trusted().find_map(open_with).unwrap_or_else(|| own_peers.clone());
         Some(SigningKeys { succession, peers })
     }
@@ -122,7 +122,7 @@ impl Record {
         if !self.data.contains_key(STATE) {
             return Ok(());
         }
-        Err(Failure::new(Code::Conflict, format!("cannot decrypt the ConfigMap {NAMESPACE}/{NAME}"))
+        Err(Failure::new(FailureCode::Conflict, format!("cannot decrypt the ConfigMap {NAMESPACE}/{NAME}"))
             .why("it was changed, or this server lacks its encryption key")
             .fix("delete it; a server that has taken part in a rotation writes it again"))
     }
@@ -141,7 +141,7 @@ impl Record {
         let metadata = json!({"name": NAME, "resourceVersion": self.version});
         let data = self.with(state, keyring).data;
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-        let maps = Resource::of::<ConfigMap>();
+        let maps = ResourceType::of::<ConfigMap>();
         let written = match self.version {
             Some(_) => client.update(&maps, (NAMESPACE, NAME, ""), &object).await,
             None => client.create(&maps, (NAMESPACE, "", ""), &object).await,
@@ -155,8 +155,9 @@ impl Record {
 
     fn with(&self, state: &SigningKeys, keyring: &Keyring) -> Self {
         let mut data = self.data.clone();
-        for subject in
-            Subject::ALL.into_iter().filter(|subject| state.lineage(*subject).phase() != Phase::Switched)
+        for subject in RotationSubject::ALL
+            .into_iter()
+            .filter(|subject| state.lineage(*subject).phase() != RotationPhase::Switched)
         {
             data.retain(|name, _| !name.starts_with(prefix(subject)));
         }
@@ -164,21 +165,21 @@ impl Record {
         data.insert(SEALED_WITH.to_owned(), Keyring::mark(&keyring.current()));
         data.insert(
             STATE.to_owned(),
-            sealed(keyring, &Sealed { succession: state.succession.clone(), peers }),
+            sealed(keyring, &SealedKeys { succession: state.succession.clone(), peers }),
         );
         Self { version: self.version.clone(), data }
     }
 
-    pub(super) fn confirmation(&self, server: MemberId) -> Option<Confirmation> {
+    pub(super) fn confirmation(&self, server: MemberId) -> Option<ServerConfirmation> {
         serde_json::from_str(self.data.get(&format!("server-{server}"))?).ok()
     }
 
     /// The clients that were last seen with a credential of the old generation.
-    pub(super) fn clients(&self, subject: Subject) -> Vec<Sighting> {
+    pub(super) fn clients(&self, subject: RotationSubject) -> Vec<CredentialUse> {
         self.noted(subject).map(|noted| noted.sighting).collect()
     }
 
-    fn noted(&self, subject: Subject) -> impl Iterator<Item = TimedSighting> {
+    fn noted(&self, subject: RotationSubject) -> impl Iterator<Item = TimedCredentialUse> {
         let entries = self.data.iter().filter(move |(name, _)| name.starts_with(prefix(subject)));
         entries.filter_map(|(_, text)| serde_json::from_str(text).ok())
     }
@@ -187,8 +188,8 @@ impl Record {
     pub(super) async fn note(
         &self,
         client: &Client,
-        rotation: (Subject, &Lineage),
-        sightings: &[TimedSighting],
+        rotation: (RotationSubject, &KeyLineage),
+        sightings: &[TimedCredentialUse],
     ) -> Result<(), Failure> {
         let changes = self.changes(rotation, sightings, Timestamp::now());
         if changes.is_empty() { Ok(()) } else { patch(client, json!(changes)).await }
@@ -196,13 +197,13 @@ impl Record {
 
     fn changes(
         &self,
-        (subject, lineage): (Subject, &Lineage),
-        sightings: &[TimedSighting],
+        (subject, lineage): (RotationSubject, &KeyLineage),
+        sightings: &[TimedCredentialUse],
         now: Timestamp,
     ) -> BTreeMap<String, Option<String>> {
         let (new, former) =
-            (lineage.signing.name(), Vec::from_iter(lineage.former().iter().map(Generation::name)));
-        let entry = |noted: &TimedSighting| {
+            (lineage.signing.name(), Vec::from_iter(lineage.former().iter().map(KeyGeneration::name)));
+        let entry = |noted: &TimedCredentialUse| {
             let name: String =
                 URL_SAFE_NO_PAD.encode(&noted.sighting.client).chars().take(CLIENT_NAME_MAX).collect();
             format!("{}{name}", prefix(subject))
@@ -213,7 +214,7 @@ impl Record {
         let valid = sightings.iter().filter(|noted| now < noted.sighting.expires);
         let (switched, old): (Vec<_>, Vec<_>) = valid.partition(|noted| noted.sighting.signer == new);
         for noted in old.into_iter().filter(|noted| !former.contains(&noted.sighting.signer)) {
-            let (name, mut noted) = (entry(noted), TimedSighting { used: None, ..noted.clone() });
+            let (name, mut noted) = (entry(noted), TimedCredentialUse { used: None, ..noted.clone() });
             if let Some(known) = after.get(&name) {
                 noted.shown = noted.shown.max(known.shown);
                 noted.sighting.expires = noted.sighting.expires.max(known.sighting.expires);
@@ -238,27 +239,27 @@ impl Record {
 pub(super) async fn confirm(
     client: &Client,
     server: MemberId,
-    confirmation: &Confirmation,
+    confirmation: &ServerConfirmation,
 ) -> Result<(), Failure> {
     patch(client, json!({format!("server-{server}"): json!(confirmation).to_string()})).await
 }
 
 pub(super) fn unavailable(error: &kube::Error) -> Failure {
-    Failure::new(Code::Unavailable, "the cluster did not confirm the request")
+    Failure::new(FailureCode::Unavailable, "the cluster did not confirm the request")
         .why(failure::message(error))
         .fix("see `kontiki status`, and repeat the command")
 }
 
 async fn patch(client: &Client, data: Value) -> Result<(), Failure> {
-    let (maps, patch) = (Resource::of::<ConfigMap>(), json!({"data": data}));
+    let (maps, patch) = (ResourceType::of::<ConfigMap>(), json!({"data": data}));
     let patched = client.patch(&maps, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch).await;
     patched.map(drop).map_err(|error| unavailable(&error))
 }
 
-fn prefix(subject: Subject) -> &'static str {
+fn prefix(subject: RotationSubject) -> &'static str {
     match subject {
-        Subject::Authority => "certificate-",
-        Subject::TokenKey => "token-",
+        RotationSubject::Authority => "certificate-",
+        RotationSubject::TokenKey => "token-",
     }
 }
 
@@ -266,17 +267,17 @@ fn peers(state: &SigningKeys) -> Vec<String> {
     ids(&state.peers)
 }
 
-fn ids(lineage: &Lineage) -> Vec<String> {
+fn ids(lineage: &KeyLineage) -> Vec<String> {
     lineage.trusted().map(|generation| generation.id.clone()).collect()
 }
 
-fn carrier(authority: &Generation) -> Keyring {
+fn carrier(authority: &KeyGeneration) -> Keyring {
     Keyring::derived(authority.key.as_bytes(), "kontiki peer authority transport")
 }
 
 fn sealed(keyring: &Keyring, value: &impl Serialize) -> String {
     let plain = serde_json::to_vec(value).expect("texts and numbers");
-    STANDARD.encode(keyring.seal(BOND, &plain, &mut SystemRandom))
+    STANDARD.encode(keyring.seal(BOND, &plain, &mut OsRandom))
 }
 
 fn opened<T: DeserializeOwned>(keyring: &Keyring, text: &str) -> Option<T> {
@@ -285,15 +286,17 @@ fn opened<T: DeserializeOwned>(keyring: &Keyring, text: &str) -> Option<T> {
 
 #[cfg(test)]
 mod tests {
-    use access::pki::Authority;
+    use access::pki::CertificateAuthority;
 
     use super::*;
 
-    fn first(name: &str) -> Lineage {
-        Lineage::new(Generation::of(Authority::create(name, Timestamp::now()).unwrap().issued()))
+    fn first(name: &str) -> KeyLineage {
+        KeyLineage::new(KeyGeneration::of(
+            CertificateAuthority::create(name, Timestamp::now()).unwrap().issued(),
+        ))
     }
 
-    fn switched(mut lineage: Lineage) -> Lineage {
+    fn switched(mut lineage: KeyLineage) -> KeyLineage {
         lineage.introduce(lineage.signing.successor("new", Timestamp::now()).unwrap());
         lineage.switch();
         lineage
@@ -301,22 +304,27 @@ mod tests {
 
     #[test]
     fn exported_keys_open_everything_but_the_authority_of_the_peers() {
-        let (keyring, before, cluster) = (Keyring::generate(&mut SystemRandom), first("peers"), first("old"));
+        let (keyring, before, cluster) = (Keyring::generate(&mut OsRandom), first("peers"), first("old"));
         let (front_proxy, tokens) = (cluster.clone(), cluster.clone());
-        let succession = Succession { serial: 2, tokens_serial: 0, cluster, front_proxy, tokens };
+        let succession = SigningLineages { serial: 2, tokens_serial: 0, cluster, front_proxy, tokens };
         let state = SigningKeys { succession, peers: switched(before.clone()) };
-        let record = Record::default().with(&state, &keyring);
+        let record = RotationRecord::default().with(&state, &keyring);
         assert!(record.open(&keyring, &before) == Some(state.clone()), "a server that has missed both steps");
         let restored = first("peers");
         assert!(record.open(&keyring, &restored) == Some(SigningKeys { peers: restored.clone(), ..state }));
-        assert!(record.open(&Keyring::generate(&mut SystemRandom), &before).is_none());
+        assert!(record.open(&Keyring::generate(&mut OsRandom), &before).is_none());
     }
 
     /// Records sightings, each with its client, its signer and its second. The signer `connected` is the new one, without a use.
-    fn see(record: &mut Record, lineage: &Lineage, seen: &[(&str, &str, i64)], now: i64) -> Vec<String> {
+    fn see(
+        record: &mut RotationRecord,
+        lineage: &KeyLineage,
+        seen: &[(&str, &str, i64)],
+        now: i64,
+    ) -> Vec<String> {
         let at = |second| Timestamp::from_second(second).unwrap();
-        let noted = |(client, signer, second): &(&str, &str, i64)| TimedSighting {
-            sighting: Sighting {
+        let noted = |(client, signer, second): &(&str, &str, i64)| TimedCredentialUse {
+            sighting: CredentialUse {
                 client: (*client).to_owned(),
                 signer: signer.replace("connected", "new"),
                 expires: at(3600),
@@ -325,17 +333,17 @@ mod tests {
             shown: at(*second),
             used: (*signer != "connected").then(|| at(*second)),
         };
-        let sightings: Vec<TimedSighting> = seen.iter().map(noted).collect();
-        for (name, text) in record.changes((Subject::Authority, lineage), &sightings, at(now)) {
+        let sightings: Vec<TimedCredentialUse> = seen.iter().map(noted).collect();
+        for (name, text) in record.changes((RotationSubject::Authority, lineage), &sightings, at(now)) {
             record.data.remove(&name);
             record.data.extend(text.map(|text| (name, text)));
         }
-        Vec::from_iter(record.clients(Subject::Authority).into_iter().map(|known| known.client))
+        Vec::from_iter(record.clients(RotationSubject::Authority).into_iter().map(|known| known.client))
     }
 
     #[test]
     fn a_client_is_recorded_until_it_shows_a_new_credential_or_its_old_one_expires() {
-        let (lineage, mut record) = (switched(first("old")), Record::default());
+        let (lineage, mut record) = (switched(first("old")), RotationRecord::default());
         let mut see = |seen: &[(&str, &str, i64)], now| see(&mut record, &lineage, seen, now);
         assert_eq!(see(&[("a", "old", 1), ("b", "old", 1), ("c", "new", 1)], 9), ["a", "b"]);
         assert_eq!(see(&[("a", "new", 2)], 9), ["b"]);
@@ -346,7 +354,7 @@ mod tests {
 
     #[test]
     fn only_later_work_with_a_new_credential_removes_a_client() {
-        let (lineage, mut record) = (switched(first("old")), Record::default());
+        let (lineage, mut record) = (switched(first("old")), RotationRecord::default());
         let mut see = |seen: &[(&str, &str, i64)]| see(&mut record, &lineage, seen, 9);
         assert_eq!(see(&[("a", "old", 1)]), ["a"]);
         assert_eq!(see(&[("a", "connected", 2)]), ["a"], "the health check of a load balancer");

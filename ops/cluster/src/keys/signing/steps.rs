@@ -3,20 +3,22 @@
 
 use std::time::Duration;
 
-use access::pki::{Generation, IssuedCertificate, Lineage, PeerMaterial, Phase, Succession};
-use access::tokens::Key;
-use command::failure::{Code, Failure, Step};
+use access::pki::{
+    IssuedCertificate, KeyGeneration, KeyLineage, PeerCertificates, RotationPhase, SigningLineages,
+};
+use access::tokens::TokenSigningKey;
+use command::failure::{Failure, FailureCode, FailureContext};
+use controller_runtime::ResourceType;
 use jiff::Timestamp;
 use k8s::k8s_openapi::api::core::v1::Secret;
 use raft_store::MemberInfo;
-use runtime::Resource;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::dependents::{self, Dependent, Facts};
+use super::dependents::{self, RotationDependent, RotationFacts};
 use super::publish::FRONT_PROXY;
-use super::record::{NAMESPACE, Record, unavailable};
-use super::{SIGHTINGS_EVERY, Signing, SigningKeys, Subject};
+use super::record::{NAMESPACE, RotationRecord, unavailable};
+use super::{RotationSubject, SIGHTINGS_EVERY, SigningKeys, SigningRotator};
 
 /// How long a running server may take to confirm a step.
 const CONFIRMED_MAX: Duration = Duration::from_secs(10);
@@ -27,7 +29,7 @@ const NAMED_MAX: usize = 20;
 /// What a command asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Action {
+pub enum RotationAction {
     /// Report the phase, the trusted generations and their dependents, without taking a step.
     Status,
     /// Let all servers trust a new generation.
@@ -44,47 +46,51 @@ pub enum Action {
 
 /// The answer to a command.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Rotation {
+pub struct RotationStatus {
     /// The step that the rotation has reached.
-    pub phase: Phase,
+    pub phase: RotationPhase,
     /// The names of the trusted generations. The first one signs.
     pub trusted: Vec<String>,
     /// The parties that hold up the next step.
-    pub dependents: Vec<Dependent>,
+    pub dependents: Vec<RotationDependent>,
 }
 
-impl Signing {
+impl SigningRotator {
     pub(in crate::keys) async fn answer(
         &self,
-        subject: Subject,
-        action: Action,
-    ) -> Result<Rotation, Failure> {
+        subject: RotationSubject,
+        action: RotationAction,
+    ) -> Result<RotationStatus, Failure> {
         match action {
-            Action::Status => {}
-            Action::Trust => self.trust(subject).await?,
-            Action::Switch => {
+            RotationAction::Status => {}
+            RotationAction::Trust => self.trust(subject).await?,
+            RotationAction::Switch => {
                 self.trust(subject).await?;
-                self.step(subject, Phase::Trusted, true, |state| state.change(subject, Lineage::switch))
-                    .await?;
+                self.step(subject, RotationPhase::Trusted, true, |state| {
+                    state.change(subject, KeyLineage::switch)
+                })
+                .await?;
                 self.confirmed(subject).await?;
             }
-            Action::Abort => self.abort(subject).await?,
-            Action::Finish | Action::Force => self.finish(subject, action == Action::Force).await?,
+            RotationAction::Abort => self.abort(subject).await?,
+            RotationAction::Finish | RotationAction::Force => {
+                self.finish(subject, action == RotationAction::Force).await?
+            }
         }
         let (record, state) = self.current().await?;
         let mut dependents = self.lagging(subject, &record, &state);
         dependents.extend(self.dependents(subject, &record, &state).await?);
         let lineage = state.lineage(subject);
-        Ok(Rotation {
+        Ok(RotationStatus {
             phase: lineage.phase(),
-            trusted: lineage.trusted().map(Generation::name).collect(),
+            trusted: lineage.trusted().map(KeyGeneration::name).collect(),
             dependents,
         })
     }
 
-    async fn trust(&self, subject: Subject) -> Result<(), Failure> {
+    async fn trust(&self, subject: RotationSubject) -> Result<(), Failure> {
         let (_, state) = self.current().await?;
-        if state.lineage(subject).phase() == Phase::Single {
+        if state.lineage(subject).phase() == RotationPhase::Single {
             let creating = tokio::task::spawn_blocking(move || state.successors(subject, Timestamp::now()));
             let successors = creating.await.step("cannot create a key")??;
             let introduce = |state: &mut SigningKeys| {
@@ -93,32 +99,33 @@ impl Signing {
                     successors.next().into_iter().for_each(|next| lineage.introduce(next))
                 });
             };
-            self.step(subject, Phase::Single, false, introduce).await?;
+            self.step(subject, RotationPhase::Single, false, introduce).await?;
         }
         self.confirmed(subject).await
     }
 
-    async fn abort(&self, subject: Subject) -> Result<(), Failure> {
-        self.step(subject, Phase::Trusted, false, |state| state.change(subject, Lineage::abort)).await?;
-        if self.current().await?.1.lineage(subject).phase() != Phase::Switched {
+    async fn abort(&self, subject: RotationSubject) -> Result<(), Failure> {
+        self.step(subject, RotationPhase::Trusted, false, |state| state.change(subject, KeyLineage::abort))
+            .await?;
+        if self.current().await?.1.lineage(subject).phase() != RotationPhase::Switched {
             return Ok(());
         }
         let (noun, command) = (subject.noun(), subject.command());
-        Err(Failure::new(Code::Conflict, "the rotation cannot be aborted")
+        Err(Failure::new(FailureCode::Conflict, "the rotation cannot be aborted")
             .why(format!("the new {noun} already signs"))
             .fix(format!("both stay trusted until you run: {command} --finish")))
     }
 
-    async fn finish(&self, subject: Subject, is_forced: bool) -> Result<(), Failure> {
+    async fn finish(&self, subject: RotationSubject, is_forced: bool) -> Result<(), Failure> {
         // The servers record what they have just seen, which includes the sender of this command.
         tokio::time::sleep(2 * SIGHTINGS_EVERY).await;
         let (record, state) = self.current().await?;
         let (noun, command) = (subject.noun(), subject.command());
-        if state.lineage(subject).phase() == Phase::Trusted {
-            return Err(Failure::new(Code::Conflict, format!("the old {noun} still signs"))
+        if state.lineage(subject).phase() == RotationPhase::Trusted {
+            return Err(Failure::new(FailureCode::Conflict, format!("the old {noun} still signs"))
                 .fix(format!("let the new one sign first: {command}")));
         }
-        if state.lineage(subject).phase() == Phase::Switched {
+        if state.lineage(subject).phase() == RotationPhase::Switched {
             let mut found = self.lagging(subject, &record, &state);
             let fix = match found.is_empty() {
                 true => "repeat the command when they have switched; --force locks them out",
@@ -131,9 +138,12 @@ impl Signing {
             }
             if !found.is_empty() {
                 let what = format!("the old {noun} is still needed, and stays trusted");
-                return Err(Failure::new(Code::Conflict, what).why(named(subject, &found)).fix(fix));
+                return Err(Failure::new(FailureCode::Conflict, what).why(named(subject, &found)).fix(fix));
             }
-            self.step(subject, Phase::Switched, true, |state| state.change(subject, Lineage::finish)).await?;
+            self.step(subject, RotationPhase::Switched, true, |state| {
+                state.change(subject, KeyLineage::finish)
+            })
+            .await?;
         }
         self.confirmed(subject).await
     }
@@ -141,8 +151,8 @@ impl Signing {
     /// Changes the state if it is in the phase `from`. With `needs_all`, all servers must have confirmed that state.
     async fn step(
         &self,
-        subject: Subject,
-        from: Phase,
+        subject: RotationSubject,
+        from: RotationPhase,
         needs_all: bool,
         change: impl Fn(&mut SigningKeys),
     ) -> Result<(), Failure> {
@@ -163,7 +173,7 @@ impl Signing {
     }
 
     /// Waits until all servers use the recorded state.
-    async fn confirmed(&self, subject: Subject) -> Result<(), Failure> {
+    async fn confirmed(&self, subject: RotationSubject) -> Result<(), Failure> {
         let deadline = Instant::now() + CONFIRMED_MAX;
         loop {
             let (record, state) = self.current().await?;
@@ -175,38 +185,44 @@ impl Signing {
         }
     }
 
-    async fn current(&self) -> Result<(Record, SigningKeys), Failure> {
-        let record = Record::read(&self.client).await?;
+    async fn current(&self) -> Result<(RotationRecord, SigningKeys), Failure> {
+        let record = RotationRecord::read(&self.client).await?;
         if let Some(state) = self.latest(&record)? {
             return Ok((record, state));
         }
         record.check_absent()?;
         self.signer.wait().await.step("there is no key that signs tokens")?;
-        let secrets = Resource::of::<Secret>();
+        let secrets = ResourceType::of::<Secret>();
         let secret = self.client.get::<Secret>(&secrets, NAMESPACE, FRONT_PROXY).await;
         let front_proxy = secret
             .ok()
             .and_then(|secret| secret.data)
             .and_then(|data| IssuedCertificate::from_pem(&data.get("tls.crt")?.0, &data.get("tls.key")?.0));
         let front_proxy = front_proxy.ok_or_else(|| {
-            Failure::new(Code::Conflict, format!("cannot use the Secret {NAMESPACE}/{FRONT_PROXY}"))
+            Failure::new(FailureCode::Conflict, format!("cannot use the Secret {NAMESPACE}/{FRONT_PROXY}"))
                 .fix(format!("restore it: kontiki undelete secret {FRONT_PROXY} -n {NAMESPACE}"))
         })?;
-        let succession = Succession::first(&self.pki, &front_proxy).step("cannot read the present keys")?;
+        let succession =
+            SigningLineages::first(&self.pki, &front_proxy).step("cannot read the present keys")?;
         Ok((record, SigningKeys { succession, peers: self.own_peers()? }))
     }
 
     /// The servers that have not confirmed a state. One of a version without rotations never does. A witness counts only for the
     /// authorities.
-    fn lagging(&self, subject: Subject, record: &Record, state: &SigningKeys) -> Vec<Dependent> {
+    fn lagging(
+        &self,
+        subject: RotationSubject,
+        record: &RotationRecord,
+        state: &SigningKeys,
+    ) -> Vec<RotationDependent> {
         let is_lagging = |member: &MemberInfo| {
             state.succession.serial > 0
-                && (subject == Subject::Authority || !member.is_witness)
+                && (subject == RotationSubject::Authority || !member.is_witness)
                 && !record.confirmation(member.id).is_some_and(|known| known.is_for(state))
         };
         let dependent = |member: MemberInfo| {
             let node = record.confirmation(member.id).and_then(|known| known.node);
-            Dependent {
+            RotationDependent {
                 name: format!(
                     "{} {} at {}",
                     if member.is_witness { "witness" } else { "server" },
@@ -222,17 +238,17 @@ impl Signing {
     /// The parties other than servers that need the old generation.
     async fn dependents(
         &self,
-        subject: Subject,
-        record: &Record,
+        subject: RotationSubject,
+        record: &RotationRecord,
         state: &SigningKeys,
-    ) -> Result<Vec<Dependent>, Failure> {
+    ) -> Result<Vec<RotationDependent>, Failure> {
         let (lineage, now) = (state.lineage(subject), Timestamp::now());
-        if lineage.phase() != Phase::Switched {
+        if lineage.phase() != RotationPhase::Switched {
             return Ok(Vec::new());
         }
         let confirmations =
             Vec::from_iter(self.store.servers().iter().filter_map(|member| record.confirmation(member.id)));
-        let facts = Facts {
+        let facts = RotationFacts {
             lineage,
             tokens_since: confirmations.iter().map(|known| known.tokens_since).max().unwrap_or(now),
             server_nodes: confirmations.into_iter().filter_map(|known| known.node).collect(),
@@ -240,8 +256,8 @@ impl Signing {
             now,
         };
         let found = match subject {
-            Subject::Authority => dependents::of_authority(&self.client, &facts).await,
-            Subject::TokenKey => dependents::of_token_key(&self.client, &facts).await,
+            RotationSubject::Authority => dependents::of_authority(&self.client, &facts).await,
+            RotationSubject::TokenKey => dependents::of_token_key(&self.client, &facts).await,
         };
         found.map_err(|error| unavailable(&error))
     }
@@ -249,12 +265,12 @@ impl Signing {
 
 impl SigningKeys {
     /// Takes a step in each lineage of a subject.
-    fn change(&mut self, subject: Subject, change: impl FnMut(&mut Lineage)) {
-        let Succession { serial, tokens_serial, cluster, front_proxy, tokens } = &mut self.succession;
+    fn change(&mut self, subject: RotationSubject, change: impl FnMut(&mut KeyLineage)) {
+        let SigningLineages { serial, tokens_serial, cluster, front_proxy, tokens } = &mut self.succession;
         *serial += 1;
         let lineages = match subject {
-            Subject::Authority => vec![cluster, front_proxy, &mut self.peers],
-            Subject::TokenKey => {
+            RotationSubject::Authority => vec![cluster, front_proxy, &mut self.peers],
+            RotationSubject::TokenKey => {
                 *tokens_serial = *serial;
                 vec![tokens]
             }
@@ -263,34 +279,40 @@ impl SigningKeys {
     }
 
     /// A new generation for each lineage, in the order of [`Self::change`]. It blocks.
-    fn successors(&self, subject: Subject, now: Timestamp) -> Result<Vec<Generation>, Failure> {
-        if subject == Subject::TokenKey {
-            return Ok(vec![Key::generate().and_then(|key| key.generation()).step("cannot create a key")?]);
+    fn successors(&self, subject: RotationSubject, now: Timestamp) -> Result<Vec<KeyGeneration>, Failure> {
+        if subject == RotationSubject::TokenKey {
+            return Ok(vec![
+                TokenSigningKey::generate().and_then(|key| key.generation()).step("cannot create a key")?,
+            ]);
         }
-        let Succession { serial, cluster, front_proxy, .. } = &self.succession;
+        let SigningLineages { serial, cluster, front_proxy, .. } = &self.succession;
         let suffix = format!("{}-{}", now.strftime("%Y%m%d"), serial + 1);
         let created = [
             cluster.signing.successor(&format!("kubernetes-{suffix}"), now),
             front_proxy.signing.successor(&format!("{FRONT_PROXY}-{suffix}"), now),
-            PeerMaterial::successor(&self.peers, now),
+            PeerCertificates::successor(&self.peers, now),
         ];
         created.into_iter().collect::<Result<_, _>>().step("cannot create a CA")
     }
 }
 
-async fn pause(subject: Subject, deadline: Instant, lagging: &[Dependent]) -> Result<(), Failure> {
+async fn pause(
+    subject: RotationSubject,
+    deadline: Instant,
+    lagging: &[RotationDependent],
+) -> Result<(), Failure> {
     if Instant::now() < deadline {
         tokio::time::sleep(LOOK_PAUSE).await;
         return Ok(());
     }
     let why =
         if lagging.is_empty() { "its ConfigMap keeps changing".to_owned() } else { named(subject, lagging) };
-    Err(Failure::new(Code::Conflict, "the rotation has stopped; the cluster continues to work")
+    Err(Failure::new(FailureCode::Conflict, "the rotation has stopped; the cluster continues to work")
         .why(why)
         .fix(format!("repeat the command; `{} --status` shows how far it is", subject.command())))
 }
 
-fn named(subject: Subject, all: &[Dependent]) -> String {
+fn named(subject: RotationSubject, all: &[RotationDependent]) -> String {
     let mut lines =
         Vec::from_iter(all.iter().take(NAMED_MAX).map(|one| format!("{}: {}", one.name, one.why)));
     if all.len() > NAMED_MAX {

@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use command::failure::{Code, Failure, Step};
+use command::failure::{Failure, FailureCode, FailureContext};
 use http::{Method, Request, StatusCode, header};
 use hyper::body::Bytes;
 use json_tree::Value;
 use kube::client::Body;
 
-use crate::kubeconfig::Remote;
+use crate::kubeconfig::KubeconfigClient;
 use crate::peers::token_client::TokenClient;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
-pub(crate) enum PageClient {
+pub(crate) enum AdminClient {
     Token(TokenClient),
-    User(Box<Remote>),
+    User(Box<KubeconfigClient>),
 }
 
-impl PageClient {
+impl AdminClient {
     /// Requests a page. Repeats the request while the server cannot answer it.
     pub async fn ask(&self, method: &Method, path: &str, within: Duration) -> Result<Bytes, Failure> {
         let remote = match self {
@@ -48,7 +48,7 @@ impl PageClient {
 }
 
 async fn attempt(
-    remote: &Remote,
+    remote: &KubeconfigClient,
     method: &Method,
     path: &str,
     within: Option<Duration>,
@@ -68,20 +68,20 @@ fn accepted(server: &str, status: StatusCode, body: Bytes) -> Result<Bytes, Fail
     Err(match status.as_u16() {
         200 => return Ok(body),
         401 if message.is_none() => {
-            Failure::new(Code::Skew, format!("{server} runs a version that does not accept a kubeconfig for this command"))
+            Failure::new(FailureCode::Skew, format!("{server} runs a version that does not accept a kubeconfig for this command"))
                 .fix("run the command with sudo on a server, or upgrade the servers")
         }
-        401 | 403 => Failure::new(Code::Permission, format!("{server} refuses the user of the kubeconfig"))
+        401 | 403 => Failure::new(FailureCode::Permission, format!("{server} refuses the user of the kubeconfig"))
             .why(text)
             .fix("use the kubeconfig of a user with the role cluster-admin, or run the command with sudo on a server"),
-        404 => Failure::new(Code::NotFound, format!("{server} does not offer this operation"))
+        404 => Failure::new(FailureCode::NotFound, format!("{server} does not offer this operation"))
             .why("it is a server of `kontiki dev`, of an earlier version, or of another Kubernetes")
             .fix("select another cluster with --name, --context or --kubeconfig"),
-        409 => Failure::new(Code::Conflict, text),
-        429 | 503 => Failure::new(Code::Unavailable, format!("{server} cannot carry out the request"))
+        409 => Failure::new(FailureCode::Conflict, text),
+        429 | 503 => Failure::new(FailureCode::Unavailable, format!("{server} cannot carry out the request"))
             .why(text)
             .fix("see `kontiki status`"),
-        _ => Failure::new(Code::Other, format!("{server} refuses the request: {status}")).why(text),
+        _ => Failure::new(FailureCode::Other, format!("{server} refuses the request: {status}")).why(text),
     })
 }
 
@@ -92,12 +92,12 @@ mod tests {
     #[test]
     fn a_refusal_has_the_code_of_its_cause() {
         for (status, body, code) in [
-            (401, "the join token is not that of this cluster\n", Code::Skew),
-            (401, r#"{"kind": "Status", "message": "Unauthorized"}"#, Code::Permission),
-            (403, r#"{"kind": "Status", "message": "forbidden"}"#, Code::Permission),
-            (404, "404 page not found", Code::NotFound),
-            (409, "server 1 is the last voter", Code::Conflict),
-            (503, "this server is not the leader", Code::Unavailable),
+            (401, "the join token is not that of this cluster\n", FailureCode::Skew),
+            (401, r#"{"kind": "Status", "message": "Unauthorized"}"#, FailureCode::Permission),
+            (403, r#"{"kind": "Status", "message": "forbidden"}"#, FailureCode::Permission),
+            (404, "404 page not found", FailureCode::NotFound),
+            (409, "server 1 is the last voter", FailureCode::Conflict),
+            (503, "this server is not the leader", FailureCode::Unavailable),
         ] {
             let refused = accepted("a", StatusCode::from_u16(status).expect("valid"), body.into());
             assert_eq!(refused.map_err(|failure| failure.code()), Err(code as u8), "{status} {body}");

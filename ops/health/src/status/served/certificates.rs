@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ingress::Validity;
+use controller_runtime::{ObjectKey, ObjectMetadata, ResourceType};
+use ingress::CertificateValidity;
 use jiff::{SignedDuration, Timestamp};
-use netproxy::views::Object;
-use runtime::{Key, Metadata, Resource};
+use netproxy::views::UntypedObject;
 
-use super::outcome::{About, GRACE, SHORT_GRACE, incomplete, quoted, word};
-use super::sources::{Gap, Sources, has_lasted};
-use crate::status::catalog::Name;
-use crate::status::finding::Finding;
+use super::outcome::{FindingObject, GRACE, SHORT_GRACE, incomplete, quoted, word};
+use super::sources::{CheckError, CheckSources, has_lasted};
+use crate::status::catalog::FindingName;
+use crate::status::finding::HealthFinding;
 
-const SECRETS: Resource = Resource::namespaced("", "v1", "secrets", "Secret");
+const SECRETS: ResourceType = ResourceType::namespaced("", "v1", "secrets", "Secret");
 /// Secrets for one status. Each takes a request, and the check of its key up to some milliseconds.
 const SECRETS_MAX: usize = 10_000;
 const WARNED_BEFORE: SignedDuration = SignedDuration::from_hours(14 * 24);
@@ -23,19 +23,19 @@ const MISSING: &str = "it does not exist";
 const OF_ACME: [&str; 3] = ["CertificateFailed", "CertificateRefused", "CertificateDelayed"];
 
 /// A reference to a Secret with a certificate.
-pub(super) struct Use<'a> {
-    pub(super) about: About<'a>,
-    pub(super) secret: Key,
+pub(super) struct CertificateUse<'a> {
+    pub(super) about: FindingObject<'a>,
+    pub(super) secret: ObjectKey,
     pub(super) hosts: Vec<&'a str>,
     /// When the referring object was last changed.
     pub(super) changed: Option<Timestamp>,
-    pub(super) renewer: Renewer,
+    pub(super) renewer: RenewedBy,
     /// Whether Kontiki serves the object. Another controller may accept other keys, and do without the Secret.
     pub(super) is_served: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Renewer {
+pub(super) enum RenewedBy {
     Person,
     Acme,
     CertManager,
@@ -43,28 +43,28 @@ pub(super) enum Renewer {
 
 /// What a Secret contains.
 #[derive(Default)]
-struct Content {
-    validity: Option<Validity>,
+struct TlsSecretContent {
+    validity: Option<CertificateValidity>,
     /// Why Kontiki's proxy cannot use it.
     problem: Option<String>,
     is_of_cert_manager: bool,
 }
 
-impl Renewer {
+impl RenewedBy {
     /// From the annotations of a Secret, or of an object that uses it.
-    pub(super) fn of(metadata: &Metadata) -> Self {
+    pub(super) fn of(metadata: &ObjectMetadata) -> Self {
         let is_marked = metadata.annotations.keys().any(|name| name.starts_with("cert-manager.io/"));
         if is_marked { Self::CertManager } else { Self::Person }
     }
 }
 
-pub(super) async fn check(sources: &Sources, uses: &[Use<'_>]) -> Vec<Finding> {
+pub(super) async fn check(sources: &CheckSources, uses: &[CertificateUse<'_>]) -> Vec<HealthFinding> {
     let (mut contents, mut findings) = (BTreeMap::new(), Vec::new());
     let keys = BTreeSet::from_iter(uses.iter().map(|used| &used.secret));
     for key in keys.into_iter().take(SECRETS_MAX) {
         contents.insert(key, read(sources, key).await);
     }
-    let cut_off = Err(Gap::CutOff { resource: "secrets".to_owned(), limit: SECRETS_MAX });
+    let cut_off = Err(CheckError::TooMany { resource: "secrets".to_owned(), limit: SECRETS_MAX });
     for used in uses {
         match contents.get(&used.secret).unwrap_or(&cut_off) {
             Ok(content) => {
@@ -80,69 +80,73 @@ pub(super) async fn check(sources: &Sources, uses: &[Use<'_>]) -> Vec<Finding> {
     findings
 }
 
-async fn read(sources: &Sources, key: &Key) -> Result<Content, Gap> {
+async fn read(sources: &CheckSources, key: &ObjectKey) -> Result<TlsSecretContent, CheckError> {
     // A reference can have any text, which no Secret has as its name.
     let is_name = [&key.namespace, &key.name].iter().all(|part| word(part) == part.as_str());
-    let secret = if is_name { sources.get::<Object>(&SECRETS, key).await? } else { None };
+    let secret = if is_name { sources.get::<UntypedObject>(&SECRETS, key).await? } else { None };
     let Some(secret) = secret else {
-        return Ok(Content { problem: Some(MISSING.to_owned()), ..Content::default() });
+        return Ok(TlsSecretContent { problem: Some(MISSING.to_owned()), ..TlsSecretContent::default() });
     };
-    let reading = tokio::task::spawn_blocking(move || Content {
+    let reading = tokio::task::spawn_blocking(move || TlsSecretContent {
         validity: ingress::validity(&secret),
         problem: ingress::check_pair(&secret).err(),
-        is_of_cert_manager: Renewer::of(&secret.metadata) == Renewer::CertManager,
+        is_of_cert_manager: RenewedBy::of(&secret.metadata) == RenewedBy::CertManager,
     });
-    reading.await.map_err(|_| Gap::Panicked)
+    reading.await.map_err(|_| CheckError::Panicked)
 }
 
-fn judge(used: &Use<'_>, content: &Content, now: Timestamp) -> Option<Finding> {
-    let Use { about, renewer, .. } = *used;
+fn judge(used: &CertificateUse<'_>, content: &TlsSecretContent, now: Timestamp) -> Option<HealthFinding> {
+    let CertificateUse { about, renewer, .. } = *used;
     let secret = quoted(&used.secret.to_string());
-    let renewer = if content.is_of_cert_manager { Renewer::CertManager } else { renewer };
+    let renewer = if content.is_of_cert_manager { RenewedBy::CertManager } else { renewer };
     let (namespace, name) = (word(&used.secret.namespace), word(&used.secret.name));
     let fix = match renewer {
-        Renewer::Person if content.problem.as_deref() == Some(MISSING) => {
+        RenewedBy::Person if content.problem.as_deref() == Some(MISSING) => {
             format!("kubectl -n {namespace} create secret tls {name} --cert FILE --key FILE")
         }
-        Renewer::Person => format!(
+        RenewedBy::Person => format!(
             "put a valid tls.crt and tls.key into the Secret: kubectl -n {namespace} edit secret {name}"
         ),
-        Renewer::Acme => about.describe(),
-        Renewer::CertManager => format!("kubectl -n {namespace} describe certificates"),
+        RenewedBy::Acme => about.describe(),
+        RenewedBy::CertManager => format!("kubectl -n {namespace} describe certificates"),
     };
     if let Some(why) = content.problem.as_ref().filter(|_| used.is_served) {
-        let grace = if renewer == Renewer::Person { SHORT_GRACE } else { ORDER_GRACE };
-        let is_due = renewer != Renewer::Acme && has_lasted(used.changed, grace, now);
+        let grace = if renewer == RenewedBy::Person { SHORT_GRACE } else { ORDER_GRACE };
+        let is_due = renewer != RenewedBy::Acme && has_lasted(used.changed, grace, now);
         let state = format!("cannot use the certificate in the Secret {secret}: {}", quoted(why));
-        return is_due.then(|| about.finding(Name::ServedCertificateUnusable, state, fix));
+        return is_due.then(|| about.finding(FindingName::ServedCertificateUnusable, state, fix));
     }
-    let Validity { from, until, .. } = *content.validity.as_ref()?;
+    let CertificateValidity { from, until, .. } = *content.validity.as_ref()?;
     // Programs renew a certificate after two thirds of its lifetime, which may be shorter than the time of the warning.
     let warned = match renewer {
-        Renewer::Person => WARNED_BEFORE,
+        RenewedBy::Person => WARNED_BEFORE,
         _ => WARNED_BEFORE.min(until.duration_since(from) / 4),
     };
     let (name, state) = match () {
-        () if until <= now => (Name::ServedCertificateExpired, format!("expired {until:.0}")),
+        () if until <= now => (FindingName::ServedCertificateExpired, format!("expired {until:.0}")),
         () if from.duration_since(now) > GRACE => {
-            (Name::ServedCertificateExpired, format!("is not valid before {from:.0}"))
+            (FindingName::ServedCertificateExpired, format!("is not valid before {from:.0}"))
         }
         () if until.duration_since(now) < warned => {
-            (Name::ServedCertificateExpiring, format!("expires {until:.0}"))
+            (FindingName::ServedCertificateExpiring, format!("expires {until:.0}"))
         }
         () => return None,
     };
     Some(about.finding(name, format!("has a certificate in the Secret {secret} that {state}"), fix))
 }
 
-async fn of_acme(sources: &Sources, used: &Use<'_>, content: &Content) -> Option<Finding> {
+async fn of_acme(
+    sources: &CheckSources,
+    used: &CertificateUse<'_>,
+    content: &TlsSecretContent,
+) -> Option<HealthFinding> {
     let due = order_due(used, content, sources.now())?;
     let warning = sources.warning(&used.about.metadata.uid, &OF_ACME).await;
     let grace = if warning.is_some() { GRACE } else { ORDER_GRACE };
     let why = warning.map_or("the order has not ended".to_owned(), |warning| quoted(&warning.message));
     has_lasted(due, grace, sources.now()).then(|| {
         used.about.finding(
-            Name::AcmeFailing,
+            FindingName::AcmeFailing,
             format!("gets no certificate by ACME: {why}"),
             used.about.describe(),
         )
@@ -150,13 +154,18 @@ async fn of_acme(sources: &Sources, used: &Use<'_>, content: &Content) -> Option
 }
 
 /// `None` unless the Secret needs a certificate by ACME; then since when it does, if that is known.
-fn order_due(used: &Use<'_>, content: &Content, now: Timestamp) -> Option<Option<Timestamp>> {
-    if used.renewer != Renewer::Acme {
+fn order_due(
+    used: &CertificateUse<'_>,
+    content: &TlsSecretContent,
+    now: Timestamp,
+) -> Option<Option<Timestamp>> {
+    if used.renewer != RenewedBy::Acme {
         return None;
     }
-    let covers =
-        |validity: &&Validity| used.hosts.iter().all(|host| validity.hosts.iter().any(|own| own == host));
-    let Some(Validity { from, until, .. }) =
+    let covers = |validity: &&CertificateValidity| {
+        used.hosts.iter().all(|host| validity.hosts.iter().any(|own| own == host))
+    };
+    let Some(CertificateValidity { from, until, .. }) =
         content.validity.as_ref().filter(|_| content.problem.is_none()).filter(covers)
     else {
         return Some(used.changed);
@@ -171,20 +180,21 @@ mod tests {
 
     #[test]
     fn a_missing_secret_is_created_and_a_wrong_one_is_edited() {
-        let metadata = Metadata::default();
-        let (about, secret) = (About::new("ingress", &metadata), Key::new("shop", "web"));
-        let used = Use {
+        let metadata = ObjectMetadata::default();
+        let (about, secret) = (FindingObject::new("ingress", &metadata), ObjectKey::new("shop", "web"));
+        let used = CertificateUse {
             about,
             secret,
             hosts: Vec::new(),
             changed: None,
-            renewer: Renewer::Person,
+            renewer: RenewedBy::Person,
             is_served: true,
         };
         for (problem, command) in
             [(MISSING, "-n shop create secret tls web "), ("no key", "-n shop edit secret web")]
         {
-            let content = Content { problem: Some(problem.to_owned()), ..Content::default() };
+            let content =
+                TlsSecretContent { problem: Some(problem.to_owned()), ..TlsSecretContent::default() };
             let found = judge(&used, &content, Timestamp::UNIX_EPOCH).expect("a finding");
             assert!(found.fix.contains(command), "{found:?}");
         }
@@ -192,32 +202,33 @@ mod tests {
 
     #[test]
     fn a_certificate_is_named_before_it_expires_unless_its_renewal_is_not_due() {
-        use Renewer::{Acme, CertManager, Person};
-        let (metadata, now) = (Metadata::default(), Timestamp::constant(1 << 30, 0));
+        use RenewedBy::{Acme, CertManager, Person};
+        let (metadata, now) = (ObjectMetadata::default(), Timestamp::constant(1 << 30, 0));
         let day = |days: i64| now + SignedDuration::from_hours(24 * days);
         // The first and the last day of the certificate, the finding, and whether ACME should have renewed it.
         for (renewer, from, until, expected, is_due) in [
             (Person, -300, 15, None, false),
-            (Person, 0, 1, Some(Name::ServedCertificateExpiring), false),
-            (Person, -9, -1, Some(Name::ServedCertificateExpired), false),
-            (Person, 1, 90, Some(Name::ServedCertificateExpired), false),
+            (Person, 0, 1, Some(FindingName::ServedCertificateExpiring), false),
+            (Person, -9, -1, Some(FindingName::ServedCertificateExpired), false),
+            (Person, 1, 90, Some(FindingName::ServedCertificateExpired), false),
             (CertManager, -1, 1, None, false),
             (Acme, -3, 3, None, false),
             (Acme, -70, 20, None, true),
-            (Acme, -80, 10, Some(Name::ServedCertificateExpiring), true),
+            (Acme, -80, 10, Some(FindingName::ServedCertificateExpiring), true),
         ] {
-            let about = About::new("ingress", &metadata);
-            let used = Use {
+            let about = FindingObject::new("ingress", &metadata);
+            let used = CertificateUse {
                 about,
-                secret: Key::default(),
+                secret: ObjectKey::default(),
                 hosts: vec!["a"],
                 changed: None,
                 renewer,
                 is_served: true,
             };
-            let validity = Some(Validity { from: day(from), until: day(until), hosts: vec!["a".to_owned()] });
-            let content = Content { validity, ..Content::default() };
-            let found = judge(&used, &content, now).and_then(|finding| Name::of(&finding.name));
+            let validity =
+                Some(CertificateValidity { from: day(from), until: day(until), hosts: vec!["a".to_owned()] });
+            let content = TlsSecretContent { validity, ..TlsSecretContent::default() };
+            let found = judge(&used, &content, now).and_then(|finding| FindingName::of(&finding.name));
             assert_eq!(
                 (found, order_due(&used, &content, now).is_some()),
                 (expected, is_due),

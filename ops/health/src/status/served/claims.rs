@@ -1,34 +1,36 @@
 //! Finds the claims that get no volume, and those that have lost theirs.
 
+use controller_runtime::ResourceType;
 use json_tree::Value;
-use netproxy::views::{Object, text};
-use runtime::Resource;
+use netproxy::views::{UntypedObject, text};
 
-use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, quoted};
-use super::sources::{Gap, Sources, has_lasted};
-use crate::status::catalog::Name;
+use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, quoted};
+use super::sources::{CheckError, CheckSources, has_lasted};
+use crate::status::catalog::FindingName;
 
-pub(super) const CLAIMS: Resource =
-    Resource::namespaced("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim");
-pub(super) const VOLUMES: Resource = Resource::cluster("", "v1", "persistentvolumes", "PersistentVolume");
-const CLASSES: Resource = Resource::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
+pub(super) const CLAIMS: ResourceType =
+    ResourceType::namespaced("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim");
+pub(super) const VOLUMES: ResourceType =
+    ResourceType::cluster("", "v1", "persistentvolumes", "PersistentVolume");
+const CLASSES: ResourceType = ResourceType::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
-pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
-    let unbound =
-        |claim: Object| (claim.status["phase"] != "Bound" && !claim.metadata.deleting()).then_some(claim);
+pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
+    let unbound = |claim: UntypedObject| {
+        (claim.status["phase"] != "Bound" && !claim.metadata.deleting()).then_some(claim)
+    };
     let claims = sources.list(&CLAIMS, "", "", unbound).await?;
     if claims.is_empty() {
-        return Ok(Outcome::default());
+        return Ok(CheckOutput::default());
     }
     let (classes, mut findings) = (sources.list(&CLASSES, "", "", Some::<Value>).await?, Vec::new());
-    for claim @ Object { metadata, spec, status, .. } in &claims {
-        let about = About::new("persistentvolumeclaim", metadata);
+    for claim @ UntypedObject { metadata, spec, status, .. } in &claims {
+        let about = FindingObject::new("persistentvolumeclaim", metadata);
         if status["phase"] == "Lost" {
             let state = format!("has lost its volume {}", quoted(text(&spec["volumeName"])));
             findings.push(about.finding(
-                Name::ClaimLost,
+                FindingName::ClaimLost,
                 state,
                 format!("restore the volume, or delete the claim; {}", about.describe()),
             ));
@@ -45,16 +47,16 @@ pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
         let warning = sources.warning(&metadata.uid, &[]).await.filter(|_| !is_certain);
         let why = warning.map_or(why.clone(), |warning| format!("{why}: {}", warning.message));
         findings.push(about.finding(
-            Name::ClaimPending,
+            FindingName::ClaimPending,
             format!("is pending: {}", quoted(&why)),
             about.describe(),
         ));
     }
-    Ok(Outcome::of(findings))
+    Ok(CheckOutput::of(findings))
 }
 
 /// Why a claim is pending, and whether waiting cannot help. `None` if it only waits for its first pod.
-fn cause(Object { metadata, spec, .. }: &Object, classes: &[Value]) -> Option<(String, bool)> {
+fn cause(UntypedObject { metadata, spec, .. }: &UntypedObject, classes: &[Value]) -> Option<(String, bool)> {
     if let Some(volume) = spec["volumeName"].as_str().filter(|name| !name.is_empty()) {
         return Some((format!("it cannot be bound to the volume {volume}"), false));
     }

@@ -2,20 +2,24 @@
 
 use std::time::Duration;
 
+use controller_runtime::{ObjectMetadata, ResourceType};
 use futures::{StreamExt as _, TryStreamExt as _};
 use json_tree::Value;
 use netproxy::views::text;
-use runtime::{Metadata, Resource};
 use serde::Deserialize;
 
 use super::extensions::missing_backend;
-use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, quoted};
-use super::sources::{Gap, Sources, condition, has_lasted, said};
-use crate::status::catalog::Name;
-use crate::status::finding::Finding;
+use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, quoted};
+use super::sources::{CheckError, CheckSources, condition, has_lasted, said};
+use crate::status::catalog::FindingName;
+use crate::status::finding::HealthFinding;
 
-const DEFINITIONS: Resource =
-    Resource::cluster("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition");
+const DEFINITIONS: ResourceType = ResourceType::cluster(
+    "apiextensions.k8s.io",
+    "v1",
+    "customresourcedefinitions",
+    "CustomResourceDefinition",
+);
 /// Kinds that are listed at the same time.
 const LISTS_MAX: usize = 4;
 /// For one object. The API server would wait for a webhook for longer than a status does.
@@ -24,39 +28,43 @@ const CONVERSION_MAX: Duration = Duration::from_secs(4);
 /// A definition without its schemas.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Definition {
-    metadata: Metadata,
-    spec: Spec,
+struct CustomResourceDefinition {
+    metadata: ObjectMetadata,
+    spec: CustomResourceDefinitionSpec,
     status: Value,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Spec {
+struct CustomResourceDefinitionSpec {
     group: String,
     names: Value,
-    versions: Vec<Version>,
+    versions: Vec<CustomResourceDefinitionVersion>,
     conversion: Value,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Version {
+struct CustomResourceDefinitionVersion {
     name: String,
     served: bool,
     storage: bool,
 }
 
-pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
-    let definitions = sources.list(&DEFINITIONS, "", "", Some::<Definition>).await?;
+pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
+    let definitions = sources.list(&DEFINITIONS, "", "", Some::<CustomResourceDefinition>).await?;
     let checks = Vec::from_iter(definitions.iter().map(|definition| of_definition(sources, definition)));
-    let found: Vec<Option<Finding>> = futures::stream::iter(checks).buffered(LISTS_MAX).try_collect().await?;
-    Ok(Outcome::of(found.into_iter().flatten()))
+    let found: Vec<Option<HealthFinding>> =
+        futures::stream::iter(checks).buffered(LISTS_MAX).try_collect().await?;
+    Ok(CheckOutput::of(found.into_iter().flatten()))
 }
 
-async fn of_definition(sources: &Sources, definition: &Definition) -> Result<Option<Finding>, Gap> {
-    let Definition { metadata, spec, status } = definition;
-    let about = About::new("customresourcedefinition", metadata);
+async fn of_definition(
+    sources: &CheckSources,
+    definition: &CustomResourceDefinition,
+) -> Result<Option<HealthFinding>, CheckError> {
+    let CustomResourceDefinition { metadata, spec, status } = definition;
+    let about = FindingObject::new("customresourcedefinition", metadata);
     let is_older = |grace| has_lasted(metadata.creation_timestamp, grace, sources.now());
     if condition(status, "Established")["status"] != "True" {
         let accepted =
@@ -66,7 +74,7 @@ async fn of_definition(sources: &Sources, definition: &Definition) -> Result<Opt
             quoted(accepted.and_then(said).unwrap_or("no reason is reported"))
         );
         return Ok(is_older(SHORT_GRACE)
-            .then(|| about.finding(Name::DefinitionNotEstablished, state, about.describe())));
+            .then(|| about.finding(FindingName::DefinitionNotEstablished, state, about.describe())));
     }
     let has_webhook = spec.conversion["strategy"] == "Webhook";
     if has_webhook && !is_older(GRACE) {
@@ -77,12 +85,14 @@ async fn of_definition(sources: &Sources, definition: &Definition) -> Result<Opt
         let state = format!("cannot call its conversion webhook: {why}");
         let fix =
             format!("start the pods of the webhook, or correct spec.conversion: {}", about.kubectl("edit"));
-        return Ok(Some(about.finding(Name::WebhookWithoutBackend, state, fix)));
+        return Ok(Some(about.finding(FindingName::WebhookWithoutBackend, state, fix)));
     }
     let why = match try_lists(sources, spec, has_webhook).await {
-        Ok(()) | Err(Gap::Refused { code: 404, .. }) => return Ok(None),
-        Err(Gap::Refused { code: 400..=422 | 500, message, .. }) => message,
-        Err(Gap::Late) => format!("its conversion webhook has not responded within {CONVERSION_MAX:?}"),
+        Ok(()) | Err(CheckError::Refused { code: 404, .. }) => return Ok(None),
+        Err(CheckError::Refused { code: 400..=422 | 500, message, .. }) => message,
+        Err(CheckError::TimedOut) => {
+            format!("its conversion webhook has not responded within {CONVERSION_MAX:?}")
+        }
         Err(gap) => return Err(gap),
     };
     let fix = format!(
@@ -90,15 +100,19 @@ async fn of_definition(sources: &Sources, definition: &Definition) -> Result<Opt
         about.kubectl("edit")
     );
     Ok(Some(about.finding(
-        Name::DefinitionNotListable,
+        FindingName::DefinitionNotListable,
         format!("has objects that cannot be listed: {}", quoted(&why)),
         fix,
     )))
 }
 
 /// Lists all objects in the stored version, which needs few conversions, and one object in another version.
-async fn try_lists(sources: &Sources, spec: &Spec, has_webhook: bool) -> Result<(), Gap> {
-    let resource = |version: &Version| Resource {
+async fn try_lists(
+    sources: &CheckSources,
+    spec: &CustomResourceDefinitionSpec,
+    has_webhook: bool,
+) -> Result<(), CheckError> {
+    let resource = |version: &CustomResourceDefinitionVersion| ResourceType {
         group: spec.group.clone().into(),
         version: version.name.clone().into(),
         plural: text(&spec.names["plural"]).to_owned().into(),
@@ -110,7 +124,7 @@ async fn try_lists(sources: &Sources, spec: &Spec, has_webhook: bool) -> Result<
     if let Some(other) = served(false).filter(|_| has_webhook) {
         tokio::time::timeout(CONVERSION_MAX, sources.try_first(&resource(other)))
             .await
-            .map_err(|_| Gap::Late)??;
+            .map_err(|_| CheckError::TimedOut)??;
     }
     match served(true).or(served(false).filter(|_| !has_webhook)) {
         Some(version) => sources.try_list(&resource(version)).await,

@@ -1,36 +1,43 @@
 //! Finds what keeps the API from serving requests: aggregated APIs and webhooks without their servers. It also finds the namespaces
 //! whose deletion does not end, which these often cause.
 
+use controller_runtime::{ObjectKey, ObjectMetadata, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use netproxy::views::{NAMESPACES, Object, items, text};
-use runtime::{Key, Metadata, Resource};
+use netproxy::views::{NAMESPACES, UntypedObject, items, text};
 use serde::Deserialize;
 
-use super::outcome::{About, GRACE, Outcome, quoted, word};
+use super::outcome::{CheckOutput, FindingObject, GRACE, quoted, word};
 use super::services::is_deserted;
-use super::sources::{Gap, Sources, condition, has_lasted, said, time};
-use crate::status::catalog::Name;
+use super::sources::{CheckError, CheckSources, condition, has_lasted, said, time};
+use crate::status::catalog::FindingName;
 
-const API_SERVICES: Resource = Resource::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
+const API_SERVICES: ResourceType =
+    ResourceType::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
 const ADMISSION: &str = "admissionregistration.k8s.io";
-const CONFIGURATIONS: [Resource; 2] = [
-    Resource::cluster(ADMISSION, "v1", "validatingwebhookconfigurations", "ValidatingWebhookConfiguration"),
-    Resource::cluster(ADMISSION, "v1", "mutatingwebhookconfigurations", "MutatingWebhookConfiguration"),
+const CONFIGURATIONS: [ResourceType; 2] = [
+    ResourceType::cluster(
+        ADMISSION,
+        "v1",
+        "validatingwebhookconfigurations",
+        "ValidatingWebhookConfiguration",
+    ),
+    ResourceType::cluster(ADMISSION, "v1", "mutatingwebhookconfigurations", "MutatingWebhookConfiguration"),
 ];
 /// Pods have 30 seconds to stop by default.
 const DELETION_GRACE: SignedDuration = SignedDuration::from_secs(45);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Configuration {
-    metadata: Metadata,
+struct WebhookConfiguration {
+    metadata: ObjectMetadata,
     webhooks: Value,
 }
 
-pub(super) async fn check_api_services(sources: &Sources) -> Result<Outcome, Gap> {
-    let judge = |Object { metadata, spec, status, .. }| {
-        let (about, available) = (About::new("apiservice", &metadata), condition(&status, "Available"));
+pub(super) async fn check_api_services(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
+    let judge = |UntypedObject { metadata, spec, status, .. }| {
+        let (about, available) =
+            (FindingObject::new("apiservice", &metadata), condition(&status, "Available"));
         let since = metadata.creation_timestamp.max(time(&available["lastTransitionTime"]));
         let is_due = spec["service"].is_object()
             && available["status"] != "True"
@@ -38,28 +45,28 @@ pub(super) async fn check_api_services(sources: &Sources) -> Result<Outcome, Gap
         is_due.then(|| {
             let why = quoted(said(available).unwrap_or("its server has not been checked"));
             let fix = format!("start its server, or if that was uninstalled: {}", about.kubectl("delete"));
-            about.finding(Name::ApiServiceUnavailable, format!("is not available: {why}"), fix)
+            about.finding(FindingName::ApiServiceUnavailable, format!("is not available: {why}"), fix)
         })
     };
-    Ok(Outcome::of(sources.list(&API_SERVICES, "", "", judge).await?))
+    Ok(CheckOutput::of(sources.list(&API_SERVICES, "", "", judge).await?))
 }
 
-pub(super) async fn check_webhooks(sources: &Sources) -> Result<Outcome, Gap> {
+pub(super) async fn check_webhooks(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let mut findings = Vec::new();
     for resource in CONFIGURATIONS {
         let kind = resource.kind.to_lowercase();
-        for Configuration { metadata, webhooks } in
-            sources.list(&resource, "", "", Some::<Configuration>).await?
+        for WebhookConfiguration { metadata, webhooks } in
+            sources.list(&resource, "", "", Some::<WebhookConfiguration>).await?
         {
-            let about = About::new(&kind, &metadata);
+            let about = FindingObject::new(&kind, &metadata);
             for webhook in items(&webhooks).iter().filter(|webhook| !items(&webhook["rules"]).is_empty()) {
                 let service = &webhook["clientConfig"]["service"];
                 let Some(why) = missing_backend(sources, service, metadata.creation_timestamp).await? else {
                     continue;
                 };
                 let (name, effect) = match webhook["failurePolicy"] == "Ignore" {
-                    true => (Name::WebhookSkipped, "pass unchecked"),
-                    false => (Name::WebhookWithoutBackend, "fail"),
+                    true => (FindingName::WebhookSkipped, "pass unchecked"),
+                    false => (FindingName::WebhookWithoutBackend, "fail"),
                 };
                 let state = format!(
                     "cannot call its webhook {}, so the requests for it {effect}: {why}",
@@ -70,19 +77,19 @@ pub(super) async fn check_webhooks(sources: &Sources) -> Result<Outcome, Gap> {
             }
         }
     }
-    Ok(Outcome::of(findings))
+    Ok(CheckOutput::of(findings))
 }
 
 /// Why the Service in the configuration of a webhook leads to no server. `created` is the time of that configuration.
 pub(super) async fn missing_backend(
-    sources: &Sources,
+    sources: &CheckSources,
     reference: &Value,
     created: Option<Timestamp>,
-) -> Result<Option<String>, Gap> {
+) -> Result<Option<String>, CheckError> {
     if !reference.is_object() || !has_lasted(created, GRACE, sources.now()) {
         return Ok(None);
     }
-    let key = Key::new(text(&reference["namespace"]), text(&reference["name"]));
+    let key = ObjectKey::new(text(&reference["namespace"]), text(&reference["name"]));
     let (port, backends) =
         (reference["port"].as_u64().unwrap_or(443), sources.backends().await?.get(&key).copied());
     let why = match sources.services().await?.get(&key) {
@@ -99,8 +106,8 @@ pub(super) async fn missing_backend(
     Ok(Some(quoted(&format!("the Service {key} {why}"))))
 }
 
-pub(super) async fn check_namespaces(sources: &Sources) -> Result<Outcome, Gap> {
-    let judge = |Object { metadata, status, .. }| {
+pub(super) async fn check_namespaces(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
+    let judge = |UntypedObject { metadata, status, .. }| {
         has_lasted(Some(metadata.deletion_timestamp?), DELETION_GRACE, sources.now()).then(|| {
             let obstacles =
                 items(&status["conditions"]).iter().filter(|condition| condition["status"] == "True");
@@ -115,12 +122,12 @@ pub(super) async fn check_namespaces(sources: &Sources) -> Result<Outcome, Gap> 
                 "start the controllers of the finalizers, or remove these: kubectl describe namespace {}",
                 word(&metadata.name)
             );
-            About::new("namespace", &metadata).finding(
-                Name::NamespaceStuck,
+            FindingObject::new("namespace", &metadata).finding(
+                FindingName::NamespaceStuck,
                 format!("is still terminating: {}", quoted(&why)),
                 fix,
             )
         })
     };
-    Ok(Outcome::of(sources.list(&NAMESPACES, "", "status.phase=Terminating", judge).await?))
+    Ok(CheckOutput::of(sources.list(&NAMESPACES, "", "status.phase=Terminating", judge).await?))
 }

@@ -1,29 +1,30 @@
 //! Finds the Gateways and routes that are not served. The status of the Gateway API says so for every controller.
 
+use controller_runtime::{ObjectKey, ResourceType};
 use jiff::Timestamp;
 use json_tree::Value;
-use netproxy::views::{Object, items, text};
-use runtime::{Key, Resource};
+use netproxy::views::{UntypedObject, items, text};
 
-use super::certificates::{self, Renewer, Use};
-use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, quoted};
-use super::sources::{Gap, Sources, condition, dated, has_lasted, said, time};
-use crate::status::catalog::Name;
-use crate::status::finding::Finding;
+use super::certificates::{self, CertificateUse, RenewedBy};
+use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, quoted};
+use super::sources::{CheckError, CheckSources, condition, dated, has_lasted, said, time};
+use crate::status::catalog::FindingName;
+use crate::status::finding::HealthFinding;
 
 const GROUP: &str = "gateway.networking.k8s.io";
-const CLASSES: Resource = Resource::cluster(GROUP, "v1", "gatewayclasses", "GatewayClass");
-const GATEWAYS: Resource = Resource::namespaced(GROUP, "v1", "gateways", "Gateway");
-const ROUTES: [(&str, Resource); 3] = [
-    ("httproute", Resource::namespaced(GROUP, "v1", "httproutes", "HTTPRoute")),
-    ("grpcroute", Resource::namespaced(GROUP, "v1", "grpcroutes", "GRPCRoute")),
-    ("tlsroute", Resource::namespaced(GROUP, "v1", "tlsroutes", "TLSRoute")),
+const CLASSES: ResourceType = ResourceType::cluster(GROUP, "v1", "gatewayclasses", "GatewayClass");
+const GATEWAYS: ResourceType = ResourceType::namespaced(GROUP, "v1", "gateways", "Gateway");
+const ROUTES: [(&str, ResourceType); 3] = [
+    ("httproute", ResourceType::namespaced(GROUP, "v1", "httproutes", "HTTPRoute")),
+    ("grpcroute", ResourceType::namespaced(GROUP, "v1", "grpcroutes", "GRPCRoute")),
+    ("tlsroute", ResourceType::namespaced(GROUP, "v1", "tlsroutes", "TLSRoute")),
 ];
 
-pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
+pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let (gateways, now) = (sources.list(&GATEWAYS, "", "", dated).await?, sources.now());
-    let own =
-        |class: Object| (class.spec["controllerName"] == ingress::CONTROLLER).then_some(class.metadata.name);
+    let own = |class: UntypedObject| {
+        (class.spec["controllerName"] == ingress::CONTROLLER).then_some(class.metadata.name)
+    };
     let (classes, mut findings, mut uses) =
         (sources.list(&CLASSES, "", "", own).await?, Vec::new(), Vec::new());
     for (gateway, changed) in gateways.iter().filter(|(gateway, _)| !gateway.metadata.deleting()) {
@@ -39,21 +40,21 @@ pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
         };
         findings.extend(sources.list(&resource, "", "", judge).await?);
     }
-    Ok(Outcome::of(findings))
+    Ok(CheckOutput::of(findings))
 }
 
 fn of_gateway(
-    Object { metadata, status, .. }: &Object,
+    UntypedObject { metadata, status, .. }: &UntypedObject,
     changed: Option<Timestamp>,
     now: Timestamp,
-) -> Option<Finding> {
-    let (about, programmed) = (About::new("gateway", metadata), condition(status, "Programmed"));
+) -> Option<HealthFinding> {
+    let (about, programmed) = (FindingObject::new("gateway", metadata), condition(status, "Programmed"));
     let since = time(&programmed["lastTransitionTime"]);
     if programmed["reason"] == ingress::NO_LONGER_SERVED {
         let state = format!("is no longer served: {}", quoted(text(&programmed["message"])));
         let fix = "start the controller of its class, or create the class again: kubectl get gatewayclasses";
         return has_lasted(since, SHORT_GRACE, now)
-            .then(|| about.finding(Name::GatewayNoLongerServed, state, fix));
+            .then(|| about.finding(FindingName::GatewayNoLongerServed, state, fix));
     }
     let of_listener = |listener: &Value| {
         let why = refusal(listener, &["Accepted", "ResolvedRefs", "Programmed"])?;
@@ -67,19 +68,22 @@ fn of_gateway(
         ),
     };
     has_lasted(changed.max(since), GRACE, now)
-        .then(|| about.finding(Name::GatewayNotServed, quoted(&state), about.describe()))
+        .then(|| about.finding(FindingName::GatewayNotServed, quoted(&state), about.describe()))
 }
 
-fn of_route(kind: &str, Object { metadata, spec, status, .. }: &Object) -> Option<Finding> {
+fn of_route(
+    kind: &str,
+    UntypedObject { metadata, spec, status, .. }: &UntypedObject,
+) -> Option<HealthFinding> {
     let parents = items(&status["parents"]);
     let why = match parents {
         _ if metadata.deleting() || items(&spec["parentRefs"]).is_empty() => return None,
         [] => "its Gateway does not exist, or no controller serves it",
         _ => parents.iter().find_map(|parent| refusal(parent, &["Accepted", "ResolvedRefs"]))?,
     };
-    let about = About::new(kind, metadata);
+    let about = FindingObject::new(kind, metadata);
     Some(about.finding(
-        Name::RouteNotServed,
+        FindingName::RouteNotServed,
         format!("is not served as it asks: {}", quoted(why)),
         about.describe(),
     ))
@@ -90,7 +94,10 @@ fn refusal<'a>(status: &'a Value, kinds: &[&str]) -> Option<&'a str> {
     kinds.iter().map(|kind| condition(status, kind)).find(|found| found["status"] == "False").and_then(said)
 }
 
-fn secrets((gateway, changed): (&Object, Option<Timestamp>), is_served: bool) -> Vec<Use<'_>> {
+fn secrets(
+    (gateway, changed): (&UntypedObject, Option<Timestamp>),
+    is_served: bool,
+) -> Vec<CertificateUse<'_>> {
     let metadata = &gateway.metadata;
     let listeners =
         items(&gateway.spec["listeners"]).iter().filter(|listener| listener["protocol"] == "HTTPS");
@@ -98,15 +105,15 @@ fn secrets((gateway, changed): (&Object, Option<Timestamp>), is_served: bool) ->
     let count = if is_served { 1 } else { usize::MAX };
     let references =
         listeners.flat_map(|listener| items(&listener["tls"]["certificateRefs"]).iter().take(count));
-    let uses = references.filter(|reference| reference["kind"] == "Secret").map(|reference| Use {
-        about: About::new("gateway", metadata),
-        secret: Key::new(
+    let uses = references.filter(|reference| reference["kind"] == "Secret").map(|reference| CertificateUse {
+        about: FindingObject::new("gateway", metadata),
+        secret: ObjectKey::new(
             reference["namespace"].as_str().unwrap_or(&metadata.namespace),
             text(&reference["name"]),
         ),
         hosts: Vec::new(),
         changed,
-        renewer: Renewer::of(metadata),
+        renewer: RenewedBy::of(metadata),
         is_served,
     });
     uses.collect()

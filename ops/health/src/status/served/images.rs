@@ -2,26 +2,26 @@
 
 use std::collections::BTreeSet;
 
-use api_objects::images::{COPIES, Image, LABEL, Record};
+use api_objects::images::{COPIES, LABEL, PushedImage, PushedImageRecord};
 use json_tree::Value;
 
-use super::outcome::{GRACE, Outcome, named, word};
-use super::sources::{CONFIG_MAPS, Gap, Sources, condition, has_lasted};
-use crate::status::catalog::Name;
-use crate::status::finding::Finding;
+use super::outcome::{CheckOutput, GRACE, named, word};
+use super::sources::{CONFIG_MAPS, CheckError, CheckSources, condition, has_lasted};
+use crate::status::catalog::FindingName;
+use crate::status::finding::HealthFinding;
 
-pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
-    let client = runtime::Client::new(sources.client.clone());
+pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
+    let client = controller_runtime::Client::new(sources.client.clone());
     let maps = client.list::<Value>(&CONFIG_MAPS, "kube-system", &[("labelSelector", LABEL)]).await;
-    let maps = maps.map_err(|error| Gap::of("the pushed images", &error))?.items;
+    let maps = maps.map_err(|error| CheckError::of("the pushed images", &error))?.items;
     if maps.is_empty() {
-        return Ok(Outcome::default());
+        return Ok(CheckOutput::default());
     }
     let nodes = sources.nodes().await?;
     let ready = nodes.iter().filter(|node| condition(&node.status, "Ready")["status"] == "True");
     let ready = BTreeSet::from_iter(ready.map(|node| node.metadata.name.as_str()));
-    let finding = |Record { image, backup, .. }| {
-        let Image { namespace, name, nodes: keepers, pushed, .. } = &image;
+    let finding = |PushedImageRecord { image, backup, .. }| {
+        let PushedImage { namespace, name, nodes: keepers, pushed, .. } = &image;
         let (place, flag) = match namespace.as_str() {
             "" => ("for all namespaces".to_owned(), "--all-namespaces".to_owned()),
             _ => (format!("of the namespace {namespace}"), format!("-n {}", word(namespace))),
@@ -46,19 +46,22 @@ pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
                     ),
                     None => again,
                 };
-                Some(Finding::new(Name::ImageLost, subject, what, fix))
+                Some(HealthFinding::new(FindingName::ImageLost, subject, what, fix))
             }
             [only] if nodes.len() >= COPIES && has_lasted(Some(*pushed), GRACE, sources.now()) => {
                 let what = format!("only the node {only} has the pushed image {name} {place}");
                 let fix =
                     "the leader copies it to another Ready node that has room; its log says why that fails";
-                Some(Finding::new(Name::ImageHasOneCopy, subject, what, fix))
+                Some(HealthFinding::new(FindingName::ImageHasOneCopy, subject, what, fix))
             }
             _ => None,
         };
-        found.map(|finding| Finding { needs, ..finding })
+        found.map(|finding| HealthFinding { needs, ..finding })
     };
-    Ok(Outcome::of(
-        maps.iter().filter_map(Record::of).filter(|record| record.orphaned.is_none()).filter_map(finding),
+    Ok(CheckOutput::of(
+        maps.iter()
+            .filter_map(PushedImageRecord::of)
+            .filter(|record| record.orphaned.is_none())
+            .filter_map(finding),
     ))
 }

@@ -2,33 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ingress::{Compiled, NOT_SERVED_SINCE};
+use controller_runtime::{ObjectKey, ResourceType};
+use ingress::{CompiledIngress, NOT_SERVED_SINCE};
 use jiff::Timestamp;
 use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::views::{Object, items, text};
-use runtime::{Key, Resource};
+use netproxy::views::{UntypedObject, items, text};
 
-use super::certificates::{self, Renewer, Use};
-use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, listing, named, quoted};
-use super::sources::{Gap, Sources, dated, has_lasted};
-use crate::status::catalog::Name;
-use crate::status::finding::Finding;
+use super::certificates::{self, CertificateUse, RenewedBy};
+use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, listing, named, quoted};
+use super::sources::{CheckError, CheckSources, dated, has_lasted};
+use crate::status::catalog::FindingName;
+use crate::status::finding::HealthFinding;
 
-const INGRESSES: Resource = Resource::namespaced("networking.k8s.io", "v1", "ingresses", "Ingress");
-const CLASSES: Resource = Resource::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass");
+const INGRESSES: ResourceType = ResourceType::namespaced("networking.k8s.io", "v1", "ingresses", "Ingress");
+const CLASSES: ResourceType =
+    ResourceType::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass");
 
-pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
+pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let mut ingresses = sources.list(&INGRESSES, "", "", dated).await?;
     ingresses.retain(|(ingress, _)| !ingress.metadata.deleting());
     if ingresses.is_empty() {
-        return Ok(Outcome::default());
+        return Ok(CheckOutput::default());
     }
     let (classes, services) =
-        (sources.list(&CLASSES, "", "", Some::<Object>).await?, sources.services().await?);
-    let compiled = ingress::compiled(&runtime::Client::new(sources.client.clone())).await;
-    let compiled = compiled.map_err(|error| Gap::of("the rules of Ingresses", &error))?;
+        (sources.list(&CLASSES, "", "", Some::<UntypedObject>).await?, sources.services().await?);
+    let compiled = ingress::compiled(&controller_runtime::Client::new(sources.client.clone())).await;
+    let compiled = compiled.map_err(|error| CheckError::of("the rules of Ingresses", &error))?;
     let served = BTreeSet::from_iter(compiled.iter().map(|compiled| compiled.ingress.clone()));
-    let has_proxy = services.contains_key(&Key::new(INGRESS_NAMESPACE, "ingress"));
+    let has_proxy = services.contains_key(&ObjectKey::new(INGRESS_NAMESPACE, "ingress"));
     let (mut findings, mut uses) = (of_protection(&compiled), Vec::new());
     for (ingress, changed) in &ingresses {
         let is_served = served.contains(&ingress.metadata.key());
@@ -42,17 +43,17 @@ pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
         uses.extend(secrets((ingress, *changed), is_served));
     }
     findings.extend(certificates::check(sources, &uses).await);
-    Ok(Outcome::of(findings))
+    Ok(CheckOutput::of(findings))
 }
 
 /// `is_served` says whether Kontiki has rules for the Ingress.
 async fn unserved(
-    sources: &Sources,
-    (ingress, changed): (&Object, Option<Timestamp>),
-    classes: &[Object],
+    sources: &CheckSources,
+    (ingress, changed): (&UntypedObject, Option<Timestamp>),
+    classes: &[UntypedObject],
     is_served: bool,
-) -> Option<Finding> {
-    let (about, now) = (About::new("ingress", &ingress.metadata), sources.now());
+) -> Option<HealthFinding> {
+    let (about, now) = (FindingObject::new("ingress", &ingress.metadata), sources.now());
     let foreign = ingress::foreign_because(ingress, classes.iter());
     if has_address(ingress) && (is_served || foreign.is_some()) {
         return None;
@@ -81,37 +82,45 @@ async fn unserved(
         false => "no controller has taken it".to_owned(),
     });
     Some(match stopped {
-        Some(_) => {
-            about.finding(Name::IngressNoLongerServed, format!("is no longer served: {}", quoted(&why)), fix)
-        }
-        None => about.finding(Name::IngressNotServed, format!("is not served: {}", quoted(&why)), fix),
+        Some(_) => about.finding(
+            FindingName::IngressNoLongerServed,
+            format!("is no longer served: {}", quoted(&why)),
+            fix,
+        ),
+        None => about.finding(FindingName::IngressNotServed, format!("is not served: {}", quoted(&why)), fix),
     })
 }
 
-fn has_address(ingress: &Object) -> bool {
+fn has_address(ingress: &UntypedObject) -> bool {
     !items(&ingress.status["loadBalancer"]["ingress"]).is_empty()
 }
 
-fn of_backends(Object { metadata, spec, .. }: &Object, services: &BTreeMap<Key, Object>) -> Option<Finding> {
+fn of_backends(
+    UntypedObject { metadata, spec, .. }: &UntypedObject,
+    services: &BTreeMap<ObjectKey, UntypedObject>,
+) -> Option<HealthFinding> {
     let paths = items(&spec["rules"]).iter().flat_map(|rule| items(&rule["http"]["paths"]));
     let backends = paths.map(|path| &path["backend"]).chain([&spec["defaultBackend"]]);
     let names = BTreeSet::from_iter(backends.filter_map(|backend| backend["service"]["name"].as_str()));
     let missing =
-        names.into_iter().filter(|name| !services.contains_key(&Key::new(&metadata.namespace, *name)));
+        names.into_iter().filter(|name| !services.contains_key(&ObjectKey::new(&metadata.namespace, *name)));
     let state = format!("names Services that do not exist: {}", quoted(&named(missing.map(str::to_owned))?));
-    let about = About::new("ingress", metadata);
-    Some(about.finding(Name::IngressBackendMissing, state, about.describe()))
+    let about = FindingObject::new("ingress", metadata);
+    Some(about.finding(FindingName::IngressBackendMissing, state, about.describe()))
 }
 
-fn secrets((ingress, changed): (&Object, Option<Timestamp>), is_served: bool) -> Vec<Use<'_>> {
+fn secrets(
+    (ingress, changed): (&UntypedObject, Option<Timestamp>),
+    is_served: bool,
+) -> Vec<CertificateUse<'_>> {
     let metadata = &ingress.metadata;
     let is_acme =
         is_served && metadata.annotations.get("kontiki.local/acme").is_some_and(|value| value != "false");
-    let renewer = if is_acme { Renewer::Acme } else { Renewer::of(metadata) };
+    let renewer = if is_acme { RenewedBy::Acme } else { RenewedBy::of(metadata) };
     let entries = items(&ingress.spec["tls"]).iter().filter(|tls| !text(&tls["secretName"]).is_empty());
-    let uses = entries.map(|tls| Use {
-        about: About::new("ingress", metadata),
-        secret: Key::new(&metadata.namespace, text(&tls["secretName"])),
+    let uses = entries.map(|tls| CertificateUse {
+        about: FindingObject::new("ingress", metadata),
+        secret: ObjectKey::new(&metadata.namespace, text(&tls["secretName"])),
         hosts: items(&tls["hosts"]).iter().map(text).collect(),
         changed,
         renewer,
@@ -120,19 +129,19 @@ fn secrets((ingress, changed): (&Object, Option<Timestamp>), is_served: bool) ->
     uses.collect()
 }
 
-fn of_protection(compiled: &[Compiled]) -> Vec<Finding> {
-    let items = |is_meant: fn(&Compiled) -> bool| {
+fn of_protection(compiled: &[CompiledIngress]) -> Vec<HealthFinding> {
+    let items = |is_meant: fn(&CompiledIngress) -> bool| {
         let meant = compiled.iter().filter(move |one| is_meant(one));
         meant.map(|one| (format!("ingress/{}", one.ingress), one.ingress.to_string()))
     };
     let unprotected = listing(
-        Name::IngressUnprotected,
+        FindingName::IngressUnprotected,
         "Ingresses are served without the protection that their annotations ask for",
         items(|one| one.is_unprotected),
         "read docs/operate/ingress-annotations.md, then run: kontiki config set ingress-annotations=apply",
     );
     let closed = listing(
-        Name::IngressClosed,
+        FindingName::IngressClosed,
         "Ingresses answer 503, because an annotation or a path cannot be applied",
         items(|one| one.is_closed),
         "see their events: kubectl describe ingress -A",

@@ -2,16 +2,20 @@
 //! about that node.
 
 use jiff::{SignedDuration, Timestamp};
-use netproxy::troubles::Trouble;
-use netproxy::views::{Object, text};
+use netproxy::problems::NetworkProblem;
+use netproxy::views::{UntypedObject, text};
 
-use super::outcome::{About, GRACE, Outcome, UnhealthyObject, incomplete, listing, named, quoted, word};
+use super::outcome::{
+    CheckOutput, FindingObject, GRACE, UnhealthyObject, incomplete, listing, named, quoted, word,
+};
 use super::pressure;
-use super::sources::{Gap, Renewal, Sources, condition, has_lasted, is_ready, is_simulated, said};
-use crate::status::catalog::Name;
-use crate::status::finding::Finding;
+use super::sources::{
+    CheckError, CheckSources, LeaseRenewal, condition, has_lasted, is_ready, is_simulated, said,
+};
+use crate::status::catalog::FindingName;
+use crate::status::finding::HealthFinding;
 use kontiki_cluster::clock;
-use kontiki_cluster::node_report::{ANNOTATION, Disk, DiskState, Lifetime, NodeReport};
+use kontiki_cluster::node_report::{ANNOTATION, CertificateDates, DiskPurpose, DiskState, NodeReport};
 
 /// Three missed renewals. The node becomes NotReady 20 seconds later.
 pub(super) const SILENCE_MAX: SignedDuration = SignedDuration::from_secs(30);
@@ -22,27 +26,27 @@ const REPORT_GRACE: SignedDuration = SignedDuration::from_secs(45);
 /// An agent looks at its certificates every ten seconds, and a renewal may take a minute.
 const RENEWAL_GRACE: SignedDuration = SignedDuration::from_mins(2);
 
-pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
+pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     Ok(judge(sources.nodes().await?, sources.now()))
 }
 
-pub(super) async fn check_leases(sources: &Sources) -> Result<Outcome, Gap> {
+pub(super) async fn check_leases(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     // The finding about the clock of the server stands for these.
     if !sources.circumstances.clocks_agree {
-        return Ok(Outcome::default());
+        return Ok(CheckOutput::default());
     }
     let (nodes, renewals) = (sources.nodes().await?, sources.renewals().await?);
     let ready = nodes.iter().filter(|node| is_ready(node) && !is_simulated(node));
-    Ok(Outcome::of(
+    Ok(CheckOutput::of(
         ready.filter_map(|node| of_lease(node, *renewals.get(&node.metadata.name)?, sources.now())),
     ))
 }
 
-fn judge(nodes: &[Object], now: Timestamp) -> Outcome {
+fn judge(nodes: &[UntypedObject], now: Timestamp) -> CheckOutput {
     let (mut outcome, mut unreported) =
-        (Outcome { nodes: Some(nodes.len()), ..Outcome::default() }, Vec::new());
+        (CheckOutput { nodes: Some(nodes.len()), ..CheckOutput::default() }, Vec::new());
     for node in nodes {
-        let about = About::new("node", &node.metadata);
+        let about = FindingObject::new("node", &node.metadata);
         let is_older = |grace| has_lasted(node.metadata.creation_timestamp, grace, now);
         if !is_ready(node) {
             let reason = said(condition(&node.status, "Ready")).unwrap_or("no reason is reported yet");
@@ -50,9 +54,9 @@ fn judge(nodes: &[Object], now: Timestamp) -> Outcome {
             let is_starting =
                 condition(&node.status, "Ready")["reason"] == "KubeletNotReady" && !is_older(GRACE);
             let state = format!("is not Ready: {}", quoted(reason));
-            outcome
-                .findings
-                .extend((!is_starting).then(|| about.finding(Name::NodeNotReady, state, about.describe())));
+            outcome.findings.extend(
+                (!is_starting).then(|| about.finding(FindingName::NodeNotReady, state, about.describe())),
+            );
         }
         outcome.findings.extend(pressure::finding(node));
         match report_of(node) {
@@ -67,7 +71,7 @@ fn judge(nodes: &[Object], now: Timestamp) -> Outcome {
         }
     }
     outcome.findings.extend(listing(
-        Name::NodeNotReporting,
+        FindingName::NodeNotReporting,
         "these nodes do not report their disks, certificates, rules and nameservers",
         unreported.into_iter().map(|name| (format!("node/{name}"), name)),
         "install the version of the servers on them; a kubelet never reports",
@@ -76,19 +80,23 @@ fn judge(nodes: &[Object], now: Timestamp) -> Outcome {
 }
 
 /// `None` also for a report that another version of the agent has left.
-fn report_of(node: &Object) -> Option<serde_json::Result<NodeReport>> {
+fn report_of(node: &UntypedObject) -> Option<serde_json::Result<NodeReport>> {
     let report = serde_json::from_str::<NodeReport>(node.metadata.annotations.get(ANNOTATION)?);
     let running = text(&node.status["nodeInfo"]["kubeletVersion"]);
     let is_stale = !running.is_empty() && report.as_ref().is_ok_and(|report| report.version != running);
     (!is_stale).then_some(report)
 }
 
-fn of_lease(node: &Object, Renewal { claimed, stored }: Renewal, now: Timestamp) -> Option<Finding> {
-    let about = About::new("node", &node.metadata);
+fn of_lease(
+    node: &UntypedObject,
+    LeaseRenewal { claimed, stored }: LeaseRenewal,
+    now: Timestamp,
+) -> Option<HealthFinding> {
+    let about = FindingObject::new("node", &node.metadata);
     if now.duration_since(stored) >= SILENCE_MAX {
         let state = format!("has not contacted the servers since {stored:.0}");
         return Some(about.finding(
-            Name::NodeSilent,
+            FindingName::NodeSilent,
             state,
             "start its host and its process, or repair the network to it",
         ));
@@ -97,8 +105,8 @@ fn of_lease(node: &Object, Renewal { claimed, stored }: Renewal, now: Timestamp)
     (ahead.abs() > SKEW_MAX).then(|| {
         let what =
             format!("the clock of node {} {}", node.metadata.name, clock::difference(ahead, "the servers"));
-        Finding::new(
-            Name::NodeClockSkew,
+        HealthFinding::new(
+            FindingName::NodeClockSkew,
             about.subject(),
             what,
             format!("on its host, {}", clock::SYNCHRONIZE),
@@ -106,7 +114,7 @@ fn of_lease(node: &Object, Renewal { claimed, stored }: Renewal, now: Timestamp)
     })
 }
 
-fn of_report(about: About<'_>, report: &NodeReport, now: Timestamp) -> Vec<Finding> {
+fn of_report(about: FindingObject<'_>, report: &NodeReport, now: Timestamp) -> Vec<HealthFinding> {
     let mut found = of_disks(about, report);
     found.extend(report.certificate.and_then(|lifetime| of_certificate(about, lifetime, now)));
     found.extend(
@@ -119,12 +127,12 @@ fn of_report(about: About<'_>, report: &NodeReport, now: Timestamp) -> Vec<Findi
             "on its host, start the container runtime that has this socket"
         };
         let state = format!("cannot connect to its container runtime at {}", quoted(socket));
-        found.push(about.finding(Name::NodeRuntimeDown, state, fix));
+        found.push(about.finding(FindingName::NodeRuntimeDown, state, fix));
     }
     if let Some(components) = named(report.panics.iter().cloned()) {
         let state = format!("has aborted work after a panic in {}", quoted(&components));
         found.push(about.finding(
-            Name::NodePanicked,
+            FindingName::NodePanicked,
             state,
             "report it with the log of its host: journalctl -u kontiki",
         ));
@@ -138,12 +146,12 @@ fn of_report(about: About<'_>, report: &NodeReport, now: Timestamp) -> Vec<Findi
     found
 }
 
-fn of_disks(about: About<'_>, report: &NodeReport) -> Vec<Finding> {
+fn of_disks(about: FindingObject<'_>, report: &NodeReport) -> Vec<HealthFinding> {
     let disks = |state: DiskState| {
         let uses = report.disks.iter().filter(|(_, own)| **own == state).map(|(disk, _)| match disk {
-            Disk::Pods => "pods".to_owned(),
-            Disk::Images => "images".to_owned(),
-            Disk::Volumes => "volumes".to_owned(),
+            DiskPurpose::Pods => "pods".to_owned(),
+            DiskPurpose::Images => "images".to_owned(),
+            DiskPurpose::Volumes => "volumes".to_owned(),
         });
         named(uses)
     };
@@ -152,66 +160,74 @@ fn of_disks(about: About<'_>, report: &NodeReport) -> Vec<Finding> {
         word(&about.metadata.name)
     );
     let states = [
-        (Name::NodeDiskFull, DiskState::Full, "is nearly full"),
-        (Name::NodeDiskFull, DiskState::WithoutInodes, "has few inodes left"),
-        (Name::NodeDiskFillingUp, DiskState::FillingUp, "is filling up, and will be full within a day"),
+        (FindingName::NodeDiskFull, DiskState::Full, "is nearly full"),
+        (FindingName::NodeDiskFull, DiskState::WithoutInodes, "has few inodes left"),
+        (
+            FindingName::NodeDiskFillingUp,
+            DiskState::FillingUp,
+            "is filling up, and will be full within a day",
+        ),
     ];
     let found = states.into_iter().filter_map(|(name, state, text)| {
         let what = format!("the disk of node {} for {} {text}", about.metadata.name, disks(state)?);
-        Some(Finding::new(name, about.subject(), what, &fix))
+        Some(HealthFinding::new(name, about.subject(), what, &fix))
     });
     found.collect()
 }
 
 fn of_certificate(
-    about: About<'_>,
-    Lifetime { renewal, expires }: Lifetime,
+    about: FindingObject<'_>,
+    CertificateDates { renewal, expires }: CertificateDates,
     now: Timestamp,
-) -> Option<Finding> {
+) -> Option<HealthFinding> {
     if expires <= now {
         let fix = "start its agent with --join URL --token-file FILE; to get a token: kontiki token create";
         let state = format!("has a certificate that expired {expires:.0}");
-        return Some(about.finding(Name::NodeCertificateExpired, state, fix));
+        return Some(about.finding(FindingName::NodeCertificateExpired, state, fix));
     }
     has_lasted(Some(renewal), RENEWAL_GRACE, now).then(|| {
         let state = format!("has not renewed a certificate that expires {expires:.0}");
         let fix = "start its agent; if it runs, look for requests that are not approved: kubectl get csr";
-        about.finding(Name::NodeCertificateExpiring, state, fix)
+        about.finding(FindingName::NodeCertificateExpiring, state, fix)
     })
 }
 
-fn of_trouble(about: About<'_>, trouble: Trouble, detail: &str) -> Option<Finding> {
+fn of_trouble(about: FindingObject<'_>, trouble: NetworkProblem, detail: &str) -> Option<HealthFinding> {
     const CHECK: &str = "on its host: kontiki check";
     const NAMESERVERS: &str = "check the ConfigMaps kube-dns and coredns-custom, and /etc/resolv.conf on its host; after a change of that file, restart Kontiki there";
     let (name, state, fix) = match trouble {
-        Trouble::ServiceRules => (Name::NodeRulesRefused, "cannot apply the rules of Services", CHECK),
-        Trouble::PolicyRules => (Name::NodeRulesRefused, "cannot apply the rules of NetworkPolicies", CHECK),
-        Trouble::RejectedService => (
-            Name::NodeRulesRefused,
+        NetworkProblem::ServiceRules => {
+            (FindingName::NodeRulesRefused, "cannot apply the rules of Services", CHECK)
+        }
+        NetworkProblem::PolicyRules => {
+            (FindingName::NodeRulesRefused, "cannot apply the rules of NetworkPolicies", CHECK)
+        }
+        NetworkProblem::RejectedService => (
+            FindingName::NodeRulesRefused,
             "keeps the earlier rules of a Service, because its kernel rejects the new ones",
             "change or delete the Service; the log of the host has the reason: journalctl -u kontiki",
         ),
-        Trouble::EgressPolicyGap => (
-            Name::NodeEgressPolicyGap,
+        NetworkProblem::EgressPolicyGap => (
+            FindingName::NodeEgressPolicyGap,
             "applies no egress policy to Services whose backend is its own host, such as the cluster DNS",
             "start its host with --proxy-mode nftables, then delete its pod of calico-node",
         ),
-        Trouble::NameserversLost => {
-            (Name::NodeNameserversLost, "no longer gets replies from its nameservers", NAMESERVERS)
+        NetworkProblem::NameserversLost => {
+            (FindingName::NodeNameserversLost, "no longer gets replies from its nameservers", NAMESERVERS)
         }
-        Trouble::NameserversSilent => {
-            (Name::NodeNameserversSilent, "gets no replies from its nameservers", NAMESERVERS)
+        NetworkProblem::NameserversSilent => {
+            (FindingName::NodeNameserversSilent, "gets no replies from its nameservers", NAMESERVERS)
         }
-        Trouble::IngressPort => (
-            Name::NodeIngressPortTaken,
+        NetworkProblem::IngressPort => (
+            FindingName::NodeIngressPortTaken,
             "cannot listen on a port of the ingress proxy",
             "end the program that has the port; on its host: ss -ltnp",
         ),
-        Trouble::Announcement => {
-            (Name::NodeAddressNotAnnounced, "cannot hold the addresses of load balancers", CHECK)
+        NetworkProblem::Announcement => {
+            (FindingName::NodeAddressNotAnnounced, "cannot hold the addresses of load balancers", CHECK)
         }
         // Its server reports it.
-        Trouble::VirtualAddress => return None,
+        NetworkProblem::VirtualAddress => return None,
     };
     Some(about.finding(name, format!("{state}: {detail}"), fix))
 }
@@ -224,7 +240,7 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::constant(86_400, 0);
 
-    fn node(seconds_old: i64, conditions: Value, report: Option<&str>) -> Object {
+    fn node(seconds_old: i64, conditions: Value, report: Option<&str>) -> UntypedObject {
         let created = NOW - SignedDuration::from_secs(seconds_old);
         let annotations = Value::from_iter(report.map(|report| (ANNOTATION, report)));
         let metadata = json!({"name": "n", "creationTimestamp": created, "annotations": annotations});
@@ -232,7 +248,7 @@ mod tests {
             .expect("a node")
     }
 
-    fn names(node: Object) -> String {
+    fn names(node: UntypedObject) -> String {
         let findings = judge(&[node], NOW).findings;
         assert!(
             findings.iter().all(|finding| ["node/n", ""].contains(&finding.subject.as_str())),
@@ -290,7 +306,8 @@ mod tests {
             [("/run/kontiki-containerd/containerd.sock", true), ("/run/crio/crio.sock", false)]
         {
             let report = NodeReport { dead_runtime: Some(socket.to_owned()), ..NodeReport::default() };
-            let found = of_report(About::new("node", &Object::default().metadata), &report, NOW);
+            let found =
+                of_report(FindingObject::new("node", &UntypedObject::default().metadata), &report, NOW);
             assert!(found[0].what.ends_with(socket), "{found:?}");
             assert_eq!(found[0].fix.contains("systemctl"), is_own, "{found:?}");
             assert_eq!(found[0].fix.ends_with("restart kontiki-containerd"), is_own, "{found:?}");
@@ -310,14 +327,18 @@ mod tests {
     fn a_wrong_clock_is_not_taken_for_silence() {
         for (claimed, stored, expected) in [
             (-9, -9, None),
-            (-35, -35, Some(Name::NodeSilent)),
-            (-300, -5, Some(Name::NodeClockSkew)),
-            (20, -5, Some(Name::NodeClockSkew)),
-            (900, -35, Some(Name::NodeSilent)),
+            (-35, -35, Some(FindingName::NodeSilent)),
+            (-300, -5, Some(FindingName::NodeClockSkew)),
+            (20, -5, Some(FindingName::NodeClockSkew)),
+            (900, -35, Some(FindingName::NodeSilent)),
         ] {
             let [claimed, stored] = [claimed, stored].map(|seconds| NOW + SignedDuration::from_secs(seconds));
-            let found = of_lease(&Object::default(), Renewal { claimed, stored }, NOW);
-            assert_eq!(found.and_then(|finding| Name::of(&finding.name)), expected, "{claimed} {stored}");
+            let found = of_lease(&UntypedObject::default(), LeaseRenewal { claimed, stored }, NOW);
+            assert_eq!(
+                found.and_then(|finding| FindingName::of(&finding.name)),
+                expected,
+                "{claimed} {stored}"
+            );
         }
     }
 }

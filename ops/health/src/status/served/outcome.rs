@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use controller_runtime::ObjectMetadata;
 use jiff::{SignedDuration, Timestamp};
-use runtime::Metadata;
 use serde::{Deserialize, Serialize};
 
-use crate::status::catalog::Name;
-use crate::status::finding::{Finding, Item, in_turns};
+use crate::status::catalog::FindingName;
+use crate::status::finding::{FindingItem, HealthFinding, in_turns};
 
 /// The grace period of a state that has a stated cause, such as a pod that fits no node.
 pub(super) const SHORT_GRACE: SignedDuration = SignedDuration::from_secs(10);
@@ -25,18 +25,18 @@ const ITEMS_MAX: usize = 200;
 const QUOTED_CHARS_MAX: usize = 400;
 
 #[derive(Clone, Default)]
-pub(super) struct Outcome {
-    pub(super) findings: Vec<Finding>,
+pub(super) struct CheckOutput {
+    pub(super) findings: Vec<HealthFinding>,
     pub(super) nodes: Option<usize>,
     pub(super) unready_nodes: Vec<UnhealthyObject>,
     pub(super) pending_pods: Vec<UnhealthyObject>,
     pub(super) failing_pods: Vec<UnhealthyObject>,
-    pub(super) volume_backups: Option<VolumeBackups>,
+    pub(super) volume_backups: Option<VolumeBackupCoverage>,
 }
 
 /// What the loss of all hosts would cost of the built-in volumes that pods have used.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct VolumeBackups {
+pub struct VolumeBackupCoverage {
     /// The earliest of their last backups.
     pub(super) oldest: Option<Timestamp>,
     /// The number of those without a backup.
@@ -54,13 +54,13 @@ pub struct UnhealthyObject {
 
 /// The object that a finding is about. `kind` is its singular name in kubectl.
 #[derive(Clone, Copy)]
-pub(super) struct About<'a> {
+pub(super) struct FindingObject<'a> {
     pub(super) kind: &'a str,
-    pub(super) metadata: &'a Metadata,
+    pub(super) metadata: &'a ObjectMetadata,
 }
 
-impl Outcome {
-    pub(super) fn of(findings: impl IntoIterator<Item = Finding>) -> Self {
+impl CheckOutput {
+    pub(super) fn of(findings: impl IntoIterator<Item = HealthFinding>) -> Self {
         Self { findings: findings.into_iter().collect(), ..Self::default() }
     }
 
@@ -75,13 +75,13 @@ impl Outcome {
 }
 
 impl UnhealthyObject {
-    pub(super) fn new(metadata: &Metadata, reason: &str) -> Self {
+    pub(super) fn new(metadata: &ObjectMetadata, reason: &str) -> Self {
         Self { namespace: metadata.namespace.clone(), name: metadata.name.clone(), reason: quoted(reason) }
     }
 }
 
-impl<'a> About<'a> {
-    pub(super) fn new(kind: &'a str, metadata: &'a Metadata) -> Self {
+impl<'a> FindingObject<'a> {
+    pub(super) fn new(kind: &'a str, metadata: &'a ObjectMetadata) -> Self {
         Self { kind, metadata }
     }
 
@@ -90,9 +90,14 @@ impl<'a> About<'a> {
     }
 
     /// A finding that says `KIND NAME STATE`.
-    pub(super) fn finding(self, name: Name, state: impl AsRef<str>, fix: impl Into<String>) -> Finding {
+    pub(super) fn finding(
+        self,
+        name: FindingName,
+        state: impl AsRef<str>,
+        fix: impl Into<String>,
+    ) -> HealthFinding {
         let what = format!("{} {} {}", self.kind, self.metadata.key(), state.as_ref());
-        Finding::new(name, self.subject(), what, fix)
+        HealthFinding::new(name, self.subject(), what, fix)
     }
 
     /// The command that applies a verb of kubectl to the object.
@@ -114,13 +119,13 @@ impl<'a> About<'a> {
 }
 
 /// The finding for what could not be checked.
-pub(super) fn incomplete(subject: String, what: String, fix: impl Into<String>) -> Finding {
-    Finding::new(Name::CheckIncomplete, subject, what, fix)
+pub(super) fn incomplete(subject: String, what: String, fix: impl Into<String>) -> HealthFinding {
+    HealthFinding::new(FindingName::CheckIncomplete, subject, what, fix)
 }
 
 /// Keeps the first subjects of each name, and the first findings about each of them.
-pub(super) fn capped(findings: Vec<Finding>) -> Vec<Finding> {
-    let mut by_name = BTreeMap::<String, BTreeMap<String, Vec<Finding>>>::new();
+pub(super) fn capped(findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
+    let mut by_name = BTreeMap::<String, BTreeMap<String, Vec<HealthFinding>>>::new();
     for finding in findings {
         by_name
             .entry(finding.name.clone())
@@ -133,29 +138,32 @@ pub(super) fn capped(findings: Vec<Finding>) -> Vec<Finding> {
     for (name, subjects) in by_name {
         let mut subjects = in_turns(subjects.into_values(), |all| &all[0].subject).into_iter();
         kept.extend(subjects.by_ref().take(SUBJECTS_MAX).flat_map(|all| all.into_iter().take(NAMED_MAX)));
-        let Some(name) = Name::of(&name).filter(|_| subjects.len() > 0) else { continue };
+        let Some(name) = FindingName::of(&name).filter(|_| subjects.len() > 0) else { continue };
         let what = format!("{} more findings with the name {} are not listed", subjects.len(), name.as_str());
         let items = subjects.take(ITEMS_MAX).filter_map(|all| all.into_iter().next());
-        let items = items.map(|Finding { subject, what, .. }| Item { subject, what }).collect();
-        kept.push(Finding { items, ..Finding::new(name, "", what, "deal with the listed ones first") });
+        let items = items.map(|HealthFinding { subject, what, .. }| FindingItem { subject, what }).collect();
+        kept.push(HealthFinding {
+            items,
+            ..HealthFinding::new(name, "", what, "deal with the listed ones first")
+        });
     }
     kept
 }
 
 /// One finding that says `STATE: TEXT, TEXT`, given the subject and the text of each item. `None` without items.
 pub(super) fn listing(
-    name: Name,
+    name: FindingName,
     state: &str,
     items: impl IntoIterator<Item = (String, String)>,
     fix: impl Into<String>,
-) -> Option<Finding> {
+) -> Option<HealthFinding> {
     let items = in_turns(items, |(subject, _)| subject);
     let what = format!("{state}: {}", named(items.iter().map(|(_, text)| text.clone()))?);
     let items = items
         .into_iter()
         .take(ITEMS_MAX)
-        .map(|(subject, text)| Item { subject, what: format!("{state}: {text}") });
-    Some(Finding { items: items.collect(), ..Finding::new(name, "", what, fix) })
+        .map(|(subject, text)| FindingItem { subject, what: format!("{state}: {text}") });
+    Some(HealthFinding { items: items.collect(), ..HealthFinding::new(name, "", what, fix) })
 }
 
 /// A message of a node or a user, as one short line.
@@ -192,8 +200,10 @@ mod tests {
 
     #[test]
     fn the_findings_of_one_name_are_bounded_and_the_rest_is_counted() {
-        let pods = (0..60).map(|number| Finding::new(Name::PodGated, format!("pod/a/{number:02}"), "", ""));
-        let kept = capped(pods.chain([Finding::new(Name::NodeSilent, "node/n", "", "")]).collect());
+        let pods = (0..60)
+            .map(|number| HealthFinding::new(FindingName::PodGated, format!("pod/a/{number:02}"), "", ""));
+        let kept =
+            capped(pods.chain([HealthFinding::new(FindingName::NodeSilent, "node/n", "", "")]).collect());
         assert_eq!(kept.len(), SUBJECTS_MAX + 2);
         let rest = kept.iter().find(|finding| finding.subject.is_empty()).expect("the rest");
         assert_eq!(rest.what, "10 more findings with the name PodGated are not listed");
@@ -202,13 +212,19 @@ mod tests {
     #[test]
     fn no_namespace_takes_the_places_of_another() {
         let subjects = || (0..500).map(|number| format!("pod/a/{number}")).chain(["pod/z/db".to_owned()]);
-        let kept =
-            capped(subjects().map(|subject| Finding::new(Name::WorkloadDown, subject, "", "")).collect());
-        assert!(kept[1].subject == "pod/z/db" && kept.iter().all(Finding::is_of_tenants));
-        let list =
-            listing(Name::VolumeFull, "full", subjects().map(|one| (one.clone(), one)), "").expect("items");
+        let kept = capped(
+            subjects()
+                .map(|subject| HealthFinding::new(FindingName::WorkloadDown, subject, "", ""))
+                .collect(),
+        );
+        assert!(kept[1].subject == "pod/z/db" && kept.iter().all(HealthFinding::is_of_tenants));
+        let list = listing(FindingName::VolumeFull, "full", subjects().map(|one| (one.clone(), one)), "")
+            .expect("items");
         assert!(list.what.starts_with("full: pod/a/0, pod/z/db, ") && list.what.ends_with(" and 491 more"));
-        assert_eq!(list.items[1], Item { subject: "pod/z/db".to_owned(), what: "full: pod/z/db".to_owned() });
+        assert_eq!(
+            list.items[1],
+            FindingItem { subject: "pod/z/db".to_owned(), what: "full: pod/z/db".to_owned() }
+        );
     }
 
     #[test]

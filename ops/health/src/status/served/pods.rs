@@ -2,23 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_objects::unschedulable::Obstacle;
+use api_objects::unschedulable::UnschedulableReason;
+use controller_runtime::{ObjectKey, ObjectMetadata, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use netproxy::views::{Object, items, text};
-use runtime::{Key, Metadata, Resource};
+use netproxy::views::{UntypedObject, items, text};
 use serde::Deserialize;
 
 use super::claims::VOLUMES;
-use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, UnhealthyObject, quoted, word};
-use super::pressure::Placement;
-use super::sources::{Gap, Sources, Warning, condition, has_lasted, is_ready, said, time};
-use crate::status::catalog::Name;
-use crate::status::finding::Finding;
+use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, UnhealthyObject, quoted, word};
+use super::pressure::PodConstraints;
+use super::sources::{CheckError, CheckSources, WarningEvent, condition, has_lasted, is_ready, said, time};
+use crate::status::catalog::FindingName;
+use crate::status::finding::HealthFinding;
 
-const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
-const ATTACHMENTS: Resource =
-    Resource::cluster("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment");
+const PODS: ResourceType = ResourceType::namespaced("", "v1", "pods", "Pod");
+const ATTACHMENTS: ResourceType =
+    ResourceType::cluster("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment");
 /// Late attachments for one status. Each takes a request, and the pods of further ones are reported without this cause.
 const LATE_ATTACHMENTS_MAX: usize = 200;
 const CREATING: &str = "ContainerCreating";
@@ -36,14 +36,14 @@ const START_GRACE: SignedDuration = SignedDuration::from_secs(45);
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Pod {
-    metadata: Metadata,
-    spec: Spec,
+    metadata: ObjectMetadata,
+    spec: PodSpec,
     status: Value,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Spec {
+struct PodSpec {
     node_name: String,
     node_selector: BTreeMap<String, String>,
     scheduler_name: String,
@@ -60,37 +60,37 @@ struct Volume {
 }
 
 /// Why volumes are not attached, by their node and their claim.
-type Unattached = BTreeMap<(String, Key), String>;
+type AttachFailures = BTreeMap<(String, ObjectKey), String>;
 
 /// Why a pod is pending.
-struct Cause {
-    name: Name,
+struct PendingCause {
+    name: FindingName,
     reason: String,
     fix: String,
     grace: SignedDuration,
 }
 
 /// A pod of a workload that is down.
-pub(super) struct Unready {
-    pub(super) metadata: Metadata,
+pub(super) struct UnreadyPod {
+    pub(super) metadata: ObjectMetadata,
     /// Names the pod, its node and the reason.
     pub(super) why: String,
     pub(super) fix: String,
     pub(super) needs: Vec<String>,
     pub(super) has_lost_node: bool,
     /// Set if taints keep the pod from a node.
-    pub(super) placement: Option<Placement>,
+    pub(super) placement: Option<PodConstraints>,
 }
 
 /// A container that keeps failing.
-struct Failure<'a> {
+struct FailingContainer<'a> {
     container: &'a str,
     state: &'a str,
     reason: String,
 }
 
-pub(super) async fn check_pending(sources: &Sources) -> Result<Outcome, Gap> {
-    let (mut outcome, mut unattached) = (Outcome::default(), None);
+pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
+    let (mut outcome, mut unattached) = (CheckOutput::default(), None);
     for pod in sources.list(&PODS, "", "status.phase=Pending", Some::<Pod>).await? {
         let is_bound = !pod.spec.node_name.is_empty();
         let mut cause = match is_bound {
@@ -116,25 +116,26 @@ pub(super) async fn check_pending(sources: &Sources) -> Result<Outcome, Gap> {
             && has_lasted(pod.metadata.creation_timestamp.max(bound), cause.grace, sources.now())
         {
             let state = format!("is pending: {}", quoted(&cause.reason));
-            let finding = About::new("pod", &pod.metadata).finding(cause.name, state, cause.fix);
+            let finding = FindingObject::new("pod", &pod.metadata).finding(cause.name, state, cause.fix);
             // A pod that has its node and its volumes is pending for a reason of its own.
-            let waits = matches!(cause.name, Name::PodUnschedulable | Name::PodVolumeNotMounted);
+            let waits =
+                matches!(cause.name, FindingName::PodUnschedulable | FindingName::PodVolumeNotMounted);
             let needs = needs(&pod).filter(|subject| waits || subject.starts_with("node/")).collect();
-            outcome.findings.push(Finding { needs, ..finding });
+            outcome.findings.push(HealthFinding { needs, ..finding });
         }
     }
     Ok(outcome)
 }
 
 /// The pods of a namespace that have not ended, each with the reason why it would not be ready.
-pub(super) async fn reasons(sources: &Sources, namespace: &str) -> Result<Vec<Unready>, Gap> {
+pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<Vec<UnreadyPod>, CheckError> {
     let (nodes, mut all) = (sources.nodes().await?, Vec::new());
     let away =
         BTreeSet::from_iter(nodes.iter().filter(|node| !is_ready(node)).map(|node| &node.metadata.name));
     for pod in
         sources.list(&PODS, namespace, "status.phase!=Succeeded,status.phase!=Failed", Some::<Pod>).await?
     {
-        let (node, describe) = (&pod.spec.node_name, About::new("pod", &pod.metadata).describe());
+        let (node, describe) = (&pod.spec.node_name, FindingObject::new("pod", &pod.metadata).describe());
         let has_lost_node = away.contains(node);
         let (reason, fix) = match failure(&pod.status) {
             _ if has_lost_node => {
@@ -142,7 +143,7 @@ pub(super) async fn reasons(sources: &Sources, namespace: &str) -> Result<Vec<Un
             }
             Some(failure) => (failure.reason.clone(), of_failure(&pod, &failure).fix),
             None if pod.status["phase"] == "Pending" => {
-                let Cause { reason, fix, .. } = match node.is_empty() {
+                let PendingCause { reason, fix, .. } = match node.is_empty() {
                     true => unscheduled(&pod),
                     false => on_node(&pod, sources.warning(&pod.metadata.uid, &[]).await),
                 };
@@ -152,9 +153,10 @@ pub(super) async fn reasons(sources: &Sources, namespace: &str) -> Result<Vec<Un
         };
         let place = if node.is_empty() { String::new() } else { format!(" on {node}") };
         let why = format!("pod {}{place}: {}", pod.metadata.name, quoted(&reason));
-        let placement = (node.is_empty() && Obstacle::Taints.is_in(&reason))
-            .then(|| Placement { selector: pod.spec.node_selector.clone(), claims: claims(&pod).collect() });
-        all.push(Unready {
+        let placement = (node.is_empty() && UnschedulableReason::Taints.is_in(&reason)).then(|| {
+            PodConstraints { selector: pod.spec.node_selector.clone(), claims: claims(&pod).collect() }
+        });
+        all.push(UnreadyPod {
             needs: needs(&pod).collect(),
             metadata: pod.metadata,
             why,
@@ -172,24 +174,25 @@ fn needs(pod: &Pod) -> impl Iterator<Item = String> {
     node.into_iter().chain(claims(pod).map(|claim| format!("persistentvolumeclaim/{claim}")))
 }
 
-fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
+fn claims(pod: &Pod) -> impl Iterator<Item = ObjectKey> {
     pod.spec.volumes.iter().filter_map(|volume| {
         let generated =
             volume.ephemeral.is_object().then(|| format!("{}-{}", pod.metadata.name, volume.name));
         let name = volume.persistent_volume_claim["claimName"].as_str().or(generated.as_deref())?;
-        Some(Key::new(&pod.metadata.namespace, name))
+        Some(ObjectKey::new(&pod.metadata.namespace, name))
     })
 }
 
-async fn read_unattached(sources: &Sources) -> Result<Unattached, Gap> {
-    let late = |attachment: Object| lateness(&attachment, sources.now()).map(|why| (attachment.spec, why));
-    let mut unattached = Unattached::new();
+async fn read_unattached(sources: &CheckSources) -> Result<AttachFailures, CheckError> {
+    let late =
+        |attachment: UntypedObject| lateness(&attachment, sources.now()).map(|why| (attachment.spec, why));
+    let mut unattached = AttachFailures::new();
     for (spec, why) in sources.list(&ATTACHMENTS, "", "", late).await?.into_iter().take(LATE_ATTACHMENTS_MAX)
     {
-        let key = Key::new("", text(&spec["source"]["persistentVolumeName"]));
-        if let Some(volume) = sources.get::<Object>(&VOLUMES, &key).await? {
+        let key = ObjectKey::new("", text(&spec["source"]["persistentVolumeName"]));
+        if let Some(volume) = sources.get::<UntypedObject>(&VOLUMES, &key).await? {
             let claim = &volume.spec["claimRef"];
-            let claim = Key::new(text(&claim["namespace"]), text(&claim["name"]));
+            let claim = ObjectKey::new(text(&claim["namespace"]), text(&claim["name"]));
             unattached.insert((text(&spec["nodeName"]).to_owned(), claim), why);
         }
     }
@@ -197,7 +200,7 @@ async fn read_unattached(sources: &Sources) -> Result<Unattached, Gap> {
 }
 
 /// What is wrong with a VolumeAttachment that should have been attached by now.
-fn lateness(Object { metadata, spec, status, .. }: &Object, now: Timestamp) -> Option<String> {
+fn lateness(UntypedObject { metadata, spec, status, .. }: &UntypedObject, now: Timestamp) -> Option<String> {
     let volume = spec["source"]["persistentVolumeName"].as_str().filter(|name| word(name) == *name)?;
     let is_late = status["attached"] != true && has_lasted(metadata.creation_timestamp, VOLUME_GRACE, now);
     let error = said(&status["attachError"]).map(|error| format!(": {error}")).unwrap_or_default();
@@ -206,34 +209,42 @@ fn lateness(Object { metadata, spec, status, .. }: &Object, now: Timestamp) -> O
     })
 }
 
-fn not_attached(reason: String) -> Cause {
-    Cause { name: Name::PodVolumeNotAttached, reason, fix: ATTACH_FIX.to_owned(), grace: VOLUME_GRACE }
+fn not_attached(reason: String) -> PendingCause {
+    PendingCause {
+        name: FindingName::PodVolumeNotAttached,
+        reason,
+        fix: ATTACH_FIX.to_owned(),
+        grace: VOLUME_GRACE,
+    }
 }
 
 /// It reads all running pods, because no selector knows the state of containers.
-pub(super) async fn check_running(sources: &Sources) -> Result<Outcome, Gap> {
-    let mut outcome = Outcome::default();
+pub(super) async fn check_running(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
+    let mut outcome = CheckOutput::default();
     for failing in sources.list(&PODS, "", "status.phase=Running", |pod: Pod| failing(&pod)).await? {
         outcome.append(failing);
     }
     Ok(outcome)
 }
 
-fn failing(pod: &Pod) -> Option<Outcome> {
+fn failing(pod: &Pod) -> Option<CheckOutput> {
     let failure = failure(&pod.status).filter(|_| !pod.metadata.deleting())?;
     let failing_pods = vec![UnhealthyObject::new(&pod.metadata, &failure.reason)];
-    Some(Outcome { failing_pods, ..Outcome::of([of_failure(pod, &failure)]) })
+    Some(CheckOutput { failing_pods, ..CheckOutput::of([of_failure(pod, &failure)]) })
 }
 
-fn of_failure(pod: &Pod, Failure { container, state, reason }: &Failure<'_>) -> Finding {
-    let about = About::new("pod", &pod.metadata);
+fn of_failure(
+    pod: &Pod,
+    FailingContainer { container, state, reason }: &FailingContainer<'_>,
+) -> HealthFinding {
+    let about = FindingObject::new("pod", &pod.metadata);
     let (name, fix) = match *state {
         "CrashLoopBackOff" => {
             let (pod, container) = (word(&pod.metadata.name), word(container));
-            (Name::PodCrashLooping, format!("{} logs {pod} -c {container}", about.kubectl_alone()))
+            (FindingName::PodCrashLooping, format!("{} logs {pod} -c {container}", about.kubectl_alone()))
         }
-        state if OF_PULLS.contains(&state) => (Name::PodImagePullFailing, about.describe()),
-        _ => (Name::PodNotStarting, about.describe()),
+        state if OF_PULLS.contains(&state) => (FindingName::PodImagePullFailing, about.describe()),
+        _ => (FindingName::PodNotStarting, about.describe()),
     };
     about.finding(name, format!("keeps failing: {}", quoted(reason)), fix)
 }
@@ -244,7 +255,7 @@ fn containers(status: &Value) -> impl Iterator<Item = &Value> {
 
 /// Why a container of a pod keeps failing. Between two starts it is either waiting or terminated. A pending pod whose
 /// containers have never run is only pending.
-fn failure(status: &Value) -> Option<Failure<'_>> {
+fn failure(status: &Value) -> Option<FailingContainer<'_>> {
     containers(status).find_map(|container| {
         let (state, restarts) = (&container["state"], container["restartCount"].as_u64().unwrap_or(0));
         let waiting = text(&state["waiting"]["reason"]);
@@ -262,18 +273,18 @@ fn failure(status: &Value) -> Option<Failure<'_>> {
         let last = last.map(|end| format!(", last exit code {} ({})", end["exitCode"], text(&end["reason"])));
         let name = text(&container["name"]);
         let whole = format!("{reason} in container {name}, {restarts} restarts{}", last.unwrap_or_default());
-        Some(Failure { container: name, state: reason, reason: whole })
+        Some(FailingContainer { container: name, state: reason, reason: whole })
     })
 }
 
-fn unscheduled(pod: &Pod) -> Cause {
-    let about = About::new("pod", &pod.metadata);
+fn unscheduled(pod: &Pod) -> PendingCause {
+    let about = FindingObject::new("pod", &pod.metadata);
     let gates = Vec::from_iter(items(&pod.spec.scheduling_gates).iter().map(|gate| text(&gate["name"])));
     if !gates.is_empty() {
         let reason = format!("it has the scheduling gates {}", gates.join(", "));
         let fix =
             format!("start the controller that removes them, or remove them: {}", about.kubectl("edit"));
-        return Cause { name: Name::PodGated, reason, fix, grace: SHORT_GRACE };
+        return PendingCause { name: FindingName::PodGated, reason, fix, grace: SHORT_GRACE };
     }
     let scheduled = condition(&pod.status, "PodScheduled");
     let Some(reason) = said(scheduled).filter(|_| scheduled["reason"] != "SchedulingGated") else {
@@ -283,53 +294,59 @@ fn unscheduled(pod: &Pod) -> Cause {
             _ => "start that scheduler, or create the pod again without spec.schedulerName",
         };
         let fix = fix.to_owned();
-        return Cause { name: Name::PodWithoutScheduler, reason, fix, grace: GRACE };
+        return PendingCause { name: FindingName::PodWithoutScheduler, reason, fix, grace: GRACE };
     };
     let claim =
         pod.spec.volumes.iter().find_map(|volume| volume.persistent_volume_claim["claimName"].as_str());
-    let has = |obstacle: Obstacle| obstacle.is_in(reason);
+    let has = |obstacle: UnschedulableReason| obstacle.is_in(reason);
     let fix = match claim {
-        Some(claim) if has(Obstacle::PlaceOfVolume) => format!(
+        Some(claim) if has(UnschedulableReason::VolumeAffinity) => format!(
             "bring back or uncordon the node of its volume; a built-in one can move: kontiki volume move -n {} {}",
             word(&pod.metadata.namespace),
             word(claim)
         ),
-        Some(_) if has(Obstacle::Claim) => {
+        Some(_) if has(UnschedulableReason::Claim) => {
             format!("{} describe pvc", about.kubectl_alone())
         }
-        _ if has(Obstacle::Labels) => "kubectl get nodes --show-labels".to_owned(),
-        _ if has(Obstacle::Resources) || has(Obstacle::Taints) => "kubectl describe nodes".to_owned(),
+        _ if has(UnschedulableReason::Labels) => "kubectl get nodes --show-labels".to_owned(),
+        _ if has(UnschedulableReason::Resources) || has(UnschedulableReason::Taints) => {
+            "kubectl describe nodes".to_owned()
+        }
         _ => about.describe(),
     };
     // A claim is bound, and a new node loses its taint, within the longer period.
-    let grace = if has(Obstacle::Resources) { SHORT_GRACE } else { VOLUME_GRACE };
-    Cause { name: Name::PodUnschedulable, reason: reason.to_owned(), fix, grace }
+    let grace = if has(UnschedulableReason::Resources) { SHORT_GRACE } else { VOLUME_GRACE };
+    PendingCause { name: FindingName::PodUnschedulable, reason: reason.to_owned(), fix, grace }
 }
 
-fn on_node(pod: &Pod, warning: Option<&Warning>) -> Cause {
-    let about = About::new("pod", &pod.metadata);
-    let cause = |name, reason: String, grace| Cause { name, reason, fix: about.describe(), grace };
+fn on_node(pod: &Pod, warning: Option<&WarningEvent>) -> PendingCause {
+    let about = FindingObject::new("pod", &pod.metadata);
+    let cause = |name, reason: String, grace| PendingCause { name, reason, fix: about.describe(), grace };
     let mut states = containers(&pod.status).map(|container| &container["state"]["waiting"]);
     if let Some(waiting) = states.find(|waiting| !STARTING.contains(&text(&waiting["reason"]))) {
         let reason = text(&waiting["reason"]);
-        let name = if OF_PULLS.contains(&reason) { Name::PodImagePullFailing } else { Name::PodNotStarting };
+        let name = if OF_PULLS.contains(&reason) {
+            FindingName::PodImagePullFailing
+        } else {
+            FindingName::PodNotStarting
+        };
         return cause(name, format!("{reason}: {}", text(&waiting["message"])), SHORT_GRACE);
     }
     if let Some(running) = containers(&pod.status).find(|container| container["state"]["running"].is_object())
     {
         let reason = format!("it waits for its container {}", text(&running["name"]));
-        return cause(Name::PodNotStarting, reason, START_GRACE);
+        return cause(FindingName::PodNotStarting, reason, START_GRACE);
     }
     // The warnings of a pod that has its volumes and its sandbox are those of earlier attempts.
     let is_prepared = condition(&pod.status, "PodReadyToStartContainers")["status"] == "True";
-    let Some(Warning { reason, message, .. }) =
+    let Some(WarningEvent { reason, message, .. }) =
         warning.filter(|one| !is_prepared && one.reason != "FailedScheduling")
     else {
         let reason = match containers(&pod.status).next() {
             Some(_) => CREATING.to_owned(),
             None => format!("its node {} has not started it", pod.spec.node_name),
         };
-        return cause(Name::PodNotStarting, reason, START_GRACE);
+        return cause(FindingName::PodNotStarting, reason, START_GRACE);
     };
     let whole = format!("{reason}: {message}");
     // A node agent has the reason FailedMount for all troubles of volumes, so only the kind in its message tells this one.
@@ -337,7 +354,7 @@ fn on_node(pod: &Pod, warning: Option<&Warning>) -> Cause {
         return not_attached(whole);
     }
     cause(
-        if reason == "FailedMount" { Name::PodVolumeNotMounted } else { Name::PodNotStarting },
+        if reason == "FailedMount" { FindingName::PodVolumeNotMounted } else { FindingName::PodNotStarting },
         whole,
         VOLUME_GRACE,
     )
@@ -359,7 +376,7 @@ mod tests {
             (json!({"attachError": {"message": "busy"}}), 30, Some(format!("{late}: busy"))),
         ] {
             let spec = json!({"attacher": "test.io", "source": {"persistentVolumeName": "disk"}});
-            let mut attachment = Object { spec, status, ..Object::default() };
+            let mut attachment = UntypedObject { spec, status, ..UntypedObject::default() };
             attachment.metadata.creation_timestamp = Some(Timestamp::UNIX_EPOCH);
             assert_eq!(lateness(&attachment, Timestamp::constant(seconds, 0)), expected);
         }

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use http_body_util::{BodyExt as _, Limited};
 use json_tree::Value;
-use netproxy::views::{NODES, Object, text};
+use netproxy::views::{NODES, UntypedObject, text};
 
 use super::nodes::SILENCE_MAX;
-use super::outcome::{About, GRACE, Outcome, quoted};
-use super::sources::{Gap, Sources, has_lasted, is_ready, is_simulated};
-use crate::status::catalog::Name;
-use crate::status::finding::Finding;
+use super::outcome::{CheckOutput, FindingObject, GRACE, quoted};
+use super::sources::{CheckError, CheckSources, has_lasted, is_ready, is_simulated};
+use crate::status::catalog::FindingName;
+use crate::status::finding::HealthFinding;
 
 /// Nodes for one status. Half of them may be those that have failed before.
 const PROBES_MAX: usize = 50;
@@ -29,14 +29,14 @@ const BODY_BYTES_MAX: usize = 4096;
 
 /// The last result for each node, with its time.
 #[derive(Default)]
-pub(super) struct Probes(Mutex<Results>);
+pub(super) struct AgentProbes(Mutex<AgentProbeResults>);
 
-type Results = BTreeMap<String, (Instant, Option<String>)>;
+type AgentProbeResults = BTreeMap<String, (Instant, Option<String>)>;
 
-pub(super) async fn check(sources: &Sources, probes: &Probes) -> Result<Outcome, Gap> {
+pub(super) async fn check(sources: &CheckSources, probes: &AgentProbes) -> Result<CheckOutput, CheckError> {
     let (renewals, now) = (sources.renewals().await?, sources.now());
     // A new node waits for its certificate, and a silent one has its own finding. The nodes of other programs may have no agent.
-    let is_expected = |node: &&Object| {
+    let is_expected = |node: &&UntypedObject| {
         let renewal = renewals.get(&node.metadata.name);
         is_ready(node)
             && !is_simulated(node)
@@ -56,30 +56,31 @@ pub(super) async fn check(sources: &Sources, probes: &Probes) -> Result<Outcome,
         let fix = "start its process, and open its port 10250 for the servers; on its host: kontiki check";
         // The node of a server that is away is Ready for a while longer.
         let needs = vec![format!("server/{}", node.metadata.name)];
-        let finding = About::new("node", &node.metadata).finding(Name::NodeUnreachable, state, fix);
-        Some(Finding { needs, ..finding })
+        let finding =
+            FindingObject::new("node", &node.metadata).finding(FindingName::NodeUnreachable, state, fix);
+        Some(HealthFinding { needs, ..finding })
     });
     let unprobed = names.iter().filter(|name| !results.contains_key(**name)).count();
     let unprobed = (unprobed > 0).then(|| {
         let what = format!("this server has not tried to reach {unprobed} nodes for logs and exec recently");
-        Finding::new(
-            Name::NodesNotProbed,
+        HealthFinding::new(
+            FindingName::NodesNotProbed,
             "",
             what,
             format!("ask again: each status tries {PROBES_MAX} more"),
         )
     });
-    Ok(Outcome::of(unreachable.chain(unprobed)))
+    Ok(CheckOutput::of(unreachable.chain(unprobed)))
 }
 
-impl Probes {
-    fn results(&self) -> MutexGuard<'_, Results> {
+impl AgentProbes {
+    fn results(&self) -> MutexGuard<'_, AgentProbeResults> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Forgets old results, and selects the nodes whose results are the oldest.
-fn due(results: &mut Results, names: &BTreeSet<&str>, now: Instant) -> Vec<String> {
+fn due(results: &mut AgentProbeResults, names: &BTreeSet<&str>, now: Instant) -> Vec<String> {
     results.retain(|name, (at, _)| names.contains(name.as_str()) && now.duration_since(*at) < KEPT_FOR);
     let mut oldest = Vec::from_iter(names.iter().map(|name| (results.get(*name), *name)));
     oldest.sort_by_key(|(result, _)| result.map(|(at, _)| *at));
@@ -125,7 +126,7 @@ mod tests {
     fn each_status_asks_few_nodes_and_all_get_their_turn() {
         let all = Vec::from_iter((0..500).map(|number| format!("n{number:04}")));
         let (names, mut results, now) =
-            (all.iter().map(String::as_str).collect(), Results::new(), Instant::now());
+            (all.iter().map(String::as_str).collect(), AgentProbeResults::new(), Instant::now());
         for round in 0..11 {
             let due = due(&mut results, &names, now);
             assert!(due.len() <= PROBES_MAX && due[0] == "n0000", "{round} {due:?}");

@@ -1,65 +1,71 @@
 //! Finds the Services without ready pods, and the load balancers without their addresses.
 
+use controller_runtime::ObjectKey;
 use jiff::Timestamp;
 use netproxy::balancer::ADDRESS_LOST;
 use netproxy::model::{BALANCER_CONDITION, INGRESS_NAMESPACE};
-use netproxy::views::{Object, items, text};
-use runtime::Key;
+use netproxy::views::{UntypedObject, items, text};
 
-use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, quoted};
-use super::sources::{Backends, CONFIG_MAPS, Gap, Sources, condition, has_lasted, said, time};
-use crate::status::catalog::Name;
-use crate::status::finding::Finding;
+use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, quoted};
+use super::sources::{
+    CONFIG_MAPS, CheckError, CheckSources, EndpointSummary, condition, has_lasted, said, time,
+};
+use crate::status::catalog::FindingName;
+use crate::status::finding::HealthFinding;
 
 const POOL: &str = "kubectl -n kube-system edit configmap load-balancer";
 
-pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
+pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let (services, backends, now) = (sources.services().await?, sources.backends().await?, sources.now());
     let mut findings = Vec::new();
     for (key, service) in services.iter().filter(|(_, service)| !service.metadata.deleting()) {
         findings.extend(of_endpoints(service, backends.get(key).copied().unwrap_or_default(), now));
         findings.extend(of_balancer(service, now));
     }
-    if let Some(pool) = sources.get::<Object>(&CONFIG_MAPS, &Key::new("kube-system", "load-balancer")).await?
+    if let Some(pool) =
+        sources.get::<UntypedObject>(&CONFIG_MAPS, &ObjectKey::new("kube-system", "load-balancer")).await?
         && let Err(why) = netproxy::balancer::check_pool(&pool)
     {
         let state = format!("cannot be used, so load balancers get no new addresses: {}", quoted(&why));
-        findings.push(About::new("configmap", &pool.metadata).finding(
-            Name::LoadBalancerPoolInvalid,
+        findings.push(FindingObject::new("configmap", &pool.metadata).finding(
+            FindingName::LoadBalancerPoolInvalid,
             state,
             POOL,
         ));
     }
-    Ok(Outcome::of(findings))
+    Ok(CheckOutput::of(findings))
 }
 
 /// Whether a Service has been without ready endpoints for longer than pods usually take to start.
-pub(super) fn is_deserted(service: &Object, backends: Backends, now: Timestamp) -> bool {
+pub(super) fn is_deserted(service: &UntypedObject, backends: EndpointSummary, now: Timestamp) -> bool {
     service.spec["type"] != "ExternalName"
         && !backends.has_ready
         && has_lasted(service.metadata.creation_timestamp.max(backends.changed), GRACE, now)
 }
 
-fn of_endpoints(service: &Object, backends: Backends, now: Timestamp) -> Option<Finding> {
+fn of_endpoints(service: &UntypedObject, backends: EndpointSummary, now: Timestamp) -> Option<HealthFinding> {
     let selector = service.spec["selector"].as_object().filter(|labels| !labels.is_empty())?;
-    let about = About::new("service", &service.metadata);
+    let about = FindingObject::new("service", &service.metadata);
     is_deserted(service, backends, now).then(|| {
         let labels = Vec::from_iter(selector.iter().map(|(name, value)| format!("{name}={}", text(value))));
         let state =
             format!("has no endpoints: its selector {} matches no ready pod", quoted(&labels.join(",")));
         about.finding(
-            Name::ServiceWithoutEndpoints,
+            FindingName::ServiceWithoutEndpoints,
             state,
             format!("{} get pods --show-labels", about.kubectl_alone()),
         )
     })
 }
 
-fn of_balancer(Object { metadata, spec, status, .. }: &Object, now: Timestamp) -> Option<Finding> {
+fn of_balancer(
+    UntypedObject { metadata, spec, status, .. }: &UntypedObject,
+    now: Timestamp,
+) -> Option<HealthFinding> {
     if spec["type"] != "LoadBalancer" {
         return None;
     }
-    let (about, own) = (About::new("service", metadata), condition(status, BALANCER_CONDITION));
+    let (about, own) = (FindingObject::new("service", metadata), condition(status, BALANCER_CONDITION));
     let (addresses, since) = (items(&status["loadBalancer"]["ingress"]), time(&own["lastTransitionTime"]));
     if !addresses.is_empty() {
         let wanted = text(&spec["loadBalancerIP"]).parse::<std::net::IpAddr>().ok()?;
@@ -69,20 +75,21 @@ fn of_balancer(Object { metadata, spec, status, .. }: &Object, now: Timestamp) -
             "has the addresses of nodes and not its loadBalancerIP {wanted}, because the cluster has no pool"
         );
         let fix = "create the pool as in docs/operate/load-balancers.md, or remove spec.loadBalancerIP";
-        return (is_of_nodes && !has_it).then(|| about.finding(Name::LoadBalancerAddressLost, state, fix));
+        return (is_of_nodes && !has_it)
+            .then(|| about.finding(FindingName::LoadBalancerAddressLost, state, fix));
     }
     let Some(why) = said(own).filter(|_| own["status"] == "False") else {
         let state = "has no address: no load balancer has taken it";
         let is_due = has_lasted(metadata.creation_timestamp, GRACE, now);
-        return is_due.then(|| about.finding(Name::LoadBalancerPending, state, about.describe()));
+        return is_due.then(|| about.finding(FindingName::LoadBalancerPending, state, about.describe()));
     };
     let (was_assigned, why) = why.strip_prefix(ADDRESS_LOST).map_or((false, why), |why| (true, why));
     let (name, state) = match () {
-        () if metadata.key() == Key::new(INGRESS_NAMESPACE, "ingress") => {
-            (Name::IngressProxyWithoutAddress, "has no address, so no Ingress has one")
+        () if metadata.key() == ObjectKey::new(INGRESS_NAMESPACE, "ingress") => {
+            (FindingName::IngressProxyWithoutAddress, "has no address, so no Ingress has one")
         }
-        () if was_assigned => (Name::LoadBalancerAddressLost, "has lost its address"),
-        () => (Name::LoadBalancerPending, "has no address"),
+        () if was_assigned => (FindingName::LoadBalancerAddressLost, "has lost its address"),
+        () => (FindingName::LoadBalancerPending, "has no address"),
     };
     let fix = match text(&own["reason"]) {
         "PoolExhausted" | "InvalidPool" | "AddressUnavailable" => POOL.to_owned(),
@@ -96,16 +103,17 @@ fn of_balancer(Object { metadata, spec, status, .. }: &Object, now: Timestamp) -
 
 #[test]
 fn only_a_service_that_had_an_address_has_lost_it() {
-    for (prefix, expected) in [("", Name::LoadBalancerPending), (ADDRESS_LOST, Name::LoadBalancerAddressLost)]
+    for (prefix, expected) in
+        [("", FindingName::LoadBalancerPending), (ADDRESS_LOST, FindingName::LoadBalancerAddressLost)]
     {
         let (message, since) = (format!("{prefix}the port is taken"), "1970-01-01T01:00:00Z");
         let own = json_tree::json!({"type": BALANCER_CONDITION, "status": "False", "message": message, "lastTransitionTime": since});
         let (spec, status) =
             (json_tree::json!({"type": "LoadBalancer"}), json_tree::json!({"conditions": [own]}));
-        let mut service = Object { spec, status, ..Object::default() };
+        let mut service = UntypedObject { spec, status, ..UntypedObject::default() };
         service.metadata.creation_timestamp = Some(Timestamp::UNIX_EPOCH);
         let found = of_balancer(&service, Timestamp::constant(86_400, 0)).expect("a finding");
-        assert_eq!(Name::of(&found.name), Some(expected));
+        assert_eq!(FindingName::of(&found.name), Some(expected));
         assert!(found.what.ends_with("address: the port is taken"), "{found:?}");
     }
 }

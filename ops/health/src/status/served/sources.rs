@@ -7,18 +7,18 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use controller_runtime::{ObjectKey, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use netproxy::views::{NODES, Object, SERVICES, SLICES, items, text};
+use netproxy::views::{NODES, SERVICES, SLICES, UntypedObject, items, text};
 use raft_store::Store;
-use runtime::{Key, Resource};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::OnceCell;
 
-pub(super) const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
-const EVENTS: Resource = Resource::namespaced("", "v1", "events", "Event");
-const LEASES: Resource = Resource::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
+pub(super) const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
+const EVENTS: ResourceType = ResourceType::namespaced("", "v1", "events", "Event");
+const LEASES: ResourceType = ResourceType::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
 
 const PAGE_SIZE: usize = 500;
 /// Objects in one list. Upstream supports 150,000 pods, and fewer objects of each other kind.
@@ -28,7 +28,7 @@ const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s
 
 /// What the checks need to know about the servers.
 #[derive(Clone, Copy, Debug)]
-pub struct Circumstances {
+pub struct CheckContext {
     /// The time of the cluster.
     pub now: Timestamp,
     /// Whether the clocks of the servers agree. Otherwise the times in Leases would blame the wrong nodes.
@@ -39,42 +39,42 @@ pub struct Circumstances {
 
 /// Why a check was not made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Gap {
+pub(super) enum CheckError {
     /// The code is 0 without a response.
     #[error("cannot read {resource}: {message}")]
     Refused { resource: String, code: u16, message: String },
     #[error("there are more than {limit} {resource} to read")]
-    CutOff { resource: String, limit: usize },
+    TooMany { resource: String, limit: usize },
     #[error("the check did not end in time")]
-    Late,
+    TimedOut,
     #[error("the check panicked")]
     Panicked,
 }
 
 /// The objects of one status.
-pub(super) struct Sources {
+pub(super) struct CheckSources {
     pub(super) client: kube::Client,
     /// For the history of objects.
     pub(super) store: Store,
-    pub(super) circumstances: Circumstances,
+    pub(super) circumstances: CheckContext,
     read_bytes: AtomicUsize,
-    nodes: OnceCell<Result<Vec<Object>, Gap>>,
-    renewals: OnceCell<Result<BTreeMap<String, Renewal>, Gap>>,
-    services: OnceCell<Result<BTreeMap<Key, Object>, Gap>>,
-    backends: OnceCell<Result<BTreeMap<Key, Backends>, Gap>>,
-    warnings: OnceCell<Result<Warnings, Gap>>,
+    nodes: OnceCell<Result<Vec<UntypedObject>, CheckError>>,
+    renewals: OnceCell<Result<BTreeMap<String, LeaseRenewal>, CheckError>>,
+    services: OnceCell<Result<BTreeMap<ObjectKey, UntypedObject>, CheckError>>,
+    backends: OnceCell<Result<BTreeMap<ObjectKey, EndpointSummary>, CheckError>>,
+    warnings: OnceCell<Result<WarningEvents, CheckError>>,
 }
 
 /// The last renewal of the Lease of a node, by the clock of the node and by that of the server which stored it.
 #[derive(Clone, Copy)]
-pub(super) struct Renewal {
+pub(super) struct LeaseRenewal {
     pub(super) claimed: Timestamp,
     pub(super) stored: Timestamp,
 }
 
 /// What the EndpointSlices of a Service say.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Backends {
+pub(super) struct EndpointSummary {
     pub(super) has_ready: bool,
     pub(super) changed: Option<Timestamp>,
 }
@@ -82,12 +82,12 @@ pub(super) struct Backends {
 /// The warning events by the uid of their object, the latest first. Any node and many users can write an event about any object,
 /// so an event only explains what the object itself shows.
 #[derive(Default)]
-pub(super) struct Warnings(pub(super) BTreeMap<String, Vec<Warning>>);
+pub(super) struct WarningEvents(pub(super) BTreeMap<String, Vec<WarningEvent>>);
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Warning {
-    pub(super) involved_object: Involved,
+pub(super) struct WarningEvent {
+    pub(super) involved_object: InvolvedObject,
     pub(super) reason: String,
     pub(super) message: String,
     last_timestamp: Option<Timestamp>,
@@ -96,7 +96,7 @@ pub(super) struct Warning {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Involved {
+pub(super) struct InvolvedObject {
     pub(super) kind: String,
     pub(super) namespace: String,
     pub(super) name: String,
@@ -104,13 +104,13 @@ pub(super) struct Involved {
 }
 
 #[derive(Deserialize)]
-struct Page<T> {
+struct ObjectPage<T> {
     metadata: Value,
     items: Option<Vec<T>>,
 }
 
 #[derive(Deserialize)]
-struct Slice {
+struct EndpointSlice {
     metadata: Value,
     endpoints: Option<Vec<Endpoint>>,
 }
@@ -121,17 +121,21 @@ struct Endpoint {
     conditions: Value,
 }
 
-impl Gap {
+impl CheckError {
     pub(super) fn of(resource: &str, error: &kube::Error) -> Self {
         let code = if let kube::Error::Api(status) = error { status.code } else { 0 };
-        Self::Refused { resource: resource.to_owned(), code, message: runtime::failure::message(error) }
+        Self::Refused {
+            resource: resource.to_owned(),
+            code,
+            message: controller_runtime::failure::message(error),
+        }
     }
 
     pub(super) fn fix(&self) -> &'static str {
         match self {
             Self::Refused { .. } | Self::Panicked => "see the log of this server: journalctl -u kontiki",
-            Self::CutOff { .. } => "delete objects that are not needed: kontiki top objects",
-            Self::Late => "ask again; if it lasts, see what keeps the server busy: kontiki top clients",
+            Self::TooMany { .. } => "delete objects that are not needed: kontiki top objects",
+            Self::TimedOut => "ask again; if it lasts, see what keeps the server busy: kontiki top clients",
         }
     }
 
@@ -140,8 +144,8 @@ impl Gap {
     }
 }
 
-impl Sources {
-    pub(super) fn new(client: kube::Client, store: Store, circumstances: Circumstances) -> Self {
+impl CheckSources {
+    pub(super) fn new(client: kube::Client, store: Store, circumstances: CheckContext) -> Self {
         let (nodes, renewals, services, backends, warnings) = Default::default();
         Self {
             client,
@@ -166,8 +170,8 @@ impl Sources {
     }
 
     /// The nodes, without their lists of images.
-    pub(super) async fn nodes(&self) -> Result<&Vec<Object>, Gap> {
-        let slim = |mut node: Object| {
+    pub(super) async fn nodes(&self) -> Result<&Vec<UntypedObject>, CheckError> {
+        let slim = |mut node: UntypedObject| {
             api_objects::tree::remove(&mut node.status, "images");
             Some(node)
         };
@@ -175,21 +179,21 @@ impl Sources {
     }
 
     /// By the name of the node.
-    pub(super) async fn renewals(&self) -> Result<&BTreeMap<String, Renewal>, Gap> {
+    pub(super) async fn renewals(&self) -> Result<&BTreeMap<String, LeaseRenewal>, CheckError> {
         let renewal = |lease: Value| {
             let claimed = time(&lease["spec"]["renewTime"])?;
             let entries = items(&lease["metadata"]["managedFields"]).iter();
             let renewing = entries.filter(|entry| entry["fieldsV1"]["f:spec"]["f:renewTime"].is_object());
             let stored = renewing.filter_map(|entry| time(&entry["time"])).max()?;
-            Some((text(&lease["metadata"]["name"]).to_owned(), Renewal { claimed, stored }))
+            Some((text(&lease["metadata"]["name"]).to_owned(), LeaseRenewal { claimed, stored }))
         };
         let reading =
             async { Ok(self.list(&LEASES, "kube-node-lease", "", renewal).await?.into_iter().collect()) };
         shared(&self.renewals, reading).await
     }
 
-    pub(super) async fn services(&self) -> Result<&BTreeMap<Key, Object>, Gap> {
-        let keyed = |mut service: Object| {
+    pub(super) async fn services(&self) -> Result<&BTreeMap<ObjectKey, UntypedObject>, CheckError> {
+        let keyed = |mut service: UntypedObject| {
             service.metadata.annotations.clear();
             Some((service.metadata.key(), service))
         };
@@ -198,32 +202,36 @@ impl Sources {
     }
 
     /// By the key of the Service.
-    pub(super) async fn backends(&self) -> Result<&BTreeMap<Key, Backends>, Gap> {
-        let summary = |Slice { metadata, endpoints }| {
+    pub(super) async fn backends(&self) -> Result<&BTreeMap<ObjectKey, EndpointSummary>, CheckError> {
+        let summary = |EndpointSlice { metadata, endpoints }| {
             let name = metadata["labels"]["kubernetes.io/service-name"].as_str()?;
             let has_ready = endpoints.iter().flatten().any(|endpoint| endpoint.conditions["ready"] != false);
             Some((
-                Key::new(text(&metadata["namespace"]), name),
-                Backends { has_ready, changed: changed(&metadata) },
+                ObjectKey::new(text(&metadata["namespace"]), name),
+                EndpointSummary { has_ready, changed: changed(&metadata) },
             ))
         };
         let reading = async {
-            let mut all = BTreeMap::<Key, Backends>::new();
-            for (service, Backends { has_ready, changed }) in self.list(&SLICES, "", "", summary).await? {
+            let mut all = BTreeMap::<ObjectKey, EndpointSummary>::new();
+            for (service, EndpointSummary { has_ready, changed }) in
+                self.list(&SLICES, "", "", summary).await?
+            {
                 let known = all.entry(service).or_default();
-                *known =
-                    Backends { has_ready: known.has_ready || has_ready, changed: known.changed.max(changed) };
+                *known = EndpointSummary {
+                    has_ready: known.has_ready || has_ready,
+                    changed: known.changed.max(changed),
+                };
             }
             Ok(all)
         };
         shared(&self.backends, reading).await
     }
 
-    pub(super) async fn warnings(&self) -> Result<&Warnings, Gap> {
+    pub(super) async fn warnings(&self) -> Result<&WarningEvents, CheckError> {
         let reading = async {
-            let mut all = self.list(&EVENTS, "", "type=Warning", Some::<Warning>).await?;
+            let mut all = self.list(&EVENTS, "", "type=Warning", Some::<WarningEvent>).await?;
             all.sort_by_key(|warning| std::cmp::Reverse(warning.last_timestamp.or(warning.event_time)));
-            let mut warnings = Warnings::default();
+            let mut warnings = WarningEvents::default();
             for warning in all {
                 warnings.0.entry(warning.involved_object.uid.clone()).or_default().push(warning);
             }
@@ -234,7 +242,7 @@ impl Sources {
 
     /// The latest warning about an object with one of these reasons, or with any if there are none. A finding does not depend on
     /// it, so events that cannot be read count as none.
-    pub(super) async fn warning(&self, uid: &str, reasons: &[&str]) -> Option<&Warning> {
+    pub(super) async fn warning(&self, uid: &str, reasons: &[&str]) -> Option<&WarningEvent> {
         let mut all = self.warnings().await.ok()?.0.get(uid)?.iter();
         all.find(|warning| reasons.is_empty() || reasons.contains(&warning.reason.as_str()))
     }
@@ -242,9 +250,9 @@ impl Sources {
     /// `None` if the object does not exist.
     pub(super) async fn get<T: DeserializeOwned>(
         &self,
-        resource: &Resource,
-        key: &Key,
-    ) -> Result<Option<T>, Gap> {
+        resource: &ResourceType,
+        key: &ObjectKey,
+    ) -> Result<Option<T>, CheckError> {
         match self.read(resource, resource.path(&key.namespace, &key.name, ""), JSON).await {
             Err(gap) if gap.is_not_found() => Ok(None),
             read => read.map(Some),
@@ -254,35 +262,35 @@ impl Sources {
     /// What `keep` returns for the objects that a field selector matches. A kind that is not defined has no objects.
     pub(super) async fn list<T: DeserializeOwned, U>(
         &self,
-        resource: &Resource,
+        resource: &ResourceType,
         namespace: &str,
         fields: &str,
         keep: impl FnMut(T) -> Option<U>,
-    ) -> Result<Vec<U>, Gap> {
+    ) -> Result<Vec<U>, CheckError> {
         self.pages(resource, (namespace, fields, JSON), keep).await
     }
 
     /// Lists the metadata of all objects, and keeps nothing.
-    pub(super) async fn try_list(&self, resource: &Resource) -> Result<(), Gap> {
+    pub(super) async fn try_list(&self, resource: &ResourceType) -> Result<(), CheckError> {
         self.pages(resource, ("", "", METADATA), |_: IgnoredAny| None::<()>).await.map(drop)
     }
 
     /// Requests a list of at most one object, only to learn whether the API can serve this resource.
-    pub(super) async fn try_first(&self, resource: &Resource) -> Result<(), Gap> {
+    pub(super) async fn try_first(&self, resource: &ResourceType) -> Result<(), CheckError> {
         self.read::<IgnoredAny>(resource, resource.path("", "", "") + "?limit=1", JSON).await.map(drop)
     }
 
     async fn pages<T: DeserializeOwned, U>(
         &self,
-        resource: &Resource,
+        resource: &ResourceType,
         (namespace, fields, accept): (&str, &str, &str),
         mut keep: impl FnMut(T) -> Option<U>,
-    ) -> Result<Vec<U>, Gap> {
+    ) -> Result<Vec<U>, CheckError> {
         let (mut kept, mut resume, limit) = (Vec::new(), String::new(), PAGE_SIZE.to_string());
         for _ in 0..OBJECTS_MAX / PAGE_SIZE {
             let query = [("limit", limit.as_str()), ("fieldSelector", fields), ("continue", &resume)];
-            let path = apiserver::Client::target(&resource.path(namespace, "", ""), &query);
-            let page: Page<T> = match self.read(resource, path, accept).await {
+            let path = apiserver::RemoteApiClient::target(&resource.path(namespace, "", ""), &query);
+            let page: ObjectPage<T> = match self.read(resource, path, accept).await {
                 Err(gap) if gap.is_not_found() => return Ok(Vec::new()),
                 page => page?,
             };
@@ -292,29 +300,29 @@ impl Sources {
                 return Ok(kept);
             }
         }
-        Err(Gap::CutOff { resource: resource.plural.to_string(), limit: OBJECTS_MAX })
+        Err(CheckError::TooMany { resource: resource.plural.to_string(), limit: OBJECTS_MAX })
     }
 
     async fn read<T: DeserializeOwned>(
         &self,
-        resource: &Resource,
+        resource: &ResourceType,
         path: String,
         accept: &str,
-    ) -> Result<T, Gap> {
-        let refused = |error: kube::Error| Gap::of(&resource.plural, &error);
+    ) -> Result<T, CheckError> {
+        let refused = |error: kube::Error| CheckError::of(&resource.plural, &error);
         let request = http::Request::get(path).header(http::header::ACCEPT, accept).body(Vec::new());
         let request = request.map_err(|error| refused(kube::Error::HttpError(error)))?;
         let response = self.client.request_text(request).await.map_err(refused)?;
         self.read_bytes.fetch_add(response.len(), Relaxed);
-        runtime::client::decode(&response).map_err(refused)
+        controller_runtime::client::decode(&response).map_err(refused)
     }
 }
 
 async fn shared<T>(
-    cell: &OnceCell<Result<T, Gap>>,
-    reading: impl Future<Output = Result<T, Gap>>,
-) -> Result<&T, Gap> {
-    cell.get_or_init(|| reading).await.as_ref().map_err(Gap::clone)
+    cell: &OnceCell<Result<T, CheckError>>,
+    reading: impl Future<Output = Result<T, CheckError>>,
+) -> Result<&T, CheckError> {
+    cell.get_or_init(|| reading).await.as_ref().map_err(CheckError::clone)
 }
 
 pub(super) fn time(value: &Value) -> Option<Timestamp> {
@@ -328,7 +336,7 @@ pub(super) fn changed(metadata: &Value) -> Option<Timestamp> {
 }
 
 /// An object, and the result of [`changed`] for it.
-pub(super) fn dated(object: Value) -> Option<(Object, Option<Timestamp>)> {
+pub(super) fn dated(object: Value) -> Option<(UntypedObject, Option<Timestamp>)> {
     let changed = changed(&object["metadata"]);
     Some((json_tree::from_value(object).ok()?, changed))
 }
@@ -348,11 +356,11 @@ pub(super) fn said(condition: &Value) -> Option<&str> {
     ["message", "reason"].into_iter().map(|field| text(&condition[field])).find(|text| !text.is_empty())
 }
 
-pub(super) fn is_ready(node: &Object) -> bool {
+pub(super) fn is_ready(node: &UntypedObject) -> bool {
     condition(&node.status, "Ready")["status"] == "True"
 }
 
 /// Whether `kontiki dev` simulates the node, which then has no host.
-pub(super) fn is_simulated(node: &Object) -> bool {
+pub(super) fn is_simulated(node: &UntypedObject) -> bool {
     text(&node.status["nodeInfo"]["containerRuntimeVersion"]).starts_with("simulated:")
 }

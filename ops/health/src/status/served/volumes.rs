@@ -5,25 +5,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_objects::copies::{self, FULL, LOCK, MISSING_DISK, OVERSIZED, STRAY, VolumeCopy};
+use api_objects::datasets::{self, Dataset, FULL, LOCK, MISSING_DISK, OVERSIZED, STRAY};
 use api_objects::directories::{self, HOSTNAME, USED, annotation};
 use api_objects::node_affinity::{NodeIdentity, NodeSelector};
 use api_objects::tree::{at, str_at};
-use api_objects::volume_backups::{self, INTERVAL, SETTING, Status};
-use api_objects::volume_operations::{LABEL, Summary};
+use api_objects::volume_backups::{self, INTERVAL, SETTING, VolumeBackupStatus};
+use api_objects::volume_operations::{LABEL, OperationSummary};
+use controller_runtime::{ObjectKey, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use netproxy::views::Object;
-use runtime::{Key, Resource};
+use netproxy::views::UntypedObject;
 
 use super::claims::{CLAIMS, VOLUMES};
-use super::outcome::{Outcome, VolumeBackups, age, listing, named, quoted, word};
-use super::sources::{CONFIG_MAPS, Gap, Sources, is_ready};
-use crate::status::catalog::Name;
-use crate::status::finding::Finding;
+use super::outcome::{CheckOutput, VolumeBackupCoverage, age, listing, named, quoted, word};
+use super::sources::{CONFIG_MAPS, CheckError, CheckSources, is_ready};
+use crate::status::catalog::FindingName;
+use crate::status::finding::HealthFinding;
 
-const VELERO: Resource =
-    Resource::namespaced("velero.io", "v1", "backupstoragelocations", "BackupStorageLocation");
+const VELERO: ResourceType =
+    ResourceType::namespaced("velero.io", "v1", "backupstoragelocations", "BackupStorageLocation");
 
 /// What a backup may be late in addition to one interval, because it waits for its turn and takes time.
 const DELAY_MAX: SignedDuration = SignedDuration::from_mins(15);
@@ -33,29 +33,29 @@ const LIST: &str = "kontiki volume list -A";
 
 /// The objects that decide about the findings.
 #[derive(Debug, Default)]
-struct Volumes<'a> {
-    nodes: &'a [Object],
+struct VolumeFacts<'a> {
+    nodes: &'a [UntypedObject],
     bound: Vec<Value>,
     /// The claims by their uid.
     claims: BTreeMap<String, Value>,
     /// The value of [`SETTING`], if the cluster has one.
     interval: Option<String>,
-    operations: Vec<Summary>,
+    operations: Vec<OperationSummary>,
     /// Whether Velero has a place for backups. It is looked up only if that matters.
     has_velero: bool,
 }
 
 /// The nodes by their host name label.
-type Hosts<'a> = BTreeMap<&'a str, &'a Object>;
+type NodesByHostname<'a> = BTreeMap<&'a str, &'a UntypedObject>;
 
-pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
-    let all = Volumes::read(sources).await?;
+pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
+    let all = VolumeFacts::read(sources).await?;
     let findings = all.findings(sources.circumstances.has_schedule, sources.now());
-    Ok(Outcome { volume_backups: all.backups(), ..Outcome::of(findings) })
+    Ok(CheckOutput { volume_backups: all.backups(), ..CheckOutput::of(findings) })
 }
 
-impl<'a> Volumes<'a> {
-    async fn read(sources: &'a Sources) -> Result<Self, Gap> {
+impl<'a> VolumeFacts<'a> {
+    async fn read(sources: &'a CheckSources) -> Result<Self, CheckError> {
         let is_bound = |volume: Value| (str_at(&volume, "status.phase") == "Bound").then_some(volume);
         let bound = sources.list(&VOLUMES, "", "", is_bound).await?;
         let mut all = Self { nodes: sources.nodes().await?, bound, ..Self::default() };
@@ -64,30 +64,31 @@ impl<'a> Volumes<'a> {
         }
         let keyed = |claim: Value| Some((str_at(&claim, "metadata.uid").to_owned(), claim));
         all.claims = sources.list(&CLAIMS, "", "", keyed).await?.into_iter().collect();
-        let settings =
-            sources.get::<Object>(&CONFIG_MAPS, &Key::new("kube-system", apiserver::SETTINGS_NAME)).await?;
+        let settings = sources
+            .get::<UntypedObject>(&CONFIG_MAPS, &ObjectKey::new("kube-system", apiserver::SETTINGS_NAME))
+            .await?;
         all.interval = settings.and_then(|mut settings| settings.data.remove(SETTING.0));
         if all.bound.iter().any(is_host_path) {
             let locations = sources.list(&VELERO, "", "", |_: Value| Some(())).await;
             all.has_velero = locations.is_ok_and(|locations| !locations.is_empty());
         }
         if all.bound.iter().any(|volume| annotation(volume, LOCK).is_some()) {
-            let client = runtime::Client::new(sources.client.clone());
+            let client = controller_runtime::Client::new(sources.client.clone());
             let records =
                 client.list::<Value>(&CONFIG_MAPS, "kube-system", &[("labelSelector", LABEL)]).await;
-            let records = records.map_err(|error| Gap::of("the operations of volumes", &error))?;
-            all.operations = records.items.iter().filter_map(Summary::of).collect();
+            let records = records.map_err(|error| CheckError::of("the operations of volumes", &error))?;
+            all.operations = records.items.iter().filter_map(OperationSummary::of).collect();
         }
         Ok(all)
     }
 
-    fn findings(&self, has_schedule: bool, now: Timestamp) -> Vec<Finding> {
+    fn findings(&self, has_schedule: bool, now: Timestamp) -> Vec<HealthFinding> {
         // A node can give itself the label of another. The last one counts: that with this name, or else a Ready one.
         let mut nodes = Vec::from_iter(self.nodes);
         nodes.sort_by_key(|node| (hostname(node) == node.metadata.name, is_ready(node)));
-        let hosts: Hosts<'_> = nodes.into_iter().map(|node| (hostname(node), node)).collect();
+        let hosts: NodesByHostname<'_> = nodes.into_iter().map(|node| (hostname(node), node)).collect();
         let (own, foreign): (Vec<&Value>, Vec<&Value>) =
-            self.bound.iter().partition(|volume| VolumeCopy::of(volume).is_some());
+            self.bound.iter().partition(|volume| Dataset::of(volume).is_some());
         let (served, lost): (Vec<&Value>, Vec<&Value>) = own
             .iter()
             .partition(|volume| hosts.get(directories::hostname(volume)).is_some_and(|node| is_ready(node)));
@@ -110,21 +111,25 @@ impl<'a> Volumes<'a> {
         found
     }
 
-    fn backups(&self) -> Option<VolumeBackups> {
+    fn backups(&self) -> Option<VolumeBackupCoverage> {
         let is_lasting = |volume: &&Value| {
             let claim = self.claims.get(directories::claim_uid(volume));
             annotation(volume, USED).is_some()
                 && claim.is_some_and(|claim| !volume_backups::is_ephemeral(claim))
         };
         let times = Vec::from_iter(
-            self.bound.iter().filter(is_lasting).map(|volume| Some(Status::of(volume).last?.time)),
+            self.bound
+                .iter()
+                .filter(is_lasting)
+                .map(|volume| Some(VolumeBackupStatus::of(volume).last?.time)),
         );
         let without = times.iter().filter(|time| time.is_none()).count();
-        (!times.is_empty()).then(|| VolumeBackups { oldest: times.into_iter().flatten().min(), without })
+        (!times.is_empty())
+            .then(|| VolumeBackupCoverage { oldest: times.into_iter().flatten().min(), without })
     }
 
     /// The local volumes of other provisioners that no node can mount.
-    fn without_node(&self, volumes: &[&Value], hosts: &Hosts<'_>) -> Option<Finding> {
+    fn without_node(&self, volumes: &[&Value], hosts: &NodesByHostname<'_>) -> Option<HealthFinding> {
         let is_stranded = |volume: &Value| {
             let is_local = at(volume, "spec.local").or(at(volume, "spec.hostPath")).is_some();
             let required = at(volume, "spec.nodeAffinity.required").filter(|_| is_local);
@@ -132,7 +137,7 @@ impl<'a> Volumes<'a> {
             // The first node that is tried usually matches.
             let mut nodes = hosts.get(directories::hostname(volume)).copied().into_iter().chain(self.nodes);
             selector.is_some_and(|selector| {
-                !nodes.any(|Object { metadata, .. }| {
+                !nodes.any(|UntypedObject { metadata, .. }| {
                     selector.matches(NodeIdentity { name: &metadata.name, labels: &metadata.labels })
                 })
             })
@@ -145,14 +150,14 @@ impl<'a> Volumes<'a> {
         });
         let fix = "let the node join again; or create the claims again, and fill them from your own copy of the files";
         listing(
-            Name::LocalVolumeStranded,
+            FindingName::LocalVolumeStranded,
             "the nodes of these local volumes are not in the cluster",
             stranded,
             fix,
         )
     }
 
-    fn of_backups(&self, volumes: &[&Value], now: Timestamp) -> Vec<Finding> {
+    fn of_backups(&self, volumes: &[&Value], now: Timestamp) -> Vec<HealthFinding> {
         let [mut failing, mut overdue, mut missing, mut exposed, mut excluded] = [const { Vec::new() }; 5];
         for volume in volumes.iter().filter(|volume| annotation(volume, USED).is_some()) {
             let Some(object) = self.claims.get(directories::claim_uid(volume)) else { continue };
@@ -169,7 +174,7 @@ impl<'a> Volumes<'a> {
                     SignedDuration::try_from(interval.saturating_mul(2)).unwrap_or(SignedDuration::MAX);
                 now.duration_since(since) > twice.saturating_add(DELAY_MAX)
             };
-            let Status { last, failure, .. } = Status::of(volume);
+            let VolumeBackupStatus { last, failure, .. } = VolumeBackupStatus::of(volume);
             exposed.extend(last.as_ref().filter(|last| last.is_on_same_host).map(|_| item(volume, None)));
             match (failure, last) {
                 (Some(failure), _) => failing.push(item(volume, Some(&quoted(&failure)))),
@@ -185,19 +190,19 @@ impl<'a> Volumes<'a> {
         let elsewhere =
             "use a bucket, or a directory that another host provides: kontiki backup schedule s3://BUCKET";
         [
-            (failing, Name::VolumeBackupFailing, "the backups of these volumes fail", LIST),
-            (overdue, Name::VolumeBackupOverdue, "the backups of these volumes are overdue", LIST),
+            (failing, FindingName::VolumeBackupFailing, "the backups of these volumes fail", LIST),
+            (overdue, FindingName::VolumeBackupOverdue, "the backups of these volumes are overdue", LIST),
             // The schedule may be only seconds old.
-            (missing, Name::VolumeBackupMissing, "these volumes have no backup yet", LIST),
+            (missing, FindingName::VolumeBackupMissing, "these volumes have no backup yet", LIST),
             (
                 exposed,
-                Name::VolumeBackupOnSameHost,
+                FindingName::VolumeBackupOnSameHost,
                 "the backups of these volumes are on the same host, and are no protection against its loss",
                 elsewhere,
             ),
             (
                 excluded,
-                Name::VolumeBackupOff,
+                FindingName::VolumeBackupOff,
                 "the backups do not contain the data of these volumes",
                 "kontiki config set volume-backup-interval=1h",
             ),
@@ -207,7 +212,7 @@ impl<'a> Volumes<'a> {
         .collect()
     }
 
-    fn of_sizes(&self, volumes: &[&Value]) -> Vec<Finding> {
+    fn of_sizes(&self, volumes: &[&Value]) -> Vec<HealthFinding> {
         let by_name: BTreeMap<&str, &Value> =
             volumes.iter().map(|volume| (str_at(volume, "metadata.name"), *volume)).collect();
         let [mut above, mut full, mut exhausted] = [const { Vec::new() }; 3];
@@ -220,9 +225,11 @@ impl<'a> Volumes<'a> {
                 let of_claim = self.claims.get(directories::claim_uid(volume));
                 let grown = of_claim
                     .and_then(|claim| values::quantity::whole(str_at(claim, "status.capacity.storage")));
-                let size = grown.map_or_else(|| copies::bytes(volume), i64::unsigned_abs);
-                let text =
-                    item(volume, Some(&format!("{} of {}", copies::quantity(used), copies::quantity(size))));
+                let size = grown.map_or_else(|| datasets::bytes(volume), i64::unsigned_abs);
+                let text = item(
+                    volume,
+                    Some(&format!("{} of {}", datasets::quantity(used), datasets::quantity(size))),
+                );
                 // A volume that has been enlarged stays in the list until its node measures again.
                 if used > size {
                     above.push(text);
@@ -244,9 +251,13 @@ impl<'a> Volumes<'a> {
         full.retain(|(subject, _)| exhausted.iter().all(|(other, _)| other != subject));
         let fix = "delete files, or raise spec.resources.requests.storage of the claim";
         [
-            (above, Name::VolumeOversized, "these volumes are directories that hold more than their size"),
-            (exhausted, Name::VolumeFull, "these volumes are full, so that writes fail"),
-            (full, Name::VolumeNearlyFull, "these volumes are nearly full"),
+            (
+                above,
+                FindingName::VolumeOversized,
+                "these volumes are directories that hold more than their size",
+            ),
+            (exhausted, FindingName::VolumeFull, "these volumes are full, so that writes fail"),
+            (full, FindingName::VolumeNearlyFull, "these volumes are nearly full"),
         ]
         .into_iter()
         .filter_map(|(claims, name, what)| listing(name, what, claims, fix))
@@ -258,17 +269,17 @@ impl<'a> Volumes<'a> {
         directories::replicating_owner(self.claims.get(str_at(volume, "spec.claimRef.uid"))?)
     }
 
-    fn skipped_by_velero(&self) -> Option<Finding> {
+    fn skipped_by_velero(&self) -> Option<HealthFinding> {
         let skipped = self.bound.iter().filter(|volume| self.has_velero && is_host_path(volume));
         listing(
-            Name::VolumeSkippedByVelero,
+            FindingName::VolumeSkippedByVelero,
             "backups of Velero lack the files of these claims, because their volumes have the type hostPath",
             skipped.map(|volume| item(volume, None)),
             "kontiki config set sized-volumes=true, and for each: kontiki volume move -n NAMESPACE CLAIM --to NODE",
         )
     }
 
-    fn stray_copies(&self) -> Option<Finding> {
+    fn stray_copies(&self) -> Option<HealthFinding> {
         let copies = self.nodes.iter().flat_map(|node| {
             let name = &node.metadata.name;
             listed(node, STRAY).map(move |copy| {
@@ -280,21 +291,21 @@ impl<'a> Volumes<'a> {
             directories::ROOT
         );
         listing(
-            Name::VolumeStrayCopy,
+            FindingName::VolumeStrayCopy,
             "nodes keep copies that no volume names, and never serve them",
             copies,
             fix,
         )
     }
 
-    fn stuck(&self, volume: &Value, now: Timestamp) -> Option<Finding> {
+    fn stuck(&self, volume: &Value, now: Timestamp) -> Option<HealthFinding> {
         let id = annotation(volume, LOCK)?;
         let what = format!("the pods of the claim {} are stopped for the operation {id}", claim(volume));
         let subject = subject(volume);
         let Some(operation) = self.operations.iter().find(|operation| operation.id == id) else {
             let fix = format!("kubectl annotate pv {} {LOCK}-", word(str_at(volume, "metadata.name")));
-            return Some(Finding::new(
-                Name::VolumeOperationStuck,
+            return Some(HealthFinding::new(
+                FindingName::VolumeOperationStuck,
                 subject,
                 format!("{what}, which does not exist"),
                 fix,
@@ -305,8 +316,8 @@ impl<'a> Volumes<'a> {
             None if operation.message.is_empty() || operation.is_finished() => return None,
             None => format!("reports: {}", quoted(&operation.message)),
         };
-        Some(Finding::new(
-            Name::VolumeOperationStuck,
+        Some(HealthFinding::new(
+            FindingName::VolumeOperationStuck,
             subject,
             format!("{what}, which {state}"),
             format!("wait, or run: kontiki volume cancel {}", word(id)),
@@ -318,7 +329,7 @@ fn is_host_path(volume: &Value) -> bool {
     directories::is_own(volume) && at(volume, "spec.hostPath").is_some()
 }
 
-fn missing_disk(node: &Object) -> Option<Finding> {
+fn missing_disk(node: &UntypedObject) -> Option<HealthFinding> {
     // The advice of a node is not passed on, because an operator would run it as root.
     let (reason, name) =
         (node.metadata.annotations.get(MISSING_DISK)?.split(';').next()?, &node.metadata.name);
@@ -327,16 +338,16 @@ fn missing_disk(node: &Object) -> Option<Finding> {
     let fix = format!(
         "mount its disk; to start anew with what is there now, on that host: mkdir -p {root} && touch {root}/{consent}"
     );
-    Some(Finding::new(Name::VolumeDiskMissing, format!("node/{name}"), what, fix))
+    Some(HealthFinding::new(FindingName::VolumeDiskMissing, format!("node/{name}"), what, fix))
 }
 
 /// One finding for each host that does not serve its built-in volumes.
 fn lost_nodes(
     volumes: &[&Value],
-    hosts: &Hosts<'_>,
+    hosts: &NodesByHostname<'_>,
     operator: &dyn Fn(&Value) -> Option<Value>,
     now: Timestamp,
-) -> Vec<Finding> {
+) -> Vec<HealthFinding> {
     let mut lost = BTreeMap::<&str, Vec<&Value>>::new();
     volumes.iter().for_each(|volume| lost.entry(directories::hostname(volume)).or_default().push(volume));
     let findings = lost.iter().map(|(host, volumes)| {
@@ -348,7 +359,10 @@ fn lost_nodes(
         let fix = format!("bring the node back; if it is lost, {}", after_loss(name, volumes, operator));
         let what = format!("node {name} {state}, and has the volumes of these claims: {claims}");
         let explains = here.map(|volume| subject(volume)).collect();
-        Finding { explains, ..Finding::new(Name::VolumeLost, format!("node/{name}"), what, fix) }
+        HealthFinding {
+            explains,
+            ..HealthFinding::new(FindingName::VolumeLost, format!("node/{name}"), what, fix)
+        }
     });
     findings.collect()
 }
@@ -361,7 +375,7 @@ fn after_loss(node: &str, volumes: &[&Value], operator: &dyn Fn(&Value) -> Optio
         Some(format!("{} ({} {})", claim(volume), word(str_at(&owner, "kind")), word(str_at(&owner, "name"))))
     }));
     let others = Vec::from_iter(volumes.iter().filter(|volume| operator(volume).is_none()));
-    let usual = match others.iter().any(|volume| Status::of(volume).last.is_some()) {
+    let usual = match others.iter().any(|volume| VolumeBackupStatus::of(volume).last.is_some()) {
         true => format!(
             "start the claims elsewhere from their backups: kontiki volume recover --from-node {}",
             word(node)
@@ -392,7 +406,7 @@ fn item(volume: &Value, detail: Option<&str>) -> (String, String) {
 }
 
 fn with_backup(volume: &Value, now: Timestamp) -> String {
-    let backup = Status::of(volume).last.map_or("no backup".to_owned(), |last| {
+    let backup = VolumeBackupStatus::of(volume).last.map_or("no backup".to_owned(), |last| {
         // The volume may have been moved since.
         let is_here = last.is_on_same_host && last.server == directories::hostname(volume);
         let place = if is_here { ", on the same host" } else { "" };
@@ -401,11 +415,11 @@ fn with_backup(volume: &Value, now: Timestamp) -> String {
     format!("{} ({backup})", claim(volume))
 }
 
-fn hostname(node: &Object) -> &str {
+fn hostname(node: &UntypedObject) -> &str {
     node.metadata.labels.get(HOSTNAME).unwrap_or(&node.metadata.name)
 }
 
-fn listed<'a>(node: &'a Object, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+fn listed<'a>(node: &'a UntypedObject, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     node.metadata
         .annotations
         .get(key)

@@ -7,42 +7,44 @@ use std::time::Duration;
 
 use api_objects::ids::{SnapshotId, VolumeName};
 use api_objects::tree::set;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::Value;
 use raft_store::Key;
 use tokio::io::DuplexStream;
 use tokio::sync::Notify;
 use tokio::time::sleep;
-use volume_data::frames::Frame;
-use volume_data::orders::{Message, Order, Outcome, Progress, Snapshot, Target};
+use volume_data::frames::VolumeFrame;
+use volume_data::volume_commands::{
+    CommandProgress, ControlMessage, ResticSnapshot, TargetDataset, VolumeCommand, VolumeCommandOutcome,
+};
 
-use super::world::{BACKED_UP, Bug, Condition, Held, SERVERS, Shared};
-use crate::backups::{OnProgress, Source};
-use crate::context::{Filters, Server};
-use crate::nodes::{self, Receiver, Sender};
-use crate::operations::environment::{Environment, Reply};
-use crate::operations::objects::{self, Listed, Objects, PODS, VOLUMES, Write};
-use crate::operations::plan::pods::Deletion;
+use super::world::{BACKED_UP, HostCondition, NodeDataset, OperationBug, SERVERS, SharedModel};
+use crate::backups::{OnProgress, SnapshotLocation};
+use crate::context::{MemberServer, SchedulerFilters};
+use crate::nodes::{self, NodeReceiver, NodeSender};
+use crate::operations::environment::{EnvFuture, OperationEnv};
+use crate::operations::objects::{self, ConditionalWrite, InMemoryObjects, ObjectLookup, PODS, VOLUMES};
+use crate::operations::plan::pods::PodDeletion;
 
 /// Longer than the time after which the leader gives an attempt up.
 const LONG_DELAY: Duration = Duration::from_secs(27);
 
 pub(super) struct ModelServer {
     pub(super) index: usize,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedModel>,
 }
 
-struct Seen(Arc<Listed>);
+struct ObservedObjects(Arc<InMemoryObjects>);
 
 /// One stream at a node.
-struct Node {
+struct ModelNodeStream {
     name: String,
     stream: DuplexStream,
-    shared: Arc<Shared>,
+    shared: Arc<SharedModel>,
 }
 
-impl Objects for Seen {
+impl ObjectLookup for ObservedObjects {
     fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         self.0.get(resource, namespace, name)
     }
@@ -52,7 +54,7 @@ impl Objects for Seen {
     }
 }
 
-impl Shared {
+impl SharedModel {
     async fn pause(&self, milliseconds_max: u64) {
         let milliseconds = self.world().below(milliseconds_max);
         sleep(Duration::from_millis(milliseconds)).await;
@@ -61,7 +63,7 @@ impl Shared {
     /// Waits until a request of a server arrives.
     async fn deliver(&self, server: usize) {
         self.pause(50).await;
-        while matches!(self.world().servers[server], Condition::Frozen(..)) {
+        while matches!(self.world().servers[server], HostCondition::Frozen(..)) {
             self.pause(500).await;
         }
     }
@@ -69,30 +71,31 @@ impl Shared {
     fn reply<T>(&self, answer: T) -> Result<T, Failure> {
         self.changed.iter().for_each(Notify::notify_one);
         if self.world().strikes(12) {
-            Err(Failure::new(Code::Unavailable, "the reply was lost"))
+            Err(Failure::new(FailureCode::Unavailable, "the reply was lost"))
         } else {
             Ok(answer)
         }
     }
 }
 
-impl Environment for ModelServer {
+impl OperationEnv for ModelServer {
     fn id(&self) -> String {
         self.index.to_string()
     }
 
-    fn servers(&self) -> Vec<Server> {
+    fn servers(&self) -> Vec<MemberServer> {
         let world = self.shared.world();
         let server = |index: usize| {
-            let is_live = matches!(world.servers[index], Condition::Up);
-            Server { id: index.to_string(), name: index.to_string(), node: None, is_live }
+            let is_live = matches!(world.servers[index], HostCondition::Up);
+            MemberServer { id: index.to_string(), name: index.to_string(), node: None, is_live }
         };
         (0..SERVERS).map(server).collect()
     }
 
     fn term(&self) -> Option<u64> {
         let world = self.shared.world();
-        let term = if let Condition::Frozen(_, term) = world.servers[self.index] { term } else { world.term };
+        let term =
+            if let HostCondition::Frozen(_, term) = world.servers[self.index] { term } else { world.term };
         (term as usize % SERVERS == self.index).then_some(term)
     }
 
@@ -112,20 +115,20 @@ impl Environment for ModelServer {
         self.shared.world().below(u64::MAX)
     }
 
-    fn filters(&self) -> &Filters<'static> {
+    fn filters(&self) -> &SchedulerFilters<'static> {
         &|_, _| Default::default()
     }
 
-    fn objects(&self) -> Box<dyn Objects> {
+    fn objects(&self) -> Box<dyn ObjectLookup> {
         let world = self.shared.world();
-        Box::new(Seen(match &world.servers[self.index] {
-            Condition::Frozen(objects, _) => objects.clone(),
+        Box::new(ObservedObjects(match &world.servers[self.index] {
+            HostCondition::Frozen(objects, _) => objects.clone(),
             _ => world.objects.clone(),
         }))
     }
 
     /// The proposal goes on if the server gives up on it or crashes.
-    fn commit(&self, writes: Vec<Write>, term: Option<u64>) -> Reply<'_, bool> {
+    fn commit(&self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> EnvFuture<'_, bool> {
         let (shared, server) = (self.shared.clone(), self.index);
         let is_late = shared.world().strikes(if writes.iter().any(|write| *write.key.resource == *VOLUMES) {
             6
@@ -143,7 +146,7 @@ impl Environment for ModelServer {
         Box::pin(async { proposal.await.expect("the model does not panic") })
     }
 
-    fn delete_pod(&self, Deletion { namespace, name, uid, is_forced }: Deletion) -> Reply<'_, ()> {
+    fn delete_pod(&self, PodDeletion { namespace, name, uid, is_forced }: PodDeletion) -> EnvFuture<'_, ()> {
         Box::pin(async move {
             self.shared.deliver(self.index).await;
             let pod = self
@@ -164,19 +167,19 @@ impl Environment for ModelServer {
         })
     }
 
-    fn create_pod(&self, pod: Value) -> Reply<'_, ()> {
+    fn create_pod(&self, pod: Value) -> EnvFuture<'_, ()> {
         Box::pin(async move {
             self.shared.deliver(self.index).await;
-            if self.shared.world().bug != Some(Bug::NoPodCreation) {
+            if self.shared.world().bug != Some(OperationBug::NoPodCreation) {
                 self.shared.world().create_pod(pod);
             }
             self.shared.reply(())
         })
     }
 
-    fn open<'a>(&'a self, node: &'a str, order: Order) -> Reply<'a, (Sender, Receiver)> {
+    fn open<'a>(&'a self, node: &'a str, order: VolumeCommand) -> EnvFuture<'a, (NodeSender, NodeReceiver)> {
         let (own, stream) = tokio::io::duplex(1 << 16);
-        tokio::spawn(Node { name: node.to_owned(), stream, shared: self.shared.clone() }.serve());
+        tokio::spawn(ModelNodeStream { name: node.to_owned(), stream, shared: self.shared.clone() }.serve());
         Box::pin(async move { Ok(nodes::begin(own, node, order)) })
     }
 
@@ -184,18 +187,22 @@ impl Environment for ModelServer {
         Some("/backups".into())
     }
 
-    fn snapshots<'a>(&'a self, _: &'a Path, _: &'a VolumeName) -> Reply<'a, Vec<Snapshot>> {
-        let snapshot =
-            Snapshot { id: SnapshotId::new("s"), time: Timestamp::UNIX_EPOCH, bytes: 1, tags: Vec::new() };
+    fn snapshots<'a>(&'a self, _: &'a Path, _: &'a VolumeName) -> EnvFuture<'a, Vec<ResticSnapshot>> {
+        let snapshot = ResticSnapshot {
+            id: SnapshotId::new("s"),
+            time: Timestamp::UNIX_EPOCH,
+            bytes: 1,
+            tags: Vec::new(),
+        };
         Box::pin(async { Ok(vec![snapshot]) })
     }
 
     fn restore<'a>(
         &'a self,
-        _: &'a Source,
-        (node, target): (&'a str, Target),
+        _: &'a SnapshotLocation,
+        (node, target): (&'a str, TargetDataset),
         _: OnProgress<'a>,
-    ) -> Reply<'a, Outcome> {
+    ) -> EnvFuture<'a, VolumeCommandOutcome> {
         Box::pin(async move {
             self.shared.world().copies.insert((node.to_owned(), target.place.clone()), 0);
             self.shared.pause(4000).await;
@@ -204,7 +211,7 @@ impl Environment for ModelServer {
                 .copies
                 .entry((node.to_owned(), target.place))
                 .and_modify(|data| *data = BACKED_UP);
-            self.shared.reply(Outcome::default())
+            self.shared.reply(VolumeCommandOutcome::default())
         })
     }
 
@@ -214,58 +221,62 @@ impl Environment for ModelServer {
         _: Option<Timestamp>,
         _: &'a Path,
         _: OnProgress<'a>,
-    ) -> Reply<'a, Outcome> {
+    ) -> EnvFuture<'a, VolumeCommandOutcome> {
         unreachable!("the model requests no backup")
     }
 }
 
-impl Node {
+impl ModelNodeStream {
     async fn serve(mut self) -> io::Result<()> {
-        let Frame::Control(Message::Order(order)) = self.next().await? else { panic!("no order") };
+        let VolumeFrame::Control(ControlMessage::Order(order)) = self.next().await? else {
+            panic!("no order")
+        };
         self.shared.pause(300).await;
         let bug = self.shared.world().bug;
         match order {
-            Order::Send { place, .. } => self.send((self.name.clone(), place)).await?,
-            Order::Receive(target) => self.receive((self.name.clone(), target.place)).await?,
-            Order::AwaitIdle(_) if bug == Some(Bug::IdleAtOnce) => {}
-            Order::AwaitIdle(place) => {
+            VolumeCommand::Send { place, .. } => self.send((self.name.clone(), place)).await?,
+            VolumeCommand::Receive(target) => self.receive((self.name.clone(), target.place)).await?,
+            VolumeCommand::AwaitIdle(_) if bug == Some(OperationBug::IdleAtOnce) => {}
+            VolumeCommand::AwaitIdle(place) => {
                 let held = (self.name.clone(), place);
                 while self.shared.world().running.values().any(|copies| copies.contains(&held)) {
                     self.shared.pause(200).await;
-                    Frame::Control(Message::Progress(Progress::default())).write(&mut self.stream).await?;
+                    VolumeFrame::Control(ControlMessage::Progress(CommandProgress::default()))
+                        .write(&mut self.stream)
+                        .await?;
                 }
             }
-            Order::Retire(_) if bug == Some(Bug::NoRetirement) => {}
-            Order::Retire(place) | Order::Discard(place) => {
+            VolumeCommand::Retire(_) if bug == Some(OperationBug::NoRetirement) => {}
+            VolumeCommand::Retire(place) | VolumeCommand::Discard(place) => {
                 let mut world = self.shared.world();
                 world.copies.remove(&(self.name.clone(), place));
                 world.check();
             }
             other => panic!("{other:?}"),
         }
-        self.write(Frame::Control(Message::Done(Outcome::default()))).await
+        self.write(VolumeFrame::Control(ControlMessage::Done(VolumeCommandOutcome::default()))).await
     }
 
     /// Each of the two passes sends the number of writes.
-    async fn send(&mut self, held: Held) -> io::Result<()> {
+    async fn send(&mut self, held: NodeDataset) -> io::Result<()> {
         self.shared.pause(6000).await;
         self.send_pass(&held).await?;
-        self.write(Frame::Control(Message::Hold)).await?;
-        while self.next().await? != Frame::Control(Message::Held) {}
+        self.write(VolumeFrame::Control(ControlMessage::Hold)).await?;
+        while self.next().await? != VolumeFrame::Control(ControlMessage::Held) {}
         self.send_pass(&held).await
     }
 
-    async fn send_pass(&mut self, held: &Held) -> io::Result<()> {
+    async fn send_pass(&mut self, held: &NodeDataset) -> io::Result<()> {
         let data = self.shared.world().copies.get(held).copied().ok_or(io::ErrorKind::NotFound)?;
         self.shared.pause(500).await;
-        self.write(Frame::Data(data.to_be_bytes().to_vec().into())).await
+        self.write(VolumeFrame::Data(data.to_be_bytes().to_vec().into())).await
     }
 
-    async fn receive(&mut self, held: Held) -> io::Result<()> {
+    async fn receive(&mut self, held: NodeDataset) -> io::Result<()> {
         self.shared.world().copies.insert(held.clone(), 0);
         let mut passes = 0;
         while passes < 2 {
-            if let Frame::Data(bytes) = self.next().await? {
+            if let VolumeFrame::Data(bytes) = self.next().await? {
                 self.shared.pause(500).await;
                 let data = u64::from_be_bytes(bytes[..].try_into().unwrap());
                 self.shared.world().copies.entry(held.clone()).and_modify(|own| *own = data);
@@ -275,11 +286,11 @@ impl Node {
         Ok(())
     }
 
-    async fn next(&mut self) -> io::Result<Frame> {
-        Frame::read(&mut self.stream).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    async fn next(&mut self) -> io::Result<VolumeFrame> {
+        VolumeFrame::read(&mut self.stream).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    async fn write(&mut self, frame: Frame) -> io::Result<()> {
+    async fn write(&mut self, frame: VolumeFrame) -> io::Result<()> {
         if self.shared.world().strikes(60) {
             return Err(io::ErrorKind::ConnectionReset.into());
         }

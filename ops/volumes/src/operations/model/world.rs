@@ -1,12 +1,12 @@
 //! The state of the model, what its controller, scheduler and nodes do in a tick, and the checks.
 //!
-//! The pod `set` has the claims `a` and `b` and a controller, and the pod `bare` has `a`. The data of a `VolumeCopy` is the
+//! The pod `set` has the claims `a` and `b` and a controller, and the pod `bare` has `a`. The data of a `Dataset` is the
 //! number of writes in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use api_objects::copies::{LOCK, VolumeCopy};
+use api_objects::datasets::{Dataset, LOCK};
 use api_objects::directories::{annotation, hostname};
 use api_objects::tree::{set, str_at};
 use json_tree::Value;
@@ -16,9 +16,13 @@ use tokio::sync::Notify;
 use crate::inventory::claims_of;
 use crate::operations::fixtures::{self, SHOP};
 use crate::operations::objects::{
-    self, CONFIG_MAPS, Change, Listed, NODES, Objects as _, PODS, VOLUMES, Write,
+    self, CONFIG_MAPS, ConditionalWrite, InMemoryObjects, NODES, ObjectLookup as _, PODS, VOLUMES,
+    WriteEffect,
 };
-use crate::operations::record::{CANCEL, Kind, NAMESPACE, Operation, Phase, Record, Recover, Request};
+use crate::operations::record::{
+    CANCEL, NAMESPACE, OperationKind, OperationPhase, OperationRecord, OperationRequest, RecoverParams,
+    StoredOperation,
+};
 
 pub(super) const SERVERS: usize = 3;
 /// The data of every backup.
@@ -27,8 +31,8 @@ const NAMES: [&str; 2] = ["pvc-a", "pvc-b"];
 const USERS: [(&str, &str); 2] = [("set", "ab"), ("bare", "a")];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Violation {
-    /// A volume names a `VolumeCopy` that lacks a write, or that of a restore before it was filled.
+pub(super) enum OperationViolation {
+    /// A volume names a `Dataset` that lacks a write, or that of a restore before it was filled.
     LostWrite,
     TwoWriters,
     NamedCopyIsGone,
@@ -40,7 +44,7 @@ pub(super) enum Violation {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Bug {
+pub(super) enum OperationBug {
     IdleAtOnce,
     IgnoredLock,
     NoPreconditions,
@@ -50,53 +54,53 @@ pub(super) enum Bug {
     NoRetirement,
 }
 
-/// A node and a `VolumeCopy`.
-pub(super) type Held = (String, VolumeCopy);
+/// A node and a `Dataset`.
+pub(super) type NodeDataset = (String, Dataset);
 
-pub(super) struct Shared {
-    world: Mutex<World>,
+pub(super) struct SharedModel {
+    world: Mutex<OperationModel>,
     pub(super) changed: [Notify; SERVERS],
 }
 
-pub(super) struct World {
+pub(super) struct OperationModel {
     random: u64,
-    kind: Kind,
-    pub(super) bug: Option<Bug>,
+    kind: OperationKind,
+    pub(super) bug: Option<OperationBug>,
     pub(super) is_faulty: bool,
-    pub(super) violations: BTreeSet<Violation>,
+    pub(super) violations: BTreeSet<OperationViolation>,
     pub(super) ticks: i64,
-    pub(super) objects: Arc<Listed>,
+    pub(super) objects: Arc<InMemoryObjects>,
     revision: u64,
     pub(super) term: u64,
-    pub(super) servers: [Condition; SERVERS],
+    pub(super) servers: [HostCondition; SERVERS],
     /// The commits that are on their way.
     pub(super) delayed: usize,
     /// The number of commits after which the user cancels.
     cancel_after: Option<u64>,
-    pub(super) copies: BTreeMap<Held, u64>,
-    /// What the pods of each volume have written, and the `VolumeCopy` that it named at the last check.
-    written: BTreeMap<String, (u64, Held)>,
-    /// The `VolumeCopy` values of the running pods, by uid.
-    pub(super) running: BTreeMap<String, Vec<Held>>,
+    pub(super) copies: BTreeMap<NodeDataset, u64>,
+    /// What the pods of each volume have written, and the `Dataset` that it named at the last check.
+    written: BTreeMap<String, (u64, NodeDataset)>,
+    /// The `Dataset` values of the running pods, by uid.
+    pub(super) running: BTreeMap<String, Vec<NodeDataset>>,
     /// The node that the scheduler has chosen for a pod, by uid.
     chosen: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Default)]
-pub(super) enum Condition {
+pub(super) enum HostCondition {
     #[default]
     Up,
     Down,
     /// It runs on with these objects and its term, and its commits wait.
-    Frozen(Arc<Listed>, u64),
+    Frozen(Arc<InMemoryObjects>, u64),
 }
 
-impl Shared {
-    pub(super) fn new(seed: u64, kind: Kind, bug: Option<Bug>) -> Self {
-        Self { world: Mutex::new(World::new(seed, kind, bug)), changed: Default::default() }
+impl SharedModel {
+    pub(super) fn new(seed: u64, kind: OperationKind, bug: Option<OperationBug>) -> Self {
+        Self { world: Mutex::new(OperationModel::new(seed, kind, bug)), changed: Default::default() }
     }
 
-    pub(super) fn world(&self) -> MutexGuard<'_, World> {
+    pub(super) fn world(&self) -> MutexGuard<'_, OperationModel> {
         self.world.lock().unwrap()
     }
 
@@ -111,14 +115,14 @@ impl Shared {
         if before != (world.revision, world.term) {
             self.changed.iter().for_each(Notify::notify_one);
         }
-        world.servers.each_ref().map(|server| !matches!(server, Condition::Down))
+        world.servers.each_ref().map(|server| !matches!(server, HostCondition::Down))
     }
 }
 
-impl World {
-    fn new(seed: u64, kind: Kind, bug: Option<Bug>) -> Self {
+impl OperationModel {
+    fn new(seed: u64, kind: OperationKind, bug: Option<OperationBug>) -> Self {
         let first =
-            NAMES.map(|name| ("m".to_owned(), VolumeCopy::parse(&format!("{name}_first")).expect("a place")));
+            NAMES.map(|name| ("m".to_owned(), Dataset::parse(&format!("{name}_first")).expect("a place")));
         let mut world = Self {
             random: seed,
             kind,
@@ -144,12 +148,14 @@ impl World {
             world.put(PODS, pod);
         }
         let request = match kind {
-            Kind::Restore => Request::Restore(Default::default()),
-            Kind::Recover => Request::Recover(Recover { lost: "m".to_owned(), ..Recover::default() }),
-            _ => Request::Move(Default::default()),
+            OperationKind::Restore => OperationRequest::Restore(Default::default()),
+            OperationKind::Recover => {
+                OperationRequest::Recover(RecoverParams { lost: "m".to_owned(), ..RecoverParams::default() })
+            }
+            _ => OperationRequest::Move(Default::default()),
         };
-        let record = Record::new(request, SHOP, ["a".to_owned(), "b".to_owned()]);
-        if kind == Kind::Recover {
+        let record = OperationRecord::new(request, SHOP, ["a".to_owned(), "b".to_owned()]);
+        if kind == OperationKind::Recover {
             let mut node = fixtures::node("m");
             node["status"]["conditions"][0]["status"] = "Unknown".into();
             world.put(NODES, node);
@@ -189,30 +195,31 @@ impl World {
         }
     }
 
-    pub(super) fn commit(&mut self, writes: Vec<Write>, term: Option<u64>) -> bool {
+    pub(super) fn commit(&mut self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> bool {
         self.cancel_if_due();
-        let holds =
-            |write: &Write| self.objects.0.get(&write.key).and_then(objects::revision) == write.revision;
-        if self.bug != Some(Bug::NoPreconditions)
+        let holds = |write: &ConditionalWrite| {
+            self.objects.0.get(&write.key).and_then(objects::revision) == write.revision
+        };
+        if self.bug != Some(OperationBug::NoPreconditions)
             && !(writes.iter().all(holds) && term.is_none_or(|term| term == self.term))
         {
             return false;
         }
-        for Write { key, change, .. } in writes {
+        for ConditionalWrite { key, change, .. } in writes {
             let lock = self.objects.0.get(&key).and_then(|old| annotation(old, LOCK)).map(str::to_owned);
             match change {
-                Change::Put(new)
-                    if self.bug == Some(Bug::PartialSwitch)
+                WriteEffect::Put(new)
+                    if self.bug == Some(OperationBug::PartialSwitch)
                         && *key.name == *"pvc-b"
                         && hostname(&new) == "n" => {}
-                Change::Put(mut new) => {
-                    if self.bug == Some(Bug::LastingLock) && lock.is_some() {
+                WriteEffect::Put(mut new) => {
+                    if self.bug == Some(OperationBug::LastingLock) && lock.is_some() {
                         objects::annotate(&mut new, LOCK, lock.as_deref());
                     }
                     self.put(&key.resource, new);
                 }
-                Change::Delete => self.remove(&key),
-                Change::Nothing => {}
+                WriteEffect::Delete => self.remove(&key),
+                WriteEffect::Nothing => {}
             }
         }
         self.check();
@@ -228,20 +235,22 @@ impl World {
         self.cancel_after = self.cancel_after.and_then(|commits| commits.checked_sub(1));
     }
 
-    pub(super) fn record(&self) -> Record {
-        Operation::read(&*self.objects, "x").expect("the record stays").record
+    pub(super) fn record(&self) -> OperationRecord {
+        StoredOperation::read(&*self.objects, "x").expect("the record stays").record
     }
 
     fn change_servers(&mut self) {
         for index in 0..SERVERS {
             self.servers[index] = match self.servers[index].clone() {
-                Condition::Up if self.strikes(400) => Condition::Down,
-                Condition::Up if self.strikes(400) => Condition::Frozen(self.objects.clone(), self.term),
-                _ if !self.is_faulty || self.below(200) == 0 => Condition::Up,
+                HostCondition::Up if self.strikes(400) => HostCondition::Down,
+                HostCondition::Up if self.strikes(400) => {
+                    HostCondition::Frozen(self.objects.clone(), self.term)
+                }
+                _ if !self.is_faulty || self.below(200) == 0 => HostCondition::Up,
                 other => other,
             };
         }
-        let is_led = matches!(self.servers[self.term as usize % SERVERS], Condition::Up);
+        let is_led = matches!(self.servers[self.term as usize % SERVERS], HostCondition::Up);
         if self.strikes(300) || (!is_led && self.below(10) == 0) {
             self.term += 1;
         }
@@ -258,9 +267,10 @@ impl World {
         let (uid, node) = (objects::uid(&pod).to_owned(), str_at(&pod, "spec.nodeName").to_owned());
         let volumes =
             Vec::from_iter(claims_of(&pod).iter().map(|claim| self.volume(&format!("pvc-{claim}"))));
-        let is_free = self.bug == Some(Bug::IgnoredLock) || volumes.iter().all(|(_, is_locked)| !is_locked);
+        let is_free =
+            self.bug == Some(OperationBug::IgnoredLock) || volumes.iter().all(|(_, is_locked)| !is_locked);
         let named = Vec::from_iter(volumes.into_iter().map(|(held, _)| held));
-        if self.kind == Kind::Recover && node == "m" {
+        if self.kind == OperationKind::Recover && node == "m" {
             return;
         }
         for held in self.running.get(&uid).into_iter().flatten() {
@@ -275,18 +285,18 @@ impl World {
         } else if let Some(chosen) = self.chosen.remove(&uid) {
             set(&mut pod, "spec.nodeName", chosen);
             self.put(PODS, pod);
-        } else if node.is_empty() && is_free && !(self.kind == Kind::Recover && named[0].0 == "m") {
+        } else if node.is_empty() && is_free && !(self.kind == OperationKind::Recover && named[0].0 == "m") {
             self.chosen.insert(uid, named[0].0.clone());
         } else if is_free && named.iter().all(|(host, _)| *host == node) {
             self.running.entry(uid).or_insert(named);
         }
     }
 
-    /// The `VolumeCopy` that a volume names, and whether it is locked.
-    fn volume(&self, name: &str) -> (Held, bool) {
+    /// The `Dataset` that a volume names, and whether it is locked.
+    fn volume(&self, name: &str) -> (NodeDataset, bool) {
         let volume = &self.objects.0[&Key::new(VOLUMES, "", name)];
         (
-            (hostname(volume).to_owned(), VolumeCopy::of(volume).expect("a copy")),
+            (hostname(volume).to_owned(), Dataset::of(volume).expect("a copy")),
             annotation(volume, LOCK).is_some(),
         )
     }
@@ -296,26 +306,26 @@ impl World {
         let named = NAMES.map(|name| self.volume(name).0);
         for held in &named {
             let (count, before) = self.written.get_mut(held.1.volume.as_str()).expect("a volume");
-            if std::mem::replace(before, held.clone()) != *held && self.kind != Kind::Move {
+            if std::mem::replace(before, held.clone()) != *held && self.kind != OperationKind::Move {
                 *count = BACKED_UP;
             }
             let used = BTreeSet::from_iter(
                 self.running.values().flatten().filter(|other| other.1.volume == held.1.volume),
             );
-            self.violations.extend((used.len() > 1).then_some(Violation::TwoWriters));
+            self.violations.extend((used.len() > 1).then_some(OperationViolation::TwoWriters));
             self.violations.extend(match self.copies.get(held) {
-                None => Some(Violation::NamedCopyIsGone),
-                Some(data) => (data != count).then_some(Violation::LostWrite),
+                None => Some(OperationViolation::NamedCopyIsGone),
+                Some(data) => (data != count).then_some(OperationViolation::LostWrite),
             });
         }
-        self.violations.extend((named[0].1.copy != named[1].1.copy).then_some(Violation::Mixed));
+        self.violations.extend((named[0].1.copy != named[1].1.copy).then_some(OperationViolation::Mixed));
     }
 
     /// What must hold in the end, and does not yet.
-    pub(super) fn unfinished(&self) -> Vec<Violation> {
+    pub(super) fn unfinished(&self) -> Vec<OperationViolation> {
         let (record, volumes) = (self.record(), NAMES.map(|name| self.volume(name)));
         let is_new = volumes[0].0.1.copy.as_deref() != Some("first");
-        let is_lost = self.kind == Kind::Recover;
+        let is_lost = self.kind == OperationKind::Recover;
         let is_back = |(name, _)| {
             let pod = self.objects.get(PODS, SHOP, name);
             pod.is_some_and(|pod| {
@@ -323,16 +333,16 @@ impl World {
                     || (self.running.contains_key(objects::uid(&pod)) && !objects::is_being_deleted(&pod))
             })
         };
-        // The data of a lost node is kept. A `VolumeCopy` that a stale server has begun may stay, which only wastes room.
+        // The data of a lost node is kept. A `Dataset` that a stale server has begun may stay, which only wastes room.
         let old = self.copies.keys().filter(|(_, place)| place.copy.as_deref() == Some("first")).count();
         let is_clean = record.leftovers.is_empty()
             && record.pods.is_empty()
             && old == if is_new && !is_lost { 0 } else { 2 };
         let failed = [
-            (Violation::Mixed, is_new != (record.phase == Phase::Done)),
-            (Violation::Locked, volumes.iter().any(|(_, is_locked)| *is_locked)),
-            (Violation::PodIsNotBack, !USERS.into_iter().all(is_back)),
-            (Violation::NotCleanedUp, !record.phase.is_finished() || !is_clean),
+            (OperationViolation::Mixed, is_new != (record.phase == OperationPhase::Done)),
+            (OperationViolation::Locked, volumes.iter().any(|(_, is_locked)| *is_locked)),
+            (OperationViolation::PodIsNotBack, !USERS.into_iter().all(is_back)),
+            (OperationViolation::NotCleanedUp, !record.phase.is_finished() || !is_clean),
         ];
         failed.into_iter().filter_map(|(violation, has_failed)| has_failed.then_some(violation)).collect()
     }

@@ -8,22 +8,23 @@ mod sources;
 
 use std::time::Duration;
 
-use api_objects::copies::{self, FILE_SYSTEM, LOCK};
+use api_objects::datasets::{self, FILE_SYSTEM, LOCK};
 use api_objects::directories::{self, PROVISIONER, annotation};
 use api_objects::ids::{ClaimUid, VolumeName};
 use api_objects::provisioning;
 use api_objects::tree::str_at;
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::Value;
-use volume_data::orders::Progress;
+use volume_data::volume_commands::CommandProgress;
 
-use super::nodes::{Nodes, OUT_OF_SERVICE};
+use super::nodes::{NodeLookup, OUT_OF_SERVICE};
 use super::{pods, volumes};
-use crate::context::{Filters, Server};
-use crate::operations::objects::{self, CLAIMS, Objects, VOLUMES};
+use crate::context::{MemberServer, SchedulerFilters};
+use crate::operations::objects::{self, CLAIMS, ObjectLookup, VOLUMES};
 use crate::operations::record::{
-    Claim, Kind, Location, Move, Operation, Origin, Phase, Record, Recover, Request,
+    ClaimEntry, DataOrigin, DatasetPlacement, MoveParams, OperationKind, OperationPhase, OperationRecord,
+    OperationRequest, RecoverParams, StoredOperation,
 };
 
 /// Attempts that copy at a time in a cluster. Backups and clones have as many of their own, so that they delay no recovery. A node runs a
@@ -35,92 +36,102 @@ const STOPPING_MOVES_MAX: usize = 16;
 const MOVED_MAX: usize = 16;
 
 /// What a decision depends on, besides the objects.
-pub(crate) struct Inputs<'a> {
+pub(crate) struct AdmissionInputs<'a> {
     pub(crate) now: Timestamp,
     /// The id of the leader, and all servers.
     pub(crate) own: &'a str,
-    pub(crate) servers: &'a [Server],
+    pub(crate) servers: &'a [MemberServer],
     pub(crate) is_enabled: bool,
-    pub(crate) operations: &'a [Operation],
+    pub(crate) operations: &'a [StoredOperation],
     /// The id for each new `VolumeCopy`.
     pub(crate) copy: &'a str,
     /// For how long the record has not changed.
     pub(crate) unchanged: Duration,
-    pub(crate) filters: &'a Filters<'a>,
+    pub(crate) filters: &'a SchedulerFilters<'a>,
 }
 
 /// Why no attempt begins.
 #[derive(Debug)]
-pub(crate) enum Halt {
+pub(crate) enum NotAdmitted {
     /// The text says for what. If it is empty, the wait is short and not worth a write.
     Wait(String),
     Refuse(Failure),
 }
 
-struct Admission<'a> {
-    objects: &'a dyn Objects,
-    nodes: Nodes<'a>,
-    inputs: &'a Inputs<'a>,
-    record: Record,
+struct OperationAdmission<'a> {
+    objects: &'a dyn ObjectLookup,
+    nodes: NodeLookup<'a>,
+    inputs: &'a AdmissionInputs<'a>,
+    record: OperationRecord,
 }
 
-impl From<Failure> for Halt {
+impl From<Failure> for NotAdmitted {
     fn from(failure: Failure) -> Self {
         Self::Refuse(failure)
     }
 }
 
 /// The next version of a pending record; `None` if it stays as it is.
-pub(crate) fn next(objects: &dyn Objects, operation: &Operation, inputs: &Inputs<'_>) -> Option<Record> {
+pub(crate) fn next(
+    objects: &dyn ObjectLookup,
+    operation: &StoredOperation,
+    inputs: &AdmissionInputs<'_>,
+) -> Option<OperationRecord> {
     let (record, now) = (operation.record.clone(), inputs.now);
     if operation.is_cancelled() {
-        return Some(record.ended(Phase::Cancelled, None, now));
+        return Some(record.ended(OperationPhase::Cancelled, None, now));
     }
-    let mut admission =
-        Admission { objects, nodes: Nodes::of(objects, &record), inputs, record: record.clone() };
+    let mut admission = OperationAdmission {
+        objects,
+        nodes: NodeLookup::of(objects, &record),
+        inputs,
+        record: record.clone(),
+    };
     match admission.decide() {
         Ok(()) if record.is_dry_run || !admission.has_work() => {
-            Some(admission.record.ended(Phase::Done, None, now))
+            Some(admission.record.ended(OperationPhase::Done, None, now))
         }
         Ok(()) => {
             // Only the command `restore` knows a revision that also undoes the changes of the objects.
             if let Some(search) = admission.record.request.search_mut() {
                 search.undo_revision.get_or_insert(operation.revision());
             }
-            Some(Record {
-                phase: Phase::Copying,
+            Some(OperationRecord {
+                phase: OperationPhase::Copying,
                 attempt: record.attempt.saturating_add(1),
                 beat: 0,
-                progress: Progress::default(),
+                progress: CommandProgress::default(),
                 message: String::new(),
                 ..admission.record.without_offers()
             })
         }
-        Err(Halt::Wait(message)) if message.is_empty() || message == record.message => None,
-        Err(Halt::Wait(message)) => Some(Record { message, ..record }),
-        Err(Halt::Refuse(failure)) => Some(record.ended(Phase::Failed, Some(failure), now)),
+        Err(NotAdmitted::Wait(message)) if message.is_empty() || message == record.message => None,
+        Err(NotAdmitted::Wait(message)) => Some(OperationRecord { message, ..record }),
+        Err(NotAdmitted::Refuse(failure)) => Some(record.ended(OperationPhase::Failed, Some(failure), now)),
     }
 }
 
 /// Whether another attempt of this kind may begin. One that waits for its pods has no turn, because a tenant chooses how long
 /// that takes.
-pub(crate) fn has_turn(kind: Kind, operations: &[Operation]) -> bool {
-    let pool = |kind| matches!(kind, Kind::Backup | Kind::Clone).then_some(kind);
-    let is_rival =
-        |other: &&Operation| other.record.phase == Phase::Copying && pool(other.record.kind()) == pool(kind);
-    let has_workers =
-        |other: &&Operation| (other.record.kind(), other.record.phase) == (Kind::Move, Phase::Stopping);
+pub(crate) fn has_turn(kind: OperationKind, operations: &[StoredOperation]) -> bool {
+    let pool = |kind| matches!(kind, OperationKind::Backup | OperationKind::Clone).then_some(kind);
+    let is_rival = |other: &&StoredOperation| {
+        other.record.phase == OperationPhase::Copying && pool(other.record.kind()) == pool(kind)
+    };
+    let has_workers = |other: &&StoredOperation| {
+        (other.record.kind(), other.record.phase) == (OperationKind::Move, OperationPhase::Stopping)
+    };
     operations.iter().filter(is_rival).count() < RUNNING_MAX
-        && (kind != Kind::Move || operations.iter().filter(has_workers).count() < STOPPING_MOVES_MAX)
+        && (kind != OperationKind::Move || operations.iter().filter(has_workers).count() < STOPPING_MOVES_MAX)
 }
 
 /// The volume that a claim is a clone of.
-pub(crate) fn original(objects: &dyn Objects, claim: &Value) -> Result<Value, Halt> {
+pub(crate) fn original(objects: &dyn ObjectLookup, claim: &Value) -> Result<Value, NotAdmitted> {
     let name = provisioning::clone_source(claim)
         .ok_or_else(|| conflict("the claim names no claim of its namespace as its data source".to_owned()))?;
     let volume = volumes::bound(objects, objects::namespace(claim), name)
         .ok_or_else(|| conflict(format!("the claim {name} has no built-in volume")))?;
-    let needed = copies::bytes(&volume);
+    let needed = datasets::bytes(&volume);
     if volumes::requested(claim) < needed {
         let failure = conflict(format!("the claim is smaller than the claim {name}"));
         return Err(failure.fix(format!("create it again with at least {}", volumes::size(needed))).into());
@@ -130,26 +141,26 @@ pub(crate) fn original(objects: &dyn Objects, claim: &Value) -> Result<Value, Ha
 
 /// The refusal below the feature level that introduces `VolumeCopy`.
 pub(crate) fn disabled() -> Failure {
-    Failure::new(Code::Skew, "the cluster cannot copy volumes yet")
+    Failure::new(FailureCode::Skew, "the cluster cannot copy volumes yet")
         .why("that needs feature level 4")
         .fix("upgrade all servers, and run `kontiki upgrade commit`")
 }
 
 fn conflict(what: String) -> Failure {
-    Failure::new(Code::Conflict, what)
+    Failure::new(FailureCode::Conflict, what)
 }
 
-impl Admission<'_> {
-    fn decide(&mut self) -> Result<(), Halt> {
+impl OperationAdmission<'_> {
+    fn decide(&mut self) -> Result<(), NotAdmitted> {
         if !self.inputs.is_enabled {
             return Err(disabled().into());
         }
         if !self.record.pods.is_empty() {
-            return Err(Halt::Wait("waiting until the pods of the last attempt are back".to_owned()));
+            return Err(NotAdmitted::Wait("waiting until the pods of the last attempt are back".to_owned()));
         }
         let (kind, is_dry_run) = (self.record.kind(), self.record.is_dry_run);
         self.complete_group()?;
-        if kind != Kind::Backup {
+        if kind != OperationKind::Backup {
             self.inputs.own.clone_into(&mut self.record.server);
         }
         let claims =
@@ -165,22 +176,22 @@ impl Admission<'_> {
             self.wait_for_others()?;
         }
         match kind {
-            Kind::Backup => self.check_server(),
+            OperationKind::Backup => self.check_server(),
             _ if !self.has_work() => Ok(()),
             _ => self.place(),
         }
     }
 
     fn has_work(&self) -> bool {
-        self.record.claims.iter().any(|claim| !matches!(claim.origin, Origin::Unchanged { .. }))
+        self.record.claims.iter().any(|claim| !matches!(claim.origin, DataOrigin::Unchanged { .. }))
     }
 
     /// Removes repeated claims, and adds to a move the other volumes of its pods.
     fn complete_group(&mut self) -> Result<(), Failure> {
-        let Record { request, namespace, claims, .. } = &mut self.record;
+        let OperationRecord { request, namespace, claims, .. } = &mut self.record;
         claims.sort_by(|one, other| one.name.cmp(&other.name));
         claims.dedup_by(|one, other| one.name == other.name);
-        if request.kind() != Kind::Move {
+        if request.kind() != OperationKind::Move {
             return Ok(());
         }
         let is_movable = &mut |name: &str| {
@@ -190,7 +201,7 @@ impl Admission<'_> {
         };
         let named = claims.iter().map(|claim| claim.name.clone()).collect();
         let all = restore_plan::linked(&pods::claims_of_each(self.objects, namespace), named, is_movable);
-        *claims = all.into_iter().map(|name| Claim { name, ..Claim::default() }).collect();
+        *claims = all.into_iter().map(|name| ClaimEntry { name, ..ClaimEntry::default() }).collect();
         if claims.len() > MOVED_MAX {
             return Err(conflict(format!("cannot move {} volumes at once", claims.len()))
                 .why(format!("the volumes of a pod move together, and a node receives at most {MOVED_MAX}"))
@@ -200,45 +211,57 @@ impl Admission<'_> {
     }
 
     /// The claim with what it has now. `None` if nothing is left to do for it.
-    fn resolve(&self, asked: &Claim) -> Result<Option<Claim>, Halt> {
-        let (Record { request, namespace, is_dry_run, .. }, kind) = (&self.record, &self.record.kind());
+    fn resolve(&self, asked: &ClaimEntry) -> Result<Option<ClaimEntry>, NotAdmitted> {
+        let (OperationRecord { request, namespace, is_dry_run, .. }, kind) =
+            (&self.record, &self.record.kind());
         let label = format!("{namespace}/{}", asked.name);
-        let Claim { name, source, then, .. } = asked.clone();
-        let mut claim = Claim { name, source, then, ..Claim::default() };
+        let ClaimEntry { name, source, then, .. } = asked.clone();
+        let mut claim = ClaimEntry { name, source, then, ..ClaimEntry::default() };
         let Some(object) = self.objects.get(CLAIMS, namespace, &claim.name) else {
-            let missing = Failure::new(Code::NotFound, format!("no such claim: {label}"))
+            let missing = Failure::new(FailureCode::NotFound, format!("no such claim: {label}"))
                 .fix("see `kontiki volume list`");
             // A dry run has not brought the claim back.
-            return if *is_dry_run && *kind == Kind::Restore { Ok(Some(claim)) } else { Err(missing.into()) };
+            return if *is_dry_run && *kind == OperationKind::Restore {
+                Ok(Some(claim))
+            } else {
+                Err(missing.into())
+            };
         };
-        if *kind != Kind::Backup {
+        if *kind != OperationKind::Backup {
             check_lasting(&object, &label)?;
         }
         claim.uid = ClaimUid::new(objects::uid(&object));
         claim.volume = match str_at(&object, "spec.volumeName") {
             "" => VolumeName::new(provisioning::volume_name(&object)),
             // A tenant may have written that name, and a volume gets the backups of its name.
-            _ if *kind == Kind::Clone => return Ok(None),
+            _ if *kind == OperationKind::Clone => return Ok(None),
             name => VolumeName::new(name),
         };
         match (self.objects.get(VOLUMES, "", &claim.volume), kind) {
-            (Some(_), Kind::Clone) => return Ok(None),
+            (Some(_), OperationKind::Clone) => return Ok(None),
             (Some(volume), _) => self.resolve_present(&mut claim, &volume, &label)?,
-            (None, Kind::Clone | Kind::Restore) => self.resolve_absent(&mut claim, &object, &label)?,
+            (None, OperationKind::Clone | OperationKind::Restore) => {
+                self.resolve_absent(&mut claim, &object, &label)?
+            }
             (None, _) => return Err(conflict(format!("the claim {label} has no volume")).into()),
         }
         let is_on =
             |node: &String| claim.from.as_ref().is_some_and(|from| [&from.node, &from.host].contains(&node));
         let is_copy = claim.from.as_ref().is_some_and(|from| from.copy.is_some());
         let is_done = match request {
-            Request::Move(Move { to }) => is_copy && to.as_ref().is_some_and(is_on),
-            Request::Recover(Recover { lost, .. }) => !is_on(lost),
-            Request::Restore(_) | Request::Clone | Request::Backup(_) => false,
+            OperationRequest::Move(MoveParams { to }) => is_copy && to.as_ref().is_some_and(is_on),
+            OperationRequest::Recover(RecoverParams { lost, .. }) => !is_on(lost),
+            OperationRequest::Restore(_) | OperationRequest::Clone | OperationRequest::Backup(_) => false,
         };
         Ok((!is_done).then_some(claim))
     }
 
-    fn resolve_present(&self, claim: &mut Claim, volume: &Value, label: &str) -> Result<(), Halt> {
+    fn resolve_present(
+        &self,
+        claim: &mut ClaimEntry,
+        volume: &Value,
+        label: &str,
+    ) -> Result<(), NotAdmitted> {
         claim.from = Some(self.nodes.location(volume).ok_or_else(|| not_built_in(label))?);
         if directories::claim_uid(volume) != claim.uid.as_str() || objects::is_being_deleted(volume) {
             return Err(conflict(format!(
@@ -249,14 +272,14 @@ impl Admission<'_> {
             .into());
         }
         if let Some(other) = annotation(volume, LOCK).filter(|_| !self.record.is_dry_run) {
-            return Err(Halt::Wait(format!("waiting for the operation {other}")));
+            return Err(NotAdmitted::Wait(format!("waiting for the operation {other}")));
         }
-        claim.bytes = copies::bytes(volume);
+        claim.bytes = datasets::bytes(volume);
         claim.file_system = annotation(volume, FILE_SYSTEM.1).map(str::to_owned);
         Ok(())
     }
 
-    fn resolve_absent(&self, claim: &mut Claim, object: &Value, label: &str) -> Result<(), Halt> {
+    fn resolve_absent(&self, claim: &mut ClaimEntry, object: &Value, label: &str) -> Result<(), NotAdmitted> {
         let class = volumes::class(self.objects, object).unwrap_or_default();
         if !directories::is_name(&claim.volume) || !["", PROVISIONER].contains(&str_at(&class, "provisioner"))
         {
@@ -276,69 +299,69 @@ impl Admission<'_> {
         }
         claim.bytes = volumes::requested(object);
         claim.file_system = class["parameters"][FILE_SYSTEM.0].as_str().map(str::to_owned);
-        if self.record.kind() == Kind::Clone {
+        if self.record.kind() == OperationKind::Clone {
             let original = original(self.objects, object)?;
             claim.source = VolumeName::new(objects::name(&original));
             let original = self.nodes.location(&original).expect("a bound built-in volume names a copy");
-            claim.origin = Origin::Clone { original };
+            claim.origin = DataOrigin::Clone { original };
         }
         Ok(())
     }
 
     /// One operation at a time has a volume, also as the source of a clone or of a kept `VolumeCopy`.
-    fn wait_for_others(&self) -> Result<(), Halt> {
-        let used = |record: &Record| -> Vec<VolumeName> {
+    fn wait_for_others(&self) -> Result<(), NotAdmitted> {
+        let used = |record: &OperationRecord| -> Vec<VolumeName> {
             let own = record.claims.iter().map(|claim| claim.volume.clone());
             let originals = record
                 .claims
                 .iter()
-                .filter(|claim| matches!(claim.origin, Origin::Clone { .. } | Origin::Kept { .. }));
+                .filter(|claim| matches!(claim.origin, DataOrigin::Clone { .. } | DataOrigin::Kept { .. }));
             own.chain(originals.map(|claim| claim.source.clone())).collect()
         };
         let own = used(&self.record);
-        let has_one = |other: &&Operation| {
+        let has_one = |other: &&StoredOperation| {
             let phase = other.record.phase;
-            phase != Phase::Pending
+            phase != OperationPhase::Pending
                 && !phase.is_finished()
                 && used(&other.record).iter().any(|one| own.contains(one))
         };
         match self.inputs.operations.iter().find(has_one) {
-            Some(other) => Err(Halt::Wait(format!("waiting for the operation {}", other.id))),
+            Some(other) => Err(NotAdmitted::Wait(format!("waiting for the operation {}", other.id))),
             None if !self.has_work() || has_turn(self.record.kind(), self.inputs.operations) => Ok(()),
-            None => Err(Halt::Wait(String::new())),
+            None => Err(NotAdmitted::Wait(String::new())),
         }
     }
 
     /// Whether the operation goes on without the node that has the data.
-    fn is_lost(&self, claim: &Claim) -> Result<bool, Halt> {
-        let original = if let Origin::Clone { original } = &claim.origin { Some(original) } else { None };
-        let Some(Location { node: name, .. }) = claim.from.as_ref().or(original) else {
+    fn is_lost(&self, claim: &ClaimEntry) -> Result<bool, NotAdmitted> {
+        let original = if let DataOrigin::Clone { original } = &claim.origin { Some(original) } else { None };
+        let Some(DatasetPlacement { node: name, .. }) = claim.from.as_ref().or(original) else {
             return Ok(false);
         };
         let (node, record) = (self.nodes.named(name), &self.record);
         match (node.as_ref().filter(|node| node.is_ready), record.kind(), record.request.cluster()) {
-            (Some(_), Kind::Recover, _) => Err(conflict(format!("the node {name} is Ready"))
+            (Some(_), OperationKind::Recover, _) => Err(conflict(format!("the node {name} is Ready"))
                 .why("a recovery would lose what was written since the last backup")
                 .fix(format!("use `kontiki volume move --from-node {name}`; if its data is gone, `kontiki restore --volumes`"))
                 .into()),
             (Some(node), ..) if node.takes_orders() => Ok(false),
-            (Some(_), _, Some(_)) => Err(Halt::Wait(format!("waiting for the agent of the node {name}"))),
-            (Some(_), ..) => Err(Failure::new(Code::Skew, format!("the agent of the node {name} is too old"))
+            (Some(_), _, Some(_)) => Err(NotAdmitted::Wait(format!("waiting for the agent of the node {name}"))),
+            (Some(_), ..) => Err(Failure::new(FailureCode::Skew, format!("the agent of the node {name} is too old"))
                 .fix("upgrade it, and repeat the command")
                 .into()),
             (None, _, Some(_)) if self.nodes.is_alive(name) => {
-                Err(Halt::Wait(format!("waiting until the node {name} is Ready")))
+                Err(NotAdmitted::Wait(format!("waiting until the node {name} is Ready")))
             }
-            (None, Kind::Recover, _) if self.nodes.is_alive(name) => Err(conflict(format!("the node {name} is not lost"))
+            (None, OperationKind::Recover, _) if self.nodes.is_alive(name) => Err(conflict(format!("the node {name} is not lost"))
                 .why("its agent reports that it is not Ready, so its pods may still write")
                 .fix(format!("repair it, or turn the host off and run: kubectl taint node {name} {OUT_OF_SERVICE}:NoExecute"))
                 .into()),
             (None, _, Some(cluster)) if self.inputs.now < cluster.wait_until => {
-                Err(Halt::Wait(format!("waiting for the node {name} until {:.0}", cluster.wait_until)))
+                Err(NotAdmitted::Wait(format!("waiting for the node {name} until {:.0}", cluster.wait_until)))
             }
-            (None, Kind::Recover, _) | (None, _, Some(_)) => Ok(true),
-            (None, Kind::Restore, _) if node.is_none() => Ok(true),
-            (None, ..) => Err(Failure::new(Code::Unavailable, format!("the node {name} is not Ready"))
+            (None, OperationKind::Recover, _) | (None, _, Some(_)) => Ok(true),
+            (None, OperationKind::Restore, _) if node.is_none() => Ok(true),
+            (None, ..) => Err(Failure::new(FailureCode::Unavailable, format!("the node {name} is not Ready"))
                 .why(format!("it has the data for {}/{}", record.namespace, claim.name))
                 .fix(format!("start it; if it is lost, run `kontiki volume recover --from-node {name}`"))
                 .into()),
@@ -346,24 +369,24 @@ impl Admission<'_> {
     }
 
     /// A backup goes to the disk of the server that the user has asked.
-    fn check_server(&self) -> Result<(), Halt> {
+    fn check_server(&self) -> Result<(), NotAdmitted> {
         let id = &self.record.server;
         if id == self.inputs.own
             || self.inputs.servers.iter().any(|server| server.id == *id && server.is_live)
         {
             return Ok(());
         }
-        Err(Failure::new(Code::Unavailable, format!("the server {id} does not answer"))
+        Err(Failure::new(FailureCode::Unavailable, format!("the server {id} does not answer"))
             .fix("repeat the command")
             .into())
     }
 
     /// A restored cluster waits instead: its nodes may still be joining, and its server may lack the credentials of a bucket.
-    fn refuse_or_wait(&self, failure: Failure) -> Halt {
+    fn refuse_or_wait(&self, failure: Failure) -> NotAdmitted {
         if self.record.request.cluster().is_some() {
-            Halt::Wait(failure.summary())
+            NotAdmitted::Wait(failure.summary())
         } else {
-            Halt::Refuse(failure)
+            NotAdmitted::Refuse(failure)
         }
     }
 

@@ -6,22 +6,23 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api_objects::copies::{self, LOCK};
+use api_objects::datasets::{self, LOCK};
 use api_objects::directories::{self, USED, annotation};
-use api_objects::kept::{self, FormerCopy};
+use api_objects::kept::{self, FormerDataset};
 use api_objects::provisioning::{self, SELECTED_NODE};
 use api_objects::tree::{int_at, set, str_at};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use volume_data::orders::{Outcome, Progress};
+use volume_data::volume_commands::{CommandProgress, VolumeCommandOutcome};
 
-use super::nodes::Nodes;
-use super::pods::{self, Deletion, Stop};
+use super::nodes::NodeLookup;
+use super::pods::{self, PodDeletion, StopPodsAction};
 use super::volumes;
-use crate::operations::objects::{self, CLAIMS, Objects, VOLUMES, Write, annotate};
+use crate::operations::objects::{self, CLAIMS, ConditionalWrite, ObjectLookup, VOLUMES, annotate};
 use crate::operations::record::{
-    Claim, Disposal, Kind, Leftover, Location, Operation, Origin, Phase, Record, Request,
+    ClaimEntry, DataOrigin, DatasetDisposal, DatasetPlacement, LeftoverDataset, OperationKind,
+    OperationPhase, OperationRecord, OperationRequest, StoredOperation,
 };
 
 /// The attempts of one operation.
@@ -34,14 +35,14 @@ const RELEASE_WAIT: Duration = Duration::from_mins(2);
 
 /// How far the orders of an attempt are.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Orders {
-    pub(crate) stage: Stage,
+pub(crate) struct TransferStatus {
+    pub(crate) stage: TransferStage,
     /// By the position of the claim.
-    pub(crate) progress: Vec<Progress>,
+    pub(crate) progress: Vec<CommandProgress>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) enum Stage {
+pub(crate) enum TransferStage {
     #[default]
     Filling,
     /// All that can be copied while the pods run is copied. The orders wait for [`AttemptAction::Proceed`].
@@ -50,41 +51,41 @@ pub(crate) enum Stage {
     Draining,
     /// The rest is copied.
     Finishing,
-    Complete(Outcome),
+    Complete(VolumeCommandOutcome),
     Failed(Failure),
 }
 
 /// What the server of an attempt knows, besides the objects.
-pub(crate) struct Inputs<'a> {
+pub(crate) struct AttemptInputs<'a> {
     pub(crate) now: Timestamp,
-    pub(crate) orders: &'a Orders,
+    pub(crate) orders: &'a TransferStatus,
     pub(crate) since_write: Duration,
     /// The pods at the time of the lock, and the time since then.
-    pub(crate) locked: Option<(&'a Users, Duration)>,
+    pub(crate) locked: Option<(&'a VolumeUsers, Duration)>,
     pub(crate) is_store_full: bool,
 }
 
 /// The pods that may have had the volumes when those were locked.
-pub(crate) struct Users {
+pub(crate) struct VolumeUsers {
     uids: BTreeSet<String>,
     grace: Duration,
 }
 
 #[derive(Debug)]
 pub(crate) enum AttemptAction {
-    Commit(Vec<Write>),
+    Commit(Vec<ConditionalWrite>),
     /// A transaction after which the volumes name the new data.
-    Switch(Vec<Write>),
+    Switch(Vec<ConditionalWrite>),
     /// A transaction that ends the attempt and leaves each volume its data.
-    End(Vec<Write>),
-    DeletePods(Vec<Deletion>),
+    End(Vec<ConditionalWrite>),
+    DeletePods(Vec<PodDeletion>),
     /// The volumes are locked, so the orders go on.
     Proceed,
     Wait,
 }
 
 /// Why an attempt ends without a switch.
-pub(crate) enum Abort {
+pub(crate) enum AbortReason {
     Cancel,
     Fail(Failure),
     /// Another attempt may succeed.
@@ -92,14 +93,14 @@ pub(crate) enum Abort {
 }
 
 /// A claim of the operation with its objects.
-struct Current<'a> {
-    claim: &'a Claim,
+struct CurrentClaim<'a> {
+    claim: &'a ClaimEntry,
     object: Value,
     volume: Option<Value>,
 }
 
-impl Users {
-    pub(crate) fn of(objects: &dyn Objects, record: &Record) -> Self {
+impl VolumeUsers {
+    pub(crate) fn of(objects: &dyn ObjectLookup, record: &OperationRecord) -> Self {
         let pods = pods::of(objects, record);
         let fields = ["spec.terminationGracePeriodSeconds", "metadata.deletionGracePeriodSeconds"];
         let longest = pods.iter().flat_map(|pod| fields.map(|path| int_at(pod, path))).flatten().max();
@@ -111,21 +112,25 @@ impl Users {
 }
 
 /// The next step of the server that executes the attempt of this record.
-pub(crate) fn next(objects: &dyn Objects, operation: &Operation, inputs: &Inputs<'_>) -> AttemptAction {
+pub(crate) fn next(
+    objects: &dyn ObjectLookup,
+    operation: &StoredOperation,
+    inputs: &AttemptInputs<'_>,
+) -> AttemptAction {
     advance(objects, operation, inputs)
         .unwrap_or_else(|abort| AttemptAction::End(roll_back(objects, operation, abort, inputs.now)))
 }
 
 fn advance(
-    objects: &dyn Objects,
-    operation: &Operation,
-    inputs: &Inputs<'_>,
-) -> Result<AttemptAction, Abort> {
+    objects: &dyn ObjectLookup,
+    operation: &StoredOperation,
+    inputs: &AttemptInputs<'_>,
+) -> Result<AttemptAction, AbortReason> {
     let record = &operation.record;
     check_orders(operation, inputs)?;
-    if record.kind() == Kind::Backup {
+    if record.kind() == OperationKind::Backup {
         return Ok(match &inputs.orders.stage {
-            Stage::Complete(outcome) => {
+            TransferStage::Complete(outcome) => {
                 AttemptAction::End(vec![operation.write(backed_up(record, outcome, inputs.now), inputs.now)])
             }
             _ => beat(operation, inputs),
@@ -138,85 +143,101 @@ fn advance(
         .collect::<Result<Vec<_>, _>>()?;
     let Some((users, since_lock)) = inputs.locked else {
         return match inputs.orders.stage {
-            Stage::Filled => lock(objects, operation, current, inputs).map(AttemptAction::Commit),
+            TransferStage::Filled => lock(objects, operation, current, inputs).map(AttemptAction::Commit),
             _ => Ok(beat(operation, inputs)),
         };
     };
     // A pod that came later cannot have the volume. On the right node it just waits for the switch.
-    let mut bound = if record.kind() == Kind::Clone { Vec::new() } else { pods::of(objects, record) };
+    let mut bound =
+        if record.kind() == OperationKind::Clone { Vec::new() } else { pods::of(objects, record) };
     bound.retain(|pod| {
         !str_at(pod, "spec.nodeName").is_empty()
             && (users.uids.contains(objects::uid(pod)) || pods::is_misplaced(pod, record))
     });
-    match (pods::stop(&bound, record).map_err(Abort::Fail)?, &inputs.orders.stage) {
-        (_, Stage::Filled) => Ok(AttemptAction::Proceed),
-        (_, Stage::Draining) if since_lock > users.grace.saturating_add(RELEASE_WAIT) => Err(Abort::Fail(
-            Failure::new(Code::TimedOut, "the pods have not released the volumes")
-                .fix("see `kubectl describe pod`"),
-        )),
-        (Stop::Save(saved), _) => Ok(AttemptAction::Commit(vec![operation.write(*saved, inputs.now)])),
-        (Stop::Delete(deletions), _) if inputs.since_write < BEAT_EVERY => {
+    match (pods::stop(&bound, record).map_err(AbortReason::Fail)?, &inputs.orders.stage) {
+        (_, TransferStage::Filled) => Ok(AttemptAction::Proceed),
+        (_, TransferStage::Draining) if since_lock > users.grace.saturating_add(RELEASE_WAIT) => {
+            Err(AbortReason::Fail(
+                Failure::new(FailureCode::TimedOut, "the pods have not released the volumes")
+                    .fix("see `kubectl describe pod`"),
+            ))
+        }
+        (StopPodsAction::Save(saved), _) => {
+            Ok(AttemptAction::Commit(vec![operation.write(*saved, inputs.now)]))
+        }
+        (StopPodsAction::Delete(deletions), _) if inputs.since_write < BEAT_EVERY => {
             Ok(AttemptAction::DeletePods(deletions))
         }
-        (Stop::Nothing, Stage::Complete(outcome)) => {
+        (StopPodsAction::Nothing, TransferStage::Complete(outcome)) => {
             switch(objects, operation, current, (outcome, inputs)).map(AttemptAction::Switch)
         }
         _ => Ok(beat(operation, inputs)),
     }
 }
 
-fn check_orders(operation: &Operation, inputs: &Inputs<'_>) -> Result<(), Abort> {
+fn check_orders(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Result<(), AbortReason> {
     if operation.is_cancelled() {
-        return Err(Abort::Cancel);
+        return Err(AbortReason::Cancel);
     }
     if inputs.is_store_full {
-        return Err(Abort::Fail(
-            Failure::new(Code::Conflict, "the disk of the servers is full").fix("see `kontiki status`"),
+        return Err(AbortReason::Fail(
+            Failure::new(FailureCode::Conflict, "the disk of the servers is full")
+                .fix("see `kontiki status`"),
         ));
     }
-    let (Record { namespace, claims, .. }, kind) = (&operation.record, &operation.record.kind());
-    let has_failed = matches!(inputs.orders.stage, Stage::Failed(_));
+    let (OperationRecord { namespace, claims, .. }, kind) = (&operation.record, &operation.record.kind());
+    let has_failed = matches!(inputs.orders.stage, TransferStage::Failed(_));
     let mut advice = None;
-    for (claim, Progress { total, .. }) in claims.iter().zip(&inputs.orders.progress) {
+    for (claim, CommandProgress { total, .. }) in claims.iter().zip(&inputs.orders.progress) {
         let fix = || format!("enlarge the claim {namespace}/{}, and repeat the command", claim.name);
-        let is_converted = *kind == Kind::Move && claim.from.as_ref().is_some_and(|from| from.copy.is_none());
+        let is_converted =
+            *kind == OperationKind::Move && claim.from.as_ref().is_some_and(|from| from.copy.is_none());
         if is_converted && *total > claim.bytes && claim.file_system.as_deref() != Some("directory") {
             let (files, size) = (volumes::size(*total), volumes::size(claim.bytes));
-            let failure =
-                Failure::new(Code::Conflict, format!("the files of {} do not fit into its size", claim.name));
-            return Err(Abort::Fail(
+            let failure = Failure::new(
+                FailureCode::Conflict,
+                format!("the files of {} do not fit into its size", claim.name),
+            );
+            return Err(AbortReason::Fail(
                 failure.why(format!("they have {files}, and the claim has {size}")).fix(fix()),
             ));
         }
-        if has_failed && *kind != Kind::Backup && *total > claim.bytes / 5 * 4 {
+        if has_failed && *kind != OperationKind::Backup && *total > claim.bytes / 5 * 4 {
             advice = Some(format!("if the volume ran out of space, {}", fix()));
         }
     }
     match (&inputs.orders.stage, advice) {
-        (Stage::Failed(failure), _) if operation.record.request.cluster().is_some() => {
-            Err(Abort::Retry(failure.clone()))
+        (TransferStage::Failed(failure), _) if operation.record.request.cluster().is_some() => {
+            Err(AbortReason::Retry(failure.clone()))
         }
-        (Stage::Failed(failure), Some(advice)) => Err(Abort::Fail(failure.clone().or_fix(advice))),
-        (Stage::Failed(failure), None) => Err(Abort::Fail(failure.clone())),
+        (TransferStage::Failed(failure), Some(advice)) => {
+            Err(AbortReason::Fail(failure.clone().or_fix(advice)))
+        }
+        (TransferStage::Failed(failure), None) => Err(AbortReason::Fail(failure.clone())),
         _ => Ok(()),
     }
 }
 
 /// Reads the objects of a claim, which must be as the attempt has found them.
-fn current<'a>(objects: &dyn Objects, operation: &Operation, claim: &'a Claim) -> Result<Current<'a>, Abort> {
+fn current<'a>(
+    objects: &dyn ObjectLookup,
+    operation: &StoredOperation,
+    claim: &'a ClaimEntry,
+) -> Result<CurrentClaim<'a>, AbortReason> {
     let (record, name) = (&operation.record, &claim.name);
     let is_same =
         |object: &Value| objects::uid(object) == claim.uid.as_str() && !objects::is_being_deleted(object);
     let object = objects.get(CLAIMS, &record.namespace, name).filter(is_same);
-    let object = object
-        .ok_or_else(|| Abort::Fail(Failure::new(Code::Conflict, format!("the claim {name} was deleted"))))?;
+    let object = object.ok_or_else(|| {
+        AbortReason::Fail(Failure::new(FailureCode::Conflict, format!("the claim {name} was deleted")))
+    })?;
     let volume = objects.get(VOLUMES, "", &claim.volume);
-    let lock = (record.phase == Phase::Stopping).then_some(operation.id.as_str());
+    let lock = (record.phase == OperationPhase::Stopping).then_some(operation.id.as_str());
     let is_unchanged = match (&volume, &claim.from) {
         (Some(volume), Some(from)) => {
             volumes::names(volume, from)
                 && directories::claim_uid(volume) == claim.uid.as_str()
-                && copies::bytes(volume) == claim.bytes
+                && datasets::bytes(volume) == claim.bytes
                 && annotation(volume, LOCK) == lock
         }
         (None, None) => {
@@ -225,16 +246,19 @@ fn current<'a>(objects: &dyn Objects, operation: &Operation, claim: &'a Claim) -
         }
         _ => false,
     };
-    let retry = |what: String| Err(Abort::Retry(Failure::new(Code::Conflict, what)));
-    match claim.from.as_ref().filter(|from| claim.is_lost && Nodes::of(objects, record).is_alive(&from.node))
+    let retry = |what: String| Err(AbortReason::Retry(Failure::new(FailureCode::Conflict, what)));
+    match claim
+        .from
+        .as_ref()
+        .filter(|from| claim.is_lost && NodeLookup::of(objects, record).is_alive(&from.node))
     {
         Some(from) => retry(format!("the node {} is back", from.node)),
         None if !is_unchanged => retry(format!("the volume of {name} was changed")),
-        None => Ok(Current { claim, object, volume }),
+        None => Ok(CurrentClaim { claim, object, volume }),
     }
 }
 
-fn beat(operation: &Operation, inputs: &Inputs<'_>) -> AttemptAction {
+fn beat(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> AttemptAction {
     let record = with_progress(&operation.record, inputs);
     let wait = if record.progress == operation.record.progress { BEAT_EVERY } else { PROGRESS_EVERY };
     if inputs.since_write < wait {
@@ -244,98 +268,106 @@ fn beat(operation: &Operation, inputs: &Inputs<'_>) -> AttemptAction {
     }
 }
 
-fn with_progress(record: &Record, inputs: &Inputs<'_>) -> Record {
-    let sum =
-        |part: fn(&Progress) -> u64| inputs.orders.progress.iter().map(part).fold(0, u64::saturating_add);
-    let progress = Progress { bytes: sum(|one| one.bytes), total: sum(|one| one.total) };
-    Record { progress, beat: record.beat.saturating_add(1), ..record.clone() }
+fn with_progress(record: &OperationRecord, inputs: &AttemptInputs<'_>) -> OperationRecord {
+    let sum = |part: fn(&CommandProgress) -> u64| {
+        inputs.orders.progress.iter().map(part).fold(0, u64::saturating_add)
+    };
+    let progress = CommandProgress { bytes: sum(|one| one.bytes), total: sum(|one| one.total) };
+    OperationRecord { progress, beat: record.beat.saturating_add(1), ..record.clone() }
 }
 
-fn backed_up(record: &Record, outcome: &Outcome, now: Timestamp) -> Record {
+fn backed_up(record: &OperationRecord, outcome: &VolumeCommandOutcome, now: Timestamp) -> OperationRecord {
     let mut record = record.clone();
     for (claim, snapshot) in record.claims.iter_mut().zip(&outcome.snapshots) {
-        claim.origin = Origin::Backup { snapshot: snapshot.id.clone(), time: snapshot.time };
+        claim.origin = DataOrigin::Backup { snapshot: snapshot.id.clone(), time: snapshot.time };
     }
     let bytes = outcome.snapshots.iter().map(|snapshot| snapshot.bytes).fold(0, u64::saturating_add);
     record.warnings.extend(outcome.warnings.iter().cloned());
-    Record { progress: Progress { bytes, total: bytes }, ..record.ended(Phase::Done, None, now) }
+    OperationRecord {
+        progress: CommandProgress { bytes, total: bytes },
+        ..record.ended(OperationPhase::Done, None, now)
+    }
 }
 
 fn lock(
-    objects: &dyn Objects,
-    operation: &Operation,
-    all: Vec<Current<'_>>,
-    inputs: &Inputs<'_>,
-) -> Result<Vec<Write>, Abort> {
+    objects: &dyn ObjectLookup,
+    operation: &StoredOperation,
+    all: Vec<CurrentClaim<'_>>,
+    inputs: &AttemptInputs<'_>,
+) -> Result<Vec<ConditionalWrite>, AbortReason> {
     let record = &operation.record;
     check_targets(objects, record)?;
     // Pods may have come since the admission.
-    let pods = if record.kind() == Kind::Clone { Vec::new() } else { pods::of(objects, record) };
-    pods::check(&pods).map_err(Abort::Fail)?;
-    let is_leaving =
-        |claim: &&Claim| claim.from.as_ref().map(|from| &from.node) != claim.to.as_ref().map(|to| &to.node);
+    let pods = if record.kind() == OperationKind::Clone { Vec::new() } else { pods::of(objects, record) };
+    pods::check(&pods).map_err(AbortReason::Fail)?;
+    let is_leaving = |claim: &&ClaimEntry| {
+        claim.from.as_ref().map(|from| &from.node) != claim.to.as_ref().map(|to| &to.node)
+    };
     let to = record
         .claims
         .iter()
         .find(is_leaving)
-        .and_then(|claim| Nodes::of(objects, record).named(&claim.to.as_ref()?.node));
+        .and_then(|claim| NodeLookup::of(objects, record).named(&claim.to.as_ref()?.node));
     if let Some((node, why)) =
         to.as_ref().and_then(|node| Some((node, pods.iter().find_map(|pod| node.refusal_of(pod))?)))
     {
-        return Err(Abort::Retry(
-            Failure::new(Code::Conflict, format!("the node {} no longer fits", node.name())).why(why),
+        return Err(AbortReason::Retry(
+            Failure::new(FailureCode::Conflict, format!("the node {} no longer fits", node.name())).why(why),
         ));
     }
-    let mut writes =
-        vec![operation.write(Record { phase: Phase::Stopping, ..with_progress(record, inputs) }, inputs.now)];
+    let mut writes = vec![operation.write(
+        OperationRecord { phase: OperationPhase::Stopping, ..with_progress(record, inputs) },
+        inputs.now,
+    )];
     for mut volume in all.into_iter().filter_map(|current| current.volume) {
         annotate(&mut volume, LOCK, Some(&operation.id));
-        writes.push(Write::put(VOLUMES, volume));
+        writes.push(ConditionalWrite::put(VOLUMES, volume));
     }
     Ok(writes)
 }
 
-fn check_targets(objects: &dyn Objects, record: &Record) -> Result<(), Abort> {
+fn check_targets(objects: &dyn ObjectLookup, record: &OperationRecord) -> Result<(), AbortReason> {
     record
         .claims
         .iter()
-        .try_for_each(|claim| Nodes::of(objects, record).check_kept(claim))
-        .map_err(Abort::Fail)?;
+        .try_for_each(|claim| NodeLookup::of(objects, record).check_kept(claim))
+        .map_err(AbortReason::Fail)?;
     let mut targets = record.claims.iter().flat_map(|claim| &claim.to);
-    match targets.find(|to| !Nodes::of(objects, record).is_ready(&to.node)) {
-        Some(to) => {
-            Err(Abort::Retry(Failure::new(Code::Unavailable, format!("the node {} is not Ready", to.node))))
-        }
+    match targets.find(|to| !NodeLookup::of(objects, record).is_ready(&to.node)) {
+        Some(to) => Err(AbortReason::Retry(Failure::new(
+            FailureCode::Unavailable,
+            format!("the node {} is not Ready", to.node),
+        ))),
         None => Ok(()),
     }
 }
 
 fn switch(
-    objects: &dyn Objects,
-    operation: &Operation,
-    all: Vec<Current<'_>>,
-    (outcome, inputs): (&Outcome, &Inputs<'_>),
-) -> Result<Vec<Write>, Abort> {
+    objects: &dyn ObjectLookup,
+    operation: &StoredOperation,
+    all: Vec<CurrentClaim<'_>>,
+    (outcome, inputs): (&VolumeCommandOutcome, &AttemptInputs<'_>),
+) -> Result<Vec<ConditionalWrite>, AbortReason> {
     check_targets(objects, &operation.record)?;
     let (mut record, mut writes) = (with_progress(&operation.record, inputs), Vec::new());
-    for Current { claim, mut object, volume } in all {
+    for CurrentClaim { claim, mut object, volume } in all {
         let Some(to) = &claim.to else { continue };
         let mut volume = volume.unwrap_or_else(|| new_volume(objects, claim, &object));
         name_new_copy(&mut volume, (claim, to), operation, inputs.now);
-        writes.push(Write::put(VOLUMES, volume));
+        writes.push(ConditionalWrite::put(VOLUMES, volume));
         if annotation(&object, SELECTED_NODE) == Some(&to.node) {
-            writes.push(Write::unchanged(CLAIMS, &object));
+            writes.push(ConditionalWrite::unchanged(CLAIMS, &object));
         } else {
             annotate(&mut object, SELECTED_NODE, Some(&to.node));
-            writes.push(Write::put(CLAIMS, object));
+            writes.push(ConditionalWrite::put(CLAIMS, object));
         }
-        record.leftovers.extend(claim.reachable().map(|from| leftover(claim, from, Disposal::Retire)));
+        record.leftovers.extend(claim.reachable().map(|from| leftover(claim, from, DatasetDisposal::Retire)));
     }
     record.warnings.extend(outcome.warnings.iter().cloned());
     record.progress.bytes = record.progress.bytes.max(record.progress.total);
     let record = match record.kind() {
-        Kind::Clone => record.ended(Phase::Done, None, inputs.now),
-        _ => Record { phase: Phase::Starting, ..record },
+        OperationKind::Clone => record.ended(OperationPhase::Done, None, inputs.now),
+        _ => OperationRecord { phase: OperationPhase::Starting, ..record },
     };
     writes.push(operation.write(record, inputs.now));
     Ok(writes)
@@ -344,8 +376,8 @@ fn switch(
 /// The old data is recorded and retired, not removed: it has the writes since the last backup, and the undo needs them.
 fn name_new_copy(
     volume: &mut Value,
-    (claim, to): (&Claim, &Location),
-    operation: &Operation,
+    (claim, to): (&ClaimEntry, &DatasetPlacement),
+    operation: &StoredOperation,
     now: Timestamp,
 ) {
     assert_eq!(objects::name(volume), claim.volume.as_str());
@@ -354,9 +386,9 @@ fn name_new_copy(
         assert_ne!(from.copy, to.copy, "the old copy is retired after the switch");
         assert!(volumes::names(volume, from), "the copy that is retired is the one that was released");
         assert_eq!(annotation(volume, LOCK), Some(&*operation.id), "no pod may have the old copy");
-        assert_eq!(copies::bytes(volume), claim.bytes, "the new copy has the size that quotas count");
+        assert_eq!(datasets::bytes(volume), claim.bytes, "the new copy has the size that quotas count");
         let (rewound_to, undo_revision) = (claim.origin.time(), operation.record.undo_revision());
-        kept::record_former(volume, FormerCopy { at: from.at(), until: now, rewound_to, undo_revision });
+        kept::record_former(volume, FormerDataset { at: from.at(), until: now, rewound_to, undo_revision });
     }
     claim.place(to).assign(volume, &to.host);
     annotate(volume, LOCK, None);
@@ -365,7 +397,7 @@ fn name_new_copy(
 }
 
 /// A volume as the API server would store it after its creation.
-fn new_volume(objects: &dyn Objects, claim: &Claim, object: &Value) -> Value {
+fn new_volume(objects: &dyn ObjectLookup, claim: &ClaimEntry, object: &Value) -> Value {
     let unknown = || json!({"metadata": {"name": str_at(object, "spec.storageClassName")}});
     let mut volume =
         provisioning::volume(object, &volumes::class(objects, object).unwrap_or_else(unknown), "", None);
@@ -377,11 +409,11 @@ fn new_volume(objects: &dyn Objects, claim: &Claim, object: &Value) -> Value {
 
 /// The transaction that ends an attempt before its switch: the volumes are unlocked, and the new data will be removed.
 pub(crate) fn roll_back(
-    objects: &dyn Objects,
-    operation: &Operation,
-    abort: Abort,
+    objects: &dyn ObjectLookup,
+    operation: &StoredOperation,
+    abort: AbortReason,
     now: Timestamp,
-) -> Vec<Write> {
+) -> Vec<ConditionalWrite> {
     let (mut record, mut writes) = (operation.record.clone(), Vec::new());
     let chosen = record.claims.iter().filter_map(|claim| claim.origin.time()).max();
     for claim in &mut record.claims {
@@ -390,33 +422,35 @@ pub(crate) fn roll_back(
             claim.to.take().filter(|to| !volume.as_ref().is_some_and(|volume| volumes::names(volume, to)));
         record
             .leftovers
-            .extend(unnamed.filter(|_| is_filled).map(|to| leftover(claim, &to, Disposal::Discard)));
+            .extend(unnamed.filter(|_| is_filled).map(|to| leftover(claim, &to, DatasetDisposal::Discard)));
         if let Some(mut volume) = volume.filter(|volume| annotation(volume, LOCK) == Some(&operation.id)) {
             annotate(&mut volume, LOCK, None);
-            writes.push(Write::put(VOLUMES, volume));
+            writes.push(ConditionalWrite::put(VOLUMES, volume));
         }
-        claim.origin = Origin::default();
+        claim.origin = DataOrigin::default();
     }
     let record = match abort {
-        _ if operation.is_cancelled() => record.ended(Phase::Cancelled, None, now),
-        Abort::Cancel => record.ended(Phase::Cancelled, None, now),
-        Abort::Retry(failure) if record.attempt < ATTEMPTS_MAX => {
+        _ if operation.is_cancelled() => record.ended(OperationPhase::Cancelled, None, now),
+        AbortReason::Cancel => record.ended(OperationPhase::Cancelled, None, now),
+        AbortReason::Retry(failure) if record.attempt < ATTEMPTS_MAX => {
             // The schedule may have backed up the unwanted data during this attempt, and the next one must not choose that.
-            if let Request::Restore(restore) = &mut record.request {
+            if let OperationRequest::Restore(restore) = &mut record.request {
                 restore.moment.at = restore.moment.at.or(chosen);
             }
-            Record {
-                phase: Phase::Pending,
+            OperationRecord {
+                phase: OperationPhase::Pending,
                 message: format!("beginning again: {}", failure.summary()),
                 ..record
             }
         }
-        Abort::Fail(failure) | Abort::Retry(failure) => record.ended(Phase::Failed, Some(failure), now),
+        AbortReason::Fail(failure) | AbortReason::Retry(failure) => {
+            record.ended(OperationPhase::Failed, Some(failure), now)
+        }
     };
     writes.push(operation.write(record, now));
     writes
 }
 
-fn leftover(claim: &Claim, location: &Location, order: Disposal) -> Leftover {
-    Leftover { node: location.node.clone(), place: claim.place(location), order }
+fn leftover(claim: &ClaimEntry, location: &DatasetPlacement, order: DatasetDisposal) -> LeftoverDataset {
+    LeftoverDataset { node: location.node.clone(), place: claim.place(location), order }
 }

@@ -6,18 +6,20 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 use api_objects::directories::{PROVISIONER, annotation};
 use api_objects::provisioning::{self, SELECTED_NODE};
 use api_objects::tree::str_at;
-use api_objects::volume_backups::Status;
+use api_objects::volume_backups::VolumeBackupStatus;
 use json_tree::Value;
 
-use super::admission::{self, Halt};
-use super::nodes::{Nodes, is_out_of_service};
+use super::admission::{self, NotAdmitted};
+use super::nodes::{NodeLookup, is_out_of_service};
 use super::{pods, volumes};
-use crate::operations::objects::{self, CONFIG_MAPS, Objects, Write};
-use crate::operations::record::{Kind, Operation, Phase, Record, Recover, Request};
+use crate::operations::objects::{self, CONFIG_MAPS, ConditionalWrite, ObjectLookup};
+use crate::operations::record::{
+    OperationKind, OperationPhase, OperationRecord, OperationRequest, RecoverParams, StoredOperation,
+};
 
 /// The unfinished clones of a cluster. A namespace has one.
 const CLONES_MAX: usize = 8;
@@ -27,7 +29,7 @@ const CLONE_RECORDS_MAX: usize = 20;
 /// What follows for a claim.
 #[derive(Debug)]
 pub(crate) enum ClaimAction {
-    Request(Write),
+    Request(ConditionalWrite),
     /// Tell the owner of the claim.
     Note(String),
     Warn(String),
@@ -43,9 +45,9 @@ pub(crate) fn awaits_clone(claim: &Value) -> bool {
 }
 
 pub(crate) fn clone(
-    objects: &dyn Objects,
+    objects: &dyn ObjectLookup,
     claim: &Value,
-    operations: &[Operation],
+    operations: &[StoredOperation],
     is_enabled: bool,
 ) -> ClaimAction {
     let (namespace, id) = (objects::namespace(claim), format!("clone-{}", objects::uid(claim)));
@@ -62,7 +64,7 @@ pub(crate) fn clone(
     if let Some(own) = operations.iter().find(|one| one.id == id) {
         return report(own);
     }
-    if let Err(Halt::Refuse(failure)) = admission::original(objects, claim) {
+    if let Err(NotAdmitted::Refuse(failure)) = admission::original(objects, claim) {
         return ClaimAction::Warn(format!(
             "{}; create it again with the size of its source",
             failure.summary()
@@ -71,25 +73,26 @@ pub(crate) fn clone(
     if !is_enabled {
         return ClaimAction::Warn(admission::disabled().summary());
     }
-    let clones = || operations.iter().map(|one| &one.record).filter(|record| record.kind() == Kind::Clone);
+    let clones =
+        || operations.iter().map(|one| &one.record).filter(|record| record.kind() == OperationKind::Clone);
     let near = || clones().filter(|record| record.namespace == namespace);
-    let is_unfinished = |record: &&Record| !record.phase.is_finished();
+    let is_unfinished = |record: &&OperationRecord| !record.phase.is_finished();
     if near().any(|record| is_unfinished(&record))
         || near().count() >= CLONE_RECORDS_MAX
         || clones().filter(is_unfinished).count() >= CLONES_MAX
     {
         return ClaimAction::Note("waiting for other clones".to_owned());
     }
-    request(Record::new(Request::Clone, namespace, [objects::name(claim).to_owned()]), &id)
+    request(OperationRecord::new(OperationRequest::Clone, namespace, [objects::name(claim).to_owned()]), &id)
 }
 
 /// The steps for the claims of a node, with the namespace and name of the claim that an event is about.
 pub(crate) fn recover(
-    objects: &dyn Objects,
+    objects: &dyn ObjectLookup,
     name: &str,
-    operations: &[Operation],
+    operations: &[StoredOperation],
 ) -> Vec<(String, String, ClaimAction)> {
-    let node = Nodes { objects, cluster: None }.named(name);
+    let node = NodeLookup { objects, cluster: None }.named(name);
     let Some(node) = node.filter(|node| !node.is_ready && is_out_of_service(&node.object)) else {
         return Vec::new();
     };
@@ -105,9 +108,9 @@ pub(crate) fn recover(
 
 /// The volumes of a pod are recovered only together, because it could not start with a part of them.
 fn recover_group(
-    objects: &dyn Objects,
+    objects: &dyn ObjectLookup,
     (node, namespace, group): (&str, &str, &[String]),
-    operations: &[Operation],
+    operations: &[StoredOperation],
 ) -> ClaimAction {
     let all = Vec::from_iter(
         group.iter().filter_map(|claim| Some((claim, volumes::bound(objects, namespace, claim)?))),
@@ -115,15 +118,16 @@ fn recover_group(
     let opts_in =
         |volume: &Value| volumes::class(objects, volume).as_ref().is_some_and(provisioning::recovers);
     let Some(first) =
-        all.iter().find(|(_, volume)| opts_in(volume)).and_then(|(_, volume)| VolumeCopy::of(volume))
+        all.iter().find(|(_, volume)| opts_in(volume)).and_then(|(_, volume)| Dataset::of(volume))
     else {
         return ClaimAction::Nothing;
     };
-    let obstacle = all.iter().find_map(|(claim, volume)| match (opts_in(volume), Status::of(volume).last) {
-        (false, _) => Some(format!("the class of the claim {claim} does not allow it")),
-        (true, None) => Some(format!("the claim {claim} has no backup")),
-        (true, Some(_)) => None,
-    });
+    let obstacle =
+        all.iter().find_map(|(claim, volume)| match (opts_in(volume), VolumeBackupStatus::of(volume).last) {
+            (false, _) => Some(format!("the class of the claim {claim} does not allow it")),
+            (true, None) => Some(format!("the claim {claim} has no backup")),
+            (true, Some(_)) => None,
+        });
     if let Some(obstacle) = obstacle {
         return ClaimAction::Warn(format!(
             "the volume is not recovered from the node {node} automatically: {obstacle}"
@@ -133,7 +137,7 @@ fn recover_group(
         "recover-{:016x}",
         BuildHasherDefault::<DefaultHasher>::default().hash_one(first.directory())
     );
-    let is_busy = |Operation { record, .. }: &Operation| {
+    let is_busy = |StoredOperation { record, .. }: &StoredOperation| {
         !record.phase.is_finished()
             && record.namespace == namespace
             && group.iter().any(|claim| record.has_claim(claim))
@@ -142,24 +146,30 @@ fn recover_group(
         Some(own) => report(own),
         None if operations.iter().any(is_busy) => ClaimAction::Nothing,
         None => {
-            let recover = Request::Recover(Recover { lost: node.to_owned(), ..Recover::default() });
-            request(Record::new(recover, namespace, group.to_vec()), &id)
+            let recover = OperationRequest::Recover(RecoverParams {
+                lost: node.to_owned(),
+                ..RecoverParams::default()
+            });
+            request(OperationRecord::new(recover, namespace, group.to_vec()), &id)
         }
     }
 }
 
-fn request(record: Record, id: &str) -> ClaimAction {
-    ClaimAction::Request(Write::put(CONFIG_MAPS, Record { is_automatic: true, ..record }.config_map(id)))
+fn request(record: OperationRecord, id: &str) -> ClaimAction {
+    ClaimAction::Request(ConditionalWrite::put(
+        CONFIG_MAPS,
+        OperationRecord { is_automatic: true, ..record }.config_map(id),
+    ))
 }
 
-fn report(Operation { id, record, .. }: &Operation) -> ClaimAction {
+fn report(StoredOperation { id, record, .. }: &StoredOperation) -> ClaimAction {
     match record.phase {
-        Phase::Failed => ClaimAction::Warn(format!(
+        OperationPhase::Failed => ClaimAction::Warn(format!(
             "the operation {id} has failed, and is repeated in 5 minutes: {}",
             record.message
         )),
-        Phase::Cancelled => ClaimAction::Warn(format!("the operation {id} was cancelled")),
-        Phase::Done => ClaimAction::Nothing,
+        OperationPhase::Cancelled => ClaimAction::Warn(format!("the operation {id} was cancelled")),
+        OperationPhase::Done => ClaimAction::Nothing,
         _ => ClaimAction::Note(format!("the operation {id} copies the data")),
     }
 }

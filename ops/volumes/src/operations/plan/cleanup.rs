@@ -5,17 +5,21 @@
 
 use std::time::Duration;
 
-use api_objects::copies::{LOCK, OPERATION, VolumeCopy};
+use api_objects::datasets::{Dataset, LOCK, OPERATION};
 use api_objects::directories::annotation;
 use api_objects::tree::{remove, str_at};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use raft_store::Key;
 
-use super::nodes::Nodes;
-use super::pods::{self, Deletion, Stop};
-use crate::operations::objects::{self, CONFIG_MAPS, Objects, PODS, VOLUMES, Write, annotate};
-use crate::operations::record::{Kind, Leftover, NAMESPACE, Operation, Phase, Record};
+use super::nodes::NodeLookup;
+use super::pods::{self, PodDeletion, StopPodsAction};
+use crate::operations::objects::{
+    self, CONFIG_MAPS, ConditionalWrite, ObjectLookup, PODS, VOLUMES, annotate,
+};
+use crate::operations::record::{
+    LeftoverDataset, NAMESPACE, OperationKind, OperationPhase, OperationRecord, StoredOperation,
+};
 
 /// The time in which a scheduler has bound a pod for which it chose the old node before the lock.
 const SETTLE: Duration = Duration::from_secs(1);
@@ -31,22 +35,22 @@ const KEEP_BRIEFLY: SignedDuration = SignedDuration::from_mins(5);
 const ABSENCE_MAX: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 #[derive(Debug)]
-pub(crate) enum CleanupAction {
-    Commit(Vec<Write>),
-    DeletePods(Vec<Deletion>),
+pub(crate) enum AttemptCleanupAction {
+    Commit(Vec<ConditionalWrite>),
+    DeletePods(Vec<PodDeletion>),
     CreatePod(Value),
 }
 
 /// The next step for a record without a running attempt, other than an order.
 pub(crate) fn next(
-    objects: &dyn Objects,
-    operation: &Operation,
+    objects: &dyn ObjectLookup,
+    operation: &StoredOperation,
     unchanged: Duration,
     now: Timestamp,
-) -> Option<CleanupAction> {
+) -> Option<AttemptCleanupAction> {
     let record = &operation.record;
-    let commit = |record| Some(CleanupAction::Commit(vec![operation.write(record, now)]));
-    if record.phase == Phase::Starting {
+    let commit = |record| Some(AttemptCleanupAction::Commit(vec![operation.write(record, now)]));
+    if record.phase == OperationPhase::Starting {
         let mut misplaced = pods::of(objects, record);
         // The successor of a pod with a `nodeName` would be misplaced again.
         misplaced.retain(|pod| pods::is_misplaced(pod, record) && !pods::is_pinned(pod));
@@ -54,11 +58,11 @@ pub(crate) fn next(
         let is_retiring = record.undo_revision().is_some() && !due(objects, record).is_empty();
         let wait = if record.pods.is_empty() && !is_retiring { SETTLE } else { START_WAIT };
         match pods::stop(&misplaced, record) {
-            Ok(Stop::Save(saved)) => return commit(*saved),
-            Ok(Stop::Delete(deletions)) if unchanged < DELETION_WAIT => {
-                return Some(CleanupAction::DeletePods(deletions));
+            Ok(StopPodsAction::Save(saved)) => return commit(*saved),
+            Ok(StopPodsAction::Delete(deletions)) if unchanged < DELETION_WAIT => {
+                return Some(AttemptCleanupAction::DeletePods(deletions));
             }
-            _ if unchanged >= wait => return commit(record.clone().ended(Phase::Done, None, now)),
+            _ if unchanged >= wait => return commit(record.clone().ended(OperationPhase::Done, None, now)),
             _ => {}
         }
     }
@@ -73,34 +77,40 @@ pub(crate) fn next(
         && record.phase.is_finished()
         && record.finished.is_none_or(|at| now.duration_since(at) >= keep(record))
     {
-        return Some(CleanupAction::Commit(vec![operation.delete()]));
+        return Some(AttemptCleanupAction::Commit(vec![operation.delete()]));
     }
     record.pods.iter().find_map(|saved| replace(objects, record, saved))
 }
 
 /// The leftovers whose nodes can take an order now.
-pub(crate) fn due(objects: &dyn Objects, record: &Record) -> Vec<Leftover> {
-    let is_due =
-        |one: &&Leftover| Nodes::of(objects, record).is_ready(&one.node) && !is_named(objects, record, one);
+pub(crate) fn due(objects: &dyn ObjectLookup, record: &OperationRecord) -> Vec<LeftoverDataset> {
+    let is_due = |one: &&LeftoverDataset| {
+        NodeLookup::of(objects, record).is_ready(&one.node) && !is_named(objects, record, one)
+    };
     record.leftovers.iter().filter(is_due).cloned().collect()
 }
 
 /// Unlocks a volume whose operation is gone or has no attempt. A record that cannot be read keeps its lock.
-pub(crate) fn release(objects: &dyn Objects, volume: &str) -> Option<Vec<Write>> {
+pub(crate) fn release(objects: &dyn ObjectLookup, volume: &str) -> Option<Vec<ConditionalWrite>> {
     let mut volume = objects.get(VOLUMES, "", volume)?;
     let name = format!("{OPERATION}{}", annotation(&volume, LOCK)?);
     let condition = match objects.get(CONFIG_MAPS, NAMESPACE, &name) {
-        Some(object) if Operation::of(object.clone())?.record.phase == Phase::Stopping => return None,
-        Some(object) => Write::unchanged(CONFIG_MAPS, &object),
-        None => Write::absent(Key::new(CONFIG_MAPS, NAMESPACE, name)),
+        Some(object) if StoredOperation::of(object.clone())?.record.phase == OperationPhase::Stopping => {
+            return None;
+        }
+        Some(object) => ConditionalWrite::unchanged(CONFIG_MAPS, &object),
+        None => ConditionalWrite::absent(Key::new(CONFIG_MAPS, NAMESPACE, name)),
     };
     annotate(&mut volume, LOCK, None);
-    Some(vec![condition, Write::put(VOLUMES, volume)])
+    Some(vec![condition, ConditionalWrite::put(VOLUMES, volume)])
 }
 
-fn keep(record: &Record) -> SignedDuration {
-    let is_repeated = record.is_automatic && record.phase == Phase::Failed;
-    if record.is_dry_run || is_repeated || matches!(record.kind(), Kind::Backup | Kind::Clone) {
+fn keep(record: &OperationRecord) -> SignedDuration {
+    let is_repeated = record.is_automatic && record.phase == OperationPhase::Failed;
+    if record.is_dry_run
+        || is_repeated
+        || matches!(record.kind(), OperationKind::Backup | OperationKind::Clone)
+    {
         KEEP_BRIEFLY
     } else {
         KEEP
@@ -108,33 +118,42 @@ fn keep(record: &Record) -> SignedDuration {
 }
 
 /// Whether a saved pod has a successor, or can have none.
-fn is_settled(objects: &dyn Objects, saved: &Value) -> bool {
+fn is_settled(objects: &dyn ObjectLookup, saved: &Value) -> bool {
     let (namespace, name) = (objects::namespace(saved), objects::name(saved));
     objects.get("namespaces", "", namespace).as_ref().is_none_or(objects::is_being_deleted)
         || objects.get(PODS, namespace, name).is_some_and(|pod| objects::uid(&pod) != objects::uid(saved))
 }
 
 /// A saved pod is replaced also if it still runs, because the server of the attempt may be about to delete it.
-fn replace(objects: &dyn Objects, record: &Record, saved: &Value) -> Option<CleanupAction> {
+fn replace(
+    objects: &dyn ObjectLookup,
+    record: &OperationRecord,
+    saved: &Value,
+) -> Option<AttemptCleanupAction> {
     let Some(pod) = objects.get(PODS, objects::namespace(saved), objects::name(saved)) else {
         let mut pod = saved.clone();
         remove(&mut pod, "metadata.uid");
-        return Some(CleanupAction::CreatePod(pod));
+        return Some(AttemptCleanupAction::CreatePod(pod));
     };
-    let is_silent = !Nodes::of(objects, record).is_alive(str_at(&pod, "spec.nodeName"));
+    let is_silent = !NodeLookup::of(objects, record).is_alive(str_at(&pod, "spec.nodeName"));
     pods::deletion(&pod, is_silent && pods::is_on_lost_node(&pod, record))
-        .map(|one| CleanupAction::DeletePods(vec![one]))
+        .map(|one| AttemptCleanupAction::DeletePods(vec![one]))
 }
 
-fn is_obsolete(objects: &dyn Objects, record: &Record, leftover: &Leftover, now: Timestamp) -> bool {
+fn is_obsolete(
+    objects: &dyn ObjectLookup,
+    record: &OperationRecord,
+    leftover: &LeftoverDataset,
+    now: Timestamp,
+) -> bool {
     let is_old = record.finished.is_some_and(|at| now.duration_since(at) >= ABSENCE_MAX);
     is_named(objects, record, leftover)
-        || (is_old && Nodes::of(objects, record).named(&leftover.node).is_none())
+        || (is_old && NodeLookup::of(objects, record).named(&leftover.node).is_none())
 }
 
-/// A volume that was restored from a backup of the objects may name a `VolumeCopy` again.
-fn is_named(objects: &dyn Objects, record: &Record, leftover: &Leftover) -> bool {
+/// A volume that was restored from a backup of the objects may name a `Dataset` again.
+fn is_named(objects: &dyn ObjectLookup, record: &OperationRecord, leftover: &LeftoverDataset) -> bool {
     let Some(volume) = objects.get(VOLUMES, "", &leftover.place.volume) else { return false };
-    VolumeCopy::of(&volume).as_ref() == Some(&leftover.place)
-        && Nodes::of(objects, record).location(&volume).is_some_and(|named| named.node == leftover.node)
+    Dataset::of(&volume).as_ref() == Some(&leftover.place)
+        && NodeLookup::of(objects, record).location(&volume).is_some_and(|named| named.node == leftover.node)
 }

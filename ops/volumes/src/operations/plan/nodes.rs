@@ -5,20 +5,20 @@
 
 use std::collections::BTreeMap;
 
-use api_objects::copies::{self, Space, VolumeCopy};
+use api_objects::datasets::{self, Dataset, VolumeSpace};
 use api_objects::directories::{self, PROVISIONER};
-use api_objects::ids::CopyId;
+use api_objects::ids::DatasetId;
 use api_objects::kept;
 use api_objects::node_affinity::{NodeAffinity, NodeIdentity};
 use api_objects::provisioning::hostname;
 use api_objects::tree::{at, bool_at, entries_at, list_at, str_at};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use json_tree::Value;
 
 use super::pods;
 use super::volumes::size;
-use crate::operations::objects::{self, NODES, Objects, VOLUMES};
-use crate::operations::record::{Claim, ClusterRestore, Location, Origin, Record};
+use crate::operations::objects::{self, NODES, ObjectLookup, VOLUMES};
+use crate::operations::record::{ClaimEntry, ClusterRestore, DataOrigin, DatasetPlacement, OperationRecord};
 
 /// The taint with which an administrator says that a host is off.
 pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -27,19 +27,19 @@ const REASONS_MAX: usize = 5;
 
 /// The nodes as one operation sees them.
 #[derive(Clone, Copy)]
-pub(crate) struct Nodes<'a> {
-    pub(crate) objects: &'a dyn Objects,
+pub(crate) struct NodeLookup<'a> {
+    pub(crate) objects: &'a dyn ObjectLookup,
     pub(crate) cluster: Option<ClusterRestore>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Node {
+pub(crate) struct CandidateNode {
     pub(crate) object: Value,
     pub(crate) is_ready: bool,
 }
 
 /// What the node for new data must offer.
-pub(super) struct Needs<'a> {
+pub(super) struct PlacementRequirements<'a> {
     pub(super) bytes: u64,
     pub(super) pods: &'a [Value],
     /// The hosts that are chosen first if they fit.
@@ -49,18 +49,18 @@ pub(super) struct Needs<'a> {
 }
 
 /// The sum of the sizes on each host.
-pub(super) struct Taken(BTreeMap<String, u64>);
+pub(super) struct AllocatedBytes(BTreeMap<String, u64>);
 
-impl<'a> Nodes<'a> {
-    pub(crate) fn of(objects: &'a dyn Objects, record: &Record) -> Self {
+impl<'a> NodeLookup<'a> {
+    pub(crate) fn of(objects: &'a dyn ObjectLookup, record: &OperationRecord) -> Self {
         Self { objects, cluster: record.request.cluster() }
     }
 
-    pub(crate) fn all(self) -> Vec<Node> {
+    pub(crate) fn all(self) -> Vec<CandidateNode> {
         self.objects.list(NODES, "", "").into_iter().map(|object| self.node(object)).collect()
     }
 
-    pub(crate) fn named(self, name: &str) -> Option<Node> {
+    pub(crate) fn named(self, name: &str) -> Option<CandidateNode> {
         self.objects.get(NODES, "", name).map(|object| self.node(object))
     }
 
@@ -80,7 +80,7 @@ impl<'a> Nodes<'a> {
         })
     }
 
-    pub(super) fn of_host(self, host: &str) -> Option<Node> {
+    pub(super) fn of_host(self, host: &str) -> Option<CandidateNode> {
         let is_it = |node: &Value| hostname(node) == host;
         let named = self.objects.get(NODES, "", host).filter(is_it);
         named
@@ -88,18 +88,18 @@ impl<'a> Nodes<'a> {
             .map(|object| self.node(object))
     }
 
-    /// The `VolumeCopy` that a built-in volume names.
-    pub(super) fn location(self, volume: &Value) -> Option<Location> {
-        let (copy, host) = (VolumeCopy::of(volume)?.copy, directories::hostname(volume));
+    /// The `Dataset` that a built-in volume names.
+    pub(super) fn location(self, volume: &Value) -> Option<DatasetPlacement> {
+        let (copy, host) = (Dataset::of(volume)?.copy, directories::hostname(volume));
         let node = self.of_host(host).map_or_else(|| host.to_owned(), |node| node.name().to_owned());
-        Some(Location { node, host: host.to_owned(), copy })
+        Some(DatasetPlacement { node, host: host.to_owned(), copy })
     }
 
-    /// Refuses to return to a kept `VolumeCopy` that its node has removed or changed since the admission.
-    pub(super) fn check_kept(self, claim: &Claim) -> Result<(), Failure> {
-        let Origin::Kept { kept, changed, .. } = &claim.origin else { return Ok(()) };
+    /// Refuses to return to a kept `Dataset` that its node has removed or changed since the admission.
+    pub(super) fn check_kept(self, claim: &ClaimEntry) -> Result<(), Failure> {
+        let DataOrigin::Kept { kept, changed, .. } = &claim.origin else { return Ok(()) };
         let place = claim.place(kept);
-        let has_it = |node: Node| match changed {
+        let has_it = |node: CandidateNode| match changed {
             Some(_) => kept::last_change(&node.object, &place) == *changed,
             None => kept::is_stray(&node.object, &place),
         };
@@ -107,7 +107,7 @@ impl<'a> Nodes<'a> {
             return Ok(());
         }
         Err(Failure::new(
-            Code::Conflict,
+            FailureCode::Conflict,
             format!("the node of {} no longer keeps the data of that moment", claim.name),
         )
         .fix("repeat the command to restore a backup"))
@@ -116,10 +116,10 @@ impl<'a> Nodes<'a> {
     /// The node that fits and has the most room. The error says why the nodes do not fit.
     pub(super) fn choose(
         self,
-        needs: &Needs<'_>,
-        taken: &Taken,
+        needs: &PlacementRequirements<'_>,
+        taken: &AllocatedBytes,
         rejected: &BTreeMap<String, String>,
-    ) -> Result<Node, String> {
+    ) -> Result<CandidateNode, String> {
         let (mut fitting, mut reasons) = (Vec::new(), Vec::new());
         for node in
             self.all().into_iter().filter(|node| !needs.excluded.iter().any(|host| host == node.host()))
@@ -132,7 +132,8 @@ impl<'a> Nodes<'a> {
                 None => fitting.push(node),
             }
         }
-        let rank = |node: &Node| (needs.preferred.iter().any(|host| host == node.host()), taken.free(node));
+        let rank =
+            |node: &CandidateNode| (needs.preferred.iter().any(|host| host == node.host()), taken.free(node));
         fitting.into_iter().rev().max_by_key(rank).ok_or_else(|| match reasons.len() {
             0 => "the cluster has no other node".to_owned(),
             1..=REASONS_MAX => reasons.join("; "),
@@ -140,15 +141,15 @@ impl<'a> Nodes<'a> {
         })
     }
 
-    fn node(self, object: Value) -> Node {
+    fn node(self, object: Value) -> CandidateNode {
         let is_true = |one: &Value| one["type"] == "Ready" && one["status"] == "True";
         let is_ready = list_at(&object, "status.conditions").iter().any(is_true)
             && self.has_reported(objects::name(&object));
-        Node { object, is_ready }
+        CandidateNode { object, is_ready }
     }
 }
 
-impl Node {
+impl CandidateNode {
     pub(crate) fn name(&self) -> &str {
         objects::name(&self.object)
     }
@@ -166,15 +167,23 @@ impl Node {
     }
 
     pub(super) fn takes_orders(&self) -> bool {
-        Space::of(&self.object).is_some()
+        VolumeSpace::of(&self.object).is_some()
     }
 
-    pub(super) fn location(&self, copy: &str) -> Location {
-        Location { node: self.name().to_owned(), host: self.host().to_owned(), copy: Some(CopyId::new(copy)) }
+    pub(super) fn location(&self, copy: &str) -> DatasetPlacement {
+        DatasetPlacement {
+            node: self.name().to_owned(),
+            host: self.host().to_owned(),
+            copy: Some(DatasetId::new(copy)),
+        }
     }
 
     /// Why the node cannot take the volumes and their pods.
-    pub(super) fn obstacle(&self, needs: &Needs<'_>, taken: &Taken) -> Option<String> {
+    pub(super) fn obstacle(
+        &self,
+        needs: &PlacementRequirements<'_>,
+        taken: &AllocatedBytes,
+    ) -> Option<String> {
         if !self.is_ready {
             return Some("it is not Ready".to_owned());
         }
@@ -222,14 +231,17 @@ impl Node {
     }
 }
 
-impl Taken {
+impl AllocatedBytes {
     /// Counts the volumes, and the new data that running operations fill.
-    pub(super) fn of<'a>(objects: &dyn Objects, records: impl Iterator<Item = &'a Record>) -> Self {
+    pub(super) fn of<'a>(
+        objects: &dyn ObjectLookup,
+        records: impl Iterator<Item = &'a OperationRecord>,
+    ) -> Self {
         let mut taken = Self(BTreeMap::new());
         for volume in
             objects.list(VOLUMES, "", PROVISIONER).iter().filter(|volume| directories::is_own(volume))
         {
-            taken.add(directories::hostname(volume), copies::bytes(volume));
+            taken.add(directories::hostname(volume), datasets::bytes(volume));
         }
         for claim in records.filter(|record| record.phase.is_running()).flat_map(|record| &record.claims) {
             claim.to.iter().for_each(|to| taken.add(&to.host, claim.bytes));
@@ -242,8 +254,9 @@ impl Taken {
         *sum = sum.saturating_add(bytes);
     }
 
-    fn free(&self, node: &Node) -> u64 {
-        Space::of(&node.object).map_or(0, |space| space.free(self.0.get(node.host()).copied().unwrap_or(0)))
+    fn free(&self, node: &CandidateNode) -> u64 {
+        VolumeSpace::of(&node.object)
+            .map_or(0, |space| space.free(self.0.get(node.host()).copied().unwrap_or(0)))
     }
 }
 

@@ -7,21 +7,22 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use api_objects::ids::{SnapshotId, VolumeName};
-use api_objects::kept::Lineage;
+use api_objects::kept::DatasetLineage;
 use api_objects::tree::str_at;
-use api_objects::volume_backups::Status;
+use api_objects::volume_backups::VolumeBackupStatus;
 use jiff::Timestamp;
 use restore_plan::{
-    Backup, BackupKind, Command, Data, Held, Inventory, Moment, Present, Scope, VolumeStates,
+    BackupCandidate, BackupKind, CurrentVolume, DataChoice, HeldDataset, RestoreCommand, RestoreInventory,
+    RestorePoint, RestoreScope, VolumeStates,
 };
 
-use super::nodes::Nodes;
+use super::nodes::NodeLookup;
 use super::volumes;
-use crate::operations::objects::{self, CLAIMS, Objects, VOLUMES};
-use crate::operations::record::{Claim, Kind, Location, Offer, Record};
+use crate::operations::objects::{self, CLAIMS, ObjectLookup, VOLUMES};
+use crate::operations::record::{ClaimEntry, DataOffer, DatasetPlacement, OperationKind, OperationRecord};
 
 /// The name of the volume whose data a claim gets. It is empty if the claim has never had one.
-pub(crate) fn source(objects: &dyn Objects, record: &Record, claim: &Claim) -> VolumeName {
+pub(crate) fn source(objects: &dyn ObjectLookup, record: &OperationRecord, claim: &ClaimEntry) -> VolumeName {
     if !claim.source.is_empty() {
         return claim.source.clone();
     }
@@ -30,13 +31,13 @@ pub(crate) fn source(objects: &dyn Objects, record: &Record, claim: &Claim) -> V
 }
 
 /// What the store says about the volumes of the claims, in their order. Their backups are not listed.
-pub(crate) fn states(objects: &dyn Objects, record: &Record) -> Vec<VolumeStates> {
-    let node_of = |host: &str| Some(Nodes::of(objects, record).of_host(host)?.object);
-    let of_claim = |claim: &Claim| {
+pub(crate) fn states(objects: &dyn ObjectLookup, record: &OperationRecord) -> Vec<VolumeStates> {
+    let node_of = |host: &str| Some(NodeLookup::of(objects, record).of_host(host)?.object);
+    let of_claim = |claim: &ClaimEntry| {
         let name = source(objects, record, claim);
-        let lineage = objects.get(VOLUMES, "", &name).as_ref().and_then(Lineage::of);
-        let then = if record.kind() == Kind::Recover { lineage.clone() } else { claim.then.clone() };
-        let present = lineage.map_or(Present::Other, Present::Same);
+        let lineage = objects.get(VOLUMES, "", &name).as_ref().and_then(DatasetLineage::of);
+        let then = if record.kind() == OperationKind::Recover { lineage.clone() } else { claim.then.clone() };
+        let present = lineage.map_or(CurrentVolume::Other, CurrentVolume::Same);
         let states =
             VolumeStates { claim: claim.name.clone(), name, then, present, held: Vec::new(), backups: None };
         let mut states = states.with_kept_copies(&node_of);
@@ -49,12 +50,16 @@ pub(crate) fn states(objects: &dyn Objects, record: &Record) -> Vec<VolumeStates
 }
 
 /// Each `VolumeCopy` in use whose node must say when it was last changed, with the name of its claim and volume.
-pub(crate) fn in_use(objects: &dyn Objects, record: &Record) -> Vec<(String, VolumeName, Location)> {
-    let candidate = |(states, claim): (VolumeStates, &Claim)| {
+pub(crate) fn in_use(
+    objects: &dyn ObjectLookup,
+    record: &OperationRecord,
+) -> Vec<(String, VolumeName, DatasetPlacement)> {
+    let candidate = |(states, claim): (VolumeStates, &ClaimEntry)| {
         states
             .candidate_in_use()
-            .filter(|_| record.kind() == Kind::Restore && has_source(objects, record, claim))?;
-        let location = Nodes::of(objects, record).location(&objects.get(VOLUMES, "", &states.name)?)?;
+            .filter(|_| record.kind() == OperationKind::Restore && has_source(objects, record, claim))?;
+        let location =
+            NodeLookup::of(objects, record).location(&objects.get(VOLUMES, "", &states.name)?)?;
         Some((states.claim, states.name, location))
     };
     // The data in use is kept only if that of all volumes is unchanged.
@@ -65,14 +70,15 @@ pub(crate) fn in_use(objects: &dyn Objects, record: &Record) -> Vec<(String, Vol
 
 /// Where backups may be: as the request says, or else at the schedule's destination and at that of the last backups.
 pub(crate) fn destinations(
-    objects: &dyn Objects,
-    record: &Record,
+    objects: &dyn ObjectLookup,
+    record: &OperationRecord,
     scheduled: Option<PathBuf>,
 ) -> Vec<PathBuf> {
     if let Some(named) = record.request.destination().cloned() {
         return vec![named];
     }
-    let last = |claim| Status::of(&objects.get(VOLUMES, "", &source(objects, record, claim))?).last;
+    let last =
+        |claim| VolumeBackupStatus::of(&objects.get(VOLUMES, "", &source(objects, record, claim))?).last;
     let mut all = Vec::from_iter(scheduled);
     for destination in record.claims.iter().filter_map(last).map(|last| PathBuf::from(last.destination)) {
         if !all.contains(&destination) {
@@ -84,13 +90,13 @@ pub(crate) fn destinations(
 
 /// The best of the listed backups for each claim.
 pub(crate) fn pick(
-    record: &Record,
+    record: &OperationRecord,
     mut listed: Vec<VolumeStates>,
 ) -> BTreeMap<String, (SnapshotId, Timestamp)> {
     listed.iter_mut().for_each(|states| states.held.clear());
-    let moment = Moment { revision: None, ..record.request.moment() };
+    let moment = RestorePoint { revision: None, ..record.request.moment() };
     let backup = |(claim, data)| match data {
-        Data::Backup { snapshot, time } => Some((claim, (snapshot, time))),
+        DataChoice::Backup { snapshot, time } => Some((claim, (snapshot, time))),
         _ => None,
     };
     plan(record, moment, listed).into_iter().filter_map(backup).collect()
@@ -98,42 +104,55 @@ pub(crate) fn pick(
 
 /// An offer is better if it covers more claims, and then if its data is newer. Of two empty ones, that with a failure counts,
 /// because the claims may have backups.
-pub(crate) fn rank(offer: &Offer) -> impl Ord + use<> {
+pub(crate) fn rank(offer: &DataOffer) -> impl Ord + use<> {
     let times = || offer.snapshots.values().map(|(_, time)| *time);
     (offer.snapshots.len(), times().min(), times().max(), offer.failure.is_some())
 }
 
 /// The data for each claim, in their order. Without an offer, it may be undecided.
-pub(crate) fn choose(objects: &dyn Objects, record: &Record, offer: Option<&Offer>) -> Vec<Data> {
+pub(crate) fn choose(
+    objects: &dyn ObjectLookup,
+    record: &OperationRecord,
+    offer: Option<&DataOffer>,
+) -> Vec<DataChoice> {
     let mut all = states(objects, record);
     for states in &mut all {
-        let Some(Offer { snapshots, changed, .. }) = offer else { break };
+        let Some(DataOffer { snapshots, changed, .. }) = offer else { break };
         let offered = snapshots.get(&states.claim).cloned();
         let kind = BackupKind::Scheduled;
-        let backup = |(id, time)| Backup { id, time, kind, copy: None, partners: Vec::new() };
+        let backup = |(id, time)| BackupCandidate { id, time, kind, copy: None, partners: Vec::new() };
         states.backups = Some(Vec::from_iter(offered.map(backup)));
         let in_use = states.candidate_in_use().cloned().zip(changed.get(&states.claim));
-        states.held.extend(in_use.map(|(at, changed)| Held { at, changed: Some(*changed) }));
+        states.held.extend(in_use.map(|(at, changed)| HeldDataset { at, changed: Some(*changed) }));
     }
     // The offer has only parts of a named backup. A claim with another volume has no restore to undo.
-    let Moment { at, revision, .. } = record.request.moment();
+    let RestorePoint { at, revision, .. } = record.request.moment();
     let revision = revision.filter(|_| record.claims.iter().all(|claim| has_source(objects, record, claim)));
-    plan(record, Moment { at, revision, named: None }, all).into_iter().map(|(_, data)| data).collect()
+    plan(record, RestorePoint { at, revision, named: None }, all).into_iter().map(|(_, data)| data).collect()
 }
 
 /// Whether the choice depends on the backups.
-pub(crate) fn are_needed(objects: &dyn Objects, record: &Record) -> bool {
-    record.request.search().is_some() && choose(objects, record, None).contains(&Data::Undecided)
+pub(crate) fn are_needed(objects: &dyn ObjectLookup, record: &OperationRecord) -> bool {
+    record.request.search().is_some() && choose(objects, record, None).contains(&DataChoice::Undecided)
 }
 
-fn plan(record: &Record, moment: Moment, group: Vec<VolumeStates>) -> Vec<(String, Data)> {
-    let command = if record.kind() == Kind::Recover { Command::Recover } else { Command::RestoreData };
-    let request = restore_plan::Request { command, scope: Scope::Object, moment };
-    restore_plan::plan(&request, &Inventory { volumes: vec![group], ..Inventory::default() }).volumes
+fn plan(
+    record: &OperationRecord,
+    moment: RestorePoint,
+    group: Vec<VolumeStates>,
+) -> Vec<(String, DataChoice)> {
+    let command = if record.kind() == OperationKind::Recover {
+        RestoreCommand::Recover
+    } else {
+        RestoreCommand::RestoreData
+    };
+    let request = restore_plan::RestoreRequest { command, scope: RestoreScope::Object, moment };
+    restore_plan::plan(&request, &RestoreInventory { volumes: vec![group], ..RestoreInventory::default() })
+        .volumes
 }
 
 /// Whether a claim is bound to the volume whose earlier data it gets.
-fn has_source(objects: &dyn Objects, record: &Record, claim: &Claim) -> bool {
+fn has_source(objects: &dyn ObjectLookup, record: &OperationRecord, claim: &ClaimEntry) -> bool {
     let bound = volumes::bound(objects, &record.namespace, &claim.name);
     bound.is_some_and(|volume| *objects::name(&volume) == *source(objects, record, claim))
 }

@@ -2,29 +2,32 @@
 
 use std::time::Duration;
 
-use api_objects::copies::{LOCK, RECOVER, SPACE, VolumeCopy};
+use api_objects::datasets::{Dataset, LOCK, RECOVER, SPACE};
 use api_objects::provisioning::{RECOVERS, SELECTED_NODE};
 use api_objects::tree::set;
 use api_objects::volume_backups::STATUS;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use volume_data::orders::Progress;
+use volume_data::volume_commands::CommandProgress;
 
-use super::attempt::{AttemptAction, Orders};
+use super::attempt::{AttemptAction, TransferStatus};
 use super::nodes::OUT_OF_SERVICE;
 use super::{admission, attempt, automatic, cleanup, volumes};
-use crate::context::{Filters, Server};
+use crate::context::{MemberServer, SchedulerFilters};
 use crate::operations::fixtures::{self, SHOP};
 use crate::operations::objects::{
-    CLAIMS, CLASSES, CONFIG_MAPS, Change, Listed, NODES, Objects, PODS, VOLUMES,
+    CLAIMS, CLASSES, CONFIG_MAPS, InMemoryObjects, NODES, ObjectLookup, PODS, VOLUMES, WriteEffect,
 };
-use crate::operations::record::{ClusterRestore, Kind, Operation, Origin, Phase, Record, Request};
-use crate::operations::restored::{self, Restored, VolumeRestore};
+use crate::operations::record::{
+    ClusterRestore, DataOrigin, OperationKind, OperationPhase, OperationRecord, OperationRequest,
+    StoredOperation,
+};
+use crate::operations::restored::{self, RestoredClusterMarker, VolumeRestore};
 
 const NOW: Timestamp = Timestamp::constant(100, 0);
 
 /// The pod `set` runs on `m` with the claims `a` and `b`. Each change is `RESOURCE/NAME` with fields to merge, or null.
-fn cluster(changes: &Value) -> Listed {
+fn cluster(changes: &Value) -> InMemoryObjects {
     fn merge(object: &mut Value, change: &Value) {
         match change.as_object() {
             Some(fields) => fields.iter().for_each(|(key, value)| merge(&mut object[key.as_str()], value)),
@@ -52,7 +55,7 @@ fn cluster(changes: &Value) -> Listed {
 }
 
 /// A request for the claim `a`, unless it names others. The only server offers a backup of `a` and of `new`.
-fn operation(id: &str, mut request: Value) -> Operation {
+fn operation(id: &str, mut request: Value) -> StoredOperation {
     request["namespace"] = SHOP.into();
     api_objects::tree::set_default(&mut request, "claims", json!([{"name": "a"}]));
     let snapshots = json!({"a": ["s", NOW], "new": ["s", NOW]});
@@ -61,20 +64,32 @@ fn operation(id: &str, mut request: Value) -> Operation {
         "offers",
         json!({"1": {"destination": "s3://b", "snapshots": snapshots}}),
     );
-    Operation::of(json_tree::from_value::<Record>(request).unwrap().config_map(id)).unwrap()
+    StoredOperation::of(json_tree::from_value::<OperationRecord>(request).unwrap().config_map(id)).unwrap()
 }
 
-fn admit(objects: &Listed, request: &Value, operations: &[Operation]) -> Option<Record> {
-    let servers = &[Server { id: "1".to_owned(), is_live: true, ..Server::default() }];
+fn admit(
+    objects: &InMemoryObjects,
+    request: &Value,
+    operations: &[StoredOperation],
+) -> Option<OperationRecord> {
+    let servers = &[MemberServer { id: "1".to_owned(), is_live: true, ..MemberServer::default() }];
     let (now, own, unchanged) = (NOW, "1", Duration::ZERO);
     // The scheduler rejects the nodes that are marked so, and those to which another pod is on its way.
-    let filters: &Filters<'_> = &|_, arriving| {
+    let filters: &SchedulerFilters<'_> = &|_, arriving| {
         let marked = objects.list(NODES, "", "").into_iter().filter(|node| node["rejected"] == true);
         let names = marked.map(|node| node["metadata"]["name"].as_str().unwrap().to_owned());
         names.chain(arriving.values().cloned()).map(|name| (name, "no CPU".to_owned())).collect()
     };
-    let inputs =
-        admission::Inputs { now, own, servers, is_enabled: true, operations, copy: "c", unchanged, filters };
+    let inputs = admission::AdmissionInputs {
+        now,
+        own,
+        servers,
+        is_enabled: true,
+        operations,
+        copy: "c",
+        unchanged,
+        filters,
+    };
     admission::next(objects, &operation("x", request.clone()), &inputs)
 }
 
@@ -159,14 +174,17 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
     let (request, mut objects) = (json!({"kind": "move", "to": "m"}), cluster(&json!({})));
     check(&request, json!({}), "Done []");
     let mut old = objects.get(VOLUMES, "", "pvc-b").unwrap();
-    VolumeCopy::parse("pvc-b").unwrap().assign(&mut old, "m");
+    Dataset::parse("pvc-b").unwrap().assign(&mut old, "m");
     objects.insert(VOLUMES, old);
     let record = admit(&objects, &request, &[]).unwrap();
     assert_eq!(Vec::from_iter(record.claims.iter().map(|claim| &*claim.name)), ["b"]);
-    let operation = Operation::of(record.config_map("x")).unwrap();
+    let operation = StoredOperation::of(record.config_map("x")).unwrap();
     let is_refused = |total| {
-        let orders = &Orders { progress: vec![Progress { bytes: 0, total }], ..Orders::default() };
-        let inputs = attempt::Inputs {
+        let orders = &TransferStatus {
+            progress: vec![CommandProgress { bytes: 0, total }],
+            ..TransferStatus::default()
+        };
+        let inputs = attempt::AttemptInputs {
             now: NOW,
             orders,
             since_write: Duration::ZERO,
@@ -187,21 +205,29 @@ fn one_operation_at_a_time_has_a_volume() {
             json!({"kind": "restore", "phase": phase, "claims": [{"name": "z", "volume": volume}]}),
         )
     };
-    let next =
-        |others: &[Operation]| admit(&objects, &request, others).map(|record| (record.phase, record.message));
+    let next = |others: &[StoredOperation]| {
+        admit(&objects, &request, others).map(|record| (record.phase, record.message))
+    };
     assert_eq!(
         next(&[other("starting", "pvc-b")]),
-        Some((Phase::Pending, "waiting for the operation y".to_owned()))
+        Some((OperationPhase::Pending, "waiting for the operation y".to_owned()))
     );
     assert_eq!(
         next(&[other("done", "pvc-b"), other("copying", "pvc-z")]),
-        Some((Phase::Copying, String::new()))
+        Some((OperationPhase::Copying, String::new()))
     );
     assert_eq!(next(&[other("copying", "pvc-y"), other("copying", "pvc-z")]), None, "no turn is free");
     let slow = [other("stopping", "pvc-y"), other("stopping", "pvc-z")];
-    assert_eq!(next(&slow), Some((Phase::Copying, String::new())), "pods that do not end hold up no others");
+    assert_eq!(
+        next(&slow),
+        Some((OperationPhase::Copying, String::new())),
+        "pods that do not end hold up no others"
+    );
     let moves = vec![operation("y", json!({"kind": "move", "phase": "stopping"})); 16];
-    assert_eq!([Kind::Move, Kind::Restore].map(|kind| admission::has_turn(kind, &moves)), [false, true]);
+    assert_eq!(
+        [OperationKind::Move, OperationKind::Restore].map(|kind| admission::has_turn(kind, &moves)),
+        [false, true]
+    );
 }
 
 #[test]
@@ -244,10 +270,10 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
         wait: SignedDuration::from_secs(1),
         password: None,
     });
-    let restored = Restored { revision: 5, volumes };
+    let restored = RestoredClusterMarker { revision: 5, volumes };
     for write in restored.plan(&objects, NOW).0 {
         match write.change {
-            Change::Put(object) => objects.insert(CONFIG_MAPS, object),
+            WriteEffect::Put(object) => objects.insert(CONFIG_MAPS, object),
             _ => drop(objects.0.remove(&write.key)),
         }
     }
@@ -256,14 +282,14 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
         .values_mut()
         .filter(|one| one["kind"] == "ConfigMap")
         .for_each(|one| set(one, "metadata.resourceVersion", "6"));
-    let all = Operation::all(&objects);
+    let all = StoredOperation::all(&objects);
     assert_eq!(
         Vec::from_iter(all.iter().map(|one| (&*one.id, one.record.claims.len()))),
         [("cluster5-1", 2)]
     );
     assert!(restored.plan(&objects, NOW).0.is_empty(), "a second start repeats nothing");
 
-    let next = |objects: &Listed, until: i64| {
+    let next = |objects: &InMemoryObjects, until: i64| {
         let cluster = ClusterRestore { revision: 5, wait_until: Timestamp::constant(until, 0) };
         let record = admit(objects, &json!({"kind": "restore", "cluster": cluster}), &[]).unwrap();
         (
@@ -283,10 +309,10 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
 #[test]
 fn only_a_user_recovers_from_an_older_backup_than_the_recorded_one() {
     for (second, is_automatic, phase, part) in [
-        (100, true, Phase::Copying, ""),
-        (101, true, Phase::Failed, "kontiki volume recover --from-node m"),
-        (101, false, Phase::Copying, "has a newer backup"),
-        (99, false, Phase::Copying, "no other cluster"),
+        (100, true, OperationPhase::Copying, ""),
+        (101, true, OperationPhase::Failed, "kontiki volume recover --from-node m"),
+        (101, false, OperationPhase::Copying, "has a newer backup"),
+        (99, false, OperationPhase::Copying, "no other cluster"),
     ] {
         let time = Timestamp::constant(second, 0);
         let last = json!({"time": time, "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 1, "bytes": 1});
@@ -303,12 +329,13 @@ fn only_a_user_recovers_from_an_older_backup_than_the_recorded_one() {
 fn a_repeated_restore_takes_no_later_backup() {
     let objects = cluster(&json!({}));
     let begun =
-        Operation::of(admit(&objects, &json!({"kind": "restore"}), &[]).unwrap().config_map("x")).unwrap();
-    let abort = attempt::Abort::Retry(admission::disabled());
+        StoredOperation::of(admit(&objects, &json!({"kind": "restore"}), &[]).unwrap().config_map("x"))
+            .unwrap();
+    let abort = attempt::AbortReason::Retry(admission::disabled());
     let write = attempt::roll_back(&objects, &begun, abort, Timestamp::MAX).pop().unwrap();
-    let Change::Put(object) = write.change else { panic!("the record is not written") };
-    let record = Operation::of(object).unwrap().record;
-    assert_eq!((record.phase, record.request.moment().at), (Phase::Pending, Some(NOW)));
+    let WriteEffect::Put(object) = write.change else { panic!("the record is not written") };
+    let record = StoredOperation::of(object).unwrap().record;
+    assert_eq!((record.phase, record.request.moment().at), (OperationPhase::Pending, Some(NOW)));
 }
 
 /// A restore of the claim `a` to second 100, when its volume had the copy `old` on a host.
@@ -325,7 +352,10 @@ fn keeping(text: &str) -> Value {
 fn data_that_another_node_keeps_is_copied_to_the_node_of_the_volume() {
     let record =
         admit(&cluster(&json!({"nodes/n": keeping("pvc-a_old=100000")})), &restore_of_old("n"), &[]).unwrap();
-    assert!(matches!(&record.claims[0].origin, Origin::Kept { kept, .. } if kept.node == "n"), "{record:?}");
+    assert!(
+        matches!(&record.claims[0].origin, DataOrigin::Kept { kept, .. } if kept.node == "n"),
+        "{record:?}"
+    );
     assert_eq!(
         record.claims[0].target().map(|(node, target)| (node, target.place.directory())),
         Some(("m", "pvc-a_c".into()))
@@ -336,7 +366,9 @@ fn data_that_another_node_keeps_is_copied_to_the_node_of_the_volume() {
 
 #[test]
 fn data_that_has_not_changed_since_the_moment_stays_in_use() {
-    for (changed, phase) in [(95, Phase::Done), (101, Phase::Copying), (85, Phase::Copying)] {
+    for (changed, phase) in
+        [(95, OperationPhase::Done), (101, OperationPhase::Copying), (85, OperationPhase::Copying)]
+    {
         let [saved, changed] = [90, changed].map(|second| Timestamp::constant(second, 0));
         let mut request = restore_of_old("m");
         request["claims"][0]["then"]["named"]["copy"] = "first".into();
@@ -359,14 +391,20 @@ fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
     assert!(record.claims[0].target().is_none());
 
     // The copy expires during the attempt.
-    let orders = &Orders { stage: attempt::Stage::Filled, ..Orders::default() };
-    let inputs =
-        attempt::Inputs { now: NOW, orders, since_write: Duration::ZERO, locked: None, is_store_full: false };
-    let step = attempt::next(&cluster(&listed("")), &Operation::of(record.config_map("x")).unwrap(), &inputs);
+    let orders = &TransferStatus { stage: attempt::TransferStage::Filled, ..TransferStatus::default() };
+    let inputs = attempt::AttemptInputs {
+        now: NOW,
+        orders,
+        since_write: Duration::ZERO,
+        locked: None,
+        is_store_full: false,
+    };
+    let step =
+        attempt::next(&cluster(&listed("")), &StoredOperation::of(record.config_map("x")).unwrap(), &inputs);
     let AttemptAction::End(mut writes) = step else { panic!("{step:?}") };
-    let Change::Put(object) = writes.remove(0).change else { panic!("the record is not written") };
-    let ended = Operation::of(object).unwrap().record;
-    assert_eq!((ended.phase, ended.leftovers), (Phase::Failed, Vec::new()));
+    let WriteEffect::Put(object) = writes.remove(0).change else { panic!("the record is not written") };
+    let ended = StoredOperation::of(object).unwrap().record;
+    assert_eq!((ended.phase, ended.leftovers), (OperationPhase::Failed, Vec::new()));
 }
 
 #[test]
@@ -435,7 +473,7 @@ fn a_recovery_leaves_only_a_claim_that_is_known_to_have_a_replica() {
 
 #[test]
 fn a_tenant_clones_only_its_own_claims_and_one_at_a_time() {
-    let step = |source: Value, storage: &str, others: &[Operation]| {
+    let step = |source: Value, storage: &str, others: &[StoredOperation]| {
         let spec = json!({"dataSourceRef": source, "resources": {"requests": {"storage": storage}}});
         let claim = json!({"metadata": {"annotations": {SELECTED_NODE: "n"}}, "spec": spec});
         let objects = cluster(&json!({"persistentvolumeclaims/new": claim}));
@@ -443,8 +481,11 @@ fn a_tenant_clones_only_its_own_claims_and_one_at_a_time() {
             admit(&objects, &json!({"kind": "clone", "claims": [{"name": "new", "source": "pvc-b"}]}), &[])
                 .unwrap();
         let step = automatic::clone(&objects, &objects.get(CLAIMS, SHOP, "new").unwrap(), others, true);
-        let source =
-            if admitted.phase == Phase::Copying { admitted.claims[0].source.as_str() } else { "refused" };
+        let source = if admitted.phase == OperationPhase::Copying {
+            admitted.claims[0].source.as_str()
+        } else {
+            "refused"
+        };
         format!("{source} {step:?}")
     };
     let of = |namespace: &str| json!({"kind": "PersistentVolumeClaim", "namespace": namespace, "name": "a"});
@@ -498,7 +539,7 @@ fn a_lock_lasts_only_while_its_operation_stops_pods() {
         cluster(&json!({"persistentvolumes/pvc-a": {"metadata": {"annotations": {LOCK: "x"}}}}));
     assert!(cleanup::release(&objects, "pvc-a").is_some());
     for (phase, is_released) in [("stopping", false), ("failed", true), ("of a later version", false)] {
-        let mut object = Record::new(Request::Clone, SHOP, []).config_map("x");
+        let mut object = OperationRecord::new(OperationRequest::Clone, SHOP, []).config_map("x");
         object["data"]["record"] =
             json!({"kind": "move", "namespace": SHOP, "claims": [], "phase": phase}).to_string().into();
         objects.insert(CONFIG_MAPS, object);
@@ -514,10 +555,10 @@ fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
         let leftovers = Vec::from_iter(copies.iter().map(leftover));
         operation("x", json!({"kind": "move", "phase": "failed", "finished": NOW, "leftovers": leftovers}))
     };
-    let next = |objects: &Listed, copies: &[&str], hours| {
+    let next = |objects: &InMemoryObjects, copies: &[&str], hours| {
         let step =
             cleanup::next(objects, &ended(copies), Duration::ZERO, NOW + SignedDuration::from_hours(hours));
-        matches!(step, Some(cleanup::CleanupAction::Commit(writes)) if matches!(writes[0].change, Change::Delete))
+        matches!(step, Some(cleanup::AttemptCleanupAction::Commit(writes)) if matches!(writes[0].change, WriteEffect::Delete))
     };
     assert_eq!(
         [next(&objects, &[], 23), next(&objects, &[], 24), next(&objects, &["c"], 9999)],
@@ -540,7 +581,7 @@ fn a_saved_pod_does_not_wait_for_its_lost_node() {
         let step =
             cleanup::next(&cluster(&json!({"nodes/m": ready(status)})), &interrupted, Duration::ZERO, NOW);
         assert!(
-            matches!(&step, Some(cleanup::CleanupAction::DeletePods(all)) if all[0].is_forced == is_forced),
+            matches!(&step, Some(cleanup::AttemptCleanupAction::DeletePods(all)) if all[0].is_forced == is_forced),
             "{step:?}"
         );
     }

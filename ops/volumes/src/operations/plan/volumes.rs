@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use api_objects::copies::VolumeCopy;
+use api_objects::datasets::Dataset;
 use api_objects::directories::{self, PROVISIONER, replicating_owner};
 use api_objects::tree::{list_at, str_at};
 use json_tree::Value;
 
-use crate::operations::objects::{self, CLAIMS, CLASSES, Objects, VOLUMES};
-use crate::operations::record::Location;
+use crate::operations::objects::{self, CLAIMS, CLASSES, ObjectLookup, VOLUMES};
+use crate::operations::record::DatasetPlacement;
 
 /// The names of the claims whose built-in volumes are on a host, or on any, by namespace. Ephemeral ones are left out.
-pub fn claims_on(objects: &dyn Objects, host: Option<&str>) -> BTreeMap<String, Vec<String>> {
+pub fn claims_on(objects: &dyn ObjectLookup, host: Option<&str>) -> BTreeMap<String, Vec<String>> {
     let mut found = BTreeMap::<String, Vec<String>>::new();
     for volume in objects.list(VOLUMES, "", host.unwrap_or(PROVISIONER)) {
-        let is_there = VolumeCopy::of(&volume).is_some()
-            && host.is_none_or(|host| directories::hostname(&volume) == host);
+        let is_there =
+            Dataset::of(&volume).is_some() && host.is_none_or(|host| directories::hostname(&volume) == host);
         let (namespace, name) =
             (str_at(&volume, "spec.claimRef.namespace"), str_at(&volume, "spec.claimRef.name"));
         let is_its = |claim: &Value| is_bound(claim, &volume) && !goes_with_pod(claim);
@@ -28,7 +28,7 @@ pub fn claims_on(objects: &dyn Objects, host: Option<&str>) -> BTreeMap<String, 
 
 /// A volume of a host that [`claims_on`] leaves out.
 #[derive(Debug)]
-pub struct LeftBehind {
+pub struct SkippedVolume {
     /// The name of the volume, why it is left behind, and the next step for the user.
     pub text: String,
     /// Whether its data stays after a drain of the node.
@@ -36,7 +36,7 @@ pub struct LeftBehind {
 }
 
 /// The volumes that are tied to a host, and that no operation can take from it.
-pub fn left_on(objects: &dyn Objects, host: &str) -> Vec<LeftBehind> {
+pub fn left_on(objects: &dyn ObjectLookup, host: &str) -> Vec<SkippedVolume> {
     let left = |volume: &Value| {
         let [namespace, name] =
             ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
@@ -45,7 +45,7 @@ pub fn left_on(objects: &dyn Objects, host: &str) -> Vec<LeftBehind> {
             .filter(|claim| is_bound(claim, volume))
         {
             Some(claim) if goes_with_pod(&claim) => ("it is ephemeral, and ends with its pod", false),
-            _ if VolumeCopy::of(volume).is_none() => {
+            _ if Dataset::of(volume).is_none() => {
                 ("it is no built-in volume; use the tools of its storage driver", true)
             }
             Some(_) => return None,
@@ -56,7 +56,7 @@ pub fn left_on(objects: &dyn Objects, host: &str) -> Vec<LeftBehind> {
                 ("no claim is bound to it; undelete its claim or bind another, and repeat the command", true)
             }
         };
-        Some(LeftBehind {
+        Some(SkippedVolume {
             text: format!("{VOLUMES}/{} stays on {host}: {why}", objects::name(volume)),
             is_lasting,
         })
@@ -72,10 +72,10 @@ pub fn left_on(objects: &dyn Objects, host: &str) -> Vec<LeftBehind> {
 /// Removes the claims of a lost host whose [`replicating_owner`] has volumes on other hosts, and describes them. Its
 /// other instances have newer data than a backup, and the only nodes left for the recovered one often have such an instance.
 pub fn leave_replicas(
-    objects: &dyn Objects,
+    objects: &dyn ObjectLookup,
     host: &str,
     claims: &mut BTreeMap<String, Vec<String>>,
-) -> Vec<LeftBehind> {
+) -> Vec<SkippedVolume> {
     let mut left = Vec::new();
     for (namespace, names) in claims.iter_mut() {
         names.retain(|name| {
@@ -85,7 +85,7 @@ pub fn leave_replicas(
                     && bound(objects, namespace, objects::name(claim)).is_some_and(|volume| directories::hostname(&volume) != host)
             };
             let is_replica = objects.list(CLAIMS, namespace, str_at(&owner, "uid")).iter().any(is_sibling);
-            left.extend(is_replica.then(|| LeftBehind {
+            left.extend(is_replica.then(|| SkippedVolume {
                 text: format!(
                     "{namespace}/{name} stays on {host}: its {} {} has volumes on other nodes, and may have newer data there; \
                     to recover it from its backup anyway, add --to NODE",
@@ -108,10 +108,10 @@ pub(super) fn goes_with_pod(claim: &Value) -> bool {
 }
 
 /// The built-in volume that the claim with this name is bound to.
-pub(crate) fn bound(objects: &dyn Objects, namespace: &str, name: &str) -> Option<Value> {
+pub(crate) fn bound(objects: &dyn ObjectLookup, namespace: &str, name: &str) -> Option<Value> {
     let claim = objects.get(CLAIMS, namespace, name)?;
     let volume = objects.get(VOLUMES, "", str_at(&claim, "spec.volumeName"))?;
-    (is_bound(&claim, &volume) && VolumeCopy::of(&volume).is_some()).then_some(volume)
+    (is_bound(&claim, &volume) && Dataset::of(&volume).is_some()).then_some(volume)
 }
 
 fn is_bound(claim: &Value, volume: &Value) -> bool {
@@ -119,14 +119,14 @@ fn is_bound(claim: &Value, volume: &Value) -> bool {
         && str_at(claim, "spec.volumeName") == objects::name(volume)
 }
 
-/// Whether a volume names this `VolumeCopy`.
-pub(super) fn names(volume: &Value, location: &Location) -> bool {
+/// Whether a volume names this `Dataset`.
+pub(super) fn names(volume: &Value, location: &DatasetPlacement) -> bool {
     directories::hostname(volume) == location.host
-        && VolumeCopy::of(volume).is_some_and(|place| place.copy == location.copy)
+        && Dataset::of(volume).is_some_and(|place| place.copy == location.copy)
 }
 
 /// The class of a claim or of a volume.
-pub(super) fn class(objects: &dyn Objects, object: &Value) -> Option<Value> {
+pub(super) fn class(objects: &dyn ObjectLookup, object: &Value) -> Option<Value> {
     objects.get(CLASSES, "", str_at(object, "spec.storageClassName"))
 }
 

@@ -1,19 +1,19 @@
-//! One claim of an operation: the `VolumeCopy` that it has, the one that it gets, and where the data for that comes from.
+//! One claim of an operation: the `Dataset` that it has, the one that it gets, and where the data for that comes from.
 
-use api_objects::copies::VolumeCopy;
-use api_objects::ids::{ClaimUid, CopyId, SnapshotId, VolumeName};
-use api_objects::kept::{CopyAt, Lineage};
+use api_objects::datasets::Dataset;
+use api_objects::ids::{ClaimUid, DatasetId, SnapshotId, VolumeName};
+use api_objects::kept::{DatasetLineage, HostDataset};
 use jiff::Timestamp;
-use restore_plan::{Data, Part};
+use restore_plan::{DataChoice, RestoreReportRow};
 use serde::{Deserialize, Serialize};
-use volume_data::orders::Target;
+use volume_data::volume_commands::TargetDataset;
 
 use super::is_default;
 
 /// A request needs only the name. The admission fills in the rest for each attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Claim {
+pub struct ClaimEntry {
     /// The name of the claim, in the namespace of the operation.
     pub name: String,
     /// The volume whose earlier data is restored, or which is cloned; by default that of the claim.
@@ -21,7 +21,7 @@ pub struct Claim {
     pub source: VolumeName,
     /// The data that this volume has had until the moment of a restore. Without it, only its backups count.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub then: Option<Lineage>,
+    pub then: Option<DatasetLineage>,
     /// Keeps the operation away from a claim that was created again with this name.
     #[serde(skip_serializing_if = "is_default")]
     pub uid: ClaimUid,
@@ -31,27 +31,27 @@ pub struct Claim {
     /// The size of its volume.
     #[serde(skip_serializing_if = "is_default")]
     pub bytes: u64,
-    /// The file system of the new `VolumeCopy`.
+    /// The file system of the new `Dataset`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_system: Option<String>,
-    /// The `VolumeCopy` that the volume names; `None` if the operation creates the volume.
+    /// The `Dataset` that the volume names; `None` if the operation creates the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub from: Option<Location>,
-    /// Whether the node of that `VolumeCopy` counts as lost, and gets no order.
+    pub from: Option<DatasetPlacement>,
+    /// Whether the node of that `Dataset` counts as lost, and gets no order.
     #[serde(skip_serializing_if = "is_default")]
     pub is_lost: bool,
-    /// The `VolumeCopy` that the volume names afterwards.
+    /// The `Dataset` that the volume names afterwards.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub to: Option<Location>,
-    /// Where the data for that `VolumeCopy` comes from.
+    pub to: Option<DatasetPlacement>,
+    /// Where the data for that `Dataset` comes from.
     #[serde(flatten)]
-    pub origin: Origin,
+    pub origin: DataOrigin,
 }
 
 /// Where the data of a claim comes from. JSON tells the variants apart by their fields, which are those of earlier versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Origin {
+pub enum DataOrigin {
     /// A backup. For an operation that makes one, this is its result.
     Backup {
         /// The snapshot in the repository of backups.
@@ -59,10 +59,10 @@ pub enum Origin {
         /// The instant that it shows.
         time: Timestamp,
     },
-    /// A `VolumeCopy` that no volume names. On the node of its own volume, that volume names it again. Otherwise it is copied.
+    /// A `Dataset` that no volume names. On the node of its own volume, that volume names it again. Otherwise it is copied.
     Kept {
         /// Where a node keeps the data.
-        kept: Location,
+        kept: DatasetPlacement,
         /// The last change of the files, as in [`restore_plan::Held`].
         changed: Option<Timestamp>,
         /// The instant that it shows.
@@ -70,8 +70,8 @@ pub enum Origin {
     },
     /// The source of a clone.
     Clone {
-        /// The `VolumeCopy` of that volume.
-        original: Location,
+        /// The `Dataset` of that volume.
+        original: DatasetPlacement,
     },
     /// The claim has the data of the moment already.
     Unchanged {
@@ -82,57 +82,57 @@ pub enum Origin {
     Own {},
 }
 
-/// A `VolumeCopy` of a volume on a node.
+/// A `Dataset` of a volume on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Location {
+pub struct DatasetPlacement {
     /// The name of the node.
     pub node: String,
     /// The host name label of the node, by which a PersistentVolume refers to it.
     pub host: String,
-    /// The id of the [`VolumeCopy`]; `None` for the directory of a volume of the type hostPath.
+    /// The id of the [`Dataset`]; `None` for the directory of a volume of the type hostPath.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub copy: Option<CopyId>,
+    pub copy: Option<DatasetId>,
 }
 
-impl Claim {
+impl ClaimEntry {
     /// The row of a restored or recovered claim in a report.
-    pub fn part(&self, namespace: &str) -> Option<Part> {
+    pub fn part(&self, namespace: &str) -> Option<RestoreReportRow> {
         let data = match self.origin.clone() {
-            Origin::Backup { snapshot, time } => Data::Backup { snapshot, time },
-            Origin::Kept { kept, changed, time } => Data::Kept { at: kept.at(), changed, time },
-            Origin::Unchanged { unchanged } => {
-                Data::Unchanged { at: self.from.as_ref()?.at(), changed: unchanged }
+            DataOrigin::Backup { snapshot, time } => DataChoice::Backup { snapshot, time },
+            DataOrigin::Kept { kept, changed, time } => DataChoice::Kept { at: kept.at(), changed, time },
+            DataOrigin::Unchanged { unchanged } => {
+                DataChoice::Unchanged { at: self.from.as_ref()?.at(), changed: unchanged }
             }
-            Origin::Clone { .. } | Origin::Own {} => return None,
+            DataOrigin::Clone { .. } | DataOrigin::Own {} => return None,
         };
         Some(data.part(namespace, &self.name, self.from.as_ref().map(|from| from.node.as_str())))
     }
 
-    pub(in crate::operations) fn place(&self, location: &Location) -> VolumeCopy {
-        VolumeCopy { volume: self.volume.clone(), copy: location.copy.clone() }
+    pub(in crate::operations) fn place(&self, location: &DatasetPlacement) -> Dataset {
+        Dataset { volume: self.volume.clone(), copy: location.copy.clone() }
     }
 
-    /// Whether the volume names a kept `VolumeCopy` again, so that nothing is copied.
+    /// Whether the volume names a kept `Dataset` again, so that nothing is copied.
     pub(in crate::operations) fn returns_to_kept(&self) -> bool {
-        matches!(&self.origin, Origin::Kept { kept, .. } if self.source == self.volume && self.to.as_ref() == Some(kept))
+        matches!(&self.origin, DataOrigin::Kept { kept, .. } if self.source == self.volume && self.to.as_ref() == Some(kept))
     }
 
-    /// The `VolumeCopy` that the attempt fills, with its node. Only this one may be discarded.
-    pub(in crate::operations) fn target(&self) -> Option<(&str, Target)> {
+    /// The `Dataset` that the attempt fills, with its node. Only this one may be discarded.
+    pub(in crate::operations) fn target(&self) -> Option<(&str, TargetDataset)> {
         let to = self.to.as_ref().filter(|_| !self.returns_to_kept())?;
         Some((
             &to.node,
-            Target { place: self.place(to), bytes: self.bytes, file_system: self.file_system.clone() },
+            TargetDataset { place: self.place(to), bytes: self.bytes, file_system: self.file_system.clone() },
         ))
     }
 
-    /// The old `VolumeCopy`, if its node takes orders.
-    pub(in crate::operations) fn reachable(&self) -> Option<&Location> {
+    /// The old `Dataset`, if its node takes orders.
+    pub(in crate::operations) fn reachable(&self) -> Option<&DatasetPlacement> {
         self.from.as_ref().filter(|_| !self.is_lost)
     }
 }
 
-impl Origin {
+impl DataOrigin {
     /// The instant of earlier data.
     pub fn time(&self) -> Option<Timestamp> {
         match self {
@@ -142,14 +142,14 @@ impl Origin {
     }
 }
 
-impl Default for Origin {
+impl Default for DataOrigin {
     fn default() -> Self {
         Self::Own {}
     }
 }
 
-impl Location {
-    pub(in crate::operations) fn at(&self) -> CopyAt {
-        CopyAt { host: self.host.clone(), copy: self.copy.clone() }
+impl DatasetPlacement {
+    pub(in crate::operations) fn at(&self) -> HostDataset {
+        HostDataset { host: self.host.clone(), copy: self.copy.clone() }
     }
 }

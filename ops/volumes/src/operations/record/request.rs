@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use api_objects::ids::SnapshotId;
 use command::failure::Failure;
 use jiff::Timestamp;
-use restore_plan::Moment;
+use restore_plan::RestorePoint;
 use serde::{Deserialize, Serialize};
 
 use super::is_default;
@@ -17,24 +17,24 @@ use super::is_default;
 /// The kind of an operation with its arguments.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
-pub enum Request {
+pub enum OperationRequest {
     /// Takes volumes to another node, or converts their directories.
-    Move(Move),
+    Move(MoveParams),
     /// Gives claims the data of an earlier moment.
-    Restore(Restore),
+    Restore(RestoreParams),
     /// Starts the volumes of a lost node elsewhere, with the latest data that is left.
-    Recover(Recover),
+    Recover(RecoverParams),
     /// Gives a new claim the data of the claim that it names as its source.
     Clone,
     /// Backs up volumes now.
-    Backup(Backup),
+    Backup(BackupParams),
 }
 
-/// The kinds of [`Request`].
+/// The kinds of [`OperationRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "the variants of `Request` describe them")]
-pub enum Kind {
+pub enum OperationKind {
     Move,
     Restore,
     Recover,
@@ -44,7 +44,7 @@ pub enum Kind {
 
 /// The arguments of `kontiki volume move`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Move {
+pub struct MoveParams {
     /// The node that the user has chosen.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
@@ -52,21 +52,21 @@ pub struct Move {
 
 /// The arguments of `kontiki restore --volumes`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Restore {
+pub struct RestoreParams {
     /// No later data is restored.
     #[serde(flatten)]
-    pub moment: Moment,
+    pub moment: RestorePoint,
     /// Set if it is a part of the restore of a cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterRestore>,
     /// Where the data comes from.
     #[serde(flatten)]
-    pub search: Search,
+    pub search: DataSearch,
 }
 
 /// The arguments of `kontiki volume recover`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Recover {
+pub struct RecoverParams {
     /// The node whose volumes are recovered.
     pub lost: String,
     /// The node that the user has chosen.
@@ -74,12 +74,12 @@ pub struct Recover {
     pub to: Option<String>,
     /// Where the data comes from.
     #[serde(flatten)]
-    pub search: Search,
+    pub search: DataSearch,
 }
 
 /// The arguments of `kontiki backup create`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Backup {
+pub struct BackupParams {
     /// The directory or URL.
     pub destination: PathBuf,
     /// The time of the backup of the objects that it belongs to. Earlier versions give none.
@@ -90,13 +90,13 @@ pub struct Backup {
 /// The search for the data of a restore or a recovery, and the way back from its result.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Search {
+pub struct DataSearch {
     /// The directory or URL of the backups; by default that of the schedule or of the last backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub destination: Option<PathBuf>,
     /// What each server has found, by its id.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub offers: BTreeMap<String, Offer>,
+    pub offers: BTreeMap<String, DataOffer>,
     /// The claims that stay untouched because no earlier state of them exists.
     #[serde(skip_serializing_if = "is_default")]
     pub skipped: Vec<String>,
@@ -118,7 +118,7 @@ pub struct ClusterRestore {
 /// What one server has found for the claims, by their names.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Offer {
+pub struct DataOffer {
     /// Where its backups are.
     pub destination: PathBuf,
     /// The id and the instant of the best backup.
@@ -131,30 +131,34 @@ pub struct Offer {
     pub failure: Option<Failure>,
 }
 
-impl Request {
+impl OperationRequest {
     /// The kind of operation, without its parameters.
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> OperationKind {
         match self {
-            Self::Move(_) => Kind::Move,
-            Self::Restore(_) => Kind::Restore,
-            Self::Recover(_) => Kind::Recover,
-            Self::Clone => Kind::Clone,
-            Self::Backup(_) => Kind::Backup,
+            Self::Move(_) => OperationKind::Move,
+            Self::Restore(_) => OperationKind::Restore,
+            Self::Recover(_) => OperationKind::Recover,
+            Self::Clone => OperationKind::Clone,
+            Self::Backup(_) => OperationKind::Backup,
         }
     }
 
     /// The search of a restore or a recovery.
-    pub fn search(&self) -> Option<&Search> {
+    pub fn search(&self) -> Option<&DataSearch> {
         match self {
-            Self::Restore(Restore { search, .. }) | Self::Recover(Recover { search, .. }) => Some(search),
+            Self::Restore(RestoreParams { search, .. }) | Self::Recover(RecoverParams { search, .. }) => {
+                Some(search)
+            }
             Self::Move(_) | Self::Clone | Self::Backup(_) => None,
         }
     }
 
     /// The same as [`Self::search`], for a caller that changes the result.
-    pub fn search_mut(&mut self) -> Option<&mut Search> {
+    pub fn search_mut(&mut self) -> Option<&mut DataSearch> {
         match self {
-            Self::Restore(Restore { search, .. }) | Self::Recover(Recover { search, .. }) => Some(search),
+            Self::Restore(RestoreParams { search, .. }) | Self::Recover(RecoverParams { search, .. }) => {
+                Some(search)
+            }
             Self::Move(_) | Self::Clone | Self::Backup(_) => None,
         }
     }
@@ -174,14 +178,14 @@ impl Request {
     }
 
     /// The moment of a restore, and otherwise the latest one.
-    pub fn moment(&self) -> Moment {
-        if let Self::Restore(restore) = self { restore.moment } else { Moment::default() }
+    pub fn moment(&self) -> RestorePoint {
+        if let Self::Restore(restore) = self { restore.moment } else { RestorePoint::default() }
     }
 
     /// The node that the user has chosen.
     pub(in crate::operations) fn chosen_node(&self) -> Option<&String> {
         match self {
-            Self::Move(Move { to }) | Self::Recover(Recover { to, .. }) => to.as_ref(),
+            Self::Move(MoveParams { to }) | Self::Recover(RecoverParams { to, .. }) => to.as_ref(),
             Self::Restore(_) | Self::Clone | Self::Backup(_) => None,
         }
     }

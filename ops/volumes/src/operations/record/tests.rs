@@ -34,7 +34,7 @@ fn a_record_of_an_earlier_version_is_read_and_written_unchanged() {
         ),
     ] {
         (record["namespace"], record["phase"]) = ("shop".into(), "copying".into());
-        let read: Record = serde_json::from_str(&record.to_string()).unwrap();
+        let read: OperationRecord = serde_json::from_str(&record.to_string()).unwrap();
         assert!(format!("{:?}", read.claims[0].origin).starts_with(origin), "{read:?}");
         let canonical = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
         assert_eq!(canonical(&read.text()), canonical(&record.to_string()));

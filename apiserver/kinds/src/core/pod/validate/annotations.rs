@@ -3,10 +3,10 @@
 use json_tree::Value;
 
 use super::mounts::relative_path;
-use super::options::Options;
+use super::options::PodValidationOptions;
 use super::scheduling;
-use super::{Path, walk};
-use crate::field::{self, Error, Errors};
+use super::{FieldPath, walk};
+use crate::field::{self, FieldError, FieldErrors};
 use crate::members::only_if;
 use crate::meta::annotation;
 use crate::tree::{at, entries_at, map_at, str_at};
@@ -28,8 +28,13 @@ pub(crate) fn has_profile(owner: &Value) -> bool {
 }
 
 /// Validates the annotations that pods interpret. `owner` is the pod or template.
-pub(crate) fn validate(owner: &Value, spec: &Value, path: &Path, options: &Options) -> Errors {
-    let mut errors = Errors::new();
+pub(crate) fn validate(
+    owner: &Value,
+    spec: &Value,
+    path: &FieldPath,
+    options: &PodValidationOptions,
+) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if at(owner, "metadata.annotations").is_none() {
         return errors;
     }
@@ -47,9 +52,9 @@ pub(crate) fn validate(owner: &Value, spec: &Value, path: &Path, options: &Optio
     errors
 }
 
-fn tolerations(owner: &Value, path: &Path, options: &Options) -> Errors {
+fn tolerations(owner: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let Some(text) = annotation(owner, TOLERATIONS).filter(|text| !text.is_empty()) else {
-        return Errors::new();
+        return FieldErrors::new();
     };
     match serde_json::from_str::<Vec<Value>>(text) {
         Ok(tolerations) => scheduling::tolerations(&tolerations, options, &path.child(TOLERATIONS)),
@@ -58,7 +63,7 @@ fn tolerations(owner: &Value, path: &Path, options: &Options) -> Errors {
 }
 
 /// Returns the error in the deletion cost, if the owner has one.
-pub(super) fn deletion_cost_error(owner: &Value, path: &Path) -> Option<Error> {
+pub(super) fn deletion_cost_error(owner: &Value, path: &FieldPath) -> Option<FieldError> {
     let cost = annotation(owner, DELETION_COST)?;
     let starts_well =
         cost == "0" || cost.starts_with('-') || cost.starts_with(|c: char| matches!(c, '1'..='9'));
@@ -66,8 +71,8 @@ pub(super) fn deletion_cost_error(owner: &Value, path: &Path) -> Option<Error> {
     (!good).then(|| field::invalid(&path.key(DELETION_COST), cost, "must be a 32bit integer"))
 }
 
-fn seccomp(owner: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn seccomp(owner: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if let Some(profile) = annotation(owner, SECCOMP_POD) {
         errors.extend(seccomp_profile(profile, &path.child(SECCOMP_POD)));
     }
@@ -79,9 +84,9 @@ fn seccomp(owner: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn seccomp_profile(profile: &str, path: &Path) -> Errors {
+fn seccomp_profile(profile: &str, path: &FieldPath) -> FieldErrors {
     match profile {
-        "runtime/default" | "docker/default" | "unconfined" => Errors::new(),
+        "runtime/default" | "docker/default" | "unconfined" => FieldErrors::new(),
         _ => match profile.strip_prefix(LOCALHOST) {
             Some(file) => relative_path(file, path),
             None => field::invalid(path, profile, "must be a valid seccomp profile").into(),
@@ -89,8 +94,8 @@ fn seccomp_profile(profile: &str, path: &Path) -> Errors {
     }
 }
 
-fn app_armor(owner: &Value, spec: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn app_armor(owner: &Value, spec: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (name, profile) in entries_at(owner, "metadata.annotations") {
         let Some(container) = name.strip_prefix(APP_ARMOR) else { continue };
         if !walk::each(spec).any(|candidate| str_at(candidate, "name") == container) {
@@ -107,8 +112,8 @@ fn app_armor(owner: &Value, spec: &Value, path: &Path) -> Errors {
 }
 
 /// Rejects annotations that contradict the field that replaced them.
-pub(super) fn match_fields(owner: &Value, spec: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn match_fields(owner: &Value, spec: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if let (Some(profile), Some(text)) =
         (at(spec, "securityContext.seccompProfile"), annotation(owner, SECCOMP_POD))
     {
@@ -130,9 +135,9 @@ pub(super) fn match_fields(owner: &Value, spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn app_armor_matches(owner: &Value, spec: &Value, path: &Path) -> Errors {
+fn app_armor_matches(owner: &Value, spec: &Value, path: &FieldPath) -> FieldErrors {
     let of_pod = at(spec, "securityContext.appArmorProfile");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (path, container) in walk::all(spec, path) {
         let profile = at(container, "securityContext.appArmorProfile").or(of_pod);
         let name = format!("{APP_ARMOR}{}", str_at(container, "name"));
@@ -144,7 +149,7 @@ fn app_armor_matches(owner: &Value, spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn profile_matches(what: &str, text: &str, profile: &Value, path: &Path) -> Option<Error> {
+fn profile_matches(what: &str, text: &str, profile: &Value, path: &FieldPath) -> Option<FieldError> {
     let differs = |name: &str| {
         let noun = if name == "type" { "type" } else { "profile" };
         Some(field::forbidden(&path.child(name), format!("{what} {noun} in annotation and field must match")))

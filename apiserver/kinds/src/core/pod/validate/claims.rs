@@ -6,9 +6,9 @@ use json_tree::Value;
 use schema::budget::FINDINGS_MAX;
 
 use super::annotations::MIRROR;
-use super::{Path, label, subdomain, whole};
+use super::{FieldPath, label, subdomain, whole};
 use crate::core::pod::internal;
-use crate::field::{self, Errors};
+use crate::field::{self, FieldErrors};
 use crate::tree::{at, list_at, str_at};
 
 /// The names of the pod's resource claims.
@@ -17,10 +17,10 @@ pub(super) fn names(claims: &[Value]) -> BTreeSet<&str> {
 }
 
 /// Validates the pod's resource claims.
-pub(super) fn validate(spec: &Value, pod_meta: Option<&Value>, path: &Path) -> Errors {
+pub(super) fn validate(spec: &Value, pod_meta: Option<&Value>, path: &FieldPath) -> FieldErrors {
     let is_mirror = pod_meta.is_some_and(|meta| meta["annotations"][MIRROR].is_string());
     let mut seen = BTreeSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, claim) in list_at(spec, "resourceClaims").iter().enumerate() {
         if is_mirror {
             errors.push(field::forbidden(&whole(), "static pods do not support resource claims"));
@@ -31,8 +31,8 @@ pub(super) fn validate(spec: &Value, pod_meta: Option<&Value>, path: &Path) -> E
     errors
 }
 
-fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let name = str_at(claim, "name");
     let name_path = path.child("name");
     if name.is_empty() {
@@ -63,9 +63,9 @@ fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Path)
 }
 
 /// Validates a container's references to the pod's resource claims.
-pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &Path) -> Errors {
+pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &FieldPath) -> FieldErrors {
     let mut seen: BTreeSet<String> = BTreeSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, claim) in claims.iter().enumerate() {
         if errors.is_full() {
             break;
@@ -98,7 +98,7 @@ pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &Path)
 }
 
 /// A container refers to a claim either as a whole or to individual requests of it, and only once to each.
-fn reference_errors(name: &str, request: &str, seen: &BTreeSet<String>, path: &Path) -> Errors {
+fn reference_errors(name: &str, request: &str, seen: &BTreeSet<String>, path: &FieldPath) -> FieldErrors {
     if request.is_empty() {
         let prefix = format!("{name}/");
         return seen

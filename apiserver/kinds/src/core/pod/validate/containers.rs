@@ -6,10 +6,12 @@ use std::collections::BTreeSet;
 use api_objects::pod_resources::quantities::is_sidecar;
 use json_tree::Value;
 
-use super::{Path, Scope, env, label, mounts, probes, resources, restart, security, untrimmed_image, with};
+use super::{
+    FieldPath, PodSpecScope, env, label, mounts, probes, resources, restart, security, untrimmed_image, with,
+};
 use crate::core::pod::fields::Container;
-use crate::field::{self, Error, Errors};
-use crate::members::Seen;
+use crate::field::{self, FieldError, FieldErrors};
+use crate::members::SeenSet;
 use crate::names::{port_name, port_number};
 use crate::tree::{at, int_at, list_at, str_at};
 
@@ -27,13 +29,13 @@ const NOT_FOR_EPHEMERAL: [&str; 9] = [
 ];
 
 /// Validates the main containers.
-pub(super) fn main(scope: &Scope<'_>, path: &Path) -> Errors {
+pub(super) fn main(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
     let containers = scope.has.containers.items();
     if containers.is_empty() {
         return field::required(path, "").into();
     }
-    let mut errors = Errors::new();
-    let mut names = Seen::new();
+    let mut errors = FieldErrors::new();
+    let mut names = SeenSet::new();
     for (index, container) in containers.iter().enumerate() {
         let path = path.index(index);
         errors.extend(common(container, scope, &path));
@@ -48,10 +50,10 @@ pub(super) fn main(scope: &Scope<'_>, path: &Path) -> Errors {
 }
 
 /// Validates the init containers.
-pub(super) fn init(scope: &Scope<'_>, path: &Path) -> Errors {
+pub(super) fn init(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
     let mut names: BTreeSet<&str> =
         list_at(scope.spec, "containers").iter().map(|container| str_at(container, "name")).collect();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, container) in list_at(scope.spec, "initContainers").iter().enumerate() {
         let list_path = path;
         let path = path.index(index);
@@ -83,14 +85,14 @@ pub(super) fn init(scope: &Scope<'_>, path: &Path) -> Errors {
 }
 
 /// Validates the ephemeral containers.
-pub(super) fn ephemeral(scope: &Scope<'_>, path: &Path) -> Errors {
+pub(super) fn ephemeral(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
     let others: BTreeSet<&str> = ["containers", "initContainers"]
         .into_iter()
         .flat_map(|list| list_at(scope.spec, list))
         .map(|container| str_at(container, "name"))
         .collect();
     let mut names = others.clone();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, container) in list_at(scope.spec, "ephemeralContainers").iter().enumerate() {
         let path = path.index(index);
         errors.extend(common(container, scope, &path));
@@ -107,13 +109,13 @@ pub(super) fn ephemeral(scope: &Scope<'_>, path: &Path) -> Errors {
     errors
 }
 
-fn unsupported_ephemeral_fields(container: &Value, path: &Path) -> Errors {
+fn unsupported_ephemeral_fields(container: &Value, path: &FieldPath) -> FieldErrors {
     let text = "cannot be set for an Ephemeral Container";
     let is_set = |name: &str| match at(container, name) {
         Some(Value::Object(fields)) if name == "resources" => !fields.is_empty(),
         other => other.is_some(),
     };
-    let mut errors: Errors = NOT_FOR_EPHEMERAL
+    let mut errors: FieldErrors = NOT_FOR_EPHEMERAL
         .iter()
         .filter(|name| is_set(name))
         .map(|name| field::forbidden(&path.child(name), text))
@@ -129,9 +131,9 @@ fn unsupported_ephemeral_fields(container: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the fields that all containers have.
-fn common(container: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
+fn common(container: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
     let has = Container::of(container);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match has.name.text() {
         "" => errors.push(field::required(&path.child("name"), "")),
         name => errors.extend(label(name, &path.child("name"))),
@@ -167,9 +169,9 @@ fn common(container: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
     errors
 }
 
-fn ports(ports: &[Value], path: &Path) -> Errors {
-    let mut errors = Errors::new();
-    let mut names = Seen::new();
+fn ports(ports: &[Value], path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
+    let mut names = SeenSet::new();
     for (index, port) in ports.iter().enumerate() {
         let path = path.index(index);
         let name = str_at(port, "name");
@@ -201,9 +203,9 @@ fn ports(ports: &[Value], path: &Path) -> Errors {
     errors
 }
 
-fn host_port_conflicts(containers: &[Value], path: &Path) -> Errors {
+fn host_port_conflicts(containers: &[Value], path: &FieldPath) -> FieldErrors {
     let mut taken = BTreeSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, container) in containers.iter().enumerate() {
         let path = path.index(index);
         let path = path.child("ports");
@@ -222,7 +224,7 @@ fn host_port_conflicts(containers: &[Value], path: &Path) -> Errors {
 }
 
 /// Validates a pull policy.
-pub(super) fn pull_policy(policy: &str, path: &Path) -> Option<Error> {
+pub(super) fn pull_policy(policy: &str, path: &FieldPath) -> Option<FieldError> {
     match policy {
         "Always" | "IfNotPresent" | "Never" => None,
         "" => Some(field::required(path, "")),

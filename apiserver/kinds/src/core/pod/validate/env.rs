@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use json_tree::Value;
 
-use super::{Path, Scope, label, mounts, qualified, subdomain, walk};
-use crate::field::{self, Error, Errors};
+use super::{FieldPath, PodSpecScope, label, mounts, qualified, subdomain, walk};
+use crate::field::{self, FieldError, FieldErrors};
 use crate::names::{config_key, environment_variable};
 use crate::quantity::{self, Quantity};
 use crate::tree::{at, list_at, str_at};
@@ -60,8 +60,8 @@ const BYTE_DIVISORS: [&str; 13] =
     ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
 /// Validates a container's environment variables.
-pub(super) fn variables(variables: &[Value], scope: &Scope<'_>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn variables(variables: &[Value], scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (index, variable) in variables.iter().enumerate() {
         let path = path.index(index);
         match str_at(variable, "name") {
@@ -76,10 +76,10 @@ pub(super) fn variables(variables: &[Value], scope: &Scope<'_>, path: &Path) -> 
     errors
 }
 
-fn value_source(variable: &Value, source: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn value_source(variable: &Value, source: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let mut sources = 0;
-    let mut found = |errors_of_source: Errors| {
+    let mut found = |errors_of_source: FieldErrors| {
         sources += 1;
         errors.extend(errors_of_source);
     };
@@ -87,7 +87,7 @@ fn value_source(variable: &Value, source: &Value, path: &Path) -> Errors {
         found(field_reference(reference, &ENV_FIELDS, &path.child("fieldRef")));
     }
     if let Some(reference) = at(source, "resourceFieldRef") {
-        found(resource_reference(reference, Container::Implied, &path.child("resourceFieldRef")));
+        found(resource_reference(reference, ContainerNaming::Implied, &path.child("resourceFieldRef")));
     }
     for name in ["configMapKeyRef", "secretKeyRef"] {
         if let Some(reference) = at(source, name) {
@@ -110,7 +110,7 @@ fn value_source(variable: &Value, source: &Value, path: &Path) -> Errors {
 }
 
 /// Validates a reference to a field of the pod, which must be one of `allowed`.
-pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &Path) -> Errors {
+pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &FieldPath) -> FieldErrors {
     let (version, name) = (str_at(reference, "apiVersion"), str_at(reference, "fieldPath"));
     for (field_name, value) in [("apiVersion", version), ("fieldPath", name)] {
         if value.is_empty() {
@@ -118,7 +118,7 @@ pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &Path) 
         }
     }
     let unknown = |text: String| {
-        Errors::from(field::invalid(
+        FieldErrors::from(field::invalid(
             &path.child("fieldPath"),
             name,
             format!("error converting fieldPath: {text}"),
@@ -139,7 +139,7 @@ pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &Path) 
     }
     let name = if name == "spec.host" { "spec.nodeName" } else { name };
     if allowed.contains(&name) {
-        Errors::new()
+        FieldErrors::new()
     } else {
         field::not_supported(&path.child("fieldPath"), name, allowed).into()
     }
@@ -152,7 +152,7 @@ fn subscript(name: &str) -> Option<(&str, &str)> {
 
 /// Whether a reference to a resource must name the container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Container {
+pub(super) enum ContainerNaming {
     /// The reference is in an environment variable and refers to the container with the variable.
     Implied,
     /// The reference is in a volume, which all containers share, so the container must be named.
@@ -160,11 +160,15 @@ pub(super) enum Container {
 }
 
 /// Validates a reference to a resource of a container.
-pub(super) fn resource_reference(reference: &Value, container: Container, path: &Path) -> Errors {
+pub(super) fn resource_reference(
+    reference: &Value,
+    container: ContainerNaming,
+    path: &FieldPath,
+) -> FieldErrors {
     let resource = str_at(reference, "resource");
     let huge = resource.starts_with("limits.hugepages-") || resource.starts_with("requests.hugepages-");
-    let mut errors = Errors::new();
-    if container == Container::Named && str_at(reference, "containerName").is_empty() {
+    let mut errors = FieldErrors::new();
+    if container == ContainerNaming::Named && str_at(reference, "containerName").is_empty() {
         errors.push(field::required(&path.child("containerName"), ""));
     } else if resource.is_empty() {
         errors.push(field::required(&path.child("resource"), ""));
@@ -175,7 +179,7 @@ pub(super) fn resource_reference(reference: &Value, container: Container, path: 
     errors
 }
 
-fn divisor(reference: &Value, resource: &str, huge: bool, path: &Path) -> Option<Error> {
+fn divisor(reference: &Value, resource: &str, huge: bool, path: &FieldPath) -> Option<FieldError> {
     let divisor = at(reference, "divisor").map_or(Quantity::ZERO, quantity::of);
     if divisor.is_zero() {
         return None;
@@ -200,7 +204,7 @@ fn divisor(reference: &Value, resource: &str, huge: bool, path: &Path) -> Option
     }
 }
 
-fn key_reference(reference: &Value, path: &Path) -> Errors {
+fn key_reference(reference: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = subdomain(str_at(reference, "name"), &path.child("name"));
     match str_at(reference, "key") {
         "" => errors.push(field::required(&path.child("key"), "")),
@@ -209,8 +213,8 @@ fn key_reference(reference: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn file_reference(reference: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn file_reference(reference: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     match str_at(reference, "key") {
         "" => errors.push(field::required(&path.child("key"), "")),
         key => errors.extend(field::invalid_each(&path.child("key"), key, environment_variable(key))),
@@ -227,8 +231,8 @@ fn file_reference(reference: &Value, path: &Path) -> Errors {
 }
 
 /// Validates ConfigMaps and Secrets whose entries all become environment variables.
-pub(super) fn sources(container: &Value, list_path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn sources(container: &Value, list_path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (index, source) in list_at(container, "envFrom").iter().enumerate() {
         let path = list_path.index(index);
         let prefix = str_at(source, "prefix");
@@ -267,10 +271,10 @@ pub(super) fn sources(container: &Value, list_path: &Path) -> Errors {
 }
 
 /// Validates the volumes that contain files with environment variables.
-pub(super) fn file_volumes(spec: &Value, path: &Path) -> Errors {
+pub(super) fn file_volumes(spec: &Value, path: &FieldPath) -> FieldErrors {
     let volumes: BTreeMap<&str, &Value> =
         list_at(spec, "volumes").iter().map(|volume| (str_at(volume, "name"), volume)).collect();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (path, container) in walk::all(spec, path) {
         for (index, variable) in list_at(container, "env").iter().enumerate() {
             let Some(reference) = at(variable, "valueFrom.fileKeyRef") else { continue };

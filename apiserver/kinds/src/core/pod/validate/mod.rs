@@ -30,20 +30,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use json_tree::Value;
 
 use super::containers as walk;
-use super::fields::Spec;
-use crate::field::{self, Error, Errors, Path};
-use crate::members::{Member, only_if};
+use super::fields::PodSpec;
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
+use crate::members::{OptionalValue, only_if};
 use crate::meta::{self, validate_annotations, validate_labels};
 use crate::names::{dns_label, dns_subdomain, inclusive_range, qualified_name, subdomain_rule};
 use crate::tree::{at, list_at, str_at};
 
-pub(crate) use options::Options;
+pub(crate) use options::PodValidationOptions;
 
 /// The parts of a spec that the validation of other parts depends on.
-struct Scope<'a> {
+struct PodSpecScope<'a> {
     spec: &'a Value,
-    has: &'a Spec<'a>,
-    options: &'a Options,
+    has: &'a PodSpec<'a>,
+    options: &'a PodValidationOptions,
     /// Valid volumes by name.
     volumes: BTreeMap<&'a str, &'a Value>,
     /// Names of the pod's resource claims.
@@ -54,7 +54,7 @@ struct Scope<'a> {
     has_value_source: Cell<bool>,
 }
 
-impl Scope<'_> {
+impl PodSpecScope<'_> {
     fn grace_seconds(&self) -> Option<i64> {
         self.has.grace.value().as_i64()
     }
@@ -66,9 +66,9 @@ impl Scope<'_> {
 }
 
 /// Validates a new pod.
-pub(crate) fn create(pod: &Value, options: &Options) -> Errors {
+pub(crate) fn create(pod: &Value, options: &PodValidationOptions) -> FieldErrors {
     let spec = at(pod, "spec").unwrap_or(&Value::Null);
-    let path = Path::new("spec");
+    let path = FieldPath::new("spec");
     let mut errors = metadata_and_spec(pod, options);
     if !list_at(spec, "ephemeralContainers").is_empty() {
         errors.push(field::forbidden(&path.child("ephemeralContainers"), "cannot be set on create"));
@@ -82,12 +82,12 @@ pub(crate) fn create(pod: &Value, options: &Options) -> Errors {
 }
 
 /// Validates the metadata and the spec of a pod, on create and on update.
-pub(crate) fn metadata_and_spec(pod: &Value, options: &Options) -> Errors {
+pub(crate) fn metadata_and_spec(pod: &Value, options: &PodValidationOptions) -> FieldErrors {
     let null = Value::Null;
     let spec = at(pod, "spec").unwrap_or(&null);
-    let path = Path::new("spec");
+    let path = FieldPath::new("spec");
     let mut errors = meta::validate(pod, true, subdomain_rule);
-    errors.extend(annotations::validate(pod, spec, &Path::new("metadata.annotations"), options));
+    errors.extend(annotations::validate(pod, spec, &FieldPath::new("metadata.annotations"), options));
     errors.extend(pod_spec(spec, at(pod, "metadata"), &path, options));
     if str_at(spec, "serviceAccountName").is_empty() {
         errors.extend(tokens_without_account(spec, &path));
@@ -100,8 +100,8 @@ pub(crate) fn metadata_and_spec(pod: &Value, options: &Options) -> Errors {
     errors
 }
 
-fn tokens_without_account(spec: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn tokens_without_account(spec: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (index, volume) in list_at(spec, "volumes").iter().enumerate() {
         let sources = path.item("volumes", index);
         let sources = sources.child("projected.sources");
@@ -120,14 +120,18 @@ fn tokens_without_account(spec: &Value, path: &Path) -> Errors {
 }
 
 /// Rejects white space around the name of an image, which templates accept.
-fn untrimmed_image(container: &Value, path: &Path) -> Option<Error> {
+fn untrimmed_image(container: &Value, path: &FieldPath) -> Option<FieldError> {
     let image = str_at(container, "image");
     (image.trim() != image)
         .then(|| field::invalid(&path.child("image"), image, "must not have leading or trailing whitespace"))
 }
 
 /// Validates the labels and annotations of a pod template.
-pub(crate) fn template_metadata(template: &Value, path: &Path, options: &Options) -> Errors {
+pub(crate) fn template_metadata(
+    template: &Value,
+    path: &FieldPath,
+    options: &PodValidationOptions,
+) -> FieldErrors {
     let null = Value::Null;
     let meta = at(template, "metadata").unwrap_or(&null);
     let spec = at(template, "spec").unwrap_or(&null);
@@ -138,7 +142,7 @@ pub(crate) fn template_metadata(template: &Value, path: &Path, options: &Options
 }
 
 /// Validates a pod template.
-pub(crate) fn template(template: &Value, path: &Path, options: &Options) -> Errors {
+pub(crate) fn template(template: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let null = Value::Null;
     let spec = at(template, "spec").unwrap_or(&null);
     let spec_path = path.child("spec");
@@ -155,9 +159,14 @@ pub(crate) fn template(template: &Value, path: &Path, options: &Options) -> Erro
 }
 
 /// Validates a pod spec. `pod_meta` is the metadata of the pod; for templates it is absent.
-pub(crate) fn pod_spec(spec: &Value, pod_meta: Option<&Value>, path: &Path, options: &Options) -> Errors {
-    let has = &Spec::of(spec);
-    let mut errors = Errors::new();
+pub(crate) fn pod_spec(
+    spec: &Value,
+    pod_meta: Option<&Value>,
+    path: &FieldPath,
+    options: &PodValidationOptions,
+) -> FieldErrors {
+    let has = &PodSpec::of(spec);
+    let mut errors = FieldErrors::new();
     if !has.grace.is_set() {
         errors.push(field::required(&path.child("terminationGracePeriodSeconds"), ""));
     }
@@ -166,7 +175,7 @@ pub(crate) fn pod_spec(spec: &Value, pod_meta: Option<&Value>, path: &Path, opti
     errors.extend(volume_errors);
     let claims = claims::names(has.resource_claims.items());
     let (has_context, has_value_source) = Default::default();
-    let scope = Scope { spec, has, options, volumes, claims, has_context, has_value_source };
+    let scope = PodSpecScope { spec, has, options, volumes, claims, has_context, has_value_source };
     errors.extend(with(has.resource_claims, || {
         claims::validate(spec, pod_meta, &path.child("resourceClaims"))
     }));
@@ -200,13 +209,13 @@ pub(crate) fn pod_spec(spec: &Value, pod_meta: Option<&Value>, path: &Path, opti
 /// Runs rules that concern only specs or containers with this field.
 #[inline]
 #[track_caller]
-fn with(field: Member<'_>, rules: impl FnOnce() -> Errors) -> Errors {
+fn with(field: OptionalValue<'_>, rules: impl FnOnce() -> FieldErrors) -> FieldErrors {
     only_if(field.is_set(), rules)
 }
 
 /// Validates the fields that decide where and when the pod runs, and the field that upstream validates between them.
-fn placement(scope: &Scope<'_>, path: &Path) -> Errors {
-    let Scope { spec, has, options, .. } = *scope;
+fn placement(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
+    let PodSpecScope { spec, has, options, .. } = *scope;
     let mut errors = with(has.affinity, || scheduling::affinity(spec, options, &path.child("affinity")));
     let needs_config = has.dns_config.is_set() || has.dns_policy.text() == "None";
     errors.extend(only_if(needs_config, || network::dns_config(spec, &path.child("dnsConfig"))));
@@ -220,8 +229,8 @@ fn placement(scope: &Scope<'_>, path: &Path) -> Errors {
 }
 
 /// Validates the names of other objects and the fields that upstream validates between them.
-fn references(scope: &Scope<'_>, path: &Path) -> Errors {
-    let Scope { spec, has, options, .. } = *scope;
+fn references(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
+    let PodSpecScope { spec, has, options, .. } = *scope;
     let mut errors = optional_subdomain(has.service_account_name, &path.child("serviceAccountName"));
     errors.extend(optional_subdomain(has.node_name, &path.child("nodeName")));
     let deadline = has.active_deadline_seconds.value().as_i64();
@@ -245,11 +254,11 @@ fn references(scope: &Scope<'_>, path: &Path) -> Errors {
     errors
 }
 
-fn optional_subdomain(name: Member<'_>, path: &Path) -> Errors {
-    if name.text().is_empty() { Errors::new() } else { subdomain(name.text(), path) }
+fn optional_subdomain(name: OptionalValue<'_>, path: &FieldPath) -> FieldErrors {
+    if name.text().is_empty() { FieldErrors::new() } else { subdomain(name.text(), path) }
 }
 
-fn restart_policy(policy: &str, path: &Path) -> Option<Error> {
+fn restart_policy(policy: &str, path: &FieldPath) -> Option<FieldError> {
     let path = path.child("restartPolicy");
     match policy {
         "Always" | "OnFailure" | "Never" => None,
@@ -258,7 +267,7 @@ fn restart_policy(policy: &str, path: &Path) -> Option<Error> {
     }
 }
 
-fn preemption_policy(policy: Member<'_>, path: &Path) -> Option<Error> {
+fn preemption_policy(policy: OptionalValue<'_>, path: &FieldPath) -> Option<FieldError> {
     match policy.value().as_str()? {
         "PreemptLowerPriority" | "Never" => None,
         "" => Some(field::required(path, "")),
@@ -266,8 +275,8 @@ fn preemption_policy(policy: Member<'_>, path: &Path) -> Option<Error> {
     }
 }
 
-fn scheduling_group(spec: &Value, path: &Path) -> Errors {
-    let Some(group) = at(spec, "schedulingGroup") else { return Errors::new() };
+fn scheduling_group(spec: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(group) = at(spec, "schedulingGroup") else { return FieldErrors::new() };
     match at(group, "podGroupName").and_then(Value::as_str) {
         Some(name) => subdomain(name, &path.child("podGroupName")),
         None => {
@@ -277,27 +286,27 @@ fn scheduling_group(spec: &Value, path: &Path) -> Errors {
     }
 }
 
-fn label(value: &str, path: &Path) -> Errors {
+fn label(value: &str, path: &FieldPath) -> FieldErrors {
     field::invalid_each(path, value, dns_label(value))
 }
 
-fn subdomain(value: &str, path: &Path) -> Errors {
+fn subdomain(value: &str, path: &FieldPath) -> FieldErrors {
     field::invalid_each(path, value, dns_subdomain(value))
 }
 
-fn qualified(value: &str, path: &Path) -> Errors {
+fn qualified(value: &str, path: &FieldPath) -> FieldErrors {
     field::invalid_each(path, value, qualified_name(value))
 }
 
-fn not_negative(value: i64, path: &Path) -> Option<Error> {
+fn not_negative(value: i64, path: &FieldPath) -> Option<FieldError> {
     (value < 0).then(|| field::invalid(path, value, meta::NOT_NEGATIVE))
 }
 
-fn positive(value: i64, path: &Path) -> Option<Error> {
+fn positive(value: i64, path: &FieldPath) -> Option<FieldError> {
     (value <= 0).then(|| field::invalid(path, value, "must be greater than zero"))
 }
 
 /// The path for errors about the whole object. Upstream prints an empty path as `[]`.
-pub(crate) fn whole() -> Path<'static> {
-    Path::new("[]")
+pub(crate) fn whole() -> FieldPath<'static> {
+    FieldPath::new("[]")
 }

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use json_tree::Value;
 
-use super::{Path, Scope};
-use crate::field::{self, Error, Errors};
-use crate::members::Seen;
+use super::{FieldPath, PodSpecScope};
+use crate::field::{self, FieldError, FieldErrors};
+use crate::members::SeenSet;
 use crate::tree::{at, bool_at, by_text, list_at, str_at};
 
 /// Validates a container's volume mounts.
-pub(super) fn mounts(container: &Value, scope: &Scope<'_>, list_path: &Path) -> Errors {
+pub(super) fn mounts(container: &Value, scope: &PodSpecScope<'_>, list_path: &FieldPath) -> FieldErrors {
     let [by_name, by_place] =
         ["name", "devicePath"].map(|key| by_text(list_at(container, "volumeDevices"), key));
-    let mut places = Seen::new();
-    let mut errors = Errors::new();
+    let mut places = SeenSet::new();
+    let mut errors = FieldErrors::new();
     for (index, mount) in list_at(container, "volumeMounts").iter().enumerate() {
         let path = list_path.index(index);
         let (name, place) = (str_at(mount, "name"), str_at(mount, "mountPath"));
@@ -45,9 +45,9 @@ pub(super) fn mounts(container: &Value, scope: &Scope<'_>, list_path: &Path) -> 
 }
 
 /// As upstream, most of these errors contain the path of the list instead of the mount.
-fn sub_paths(mount: &Value, list_path: &Path, path: &Path) -> Errors {
+fn sub_paths(mount: &Value, list_path: &FieldPath, path: &FieldPath) -> FieldErrors {
     let (sub_path, expression) = (str_at(mount, "subPath"), str_at(mount, "subPathExpr"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !sub_path.is_empty() {
         errors.extend(relative_path(sub_path, &list_path.child("subPath")));
     }
@@ -61,22 +61,24 @@ fn sub_paths(mount: &Value, list_path: &Path, path: &Path) -> Errors {
     errors
 }
 
-fn propagation(mount: &Value, container: &Value, path: &Path) -> Errors {
-    let Some(mode) = at(mount, "mountPropagation").and_then(Value::as_str) else { return Errors::new() };
+fn propagation(mount: &Value, container: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(mode) = at(mount, "mountPropagation").and_then(Value::as_str) else { return FieldErrors::new() };
     let privileged = bool_at(container, "securityContext.privileged") == Some(true);
     match mode {
         "Bidirectional" if !privileged => {
             let text = "Bidirectional mount propagation is available only to privileged containers";
             field::forbidden(path, text).into()
         }
-        "Bidirectional" | "HostToContainer" | "None" => Errors::new(),
+        "Bidirectional" | "HostToContainer" | "None" => FieldErrors::new(),
         other => field::not_supported(path, other, &["Bidirectional", "HostToContainer", "None"]).into(),
     }
 }
 
-fn recursive_read_only(mount: &Value, path: &Path) -> Errors {
-    let Some(mode) = at(mount, "recursiveReadOnly").and_then(Value::as_str) else { return Errors::new() };
-    let mut errors = Errors::new();
+fn recursive_read_only(mount: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(mode) = at(mount, "recursiveReadOnly").and_then(Value::as_str) else {
+        return FieldErrors::new();
+    };
+    let mut errors = FieldErrors::new();
     match mode {
         "Disabled" => {}
         "Enabled" | "IfPossible" => {
@@ -94,11 +96,11 @@ fn recursive_read_only(mount: &Value, path: &Path) -> Errors {
 }
 
 /// Validates a container's block devices.
-pub(super) fn devices(container: &Value, scope: &Scope<'_>, list_path: &Path) -> Errors {
+pub(super) fn devices(container: &Value, scope: &PodSpecScope<'_>, list_path: &FieldPath) -> FieldErrors {
     let [by_name, by_place] =
         ["name", "mountPath"].map(|key| by_text(list_at(container, "volumeMounts"), key));
     let (mut names, mut places) = (BTreeSet::new(), BTreeSet::new());
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, device) in list_at(container, "volumeDevices").iter().enumerate() {
         let path = list_path.index(index);
         let (name_path, place_path) = (path.child("name"), path.child("devicePath"));
@@ -147,8 +149,8 @@ pub(super) fn devices(container: &Value, scope: &Scope<'_>, list_path: &Path) ->
 }
 
 /// Validates a path below another one: it must be relative and must not contain `..`.
-pub(super) fn relative_path(place: &str, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn relative_path(place: &str, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if place.starts_with('/') {
         errors.push(field::invalid(path, place, "must be a relative path"));
     }
@@ -157,13 +159,13 @@ pub(super) fn relative_path(place: &str, path: &Path) -> Errors {
 }
 
 /// Validates that a path does not contain `..`.
-pub(crate) fn no_backsteps(place: &str, path: &Path) -> Option<Error> {
+pub(crate) fn no_backsteps(place: &str, path: &FieldPath) -> Option<FieldError> {
     let mut parts = place.as_bytes().split(|byte| *byte == b'/');
     parts.any(|part| part == b"..").then(|| field::invalid(path, place, "must not contain '..'"))
 }
 
 /// Validates a path below a volume. Names that start with `..` are reserved for the kubelet.
-pub(super) fn unreserved_path(place: &str, path: &Path) -> Errors {
+pub(super) fn unreserved_path(place: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = relative_path(place, path);
     if place.starts_with("..") && !place.starts_with("../") {
         errors.push(field::invalid(path, place, "must not start with '..'"));

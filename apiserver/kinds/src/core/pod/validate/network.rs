@@ -2,11 +2,11 @@
 
 use json_tree::Value;
 
-use super::{Path, subdomain};
-use crate::core::pod::validate::options::Options;
-use crate::field::{self, Error, Errors};
+use super::{FieldPath, subdomain};
+use crate::core::pod::validate::options::PodValidationOptions;
+use crate::field::{self, FieldError, FieldErrors};
 use crate::names::{dns_subdomain, max_characters, pattern};
-use crate::network::{Strictness, validate_legacy_ip};
+use crate::network::{AddressStrictness, validate_legacy_ip};
 use crate::tree::{at, bool_at, int_at, list_at, str_at, strings_at};
 
 /// The limits of the C library's resolver.
@@ -18,11 +18,11 @@ const SEARCH_CHARACTERS_MAX: usize = 2048;
 const HOSTNAME_MAX: usize = 64;
 
 /// With host networking, the host port must equal the container port.
-pub(super) fn host_ports(spec: &Value, path: &Path, options: &Options) -> Errors {
+pub(super) fn host_ports(spec: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     if bool_at(spec, "hostNetwork") != Some(true) {
-        return Errors::new();
+        return FieldErrors::new();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, container) in list_at(spec, "containers").iter().enumerate() {
         let path = path.item("containers", index);
         let path = path.child("ports");
@@ -40,7 +40,7 @@ pub(super) fn host_ports(spec: &Value, path: &Path, options: &Options) -> Errors
 }
 
 /// Validates the DNS policy.
-pub(super) fn dns_policy(policy: &str, path: &Path) -> Option<Error> {
+pub(super) fn dns_policy(policy: &str, path: &FieldPath) -> Option<FieldError> {
     let path = path.child("dnsPolicy");
     match policy {
         "ClusterFirstWithHostNet" | "ClusterFirst" | "Default" | "None" => None,
@@ -53,7 +53,7 @@ pub(super) fn dns_policy(policy: &str, path: &Path) -> Option<Error> {
 }
 
 /// Validates the DNS configuration.
-pub(super) fn dns_config(spec: &Value, path: &Path) -> Errors {
+pub(super) fn dns_config(spec: &Value, path: &FieldPath) -> FieldErrors {
     let config = at(spec, "dnsConfig");
     let none = str_at(spec, "dnsPolicy") == "None";
     let Some(config) = config else {
@@ -65,7 +65,7 @@ pub(super) fn dns_config(spec: &Value, path: &Path) -> Errors {
         let text = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         return field::required(&path.child("nameservers"), text).into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let nameservers_path = path.child("nameservers");
     if nameservers.len() > NAMESERVERS_MAX {
         let text = format!("must not have more than {NAMESERVERS_MAX} nameservers");
@@ -75,7 +75,7 @@ pub(super) fn dns_config(spec: &Value, path: &Path) -> Errors {
         errors.extend(validate_legacy_ip(
             &nameservers_path.index(index),
             nameserver,
-            Strictness::Strict,
+            AddressStrictness::Strict,
             &Default::default(),
         ));
     }
@@ -88,9 +88,9 @@ pub(super) fn dns_config(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn searches(config: &Value, path: &Path) -> Errors {
+fn searches(config: &Value, path: &FieldPath) -> FieldErrors {
     let searches = strings_at(config, "searches");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if searches.len() > SEARCHES_MAX {
         let text = format!("must not have more than {SEARCHES_MAX} search paths");
         errors.push(field::invalid(path, at(config, "searches"), text));
@@ -130,14 +130,14 @@ fn search_domain(value: &str) -> Vec<String> {
 }
 
 /// Validates the entries that are added to the pod's hosts file.
-pub(super) fn host_aliases(spec: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn host_aliases(spec: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (index, alias) in list_at(spec, "hostAliases").iter().enumerate() {
         let path = path.index(index);
         errors.extend(validate_legacy_ip(
             &path.child("ip"),
             str_at(alias, "ip"),
-            Strictness::Strict,
+            AddressStrictness::Strict,
             &Default::default(),
         ));
         for (index, name) in strings_at(alias, "hostnames").into_iter().enumerate() {
@@ -148,10 +148,10 @@ pub(super) fn host_aliases(spec: &Value, path: &Path) -> Errors {
 }
 
 /// Validates a host name that overrides the default.
-pub(super) fn hostname_override(spec: &Value, path: &Path) -> Errors {
-    let Some(name) = at(spec, "hostnameOverride").and_then(Value::as_str) else { return Errors::new() };
+pub(super) fn hostname_override(spec: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(name) = at(spec, "hostnameOverride").and_then(Value::as_str) else { return FieldErrors::new() };
     let path = path.child("hostnameOverride");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if bool_at(spec, "setHostnameAsFQDN") == Some(true) {
         errors.push(field::forbidden(&path, "may not be specified when setHostnameAsFQDN is true"));
     }

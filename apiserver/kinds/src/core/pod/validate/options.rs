@@ -5,7 +5,7 @@
 
 /// The rules that are relaxed in one validation.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Options {
+pub(crate) struct PodValidationOptions {
     /// The spec belongs to a pod, not to a template.
     pub(crate) is_pod: bool,
     /// Accept any deletion cost.

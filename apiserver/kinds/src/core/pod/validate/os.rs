@@ -2,8 +2,8 @@
 
 use json_tree::Value;
 
-use super::{Path, walk};
-use crate::field::{self, Errors};
+use super::{FieldPath, walk};
+use crate::field::{self, FieldErrors};
 use crate::tree::{at, bool_at, list_at, str_at};
 
 /// Fields of a pod that Windows does not support, in the order in which they are reported.
@@ -40,8 +40,8 @@ const CONTAINER_NOT_ON_WINDOWS: [&str; 10] = [
 ];
 
 /// Rejects fields that the pod's operating system does not support. All are accepted if it is not specified.
-pub(super) fn validate(spec: &Value, path: &Path) -> Errors {
-    let Some(os) = at(spec, "os") else { return Errors::new() };
+pub(super) fn validate(spec: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(os) = at(spec, "os") else { return FieldErrors::new() };
     match str_at(os, "name") {
         "linux" => not_on_linux(spec, path),
         "windows" => not_on_windows(spec, path),
@@ -50,26 +50,26 @@ pub(super) fn validate(spec: &Value, path: &Path) -> Errors {
     }
 }
 
-fn not_on_linux(spec: &Value, path: &Path) -> Errors {
+fn not_on_linux(spec: &Value, path: &FieldPath) -> FieldErrors {
     let text = "windows options cannot be set for a linux pod";
     let forbidden =
-        |path: Path| field::forbidden(&path.child("securityContext").child("windowsOptions"), text);
+        |path: FieldPath| field::forbidden(&path.child("securityContext").child("windowsOptions"), text);
     let has_options = |owner: &Value| at(owner, "securityContext.windowsOptions").is_some();
-    let mut errors: Errors = has_options(spec).then(|| forbidden(*path)).into_iter().collect();
+    let mut errors: FieldErrors = has_options(spec).then(|| forbidden(*path)).into_iter().collect();
     errors.extend(
         walk::all(spec, path).filter(|(_, owner)| has_options(owner)).map(|(path, _)| forbidden(path)),
     );
     errors
 }
 
-fn not_on_windows(spec: &Value, path: &Path) -> Errors {
+fn not_on_windows(spec: &Value, path: &FieldPath) -> FieldErrors {
     let text = "cannot be set for a windows pod";
     let is_set = |name: &str| match at(spec, name) {
         Some(Value::Bool(value)) if matches!(name, "hostPID" | "hostIPC") => *value,
         Some(_) if name.ends_with("sysctls") => !list_at(spec, name).is_empty(),
         other => other.is_some(),
     };
-    let mut errors: Errors = POD_NOT_ON_WINDOWS
+    let mut errors: FieldErrors = POD_NOT_ON_WINDOWS
         .iter()
         .filter(|name| is_set(name))
         .map(|name| field::forbidden(&path.child(name), text))
@@ -84,9 +84,9 @@ fn not_on_windows(spec: &Value, path: &Path) -> Errors {
 }
 
 /// On Windows, either all containers of a pod or none must be host processes.
-pub(super) fn host_process(spec: &Value, path: &Path) -> Errors {
+pub(super) fn host_process(spec: &Value, path: &FieldPath) -> FieldErrors {
     let of_pod = bool_at(spec, "securityContext.windowsOptions.hostProcess");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     let (mut containers, mut host_processes) = (0, 0);
     for (path, container) in walk::all(spec, path) {
         let own = bool_at(container, "securityContext.windowsOptions.hostProcess");

@@ -2,8 +2,8 @@
 
 use json_tree::Value;
 
-use super::{Path, Scope, not_negative};
-use crate::field::{self, Error, Errors};
+use super::{FieldPath, PodSpecScope, not_negative};
+use crate::field::{self, FieldError, FieldErrors};
 use crate::names::http_header;
 use crate::network::validate_port;
 use crate::tree::{at, int_at, list_at, str_at};
@@ -78,8 +78,8 @@ const STOP_SIGNALS: [&str; 65] = [
 ];
 
 /// Validates the lifecycle hooks and the probes of a container.
-pub(super) fn of_running(container: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn of_running(container: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if let Some(lifecycle) = at(container, "lifecycle") {
         errors.extend(self::lifecycle(lifecycle, scope, &path.child("lifecycle")));
     }
@@ -101,7 +101,7 @@ pub(super) fn of_running(container: &Value, scope: &Scope<'_>, path: &Path) -> E
     errors
 }
 
-fn probe(probe: &Value, path: &Path) -> Errors {
+fn probe(probe: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = handler(probe, &["exec", "httpGet", "tcpSocket", "grpc"], None, path);
     let numbers =
         ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"];
@@ -118,8 +118,8 @@ fn probe(probe: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn lifecycle(lifecycle: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn lifecycle(lifecycle: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for name in ["postStart", "preStop"] {
         if let Some(hook) = at(lifecycle, name) {
             let kinds = ["exec", "httpGet", "tcpSocket", "sleep"];
@@ -132,7 +132,7 @@ fn lifecycle(lifecycle: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
     errors
 }
 
-fn stop_signal(signal: &str, scope: &Scope<'_>, path: &Path) -> Option<Error> {
+fn stop_signal(signal: &str, scope: &PodSpecScope<'_>, path: &FieldPath) -> Option<FieldError> {
     match at(scope.spec, "os").map(|os| str_at(os, "name")) {
         None => Some(field::forbidden(path, "may not be set for containers with empty `spec.os.name`")),
         Some("windows") if !matches!(signal, "SIGKILL" | "SIGTERM") => {
@@ -146,7 +146,7 @@ fn stop_signal(signal: &str, scope: &Scope<'_>, path: &Path) -> Option<Error> {
 }
 
 /// Validates that there is exactly one handler of the given kinds, and that it is valid.
-fn handler(handler: &Value, kinds: &[&str], grace: Option<i64>, path: &Path) -> Errors {
+fn handler(handler: &Value, kinds: &[&str], grace: Option<i64>, path: &FieldPath) -> FieldErrors {
     let mut given = kinds.iter().filter_map(|kind| at(handler, kind).map(|action| (*kind, action)));
     let Some((kind, action)) = given.next() else {
         return field::required(path, "must specify a handler type").into();
@@ -158,18 +158,18 @@ fn handler(handler: &Value, kinds: &[&str], grace: Option<i64>, path: &Path) -> 
     errors
 }
 
-fn action(kind: &str, action: &Value, grace: Option<i64>, path: &Path) -> Errors {
+fn action(kind: &str, action: &Value, grace: Option<i64>, path: &FieldPath) -> FieldErrors {
     match kind {
         "exec" if list_at(action, "command").is_empty() => field::required(&path.child("command"), "").into(),
         "httpGet" => http_get(action, path),
         "tcpSocket" | "grpc" => validate_port(at(action, "port"), &path.child("port")),
         "sleep" => sleep(action, grace, path).into_iter().collect(),
-        _ => Errors::new(),
+        _ => FieldErrors::new(),
     }
 }
 
-fn http_get(action: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn http_get(action: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if str_at(action, "path").is_empty() {
         errors.push(field::required(&path.child("path"), ""));
     }
@@ -185,7 +185,7 @@ fn http_get(action: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn sleep(action: &Value, grace: Option<i64>, path: &Path) -> Option<Error> {
+fn sleep(action: &Value, grace: Option<i64>, path: &FieldPath) -> Option<FieldError> {
     let (seconds, grace) = (int_at(action, "seconds").unwrap_or(0), grace?);
     (seconds < 0 || seconds > grace).then(|| {
         let text = format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})");

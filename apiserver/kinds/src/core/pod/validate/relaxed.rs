@@ -1,4 +1,4 @@
-//! Derives the [`Options`] of an update: it relaxes each rule that the stored pod or template already violates.
+//! Derives the [`PodValidationOptions`] of an update: it relaxes each rule that the stored pod or template already violates.
 //!
 //! Upstream: `pkg/api/pod`.
 
@@ -6,43 +6,43 @@ use api_objects::pod_resources::is_huge_page;
 use api_objects::pod_resources::quantities::is_sidecar;
 use json_tree::Value;
 
-use super::options::Options;
+use super::options::PodValidationOptions;
 use super::resources::is_multiple_of_page;
 use super::scheduling::has_invalid_node_value;
 use super::selectors::{REQUIRED, label_keys, pod_affinity_terms};
 use super::{annotations, security, volumes};
 use crate::core::pod::containers::each;
-use crate::field::Path;
+use crate::field::FieldPath;
 use crate::meta::annotation;
 use crate::quantity;
-use crate::selector::{Leniency, validate_label_selector};
+use crate::selector::{SelectorValidationOptions, validate_label_selector};
 use crate::tree::{at, bool_at, list_at, map_at, str_at};
 
-impl Options {
+impl PodValidationOptions {
     /// The rules for a new pod, or for a pod that replaces `old`.
-    pub(crate) fn pod(old: Option<&Value>) -> Options {
-        Options { is_pod: true, ..Options::template(old) }
+    pub(crate) fn pod(old: Option<&Value>) -> PodValidationOptions {
+        PodValidationOptions { is_pod: true, ..PodValidationOptions::template(old) }
     }
 
-    /// The part of [`Options::pod`] that the annotations of `new` depend on. It does not read the containers.
-    pub(crate) fn annotations(new: &Value, old: &Value) -> Options {
-        Options {
+    /// The part of [`PodValidationOptions::pod`] that the annotations of `new` depend on. It does not read the containers.
+    pub(crate) fn annotations(new: &Value, old: &Value) -> PodValidationOptions {
+        PodValidationOptions {
             is_pod: true,
-            any_deletion_cost: annotations::deletion_cost_error(old, &Path::root()).is_some(),
+            any_deletion_cost: annotations::deletion_cost_error(old, &FieldPath::root()).is_some(),
             comparing_tolerations: annotation(new, annotations::TOLERATIONS).is_some()
                 && compares(&old["spec"]),
-            ..Options::default()
+            ..PodValidationOptions::default()
         }
     }
 
     /// The rules for a new template, or for a template that replaces `old`, which may also be a pod.
-    pub(crate) fn template(old: Option<&Value>) -> Options {
-        let Some(old) = old else { return Options::default() };
+    pub(crate) fn template(old: Option<&Value>) -> PodValidationOptions {
+        let Some(old) = old else { return PodValidationOptions::default() };
         let null = Value::Null;
         let spec = at(old, "spec").unwrap_or(&null);
-        Options {
+        PodValidationOptions {
             is_pod: false,
-            any_deletion_cost: annotations::deletion_cost_error(old, &Path::root()).is_some(),
+            any_deletion_cost: annotations::deletion_cost_error(old, &FieldPath::root()).is_some(),
             any_affinity_values: has_bad_affinity_selector(spec),
             any_node_affinity_values: has_invalid_node_value(&spec["affinity"]["nodeAffinity"], REQUIRED),
             any_huge_pages: each(spec).any(has_odd_huge_pages) || odd_huge_pages(spec, "overhead"),
@@ -69,22 +69,29 @@ fn compares(spec: &Value) -> bool {
 
 fn has_bad_affinity_selector(spec: &Value) -> bool {
     pod_affinity_terms(spec).any(|term| {
-        ["labelSelector", "namespaceSelector"]
-            .iter()
-            .any(|name| !validate_label_selector(term, name, Leniency::default(), &Path::root()).is_empty())
+        ["labelSelector", "namespaceSelector"].iter().any(|name| {
+            !validate_label_selector(term, name, SelectorValidationOptions::default(), &FieldPath::root())
+                .is_empty()
+        })
     })
 }
 
 fn has_bad_spread_selector(spec: &Value) -> bool {
     list_at(spec, "topologySpreadConstraints").iter().any(|constraint| {
-        !validate_label_selector(constraint, "labelSelector", Leniency::default(), &Path::root()).is_empty()
+        !validate_label_selector(
+            constraint,
+            "labelSelector",
+            SelectorValidationOptions::default(),
+            &FieldPath::root(),
+        )
+        .is_empty()
     })
 }
 
 fn has_bad_spread_keys(spec: &Value) -> bool {
     list_at(spec, "topologySpreadConstraints")
         .iter()
-        .any(|constraint| !label_keys(constraint, &Path::root()).is_empty())
+        .any(|constraint| !label_keys(constraint, &FieldPath::root()).is_empty())
 }
 
 fn has_odd_huge_pages(container: &Value) -> bool {

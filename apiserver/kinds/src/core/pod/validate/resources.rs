@@ -6,10 +6,10 @@ use api_objects::pod_resources::quantities::{aggregate, resources_at};
 use api_objects::pod_resources::{is_huge_page, is_pod_level};
 use json_tree::{Value, json};
 
-use super::options::Options;
-use super::{Path, Scope, claims};
+use super::options::PodValidationOptions;
+use super::{FieldPath, PodSpecScope, claims};
 use crate::core::pod::resource_names::{is_counted, is_extended, is_native, may_overcommit};
-use crate::field::{self, Error, Errors};
+use crate::field::{self, FieldError, FieldErrors};
 use crate::meta;
 use crate::names::qualified_name;
 use crate::quantity::{self, Quantity};
@@ -41,49 +41,49 @@ pub(crate) const STANDARD: [&str; 20] = [
 
 /// The object that has the resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Level {
+enum ResourceLevel {
     Container,
     Pod,
 }
 
 /// Validates a container's resources.
-pub(super) fn container(resources: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
-    requirements(resources, Level::Container, &scope.claims, scope.options, path)
+pub(super) fn container(resources: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
+    requirements(resources, ResourceLevel::Container, &scope.claims, scope.options, path)
 }
 
 /// Validates the overhead of a pod, which must be a valid list of limits.
-pub(super) fn overhead(spec: &Value, options: &Options, path: &Path) -> Errors {
-    let Some(overhead) = at(spec, "overhead") else { return Errors::new() };
+pub(super) fn overhead(spec: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
+    let Some(overhead) = at(spec, "overhead") else { return FieldErrors::new() };
     limits(overhead, options, path)
 }
 
 /// Validates a list of limits by the rules for a container without requests.
-pub(crate) fn limits(limits: &Value, options: &Options, path: &Path) -> Errors {
-    requirements(&json!({"limits": limits}), Level::Container, &BTreeSet::new(), options, path)
+pub(crate) fn limits(limits: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
+    requirements(&json!({"limits": limits}), ResourceLevel::Container, &BTreeSet::new(), options, path)
 }
 
 /// Validates the pod-level resources.
-pub(super) fn pod_level(scope: &Scope<'_>, path: &Path) -> Errors {
-    let Some(resources) = at(scope.spec, "resources") else { return Errors::new() };
+pub(super) fn pod_level(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
+    let Some(resources) = at(scope.spec, "resources") else { return FieldErrors::new() };
     let path = path.child("resources");
     if str_at(scope.spec, "os.name") == "windows" {
         return field::forbidden(&path, "may not be set for a windows pod").into();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if at(resources, "claims").is_some() {
         errors.push(field::forbidden(
             &path.child("claims"),
             "claims may not be set for Resources at pod-level",
         ));
     }
-    errors.extend(requirements(resources, Level::Pod, &scope.claims, scope.options, &path));
+    errors.extend(requirements(resources, ResourceLevel::Pod, &scope.claims, scope.options, &path));
     errors.extend(consistency(scope.spec, &path));
     errors
 }
 
 /// Validates that the pod-level resources are sufficient for the containers.
-fn consistency(spec: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn consistency(spec: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let requests = resources_at(spec, "resources.requests");
     for (name, sum) in aggregate(spec, "resources.requests") {
         if let Some(request) = requests.get(&name).filter(|request| sum > **request) {
@@ -114,14 +114,14 @@ fn consistency(spec: &Value, path: &Path) -> Errors {
 
 fn requirements(
     resources: &Value,
-    level: Level,
+    level: ResourceLevel,
     of_pod: &BTreeSet<&str>,
-    options: &Options,
-    path: &Path,
-) -> Errors {
+    options: &PodValidationOptions,
+    path: &FieldPath,
+) -> FieldErrors {
     let (limits, requests) = (map_at(resources, "limits"), map_at(resources, "requests"));
     let (limits_path, requests_path) = (path.child("limits"), path.child("requests"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (name, limit) in limits.into_iter().flatten() {
         let limit = &quantity::of(limit);
         errors.extend(entry(name, limit, level, &limits_path.key(name)));
@@ -165,11 +165,11 @@ fn is_ordinary(name: &str) -> bool {
 }
 
 /// Validates the name and the amount of one resource.
-fn entry(name: &str, amount: &Quantity, level: Level, path: &Path) -> Errors {
+fn entry(name: &str, amount: &Quantity, level: ResourceLevel, path: &FieldPath) -> FieldErrors {
     let mut errors = match level {
-        _ if is_ordinary(name) => Errors::new(),
-        Level::Container => container_name(name, path),
-        Level::Pod => pod_name(name, path),
+        _ if is_ordinary(name) => FieldErrors::new(),
+        ResourceLevel::Container => container_name(name, path),
+        ResourceLevel::Pod => pod_name(name, path),
     };
     if quantity::is_negative(amount) {
         errors.push(field::invalid(path, amount.to_string(), meta::NOT_NEGATIVE));
@@ -181,7 +181,7 @@ fn entry(name: &str, amount: &Quantity, level: Level, path: &Path) -> Errors {
 }
 
 /// Validates a resource name.
-pub(crate) fn resource_name(name: &str, path: &Path) -> Errors {
+pub(crate) fn resource_name(name: &str, path: &FieldPath) -> FieldErrors {
     let errors = field::invalid_each(path, name, qualified_name(name));
     if errors.is_empty() && !name.contains('/') && !STANDARD.contains(&name) && !is_quota_huge_page(name) {
         return field::invalid(path, name, "must be a standard resource type or fully qualified").into();
@@ -194,7 +194,7 @@ fn is_quota_huge_page(name: &str) -> bool {
 }
 
 /// Validates the name of a resource that a container can request.
-pub(crate) fn container_name(name: &str, path: &Path) -> Errors {
+pub(crate) fn container_name(name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = resource_name(name, path);
     if !name.contains('/') {
         if !matches!(name, "cpu" | "memory" | "ephemeral-storage") && !is_huge_page(name) {
@@ -206,7 +206,7 @@ pub(crate) fn container_name(name: &str, path: &Path) -> Errors {
     errors
 }
 
-fn pod_name(name: &str, path: &Path) -> Errors {
+fn pod_name(name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = resource_name(name, path);
     if errors.is_empty() && !is_pod_level(name) {
         errors.push(field::not_supported(path, name, &["cpu", "hugepages-", "memory"]));
@@ -214,7 +214,12 @@ fn pod_name(name: &str, path: &Path) -> Errors {
     errors
 }
 
-fn huge_page_amount(name: &str, amount: &Quantity, options: &Options, path: &Path) -> Option<Error> {
+fn huge_page_amount(
+    name: &str,
+    amount: &Quantity,
+    options: &PodValidationOptions,
+    path: &FieldPath,
+) -> Option<FieldError> {
     let bad = is_huge_page(name) && !options.any_huge_pages && !is_multiple_of_page(name, amount);
     bad.then(|| {
         let text = format!("{amount} is not positive integer multiple of {name}");

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use json_tree::Value;
 
-use super::{Path, Scope};
-use crate::field::{self, Errors};
+use super::{FieldPath, PodSpecScope};
+use crate::field::{self, FieldErrors};
 use crate::tree::{at, list_at, str_at};
 
 /// Maximum number of restart rules of a container.
@@ -15,10 +15,10 @@ const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
 
 /// Validates the restart policy and the restart rules of a main container.
-pub(super) fn container_policy(container: &Value, path: &Path) -> Errors {
+pub(super) fn container_policy(container: &Value, path: &FieldPath) -> FieldErrors {
     let rules = list_at(container, "restartPolicyRules");
     let policy_path = path.child("restartPolicy");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match at(container, "restartPolicy").and_then(Value::as_str) {
         None if rules.is_empty() => return errors,
         None => errors
@@ -39,7 +39,7 @@ pub(super) fn container_policy(container: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the restart policy and the restart rules of an init container.
-pub(super) fn init_container_policy(container: &Value, path: &Path) -> Errors {
+pub(super) fn init_container_policy(container: &Value, path: &FieldPath) -> FieldErrors {
     let errors = container_policy(container, path);
     if at(container, "restartPolicy").is_none() {
         // Upstream does not validate the rules if there is no policy.
@@ -48,8 +48,8 @@ pub(super) fn init_container_policy(container: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn rule(rule: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn rule(rule: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let action = str_at(rule, "action");
     if !matches!(action, "Restart" | "RestartAllContainers") {
         errors.push(field::not_supported(
@@ -75,10 +75,10 @@ fn rule(rule: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the resize policy of a container.
-pub(super) fn resize_policy(container: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
+pub(super) fn resize_policy(container: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
     let never = str_at(scope.spec, "restartPolicy") == "Never";
     let mut seen = BTreeSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, policy) in list_at(container, "resizePolicy").iter().enumerate() {
         let (resource, restart) = (str_at(policy, "resourceName"), str_at(policy, "restartPolicy"));
         if !seen.insert(resource) {
@@ -103,7 +103,7 @@ pub(super) fn resize_policy(container: &Value, scope: &Scope<'_>, path: &Path) -
 }
 
 /// Rejects a restart on resize for init containers that are not sidecars.
-pub(super) fn no_restart_on_resize(container: &Value, path: &Path) -> Errors {
+pub(super) fn no_restart_on_resize(container: &Value, path: &FieldPath) -> FieldErrors {
     let restarts = |policy: &Value| str_at(policy, "restartPolicy") == "RestartContainer";
     list_at(container, "resizePolicy")
         .iter()

@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use json_tree::Value;
 
 use super::selectors::{PREFERRED, REQUIRED, label_keys, old_label_keys};
-use super::{Options, Path, label, positive, qualified};
-use crate::field::{self, Error, Errors};
+use super::{FieldPath, PodValidationOptions, label, positive, qualified};
+use crate::field::{self, FieldError, FieldErrors};
 use crate::meta::validate_label_name;
 use crate::names::{dns_subdomain, label_value};
-use crate::selector::{Leniency, validate_label_selector};
+use crate::selector::{SelectorValidationOptions, validate_label_selector};
 use crate::tree::{at, int_at, list_at, str_at, strings_at};
 
 /// Validates the affinity.
-pub(super) fn affinity(spec: &Value, options: &Options, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(super) fn affinity(spec: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if let Some(affinity) = at(spec, "affinity.nodeAffinity") {
         errors.extend(node_affinity(affinity, options, &path.child("nodeAffinity")));
     }
@@ -27,8 +27,8 @@ pub(super) fn affinity(spec: &Value, options: &Options, path: &Path) -> Errors {
     errors
 }
 
-fn node_affinity(affinity: &Value, options: &Options, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn node_affinity(affinity: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if let Some(required) = at(affinity, REQUIRED) {
         errors.extend(node_selector(required, options.any_node_affinity_values, &path.child(REQUIRED)));
     }
@@ -42,7 +42,7 @@ fn node_affinity(affinity: &Value, options: &Options, path: &Path) -> Errors {
 }
 
 /// Validates a node selector, which needs at least one term.
-pub(crate) fn node_selector(selector: &Value, any_values: bool, path: &Path) -> Errors {
+pub(crate) fn node_selector(selector: &Value, any_values: bool, path: &FieldPath) -> FieldErrors {
     let path = path.child("nodeSelectorTerms");
     let terms = list_at(selector, "nodeSelectorTerms");
     if terms.is_empty() {
@@ -61,8 +61,8 @@ pub(crate) fn has_invalid_node_value(owner: &Value, path: &str) -> bool {
         .any(|value| !label_value(value).is_empty())
 }
 
-fn node_selector_term(term: &Value, any_values: bool, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn node_selector_term(term: &Value, any_values: bool, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (index, requirement) in list_at(term, "matchExpressions").iter().enumerate() {
         errors.extend(label_requirement(
             requirement,
@@ -76,10 +76,10 @@ fn node_selector_term(term: &Value, any_values: bool, path: &Path) -> Errors {
     errors
 }
 
-fn label_requirement(requirement: &Value, any_values: bool, path: &Path) -> Errors {
+fn label_requirement(requirement: &Value, any_values: bool, path: &FieldPath) -> FieldErrors {
     let values = strings_at(requirement, "values");
     let values_path = path.child("values");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match str_at(requirement, "operator") {
         "In" | "NotIn" if values.is_empty() => {
             errors
@@ -106,10 +106,10 @@ fn label_requirement(requirement: &Value, any_values: bool, path: &Path) -> Erro
 }
 
 /// Validates a requirement for a field of the node. Only `metadata.name` is supported.
-fn field_requirement(requirement: &Value, path: &Path) -> Errors {
+fn field_requirement(requirement: &Value, path: &FieldPath) -> FieldErrors {
     let values = strings_at(requirement, "values");
     let values_path = path.child("values");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match str_at(requirement, "operator") {
         "In" | "NotIn" if values.len() != 1 => {
             let text = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
@@ -129,14 +129,14 @@ fn field_requirement(requirement: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn weight(term: &Value, path: &Path) -> Option<Error> {
+fn weight(term: &Value, path: &FieldPath) -> Option<FieldError> {
     let weight = int_at(term, "weight").unwrap_or(0);
     (!(1..=100).contains(&weight))
         .then(|| field::invalid(&path.child("weight"), weight, "must be in the range 1-100"))
 }
 
-fn pod_affinity(affinity: &Value, options: &Options, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn pod_affinity(affinity: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for (index, term) in list_at(affinity, REQUIRED).iter().enumerate() {
         errors.extend(pod_affinity_term(term, options, &path.child(REQUIRED).index(index)));
     }
@@ -149,9 +149,12 @@ fn pod_affinity(affinity: &Value, options: &Options, path: &Path) -> Errors {
     errors
 }
 
-fn pod_affinity_term(term: &Value, options: &Options, path: &Path) -> Errors {
-    let leniency = Leniency { any_values: options.any_affinity_values, ..Leniency::default() };
-    let mut errors = Errors::new();
+fn pod_affinity_term(term: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
+    let leniency = SelectorValidationOptions {
+        any_values: options.any_affinity_values,
+        ..SelectorValidationOptions::default()
+    };
+    let mut errors = FieldErrors::new();
     for name in ["labelSelector", "namespaceSelector"] {
         errors.extend(validate_label_selector(term, name, leniency, &path.child(name)));
     }
@@ -168,16 +171,20 @@ fn pod_affinity_term(term: &Value, options: &Options, path: &Path) -> Errors {
 }
 
 /// Validates tolerations.
-pub(crate) fn tolerations(tolerations: &[Value], options: &Options, path: &Path) -> Errors {
+pub(crate) fn tolerations(
+    tolerations: &[Value],
+    options: &PodValidationOptions,
+    path: &FieldPath,
+) -> FieldErrors {
     let toleration_errors = |(index, toleration)| self::toleration(toleration, options, &path.index(index));
     tolerations.iter().enumerate().flat_map(toleration_errors).collect()
 }
 
-fn toleration(toleration: &Value, options: &Options, path: &Path) -> Errors {
+fn toleration(toleration: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
     let (key, operator) = (str_at(toleration, "key"), str_at(toleration, "operator"));
     let (value, effect) = (str_at(toleration, "value"), str_at(toleration, "effect"));
     let operator_path = path.child("operator");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !key.is_empty() {
         errors.extend(validate_label_name(key, &path.child("key")));
     } else if operator != "Exists" {
@@ -218,12 +225,12 @@ fn toleration(toleration: &Value, options: &Options, path: &Path) -> Errors {
 }
 
 /// Validates the value of a comparison, which must be a decimal integer.
-fn number(value: &str, path: &Path) -> Errors {
+fn number(value: &str, path: &FieldPath) -> FieldErrors {
     let digits = value.strip_prefix('-').unwrap_or(value);
     let canonical = value == "0"
         || (digits.starts_with(|c: char| matches!(c, '1'..='9'))
             && digits.bytes().all(|b| b.is_ascii_digit()));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if !canonical {
         let text = "must be a valid decimal integer in canonical form";
         errors.push(field::invalid(path, value, text));
@@ -240,16 +247,16 @@ fn number(value: &str, path: &Path) -> Errors {
 }
 
 /// Validates the readiness gates.
-pub(super) fn readiness_gates(spec: &Value, path: &Path) -> Errors {
+pub(super) fn readiness_gates(spec: &Value, path: &FieldPath) -> FieldErrors {
     let gate_errors =
         |(index, gate)| qualified(str_at(gate, "conditionType"), &path.index(index).child("conditionType"));
     list_at(spec, "readinessGates").iter().enumerate().flat_map(gate_errors).collect()
 }
 
 /// Validates the scheduling gates.
-pub(super) fn gates(spec: &Value, path: &Path) -> Errors {
+pub(super) fn gates(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut seen = BTreeSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, gate) in list_at(spec, "schedulingGates").iter().enumerate() {
         let name = str_at(gate, "name");
         errors.extend(qualified(name, &path.index(index)));
@@ -261,10 +268,14 @@ pub(super) fn gates(spec: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the topology spread constraints.
-pub(super) fn spread_constraints(spec: &Value, options: &Options, path: &Path) -> Errors {
+pub(super) fn spread_constraints(
+    spec: &Value,
+    options: &PodValidationOptions,
+    path: &FieldPath,
+) -> FieldErrors {
     let constraints = list_at(spec, "topologySpreadConstraints");
     let last: BTreeMap<_, usize> = constraints.iter().map(spread_kind).zip(0..).collect();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, constraint) in constraints.iter().enumerate() {
         let path = path.index(index);
         errors.extend(spread_topology(constraint, &path));
@@ -283,15 +294,20 @@ pub(super) fn spread_constraints(spec: &Value, options: &Options, path: &Path) -
         });
         if !options.any_spread_selectors {
             let path = path.child("labelSelector");
-            errors.extend(validate_label_selector(constraint, "labelSelector", Leniency::default(), &path));
+            errors.extend(validate_label_selector(
+                constraint,
+                "labelSelector",
+                SelectorValidationOptions::default(),
+                &path,
+            ));
         }
     }
     errors
 }
 
-fn spread_topology(constraint: &Value, path: &Path) -> Errors {
+fn spread_topology(constraint: &Value, path: &FieldPath) -> FieldErrors {
     let action = str_at(constraint, "whenUnsatisfiable");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     errors.extend(positive(int_at(constraint, "maxSkew").unwrap_or(0), &path.child("maxSkew")));
     if str_at(constraint, "topologyKey").is_empty() {
         errors.push(field::required(&path.child("topologyKey"), "can not be empty"));
@@ -308,9 +324,9 @@ fn spread_kind(constraint: &Value) -> (&str, &str) {
     (str_at(constraint, "topologyKey"), str_at(constraint, "whenUnsatisfiable"))
 }
 
-fn spread_policies(constraint: &Value, path: &Path) -> Errors {
+fn spread_policies(constraint: &Value, path: &FieldPath) -> FieldErrors {
     let action = str_at(constraint, "whenUnsatisfiable");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if let Some(domains) = int_at(constraint, "minDomains") {
         let path = path.child("minDomains");
         errors.extend(positive(domains, &path));

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use json_tree::Value;
 
 use super::mounts::relative_path;
-use super::options::Options;
-use super::{Path, Scope, walk};
+use super::options::PodValidationOptions;
+use super::{FieldPath, PodSpecScope, walk};
 use crate::core::pod::internal;
-use crate::field::{self, Error, Errors};
+use crate::field::{self, FieldError, FieldErrors};
 use crate::names::{dns_subdomain, numeric_id};
 use crate::tree::{at, bool_at, int_at, list_at, str_at, strings_at};
 
@@ -34,11 +34,11 @@ const IPC_SYSCTLS: [&str; 10] = [
 
 /// Validates the security context of the pod. The fields about namespaces of the host are next to it in the
 /// spec.
-pub(super) fn pod(spec: &Value, spec_path: &Path, options: &Options) -> Errors {
+pub(super) fn pod(spec: &Value, spec_path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let null = Value::Null;
     let context = at(spec, "securityContext").unwrap_or(&null);
     let path = spec_path.child("securityContext");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for name in ["fsGroup", "runAsUser", "runAsGroup"] {
         errors.extend(id(context, name, &path));
     }
@@ -64,9 +64,9 @@ pub(super) fn pod(spec: &Value, spec_path: &Path, options: &Options) -> Errors {
 }
 
 /// Validates the security context of a container.
-pub(super) fn container(container: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
-    let Some(context) = at(container, "securityContext") else { return Errors::new() };
-    let mut errors = Errors::new();
+pub(super) fn container(container: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
+    let Some(context) = at(container, "securityContext") else { return FieldErrors::new() };
+    let mut errors = FieldErrors::new();
     for name in ["runAsUser", "runAsGroup"] {
         errors.extend(id(context, name, path));
     }
@@ -83,12 +83,12 @@ pub(super) fn container(container: &Value, scope: &Scope<'_>, path: &Path) -> Er
 }
 
 /// Rejects `allowPrivilegeEscalation: false` for containers that have all privileges anyway.
-fn escalation(context: &Value, path: &Path) -> Errors {
+fn escalation(context: &Value, path: &FieldPath) -> FieldErrors {
     if bool_at(context, "allowPrivilegeEscalation") != Some(false) {
-        return Errors::new();
+        return FieldErrors::new();
     }
     let bad = |text: &str| field::invalid(path, internal::bad_value("*SecurityContext", Some(context)), text);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if bool_at(context, "privileged") == Some(true) {
         errors.push(bad("cannot set `allowPrivilegeEscalation` to false and `privileged` to true"));
     }
@@ -101,19 +101,19 @@ fn escalation(context: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn id(context: &Value, name: &str, path: &Path) -> Option<Error> {
+fn id(context: &Value, name: &str, path: &FieldPath) -> Option<FieldError> {
     let id = int_at(context, name)?;
     numeric_id(id).map(|text| field::invalid(&path.child(name), id, text))
 }
 
-fn one_of(context: &Value, name: &str, supported: &[&str], path: &Path) -> Option<Error> {
+fn one_of(context: &Value, name: &str, supported: &[&str], path: &FieldPath) -> Option<FieldError> {
     let value = at(context, name).and_then(Value::as_str)?;
     (!supported.contains(&value)).then(|| field::not_supported(&path.child(name), value, supported))
 }
 
-fn sysctls(spec: &Value, options: &Options, path: &Path) -> Errors {
+fn sysctls(spec: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
     let mut seen = BTreeSet::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, sysctl) in list_at(spec, "securityContext.sysctls").iter().enumerate() {
         let name = str_at(sysctl, "name");
         let path = path.index(index);
@@ -183,9 +183,9 @@ pub(super) fn has_shared_sysctl(spec: &Value) -> bool {
         .any(|sysctl| shared_with_host(spec, str_at(sysctl, "name")).is_some())
 }
 
-fn seccomp(context: &Value, path: &Path) -> Errors {
-    let Some(profile) = at(context, "seccompProfile") else { return Errors::new() };
-    let mut errors = Errors::new();
+fn seccomp(context: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(profile) = at(context, "seccompProfile") else { return FieldErrors::new() };
+    let mut errors = FieldErrors::new();
     let types = ["Localhost", "RuntimeDefault", "Unconfined"];
     let ty = str_at(profile, "type");
     if ty.is_empty() {
@@ -212,15 +212,15 @@ fn seccomp(context: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn app_armor(context: &Value, path: &Path) -> Errors {
-    at(context, "appArmorProfile").map_or_else(Errors::new, |profile| app_armor_profile(profile, path))
+fn app_armor(context: &Value, path: &FieldPath) -> FieldErrors {
+    at(context, "appArmorProfile").map_or_else(FieldErrors::new, |profile| app_armor_profile(profile, path))
 }
 
 /// Validates an AppArmor profile.
-pub(crate) fn app_armor_profile(profile: &Value, path: &Path) -> Errors {
+pub(crate) fn app_armor_profile(profile: &Value, path: &FieldPath) -> FieldErrors {
     let name_path = path.child("localhostProfile");
     let name = at(profile, "localhostProfile").and_then(Value::as_str);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match (str_at(profile, "type"), name) {
         ("Localhost", None | Some("")) => {
             errors.push(field::required(&name_path, "must be set when AppArmor type is Localhost"));
@@ -251,10 +251,10 @@ pub(crate) fn app_armor_profile(profile: &Value, path: &Path) -> Errors {
 /// Maximum size of the credential spec of a group-managed service account.
 const CREDENTIAL_SPEC_MAX: usize = 64 * 1024;
 
-fn windows(context: &Value, path: &Path) -> Errors {
-    let Some(options) = at(context, "windowsOptions") else { return Errors::new() };
+fn windows(context: &Value, path: &FieldPath) -> FieldErrors {
+    let Some(options) = at(context, "windowsOptions") else { return FieldErrors::new() };
     let text_of = |name: &str| at(options, name).and_then(Value::as_str);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if let Some(name) = text_of("gmsaCredentialSpecName") {
         errors.extend(field::invalid_each(&path.child("gmsaCredentialSpecName"), name, dns_subdomain(name)));
     }
@@ -326,13 +326,13 @@ fn is_dns(domain: &str) -> bool {
 }
 
 /// A separate user namespace cannot be combined with other namespaces of the host.
-pub(super) fn host_users(spec: &Value, path: &Path, options: &Options) -> Errors {
+pub(super) fn host_users(spec: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     if bool_at(spec, "hostUsers") != Some(false) {
-        return Errors::new();
+        return FieldErrors::new();
     }
     let text = "when `hostUsers` is false";
     let on_host = |field: &str| bool_at(spec, field) == Some(true);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if on_host("hostNetwork") && !options.users_with_host_network {
         errors.push(field::forbidden(&path.child("hostNetwork"), text));
     }

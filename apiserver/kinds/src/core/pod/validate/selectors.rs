@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use json_tree::Value;
 
-use super::Path;
-use crate::field::{self, Errors};
+use super::FieldPath;
+use crate::field::{self, FieldErrors};
 use crate::meta::validate_label_name;
 use crate::tree::{at, by_text, list_at, map_at, str_at, strings_at};
 
@@ -26,10 +26,10 @@ pub(crate) fn pod_affinity_terms(spec: &Value) -> impl Iterator<Item = &Value> {
 
 /// Validates `matchLabelKeys` and `mismatchLabelKeys` of a term or spread constraint. The selector already
 /// contains the requirements that were created from them.
-pub(super) fn label_keys(owner: &Value, path: &Path) -> Errors {
+pub(super) fn label_keys(owner: &Value, path: &FieldPath) -> FieldErrors {
     let (matching, mismatching) =
         (strings_at(owner, "matchLabelKeys"), strings_at(owner, "mismatchLabelKeys"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (name, keys) in [("matchLabelKeys", &matching), ("mismatchLabelKeys", &mismatching)] {
         let path = path.child(name);
         if !keys.is_empty() && at(owner, "labelSelector").is_none() {
@@ -51,14 +51,14 @@ pub(super) fn label_keys(owner: &Value, path: &Path) -> Errors {
 
 /// Returns an error for each key that the selector contains in addition to the requirement from
 /// `matchLabelKeys`.
-fn selected_twice(owner: &Value, matching: &[&str], path: &Path) -> Errors {
+fn selected_twice(owner: &Value, matching: &[&str], path: &FieldPath) -> FieldErrors {
     let last: BTreeMap<&str, usize> = matching.iter().copied().zip(0..).collect();
     let mut seen: BTreeSet<&str> = map_at(owner, "labelSelector.matchLabels")
         .into_iter()
         .flatten()
         .map(|(key, _)| key.as_str())
         .collect();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for expression in list_at(owner, "labelSelector.matchExpressions") {
         let key = str_at(expression, "key");
         if !seen.insert(key)
@@ -72,12 +72,12 @@ fn selected_twice(owner: &Value, matching: &[&str], path: &Path) -> Errors {
 }
 
 /// Validates the label keys of spread constraints that were stored before keys were merged into the selector.
-pub(super) fn old_label_keys(constraint: &Value, path: &Path) -> Errors {
+pub(super) fn old_label_keys(constraint: &Value, path: &FieldPath) -> FieldErrors {
     let keys = strings_at(constraint, "matchLabelKeys");
     if keys.is_empty() {
-        return Errors::new();
+        return FieldErrors::new();
     }
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if at(constraint, "labelSelector").is_none() {
         errors.push(field::forbidden(path, "must not be specified when labelSelector is not set"));
     }

@@ -2,9 +2,9 @@
 
 use json_tree::Value;
 
-use super::{Path, label, subdomain};
+use super::{FieldPath, label, subdomain};
 use crate::core::claims::access_mode_errors;
-use crate::field::{self, Error, Errors};
+use crate::field::{self, FieldError, FieldErrors};
 use crate::meta::{validate_annotations, validate_labels};
 use crate::names::dns_subdomain;
 use crate::quantity;
@@ -13,7 +13,7 @@ use crate::tree::{at, map_at, str_at, strings_at};
 
 /// Rules that are relaxed because the stored claim already violates them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Leniency {
+pub(crate) struct ClaimValidationOptions {
     /// Accept any text as a value in the selector.
     pub(crate) any_values: bool,
     /// Accept any text as the API group of the data source.
@@ -21,7 +21,7 @@ pub(crate) struct Leniency {
 }
 
 /// Validates a claim template, whose metadata may only contain labels and annotations.
-pub(super) fn template(template: &Value, path: &Path) -> Errors {
+pub(super) fn template(template: &Value, path: &FieldPath) -> FieldErrors {
     let null = Value::Null;
     let meta = at(template, "metadata").unwrap_or(&null);
     let meta_path = path.child("metadata");
@@ -32,7 +32,7 @@ pub(super) fn template(template: &Value, path: &Path) -> Errors {
     }
     errors.extend(claim_spec(
         at(template, "spec").unwrap_or(&null),
-        Leniency::default(),
+        ClaimValidationOptions::default(),
         &path.child("spec"),
     ));
     errors
@@ -61,10 +61,11 @@ fn name_as_printed(name: &str) -> &str {
 }
 
 /// Validates the spec of a claim.
-pub(crate) fn claim_spec(spec: &Value, leniency: Leniency, path: &Path) -> Errors {
+pub(crate) fn claim_spec(spec: &Value, leniency: ClaimValidationOptions, path: &FieldPath) -> FieldErrors {
     let modes_path = path.child("accessModes");
-    let of_selector = selector::Leniency { any_values: leniency.any_values, any_operator: false };
-    let mut errors = Errors::new();
+    let of_selector =
+        selector::SelectorValidationOptions { any_values: leniency.any_values, any_operator: false };
+    let mut errors = FieldErrors::new();
     if strings_at(spec, "accessModes").is_empty() {
         errors.push(field::required(&modes_path, "at least 1 access mode is required"));
     }
@@ -82,7 +83,7 @@ pub(crate) fn claim_spec(spec: &Value, leniency: Leniency, path: &Path) -> Error
     errors
 }
 
-fn storage(spec: &Value, path: &Path) -> Option<Error> {
+fn storage(spec: &Value, path: &FieldPath) -> Option<FieldError> {
     match map_at(spec, "resources.requests").and_then(|requests| requests.get("storage")) {
         None => Some(field::required(path, "")),
         Some(amount) if quantity::of(amount).sign() <= 0 => {
@@ -92,13 +93,13 @@ fn storage(spec: &Value, path: &Path) -> Option<Error> {
     }
 }
 
-fn class_name(spec: &Value, name: &str, path: &Path) -> Errors {
+fn class_name(spec: &Value, name: &str, path: &FieldPath) -> FieldErrors {
     let value = str_at(spec, name);
-    if value.is_empty() { Errors::new() } else { subdomain(value, &path.child(name)) }
+    if value.is_empty() { FieldErrors::new() } else { subdomain(value, &path.child(name)) }
 }
 
-fn data_sources(spec: &Value, leniency: Leniency, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+fn data_sources(spec: &Value, leniency: ClaimValidationOptions, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for name in ["dataSource", "dataSourceRef"] {
         if let Some(source) = at(spec, name) {
             errors.extend(data_source(source, leniency, &path.child(name)));
@@ -123,9 +124,9 @@ fn data_sources(spec: &Value, leniency: Leniency, path: &Path) -> Errors {
     errors
 }
 
-fn data_source(source: &Value, leniency: Leniency, path: &Path) -> Errors {
+fn data_source(source: &Value, leniency: ClaimValidationOptions, path: &FieldPath) -> FieldErrors {
     let (kind, group) = (str_at(source, "kind"), str_at(source, "apiGroup"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for name in ["name", "kind"] {
         if str_at(source, name).is_empty() {
             errors.push(field::required(&path.child(name), ""));

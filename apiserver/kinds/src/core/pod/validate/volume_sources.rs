@@ -5,10 +5,10 @@ mod projected;
 use json_tree::Value;
 
 use super::mounts::{no_backsteps, relative_path, unreserved_path};
-use super::options::Options;
-use super::{Path, containers, env, label, subdomain, volume_claims};
+use super::options::PodValidationOptions;
+use super::{FieldPath, containers, env, label, subdomain, volume_claims};
 use crate::driver::driver_name;
-use crate::field::{self, Error, Errors};
+use crate::field::{self, FieldError, FieldErrors};
 use crate::names::inclusive_range;
 use crate::quantity;
 use crate::tree::{at, bool_at, entries_at, int_at, list_at, str_at, strings_at};
@@ -20,7 +20,12 @@ pub(crate) const LONG_ISCSI: &str = "Total length of <volume name>:<iscsi.target
 const FILE_MODE_MAX: i64 = 0o777;
 
 /// Validates the source with this name.
-pub(crate) fn validate(name: &str, source: &Value, path: &Path, options: &Options) -> Errors {
+pub(crate) fn validate(
+    name: &str,
+    source: &Value,
+    path: &FieldPath,
+    options: &PodValidationOptions,
+) -> FieldErrors {
     match name {
         "emptyDir" => empty_dir(source, path),
         "hostPath" => host_path(source, path),
@@ -61,38 +66,38 @@ pub(crate) fn validate(name: &str, source: &Value, path: &Path, options: &Option
             None => field::required(&path.child("volumeClaimTemplate"), "").into(),
         },
         "image" => image(source, path, options),
-        _ => Errors::new(),
+        _ => FieldErrors::new(),
     }
 }
 
-fn required(source: &Value, names: &[&str], path: &Path) -> Errors {
+fn required(source: &Value, names: &[&str], path: &FieldPath) -> FieldErrors {
     let missing = names.iter().filter(|name| str_at(source, name).is_empty());
     missing.map(|name| field::required(&path.child(name), "")).collect()
 }
 
-fn list_required(source: &Value, name: &str, path: &Path) -> Errors {
+fn list_required(source: &Value, name: &str, path: &FieldPath) -> FieldErrors {
     list_at(source, name).is_empty().then(|| field::required(&path.child(name), "")).into_iter().collect()
 }
 
-fn secret_reference(source: &Value, path: &Path) -> Errors {
+fn secret_reference(source: &Value, path: &FieldPath) -> FieldErrors {
     let nameless = at(source, "secretRef").is_some() && str_at(source, "secretRef.name").is_empty();
     nameless.then(|| field::required(&path.child("secretRef").child("name"), "")).into_iter().collect()
 }
 
-fn empty_dir(source: &Value, path: &Path) -> Errors {
+fn empty_dir(source: &Value, path: &FieldPath) -> FieldErrors {
     let negative = at(source, "sizeLimit").is_some_and(|limit| quantity::is_negative(&quantity::of(limit)));
     let text = "SizeLimit field must be a valid resource quantity";
     negative.then(|| field::forbidden(&path.child("sizeLimit"), text)).into_iter().collect()
 }
 
-fn host_path(source: &Value, path: &Path) -> Errors {
+fn host_path(source: &Value, path: &FieldPath) -> FieldErrors {
     const TYPES: [&str; 8] =
         ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
     let place = str_at(source, "path");
     if place.is_empty() {
         return field::required(&path.child("path"), "").into();
     }
-    let mut errors: Errors = no_backsteps(place, &path.child("path")).into_iter().collect();
+    let mut errors: FieldErrors = no_backsteps(place, &path.child("path")).into_iter().collect();
     let ty = str_at(source, "type");
     if !TYPES.contains(&ty) {
         errors.push(field::not_supported(&path.child("type"), ty, &TYPES));
@@ -100,13 +105,13 @@ fn host_path(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn git_repo(source: &Value, path: &Path) -> Errors {
+fn git_repo(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["repository"], path);
     errors.extend(relative_path(str_at(source, "directory"), &path.child("directory")));
     errors
 }
 
-fn disk(source: &Value, name: &str, path: &Path) -> Errors {
+fn disk(source: &Value, name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &[name], path);
     let partition = int_at(source, "partition").unwrap_or(0);
     if !(0..=255).contains(&partition) {
@@ -116,7 +121,7 @@ fn disk(source: &Value, name: &str, path: &Path) -> Errors {
 }
 
 /// Validates a volume with the keys of a Secret or ConfigMap.
-fn keyed(source: &Value, name: &str, path: &Path) -> Errors {
+fn keyed(source: &Value, name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &[name], path);
     errors.extend(file_mode(source, "defaultMode", path));
     for (index, item) in list_at(source, "items").iter().enumerate() {
@@ -126,7 +131,7 @@ fn keyed(source: &Value, name: &str, path: &Path) -> Errors {
 }
 
 /// Validates one key and the path of its file.
-fn key_to_path(item: &Value, path: &Path) -> Errors {
+fn key_to_path(item: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(item, &["key", "path"], path);
     errors.extend(unreserved_path(str_at(item, "path"), &path.child("path")));
     errors.extend(file_mode(item, "mode", path));
@@ -134,13 +139,13 @@ fn key_to_path(item: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the file mode in the field with this name.
-fn file_mode(owner: &Value, name: &str, path: &Path) -> Option<Error> {
+fn file_mode(owner: &Value, name: &str, path: &FieldPath) -> Option<FieldError> {
     let mode = int_at(owner, name)?;
     let text = "must be a number between 0 and 0777 (octal), both inclusive";
     (!(0..=FILE_MODE_MAX).contains(&mode)).then(|| field::invalid(&path.child(name), mode, text))
 }
 
-fn nfs(source: &Value, path: &Path) -> Errors {
+fn nfs(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["server", "path"], path);
     let place = str_at(source, "path");
     if !place.starts_with('/') {
@@ -149,7 +154,7 @@ fn nfs(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn iscsi(source: &Value, path: &Path) -> Errors {
+fn iscsi(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["targetPortal", "iqn"], path);
     let name = str_at(source, "iqn");
     if !name.is_empty() {
@@ -163,8 +168,8 @@ fn iscsi(source: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the LUN of an iSCSI source, and that there is a secret if it uses CHAP authentication.
-pub(crate) fn iscsi_access(source: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
+pub(crate) fn iscsi_access(source: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let lun = int_at(source, "lun").unwrap_or(0);
     if !(0..=255).contains(&lun) {
         errors.push(field::invalid(&path.child("lun"), lun, inclusive_range(0, 255)));
@@ -178,7 +183,7 @@ pub(crate) fn iscsi_access(source: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the name of an iSCSI target or initiator.
-pub(crate) fn iscsi_name(name: &str, path: &Path) -> Option<Error> {
+pub(crate) fn iscsi_name(name: &str, path: &FieldPath) -> Option<FieldError> {
     let alphanumeric =
         |rest: &str, length: usize| rest.len() == length && rest.bytes().all(|b| b.is_ascii_alphanumeric());
     // In upstream's pattern, an unescaped dot matches any character after the prefix.
@@ -210,9 +215,9 @@ fn is_iqn(rest: &str) -> bool {
     })
 }
 
-fn flocker(source: &Value, path: &Path) -> Errors {
+fn flocker(source: &Value, path: &FieldPath) -> FieldErrors {
     let (name, uuid) = (str_at(source, "datasetName"), str_at(source, "datasetUUID"));
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match (name.is_empty(), uuid.is_empty()) {
         (true, true) => errors.push(field::required(path, "one of datasetName and datasetUUID is required")),
         (false, false) => {
@@ -227,10 +232,10 @@ fn flocker(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn quobyte(source: &Value, path: &Path) -> Errors {
+fn quobyte(source: &Value, path: &FieldPath) -> FieldErrors {
     let registry = str_at(source, "registry");
     let text = "must be a host:port pair or multiple pairs separated by commas";
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if registry.is_empty() {
         errors.push(field::required(&path.child("registry"), text));
     } else if str_at(source, "tenant").len() >= 65 {
@@ -249,15 +254,15 @@ fn is_host_port(pair: &str) -> bool {
         .is_some_and(|(host, _)| !host.contains(':') || (host.starts_with('[') && host.ends_with(']')))
 }
 
-fn downward_api(source: &Value, path: &Path) -> Errors {
-    let mut errors: Errors = file_mode(source, "defaultMode", path).into_iter().collect();
+fn downward_api(source: &Value, path: &FieldPath) -> FieldErrors {
+    let mut errors: FieldErrors = file_mode(source, "defaultMode", path).into_iter().collect();
     // As upstream, the error contains the path of the volume instead of the item.
     errors.extend(list_at(source, "items").iter().flat_map(|item| downward_item(item, path)));
     errors
 }
 
 /// Validates a file that contains a field of the pod.
-fn downward_item(item: &Value, path: &Path) -> Errors {
+fn downward_item(item: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(item, &["path"], path);
     errors.extend(unreserved_path(str_at(item, "path"), &path.child("path")));
     match (at(item, "fieldRef"), at(item, "resourceFieldRef")) {
@@ -270,7 +275,7 @@ fn downward_item(item: &Value, path: &Path) -> Errors {
         }
         (None, Some(reference)) => {
             let path = path.child("resourceFieldRef");
-            errors.extend(env::resource_reference(reference, env::Container::Named, &path));
+            errors.extend(env::resource_reference(reference, env::ContainerNaming::Named, &path));
         }
         (None, None) => {
             errors.push(field::required(path, "one of fieldRef and resourceFieldRef is required"))
@@ -280,10 +285,10 @@ fn downward_item(item: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn fibre_channel(source: &Value, path: &Path) -> Errors {
+fn fibre_channel(source: &Value, path: &FieldPath) -> FieldErrors {
     let (targets, ids) = (strings_at(source, "targetWWNs"), strings_at(source, "wwids"));
     let targets_path = path.child("targetWWNs");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match (targets.is_empty(), ids.is_empty()) {
         (true, true) => {
             let text = "must specify either targetWWNs or wwids, but not both";
@@ -309,7 +314,7 @@ fn fibre_channel(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn flex_volume(source: &Value, path: &Path) -> Errors {
+fn flex_volume(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["driver"], path);
     for (key, _) in entries_at(source, "options") {
         let namespace =
@@ -322,7 +327,7 @@ fn flex_volume(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn azure_disk(source: &Value, path: &Path) -> Errors {
+fn azure_disk(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["diskName", "diskURI"], path);
     for (name, supported) in
         [("cachingMode", ["None", "ReadOnly", "ReadWrite"]), ("kind", ["Dedicated", "Managed", "Shared"])]
@@ -350,7 +355,7 @@ fn azure_disk(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn storage_os(source: &Value, path: &Path) -> Errors {
+fn storage_os(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["volumeName"], path);
     for name in ["volumeName", "volumeNamespace"] {
         let value = str_at(source, name);
@@ -362,7 +367,7 @@ fn storage_os(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn csi(source: &Value, path: &Path) -> Errors {
+fn csi(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = driver_name(str_at(source, "driver"), &path.child("driver"));
     if let Some(secret) = at(source, "nodePublishSecretRef") {
         match str_at(secret, "name") {
@@ -373,8 +378,8 @@ fn csi(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn image(source: &Value, path: &Path, options: &Options) -> Errors {
-    let mut errors = Errors::new();
+fn image(source: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     if options.is_pod {
         errors.extend(required(source, &["reference"], path));
     }

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use json_tree::Value;
 
-use super::options::Options;
-use super::{Path, label, mounts, volume_sources};
-use crate::field::{self, Error, Errors};
+use super::options::PodValidationOptions;
+use super::{FieldPath, label, mounts, volume_sources};
+use crate::field::{self, FieldError, FieldErrors};
 use crate::members::present;
 use crate::names::dns_subdomain;
 use crate::tree::{at, list_at, str_at};
@@ -50,9 +50,9 @@ const SOURCES: [(&str, &str, &str); 30] = [
 pub(super) fn validate<'a>(
     volumes: &'a [Value],
     pod_meta: Option<&Value>,
-    path: &Path,
-    options: &Options,
-) -> (BTreeMap<&'a str, &'a Value>, Errors) {
+    path: &FieldPath,
+    options: &PodValidationOptions,
+) -> (BTreeMap<&'a str, &'a Value>, FieldErrors) {
     let pod_name = pod_meta.map_or("", |meta| str_at(meta, "name"));
     let created: BTreeSet<String> = volumes
         .iter()
@@ -61,7 +61,7 @@ pub(super) fn validate<'a>(
         .collect();
 
     let mut good = BTreeMap::new();
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     for (index, volume) in volumes.iter().enumerate() {
         let path = path.index(index);
         let name = str_at(volume, "name");
@@ -88,8 +88,8 @@ pub(super) fn validate<'a>(
     (good, errors)
 }
 
-fn source(volume: &Value, pod_name: &str, path: &Path, options: &Options) -> Errors {
-    let mut errors = Errors::new();
+fn source(volume: &Value, pod_name: &str, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     let mut found = false;
     let position = |(name, _)| SOURCES.iter().position(|(known, ..)| *known == name);
     // One bit for each source, so that the few that are present are visited in the order of the table.
@@ -120,10 +120,10 @@ fn source(volume: &Value, pod_name: &str, path: &Path, options: &Options) -> Err
 
 /// Validates the name of the claim for an ephemeral volume, which consists of the names of the pod and the
 /// volume.
-fn claim_name(volume: &Value, pod_name: &str, path: &Path) -> Errors {
+fn claim_name(volume: &Value, pod_name: &str, path: &FieldPath) -> FieldErrors {
     let name = str_at(volume, "name");
     if pod_name.is_empty() || name.is_empty() {
-        return Errors::new();
+        return FieldErrors::new();
     }
     let claim = format!("{pod_name}-{name}");
     let text = |text| format!("PVC name {}: {text}", field::quote(&claim));
@@ -133,7 +133,7 @@ fn claim_name(volume: &Value, pod_name: &str, path: &Path) -> Errors {
         .collect()
 }
 
-fn iscsi_name(volume: &Value, iscsi: &Value, path: &Path) -> Option<Error> {
+fn iscsi_name(volume: &Value, iscsi: &Value, path: &FieldPath) -> Option<FieldError> {
     let name = str_at(volume, "name");
     let length = name.len() + 1 + str_at(iscsi, "targetPortal").len();
     let too_long = at(iscsi, "initiatorName").is_some() && length > 64;
@@ -146,5 +146,5 @@ pub(super) fn has_outside_token(spec: &Value) -> bool {
         .iter()
         .flat_map(|volume| list_at(volume, "projected.sources"))
         .filter_map(|source| at(source, "serviceAccountToken"))
-        .any(|token| !mounts::unreserved_path(str_at(token, "path"), &Path::root()).is_empty())
+        .any(|token| !mounts::unreserved_path(str_at(token, "path"), &FieldPath::root()).is_empty())
 }

@@ -4,11 +4,11 @@ use super::*;
 
 /// Formats the needs: `v4:any` or `v6:<ip>` for addresses, `#0,1:any` for node ports with the indexes of the
 /// ports, `health:any`.
-fn needs(new: &Value, old: Option<&Value>, families: &[Family]) -> Result<String, Vec<String>> {
+fn needs(new: &Value, old: Option<&Value>, families: &[ServiceIpFamily]) -> Result<String, Vec<String>> {
     let mut new = new.clone();
     let needs = begin(&mut new, old, families).map_err(|refusal| match refusal {
-        Refusal::Invalid(errors) => errors.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        Refusal::DuplicateNodePort(text) => vec![text],
+        AllocationError::Invalid(errors) => errors.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        AllocationError::DuplicateNodePort(text) => vec![text],
     })?;
     let any = |value: Option<String>| value.unwrap_or_else(|| "any".to_owned());
     let mut parts: Vec<String> = Vec::new();
@@ -25,14 +25,14 @@ fn needs(new: &Value, old: Option<&Value>, families: &[Family]) -> Result<String
     Ok(parts.join(" "))
 }
 
-fn check(new: Value, old: Option<Value>, families: &[Family], expected: &str) {
+fn check(new: Value, old: Option<Value>, families: &[ServiceIpFamily], expected: &str) {
     let old = old.map(|spec| json!({ "spec": spec }));
     let result = needs(&json!({ "spec": new }), old.as_ref(), families);
     assert_eq!(result.unwrap_or_else(|errors| errors.join("; ")), expected);
 }
 
-const ONE: &[Family] = &[Family::V4];
-const TWO: &[Family] = &[Family::V4, Family::V6];
+const ONE: &[ServiceIpFamily] = &[ServiceIpFamily::V4];
+const TWO: &[ServiceIpFamily] = &[ServiceIpFamily::V4, ServiceIpFamily::V6];
 
 #[test]
 fn a_new_service_needs_an_address_of_each_family() {
@@ -104,5 +104,5 @@ fn an_update_keeps_allocated_values() {
         Some(&json!({"spec": {"type": "ClusterIP", "clusterIPs": ["10.0.0.1"]}})),
         &json!({ "spec": old }),
     );
-    assert_eq!(released, Allocations { addresses: Vec::new(), ports: vec![30001] });
+    assert_eq!(released, ServiceAllocations { addresses: Vec::new(), ports: vec![30001] });
 }

@@ -1,6 +1,6 @@
 //! The servers have switched at the time 0, and other times are minutes since then.
 
-use access::pki::{Authority, Generation};
+use access::pki::{CertificateAuthority, KeyGeneration};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use json_tree::{Value, json};
@@ -11,15 +11,16 @@ fn at(minutes: i64) -> Timestamp {
     Timestamp::from_second(1_800_000_000 + 60 * minutes).unwrap()
 }
 
-fn switched() -> Lineage {
-    let mut lineage = Lineage::new(Generation::of(Authority::create("old", at(-9)).unwrap().issued()));
+fn switched() -> KeyLineage {
+    let mut lineage =
+        KeyLineage::new(KeyGeneration::of(CertificateAuthority::create("old", at(-9)).unwrap().issued()));
     lineage.introduce(lineage.signing.successor("new", at(0)).unwrap());
     lineage.switch();
     lineage
 }
 
-fn facts(lineage: &Lineage, now: i64) -> Facts<'_> {
-    Facts {
+fn facts(lineage: &KeyLineage, now: i64) -> RotationFacts<'_> {
+    RotationFacts {
         lineage,
         server_nodes: ["server".to_owned()].into(),
         tokens_since: at(0),
@@ -98,7 +99,7 @@ fn a_pod_depends_on_the_old_key_until_its_node_must_have_renewed_its_tokens() {
 #[test]
 fn a_client_depends_only_with_a_credential_that_is_still_valid() {
     let lineage = switched();
-    let seen = |client: &str, expires, pod: Option<&str>| Sighting {
+    let seen = |client: &str, expires, pod: Option<&str>| CredentialUse {
         client: client.to_owned(),
         signer: "old".to_owned(),
         expires: at(expires),
@@ -110,6 +111,6 @@ fn a_client_depends_only_with_a_credential_that_is_still_valid() {
         seen("b", 9, Some("1")),
         seen("deleted", 9, Some("2")),
     ];
-    let found = Facts { clients, ..facts(&lineage, 5) }.clients(&["1".to_owned()].into(), "");
+    let found = RotationFacts { clients, ..facts(&lineage, 5) }.clients(&["1".to_owned()].into(), "");
     assert_eq!(Vec::from_iter(found.iter().map(|dependent| &*dependent.name)), ["a", "b"]);
 }

@@ -1,7 +1,7 @@
 //! The findings for the claim shop/data of 100Mi, whose volume is on the host `h`.
 
 use api_objects::provisioning;
-use api_objects::volume_backups::{Completed, STATUS};
+use api_objects::volume_backups::{CompletedBackup, STATUS};
 use json_tree::json;
 
 use super::*;
@@ -9,12 +9,12 @@ use super::*;
 /// The present is ten hours after the creation of the volume.
 const NOW: Timestamp = Timestamp::constant(36_000, 0);
 
-fn cluster(node: Option<(&str, Value)>) -> Volumes<'static> {
+fn cluster(node: Option<(&str, Value)>) -> VolumeFacts<'static> {
     let claim = json!({
         "metadata": {"namespace": "shop", "name": "data", "uid": "u"},
         "spec": {"resources": {"requests": {"storage": "100Mi"}}},
     });
-    let mut volume = provisioning::volume(&claim, &json!({}), "h", Some(copies::FIRST));
+    let mut volume = provisioning::volume(&claim, &json!({}), "h", Some(datasets::FIRST));
     volume["metadata"]["annotations"][USED] = "yes".into();
     volume["metadata"]["creationTimestamp"] = "1970-01-01T00:00:00Z".into();
     let node = node.map(|(ready, annotations)| {
@@ -22,7 +22,7 @@ fn cluster(node: Option<(&str, Value)>) -> Volumes<'static> {
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
         json_tree::from_value(json!({"metadata": metadata, "status": status})).expect("a node")
     });
-    Volumes {
+    VolumeFacts {
         nodes: Vec::from_iter(node).leak(),
         bound: vec![volume],
         claims: [("u".to_owned(), claim)].into(),
@@ -32,19 +32,19 @@ fn cluster(node: Option<(&str, Value)>) -> Volumes<'static> {
     }
 }
 
-fn ready() -> Volumes<'static> {
+fn ready() -> VolumeFacts<'static> {
     cluster(Some(("True", json!({}))))
 }
 
 fn backed_up(
-    mut all: Volumes<'static>,
+    mut all: VolumeFacts<'static>,
     minutes: i64,
     is_on_same_host: bool,
     failure: Option<&str>,
-) -> Volumes<'static> {
+) -> VolumeFacts<'static> {
     let time = NOW - SignedDuration::from_mins(minutes);
     let (destination, server) = ("/backups".to_owned(), "s".to_owned());
-    let last = Some(Completed {
+    let last = Some(CompletedBackup {
         time,
         destination,
         server,
@@ -53,14 +53,14 @@ fn backed_up(
         pause_ms: 1,
         bytes: 1,
     });
-    let status = json!(Status { last, failure: failure.map(str::to_owned), running: None });
+    let status = json!(VolumeBackupStatus { last, failure: failure.map(str::to_owned), running: None });
     all.bound[0]["metadata"]["annotations"][STATUS] = status.to_string().into();
     all
 }
 
 /// The findings must be one that contains all texts, or none.
 #[track_caller]
-fn check(all: &Volumes<'_>, has_schedule: bool, expected: &[&str]) {
+fn check(all: &VolumeFacts<'_>, has_schedule: bool, expected: &[&str]) {
     let found = all.findings(has_schedule, NOW);
     assert_eq!(found.len(), usize::from(!expected.is_empty()), "{found:?}");
     let text: String =
@@ -98,7 +98,7 @@ fn a_replica_of_a_database_is_not_recovered_from_its_backup() {
         claim["metadata"]["ownerReferences"] = owners;
         all.claims.insert("u".to_owned(), claim.clone());
         (claim["metadata"]["name"], claim["metadata"]["uid"]) = ("replica".into(), "r".into());
-        let mut lost = provisioning::volume(&claim, &json!({}), "gone", Some(copies::FIRST));
+        let mut lost = provisioning::volume(&claim, &json!({}), "gone", Some(datasets::FIRST));
         lost["metadata"]["annotations"][STATUS] = all.bound[0]["metadata"]["annotations"][STATUS].clone();
         all.bound.push(lost);
         all.claims.insert("r".to_owned(), claim);
@@ -108,7 +108,7 @@ fn a_replica_of_a_database_is_not_recovered_from_its_backup() {
 
 #[test]
 fn a_volume_that_velero_skips_is_named() {
-    let mut all = Volumes { has_velero: true, ..ready() };
+    let mut all = VolumeFacts { has_velero: true, ..ready() };
     check(&all, false, &[]);
     all.bound[0] = provisioning::volume(&all.claims["u"], &json!({}), "h", None);
     check(&all, false, &["backups of Velero lack the files", "shop/data", "volume move"]);
@@ -126,7 +126,7 @@ fn a_local_volume_of_another_provisioner_is_named_when_its_node_is_gone() {
 
 #[test]
 fn backups_count_only_with_a_schedule() {
-    let unset = Volumes { interval: None, ..ready() };
+    let unset = VolumeFacts { interval: None, ..ready() };
     for (all, expected) in [
         (backed_up(ready(), 130, false, None), &[][..]),
         (backed_up(ready(), 140, false, None), &["Degraded", "overdue: shop/data (backup 2h old)"]),
@@ -137,7 +137,7 @@ fn backups_count_only_with_a_schedule() {
         (backed_up(ready(), 5, true, None), &["Healthy", "no protection against its loss: shop/data"]),
         (ready(), &["Degraded", "no backup yet"]),
         (unset, &["Healthy", "volume-backup-interval=1h"]),
-        (Volumes { interval: Some("never".to_owned()), ..backed_up(ready(), 500, true, None) }, &[]),
+        (VolumeFacts { interval: Some("never".to_owned()), ..backed_up(ready(), 500, true, None) }, &[]),
     ] {
         check(&all, true, expected);
         check(&all, false, &[]);
@@ -146,7 +146,7 @@ fn backups_count_only_with_a_schedule() {
 
 #[test]
 fn an_ephemeral_volume_needs_no_backup() {
-    for mut all in [ready(), Volumes { interval: None, ..ready() }] {
+    for mut all in [ready(), VolumeFacts { interval: None, ..ready() }] {
         let claim = all.claims.get_mut("u").expect("the claim");
         claim["metadata"]["ownerReferences"] = json!([{"kind": "Pod", "controller": true}]);
         check(&all, true, &[]);
@@ -183,14 +183,14 @@ fn what_a_node_reports_is_named_by_its_claim() {
 fn a_lock_is_named_if_its_operation_does_not_advance() {
     let silent = |minutes| {
         let updated = Some(NOW - SignedDuration::from_mins(minutes));
-        vec![Summary { id: "a1".to_owned(), updated, ..Summary::default() }]
+        vec![OperationSummary { id: "a1".to_owned(), updated, ..OperationSummary::default() }]
     };
     for (operations, expected) in [
         (silent(1), &[][..]),
         (silent(9), &["no progress for 9m", "kontiki volume cancel a1"]),
         (Vec::new(), &["does not exist", "kubectl annotate pv pvc-u kontiki.local/locked-by-"]),
     ] {
-        let mut all = Volumes { operations, ..ready() };
+        let mut all = VolumeFacts { operations, ..ready() };
         all.bound[0]["metadata"]["annotations"][LOCK] = "a1".into();
         check(&all, false, expected);
     }
@@ -204,9 +204,9 @@ fn a_node_cannot_make_the_volumes_of_another_look_lost() {
         json_tree::from_value(json!({"metadata": metadata, "status": {"conditions": [condition]}}))
             .expect("a node")
     };
-    check(&Volumes { nodes: &[node("h", "True"), node("z", "False")], ..ready() }, false, &[]);
+    check(&VolumeFacts { nodes: &[node("h", "True"), node("z", "False")], ..ready() }, false, &[]);
     check(
-        &Volumes { nodes: &[node("h", "False"), node("z", "True")], ..ready() },
+        &VolumeFacts { nodes: &[node("h", "False"), node("z", "True")], ..ready() },
         false,
         &["node h is not Ready"],
     );

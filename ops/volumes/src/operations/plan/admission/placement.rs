@@ -9,26 +9,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_objects::directories::{self, annotation};
 use api_objects::provisioning::SELECTED_NODE;
 use api_objects::tree::{at, list_at, str_at};
-use command::failure::{Code, Failure};
+use command::failure::{Failure, FailureCode};
 use json_tree::Value;
 
-use super::{Admission, Halt, conflict};
+use super::{NotAdmitted, OperationAdmission, conflict};
 use crate::inventory::claims_of;
 use crate::operations::objects::{self, CLAIMS, VOLUMES};
-use crate::operations::plan::nodes::{Needs, Taken};
+use crate::operations::plan::nodes::{AllocatedBytes, PlacementRequirements};
 use crate::operations::plan::{pods, volumes};
-use crate::operations::record::{Claim, Kind, Location, Origin, Phase};
+use crate::operations::record::{ClaimEntry, DataOrigin, DatasetPlacement, OperationKind, OperationPhase};
 
-impl Admission<'_> {
+impl OperationAdmission<'_> {
     /// Chooses the nodes for the new data. A restored volume stays on its node, and all others go to one node.
-    pub(super) fn place(&mut self) -> Result<(), Halt> {
-        let pods =
-            if self.record.kind() == Kind::Clone { Vec::new() } else { pods::of(self.objects, &self.record) };
+    pub(super) fn place(&mut self) -> Result<(), NotAdmitted> {
+        let pods = if self.record.kind() == OperationKind::Clone {
+            Vec::new()
+        } else {
+            pods::of(self.objects, &self.record)
+        };
         pods::check(&pods)?;
-        let mut taken = Taken::of(self.objects, self.inputs.operations.iter().map(|other| &other.record));
-        let (mut claims, is_restore) = (self.record.claims.clone(), self.record.kind() == Kind::Restore);
+        let mut taken =
+            AllocatedBytes::of(self.objects, self.inputs.operations.iter().map(|other| &other.record));
+        let (mut claims, is_restore) =
+            (self.record.claims.clone(), self.record.kind() == OperationKind::Restore);
         for claim in claims.iter_mut().filter(|_| is_restore) {
-            if let Origin::Kept { kept, .. } = &claim.origin
+            if let DataOrigin::Kept { kept, .. } = &claim.origin
                 && claim.source == claim.volume
                 && claim.reachable().is_some_and(|from| from.node == kept.node)
             {
@@ -38,7 +43,8 @@ impl Admission<'_> {
             let Some(node) = claim.reachable().and_then(|from| self.nodes.named(&from.node)) else {
                 continue;
             };
-            let needs = Needs { bytes: claim.bytes, pods: &[], preferred: &[], excluded: &[] };
+            let needs =
+                PlacementRequirements { bytes: claim.bytes, pods: &[], preferred: &[], excluded: &[] };
             if let Some(why) = node.obstacle(&needs, &taken) {
                 let failure =
                     conflict(format!("cannot restore {} on the node {}", claim.name, node.name())).why(why);
@@ -74,13 +80,17 @@ impl Admission<'_> {
     /// The scheduler's reason against each node, once the operations that have begun are done.
     fn rejections(&self, pods: &[Value]) -> BTreeMap<String, String> {
         let keys = |pods: &[Value]| {
-            let key =
-                |pod| runtime::Key::new(objects::namespace(pod).to_owned(), objects::name(pod).to_owned());
+            let key = |pod| {
+                controller_runtime::ObjectKey::new(
+                    objects::namespace(pod).to_owned(),
+                    objects::name(pod).to_owned(),
+                )
+            };
             Vec::from_iter(pods.iter().map(key))
         };
         let mut arriving = BTreeMap::new();
         for other in self.inputs.operations.iter().map(|other| &other.record) {
-            if (other.phase.is_running() || other.phase == Phase::Starting)
+            if (other.phase.is_running() || other.phase == OperationPhase::Starting)
                 && let Some(to) = other.claims.iter().find_map(|claim| claim.to.as_ref())
             {
                 arriving.extend(
@@ -94,11 +104,11 @@ impl Admission<'_> {
 
     fn choose(
         &self,
-        (staying, leaving): (&[Claim], &[Claim]),
+        (staying, leaving): (&[ClaimEntry], &[ClaimEntry]),
         pods: &[Value],
-        taken: &Taken,
+        taken: &AllocatedBytes,
         rejected: &BTreeMap<String, String>,
-    ) -> Result<Location, Failure> {
+    ) -> Result<DatasetPlacement, Failure> {
         let namespace = &self.record.namespace;
         let host = |volume: Value| directories::hostname(&volume).to_owned();
         let others = pods.iter().flat_map(claims_of).filter(|name| !self.record.has_claim(name));
@@ -117,7 +127,7 @@ impl Admission<'_> {
         let excluded =
             Vec::from_iter(leaving.iter().flat_map(|claim| &claim.from).map(|from| from.host.clone()));
         let bytes = leaving.iter().fold(0, |sum: u64, claim| sum.saturating_add(claim.bytes));
-        let needs = Needs { bytes, pods, preferred: &preferred, excluded: &excluded };
+        let needs = PlacementRequirements { bytes, pods, preferred: &preferred, excluded: &excluded };
         let selected = leaving.iter().filter(|claim| claim.from.is_none()).find_map(|claim| {
             let object = self.objects.get(CLAIMS, namespace, &claim.name)?;
             annotation(&object, SELECTED_NODE)
@@ -129,7 +139,7 @@ impl Admission<'_> {
         let Some(name) = self.record.request.chosen_node().cloned().or(selected) else {
             let mut node = self.nodes.choose(&needs, taken, rejected);
             // Only a move has running pods to lose. The others save the data also if its pods must wait.
-            if self.record.kind() != Kind::Move {
+            if self.record.kind() != OperationKind::Move {
                 node = node.or_else(|_| self.nodes.choose(&needs, taken, &BTreeMap::new()));
             }
             let node = node.map_err(|why| {
@@ -140,7 +150,8 @@ impl Admission<'_> {
             return node.map(|node| node.location(self.inputs.copy));
         };
         let node = self.nodes.named(&name).ok_or_else(|| {
-            Failure::new(Code::NotFound, format!("no such node: {name}")).fix("see `kubectl get nodes`")
+            Failure::new(FailureCode::NotFound, format!("no such node: {name}"))
+                .fix("see `kubectl get nodes`")
         })?;
         match node.obstacle(&needs, taken) {
             Some(why) => Err(conflict(format!("the node {name} cannot take {names}"))
@@ -152,7 +163,7 @@ impl Admission<'_> {
 
     /// Where other claims of the namespace have gone from the same host, preferably ones without pods. A workload that has no
     /// pod at the moment may need them together.
-    fn host_of_neighbors(&self, leaving: &[Claim]) -> Option<String> {
+    fn host_of_neighbors(&self, leaving: &[ClaimEntry]) -> Option<String> {
         let (own, from) = (&self.record, leaving.iter().find_map(|claim| claim.from.as_ref())?);
         let used =
             BTreeSet::from_iter(pods::unfinished(self.objects, &own.namespace).iter().flat_map(claims_of));

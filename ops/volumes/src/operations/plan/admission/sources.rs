@@ -6,25 +6,27 @@
 
 use std::time::Duration;
 
-use api_objects::copies::VolumeCopy;
-use api_objects::volume_backups::{Completed, Status};
-use command::failure::{Code, Failure};
+use api_objects::datasets::Dataset;
+use api_objects::volume_backups::{CompletedBackup, VolumeBackupStatus};
+use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
-use restore_plan::Data;
+use restore_plan::DataChoice;
 
-use super::{Admission, Halt, Inputs};
+use super::{AdmissionInputs, NotAdmitted, OperationAdmission};
 use crate::operations::objects::VOLUMES;
 use crate::operations::plan::offers;
-use crate::operations::record::{Claim, Location, Offer, Origin, Recover, Request, Search};
+use crate::operations::record::{
+    ClaimEntry, DataOffer, DataOrigin, DataSearch, DatasetPlacement, OperationRequest, RecoverParams,
+};
 
 /// How long a live server may take to list its backups.
 const OFFER_WAIT: Duration = Duration::from_mins(2);
 
-impl Admission<'_> {
+impl OperationAdmission<'_> {
     /// Waits for the offers of the servers, unless the nodes have the exact data.
-    pub(super) fn choose_data(&mut self) -> Result<(), Halt> {
+    pub(super) fn choose_data(&mut self) -> Result<(), NotAdmitted> {
         let mut chosen = offers::choose(self.objects, &self.record, None);
-        if chosen.contains(&Data::Undecided) {
+        if chosen.contains(&DataChoice::Undecided) {
             let (server, offer) = self.best_offer()?;
             chosen = offers::choose(self.objects, &self.record, Some(&offer));
             self.record.server = server;
@@ -33,28 +35,31 @@ impl Admission<'_> {
         for (mut claim, data) in std::mem::take(&mut self.record.claims).into_iter().zip(chosen) {
             claim.source = offers::source(self.objects, &self.record, &claim);
             claim.origin = match data {
-                Data::Backup { snapshot, time } => Origin::Backup { snapshot, time },
-                Data::Kept { at, changed, time } => {
+                DataChoice::Backup { snapshot, time } => DataOrigin::Backup { snapshot, time },
+                DataChoice::Kept { at, changed, time } => {
                     let node = self.nodes.of_host(&at.host).expect("the node has listed the copy");
-                    let kept = Location { node: node.name().to_owned(), host: at.host, copy: at.copy };
-                    Origin::Kept { kept, changed, time }
+                    let kept =
+                        DatasetPlacement { node: node.name().to_owned(), host: at.host, copy: at.copy };
+                    DataOrigin::Kept { kept, changed, time }
                 }
-                Data::Unchanged { changed, .. } => Origin::Unchanged { unchanged: changed },
+                DataChoice::Unchanged { changed, .. } => DataOrigin::Unchanged { unchanged: changed },
                 // Another undo has come first.
-                Data::Left { .. } => continue,
-                Data::Nothing => {
+                DataChoice::Left { .. } => continue,
+                DataChoice::Nothing => {
                     self.search().skipped.push(claim.name);
                     continue;
                 }
-                Data::Undecided => unreachable!("an offer lists the backups of each claim"),
+                DataChoice::Undecided => unreachable!("an offer lists the backups of each claim"),
             };
             self.compare_with_source(&mut claim)?;
             self.record.claims.push(claim);
         }
         if let Some(name) = self.search().skipped.first().cloned().filter(|_| self.record.is_automatic) {
-            return Err(
-                Failure::new(Code::NotFound, format!("no backup of the claim {name} was found")).into()
-            );
+            return Err(Failure::new(
+                FailureCode::NotFound,
+                format!("no backup of the claim {name} was found"),
+            )
+            .into());
         }
         if self.record.claims.windows(2).any(|pair| pair[0].origin.time() != pair[1].origin.time()) {
             self.warn("these volumes share a pod, but their backups do not show one instant".to_owned());
@@ -63,15 +68,16 @@ impl Admission<'_> {
     }
 
     /// The id of the server whose backups are used, and its offer.
-    fn best_offer(&mut self) -> Result<(String, Offer), Halt> {
-        let (Inputs { servers, own, unchanged, .. }, all) = (self.inputs, self.search().offers.clone());
+    fn best_offer(&mut self) -> Result<(String, DataOffer), NotAdmitted> {
+        let (AdmissionInputs { servers, own, unchanged, .. }, all) =
+            (self.inputs, self.search().offers.clone());
         let is_awaited = *unchanged < OFFER_WAIT
             && servers.iter().any(|server| server.is_live && !all.contains_key(&server.id));
         let is_live = |id: &str| id == *own || servers.iter().any(|server| server.id == id && server.is_live);
         let usable = all.iter().filter(|(id, _)| is_live(id));
         let best = usable.max_by_key(|(id, offer)| (offers::rank(offer), id.as_str() == *own));
         let Some((server, offer)) = best.filter(|_| !is_awaited) else {
-            return Err(Halt::Wait(String::new()));
+            return Err(NotAdmitted::Wait(String::new()));
         };
         if let Some(failure) = &offer.failure {
             return Err(self.refuse_or_wait(failure.clone()));
@@ -90,30 +96,32 @@ impl Admission<'_> {
     }
 
     /// Compares the chosen data with the last backup that its volume records.
-    fn compare_with_source(&mut self, claim: &mut Claim) -> Result<(), Failure> {
+    fn compare_with_source(&mut self, claim: &mut ClaimEntry) -> Result<(), Failure> {
         let Some((source, time)) = self.objects.get(VOLUMES, "", &claim.source).zip(claim.origin.time())
         else {
             return Ok(());
         };
         // An old directory may hold more than its size. Only a move, which can refuse, gives it a limit.
-        if VolumeCopy::of(&source).is_some_and(|place| place.copy.is_none()) {
+        if Dataset::of(&source).is_some_and(|place| place.copy.is_none()) {
             claim.file_system = Some("directory".to_owned());
         }
-        let Some(Completed { time: last, server, is_on_same_host, .. }) = Status::of(&source).last else {
+        let Some(CompletedBackup { time: last, server, is_on_same_host, .. }) =
+            VolumeBackupStatus::of(&source).last
+        else {
             return Ok(());
         };
-        if let Request::Recover(Recover { lost, .. }) = &self.record.request
+        if let OperationRequest::Recover(RecoverParams { lost, .. }) = &self.record.request
             && last > time
             && self.record.is_automatic
         {
             let place = if is_on_same_host { "it is on the host" } else { "it was written by the server" };
             // The event of the claim shows no fix.
-            return Err(Failure::new(Code::Unavailable, format!("the newest backup of {}, of {last:.0}, was not found", claim.name))
+            return Err(Failure::new(FailureCode::Unavailable, format!("the newest backup of {}, of {last:.0}, was not found", claim.name))
                 .why(format!(
                     "{place} {server}; to accept the data of {time:.0}, run `kontiki volume recover --from-node {lost}`"
                 )));
         }
-        if matches!(claim.origin, Origin::Backup { .. }) {
+        if matches!(claim.origin, DataOrigin::Backup { .. }) {
             self.warn_of_other_backup(&claim.name, time, last);
         }
         Ok(())
@@ -133,7 +141,7 @@ impl Admission<'_> {
         }
     }
 
-    fn search(&mut self) -> &mut Search {
+    fn search(&mut self) -> &mut DataSearch {
         self.record.request.search_mut().expect("only restores and recoveries choose data")
     }
 }

@@ -5,19 +5,19 @@ use json_tree::Value;
 use super::{downward_item, file_mode, key_to_path};
 use crate::certificates::{pod_request, signer_name};
 use crate::core::pod::internal;
-use crate::core::pod::validate::Options;
+use crate::core::pod::validate::PodValidationOptions;
 use crate::core::pod::validate::mounts::unreserved_path;
 use crate::core::serviceaccount::token_validity_error;
-use crate::field::{self, Error, Errors, Path};
-use crate::members::Seen;
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
+use crate::members::SeenSet;
 use crate::names::dns_subdomain;
-use crate::selector::{Leniency, validate_label_selector};
+use crate::selector::{SelectorValidationOptions, validate_label_selector};
 use crate::tree::{at, int_at, list_at, str_at};
 
 /// Validates a projected volume.
-pub(super) fn validate(source: &Value, path: &Path, options: &Options) -> Errors {
-    let mut errors: Errors = file_mode(source, "defaultMode", path).into_iter().collect();
-    let mut files = Files { path, taken: Seen::new() };
+pub(super) fn validate(source: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
+    let mut errors: FieldErrors = file_mode(source, "defaultMode", path).into_iter().collect();
+    let mut files = ProjectedPaths { path, taken: SeenSet::new() };
     for (index, source) in list_at(source, "sources").iter().enumerate() {
         let path = path.item("sources", index);
         errors.extend(projection(source, &path, &mut files, options));
@@ -29,20 +29,25 @@ pub(super) fn validate(source: &Value, path: &Path, options: &Options) -> Errors
 }
 
 /// The files of one volume, whose paths must be unique.
-struct Files<'a> {
-    path: &'a Path<'a>,
-    taken: Seen<&'a str>,
+struct ProjectedPaths<'a> {
+    path: &'a FieldPath<'a>,
+    taken: SeenSet<&'a str>,
 }
 
-impl<'a> Files<'a> {
+impl<'a> ProjectedPaths<'a> {
     /// Adds a file. If its path is already in use, the error contains `owner`.
-    fn take(&mut self, file: &'a str, owner: &str) -> Option<Error> {
+    fn take(&mut self, file: &'a str, owner: &str) -> Option<FieldError> {
         (!self.taken.insert(file)).then(|| field::invalid(self.path, owner, "conflicting duplicate paths"))
     }
 }
 
-fn projection<'a>(source: &'a Value, path: &Path, files: &mut Files<'a>, options: &Options) -> Errors {
-    let mut errors = Errors::new();
+fn projection<'a>(
+    source: &'a Value,
+    path: &FieldPath,
+    files: &mut ProjectedPaths<'a>,
+    options: &PodValidationOptions,
+) -> FieldErrors {
+    let mut errors = FieldErrors::new();
     for name in ["secret", "configMap"] {
         if let Some(keyed) = at(source, name) {
             errors.extend(self::keyed(keyed, &path.child(name), files));
@@ -67,9 +72,9 @@ fn projection<'a>(source: &'a Value, path: &Path, files: &mut Files<'a>, options
     errors
 }
 
-fn keyed<'a>(source: &'a Value, path: &Path, files: &mut Files<'a>) -> Errors {
+fn keyed<'a>(source: &'a Value, path: &FieldPath, files: &mut ProjectedPaths<'a>) -> FieldErrors {
     let name = str_at(source, "name");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if name.is_empty() {
         errors.push(field::required(&path.child("name"), ""));
     }
@@ -83,9 +88,14 @@ fn keyed<'a>(source: &'a Value, path: &Path, files: &mut Files<'a>) -> Errors {
     errors
 }
 
-fn token(token: &Value, path: &Path, volume_path: &Path, options: &Options) -> Errors {
+fn token(
+    token: &Value,
+    path: &FieldPath,
+    volume_path: &FieldPath,
+    options: &PodValidationOptions,
+) -> FieldErrors {
     let seconds = int_at(token, "expirationSeconds").unwrap_or(0);
-    let mut errors: Errors =
+    let mut errors: FieldErrors =
         token_validity_error(seconds, &path.child("expirationSeconds")).into_iter().collect();
     match str_at(token, "path") {
         "" => errors.push(field::required(&volume_path.child("path"), "")),
@@ -95,9 +105,9 @@ fn token(token: &Value, path: &Path, volume_path: &Path, options: &Options) -> E
     errors
 }
 
-fn trust_bundle<'a>(bundle: &'a Value, path: &Path, files: &mut Files<'a>) -> Errors {
+fn trust_bundle<'a>(bundle: &'a Value, path: &FieldPath, files: &mut ProjectedPaths<'a>) -> FieldErrors {
     let text_of = |name: &str| at(bundle, name).and_then(Value::as_str);
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     match (text_of("name"), text_of("signerName")) {
         (Some(_), Some(_)) => {
             let value = internal::bad_value("*ClusterTrustBundleProjection", Some(bundle));
@@ -110,7 +120,12 @@ fn trust_bundle<'a>(bundle: &'a Value, path: &Path, files: &mut Files<'a>) -> Er
             }
             errors.extend(signer_name::validate(signer, &path.child("signerName")));
             let path = path.child("labelSelector");
-            errors.extend(validate_label_selector(bundle, "labelSelector", Leniency::default(), &path));
+            errors.extend(validate_label_selector(
+                bundle,
+                "labelSelector",
+                SelectorValidationOptions::default(),
+                &path,
+            ));
         }
         (None, None) => errors.push(field::required(path, "either name or signerName must be specified")),
     }
@@ -123,9 +138,9 @@ fn trust_bundle<'a>(bundle: &'a Value, path: &Path, files: &mut Files<'a>) -> Er
     errors
 }
 
-fn bundle_name(bundle: &Value, name: &str, path: &Path) -> Errors {
+fn bundle_name(bundle: &Value, name: &str, path: &FieldPath) -> FieldErrors {
     let name_path = path.child("name");
-    let mut errors = Errors::new();
+    let mut errors = FieldErrors::new();
     if name.is_empty() {
         errors.push(field::required(&name_path, "must be a valid object name"));
     }
@@ -140,7 +155,11 @@ fn bundle_name(bundle: &Value, name: &str, path: &Path) -> Errors {
     errors
 }
 
-fn pod_certificate<'a>(certificate: &'a Value, path: &Path, files: &mut Files<'a>) -> Errors {
+fn pod_certificate<'a>(
+    certificate: &'a Value,
+    path: &FieldPath,
+    files: &mut ProjectedPaths<'a>,
+) -> FieldErrors {
     const KEY_TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
     let mut errors = signer_name::validate(str_at(certificate, "signerName"), &path.child("signerName"));
     errors.extend(pod_request::annotation_errors(certificate, "userAnnotations", path));

@@ -1,0 +1,124 @@
+//! Runs a controller: takes due keys, reconciles each and retries failures. A panic is a failure of one key.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::failure;
+use crate::metadata::ObjectKey;
+use crate::queue::WorkQueue;
+
+/// The shortest pause before a key is reconciled again. At its deadline, a controller computes a pause of zero, and would
+/// not let the clock or other tasks advance.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// When to reconcile a key again. A change that queues the key causes a reconcile in any case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// Only after such a change.
+    AwaitChange,
+    /// After this time at the latest.
+    RequeueAfter(Duration),
+    /// After a pause that grows with each retry.
+    Retry,
+}
+
+/// A controller: reads its caches, plans and executes.
+pub trait Reconcile: Send + Sync + 'static {
+    /// Name in logs.
+    fn name(&self) -> &'static str;
+
+    /// Brings the state of one key a step closer to the desired state. The result must not depend on the
+    /// change that queued the key.
+    fn reconcile(&self, key: &ObjectKey) -> impl Future<Output = Result<Action, kube::Error>> + Send;
+}
+
+/// [`Reconcile`] with a boxed future, so that the loop below is compiled once and not per controller.
+trait Controller: Send + Sync {
+    fn name(&self) -> &'static str;
+    fn reconcile<'a>(&'a self, key: &'a ObjectKey) -> BoxFuture<'a, Result<Action, kube::Error>>;
+}
+
+impl<R: Reconcile> Controller for R {
+    fn name(&self) -> &'static str {
+        Reconcile::name(self)
+    }
+
+    fn reconcile<'a>(&'a self, key: &'a ObjectKey) -> BoxFuture<'a, Result<Action, kube::Error>> {
+        Box::pin(async move { Reconcile::reconcile(self, key).await })
+    }
+}
+
+/// Waits until all caches are `ready`, runs `workers` tasks over a queue until cancelled, and waits for them
+/// to end.
+pub fn run<R: Reconcile>(
+    controller: Arc<R>,
+    queue: WorkQueue,
+    workers: usize,
+    ready: Vec<BoxFuture<'static, ()>>,
+    cancel: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    run_controller(controller, queue, workers, ready, cancel)
+}
+
+fn run_controller(
+    controller: Arc<dyn Controller>,
+    queue: WorkQueue,
+    workers: usize,
+    ready: Vec<BoxFuture<'static, ()>>,
+    cancel: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        for cache in ready {
+            if cancel.run_until_cancelled(cache).await.is_none() {
+                return;
+            }
+        }
+        let mut tasks = JoinSet::new();
+        for _ in 0..workers {
+            let (controller, queue, cancel) = (Arc::clone(&controller), queue.clone(), cancel.clone());
+            tasks.spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = cancel.cancelled() => {}
+                    () = work(&*controller, &queue) => {}
+                }
+            });
+        }
+        while let Some(ended) = tasks.join_next().await {
+            if let Err(error) = ended {
+                tracing::error!(controller = controller.name(), %error, "worker failed");
+            }
+        }
+    })
+}
+
+async fn work(controller: &dyn Controller, queue: &WorkQueue) {
+    loop {
+        let key = queue.next().await;
+        let reconciled = panics::contained(controller.name(), &key, controller.reconcile(&key)).await;
+        let Some(result) = reconciled else {
+            queue.add_panicked(key.clone());
+            queue.done(&key);
+            continue;
+        };
+        match result {
+            Ok(Action::AwaitChange) => queue.forget(&key),
+            Ok(Action::RequeueAfter(pause)) => {
+                queue.forget(&key);
+                queue.add_after(key.clone(), pause.max(PAUSE_MIN));
+            }
+            Ok(Action::Retry) => queue.add_failed(key.clone()),
+            Err(error) => {
+                let what = failure::message(&error);
+                tracing::debug!(controller = controller.name(), %key, error = %what, "reconcile failed, retrying");
+                queue.add_failed(key.clone());
+            }
+        }
+        queue.done(&key);
+    }
+}

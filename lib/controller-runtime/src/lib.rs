@@ -1,0 +1,54 @@
+//! Follows collections of the API, caches them, and runs controllers over the caches.
+//!
+//! This crate decides when a key is due, how often a failure is retried and what a view of the cluster
+//! contains. It does not decide what a controller does with a view, and it reaches the API server only
+//! through the client it is given.
+//!
+//! Public functions that depend on a type are thin: they call one function without type parameters, so that
+//! the loops and request stacks are compiled once, here, and not for each kind in each crate that uses them.
+
+pub mod cache;
+pub mod client;
+pub mod clock;
+pub mod controller;
+mod decoded;
+pub mod events;
+mod exact;
+pub mod expectations;
+pub mod failure;
+pub mod fair_queue;
+mod interned;
+mod items;
+mod json;
+mod lines;
+mod listeners;
+pub mod metadata;
+mod object;
+mod pace;
+pub mod queue;
+mod reflector;
+pub mod resource;
+pub mod undecoded;
+pub mod watch;
+
+#[cfg(test)]
+mod tests;
+
+pub use api_objects::selector::LabelSelector;
+pub use cache::{Cache, CacheChange};
+pub use client::{Client, DeleteOptions, PatchKind};
+pub use controller::{Action, Reconcile};
+pub use decoded::DecodeCache;
+pub use events::{EventRecorder, EventType, ObjectReference};
+pub use exact::exact;
+pub use expectations::Expectations;
+pub use interned::{Internable, Interned};
+pub use json::RawJson;
+pub use metadata::{Labels, ObjectKey, ObjectMetadata, OwnerReference};
+pub use object::{ObjectView, ReflectedObject, TypedObject};
+pub use pace::WritePacer;
+pub use panics;
+pub use queue::WorkQueue;
+pub use reflector::WatchSource;
+pub use resource::ResourceType;
+pub use watch::{TypedWatcher, WatcherEvent};

@@ -1,0 +1,344 @@
+//! Caches and watches against a server that answers from a script.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use http::{Request, Response};
+use jiff::Timestamp;
+use json_tree::json;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::client::Body;
+use serde::Deserialize;
+use tokio_util::sync::CancellationToken;
+
+use crate::reflector::ReflectorEvent;
+use crate::{
+    Action, Cache, Client, Expectations, ObjectKey, ObjectMetadata, ObjectView, Reconcile, ReflectedObject,
+    ResourceType, TypedWatcher, WatchSource, WatcherEvent, WorkQueue,
+};
+
+static THINGS: ResourceType = ResourceType::namespaced("", "v1", "things", "Thing");
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Thing {
+    metadata: ObjectMetadata,
+    #[allow(dead_code, reason = "only its type matters")]
+    size: u32,
+}
+
+impl ObjectView for Thing {
+    fn metadata(&self) -> &ObjectMetadata {
+        &self.metadata
+    }
+
+    fn groups(&self) -> Vec<String> {
+        self.metadata.labels.get("group").cloned().into_iter().collect()
+    }
+}
+
+fn thing(word: &str) -> Arc<dyn ReflectedObject> {
+    Arc::new(json_tree::from_value::<Thing>(tree(word)).expect("a thing"))
+}
+
+/// `NAME@VERSION` with an optional `=GROUP`. With a final `!`, the object has a field of a wrong type, and with a final
+/// `?` metadata that cannot be decoded.
+fn tree(word: &str) -> json_tree::Value {
+    if let Some(word) = word.strip_suffix('?') {
+        let mut tree = tree(word);
+        tree["metadata"]["deletionTimestamp"] = "12026-01-01T00:00:00Z".into();
+        return tree;
+    }
+    if let Some(word) = word.strip_suffix('!') {
+        let mut tree = tree(word);
+        tree["size"] = "large".into();
+        return tree;
+    }
+    let (word, group) = word.split_once('=').unwrap_or((word, "none"));
+    let (name, version) = word.split_once('@').expect("a version");
+    json!({ "metadata": {
+        "name": name, "namespace": "a", "uid": format!("u-{name}"), "resourceVersion": version, "labels": { "group": group },
+    } })
+}
+
+/// One answer: `list VERSION WORD...`, or `watch` with events (`+WORD`, `-WORD`, `bookmark@VERSION`, `gone`),
+/// or `fail`.
+fn answer(script: &str) -> Response<Body> {
+    let mut words = script.split_whitespace();
+    let body = match words.next() {
+        Some("list") => {
+            let version = words.next().expect("a version");
+            let items: Vec<json_tree::Value> = words.map(tree).collect();
+            json!({ "metadata": { "resourceVersion": version }, "items": items }).to_string()
+        }
+        Some("watch") => words.map(|word| format!("{}\n", event(word))).collect(),
+        _ => {
+            let body = json!({ "kind": "Status", "status": "Failure", "code": 500, "message": "no", "reason": "InternalError" });
+            let response = Response::builder().status(500).body(Body::from(body.to_string().into_bytes()));
+            return response.expect("a response");
+        }
+    };
+    Response::new(Body::from(body.into_bytes()))
+}
+
+fn event(word: &str) -> json_tree::Value {
+    if word == "gone" {
+        return json!({ "type": "ERROR", "object": {
+            "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "code": 410, "reason": "Expired", "message": "too old",
+        } });
+    }
+    if let Some(version) = word.strip_prefix("bookmark@") {
+        return json!({ "type": "BOOKMARK", "object": {
+            "kind": "Thing", "apiVersion": "v1", "metadata": { "resourceVersion": version },
+        } });
+    }
+    match word.split_at(1) {
+        ("-", word) => json!({ "type": "DELETED", "object": tree(word) }),
+        (_, word) => json!({ "type": "MODIFIED", "object": tree(word) }),
+    }
+}
+
+/// A client whose requests are answered from the script, in its order. Records `list` or `watch VERSION` for
+/// each request and cancels at the first one after the end of the script.
+fn scripted(script: &[&'static str], stop: CancellationToken) -> (Client, Arc<Mutex<Vec<String>>>) {
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let (log, answers) = (Arc::clone(&requests), script.to_vec());
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let mut log = log.lock().expect("no panic");
+        let query = request.uri().query().unwrap_or_default();
+        let from = query.split('&').find_map(|part| part.strip_prefix("resourceVersion="));
+        log.push(from.map_or("list".to_owned(), |from| format!("watch {from}")));
+        let next = answers.get(log.len() - 1).copied();
+        let stop = stop.clone();
+        async move {
+            match next {
+                Some(script) => Ok::<_, Infallible>(answer(script)),
+                None => {
+                    stop.cancel();
+                    std::future::pending().await
+                }
+            }
+        }
+    });
+    (Client::new(kube::Client::new(service, "default")), requests)
+}
+
+/// Fills a cache until the script ends. Returns the requests, the changes that a listener got, and the cache.
+async fn follow(script: &[&'static str]) -> (Vec<String>, Vec<String>, Cache<Thing>) {
+    let cancel = CancellationToken::new();
+    let (client, requests) = scripted(script, cancel.clone());
+    let cache = Cache::<Thing>::new();
+    let changes = Arc::new(Mutex::new(Vec::new()));
+    let log = Arc::clone(&changes);
+    cache.on_change(move |change| {
+        let mark = match (change.old, change.new) {
+            (None, _) => '+',
+            (_, None) => '-',
+            _ => '~',
+        };
+        log.lock().expect("no panic").push(format!("{mark}{}", change.latest().metadata.name));
+    });
+    cache.follow(client, WatchSource::all(&THINGS), cancel).await;
+    let requests = requests.lock().expect("no panic").clone();
+    let changes = changes.lock().expect("no panic").clone();
+    (requests, changes, cache)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broken_watch_is_resumed_and_an_expired_position_causes_a_new_list() {
+    let script = [
+        "list 10 x@5 y@6=g",
+        "watch +z@11 bookmark@15",
+        "fail",
+        "watch -x@16",
+        "watch gone",
+        "list 30 y@20 z@11",
+    ];
+    let (requests, changes, cache) = follow(&script).await;
+    assert_eq!(requests, ["list", "watch 10", "watch 15", "watch 15", "watch 16", "list", "watch 30"]);
+    assert_eq!(changes, ["+x", "+y", "+z", "-x", "~y"]);
+    assert_eq!(cache.position(), 30);
+    let names: Vec<String> = cache.all().iter().map(|thing| thing.metadata.name.clone()).collect();
+    assert_eq!(names, ["y", "z"]);
+    assert!(cache.group("g").is_empty());
+    assert_eq!(cache.group("none").len(), 2);
+}
+
+/// Each term of a leader left a copy of the cluster's pods and nodes behind.
+#[tokio::test(start_paused = true)]
+async fn a_listener_that_owns_its_cache_does_not_keep_the_objects() {
+    let cancel = CancellationToken::new();
+    let (client, _) = scripted(&["list 10 x@5"], cancel.clone());
+    let cache = Cache::<Thing>::new();
+    let owned = cache.clone();
+    cache.on_change(move |_| assert_eq!(owned.count(), 1));
+    cache.follow(client, WatchSource::all(&THINGS), cancel).await;
+    let object = Arc::downgrade(&cache.all()[0]);
+    drop(cache);
+    assert!(object.upgrade().is_none());
+}
+
+/// One object that cannot be decoded must not stop the changes of all others.
+#[tokio::test(start_paused = true)]
+async fn an_unreadable_object_is_ignored() {
+    let script = ["list 10 x@5 y@6!", "watch +x@11! +z@12 -x@13!", "list 13 z@12", "watch +y@14"];
+    let (requests, changes, cache) = follow(&script).await;
+    assert_eq!(requests, ["list", "watch 10", "list", "watch 13", "watch 14"]);
+    assert_eq!(changes, ["+x", "+z", "-x", "+y"]);
+    assert_eq!(cache.position(), 14);
+}
+
+/// A new list without the object made controllers act as if it had been deleted.
+#[tokio::test(start_paused = true)]
+async fn an_unreadable_object_is_not_absent() {
+    let script = ["list 10 w@4 x@5 y@6?", "watch +z@11! gone", "list 20 x@15? y@6? z@11!", "watch +z@21"];
+    let (_, changes, cache) = follow(&script).await;
+    assert_eq!(changes, ["+w", "+x", "-w", "+z"]);
+    assert_eq!(cache.get(&ObjectKey::new("a", "x")).expect("the last state").metadata.resource_version, "5");
+    assert_eq!(
+        ["w", "x", "y", "z"].map(|name| cache.is_unreadable(&ObjectKey::new("a", name))),
+        [false, true, true, false]
+    );
+    assert_eq!(["", "a", "b"].map(|namespace| cache.has_unreadable(namespace)), [false, true, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listener_that_panics_is_called_again_and_stops_no_other() {
+    let (client, _) = scripted(&["list 10 x@5 y@6", "watch +x@11 +y@12"], CancellationToken::new());
+    let (cache, calls, began) =
+        (Cache::<Thing>::new(), Arc::new(Mutex::new(Vec::new())), tokio::time::Instant::now());
+    for listener in ["faulty", "sound"] {
+        let calls = Arc::clone(&calls);
+        cache.on_change(move |change| {
+            let (name, second) = (&change.latest().metadata.name, began.elapsed().as_secs());
+            assert!(listener == "sound" || name == "y" || second > 2, "an injected fault");
+            let [old, new] =
+                [change.old, change.new].map(|side| side.map_or(0, |thing| thing.metadata.position()));
+            calls.lock().expect("no panic").push(format!("{second}s {listener} {name} {old}>{new}"));
+        });
+    }
+    let following = cache.follow(client, WatchSource::all(&THINGS), CancellationToken::new());
+    assert!(tokio::time::timeout(Duration::from_secs(600), following).await.is_err());
+    let expected = "0s sound x 0>5, 0s faulty y 0>6, 0s sound y 0>6, 0s sound x 5>11, 0s faulty y 6>12, \
+                    0s sound y 6>12, 6s faulty x 0>11";
+    assert_eq!(calls.lock().expect("no panic").join(", "), expected);
+}
+
+/// The worker ended and kept its key, so that a few objects stopped a controller.
+#[tokio::test(start_paused = true)]
+async fn a_key_that_panics_is_retried_and_stops_no_other() {
+    struct Faulty(tokio::time::Instant, Mutex<Vec<String>>);
+    impl Reconcile for Faulty {
+        fn name(&self) -> &'static str {
+            "faulty"
+        }
+
+        async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+            let second = self.0.elapsed().as_secs();
+            self.1.lock().expect("no panic").push(format!("{second}s {key}"));
+            assert!(key.name == "good" || second > 5, "an injected fault");
+            Ok(Action::AwaitChange)
+        }
+    }
+    let (faulty, queue) = (Arc::new(Faulty(tokio::time::Instant::now(), Mutex::default())), WorkQueue::new());
+    queue.add(ObjectKey::new("", "bad"));
+    queue.add(ObjectKey::new("", "good"));
+    let working = crate::controller::run(Arc::clone(&faulty), queue, 1, Vec::new(), CancellationToken::new());
+    assert!(tokio::time::timeout(Duration::from_secs(600), working).await.is_err());
+    assert_eq!(*faulty.1.lock().expect("no panic"), ["0s bad", "0s good", "1s bad", "3s bad", "7s bad"]);
+    assert_eq!(panics::count("faulty"), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_of_zero_lets_the_time_pass() {
+    struct Deadline(tokio::time::Instant, Mutex<usize>);
+    impl Reconcile for Deadline {
+        fn name(&self) -> &'static str {
+            "deadline"
+        }
+
+        async fn reconcile(&self, _: &ObjectKey) -> Result<Action, kube::Error> {
+            let mut calls = self.1.lock().expect("no panic");
+            *calls += 1;
+            let waits = self.0.elapsed().is_zero() && *calls < 100;
+            Ok(if waits { Action::RequeueAfter(Duration::ZERO) } else { Action::AwaitChange })
+        }
+    }
+    let (deadline, queue) =
+        (Arc::new(Deadline(tokio::time::Instant::now(), Mutex::default())), WorkQueue::new());
+    queue.add(ObjectKey::new("", "a"));
+    let working =
+        crate::controller::run(Arc::clone(&deadline), queue, 1, Vec::new(), CancellationToken::new());
+    assert!(tokio::time::timeout(Duration::from_secs(1), working).await.is_err());
+    assert_eq!(*deadline.1.lock().expect("no panic"), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_requests_are_repeated() {
+    let (requests, changes, _) = follow(&["fail", "fail", "list 3 x@2", "watch"]).await;
+    assert_eq!(requests, ["list", "list", "list", "watch 3", "watch 3"]);
+    assert_eq!(changes, ["+x"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_reports_whole_lists_and_single_changes() {
+    let script = ["list 10 x@5 y@6", "watch +z@11 bookmark@15", "watch -x@16", "watch gone", "list 30 y@20"];
+    let cancel = CancellationToken::new();
+    let (client, requests) = scripted(&script, cancel.clone());
+    let source = WatchSource::all(&ResourceType::of::<ConfigMap>()).fields("metadata.name!=a");
+    let mut watch = TypedWatcher::<ConfigMap>::new(client, source);
+    let name = |object: ConfigMap| object.metadata.name.expect("a name");
+    let mut events = Vec::new();
+    loop {
+        // The timeout drops the future in the middle of requests and pauses, and no event may be lost by
+        // that.
+        let event = tokio::select! {
+            () = cancel.cancelled() => break,
+            event = tokio::time::timeout(Duration::from_millis(7), watch.next()) => event,
+        };
+        events.extend(event.ok().map(|event| match event {
+            WatcherEvent::Listed(objects) => objects.into_iter().map(name).collect::<Vec<_>>().join(" "),
+            WatcherEvent::Applied(object) => format!("+{}", name(object)),
+            WatcherEvent::Deleted(object) => format!("-{}", name(object)),
+        }));
+    }
+    assert_eq!(events, ["x y", "+z", "-x", "y"]);
+    assert_eq!(requests.lock().expect("no panic").len(), 6);
+}
+
+#[test]
+fn selectors_are_part_of_the_path() {
+    let source = WatchSource::all(&THINGS).fields("spec.nodeName=a").labels("b in (c)");
+    let path = "/api/v1/things?watch=true&fieldSelector=spec.nodeName%3Da&labelSelector=b%20in%20%28c%29";
+    assert_eq!(source.path(&[("watch", "true")]), path);
+    assert_eq!(WatchSource::all(&THINGS).path(&[]), "/api/v1/things");
+}
+
+#[test]
+fn expectations_hold_until_the_cache_contains_the_writes() {
+    let (cache, expectations) = (Cache::<Thing>::new(), Expectations::default());
+    let key = ObjectKey::new("a", "owner");
+    let at = |second| Timestamp::from_second(second).expect("in range");
+    cache.store().apply(ReflectorEvent::Replace(vec![thing("x@5")], Default::default(), 5));
+    assert!(expectations.satisfied(&key, &cache, at(0)));
+    expectations.wrote(&key, 7, at(0));
+    expectations.deleted(&key, ObjectKey::new("a", "x"), "u-x".to_owned(), at(0));
+    cache.store().apply(ReflectorEvent::Put(thing("y@7")));
+    assert!(!expectations.satisfied(&key, &cache, at(1)));
+    cache.store().apply(ReflectorEvent::Remove(thing("x@8")));
+    assert!(expectations.satisfied(&key, &cache, at(2)));
+    expectations.wrote(&key, 99, at(2));
+    assert!(!expectations.satisfied(&key, &cache, at(3)));
+    assert!(expectations.satisfied(&key, &cache, at(400)));
+}
+
+#[test]
+fn an_owner_waits_while_one_of_its_objects_is_unreadable() {
+    let (cache, expectations) = (Cache::<Thing>::new(), Expectations::default());
+    let acts = |name: &str| expectations.satisfied(&ObjectKey::new("a", name), &cache, Timestamp::UNIX_EPOCH);
+    cache.store().apply(ReflectorEvent::Unreadable(ObjectKey::new("a", "web-0"), "u-web-0".to_owned(), 5));
+    assert_eq!(["web", "web-0", "we", "db"].map(acts), [false, false, true, true]);
+    cache.store().apply(ReflectorEvent::Put(thing("web-0@6")));
+    assert!(acts("web"));
+}

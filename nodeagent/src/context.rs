@@ -1,0 +1,69 @@
+//! The state that all workers of one agent share.
+
+use std::sync::{Arc, RwLock};
+
+use k8s_openapi::api::core::v1::Pod;
+use tokio::sync::{Notify, watch};
+
+use crate::AgentOptions;
+use crate::cgroups::Cgroups;
+use crate::container::downward::DownwardValues;
+use crate::events::NodeEventRecorder;
+use crate::host::facts::HostFacts;
+use crate::images::ImagePuller;
+use crate::locks::KeyedLocks;
+use crate::model::pressure::NodePressure;
+use crate::model::spec;
+use crate::objects::PodObjectCache;
+use crate::options::PodRules;
+use crate::plugins::devices::DevicePlugins;
+use crate::plugins::registry::PluginRegistry;
+use crate::runtime::ContainerRuntime;
+use crate::runtime::support::RuntimeSupport;
+use crate::state::StateDb;
+
+/// The settings, the clients and the facts about the host.
+pub struct AgentContext {
+    pub options: AgentOptions,
+    pub pod_rules: PodRules,
+    pub runtime: Arc<dyn ContainerRuntime>,
+    /// Name of the runtime, the prefix of every container id.
+    pub runtime_name: String,
+    pub objects: PodObjectCache,
+    pub images: ImagePuller,
+    pub recorder: NodeEventRecorder,
+    pub facts: HostFacts,
+    pub cgroups: Arc<Cgroups>,
+    /// The features of the runtime, as of its last status.
+    pub support: RwLock<RuntimeSupport>,
+    pub state: StateDb,
+    pub plugins: PluginRegistry,
+    pub devices: DevicePlugins,
+    pub locks: KeyedLocks,
+    /// The uid of a pod is locked while a backup pauses it or runs its hooks.
+    pub pauses: KeyedLocks,
+    pub node_pressure: watch::Sender<NodePressure>,
+    /// Notified when CPUs become exclusive or shared.
+    pub cpus_changed: Notify,
+}
+
+impl AgentContext {
+    /// Returns the node's addresses, the primary one first.
+    pub fn node_ips(&self) -> Vec<String> {
+        let second = self.options.node_ip_secondary;
+        std::iter::once(self.options.node_ip).chain(second).map(|ip| ip.to_string()).collect()
+    }
+
+    /// Returns the values for the downward API of a pod with these addresses.
+    pub fn downward_values(&self, pod: &Pod, pod_ips: &[String]) -> DownwardValues {
+        let host_ips = self.node_ips();
+        let pod_ips = if spec::host_network(pod) { host_ips.clone() } else { pod_ips.to_vec() };
+        DownwardValues {
+            host_ips,
+            pod_ips,
+            allocatable_cpu: i128::from(self.facts.allocatable_cpu()),
+            allocatable_memory: i128::from(self.facts.allocatable_memory()),
+            allocatable_disk: i128::from(self.facts.allocatable_disk()),
+        }
+    }
+}

@@ -1,0 +1,473 @@
+//! The data of the built-in volumes on this node: creates, mounts, enlarges and removes it. `api_objects::copies`
+//! describes which `Dataset` a volume names.
+//!
+//! Each change needs the lock of the `Dataset`, and runs to its end even if the caller is cancelled. This module never asks
+//! whether a pod may have the data. It only refuses to remove one that a pod has ever had, and to replace a missing one by an
+//! empty one.
+
+mod changed;
+pub mod deleted;
+mod devices;
+mod directory;
+mod geometry;
+mod leases;
+pub mod room;
+mod root;
+#[cfg(test)]
+mod tests;
+mod volume_file;
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_objects::datasets::{self, Dataset, FILE_SYSTEM, FIRST, VolumeSpace};
+use api_objects::directories::{ROOT, USED, annotation};
+use api_objects::tree::str_at;
+use futures::FutureExt as _;
+use jiff::Timestamp;
+use json_tree::Value;
+use k8s_openapi::api::core::v1::Pod;
+use values::mountinfo;
+
+pub use self::directory::OpenDataset;
+use self::directory::{DatasetDirectory, DatasetSpec, DatasetStage, HOST_SCRATCH, NEW};
+use self::leases::DatasetLease;
+use self::room::{VolumeDiskMeter, VolumeDiskSpace};
+use self::root::VolumeRoot;
+use super::error::DatasetError;
+use super::{VolumeError, freezing, ownership};
+use crate::context::AgentContext;
+use crate::locks::KeyedGuard;
+use crate::usage::disk::file_system;
+
+/// The name of the lock that is held from a look at the free space to the allocation that follows from it.
+const ALLOCATION: &str = "copies";
+/// Pause between two looks at the disk while a directory is filled. A fast disk takes 100 MB in that time.
+const ROOM_POLL: Duration = Duration::from_millis(50);
+
+/// The lock of a `Dataset`, which need not exist.
+pub struct DatasetLock<'a> {
+    shared: &'a AgentContext,
+    directory: DatasetDirectory,
+    guard: KeyedGuard,
+}
+
+/// A `Dataset` on this node.
+#[derive(Clone, Debug)]
+pub struct ListedDataset {
+    pub place: Dataset,
+    pub is_complete: bool,
+    /// `None` for a plain directory.
+    pub image: Option<ListedVolumeFile>,
+}
+
+/// The volume file of a `Dataset`.
+#[derive(Clone, Copy, Debug)]
+pub struct ListedVolumeFile {
+    /// The size of its volume.
+    pub size: u64,
+    /// The bytes that are not allocated, because it has been deleted before or fstrim has run.
+    pub holes: u64,
+}
+
+/// A volume file whose file system a hook may freeze. While this value lives, it stays mounted, and the sweep leaves it alone.
+pub struct FreezableMount {
+    path: PathBuf,
+    _lease: DatasetLease,
+}
+
+impl FreezableMount {
+    /// `None` for a plain directory, whose file system is that of the host.
+    pub fn of(place: &Dataset) -> Option<Self> {
+        let path = directory(Path::new(""), place.clone()).path();
+        has_image(place).then(|| Self { _lease: DatasetLease::take(&path), path })
+    }
+
+    /// Thaws the file system if it is frozen. Needs no lock of the `Dataset`.
+    pub async fn thaw(self) {
+        let thaw = move || {
+            volume_file::thaw(&self.path);
+            drop(self);
+        };
+        let _ = tokio::task::spawn_blocking(thaw).await;
+    }
+}
+
+/// Waits for the lock of a `Dataset`. A task must not take it twice.
+pub async fn lock<'a>(shared: &'a AgentContext, place: &Dataset) -> DatasetLock<'a> {
+    let guard = shared.locks.lock(&format!("{ALLOCATION}/{}", place.directory())).await;
+    DatasetLock { shared, directory: directory(&shared.options.pods_dir, place.clone()), guard }
+}
+
+impl DatasetLock<'_> {
+    /// Returns the directory to mount into a pod. The caller keeps the lock until that mount exists. `writer` is the pod,
+    /// unless it only reads.
+    pub async fn open_for_pod(&self, volume: &Value, writer: Option<&Pod>) -> Result<PathBuf, VolumeError> {
+        let (path, own) = (self.directory.files(), volume.clone());
+        if self.directory.place.copy.is_some() {
+            self.provide(volume).await?;
+        } else {
+            let open = move |copy: &DatasetDirectory| {
+                copy.root().open(&copy.place.volume, &own).map_err(VolumeError::io("open", &copy.files()))
+            };
+            self.run(open).await?;
+        }
+        let is_for_user = writer.is_some_and(ownership::names_user);
+        let opened = self.run(move |copy| {
+            let opened = if is_for_user { copy.root().open_to_all(&copy.files()) } else { Ok(()) };
+            opened.and_then(|()| copy.files().metadata()).map_err(VolumeError::io("open", &copy.files()))
+        });
+        // An application that has restricted its directory may depend on the permissions in it.
+        let is_open_to_all = opened.await?.mode() & 0o002 != 0;
+        if let Some(pod) = writer.filter(|_| is_open_to_all) {
+            ownership::give_to_pod(&self.shared.recorder, &path, pod)
+                .await
+                .map_err(VolumeError::io("change the group of", &path))?;
+        }
+        Ok(path)
+    }
+
+    /// Mounts the present `Dataset`, the deleted one, or a new one if the volume never had data.
+    async fn provide(&self, volume: &Value) -> Result<(), VolumeError> {
+        let own = volume.clone();
+        let stage = self.run(move |copy| {
+            let taken = copy.root().take_back(&copy.place.directory(), &own);
+            taken.map_err(VolumeError::io("open", &copy.path())).and_then(|_| copy.stage())
+        });
+        let (place, bytes) = (&self.directory.place, datasets::bytes(volume));
+        match stage.await? {
+            DatasetStage::Absent
+                if place.copy.as_deref() == Some(FIRST) && annotation(volume, USED).is_none() =>
+            {
+                self.build(bytes, annotation(volume, FILE_SYSTEM.1), DatasetStage::Served).await?;
+            }
+            DatasetStage::Absent | DatasetStage::Incomplete => return Err(missing(place, volume).into()),
+            DatasetStage::Unserved | DatasetStage::Served => self.mount().await?,
+        }
+        // Some nodes can enlarge a file system only now. The expansion of the claim reports a failure.
+        if self.grow(bytes).await.is_err() {
+            self.mount().await?;
+        }
+        let namespace = str_at(volume, "spec.claimRef.namespace").to_owned();
+        self.run(move |copy| copy.serve().inspect(|()| deleted::note_namespace(&copy.path(), &namespace)))
+            .await
+    }
+
+    /// Opens a complete `Dataset` for a `Worker`. `None` if the node does not have it.
+    pub async fn open(&self) -> Result<Option<OpenDataset>, VolumeError> {
+        if matches!(self.run(DatasetDirectory::stage).await?, DatasetStage::Absent | DatasetStage::Incomplete)
+        {
+            return Ok(None);
+        }
+        self.mount().await?;
+        self.lease().await.map(Some)
+    }
+
+    /// Opens a deleted or retired `Dataset` for a `Worker`, if it was last changed at this time. [`Self::give_back`] or else
+    /// the sweep sets it aside again.
+    pub async fn open_kept(&self, last_change: Timestamp) -> Result<Option<OpenDataset>, VolumeError> {
+        if self.run(move |copy| copy.borrow(last_change)).await? { self.open().await } else { Ok(None) }
+    }
+
+    /// Sets aside what [`Self::open_kept`] has opened.
+    pub async fn give_back(&self) -> Result<(), VolumeError> {
+        self.run(DatasetDirectory::give_back).await.map(drop)
+    }
+
+    /// Creates an empty `Dataset`, which no pod gets before [`Self::complete`]. It replaces an incomplete one, a complete one
+    /// only with `replace`, and never one that a pod has had.
+    pub async fn create(
+        &self,
+        bytes: u64,
+        file_system: Option<&str>,
+        replace: bool,
+    ) -> Result<OpenDataset, VolumeError> {
+        let copy = self.directory.place.directory();
+        if self.directory.place.copy.is_none() {
+            return Err(DatasetError::InvalidName { copy }.into());
+        }
+        if !replace && self.run(DatasetDirectory::stage).await? == DatasetStage::Unserved {
+            return Err(DatasetError::Complete { copy }.into());
+        }
+        self.discard().await?;
+        self.build(bytes, file_system, DatasetStage::Incomplete).await?;
+        self.lease().await
+    }
+
+    /// Writes the files of a new `Dataset` to the disk, and permits its use.
+    pub async fn complete(&self, opened: OpenDataset) -> Result<(), VolumeError> {
+        self.run(move |copy| copy.complete().map(|()| drop(opened))).await
+    }
+
+    /// Removes a `Dataset` that no pod has ever had, if it exists.
+    pub async fn discard(&self) -> Result<(), VolumeError> {
+        self.run(DatasetDirectory::discard).await
+    }
+
+    /// Keeps a `Dataset` like the data of a deleted volume, if it exists.
+    pub async fn retire(&self) -> Result<(), VolumeError> {
+        self.run(|copy| copy.retire(Timestamp::now().as_second())).await
+    }
+
+    /// Keeps the `Dataset` of a deleted volume, if it exists.
+    pub async fn set_aside(&self, volume: Value) -> Result<(), VolumeError> {
+        self.run(move |copy| copy.set_aside(&volume, Timestamp::now().as_second())).await
+    }
+
+    /// Enlarges a volume file for a volume of `bytes`. A directory needs nothing.
+    pub async fn grow(&self, bytes: u64) -> Result<(), VolumeError> {
+        let Some(length) = self.run(move |copy| copy.length_for(bytes)).await? else { return Ok(()) };
+        self.allocate(length).await?;
+        self.run(move |copy| copy.grow(bytes)).await
+    }
+
+    /// Tries an enlargement that is due, and returns whether only the pods that have the `Dataset` prevent it.
+    pub async fn grows_only_without_its_pods(&self, bytes: u64) -> bool {
+        matches!(self.run(move |copy| copy.length_for(bytes)).await, Ok(Some(_)))
+            && self.is_used_by_pods().await.unwrap_or(false)
+            && matches!(self.grow(bytes).await, Err(VolumeError::Copy(DatasetError::GrowsLater(_))))
+    }
+
+    /// Whether the files are mounted into the directory of a pod.
+    pub async fn is_used_by_pods(&self) -> Result<bool, VolumeError> {
+        self.run(DatasetDirectory::is_used_by_pods).await
+    }
+
+    async fn build(
+        &self,
+        bytes: u64,
+        file_system: Option<&str>,
+        stage: DatasetStage,
+    ) -> Result<(), VolumeError> {
+        let format = geometry::choose(file_system, bytes, volume_file::support(&self.directory.root))?;
+        let blueprint = DatasetSpec { format, is_demanded: file_system.is_some(), bytes, stage };
+        let _room =
+            self.make_room(format.map_or(0, |format| format.image_bytes(blueprint.capacity()))).await?;
+        self.run(move |copy| copy.build(blueprint)).await
+    }
+
+    async fn mount(&self) -> Result<(), VolumeError> {
+        self.run(DatasetDirectory::unmount_if_broken).await?;
+        // A mounted volume file is usable with the few holes that it may have, also on a full disk.
+        if !self.directory.is_mounted() {
+            self.allocate(0).await?;
+        }
+        self.run(DatasetDirectory::mount).await
+    }
+
+    /// Gives a volume file at least this length, and fills its holes.
+    async fn allocate(&self, length: u64) -> Result<(), VolumeError> {
+        let Some((present, allocated)) = self.directory.extent() else { return Ok(()) };
+        let missing = length.max(present) - allocated;
+        if missing == 0 {
+            return Ok(());
+        }
+        // Filling the holes of a volume file in use matters more than the distance to the threshold.
+        let is_urgent = length <= present && (missing <= geometry::MIB || self.directory.is_mounted());
+        let _room = self.make_room(if is_urgent { 0 } else { missing }).await?;
+        self.run(move |copy| copy.allocate(length)).await
+    }
+
+    /// Makes sure that `bytes` are spare until the guard is dropped. Deleted data is removed only if that is enough.
+    async fn make_room(&self, bytes: u64) -> Result<Option<KeyedGuard>, VolumeError> {
+        if bytes == 0 {
+            return Ok(None);
+        }
+        let gauge = VolumeDiskMeter::new(self.shared).await;
+        let guard = self.shared.locks.lock(ALLOCATION).await;
+        // The holes that fstrim has made in mounted volume files are filled with the next sweep.
+        let is_mounted = |copy: &&ListedDataset| directory(Path::new(""), copy.place.clone()).is_mounted();
+        let holes: u64 = list()
+            .unwrap_or_default()
+            .iter()
+            .filter(is_mounted)
+            .filter_map(|copy| Some(copy.image?.holes))
+            .sum();
+        let room = |freed: u64| {
+            let room = gauge.read();
+            VolumeDiskSpace { available: (room.available + freed).saturating_sub(holes), ..room }
+        };
+        let is_short = |freed: u64| room(freed).spare() < bytes;
+        if is_short(0) {
+            let held = deleted::on_disk(|root| Ok(root.deleted()?.iter().map(deleted::bytes).sum())).await;
+            if !is_short(held.unwrap_or(0))
+                && let Err(error) =
+                    deleted::make_room(self.shared, "a volume needs the space", |_| is_short(0)).await
+            {
+                tracing::warn!(%error, "failed to remove the data of deleted volumes");
+            }
+        }
+        let room = room(0);
+        if room.spare() < bytes {
+            return Err(
+                DatasetError::NoRoom { needed: bytes, available: room.available, kept: room.kept() }.into()
+            );
+        }
+        Ok(Some(guard))
+    }
+
+    async fn lease(&self) -> Result<OpenDataset, VolumeError> {
+        let bytes = VolumeDiskMeter::new(self.shared).await.read().scratch();
+        self.run(move |copy| copy.lease(bytes)).await
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&DatasetDirectory) -> Result<T, VolumeError> + Send + 'static,
+    ) -> Result<T, VolumeError> {
+        let directory = self.directory.clone();
+        if !directory.place.is_valid() {
+            return Err(DatasetError::InvalidName { copy: directory.place.directory() }.into());
+        }
+        let disk = self.shared.options.volume_disk.clone();
+        let work = move || {
+            disk.map_or(Ok(()), |disk| disk.0()).map_err(DatasetError::NoDisk)?;
+            work(&directory)
+        };
+        let ended = self.guard.run_to_end(async { tokio::task::spawn_blocking(work).await });
+        ended.await.map_err(VolumeError::io("change", &self.directory.path()))?
+    }
+}
+
+/// The time after which no file of a `Dataset` has changed. `None` if that is unknown.
+pub async fn last_change(opened: OpenDataset) -> Option<Timestamp> {
+    tokio::task::spawn_blocking(move || changed::walk(&opened.files)).await.ok().flatten()
+}
+
+/// Returns when a `Dataset` of `bytes` that is being filled must take no more of the disk. A volume file already has its
+/// space.
+pub async fn overflow(shared: &AgentContext, place: &Dataset, bytes: u64) -> VolumeError {
+    if has_image(place) {
+        return std::future::pending().await;
+    }
+    let gauge = VolumeDiskMeter::new(shared).await;
+    exhausted(|| gauge.read(), bytes).await.into()
+}
+
+async fn exhausted(mut read: impl FnMut() -> VolumeDiskSpace, bytes: u64) -> DatasetError {
+    let first = read();
+    let mut room = first;
+    while room.spare() > 0 {
+        tokio::time::sleep(ROOM_POLL).await;
+        room = read();
+    }
+    let needed = bytes.saturating_sub(first.available.saturating_sub(room.available)).max(1);
+    DatasetError::NoRoom { needed, available: room.available, kept: room.kept() }
+}
+
+/// Removes what interrupted work has left, unmounts idle volume files, and fills the holes of the others. Directories that are
+/// locked are left for the next call.
+pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
+    let files = deleted::on_disk(|root| root.files()).await?;
+    let places = files.iter().filter_map(|file| Dataset::parse(file.strip_prefix(NEW).unwrap_or(file)));
+    let places: Vec<Dataset> = places.filter(|place| place.copy.is_some()).collect();
+    let table = if places.is_empty() { Vec::new() } else { tokio::fs::read(mountinfo::PATH).await? };
+    let (mounts, mut result) = (Arc::new(Vec::from_iter(mountinfo::parse(&table))), Ok(()));
+    for place in places {
+        let Some(copy) = lock(shared, &place).now_or_never() else { continue };
+        let (mounts, is_unbuilt) =
+            (Arc::clone(&mounts), files.contains(&format!("{NEW}{}", place.directory())));
+        let swept = copy.run(move |copy| {
+            if is_unbuilt {
+                copy.remove_unbuilt()?;
+            }
+            // The table is older than the lock, so only a new one can show that the `Dataset` is idle.
+            copy.sweep(|| Ok(copy.is_bound_in(&mounts) || copy.is_used_by_pods()?))
+        });
+        result = result.and(swept.await);
+        if copy.directory.is_mounted() {
+            result = result.and(copy.allocate(0).await);
+        }
+    }
+    let is_left = |file: &String| file.strip_prefix(HOST_SCRATCH).is_some_and(|id| !leases::exists(id));
+    let left: Vec<String> = files.into_iter().filter(is_left).collect();
+    deleted::on_disk(move |root| {
+        freezing::arrange();
+        left.iter().try_for_each(|file| root.remove(file)).and(root.finish())
+    })
+    .await?;
+    result.map_err(io::Error::other)
+}
+
+/// Each `Dataset` that is neither deleted nor retired. Blocks briefly.
+pub fn list() -> io::Result<Vec<ListedDataset>> {
+    let listed = |place: Dataset| {
+        let copy = directory(Path::new(""), place);
+        let image = copy
+            .extent()
+            .map(|(length, allocated)| ListedVolumeFile { size: copy.size(), holes: length - allocated });
+        ListedDataset {
+            is_complete: !matches!(copy.stage(), Ok(DatasetStage::Incomplete)),
+            image,
+            place: copy.place,
+        }
+    };
+    Ok(VolumeRoot(Path::new(ROOT)).places()?.into_iter().map(listed).collect())
+}
+
+/// Whether a `Dataset` has a volume file, and therefore a file system of its own.
+pub fn has_image(place: &Dataset) -> bool {
+    directory(Path::new(""), place.clone()).extent().is_some()
+}
+
+/// Why the disk with the volumes is missing, if it is.
+pub async fn missing_disk(shared: &AgentContext) -> Option<String> {
+    let disk = shared.options.volume_disk.clone()?;
+    tokio::task::spawn_blocking(move || disk.0()).await.ok()?.err()
+}
+
+/// The space that the files of a `Dataset` take at most, if that is known without reading them. Blocks briefly.
+pub fn used_bytes(shared: &AgentContext, place: &Dataset) -> Option<u64> {
+    let copy = directory(Path::new(""), place.clone());
+    match copy.extent() {
+        Some(_) if copy.is_mounted() => file_system(&copy.files()).map(|disk| disk.used),
+        Some((_, allocated)) => Some(allocated),
+        None => Some(shared.options.metrics.sizes().volumes()?.get(place)?.used.bytes),
+    }
+}
+
+/// Why the new volumes of this host are directories without a size limit, if they are.
+pub fn obstacle_to_sized_volumes() -> Option<&'static str> {
+    volume_file::obstacle(Path::new(ROOT), rustix::process::geteuid().is_root())
+}
+
+/// What the node reports. `loose` is the space that deleted data and plain directories take.
+pub fn space(room: VolumeDiskSpace, copies: &[ListedDataset], loose: u64) -> VolumeSpace {
+    let images = || copies.iter().filter_map(|copy| copy.image);
+    let free =
+        (room.available + loose).saturating_sub(room.kept() + images().map(|image| image.holes).sum::<u64>());
+    let bytes = geometry::sizes_within(free) + images().map(|image| image.size).sum::<u64>();
+    VolumeSpace {
+        bytes,
+        has_images: volume_file::support(Path::new(ROOT)).obstacle.is_none(),
+        is_advisory: false,
+    }
+}
+
+/// Unmounts all volume files, which frees their loop devices. No agent may run.
+pub fn unmount_all() -> Result<(), VolumeError> {
+    for file in VolumeRoot(Path::new(ROOT)).files().map_err(VolumeError::io("read", ROOT.as_ref()))? {
+        let Some(place) = Dataset::parse(file.strip_prefix(NEW).unwrap_or(&file)) else { continue };
+        let copy = directory(Path::new(""), place);
+        copy.remove_unbuilt().and_then(|()| copy.detach())?;
+    }
+    Ok(())
+}
+
+fn directory(pods_dir: &Path, place: Dataset) -> DatasetDirectory {
+    DatasetDirectory { root: ROOT.into(), place, pods_dir: pods_dir.to_owned() }
+}
+
+fn missing(place: &Dataset, volume: &Value) -> DatasetError {
+    let [namespace, claim] =
+        ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
+    let mut advice =
+        format!("restore it with `kontiki restore --volumes --at TIME pvc/{claim} -n {namespace}`");
+    if place.copy.as_deref() == Some(FIRST) {
+        advice += &format!(", or start with an empty one: kubectl annotate pv {} {USED}-", place.volume);
+    }
+    DatasetError::Missing { path: Path::new(ROOT).join(place.directory()), advice }
+}

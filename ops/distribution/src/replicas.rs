@@ -1,0 +1,261 @@
+//! Keeps each pushed image on two nodes. The leader asks the nodes of each image in turn whether they still have it, and at once
+//! when one of them is not Ready.
+//!
+//! The second replica lets pods start while one node is down. The blobs are on nodes because the store is in memory and too small
+//! for them, and a server need not have containerd.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use api_objects::images::{COPIES, ImageBlob};
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use jiff::Timestamp;
+use raft_store::Revision;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use crate::agents::NodeImageClient;
+use crate::cluster::{ClusterAccess, RevisionObjects};
+use crate::orphans::{self, ORPHANS_MAX, OrphanAction};
+use crate::records::{self, StoredImageRecord};
+use crate::refusal::EndpointError;
+
+/// Number of nodes that are tried for a new replica, and that may take an upload.
+pub(crate) const CANDIDATES_MAX: usize = 16;
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// The time between two attempts for an image that lacks a replica, and between two checks of any other.
+const RETRY_AFTER: Duration = Duration::from_secs(15);
+const CHECK_AFTER: Duration = Duration::from_secs(60);
+/// Number of checks that one look begins. With more than 96 images, each is checked less often.
+const CHECKS_MAX: usize = 8;
+/// Number of images that are checked or copied at once.
+const RUNNING_MAX: usize = 4;
+
+/// What the leader knows about the records and their nodes. It decodes only those that have changed.
+#[derive(Default)]
+struct ReplicaSurvey {
+    /// The records without their blobs, each with the time of its last check or change.
+    images: BTreeMap<String, (StoredImageRecord, Instant)>,
+    nodes: BTreeMap<String, (Revision, bool)>,
+    /// The records of deleted namespaces beyond [`ORPHANS_MAX`].
+    surplus: BTreeSet<String>,
+}
+
+/// Runs while this server leads.
+pub(crate) async fn lead(cluster: &ClusterAccess) {
+    let (mut survey, mut waiting, mut busy) = (ReplicaSurvey::default(), VecDeque::new(), BTreeSet::new());
+    let (mut running, mut looks) =
+        (FuturesUnordered::<BoxFuture<'_, String>>::new(), tokio::time::interval(LOOK_EVERY));
+    let began = Instant::now();
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = looks.tick() => waiting = survey.due(&cluster.state(), &busy, Instant::now()),
+            Some(key) = running.next() => {
+                busy.remove(&key);
+                if let Some((_, checked)) = survey.images.get_mut(&key) {
+                    *checked = Instant::now();
+                }
+            }
+        }
+        while running.len() < RUNNING_MAX
+            && let Some(key) = waiting.pop_front()
+        {
+            busy.insert(key.clone());
+            let is_surplus = survey.surplus.contains(&key);
+            running.push(Box::pin(check(cluster, key, is_surplus, began.elapsed())));
+        }
+    }
+}
+
+/// Checks the replicas of an image, makes the missing ones, and records the nodes that have it.
+pub(crate) async fn repair(
+    cluster: &ClusterAccess,
+    mut stored: StoredImageRecord,
+) -> Result<StoredImageRecord, EndpointError> {
+    let (image, blobs) = (stored.record.image.clone(), &stored.record.blobs);
+    let ready = cluster.state().ready(&image.nodes);
+    let (mut complete, mut emptied) = (Vec::new(), Vec::new());
+    for node in &ready {
+        let agent = NodeImageClient { api: &cluster.api, node };
+        match agent.keep(&image.digest, blobs).await {
+            Ok(missing) if missing.is_empty() => complete.push(node.clone()),
+            Ok(_) => match copy(agent, (&image.digest, blobs), |_| ready.clone()).await {
+                Ok(()) => complete.push(node.clone()),
+                Err(error) => {
+                    tracing::warn!(image = image.name, node, %error, "a node has lost a pushed image");
+                    emptied.push(node.clone());
+                }
+            },
+            Err(error) => {
+                tracing::debug!(image = image.name, %error, "cannot check a replica of a pushed image")
+            }
+        }
+    }
+    let lacks_copy = (1..COPIES).contains(&complete.len());
+    let candidates =
+        if lacks_copy { cluster.state().candidates(&image.namespace, CANDIDATES_MAX) } else { Vec::new() };
+    for node in candidates.iter().filter(|node| !image.nodes.contains(node)) {
+        match copy(NodeImageClient { api: &cluster.api, node }, (&image.digest, blobs), |_| complete.clone())
+            .await
+        {
+            Ok(()) => {
+                tracing::info!(
+                    image = image.name,
+                    namespace = image.namespace,
+                    node,
+                    "copied a pushed image"
+                );
+                complete.push(node.clone());
+                break;
+            }
+            Err(error) => tracing::warn!(image = image.name, %error, "failed to copy a pushed image"),
+        }
+    }
+    stored.record.image.nodes = next_nodes(&image.nodes, complete, &emptied);
+    if stored.record.image.nodes != image.nodes {
+        stored.write(cluster).await?;
+    }
+    Ok(stored)
+}
+
+/// Makes a node keep an image, and gives it the blobs that it lacks. `sources` returns the nodes that have a blob.
+pub(crate) async fn copy(
+    agent: NodeImageClient<'_>,
+    (image, blobs): (&str, &[ImageBlob]),
+    sources: impl Fn(&ImageBlob) -> Vec<String>,
+) -> Result<(), EndpointError> {
+    let lacks = |blob: &ImageBlob| {
+        EndpointError::unavailable(format!("node {} does not have {}", agent.node, blob.digest))
+    };
+    let missing = agent.keep(image, blobs).await?;
+    if missing.is_empty() {
+        return Ok(());
+    }
+    agent.check_room(missing.iter().fold(0, |sum: u64, blob| sum.saturating_add(blob.size))).await?;
+    for blob in missing {
+        let mut result = Err(lacks(blob));
+        for source in sources(blob).iter().filter(|source| *source != agent.node) {
+            result = agent.copy_from(source, blob).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        // The request of the user was valid.
+        result.map_err(|error| EndpointError::unavailable(error.message))?;
+    }
+    agent.keep(image, blobs).await?.first().map_or(Ok(()), |blob| Err(lacks(blob)))
+}
+
+/// `led` is the time for which this server has been the leader.
+async fn check(cluster: &ClusterAccess, key: String, is_surplus: bool, led: Duration) -> String {
+    let checking = async {
+        let state = cluster.state();
+        let Some(mut stored) = StoredImageRecord::read(&state, &key) else { return Ok(()) };
+        let is_orphan = stored.is_orphan(&state);
+        let is_in_the_way = is_orphan && stored.record.image.nodes.iter().any(|node| state.lacks_space(node));
+        let blob_age = if is_in_the_way { Duration::ZERO } else { orphans::trusted(state.blob_age(), led) };
+        drop(state);
+        let fate = orphans::fate(&stored.record, is_orphan, blob_age, Timestamp::now());
+        match (is_orphan && is_surplus).then_some(OrphanAction::Delete).or(fate) {
+            Some(OrphanAction::Mark) => stored.record.orphaned = Some(Timestamp::now()),
+            Some(OrphanAction::Unmark) => stored.record.orphaned = None,
+            Some(OrphanAction::Release) => {
+                (stored.record.image.nodes, stored.record.replaced) = Default::default()
+            }
+            Some(OrphanAction::Delete) => return stored.delete(cluster).await,
+            None if orphans::release_replaced(&mut stored.record, blob_age, Timestamp::now()) => {}
+            None if is_orphan => return Ok(()),
+            None => return repair(cluster, stored).await.map(drop),
+        }
+        stored.write(cluster).await
+    };
+    if let Err(error) = checking.await {
+        tracing::warn!(record = key, %error, "failed to update the record of a pushed image");
+    }
+    key
+}
+
+/// A node that may still have the image stays in the record until enough others are known to have it.
+fn next_nodes(recorded: &[String], mut complete: Vec<String>, emptied: &[String]) -> Vec<String> {
+    if complete.len() >= COPIES {
+        complete.truncate(COPIES);
+        return complete;
+    }
+    recorded.iter().filter(|node| !emptied.contains(node)).cloned().collect()
+}
+
+impl ReplicaSurvey {
+    /// The records to work on, the urgent ones first.
+    fn due(&mut self, state: &RevisionObjects, busy: &BTreeSet<String>, now: Instant) -> VecDeque<String> {
+        let Self { images: mut known_images, nodes: mut known_nodes, .. } = std::mem::take(self);
+        let (mut urgent, mut others) = (Vec::new(), Vec::new());
+        let wanted = COPIES.min(state.view.count("nodes", None));
+        let blob_age = LazyCell::new(|| state.blob_age());
+        let mut orphaned = Vec::new();
+        for entry in records::entries(state) {
+            let known = known_images.remove(&*entry.object.key.name);
+            let unchanged = known.filter(|(stored, _)| stored.revision == Some(entry.revision));
+            // A new record waits, too, because its push makes the second replica.
+            let read = || Some((StoredImageRecord::of(state, entry)?, now));
+            let Some((mut stored, checked)) = unchanged.or_else(read) else { continue };
+            stored.record.blobs = Vec::new();
+            let nodes = stored.record.image.nodes.iter();
+            let ready = nodes.filter(|node| self.is_ready(state, node, &mut known_nodes)).count();
+            let is_older = |age| !busy.contains(&stored.key) && now.duration_since(checked) >= age;
+            let is_orphan = stored.is_orphan(state);
+            let fate = orphans::fate(&stored.record, is_orphan, *blob_age, Timestamp::now());
+            orphaned.extend(stored.record.orphaned.map(|since| (since, stored.key.clone())));
+            if (fate.is_some() || (!is_orphan && (1..wanted).contains(&ready))) && is_older(RETRY_AFTER) {
+                urgent.push((checked, stored.key.clone()));
+            } else if ready > 0 && is_older(CHECK_AFTER) {
+                others.push((checked, stored.key.clone()));
+            }
+            self.images.insert(stored.key.clone(), (stored, checked));
+        }
+        urgent.sort();
+        others.sort();
+        others.truncate(CHECKS_MAX);
+        orphaned.sort();
+        self.surplus = orphaned.into_iter().rev().skip(ORPHANS_MAX).map(|(_, key)| key).collect();
+        let checks =
+            urgent.into_iter().chain(others).map(|(_, key)| key).filter(|key| !self.surplus.contains(key));
+        checks.chain(self.surplus.difference(busy).cloned()).collect()
+    }
+
+    fn is_ready(
+        &mut self,
+        state: &RevisionObjects,
+        node: &str,
+        known: &mut BTreeMap<String, (Revision, bool)>,
+    ) -> bool {
+        let Some(entry) = state.view.find("nodes", "", node) else { return false };
+        let read = || {
+            let unchanged = known.remove(node).filter(|(revision, _)| *revision == entry.revision);
+            unchanged.unwrap_or_else(|| (entry.revision, state.is_ready(node)))
+        };
+        self.nodes.entry(node.to_owned()).or_insert_with(read).1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_node_stays_until_two_others_have_the_image() {
+        let words = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));
+        for (recorded, complete, emptied, expected) in [
+            ("a b", "a b", "", "a b"),
+            ("a b", "b c", "", "b c"),
+            ("a b", "b", "", "a b"),
+            ("a b", "", "", "a b"),
+            ("a b", "", "a", "b"),
+            ("a", "", "a", ""),
+        ] {
+            assert_eq!(next_nodes(&words(recorded), words(complete), &words(emptied)), words(expected));
+        }
+    }
+}

@@ -1,0 +1,341 @@
+//! Lets a node back up a group of volumes or restore one, and answers its requests to their repositories.
+//!
+//! The server answers these requests itself, so that nodes need no credentials for the destination. Volumes that share a pod form
+//! one group, because backups of different instants may not fit together.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use api_objects::ids::{SnapshotId, VolumeName};
+use api_objects::volume_backups::{CompletedBackup, VolumeBackupStatus};
+use command::failure::{Failure, FailureCode, FailureContext as _};
+use controller_runtime::EventType;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use kontiki_backup::folder::{self, Backup};
+use kontiki_backup::schedule::{is_copy, refuse_in_copy};
+use restore_plan::BackupKind;
+use volume_data::cache::CachedStorage;
+use volume_data::server::{self, RepositoryAccess};
+use volume_data::storage::RepositoryStorage;
+use volume_data::volume_commands::{
+    BackupSource, CommandProgress, ResticSnapshot, TargetDataset, VolumeCommand, VolumeCommandOutcome,
+};
+
+use super::password::RepositoryPassword;
+use super::progress::deletion;
+use super::repository::{self, VolumeBackupDestination, VolumeRepository};
+use super::tags::tags;
+use super::{cache, coverage, plan, status};
+use crate::context::VolumeOpsContext;
+use crate::inventory::{self, BuiltInVolume, DecryptingView, VolumeNode};
+use crate::nodes;
+
+/// Receives the progress of a backup or a restore.
+pub type OnProgress<'a> = &'a (dyn Fn(CommandProgress) + Send + Sync);
+
+/// One backup of a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotLocation {
+    /// The directory or URL.
+    pub destination: PathBuf,
+    /// The name of the PersistentVolume that was backed up.
+    pub volume: VolumeName,
+    /// Selects one backup in the repository of that volume.
+    pub snapshot: SnapshotId,
+}
+
+/// Backs up volumes of one node at one instant, together with those that share pods with them. The snapshots of the result are
+/// those of `group`.
+///
+/// The caller may have formed the group while a pod was being replaced. If a pod joins further volumes to it during the backup,
+/// the backup is repeated with them.
+pub fn back_up<'a>(
+    context: &'a VolumeOpsContext,
+    group: &'a [BuiltInVolume],
+    destination: &'a Path,
+    kind: BackupKind,
+    progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<VolumeCommandOutcome, Failure>> {
+    Box::pin(async move {
+        refuse_in_copy(&context.store.view())?;
+        let mut whole = with_partners(&context.current().await?, group);
+        // The group grows in each round, and a node has a limited number of volumes.
+        loop {
+            let mut outcome = back_up_exactly(context, &whole, destination, kind, progress).await?;
+            let grown = with_partners(&context.current().await?, &whole);
+            if grown.len() == whole.len() {
+                outcome.snapshots.truncate(group.len());
+                return Ok(outcome);
+            }
+            whole = grown;
+        }
+    })
+}
+
+/// The group, followed by the other included volumes of its pods.
+fn with_partners(state: &DecryptingView, group: &[BuiltInVolume]) -> Vec<BuiltInVolume> {
+    let (mut whole, mut setting) = (group.to_vec(), coverage::setting(state));
+    let Some(first) = group.first() else { return whole };
+    // `backup create --volumes` includes the volumes that the setting leaves out.
+    if coverage::interval_for(state, first, &setting).is_none() {
+        "1h".clone_into(&mut setting);
+    }
+    let includes = |other: &BuiltInVolume| coverage::interval_for(state, other, &setting).is_some();
+    for partner in group.iter().flat_map(|volume| inventory::group(state, volume, &includes)) {
+        if whole.iter().all(|known| known.name != partner.name) {
+            whole.push(partner);
+        }
+    }
+    whole
+}
+
+/// Records a success in the volumes. A manual backup is recorded only if it does not hide those of the schedule.
+fn back_up_exactly<'a>(
+    context: &'a VolumeOpsContext,
+    group: &'a [BuiltInVolume],
+    destination: &'a Path,
+    kind: BackupKind,
+    progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<VolumeCommandOutcome, Failure>> {
+    Box::pin(async move {
+        let Some(first) = group.first() else { return Ok(VolumeCommandOutcome::default()) };
+        let _locked = context.locks.take(group.iter().map(|volume| volume.name.clone()).collect()).await;
+        let node = node_of(&context.current().await?, first, group)?;
+        context.check_destination(destination).await?;
+        let folder = VolumeBackupDestination::new(destination);
+        let repositories: Vec<VolumeRepository> =
+            group.iter().map(|volume| folder.repository(&volume.name)).collect::<Result<_, _>>()?;
+        let password = prepare(context, &repositories).await?;
+        let source = |volume: &BuiltInVolume| BackupSource {
+            place: volume.place.clone(),
+            key: password.key(&volume.name),
+            tags: [
+                tags(volume, &node, kind),
+                group
+                    .iter()
+                    .filter(|other| other.name != volume.name)
+                    .map(|other| format!("with={}", other.name))
+                    .collect(),
+            ]
+            .concat(),
+        };
+        let order = VolumeCommand::Backup(group.iter().map(source).collect());
+        let mut outcome = tokio::select! {
+            outcome = append(context, (&node, order), &repositories, progress) => outcome?,
+            failure = deletion(context, group) => return Err(failure),
+        };
+        if outcome.snapshots.len() != group.len() {
+            return Err(Failure::new(
+                FailureCode::Other,
+                format!("node {node} has not backed up all volumes"),
+            ));
+        }
+        for warning in &outcome.warnings {
+            context.event(first, EventType::Warning, "BackupWarning", status::shortened(warning));
+        }
+        let is_on_same_host = plan::is_on_host(&context.own(), &node) && folder.is_on_this_host().await;
+        if repository::destination(&context.state()).is_none_or(|scheduled| scheduled == destination) {
+            record(context, group, (destination, is_on_same_host), &outcome).await;
+        }
+        if let BackupKind::Manual(Some(of_objects)) = kind {
+            add_to_description(destination, of_objects, group, &outcome).await;
+        }
+        if is_on_same_host && kind != BackupKind::Scheduled {
+            outcome.warnings.push(format!(
+                "the backup of {} is on the host of its volume, and is no protection against the loss of {node}; copy it elsewhere",
+                first.label()
+            ));
+        }
+        Ok(outcome)
+    })
+}
+
+/// The backups of a volume as this server sees them, the oldest first.
+pub fn snapshots<'a>(
+    context: &'a VolumeOpsContext,
+    destination: &'a Path,
+    volume: &'a VolumeName,
+) -> BoxFuture<'a, Result<Vec<ResticSnapshot>, Failure>> {
+    Box::pin(async move {
+        let repository = VolumeBackupDestination::new(destination).repository(volume)?;
+        context.check_destination(destination).await?;
+        // An empty list would end the restore without data while the first server is down.
+        if context.original_password().is_none() && is_copy(&context.store.view()) {
+            return Err(Failure::new(FailureCode::Conflict, "cannot open the backups of the original")
+                .why("only the first server of a copy has their password, until the volumes are restored")
+                .fix("start that server if it is down; for data of another time, create another copy"));
+        }
+        if repository.backup_files().await?.is_empty() {
+            return Ok(Vec::new());
+        }
+        repository.snapshots(&password_for_reading(context).await?).await
+    })
+}
+
+/// Fills a new `VolumeCopy` on a node from a backup. A failure with [`FailureCode::Unavailable`] may pass.
+pub fn restore<'a>(
+    context: &'a VolumeOpsContext,
+    source: &'a SnapshotLocation,
+    node: &'a str,
+    target: TargetDataset,
+    progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<VolumeCommandOutcome, Failure>> {
+    Box::pin(async move {
+        let repository = VolumeBackupDestination::new(&source.destination).repository(&source.volume)?;
+        let key = password_for_reading(context).await?.key(&source.volume);
+        let order = VolumeCommand::Restore { target, key, snapshot: source.snapshot.clone() };
+        serve(context, (node, order), (&[repository.storage()], RepositoryAccess::Read), progress).await
+    })
+}
+
+async fn password_for_reading(context: &VolumeOpsContext) -> Result<RepositoryPassword, Failure> {
+    match context.original_password() {
+        Some(text) => Ok(RepositoryPassword::new(&text)),
+        None => RepositoryPassword::read(&context.client).await?.ok_or_else(RepositoryPassword::missing),
+    }
+}
+
+/// The name of the node that can back up these volumes now.
+fn node_of(
+    state: &DecryptingView,
+    first: &BuiltInVolume,
+    group: &[BuiltInVolume],
+) -> Result<String, Failure> {
+    for volume in group {
+        let is_same = |now: BuiltInVolume| {
+            !now.is_locked() && now.place == volume.place && now.hostname == first.hostname
+        };
+        if !BuiltInVolume::read(state, &volume.name).is_some_and(is_same) {
+            return Err(Failure::new(
+                FailureCode::Conflict,
+                format!("{} is being moved, restored or deleted", volume.label()),
+            )
+            .fix("repeat the command when `kontiki volume list` shows no operation"));
+        }
+    }
+    match VolumeNode::of_host(state, &first.hostname) {
+        Some(VolumeNode { name, is_ready: true, space: Some(_) }) => Ok(name),
+        Some(VolumeNode { name, is_ready: true, space: None }) => {
+            Err(Failure::new(FailureCode::Skew, format!("the agent of node {name} cannot back up volumes"))
+                .fix("upgrade it to the version of the servers"))
+        }
+        _ => Err(Failure::new(FailureCode::Unavailable, format!("node {} is not ready", first.hostname))
+            .fix("see `kontiki status`")),
+    }
+}
+
+/// Creates what is missing of the password and the repositories.
+async fn prepare(
+    context: &VolumeOpsContext,
+    repositories: &[VolumeRepository],
+) -> Result<RepositoryPassword, Failure> {
+    let password = match RepositoryPassword::read(&context.client).await? {
+        Some(password) => password,
+        None => {
+            for repository in repositories {
+                if !repository.backup_files().await?.is_empty() {
+                    return Err(RepositoryPassword::missing());
+                }
+            }
+            RepositoryPassword::establish(&context.client).await?
+        }
+    };
+    for repository in repositories {
+        repository.prepare(&password).await?;
+    }
+    Ok(password)
+}
+
+async fn append(
+    context: &VolumeOpsContext,
+    order: (&str, VolumeCommand),
+    repositories: &[VolumeRepository],
+    progress: OnProgress<'_>,
+) -> Result<VolumeCommandOutcome, Failure> {
+    let caches = Vec::from_iter(repositories.iter().map(|repository| cache::of(context, repository)));
+    let storage = |(repository, cache): (&VolumeRepository, &Option<Arc<CachedStorage>>)| match cache {
+        Some(cache) => cache.clone(),
+        None => repository.storage(),
+    };
+    let storages: Vec<Arc<dyn RepositoryStorage>> = repositories.iter().zip(&caches).map(storage).collect();
+    let outcome = serve(context, order, (&storages, RepositoryAccess::Append), progress).await?;
+    drop(tokio::task::spawn_blocking(move || caches.iter().flatten().for_each(|cache| cache.trim())).await);
+    Ok(outcome)
+}
+
+async fn serve(
+    context: &VolumeOpsContext,
+    (node, order): (&str, VolumeCommand),
+    (storages, rights): (&[Arc<dyn RepositoryStorage>], RepositoryAccess),
+    progress: OnProgress<'_>,
+) -> Result<VolumeCommandOutcome, Failure> {
+    let stream = nodes::open_stream(context, node, order).await?;
+    server::serve(stream, storages, rights, progress).await.map_err(|error| {
+        let node = node.to_owned();
+        match error {
+            server::SessionError::Stream(_) | server::SessionError::Closed | server::SessionError::Silent => {
+                nodes::NodeCommandError::Unreachable { node, why: error.to_string() }.into()
+            }
+            server::SessionError::Failed(reason) => nodes::NodeCommandError::Failed { node, reason }.into(),
+            other => Failure::new(FailureCode::Other, other.to_string()),
+        }
+    })
+}
+
+/// Lets a verification of the manual backup of that time miss these snapshots, also in a copy of the destination.
+async fn add_to_description(
+    destination: &Path,
+    of_objects: Timestamp,
+    group: &[BuiltInVolume],
+    outcome: &VolumeCommandOutcome,
+) {
+    let ids = outcome.snapshots.iter().map(|snapshot| snapshot.id.clone());
+    let (dir, saved) =
+        (destination.to_owned(), Vec::from_iter(group.iter().map(|one| one.name.clone()).zip(ids)));
+    let is_it = move |backup: &Backup| !backup.scheduled && backup.time == of_objects;
+    let amending = move || folder::amend(&dir, is_it, |backup| backup.volumes.extend(saved));
+    if let Err(failure) = tokio::task::spawn_blocking(amending).await.step("it was interrupted").flatten() {
+        tracing::warn!(failure = failure.summary(), "cannot add volumes to the description of a backup");
+    }
+}
+
+async fn record(
+    context: &VolumeOpsContext,
+    group: &[BuiltInVolume],
+    (destination, is_on_same_host): (&Path, bool),
+    outcome: &VolumeCommandOutcome,
+) {
+    let own = context.own();
+    // The files are saved, but may lack the dump that a restore needs. Nodes of all versions begin the warning like this.
+    let is_of_hook = |warning: &&String| {
+        ["the pre hook of", "the post hook of"].iter().any(|start| warning.starts_with(start))
+    };
+    let of_hook = outcome.warnings.iter().find(is_of_hook);
+    let of_hook = of_hook.map(|warning| status::shortened(&format!("the files are saved, but {warning}")));
+    for (volume, snapshot) in group.iter().zip(&outcome.snapshots) {
+        let last = CompletedBackup {
+            time: snapshot.time,
+            destination: destination.display().to_string(),
+            server: own.name.clone(),
+            server_id: own.id.clone(),
+            is_on_same_host,
+            pause_ms: outcome.pause_ms,
+            bytes: snapshot.bytes,
+        };
+        tracing::info!(
+            volume = %volume.name,
+            bytes = last.bytes,
+            pause_ms = last.pause_ms,
+            "backed up a volume"
+        );
+        let mistake = || volume.bound_claim(&context.state()).and_then(|claim| coverage::mistake(&claim));
+        let failure = of_hook.clone().or_else(mistake);
+        status::write(context, volume, &|_| VolumeBackupStatus {
+            last: Some(last.clone()),
+            failure: failure.clone(),
+            running: None,
+        })
+        .await;
+    }
+}

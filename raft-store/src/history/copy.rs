@@ -1,0 +1,151 @@
+//! Copies the history to a member that lacks it. The copy goes backwards from the oldest revision of the receiver, one page
+//! after the other, and each generation of the sender becomes one of the receiver.
+//!
+//! A generation gets its extent when it is complete. An interrupted copy therefore leaves nothing that a start would read.
+
+use std::io;
+use std::sync::{Arc, PoisonError};
+
+use mvcc::Revision;
+use proto::peer::HistoryReply;
+
+use super::generation::{HistoryGeneration, RevisionRange, RevisionTime};
+use super::reader::HistoryReader;
+use super::record::{HistoryRecord, StorableChange as _, damaged};
+use super::{FREE_BYTES_MIN, History, micros};
+use crate::volume::MountedFileSystem;
+
+/// A page ends with the record that exceeds this size.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// A generation that is being received. It is removed if it is dropped before it is complete.
+pub(crate) struct IncomingGeneration {
+    past: Arc<History>,
+    /// `None` once it belongs to the history.
+    generation: Option<Arc<HistoryGeneration>>,
+    /// The changes that have arrived.
+    extent: RevisionRange,
+}
+
+/// The result of storing a page.
+pub(crate) enum PageOutcome {
+    /// The generation needs more pages.
+    Incomplete(IncomingGeneration),
+    /// The history now reaches further back.
+    Complete,
+    /// The sender has nothing older, or the history has no use for it any more.
+    NotNeeded,
+}
+
+impl HistoryReader {
+    /// The newest changes up to a revision, as far as one generation has them.
+    pub(crate) fn page(&self, until: Revision) -> io::Result<HistoryReply> {
+        let starts = self.generations.iter().flat_map(|(extent, _)| [extent.from, extent.until]);
+        let Some(start) = starts.chain([self.oldest]).filter(|start| start.revision < until).max() else {
+            return Ok(HistoryReply { after: until.0, ..HistoryReply::default() });
+        };
+        let (mut encoded, mut bytes, mut after) = (Vec::new(), 0, start.revision);
+        self.changes(until, &mut |record| {
+            if record.revision <= start.revision {
+                return Ok(false);
+            }
+            if bytes >= PAGE_BYTES {
+                after = record.revision;
+                return Ok(false);
+            }
+            let mut fields = Vec::new();
+            record.encode(&mut fields);
+            bytes += fields.len();
+            encoded.push(fields);
+            Ok(true)
+        })?;
+        encoded.reverse();
+        let start_time_us = (after == start.revision).then_some(start.time_us);
+        Ok(HistoryReply { after: after.0, start_time_us, changes: encoded.concat().into() })
+    }
+}
+
+impl IncomingGeneration {
+    /// Prepares the generation before the oldest one; `None` if the history has all that the limits allow. Blocks on the disk.
+    pub(crate) fn begin(past: &Arc<History>) -> Option<Self> {
+        let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let (oldest, retention) = (past.oldest(), past.retention());
+        let is_behind = past.inventory().is_behind;
+        let is_wanted = oldest.revision > Revision::ZERO
+            && !is_behind
+            && past.now_us() - oldest.time_us < micros(retention.age)
+            && past.has_room_for(retention.bytes / u64::from(super::GENERATIONS));
+        let dir = past.dir.as_deref().filter(|_| is_wanted)?;
+        // One of them may have the name that the copy gets.
+        past.remove_dropped(dir);
+        let generation =
+            Some(Arc::new(HistoryGeneration::at(HistoryGeneration::folder(dir, oldest.revision))));
+        Some(Self { past: past.clone(), generation, extent: RevisionRange { from: oldest, until: oldest } })
+    }
+
+    /// The revision with which the next page has to end.
+    pub(crate) fn wanted(&self) -> Revision {
+        self.extent.from.revision
+    }
+
+    /// Stores the next page. Blocks on the disk.
+    pub(crate) fn take(mut self, page: HistoryReply) -> io::Result<PageOutcome> {
+        let (past, after) = (self.past.clone(), Revision(page.after));
+        let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let generation = self.generation.clone().expect("a complete copy takes no page");
+        if after >= self.wanted() || !past.has_room_for(generation.bytes()) {
+            return Ok(PageOutcome::NotNeeded);
+        }
+        let records = self.checked(after, HistoryRecord::decode_all(page.changes)?)?;
+        generation.insert(&records)?;
+        let first_us = records.first().map_or(self.extent.from.time_us, |record| record.time_us);
+        let time_us = page.start_time_us.unwrap_or(first_us).min(first_us);
+        self.extent.from = RevisionTime { revision: after, time_us };
+        if page.start_time_us.is_none() {
+            generation.close();
+            return Ok(PageOutcome::Incomplete(self));
+        }
+        generation.commit(self.extent)?;
+        generation.close();
+        let mut inventory = past.inventory();
+        // The history may have begun again meanwhile.
+        if inventory.oldest() != self.extent.until || inventory.is_behind {
+            return Ok(PageOutcome::NotNeeded);
+        }
+        inventory.generations.insert(0, (self.extent, generation));
+        self.generation = None;
+        Ok(PageOutcome::Complete)
+    }
+
+    /// Verifies the order of a page. The clock of the sender may be ahead, and time must not decrease in the history.
+    fn checked(&self, after: Revision, mut records: Vec<HistoryRecord>) -> io::Result<Vec<HistoryRecord>> {
+        let mut next = RevisionTime { revision: self.wanted().next(), ..self.extent.from };
+        for record in records.iter_mut().rev() {
+            if record.revision <= after || record.revision >= next.revision {
+                return Err(damaged(format!("revision {} is out of order", record.revision)));
+            }
+            record.time_us = record.time_us.min(next.time_us);
+            next = RevisionTime { revision: record.revision, time_us: record.time_us };
+        }
+        Ok(records)
+    }
+}
+
+impl Drop for IncomingGeneration {
+    fn drop(&mut self) {
+        self.generation.iter().for_each(|generation| generation.remove());
+    }
+}
+
+impl History {
+    /// Whether the limits and the disk allow further files of this size.
+    fn has_room_for(&self, bytes: u64) -> bool {
+        let (retention, is_failing) = (self.retention(), self.inventory().is_failing);
+        let volume = self.dir.as_deref().and_then(|dir| dir.parent());
+        let is_free = |dir| MountedFileSystem::free_bytes(dir).is_ok_and(|free| free >= 2 * FREE_BYTES_MIN);
+        retention.keeps_any()
+            && !is_failing
+            && self.bytes().saturating_add(bytes) <= retention.fitting_bytes()
+            && volume.is_some_and(is_free)
+    }
+}

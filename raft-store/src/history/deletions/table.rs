@@ -1,0 +1,162 @@
+//! The file `table`, which says where the kept changes of each group are. It is replaced as a whole.
+//!
+//! ```text
+//! <format> <number of the data file> <its length> <from> <until> <group>* <CRC-32 of all before, 4 bytes>
+//! group: <namespace> <resource> <lost, or revision 0> <count> (<offset> <length> <CRC-32> <last> <names>)*
+//! ```
+//!
+//! Numbers are varints. A mark is a revision and a time. Texts and lists begin with their length.
+
+use std::io;
+use std::sync::Arc;
+
+use mvcc::Revision;
+use prost::encoding::{decode_varint, encode_varint};
+
+use super::shares::{DeletionShare, DeletionShares, ShareItem};
+use crate::history::generation::RevisionTime;
+use crate::history::record::damaged;
+
+const FORMAT: u64 = 1;
+/// What a block is counted with besides its bytes. It covers its entry in the file, and bounds the memory of the table.
+const BLOCK_OVERHEAD_BYTES: u64 = 1 << 10;
+/// Number of groups without blocks whose loss is remembered. Beyond it, the oldest losses count for all groups.
+const LOSSES_MAX: usize = 16_384;
+
+#[derive(Clone)]
+pub(super) struct DeletionTable {
+    /// The number in the name of the data file, and the length of its valid part.
+    pub(super) number: u64,
+    pub(super) length: u64,
+    /// Every deletion after `from`, up to `until`, is in a block, unless its group has lost it.
+    pub(super) from: Revision,
+    pub(super) until: RevisionTime,
+    pub(super) blocks: DeletionShares<DeletionBlock>,
+}
+
+/// Changes of one group, compressed together.
+#[derive(Clone)]
+pub(super) struct DeletionBlock {
+    pub(super) offset: u64,
+    pub(super) length: u32,
+    pub(super) checksum: u32,
+    pub(super) last: RevisionTime,
+    /// The [`name_hash`] of each of its objects, sorted.
+    pub(super) names: Arc<[u16]>,
+}
+
+/// It must never change.
+pub(super) fn name_hash(name: &str) -> u16 {
+    let [low, high, ..] = crc32fast::hash(name.as_bytes()).to_le_bytes();
+    u16::from_le_bytes([low, high])
+}
+
+impl ShareItem for DeletionBlock {
+    fn bytes(&self) -> u64 {
+        u64::from(self.length) + 3 * self.names.len() as u64 + BLOCK_OVERHEAD_BYTES
+    }
+
+    fn last(&self) -> RevisionTime {
+        self.last
+    }
+}
+
+impl DeletionTable {
+    /// The time of the oldest block or loss.
+    pub(super) fn oldest_us(&self) -> i64 {
+        let oldest = |share: &DeletionShare<DeletionBlock>| {
+            share.lost.or(share.items.front().map(DeletionBlock::last))
+        };
+        self.blocks.0.values().filter_map(oldest).map(|mark| mark.time_us).min().unwrap_or(i64::MAX)
+    }
+
+    /// Removes the blocks and the losses before a time, and the losses beyond their limit.
+    pub(super) fn forget(&mut self, before_us: i64) {
+        let shares = self.blocks.0.values();
+        let marks =
+            shares.clone().flat_map(|share| share.items.iter().map(DeletionBlock::last).chain(share.lost));
+        let aged = marks.filter(|mark| mark.time_us < before_us).map(|mark| mark.revision).max();
+        let emptied = shares.filter(|share| share.items.is_empty());
+        let mut losses = Vec::from_iter(emptied.filter_map(|share| Some(share.lost?.revision)));
+        losses.sort_unstable();
+        let surplus = losses.into_iter().rev().nth(LOSSES_MAX);
+        let from = self.from.max(aged.max(surplus).unwrap_or_default());
+        self.from = from;
+        self.blocks.0.retain(|_, share| {
+            share.items.retain(|block| block.last.revision > aged.unwrap_or_default());
+            share.lost = share.lost.filter(|lost| lost.revision > from);
+            !share.items.is_empty() || share.lost.is_some()
+        });
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        fn numbers(out: &mut Vec<u8>, numbers: &[u64]) {
+            numbers.iter().for_each(|number| encode_varint(*number, out));
+        }
+        let mark = |mark: RevisionTime| [mark.revision.0, mark.time_us.cast_unsigned()];
+        let mut out = Vec::new();
+        numbers(&mut out, &[FORMAT, self.number, self.length, self.from.0]);
+        numbers(&mut out, &mark(self.until));
+        for ((namespace, resource), share) in &self.blocks.0 {
+            for text in [namespace, resource] {
+                numbers(&mut out, &[text.len() as u64]);
+                out.extend_from_slice(text.as_bytes());
+            }
+            numbers(&mut out, &mark(share.lost.unwrap_or_default()));
+            numbers(&mut out, &[share.items.len() as u64]);
+            for block in &share.items {
+                numbers(&mut out, &[block.offset, block.length.into(), block.checksum.into()]);
+                numbers(&mut out, &mark(block.last));
+                numbers(&mut out, &[block.names.len() as u64]);
+                block.names.iter().for_each(|hash| numbers(&mut out, &[(*hash).into()]));
+            }
+        }
+        let checksum = crc32fast::hash(&out);
+        out.extend(checksum.to_le_bytes());
+        out
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let is_whole = |(content, sum): &(&[u8], &[u8; 4])| crc32fast::hash(content).to_le_bytes() == **sum;
+        let whole = bytes.split_last_chunk().filter(is_whole);
+        let mut fields = TableCursor(whole.ok_or_else(|| damaged("the table has a wrong checksum"))?.0);
+        if fields.number::<u64>()? != FORMAT {
+            return Err(damaged("the table has an unknown format"));
+        }
+        let (number, length, from) = (fields.number()?, fields.number()?, Revision(fields.number()?));
+        let (until, mut blocks) = (fields.mark()?, DeletionShares::default());
+        while !fields.0.is_empty() {
+            let group = (fields.text()?, fields.text()?);
+            let lost = Some(fields.mark()?).filter(|lost| lost.revision > Revision::ZERO);
+            let items = (0..fields.number::<usize>()?).map(|_| fields.block()).collect::<io::Result<_>>()?;
+            blocks.0.insert(group, DeletionShare { items, lost });
+        }
+        Ok(Self { number, length, from, until, blocks })
+    }
+}
+
+/// The rest of the file.
+struct TableCursor<'a>(&'a [u8]);
+
+impl TableCursor<'_> {
+    fn number<T: TryFrom<u64>>(&mut self) -> io::Result<T> {
+        let number = decode_varint(&mut self.0).map_err(damaged)?;
+        T::try_from(number).map_err(|_| damaged("a number in the table is too large"))
+    }
+
+    fn mark(&mut self) -> io::Result<RevisionTime> {
+        Ok(RevisionTime { revision: Revision(self.number()?), time_us: self.number::<u64>()?.cast_signed() })
+    }
+
+    fn text(&mut self) -> io::Result<Arc<str>> {
+        let length: usize = self.number()?;
+        let bytes = self.0.split_off(..length).ok_or_else(|| damaged("the table ends early"))?;
+        Ok(str::from_utf8(bytes).map_err(damaged)?.into())
+    }
+
+    fn block(&mut self) -> io::Result<DeletionBlock> {
+        let (offset, length, checksum, last) = (self.number()?, self.number()?, self.number()?, self.mark()?);
+        let names = (0..self.number::<usize>()?).map(|_| self.number::<u16>()).collect::<io::Result<_>>()?;
+        Ok(DeletionBlock { offset, length, checksum, last, names })
+    }
+}

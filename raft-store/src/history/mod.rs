@@ -1,0 +1,470 @@
+//! The history of objects on disk, which reaches further back than the history in memory. Each member writes its own from
+//! its published state, in the background, so that no write waits for it.
+//!
+//! A change is kept with the version that it replaced. The version of an object at a revision is therefore in its first change
+//! after that revision, or else in the state. This needs every change since then: a member that has missed some, for example
+//! because it received a snapshot, begins its history again, and then copies the older part from the other members.
+//!
+//! ```text
+//! deletions   generations on disk           recent, in memory
+//! [ d  d d  ][from ... until][from ... until][ record record record ] seen
+//! ```
+
+mod copy;
+mod deletions;
+mod generation;
+mod index;
+mod reader;
+mod record;
+mod retirement;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::io;
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mvcc::{Change, Revision, StoreState};
+use tokio::sync::Notify;
+
+use crate::env::{Clock, Env};
+use crate::machine::PublishedState;
+use crate::volume::MountedFileSystem;
+pub(crate) use copy::{IncomingGeneration, PageOutcome};
+use deletions::KeptDeletions;
+pub use generation::RevisionTime;
+use generation::{HistoryGeneration, RevisionRange};
+use reader::OlderDeletions;
+pub use reader::{HistoryReader, HistoryScope, ReadMeter};
+pub use record::HistoryRecord;
+use record::RecentChange;
+use retirement::RetirementBacklog;
+
+/// Resources that change often and whose old versions are of little use. Their history is kept only in memory.
+pub const FLEETING: [&str; 2] = [crate::proposal::LEASES, "events"];
+
+/// The folder of the history in the directory of a store.
+pub(crate) const FOLDER: &str = "history";
+
+/// The pause between two reads of the published changes.
+const LOOK_PAUSE: Duration = Duration::from_millis(250);
+/// Recent records are written at this interval, and after changes of this size. Both are far below what the state keeps, so
+/// the log still has them after a crash.
+const WRITE_AGE: Duration = Duration::from_secs(120);
+const WRITE_BYTES: usize = 2 << 20;
+/// A write that has failed is tried again after this time, so that the status shows a repair soon.
+const RETRY_AGE: Duration = Duration::from_secs(10);
+/// With more unwritten records than this, the disk is too slow, and the history begins again, except for its deletions.
+const RECENT_BYTES_MAX: usize = 128 << 20;
+/// The number of generations into which the retention is divided.
+const GENERATIONS: u32 = 8;
+/// With less free space, the history gives up its files, so that the log can use their space.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// How much history a member keeps on its disk. With zero for either limit, it keeps only that in the memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HistoryRetention {
+    /// Changes are kept at least this long, if they fit.
+    pub age: Duration,
+    /// The size of all files.
+    pub bytes: u64,
+}
+
+/// The history of one member.
+pub struct History {
+    /// `None` keeps only what the state has.
+    dir: Option<PathBuf>,
+    shared: Arc<PublishedState>,
+    clock: Arc<dyn Clock>,
+    inventory: Mutex<HistoryInventory>,
+    /// Held while files are written or removed.
+    writing: Mutex<()>,
+    shortened: Notify,
+}
+
+/// The generations on disk, and the changes that are not written yet.
+#[derive(Default)]
+struct HistoryInventory {
+    /// Oldest first, without gaps. The last one ends at `recent_from`.
+    generations: Vec<(RevisionRange, Arc<HistoryGeneration>)>,
+    /// They count only while they reach up to the oldest generation.
+    deletions: Option<Arc<KeptDeletions>>,
+    backlog: Option<RetirementBacklog>,
+    /// Whether the deletions still lack those of a backlog.
+    is_behind: bool,
+    /// Grows whenever all files are given up.
+    incarnation: u64,
+    /// Generations whose files are still to be removed.
+    dropped: Vec<Arc<HistoryGeneration>>,
+    recent: VecDeque<RecentChange>,
+    recent_from: RevisionTime,
+    recent_bytes: usize,
+    /// The size of all changes since the last attempt to write.
+    changed_bytes: usize,
+    /// The last change that was looked at; `None` before the first look of an empty history.
+    seen: Option<RevisionTime>,
+    /// `None` until the owner of the store has set it. Nothing is written or removed before.
+    retention: Option<HistoryRetention>,
+    /// Whether the last attempt to write has failed or found no space.
+    is_failing: bool,
+}
+
+impl History {
+    pub(crate) fn open(dir: Option<PathBuf>, shared: Arc<PublishedState>, clock: Arc<dyn Clock>) -> Self {
+        let inventory = dir.as_deref().map(HistoryInventory::read).unwrap_or_default();
+        if dir.is_some() {
+            shared.unread.subscribe();
+        }
+        Self {
+            dir,
+            shared,
+            clock,
+            inventory: Mutex::new(inventory),
+            writing: Mutex::default(),
+            shortened: Notify::new(),
+        }
+    }
+
+    /// Sets the limits. They apply within two minutes.
+    pub fn retain(&self, retention: HistoryRetention) {
+        if self.inventory().retention.replace(retention) != Some(retention) {
+            self.shortened.notify_one();
+        }
+    }
+
+    /// The limits that were set last.
+    pub fn retention(&self) -> HistoryRetention {
+        self.inventory().retention.unwrap_or(HistoryRetention { age: Duration::ZERO, bytes: 0 })
+    }
+
+    /// The oldest state that can be read.
+    pub fn oldest(&self) -> RevisionTime {
+        self.look().0.oldest()
+    }
+
+    /// Whether the last attempt to write the files has failed or found no space.
+    pub fn is_failing(&self) -> bool {
+        self.inventory().is_failing
+    }
+
+    /// The size of the files.
+    pub fn bytes(&self) -> u64 {
+        let generations = self.inventory().generations.clone();
+        let deletions = self.inventory().deletions.as_ref().map_or(0, |deletions| deletions.bytes());
+        deletions + generations.iter().map(|(_, generation)| generation.bytes()).sum::<u64>()
+    }
+
+    /// The history up to the published state. Its methods block on the disk.
+    pub fn reader(&self) -> HistoryReader {
+        let (inventory, state) = self.look();
+        let recent =
+            inventory.recent.iter().map(|recent| HistoryRecord::of(&recent.change, recent.time_us)).collect();
+        let generations = inventory.generations.clone();
+        let oldest = inventory.oldest();
+        let older = match inventory.deletions.clone() {
+            _ if inventory.is_behind => OlderDeletions::Unwritten,
+            Some(deletions) if deletions.until().revision >= oldest.revision => {
+                OlderDeletions::Unused(deletions)
+            }
+            _ => OlderDeletions::Nothing,
+        };
+        HistoryReader { oldest, state, generations, recent, older, chunk: Vec::new(), meter: None }
+    }
+
+    /// Returns when other members may have history that this one lacks and could keep.
+    pub(crate) async fn shortened(&self) {
+        self.shortened.notified().await;
+    }
+
+    /// Continues the history of a stopped member at a later revision that has the same objects as its last state.
+    pub(crate) fn bridge(dir: PathBuf, last: StoreState, next: Revision) {
+        let Env { clock, hash_seed, .. } = Env::system();
+        let revision = last.revision();
+        let past = Self::open(Some(dir), PublishedState::new(last, hash_seed), clock);
+        // The running server applies its limits.
+        past.retain(HistoryRetention { age: Duration::MAX, bytes: u64::MAX });
+        {
+            let (mut inventory, _) = past.look();
+            // Files that are ahead of the log describe changes that are lost. The next start finds a gap, and removes them.
+            let Some(seen) = inventory.seen.as_mut().filter(|seen| seen.revision == revision) else { return };
+            seen.revision = next;
+        }
+        past.write();
+    }
+
+    /// Follows the state and writes its changes. Never returns.
+    pub(crate) async fn keep(self: Arc<Self>) {
+        let (mut applied, mut writing) = (self.shared.applied(), None::<tokio::task::JoinHandle<()>>);
+        let mut tidied = tokio::time::Instant::now();
+        loop {
+            let age = if self.is_failing() { RETRY_AGE } else { WRITE_AGE };
+            let _ = tokio::time::timeout(age, applied.changed()).await;
+            tokio::time::sleep(LOOK_PAUSE).await;
+            applied.mark_unchanged();
+            let is_full = self.look().0.changed_bytes >= WRITE_BYTES;
+            if (is_full || tidied.elapsed() >= age) && writing.as_ref().is_none_or(|task| task.is_finished())
+            {
+                let past = self.clone();
+                writing = Some(tokio::task::spawn_blocking(move || past.write()));
+                tidied = tokio::time::Instant::now();
+            }
+        }
+    }
+
+    /// Closes the files. Recent changes are in the log, and are read again at the next start.
+    pub(crate) async fn close(self: &Arc<Self>) {
+        if self.dir.is_none() {
+            return;
+        }
+        let past = self.clone();
+        let closing = tokio::task::spawn_blocking(move || {
+            let is_compacted = past.look().0.recent_from.revision < past.shared.state().history().oldest();
+            let is_behind = past.inventory().is_behind;
+            if is_compacted || is_behind {
+                past.write();
+            }
+            let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
+            let generations = past.inventory().generations.clone();
+            generations.iter().for_each(|(_, generation)| generation.close());
+        });
+        // A panic has been logged, and the history is not needed for anything else.
+        let _ = closing.await;
+    }
+
+    /// Adds the changes of the published state to the recent ones.
+    fn look(&self) -> (MutexGuard<'_, HistoryInventory>, Arc<StoreState>) {
+        let mut inventory = self.inventory();
+        let state = Arc::clone(&self.shared.state());
+        let now_us = self.now_us();
+        for change in self.shared.unread.take(state.revision()) {
+            inventory.add(change, now_us);
+        }
+        let is_written = self.dir.is_some()
+            && !inventory.is_failing
+            && inventory.retention.is_some_and(HistoryRetention::keeps_any);
+        if is_written && inventory.recent_bytes > RECENT_BYTES_MAX {
+            inventory.shed(state.view());
+        }
+        if inventory.follow(&state, now_us) {
+            self.shortened.notify_one();
+        }
+        if !is_written {
+            inventory.forget_before(state.history().oldest());
+        }
+        (inventory, state)
+    }
+
+    /// Writes the recent changes, and removes generations beyond the limits.
+    fn write(&self) {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.inventory().changed_bytes = 0;
+        let retention = self.inventory().retention;
+        let (Some(dir), Some(retention)) = (&self.dir, retention) else { return };
+        let is_short = MountedFileSystem::free_bytes(dir.parent().unwrap_or(dir))
+            .is_ok_and(|free| free < FREE_BYTES_MIN);
+        if retention.keeps_any() && !is_short {
+            self.retire_backlog(dir, retention);
+        }
+        let written = match retention.keeps_any() {
+            true if is_short => Err(io::ErrorKind::StorageFull.into()),
+            // sled panics on some damaged files.
+            true => std::panic::catch_unwind(AssertUnwindSafe(|| self.append(dir, retention)))
+                .unwrap_or_else(|_| Err(io::Error::other("sled has panicked"))),
+            false => Ok(()),
+        };
+        let generations = self.inventory().generations.clone();
+        generations.iter().rev().skip(1).for_each(|(_, full)| full.close());
+        let was_failing = std::mem::replace(&mut self.inventory().is_failing, written.is_err());
+        if let Some(error) = written.as_ref().err().filter(|_| !was_failing) {
+            tracing::warn!(%error, "failed to write the history, keeping only that in memory");
+        }
+        if was_failing && written.is_ok() {
+            self.shortened.notify_one();
+        }
+        if written.is_ok() && retention.keeps_any() {
+            self.retire(dir, retention);
+        } else {
+            self.inventory().drop_files();
+        }
+        self.remove_dropped(dir);
+    }
+
+    fn append(&self, dir: &Path, retention: HistoryRetention) -> io::Result<()> {
+        let (records, from, until, last, has_deletions) = {
+            let (inventory, _) = self.look();
+            // A generation must not get ahead of the deletions before it: a start would take that for a gap.
+            if inventory.is_behind {
+                return Ok(());
+            }
+            let records: Vec<RecentChange> = inventory.recent.iter().cloned().collect();
+            (
+                records,
+                inventory.recent_from,
+                inventory.seen.unwrap_or_default(),
+                inventory.generations.last().cloned(),
+                inventory.deletions.is_some(),
+            )
+        };
+        // Without records, the extent still has to follow, or the next start would find a gap.
+        if until.revision == from.revision || (records.is_empty() && last.is_none() && !has_deletions) {
+            return Ok(());
+        }
+        let has_room = |(extent, generation): &(RevisionRange, Arc<HistoryGeneration>)| {
+            generation.bytes() < retention.bytes / u64::from(GENERATIONS)
+                && until.time_us - extent.from.time_us < micros(retention.age / GENERATIONS)
+        };
+        let (extent, generation) = match last.filter(has_room) {
+            Some((extent, generation)) => (RevisionRange { until, ..extent }, generation),
+            None => {
+                let folder = HistoryGeneration::folder(dir, until.revision);
+                (RevisionRange { from, until }, Arc::new(HistoryGeneration::at(folder)))
+            }
+        };
+        let appended = generation.append(from.revision, &records, extent);
+        let mut inventory = self.inventory();
+        // The history may have begun again meanwhile.
+        if appended.is_ok() && inventory.recent_from == from {
+            debug_assert!(
+                inventory.generations.last().is_none_or(|(last, _)| last.until == from),
+                "the generations and the recent changes have no gap between them"
+            );
+            inventory.generations.retain(|(_, other)| !Arc::ptr_eq(other, &generation));
+            inventory.generations.push((extent, generation));
+            inventory.take_recent(until);
+        } else if extent.from == from {
+            inventory.dropped.push(generation);
+        }
+        appended
+    }
+
+    fn now_us(&self) -> i64 {
+        micros(self.clock.now())
+    }
+
+    fn inventory(&self) -> MutexGuard<'_, HistoryInventory> {
+        self.inventory.lock().expect("no panic while the lock is held")
+    }
+}
+
+impl HistoryRetention {
+    fn keeps_any(self) -> bool {
+        self.bytes > 0 && !self.age.is_zero()
+    }
+
+    /// The size that leaves room for the growth of the last generation.
+    fn fitting_bytes(self) -> u64 {
+        self.bytes - self.bytes / u64::from(GENERATIONS)
+    }
+}
+
+impl HistoryInventory {
+    /// Finds the generations in a directory. Those before a gap, and those that were never completed, are dropped.
+    fn read(dir: &Path) -> Self {
+        let mut folders: Vec<PathBuf> =
+            std::fs::read_dir(dir).into_iter().flatten().flatten().map(|folder| folder.path()).collect();
+        folders.sort();
+        let mut inventory = Self::default();
+        let deletions = dir.join(deletions::FOLDER);
+        for folder in folders.into_iter().filter(|folder| *folder != deletions) {
+            let (extent, generation) =
+                (HistoryGeneration::read_extent(&folder), Arc::new(HistoryGeneration::at(folder)));
+            let Some(extent) = extent else {
+                generation.remove();
+                continue;
+            };
+            if inventory.seen != Some(extent.from) {
+                inventory.drop_files();
+            }
+            inventory.generations.push((extent, generation));
+            (inventory.recent_from, inventory.seen) = (extent.until, Some(extent.until));
+        }
+        let oldest = inventory.oldest().revision;
+        let deletions =
+            KeptDeletions::open(&deletions).filter(|deletions| deletions.until().revision >= oldest);
+        // The deletions are ahead if all generations have left for them, or were about to.
+        if let Some(until) = deletions.as_ref().map(KeptDeletions::until)
+            && inventory.seen.is_none_or(|seen| seen.revision < until.revision)
+        {
+            inventory.drop_files();
+            (inventory.recent_from, inventory.seen) = (until, Some(until));
+        }
+        inventory.deletions = deletions.map(Arc::new);
+        inventory
+    }
+
+    fn oldest(&self) -> RevisionTime {
+        self.generations.first().map_or(self.recent_from, |(extent, _)| extent.from)
+    }
+
+    /// Returns whether the history has begun again.
+    fn follow(&mut self, state: &StoreState, now_us: i64) -> bool {
+        let history = state.history();
+        let is_whole =
+            |seen: &RevisionTime| seen.revision >= history.oldest() && self.recent_bytes <= RECENT_BYTES_MAX;
+        let continued = self.seen.filter(is_whole);
+        let seen = continued.unwrap_or_else(|| {
+            let first = history.iter().find_map(|change| change.origin.as_ref());
+            let time_us = first.map_or(now_us, |origin| origin.time_us.clamp(0, now_us));
+            let start = RevisionTime { revision: history.oldest(), time_us };
+            self.drop_files();
+            (self.recent, self.recent_bytes, self.recent_from) = (VecDeque::new(), 0, start);
+            start
+        });
+        self.seen = Some(seen);
+        history
+            .after(seen.revision)
+            .into_iter()
+            .flatten()
+            .for_each(|change| self.add(change.clone(), now_us));
+        continued.is_none()
+    }
+
+    /// Adds a change if it is the next one.
+    fn add(&mut self, change: Arc<Change>, now_us: i64) {
+        let Some(seen) = self.seen.as_mut().filter(|seen| seen.revision.0 + 1 == change.revision.0) else {
+            return;
+        };
+        *seen =
+            RevisionTime { revision: change.revision, time_us: time_of(&change, now_us).max(seen.time_us) };
+        self.changed_bytes += change.cost();
+        if !FLEETING.contains(&&*change.key().resource) {
+            let recent = RecentChange::new(change, seen.time_us);
+            self.recent_bytes += recent.cost;
+            self.recent.push_back(recent);
+        }
+    }
+
+    /// Keeps no more in memory than the state does.
+    fn forget_before(&mut self, revision: Revision) {
+        if self.generations.is_empty() && self.recent_from.revision < revision {
+            let forgotten = self.recent.iter().take_while(|record| record.change.revision <= revision).last();
+            let time_us = forgotten.map_or(self.recent_from.time_us, |record| record.time_us);
+            self.take_recent(RevisionTime { revision, time_us });
+        }
+    }
+
+    fn take_recent(&mut self, until: RevisionTime) {
+        debug_assert!(
+            self.recent_from.revision <= until.revision,
+            "the start of the recent changes never goes back"
+        );
+        while let Some(record) = self.recent.pop_front_if(|record| record.change.revision <= until.revision) {
+            self.recent_bytes -= record.cost;
+        }
+        assert!(!self.recent.is_empty() || self.recent_bytes == 0, "only the recent changes are counted");
+        self.recent.shrink_to(2 * self.recent.len());
+        self.recent_from = until;
+    }
+}
+
+/// The proposer's time. A clock that is ahead would move all later changes into the future, so this member's is the limit.
+fn time_of(change: &Change, now_us: i64) -> i64 {
+    change.origin.as_ref().map_or(now_us, |origin| origin.time_us.min(now_us))
+}
+
+fn micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
+}
